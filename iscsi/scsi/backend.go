@@ -19,7 +19,7 @@ type Backend interface {
 	Read(lane int, p []byte, off int64, done func(error))
 	// Write stores p at off; with fua it is durable, its metadata too, before done.
 	Write(lane int, p []byte, off int64, fua bool, done func(error))
-	// Flush makes every write that was acknowledged before it durable.
+	// Flush makes every write, unmap and copy that was acknowledged before it durable.
 	Flush(lane int, done func(error))
 	// Unmap gives the range back to the volume; afterwards it reads as zeroes, all of it.
 	Unmap(lane int, off, n int64, done func(error))
@@ -28,7 +28,8 @@ type Backend interface {
 	// or -1; it counts only when the error is nil.
 	CompareAndWrite(lane int, expect, data []byte, off int64, fua bool, done func(miscompare int, err error))
 	// Mapped reports whether the byte at off is allocated on the volume, and for how many bytes the
-	// same is true (at least 1, clipped to Size). It answers from memory and never blocks.
+	// same is true (at least 1, clipped to Size). It answers from memory and never blocks. What it
+	// does not know to be a hole is mapped: a copy unmaps its destination for a hole.
 	Mapped(off int64) (mapped bool, n int64)
 	// Space returns the bytes that this backend occupies on its volume and those still free there.
 	// It answers from memory and never blocks.

@@ -39,3 +39,14 @@ func flushDone(c *Command, err error) {
 	}
 	c.reject(s)
 }
+
+// flushStep is the last step of a command that has unmapped blocks. Backend.Unmap has no FUA, and a
+// host sends no SYNCHRONIZE CACHE to a unit without a write cache.
+func flushStep(c *Command) bool {
+	if c.lu.modes().writeCache {
+		return false
+	}
+	c.step = func(*Command) bool { return false }
+	c.backendOf(c.lu).Flush(c.Lane, c.ioDone)
+	return true
+}

@@ -89,7 +89,7 @@ func unmapRange(p []byte) blockRange { return blockRange{be64(p), uint64(be32(p[
 func unmapStep(c *Command) bool {
 	r := c.nextUnmap()
 	if r.count == 0 {
-		return false
+		return flushStep(c)
 	}
 	c.backendOf(c.lu).Unmap(c.Lane, r.offset(), r.bytes(), c.ioDone)
 	return true

@@ -50,8 +50,7 @@ func (c *Command) writeSame(r blockRange) {
 	c.offset, c.left = r.offset(), r.bytes()
 	switch {
 	case c.CDB[1]&0x08 != 0 && allZero(c.Data):
-		c.onIODone = completeIO
-		c.backendOf(c.lu).Unmap(c.Lane, c.offset, c.left, c.ioDone)
+		c.runSteps(unmapSameStep)
 	case c.fillPattern():
 		c.runSteps(writeSameStep)
 	default:
@@ -72,6 +71,12 @@ func (c *Command) fillPattern() bool {
 	for n := copy(buf, c.Data); n < len(buf); {
 		n += copy(buf[n:], buf[:n])
 	}
+	return true
+}
+
+func unmapSameStep(c *Command) bool {
+	c.step = flushStep
+	c.backendOf(c.lu).Unmap(c.Lane, c.offset, c.left, c.ioDone)
 	return true
 }
 

@@ -19,6 +19,7 @@ const (
 	copyRead
 	copyWrite
 	copyUnmap // the source has a hole
+	copyFlush // of a destination without a write cache, after the last segment
 )
 
 // copyJob is one EXTENDED COPY under way: its segments one after the other, in bounded steps.
@@ -36,6 +37,8 @@ type copyJob struct {
 	left     int64
 	chunk    int64
 	phase    copyPhase
+
+	unflushed []*LogicalUnit // destinations of unmaps and offloads, which have no FUA
 
 	overlaps      bool        // the segment's source and destination share blocks
 	sources       []copyRange // of the segments begun so far, at most maxCopySegments
@@ -142,10 +145,10 @@ func (j *copyJob) step(c *Command) bool {
 	for !j.started || j.left == 0 {
 		if j.started {
 			j.segment++
-			j.result.segments = j.segment
+			j.started, j.result.segments = false, j.segment
 		}
 		if j.segment == len(j.list.segments) {
-			return false
+			return j.flush(c)
 		}
 		j.started = true
 		if v := j.begin(c); v.status != Good {
@@ -189,6 +192,19 @@ func (j *copyJob) move(c *Command) bool {
 	return true
 }
 
+// flush flushes the next destination that has no write cache. It returns false if none is left.
+func (j *copyJob) flush(c *Command) bool {
+	for len(j.unflushed) > 0 {
+		lu := j.unflushed[0]
+		if j.unflushed = j.unflushed[1:]; !lu.modes().writeCache {
+			j.phase = copyFlush
+			c.backendOf(lu).Flush(c.Lane, c.ioDone)
+			return true
+		}
+	}
+	return false
+}
+
 // nextChunk returns the length of the next chunk, and whether to unmap it instead of copying it.
 func (j *copyJob) nextChunk() (length int64, unmap bool) {
 	limit := min(copyChunk, j.left)
@@ -217,8 +233,11 @@ func (j *copyJob) done(c *Command, err error) bool {
 		j.failed(c, err)
 		return false
 	}
-	if j.phase == copyRead || j.phase == copyNext {
+	if j.phase == copyRead || j.phase == copyNext || j.phase == copyFlush {
 		return true
+	}
+	if j.phase != copyWrite && !slices.Contains(j.unflushed, j.target) {
+		j.unflushed = append(j.unflushed, j.target)
 	}
 	j.phase = copyNext
 	if !j.backwards() {
