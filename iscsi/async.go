@@ -57,6 +57,8 @@ func (c *conn) drain() {
 func (c *conn) tick(now time.Time) {
 	c.closeIdlePages(now)
 	c.announceLUNs()
+	c.resumePaused() // an acknowledged response is a proof too
+	c.expirePaused(now)
 	o := c.opts()
 	silent := now.Sub(c.receivedAt)
 	switch {

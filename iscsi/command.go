@@ -78,7 +78,7 @@ func (p *taskPool) get() *task {
 	t := p.free
 	if t == nil {
 		t = new(task)
-		t.cmd.Done, t.cmd.More, t.cmd.Stale = t.executed, t.nextPiece, t.stale
+		t.cmd.Done, t.cmd.More, t.cmd.Stale, t.cmd.Confirm = t.executed, t.nextPiece, t.stale, t.confirm
 		return t
 	}
 	p.free, t.next = t.next, nil
@@ -327,6 +327,7 @@ func (t *task) executed(cmd *scsi.Command) {
 	t.running = false
 	c.running--
 	c.counters.commands.Add(1)
+	c.forgetPaused(t)
 	waited := t.betweenPieces
 	c.stopWaiting(t)
 	switch {

@@ -57,6 +57,7 @@ type conn struct {
 	text          textExchange
 	zeroCopy      zeroCopyPages
 	lastSeen      lastSeen
+	paused        []pausedTask // oldest first
 	timing        connTiming
 
 	bufferBytes   int    // total size of the command buffers in use

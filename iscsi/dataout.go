@@ -80,7 +80,7 @@ func (c *conn) awaitBuffer(t *task, n int) {
 	switch {
 	case c.win.holdsBuffers():
 		t.setFault(faultFull)
-	case c.awaitingData == 0 && c.lastSeen.waiting == 0 && !c.needsMorePieces(t):
+	case c.awaitingData == 0 && c.lastSeen.waiting == 0 && len(c.paused) == 0 && !c.needsMorePieces(t):
 		t.queued = true
 		c.starved, c.rx.paused = t, true
 		c.reactor.queue.push(t)

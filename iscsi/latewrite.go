@@ -101,8 +101,13 @@ func (c *conn) awaitConfirmation(t *task) {
 
 // recordPingReply handles the reply to one of the target's NOP-Ins.
 func (c *conn) recordPingReply(tag uint32) {
-	if tag == c.nopTag {
-		c.lastSeen.advanceTo(c.lastSeen.pingAt)
+	if tag != c.nopTag {
+		return
+	}
+	c.lastSeen.advanceTo(c.lastSeen.pingAt)
+	c.resumePaused()
+	if len(c.paused) > 0 && tag == c.nopTag && !c.closing { // the reply took too long to be a proof
+		c.sendPing()
 	}
 }
 

@@ -60,6 +60,11 @@ type Command struct {
 	// the initiator may have given the command up, that ends with BUSY. It may be nil.
 	Stale func() bool
 
+	// Confirm is called on Lane if Stale reports true before a step that changes the medium. The
+	// transport asks the initiator for a sign of life and later calls Confirmed, unless an abort
+	// has ended the command first. If it is nil, the steps do not ask Stale.
+	Confirm func()
+
 	task // the device server's own state, kept in the Command so that nothing is allocated
 }
 

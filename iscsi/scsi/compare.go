@@ -109,6 +109,9 @@ func orReadStep(c *Command) bool {
 }
 
 func orWriteStep(c *Command) bool {
+	if c.awaitInitiator() {
+		return true
+	}
 	old, merged := c.buffers[0][:len(c.Data)], c.buffers[1][:len(c.Data)]
 	orBytes(merged, old, c.Data)
 	c.step = orReadStep

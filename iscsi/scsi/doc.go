@@ -30,6 +30,7 @@
 //	lun, reused                  LUN encoding; LUNs reassigned to another unit
 //	opcode, supported            the opcode table and its report
 //	execute, task, pieces        common checks, completion, long transfers
+//	confirm                      proof that the initiator is there, before each step
 //	taskmgmt                     aborts and resets
 //	sense, errno, attention      sense data, backend errors, unit attentions
 //	inquiry, vpd, log            INQUIRY, VPD pages, log pages

@@ -87,6 +87,9 @@ func (c *Command) checkUnmapRanges(end int) bool {
 func unmapRange(p []byte) blockRange { return blockRange{be64(p), uint64(be32(p[8:]))} }
 
 func unmapStep(c *Command) bool {
+	if c.cursor < len(c.Data) && c.awaitInitiator() {
+		return true
+	}
 	r := c.nextUnmap()
 	if r.count == 0 {
 		return flushStep(c)

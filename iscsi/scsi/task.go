@@ -6,10 +6,11 @@ import "sync/atomic"
 type taskState uint8
 
 const (
-	taskIdle    taskState = iota // not in the task set
-	taskDormant                  // waits for older tasks (SAM-5 §8.8.2)
-	taskEnabled                  // executes
-	taskWaiting                  // waits for the transport between two pieces
+	taskIdle        taskState = iota // not in the task set
+	taskDormant                      // waits for older tasks (SAM-5 §8.8.2)
+	taskEnabled                      // executes
+	taskWaiting                      // waits for the transport between two pieces
+	taskUnconfirmed                  // waits for the transport between two steps: see Command.Confirm
 )
 
 // stepFunc does one bounded step of a long command: it issues one backend call, with c.ioDone, and

@@ -46,6 +46,8 @@ func (c *Command) abort(silent bool, w *taskWaitGroup) {
 	switch {
 	case c.state == taskDormant, c.state == taskWaiting && c.Direction == DataOut:
 		c.complete()
+	case c.state == taskUnconfirmed:
+		c.Confirmed(false)
 	case c.lastUnit != c.lu:
 		c.lastUnit.cancel(c.Lane)
 	}

@@ -84,6 +84,9 @@ func writeSameStep(c *Command) bool {
 	if c.left == 0 {
 		return false
 	}
+	if c.awaitInitiator() {
+		return true
+	}
 	n := min(c.left, int64(len(c.buffers[0])))
 	off := c.offset
 	c.offset += n

@@ -150,6 +150,9 @@ func (j *copyJob) step(c *Command) bool {
 		if j.segment == len(j.list.segments) {
 			return j.flush(c)
 		}
+		if c.awaitInitiator() {
+			return true
+		}
 		j.started = true
 		if v := j.begin(c); v.status != Good {
 			c.fail(v.sense.withInfo(uint64(j.segment)))
@@ -159,7 +162,7 @@ func (j *copyJob) step(c *Command) bool {
 			return true
 		}
 	}
-	return j.move(c)
+	return c.awaitInitiator() || j.move(c)
 }
 
 func (j *copyJob) offload(c *Command) bool {
