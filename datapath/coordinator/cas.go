@@ -106,12 +106,13 @@ func (im *image) keepRange(r layout.Range) {
 	}
 }
 
-// releaseIdleRanges releases kept ranges as they become idle, and returns after the last.
+// releaseIdleRanges releases kept ranges as they become idle, and returns after the last. It also
+// ends with the image or the term, after which no range can be released.
 func (im *image) releaseIdleRanges() {
 	for quiet := im.c.opts.Quiet; ; {
 		im.mu.Lock()
 		used, some := im.table.OldestUse()
-		im.releasing = some && im.c.term.ctx.Err() == nil
+		im.releasing = some && !im.closed && im.c.term.ctx.Err() == nil
 		on := im.releasing
 		im.mu.Unlock()
 		if !on {
