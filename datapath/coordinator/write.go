@@ -23,7 +23,9 @@ func (c *Coordinator) Write(ctx context.Context, call protocol.Call, p []byte, o
 	defer c.exit(&err)
 	r := layout.Range{Off: off, Len: int64(len(p))}
 	if err = errors.Join(im.checkWritable(), im.checkRange(r)); err == nil && r.Len > 0 {
-		err = im.write(ctx, r, p, fua, call.Once.Node != "")
+		if err = im.write(ctx, r, p, fua, call.Once.Node != ""); err == nil {
+			im.recordDemand(call, r)
+		}
 	}
 	return im.explain(err, "write", off, len(p))
 }
@@ -115,6 +117,7 @@ func (im *image) writeExclusive(p []byte, r layout.Range, fua bool) (mappingEffe
 func (im *image) writePartialBlocks(p []byte, r layout.Range, fua bool) (mappingEffect, error) {
 	blocks := r.Align(im.c.fs.BlockSize())
 	if blocks.End() > im.size() || !im.currentLayout().Is(blocks, layout.State.Writable) {
+		im.recordAllocation(r)
 		return effectRemapped, filesystem.WriteBuffered(im.file, p, r.Off)
 	}
 	whole := filesystem.AlignedBuffer(int(blocks.Len))
@@ -123,6 +126,13 @@ func (im *image) writePartialBlocks(p []byte, r layout.Range, fua bool) (mapping
 	}
 	copy(whole[r.Off-blocks.Off:], p)
 	return effectNone, im.overwrite(whole, blocks.Off, fua)
+}
+
+// recordAllocation keeps the regions of r from being granted for settleTime.
+func (im *image) recordAllocation(r layout.Range) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	im.regions.recordAllocation(r, time.Now())
 }
 
 // pageRange widens r to whole pages, which a change must hold if it may use the page cache.
@@ -161,9 +171,7 @@ func (im *image) changeInTime(ctx context.Context, limited bool, r layout.Range,
 		if !granted || time.Since(began) <= maxRemoteWait {
 			return fn()
 		}
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		im.regions.recordAllocation(r, time.Now()) // so that the next try needs no recall
+		im.recordAllocation(r) // so that the next try needs no recall
 		return effectNone, errWriteWaited
 	})
 }

@@ -126,7 +126,7 @@ func (n *node) serveData(ca *wiretest.Authority) (stop func(context.Context) err
 	sv, err := nbd.NewServer(nbd.Options{TLS: ca.Config(n.t, "n1"), RequireTLS: true, Log: discardLogger(),
 		Open: func(_ context.Context, name string, _ nbd.Peer) (nbd.Export, error) {
 			parsed, err := nbd.ParseName(name)
-			call := protocol.Call{Image: parsed.Image, Epoch: parsed.Epoch}
+			call := protocol.Call{Image: parsed.Image, Epoch: parsed.Epoch, Once: protocol.Once{Node: parsed.Node}}
 			return &nbd.Image{To: n.coord, Call: call, About: nbd.Info{Block: 512}, Layout: n.layoutOf(call),
 				Carry: func(done func([]*protocol.Transfer)) nbd.Carrier { return n.coord.Carrier(call, done) }}, err
 		}})
