@@ -79,7 +79,7 @@ type snapshotImage struct {
 	path           string
 	source, target *os.File
 	im             *image     // nil unless it is open
-	clone          *liveClone // of an open image
+	clone          *liveClone // of an open image, for the first of its names
 }
 
 func (c *Coordinator) takeSnapshot(ctx context.Context, m protocol.Meta, name string, paths []string) (hold time.Duration, err error) {

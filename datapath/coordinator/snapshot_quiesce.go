@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"fmt"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,14 +24,19 @@ const maxQuiesce = 10 * time.Second
 // Nothing needs to be durable yet: nodes get back only a subset of their rights, and a crash
 // discards the snapshot, which has no name yet.
 func (s *snapshotBuilder) take(ctx context.Context) error {
-	var open []*snapshotImage
+	var open, links []*snapshotImage
+	targets := map[*image]*os.File{}
 	for _, m := range s.images {
-		// An image that is not open stays closed, since the caller holds namesMu.
-		if m.im != nil {
-			m.clone = &liveClone{im: m.im, target: m.target}
+		switch {
+		case m.im == nil: // it stays closed, since the caller holds namesMu
+			if err := s.c.fs.CloneFile(m.target, m.source); err != nil {
+				return explain(m.path, "share", err)
+			}
+		case targets[m.im] != nil: // a hard link: an image can be held only once
+			links = append(links, m)
+		default:
+			m.clone, targets[m.im] = &liveClone{im: m.im, target: m.target}, m.target
 			open = append(open, m)
-		} else if err := s.c.fs.CloneFile(m.target, m.source); err != nil {
-			return explain(m.path, "share", err)
 		}
 	}
 	s.taken = time.Now()
@@ -46,6 +52,11 @@ func (s *snapshotBuilder) take(ctx context.Context) error {
 			return explain(m.path, "share", err)
 		}
 		m.clone.stop()
+	}
+	for _, m := range links {
+		if err := s.c.fs.CloneFile(m.target, targets[m.im]); err != nil {
+			return explain(m.path, "share", err)
+		}
 	}
 	return nil
 }
