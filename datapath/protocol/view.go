@@ -154,6 +154,27 @@ func (v *View) Waits(r layout.Range) bool {
 	return false
 }
 
+// Known returns the layout as far as it is certain to be current. Ranges in which I/O waits may be
+// changing without this holder, and are withheld.
+func (v *View) Known() *layout.Layout {
+	if v.Paused {
+		return withhold(v.Layout, Everywhere)
+	}
+	l := v.Layout
+	for _, r := range v.blocked {
+		l = withhold(l, r.Range)
+	}
+	return l
+}
+
+func withhold(l *layout.Layout, r layout.Range) *layout.Layout {
+	if r = r.Intersect(layout.Range{Len: l.Size()}); r.Len == 0 {
+		return l
+	}
+	l, _ = l.Replace(r, []layout.Extent{{FileOff: r.Off, Len: r.Len, State: layout.Withheld}}) // r lies in l
+	return l
+}
+
 // HasLateWrite reports whether a late write of this holder may still reach r. No recall of r can
 // succeed then.
 func (v *View) HasLateWrite(r layout.Range) bool {

@@ -11,7 +11,7 @@ import (
 // answers from memory, so all that is not granted to this node counts as allocated.
 func (im *Image) Mapped(off int64) (mapped bool, n int64) {
 	l := im.Layout()
-	if l == nil { // closed or gone: the caller has to read, and gets the error
+	if l == nil || off >= l.Size() { // closed, gone or grown: the caller has to read
 		return true, protocol.Region
 	}
 	return protocol.Mapped(l, off)
