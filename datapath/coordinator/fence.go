@@ -11,6 +11,7 @@ import (
 type nodeFencer struct {
 	opts    *Options
 	term    *termState
+	images  *imageSet
 	expel   func(node protocol.NodeID, incarnation uint64)
 	fencing map[protocol.NodeID]bool // in progress; guarded by term.mu
 }
@@ -22,8 +23,10 @@ const (
 )
 
 // watchBarrier fences nodes that do not acknowledge the term in time. It checks again after each
-// RecallTimeout, since a new process may follow a fenced one.
+// RecallTimeout, since a new process may follow a fenced one. A node that has attached an image in
+// this term lives, and waits for its I/O under the older layout: it has SlowDiskTimeout.
 func (f *nodeFencer) watchBarrier() {
+	began := time.Now()
 	wait := time.NewTicker(f.opts.RecallTimeout)
 	defer wait.Stop()
 	for {
@@ -38,7 +41,9 @@ func (f *nodeFencer) watchBarrier() {
 		late := f.term.nodes.Awaited()
 		f.term.mu.Unlock()
 		for _, node := range late {
-			f.fence(node)
+			if time.Since(began) >= f.opts.SlowDiskTimeout || !f.images.heldBy(node) {
+				f.fence(node)
+			}
 		}
 	}
 }

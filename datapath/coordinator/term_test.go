@@ -110,6 +110,30 @@ func TestBarrierFencesTheSilent(t *testing.T) {
 	}
 }
 
+// TestBarrierWaitsForASlowDisk has a member that attaches an image and then waits for its older I/O.
+func TestBarrierWaitsForASlowDisk(t *testing.T) {
+	const slowDisk = 4 * time.Second
+	device := format(t, filesystem.XFS, 400*mib, loopdev.Options{})
+	var fenced atomic.Bool
+	began := time.Now()
+	v := mountWith(t, device, coordinator.Options{
+		Epoch: 1, Members: []protocol.NodeID{"n2"}, RecallTimeout: 2 * time.Second, SlowDiskTimeout: slowDisk,
+		Fence: func(context.Context, protocol.NodeID) error {
+			if took := time.Since(began); took < slowDisk {
+				t.Errorf("fenced after %v", took)
+			}
+			fenced.Store(true)
+			return nil
+		}})
+	if err := v.Create(ctx, v.meta(), "a", protocol.CreateOptions{Size: mib}); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := v.Attach(ctx, "n2", "a", &silentHolder{}); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the node is fenced", fenced.Load)
+}
+
 // silentHolder is a holder whose node answers no recall.
 type silentHolder struct{ asked atomic.Int32 }
 

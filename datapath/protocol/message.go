@@ -22,6 +22,10 @@ var ErrUnreachable = errors.New("the coordinator did not answer")
 // ErrUnsent is an ErrUnreachable of a call that was not sent: it had no effect.
 var ErrUnsent = fmt.Errorf("not sent: %w", ErrUnreachable)
 
+// ErrDraining answers a recall for now: the holder lives, but its I/O in the range is still with
+// the disk. The recall is sent again.
+var ErrDraining = errors.New("its I/O is still with the disk")
+
 // ErrOutcome means that it is unknown whether a COMPARE AND WRITE took effect; it did so at most
 // once. The command fails with a status that the initiator does not retry, so that it reads the
 // blocks instead.

@@ -61,8 +61,12 @@ func (v *View) Recalled(r Recall) (*View, error) {
 	if r.Epoch < v.Layout.Epoch {
 		return v, fmt.Errorf("recall of epoch %d in %d: %w", r.Epoch, v.Layout.Epoch, ErrStale)
 	}
+	blocked := blockedRange{number: r.Number, Range: r.Range}
+	if slices.Contains(v.blocked, blocked) { // it is repeated
+		return v, nil
+	}
 	next := *v
-	next.blocked = append(slices.Clone(v.blocked), blockedRange{number: r.Number, Range: r.Range})
+	next.blocked = append(slices.Clone(v.blocked), blocked)
 	return &next, nil
 }
 

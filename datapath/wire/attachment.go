@@ -51,12 +51,22 @@ func (a *attachedImage) grant(g protocol.Grant) {
 	a.h.Publish(g)
 }
 
-// recall makes the holder return a range, only once even if the message is repeated. answer
-// receives the result, on another goroutine if run starts one.
+// failed reports whether the holder has answered with an error.
+func (r *activeRecall) failed() bool {
+	select {
+	case <-r.done:
+		return r.err != nil
+	default:
+		return false
+	}
+}
+
+// recall makes the holder return a range. A repeated message makes it try again only after a
+// failure. answer receives the result, on another goroutine if run starts one.
 func (a *attachedImage) recall(ctx context.Context, m protocol.Recall, waitLimit time.Duration, run func(func()), answer func(error)) {
 	a.mu.Lock()
 	r, known := a.recalls[m.Number]
-	if !known {
+	if known = known && !r.failed(); !known {
 		r = &activeRecall{done: make(chan struct{})}
 		if waitLimit > 0 {
 			ctx, r.cancel = context.WithTimeout(ctx, waitLimit)

@@ -31,6 +31,7 @@ func newErrorCodec(more []error) errorCodec {
 		{"unsent", protocol.ErrUnsent},
 		{"forgotten", protocol.ErrForgotten},
 		{"outcome", protocol.ErrOutcome},
+		{"draining", protocol.ErrDraining},
 		{"deadline", context.DeadlineExceeded},
 	}
 	for _, err := range more {
