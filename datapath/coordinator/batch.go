@@ -200,7 +200,13 @@ func (im *image) recordWritten(writes []*mappingWrite, reserved []layout.Range) 
 	own, failed := mergeWrites(writes, layout.Written), mergeWrites(writes, layout.Withheld)
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	if err := im.overlay(im.holesIn(reserved), failed, own); err != nil {
+	for _, e := range failed {
+		im.recordFailure(e.Range())
+	}
+	for _, e := range own {
+		im.fork.recordWrite(e.Range())
+	}
+	if err := im.overlay(im.holesIn(reserved), failed, im.fork.spare.restrict(own)); err != nil {
 		// They stay first writes.
 		im.c.opts.Log.Error("written blocks not noted", "image", im.path, "err", err)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -36,7 +35,7 @@ func (im *image) writeUnaligned(ctx context.Context, r layout.Range, p []byte) e
 	}
 	return change(ctx, around, func() (mappingEffect, error) {
 		size := im.size()
-		err := filesystem.WriteBuffered(im.file, p, r.Off)
+		err := im.writeBuffered(p, r.Off)
 		if err == nil {
 			err = im.commit()
 		}

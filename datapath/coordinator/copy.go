@@ -68,7 +68,11 @@ func (s *rangeCopy) check() error {
 // change could queue between two acquisitions.
 func (s *rangeCopy) run(ctx context.Context) error {
 	began := time.Now()
-	if err := errors.Join(s.source.prepareSharing(ctx), s.target.prepareSharing(ctx)); err != nil {
+	sourceDone, sourceErr := s.source.prepareSharing(ctx)
+	defer sourceDone()
+	targetDone, targetErr := s.target.prepareSharing(ctx)
+	defer targetDone()
+	if err := errors.Join(sourceErr, targetErr); err != nil {
 		return err
 	}
 	if s.source != s.target {

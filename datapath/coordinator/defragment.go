@@ -110,7 +110,10 @@ func (d *defragmentJob) moveWindow(ctx context.Context, w layout.Range) error {
 	}
 	better, err := d.allocate(w, parts)
 	if err == nil && better {
-		err = d.im.prepareSharing(ctx)
+		var done func()
+		done, err = d.im.prepareSharing(ctx)
+		defer d.im.c.unshare.recheck(nil)
+		defer done()
 	}
 	if err != nil {
 		return errors.Join(err, d.freeDonor(w))

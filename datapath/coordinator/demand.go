@@ -121,7 +121,8 @@ func (im *image) grantRemote(window layout.Range, extents []layout.Extent) error
 	if im.c.withheld.Load() || r.Len <= 0 {
 		return nil
 	}
-	l, err := layout.New(im.layout.Size(), extents)
+	// FIEMAP shows neither spare blocks, nor whether the end of a sharing is durable.
+	l, err := layout.New(im.layout.Size(), restrictWrites(extents, im.layout, layout.State.Writable))
 	staying := im.ungrantable(r)
 	for _, part := range slices.Concat(staying, im.failedRanges(r)) {
 		if err == nil {

@@ -7,6 +7,7 @@
 //   - owner.go, fence.go, failure.go: the owning cluster; silent nodes; a failed volume
 //   - open.go, imageset.go, image.go: open images, their range locks and layouts
 //   - local.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
+//   - cowfork.go: blocks that XFS may move when they are overwritten
 //   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O
 //   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
 //   - namespace.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
@@ -20,6 +21,7 @@
 //   - GrantOnDemand: other nodes are granted a region when they first need it (demand.go).
 //   - CommitBeforeGrant: fdatasync precedes the grant of an extent (image.refresh).
 //   - RecallBeforeChange: a change runs once every holder has returned its range (image.change).
+//   - BlocksStay: a block that an overwrite could move is not granted for writing (cowfork.go).
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
 //   - ExclusiveWrite, NoLeak: only written, unshared extents are granted for writing. Preallocated
 //     blocks stay unwritten and read as zeroes (image.preallocate).

@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -9,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
@@ -97,19 +95,6 @@ func (im *image) writeUnit() int64 {
 		return im.c.fs.BlockSize()
 	}
 	return int64(im.c.dev.LogicalBlock)
-}
-
-// prepareSharing must be called before XFS shares blocks of the image. From then on XFS buffers
-// every write of a partial block anywhere in the file, so local holders must stop issuing them. It
-// does nothing if they already have.
-func (im *image) prepareSharing(ctx context.Context) error {
-	if im.readOnly || im.shares.Load() || im.c.fs.Type() != filesystem.XFS {
-		return nil
-	}
-	return im.change(ctx, protocol.Everywhere, func() (mappingEffect, error) {
-		im.shares.Store(true)
-		return effectNone, nil
-	})
 }
 
 // Local reports whether holders in this process do their I/O through the images' files.

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -94,7 +93,10 @@ func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o p
 
 // Delete removes an image permanently. It returns ErrInUse while the image is open.
 func (c *Coordinator) Delete(ctx context.Context, m protocol.Meta, p string) error {
-	return c.changeImage(ctx, m, p, "delete", func() error { return c.tree.Unlink(m, p) })
+	return c.changeImage(ctx, m, p, "delete", func() error {
+		defer c.unshare.recheck(nil) // it may have shared blocks with an open image
+		return c.tree.Unlink(m, p)
+	})
 }
 
 // Rename gives an image another path on the same volume. It returns ErrInUse while it is open,
@@ -124,12 +126,16 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 			return filesystem.SyncFile(f)
 		case size < st.Size && im != nil:
 			return fmt.Errorf("shrink: %w: unmap it from its targets first", ErrInUse)
-		case size < st.Size:
-			return errors.Join(c.fs.RecordReflinkFlag(f), c.tree.Shrink(f, st.Size, size, m.Key, force))
-		case im == nil:
-			return errors.Join(c.fs.RecordReflinkFlag(f), c.tree.SetSize(f, size, m.Key))
+		case im != nil:
+			return im.grow(ctx, size, m.Key)
 		}
-		return im.grow(ctx, size, m.Key)
+		if err := c.prepareClosedResize(f, st, size); err != nil {
+			return err
+		}
+		if size < st.Size {
+			return c.tree.Shrink(f, st.Size, size, m.Key, force)
+		}
+		return c.tree.SetSize(f, size, m.Key)
 	})
 }
 

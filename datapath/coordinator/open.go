@@ -63,6 +63,10 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 	c.images.add(im)
+	if im.spreads() && !c.fs.AlwaysCopies() {
+		c.warnOfHint(path)
+		c.unshare.recheckImage(im) // XFS may still be deleting the other owner of its blocks
+	}
 	return im, nil
 }
 
@@ -76,17 +80,21 @@ func (c *Coordinator) newImage(id protocol.ImageID, path string, f *os.File, siz
 	if err != nil {
 		return nil, err
 	}
-	l, err := layout.New(layout.Sectors(size), atFileOffsets(extents))
+	var fork cowFork
+	if !readOnly {
+		if fork, err = c.openFork(id, f, extents); err != nil {
+			return nil, err
+		}
+	}
+	l, err := layout.New(layout.Sectors(size), fork.spare.restrict(atFileOffsets(extents)))
 	if err != nil {
 		return nil, err
 	}
 	im := newImage(c, id, path, f, l)
-	im.readOnly, im.length = readOnly, size
+	im.readOnly, im.length, im.fork = readOnly, size, fork
+	im.shares.Store(fork.spreading)
 	im.detectSharing()
-	if readOnly {
-		return im, nil
-	}
-	return im, c.fs.LimitCopyOnWrite(f)
+	return im, nil
 }
 
 // Detach undoes Attach. The holder must have no I/O in flight.
@@ -113,6 +121,7 @@ func (c *Coordinator) closeIfUnused(ctx context.Context, im *image) error {
 		c.images.add(im)
 		return err
 	}
+	c.keepSpares(im)
 	return errors.Join(im.lanes.close(), im.file.Close())
 }
 

@@ -51,12 +51,13 @@ func (s *unshareTracker) take() (due []*image) {
 	return due
 }
 
-// recheck examines the open images of deleted snapshots in the background.
+// recheck examines in the background the open images of deleted snapshots, and those that spread
+// spare blocks.
 func (s *unshareTracker) recheck(deleted []protocol.Snapshot) {
 	for _, im := range s.images.all() {
 		path := im.name()
 		ofImage := func(s protocol.Snapshot) bool { return s.Path == path }
-		if slices.ContainsFunc(deleted, ofImage) {
+		if slices.ContainsFunc(deleted, ofImage) || im.spreads() {
 			s.recheckImage(im)
 		}
 	}
@@ -83,6 +84,9 @@ func (s *unshareTracker) run() {
 
 // checkSharing updates the layout, window by window, and then the reflink flag.
 func (im *image) checkSharing(ctx context.Context) error {
+	if im.spreads() {
+		return im.checkSpreading(ctx)
+	}
 	for off := int64(0); off < im.size(); {
 		window := layout.Range{Off: off, Len: sharingWindow}
 		err := im.freezeMapping(ctx, window, func() (err error) {
@@ -121,6 +125,9 @@ func (im *image) recordUnshared(window layout.Range, extents []layout.Extent) er
 			}
 		}
 	}
+	im.mu.Lock()
+	own = slices.DeleteFunc(im.fork.spare.restrict(own), isShared)
+	im.mu.Unlock()
 	if len(own) == 0 {
 		return nil
 	}

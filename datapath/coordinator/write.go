@@ -118,7 +118,7 @@ func (im *image) writePartialBlocks(p []byte, r layout.Range, fua bool) (mapping
 	blocks := r.Align(im.c.fs.BlockSize())
 	if blocks.End() > im.size() || !im.currentLayout().Is(blocks, layout.State.Writable) {
 		im.recordAllocation(r)
-		return effectRemapped, filesystem.WriteBuffered(im.file, p, r.Off)
+		return effectRemapped, im.writeBuffered(p, r.Off)
 	}
 	whole := filesystem.AlignedBuffer(int(blocks.Len))
 	if err := im.pread(whole, blocks.Off); err != nil {

@@ -38,6 +38,8 @@ type Mount struct {
 	block int64    // the file system's block size
 	id    uint64   // the kernel's mount ID
 
+	alwaysCopies bool
+
 	closeMu sync.Mutex // orders close and Shutdown
 	closed  bool
 
@@ -71,6 +73,7 @@ func Open(dev *device.Device, twin bool) (*Mount, error) {
 	if err != nil {
 		return nil, err
 	}
+	m.alwaysCopies = fs == XFS && alwaysCOW()
 	m.size.Store(end)
 	_ = m.refreshSize() // the log may have held a growth; a failing device shows at the next call
 	return m, nil

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"strings"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -106,24 +107,44 @@ func (m *Mount) ClearReflinkFlag(f *os.File, l *layout.Layout) error {
 	return err
 }
 
-// LimitCopyOnWrite makes XFS relocate only the shared block that is written. By default it reserves
-// 32 blocks, and later writes to unshared blocks among them would move those too, which a power
-// failure could undo.
-func (m *Mount) LimitCopyOnWrite(f *os.File) error {
+// LimitCopyOnWrite makes XFS set aside only the shared blocks that are written. By default it takes
+// 32 blocks, and later writes to unshared blocks among them would move those too. An extent size
+// hint has the same effect, and XFS removes it only from a file without blocks. wide is true if the
+// file keeps either.
+func (m *Mount) LimitCopyOnWrite(f *os.File) (wide bool, err error) {
 	if m.fs != XFS {
-		return nil
+		return false, nil
 	}
 	x, err := getFsxattr(f)
-	if err != nil || x.xflags&flagCowExt != 0 && int64(x.cowextsize) == m.block {
-		return err
+	if err != nil {
+		return false, err
 	}
-	x.xflags, x.cowextsize = x.xflags|flagCowExt, uint32(m.block)
-	// an XFS without reflink
-	if err := setFsxattr(f, x); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.EOPNOTSUPP) {
-		return err
+	want := x
+	want.xflags, want.cowextsize = x.xflags|flagCowExt, uint32(m.block)
+	if x.nextents == 0 {
+		want.xflags, want.extsize = want.xflags&^flagExtSize, 0
 	}
-	return nil
+	if want != x {
+		// an XFS without reflink refuses it
+		if err := setFsxattr(f, want); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.EOPNOTSUPP) {
+			return false, err
+		}
+		x, err = getFsxattr(f)
+	}
+	return int64(x.cowextsize) != m.block || int64(x.extsize) > m.block, err
 }
+
+// alwaysCOWSwitch exists in kernels with CONFIG_XFS_DEBUG. XFS reads it when it mounts.
+var alwaysCOWSwitch = "/sys/fs/xfs/debug/always_cow"
+
+// alwaysCOW reports whether the switch may be on.
+func alwaysCOW() bool {
+	value, err := os.ReadFile(alwaysCOWSwitch)
+	return !errors.Is(err, os.ErrNotExist) && strings.TrimSpace(string(value)) != "0"
+}
+
+// AlwaysCopies reports whether the file system moves every block that is overwritten.
+func (m *Mount) AlwaysCopies() bool { return m.alwaysCopies }
 
 // struct fsxattr of linux/fs.h.
 type fsxattr struct {
@@ -134,6 +155,7 @@ type fsxattr struct {
 const (
 	iocFsGetXattr = 0x801c581f
 	iocFsSetXattr = 0x401c5820
+	flagExtSize   = 0x00000800
 	flagCowExt    = 0x00010000
 )
 

@@ -51,6 +51,9 @@ type Extent struct {
 // End returns the first offset of the file after the extent.
 func (e Extent) End() int64 { return e.FileOff + e.Len }
 
+// Range returns the range of the file that the extent covers.
+func (e Extent) Range() Range { return Range{e.FileOff, e.Len} }
+
 // Clip returns the part of e inside [off, end) of the file; its Len is not positive when there is
 // none.
 func (e Extent) Clip(off, end int64) Extent {

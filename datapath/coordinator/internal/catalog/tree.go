@@ -83,6 +83,9 @@ func (tr *Tree) BuildFile(m protocol.Meta, p string, fn func(*os.File) error) er
 		return err
 	}
 	defer func() { _ = f.Close() }()
+	if _, err := tr.fs.LimitCopyOnWrite(f); err != nil { // it may have its folder's hints
+		return err
+	}
 	if err := errors.Join(fn(f), SetKey(f, KeyAttribute, m.Key), filesystem.SyncFile(f)); err != nil {
 		return err
 	}

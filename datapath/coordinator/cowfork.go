@@ -1,0 +1,251 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// XFS sets blocks aside for a copy on write in the file's copy-on-write fork, which no system call
+// shows. A write to an offset that has such a spare block goes there and frees the old block, even
+// if that is not shared. BlocksStay: wherever there may be a spare block, a written block counts as
+// Shared, so that it is written only after a recall and with a commit. That write uses the spare
+// block up. The fork is empty after a mount.
+
+// spareRanges is the set of a file's ranges that may have spare blocks. The zero value is empty.
+type spareRanges struct{ l *layout.Layout } // Withheld is in the set, Hole is not
+
+func (s *spareRanges) add(r layout.Range) {
+	if s.l == nil {
+		s.l, _ = layout.New(layout.MaxSize, nil) // cannot fail
+	}
+	r = r.Intersect(protocol.Everywhere)
+	s.l, _ = s.l.Replace(r, []layout.Extent{{FileOff: r.Off, Len: r.Len, State: layout.Withheld}}) // r lies in l
+}
+
+func (s *spareRanges) remove(r layout.Range) {
+	if s.l == nil {
+		return
+	}
+	if s.l, _ = s.l.Replace(r, nil); s.l.Bytes(layout.Withheld) == 0 {
+		s.l = nil
+	}
+}
+
+// restrict returns extents with the written blocks in the set as Shared.
+func (s *spareRanges) restrict(extents []layout.Extent) []layout.Extent {
+	if s.l == nil {
+		return extents
+	}
+	return restrictWrites(extents, s.l, func(in layout.State) bool { return in == layout.Hole })
+}
+
+// restrictWrites returns extents in which written blocks are Shared, unless writable accepts their
+// state in by. Those beyond the end of by are dropped.
+func restrictWrites(extents []layout.Extent, by *layout.Layout, writable func(layout.State) bool) []layout.Extent {
+	out := make([]layout.Extent, 0, len(extents))
+	for _, e := range extents {
+		if e.State != layout.Written {
+			out = append(out, e)
+			continue
+		}
+		for in := range by.In(e.Range()) {
+			part := e.Clip(in.FileOff, in.End())
+			if !writable(in.State) {
+				part.State = layout.Shared
+			}
+			out = append(out, part)
+		}
+	}
+	return out
+}
+
+// cowFork is what is known of an open image's copy-on-write fork. image.mu guards it.
+type cowFork struct {
+	spare spareRanges
+	// wide means that XFS sets more blocks aside than are written. It is fixed while the image is open.
+	wide bool
+	// spreading means that the file is wide and may share blocks. Any write may then leave spare
+	// blocks over others, so spare is everything.
+	spreading bool
+	sharers   int    // operations that are about to share blocks
+	sharings  uint64 // counts them
+}
+
+// beginSpreading records that the file shares blocks from now on. No holder may have any of it for
+// writing.
+func (f *cowFork) beginSpreading() {
+	if f.sharings++; f.wide {
+		f.spreading = true
+		f.spare.add(protocol.Everywhere)
+	}
+}
+
+// recordWrite records that whole blocks were written, which has used up their spare ones.
+func (f *cowFork) recordWrite(blocks layout.Range) {
+	if !f.spreading {
+		f.spare.remove(blocks)
+	}
+}
+
+// recordFailure records that a write to r has failed. It may have got spare blocks first. The caller
+// holds mu.
+func (im *image) recordFailure(r layout.Range) {
+	if im.shares.Load() {
+		im.fork.spare.add(r.Align(im.c.fs.BlockSize()))
+	}
+}
+
+// writeBuffered is filesystem.WriteBuffered, which uses spare blocks up as any write does.
+func (im *image) writeBuffered(p []byte, off int64) error {
+	if err := filesystem.WriteBuffered(im.file, p, off); err != nil {
+		return err
+	}
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	im.fork.recordWrite(layout.Range{Off: off, Len: int64(len(p))}.Align(im.c.fs.BlockSize()))
+	return nil
+}
+
+// warnOfHint tells the administrator why an image has become slow.
+func (c *Coordinator) warnOfHint(path string) {
+	c.opts.Log.Warn("an extent size hint slows writes while the image shares blocks; its clones have no hint",
+		"image", path)
+}
+
+// openFork returns the fork of an image that is being opened and has these extents. The caller holds
+// namesMu.
+func (c *Coordinator) openFork(id protocol.ImageID, f *os.File, extents []layout.Extent) (fork cowFork, err error) {
+	if fork.wide, err = c.fs.LimitCopyOnWrite(f); err != nil {
+		return fork, err
+	}
+	fork.spare = c.closedSpares[id]
+	if c.fs.AlwaysCopies() {
+		fork.wide, fork.sharers = true, 1 // for good
+	} else if !slices.ContainsFunc(extents, isShared) {
+		return fork, nil
+	}
+	fork.beginSpreading()
+	return fork, c.fs.RecordReflinkFlag(f)
+}
+
+func isShared(e layout.Extent) bool { return e.State == layout.Shared }
+
+// maxClosedSpares bounds the ranges that are remembered of a closed image. Beyond it, all of the
+// image counts as having spare blocks.
+const maxClosedSpares = 1024
+
+// keepSpares remembers the spare blocks of an image that has been closed. The caller holds namesMu.
+func (c *Coordinator) keepSpares(im *image) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	spare := im.fork.spare
+	if spare.l == nil {
+		delete(c.closedSpares, im.id)
+		return
+	}
+	if spare.l.Len() > maxClosedSpares {
+		spare.add(protocol.Everywhere)
+	}
+	c.closedSpares[im.id] = spare
+}
+
+// prepareClosedResize must be called before a file that is not open gets a new size. XFS zeroes the
+// rest of the block in which the shorter size ends, which is a copy on write if that is shared. The
+// caller holds namesMu.
+func (c *Coordinator) prepareClosedResize(f *os.File, st protocol.Stat, size int64) error {
+	if end := min(st.Size, size); end%c.fs.BlockSize() != 0 {
+		last, err := filesystem.Extents(f, layout.Range{Off: end, Len: 1})
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(last, isShared) {
+			var all spareRanges
+			all.add(protocol.Everywhere)
+			c.closedSpares[st.ID] = all
+		}
+	}
+	return c.fs.RecordReflinkFlag(f)
+}
+
+// prepareSharing must be called before XFS shares blocks of the image, and done after that, also on
+// an error. From then on XFS buffers every write of a partial block anywhere in the file, so local
+// holders must stop issuing them, and no holder may overwrite a wide file. It recalls nothing if
+// that is so already.
+func (im *image) prepareSharing(ctx context.Context) (done func(), err error) {
+	if im.readOnly || im.c.fs.Type() != filesystem.XFS {
+		return func() {}, nil
+	}
+	im.mu.Lock()
+	im.fork.sharers++
+	im.fork.sharings++
+	spreads := im.fork.wide && !im.fork.spreading
+	im.mu.Unlock()
+	done = func() {
+		im.mu.Lock()
+		defer im.mu.Unlock()
+		im.fork.sharers--
+	}
+	switch {
+	case spreads && !errors.Is(im.c.fs.ProbeReflink(), ErrUnsupported):
+		err = im.change(ctx, protocol.Everywhere, func() (mappingEffect, error) { return effectShared, nil })
+	case !im.shares.Load():
+		err = im.change(ctx, protocol.Everywhere, func() (mappingEffect, error) {
+			im.shares.Store(true)
+			return effectNone, nil
+		})
+	}
+	return done, err
+}
+
+// spreads reports whether every write to the image is a first write.
+func (im *image) spreads() bool {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return im.fork.spreading
+}
+
+// sharingStamp returns a number that changes when blocks may become shared. ok is false while they do.
+func (im *image) sharingStamp() (stamp uint64, ok bool) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return im.fork.sharings, im.fork.sharers == 0 && im.cloning.Load() == nil
+}
+
+// checkSpreading ends the spreading of an image that shares no block any more. Each block is then
+// written once more as a first write.
+func (im *image) checkSpreading(ctx context.Context) error {
+	stamp, ok := im.sharingStamp()
+	for off := int64(0); ok && off < im.size(); {
+		window := layout.Range{Off: off, Len: sharingWindow}
+		err := im.withShared(ctx, window, func() error {
+			extents, front, err := filesystem.FirstExtents(im.file, window, maxFrozenExtents)
+			off, ok = front.End(), !slices.ContainsFunc(extents, isShared)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if !ok {
+		return nil
+	}
+	// CommitBeforeGrant: a power failure must not give these blocks their second owner back.
+	if err := im.c.fs.Sync(); err != nil {
+		return err
+	}
+	return im.freezeMapping(ctx, protocol.Everywhere, func() error { // earlier writes have been recorded
+		err := filesystem.CheckLog(im.file)
+		im.mu.Lock()
+		defer im.mu.Unlock()
+		if err == nil && im.fork.sharings == stamp {
+			im.fork.spreading = false
+		}
+		return err
+	})
+}
