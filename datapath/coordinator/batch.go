@@ -127,6 +127,9 @@ func (im *image) commitBatches() {
 // writeBatch performs writes and does not commit them.
 func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 	b := writeBatch{writes: writes}
+	for _, w := range writes {
+		im.auditUngranted(w.blocks())
+	}
 	im.cloning.Load().preserveAndWrite(writes, func() {
 		im.c.fs.Allocate(func() {
 			b.reserved = im.preallocate(writes)

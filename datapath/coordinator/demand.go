@@ -102,6 +102,8 @@ func (im *image) grantFront(window layout.Range) (end int64, err error) {
 	if im.cloning.Load() != nil {
 		return window.End(), nil
 	}
+	im.auditGrants(window)
+	im.auditLayout(window)
 	extents, front, err := filesystem.FirstExtents(im.file, window, maxFrozenExtents)
 	if err != nil {
 		return 0, err
@@ -138,6 +140,7 @@ func (im *image) grantRemote(window layout.Range, extents []layout.Extent) error
 	}
 	g := im.emptyGrant(r, 0)
 	g.Extents = slices.Collect(l.In(r))
+	im.auditGrant(r, g.Extents)
 	for _, h := range im.holders {
 		if h.local == nil {
 			h.Publish(g)

@@ -8,6 +8,7 @@
 //   - open.go, imageset.go, image.go: open images, their range locks and layouts
 //   - local.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
 //   - cowfork.go: blocks that XFS may move when they are overwritten
+//   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
 //   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O
 //   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
 //   - namespace.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files

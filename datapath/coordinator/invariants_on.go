@@ -1,0 +1,6 @@
+//go:build invariants
+
+package coordinator
+
+// invariants turns on the checks of audit.go.
+const invariants = true
