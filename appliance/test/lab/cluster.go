@@ -16,21 +16,26 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
+	"lunar/appliance/test/lab/vdisk"
 	"lunar/datapath/volume"
 )
 
 // Cluster is a set of nodes that share one LUN. Each node has a network namespace and, as its path
-// to the LUN, its own loop device over a common file. Initiators run in the lab's namespace.
+// to the LUN, its own loop device over a common file; or, with OwnKernels, a kernel and a disk.
+// Initiators run in the lab's namespace.
 type Cluster struct {
 	Nodes   []*ClusterNode
 	Network *Network
 	Second  *Network // nil unless asked for
 	Front   *Network // the initiators', nil unless asked for
-	// Device is an additional path that no node uses, for fsck and checksums.
+	// Device is an additional path that no node uses, for fsck and checksums. It may be mounted only
+	// while no node has the volume, and after DropCache.
 	Device *Loop
 
 	lab    *Lab
-	format string // of the volume
+	lun    *os.File
+	mu     sync.Mutex // guards Nodes against the fence agent while it grows
+	format string     // of the volume
 	config ClusterConfig
 }
 
@@ -38,15 +43,22 @@ type Cluster struct {
 type ClusterNode struct {
 	*Lunard
 	Host *Host
-	Path *Loop
+	Path *Loop // with OwnKernels, only Path.Path is set, and names the disk in that kernel
 	API  *api.Client
 	Name string
 
 	cluster *Cluster
+	disk    *vdisk.Disk // its path to the LUN, with OwnKernels
 }
 
 // ClusterConfig describes a cluster. The zero value gives three nodes and a LUN of 2 GiB.
 type ClusterConfig struct {
+	// OwnKernels gives each node a kernel of its own, so that the nodes without the mount write to the
+	// disk's sectors. Otherwise they redirect all I/O.
+	OwnKernels bool
+	// Serial, with OwnKernels, points to the LUN's serial number if it is not to be the lab's.
+	Serial *string
+
 	Nodes int
 	Size  int64 // of the LUN, bytes
 	Disk  bool  // the LUN lies in a file of the lab's folder, not in memory
@@ -63,9 +75,10 @@ type ClusterConfig struct {
 	Family Family
 	// Lease sets cluster.lease; the default is 2s.
 	Lease string
-	// Profile sets cluster.profile; the default is fast.
+	// Profile sets cluster.profile; the default is fast, and with OwnKernels the product's.
 	Profile string
-	// Agent, if not empty, is the program for fence.agent.
+	// Agent, if not empty, is the program for fence.agent. With OwnKernels it runs outside of them,
+	// and may be PowerSwitch.
 	Agent string
 	// StateSize, if not 0, puts each state directory on its own file system of that many bytes.
 	StateSize int64
@@ -75,6 +88,8 @@ type ClusterConfig struct {
 	Hidden []string
 	// FirstBin, if not empty, is the folder of another release's programs for the first node.
 	FirstBin string
+	// BeforeInit, if not nil, is called when all nodes run, each by itself.
+	BeforeInit func(context.Context, *Cluster) error
 	// Direct lets nodes write by layout, beneath the coordinator's mount. It is only for a virtual
 	// machine with a kernel of its own (loopdev.OwnKernel), and for tests that lose no coordinator.
 	Direct bool
@@ -96,15 +111,19 @@ func (l *Lab) Cluster(ctx context.Context, c ClusterConfig) (*Cluster, error) {
 	if c.Size == 0 {
 		c.Size = 2 << 30
 	}
+	if c.OwnKernels {
+		c.Profile = cmp.Or(c.Profile, "default")
+	}
 	network, err := l.NetworkOf(ctx, c.Family)
 	if err != nil {
 		return nil, err
 	}
-	loops, err := l.attachPaths(&c)
+	out := &Cluster{Network: network, lab: l, config: c, format: cmp.Or(c.Format, "xfs")}
+	loops, err := out.attachPaths()
 	if err != nil {
 		return nil, err
 	}
-	out := &Cluster{Network: network, Device: loops[c.Nodes], lab: l, config: c, format: cmp.Or(c.Format, "xfs")}
+	out.Device = loops[c.Nodes]
 	if c.Second {
 		if out.Second, err = l.NetworkOf(ctx, c.Family); err != nil {
 			return nil, err
@@ -115,30 +134,57 @@ func (l *Lab) Cluster(ctx context.Context, c ClusterConfig) (*Cluster, error) {
 			return nil, err
 		}
 	}
-	for i := range c.Nodes {
-		n, err := out.startNode(ctx, i, loops[i], c)
-		if err != nil {
+	if err := out.startNodes(ctx, loops[:c.Nodes]); err != nil {
+		return nil, err
+	}
+	if c.BeforeInit != nil {
+		if err := c.BeforeInit(ctx, out); err != nil {
 			return nil, err
 		}
-		out.Nodes = append(out.Nodes, n)
 	}
 	err = out.join(ctx)
 	return out, err
 }
 
-// attachPaths creates loop devices over one file: one for each node and a spare.
-func (l *Lab) attachPaths(c *ClusterConfig) ([]*Loop, error) {
-	open := memoryFile
-	if c.Disk {
+// startNodes starts a node for each path. Kernels boot side by side.
+func (c *Cluster) startNodes(ctx context.Context, paths []*Loop) error {
+	nodes, errs := make([]*ClusterNode, len(paths)), make([]error, len(paths))
+	var starting sync.WaitGroup
+	for i, path := range paths {
+		n, err := c.newNode(ctx, i, path)
+		if nodes[i], errs[i] = n, err; err != nil {
+			break
+		}
+		starting.Go(func() { errs[i] = n.start(ctx, i) })
+		if !c.config.OwnKernels {
+			starting.Wait()
+		}
+	}
+	starting.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.Nodes = nodes
+	return errors.Join(errs...)
+}
+
+// attachPaths creates paths to one file: one for each node and a spare.
+func (c *Cluster) attachPaths() ([]*Loop, error) {
+	l, open := c.lab, memoryFile
+	if c.config.Disk {
 		open = l.diskFile
 	}
-	file, err := open(c.Size)
+	file, err := open(c.config.Size)
 	if err != nil {
 		return nil, fmt.Errorf("LUN: %w", err)
 	}
-	defer file.Close() //nolint:errcheck // the devices have their own references
-	loops := make([]*Loop, c.Nodes+1)
+	c.lun = file
+	l.onClose(file.Close)
+	loops := make([]*Loop, c.config.Nodes+1)
 	for i := range loops {
+		if c.config.OwnKernels && i < c.config.Nodes {
+			loops[i] = &Loop{Path: lunDisk}
+			continue
+		}
 		dev, err := attach(file, 512)
 		if err != nil {
 			return nil, fmt.Errorf("path to the LUN: %w", err)
@@ -184,72 +230,79 @@ func (l *Lab) diskFile(size int64) (*os.File, error) {
 // lunCounter numbers the LUNs of this process.
 var lunCounter atomic.Uint32
 
-func (c *Cluster) startNode(ctx context.Context, i int, path *Loop, config ClusterConfig) (*ClusterNode, error) {
+// newNode makes the host of the i-th node, and joins it to the networks.
+func (c *Cluster) newNode(ctx context.Context, i int, path *Loop) (*ClusterNode, error) {
 	name := fmt.Sprintf("n%d", i+1)
 	host, err := c.lab.Host(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	host.Sys = config.Sys
-	if i == config.Nodes-1 {
-		host.Hidden = config.Hidden
+	n := &ClusterNode{Host: host, Path: path, Name: name, cluster: c}
+	host.Sys = c.config.Sys
+	if i == c.config.Nodes-1 {
+		host.Hidden = c.config.Hidden
 	}
-	if config.Family == IPv4 {
+	if c.config.Family == IPv4 || c.config.OwnKernels { // the namespace around a kernel stays silent
 		if err := host.WithoutIPv6(ctx); err != nil {
 			return nil, err
 		}
 	}
-	address, err := host.Join(ctx, c.Network, byte(i+1))
-	if err != nil {
-		return nil, err
+	if c.config.OwnKernels {
+		err = n.equipKernel(ctx)
+	} else {
+		err = c.lab.stateDisk(name, c.config.StateSize)
+		host.ClearAtEnd() //nolint:contextcheck // at the lab's end
 	}
-	own := fmt.Sprintf("address = %q\n", address)
-	if c.Second != nil {
-		own = "" // the cluster assigns it
-		if _, err := host.Join(ctx, c.Second, byte(i+1)); err != nil {
-			return nil, err
+	for _, network := range []*Network{c.Network, c.Second, c.Front} {
+		if network != nil && err == nil {
+			_, err = host.Join(ctx, network, byte(i+1))
 		}
 	}
-	if c.Front != nil {
-		if address, err = host.Join(ctx, c.Front, byte(i+1)); err != nil {
-			return nil, err
-		}
+	return n, err
+}
+
+// start starts the daemon of the i-th node for the first time.
+func (n *ClusterNode) start(ctx context.Context, i int) (err error) {
+	c, own, bin := n.cluster, "", ""
+	if c.Second == nil { // else the cluster assigns it
+		own = fmt.Sprintf("address = %q\n", c.Network.Address(byte(i+1)))
 	}
-	if err := c.lab.stateDisk(name, config.StateSize); err != nil {
-		return nil, err
-	}
-	c.lab.onClose(func() error { return host.killProcesses(context.Background()) }) //nolint:contextcheck // at the lab's end
-	bin := ""
 	if i == 0 {
-		bin = config.FirstBin
+		bin = c.config.FirstBin
 	}
-	n := &ClusterNode{Host: host, Path: path, Name: name, cluster: c}
 	n.Lunard, err = c.lab.Lunard(ctx, Config{
-		Name: name, Host: host, Address: address.String(), Port: portalPort, Bin: bin,
-		Extra: config.sections(own, path.Path),
+		Name: n.Name, Host: n.Host, Address: cmp.Or(c.Front, c.Network).Address(byte(i + 1)).String(), Port: portalPort,
+		Bin: bin, Extra: c.config.sections(own, n.Path.Path),
 	})
-	if err != nil {
-		return nil, err
+	if err == nil {
+		n.API = api.NewClient(n.Socket)
 	}
-	n.API = api.NewClient(n.Socket)
-	return n, nil
+	return err
 }
 
 // sections returns a node's configuration beyond what every lunard of a lab has.
 func (c *ClusterConfig) sections(address, device string) string {
 	agent := ""
-	if c.Agent != "" {
+	switch {
+	case c.Agent != "" && c.OwnKernels:
+		agent = fmt.Sprintf("agent = [\"bash\", \"-c\", %q, \"agent\"]\n", agentStub)
+	case c.Agent != "":
 		agent = fmt.Sprintf("agent = [%q]\n", c.Agent)
 	}
 	return fmt.Sprintf("\n[cluster]\n%sprofile = %q\nlease = %q\n\n[storage]\ndevices = [%q]\nshared_kernel = %t\n\n"+
 		"[fence]\n%sin_flight = \"300ms\"\n\n[engine]\nrings = 1\nbuffer_pool_mib = 32\n",
-		address, cmp.Or(c.Profile, "fast"), cmp.Or(c.Lease, "2s"), device, !c.Direct, agent) + c.Extra
+		address, cmp.Or(c.Profile, "fast"), cmp.Or(c.Lease, "2s"), device, !c.Direct && !c.OwnKernels, agent) + c.Extra
 }
 
 // StartNonMember starts the i-th node beyond Nodes on the cluster's networks. It is no member, and
 // has no path to the LUN.
 func (c *Cluster) StartNonMember(ctx context.Context, i int) (*ClusterNode, error) {
-	return c.startNode(ctx, len(c.Nodes)+i, &Loop{Path: "/dev/lunar-none"}, c.config)
+	n, err := c.newNode(ctx, len(c.Nodes)+i, &Loop{Path: "/dev/lunar-none"})
+	if err != nil {
+		return nil, err
+	}
+	err = n.start(ctx, len(c.Nodes)+i)
+	return n, err
 }
 
 func (c *Cluster) join(ctx context.Context) error {
@@ -462,12 +515,36 @@ func (n *ClusterNode) State(ctx context.Context) (api.State, string, error) {
 	return "", "", fmt.Errorf("node %s does not list itself", n.Name)
 }
 
-// AwaitState waits until the volume has the given state on the node. A node counts as direct if it
-// is redirected only because the kernel refuses writes to a mounted device.
+// IOCounters are the numbers of a node's I/Os to the volume since its daemon started.
+type IOCounters struct {
+	DirectReads, DirectWrites, RedirectedReads, RedirectedWrites uint64
+}
+
+// IOCounters returns the node's own counters.
+func (n *ClusterNode) IOCounters(ctx context.Context) (IOCounters, error) {
+	v, err := n.API.Volume(ctx, ClusterVolume)
+	if err != nil {
+		return IOCounters{}, err
+	}
+	for i := range v.Nodes {
+		if c := &v.Nodes[i]; c.Node == n.Name {
+			return IOCounters{c.DirectRead.IOs, c.DirectWrite.IOs, c.RedirectedRead.IOs, c.RedirectedWrite.IOs}, nil
+		}
+	}
+	return IOCounters{}, fmt.Errorf("node %s does not list itself", n.Name)
+}
+
+// Run runs a program on the node, and returns as the function Run does.
+func (n *ClusterNode) Run(ctx context.Context, argv ...string) (string, error) {
+	return n.Host.Run(ctx, argv...)
+}
+
+// AwaitState waits until the volume has the given state on the node. On a shared kernel, a node counts
+// as direct if it is redirected only because the kernel refuses writes to a mounted device.
 func (n *ClusterNode) AwaitState(ctx context.Context, want api.State, limit time.Duration) error {
 	return Poll(limit, func() error {
 		state, reason, err := n.State(ctx)
-		if reason == volume.IncompatibleVolumeFilter.String() {
+		if reason == volume.IncompatibleVolumeFilter.String() && !n.Host.hasKernel() {
 			state = api.Direct
 		}
 		if err == nil && state != want {
@@ -501,11 +578,11 @@ func (c *Cluster) Eject(ctx context.Context) error {
 // all nodes stopped.
 func (c *Cluster) CheckFileSystem(ctx context.Context) error {
 	check := []string{"xfs_repair", "-n"}
-	if c.format == "ext4" { // e2fsck reads the page cache, which misses writes by other paths
+	if c.format == "ext4" {
 		check = []string{"e2fsck", "-f", "-n"}
-		if err := c.Device.DropCache(); err != nil {
-			return err
-		}
+	}
+	if err := c.Device.DropCache(); err != nil { // it misses writes by other paths
+		return err
 	}
 	out, err := Run(ctx, append(check, c.Device.Path)...)
 	if err != nil {
@@ -525,17 +602,21 @@ func (c *Cluster) Stop() error {
 	return errors.Join(errs...)
 }
 
-// PIDs returns the process IDs of the daemon and its guard.
+// PIDs returns the process IDs of the daemon and its guard. It is for a shared kernel.
 func (n *ClusterNode) PIDs() []int { return append([]int{n.PID()}, n.guardPIDs()...) }
 
 // KillGuard kills the node's guard and waits for its replacement.
 func (n *ClusterNode) KillGuard() error {
-	was := n.guardPIDs()
+	find, kill := n.guardPIDs, unix.Kill
+	if n.Host.hasKernel() {
+		find, kill = n.Host.daemonChildren, n.Host.signalInKernel
+	}
+	was := find()
 	for _, pid := range was {
-		_ = unix.Kill(pid, unix.SIGKILL)
+		_ = kill(pid, unix.SIGKILL)
 	}
 	return Poll(startLimit, func() error {
-		if now := n.guardPIDs(); len(was) == 0 || len(now) == 0 || now[0] == was[0] {
+		if now := find(); len(was) == 0 || len(now) == 0 || now[0] == was[0] {
 			return fmt.Errorf("node %s had the guard %v and has %v", n.Name, was, now)
 		}
 		return nil

@@ -12,22 +12,69 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/appliance/test/lab/vdisk"
 	"lunar/datapath/device/loopdev"
 )
 
 // This file injects faults into a node. Each fault has a method that undoes it.
 
 // Freeze stops the daemon with SIGSTOP.
-func (n *ClusterNode) Freeze() { n.signal(syscall.SIGSTOP) }
+func (n *ClusterNode) Freeze() { n.Signal(syscall.SIGSTOP) }
 
 // Thaw resumes the daemon after Freeze.
-func (n *ClusterNode) Thaw() { n.signal(syscall.SIGCONT) }
+func (n *ClusterNode) Thaw() { n.Signal(syscall.SIGCONT) }
 
 // CutPath makes all I/O on the node's path to the LUN fail.
-func (n *ClusterNode) CutPath() error { return loopdev.Cut(n.Path.Path) }
+func (n *ClusterNode) CutPath() error {
+	if n.Host.hasKernel() {
+		return n.onDisk(func(d *vdisk.Disk) { d.Fail(true) })
+	}
+	return loopdev.Cut(n.Path.Path)
+}
 
 // RestorePath undoes CutPath.
-func (n *ClusterNode) RestorePath() error { return loopdev.Restore(n.Path.Path) }
+func (n *ClusterNode) RestorePath() error {
+	if n.Host.hasKernel() {
+		return n.onDisk(func(d *vdisk.Disk) { d.Fail(false) })
+	}
+	return loopdev.Restore(n.Path.Path)
+}
+
+// SlowPath delays each I/O on the node's path to the LUN; 0 ends that. It needs OwnKernels.
+func (n *ClusterNode) SlowPath(delay time.Duration) error {
+	return n.onDisk(func(d *vdisk.Disk) { d.Slow(delay) })
+}
+
+// StallPath delays the next I/O on the node's path to the LUN, while others pass it. A write reaches
+// the LUN at the end of the delay. It needs OwnKernels.
+func (n *ClusterNode) StallPath(delay time.Duration) error { return n.Stall(vdisk.Stall{For: delay}) }
+
+// Stall is StallPath for a chosen I/O.
+func (n *ClusterNode) Stall(s vdisk.Stall) error {
+	return n.onDisk(func(d *vdisk.Disk) { d.Stall(s) })
+}
+
+func (n *ClusterNode) onDisk(do func(*vdisk.Disk)) error {
+	if n.disk == nil {
+		return fmt.Errorf("node %s has no kernel of its own with a path to the LUN", n.Name)
+	}
+	do(n.disk)
+	return nil
+}
+
+// Suspend stops the node's whole kernel, whose clocks go on. Calls that run something on the node wait
+// for Resume. It needs OwnKernels.
+func (n *ClusterNode) Suspend() {
+	m := n.Host.own.machine.Load()
+	m.Suspend()
+	n.cluster.lab.onClose(func() error { m.Resume(); return nil }) // so that its daemon can stop
+}
+
+// Resume undoes Suspend.
+func (n *ClusterNode) Resume() {
+	n.Host.own.machine.Load().Resume()
+	_ = n.Host.applyCarriers(context.Background()) // fails only with the kernel
+}
 
 // CutNetwork takes down the node's link to Cluster.Network.
 func (n *ClusterNode) CutNetwork(ctx context.Context) error {
@@ -72,10 +119,18 @@ func (l *Lab) stateDisk(node string, size int64) error {
 	return nil
 }
 
+// fillScript takes most of the space without writing it, and the rest by writes until they fail.
+const fillScript = "cd " + stateDir + ` && { test -e filler || fallocate -l 1T filler; cat /dev/zero >>filler; } 2>&1 |
+	grep -q "No space"`
+
 // FillState uses up the free space of the node's state disk. It needs ClusterConfig.StateSize.
 func (n *ClusterNode) FillState() error {
 	if n.cluster.config.StateSize == 0 {
 		return fmt.Errorf("node %s has no state disk of its own", n.Name)
+	}
+	if n.Host.hasKernel() {
+		_, err := n.Run(context.Background(), "sh", "-c", fillScript)
+		return err
 	}
 	f, err := os.OpenFile(n.path("state/filler"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
@@ -91,11 +146,22 @@ func (n *ClusterNode) FillState() error {
 }
 
 // FreeState undoes FillState.
-func (n *ClusterNode) FreeState() error { return os.Remove(n.path("state/filler")) }
+func (n *ClusterNode) FreeState() error {
+	if n.Host.hasKernel() {
+		_, err := n.Run(context.Background(), "rm", stateDir+"/filler")
+		return err
+	}
+	return os.Remove(n.path("state/filler"))
+}
 
-// PowerOff simulates a power failure. It cuts the node's cluster networks and its path to the LUN
-// before it kills daemon and guard, so that no other node is notified.
+// PowerOff is a power failure. A kernel of its own is killed, and loses what it had not written. On a
+// shared one, the node's cluster networks and its path to the LUN are cut before daemon and guard are
+// killed, so that no other node is notified.
 func (n *ClusterNode) PowerOff(ctx context.Context) error {
+	if n.Host.hasKernel() {
+		n.Host.powerOff()
+		return nil
+	}
 	err := errors.Join(n.Isolate(ctx), n.CutPath())
 	guards := n.guardPIDs()
 	for _, pid := range guards {
@@ -117,7 +183,7 @@ func (n *ClusterNode) PowerOn(ctx context.Context) error {
 }
 
 // Restart starts a daemon that has ended, as its service manager would, and waits until the LUN is
-// there.
+// there. It boots a kernel that is off.
 func (n *ClusterNode) Restart(ctx context.Context) error {
 	select {
 	case <-n.Exited():

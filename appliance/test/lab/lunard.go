@@ -51,6 +51,11 @@ func (l *Lab) Lunard(ctx context.Context, c Config) (*Lunard, error) {
 	if c.Port != 0 && (c.Host != nil || portIsFree(n.Address, c.Port)) {
 		ports[0] = c.Port
 	}
+	if c.Host.hasKernel() {
+		if err := c.Host.forward(n.Socket, daemonSocket); err != nil {
+			return nil, err
+		}
+	}
 	if err := os.WriteFile(n.ConfigPath, []byte(n.config()+c.Extra), 0o600); err != nil {
 		return nil, fmt.Errorf("lunard: %w", err)
 	}
@@ -66,6 +71,10 @@ func (n *Lunard) config() string {
 	for i, port := range n.Ports {
 		portals[i] = strconv.Quote(net.JoinHostPort(n.Address, strconv.Itoa(port)))
 	}
+	state, socket := n.path("state"), n.Socket
+	if n.host.hasKernel() {
+		state, socket = stateDir, daemonSocket
+	}
 	return fmt.Sprintf(`state_dir = %q
 socket = %q
 
@@ -77,18 +86,26 @@ listen = ""
 
 [iscsi]
 portals = [%s]
-`, n.path("state"), n.Socket, n.name, strings.Join(portals, ", "))
+`, state, socket, n.name, strings.Join(portals, ", "))
 }
 
 // Start starts the daemon and waits for its READY notification. It may follow Stop or Kill.
 func (n *Lunard) Start(ctx context.Context) error {
+	argv := []string{filepath.Join(n.Bin, "lunard"), "--config", n.ConfigPath}
+	if n.host.hasKernel() {
+		p, err := n.host.startDaemon(ctx, argv)
+		if p != nil {
+			n.Process = p
+		}
+		return err
+	}
 	ready, err := listenNotify(n.path("notify"))
 	if err != nil {
 		return err
 	}
 	defer ready.Close() //nolint:errcheck // nothing is lost
 	env := []string{"NOTIFY_SOCKET=" + n.path("notify")}
-	n.Process, err = n.lab.startWith(env, n.host.command(filepath.Join(n.Bin, "lunard"), "--config", n.ConfigPath)...)
+	n.Process, err = n.lab.startWith(env, n.host.command(argv...)...)
 	if err != nil {
 		return err
 	}

@@ -28,7 +28,8 @@ const (
 	IPv6 Family = 6
 )
 
-// Host is a network namespace that stands for a machine.
+// Host is a network namespace that stands for a machine. It may have a kernel of its own, which then
+// has its addresses and runs its programs.
 type Host struct {
 	Namespace string
 	// Sys shows its programs the real /sys, including the bpf file system.
@@ -38,6 +39,7 @@ type Host struct {
 
 	lab   *Lab
 	links map[*Network]string // the bridge's end of each veth pair
+	own   *ownKernel          // nil if it shares this machine's
 }
 
 // maxNetworks bounds the subnets that Network looks through for a free one.
@@ -109,12 +111,15 @@ func (h *Host) Join(ctx context.Context, n *Network, i byte) (netip.Addr, error)
 	// The kernel removes the devices of a deleted namespace asynchronously, but the next lab may
 	// need the name at once.
 	h.lab.onClose(func() error { return ip(context.Background(), "link", "del", outer) }) //nolint:contextcheck // at the lab's end
-	for _, words := range [][]string{
-		{"link", "set", outer, "master", n.Bridge, "up"},
-		append([]string{"-n", h.Namespace}, n.addAddressArgs(address, inner)...),
-		{"-n", h.Namespace, "link", "set", inner, "up"},
-	} {
-		if err := ip(ctx, words...); err != nil {
+	configure := [][]string{n.addAddressArgs(address, inner)}
+	if h.hasKernel() {
+		configure = h.addCard(n, address)
+	}
+	if err := ip(ctx, "link", "set", outer, "master", n.Bridge, "up"); err != nil {
+		return address, err
+	}
+	for _, words := range append(configure, []string{"link", "set", inner, "up"}) {
+		if err := h.ip(ctx, words...); err != nil {
 			return address, err
 		}
 	}
@@ -125,12 +130,12 @@ func (h *Host) Join(ctx context.Context, n *Network, i byte) (netip.Addr, error)
 
 // Cut takes down the host's link to a network.
 func (h *Host) Cut(ctx context.Context, n *Network) error {
-	return ip(ctx, "link", "set", h.links[n], "down")
+	return errors.Join(ip(ctx, "link", "set", h.links[n], "down"), h.setCarrier(ctx, n, false))
 }
 
 // Restore undoes Cut.
 func (h *Host) Restore(ctx context.Context, n *Network) error {
-	return ip(ctx, "link", "set", h.links[n], "up")
+	return errors.Join(ip(ctx, "link", "set", h.links[n], "up"), h.setCarrier(ctx, n, true))
 }
 
 // DropInbound makes the bridge silently lose all unicast frames for the host, by forwarding them to
@@ -145,7 +150,7 @@ func (h *Host) RestoreInbound(ctx context.Context, n *Network) error {
 }
 
 func (h *Host) editForwardingEntry(ctx context.Context, n *Network, how string) error {
-	mac, err := Run(ctx, h.command("cat", "/sys/class/net/"+h.device(n)+"/address")...)
+	mac, err := h.Run(ctx, "cat", "/sys/class/net/"+h.device(n)+"/address")
 	if err != nil {
 		return err
 	}
@@ -161,12 +166,15 @@ func (h *Host) editForwardingEntry(ctx context.Context, n *Network, how string) 
 // device returns the name of the host's interface on the network.
 func (*Host) device(n *Network) string { return strings.TrimPrefix(n.Bridge, "lunar-") }
 
-// Run runs a program on the host.
+// Run runs a program on the host, and returns as the function Run does.
 func (h *Host) Run(ctx context.Context, argv ...string) (string, error) {
+	if h.hasKernel() {
+		return h.runInKernel(ctx, argv...)
+	}
 	return Run(ctx, h.command(argv...)...)
 }
 
-// command wraps argv so that it runs on the host. A nil Host is the lab's own namespace.
+// command wraps argv so that it runs in the host's namespace. A nil Host is the lab's own namespace.
 func (h *Host) command(argv ...string) []string {
 	if h == nil {
 		return argv

@@ -20,7 +20,9 @@ const stopLimit = 20 * time.Second
 type Process struct {
 	LogPath string
 
-	cmd    *exec.Cmd
+	name   string
+	pid    int
+	send   func(syscall.Signal) error
 	exited chan struct{} // closed once err is set
 	err    error
 }
@@ -30,39 +32,40 @@ func (l *Lab) Start(argv ...string) (*Process, error) { return l.startWith(nil, 
 
 // startWith is Start with additions to the environment, as in "NAME=value".
 func (l *Lab) startWith(env []string, argv ...string) (*Process, error) {
-	p := &Process{LogPath: l.logPath(argv[0]), exited: make(chan struct{})}
+	p := &Process{LogPath: l.logPath(argv[0]), name: argv[0], exited: make(chan struct{})}
 	output, err := os.Create(p.LogPath)
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", argv[0], err)
 	}
 	defer output.Close() //nolint:errcheck // the child has its own descriptor
-	p.cmd = exec.Command(argv[0], argv[1:]...)
-	p.cmd.Env = append(append(os.Environ(), "LUNAR_API_RECORD="+l.Recording), env...)
-	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = l.Dir, output, output
+	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd.Env = append(append(os.Environ(), "LUNAR_API_RECORD="+l.Recording), env...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = l.Dir, output, output
 	started := make(chan error)
-	go p.run(started)
+	go p.run(cmd, started)
 	if err := <-started; err != nil {
 		return nil, fmt.Errorf("start %s: %w", argv[0], err)
 	}
+	p.pid, p.send = cmd.Process.Pid, func(s syscall.Signal) error { return cmd.Process.Signal(s) }
 	l.onClose(func() error { return p.Stop() })
 	return p, nil
 }
 
 // run starts and awaits the program on one locked thread: the parent-death signal comes when the
 // thread that forked ends, not the process.
-func (p *Process) run(started chan<- error) {
+func (p *Process) run(cmd *exec.Cmd, started chan<- error) {
 	runtime.LockOSThread()
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	err := p.cmd.Start()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	err := cmd.Start()
 	started <- err
 	if err == nil {
-		p.err = p.cmd.Wait()
+		p.err = cmd.Wait()
 	}
 	close(p.exited)
 }
 
-// PID returns the process ID.
-func (p *Process) PID() int { return p.cmd.Process.Pid }
+// PID returns the process ID on this machine: for a program in a kernel of its own, that kernel's.
+func (p *Process) PID() int { return p.pid }
 
 // Exited is closed when the program has ended.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
@@ -82,39 +85,39 @@ func (p *Process) Stop() error { return p.StopWithin(stopLimit) }
 
 // StopWithin is Stop with another limit.
 func (p *Process) StopWithin(limit time.Duration) error {
-	if !p.signal(syscall.SIGTERM) {
+	if !p.Signal(syscall.SIGTERM) {
 		return nil
 	}
 	select {
 	case <-p.exited:
 	case <-time.After(limit):
 		p.Kill()
-		return fmt.Errorf("stop %s: still running %s after SIGTERM; killed", p.cmd.Path, limit)
+		return fmt.Errorf("stop %s: still running %s after SIGTERM; killed", p.name, limit)
 	}
-	var status *exec.ExitError
+	var status exitError
 	if errors.As(p.err, &status) && status.Sys().(syscall.WaitStatus).Signal() == syscall.SIGTERM { //nolint:errcheck // Linux
 		return nil
 	}
 	if p.err != nil {
-		return fmt.Errorf("stop %s: %w", p.cmd.Path, p.err)
+		return fmt.Errorf("stop %s: %w", p.name, p.err)
 	}
 	return nil
 }
 
 // Kill ends the program with SIGKILL and waits until it is gone.
 func (p *Process) Kill() {
-	if p.signal(syscall.SIGKILL) {
+	if p.Signal(syscall.SIGKILL) {
 		<-p.exited
 	}
 }
 
-// signal sends s and reports whether the program was still running.
-func (p *Process) signal(s syscall.Signal) bool {
+// Signal sends s and reports whether the program was still running.
+func (p *Process) Signal(s syscall.Signal) bool {
 	select {
 	case <-p.exited:
 		return false
 	default:
-		return p.cmd.Process.Signal(s) == nil
+		return p.send(s) == nil
 	}
 }
 
@@ -168,9 +171,16 @@ func Poll(limit time.Duration, ready func() error) error {
 	}
 }
 
+// exitError is the error of a program that has run and failed, here or in a kernel of its own.
+type exitError interface {
+	error
+	ExitCode() int
+	Sys() any
+}
+
 // ExitStatus returns the exit status in an error of Run: 0 for nil, -1 if the program did not exit.
 func ExitStatus(err error) int {
-	var status *exec.ExitError
+	var status exitError
 	switch {
 	case err == nil:
 		return 0

@@ -62,7 +62,7 @@ func newTestClusterOf(t *testing.T, config lab.ClusterConfig, limit time.Duratio
 	ctx, l := labtest.Open(t, limit, "qemu-io", "qemu-storage-daemon", "fio", "mkfs.xfs", "xfs_repair", "ip")
 	b := &testCluster{t: t, ctx: ctx, lab: l}
 	t.Cleanup(func() {
-		if t.Failed() && os.Getenv("LUNAR_KEEP") != "" {
+		if t.Failed() && b.Cluster != nil && os.Getenv("LUNAR_KEEP") != "" {
 			b.dumpStacks()
 		}
 		if b.ioLoad != nil {
@@ -79,7 +79,7 @@ func newTestClusterOf(t *testing.T, config lab.ClusterConfig, limit time.Duratio
 // dumpStacks makes each daemon log its stacks and exit.
 func (b *testCluster) dumpStacks() {
 	for _, n := range b.Nodes {
-		_ = syscall.Kill(n.PID(), syscall.SIGQUIT)
+		n.Signal(syscall.SIGQUIT)
 	}
 	time.Sleep(time.Second)
 }

@@ -1,0 +1,100 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
+)
+
+// patientLease is for tests on own kernels that are not about a lease's length, and may have to share
+// the processors.
+const patientLease = "6s"
+
+// TestOwnKernels checks what other tests rely on when each node has a kernel.
+func TestOwnKernels(t *testing.T) {
+	began := time.Now()
+	b := newTestClusterOf(t, lab.ClusterConfig{
+		OwnKernels: true, Front: true, StateSize: 256 * mib, Agent: lab.PowerSwitch, Lease: patientLease,
+		Extra: "\n[namespace]\nmount = \"/ClusterStorage\"\n",
+	}, testLimit)
+	t.Log("serving after", time.Since(began))
+	b.awaitOwnMembers()
+	b.loadWithLocks(50 * time.Millisecond)
+	for _, step := range []struct {
+		name string
+		run  func(*testCluster)
+	}{
+		{"direct I/O", (*testCluster).awaitDirectIO},
+		{"files", (*testCluster).checkFilesOnNodes},
+		{"guard", func(b *testCluster) { labtest.Check(b.t, b.coordinator().KillGuard()) }},
+		{"full state disk", (*testCluster).checkFullState},
+		{"power switch", (*testCluster).checkPowerSwitch},
+		{"direct I/O again", (*testCluster).awaitDirectIO},
+	} {
+		began := time.Now()
+		step.run(b)
+		t.Log(step.name, time.Since(began))
+	}
+	b.finish()
+	b.ejectAndCheck()
+}
+
+// awaitDirectIO returns when each node has read and written the disk's sectors since the call.
+func (b *testCluster) awaitDirectIO() {
+	b.ioLoad.FailBack()
+	for _, n := range b.Nodes {
+		labtest.Check(b.t, n.AwaitState(b.ctx, api.Direct, time.Minute))
+		before, err := n.IOCounters(b.ctx)
+		labtest.Check(b.t, err)
+		labtest.Check(b.t, lab.Poll(time.Minute, func() error {
+			time.Sleep(100 * time.Millisecond)
+			now, err := n.IOCounters(b.ctx)
+			if err == nil && (now.DirectWrites == before.DirectWrites || now.DirectReads == before.DirectReads) {
+				err = fmt.Errorf("no direct I/O on %s: %+v, then %+v", n.Name, before, now)
+			}
+			return err
+		}))
+	}
+}
+
+// checkFilesOnNodes lets each node copy a name from its /ClusterStorage to the lab's folder.
+func (b *testCluster) checkFilesOnNodes() {
+	list := b.lab.Path("list")
+	for _, n := range b.Nodes {
+		_, err := n.Run(b.ctx, "sh", "-c", "echo $(hostname) /ClusterStorage/*/*.img >>"+list)
+		labtest.Check(b.t, err)
+	}
+	text, err := os.ReadFile(list)
+	labtest.Check(b.t, err)
+	if want := strings.ReplaceAll("n1 @\nn2 @\nn3 @\n", "@", "/ClusterStorage/"+lab.ClusterImage); string(text) != want {
+		b.t.Errorf("the nodes wrote %q, not %q", text, want)
+	}
+	if _, err := b.Nodes[0].Run(b.ctx, "sh", "-c", "exit 7"); lab.ExitStatus(err) != 7 {
+		b.t.Errorf("exit 7 on a node: %v", err)
+	}
+}
+
+func (b *testCluster) checkFullState() {
+	n := b.Others(b.coordinator())[0]
+	labtest.Check(b.t, errors.Join(n.FillState(), n.FillState(), n.FreeState()))
+}
+
+// checkPowerSwitch stops the coordinator's kernel, so that not even its guard answers.
+func (b *testCluster) checkPowerSwitch() {
+	n := b.coordinator()
+	n.Suspend()
+	select {
+	case <-n.Exited():
+	case <-time.After(time.Minute):
+		b.t.Fatal("the suspended coordinator was not powered off")
+	}
+	labtest.Check(b.t, n.PowerOn(b.ctx))
+	b.awaitHealth()
+}

@@ -1,0 +1,40 @@
+# The first process of a kernel. $agent is the agent's program; the arguments are folders to share.
+set -eu
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin
+mount -n -t tmpfs changes /run
+cd /run
+mkdir host upper work root shm
+mount -n -t hostfs -o ro host host
+insmod "/usr/lib/uml/modules/$release/kernel/fs/overlayfs/overlay.ko"
+mount -n -t overlay -o lowerdir=host,upperdir=upper,workdir=work root root
+mount -n --bind root/dev/shm shm
+cd root
+mount -n -t devtmpfs dev dev
+mkdir -p dev/shm dev/pts lib/modules .old
+mount -n --bind ../shm dev/shm
+pivot_root . .old
+cd /
+mount -n -t proc proc /proc
+mount -n -t sysfs sys /sys
+mount -n -t devpts -o ptmxmode=0666 devpts /dev/pts
+mount -n -t tmpfs -o mode=755 run /run
+mount -n --bind /usr/lib/uml/modules /lib/modules
+ln -s /proc/self/fd /dev/fd
+for folder; do
+	mount -n -t hostfs -o "$folder" shared "$folder"
+done
+modprobe -a ipv6 virtio_blk
+ip -batch - <<END
+link set lo up
+netns add agent
+link set vec0 netns agent
+END
+ip -n agent -batch - <<END
+address add $address dev vec0
+link set vec0 up
+END
+# Go's runtime takes naps of 20 µs and reads the clock after each, which is a slow system call here. Timers
+# that may be a millisecond late halve the processor time of a node at rest.
+echo 1000000 >/proc/self/timerslack_ns
+# While the shell waits, it reaps orphans.
+LUNAR_KERNEL_AGENT=1 "$agent"

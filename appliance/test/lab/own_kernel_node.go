@@ -1,0 +1,131 @@
+package lab
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+
+	"lunar/appliance/test/lab/kernel"
+	"lunar/appliance/test/lab/vdisk"
+)
+
+// PowerSwitch, as ClusterConfig.Agent with OwnKernels, is a fence agent that powers its victim off.
+// Restart and PowerOn boot that node again.
+const PowerSwitch = "power switch"
+
+const (
+	lunSerial        = "LUNAR-LAB-0001"
+	defaultStateSize = 1 << 30
+
+	// agentStub is the fence agent that a node in its own kernel sees. It hands its arguments to the
+	// lab, and gets an exit status and a line of output.
+	agentStub = `exec 3<>/dev/tcp/127.0.0.1/7001 && echo "$*" >&3 && read -r status text <&3 && echo "$text" && ` +
+		`exit "$status"`
+	agentStubAddress = "127.0.0.1:7001"
+)
+
+// equipKernel gives the node's host a kernel, with a disk for its state and its path to the LUN.
+func (n *ClusterNode) equipKernel(ctx context.Context) error {
+	c := n.cluster
+	state, err := n.serveStateDisk(ctx)
+	if err != nil {
+		return err
+	}
+	k := &ownKernel{name: n.Name, disks: []*vdisk.Disk{state}, setUp: n.setUpScript()}
+	if n.Path.Path == lunDisk {
+		serial := lunSerial
+		if c.config.Serial != nil {
+			serial = *c.config.Serial
+		}
+		if n.disk, err = c.lab.serveDisk(n.Name+"-lun", c.lun, serial); err != nil {
+			return err
+		}
+		k.disks = append(k.disks, n.disk)
+	}
+	if c.config.Agent != "" {
+		k.serve = c.serveFenceAgent
+	}
+	n.Host.giveKernel(k) //nolint:contextcheck // it lives until the lab's end
+	return nil
+}
+
+func (n *ClusterNode) setUpScript() string {
+	script := fmt.Sprintf("hostname %s\nmount -m -t ext4 -o noatime %s %[3]s\nchmod 700 %[3]s\n",
+		n.Name, stateDisk, stateDir)
+	script += "modprobe -a dummy bridge fuse\n"
+	if n.cluster.config.Family == IPv4 {
+		script += "echo 1 | tee /proc/sys/net/ipv6/conf/*/disable_ipv6\n"
+	}
+	for _, folder := range n.Host.Hidden {
+		script += "mount -t tmpfs none " + folder + "\n"
+	}
+	return script
+}
+
+// serveStateDisk makes a file system in memory that outlasts the node's kernel.
+func (n *ClusterNode) serveStateDisk(ctx context.Context) (*vdisk.Disk, error) {
+	l := n.cluster.lab
+	file, err := memoryFile(cmp.Or(n.cluster.config.StateSize, defaultStateSize))
+	if err != nil {
+		return nil, fmt.Errorf("state disk of %s: %w", n.Name, err)
+	}
+	l.onClose(file.Close)
+	path := fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), file.Fd())
+	if _, err := Run(ctx, "mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-N", "1024", "-J", "size=4", path); err != nil {
+		return nil, err
+	}
+	return l.serveDisk(n.Name+"-state", file, "STATE-"+n.Name)
+}
+
+func (l *Lab) serveDisk(name string, file *os.File, serial string) (*vdisk.Disk, error) {
+	d, err := vdisk.Serve(l.Path(name), file, serial)
+	if err == nil {
+		l.onClose(d.Close)
+	}
+	return d, err
+}
+
+// serveFenceAgent answers the agentStub of one kernel, until that ends.
+func (c *Cluster) serveFenceAgent(ctx context.Context, m *kernel.Machine) {
+	for {
+		conn, err := m.Accept(ctx, agentStubAddress)
+		if err != nil {
+			return
+		}
+		c.answerFenceAgent(ctx, conn)
+	}
+}
+
+func (c *Cluster) answerFenceAgent(ctx context.Context, conn net.Conn) {
+	defer conn.Close() //nolint:errcheck // the stub fails without an answer
+	line, err := bufio.NewReader(conn).ReadString('\n')
+	if err != nil {
+		return
+	}
+	if err := c.fence(ctx, strings.Fields(line)); err != nil {
+		fmt.Fprintf(conn, "1 %q\n", err)
+		return
+	}
+	fmt.Fprintln(conn, "0")
+}
+
+// fence runs the fence agent with the arguments off, a node and a device.
+func (c *Cluster) fence(ctx context.Context, args []string) error {
+	if c.config.Agent != PowerSwitch {
+		_, err := Run(ctx, append([]string{c.config.Agent}, args...)...)
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range c.Nodes {
+		if len(args) > 1 && args[0] == "off" && args[1] == n.Name {
+			n.Host.powerOff()
+			return nil
+		}
+	}
+	return fmt.Errorf("the power switch does not understand %q", args)
+}

@@ -1,0 +1,143 @@
+package vdisk
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"sync"
+	"time"
+)
+
+// Disk is one machine's path to a file. Its faults last across the machine's boots. Its methods may
+// be called from several goroutines.
+type Disk struct {
+	// Socket is where the kernel connects.
+	Socket string
+
+	file     *os.File
+	size     int64
+	serial   string
+	listener *net.UnixListener
+	served   chan struct{} // closed when the listener's goroutine has ended
+	err      error         // of that goroutine
+
+	// access is held for reading by each I/O, so that Fail returns only when none is under way.
+	access  sync.RWMutex
+	failing bool // guarded by access
+
+	mu      sync.Mutex    // guards the fields below
+	delay   time.Duration // of each I/O
+	stall   *Stall        // awaits its I/O
+	session *session      // nil while no kernel is connected
+}
+
+// Stall holds one I/O back.
+type Stall struct {
+	// For is how long.
+	For time.Duration
+	// Match chooses the I/O; nil takes the next one.
+	Match func(IO) bool
+	// Began, if not nil, is closed when the I/O has arrived.
+	Began chan struct{}
+}
+
+// IO describes a request to Stall.Match.
+type IO struct {
+	Write          bool  // of data; else a read, a flush or a discard
+	Offset, Length int64 // bytes; Length is 0 unless it reads or writes
+}
+
+// Serve offers file at a new unix socket, to one kernel at a time. The caller keeps file open until
+// it has called Close. A serial number has up to 20 bytes.
+func Serve(socket string, file *os.File, serial string) (*Disk, error) {
+	info, err := file.Stat()
+	if err != nil {
+		return nil, fmt.Errorf("virtual disk: %w", err)
+	}
+	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
+	if err != nil {
+		return nil, fmt.Errorf("virtual disk: %w", err)
+	}
+	d := &Disk{
+		Socket: socket, file: file, size: info.Size(), serial: serial, listener: listener, served: make(chan struct{}),
+	}
+	go d.accept()
+	return d, nil
+}
+
+func (d *Disk) accept() {
+	defer close(d.served)
+	for {
+		conn, err := d.listener.AcceptUnix()
+		if err != nil {
+			return
+		}
+		s := newSession(d, conn)
+		d.setSession(s)
+		d.err = errors.Join(d.err, s.run())
+		d.setSession(nil)
+	}
+}
+
+func (d *Disk) setSession(s *session) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.session = s
+}
+
+// Disconnect is for a kernel that has ended. When it returns, no I/O of that kernel happens any more.
+func (d *Disk) Disconnect() {
+	d.mu.Lock()
+	s := d.session
+	d.mu.Unlock()
+	if s != nil {
+		_ = s.conn.Close()
+		<-s.ended
+	}
+}
+
+// Close ends the service, and reports what a kernel asked for that the disk did not understand.
+func (d *Disk) Close() error {
+	err := d.listener.Close()
+	d.Disconnect()
+	<-d.served
+	return errors.Join(err, d.err)
+}
+
+// Fail makes each I/O fail, including those that are held back, or ends that.
+func (d *Disk) Fail(failing bool) {
+	d.access.Lock()
+	defer d.access.Unlock()
+	d.failing = failing
+}
+
+// Slow holds each I/O back for delay before it happens; 0 ends that.
+func (d *Disk) Slow(delay time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.delay = delay
+}
+
+// Stall holds one I/O back before it happens, while others pass it. It replaces a Stall that has not
+// met its I/O.
+func (d *Disk) Stall(s Stall) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.stall = &s
+}
+
+// holdFor returns how long an I/O that has just arrived is held back.
+func (d *Disk) holdFor(io IO) time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	s := d.stall
+	if s == nil || s.Match != nil && !s.Match(io) {
+		return d.delay
+	}
+	d.stall = nil
+	if s.Began != nil {
+		close(s.Began)
+	}
+	return s.For
+}
