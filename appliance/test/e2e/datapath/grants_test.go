@@ -15,7 +15,7 @@ import (
 	"lunar/datapath/volume"
 )
 
-const grantedSize = 16 * mib
+const grantedSize = 6 * mib
 
 // grantedImage is an image that a neighbour changes and the remote node reads.
 type grantedImage struct {
@@ -37,10 +37,10 @@ type grantRun struct {
 // TestGrantsFollowTheFiles compares what a remote node is granted with FIEMAP after each change. It
 // needs only reads from the device, and so runs on any kernel.
 func TestGrantsFollowTheFiles(t *testing.T) {
-	const rounds, steps = 12, 16
+	const rounds, steps = 9, 24
 	forEachFileSystem(t, func(t *testing.T, fs filesystem.Type) {
 		device := scratchDevice(t, fs, 600*mib).Path
-		prepareFiles(t, device, "qemu-img create -q -f raw hinted 16M; truncate -s 16M plain")
+		prepareFiles(t, device, "qemu-img create -q -f raw hinted 6M; truncate -s 6M plain")
 		n := start(t, device, 1, overTheWire, func(n *node) { n.term.Quiet = 100 * time.Millisecond })
 		g := &grantRun{node: n, rng: rand.New(rand.NewPCG(1, 0))}
 		for _, path := range []string{"hinted", "plain"} {
@@ -51,7 +51,9 @@ func TestGrantsFollowTheFiles(t *testing.T) {
 				n.awaitGrant(g.images[0].reader, off)
 				n.awaitGrant(g.images[1].reader, off)
 			}
-			if fs == filesystem.XFS && round%3 != 0 {
+			g.overwriteGranted(g.images[0])
+			g.overwriteGranted(g.images[1])
+			if fs == filesystem.XFS && round%3 == 1 {
 				g.turnSnapshots(round)
 			}
 			for range steps {
@@ -64,6 +66,18 @@ func TestGrantsFollowTheFiles(t *testing.T) {
 			t.Errorf("only %d granted extents were checked", g.checked)
 		}
 	})
+}
+
+// overwriteGranted writes to each extent that the remote node may write, which recalls nothing.
+func (g *grantRun) overwriteGranted(im *grantedImage) {
+	for e := range im.reader.Layout().In(layout.Range{Len: grantedSize}) {
+		if e.State.Writable() {
+			p := pattern(4096, byte(g.rng.Uint32()))
+			im.writer.write(p, e.FileOff)
+			copy(im.want[e.FileOff:], p)
+		}
+	}
+	g.check(im, "overwrites")
 }
 
 func (g *grantRun) turnSnapshots(round int) {
