@@ -114,7 +114,7 @@ func (im *image) writeBuffered(p []byte, off int64) error {
 
 // warnOfHint tells the administrator why an image has become slow.
 func (c *Coordinator) warnOfHint(path string) {
-	c.opts.Log.Warn("an extent size hint slows writes while the image shares blocks; its clones have no hint",
+	c.opts.Log.Warn("an extent size hint slows writes while the image shares blocks; a revert removes it",
 		"image", path)
 }
 

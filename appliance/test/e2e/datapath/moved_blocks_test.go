@@ -126,14 +126,16 @@ func TestHintAloneCostsNoGrant(t *testing.T) {
 	}
 }
 
-// Files inherit the hint of their folder.
+// Files inherit the hint of their folder. A revert makes a new file too.
 func TestNewImagesInheritNoHint(t *testing.T) {
 	device := scratchDevice(t, filesystem.XFS, 400*mib).Path
 	prepareFiles(t, device, "xfs_io -c 'extsize 1m' .; head -c 1M /dev/urandom >old.img")
 	n := start(t, device, 1, overTheWire)
 	n.must(n.vol.Create(ctx, "thick.img", protocol.CreateOptions{Size: mib, Thick: true}))
 	n.must(n.vol.Clone(ctx, "old.img", "clone.img"))
-	for _, path := range []string{"thick.img", "clone.img"} {
+	n.snapshot("s", "old.img")
+	n.must(n.coord.Revert(ctx, protocol.Meta{Key: protocol.NewKey(), Epoch: 1}, "s", "old.img"))
+	for _, path := range []string{"thick.img", "clone.img", "old.img"} {
 		other := n.openAsNeighbour(path)
 		other.write(pattern(mib, 1), 0)
 		n.snapshot("of-"+path, path)
