@@ -16,7 +16,8 @@ import (
 type mappingWrite struct {
 	p    []byte // aligned and on the heap; nil only commits earlier changes
 	off  int64
-	end  func(error) // called once by the batch's goroutine; nil means durable
+	wait changeWait
+	end  func(error) // called once, on any goroutine; nil means durable
 	done bool        // AIO wrote all of it
 	err  error
 }
@@ -31,6 +32,7 @@ type writeQueue struct {
 	mu         sync.Mutex // guards the fields below
 	next       []*mappingWrite
 	writing    bool // a goroutine is in writeBatches
+	sweepDue   bool // see scheduleSweep
 	written    writeBatch
 	committing bool // a goroutine is in commitBatches
 }
@@ -47,19 +49,27 @@ func (im *image) enqueueWrite(w *mappingWrite) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.next = append(q.next, w)
-	if !q.writing {
-		q.writing = true
-		im.c.term.background.Go(im.writeBatches)
+	if q.writing {
+		q.scheduleSweep()
+		return
 	}
+	q.writing = true
+	im.c.term.background.Go(im.writeBatches)
 }
 
 // writeAndCommit writes whole blocks and waits until they and all earlier changes are durable.
 func (im *image) writeAndCommit(p []byte, off int64) error {
+	return im.writeInTime(changeWait{}, p, off)
+}
+
+// writeInTime is writeAndCommit for a caller that only shares the range, so that a newer write may
+// overtake this one. It fails with errWriteWaited if wait is over before the write begins.
+func (im *image) writeInTime(wait changeWait, p []byte, off int64) error {
 	if !filesystem.IsAligned(p) {
 		p = filesystem.AlignedCopy(p)
 	}
 	done := make(chan error, 1)
-	im.enqueueWrite(&mappingWrite{p: p, off: off, end: func(err error) { done <- err }})
+	im.enqueueWrite(&mappingWrite{p: p, off: off, wait: wait, end: func(err error) { done <- err }})
 	return <-done
 }
 
@@ -132,8 +142,11 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 	}
 	im.cloning.Load().preserveAndWrite(writes, func() {
 		im.c.fs.Allocate(func() {
+			dropLate(writes)
 			b.reserved = im.preallocate(writes)
-			im.writeAll(writes)
+			for some := range slices.Chunk(writes, aioDepth) {
+				im.writeAll(some)
+			}
 		})
 	})
 	return b
@@ -153,18 +166,21 @@ func (im *image) commitBatch(b writeBatch) {
 	}
 }
 
-// writeAll performs the writes and records the result of each.
+// writeAll performs up to aioDepth writes, unless they are late, and records the result of each.
 func (im *image) writeAll(writes []*mappingWrite) {
+	dropLate(writes)
 	if len(writes) > 1 {
 		if a, err := im.c.aios.get(); err == nil { // else the system is out of AIO contexts
-			for some := range slices.Chunk(writes, aioDepth) {
-				a.write(im.fd(), some)
-			}
+			a.write(im.fd(), writes)
 			im.c.aios.put(a)
 		}
 	}
 	for _, w := range writes {
-		if !w.done && len(w.p) > 0 { // a plain write finishes it or yields the error
+		switch {
+		case w.done || len(w.p) == 0:
+		case len(writes) > 1 && w.wait.over(): // a part may be written, so it counts as failed
+			w.err = errWriteWaited
+		default: // a plain write finishes it or yields the error
 			w.err = filesystem.WriteFull(im.fd(), w.p, w.off, false)
 		}
 	}

@@ -29,11 +29,11 @@ func (c *Coordinator) WriteBytes(ctx context.Context, call protocol.Call, p []by
 // writeUnaligned implements WriteBytes. An open image never shrinks, so a range that lies inside it
 // now still does when the change runs.
 func (im *image) writeUnaligned(ctx context.Context, r layout.Range, p []byte) error {
-	around, change := im.pageRange(r), im.change
+	op := &protocol.Op{Range: im.pageRange(r)}
 	if r.End() > im.size() {
-		around, change = im.tailRange(r.Off), im.resize
+		op.Range, op.Resizes = im.tailRange(r.Off), true
 	}
-	return change(ctx, around, func() (mappingEffect, error) {
+	return im.runInTime(ctx, waitOf(ctx), op, func() (mappingEffect, error) {
 		size := im.size()
 		err := im.writeBuffered(p, r.Off)
 		if err == nil {

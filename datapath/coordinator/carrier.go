@@ -47,9 +47,10 @@ func (c *Coordinator) openLanes() {
 //   - It holds its range shared in the image's table, and consults the layout only then. So it
 //     never overlaps a change such as COMPARE AND WRITE (RecallBeforeChange, Atomic).
 //   - A write that allocates is durable when it completes (CommitBeforeAnswer).
+//   - A write does not begin after its Limit.
 //
-// A transfer that has to wait, needs a recall, changes part of a block, or fails is left to the
-// blocking call, which alone interprets errors.
+// A transfer that has to wait, needs a recall, changes part of a block, is late or fails is left to
+// the blocking call, which alone interprets errors.
 type Carrier struct {
 	c      *Coordinator
 	call   protocol.Call
@@ -189,6 +190,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	f.im, f.batch = im, mode == writeBatched
 	if f.batch {
 		f.write.p, f.write.off, f.write.done, f.write.err = t.Buf, t.Off, false, nil
+		f.write.wait = changeWait{limit: t.Limit}
 		return f
 	}
 	f.io.Code, f.io.FUA = uring.Read, false
@@ -241,7 +243,7 @@ func (k *Carrier) submitQueued() {
 	k.mu.Unlock()
 	for i, f := range k.submitting {
 		k.submitting[i] = nil
-		if k.c.down.Load() { // after Shutdown nothing may reach the device
+		if k.c.down.Load() || f.t.Write && f.t.Limit.Passed() { // after Shutdown nothing may reach the device
 			k.complete(f.finish(false))
 			continue
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -67,7 +66,7 @@ func (s *rangeCopy) check() error {
 // to avoid deadlock. Within one image it acquires a single range that spans both, since another
 // change could queue between two acquisitions.
 func (s *rangeCopy) run(ctx context.Context) error {
-	began := time.Now()
+	wait := waitOf(ctx).shortenedFor(s.remote)
 	sourceDone, sourceErr := s.source.prepareSharing(ctx)
 	defer sourceDone()
 	targetDone, targetErr := s.target.prepareSharing(ctx)
@@ -79,7 +78,7 @@ func (s *rangeCopy) run(ctx context.Context) error {
 		s.source.c.multiImageMu.RLock()
 		defer s.source.c.multiImageMu.RUnlock()
 	}
-	if s.remote && time.Since(began) > maxRemoteWait {
+	if wait.over() {
 		return errWriteWaited
 	}
 	if s.source == s.target {

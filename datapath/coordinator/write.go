@@ -3,7 +3,6 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -14,7 +13,8 @@ import (
 )
 
 // Write stores p at off of an image and does not retain p. The data is durable on return if fua is
-// set; changes to the mapping always are. A call that names its node is subject to maxRemoteWait.
+// set; changes to the mapping always are. Like every change of data it is subject to ctx's
+// protocol.Limit, and to maxRemoteWait if the call names its node.
 func (c *Coordinator) Write(ctx context.Context, call protocol.Call, p []byte, off int64, fua bool) (err error) {
 	im, err := c.enterImage(call)
 	if err != nil {
@@ -56,7 +56,7 @@ func (im *image) chooseMode(r layout.Range) writeMode {
 }
 
 func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remote bool) error {
-	for began := time.Now(); ; {
+	for wait := waitOf(ctx).shortenedFor(remote); ; {
 		var mode writeMode
 		made := false
 		err := im.withShared(ctx, r, func() error {
@@ -64,14 +64,14 @@ func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remot
 			mode = im.chooseMode(r)
 			im.mu.Unlock()
 			switch {
-			case remote && time.Since(began) > maxRemoteWait:
+			case wait.over():
 				return errWriteWaited
 			case mode == writeInPlace:
 				made = true
 				return im.overwrite(p, r.Off, fua)
 			case mode == writeBatched && im.c.term.barrierPassed():
 				made = true
-				return im.writeAndCommit(p, r.Off)
+				return im.writeInTime(waitOf(ctx), p, r.Off)
 			}
 			return nil
 		})
@@ -143,35 +143,4 @@ func (im *image) pageRange(r layout.Range) layout.Range { return r.Align(im.c.fs
 func (im *image) dropCache(r layout.Range) {
 	r = im.pageRange(r)
 	_ = unix.Fadvise(im.fd(), r.Off, r.Len, unix.FADV_DONTNEED)
-}
-
-// maxRemoteWait is how long another node's write may wait here and still be executed. After that
-// its initiator may have written newer data elsewhere, while the node is cut off and cannot cancel.
-// The node sends it again if it is still wanted.
-const maxRemoteWait = 100 * time.Millisecond
-
-var errWriteWaited = fmt.Errorf("the write had to wait: %w", protocol.ErrUnsent)
-
-// changeInTime is like change, but gives up after maxRemoteWait if limited is set. Waiting for
-// local I/O alone does not count, since on a slow disk every try would fail.
-func (im *image) changeInTime(ctx context.Context, limited bool, r layout.Range, fn func() (mappingEffect, error)) error {
-	if !limited {
-		return im.change(ctx, r, fn)
-	}
-	began, granted := time.Now(), false
-	return im.changeAfter(ctx, &protocol.Op{Range: r}, func() error {
-		if time.Since(began) > maxRemoteWait {
-			return errWriteWaited
-		}
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		granted = im.table.Granted(r)
-		return nil
-	}, func() (mappingEffect, error) {
-		if !granted || time.Since(began) <= maxRemoteWait {
-			return fn()
-		}
-		im.recordAllocation(r) // so that the next try needs no recall
-		return effectNone, errWriteWaited
-	})
 }

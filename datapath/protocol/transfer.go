@@ -5,6 +5,7 @@ type Transfer struct {
 	Buf        []byte // aligned to 4096; the executor owns it until completion
 	Off        int64
 	Write, FUA bool
+	Limit      Limit // of a write
 	// Done reports success on completion. If it is false, nothing is in flight any more, and the
 	// caller repeats the I/O with the blocking call, which yields any error.
 	Done bool

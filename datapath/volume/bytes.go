@@ -14,7 +14,7 @@ func (im *Image) WriteBytes(lane int, p []byte, off int64, done func(error)) {
 		done(err)
 		return
 	}
-	im.send(lane, waitLimit{}, func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
+	im.sendChange(lane, waitLimit{}, func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
 		err := c.WriteBytes(ctx, call, p, off)
 		if err == nil {
 			im.v.counters[len(im.v.freeLists)].add(redirectedWrite, int64(len(p)))

@@ -36,8 +36,8 @@ func (u Unit) nextLimit(lane int, limit time.Duration) waitLimit {
 }
 
 // Cancel ends the lane's operations whose flag is set. Those that wait on this node end at once.
-// Those that were sent end when the answer, or the reset of the connection, ensures that they have
-// no later effect. Direct I/O in flight runs to completion.
+// Those that were sent end when they can have no later effect: see unanswered.go. Direct I/O in
+// flight runs to completion.
 func (u Unit) Cancel(lane int) {
 	im := u.Image
 	im.unpark(lane, time.Time{})
@@ -112,7 +112,11 @@ func (rc *remoteCall) cancel() {
 
 // tryContext returns the context of the next try. The caller calls done afterwards.
 func (rc *remoteCall) tryContext(t *term) (ctx context.Context, done func()) {
-	wanted, abandon := context.WithCancelCause(context.Background())
+	root := context.Background()
+	if rc.change {
+		root = protocol.WithLimit(root, rc.limit.ofTry())
+	}
+	wanted, abandon := context.WithCancelCause(root)
 	limited, end := context.WithDeadline(wanted, rc.deadline)
 	rc.cancelTry.Store(&abandon)
 	if rc.im.refusal(rc.limit) != nil { // it may have been refused before the Store

@@ -37,7 +37,7 @@ func (im *Image) compareAndWrite(
 		return
 	}
 	miscompare := -1
-	im.send(lane, limit, func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
+	im.sendChange(lane, limit, func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
 		ctx, done := outlastTerm(ctx)
 		defer done()
 		err := s.try(call, func(call protocol.Call) (err error) {

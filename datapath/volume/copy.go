@@ -38,10 +38,10 @@ func (im *Image) copyFrom(lane int, src any, srcOff, dstOff, n int64, limit wait
 	// Keep the source open during the copy.
 	pending, redirected := &protocol.PendingIO{}, &from.lanes[lane].redirected
 	redirected.Begin(pending, protocol.Everywhere)
-	im.send(lane, limit, func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
+	im.sendChange(lane, limit, func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
 		_, a, err := from.route()
 		if err == nil && (a == nil || a.epoch != call.Epoch) {
-			err = fmt.Errorf("image %s: not attached yet: %w", from.path, protocol.ErrUnreachable)
+			err = fmt.Errorf("image %s: not attached yet: %w", from.path, protocol.ErrUnsent)
 		}
 		if err != nil {
 			return err

@@ -9,14 +9,15 @@
 // when the wait ends: it fails with [ErrLate], and the initiator sends it again. Any operation that
 // still waits after Options.Redirected (options.go) fails with [ErrWaited]. Initiators see both as
 // BUSY. MaxWriteWait is checked before each try, so a node that still calls a lost coordinator
-// returns ErrLate during the takeover too.
+// returns ErrLate during the takeover too. What is left of it travels with the try, as a
+// protocol.Limit, so that the coordinator does not begin the change later either.
 //
 // # Files
 //
 //   - volume.go, files.go, snapshots.go, locks.go: opening images; namespace calls; file locks
 //   - image.go, request.go, local.go: reads and writes, on the device or through the image's file
 //   - flush.go, unmap.go, cas.go, copy.go, mapped.go, bytes.go, blocking.go: the other operations
-//   - unit.go, cancel.go: wait limits and cancellation for initiators
+//   - unit.go, cancel.go, unanswered.go: wait limits and cancellation for initiators
 //   - follow.go, term.go, attachment.go, remotecall.go: takeovers, and retries across them
 //   - monitor.go, path.go, device.go, writer.go: the disk path
 //   - state.go, timer.go: status, counters and tracing

@@ -102,6 +102,7 @@ func (req *ioRequest) startTransfer(view *imageView) {
 	}
 	t := req.im.v.freeLists[lane].transfer()
 	t.req, t.Buf, t.Off, t.Write, t.FUA, t.Done = req, req.buf, req.off, req.write, req.fua, false
+	t.Limit = req.limit.ofTransfer()
 	t.one[0], t.class = &t.Transfer, classOf(req.write, view.Redirected)
 	req.left++
 	req.im.lanes[lane].redirected.Begin(&t.pending, protocol.Everywhere)

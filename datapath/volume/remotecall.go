@@ -19,10 +19,13 @@ type remoteCall struct {
 	lane     int
 	deadline time.Time
 	tried    *term // term of the last try, or nil
-	do       func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error
+	do       callFunc
 	done     func(error)
 	limit    waitLimit
 	pending  protocol.PendingIO
+
+	change     bool           // of the image's data: each try carries a protocol.Limit
+	unanswered *unansweredTry // nil: no try can take effect any more
 
 	cancelTry atomic.Pointer[context.CancelCauseFunc] // cancels the last try
 	// waits for a worker; clearing it takes ownership
@@ -31,41 +34,60 @@ type remoteCall struct {
 	lockLosses uint64 // the image's count when the call began
 }
 
+// callFunc makes one try of a remoteCall.
+type callFunc func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error
+
 // send runs do on a worker and calls done on the lane. Called on the lane.
-func (im *Image) send(lane int, limit waitLimit, do func(context.Context, protocol.Coordinator, protocol.Call) error, done func(error)) {
-	im.sendSince(time.Now(), lane, limit, do, done)
+func (im *Image) send(lane int, limit waitLimit, do callFunc, done func(error)) {
+	im.sendSince(time.Now(), &remoteCall{lane: lane, limit: limit, do: do, done: done})
 }
 
-// sendSince is send for an operation that has been waiting since the given time.
-func (im *Image) sendSince(
-	since time.Time, lane int, limit waitLimit, do func(context.Context, protocol.Coordinator, protocol.Call) error, done func(error),
-) {
-	v := im.v
+// sendChange is send for an operation that changes the image's data.
+func (im *Image) sendChange(lane int, limit waitLimit, do callFunc, done func(error)) {
+	im.sendSince(time.Now(), &remoteCall{lane: lane, limit: limit, do: do, done: done, change: true})
+}
+
+// sendSince starts a call that has been waiting since the given time.
+func (im *Image) sendSince(since time.Time, rc *remoteCall) {
+	v, lane := im.v, rc.lane
 	if v.remoteCalls.Add(1) > int64(v.opts.Queue) {
 		v.remoteCalls.Add(-1)
-		done(fmt.Errorf("image %s: %w", im.path, ErrBusy))
+		rc.done(fmt.Errorf("image %s: %w", im.path, ErrBusy))
 		return
 	}
 	clock := v.freeLists[lane].timer
 	clock.Redirected(clock.Take()) // reads and writes have taken their mark already
-	rc := &remoteCall{im: im, lane: lane, deadline: since.Add(v.opts.Redirected), do: do,
-		done: done, limit: limit.started(), lockLosses: im.lockLosses.Load()}
+	rc.im, rc.deadline = im, since.Add(v.opts.Redirected)
+	rc.limit, rc.lockLosses = rc.limit.started(), im.lockLosses.Load()
 	im.lanes[lane].redirected.Begin(&rc.pending, protocol.Everywhere)
 	im.lanes[lane].calls[rc] = struct{}{}
 	rc.enqueue()
 }
 
+// enqueue hands the call to a worker. Until one takes it, its lane may end it, unless a try is
+// unanswered.
 func (rc *remoteCall) enqueue() {
-	rc.queued.Store(true)
-	rc.im.v.workers.run(rc.run)
+	switch workers := rc.im.v.workers; {
+	case rc.draining():
+		workers.run(rc.endIfDrained)
+	case rc.unanswered != nil:
+		workers.run(rc.run)
+	default:
+		rc.queued.Store(true)
+		workers.run(rc.runQueued)
+	}
 }
 
-// run tries once. It runs on a worker.
-func (rc *remoteCall) run() {
+func (rc *remoteCall) runQueued() {
 	if !rc.queued.CompareAndSwap(true, false) { // its lane has answered it
 		rc.im.v.remoteCalls.Add(-1)
 		return
 	}
+	rc.run()
+}
+
+// run tries once. It runs on a worker.
+func (rc *remoteCall) run() {
 	t, a, err := rc.im.route()
 	switch {
 	case err != nil:
@@ -87,13 +109,8 @@ func (rc *remoteCall) run() {
 		rc.end(rc.im.lateError())
 		return
 	}
-	call := a.call
-	call.Retry = rc.tried != nil
-	rc.tried = t
 	began := time.Now()
-	ctx, done := rc.tryContext(t)
-	err = rc.do(ctx, t.c, call)
-	done()
+	err = rc.try(t, a.call)
 	refused := rc.im.refusal(rc.limit)
 	switch {
 	case refused != nil && err != nil:
@@ -109,12 +126,34 @@ func (rc *remoteCall) run() {
 	}
 }
 
+// try calls the coordinator of t.
+func (rc *remoteCall) try(t *term, call protocol.Call) error {
+	call.Retry, rc.tried = rc.tried != nil, t
+	ctx, done := rc.tryContext(t)
+	defer done()
+	err := rc.do(ctx, t.c, call)
+	if rc.change {
+		rc.recordTry(t, protocol.LimitOf(ctx).Deadline, err)
+	}
+	return err
+}
+
 func (rc *remoteCall) timeoutError(err error) error {
 	return errors.Join(fmt.Errorf("image %s: no coordinator: %w", rc.im.path, ErrWaited), err)
 }
 
-// end posts the call's completion to its lane.
+// end completes the call, once no try of it can take effect any more.
 func (rc *remoteCall) end(err error) {
+	if err == nil || rc.unanswered == nil {
+		rc.post(err)
+		return
+	}
+	rc.unanswered.failure = err
+	rc.endIfDrained()
+}
+
+// post posts the call's completion to its lane.
+func (rc *remoteCall) post(err error) {
 	v := rc.im.v
 	v.postOrRun(context.Background(), rc.lane, func() {
 		v.remoteCalls.Add(-1)
@@ -151,11 +190,14 @@ type retryQueue struct {
 
 // retryLater adds a call to the retryQueue.
 func (v *Volume) retryLater(rc *remoteCall) {
-	im, tried := rc.im, rc.tried
+	im, tried, draining := rc.im, rc.tried, rc.draining()
 	v.retries.mu.Lock()
 	v.retries.all = append(v.retries.all, rc)
 	v.retries.mu.Unlock()
 	v.monitor.scheduleRetry()
+	if draining {
+		return
+	}
 	// changed since the caller looked
 	if t, a, err := im.route(); err != nil || a != nil && t != tried || im.refusal(rc.limit) != nil {
 		v.retryImage(im)
@@ -164,7 +206,7 @@ func (v *Volume) retryLater(rc *remoteCall) {
 
 // retryImage retries the waiting calls of im.
 func (v *Volume) retryImage(im *Image) {
-	v.retryIf(func(rc *remoteCall) bool { return rc.im == im })
+	v.retryIf(func(rc *remoteCall) bool { return rc.im == im && !rc.draining() })
 }
 
 // retryIf retries the waiting calls that match, and returns how many remain.
@@ -185,11 +227,11 @@ func (v *Volume) retryIf(match func(*remoteCall) bool) (left int) {
 	return len(kept)
 }
 
-// retryDue retries the waiting calls that can reach a coordinator now or have timed out.
+// retryDue retries the waiting calls that can reach a coordinator now, have timed out or are draining.
 func (v *Volume) retryDue(now time.Time) (left int) {
 	return v.retryIf(func(rc *remoteCall) bool {
 		_, a, err := rc.im.route()
-		return a != nil || err != nil || now.After(rc.deadline)
+		return a != nil || err != nil || now.After(rc.deadline) || rc.draining()
 	})
 }
 

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/protocol"
 )
 
 // Unit is an Image for initiators, which also have paths through other nodes. A change that has
@@ -71,6 +73,24 @@ func (p waitLimit) started() waitLimit {
 
 func (p waitLimit) expired() bool {
 	return p.cancelled() || p.maxWait > 0 && !p.since.IsZero() && time.Since(p.since) > p.maxWait
+}
+
+// ofTransfer returns the limit for a coordinator on this node. The time must be running.
+func (p waitLimit) ofTransfer() protocol.Limit {
+	if p.maxWait == 0 {
+		return protocol.Limit{Aborted: p.aborted}
+	}
+	return protocol.Limit{Deadline: p.since.Add(p.maxWait), Aborted: p.aborted}
+}
+
+// ofTry returns the limit for one try of a change. A program's change may wait longer, but each try
+// gets a deadline too: it must not outlast its node, whose locks then pass to others.
+func (p waitLimit) ofTry() protocol.Limit {
+	limit := p.ofTransfer()
+	if limit.Deadline.IsZero() {
+		limit.Deadline = time.Now().Add(MaxWriteWait)
+	}
+	return limit
 }
 
 func (p waitLimit) cancelled() bool { return p.aborted != nil && p.aborted.Load() }

@@ -89,28 +89,47 @@ func (im *Image) unmapNext(lane int) {
 	if len(all) == 0 {
 		return
 	}
-	ranges := mergeRanges(all)
+	left := mergeRanges(all) // a later try continues where the last one stopped
 	limit := earliestLimit(all)
 	if limit.aborted = nil; all[0].limit.aborted != nil {
 		limit.aborted = new(atomic.Bool)
 	}
 	q.batch, q.aborted = all, limit.aborted
-	im.sendSince(all[0].since, lane, limit, func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
-		err := c.Unmap(ctx, call, ranges)
-		im.flushes.add()
-		for _, r := range ranges {
-			im.v.countMetadata(r.Len)
+	do := func(ctx context.Context, c protocol.Coordinator, call protocol.Call) error {
+		defer im.flushes.add()
+		for ; len(left) > 0; left = left[1:] {
+			if err := c.Unmap(ctx, call, left[:1]); err != nil {
+				return err
+			}
+			im.v.countMetadata(left[0].Len)
 		}
-		return err
-	}, func(err error) {
-		if errors.Is(err, ErrLate) { // only some are late; the others are sent again
-			all = q.requeueUnexpired(all)
-		}
-		q.batch, q.aborted = nil, nil
-		completeAll(all, err) // before running is cleared, so that new unmaps queue
-		q.running = false
+		return nil
+	}
+	done := func(err error) {
+		q.endBatch(left, err)
 		im.unmapNext(lane)
-	})
+	}
+	im.sendSince(all[0].since, &remoteCall{lane: lane, limit: limit, do: do, done: done, change: true})
+}
+
+// endBatch completes the running batch. err is the result of the sorted ranges that are left; all
+// before them are unmapped.
+func (q *unmapQueue) endBatch(left []layout.Range, err error) {
+	var made, failed []unmapRequest
+	for _, u := range q.batch {
+		if len(left) == 0 || u.Off < left[0].Off {
+			made = append(made, u)
+		} else {
+			failed = append(failed, u)
+		}
+	}
+	if errors.Is(err, ErrLate) { // only some are late; the others are sent again
+		failed = q.requeueUnexpired(failed)
+	}
+	q.batch, q.aborted = nil, nil
+	completeAll(made, nil) // before running is cleared, so that new unmaps queue
+	completeAll(failed, err)
+	q.running = false
 }
 
 // requeueUnexpired puts the unmaps that may still run back in the queue, and returns the others.

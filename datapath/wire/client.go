@@ -199,15 +199,23 @@ func (c *Client) do(ctx context.Context, operation string, call func(ctx context
 	if ended := errors.Join(cc.ctx.Err(), ctx.Err()); ended != nil {
 		return fmt.Errorf("%w: %w", protocol.ErrUnsent, unreachable(ctx, operation, ended))
 	}
-	in, cancel := context.WithCancel(ctx)
+	limit := protocol.LimitOf(ctx)
+	if limit.Passed() {
+		return fmt.Errorf("%s: %w: it has waited too long", operation, protocol.ErrUnsent)
+	}
+	in, cancel := context.WithCancel(withWait(ctx, limit))
 	defer cancel()
 	defer context.AfterFunc(cc.calls, cancel)() //nolint:contextcheck // the call ends with its connection too
 	err = call(cc.withTurn(in), cc.api)
 	if err != nil && errors.Is(context.Cause(ctx), protocol.ErrAbandoned) {
-		cc.abort(protocol.ErrAbandoned)
-		cc.reset()
+		cc.abandon()
 	}
-	return c.errs.fromCall(ctx, operation, err)
+	_, answered := failureOf(err)
+	err = c.errs.fromCall(ctx, operation, err)
+	if !limit.Deadline.IsZero() && !answered && errors.Is(err, protocol.ErrUnreachable) {
+		cc.unanswered.Store(true)
+	}
+	return err
 }
 
 // handleMessage handles the next message of the session.

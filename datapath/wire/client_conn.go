@@ -26,10 +26,11 @@ type clientConn struct {
 	abort  context.CancelCauseFunc
 	wakeup chan struct{} // wakes the sender; capacity 1
 
-	calls    context.Context // ends when no more replies can arrive
-	endCalls context.CancelFunc
-	running  atomic.Int64 // calls in flight
-	socket   atomic.Pointer[net.Conn]
+	calls      context.Context // ends when no more replies can arrive
+	endCalls   context.CancelFunc
+	running    atomic.Int64 // calls in flight
+	unanswered atomic.Bool  // a change has ended without an answer: see Client.Drain
+	socket     atomic.Pointer[net.Conn]
 
 	// The receiving goroutine owns these:
 	turn    uint64
@@ -44,7 +45,7 @@ func newClientConn(c *Client) *clientConn {
 	return cc
 }
 
-// dial connects only once, because reset would miss the calls on a second connection.
+// dial connects only once, because abandon would miss the calls on a second connection.
 func (cc *clientConn) dial(ctx context.Context, address string) (net.Conn, error) {
 	if cc.socket.Load() != nil {
 		return nil, errBroken
@@ -56,8 +57,9 @@ func (cc *clientConn) dial(ctx context.Context, address string) (net.Conn, error
 	return conn, err
 }
 
-// reset closes the connection so that no call that is still on its way is delivered.
-func (cc *clientConn) reset() {
+// abandon resets the connection so that no call that is still on its way is delivered.
+func (cc *clientConn) abandon() {
+	cc.abort(protocol.ErrAbandoned)
 	if conn := cc.socket.Load(); conn != nil {
 		nbd.Discard(*conn)
 		_ = (*conn).Close()

@@ -36,6 +36,7 @@
 //	server.go, session.go, stream.go          the Server's sessions and turns
 //	server_calls.go, server_files.go          the Server's handlers
 //	outbox.go, merge.go                       resending and merging
+//	deadline.go                               deadlines of changes; unanswered changes
 //	locks.go, snapshots.go                    both sides of these calls
 //	codec.go, errors.go                       encoding of messages and errors
 //	options.go, limits.go, socket.go          configuration

@@ -221,7 +221,7 @@ func (sv *Server) execute(ctx context.Context, method string, run func(ctx conte
 	if method == wirepb.Layouts_AwaitLock_FullMethodName {
 		slots = t.s.waits
 	}
-	ctx, done, err := t.beginCall(ctx, slots)
+	ctx, done, err := t.beginCall(withStatedLimit(ctx), slots)
 	if err != nil {
 		return sv.errs.status(err)
 	}

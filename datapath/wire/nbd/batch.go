@@ -32,7 +32,7 @@ func (c *depthTracker) isSerial() bool {
 // addToBatch adds a read or write to the next batch for the Carrier.
 func (c *serverConn) addToBatch(op *serverOp) {
 	op.transfer = protocol.Transfer{Buf: op.data(), Off: int64(op.off), Write: op.command == cmdWrite, FUA: op.flags&cmdFUA != 0,
-		Caller: op, Executor: op.transfer.Executor}
+		Limit: op.limit, Caller: op, Executor: op.transfer.Executor}
 	c.batch = append(c.batch, &op.transfer)
 }
 

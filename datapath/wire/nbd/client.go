@@ -74,8 +74,9 @@ var ErrClosed = errors.New("nbd: the client is closed")
 
 // Client accesses one export. It connects on demand, also after a lost connection. Its methods
 // block and are safe for concurrent use. An error wraps protocol.ErrUnreachable if the connection
-// was lost before the reply (the call may have taken effect), protocol.ErrStale if the server no
-// longer serves the export, and otherwise the server's errno.
+// was lost before the reply (the call may have taken effect, unless it is protocol.ErrUnsent),
+// protocol.ErrStale if the server no longer serves the export or returns a late change, and
+// otherwise the server's errno.
 type Client struct {
 	opts ClientOptions
 	wg   sync.WaitGroup // dialling, and sets
@@ -279,7 +280,7 @@ func (c *Client) do(ctx context.Context, command, flags uint16, p []byte, off in
 	}
 	s, err := c.acquire(ctx)
 	if err != nil {
-		return err
+		return notSent(err)
 	}
 	return s.pick().do(ctx, requestHeader{flags: flags, command: command, off: uint64(off), length: uint32(n)}, p)
 }

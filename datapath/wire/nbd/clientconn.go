@@ -2,6 +2,7 @@ package nbd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -26,6 +27,7 @@ const (
 type pendingCall struct {
 	requestHeader
 	state callState
+	limit protocol.Limit
 	buf   []byte
 	err   error
 	began time.Time
@@ -114,15 +116,16 @@ func (c *clientConn) do(ctx context.Context, r requestHeader, p []byte) error {
 		select {
 		case c.tokens <- struct{}{}:
 		case <-ctx.Done():
-			return fmt.Errorf("nbd: window of %d requests: %w: %w", len(c.slots), protocol.ErrUnreachable, ctx.Err())
+			return fmt.Errorf("nbd: window of %d requests: %w: %w", len(c.slots), protocol.ErrUnsent, ctx.Err())
 		case <-c.ended:
-			return c.set.reason()
+			return notSent(c.set.reason())
 		}
 	}
 	k := newCall(r, p)
+	k.limit = protocol.LimitOf(ctx)
 	if !c.enqueue(k) {
 		<-c.tokens
-		return c.set.reason()
+		return notSent(c.set.reason())
 	}
 	select {
 	case <-k.done:
@@ -206,4 +209,12 @@ func (c *clientConn) unqueue(k *pendingCall) {
 	k.done <- struct{}{}
 }
 
-var errNotSent = fmt.Errorf("nbd: nothing was sent: %w", protocol.ErrUnreachable)
+var errNotSent = fmt.Errorf("nbd: %w", protocol.ErrUnsent)
+
+// notSent marks an ErrUnreachable as that of a call which has had no effect.
+func notSent(err error) error {
+	if errors.Is(err, protocol.ErrUnreachable) {
+		return fmt.Errorf("%w: %w", protocol.ErrUnsent, err)
+	}
+	return err
+}

@@ -39,7 +39,8 @@ func (c *clientConn) write() {
 	}
 }
 
-// takeQueue moves the queued calls into b and reports whether there were any.
+// takeQueue moves the queued calls into b and reports whether there were any. It fails those that
+// are late.
 func (c *clientConn) takeQueue(b *sendBatch) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -49,6 +50,12 @@ func (c *clientConn) takeQueue(b *sendBatch) bool {
 	}
 	now := time.Now()
 	for i, k := range c.queue {
+		if c.queue[i] = nil; !k.stateWait(now) {
+			c.release(k)
+			k.err = errLate
+			k.done <- struct{}{}
+			continue
+		}
 		b.heads = append(b.heads, [requestSize]byte{})
 		head := b.heads[len(b.heads)-1][:]
 		k.put(head)
@@ -63,10 +70,9 @@ func (c *clientConn) takeQueue(b *sendBatch) bool {
 			k.state = answered
 			b.writes = append(b.writes, k)
 		}
-		c.queue[i] = nil
 	}
 	c.queue = c.queue[:0]
-	return true
+	return len(b.pieces) > 0
 }
 
 // markSent ends the writer's use of the payloads in b.

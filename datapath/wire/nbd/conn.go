@@ -25,6 +25,7 @@ type serverConn struct {
 	idleOnce, repliedOnce sync.Once
 	unregister            func()      // from the setRegistry; may be nil
 	readStopped           atomic.Bool // superseded, or the server is stopping
+	abandoned             atomic.Bool // ctx has ended; for transfers, which have no context
 
 	// Set by the handshake.
 	stream     *bufferedConn
@@ -33,6 +34,7 @@ type serverConn struct {
 	structured bool
 	contexts   []string // selected metadata contexts; the ID is the index plus 1
 	block      int64
+	ofNode     bool // the export's name has a node
 
 	window      chan struct{}  // a slot per request, from its header until its reply is sent
 	running     sync.WaitGroup // operations
@@ -98,6 +100,7 @@ func (c *serverConn) markReplied() { c.repliedOnce.Do(func() { close(c.replied) 
 // operations.
 func (c *serverConn) transmit() error {
 	c.out.c = c
+	defer context.AfterFunc(c.ctx, func() { c.abandoned.Store(true) })()
 	if x, ok := c.export.(AsyncExport); ok {
 		c.carrier = x.Carrier(c.transfersDone)
 	}
@@ -199,10 +202,12 @@ func (c *serverConn) admit(r requestHeader) (*serverOp, error) {
 	if r.command == cmdWrite && r.length > MaxPayload {
 		return nil, violation("a write of %d bytes", r.length)
 	}
+	limit := c.limitOf(r)
 	if err := c.awaitSlot(); err != nil {
 		return nil, err
 	}
 	op := newServerOp(r)
+	op.limit = limit
 	if op.errno, op.message = c.check(r); op.errno != 0 && r.command != cmdWrite {
 		return op, nil
 	}

@@ -107,6 +107,15 @@ func (d *DataPath) Unmap(ctx context.Context, call protocol.Call, ranges []layou
 	})
 }
 
+// Drain implements protocol.Drainer. An unanswered change has broken its set, and the server admits
+// the next one only after all operations of that one have ended.
+func (d *DataPath) Drain(ctx context.Context, call protocol.Call) error {
+	return d.withClient(call, func(c *Client) error {
+		_, _, err := c.Connect(ctx)
+		return err
+	})
+}
+
 func (d *DataPath) withClient(call protocol.Call, do func(*Client) error) error {
 	ic, err := d.acquire(imageKey{call.Image, call.Epoch})
 	if err != nil {

@@ -19,6 +19,9 @@
 // server executes a new set's first request, it cancels and waits for every operation of the node's
 // earlier sets on that image.
 //
+// A change also carries the protocol.Limit of its context. The Client does not send it after that,
+// and the server passes the time that was left on to the Export.
+//
 // # Buffers
 //
 // The Client uses a call's buffer only until the call returns. It discards a late reply to an
@@ -38,6 +41,7 @@
 //	server.go, handshake.go, registry.go        accepting connections, superseding sets
 //	conn.go, operation.go, batch.go, outbox.go  executing requests and sending replies
 //	context.go, pool.go                         BLOCK_STATUS and payload buffers
+//	limit.go                                    deadlines of changes
 //	export.go, image.go                         what a Server serves
 //	client*.go, dial.go, datapath.go            the client
 package nbd

@@ -65,7 +65,7 @@ type AsyncExport interface {
 type Carrier interface {
 	// Start starts the transfers that it can and returns the rest, reusing batch's memory. The
 	// server calls the Export's Read or Write for these and for those that finish without Done.
-	// Start is called by one goroutine and must not block. A started transfer cannot be cancelled,
-	// so the retry of an abandoned request waits for it.
+	// Start is called by one goroutine and must not block. A started transfer ends early only by
+	// its Limit, so the retry of an abandoned request waits for it.
 	Start(batch []*protocol.Transfer) (rest []*protocol.Transfer)
 }

@@ -265,6 +265,7 @@ func (h *serverHandshake) open(text string, going bool) (Export, error) {
 	if err != nil || !node || !going {
 		return x, err
 	}
+	h.ofNode = true
 	h.unregister = func() { h.srv.sets.remove(name, h.serverConn) }
 	if err := h.srv.sets.admit(ctx, name, h.serverConn); err != nil {
 		h.unregister()

@@ -12,7 +12,8 @@ import (
 // serverOp is a request in flight at the server, and then its reply.
 type serverOp struct {
 	requestHeader
-	buf     *poolBuffer // payload in or out; nil without
+	buf     *poolBuffer    // payload in or out; nil without
+	limit   protocol.Limit // of a change
 	errno   Errno
 	message string // explains errno to the client
 	chunks  []byte // an encoded BLOCK_STATUS reply, or nil
@@ -93,9 +94,12 @@ func (c *serverConn) check(r requestHeader) (Errno, string) {
 }
 
 func (c *serverConn) execute(op *serverOp) {
-	err := c.ctx.Err()
+	ctx, err := c.ctx, c.ctx.Err()
+	if !op.limit.Deadline.IsZero() {
+		ctx = protocol.WithLimit(ctx, op.limit)
+	}
 	if err == nil {
-		err = commands[op.command].do(c.ctx, c, op)
+		err = commands[op.command].do(ctx, c, op)
 	}
 	if err == nil {
 		return

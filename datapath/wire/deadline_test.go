@@ -1,0 +1,82 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+func changesOf(c *Client) map[string]func(context.Context) error {
+	call := protocol.Call{Epoch: c.Epoch()}
+	return map[string]func(context.Context) error{
+		"bytes": func(ctx context.Context) error { return c.WriteBytes(ctx, call, []byte{1}, 0) },
+		"copy":  func(ctx context.Context) error { return c.Copy(ctx, call, 0, call, layout.Range{}) },
+		"compare and write": func(ctx context.Context) error {
+			_, err := c.CompareAndWrite(ctx, call, nil, nil, 0, false)
+			return err
+		},
+	}
+}
+
+// connectedClient returns a client whose calls do not have to wait for a connection.
+func (p *testServer) connectedClient(t *testing.T) *Client {
+	c := p.client()
+	eventually(t, "a connection", func() bool { _, err := c.awaitConn(ctx, "test"); return err == nil })
+	return c
+}
+
+func TestDeadlineTravelsWithAChange(t *testing.T) {
+	p, deadlines := newTestServer(t), make(chan time.Time, 1)
+	p.coord.called = func(ctx context.Context, _ string) error {
+		deadlines <- protocol.LimitOf(ctx).Deadline
+		return nil
+	}
+	for name, change := range changesOf(p.connectedClient(t)) {
+		deadline := time.Now().Add(time.Hour)
+		if err := change(protocol.WithLimit(ctx, protocol.Limit{Deadline: deadline})); err != nil {
+			t.Fatal(name, err)
+		}
+		if got := <-deadlines; got.Before(deadline.Add(-time.Millisecond)) || time.Until(got) > time.Hour {
+			t.Errorf("%s: the deadline has moved by %v", name, got.Sub(deadline))
+		}
+		if err := change(ctx); err != nil { // as from a node of an older release
+			t.Fatal(name, err)
+		}
+		if got := <-deadlines; got.IsZero() || time.Until(got) > protocol.UnstatedWait {
+			t.Errorf("%s without a limit: deadline %v", name, got)
+		}
+		err := change(protocol.WithLimit(ctx, protocol.Limit{Deadline: time.Now()}))
+		if !errors.Is(err, protocol.ErrUnsent) || len(deadlines) != 0 {
+			t.Fatalf("%s after its deadline: %v", name, err)
+		}
+	}
+}
+
+func TestDrainWaitsForAnUnansweredChange(t *testing.T) {
+	for name, cause := range map[string]error{"aborted": protocol.ErrAbandoned, "cancelled": context.Canceled} {
+		t.Run(name, func(t *testing.T) {
+			p, finish := newTestServer(t), make(chan struct{})
+			wanted, abandon := context.WithCancelCause(ctx)
+			defer abandon(nil)
+			p.coord.called = func(context.Context, string) error {
+				abandon(cause)
+				<-finish
+				return nil
+			}
+			c := p.connectedClient(t)
+			err := changesOf(c)["bytes"](protocol.WithLimit(wanted, protocol.Limit{Deadline: time.Now().Add(time.Hour)}))
+			if !errors.Is(err, protocol.ErrUnreachable) {
+				t.Error(err)
+			}
+			if c.Drain(ctx, protocol.Call{}) == nil {
+				t.Error("drained while the change runs")
+			}
+			close(finish)
+			eventually(t, "the drain", func() bool { return c.Drain(ctx, protocol.Call{}) == nil })
+		})
+	}
+}
