@@ -75,19 +75,26 @@ func (v *Volume) SetAttachment(att *Attachment, reason string) {
 // ReasonEjected is the OfflineReason of a volume that is ejected from the cluster.
 const ReasonEjected = "ejected"
 
-// Detach waits for all borrowers and closes the attachment. Unless images are still open, it calls
-// detached before anybody can see that the volume is off line.
+// Detach waits for all borrowers and closes the attachment. The volume must follow no coordinator
+// any more: borrowers that wait for one fail. Unless images are still open, it calls detached before
+// anybody can see that the volume is offline.
 func (v *Volume) Detach(ctx context.Context, reason string, detached func()) error {
+	if att, release := v.Borrow(); att != nil {
+		att.IO.GoOffline()
+		release()
+	}
 	v.attachMu.Lock()
 	defer v.attachMu.Unlock()
 	if v.attachment == nil {
 		return nil
 	}
 	stillOpen, err := v.attachment.close(ctx)
-	if !stillOpen {
-		v.attachment, v.reason = nil, reason
-		detached()
+	if stillOpen {
+		v.attachment.IO.StayOnline()
+		return err
 	}
+	v.attachment, v.reason = nil, reason
+	detached()
 	return err
 }
 

@@ -51,8 +51,7 @@ func (v *Volume) Orphan() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if was := v.term.Load(); was.c != nil {
-		v.term.Store(newTerm(nil, was.epoch))
-		was.end()
+		v.vacate(false)
 		v.opts.Log.Info("no coordinator", "volume", v.opts.Name, "epoch", was.epoch)
 	}
 }

@@ -169,12 +169,16 @@ func (rc *remoteCall) finish(err error) {
 }
 
 // route returns the term and the attachment through which the image reaches its coordinator. The
-// attachment is nil while calls must wait. It returns ErrGone if the file is gone.
+// attachment is nil while calls must wait. It returns ErrGone if the file is gone, and ErrOffline
+// if the wait would be in vain.
 func (im *Image) route() (*term, *imageAttachment, error) {
 	if gone := im.gone.Load(); gone != nil {
 		return nil, nil, *gone
 	}
 	t, a := im.v.term.Load(), im.attached.Load()
+	if t.offline {
+		return nil, nil, fmt.Errorf("image %s: %w", im.path, ErrOffline)
+	}
 	if t.c == nil || a == nil || a.epoch != t.epoch || im.stale.Load() {
 		return t, nil, nil
 	}

@@ -17,6 +17,8 @@ type term struct {
 	epoch uint64               // of the latest coordinator
 	ended chan struct{}        // closed when another term has taken its place
 
+	offline bool // there is no coordinator, and none will come: see GoOffline
+
 	claimed atomic.Bool // the coordinator knows what this node's programs have locked
 
 	mu    sync.Mutex // guards calls; held for moments only
@@ -90,6 +92,9 @@ func (v *Volume) call(ctx context.Context, do func(ctx context.Context, t *term,
 	t := v.term.Load()
 	for retry := false; ; retry = true {
 		for t.c == nil {
+			if t.offline {
+				return fmt.Errorf("volume %s: %w", v.opts.Name, ErrOffline)
+			}
 			if err := wait.forTerm(ctx, t, wait.left); err != nil {
 				return fmt.Errorf("volume %s: %w", v.opts.Name, err)
 			}
