@@ -111,7 +111,8 @@ func (svc *Service) movedTo(dev *device.Device, r api.AddVolume) *volumes.Volume
 		return nil
 	}
 	record := v.Record()
-	if device.SameLUN(record.WWID, dev.WWID) || record.UUID == "" || record.UUID != volumes.FileSystemID(dev) {
+	same := device.SameLUN(record.WWID, dev.WWID) || device.HasPlaceholder(dev.Path, record.WWID)
+	if same || record.UUID == "" || record.UUID != volumes.FileSystemID(dev) {
 		return nil
 	}
 	return v

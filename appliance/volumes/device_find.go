@@ -45,7 +45,7 @@ func (f *deviceFinder) open(ctx context.Context) (*device.Device, error) {
 	paths, err := f.paths(ctx)
 	for _, path := range paths {
 		dev, failed := device.Open(path)
-		if failed == nil && f.accepts(dev.WWID) {
+		if failed == nil && f.accepts(path, dev.WWID) {
 			return dev, nil
 		}
 		if failed == nil {
@@ -59,7 +59,10 @@ func (f *deviceFinder) open(ctx context.Context) (*device.Device, error) {
 // accepts reports whether a device with the volume's file system may be used without the user's
 // confirmation. With another WWID it may be a snapshot of the LUN, unless both WWIDs are merely
 // device names.
-func (f *deviceFinder) accepts(wwid string) bool {
+func (f *deviceFinder) accepts(path, wwid string) bool {
+	if device.HasPlaceholder(path, f.volume.WWID) {
+		return true
+	}
 	onlyName := device.NamedByKernel
 	if f.standalone {
 		onlyName = device.NamedByPath
@@ -162,7 +165,7 @@ func (f *deviceFinder) byFileSystem(ctx context.Context, missing string) ([]stri
 	case len(found) == 0:
 		return nil, api.Errorf(api.Unavailable, "no disk path: %s", missing).
 			WithHint("check the SAN connection; the node looks again by itself")
-	case len(found) == 1 && f.accepts(device.Identity(found[0])):
+	case len(found) == 1 && f.accepts(found[0], device.Identity(found[0])):
 		return found, nil
 	}
 	return nil, api.Errorf(api.Unavailable, "no disk path: %s; the volume's file system is on %s", missing, strings.Join(found, ", ")).

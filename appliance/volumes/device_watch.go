@@ -165,7 +165,7 @@ func (w *deviceWatcher) checkIdentity() {
 	switch now := device.Identity(dev.Path); {
 	case dev.Removed():
 		text = dev.Path + " was removed" + w.notFound
-	case device.NamedByPath(now), device.SameLUN(now, r.WWID):
+	case device.NamedByPath(now), device.SameLUN(now, r.WWID), device.HasPlaceholder(dev.Path, r.WWID):
 		w.notFound = ""
 		w.att.lun.identityAlarm.Store(nil)
 		return

@@ -167,7 +167,9 @@ func (tbl *Table) CheckNew(dev *device.Device, r api.AddVolume) error {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
 	for _, v := range tbl.byID {
-		if device.SameLUN(v.record.WWID, dev.WWID) {
+		// Any number of disks may have one placeholder, so there the file system decides.
+		byPlaceholder := device.HasPlaceholder(dev.Path, v.record.WWID) && (v.record.UUID == "" || id == v.record.UUID)
+		if device.SameLUN(v.record.WWID, dev.WWID) || byPlaceholder {
 			if v.record.UUID != "" && id != v.record.UUID {
 				return api.Errorf(api.Exists,
 					"%s has the identity of volume %s (%s), but %s: two LUNs have one identity, or it was overwritten",

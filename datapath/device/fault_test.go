@@ -74,17 +74,17 @@ func TestPage83(t *testing.T) {
 		1, 0x13, 0, 8, 1, 2, 3, 4, 5, 6, 7, 8, // a target port's NAA: not the unit's
 		1, 3, 0, 8, 0x60, 1, 2, 3, 4, 5, 6, 7}
 	page[3] = byte(len(page) - 4)
-	if got := wwidOfPage83(page); got != "naa.6001020304050607" {
+	if got := wwidsOfPage83(page)[0]; got != "naa.6001020304050607" {
 		t.Fatal(got)
 	}
-	if got := wwidOfPage83(page[:12]); got != "t10.LNR1" {
+	if got := wwidsOfPage83(page[:12])[0]; got != "t10.LNR1" {
 		t.Fatal(got)
 	}
 }
 
 func FuzzPage83(f *testing.F) {
 	f.Add([]byte{0, 0x83, 0, 12, 1, 3, 0, 8, 0x60, 1, 2, 3, 4, 5, 6, 7})
-	f.Fuzz(func(_ *testing.T, page []byte) { wwidOfPage83(page) })
+	f.Fuzz(func(_ *testing.T, page []byte) { wwidsOfPage83(page) })
 }
 
 func FuzzProbe(f *testing.F) {

@@ -17,7 +17,8 @@ func Find(wwid string) (paths []string, err error) {
 		return nil, err
 	}
 	for _, e := range entries {
-		if found, _ := identify(filepath.Join(blockDevices, e.Name())); SameLUN(found, wwid) {
+		sys := filepath.Join(blockDevices, e.Name())
+		if found, _ := identify(sys); SameLUN(found, wwid) || hasPlaceholderAt(sys, wwid) {
 			// sysfs writes "/" as "!"
 			paths = append(paths, "/dev/"+strings.ReplaceAll(e.Name(), "!", "/"))
 		}

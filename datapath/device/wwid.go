@@ -6,18 +6,20 @@ import (
 	"encoding/hex"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
-// wwidSources lists the sysfs attributes that may hold a LUN's identity, best first.
+// wwidSources lists the sysfs attributes that may hold a LUN's identity, best first. find returns the
+// candidates in an attribute, best first.
 var wwidSources = []struct {
 	file, source string
-	find         func(content []byte) string
+	find         func(content []byte) []string
 }{
-	{"wwid", "sysfs wwid (NVMe)", cleanID},
-	{"device/wwid", "sysfs wwid (SCSI VPD page 83h)", cleanID},
-	{"device/vpd_pg83", "SCSI VPD page 83h", wwidOfPage83},
-	{"dm/uuid", "device-mapper UUID", cleanID},
+	{"wwid", "sysfs wwid (NVMe)", prefixed("")},
+	{"device/wwid", "sysfs wwid (SCSI VPD page 83h)", prefixed("")},
+	{"device/vpd_pg83", "SCSI VPD page 83h", wwidsOfPage83},
+	{"dm/uuid", "device-mapper UUID", prefixed("")},
 	{"serial", "sysfs serial", prefixed("serial.")},
 	{"device/serial", "sysfs serial", prefixed("serial.")},
 	{"loop/backing_file", "path of the loop device's backing file", hashed("file.")},
@@ -26,7 +28,10 @@ var wwidSources = []struct {
 
 // identify returns the identity of the device whose sysfs folder is sys. A partition is named after
 // its disk. The last resort is the kernel's name, and source then warns that it may change.
-func identify(sys string) (wwid, source string) {
+func identify(sys string) (wwid, source string) { return identifyWithout(sys, isPlaceholder) }
+
+// identifyWithout is identify with a choice of the candidates to pass over.
+func identifyWithout(sys string, useless func(wwid string) bool) (wwid, source string) {
 	suffix := ""
 	if part := strings.TrimSpace(readAttr(sys, "partition")); part != "" {
 		suffix = "-part" + part
@@ -37,8 +42,10 @@ func identify(sys string) (wwid, source string) {
 		if err != nil {
 			continue
 		}
-		if wwid := id.find(content); wwid != "" {
-			return wwid + suffix, id.source
+		for _, wwid := range id.find(content) {
+			if !useless(wwid) {
+				return wwid + suffix, id.source
+			}
 		}
 	}
 	return "name." + filepath.Base(resolve(sys)) + suffix, "the kernel's name, which may change: the device has no identity"
@@ -71,23 +78,23 @@ func cleanID(b []byte) string {
 	return strings.Join(strings.Fields(strings.Trim(string(b), "\x00 \n")), "_")
 }
 
-func prefixed(prefix string) func([]byte) string {
-	return func(b []byte) string {
+func prefixed(prefix string) func([]byte) []string {
+	return func(b []byte) []string {
 		if s := cleanID(b); s != "" {
-			return prefix + s
+			return []string{prefix + s}
 		}
-		return ""
+		return nil
 	}
 }
 
-func hashed(prefix string) func([]byte) string {
-	return func(b []byte) string {
+func hashed(prefix string) func([]byte) []string {
+	return func(b []byte) []string {
 		path := strings.TrimSuffix(string(b), "\n")
 		if path == "" {
-			return ""
+			return nil
 		}
 		sum := sha256.Sum256([]byte(path))
-		return prefix + hex.EncodeToString(sum[:8])
+		return []string{prefix + hex.EncodeToString(sum[:8])}
 	}
 }
 
@@ -97,24 +104,26 @@ var designators = []struct {
 	prefix string
 }{{3, "naa."}, {2, "eui."}, {8, ""}, {1, "t10."}}
 
-// wwidOfPage83 returns the best identity of the logical unit in a Device Identification page.
-func wwidOfPage83(page []byte) string {
+// wwidsOfPage83 returns the identities of the logical unit in a Device Identification page, best first.
+func wwidsOfPage83(page []byte) []string {
 	if len(page) < 4 {
-		return ""
+		return nil
 	}
 	end := min(len(page), 4+int(binary.BigEndian.Uint16(page[2:])))
-	best, rank := "", len(designators)
+	byRank := make([][]string, len(designators))
 	for at := 4; at+4 <= end; {
 		length := int(page[at+3])
 		if at+4+length > end {
 			break
 		}
-		if r := rankOf(page[at+1]); r < rank {
-			best, rank = designators[r].prefix+formatDesignator(page[at], page[at+4:at+4+length]), r
+		if r := rankOf(page[at+1]); r < len(designators) {
+			if id := designators[r].prefix + formatDesignator(page[at], page[at+4:at+4+length]); id != "" {
+				byRank[r] = append(byRank[r], id)
+			}
 		}
 		at += 4 + length
 	}
-	return best
+	return slices.Concat(byRank...)
 }
 
 // rankOf returns the index in designators for a designator's second byte. It returns
