@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
+	"lunar/appliance/test/lab/kernel"
 	"lunar/appliance/test/lab/vdisk"
 	"lunar/datapath/volume"
 )
@@ -200,6 +201,11 @@ func memoryFile(size int64) (*os.File, error) {
 	if have := availableMemory(); have < 2*size {
 		return nil, fmt.Errorf("it needs up to %d bytes of memory, %d are free", size, have)
 	}
+	return newMemoryFile(size)
+}
+
+// newMemoryFile is memoryFile for a file that stays nearly empty.
+func newMemoryFile(size int64) (*os.File, error) {
 	fd, err := unix.MemfdCreate(fmt.Sprintf("lunar-lun-%d-%d", os.Getpid(), lunCounter.Add(1)), unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
 		return nil, err
@@ -394,6 +400,9 @@ func (c *Cluster) Export(ctx context.Context, image, target string, size int64) 
 // AwaitLUN waits until a target's LUNs are on line on the node.
 func (n *ClusterNode) AwaitLUN(ctx context.Context, target string) error {
 	return Poll(startLimit, func() error {
+		if n.Host.hasKernel() && n.Host.own.machine.Load().Off() {
+			return fmt.Errorf("node %s: %w", n.Name, kernel.ErrOff)
+		}
 		all, err := n.API.Targets(ctx)
 		if err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/appliance/test/lab/kernel"
 	"lunar/appliance/test/lab/vdisk"
 	"lunar/datapath/device/loopdev"
 )
@@ -190,10 +191,16 @@ func (n *ClusterNode) Restart(ctx context.Context) error {
 	case <-time.After(startLimit):
 		return fmt.Errorf("node %s still runs", n.Name)
 	}
-	if err := n.Start(ctx); err != nil {
-		return err
+	for {
+		err := n.Start(ctx)
+		if err == nil {
+			err = n.AwaitLUN(ctx, ClusterTarget)
+		}
+		// A PowerSwitch that is meant for the node's last life may hit this one.
+		if !errors.Is(err, kernel.ErrOff) || n.cluster.config.Agent != PowerSwitch || ctx.Err() != nil {
+			return err
+		}
 	}
-	return n.AwaitLUN(ctx, ClusterTarget)
 }
 
 // RestartIfExited restarts the daemon if it exits within waitLimit, and in either case waits for
@@ -203,8 +210,12 @@ func (n *ClusterNode) RestartIfExited(ctx context.Context, waitLimit time.Durati
 	case <-n.Exited():
 		return n.Restart(ctx)
 	case <-time.After(waitLimit):
-		return n.AwaitLUN(ctx, ClusterTarget)
 	}
+	err := n.AwaitLUN(ctx, ClusterTarget)
+	if errors.Is(err, kernel.ErrOff) {
+		return n.Restart(ctx)
+	}
+	return err
 }
 
 // killProcesses kills all processes of the host. A guard outlives its daemon for a while to answer

@@ -25,14 +25,13 @@ const (
 	daemonSocket = "/run/lunard.sock"
 )
 
-const (
-	kernelMiB = 768
-	callLimit = time.Minute // bounds what the lab itself asks of a kernel
-)
+// callLimit bounds what the lab itself asks of a kernel.
+const callLimit = time.Minute
 
 // ownKernel is the kernel of a Host, across its boots.
 type ownKernel struct {
 	name  string
+	mib   int // of memory
 	disks []*vdisk.Disk
 	setUp string // commands of the shell, run after each boot
 	// serve, if not nil, runs beside each boot until that kernel or ctx ends.
@@ -43,6 +42,9 @@ type ownKernel struct {
 
 	life    context.Context //nolint:containedctx // ends at the lab's end
 	workers sync.WaitGroup  // the goroutines that end with life
+
+	power  sync.Mutex      // held by powerOff; guards buried
+	buried *kernel.Machine // the last one that powerOff has dealt with
 
 	mu    sync.Mutex // guards cards
 	cards []*card
@@ -76,8 +78,9 @@ func (h *Host) boot(ctx context.Context) (*kernel.Machine, error) {
 	if m := k.machine.Load(); m != nil && !m.Off() {
 		return m, nil
 	}
+	h.powerOff() // the kernel may have ended by itself
 	c := kernel.Config{
-		Namespace: h.Namespace, Dir: l.Path(k.name + "-kernel"), Console: l.logPath(k.name + "-kernel"), MiB: kernelMiB,
+		Namespace: h.Namespace, Dir: l.Path(k.name + "-kernel"), Console: l.logPath(k.name + "-kernel"), MiB: k.mib,
 		Taps: k.taps(), Shared: []string{l.Dir},
 	}
 	for _, d := range k.disks {
@@ -97,11 +100,17 @@ func (h *Host) boot(ctx context.Context) (*kernel.Machine, error) {
 	return m, h.applyCarriers(ctx)
 }
 
-// powerOff returns when the kernel is gone, its I/O has ended and its daemon counts as exited.
+// powerOff returns when the kernel is gone, its I/O has ended and its daemon counts as exited. It
+// spares a kernel that is still booting, which has nothing of the one before.
 func (h *Host) powerOff() {
-	if m := h.own.machine.Load(); m != nil {
-		m.PowerOff()
+	h.own.power.Lock()
+	defer h.own.power.Unlock()
+	m := h.own.machine.Load()
+	if m == h.own.buried {
+		return
 	}
+	h.own.buried = m
+	m.PowerOff()
 	for _, d := range h.own.disks {
 		d.Disconnect()
 	}

@@ -20,6 +20,7 @@ const PowerSwitch = "power switch"
 const (
 	lunSerial        = "LUNAR-LAB-0001"
 	defaultStateSize = 1 << 30
+	nodeMiB          = 768
 
 	// agentStub is the fence agent that a node in its own kernel sees. It hands its arguments to the
 	// lab, and gets an exit status and a line of output.
@@ -35,7 +36,7 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	k := &ownKernel{name: n.Name, disks: []*vdisk.Disk{state}, setUp: n.setUpScript()}
+	k := &ownKernel{name: n.Name, mib: nodeMiB, disks: []*vdisk.Disk{state}, setUp: n.setUpScript()}
 	if n.Path.Path == lunDisk {
 		serial := lunSerial
 		if c.config.Serial != nil {
@@ -73,12 +74,17 @@ func (n *ClusterNode) serveStateDisk(ctx context.Context) (*vdisk.Disk, error) {
 	if err != nil {
 		return nil, fmt.Errorf("state disk of %s: %w", n.Name, err)
 	}
+	return l.serveExt4(ctx, n.Name+"-state", file, "-N", "1024", "-J", "size=4")
+}
+
+// serveExt4 formats a file, with options of mkfs.ext4, and serves it. The lab closes the file.
+func (l *Lab) serveExt4(ctx context.Context, name string, file *os.File, options ...string) (*vdisk.Disk, error) {
 	l.onClose(file.Close)
-	path := fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), file.Fd())
-	if _, err := Run(ctx, "mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-N", "1024", "-J", "size=4", path); err != nil {
+	mkfs := []string{"mkfs.ext4", "-q", "-b", "4096", "-m", "0", fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), file.Fd())}
+	if _, err := Run(ctx, append(mkfs, options...)...); err != nil {
 		return nil, err
 	}
-	return l.serveDisk(n.Name+"-state", file, "STATE-"+n.Name)
+	return l.serveDisk(name, file, name)
 }
 
 func (l *Lab) serveDisk(name string, file *os.File, serial string) (*vdisk.Disk, error) {

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"lunar/appliance/test/lab/kernel"
 )
 
 // stopLimit bounds the time from SIGTERM to SIGKILL.
@@ -155,14 +157,15 @@ func abbreviate(argv []string) string {
 const minWaitLimit = time.Minute
 
 // Poll calls ready until it returns nil. After limit, but no sooner than a minute, it gives up and
-// returns the last error. A test that asserts a duration must measure it itself.
+// returns the last error, and at once that of a kernel that is off. A test that asserts a duration
+// must measure it itself.
 func Poll(limit time.Duration, ready func() error) error {
 	limit = max(limit, minWaitLimit)
 	deadline := time.Now().Add(limit)
 	for {
 		err := ready()
-		if err == nil {
-			return nil
+		if err == nil || errors.Is(err, kernel.ErrOff) {
+			return err
 		}
 		if time.Now().After(deadline) {
 			return fmt.Errorf("not ready after %s: %w", limit, err)

@@ -3,15 +3,16 @@ set -eu
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 mount -n -t tmpfs changes /run
 cd /run
-mkdir host upper work root shm
+mkdir host upper work root
 mount -n -t hostfs -o ro host host
 insmod "/usr/lib/uml/modules/$release/kernel/fs/overlayfs/overlay.ko"
 mount -n -t overlay -o lowerdir=host,upperdir=upper,workdir=work root root
-mount -n --bind root/dev/shm shm
 cd root
+mkdir -p .shm .old lib/modules
+mount -n --bind dev/shm .shm
 mount -n -t devtmpfs dev dev
-mkdir -p dev/shm dev/pts lib/modules .old
-mount -n --bind ../shm dev/shm
+mkdir dev/shm dev/pts
+mount -n -t tmpfs shm dev/shm
 pivot_root . .old
 cd /
 mount -n -t proc proc /proc
@@ -20,6 +21,8 @@ mount -n -t devpts -o ptmxmode=0666 devpts /dev/pts
 mount -n -t tmpfs -o mode=755 run /run
 mount -n --bind /usr/lib/uml/modules /lib/modules
 ln -s /proc/self/fd /dev/fd
+# The caller's programs and folders may lie in this machine's /dev/shm.
+find /.shm -mindepth 1 -maxdepth 1 -exec ln -s -t /dev/shm {} +
 for folder; do
 	mount -n -t hostfs -o "$folder" shared "$folder"
 done

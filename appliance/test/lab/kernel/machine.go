@@ -80,7 +80,7 @@ func Boot(ctx context.Context, c Config) (*Machine, error) {
 	if err := m.awaitAgent(ctx); err != nil {
 		m.PowerOff()
 		text, _ := os.ReadFile(c.Console)
-		return nil, fmt.Errorf("boot a kernel: %w\n%s", err, text)
+		return nil, fmt.Errorf("boot a kernel: %s\n%s", err.Error(), text) // no ErrOff: it has never been on
 	}
 	return m, nil
 }
