@@ -1,0 +1,108 @@
+package model
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+)
+
+// keptPoints is so few that files are merged within a run.
+const keptPoints = "3 last"
+
+// backUp adds a restore point of two images and the chain, and compares all points that there are.
+// A run that was interrupted leaves a point of its own, from the time of the same cut.
+func (w *worker) backUp() error {
+	images := []*image{w.original(thinImage), w.original(hintedImage), w.chain[0], w.chain[1]}
+	r := api.RunBackup{Volume: lab.ClusterVolume, Images: namesOf(images), To: w.backups, Keep: keptPoints}
+	return withImage(images[0], func(*image) error {
+		return withImage(images[1], func(*image) error {
+			c, err := w.capture("backup", images, w.besideDenseChain(func(ctx context.Context, c *api.Client) error {
+				_, err := c.RunBackup(ctx, r)
+				return err
+			}))
+			if err != nil {
+				return err
+			}
+			return w.checkPoints(images, c)
+		})
+	})
+}
+
+// checkPoints compares the new restore points with a cut, and the others with what they held before.
+func (w *worker) checkPoints(images []*image, c cut) error {
+	var listed []api.BackupPoint
+	err := w.demand("list the restore points", func(ctx context.Context, c *api.Client) (err error) {
+		listed, err = c.BackupPoints(ctx, w.backups, "", lab.ClusterVolume)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	known, added := w.points, false
+	w.points = nil
+	for _, p := range listed {
+		s, err := w.readPoint(p, images)
+		if err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(known, func(k *snapshot) bool { return k.name == p.Name }); i >= 0 {
+			for k := 0; k < len(images) && err == nil; k++ {
+				err = known[i].check(k, s.data[k])
+			}
+		} else {
+			err, added = c.check(s.data), true
+		}
+		if err != nil {
+			return fmt.Errorf("restore point %s: %w", p.Name, err)
+		}
+		w.points = append(w.points, s)
+	}
+	if !added {
+		return fmt.Errorf("the backup has added no restore point: %+v", listed)
+	}
+	return nil
+}
+
+// readPoint reads a restore point without Lunar.
+func (w *worker) readPoint(p api.BackupPoint, images []*image) (*snapshot, error) {
+	s, raw := &snapshot{name: p.Name, images: images}, w.lab.Path("point.raw")
+	for _, im := range images {
+		i := slices.IndexFunc(p.Images, func(f api.BackupFile) bool { return f.Image == fullName(im.name) })
+		if i < 0 {
+			return nil, fmt.Errorf("restore point %s lacks %s", p.Name, im.name)
+		}
+		file := filepath.Join(w.backups, p.Images[i].File)
+		if _, err := lab.Run(w.ctx, "qemu-img", "convert", "-f", "qcow2", "-O", "raw", file, raw); err != nil {
+			return nil, err
+		}
+		data, err := os.ReadFile(raw)
+		if err != nil {
+			return nil, err
+		}
+		s.data = append(s.data, data)
+	}
+	return s, nil
+}
+
+func (w *worker) restore() error {
+	return withImage(w.original(thinImage), func(*image) error {
+		if len(w.points) == 0 {
+			return errSkipped
+		}
+		p, k, name := oneOf(w.random, w.points), w.random.IntN(2), w.newImageName("restored")
+		r := api.RestoreBackup{Image: fullName(p.images[k].name), From: w.backups, Point: p.name, As: fullName(name)}
+		err := w.demand("restore "+name, func(ctx context.Context, c *api.Client) error {
+			_, err := c.RestoreBackup(ctx, r)
+			return err
+		}, api.Exists)
+		if err != nil {
+			return err
+		}
+		return w.adopt(name, p.images[k], func(data []byte) error { return p.check(k, data) })
+	})
+}

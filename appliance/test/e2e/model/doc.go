@@ -1,0 +1,23 @@
+// Package model tests a cluster against a model that knows each sector.
+//
+// Workers run a seeded mix of operations through three nodes with kernels of their own, while one
+// fault follows another. Each change is entered into the model before it is sent, and all that the
+// cluster returns is compared with what the model allows:
+//
+//   - An acknowledged change stays, flushed or not: the lab's disk has no cache to lose.
+//   - After a change that failed or was aborted, a sector may hold the old or the new content, until
+//     a later change of it is acknowledged. From then on it may hold neither.
+//   - A read may see a change that runs beside it. Two changes of one sector never run at once, so a
+//     write that the cluster repeats (design.md, "Retries") cannot be told from one that ran once.
+//   - A snapshot, clone or restore point shows all its images at one instant, and never changes.
+//
+// LUNAR_SEED chooses the operations and faults, but not their timing. LUNAR_MINUTES sets the
+// duration, and LUNAR_FAULTS the faults to choose from, as in "kill,power".
+//
+// # Adding an operation
+//
+// Write a method of worker, and add a row to operations. The method changes sectors through
+// worker.change, and compares them through worker.read or, for a copy of images, a cut. It returns
+// errSkipped if it found nothing to work on, and a setback if the cluster declined for a reason that
+// a fault explains. Any other error fails the test, as does a row that never succeeds.
+package model

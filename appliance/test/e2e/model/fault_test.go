@@ -1,0 +1,171 @@
+package model
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+)
+
+// fault is something that happens to one node for a while.
+type fault struct {
+	name        string
+	least, most time.Duration              // that it lasts
+	harmless    bool                       // the node must not be fenced
+	serves      bool                       // it goes on serving hosts
+	spares      bool                       // the coordinator
+	begin, end  func(*worker, *node) error // a daemon that has ended is started after end
+}
+
+var (
+	powerFault  = fault{name: "power", most: 4 * time.Second, begin: powerOff}
+	recallFault = fault{name: "recall", most: 3 * time.Second, spares: true, begin: cutDuringRecall, end: reconnect}
+)
+
+var faults = []fault{
+	powerFault,
+	recallFault,
+	{name: "kill", most: 3 * time.Second, begin: kill},
+	{name: "stop", most: 3 * lease / 2, begin: freeze, end: thaw},
+	{name: "cut", most: 3 * lease / 2, begin: isolate, end: reconnect},
+	{name: "unplug", most: 3 * lease / 2, begin: unplug, end: plugIn},
+	{name: "path", least: time.Second, most: 5 * time.Second, serves: true, begin: cutPath, end: restorePath},
+	{name: "slow", most: 4 * time.Second, harmless: true, serves: true, begin: slowDown, end: speedUp},
+	stall("stall", 3*time.Second),
+	stall("long-stall", 10*time.Second),
+	stall("hang", 40*time.Second),
+	// Fencing by lease is not safe if a whole machine sleeps through its lease (cluster.md).
+	{name: "suspend", most: lease / 4, harmless: true, serves: true, begin: suspend, end: resume},
+	{name: "move", harmless: true, serves: true, spares: true, begin: moveTo},
+}
+
+// stall returns the fault of a disk that answers one I/O after d.
+func stall(name string, d time.Duration) fault {
+	begin := func(_ *worker, n *node) error { return n.StallPath(d) }
+	return fault{name: name, least: d, most: d, harmless: true, serves: true, begin: begin}
+}
+
+func faultNamed(name string) (fault, error) {
+	i := slices.IndexFunc(faults, func(f fault) bool { return f.name == name })
+	if i < 0 {
+		return fault{}, fmt.Errorf("LUNAR_FAULTS: there is no fault %q", name)
+	}
+	return faults[i], nil
+}
+
+func chosenFaults() (chosen []fault, err error) {
+	for name := range strings.FieldsFuncSeq(os.Getenv("LUNAR_FAULTS"), func(c rune) bool { return c == ',' }) {
+		f, err := faultNamed(name)
+		if err != nil {
+			return nil, err
+		}
+		chosen = append(chosen, f)
+	}
+	if chosen == nil {
+		return faults, nil
+	}
+	return chosen, nil
+}
+
+// Bounds of the time between two faults.
+const (
+	leastCalm = 4 * time.Second
+	mostCalm  = 8 * time.Second
+)
+
+// injectFaults injects one fault after the other, shuffled in each round. Every run opens with the
+// same two, and calls startWorkers during the first.
+func (w *worker) injectFaults(until time.Time, startWorkers func()) error {
+	round, err := chosenFaults()
+	if err != nil {
+		return err
+	}
+	first := powerFault
+	first.begin = func(w *worker, n *node) error {
+		defer startWorkers()
+		return inTurn(func() error { return w.zeroAndFlush(n) }, func() error { return powerOff(w, n) })
+	}
+	err = inTurn(func() error { return w.inject(first, true) }, func() error { return w.inject(recallFault, false) })
+	for err == nil && time.Now().Before(until) {
+		for _, f := range shuffled(w.random, round) {
+			if err == nil && time.Now().Add(f.least).Before(until) {
+				err = w.inject(f, w.oneIn(2) && !f.spares)
+			}
+		}
+		err = cmp.Or(err, w.pass(retryPause))
+	}
+	return err
+}
+
+// inject runs a fault on a whole cluster, and the calm after it.
+func (w *worker) inject(f fault, onCoordinator bool) error {
+	lasts, calm, other := w.between(f.least, f.most), w.between(leastCalm, mostCalm), 1+w.random.IntN(len(w.nodes)-1)
+	if err := w.checkNodes(); err != nil {
+		return err
+	}
+	coordinator, err := w.coordinator()
+	if err != nil {
+		return err
+	}
+	n := coordinator
+	if !onCoordinator {
+		n = w.nodes[(slices.Index(w.nodes, coordinator)+other)%len(w.nodes)]
+	}
+	w.logf("%s of %s for %v; %s coordinates", f.name, n.Name, lasts.Round(time.Millisecond), coordinator.Name)
+	w.injected[f.name]++
+	n.harmed = !f.harmless
+	n.out.Store(!f.serves)
+	err = inTurn(
+		func() error { return f.begin(w, n) },
+		func() error { return w.pass(lasts) })
+	if f.end != nil { // also after a failure, or the lab could not end the node
+		err = errors.Join(err, f.end(w, n))
+	}
+	if err == nil {
+		err = w.awaitWhole()
+	}
+	if err != nil {
+		return fmt.Errorf("%s of %s: %w", f.name, n.Name, err)
+	}
+	if n.out.Swap(false) {
+		n.outages.Add(1)
+	}
+	w.logf("the cluster is whole")
+	return inTurn(w.countWrites, func() error { return w.pass(calm) })
+}
+
+func kill(_ *worker, n *node) error        { n.Kill(); return nil }
+func freeze(_ *worker, n *node) error      { n.Freeze(); return nil }
+func thaw(_ *worker, n *node) error        { n.Thaw(); return nil }
+func suspend(_ *worker, n *node) error     { n.Suspend(); return nil }
+func resume(_ *worker, n *node) error      { n.Resume(); return nil }
+func slowDown(_ *worker, n *node) error    { return n.SlowPath(30 * time.Millisecond) }
+func speedUp(_ *worker, n *node) error     { return n.SlowPath(0) }
+func cutPath(_ *worker, n *node) error     { return n.CutPath() }
+func restorePath(_ *worker, n *node) error { return n.RestorePath() }
+func powerOff(w *worker, n *node) error    { return n.PowerOff(w.ctx) }
+func isolate(w *worker, n *node) error     { return n.Isolate(w.ctx) }
+func reconnect(w *worker, n *node) error   { return n.Reconnect(w.ctx) }
+
+// unplug cuts the hosts' network too.
+func unplug(w *worker, n *node) error {
+	return errors.Join(n.Isolate(w.ctx), n.Host.Cut(w.ctx, w.cluster.Front))
+}
+
+func plugIn(w *worker, n *node) error {
+	return errors.Join(n.Reconnect(w.ctx), n.Host.Restore(w.ctx, w.cluster.Front))
+}
+
+func moveTo(w *worker, n *node) error {
+	return w.demand("move the volume", func(ctx context.Context, c *api.Client) error {
+		_, err := c.MoveVolume(ctx, lab.ClusterVolume, n.Name)
+		return err
+	})
+}

@@ -1,0 +1,163 @@
+package model
+
+import (
+	"context"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
+)
+
+const (
+	defaultSeed = 1
+	shortRun    = 45 * time.Second // without LUNAR_MINUTES
+	extraLimit  = 15 * time.Minute // beyond the duration; catches hangs on a busy machine
+)
+
+func TestMain(m *testing.M) { labtest.Main(m) }
+
+func TestModel(t *testing.T) {
+	seed, duration := settings(t)
+	r := newRun(t, seed, duration+extraLimit)
+	r.logf("%v, LUNAR_SEED=%d", duration, seed)
+	w := r.newWorker(nil)
+	defer w.logOut()
+	err := inTurn(
+		w.setUp,
+		func() error { return w.workUnderFaults(duration) },
+		w.verifyThroughAllNodes,
+		r.checkNodes,
+		r.verifyByPlainKernel)
+	if err != nil {
+		r.fail(err)
+	}
+	t.Logf("faults: %v\n%v\n%v", r.injected, r.tally, &r.writes)
+	if err := context.Cause(r.ctx); err != nil {
+		t.Fatalf("LUNAR_SEED=%d, after %v: %v", seed, r.failedAfter.Round(time.Millisecond), err)
+	}
+	for _, o := range operations {
+		if r.tally.successes(o.name) == 0 {
+			t.Errorf("LUNAR_SEED=%d: %s has never succeeded", seed, o.name)
+		}
+	}
+	if r.writes.direct <= r.writes.redirected {
+		t.Errorf("LUNAR_SEED=%d: no more than half of the other nodes' writes were direct", seed)
+	}
+}
+
+func settings(t *testing.T) (seed uint64, duration time.Duration) {
+	seed, duration = defaultSeed, shortRun
+	if text := os.Getenv("LUNAR_SEED"); text != "" {
+		var err error
+		seed, err = strconv.ParseUint(text, 10, 64)
+		labtest.Check(t, err)
+	}
+	if text := os.Getenv("LUNAR_MINUTES"); text != "" {
+		minutes, err := strconv.ParseFloat(text, 64)
+		labtest.Check(t, err)
+		duration = time.Duration(minutes * float64(time.Minute))
+	}
+	return seed, duration
+}
+
+// run is what the workers of a test share.
+type run struct {
+	t       *testing.T
+	seed    uint64
+	lab     *lab.Lab
+	cluster *lab.Cluster
+	nodes   []*node
+	backups string // folder
+	began   time.Time
+	tally   *tally
+
+	ctx         context.Context // ends at the first failure, which is its cause
+	cancel      context.CancelCauseFunc
+	failOnce    sync.Once
+	failedAfter time.Duration
+
+	model     *model
+	chain     [2]*image
+	originals []*image
+	clones    shelf[*image]
+	snapshots shelf[*snapshot]
+	points    []*snapshot // guarded by the order of thinImage
+	filling   sync.Mutex  // held while the volume is full
+
+	workers               atomic.Uint32
+	versions, luns, links atomic.Int64
+	copying               atomic.Int64 // copies that want a dense chain
+
+	// The rest belongs to the goroutine that injects the faults.
+	injected map[string]int
+	writes   writeCounts
+}
+
+func newRun(t *testing.T, seed uint64, limit time.Duration) *run {
+	ctx, l := labtest.Open(t, limit, "qemu-img", "mkfs.xfs", "xfs_repair", "fallocate", "ip")
+	r := &run{
+		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(),
+		model: new(model), injected: map[string]int{},
+	}
+	r.ctx, r.cancel = context.WithCancelCause(ctx)
+	t.Cleanup(func() { r.cancel(nil) })
+	return r
+}
+
+// fail ends the run. Only the first failure counts: it makes all that is under way fail too.
+func (r *run) fail(err error) {
+	r.failOnce.Do(func() {
+		r.failedAfter = time.Since(r.began)
+		r.cancel(err)
+	})
+}
+
+func (r *run) logf(format string, args ...any) {
+	r.t.Helper()
+	r.t.Logf("%s "+format, append([]any{time.Now().Format(timeOfDay)}, args...)...)
+}
+
+// images returns the images that all operations may use.
+func (r *run) images() []*image { return slices.Concat(r.originals, r.clones.list()) }
+
+func (r *run) original(name string) *image {
+	return r.originals[slices.IndexFunc(r.originals, func(im *image) bool { return im.name == name })]
+}
+
+// workUnderFaults runs all workers for that long, and leaves the cluster whole.
+func (w *worker) workUnderFaults(duration time.Duration) error {
+	stop := make(chan struct{})
+	var working sync.WaitGroup
+	start := sync.OnceFunc(func() {
+		for _, as := range roles {
+			for _, home := range w.homesOf(as) {
+				other := w.newWorker(home)
+				working.Go(func() { other.work(as, stop) })
+			}
+		}
+	})
+	w.logf("the cluster serves")
+	w.began = time.Now()
+	if err := w.injectFaults(w.began.Add(duration), start); err != nil {
+		w.fail(err)
+	}
+	w.catchUp()
+	close(stop)
+	working.Wait()
+	w.logf("the workers have stopped")
+	return context.Cause(w.ctx)
+}
+
+// homesOf returns the home of each worker of a role.
+func (r *run) homesOf(as *role) []*node {
+	if as.perNode {
+		return r.nodes
+	}
+	return make([]*node, as.count)
+}

@@ -1,0 +1,220 @@
+package model
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+)
+
+// node is a node with what the test knows of its health.
+type node struct {
+	*lab.ClusterNode
+	portal  string
+	out     atomic.Bool  // a fault keeps it from serving
+	outages atomic.Int64 // faults that may have ended its sessions
+
+	// The rest belongs to the goroutine that injects the faults.
+	harmed      bool   // since incarnation was noted: it may be fenced, and its daemon may be killed
+	incarnation uint64 // of its session with the cluster
+	counted     api.Counters
+	coordinated bool // when counted was noted
+}
+
+func (r *run) nodesUp() []*node {
+	return slices.DeleteFunc(slices.Clone(r.nodes), func(n *node) bool { return n.out.Load() })
+}
+
+// writeFile writes text at a byte offset of an image, through the node's /ClusterStorage.
+func (w *worker) writeFile(n *node, name string, offset int64, text string) error {
+	const script = `printf %s "$1" | dd of="$0" seek=$2 bs=4096 oflag=seek_bytes conv=notrunc,nocreat status=none`
+	ctx, cancel := context.WithTimeout(w.ctx, orderLimit)
+	defer cancel()
+	path := filepath.Join(w.lab.Path(namespace), fullName(name))
+	if _, err := n.Run(ctx, "sh", "-c", script, path, text, fmt.Sprint(offset)); err != nil {
+		return fmt.Errorf("%w: %w", errFileAccess, err)
+	}
+	return nil
+}
+
+func (n *node) hasExited() bool {
+	select {
+	case <-n.Exited():
+		return true
+	default:
+		return false
+	}
+}
+
+// checkDaemons fails if a daemon has crashed, or has ended without a fault that explains it.
+func (r *run) checkDaemons() error {
+	const shown = 8 << 10 // bytes of the log
+	for _, n := range r.nodes {
+		if !n.hasExited() {
+			continue
+		}
+		log := n.Log()
+		if at := max(strings.Index(log, "panic: "), strings.Index(log, "fatal error: ")); at >= 0 {
+			return fmt.Errorf("lunard of %s has crashed:\n%s", n.Name, log[max(0, at-shown/2):min(len(log), at+shown)])
+		}
+		if !n.harmed {
+			return fmt.Errorf("lunard of the healthy node %s has ended:\n%s", n.Name, log[max(0, len(log)-shown):])
+		}
+	}
+	return nil
+}
+
+// pass lets time pass, and watches the daemons.
+func (r *run) pass(d time.Duration) error {
+	for until := time.Now().Add(d); time.Now().Before(until) && r.ctx.Err() == nil; {
+		r.sleep(min(time.Until(until), retryPause))
+		if err := r.checkDaemons(); err != nil {
+			return err
+		}
+	}
+	return context.Cause(r.ctx)
+}
+
+// queryLimit bounds a question about the state of the cluster.
+const queryLimit = 10 * time.Second
+
+// awaitWhole starts the daemons that a fault has ended, as their service manager would, and waits
+// until all nodes vote and serve.
+func (r *run) awaitWhole() error {
+	return r.insist("wait for all nodes", func() error {
+		if err := r.checkDaemons(); err != nil {
+			return err
+		}
+		for _, n := range r.nodes {
+			if n.hasExited() {
+				n.counted = api.Counters{}
+				if err := n.Start(r.ctx); err != nil {
+					return err
+				}
+			}
+		}
+		for _, n := range r.nodes {
+			if err := r.serves(n); err != nil {
+				return fmt.Errorf("%w: node %s: %w", errSkipped, n.Name, err)
+			}
+		}
+		return nil
+	})
+}
+
+func (r *run) serves(n *node) error {
+	ctx, cancel := context.WithTimeout(r.ctx, queryLimit)
+	defer cancel()
+	c, err := n.API.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	absent := func(o api.Node) bool { return !o.Present }
+	if c.Voters < len(r.nodes) || c.Living < c.Voters || slices.ContainsFunc(c.Nodes, absent) {
+		return fmt.Errorf("%+v", c)
+	}
+	state, reason, err := n.State(ctx)
+	if err == nil && state != api.Direct {
+		err = fmt.Errorf("the volume is %s: %s", state, reason)
+	}
+	return err
+}
+
+// checkNodes waits until the cluster is whole, and fails if a node that no fault has harmed was
+// fenced. Fencing ends an incarnation, so this misses none.
+func (r *run) checkNodes() error {
+	var c api.Cluster
+	err := inTurn(r.awaitWhole, func() error {
+		return r.query("list the nodes", func(ctx context.Context) (err error) {
+			c, err = r.nodes[0].API.Cluster(ctx)
+			return err
+		})
+	})
+	if err != nil {
+		return err
+	}
+	for i, n := range r.nodes {
+		now := c.Nodes[i].Incarnation
+		if n.incarnation != 0 && now != n.incarnation && !n.harmed {
+			return fmt.Errorf("the healthy node %s was fenced or lost its lease: incarnation %d, then %d%s",
+				n.Name, n.incarnation, now, r.fencings())
+		}
+		n.incarnation, n.harmed = now, false
+	}
+	return r.countWrites()
+}
+
+// query repeats a question until it is answered.
+func (r *run) query(what string, ask func(context.Context) error) error {
+	return r.insist(what, func() error {
+		ctx, cancel := context.WithTimeout(r.ctx, queryLimit)
+		defer cancel()
+		if err := ask(ctx); err != nil {
+			return fmt.Errorf("%w: %w", errSkipped, err)
+		}
+		return nil
+	})
+}
+
+// fencings returns the cluster's record of them.
+func (r *run) fencings() (text string) {
+	ctx, cancel := context.WithTimeout(r.ctx, queryLimit)
+	defer cancel()
+	_ = r.nodes[0].API.Log(ctx, "", false, func(e api.Event) error {
+		if e.Kind == "node.fenced" {
+			text += fmt.Sprintf("\n%s %s", e.Time.Format(timeOfDay), e.Text)
+		}
+		return nil
+	})
+	return text
+}
+
+func (r *run) coordinator() (found *node, err error) {
+	err = r.query("find the coordinator", func(ctx context.Context) error {
+		n, err := r.cluster.Coordinator(ctx)
+		if err == nil {
+			found = r.nodes[slices.Index(r.cluster.Nodes, n)]
+		}
+		return err
+	})
+	return found, err
+}
+
+// writeCounts sums the writes of nodes while they did not coordinate. The counters do not tell first
+// writes, which are always redirected, from overwrites. So the overwrites' share is higher than this.
+type writeCounts struct{ direct, redirected uint64 }
+
+func (c *writeCounts) String() string {
+	return fmt.Sprintf("writes of the other nodes: %d direct, %d redirected (first writes among them): %d %% direct",
+		c.direct, c.redirected, 100*c.direct/max(1, c.direct+c.redirected))
+}
+
+// countWrites adds what the nodes have written since the last call, except for those that
+// coordinated then or do now.
+func (r *run) countWrites() error {
+	var v api.VolumeDetail
+	err := r.query("read the counters", func(ctx context.Context) (err error) {
+		if v, err = r.nodes[0].API.Volume(ctx, lab.ClusterVolume); err == nil && len(v.Nodes) < len(r.nodes) {
+			err = fmt.Errorf("%+v", v.Nodes)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for i, n := range r.nodes {
+		was, now, coordinates := n.counted, v.Nodes[i].Counters, v.Coordinator == n.Name
+		if !n.coordinated && !coordinates {
+			r.writes.direct += now.DirectWrite.IOs - was.DirectWrite.IOs
+			r.writes.redirected += now.RedirectedWrite.IOs - was.RedirectedWrite.IOs
+		}
+		n.counted, n.coordinated = now, coordinates
+	}
+	return nil
+}

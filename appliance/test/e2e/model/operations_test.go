@@ -1,0 +1,112 @@
+package model
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// role is a kind of worker.
+type role struct {
+	perNode bool          // one is at home on each node; otherwise they use any
+	count   int           // if not perNode
+	pause   time.Duration // between two operations
+}
+
+var (
+	database = &role{perNode: true, pause: 15 * time.Millisecond} // overwrites the same few blocks
+	guest    = &role{perNode: true, pause: 50 * time.Millisecond} // sends all kinds of commands
+	chainer  = &role{count: 1}
+	operator = &role{count: 2, pause: 700 * time.Millisecond}
+
+	roles = []*role{database, guest, chainer, operator}
+)
+
+// operation is something that workers of one role do, weight times in each round.
+type operation struct {
+	name   string
+	role   *role
+	weight int
+	do     func(*worker) error
+}
+
+var operations = []operation{
+	{"overwrite", database, 5, (*worker).overwrite},
+	{"read overwritten", database, 1, (*worker).readOverwritten},
+	{"chain", chainer, 1, (*worker).extendChain},
+
+	{"READ", guest, 24, (*worker).readSome},
+	{"GET LBA STATUS", guest, 12, (*worker).askForHoles},
+	{"SYNCHRONIZE CACHE", guest, 4, (*worker).flush},
+	{"write cache off", guest, 1, switchWriteCache(false)},
+	{"write cache on", guest, 1, switchWriteCache(true)},
+	{"WRITE", guest, 16, anywhere((*worker).write)},
+	{"UNMAP", guest, 6, anywhere((*worker).unmap)},
+	{"WRITE SAME", guest, 3, anywhere((*worker).writeSame)},
+	{"WRITE SAME with UNMAP", guest, 3, anywhere((*worker).writeZeroes)},
+	{"COMPARE AND WRITE", guest, 4, (*worker).compareAndWrite},
+	{"miscompare", guest, 1, (*worker).miscompare},
+	{"EXTENDED COPY", guest, 4, (*worker).copyBetween},
+	{"overlapping EXTENDED COPY", guest, 2, (*worker).copyWithin},
+	{"ABORT TASK", guest, 4, (*worker).abortAndOverwrite},
+
+	{"write bytes to the file", operator, 4, (*worker).writeBytes},
+	{"snapshot", operator, 3, (*worker).snapshotSome},
+	{"write beside shared blocks", operator, 2, (*worker).writeBesideShared},
+	{"delete snapshot", operator, 2, (*worker).deleteSomeSnapshot},
+	{"revert", operator, 1, (*worker).revert},
+	{"clone image", operator, 1, (*worker).cloneImage},
+	{"clone snapshot", operator, 1, (*worker).cloneSnapshot},
+	{"grow", operator, 1, (*worker).grow},
+	{"shrink", operator, 1, (*worker).shrink},
+	{"map again", operator, 1, (*worker).mapAgain},
+	{"defragment", operator, 2, (*worker).defragment},
+	{"backup", operator, 2, (*worker).backUp},
+	{"restore", operator, 1, (*worker).restore},
+	{"fill the volume", operator, 1, (*worker).fillVolume},
+}
+
+// work does the operations of a role, shuffled in each round, until stop is closed.
+func (w *worker) work(as *role, stop <-chan struct{}) {
+	defer w.logOut()
+	var round []operation
+	for _, o := range operations {
+		if o.role == as {
+			round = append(round, slices.Repeat([]operation{o}, o.weight)...)
+		}
+	}
+	for {
+		for _, o := range shuffled(w.random, round) {
+			select {
+			case <-stop:
+				return
+			case <-w.ctx.Done():
+				return
+			case <-time.After(as.pause):
+				w.perform(o)
+			}
+		}
+	}
+}
+
+func (w *worker) perform(o operation) {
+	err := o.do(w)
+	w.tally.count(o.name, err)
+	if !tolerable(err) {
+		w.fail(fmt.Errorf("%s: %w", o.name, err))
+	}
+}
+
+// catchUp repeats the operations that have not succeeded yet: a short run ends before a round does.
+// The chain has only one writer.
+func (w *worker) catchUp() {
+	const tries = 300
+	for range tries {
+		for _, o := range operations {
+			if w.tally.successes(o.name) == 0 && w.ctx.Err() == nil && o.role != chainer {
+				w.perform(o)
+				w.sleep(retryPause)
+			}
+		}
+	}
+}

@@ -1,0 +1,140 @@
+package model
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+)
+
+const (
+	volumeSize = 384 * mib
+	// freeSpace is what a ballast leaves of the volume. With so little, it is quick to fill, and a
+	// block that was freed soon belongs to another image.
+	freeSpace = 128 * mib
+
+	// lease is long enough for a busy machine, and short enough for many takeovers.
+	lease = 8 * time.Second
+
+	namespace = "ClusterStorage" // in the lab's folder
+)
+
+const (
+	thinImage   = "thin.img"
+	hintedImage = "qemu-img.img"
+)
+
+// origin is a way in which an image begins.
+type origin struct {
+	name   string
+	script string // makes the file $0 of $1 bytes before Lunar has the volume; "": Lunar makes it
+	thick  bool
+	data   bool // it begins with the content of template
+}
+
+// template is a file that others are copies of. It must be the same at the end.
+const template = "template.img"
+
+var origins = []origin{
+	{name: thinImage},
+	{name: "thick.img", thick: true},
+	{name: hintedImage, script: `qemu-img create -q -f raw -o extent_size_hint=1M $0 $1`},
+	{name: "fallocate.img", script: `fallocate -l $1 $0`},
+	{name: "reflink.img", script: `cp --reflink=always "$(dirname $0)/` + template + `" $0`, data: true},
+}
+
+func templateData() []byte { return stamps(template, span{0, initialSize}, 0) }
+
+// setUp makes a cluster of a node that has the volume already, and maps all images.
+func (w *worker) setUp() (err error) {
+	if err := os.Mkdir(w.backups, 0o700); err != nil {
+		return err
+	}
+	w.cluster, err = w.lab.Cluster(w.ctx, lab.ClusterConfig{
+		OwnKernels: true, Size: volumeSize, Front: true, Lease: lease.String(), Profile: "default",
+		Extra:      fmt.Sprintf("\n[namespace]\nmount = %q\n", w.lab.Path(namespace)),
+		BeforeInit: w.addVolume,
+	})
+	if err != nil {
+		return err
+	}
+	for _, n := range w.cluster.Nodes {
+		w.nodes = append(w.nodes, &node{ClusterNode: n, portal: n.Portal()})
+	}
+	return inTurn(w.createImages, w.awaitWhole, w.verifyThroughAllNodes)
+}
+
+func (r *run) addVolume(ctx context.Context, c *lab.Cluster) error {
+	mount, err := r.lab.MountXFS(ctx, c.Device, "before")
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(populate(ctx, mount.Path), mount.Close()); err != nil {
+		return err
+	}
+	first := c.Nodes[0]
+	add := api.AddVolume{Device: first.Path.Path, Name: lab.ClusterVolume, AllowUnfenced: true}
+	_, err = first.API.AddVolume(ctx, add)
+	return err
+}
+
+// populate makes the files that the volume comes with.
+func populate(ctx context.Context, folder string) error {
+	if err := os.WriteFile(filepath.Join(folder, template), templateData(), 0o600); err != nil {
+		return err
+	}
+	for _, o := range origins {
+		if o.script == "" {
+			continue
+		}
+		size := fmt.Sprint(initialSize * sectorSize)
+		if _, err := lab.Run(ctx, "sh", "-ec", o.script, filepath.Join(folder, o.name), size); err != nil {
+			return err
+		}
+	}
+	var fs unix.Statfs_t
+	if err := unix.Statfs(folder, &fs); err != nil {
+		return err
+	}
+	ballast := fmt.Sprint(int64(fs.Bavail)*fs.Bsize - freeSpace)
+	_, err := lab.Run(ctx, "fallocate", "-l", ballast, filepath.Join(folder, "ballast"))
+	return err
+}
+
+func (w *worker) createImages() error {
+	err := w.demand("create the target", func(ctx context.Context, c *api.Client) error {
+		_, err := c.CreateTarget(ctx, lab.ClusterTarget)
+		return err
+	}, api.Exists)
+	for i := 0; i < len(w.chain) && err == nil; i++ {
+		w.chain[i], err = w.createImage(origin{name: fmt.Sprintf("chain-%d.img", i)}, chainSize, chainSize)
+	}
+	for i := 0; i < len(origins) && err == nil; i++ {
+		var im *image
+		im, err = w.createImage(origins[i], initialSize, capacity)
+		w.originals = append(w.originals, im)
+	}
+	return err
+}
+
+func (w *worker) createImage(o origin, size, capacity int) (*image, error) {
+	var data []byte
+	if o.data {
+		data = templateData()
+	}
+	im := &image{disk: w.model.newDisk(o.name, capacity, data), size: size, lun: w.newLUN()}
+	if o.script == "" {
+		create := createOrder(api.CreateImage{Image: fullName(o.name), Size: im.all().bytes(), Thick: o.thick})
+		if err := w.demand("create "+o.name, create, api.Exists); err != nil {
+			return nil, err
+		}
+	}
+	return im, w.export(im)
+}

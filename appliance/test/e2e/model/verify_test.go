@@ -1,0 +1,65 @@
+package model
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+func (r *run) allImages() []*image { return slices.Concat(r.chain[:], r.images()) }
+
+func (w *worker) verifyThroughAllNodes() error {
+	for _, n := range w.nodes {
+		for _, im := range w.allImages() {
+			if err := w.verify(im, func() *node { return n }); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// verifyByPlainKernel ejects the volume, and checks its file system and files without Lunar.
+func (r *run) verifyByPlainKernel() error {
+	err := inTurn(
+		func() error { return r.cluster.Eject(r.ctx) },
+		r.checkDaemons,
+		r.cluster.Stop,
+		r.cluster.Device.DropCache,
+		func() error { return r.cluster.CheckFileSystem(r.ctx) })
+	if err != nil {
+		return err
+	}
+	mount, err := r.lab.Mount(r.cluster.Device.Path, "after", "xfs", unix.MS_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer mount.Close()
+	untouched := r.model.newDisk(template, initialSize, templateData())
+	errs := []error{checkFile(mount.Path, template, untouched.watch(span{0, initialSize}).checkRead)}
+	for _, im := range r.allImages() {
+		errs = append(errs, checkFile(mount.Path, im.name, im.watch(im.all()).checkRead))
+	}
+	for _, s := range r.snapshots.list() {
+		for k, im := range s.images {
+			name := filepath.Join(".lunar/snapshots", s.name, im.name)
+			errs = append(errs, checkFile(mount.Path, name, func(data []byte) error { return s.check(k, data) }))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func checkFile(folder, name string, check func([]byte) error) error {
+	data, err := os.ReadFile(filepath.Join(folder, name))
+	if err == nil {
+		err = check(data)
+	}
+	if err != nil {
+		return fmt.Errorf("the file %s, by the plain kernel: %w", name, err)
+	}
+	return nil
+}

@@ -1,0 +1,198 @@
+package model
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"time"
+
+	"lunar/appliance/test/load"
+	"lunar/iscsi/scsi"
+)
+
+// worker is a host or an operator. It does one operation at a time, and has a session with each node.
+type worker struct {
+	*run
+	random *rand.Rand
+	id     uint32
+	home   *node // where its operations begin; nil: at any node
+	paths  map[*node]path
+}
+
+// path is a session, and the number of outages that its node had had at the login.
+type path struct {
+	*session
+	outages int64
+}
+
+func (r *run) newWorker(home *node) *worker {
+	id := r.workers.Add(1)
+	random := rand.New(rand.NewPCG(r.seed, uint64(id)))
+	return &worker{run: r, random: random, id: id, home: home, paths: map[*node]path{}}
+}
+
+func (w *worker) logOut() {
+	for n := range w.paths {
+		w.drop(n)
+	}
+}
+
+func (w *worker) drop(n *node) {
+	if p, ok := w.paths[n]; ok {
+		p.close()
+		delete(w.paths, n)
+	}
+}
+
+// errSkipped is the result of an operation that found nothing to work on.
+var errSkipped = errors.New("skipped")
+
+// setback is a failure that a fault or another operation can explain. Its text has no particulars,
+// so that equal ones can be counted.
+type setback string
+
+func (s setback) Error() string { return string(s) }
+
+const (
+	errNoLogin    setback = "no login"
+	errPathLost   setback = "path lost"
+	errBusy       setback = "BUSY"
+	errNoSpace    setback = "SPACE ALLOCATION FAILED"
+	errAborted    setback = "aborted"
+	errTooLate    setback = "answered before the abort"
+	errFileAccess setback = "no access to the file"
+)
+
+// senseSetbacks has the sense data that a host may get. An I/O error is not among them.
+var senseSetbacks = map[uint32]setback{
+	0x02040C: "port unavailable",
+	0x020412: "unit offline",
+	0x044400: "outcome unknown",
+	0x052100: "beyond the end", // the node has yet to learn of a resize
+	0x052500: "no such unit",   // or of a mapping
+	0x072707: errNoSpace,
+	0x0A0000: "copy beyond the end",
+	0x0A0D01: "copy failed",
+	0x0A0D02: "copy of an unknown unit",
+}
+
+const (
+	senseMiscompare  = 0x0E1D00
+	keyUnitAttention = 6
+	maxAttentions    = 16 // that one command gets in a row
+)
+
+var errMiscompare = errors.New("MISCOMPARE")
+
+// tolerable reports whether the test goes on after an operation with this result.
+func tolerable(err error) bool {
+	return err == nil || errors.Is(err, errSkipped) || errors.As(err, new(setback))
+}
+
+func resultOf(a load.CommandResult) error {
+	switch s, known := senseSetbacks[a.Sense]; {
+	case a.Status == scsi.Busy, a.Status == scsi.TaskSetFull, a.Key() == keyUnitAttention:
+		return errBusy
+	case a.Sense == senseMiscompare:
+		return errMiscompare
+	case known:
+		return s
+	}
+	return a.Err()
+}
+
+// exchange runs talk in the worker's session with a node.
+func (w *worker) exchange(n *node, talk func(*session) error) error {
+	outages := n.outages.Load()
+	if p, ok := w.paths[n]; !ok || p.outages != outages {
+		w.drop(n)
+		s, err := login(w.ctx, n.portal, fmt.Sprint("iqn.2026-01.lunar.test:worker-", w.id), w.id)
+		if err != nil {
+			w.sleep(retryPause)
+			return errNoLogin
+		}
+		w.paths[n] = path{s, outages}
+	}
+	err := talk(w.paths[n].session)
+	if err == nil || errors.Is(err, errHung) {
+		return err
+	}
+	w.drop(n)
+	return fmt.Errorf("%w: %w", errPathLost, err)
+}
+
+// send runs a command through a node, and repeats it only after a unit attention.
+func (w *worker) send(n *node, lun uint16, c command) ([]byte, error) {
+	var a load.CommandResult
+	err := w.exchange(n, func(s *session) (err error) {
+		for range maxAttentions {
+			if err = s.start(lun, c); err == nil {
+				a, err = s.await()
+			}
+			if err != nil || a.Key() != keyUnitAttention {
+				break
+			}
+		}
+		return err
+	})
+	if err == nil {
+		err = resultOf(a)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("command %#02x to LUN %d through %s: %w", c.cdb[0], lun, n.Name, err)
+	}
+	return a.Data, nil
+}
+
+// giveUpTime is the least time that a host takes to give a path up (design.md, "Late writes").
+const giveUpTime = 5 * time.Second
+
+// change enters a change into the model and carries it out by do. The worker has claimed the sectors.
+func (w *worker) change(im *image, what string, first int, contents [][]string, do func() error) error {
+	c := im.begin(what, first, contents)
+	err := do()
+	c.finish(err)
+	waited := errors.Is(err, os.ErrDeadlineExceeded) // for the reply to a ping
+	if errors.Is(err, errPathLost) && !waited || errors.Is(err, errFileAccess) {
+		w.sleep(giveUpTime)
+	}
+	return err
+}
+
+// changeBy is change for a SCSI command.
+func (w *worker) changeBy(n *node, im *image, what string, first int, contents [][]string, c command) error {
+	return w.change(im, what+" through "+n.Name, first, contents, func() error {
+		_, err := w.send(n, im.lun, c)
+		return err
+	})
+}
+
+// sleep returns early if the test has failed.
+func (r *run) sleep(d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-r.ctx.Done():
+	}
+}
+
+const (
+	patience   = 4 * time.Minute // for what has to succeed once a fault is over
+	retryPause = 200 * time.Millisecond
+)
+
+// insist repeats try, which has to be idempotent, for as long as it has setbacks.
+func (r *run) insist(what string, try func() error) error {
+	for began := time.Now(); ; r.sleep(retryPause) {
+		err := try()
+		switch {
+		case err == nil:
+			return nil
+		case !tolerable(err):
+			return fmt.Errorf("%s: %w", what, err)
+		case time.Since(began) > patience, r.ctx.Err() != nil:
+			return fmt.Errorf("%s: no success within %v: %s", what, time.Since(began).Round(time.Second), err.Error())
+		}
+		r.tally.countSetback(err)
+	}
+}
