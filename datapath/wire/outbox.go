@@ -38,6 +38,7 @@ type outboxEntry struct {
 	size   int
 
 	recall   *protocol.Recall
+	repeated bool      // the node may have an earlier try of the recall
 	deadline time.Time // of the recall; zero for none
 	answer   chan error
 
@@ -75,6 +76,7 @@ func (o *outbox) recall(holder uint32, r protocol.Recall, until time.Time) *outb
 	b := o.holders[holder]
 	b.order++
 	e := &outboxEntry{holder: holder, recall: &r, deadline: until, answer: make(chan error, 1), size: 64}
+	_, e.repeated = b.announced[r.Number]
 	b.open[r.Number], b.announced[r.Number] = e, struct{}{}
 	o.queue = append(o.queue, e)
 	return e
@@ -88,7 +90,7 @@ func (o *outbox) cancel(e *outboxEntry) {
 	}
 	delete(b.open, e.recall.Number)
 	o.queue = slices.DeleteFunc(o.queue, func(q *outboxEntry) bool { return q == e })
-	if e.number == 0 {
+	if e.number == 0 && !e.repeated {
 		delete(b.announced, e.recall.Number)
 	}
 }
