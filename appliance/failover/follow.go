@@ -25,6 +25,7 @@ type remoteCoordinator struct {
 	node        string
 	epoch       uint64
 	incarnation uint64 // of this node, when it dialed
+	followed    bool   // the last Follow succeeded, so the term is acknowledged
 	calls       *wire.Client
 	data        *nbd.DataPath
 }
@@ -94,7 +95,7 @@ func (pt *Participant) follow(ctx context.Context) error {
 			att.IO.Orphan()
 		}
 		return nil // a later election event triggers the next step
-	case pt.remote != nil && pt.remote.epoch == c.Epoch && pt.remote.incarnation == pt.mgr.membership.Incarnation() &&
+	case pt.remote.matches(*c, pt.mgr.membership.Incarnation()) && pt.remote.followed &&
 		att.IO.Status().Epoch == c.Epoch && !att.IO.Status().Orphan:
 		return nil
 	}
@@ -143,6 +144,7 @@ func (r *remoteCoordinator) matches(c elections.Coordinator, incarnation uint64)
 
 func (pt *Participant) followVia(ctx context.Context, vol *volume.Volume, c elections.Coordinator, r *remoteCoordinator) error {
 	err := vol.Follow(ctx, r.calls)
+	r.followed = err == nil
 	pt.renewIfExpelled(err, c)
 	return err
 }

@@ -11,9 +11,9 @@ import (
 type nodeFencer struct {
 	opts    *Options
 	term    *termState
-	images  *imageSet
 	expel   func(node protocol.NodeID, incarnation uint64)
-	fencing map[protocol.NodeID]bool // in progress; guarded by term.mu
+	fencing map[protocol.NodeID]bool        // in progress; guarded by term.mu
+	waits   map[protocol.NodeID]barrierWait // guarded by term.mu
 }
 
 // Bounds of the back-off between tries to fence a node.
@@ -22,14 +22,24 @@ const (
 	maxFenceBackoff = 5 * time.Second
 )
 
-// watchBarrier fences nodes that do not acknowledge the term in time. It checks again after each
-// RecallTimeout, since a new process may follow a fenced one. A node that has attached an image in
-// this term lives, and waits for its I/O under the older layout: it has SlowDiskTimeout.
+// barrierWait says how long the barrier has waited for a node's process.
+type barrierWait struct {
+	began time.Time
+	heard time.Time // when it last claimed its locks, which each of its tries to follow begins with
+}
+
+// barrierChecks is how often in a RecallTimeout the barrier is checked.
+const barrierChecks = 8
+
+// watchBarrier fences nodes that do not acknowledge the term in time. One that keeps trying waits
+// for its I/O under an older layout, and has SlowDiskTimeout.
 func (f *nodeFencer) watchBarrier() {
-	began := time.Now()
-	wait := time.NewTicker(f.opts.RecallTimeout)
+	wait := time.NewTicker(max(time.Millisecond, f.opts.RecallTimeout/barrierChecks))
 	defer wait.Stop()
 	for {
+		for _, node := range f.overdue(time.Now()) {
+			f.fence(node)
+		}
 		select {
 		case <-f.term.barrier:
 			return
@@ -37,14 +47,30 @@ func (f *nodeFencer) watchBarrier() {
 			return
 		case <-wait.C:
 		}
-		f.term.mu.Lock()
-		late := f.term.nodes.Awaited()
-		f.term.mu.Unlock()
-		for _, node := range late {
-			if time.Since(began) >= f.opts.SlowDiskTimeout || !f.images.heldBy(node) {
-				f.fence(node)
-			}
+	}
+}
+
+// overdue returns the nodes for which the barrier has waited too long.
+func (f *nodeFencer) overdue(now time.Time) (late []protocol.NodeID) {
+	f.term.mu.Lock()
+	defer f.term.mu.Unlock()
+	for _, node := range f.term.nodes.Awaited() {
+		w, known := f.waits[node]
+		switch {
+		case !known:
+			f.waits[node] = barrierWait{began: now, heard: now}
+		case now.Sub(w.heard) >= f.opts.RecallTimeout || now.Sub(w.began) >= f.opts.SlowDiskTimeout:
+			late = append(late, node)
 		}
+	}
+	return late
+}
+
+// recordClaim records a sign that a node is trying to follow. The caller holds term.mu.
+func (f *nodeFencer) recordClaim(node protocol.NodeID) {
+	if w, known := f.waits[node]; known {
+		w.heard = time.Now()
+		f.waits[node] = w
 	}
 }
 

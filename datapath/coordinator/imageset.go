@@ -58,11 +58,6 @@ func (set *imageSet) find(id protocol.ImageID) *image {
 
 func (set *imageSet) isOpen(id protocol.ImageID) bool { return set.find(id) != nil }
 
-// heldBy reports whether a node has an image open.
-func (set *imageSet) heldBy(node protocol.NodeID) bool {
-	return slices.ContainsFunc(set.all(), func(im *image) bool { return im.heldBy(node) })
-}
-
 // checkUnused refuses an open image and a folder that contains one.
 func (set *imageSet) checkUnused(f *protocol.File) error {
 	for _, im := range set.all() {

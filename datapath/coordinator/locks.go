@@ -107,6 +107,7 @@ func (c *Coordinator) ClaimLocks(
 	if err := c.term.nodes.Admit(node); err != nil {
 		return a, wrapStale(err)
 	}
+	c.fencer.recordClaim(node)
 	lost, free, err := c.term.locks.Claim(node, claim, c.term.nodes.Claimable(node, claim.Since))
 	wakeLockWaiters(free)
 	if len(lost) > 0 {

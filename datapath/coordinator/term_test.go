@@ -110,7 +110,7 @@ func TestBarrierFencesTheSilent(t *testing.T) {
 	}
 }
 
-// TestBarrierWaitsForASlowDisk has a member that attaches an image and then waits for its older I/O.
+// TestBarrierWaitsForASlowDisk has a member that keeps trying to follow, as while it waits for older I/O.
 func TestBarrierWaitsForASlowDisk(t *testing.T) {
 	const slowDisk = 4 * time.Second
 	device := format(t, filesystem.XFS, 400*mib, loopdev.Options{})
@@ -125,13 +125,10 @@ func TestBarrierWaitsForASlowDisk(t *testing.T) {
 			fenced.Store(true)
 			return nil
 		}})
-	if err := v.Create(ctx, v.meta(), "a", protocol.CreateOptions{Size: mib}); err != nil {
-		t.Fatal(err)
-	}
-	if _, _, err := v.Attach(ctx, "n2", "a", &silentHolder{}); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the node is fenced", fenced.Load)
+	eventually(t, "the node is fenced", func() bool {
+		_, err := v.ClaimLocks(ctx, "n2", 1, protocol.Claim{})
+		return fenced.Load() && errors.Is(err, protocol.ErrStale)
+	})
 }
 
 // silentHolder is a holder whose node answers no recall.
