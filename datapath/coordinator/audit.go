@@ -40,8 +40,15 @@ func (im *image) auditReturn(r layout.Range) {
 	im.auditGrants(protocol.Regions(r))
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	r = protocol.Regions(r).Intersect(protocol.Everywhere)
-	im.auditGrant(r, []layout.Extent{{FileOff: r.Off, Len: r.Len}})
+	im.auditWithdrawal(r)
+}
+
+// auditWithdrawal notes that no remote holder has the regions of r. The caller holds mu.
+func (im *image) auditWithdrawal(r layout.Range) {
+	if invariants {
+		r = protocol.Regions(r).Intersect(protocol.Everywhere)
+		im.auditGrant(r, []layout.Extent{{FileOff: r.Off, Len: r.Len}})
+	}
 }
 
 // auditLeave forgets the grants after the last remote holder. The caller holds mu.

@@ -121,6 +121,11 @@ func (c *Coordinator) warnOfHint(path string) {
 // openFork returns the fork of an image that is being opened and has these extents. The caller holds
 // namesMu.
 func (c *Coordinator) openFork(id protocol.ImageID, f *os.File, extents []layout.Extent) (fork cowFork, err error) {
+	if slices.ContainsFunc(extents, isWritten) {
+		if err := c.fs.CommitUnsharing(); err != nil {
+			return fork, err
+		}
+	}
 	if fork.wide, err = c.fs.LimitCopyOnWrite(f); err != nil {
 		return fork, err
 	}
@@ -134,7 +139,8 @@ func (c *Coordinator) openFork(id protocol.ImageID, f *os.File, extents []layout
 	return fork, c.fs.RecordReflinkFlag(f)
 }
 
-func isShared(e layout.Extent) bool { return e.State == layout.Shared }
+func isShared(e layout.Extent) bool  { return e.State == layout.Shared }
+func isWritten(e layout.Extent) bool { return e.State == layout.Written }
 
 // maxClosedSpares bounds the ranges that are remembered of a closed image. Beyond it, all of the
 // image counts as having spare blocks.
@@ -235,17 +241,13 @@ func (im *image) checkSpreading(ctx context.Context) error {
 	if !ok {
 		return nil
 	}
-	// CommitBeforeGrant: a power failure must not give these blocks their second owner back.
-	if err := im.c.fs.Sync(); err != nil {
+	if err := im.c.fs.CommitUnsharing(); err != nil {
 		return err
 	}
 	return im.freezeMapping(ctx, protocol.Everywhere, func() error { // earlier writes have been recorded
-		err := filesystem.CheckLog(im.file)
 		im.mu.Lock()
 		defer im.mu.Unlock()
-		if err == nil && im.fork.sharings == stamp {
-			im.fork.spreading = false
-		}
-		return err
+		im.fork.spreading = im.fork.sharings != stamp
+		return nil
 	})
 }

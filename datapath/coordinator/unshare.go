@@ -131,8 +131,7 @@ func (im *image) recordUnshared(window layout.Range, extents []layout.Extent) er
 	if len(own) == 0 {
 		return nil
 	}
-	// CommitBeforeGrant: a power failure must not give these blocks their second owner back.
-	if err := errors.Join(im.c.fs.Sync(), filesystem.CheckLog(im.file)); err != nil {
+	if err := im.c.fs.CommitUnsharing(); err != nil {
 		return err
 	}
 	im.mu.Lock()

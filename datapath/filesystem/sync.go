@@ -13,6 +13,17 @@ import (
 // Sync writes back all dirty data and metadata.
 func (m *Mount) Sync() error { return unix.Syncfs(int(m.root.Fd())) }
 
+// CommitUnsharing makes the end of every sharing durable that FIEMAP has shown so far. The other
+// owner's change may not be, and a power failure would give it the blocks back. An fsync of the file
+// does not cover that.
+func (m *Mount) CommitUnsharing() error {
+	if m.fs != XFS {
+		return nil
+	}
+	_ = m.Sync() // it also reports other files' failed writes; if the log fails, XFS shuts down
+	return CheckLog(m.root)
+}
+
 // SyncParent makes the folder that contains p durable.
 func (m *Mount) SyncParent(p string) error {
 	folder, err := m.OpenParent(p, false)
