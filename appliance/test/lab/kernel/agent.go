@@ -6,23 +6,30 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
 )
 
-// agentEnv is set by init.sh, for the agent alone.
+// agentEnv is set by init.sh, for the agent alone. Its value is that of tickLength.
 const agentEnv = "LUNAR_KERNEL_AGENT"
 
 // outputWait bounds the wait for the output of what a program has left running.
 const outputWait = time.Second
 
 func init() {
-	if os.Getenv(agentEnv) == "" {
+	tick, err := strconv.ParseUint(os.Getenv(agentEnv), 10, 64)
+	if err != nil {
 		return
 	}
 	_ = os.Unsetenv(agentEnv)
+	if cpu, _ := os.ReadFile("/proc/cpuinfo"); tick != 0 && strings.Contains(string(cpu), "User Mode Linux") {
+		if err := speedUpClock(tick); err != nil {
+			fmt.Fprintln(os.Stderr, "agent: the clock stays slow:", err)
+		}
+	}
 	fmt.Fprintln(os.Stderr, "agent:", new(agent).run())
 	os.Exit(1)
 }

@@ -1,4 +1,5 @@
-# The first process of a kernel. $agent is the agent's program; the arguments are folders to share.
+# The first process of a kernel. $agent is the agent's program and $tick its argument; the script's
+# arguments are folders to share.
 set -eu
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 mount -n -t tmpfs changes /run
@@ -40,4 +41,4 @@ END
 # that may be a millisecond late halve the processor time of a node at rest.
 echo 1000000 >/proc/self/timerslack_ns
 # While the shell waits, it reaps orphans.
-LUNAR_KERNEL_AGENT=1 "$agent"
+LUNAR_KERNEL_AGENT=$tick "$agent"

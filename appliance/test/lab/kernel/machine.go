@@ -129,8 +129,8 @@ func (c *Config) writeInit() error {
 	if err != nil {
 		return err
 	}
-	script := fmt.Sprintf("#!/bin/sh\nagent=%s release=%s address=%s/24\nset -- %s\n%s",
-		quote(agent), quote(releases[0].Name()), agentAddress, quote(c.Shared...), initScript)
+	script := fmt.Sprintf("#!/bin/sh\nagent=%s tick=%d release=%s address=%s/24\nset -- %s\n%s",
+		quote(agent), tickLength(), quote(releases[0].Name()), agentAddress, quote(c.Shared...), initScript)
 	return errors.Join(os.MkdirAll(c.Dir, 0o700), os.WriteFile(filepath.Join(c.Dir, "init"), []byte(script), 0o700))
 }
 
