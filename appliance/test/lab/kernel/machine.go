@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -25,7 +24,6 @@ const (
 	modulesDir = "/usr/lib/uml/modules"
 	bootLimit  = 2 * time.Minute
 	bootPoll   = 50 * time.Millisecond
-	niceness   = -10
 )
 
 //go:embed init.sh
@@ -76,7 +74,6 @@ func Boot(ctx context.Context, c Config) (*Machine, error) {
 	if err := <-started; err != nil {
 		return nil, fmt.Errorf("boot a kernel: %w", err)
 	}
-	m.raisePriority()
 	if err := m.awaitAgent(ctx); err != nil {
 		m.PowerOff()
 		text, _ := os.ReadFile(c.Console)
@@ -96,14 +93,6 @@ func (m *Machine) run(started chan<- error, ended func()) {
 	if err == nil {
 		_ = m.cmd.Wait()
 	}
-}
-
-// raisePriority lets the kernel run ahead of compilers and the like. Each system call in it takes two
-// turns on a processor of this machine, so it suffers more than they do. A kernel is a session, and
-// where the scheduler groups by session, only the group's priority counts.
-func (m *Machine) raisePriority() {
-	_ = os.WriteFile(fmt.Sprintf("/proc/%d/autogroup", m.PID()), []byte(strconv.Itoa(niceness)), 0)
-	_ = unix.Setpriority(unix.PRIO_PGRP, m.PID(), niceness)
 }
 
 func (m *Machine) awaitAgent(ctx context.Context) error {
