@@ -5,6 +5,8 @@
 //
 //	lab          starts loop devices, networks, nodes and clusters, and injects faults
 //	lab/labtest  gives a Go test its lab; helpers that the end-to-end tests share
+//	lab/kernel   runs user-mode Linux, a node's own kernel
+//	lab/vdisk    serves that kernel's disks, with their faults
 //	lab/readme   reads the commands in the README, for tests that run them
 //	load         an iSCSI initiator that verifies its data and records latencies
 //	guest        boots Debian in QEMU and tests a target from it
@@ -21,6 +23,7 @@
 //	e2e/image      the bootable image in virtual machines
 //	e2e/manual     the commands and links of the manual
 //	e2e/members    joins, evictions and failing state disks
+//	e2e/model      three nodes under faults against a model of each sector
 //	e2e/namespace  /ClusterStorage: files, locks, pjdfstest and xfstests
 //	e2e/networks   loss of networks between nodes
 //	e2e/operator   an operator's tasks, including the README's commands
@@ -44,6 +47,7 @@
 //	guest/run         make guest-test: a Linux guest on Lunar and on LIO
 //	guest/fencetest   make fence-test: fencing by reservations
 //	guest/fenceprobe  the part of fencetest that runs in the guest
+//	guest/usermode    make direct: runs a test binary in a user-mode Linux
 //	guest/beneath     runs a test binary in a virtual machine with Debian's kernel
 //
 // The scripts serve the Makefile. packages.sh, go.sh and linter.sh install tools. stages.sh runs

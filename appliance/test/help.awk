@@ -31,7 +31,7 @@ END {
 	for (k = 1; k in first; k++)
 		entry(first[k])
 	group("This tree", "^(help|go|clean)$")
-	group("Parts of make test", "^(generated|format|vet|lint|race|peer|direct|e2e|image-short)$")
+	group("Parts of make test", "^(generated|format|vet|lint|race|peer|direct|e2e|own-kernels|image-short)$")
 	group("Demonstrations and measurements", "^(demo|bench.*|.*-pauses)$")
 	group("Long tests", ".")
 }

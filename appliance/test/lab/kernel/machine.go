@@ -170,7 +170,8 @@ func (c *Config) arguments() []string {
 func (c *Config) memoryDir() string {
 	const inMemory = "/dev/shm"
 	var fs unix.Statfs_t
-	if unix.Statfs(inMemory, &fs) != nil || fs.Flags&unix.ST_NOEXEC != 0 || int64(fs.Bavail)*fs.Bsize>>20 < int64(c.MiB) {
+	err := unix.Statfs(inMemory, &fs)
+	if err != nil || fs.Flags&unix.ST_NOEXEC != 0 || int64(fs.Bavail)*fs.Bsize>>20 < int64(c.MiB) {
 		return c.Dir
 	}
 	return inMemory
