@@ -41,17 +41,21 @@ func (o *Operation) Ended() time.Time { return o.Start.Add(o.Took) }
 
 // LatencyLog records the durations and errors of operations. It is safe for concurrent use.
 type LatencyLog struct {
-	mu       sync.Mutex        // guards what follows
-	slow     []Operation       // at or above slowThreshold
-	fast     map[Operation]int // the rest, counted by rounded Start and Took
-	counts   map[OperationKind]int
-	inFlight map[*Operation]struct{}
-	errors   []error
+	mu         sync.Mutex        // guards what follows
+	slow       []Operation       // at or above slowThreshold
+	fast       map[Operation]int // the rest, counted by rounded Start and Took
+	counts     map[OperationKind]int
+	overwrites map[string]uint64 // acknowledged, by path
+	inFlight   map[*Operation]struct{}
+	errors     []error
 }
 
 // NewLatencyLog returns an empty log.
 func NewLatencyLog() *LatencyLog {
-	return &LatencyLog{fast: map[Operation]int{}, counts: map[OperationKind]int{}, inFlight: map[*Operation]struct{}{}}
+	return &LatencyLog{
+		fast: map[Operation]int{}, counts: map[OperationKind]int{}, overwrites: map[string]uint64{},
+		inFlight: map[*Operation]struct{}{},
+	}
 }
 
 // Begin records the start of an operation. The caller must call End or Drop.
@@ -109,6 +113,19 @@ func (r *LatencyLog) Count(kind OperationKind) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.counts[kind]
+}
+
+func (r *LatencyLog) addOverwrite(path string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.overwrites[path]++
+}
+
+// Overwrites returns the number of writes to allocated blocks that were acknowledged on a path.
+func (r *LatencyLog) Overwrites(path string) uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.overwrites[path]
 }
 
 // Longest returns the longest operation of a kind that was in flight between from and to. keep, if

@@ -69,6 +69,9 @@ func (w *BlockWriter) write(ctx context.Context, block int) error {
 	}
 	w.versions[block] = next
 	w.Acknowledged.Add(1)
+	if w.kind == Direct {
+		w.record.addOverwrite(w.disk.CurrentNode())
+	}
 	return nil
 }
 

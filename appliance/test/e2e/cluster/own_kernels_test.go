@@ -17,8 +17,15 @@ import (
 // the processors.
 const patientLease = "6s"
 
-// TestOwnKernels checks what other tests rely on when each node has a kernel.
-func TestOwnKernels(t *testing.T) {
+func skipUnlessLong(t *testing.T) {
+	t.Helper()
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("make own-kernels-test runs it")
+	}
+}
+
+// TestLabOnOwnKernels checks what other tests rely on when each node has a kernel.
+func TestLabOnOwnKernels(t *testing.T) {
 	began := time.Now()
 	b := newTestClusterOf(t, lab.ClusterConfig{
 		OwnKernels: true, Front: true, StateSize: 256 * mib, Agent: lab.PowerSwitch, Lease: patientLease,

@@ -54,7 +54,8 @@ var pauseRows = []pauseRow{
 // cluster.profile and network.profile. In every second run the lost node leads the database.
 //
 // The nodes share a kernel, so they are granted no extents. The wait for a recall from the lost
-// node is therefore measured separately, with a resize, which involves all nodes.
+// node is therefore measured separately, with a resize, which involves all nodes. TestPausesWithGrants
+// has the figures of nodes that hold grants.
 func TestPauses(t *testing.T) {
 	runs, _ := strconv.Atoi(os.Getenv("LUNAR_PAUSES"))
 	if runs <= 0 {

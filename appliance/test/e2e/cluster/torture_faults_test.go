@@ -22,11 +22,11 @@ func (t *tortureRun) faults() map[string]nodeFault {
 	lasting := func(begin outageFunc) nodeFault {
 		return nodeFault{run: func(n *lab.ClusterNode) {
 			end := begin(n)
-			time.Sleep(t.between(0, 4*time.Second))
+			time.Sleep(t.between(0, 2*t.options.lease))
 			end()
 		}}
 	}
-	return map[string]nodeFault{
+	faults := map[string]nodeFault{
 		"kill":    lasting(t.kill),
 		"stop":    lasting(t.freeze),
 		"path":    lasting(t.losePath),
@@ -36,10 +36,43 @@ func (t *tortureRun) faults() map[string]nodeFault {
 		"cut":     {run: t.cutUnderLocks, sparesCoordinator: true},
 		"leave":   {run: t.leaveDuringCut, sparesCoordinator: true},
 		"stall":   {run: t.leaveDuringStop, sparesCoordinator: true},
-		"apart":   {run: t.keepIsolated, sparesCoordinator: true},
-		"full":    {run: t.fillStateDisk, harmless: true},
+		"slow":    {run: t.slowDisk, harmless: true},
+		"late":    {run: t.answerOneLate, harmless: true},
+		"full":    {run: t.fillStateDisk},
 		"joins":   {run: t.joinConcurrently, harmless: true},
 	}
+	if t.options.hasPowerSwitch() {
+		faults["suspend"] = lasting(t.suspend)
+	} else {
+		// A power switch would end a node that is apart. Without one, fencing by lease trusts that a
+		// kernel does not stand still for a whole lease with a write in its hands.
+		faults["apart"] = nodeFault{run: t.keepIsolated, sparesCoordinator: true}
+		faults["suspend"] = nodeFault{run: t.suspendBriefly}
+	}
+	return faults
+}
+
+func (b *testCluster) suspend(n *lab.ClusterNode) func() {
+	n.Suspend()
+	return n.Resume
+}
+
+func (t *tortureRun) suspendBriefly(n *lab.ClusterNode) {
+	defer t.suspend(n)()
+	time.Sleep(t.between(0, t.options.lease/2))
+}
+
+func (t *tortureRun) slowDisk(n *lab.ClusterNode) {
+	labtest.Check(t.t, n.SlowPath(t.between(5*time.Millisecond, 200*time.Millisecond)))
+	time.Sleep(t.between(time.Second, 5*time.Second))
+	labtest.Check(t.t, n.SlowPath(0))
+}
+
+// answerOneLate holds one I/O back, but not until an initiator gives its path up.
+func (t *tortureRun) answerOneLate(n *lab.ClusterNode) {
+	stall := t.between(time.Second, 5*time.Second)
+	labtest.Check(t.t, n.StallPath(stall))
+	time.Sleep(stall + time.Second)
 }
 
 func (t *tortureRun) losePath(n *lab.ClusterNode) func() {
@@ -53,9 +86,9 @@ func (t *tortureRun) unplug(n *lab.ClusterNode) func() {
 	return func() { labtest.Check(t.t, errors.Join(n.Reconnect(t.ctx), n.Host.Restore(t.ctx, t.Front))) }
 }
 
-func (t *tortureRun) powerOff(n *lab.ClusterNode) func() {
-	labtest.Check(t.t, n.PowerOff(t.ctx))
-	return func() { labtest.Check(t.t, n.PowerOn(t.ctx)) }
+func (b *testCluster) powerOff(n *lab.ClusterNode) func() {
+	labtest.Check(b.t, n.PowerOff(b.ctx))
+	return func() { labtest.Check(b.t, n.PowerOn(b.ctx)) }
 }
 
 // underLocks runs do while the node's lockers always have a command under way.
@@ -104,7 +137,8 @@ func (t *tortureRun) keepIsolated(n *lab.ClusterNode) {
 // fillStateDisk expects that no node loses its session, and that lunard starts on the full disk.
 func (t *tortureRun) fillStateDisk(n *lab.ClusterNode) {
 	before := t.awaitHealth()
-	for until := time.Now().Add(t.between(4*time.Second, 8*time.Second)); time.Now().Before(until); time.Sleep(100 * time.Millisecond) {
+	until := time.Now().Add(t.between(4*time.Second, 8*time.Second))
+	for ; time.Now().Before(until); time.Sleep(time.Second) {
 		labtest.Check(t.t, n.FillState())
 	}
 	nodes, err := t.Others(n)[0].API.Nodes(t.ctx)

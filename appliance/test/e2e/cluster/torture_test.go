@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -17,41 +19,65 @@ import (
 	"lunar/appliance/test/load"
 )
 
-// Without LUNAR_MINUTES the torture is short, and leaves out the faults that take long.
+// Without LUNAR_MINUTES the torture is one round of a few faults, from a fixed seed.
 const (
-	shortTorture = 4 * time.Second
-	shortFaults  = "kill,stop,path,network,power,cut"
+	shortFaults = "kill,path,slow,suspend"
+	shortSeed   = "2"
 )
 
-// TestTorture injects random faults, one at a time, while initiators write through all nodes and
-// images are created, cloned, resized and deleted. Nothing acknowledged may be lost. LUNAR_MINUTES
-// sets the duration, LUNAR_SEED the sequence of faults, LUNAR_FAULTS the faults to choose from, and
-// LUNAR_PACE (such as 50ms) the pause between commands.
-func TestTorture(t *testing.T) {
-	duration, faults := shortTorture, shortFaults
+// tortureOptions are read from the environment.
+type tortureOptions struct {
+	duration time.Duration // LUNAR_MINUTES; 0 is one round
+	seed     uint64        // LUNAR_SEED: the sequence of faults. An even one gives the nodes a power switch.
+	faults   string        // LUNAR_FAULTS: those to choose from; "" is all
+	pace     time.Duration // LUNAR_PACE: the pause before each command
+	lease    time.Duration // LUNAR_LEASE
+}
+
+func readTortureOptions(t *testing.T) (o tortureOptions) {
+	seed, lease := shortSeed, patientLease
+	o.faults = shortFaults
 	if minutes, err := strconv.ParseFloat(os.Getenv("LUNAR_MINUTES"), 64); err == nil {
-		duration, faults = time.Duration(minutes*float64(time.Minute)), os.Getenv("LUNAR_FAULTS")
+		o.duration, o.faults = time.Duration(minutes*float64(time.Minute)), ""
+		seed, lease = fmt.Sprint(rand.Uint32()), "2s"
 	}
-	seed, err := strconv.ParseUint(os.Getenv("LUNAR_SEED"), 10, 64)
-	if err != nil {
-		seed = rand.Uint64()
+	o.faults = cmp.Or(os.Getenv("LUNAR_FAULTS"), o.faults)
+	var errs [3]error
+	o.seed, errs[0] = strconv.ParseUint(cmp.Or(os.Getenv("LUNAR_SEED"), seed), 10, 64)
+	o.pace, errs[1] = time.ParseDuration(cmp.Or(os.Getenv("LUNAR_PACE"), "100ms"))
+	o.lease, errs[2] = time.ParseDuration(cmp.Or(os.Getenv("LUNAR_LEASE"), lease))
+	labtest.Check(t, errors.Join(errs[:]...))
+	t.Logf("%v, LUNAR_SEED=%d LUNAR_PACE=%v LUNAR_LEASE=%v", o.duration, o.seed, o.pace, o.lease)
+	return o
+}
+
+func (o *tortureOptions) hasPowerSwitch() bool { return o.seed%2 == 0 }
+
+// TestTortureOnOwnKernels injects random faults, one at a time, while initiators write through all
+// nodes and images are created, cloned, resized and deleted. Nothing acknowledged may be lost, no
+// healthy node may be fenced, and most writes of the nodes without the mount must be direct.
+func TestTortureOnOwnKernels(t *testing.T) {
+	o := readTortureOptions(t)
+	config := lab.ClusterConfig{OwnKernels: true, Front: true, StateSize: 256 * mib, Lease: o.lease.String()}
+	if o.hasPowerSwitch() {
+		config.Agent = lab.PowerSwitch
 	}
-	t.Logf("%v, LUNAR_SEED=%d", duration, seed)
-	pace, err := time.ParseDuration(cmp.Or(os.Getenv("LUNAR_PACE"), "0"))
-	labtest.Check(t, err)
-	b := newTestClusterOf(t, lab.ClusterConfig{Second: true, Front: true, StateSize: 256 * mib}, duration+testLimit)
+	b := newTestClusterOf(t, config, o.duration+2*testLimit)
 	b.awaitOwnMembers()
-	b.loadWithLocks(pace)
+	b.loadWithLocks(o.pace)
 	faultCounts := make([]atomic.Int64, len(b.Nodes))
 	var endpoints []load.APIEndpoint
 	for i, n := range b.Nodes {
 		endpoints = append(endpoints, load.APIEndpoint{Name: n.Name, Client: n.API, FaultCount: &faultCounts[i]})
 	}
-	metadataLoad := load.NewMetadataLoad(b.ioLoad.Record, lab.ClusterVolume, seed, endpoints...)
-	metadataLoad.Pace = pace
+	metadataLoad := load.NewMetadataLoad(b.ioLoad.Record, lab.ClusterVolume, o.seed, endpoints...)
+	metadataLoad.Pace = 5 * o.pace
 	b.ioLoad.Go(b.ctx, metadataLoad.Run)
-	torture := &tortureRun{testCluster: b, random: rand.New(rand.NewPCG(seed, 3)), faultCounts: faultCounts, counts: map[string]int{}}
-	torture.run(time.Now().Add(duration), faults)
+	torture := &tortureRun{
+		testCluster: b, options: o, random: rand.New(rand.NewPCG(o.seed, 3)), faultCounts: faultCounts,
+		counts: map[string]int{}, health: b.watchHealth(),
+	}
+	torture.run()
 	b.finish()
 	for _, n := range b.Nodes {
 		if err := metadataLoad.Verify(b.ctx, n.API); err != nil {
@@ -62,27 +88,40 @@ func TestTorture(t *testing.T) {
 	done, unknown := b.locks()
 	t.Logf("COMPARE AND WRITE: %d done, %d said to be unknown", done, unknown)
 	t.Log(b.ioLoad.Record.Summary(torture.began, time.Now(), nil))
+	t.Logf("nodes fenced: %d, healthy ones among them: %d", len(b.fencings()), torture.health.check())
+	torture.writes.check(t)
 	b.ejectAndCheck()
 }
 
 type tortureRun struct {
 	*testCluster
+	options     tortureOptions
 	random      *rand.Rand
+	health      *healthWatch
+	writes      writeTally
 	faultCounts []atomic.Int64
 	counts      map[string]int
 	began       time.Time
 	outsiders   []*lab.ClusterNode
 }
 
-// run cycles through the chosen faults, shuffled each time; "" chooses all.
-func (t *tortureRun) run(until time.Time, chosen string) {
+// run cycles through the chosen faults, shuffled each time.
+func (t *tortureRun) run() {
 	t.began = time.Now()
 	faults := t.faults()
 	names := slices.Sorted(maps.Keys(faults))
-	if chosen != "" {
-		names = strings.Split(chosen, ",")
+	if t.options.faults != "" {
+		names = strings.Split(t.options.faults, ",")
 	}
-	for i := 0; time.Now().Before(until) && !t.t.Failed() && len(t.ioLoad.Record.Errors()) == 0; i = (i + 1) % len(names) {
+	goesOn := func(done int) bool {
+		if t.options.duration == 0 {
+			return done < len(names)
+		}
+		return time.Since(t.began) < t.options.duration
+	}
+	t.writes.sample(t.testCluster)
+	for done := 0; goesOn(done) && !t.t.Failed() && len(t.ioLoad.Record.Errors()) == 0; done++ {
+		i := done % len(names)
 		if i == 0 {
 			t.random.Shuffle(len(names), func(a, b int) { names[a], names[b] = names[b], names[a] })
 		}
@@ -91,6 +130,7 @@ func (t *tortureRun) run(until time.Time, chosen string) {
 			t.t.Fatalf("no fault %q: there are %v", names[i], slices.Sorted(maps.Keys(faults)))
 		}
 		t.inject(names[i], f)
+		t.writes.sample(t.testCluster)
 		time.Sleep(t.between(0, 1500*time.Millisecond))
 	}
 }
@@ -111,10 +151,12 @@ func (t *tortureRun) inject(name string, f nodeFault) {
 	faultCounts.Add(1)
 	f.run(n)
 	t.awaitServing(n)
-	if !f.harmless {
-		time.Sleep(2 * time.Second) // its session may still run out
+	if f.harmless {
+		t.health.expectOnly()
+	} else {
+		time.Sleep(t.options.lease) // its session may still run out
+		t.health.expectOnly(n)
 	}
-	t.awaitHealth()
 	faultCounts.Add(1)
 	t.ioLoad.FailBack()
 }
