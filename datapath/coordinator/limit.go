@@ -53,14 +53,18 @@ func (w changeWait) abandoned() bool {
 func (w changeWait) over() bool { return w.abandoned() || w.limit.Passed() }
 
 // changeInTime is like change, but fails with errWriteWaited if fn would be late.
-func (im *image) changeInTime(ctx context.Context, remote bool, r layout.Range, fn func() (mappingEffect, error)) error {
+func (im *image) changeInTime(
+	ctx context.Context, remote bool, r layout.Range, fn func() (mappingEffect, error),
+) error {
 	return im.runInTime(ctx, waitOf(ctx).shortenedFor(remote), &protocol.Op{Range: r}, fn)
 }
 
 // runInTime runs op as a change, unless wait is over. Once op has its range and no other node is
 // granted any of it, every newer write waits for op. So time stops counting there: on a slow disk
 // the wait for local I/O, and fn itself, could make every try fail.
-func (im *image) runInTime(ctx context.Context, wait changeWait, op *protocol.Op, fn func() (mappingEffect, error)) error {
+func (im *image) runInTime(
+	ctx context.Context, wait changeWait, op *protocol.Op, fn func() (mappingEffect, error),
+) error {
 	granted := false
 	return im.changeAfter(ctx, op, func() error {
 		if wait.over() {

@@ -40,7 +40,9 @@ type successor struct{ *fakeCoordinator }
 
 func (successor) Epoch() uint64 { return 2 }
 
-func (successor) Attach(context.Context, protocol.NodeID, string, protocol.Holder) (protocol.Grant, protocol.HolderID, error) {
+func (successor) Attach(
+	context.Context, protocol.NodeID, string, protocol.Holder,
+) (protocol.Grant, protocol.HolderID, error) {
 	return wholeGrant(2), 1, nil
 }
 
