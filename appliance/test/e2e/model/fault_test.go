@@ -42,13 +42,16 @@ var faults = []fault{
 	stall("long-stall", 10*time.Second),
 	stall("hang", 40*time.Second),
 	// Fencing by lease is not safe if a whole machine sleeps through its lease (cluster.md).
-	{name: "suspend", most: lease / 4, harmless: true, serves: true, begin: suspend, end: resume},
+	{name: "suspend", most: 2 * time.Second, harmless: true, serves: true, begin: suspend, end: resume},
 	{name: "move", harmless: true, serves: true, spares: true, begin: moveTo},
 }
 
 // stall returns the fault of a disk that answers one I/O after d.
 func stall(name string, d time.Duration) fault {
-	begin := func(_ *worker, n *node) error { return n.StallPath(d) }
+	begin := func(w *worker, n *node) error {
+		w.stalledUntil.Store(time.Now().Add(d).UnixNano())
+		return n.StallPath(d)
+	}
 	return fault{name: name, least: d, most: d, harmless: true, serves: true, begin: begin}
 }
 

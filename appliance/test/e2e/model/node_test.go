@@ -23,7 +23,7 @@ type node struct {
 	// The rest belongs to the goroutine that injects the faults.
 	harmed      bool   // since incarnation was noted: it may be fenced, and its daemon may be killed
 	incarnation uint64 // of its session with the cluster
-	counted     api.Counters
+	counted     lab.IOCounters
 	coordinated bool // when counted was noted
 }
 
@@ -93,7 +93,7 @@ func (r *run) awaitWhole() error {
 		}
 		for _, n := range r.nodes {
 			if n.hasExited() {
-				n.counted = api.Counters{}
+				n.counted = lab.IOCounters{}
 				if err := n.Start(r.ctx); err != nil {
 					return err
 				}
@@ -184,37 +184,4 @@ func (r *run) coordinator() (found *node, err error) {
 		return err
 	})
 	return found, err
-}
-
-// writeCounts sums the writes of nodes while they did not coordinate. The counters do not tell first
-// writes, which are always redirected, from overwrites. So the overwrites' share is higher than this.
-type writeCounts struct{ direct, redirected uint64 }
-
-func (c *writeCounts) String() string {
-	return fmt.Sprintf("writes of the other nodes: %d direct, %d redirected (first writes among them): %d %% direct",
-		c.direct, c.redirected, 100*c.direct/max(1, c.direct+c.redirected))
-}
-
-// countWrites adds what the nodes have written since the last call, except for those that
-// coordinated then or do now.
-func (r *run) countWrites() error {
-	var v api.VolumeDetail
-	err := r.query("read the counters", func(ctx context.Context) (err error) {
-		if v, err = r.nodes[0].API.Volume(ctx, lab.ClusterVolume); err == nil && len(v.Nodes) < len(r.nodes) {
-			err = fmt.Errorf("%+v", v.Nodes)
-		}
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	for i, n := range r.nodes {
-		was, now, coordinates := n.counted, v.Nodes[i].Counters, v.Coordinator == n.Name
-		if !n.coordinated && !coordinates {
-			r.writes.direct += now.DirectWrite.IOs - was.DirectWrite.IOs
-			r.writes.redirected += now.RedirectedWrite.IOs - was.RedirectedWrite.IOs
-		}
-		n.counted, n.coordinated = now, coordinates
-	}
-	return nil
 }

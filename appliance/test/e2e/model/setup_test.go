@@ -21,7 +21,7 @@ const (
 	freeSpace = 128 * mib
 
 	// lease is long enough for a busy machine, and short enough for many takeovers.
-	lease = 8 * time.Second
+	lease = 15 * time.Second
 
 	namespace = "ClusterStorage" // in the lab's folder
 )

@@ -145,7 +145,7 @@ func (w *worker) send(n *node, lun uint16, c command) ([]byte, error) {
 	return a.Data, nil
 }
 
-// giveUpTime is the least time that a host takes to give a path up (design.md, "Late writes").
+// giveUpTime is the least time that a host takes to give a path up.
 const giveUpTime = 5 * time.Second
 
 // change enters a change into the model and carries it out by do. The worker has claimed the sectors.
@@ -153,11 +153,20 @@ func (w *worker) change(im *image, what string, first int, contents [][]string, 
 	c := im.begin(what, first, contents)
 	err := do()
 	c.finish(err)
-	waited := errors.Is(err, os.ErrDeadlineExceeded) // for the reply to a ping
-	if errors.Is(err, errPathLost) && !waited || errors.Is(err, errFileAccess) {
-		w.sleep(giveUpTime)
+	if errors.Is(err, errPathLost) || errors.Is(err, errFileAccess) {
+		w.giveUp(err)
 	}
 	return err
+}
+
+// giveUp waits until a change that got no answer may no longer land (design.md, "Late writes").
+func (w *worker) giveUp(cause error) {
+	if !errors.Is(cause, os.ErrDeadlineExceeded) { // else that time has passed in waiting for a ping's reply
+		w.sleep(giveUpTime)
+	}
+	if left := time.Until(time.Unix(0, w.stalledUntil.Load())); left > 0 { // the disk may have it
+		w.sleep(left + giveUpTime)
+	}
 }
 
 // changeBy is change for a SCSI command.
