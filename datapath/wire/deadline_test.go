@@ -72,7 +72,9 @@ func TestDrainWaitsForAnUnansweredChange(t *testing.T) {
 			if !errors.Is(err, protocol.ErrUnreachable) {
 				t.Error(err)
 			}
-			if c.Drain(ctx, protocol.Call{}) == nil {
+			limited, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			if c.Drain(limited, protocol.Call{}) == nil {
 				t.Error("drained while the change runs")
 			}
 			close(finish)
