@@ -12,7 +12,22 @@ import (
 type Limit struct {
 	Deadline time.Time    // zero: none
 	Aborted  *atomic.Bool // true once the sender has given the change up; may be nil
+	// Stated is Deadline on the clock of a remote coordinator, or 0 if that clock is unknown. So the
+	// time on the network and in its sockets counts too.
+	Stated Stamp
 }
+
+// Stamp is a time on the monotonic clock of one process, in milliseconds.
+type Stamp int64
+
+// stampOrigin lies before every time of this process, so that no Stamp is 0.
+var stampOrigin = time.Now().Add(-time.Hour)
+
+// StampOf returns t on this process's clock.
+func StampOf(t time.Time) Stamp { return Stamp(t.Sub(stampOrigin).Milliseconds()) }
+
+// Time returns the time that s is on this process's clock.
+func (s Stamp) Time() time.Time { return stampOrigin.Add(time.Duration(s) * time.Millisecond) }
 
 // Passed reports whether the change must not begin any more.
 func (l Limit) Passed() bool {

@@ -36,6 +36,7 @@ type Client struct {
 	group  sync.WaitGroup
 
 	running atomic.Int64 // recalls that holders execute
+	clock   coordinatorClock
 
 	mu         sync.Mutex  // guards what follows
 	conn       *clientConn // the current connection, or nil
@@ -203,7 +204,7 @@ func (c *Client) do(ctx context.Context, operation string, call func(ctx context
 	if limit.Passed() {
 		return fmt.Errorf("%s: %w: it has waited too long", operation, protocol.ErrUnsent)
 	}
-	in, cancel := context.WithCancel(withWait(ctx, limit))
+	in, cancel := context.WithCancel(c.withDeadline(ctx, limit))
 	defer cancel()
 	defer context.AfterFunc(cc.calls, cancel)() //nolint:contextcheck // the call ends with its connection too
 	err = call(cc.withTurn(in), cc.api)
@@ -220,6 +221,7 @@ func (c *Client) do(ctx context.Context, operation string, call func(ctx context
 
 // handleMessage handles the next message of the session.
 func (c *Client) handleMessage(cc *clientConn, m *wirepb.ToNode) error {
+	c.clock.record(protocol.Stamp(m.GetClock()), time.Now())
 	switch body := m.GetBody().(type) {
 	case *wirepb.ToNode_Welcome:
 		cc.turn = body.Welcome.GetTurn()

@@ -117,7 +117,7 @@ func (c *Client) Read(ctx context.Context, call protocol.Call, p []byte, off int
 
 // Write forwards to the DataPath.
 func (c *Client) Write(ctx context.Context, call protocol.Call, p []byte, off int64, fua bool) error {
-	return c.opts.Data.Write(ctx, call, p, off, fua)
+	return c.opts.Data.Write(c.stateLimit(ctx), call, p, off, fua)
 }
 
 // Flush forwards to the DataPath.
@@ -127,7 +127,7 @@ func (c *Client) Flush(ctx context.Context, call protocol.Call) error {
 
 // Unmap forwards to the DataPath.
 func (c *Client) Unmap(ctx context.Context, call protocol.Call, ranges []layout.Range) error {
-	return c.opts.Data.Unmap(ctx, call, ranges)
+	return c.opts.Data.Unmap(c.stateLimit(ctx), call, ranges)
 }
 
 // WriteBytes stores p at off, with any alignment. A write beyond the end grows the image.

@@ -2,7 +2,9 @@ package wire
 
 import (
 	"context"
+	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/metadata"
@@ -10,30 +12,79 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// waitKey is the gRPC metadata key that carries the milliseconds for which a change may still wait.
-// gRPC's own deadline would also cut off the answer to a change that has begun in time.
-const waitKey = "lunar-wait"
+// deadlineKey is the gRPC metadata key that carries a change's protocol.Limit.Stated. gRPC's own
+// deadline would also cut off the answer to a change that has begun in time.
+const deadlineKey = "lunar-deadline"
 
-// withWait adds the time that is left of a change's limit to the metadata of its call.
-func withWait(ctx context.Context, limit protocol.Limit) context.Context {
-	if limit.Deadline.IsZero() {
+// clockReadings is how many readings of the coordinator's clock a node keeps. One that was delayed
+// does no harm then, and clocks cannot drift apart.
+const clockReadings = 4
+
+// coordinatorClock follows the coordinator's clock. It lags by the time that a reading took to
+// arrive, so a deadline on it is early, never late. The zero value knows nothing.
+type coordinatorClock struct {
+	mu    sync.Mutex       // guards ahead
+	ahead []protocol.Stamp // of this node's clock, by the last readings
+}
+
+// record notes a reading that has arrived at now. 0 is no reading.
+func (c *coordinatorClock) record(reading protocol.Stamp, now time.Time) {
+	if reading == 0 {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.ahead) == clockReadings {
+		c.ahead = slices.Delete(c.ahead, 0, 1)
+	}
+	c.ahead = append(c.ahead, reading-protocol.StampOf(now)-1) // both are rounded down
+}
+
+// at returns t on the coordinator's clock, or 0 if t is zero or that clock is unknown.
+func (c *coordinatorClock) at(t time.Time) protocol.Stamp {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if t.IsZero() || len(c.ahead) == 0 {
+		return 0
+	}
+	return protocol.StampOf(t) + slices.Max(c.ahead)
+}
+
+// clockReading returns what the coordinator sends as its clock.
+func clockReading() int64 { return int64(protocol.StampOf(time.Now())) }
+
+// stateLimit returns the context in which the DataPath can state a change's deadline.
+func (c *Client) stateLimit(ctx context.Context) context.Context {
+	limit := protocol.LimitOf(ctx)
+	if limit.Stated = c.clock.at(limit.Deadline); limit.Stated == 0 {
 		return ctx
 	}
-	left := max(time.Until(limit.Deadline).Milliseconds(), 0)
-	return metadata.AppendToOutgoingContext(ctx, waitKey, strconv.FormatInt(left, 10))
+	return protocol.WithLimit(ctx, limit)
+}
+
+// withDeadline adds a change's deadline to the metadata of its call.
+func (c *Client) withDeadline(ctx context.Context, limit protocol.Limit) context.Context {
+	stated := c.clock.at(limit.Deadline)
+	if stated == 0 {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, deadlineKey, strconv.FormatInt(int64(stated), 10))
 }
 
 // withStatedLimit gives a call that has just arrived the limit that its metadata states. Only
 // changes of an image's data heed it.
 func withStatedLimit(ctx context.Context) context.Context {
-	wait := protocol.UnstatedWait
-	if values := metadata.ValueFromIncomingContext(ctx, waitKey); len(values) == 1 {
-		if ms, err := strconv.ParseUint(values[0], 10, 32); err == nil {
-			wait = time.Duration(ms) * time.Millisecond
+	deadline := time.Now().Add(protocol.UnstatedWait)
+	if values := metadata.ValueFromIncomingContext(ctx, deadlineKey); len(values) == 1 {
+		if stamp, err := strconv.ParseInt(values[0], 10, stampBits); err == nil {
+			deadline = protocol.Stamp(stamp).Time()
 		}
 	}
-	return protocol.WithLimit(ctx, protocol.Limit{Deadline: time.Now().Add(wait)})
+	return protocol.WithLimit(ctx, protocol.Limit{Deadline: deadline})
 }
+
+// stampBits bounds a stated deadline to what a time.Duration holds, over a hundred years.
+const stampBits = 43
 
 // Drain implements protocol.Drainer. It ends a connection that has left a change unanswered: the
 // server welcomes the next one only after all calls of that one have returned.

@@ -29,19 +29,44 @@ func (p *testServer) connectedClient(t *testing.T) *Client {
 	return c
 }
 
+// statedDeadlines is a DataPath that reports the deadline which it would state.
+type statedDeadlines struct {
+	protocol.DataPath
+	deadlines chan time.Time
+}
+
+func (d statedDeadlines) Write(ctx context.Context, _ protocol.Call, _ []byte, _ int64, _ bool) error {
+	return d.Unmap(ctx, protocol.Call{}, nil)
+}
+
+func (d statedDeadlines) Unmap(ctx context.Context, _ protocol.Call, _ []layout.Range) error {
+	d.deadlines <- protocol.LimitOf(ctx).Stated.Time()
+	return nil
+}
+
 func TestDeadlineTravelsWithAChange(t *testing.T) {
 	p, deadlines := newTestServer(t), make(chan time.Time, 1)
 	p.coord.called = func(ctx context.Context, _ string) error {
 		deadlines <- protocol.LimitOf(ctx).Deadline
 		return nil
 	}
-	for name, change := range changesOf(p.connectedClient(t)) {
+	began := time.Now()
+	c := p.connectedClient(t)
+	c.opts.Data = statedDeadlines{deadlines: deadlines}
+	changes := changesOf(c)
+	changes["write"] = func(ctx context.Context) error { return c.Write(ctx, protocol.Call{}, nil, 0, false) }
+	changes["unmap"] = func(ctx context.Context) error { return c.Unmap(ctx, protocol.Call{}, nil) }
+	for name, change := range changes {
 		deadline := time.Now().Add(time.Hour)
 		if err := change(protocol.WithLimit(ctx, protocol.Limit{Deadline: deadline})); err != nil {
 			t.Fatal(name, err)
 		}
-		if got := <-deadlines; got.Before(deadline.Add(-time.Millisecond)) || time.Until(got) > time.Hour {
+		lag := time.Since(began) + 3*time.Millisecond // of a reading of the clock, at most
+		if got := <-deadlines; got.Before(deadline.Add(-lag)) || got.After(deadline) {
 			t.Errorf("%s: the deadline has moved by %v", name, got.Sub(deadline))
+		}
+		if name == "write" || name == "unmap" { // package nbd does the rest
+			continue
 		}
 		if err := change(ctx); err != nil { // as from a node of an older release
 			t.Fatal(name, err)

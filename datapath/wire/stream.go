@@ -133,7 +133,7 @@ func (sv *Server) send(stream wirepb.Layouts_SessionServer, t *sessionTurn) erro
 		}
 		pong, welcomed := t.takePending()
 		if pong {
-			if err := stream.Send(&wirepb.ToNode{}); err != nil {
+			if err := stream.Send(&wirepb.ToNode{Clock: clockReading()}); err != nil {
 				return fmt.Errorf("%w: %w", errBroken, err)
 			}
 		}
@@ -141,6 +141,7 @@ func (sv *Server) send(stream wirepb.Layouts_SessionServer, t *sessionTurn) erro
 			continue
 		}
 		if welcome != nil {
+			welcome.Clock = clockReading()
 			if err := stream.Send(welcome); err != nil {
 				return fmt.Errorf("%w: %w", errBroken, err)
 			}

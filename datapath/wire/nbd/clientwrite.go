@@ -50,7 +50,7 @@ func (c *clientConn) takeQueue(b *sendBatch) bool {
 	}
 	now := time.Now()
 	for i, k := range c.queue {
-		if c.queue[i] = nil; !k.stateWait(now) {
+		if c.queue[i] = nil; !k.stateDeadline(now) {
 			c.release(k)
 			k.err = errLate
 			k.done <- struct{}{}

@@ -20,7 +20,7 @@
 // earlier sets on that image.
 //
 // A change also carries the protocol.Limit of its context. The Client does not send it after that,
-// and the server passes the time that was left on to the Export.
+// and the server passes the stated deadline on to the Export.
 //
 // # Buffers
 //

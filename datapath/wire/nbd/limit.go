@@ -8,17 +8,19 @@ import (
 )
 
 // A request has no field for a deadline, but its cookie is opaque to other servers. The top 16 bits
-// of a node's cookie hold the milliseconds for which a change may still wait, or 0 if it states
-// none. The server counts them from when it reads the header.
+// of a node's cookie hold a change's deadline on the server's clock, as a number of ticks from 1 to
+// tickCycle that starts again every 17 minutes, or 0 if it states none.
 const (
-	waitShift = 48
-	maxWait   = 1<<(64-waitShift) - 1
+	deadlineShift = 48
+	tickCycle     = 1<<(64-deadlineShift) - 1
+	tick          = 16          // milliseconds
+	maxWait       = time.Minute // that is stated; a tick much further ahead lies in the past
 )
 
 var errLate = fmt.Errorf("nbd: the change has waited too long: %w", protocol.ErrUnsent)
 
-// stateWait puts the time that a call has left into its cookie. It returns false if there is none.
-func (k *pendingCall) stateWait(now time.Time) (inTime bool) {
+// stateDeadline puts a call's deadline into its cookie. It returns false if that has passed.
+func (k *pendingCall) stateDeadline(now time.Time) (inTime bool) {
 	if k.limit.IsAborted() {
 		return false
 	}
@@ -29,8 +31,27 @@ func (k *pendingCall) stateWait(now time.Time) (inTime bool) {
 	if left <= 0 {
 		return false
 	}
-	k.cookie |= uint64(min(max(left.Milliseconds(), 1), maxWait)) << waitShift
+	if k.limit.Stated != 0 {
+		beyond := protocol.Stamp(max(left-maxWait, 0).Milliseconds())
+		k.cookie |= uint64(tickOf(k.limit.Stated-beyond)) << deadlineShift
+	}
 	return true
+}
+
+func tickOf(s protocol.Stamp) protocol.Stamp { return (s/tick%tickCycle+tickCycle)%tickCycle + 1 }
+
+// statedDeadline returns the deadline in a node's cookie that arrives at now.
+func statedDeadline(cookie uint64, now time.Time) time.Time {
+	stated, present := protocol.Stamp(cookie>>deadlineShift), protocol.StampOf(now)
+	if stated == 0 {
+		return now.Add(protocol.UnstatedWait)
+	}
+	ahead := (stated - tickOf(present) + tickCycle) % tickCycle
+	deadline := ((present/tick + ahead) * tick).Time()
+	if deadline.Sub(now) > 2*maxWait {
+		return now
+	}
+	return deadline
 }
 
 // limitOf returns the limit of a request whose header has just been read. A tool's change has no
@@ -41,11 +62,7 @@ func (c *serverConn) limitOf(r requestHeader) protocol.Limit {
 	}
 	limit := protocol.Limit{Aborted: &c.abandoned}
 	if c.ofNode {
-		wait := time.Duration(r.cookie>>waitShift) * time.Millisecond
-		if wait == 0 {
-			wait = protocol.UnstatedWait
-		}
-		limit.Deadline = time.Now().Add(wait)
+		limit.Deadline = statedDeadline(r.cookie, time.Now())
 	}
 	return limit
 }

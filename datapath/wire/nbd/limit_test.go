@@ -35,15 +35,58 @@ func (x limitRecorder) Start(batch []*protocol.Transfer) []*protocol.Transfer {
 	return batch
 }
 
+// limitUntil returns a limit for a server in this process.
+func limitUntil(deadline time.Time) protocol.Limit {
+	return protocol.Limit{Deadline: deadline, Stated: protocol.StampOf(deadline)}
+}
+
+// A slow write has all of the server's buffers. The next one waits for a buffer, and the one behind
+// it in the socket.
+func TestDeadlinePassesInTheServersSocket(t *testing.T) {
+	x := newMemoryExport(nbd.MaxPayload)
+	var calls atomic.Int32
+	entered, release := make(chan struct{}), make(chan struct{})
+	before := func(ctx context.Context, _ string) error {
+		if calls.Add(1) == 1 {
+			close(entered)
+			<-release
+		} else if protocol.LimitOf(ctx).Passed() { // as the coordinator does
+			return protocol.ErrUnsent
+		}
+		return nil
+	}
+	x.before.Store(&before)
+	s := serve(t, nbd.Options{Limits: nbd.Limits{Memory: nbd.MaxPayload},
+		Open: func(context.Context, string, nbd.Peer) (nbd.Export, error) { return x, nil }})
+	c := dial(t, nbd.ClientOptions{Address: s.addr, Export: nbd.Plain(nodeName(1, 1).String()), Connections: 1})
+	slow, late := make(chan error, 1), make(chan error, 2)
+	go func() { slow <- c.Write(ctx, make([]byte, nbd.MaxPayload), 0, false) }()
+	<-entered
+	limit := limitUntil(time.Now().Add(time.Second))
+	for range cap(late) {
+		go func() { late <- c.Write(protocol.WithLimit(ctx, limit), pattern(4096, 1), 0, false) }()
+	}
+	eventually(t, "the deadline", limit.Passed)
+	close(release)
+	for range cap(late) {
+		if err := <-late; !errors.Is(err, protocol.ErrStale) { // as which NBD returns a change
+			t.Errorf("a write after its deadline: %v", err)
+		}
+	}
+	if err := <-slow; err != nil {
+		t.Error(err)
+	}
+}
+
 func TestDeadlineTravelsWithANodesChange(t *testing.T) {
 	x, c := serveLimitRecorder(t, nodeName(1, 1).String())
 	const wait = time.Minute
 	began := time.Now()
-	limited := protocol.WithLimit(ctx, protocol.Limit{Deadline: began.Add(wait)})
+	limited := protocol.WithLimit(ctx, limitUntil(began.Add(wait)))
 	expect := func(what string) protocol.Limit {
 		t.Helper()
 		got := <-x.limits
-		if got.Deadline.Before(began.Add(wait-time.Millisecond)) || time.Until(got.Deadline) > wait {
+		if got.Deadline.Before(began.Add(wait-17*time.Millisecond)) || time.Until(got.Deadline) > wait {
 			t.Errorf("%s may wait for %v", what, got.Deadline.Sub(began))
 		}
 		return got

@@ -255,7 +255,7 @@ func (x *Hello) GetSession() uint64 {
 	return 0
 }
 
-// Ping is answered by an empty ToNode.
+// Ping is answered by a ToNode without a body.
 type Ping struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -362,6 +362,7 @@ type ToNode struct {
 	//	*ToNode_Recall
 	//	*ToNode_Grant
 	Body          isToNode_Body `protobuf_oneof:"body"`
+	Clock         int64         `protobuf:"varint,5,opt,name=clock,proto3" json:"clock,omitempty"` // the coordinator's, in milliseconds, in a Welcome and the answer to a Ping; else 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -435,6 +436,13 @@ func (x *ToNode) GetGrant() *Grant {
 		}
 	}
 	return nil
+}
+
+func (x *ToNode) GetClock() int64 {
+	if x != nil {
+		return x.Clock
+	}
+	return 0
 }
 
 type isToNode_Body interface {
@@ -4020,12 +4028,13 @@ const file_layouts_proto_rawDesc = "" +
 	"\bReturned\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\rR\x06holder\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x120\n" +
-	"\afailure\x18\x03 \x01(\v2\x16.lunar.wire.v1.FailureR\afailure\"\xbb\x01\n" +
+	"\afailure\x18\x03 \x01(\v2\x16.lunar.wire.v1.FailureR\afailure\"\xd1\x01\n" +
 	"\x06ToNode\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x122\n" +
 	"\awelcome\x18\x02 \x01(\v2\x16.lunar.wire.v1.WelcomeH\x00R\awelcome\x12/\n" +
 	"\x06recall\x18\x03 \x01(\v2\x15.lunar.wire.v1.RecallH\x00R\x06recall\x12,\n" +
-	"\x05grant\x18\x04 \x01(\v2\x14.lunar.wire.v1.GrantH\x00R\x05grantB\x06\n" +
+	"\x05grant\x18\x04 \x01(\v2\x14.lunar.wire.v1.GrantH\x00R\x05grant\x12\x14\n" +
+	"\x05clock\x18\x05 \x01(\x03R\x05clockB\x06\n" +
 	"\x04body\"7\n" +
 	"\aWelcome\x12\x12\n" +
 	"\x04turn\x18\x01 \x01(\x04R\x04turn\x12\x18\n" +
