@@ -261,8 +261,8 @@ func notOffloaded(err error) bool {
 // with the segment's number, as does any error after which a retry could copy wrong data.
 func (j *copyJob) failed(c *Command, err error) {
 	status, s := backendFailure(err, j.phase != copyRead)
-	if s == senseSpaceExhausted && j.changesSource { // allocated blocks may have been overwritten
-		j.sourceChanged = true
+	if j.changesSource && (j.phase == copyWrite || j.phase == copyUnmap || j.phase == copyOffload) {
+		j.sourceChanged = true // a change that fails may have been made in part
 	}
 	repeatable := !inDoubt(err) && !j.sourceChanged
 	switch {

@@ -130,13 +130,14 @@ func (b *busyBackend) Write(lane int, p []byte, off int64, fua bool, done func(e
 	b.memoryBackend.Write(lane, p, off, fua, done)
 }
 
-// An initiator repeats a command after BUSY, which is wrong once the copy has changed its source.
+// An initiator repeats a command after BUSY, which is wrong once the copy may have changed its source. A
+// write that fails as busy may have been made in part.
 func TestExtendedCopyOverlapIsNotRetried(t *testing.T) {
 	for _, e := range []struct {
 		from, to uint64
 		accept   int
 		want     Status
-	}{{0, 8, 1, CheckCondition}, {8, 0, 1, CheckCondition}, {0, 8, 0, Busy}, {0, 4096, 1, Busy}} {
+	}{{0, 8, 1, CheckCondition}, {8, 0, 1, CheckCondition}, {0, 8, 0, CheckCondition}, {0, 4096, 1, Busy}} {
 		b := newTestbed(t, 8192, nil)
 		b.fill()
 		b.unit.backend = &busyBackend{b.store, e.accept}
@@ -394,7 +395,7 @@ func TestExtendedCopyWithChangedSourceIsNotRetried(t *testing.T) {
 		"source overwritten":      {200, 8, 2, CheckCondition},
 		"first block overwritten": {200, 1, 2, CheckCondition},
 		"last block overwritten":  {200, 15, 2, CheckCondition},
-		"not yet overwritten":     {200, 8, 1, Busy},
+		"perhaps overwritten":     {200, 8, 1, CheckCondition},
 		"just before the source":  {200, 0, 2, Busy},
 		"just after the source":   {200, 16, 2, Busy},
 		"copy of the copy":        {100, 200, 2, Busy},
