@@ -144,7 +144,9 @@ func (h *Host) startDaemon(ctx context.Context, argv []string) (*Process, error)
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", p.name, err)
 	}
-	p.send = func(s syscall.Signal) error { return h.signalInKernel(program.PID, s) }
+	p.send = func(s syscall.Signal) error { //nolint:contextcheck // it outlives ctx
+		return h.signalInKernel(program.PID, s)
+	}
 	h.own.daemon.Store(&daemon{p, program.PID})
 	h.own.workers.Go(func() {
 		defer close(p.exited)

@@ -36,7 +36,7 @@ func (l *Lab) KernelHost(ctx context.Context, name string, mib int, networks ...
 	}
 	setUp := "mount -t ext4 -o noatime,discard /dev/vda " + ScratchDir + "\nmodprobe -a loop fuse\n"
 	k := &ownKernel{name: name, mib: mib, disks: []*vdisk.Disk{scratch}, setUp: setUp}
-	h.giveKernel(k) //nolint:contextcheck // it lives until the lab's end
+	h.giveKernel(k)
 	for _, n := range networks {
 		if _, err := h.Join(ctx, n, hostAddress); err != nil {
 			return nil, err

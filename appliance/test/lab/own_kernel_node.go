@@ -13,7 +13,7 @@ import (
 	"lunar/appliance/test/lab/vdisk"
 )
 
-// PowerSwitch, as ClusterConfig.Agent with OwnKernels, is a fence agent that powers its victim off.
+// PowerSwitch is a ClusterConfig.Agent, for OwnKernels, that powers its victim off.
 // Restart and PowerOn boot that node again.
 const PowerSwitch = "power switch"
 
@@ -50,7 +50,7 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 	if c.config.Agent != "" {
 		k.serve = c.serveFenceAgent
 	}
-	n.Host.giveKernel(k) //nolint:contextcheck // it lives until the lab's end
+	n.Host.giveKernel(k)
 	return nil
 }
 

@@ -25,7 +25,7 @@ func (c agentConn) Close() error {
 func (m *Machine) dial(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(m.running, cancel)()
+	defer m.atEnd(cancel)()
 	dialer := net.Dialer{KeepAlive: -1}
 	conn, err := inNamespace(m.config.Namespace, func() (net.Conn, error) {
 		return dialer.DialContext(ctx, "tcp4", net.JoinHostPort(agentAddress, agentPort))
@@ -33,8 +33,11 @@ func (m *Machine) dial(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, m.explain(ctx, err)
 	}
-	return agentConn{conn, context.AfterFunc(m.running, func() { _ = conn.Close() })}, nil
+	return agentConn{conn, m.atEnd(func() { _ = conn.Close() })}, nil
 }
+
+// atEnd calls do when the kernel ends, unless release is called before.
+func (m *Machine) atEnd(do func()) (release func() bool) { return context.AfterFunc(m.running, do) }
 
 // explain replaces the error of a connection by the reason for its end.
 func (m *Machine) explain(ctx context.Context, err error) error {

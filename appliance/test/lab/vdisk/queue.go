@@ -87,7 +87,7 @@ func flagsAndIndex(ring []byte) *uint32 { return (*uint32)(unsafe.Pointer(&ring[
 
 // next returns the next request's number and buffers, or no buffers if the queue is empty.
 func (q *queue) next(m memory) (head uint16, buffers [][]byte) {
-	if uint16(atomic.LoadUint32(flagsAndIndex(q.available))>>16) == q.taken {
+	if atomic.LoadUint32(flagsAndIndex(q.available))>>16 == uint32(q.taken) {
 		return 0, nil
 	}
 	head = le.Uint16(q.available[ringStart+2*int(q.taken%q.size):])
