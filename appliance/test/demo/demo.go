@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/load"
@@ -13,6 +14,7 @@ import (
 
 // clusterDemo is the cluster and its load during one run.
 type clusterDemo struct {
+	lease       time.Duration
 	cluster     *lab.Cluster
 	ioLoad      *load.ClusterLoad
 	failed      []error
@@ -20,11 +22,14 @@ type clusterDemo struct {
 	faultCounts map[*lab.ClusterNode]*atomic.Int64 // see load.APIEndpoint
 }
 
-const imageSize = 256 << 20
+const (
+	imageSize = 256 << 20
+	pace      = 50 * time.Millisecond // before each command, so that the load leaves the nodes processor time
+)
 
 func (s *clusterDemo) start(ctx context.Context, l *lab.Lab) (err error) {
-	fmt.Println("Three nodes, each a network namespace with its own path (a loop device) to one shared LUN …")
-	if s.cluster, err = l.Cluster(ctx, lab.ClusterConfig{}); err != nil {
+	fmt.Println("Three nodes, each with a kernel of its own (user-mode Linux) and its own path to one shared LUN …")
+	if s.cluster, err = l.Cluster(ctx, lab.ClusterConfig{OwnKernels: true, Lease: s.lease.String()}); err != nil {
 		return err
 	}
 	if err := s.cluster.Serve(ctx, imageSize); err != nil {
@@ -63,12 +68,14 @@ func indent(text string) string {
 // run triggers all events under load and then verifies the data.
 func (s *clusterDemo) run(ctx context.Context) error {
 	var err error
-	if s.ioLoad, err = load.StartClusterLoad(ctx, s.cluster); err != nil {
+	if s.ioLoad, err = load.StartPacedClusterLoad(ctx, s.cluster, pace); err != nil {
 		return err
 	}
 	defer s.ioLoad.Abandon()
+	if err := s.showDirectIO(ctx); err != nil {
+		return err
+	}
 	s.ioLoad.Go(ctx, s.metadataLoad().Run)
-	fmt.Println("These nodes share a kernel, so all I/O goes through the coordinator; machines of their own overwrite without it.")
 	fmt.Println("Initiators write and check 4 KiB blocks through all nodes, over written and unwritten space, while images are made,")
 	fmt.Println("cloned, resized and deleted. Longest time of one command at the initiators of the nodes that were not touched:")
 	fmt.Println()
@@ -79,6 +86,33 @@ func (s *clusterDemo) run(ctx context.Context) error {
 		}
 	}
 	return s.verify(ctx)
+}
+
+// showDirectIO prints each node's counters after some load, and fails unless most of its writes were
+// direct.
+func (s *clusterDemo) showDirectIO(ctx context.Context) error {
+	const loadTime = 5 * time.Second
+	time.Sleep(loadTime)
+	coordinator, err := s.cluster.Coordinator(ctx)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("Only %s has the file system mounted, yet each node reads and overwrites the disk's sectors itself.\n"+
+		"What needs the file system, such as a first write into a hole, is redirected to %[1]s:\n\n", coordinator.Name)
+	const row = "  %-5v %13v %14v %17v %18v\n"
+	fmt.Printf(row, "NODE", "DIRECT READS", "DIRECT WRITES", "REDIRECTED READS", "REDIRECTED WRITES")
+	for _, n := range s.cluster.Nodes {
+		c, err := n.IOCounters(ctx)
+		if err != nil {
+			return err
+		}
+		fmt.Printf(row, n.Name, c.DirectReads, c.DirectWrites, c.RedirectedReads, c.RedirectedWrites)
+		if c.DirectWrites <= c.RedirectedWrites {
+			return fmt.Errorf("most writes of %s were not direct", n.Name)
+		}
+	}
+	fmt.Println()
+	return nil
 }
 
 // verify checks all acknowledged writes and the file system.
@@ -108,5 +142,7 @@ func (s *clusterDemo) metadataLoad() *load.MetadataLoad {
 		s.faultCounts[n] = new(atomic.Int64)
 		endpoints = append(endpoints, load.APIEndpoint{Name: n.Name, Client: n.API, FaultCount: s.faultCounts[n]})
 	}
-	return load.NewMetadataLoad(s.ioLoad.Record, lab.ClusterVolume, 1, endpoints...)
+	changes := load.NewMetadataLoad(s.ioLoad.Record, lab.ClusterVolume, 1, endpoints...)
+	changes.Pace = 4 * pace
+	return changes
 }

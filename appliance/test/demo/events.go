@@ -18,15 +18,15 @@ type demoEvent struct {
 	do func(context.Context) (*lab.ClusterNode, string, error)
 	// undo brings the node back.
 	undo func(context.Context, *lab.ClusterNode) error
-	// bar bounds each command. Nodes that share a kernel redirect all I/O to the coordinator.
+	// bar bounds each command.
 	bar time.Duration
 }
 
-// The bars. The lateness of this machine's timers is added once for each process or thread that a
-// command passes through.
+// The bars, for nodes whose system calls are slow: `make cluster-test` has the tight ones. The lateness
+// of this machine's timers is added once for each process or thread that a command passes through.
 const (
-	moveBar        = 300 * time.Millisecond
-	failoverBar    = 3 * time.Second
+	moveBar        = 3 * time.Second
+	takeoverBar    = 3 * time.Second // after the lease's end
 	schedulingHops = 4
 )
 
@@ -34,6 +34,7 @@ func powerOn(ctx context.Context, n *lab.ClusterNode) error { return n.PowerOn(c
 
 func (s *clusterDemo) events() []demoEvent {
 	nothing := func(context.Context, *lab.ClusterNode) error { return nil }
+	failoverBar := s.lease + takeoverBar
 	return []demoEvent{
 		{"nothing", s.idle, nothing, moveBar},
 		{"volume move", s.move, nothing, moveBar},

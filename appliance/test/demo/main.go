@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"lunar/appliance/test/lab"
 )
@@ -16,9 +17,10 @@ func main() {
 	bin := flag.String("bin", "build/bin", "`folder` of lunard and lunarctl")
 	dir := flag.String("dir", "build/demo", "`folder` for the nodes' state and logs; emptied first")
 	growth := flag.Bool("growth", false, "measure memory and CPU at rest with many images instead")
+	lease := flag.Duration("lease", 2*time.Second, "the nodes' lease; a busy machine needs a longer one")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, *bin, *dir, *growth)
+	err := run(ctx, *bin, *dir, *lease, *growth)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "demo:", err)
@@ -26,7 +28,7 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, bin, dir string, growth bool) (err error) {
+func run(ctx context.Context, bin, dir string, lease time.Duration, growth bool) (err error) {
 	if err := os.RemoveAll(dir); err != nil {
 		return err
 	}
@@ -38,7 +40,7 @@ func run(ctx context.Context, bin, dir string, growth bool) (err error) {
 	if growth {
 		return measureGrowth(ctx, l)
 	}
-	s := &clusterDemo{}
+	s := &clusterDemo{lease: lease}
 	if err := s.start(ctx, l); err != nil {
 		return err
 	}
