@@ -191,16 +191,28 @@ func (n *ClusterNode) Restart(ctx context.Context) error {
 	case <-time.After(startLimit):
 		return fmt.Errorf("node %s still runs", n.Name)
 	}
-	for {
+	for starts := 1; ; starts++ {
 		err := n.Start(ctx)
 		if err == nil {
 			err = n.AwaitLUN(ctx, ClusterTarget)
 		}
-		// A PowerSwitch that is meant for the node's last life may hit this one.
-		if !errors.Is(err, kernel.ErrOff) || n.cluster.config.Agent != PowerSwitch || ctx.Err() != nil {
+		if err == nil || starts == maxStarts || !n.mayStartAgain(err) {
 			return err
 		}
 	}
+}
+
+// maxStarts bounds the starts of one Restart.
+const maxStarts = 4
+
+// mayStartAgain reports whether the lab is to blame for a failed start. A PowerSwitch that is meant for
+// the node's last life may hit this one. And on a busy machine, user-mode Linux may need longer to lock
+// the guard's program in memory than lunard waits for it.
+func (n *ClusterNode) mayStartAgain(err error) bool {
+	if errors.Is(err, kernel.ErrOff) {
+		return n.cluster.config.Agent == PowerSwitch
+	}
+	return n.Host.hasKernel() && strings.Contains(err.Error(), "start the guard: the guard process is lost")
 }
 
 // RestartIfExited restarts the daemon if it exits within waitLimit, and in either case waits for

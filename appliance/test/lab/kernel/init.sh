@@ -40,5 +40,10 @@ END
 # Go's runtime takes naps of 20 µs and reads the clock after each, which is a slow system call here. Timers
 # that may be a millisecond late halve the processor time of a node at rest.
 echo 1000000 >/proc/self/timerslack_ns
+# A real-time thread has no such slack, and each of those naps takes more processor time than it leaves. So
+# that the guard cannot keep the one processor for a second, it gets half of each 20 ms at most.
+mount -n -m -t cgroup -o cpu cpu /run/cpu
+echo 10000 >/run/cpu/cpu.rt_runtime_us
+echo 20000 >/run/cpu/cpu.rt_period_us
 # While the shell waits, it reaps orphans.
 LUNAR_KERNEL_AGENT=$tick "$agent"

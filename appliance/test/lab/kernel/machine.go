@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"bytes"
 	"context"
 	_ "embed" // init.sh
 	"errors"
@@ -102,6 +103,9 @@ func (m *Machine) awaitAgent(ctx context.Context) error {
 		cancel()
 		if err == nil {
 			return conn.Close()
+		}
+		if text, _ := os.ReadFile(m.config.Console); bytes.Contains(text, []byte("Kernel panic")) {
+			return errors.New("it has panicked") // as the first process of its namespace, it cannot abort
 		}
 		if errors.Is(err, ErrOff) || ctx.Err() != nil || time.Now().After(deadline) {
 			return err
