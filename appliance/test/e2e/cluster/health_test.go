@@ -78,7 +78,7 @@ func (w *healthWatch) check() (fenced int) {
 }
 
 // writeTally adds up, for the nodes that do not coordinate, the overwrites that initiators have sent
-// them and the direct writes that they have counted. No other command of the load writes directly.
+// them and the direct writes that they have counted. The test's own probes add a few to those.
 type writeTally struct {
 	overwrites, direct uint64
 

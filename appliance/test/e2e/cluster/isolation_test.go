@@ -109,10 +109,12 @@ func (b *testCluster) checkIsolated(n *lab.ClusterNode, lasts time.Duration) (sa
 	const unavailable = 3
 	t, i := b.t, slices.Index(b.Nodes, n)
 	prober, aborts, stays, returns := b.logIn(i, "prober"), b.logIn(i, "aborts"), b.logIn(i, "stays"), b.logIn(i, "returns")
+	b.isolations++
+	hole := holesAt + b.isolations*64<<10 // an overwrite would not wait if the node is granted its block
 	end, cut := b.isolate(n), time.Now()
 	for _, s := range []*load.Session{aborts, stays, returns} {
 		defer s.Close()
-		labtest.Check(t, s.Begin(load.Write(probesAt, load.Block, false), filled(4), 0))
+		labtest.Check(t, s.Begin(load.Write(hole, load.Block, false), filled(4), 0))
 	}
 	defer prober.Close()
 	time.Sleep(100 * time.Millisecond)

@@ -27,6 +27,7 @@ const (
 	lockersAt = 128 * mib
 	probesAt  = 160 * mib
 	leaversAt = 192 * mib
+	holesAt   = 200 * mib
 )
 
 func TestMain(m *testing.M) {
@@ -45,6 +46,8 @@ type testCluster struct {
 	ioLoad  *load.ClusterLoad
 	lockers []*load.LockRenewer // entry i belongs to node i modulo the node count
 	exports []*lab.Process
+
+	isolations int64 // calls of checkIsolated
 }
 
 func newTestCluster(t *testing.T, nodes int) *testCluster {
