@@ -154,7 +154,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 	})
 	p.monitor = reconcile.NewMonitor(reconcile.MonitorDeps{
 		Node: d.config.Node.Name, Log: d.log, Events: p.events, Volumes: p.volumes, Holds: p.holds,
-		Exports: p.exports, Failover: p.failover,
+		Exports: p.exports, Failover: p.failover, Kick: p.reconciler.Kick,
 	})
 }
 

@@ -88,6 +88,30 @@ func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records
 	return err
 }
 
+// HasGoneImages reports whether a LUN's file no longer exists. That happens to a node that is away
+// while an image is unmapped, reverted and mapped again.
+func (tbl *Table) HasGoneImages() bool {
+	return slices.ContainsFunc(tbl.exportedUnits(), func(u *Unit) bool { return u.image.Gone() })
+}
+
+// ReopenGoneImages opens such LUNs by their paths again. The caller holds the change lock, and has
+// just removed the stale LUNs: their paths may belong to other disks by now.
+func (tbl *Table) ReopenGoneImages(ctx context.Context) error {
+	if !tbl.HasGoneImages() {
+		return nil
+	}
+	var errs []error
+	for _, t := range tbl.sortedTargets() {
+		for _, l := range tbl.lunsOf(t) {
+			if l.unit != nil && l.unit.image.Gone() {
+				errs = append(errs, tbl.makeUnavailable(ctx, t, l, "its image was replaced"))
+			}
+		}
+	}
+	tbl.RetryLUNs(ctx)
+	return errors.Join(errs...)
+}
+
 // RetryLUNs opens the unavailable LUNs again, and reports whether one came back. The caller holds
 // the change lock.
 func (tbl *Table) RetryLUNs(ctx context.Context) (recovered bool) {

@@ -25,6 +25,7 @@ type MonitorDeps struct {
 	Holds    *volumes.Holds
 	Exports  *export.Table
 	Failover *failover.Manager
+	Kick     func() // makes the Reconciler run
 }
 
 // Monitor polls what changes without a command: free space, paths, sizes and states.
@@ -36,6 +37,7 @@ type Monitor struct {
 	holds    *volumes.Holds
 	exports  *export.Table
 	failover *failover.Manager
+	kick     func()
 
 	logged stateLogger
 }
@@ -44,7 +46,7 @@ type Monitor struct {
 func NewMonitor(d MonitorDeps) *Monitor {
 	return &Monitor{
 		name: d.Node, log: d.Log, events: d.Events, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports, failover: d.Failover,
+		exports: d.Exports, failover: d.Failover, kick: d.Kick,
 	}
 }
 
@@ -76,6 +78,9 @@ func (mon *Monitor) Run(ctx context.Context) {
 func (mon *Monitor) Poll(ctx context.Context, space bool) {
 	mon.pollVolumes(ctx, space)
 	mon.exports.CheckUnits()
+	if mon.exports.HasGoneImages() {
+		mon.kick()
+	}
 	mon.exports.UpdateAccessStates()
 	mon.logStates(ctx)
 }

@@ -96,7 +96,8 @@ func (rec *Reconciler) Reconcile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = errors.Join(rec.exports.RemoveStale(ctx, targets), rec.reconcileVolumes(ctx, volumes), rec.exports.Apply(ctx, targets))
+	err = errors.Join(rec.exports.RemoveStale(ctx, targets), rec.exports.ReopenGoneImages(ctx),
+		rec.reconcileVolumes(ctx, volumes), rec.exports.Apply(ctx, targets))
 	rec.exports.UpdateAccessStates()
 	return err
 }

@@ -173,7 +173,7 @@ func (rc *remoteCall) finish(err error) {
 // if the wait would be in vain.
 func (im *Image) route() (*term, *imageAttachment, error) {
 	if gone := im.gone.Load(); gone != nil {
-		return nil, nil, *gone
+		return nil, nil, gone
 	}
 	t, a := im.v.term.Load(), im.attached.Load()
 	if t.offline {

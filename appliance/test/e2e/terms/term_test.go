@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"syscall"
 	"testing"
 	"time"
 
@@ -172,6 +173,10 @@ func TestImageThatIsGoneFailsClearly(t *testing.T) {
 	}
 	if got, err := far.read(b, 0, 4096); err != nil || !bytes.Equal(got, pattern(4096, 2)) {
 		t.Fatal("wrong content", err)
+	}
+	var errno syscall.Errno // the first is what an initiator gets
+	if _, err := far.read(a, 0, 4096); !errors.As(err, &errno) || errno != syscall.EHOSTUNREACH || a.Size() != mib {
+		t.Errorf("an initiator is not sent to another path: %v; %d bytes", errno, a.Size())
 	}
 	again := far.open("a")
 	if got, err := far.read(again, 0, 4096); err != nil || !bytes.Equal(got, make([]byte, 4096)) {
