@@ -84,7 +84,7 @@ func (m *volumeMonitor) run(ctx context.Context) {
 	defer parked.Stop()
 	defer probe.Stop()
 	defer retry.Stop()
-	for {
+	for retryDue := true; ; {
 		select {
 		case <-m.quit:
 			if m.probing {
@@ -106,9 +106,12 @@ func (m *volumeMonitor) run(ctx context.Context) {
 			m.expire(now)
 			m.v.resyncLocks(ctx)
 		case <-m.retries:
-			retry.Reset(retryInterval)
+			if !retryDue { // a stream of requests must not keep putting it off
+				retry.Reset(retryInterval)
+			}
+			retryDue = true
 		case now := <-retry.C:
-			if m.retry(ctx, now) {
+			if retryDue = m.retry(ctx, now); retryDue {
 				retry.Reset(retryInterval)
 			}
 		}
