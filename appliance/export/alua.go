@@ -47,8 +47,9 @@ func accessStateOf(v *volumes.Volume, state api.State, cutOff bool, now time.Tim
 func (tbl *Table) UpdateAccessStates() {
 	tbl.statesMu.Lock()
 	defer tbl.statesMu.Unlock()
-	states, m := tbl.applyVolumeStates(), tbl.membership.Current()
+	m := tbl.membership.Current()
 	isolated := m != nil && m.Isolated()
+	states := tbl.applyVolumeStates(isolated)
 	// after TurnAway, so that notified hosts find no hung I/O
 	for key, u := range tbl.unitsByKey() {
 		state, known := states[key.volumeID]
@@ -91,13 +92,14 @@ func (tbl *Table) placeholderUnits() map[string][]*scsi.LogicalUnit {
 // applyVolumeStates returns the access state of each volume, by ID. Where it is Unavailable, it
 // fails the waiting I/O of initiators, which would otherwise hang. A volume that is being attached
 // or detached is left to the next call.
-func (tbl *Table) applyVolumeStates() map[string]scsi.AccessState {
+func (tbl *Table) applyVolumeStates(isolated bool) map[string]scsi.AccessState {
 	out, others := map[string]scsi.AccessState{}, tbl.membership.OthersServe()
 	for _, v := range tbl.volumes.All() {
 		if att, release := v.TryBorrow(); att != nil {
 			state, _ := att.State()
 			cutOff := others && att.IO.Status().Reason&(volume.LeaseLost|volume.Fenced) != 0
 			out[v.ID] = accessStateOf(v, state, cutOff, time.Now())
+			att.IO.SetIsolated(isolated)
 			att.IO.RejectInitiators(out[v.ID] == scsi.Unavailable)
 			release()
 		}

@@ -114,7 +114,7 @@ func (rc *remoteCall) cancel() {
 func (rc *remoteCall) tryContext(t *term) (ctx context.Context, done func()) {
 	root := context.Background()
 	if rc.change {
-		root = protocol.WithLimit(root, rc.limit.ofTry())
+		root = protocol.WithLimit(root, rc.limitOfTry(t))
 	}
 	wanted, abandon := context.WithCancelCause(root)
 	limited, end := context.WithDeadline(wanted, rc.deadline)

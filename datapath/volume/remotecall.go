@@ -26,6 +26,7 @@ type remoteCall struct {
 
 	change     bool           // of the image's data: each try carries a protocol.Limit
 	unanswered *unansweredTry // nil: no try can take effect any more
+	tryWait    time.Duration  // of the last try at a remote coordinator
 
 	cancelTry atomic.Pointer[context.CancelCauseFunc] // cancels the last try
 	// waits for a worker; clearing it takes ownership

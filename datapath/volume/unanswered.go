@@ -19,6 +19,24 @@ type unansweredTry struct {
 	failure  error     // the call's result; nil while the call is still tried
 }
 
+// firstTryWait is how long the first try of a change may wait at a remote coordinator, and so about
+// how long an abort takes on a node that is cut off. Each further try gets twice as long, so that a
+// slow network or disk still makes progress.
+const firstTryWait = 500 * time.Millisecond
+
+// limitOfTry returns the limit of the change's next try in term t.
+func (rc *remoteCall) limitOfTry(t *term) protocol.Limit {
+	limit := rc.limit.ofTry()
+	if _, remote := t.c.(protocol.Drainer); !remote {
+		return limit
+	}
+	rc.tryWait = min(max(2*rc.tryWait, firstTryWait), MaxWriteWait)
+	if sooner := time.Now().Add(rc.tryWait); sooner.Before(limit.Deadline) {
+		limit.Deadline = sooner
+	}
+	return limit
+}
+
 // recordTry records the result of a try of a change in term t.
 func (rc *remoteCall) recordTry(t *term, deadline time.Time, err error) {
 	_, remote := t.c.(protocol.Drainer)
@@ -40,13 +58,16 @@ func (rc *remoteCall) endIfDrained() {
 	rc.im.v.retryLater(rc)
 }
 
+// SetIsolated says whether this node has lost contact with all others.
+func (v *Volume) SetIsolated(on bool) { v.isolated.Store(on) }
+
 // drained reports whether the unanswered try is over. Its coordinator confirms that, and a later one
 // has fenced it. A node that can ask neither relies on the try's deadline, so that its initiators
 // can move to another node. Options.Redirected bounds the wait.
 func (rc *remoteCall) drained() bool {
 	v, now := rc.im.v, time.Now()
 	t := v.term.Load()
-	alone := t.c == nil || v.rejecting.Load() || v.pauseReasons.Load() != 0
+	alone := t.c == nil || v.isolated.Load() || v.rejecting.Load() || v.pauseReasons.Load() != 0
 	if t.epoch > rc.unanswered.epoch || alone && now.After(rc.unanswered.deadline) ||
 		now.After(rc.deadline) || rc.im.gone.Load() != nil {
 		return true

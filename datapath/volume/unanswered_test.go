@@ -90,6 +90,7 @@ func TestUnansweredChangeFailsOnceItCannotTakeEffect(t *testing.T) {
 		}, false},
 		"there is no coordinator": {func(w abortedWrite) error { w.v.Orphan(); return nil }, true},
 		"initiators are rejected": {func(w abortedWrite) error { w.v.RejectInitiators(true); return nil }, true},
+		"the node is isolated":    {func(w abortedWrite) error { w.v.SetIsolated(true); return nil }, true},
 		"the lease is lost":       {func(w abortedWrite) error { w.v.pause(LeaseLost); return nil }, true},
 	} {
 		t.Run(name, func(t *testing.T) {
