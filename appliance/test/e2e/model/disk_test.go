@@ -156,7 +156,7 @@ func (c *change) String() string {
 // historyOf lists the last changes of a sector, also in the disk that d was copied from. The caller
 // holds mu.
 func (d *disk) historyOf(sector int) string {
-	const shown = 25
+	const shown = 100
 	var lines []string
 	for _, c := range d.history {
 		if c.overlaps(span{sector, 1}) {

@@ -31,6 +31,7 @@ func TestModel(t *testing.T) {
 	err := inTurn(
 		w.setUp,
 		func() error { return w.workUnderFaults(duration) },
+		r.checkNodes,
 		w.verifyThroughAllNodes,
 		r.checkNodes,
 		r.verifyByPlainKernel)

@@ -94,8 +94,8 @@ func (r *run) awaitWhole() error {
 		for _, n := range r.nodes {
 			if n.hasExited() {
 				n.counted = lab.IOCounters{}
-				if err := n.Start(r.ctx); err != nil {
-					return err
+				if err := n.Start(r.ctx); err != nil { // the next try tells a crash from a lost lease
+					return fmt.Errorf("%w: %w", errSkipped, err)
 				}
 			}
 		}
