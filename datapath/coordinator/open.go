@@ -110,9 +110,10 @@ func (c *Coordinator) Detach(ctx context.Context, call protocol.Call, h protocol
 	return c.closeIfUnused(ctx, im)
 }
 
-// closeIfUnused closes an image that has no holder. The caller holds namesMu.
+// closeIfUnused closes an image that has no holder. The caller holds namesMu. While it waited for
+// that, the image may have been closed, and its file opened again.
 func (c *Coordinator) closeIfUnused(ctx context.Context, im *image) error {
-	if im.holderCount() > 0 {
+	if im.holderCount() > 0 || c.images.find(im.id) != im {
 		return nil
 	}
 	c.images.remove(im)
