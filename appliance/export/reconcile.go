@@ -88,16 +88,11 @@ func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records
 	return err
 }
 
-// HasGoneImages reports whether a LUN's file no longer exists. That happens to a node that is away
-// while an image is unmapped, reverted and mapped again.
-func (tbl *Table) HasGoneImages() bool {
-	return slices.ContainsFunc(tbl.exportedUnits(), func(u *Unit) bool { return u.image.Gone() })
-}
-
-// ReopenGoneImages opens such LUNs by their paths again. The caller holds the change lock, and has
-// just removed the stale LUNs: their paths may belong to other disks by now.
+// ReopenGoneImages opens the LUNs again whose files no longer exist. That happens to a node that is
+// away while an image is unmapped, reverted and mapped again. The caller holds the change lock, and
+// has just removed the stale LUNs: their paths may belong to other disks by now.
 func (tbl *Table) ReopenGoneImages(ctx context.Context) error {
-	if !tbl.HasGoneImages() {
+	if !slices.ContainsFunc(tbl.exportedUnits(), func(u *Unit) bool { return u.image.Gone() }) {
 		return nil
 	}
 	var errs []error

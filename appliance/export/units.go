@@ -187,12 +187,15 @@ func (tbl *Table) CheckUnitSize(volumeID, path string) {
 	}
 }
 
-// CheckUnits notifies initiators of each unit that is short of space or has another size.
-func (tbl *Table) CheckUnits() {
+// CheckUnits notifies initiators of each unit that is short of space or has another size. It
+// reports whether there is work for ReopenGoneImages.
+func (tbl *Table) CheckUnits() (gone bool) {
 	for _, u := range tbl.exportedUnits() {
 		u.lu.CheckSpace()
 		u.checkSize()
+		gone = gone || u.image.Gone()
 	}
+	return gone
 }
 
 func (tbl *Table) exportedUnits() []*Unit {

@@ -77,8 +77,7 @@ func (mon *Monitor) Run(ctx context.Context) {
 // space.
 func (mon *Monitor) Poll(ctx context.Context, space bool) {
 	mon.pollVolumes(ctx, space)
-	mon.exports.CheckUnits()
-	if mon.exports.HasGoneImages() {
+	if gone := mon.exports.CheckUnits(); gone {
 		mon.kick()
 	}
 	mon.exports.UpdateAccessStates()
