@@ -184,6 +184,31 @@ func TestImageThatIsGoneFailsClearly(t *testing.T) {
 	}
 }
 
+// TestImageThatWasRenamedMeanwhileOpens opens a file by its new name, while the old one is still open.
+func TestImageThatWasRenamedMeanwhileOpens(t *testing.T) {
+	s := newSAN(t, 2, filesystem.XFS)
+	s.beginTerm(0)
+	near, far := s.nodes[0], s.nodes[1]
+	near.create("a", mib)
+	old, err := far.vol.OpenImage(ctx, "a")
+	s.must(err)
+	s.must(far.write(old, pattern(4096, 1), 0))
+	s.kill()
+	c := s.elect(0)
+	s.must(near.vol.Follow(ctx, c))
+	c.Expel(far.name, 0)
+	s.must(errors.Join(near.vol.Rename(ctx, "a", "b"), c.Handover(ctx)))
+	s.beginTerm(0)
+	renamed := far.open("b")
+	s.must(old.Close(ctx))
+	s.kill()
+	s.beginTerm(0)
+	s.must(far.write(renamed, pattern(4096, 2), mib/2))
+	if got, err := far.read(renamed, 0, 4096); err != nil || !bytes.Equal(got, pattern(4096, 1)) {
+		t.Fatal("wrong content", err)
+	}
+}
+
 // TestOverwritesOfAnotherNodeBecomeDirect fills a thin image from a remote node, which is
 // redirected, and then overwrites it sequentially. The node must request and be granted all
 // extents. On a busy machine more writes precede the grant, so the bar of 64 applies only with
