@@ -111,7 +111,7 @@ func (rc *remoteCall) run() {
 		return
 	}
 	began := time.Now()
-	err = rc.try(t, a.call)
+	err = rc.try(t, a.call, began)
 	refused := rc.im.refusal(rc.limit)
 	switch {
 	case refused != nil && err != nil:
@@ -128,13 +128,13 @@ func (rc *remoteCall) run() {
 }
 
 // try calls the coordinator of t.
-func (rc *remoteCall) try(t *term, call protocol.Call) error {
+func (rc *remoteCall) try(t *term, call protocol.Call, began time.Time) error {
 	call.Retry, rc.tried = rc.tried != nil, t
 	ctx, done := rc.tryContext(t)
 	defer done()
 	err := rc.do(ctx, t.c, call)
 	if rc.change {
-		rc.recordTry(t, protocol.LimitOf(ctx).Deadline, err)
+		rc.recordTry(t, began, protocol.LimitOf(ctx).Deadline, err)
 	}
 	return err
 }

@@ -24,10 +24,14 @@ type unansweredTry struct {
 // slow network or disk still makes progress.
 const firstTryWait = 500 * time.Millisecond
 
+// slowPeriod is how long tries get all their time after the coordinator has answered one slowly. Under
+// a steady backlog each change would otherwise be sent twice.
+const slowPeriod = 10 * time.Second
+
 // limitOfTry returns the limit of the change's next try in term t.
 func (rc *remoteCall) limitOfTry(t *term) protocol.Limit {
 	limit := rc.limit.ofTry()
-	if _, remote := t.c.(protocol.Drainer); !remote {
+	if _, remote := t.c.(protocol.Drainer); !remote || rc.im.v.coordinatorIsSlow() {
 		return limit
 	}
 	rc.tryWait = min(max(2*rc.tryWait, firstTryWait), MaxWriteWait)
@@ -37,8 +41,16 @@ func (rc *remoteCall) limitOfTry(t *term) protocol.Limit {
 	return limit
 }
 
+func (v *Volume) coordinatorIsSlow() bool {
+	last := v.slowAnswer.Load()
+	return last != nil && time.Since(*last) < slowPeriod
+}
+
 // recordTry records the result of a try of a change in term t.
-func (rc *remoteCall) recordTry(t *term, deadline time.Time, err error) {
+func (rc *remoteCall) recordTry(t *term, began, deadline time.Time, err error) {
+	if now := time.Now(); now.Sub(began) > firstTryWait && !errors.Is(err, protocol.ErrUnreachable) {
+		rc.im.v.slowAnswer.Store(new(now))
+	}
 	_, remote := t.c.(protocol.Drainer)
 	harmless := err == nil || errors.Is(err, protocol.ErrUnsent) || errors.Is(err, protocol.ErrStale)
 	if remote && !harmless && (errors.Is(err, protocol.ErrUnreachable) || t.hasEnded()) {
