@@ -1,6 +1,7 @@
 package nbd
 
 import (
+	"context"
 	"fmt"
 	"time"
 
@@ -65,4 +66,12 @@ func (c *serverConn) limitOf(r requestHeader) protocol.Limit {
 		limit.Deadline = statedDeadline(r.cookie, time.Now())
 	}
 	return limit
+}
+
+// withLimit returns the context in which the operation is executed.
+func (op *serverOp) withLimit(ctx context.Context) context.Context {
+	if op.limit.Deadline.IsZero() {
+		return ctx
+	}
+	return protocol.WithLimit(ctx, op.limit)
 }

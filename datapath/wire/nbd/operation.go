@@ -94,12 +94,9 @@ func (c *serverConn) check(r requestHeader) (Errno, string) {
 }
 
 func (c *serverConn) execute(op *serverOp) {
-	ctx, err := c.ctx, c.ctx.Err()
-	if !op.limit.Deadline.IsZero() {
-		ctx = protocol.WithLimit(ctx, op.limit)
-	}
+	err := c.ctx.Err()
 	if err == nil {
-		err = commands[op.command].do(ctx, c, op)
+		err = commands[op.command].do(op.withLimit(c.ctx), c, op)
 	}
 	if err == nil {
 		return
