@@ -285,7 +285,7 @@ func (c *serverConn) dispatch(op *serverOp) {
 // handle executes an operation and sends its reply.
 func (c *serverConn) handle(op *serverOp) {
 	if op.errno == 0 {
-		c.execute(op)
+		c.execute(c.ctx, op)
 	}
 	c.srv.depth.inFlight.Add(-1)
 	c.running.Done()

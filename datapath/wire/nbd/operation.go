@@ -93,10 +93,10 @@ func (c *serverConn) check(r requestHeader) (Errno, string) {
 	return 0, ""
 }
 
-func (c *serverConn) execute(op *serverOp) {
-	err := c.ctx.Err()
+func (c *serverConn) execute(ctx context.Context, op *serverOp) {
+	err := ctx.Err()
 	if err == nil {
-		err = commands[op.command].do(op.withLimit(c.ctx), c, op)
+		err = commands[op.command].do(op.withLimit(ctx), c, op)
 	}
 	if err == nil {
 		return
