@@ -75,7 +75,7 @@ func (im *image) auditUngranted(r layout.Range) {
 	}
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	if im.audited != nil && !im.audited.Is(r, func(s layout.State) bool { return s == layout.Withheld }) {
+	if im.audited != nil && !im.audited.Is(r, isWithheld) {
 		im.violated("RecallBeforeChange: %v changes while it is granted", r)
 	}
 }
@@ -154,5 +154,7 @@ func (im *image) isAuditedFrom(off int64) bool {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	rest := layout.Range{Off: off, Len: im.length - off}
-	return im.audited != nil && rest.Len > 0 && !im.audited.Is(rest, func(s layout.State) bool { return s == layout.Withheld })
+	return im.audited != nil && rest.Len > 0 && !im.audited.Is(rest, isWithheld)
 }
+
+func isWithheld(s layout.State) bool { return s == layout.Withheld }

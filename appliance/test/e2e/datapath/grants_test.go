@@ -44,7 +44,8 @@ func TestGrantsFollowTheFiles(t *testing.T) {
 		n := start(t, device, 1, overTheWire, func(n *node) { n.term.Quiet = 100 * time.Millisecond })
 		g := &grantRun{node: n, rng: rand.New(rand.NewPCG(1, 0))}
 		for _, path := range []string{"hinted", "plain"} {
-			g.images = append(g.images, &grantedImage{path, n.open(path), n.openAsNeighbour(path), make([]byte, grantedSize)})
+			im := &grantedImage{path, n.open(path), n.openAsNeighbour(path), make([]byte, grantedSize)}
+			g.images = append(g.images, im)
 		}
 		for round := 0; round < rounds && !t.Failed(); round++ {
 			for off := int64(0); off < grantedSize; off += protocol.Region {

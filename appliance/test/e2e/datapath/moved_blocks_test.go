@@ -114,7 +114,9 @@ func TestHintedImageIsWritableAgainAfterItsSnapshot(t *testing.T) {
 			}
 			n.must(n.vol.DeleteSnapshot(ctx, "s", ""))
 			n.awaitUnshared("a.img", 4096)
-			eventually(t, "a grant for writing", func() bool { return n.checkOverwrite("a.img", hinted) == layout.Written })
+			eventually(t, "a grant for writing", func() bool {
+				return n.checkOverwrite("a.img", hinted) == layout.Written
+			})
 		})
 	}
 }

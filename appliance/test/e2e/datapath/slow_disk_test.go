@@ -50,7 +50,8 @@ func startWithStalledRead(t *testing.T, remote bool, slowDisk time.Duration) *sl
 	lanes := wrapLanes(func(_ int, r *uring.Ring) volume.Lane { return stallingLane{r, stalled} })
 	s.node = start(t, scratchDevice(t, filesystem.XFS, 400*mib).Path, 1, lanes, func(n *node) {
 		n.remote, n.term.Lanes = remote, nil
-		n.term.AnswerTimeout, n.term.RecallTimeout, n.term.SlowDiskTimeout = shortAnswerTimeout, shortRecallTimeout, slowDisk
+		n.term.AnswerTimeout, n.term.RecallTimeout = shortAnswerTimeout, shortRecallTimeout
+		n.term.SlowDiskTimeout = slowDisk
 		n.term.Fence = func(context.Context, protocol.NodeID) error {
 			s.fenced.Store(true)
 			return errors.New("no proof")
