@@ -37,12 +37,16 @@ func (s *spareRanges) remove(r layout.Range) {
 	}
 }
 
+func (s *spareRanges) overlaps(r layout.Range) bool { return s.l != nil && !s.l.Is(r, isHole) }
+
+func isHole(s layout.State) bool { return s == layout.Hole }
+
 // restrict returns extents with the written blocks in the set as Shared.
 func (s *spareRanges) restrict(extents []layout.Extent) []layout.Extent {
 	if s.l == nil {
 		return extents
 	}
-	return restrictWrites(extents, s.l, func(in layout.State) bool { return in == layout.Hole })
+	return restrictWrites(extents, s.l, isHole)
 }
 
 // restrictWrites returns extents in which written blocks are Shared, unless writable accepts their
@@ -102,14 +106,37 @@ func (im *image) recordFailure(r layout.Range) {
 }
 
 // writeBuffered is filesystem.WriteBuffered, which uses spare blocks up as any write does.
-func (im *image) writeBuffered(p []byte, off int64) error {
+func (im *image) writeBuffered(p []byte, off int64) (err error) {
+	blocks := layout.Range{Off: off, Len: int64(len(p))}.Align(im.c.fs.BlockSize())
+	im.mu.Lock()
+	spare := im.fork.spare.overlaps(blocks)
+	im.mu.Unlock()
+	if spare { // over a hole, XFS would take the rest of the block from a failed write's spare one
+		if p, err = im.completeBlocks(p, off, blocks); err != nil {
+			return err
+		}
+		off = blocks.Off
+	}
 	if err := filesystem.WriteBuffered(im.file, p, off); err != nil {
 		return err
 	}
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	im.fork.recordWrite(layout.Range{Off: off, Len: int64(len(p))}.Align(im.c.fs.BlockSize()))
+	im.fork.recordWrite(blocks)
 	return nil
+}
+
+// completeBlocks returns what blocks hold once p is written at off, as far as the file then reaches.
+func (im *image) completeBlocks(p []byte, off int64, blocks layout.Range) ([]byte, error) {
+	present := blocks.Intersect(layout.Range{Len: im.size()})
+	whole := make([]byte, max(present.Len, off+int64(len(p))-blocks.Off))
+	if present.Len > 0 {
+		if err := im.pread(whole[:present.Len], blocks.Off); err != nil {
+			return nil, err
+		}
+	}
+	copy(whole[off-blocks.Off:], p)
+	return whole, nil
 }
 
 // warnOfHint tells the administrator why an image has become slow.

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -147,8 +148,9 @@ func TestNewImagesInheritNoHint(t *testing.T) {
 	}
 }
 
-// A write to shared blocks that runs out of space leaves those that it has got.
-func TestOverwriteAfterFailedCopyOnWrite(t *testing.T) {
+// startAfterFailedCopyOnWrite lets a write to shared blocks run out of space. It leaves those that it
+// has got, with its data, over the start of a.img.
+func startAfterFailedCopyOnWrite(t *testing.T) (*node, *neighbour) {
 	n := start(t, scratchDevice(t, filesystem.XFS, 400*mib).Path, 1, overTheWire)
 	n.must(n.vol.Create(ctx, "a.img", protocol.CreateOptions{Size: 64 * mib}))
 	other := n.openAsNeighbour("a.img")
@@ -165,6 +167,31 @@ func TestOverwriteAfterFailedCopyOnWrite(t *testing.T) {
 	}
 	n.must(errors.Join(n.vol.Delete(ctx, "filler"), n.vol.DeleteSnapshot(ctx, "s", "")))
 	n.awaitUnshared("a.img", 0)
+	return n, other
+}
+
+// XFS takes the rest of a partly written block from the spare block, if the file has a hole there.
+func TestFailedWriteDoesNotReturnAfterAnUnmap(t *testing.T) {
+	n, other := startAfterFailedCopyOnWrite(t)
+	n.must(n.coord.Unmap(ctx, other.call, []layout.Range{{Len: mib}}))
+	want := make([]byte, 4*4096)
+	other.write(pattern(512, 3), 1024)
+	copy(want[1024:], pattern(512, 3))
+	n.must(n.coord.WriteBytes(ctx, other.call, []byte("across"), 3*4096-3))
+	copy(want[3*4096-3:], "across")
+	if !bytes.Equal(read(t, n.open("a.img"), 0, len(want)), want) {
+		t.Error("there is other data than zeroes around the writes")
+	}
+}
+
+// Linux 6.1, which `make direct` runs, does that. The newest kernels do not.
+func TestFailedWriteDoesNotReturnOnAnOlderKernel(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	TestFailedWriteDoesNotReturnAfterAnUnmap(t)
+}
+
+func TestOverwriteAfterFailedCopyOnWrite(t *testing.T) {
+	n, other := startAfterFailedCopyOnWrite(t)
 	other.close()
 	if state := n.checkOverwrite("a.img", 0); state != layout.Written {
 		t.Errorf("after a write the block is granted as %v", state)
