@@ -150,7 +150,7 @@ func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) e
 	defer end()
 	t, err := svc.table.target(name)
 	if err != nil {
-		return err
+		return svc.confirmMissing(ctx, err, name, func(*records.Target) bool { return true })
 	}
 	if err := svc.checkUnused(ctx, t); err != nil && !force {
 		return err
@@ -167,6 +167,25 @@ func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) e
 	err = svc.table.removeTarget(ctx, t)
 	svc.events.Record(ctx, records.Event{Kind: "target.delete", Target: t.name, Text: fmt.Sprintf("target %s was deleted", t.name)})
 	return operation.APIError(err)
+}
+
+// confirmMissing returns missing if the database lacks what a deletion did not find on this node.
+// Callers take that for success, and this node may not have seen the latest changes.
+func (svc *Service) confirmMissing(ctx context.Context, missing error, name string, has func(*records.Target) bool) error {
+	if api.CodeOf(missing) != api.NotFound {
+		return missing
+	}
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	stored, err := svc.db.Target(ctx, strings.ToLower(name))
+	switch err = operation.APIError(err); {
+	case api.CodeOf(err) == api.NotFound, err == nil && !has(&stored):
+		return missing
+	case err != nil:
+		return err
+	}
+	return api.Errorf(api.Unavailable, "this node has not seen the last change of target %s yet", name).
+		WithHint("try again, or use another node")
 }
 
 // checkUnused refuses a target that has sessions or LUNs.
@@ -304,13 +323,14 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force
 		return err
 	}
 	defer end()
+	hasLUN := func(r *records.Target) bool { _, ok := r.LUN(number); return ok }
 	t, err := svc.table.target(name)
 	if err != nil {
-		return err
+		return svc.confirmMissing(ctx, err, name, hasLUN)
 	}
 	l := t.luns[number] // all writers hold the change lock
 	if l == nil {
-		return api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number)
+		return svc.confirmMissing(ctx, api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number), t.name, hasLUN)
 	}
 	if !force {
 		if err := svc.checkLoggedOut(ctx, t); err != nil {

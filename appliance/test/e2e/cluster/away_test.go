@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
@@ -25,8 +26,12 @@ func TestRevertWhileANodeIsAway(t *testing.T) {
 		"target unmap " + lab.ClusterTarget + " 0 --force",
 		"snapshot revert " + lab.ClusterImage + "@s --force",
 		"target map " + lab.ClusterTarget + " " + lab.ClusterImage + " --lun 0",
+		"target map " + lab.ClusterTarget + " " + lab.ClusterImage + "@s --lun 1",
 	} { // they wait until the node is out
 		labtest.Check(t, lab.Poll(time.Minute, func() error { return coordinator.Script(b.ctx, command) }))
+	}
+	if err := away.API.UnmapLUN(b.ctx, lab.ClusterTarget, 1, true); err == nil || api.CodeOf(err) == api.NotFound {
+		t.Errorf("the node that is away answers for a LUN that it has not seen: %v", err)
 	}
 	labtest.Check(t, away.Reconnect(b.ctx))
 	b.awaitServing(away)
