@@ -72,6 +72,7 @@ func (w *worker) retireClones() error {
 		if err != nil {
 			return err
 		}
+		w.freeLUNs <- im.lun
 	}
 	return nil
 }

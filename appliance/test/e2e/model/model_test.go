@@ -90,11 +90,12 @@ type run struct {
 	snapshots shelf[*snapshot]
 	points    []*snapshot // guarded by the order of thinImage
 	filling   sync.Mutex  // held while the volume is full
+	freeLUNs  chan uint16
 
-	workers               atomic.Uint32
-	versions, luns, links atomic.Int64
-	copying               atomic.Int64 // copies that want a dense chain
-	stalledUntil          atomic.Int64 // the end of the last stall of a disk, in Unix nanoseconds
+	workers         atomic.Uint32
+	versions, links atomic.Int64
+	copying         atomic.Int64 // copies that want a dense chain
+	stalledUntil    atomic.Int64 // the end of the last stall of a disk, in Unix nanoseconds
 
 	// The rest belongs to the goroutine that injects the faults.
 	injected map[string]int
@@ -105,7 +106,7 @@ func newRun(t *testing.T, seed uint64, limit time.Duration) *run {
 	ctx, l := labtest.Open(t, limit, "qemu-img", "mkfs.xfs", "xfs_repair", "fallocate", "ip")
 	r := &run{
 		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(),
-		model: new(model), injected: map[string]int{},
+		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{},
 	}
 	r.ctx, r.cancel = context.WithCancelCause(ctx)
 	t.Cleanup(func() { r.cancel(nil) })

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/test/lab"
 )
 
@@ -56,8 +57,18 @@ func (w *worker) withAnyImage(do func(*image) error) error {
 	return withImage(oneOf(w.random, w.images()), do)
 }
 
-// newLUN returns a number that was never used, since a node that was away may still have an old mapping.
-func (r *run) newLUN() uint16 { return uint16(r.luns.Add(1) - 1) }
+// allLUNs returns a queue with every number that a LUN may have.
+func allLUNs() chan uint16 {
+	free := make(chan uint16, records.MaxLUNs)
+	for lun := range uint16(records.MaxLUNs) {
+		free <- lun
+	}
+	return free
+}
+
+// newLUN returns the number that has been free for longest, which is minutes: a node that was away
+// may still have an old mapping. Fewer than twenty are in use at a time.
+func (r *run) newLUN() uint16 { return <-r.freeLUNs }
 
 // mapLUN maps an image or a snapshot of one, and returns its NAA.
 func (w *worker) mapLUN(name string, lun uint16) ([]byte, error) {

@@ -87,7 +87,11 @@ func (w *worker) readSnapshot(s *snapshot, k int) ([]byte, error) {
 	if err := w.insist("holes of "+name, func() error { return w.checkHoles(w.node(), mapped, 0) }); err != nil {
 		return nil, err
 	}
-	return data, w.unmapLUN(lun)
+	if err := w.unmapLUN(lun); err != nil {
+		return nil, err
+	}
+	w.freeLUNs <- lun
+	return data, nil
 }
 
 // takeSnapshot takes one of an image and of the chain. The worker is the image's operator.
