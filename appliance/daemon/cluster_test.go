@@ -181,6 +181,8 @@ func TestNodesAskEachOther(t *testing.T) {
 	c := newTestCluster(t, 2)
 	ctx, one, two := t.Context(), c.all[0].client, c.all[1].client
 	c.exportImage(t)
+	_, err := one.MoveVolume(ctx, "Volume1", "n1") // either node may have won the first election
+	must(t, err)
 
 	login(t, c.all[1].portal(), initiatorName, iqn)
 	s, err := one.Sessions(ctx)
@@ -188,12 +190,14 @@ func TestNodesAskEachOther(t *testing.T) {
 		t.Fatalf("sessions %+v, %v", s, err)
 	}
 	apitest.WantRefusal(t, one.DeleteTarget(ctx, iqn, false), api.Refused, "on node n2", "--force")
-	v, err := one.Volume(ctx, "Volume1")
-	must(t, err)
-	// n2 redirects because it shares the coordinator's kernel.
-	if len(v.Nodes) != 2 || v.Nodes[0].Node != "n1" || v.Nodes[1].Node != "n2" || v.Nodes[1].State != api.Redirected {
-		t.Fatalf("volume %+v", v)
-	}
+	eventually(t, 15*time.Second, "n1 knows that n2 redirects, since it shares the coordinator's kernel", func() bool {
+		v, err := one.Volume(ctx, "Volume1")
+		must(t, err)
+		if len(v.Nodes) != 2 || v.Nodes[0].Node != "n1" || v.Nodes[1].Node != "n2" {
+			t.Fatalf("volume %+v", v)
+		}
+		return v.Nodes[1].State == api.Redirected
+	})
 	apitest.WantRefusal(t, two.LeaveCluster(ctx, api.Leave{}), api.Busy, "logged in")
 
 	m, err := one.MoveVolume(ctx, "Volume1", "n2")
