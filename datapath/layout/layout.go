@@ -206,6 +206,15 @@ func (l *Layout) Replace(r Range, extents []Extent) (*Layout, error) {
 	return l.splice(first, last+1, chunksOf(out)), nil
 }
 
+// Withhold returns l with r Withheld; r is clipped to the file.
+func (l *Layout) Withhold(r Range) *Layout {
+	if r = r.Intersect(Range{0, l.size}); r.Len == 0 {
+		return l
+	}
+	l, _ = l.Replace(r, []Extent{{FileOff: r.Off, Len: r.Len, State: Withheld}}) // r lies in l
+	return l
+}
+
 // chunksAround returns the chunks that contain r and its neighbours, plus one more if the result
 // would be small.
 func (l *Layout) chunksAround(r Range) (first, last int) {

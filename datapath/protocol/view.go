@@ -162,20 +162,12 @@ func (v *View) Waits(r layout.Range) bool {
 // changing without this holder, and are withheld.
 func (v *View) Known() *layout.Layout {
 	if v.Paused {
-		return withhold(v.Layout, Everywhere)
+		return v.Layout.Withhold(Everywhere)
 	}
 	l := v.Layout
 	for _, r := range v.blocked {
-		l = withhold(l, r.Range)
+		l = l.Withhold(r.Range)
 	}
-	return l
-}
-
-func withhold(l *layout.Layout, r layout.Range) *layout.Layout {
-	if r = r.Intersect(layout.Range{Len: l.Size()}); r.Len == 0 {
-		return l
-	}
-	l, _ = l.Replace(r, []layout.Extent{{FileOff: r.Off, Len: r.Len, State: layout.Withheld}}) // r lies in l
 	return l
 }
 
