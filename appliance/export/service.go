@@ -171,7 +171,9 @@ func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) e
 
 // confirmMissing returns missing if the database lacks what a deletion did not find on this node.
 // Callers take that for success, and this node may not have seen the latest changes.
-func (svc *Service) confirmMissing(ctx context.Context, missing error, name string, has func(*records.Target) bool) error {
+func (svc *Service) confirmMissing(
+	ctx context.Context, missing error, name string, has func(*records.Target) bool,
+) error {
 	if api.CodeOf(missing) != api.NotFound {
 		return missing
 	}
@@ -330,7 +332,8 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force
 	}
 	l := t.luns[number] // all writers hold the change lock
 	if l == nil {
-		return svc.confirmMissing(ctx, api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number), t.name, hasLUN)
+		missing := api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number)
+		return svc.confirmMissing(ctx, missing, t.name, hasLUN)
 	}
 	if !force {
 		if err := svc.checkLoggedOut(ctx, t); err != nil {

@@ -93,7 +93,8 @@ func TestDrainWaitsForAnUnansweredChange(t *testing.T) {
 				return nil
 			}
 			c := p.connectedClient(t)
-			err := changesOf(c)["bytes"](protocol.WithLimit(wanted, protocol.Limit{Deadline: time.Now().Add(time.Hour)}))
+			distant := protocol.Limit{Deadline: time.Now().Add(time.Hour)}
+			err := changesOf(c)["bytes"](protocol.WithLimit(wanted, distant))
 			if !errors.Is(err, protocol.ErrUnreachable) {
 				t.Error(err)
 			}

@@ -47,7 +47,7 @@ type ownKernel struct {
 	buried *kernel.Machine // the last one that powerOff has dealt with
 
 	mu    sync.Mutex // guards cards
-	cards []*card
+	cards []*networkCard
 }
 
 // daemon is a program that startDaemon has started.

@@ -11,10 +11,10 @@ import (
 	"lunar/appliance/test/lab/kernel"
 )
 
-// card is a kernel's connection to a Network. In the host's namespace, a bridge joins the veth pair
+// networkCard is a kernel's connection to a Network. In the host's namespace, a bridge joins the veth pair
 // to a tap device. In the kernel the address is on a macvlan above that tap, because only such a
 // device can lose its carrier there.
-type card struct {
+type networkCard struct {
 	network *Network
 	name    string // in the kernel
 	address netip.Addr
@@ -24,7 +24,7 @@ type card struct {
 
 // addCard returns the calls of ip(8) in the host's namespace that give its kernel a card.
 func (h *Host) addCard(n *Network, address netip.Addr) [][]string {
-	c := &card{network: n, name: h.device(n), address: address}
+	c := &networkCard{network: n, name: h.device(n), address: address}
 	h.own.mu.Lock()
 	defer h.own.mu.Unlock()
 	h.own.cards = append(h.own.cards, c)
@@ -37,10 +37,10 @@ func (h *Host) addCard(n *Network, address netip.Addr) [][]string {
 	}
 }
 
-func (c *card) tap() string { return "tap-" + c.name }
+func (c *networkCard) tap() string { return "tap-" + c.name }
 
 // mac is the same after each boot, and differs from that of any other card.
-func (c *card) mac() net.HardwareAddr {
+func (c *networkCard) mac() net.HardwareAddr {
 	a := c.address.AsSlice()
 	if c.address.Is6() {
 		return net.HardwareAddr{2, 6, 0, 0, a[7], a[15]}

@@ -13,8 +13,8 @@ import (
 	"lunar/appliance/test/lab/labtest"
 )
 
-// life is one incarnation of a node.
-type life struct {
+// nodeIncarnation is one incarnation of a node.
+type nodeIncarnation struct {
 	node        string
 	incarnation uint64
 }
@@ -22,15 +22,15 @@ type life struct {
 var fencedLine = regexp.MustCompile(`msg="node fenced" .*\bnode=(\S+) incarnation=(\d+).*`)
 
 // fencings returns a line of the log for each life that any daemon so far has fenced.
-func (b *testCluster) fencings() map[life]string {
-	lines := map[life]string{}
+func (b *testCluster) fencings() map[nodeIncarnation]string {
+	lines := map[nodeIncarnation]string{}
 	logs, _ := filepath.Glob(b.lab.Path("*.log"))
 	for _, path := range logs {
 		text, err := os.ReadFile(path)
 		labtest.Check(b.t, err)
 		for _, m := range fencedLine.FindAllStringSubmatch(string(text), -1) {
 			incarnation, _ := strconv.ParseUint(m[2], 10, 64)
-			lines[life{m[1], incarnation}] = m[0]
+			lines[nodeIncarnation{m[1], incarnation}] = m[0]
 		}
 	}
 	return lines
@@ -40,11 +40,11 @@ func (b *testCluster) fencings() map[life]string {
 type healthWatch struct {
 	b       *testCluster
 	present map[string]uint64 // incarnations
-	hit     map[life]bool
+	hit     map[nodeIncarnation]bool
 }
 
 func (b *testCluster) watchHealth() *healthWatch {
-	return &healthWatch{b: b, present: b.awaitHealth(), hit: map[life]bool{}}
+	return &healthWatch{b: b, present: b.awaitHealth(), hit: map[nodeIncarnation]bool{}}
 }
 
 // expectOnly waits until the cluster is whole. Since the last call, only victims may have suffered.
@@ -58,7 +58,7 @@ func (w *healthWatch) expectOnly(victims ...*lab.ClusterNode) {
 			continue
 		}
 		for ; was < now[n.Name]; was++ {
-			w.hit[life{n.Name, was}] = true
+			w.hit[nodeIncarnation{n.Name, was}] = true
 		}
 	}
 	w.present = now

@@ -45,7 +45,8 @@ func TestKernelInitiatorOnOwnKernels(t *testing.T) {
 		_, err := host.Run(b.ctx, argv...)
 		labtest.Check(t, err)
 	}
-	run("sh", "-ec", logInScript, "sh", lab.ClusterTarget, b.Nodes[0].Portal(), b.Nodes[1].Portal(), b.Nodes[2].Portal())
+	run("sh", "-ec", logInScript, "sh", lab.ClusterTarget,
+		b.Nodes[0].Portal(), b.Nodes[1].Portal(), b.Nodes[2].Portal())
 	data := labtest.RandomBytes(128 << 10)
 	labtest.Check(t, os.WriteFile(b.lab.Path("data"), data, 0o600))
 	run("dd", "if=data", "of=/dev/mapper/lun", "bs=64k", "count=1", "oflag=direct")

@@ -80,7 +80,8 @@ func (b *testCluster) checkFilesOnNodes() {
 	}
 	text, err := os.ReadFile(list)
 	labtest.Check(b.t, err)
-	if want := strings.ReplaceAll("n1 @\nn2 @\nn3 @\n", "@", "/ClusterStorage/"+lab.ClusterImage); string(text) != want {
+	want := strings.ReplaceAll("n1 @\nn2 @\nn3 @\n", "@", "/ClusterStorage/"+lab.ClusterImage)
+	if string(text) != want {
 		b.t.Errorf("the nodes wrote %q, not %q", text, want)
 	}
 	if _, err := b.Nodes[0].Run(b.ctx, "sh", "-c", "exit 7"); lab.ExitStatus(err) != 7 {

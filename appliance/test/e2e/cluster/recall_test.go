@@ -35,7 +35,8 @@ func (b *testCluster) newRecallCase(i int) *recallCase {
 	b.awaitGrant(c.holder, d, c.offset, filled(firstData))
 	d.Close()
 	var err error
-	c.session, err = load.Login(b.ctx, c.holder.Portal(), lab.ClusterTarget, "iqn.2026-01.lunar.test:late", 1, testLimit)
+	c.session, err = load.Login(b.ctx, c.holder.Portal(), lab.ClusterTarget,
+		"iqn.2026-01.lunar.test:late", 1, testLimit)
 	labtest.Check(b.t, err)
 	b.t.Cleanup(c.session.Close)
 	drainAttentions(b.t, c.session)

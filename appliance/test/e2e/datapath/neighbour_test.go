@@ -70,7 +70,8 @@ func (n *node) awaitGrant(im *volume.Image, off int64) (e layout.Extent) {
 func prepareFiles(t *testing.T, device, script string) {
 	t.Helper()
 	script = `mount "$0" "$1"; (cd "$1"; ` + script + `); umount "$1"`
-	if out, err := exec.Command("unshare", "-m", "sh", "-ec", script, device, t.TempDir()).CombinedOutput(); err != nil {
+	out, err := exec.Command("unshare", "-m", "sh", "-ec", script, device, t.TempDir()).CombinedOutput()
+	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	waitUnused(t, device)

@@ -34,7 +34,7 @@ func (w *worker) backUp() error {
 }
 
 // checkPoints compares the new restore points with a cut, and the others with what they held before.
-func (w *worker) checkPoints(images []*image, c cut) error {
+func (w *worker) checkPoints(images []*image, c copyWindows) error {
 	var listed []api.BackupPoint
 	err := w.demand("list the restore points", func(ctx context.Context, c *api.Client) (err error) {
 		listed, err = c.BackupPoints(ctx, w.backups, "", lab.ClusterVolume)

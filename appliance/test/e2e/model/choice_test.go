@@ -47,7 +47,7 @@ func (w *worker) image() *image {
 
 // span returns a part of an image, of any size and alignment. It seldom touches the first MiB, where
 // the overwrites go: each allocation withholds its MiB from the other nodes for a while.
-func (w *worker) span(im *image) span {
+func (w *worker) span(im *image) sectorRange {
 	size, skip := im.all().count, mibSectors
 	if w.oneIn(16) {
 		skip = 0
@@ -56,16 +56,16 @@ func (w *worker) span(im *image) span {
 	if w.oneIn(40) {
 		longest = 3 * mibSectors / 2
 	}
-	s := span{count: 1 + w.random.IntN(longest)}
+	s := sectorRange{count: 1 + w.random.IntN(longest)}
 	s.first = skip + w.random.IntN(size-skip-s.count+1)
 	if !w.oneIn(3) {
-		s = span{s.first / blockSectors * blockSectors, max(1, s.count/blockSectors) * blockSectors}
+		s = sectorRange{s.first / blockSectors * blockSectors, max(1, s.count/blockSectors) * blockSectors}
 	}
 	return s
 }
 
 // claimed runs do with s claimed.
-func claimed(im *image, s span, do func() error) error {
+func claimed(im *image, s sectorRange, do func() error) error {
 	if !im.claim(s) {
 		return errSkipped
 	}

@@ -7,11 +7,11 @@ import (
 	"lunar/appliance/api"
 )
 
-func (r *run) newImageName(kind string) string {
+func (r *modelRun) newImageName(kind string) string {
 	return fmt.Sprintf("%s-%d.img", kind, r.nextVersion())
 }
 
-func cloneOrder(from, to string) order {
+func cloneOrder(from, to string) apiCall {
 	return createOrder(api.CreateImage{Image: fullName(to), From: fullName(from)})
 }
 

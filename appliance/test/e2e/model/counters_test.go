@@ -18,7 +18,7 @@ func (c *writeCounts) String() string {
 
 // countWrites adds what the nodes have written since the last call, except for those that
 // coordinated then or do now.
-func (r *run) countWrites() error {
+func (r *modelRun) countWrites() error {
 	coordinator, err := r.coordinator()
 	if err != nil {
 		return err

@@ -26,36 +26,38 @@ type disk struct {
 	name string
 	// sectors has the values that each sector may hold now. Views share the inner slices, so these
 	// are replaced and never appended to in place.
-	sectors [][]*value
-	views   map[*view]struct{}
+	sectors [][]*sectorVersion
+	views   map[*readWindow]struct{}
 	history []*change
 	source  *disk // of a copy
 }
 
-// value is a content that a sector may hold from the beginning of its change until the next change
+// sectorVersion is a content that a sector may hold from the beginning of its change until the next change
 // is acknowledged.
-type value struct {
+type sectorVersion struct {
 	content     string
 	from, until int // on the model's clock
 }
+
+func (v *sectorVersion) isZero() bool { return v.content == zeroSector }
 
 const forever = math.MaxInt
 
 // newDisk returns a disk of capacity sectors that holds data, and zeroes after it.
 func (m *model) newDisk(name string, capacity int, data []byte) *disk {
-	d := &disk{model: m, name: name, sectors: make([][]*value, capacity), views: map[*view]struct{}{}}
+	d := &disk{model: m, name: name, sectors: make([][]*sectorVersion, capacity), views: map[*readWindow]struct{}{}}
 	for i := range d.sectors {
 		content := zeroSector
 		if at := i * sectorSize; at < len(data) && string(data[at:at+sectorSize]) != zeroSector {
 			content = string(data[at : at+sectorSize])
 		}
-		d.sectors[i] = []*value{{content: content, until: forever}}
+		d.sectors[i] = []*sectorVersion{{content: content, until: forever}}
 	}
 	return d
 }
 
 // contents returns what each sector of s may hold now.
-func (d *disk) contents(s span) [][]string {
+func (d *disk) contents(s sectorRange) [][]string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	all := make([][]string, s.count)
@@ -85,7 +87,7 @@ func repeated(content string, count int) [][]string {
 
 // change is an entry of a disk's history.
 type change struct {
-	span
+	sectorRange
 	disk         *disk
 	what         string
 	from         int // on the model's clock
@@ -98,12 +100,12 @@ type change struct {
 func (d *disk) begin(what string, first int, contents [][]string) *change {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	c := &change{span: span{first, len(contents)}, disk: d, what: what, from: d.tick(), began: time.Now()}
+	c := &change{sectorRange: sectorRange{first, len(contents)}, disk: d, what: what, from: d.tick(), began: time.Now()}
 	d.history = append(d.history, c)
 	for i, choices := range contents {
-		values := make([]*value, len(choices))
+		values := make([]*sectorVersion, len(choices))
 		for k, content := range choices {
-			values[k] = &value{content: content, from: c.from, until: forever}
+			values[k] = &sectorVersion{content: content, from: c.from, until: forever}
 		}
 		d.sectors[first+i] = slices.Concat(d.sectors[first+i], values)
 		for v := range d.views {
@@ -124,7 +126,7 @@ func (c *change) finish(err error) {
 	}
 	now := d.tick()
 	for i := c.first; i < c.end(); i++ {
-		own := slices.IndexFunc(d.sectors[i], func(v *value) bool { return v.from == c.from })
+		own := slices.IndexFunc(d.sectors[i], func(v *sectorVersion) bool { return v.from == c.from })
 		for _, v := range d.sectors[i][:own] {
 			v.until = now
 		}
@@ -136,8 +138,8 @@ func (c *change) finish(err error) {
 func (d *disk) note(what string, began time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	all := span{0, len(d.sectors)}
-	d.history = append(d.history, &change{span: all, disk: d, what: what, began: began, ended: time.Now()})
+	all := sectorRange{0, len(d.sectors)}
+	d.history = append(d.history, &change{sectorRange: all, disk: d, what: what, began: began, ended: time.Now()})
 }
 
 const timeOfDay = "15:04:05.000"
@@ -150,7 +152,7 @@ func (c *change) String() string {
 	case c.err != nil:
 		outcome = fmt.Sprintf("in doubt since %s: %v", c.ended.Format(timeOfDay), c.err)
 	}
-	return fmt.Sprintf("%s %s, %v: %s", c.began.Format(timeOfDay), c.what, c.span, outcome)
+	return fmt.Sprintf("%s %s, %v: %s", c.began.Format(timeOfDay), c.what, c.sectorRange, outcome)
 }
 
 // historyOf lists the last changes of a sector, also in the disk that d was copied from. The caller
@@ -159,7 +161,7 @@ func (d *disk) historyOf(sector int) string {
 	const shown = 100
 	var lines []string
 	for _, c := range d.history {
-		if c.overlaps(span{sector, 1}) {
+		if c.overlaps(sectorRange{sector, 1}) {
 			lines = append(lines, "\n  "+c.String())
 		}
 	}

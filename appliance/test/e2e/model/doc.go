@@ -17,7 +17,7 @@
 // # Adding an operation
 //
 // Write a method of worker, and add a row to operations. The method changes sectors through
-// worker.change, and compares them through worker.read or, for a copy of images, a cut. It returns
+// worker.change, and compares them through worker.read or, for a copy of images, copyWindows. It returns
 // errSkipped if it found nothing to work on, and a setback if the cluster declined for a reason that
 // a fault explains. Any other error fails the test, as does a row that never succeeds.
 package model

@@ -55,7 +55,7 @@ func (w *worker) writeUntilFull() error {
 	const maxWrites, stayFull = 24, 500 * time.Millisecond
 	for range maxWrites {
 		n, im := w.node(), oneOf(w.random, w.images())
-		s := span{w.span(im).first / mibSectors * mibSectors, mibSectors}
+		s := sectorRange{w.span(im).first / mibSectors * mibSectors, mibSectors}
 		err := claimed(im, s, func() error { return w.write(n, im, s) })
 		if errors.Is(err, errNoSpace) {
 			w.sleep(stayFull)

@@ -26,16 +26,16 @@ type image struct {
 	size   int        // sectors
 	naa    []byte
 	closed bool // no new claims are given
-	claims []span
+	claims []sectorRange
 }
 
 func fullName(path string) string { return lab.ClusterVolume + "/" + path }
 
 // all returns the span of the whole image.
-func (im *image) all() span {
+func (im *image) all() sectorRange {
 	im.state.Lock()
 	defer im.state.Unlock()
-	return span{0, im.size}
+	return sectorRange{0, im.size}
 }
 
 func (im *image) setSize(size int) {
@@ -51,7 +51,7 @@ func (im *image) designator() []byte {
 }
 
 // claim reserves s for one worker's changes, until release. It fails if another has a part of s.
-func (im *image) claim(s span) bool {
+func (im *image) claim(s sectorRange) bool {
 	im.state.Lock()
 	defer im.state.Unlock()
 	if im.closed || s.end() > im.size || slices.ContainsFunc(im.claims, s.overlaps) {
@@ -61,7 +61,7 @@ func (im *image) claim(s span) bool {
 	return true
 }
 
-func (im *image) release(s span) {
+func (im *image) release(s sectorRange) {
 	im.state.Lock()
 	defer im.state.Unlock()
 	im.claims = slices.DeleteFunc(im.claims, s.overlaps)

@@ -8,7 +8,7 @@ import (
 )
 
 var (
-	sector0   = span{0, 1}
+	sector0   = sectorRange{0, 1}
 	errBroken = errors.New("the path broke")
 )
 
@@ -19,7 +19,7 @@ func put(d *disk, n int, outcome error) {
 }
 
 // allowed returns the versions up to 9 that a view accepts.
-func allowed(v *view) (versions []int) {
+func allowed(v *readWindow) (versions []int) {
 	v.close()
 	for n := range 10 {
 		if v.checkRead(version(v.disk, n)) == nil {
@@ -57,20 +57,20 @@ func TestReadMaySeeChangesBesideIt(t *testing.T) {
 	if err := v.checkRead(torn); err != nil {
 		t.Errorf("a read that overtook a write: %v", err)
 	}
-	if (cut{v}).check([][]byte{torn}) == nil {
+	if (copyWindows{v}).check([][]byte{torn}) == nil {
 		t.Error("a snapshot with a torn sector passes")
 	}
 }
 
 func TestDataIsNoHole(t *testing.T) {
 	d := new(model).newDisk("a", 2, nil)
-	all := span{0, 2}
+	all := sectorRange{0, 2}
 	put(d, 1, errBroken)
 	if err := d.watch(all).checkHole(all); err != nil {
 		t.Errorf("a write in doubt: %v", err)
 	}
 	put(d, 2, nil)
-	if err := d.watch(all).checkHole(span{1, 1}); err != nil {
+	if err := d.watch(all).checkHole(sectorRange{1, 1}); err != nil {
 		t.Errorf("a sector that was never written: %v", err)
 	}
 	if d.watch(all).checkHole(all) == nil {
@@ -83,7 +83,7 @@ func TestCopyIsOfOneInstant(t *testing.T) {
 	a, b := m.newDisk("a", 1, nil), m.newDisk("b", 1, nil)
 	put(a, 1, nil)
 	put(b, 2, nil)
-	c := cut{a.watch(sector0), b.watch(sector0)}
+	c := copyWindows{a.watch(sector0), b.watch(sector0)}
 	put(a, 3, nil)
 	put(b, 4, nil)
 	put(a, 5, nil)

@@ -67,8 +67,8 @@ func settings(t *testing.T) (seed uint64, duration time.Duration) {
 	return seed, duration
 }
 
-// run is what the workers of a test share.
-type run struct {
+// modelRun is what the workers of a test share.
+type modelRun struct {
 	t       *testing.T
 	seed    uint64
 	lab     *lab.Lab
@@ -76,7 +76,7 @@ type run struct {
 	nodes   []*node
 	backups string // folder
 	began   time.Time
-	tally   *tally
+	tally   *resultCounts
 
 	ctx         context.Context // ends at the first failure, which is its cause
 	cancel      context.CancelCauseFunc
@@ -102,9 +102,9 @@ type run struct {
 	writes   writeCounts
 }
 
-func newRun(t *testing.T, seed uint64, limit time.Duration) *run {
+func newRun(t *testing.T, seed uint64, limit time.Duration) *modelRun {
 	ctx, l := labtest.Open(t, limit, "qemu-img", "mkfs.xfs", "xfs_repair", "fallocate", "ip")
-	r := &run{
+	r := &modelRun{
 		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(),
 		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{},
 	}
@@ -114,22 +114,22 @@ func newRun(t *testing.T, seed uint64, limit time.Duration) *run {
 }
 
 // fail ends the run. Only the first failure counts: it makes all that is under way fail too.
-func (r *run) fail(err error) {
+func (r *modelRun) fail(err error) {
 	r.failOnce.Do(func() {
 		r.failedAfter = time.Since(r.began)
 		r.cancel(err)
 	})
 }
 
-func (r *run) logf(format string, args ...any) {
+func (r *modelRun) logf(format string, args ...any) {
 	r.t.Helper()
 	r.t.Logf("%s "+format, append([]any{time.Now().Format(timeOfDay)}, args...)...)
 }
 
 // images returns the images that all operations may use.
-func (r *run) images() []*image { return slices.Concat(r.originals, r.clones.list()) }
+func (r *modelRun) images() []*image { return slices.Concat(r.originals, r.clones.list()) }
 
-func (r *run) original(name string) *image {
+func (r *modelRun) original(name string) *image {
 	return r.originals[slices.IndexFunc(r.originals, func(im *image) bool { return im.name == name })]
 }
 
@@ -158,7 +158,7 @@ func (w *worker) workUnderFaults(duration time.Duration) error {
 }
 
 // homesOf returns the home of each worker of a role.
-func (r *run) homesOf(as *role) []*node {
+func (r *modelRun) homesOf(as *role) []*node {
 	if as.perNode {
 		return r.nodes
 	}

@@ -27,7 +27,7 @@ type node struct {
 	coordinated bool // when counted was noted
 }
 
-func (r *run) nodesUp() []*node {
+func (r *modelRun) nodesUp() []*node {
 	return slices.DeleteFunc(slices.Clone(r.nodes), func(n *node) bool { return n.out.Load() })
 }
 
@@ -53,7 +53,7 @@ func (n *node) hasExited() bool {
 }
 
 // checkDaemons fails if a daemon has crashed, or has ended without a fault that explains it.
-func (r *run) checkDaemons() error {
+func (r *modelRun) checkDaemons() error {
 	const shown = 8 << 10 // bytes of the log
 	for _, n := range r.nodes {
 		if !n.hasExited() {
@@ -71,7 +71,7 @@ func (r *run) checkDaemons() error {
 }
 
 // pass lets time pass, and watches the daemons.
-func (r *run) pass(d time.Duration) error {
+func (r *modelRun) pass(d time.Duration) error {
 	for until := time.Now().Add(d); time.Now().Before(until) && r.ctx.Err() == nil; {
 		r.sleep(min(time.Until(until), retryPause))
 		if err := r.checkDaemons(); err != nil {
@@ -86,7 +86,7 @@ const queryLimit = 10 * time.Second
 
 // awaitWhole starts the daemons that a fault has ended, as their service manager would, and waits
 // until all nodes vote and serve.
-func (r *run) awaitWhole() error {
+func (r *modelRun) awaitWhole() error {
 	return r.insist("wait for all nodes", func() error {
 		if err := r.checkDaemons(); err != nil {
 			return err
@@ -108,7 +108,7 @@ func (r *run) awaitWhole() error {
 	})
 }
 
-func (r *run) serves(n *node) error {
+func (r *modelRun) serves(n *node) error {
 	ctx, cancel := context.WithTimeout(r.ctx, queryLimit)
 	defer cancel()
 	c, err := n.API.Cluster(ctx)
@@ -128,7 +128,7 @@ func (r *run) serves(n *node) error {
 
 // checkNodes waits until the cluster is whole, and fails if a node that no fault has harmed was
 // fenced. Fencing ends an incarnation, so this misses none.
-func (r *run) checkNodes() error {
+func (r *modelRun) checkNodes() error {
 	var c api.Cluster
 	err := inTurn(r.awaitWhole, func() error {
 		return r.query("list the nodes", func(ctx context.Context) (err error) {
@@ -151,7 +151,7 @@ func (r *run) checkNodes() error {
 }
 
 // query repeats a question until it is answered.
-func (r *run) query(what string, ask func(context.Context) error) error {
+func (r *modelRun) query(what string, ask func(context.Context) error) error {
 	return r.insist(what, func() error {
 		ctx, cancel := context.WithTimeout(r.ctx, queryLimit)
 		defer cancel()
@@ -163,7 +163,7 @@ func (r *run) query(what string, ask func(context.Context) error) error {
 }
 
 // fencings returns the cluster's record of them.
-func (r *run) fencings() (text string) {
+func (r *modelRun) fencings() (text string) {
 	ctx, cancel := context.WithTimeout(r.ctx, queryLimit)
 	defer cancel()
 	_ = r.nodes[0].API.Log(ctx, "", false, func(e api.Event) error {
@@ -175,7 +175,7 @@ func (r *run) fencings() (text string) {
 	return text
 }
 
-func (r *run) coordinator() (found *node, err error) {
+func (r *modelRun) coordinator() (found *node, err error) {
 	err = r.query("find the coordinator", func(ctx context.Context) error {
 		n, err := r.cluster.Coordinator(ctx)
 		if err == nil {

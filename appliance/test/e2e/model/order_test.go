@@ -17,12 +17,12 @@ import (
 // given up can still run.
 const orderLimit = 3 * time.Minute
 
-// order is a call of the API.
-type order func(context.Context, *api.Client) error
+// apiCall is a call of the API.
+type apiCall func(context.Context, *api.Client) error
 
 // try sends an order to any node. An error with one of the codes in done means that an earlier try
 // has succeeded.
-func (w *worker) try(o order, done ...api.Code) error {
+func (w *worker) try(o apiCall, done ...api.Code) error {
 	ctx, cancel := context.WithTimeout(w.ctx, orderLimit)
 	defer cancel()
 	err := o(ctx, w.node().API)
@@ -40,7 +40,7 @@ func (w *worker) try(o order, done ...api.Code) error {
 }
 
 // demand repeats an order until it has succeeded, so that the model knows its outcome.
-func (w *worker) demand(what string, o order, done ...api.Code) error {
+func (w *worker) demand(what string, o apiCall, done ...api.Code) error {
 	return w.insist(what, func() error { return w.try(o, done...) })
 }
 
@@ -68,7 +68,7 @@ func allLUNs() chan uint16 {
 
 // newLUN returns the number that has been free for longest, which is minutes: a node that was away
 // may still have an old mapping. Fewer than twenty are in use at a time.
-func (r *run) newLUN() uint16 { return <-r.freeLUNs }
+func (r *modelRun) newLUN() uint16 { return <-r.freeLUNs }
 
 // mapLUN maps an image or a snapshot of one, and returns its NAA.
 func (w *worker) mapLUN(name string, lun uint16) ([]byte, error) {
@@ -158,7 +158,8 @@ func (w *worker) grow() error {
 			return err
 		}
 		im.note(fmt.Sprintf("grown from %d to %d sectors", was, size), began)
-		return w.insist("read what was added", func() error { return w.readEverywhere(im, span{was, size - was}) })
+		added := sectorRange{was, size - was}
+		return w.insist("read what was added", func() error { return w.readEverywhere(im, added) })
 	})
 }
 
@@ -197,7 +198,7 @@ func (w *worker) defragment() error {
 	})
 }
 
-func createOrder(r api.CreateImage) order {
+func createOrder(r api.CreateImage) apiCall {
 	return func(ctx context.Context, c *api.Client) error {
 		_, err := c.CreateImage(ctx, r)
 		return err

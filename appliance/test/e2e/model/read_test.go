@@ -5,7 +5,7 @@ import (
 )
 
 // read compares a part of a LUN with its model.
-func (w *worker) read(n *node, im *image, s span) error {
+func (w *worker) read(n *node, im *image, s sectorRange) error {
 	v := im.watch(s)
 	data, err := w.send(n, im.lun, readCommand(s))
 	v.close()
@@ -18,9 +18,11 @@ func (w *worker) read(n *node, im *image, s span) error {
 	return nil
 }
 
-func (w *worker) readEverywhere(im *image, s span) error { return w.readThrough(w.nodesUp(), im, s) }
+func (w *worker) readEverywhere(im *image, s sectorRange) error {
+	return w.readThrough(w.nodesUp(), im, s)
+}
 
-func (w *worker) readThrough(nodes []*node, im *image, s span) error {
+func (w *worker) readThrough(nodes []*node, im *image, s sectorRange) error {
 	for _, n := range nodes {
 		if err := w.read(n, im, s); err != nil {
 			return err
@@ -31,7 +33,7 @@ func (w *worker) readThrough(nodes []*node, im *image, s span) error {
 
 // checkHoles compares the answer to GET LBA STATUS from a sector on with the model.
 func (w *worker) checkHoles(n *node, im *image, first int) error {
-	v := im.watch(span{first, len(im.sectors) - first})
+	v := im.watch(sectorRange{first, len(im.sectors) - first})
 	answer, err := w.send(n, im.lun, statusCommand(first))
 	v.close()
 	if err != nil {
@@ -49,7 +51,7 @@ func (w *worker) readSome() error {
 	im := oneOf(w.random, w.images())
 	s := w.span(im)
 	if w.oneIn(4) { // a long read finds damage that nothing else comes upon before it is overwritten
-		s = span{s.first / mibSectors * mibSectors, mibSectors}
+		s = sectorRange{s.first / mibSectors * mibSectors, mibSectors}
 		s.count = min(s.count, im.all().count-s.first)
 	}
 	if s.count <= 0 {
@@ -69,7 +71,7 @@ func (w *worker) download(lun uint16) (data []byte, err error) {
 		n := w.node()
 		answer, err := w.send(n, lun, capacityCommand())
 		if err == nil {
-			data, err = w.send(n, lun, readCommand(span{0, int(be.Uint64(answer)) + 1}))
+			data, err = w.send(n, lun, readCommand(sectorRange{0, int(be.Uint64(answer)) + 1}))
 		}
 		return err
 	})

@@ -9,20 +9,20 @@ import (
 
 var be = binary.BigEndian
 
-func readCommand(s span) command {
+func readCommand(s sectorRange) command {
 	return command{cdb: load.Read(s.offset(), s.bytes()), in: int(s.bytes())}
 }
 
-func writeCommand(s span, data []byte, fua bool) command {
+func writeCommand(s sectorRange, data []byte, fua bool) command {
 	return command{cdb: load.Write(s.offset(), s.bytes(), fua), out: data}
 }
 
-func compareAndWriteCommand(s span, expected, data []byte) command {
+func compareAndWriteCommand(s sectorRange, expected, data []byte) command {
 	return command{cdb: load.CompareAndWrite(s.offset(), byte(s.count)), out: slices.Concat(expected, data)}
 }
 
 // unmapCommand returns an UNMAP with a descriptor for each span.
-func unmapCommand(spans ...span) command {
+func unmapCommand(spans ...sectorRange) command {
 	list := make([]byte, 8)
 	for _, s := range spans {
 		list = be.AppendUint64(list, uint64(s.first))
@@ -33,7 +33,7 @@ func unmapCommand(spans ...span) command {
 	return command{cdb: []byte{0x42, 8: byte(len(list))}, out: list}
 }
 
-func writeSameCommand(s span, content string, unmap bool) command {
+func writeSameCommand(s sectorRange, content string, unmap bool) command {
 	cdb := []byte{0x93, 15: 0}
 	if unmap {
 		cdb[1] = 0x08
@@ -44,7 +44,7 @@ func writeSameCommand(s span, content string, unmap bool) command {
 }
 
 // copyCommand returns an EXTENDED COPY (LID1) of one segment between the units with these NAAs.
-func copyCommand(source []byte, from span, destination []byte, to int) command {
+func copyCommand(source []byte, from sectorRange, destination []byte, to int) command {
 	const unitLength, segmentLength = 32, 28
 	list := []byte{1: 3 << 3, 3: 2 * unitLength, 11: segmentLength, 15: 0} // no list identifier
 	for _, naa := range [][]byte{source, destination} {
@@ -80,10 +80,10 @@ func statusCommand(first int) command {
 }
 
 // holesOf returns the spans that an answer to GET LBA STATUS does not call mapped.
-func holesOf(answer []byte) (holes []span) {
+func holesOf(answer []byte) (holes []sectorRange) {
 	for d := range slices.Chunk(answer[8:], 16) {
 		if d[12]&0xF != 0 {
-			holes = append(holes, span{int(be.Uint64(d)), int(be.Uint32(d[8:]))})
+			holes = append(holes, sectorRange{int(be.Uint64(d)), int(be.Uint32(d[8:]))})
 		}
 	}
 	return holes

@@ -31,8 +31,8 @@ const (
 	hintedImage = "qemu-img.img"
 )
 
-// origin is a way in which an image begins.
-type origin struct {
+// imageOrigin is a way in which an image begins.
+type imageOrigin struct {
 	name   string
 	script string // makes the file $0 of $1 bytes before Lunar has the volume; "": Lunar makes it
 	thick  bool
@@ -42,7 +42,7 @@ type origin struct {
 // template is a file that others are copies of. It must be the same at the end.
 const template = "template.img"
 
-var origins = []origin{
+var origins = []imageOrigin{
 	{name: thinImage},
 	{name: "thick.img", thick: true},
 	{name: hintedImage, script: `qemu-img create -q -f raw -o extent_size_hint=1M $0 $1`},
@@ -50,7 +50,7 @@ var origins = []origin{
 	{name: "reflink.img", script: `cp --reflink=always "$(dirname $0)/` + template + `" $0`, data: true},
 }
 
-func templateData() []byte { return stamps(template, span{0, initialSize}, 0) }
+func templateData() []byte { return stamps(template, sectorRange{0, initialSize}, 0) }
 
 // setUp makes a cluster of a node that has the volume already, and maps all images.
 func (w *worker) setUp() (err error) {
@@ -71,7 +71,7 @@ func (w *worker) setUp() (err error) {
 	return inTurn(w.createImages, w.awaitWhole, w.verifyThroughAllNodes)
 }
 
-func (r *run) addVolume(ctx context.Context, c *lab.Cluster) error {
+func (r *modelRun) addVolume(ctx context.Context, c *lab.Cluster) error {
 	mount, err := r.lab.MountXFS(ctx, c.Device, "before")
 	if err != nil {
 		return err
@@ -114,7 +114,7 @@ func (w *worker) createImages() error {
 		return err
 	}, api.Exists)
 	for i := 0; i < len(w.chain) && err == nil; i++ {
-		w.chain[i], err = w.createImage(origin{name: fmt.Sprintf("chain-%d.img", i)}, chainSize, chainSize)
+		w.chain[i], err = w.createImage(imageOrigin{name: fmt.Sprintf("chain-%d.img", i)}, chainSize, chainSize)
 	}
 	for i := 0; i < len(origins) && err == nil; i++ {
 		var im *image
@@ -124,7 +124,7 @@ func (w *worker) createImages() error {
 	return err
 }
 
-func (w *worker) createImage(o origin, size, capacity int) (*image, error) {
+func (w *worker) createImage(o imageOrigin, size, capacity int) (*image, error) {
 	var data []byte
 	if o.data {
 		data = templateData()

@@ -33,7 +33,7 @@ func (s *snapshot) copyOf(k int, name string) *disk {
 // check compares a further reading of the k-th image.
 func (s *snapshot) check(k int, data []byte) error {
 	d := s.copyOf(k, s.images[k].name+"@"+s.name)
-	return d.watch(span{0, len(s.data[k]) / sectorSize}).checkRead(data)
+	return d.watch(sectorRange{0, len(s.data[k]) / sectorSize}).checkRead(data)
 }
 
 func namesOf(images []*image) (names []string) {
@@ -44,8 +44,8 @@ func namesOf(images []*image) (names []string) {
 }
 
 // capture runs an order that copies images, and returns all that they may have held meanwhile.
-func (w *worker) capture(what string, images []*image, o order, done ...api.Code) (cut, error) {
-	var c cut
+func (w *worker) capture(what string, images []*image, o apiCall, done ...api.Code) (copyWindows, error) {
+	var c copyWindows
 	for _, im := range images {
 		c = append(c, im.watch(im.all()))
 	}
@@ -62,7 +62,7 @@ func (w *worker) capture(what string, images []*image, o order, done ...api.Code
 const denseChainTime = 500 * time.Millisecond
 
 // besideDenseChain returns an order during whose beginning the chain runs without pauses.
-func (r *run) besideDenseChain(o order) order {
+func (r *modelRun) besideDenseChain(o apiCall) apiCall {
 	return func(ctx context.Context, c *api.Client) error {
 		dense, cancel := context.WithTimeout(ctx, denseChainTime)
 		defer cancel()
@@ -95,7 +95,7 @@ func (w *worker) readSnapshot(s *snapshot, k int) ([]byte, error) {
 }
 
 // takeSnapshot takes one of an image and of the chain. The worker is the image's operator.
-func (w *worker) takeSnapshot(im *image) (*snapshot, cut, error) {
+func (w *worker) takeSnapshot(im *image) (*snapshot, copyWindows, error) {
 	if all := w.snapshots.list(); len(all) >= maxSnapshots {
 		if err := w.deleteSnapshot(all[0]); !tolerable(err) {
 			return nil, nil, err
@@ -111,7 +111,7 @@ func (w *worker) takeSnapshot(im *image) (*snapshot, cut, error) {
 }
 
 // keepSnapshot reads a new snapshot and compares it with its cut.
-func (w *worker) keepSnapshot(s *snapshot, c cut) error {
+func (w *worker) keepSnapshot(s *snapshot, c copyWindows) error {
 	for k := range s.images {
 		data, err := w.readSnapshot(s, k)
 		if err != nil {
@@ -146,11 +146,11 @@ func (w *worker) writeBesideShared() error {
 	if !w.oneIn(3) {
 		im = w.original(hintedImage)
 	}
-	region := span{(1 + w.random.IntN(leastSize/mibSectors-1)) * mibSectors, mibSectors}
-	shared, own := span{region.first, blockSectors}, span{region.first + mibSectors/2, 16 * blockSectors}
-	write := func(s span) func() error { return func() error { return w.write(w.node(), im, s) } }
+	region := sectorRange{(1 + w.random.IntN(leastSize/mibSectors-1)) * mibSectors, mibSectors}
+	shared, own := sectorRange{region.first, blockSectors}, sectorRange{region.first + mibSectors/2, 16 * blockSectors}
+	write := func(s sectorRange) func() error { return func() error { return w.write(w.node(), im, s) } }
 	var s *snapshot
-	var c cut
+	var c copyWindows
 	err := withImage(im, func(*image) error {
 		return claimed(im, region, func() error {
 			return inTurn(
@@ -180,7 +180,7 @@ func inTurn(steps ...func() error) error {
 }
 
 // seekGrants has nodes ask for s once its region has settled, and leaves time for the grants.
-func (w *worker) seekGrants(nodes []*node, im *image, s span) error {
+func (w *worker) seekGrants(nodes []*node, im *image, s sectorRange) error {
 	w.sleep(grantTime)
 	for range 2 {
 		if err := w.readThrough(nodes, im, s); err != nil {

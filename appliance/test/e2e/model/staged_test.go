@@ -8,9 +8,9 @@ import (
 // This file has the faults that must come at a certain moment, which chance would seldom hit.
 
 // zeroAndFlush leaves holes as the last changes of a coordinator that is about to lose its power.
-// Nothing else may run: any allocation would commit them along with its own.
+// Nothing else may modelRun: any allocation would commit them along with its own.
 func (w *worker) zeroAndFlush(coordinator *node) error {
-	s := span{2 * mibSectors, 32 * blockSectors}
+	s := sectorRange{2 * mibSectors, 32 * blockSectors}
 	flusher := w.otherThan(coordinator) // it redirects nothing, so its flush need not reach the coordinator
 	for _, im := range w.originals {
 		if err := w.insist("write", func() error { return w.write(w.otherThan(flusher), im, s) }); err != nil {
@@ -36,8 +36,8 @@ func cutDuringRecall(w *worker, n *node) error {
 	if err != nil {
 		return err
 	}
-	im, s := w.original(thinImage), span{2 * mibSectors, mibSectors}
-	hole := span{s.first + mibSectors/2, blockSectors}
+	im, s := w.original(thinImage), sectorRange{2 * mibSectors, mibSectors}
+	hole := sectorRange{s.first + mibSectors/2, blockSectors}
 	if err := w.insist("claim a region", func() error { return claimIfFree(im, s) }); err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func cutDuringRecall(w *worker, n *node) error {
 	return err
 }
 
-func claimIfFree(im *image, s span) error {
+func claimIfFree(im *image, s sectorRange) error {
 	if !im.claim(s) {
 		return errSkipped
 	}
@@ -61,7 +61,7 @@ func claimIfFree(im *image, s span) error {
 }
 
 // writeAcrossCut writes through the coordinator, and isolates n while the third node holds that up.
-func (w *worker) writeAcrossCut(coordinator, n *node, im *image, s span) error {
+func (w *worker) writeAcrossCut(coordinator, n *node, im *image, s sectorRange) error {
 	const recallTime = 300 * time.Millisecond // for n to answer
 	third := w.nodes[slices.IndexFunc(w.nodes, func(o *node) bool { return o != n && o != coordinator })]
 	third.Freeze()

@@ -24,7 +24,7 @@ func stamp(image string, sector, version int) string {
 }
 
 // stamps returns the stamps of all sectors of s.
-func stamps(image string, s span, version int) []byte {
+func stamps(image string, s sectorRange, version int) []byte {
 	data := make([]byte, 0, s.bytes())
 	for sector := s.first; sector < s.end(); sector++ {
 		data = append(data, stamp(image, sector, version)...)
@@ -49,17 +49,17 @@ func describe(content string) string {
 	return strings.Join(parts, " then ")
 }
 
-// span is a range of sectors.
-type span struct{ first, count int }
+// sectorRange is a range of sectors.
+type sectorRange struct{ first, count int }
 
-func (s span) end() int             { return s.first + s.count }
-func (s span) offset() int64        { return int64(s.first) * sectorSize }
-func (s span) bytes() int64         { return int64(s.count) * sectorSize }
-func (s span) overlaps(o span) bool { return s.first < o.end() && o.first < s.end() }
-func (s span) String() string       { return fmt.Sprintf("sectors %d to %d", s.first, s.end()-1) }
+func (s sectorRange) end() int                    { return s.first + s.count }
+func (s sectorRange) offset() int64               { return int64(s.first) * sectorSize }
+func (s sectorRange) bytes() int64                { return int64(s.count) * sectorSize }
+func (s sectorRange) overlaps(o sectorRange) bool { return s.first < o.end() && o.first < s.end() }
+func (s sectorRange) String() string              { return fmt.Sprintf("sectors %d to %d", s.first, s.end()-1) }
 
 // hull returns the least span that holds both.
-func (s span) hull(o span) span {
+func (s sectorRange) hull(o sectorRange) sectorRange {
 	first := min(s.first, o.first)
-	return span{first, max(s.end(), o.end()) - first}
+	return sectorRange{first, max(s.end(), o.end()) - first}
 }

@@ -7,20 +7,20 @@ import (
 	"sync"
 )
 
-// tally counts the results of operations.
-type tally struct {
+// resultCounts counts the results of operations.
+type resultCounts struct {
 	mu                    sync.Mutex
 	done, failed, skipped map[string]int // by operation
 	setbacks              map[setback]int
 }
 
-func newTally() *tally {
-	return &tally{
+func newTally() *resultCounts {
+	return &resultCounts{
 		done: map[string]int{}, failed: map[string]int{}, skipped: map[string]int{}, setbacks: map[setback]int{},
 	}
 }
 
-func (t *tally) count(operation string, result error) {
+func (t *resultCounts) count(operation string, result error) {
 	t.countSetback(result)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -34,7 +34,7 @@ func (t *tally) count(operation string, result error) {
 	}
 }
 
-func (t *tally) countSetback(result error) {
+func (t *resultCounts) countSetback(result error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if s := setback(""); errors.As(result, &s) {
@@ -42,13 +42,13 @@ func (t *tally) countSetback(result error) {
 	}
 }
 
-func (t *tally) successes(operation string) int {
+func (t *resultCounts) successes(operation string) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.done[operation]
 }
 
-func (t *tally) String() string {
+func (t *resultCounts) String() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var out strings.Builder

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func (r *run) allImages() []*image { return slices.Concat(r.chain[:], r.images()) }
+func (r *modelRun) allImages() []*image { return slices.Concat(r.chain[:], r.images()) }
 
 func (w *worker) verifyThroughAllNodes() error {
 	for _, n := range w.nodes {
@@ -24,7 +24,7 @@ func (w *worker) verifyThroughAllNodes() error {
 }
 
 // verifyByPlainKernel ejects the volume, and checks its file system and files without Lunar.
-func (r *run) verifyByPlainKernel() error {
+func (r *modelRun) verifyByPlainKernel() error {
 	err := inTurn(
 		func() error { return r.cluster.Eject(r.ctx) },
 		r.checkDaemons,
@@ -40,7 +40,7 @@ func (r *run) verifyByPlainKernel() error {
 	}
 	defer mount.Close()
 	untouched := r.model.newDisk(template, initialSize, templateData())
-	errs := []error{checkFile(mount.Path, template, untouched.watch(span{0, initialSize}).checkRead)}
+	errs := []error{checkFile(mount.Path, template, untouched.watch(sectorRange{0, initialSize}).checkRead)}
 	for _, im := range r.allImages() {
 		errs = append(errs, checkFile(mount.Path, im.name, im.watch(im.all()).checkRead))
 	}

@@ -7,31 +7,31 @@ import (
 	"time"
 )
 
-// view collects the values that some sectors may hold at any time while it is open. Open it before
+// readWindow collects the values that some sectors may hold at any time while it is open. Open it before
 // a command that reads them is sent, and close it after the answer.
-type view struct {
-	span
+type readWindow struct {
+	sectorRange
 	disk   *disk
 	opened time.Time
-	values [][]*value
+	values [][]*sectorVersion
 }
 
-func (d *disk) watch(s span) *view {
+func (d *disk) watch(s sectorRange) *readWindow {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	v := &view{span: s, disk: d, opened: time.Now(), values: slices.Clone(d.sectors[s.first:s.end()])}
+	v := &readWindow{sectorRange: s, disk: d, opened: time.Now(), values: slices.Clone(d.sectors[s.first:s.end()])}
 	d.views[v] = struct{}{}
 	return v
 }
 
-func (v *view) close() {
+func (v *readWindow) close() {
 	v.disk.mu.Lock()
 	defer v.disk.mu.Unlock()
 	delete(v.disk.views, v)
 }
 
 // add admits further values of a sector. The caller holds mu.
-func (v *view) add(sector int, values []*value) {
+func (v *readWindow) add(sector int, values []*sectorVersion) {
 	if i := sector - v.first; i >= 0 && i < v.count {
 		v.values[i] = slices.Concat(v.values[i], values)
 	}
@@ -39,11 +39,11 @@ func (v *view) add(sector int, values []*value) {
 
 // checkRead compares what was read. The lab's disk is memory, in which a read can overtake a write
 // within a sector. So a sector that had several values may be a mix of them.
-func (v *view) checkRead(data []byte) error {
+func (v *readWindow) checkRead(data []byte) error {
 	v.disk.mu.Lock()
 	defer v.disk.mu.Unlock()
 	if int64(len(data)) != v.bytes() {
-		return fmt.Errorf("%v of %s: got %d bytes", v.span, v.disk.name, len(data))
+		return fmt.Errorf("%v of %s: got %d bytes", v.sectorRange, v.disk.name, len(data))
 	}
 	for i, values := range v.values {
 		found := data[i*sectorSize:][:sectorSize]
@@ -55,11 +55,11 @@ func (v *view) checkRead(data []byte) error {
 }
 
 // checkHole compares a part of the view that was reported as a hole.
-func (v *view) checkHole(s span) error {
+func (v *readWindow) checkHole(s sectorRange) error {
 	v.disk.mu.Lock()
 	defer v.disk.mu.Unlock()
 	for sector := s.first; sector < min(s.end(), v.end()); sector++ {
-		if !slices.ContainsFunc(v.values[sector-v.first], func(x *value) bool { return x.content == zeroSector }) {
+		if !slices.ContainsFunc(v.values[sector-v.first], (*sectorVersion).isZero) {
 			return v.mismatch(sector, fmt.Sprintf("a hole in %v", s))
 		}
 	}
@@ -67,7 +67,7 @@ func (v *view) checkHole(s span) error {
 }
 
 // mismatch explains a sector that holds none of its values. The caller holds mu.
-func (v *view) mismatch(sector int, found string) error {
+func (v *readWindow) mismatch(sector int, found string) error {
 	var expected []string
 	for _, x := range v.values[sector-v.first] {
 		expected = append(expected, describe(x.content))
@@ -79,7 +79,7 @@ func (v *view) mismatch(sector int, found string) error {
 // lifetime is the time on the model's clock outside of which a sector cannot have had a content.
 type lifetime struct{ from, until int }
 
-func lifetimeOf(values []*value, content []byte) (l lifetime, found bool) {
+func lifetimeOf(values []*sectorVersion, content []byte) (l lifetime, found bool) {
 	l.from = forever
 	for _, v := range values {
 		if v.content == string(content) {
@@ -90,42 +90,42 @@ func lifetimeOf(values []*value, content []byte) (l lifetime, found bool) {
 }
 
 // isMix reports whether each byte of content is that of one of the values.
-func isMix(values []*value, content []byte) bool {
+func isMix(values []*sectorVersion, content []byte) bool {
 	for i, b := range content {
-		if !slices.ContainsFunc(values, func(v *value) bool { return v.content[i] == b }) {
+		if !slices.ContainsFunc(values, func(v *sectorVersion) bool { return v.content[i] == b }) {
 			return false
 		}
 	}
 	return true
 }
 
-// cut is the views of the images that a snapshot, clone or backup copies.
-type cut []*view
+// copyWindows is the views of the images that a snapshot, clone or backup copies.
+type copyWindows []*readWindow
 
-func (c cut) close() {
+func (c copyWindows) close() {
 	for _, v := range c {
 		v.close()
 	}
 }
 
-// witness is the sector that bounds the instant of a copy on one side.
-type witness struct {
+// instantBound is the sector that bounds the instant of a copy on one side.
+type instantBound struct {
 	time    int
 	disk    *disk
 	sector  int
 	content []byte
 }
 
-func (w witness) String() string {
+func (w instantBound) String() string {
 	return fmt.Sprintf("sector %d of %s holds %s", w.sector, w.disk.name, describe(string(w.content)))
 }
 
 // check compares a copy of each image, and demands an instant at which all their sectors could have
 // had the content that was found.
-func (c cut) check(copies [][]byte) error {
+func (c copyWindows) check(copies [][]byte) error {
 	c[0].disk.mu.Lock()
 	defer c[0].disk.mu.Unlock()
-	newest, oldest := witness{}, witness{time: forever}
+	newest, oldest := instantBound{}, instantBound{time: forever}
 	for k, v := range c {
 		if int64(len(copies[k])) != v.bytes() {
 			return fmt.Errorf("the copy of %s has %d bytes, not %d", v.disk.name, len(copies[k]), v.bytes())
@@ -137,10 +137,10 @@ func (c cut) check(copies [][]byte) error {
 				return v.mismatch(v.first+i, describe(string(found)))
 			}
 			if l.from > newest.time {
-				newest = witness{l.from, v.disk, v.first + i, found}
+				newest = instantBound{l.from, v.disk, v.first + i, found}
 			}
 			if l.until < oldest.time {
-				oldest = witness{l.until, v.disk, v.first + i, found}
+				oldest = instantBound{l.until, v.disk, v.first + i, found}
 			}
 		}
 	}

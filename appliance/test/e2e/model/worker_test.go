@@ -13,23 +13,23 @@ import (
 
 // worker is a host or an operator. It does one operation at a time, and has a session with each node.
 type worker struct {
-	*run
+	*modelRun
 	random *rand.Rand
 	id     uint32
 	home   *node // where its operations begin; nil: at any node
-	paths  map[*node]path
+	paths  map[*node]loggedInPath
 }
 
-// path is a session, and the number of outages that its node had had at the login.
-type path struct {
+// loggedInPath is a session, and the number of outages that its node had had at the login.
+type loggedInPath struct {
 	*session
 	outages int64
 }
 
-func (r *run) newWorker(home *node) *worker {
+func (r *modelRun) newWorker(home *node) *worker {
 	id := r.workers.Add(1)
 	random := rand.New(rand.NewPCG(r.seed, uint64(id)))
-	return &worker{run: r, random: random, id: id, home: home, paths: map[*node]path{}}
+	return &worker{modelRun: r, random: random, id: id, home: home, paths: map[*node]loggedInPath{}}
 }
 
 func (w *worker) logOut() {
@@ -112,7 +112,7 @@ func (w *worker) exchange(n *node, talk func(*session) error) error {
 			w.sleep(retryPause)
 			return errNoLogin
 		}
-		w.paths[n] = path{s, outages}
+		w.paths[n] = loggedInPath{s, outages}
 	}
 	err := talk(w.paths[n].session)
 	if err == nil || errors.Is(err, errHung) {
@@ -178,7 +178,7 @@ func (w *worker) changeBy(n *node, im *image, what string, first int, contents [
 }
 
 // sleep returns early if the test has failed.
-func (r *run) sleep(d time.Duration) {
+func (r *modelRun) sleep(d time.Duration) {
 	select {
 	case <-time.After(d):
 	case <-r.ctx.Done():
@@ -191,7 +191,7 @@ const (
 )
 
 // insist repeats try, which has to be idempotent, for as long as it has setbacks.
-func (r *run) insist(what string, try func() error) error {
+func (r *modelRun) insist(what string, try func() error) error {
 	for began := time.Now(); ; r.sleep(retryPause) {
 		err := try()
 		switch {

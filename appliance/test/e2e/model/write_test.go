@@ -9,7 +9,7 @@ import (
 )
 
 // changer changes sectors that the worker has claimed, through a node.
-type changer func(w *worker, n *node, im *image, s span) error
+type changer func(w *worker, n *node, im *image, s sectorRange) error
 
 // anywhere makes an operation that changes any part of any image. As a host would after a failure,
 // it then writes there through another node: the first change must not land after that.
@@ -22,7 +22,7 @@ func anywhere(change changer) func(*worker) error {
 }
 
 // followUp looks at a change that went through n from another node, and returns its result.
-func (w *worker) followUp(n *node, im *image, s span, result error) error {
+func (w *worker) followUp(n *node, im *image, s sectorRange, result error) error {
 	if !tolerable(result) || errors.Is(result, errNoLogin) || result == nil && !w.oneIn(3) {
 		return result
 	}
@@ -40,9 +40,9 @@ func (w *worker) followUp(n *node, im *image, s span, result error) error {
 	return result
 }
 
-func (r *run) nextVersion() int { return int(r.versions.Add(1)) }
+func (r *modelRun) nextVersion() int { return int(r.versions.Add(1)) }
 
-func (w *worker) write(n *node, im *image, s span) error {
+func (w *worker) write(n *node, im *image, s sectorRange) error {
 	version, fua := w.nextVersion(), w.oneIn(4)
 	data := stamps(im.name, s, version)
 	what := fmt.Sprintf("WRITE of version %d (FUA: %t)", version, fua)
@@ -50,28 +50,28 @@ func (w *worker) write(n *node, im *image, s span) error {
 }
 
 // unmap names its sectors in two descriptors, out of order, so that the target takes two steps.
-func (w *worker) unmap(n *node, im *image, s span) error {
+func (w *worker) unmap(n *node, im *image, s sectorRange) error {
 	half := w.random.IntN(s.count) / blockSectors * blockSectors
-	c := unmapCommand(span{s.first + half, s.count - half}, span{s.first, half})
+	c := unmapCommand(sectorRange{s.first + half, s.count - half}, sectorRange{s.first, half})
 	return w.changeBy(n, im, "UNMAP", s.first, repeated(zeroSector, s.count), c)
 }
 
-func (w *worker) writeSame(n *node, im *image, s span) error {
+func (w *worker) writeSame(n *node, im *image, s sectorRange) error {
 	version := w.nextVersion()
 	content := stamp(im.name, s.first, version)
 	what := fmt.Sprint("WRITE SAME of version ", version)
 	return w.changeBy(n, im, what, s.first, repeated(content, s.count), writeSameCommand(s, content, false))
 }
 
-func (w *worker) writeZeroes(n *node, im *image, s span) error {
+func (w *worker) writeZeroes(n *node, im *image, s sectorRange) error {
 	c := writeSameCommand(s, zeroSector, true)
 	return w.changeBy(n, im, "WRITE SAME with UNMAP", s.first, repeated(zeroSector, s.count), c)
 }
 
 // hotSpan returns a part of the few blocks of an image that are overwritten all the time.
-func (w *worker) hotSpan() span {
+func (w *worker) hotSpan() sectorRange {
 	const hotBlocks = 3
-	s := span{w.random.IntN(hotBlocks) * blockSectors, blockSectors}
+	s := sectorRange{w.random.IntN(hotBlocks) * blockSectors, blockSectors}
 	if w.oneIn(4) {
 		s.count = 1 + w.random.IntN(blockSectors)
 		s.first += w.random.IntN(blockSectors - s.count + 1)
@@ -110,9 +110,9 @@ func switchWriteCache(on bool) func(*worker) error {
 }
 
 // withKnown runs do on a few claimed sectors whose content the model is sure of.
-func (w *worker) withKnown(do func(im *image, s span, content []byte) error) error {
+func (w *worker) withKnown(do func(im *image, s sectorRange, content []byte) error) error {
 	im := w.image()
-	s := span{w.span(im).first, 1}
+	s := sectorRange{w.span(im).first, 1}
 	return claimed(im, s, func() error {
 		choices := im.contents(s)[0]
 		if len(choices) > 1 {
@@ -123,7 +123,7 @@ func (w *worker) withKnown(do func(im *image, s span, content []byte) error) err
 }
 
 func (w *worker) compareAndWrite() error {
-	return w.withKnown(func(im *image, s span, content []byte) error {
+	return w.withKnown(func(im *image, s sectorRange, content []byte) error {
 		n, version, v := w.node(), w.nextVersion(), im.watch(s)
 		v.close()
 		data := stamps(im.name, s, version)
@@ -140,7 +140,7 @@ func (w *worker) compareAndWrite() error {
 
 // miscompare expects what a sector does not hold. The model gets no change, as nothing may be written.
 func (w *worker) miscompare() error {
-	return w.withKnown(func(im *image, s span, content []byte) error {
+	return w.withKnown(func(im *image, s sectorRange, content []byte) error {
 		n := w.node()
 		content[w.random.IntN(len(content))] ^= 0x80
 		_, err := w.send(n, im.lun, compareAndWriteCommand(s, content, stamps(im.name, s, w.nextVersion())))
@@ -155,17 +155,17 @@ func (w *worker) miscompare() error {
 }
 
 // copy runs an EXTENDED COPY. The worker has claimed the source too.
-func (w *worker) copy(source *image, from span, im *image, to int) error {
+func (w *worker) copy(source *image, from sectorRange, im *image, to int) error {
 	n, what := w.node(), fmt.Sprintf("EXTENDED COPY from sector %d of %s", from.first, source.name)
 	c := copyCommand(source.designator(), from, im.designator(), to)
-	return w.followUp(n, im, span{to, from.count}, w.changeBy(n, im, what, to, source.contents(from), c))
+	return w.followUp(n, im, sectorRange{to, from.count}, w.changeBy(n, im, what, to, source.contents(from), c))
 }
 
 // copyBetween shares the blocks if both ends are aligned, and otherwise copies data and holes.
 func (w *worker) copyBetween() error {
 	source, im := oneOf(w.random, w.images()), w.image()
 	from := w.span(source)
-	to := span{w.span(im).first, from.count}
+	to := sectorRange{w.span(im).first, from.count}
 	return claimed(source, from, func() error {
 		return claimed(im, to, func() error { return w.copy(source, from, im, to.first) })
 	})
@@ -174,7 +174,7 @@ func (w *worker) copyBetween() error {
 func (w *worker) copyWithin() error {
 	im := w.image()
 	from := w.span(im)
-	to := span{max(0, from.first-from.count+1+w.random.IntN(2*from.count-1)), from.count}
+	to := sectorRange{max(0, from.first-from.count+1+w.random.IntN(2*from.count-1)), from.count}
 	return claimed(im, from.hull(to), func() error { return w.copy(im, from, im, to.first) })
 }
 
@@ -198,7 +198,7 @@ func (w *worker) abortAndOverwrite() error {
 }
 
 // abortChange returns errAborted if the abort came before the answer.
-func (w *worker) abortChange(n *node, im *image, s span) error {
+func (w *worker) abortChange(n *node, im *image, s sectorRange) error {
 	version := w.nextVersion()
 	data := stamps(im.name, s, version)
 	what, c := fmt.Sprint("WRITE of version ", version), writeCommand(s, data, false)
@@ -227,7 +227,7 @@ func (w *worker) abortChange(n *node, im *image, s span) error {
 // writeBytes writes a few bytes at any offset through a node's /ClusterStorage.
 func (w *worker) writeBytes() error {
 	n, im := w.node(), w.image()
-	s := span{w.span(im).first, 1 + w.random.IntN(3)}
+	s := sectorRange{w.span(im).first, 1 + w.random.IntN(3)}
 	skip := w.random.IntN(sectorSize)
 	length := 1 + w.random.IntN(int(s.bytes())-skip)
 	text := fmt.Sprintf("<%s bytes of version %d>", im.name, w.nextVersion())
@@ -271,7 +271,7 @@ const (
 // its predecessor is not of one instant. The chain is dense while such a copy is being made.
 func (w *worker) extendChain() error {
 	link := int(w.links.Add(1))
-	im, s := w.chain[link%2], span{link / 2 * blockSectors % chainSize, blockSectors}
+	im, s := w.chain[link%2], sectorRange{link / 2 * blockSectors % chainSize, blockSectors}
 	if w.copying.Load() == 0 {
 		w.sleep(chainPause)
 	}

@@ -110,7 +110,8 @@ func speedUpClock(tick uint64) error {
 		return err
 	}
 	const jump, jumpSize = 0xe9, 5 // as long as the instruction that it replaces
-	_, err = memory.WriteAt(binary.LittleEndian.AppendUint32([]byte{jump}, uint32(room-entry-jumpSize)), at+int64(entry))
+	detour := binary.LittleEndian.AppendUint32([]byte{jump}, uint32(room-entry-jumpSize))
+	_, err = memory.WriteAt(detour, at+int64(entry))
 	return err
 }
 
