@@ -54,6 +54,9 @@ func (rc *remoteCall) recordTry(t *term, began, deadline time.Time, err error) {
 	_, remote := t.c.(protocol.Drainer)
 	harmless := err == nil || errors.Is(err, protocol.ErrUnsent) || errors.Is(err, protocol.ErrStale)
 	if remote && !harmless && (errors.Is(err, protocol.ErrUnreachable) || t.hasEnded()) {
+		if earlier := rc.unanswered; earlier != nil && earlier.deadline.After(deadline) {
+			deadline = earlier.deadline // it was sent in a slow period
+		}
 		rc.unanswered = &unansweredTry{epoch: t.epoch, deadline: deadline}
 	}
 }

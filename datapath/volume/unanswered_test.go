@@ -110,6 +110,18 @@ func TestUnansweredChangeFailsOnceItCannotTakeEffect(t *testing.T) {
 	}
 }
 
+// A try in a slow period gets more time than the one after it.
+func TestLaterTryDoesNotShortenTheWaitForAnUnansweredOne(t *testing.T) {
+	im, fake := openGranted(t, func(r *uring.Ring) Lane { return r })
+	rc, remote := &remoteCall{im: im}, &term{epoch: 1, c: &cutOffCoordinator{fakeCoordinator: fake}}
+	now := time.Now()
+	rc.recordTry(remote, now, now.Add(MaxWriteWait), protocol.ErrUnreachable)
+	rc.recordTry(remote, now, now.Add(firstTryWait), protocol.ErrUnreachable)
+	if wait := rc.unanswered.deadline.Sub(now); wait != MaxWriteWait {
+		t.Errorf("it waits %v for a try that may begin within %v", wait, MaxWriteWait)
+	}
+}
+
 // oneRangeCoordinator returns every second unmap, and fails those at 4096.
 type oneRangeCoordinator struct {
 	*fakeCoordinator
