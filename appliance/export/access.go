@@ -116,7 +116,7 @@ func (svc *Service) changeAccess(ctx context.Context, name, kind, what string, c
 		return err
 	}
 	defer end()
-	t, err := svc.table.target(name)
+	t, err := svc.currentTarget(ctx, name)
 	if err != nil {
 		return err
 	}

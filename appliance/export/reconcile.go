@@ -8,7 +8,10 @@ import (
 	"reflect"
 	"slices"
 
+	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/operation"
 	"lunar/appliance/volumes"
 )
 
@@ -89,8 +92,7 @@ func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records
 }
 
 // ReopenGoneImages opens the LUNs again whose files no longer exist. That happens to a node that is
-// away while an image is unmapped, reverted and mapped again. The caller holds the change lock, and
-// has just removed the stale LUNs: their paths may belong to other disks by now.
+// away while an image is unmapped, reverted and mapped again. The caller holds the change lock.
 func (tbl *Table) ReopenGoneImages(ctx context.Context) error {
 	if !slices.ContainsFunc(tbl.exportedUnits(), func(u *Unit) bool { return u.image.Gone() }) {
 		return nil
@@ -107,10 +109,25 @@ func (tbl *Table) ReopenGoneImages(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// RetryLUNs opens the unavailable LUNs again, and reports whether one came back. The caller holds
+func readTarget(ctx context.Context, db *cluster.DB, name string) (records.Target, error) {
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	return db.Target(ctx, name)
+}
+
+// RetryLUNs opens the unavailable LUNs again, and reports whether one came back. It opens only those
+// that the database still has: the path of another may be a different disk's by now. The caller holds
 // the change lock.
 func (tbl *Table) RetryLUNs(ctx context.Context) (recovered bool) {
 	for t, l := range tbl.unavailableLUNs() {
+		stored, err := readTarget(ctx, tbl.db, t.name)
+		if err != nil && !errors.Is(err, store.ErrNotFound) {
+			tbl.log.Warn("unavailable LUNs wait for the database", "error", err)
+			break
+		}
+		if now, ok := stored.LUN(l.record.Number); !ok || now != l.record {
+			continue
+		}
 		if tbl.attach(ctx, t, l); l.unit != nil {
 			recovered = true
 			tbl.log.Info("a LUN is back", "target", t.name, "lun", l.record.Number)

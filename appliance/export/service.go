@@ -148,9 +148,9 @@ func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) e
 		return err
 	}
 	defer end()
-	t, err := svc.table.target(name)
+	t, err := svc.currentTarget(ctx, name)
 	if err != nil {
-		return svc.confirmMissing(ctx, err, name, func(*records.Target) bool { return true })
+		return err
 	}
 	if err := svc.checkUnused(ctx, t); err != nil && !force {
 		return err
@@ -167,27 +167,6 @@ func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) e
 	err = svc.table.removeTarget(ctx, t)
 	svc.events.Record(ctx, records.Event{Kind: "target.delete", Target: t.name, Text: fmt.Sprintf("target %s was deleted", t.name)})
 	return operation.APIError(err)
-}
-
-// confirmMissing returns missing if the database lacks what a deletion did not find on this node.
-// Callers take that for success, and this node may not have seen the latest changes.
-func (svc *Service) confirmMissing(
-	ctx context.Context, missing error, name string, has func(*records.Target) bool,
-) error {
-	if api.CodeOf(missing) != api.NotFound {
-		return missing
-	}
-	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
-	defer cancel()
-	stored, err := svc.db.Target(ctx, strings.ToLower(name))
-	switch err = operation.APIError(err); {
-	case api.CodeOf(err) == api.NotFound, err == nil && !has(&stored):
-		return missing
-	case err != nil:
-		return err
-	}
-	return api.Errorf(api.Unavailable, "this node has not seen the last change of target %s yet", name).
-		WithHint("try again, or use another node")
 }
 
 // checkUnused refuses a target that has sessions or LUNs.
@@ -228,7 +207,7 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 		return api.LUN{}, err
 	}
 	defer end()
-	t, err := svc.table.target(name)
+	t, err := svc.currentTarget(ctx, name)
 	if err != nil {
 		return api.LUN{}, err
 	}
@@ -325,15 +304,13 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force
 		return err
 	}
 	defer end()
-	hasLUN := func(r *records.Target) bool { _, ok := r.LUN(number); return ok }
-	t, err := svc.table.target(name)
+	t, err := svc.currentTarget(ctx, name)
 	if err != nil {
-		return svc.confirmMissing(ctx, err, name, hasLUN)
+		return err
 	}
 	l := t.luns[number] // all writers hold the change lock
 	if l == nil {
-		missing := api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number)
-		return svc.confirmMissing(ctx, missing, t.name, hasLUN)
+		return api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number)
 	}
 	if !force {
 		if err := svc.checkLoggedOut(ctx, t); err != nil {
