@@ -9,6 +9,7 @@ import (
 	"math/bits"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -69,6 +70,11 @@ var tickLength = sync.OnceValue(func() uint64 {
 	const span = 100 * time.Millisecond
 	cpu, _ := os.ReadFile("/proc/cpuinfo")
 	if !bytes.Contains(cpu, []byte(" constant_tsc")) || !bytes.Contains(cpu, []byte(" nonstop_tsc")) {
+		return 0
+	}
+	// Linux keeps that source only while the counters of all processors agree.
+	source, _ := os.ReadFile("/sys/devices/system/clocksource/clocksource0/available_clocksource")
+	if !slices.Contains(strings.Fields(string(source)), "tsc") {
 		return 0
 	}
 	began := time.Now()
