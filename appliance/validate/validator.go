@@ -205,7 +205,8 @@ func (val *Validator) volumeFacts(v *volumes.Volume) volumeFacts {
 	defer release()
 	out := volumeFacts{WWID: device.Identity(att.Device.Path), Method: att.Fencer.Method(),
 		Device: att.Device.Path, Map: device.MapAbove(att.Device.Path)}
-	if device.NamedByPath(out.WWID) { // such a LUN is identified by its file system
+	if device.NamedByPath(out.WWID) || device.HasPlaceholder(out.Device, v.Record().WWID) {
+		// such a LUN is identified by its file system
 		out.WWID = v.Record().WWID
 	}
 	queues, err := device.QueuesForEver(att.Device.Path)

@@ -77,7 +77,7 @@ func (f *deviceFinder) paths(ctx context.Context) ([]string, error) {
 		return nil, fmt.Errorf("list block devices: %w", err)
 	}
 	paths := f.allowed(all)
-	ids := fileSystemIDs(ctx, withPathsBelow(paths, all)...)
+	ids := fileSystemIDs(ctx, withPathsBelow(paths...)...)
 	if err := checkMultipathMap(ids); err != nil {
 		return nil, err
 	}
@@ -123,9 +123,10 @@ func trueFirst(a, b bool) int {
 	return 1
 }
 
-// withPathsBelow filters all down to the given devices and the paths of multipath maps among them.
-func withPathsBelow(devices, all []string) []string {
-	return slices.DeleteFunc(slices.Clone(all), func(path string) bool {
+// withPathsBelow returns the devices and the paths of the multipath maps among them. It does not go by
+// identities, since the paths of a LUN that has none do not share one.
+func withPathsBelow(devices ...string) []string {
+	return slices.DeleteFunc(device.Paths(), func(path string) bool {
 		return !slices.Contains(devices, path) && !slices.Contains(devices, device.MapAbove(path))
 	})
 }
@@ -188,9 +189,5 @@ func FileSystemID(dev *device.Device) string {
 
 // CheckSingleLUN refuses a multipath map whose paths lead to different LUNs.
 func CheckSingleLUN(ctx context.Context, dev *device.Device) error {
-	all, err := device.Find(dev.WWID)
-	if err != nil {
-		return err
-	}
-	return checkMultipathMap(fileSystemIDs(ctx, withPathsBelow([]string{dev.Path}, all)...))
+	return checkMultipathMap(fileSystemIDs(ctx, withPathsBelow(dev.Path)...))
 }

@@ -169,7 +169,9 @@ func (tbl *Table) CheckNew(dev *device.Device, r api.AddVolume) error {
 	for _, v := range tbl.byID {
 		// Any number of disks may have one placeholder, so there the file system decides.
 		byPlaceholder := device.HasPlaceholder(dev.Path, v.record.WWID) && (v.record.UUID == "" || id == v.record.UUID)
-		if device.SameLUN(v.record.WWID, dev.WWID) || byPlaceholder {
+		// So it does for a disk without an identity, which has another name on each node.
+		nameless := device.NamedByKernel(v.record.WWID) && device.NamedByKernel(dev.WWID)
+		if device.SameLUN(v.record.WWID, dev.WWID) || byPlaceholder || nameless && id != "" && id == v.record.UUID {
 			if v.record.UUID != "" && id != v.record.UUID {
 				return api.Errorf(api.Exists,
 					"%s has the identity of volume %s (%s), but %s: two LUNs have one identity, or it was overwritten",
