@@ -1,12 +1,12 @@
 #!/bin/sh
-# release.sh OUT: builds lunard and lunarctl of the last release into the folder OUT, from this
+# release.sh COMMIT OUT: builds lunard and lunarctl of a release into the folder OUT, from this
 # clone's history. It exits with 3 if the clone lacks that commit.
 set -eu
-release=23fff06
-out=$(realpath -m "$1")
+release=$1
+out=$(realpath -m "$2")
 cd "$(dirname "$0")"
 if ! git cat-file -e "$release^{commit}" 2>/dev/null; then
-	echo "this clone has no commit $release, the last release: git fetch --unshallow gets it" >&2
+	echo "this clone has no commit $release, a release: git fetch --unshallow gets it" >&2
 	exit 3
 fi
 tree=$(mktemp -d)

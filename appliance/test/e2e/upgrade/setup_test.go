@@ -23,7 +23,7 @@ const (
 
 func TestMain(m *testing.M) { labtest.Main(m) }
 
-// mixedCluster is a cluster whose first node runs the last release. Initiators write through all
+// mixedCluster is a cluster whose first node runs an earlier release. Initiators write through all
 // nodes to its one image.
 type mixedCluster struct {
 	*lab.Cluster
@@ -34,7 +34,7 @@ type mixedCluster struct {
 	used   int64 // bytes that newRange has handed out
 }
 
-func newMixedCluster(t *testing.T) *mixedCluster {
+func newMixedCluster(t *testing.T, commit string) *mixedCluster {
 	t.Helper()
 	ctx, l := labtest.Open(t, testLimit, "qemu-io", "mkfs.xfs", "xfs_repair", "ip")
 	m := &mixedCluster{t: t, ctx: ctx, lab: l}
@@ -43,7 +43,7 @@ func newMixedCluster(t *testing.T) *mixedCluster {
 			m.ioLoad.Abandon()
 		}
 	})
-	release := m.releaseDir()
+	release := m.releaseDir(commit)
 	var err error
 	m.Cluster, err = l.Cluster(ctx, lab.ClusterConfig{Size: lunSize, FirstBin: release, Lease: lease})
 	labtest.Check(t, err)
@@ -55,20 +55,20 @@ func newMixedCluster(t *testing.T) *mixedCluster {
 	return m
 }
 
-// releaseDir returns the folder of the last release's programs.
-func (m *mixedCluster) releaseDir() string {
+// releaseDir returns the folder of a release's programs.
+func (m *mixedCluster) releaseDir(commit string) string {
 	m.t.Helper()
 	if dir := os.Getenv("LUNAR_RELEASE_BIN"); dir != "" {
-		return dir
+		return filepath.Join(dir, commit)
 	}
 	const notInClone = 3
 	dir, began := m.lab.Path("release"), time.Now()
-	_, err := lab.Run(m.ctx, "./release.sh", dir)
+	_, err := lab.Run(m.ctx, "./release.sh", commit, dir)
 	if lab.ExitStatus(err) == notInClone {
 		m.t.Skip(err)
 	}
 	labtest.Check(m.t, err)
-	m.t.Logf("built the last release within %v", time.Since(began).Round(time.Second))
+	m.t.Logf("built %s within %v", commit, time.Since(began).Round(time.Second))
 	return dir
 }
 

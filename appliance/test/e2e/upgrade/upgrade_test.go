@@ -11,17 +11,34 @@ import (
 	"lunar/appliance/test/lab/labtest"
 )
 
-// TestRollingUpgrade moves the volume between a node of the last release and new nodes, under
+// release is a version whose nodes have to work beside those of this tree.
+type release struct {
+	commit string
+	backUp func(m *mixedCluster, old, recent *lab.ClusterNode)
+}
+
+var releases = []release{
+	{"23fff06", (*mixedCluster).backUpAcrossReleases},
+	{"5f3984c", (*mixedCluster).continueBackupChain},
+}
+
+// TestRollingUpgrade moves the volume between a node of an earlier release and new nodes, under
 // verified I/O through all of them. The old node is killed as coordinator, and finally upgraded as
 // coordinator.
 func TestRollingUpgrade(t *testing.T) {
-	m := newMixedCluster(t)
+	for _, from := range releases {
+		t.Run(from.commit, from.testRollingUpgrade)
+	}
+}
+
+func (from release) testRollingUpgrade(t *testing.T) {
+	m := newMixedCluster(t, from.commit)
 	old, others := m.Nodes[0], m.Nodes[1:]
 	m.writeFromAllNodes("the old node coordinates", old)
 	m.attachThrough(old, others[0])
 	m.writeFromAllNodes("a new node coordinates", others[0])
 	m.writeFromAllNodes("the old node coordinates again", old)
-	m.backUpAcrossReleases(old, others[0])
+	from.backUp(m, old, others[0])
 
 	old.Kill()
 	m.awaitSuccessor(old)
