@@ -17,10 +17,10 @@ import (
 	"lunar/appliance/events"
 	"lunar/appliance/failover"
 	"lunar/appliance/images"
+	"lunar/appliance/internal/metrics"
 	"lunar/appliance/membership"
 	"lunar/appliance/operation"
 	"lunar/appliance/peers"
-	"lunar/appliance/server"
 	"lunar/appliance/volumes"
 )
 
@@ -396,15 +396,15 @@ func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 func (svc *Service) Stop() { svc.registry.stop() }
 
 // Stats returns the metrics of the backups that this node serves by NBD, summed up by volume.
-func (svc *Service) Stats() (out []server.BackupStats) {
+func (svc *Service) Stats() (out []metrics.BackupStats) {
 	for _, one := range svc.registry.list() {
 		d := one.describe()
 		if d.To != "" {
 			continue
 		}
-		at := slices.IndexFunc(out, func(s server.BackupStats) bool { return s.Volume == d.Volume })
+		at := slices.IndexFunc(out, func(s metrics.BackupStats) bool { return s.Volume == d.Volume })
 		if at < 0 {
-			at, out = len(out), append(out, server.BackupStats{Volume: d.Volume})
+			at, out = len(out), append(out, metrics.BackupStats{Volume: d.Volume})
 		}
 		out[at].Age = max(out[at].Age, time.Since(d.Begun).Seconds())
 		for i := range d.Images {

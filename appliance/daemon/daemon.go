@@ -165,7 +165,7 @@ func (d *Daemon) openAPI(ctx context.Context) error {
 		d.metrics = d.serve(d.listeners.metrics, s.Metrics())
 	}
 	d.parts.remote.Start(ctx, s.Handler())
-	d.startAlerts(ctx, s.ProblemSource())
+	d.startAlerts(ctx, s.Health().ProblemSource())
 	ctx, d.stopWeb = context.WithCancel(context.WithoutCancel(ctx))
 	d.tasks.Go(func() { d.parts.console.Serve(ctx, s.Handler()) })
 	return nil

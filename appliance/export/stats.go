@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"lunar/appliance/server"
+	"lunar/appliance/internal/metrics"
 	"lunar/datapath/trace"
 )
 
@@ -20,7 +20,7 @@ func (tbl *Table) Count() (targets, luns int) {
 }
 
 // CountLUNs fills in the numbers of targets and LUNs.
-func (tbl *Table) CountLUNs(s *server.Stats) {
+func (tbl *Table) CountLUNs(s *metrics.Stats) {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
 	s.Targets = len(tbl.targets)
@@ -35,14 +35,14 @@ func (tbl *Table) CountLUNs(s *server.Stats) {
 }
 
 // LUNStats returns each LUN for the metrics, sorted by target and number.
-func (tbl *Table) LUNStats() []server.LUNStats {
+func (tbl *Table) LUNStats() []metrics.LUNStats {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
-	var out []server.LUNStats
+	var out []metrics.LUNStats
 	names := tbl.volumes.Names()
 	for _, t := range tbl.targets {
 		for number, l := range t.luns {
-			one := server.LUNStats{Target: t.name, Number: number, Image: "/" + l.record.Path, Available: l.unit != nil}
+			one := metrics.LUNStats{Target: t.name, Number: number, Image: "/" + l.record.Path, Available: l.unit != nil}
 			one.Image = names[l.record.VolumeID] + one.Image
 			if l.unit != nil {
 				one.Size = l.unit.size.Load()
@@ -50,7 +50,7 @@ func (tbl *Table) LUNStats() []server.LUNStats {
 			out = append(out, one)
 		}
 	}
-	slices.SortFunc(out, func(a, b server.LUNStats) int {
+	slices.SortFunc(out, func(a, b metrics.LUNStats) int {
 		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.Number, b.Number))
 	})
 	return out

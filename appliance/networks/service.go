@@ -19,9 +19,9 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/events"
+	"lunar/appliance/internal/metrics"
 	"lunar/appliance/membership"
 	"lunar/appliance/operation"
-	"lunar/appliance/server"
 	"lunar/netft"
 	"lunar/netft/detector"
 	"lunar/netft/network"
@@ -325,7 +325,7 @@ func heartbeatPaths(paths []netft.PathStats) []api.HeartbeatPath {
 }
 
 // HeartbeatStats returns the heartbeats' metrics, or nil while netft does not run.
-func (svc *Service) HeartbeatStats() *server.HeartbeatStats {
+func (svc *Service) HeartbeatStats() *metrics.HeartbeatStats {
 	running := svc.fabric.Running()
 	if running == nil {
 		return nil
@@ -334,7 +334,7 @@ func (svc *Service) HeartbeatStats() *server.HeartbeatStats {
 	name, _ := StampMethod(running)
 	svc.mu.RLock()
 	defer svc.mu.RUnlock()
-	return &server.HeartbeatStats{
+	return &metrics.HeartbeatStats{
 		Kernel: name == netft.MethodKernel, Paths: heartbeatPaths(running.Paths()), LateTicks: c.LateTicks,
 		Refused: map[string]uint64{
 			"forged": c.Forged, "foreign": c.Foreign, "malformed": c.Malformed, "misplaced": c.Misplaced, "unknown": c.Unknown,
@@ -344,16 +344,16 @@ func (svc *Service) HeartbeatStats() *server.HeartbeatStats {
 }
 
 // NetworkStats returns the networks for the metrics, or nil while netft does not run.
-func (svc *Service) NetworkStats() []server.NetworkStats {
+func (svc *Service) NetworkStats() []metrics.NetworkStats {
 	topo, running := svc.topology.Load(), svc.fabric.Running()
 	if topo == nil || running == nil {
 		return nil
 	}
 	paths := running.Paths()
-	var out []server.NetworkStats
+	var out []metrics.NetworkStats
 	for i := range topo.View.Networks {
 		w := describeNetwork(&topo.View.Networks[i], svc.db.Number(), paths)
-		out = append(out, server.NetworkStats{Name: w.Name, Role: w.Role, Metric: w.Metric, State: w.State, Members: w.Members})
+		out = append(out, metrics.NetworkStats{Name: w.Name, Role: w.Role, Metric: w.Metric, State: w.State, Members: w.Members})
 	}
 	return out
 }

@@ -6,8 +6,7 @@
 //
 // A new call needs its types and client method in package api, a method in backends.go, and a row
 // in the table in routes.go. bind.go and arguments.go turn a row into a handler; adapters.go has
-// the calls that do not map directly to a method. status.go assesses the cluster's health.
-// collector.go and *_metrics.go declare the metrics.
+// the calls that do not map directly to a method.
 //
 // Every row gets the API's conventions: pages.go cuts lists, and jobs.go handles idempotency keys
 // and asynchronous answers. A field with a secret needs a name that secrets.go knows. After a

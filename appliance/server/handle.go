@@ -56,7 +56,7 @@ func (s *Server) instrument(rt Route) http.Handler {
 		} else if err != nil {
 			setErrorTrailer(w, err)
 		}
-		s.metrics.observe(rt.Pattern, rec.status, time.Since(started))
+		s.metrics.ObserveCall(rt.Pattern, rec.status, time.Since(started))
 		s.o.Log.LogAttrs(r.Context(), logLevel(err), "api call", slog.String("call", rt.Pattern), slog.String("path", r.URL.Path),
 			slog.Duration("took", time.Since(started)), slog.Any("error", err))
 	})

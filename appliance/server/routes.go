@@ -70,7 +70,7 @@ var (
 func (s *Server) monitorRoutes() []Route {
 	return []Route{
 		value0("GET /v1/version", infallible(func() api.Version { return s.o.Version })),
-		value0("GET /v1/status", s.status),
+		value0("GET /v1/status", s.health.Status),
 		value0("GET /v1/sessions", s.o.Sessions.Sessions),
 		descriptionRoute("GET /v1/openapi.json", s.o.Description),
 		eventRoute("GET /v1/log", s.o.Events),

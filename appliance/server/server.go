@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/metrics"
+	"lunar/appliance/service/health"
 )
 
 var errMissing = errors.New("server: every field of Options is needed")
@@ -24,21 +26,21 @@ type Options struct {
 	Networks       Networks
 	Transfers      Transfers
 	Backups        Backups
-	BackupPoints   BackupPoints   // may be nil
-	Traces         Traces         // nil: I/O is not traced
-	Lines          Lines          // nil: no routes for online and offline
-	Web            Web            // nil: no routes for the web console
-	Alerts         Alerts         // nil: no routes for alerts, and no stored problems
-	Capacity       Capacity       // nil: no routes for space and automatic growth
-	ImageSnapshots ImageSnapshots // nil: no route for them
-	Attachments    Attachments    // nil: no routes for them
-	Tokens         Tokens         // nil: no routes for remote callers
-	Audit          Audit          // needed with Tokens
-	Streams        Streams        // needed with Tokens
-	ClusterJobs    ClusterJobs    // nil: only this node's jobs are listed, and keys are ignored
-	Schedules      Schedules      // nil: no routes for them
-	Stats          func() Stats   // for the metrics; called at each scrape
-	Description    string         // of the API: OpenAPI in JSON
+	BackupPoints   BackupPoints         // may be nil
+	Traces         Traces               // nil: I/O is not traced
+	Lines          Lines                // nil: no routes for online and offline
+	Web            Web                  // nil: no routes for the web console
+	Alerts         Alerts               // nil: no routes for alerts, and no stored problems
+	Capacity       Capacity             // nil: no routes for space and automatic growth
+	ImageSnapshots ImageSnapshots       // nil: no route for them
+	Attachments    Attachments          // nil: no routes for them
+	Tokens         Tokens               // nil: no routes for remote callers
+	Audit          Audit                // needed with Tokens
+	Streams        Streams              // needed with Tokens
+	ClusterJobs    ClusterJobs          // nil: only this node's jobs are listed, and keys are ignored
+	Schedules      Schedules            // nil: no routes for them
+	Stats          func() metrics.Stats // for the metrics; called at each scrape
+	Description    string               // of the API: OpenAPI in JSON
 	Version        api.Version
 	Log            *slog.Logger
 }
@@ -61,7 +63,8 @@ func (o *Options) Validate() error {
 type Server struct {
 	o       Options
 	mux     *http.ServeMux
-	metrics *metricsRegistry
+	metrics *metrics.Registry
+	health  *health.Checker
 }
 
 // New makes a Server.
@@ -69,7 +72,7 @@ func New(o Options) (*Server, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
 	}
-	s := &Server{o: o, mux: http.NewServeMux(), metrics: newMetrics(o.Stats, o.Version)}
+	s := &Server{o: o, mux: http.NewServeMux(), metrics: metrics.NewRegistry(o.Stats, o.Version), health: newChecker(&o)}
 	for _, r := range s.Routes() {
 		s.mux.Handle(r.Pattern, s.guard(r))
 	}
@@ -77,11 +80,26 @@ func New(o Options) (*Server, error) {
 	return s, nil
 }
 
+func newChecker(o *Options) *health.Checker {
+	c := &health.Checker{
+		Node: o.Version.Node, Cluster: o.Cluster.Cluster, Nodes: o.Nodes.Nodes, Networks: o.Networks.Networks,
+		Volumes: o.Volumes.Volumes, Volume: o.Volumes.Volume, Images: o.Images.Images,
+		Targets: o.Targets.Targets, Sessions: o.Sessions.Sessions, Jobs: o.Jobs.Jobs, Alerts: o.Alerts,
+	}
+	if o.Traces != nil {
+		c.Top = o.Traces.Top
+	}
+	return c
+}
+
+// Health returns what answers the call for the status.
+func (s *Server) Health() *health.Checker { return s.health }
+
 // Handler returns the control API's handler, for the unix socket.
 func (s *Server) Handler() http.Handler { return Recorded(s.mux) }
 
 // Metrics returns the handler of the Prometheus endpoint, /metrics.
-func (s *Server) Metrics() http.Handler { return s.metrics.handler() }
+func (s *Server) Metrics() http.Handler { return s.metrics.Handler() }
 
 // Patterns returns the sorted patterns of all routes.
 func (s *Server) Patterns() []string {

@@ -13,9 +13,9 @@ import (
 	"lunar/appliance/events"
 	"lunar/appliance/export"
 	"lunar/appliance/failover"
+	"lunar/appliance/internal/metrics"
 	"lunar/appliance/membership"
 	"lunar/appliance/operation"
-	"lunar/appliance/server"
 	"lunar/appliance/volumes"
 	"lunar/datapath/uring"
 	"lunar/iscsi"
@@ -23,13 +23,13 @@ import (
 
 // NetworkSource reports networks and heartbeats.
 type NetworkSource interface {
-	HeartbeatStats() *server.HeartbeatStats
-	NetworkStats() []server.NetworkStats
+	HeartbeatStats() *metrics.HeartbeatStats
+	NetworkStats() []metrics.NetworkStats
 }
 
 // BackupSource reports the backups that this node serves.
 type BackupSource interface {
-	Stats() (out []server.BackupStats)
+	Stats() (out []metrics.BackupStats)
 }
 
 // RepairSource counts the repairs under way.
@@ -49,7 +49,7 @@ type DatabaseSource interface {
 
 // ConsoleSource reports the sessions of the web console.
 type ConsoleSource interface {
-	Stats() *server.WebStats
+	Stats() *metrics.WebStats
 }
 
 // CollectorDeps holds the arguments of NewCollector.
@@ -117,9 +117,9 @@ const spaceLimit = time.Second
 const statsLimit = 2 * time.Second
 
 // Stats returns the current values of all metrics.
-func (col *Collector) Stats() server.Stats {
+func (col *Collector) Stats() metrics.Stats {
 	t := col.front.Totals()
-	s := server.Stats{
+	s := metrics.Stats{
 		Sessions: len(col.front.Sessions()), Connections: col.front.Connections(),
 		ConnectionsTotal: t.Connections, RefusedTotal: t.Refused,
 		LoginsTotal: t.Logins, LoginFailuresTotal: t.LoginFailures, RejectsTotal: t.Rejects,
@@ -135,8 +135,8 @@ func (col *Collector) Stats() server.Stats {
 	return s
 }
 
-func (col *Collector) volumeStats(v *volumes.Volume) server.VolumeStats {
-	out := server.VolumeStats{Name: v.Name(), State: api.StateAbsent}
+func (col *Collector) volumeStats(v *volumes.Volume) metrics.VolumeStats {
+	out := metrics.VolumeStats{Name: v.Name(), State: api.StateAbsent}
 	att, release := v.TryBorrow()
 	if att == nil {
 		return out
@@ -158,7 +158,7 @@ func (col *Collector) volumeStats(v *volumes.Volume) server.VolumeStats {
 }
 
 // addServiceStats adds the metrics of events, services, commands and the cluster to s.
-func (col *Collector) addServiceStats(s *server.Stats) {
+func (col *Collector) addServiceStats(s *metrics.Stats) {
 	s.Events, s.Fencings, s.FencingSeconds = col.counters.Totals()
 	s.Repairs = col.repairs.Count()
 	s.Backups = col.backups.Stats()
@@ -175,20 +175,20 @@ func (col *Collector) addServiceStats(s *server.Stats) {
 	s.Networks = col.networks.NetworkStats()
 }
 
-func (col *Collector) initiatorStats() []server.InitiatorStats {
+func (col *Collector) initiatorStats() []metrics.InitiatorStats {
 	counts := map[[2]string]int{}
 	for _, s := range col.front.Sessions() {
 		counts[[2]string{s.Initiator, s.Target}]++
 	}
-	out := make([]server.InitiatorStats, 0, len(counts))
+	out := make([]metrics.InitiatorStats, 0, len(counts))
 	for k, c := range counts {
-		out = append(out, server.InitiatorStats{Initiator: k[0], Target: k[1], Sessions: c})
+		out = append(out, metrics.InitiatorStats{Initiator: k[0], Target: k[1], Sessions: c})
 	}
 	return out
 }
 
 // clusterStats returns the cluster's metrics, or nil if its status cannot be read.
-func (col *Collector) clusterStats(ctx context.Context) *server.ClusterStats {
+func (col *Collector) clusterStats(ctx context.Context) *metrics.ClusterStats {
 	st, err := col.db.Status(ctx)
 	if err != nil && !errors.Is(err, store.ErrUnavailable) {
 		return nil
@@ -199,9 +199,9 @@ func (col *Collector) clusterStats(ctx context.Context) *server.ClusterStats {
 			view = last
 		}
 	}
-	out := &server.ClusterStats{Voters: st.Voters, Living: st.LiveVoters, Leads: st.Leader == col.name, Full: st.Full}
+	out := &metrics.ClusterStats{Voters: st.Voters, Living: st.LiveVoters, Leads: st.Leader == col.name, Full: st.Full}
 	for _, one := range col.clusterOps.DescribeNodes(&st, view) {
-		out.Nodes = append(out.Nodes, server.NodeStats{Name: one.Name, State: one.State, Coordinates: one.Coordinates})
+		out.Nodes = append(out.Nodes, metrics.NodeStats{Name: one.Name, State: one.State, Coordinates: one.Coordinates})
 	}
 	return out
 }

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"lunar/appliance/api"
-	"lunar/appliance/server"
+	"lunar/appliance/internal/metrics"
 	"lunar/datapath/trace"
 )
 
@@ -35,7 +35,7 @@ type initiatorOp struct {
 
 // commandStats returns the command metrics. It returns nil if commands are not timed, or if the
 // lanes do not answer before ctx ends.
-func (col *Collector) commandStats(ctx context.Context) *server.CommandStats {
+func (col *Collector) commandStats(ctx context.Context) *metrics.CommandStats {
 	if col.tracing == nil || !col.tracing.commands.Enabled() {
 		return nil
 	}
@@ -76,11 +76,11 @@ func (cc *commandCounters) add(k trace.Key, c *trace.Counts) {
 }
 
 // addToSeries adds commands and bytes to series k. It drops a new series beyond
-// server.MaxLUNSeries.
+// metrics.MaxLUNSeries.
 func addToSeries[K comparable](all map[K]*[2]uint64, k K, commands, bytes uint64) {
 	one := all[k]
 	if one == nil {
-		if len(all) >= server.MaxLUNSeries {
+		if len(all) >= metrics.MaxLUNSeries {
 			return
 		}
 		one = new([2]uint64)
@@ -95,29 +95,29 @@ func addTimes(h *api.Histogram, more *trace.Histogram) {
 	h.Add(&one)
 }
 
-func (cc *commandCounters) snapshot(slow []trace.SlowCommand) *server.CommandStats {
-	out := &server.CommandStats{}
+func (cc *commandCounters) snapshot(slow []trace.SlowCommand) *metrics.CommandStats {
+	out := &metrics.CommandStats{}
 	for i := range cc.operations {
-		o := server.OperationStats{Operation: trace.Op(i).String(), Times: cc.operations[i]}
+		o := metrics.OperationStats{Operation: trace.Op(i).String(), Times: cc.operations[i]}
 		for j := range slow {
 			if s := &slow[j]; s.Op() == trace.Op(i) {
-				o.Slow = append(o.Slow, server.SlowCommand{Target: s.Key.Target, LUN: s.Key.LUN,
+				o.Slow = append(o.Slow, metrics.SlowCommand{Target: s.Key.Target, LUN: s.Key.LUN,
 					Initiator: s.Key.Initiator, Took: s.Took, At: s.Received})
 			}
 		}
 		out.Operations = append(out.Operations, o)
 	}
 	for i := range cc.stages {
-		out.Stages = append(out.Stages, server.StageStats{Stage: trace.Stage(i).String(), Times: cc.stages[i]})
+		out.Stages = append(out.Stages, metrics.StageStats{Stage: trace.Stage(i).String(), Times: cc.stages[i]})
 	}
 	for k, v := range cc.luns {
-		out.LUNs = append(out.LUNs, server.LUNCommands{Target: k.target, LUN: k.lun, Operation: k.op.String(), Commands: v[0], Bytes: v[1]})
+		out.LUNs = append(out.LUNs, metrics.LUNCommands{Target: k.target, LUN: k.lun, Operation: k.op.String(), Commands: v[0], Bytes: v[1]})
 	}
 	for k, v := range cc.initiators {
-		out.Initiators = append(out.Initiators, server.InitiatorCommands{Initiator: k.initiator,
+		out.Initiators = append(out.Initiators, metrics.InitiatorCommands{Initiator: k.initiator,
 			Operation: k.op.String(), Commands: v[0], Bytes: v[1]})
 	}
-	slices.SortFunc(out.LUNs, func(a, b server.LUNCommands) int {
+	slices.SortFunc(out.LUNs, func(a, b metrics.LUNCommands) int {
 		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.LUN, b.LUN))
 	})
 	return out

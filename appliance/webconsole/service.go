@@ -22,6 +22,7 @@ import (
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/config"
 	"lunar/appliance/events"
+	"lunar/appliance/internal/metrics"
 	"lunar/appliance/listen"
 	"lunar/appliance/operation"
 	"lunar/appliance/server"
@@ -280,11 +281,11 @@ func (w *Service) RemoveWebUser(ctx context.Context, name string) error {
 }
 
 // Stats returns the console's metrics, or nil while it is not listening.
-func (w *Service) Stats() *server.WebStats {
+func (w *Service) Stats() *metrics.WebStats {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.addr == nil {
 		return nil
 	}
-	return &server.WebStats{Sessions: w.console.Sessions(), SignInsFailed: w.console.SignInsFailed()}
+	return &metrics.WebStats{Sessions: w.console.Sessions(), SignInsFailed: w.console.SignInsFailed()}
 }

@@ -1,4 +1,4 @@
-package server
+package metrics
 
 import (
 	"maps"
@@ -14,7 +14,7 @@ import (
 )
 
 // metricsPage documents the metrics for users.
-const metricsPage = "../docs/monitor.md"
+const metricsPage = "../../docs/monitor.md"
 
 var (
 	documentedRow = regexp.MustCompile("(?m)^\\| `(lunar_[a-z_]+)` \\| ([a-z]+) \\|([a-z, ]*)\\|")
@@ -31,8 +31,8 @@ func TestMetricsAreDocumented(t *testing.T) {
 	for _, row := range documentedRow.FindAllStringSubmatch(string(text), -1) {
 		documented[row[1]] = row[2] + " " + strings.TrimSpace(row[3])
 	}
-	m := newMetrics(stats, api.Version{})
-	m.observe("GET /v1/version", 200, 0)
+	m := NewRegistry(stats, api.Version{})
+	m.ObserveCall("GET /v1/version", 200, 0)
 	if registered := registeredMetrics(t, m.registry); !maps.Equal(documented, registered) {
 		t.Errorf("documented: %v\nregistered: %v", documented, registered)
 	}

@@ -1,4 +1,4 @@
-package server
+package health
 
 import (
 	"context"
@@ -13,14 +13,14 @@ import (
 const maxVolumeQueries = 16
 
 // volumeDetails returns each volume's state on all nodes. A failed query gives an empty entry.
-func (s *Server) volumeDetails(ctx context.Context, volumes []api.Volume) []api.VolumeDetail {
+func (c *Checker) volumeDetails(ctx context.Context, volumes []api.Volume) []api.VolumeDetail {
 	details := make([]api.VolumeDetail, len(volumes))
 	slots := make(chan struct{}, maxVolumeQueries)
 	var asked sync.WaitGroup
 	for i := range volumes {
 		slots <- struct{}{}
 		asked.Go(func() {
-			details[i], _ = s.o.Volumes.Volume(ctx, volumes[i].Name)
+			details[i], _ = c.Volume(ctx, volumes[i].Name)
 			<-slots
 		})
 	}

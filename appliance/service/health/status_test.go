@@ -1,7 +1,6 @@
-package server
+package health
 
 import (
-	"errors"
 	"strings"
 	"testing"
 
@@ -71,20 +70,6 @@ func TestAssessment(t *testing.T) {
 	}
 	if first, last := a.Problems[0], a.Problems[len(a.Problems)-1]; first.Health != api.HealthCritical || last.Health != api.HealthNotice {
 		t.Errorf("from %s to %s", first.Health, last.Health)
-	}
-}
-
-// TestStatusWhenPartsFail checks that errors of the backends become problems in the status.
-func TestStatusWhenPartsFail(t *testing.T) {
-	c, f, _ := serve(t)
-	s, err := c.Status(t.Context())
-	if err != nil || s.Health == api.HealthCritical && len(s.Problems) == 0 {
-		t.Errorf("%+v, %v", s, err)
-	}
-	f.err = errors.New("the database does not answer")
-	s, err = c.Status(t.Context())
-	if err != nil || s.Health != api.HealthCritical || !strings.Contains(s.Problems[0].Text, "the database does not answer") {
-		t.Errorf("%+v, %v", s, err)
 	}
 }
 

@@ -1,4 +1,4 @@
-package server
+package metrics
 
 import (
 	"net/http"
@@ -17,13 +17,15 @@ const namespace = "lunar"
 // scrapeLimit bounds the scrapes that run at once.
 const scrapeLimit = 4
 
-type metricsRegistry struct {
+// Registry holds the metrics of one node.
+type Registry struct {
 	registry *prometheus.Registry
 	calls    *prometheus.HistogramVec
 }
 
-func newMetrics(stats func() Stats, v api.Version) *metricsRegistry {
-	m := &metricsRegistry{
+// NewRegistry returns a Registry that calls stats at each scrape.
+func NewRegistry(stats func() Stats, v api.Version) *Registry {
+	r := &Registry{
 		registry: prometheus.NewRegistry(),
 		calls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Namespace: namespace, Subsystem: "api", Name: "call_duration_seconds",
@@ -36,18 +38,20 @@ func newMetrics(stats func() Stats, v api.Version) *metricsRegistry {
 		ConstLabels: prometheus.Labels{"version": v.Version, "commit": v.Commit, "go": v.Go, "node": v.Node},
 	})
 	info.Set(1)
-	m.registry.MustRegister(m.calls, info, &statsCollector{stats}, collectors.NewGoCollector(),
+	r.registry.MustRegister(r.calls, info, &statsCollector{stats}, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return m
+	return r
 }
 
-func (m *metricsRegistry) observe(call string, status int, took time.Duration) {
-	m.calls.WithLabelValues(call, strconv.Itoa(status)).Observe(took.Seconds())
+// ObserveCall counts a call of the API, by its route's pattern.
+func (r *Registry) ObserveCall(call string, status int, took time.Duration) {
+	r.calls.WithLabelValues(call, strconv.Itoa(status)).Observe(took.Seconds())
 }
 
-func (m *metricsRegistry) handler() http.Handler {
+// Handler serves /metrics.
+func (r *Registry) Handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(m.registry,
+	mux.Handle("GET /metrics", promhttp.HandlerFor(r.registry,
 		promhttp.HandlerOpts{MaxRequestsInFlight: scrapeLimit, EnableOpenMetrics: true}))
 	return mux
 }

@@ -1,4 +1,4 @@
-package server
+package health
 
 import (
 	"cmp"
@@ -12,50 +12,50 @@ import (
 	"lunar/appliance/api"
 )
 
-// status assesses the cluster. A backend's error becomes a problem in the status and does not fail
+// Status assesses the cluster. A backend's error becomes a problem in the status and does not fail
 // the call, because the status is needed most when something is wrong.
-func (s *Server) status(ctx context.Context) (api.Status, error) {
-	a := s.assess(ctx)
-	a.images(s.o.Images.Images(ctx, ""))
-	if jobs, err := s.o.Jobs.Jobs(ctx); err == nil {
+func (c *Checker) Status(ctx context.Context) (api.Status, error) {
+	a := c.assess(ctx)
+	a.images(c.Images(ctx, ""))
+	if jobs, err := c.Jobs(ctx); err == nil {
 		a.JobsUnder = append(a.JobsUnder, jobs...)
 	}
-	a.IO = s.measureLoad(ctx)
+	a.IO = c.measureLoad(ctx)
 	a.finish()
 	return a.Status, ctx.Err()
 }
 
 // assess collects what is cheap enough to be checked all the time.
-func (s *Server) assess(ctx context.Context) *statusBuilder {
-	a := &statusBuilder{Status: api.Status{Node: s.o.Version.Node, Time: time.Now().UTC(), JobsUnder: []api.Job{}}}
-	a.cluster(s.o.Cluster.Cluster(ctx))
-	a.nodes(s.o.Nodes.Nodes(ctx))
-	volumes, err := s.o.Volumes.Volumes(ctx)
+func (c *Checker) assess(ctx context.Context) *statusBuilder {
+	a := &statusBuilder{Status: api.Status{Node: c.Node, Time: time.Now().UTC(), JobsUnder: []api.Job{}}}
+	a.cluster(c.Cluster(ctx))
+	a.nodes(c.Nodes(ctx))
+	volumes, err := c.Volumes(ctx)
 	a.volumes(volumes, err)
 	if a.NodesUp > 1 {
-		a.otherNodes(s.volumeDetails(ctx, volumes))
+		a.otherNodes(c.volumeDetails(ctx, volumes))
 	}
 	if a.NodesUp < a.Nodes { // a node that is down would show in every network
 		a.unknown = append(a.unknown, networkKeys)
 	} else if a.Nodes > 1 {
-		a.networks(s.o.Networks.Networks(ctx))
+		a.networks(c.Networks(ctx))
 	}
-	a.targets(s.o.Targets.Targets(ctx))
-	a.sessions(s.o.Sessions.Sessions(ctx))
-	a.alerts(ctx, s.o.Alerts)
+	a.targets(c.Targets(ctx))
+	a.sessions(c.Sessions(ctx))
+	a.alerts(ctx, c.Alerts)
 	return a
 }
 
 // measureLoad returns the current I/O rates of all nodes, or nil if they are unknown.
-func (s *Server) measureLoad(ctx context.Context) *api.Rates {
-	if s.o.Traces == nil {
+func (c *Checker) measureLoad(ctx context.Context) *api.Rates {
+	if c.Top == nil {
 		return nil
 	}
 	q := api.TopQuery{Window: api.StatusWindow, Limit: 1}
 	if q.Fill() != nil {
 		return nil
 	}
-	top, err := s.o.Traces.Top(ctx, q)
+	top, err := c.Top(ctx, q)
 	if err != nil {
 		return nil
 	}

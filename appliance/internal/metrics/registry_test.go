@@ -1,0 +1,88 @@
+package metrics
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+)
+
+func stats() Stats {
+	path := api.HeartbeatPath{Peer: "n2", Network: "Cluster", Family: "IPv6", State: "up", Last: 250 * time.Millisecond, Gaps: 3}
+	path.RTT[10], path.RTT[12] = 5, 1
+	beats := &HeartbeatStats{Kernel: true, Paths: []api.HeartbeatPath{path}, Refused: map[string]uint64{"forged": 2}, Verdicts: map[string]uint64{"node lost": 1}}
+	return Stats{
+		Commands: &CommandStats{
+			Operations: []OperationStats{{Operation: "write", Times: api.Histogram{Count: 1, Sum: 3 * time.Millisecond, Buckets: [api.HistogramBuckets]uint64{12: 1}},
+				Slow: []SlowCommand{{Target: "iqn." + strings.Repeat("t", 220), LUN: 3, Initiator: "iqn.i", Took: 3 * time.Millisecond, At: time.Unix(1e9, 0)}}}},
+			Stages:     []StageStats{{Stage: "device"}},
+			LUNs:       []LUNCommands{{Target: "iqn.t", LUN: 3, Operation: "write", Commands: 7, Bytes: 4096}},
+			Initiators: []InitiatorCommands{{Initiator: "iqn.i", Operation: "write"}},
+		},
+		EachLUN:    []LUNStats{{Target: "iqn.t", Number: 3, Image: "Volume1/a.img", Size: 4096, Available: true}},
+		Initiators: []InitiatorStats{{Initiator: "iqn.i", Target: "iqn.t", Sessions: 2}},
+		Cluster:    &ClusterStats{Nodes: []NodeStats{{Name: "n2", State: api.NodeDown}}, Voters: 3, Living: 2},
+		Networks:   []NetworkStats{{Name: "Cluster", Role: "cluster", Metric: 100, State: api.NetworkPartitioned, Members: []api.NetworkMember{{Node: "n2", Interface: "eth0"}}}},
+		Backups:    []BackupStats{{Volume: "Volume1", Age: 60, Read: 4096}}, Events: map[string]uint64{"node.fenced": 1},
+		Fencings: map[string]uint64{"proven": 1}, Web: &WebStats{Sessions: 1},
+		Sessions: 3, PoolBytes: 1 << 20, Heartbeats: beats, Volumes: []VolumeStats{{
+			Name: "Volume1", State: api.Direct, Counters: api.Counters{DirectRead: api.Count{IOs: 5, Bytes: 20480}},
+		}},
+	}
+}
+
+func TestMetrics(t *testing.T) {
+	r, w := NewRegistry(stats, api.Version{}), httptest.NewRecorder()
+	r.ObserveCall("GET /v1/volumes", http.StatusOK, 0)
+	r.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	for _, line := range []string{
+		`lunar_volume_ios_total{operation="read",path="direct",volume="Volume1"} 5`,
+		`lunar_volume_io_bytes_total{operation="read",path="direct",volume="Volume1"} 20480`,
+		`lunar_volume_state{state="Direct",volume="Volume1"} 1`,
+		`lunar_volume_state{state="Paused",volume="Volume1"} 0`,
+		`lunar_iscsi_sessions 3`,
+		`lunar_lun_available{image="Volume1/a.img",lun="3",target="iqn.t"} 1`,
+		`lunar_cluster_node_up{member="n2",state="Down"} 0`,
+		`lunar_network_state{network="Cluster",state="Partitioned"} 1`,
+		`lunar_fencings_total{outcome="proven"} 1`,
+		`lunar_fencings_total{outcome="failed"} 0`,
+		`lunar_lun_commands_total{lun="3",operation="write",target="iqn.t"} 7`,
+		`lunar_command_duration_seconds_bucket{operation="write",le="0.002097152"} 0`,
+		`lunar_command_duration_seconds_bucket{operation="write",le="0.004194304"} 1`,
+		`lunar_command_duration_seconds_sum{operation="write"} 0.003`,
+		`lunar_heartbeat_age_seconds{family="IPv6",network="Cluster",peer="n2"} 0.25`,
+		`lunar_heartbeats_total{family="IPv6",network="Cluster",peer="n2",what="missing"} 3`,
+		`lunar_heartbeat_rtt_seconds_bucket{family="IPv6",network="Cluster",peer="n2",le="2.048e-06"} 5`,
+		`lunar_heartbeat_rtt_seconds_count{family="IPv6",network="Cluster",peer="n2"} 6`,
+		`lunar_heartbeats_refused_total{reason="forged"} 2`,
+		`lunar_network_verdicts_total{verdict="node lost"} 1`,
+		`lunar_api_call_duration_seconds_count{call="GET /v1/volumes",status="200"} 1`,
+		`lunar_build_info{`,
+	} {
+		if !strings.Contains(w.Body.String(), line) {
+			t.Errorf("no %s", line)
+		}
+	}
+}
+
+// TestExemplars checks that an OpenMetrics scrape names the slow commands.
+func TestExemplars(t *testing.T) {
+	r := httptest.NewRequest(http.MethodGet, "/metrics", nil)
+	r.Header.Set("Accept", "application/openmetrics-text; version=1.0.0")
+	w := httptest.NewRecorder()
+	NewRegistry(stats, api.Version{}).Handler().ServeHTTP(w, r)
+	for line := range strings.Lines(w.Body.String()) {
+		if rest, ok := strings.CutPrefix(line, `lunar_command_duration_seconds_bucket{operation="write",le="0.004194304"} 1 # {`); ok {
+			for _, label := range []string{`initiator="iqn.i"`, `lun="3"`, `target="` + strings.Repeat("t", 40) + `"`, "} 0.003 1e+09\n"} {
+				if !strings.Contains(rest, label) {
+					t.Errorf("%s is not in %s", label, rest)
+				}
+			}
+			return
+		}
+	}
+	t.Errorf("no exemplar in %s", w.Body)
+}

@@ -1,0 +1,67 @@
+package health
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+)
+
+const (
+	// problemQueryLimit bounds a query for problems that may wait for the database or a volume.
+	problemQueryLimit = 5 * time.Second
+	// listingInterval is how often a ProblemSource checks that the images can be listed.
+	listingInterval = 5 * time.Minute
+)
+
+// alerts adds the stored problems, and those of other nodes that this one does not have.
+func (a *statusBuilder) alerts(ctx context.Context, b Alerts) {
+	if b == nil || slices.Contains(a.unknown, allKeys) {
+		return
+	}
+	own := a.Problems
+	for _, p := range b.PeerProblems(ctx) {
+		if !slices.ContainsFunc(own, func(o api.Problem) bool { return o.Key == p.Key }) {
+			a.Problems = append(a.Problems, p)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, problemQueryLimit)
+	defer cancel()
+	stored, err := b.StoredProblems(ctx)
+	a.Problems = append(a.Problems, stored...)
+	if err != nil {
+		a.unknown = append(a.unknown, allKeys)
+		a.add("error/alerts", api.HealthWarning, "cluster", "", "the stored alerts are not known: %v", err)
+	}
+}
+
+// ProblemSource implements alerts.Source with the problems of the status.
+type ProblemSource struct {
+	checker *Checker
+	listed  time.Time // when the images were last listed without an error
+}
+
+// ProblemSource returns a new ProblemSource.
+func (c *Checker) ProblemSource() *ProblemSource { return &ProblemSource{checker: c} }
+
+// Problems implements alerts.Source. Unlike a status it measures no load and seldom lists images.
+func (p *ProblemSource) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
+	a := p.checker.assess(ctx)
+	if time.Since(p.listed) >= listingInterval {
+		limited, cancel := context.WithTimeout(ctx, problemQueryLimit)
+		defer cancel()
+		if _, err := p.checker.Images(limited, ""); limited.Err() != nil || !a.addError("images", err) {
+			p.listed = time.Now()
+		}
+	}
+	a.finish()
+	return a.Problems, a.unknown
+}
+
+// LocalProblems implements alerts.Source.
+func (p *ProblemSource) LocalProblems(ctx context.Context) []api.Problem {
+	var a statusBuilder
+	a.targets(p.checker.Targets(ctx))
+	return a.Problems
+}
