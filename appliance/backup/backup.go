@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -19,6 +18,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/failover"
 	"lunar/appliance/listen"
+	"lunar/appliance/service/snapshot"
 	"lunar/appliance/volumes"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
@@ -106,33 +106,11 @@ func (svc *Service) newBackup(r api.BeginBackup) (*activeBackup, error) {
 	if b.record.Snapshot == "" {
 		b.record.Snapshot = b.record.Served()
 	}
-	if err := checkSnapshotName(r.Snapshot); r.Snapshot != "" && err != nil {
+	if err := snapshot.CheckName(r.Snapshot); r.Snapshot != "" && err != nil {
 		return nil, err
 	}
 	b.renewed.Store(b.begun.UnixNano())
 	return b, nil
-}
-
-// temporaryPrefix and a backup's ID form the name of a snapshot that is deleted when the backup
-// ends.
-const temporaryPrefix = elections.BackupPrefix
-
-// isTemporary reports whether name is that of a temporary snapshot, and returns its backup's ID.
-func isTemporary(name string) (id string, ok bool) {
-	id, ok = strings.CutPrefix(name, temporaryPrefix)
-	raw, err := hex.DecodeString(id)
-	return id, ok && err == nil && len(raw) == 4
-}
-
-// checkSnapshotName refuses a name that is invalid or reserved for temporary snapshots.
-func checkSnapshotName(name string) error {
-	if err := protocol.CheckSnapshotName(name); err != nil {
-		return api.Errorf(api.Invalid, "%v", err)
-	}
-	if _, temporary := isTemporary(name); temporary || protocol.IsBackupSnapshot(name) {
-		return api.Errorf(api.Invalid, "snapshot name %q is kept for backups", name).WithHint("choose another name")
-	}
-	return nil
 }
 
 // beginBackup begins a backup on this node.
@@ -233,7 +211,7 @@ func (b *activeBackup) takeWithHooks(ctx context.Context, att *volumes.Attachmen
 		return take(nil)
 	}
 	undo := func() error { return att.IO.DeleteSnapshot(context.WithoutCancel(ctx), name, "") }
-	taken.hooks, taken.warnings, err = b.svc.hooks.runAround(ctx, b.v, name, paths, take, undo)
+	taken.hooks, taken.warnings, err = b.svc.hooks.RunAround(ctx, b.v, name, paths, take, undo)
 	return err
 }
 
@@ -286,7 +264,7 @@ func (b *activeBackup) checkNames(ctx context.Context) error {
 // volume.
 func (b *activeBackup) imagePaths(ctx context.Context) ([]string, error) {
 	if len(b.request.Images) > 0 {
-		on, paths, err := imagesOfOneVolume(b.request.Images)
+		on, paths, err := snapshot.ImagesOfOneVolume(b.request.Images)
 		if err == nil && on != b.v.Name() {
 			err = api.Errorf(api.Invalid, "image %s is not on volume %s", b.request.Images[0], b.v.Name())
 		}

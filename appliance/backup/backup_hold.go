@@ -8,6 +8,7 @@ import (
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/failover"
 	"lunar/appliance/operation"
+	"lunar/appliance/service/snapshot"
 	"lunar/appliance/volumes"
 	"lunar/datapath/volume"
 )
@@ -55,7 +56,7 @@ func (b *activeBackup) checkOtherHolds(ctx context.Context, name string) error {
 				WithHint("begin the backup after its end; lunarctl log --volume %s tells of it", b.v.Name())
 		case h.Backup.ID == b.record.ID:
 		case h.Reason == name || h.Backup.Suspends():
-			return backupInProgress(b.v, h)
+			return snapshot.BackupInProgress(b.v, h)
 		default:
 			others++
 		}

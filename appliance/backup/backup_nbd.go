@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/transfer"
 	"lunar/appliance/volumes"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/layout"
@@ -96,7 +97,7 @@ func (im *backupImage) prepareExport(ctx context.Context, s, base protocol.Snaps
 
 // readAt fills p from the image, waiting for a buffer if necessary.
 func (im *backupImage) readAt(ctx context.Context, p []byte, off int64) error {
-	return retryUntilBuffer(ctx, func() error {
+	return transfer.RetryUntilBuffer(ctx, func() error {
 		_, err := im.image.ReadAt(p, off)
 		return err
 	})

@@ -4,12 +4,17 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/operation"
+	"lunar/appliance/service/snapshot"
 	"lunar/appliance/volumes"
 	"lunar/datapath/protocol"
 )
+
+// sweepInterval is the time between two checks for what interrupted backups have left.
+const sweepInterval = 2 * time.Second
 
 // sweepState records in which term, and beside which backups, a volume was swept.
 type sweepState struct {
@@ -90,7 +95,7 @@ func (svc *Service) Sweep(ctx context.Context, v *volumes.Volume) error {
 	before.UnfinishedBackups = slices.DeleteFunc(before.UnfinishedBackups, func(u records.UnfinishedBackup) bool { return skip[u.ID] })
 	var errs []error
 	for _, s := range snapshots {
-		if id, temporary := isTemporary(s.Name); temporary && !skip[id] {
+		if id, temporary := snapshot.IsTemporary(s.Name); temporary && !skip[id] {
 			skip[id] = true
 			errs = append(errs, ignoreNotFound(operation.APIError(att.IO.DeleteSnapshot(ctx, s.Name, ""))))
 		}

@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"testing"
 
+	"lunar/appliance/service/snapshot"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/layout"
 	"lunar/datapath/wire/nbd"
@@ -101,7 +102,7 @@ func TestChangesByReading(t *testing.T) {
 func TestNamesOfBackups(t *testing.T) {
 	for name, ok := range map[string]bool{"monday": true, "backup-monday": true, "backup-01ab": true,
 		"backup-01abcdef": false, "a/b": false} {
-		if err := checkSnapshotName(name); (err == nil) != ok {
+		if err := snapshot.CheckName(name); (err == nil) != ok {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

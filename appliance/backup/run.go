@@ -19,6 +19,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/operation"
 	"lunar/appliance/retention"
+	"lunar/appliance/service/snapshot"
 	"lunar/datapath/protocol"
 )
 
@@ -75,7 +76,7 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 	case len(order.Images) == 0:
 		r.order.Series = cmp.Or(order.Series, "volume")
 	default:
-		_, paths, _ := imagesOfOneVolume(order.Images) // imagePaths reports the error
+		_, paths, _ := snapshot.ImagesOfOneVolume(order.Images) // imagePaths reports the error
 		slices.Sort(paths)
 		r.order.Series = cmp.Or(order.Series, "images-"+shortHash(strings.Join(paths, "\x00")))
 	}
@@ -94,7 +95,7 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 }
 
 func (r *backupRun) snapshotPrefix() string {
-	return temporaryPrefix + "to-" + shortHash(r.options.Identity()) + "-"
+	return snapshot.TemporaryPrefix + "to-" + shortHash(r.options.Identity()) + "-"
 }
 
 // RunBackup implements server.BackupPoints.

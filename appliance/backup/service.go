@@ -21,6 +21,8 @@ import (
 	"lunar/appliance/membership"
 	"lunar/appliance/operation"
 	"lunar/appliance/peers"
+	"lunar/appliance/service/snapshot"
+	"lunar/appliance/service/transfer"
 	"lunar/appliance/volumes"
 )
 
@@ -37,8 +39,8 @@ type Deps struct {
 	Holds      *volumes.Holds
 	Failover   *failover.Manager
 	Images     *images.Service
-	Hooks      *HookService
-	Transfers  *TransferService
+	Hooks      *snapshot.HookService
+	Transfers  *transfer.Service
 	Jobs       *operation.JobList
 	StateDir   string
 }
@@ -56,8 +58,8 @@ type Service struct {
 	holds      *volumes.Holds
 	failover   *failover.Manager
 	images     *images.Service
-	hooks      *HookService
-	transfers  *TransferService
+	hooks      *snapshot.HookService
+	transfers  *transfer.Service
 	jobs       *operation.JobList
 	stateDir   string
 
@@ -186,13 +188,6 @@ func (b *backupRegistry) stop() {
 		one.requestEnd(endReason{Reason: "node " + one.svc.name + " was stopped"})
 	}
 	b.running.Wait()
-}
-
-// backupInProgress returns the error for a request that conflicts with the backup in h.
-func backupInProgress(v *volumes.Volume, h elections.VolumeHold) error {
-	return api.Errorf(api.Busy, "volume %s is being backed up already: backup %s on node %s since %s",
-		v.Name(), h.Backup.ID, h.Node, h.Since.Format(time.TimeOnly)).
-		WithHint("wait for its end, or end it: lunarctl backup end %s", h.Backup.ID)
 }
 
 // BeginBackup implements server.Backups.

@@ -24,6 +24,8 @@ import (
 	"lunar/appliance/remote"
 	"lunar/appliance/repair"
 	"lunar/appliance/schedule"
+	"lunar/appliance/service/snapshot"
+	"lunar/appliance/service/transfer"
 	"lunar/appliance/stats"
 	"lunar/appliance/tokens"
 	"lunar/appliance/validate"
@@ -57,10 +59,10 @@ type nodeParts struct {
 	monitor    *reconcile.Monitor
 
 	images    *images.Service
-	hooks     *backup.HookService
-	snapshots *backup.SnapshotService
+	hooks     *snapshot.HookService
+	snapshots *snapshot.Service
 	backups   *backup.Service
-	transfers *backup.TransferService
+	transfers *transfer.Service
 	files     *files.Tree
 
 	volumeOps  *volumeops.Service
@@ -164,15 +166,15 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		Jobs: p.jobs, Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
 		Exports: p.exports,
 	})
-	p.hooks = backup.NewHookService(backup.HookDeps{
+	p.hooks = snapshot.NewHookService(snapshot.HookDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, StateDir: d.config.StateDir,
 		Events: p.events, Peers: p.peers, Volumes: p.volumes, Images: p.images,
 	})
-	p.snapshots = backup.NewSnapshotService(backup.SnapshotDeps{
+	p.snapshots = snapshot.NewService(snapshot.Deps{
 		Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
 		Exports: p.exports, Images: p.images, Hooks: p.hooks,
 	})
-	p.transfers = backup.NewTransferService(backup.TransferDeps{
+	p.transfers = transfer.NewService(transfer.Deps{
 		Node: d.config.Node.Name, Log: d.log, Jobs: p.jobs, Socket: d.config.Socket,
 		Changes: p.changes, Events: p.events, Membership: p.membership, Volumes: p.volumes,
 		Holds: p.holds, Exports: p.exports, Sessions: p.sessions, Images: p.images,

@@ -3,12 +3,12 @@ package daemon
 import (
 	"net/http"
 
-	"lunar/appliance/backup"
 	"lunar/appliance/failover"
 	"lunar/appliance/images"
 	"lunar/appliance/networks"
 	"lunar/appliance/openapi"
 	"lunar/appliance/server"
+	"lunar/appliance/service/snapshot"
 	"lunar/appliance/validate"
 )
 
@@ -21,14 +21,17 @@ type (
 	}
 	imageBackend struct {
 		*images.Service
-		*backup.SnapshotService
-		*backup.HookService
+		*snapshotService
+		*snapshot.HookService
 	}
 	networkBackend struct {
 		*networks.Service
 		*validate.Validator
 	}
 )
+
+// snapshotService lets imageBackend embed a second Service.
+type snapshotService = snapshot.Service
 
 // backends assigns the calls of the control API to the parts.
 func (p *nodeParts) backends() server.Options {

@@ -1,4 +1,4 @@
-package backup
+package snapshot
 
 import (
 	"context"
@@ -144,8 +144,8 @@ type snapshotHooks struct {
 	late     error // an application may have resumed before the snapshot's instant
 }
 
-// takeFunc takes a snapshot. It may call atInstant, unless that is nil, before it is complete.
-type takeFunc func(atInstant func()) error
+// TakeFunc takes a snapshot. It may call atInstant, unless that is nil, before it is complete.
+type TakeFunc func(atInstant func()) error
 
 // imageHook is the hook of one image in a snapshot.
 type imageHook struct {
@@ -154,11 +154,11 @@ type imageHook struct {
 	end  func(ctx context.Context, taken bool) error // nil unless the hook is in effect
 }
 
-// runAround calls take between the before and after steps of the images' hooks, which run in
+// RunAround calls take between the before and after steps of the images' hooks, which run in
 // parallel. It fails if a before step fails. It also fails, and calls undo, if a hook did not keep
 // its application paused until the instant. A failed after step is only a warning.
-func (svc *HookService) runAround(
-	ctx context.Context, v *volumes.Volume, snapshot string, paths []string, take takeFunc, undo func() error,
+func (svc *HookService) RunAround(
+	ctx context.Context, v *volumes.Volume, snapshot string, paths []string, take TakeFunc, undo func() error,
 ) (ran int, warnings []string, err error) {
 	sh := &snapshotHooks{svc: svc, v: v, snapshot: snapshot}
 	if err := sh.load(ctx, paths); err != nil {
@@ -192,7 +192,7 @@ func (svc *HookService) runAround(
 
 // takeAndThaw takes the snapshot, and thaws guests at its instant: sharing the blocks of a
 // fragmented image takes seconds. Commands wait, since they may use the snapshot.
-func (sh *snapshotHooks) takeAndThaw(ctx context.Context, take takeFunc) error {
+func (sh *snapshotHooks) takeAndThaw(ctx context.Context, take TakeFunc) error {
 	isAgent := func(b *imageHook) bool { return b.hook.Agent != "" }
 	if !slices.ContainsFunc(sh.hooks, isAgent) {
 		return take(nil)

@@ -1,4 +1,4 @@
-package backup
+package transfer
 
 import (
 	"context"
@@ -35,8 +35,8 @@ func (x *transferExport) Info() nbd.Info {
 // bufferPause is the delay between retries while all of the engine's buffers are in use.
 const bufferPause = 2 * time.Millisecond
 
-// retryUntilBuffer repeats move while it fails for lack of a buffer, or until ctx ends.
-func retryUntilBuffer(ctx context.Context, move func() error) error {
+// RetryUntilBuffer repeats move while it fails for lack of a buffer, or until ctx ends.
+func RetryUntilBuffer(ctx context.Context, move func() error) error {
 	for {
 		err := move()
 		if !errors.Is(err, unix.EAGAIN) {
@@ -50,7 +50,7 @@ func retryUntilBuffer(ctx context.Context, move func() error) error {
 
 // Read implements nbd.Export.
 func (x *transferExport) Read(ctx context.Context, p []byte, off int64) error {
-	err := retryUntilBuffer(ctx, func() error {
+	err := RetryUntilBuffer(ctx, func() error {
 		_, err := x.image.ReadAt(p, off)
 		return err
 	})
@@ -62,7 +62,7 @@ func (x *transferExport) Read(ctx context.Context, p []byte, off int64) error {
 
 // Write implements nbd.Export.
 func (x *transferExport) Write(ctx context.Context, p []byte, off int64, fua bool) error {
-	err := retryUntilBuffer(ctx, func() error {
+	err := RetryUntilBuffer(ctx, func() error {
 		_, err := x.image.WriteAt(p, off)
 		return err
 	})

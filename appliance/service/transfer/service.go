@@ -1,4 +1,4 @@
-package backup
+package transfer
 
 import (
 	"context"
@@ -31,8 +31,8 @@ import (
 	"lunar/datapath/wire/nbd"
 )
 
-// TransferDeps holds the arguments of NewTransferService.
-type TransferDeps struct {
+// Deps holds the arguments of NewService.
+type Deps struct {
 	Node       string // this node's name
 	Log        *slog.Logger
 	Jobs       *operation.JobList
@@ -47,8 +47,8 @@ type TransferDeps struct {
 	Images     *images.Service
 }
 
-// TransferService implements server.Transfers: imports and exports of images by NBD.
-type TransferService struct {
+// Service implements server.Transfers: imports and exports of images by NBD.
+type Service struct {
 	name       string
 	log        *slog.Logger
 	jobs       *operation.JobList
@@ -65,9 +65,9 @@ type TransferService struct {
 	registry transferRegistry
 }
 
-// NewTransferService returns a TransferService. It starts no goroutine.
-func NewTransferService(d TransferDeps) *TransferService {
-	return &TransferService{
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service {
+	return &Service{
 		name: d.Node, log: d.Log, jobs: d.Jobs, socket: d.Socket, changes: d.Changes,
 		events: d.Events, membership: d.Membership, volumes: d.Volumes, holds: d.Holds,
 		exports: d.Exports, sessions: d.Sessions, images: d.Images,
@@ -95,7 +95,7 @@ type transferRegistry struct {
 
 // imageTransfer is the import or export of one image, over an NBD socket of its own.
 type imageTransfer struct {
-	svc      *TransferService
+	svc      *Service
 	request  api.Transfer
 	point    api.TransferPoint
 	v        *volumes.Volume
@@ -198,7 +198,7 @@ func (t *transferRegistry) stop() {
 }
 
 // Transfer implements server.Transfers.
-func (svc *TransferService) Transfer(ctx context.Context, r api.Transfer, ready func(api.TransferPoint) error) error {
+func (svc *Service) Transfer(ctx context.Context, r api.Transfer, ready func(api.TransferPoint) error) error {
 	ctx, leave, err := svc.registry.admit(ctx)
 	if err != nil {
 		return err
@@ -244,7 +244,7 @@ func (t *imageTransfer) await(ctx context.Context) error {
 	return nil
 }
 
-func (svc *TransferService) openTransfer(ctx context.Context, r api.Transfer, job *operation.Job, endJob func()) (_ *imageTransfer, err error) {
+func (svc *Service) openTransfer(ctx context.Context, r api.Transfer, job *operation.Job, endJob func()) (_ *imageTransfer, err error) {
 	volume, path, err := api.SplitImage(r.Image)
 	if err != nil {
 		return nil, err
@@ -407,7 +407,7 @@ func (t *imageTransfer) open(_ context.Context, name string, _ nbd.Peer) (nbd.Ex
 }
 
 // FinishTransfer implements server.Transfers.
-func (svc *TransferService) FinishTransfer(ctx context.Context, id string) (api.Image, error) {
+func (svc *Service) FinishTransfer(ctx context.Context, id string) (api.Image, error) {
 	t, ok := svc.registry.claim(id)
 	if !ok {
 		return api.Image{}, api.Errorf(api.NotFound, "that import or export has ended already")
@@ -429,7 +429,7 @@ func (svc *TransferService) FinishTransfer(ctx context.Context, id string) (api.
 }
 
 // DropTransfer implements server.Transfers.
-func (svc *TransferService) DropTransfer(_ context.Context, id string) error {
+func (svc *Service) DropTransfer(_ context.Context, id string) error {
 	t, ok := svc.registry.claim(id)
 	if !ok {
 		return api.Errorf(api.NotFound, "that import or export has ended already")
@@ -544,7 +544,7 @@ func (t *imageTransfer) cleanUp(ctx context.Context) error {
 
 // RunSweeper deletes the sockets and temporary images of transfers whose daemon died. It sweeps
 // each volume once, and runs until ctx ends.
-func (svc *TransferService) RunSweeper(ctx context.Context) {
+func (svc *Service) RunSweeper(ctx context.Context) {
 	svc.sweepSockets()
 	swept := map[string]bool{}
 	for {
@@ -560,7 +560,7 @@ func (svc *TransferService) RunSweeper(ctx context.Context) {
 }
 
 // sweepSockets removes sockets of transfers that a killed daemon left.
-func (svc *TransferService) sweepSockets() {
+func (svc *Service) sweepSockets() {
 	left, _ := filepath.Glob(svc.socket + ".????????")
 	for _, path := range left {
 		c, err := net.DialTimeout("unix", path, time.Second)
@@ -576,7 +576,7 @@ func (svc *TransferService) sweepSockets() {
 
 // sweepTransfers deletes the stale temporary images of this node and of absent nodes. It reports
 // whether it deleted all of them.
-func (svc *TransferService) sweepTransfers(ctx context.Context, v *volumes.Volume) (done bool) {
+func (svc *Service) sweepTransfers(ctx context.Context, v *volumes.Volume) (done bool) {
 	att, release := v.Borrow()
 	if att == nil {
 		return false
@@ -600,7 +600,7 @@ func (svc *TransferService) sweepTransfers(ctx context.Context, v *volumes.Volum
 }
 
 // mayBeActive reports whether the temporary image at path may belong to a running transfer.
-func (svc *TransferService) mayBeActive(path string) bool {
+func (svc *Service) mayBeActive(path string) bool {
 	node, id, ok := strings.Cut(strings.TrimPrefix(path, images.TransferFolder), "/")
 	if !ok || node != svc.name {
 		return ok && svc.membership.HasSession(node)
@@ -611,4 +611,4 @@ func (svc *TransferService) mayBeActive(path string) bool {
 }
 
 // Stop drops all transfers, and refuses new ones.
-func (svc *TransferService) Stop() { svc.registry.stop() }
+func (svc *Service) Stop() { svc.registry.stop() }

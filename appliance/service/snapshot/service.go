@@ -1,4 +1,4 @@
-package backup
+package snapshot
 
 import (
 	"context"
@@ -7,17 +7,17 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/events"
 	"lunar/appliance/export"
 	"lunar/appliance/images"
 	"lunar/appliance/operation"
 	"lunar/appliance/volumes"
-	"lunar/datapath/protocol"
 )
 
-// SnapshotDeps holds the arguments of NewSnapshotService.
-type SnapshotDeps struct {
+// Deps holds the arguments of NewService.
+type Deps struct {
 	Changes *operation.ChangeLock
 	Events  *events.Recorder
 	Volumes *volumes.Table
@@ -27,8 +27,8 @@ type SnapshotDeps struct {
 	Hooks   *HookService
 }
 
-// SnapshotService answers the API's calls about snapshots.
-type SnapshotService struct {
+// Service answers the API's calls about snapshots.
+type Service struct {
 	changes *operation.ChangeLock
 	events  *events.Recorder
 	volumes *volumes.Table
@@ -38,20 +38,20 @@ type SnapshotService struct {
 	hooks   *HookService
 }
 
-// NewSnapshotService returns a SnapshotService. It starts no goroutine.
-func NewSnapshotService(d SnapshotDeps) *SnapshotService {
-	return &SnapshotService{
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service {
+	return &Service{
 		changes: d.Changes, events: d.Events, volumes: d.Volumes, holds: d.Holds,
 		exports: d.Exports, images: d.Images, hooks: d.Hooks,
 	}
 }
 
 // Snapshots implements server.Snapshots. The list for all volumes skips those that are offline.
-func (svc *SnapshotService) Snapshots(ctx context.Context, volume string) ([]api.Snapshot, error) {
+func (svc *Service) Snapshots(ctx context.Context, volume string) ([]api.Snapshot, error) {
 	return volumes.Collect(ctx, svc.volumes, volume, svc.snapshotsOn)
 }
 
-func (svc *SnapshotService) snapshotsOn(ctx context.Context, volume string) ([]api.Snapshot, error) {
+func (svc *Service) snapshotsOn(ctx context.Context, volume string) ([]api.Snapshot, error) {
 	out := []api.Snapshot{}
 	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		all, err := att.IO.Snapshots(ctx)
@@ -65,8 +65,8 @@ func (svc *SnapshotService) snapshotsOn(ctx context.Context, volume string) ([]a
 }
 
 // CreateSnapshot implements server.Snapshots.
-func (svc *SnapshotService) CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (api.SnapshotSet, error) {
-	volume, paths, err := imagesOfOneVolume(r.Images)
+func (svc *Service) CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (api.SnapshotSet, error) {
+	volume, paths, err := ImagesOfOneVolume(r.Images)
 	if err != nil {
 		return api.SnapshotSet{}, err
 	}
@@ -74,7 +74,7 @@ func (svc *SnapshotService) CreateSnapshot(ctx context.Context, r api.CreateSnap
 	if out.Name == "" {
 		out.Name = time.Now().UTC().Format("20060102-150405.000")
 	}
-	if err := checkSnapshotName(out.Name); err != nil {
+	if err := CheckName(out.Name); err != nil {
 		return out, err
 	}
 	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) (err error) {
@@ -87,7 +87,7 @@ func (svc *SnapshotService) CreateSnapshot(ctx context.Context, r api.CreateSnap
 			return take(nil)
 		}
 		undo := func() error { return att.IO.DeleteSnapshot(context.WithoutCancel(ctx), out.Name, "") }
-		out.Hooks, out.Warnings, err = svc.hooks.runAround(ctx, v, out.Name, paths, take, undo)
+		out.Hooks, out.Warnings, err = svc.hooks.RunAround(ctx, v, out.Name, paths, take, undo)
 		return err
 	})
 	if err != nil {
@@ -99,28 +99,8 @@ func (svc *SnapshotService) CreateSnapshot(ctx context.Context, r api.CreateSnap
 	return out, nil
 }
 
-// imagesOfOneVolume splits image names into volume and paths. It fails unless all name the same
-// volume.
-func imagesOfOneVolume(names []string) (volume string, paths []string, err error) {
-	if len(names) == 0 {
-		return "", nil, api.Errorf(api.Invalid, "no image is named").WithHint("name the images to keep: VOLUME/PATH...")
-	}
-	for _, name := range names {
-		on, path, err := api.SplitImage(name)
-		if err != nil {
-			return "", nil, err
-		}
-		if volume != "" && on != volume {
-			return "", nil, api.Errorf(api.Invalid, "%s and %s are on two volumes", names[0], name).
-				WithHint("a snapshot is of images of one volume: take one for each volume")
-		}
-		volume, paths = on, append(paths, path)
-	}
-	return volume, paths, nil
-}
-
 // DeleteSnapshot implements server.Snapshots.
-func (svc *SnapshotService) DeleteSnapshot(ctx context.Context, volume, path, name string, force bool) error {
+func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name string, force bool) error {
 	if err := checkNameSyntax(name); err != nil {
 		return err
 	}
@@ -134,7 +114,7 @@ func (svc *SnapshotService) DeleteSnapshot(ctx context.Context, volume, path, na
 	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		for _, h := range svc.holds.CurrentBackups(ctx, v.ID) {
 			if h.Backup.Uses(name) {
-				return backupInProgress(v, h)
+				return BackupInProgress(v, h)
 			}
 		}
 		if force {
@@ -164,7 +144,7 @@ func (svc *SnapshotService) DeleteSnapshot(ctx context.Context, volume, path, na
 }
 
 // Revert implements server.Snapshots.
-func (svc *SnapshotService) Revert(ctx context.Context, volume, path, name string, force bool) (api.Image, error) {
+func (svc *Service) Revert(ctx context.Context, volume, path, name string, force bool) (api.Image, error) {
 	if path == "" {
 		return api.Image{}, api.Errorf(api.Invalid, "no image is named").WithHint("write it as VOLUME/PATH@SNAPSHOT")
 	}
@@ -199,7 +179,7 @@ func (svc *SnapshotService) Revert(ctx context.Context, volume, path, name strin
 }
 
 // Diff implements server.Snapshots.
-func (svc *SnapshotService) Diff(ctx context.Context, volume, path, from, to string) (api.SnapshotDiff, error) {
+func (svc *Service) Diff(ctx context.Context, volume, path, from, to string) (api.SnapshotDiff, error) {
 	out := api.SnapshotDiff{Image: volume + "/" + path, From: from, To: to, Changed: []api.ByteRange{}}
 	if err := checkNameSyntax(from, to); err != nil {
 		return out, err
@@ -215,13 +195,9 @@ func (svc *SnapshotService) Diff(ctx context.Context, volume, path, from, to str
 	return out, err
 }
 
-// checkNameSyntax refuses names that no snapshot can have. The coordinator does so too, but its
-// error would count as a failure of the node.
-func checkNameSyntax(names ...string) error {
-	for _, name := range names {
-		if err := protocol.CheckSnapshotName(name); err != nil {
-			return api.Errorf(api.Invalid, "%v", err)
-		}
-	}
-	return nil
+// BackupInProgress returns the error for a request that conflicts with the backup in h.
+func BackupInProgress(v *volumes.Volume, h elections.VolumeHold) error {
+	return api.Errorf(api.Busy, "volume %s is being backed up already: backup %s on node %s since %s",
+		v.Name(), h.Backup.ID, h.Node, h.Since.Format(time.TimeOnly)).
+		WithHint("wait for its end, or end it: lunarctl backup end %s", h.Backup.ID)
 }

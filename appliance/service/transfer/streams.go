@@ -1,4 +1,4 @@
-package backup
+package transfer
 
 import (
 	"cmp"
@@ -21,7 +21,7 @@ func (t *transferRegistry) find(id string) (*imageTransfer, error) {
 }
 
 // TransferVolume implements server.Streams.
-func (svc *TransferService) TransferVolume(id string) (string, error) {
+func (svc *Service) TransferVolume(id string) (string, error) {
 	t, err := svc.registry.find(id)
 	if err != nil {
 		return "", err
@@ -30,7 +30,7 @@ func (svc *TransferService) TransferVolume(id string) (string, error) {
 }
 
 // DialTransfer implements server.Streams.
-func (svc *TransferService) DialTransfer(ctx context.Context, id string) (net.Conn, error) {
+func (svc *Service) DialTransfer(ctx context.Context, id string) (net.Conn, error) {
 	t, err := svc.registry.find(id)
 	if err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func (svc *TransferService) DialTransfer(ctx context.Context, id string) (net.Co
 }
 
 // Download implements server.Streams.
-func (svc *TransferService) Download(ctx context.Context, image string, begin func(size int64) io.Writer) error {
+func (svc *Service) Download(ctx context.Context, image string, begin func(size int64) io.Writer) error {
 	return svc.Transfer(ctx, api.Transfer{Image: image, Export: true}, func(p api.TransferPoint) error {
 		// StreamOut may leave a write pending, which a pipe allows and a response does not.
 		r, w := io.Pipe()

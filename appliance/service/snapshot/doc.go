@@ -1,0 +1,5 @@
+// Package snapshot takes, compares, reverts and deletes snapshots of images, and runs the hooks that
+// keep applications still meanwhile. Package backup builds on it.
+//   - service.go, names.go: `lunarctl snapshot`, and the names that a snapshot may have
+//   - hooks.go, hooks_peer.go: the hooks around a snapshot, on this node and on others
+package snapshot

@@ -1,0 +1,63 @@
+package snapshot
+
+import (
+	"encoding/hex"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
+	"lunar/datapath/protocol"
+)
+
+// TemporaryPrefix and a backup's ID form the name of a snapshot that is deleted when the backup
+// ends.
+const TemporaryPrefix = elections.BackupPrefix
+
+// IsTemporary reports whether name is that of a temporary snapshot, and returns its backup's ID.
+func IsTemporary(name string) (id string, ok bool) {
+	id, ok = strings.CutPrefix(name, TemporaryPrefix)
+	raw, err := hex.DecodeString(id)
+	return id, ok && err == nil && len(raw) == 4
+}
+
+// CheckName refuses a name that is invalid or reserved for temporary snapshots.
+func CheckName(name string) error {
+	if err := protocol.CheckSnapshotName(name); err != nil {
+		return api.Errorf(api.Invalid, "%v", err)
+	}
+	if _, temporary := IsTemporary(name); temporary || protocol.IsBackupSnapshot(name) {
+		return api.Errorf(api.Invalid, "snapshot name %q is kept for backups", name).WithHint("choose another name")
+	}
+	return nil
+}
+
+// checkNameSyntax refuses names that no snapshot can have. The coordinator does so too, but its
+// error would count as a failure of the node.
+func checkNameSyntax(names ...string) error {
+	for _, name := range names {
+		if err := protocol.CheckSnapshotName(name); err != nil {
+			return api.Errorf(api.Invalid, "%v", err)
+		}
+	}
+	return nil
+}
+
+// ImagesOfOneVolume splits image names into volume and paths. It fails unless all name the same
+// volume.
+func ImagesOfOneVolume(names []string) (volume string, paths []string, err error) {
+	if len(names) == 0 {
+		return "", nil, api.Errorf(api.Invalid, "no image is named").WithHint("name the images to keep: VOLUME/PATH...")
+	}
+	for _, name := range names {
+		on, path, err := api.SplitImage(name)
+		if err != nil {
+			return "", nil, err
+		}
+		if volume != "" && on != volume {
+			return "", nil, api.Errorf(api.Invalid, "%s and %s are on two volumes", names[0], name).
+				WithHint("a snapshot is of images of one volume: take one for each volume")
+		}
+		volume, paths = on, append(paths, path)
+	}
+	return volume, paths, nil
+}
