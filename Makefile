@@ -223,7 +223,7 @@ members-test: test-programs ## members in full: state disks that are full, fail 
 
 backup-test: test-programs ## backups in full: by NBD under load, to folders, restic and rclone, an increment of 10 GiB (needs 22 GiB)
 	@$(PACKAGES) client backup
-	@$(SCRATCH); LUNAR_BIN=$(TEST_BIN) LUNAR_LONG=1 $(GO) test $(CHECKED) -vet=off -count=1 -v -timeout 30m ./appliance/backup/archive ./appliance/test/e2e/backup; \
+	@$(SCRATCH); LUNAR_BIN=$(TEST_BIN) LUNAR_LONG=1 $(GO) test $(CHECKED) -vet=off -count=1 -v -timeout 30m ./appliance/service/backup/archive ./appliance/test/e2e/backup; \
 	TMPDIR= appliance/test/leftovers.sh $$scratch
 
 .PHONY: daytwo-test
@@ -292,9 +292,9 @@ chart-test: build ## lunar-csi's chart, manifest and examples with helm and kube
 
 fence-test: test-programs ## fencing: the guard over 50 deaths, 100,000 seeds, a LUN of LIO in a guest under hostile writes, and san-test
 	@$(PACKAGES) client
-	@$(SCRATCH); LUNAR_FENCE_RUNS=50 $(GO) test $(CHECKED) -vet=off -count=1 -v -run 'TestStoppedCoordinator|TestDeathToShutdown' ./appliance/fence; \
+	@$(SCRATCH); LUNAR_FENCE_RUNS=50 $(GO) test $(CHECKED) -vet=off -count=1 -v -run 'TestStoppedCoordinator|TestDeathToShutdown' ./appliance/node/fence; \
 	LUNAR_FENCE_RUNS=50 $(GO) test $(CHECKED) -vet=off -count=1 -v ./appliance/test/e2e/fencing; \
-	$(GO) test $(CHECKED) -vet=off -count=1 -v -timeout 60m -run '^TestSimulation$$' ./appliance/fence -sim.seeds $(FENCE_SEEDS); \
+	$(GO) test $(CHECKED) -vet=off -count=1 -v -timeout 60m -run '^TestSimulation$$' ./appliance/node/fence -sim.seeds $(FENCE_SEEDS); \
 	TMPDIR= appliance/test/leftovers.sh $$scratch
 	$(GO) build -o $(TEST_BIN)/ ./appliance/test/guest/fenceprobe
 	$(GO) run ./appliance/test/guest/fencetest -bin $(TEST_BIN) -targets LIO

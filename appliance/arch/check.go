@@ -132,14 +132,17 @@ func (c *ruleChecker) imports(name string, p *packageFacts, parsed *ast.File) {
 			c.ownImport(where, name, p, folder)
 			continue
 		}
-		c.outsideImport(where, p, target)
+		c.outsideImport(where, path.Dir(name), target)
 	}
 }
 
 func (c *ruleChecker) ownImport(where, name string, p *packageFacts, folder string) {
 	to := c.layerOf(folder)
 	c.used[importEdge{p.layer, to}] = true
-	if to == "" || to == p.layer || p.layer == "" || c.allows(p.layer, to) || sharedInside(path.Dir(name), folder) {
+	if to == "" || to == p.layer || p.layer == "" || c.allows(p.layer, to) {
+		return
+	}
+	if hasOwnRow := path.Base(to) == "internal"; !hasOwnRow && sharedInside(path.Dir(name), folder) {
 		return
 	}
 	c.report(where, "%s must not import %s: the layer table has no such arrow", p.layer, folder)
@@ -157,15 +160,17 @@ func sharedInside(importer, folder string) bool {
 	return strings.HasPrefix(folder, top+"/internal/")
 }
 
-func (c *ruleChecker) outsideImport(where string, p *packageFacts, target string) {
+func (c *ruleChecker) outsideImport(where, folder, target string) {
 	for module, allowed := range c.rules.LibraryUsers {
 		if !covers(module, target) {
 			continue
 		}
-		c.used[importEdge{p.layer, module}] = true
-		if !slices.Contains(allowed, p.layer) {
-			c.report(where, "%s must not import %s: only %s may", p.layer, target, strings.Join(allowed, ", "))
+		i := slices.IndexFunc(allowed, func(user string) bool { return covers(user, folder) })
+		if i < 0 {
+			c.report(where, "%s must not import %s: only %s may", folder, target, strings.Join(allowed, ", "))
+			continue
 		}
+		c.used[importEdge{allowed[i], module}] = true
 	}
 }
 

@@ -8,7 +8,7 @@ type Rules struct {
 	Module string
 	// Layers has a row per package. A row covers the folders below it that have no row of their own.
 	Layers []Layer
-	// LibraryUsers names, per outside module, the only layers that may import it.
+	// LibraryUsers names, per outside module, the only folders that may import it.
 	LibraryUsers map[string][]string
 	// BannedNames are package names that say nothing about their subject.
 	BannedNames []string
@@ -37,7 +37,7 @@ const Everything = "*"
 func Lunar() Rules {
 	return Rules{
 		Module:          "lunar",
-		Layers:          slices.Concat(dataLayers, applianceLayers),
+		Layers:          slices.Concat(dataLayers, applianceLayers, standaloneLayers),
 		LibraryUsers:    libraryUsers,
 		BannedNames:     []string{"util", "utils", "common", "types", "helper", "helpers", "misc", "base", "lib"},
 		MaxFileLines:    700,
@@ -74,196 +74,48 @@ var dataLayers = []Layer{
 	{"datapath/wire", []string{"datapath/layout", "datapath/protocol", "datapath/wire/nbd"}},
 }
 
-// applianceLayers lists the packages of the programs, from the bottom up.
+// applianceLayers lists the floors of the programs, from the bottom up.
 var applianceLayers = []Layer{
 	{"appliance/api", nil},
 	{"appliance/arch", nil},
-	{"appliance/cluster/store", nil},
-	{"appliance/fence/guard", nil},
-	{"appliance/hook", nil},
-	{"appliance/listen", nil},
-	{"appliance/namespace/fusedev", nil},
-	{"appliance/namespace/publish", nil},
-	{"appliance/openapi", nil},
-	{"appliance/retention", nil},
-	{"appliance/textfile", nil},
-	{"integrations/csi/host", nil},
-	{"appliance/alerts/alerttest", []string{"appliance/api"}},
-	{"appliance/api/apitest", []string{"appliance/api"}},
-	{"appliance/backup/destination", []string{"appliance/api", "appliance/textfile"}},
-	{"appliance/backup/qcow2", []string{"datapath/layout"}},
-	{"appliance/cluster/etcdtest", []string{"appliance/cluster/store"}},
-	{"appliance/cluster/pki", []string{"appliance/cluster/store"}},
-	{"appliance/config", []string{"appliance/textfile"}},
-	{"appliance/fence", []string{"appliance/fence/guard", "datapath/device"}},
-	{"appliance/machine/firstboot", []string{"appliance/textfile"}},
-	{"appliance/machine/slot", []string{"appliance/textfile"}},
-	{"appliance/profile", []string{"appliance/api", "appliance/textfile"}},
-	{"appliance/server", []string{"appliance/api"}},
-	{"appliance/web/history", []string{"appliance/api"}},
-	{"integrations/csi/driver", []string{"appliance/api", "integrations/csi/host"}},
-	{"appliance/backup/archive", []string{
-		"appliance/api", "appliance/api/apitest", "appliance/backup/destination", "appliance/backup/qcow2",
-		"appliance/retention", "datapath/layout",
-	}},
-	{"appliance/cluster/etcd", []string{"appliance/cluster/etcdtest", "appliance/cluster/store"}},
-	{"appliance/cluster/records", []string{
-		"appliance/cluster/etcdtest", "appliance/cluster/store", "appliance/config",
-	}},
-	{"appliance/machine/console", []string{"appliance/api", "appliance/machine/firstboot", "appliance/machine/slot"}},
-	{"appliance/openapi/describe", []string{"appliance/api", "appliance/server"}},
-	{"appliance/web/openid", []string{"appliance/api", "appliance/config", "appliance/textfile"}},
-	{"integrations/csi/cmd/lunar-csi", []string{"appliance/api", "integrations/csi/driver"}},
-	{"appliance/cluster/elections", []string{
-		"appliance/cluster/etcdtest", "appliance/cluster/records", "appliance/cluster/store",
-	}},
-	{"appliance/diskfile", []string{"appliance/api", "datapath/wire/nbd"}},
-	{"appliance/namespace", []string{"appliance/namespace/fusedev", "datapath/volume"}},
-	{"appliance/web", []string{
-		"appliance/api", "appliance/config", "appliance/textfile", "appliance/web/openid",
-	}},
-	{"appliance/cluster/members", []string{
-		"appliance/cluster/elections", "appliance/cluster/etcd", "appliance/cluster/etcdtest",
-		"appliance/cluster/pki", "appliance/cluster/records", "appliance/cluster/store", "appliance/config",
-	}},
-	{"appliance/cmd/lunarctl", []string{
-		"appliance/api", "appliance/diskfile", "appliance/machine/console", "appliance/machine/firstboot",
-		"appliance/machine/slot", "appliance/namespace/publish", "appliance/profile", "appliance/textfile",
-		"datapath/filesystem",
-	}},
-	{"appliance/remote", []string{
-		"appliance/api", "appliance/cluster/pki", "appliance/config", "appliance/listen", "appliance/server",
-		"appliance/textfile", "appliance/web",
-	}},
-	{"appliance/cluster", []string{
-		"appliance/cluster/elections", "appliance/cluster/etcdtest", "appliance/cluster/members",
-		"appliance/cluster/records",
-	}},
-	{"appliance/operation", []string{
-		"appliance/api", "appliance/cluster/elections", "appliance/cluster/members", "appliance/cluster/pki",
-		"appliance/cluster/store", "appliance/fence", "datapath/coordinator", "datapath/device",
-		"datapath/volume", "iscsi",
-	}},
-	{"appliance/events", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/records", "appliance/cluster/store",
-		"appliance/operation",
-	}},
-	{"appliance/membership", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/elections", "appliance/cluster/members",
-		"appliance/cluster/records", "appliance/config", "appliance/fence", "appliance/fence/guard",
-		"appliance/operation", "datapath/coordinator", "datapath/device", "datapath/protocol", "datapath/wire",
-		"datapath/wire/nbd", "iscsi", "netft",
-	}},
-	{"appliance/networks", []string{
-		"appliance/api", "appliance/api/apitest", "appliance/cluster", "appliance/cluster/elections",
-		"appliance/cluster/members", "appliance/cluster/records", "appliance/cluster/store", "appliance/config",
-		"appliance/events", "appliance/membership", "appliance/operation", "appliance/server", "netft",
-	}},
-	{"appliance/peers", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/members", "appliance/cluster/records",
-		"appliance/membership", "appliance/operation",
-	}},
-	{"appliance/volumes", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/elections", "appliance/cluster/records",
-		"appliance/config", "appliance/events", "appliance/fence", "appliance/fence/guard",
-		"appliance/membership", "appliance/operation", "datapath/coordinator", "datapath/device",
-		"datapath/filesystem", "datapath/layout", "datapath/protocol", "datapath/uring", "datapath/volume",
-	}},
-	{"appliance/alerts", []string{
-		"appliance/alerts/alerttest", "appliance/api", "appliance/cluster", "appliance/cluster/members",
-		"appliance/cluster/records", "appliance/cluster/store", "appliance/events", "appliance/membership",
-		"appliance/operation", "appliance/peers", "appliance/textfile",
-	}},
-	{"appliance/export", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/elections", "appliance/cluster/members",
-		"appliance/cluster/records", "appliance/cluster/store", "appliance/events", "appliance/membership",
-		"appliance/operation", "appliance/peers", "appliance/server", "appliance/volumes",
-		"datapath/coordinator", "datapath/device", "datapath/layout", "datapath/protocol", "datapath/trace",
-		"datapath/uring", "datapath/volume", "iscsi", "iscsi/pdu", "iscsi/scsi",
-	}},
-	{"appliance/failover", []string{
-		"appliance/api", "appliance/api/apitest", "appliance/cluster", "appliance/cluster/elections",
-		"appliance/cluster/records", "appliance/cluster/store", "appliance/events", "appliance/fence",
-		"appliance/fence/guard", "appliance/membership", "appliance/operation", "appliance/volumes",
+	{"appliance/internal", []string{"appliance/api"}},
+	{"appliance/config", []string{"appliance/internal"}},
+	{"appliance/machine", []string{"appliance/api", "appliance/internal"}},
+	{"appliance/cluster", []string{"appliance/config"}},
+	{"appliance/node", []string{
+		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node/fence/guard",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
-		"datapath/uring", "datapath/volume", "datapath/wire", "datapath/wire/nbd", "netft",
+		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire", "datapath/wire/nbd",
+		"iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
 	}},
-	{"appliance/jobs", []string{
-		"appliance/api", "appliance/api/apitest", "appliance/cluster/etcdtest", "appliance/cluster/records",
-		"appliance/cluster/store", "appliance/operation", "appliance/peers", "appliance/server",
+	{"appliance/service", []string{
+		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node",
+		"appliance/node/fence/guard", "appliance/service/transfer/diskfile", "bpf",
+		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
+		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire/nbd", "iscsi", "iscsi/scsi", "netft",
 	}},
-	{"appliance/schedule", []string{
-		"appliance/api", "appliance/cluster/elections", "appliance/cluster/records", "appliance/cluster/store",
-		"appliance/events", "appliance/membership", "appliance/operation", "appliance/peers",
-		"appliance/retention", "appliance/volumes", "datapath/protocol",
-	}},
-	{"appliance/tokens", []string{
-		"appliance/api", "appliance/cluster/records", "appliance/cluster/store", "appliance/events",
-		"appliance/operation", "appliance/server", "appliance/volumes",
-	}},
-	{"appliance/validate", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/members", "appliance/cluster/records",
-		"appliance/fence", "appliance/fence/guard", "appliance/membership", "appliance/networks",
-		"appliance/operation", "appliance/peers", "appliance/volumes", "datapath/device", "datapath/filesystem",
-		"netft",
-	}},
-	{"appliance/webconsole", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/records", "appliance/cluster/store",
-		"appliance/config", "appliance/diskfile", "appliance/events", "appliance/listen", "appliance/operation",
-		"appliance/server", "appliance/volumes", "appliance/web", "appliance/web/history",
-		"appliance/web/openid", "datapath/device",
-	}},
-	{"appliance/images", []string{
-		"appliance/api", "appliance/cluster/records", "appliance/events", "appliance/export",
-		"appliance/operation", "appliance/volumes", "datapath/protocol",
-	}},
-	{"appliance/reconcile", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/records", "appliance/events",
-		"appliance/export", "appliance/failover", "appliance/operation", "appliance/volumes", "datapath/volume",
-	}},
-	{"appliance/repair", []string{
-		"appliance/api", "appliance/cluster/records", "appliance/events", "appliance/failover",
-		"appliance/membership", "appliance/operation", "appliance/peers", "appliance/volumes",
-		"datapath/coordinator", "datapath/protocol", "datapath/volume",
-	}},
-	{"appliance/stats", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/elections", "appliance/cluster/members",
-		"appliance/cluster/records", "appliance/cluster/store", "appliance/config", "appliance/events",
-		"appliance/export", "appliance/failover", "appliance/membership", "appliance/operation",
-		"appliance/peers", "appliance/server", "appliance/volumes", "bpf", "datapath/trace", "datapath/uring",
-		"datapath/volume", "iscsi", "iscsi/scsi",
-	}},
-	{"appliance/test", []string{Everything}},
-	{"appliance/backup", []string{
-		"appliance/api", "appliance/backup/archive", "appliance/backup/destination", "appliance/backup/qcow2",
-		"appliance/cluster", "appliance/cluster/elections", "appliance/cluster/records", "appliance/diskfile",
-		"appliance/events", "appliance/export", "appliance/failover", "appliance/hook", "appliance/images",
-		"appliance/listen", "appliance/membership", "appliance/operation", "appliance/peers",
-		"appliance/retention", "appliance/server", "appliance/volumes", "datapath/coordinator",
-		"datapath/layout", "datapath/protocol", "datapath/volume", "datapath/wire/nbd",
-	}},
-	{"appliance/clusterops", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/elections", "appliance/cluster/members",
-		"appliance/cluster/records", "appliance/cluster/store", "appliance/events", "appliance/export",
-		"appliance/failover", "appliance/membership", "appliance/operation", "appliance/peers",
-		"appliance/reconcile", "appliance/textfile", "appliance/volumes", "iscsi",
-	}},
-	{"appliance/files", []string{
-		"appliance/cluster/elections", "appliance/cluster/records", "appliance/events", "appliance/export",
-		"appliance/images", "appliance/namespace", "appliance/operation", "appliance/volumes",
-		"datapath/coordinator", "datapath/protocol", "datapath/volume",
-	}},
-	{"appliance/test/bench", []string{
-		"appliance/api", "appliance/test", "datapath/device", "datapath/filesystem",
-	}},
-	{"appliance/volumeops", []string{
-		"appliance/api", "appliance/cluster", "appliance/cluster/elections", "appliance/cluster/records",
-		"appliance/events", "appliance/export", "appliance/failover", "appliance/images", "appliance/membership",
-		"appliance/operation", "appliance/peers", "appliance/volumes", "datapath/coordinator", "datapath/device",
-		"datapath/filesystem", "datapath/volume",
+	{"appliance/control", []string{
+		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node",
+		"appliance/service", "appliance/service/transfer/diskfile", "datapath/device",
 	}},
 	{"appliance/daemon", []string{Everything}},
 	{"appliance/cmd/lunard", []string{"appliance/daemon"}},
+	{"appliance/test", []string{Everything}},
+	{"appliance/test/bench", []string{"appliance/api", "appliance/test", "datapath/device", "datapath/filesystem"}},
+}
+
+// standaloneLayers lists what runs outside lunard's main process, and must not depend on it.
+var standaloneLayers = []Layer{
+	{"appliance/node/fence/guard", nil},
+	{"appliance/service/clusterfs/publish", nil},
+	{"appliance/service/transfer/diskfile", []string{"appliance/api", "datapath/wire/nbd"}},
+	{"appliance/cmd/lunarctl", []string{
+		"appliance/api", "appliance/internal", "appliance/machine", "appliance/service/clusterfs/publish",
+		"appliance/service/transfer/diskfile", "datapath/filesystem",
+	}},
+	{"integrations/csi/host", nil},
+	{"integrations/csi/driver", []string{"appliance/api", "integrations/csi/host"}},
+	{"integrations/csi/cmd/lunar-csi", []string{"appliance/api", "integrations/csi/driver"}},
 }
 
 // libraryUsers keeps etcd off the path of an I/O, and each library behind the package that wraps it.
@@ -273,7 +125,7 @@ var libraryUsers = map[string][]string{
 		"appliance/cluster/members", "appliance/cluster/records", "appliance/cluster/store",
 	},
 	"github.com/hanwen/go-fuse": {
-		"appliance/namespace", "appliance/namespace/fusedev", "appliance/test", "datapath/device",
+		"appliance/service/clusterfs", "appliance/test", "datapath/device",
 	},
 	"github.com/santhosh-tekuri/jsonschema":  {"appliance/test"},
 	"github.com/container-storage-interface": {"appliance/test", "integrations/csi/driver"},
@@ -283,8 +135,8 @@ var libraryUsers = map[string][]string{
 	"github.com/cilium/ebpf":                 {"bpf"},
 	"github.com/vishvananda/netlink":         {"netft"},
 	"github.com/pawelgaczynski/giouring":     {"datapath/uring"},
-	"github.com/coreos/go-oidc":              {"appliance/web/openid"},
-	"github.com/emersion/go-smtp":            {"appliance/alerts/alerttest"},
+	"github.com/coreos/go-oidc":              {"appliance/control/web/openid"},
+	"github.com/emersion/go-smtp":            {"appliance/service/alerts/alerttest"},
 	"github.com/spf13/cobra":                 {"appliance/cmd/lunarctl"},
-	"github.com/prometheus/client_golang":    {"appliance/server"},
+	"github.com/prometheus/client_golang":    {"appliance/internal/metrics"},
 }

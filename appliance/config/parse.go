@@ -9,7 +9,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 	"github.com/pelletier/go-toml/v2/unstable"
 
-	"lunar/appliance/textfile"
+	"lunar/appliance/internal/textfile"
 )
 
 // Parse decodes data over the defaults and validates the result; file is for the errors only.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"lunar/appliance/alerts"
 	"lunar/appliance/cluster/members"
+	"lunar/appliance/service/alerts"
 )
 
 // startAlerts sends alerts until the shutdown begins, whose own steps are no problems.

@@ -18,9 +18,9 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/files"
-	"lunar/appliance/namespace"
-	"lunar/appliance/volumes"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/clusterfs"
+	"lunar/appliance/service/clusterfs/content"
 	"lunar/datapath/volume"
 )
 
@@ -148,7 +148,7 @@ func (b *testNode) checkBackupFiles(t *testing.T, began api.Backup) {
 	disk := began.ID + "/disk.img"
 	for folder, want := range map[string]string{"": began.ID, began.ID: began.ID + "/dir " + disk,
 		began.ID + "/dir": began.ID + "/dir/other.img"} {
-		listed, err := ns.List(ctx, files.BackupFolder, folder)
+		listed, err := ns.List(ctx, content.BackupFolder, folder)
 		must(t, err)
 		var got []string
 		for _, f := range listed {
@@ -161,21 +161,21 @@ func (b *testNode) checkBackupFiles(t *testing.T, began api.Backup) {
 	const folder, image = syscall.S_IFDIR | 0o755, syscall.S_IFREG | 0o600
 	for path, want := range map[string]uint32{"": folder, disk: image, began.ID: folder,
 		began.ID + "/dir": folder, began.ID + "/no": 0, "no/disk.img": 0} {
-		f, err := ns.Stat(ctx, files.BackupFolder, path)
+		f, err := ns.Stat(ctx, content.BackupFolder, path)
 		if f.Mode != want || want == 0 && !errors.Is(err, syscall.ENOENT) || path == disk && f.Size != 64<<20 {
 			t.Errorf("stat %s: %+v %v", path, f, err)
 		}
 	}
-	for what, err := range map[string]error{"create": ns.Make(ctx, files.BackupFolder, "x", namespace.NewFile{}),
-		"delete": ns.Delete(ctx, files.BackupFolder, disk),
-		"rename": ns.Rename(ctx, files.BackupFolder, disk, "x", true), "resize": ns.Resize(ctx, files.BackupFolder, disk, 0),
-		"chmod":     ns.Change(ctx, files.BackupFolder, disk, 0, namespace.Change{}),
-		"set xattr": ns.SetAttribute(ctx, files.BackupFolder, disk, 0, namespace.Attribute{})} {
+	for what, err := range map[string]error{"create": ns.Make(ctx, content.BackupFolder, "x", clusterfs.NewFile{}),
+		"delete": ns.Delete(ctx, content.BackupFolder, disk),
+		"rename": ns.Rename(ctx, content.BackupFolder, disk, "x", true), "resize": ns.Resize(ctx, content.BackupFolder, disk, 0),
+		"chmod":     ns.Change(ctx, content.BackupFolder, disk, 0, clusterfs.Change{}),
+		"set xattr": ns.SetAttribute(ctx, content.BackupFolder, disk, 0, clusterfs.Attribute{})} {
 		if !errors.Is(err, syscall.EROFS) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	opened, err := ns.Open(ctx, files.BackupFolder, disk)
+	opened, err := ns.Open(ctx, content.BackupFolder, disk)
 	must(t, err)
 	im, ok := opened.(*volume.Image)
 	p := make([]byte, 8<<20)

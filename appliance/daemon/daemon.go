@@ -19,15 +19,15 @@ import (
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/config"
-	"lunar/appliance/events"
-	"lunar/appliance/export"
-	"lunar/appliance/membership"
-	"lunar/appliance/namespace"
-	"lunar/appliance/networks"
-	"lunar/appliance/operation"
-	"lunar/appliance/peers"
-	"lunar/appliance/server"
-	"lunar/appliance/stats"
+	"lunar/appliance/control/server"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/networks"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/service/clusterfs"
+	"lunar/appliance/service/stats"
 	"lunar/datapath/uring"
 	"lunar/iscsi"
 )
@@ -59,7 +59,7 @@ type Daemon struct {
 	shutdown     *operation.Shutdown
 	peerHandler  *peers.Handler
 	parts        *nodeParts           // nil until the sockets are open
-	namespace    *namespace.Namespace // nil if not mounted
+	namespace    *clusterfs.Namespace // nil if not mounted
 	listeners    *listenerSet
 	api, metrics *http.Server
 	stopWeb      context.CancelFunc     // nil until the console is started
@@ -190,7 +190,7 @@ func (d *Daemon) openMembership(ctx context.Context) error {
 	d.parts = d.newParts()
 	p := d.parts
 	d.peerHandler.Serve(p.peerRoutes(), p.membership)
-	limited, cancel := context.WithTimeout(ctx, membership.JoinLimit)
+	limited, cancel := context.WithTimeout(ctx, lease.JoinLimit)
 	defer cancel()
 	if err := p.attacher.AwaitPreviousProcess(limited); err != nil {
 		return err
@@ -314,7 +314,7 @@ func (d *Daemon) closeMembership(ctx context.Context) error {
 	if m == nil {
 		return nil
 	}
-	ctx, cancel := stopContext(ctx, membership.ServeLimit)
+	ctx, cancel := stopContext(ctx, lease.ServeLimit)
 	defer cancel()
 	return m.Close(ctx)
 }

@@ -18,7 +18,7 @@ import (
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/volumes"
+	"lunar/appliance/node/volumes"
 	"lunar/datapath/device/loopdev"
 )
 

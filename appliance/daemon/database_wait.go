@@ -13,10 +13,10 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/members"
-	"lunar/appliance/listen"
-	"lunar/appliance/membership"
-	"lunar/appliance/operation"
-	"lunar/appliance/server"
+	"lunar/appliance/control/server"
+	"lunar/appliance/internal/listen"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
 )
 
 // slowStart is how long a node waits for the cluster database before its control API says so.
@@ -103,7 +103,7 @@ func (s *databaseWait) refusal() error {
 	name := s.d.config.Node.Name
 	if s.evicted.Load() {
 		return api.Errorf(api.Unreachable, "node %s was evicted from its cluster and serves nothing", name).
-			WithHint(membership.EvictedAdvice)
+			WithHint(lease.EvictedAdvice)
 	}
 	return api.Errorf(api.Unreachable, "node %s is starting: it waits for the cluster database", name).
 		WithHint("most of the nodes that vote must be up and reach each other")
@@ -112,8 +112,8 @@ func (s *databaseWait) refusal() error {
 // stayEvicted waits until ctx ends. It reports the start as done, or the machine's boot would wait.
 func (s *databaseWait) stayEvicted(ctx context.Context) {
 	s.evicted.Store(true)
-	s.d.log.Error("this node was evicted from its cluster and serves nothing. " + membership.EvictedAdvice)
-	s.d.notify.status("Evicted from its cluster: %s", membership.EvictedAdvice)
+	s.d.log.Error("this node was evicted from its cluster and serves nothing. " + lease.EvictedAdvice)
+	s.d.notify.status("Evicted from its cluster: %s", lease.EvictedAdvice)
 	s.d.notify.send(systemd.SdNotifyReady)
 	s.d.notify.feedWatchdog(ctx, func(context.Context, time.Duration) error { return nil })
 	<-ctx.Done()

@@ -10,7 +10,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
-	"lunar/appliance/volumes"
+	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
 )

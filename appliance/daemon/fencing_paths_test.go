@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/fence"
-	"lunar/appliance/volumes"
+	"lunar/appliance/node/fence"
+	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
 	"lunar/datapath/volume"
 )

@@ -18,8 +18,8 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/config"
-	"lunar/appliance/fence/guard"
-	"lunar/appliance/hook"
+	"lunar/appliance/node/fence/guard"
+	"lunar/appliance/service/snapshot/hook"
 	"lunar/datapath/device/loopdev"
 )
 

@@ -5,7 +5,7 @@ import (
 	"net"
 	"slices"
 
-	"lunar/appliance/listen"
+	"lunar/appliance/internal/listen"
 )
 
 // listenerSet holds the daemon's listening sockets.

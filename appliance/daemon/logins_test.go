@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/export"
+	"lunar/appliance/node/export"
 )
 
 // The operation log names a refused initiator and the command that would admit it.

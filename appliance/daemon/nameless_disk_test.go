@@ -6,7 +6,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/volumes"
+	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
 	"lunar/datapath/filesystem"
 )

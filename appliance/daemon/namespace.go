@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"lunar/appliance/namespace"
+	"lunar/appliance/service/clusterfs"
 )
 
 // namespaceStopLimit bounds the wait for programs' file I/O when the daemon stops.
@@ -16,7 +16,7 @@ func (d *Daemon) openNamespace() {
 	if mount == "" {
 		return
 	}
-	ns, err := namespace.Mount(namespace.Options{
+	ns, err := clusterfs.Mount(clusterfs.Options{
 		Mount: mount, Tree: d.parts.files, Lanes: d.engine.Rings(), Post: d.post, Buffers: d.engine.Pool(), Log: d.log,
 		Watch: d.watchOnLane,
 	})

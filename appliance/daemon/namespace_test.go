@@ -10,16 +10,16 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/events"
-	"lunar/appliance/files"
-	"lunar/appliance/namespace"
-	"lunar/appliance/volumes"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/clusterfs"
+	"lunar/appliance/service/clusterfs/content"
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/nbd"
 )
 
 // newTree returns a node that exports an image, its file tree, and the image's volume.
-func newTree(t *testing.T) (*testNode, *files.Tree, *volumes.Volume) {
+func newTree(t *testing.T) (*testNode, *content.Tree, *volumes.Volume) {
 	t.Helper()
 	b := newTestNode(t)
 	b.start()
@@ -65,7 +65,7 @@ func TestRenameFolder(t *testing.T) {
 func TestOddSizes(t *testing.T) {
 	b, ns, v := newTree(t)
 	ctx := t.Context()
-	must(t, ns.Make(ctx, v.ID, "notes", namespace.NewFile{Mode: syscall.S_IFREG | 0o600}))
+	must(t, ns.Make(ctx, v.ID, "notes", clusterfs.NewFile{Mode: syscall.S_IFREG | 0o600}))
 	must(t, ns.Resize(ctx, v.ID, "notes", 1000))
 	_, err := b.client.Map(ctx, iqn, api.Map{Image: "Volume1/notes"})
 	apitest.WantRefusal(t, err, api.Invalid, "1000 is no multiple of 512", "--size 1024")
@@ -92,7 +92,7 @@ func TestOddSizes(t *testing.T) {
 func TestExportAfterItsTerm(t *testing.T) {
 	b, ns, v := newTree(t)
 	ctx := t.Context()
-	must(t, ns.Make(ctx, v.ID, "notes", namespace.NewFile{Mode: syscall.S_IFREG | 0o600}))
+	must(t, ns.Make(ctx, v.ID, "notes", clusterfs.NewFile{Mode: syscall.S_IFREG | 0o600}))
 	st, err := ns.Stat(ctx, v.ID, "notes")
 	must(t, err)
 	im, err := ns.Open(ctx, v.ID, "notes")
@@ -123,7 +123,7 @@ func TestProgramsDoNotFillTheLog(t *testing.T) {
 	ctx := t.Context()
 	for i := range events.RateEvents {
 		name := fmt.Sprintf("%d.img", i)
-		must(t, ns.Make(ctx, v.ID, name, namespace.NewFile{Mode: syscall.S_IFREG | 0o600}))
+		must(t, ns.Make(ctx, v.ID, name, clusterfs.NewFile{Mode: syscall.S_IFREG | 0o600}))
 		must(t, ns.Delete(ctx, v.ID, name))
 	}
 	b.daemon.parts.events.RecordAsync(ctx, records.Event{Kind: "last"})

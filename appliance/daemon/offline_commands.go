@@ -10,10 +10,10 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/members"
-	"lunar/appliance/clusterops"
 	"lunar/appliance/config"
-	"lunar/appliance/networks"
-	"lunar/appliance/operation"
+	"lunar/appliance/node/networks"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/service/clusterops"
 )
 
 // restoreFile replaces this node's cluster database with a saved one. It prints JSON because

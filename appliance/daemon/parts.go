@@ -4,34 +4,34 @@ import (
 	"os"
 	"time"
 
-	"lunar/appliance/alerts"
-	"lunar/appliance/backup"
-	"lunar/appliance/clusterops"
 	"lunar/appliance/config"
-	"lunar/appliance/events"
-	"lunar/appliance/export"
-	"lunar/appliance/failover"
-	"lunar/appliance/fence"
-	"lunar/appliance/fence/guard"
-	"lunar/appliance/files"
-	"lunar/appliance/images"
-	"lunar/appliance/jobs"
-	"lunar/appliance/membership"
-	"lunar/appliance/networks"
-	"lunar/appliance/operation"
-	"lunar/appliance/peers"
-	"lunar/appliance/reconcile"
-	"lunar/appliance/remote"
-	"lunar/appliance/repair"
-	"lunar/appliance/schedule"
+	"lunar/appliance/control/jobs"
+	"lunar/appliance/control/remote"
+	"lunar/appliance/control/tokens"
+	"lunar/appliance/control/web/webconsole"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/fence"
+	"lunar/appliance/node/fence/guard"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/networks"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/reconcile"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/alerts"
+	"lunar/appliance/service/backup"
+	"lunar/appliance/service/clusterfs/content"
+	"lunar/appliance/service/clusterops"
+	"lunar/appliance/service/images"
+	"lunar/appliance/service/repair"
+	"lunar/appliance/service/schedule"
 	"lunar/appliance/service/snapshot"
+	"lunar/appliance/service/stats"
 	"lunar/appliance/service/transfer"
-	"lunar/appliance/stats"
-	"lunar/appliance/tokens"
-	"lunar/appliance/validate"
-	"lunar/appliance/volumeops"
-	"lunar/appliance/volumes"
-	"lunar/appliance/webconsole"
+	"lunar/appliance/service/validate"
+	"lunar/appliance/service/volumeops"
 	"lunar/datapath/device"
 )
 
@@ -42,7 +42,7 @@ type nodeParts struct {
 	alerts     *alerts.Registry
 	jobs       *operation.JobList
 	changes    *operation.ChangeLock
-	membership *membership.Manager
+	membership *lease.Manager
 	peers      *peers.Client
 	jobNodes   jobs.PeerNodes
 	allJobs    *jobs.Service
@@ -63,7 +63,7 @@ type nodeParts struct {
 	snapshots *snapshot.Service
 	backups   *backup.Service
 	transfers *transfer.Service
-	files     *files.Tree
+	files     *content.Tree
 
 	volumeOps  *volumeops.Service
 	repairs    *repair.Service
@@ -97,7 +97,7 @@ func (d *Daemon) newParts() *nodeParts {
 func (d *Daemon) buildCore(p *nodeParts) {
 	p.changes = operation.NewChangeLock()
 	p.alerts = alerts.NewRegistry(d.log, d.db.AlertStore())
-	p.membership = membership.NewManager(membership.Deps{
+	p.membership = lease.NewManager(lease.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Front: d.front,
 		Lease: time.Duration(d.config.Cluster.Lease), Storage: d.config.Storage, Network: d.config.Network,
 		InFlight: time.Duration(d.config.Fence.InFlight), GuardOptions: d.guardOptions(),
@@ -185,7 +185,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		Failover: p.failover, Images: p.images, Hooks: p.hooks,
 		Transfers: p.transfers, Jobs: p.jobs, StateDir: d.config.StateDir,
 	})
-	p.files = files.NewTree(files.Deps{
+	p.files = content.NewTree(content.Deps{
 		Log: d.log, Counters: &d.counters, Changes: p.changes, Events: p.events, Volumes: p.volumes,
 		Holds: p.holds, Exports: p.exports,
 	})

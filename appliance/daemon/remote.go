@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"lunar/appliance/remote"
-	"lunar/appliance/tokens"
+	"lunar/appliance/control/remote"
+	"lunar/appliance/control/tokens"
 )
 
 // tokenBackend implements server.Tokens.

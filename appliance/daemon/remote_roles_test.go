@@ -15,7 +15,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
-	"lunar/appliance/server"
+	"lunar/appliance/control/server"
 	"lunar/appliance/test/load"
 )
 

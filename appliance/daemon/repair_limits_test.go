@@ -8,7 +8,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/failover"
+	"lunar/appliance/node/failover"
 )
 
 // requestRepair runs a RepairRequest with the given limit on the pause of I/O.

@@ -7,7 +7,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
-	"lunar/appliance/namespace"
+	"lunar/appliance/service/clusterfs"
 	"lunar/datapath/protocol"
 )
 
@@ -30,7 +30,7 @@ func TestReservedPaths(t *testing.T) {
 		if _, err := ns.Stat(ctx, v.ID, path); !errors.Is(err, syscall.ENOENT) {
 			t.Errorf("stat %s: %v", path, err)
 		}
-		if err := ns.Make(ctx, v.ID, path, namespace.NewFile{Mode: syscall.S_IFDIR}); !errors.Is(err, syscall.EPERM) {
+		if err := ns.Make(ctx, v.ID, path, clusterfs.NewFile{Mode: syscall.S_IFDIR}); !errors.Is(err, syscall.EPERM) {
 			t.Errorf("create %s: %v", path, err)
 		}
 		if err := ns.Rename(ctx, v.ID, "disk.img", path, false); !errors.Is(err, syscall.EPERM) {
@@ -39,8 +39,8 @@ func TestReservedPaths(t *testing.T) {
 		_, err := ns.List(ctx, v.ID, path)
 		for what, err := range map[string]error{"list": err, "rename": ns.Rename(ctx, v.ID, path, "x", false),
 			"delete":    ns.Delete(ctx, v.ID, path),
-			"chmod":     ns.Change(ctx, v.ID, path, 0, namespace.Change{}),
-			"set xattr": ns.SetAttribute(ctx, v.ID, path, 0, namespace.Attribute{Name: "user.x"})} {
+			"chmod":     ns.Change(ctx, v.ID, path, 0, clusterfs.Change{}),
+			"set xattr": ns.SetAttribute(ctx, v.ID, path, 0, clusterfs.Attribute{Name: "user.x"})} {
 			if !errors.Is(err, syscall.ENOENT) {
 				t.Errorf("%s %s: %v", what, path, err)
 			}

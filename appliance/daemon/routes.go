@@ -3,13 +3,13 @@ package daemon
 import (
 	"net/http"
 
-	"lunar/appliance/failover"
-	"lunar/appliance/images"
-	"lunar/appliance/networks"
-	"lunar/appliance/openapi"
-	"lunar/appliance/server"
+	"lunar/appliance/control/openapi"
+	"lunar/appliance/control/server"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/networks"
+	"lunar/appliance/service/images"
 	"lunar/appliance/service/snapshot"
-	"lunar/appliance/validate"
+	"lunar/appliance/service/validate"
 )
 
 // Three of the control API's interfaces span several parts.

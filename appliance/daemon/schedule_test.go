@@ -11,7 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
-	"lunar/appliance/schedule"
+	"lunar/appliance/service/schedule"
 )
 
 // scheduleNode is a node with a volume, whose schedules follow the test's clock.

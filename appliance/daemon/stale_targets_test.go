@@ -6,8 +6,8 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/export"
-	"lunar/appliance/operation"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/operation"
 )
 
 // newStaleNode returns a node with one LUN that follows the database no further, and a service that

@@ -13,8 +13,8 @@ import (
 	"github.com/coreos/go-systemd/v22/journal"
 
 	"lunar/appliance/api"
-	"lunar/appliance/clusterops"
 	"lunar/appliance/config"
+	"lunar/appliance/service/clusterops"
 )
 
 func TestVolumeUnits(t *testing.T) {

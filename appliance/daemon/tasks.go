@@ -3,7 +3,7 @@ package daemon
 import (
 	"context"
 
-	"lunar/appliance/membership"
+	"lunar/appliance/node/lease"
 )
 
 // startTasks starts the goroutines that run until Close.
@@ -30,7 +30,7 @@ func (d *Daemon) startTasks(ctx context.Context) {
 
 // startMembershipTasks starts the goroutines that end with a membership: at the daemon's start, and
 // again after each init, join or leave.
-func (d *Daemon) startMembershipTasks(ctx context.Context, m *membership.Membership) {
+func (d *Daemon) startMembershipTasks(ctx context.Context, m *lease.Membership) {
 	p := d.parts
 	ctx = m.Start(ctx)
 	repeat := func(what string, watch func() error) { m.Go(func() { m.Repeat(ctx, what, watch) }) }

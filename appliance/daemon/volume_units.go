@@ -10,7 +10,7 @@ import (
 	"github.com/coreos/go-systemd/v22/dbus"
 
 	"lunar/appliance/api"
-	"lunar/appliance/volumeops"
+	"lunar/appliance/service/volumeops"
 )
 
 // volumeUnitEnv is the environment variable that names the template of the volumes' systemd units,

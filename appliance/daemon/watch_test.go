@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
-	"lunar/appliance/volumes"
+	"lunar/appliance/node/volumes"
 	"lunar/datapath/layout"
 	"lunar/iscsi/scsi"
 )

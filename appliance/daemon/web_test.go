@@ -13,8 +13,8 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
-	"lunar/appliance/server"
-	"lunar/appliance/web"
+	"lunar/appliance/control/server"
+	"lunar/appliance/control/web"
 )
 
 // Every call offered to browsers exists in the control API.

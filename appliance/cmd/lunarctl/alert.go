@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
-	"lunar/appliance/textfile"
+	"lunar/appliance/internal/textfile"
 )
 
 // alertCommands implements `lunarctl alert`.

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
-	"lunar/appliance/profile"
+	"lunar/appliance/internal/profile"
 )
 
 // cli holds what all commands of one run share: the streams, the global flags and the client.

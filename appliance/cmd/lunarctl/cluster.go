@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
-	"lunar/appliance/diskfile"
+	"lunar/appliance/service/transfer/diskfile"
 )
 
 // clusterCommands implements `lunarctl cluster`.

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
-	"lunar/appliance/diskfile"
+	"lunar/appliance/service/transfer/diskfile"
 )
 
 // formatFlag adds --format and returns a function that parses it. An unset flag gives "".

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
-	"lunar/appliance/profile"
+	"lunar/appliance/internal/profile"
 )
 
 // remoteFlags are the global flags that select a remote cluster instead of the socket.

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"lunar/appliance/textfile"
+	"lunar/appliance/internal/textfile"
 )
 
 // maxSecret bounds the bytes read for a secret. CHAP's own limit is 255 (RFC 7143 §12.1).

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
-	"lunar/appliance/diskfile"
 	"lunar/appliance/machine/slot"
+	"lunar/appliance/service/transfer/diskfile"
 )
 
 // systemCommands implements `lunarctl system`.

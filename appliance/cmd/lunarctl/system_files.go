@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"lunar/appliance/namespace/publish"
+	"lunar/appliance/service/clusterfs/publish"
 )
 
 // filesRecord stores the host's mount point of the volumes while lunard.service runs.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"lunar/appliance/diskfile"
+	"lunar/appliance/service/transfer/diskfile"
 )
 
 // exactArgs requires n arguments. Its error takes the name of a missing one from use.

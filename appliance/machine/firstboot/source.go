@@ -14,7 +14,7 @@ import (
 
 	"github.com/pelletier/go-toml/v2"
 
-	"lunar/appliance/textfile"
+	"lunar/appliance/internal/textfile"
 )
 
 // prefix precedes a setting's name in credentials and on the kernel command line.

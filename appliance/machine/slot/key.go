@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 
-	"lunar/appliance/textfile"
+	"lunar/appliance/internal/textfile"
 )
 
 // publicKey reads a key as `openssl pkey -pubout` writes it. It returns nil if file is "" or

@@ -14,12 +14,12 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/events"
-	"lunar/appliance/hook"
-	"lunar/appliance/images"
-	"lunar/appliance/operation"
-	"lunar/appliance/peers"
-	"lunar/appliance/volumes"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
+	"lunar/appliance/service/snapshot/hook"
 	"lunar/datapath/protocol"
 )
 

@@ -12,9 +12,9 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/hook"
-	"lunar/appliance/operation"
-	"lunar/appliance/peers"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/service/snapshot/hook"
 )
 
 // maxHooks bounds the hooks that a node runs for other nodes at a time.

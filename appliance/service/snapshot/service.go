@@ -9,11 +9,11 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/events"
-	"lunar/appliance/export"
-	"lunar/appliance/images"
-	"lunar/appliance/operation"
-	"lunar/appliance/volumes"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
 )
 
 // Deps holds the arguments of NewService.

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"lunar/appliance/operation"
+	"lunar/appliance/node/operation"
 	"lunar/datapath/layout"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire/nbd"

@@ -18,13 +18,13 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/events"
-	"lunar/appliance/export"
-	"lunar/appliance/images"
-	"lunar/appliance/listen"
-	"lunar/appliance/membership"
-	"lunar/appliance/operation"
-	"lunar/appliance/volumes"
+	"lunar/appliance/internal/listen"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
@@ -39,7 +39,7 @@ type Deps struct {
 	Socket     string // path of the API's socket; NBD sockets lie beside it
 	Changes    *operation.ChangeLock
 	Events     *events.Recorder
-	Membership *membership.Manager
+	Membership *lease.Manager
 	Volumes    *volumes.Table
 	Holds      *volumes.Holds
 	Exports    *export.Table
@@ -55,7 +55,7 @@ type Service struct {
 	socket     string
 	changes    *operation.ChangeLock
 	events     *events.Recorder
-	membership *membership.Manager
+	membership *lease.Manager
 	volumes    *volumes.Table
 	holds      *volumes.Holds
 	exports    *export.Table

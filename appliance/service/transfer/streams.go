@@ -7,7 +7,7 @@ import (
 	"net"
 
 	"lunar/appliance/api"
-	"lunar/appliance/diskfile"
+	"lunar/appliance/service/transfer/diskfile"
 )
 
 // find returns a running transfer.

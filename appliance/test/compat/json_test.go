@@ -12,9 +12,9 @@ import (
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/profile"
 	"lunar/appliance/machine/firstboot"
 	"lunar/appliance/machine/slot"
-	"lunar/appliance/profile"
 )
 
 // jsonArguments holds the arguments with which each command is run against sampleNode.

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"lunar/appliance/openapi"
-	"lunar/appliance/openapi/describe"
-	"lunar/appliance/server"
+	"lunar/appliance/control/openapi"
+	"lunar/appliance/control/openapi/describe"
+	"lunar/appliance/control/server"
 	"lunar/appliance/test/lab/apicheck"
 )
 
@@ -21,7 +21,7 @@ func TestOpenAPI(t *testing.T) {
 	want, err := describe.Document(newServer(t).Routes(), repository+"/appliance/api")
 	must(t, err)
 	if *update {
-		must(t, os.WriteFile(repository+"/appliance/openapi/openapi.json", want, 0o644))
+		must(t, os.WriteFile(repository+"/appliance/control/openapi/openapi.json", want, 0o644))
 	} else if openapi.JSON != string(want) {
 		t.Error("the description lags behind the routes, the roles or package api: run make openapi")
 	}

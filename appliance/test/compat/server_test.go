@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/server"
+	"lunar/appliance/control/server"
 )
 
 // serverBackends is everything that a server needs to offer all of its routes.

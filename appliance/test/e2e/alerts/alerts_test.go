@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"lunar/appliance/alerts/alerttest"
 	"lunar/appliance/api"
+	"lunar/appliance/service/alerts/alerttest"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 )

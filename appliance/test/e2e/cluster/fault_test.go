@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/fence/guard"
+	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"

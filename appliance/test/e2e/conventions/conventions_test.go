@@ -16,7 +16,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
-	"lunar/appliance/openapi"
+	"lunar/appliance/control/openapi"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/apicheck"
 	"lunar/appliance/test/lab/labtest"

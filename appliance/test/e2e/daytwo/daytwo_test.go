@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/schedule"
+	"lunar/appliance/service/schedule"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"

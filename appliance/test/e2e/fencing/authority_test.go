@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"lunar/appliance/fence/guard"
+	"lunar/appliance/node/fence/guard"
 )
 
 // testCA is a cluster's CA.

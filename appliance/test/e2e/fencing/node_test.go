@@ -19,7 +19,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
-	"lunar/appliance/fence/guard"
+	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"

@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"lunar/appliance/fence"
-	"lunar/appliance/fence/guard"
+	"lunar/appliance/node/fence"
+	"lunar/appliance/node/fence/guard"
 )
 
 // rounds returns how often a test kills the daemon; `make fence-test` raises it.

@@ -1,4 +1,4 @@
-package namespace
+package clusterfs
 
 import (
 	"cmp"

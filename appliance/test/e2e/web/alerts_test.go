@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"lunar/appliance/alerts/alerttest"
 	"lunar/appliance/api"
+	"lunar/appliance/service/alerts/alerttest"
 	"lunar/appliance/test/lab/labtest"
 )
 

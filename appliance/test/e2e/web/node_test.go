@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/control/web/history"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
-	"lunar/appliance/web/history"
 )
 
 const target = "iqn.2026-01.example:vms"

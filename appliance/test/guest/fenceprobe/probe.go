@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"lunar/appliance/fence"
+	"lunar/appliance/node/fence"
 	"lunar/datapath/device"
 )
 

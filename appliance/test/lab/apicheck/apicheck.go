@@ -20,7 +20,7 @@ import (
 	"strings"
 
 	"lunar/appliance/api"
-	"lunar/appliance/server"
+	"lunar/appliance/control/server"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
-	"lunar/appliance/openapi"
+	"lunar/appliance/control/openapi"
 )
 
 const documentURL = "file:///openapi.json"

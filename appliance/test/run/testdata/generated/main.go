@@ -4,8 +4,8 @@
 //	lunarctl token create NAME --role admin --json | generated publish|eject|add-again DEVICE TARGET
 package main
 
-//go:generate go tool validate ../../../../openapi/openapi.json
-//go:generate go tool oapi-codegen -generate types,client -package main -o client.gen.go ../../../../openapi/openapi.json
+//go:generate go tool validate ../../../../control/openapi/openapi.json
+//go:generate go tool oapi-codegen -generate types,client -package main -o client.gen.go ../../../../control/openapi/openapi.json
 
 import (
 	"context"

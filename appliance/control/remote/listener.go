@@ -1,0 +1,184 @@
+package remote
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/pki"
+	"lunar/appliance/config"
+	"lunar/appliance/control/web"
+	"lunar/appliance/internal/listen"
+)
+
+// Deps holds the arguments of NewListener.
+type Deps struct {
+	Node     string // this node's name
+	Log      *slog.Logger
+	StateDir string
+	Config   config.API
+	Cluster  web.Authority
+	Tokens   Authenticator
+	Audit    func(api.AuditEntry)
+	// Console returns the handler of the web console. It is nil unless the port is shared.
+	Console func(calls http.Handler, at net.Addr, certs *web.Certificates) (http.Handler, error)
+}
+
+// Listener is the port of the remote API. A fault of it never stops lunard: it is logged, reported
+// by Endpoint, and retried.
+type Listener struct {
+	d       Deps
+	server  *http.Server
+	stop    context.CancelFunc // nil unless started
+	running sync.WaitGroup
+
+	mu        sync.Mutex // guards what follows
+	authority *nodeAuthority
+	addr      net.Addr // nil while not listening
+	reason    string   // why it is not listening
+}
+
+// Settings of the listener. The files are in the state directory.
+const (
+	listenRetry     = 2 * time.Second
+	headerTimeout   = 10 * time.Second // also bounds the TLS handshake
+	idleTimeout     = time.Minute
+	maxHeaderBytes  = 16 << 10
+	certificateFile = "api.pem"
+	authorityFile   = "api-ca.pem"
+)
+
+// NewListener returns a Listener. It starts no goroutine.
+func NewListener(d Deps) *Listener {
+	return &Listener{d: d, reason: "api.address is not set in the configuration", server: &http.Server{
+		ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
+		HTTP2:     &http.HTTP2Config{WriteByteTimeout: stallLimit},
+		ConnState: newConnectionCount().track, ErrorLog: slog.NewLogLogger(d.Log.Handler(), slog.LevelDebug),
+	}}
+}
+
+// Start serves calls until Stop. It returns after the first attempt to listen.
+func (l *Listener) Start(ctx context.Context, calls http.Handler) {
+	if l.d.Config.Address == "" {
+		return
+	}
+	ctx, l.stop = context.WithCancel(context.WithoutCancel(ctx))
+	listener, err := l.open(ctx, calls)
+	l.setState(listener, err)
+	l.running.Go(func() {
+		for err != nil {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(listenRetry):
+			}
+			listener, err = l.open(ctx, calls)
+			l.setState(listener, err)
+		}
+		if err := l.server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+			l.setState(nil, err)
+		}
+	})
+}
+
+// Stop closes the port and ends the calls that only read. The others may finish until ctx ends.
+func (l *Listener) Stop(ctx context.Context) {
+	if l.stop == nil {
+		return
+	}
+	l.stop()
+	if l.server.Shutdown(ctx) != nil {
+		_ = l.server.Close()
+	}
+	l.running.Wait()
+}
+
+// open listens and sets the server's handler.
+func (l *Listener) open(ctx context.Context, calls http.Handler) (net.Listener, error) {
+	authority, err := l.loadAuthority()
+	if err != nil {
+		return nil, err
+	}
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", l.d.Config.Address)
+	if err != nil {
+		return nil, fmt.Errorf("api.address: %w", err)
+	}
+	certs, err := web.NewCertificates(ctx, web.CertificateOptions{
+		CertFile: l.d.Config.CertFile, KeyFile: l.d.Config.KeyFile, Path: filepath.Join(l.d.StateDir, certificateFile),
+		Node: l.d.Node, IPs: func() []net.IP { return listen.URLAddresses(listener.Addr()) }, Authority: authority, Log: l.d.Log,
+	})
+	h := newTokenHandler(ctx, &l.d, calls)
+	if err == nil && l.d.Console != nil {
+		h.console, err = l.d.Console(calls, listener.Addr(), certs)
+	}
+	if err != nil {
+		return nil, errors.Join(err, listener.Close())
+	}
+	l.server.Handler = h
+	return tls.NewListener(listener, certs.TLS()), nil //nolint:contextcheck // each handshake has its own
+}
+
+// setState records the result of open. It logs a repeated error only once.
+func (l *Listener) setState(listener net.Listener, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case err == nil:
+		l.addr, l.reason = listener.Addr(), ""
+		l.d.Log.Info("the remote API serves", "address", l.addr.String())
+	case err.Error() != l.reason:
+		l.addr, l.reason = nil, err.Error()
+		l.d.Log.Error("the remote API does not serve", "address", l.d.Config.Address, "error", err)
+	}
+}
+
+func (l *Listener) loadAuthority() (*nodeAuthority, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.authority == nil {
+		own, err := loadAuthority(filepath.Join(l.d.StateDir, authorityFile), l.d.Node)
+		if err != nil {
+			return nil, err
+		}
+		l.authority = &nodeAuthority{node: l.d.Node, cluster: l.d.Cluster, own: own}
+	}
+	return l.authority, nil
+}
+
+// pinned returns the certificate that clients should pin.
+func (l *Listener) pinned() (*x509.Certificate, error) {
+	if l.d.Config.CertFile != "" {
+		return firstCertificate(l.d.Config.CertFile)
+	}
+	authority, err := l.loadAuthority()
+	if err != nil {
+		return nil, err
+	}
+	return authority.CA(), nil
+}
+
+// Endpoint implements server.Tokens. The certificate is known even while the port is off.
+func (l *Listener) Endpoint(context.Context) (api.Endpoint, error) {
+	cert, err := l.pinned()
+	if err != nil {
+		return api.Endpoint{}, api.Errorf(api.Failed, "the remote API has no certificate: %v", err)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	out := api.Endpoint{Reason: l.reason, Fingerprint: api.Fingerprint(cert), Certificate: string(pki.CertPEM(cert))}
+	if at, ok := l.addr.(*net.TCPAddr); ok {
+		if out.Server = "https://" + at.String(); at.IP.IsUnspecified() {
+			out.Server = fmt.Sprintf("https://%s:%d", l.d.Node, at.Port)
+		}
+	}
+	return out, nil
+}

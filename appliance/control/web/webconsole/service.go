@@ -1,0 +1,291 @@
+package webconsole
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"sync"
+	"time"
+
+	"golang.org/x/net/netutil"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/config"
+	"lunar/appliance/control/server"
+	"lunar/appliance/control/web"
+	"lunar/appliance/control/web/history"
+	"lunar/appliance/control/web/openid"
+	"lunar/appliance/internal/listen"
+	"lunar/appliance/internal/metrics"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+)
+
+// Transfers imports an image.
+type Transfers interface {
+	DropTransfer(_ context.Context, id string) error
+	FinishTransfer(ctx context.Context, id string) (api.Image, error)
+	Transfer(ctx context.Context, r api.Transfer, ready func(api.TransferPoint) error) error
+}
+
+// Profiler measures the load of all nodes.
+type Profiler interface {
+	Top(ctx context.Context, q api.TopQuery) (api.Top, error)
+}
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	Node      string // this node's name
+	Log       *slog.Logger
+	DB        *cluster.DB
+	StateDir  string
+	Storage   config.Storage
+	Config    config.Web
+	OIDC      config.OIDC
+	Settings  []api.Setting
+	Changes   *operation.ChangeLock
+	Events    *events.Recorder
+	Volumes   *volumes.Table
+	Transfers Transfers
+	Profiler  Profiler
+}
+
+// Service runs the console. A fault of it never stops lunard: it is logged, reported by Web, and
+// retried.
+type Service struct {
+	name      string
+	log       *slog.Logger
+	db        *cluster.DB
+	stateDir  string
+	storage   config.Storage
+	config    config.Web
+	oidc      config.OIDC
+	settings  []api.Setting
+	changes   *operation.ChangeLock
+	events    *events.Recorder
+	volumes   *volumes.Table
+	transfers Transfers
+	profiler  Profiler
+
+	history history.Store
+	probes  diskProbes
+
+	sharesPort bool // the remote API listens for it
+
+	mu      sync.Mutex // guards what follows
+	server  *http.Server
+	console *web.Console
+	certs   *web.Certificates // nil without TLS
+	addr    net.Addr          // nil while not listening
+	err     error             // why the console is not listening
+}
+
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service {
+	return &Service{
+		name: d.Node, log: d.Log, db: d.DB, stateDir: d.StateDir, storage: d.Storage,
+		config: d.Config, settings: d.Settings, changes: d.Changes, events: d.Events,
+		volumes: d.Volumes, transfers: d.Transfers, profiler: d.Profiler, oidc: d.OIDC,
+	}
+}
+
+// Settings of the console's HTTP server.
+const (
+	maxConnections  = 256
+	listenRetry     = 2 * time.Second // delay after a failure to listen or serve
+	certificateFile = "web.pem"       // in the state directory: key and certificate
+)
+
+// Serve serves the console until ctx ends.
+func (w *Service) Serve(ctx context.Context, calls http.Handler) {
+	if w.config.Address == "" {
+		return
+	}
+	var recording sync.WaitGroup
+	defer recording.Wait()
+	recording.Go(func() { w.recordHistory(ctx) })
+	for !w.sharesPort {
+		listener, err := w.open(ctx, calls)
+		if err == nil {
+			stop := context.AfterFunc(ctx, w.close)
+			err = w.server.Serve(listener)
+			stop()
+		}
+		w.setError(err)
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(listenRetry):
+		}
+	}
+}
+
+// close stops the server and cuts its open streams, so that pages show the disconnection.
+func (w *Service) close() { _ = w.server.Close() }
+
+// setError records why the console does not serve. It logs a repeated error only once.
+func (w *Service) setError(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.addr = nil
+	if errors.Is(err, http.ErrServerClosed) {
+		return
+	}
+	if w.err == nil || w.err.Error() != err.Error() {
+		w.log.Error("the web console does not serve; it is tried again", "address", w.config.Address, "error", err)
+	}
+	w.err = err
+}
+
+func (w *Service) newSite(calls http.Handler) (*web.Console, error) {
+	return web.New(web.Options{
+		API: calls, Users: w, Secure: w.usesTLS(), Node: w.name, Log: w.log, OIDC: openid.NewClient(w.oidc), Audit: w.events.Audit,
+	})
+}
+
+func (w *Service) open(ctx context.Context, calls http.Handler) (net.Listener, error) {
+	site, err := w.newSite(calls)
+	if err != nil {
+		return nil, err
+	}
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", w.config.Address)
+	if err != nil {
+		return nil, fmt.Errorf("web.address: %w", err)
+	}
+	at := listener.Addr()
+	listener = netutil.LimitListener(listener, maxConnections)
+	var certs *web.Certificates
+	if w.config.TLS() {
+		if certs, err = w.certificates(ctx, at); err != nil {
+			return nil, errors.Join(err, listener.Close())
+		}
+		listener = tls.NewListener(listener, certs.TLS()) //nolint:contextcheck // each handshake has its own
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.server = &http.Server{
+		Handler: site.Handler(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
+		ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelDebug),
+	}
+	w.console, w.certs, w.addr, w.err = site, certs, at, nil
+	w.log.Info("the web console serves", "address", at.String(), "tls", certs != nil)
+	return listener, nil
+}
+
+func (w *Service) certificates(ctx context.Context, at net.Addr) (*web.Certificates, error) {
+	return web.NewCertificates(ctx, web.CertificateOptions{
+		CertFile: w.config.CertFile, KeyFile: w.config.KeyFile, Path: filepath.Join(w.stateDir, certificateFile), Node: w.name,
+		IPs: func() []net.IP { return listen.URLAddresses(at) }, Authority: w.db, Log: w.log,
+	})
+}
+
+// Console implements server.Web.
+func (w *Service) Console() server.Console { return w }
+
+// Web implements server.Web.
+func (w *Service) Web(ctx context.Context) (api.Web, error) {
+	w.mu.Lock()
+	at, site, certs, listenErr := w.addr, w.console, w.certs, w.err
+	w.mu.Unlock()
+	out := api.Web{Node: w.name, TLS: w.usesTLS()}
+	switch {
+	case w.config.Address == "":
+		out.TLS, out.Reason = false, "web.address is not set in the configuration"
+	case at == nil && w.sharesPort:
+		out.Reason = "the remote API, whose port it shares, does not listen: see `lunarctl token endpoint`"
+	case at == nil:
+		out.Reason = "it is starting"
+		if listenErr != nil {
+			out.Reason = listenErr.Error()
+		}
+	default:
+		out.Address, out.Sessions = at.String(), site.Sessions()
+		if certs != nil {
+			out.Certificate = certs.Describe(ctx)
+		}
+	}
+	return out, nil
+}
+
+// WebUser implements web.Users.
+func (w *Service) WebUser(ctx context.Context, name string) (web.User, error) {
+	u, err := w.db.WebUser(ctx, name)
+	if errors.Is(err, store.ErrNotFound) {
+		return web.User{}, web.ErrNoUser
+	}
+	return web.User{Name: u.Name, Role: u.Role, Hash: u.Hash, Version: strconv.FormatInt(u.Revision, 10)}, err
+}
+
+// WebUsers implements server.Web.
+func (w *Service) WebUsers(ctx context.Context) ([]api.WebUser, error) {
+	all, err := w.db.WebUsers(ctx)
+	out := make([]api.WebUser, len(all))
+	for i := range all {
+		out[i] = api.WebUser{Name: all[i].Name, Role: all[i].Role, Changed: all[i].Changed}
+	}
+	return out, operation.APIError(err)
+}
+
+var validUserName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,62}$`)
+
+// AddWebUser implements server.Web.
+func (w *Service) AddWebUser(ctx context.Context, r api.AddWebUser) (api.WebUser, error) {
+	switch {
+	case !validUserName.MatchString(r.Name):
+		return api.WebUser{}, api.Errorf(api.Invalid, "%q is no name for a user", r.Name).
+			WithHint("use 1 to 63 letters, digits, '.', '_', '-' and '@', a letter or digit first")
+	case r.Role != api.WebAdmin && r.Role != api.WebReadOnly:
+		return api.WebUser{}, api.Errorf(api.Invalid, "%q is no role", r.Role).WithHint("use %s or %s", api.WebAdmin, api.WebReadOnly)
+	}
+	if err := web.CheckPassword(r.Password); err != nil {
+		return api.WebUser{}, api.Errorf(api.Invalid, "%v", err)
+	}
+	if err := w.db.AddWebUser(ctx, records.WebUser{Name: r.Name, Role: r.Role, Hash: web.Hash(r.Password)}); err != nil {
+		return api.WebUser{}, operation.APIError(err)
+	}
+	w.events.Record(ctx, records.Event{Kind: "web.user-add", Text: fmt.Sprintf("user %s of the web console added, %s", r.Name, r.Role)})
+	return api.WebUser{Name: r.Name, Role: r.Role, Changed: time.Now().UTC()}, nil
+}
+
+// SetWebPassword implements server.Web.
+func (w *Service) SetWebPassword(ctx context.Context, name, password string) error {
+	if err := web.CheckPassword(password); err != nil {
+		return api.Errorf(api.Invalid, "%v", err)
+	}
+	if err := w.db.SetWebUserHash(ctx, name, web.Hash(password)); err != nil {
+		return operation.APIError(err)
+	}
+	w.events.Record(ctx, records.Event{Kind: "web.user-password",
+		Text: fmt.Sprintf("user %s of the web console has another password", name)})
+	return nil
+}
+
+// RemoveWebUser implements server.Web.
+func (w *Service) RemoveWebUser(ctx context.Context, name string) error {
+	if err := w.db.RemoveWebUser(ctx, name); err != nil {
+		return operation.APIError(err)
+	}
+	w.events.Record(ctx, records.Event{Kind: "web.user-remove", Text: fmt.Sprintf("user %s of the web console removed", name)})
+	return nil
+}
+
+// Stats returns the console's metrics, or nil while it is not listening.
+func (w *Service) Stats() *metrics.WebStats {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.addr == nil {
+		return nil
+	}
+	return &metrics.WebStats{Sessions: w.console.Sessions(), SignInsFailed: w.console.SignInsFailed()}
+}

@@ -1,0 +1,140 @@
+package export
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/iscsi"
+)
+
+// chapSealLabel and mutualSealLabel return the labels that bind a sealed secret to its use.
+func chapSealLabel(target, user string) string   { return "chap " + target + " " + user }
+func mutualSealLabel(target, user string) string { return "mutual " + target + " " + user }
+
+// Allow implements server.Targets. The first entry restricts the target to its allow list.
+func (svc *Service) Allow(ctx context.Context, name, initiator string) error {
+	initiator = strings.ToLower(initiator)
+	if initiator == api.AllInitiators {
+		return svc.changeAccess(ctx, name, "target.allow", "every initiator may log in", func(t *records.Target) error {
+			t.Allow, t.Hosts, t.Restricted = nil, nil, false
+			return nil
+		})
+	}
+	if err := iscsi.ValidName(initiator); err != nil {
+		return operation.APIError(err)
+	}
+	return svc.changeAccess(ctx, name, "target.allow", initiator+" may log in", func(t *records.Target) error {
+		t.Restricted = true
+		if i, found := slices.BinarySearch(t.Allow, initiator); !found {
+			t.Allow = slices.Insert(t.Allow, i, initiator)
+		}
+		return nil
+	})
+}
+
+// Disallow implements server.Targets. After the last entry is removed, no initiator may log in.
+func (svc *Service) Disallow(ctx context.Context, name, initiator string) error {
+	initiator = strings.ToLower(initiator)
+	return svc.changeAccess(ctx, name, "target.disallow", initiator+" is off the list", func(t *records.Target) error {
+		if !slices.Contains(t.Allow, initiator) {
+			return api.Errorf(api.NotFound, "%s is not on the list of target %s", initiator, t.Name)
+		}
+		t.RemoveHost(initiator)
+		return nil
+	})
+}
+
+// SetCHAP implements server.Targets.
+func (svc *Service) SetCHAP(ctx context.Context, name string, r api.SetCHAP) error {
+	if err := checkCHAP(r); err != nil {
+		return err
+	}
+	what := "CHAP was set for user " + r.User
+	if r.Remove {
+		what = "CHAP was removed"
+	}
+	return svc.changeAccess(ctx, name, "target.chap", what, func(t *records.Target) error {
+		switch {
+		case r.Remove && r.Mutual && t.CHAP != nil:
+			t.CHAP.MutualUser, t.CHAP.MutualSealed = "", nil
+		case r.Remove:
+			t.CHAP = nil
+		case r.Mutual && t.CHAP == nil:
+			return api.Errorf(api.Refused, "target %s has no CHAP yet", t.Name).
+				WithHint("set the initiator's secret first, without --mutual")
+		case r.Mutual:
+			t.CHAP.MutualUser, t.CHAP.MutualSealed = r.User, svc.db.Seal(members.Secret(r.Secret), mutualSealLabel(t.Name, r.User))
+		case t.CHAP == nil:
+			t.CHAP = &records.CHAP{User: r.User, Sealed: svc.db.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))}
+		default:
+			t.CHAP.User, t.CHAP.Sealed = r.User, svc.db.Seal(members.Secret(r.Secret), chapSealLabel(t.Name, r.User))
+		}
+		return svc.checkSecretsDiffer(t)
+	})
+}
+
+// maxCHAPLength bounds CHAP_N and a secret, in bytes (RFC 7143 §12.1).
+const maxCHAPLength = 255
+
+func checkCHAP(r api.SetCHAP) error {
+	switch {
+	case r.Remove:
+		return nil
+	case r.User == "" || len(r.User) > maxCHAPLength:
+		return api.Errorf(api.Invalid, "a CHAP user name has 1 to %d bytes", maxCHAPLength)
+	case len(r.Secret) < iscsi.MinSecret || len(r.Secret) > maxCHAPLength:
+		return api.Errorf(api.Invalid, "the CHAP secret has %d bytes", len(r.Secret)).
+			WithHint("give one of %d to %d bytes (some initiators take 16 at most)", iscsi.MinSecret, maxCHAPLength)
+	}
+	return nil
+}
+
+// checkSecretsDiffer refuses the same secret for both directions, as RFC 7143 §9.2.1 requires.
+func (svc *Service) checkSecretsDiffer(t *records.Target) error {
+	if t.CHAP == nil || t.CHAP.MutualUser == "" {
+		return nil
+	}
+	c, err := svc.table.credentials(t)
+	if err == nil && bytes.Equal(c.Secret, c.MutualSecret) {
+		return api.Errorf(api.Invalid, "the initiator's and the target's secret are the same").WithHint("give two different secrets")
+	}
+	return nil
+}
+
+// changeAccess changes a target's access rules in the database and then in the server.
+func (svc *Service) changeAccess(ctx context.Context, name, kind, what string, change func(*records.Target) error) error {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	t, err := svc.currentTarget(ctx, name)
+	if err != nil {
+		return err
+	}
+	record, err := svc.db.UpdateTarget(ctx, t.name, change)
+	if err != nil {
+		return operation.APIError(err)
+	}
+	policy, accessErr := svc.table.accessPolicy(&record)
+	svc.table.directory.setPolicy(t.name, policy)
+	if err := svc.front.SetAccess(t.name, policy); err != nil {
+		return operation.APIError(errors.Join(accessErr, err))
+	}
+	svc.table.mu.Lock()
+	t.record = record
+	if t.reason = ""; accessErr != nil {
+		t.reason = accessErr.Error()
+	}
+	svc.table.mu.Unlock()
+	svc.events.Record(ctx, records.Event{Kind: kind, Target: t.name, Text: fmt.Sprintf("target %s: %s", t.name, what)})
+	return operation.APIError(svc.table.dropForbidden(ctx, t.name))
+}

@@ -1,0 +1,163 @@
+package export
+
+import (
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/volume"
+	"lunar/iscsi"
+	"lunar/iscsi/scsi"
+)
+
+// accessStates maps a volume's state to an ALUA access state. Paused is brief and says nothing
+// about the path. StateAbsent is brief too while a new coordinator is elected, so I/O waits instead
+// of failing; accessStateOf bounds that wait.
+var accessStates = map[api.State]scsi.AccessState{
+	api.Direct: scsi.ActiveOptimized, api.Paused: scsi.ActiveOptimized,
+	api.Redirected: scsi.ActiveNonOptimized, api.StateAbsent: scsi.ActiveNonOptimized,
+}
+
+// absentLimit is how long a volume may have neither path nor coordinator before initiators are sent
+// to other nodes. It exceeds the time of a failover with reservations or a fence agent.
+const absentLimit = 10 * time.Second
+
+// accessStateOf returns the access state of a volume's units on this node, and maintains
+// v.AbsentSince. cutOff means that this node has lost its session or is fenced while others serve.
+func accessStateOf(v *volumes.Volume, state api.State, cutOff bool, now time.Time) scsi.AccessState {
+	limit := absentLimit
+	switch {
+	case cutOff:
+		limit = lease.AwayLimit
+	case state != api.StateAbsent:
+		v.AbsentSince.Store(nil)
+		return accessStates[state]
+	}
+	v.AbsentSince.CompareAndSwap(nil, &now)
+	if since := v.AbsentSince.Load(); since != nil && now.Sub(*since) >= limit {
+		return scsi.Unavailable
+	}
+	return accessStates[state]
+}
+
+// UpdateAccessStates sets each unit's asymmetric access state by that of its volume on this node.
+func (tbl *Table) UpdateAccessStates() {
+	tbl.statesMu.Lock()
+	defer tbl.statesMu.Unlock()
+	m := tbl.membership.Current()
+	isolated := m != nil && m.Isolated()
+	states := tbl.applyVolumeStates(isolated)
+	// after TurnAway, so that notified hosts find no hung I/O
+	for key, u := range tbl.unitsByKey() {
+		state, known := states[key.volumeID]
+		if !known {
+			continue
+		}
+		u.lu.SetAdvisory(state != scsi.Unavailable) // I/O waits out a brief isolation
+		if isolated {
+			state = scsi.Unavailable
+		}
+		if err := u.lu.SetPortGroups(tbl.groupsFor(key.volumeID, state)); err != nil {
+			tbl.log.Error("the access state was not set", "image", key.path, "error", err)
+		}
+	}
+	for volumeID, absent := range tbl.placeholderUnits() {
+		groups := tbl.groupsFor(volumeID, scsi.Unavailable)
+		for _, lu := range absent {
+			if err := lu.SetPortGroups(groups); err != nil {
+				tbl.log.Error("the access state was not set", "volume", volumeID, "error", err)
+			}
+		}
+	}
+}
+
+// placeholderUnits returns the placeholders of the unavailable LUNs, by volume ID.
+func (tbl *Table) placeholderUnits() map[string][]*scsi.LogicalUnit {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	out := map[string][]*scsi.LogicalUnit{}
+	for _, t := range tbl.targets {
+		for _, l := range t.luns {
+			if l.placeholder != nil {
+				out[l.record.VolumeID] = append(out[l.record.VolumeID], l.placeholder)
+			}
+		}
+	}
+	return out
+}
+
+// applyVolumeStates returns the access state of each volume, by ID. Where it is Unavailable, it
+// fails the waiting I/O of initiators, which would otherwise hang. A volume that is being attached
+// or detached is left to the next call.
+func (tbl *Table) applyVolumeStates(isolated bool) map[string]scsi.AccessState {
+	out, others := map[string]scsi.AccessState{}, tbl.membership.OthersServe()
+	for _, v := range tbl.volumes.All() {
+		if att, release := v.TryBorrow(); att != nil {
+			state, _ := att.State()
+			cutOff := others && att.IO.Status().Reason&(volume.LeaseLost|volume.Fenced) != 0
+			out[v.ID] = accessStateOf(v, state, cutOff, time.Now())
+			att.IO.SetIsolated(isolated)
+			att.IO.RejectInitiators(out[v.ID] == scsi.Unavailable)
+			release()
+		}
+	}
+	return out
+}
+
+// portGroups returns a node's only target port group. Group and port have the same number.
+func portGroups(number uint16, state scsi.AccessState) []scsi.PortGroup {
+	return []scsi.PortGroup{{ID: number, State: state, Ports: []uint16{number}}}
+}
+
+// groupsFor returns the target port groups of a volume's units, one per node. own is this node's
+// state.
+func (tbl *Table) groupsFor(volumeID string, own scsi.AccessState) []scsi.PortGroup {
+	m := tbl.membership.Current()
+	if m == nil || !m.Shared {
+		return portGroups(iscsi.DefaultGroup, own)
+	}
+	groups := portGroups(tbl.db.Number(), own)
+	view := m.View()
+	for _, o := range m.Others() {
+		groups = append(groups, portGroups(o.Number, tbl.peerAccessState(view, volumeID, o.Name))...)
+	}
+	slices.SortFunc(groups, func(a, b scsi.PortGroup) int { return int(a.ID) - int(b.ID) })
+	return groups
+}
+
+// peerAccessState returns the access state of a volume on another node, according to view.
+func (tbl *Table) peerAccessState(view *elections.View, volumeID, node string) scsi.AccessState {
+	present, ok := view.Nodes[node]
+	reached, known := present.Paths[volumeID]
+	v := tbl.volumes.ByID(volumeID)
+	switch {
+	case !ok || !known:
+		return scsi.Unavailable
+	case !reached:
+		return scsi.ActiveNonOptimized
+	case v != nil:
+		if r := v.Record(); r.RedirectedOn(node) || volumes.RedirectReason(view.Holds[volumeID]) != 0 {
+			return scsi.ActiveNonOptimized
+		}
+	}
+	return scsi.ActiveOptimized
+}
+
+// UpdatePeerPortals sets the portals of other nodes that discovery reports to initiators.
+func (tbl *Table) UpdatePeerPortals() {
+	m := tbl.membership.Current()
+	if m == nil || !m.Shared {
+		return
+	}
+	view := m.View()
+	var peers []iscsi.Peer
+	for _, o := range m.Others() {
+		for _, address := range view.Nodes[o.Name].Portals {
+			peers = append(peers, iscsi.Peer{Address: address, Group: o.Number})
+		}
+	}
+	tbl.front.SetPeers(peers)
+}

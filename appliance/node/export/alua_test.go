@@ -1,0 +1,68 @@
+package export
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/volume"
+	"lunar/iscsi/scsi"
+)
+
+// A node that loses both its path and the coordinator refuses no command during the election. It
+// sends initiators to other nodes only if there is no coordinator for long.
+func TestMomentWithoutCoordinator(t *testing.T) {
+	v, start := &volumes.Volume{}, time.Now()
+	for _, step := range []struct {
+		state  api.State
+		cutOff bool
+		after  time.Duration
+		want   scsi.AccessState
+	}{
+		{api.Direct, false, 0, scsi.ActiveOptimized},
+		{api.StateAbsent, false, time.Second, scsi.ActiveNonOptimized},
+		{api.StateAbsent, false, 5 * time.Second, scsi.ActiveNonOptimized},
+		{api.Redirected, false, 6 * time.Second, scsi.ActiveNonOptimized},
+		{api.StateAbsent, false, 14 * time.Second, scsi.ActiveNonOptimized},
+		{api.StateAbsent, false, 24 * time.Second, scsi.Unavailable},
+		{api.Direct, false, 25 * time.Second, scsi.ActiveOptimized},
+		{api.Paused, false, 26 * time.Second, scsi.ActiveOptimized},
+		{api.Paused, true, 27 * time.Second, scsi.ActiveOptimized},
+		{api.Paused, true, 27*time.Second + lease.AwayLimit, scsi.Unavailable},
+		{api.Direct, false, 28 * time.Second, scsi.ActiveOptimized},
+	} {
+		if got := accessStateOf(v, step.state, step.cutOff, start.Add(step.after)); got != step.want {
+			t.Errorf("%s after %v: access state %X, want %X", step.state, step.after, got, step.want)
+		}
+	}
+}
+
+// sizeOnlyBackend reports only its size and space.
+type sizeOnlyBackend struct{ scsi.Backend }
+
+func (sizeOnlyBackend) Size() int64               { return 1 << 40 }
+func (sizeOnlyBackend) Space() (used, free int64) { return 1 << 30, 1 << 41 }
+
+// BenchmarkPoll measures one poll of 1,000 targets with one LUN each.
+func BenchmarkPoll(b *testing.B) {
+	tbl := NewTable(TableDeps{Membership: &lease.Manager{}, Volumes: &volumes.Table{}})
+	defer tbl.Close()
+	for i := range 1000 {
+		name := fmt.Sprintf("iqn.2026-01.io.lunar:%d", i)
+		lu, err := scsi.NewLogicalUnit(sizeOnlyBackend{}, scsi.UnitOptions{NAA: []byte("\x30lunar01"), Serial: "1", Thin: true})
+		if err != nil {
+			b.Fatal(err)
+		}
+		u := &Unit{lu: lu, image: &volume.Image{}}
+		tbl.units[unitKey{path: name}] = u
+		tbl.targets[name] = &exportedTarget{name: name, scsi: scsi.NewTarget(name, scsi.TargetOptions{}), luns: map[uint16]*mappedLUN{0: {unit: u}}}
+	}
+	b.ReportAllocs()
+	for b.Loop() {
+		tbl.CheckUnits()
+		tbl.UpdateAccessStates()
+	}
+}

@@ -1,0 +1,155 @@
+package export
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/iscsi"
+)
+
+// pathSyncTarget is the peer route that makes a node apply a target's record now. Its watch would
+// do that too, but the caller of an attach or a detach must know when it has happened.
+const pathSyncTarget = "/node/v1/targets/sync"
+
+// syncLimit bounds the wait for another node in an attach or a detach.
+const syncLimit = 20 * time.Second
+
+// RegisterPeerRoutes adds the route by which other nodes announce an attach or a detach.
+func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST "+pathSyncTarget, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.peers, w, r, func(ctx context.Context, name string) (struct{}, error) {
+			return struct{}{}, svc.syncTarget(ctx, name)
+		})
+	})
+}
+
+func (svc *Service) syncPeers(ctx context.Context, name string) []peers.Result[struct{}] {
+	return peers.CallAll[struct{}](ctx, svc.peers, svc.peers.Present(), syncLimit, http.MethodPost, pathSyncTarget, name)
+}
+
+// syncTarget makes one target on this node match the database.
+func (svc *Service) syncTarget(ctx context.Context, name string) error {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	return svc.catchUp(ctx, name)
+}
+
+// currentTarget returns a target with the changes that other nodes have made to it, which this node's
+// watch may not have brought yet. The caller holds the change lock.
+func (svc *Service) currentTarget(ctx context.Context, name string) (*exportedTarget, error) {
+	if err := svc.catchUp(ctx, strings.ToLower(name)); err != nil {
+		return nil, operation.APIError(err)
+	}
+	return svc.table.target(name)
+}
+
+// catchUp is syncTarget for a caller that holds the change lock.
+func (svc *Service) catchUp(ctx context.Context, name string) (err error) {
+	if len(svc.front.Portals()) == 0 || svc.table.shutdown.Draining() {
+		return nil // the node is starting or stopping, and has no sessions
+	}
+	var stored []records.Target
+	switch r, err := readTarget(ctx, svc.db, name); {
+	case err == nil:
+		stored = append(stored, r)
+	case !errors.Is(err, store.ErrNotFound):
+		return err
+	}
+	// A caller that goes away must not leave the LUN unavailable.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), syncLimit)
+	defer cancel()
+	if t, missing := svc.table.target(name); missing == nil {
+		err = svc.table.removeStale(ctx, t, stored)
+	}
+	return errors.Join(err, svc.table.Apply(ctx, stored), svc.table.dropForbidden(ctx, name))
+}
+
+// confirmDetach fails unless the other nodes have ended the sessions that remaining does not admit.
+func (svc *Service) confirmDetach(ctx context.Context, name string, remaining *iscsi.Policy) error {
+	var older []records.Member
+	for _, reply := range svc.syncPeers(ctx, name) {
+		if errors.Is(reply.Err, peers.ErrUnknownCall) {
+			older = append(older, reply.Peer)
+		} else if reply.Err != nil {
+			return reply.Err
+		}
+	}
+	sessions, err := svc.sessionsOn(ctx, older)
+	if s := firstForbidden(sessions, name, remaining); s != nil {
+		return fmt.Errorf("node %s runs an older release, which ends sessions only with the last host", s.Node)
+	}
+	return err
+}
+
+// checkIdle refuses a detach that would end a session on any node.
+func (svc *Service) checkIdle(ctx context.Context, name, image string, remaining *iscsi.Policy) error {
+	sessions, err := svc.sessionsOn(ctx, svc.peers.Present())
+	if s := firstForbidden(append(sessions, svc.sessions.Local()...), name, remaining); s != nil {
+		return api.Errorf(api.Busy, "image %s is in use by %s at %s", image, s.Initiator, host(s.Remote))
+	}
+	return err
+}
+
+func (svc *Service) sessionsOn(ctx context.Context, nodes []records.Member) (all []api.Session, err error) {
+	for _, reply := range peers.CallAll[[]api.Session](ctx, svc.peers, nodes, syncLimit, http.MethodGet, pathSessions, nil) {
+		if all = append(all, reply.Value...); reply.Err != nil {
+			err = api.Errorf(api.Unavailable, "a node does not list its sessions: %v", reply.Err).WithHint("try again")
+		}
+	}
+	return all, err
+}
+
+func firstForbidden(sessions []api.Session, target string, p *iscsi.Policy) *api.Session {
+	i := slices.IndexFunc(sessions, func(s api.Session) bool { return s.Target == target && !p.AllowsFrom(s.Initiator, s.Remote) })
+	if i < 0 {
+		return nil
+	}
+	return &sessions[i]
+}
+
+// dropForbidden ends the sessions that an attached image's target no longer admits. Other targets
+// keep their sessions when their allow list changes.
+func (tbl *Table) dropForbidden(ctx context.Context, name string) error {
+	if !isAttached(name) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, logoutLimit)
+	defer cancel()
+	return tbl.front.DropForbidden(ctx, name)
+}
+
+// attachedCount returns the number of targets that AttachImage has made.
+func (svc *Service) attachedCount() (n int) {
+	svc.table.mu.RLock()
+	defer svc.table.mu.RUnlock()
+	for name := range svc.table.targets {
+		if isAttached(name) {
+			n++
+		}
+	}
+	return n
+}
+
+// unavailableReason returns why LUN 0 of a target is not served here, or "" if it is.
+func (svc *Service) unavailableReason(name string) string {
+	svc.table.mu.RLock()
+	defer svc.table.mu.RUnlock()
+	t := svc.table.targets[name]
+	if t == nil || t.luns[0] == nil {
+		return "another call has detached it"
+	}
+	return t.luns[0].reason
+}

@@ -1,0 +1,116 @@
+package export
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
+)
+
+// Mappings lists where an image is exported.
+func (tbl *Table) Mappings(volumeID, path string) []api.Mapping {
+	return tbl.mappingsWhere(func(l *records.LUN) bool { return l.VolumeID == volumeID && l.Path == path })
+}
+
+// MappedOn lists where images of a volume are exported.
+func (tbl *Table) MappedOn(volumeID string) []api.Mapping {
+	return tbl.mappingsWhere(func(l *records.LUN) bool { return l.VolumeID == volumeID })
+}
+
+func (tbl *Table) mappingsWhere(match func(*records.LUN) bool) []api.Mapping {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	var out []api.Mapping
+	for _, t := range tbl.targets {
+		for _, l := range t.luns {
+			if match(&l.record) {
+				out = append(out, api.Mapping{Target: t.name, LUN: l.record.Number})
+			}
+		}
+	}
+	slices.SortFunc(out, func(a, b api.Mapping) int {
+		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.LUN, b.LUN))
+	})
+	return out
+}
+
+// CheckNotMapped refuses an image that a LUN maps, and a folder that contains one. The caller holds
+// the change lock.
+func (tbl *Table) CheckNotMapped(v *volumes.Volume, path string) error {
+	what, m := "image", tbl.Mappings(v.ID, path)
+	if len(m) == 0 {
+		what = "an image in folder"
+		m = tbl.mappingsWhere(func(l *records.LUN) bool { return l.VolumeID == v.ID && strings.HasPrefix(l.Path, path+"/") })
+	}
+	if len(m) == 0 {
+		return nil
+	}
+	return api.Errorf(api.Busy, "%s %s/%s is exported as LUN %d of %s", what, v.Name(), path, m[0].LUN, m[0].Target).
+		WithHint(unmapHint, m[0].Target, m[0].LUN)
+}
+
+// imageName returns the display name of a LUN's image: VOLUME/PATH, or VOLUME/PATH@SNAPSHOT for a
+// snapshot, which is read-only.
+func imageName(volume, path string) (name string, readOnly bool) {
+	if snapshot, image, ok := protocol.CutSnapshotPath(path); ok {
+		return volume + "/" + image + "@" + snapshot, true
+	}
+	return volume + "/" + path, false
+}
+
+// CheckSnapshotNotMapped refuses to delete a snapshot that a LUN maps on any node. If path is set,
+// it checks only that image of the snapshot.
+func (tbl *Table) CheckSnapshotNotMapped(volume, name, path string) error {
+	v, err := tbl.volumes.ByName(volume)
+	if err != nil {
+		return err
+	}
+	matches := func(l *records.LUN) bool {
+		snapshot, image, ok := protocol.CutSnapshotPath(l.Path)
+		return ok && l.VolumeID == v.ID && snapshot == name && (path == "" || image == path)
+	}
+	m := tbl.mappingsWhere(matches)
+	if len(m) == 0 {
+		return nil
+	}
+	return api.Errorf(api.Busy, "snapshot %s of volume %s is exported as LUN %d of %s", name, volume, m[0].LUN, m[0].Target).
+		WithHint(unmapHint, m[0].Target, m[0].LUN)
+}
+
+// CheckNoSnapshotMapped refuses to rename an image or a folder while a LUN maps one of its
+// snapshots by the old path.
+func (tbl *Table) CheckNoSnapshotMapped(v *volumes.Volume, path string) error {
+	m := tbl.mappingsWhere(func(l *records.LUN) bool {
+		_, image, ok := protocol.CutSnapshotPath(l.Path)
+		return ok && l.VolumeID == v.ID && strings.HasPrefix(image+"/", path+"/")
+	})
+	if len(m) == 0 {
+		return nil
+	}
+	return api.Errorf(api.Busy, "a snapshot of %s/%s is exported as LUN %d of %s", v.Name(), path, m[0].LUN, m[0].Target).
+		WithHint(unmapHint, m[0].Target, m[0].LUN)
+}
+
+// CheckNoInitiators refuses while an initiator is logged in on this node to a target with LUNs on
+// the volume.
+func (tbl *Table) CheckNoInitiators(v *volumes.Volume) error {
+	exported := map[string]bool{}
+	for _, t := range tbl.sortedTargets() {
+		for _, l := range tbl.lunsOf(t) {
+			exported[t.name] = exported[t.name] || l.unit != nil && l.record.VolumeID == v.ID
+		}
+	}
+	for _, s := range tbl.front.Sessions() {
+		if exported[s.Target] {
+			return api.Errorf(api.Refused, "%s is logged in to target %s on this node from %s, and its LUNs on volume %s would go",
+				s.Initiator, s.Target, s.Remote, v.Name()).
+				WithHint("log it out, or give --force: I/O by this node fails then, " +
+					"and goes on by other nodes where the initiator has a path to them")
+		}
+	}
+	return nil
+}

@@ -1,0 +1,202 @@
+package export
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+)
+
+// RemoveStale removes the targets and LUNs that are not in stored, and the LUNs that differ from
+// it. stored is sorted by name.
+func (tbl *Table) RemoveStale(ctx context.Context, stored []records.Target) error {
+	var errs []error
+	for _, t := range tbl.sortedTargets() {
+		errs = append(errs, tbl.removeStale(ctx, t, stored))
+	}
+	return errors.Join(errs...)
+}
+
+func (tbl *Table) removeStale(ctx context.Context, t *exportedTarget, stored []records.Target) error {
+	i, found := slices.BinarySearchFunc(stored, t.name, func(r records.Target, name string) int { return cmp.Compare(r.Name, name) })
+	// If the target was made again, its old sessions must not reach the new image.
+	if !found || isAttached(t.name) && !stored[i].Created.Equal(t.record.Created) {
+		return tbl.removeTarget(ctx, t)
+	}
+	var errs []error
+	for number, l := range tbl.lunsOf(t) {
+		if now, ok := stored[i].LUN(number); !ok || now != l.record {
+			errs = append(errs, tbl.detach(ctx, t, l), tbl.dropLUN(t, number))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (tbl *Table) dropLUN(t *exportedTarget, number uint16) error {
+	tbl.mu.Lock()
+	defer tbl.mu.Unlock()
+	delete(t.luns, number)
+	return nil
+}
+
+// Apply adds the new targets, and gives the existing ones their new LUNs and access rules.
+func (tbl *Table) Apply(ctx context.Context, records []records.Target) error {
+	var errs []error
+	for _, r := range records {
+		t, err := tbl.target(r.Name)
+		if err != nil {
+			_, err = tbl.addTarget(ctx, r)
+		} else {
+			err = tbl.updateTarget(ctx, t, r)
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("target %s: %w", r.Name, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records.Target) error {
+	known := tbl.lunsOf(t)
+	for _, record := range r.LUNs {
+		if known[record.Number] != nil {
+			continue
+		}
+		l := &mappedLUN{record: record}
+		tbl.attach(ctx, t, l)
+		tbl.mu.Lock()
+		t.luns[record.Number] = l
+		tbl.mu.Unlock()
+	}
+	if t.reason == "" && reflect.DeepEqual(t.record, r) {
+		return nil // SetAccess copies the table of all targets
+	}
+	policy, accessErr := tbl.accessPolicy(&r)
+	tbl.directory.setPolicy(t.name, policy)
+	err := errors.Join(tbl.front.SetAccess(t.name, policy), tbl.dropForbidden(ctx, t.name))
+	tbl.mu.Lock()
+	defer tbl.mu.Unlock()
+	t.record = r
+	if t.reason = ""; accessErr != nil {
+		t.reason = accessErr.Error()
+	}
+	return err
+}
+
+// ReopenGoneImages opens the LUNs again whose files no longer exist. That happens to a node that is
+// away while an image is unmapped, reverted and mapped again. The caller holds the change lock.
+func (tbl *Table) ReopenGoneImages(ctx context.Context) error {
+	if !slices.ContainsFunc(tbl.exportedUnits(), func(u *Unit) bool { return u.image.Gone() }) {
+		return nil
+	}
+	var errs []error
+	for _, t := range tbl.sortedTargets() {
+		for _, l := range tbl.lunsOf(t) {
+			if l.unit != nil && l.unit.image.Gone() {
+				errs = append(errs, tbl.makeUnavailable(ctx, t, l, "its image was replaced"))
+			}
+		}
+	}
+	tbl.RetryLUNs(ctx)
+	return errors.Join(errs...)
+}
+
+func readTarget(ctx context.Context, db *cluster.DB, name string) (records.Target, error) {
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	return db.Target(ctx, name)
+}
+
+// RetryLUNs opens the unavailable LUNs again, and reports whether one came back. It opens only those
+// that the database still has: the path of another may be a different disk's by now. The caller holds
+// the change lock.
+func (tbl *Table) RetryLUNs(ctx context.Context) (recovered bool) {
+	for t, l := range tbl.unavailableLUNs() {
+		stored, err := readTarget(ctx, tbl.db, t.name)
+		if err != nil && !errors.Is(err, store.ErrNotFound) {
+			tbl.log.Warn("unavailable LUNs wait for the database", "error", err)
+			break
+		}
+		if now, ok := stored.LUN(l.record.Number); !ok || now != l.record {
+			continue
+		}
+		if tbl.attach(ctx, t, l); l.unit != nil {
+			recovered = true
+			tbl.log.Info("a LUN is back", "target", t.name, "lun", l.record.Number)
+		}
+	}
+	return recovered
+}
+
+// unavailableLUNs yields the LUNs that are off line although their volume is on line. The caller
+// holds the change lock, which keeps the set of LUNs fixed.
+func (tbl *Table) unavailableLUNs() func(yield func(*exportedTarget, *mappedLUN) bool) {
+	type pair struct {
+		t *exportedTarget
+		l *mappedLUN
+	}
+	var found []pair
+	tbl.mu.RLock()
+	for _, t := range tbl.targets {
+		for _, l := range t.luns {
+			if l.unit == nil && tbl.volumes.ByID(l.record.VolumeID) != nil {
+				found = append(found, pair{t: t, l: l})
+			}
+		}
+	}
+	tbl.mu.RUnlock()
+	return func(yield func(*exportedTarget, *mappedLUN) bool) {
+		for _, f := range found {
+			if v := tbl.volumes.ByID(f.l.record.VolumeID); v.OfflineReason() == "" && !yield(f.t, f.l) {
+				return
+			}
+		}
+	}
+}
+
+// DetachTargets detaches all LUNs and keeps the targets.
+func (tbl *Table) DetachTargets(ctx context.Context) error {
+	var errs []error
+	for _, t := range tbl.sortedTargets() {
+		errs = append(errs, tbl.detachAll(ctx, t))
+	}
+	return errors.Join(errs...)
+}
+
+// RemoveTargets removes all targets and ends their sessions. It logs failures and returns nil.
+func (tbl *Table) RemoveTargets(ctx context.Context) error {
+	for _, t := range tbl.sortedTargets() {
+		if err := tbl.removeTarget(ctx, t); err != nil {
+			tbl.log.Warn("a target was not withdrawn in order", "target", t.name, "error", err)
+		}
+	}
+	return nil
+}
+
+// DetachVolume takes the LUNs of a volume off line on this node. The caller holds the change lock.
+func (tbl *Table) DetachVolume(ctx context.Context, v *volumes.Volume, reason string) error {
+	var errs []error
+	for _, t := range tbl.sortedTargets() {
+		for _, l := range tbl.lunsOf(t) {
+			if l.record.VolumeID != v.ID {
+				continue
+			}
+			errs = append(errs, tbl.makeUnavailable(ctx, t, l, reason))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// Export offers a target that this node does not have yet. The caller holds the change lock.
+func (tbl *Table) Export(ctx context.Context, record records.Target) error {
+	_, err := tbl.addTarget(ctx, record)
+	return err
+}

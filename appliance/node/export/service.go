@@ -1,0 +1,343 @@
+package export
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/iscsi"
+)
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	DB       *cluster.DB
+	Front    *iscsi.Server
+	Changes  *operation.ChangeLock
+	Events   *events.Recorder
+	Volumes  *volumes.Table
+	Exports  *Table
+	Sessions *SessionList
+	Peers    *peers.Client
+
+	Advertised []string // iscsi.advertise
+}
+
+// Service implements server.Targets and server.Attachments: it changes the database, and then the
+// Table.
+type Service struct {
+	db       *cluster.DB
+	front    *iscsi.Server
+	changes  *operation.ChangeLock
+	events   *events.Recorder
+	volumes  *volumes.Table
+	table    *Table
+	sessions *SessionList
+	peers    *peers.Client
+
+	advertised []string
+}
+
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service {
+	return &Service{
+		db: d.DB, front: d.Front, changes: d.Changes, events: d.Events, volumes: d.Volumes,
+		table: d.Exports, sessions: d.Sessions, peers: d.Peers, advertised: d.Advertised,
+	}
+}
+
+// maxTargets bounds the targets of a node.
+const maxTargets = 1024
+
+// Targets implements server.Targets.
+func (svc *Service) Targets(context.Context) ([]api.Target, error) {
+	sessions := map[string]int{}
+	for _, s := range svc.front.Sessions() {
+		sessions[s.Target]++
+	}
+	svc.table.mu.RLock()
+	defer svc.table.mu.RUnlock()
+	out, names := make([]api.Target, 0, len(svc.table.targets)), svc.volumes.Names()
+	for _, t := range svc.table.targets {
+		d := describeTarget(t, names)
+		d.Sessions = sessions[t.name]
+		out = append(out, d)
+	}
+	slices.SortFunc(out, func(a, b api.Target) int { return cmp.Compare(a.Name, b.Name) })
+	return out, nil
+}
+
+// describeTarget converts a target to the API's form. The caller holds Table.mu.
+func describeTarget(t *exportedTarget, names map[string]string) api.Target {
+	out := api.Target{
+		Name: t.name, LUNs: []api.LUN{}, Allow: t.record.Allow, Restricted: t.record.Restricted,
+		Created: t.record.Created, Reason: t.reason,
+	}
+	if c := t.record.CHAP; c != nil {
+		out.CHAP = &api.CHAP{User: c.User, MutualUser: c.MutualUser}
+	}
+	for _, l := range t.luns {
+		out.LUNs = append(out.LUNs, describeLUN(l, names))
+	}
+	slices.SortFunc(out.LUNs, func(a, b api.LUN) int { return cmp.Compare(a.Number, b.Number) })
+	return out
+}
+
+// describeLUN converts a LUN to the API's form. The caller holds Table.mu.
+func describeLUN(l *mappedLUN, names map[string]string) api.LUN {
+	out := api.LUN{Number: l.record.Number, NAA: l.record.NAA, Serial: l.record.Serial, State: api.LUNOnline}
+	volume := cmp.Or(names[l.record.VolumeID], "?")
+	out.Image, out.ReadOnly = imageName(volume, l.record.Path)
+	if l.unit == nil {
+		out.State, out.Reason = api.LUNUnavailable, l.reason
+		return out
+	}
+	out.Size = l.unit.image.Size()
+	return out
+}
+
+// CreateTarget implements server.Targets.
+func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, error) {
+	name = strings.ToLower(name)
+	if err := iscsi.ValidName(name); err != nil {
+		return api.Target{}, operation.APIError(err)
+	}
+	if isAttached(name) {
+		return api.Target{}, api.Errorf(api.Invalid, "names that begin with %s are kept for attached images", attachedPrefix)
+	}
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return api.Target{}, err
+	}
+	defer end()
+	if svc.table.TargetCount()-svc.attachedCount() >= maxTargets {
+		return api.Target{}, api.Errorf(api.Full, "a node has %d targets at most", maxTargets).WithHint("map several LUNs in one target")
+	}
+	record, err := svc.db.CreateTarget(ctx, name)
+	if errors.Is(err, store.ErrExists) {
+		return api.Target{}, api.Errorf(api.Exists, "there is a target %s already", name)
+	}
+	if err != nil {
+		return api.Target{}, operation.APIError(err)
+	}
+	t, err := svc.table.addTarget(ctx, record)
+	if err != nil {
+		return api.Target{}, operation.APIError(errors.Join(err, svc.db.DeleteTarget(context.WithoutCancel(ctx), name)))
+	}
+	svc.events.Record(ctx, records.Event{Kind: "target.create", Target: name, Text: fmt.Sprintf("target %s was made", name)})
+	svc.table.mu.RLock()
+	defer svc.table.mu.RUnlock()
+	return describeTarget(t, svc.volumes.Names()), nil
+}
+
+// DeleteTarget implements server.Targets.
+func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) error {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	t, err := svc.currentTarget(ctx, name)
+	if err != nil {
+		return err
+	}
+	if err := svc.checkUnused(ctx, t); err != nil && !force {
+		return err
+	}
+	var luns []records.LUN
+	for _, l := range t.luns {
+		luns = append(luns, l.record)
+	}
+	diskIDStore{svc}.storeAll(ctx, luns...)
+	if err := svc.db.DeleteTarget(ctx, t.name); err != nil {
+		return operation.APIError(err)
+	}
+	ctx = context.WithoutCancel(ctx)
+	err = svc.table.removeTarget(ctx, t)
+	svc.events.Record(ctx, records.Event{Kind: "target.delete", Target: t.name, Text: fmt.Sprintf("target %s was deleted", t.name)})
+	return operation.APIError(err)
+}
+
+// checkUnused refuses a target that has sessions or LUNs.
+func (svc *Service) checkUnused(ctx context.Context, t *exportedTarget) error {
+	if err := svc.checkLoggedOut(ctx, t); err != nil {
+		return err
+	}
+	if len(t.luns) > 0 {
+		return api.Errorf(api.Refused, "target %s has %d LUNs mapped", t.name, len(t.luns)).
+			WithHint("unmap them, or give --force; the images stay")
+	}
+	return nil
+}
+
+// checkLoggedOut refuses a target to which an initiator is logged in, on any node.
+func (svc *Service) checkLoggedOut(ctx context.Context, t *exportedTarget) error {
+	for _, s := range svc.front.Sessions() {
+		if s.Target == t.name {
+			return api.Errorf(api.Refused, "%s is logged in to target %s from %s", s.Initiator, t.name, s.Remote).
+				WithHint("log it out, or give --force: its I/O fails then")
+		}
+	}
+	return svc.sessions.checkNoneElsewhere(ctx, t.name)
+}
+
+// Map implements server.Targets.
+func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, error) {
+	wanted, err := wantedDiskID(r)
+	if err != nil {
+		return api.LUN{}, err
+	}
+	volume, path, err := api.SplitImage(r.Image)
+	if err != nil {
+		return api.LUN{}, err
+	}
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return api.LUN{}, err
+	}
+	defer end()
+	t, err := svc.currentTarget(ctx, name)
+	if err != nil {
+		return api.LUN{}, err
+	}
+	if path, err = svc.resolvePath(ctx, volume, path); err != nil {
+		return api.LUN{}, err
+	}
+	v, err := svc.volumes.ByName(volume)
+	if err != nil {
+		return api.LUN{}, err
+	}
+	number := -1
+	if r.LUN != nil {
+		number = int(*r.LUN)
+	}
+	if l := svc.existingLUN(t, unitKey{v.ID, path}, number); l != nil {
+		if id := (records.DiskID{NAA: l.NAA, Serial: l.Serial}); wanted.Or(id) == id {
+			return *l, nil
+		}
+	}
+	stored, err := diskIDStore{svc}.load(ctx, volume, path)
+	if err != nil {
+		return api.LUN{}, err
+	}
+	record, err := svc.db.Map(ctx, t.name, records.Disk{VolumeID: v.ID, Path: path, Stored: stored, Wanted: wanted}, number)
+	if err != nil {
+		return api.LUN{}, mapRefusal(err, t.name, r.Image, number)
+	}
+	return svc.mapNew(ctx, t, record)
+}
+
+// mapRefusal explains why the database has refused a LUN.
+func mapRefusal(err error, target, image string, number int) error {
+	var id *records.DiskIDError
+	switch {
+	case errors.As(err, &id) && id.SameImage:
+		return api.Errorf(api.Busy, "the identity of %s cannot change: %v", image, id).
+			WithHint(unmapHint, id.Target, id.LUN.Number)
+	case id != nil:
+		return api.Errorf(api.Exists, "hosts would take %s for another disk: %v", image, id).
+			WithHint("unmap that one, or give this one an identity of its own: --naa %s", api.NewNAA)
+	case errors.Is(err, store.ErrExists):
+		return api.Errorf(api.Exists, "LUN %d of %s already exists, with another image", number, target).
+			WithHint("without --lun it gets the lowest free number")
+	case errors.Is(err, store.ErrFull) && number >= records.MaxLUNs:
+		return api.Errorf(api.Full, "LUN numbers go from 0 to %d", records.MaxLUNs-1)
+	}
+	return operation.APIError(err)
+}
+
+// unmapHint is a format that takes a target's name and a LUN's number.
+const unmapHint = "when no host uses it any more, unmap it first: lunarctl target unmap %s %d"
+
+// existingLUN returns the LUN of that number if it maps the image already, or nil. A negative
+// number matches the lowest such LUN. This makes Map idempotent. The caller holds the change lock.
+func (svc *Service) existingLUN(t *exportedTarget, image unitKey, number int) *api.LUN {
+	svc.table.mu.RLock()
+	defer svc.table.mu.RUnlock()
+	for _, i := range slices.Sorted(maps.Keys(t.luns)) {
+		l := t.luns[i]
+		if l.record.VolumeID == image.volumeID && l.record.Path == image.path && (number < 0 || number == int(i)) {
+			out := describeLUN(l, svc.volumes.Names())
+			return &out
+		}
+	}
+	return nil
+}
+
+// mapNew brings a newly recorded LUN on line. If that fails, it deletes the record.
+func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, record records.LUN) (api.LUN, error) {
+	l := &mappedLUN{record: record}
+	svc.table.attach(ctx, t, l)
+	if l.unit == nil {
+		ctx = context.WithoutCancel(ctx)
+		_, err := svc.db.Unmap(ctx, t.name, record.Number)
+		return api.LUN{}, operation.APIError(errors.Join(errors.New(l.reason), err, svc.table.detach(ctx, t, l)))
+	}
+	svc.table.mu.Lock()
+	t.luns[record.Number] = l
+	out := describeLUN(l, svc.volumes.Names())
+	svc.table.mu.Unlock()
+	svc.table.UpdateAccessStates()
+	diskIDStore{svc}.storeAll(ctx, record)
+	svc.events.Record(ctx, records.Event{
+		Kind: "target.map", Target: t.name,
+		Text: fmt.Sprintf("LUN %d of %s is image %s, naa.%s", record.Number, t.name, out.Image, record.NAA),
+	})
+	return out, nil
+}
+
+// Unmap implements server.Targets.
+func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force bool) error {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	t, err := svc.currentTarget(ctx, name)
+	if err != nil {
+		return err
+	}
+	l := t.luns[number] // all writers hold the change lock
+	if l == nil {
+		return api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number)
+	}
+	if !force {
+		if err := svc.checkLoggedOut(ctx, t); err != nil {
+			return err
+		}
+	}
+	diskIDStore{svc}.storeAll(ctx, l.record)
+	if _, err := svc.db.Unmap(ctx, t.name, number); err != nil {
+		return operation.APIError(err)
+	}
+	ctx = context.WithoutCancel(ctx)
+	err = svc.table.detach(ctx, t, l)
+	svc.table.mu.Lock()
+	delete(t.luns, number)
+	svc.table.mu.Unlock()
+	svc.events.Record(ctx, records.Event{
+		Kind: "target.unmap", Target: t.name,
+		Text: fmt.Sprintf("LUN %d of %s was unmapped", number, t.name),
+	})
+	return operation.APIError(err)
+}
+
+// resolvePath borrows the volume and calls Attachment.ResolveImage.
+func (svc *Service) resolvePath(ctx context.Context, volume, path string) (string, error) {
+	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
+		path, err = att.ResolveImage(ctx, volume, path)
+		return err
+	})
+	return path, err
+}

@@ -1,0 +1,116 @@
+package export
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"log/slog"
+	"net/http"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/peers"
+	"lunar/iscsi"
+)
+
+// SessionDeps holds the arguments of NewSessionList.
+type SessionDeps struct {
+	Node       string // this node's name
+	Log        *slog.Logger
+	Front      *iscsi.Server
+	Membership *lease.Manager
+	Peers      *peers.Client
+}
+
+// SessionList lists the iSCSI sessions of this node and of the others.
+type SessionList struct {
+	name       string
+	log        *slog.Logger
+	front      *iscsi.Server
+	membership *lease.Manager
+	peers      *peers.Client
+}
+
+// NewSessionList returns a SessionList. It starts no goroutine.
+func NewSessionList(d SessionDeps) *SessionList {
+	return &SessionList{
+		name: d.Node, log: d.Log, front: d.Front, membership: d.Membership, peers: d.Peers,
+	}
+}
+
+// pathSessions is the peer route that lists a node's iSCSI sessions.
+const pathSessions = "/node/v1/sessions"
+
+// Sessions implements server.Sessions. It lists the sessions of all nodes.
+func (sl *SessionList) Sessions(ctx context.Context) (api.Sessions, error) {
+	out := api.Sessions{Sessions: sl.Local()}
+	view := sl.membership.LastView(ctx)
+	for _, reply := range peers.CallAll[[]api.Session](ctx, sl.peers, sl.peers.All(), peers.Timeout, http.MethodGet, pathSessions, nil) {
+		_, present := view.Nodes[reply.Peer.Name]
+		switch {
+		case reply.Err == nil:
+			out.Sessions = append(out.Sessions, reply.Value...)
+		case present: // an absent node serves no initiator
+			sl.log.Debug("a node does not tell its sessions", "node", reply.Peer.Name, "error", reply.Err)
+			out.Silent = append(out.Silent, reply.Peer.Name)
+		}
+	}
+	slices.SortStableFunc(out.Sessions, func(a, b api.Session) int {
+		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.Initiator, b.Initiator), cmp.Compare(a.Node, b.Node))
+	})
+	return out, nil
+}
+
+// Local returns this node's sessions.
+func (sl *SessionList) Local() []api.Session {
+	all := sl.front.Sessions()
+	out := make([]api.Session, len(all))
+	for i := range all {
+		s := &all[i]
+		out[i] = api.Session{
+			Node: sl.name, Initiator: s.Initiator, Alias: s.Alias, Target: s.Target, Remote: s.Remote, Local: s.Local,
+			ISID: hex.EncodeToString(s.ISID[:]), TSIH: s.TSIH, Lane: s.Lane, InFlight: s.InFlight,
+			Commands: s.Commands, Read: s.BytesOut, Written: s.BytesIn, Since: s.Since,
+		}
+	}
+	return out
+}
+
+// RegisterPeerRoutes adds the route by which other nodes list this node's sessions.
+func (sl *SessionList) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("GET "+pathSessions, func(w http.ResponseWriter, _ *http.Request) { sl.peers.Reply(w, sl.Local(), nil) })
+}
+
+// checkNoneElsewhere refuses a target to which initiators are logged in on other nodes.
+func (sl *SessionList) checkNoneElsewhere(ctx context.Context, target string) error {
+	all, err := sl.Sessions(ctx)
+	if err != nil {
+		return err
+	}
+	for i := range all.Sessions {
+		if s := &all.Sessions[i]; s.Target == target && s.Node != sl.name {
+			return api.Errorf(api.Refused, "%s is logged in to target %s from %s, on node %s", s.Initiator, target, s.Remote, s.Node).
+				WithHint("log it out, or give --force: its I/O fails then")
+		}
+	}
+	if len(all.Silent) > 0 {
+		return api.Errorf(api.Refused, "node %s does not say whether initiators are logged in to target %s there", all.Silent[0], target).
+			WithHint("see `lunarctl cluster status`, or give --force: their I/O fails then")
+	}
+	return nil
+}
+
+// CheckNone refuses the operation named what while an initiator is logged in to a target here,
+// since its I/O would fail. The caller holds the change lock. An initiator that logs in after the
+// check briefly finds no LUN.
+func (sl *SessionList) CheckNone(what string) error {
+	for _, s := range sl.front.Sessions() {
+		if s.Target != "" {
+			return api.Errorf(api.Busy, "%s takes this node's LUNs off line for a moment, and %s is logged in to target %s from %s",
+				what, s.Initiator, s.Target, s.Remote).
+				WithHint("log the initiators of this node out first; `lunarctl session list` shows them")
+		}
+	}
+	return nil
+}

@@ -1,0 +1,304 @@
+package export
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/uring"
+	"lunar/iscsi"
+	"lunar/iscsi/scsi"
+)
+
+// TableDeps holds the arguments of NewTable.
+type TableDeps struct {
+	Log        *slog.Logger
+	DB         *cluster.DB
+	Engine     *uring.Engine
+	Front      *iscsi.Server
+	Shutdown   *operation.Shutdown
+	Membership *lease.Manager
+	Volumes    *volumes.Table
+}
+
+// Table holds the targets, LUNs and units that this node serves. Callers that change it hold the
+// change lock.
+type Table struct {
+	log        *slog.Logger
+	db         *cluster.DB
+	engine     *uring.Engine
+	front      *iscsi.Server
+	shutdown   *operation.Shutdown
+	membership *lease.Manager
+	volumes    *volumes.Table
+
+	directory    *unitDirectory
+	reservations *reservationStore
+	statesMu     sync.Mutex // orders the changes of access states; taken before mu
+
+	mu      sync.RWMutex // guards the maps, and the fields of their values that say so
+	targets map[string]*exportedTarget
+	units   map[unitKey]*Unit
+}
+
+// NewTable returns an empty table. The caller must Close it.
+func NewTable(d TableDeps) *Table {
+	tbl := &Table{
+		log: d.Log, db: d.DB, engine: d.Engine, front: d.Front, shutdown: d.Shutdown,
+		membership: d.Membership, volumes: d.Volumes,
+		directory: newUnitDirectory(),
+		targets:   map[string]*exportedTarget{},
+		units:     map[unitKey]*Unit{},
+	}
+	tbl.reservations = newReservationStore(tbl)
+	return tbl
+}
+
+// Responsive reports whether the table's lock can be taken in time, for the watchdog.
+func (tbl *Table) Responsive(ctx context.Context, within time.Duration) bool {
+	return operation.CanLock(ctx, &tbl.mu, within)
+}
+
+// exportedTarget is an exported target. Its name and scsi never change; Table.mu guards the rest.
+type exportedTarget struct {
+	name   string
+	scsi   *scsi.Target
+	record records.Target // its LUNs are in luns
+	luns   map[uint16]*mappedLUN
+	reason string // why nobody may log in; empty: nothing is wrong
+}
+
+// mappedLUN is a row of a target's LUN map.
+type mappedLUN struct {
+	record      records.LUN
+	unit        *Unit             // nil: not available now
+	placeholder *scsi.LogicalUnit // mapped while unit is nil; may be nil too
+	reason      string            // why it is not available
+}
+
+// target finds a target by name.
+func (tbl *Table) target(name string) (*exportedTarget, error) {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	if t := tbl.targets[strings.ToLower(name)]; t != nil {
+		return t, nil
+	}
+	return nil, api.Errorf(api.NotFound, "there is no target %q", name).WithHint("`lunarctl target list` shows the targets")
+}
+
+// sortedTargets returns the targets, sorted by name.
+func (tbl *Table) sortedTargets() []*exportedTarget {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	return slices.SortedFunc(maps.Values(tbl.targets), func(a, b *exportedTarget) int { return cmp.Compare(a.name, b.name) })
+}
+
+// lunsOf returns a copy of a target's LUN map.
+func (tbl *Table) lunsOf(t *exportedTarget) map[uint16]*mappedLUN {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	return maps.Clone(t.luns)
+}
+
+// TargetCount returns the number of targets.
+func (tbl *Table) TargetCount() int {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	return len(tbl.targets)
+}
+
+// addTarget offers a target on every portal, with those of its LUNs that are available. The caller
+// holds the change lock.
+func (tbl *Table) addTarget(ctx context.Context, record records.Target) (*exportedTarget, error) {
+	t := &exportedTarget{name: record.Name, record: record, luns: map[uint16]*mappedLUN{}}
+	t.scsi = scsi.NewTarget(record.Name, scsi.TargetOptions{
+		Buffers: tbl.engine.Pool(), Log: tbl.log, Post: tbl.post,
+		Units:        tbl.directory.viewFrom(record.Name),
+		Reservations: scsi.ReservationOptions{Store: tbl.reservations},
+	})
+	for _, l := range record.LUNs {
+		t.luns[l.Number] = &mappedLUN{record: l}
+		tbl.attach(ctx, t, t.luns[l.Number])
+	}
+	access, err := tbl.accessPolicy(&record)
+	if err != nil {
+		t.reason = err.Error()
+		tbl.log.Error("a target lets nobody in", "target", t.name, "error", err)
+	}
+	tbl.directory.setPolicy(t.name, access)
+	if err := tbl.front.AddTarget(iscsi.Export{Name: t.name, Target: t.scsi, Access: access}); err != nil {
+		tbl.directory.setPolicy(t.name, nil)
+		return nil, errors.Join(err, tbl.detachAll(ctx, t))
+	}
+	tbl.mu.Lock()
+	defer tbl.mu.Unlock()
+	tbl.targets[t.name] = t
+	return t, nil
+}
+
+func (tbl *Table) post(lane int, fn func()) error { return tbl.engine.Ring(lane).Post(fn) }
+
+// attach brings a LUN on line. If that fails, it records the reason and maps a placeholder, which
+// initiators see as not ready. The caller holds the change lock.
+func (tbl *Table) attach(ctx context.Context, t *exportedTarget, l *mappedLUN) {
+	u, err := tbl.acquireUnit(ctx, l.record)
+	if err == nil {
+		if err = t.mapUnit(l.record.Number, u.lu); err == nil {
+			// a record may have been saved during the mapping
+			err = tbl.reservations.refresh(ctx, u.naa)
+		}
+		if err != nil {
+			err = errors.Join(err, tbl.mapPlaceholder(t, l), tbl.releaseUnit(ctx, u))
+		}
+	} else if l.placeholder == nil {
+		err = errors.Join(err, tbl.mapPlaceholder(t, l))
+	}
+	tbl.mu.Lock()
+	defer tbl.mu.Unlock()
+	if err != nil {
+		l.unit, l.reason = nil, err.Error()
+		tbl.log.Warn("a LUN is not available", "target", t.name, "lun", l.record.Number, "error", err)
+		return
+	}
+	l.unit, l.placeholder, l.reason = u, nil, ""
+	tbl.directory.add(t.name, l.record.NAA, u.lu)
+}
+
+// mapUnit maps a unit at a number, replacing any unit that is there.
+func (t *exportedTarget) mapUnit(number uint16, lu *scsi.LogicalUnit) error {
+	if t.scsi.Unit(number) == nil {
+		return t.scsi.Map(number, lu)
+	}
+	return t.scsi.Replace(number, lu)
+}
+
+// mapPlaceholder maps a unit that has the LUN's identity and is not ready.
+func (tbl *Table) mapPlaceholder(t *exportedTarget, l *mappedLUN) error {
+	lu, err := tbl.placeholderUnit(l.record)
+	if err == nil {
+		err = t.mapUnit(l.record.Number, lu)
+	}
+	if err != nil {
+		return err
+	}
+	tbl.mu.Lock()
+	defer tbl.mu.Unlock()
+	l.placeholder = lu
+	return nil
+}
+
+// makeUnavailable replaces a LUN's unit with a placeholder. The caller holds the change lock.
+func (tbl *Table) makeUnavailable(ctx context.Context, t *exportedTarget, l *mappedLUN, reason string) error {
+	tbl.mu.Lock()
+	u := l.unit
+	l.unit, l.reason = nil, reason
+	tbl.mu.Unlock()
+	if u == nil {
+		return nil
+	}
+	tbl.directory.remove(t.name, l.record.NAA)
+	return errors.Join(tbl.mapPlaceholder(t, l), tbl.releaseUnit(ctx, u))
+}
+
+// detach unmaps a LUN from the SCSI target and releases its unit. The caller holds the change lock.
+func (tbl *Table) detach(ctx context.Context, t *exportedTarget, l *mappedLUN) error {
+	tbl.mu.Lock()
+	u := l.unit
+	l.unit, l.placeholder = nil, nil
+	tbl.mu.Unlock()
+	var err error
+	if t.scsi.Unit(l.record.Number) != nil {
+		err = t.scsi.Unmap(l.record.Number)
+	}
+	if u == nil {
+		return err
+	}
+	tbl.directory.remove(t.name, l.record.NAA)
+	return errors.Join(err, tbl.releaseUnit(ctx, u))
+}
+
+func (tbl *Table) detachAll(ctx context.Context, t *exportedTarget) error {
+	var errs []error
+	for _, l := range t.luns {
+		errs = append(errs, tbl.detach(ctx, t, l))
+	}
+	return errors.Join(errs...)
+}
+
+// logoutLimit bounds the wait for initiators to leave a target that is deleted.
+const logoutLimit = 15 * time.Second
+
+// removeTarget ends a target's sessions and takes its LUNs off line. The caller holds the change
+// lock.
+func (tbl *Table) removeTarget(ctx context.Context, t *exportedTarget) error {
+	wait, cancel := context.WithTimeout(ctx, logoutLimit)
+	defer cancel()
+	var err error
+	if isAttached(t.name) { // a detached host gets no time to log out
+		err = errors.Join(tbl.front.SetAccess(t.name, &iscsi.Policy{Initiators: []string{}}), tbl.dropForbidden(wait, t.name))
+	}
+	err = errors.Join(err, tbl.front.RemoveTarget(wait, t.name))
+	tbl.directory.setPolicy(t.name, nil)
+	err = errors.Join(err, tbl.detachAll(ctx, t))
+	tbl.mu.Lock()
+	defer tbl.mu.Unlock()
+	delete(tbl.targets, t.name)
+	return err
+}
+
+// accessPolicy returns a target's login policy. If a secret cannot be unsealed, it returns the
+// error together with a policy that admits no initiator.
+func (tbl *Table) accessPolicy(t *records.Target) (*iscsi.Policy, error) {
+	p := allowList(t)
+	if t.CHAP == nil {
+		return p, nil
+	}
+	var err error
+	if p.CHAP, err = tbl.credentials(t); err != nil {
+		return &iscsi.Policy{Initiators: []string{}}, err
+	}
+	return p, nil
+}
+
+// allowList returns a target's login policy without CHAP.
+func allowList(t *records.Target) *iscsi.Policy {
+	if !t.Restricted {
+		return &iscsi.Policy{}
+	}
+	p := &iscsi.Policy{Initiators: append([]string{}, t.Allow...)}
+	for _, initiator := range t.Allow {
+		h := t.Hosts[initiator]
+		for _, a := range h.Addresses {
+			p.Bound = append(p.Bound, iscsi.BoundInitiator{Name: h.Alias, Address: a})
+		}
+	}
+	return p
+}
+
+func (tbl *Table) credentials(t *records.Target) (*iscsi.Credentials, error) {
+	secret, err := tbl.db.Unseal(t.CHAP.Sealed, chapSealLabel(t.Name, t.CHAP.User))
+	if err != nil {
+		return nil, err
+	}
+	c := &iscsi.Credentials{User: t.CHAP.User, Secret: []byte(secret)}
+	if t.CHAP.MutualUser == "" {
+		return c, nil
+	}
+	if secret, err = tbl.db.Unseal(t.CHAP.MutualSealed, mutualSealLabel(t.Name, t.CHAP.MutualUser)); err != nil {
+		return nil, err
+	}
+	c.MutualUser, c.MutualSecret = t.CHAP.MutualUser, []byte(secret)
+	return c, nil
+}

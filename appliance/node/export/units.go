@@ -1,0 +1,215 @@
+package export
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/device"
+	"lunar/datapath/layout"
+	"lunar/datapath/volume"
+	"lunar/iscsi/scsi"
+)
+
+var (
+	_ scsi.Canceller  = volume.Unit{}
+	_ scsi.MapQuerier = volume.Unit{}
+)
+
+// unitKey names an image for as long as it keeps its path.
+type unitKey struct{ volumeID, path string }
+
+// Unit is an exported image. It is one logical unit, however many LUNs map it.
+type Unit struct {
+	lu    *scsi.LogicalUnit
+	image *volume.Image
+	naa   string       // in hex
+	size  atomic.Int64 // as last reported to initiators
+	luns  int          // number of LUNs that map it; guarded by the change lock
+}
+
+// acquireUnit takes a reference to the unit of a LUN's image, and opens it for the first. The
+// caller holds the change lock.
+func (tbl *Table) acquireUnit(ctx context.Context, l records.LUN) (*Unit, error) {
+	key := unitKey{l.VolumeID, l.Path}
+	if u := tbl.unit(key); u != nil {
+		u.luns++
+		return u, nil
+	}
+	v := tbl.volumes.ByID(l.VolumeID)
+	if v == nil {
+		return nil, api.Errorf(api.NotFound, "its volume is gone")
+	}
+	att, release := v.Borrow()
+	if att == nil {
+		return nil, api.Errorf(api.Unavailable, "volume %s is not available: %s", v.Name(), v.OfflineReason())
+	}
+	defer release()
+	u, err := tbl.OpenUnit(ctx, att, l)
+	if err != nil {
+		return nil, err
+	}
+	tbl.mu.Lock()
+	defer tbl.mu.Unlock()
+	tbl.units[key] = u
+	return u, nil
+}
+
+// OpenUnit opens a LUN's image as a logical unit, without adding it to the table.
+func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l records.LUN) (*Unit, error) {
+	naa, err := hex.DecodeString(l.NAA)
+	if err != nil {
+		return nil, fmt.Errorf("NAA %q: %w", l.NAA, err)
+	}
+	image, err := att.IO.OpenImage(ctx, l.Path)
+	if err != nil {
+		return nil, err
+	}
+	if image.Size() < layout.Sector {
+		return nil, errors.Join(api.Errorf(api.Refused, "image %s has no sector yet: give it a size first", l.Path), image.Close(ctx))
+	}
+	o := tbl.unitOptions(l, naa)
+	o.PhysicalBlock = physicalBlock(att.Device)
+	lu, err := scsi.NewLogicalUnit(volume.Unit{Image: image}, o)
+	if err == nil {
+		state, _ := att.State()
+		// before any host sees it
+		err = lu.SetPortGroups(tbl.groupsFor(l.VolumeID, accessStates[state]))
+	}
+	if err != nil {
+		_ = image.Close(ctx)
+		return nil, err
+	}
+	u := &Unit{lu: lu, image: image, naa: l.NAA, luns: 1}
+	u.size.Store(image.Size())
+	return u, nil
+}
+
+func (tbl *Table) unitOptions(l records.LUN, naa []byte) scsi.UnitOptions {
+	_, readOnly := imageName("", l.Path)
+	return scsi.UnitOptions{NAA: naa, Serial: l.Serial, Thin: true, ReadOnly: readOnly, Shared: tbl.membership.Current().Shared}
+}
+
+// placeholderUnit returns the unit that initiators see while a LUN's image cannot be opened here.
+// They keep the path, and use others until it is ready.
+func (tbl *Table) placeholderUnit(l records.LUN) (*scsi.LogicalUnit, error) {
+	naa, err := hex.DecodeString(l.NAA)
+	if err != nil {
+		return nil, fmt.Errorf("NAA %q: %w", l.NAA, err)
+	}
+	o := tbl.unitOptions(l, naa)
+	o.Absent = true
+	lu, err := scsi.NewLogicalUnit(nil, o)
+	if err == nil {
+		err = lu.SetPortGroups(tbl.groupsFor(l.VolumeID, scsi.Unavailable))
+	}
+	return lu, err
+}
+
+// physicalBlock returns the device's physical block size as 512 or 4096, the two sizes that
+// hypervisors support.
+func physicalBlock(d *device.Device) int {
+	if d.PhysicalBlock <= 512 {
+		return 512
+	}
+	return 4096
+}
+
+// releaseUnit drops a reference to a unit, and closes the image with the last. The caller holds the
+// change lock.
+func (tbl *Table) releaseUnit(ctx context.Context, u *Unit) error {
+	if u.luns--; u.luns > 0 {
+		return nil
+	}
+	tbl.mu.Lock()
+	for key, other := range tbl.units {
+		if other == u {
+			delete(tbl.units, key)
+		}
+	}
+	tbl.mu.Unlock()
+	tbl.reservations.forget(ctx, u.naa)
+	// Nothing refers to the image any more, so a cancelled ctx must not leave it open.
+	closing, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(closeGrace, cancel) })()
+	return u.image.Close(closing)
+}
+
+// closeGrace is how long an image may go on closing after the caller's context has ended.
+const closeGrace = time.Second
+
+// unitByNAA returns the unit with that NAA, or nil if this node does not serve it.
+func (tbl *Table) unitByNAA(naa string) *Unit {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	for _, u := range tbl.units {
+		if u.naa == naa {
+			return u
+		}
+	}
+	return nil
+}
+
+func (tbl *Table) unit(key unitKey) *Unit {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	return tbl.units[key]
+}
+
+// CapacityChanged is like CheckUnitSize, but takes the volume's name.
+func (tbl *Table) CapacityChanged(volume, path string) {
+	v, err := tbl.volumes.ByName(volume)
+	if err != nil {
+		return
+	}
+	tbl.CheckUnitSize(v.ID, path)
+}
+
+// checkSize notifies initiators if the image was resized, by any node.
+func (u *Unit) checkSize() {
+	if size := u.image.Size(); u.size.Swap(size) != size {
+		u.lu.CapacityChanged()
+	}
+}
+
+// CheckUnitSize notifies initiators if an exported image has another size.
+func (tbl *Table) CheckUnitSize(volumeID, path string) {
+	if u := tbl.unit(unitKey{volumeID, path}); u != nil {
+		u.checkSize()
+	}
+}
+
+// CheckUnits notifies initiators of each unit that is short of space or has another size. It
+// reports whether there is work for ReopenGoneImages.
+func (tbl *Table) CheckUnits() (gone bool) {
+	for _, u := range tbl.exportedUnits() {
+		u.lu.CheckSpace()
+		u.checkSize()
+		gone = gone || u.image.Gone()
+	}
+	return gone
+}
+
+func (tbl *Table) exportedUnits() []*Unit {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	out := make([]*Unit, 0, len(tbl.units))
+	for _, u := range tbl.units {
+		out = append(out, u)
+	}
+	return out
+}
+
+func (tbl *Table) unitsByKey() map[unitKey]*Unit {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	return maps.Clone(tbl.units)
+}

@@ -1,0 +1,68 @@
+package failover
+
+import (
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/volume"
+)
+
+// ElectionCallbacks returns the callbacks that pass election results to the volumes' participants.
+func (mgr *Manager) ElectionCallbacks(m *lease.Membership) elections.Callbacks {
+	return elections.Callbacks{
+		Won: func(t *elections.Term) {
+			if pt := mgr.participantByID(t.Volume); pt != nil {
+				pt.elected(t)
+				return
+			}
+			mgr.ends.release(t) // the volume has gone offline
+		},
+		Leave: func(t *elections.Term, next, reason string) {
+			if pt := mgr.participantByID(t.Volume); pt != nil {
+				pt.requestHandOver(t, next, reason)
+			}
+		},
+		Over: func(t *elections.Term, reason string) {
+			if pt := mgr.participantByID(t.Volume); pt != nil {
+				pt.stopTerm(t, reason)
+			}
+		},
+		Changed: func(v *elections.View) { mgr.viewChanged(m, v) },
+	}
+}
+
+func (mgr *Manager) viewChanged(m *lease.Membership, v *elections.View) {
+	m.SetView(v)
+	for id, seen := range v.Assignments {
+		if pt := mgr.participantByID(id); pt != nil {
+			pt.observe(seen)
+			pt.expelAbsent(v)
+		}
+	}
+	mgr.applyHolds(m, v)
+	mgr.exports.UpdatePeerPortals()
+	mgr.exports.UpdateAccessStates()
+}
+
+// reportPathLost tells the cluster that this node cannot coordinate v. PublishPath reports when it
+// can again.
+func (mgr *Manager) reportPathLost(v *volumes.Volume) {
+	v.PathLost.Store(true)
+	if m := mgr.membership.Current(); m != nil && m.Session != nil {
+		m.Session.SetPath(v.ID, false)
+	}
+}
+
+// PublishPath tells the cluster whether this node reaches the volume's LUN. A lost path counts as
+// restored once both ends of the device can be read.
+func (mgr *Manager) PublishPath(v *volumes.Volume, att *volumes.Attachment) {
+	lost := att.IO.Status().Reason&volume.NoDiskConnectivity != 0
+	if !lost && v.PathLost.Load() && !att.Readable() {
+		lost = true
+	}
+	v.PathLost.Store(lost)
+	pt := mgr.Participant(v)
+	if m := mgr.membership.Current(); m != nil && m.Session != nil && pt != nil && !pt.leaving.Load() {
+		m.Session.SetPath(v.ID, !lost)
+	}
+}

@@ -1,0 +1,194 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/node/lease"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
+	"lunar/datapath/volume"
+	"lunar/datapath/wire"
+	"lunar/datapath/wire/nbd"
+	"lunar/netft/peerconn"
+)
+
+// remoteCoordinator holds the connections to a volume's coordinator on another node.
+type remoteCoordinator struct {
+	node        string
+	epoch       uint64
+	incarnation uint64 // of this node, when it dialed
+	followed    bool   // the last Follow succeeded, so the term is acknowledged
+	calls       *wire.Client
+	data        *nbd.DataPath
+}
+
+// dial returns the clients for coordinator c. They connect in the background.
+func (mgr *Manager) dial(volumeID string, c elections.Coordinator, address string) (_ *remoteCoordinator, err error) {
+	self, incarnation := protocol.NodeID(mgr.name), mgr.membership.Incarnation()
+	r := &remoteCoordinator{node: c.Node, epoch: c.Epoch, incarnation: incarnation}
+	tls, err := mgr.db.ClientTLS(c.Node)
+	if err != nil {
+		return nil, err
+	}
+	r.data, err = nbd.NewDataPath(nbd.DataPathOptions{
+		Address: net.JoinHostPort(address, strconv.Itoa(lease.NBDPort)), TLS: tls, Volume: volumeID,
+		Node: self, Incarnation: incarnation, Log: mgr.log, Wrap: peerconn.Outgoing,
+	})
+	if err != nil {
+		return nil, err
+	}
+	r.calls, err = wire.Dial(wire.ClientOptions{
+		Address: net.JoinHostPort(address, strconv.Itoa(lease.LayoutPort)), TLS: tls, Volume: volumeID, Epoch: c.Epoch,
+		Node: self, Incarnation: incarnation, Data: r.data, Sentinels: coordinator.Sentinels(), Log: mgr.log,
+		Dial: mgr.dialer(c), Timing: mgr.membership.WireTiming(),
+	})
+	if err != nil {
+		return nil, errors.Join(err, r.data.Close())
+	}
+	return r, nil
+}
+
+// dialer returns the dial function for c's node. A refused connection means that lunard has died
+// there, so it reports the node as suspect.
+func (mgr *Manager) dialer(c elections.Coordinator) func(ctx context.Context, address string) (net.Conn, error) {
+	dial := wire.DialTCP(mgr.membership.PeerSilence())
+	return func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := dial(ctx, address)
+		if errors.Is(err, unix.ECONNREFUSED) {
+			mgr.membership.Suspect(c.Node, c.Incarnation) //nolint:contextcheck // it outlives the connection that failed
+		}
+		return peerconn.Outgoing(conn), err
+	}
+}
+
+func (r *remoteCoordinator) close() error { return errors.Join(r.calls.Close(), r.data.Close()) }
+
+// follow points the volume's data path at the last observed coordinator.
+func (pt *Participant) follow(ctx context.Context) error {
+	pt.mu.Lock()
+	seen, own := pt.seen, pt.own
+	pt.mu.Unlock()
+	att, release := pt.v.Borrow()
+	if att == nil {
+		return nil
+	}
+	defer release()
+	c := seen.Coordinator
+	switch {
+	case own != nil:
+		return nil
+	case c == nil || c.State == elections.StateClosing:
+		att.IO.Orphan()
+		return nil
+	case c.Node == pt.mgr.name || !isMounted(c.State):
+		if c.Epoch > att.IO.Status().Epoch {
+			// The vacancy may have passed unseen. Writes should wait for the new coordinator, not
+			// time out on the old one: each BUSY uses up one of an initiator's few retries.
+			att.IO.Orphan()
+		}
+		return nil // a later election event triggers the next step
+	case pt.remote.matches(*c, pt.mgr.membership.Incarnation()) && pt.remote.followed &&
+		att.IO.Status().Epoch == c.Epoch && !att.IO.Status().Orphan:
+		return nil
+	}
+	return pt.followRemote(ctx, att.IO, *c)
+}
+
+func isMounted(s elections.TermState) bool {
+	return s == elections.StateMounted || s == elections.StateOpen
+}
+
+func (pt *Participant) followRemote(ctx context.Context, vol *volume.Volume, c elections.Coordinator) error {
+	address, ok := pt.mgr.membership.AddressOf(c.Node)
+	if !ok {
+		return fmt.Errorf("volume %s: its coordinator %s is no member that is known here", pt.v.Name(), c.Node)
+	}
+	limited, cancel := pt.termContext(ctx, c)
+	defer cancel()
+	was := pt.remote
+	if was.matches(c, pt.mgr.membership.Incarnation()) {
+		return pt.followVia(limited, vol, c, was)
+	}
+	if was != nil && was.epoch == c.Epoch {
+		// A Hello from a new incarnation makes the coordinator drop this node's grants, so no I/O
+		// may be in flight under them.
+		if err := vol.Suspend(limited, volume.InitialisingLayout); err != nil {
+			return err
+		}
+		defer vol.Resume(volume.InitialisingLayout)
+	}
+	next, err := pt.mgr.dial(pt.v.ID, c, address)
+	if err != nil {
+		return fmt.Errorf("volume %s: coordinator %s: %w", pt.v.Name(), c.Node, err)
+	}
+	err = pt.followVia(limited, vol, c, next)
+	pt.remote = next // even after an error, because some images may use it already
+	if was != nil {
+		err = errors.Join(err, was.close())
+	}
+	return err
+}
+
+// matches reports whether r connects the given incarnation of this node to c. r may be nil.
+func (r *remoteCoordinator) matches(c elections.Coordinator, incarnation uint64) bool {
+	return r != nil && r.node == c.Node && r.epoch == c.Epoch && r.incarnation == incarnation
+}
+
+func (pt *Participant) followVia(ctx context.Context, vol *volume.Volume, c elections.Coordinator, r *remoteCoordinator) error {
+	err := vol.Follow(ctx, r.calls)
+	r.followed = err == nil
+	pt.renewIfExpelled(err, c)
+	return err
+}
+
+// termContext returns a context that ends after followLimit, or when a change of c's term is
+// observed.
+func (pt *Participant) termContext(ctx context.Context, c elections.Coordinator) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, followLimit)
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if pt.seen.Coordinator == nil || pt.seen.Coordinator.Epoch != c.Epoch {
+		cancel()
+	}
+	pt.interrupt = cancel
+	return ctx, cancel
+}
+
+// expelledAfter is how long the current coordinator may refuse this node before the node concludes
+// that it was expelled.
+const expelledAfter = 3 * time.Second
+
+// renewIfExpelled starts a new incarnation of this node if the current coordinator has expelled the
+// last one.
+func (pt *Participant) renewIfExpelled(err error, c elections.Coordinator) {
+	if !errors.Is(err, protocol.ErrStale) || pt.KnownEpoch() != c.Epoch {
+		pt.refusedSince = time.Time{}
+		return
+	}
+	if pt.refusedSince.IsZero() {
+		pt.refusedSince = time.Now()
+	}
+	if time.Since(pt.refusedSince) > expelledAfter {
+		pt.refusedSince = time.Time{}
+		pt.mgr.membership.Current().Session.Renew("the coordinator of volume " + pt.v.Name() + " has expelled it")
+	}
+}
+
+// unfollow closes the connections to a remote coordinator.
+func (pt *Participant) unfollow() {
+	if pt.remote == nil {
+		return
+	}
+	if err := pt.remote.close(); err != nil {
+		pt.log.Warn("the connection to the coordinator was not closed", "node", pt.remote.node, "error", err)
+	}
+	pt.remote = nil
+}

@@ -1,0 +1,155 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/filesystem"
+)
+
+// fsChecker checks and repairs the file system of a volume that no node has mounted.
+type fsChecker struct {
+	mgr         *Manager
+	v           *volumes.Volume
+	log         *slog.Logger
+	recordEvent func(ctx context.Context, kind string, epoch uint64, text string)
+}
+
+// repairTimeFactor estimates the longest duration of a repair and its final check, as a multiple of
+// the first check's. The value is empirical.
+const repairTimeFactor = 4
+
+// check checks the file system and, if req allows, repairs it. If pending is not nil, it completes
+// that interrupted repair instead.
+func (c *fsChecker) check(
+	ctx context.Context, att *volumes.Attachment, t *elections.Term, req *RepairRequest, pending *records.PendingRepair,
+) error {
+	req.Result.Checked = true
+	if pending != nil {
+		req.Result.Damaged = true
+		return c.repair(ctx, att, t, req.Request.Force || pending.Force, req)
+	}
+	dirty := c.replayLog(ctx, att)
+	checkCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(req.Ctx, cancel)() //nolint:contextcheck // the client may cancel the check too
+	if limit, limited := req.timeLeft(); limited {
+		var end context.CancelFunc
+		checkCtx, end = context.WithTimeout(checkCtx, limit)
+		defer end()
+	}
+	began := time.Now()
+	found, err := filesystem.Check(checkCtx, att.Device, req.progressOf(phaseCheck))
+	took := time.Since(began)
+	switch {
+	case err != nil && ctx.Err() == nil && req.Ctx.Err() != nil:
+		return api.Errorf(api.Failed, "the check was ended before it was whole: nothing was changed")
+	case err != nil && ctx.Err() == nil && checkCtx.Err() != nil:
+		return api.Errorf(api.Refused, "the check was given up after %v: I/O waits for no longer than %v",
+			took.Round(time.Second), req.Limit).
+			WithHint("--wait lets I/O wait for as long as it takes: stop the machines first, their I/O fails after a minute")
+	case err != nil:
+		return err
+	}
+	req.Result.Damaged, req.Result.Findings, req.Result.More = found.Damaged, found.Lines, found.More
+	if !found.Damaged && dirty == nil || req.Request.CheckOnly {
+		return nil
+	}
+	if err := c.checkDuration(req, took); err != nil {
+		return err
+	}
+	return c.repair(ctx, att, t, req.Request.Force, req)
+}
+
+// replayLog replays the log left by a coordinator that died or failed to mount. If it fails, the
+// check sees the file system without the logged changes.
+func (c *fsChecker) replayLog(ctx context.Context, att *volumes.Attachment) error {
+	err := filesystem.Replay(ctx, att.Device, c.mgr.sharesKernel)
+	if err != nil {
+		c.log.Warn("the volume does not mount before its check", "error", err)
+	}
+	return err
+}
+
+// checkDuration refuses a repair that would pause I/O for longer than req allows.
+func (c *fsChecker) checkDuration(req *RepairRequest, check time.Duration) error {
+	left, limited := req.timeLeft()
+	if need := repairTimeFactor*check + time.Second; limited && need > left {
+		return api.Errorf(api.Refused, "volume %s is damaged, and its repair may take %v: I/O waits for no longer than %v",
+			c.v.Name(), need.Round(time.Second), req.Limit).
+			WithHint("--wait lets I/O wait for as long as it takes: stop the machines first, their I/O fails after a minute")
+	}
+	return nil
+}
+
+// checkFenceable refuses a repair whose writes could reach the LUN after this node was fenced.
+func (c *fsChecker) checkFenceable(att *volumes.Attachment, fs filesystem.Type, clean bool) error {
+	if att.Fencer == nil || clean {
+		return nil
+	}
+	return api.Errorf(api.Refused, "volume %s is damaged, and without FUSE %s is not repaired while several nodes have the volume",
+		c.v.Name(), fs).
+		WithHint("modprobe fuse; or eject the volume, run e2fsck -f on one node, and add it again")
+}
+
+// repair runs the repair tool. It first records the repair as pending, so that no node mounts the
+// volume before it is complete.
+func (c *fsChecker) repair(ctx context.Context, att *volumes.Attachment, t *elections.Term, force bool, req *RepairRequest) error {
+	fs := filesystem.Type(c.v.Record().FileSystem)
+	if err := c.checkFenceable(att, fs, fs.RepairsUncached()); err != nil {
+		return err
+	}
+	if err := c.recordRepair(ctx, &records.PendingRepair{Node: c.mgr.name, Epoch: t.Epoch,
+		Since: time.Now().UTC(), Force: force}); err != nil {
+		return err
+	}
+	req.Unfinished = true
+	c.recordEvent(ctx, "volume.repair", t.Epoch, fmt.Sprintf("the repair of volume %s begins on node %s", c.v.Name(), c.mgr.name))
+	found, err := filesystem.Repair(ctx, att.Device, force, req.progressOf(phaseRepair))
+	if len(req.Result.Findings) == 0 {
+		req.Result.Findings, req.Result.More = found.Lines, found.More
+	}
+	if err != nil && !errors.Is(err, filesystem.ErrDirtyLog) {
+		return err
+	}
+	if err := c.recordRepair(ctx, nil); err != nil {
+		return err
+	}
+	req.Unfinished = false
+	if err != nil { // nothing was written
+		return api.Errorf(api.Refused, "volume %s: %v", c.v.Name(), err).
+			WithHint("`lunarctl volume repair %s --force` gives the log up: what it has of the last changes is lost", c.v.Name())
+	}
+	req.Result.Repaired = true
+	return nil
+}
+
+// resumeRepair completes an interrupted repair.
+func (c *fsChecker) resumeRepair(ctx context.Context, att *volumes.Attachment, t *elections.Term, pending records.PendingRepair) error {
+	req := &RepairRequest{Ctx: ctx, Progress: func(r api.RepairStep) { c.log.Info("repair", "phase", r.Phase, "step", r.Text) }}
+	began := time.Now()
+	err := c.repair(ctx, att, t, pending.Force, req)
+	if err != nil {
+		return fmt.Errorf("volume %s: its repair, which began on node %s and was cut off, is not ended: %w", c.v.Name(), pending.Node, err)
+	}
+	c.recordEvent(ctx, "volume.repaired", t.Epoch,
+		fmt.Sprintf("volume %s: its repair, which began on node %s and was cut off, was ended by node %s within %v",
+			c.v.Name(), pending.Node, c.mgr.name, time.Since(began).Round(time.Millisecond)))
+	return nil
+}
+
+// recordRepair sets the volume's pending repair, or clears it if m is nil.
+func (c *fsChecker) recordRepair(ctx context.Context, m *records.PendingRepair) error {
+	ctx, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
+	defer cancel()
+	_, err := c.mgr.db.UpdateVolume(ctx, c.v.ID, func(r *records.Volume) error { r.PendingRepair = m; return nil })
+	return err
+}

@@ -1,0 +1,100 @@
+package failover
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"os/exec"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/device"
+	"lunar/datapath/device/loopdev"
+	"lunar/datapath/filesystem"
+)
+
+func newChecker() *fsChecker {
+	v := volumes.NewTable(volumes.TableDeps{}).Add(records.Volume{Name: "Volume1"})
+	return &fsChecker{mgr: &Manager{}, v: v, log: slog.New(slog.DiscardHandler)}
+}
+
+// A repair that would pause I/O for too long is refused.
+func TestRepairsThatAreNotBegun(t *testing.T) {
+	began := func(ago time.Duration) *RepairRequest {
+		return &RepairRequest{PausedAt: time.Now().Add(-ago), Limit: RepairWaitLimit}
+	}
+	waiting := began(time.Hour)
+	waiting.Request.Wait = true
+	s := newChecker()
+	for name, row := range map[string]struct {
+		o     *RepairRequest
+		check time.Duration
+		words []string // expected in the refusal; nil if the repair may begin
+	}{
+		"a short one":                           {began(0), time.Second, nil},
+		"the longest":                           {began(0), 9 * time.Second, nil},
+		"one that takes too long":               {began(0), 10 * time.Second, []string{"its repair may take 41s", "40s", "--wait"}},
+		"one whose check took most of the time": {began(35 * time.Second), 2 * time.Second, []string{"its repair may take 9s", "--wait"}},
+		"one that may wait":                     {waiting, time.Hour, nil},
+		"one where nothing was served":          {&RepairRequest{Limit: RepairWaitLimit}, time.Hour, nil},
+	} {
+		err := s.checkDuration(row.o, row.check)
+		if row.words == nil {
+			if err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+			continue
+		}
+		t.Log(name)
+		apitest.WantRefusal(t, err, api.Refused, row.words...)
+	}
+}
+
+// A repair that could write after its node was fenced is refused, even to complete an interrupted
+// one.
+func TestRepairsThatCouldWriteLater(t *testing.T) {
+	s := newChecker()
+	alone, several := &volumes.Attachment{}, &volumes.Attachment{Fencer: &volumes.Fencer{}}
+	must(t, s.checkFenceable(alone, "ext4", false))
+	must(t, s.checkFenceable(several, "ext4", true))
+	apitest.WantRefusal(t, s.checkFenceable(several, "ext4", false), api.Refused, "several nodes", "modprobe fuse", "e2fsck -f")
+}
+
+// dirtyLogScript leaves an unmounted volume with a change only in its log, as a lost coordinator
+// does.
+const dirtyLogScript = `
+mount -t xfs "$1" "$2"
+echo x >"$2/last"
+xfs_io -x -c 'shutdown -f' "$2"
+umount "$2"
+`
+
+// A dirty log is not damage. It is replayed before the check even if no coordinator has to be
+// fenced, because a failed mount also leaves one.
+func TestLogThatWasLeftIsNoDamage(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root: loop devices, mounts")
+	}
+	s, path := newChecker(), loopdev.Scratch(t, 400<<20, loopdev.Options{}).Path
+	blank, err := device.Open(path)
+	must(t, err)
+	must(t, errors.Join(filesystem.Format(t.Context(), blank, filesystem.FormatOptions{FS: filesystem.XFS}), blank.Close()))
+	out, err := exec.CommandContext(t.Context(), "unshare", "--mount", "sh", "-ec", dirtyLogScript, "sh",
+		path, t.TempDir()).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	dev, err := device.Open(path)
+	must(t, err)
+	defer func() { must(t, dev.Close()) }()
+	req := &RepairRequest{Request: api.Repair{CheckOnly: true}, Progress: func(api.RepairStep) {}, Ctx: t.Context(), Limit: RepairWaitLimit}
+	must(t, s.check(t.Context(), &volumes.Attachment{Device: dev}, &elections.Term{}, req, nil))
+	if !req.Result.Checked || req.Result.Damaged {
+		t.Errorf("%+v", req.Result)
+	}
+}

@@ -1,0 +1,261 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/uring"
+	"lunar/datapath/volume"
+)
+
+// Exports passes changes of the cluster on to initiators.
+type Exports interface {
+	RenewReservations(ctx context.Context) error
+	UpdateAccessStates()
+	UpdatePeerPortals()
+}
+
+// Deps holds the arguments of NewManager.
+type Deps struct {
+	Node           string // this node's name
+	Log            *slog.Logger
+	DB             *cluster.DB
+	Engine         *uring.Engine
+	Counters       *events.Counters
+	SharesKernel   bool          // several nodes run on one machine
+	RebalanceAfter time.Duration // 0 turns rebalancing off
+	Events         *events.Recorder
+	Membership     *lease.Manager
+	Volumes        *volumes.Table
+	Holds          *volumes.Holds
+	Attacher       *volumes.Attacher
+	Exports        Exports
+}
+
+// Manager brings volumes online and offline, and runs a Participant for each that is online.
+type Manager struct {
+	name           string
+	log            *slog.Logger
+	db             *cluster.DB
+	engine         *uring.Engine
+	counters       *events.Counters
+	sharesKernel   bool
+	rebalanceAfter time.Duration
+	events         *events.Recorder
+	membership     *lease.Manager
+	volumes        *volumes.Table
+	holds          *volumes.Holds
+	attacher       *volumes.Attacher
+	exports        Exports
+
+	ownHolds ownHolds
+	ends     *endQueue
+
+	mu           sync.RWMutex // guards participants; no other lock is taken under it
+	participants map[*volumes.Volume]*Participant
+}
+
+// NewManager returns a Manager. It starts no goroutine.
+func NewManager(d Deps) *Manager {
+	return &Manager{
+		name: d.Node, log: d.Log, db: d.DB, engine: d.Engine, counters: d.Counters,
+		sharesKernel: d.SharesKernel, rebalanceAfter: d.RebalanceAfter, events: d.Events,
+		membership: d.Membership, volumes: d.Volumes, holds: d.Holds, attacher: d.Attacher,
+		exports:      d.Exports,
+		ends:         newEndQueue(),
+		participants: map[*volumes.Volume]*Participant{},
+	}
+}
+
+// Participant returns this node's part in a volume's coordination, or nil while it is offline.
+func (mgr *Manager) Participant(v *volumes.Volume) *Participant {
+	mgr.mu.RLock()
+	defer mgr.mu.RUnlock()
+	return mgr.participants[v]
+}
+
+// setParticipant is called before a volume is attached, and with nil after it is detached.
+func (mgr *Manager) setParticipant(v *volumes.Volume, pt *Participant) {
+	mgr.mu.Lock()
+	defer mgr.mu.Unlock()
+	if pt == nil {
+		delete(mgr.participants, v)
+		return
+	}
+	mgr.participants[v] = pt
+}
+
+// participantByID returns nil while the volume is unknown or offline on this node.
+func (mgr *Manager) participantByID(volumeID string) *Participant {
+	v := mgr.volumes.ByID(volumeID)
+	if v == nil {
+		return nil
+	}
+	return mgr.Participant(v)
+}
+
+// BringOnline attaches the volume's LUN and starts its Participant. A failure becomes the volume's
+// offline reason. The caller holds the change lock.
+func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
+	if mgr.Participant(v) != nil {
+		return nil // a second attachment would hide the first one's mount and I/O from fencing
+	}
+	if err := mgr.membership.CheckReady(); err != nil {
+		v.SetAttachment(nil, err.Error())
+		return err
+	}
+	record := v.Record()
+	if record.Ejecting {
+		v.SetAttachment(nil, "it is being ejected; if that was cut short, eject it again")
+		return api.Errorf(api.Unavailable, "volume %s is being ejected", record.Name)
+	}
+	if record.OfflineOn(mgr.name) {
+		v.SetAttachment(nil, volumes.ReasonTakenOffline(record.Name))
+		return api.Errorf(api.Unavailable, "volume %s: %s", record.Name, volumes.ReasonTakenOffline(record.Name))
+	}
+	att, err := mgr.attacher.Attach(ctx, record)
+	if err != nil {
+		v.SetAttachment(nil, err.Error())
+		return err
+	}
+	pt := mgr.newParticipant(v)
+	mgr.setParticipant(v, pt)
+	mgr.attacher.WatchDevice(ctx, v, att, func(reason string) { mgr.stopTermOf(v, reason) })
+	v.SetAttachment(att, "")
+	err = att.Redirect(ctx, record.RedirectedOn(mgr.name)) // v stays attached even if this fails
+	pt.start()                                             //nolint:contextcheck // it lives until the volume goes offline
+	m := mgr.membership.Current()
+	if seen, ok := m.View().Assignments[v.ID]; ok {
+		pt.observe(seen)
+	}
+	pt.ApplyHolds(mgr.holds.Of(v.ID)) // those that arrived before SetAttachment had no effect
+	m.Session.SetPath(v.ID, true)
+	return err
+}
+
+// TakeOffline hands the volume over if this node coordinates it, waits for the calls that use it,
+// and closes its device. It fails while any of its images is open.
+func (mgr *Manager) TakeOffline(ctx context.Context, v *volumes.Volume, reason string) error {
+	att, release := v.Borrow()
+	if att == nil {
+		return nil
+	}
+	release()
+	if images := att.IO.Status().Images; images > 0 {
+		return fmt.Errorf("volume %s: %w: %d images are open", v.Name(), volume.ErrInUse, images)
+	}
+	pt := mgr.Participant(v)
+	pt.leaving.Store(true)
+	mgr.membership.ForgetPath(v.ID)
+	err := pt.HandOverAndWait(ctx, reason)
+	pt.Stop()
+	if pt.own != nil { // ctx ended before the hand-over began; the mount must not outlive pt
+		err = pt.handOver(context.WithoutCancel(ctx), pt.own, &handOverRequest{term: pt.own.term, reason: reason})
+	}
+	if pt.unrecorded != nil {
+		mgr.ends.add(pt.unrecorded)
+		pt.unrecorded = nil
+	}
+	err = errors.Join(err, v.Detach(ctx, reason, func() {
+		mgr.setParticipant(v, nil)
+		mgr.membership.ForgetPath(v.ID) // again: a borrower may have reported the path since
+	}))
+	if mgr.Participant(v) != nil { // an image was opened in between, so the volume stays
+		pt.start() //nolint:contextcheck // it lives until the volume goes offline
+	}
+	return err
+}
+
+// Coordinates reports whether this node has the volume's file system mounted.
+func (mgr *Manager) Coordinates(v *volumes.Volume) bool {
+	pt := mgr.Participant(v)
+	return pt != nil && pt.Coordinator(0) != nil
+}
+
+// CoordinatorName returns the last observed coordinator of v, or "".
+func (mgr *Manager) CoordinatorName(v *volumes.Volume) string {
+	pt := mgr.Participant(v)
+	if pt == nil {
+		return ""
+	}
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if pt.seen.Coordinator == nil {
+		return ""
+	}
+	return pt.seen.Coordinator.Node
+}
+
+// CoordinatorLimit bounds the wait for a volume's first coordinator, which may need seconds to
+// replay the journal.
+const CoordinatorLimit = 30 * time.Second
+
+// AwaitCoordinator waits until the volume follows a local or remote coordinator. It fails if this
+// node's takeover does, or after CoordinatorLimit.
+func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) error {
+	ctx, cancel := context.WithTimeout(ctx, CoordinatorLimit)
+	defer cancel()
+	for tick := time.NewTicker(5 * time.Millisecond); ; {
+		att, release := v.Borrow()
+		if att == nil {
+			tick.Stop()
+			return api.Errorf(api.Unavailable, "volume %s: %s", v.Name(), v.OfflineReason())
+		}
+		s, pt := att.IO.Status(), mgr.Participant(v)
+		release()
+		if err := pt.TakeoverError(); err != nil || s.Epoch > 0 && !s.Orphan {
+			tick.Stop()
+			return err
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			tick.Stop()
+			return mgr.explainNoCoordinator(v, ctx.Err())
+		}
+	}
+}
+
+// AwaitCoordinators waits for the coordinators of all online volumes in parallel. It logs a volume
+// that gets none, whose LUNs then keep waiting.
+func (mgr *Manager) AwaitCoordinators(ctx context.Context) {
+	var all sync.WaitGroup
+	for _, v := range mgr.volumes.All() {
+		if mgr.Participant(v) == nil {
+			continue
+		}
+		all.Go(func() {
+			if err := mgr.AwaitCoordinator(ctx, v); err != nil {
+				mgr.log.Error("a volume is not available", "error", err)
+			}
+		})
+	}
+	all.Wait()
+}
+
+// explainNoCoordinator returns an error that says why the volume follows no coordinator.
+func (mgr *Manager) explainNoCoordinator(v *volumes.Volume, err error) error {
+	pt := mgr.Participant(v)
+	if pt == nil {
+		return errors.New(v.OfflineReason())
+	}
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	switch {
+	case pt.stepErr != nil:
+		return fmt.Errorf("volume %s has no coordinator: %w", pt.v.Name(), pt.stepErr)
+	case pt.seen.Coordinator != nil:
+		return fmt.Errorf("volume %s: its coordinator %s is %s since its election: %w",
+			pt.v.Name(), pt.seen.Coordinator.Node, pt.seen.Coordinator.State, err)
+	}
+	return fmt.Errorf("volume %s: no node was elected its coordinator: %w", pt.v.Name(), err)
+}

@@ -1,0 +1,332 @@
+package failover
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+)
+
+// Timing of a Participant's steps.
+const (
+	followLimit = 30 * time.Second // to attach this node's images to a coordinator
+	stepRetry   = 100 * time.Millisecond
+)
+
+// Participant is this node's part in the coordination of one volume. One goroutine, run, acts on
+// the latest election results: it takes the volume over, hands it over, or follows the coordinator
+// on another node.
+type Participant struct {
+	mgr  *Manager
+	v    *volumes.Volume
+	log  *slog.Logger
+	wake chan struct{}
+	// leaving is set while the volume goes offline: the node offers no path and takes no term.
+	leaving atomic.Bool
+
+	mu          sync.Mutex // guards what follows
+	won         *elections.Term
+	handOverDue *handOverRequest
+	seen        elections.Assignment
+	own         *mountedTerm // this node's own term, from its mount to its end
+	stepErr     error        // why the last step failed
+	takeoverErr error        // why this node's last takeover failed
+	busy        bool         // a step is under way
+
+	repair    *RepairRequest // due at the next takeover, or running
+	repairing bool           // a check or repair tool may be using the device
+
+	abort         context.CancelFunc // cancels the running takeover; may be nil
+	unmounting    atomic.Bool        // the guard has released a mount that may still exist
+	guardReplaced atomic.Bool        // hand the mount to the new guard process
+
+	interrupt context.CancelFunc // cancels the wait for an outdated coordinator; may be nil
+
+	unrecorded   *unrecordedEnd     // owned by run
+	refusedSince time.Time          // first refusal by the coordinator; owned by run
+	remote       *remoteCoordinator // the one that the volume follows; owned by run
+	cancel       context.CancelFunc
+	ended        chan struct{}
+}
+
+// mountedTerm is a term of this node with the volume mounted.
+type mountedTerm struct {
+	term   *elections.Term
+	coord  *coordinator.Coordinator
+	ctx    context.Context //nolint:containedctx // of the tasks: it ends with the term
+	cancel context.CancelFunc
+	tasks  sync.WaitGroup
+
+	// Guarded by Participant.mu.
+	stopReason   string                   // if set, the term must end at once
+	tasksStopped bool                     // no new task may start
+	absent       map[string]chan struct{} // by member: wakes its expelWhenAbsent
+
+	wantWithheld  bool // a hold requires all layouts to be recalled
+	withheld      bool // all layouts are recalled
+	grantsUnknown bool // a recall or grant is running or has failed
+	regranting    bool // regrant is running
+}
+
+// unrecordedEnd is the end of a term that has not been written to the database yet.
+type unrecordedEnd struct {
+	term  *elections.Term
+	next  string
+	cause error // nil releases the term; otherwise it is abandoned
+}
+
+// handOverRequest asks for the end of a term.
+type handOverRequest struct {
+	term         *elections.Term
+	next, reason string
+}
+
+func (mgr *Manager) newParticipant(v *volumes.Volume) *Participant {
+	return &Participant{mgr: mgr, v: v, log: mgr.log.With("volume", v.Name()), wake: make(chan struct{}, 1)}
+}
+
+// start launches run, which continues until Stop.
+func (pt *Participant) start() {
+	ctx, cancel := context.WithCancel(context.Background())
+	pt.cancel, pt.ended = cancel, make(chan struct{})
+	pt.leaving.Store(false)
+	go pt.run(ctx)
+}
+
+// Stop ends run and waits for it. The caller must hand the volume over first.
+func (pt *Participant) Stop() {
+	pt.cancel()
+	<-pt.ended
+}
+
+func (pt *Participant) run(ctx context.Context) {
+	defer close(pt.ended)
+	retry := time.NewTimer(0)
+	defer retry.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			pt.unfollow()
+			return
+		case <-pt.wake:
+		case <-retry.C:
+		}
+		err := pt.step(ctx)
+		pt.mu.Lock()
+		pt.stepErr = err
+		pt.mu.Unlock()
+		if err != nil && ctx.Err() == nil {
+			pt.log.Warn("the volume's coordination", "error", err)
+			retry.Reset(stepRetry)
+		}
+	}
+}
+
+func (pt *Participant) kick() {
+	select {
+	case pt.wake <- struct{}{}:
+	default:
+	}
+}
+
+// The election callbacks call elected, requestHandOver and observe, which must not block.
+
+func (pt *Participant) elected(t *elections.Term) {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if pt.leaving.Load() {
+		pt.mgr.ends.release(t)
+		return
+	}
+	pt.won = t
+	pt.kick()
+}
+
+func (pt *Participant) requestHandOver(t *elections.Term, next, reason string) {
+	pt.mu.Lock()
+	pt.handOverDue = &handOverRequest{t, next, reason}
+	pt.mu.Unlock()
+	pt.kick()
+}
+
+func (pt *Participant) observe(assignment elections.Assignment) {
+	pt.mu.Lock()
+	was := pt.seen
+	pt.seen = assignment
+	if !sameTerm(was, assignment) && pt.interrupt != nil {
+		pt.interrupt()
+	}
+	pt.mu.Unlock()
+	if !sameTerm(was, assignment) {
+		pt.kick()
+	}
+}
+
+// sameTerm reports whether a and b are equivalent for a follower, which treats Mounted and Open
+// alike.
+func sameTerm(a, b elections.Assignment) bool {
+	if a.Coordinator == nil || b.Coordinator == nil {
+		return a.Coordinator == b.Coordinator
+	}
+	return a.Coordinator.Epoch == b.Coordinator.Epoch && isMounted(a.Coordinator.State) == isMounted(b.Coordinator.State)
+}
+
+// TakeoverError returns the error of this node's last takeover, or nil.
+func (pt *Participant) TakeoverError() error {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	return pt.takeoverErr
+}
+
+// HandOverAndWait ends this node's own term, and waits until it has ended.
+func (pt *Participant) HandOverAndWait(ctx context.Context, reason string) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*lease.HandOverLimit)
+	defer cancel()
+	for tick := time.NewTicker(2 * time.Millisecond); ; {
+		pt.mu.Lock()
+		own := pt.own
+		if own != nil && pt.handOverDue == nil {
+			pt.handOverDue = &handOverRequest{own.term, "", reason}
+		}
+		pt.mgr.ends.release(pt.won)
+		pt.won = nil
+		if pt.repairing && pt.abort != nil {
+			pt.abort()
+		}
+		idle := own == nil && !pt.busy
+		pt.mu.Unlock()
+		if idle {
+			tick.Stop()
+			return nil
+		}
+		pt.kick()
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			tick.Stop()
+			return fmt.Errorf("volume %s was not handed over: %w", pt.v.Name(), ctx.Err())
+		}
+	}
+}
+
+// stopTerm handles a term that another node has ended. It shuts the file system down at once, so
+// that nothing more reaches the LUN through the mount.
+func (pt *Participant) stopTerm(t *elections.Term, reason string) {
+	pt.mu.Lock()
+	if pt.won == t {
+		pt.won = nil
+	}
+	if pt.abort != nil {
+		pt.abort()
+	}
+	own := pt.own
+	if own != nil && own.term == t {
+		own.stopReason = reason
+	}
+	pt.mu.Unlock()
+	if own != nil && own.term == t {
+		pt.stopFileSystem(own)
+	}
+	pt.kick()
+}
+
+// stopOwnTerm aborts a running takeover and shuts a mounted file system down. The next step ends
+// the term.
+func (pt *Participant) stopOwnTerm(reason string) {
+	pt.mu.Lock()
+	if pt.abort != nil {
+		pt.abort()
+	}
+	own := pt.own
+	if own != nil && own.stopReason == "" {
+		own.stopReason = reason
+	}
+	pt.mu.Unlock()
+	if own != nil {
+		pt.stopFileSystem(own)
+	}
+	pt.kick()
+}
+
+func (pt *Participant) stopFileSystem(t *mountedTerm) {
+	if err := t.coord.Shutdown(); err != nil {
+		pt.log.Error("the file system was not shut down", "epoch", t.coord.Epoch(), "error", err)
+	}
+}
+
+// Coordinator returns the local coordinator if it serves the given epoch, and otherwise nil. Epoch
+// 0 matches any.
+func (pt *Participant) Coordinator(epoch uint64) *coordinator.Coordinator {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if pt.own == nil || pt.own.stopReason != "" || epoch != 0 && pt.own.coord.Epoch() != epoch {
+		return nil
+	}
+	return pt.own.coord
+}
+
+// mounting reports whether this node may be about to become the coordinator.
+func (pt *Participant) mounting() bool {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	return pt.own == nil && (pt.won != nil || pt.busy)
+}
+
+// KnownEpoch returns the latest observed epoch.
+func (pt *Participant) KnownEpoch() uint64 {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if pt.seen.Coordinator != nil {
+		return pt.seen.Coordinator.Epoch
+	}
+	return pt.seen.Epoch
+}
+
+// step performs the most urgent pending action. If there is none, it follows the coordinator.
+func (pt *Participant) step(ctx context.Context) error {
+	if err := pt.recordEnd(ctx); err != nil {
+		return err
+	}
+	pt.mu.Lock()
+	won, req, own := pt.won, pt.handOverDue, pt.own
+	failed := own != nil && own.stopReason != ""
+	pt.won, pt.busy = nil, true
+	if req != nil && req.term == won {
+		pt.kick() // the hand-over is the step after the takeover
+	} else {
+		pt.handOverDue = nil
+	}
+	pt.mu.Unlock()
+	defer func() {
+		pt.mu.Lock()
+		pt.busy = false
+		pt.mu.Unlock()
+	}()
+	if own != nil { // the mount of an earlier term is in the way
+		pt.mgr.ends.release(won)
+		won = nil
+	}
+	switch {
+	case failed:
+		return pt.closeStoppedTerm(ctx, own)
+	case own != nil && req == nil && pt.guardReplaced.Swap(false):
+		return pt.guardMountAgain(own)
+	case req != nil && own != nil && own.term == req.term:
+		return pt.handOver(ctx, own, req)
+	case won != nil:
+		return pt.takeOver(ctx, won)
+	}
+	return pt.follow(ctx)
+}
+
+func (pt *Participant) recordEvent(ctx context.Context, kind string, epoch uint64, text string) {
+	pt.mgr.events.RecordAsync(ctx, records.Event{Kind: kind, Volume: pt.v.Name(), Epoch: epoch, Text: text})
+}

@@ -1,0 +1,147 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/node/fence/guard"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/volume"
+)
+
+// StopIO suspends the I/O of all volumes, and stops this node's term on each one that drains within
+// limit. It reports whether all did. I/O that is still in flight is left to the guard.
+func (mgr *Manager) StopIO(ctx context.Context, limit time.Duration) (all bool) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	mgr.log.Error("I/O stops: this node cannot renew its session with the cluster")
+	var volumes sync.WaitGroup
+	var busy atomic.Bool
+	for _, v := range mgr.volumes.All() {
+		att, release := v.Borrow()
+		if att == nil {
+			continue
+		}
+		volumes.Go(func() {
+			defer release()
+			if err := att.IO.Suspend(ctx, volume.LeaseLost); err != nil {
+				busy.Store(true)
+				mgr.log.Error("I/O is still under way", "volume", v.Name(), "error", err)
+				return
+			}
+			if pt := mgr.Participant(v); pt != nil {
+				pt.stopOwnTerm("the session with the cluster is lost")
+			}
+		})
+	}
+	volumes.Wait()
+	return !busy.Load()
+}
+
+// ResumeIO resumes I/O under the current session, after renewing each volume's right to write to
+// its LUN.
+func (mgr *Manager) ResumeIO(ctx context.Context) {
+	mgr.log.Info("I/O goes on: this node's session with the cluster is renewed")
+	if err := mgr.exports.RenewReservations(ctx); err != nil {
+		mgr.log.Error("the records of reservations were not renewed", "error", err)
+	}
+	for _, v := range mgr.volumes.All() {
+		att, release := v.Borrow()
+		if att == nil {
+			continue
+		}
+		if err := att.Fencer.Renew(ctx); err != nil {
+			mgr.log.Error("the volume waits: this node may not write to its LUN", "volume", v.Name(), "error", err)
+		} else {
+			att.IO.Resume(volume.LeaseLost | volume.Fenced)
+		}
+		if pt := mgr.Participant(v); pt != nil {
+			pt.kick() // follow again: the coordinator may have expelled the old incarnation
+		}
+		release()
+	}
+}
+
+// SuspendIO suspends the I/O of all volumes and waits until none is in flight. It does not wait for
+// a volume that is being attached or detached.
+func (mgr *Manager) SuspendIO(ctx context.Context, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for _, v := range mgr.volumes.All() {
+		if err := v.SuspendIO(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stopTermOf shuts a volume's file system down, if this node has it mounted.
+func (mgr *Manager) stopTermOf(v *volumes.Volume, reason string) {
+	if pt := mgr.Participant(v); pt != nil {
+		pt.stopOwnTerm(reason)
+	}
+}
+
+// StopAllTerms shuts down every file system that this node has mounted.
+func (mgr *Manager) StopAllTerms(reason string) {
+	for _, v := range mgr.volumes.All() {
+		mgr.stopTermOf(v, reason)
+	}
+}
+
+// HandOverAll hands all volumes over that this node coordinates.
+func (mgr *Manager) HandOverAll(ctx context.Context, reason string) {
+	for _, v := range mgr.volumes.All() {
+		if pt := mgr.Participant(v); pt != nil {
+			mgr.reportPathLost(v)
+			if err := pt.HandOverAndWait(ctx, reason); err != nil {
+				mgr.log.Error("a volume was not handed over", "volume", pt.v.Name(), "error", err)
+			}
+		}
+	}
+}
+
+// MountedByAnother returns an error if a mount made by any other incarnation of this node may still
+// exist.
+func (mgr *Manager) MountedByAnother(incarnation uint64) error {
+	for _, v := range mgr.volumes.All() {
+		if by := v.MountedBy.Load(); by != 0 && by != incarnation {
+			return fmt.Errorf("%w: volume %s is not unmounted yet by incarnation %d", guard.ErrRefused, v.Name(), by)
+		}
+	}
+	return nil
+}
+
+// AllDetached reports whether this node has neither an attachment nor a mount left.
+func (mgr *Manager) AllDetached() bool {
+	for _, v := range mgr.volumes.All() {
+		if att, release := v.Borrow(); att != nil {
+			release()
+			return false
+		}
+	}
+	return mgr.MountedByAnother(0) == nil
+}
+
+// RegisterWithGuard hands all devices and mounts to a new guard process.
+func (mgr *Manager) RegisterWithGuard(g *guard.Guard) error {
+	var errs []error
+	for _, v := range mgr.volumes.All() {
+		att, release := v.Borrow()
+		if att == nil {
+			continue
+		}
+		_ = g.Forget(v.ID) // it already knows a volume that has just come online
+		errs = append(errs, mgr.membership.GuardDevice(v.ID, att.Device))
+		release()
+		if pt := mgr.Participant(v); pt != nil {
+			pt.guardReplaced.Store(true)
+			pt.kick()
+		}
+	}
+	return errors.Join(errs...)
+}

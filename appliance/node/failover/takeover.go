@@ -1,0 +1,221 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
+)
+
+// takeOver makes this node the coordinator. It fences the previous one, mounts the volume and
+// follows the new local coordinator, and records each step in the database. A failure ends the
+// term.
+func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err error) {
+	att, release := pt.v.Borrow()
+	if att == nil {
+		return pt.release(ctx, t, "")
+	}
+	defer release()
+	att.IO.Orphan() // see follow
+	began := time.Now()
+	step, cancel := context.WithCancel(ctx)
+	defer cancel()
+	pt.mu.Lock()
+	pt.abort = cancel
+	pt.mu.Unlock()
+	defer func() {
+		pt.mu.Lock()
+		pt.takeoverErr, pt.abort = err, nil
+		pt.mu.Unlock()
+		pt.completeRepair(err)
+		if err != nil {
+			pt.recordEvent(ctx, "coordinator.failed", t.Epoch,
+				fmt.Sprintf("volume %s: node %s could not take over: %v", pt.v.Name(), pt.mgr.name, err))
+			err = errors.Join(err, pt.releaseOrAbandon(context.WithoutCancel(ctx), t, err))
+		}
+	}()
+	if err := pt.fencePrevious(step, att, t); err != nil {
+		return err
+	}
+	if err := recordStep(step, store.CallTimeout, t.Fenced); err != nil {
+		return err
+	}
+	if err := pt.claimMount(step, att, t); err != nil {
+		return err
+	}
+	if err := pt.repairIfDue(step, att, t); err != nil {
+		return errors.Join(err, pt.disclaimMount(att))
+	}
+	own, err := pt.mount(step, att, t)
+	if err != nil {
+		return pt.explainMountError(err)
+	}
+	pt.recordEvent(ctx, "coordinator.chosen", t.Epoch, fmt.Sprintf("node %s coordinates volume %s (epoch %d), %v after it was chosen",
+		pt.mgr.name, pt.v.Name(), t.Epoch, time.Since(began).Round(time.Millisecond)))
+	limited, cancel := context.WithTimeout(ctx, followLimit)
+	defer cancel()
+	if err := att.IO.Follow(limited, own.coord); err != nil {
+		pt.stopOwnTerm(err.Error())
+		return nil // closeStoppedTerm comes next
+	}
+	pt.unfollow()
+	if err := recordStep(ctx, store.CallTimeout, t.Open); err != nil {
+		pt.stopOwnTerm(err.Error()) // the mount must end with the term
+	}
+	return nil
+}
+
+// claimMount waits until the guard's deadline belongs to the current session, and then records that
+// a mount of this term may exist. It returns device.ErrInUse if the mount of an earlier term
+// remains.
+func (pt *Participant) claimMount(ctx context.Context, att *volumes.Attachment, t *elections.Term) error {
+	m := pt.mgr.membership.Current()
+	for m.Draining() {
+		if err := operation.Sleep(ctx, lease.IdlePoll); err != nil {
+			return fmt.Errorf("an earlier session of this node is not over: %w", err)
+		}
+	}
+	if pt.v.MountedBy.Load() != 0 {
+		if err := att.Device.InUse(); err != nil {
+			return err
+		}
+	}
+	pt.v.ClaimMount(t.Incarnation)
+	if m.Session.Incarnation() != t.Incarnation { // a newer session may have missed the claim
+		pt.v.MountedBy.Store(0)
+		return fmt.Errorf("incarnation %d: %w", t.Incarnation, elections.ErrSessionLost)
+	}
+	return nil
+}
+
+// disclaimMount withdraws the claim after a failed mount, unless the device is still in use.
+func (pt *Participant) disclaimMount(att *volumes.Attachment) error {
+	err := att.Device.InUse()
+	if err == nil {
+		pt.v.MountedBy.Store(0)
+	}
+	return err
+}
+
+// mount opens the coordinator. After it succeeds, only closeStoppedTerm or handOver ends the term.
+func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *elections.Term) (*mountedTerm, error) {
+	own := &mountedTerm{term: t, absent: map[string]chan struct{}{}}
+	own.ctx, own.cancel = context.WithCancel(context.Background())
+	own.wantWithheld = volumes.RedirectReason(pt.mgr.holds.Of(pt.v.ID)) != 0
+	own.withheld = own.wantWithheld
+	err := att.IO.ReleaseDevice(ctx)
+	if err != nil {
+		own.cancel()
+		return nil, errors.Join(err, pt.disclaimMount(att))
+	}
+	own.coord, err = coordinator.Open(ctx, att.Device, coordinator.Options{
+		Epoch: t.Epoch, Cluster: pt.mgr.db.InCluster(), TakeOver: pt.v.AllowForeign.Load(),
+		Log: pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
+		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
+		Withheld: own.withheld,
+		Fence: func(ctx context.Context, node protocol.NodeID) error {
+			return pt.fenceUnresponsive(ctx, att, string(node))
+		},
+		Failed: func(err error) { pt.stopOwnTerm("the coordinator cannot go on: " + err.Error()) },
+	})
+	if err != nil {
+		own.cancel()
+		return nil, errors.Join(err, pt.disclaimMount(att))
+	}
+	if previous := fencedPredecessor(t, pt.mgr.name); previous != nil {
+		own.coord.Expel(protocol.NodeID(previous.Node), previous.Incarnation)
+	}
+	if err = pt.guardMount(own.coord); err == nil {
+		err = own.coord.Hello(ctx, protocol.NodeID(pt.mgr.name), t.Incarnation)
+	}
+	if err == nil {
+		err = pt.mgr.recordMount(ctx, pt.v, att, own.coord)
+	}
+	if err == nil {
+		err = recordStep(ctx, store.CallTimeout, t.Mounted) // last: the others connect at once
+	}
+	if err == nil {
+		err = ctx.Err()
+	}
+	if err != nil {
+		return nil, errors.Join(err, pt.closeMount(context.WithoutCancel(ctx), own))
+	}
+	pt.mu.Lock()
+	pt.own = own
+	pt.mu.Unlock()
+	view := pt.mgr.membership.Current().View()
+	pt.expelAbsent(view)
+	pt.ApplyHolds(view.Holds[pt.v.ID])
+	return own, nil
+}
+
+// recordMount stores the volume's device, file system type and UUID in the database.
+func (mgr *Manager) recordMount(ctx context.Context, v *volumes.Volume, att *volumes.Attachment, c *coordinator.Coordinator) error {
+	record, err := mgr.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
+		r.Device, r.FileSystem = att.Device.Path, string(c.FS())
+		r.UUID = cmp.Or(r.UUID, att.FileSystemID())
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	v.SetRecord(record)
+	return nil
+}
+
+// explainMountError adds advice to a mount error that suggests damage.
+func (pt *Participant) explainMountError(err error) error {
+	switch {
+	case errors.Is(err, unix.EUCLEAN), errors.Is(err, unix.EBADMSG):
+		return fmt.Errorf("%w: the file system is damaged: `lunarctl volume repair %s`", err, pt.v.Name())
+	case errors.Is(err, unix.EIO):
+		return fmt.Errorf("%w: if the path to the LUN is sound, its file system is damaged: `lunarctl volume repair %s`", err, pt.v.Name())
+	}
+	return err
+}
+
+// guardMount hands the mount to the guard process.
+func (pt *Participant) guardMount(c *coordinator.Coordinator) error {
+	g := pt.mgr.membership.Guard()
+	if g == nil {
+		return nil
+	}
+	root, err := c.MountFD()
+	if err != nil {
+		return err
+	}
+	return errors.Join(g.Add(pt.v.ID, root), root.Close())
+}
+
+// guardMountAgain hands the mount to a new guard process.
+func (pt *Participant) guardMountAgain(own *mountedTerm) error {
+	if g := pt.mgr.membership.Guard(); g != nil {
+		_ = g.Remove(pt.v.ID) // it already has a mount made since its start
+	}
+	if err := pt.guardMount(own.coord); err != nil {
+		pt.stopOwnTerm("the new guard process did not take the mount: " + err.Error())
+	}
+	pt.kick()
+	return nil
+}
+
+// recordStep calls step, which writes to the database, with a time limit. A takeover allows the
+// full store.CallTimeout: the next node would find a slow database just as slow, and have to start
+// over.
+func recordStep(ctx context.Context, limit time.Duration, step func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	return step(ctx)
+}

@@ -1,0 +1,49 @@
+package lease
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"lunar/appliance/cluster/elections"
+)
+
+// A lost session stops I/O even if the next one began before the loss was noticed. The guard stays
+// armed with the new session's deadline.
+func TestLostSessionStopsIO(t *testing.T) {
+	m := &Membership{mgr: withoutVolumes(), TTL: 8 * time.Second}
+	m.unguarded.Store(true)
+	d := newIODeadline(m)
+	until := func(left time.Duration) int64 { return elections.Boottime() + int64(left) }
+	d.renewed(until(m.TTL))
+	if again := d.step(t.Context()); d.stopped || again <= 0 {
+		t.Fatalf("I/O is stopped: %v, again after %v", d.stopped, again)
+	}
+	d.renewed(0)
+	d.sessionLost()
+	d.renewed(until(m.TTL))
+	if again := d.step(t.Context()); !d.stopped || again != 0 || d.expired() {
+		t.Errorf("I/O is stopped: %v, again after %v, over: %v", d.stopped, again, d.expired())
+	}
+	d.renewed(until(m.TTL / 16)) // the session is about to expire
+	if again := d.step(t.Context()); !d.stopped || again <= 0 || !d.expired() {
+		t.Errorf("I/O is stopped: %v, again after %v, over: %v", d.stopped, again, d.expired())
+	}
+	m.tasks.Wait()
+}
+
+// noVolumes is the Failover and Exports of a node without volumes.
+type noVolumes struct {
+	Failover
+	Exports
+}
+
+func (noVolumes) StopIO(context.Context, time.Duration) bool { return true }
+func (noVolumes) UpdateAccessStates()                        {}
+
+func withoutVolumes() *Manager {
+	mgr := NewManager(Deps{Node: "n1", Log: slog.New(slog.DiscardHandler)})
+	mgr.Bind(nil, noVolumes{}, noVolumes{})
+	return mgr
+}

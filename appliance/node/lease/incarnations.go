@@ -1,0 +1,68 @@
+package lease
+
+import (
+	"context"
+	"time"
+)
+
+// The guard's deadline belongs to one incarnation of the node's session. It is extended for the
+// next incarnation only when no I/O of earlier ones can reach a LUN. Other nodes assume that an
+// incarnation has stopped writing once its deadline has passed, and an early extension would leave
+// nothing to stop its hung I/O.
+
+// beginDrain records the loss of a session. The guard's deadline is frozen until finishDrain.
+func (m *Membership) beginDrain() {
+	m.guardMu.Lock()
+	defer m.guardMu.Unlock()
+	m.draining = m.Shared
+}
+
+// setGuardIncarnation passes a new incarnation to the guard. During a drain it leaves that to
+// finishDrain.
+func (m *Membership) setGuardIncarnation(incarnation uint64) {
+	m.guardMu.Lock()
+	defer m.guardMu.Unlock()
+	if m.draining {
+		return
+	}
+	m.guardedIncarnation = truncateIncarnation(incarnation)
+	if g := m.guard.Load(); g != nil {
+		g.SetIncarnation(m.guardedIncarnation)
+	}
+}
+
+// finishDrain moves the guard to the current session if all I/O is suspended and no mount of an
+// earlier incarnation remains. It then calls resumed, before any other call can reach the guard,
+// and returns true. The caller retries until it succeeds or the guard stops the node.
+func (m *Membership) finishDrain(ctx context.Context, resumed func()) bool {
+	if !m.Draining() {
+		resumed()
+		return true
+	}
+	if err := m.mgr.failover.SuspendIO(ctx, m.deadline.margin()); err != nil {
+		m.mgr.log.Debug("the next session waits for what the one before has under way", "error", err)
+		return false
+	}
+	m.guardMu.Lock()
+	defer m.guardMu.Unlock()
+	incarnation, at := m.Session.Incarnation(), m.Session.Deadline()
+	if incarnation == 0 || at == 0 || m.mgr.failover.MountedByAnother(incarnation) != nil {
+		return false
+	}
+	m.draining, m.guardedIncarnation = false, truncateIncarnation(incarnation)
+	if g := m.guard.Load(); g != nil && !m.unguarded.Load() {
+		g.SetIncarnation(m.guardedIncarnation)
+		if err := g.Renew(time.Duration(at)); err != nil {
+			m.mgr.log.Error("the guard process was not told of the session", "error", err)
+		}
+	}
+	resumed()
+	return true
+}
+
+// Draining reports whether I/O or a mount of a lost session may still be there.
+func (m *Membership) Draining() bool {
+	m.guardMu.Lock()
+	defer m.guardMu.Unlock()
+	return m.draining
+}

@@ -1,0 +1,185 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/config"
+	"lunar/appliance/node/fence/guard"
+	"lunar/datapath/wire"
+	"lunar/datapath/wire/nbd"
+	"lunar/iscsi"
+	"lunar/netft"
+)
+
+// Networks follows the members, and knows this node's portals and heartbeats.
+type Networks interface {
+	PortalAddresses() []string
+	Refresh(ctx context.Context, m *Membership)
+	Running() *netft.Fabric
+}
+
+// Exports passes changes of the cluster on to initiators.
+type Exports interface {
+	UpdateAccessStates()
+	UpdatePeerPortals()
+}
+
+// Failover stops and resumes the I/O of this node's volumes, and finds their coordinators.
+type Failover interface {
+	AllDetached() bool
+	HandOverAll(ctx context.Context, reason string)
+	Lookup(volumeID string, epoch uint64) (wire.Backend, error)
+	MountedByAnother(incarnation uint64) error
+	OpenNBDExport(ctx context.Context, name string, peer nbd.Peer) (nbd.Export, error)
+	RegisterWithGuard(g *guard.Guard) error
+	ResumeIO(ctx context.Context)
+	StopAllTerms(reason string)
+	StopIO(ctx context.Context, limit time.Duration) (all bool)
+	SuspendIO(ctx context.Context, limit time.Duration) error
+}
+
+// Deps holds the arguments of NewManager.
+type Deps struct {
+	Node         string // this node's name
+	Log          *slog.Logger
+	DB           *cluster.DB
+	Front        *iscsi.Server
+	Lease        time.Duration // of this node's session
+	Storage      config.Storage
+	InFlight     time.Duration // time limit of a write in flight, for fencing by lease
+	GuardOptions guard.Options
+	Network      config.Network
+}
+
+// Manager holds this node's current Membership. It lives as long as the daemon.
+type Manager struct {
+	name         string
+	log          *slog.Logger
+	db           *cluster.DB
+	front        *iscsi.Server
+	lease        time.Duration
+	storage      config.Storage
+	inFlight     time.Duration
+	guardOptions guard.Options
+
+	heartbeatPeriod time.Duration
+
+	// Set by Bind.
+	networks Networks
+	exports  Exports
+	failover Failover
+
+	current     atomic.Pointer[Membership]
+	incarnation atomic.Uint64
+}
+
+// NewManager returns a Manager without a membership. Call Bind, then Open.
+func NewManager(d Deps) *Manager {
+	period, _ := d.Network.Heartbeats()
+	return &Manager{
+		name: d.Node, log: d.Log, db: d.DB, front: d.Front, lease: d.Lease, storage: d.Storage,
+		inFlight: d.InFlight, guardOptions: d.GuardOptions, heartbeatPeriod: period,
+	}
+}
+
+// Bind connects the parts that are built on the Manager. It is called once, before Open.
+func (mgr *Manager) Bind(networks Networks, exports Exports, failover Failover) {
+	mgr.networks, mgr.exports, mgr.failover = networks, exports, failover
+}
+
+// Current returns the membership, or nil before the first Open. Init, join and leave replace it.
+func (mgr *Manager) Current() *Membership { return mgr.current.Load() }
+
+// Incarnation returns the incarnation of the session, or of the last session while there is none.
+func (mgr *Manager) Incarnation() uint64 { return mgr.incarnation.Load() }
+
+// Open creates a Membership, starts its session and makes it the current one. Volumes can be
+// brought on line afterwards.
+func (mgr *Manager) Open(ctx context.Context) (_ *Membership, err error) {
+	m := &Membership{
+		mgr: mgr, Shared: mgr.db.InCluster() != "", TTL: standaloneTTL,
+		ready: make(chan struct{}), guardReplaced: make(chan struct{}, 1),
+	}
+	m.deadline = newIODeadline(m)
+	m.view.Store(&elections.View{})
+	m.members.Store(&[]records.Member{})
+	ctx, cancel := context.WithTimeout(ctx, JoinLimit)
+	defer cancel()
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, m.Close(context.WithoutCancel(ctx)))
+		}
+	}()
+	if m.Shared {
+		m.TTL = mgr.lease
+		if err := m.openShared(ctx); err != nil {
+			return m, err
+		}
+	}
+	mgr.current.Store(m) // the session's callbacks need it
+	m.Session, err = mgr.db.StartSession(ctx, elections.SessionOptions{
+		Address: mgr.db.Address(), Portals: mgr.networks.PortalAddresses(), TTL: m.TTL, Log: mgr.log,
+		Unshared:    !m.Shared && !mgr.db.External(),
+		Established: m.established, Renewed: m.deadline.renewed, Lost: m.sessionLost,
+	})
+	if err != nil {
+		return m, err
+	}
+	m.Elections = mgr.db.Coordinators(m.Session)
+	close(m.ready)
+	return m, nil
+}
+
+// AnnounceStop notifies the other nodes that this one is shutting down.
+func (mgr *Manager) AnnounceStop() {
+	if m := mgr.Current(); m != nil && m.Session != nil {
+		m.Session.SetStopping()
+	}
+}
+
+// Elections returns the coordinator elections. It waits while the membership is being opened.
+func (mgr *Manager) Elections(ctx context.Context) (*elections.Coordinators, error) {
+	if m := mgr.Current(); m != nil {
+		select {
+		case <-m.ready:
+			return m.Elections, nil
+		case <-ctx.Done():
+		}
+	}
+	return nil, api.Errorf(api.Unavailable, "this node's part in the cluster is changing").
+		WithHint("try again; if it lasts, restart lunard")
+}
+
+// CheckReady returns an error unless the current membership has its session and elections.
+func (mgr *Manager) CheckReady() error {
+	select {
+	case <-mgr.Current().ready:
+		return nil
+	default:
+		return api.Errorf(api.Unavailable, "this node takes no part in the cluster now").WithHint("restart lunard")
+	}
+}
+
+// ForgetPath withdraws this node from the elections of a volume.
+func (mgr *Manager) ForgetPath(volumeID string) {
+	if m := mgr.Current(); m != nil && m.Session != nil {
+		m.Session.ForgetPath(volumeID)
+	}
+}
+
+// ReportFenced handles a LUN that refuses this node's writes by starting a new incarnation. The
+// node was fenced, or one of its paths has come back without its key.
+func (mgr *Manager) ReportFenced(volumeID string, cause error) {
+	mgr.log.Error("the LUN refuses this node's writes", "volume", volumeID, "error", cause)
+	if m := mgr.Current(); m != nil && m.Session != nil {
+		m.Session.Renew("a LUN refuses this node's writes: it was fenced")
+	}
+}

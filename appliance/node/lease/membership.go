@@ -1,0 +1,182 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/config"
+	"lunar/appliance/node/fence/guard"
+	"lunar/datapath/wire"
+	"lunar/datapath/wire/nbd"
+)
+
+// standaloneTTL is the session's TTL on a node in no cluster. Such a node shares no LUN, so the TTL
+// is long enough that a slow database disk ends no term.
+const standaloneTTL = elections.MaxTTL
+
+// Membership holds this node's session, the coordinator elections, the servers for other nodes, and
+// the guard. It lives from Manager.Open to Close. Init, join and leave open a new one.
+type Membership struct {
+	mgr       *Manager
+	Session   *elections.Session
+	Elections *elections.Coordinators
+	Shared    bool // the node is in a cluster, possibly as its only member
+	TTL       time.Duration
+
+	ready chan struct{} // closed when Session and Elections are set
+
+	guard              atomic.Pointer[guard.Guard] // nil unless Shared
+	servingGuard       atomic.Pointer[guard.Guard] // knows all devices, so may answer other nodes
+	guardReplaced      chan struct{}               // wakes refreshCredentials
+	unguarded          atomic.Bool                 // the guard was released
+	guardMu            sync.Mutex                  // held to renew, disarm, replace or release it
+	guardedIncarnation uint64                      // last passed to the guard; under guardMu
+	draining           bool                        // see Draining; under guardMu
+	layoutServer       *wire.Server
+	nbdServer          *nbd.Server
+
+	isolated atomic.Bool // see watchIsolation
+	leaderMu sync.Mutex  // held while the leader of the database is replaced
+
+	view     atomic.Pointer[elections.View]
+	members  atomic.Pointer[[]records.Member]
+	deadline *ioDeadline
+	stop     context.CancelFunc
+	tasks    sync.WaitGroup
+}
+
+// openShared loads the members, and starts the guard and the servers for other nodes.
+func (m *Membership) openShared(ctx context.Context) (err error) {
+	members, err := m.mgr.db.Members(ctx)
+	if err != nil {
+		return err
+	}
+	m.members.Store(&members)
+	m.mgr.networks.Refresh(ctx, m)
+	if err := m.startGuard(ctx); err != nil {
+		return fmt.Errorf("guard process: %w", err)
+	}
+	m.servingGuard.Store(m.guard.Load())
+	m.mgr.front.SetGroup(m.mgr.db.Number())
+	return m.serve(ctx)
+}
+
+// Start starts the membership's own tasks. It returns the context for further ones (see Go), which
+// ends at Close or when this node is evicted.
+func (m *Membership) Start(ctx context.Context) context.Context {
+	ctx, m.stop = context.WithCancel(context.WithoutCancel(ctx))
+	m.Go(func() { m.deadline.run(ctx) })
+	if m.Shared {
+		m.Go(func() { m.awaitEviction(ctx) })
+		m.Go(func() { m.refreshCredentials(ctx) })
+		m.Go(func() { m.superviseGuard(ctx) })
+		m.Go(func() { m.watchIsolation(ctx) })
+		m.Go(func() {
+			m.Repeat(ctx, "members", func() error {
+				return m.mgr.db.WatchMembers(ctx, func(members []records.Member) error { return m.membersChanged(ctx, members) })
+			})
+		})
+	}
+	return ctx
+}
+
+// watchPause is the delay before a watch of the database is restarted.
+const watchPause = 200 * time.Millisecond
+
+// Repeat calls do, a watch of the database, again whenever it returns, until ctx ends.
+func (m *Membership) Repeat(ctx context.Context, what string, do func() error) {
+	for ctx.Err() == nil {
+		if err := do(); err != nil && ctx.Err() == nil {
+			m.mgr.log.Warn("a watch is restarted", "what", what, "error", err)
+		}
+		select {
+		case <-time.After(watchPause):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// membersChanged applies a new list of members.
+func (m *Membership) membersChanged(ctx context.Context, members []records.Member) error {
+	m.members.Store(&members)
+	m.mgr.networks.Refresh(ctx, m)
+	m.mgr.exports.UpdatePeerPortals()
+	return nil
+}
+
+// established is the session's callback for a new incarnation. Suspended I/O then resumes with new
+// layouts.
+func (m *Membership) established(incarnation uint64) {
+	m.mgr.log.Info("this node is present in the cluster", "incarnation", incarnation)
+	m.setGuardIncarnation(incarnation)
+	m.mgr.incarnation.Store(incarnation)
+}
+
+func (m *Membership) sessionLost(incarnation uint64, reason error) {
+	m.mgr.log.Error("this node is not present in the cluster any more", "incarnation", incarnation, "reason", reason)
+	m.beginDrain()
+	m.deadline.sessionLost()
+}
+
+// Close ends the membership. The caller has handed the volumes over, so the guard is released
+// first: it must not act on a deadline that passes only because the other nodes have stopped too.
+func (m *Membership) Close(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, ServeLimit)
+	defer cancel()
+	_ = m.releaseGuard() // refused while mounts remain; the last call returns the error
+	if m.stop != nil {
+		m.stop()
+	}
+	errs := []error{m.stopServing(ctx)}
+	m.tasks.Wait()
+	refused := m.releaseGuard() // before the session ends, or other nodes would have it kill lunard
+	switch {
+	case m.Session == nil:
+	case refused == nil && m.mgr.failover.AllDetached():
+		m.Session.Leave()
+	default:
+		m.Session.Close()
+	}
+	return errors.Join(append(errs, m.releaseGuard())...)
+}
+
+// Others returns the other members, except witnesses.
+func (m *Membership) Others() []records.Member {
+	var out []records.Member
+	for _, o := range m.Members() {
+		if o.Name != m.mgr.name && o.Role != config.RoleWitness {
+			out = append(out, o)
+		}
+	}
+	return out
+}
+
+// JoinLimit bounds the start of a session.
+const JoinLimit = 30 * time.Second
+
+// ServeLimit bounds the wait for the calls of other nodes to end.
+const ServeLimit = 10 * time.Second
+
+// Go runs a task that Close waits for.
+func (m *Membership) Go(task func()) { m.tasks.Go(task) }
+
+// Ready returns a channel that is closed when Session and Elections are set.
+func (m *Membership) Ready() <-chan struct{} { return m.ready }
+
+// View returns the last known state of the elections.
+func (m *Membership) View() *elections.View { return m.view.Load() }
+
+// SetView stores a new state of the elections.
+func (m *Membership) SetView(v *elections.View) { m.view.Store(v) }
+
+// Members returns the last known members. The caller must not change the slice.
+func (m *Membership) Members() []records.Member { return *m.members.Load() }
+
+// Isolated reports whether the heartbeats show that this node is cut off from the others.
+func (m *Membership) Isolated() bool { return m.isolated.Load() }

@@ -1,0 +1,262 @@
+package networks
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/netft"
+	"lunar/netft/network"
+)
+
+// This node publishes its interfaces at most once per publishPause, even if a link flaps, and waits
+// for publishRetry after a failure.
+const (
+	publishPause = time.Second
+	publishRetry = 5 * time.Second
+)
+
+// Topology holds the network settings and the nodes' interfaces from the database.
+type Topology struct {
+	settings []network.Setting
+	revision int64 // of the settings
+	nodes    []network.Node
+	View     network.View // derived from the above, the same on every node
+}
+
+// decodeTopology decodes the settings and the interfaces. A node whose interfaces cannot be decoded
+// gets none.
+func decodeTopology(members []records.Member, n members.NetworkRecords) (*Topology, error) {
+	topo := &Topology{revision: n.Revision}
+	if len(n.Settings) > 0 {
+		if err := json.Unmarshal(n.Settings, &topo.settings); err != nil {
+			return nil, fmt.Errorf("the settings of networks: %w", err)
+		}
+	}
+	for _, m := range members {
+		node := network.Node{Number: m.Number, Name: m.Name}
+		if text := n.Interfaces[m.Name]; len(text) > 0 && json.Unmarshal(text, &node.Interfaces) != nil {
+			node.Interfaces = nil
+		}
+		topo.nodes = append(topo.nodes, node)
+	}
+	topo.View = network.Group(topo.nodes, topo.settings)
+	return topo, nil
+}
+
+// Follow watches the network records, applies them to netft, and stores the names of new networks.
+func (svc *Service) Follow(ctx context.Context, m *lease.Membership) error {
+	return svc.db.WatchNetworks(ctx, func(n members.NetworkRecords) error {
+		members := svc.applyNetworks(m.Members, n)
+		if len(members) == 0 {
+			return nil // the watch of the members will call Refresh
+		}
+		return svc.storeNewNetworks(ctx, members, n)
+	})
+}
+
+// applyNetworks configures netft with the current members and the newest network records, and
+// returns the members. Two watches call it, so it reads the members under the lock and ignores
+// older records. Stale data would remove a node that has just joined, and cut it off from the
+// database.
+func (svc *Service) applyNetworks(currentMembers func() []records.Member, n members.NetworkRecords) []records.Member {
+	f := svc.fabric
+	f.configMu.Lock()
+	defer f.configMu.Unlock()
+	if n.Read >= f.latest.Read {
+		f.latest = n
+	}
+	members := currentMembers()
+	if len(members) > 0 {
+		svc.configureFabric(members, f.latest)
+	}
+	return members
+}
+
+// configureFabric passes the settings and peers to netft. It does not wait for the database.
+func (svc *Service) configureFabric(nodes []records.Member, networks members.NetworkRecords) {
+	topo, err := decodeTopology(nodes, networks)
+	if err != nil {
+		svc.log.Error("networks keep their settings", "error", err)
+		return
+	}
+	svc.topology.Store(topo)
+	running := svc.fabric.Running()
+	if running == nil {
+		return
+	}
+	var peers []members.NetworkPeer
+	for _, m := range nodes {
+		if m.Name != svc.name {
+			peers = append(peers, members.NetworkPeer{
+				Name: m.Name, Number: m.Number, Address: m.Address, Interfaces: networks.Interfaces[m.Name],
+			})
+		}
+	}
+	running.SetSettings(topo.settings)
+	if err := running.SetPeers(peersOf(peers, svc.db.Family() != members.FamilyManual)); err != nil {
+		svc.log.Warn("not every node is watched", "error", err)
+	}
+	svc.publishPortals()
+}
+
+// storeNewNetworks stores the names and subnets of new networks. All nodes compute the same result,
+// and the first write wins.
+func (svc *Service) storeNewNetworks(ctx context.Context, members []records.Member, networks members.NetworkRecords) error {
+	topo, err := decodeTopology(members, networks)
+	if err != nil || slices.EqualFunc(topo.settings, topo.View.Settings, network.Setting.Equal) {
+		return nil //nolint:nilerr // logged by configureFabric
+	}
+	err = svc.storeSettings(ctx, topo.revision, topo.View.Settings)
+	if errors.Is(err, store.ErrConflict) {
+		return nil // the watch will deliver the other write
+	}
+	return err
+}
+
+func (svc *Service) storeSettings(ctx context.Context, revision int64, settings []network.Setting) error {
+	text, err := json.Marshal(settings)
+	if err != nil {
+		return err
+	}
+	return svc.db.StoreNetworks(ctx, revision, text)
+}
+
+// Refresh reads the network records and applies them, after a change of the members.
+func (svc *Service) Refresh(ctx context.Context, m *lease.Membership) {
+	n, err := svc.db.Networks(ctx)
+	if err != nil {
+		svc.log.Warn("the nodes' interfaces are not known yet", "error", err)
+		return
+	}
+	members := svc.applyNetworks(m.Members, n)
+	if err := svc.storeNewNetworks(ctx, members, n); err != nil {
+		svc.log.Warn("the networks' names were not stored", "error", err)
+	}
+}
+
+// PublishInterfaces stores this node's interfaces in the database whenever they change, until ctx
+// ends.
+func (svc *Service) PublishInterfaces(ctx context.Context) {
+	f := svc.fabric
+	for {
+		select {
+		case <-f.changed:
+		case <-ctx.Done():
+			return
+		}
+		wait := publishPause
+		if err := svc.publish(ctx); err != nil {
+			if ctx.Err() == nil {
+				svc.log.Warn("the others were not told this node's interfaces", "error", err)
+			}
+			wait = publishRetry
+			f.kick()
+		}
+		if operation.Sleep(ctx, wait) != nil {
+			return
+		}
+	}
+}
+
+func (svc *Service) publish(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	interfaces, err := svc.fabric.Interfaces(ctx)
+	if err != nil {
+		return err
+	}
+	return svc.db.PublishInterfaces(ctx, interfaces)
+}
+
+// publishPortals updates the portals that other nodes advertise to initiators for this node.
+func (svc *Service) publishPortals() {
+	m := svc.membership.Current()
+	if m == nil {
+		return
+	}
+	select {
+	case <-m.Ready():
+		m.Session.SetPortals(svc.PortalAddresses())
+	default: // the session publishes them when it starts
+	}
+}
+
+// PortalAddresses returns the portals that other nodes advertise for this node. A wildcard expands
+// to the cluster address if that was set by hand, and otherwise to this node's addresses on the
+// client networks.
+func (svc *Service) PortalAddresses() []string {
+	if len(svc.advertised) > 0 {
+		return slices.Clone(svc.advertised)
+	}
+	var out []string
+	for _, a := range svc.portals {
+		host, port, err := net.SplitHostPort(a.String())
+		if ip := net.ParseIP(host); err != nil || ip == nil || !ip.IsUnspecified() {
+			out = append(out, a.String())
+			continue
+		}
+		for _, address := range svc.addressesForClients() {
+			if a := net.JoinHostPort(address, port); !slices.Contains(out, a) {
+				out = append(out, a)
+			}
+		}
+	}
+	return out
+}
+
+func (svc *Service) addressesForClients() []string {
+	if svc.db.Family() == members.FamilyManual {
+		if address := svc.db.Address(); address != "" {
+			return []string{address}
+		}
+		return nil
+	}
+	topo := svc.topology.Load()
+	if topo == nil {
+		return nil
+	}
+	var out []string
+	for _, a := range clientAddresses(topo.View.Networks, svc.db.Number()) {
+		out = append(out, a.String())
+	}
+	return out
+}
+
+// clientAddresses returns a node's addresses on the networks of role cluster-and-client or, if
+// there are none, on all enabled networks.
+func clientAddresses(networks []network.Network, number uint16) []netip.Addr {
+	open := func(n network.Network) bool { return n.Role == network.RoleClusterAndClient }
+	if !slices.ContainsFunc(networks, open) {
+		open = func(n network.Network) bool { return n.Role.Enabled() }
+	}
+	var out []netip.Addr
+	for _, n := range networks {
+		m, ok := n.Member(number)
+		if !ok || !open(n) {
+			continue
+		}
+		for _, p := range m.Interface.Addresses {
+			if a := p.Addr(); !a.IsLinkLocalUnicast() {
+				out = append(out, a)
+			}
+		}
+	}
+	return out
+}
+
+// Running returns netft, or nil while no heartbeats are sent.
+func (svc *Service) Running() *netft.Fabric { return svc.fabric.Running() }
+
+// LastKnown returns the topology that was last applied, or nil before the first.
+func (svc *Service) LastKnown() *Topology { return svc.topology.Load() }

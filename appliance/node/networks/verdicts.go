@@ -1,0 +1,201 @@
+package networks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/operation"
+	"lunar/netft"
+	"lunar/netft/detector"
+)
+
+// The time limit of evicting a silent node, and the pause between attempts.
+const (
+	suspectLimit = 10 * time.Second // covers a leader election of the database
+	suspectPause = 100 * time.Millisecond
+)
+
+// verdictHandler holds the state of ActOnVerdicts.
+type verdictHandler struct {
+	svc   *Service
+	heard map[string]bool // peers that were seen alive; only these are evicted
+	limit events.RateLimit
+}
+
+// ActOnVerdicts records netft's verdicts as events and evicts lost nodes, until ctx ends.
+func (svc *Service) ActOnVerdicts(ctx context.Context) {
+	h := verdictHandler{svc: svc, heard: map[string]bool{}}
+	for {
+		select {
+		case v := <-svc.fabric.verdicts:
+			h.handle(ctx, &v)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (h *verdictHandler) handle(ctx context.Context, v *netft.Verdict) {
+	svc, text := h.svc, verdictText(v)
+	svc.countVerdict(v.Kind)
+	e := records.Event{Kind: "network." + strings.ReplaceAll(v.Kind.String(), " ", "-"), Text: text}
+	if h.shouldRecord(v) {
+		svc.events.RecordAsync(ctx, e)
+	} else {
+		svc.log.Info(text, "event", e.Kind)
+	}
+	switch v.Kind {
+	case detector.NodeAlive, detector.NodeRestarted:
+		h.heard[v.Peer] = true
+	case detector.NodeLost:
+		// A peer that was never heard may be alive behind a firewall.
+		if h.heard[v.Peer] {
+			delete(h.heard, v.Peer)
+			svc.suspectSilent(v.Peer, text) //nolint:contextcheck // the membership owns the task
+		}
+	}
+}
+
+// alwaysRecorded reports whether a kind of verdict is exempt from the rate limit.
+func alwaysRecorded(k detector.Kind) bool {
+	return k == detector.NodeLost || k == detector.DaemonStalled || k == detector.NodeAlive || k == detector.DaemonAlive
+}
+
+// shouldRecord keeps a network that flaps from filling the cluster's log.
+func (h *verdictHandler) shouldRecord(v *netft.Verdict) bool {
+	return h.limit.Allow(v.Time) || alwaysRecorded(v.Kind)
+}
+
+func (svc *Service) countVerdict(k detector.Kind) {
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	svc.verdicts[k.String()]++
+}
+
+// suspectSilent evicts a node whose kernel is silent on all networks. That only starts the
+// takeover, which fences the node as usual.
+func (svc *Service) suspectSilent(node, reason string) {
+	m := svc.membership.Current()
+	if m == nil || !m.Shared {
+		return
+	}
+	present, ok := m.View().Nodes[node]
+	if !ok {
+		return
+	}
+	m.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), suspectLimit)
+		defer cancel()
+		select {
+		case <-m.Ready():
+		case <-ctx.Done():
+			return
+		}
+		err := evictWhileSilent(ctx, func() bool { return svc.isSilent(node) }, func() error {
+			_, err := m.Elections.Suspect(ctx, node, present.Incarnation, reason)
+			return err
+		})
+		if err != nil {
+			svc.log.Warn("a silent node was not evicted", "node", node, "error", err)
+		}
+	})
+}
+
+// evictWhileSilent calls suspect, and retries while the node stays silent and this node has no
+// session. The session may be lost while the database replaces a silent leader; a new one follows
+// soon.
+func evictWhileSilent(ctx context.Context, silent func() bool, suspect func() error) error {
+	for silent() {
+		err := suspect()
+		if !errors.Is(err, elections.ErrSessionLost) || operation.Sleep(ctx, suspectPause) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isSilent reports whether netft still considers the node dead.
+func (svc *Service) isSilent(node string) bool {
+	running := svc.fabric.Running()
+	return running != nil && slices.ContainsFunc(running.Paths(), func(p netft.PathStats) bool {
+		return p.Peer == node && p.Health == detector.Dead
+	})
+}
+
+// verdictText formats a verdict and its evidence for the log.
+func verdictText(v *netft.Verdict) string {
+	var b strings.Builder
+	subject := "node " + v.Peer
+	if v.Network != "" {
+		subject += " over " + v.Network
+	}
+	if v.Family != 0 {
+		subject += " by " + v.Family.String()
+	}
+	fmt.Fprintf(&b, "%s: %s", subject, v.Kind)
+	switch {
+	case v.Reason != "":
+		fmt.Fprintf(&b, ": %s", v.Reason)
+	case v.Threshold > 0 && isFailure(v.Kind):
+		fmt.Fprintf(&b, ": silent for %v, the limit is %v", RoundDuration(v.Silence), v.Threshold)
+	}
+	if v.Unobserved > 0 {
+		fmt.Fprintf(&b, ", and %v in which nobody observed", RoundDuration(v.Unobserved))
+	}
+	fmt.Fprintf(&b, "; stamped by the %s", v.Method)
+	for i := range v.Evidence {
+		if i == 0 {
+			b.WriteString("; paths: ")
+		} else {
+			b.WriteString(", ")
+		}
+		b.WriteString(evidenceText(v, &v.Evidence[i]))
+	}
+	return b.String()
+}
+
+func isFailure(k detector.Kind) bool {
+	return slices.Contains([]detector.Kind{
+		detector.PathSuspect, detector.PathLost, detector.NetworkDown, detector.NodeLost, detector.DaemonStalled,
+	}, k)
+}
+
+func evidenceText(v *netft.Verdict, e *detector.Evidence) string {
+	name := v.Networks[e.Network]
+	if name == "" {
+		name = fmt.Sprintf("network %d", e.Network)
+	}
+	text := fmt.Sprintf("%s %s %s", name, e.Family, e.State)
+	switch {
+	case e.Down != "":
+		return text + " (" + e.Down + ")"
+	case e.Seen == 0:
+		text += ", never heard"
+	default:
+		text += fmt.Sprintf(", silent for %v", RoundDuration(e.Silence))
+	}
+	if e.Heard == 0 {
+		text += ", never answered"
+	} else if e.Unheard > e.Silence+e.Threshold/2 {
+		text += fmt.Sprintf(", no answer for %v", RoundDuration(e.Unheard))
+	}
+	if e.Gaps > 0 {
+		text += fmt.Sprintf(", %d missing", e.Gaps)
+	}
+	return text
+}
+
+// RoundDuration rounds for display: to milliseconds below a second, otherwise to tenths of one.
+func RoundDuration(d time.Duration) time.Duration {
+	if d < time.Second {
+		return d.Round(time.Millisecond)
+	}
+	return d.Round(100 * time.Millisecond)
+}

@@ -1,0 +1,90 @@
+package operation
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/pki"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/fence"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/device"
+	"lunar/datapath/volume"
+	"lunar/iscsi"
+)
+
+// checkDisk is for a volume whose disk shows no file system. Only `volume add` may advise a format.
+const checkDisk = "check the LUN's size and mapping on the SAN, and rescan it on this node; nothing was changed on it"
+
+// errorCodes maps sentinel errors to API codes and hints. The first match wins.
+var errorCodes = []struct {
+	err  error
+	code api.Code
+	hint string
+}{
+	{context.Canceled, api.Failed, ""},
+	{device.ErrNotBlock, api.Invalid, "for a file make a loop device: losetup --find --show FILE"},
+	{device.ErrNotEmpty, api.Refused, checkDisk},
+	{device.ErrInUse, api.Busy, "unmount it, or take it out of its RAID, LVM or device-mapper use first"},
+	{coordinator.ErrShrunk, api.Refused, "grow the LUN back to its size, or rescan it on this node; nothing was changed on it"},
+	{coordinator.ErrForeign, api.Refused, "eject it in that cluster; " +
+		"`volume add --force` takes it all the same, when that cluster is surely gone"},
+	{fence.ErrUnfenced, api.Refused, "`volume add --allow-unfenced` accepts that nodes stop by a lease"},
+	{fence.ErrForeign, api.Refused, "the LUN has keys of other hosts: take it out of their use first"},
+	{coordinator.ErrNoVolume, api.Refused, checkDisk},
+	{coordinator.ErrNoSpace, api.Full, ""},
+	{coordinator.ErrExists, api.Exists, ""},
+	{coordinator.ErrNotFound, api.NotFound, ""},
+	{coordinator.ErrInUse, api.Busy, ""},
+	{coordinator.ErrSuspended, api.Busy, "wait for its end, or end it: lunarctl backup list, lunarctl backup end VOLUME"},
+	{coordinator.ErrPath, api.Invalid, ""},
+	{coordinator.ErrSize, api.Invalid, ""},
+	{coordinator.ErrHoldsData, api.Refused, "`--force` does it all the same: that data is lost"},
+	{coordinator.ErrRecall, api.Busy, "try again"},
+	{coordinator.ErrClosed, api.Unavailable, ""},
+	{coordinator.ErrUnsupported, api.Invalid, ""},
+	{volume.ErrClosed, api.Unavailable, ""},
+	{volume.ErrInUse, api.Busy, ""},
+	{volume.ErrBusy, api.Busy, "try again"},
+	{members.ErrToken, api.Invalid, ""},
+	{members.ErrAddress, api.Invalid, ""},
+	{members.ErrAlone, api.NotFound, "`lunarctl cluster init` makes a cluster of this node, `lunarctl cluster join` takes it into one"},
+	{members.ErrMember, api.Exists, ""},
+	{members.ErrNotEmpty, api.Busy, ""},
+	{pki.ErrCertificate, api.Refused, ""},
+	{elections.ErrNotEligible, api.Unavailable, "`lunarctl node list` and `lunarctl volume show` say how the nodes are"},
+	{members.ErrLocked, api.Busy, "stop lunard first: systemctl stop lunard"},
+	{store.ErrExists, api.Exists, ""},
+	{store.ErrNotFound, api.NotFound, ""},
+	{store.ErrInUse, api.Busy, ""},
+	{store.ErrFull, api.Full, ""},
+	{store.ErrConflict, api.Busy, ""},
+	{store.ErrUnavailable, api.Unavailable, ""},
+	{iscsi.ErrTargetExists, api.Exists, ""},
+	{iscsi.ErrNoTarget, api.NotFound, ""},
+	{iscsi.ErrBadName, api.Invalid, "write it as iqn.YYYY-MM.REVERSED.DOMAIN:NAME"},
+	{iscsi.ErrBadCredential, api.Invalid, ""},
+	{fs.ErrNotExist, api.NotFound, ""},
+	{fs.ErrPermission, api.Refused, ""},
+}
+
+// APIError converts err to an *api.Error, unless it is nil or wraps one already.
+func APIError(err error) error {
+	var e *api.Error
+	if err == nil || errors.As(err, &e) {
+		return err
+	}
+	for _, c := range errorCodes {
+		if errors.Is(err, c.err) {
+			return &api.Error{Code: c.code, Message: err.Error(), Hint: c.hint}
+		}
+	}
+	return &api.Error{Code: api.Failed, Message: err.Error()}
+}
+
+// ErrStopping refuses a new operation while the daemon stops.
+var ErrStopping = api.Errorf(api.Unavailable, "this node is being stopped")

@@ -1,0 +1,126 @@
+package reconcile
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/volumes"
+)
+
+// MonitorDeps holds the arguments of NewMonitor.
+type MonitorDeps struct {
+	Node     string // this node's name
+	Log      *slog.Logger
+	Events   *events.Recorder
+	Volumes  *volumes.Table
+	Holds    *volumes.Holds
+	Exports  *export.Table
+	Failover *failover.Manager
+	Kick     func() // makes the Reconciler run
+}
+
+// Monitor polls what changes without a command: free space, paths, sizes and states.
+type Monitor struct {
+	name     string
+	log      *slog.Logger
+	events   *events.Recorder
+	volumes  *volumes.Table
+	holds    *volumes.Holds
+	exports  *export.Table
+	failover *failover.Manager
+	kick     func()
+
+	logged stateLogger
+}
+
+// NewMonitor returns a Monitor. It starts no goroutine.
+func NewMonitor(d MonitorDeps) *Monitor {
+	return &Monitor{
+		name: d.Node, log: d.Log, events: d.Events, volumes: d.Volumes, holds: d.Holds,
+		exports: d.Exports, failover: d.Failover, kick: d.Kick,
+	}
+}
+
+// Run polls once per pollInterval, and queries the coordinators for free space once in
+// pollsPerSpaceQuery polls.
+const (
+	pollInterval       = time.Second
+	pollsPerSpaceQuery = 5
+)
+
+// Run calls Poll until ctx ends, so that initiators learn when a volume fills up or this node's
+// path to it changes.
+func (mon *Monitor) Run(ctx context.Context) {
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	for polls := 0; ; {
+		select {
+		case <-tick.C:
+			mon.Poll(ctx, polls%pollsPerSpaceQuery == 0)
+			polls++
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Poll checks all volumes and units once. With space it also asks the coordinators for the free
+// space.
+func (mon *Monitor) Poll(ctx context.Context, space bool) {
+	mon.pollVolumes(ctx, space)
+	if gone := mon.exports.CheckUnits(); gone {
+		mon.kick()
+	}
+	mon.exports.UpdateAccessStates()
+	mon.logStates(ctx)
+}
+
+// pollVolumes publishes each volume's path, applies its holds and checks its device's size. With
+// space it also refreshes the cached free space that images report, and checks for ext4 errors.
+func (mon *Monitor) pollVolumes(ctx context.Context, space bool) {
+	for _, v := range mon.volumes.All() {
+		att, release := v.TryBorrow()
+		if att == nil {
+			continue
+		}
+		if space {
+			att.QuerySpace(ctx, pollInterval) // a failure shows in the volume's state
+			mon.checkExt4Errors(ctx, v, att)
+		}
+		mon.failover.PublishPath(v, att)
+		if pt := mon.failover.Participant(v); pt != nil {
+			pt.ApplyHolds(mon.holds.Of(v.ID)) // catches up on changes missed during an attach
+		}
+		if att.CheckSize() {
+			_, reason := att.State()
+			mon.log.Error("the size of a volume's device has changed", "volume", v.Name(), "device", att.Device.Path, "reason", reason)
+		}
+		release()
+	}
+}
+
+// checkExt4Errors reports damage that the kernel has found in an ext4 mounted on this node. ext4
+// counts errors and continues, whereas XFS shuts down. The count is in the superblock and stays
+// until e2fsck has run.
+func (mon *Monitor) checkExt4Errors(ctx context.Context, v *volumes.Volume, att *volumes.Attachment) {
+	count, err := os.ReadFile("/sys/fs/ext4/" + filepath.Base(att.Device.Path) + "/errors_count")
+	text := strings.TrimSpace(string(count))
+	if err != nil || text == "" || text == "0" {
+		att.FileSystemAlarm.Store(nil)
+		return
+	}
+	alarm := fmt.Sprintf("the kernel found errors in its ext4 (%s so far): run `lunarctl volume repair %s`", text, v.Name())
+	if was := att.FileSystemAlarm.Swap(&alarm); was != nil {
+		return // already reported
+	}
+	mon.events.Record(ctx, records.Event{Kind: "volume.damaged", Volume: v.Name(), Text: "volume " + v.Name() + ": " + alarm})
+}

@@ -1,0 +1,157 @@
+package reconcile
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+)
+
+// Deps holds the arguments of NewReconciler.
+type Deps struct {
+	Node     string // this node's name
+	Log      *slog.Logger
+	DB       *cluster.DB
+	Shutdown *operation.Shutdown
+	Witness  bool // the node only votes: no volume, no target
+	Changes  *operation.ChangeLock
+	Events   *events.Recorder
+	Volumes  *volumes.Table
+	Exports  *export.Table
+	Failover *failover.Manager
+}
+
+// Reconciler makes this node's volumes and targets match the database.
+type Reconciler struct {
+	name     string
+	log      *slog.Logger
+	db       *cluster.DB
+	shutdown *operation.Shutdown
+	witness  bool
+	changes  *operation.ChangeLock
+	events   *events.Recorder
+	volumes  *volumes.Table
+	exports  *export.Table
+	failover *failover.Manager
+
+	wake chan struct{}
+}
+
+// NewReconciler returns a Reconciler. It starts no goroutine.
+func NewReconciler(d Deps) *Reconciler {
+	return &Reconciler{
+		name: d.Node, log: d.Log, db: d.DB, shutdown: d.Shutdown, witness: d.Witness,
+		changes: d.Changes, events: d.Events, volumes: d.Volumes, exports: d.Exports,
+		failover: d.Failover,
+		wake:     make(chan struct{}, 1),
+	}
+}
+
+// Kick requests a reconciliation. It does not block.
+func (rec *Reconciler) Kick() {
+	select {
+	case rec.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run reconciles at once, after each Kick, and again after a failure, until ctx ends.
+func (rec *Reconciler) Run(ctx context.Context) {
+	again := time.NewTimer(0)
+	defer again.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-rec.wake:
+		case <-again.C:
+		}
+		if err := rec.Reconcile(ctx); err != nil && ctx.Err() == nil {
+			rec.log.Warn("this node is not yet as the cluster's database says", "error", err)
+			again.Reset(volumes.RetryInterval)
+		}
+	}
+}
+
+// Reconcile reads the database and applies it once, under the change lock.
+func (rec *Reconciler) Reconcile(ctx context.Context) error {
+	if rec.witness {
+		return nil
+	}
+	end, err := rec.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	volumes, targets, err := rec.readRecords(ctx)
+	if err != nil {
+		return err
+	}
+	err = errors.Join(rec.exports.RemoveStale(ctx, targets), rec.exports.ReopenGoneImages(ctx),
+		rec.reconcileVolumes(ctx, volumes), rec.exports.Apply(ctx, targets))
+	rec.exports.UpdateAccessStates()
+	return err
+}
+
+// readRecords reads all volumes and targets from the database.
+func (rec *Reconciler) readRecords(ctx context.Context) (volumes []records.Volume, targets []records.Target, err error) {
+	if volumes, err = rec.db.Volumes(ctx); err == nil {
+		targets, err = rec.db.Targets(ctx)
+	}
+	return volumes, targets, err
+}
+
+func (rec *Reconciler) reconcileVolumes(ctx context.Context, stored []records.Volume) error {
+	var errs []error
+	for _, v := range rec.volumes.All() {
+		if !slices.ContainsFunc(stored, func(r records.Volume) bool { return r.ID == v.ID }) {
+			errs = append(errs, rec.failover.TakeOffline(ctx, v, volumes.ReasonEjected), rec.volumes.Remove(v.ID))
+		}
+	}
+	for _, r := range stored {
+		if v := rec.volumes.ByID(r.ID); v == nil {
+			rec.addVolume(ctx, r)
+		} else {
+			errs = append(errs, rec.UpdateVolume(ctx, v, r))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// addVolume brings a volume on line that another node has added. Without a path to its LUN it stays
+// off line until RetryVolumes succeeds.
+func (rec *Reconciler) addVolume(ctx context.Context, r records.Volume) {
+	v := rec.volumes.Add(r)
+	err := rec.failover.BringOnline(ctx, v)
+	if err == nil {
+		err = rec.failover.AwaitCoordinator(ctx, v)
+	}
+	if err != nil {
+		rec.log.Warn("a volume is not available here", "volume", r.Name, "wwid", r.WWID, "error", err)
+	}
+}
+
+// UpdateVolume applies a volume's new record. The caller holds the change lock.
+func (rec *Reconciler) UpdateVolume(ctx context.Context, v *volumes.Volume, r records.Volume) error {
+	if r.Ejecting {
+		if err := rec.failover.TakeOffline(ctx, v, "it is being ejected"); err != nil {
+			return err
+		}
+	}
+	v.SetRecord(r)
+	att, release := v.Borrow()
+	if att == nil {
+		return nil
+	}
+	defer release()
+	return att.Redirect(ctx, r.RedirectedOn(rec.name))
+}

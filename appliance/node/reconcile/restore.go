@@ -1,0 +1,167 @@
+package reconcile
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+)
+
+// Restore brings the recorded volumes and targets on line at the daemon's start. An unavailable
+// volume or LUN is no error: it is logged and left to RetryVolumes.
+func (rec *Reconciler) Restore(ctx context.Context) error {
+	end, err := rec.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	if rec.witness {
+		return nil
+	}
+	if err := rec.db.SweepReservations(ctx); err != nil {
+		return err
+	}
+	volumes, err := rec.db.Volumes(ctx)
+	if err != nil {
+		return err
+	}
+	for _, r := range volumes {
+		rec.restoreVolume(ctx, r)
+	}
+	rec.failover.AwaitCoordinators(ctx)
+	targets, err := rec.db.Targets(ctx)
+	if err != nil {
+		return err
+	}
+	for _, r := range targets {
+		if err := rec.exports.Export(ctx, r); err != nil {
+			return fmt.Errorf("restore target %s: %w", r.Name, err)
+		}
+	}
+	return nil
+}
+
+func (rec *Reconciler) restoreVolume(ctx context.Context, r records.Volume) {
+	if err := rec.failover.BringOnline(ctx, rec.volumes.Add(r)); err != nil {
+		rec.log.Error("a volume is not available", "volume", r.Name, "wwid", r.WWID, "error", err)
+	}
+}
+
+// RetryVolumes retries the unavailable volumes and LUNs periodically until ctx ends. It calls
+// changed when one has recovered.
+func (rec *Reconciler) RetryVolumes(ctx context.Context, changed func()) {
+	tick := time.NewTicker(volumes.RetryInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			if rec.retry(ctx) {
+				changed()
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// retry tries each unavailable volume and LUN once, and reports whether any has recovered.
+func (rec *Reconciler) retry(ctx context.Context) (recovered bool) {
+	end, err := rec.changes.Acquire(ctx)
+	if err != nil {
+		return false
+	}
+	defer end()
+	for _, v := range rec.volumes.All() {
+		if att, release := v.Borrow(); att != nil {
+			release()
+			continue
+		}
+		if err := rec.failover.BringOnline(ctx, v); err == nil {
+			recovered = true
+			rec.events.Record(ctx, records.Event{Kind: "volume.online", Volume: v.Name(),
+				Text: fmt.Sprintf("volume %s is back, on %s", v.Name(), v.Record().Device)})
+		}
+	}
+	return rec.exports.RetryLUNs(ctx) || recovered
+}
+
+// StopAll takes every LUN and volume off line. The caller has ended all iSCSI sessions.
+func (rec *Reconciler) StopAll(ctx context.Context) error {
+	rec.shutdown.Drain()
+	end, err := rec.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	errs := []error{rec.exports.DetachTargets(ctx)}
+	for _, v := range rec.volumes.All() {
+		if err := rec.failover.TakeOffline(ctx, v, "the node stops"); err != nil {
+			errs = append(errs, fmt.Errorf("volume %s: %w", v.Name(), err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// TakeVolumesOffline takes all volumes off line before an init, join or leave. It fails only if a
+// volume stays on line.
+func (rec *Reconciler) TakeVolumesOffline(ctx context.Context) error {
+	for _, v := range rec.volumes.All() {
+		err := rec.failover.TakeOffline(ctx, v, "the node's part in the cluster changes")
+		if err == nil {
+			continue
+		}
+		if att, release := v.Borrow(); att != nil {
+			release()
+			return err
+		}
+		rec.log.Warn("a volume was not taken off line in order", "volume", v.Name(), "error", err)
+	}
+	return nil
+}
+
+// Resume brings volumes and LUNs back on line after an init, join or leave, if the new database has
+// them. It leaves new records to Run, and unavailable volumes to RetryVolumes.
+func (rec *Reconciler) Resume(ctx context.Context) {
+	if err := rec.dropUnknown(ctx); err != nil {
+		rec.log.Warn("the database does not tell its volumes and targets yet", "error", err)
+	}
+	for _, v := range rec.volumes.All() {
+		if att, release := v.Borrow(); att != nil {
+			release()
+			continue
+		}
+		if err := rec.failover.BringOnline(ctx, v); err != nil {
+			rec.log.Error("a volume is not available", "volume", v.Name(), "error", err)
+		}
+	}
+	rec.failover.AwaitCoordinators(ctx)
+	rec.exports.RetryLUNs(ctx)
+	rec.exports.UpdateAccessStates()
+	rec.Kick()
+}
+
+// dropUnknown drops the targets and volumes that the database does not have, and refreshes the
+// records of the other volumes.
+func (rec *Reconciler) dropUnknown(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	volumes, targets, err := rec.readRecords(ctx)
+	if err != nil {
+		return err
+	}
+	err = rec.exports.RemoveStale(ctx, targets)
+	for _, v := range rec.volumes.All() {
+		i := slices.IndexFunc(volumes, func(r records.Volume) bool { return r.ID == v.ID })
+		if i < 0 {
+			err = errors.Join(err, rec.volumes.Remove(v.ID))
+			continue
+		}
+		v.SetRecord(volumes[i])
+	}
+	return err
+}

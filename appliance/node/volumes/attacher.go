@@ -1,0 +1,166 @@
+package volumes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"time"
+
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/config"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/fence"
+	"lunar/appliance/node/fence/guard"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/datapath/device"
+	"lunar/datapath/protocol"
+	"lunar/datapath/uring"
+	"lunar/datapath/volume"
+)
+
+// AttacherDeps holds the arguments of NewAttacher.
+type AttacherDeps struct {
+	Node             string // this node's name
+	Log              *slog.Logger
+	DB               *cluster.DB
+	Engine           *uring.Engine
+	Shutdown         *operation.Shutdown
+	Storage          config.Storage
+	FenceAgent       fence.AgentOptions
+	InFlight         time.Duration // time limit of a write in flight, for fencing by lease
+	VolumeClock      func(lane int) volume.CommandTimer
+	OpenReservations func(path string) (ReservedLUN, error)
+	Changes          *operation.ChangeLock
+	Events           *events.Recorder
+	Membership       *lease.Manager
+	Volumes          *Table
+}
+
+// Attacher finds a volume's device, registers this node on it, and opens the data path.
+type Attacher struct {
+	name             string
+	log              *slog.Logger
+	db               *cluster.DB
+	engine           *uring.Engine
+	shutdown         *operation.Shutdown
+	storage          config.Storage
+	fenceAgent       fence.AgentOptions
+	inFlight         time.Duration
+	volumeClock      func(lane int) volume.CommandTimer
+	openReservations func(path string) (ReservedLUN, error)
+	changes          *operation.ChangeLock
+	events           *events.Recorder
+	membership       *lease.Manager
+	volumes          *Table
+}
+
+// NewAttacher returns an Attacher. It starts no goroutine.
+func NewAttacher(d AttacherDeps) *Attacher {
+	return &Attacher{
+		name: d.Node, log: d.Log, db: d.DB, engine: d.Engine, shutdown: d.Shutdown,
+		storage: d.Storage, fenceAgent: d.FenceAgent, inFlight: d.InFlight,
+		volumeClock: d.VolumeClock, openReservations: d.OpenReservations, changes: d.Changes,
+		events: d.Events, membership: d.Membership, volumes: d.Volumes,
+	}
+}
+
+// Attach opens the best device of a volume. The caller passes the result to WatchDevice and then to
+// Volume.SetAttachment.
+func (attacher *Attacher) Attach(ctx context.Context, r records.Volume) (*Attachment, error) {
+	dev, err := attacher.finder(r).open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	att, err := attacher.attachDevice(ctx, r, dev)
+	if err != nil {
+		return nil, errors.Join(err, dev.Close())
+	}
+	return att, nil
+}
+
+// attachDevice builds an attachment on dev. On success the attachment owns dev.
+func (attacher *Attacher) attachDevice(ctx context.Context, r records.Volume, dev *device.Device) (*Attachment, error) {
+	size, err := dev.Size()
+	if err != nil {
+		return nil, err
+	}
+	att := &Attachment{Device: dev, size: size, lun: &lunCheck{uuid: r.UUID, wake: make(chan struct{}, 1)}}
+	if r.UUID == "" { // recorded by an older release
+		att.lun.uuid = fileSystemIDs(ctx, dev.Path)[dev.Path]
+	}
+	if att.Fencer, err = attacher.openFencer(ctx, r, dev.Path, att.lun); err != nil {
+		return nil, err
+	}
+	if err := attacher.membership.GuardDevice(r.ID, dev); err != nil {
+		return nil, errors.Join(err, att.Fencer.close(ctx))
+	}
+	att.unguard = func() { attacher.membership.UnguardDevice(r.ID) }
+	att.IO, err = volume.Open(ctx, volume.Options{
+		Name: r.Name, Node: protocol.NodeID(attacher.name), Device: dev, Engine: attacher.engine, Log: attacher.log, Verify: att.lun.verify,
+		Fenced: func(err error) { attacher.membership.ReportFenced(r.ID, err) }, Clock: attacher.volumeClock,
+	})
+	if err != nil {
+		att.unguard()
+		return nil, errors.Join(err, att.Fencer.close(ctx))
+	}
+	return att, nil
+}
+
+// WhileIdle calls do with the volume's I/O suspended and new mounts blocked. It fails if this node
+// has the volume mounted.
+func (attacher *Attacher) WhileIdle(ctx context.Context, v *Volume, att *Attachment, do func() error) error {
+	v.mountMu.Lock()
+	defer v.mountMu.Unlock()
+	if v.MountedBy.Load() != 0 {
+		return errors.New("the volume is still mounted here")
+	}
+	was := att.IO.Status().Reason & volume.Fenced
+	err := att.IO.Suspend(ctx, volume.Fenced)
+	if err == nil {
+		err = do()
+	}
+	switch {
+	case errors.Is(err, fence.ErrFenced):
+		attacher.membership.ReportFenced(v.ID, err) // the next session resumes the I/O
+	case err == nil || was == 0:
+		att.IO.Resume(volume.Fenced)
+	}
+	return err
+}
+
+// AwaitPreviousProcess waits until no I/O of the previous lunard process is in flight. Other nodes
+// take this process's Hello, or its leaving, as proof of that.
+func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) error {
+	if attacher.db.InCluster() == "" {
+		return nil
+	}
+	volumes, err := attacher.db.Volumes(ctx)
+	if err != nil {
+		return err
+	}
+	for _, r := range volumes {
+		paths, err := attacher.finder(r).usedBefore(ctx) // may differ from this process's device
+		if err != nil {
+			return err
+		}
+		for _, path := range paths {
+			_, _ = device.StopQueueing(path) // a failure shows in the wait below
+			if err := awaitUnmarked(ctx, path); err != nil {
+				return fmt.Errorf("what lunard had under way on %s when it ended: %w", path, err)
+			}
+		}
+	}
+	return nil
+}
+
+func awaitUnmarked(ctx context.Context, path string) error {
+	f, err := os.Open(path) // read-only: a mounted device may refuse to open for writing
+	if err != nil {
+		return nil //nolint:nilerr // the path is gone, and its I/O with it
+	}
+	return errors.Join(guard.AwaitUnmarked(ctx, int(f.Fd())), f.Close())
+}

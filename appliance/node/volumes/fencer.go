@@ -1,0 +1,212 @@
+package volumes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/fence"
+	"lunar/datapath/device"
+)
+
+// leaseMargin returns the time added to a lease for the guard to act and for clock drift.
+func leaseMargin(ttl time.Duration) time.Duration { return max(250*time.Millisecond, ttl/20) }
+
+// Fencer keeps evicted nodes from writing to one volume, and registers this node on the LUN once
+// per incarnation. It is nil for a volume that no other node uses; all exported methods except
+// Register accept a nil receiver.
+type Fencer struct {
+	attacher *Attacher
+	options  fence.Options
+	lun      ReservedLUN // nil: the device has no reservations
+	check    *lunCheck   // records whether this node has its key
+
+	mu        sync.Mutex // guards what follows
+	fencer    *fence.Fencer
+	lastSweep time.Time // when SweepKeys last swept
+	ejecting  bool      // close removes the reservation and all keys from the LUN
+}
+
+// ReservedLUN gives access to a device's persistent reservations. Its user must close it.
+type ReservedLUN interface {
+	fence.LUN
+	Close() error
+}
+
+// CheckFenceable refuses a device whose nodes could not be fenced, before anything is written to
+// it.
+func (attacher *Attacher) CheckFenceable(ctx context.Context, r api.AddVolume, path string) error {
+	m := attacher.membership.Current()
+	if !m.Shared || len(m.Others()) == 0 {
+		return nil
+	}
+	f, err := attacher.newFencer(records.Volume{Name: attacher.volumes.NameOrDefault(r.Name), AllowUnfenced: r.AllowUnfenced}, path)
+	if err != nil {
+		return err
+	}
+	f.options.Self.Incarnation = uint32(attacher.membership.Incarnation())
+	_, err = fence.Open(ctx, f.options)
+	return errors.Join(err, f.close(ctx))
+}
+
+// openFencer registers this node on a volume before its first I/O there. It returns nil on a
+// standalone node, and for a device without fencing while the cluster has no other node.
+func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path string, check *lunCheck) (*Fencer, error) {
+	m := attacher.membership.Current()
+	if !m.Shared {
+		return nil, nil
+	}
+	f, err := attacher.newFencer(r, path)
+	if err != nil {
+		return nil, err
+	}
+	f.check = check
+	if _, err = f.Register(ctx); errors.Is(err, fence.ErrNotKept) {
+		attacher.log.Error("the LUN counts as one without reservations", "volume", r.Name, "error", err)
+		f.options.LUN = nil
+		if _, err = f.Register(ctx); err != nil {
+			err = fmt.Errorf("%w: %w", fence.ErrNotKept, err)
+		}
+	}
+	switch {
+	case err == nil:
+		return f, nil
+	case errors.Is(err, fence.ErrUnfenced) && len(m.Others()) == 0:
+		attacher.log.Warn("no other node of the cluster will be given this volume", "volume", r.Name, "reason", err)
+		return nil, f.close(ctx)
+	}
+	return nil, errors.Join(err, f.close(ctx))
+}
+
+func (attacher *Attacher) newFencer(r records.Volume, path string) (*Fencer, error) {
+	m := attacher.membership.Current()
+	f := &Fencer{attacher: attacher, options: fence.Options{
+		Volume: r.Name, Device: path, Cluster: attacher.db.InCluster(), Self: fence.Node{Name: attacher.name, Number: attacher.db.Number()},
+		Admission: attacher.membership, Log: attacher.log, AllowUnfenced: r.AllowUnfenced, Agent: attacher.fenceAgent,
+		HasLeft: attacher.membership.HasLeft,
+		Lease: fence.LeaseOptions{
+			TTL: m.TTL, InFlight: attacher.inFlight, Margin: leaseMargin(m.TTL), Ask: attacher.membership.FenceByGuard,
+			Late: func() device.LateWrites { return device.LateWritesOf(path) },
+		},
+	}}
+	lun, err := attacher.openReservations(path)
+	if err != nil { // no fallback to a weaker method: reservations may work once a path is back
+		return nil, err
+	}
+	f.lun, f.options.LUN = lun, lun
+	return f, nil
+}
+
+// Register returns the fencer of this node's current incarnation, which it registers on the LUN
+// first if necessary.
+func (f *Fencer) Register(ctx context.Context) (*fence.Fencer, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	incarnation := uint32(f.attacher.membership.Incarnation())
+	if f.fencer != nil && f.options.Self.Incarnation == incarnation {
+		f.check.noKey.Store(false)
+		return f.fencer, nil
+	}
+	o := f.options
+	o.Self.Incarnation = incarnation
+	f.rescan() // so that every current path gets the new key
+	next, err := fence.Open(ctx, o)
+	if err == nil {
+		err = next.Admit(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	f.fencer, f.options.Self.Incarnation = next, incarnation
+	f.check.noKey.Store(false)
+	return next, nil
+}
+
+// Fence keeps another node from writing to the volume, and returns the proof.
+func (f *Fencer) Fence(ctx context.Context, v fence.Victim) (fence.Proof, error) {
+	if f == nil {
+		return fence.Proof{}, errors.New("the volume is this node's alone")
+	}
+	fencer, err := f.Register(ctx)
+	if err != nil {
+		return fence.Proof{}, err
+	}
+	return fencer.Fence(ctx, v)
+}
+
+// Renew registers this node's current incarnation. If the LUN does not answer, its path counts as
+// lost and I/O is redirected to the coordinator until a later Register succeeds.
+func (f *Fencer) Renew(ctx context.Context) error {
+	if f == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, PathLimit)
+	defer cancel()
+	_, err := f.Register(ctx)
+	if err == nil || errors.Is(err, fence.ErrFenced) || errors.Is(err, fence.ErrNotAdmitted) {
+		return err
+	}
+	f.attacher.log.Error("this node has no key on a LUN", "volume", f.options.Volume, "error", err)
+	f.check.noKey.Store(true)
+	return nil
+}
+
+// Describe explains the fencing method to the user.
+func (f *Fencer) Describe() string {
+	if f == nil {
+		return "not needed: this node is the only one"
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.fencer == nil {
+		return "none yet"
+	}
+	return f.fencer.Describe()
+}
+
+// close gives up this node's right to write, and closes the LUN.
+func (f *Fencer) close(ctx context.Context) (err error) {
+	if f == nil {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.fencer != nil {
+		err = f.leave(ctx)
+	}
+	if f.lun != nil {
+		err = errors.Join(err, f.lun.Close())
+	}
+	return err
+}
+
+// Method returns the name of the fencing method, or "" if no other node has the volume or this one
+// has not registered yet.
+func (f *Fencer) Method() string {
+	if f == nil {
+		return ""
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.fencer == nil {
+		return ""
+	}
+	return string(f.fencer.Method())
+}
+
+// MaxStall returns how long a takeover may wait for a node's late writes.
+func (f *Fencer) MaxStall() time.Duration {
+	if f == nil {
+		return 0
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.fencer == nil {
+		return 0
+	}
+	return f.fencer.MaxTakeoverWait()
+}

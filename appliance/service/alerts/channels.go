@@ -1,0 +1,133 @@
+package alerts
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/operation"
+)
+
+// maxTests bounds the test messages that a node sends at once.
+const maxTests = records.MaxAlertChannels
+
+var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+
+// sealUse binds a channel's sealed settings to its name.
+func sealUse(name string) string { return "alert channel " + name }
+
+func describe(c records.AlertChannel, j *alertJournal) api.AlertChannel {
+	return api.AlertChannel{
+		Name: c.Name, Type: c.Type, Level: api.Health(c.Level), Destination: c.Destination,
+		Sent: j.Cursors[c.ID].Sent, Failure: j.failure(c),
+	}
+}
+
+func errNoChannel(name string) error {
+	return api.Errorf(api.NotFound, "there is no alert channel %.80q", name).WithHint("`lunarctl alert list` shows them")
+}
+
+// AlertChannels implements server.Alerts.
+func (s *Service) AlertChannels(ctx context.Context) ([]api.AlertChannel, error) {
+	out := []api.AlertChannel{}
+	channels, err := s.store.Channels(ctx)
+	if err != nil || len(channels) == 0 {
+		return out, operation.APIError(err)
+	}
+	j, _, err := s.readJournal(ctx)
+	if err != nil {
+		return nil, operation.APIError(err)
+	}
+	for _, c := range channels {
+		out = append(out, describe(c, j))
+	}
+	return out, nil
+}
+
+// SetAlertChannel implements server.Alerts.
+func (s *Service) SetAlertChannel(ctx context.Context, name string, r api.SetAlertChannel) (api.AlertChannel, error) {
+	if !validName.MatchString(name) {
+		return api.AlertChannel{}, api.Errorf(api.Invalid, "%.80q is no name for an alert channel", name).
+			WithHint("use 1 to 63 letters, digits, '.', '_' and '-', a letter or digit first")
+	}
+	destination, err := normalize(&r)
+	if err != nil {
+		return api.AlertChannel{}, api.Errorf(api.Invalid, "alert channel %s: %v", name, err)
+	}
+	c := records.AlertChannel{
+		Name: name, Type: r.Type, Level: string(r.Level), Destination: oneLine(destination),
+		Sealed: s.deps.DB.Seal(members.Secret(encode(r)), sealUse(name)),
+	}
+	if err := s.store.SetChannel(ctx, c); err != nil {
+		return api.AlertChannel{}, operation.APIError(err)
+	}
+	s.deps.Events.Record(ctx, records.Event{Kind: "alert.add", Text: fmt.Sprintf("alert channel %s sends to %s", name, c.Destination)})
+	return describe(c, &alertJournal{}), nil
+}
+
+// RemoveAlertChannel implements server.Alerts.
+func (s *Service) RemoveAlertChannel(ctx context.Context, name string) error {
+	err := s.store.RemoveChannel(ctx, name)
+	if errors.Is(err, store.ErrNotFound) {
+		return errNoChannel(name)
+	}
+	if err == nil {
+		s.deps.Events.Record(ctx, records.Event{Kind: "alert.remove", Text: fmt.Sprintf("alert channel %s was removed", name)})
+	}
+	return operation.APIError(err)
+}
+
+// TestAlertChannel implements server.Alerts.
+func (s *Service) TestAlertChannel(ctx context.Context, name string) error {
+	select {
+	case s.tests <- struct{}{}:
+		defer func() { <-s.tests }()
+	default:
+		return api.Errorf(api.Busy, "%d test messages are being sent", maxTests).WithHint("try again in %v", sendLimit)
+	}
+	channels, err := s.store.Channels(ctx)
+	if err != nil {
+		return operation.APIError(err)
+	}
+	i := slices.IndexFunc(channels, func(c records.AlertChannel) bool { return c.Name == name })
+	if i < 0 {
+		return errNoChannel(name)
+	}
+	message := api.AlertMessage{Test: true, Alerts: []api.Alert{{Since: time.Now().UTC(), Problem: api.Problem{
+		Key: "alerts/test", Health: api.HealthNotice, About: "alerts", Text: "this is a test of alert channel " + name,
+	}}}}
+	message = addressed(message, s.deps.DB.InCluster(), s.deps.Node)
+	if out := send(ctx, s.deps.DB.Keyring, channels[i], message); out.Failure != "" {
+		return api.Errorf(api.Unavailable, "node %s cannot send to %s: %s", s.deps.Node, name, out.Failure)
+	}
+	return nil
+}
+
+// StoredProblems implements server.Alerts. It returns the raised problems and the failing channels.
+func (s *Service) StoredProblems(ctx context.Context) (out []api.Problem, err error) {
+	raised, err := s.store.Raised(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, a := range raised {
+		out = append(out, api.Problem{Key: a.Key, Health: api.Health(a.Health), About: a.About, Text: a.Text, Advice: a.Advice})
+	}
+	channels, err := s.AlertChannels(ctx)
+	for _, c := range channels {
+		if c.Failure != "" {
+			out = append(out, api.Problem{
+				Key: "alerts/channel/" + c.Name, Health: api.HealthWarning, About: "alerts",
+				Text:   fmt.Sprintf("alert channel %s fails: %s", c.Name, c.Failure),
+				Advice: fmt.Sprintf("`lunarctl alert test %s` tries it now; adding it again changes its settings", c.Name),
+			})
+		}
+	}
+	return out, err
+}

@@ -1,0 +1,78 @@
+package alerts
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/peers"
+)
+
+// Peer routes.
+const (
+	pathOutage   = "/node/v1/alerts/outage"   // returns an outageState
+	pathProblems = "/node/v1/alerts/problems" // returns Source.LocalProblems
+	pathSend     = "/node/v1/alerts/send"     // takes a sendRequest, returns an outcome
+)
+
+type sendRequest struct {
+	Channel records.AlertChannel `json:"channel"`
+	Message api.AlertMessage     `json:"message"`
+}
+
+// RegisterPeerRoutes serves pathOutage, pathProblems and pathSend.
+func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("GET "+pathOutage, func(w http.ResponseWriter, _ *http.Request) {
+		s.deps.Peers.Reply(w, cmp.Or(s.outage.Load(), &outageState{}), nil)
+	})
+	mux.HandleFunc("GET "+pathProblems, func(w http.ResponseWriter, r *http.Request) {
+		var problems []api.Problem
+		if source := s.source.Load(); source != nil {
+			problems = grouped((*source).LocalProblems(r.Context()))
+		}
+		s.deps.Peers.Reply(w, problems, nil)
+	})
+	mux.HandleFunc("POST "+pathSend, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(s.deps.Peers, w, r, func(ctx context.Context, in sendRequest) (deliveryResult, error) {
+			return send(ctx, s.deps.DB.Keyring, in.Channel, in.Message), nil
+		})
+	})
+}
+
+// others returns the other members, including witnesses.
+func (s *Service) others() []records.Member {
+	all := slices.Clone(s.deps.Membership.Current().Members())
+	return slices.DeleteFunc(all, func(m records.Member) bool { return m.Name == s.deps.Node })
+}
+
+// PeerProblems implements server.Alerts.
+func (s *Service) PeerProblems(ctx context.Context) (out []api.Problem) {
+	c := s.deps.Peers
+	for _, r := range peers.CallAll[[]api.Problem](ctx, c, c.Present(), peers.Timeout, http.MethodGet, pathProblems, nil) {
+		for _, p := range r.Value {
+			p.Health, p.Text = api.HealthWarning, fmt.Sprintf("on node %s %s", r.Peer.Name, p.Text)
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// deliver makes one attempt. After a failure the members take turns, since only this node may lack
+// a route to the receiver.
+func (s *Service) deliver(ctx context.Context, d *deliveryAttempt) (out deliveryResult) {
+	defer func() { logOutcome(s.deps.Log, d.channel, out) }()
+	message := addressed(d.message, s.deps.DB.InCluster(), s.deps.Node)
+	others := s.others()
+	if turn := d.failures % (len(others) + 1); turn > 0 {
+		request := sendRequest{d.channel, message}
+		r := peers.CallAll[deliveryResult](ctx, s.deps.Peers, others[turn-1:turn], sendLimit+probeLimit, http.MethodPost, pathSend, request)
+		if r[0].Err == nil {
+			return r[0].Value
+		}
+	}
+	return send(ctx, s.deps.DB.Keyring, d.channel, message)
+}

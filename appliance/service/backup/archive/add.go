@@ -1,0 +1,186 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
+	"lunar/datapath/layout"
+)
+
+// Reads from a Source: how many run at once, and the unit of the search for zeroes.
+const (
+	parallelReads = 8
+	scanSize      = 2 << 20
+)
+
+// Source is an image in a snapshot.
+type Source struct {
+	Image                // without File
+	Base    *Image       // from Writer.Base; nil for a full copy
+	Data    qcow2.Ranges // everything else reads as zeroes
+	Changed qcow2.Ranges // since Base, including all beyond its end
+
+	// Read fills p, which has whole sectors. It is called concurrently.
+	Read func(p []byte, off int64) error
+}
+
+// Base returns the newest copy of an image that usable accepts, or nil. It looks for the same file
+// first, which may have been renamed, and then for the same path, as after a revert. Any base gives
+// a correct copy; a related one gives a small copy.
+func (c *Catalog) Base(of Image, usable func(*Image) bool) *Image {
+	var byPath *Image
+	for _, p := range slices.Backward(c.Points) {
+		for i := range p.Images {
+			switch im := &p.Images[i]; {
+			case p.Pending:
+			case of.LiveID != 0 && im.LiveID == of.LiveID && usable(im):
+				return im
+			case byPath == nil && im.Path == of.Path && usable(im):
+				byPath = im
+			}
+		}
+	}
+	return byPath
+}
+
+// CheckBase returns why an image of that size cannot be an increment of base, or nil.
+func (w *Writer) CheckBase(base *Image, size int64) error {
+	depth := 0
+	for name := base.File; name != ""; name = w.Files[name].Backing {
+		if depth++; w.Files[name].Damaged || !w.present(name) {
+			return fmt.Errorf("%s is missing or damaged, and so are the points that depend on it", name)
+		}
+	}
+	switch {
+	case depth >= maxChain:
+		return fmt.Errorf("its chain has reached %d files", maxChain)
+	case qcow2.ClusterSize(size) != qcow2.ClusterSize(base.Size):
+		return errors.New("its new size needs another cluster size")
+	}
+	return nil
+}
+
+// Add writes and verifies one image of a pending point. It keeps what an interrupted run wrote.
+func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
+	plan, err := s.plan(!w.store.Sparse())
+	if err != nil {
+		return err
+	}
+	s.File = fmt.Sprintf("%s@%s.%08x.qcow2", safeName(s.Path), p.Name, uint32(s.SnapshotID^s.SnapshotID>>32))
+	version, found, err := w.findWritten(ctx, s.File, plan)
+	if err == nil && !found {
+		version, err = w.store.Put(ctx, w.folder+"/"+s.File, qcow2.NewEncoder(s.File, plan, s.fill),
+			func(r io.Reader) error { return verifyFile(s.File, plan, r) })
+	}
+	if err != nil {
+		return err
+	}
+	w.Files[s.File] = fileOf(plan, version)
+	p.Images = append(p.Images, s.Image)
+	return nil
+}
+
+func fileOf(p qcow2.Plan, version string) *storedFile {
+	return &storedFile{Version: version, Backing: p.Backing, Size: p.Size, Length: p.FileSize(), Zeroed: p.Zero.Bytes()}
+}
+
+// findWritten looks for a version of a file that is complete and has the plan.
+func (w *Writer) findWritten(ctx context.Context, name string, plan qcow2.Plan) (version string, found bool, err error) {
+	for _, e := range w.byName[name] {
+		if e.Size >= 0 && e.Size != plan.FileSize() {
+			continue
+		}
+		r, err := w.store.Open(ctx, e.Name, e.Version)
+		if err != nil {
+			return "", false, err
+		}
+		if errors.Join(verifyFile(name, plan, r), r.Close()) == nil {
+			return e.Version, true, nil
+		}
+	}
+	return "", false, nil
+}
+
+func verifyFile(name string, plan qcow2.Plan, r io.Reader) error {
+	d, err := qcow2.NewDecoder(name, r)
+	if err != nil {
+		return err
+	}
+	if !d.Equal(plan) {
+		return fmt.Errorf("%s %w: its tables differ from what was written", name, qcow2.ErrDamaged)
+	}
+	return d.Finish()
+}
+
+// plan returns what the image's file holds. With dropZeroes it reads the image to leave out zeroes
+// that are allocated, such as those of a thick image.
+func (s *Source) plan(dropZeroes bool) (p qcow2.Plan, err error) {
+	p.Size = layout.Sectors(s.Size)
+	cluster := qcow2.ClusterSize(p.Size)
+	changed, inherited := qcow2.Span(0, p.Size).Align(cluster), qcow2.Ranges(nil)
+	if s.Base != nil {
+		// A resize changes the cluster in which the shorter image ends.
+		shorter := min(s.Size, s.Base.Size)
+		resized := qcow2.Span(shorter, max(s.Size, s.Base.Size))
+		changed = changed.Intersect(s.Changed.Union(resized).Align(cluster))
+		p.Backing, inherited = s.Base.File, qcow2.Span(0, shorter).Align(cluster)
+	}
+	p.Data = changed.Intersect(s.Data.Align(cluster))
+	if dropZeroes {
+		p.Data, err = s.withoutZeroes(p.Data, cluster)
+	}
+	p.Zero = changed.Subtract(p.Data).Intersect(inherited)
+	return p, err
+}
+
+// withoutZeroes narrows the long ranges of data down. A part that begins with data is kept unread,
+// so that little is read twice.
+func (s *Source) withoutZeroes(data qcow2.Ranges, cluster int64) (out qcow2.Ranges, err error) {
+	buf := make([]byte, scanSize)
+	for _, r := range data {
+		for ; r.Len >= scanSize; r.Off, r.Len = r.Off+scanSize, r.Len-scanSize {
+			if err := s.read(buf[:cluster], r.Off); err != nil {
+				return nil, err
+			}
+			if slices.Max(buf[:cluster]) != 0 {
+				out = out.Append(layout.Range{Off: r.Off, Len: scanSize})
+				continue
+			}
+			if err := s.read(buf, r.Off); err != nil {
+				return nil, err
+			}
+			_ = destination.EachNonZero(buf, func(run []byte, off int64) error {
+				out = out.Append(layout.Range{Off: r.Off + off, Len: int64(len(run))}.Align(cluster))
+				return nil
+			})
+		}
+		out = out.Append(r)
+	}
+	return out, nil
+}
+
+func (s *Source) fill(pieces []qcow2.Piece) error {
+	var reads errgroup.Group
+	reads.SetLimit(parallelReads)
+	for _, p := range pieces {
+		reads.Go(func() error { return s.read(p.Buf, p.Off) })
+	}
+	return reads.Wait()
+}
+
+// read fills p from the image, and with zeroes beyond its end.
+func (s *Source) read(p []byte, off int64) (err error) {
+	n := max(0, min(int64(len(p)), s.Size-off))
+	if n > 0 {
+		err = s.Read(p[:layout.Sectors(n)], off)
+	}
+	clear(p[n:])
+	return err
+}

@@ -1,0 +1,229 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/service/backup/destination"
+)
+
+// Limits of a catalog.
+const (
+	catalogFormat = 1
+	maxCatalog    = 256 << 20 // bytes
+	maxChain      = 256       // files; qemu-img opens all of a chain at once
+)
+
+// Catalog lists what a volume's folder holds.
+type Catalog struct {
+	Volume  string                 `json:"volume"` // its name at the last run
+	Points  []*Point               `json:"points"` // oldest first
+	Files   map[string]*storedFile `json:"files"`
+	Merging string                 `json:"merging,omitempty"`
+
+	folder string
+}
+
+// Point is a restore point.
+type Point struct {
+	Name     string    `json:"name"`
+	Series   string    `json:"series"`
+	Snapshot string    `json:"snapshot"` // on the volume
+	Taken    time.Time `json:"taken"`
+	Full     bool      `json:"full,omitempty"`    // it was requested to depend on no other
+	Pending  bool      `json:"pending,omitempty"` // it is not written yet
+	Images   []Image   `json:"images"`
+}
+
+// Image is one image of a Point.
+type Image struct {
+	Path       string `json:"path"`
+	Size       int64  `json:"size"`
+	File       string `json:"file"`
+	LiveID     uint64 `json:"live_id,string"`     // of the image, which a rename keeps; 0: unknown
+	SnapshotID uint64 `json:"snapshot_id,string"` // of its file in the snapshot
+}
+
+// storedFile is a qcow2 file that a point needs, directly or as a backing file.
+type storedFile struct {
+	Version string `json:"version,omitempty"`
+	Backing string `json:"backing,omitempty"`
+	Size    int64  `json:"size"`   // of the guest's disk
+	Length  int64  `json:"length"` // of the file
+	Zeroed  int64  `json:"zeroed,omitempty"`
+	Damaged bool   `json:"damaged,omitempty"`
+}
+
+// catalogFile is the stored form of a Catalog.
+type catalogFile struct {
+	Format  int             `json:"format"`
+	CRC     uint32          `json:"crc32"`
+	Catalog json.RawMessage `json:"catalog"`
+}
+
+// The names of our files. No others are ever deleted.
+var (
+	catalogName = regexp.MustCompile(`^catalog-(\d{10})\.json$`)
+	imageName   = regexp.MustCompile(`^\w[\w.-]*@(\d{8}-\d{6}-[0-9a-f]{4})\.[0-9a-f]{8}\.qcow2$`)
+	unsafeChars = regexp.MustCompile(`^\W|[^\w.-]`)
+)
+
+// safeName returns name in characters that every store and qemu-img take literally.
+func safeName(name string) string {
+	name = unsafeChars.ReplaceAllString(name, "_")
+	return name[:min(len(name), 80)]
+}
+
+var errBadCatalog = errors.New("the catalog is damaged")
+
+func (c *Catalog) encode() ([]byte, error) {
+	body, err := json.Marshal(c)
+	if err != nil {
+		return nil, err
+	}
+	data, err := json.Marshal(catalogFile{catalogFormat, crc32.ChecksumIEEE(body), body})
+	if len(data) > maxCatalog {
+		return nil, api.Errorf(api.Full, "the catalog of %s has too many points", c.folder).WithHint("use a new destination, with --keep")
+	}
+	return data, err
+}
+
+func decodeCatalog(data []byte) (*Catalog, error) {
+	var f catalogFile
+	c := &Catalog{}
+	err := json.Unmarshal(data, &f)
+	if f.Format > catalogFormat {
+		return nil, api.Errorf(api.Invalid, "the destination was written by a later release of Lunar").WithHint("upgrade this node")
+	}
+	if err != nil || f.CRC != crc32.ChecksumIEEE(f.Catalog) || json.Unmarshal(f.Catalog, c) != nil || !c.consistent() {
+		return nil, errBadCatalog
+	}
+	return c, nil
+}
+
+// consistent reports whether all references lead to files, and all chains end.
+func (c *Catalog) consistent() bool {
+	for name, f := range c.Files {
+		for depth := 1; f != nil && f.Backing != "" && depth < maxChain; depth++ {
+			f = c.Files[f.Backing]
+		}
+		if f == nil || f.Backing != "" || !imageName.MatchString(name) {
+			return false
+		}
+	}
+	for _, p := range c.Points {
+		if p == nil || slices.ContainsFunc(p.Images, func(im Image) bool { return c.Files[im.File] == nil || im.Size < 0 }) {
+			return false
+		}
+	}
+	return c.Files != nil && (c.Merging == "" || c.Files[c.Merging] != nil && c.Files[c.Merging].Backing != "")
+}
+
+// generation returns the number of a catalog, and 0 for any other entry.
+func generation(e destination.Entry) (n int64) {
+	if m := catalogName.FindStringSubmatch(path.Base(e.Name)); m != nil && !e.Partial() {
+		n, _ = strconv.ParseInt(m[1], 10, 64)
+	}
+	return n
+}
+
+// catalogsIn returns the catalogs of a folder, the newest first.
+func catalogsIn(entries []destination.Entry, folder string) (all []destination.Entry) {
+	for _, e := range entries {
+		if path.Dir(e.Name) == folder && generation(e) > 0 {
+			all = append(all, e)
+		}
+	}
+	slices.SortFunc(all, func(a, b destination.Entry) int { return cmp.Compare(b.Name, a.Name) })
+	return all
+}
+
+// loadCatalog returns the newest catalog of a folder that is whole, and its name. A folder without
+// images needs none.
+func loadCatalog(ctx context.Context, s destination.Store, entries []destination.Entry, folder string) (*Catalog, string, error) {
+	for _, e := range catalogsIn(entries, folder) {
+		c, err := readCatalog(ctx, s, e)
+		if !errors.Is(err, errBadCatalog) {
+			return c, e.Name, err
+		}
+	}
+	if slices.ContainsFunc(entries, func(e destination.Entry) bool { return path.Dir(e.Name) == folder && pointOf(e) != "" }) {
+		return nil, "", api.Errorf(api.Failed, "the catalog of folder %s at the destination is missing or damaged", folder).
+			WithHint("qemu-img still restores its files; move the folder away, and begin again with --full")
+	}
+	return &Catalog{Files: map[string]*storedFile{}, folder: folder}, "", nil
+}
+
+func readCatalog(ctx context.Context, s destination.Store, e destination.Entry) (*Catalog, error) {
+	r, err := s.Open(ctx, e.Name, e.Version)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = r.Close() }()
+	data, err := io.ReadAll(io.LimitReader(r, maxCatalog))
+	if err != nil {
+		return nil, err
+	}
+	if e.Size >= 0 && int64(len(data)) != e.Size { // a failed read must not count as a torn write
+		return nil, fmt.Errorf("%s has %d bytes, of which %d could be read", e.Name, e.Size, len(data))
+	}
+	c, err := decodeCatalog(data)
+	if err == nil {
+		c.folder = path.Dir(e.Name)
+	}
+	return c, err
+}
+
+// pointOf returns the name of the point for which an entry was written, or "".
+func pointOf(e destination.Entry) string {
+	if m := imageName.FindStringSubmatch(path.Base(e.Name)); m != nil {
+		return m[1]
+	}
+	return ""
+}
+
+// Describe returns a point in the API's form.
+func (c *Catalog) Describe(p *Point) api.BackupPoint {
+	out := api.BackupPoint{Name: p.Name, Volume: c.Volume, Series: p.Series, Taken: p.Taken}
+	for _, im := range p.Images {
+		f := c.Files[im.File]
+		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path, File: c.folder + "/" + im.File,
+			Size: im.Size, Stored: f.Length, Full: f.Backing == ""})
+	}
+	return out
+}
+
+// byteContent is a destination.Content of one chunk.
+type byteContent struct {
+	data []byte
+	sent bool
+}
+
+// Size implements destination.Content.
+func (b *byteContent) Size() int64 { return int64(len(b.data)) }
+
+// Checkpoint implements destination.Content.
+func (b *byteContent) Checkpoint() []byte { return nil }
+
+// Resume implements destination.Content.
+func (b *byteContent) Resume([]byte) int64 { b.sent = false; return 0 }
+
+// Next implements destination.Content.
+func (b *byteContent) Next() ([]byte, error) {
+	if b.sent {
+		return nil, io.EOF
+	}
+	b.sent = true
+	return b.data, nil
+}

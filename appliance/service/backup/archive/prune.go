@@ -1,0 +1,186 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/backup/retention"
+)
+
+// The file of an expired point stays as a backing file until it is merged into the file above it.
+// That is done once it is at most mergeRatio times as large, plus mergeSlack. So a full copy is not
+// rewritten for each small increment, and the expired files below a point shrink geometrically.
+const (
+	mergeRatio = 2
+	mergeSlack = 1 << 20
+	maxGarbage = 256 << 20 // bytes of merged files that wait for their deletion
+)
+
+// Prune removes the points of a series that the policy does not keep, and frees their space. It
+// returns their names, even with an error. The next call completes an interrupted one.
+func (w *Writer) Prune(ctx context.Context, series string, policy retention.Policy, zone *time.Location) ([]string, error) {
+	expired := w.expire(series, policy, zone)
+	garbage := w.dropUnneeded()
+	if w.Merging = w.nextMerge(); w.Merging != "" || len(expired) > 0 || garbage > 0 {
+		if err := w.save(ctx); err != nil {
+			return nil, err
+		}
+	}
+	for w.Merging != "" {
+		if garbage > maxGarbage {
+			if err := w.deleteGarbage(ctx); err != nil {
+				return expired, err
+			}
+			garbage = 0
+		}
+		if err := w.merge(ctx); err != nil {
+			_ = w.deleteGarbage(ctx) // the half-written file may fill the destination
+			if errors.Is(err, qcow2.ErrDamaged) {
+				err = errors.Join(err, w.save(ctx))
+			}
+			return expired, err
+		}
+		garbage += w.dropUnneeded()
+		w.Merging = w.nextMerge()
+		if err := w.save(ctx); err != nil {
+			return expired, err
+		}
+	}
+	return expired, w.deleteGarbage(ctx)
+}
+
+func (c *Catalog) expire(series string, policy retention.Policy, zone *time.Location) (expired []string) {
+	var names []string
+	var times []time.Time
+	for _, p := range c.Points {
+		if p.Series == series && !p.Pending {
+			names, times = append(names, p.Name), append(times, p.Taken)
+		}
+	}
+	for i, keep := range policy.Keep(times, zone) {
+		if !keep {
+			expired = append(expired, names[i])
+		}
+	}
+	c.Points = slices.DeleteFunc(c.Points, func(p *Point) bool { return slices.Contains(expired, p.Name) })
+	return expired
+}
+
+// references counts for each needed file the points and files that refer to it. order lists those
+// files, each after its backing file.
+func (c *Catalog) references() (count map[string]int, order []string) {
+	count = map[string]int{}
+	var refer func(name string)
+	refer = func(name string) {
+		if count[name]++; name != "" && count[name] == 1 {
+			refer(c.Files[name].Backing)
+			order = append(order, name)
+		}
+	}
+	for _, p := range c.Points {
+		for _, im := range p.Images {
+			refer(im.File)
+		}
+	}
+	return count, order
+}
+
+// dropUnneeded takes the files that no point needs out of the catalog, and returns their length.
+func (c *Catalog) dropUnneeded() (length int64) {
+	count, _ := c.references()
+	maps.DeleteFunc(c.Files, func(name string, f *storedFile) bool {
+		if count[name] == 0 {
+			length += f.Length
+		}
+		return count[name] == 0
+	})
+	return length
+}
+
+// nextMerge returns a file that should take in its backing file, or "".
+func (w *Writer) nextMerge() string {
+	count, order := w.references()
+	usable := func(name string) bool { return !w.Files[name].Damaged && len(w.byName[name]) > 0 }
+	for _, name := range order {
+		f := w.Files[name]
+		if f.Backing != "" && count[f.Backing] == 1 && usable(name) && usable(f.Backing) &&
+			w.Files[f.Backing].Length <= mergeRatio*(f.Length+f.Zeroed)+mergeSlack {
+			return name
+		}
+	}
+	return ""
+}
+
+// merge replaces the file w.Merging by one that includes its backing file.
+func (w *Writer) merge(ctx context.Context) error {
+	name := w.Merging
+	upper, err := w.openFile(ctx, w.store, name)
+	if err != nil {
+		return err
+	}
+	defer upper.close()
+	if upper.Backing != upper.record.Backing {
+		return upper.note(fmt.Errorf("%s %w: it names another backing file", name, qcow2.ErrDamaged))
+	}
+	lower, err := w.openFile(ctx, w.store, upper.Backing)
+	if err != nil {
+		return err
+	}
+	defer lower.close()
+	plan := w.mergedPlan(upper.Plan, lower.Plan)
+	fill := func(pieces []qcow2.Piece) error {
+		for _, p := range pieces {
+			all := qcow2.Span(p.Off, p.Off+int64(len(p.Buf)))
+			if err := errors.Join(upper.readInto(p, all.Intersect(upper.Data)), lower.readInto(p, all.Subtract(upper.Data))); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	version, err := w.store.Put(ctx, w.folder+"/"+name, qcow2.NewEncoder(name, plan, fill), func(r io.Reader) error {
+		return errors.Join(upper.finish(), lower.finish(), verifyFile(name, plan, r))
+	})
+	if err == nil {
+		w.Files[name] = fileOf(plan, version)
+	}
+	return err
+}
+
+func (c *Catalog) mergedPlan(upper, lower qcow2.Plan) qcow2.Plan {
+	cluster := qcow2.ClusterSize(upper.Size)
+	upTo := func(size int64) qcow2.Ranges { return qcow2.Span(0, min(size, upper.Size)).Align(cluster) }
+	p := qcow2.Plan{Size: upper.Size, Backing: lower.Backing}
+	p.Data = lower.Data.Subtract(upper.Zero).Intersect(upTo(upper.Size)).Union(upper.Data)
+	if below := c.Files[lower.Backing]; below != nil {
+		cutOff := upTo(upper.Size).Subtract(upTo(lower.Size)) // a shorter file hid what is below it
+		p.Zero = upper.Zero.Union(lower.Zero).Union(cutOff).Subtract(p.Data).Intersect(upTo(below.Size))
+	}
+	return p
+}
+
+// settleMerge brings the catalog in line with a merge that was interrupted.
+func (w *Writer) settleMerge(ctx context.Context) error {
+	name := w.Merging
+	if w.Merging = ""; len(w.byName[name]) == 0 {
+		return nil
+	}
+	f, err := w.openFile(ctx, w.store, name)
+	if errors.Is(err, qcow2.ErrDamaged) {
+		return nil // it is marked, and the next copy is a full one
+	}
+	if err != nil {
+		return err
+	}
+	defer f.close()
+	if f.Backing == w.Files[f.record.Backing].Backing {
+		w.Files[name] = fileOf(f.Plan, f.record.Version)
+		w.dropUnneeded()
+	}
+	return nil
+}

@@ -1,0 +1,212 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
+)
+
+// Readers take no lock, so a writer may delete a file that they are about to open. They start again
+// if the destination has changed, maxReadAttempts times in all.
+const maxReadAttempts = 5
+
+// restoreChunk bounds one write of a restore.
+const restoreChunk = 1 << 20
+
+// fileReader is an open qcow2 file. It marks the file in the catalog if it finds it damaged.
+type fileReader struct {
+	*qcow2.Decoder
+	record *storedFile
+	stream io.Closer
+}
+
+func (c *Catalog) openFile(ctx context.Context, s destination.Store, name string) (*fileReader, error) {
+	record := c.Files[name]
+	if record == nil {
+		return nil, fmt.Errorf("the backing file %q is not in the catalog", name)
+	}
+	r, err := s.Open(ctx, c.folder+"/"+name, record.Version)
+	if err != nil {
+		return nil, err
+	}
+	f := &fileReader{record: record, stream: r}
+	if f.Decoder, err = qcow2.NewDecoder(name, r); err == nil && f.Size != record.Size {
+		err = fmt.Errorf("%s %w: it has another size", name, qcow2.ErrDamaged)
+	}
+	if err != nil {
+		f.close()
+		return nil, f.note(err)
+	}
+	return f, nil
+}
+
+func (f *fileReader) note(err error) error {
+	f.record.Damaged = f.record.Damaged || errors.Is(err, qcow2.ErrDamaged)
+	return err
+}
+
+func (f *fileReader) close()        { _ = f.stream.Close() }
+func (f *fileReader) finish() error { return f.note(f.Finish()) }
+
+// readInto fills the parts of p that ranges names.
+func (f *fileReader) readInto(p qcow2.Piece, ranges qcow2.Ranges) error {
+	for _, r := range ranges {
+		if err := f.ReadData(p.Buf[r.Off-p.Off:][:r.Len], r.Off); err != nil {
+			return f.note(err)
+		}
+	}
+	return nil
+}
+
+// withCatalogs calls use with the catalogs of the named volume, or of all volumes.
+func withCatalogs(ctx context.Context, s destination.Store, volume string, use func([]*Catalog) error) (err error) {
+	var before []destination.Entry
+	for attempt := range maxReadAttempts {
+		entries, listErr := s.List(ctx)
+		if attempt > 0 && (listErr != nil || !anyDeleted(before, entries)) {
+			return err
+		}
+		if listErr != nil {
+			return listErr
+		}
+		var all []*Catalog
+		if all, err = loadCatalogs(ctx, s, entries, volume); err == nil {
+			err = use(all)
+		}
+		if before = entries; err == nil {
+			break
+		}
+	}
+	return err
+}
+
+func anyDeleted(before, now []destination.Entry) bool {
+	listed := map[destination.Entry]bool{}
+	for _, e := range now {
+		listed[e] = true
+	}
+	return slices.ContainsFunc(before, func(e destination.Entry) bool { return !e.Partial() && !listed[e] })
+}
+
+// loadCatalogs lets no damaged folder of another volume prevent a restore.
+func loadCatalogs(ctx context.Context, s destination.Store, entries []destination.Entry, volume string) (all []*Catalog, err error) {
+	seen := map[string]bool{".": true}
+	var skipped error
+	for _, e := range entries {
+		folder := path.Dir(e.Name)
+		if seen[folder] {
+			continue
+		}
+		seen[folder] = true
+		switch c, _, err := loadCatalog(ctx, s, entries, folder); {
+		case err != nil && (volume == "" || strings.HasPrefix(folder, safeName(volume)+"-")):
+			return nil, err
+		case err != nil:
+			skipped = err
+		case volume == "" || volume == c.Volume || volume == folder:
+			c.followVersions(entries)
+			all = append(all, c)
+		}
+	}
+	if len(all) == 0 {
+		return nil, skipped
+	}
+	return all, nil
+}
+
+// Points lists the restore points of a volume, given by its name or its folder, or of all volumes.
+// The points of each folder are in the order of their making.
+func Points(ctx context.Context, s destination.Store, volume string) ([]api.BackupPoint, error) {
+	out := []api.BackupPoint{}
+	err := withCatalogs(ctx, s, volume, func(all []*Catalog) error {
+		for _, c := range all {
+			for _, p := range c.Points {
+				if !p.Pending {
+					out = append(out, c.Describe(p))
+				}
+			}
+		}
+		return nil
+	})
+	return out, err
+}
+
+// Copy is an image of a restore point, ready to be read.
+type Copy struct {
+	Image
+	Volume, Point string
+
+	catalog *Catalog
+	store   destination.Store
+}
+
+// WithCopy calls use with an image of the newest point whose name starts with point. It repeats a
+// call that a concurrent Prune has made fail.
+func WithCopy(ctx context.Context, s destination.Store, volume, image, point string, use func(*Copy) error) error {
+	return withCatalogs(ctx, s, volume, func(all []*Catalog) error {
+		var found *Copy
+		for _, c := range all {
+			for _, p := range c.Points {
+				i := slices.IndexFunc(p.Images, func(im Image) bool { return im.Path == image })
+				if i < 0 || p.Pending || !strings.HasPrefix(p.Name, point) {
+					continue
+				}
+				if found != nil && found.catalog != c {
+					return api.Errorf(api.Invalid, "the destination has %s of two volumes named %s", image, volume).
+						WithHint("give --point, or write %s or %s for the volume", found.catalog.folder, c.folder)
+				}
+				found = &Copy{p.Images[i], c.Volume, p.Name, c, s}
+			}
+		}
+		if found == nil {
+			return api.Errorf(api.NotFound, "the destination has no %s with image %s/%s", strings.TrimSpace("restore point "+point), volume, image).
+				WithHint("`lunarctl backup points --from DESTINATION` shows what it has")
+		}
+		return use(found)
+	})
+}
+
+// Restore passes the image's data to write, each part once; the rest is zeroes. Parts are whole
+// clusters, so the last may reach beyond the image. The data is verified only when it returns nil.
+func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) error) error {
+	missing := qcow2.Span(0, c.Size).Align(qcow2.ClusterSize(c.Size))
+	name := c.File
+	for range maxChain {
+		f, err := c.catalog.openFile(ctx, c.store, name)
+		if err != nil {
+			return err
+		}
+		err = f.copyOut(missing.Intersect(f.Data), write)
+		f.close()
+		inherited := qcow2.Span(0, f.Size).Align(qcow2.ClusterSize(f.Size)).Subtract(f.Data).Subtract(f.Zero)
+		if name, missing = f.Backing, missing.Intersect(inherited); err != nil || name == "" || len(missing) == 0 {
+			return err
+		}
+	}
+	return fmt.Errorf("%s %w: its chain does not end", c.File, qcow2.ErrDamaged)
+}
+
+// copyOut passes what is not zeroes of ranges to write, and verifies the file.
+func (f *fileReader) copyOut(ranges qcow2.Ranges, write func(p []byte, off int64) error) error {
+	buf := make([]byte, min(restoreChunk, ranges.Bytes()))
+	for _, r := range ranges {
+		for off := r.Off; off < r.End(); off += restoreChunk {
+			p := buf[:min(restoreChunk, r.End()-off)]
+			if err := f.ReadData(p, off); err != nil {
+				return err
+			}
+			if err := destination.EachNonZero(p, func(run []byte, at int64) error { return write(run, off+at) }); err != nil {
+				return err
+			}
+		}
+	}
+	return f.finish()
+}

@@ -1,0 +1,190 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/service/backup/destination"
+)
+
+// ErrEmpty means that a destination holds no backups, although the caller expects some.
+var ErrEmpty = errors.New("the destination is empty")
+
+// Writer adds points to a volume's folder and removes them. After an error of any method but Sweep,
+// only its Catalog may be read.
+type Writer struct {
+	*Catalog
+
+	store   destination.Store
+	entries []destination.Entry            // of the folder, as last listed
+	byName  map[string][]destination.Entry // those that are not partial, by file name
+	current string                         // the name of the stored catalog
+	newest  int64                          // the highest number of a catalog, whole or not
+}
+
+// OpenWriter claims the folder of a volume. With expectBackups it returns ErrEmpty, and writes
+// nothing, if the destination has no catalog at all.
+func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName string, expectBackups bool) (*Writer, error) {
+	entries, err := s.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if expectBackups && !slices.ContainsFunc(entries, func(e destination.Entry) bool { return generation(e) > 0 }) {
+		return nil, ErrEmpty
+	}
+	folder := safeName(volumeName) + "-" + volumeID
+	for _, e := range entries {
+		if strings.HasSuffix(path.Dir(e.Name), "-"+volumeID) { // the volume may have been renamed
+			folder = path.Dir(e.Name)
+		}
+	}
+	if err := s.Claim(ctx, folder); err != nil {
+		return nil, err
+	}
+	w := &Writer{store: s}
+	if w.Catalog, w.current, err = loadCatalog(ctx, s, entries, folder); err != nil {
+		return nil, err
+	}
+	w.Volume, w.newest = volumeName, w.setEntries(entries)
+	w.followVersions(w.entries)
+	err = w.settleMerge(ctx)
+	return w, err
+}
+
+// setEntries records a listing, and returns the highest number of a catalog in the folder.
+func (w *Writer) setEntries(all []destination.Entry) (newest int64) {
+	w.entries = slices.DeleteFunc(all, func(e destination.Entry) bool { return path.Dir(e.Name) != w.folder })
+	w.byName = map[string][]destination.Entry{}
+	for _, e := range w.entries {
+		newest = max(newest, generation(e))
+		if name := path.Base(e.Name); !e.Partial() {
+			w.byName[name] = append(w.byName[name], e)
+		}
+	}
+	return newest
+}
+
+// refresh lists the folder again, and fails if somebody else has changed its catalog.
+func (w *Writer) refresh(ctx context.Context) error {
+	entries, err := w.store.List(ctx)
+	if err == nil && w.setEntries(entries) != w.newest {
+		return api.Errorf(api.Busy, "the catalog of folder %s at the destination was changed or removed during the run", w.folder).
+			WithHint("give the destination the same name in all runs, and try again")
+	}
+	return err
+}
+
+// save stores the catalog under the next number.
+func (w *Writer) save(ctx context.Context) error {
+	if err := w.refresh(ctx); err != nil {
+		return err
+	}
+	data, err := w.encode()
+	if err != nil {
+		return err
+	}
+	name := fmt.Sprintf("%s/catalog-%010d.json", w.folder, w.newest+1)
+	_, err = w.store.Put(ctx, name, &byteContent{data: data}, func(r io.Reader) error {
+		stored, err := io.ReadAll(io.LimitReader(r, maxCatalog))
+		if err == nil && !bytes.Equal(stored, data) {
+			return fmt.Errorf("%s reads back differently: %w", name, errBadCatalog)
+		}
+		return err
+	})
+	if err == nil {
+		w.current = name
+		w.newest++
+	}
+	return err
+}
+
+// Begin records p, which has its Series, Snapshot, Taken and Full, as a pending point and names it.
+func (w *Writer) Begin(ctx context.Context, p *Point) error {
+	for p.Name == "" || slices.ContainsFunc(w.Points, func(o *Point) bool { return o.Name == p.Name }) {
+		p.Name = fmt.Sprintf("%s-%04x", p.Taken.UTC().Format("20060102-150405"), rand.N(1<<16))
+	}
+	p.Pending = true
+	w.Points = append(w.Points, p)
+	return w.save(ctx)
+}
+
+// Commit makes a pending point, with the images that were added, available for restores.
+func (w *Writer) Commit(ctx context.Context, p *Point, taken time.Time) error {
+	p.Pending, p.Taken = false, taken
+	return w.save(ctx)
+}
+
+// Abandon forgets the pending points that drop selects. Sweep deletes their files.
+func (w *Writer) Abandon(drop func(*Point) bool) {
+	w.Points = slices.DeleteFunc(w.Points, func(p *Point) bool { return p.Pending && drop(p) })
+}
+
+// garbage returns the entries that nothing needs: catalogs, and then images.
+func (w *Writer) garbage() (catalogs, images []destination.Entry) {
+	for _, e := range w.entries {
+		name, point := path.Base(e.Name), pointOf(e)
+		switch f := w.Files[name]; {
+		case catalogName.MatchString(name):
+			// A torn catalog stays while it has the highest number, which refresh expects.
+			if e.Partial() || e.Name != w.current && generation(e) < w.newest {
+				catalogs = append(catalogs, e)
+			}
+		case point == "", f != nil && !e.Partial() && (f.Version == e.Version || !w.present(name)):
+		case !slices.ContainsFunc(w.Points, func(p *Point) bool { return p.Pending && p.Name == point }):
+			images = append(images, e)
+		}
+	}
+	return catalogs, images
+}
+
+// maxOldCatalogs bounds the catalogs that failing runs collect.
+const maxOldCatalogs = 4
+
+// Sweep deletes what interrupted runs have left. It needs no space itself.
+func (w *Writer) Sweep(ctx context.Context) error {
+	if catalogs, images := w.garbage(); len(images) == 0 && len(catalogs) < maxOldCatalogs {
+		return nil
+	}
+	return w.deleteGarbage(ctx)
+}
+
+func (w *Writer) deleteGarbage(ctx context.Context) error {
+	if err := w.refresh(ctx); err != nil {
+		return err
+	}
+	catalogs, images := w.garbage()
+	return w.store.Delete(ctx, append(catalogs, images...))
+}
+
+// present reports whether the destination lists a file of the catalog with the right length.
+func (w *Writer) present(name string) bool {
+	f := w.Files[name]
+	return slices.ContainsFunc(w.byName[name], func(e destination.Entry) bool {
+		return e.Version == f.Version && (e.Size < 0 || e.Size == f.Length)
+	})
+}
+
+// followVersions takes the version of each file that has only one, since `restic copy` and `restic
+// tag` change the IDs of snapshots.
+func (c *Catalog) followVersions(entries []destination.Entry) {
+	versions := map[string][]string{}
+	for _, e := range entries {
+		if !e.Partial() {
+			versions[e.Name] = append(versions[e.Name], e.Version)
+		}
+	}
+	for name, f := range c.Files {
+		if found := versions[c.folder+"/"+name]; len(found) == 1 {
+			f.Version = found[0]
+		}
+	}
+}

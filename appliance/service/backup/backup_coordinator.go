@@ -1,0 +1,110 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
+)
+
+// pathSnapshotCalls is the peer route by which a backup on any node reaches the coordinator.
+const pathSnapshotCalls = "/node/v1/backup-snapshots"
+
+// Limits of a snapshotCall.
+const (
+	coordinatorWait  = time.Minute // while the volume has no coordinator that answers
+	coordinatorRetry = 200 * time.Millisecond
+	snapshotCallTime = 5 * time.Minute
+	maxSnapshotMap   = 1 << 30 // bytes of JSON
+)
+
+// snapshotRef names an image of a snapshot. Paths need not be UTF-8, which JSON's strings are.
+type snapshotRef struct {
+	Name string
+	Path []byte
+	ID   protocol.ImageID
+}
+
+func refOf(s protocol.Snapshot) snapshotRef { return snapshotRef{s.Name, []byte(s.Path), s.ID} }
+
+func (r snapshotRef) snapshot() protocol.Snapshot {
+	return protocol.Snapshot{Name: r.Name, Path: string(r.Path), ID: r.ID}
+}
+
+// snapshotCall asks for Coordinator.MapSnapshot, or with CopyTo for CopySnapshot. Both can be
+// repeated.
+type snapshotCall struct {
+	VolumeID    string
+	Image, Base snapshotRef
+	CopyTo      string
+}
+
+// callCoordinator runs call on the volume's coordinator, and follows it if it moves. It takes the
+// role from a node whose release lacks the call.
+func (svc *Service) callCoordinator(ctx context.Context, v *volumes.Volume, call snapshotCall) (out coordinator.SnapshotMap, err error) {
+	ctx, cancel := context.WithTimeout(ctx, snapshotCallTime)
+	defer cancel()
+	call.VolumeID = v.ID
+	for end := time.Now().Add(coordinatorWait); ; {
+		if peer, absent := svc.peers.Find(svc.failover.CoordinatorName(v)); absent != nil {
+			out, err = svc.serveSnapshotCall(ctx, call)
+		} else if resp, failed := svc.peers.Stream(ctx, peer, pathSnapshotCalls, call); failed != nil {
+			err = failed
+		} else {
+			out, err = readSnapshotMap(peer.Name, resp)
+			_ = resp.Body.Close()
+		}
+		if errors.Is(err, peers.ErrUnknownCall) {
+			err = errors.Join(err, svc.failover.CoordinateHere(ctx, v))
+		}
+		code := api.CodeOf(err)
+		if err == nil || code != api.Unavailable && code != api.Failed || time.Now().After(end) || operation.Sleep(ctx, coordinatorRetry) != nil {
+			return out, err
+		}
+	}
+}
+
+func readSnapshotMap(node string, resp *http.Response) (out coordinator.SnapshotMap, err error) {
+	if resp.StatusCode != http.StatusOK {
+		return out, peers.ReadResponse(node, resp, nil)
+	}
+	err = json.NewDecoder(io.LimitReader(resp.Body, maxSnapshotMap)).Decode(&out)
+	return out, err
+}
+
+func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (out coordinator.SnapshotMap, err error) {
+	c := svc.localCoordinator(svc.volumes.ByID(call.VolumeID))
+	switch {
+	case c == nil:
+		err = api.Errorf(api.Unavailable, "node %s does not coordinate volume %s", svc.name, svc.volumes.NameOf(call.VolumeID)).
+			WithHint("`lunarctl volume show` says how the nodes are; then try again")
+	case call.CopyTo == "":
+		out, err = c.MapSnapshot(call.Image.snapshot(), call.Base.snapshot())
+	default:
+		err = c.CopySnapshot(ctx, protocol.Meta{Key: protocol.NewKey(), Epoch: c.Epoch()}, call.Image.Name, call.CopyTo)
+		if errors.Is(err, coordinator.ErrExists) { // the name is random: an earlier try made it
+			err = nil
+		}
+	}
+	return out, operation.APIError(err)
+}
+
+// localCoordinator returns nil unless this node coordinates v, which may be nil.
+func (svc *Service) localCoordinator(v *volumes.Volume) *coordinator.Coordinator {
+	if v == nil {
+		return nil
+	}
+	if pt := svc.failover.Participant(v); pt != nil {
+		return pt.Coordinator(0)
+	}
+	return nil
+}

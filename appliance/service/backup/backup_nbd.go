@@ -1,0 +1,223 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"os"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/transfer"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+	"lunar/datapath/volume"
+	"lunar/datapath/wire/nbd"
+)
+
+// backupImage is one image in a backup's snapshot.
+type backupImage struct {
+	b    *activeBackup
+	path string
+
+	image   *volume.Image
+	layout  *layout.Layout // data and holes
+	changes changedRanges  // relative to the base snapshot
+	read    atomic.Int64   // bytes that were served
+}
+
+// open opens all images of the snapshot, and compares them with the base snapshot.
+func (b *activeBackup) open(ctx context.Context) error {
+	all, err := b.snapshots(ctx, func(name string) bool { return name == b.record.Served() || name == b.record.Since })
+	if err != nil {
+		return err
+	}
+	for _, s := range all {
+		if s.Name != b.record.Served() {
+			continue
+		}
+		var base protocol.Snapshot
+		if i := slices.IndexFunc(all, func(o protocol.Snapshot) bool { return o.Name != s.Name && o.Path == s.Path }); i >= 0 {
+			base = all[i]
+		}
+		im := &backupImage{b: b, path: s.Path}
+		b.images = append(b.images, im)
+		if err := im.prepareExport(ctx, s, base); err != nil {
+			return err
+		}
+	}
+	if len(b.images) == 0 {
+		return errSnapshotGone(b.record.Served())
+	}
+	return nil
+}
+
+// open opens s, unless it is open, and returns its map. base may be the zero value.
+func (im *backupImage) open(ctx context.Context, s, base protocol.Snapshot) (m coordinator.SnapshotMap, err error) {
+	if im.image == nil {
+		err = im.b.withAttachment(func(att *volumes.Attachment) (err error) {
+			im.image, err = att.IO.OpenImage(ctx, protocol.SnapshotPath(s.Name, s.Path))
+			return err
+		})
+	}
+	if err != nil {
+		return m, err
+	}
+	return im.b.svc.callCoordinator(ctx, im.b.v, snapshotCall{Image: refOf(s), Base: refOf(base)})
+}
+
+// prepareExport opens s for NBD. An image that the base snapshot lacks counts as changed
+// everywhere.
+func (im *backupImage) prepareExport(ctx context.Context, s, base protocol.Snapshot) error {
+	m, err := im.open(ctx, s, base)
+	if api.CodeOf(err) == api.NotFound && base.Name != "" { // it was renamed just now
+		return im.prepareExport(ctx, s, protocol.Snapshot{})
+	}
+	if err != nil {
+		return err
+	}
+	size := layout.Sectors(s.Size)
+	if base.Name == "" {
+		m.Changes = []coordinator.Change{{Range: layout.Range{Len: size}}}
+	}
+	im.changes.read, im.changes.all = im.readAt, m.Changes
+	im.changes.clip(size)
+	extents := make([]layout.Extent, len(m.Data))
+	for i, r := range m.Data {
+		extents[i] = layout.Extent{FileOff: r.Off, DevOff: r.Off, Len: r.Len, State: layout.Shared}
+	}
+	im.layout, err = layout.New(size, extents)
+	return err
+}
+
+// readAt fills p from the image, waiting for a buffer if necessary.
+func (im *backupImage) readAt(ctx context.Context, p []byte, off int64) error {
+	return transfer.RetryUntilBuffer(ctx, func() error {
+		_, err := im.image.ReadAt(p, off)
+		return err
+	})
+}
+
+// close closes the image if it was opened.
+func (im *backupImage) close(ctx context.Context) error {
+	if im.image == nil {
+		return nil
+	}
+	return im.image.Close(ctx)
+}
+
+func (im *backupImage) describe() api.BackupImage {
+	out := api.BackupImage{Image: im.b.v.Name() + "/" + im.path, Export: im.path, Size: im.layout.Size(), Read: im.read.Load()}
+	at := (&url.URL{Path: "/" + im.path}).EscapedPath()
+	out.URI = "nbd+unix://" + at + "?socket=" + url.QueryEscape(im.b.socket)
+	if im.b.address != "" {
+		out.TLSURI = "nbds://" + im.b.address + at
+	}
+	for e := range im.layout.In(layout.Range{Len: im.layout.Size()}) {
+		if !e.State.Zero() {
+			out.Data += e.Len
+		}
+	}
+	if im.b.request.Since == "" {
+		return out
+	}
+	changed := im.changes.bytes()
+	out.Changed, out.Bitmap = &changed, nbd.DirtyBitmap+im.b.request.Since
+	return out
+}
+
+// export returns the image whose path is name. The only image of a backup is also the default
+// export.
+func (b *activeBackup) export(_ context.Context, name string, _ nbd.Peer) (nbd.Export, error) {
+	for _, im := range b.images {
+		if im.path == name || name == "" && len(b.images) == 1 {
+			return &backupExport{im}, nil
+		}
+	}
+	return nil, fmt.Errorf("backup %s has no image %q: %w", b.record.ID, name, unix.ENOENT)
+}
+
+// exportNames returns the paths of the images.
+func (b *activeBackup) exportNames(context.Context, nbd.Peer) (names []string) {
+	for _, im := range b.images {
+		names = append(names, im.path)
+	}
+	return names
+}
+
+// backupExport serves a backupImage as a read-only NBD export.
+type backupExport struct{ *backupImage }
+
+var (
+	_ nbd.Export       = (*backupExport)(nil)
+	_ nbd.BitmapExport = (*backupExport)(nil)
+)
+
+// Size implements nbd.Export.
+func (x *backupExport) Size() int64 { return x.layout.Size() }
+
+// Info implements nbd.Export.
+func (x *backupExport) Info() nbd.Info {
+	return nbd.Info{ReadOnly: true, Block: layout.Sector, Preferred: uint32(os.Getpagesize()),
+		Description: x.path + " in backup " + x.b.record.ID}
+}
+
+// Read implements nbd.Export.
+func (x *backupExport) Read(ctx context.Context, p []byte, off int64) error {
+	err := x.readAt(ctx, p, off)
+	if err == nil {
+		x.read.Add(int64(len(p)))
+	}
+	return err
+}
+
+// errReadOnly refuses changes to a backup. The NBD server normally refuses them first.
+var errReadOnly = fmt.Errorf("a backup is read-only: %w", unix.EPERM)
+
+// Write implements nbd.Export.
+func (x *backupExport) Write(context.Context, []byte, int64, bool) error { return errReadOnly }
+
+// Flush implements nbd.Export.
+func (x *backupExport) Flush(context.Context) error { return nil }
+
+// Trim implements nbd.Export.
+func (x *backupExport) Trim(context.Context, int64, int64) error { return errReadOnly }
+
+// WriteZeroes implements nbd.Export.
+func (x *backupExport) WriteZeroes(context.Context, int64, int64, nbd.ZeroOptions) error {
+	return errReadOnly
+}
+
+// Status implements nbd.Export.
+func (x *backupExport) Status(_ context.Context, off, n int64, each func(nbd.Extent) bool) error {
+	for e := range x.layout.In(layout.Range{Off: off, Len: n}) {
+		if !each(nbd.Extent{Len: e.Len, Hole: !e.State.Allocated(), Zero: e.State.Zero()}) {
+			return nil
+		}
+	}
+	return nil
+}
+
+// Bitmaps implements nbd.Marked.
+func (x *backupExport) Bitmaps() []string {
+	if x.b.request.Since == "" {
+		return nil
+	}
+	return []string{x.b.request.Since}
+}
+
+// Marks implements nbd.Marked.
+func (x *backupExport) Marks(ctx context.Context, bitmap string, off, n int64, each func(nbd.Mark) bool) error {
+	if bitmap != x.b.request.Since {
+		return fmt.Errorf("bitmap %q: %w", bitmap, unix.ENOENT)
+	}
+	return x.changes.marks(ctx, off, n, each)
+}
+
+// Close implements nbd.Export.
+func (x *backupExport) Close() error { return nil }

@@ -1,0 +1,154 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/snapshot"
+	"lunar/datapath/protocol"
+)
+
+// sweepInterval is the time between two checks for what interrupted backups have left.
+const sweepInterval = 2 * time.Second
+
+// sweepState records in which term, and beside which backups, a volume was swept.
+type sweepState struct {
+	epoch   uint64
+	running string // their IDs
+}
+
+// RunSweeper deletes the snapshots of backups that were interrupted by the loss of their node,
+// until ctx ends. It sweeps each volume that this node coordinates once per term and after each
+// backup.
+func (svc *Service) RunSweeper(ctx context.Context) {
+	swept := map[string]sweepState{}
+	for {
+		for _, v := range svc.volumes.All() {
+			swept[v.ID] = svc.sweepIfChanged(ctx, v, swept[v.ID])
+		}
+		if operation.Sleep(ctx, sweepInterval) != nil {
+			return
+		}
+	}
+}
+
+func (svc *Service) sweepIfChanged(ctx context.Context, v *volumes.Volume, was sweepState) sweepState {
+	c := svc.localCoordinator(v)
+	if c == nil {
+		return sweepState{}
+	}
+	now := sweepState{epoch: c.Epoch()}
+	for _, h := range volumes.Backups(svc.holds.Of(v.ID)) {
+		if h.Backup.Suspends() {
+			return sweepState{}
+		}
+		now.running += h.Backup.ID
+	}
+	if now == was {
+		return was
+	}
+	ctx, cancel := context.WithTimeout(ctx, backupEndLimit)
+	defer cancel()
+	err := svc.Sweep(ctx, v)
+	if err == nil {
+		return now
+	}
+	if ctx.Err() == nil {
+		svc.log.Warn("what a backup left was not cleared away yet", "volume", v.Name(), "error", err)
+	}
+	return sweepState{}
+}
+
+// Sweep deletes the snapshots that interrupted backups left on v. It lists them first, and then
+// reads which backups are running. In that order, none of them can belong to a later backup.
+func (svc *Service) Sweep(ctx context.Context, v *volumes.Volume) error {
+	att, release := v.Borrow()
+	if att == nil {
+		return nil
+	}
+	defer release()
+	before, err := svc.db.Volume(ctx, v.ID)
+	if err != nil {
+		return err
+	}
+	snapshots, err := att.IO.SnapshotEntries(ctx)
+	if err != nil {
+		return err
+	}
+	e, err := svc.membership.Elections(ctx)
+	if err != nil {
+		return err
+	}
+	view, err := e.View(ctx)
+	if err != nil {
+		return err
+	}
+	skip := map[string]bool{} // by backup ID
+	for _, h := range volumes.Backups(view.Holds[v.ID]) {
+		skip[h.Backup.ID] = true
+	}
+	before.UnfinishedBackups = slices.DeleteFunc(before.UnfinishedBackups, func(u records.UnfinishedBackup) bool { return skip[u.ID] })
+	var errs []error
+	for _, s := range snapshots {
+		if id, temporary := snapshot.IsTemporary(s.Name); temporary && !skip[id] {
+			skip[id] = true
+			errs = append(errs, ignoreNotFound(operation.APIError(att.IO.DeleteSnapshot(ctx, s.Name, ""))))
+		}
+	}
+	return errors.Join(append(errs, svc.sweepUnfinished(ctx, v, att, snapshots, before))...)
+}
+
+// sweepUnfinished deletes the named snapshots of backups that did not complete. The record before
+// has only backups that were not running after it was read, so an entry in both it and the current
+// record belongs to a dead backup.
+func (svc *Service) sweepUnfinished(
+	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, snapshots []protocol.Snapshot, before records.Volume,
+) error {
+	now, err := svc.db.Volume(ctx, v.ID)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, u := range now.UnfinishedBackups {
+		if !slices.Contains(before.UnfinishedBackups, u) {
+			continue
+		}
+		matches := func(s protocol.Snapshot) bool {
+			return s.Name == u.Snapshot && uint64(s.Set) == u.Set && s.Taken == u.Taken
+		}
+		if slices.ContainsFunc(snapshots, matches) {
+			if err := ignoreNotFound(operation.APIError(att.IO.DeleteSnapshot(ctx, u.Snapshot, ""))); err != nil {
+				errs = append(errs, err)
+				continue
+			}
+			svc.log.Info("the snapshot of a backup that was cut off is removed", "volume", v.Name(), "snapshot", u.Snapshot, "backup", u.ID)
+		}
+		errs = append(errs, svc.clearUnfinished(ctx, v, u.ID))
+	}
+	return errors.Join(errs...)
+}
+
+// RecordUnfinished records that a backup's snapshot is to be deleted unless the backup completes.
+func (svc *Service) RecordUnfinished(ctx context.Context, v *volumes.Volume, u records.UnfinishedBackup) error {
+	_, err := svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
+		r.UnfinishedBackups = append(slices.DeleteFunc(r.UnfinishedBackups, func(o records.UnfinishedBackup) bool {
+			return o.ID == u.ID
+		}), u)
+		return nil
+	})
+	return err
+}
+
+// clearUnfinished removes the entry that RecordUnfinished made.
+func (svc *Service) clearUnfinished(ctx context.Context, v *volumes.Volume, id string) error {
+	_, err := svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
+		r.UnfinishedBackups = slices.DeleteFunc(r.UnfinishedBackups, func(o records.UnfinishedBackup) bool { return o.ID == id })
+		return nil
+	})
+	return err
+}

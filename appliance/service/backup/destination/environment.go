@@ -1,0 +1,63 @@
+package destination
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/internal/textfile"
+)
+
+// Where restic and rclone get their settings and credentials.
+const (
+	defaultEnvFile = "/etc/lunar/backup.env"
+	rcloneConfig   = "/etc/lunar/rclone.conf"
+)
+
+// environment returns the variables of a program. Of lunard's own it gets only PATH.
+func environment(o Options) ([]string, error) {
+	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + o.Home, "RCLONE_CONFIG=" + rcloneConfig, "RCLONE_ASK_PASSWORD=false"}
+	file := cmp.Or(o.EnvFile, defaultEnvFile)
+	info, err := os.Stat(file)
+	switch {
+	case o.EnvFile == "" && errors.Is(err, fs.ErrNotExist):
+		return env, nil
+	case err != nil:
+		return nil, api.Errorf(api.Invalid, "%v", err).WithHint("put the file below /etc/lunar on every node; lunard sees neither /root nor /home")
+	case !filepath.IsAbs(file) || !info.Mode().IsRegular() || info.Size() > api.MaxBody:
+		return nil, api.Errorf(api.Invalid, "%s is not the absolute path of a file with variables", file)
+	}
+	text, err := textfile.Read(file)
+	if err != nil {
+		return nil, err
+	}
+	more, err := parseVariables(string(text))
+	if err != nil {
+		return nil, api.Errorf(api.Invalid, "%s: %v", file, err)
+	}
+	return append(env, more...), nil
+}
+
+var assignment = regexp.MustCompile(`^(?:export\s+)?(\w+)\s*=\s*(?:"(.*)"(?:\s+#.*)?|'(.*)'(?:\s+#.*)?|(.*))$`)
+
+// parseVariables reads lines of NAME=VALUE, with optional export and quotes. It expands nothing.
+// Its errors do not quote the text, which holds passwords.
+func parseVariables(text string) (env []string, err error) {
+	for i, line := range strings.Split(text, "\n") {
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+			continue
+		}
+		m := assignment.FindStringSubmatch(line)
+		if m == nil || strings.ContainsRune(line, 0) {
+			return nil, fmt.Errorf("line %d is not NAME=VALUE", i+1)
+		}
+		env = append(env, m[1]+"="+m[2]+m[3]+m[4])
+	}
+	return env, nil
+}

@@ -1,0 +1,123 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/destination"
+	"lunar/datapath/wire/nbd"
+)
+
+// restoreWindow bounds the writes of a restore that are in flight.
+const restoreWindow = 8
+
+// withDestination opens a destination for use, whose context ends when the node stops.
+func (svc *Service) withDestination(
+	ctx context.Context, location, envFile string, timeoutNS int64, use func(context.Context, destination.Store) error,
+) error {
+	o, err := svc.destinationOptions(location, envFile, timeoutNS)
+	if err != nil {
+		return err
+	}
+	ctx, leave, err := svc.registry.admit(ctx)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	store, err := destination.Open(ctx, o)
+	if err != nil {
+		return operation.APIError(err)
+	}
+	defer store.Close()
+	return operation.APIError(use(ctx, store))
+}
+
+// BackupPoints implements server.BackupPoints.
+func (svc *Service) BackupPoints(ctx context.Context, from, envFile, volume string) (all []api.BackupPoint, err error) {
+	err = svc.withDestination(ctx, from, envFile, 0, func(ctx context.Context, s destination.Store) (err error) {
+		all, err = archive.Points(ctx, s, volume)
+		return err
+	})
+	return all, err
+}
+
+// RestoreBackup implements server.BackupPoints. It needs only the destination, not the volume or
+// the cluster that wrote it.
+func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out api.Image, err error) {
+	volume, image, err := api.SplitImage(r.Image)
+	if err != nil {
+		return out, err
+	}
+	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)
+	defer svc.jobs.End(job)
+	err = svc.withDestination(ctx, r.From, r.EnvFile, r.TimeoutNS, func(ctx context.Context, s destination.Store) error {
+		return archive.WithCopy(ctx, s, volume, image, r.Point, func(c *archive.Copy) (err error) {
+			suffix := path.Ext(image)
+			name := cmp.Or(r.As, c.Volume+"/"+strings.TrimSuffix(image, suffix)+"-"+c.Point+suffix)
+			svc.jobs.SetTotal(job, c.Size)
+			if out, err = svc.importCopy(ctx, c, name, job); err == nil {
+				svc.events.Record(ctx, records.Event{Kind: "backup.restore", Volume: out.Volume,
+					Text: fmt.Sprintf("image %s of point %s at %s was restored as %s", r.Image, c.Point, r.From, name)})
+			}
+			return err
+		})
+	})
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Exists {
+		return out, api.Errorf(e.Code, "%s", e.Message).WithHint("a restore replaces nothing: choose another name with --as")
+	}
+	return out, err
+}
+
+// importCopy makes an image, which gets its name only after all its files have been verified.
+func (svc *Service) importCopy(ctx context.Context, c *archive.Copy, name string, job *operation.Job) (out api.Image, err error) {
+	err = svc.transfers.Transfer(ctx, api.Transfer{Image: name, Size: max(1, c.Size)}, func(p api.TransferPoint) error {
+		err := sendCopy(ctx, c, p, job)
+		if err == nil {
+			out, err = svc.transfers.FinishTransfer(ctx, p.ID)
+		}
+		return err
+	})
+	if err != nil || out.Size == c.Size {
+		return out, err
+	}
+	out.Size = c.Size // an import has whole sectors, which a plain file need not have
+	return out, svc.volumes.With(out.Volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		return att.IO.Resize(ctx, out.Path, c.Size, true)
+	})
+}
+
+func sendCopy(ctx context.Context, c *archive.Copy, to api.TransferPoint, job *operation.Job) error {
+	client, err := nbd.NewClient(nbd.ClientOptions{Address: "unix:" + to.Socket, Export: nbd.Plain(to.Name), Window: restoreWindow})
+	if err != nil {
+		return err
+	}
+	defer func() { _ = client.Close() }()
+	writes, running := errgroup.WithContext(ctx)
+	writes.SetLimit(restoreWindow)
+	var done int64
+	err = c.Restore(ctx, func(p []byte, off int64) error {
+		if off < to.Size {
+			data := slices.Clone(p[:min(int64(len(p)), to.Size-off)])
+			writes.Go(func() error { return client.Write(running, data, off, false) })
+			done += int64(len(data))
+			job.SetDone(done)
+		}
+		return running.Err()
+	})
+	if failed := writes.Wait(); failed != nil {
+		return fmt.Errorf("write image %s: %w", to.Name, failed)
+	}
+	return err
+}

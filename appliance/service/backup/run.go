@@ -1,0 +1,244 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/backup/retention"
+	"lunar/appliance/service/snapshot"
+	"lunar/datapath/protocol"
+)
+
+// Limits of a run.
+const (
+	maxSeriesName = 128
+	pendingLife   = 7 * 24 * time.Hour // then another series drops a point that nobody continues
+)
+
+// backupRun is one `backup run`. Its snapshots are named backup-to-DESTINATION-ID. The one of the
+// last point stays on the volume: the next run finds the changes by comparing their extents.
+type backupRun struct {
+	*activeBackup
+	order   api.RunBackup
+	options destination.Options
+	policy  retention.Policy
+	zone    *time.Location
+	job     *operation.Job
+	writer  *archive.Writer
+
+	read   atomic.Int64
+	total  int64 // bytes to read of the images that were begun
+	result api.BackupRun
+}
+
+// CheckDestination refuses a destination that no run could use.
+func CheckDestination(to string) error { return destination.Check(to) }
+
+func (svc *Service) destinationOptions(location, envFile string, timeoutNS int64) (destination.Options, error) {
+	o := destination.Options{Location: location, EnvFile: envFile, Home: filepath.Join(svc.stateDir, "backup"),
+		Timeout: cmp.Or(time.Duration(timeoutNS), api.BackupTimeout)}
+	if o.Timeout < time.Second || o.Timeout > api.BackupLimit {
+		return o, api.Errorf(api.Invalid, "the timeout cannot be %v", o.Timeout).WithHint("give 1s to %v", api.BackupLimit)
+	}
+	return o, destination.Check(location)
+}
+
+func shortHash(text string) string { return fmt.Sprintf("%.4x", sha256.Sum256([]byte(text))) }
+
+// newRun validates a request.
+func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
+	r = &backupRun{order: order, zone: time.Local}
+	if r.options, err = svc.destinationOptions(order.To, order.EnvFile, order.TimeoutNS); err != nil {
+		return nil, err
+	}
+	if r.policy, err = retention.Parse(order.Keep); err == nil && order.Zone != "" {
+		r.zone, err = time.LoadLocation(order.Zone)
+	}
+	switch {
+	case err != nil:
+		return nil, api.Errorf(api.Invalid, "%v", err)
+	case len(order.Series) > maxSeriesName:
+		return nil, api.Errorf(api.Invalid, "the name of a series has at most %d bytes", maxSeriesName)
+	case len(order.Images) == 0:
+		r.order.Series = cmp.Or(order.Series, "volume")
+	default:
+		_, paths, _ := snapshot.ImagesOfOneVolume(order.Images) // imagePaths reports the error
+		slices.Sort(paths)
+		r.order.Series = cmp.Or(order.Series, "images-"+shortHash(strings.Join(paths, "\x00")))
+	}
+	r.activeBackup, err = svc.newBackup(api.BeginBackup{
+		Volume: order.Volume, Images: order.Images, NoHooks: order.NoHooks, LimitNS: int64(api.MaxBackupLimit),
+	})
+	if err != nil {
+		return nil, err
+	}
+	if fs := r.v.Record().FileSystem; fs != "xfs" {
+		return nil, api.Errorf(api.Invalid, "volume %s has %s, which cannot take the snapshot that a backup reads", order.Volume, fs).
+			WithHint("move the images to a volume with XFS, or stop their machines and use `lunarctl image export`")
+	}
+	r.record.To, r.record.Snapshot, r.socket = order.To, r.snapshotPrefix()+r.record.ID, ""
+	return r, nil
+}
+
+func (r *backupRun) snapshotPrefix() string {
+	return snapshot.TemporaryPrefix + "to-" + shortHash(r.options.Identity()) + "-"
+}
+
+// RunBackup implements server.BackupPoints.
+func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.BackupRun, error) {
+	r, err := svc.newRun(order)
+	if err != nil {
+		return api.BackupRun{}, err
+	}
+	ctx, leave, err := svc.registry.admit(ctx)
+	if err != nil {
+		return api.BackupRun{}, err
+	}
+	defer leave()
+	ctx, r.job = svc.jobs.Start(ctx, "backup.run", order.Volume, 0)
+	defer svc.jobs.End(r.job)
+	err = operation.APIError(r.whileHeld(ctx, r.write))
+	r.result.Read = r.read.Load()
+	outcome := fmt.Sprintf("has written point %s: %d images, %s read, %d points expired",
+		r.result.Point.Name, len(r.result.Point.Images), api.RoundSize(r.result.Read), len(r.result.Expired))
+	if err != nil {
+		outcome = "has failed: " + err.Error()
+	}
+	svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: "backup.run", Volume: r.v.Name(),
+		Text: fmt.Sprintf("backup %s of volume %s to %s %s", r.record.ID, r.v.Name(), order.To, outcome)})
+	return r.result, err
+}
+
+// whileHeld runs work as a backup that is listed and can be ended. Its hold excludes other runs of
+// the volume to the destination, on all nodes.
+func (r *backupRun) whileHeld(ctx context.Context, work func(context.Context) error) error {
+	defer func() { //nolint:contextcheck // it must not end early
+		r.cleanupErr = r.cleanUp(false)
+		r.svc.registry.remove(r.record.ID, endReason{Reason: "its run has ended"})
+		close(r.done)
+	}()
+	limited, cancel := context.WithTimeout(ctx, backupBeginLimit)
+	defer cancel()
+	if err := r.holdAs(limited, ".to-"+shortHash(r.options.Identity())); err != nil {
+		return err
+	}
+	if err := r.svc.registry.add(r.activeBackup); err != nil {
+		return err
+	}
+	ctx, interrupt := context.WithCancelCause(ctx)
+	watched := make(chan struct{})
+	go func() {
+		defer close(watched)
+		interrupt(api.Errorf(api.Failed, "the backup was ended: %s", r.awaitEnd().Reason).WithHint("the next run continues it"))
+	}()
+	defer func() { r.requestEnd(endReason{}); <-watched }()
+	err := work(ctx)
+	if err != nil && ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// write completes an interrupted point, adds a new one, and applies the retention.
+func (r *backupRun) write(ctx context.Context) error {
+	if _, err := r.imagePaths(ctx); err != nil {
+		return err
+	}
+	store, err := destination.Open(ctx, r.options)
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+	interrupted, err := r.openArchive(ctx, store)
+	if err != nil {
+		return err
+	}
+	if interrupted != nil {
+		if err := r.writePoint(ctx, interrupted); err != nil {
+			return err
+		}
+		r.result.Continued = interrupted.Name
+	}
+	// The catalog comes first: a snapshot without one means that the destination has gone.
+	p := &archive.Point{Series: r.order.Series, Snapshot: r.record.Snapshot, Taken: time.Now().UTC(), Full: r.order.Full && interrupted == nil}
+	if err := r.writer.Begin(ctx, p); err != nil {
+		return err
+	}
+	taken, err := r.takeSnapshot(ctx)
+	if err != nil {
+		return err
+	}
+	r.result.HoldNS, r.result.Warnings = taken.holdNS, append(r.result.Warnings, taken.warnings...)
+	if err := r.writePoint(ctx, p); err != nil {
+		return err
+	}
+	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx))
+	r.result.Expired, err = r.writer.Prune(ctx, p.Series, r.policy, r.zone)
+	r.result.Point = r.writer.Describe(p)
+	if errors.Is(err, qcow2.ErrDamaged) {
+		return api.Errorf(api.Failed, "at destination %s, %v", r.order.To, err).
+			WithHint("the points that depend on it cannot be restored; check the disk and run the backup again, which starts a new chain")
+	}
+	r.warn("the space of expired points is not freed yet", err)
+	return nil
+}
+
+func (r *backupRun) warn(consequence string, err error) {
+	if err != nil {
+		r.result.Warnings = append(r.result.Warnings, fmt.Sprintf("%s: %v", consequence, err))
+	}
+}
+
+// openArchive opens the volume's folder at the destination, and returns the point to continue, or
+// nil.
+func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*archive.Point, error) {
+	kept, err := r.snapshots(ctx, r.isOwnSnapshot)
+	if err != nil {
+		return nil, err
+	}
+	r.writer, err = archive.OpenWriter(ctx, store, r.v.ID, r.v.Name(), len(kept) > 0 && !r.order.Full)
+	if errors.Is(err, archive.ErrEmpty) {
+		return nil, api.Errorf(api.Unavailable, "destination %s is empty, but volume %s was backed up there", r.order.To, r.v.Name()).
+			WithHint("check that it is mounted on node %s; `lunarctl backup run --full` starts over", r.svc.name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if len(kept) > 0 && len(r.writer.Points) == 0 && !r.order.Full {
+		r.warn("all images are copied in full", errors.New("the destination lacks this volume's earlier points"))
+	}
+	r.writer.Abandon(func(p *archive.Point) bool {
+		switch {
+		case !slices.ContainsFunc(kept, func(s protocol.Snapshot) bool { return s.Name == p.Snapshot }):
+			return true
+		case p.Series == r.order.Series:
+			return r.order.Full && !p.Full
+		}
+		return time.Since(p.Taken) > pendingLife
+	})
+	r.warn("the rest of an earlier run is not deleted yet", r.writer.Sweep(ctx))
+	for _, p := range r.writer.Points {
+		if p.Pending && p.Series == r.order.Series {
+			return p, nil
+		}
+	}
+	return nil, nil
+}
+
+func (r *backupRun) isOwnSnapshot(name string) bool {
+	return strings.HasPrefix(name, r.snapshotPrefix())
+}

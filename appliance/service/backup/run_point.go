@@ -1,0 +1,154 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/qcow2"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
+)
+
+// volumeListing has a volume's images, and those in the snapshots of one destination.
+type volumeListing struct {
+	liveIDs   map[string]uint64 // by path
+	snapshots []protocol.Snapshot
+	byID      map[uint64]protocol.Snapshot
+}
+
+func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error) {
+	l.liveIDs, l.byID = map[string]uint64{}, map[uint64]protocol.Snapshot{}
+	err = r.withAttachment(func(att *volumes.Attachment) error {
+		all, err := att.IO.List(ctx)
+		for _, s := range all {
+			l.liveIDs[s.Path] = uint64(s.ID)
+		}
+		return err
+	})
+	if err == nil {
+		l.snapshots, err = r.snapshots(ctx, r.isOwnSnapshot)
+	}
+	for _, s := range l.snapshots {
+		l.byID[uint64(s.ID)] = s
+	}
+	return l, err
+}
+
+// hasSnapshotOf reports whether the volume still has what im is a copy of.
+func (l volumeListing) hasSnapshotOf(im *archive.Image) bool { return l.byID[im.SnapshotID].Name != "" }
+
+// writePoint copies the images of a pending point's snapshot, and commits it.
+func (r *backupRun) writePoint(ctx context.Context, p *archive.Point) error {
+	l, err := r.listVolume(ctx)
+	if err != nil {
+		return err
+	}
+	var taken int64
+	for _, s := range l.snapshots {
+		if s.Name != p.Snapshot {
+			continue
+		}
+		taken = s.Taken
+		if err := r.writeImage(ctx, p, s, l); err != nil {
+			return err
+		}
+	}
+	if len(p.Images) == 0 {
+		return errSnapshotGone(p.Snapshot)
+	}
+	return r.writer.Commit(ctx, p, time.Unix(0, taken).UTC())
+}
+
+func errSnapshotGone(name string) error {
+	return api.Errorf(api.Unavailable, "snapshot %s was deleted during the backup", name).WithHint("try again")
+}
+
+// chooseBase returns the copy of which an image becomes an increment, or nil.
+func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image {
+	var reason error
+	switch base := r.writer.Base(im, l.hasSnapshotOf); {
+	case base != nil:
+		if reason = r.writer.CheckBase(base, im.Size); reason == nil {
+			return base
+		}
+	case r.writer.Base(im, func(*archive.Image) bool { return true }) != nil:
+		reason = errors.New("the snapshot of its last backup is gone")
+	}
+	r.warn(im.Path+" is copied in full", reason)
+	return nil
+}
+
+func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol.Snapshot, l volumeListing) error {
+	source := archive.Source{Image: archive.Image{Path: s.Path, Size: s.Size, LiveID: l.liveIDs[s.Path], SnapshotID: uint64(s.ID)}}
+	var base protocol.Snapshot
+	if !p.Full {
+		source.Base = r.chooseBase(source.Image, l)
+	}
+	if source.Base != nil {
+		base = l.byID[source.Base.SnapshotID]
+	}
+	im := &backupImage{b: r.activeBackup, path: s.Path}
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), backupEndLimit)
+		defer cancel()
+		r.warn("the snapshot of "+s.Path+" stays open", im.close(ctx))
+	}()
+	m, err := im.open(ctx, s, base)
+	if err != nil {
+		return err
+	}
+	source.Data, source.Changed = rangesOf(m.Data), rangesOf(m.Changes)
+	source.Read = func(p []byte, off int64) error {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		r.job.Reached(r.read.Add(int64(len(p))))
+		return im.readAt(ctx, p, off)
+	}
+	if r.total += source.Data.Bytes(); source.Base != nil {
+		r.total -= source.Data.Subtract(source.Changed).Bytes()
+	}
+	r.svc.jobs.SetTotal(r.job, r.total)
+	return r.writer.Add(ctx, p, source)
+}
+
+func rangesOf(changes []coordinator.Change) (out qcow2.Ranges) {
+	for _, c := range changes {
+		out = out.Append(c.Range)
+	}
+	return out
+}
+
+// deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps
+// the images that this run has left out.
+func (r *backupRun) deleteOldSnapshots(ctx context.Context) error {
+	l, err := r.listVolume(ctx)
+	if err != nil {
+		return err
+	}
+	spared := map[string]bool{r.record.Snapshot: true}
+	for _, p := range r.writer.Points {
+		spared[p.Snapshot] = spared[p.Snapshot] || p.Pending
+	}
+	isBase, hasBase := map[uint64]bool{}, map[string]bool{}
+	for path, id := range l.liveIDs {
+		if base := r.writer.Base(archive.Image{Path: path, LiveID: id}, l.hasSnapshotOf); base != nil {
+			isBase[base.SnapshotID], hasBase[l.byID[base.SnapshotID].Name] = true, true
+		}
+	}
+	for _, s := range l.snapshots {
+		switch {
+		case spared[s.Name] || isBase[uint64(s.ID)]:
+		case hasBase[s.Name]:
+			err = errors.Join(err, r.deleteSnapshot(ctx, s.Name, s.Path))
+		default:
+			err = errors.Join(err, r.deleteSnapshot(ctx, s.Name, ""))
+			spared[s.Name] = true // its other images went with it
+		}
+	}
+	return err
+}

@@ -1,0 +1,410 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/internal/metrics"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
+	"lunar/appliance/service/snapshot"
+	"lunar/appliance/service/transfer"
+)
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	Node       string // this node's name
+	Log        *slog.Logger
+	DB         *cluster.DB
+	Socket     string // path of the API's socket; NBD sockets lie beside it
+	Events     *events.Recorder
+	Membership *lease.Manager
+	Peers      *peers.Client
+	Volumes    *volumes.Table
+	Holds      *volumes.Holds
+	Failover   *failover.Manager
+	Images     *images.Service
+	Hooks      *snapshot.HookService
+	Transfers  *transfer.Service
+	Jobs       *operation.JobList
+	StateDir   string
+}
+
+// Service implements server.Backups, and owns the backups that this node serves.
+type Service struct {
+	name       string
+	log        *slog.Logger
+	db         *cluster.DB
+	socket     string
+	events     *events.Recorder
+	membership *lease.Manager
+	peers      *peers.Client
+	volumes    *volumes.Table
+	holds      *volumes.Holds
+	failover   *failover.Manager
+	images     *images.Service
+	hooks      *snapshot.HookService
+	transfers  *transfer.Service
+	jobs       *operation.JobList
+	stateDir   string
+
+	registry backupRegistry
+}
+
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service {
+	return &Service{
+		name: d.Node, log: d.Log, db: d.DB, socket: d.Socket, events: d.Events,
+		membership: d.Membership, peers: d.Peers, volumes: d.Volumes, holds: d.Holds,
+		failover: d.Failover, images: d.Images, hooks: d.Hooks,
+		transfers: d.Transfers, jobs: d.Jobs, stateDir: d.StateDir,
+	}
+}
+
+// Time limits of backups.
+const (
+	backupBeginLimit = 2 * time.Minute  // to begin one, which may move the coordinator
+	backupEndLimit   = 30 * time.Second // to clean up
+	backupLease      = 15 * time.Second // an attached backup ends if not renewed for this long
+	backupRenewal    = time.Second      // between renewals by the client's node
+	viewLimit        = 5 * time.Second  // for this node to see a change in the cluster
+)
+
+var errNoBackup = api.Errorf(api.NotFound, "there is no such backup").WithHint("`lunarctl backup list` shows those that are under way")
+
+// backupRegistry tracks the backups that this node serves. The zero value is ready to use.
+type backupRegistry struct {
+	mu      sync.Mutex // guards what follows
+	all     map[string]*activeBackup
+	opening map[*context.CancelFunc]struct{}
+	past    []endedBackup // the last maxEnded, for clients that await them
+	stopped bool
+	running sync.WaitGroup // counts each backup until it is cleaned up
+}
+
+// admit registers a backup that is about to begin, and returns a context that stop cancels. Call
+// leave after the backup's cleanup.
+func (b *backupRegistry) admit(ctx context.Context) (_ context.Context, leave func(), err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.stopped {
+		cancel()
+		return nil, nil, operation.ErrStopping
+	}
+	if b.all == nil {
+		b.all, b.opening = map[string]*activeBackup{}, map[*context.CancelFunc]struct{}{}
+	}
+	b.opening[&cancel] = struct{}{}
+	b.running.Add(1)
+	return ctx, func() {
+		cancel()
+		b.mu.Lock()
+		delete(b.opening, &cancel)
+		b.mu.Unlock()
+		b.running.Done()
+	}, nil
+}
+
+// add makes a backup visible to get and list. It fails if the node is stopping.
+func (b *backupRegistry) add(one *activeBackup) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.stopped {
+		return operation.ErrStopping
+	}
+	b.all[one.record.ID] = one
+	return nil
+}
+
+// endedBackup records why a backup ended.
+type endedBackup struct {
+	id     string
+	reason endReason
+}
+
+// maxEnded bounds how many ended backups are remembered.
+const maxEnded = 64
+
+func (b *backupRegistry) remove(id string, reason endReason) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.all, id)
+	b.past = append(b.past[max(0, len(b.past)-maxEnded+1):], endedBackup{id, reason})
+}
+
+// endReasonOf returns why a recent backup ended.
+func (b *backupRegistry) endReasonOf(id string) (reason endReason, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, one := range b.past {
+		if one.id == id {
+			return one.reason, true
+		}
+	}
+	return reason, false
+}
+
+func (b *backupRegistry) get(id string) *activeBackup {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.all[id]
+}
+
+func (b *backupRegistry) list() []*activeBackup {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	out := make([]*activeBackup, 0, len(b.all))
+	for _, one := range b.all {
+		out = append(out, one)
+	}
+	return out
+}
+
+// stop ends all backups, waits for their cleanup, and refuses new ones.
+func (b *backupRegistry) stop() {
+	b.mu.Lock()
+	b.stopped = true
+	for cancel := range b.opening {
+		(*cancel)()
+	}
+	b.mu.Unlock()
+	for _, one := range b.list() {
+		one.requestEnd(endReason{Reason: "node " + one.svc.name + " was stopped"})
+	}
+	b.running.Wait()
+}
+
+// BeginBackup implements server.Backups.
+func (svc *Service) BeginBackup(ctx context.Context, r api.BeginBackup) (api.Backup, error) {
+	if r.Node == "" || r.Node == svc.name {
+		b, err := svc.beginBackup(ctx, r)
+		return b, operation.APIError(err)
+	}
+	peer, err := svc.peers.Find(r.Node)
+	if err != nil {
+		return api.Backup{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, backupBeginLimit)
+	defer cancel()
+	b, err := peers.Call[api.Backup](ctx, svc.peers, peer, http.MethodPost, pathBackups, r)
+	return b, operation.APIError(err)
+}
+
+// Backups implements server.Backups. It lists the backups in the cluster database, with details
+// from the nodes that serve them.
+func (svc *Service) Backups(ctx context.Context) ([]api.Backup, error) {
+	view := svc.membership.LastView(ctx)
+	out := []api.Backup{}
+	for _, v := range svc.volumes.All() {
+		for _, h := range volumes.Backups(view.Holds[v.ID]) {
+			out = append(out, svc.describeBackup(ctx, v, h))
+		}
+	}
+	return out, nil
+}
+
+func (svc *Service) describeBackup(ctx context.Context, v *volumes.Volume, h elections.VolumeHold) api.Backup {
+	b, err := svc.backupOn(ctx, h.Node, h.Backup.ID)
+	if err == nil {
+		return b
+	}
+	return api.Backup{ID: h.Backup.ID, Volume: v.Name(), Node: h.Node, Snapshot: h.Backup.Snapshot,
+		Since: h.Backup.Since, Redirect: h.Redirect, To: h.Backup.To,
+		Begun: h.Since, Until: h.Backup.Deadline(), WaitNS: int64(h.Backup.Wait), Images: []api.BackupImage{}, Silent: err.Error()}
+}
+
+// backupOn requests the description of a backup from the node that serves it.
+func (svc *Service) backupOn(ctx context.Context, node, id string) (api.Backup, error) {
+	if node == svc.name {
+		return svc.ownBackup(id)
+	}
+	peer, err := svc.peers.Find(node)
+	if err != nil {
+		return api.Backup{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, peers.Timeout)
+	defer cancel()
+	return peers.Call[api.Backup](ctx, svc.peers, peer, http.MethodGet, backupPath(id), nil)
+}
+
+func (svc *Service) ownBackup(id string) (api.Backup, error) {
+	b := svc.registry.get(id)
+	if b == nil {
+		return api.Backup{}, api.Errorf(api.Unavailable, "it is being begun or ended")
+	}
+	return b.describe(), nil
+}
+
+// EndBackup implements server.Backups. A volume's name never means a `backup run`, so that a tool's
+// script does not end the work of a schedule.
+func (svc *Service) EndBackup(ctx context.Context, name string) error {
+	view := svc.membership.LastView(ctx)
+	var node string
+	var ids []string
+	for _, v := range svc.volumes.All() {
+		for _, h := range volumes.Backups(view.Holds[v.ID]) {
+			if h.Backup.ID == name || v.Name() == name && h.Backup.To == "" {
+				node, ids = h.Node, append(ids, h.Backup.ID)
+			}
+		}
+	}
+	switch len(ids) {
+	case 0:
+		return errNoBackup
+	case 1:
+		return operation.APIError(svc.endBackup(ctx, node, ids[0], endReason{Reason: "by order", Completed: true}))
+	}
+	return api.Errorf(api.Invalid, "volume %s has several backups: %s", name, strings.Join(ids, ", ")).
+		WithHint("name one: lunarctl backup end ID")
+}
+
+func (svc *Service) endBackup(ctx context.Context, node, id string, reason endReason) error {
+	if node == svc.name {
+		return svc.endOwnBackup(ctx, id, reason)
+	}
+	peer, err := svc.peers.Find(node)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, backupEndLimit+peers.Timeout)
+	defer cancel()
+	_, err = peers.Call[struct{}](ctx, svc.peers, peer, http.MethodDelete, backupPath(id), reason)
+	return err
+}
+
+func (svc *Service) endOwnBackup(ctx context.Context, id string, reason endReason) error {
+	b := svc.registry.get(id)
+	if b == nil {
+		return errNoBackup
+	}
+	b.requestEnd(reason)
+	select {
+	case <-b.done:
+		return b.cleanupErr
+	case <-ctx.Done():
+		return fmt.Errorf("backup %s is being ended: %w", id, ctx.Err())
+	}
+}
+
+// AwaitBackup implements server.Backups. It renews the backup's lease while it waits.
+func (svc *Service) AwaitBackup(ctx context.Context, b api.Backup) string {
+	for {
+		if operation.Sleep(ctx, backupRenewal) != nil {
+			return svc.abandonBackup(context.WithoutCancel(ctx), b)
+		}
+		reason, err := svc.renewBackup(ctx, b)
+		switch {
+		case err == nil && reason.Reason == "":
+		case err == nil:
+			return reason.Reason
+		case api.CodeOf(operation.APIError(err)) == api.NotFound:
+			return "it is not there any more"
+		case !svc.membership.HasSession(b.Node):
+			return "node " + b.Node + " has gone"
+		}
+	}
+}
+
+// abandonBackup ends a backup whose client has disconnected, and returns the reason.
+func (svc *Service) abandonBackup(ctx context.Context, b api.Backup) string {
+	ctx, cancel := context.WithTimeout(ctx, backupEndLimit)
+	defer cancel()
+	gone := endReason{Reason: "who asked for it has gone"}
+	if err := svc.endBackup(ctx, b.Node, b.ID, gone); err != nil && api.CodeOf(err) != api.NotFound {
+		svc.log.Warn("a backup whose caller has gone was not ended yet", "backup", b.ID, "node", b.Node, "error", err)
+	}
+	return gone.Reason
+}
+
+// renewBackup renews the lease on the node that serves b. The result has a Reason if the backup has
+// ended.
+func (svc *Service) renewBackup(ctx context.Context, b api.Backup) (endReason, error) {
+	if b.Node == svc.name {
+		return svc.renewOwnBackup(b.ID)
+	}
+	peer, err := svc.peers.Find(b.Node)
+	if err != nil {
+		return endReason{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, peers.Timeout)
+	defer cancel()
+	return peers.Call[endReason](ctx, svc.peers, peer, http.MethodPost, backupPath(b.ID)+"/renew", nil)
+}
+
+func (svc *Service) renewOwnBackup(id string) (endReason, error) {
+	if b := svc.registry.get(id); b != nil {
+		b.renewed.Store(time.Now().UnixNano())
+		return endReason{}, nil
+	}
+	if reason, ok := svc.registry.endReasonOf(id); ok {
+		return reason, nil
+	}
+	return endReason{}, errNoBackup
+}
+
+// pathBackups is the peer route that begins, describes, renews and ends backups.
+const pathBackups = "/node/v1/backups"
+
+func backupPath(id string) string { return pathBackups + "/" + url.PathEscape(id) }
+
+// RegisterPeerRoutes serves pathBackups and pathSnapshotCalls.
+func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST "+pathSnapshotCalls, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.peers, w, r, svc.serveSnapshotCall)
+	})
+	mux.HandleFunc("POST "+pathBackups, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.peers, w, r, func(ctx context.Context, in api.BeginBackup) (api.Backup, error) {
+			in.Node = svc.name
+			return svc.BeginBackup(ctx, in)
+		})
+	})
+	mux.HandleFunc("GET "+pathBackups+"/{id}", func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.peers, w, r, func(context.Context, any) (api.Backup, error) { return svc.ownBackup(r.PathValue("id")) })
+	})
+	mux.HandleFunc("DELETE "+pathBackups+"/{id}", func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.peers, w, r, func(ctx context.Context, reason endReason) (struct{}, error) {
+			return struct{}{}, svc.endOwnBackup(ctx, r.PathValue("id"), reason)
+		})
+	})
+	mux.HandleFunc("POST "+pathBackups+"/{id}/renew", func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.peers, w, r, func(context.Context, any) (endReason, error) { return svc.renewOwnBackup(r.PathValue("id")) })
+	})
+}
+
+// Stop ends this node's backups, and refuses new ones.
+func (svc *Service) Stop() { svc.registry.stop() }
+
+// Stats returns the metrics of the backups that this node serves by NBD, summed up by volume.
+func (svc *Service) Stats() (out []metrics.BackupStats) {
+	for _, one := range svc.registry.list() {
+		d := one.describe()
+		if d.To != "" {
+			continue
+		}
+		at := slices.IndexFunc(out, func(s metrics.BackupStats) bool { return s.Volume == d.Volume })
+		if at < 0 {
+			at, out = len(out), append(out, metrics.BackupStats{Volume: d.Volume})
+		}
+		out[at].Age = max(out[at].Age, time.Since(d.Begun).Seconds())
+		for i := range d.Images {
+			out[at].Read += d.Images[i].Read
+		}
+	}
+	return out
+}

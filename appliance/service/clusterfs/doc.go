@@ -1,0 +1,22 @@
+// Package clusterfs presents the cluster's volumes through FUSE as one tree of files,
+// /ClusterStorage/VOLUME/PATH, which is the same on every node.
+//
+// Reads and writes use the same volume.Image as iSCSI, on the engine's lanes and with its buffers:
+// direct where the layout allows, otherwise redirected. Nothing is cached. Files are open for
+// direct I/O (FOPEN_DIRECT_IO), and names and attributes have a timeout of zero, so other nodes see
+// a change with their next call. Unsupported calls return a clear errno; appliance/docs/files.md
+// lists them.
+//
+// The caller calls Mount after starting the engine, and Close before closing the volumes and the
+// engine. The mount point belongs to one node. The process must not use the mount itself, because
+// it would wait for its own reply.
+//
+// With Options.Watch, package fusedev reads the kernel's requests on the last lane, and reads and
+// writes that need not block are served there (fastpath.go). All other requests run on goroutines
+// through go-fuse: names in nodes.go and listing.go, attributes in entry.go and xattr.go, I/O in
+// handle.go and bridge.go, locks in locks.go.
+//
+// The lanes run at most MaxInFlight I/Os from goroutines and as many from the fast path, each of at
+// most MaxIO bytes. Further requests wait here, up to MaxRequestBytes in all, and the rest in the
+// kernel.
+package clusterfs

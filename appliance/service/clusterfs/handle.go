@@ -1,0 +1,173 @@
+package clusterfs
+
+import (
+	"context"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/hanwen/go-fuse/v2/fs"
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+)
+
+// fileHandle is an open file description.
+type fileHandle struct {
+	ns        *Namespace
+	file      *openImage
+	usesLocks atomic.Bool // it has requested a lock
+	lockLost  atomic.Bool // one of its locks was lost
+}
+
+func (ns *Namespace) open(ctx context.Context, p volumePath) (fs.FileHandle, uint32, syscall.Errno) {
+	f, err := ns.images.acquire(ctx, p)
+	if err != nil {
+		return nil, 0, ns.loggedErrno("open", p, err)
+	}
+	h := &fileHandle{ns: ns, file: f}
+	if ns.fastPath != nil {
+		ns.fastPath.recordOpen(ctx, h)
+	}
+	return h, fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES, 0
+}
+
+// Read implements fs.FileReader.
+func (h *fileHandle) Read(_ context.Context, dest []byte, off int64) (res fuse.ReadResult, bad syscall.Errno) {
+	err := h.withImage(func(im Image) (err error) {
+		n := int64(len(dest))
+		if off+n > im.Size() { // another node may have resized it
+			size, err := h.ns.bridge.size(im)
+			if err != nil {
+				return err
+			}
+			n = min(n, max(0, size-off))
+		}
+		if n == 0 || (off|n)%sector != 0 {
+			res, err = h.readUnaligned(im, dest[:n], off)
+			return err
+		}
+		p, err := h.ns.bridge.read(im, off, int(n))
+		res = &pooledResult{h.ns.bridge, p}
+		return err
+	})
+	if err != nil {
+		return nil, h.ns.loggedErrno("read", h.file.volumePath, err)
+	}
+	return res, 0
+}
+
+// readUnaligned reads a range that is not made of whole sectors.
+func (h *fileHandle) readUnaligned(im Image, dest []byte, off int64) (fuse.ReadResult, error) {
+	for done := 0; done < len(dest); {
+		from := off + int64(done)
+		low := roundDown(from)
+		high := min(roundUp(off+int64(len(dest))), low+MaxIO)
+		p, err := h.ns.bridge.read(im, low, int(high-low))
+		if err != nil {
+			return nil, err
+		}
+		done += copy(dest[done:], p[from-low:])
+		h.ns.bridge.buffers.Put(p)
+	}
+	return fuse.ReadResultData(dest), nil
+}
+
+// pooledResult is read data in a buffer from the pool. It implements Slices because otherwise, with
+// splicing off, go-fuse calls Done before it has written the bytes.
+type pooledResult struct {
+	bridge *laneBridge
+	p      []byte
+}
+
+// Slices lets go-fuse write directly from the buffer.
+func (r *pooledResult) Slices() ([][]byte, fuse.Status) { return [][]byte{r.p}, fuse.OK }
+
+// Bytes implements fuse.ReadResult.
+func (r *pooledResult) Bytes([]byte) ([]byte, fuse.Status) { return r.p, fuse.OK }
+
+// Size implements fuse.ReadResult.
+func (r *pooledResult) Size() int { return len(r.p) }
+
+// Done implements fuse.ReadResult.
+func (r *pooledResult) Done() { r.bridge.buffers.Put(r.p) }
+
+// Write implements fs.FileWriter.
+func (h *fileHandle) Write(_ context.Context, data []byte, off int64) (uint32, syscall.Errno) {
+	err := h.withImage(func(im Image) error {
+		if n := int64(len(data)); (off|n)%sector != 0 || off+n > im.Size() {
+			return h.ns.bridge.writeBytes(im, data, off)
+		}
+		return h.ns.bridge.write(im, data, off)
+	})
+	if err != nil {
+		return 0, h.ns.loggedErrno("write", h.file.volumePath, err)
+	}
+	return uint32(len(data)), 0
+}
+
+// Fsync implements fs.FileFsyncer.
+func (h *fileHandle) Fsync(context.Context, uint32) syscall.Errno {
+	return h.ns.loggedErrno("sync", h.file.volumePath, h.withImage(h.ns.bridge.flush))
+}
+
+// Flush implements fs.FileFlusher. A close(2) has nothing to write, but releases the process's
+// locks.
+func (h *fileHandle) Flush(ctx context.Context) syscall.Errno {
+	process, _ := h.ns.flushOwners.Load(ctx.Done())
+	if owner, ok := process.(uint64); ok {
+		_ = h.ns.loggedErrno("unlock", h.file.volumePath, h.file.locks.releaseProcess(ctx, owner))
+	}
+	return 0
+}
+
+// Release implements fs.FileReleaser.
+func (h *fileHandle) Release(ctx context.Context) syscall.Errno {
+	_ = h.ns.loggedErrno("unlock", h.file.volumePath, h.file.locks.releaseHandle(ctx, h))
+	return h.ns.loggedErrno("close", h.file.volumePath, h.ns.images.release(ctx, h.file))
+}
+
+// Allocate implements fs.FileAllocater. It only deallocates a range, which then reads as zeroes.
+func (h *fileHandle) Allocate(_ context.Context, off, n uint64, mode uint32) syscall.Errno {
+	switch mode {
+	case unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE, unix.FALLOC_FL_ZERO_RANGE | unix.FALLOC_FL_KEEP_SIZE:
+	default:
+		return syscall.EOPNOTSUPP
+	}
+	return h.ns.loggedErrno("discard", h.file.volumePath, h.withImage(func(im Image) error {
+		size, err := h.ns.bridge.size(im)
+		if err != nil || off >= uint64(size) {
+			return err
+		}
+		return h.ns.bridge.discard(im, int64(off), int64(off+min(n, uint64(size)-off)))
+	}))
+}
+
+// Lseek implements fs.FileLseeker: SEEK_DATA and SEEK_HOLE by the layout.
+func (h *fileHandle) Lseek(_ context.Context, off uint64, whence uint32) (at uint64, bad syscall.Errno) {
+	data := whence == unix.SEEK_DATA
+	if !data && whence != unix.SEEK_HOLE {
+		return 0, syscall.EINVAL
+	}
+	err := h.file.withImage(func(im Image) error {
+		end, err := h.ns.bridge.size(im)
+		if err != nil {
+			return err
+		}
+		size := uint64(end)
+		if off >= size {
+			return syscall.ENXIO
+		}
+		for off < size {
+			mapped, n := im.MappedAt(int64(off))
+			if mapped == data {
+				at = off
+				return nil
+			}
+			off += uint64(max(1, n))
+		}
+		if at = size; data {
+			return syscall.ENXIO
+		}
+		return nil
+	})
+	return at, errno(err)
+}

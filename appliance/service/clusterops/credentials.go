@@ -1,0 +1,115 @@
+package clusterops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/internal/textfile"
+)
+
+// Names of the systemd credentials with which a new node joins a cluster. See LoadCredential= in
+// systemd.exec(5).
+const (
+	AddressCredential = "lunar.join-address"
+	TokenCredential   = "lunar.join-token"
+)
+
+// joinRetry is the delay between attempts to join.
+const joinRetry = 5 * time.Second
+
+// maxCredential bounds the size of a credential in bytes.
+const maxCredential = 4096
+
+// JoinByCredential joins the cluster that the credentials name, if this node is in no cluster and
+// has no volumes or targets. It retries until it succeeds, is refused, or ctx ends. JoinStatus
+// reports the last failure.
+func (svc *Service) JoinByCredential(ctx context.Context) {
+	r, err := joinCredentials(os.Getenv("CREDENTIALS_DIRECTORY"))
+	if err != nil {
+		svc.log.Error("this node does not join by its credentials", "error", err)
+		svc.setJoinStatus("ALARM: it joins no cluster: " + err.Error())
+		return
+	}
+	if r.Address == "" || svc.db.InCluster() != "" || len(svc.volumes.All())+svc.exports.TargetCount() > 0 {
+		return
+	}
+	svc.setJoinStatus("joining the cluster of " + r.Address)
+	for {
+		_, err := svc.JoinCluster(ctx, r)
+		code := api.CodeOf(err)
+		if code == api.Exists { // an earlier attempt was recorded but did not finish
+			err = svc.membership.CheckReady()
+		}
+		if err == nil {
+			svc.log.Info("this node has joined a cluster by its credentials", "address", r.Address)
+			svc.joining.Store(nil)
+			return
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		svc.log.Warn("this node has not joined the cluster yet", "address", r.Address, "error", err)
+		if code == api.Invalid || code == api.Refused {
+			svc.setJoinStatus(fmt.Sprintf("ALARM: the cluster of %s refuses this node: %v; "+
+				"make a new token there, and `lunarctl cluster join` here", r.Address, err))
+			return
+		}
+		svc.setJoinStatus(fmt.Sprintf("joining the cluster of %s: %v", r.Address, err))
+		select {
+		case <-time.After(joinRetry):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (svc *Service) setJoinStatus(text string) { svc.joining.Store(&text) }
+
+// joinCredentials reads the credentials in dir. They may be missing, but an address without a token
+// is an error.
+func joinCredentials(dir string) (r api.Join, err error) {
+	if dir == "" {
+		return r, nil
+	}
+	address, errA := readCredential(dir, AddressCredential)
+	token, errT := readCredential(dir, TokenCredential)
+	switch {
+	case errA != nil || errT != nil:
+		return r, errors.Join(errA, errT)
+	case address != "" && token == "":
+		return r, fmt.Errorf("there is a credential %s, and none %s", AddressCredential, TokenCredential)
+	}
+	return api.Join{Address: address, Token: token}, nil
+}
+
+func readCredential(dir, name string) (string, error) {
+	text, err := os.ReadFile(filepath.Join(dir, name))
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err == nil && len(text) > maxCredential {
+		err = fmt.Errorf("more than %d bytes", maxCredential)
+	}
+	if err == nil {
+		text, err = textfile.Decode(text)
+	}
+	if err != nil {
+		return "", fmt.Errorf("credential %s: %w", name, err)
+	}
+	return strings.TrimSpace(string(text)), nil
+}
+
+// JoinStatus describes the join by credentials, or returns "" if none is under way.
+func (svc *Service) JoinStatus() string {
+	if text := svc.joining.Load(); text != nil {
+		return *text
+	}
+	return ""
+}

@@ -1,0 +1,103 @@
+package clusterops
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/cluster"
+	"lunar/appliance/node/operation"
+)
+
+// MonitorDeps holds the arguments of NewDatabaseMonitor.
+type MonitorDeps struct {
+	Log *slog.Logger
+	DB  *cluster.DB
+}
+
+// DatabaseMonitor raises an alarm while the cluster database does not answer.
+type DatabaseMonitor struct {
+	log *slog.Logger
+	db  *cluster.DB
+
+	reason atomic.Pointer[string] // nil while the database answers
+}
+
+// NewDatabaseMonitor returns a DatabaseMonitor. It starts no goroutine.
+func NewDatabaseMonitor(d MonitorDeps) *DatabaseMonitor {
+	return &DatabaseMonitor{log: d.Log, db: d.DB}
+}
+
+// Timing of the database's health check.
+const (
+	pingInterval = 5 * time.Second
+	pingTimeout  = 3 * time.Second
+	pingRetry    = 100 * time.Millisecond
+)
+
+// Alarm describes why the database does not answer. It returns "" while it does.
+func (mon *DatabaseMonitor) Alarm() string {
+	if p := mon.reason.Load(); p != nil {
+		return *p
+	}
+	return ""
+}
+
+// Run checks the database periodically until ctx ends. It logs failures, and calls changed when the
+// alarm is raised or cleared.
+func (mon *DatabaseMonitor) Run(ctx context.Context, changed func()) {
+	tick := time.NewTicker(pingInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			if mon.check(ctx) {
+				changed()
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// ping retries until the database answers or ctx ends, because calls hang or fail briefly during a
+// leader election.
+func (mon *DatabaseMonitor) ping(ctx context.Context) error {
+	for {
+		err := mon.db.Ping(ctx)
+		if err == nil || operation.Sleep(ctx, pingRetry) != nil {
+			return err
+		}
+	}
+}
+
+func (mon *DatabaseMonitor) databaseAdvice() string {
+	if mon.db.InCluster() != "" {
+		return "most of the nodes that vote must be up and reach each other: see `lunarctl cluster status`"
+	}
+	return "look at the disk of the state directory: the database comes back when that has room and takes writes"
+}
+
+// check pings the database, and reports whether that raised or cleared the alarm.
+func (mon *DatabaseMonitor) check(ctx context.Context) (changed bool) {
+	limited, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	err := mon.ping(limited)
+	was := mon.Alarm()
+	switch {
+	case ctx.Err() != nil:
+		return false
+	case err == nil:
+		mon.reason.Store(nil)
+	default:
+		reason := fmt.Sprintf("nothing can be changed, I/O goes on: %v", err)
+		mon.reason.Store(&reason)
+		mon.log.Error("ALARM: the cluster database does not answer; "+mon.databaseAdvice(), "error", err)
+	}
+	if was != "" && err == nil {
+		mon.log.Info("the cluster database answers again")
+	}
+	return (was == "") != (err == nil)
+}

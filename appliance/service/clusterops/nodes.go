@@ -1,0 +1,375 @@
+package clusterops
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+)
+
+// fenceLimit bounds a call to pathFence.
+const fenceLimit = 2 * time.Minute
+
+// pathFence is the peer route that fences a node from the volumes that the callee coordinates.
+const pathFence = "/node/v1/fence"
+
+// Time limits for a node's volumes to get other coordinators.
+const (
+	nodeDrainLimit = 2 * time.Minute
+	nodeEvictLimit = time.Minute
+)
+
+// Nodes implements server.Nodes.
+func (svc *Service) Nodes(ctx context.Context) ([]api.Node, error) {
+	c, err := svc.Cluster(ctx)
+	if err == nil && len(c.Nodes) == 0 {
+		err = api.Errorf(api.Unavailable, "the members are not known: %s", c.Reason)
+	}
+	return c.Nodes, err
+}
+
+// DescribeNodes combines the members' status and the election view into one row per node.
+func (svc *Service) DescribeNodes(st *members.Status, view *elections.View) []api.Node {
+	nodes := st.Members
+	if st.ID == "" {
+		nodes = []members.MemberStatus{svc.membership.StandaloneStatus()}
+	}
+	out := make([]api.Node, len(nodes))
+	for i := range nodes {
+		m := &nodes[i]
+		p, present := view.Nodes[m.Name]
+		out[i] = api.Node{
+			Name: m.Name, Number: m.Number, Role: m.Role, Vote: string(m.RaftRole), Leader: m.Name == st.Leader, Address: m.Address,
+			Portals: p.Portals, Answers: m.Alive, Present: present, Incarnation: p.Incarnation, Draining: p.Draining,
+			Coordinates: p.Coordinates, Joined: m.Joined,
+		}
+		out[i].State = nodeState(m, &out[i])
+	}
+	return out
+}
+
+func nodeState(m *members.MemberStatus, n *api.Node) api.NodeState {
+	switch {
+	case m.Leaving:
+		return api.NodeLeaving
+	case !n.Present && m.Witness() && n.Answers:
+		return api.NodeUp
+	case !n.Present:
+		return api.NodeDown
+	case n.Draining && n.Coordinates > 0:
+		return api.NodeDraining
+	case n.Draining:
+		return api.NodeDrained
+	case !n.Answers:
+		return api.NodeSilent
+	}
+	return api.NodeUp
+}
+
+// Node implements server.Nodes.
+func (svc *Service) Node(ctx context.Context, name string) (api.NodeDetail, error) {
+	all, err := svc.Nodes(ctx)
+	if err != nil {
+		return api.NodeDetail{}, err
+	}
+	i := slices.IndexFunc(all, func(m api.Node) bool { return m.Name == name })
+	if i < 0 {
+		return api.NodeDetail{}, nodeNotFound(name)
+	}
+	out, view := api.NodeDetail{Node: all[i], Volumes: []api.NodePath{}}, svc.membership.LastView(ctx)
+	for _, v := range svc.volumes.All() {
+		r := v.Record()
+		c := view.Assignments[r.ID].Coordinator
+		out.Volumes = append(out.Volumes, api.NodePath{
+			Volume: r.Name, Path: view.Nodes[name].Paths[r.ID], Coordinates: c != nil && c.Node == name,
+		})
+	}
+	return out, nil
+}
+
+func nodeNotFound(name string) error {
+	return api.Errorf(api.NotFound, "there is no node %q", name).WithHint("`lunarctl node list` shows the nodes")
+}
+
+// member returns a node's record from the cluster database.
+func (svc *Service) member(ctx context.Context, name string) (records.Member, error) {
+	if svc.db.InCluster() == "" {
+		return records.Member{}, operation.APIError(fmt.Errorf("node %s: %w", name, members.ErrAlone))
+	}
+	m, err := svc.db.Member(ctx, name)
+	if errors.Is(err, store.ErrNotFound) {
+		return m, nodeNotFound(name)
+	}
+	return m, operation.APIError(err)
+}
+
+// DrainNode implements server.Nodes. It waits until the node's volumes have moved, except those
+// that no other node can take. If the wait times out, the drain continues in the background.
+func (svc *Service) DrainNode(ctx context.Context, name string) (api.Drained, error) {
+	out := api.Drained{Node: name, Moved: []string{}}
+	if _, err := svc.member(ctx, name); err != nil {
+		return out, err
+	}
+	e, err := svc.membership.Elections(ctx)
+	if err != nil {
+		return out, err
+	}
+	before, err := e.View(ctx)
+	if err == nil {
+		err = e.Drain(ctx, name)
+	}
+	if err != nil {
+		return out, operation.APIError(err)
+	}
+	ctx, job := svc.jobs.Start(ctx, "node.drain", name, 0)
+	defer svc.jobs.End(job)
+	after, err := svc.awaitDrained(ctx, e, name)
+	if err != nil {
+		return out, err
+	}
+	for id, s := range before.Assignments {
+		if s.Coordinator == nil || s.Coordinator.Node != name {
+			continue
+		}
+		if c := after.Assignments[id].Coordinator; c != nil && c.Node == name {
+			out.Stay = append(out.Stay, svc.volumes.NameOf(id))
+		} else {
+			out.Moved = append(out.Moved, svc.volumes.NameOf(id))
+		}
+	}
+	slices.Sort(out.Stay)
+	slices.Sort(out.Moved)
+	svc.events.Record(ctx, records.Event{Kind: "node.drain",
+		Text: fmt.Sprintf("node %s is drained: %d volumes moved, %d stay because no other node can take them",
+			name, len(out.Moved), len(out.Stay))})
+	return out, nil
+}
+
+func (svc *Service) awaitDrained(ctx context.Context, e *elections.Coordinators, name string) (*elections.View, error) {
+	view, err := lease.AwaitView(ctx, e, nodeDrainLimit, func(view *elections.View) bool {
+		moving := slices.DeleteFunc(coordinatedBy(view, name), func(id string) bool { return !othersCanTake(view, id, name) })
+		return len(moving) == 0 && allServed(view)
+	})
+	if lease.IsViewTimeout(err) {
+		return nil, api.Errorf(api.Busy, "node %s still coordinates %d volumes; they go on moving", name, len(coordinatedBy(view, name))).
+			WithHint("`lunarctl node show %s` tells how far it is; `lunarctl node resume %s` calls it off", name, name)
+	}
+	return view, operation.APIError(err)
+}
+
+// coordinatedBy lists the volumes that a node coordinates.
+func coordinatedBy(v *elections.View, node string) []string {
+	var out []string
+	for id, s := range v.Assignments {
+		if s.Coordinator != nil && s.Coordinator.Node == node {
+			out = append(out, id)
+		}
+	}
+	return out
+}
+
+// allServed reports whether every volume that some node can take has a serving coordinator.
+func allServed(v *elections.View) bool {
+	for id, s := range v.Assignments {
+		if len(v.Rank(id)) > 0 && (s.Coordinator == nil || s.Coordinator.State != elections.StateOpen) {
+			return false
+		}
+	}
+	return true
+}
+
+func othersCanTake(v *elections.View, volumeID, node string) bool {
+	return slices.ContainsFunc(v.Rank(volumeID), func(o string) bool { return o != node && !v.Nodes[o].Draining })
+}
+
+// ResumeNode implements server.Nodes.
+func (svc *Service) ResumeNode(ctx context.Context, name string) error {
+	if _, err := svc.member(ctx, name); err != nil {
+		return err
+	}
+	e, err := svc.membership.Elections(ctx)
+	if err == nil {
+		err = e.Resume(ctx, name)
+	}
+	if err != nil {
+		return operation.APIError(err)
+	}
+	svc.events.Record(ctx, records.Event{Kind: "node.resume", Text: fmt.Sprintf("node %s may coordinate volumes again", name)})
+	return nil
+}
+
+// EvictNode implements server.Nodes. It fences the node from every volume and then removes it from
+// the cluster. A live node may start a new incarnation in between, which is then fenced too.
+func (svc *Service) EvictNode(ctx context.Context, name string, force bool) (api.Evicted, error) {
+	out := api.Evicted{Node: name, Fenced: []string{}}
+	m, err := svc.member(ctx, name)
+	if err != nil {
+		return out, err
+	}
+	if err := svc.checkCanEvict(ctx, name, force); err != nil {
+		return out, err
+	}
+	defer svc.jobs.End(svc.jobs.Begin("node.evict", name, 0))
+	first, err := svc.incarnationOf(ctx, name)
+	if err != nil {
+		return out, operation.APIError(err)
+	}
+	proofs, unproven, err := svc.fenceNode(ctx, failover.FenceRequest{Node: name, Number: m.Number, Incarnation: first})
+	if err != nil {
+		return out, operation.APIError(err)
+	}
+	if len(unproven) > 0 && !force {
+		return out, api.Errorf(api.Refused, "node %s is not evicted: %s", name, unproven[0]).
+			WithHint("make sure that it is switched off, then give --force: a node that still writes would destroy data")
+	}
+	if err := svc.db.Evict(ctx, name); err != nil {
+		return out, operation.APIError(err)
+	}
+	ctx = context.WithoutCancel(ctx)
+	last, err := svc.incarnationOf(ctx, name)
+	if err == nil && last != first {
+		var notes []string
+		proofs, notes, err = svc.fenceNode(ctx, failover.FenceRequest{Node: name, Number: m.Number, Incarnation: last})
+		unproven = append(unproven, notes...)
+	}
+	if err != nil {
+		unproven = append(unproven, "it may have come back meanwhile: "+err.Error())
+	}
+	for id, proof := range proofs {
+		out.Fenced = append(out.Fenced, svc.volumes.NameOf(id)+": "+proof)
+	}
+	slices.Sort(out.Fenced)
+	out.Notes = unproven
+	svc.events.Record(ctx, records.Event{Kind: "node.evict",
+		Text: fmt.Sprintf("node %s was evicted, fenced from %d volumes", name, len(out.Fenced))})
+	return out, nil
+}
+
+func (svc *Service) checkCanEvict(ctx context.Context, name string, force bool) error {
+	if name == svc.name {
+		return api.Errorf(api.Invalid, "%s is the node that was asked", name).WithHint("use `lunarctl cluster leave` there")
+	}
+	all, err := svc.Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	for i := range all {
+		if m := &all[i]; m.Name == name && (m.Answers || m.Present) && !force {
+			return api.Errorf(api.Refused, "node %s is alive", name).
+				WithHint("let it leave in order: `lunarctl cluster leave` there; `--force` fences it: the I/O of its initiators fails")
+		}
+	}
+	return nil
+}
+
+func (svc *Service) incarnationOf(ctx context.Context, name string) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	return svc.db.LastIncarnation(ctx, name)
+}
+
+// fenceNode ends a node's terms and has the coordinator of each volume fence it. It returns the
+// proofs by volume ID, and a message for each proof that is missing.
+func (svc *Service) fenceNode(ctx context.Context, o failover.FenceRequest) (proofs map[string]string, unproven []string, err error) {
+	if o.Incarnation == 0 {
+		return nil, nil, nil // it never reached a volume
+	}
+	e, err := svc.membership.Elections(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	remaining, err := e.Suspect(ctx, o.Node, o.Incarnation, "it is evicted by order")
+	if err != nil {
+		return nil, nil, err
+	}
+	evicted := time.Now()
+	if err := svc.awaitTakeovers(ctx, e, o.Node); err != nil {
+		unproven = append(unproven, err.Error())
+	}
+	o.Spent = failover.SpentTTL(remaining, time.Since(evicted))
+	answer, notes := svc.fenceEverywhere(ctx, o)
+	unproven = append(unproven, notes...)
+	for id, reason := range answer.Failed {
+		unproven = append(unproven, svc.notFenced(id, reason))
+	}
+	for _, v := range svc.volumes.All() {
+		_, failed := answer.Failed[v.ID]
+		if _, proven := answer.Proofs[v.ID]; !proven && !failed {
+			unproven = append(unproven, fmt.Sprintf("it is not fenced from volume %s, which no node coordinates now", v.Name()))
+		}
+	}
+	return answer.Proofs, unproven, nil
+}
+
+func (svc *Service) notFenced(volumeID, reason string) string {
+	return fmt.Sprintf("it is not fenced from volume %s: %s", svc.volumes.NameOf(volumeID), reason)
+}
+
+// awaitTakeovers waits until the named node coordinates nothing and allServed holds.
+func (svc *Service) awaitTakeovers(ctx context.Context, e *elections.Coordinators, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, nodeEvictLimit)
+	defer cancel()
+	tick := time.NewTicker(lease.NodePoll)
+	defer tick.Stop()
+	for {
+		view, err := e.View(ctx)
+		if err == nil && len(coordinatedBy(view, name)) == 0 && allServed(view) {
+			return nil
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return errors.New("the volumes that it coordinated have no other coordinator yet; see `lunarctl volume list`")
+		}
+	}
+}
+
+// fenceEverywhere sends the request to all nodes but the one to be fenced, and merges the results.
+// It returns a note for each present node that did not answer.
+func (svc *Service) fenceEverywhere(ctx context.Context, o failover.FenceRequest) (all failover.FenceResult, notes []string) {
+	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
+	defer cancel()
+	view := svc.membership.LastView(ctx)
+	all = svc.failover.FenceHere(ctx, o)
+	others := slices.DeleteFunc(svc.peers.All(), func(m records.Member) bool { return m.Name == o.Node })
+	for _, h := range peers.CallAll[failover.FenceResult](ctx, svc.peers, others, fenceLimit, http.MethodPost, pathFence, o) {
+		if _, present := view.Nodes[h.Peer.Name]; h.Err != nil && present {
+			notes = append(notes, fmt.Sprintf("node %s does not say whether it fenced it: %v", h.Peer.Name, h.Err))
+		}
+		for id, proof := range h.Value.Proofs {
+			all.Proofs[id] = proof
+		}
+		for id, reason := range h.Value.Failed {
+			all.Failed[id] = cmp.Or(all.Failed[id], reason)
+		}
+	}
+	return all, notes
+}
+
+// RegisterPeerRoutes answers other nodes' requests to fence a node.
+func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST "+pathFence, func(w http.ResponseWriter, r *http.Request) {
+		var o failover.FenceRequest
+		if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&o); err != nil ||
+			o.Node == "" || o.Node == svc.name {
+			svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s does not fence %q: %v", svc.name, o.Node, err))
+			return
+		}
+		svc.log.Warn("a node is fenced by another's order", "node", o.Node, "by", members.Caller(r))
+		svc.peers.Reply(w, svc.failover.FenceHere(r.Context(), o), nil)
+	})
+}

@@ -1,0 +1,231 @@
+package clusterops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/reconcile"
+	"lunar/appliance/node/volumes"
+	"lunar/iscsi"
+)
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	Node       string // this node's name
+	Log        *slog.Logger
+	DB         *cluster.DB
+	Front      *iscsi.Server
+	Jobs       *operation.JobList
+	StateDir   string
+	StartTasks func(context.Context, *lease.Membership) // for each new membership
+	Changes    *operation.ChangeLock
+	Events     *events.Recorder
+	Membership *lease.Manager
+	Peers      *peers.Client
+	Volumes    *volumes.Table
+	Exports    *export.Table
+	Sessions   *export.SessionList
+	Failover   *failover.Manager
+	Reconciler *reconcile.Reconciler
+}
+
+// Service implements server.Cluster and server.Nodes.
+type Service struct {
+	name       string
+	log        *slog.Logger
+	db         *cluster.DB
+	front      *iscsi.Server
+	jobs       *operation.JobList
+	stateDir   string
+	startTasks func(context.Context, *lease.Membership)
+	changes    *operation.ChangeLock
+	events     *events.Recorder
+	membership *lease.Manager
+	peers      *peers.Client
+	volumes    *volumes.Table
+	exports    *export.Table
+	sessions   *export.SessionList
+	failover   *failover.Manager
+	reconciler *reconcile.Reconciler
+
+	joining atomic.Pointer[string] // see JoinStatus
+}
+
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service {
+	return &Service{
+		name: d.Node, log: d.Log, db: d.DB, front: d.Front, jobs: d.Jobs, stateDir: d.StateDir,
+		startTasks: d.StartTasks, changes: d.Changes, events: d.Events, membership: d.Membership,
+		peers: d.Peers, volumes: d.Volumes, exports: d.Exports, sessions: d.Sessions,
+		failover: d.Failover, reconciler: d.Reconciler,
+	}
+}
+
+// Cluster implements server.Cluster. If the database is unavailable, it returns what is known
+// locally.
+func (svc *Service) Cluster(ctx context.Context) (api.Cluster, error) {
+	st, err := svc.db.Status(ctx)
+	if err != nil && !errors.Is(err, store.ErrUnavailable) {
+		return api.Cluster{}, operation.APIError(err)
+	}
+	out := api.Cluster{
+		ID: st.ID, Node: st.Node, Address: st.Address, Leader: st.Leader, Voters: st.Voters, Living: st.LiveVoters,
+		Full: st.Full, Advice: st.Advice, Nodes: svc.DescribeNodes(&st, svc.membership.LastView(ctx)),
+	}
+	if err != nil {
+		out.Reason = err.Error()
+		out.Advice = append(out.Advice, "Start the other nodes: the database needs most of its voters. "+
+			"If they are lost for good, `lunarctl cluster restore` begins again from a saved file.")
+	}
+	if svc.evicted() {
+		out.Reason = "this node was evicted from the cluster"
+		out.Advice = []string{lease.EvictedAdvice}
+	}
+	return out, nil
+}
+
+func (svc *Service) evicted() bool {
+	select {
+	case <-svc.db.Evicted():
+		return true
+	default:
+		return false
+	}
+}
+
+// InitCluster implements server.Cluster. Volumes, targets and their LUNs stay.
+func (svc *Service) InitCluster(ctx context.Context) (api.Cluster, error) {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	defer end()
+	if err := svc.checkCanEnter("cluster init"); err != nil {
+		return api.Cluster{}, err
+	}
+	if err := svc.switchCluster(ctx, svc.exports.DetachTargets, svc.db.Init); err != nil {
+		return api.Cluster{}, operation.APIError(err)
+	}
+	return svc.Cluster(ctx)
+}
+
+// JoinCluster implements server.Cluster.
+func (svc *Service) JoinCluster(ctx context.Context, r api.Join) (api.Cluster, error) {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	defer end()
+	if err := svc.checkCanEnter("cluster join"); err != nil {
+		return api.Cluster{}, err
+	}
+	err = svc.switchCluster(ctx, svc.exports.DetachTargets, func(ctx context.Context) error { return svc.db.Join(ctx, r.Address, r.Token) })
+	if err != nil {
+		return api.Cluster{}, operation.APIError(err)
+	}
+	return svc.Cluster(ctx)
+}
+
+// checkCanEnter checks the preconditions of init and join, before anything is taken offline.
+func (svc *Service) checkCanEnter(what string) error {
+	if svc.db.InCluster() != "" {
+		return operation.APIError(fmt.Errorf("%s: %w", what, members.ErrMember))
+	}
+	return svc.sessions.CheckNone(what)
+}
+
+// LeaveCluster implements server.Cluster: the other nodes keep the cluster's volumes and targets.
+func (svc *Service) LeaveCluster(ctx context.Context, r api.Leave) error {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	id := svc.db.InCluster()
+	if id == "" {
+		return operation.APIError(fmt.Errorf("cluster leave: %w", members.ErrAlone))
+	}
+	if err := svc.checkCanLeave(ctx); err != nil && !r.Force {
+		return err
+	}
+	err = svc.switchCluster(ctx, svc.exports.RemoveTargets, func(ctx context.Context) error { return svc.db.Leave(ctx, r.Force) })
+	if err != nil {
+		return operation.APIError(err)
+	}
+	svc.events.Record(ctx, records.Event{Kind: "cluster.leave", Text: fmt.Sprintf("node %s left cluster %s", svc.name, id)})
+	return nil
+}
+
+// checkCanLeave checks the preconditions of leave, before anything is taken offline.
+func (svc *Service) checkCanLeave(ctx context.Context) error {
+	members, err := svc.db.Members(ctx)
+	if err != nil {
+		return operation.APIError(err)
+	}
+	if len(members) < 2 {
+		return api.Errorf(api.Busy, "this is the last node: leaving ends the cluster and its database").
+			WithHint("save it with `lunarctl cluster save`, then give --force")
+	}
+	return svc.sessions.CheckNone("cluster leave")
+}
+
+// NewToken implements server.Cluster.
+func (svc *Service) NewToken(ctx context.Context, r api.NewToken) (api.Token, error) {
+	life := time.Duration(r.Seconds) * time.Second
+	if r.Seconds < 0 || life/time.Second != time.Duration(r.Seconds) {
+		return api.Token{}, api.Errorf(api.Invalid, "a token's life of %d s makes no sense", r.Seconds)
+	}
+	token, err := svc.db.NewToken(ctx, life)
+	if err != nil {
+		return api.Token{}, operation.APIError(err)
+	}
+	if life == 0 {
+		life = members.DefaultTokenLife
+	}
+	svc.events.Record(ctx, records.Event{Kind: "cluster.token", Text: "a token was made that lets one node join"})
+	return api.Token{Token: token, Expires: time.Now().Add(life).UTC().Truncate(time.Second)}, nil
+}
+
+// SaveCluster implements server.Cluster. The returned file is already unlinked, because it holds
+// the cluster's secrets.
+func (svc *Service) SaveCluster(ctx context.Context) (api.Saved, io.ReadCloser, error) {
+	dir, err := os.MkdirTemp(svc.stateDir, "save-*") // mode 0700
+	if err != nil {
+		return api.Saved{}, nil, err
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	path := dir + "/cluster"
+	saved, err := svc.db.Save(ctx, path)
+	if err != nil {
+		return api.Saved{}, nil, operation.APIError(err)
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return api.Saved{}, nil, err
+	}
+	svc.events.Record(ctx, records.Event{Kind: "cluster.save",
+		Text: fmt.Sprintf("the cluster's database was saved at revision %d", saved.Revision)})
+	return SavedOf(saved), file, nil
+}
+
+// SavedOf converts the description of a saved database to the API's form.
+func SavedOf(s members.SaveInfo) api.Saved {
+	return api.Saved{Cluster: s.Cluster, Node: s.Node, Time: s.Time, Revision: s.Revision, Bytes: s.Bytes}
+}

@@ -1,0 +1,251 @@
+package images
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
+)
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	Jobs    *operation.JobList
+	Changes *operation.ChangeLock
+	Events  *events.Recorder
+	Volumes *volumes.Table
+	Holds   *volumes.Holds
+	Exports *export.Table
+}
+
+// Service answers the API's calls about images.
+type Service struct {
+	jobs    *operation.JobList
+	changes *operation.ChangeLock
+	events  *events.Recorder
+	volumes *volumes.Table
+	holds   *volumes.Holds
+	exports *export.Table
+}
+
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service {
+	return &Service{
+		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes, holds: d.Holds,
+		exports: d.Exports,
+	}
+}
+
+func (svc *Service) imageOf(v *volumes.Volume, s protocol.Stat) api.Image {
+	r := v.Record()
+	return api.Image{
+		Volume: r.Name, Path: s.Path, Size: s.Size, Allocated: s.Used,
+		Modified: time.Unix(s.ModTime, 0).UTC(), Mapped: svc.exports.Mappings(r.ID, s.Path),
+	}
+}
+
+// Images implements server.Images. The listing of all volumes skips those that are off line.
+func (svc *Service) Images(ctx context.Context, volume string) ([]api.Image, error) {
+	return volumes.Collect(ctx, svc.volumes, volume, svc.OnVolume)
+}
+
+// OnVolume lists the images of one volume, sorted by path.
+func (svc *Service) OnVolume(ctx context.Context, volume string) ([]api.Image, error) {
+	out := []api.Image{}
+	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+		stats, err := att.IO.List(ctx)
+		for _, s := range stats {
+			if !IsReserved(s.Path) {
+				out = append(out, svc.imageOf(v, s))
+			}
+		}
+		return err
+	})
+	slices.SortFunc(out, func(a, b api.Image) int { return cmp.Compare(a.Path, b.Path) })
+	return out, err
+}
+
+// Image implements server.Images.
+func (svc *Service) Image(ctx context.Context, volume, path string) (out api.Image, err error) {
+	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+		s, err := att.IO.Stat(ctx, path)
+		out = svc.imageOf(v, s)
+		return err
+	})
+	return out, err
+}
+
+// CreateImage implements server.Images.
+func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Image, error) {
+	volume, path, err := api.SplitImage(r.Image)
+	if err != nil {
+		return api.Image{}, err
+	}
+	if err := errors.Join(checkSize(&r), checkNotReserved(volume, path)); err != nil {
+		return api.Image{}, operation.APIError(err)
+	}
+	build := func(_ *volumes.Volume, att *volumes.Attachment) error {
+		ctx, job := svc.jobs.Start(ctx, "image.create", r.Image, r.Size)
+		defer svc.jobs.End(job)
+		err := att.IO.Create(ctx, path, protocol.CreateOptions{Size: r.Size, Thick: r.Thick, Eager: r.Thick, Progress: job.SetDone})
+		return ExplainTooLarge(r.Image, r.Size, err)
+	}
+	if r.From != "" {
+		from, source, err := api.SplitImage(r.From)
+		if err != nil {
+			return api.Image{}, err
+		}
+		if from != volume {
+			return api.Image{}, api.Errorf(api.Invalid, "a clone shares its blocks with %s: it has to be on volume %s too", r.From, from).
+				WithHint("%s", svc.copyHint(ctx, from, source, r.Image))
+		}
+		build = func(_ *volumes.Volume, att *volumes.Attachment) error { return att.Clone(ctx, source, path) }
+	}
+	if err := svc.volumes.With(volume, build); err != nil {
+		return api.Image{}, err
+	}
+	svc.events.Record(ctx, records.Event{Kind: "image.create", Volume: volume, Text: fmt.Sprintf("image %s was made", r.Image)})
+	return svc.Image(ctx, volume, path)
+}
+
+// ChangeImage implements server.Images.
+func (svc *Service) ChangeImage(ctx context.Context, volume, path string, r api.ChangeImage) (api.Image, error) {
+	switch {
+	case (r.Name == "") == (r.Size == 0):
+		return api.Image{}, api.Errorf(api.Invalid, "either a new name or a new size has to be given")
+	case r.Name != "":
+		return svc.renameImage(ctx, volume, path, r.Name)
+	}
+	if r.GrowOnly {
+		if now, err := svc.Image(ctx, volume, path); err != nil || now.Size >= r.Size {
+			return now, err
+		}
+	}
+	return svc.resizeImage(ctx, volume, path, r)
+}
+
+// ExplainTooLarge turns EFBIG into an API error with a hint. It returns other errors unchanged.
+func ExplainTooLarge(image string, size int64, err error) error {
+	if !errors.Is(err, unix.EFBIG) {
+		return err
+	}
+	return api.Errorf(api.Invalid, "image %s: the volume's file system has no files of %s", image, api.FormatSize(size)).
+		WithHint("ext4 ends at 16TiB; a volume with XFS (volume add --format xfs) holds larger images")
+}
+
+func (svc *Service) resizeImage(ctx context.Context, volume, path string, r api.ChangeImage) (api.Image, error) {
+	var before int64
+	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		s, err := att.IO.Stat(ctx, path)
+		if err != nil {
+			return err
+		}
+		before = s.Size
+		if err := att.CheckWholeSectors(volume+"/"+path, r.Size); err != nil {
+			return err
+		}
+		return ExplainTooLarge(volume+"/"+path, r.Size, att.IO.Resize(ctx, path, r.Size, r.Force))
+	})
+	if err != nil {
+		return api.Image{}, err
+	}
+	svc.exports.CapacityChanged(volume, path)
+	svc.events.Record(ctx, records.Event{Kind: "image.resize", Volume: volume,
+		Text: fmt.Sprintf("image %s/%s was resized from %s to %s", volume, path, api.FormatSize(before), api.FormatSize(r.Size))})
+	return svc.Image(ctx, volume, path)
+}
+
+func (svc *Service) renameImage(ctx context.Context, volume, path, name string) (api.Image, error) {
+	toVolume, to, err := api.SplitImage(name)
+	if err != nil {
+		return api.Image{}, err
+	}
+	if err := checkNotReserved(toVolume, to); err != nil {
+		return api.Image{}, err
+	}
+	if toVolume != volume {
+		return api.Image{}, api.Errorf(api.Invalid, "an image cannot move from volume %s to %s by a new name", volume, toVolume).
+			WithHint("%s", svc.copyHint(ctx, volume, path, name))
+	}
+	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
+		return api.Image{}, operation.APIError(err)
+	}
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return api.Image{}, err
+	}
+	defer end()
+	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+		if err := cmp.Or(svc.exports.CheckNotMapped(v, path), svc.exports.CheckNoSnapshotMapped(v, path)); err != nil {
+			return err
+		}
+		return svc.volumes.MoveHooks(ctx, v, path, to, att.IO.Rename(ctx, path, to))
+	})
+	if err != nil {
+		return api.Image{}, err
+	}
+	svc.events.Record(ctx, records.Event{
+		Kind: "image.rename", Volume: volume,
+		Text: fmt.Sprintf("image %s/%s is now %s", volume, path, name),
+	})
+	return svc.Image(ctx, volume, to)
+}
+
+// copyHint returns a hint with the command that copies an image to another volume.
+func (svc *Service) copyHint(ctx context.Context, volume, path, to string) string {
+	size := "SIZE"
+	if i, err := svc.Image(ctx, volume, path); err == nil {
+		size = fmt.Sprint(i.Size)
+	}
+	return fmt.Sprintf("to copy it: lunarctl image export %s/%s - | lunarctl image import - %s --size %s", volume, path, to, size)
+}
+
+// DeleteImage implements server.Images.
+func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force bool) error {
+	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
+		return operation.APIError(err)
+	}
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+		s, err := att.IO.Stat(ctx, path)
+		if err != nil {
+			return err
+		}
+		if err := svc.exports.CheckNotMapped(v, path); err != nil {
+			return err
+		}
+		if s.Used > 0 && !force {
+			return api.Errorf(api.Refused, "image %s/%s holds %s of data", volume, path, api.FormatSize(s.Used)).
+				WithHint("--force deletes it all the same: that data is lost")
+		}
+		return svc.volumes.MoveHooks(ctx, v, path, "", att.IO.Delete(ctx, path))
+	})
+	if err != nil {
+		return err
+	}
+	svc.events.Record(ctx, records.Event{Kind: "image.delete", Volume: volume, Text: fmt.Sprintf("image %s/%s was deleted", volume, path)})
+	return nil
+}
+
+// checkSize refuses an empty image, which no LUN could map.
+func checkSize(r *api.CreateImage) error {
+	if r.From == "" && r.Size <= 0 {
+		return api.Errorf(api.Invalid, "image %s: bad size: %d: give a multiple of 512", r.Image, r.Size)
+	}
+	return nil
+}

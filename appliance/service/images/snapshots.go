@@ -1,0 +1,24 @@
+package images
+
+import (
+	"context"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/volumes"
+)
+
+// ImageSnapshots implements server.ImageSnapshots.
+func (svc *Service) ImageSnapshots(ctx context.Context, volume, path string) ([]api.ImageSnapshot, error) {
+	out := []api.ImageSnapshot{}
+	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		all, err := att.IO.SnapshotEntries(ctx)
+		for _, s := range all {
+			if s.Path == path {
+				out = append(out, api.ImageSnapshot{Name: s.Name, Size: s.Size, Taken: time.Unix(0, s.Taken).UTC()})
+			}
+		}
+		return err
+	})
+	return out, err
+}

@@ -1,0 +1,61 @@
+package schedule
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/backup/retention"
+	"lunar/datapath/protocol"
+)
+
+func (one *seriesSnapshot) entries() (all []protocol.Snapshot) {
+	for _, p := range one.paths {
+		all = append(all, protocol.Snapshot{Name: one.name, Path: p})
+	}
+	return all
+}
+
+// A run of many images is completed after a break, and counts as one copy.
+func TestRunOfSeveralSnapshots(t *testing.T) {
+	s := &records.Schedule{ID: "1", Name: "a-b"}
+	var paths, names []string
+	for i := range protocol.MaxSnapshotImages + 2 {
+		paths = append(paths, fmt.Sprint(i))
+	}
+	var volume []protocol.Snapshot
+	for run := range 3 {
+		s.Current.Started = time.Unix(int64(run), 0)
+		for left := 2; left > 0; left-- {
+			missing := seriesOf(s, volume).missing(s, paths[min(run, 1):])
+			if len(missing) != left {
+				t.Fatalf("%d snapshots are missing, want %d", len(missing), left)
+			}
+			volume, names = append(volume, missing[0].entries()...), append(names, missing[0].name)
+		}
+	}
+	var want []expiredCopy
+	for _, p := range paths[1:protocol.MaxSnapshotImages] { // image 0 is only in the first run
+		want = append(want, expiredCopy{names[0], p})
+	}
+	got, lastCopies := seriesOf(s, volume).expired(retention.Policy{Last: 2}, time.UTC)
+	if !slices.Equal(got, append(want, expiredCopy{names[1], ""})) || lastCopies != 1 {
+		t.Errorf("expired: %v; last copies: %d", got, lastCopies)
+	}
+}
+
+func FuzzSnapshotName(f *testing.F) {
+	s := &records.Schedule{ID: "1", Name: strings.Repeat("n", 30)}
+	own := snapshotName(s, utc("2026-01-05T14:00"), 9999999)
+	for _, name := range []string{own, own + "x", strings.Replace(own, "2026", "2025", 1), "--"} {
+		f.Add(name)
+	}
+	f.Fuzz(func(t *testing.T, name string) {
+		if one := parseSnapshotName(s, name); (one != nil) != (name == own) || one != nil && protocol.CheckSnapshotName(name) != nil {
+			t.Fatalf("%q: %+v", name, one)
+		}
+	})
+}

@@ -1,0 +1,262 @@
+package schedule
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"reflect"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+)
+
+// Images lists a volume's images.
+type Images interface {
+	Images(ctx context.Context, volume string) ([]api.Image, error)
+}
+
+// Snapshots takes snapshots with their hooks. Deleting one that is in use fails with api.Busy.
+type Snapshots interface {
+	CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (api.SnapshotSet, error)
+	DeleteSnapshot(ctx context.Context, volume, path, name string, force bool) error
+}
+
+// Exports knows which snapshots are LUNs.
+type Exports interface {
+	CheckSnapshotNotMapped(volume, name, path string) error
+}
+
+// Backups writes restore points and applies their retention.
+type Backups interface {
+	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
+}
+
+// Repairs checks, repairs and trims volumes.
+type Repairs interface {
+	RepairVolume(ctx context.Context, name string, r api.Repair, progress func(api.RepairStep) error) (api.RepairResult, error)
+}
+
+// Alerts reports problems to people.
+type Alerts interface {
+	Raise(ctx context.Context, key string, p api.Problem)
+	Resolve(ctx context.Context, key string)
+}
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	Node      string // this node's name
+	Witness   bool
+	Log       *slog.Logger
+	Store     *records.ScheduleStore
+	Shutdown  *operation.Shutdown
+	Events    *events.Recorder
+	Peers     *peers.Client
+	Volumes   *volumes.Table
+	Images    Images
+	Snapshots Snapshots
+	Exports   Exports
+	Backups   Backups
+	Repairs   Repairs
+	Alerts    Alerts
+
+	CheckDestination func(to string) error // checks the form of a backup's destination
+}
+
+// Service implements server.Schedules.
+type Service struct {
+	deps  Deps
+	clock wallClock
+}
+
+// NewService returns a Service. It starts no goroutine: call Run for each membership.
+func NewService(d Deps) *Service {
+	return &Service{deps: d, clock: wallClock{os.Getenv(ClockVariable)}}
+}
+
+func explain(name string, err error) error {
+	if errors.Is(err, store.ErrNotFound) {
+		return api.Errorf(api.NotFound, "there is no schedule %q", name).WithHint("`lunarctl schedule list` shows the schedules")
+	}
+	return operation.APIError(err)
+}
+
+// Schedules implements server.Schedules.
+func (svc *Service) Schedules(ctx context.Context) ([]api.Schedule, error) {
+	all, err := svc.deps.Store.List(ctx)
+	out := make([]api.Schedule, len(all))
+	for i := range all {
+		out[i] = svc.describe(&all[i])
+	}
+	return out, operation.APIError(err)
+}
+
+// Schedule implements server.Schedules.
+func (svc *Service) Schedule(ctx context.Context, name string) (api.Schedule, error) {
+	s, err := svc.deps.Store.Get(ctx, name)
+	if err != nil {
+		return api.Schedule{}, explain(name, err)
+	}
+	return svc.describe(&s), nil
+}
+
+func (svc *Service) describe(s *records.Schedule) api.Schedule {
+	volume := svc.deps.Volumes.NameOf(s.VolumeID)
+	out := api.Schedule{
+		ScheduleSpec: api.ScheduleSpec{Name: s.Name, Task: s.Task, Sources: fullNames(volume, s.Paths),
+			When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks},
+		Volume: volume, State: api.ScheduleIdle, Owner: s.Owner.Node,
+		Current: describeRun(&s.Current), Last: describeRun(&s.Last), LastOK: s.LastOK,
+	}
+	if len(s.Paths) == 0 {
+		out.Sources = []string{volume}
+	}
+	switch {
+	case s.Paused:
+		out.State = api.SchedulePaused
+	case s.Current.Running:
+		out.State = api.ScheduleRunning
+	case s.Current.Number != 0 || s.Requested:
+		out.State = api.ScheduleWaiting
+	}
+	if c, err := parseCalendar(s.When, s.Zone); err != nil {
+		out.Problem = err.Error()
+	} else if !s.Paused {
+		out.Next, out.Problem = c.next(s.Cursor), problemOf(s, c, svc.clock.now()).Text
+	}
+	return out
+}
+
+func describeRun(r *records.ScheduleRun) *api.ScheduleRun {
+	if r.Number == 0 {
+		return nil
+	}
+	return &api.ScheduleRun{Number: r.Number, Started: r.Started, Ended: r.Ended, Node: r.Node, Result: r.Result, Text: r.Text, Missed: r.Missed}
+}
+
+// CreateSchedule implements server.Schedules.
+func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api.Schedule, error) {
+	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: cmp.Or(r.Zone, localZone()), Keep: r.Keep,
+		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Cursor: svc.clock.now()}
+	sourcesErr := svc.setSources(ctx, &s, r.Sources)
+	if err := cmp.Or(svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node)); err != nil {
+		return api.Schedule{}, operation.APIError(err)
+	}
+	out := svc.describe(&s)
+	err := svc.deps.Store.Add(ctx, s)
+	if errors.Is(err, store.ErrExists) {
+		if old, err := svc.Schedule(ctx, s.Name); err != nil || reflect.DeepEqual(old.ScheduleSpec, out.ScheduleSpec) {
+			return old, err
+		}
+		err = api.Errorf(api.Exists, "there is another schedule %s", s.Name).WithHint("`lunarctl schedule set %s` changes it", s.Name)
+	}
+	if err != nil {
+		return api.Schedule{}, operation.APIError(err)
+	}
+	svc.recordChange(ctx, "schedule.create", "made", &out)
+	return out, nil
+}
+
+func (svc *Service) recordChange(ctx context.Context, kind, what string, s *api.Schedule) {
+	text := fmt.Sprintf("schedule %s was %s: %s, %q", s.Name, what, s.Task, s.When)
+	if s.Keep != "" {
+		text += fmt.Sprintf(", keeping %q", s.Keep)
+	}
+	if s.State == api.SchedulePaused {
+		text += "; it is paused"
+	}
+	svc.deps.Events.Record(ctx, records.Event{Kind: kind, Volume: s.Volume, Text: text})
+}
+
+// ChangeSchedule implements server.Schedules.
+func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.ChangeSchedule) (api.Schedule, error) {
+	s, err := svc.deps.Store.Update(ctx, name, func(s *records.Schedule) (err error) {
+		was := *s
+		setIfGiven(&s.When, r.When)
+		setIfGiven(&s.Zone, r.Zone)
+		setIfGiven(&s.Keep, r.Keep)
+		setIfGiven(&s.To, r.To)
+		setIfGiven(&s.EnvFile, r.EnvFile)
+		setIfGiven(&s.Node, r.Node)
+		setIfGiven(&s.NoHooks, r.NoHooks)
+		if s.Zone = cmp.Or(s.Zone, localZone()); s.When != was.When || s.Zone != was.Zone {
+			s.Cursor = svc.clock.now() // past times of the new calendar were not missed
+		}
+		if r.Paused != nil {
+			setPaused(s, *r.Paused, svc.clock.now())
+		}
+		if r.Sources != nil {
+			err = svc.setSources(ctx, s, r.Sources)
+		}
+		if r.Node != nil {
+			err = cmp.Or(err, svc.checkNode(s.Node))
+		}
+		return cmp.Or(err, svc.checkSpec(s))
+	})
+	if err != nil {
+		return api.Schedule{}, explain(name, err)
+	}
+	out := svc.describe(&s)
+	svc.recordChange(ctx, "schedule.change", "changed", &out)
+	return out, nil
+}
+
+func setIfGiven[T any](field, value *T) {
+	if value != nil {
+		*field = *value
+	}
+}
+
+// DeleteSchedule implements server.Schedules.
+func (svc *Service) DeleteSchedule(ctx context.Context, name string) error {
+	if err := svc.deps.Store.Remove(ctx, name); err != nil {
+		return explain(name, err)
+	}
+	svc.deps.Alerts.Resolve(ctx, alertKey(name))
+	svc.deps.Events.Record(ctx, records.Event{Kind: "schedule.delete", Text: "schedule " + name + " was deleted"})
+	return nil
+}
+
+// RunSchedule polls for the result, and stops waiting for a run that is postponed repeatedly.
+const (
+	resultPoll       = 200 * time.Millisecond
+	awaitedPostpones = 4
+)
+
+// RunSchedule implements server.Schedules.
+func (svc *Service) RunSchedule(ctx context.Context, name string) (api.ScheduleRun, error) {
+	asked, err := svc.deps.Store.Update(ctx, name, func(s *records.Schedule) error {
+		if s.Paused {
+			return api.Errorf(api.Refused, "schedule %s is paused", name).WithHint("resume it: lunarctl schedule resume %s", name)
+		}
+		s.Requested = true
+		return nil
+	})
+	before := max(asked.Current.Number, asked.Last.Number)
+	for s := asked; err == nil; s, err = svc.deps.Store.Get(ctx, name) {
+		switch {
+		case s.ID != asked.ID || s.Paused:
+			return api.ScheduleRun{}, api.Errorf(api.Failed, "schedule %s was paused or deleted", name)
+		case s.Last.Number > before && s.Last.Result == api.RunFailed:
+			return api.ScheduleRun{}, api.Errorf(api.Failed, "schedule %s failed: %s", name, s.Last.Text)
+		case s.Last.Number > before:
+			return *describeRun(&s.Last), nil
+		case s.Current.Number > before && s.Current.Postponed >= awaitedPostpones:
+			return api.ScheduleRun{}, api.Errorf(api.Busy, "schedule %s will run later: %s", name, s.Current.Text)
+		}
+		select {
+		case <-time.After(resultPoll):
+		case <-svc.deps.Shutdown.Begun():
+			return api.ScheduleRun{}, operation.ErrStopping
+		}
+	}
+	return api.ScheduleRun{}, explain(name, err)
+}

@@ -1,0 +1,100 @@
+package schedule
+
+import (
+	"context"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/backup/retention"
+)
+
+// Limits of a schedule's record, which is written at every run.
+const (
+	maxSources   = 256
+	maxSpecBytes = 16 << 10 // of all its paths
+)
+
+// validName leaves room for the rest of a snapshot's name.
+var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,29}$`)
+
+func invalid(format string, args ...any) *api.Error { return api.Errorf(api.Invalid, format, args...) }
+
+func makesCopies(task string) bool { return task == api.TaskSnapshot || task == api.TaskBackup }
+
+// setSources stores the volume and paths that sources name. Each path must have an image.
+func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources []string) error {
+	if len(sources) == 0 || len(sources) > maxSources {
+		return invalid("a schedule needs a volume, or 1 to %d folders and images", maxSources)
+	}
+	name, _, _ := strings.Cut(sources[0], "/")
+	v, err := svc.deps.Volumes.ByName(name)
+	if err != nil {
+		return err
+	}
+	s.VolumeID, s.Paths = v.ID, nil
+	for _, source := range sources {
+		on, p, _ := strings.Cut(strings.TrimRight(source, "/"), "/")
+		if on != name {
+			return invalid("%s and %s are on two volumes", sources[0], source).WithHint("make a schedule for each volume")
+		}
+		s.Paths = append(s.Paths, p)
+	}
+	switch fs := v.Record().FileSystem; {
+	case makesCopies(s.Task) && fs != "xfs":
+		return invalid("volume %s has %s, which has no snapshots", name, fs).WithHint("use a volume with XFS")
+	case slices.Contains(s.Paths, ""):
+		s.Paths = nil
+		return nil
+	case !makesCopies(s.Task):
+		return invalid("a %s is of a whole volume", s.Task).WithHint("name only %s", name)
+	}
+	all, err := svc.deps.Images.Images(ctx, name)
+	if _, unmatched := selectImages(all, s.Paths); err == nil && len(unmatched) > 0 {
+		return noImageAt(name, unmatched).WithHint("`lunarctl image list %s` shows the images", name)
+	}
+	return err
+}
+
+// checkSpec refuses a schedule that could never run.
+func (svc *Service) checkSpec(s *records.Schedule) error {
+	if _, err := parseCalendar(s.When, s.Zone); err != nil {
+		return invalid("%v", err)
+	}
+	if _, err := retention.Parse(s.Keep); err != nil {
+		return invalid("%v", err)
+	}
+	switch {
+	case !validName.MatchString(s.Name):
+		return invalid("%.40q is not a schedule's name", s.Name).WithHint("use 1 to 30 letters, digits, '-', '_' and '.'")
+	case !makesCopies(s.Task) && s.Task != api.TaskCheck && s.Task != api.TaskRepair && s.Task != api.TaskTrim:
+		return invalid("%.40q is not a task", s.Task).WithHint("choose snapshot, backup, check, repair or trim")
+	case makesCopies(s.Task) && s.Keep == "":
+		return invalid("a schedule of %ss needs a retention", s.Task).WithHint("give --keep '24 hourly, 7 daily, 4 weekly', or --keep all")
+	case !makesCopies(s.Task) && (s.Keep != "" || s.NoHooks):
+		return invalid("a %s has neither a retention nor hooks", s.Task)
+	case len(strings.Join(s.Paths, ""))+len(s.To)+len(s.EnvFile) > maxSpecBytes:
+		return invalid("a schedule's paths have at most %d bytes in all", maxSpecBytes).WithHint("name folders instead of images")
+	case s.Task != api.TaskBackup && s.To+s.EnvFile != "":
+		return invalid("only a backup has a destination")
+	case s.Task != api.TaskBackup:
+		return nil
+	case s.To == "":
+		return invalid("a backup needs a destination").WithHint("give --to")
+	case s.EnvFile != "" && !path.IsAbs(s.EnvFile):
+		return invalid("%q is not an absolute path", s.EnvFile)
+	}
+	return svc.deps.CheckDestination(s.To)
+}
+
+// checkNode refuses a node that can have no volumes. The empty name means any node.
+func (svc *Service) checkNode(name string) error {
+	named := func(m records.Member) bool { return m.Name == name }
+	if name == "" || name == svc.deps.Node && !svc.deps.Witness || slices.ContainsFunc(svc.deps.Peers.All(), named) {
+		return nil
+	}
+	return api.Errorf(api.NotFound, "there is no node %q in the cluster", name).WithHint("`lunarctl node list` shows the nodes")
+}

@@ -1,0 +1,248 @@
+package schedule
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/retention"
+)
+
+const (
+	maxResultText = 500 // characters
+	listingTries  = 3   // images may be deleted between their listing and their snapshot
+)
+
+// taskAttempt does the work of a schedule's current run.
+type taskAttempt struct {
+	deps *Deps
+	s    *records.Schedule
+	zone *time.Location
+
+	volume   string // its present name
+	done     []string
+	warnings []string
+}
+
+func (a *taskAttempt) run(ctx context.Context) *attemptResult {
+	err := operation.APIError(a.work(ctx))
+	r := &attemptResult{run: a.s.Current.Number, result: api.RunOK, text: strings.Join(slices.Concat(a.warnings, a.done), "; ")}
+	switch code := api.CodeOf(err); {
+	case code == api.Busy || code == api.Unavailable:
+		r.result, r.text = "", err.Error()
+	case err != nil:
+		r.result, r.text = api.RunFailed, err.Error()
+		r.final = a.s.Task == api.TaskCheck || a.s.Task == api.TaskRepair // each try pauses I/O
+	case len(a.warnings) > 0:
+		r.result = api.RunWarning
+	}
+	r.text = fmt.Sprintf("%.*s", maxResultText, strings.Join(strings.Fields(r.text), " "))
+	return r
+}
+
+func (a *taskAttempt) work(ctx context.Context) error {
+	v := a.deps.Volumes.ByID(a.s.VolumeID)
+	switch {
+	case a.s.Node != "" && a.s.Node != a.deps.Node:
+		return api.Errorf(api.Unavailable, "it runs only on node %s, which is absent or of an older release", a.s.Node)
+	case v == nil:
+		return api.Errorf(api.Unavailable, "its volume is not in the cluster").
+			WithHint("if it was ejected and added again: lunarctl schedule set %s --source VOLUME", a.s.Name)
+	}
+	a.volume = v.Name()
+	switch a.s.Task {
+	case api.TaskSnapshot:
+		return a.snapshotAndPrune(ctx)
+	case api.TaskBackup:
+		return a.withImages(ctx, a.backup)
+	case api.TaskCheck, api.TaskRepair, api.TaskTrim:
+		return a.repair(ctx)
+	}
+	return fmt.Errorf("node %s does not know the task %q", a.deps.Node, a.s.Task)
+}
+
+// selectImages returns the paths of the images at or below the wanted paths, or of all images if
+// none are given, and the wanted paths that have no image.
+func selectImages(all []api.Image, wanted []string) (paths, unmatched []string) {
+	unmatched = slices.Clone(wanted)
+	for _, image := range all {
+		covers := func(p string) bool { return image.Path == p || strings.HasPrefix(image.Path, p+"/") }
+		if len(wanted) == 0 || slices.ContainsFunc(wanted, covers) {
+			paths, unmatched = append(paths, image.Path), slices.DeleteFunc(unmatched, covers)
+		}
+	}
+	return paths, unmatched
+}
+
+func fullNames(volume string, paths []string) (names []string) {
+	for _, p := range paths {
+		names = append(names, volume+"/"+p)
+	}
+	return names
+}
+
+func noImageAt(volume string, paths []string) *api.Error {
+	return api.Errorf(api.NotFound, "there is no image at %s", strings.Join(fullNames(volume, paths), ", "))
+}
+
+// withImages calls do with the paths of the schedule's images. One that is gone does not keep the
+// others from being protected.
+func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, []string) error) error {
+	var tried []string
+	var failure error
+	for range listingTries {
+		all, err := a.deps.Images.Images(ctx, a.volume)
+		if err != nil {
+			return err
+		}
+		paths, unmatched := selectImages(all, a.s.Paths)
+		gone := noImageAt(a.volume, unmatched).WithHint("name others: lunarctl schedule set %s --source VOLUME/PATH", a.s.Name)
+		switch {
+		case len(paths) == 0 && len(unmatched) > 0:
+			return gone
+		case len(paths) == 0:
+			a.done = append(a.done, "the volume has no images")
+			return nil
+		case slices.Equal(paths, tried):
+			return failure
+		case len(unmatched) > 0:
+			a.warnings = append(a.warnings, gone.Error())
+		}
+		if tried, failure = paths, do(ctx, paths); api.CodeOf(failure) != api.NotFound {
+			break
+		}
+	}
+	return failure
+}
+
+func (a *taskAttempt) snapshotAndPrune(ctx context.Context) error {
+	err := a.withImages(ctx, a.snapshot)
+	if err == nil || api.CodeOf(err) == api.Full { // a shorter retention must free a full volume
+		return cmp.Or(err, a.prune(ctx))
+	}
+	return err
+}
+
+// series lists the schedule's snapshots, and then confirms the claim. A node that stalls afterwards
+// acts on this list, and so does only what the next owner does too.
+func (a *taskAttempt) series(ctx context.Context) (series snapshotSeries, err error) {
+	err = a.deps.Volumes.With(a.volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		all, err := att.IO.SnapshotEntries(ctx)
+		series = seriesOf(a.s, all)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	now, err := a.deps.Store.Get(ctx, a.s.Name)
+	if err == nil && (now.ID != a.s.ID || now.Keep != a.s.Keep || !isClaimed(&now, a.s.Owner, a.s.Current.Number)) {
+		err = api.Errorf(api.Busy, "the schedule changed during its run")
+	}
+	return series, err
+}
+
+func (a *taskAttempt) snapshot(ctx context.Context, paths []string) error {
+	series, err := a.series(ctx)
+	if err != nil {
+		return err
+	}
+	missing := series.missing(a.s, paths)
+	if len(missing) == 0 {
+		a.done = append(a.done, "took "+series[len(series)-1].name)
+	}
+	for _, one := range missing {
+		r := api.CreateSnapshot{Name: one.name, Images: fullNames(a.volume, one.paths), NoHooks: a.s.NoHooks}
+		set, err := a.deps.Snapshots.CreateSnapshot(ctx, r)
+		if api.CodeOf(err) == api.Exists {
+			return api.Errorf(api.Busy, "an interrupted attempt has only now taken %s", one.name)
+		}
+		if err != nil {
+			return err
+		}
+		a.done, a.warnings = append(a.done, "took "+one.name), append(a.warnings, set.Warnings...)
+	}
+	return nil
+}
+
+// prune deletes the expired snapshots. Those in use stay for a later run.
+func (a *taskAttempt) prune(ctx context.Context) error {
+	policy, err := retention.Parse(a.s.Keep)
+	if err != nil {
+		return err
+	}
+	series, err := a.series(ctx)
+	if err != nil {
+		return err
+	}
+	expired, lastCopies := series.expired(policy, a.zone)
+	deleted, inUse := 0, 0
+	for _, one := range expired {
+		if err = a.deps.Exports.CheckSnapshotNotMapped(a.volume, one.snapshot, ""); err == nil {
+			err = a.deps.Snapshots.DeleteSnapshot(ctx, a.volume, one.path, one.snapshot, true)
+		}
+		switch code := api.CodeOf(err); {
+		case err == nil || code == api.NotFound:
+			deleted++
+		case code == api.Busy:
+			inUse++
+		case code == api.Unavailable || ctx.Err() != nil:
+			return err
+		default:
+			a.warnings = append(a.warnings, fmt.Sprintf("%s was not deleted: %v", one.snapshot, err))
+		}
+	}
+	a.count("deleted %d", deleted)
+	a.count("kept %d in use", inUse)
+	a.count("last copies kept of images that are gone: %d", lastCopies)
+	return nil
+}
+
+func (a *taskAttempt) count(format string, n int) {
+	if n > 0 {
+		a.done = append(a.done, fmt.Sprintf(format, n))
+	}
+}
+
+func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
+	s := a.s
+	r := api.RunBackup{Volume: a.volume, To: s.To, EnvFile: s.EnvFile, NoHooks: s.NoHooks, Keep: s.Keep, Zone: s.Zone,
+		Series: s.Name + "-" + s.ID[:8]} // the retention spares the points of others
+	if len(s.Paths) > 0 {
+		r.Images = fullNames(a.volume, paths)
+	}
+	run, err := a.deps.Backups.RunBackup(ctx, r)
+	if api.CodeOf(err) == api.Unavailable { // a destination that is gone or hangs needs a person
+		return api.Errorf(api.Failed, "%v", err)
+	}
+	if err != nil {
+		return err
+	}
+	a.warnings = append(a.warnings, run.Warnings...)
+	a.done = append(a.done, fmt.Sprintf("wrote %s; read %s", run.Point.Name, api.RoundSize(run.Read)))
+	a.count("deleted %d", len(run.Expired))
+	return nil
+}
+
+func (a *taskAttempt) repair(ctx context.Context) error {
+	trim := a.s.Task == api.TaskTrim
+	r := api.Repair{CheckOnly: a.s.Task == api.TaskCheck, NoCheck: trim, Trim: trim}
+	result, err := a.deps.Repairs.RepairVolume(ctx, a.volume, r, func(api.RepairStep) error { return nil })
+	switch {
+	case trim:
+		a.done = append(a.done, "trimmed "+api.RoundSize(result.Trimmed))
+	case result.Repaired:
+		a.warnings = append(a.warnings, "damage was found and repaired; see: lunarctl log --volume "+a.volume)
+	case result.Damaged:
+		a.warnings = append(a.warnings, "damage was found; repair it: lunarctl volume repair "+a.volume)
+	default:
+		a.done = append(a.done, "no damage was found")
+	}
+	return err
+}

@@ -1,0 +1,207 @@
+package stats
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/internal/metrics"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/uring"
+	"lunar/iscsi"
+)
+
+// NetworkSource reports networks and heartbeats.
+type NetworkSource interface {
+	HeartbeatStats() *metrics.HeartbeatStats
+	NetworkStats() []metrics.NetworkStats
+}
+
+// BackupSource reports the backups that this node serves.
+type BackupSource interface {
+	Stats() (out []metrics.BackupStats)
+}
+
+// RepairSource counts the repairs under way.
+type RepairSource interface {
+	Count() int
+}
+
+// NodeSource derives the state of each node.
+type NodeSource interface {
+	DescribeNodes(st *members.Status, view *elections.View) []api.Node
+}
+
+// DatabaseSource reports why the cluster database does not answer.
+type DatabaseSource interface {
+	Alarm() string
+}
+
+// ConsoleSource reports the sessions of the web console.
+type ConsoleSource interface {
+	Stats() *metrics.WebStats
+}
+
+// CollectorDeps holds the arguments of NewCollector.
+type CollectorDeps struct {
+	Node       string // this node's name
+	DB         *cluster.DB
+	Engine     *uring.Engine
+	Front      *iscsi.Server
+	Tracing    *Tracing
+	Counters   *events.Counters
+	Jobs       *operation.JobList
+	PoolBytes  int64 // size of the engine's buffer pool
+	Membership *lease.Manager
+	Networks   NetworkSource
+	Volumes    *volumes.Table
+	Exports    *export.Table
+	Failover   *failover.Manager
+	Backups    BackupSource
+	Repairs    RepairSource
+	ClusterOps NodeSource
+	Database   DatabaseSource
+	Console    ConsoleSource
+}
+
+// Collector gathers the metrics of all parts at each scrape.
+type Collector struct {
+	name       string
+	db         *cluster.DB
+	engine     *uring.Engine
+	front      *iscsi.Server
+	tracing    *Tracing
+	counters   *events.Counters
+	jobs       *operation.JobList
+	poolBytes  int64
+	membership *lease.Manager
+	networks   NetworkSource
+	volumes    *volumes.Table
+	exports    *export.Table
+	failover   *failover.Manager
+	backups    BackupSource
+	repairs    RepairSource
+	clusterOps NodeSource
+	database   DatabaseSource
+	console    ConsoleSource
+
+	commands commandCounters
+}
+
+// NewCollector returns a Collector. It starts no goroutine.
+func NewCollector(d CollectorDeps) *Collector {
+	return &Collector{
+		name: d.Node, db: d.DB, engine: d.Engine, front: d.Front, tracing: d.Tracing,
+		counters: d.Counters, jobs: d.Jobs, poolBytes: d.PoolBytes, membership: d.Membership,
+		networks: d.Networks, volumes: d.Volumes, exports: d.Exports, failover: d.Failover,
+		backups: d.Backups, repairs: d.Repairs, clusterOps: d.ClusterOps, database: d.Database,
+		console: d.Console,
+	}
+}
+
+// spaceLimit bounds the query to a coordinator for its volume's space.
+const spaceLimit = time.Second
+
+// statsLimit bounds a scrape's queries to the lanes and the database. Metrics that time out are
+// omitted.
+const statsLimit = 2 * time.Second
+
+// Stats returns the current values of all metrics.
+func (col *Collector) Stats() metrics.Stats {
+	t := col.front.Totals()
+	s := metrics.Stats{
+		Sessions: len(col.front.Sessions()), Connections: col.front.Connections(),
+		ConnectionsTotal: t.Connections, RefusedTotal: t.Refused,
+		LoginsTotal: t.Logins, LoginFailuresTotal: t.LoginFailures, RejectsTotal: t.Rejects,
+		CommandsTotal: t.Commands, ReadBytesTotal: t.BytesOut, WriteBytesTotal: t.BytesIn,
+		PoolBuffers: col.engine.Pool().InUse(), PoolBytes: col.poolBytes, Lanes: col.engine.Rings(),
+		Jobs: len(col.jobs.List()), DatabaseUp: col.database.Alarm() == "", Heartbeats: col.networks.HeartbeatStats(),
+	}
+	for _, v := range col.volumes.All() {
+		s.Volumes = append(s.Volumes, col.volumeStats(v))
+	}
+	col.exports.CountLUNs(&s)
+	col.addServiceStats(&s)
+	return s
+}
+
+func (col *Collector) volumeStats(v *volumes.Volume) metrics.VolumeStats {
+	out := metrics.VolumeStats{Name: v.Name(), State: api.StateAbsent}
+	att, release := v.TryBorrow()
+	if att == nil {
+		return out
+	}
+	defer release()
+	if pt := col.failover.Participant(v); pt != nil {
+		out.Coordinates, out.Epoch = pt.Coordinator(0) != nil, pt.KnownEpoch()
+	}
+	status := att.IO.Status()
+	out.State, _ = att.State()
+	out.Counters = att.Counters()
+	out.Images, out.Waiting = status.Images, status.Waiting
+	space := att.LastSpace()
+	if space.Size == 0 {
+		space = att.QuerySpace(context.Background(), spaceLimit)
+	}
+	out.Size, out.Free = space.Size, space.Free
+	return out
+}
+
+// addServiceStats adds the metrics of events, services, commands and the cluster to s.
+func (col *Collector) addServiceStats(s *metrics.Stats) {
+	s.Events, s.Fencings, s.FencingSeconds = col.counters.Totals()
+	s.Repairs = col.repairs.Count()
+	s.Backups = col.backups.Stats()
+	s.Initiators = col.initiatorStats()
+	s.EachLUN = col.exports.LUNStats()
+	s.Web = col.console.Stats()
+	ctx, cancel := context.WithTimeout(context.Background(), statsLimit)
+	defer cancel()
+	s.Commands = col.commandStats(ctx)
+	if col.db.InCluster() == "" {
+		return
+	}
+	s.Cluster = col.clusterStats(ctx)
+	s.Networks = col.networks.NetworkStats()
+}
+
+func (col *Collector) initiatorStats() []metrics.InitiatorStats {
+	counts := map[[2]string]int{}
+	for _, s := range col.front.Sessions() {
+		counts[[2]string{s.Initiator, s.Target}]++
+	}
+	out := make([]metrics.InitiatorStats, 0, len(counts))
+	for k, c := range counts {
+		out = append(out, metrics.InitiatorStats{Initiator: k[0], Target: k[1], Sessions: c})
+	}
+	return out
+}
+
+// clusterStats returns the cluster's metrics, or nil if its status cannot be read.
+func (col *Collector) clusterStats(ctx context.Context) *metrics.ClusterStats {
+	st, err := col.db.Status(ctx)
+	if err != nil && !errors.Is(err, store.ErrUnavailable) {
+		return nil
+	}
+	view := &elections.View{}
+	if m := col.membership.Current(); m != nil {
+		if last := m.View(); last != nil {
+			view = last
+		}
+	}
+	out := &metrics.ClusterStats{Voters: st.Voters, Living: st.LiveVoters, Leads: st.Leader == col.name, Full: st.Full}
+	for _, one := range col.clusterOps.DescribeNodes(&st, view) {
+		out.Nodes = append(out.Nodes, metrics.NodeStats{Name: one.Name, State: one.State, Coordinates: one.Coordinates})
+	}
+	return out
+}

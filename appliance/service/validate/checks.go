@@ -1,0 +1,482 @@
+package validate
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/fence"
+	"lunar/appliance/node/networks"
+	"lunar/datapath/device"
+	"lunar/netft/network"
+)
+
+// clusterChecker holds the facts gathered from all nodes, and the results of the checks on them.
+type clusterChecker struct {
+	self    string
+	family  members.AddressFamily
+	members []records.Member
+	facts   map[string]nodeFacts   // by node
+	missing map[string]error       // nodes that did not answer
+	clocks  map[string]clockOffset // of the other nodes
+	view    network.View
+	volumes map[string]string // ID → name
+
+	results []api.Check
+}
+
+// Thresholds for the offset between two nodes' clocks.
+const (
+	clockWarn = time.Second // events of several nodes are hard to put in order
+	clockFail = time.Minute // new certificates may not be valid yet
+)
+
+// checks runs all checks, in the order of the output, and returns their results.
+func (ck *clusterChecker) checks() []api.Check {
+	for _, check := range []func(){
+		ck.nodes, ck.versions, ck.clocksAgree, ck.networkRedundancy, ck.heartbeats, ck.mtu,
+		ck.duplicateAddresses, ck.networkSettings, ck.openToClients, ck.dedicatedNetwork,
+		ck.ipv6, ck.diskPaths, ck.multipath, ck.xfsFeatures, ck.reservations, ck.watchdogs, ck.stateDisks,
+	} {
+		check()
+	}
+	ck.markNotApplicable()
+	return ck.results
+}
+
+// add records the findings of one check. Without any, it records a pass with the text good.
+func (ck *clusterChecker) add(name, good string, bad []api.Check) {
+	if len(bad) == 0 {
+		bad = []api.Check{{Outcome: api.Pass, Found: good}}
+	}
+	for _, c := range bad {
+		c.Name = name
+		ck.results = append(ck.results, c)
+	}
+}
+
+func warning(advice, format string, args ...any) api.Check {
+	return api.Check{Outcome: api.Warning, Found: fmt.Sprintf(format, args...), Advice: advice}
+}
+
+func failure(advice, format string, args ...any) api.Check {
+	return api.Check{Outcome: api.Failure, Found: fmt.Sprintf(format, args...), Advice: advice}
+}
+
+func (ck *clusterChecker) nodes() {
+	var bad []api.Check
+	for _, name := range slices.Sorted(maps.Keys(ck.missing)) {
+		bad = append(bad, failure("start lunard there, or see `lunarctl cluster status`; what follows is without it",
+			"node %s does not answer: %v", name, ck.missing[name]))
+	}
+	ck.add("nodes", fmt.Sprintf("all %d nodes answer", len(ck.members)), bad)
+}
+
+func (ck *clusterChecker) versions() {
+	by := map[string][]string{}
+	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
+		v := ck.facts[name].Version
+		by[v] = append(by[v], name)
+	}
+	var bad []api.Check
+	if len(by) > 1 {
+		var parts []string
+		for _, v := range slices.Sorted(maps.Keys(by)) {
+			parts = append(parts, fmt.Sprintf("%s on %s", v, strings.Join(by[v], ", ")))
+		}
+		bad = append(bad, warning("bring all nodes to one version, one after the other",
+			"the versions differ: %s", strings.Join(parts, "; ")))
+	}
+	ck.add("versions", "all nodes run version "+ck.facts[ck.self].Version, bad)
+}
+
+func (ck *clusterChecker) clocksAgree() {
+	var bad []api.Check
+	worst := time.Duration(0)
+	for _, name := range slices.Sorted(maps.Keys(ck.clocks)) {
+		c := ck.clocks[name]
+		off := c.ahead.Abs()
+		worst = max(worst, off+c.uncertainty)
+		word := "ahead of"
+		if c.ahead < 0 {
+			word = "behind"
+		}
+		const advice = "set up time synchronisation (chrony or systemd-timesyncd) on every node"
+		switch sure := off - c.uncertainty; {
+		case sure > clockFail:
+			bad = append(bad, failure(advice, "the clock of %s is %v %s that of %s", name, networks.RoundDuration(off), word, ck.self))
+		case sure > clockWarn:
+			bad = append(bad, warning(advice, "the clock of %s is %v %s that of %s", name, networks.RoundDuration(off), word, ck.self))
+		}
+	}
+	ck.add("clocks", fmt.Sprintf("the clocks differ by less than %v", max(networks.RoundDuration(worst), time.Millisecond)), bad)
+}
+
+// networkRedundancy finds pairs of nodes that share fewer than two working networks.
+func (ck *clusterChecker) networkRedundancy() {
+	var bad []api.Check
+	ck.eachPair(func(a, b *records.Member) {
+		switch shared := sharedNetworks(ck.view.Networks, a.Number, b.Number); len(shared) {
+		case 0:
+			bad = append(bad, failure("bring an interface up on both, in one subnet, on a network with role cluster or cluster-and-client",
+				"%s and %s have no network in common that works", a.Name, b.Name))
+		case 1:
+			bad = append(bad, warning("give both an interface on a second network, on another switch",
+				"%s is the only network between %s and %s: its loss cuts them off each other", shared[0].Name, a.Name, b.Name))
+		}
+	})
+	ck.add("networks:single-point-of-failure", "any two nodes have at least two networks", bad)
+}
+
+func (ck *clusterChecker) eachPair(do func(a, b *records.Member)) {
+	for i := range ck.members {
+		for j := i + 1; j < len(ck.members); j++ {
+			do(&ck.members[i], &ck.members[j])
+		}
+	}
+}
+
+// noTCX occurs in nodeFacts.Fallback if the kernel is too old to stamp heartbeats. See
+// bpf/heartbeat.
+const noTCX = "no tcx"
+
+func (ck *clusterChecker) heartbeats() {
+	var bad []api.Check
+	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
+		f := ck.facts[name]
+		for _, s := range f.Silent {
+			bad = append(bad,
+				failure("look for a firewall (UDP 3343), a switch or a cable; `lunarctl trace heartbeat` shows when they pass",
+					"%s gets no heartbeats of %s over %s by %s", name, s.Peer, s.Network, s.Family))
+		}
+		switch {
+		case f.Method == "" && len(ck.members) > 1:
+			bad = append(bad, warning("its journal says why",
+				"%s sends no heartbeats: only its silence in the database tells that it is lost", name))
+		case strings.Contains(f.Fallback, noTCX):
+			bad = append(bad, api.Check{Outcome: api.Pass,
+				Found: "heartbeats of " + name + " are stamped by its sockets: its kernel is older than Linux 6.6"})
+		case f.Fallback != "":
+			bad = append(bad, warning("a loaded machine may judge later",
+				"heartbeats of %s are stamped by its sockets, not by its kernel: %s", name, f.Fallback))
+		}
+	}
+	ck.add("networks:heartbeats", "heartbeats pass on every network, stamped by the kernels", bad)
+}
+
+func (ck *clusterChecker) mtu() {
+	var bad []api.Check
+	for _, w := range ck.view.Warnings {
+		if w.Problem == network.ProblemMTU {
+			bad = append(bad, api.Check{Outcome: api.Failure, Found: w.Message})
+		}
+	}
+	probes := 0
+	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
+		for _, p := range ck.facts[name].Probes {
+			probes++
+			switch {
+			case p.Err != "":
+				bad = append(bad, warning("look for a firewall between them, if the network is to be used",
+					"%s over %s to %s could not be probed: %s", name, p.Network, p.Peer, p.Err))
+			case !p.Large:
+				bad = append(bad, failure("set one MTU on both interfaces and on every switch port between them",
+					"datagrams of %d bytes, the MTU of %s there, do not reach %s over %s", p.Size, name, p.Peer, p.Network))
+			}
+		}
+	}
+	ck.add("networks:mtu", fmt.Sprintf("datagrams of full size passed on %d of %d ways", probes, probes), bad)
+}
+
+func (ck *clusterChecker) duplicateAddresses() {
+	var bad []api.Check
+	for _, w := range ck.view.Warnings {
+		if w.Problem == network.ProblemDuplicate {
+			bad = append(bad, api.Check{Outcome: api.Failure, Found: w.Message})
+		}
+	}
+	for _, w := range ck.view.Networks {
+		for _, m := range w.Members {
+			for _, d := range m.Interface.Duplicates {
+				bad = append(bad, failure("give one of the two another address",
+					"%s of %s on %s is another machine's too: the kernel does not use it", d.Addr(), m.Node, m.Interface.Name))
+			}
+		}
+	}
+	ck.add("networks:duplicate-addresses", "no address is there twice", bad)
+}
+
+// networkSettings reports the warnings of the network view that no other check covers.
+func (ck *clusterChecker) networkSettings() {
+	var bad []api.Check
+	for _, w := range ck.view.Warnings {
+		switch w.Problem {
+		case network.ProblemMTU, network.ProblemDuplicate:
+		case network.ProblemNoNetwork:
+			bad = append(bad, api.Check{Outcome: api.Failure, Found: w.Message})
+		default:
+			bad = append(bad, api.Check{Outcome: api.Warning, Found: w.Message})
+		}
+	}
+	ck.add("networks:settings", "subnets, roles and metrics fit together", bad)
+}
+
+// openToClients finds cluster-only networks that clients use or can reach.
+func (ck *clusterChecker) openToClients() {
+	var bad []api.Check
+	for _, w := range ck.view.Networks {
+		if w.Role != network.RoleCluster {
+			continue
+		}
+		if w.Gateway {
+			bad = append(bad, warning("take the default route off it, or give it the role cluster-and-client",
+				"network %s has role cluster, and a default route leaves by it: machines outside reach it", w.Name))
+		}
+		for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
+			if i := slices.IndexFunc(ck.facts[name].Sessions, func(a string) bool { return inSubnets(a, w.Subnets) }); i >= 0 {
+				bad = append(bad, warning("let initiators log in over another network, or give this one the role cluster-and-client",
+					"network %s has role cluster, and initiators are logged in over it, to %s of %s",
+					w.Name, ck.facts[name].Sessions[i], name))
+			}
+		}
+	}
+	ck.add("networks:open-to-clients", "no client is on a network of the cluster alone", bad)
+}
+
+func inSubnets(address string, subnets []netip.Prefix) bool {
+	a, err := netip.ParseAddr(address)
+	return err == nil && slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return p.Contains(a.Unmap().WithZone("")) })
+}
+
+func (ck *clusterChecker) dedicatedNetwork() {
+	var bad []api.Check
+	own := slices.ContainsFunc(ck.view.Networks, func(w network.Network) bool { return w.Role == network.RoleCluster })
+	if !own && len(ck.members) > 1 {
+		bad = append(bad, warning("give the nodes a network of their own, and `lunarctl network set NAME --role cluster`",
+			"no network is for the cluster alone: redirected I/O shares its way with clients"))
+	}
+	ck.add("networks:dedicated", "there is a network for the cluster alone", bad)
+}
+
+func (ck *clusterChecker) ipv6() {
+	var bad []api.Check
+	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
+		const advice = "sysctl net.ipv6.conf.all.disable_ipv6=0, and take it out of /etc/sysctl.d; link-local addresses are enough"
+		switch {
+		case ck.facts[name].IPv6:
+		case ck.family == members.FamilyIPv6:
+			bad = append(bad, failure(advice, "IPv6 is off on %s, and the cluster's addresses are IPv6", name))
+		default:
+			bad = append(bad, warning(advice, "IPv6 is off on %s: a network whose IPv4 addresses are wrong is lost to it", name))
+		}
+	}
+	ck.add("networks:ipv6", "IPv6 is on everywhere", bad)
+}
+
+// diskPaths checks that all storage nodes reach the same LUN for each volume.
+func (ck *clusterChecker) diskPaths() {
+	var bad []api.Check
+	ck.eachVolume(func(id, name string) {
+		wwids := map[string]string{}
+		for _, node := range ck.storageNodes() {
+			v, ok := ck.facts[node].Volumes[id]
+			switch {
+			case !ok || v.State == api.StateAbsent:
+				bad = append(bad,
+					failure("make the LUN visible there (zoning, initiator, multipath); `lunarctl volume show` tells when it is",
+						"%s does not reach the LUN of %s: %s", node, name, orUnknown(v.Reason)))
+			case v.State != api.Direct:
+				bad = append(bad, warning("`lunarctl volume show` tells more", "%s has %s %s: %s",
+					node, name, v.State, orUnknown(v.Reason)))
+			}
+			if v.WWID != "" && !ck.sameLUN(wwids, v.WWID) {
+				wwids[v.WWID] = node
+			}
+		}
+		if len(wwids) > 1 {
+			bad = append(bad, failure("eject the volume before anything is written: the nodes would write to different disks",
+				"the nodes have different LUNs as %s: %s", name, describeWWIDs(wwids)))
+		}
+	})
+	good := "every node reaches the LUN of every volume"
+	if len(ck.volumes) == 0 {
+		good = "there are no volumes yet"
+	}
+	ck.add("disk-paths", good, bad)
+}
+
+// sameLUN reports whether wwid names a LUN in wwids, either as a multipath map or as one of its
+// paths.
+func (ck *clusterChecker) sameLUN(wwids map[string]string, wwid string) bool {
+	for known := range wwids {
+		if device.SameLUN(known, wwid) {
+			return true
+		}
+	}
+	return false
+}
+
+// multipath finds settings that make I/O hang when all paths are lost, or make a takeover fail.
+func (ck *clusterChecker) multipath() {
+	var bad []api.Check
+	ck.eachVolume(func(id, name string) {
+		for _, node := range ck.storageNodes() {
+			v := ck.facts[node].Volumes[id]
+			if len(ck.members) > 1 {
+				bad = append(bad, v.outageFindings(node, name)...)
+			}
+			if v.Queues {
+				bad = append(bad, failure(device.NoPathAdvice+" there",
+					"%s on %s has I/O to %s wait when it has no path (queue_if_no_path), until lunard switches that off",
+					v.Device, node, name))
+			}
+			if v.Map != "" {
+				bad = append(bad, failure("allow the map in [storage] devices there: lunard changes to it by itself",
+					"%s uses %s for %s, which multipath has claimed for %s since: it cannot take the volume over",
+					node, v.Device, name, v.Map))
+			}
+		}
+	})
+	ck.add("multipath", "no node waits for ever for a LUN without a path", bad)
+}
+
+func (ck *clusterChecker) eachVolume(do func(id, name string)) {
+	ids := slices.SortedFunc(maps.Keys(ck.volumes), func(a, b string) int { return strings.Compare(ck.volumes[a], ck.volumes[b]) })
+	for _, id := range ids {
+		do(id, ck.volumes[id])
+	}
+}
+
+// storageNodes returns the nodes that answered and are not witnesses.
+func (ck *clusterChecker) storageNodes() []string {
+	var out []string
+	for i := range ck.members {
+		m := &ck.members[i]
+		if _, ok := ck.facts[m.Name]; ok && !m.Witness() {
+			out = append(out, m.Name)
+		}
+	}
+	return out
+}
+
+func orUnknown(reason string) string {
+	if reason == "" {
+		return "it does not say why"
+	}
+	return reason
+}
+
+func describeWWIDs(wwids map[string]string) string {
+	var parts []string
+	for _, w := range slices.Sorted(maps.Keys(wwids)) {
+		parts = append(parts, fmt.Sprintf("%s on %s", w, wwids[w]))
+	}
+	return strings.Join(parts, ", ")
+}
+
+func (ck *clusterChecker) reservations() {
+	var bad []api.Check
+	ck.eachVolume(func(id, name string) {
+		methods := map[string]bool{}
+		for _, node := range ck.storageNodes() {
+			if m := ck.facts[node].Volumes[id].Method; m != "" {
+				methods[m] = true
+			}
+		}
+		switch {
+		case len(methods) > 1:
+			bad = append(bad, failure("give every node the same path to the LUN, and the same [fence] configuration",
+				"the nodes fence %s by different means: %s", name, strings.Join(slices.Sorted(maps.Keys(methods)), ", ")))
+		case methods[string(fence.Lease)]:
+			bad = append(bad,
+				warning("use a LUN with reservations (an NVMe namespace: added without --allow-unfenced), "+
+					"or a fence agent ([fence] agent): a virtual machine that is paused is not covered",
+					"%s is fenced by lease, the weaker way", name))
+			bad = append(bad, ck.stallFindings(id, name)...)
+		case len(methods) == 0 && len(ck.storageNodes()) > 1:
+			bad = append(bad, warning("`lunarctl volume show` tells more", "nothing fences %s yet", name))
+		}
+	})
+	good := "every volume is fenced by reservations or an agent"
+	if len(ck.volumes) == 0 {
+		good = "there are no volumes yet"
+	}
+	ck.add("reservations", good, bad)
+}
+
+// watchdogs finds watchdogs that restart the machine even after a clean stop of lunard.
+func (ck *clusterChecker) watchdogs() {
+	var bad []api.Check
+	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
+		if watchdog := ck.facts[name].Watchdog; watchdog != "" {
+			bad = append(bad,
+				warning("load its driver with nowayout=0, or drain the node and expect a restart when lunard is stopped or updated",
+					"%s of %s cannot be stopped: the machine restarts some seconds after lunard ends, also in order", watchdog, name))
+		}
+	}
+	ck.add("watchdogs", "no watchdog restarts a machine whose lunard is stopped", bad)
+}
+
+// stallFindings reports how long a volume's takeover would wait for late writes, and whether one
+// node waits less time than another node's writes may take.
+func (ck *clusterChecker) stallFindings(id, name string) (bad []api.Check) {
+	shortest, longest := "", ""
+	for _, node := range ck.storageNodes() {
+		v := ck.facts[node].Volumes[id]
+		if v.MaxStall == 0 {
+			continue
+		}
+		if shortest == "" || v.MaxStall < ck.facts[shortest].Volumes[id].MaxStall {
+			shortest = node
+		}
+		if longest == "" || v.MaxStall > ck.facts[longest].Volumes[id].MaxStall {
+			longest = node
+		}
+	}
+	if longest == "" {
+		return nil
+	}
+	least, most := ck.facts[shortest].Volumes[id], ck.facts[longest].Volumes[id]
+	if least.MaxStall < most.MaxStall {
+		bad = append(bad, failure("give every node the same time-outs for the LUN, and the same [fence] in_flight",
+			"%s waits %s for writes of a lost node to %s, and those of %s may come for %s",
+			shortest, stallText(least.MaxStall), name, longest, stallText(most.MaxStall)))
+	}
+	advice := "use a LUN with reservations, or a fence agent"
+	if most.LateAdvice != "" {
+		advice += "; or " + most.LateAdvice + " on every node"
+	}
+	return append(bad,
+		warning(advice, "machines on %s would stand still for %s after the loss of a node: the kernel may keep a write %s",
+			name, stallText(most.MaxStall), cmp.Or(most.Late, "for [fence] in_flight")))
+}
+
+func stallText(d time.Duration) string {
+	if d >= device.Endless {
+		return "ever"
+	}
+	return d.String()
+}
+
+// multiNodeChecks names the checks that have nothing to look at on a single node.
+var multiNodeChecks = []string{
+	"nodes", "versions", "clocks", "networks:single-point-of-failure", "networks:heartbeats", "networks:mtu",
+	"networks:open-to-clients", "networks:dedicated", "reservations",
+}
+
+// markNotApplicable replaces what those checks would claim. Their outcome stays Pass: older clients
+// refuse one that they do not know.
+func (ck *clusterChecker) markNotApplicable() {
+	for i := range ck.results {
+		if c := &ck.results[i]; len(ck.members) == 1 && c.Outcome == api.Pass && slices.Contains(multiNodeChecks, c.Name) {
+			c.Found = "not applicable: there is one node"
+		}
+	}
+}

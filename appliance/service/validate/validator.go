@@ -1,0 +1,280 @@
+package validate
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/http"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/fence/guard"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/networks"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/device"
+	"lunar/datapath/filesystem"
+	"lunar/netft/detector"
+	"lunar/netft/network"
+)
+
+// Sessions lists the iSCSI sessions of this node.
+type Sessions interface {
+	Local() []api.Session
+}
+
+// Deps holds the arguments of NewValidator.
+type Deps struct {
+	Node         string // this node's name
+	Log          *slog.Logger
+	DB           *cluster.DB
+	Fabric       *networks.Fabric
+	StateDir     string
+	Lease        time.Duration // of this node's session
+	GuardOptions guard.Options
+	Membership   *lease.Manager
+	Peers        *peers.Client
+	Networks     *networks.Service
+	Volumes      *volumes.Table
+	Sessions     Sessions
+}
+
+// Validator gathers facts from all nodes and judges them.
+type Validator struct {
+	name         string
+	log          *slog.Logger
+	db           *cluster.DB
+	fabric       *networks.Fabric
+	stateDir     string
+	lease        time.Duration
+	guardOptions guard.Options
+	membership   *lease.Manager
+	peers        *peers.Client
+	networks     *networks.Service
+	volumes      *volumes.Table
+	sessions     Sessions
+
+	echoes chan struct{} // one value per socket that answers probes
+}
+
+// NewValidator returns a Validator. It starts no goroutine.
+func NewValidator(d Deps) *Validator {
+	return &Validator{
+		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, stateDir: d.StateDir, lease: d.Lease,
+		guardOptions: d.GuardOptions, membership: d.Membership, peers: d.Peers,
+		networks: d.Networks, volumes: d.Volumes, sessions: d.Sessions,
+		echoes: make(chan struct{}, maxEchoes),
+	}
+}
+
+// factsLimit bounds a call to pathFacts, including the callee's network probes.
+const factsLimit = 15 * time.Second
+
+// pathFacts is the peer route that probes the networks and returns nodeFacts.
+const pathFacts = "/node/v1/facts"
+
+// nodeFacts is a node's report about itself.
+type nodeFacts struct {
+	Node     string                 `json:"node"`
+	Version  string                 `json:"version"`
+	Kernel   string                 `json:"kernel,omitempty"`
+	IPv6     bool                   `json:"ipv6"`
+	Method   string                 `json:"method,omitempty"` // how heartbeats are stamped
+	Fallback string                 `json:"fallback,omitempty"`
+	Silent   []silentPath           `json:"silent,omitempty"`
+	Sessions []string               `json:"sessions,omitempty"` // local addresses of iSCSI sessions
+	Volumes  map[string]volumeFacts `json:"volumes"`            // by ID
+	Probes   []probeResult          `json:"probes,omitempty"`
+	Watchdog string                 `json:"watchdog,omitempty"` // the device, if it is unstoppable
+
+	StateDisk *stateDiskFacts `json:"stateDisk,omitempty"`
+}
+
+// silentPath is a path that carries no heartbeats although both interfaces are up.
+type silentPath struct {
+	Peer    string `json:"peer"`
+	Network string `json:"network"`
+	Family  string `json:"family"`
+}
+
+// volumeFacts describes how a node reaches and fences a volume.
+type volumeFacts struct {
+	State  api.State `json:"state"`
+	Reason string    `json:"reason,omitempty"`
+	WWID   string    `json:"wwid,omitempty"`   // as the device reports it
+	Method string    `json:"method,omitempty"` // of fencing; empty if no other node has the volume
+
+	// MaxStall is how long I/O would stall after the loss of a node whose guard does not answer.
+	MaxStall time.Duration `json:"stands,omitempty"`
+	// Late describes how long the kernel may delay a write, and LateAdvice how to shorten that.
+	Late       string `json:"late,omitempty"`
+	LateAdvice string `json:"lateAdvice,omitempty"`
+	// Outage is how long I/O waits while the connection to the LUN is lost.
+	Outage time.Duration `json:"outage,omitempty"`
+	// Queues is set if multipath queues I/O to Device forever when it has no path. Map names the
+	// multipath map that has claimed Device.
+	Device string `json:"device,omitempty"`
+	Queues bool   `json:"queues,omitempty"`
+	Map    string `json:"map,omitempty"`
+
+	XFSFeatures uint32 `json:"xfsFeatures,omitempty"` // see filesystem.Superblock
+}
+
+// ValidateCluster implements server.Networks.
+func (val *Validator) ValidateCluster(ctx context.Context) (api.Validation, error) {
+	ck := clusterChecker{self: val.name, volumes: map[string]string{}, facts: map[string]nodeFacts{},
+		missing: map[string]error{}, clocks: map[string]clockOffset{}}
+	if err := val.gather(ctx, &ck); err != nil {
+		return api.Validation{}, err
+	}
+	return api.Validation{Node: val.name, Time: time.Now().UTC(), Checks: ck.checks()}, nil
+}
+
+func (val *Validator) gather(ctx context.Context, ck *clusterChecker) error {
+	ck.members = []records.Member{val.membership.StandaloneStatus().Member}
+	if val.db.InCluster() != "" {
+		members, err := val.db.Members(ctx)
+		if err != nil {
+			return operation.APIError(err)
+		}
+		ck.members, ck.family = members, val.db.Family()
+	}
+	view, _, err := val.networks.View(ctx)
+	if err != nil {
+		return operation.APIError(err)
+	}
+	ck.view = view
+	for _, v := range val.volumes.All() {
+		ck.volumes[v.ID] = v.Name()
+	}
+	val.gatherClocks(ctx, ck)
+	ck.facts[val.name] = val.ownFacts(ctx)
+	for _, h := range peers.CallAll[nodeFacts](ctx, val.peers, ck.others(), factsLimit, http.MethodGet, pathFacts, nil) {
+		if h.Err != nil {
+			ck.missing[h.Peer.Name] = h.Err
+			continue
+		}
+		ck.facts[h.Peer.Name] = h.Value
+	}
+	return nil
+}
+
+// others returns all other members, including witnesses.
+func (ck *clusterChecker) others() []records.Member {
+	return slices.DeleteFunc(slices.Clone(ck.members), func(m records.Member) bool { return m.Name == ck.self })
+}
+
+// ownFacts gathers this node's report.
+func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
+	out := nodeFacts{Node: val.name, Version: api.BuildVersion().Version, IPv6: val.fabric.IPv6(), Volumes: map[string]volumeFacts{}}
+	if running := val.fabric.Running(); running != nil {
+		out.Method, out.Fallback = networks.StampMethod(running)
+		for _, p := range running.Paths() {
+			if (p.State == detector.Lost || p.State == detector.Suspect) && p.Down == "" {
+				out.Silent = append(out.Silent, silentPath{p.Peer, p.Network, p.Family.String()})
+			}
+		}
+	}
+	for _, s := range val.sessions.Local() {
+		if host, _, err := net.SplitHostPort(s.Local); err == nil && !slices.Contains(out.Sessions, host) {
+			out.Sessions = append(out.Sessions, host)
+		}
+	}
+	for _, v := range val.volumes.All() {
+		out.Volumes[v.ID] = val.volumeFacts(v)
+	}
+	if name := val.guardOptions.Watchdog; name != "" && guard.Unstoppable(name) {
+		out.Watchdog = name
+	}
+	out.Kernel = filesystem.KernelRelease()
+	out.StateDisk = measureStateDisk(val.stateDir, val.lease)
+	out.Probes = val.probeNetworks(ctx)
+	return out
+}
+
+func (val *Validator) volumeFacts(v *volumes.Volume) volumeFacts {
+	att, release := v.Borrow()
+	if att == nil {
+		return volumeFacts{State: api.StateAbsent, Reason: v.OfflineReason()}
+	}
+	defer release()
+	out := volumeFacts{WWID: device.Identity(att.Device.Path), Method: att.Fencer.Method(),
+		Device: att.Device.Path, Map: device.MapAbove(att.Device.Path)}
+	if device.NamedByPath(out.WWID) || device.HasPlaceholder(out.Device, v.Record().WWID) {
+		// such a LUN is identified by its file system
+		out.WWID = v.Record().WWID
+	}
+	queues, err := device.QueuesForEver(att.Device.Path)
+	if out.Queues = queues; err != nil {
+		val.log.Warn("multipath's settings were not read", "volume", v.Name(), "error", err)
+	}
+	out.XFSFeatures = att.XFSFeatures()
+	out.MaxStall = att.Fencer.MaxStall()
+	if late := device.LateWritesOf(att.Device.Path); late.Limit > 0 {
+		out.Late, out.LateAdvice, out.Outage = late.Describe(), late.Advice, late.Outage
+	}
+	out.State, out.Reason = att.State()
+	return out
+}
+
+// clockOffset is how far a node's clock is from this one's.
+type clockOffset struct {
+	ahead       time.Duration
+	uncertainty time.Duration // in either direction
+}
+
+// pathTime is the peer route that returns the node's time.
+const pathTime = "/node/v1/time"
+
+// clockRounds is how often each node's clock is read. The fastest answer counts.
+const clockRounds = 3
+
+func (val *Validator) gatherClocks(ctx context.Context, ck *clusterChecker) {
+	for _, m := range ck.others() {
+		for range clockRounds {
+			limited, cancel := context.WithTimeout(ctx, peers.Timeout)
+			began := time.Now()
+			peerTime, err := peers.Call[time.Time](limited, val.peers, m, http.MethodGet, pathTime, nil)
+			took := time.Since(began)
+			cancel()
+			if err != nil {
+				break // the nodes check reports a peer that does not answer
+			}
+			c := clockOffset{peerTime.Sub(began.Add(took / 2).Round(0)), took / 2}
+			if was, ok := ck.clocks[m.Name]; !ok || c.uncertainty < was.uncertainty {
+				ck.clocks[m.Name] = c
+			}
+		}
+	}
+}
+
+// RegisterPeerRoutes serves pathFacts, pathTime and pathEcho.
+func (val *Validator) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("GET "+pathFacts, func(w http.ResponseWriter, r *http.Request) { val.peers.Reply(w, val.ownFacts(r.Context()), nil) })
+	mux.HandleFunc("GET "+pathTime, func(w http.ResponseWriter, _ *http.Request) { val.peers.Reply(w, time.Now(), nil) })
+	mux.HandleFunc("POST "+pathEcho, func(w http.ResponseWriter, r *http.Request) {
+		port, err := val.startEcho(r.Context())
+		if err != nil {
+			val.peers.Reply(w, nil, api.Errorf(api.Unavailable, "node %s cannot answer probes: %v", val.name, err))
+			return
+		}
+		val.peers.Reply(w, port, nil)
+	})
+}
+
+// sharedNetworks returns the networks that carry cluster traffic and on which both nodes have a
+// running interface.
+func sharedNetworks(networks []network.Network, a, b uint16) []network.Network {
+	runs := func(w network.Network, number uint16) bool {
+		m, ok := w.Member(number)
+		return ok && m.Interface.Running()
+	}
+	return slices.DeleteFunc(slices.Clone(networks), func(w network.Network) bool {
+		return !w.Role.Enabled() || !runs(w, a) || !runs(w, b)
+	})
+}

@@ -1,0 +1,112 @@
+package volumeops
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+)
+
+const (
+	// autoGrowInterval is how often the volumes are checked for room. A check does no I/O.
+	autoGrowInterval = 2 * time.Second
+	// maxGrowPause bounds the pause between attempts, which doubles while the room stays the same.
+	maxGrowPause = 5 * time.Minute
+)
+
+// Alerts keeps problems until they are resolved.
+type Alerts interface {
+	Raise(ctx context.Context, key string, p api.Problem)
+	Resolve(ctx context.Context, key string)
+}
+
+// growAlertKey names the alert about a volume that fails to grow by itself.
+func growAlertKey(volumeID string) string { return "auto-grow/" + volumeID }
+
+// SetAutoGrow implements server.Capacity.
+func (svc *Service) SetAutoGrow(ctx context.Context, name string, r api.SetAutoGrow) error {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return err
+	}
+	record, err := svc.db.UpdateVolume(ctx, v.ID, func(record *records.Volume) error { record.AutoGrow = r.On; return nil })
+	if err != nil {
+		return operation.APIError(err)
+	}
+	text := "volume " + name + " grows with its LUN"
+	if !r.On {
+		text = "volume " + name + " grows only on request"
+		defer svc.alerts.Resolve(ctx, growAlertKey(v.ID))
+	}
+	svc.events.Record(ctx, records.Event{Kind: "volume.auto-grow", Volume: name, Text: text})
+	return operation.APIError(svc.reconciler.UpdateVolume(ctx, v, record))
+}
+
+// growAttempt is the last attempt to grow a volume automatically.
+type growAttempt struct {
+	room  int64
+	ended time.Time
+	pause time.Duration
+}
+
+// RunAutoGrow grows the volumes that ask for it and that this node coordinates, until ctx ends.
+func (svc *Service) RunAutoGrow(ctx context.Context) {
+	attempts := map[string]growAttempt{} // by the volume's ID
+	for operation.Sleep(ctx, autoGrowInterval) == nil {
+		before := attempts
+		attempts = map[string]growAttempt{}
+		for _, v := range svc.volumes.All() {
+			room := svc.roomToUse(v)
+			if room == 0 {
+				continue
+			}
+			last := before[v.ID]
+			if last.room != room {
+				last = growAttempt{pause: autoGrowInterval}
+			}
+			if time.Since(last.ended) >= last.pause {
+				svc.autoGrow(ctx, v)
+				last = growAttempt{room, time.Now(), min(2*last.pause, maxGrowPause)}
+			}
+			attempts[v.ID] = last
+		}
+	}
+}
+
+// roomToUse returns the bytes by which this node should grow v, or 0.
+func (svc *Service) roomToUse(v *volumes.Volume) (room int64) {
+	if !v.Record().AutoGrow {
+		return 0
+	}
+	if _, err := svc.localCoordinator(v); err != nil {
+		return 0
+	}
+	att, release := v.TryBorrow()
+	defer release()
+	if att != nil {
+		_, room = att.DeviceSize()
+	}
+	return room
+}
+
+func (svc *Service) autoGrow(ctx context.Context, v *volumes.Volume) {
+	_, err := svc.growLocal(ctx, v.ID)
+	err = operation.APIError(err)
+	if err == nil || ctx.Err() != nil || api.CodeOf(err) == api.Busy || svc.roomToUse(v) == 0 {
+		return
+	}
+	name := v.Name()
+	svc.alerts.Raise(ctx, growAlertKey(v.ID), api.Problem{
+		About: name, Text: fmt.Sprintf("volume %s cannot grow with its LUN: %v", name, err),
+		Advice: fmt.Sprintf("`lunarctl volume grow %s` tries again at once", name),
+	})
+}

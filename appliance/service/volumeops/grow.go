@@ -1,0 +1,160 @@
+package volumeops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/volume"
+)
+
+// Peer routes whose request is a volume's ID.
+const (
+	pathGrow   = "/node/v1/grow"   // runs growLocal on the coordinator
+	pathRescan = "/node/v1/rescan" // runs rescanLocal
+)
+
+// rescanCallLimit bounds a call to pathRescan.
+const rescanCallLimit = volumes.RescanLimit + 5*time.Second
+
+// GrowVolume implements server.Volumes. It has the coordinator extend the file system to the size
+// of the LUN.
+func (svc *Service) GrowVolume(ctx context.Context, name string) (out api.GrownVolume, err error) {
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return out, err
+	}
+	node := svc.membership.Current().View().Assignments[v.ID].Coordinator
+	if node == nil || node.Node == svc.name {
+		out, err = svc.growLocal(ctx, v.ID)
+		return out, operation.APIError(err)
+	}
+	peer, err := svc.peers.Find(node.Node)
+	if err != nil {
+		return out, err
+	}
+	out, err = peers.Call[api.GrownVolume](ctx, svc.peers, peer, http.MethodPost, pathGrow, v.ID)
+	return out, explainPeerError(peer.Name, err)
+}
+
+// explainPeerError adds a remedy to an error that is not the node's own refusal.
+func explainPeerError(node string, err error) error {
+	switch {
+	case err == nil || errors.As(err, new(*api.Error)):
+		return err
+	case errors.Is(err, peers.ErrUnknownCall):
+		return api.Errorf(api.Refused, "node %s runs a release that cannot grow volumes", node).WithHint("upgrade it first")
+	}
+	return api.Errorf(api.Unavailable, "node %s does not answer: %v", node, err).
+		WithHint("see `lunarctl node list`, then give the command again")
+}
+
+func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Coordinator, error) {
+	if v != nil {
+		if pt := svc.failover.Participant(v); pt != nil {
+			if c := pt.Coordinator(0); c != nil {
+				return c, nil
+			}
+		}
+	}
+	return nil, api.Errorf(api.Unavailable, "the volume has no coordinator at this moment").
+		WithHint("see `lunarctl volume show`, then give the command again")
+}
+
+// growLocal grows a volume that this node coordinates. Its hold excludes repairs and other grows.
+func (svc *Service) growLocal(ctx context.Context, id string) (out api.GrownVolume, err error) {
+	v := svc.volumes.ByID(id)
+	c, err := svc.localCoordinator(v)
+	if err != nil {
+		return out, err
+	}
+	if err := svc.holds.CheckOnlyBackups(v); err != nil {
+		return out, err
+	}
+	hold, err := svc.failover.Hold(ctx, v, volume.Maintenance, false, volumes.Growing)
+	if err != nil {
+		return out, err
+	}
+	svc.awaitHoldInView(ctx, id, true)
+	defer svc.awaitHoldInView(ctx, id, false)
+	defer hold.End(ctx)
+	size, err := svc.commonSize(ctx, v)
+	if err != nil {
+		return out, err
+	}
+	out.Volume = v.Name()
+	if out.Before, out.After, err = c.Grow(size, svc.growSocket); err != nil {
+		return out, fmt.Errorf("node %s: %w", svc.name, err)
+	}
+	svc.alerts.Resolve(ctx, growAlertKey(id))
+	if out.After > out.Before {
+		svc.events.Record(ctx, records.Event{Kind: "volume.grow", Volume: out.Volume,
+			Text: fmt.Sprintf("volume %s grew from %s to %s", out.Volume, api.FormatSize(out.Before), api.FormatSize(out.After))})
+	}
+	return out, nil
+}
+
+// awaitHoldInView waits briefly for this node's view, so that a hold that has ended does not refuse
+// the user's next command.
+func (svc *Service) awaitHoldInView(ctx context.Context, id string, want bool) {
+	_, _ = lease.AwaitView(ctx, svc.membership.Current().Elections, operation.RecordTimeout, func(view *elections.View) bool {
+		_, held := view.Holds[id][volume.Maintenance.String()]
+		return held == want
+	})
+}
+
+// rescanLocal returns the size of the volume's LUN on this node, or 0 if it is not attached.
+func (svc *Service) rescanLocal(ctx context.Context, id string) (int64, error) {
+	v := svc.volumes.ByID(id)
+	if v == nil {
+		return 0, nil
+	}
+	size, err := v.Rescan(ctx)
+	if err != nil {
+		return 0, api.Errorf(api.Refused, "node %s cannot rescan the LUN of %s: %v", svc.name, v.Name(), err).
+			WithHint("on that node, %s", volumes.RescanAdvice)
+	}
+	return size, nil
+}
+
+// commonSize has all nodes rescan the LUN and returns its size. It refuses unless all that have the
+// volume attached agree.
+func (svc *Service) commonSize(ctx context.Context, v *volumes.Volume) (int64, error) {
+	largest, err := svc.rescanLocal(ctx, v.ID)
+	if err != nil {
+		return 0, err
+	}
+	sizes := map[string]int64{svc.name: largest}
+	for _, r := range peers.CallAll[int64](ctx, svc.peers, svc.peers.Present(), rescanCallLimit, http.MethodPost, pathRescan, v.ID) {
+		if r.Err != nil {
+			return 0, explainPeerError(r.Peer.Name, r.Err)
+		}
+		if r.Value > 0 {
+			sizes[r.Peer.Name], largest = r.Value, max(largest, r.Value)
+		}
+	}
+	var behind []string
+	for _, node := range slices.Sorted(maps.Keys(sizes)) {
+		if sizes[node] < largest {
+			behind = append(behind, fmt.Sprintf("node %s sees %s", node, api.FormatSize(sizes[node])))
+		}
+	}
+	if len(behind) > 0 {
+		return 0, api.Errorf(api.Refused, "the LUN of %s has %s, but %s", v.Name(), api.FormatSize(largest), strings.Join(behind, ", ")).
+			WithHint("there, %s; nothing was changed", volumes.RescanAdvice)
+	}
+	return largest, nil
+}

@@ -1,0 +1,164 @@
+package volumeops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+)
+
+// OnlineVolume implements server.Lines.
+func (svc *Service) OnlineVolume(ctx context.Context, name string) (api.Volume, error) {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return api.Volume{}, err
+	}
+	defer end()
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return api.Volume{}, err
+	}
+	if err := svc.recordOffline(ctx, v, false); err != nil {
+		return api.Volume{}, operation.APIError(err)
+	}
+	if att, release := v.Borrow(); att != nil {
+		release()
+		return svc.describe(ctx, v), operation.APIError(svc.failover.AwaitCoordinator(ctx, v))
+	}
+	if err = svc.failover.BringOnline(ctx, v); err == nil {
+		err = svc.failover.AwaitCoordinator(ctx, v)
+	}
+	if err != nil {
+		return api.Volume{}, operation.APIError(fmt.Errorf("volume %s is not on line yet, and is tried again: %w", name, err))
+	}
+	svc.exports.RetryLUNs(ctx)
+	svc.exports.UpdateAccessStates()
+	svc.events.Record(ctx, records.Event{Kind: "volume.online", Volume: name,
+		Text: fmt.Sprintf("volume %s is on line on node %s again", name, svc.name)})
+	return svc.describe(ctx, v), nil
+}
+
+// OfflineVolume implements server.Lines. The setting survives a restart.
+func (svc *Service) OfflineVolume(ctx context.Context, name string, force bool) error {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return err
+	}
+	if r := v.Record(); r.OfflineOn(svc.name) {
+		return nil
+	}
+	if err := svc.holds.CheckNone(v); err != nil {
+		return err
+	}
+	if err := svc.exports.CheckNoInitiators(v); err != nil && !force {
+		return err
+	}
+	ctx = context.WithoutCancel(ctx)
+	if err := svc.recordOffline(ctx, v, true); err != nil {
+		return operation.APIError(err)
+	}
+	reason := volumes.ReasonTakenOffline(name)
+	if err := errors.Join(svc.exports.DetachVolume(ctx, v, reason), svc.failover.TakeOffline(ctx, v, reason)); err != nil {
+		err = errors.Join(err, svc.recordOffline(ctx, v, false))
+		svc.exports.RetryLUNs(ctx)
+		return operation.APIError(err)
+	}
+	v.SetAttachment(nil, reason) // replaces the reason if it was offline already
+	svc.exports.UpdateAccessStates()
+	svc.events.Record(ctx, records.Event{Kind: "volume.offline", Volume: name,
+		Text: fmt.Sprintf("volume %s was taken off line on node %s", name, svc.name)})
+	return nil
+}
+
+// recordOffline records in the cluster database whether v is to stay offline on this node.
+func (svc *Service) recordOffline(ctx context.Context, v *volumes.Volume, off bool) error {
+	if r := v.Record(); r.OfflineOn(svc.name) == off {
+		return nil
+	}
+	record, err := svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error { r.SetOffline(svc.name, off); return nil })
+	if err != nil {
+		return err
+	}
+	v.SetRecord(record)
+	return nil
+}
+
+// followInterval is how often FollowVolume polls. A poll only reads memory.
+const followInterval = 250 * time.Millisecond
+
+// FollowVolume implements server.Lines.
+func (svc *Service) FollowVolume(ctx context.Context, name string, fn func(api.VolumeLine) error) error {
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return err
+	}
+	tick := time.NewTicker(followInterval)
+	defer tick.Stop()
+	var reported api.VolumeLine
+	for {
+		now, known := svc.summary(v, name)
+		if known && now != reported {
+			if reported = now; fn(now) != nil {
+				return nil // the client has disconnected
+			}
+		}
+		if reported.End != "" {
+			return nil
+		}
+		select {
+		case <-tick.C:
+		case <-svc.shutdown.Begun():
+			return nil
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// summary returns the state on this node of v, which the caller looked up as name. The state is not
+// known while v is being attached or detached.
+func (svc *Service) summary(v *volumes.Volume, name string) (_ api.VolumeLine, known bool) {
+	out := api.VolumeLine{Volume: name, Node: svc.name, State: api.StateAbsent}
+	r := v.Record()
+	switch {
+	case svc.volumes.ByID(v.ID) != v:
+		out.End = "it was ejected"
+	case r.Name != name:
+		out.End = "it is volume " + r.Name + " now"
+	case r.OfflineOn(svc.name):
+		out.End = volumes.ReasonTakenOffline(name)
+	}
+	if out.End != "" {
+		return out, true
+	}
+	known = v.TryInspect(func(att *volumes.Attachment, reason string) {
+		if att == nil {
+			out.Reason = reason
+			return
+		}
+		out.State, out.Reason = att.State()
+		out.Coordinator, out.Epoch = svc.failover.CoordinatorName(v), att.IO.Status().Epoch
+	})
+	return out, known
+}
+
+// Summaries returns the state of every volume on this node, sorted by name. A volume that is being
+// attached or detached counts as absent.
+func (svc *Service) Summaries() []api.VolumeLine {
+	var out []api.VolumeLine
+	for _, v := range svc.volumes.All() {
+		l, _ := svc.summary(v, v.Name())
+		out = append(out, l)
+	}
+	return out
+}

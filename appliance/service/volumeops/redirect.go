@@ -1,0 +1,82 @@
+package volumeops
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/volume"
+)
+
+// allNodesLimit bounds the wait for all nodes to apply a change of redirection.
+const allNodesLimit = 15 * time.Second
+
+// RedirectVolume implements server.Volumes. The setting survives a restart. With AllNodes it waits
+// until every node that serves the volume has applied it.
+func (svc *Service) RedirectVolume(ctx context.Context, name string, r api.RedirectVolume) error {
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return err
+	}
+	if err := svc.setRedirected(ctx, v, r); err != nil {
+		return operation.APIError(err)
+	}
+	who := map[bool]string{true: "all nodes", false: "node " + svc.name}[r.AllNodes]
+	how := map[bool]string{true: "redirected", false: "direct"}[r.On]
+	svc.events.Record(ctx, records.Event{Kind: "volume.redirect", Volume: name,
+		Text: fmt.Sprintf("volume %s: I/O of %s is %s by the user's request", name, who, how)})
+	if !r.AllNodes {
+		return nil
+	}
+	return svc.awaitRedirected(ctx, v, r.On)
+}
+
+// setRedirected records the setting and applies it on this node.
+func (svc *Service) setRedirected(ctx context.Context, v *volumes.Volume, r api.RedirectVolume) error {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	record, err := svc.db.UpdateVolume(ctx, v.ID, func(record *records.Volume) error {
+		switch {
+		case r.AllNodes:
+			record.SetRedirectedOnAll(svc.peers.All(), r.On)
+		case record.RedirectedOnAll() && !r.On:
+			return api.Errorf(api.Refused, "volume %s is redirected on all nodes", record.Name).
+				WithHint("`lunarctl volume redirect %s off --all-nodes` ends that", record.Name)
+		}
+		record.SetRedirected(svc.name, r.On)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	defer svc.exports.UpdateAccessStates()
+	return svc.reconciler.UpdateVolume(ctx, v, record)
+}
+
+func (svc *Service) awaitRedirected(ctx context.Context, v *volumes.Volume, on bool) error {
+	behind := func(row api.VolumeNode) bool {
+		serves := row.State == api.Direct || row.State == api.Redirected
+		return serves && strings.Contains(row.Reason, volume.UserRequest.String()) != on
+	}
+	for end := time.Now().Add(allNodesLimit); ; {
+		rows := svc.NodeStates(ctx, v)
+		i := slices.IndexFunc(rows, behind)
+		if i < 0 {
+			return ctx.Err()
+		}
+		if time.Now().After(end) || operation.Sleep(ctx, lease.NodePoll) != nil {
+			return api.Errorf(api.Busy, "the change is recorded, but node %s has not followed it yet", rows[i].Node).
+				WithHint("`lunarctl volume show %s` shows each node", v.Name())
+		}
+	}
+}

@@ -1,0 +1,249 @@
+package volumeops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/failover"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+)
+
+// Reconciler applies a changed record to a volume.
+type Reconciler interface {
+	UpdateVolume(ctx context.Context, v *volumes.Volume, r records.Volume) error
+}
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	Node       string // this node's name
+	DB         *cluster.DB
+	Jobs       *operation.JobList
+	Shutdown   *operation.Shutdown
+	Changes    *operation.ChangeLock
+	Events     *events.Recorder
+	Membership *lease.Manager
+	Peers      *peers.Client
+	Volumes    *volumes.Table
+	Holds      *volumes.Holds
+	Attacher   *volumes.Attacher
+	Exports    *export.Table
+	Failover   *failover.Manager
+	Reconciler Reconciler
+	Alerts     Alerts
+	GrowSocket string // of the service that grows ext4; empty: there is none
+}
+
+// Service answers the API's calls about volumes.
+type Service struct {
+	name       string
+	db         *cluster.DB
+	jobs       *operation.JobList
+	shutdown   *operation.Shutdown
+	changes    *operation.ChangeLock
+	events     *events.Recorder
+	membership *lease.Manager
+	peers      *peers.Client
+	volumes    *volumes.Table
+	holds      *volumes.Holds
+	attacher   *volumes.Attacher
+	exports    *export.Table
+	failover   *failover.Manager
+	reconciler Reconciler
+	alerts     Alerts
+	growSocket string
+}
+
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service {
+	return &Service{
+		name: d.Node, db: d.DB, jobs: d.Jobs, shutdown: d.Shutdown, changes: d.Changes,
+		events: d.Events, membership: d.Membership, peers: d.Peers, volumes: d.Volumes,
+		holds: d.Holds, attacher: d.Attacher, exports: d.Exports, failover: d.Failover,
+		reconciler: d.Reconciler, alerts: d.Alerts, growSocket: d.GrowSocket,
+	}
+}
+
+// maxVolumeName bounds a volume's name, which is also a folder of /ClusterStorage.
+const maxVolumeName = 32
+
+func checkVolumeName(name string) error {
+	bad := func(r rune) bool {
+		return !(r == '-' || r == '_' || r == '.' || r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z')
+	}
+	if name == "" || len(name) > maxVolumeName || strings.HasPrefix(name, ".") || strings.ContainsFunc(name, bad) {
+		return api.Errorf(api.Invalid, "%q is not a volume name", name).
+			WithHint("use 1 to %d letters, digits, '-', '_' and '.', not beginning with '.'", maxVolumeName)
+	}
+	return nil
+}
+
+// Volumes implements server.Volumes.
+func (svc *Service) Volumes(ctx context.Context) ([]api.Volume, error) {
+	all := svc.volumes.All()
+	out := make([]api.Volume, len(all))
+	for i, v := range all {
+		out[i] = svc.describe(ctx, v)
+	}
+	return out, nil
+}
+
+// Volume implements server.Volumes.
+func (svc *Service) Volume(ctx context.Context, name string) (api.VolumeDetail, error) {
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return api.VolumeDetail{}, err
+	}
+	out := api.VolumeDetail{}
+	var asked sync.WaitGroup
+	asked.Go(func() { out.Nodes = svc.NodeStates(ctx, v) })
+	out.Volume = svc.describe(ctx, v)
+	asked.Wait()
+	return out, nil
+}
+
+func (svc *Service) describe(ctx context.Context, v *volumes.Volume) api.Volume {
+	r := v.Record()
+	out := api.Volume{
+		Name: r.Name, WWID: r.WWID, Device: r.Device, FileSystem: r.FileSystem, Epoch: r.Epoch, Created: r.Created,
+		State: api.StateAbsent, AutoGrow: r.AutoGrow,
+	}
+	att, release := v.Borrow()
+	if att == nil {
+		out.Reason = v.OfflineReason()
+		return out
+	}
+	defer release()
+	out.Coordinator, out.Device, out.Fencing = svc.failover.CoordinatorName(v), att.Device.Path, att.Fencer.Describe()
+	out.Epoch = att.IO.Status().Epoch
+	out.State, out.Reason = att.State()
+	space := att.QuerySpace(ctx, stateLimit)
+	out.SectorSize = att.Device.LogicalBlock
+	out.Size, out.Free = space.Size, space.Free
+	_, out.Growable = att.DeviceSize()
+	return out
+}
+
+// RenameVolume implements server.Volumes.
+func (svc *Service) RenameVolume(ctx context.Context, name, to string) error {
+	if err := checkVolumeName(to); err != nil {
+		return err
+	}
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return err
+	}
+	if err := svc.db.RenameVolume(ctx, v.ID, to); err != nil {
+		return operation.APIError(err)
+	}
+	v.SetName(to)
+	svc.events.Record(ctx, records.Event{Kind: "volume.rename", Volume: to, Text: fmt.Sprintf("volume %s is now %s", name, to)})
+	return nil
+}
+
+// EjectVolume implements server.Volumes. It unmounts the volume and deletes its record, but keeps
+// its files. It refuses while a LUN maps one of its images.
+func (svc *Service) EjectVolume(ctx context.Context, name string) error {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return err
+	}
+	if m := svc.exports.MappedOn(v.ID); len(m) > 0 {
+		return api.Errorf(api.Busy, "volume %s is exported: %s maps LUN %d to it", name, m[0].Target, m[0].LUN).
+			WithHint("unmap its LUNs first: lunarctl target unmap %s %d", m[0].Target, m[0].LUN)
+	}
+	if err := svc.holds.CheckNone(v); err != nil {
+		return err
+	}
+	if err := svc.failover.CoordinateHere(ctx, v); err != nil {
+		return err
+	}
+	if err := svc.awaitOthersDetached(ctx, v); err != nil {
+		return operation.APIError(errors.Join(err, svc.setEjecting(context.WithoutCancel(ctx), v, false)))
+	}
+	if att, release := v.Borrow(); att != nil {
+		att.Fencer.PrepareEject(ctx)
+		defer att.Fencer.CancelEject() // in case the volume stays attached
+		release()
+	}
+	err = svc.failover.TakeOffline(ctx, v, volumes.ReasonEjected)
+	if err == nil {
+		err = svc.db.RemoveVolume(ctx, v.ID)
+	}
+	if err != nil {
+		ctx = context.WithoutCancel(ctx)
+		return operation.APIError(errors.Join(err, svc.setEjecting(ctx, v, false), svc.failover.BringOnline(ctx, v)))
+	}
+	svc.alerts.Resolve(ctx, growAlertKey(v.ID))
+	if err := errors.Join(svc.volumes.Remove(v.ID), svc.awaitUnmounted(ctx, v.ID)); err != nil {
+		return operation.APIError(err)
+	}
+	svc.events.Record(ctx, records.Event{Kind: "volume.eject", Volume: name,
+		Text: fmt.Sprintf("volume %s on %s was ejected", name, v.Record().Device)})
+	return nil
+}
+
+// setEjecting sets or clears the flag that keeps nodes from attaching v.
+func (svc *Service) setEjecting(ctx context.Context, v *volumes.Volume, on bool) error {
+	record, err := svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error { r.Ejecting = on; return nil })
+	if err != nil {
+		return err
+	}
+	v.SetRecord(record)
+	return nil
+}
+
+// awaitOthersDetached marks v as being ejected and waits until all other nodes have detached it, so
+// that none mounts it after this one.
+func (svc *Service) awaitOthersDetached(ctx context.Context, v *volumes.Volume) error {
+	if err := svc.setEjecting(ctx, v, true); err != nil {
+		return err
+	}
+	other := ""
+	_, err := lease.AwaitView(ctx, svc.membership.Current().Elections, failover.CoordinatorLimit, func(view *elections.View) bool {
+		other = ""
+		for _, p := range view.Nodes {
+			if _, takesPart := p.Paths[v.ID]; takesPart && p.Node != svc.name {
+				other = p.Node
+			}
+		}
+		return other == ""
+	})
+	if lease.IsViewTimeout(err) {
+		return fmt.Errorf("node %s still uses volume %s: %w", other, v.Name(), err)
+	}
+	return err
+}
+
+// awaitUnmounted waits until the volume has no coordinator.
+func (svc *Service) awaitUnmounted(ctx context.Context, volumeID string) error {
+	view, err := lease.AwaitView(ctx, svc.membership.Current().Elections, failover.CoordinatorLimit, func(view *elections.View) bool {
+		return view.Assignments[volumeID].Coordinator == nil
+	})
+	if lease.IsViewTimeout(err) {
+		return fmt.Errorf("the volume is ejected, but node %s has not unmounted it yet: %w",
+			view.Assignments[volumeID].Coordinator.Node, err)
+	}
+	return err
+}

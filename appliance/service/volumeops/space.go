@@ -1,0 +1,29 @@
+package volumeops
+
+import (
+	"context"
+	"math"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
+)
+
+// VolumeSpace implements server.Capacity.
+func (svc *Service) VolumeSpace(ctx context.Context, name string) (out api.VolumeSpace, err error) {
+	err = svc.volumes.With(name, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		space, err := att.IO.Space(ctx)
+		if err != nil {
+			return err
+		}
+		out.Size, out.Free = space.Size, space.Free
+		files, err := att.IO.List(ctx)
+		for _, f := range files {
+			if !images.IsReserved(f.Path) {
+				out.Promised += min(f.Size, math.MaxInt64-out.Promised) // one thin image may have 8 EiB
+			}
+		}
+		return err
+	})
+	return out, err
+}
