@@ -15,7 +15,6 @@ import (
 	"lunar/appliance/node/fence/guard"
 	"lunar/datapath/wire"
 	"lunar/datapath/wire/nbd"
-	"lunar/iscsi"
 	"lunar/netft"
 )
 
@@ -46,12 +45,17 @@ type Failover interface {
 	SuspendIO(ctx context.Context, limit time.Duration) error
 }
 
+// PortalGroup is the iSCSI server, whose portal group tag is the node's number.
+type PortalGroup interface {
+	SetGroup(group uint16)
+}
+
 // Deps holds the arguments of NewManager.
 type Deps struct {
 	Node         string // this node's name
 	Log          *slog.Logger
 	DB           *cluster.DB
-	Front        *iscsi.Server
+	Front        PortalGroup
 	Lease        time.Duration // of this node's session
 	Storage      config.Storage
 	InFlight     time.Duration // time limit of a write in flight, for fencing by lease
@@ -64,7 +68,7 @@ type Manager struct {
 	name         string
 	log          *slog.Logger
 	db           *cluster.DB
-	front        *iscsi.Server
+	front        PortalGroup
 	lease        time.Duration
 	storage      config.Storage
 	inFlight     time.Duration

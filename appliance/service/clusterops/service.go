@@ -26,12 +26,18 @@ import (
 	"lunar/iscsi"
 )
 
+// PortalGroup is what the iSCSI server has to be told when the node leaves its cluster.
+type PortalGroup interface {
+	SetGroup(group uint16)
+	SetPeers(peers []iscsi.Peer)
+}
+
 // Deps holds the arguments of NewService.
 type Deps struct {
 	Node       string // this node's name
 	Log        *slog.Logger
 	DB         *cluster.DB
-	Front      *iscsi.Server
+	Front      PortalGroup
 	Jobs       *operation.JobList
 	StateDir   string
 	StartTasks func(context.Context, *lease.Membership) // for each new membership
@@ -51,7 +57,7 @@ type Service struct {
 	name       string
 	log        *slog.Logger
 	db         *cluster.DB
-	front      *iscsi.Server
+	front      PortalGroup
 	jobs       *operation.JobList
 	stateDir   string
 	startTasks func(context.Context, *lease.Membership)

@@ -18,7 +18,6 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/uring"
-	"lunar/iscsi"
 )
 
 // NetworkSource reports networks and heartbeats.
@@ -57,7 +56,7 @@ type CollectorDeps struct {
 	Node       string // this node's name
 	DB         *cluster.DB
 	Engine     *uring.Engine
-	Front      *iscsi.Server
+	Front      SessionCounter
 	Tracing    *Tracing
 	Counters   *events.Counters
 	Jobs       *operation.JobList
@@ -79,7 +78,7 @@ type Collector struct {
 	name       string
 	db         *cluster.DB
 	engine     *uring.Engine
-	front      *iscsi.Server
+	front      SessionCounter
 	tracing    *Tracing
 	counters   *events.Counters
 	jobs       *operation.JobList

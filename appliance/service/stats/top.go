@@ -19,7 +19,6 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/trace"
-	"lunar/iscsi"
 )
 
 // ProfilerDeps holds the arguments of NewProfiler.
@@ -27,7 +26,7 @@ type ProfilerDeps struct {
 	Node       string // this node's name
 	Log        *slog.Logger
 	DB         *cluster.DB
-	Front      *iscsi.Server
+	Front      SessionCounter
 	Tracing    *Tracing
 	Shutdown   *operation.Shutdown
 	Membership *lease.Manager
@@ -41,7 +40,7 @@ type Profiler struct {
 	name       string
 	log        *slog.Logger
 	db         *cluster.DB
-	front      *iscsi.Server
+	front      SessionCounter
 	tracing    *Tracing
 	shutdown   *operation.Shutdown
 	membership *lease.Manager
