@@ -26,7 +26,7 @@ LAB      := $(CURDIR)/build/lab
 LINT_VERSION := v2.12.2
 LINT     := $(TOOLS)/golangci-lint-$(LINT_VERSION)
 PACKAGES := appliance/test/packages.sh
-SOURCES  := appliance bpf datapath integrations iscsi netft
+SOURCES  := appliance bpf datapath integrations internal iscsi netft
 FUZZTIME ?= 10s
 FENCE_SEEDS ?= 100000
 # The version of github.com/pjd/pjdfstest.

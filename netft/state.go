@@ -8,8 +8,8 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 
+	"lunar/internal/durable"
 	"lunar/netft/network"
 )
 
@@ -81,24 +81,8 @@ func writeState(path string, s savedState) error {
 	if err != nil {
 		return err
 	}
-	file, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
-	if err != nil {
+	if err := durable.ReplaceFile(path, b, durable.Private); err != nil {
 		return fmt.Errorf("netft: store the peers: %w", err)
 	}
-	_, err = file.Write(b)
-	if err = errors.Join(err, file.Sync(), file.Close()); err == nil {
-		err = os.Rename(file.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(fmt.Errorf("netft: store the peers: %w", err), os.Remove(file.Name()))
-	}
-	return syncFolder(filepath.Dir(path))
-}
-
-func syncFolder(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return fmt.Errorf("netft: %w", err)
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return nil
 }

@@ -139,7 +139,7 @@ func (c *ruleChecker) imports(name string, p *packageFacts, parsed *ast.File) {
 func (c *ruleChecker) ownImport(where, name string, p *packageFacts, folder string) {
 	to := c.layerOf(folder)
 	c.used[importEdge{p.layer, to}] = true
-	if to == "" || to == p.layer || p.layer == "" || c.allows(p.layer, to) {
+	if to == "" || to == sharedLayer || to == p.layer || p.layer == "" || c.allows(p.layer, to) {
 		return
 	}
 	if hasOwnRow := path.Base(to) == "internal"; !hasOwnRow && sharedInside(path.Dir(name), folder) {

@@ -33,6 +33,9 @@ type Layer struct {
 // Everything in Layer.Imports allows each package of the module.
 const Everything = "*"
 
+// sharedLayer may be imported by every other.
+const sharedLayer = "internal"
+
 // Lunar returns the rules of this repository.
 func Lunar() Rules {
 	return Rules{
@@ -53,6 +56,7 @@ func Lunar() Rules {
 
 // dataLayers lists the packages on the path of an I/O, from the bottom up.
 var dataLayers = []Layer{
+	{sharedLayer, nil},
 	{"bpf", nil},
 	{"datapath/device", nil},
 	{"datapath/layout", nil},

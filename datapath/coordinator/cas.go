@@ -10,6 +10,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/clock"
 )
 
 // CompareAndWrite writes data at off if the present content equals expect, atomically against every
@@ -118,7 +119,7 @@ func (im *image) releaseIdleRanges() {
 		if !on {
 			return
 		}
-		sleep(im.c.term.ctx, time.Until(used.Add(quiet)))
+		_ = clock.Sleep(im.c.term.ctx, time.Until(used.Add(quiet)))
 		before := time.Now().Add(-quiet)
 		for r, ok := im.idleRange(before); ok; r, ok = im.idleRange(before) {
 			if !im.releaseRange(r, before) {

@@ -1,10 +1,10 @@
 package coordinator
 
 import (
-	"context"
 	"time"
 
 	"lunar/datapath/protocol"
+	"lunar/internal/clock"
 )
 
 // nodeFencer fences and expels the nodes that do not answer a recall or acknowledge the term.
@@ -103,16 +103,7 @@ func (f *nodeFencer) fenceUntilProven(node protocol.NodeID, incarnation uint64) 
 			return
 		}
 		f.opts.Log.Error("fence", "node", node, "err", err, "again_in", backoff)
-		sleep(f.term.ctx, backoff)
+		_ = clock.Sleep(f.term.ctx, backoff)
 		backoff = min(2*backoff, maxFenceBackoff)
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	wait := time.NewTimer(d)
-	defer wait.Stop()
-	select {
-	case <-wait.C:
-	case <-ctx.Done():
 	}
 }

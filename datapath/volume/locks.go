@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/protocol"
+	"lunar/internal/clock"
 )
 
 // Sentinels of locks.
@@ -219,7 +220,7 @@ func (v *Volume) awaitLock(ctx context.Context, image protocol.ImageID, r *LockR
 	case errors.Is(err, unix.ENOLCK):
 		return err
 	case err != nil:
-		sleep(waiting, lockRetry)
+		_ = clock.Sleep(waiting, lockRetry)
 	}
 	return nil
 }
@@ -239,15 +240,6 @@ func (v *Volume) awaitAtCoordinator(ctx context.Context, r protocol.LockRequest)
 	ctx, done := t.begin(ctx)
 	defer done()
 	return t.c.AwaitLock(ctx, v.opts.Node, r)
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
 }
 
 // TestLock reports whether r could be granted now. If not, at is the conflicting lock, with a PID

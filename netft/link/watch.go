@@ -12,6 +12,7 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
+	"lunar/internal/clock"
 	"lunar/netft/internal/netns"
 	"lunar/netft/network"
 )
@@ -119,7 +120,7 @@ func (w *Watcher) open(ctx context.Context, notifier *changeNotifier) (*netlinkS
 // reopen retries open until it succeeds or ctx ends.
 func (w *Watcher) reopen(ctx context.Context, notifier *changeNotifier) (*netlinkSockets, error) {
 	for wait := retryFirst; ; wait = min(2*wait, retryLast) {
-		if !sleep(ctx, wait) {
+		if clock.Sleep(ctx, wait) != nil {
 			return nil, ctx.Err()
 		}
 		s, err := w.open(ctx, notifier)
@@ -152,7 +153,7 @@ func (s *netlinkSockets) refresh(ctx context.Context, notifier *changeNotifier) 
 		if !errors.Is(err, errDumpInterrupted) {
 			return err
 		}
-		if !sleep(ctx, debounce) {
+		if clock.Sleep(ctx, debounce) != nil {
 			return ctx.Err()
 		}
 	}
@@ -171,7 +172,7 @@ func (s *netlinkSockets) follow(ctx context.Context, notifier *changeNotifier) e
 		if err := s.refresh(ctx, notifier); err != nil {
 			return err
 		}
-		if !sleep(ctx, debounce) {
+		if clock.Sleep(ctx, debounce) != nil {
 			return ctx.Err()
 		}
 	}
@@ -190,17 +191,6 @@ func (t *changeNotifier) notify(list []network.Interface) {
 	}
 	t.last, t.notified = list, true
 	t.changed(slices.Clone(list))
-}
-
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
 }
 
 // changeSubscription is a netlink notification socket and the goroutine that reads it.

@@ -15,6 +15,7 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
+	"lunar/internal/clock"
 	"lunar/netft/internal/netns"
 	"lunar/netft/network"
 )
@@ -170,7 +171,7 @@ func (m *Manager) run(ctx context.Context) {
 			m.log.Warn("the kernel's messages on routes stopped; asking again", "error", err)
 			wait = reopenAfter
 		}
-		pause(ctx, wait)
+		_ = clock.Sleep(ctx, wait)
 	}
 }
 
@@ -197,7 +198,7 @@ func (m *Manager) watch(ctx context.Context) error {
 			continue
 		}
 		m.repair()
-		pause(ctx, repairInterval)
+		_ = clock.Sleep(ctx, repairInterval)
 	}
 }
 
@@ -225,14 +226,5 @@ func (m *Manager) repair() {
 	}
 	if err != nil {
 		m.log.Warn("a route to a peer could not be put back", "error", err)
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-	case <-timer.C:
 	}
 }

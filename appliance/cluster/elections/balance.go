@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 const (
@@ -104,7 +105,7 @@ func (s *Assignment) atRest() bool {
 // that arrived. It returns when ctx ends.
 func (c *Coordinators) Balance(ctx context.Context, delay time.Duration, latest func() *View, moved func(s Assignment, from string)) {
 	b := &volumeBalancer{node: c.db.kv.Node, delay: delay}
-	for store.Sleep(ctx, balancePoll) {
+	for clock.Sleep(ctx, balancePoll) == nil {
 		v := latest()
 		from, ok := b.next(v, time.Duration(Boottime()))
 		if !ok || !c.claim(ctx, v, from) {

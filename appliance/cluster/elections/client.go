@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // IncarnationLog remembers this node's incarnations outside the database, to detect a rollback. An
@@ -39,7 +40,7 @@ func CheckNoneRunning(ctx context.Context, kv *store.KV) error {
 	for i := range before {
 		wait = max(wait, min(before[i].Value.TTL, MaxTTL))
 	}
-	store.Sleep(ctx, wait)
+	_ = clock.Sleep(ctx, wait)
 	after, _, err := store.List[renewalRecord](ctx, kv, store.RenewalKeys)
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // expiryRetry is the pause between attempts to end an expired session.
@@ -26,7 +27,7 @@ func (c *Coordinators) watchRenewals(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			c.log.Debug("coordinators: renewals are read again", "reason", err)
 		}
-		store.Sleep(ctx, store.RereadPause)
+		_ = clock.Sleep(ctx, store.RereadPause)
 	}
 }
 

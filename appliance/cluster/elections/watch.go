@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // electionState mirrors the keys under store.ElectionKeys.
@@ -153,7 +154,7 @@ func (c *Coordinators) watch(ctx context.Context, fn func(*View) error) error {
 			return err
 		}
 		seen = p.revision
-		if !store.Sleep(ctx, store.RereadPause) {
+		if clock.Sleep(ctx, store.RereadPause) != nil {
 			return ctx.Err()
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/durable"
 )
 
 // backgroundTasks owns the goroutines that run while the database is open.
@@ -128,7 +129,7 @@ func (mgr *Manager) readRevocations(ctx context.Context, s *nodeIdentity) error 
 	if err != nil {
 		return err
 	}
-	if err := replaceFile(s.path(crlFile), crl); err != nil {
+	if err := durable.ReplaceFile(s.path(crlFile), crl, durable.Private); err != nil {
 		return err
 	}
 	return s.update(func(id *localMembership) { id.Revoked = serials })

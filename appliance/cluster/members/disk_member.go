@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/cluster/etcd"
+	"lunar/internal/durable"
 )
 
 // suspendMember stops a member whose disk has failed. It keeps its files and its vote, so that any
@@ -112,7 +113,7 @@ func replaceByCopy(dir string) (err error) {
 		if e.IsDir() {
 			mode = 0o700
 		}
-		return errors.Join(os.Chmod(path, mode), syncDir(path))
+		return errors.Join(os.Chmod(path, mode), durable.SyncFolder(path))
 	})
 	if err != nil {
 		return err
@@ -120,7 +121,7 @@ func replaceByCopy(dir string) (err error) {
 	if err := unix.Renameat2(unix.AT_FDCWD, other, unix.AT_FDCWD, dir, unix.RENAME_EXCHANGE); err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(dir))
+	return durable.SyncFolder(filepath.Dir(dir))
 }
 
 // mayStartMember reports whether the node has no member, not even a suspended one, and room for

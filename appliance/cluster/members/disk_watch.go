@@ -13,6 +13,7 @@ import (
 
 	"lunar/appliance/cluster/etcd"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // A hanging disk must be detected, and another leader elected, within a session TTL of 2 s.
@@ -90,10 +91,10 @@ type diskWatch struct {
 func (w *diskWatch) run(ctx context.Context) {
 	eng := w.eng
 	w.progress = time.Now()
-	for store.Sleep(ctx, diskPoll) {
+	for clock.Sleep(ctx, diskPoll) == nil {
 		switch m, _ := eng.running(); {
 		case eng.suspended.Load():
-			if !store.Sleep(ctx, restartWait) || !eng.diskUsable() {
+			if clock.Sleep(ctx, restartWait) != nil || !eng.diskUsable() {
 				continue
 			}
 			if err := eng.resumeMember(ctx); err != nil && ctx.Err() == nil {

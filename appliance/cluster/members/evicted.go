@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/pki"
-	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // evictionPoll is the interval at which a starting node asks whether it was evicted.
@@ -21,7 +21,7 @@ func (mgr *Manager) openUnlessEvicted(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var asking sync.WaitGroup
 	asking.Go(func() {
-		for store.Sleep(ctx, evictionPoll) {
+		for clock.Sleep(ctx, evictionPoll) == nil {
 			if s := mgr.Keyring.identity.Load(); s != nil && mgr.revokedElsewhere(ctx, s) {
 				cancel(ErrEvicted)
 			}

@@ -18,6 +18,7 @@ import (
 
 	"lunar/appliance/cluster/etcd"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // rollbackAdvice is appended to every ErrRolledBack.
@@ -195,7 +196,7 @@ func (eng *Engine) RecordIncarnation(incarnation uint64) error {
 // flushPeriodically flushes at every marksFlushInterval and when ctx ends.
 func (l *highWaterMarks) flushPeriodically(ctx context.Context) {
 	for more := true; more; {
-		more = store.Sleep(ctx, marksFlushInterval)
+		more = clock.Sleep(ctx, marksFlushInterval) == nil
 		l.flush()
 	}
 }

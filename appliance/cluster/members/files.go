@@ -4,26 +4,16 @@ import (
 	"encoding/json"
 	"errors"
 	"os"
-	"path/filepath"
-)
 
-// replaceFile changes a file so that a crash leaves the old or the new content.
-func replaceFile(path string, data []byte) error {
-	if err := writeSynced(path+".new", data); err != nil {
-		return err
-	}
-	if err := os.Rename(path+".new", path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
-}
+	"lunar/internal/durable"
+)
 
 func replaceJSON(path string, value any) error {
 	data, err := json.MarshalIndent(value, "", "  ")
 	if err != nil {
 		return err
 	}
-	return replaceFile(path, data)
+	return durable.ReplaceFile(path, data, durable.Private)
 }
 
 func writeSynced(path string, data []byte) error {
@@ -33,12 +23,4 @@ func writeSynced(path string, data []byte) error {
 	}
 	_, err = file.Write(data)
 	return errors.Join(err, file.Sync(), file.Close())
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }

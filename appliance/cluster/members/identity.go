@@ -16,6 +16,7 @@ import (
 
 	"lunar/appliance/cluster/pki"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/durable"
 )
 
 // A node in a cluster keeps these files in the folder "cluster" of its state directory. The folder
@@ -202,18 +203,18 @@ func (n *identityFiles) write(state string) error {
 			return err
 		}
 	}
-	if err := syncDir(temporary); err != nil {
+	if err := durable.SyncFolder(temporary); err != nil {
 		return err
 	}
 	if err := os.Rename(temporary, final); err != nil {
 		return err
 	}
-	return syncDir(state)
+	return durable.SyncFolder(state)
 }
 
 // setCert stores and uses a renewed certificate.
 func (s *nodeIdentity) setCert(cert *x509.Certificate) error {
-	if err := replaceFile(s.path(certFile), pki.CertPEM(cert)); err != nil {
+	if err := durable.ReplaceFile(s.path(certFile), pki.CertPEM(cert), durable.Private); err != nil {
 		return err
 	}
 	s.useCert(cert)

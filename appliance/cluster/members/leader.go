@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"lunar/appliance/cluster/etcd"
-	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // Timing of an election that ReplaceLeader starts.
@@ -47,7 +47,7 @@ func (eng *Engine) ReplaceLeader(ctx context.Context, lost string) {
 			err := server.Process(ctx, &raftpb.Message{Type: raftpb.MsgTimeoutNow.Enum(), From: new(uint64(was)), To: new(m.ID())})
 			eng.log.Info("the leader of the database is lost: this node stands for election", "leader", lost, "err", err)
 		}
-		if !store.Sleep(ctx, electionPoll) {
+		if clock.Sleep(ctx, electionPoll) != nil {
 			return
 		}
 	}

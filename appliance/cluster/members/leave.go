@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster/etcd"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/durable"
 )
 
 // leavePoll is the interval at which Leave checks whether the vote has been handed over.
@@ -126,7 +127,7 @@ func (mgr *Manager) forgetCluster(ctx context.Context) error {
 // dropIdentity removes the cluster's files from a state directory, starting with the identity.
 func dropIdentity(dir string) error {
 	gone := filepath.Join(dir, identityDir+".left")
-	err := errors.Join(os.RemoveAll(gone), os.Rename(filepath.Join(dir, identityDir), gone), syncDir(dir))
+	err := errors.Join(os.RemoveAll(gone), os.Rename(filepath.Join(dir, identityDir), gone), durable.SyncFolder(dir))
 	if err != nil {
 		return err
 	}

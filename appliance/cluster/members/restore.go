@@ -16,6 +16,7 @@ import (
 	"lunar/appliance/cluster/pki"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/config"
+	"lunar/internal/durable"
 )
 
 // A restore adds these to etcd's revision and to every epoch, so that no number used after the save
@@ -77,7 +78,7 @@ func restore(ctx context.Context, o *RestoreOptions) (SaveInfo, error) {
 		return SaveInfo{}, err
 	}
 	mark := filepath.Join(o.Dir, restoreMark)
-	if err := errors.Join(writeSynced(mark, nil), syncDir(o.Dir)); err != nil {
+	if err := errors.Join(writeSynced(mark, nil), durable.SyncFolder(o.Dir)); err != nil {
 		return SaveInfo{}, err
 	}
 	if err := o.installFiles(head, body); err != nil {
@@ -86,7 +87,7 @@ func restore(ctx context.Context, o *RestoreOptions) (SaveInfo, error) {
 	if err := o.adopt(ctx, head); err != nil {
 		return SaveInfo{}, err
 	}
-	return head.saved(size), errors.Join(os.Remove(mark), syncDir(o.Dir))
+	return head.saved(size), errors.Join(os.Remove(mark), durable.SyncFolder(o.Dir))
 }
 
 // restoreMark is a file that exists in the state directory during a restore.
@@ -170,7 +171,7 @@ func (o *RestoreOptions) installFiles(head *saveHeader, body string) error {
 	if err := os.Rename(fresh, filepath.Join(o.Dir, "etcd")); err != nil {
 		return err
 	}
-	return syncDir(o.Dir)
+	return durable.SyncFolder(o.Dir)
 }
 
 // adopt opens the restored database without listeners and makes this node its only member.

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/durable"
 )
 
 // A saved file consists of:
@@ -88,7 +89,7 @@ func (eng *Engine) save(ctx context.Context, path string) (SaveInfo, error) {
 	if err != nil {
 		return SaveInfo{}, err
 	}
-	return head.saved(info.Size()), syncDir(filepath.Dir(path))
+	return head.saved(info.Size()), durable.SyncFolder(filepath.Dir(path))
 }
 
 func (h *saveHeader) saved(size int64) SaveInfo {

@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // Timing of AwaitOthers.
@@ -27,7 +28,7 @@ func (eng *Engine) AwaitOthers(ctx context.Context) {
 		if !needed || !stopping && time.Since(began) > stoppingGrace {
 			return
 		}
-		store.Sleep(ctx, stoppingPoll)
+		_ = clock.Sleep(ctx, stoppingPoll)
 	}
 }
 

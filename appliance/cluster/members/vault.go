@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/durable"
 )
 
 // Secret is a CHAP secret in clear text. It is redacted in logs and by fmt, and cannot be
@@ -91,7 +92,7 @@ func makeKey(path string) ([]byte, error) {
 	if _, err := rand.Read(key); err != nil {
 		return nil, err
 	}
-	if err := replaceFile(path, key); err != nil {
+	if err := durable.ReplaceFile(path, key, durable.Private); err != nil {
 		return nil, err
 	}
 	return key, nil

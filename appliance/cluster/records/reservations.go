@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // Reservations is the record of a unit's SCSI reservations, with its revision for compare-and-swap.
@@ -73,7 +74,7 @@ func (c *Catalog) WatchReservations(ctx context.Context, fn func(naa string, blo
 		if err := w.follow(ctx, revision); err != nil {
 			return fmt.Errorf("cluster: watch reservations: %w", err)
 		}
-		if !store.Sleep(ctx, store.RereadPause) {
+		if clock.Sleep(ctx, store.RereadPause) != nil {
 			return ctx.Err()
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"lunar/internal/clock"
 )
 
 // A proposal to a leader that dies gets no answer, so the first attempts are short. Later ones are
@@ -41,7 +43,7 @@ func (kv *KV) Retry(ctx context.Context, attempt func(context.Context) error) er
 		if errors.Is(err, ErrRetry) {
 			pause = conflictPause
 		}
-		if !Sleep(ctx, pause) {
+		if clock.Sleep(ctx, pause) != nil {
 			return fmt.Errorf("%w: %w", ErrUnavailable, err)
 		}
 	}
@@ -54,18 +56,6 @@ func isPermanent(err error) bool {
 	}
 	return !errors.Is(err, ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) ||
 		errors.Is(err, rpctypes.ErrNoSpace)
-}
-
-// Sleep waits for d. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
 }
 
 // Long-running watches restart from a full read periodically, which bounds the harm of one that has

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"lunar/internal/clock"
 )
 
 // A call to a database that is slow but alive succeeds within CallTimeout.
@@ -13,7 +15,7 @@ func TestSlowDatabaseAnswers(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), CallTimeout)
 		defer cancel()
 		err := (&KV{}).Retry(ctx, func(ctx context.Context) error {
-			if !Sleep(ctx, LongestTry-time.Millisecond) {
+			if clock.Sleep(ctx, LongestTry-time.Millisecond) != nil {
 				return ctx.Err()
 			}
 			return nil

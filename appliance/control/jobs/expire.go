@@ -7,7 +7,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 )
 
 const (
@@ -17,7 +17,7 @@ const (
 
 // RunSweeper deletes the records that have outlived api.JobLifetime, until ctx ends.
 func (svc *Service) RunSweeper(ctx context.Context) {
-	for operation.Sleep(ctx, sweepInterval) == nil {
+	for clock.Sleep(ctx, sweepInterval) == nil {
 		if err := svc.sweep(ctx, time.Now()); err != nil {
 			svc.log.Debug("old jobs were not deleted", "error", err)
 		}

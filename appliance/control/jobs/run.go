@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/control/server"
 	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 )
 
 const (
@@ -220,7 +221,7 @@ func (svc *Service) awaitFirst(ctx context.Context, id string, async bool) (api.
 			return out, api.Errorf(api.Busy, "the first request with this key has just failed").WithHint("repeat it")
 		case err != nil || async || out.State != api.JobRunning:
 			return out, operation.APIError(err)
-		case time.Now().After(end) || operation.Sleep(ctx, repeatPoll) != nil:
+		case time.Now().After(end) || clock.Sleep(ctx, repeatPoll) != nil:
 			return out, api.Errorf(api.Busy, "the first request with this key still runs on node %s", out.Node).
 				WithHint("repeat it later, or follow it: lunarctl job wait %s", id)
 		}

@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/cluster/pki"
 	"lunar/appliance/control/web"
 	"lunar/appliance/internal/textfile"
+	"lunar/internal/durable"
 )
 
 // nodeAuthority signs with the cluster's CA, or outside a cluster with a CA of the node's own.
@@ -70,7 +71,7 @@ func createAuthority(path, node string) (*pki.Authority, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ca, textfile.WritePrivate(path, append(pki.CertPEM(ca.Cert), key...))
+	return ca, durable.ReplaceFile(path, append(pki.CertPEM(ca.Cert), key...), durable.Private)
 }
 
 // firstCertificate returns the server's own certificate from a file with a chain.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 )
 
 // useInterval is the least time between two writes of the tokens' last uses by one node.
@@ -57,7 +57,7 @@ func (svc *Service) Run(ctx context.Context) {
 		select {
 		case <-svc.uses.wake:
 			svc.saveUses(ctx)
-			store.Sleep(ctx, useInterval)
+			_ = clock.Sleep(ctx, useInterval)
 		case <-ctx.Done():
 		}
 	}

@@ -21,6 +21,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/textfile"
+	"lunar/internal/durable"
 )
 
 // Lifetime and renewal of the certificates that lunard issues itself.
@@ -195,7 +196,7 @@ func (c *Certificates) save(key *ecdsa.PrivateKey, chain []*x509.Certificate) er
 	for _, cert := range chain {
 		data = append(data, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})...)
 	}
-	return textfile.WritePrivate(c.o.Path, data)
+	return durable.ReplaceFile(c.o.Path, data, durable.Private)
 }
 
 // Describe returns the details of the current certificate.

@@ -16,6 +16,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/textfile"
+	"lunar/internal/durable"
 )
 
 // Profile is the way to one cluster.
@@ -104,7 +105,7 @@ func (p *Profile) Save() error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return textfile.WritePrivate(path, text)
+	return durable.ReplaceFile(path, text, durable.Private)
 }
 
 // Remove deletes a profile if it exists.

@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"lunar/internal/durable"
 )
 
 // apply generates the runtime configuration from the settings. It continues after a failure and
@@ -35,7 +37,7 @@ func (m *Machine) apply(k storedSettings, notes []string) (Report, error) {
 	}
 	text, failed := json.MarshalIndent(r, "", "  ")
 	if failed == nil {
-		failed = writeAtomic(filepath.Join(m.Run, reportFile), append(text, '\n'), 0o600)
+		failed = durable.ReplaceFile(filepath.Join(m.Run, reportFile), append(text, '\n'), 0o600)
 	}
 	return r, errors.Join(err, failed)
 }
@@ -44,7 +46,7 @@ func (m *Machine) writeFile(path, text string, mode fs.FileMode) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	return writeAtomic(path, []byte(text), mode)
+	return durable.ReplaceFile(path, []byte(text), mode)
 }
 
 // applyNetwork writes one networkd file per link and removes stale ones. It falls back to DHCP if

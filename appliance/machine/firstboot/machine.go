@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/durable"
 )
 
 // The directories of the stored settings and of the files derived from them.
@@ -175,28 +177,7 @@ func (m *Machine) store(k storedSettings) error {
 	if err := os.MkdirAll(m.State, 0o700); err != nil {
 		return err
 	}
-	return writeAtomic(filepath.Join(m.State, storedFile), append(text, '\n'), 0o600)
-}
-
-// writeAtomic replaces a file so that a power cut leaves the old or the new content.
-func writeAtomic(path string, text []byte, mode fs.FileMode) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.Remove(f.Name()) }()
-	_, err = f.Write(text)
-	if err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return durable.ReplaceFile(filepath.Join(m.State, storedFile), append(text, '\n'), 0o600)
 }
 
 // LastReport returns the latest report of Configure or Set.

@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 )
 
 // retryPause is the delay after a write to the database has failed.
@@ -67,10 +68,10 @@ func (q *writeQueue[T]) run(ctx context.Context, log *slog.Logger) {
 		if err != nil && ctx.Err() == nil {
 			log.Warn("entries for the cluster's log wait for the database", "error", err)
 		}
-		for err != nil && store.Sleep(ctx, retryPause) {
+		for err != nil && clock.Sleep(ctx, retryPause) == nil {
 			err = q.flush(ctx)
 		}
-		store.Sleep(ctx, q.limits.pause)
+		_ = clock.Sleep(ctx, q.limits.pause)
 	}
 }
 

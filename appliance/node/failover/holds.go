@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/volume"
+	"lunar/internal/clock"
 )
 
 // ownHolds is the set of holds that this node's operations own or are about to take.
@@ -193,7 +194,7 @@ func (pt *Participant) regrant(own *mountedTerm) {
 		pt.logRegrant(own, want, time.Since(began), err)
 		if err != nil && own.ctx.Err() == nil {
 			pt.log.Warn("layouts", "withhold", want, "error", err)
-			_ = operation.Sleep(own.ctx, regrantRetry)
+			_ = clock.Sleep(own.ctx, regrantRetry)
 		}
 	}
 }

@@ -13,10 +13,10 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/lease"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
+	"lunar/internal/clock"
 )
 
 // takeOver makes this node the coordinator. It fences the previous one, mounts the volume and
@@ -83,7 +83,7 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 func (pt *Participant) claimMount(ctx context.Context, att *volumes.Attachment, t *elections.Term) error {
 	m := pt.mgr.membership.Current()
 	for m.Draining() {
-		if err := operation.Sleep(ctx, lease.IdlePoll); err != nil {
+		if err := clock.Sleep(ctx, lease.IdlePoll); err != nil {
 			return fmt.Errorf("an earlier session of this node is not over: %w", err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 )
 
 // endQueue holds the ends of terms that no Participant will record: a term won while its volume
@@ -65,7 +65,7 @@ func (end *unrecordedEnd) sessionLost() bool {
 // ReleaseUnusedTerms gives back the terms that this node has won and does not use, until ctx ends.
 // It retries while the database does not answer.
 func (mgr *Manager) ReleaseUnusedTerms(ctx context.Context) {
-	for operation.Sleep(ctx, stepRetry) == nil {
+	for clock.Sleep(ctx, stepRetry) == nil {
 		select {
 		case <-mgr.ends.wake:
 		case <-ctx.Done():

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/elections"
-	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 )
 
 // ioDeadline stops this node's I/O before the other nodes can consider its session expired, and
@@ -132,7 +132,7 @@ const AwayLimit = 500 * time.Millisecond
 func (m *Membership) updateAccessStatesSoon(ctx context.Context) {
 	m.mgr.exports.UpdateAccessStates()
 	m.Go(func() {
-		if operation.Sleep(ctx, AwayLimit) == nil {
+		if clock.Sleep(ctx, AwayLimit) == nil {
 			m.mgr.exports.UpdateAccessStates()
 		}
 	})

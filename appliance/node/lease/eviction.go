@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/operation"
 	"lunar/datapath/protocol"
+	"lunar/internal/clock"
 )
 
 // EvictedAdvice is the hint for the user of an evicted node.
@@ -92,7 +93,7 @@ func (mgr *Manager) refusesConnections(ctx context.Context, node string) bool {
 	address, known := mgr.AddressOf(node)
 	ctx, cancel := context.WithTimeout(ctx, mgr.PeerSilence())
 	defer cancel()
-	for try := 0; known && try < refusalTries && operation.Sleep(ctx, time.Duration(try)*refusalPause) == nil; try++ {
+	for try := 0; known && try < refusalTries && clock.Sleep(ctx, time.Duration(try)*refusalPause) == nil; try++ {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(address, strconv.Itoa(LayoutPort)))
 		if errors.Is(err, unix.ECONNREFUSED) {
 			return true

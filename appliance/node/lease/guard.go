@@ -11,8 +11,8 @@ import (
 
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/fence/guard"
-	"lunar/appliance/node/operation"
 	"lunar/datapath/device"
+	"lunar/internal/clock"
 )
 
 // credentialInterval is how often the guard's credentials are compared with the cluster's.
@@ -104,13 +104,13 @@ func (m *Membership) superviseGuard(ctx context.Context) {
 		for err := m.startGuard(ctx); err != nil; err = m.startGuard(ctx) {
 			m.mgr.log.Error("the guard process was not started: what this node coordinates is handed over", "error", err)
 			m.mgr.failover.HandOverAll(ctx, "its guard process cannot be started")
-			if operation.Sleep(ctx, guardRetry) != nil {
+			if clock.Sleep(ctx, guardRetry) != nil {
 				return
 			}
 		}
 		for err := m.mgr.failover.RegisterWithGuard(m.guard.Load()); err != nil; err = m.mgr.failover.RegisterWithGuard(m.guard.Load()) {
 			m.mgr.log.Error("the new guard process does not answer other nodes: it does not know all devices", "error", err)
-			if operation.Sleep(ctx, guardRetry) != nil {
+			if clock.Sleep(ctx, guardRetry) != nil {
 				return
 			}
 		}

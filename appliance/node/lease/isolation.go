@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/elections"
-	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 	"lunar/netft"
 )
 
@@ -20,7 +20,7 @@ const (
 // initiators until its next renewal. Otherwise a silent database leader is replaced before the
 // sessions of healthy nodes expire. Neither case evicts a node.
 func (m *Membership) watchIsolation(ctx context.Context) {
-	for wait := isolationPoll; operation.Sleep(ctx, max(wait, isolationPoll)) == nil; {
+	for wait := isolationPoll; clock.Sleep(ctx, max(wait, isolationPoll)) == nil; {
 		wait = m.Session.UntilOverdue()
 		isolated := wait <= 0 && m.isolated.Load()
 		if fabric := m.mgr.networks.Running(); wait <= 0 && !isolated && fabric != nil {

@@ -19,7 +19,8 @@ import (
 
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/config"
-	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
+	"lunar/internal/durable"
 	"lunar/netft"
 	"lunar/netft/detector"
 	"lunar/netft/link"
@@ -114,7 +115,7 @@ func (f *Fabric) Interfaces(ctx context.Context) (json.RawMessage, error) {
 		if haveLinkLocal(all) || time.Now().After(end) {
 			return json.Marshal(publishable(all))
 		}
-		if err := operation.Sleep(ctx, settlePause); err != nil {
+		if err := clock.Sleep(ctx, settlePause); err != nil {
 			return nil, err
 		}
 	}
@@ -280,27 +281,5 @@ func nextIncarnation(path string, now time.Time) (uint64, error) {
 	if last, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 63); err == nil {
 		next = max(next, last+1)
 	}
-	return next, storeSynced(path, []byte(strconv.FormatUint(next, 10)+"\n"))
-}
-
-// storeSynced replaces a file so that a crash leaves the old or the new content.
-func storeSynced(path string, data []byte) error {
-	file, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".new-*")
-	if err != nil {
-		return err
-	}
-	_, err = file.Write(data)
-	err = errors.Join(err, file.Sync(), file.Close())
-	if err == nil {
-		err = os.Rename(file.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(file.Name())
-		return err
-	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return next, durable.ReplaceFile(path, []byte(strconv.FormatUint(next, 10)+"\n"), durable.Private)
 }

@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 	"lunar/netft"
 	"lunar/netft/network"
 )
@@ -163,7 +164,7 @@ func (svc *Service) PublishInterfaces(ctx context.Context) {
 			wait = publishRetry
 			f.kick()
 		}
-		if operation.Sleep(ctx, wait) != nil {
+		if clock.Sleep(ctx, wait) != nil {
 			return
 		}
 	}

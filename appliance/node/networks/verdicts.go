@@ -11,7 +11,7 @@ import (
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/events"
-	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 	"lunar/netft"
 	"lunar/netft/detector"
 )
@@ -114,7 +114,7 @@ func (svc *Service) suspectSilent(node, reason string) {
 func evictWhileSilent(ctx context.Context, silent func() bool, suspect func() error) error {
 	for silent() {
 		err := suspect()
-		if !errors.Is(err, elections.ErrSessionLost) || operation.Sleep(ctx, suspectPause) != nil {
+		if !errors.Is(err, elections.ErrSessionLost) || clock.Sleep(ctx, suspectPause) != nil {
 			return err
 		}
 	}

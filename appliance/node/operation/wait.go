@@ -13,18 +13,6 @@ const DatabaseTimeout = 10 * time.Second
 // RecordTimeout bounds a write to the database that is retried later.
 const RecordTimeout = 2 * time.Second
 
-// Sleep waits for d, or returns the error of ctx if that ends first.
-func Sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 // lockPoll is the interval between the attempts of CanLock.
 const lockPoll = 10 * time.Millisecond
 

@@ -10,9 +10,9 @@ import (
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/lease"
-	"lunar/appliance/node/operation"
 	"lunar/datapath/device"
 	"lunar/datapath/filesystem"
+	"lunar/internal/clock"
 )
 
 const (
@@ -210,7 +210,7 @@ func (w *deviceWatcher) swap(ctx context.Context, r records.Volume, dev *device.
 	}
 	// A pending Lock would block all new borrowers behind a slow one.
 	for began := time.Now(); !w.v.attachMu.TryLock(); {
-		if operation.Sleep(ctx, lease.IdlePoll) != nil || time.Since(began) > swapLimit {
+		if clock.Sleep(ctx, lease.IdlePoll) != nil || time.Since(began) > swapLimit {
 			return errors.Join(errors.New("the volume is in use at this moment"), fencer.close(ctx))
 		}
 	}

@@ -11,9 +11,9 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/node/lease"
-	"lunar/appliance/node/operation"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/volume"
+	"lunar/internal/clock"
 )
 
 // HoldsDeps holds the arguments of NewHolds.
@@ -133,7 +133,7 @@ func (hs *Holds) AwaitBackupEndByID(ctx context.Context, volumeID string) error 
 		if time.Since(began) >= s.Wait {
 			return s.Refuse()
 		}
-		if err := operation.Sleep(ctx, lease.ViewPoll); err != nil {
+		if err := clock.Sleep(ctx, lease.ViewPoll); err != nil {
 			return fmt.Errorf("%w: %s: %w", coordinator.ErrSuspended, s.Why, err)
 		}
 	}

@@ -17,8 +17,8 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/internal/textfile"
 	"lunar/appliance/node/peers"
+	"lunar/internal/durable"
 )
 
 const (
@@ -60,7 +60,7 @@ func (f *outageFile) save() error {
 	if bytes.Equal(data, f.stored) {
 		return nil
 	}
-	err := textfile.WritePrivate(f.path, data)
+	err := durable.ReplaceFile(f.path, data, durable.Private)
 	if err == nil {
 		f.stored = data
 	}

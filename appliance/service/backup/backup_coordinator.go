@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
+	"lunar/internal/clock"
 )
 
 // pathSnapshotCalls is the peer route by which a backup on any node reaches the coordinator.
@@ -67,7 +68,7 @@ func (svc *Service) callCoordinator(ctx context.Context, v *volumes.Volume, call
 			err = errors.Join(err, svc.failover.CoordinateHere(ctx, v))
 		}
 		code := api.CodeOf(err)
-		if err == nil || code != api.Unavailable && code != api.Failed || time.Now().After(end) || operation.Sleep(ctx, coordinatorRetry) != nil {
+		if err == nil || code != api.Unavailable && code != api.Failed || time.Now().After(end) || clock.Sleep(ctx, coordinatorRetry) != nil {
 			return out, err
 		}
 	}

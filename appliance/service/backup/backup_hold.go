@@ -7,10 +7,10 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/node/failover"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/snapshot"
 	"lunar/datapath/volume"
+	"lunar/internal/clock"
 )
 
 // maxBackups bounds the backups of one volume that run at once.
@@ -74,7 +74,7 @@ func (b *activeBackup) awaitView(ctx context.Context, want bool) {
 	defer cancel()
 	for {
 		h := b.svc.holds.Of(b.v.ID)[b.hold.Reason]
-		if has := h.Backup != nil && h.Backup.ID == b.record.ID; has == want || operation.Sleep(ctx, failover.HoldPoll) != nil {
+		if has := h.Backup != nil && h.Backup.ID == b.record.ID; has == want || clock.Sleep(ctx, failover.HoldPoll) != nil {
 			return
 		}
 	}
@@ -93,7 +93,7 @@ func (b *activeBackup) coordinate(ctx context.Context) error {
 	}
 	limited, cancel := context.WithTimeout(ctx, viewLimit)
 	defer cancel()
-	for b.svc.localCoordinator(b.v) == nil && operation.Sleep(limited, failover.HoldPoll) == nil {
+	for b.svc.localCoordinator(b.v) == nil && clock.Sleep(limited, failover.HoldPoll) == nil {
 	}
 	return b.hold.AwaitRedirected(ctx)
 }

@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/snapshot"
 	"lunar/datapath/protocol"
+	"lunar/internal/clock"
 )
 
 // sweepInterval is the time between two checks for what interrupted backups have left.
@@ -31,7 +32,7 @@ func (svc *Service) RunSweeper(ctx context.Context) {
 		for _, v := range svc.volumes.All() {
 			swept[v.ID] = svc.sweepIfChanged(ctx, v, swept[v.ID])
 		}
-		if operation.Sleep(ctx, sweepInterval) != nil {
+		if clock.Sleep(ctx, sweepInterval) != nil {
 			return
 		}
 	}

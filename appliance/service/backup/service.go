@@ -24,6 +24,7 @@ import (
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/snapshot"
 	"lunar/appliance/service/transfer"
+	"lunar/internal/clock"
 )
 
 // Deps holds the arguments of NewService.
@@ -305,7 +306,7 @@ func (svc *Service) endOwnBackup(ctx context.Context, id string, reason endReaso
 // AwaitBackup implements server.Backups. It renews the backup's lease while it waits.
 func (svc *Service) AwaitBackup(ctx context.Context, b api.Backup) string {
 	for {
-		if operation.Sleep(ctx, backupRenewal) != nil {
+		if clock.Sleep(ctx, backupRenewal) != nil {
 			return svc.abandonBackup(context.WithoutCancel(ctx), b)
 		}
 		reason, err := svc.renewBackup(ctx, b)

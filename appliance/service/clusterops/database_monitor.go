@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster"
-	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 )
 
 // MonitorDeps holds the arguments of NewDatabaseMonitor.
@@ -67,7 +67,7 @@ func (mon *DatabaseMonitor) Run(ctx context.Context, changed func()) {
 func (mon *DatabaseMonitor) ping(ctx context.Context) error {
 	for {
 		err := mon.db.Ping(ctx)
-		if err == nil || operation.Sleep(ctx, pingRetry) != nil {
+		if err == nil || clock.Sleep(ctx, pingRetry) != nil {
 			return err
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
+	"lunar/internal/clock"
 )
 
 // VolumeStates reports how each node reaches a volume.
@@ -355,7 +356,7 @@ func (r *repairRun) awaitDirect(ctx context.Context) {
 	defer cancel()
 	maintained := func(row api.VolumeNode) bool { return strings.Contains(row.Reason, volume.Maintenance.String()) }
 	for !r.redirectedAt.IsZero() && slices.ContainsFunc(r.svc.volumeOps.NodeStates(ctx, r.v), maintained) &&
-		operation.Sleep(ctx, failover.HoldPoll) == nil {
+		clock.Sleep(ctx, failover.HoldPoll) == nil {
 	}
 	if !r.redirectedAt.IsZero() {
 		r.result.RedirectedNS = int64(time.Since(r.redirectedAt))

@@ -9,10 +9,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"lunar/appliance/node/operation"
 	"lunar/datapath/layout"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/clock"
 )
 
 // transferExport serves a transfer's image over NBD, through the same data path as initiators' I/O.
@@ -42,7 +42,7 @@ func RetryUntilBuffer(ctx context.Context, move func() error) error {
 		if !errors.Is(err, unix.EAGAIN) {
 			return err
 		}
-		if operation.Sleep(ctx, bufferPause) != nil {
+		if clock.Sleep(ctx, bufferPause) != nil {
 			return ctx.Err()
 		}
 	}

@@ -29,6 +29,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/clock"
 )
 
 // Deps holds the arguments of NewService.
@@ -553,7 +554,7 @@ func (svc *Service) RunSweeper(ctx context.Context) {
 				swept[v.ID] = svc.sweepTransfers(ctx, v)
 			}
 		}
-		if operation.Sleep(ctx, sweepInterval) != nil {
+		if clock.Sleep(ctx, sweepInterval) != nil {
 			return
 		}
 	}

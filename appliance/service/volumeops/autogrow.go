@@ -9,6 +9,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/internal/clock"
 )
 
 const (
@@ -61,7 +62,7 @@ type growAttempt struct {
 // RunAutoGrow grows the volumes that ask for it and that this node coordinates, until ctx ends.
 func (svc *Service) RunAutoGrow(ctx context.Context) {
 	attempts := map[string]growAttempt{} // by the volume's ID
-	for operation.Sleep(ctx, autoGrowInterval) == nil {
+	for clock.Sleep(ctx, autoGrowInterval) == nil {
 		before := attempts
 		attempts = map[string]growAttempt{}
 		for _, v := range svc.volumes.All() {

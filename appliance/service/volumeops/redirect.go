@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/volume"
+	"lunar/internal/clock"
 )
 
 // allNodesLimit bounds the wait for all nodes to apply a change of redirection.
@@ -74,7 +75,7 @@ func (svc *Service) awaitRedirected(ctx context.Context, v *volumes.Volume, on b
 		if i < 0 {
 			return ctx.Err()
 		}
-		if time.Now().After(end) || operation.Sleep(ctx, lease.NodePoll) != nil {
+		if time.Now().After(end) || clock.Sleep(ctx, lease.NodePoll) != nil {
 			return api.Errorf(api.Busy, "the change is recorded, but node %s has not followed it yet", rows[i].Node).
 				WithHint("`lunarctl volume show %s` shows each node", v.Name())
 		}

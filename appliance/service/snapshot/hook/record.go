@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/durable"
 )
 
 const recordSuffix = ".hook"
@@ -45,23 +47,7 @@ func (r *hookRecord) replace(path string) error {
 	if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(path+".new", path)
-	}
-	return errors.Join(err, syncFolder(filepath.Dir(path)))
-}
-
-func syncFolder(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return durable.ReplaceFile(path, data, durable.Private)
 }
 
 func readRecord(path string) (*hookRecord, error) {
@@ -102,5 +88,5 @@ func removeRecord(path string) error {
 	if errors.Is(err, os.ErrNotExist) {
 		err = nil
 	}
-	return errors.Join(err, syncFolder(filepath.Dir(path)), os.Remove(path+".lock"))
+	return errors.Join(err, durable.SyncFolder(filepath.Dir(path)), os.Remove(path+".lock"))
 }
