@@ -63,10 +63,11 @@ func expectedCallers(t *testing.T) map[string][]string {
 	o.Log = slog.New(slog.DiscardHandler)
 	s, err := server.New(o)
 	must(t, err)
-	for _, pattern := range s.Patterns() {
+	for _, route := range s.Routes() {
+		pattern := route.Pattern
 		short := pathParameter.ReplaceAllString(pattern, "*")
-		if _, ok := stated[short]; !ok || server.RoleOf(pattern).Role == "" {
-			t.Errorf("%s needs a row in server/roles.go, and a place in whoMayCall", pattern)
+		if _, ok := stated[short]; !ok || route.Access().Role == "" {
+			t.Errorf("%s needs a role in its row, and a place in whoMayCall", pattern)
 		}
 		out[pattern] = stated[short]
 		delete(stated, short)

@@ -3,33 +3,15 @@ package daemon
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"log/slog"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
-	"lunar/appliance/control/server"
-	"lunar/appliance/control/web"
 )
-
-// Every call offered to browsers exists in the control API.
-func TestWebCallsExist(t *testing.T) {
-	o := new(nodeParts).backends()
-	o.Log = slog.New(slog.DiscardHandler)
-	s, err := server.New(o)
-	must(t, err)
-	all := s.Patterns()
-	for _, p := range web.Patterns() {
-		if !slices.Contains(all, p) {
-			t.Errorf("the control API has no %s", p)
-		}
-	}
-}
 
 // TestWebConsole signs in to a running lunard over TLS, and checks the certificate against
 // `lunarctl web status`.

@@ -13,10 +13,10 @@ import (
 	"lunar/appliance/api"
 )
 
-// guard returns a route's handler. It applies the table of roles to calls that have a token, and
+// guard returns a route's handler. It applies its access rule to calls that have a token, and
 // audits the calls of everybody.
 func (s *Server) guard(rt Route) http.Handler {
-	rule, media := accessRules[rt.Pattern], requestMedia(rt)
+	rule, media := rt.access, requestMedia(rt)
 	next := s.instrument(withAuditedResult(rt))
 	//nolint:contextcheck // checkedRequest carries the request, and so its context
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

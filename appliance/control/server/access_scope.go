@@ -2,14 +2,13 @@ package server
 
 import (
 	"cmp"
-	"context"
 	"slices"
 	"strings"
 
 	"lunar/appliance/api"
 )
 
-// This file confines a volume's token: the checks of its requests, and the filter of its results.
+// This file confines a volume's token: the checks of its requests. access_filter.go has its results.
 
 // unchecked is the scope of a request that names no volume.
 func unchecked(*checkedRequest) error { return nil }
@@ -111,7 +110,7 @@ func lunInScope(c *checkedRequest) error {
 // visibleTargetsKey is the context key of the set of target names that findTargets has found.
 type visibleTargetsKey struct{}
 
-// findTargets notes for restrict the targets that the token made or that have a LUN of its volumes.
+// findTargets notes for the filters the targets that the token made or that have a LUN of its volumes.
 func findTargets(c *checkedRequest) error {
 	all, err := c.s.o.Targets.Targets(c.r.Context())
 	if err != nil {
@@ -128,51 +127,4 @@ func findTargets(c *checkedRequest) error {
 	}
 	c.addValue(visibleTargetsKey{}, visible)
 	return nil
-}
-
-// restrict removes from a result what the caller's token may not see. It reports false if nothing
-// of the result may be sent.
-func restrict[T any](ctx context.Context, result T) (T, bool) {
-	t := api.TokenOf(ctx)
-	if !t.Limited() {
-		return result, true
-	}
-	targets, _ := ctx.Value(visibleTargetsKey{}).(map[string]bool)
-	switch r := any(&result).(type) {
-	case *api.Event: // by ID, because the name may have been another volume's at the time
-		return result, slices.Contains(t.VolumeIDs, r.VolumeID)
-	case *api.Cluster:
-		r.Advice = nil
-	case *[]api.Volume:
-		keepIf(r, func(v *api.Volume) bool { return t.Covers(v.Name) })
-	case *[]api.Image:
-		keepIf(r, func(i *api.Image) bool { return t.Covers(i.Volume) })
-	case *[]api.Snapshot:
-		keepIf(r, func(s *api.Snapshot) bool { return t.Covers(s.Volume) })
-	case *[]api.Backup:
-		keepIf(r, func(b *api.Backup) bool { return t.Covers(b.Volume) })
-	case *[]api.Job:
-		keepIf(r, func(j *api.Job) bool { // an earlier token of that name may have had other volumes
-			return t.CoversObject(j.Object) || j.By == api.AuthorOf(ctx) && j.Since.After(t.Created)
-		})
-	case *api.Sessions:
-		keepIf(&r.Sessions, func(s *api.Session) bool { return targets[s.Target] })
-	case *[]api.Target:
-		keepIf(r, func(target *api.Target) bool { return targets[target.Name] })
-		for i := range *r {
-			keepIf(&(*r)[i].LUNs, func(l *api.LUN) bool { return t.CoversObject(l.Image) })
-		}
-	}
-	return result, true
-}
-
-// keepIf replaces a list by a filtered copy. The original may be a backend's own.
-func keepIf[T any](list *[]T, keep func(*T) bool) {
-	kept := make([]T, 0, len(*list))
-	for i := range *list {
-		if keep(&(*list)[i]) {
-			kept = append(kept, (*list)[i])
-		}
-	}
-	*list = kept
 }

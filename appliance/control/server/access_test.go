@@ -12,15 +12,16 @@ import (
 	"lunar/appliance/api"
 )
 
-// A route without a row is refused, and so is an endless body of unannounced length.
+// A route that names no role is refused, and so is an endless body of unannounced length.
 func TestGuard(t *testing.T) {
 	s := &Server{o: Options{Log: slog.New(slog.DiscardHandler)}}
 	ctx := api.WithToken(t.Context(), &api.AccessToken{Role: api.TokenAdmin})
-	for pattern, want := range map[string]int{"GET /v1/new": http.StatusForbidden, "GET /v1/version": http.StatusRequestEntityTooLarge} {
+	for role, want := range map[string]int{"": http.StatusForbidden, viewer: http.StatusRequestEntityTooLarge} {
 		w := httptest.NewRecorder()
-		s.guard(Route{Pattern: pattern}).ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", rand.Reader))
+		route := Route{Pattern: "GET /v1/new"}.token(role)
+		s.guard(route).ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", rand.Reader))
 		if w.Code != want {
-			t.Errorf("%s: %d, want %d", pattern, w.Code, want)
+			t.Errorf("role %q: %d, want %d", role, w.Code, want)
 		}
 	}
 }

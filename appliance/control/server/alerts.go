@@ -22,9 +22,9 @@ func alertRoutes(b Alerts) []Route {
 		return nil
 	}
 	return []Route{
-		value0("GET /v1/alerts/channels", b.AlertChannels),
-		value2("PUT /v1/alerts/channels/{name}", b.SetAlertChannel, nameArg, body[api.SetAlertChannel]()),
-		action1("DELETE /v1/alerts/channels/{name}", b.RemoveAlertChannel, nameArg),
-		action1("POST /v1/alerts/channels/{name}/test", b.TestAlertChannel, nameArg),
+		value0("GET /v1/alerts/channels", b.AlertChannels).token(admin).console(api.WebAdmin),
+		value2("PUT /v1/alerts/channels/{name}", b.SetAlertChannel, nameArg, body[api.SetAlertChannel]()).socketOnly(),
+		action1("DELETE /v1/alerts/channels/{name}", b.RemoveAlertChannel, nameArg).token(admin),
+		action1("POST /v1/alerts/channels/{name}/test", b.TestAlertChannel, nameArg).token(admin).console(api.WebAdmin),
 	}
 }

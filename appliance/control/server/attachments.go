@@ -25,9 +25,13 @@ func attachmentRoutes(b Attachments) []Route {
 		return r, x.err
 	}, slices.Concat(initiator.inputs, ifIdle.inputs)...)
 	return []Route{
-		value1("GET /v1/volumes/{volume}/attachments", b.Attachments, volumeArg),
-		value2("GET /v1/images/{volume}/{path}/attachment", b.Attachment, volumeArg, pathArg),
-		value3("POST /v1/images/{volume}/{path}/attachment", b.AttachImage, volumeArg, pathArg, body[api.AttachImage]()),
-		action3("DELETE /v1/images/{volume}/{path}/attachment", b.DetachImage, volumeArg, pathArg, detach),
+		value1("GET /v1/volumes/{volume}/attachments", b.Attachments, volumeArg).
+			token(viewer).volumeToken(pathVolume, unfiltered),
+		value2("GET /v1/images/{volume}/{path}/attachment", b.Attachment, volumeArg, pathArg).
+			token(viewer).volumeToken(pathVolume, unfiltered),
+		value3("POST /v1/images/{volume}/{path}/attachment", b.AttachImage, volumeArg, pathArg, body[api.AttachImage]()).
+			token(operator).volumeToken(pathVolume, unfiltered),
+		action3("DELETE /v1/images/{volume}/{path}/attachment", b.DetachImage, volumeArg, pathArg, detach).
+			token(operator).volumeToken(pathVolume, unfiltered),
 	}
 }

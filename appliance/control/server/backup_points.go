@@ -20,9 +20,12 @@ func backupPointRoutes(b BackupPoints) []Route {
 		return nil
 	}
 	return []Route{
-		value1("POST /v1/backup-points", b.RunBackup, body[api.RunBackup]()),
-		value3("GET /v1/backup-points", b.BackupPoints, queryValue("from"), queryValue("env_file"), queryValue("volume")),
-		value1("POST /v1/backup-points/restore", b.RestoreBackup, body[api.RestoreBackup]()),
+		value1("POST /v1/backup-points", b.RunBackup, body[api.RunBackup]()).
+			token(admin).tokenOptions(withBody(runBackupOptions)),
+		value3("GET /v1/backup-points", b.BackupPoints, queryValue("from"), queryValue("env_file"), queryValue("volume")).
+			token(admin).tokenOptions(backupPointsOptions),
+		value1("POST /v1/backup-points/restore", b.RestoreBackup, body[api.RestoreBackup]()).
+			token(admin).tokenOptions(withBody(restoreBackupOptions)),
 	}
 }
 

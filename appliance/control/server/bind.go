@@ -24,7 +24,8 @@ type routeCall struct {
 	r   *http.Request
 	err error // the first argument that was invalid; the backend is not called then
 
-	paged bool // the route HasPages
+	paged  bool // the route HasPages
+	filter resultFilter
 }
 
 func (x *routeCall) sendLine(v any) error {
@@ -40,7 +41,7 @@ func serveValue[Out any](x *routeCall, call func() (Out, error)) error {
 	}
 	visible := func() (Out, error) {
 		out, err := call()
-		out, _ = restrict(x.r.Context(), out)
+		out, _ = restrict(x, out)
 		return out, err
 	}
 	if x.paged {
@@ -70,7 +71,7 @@ func serveStream[Out any](x *routeCall, call func(send func(Out) error) error) e
 	}
 	x.w.Header().Set("Content-Type", mediaJSONLines)
 	return call(func(line Out) error {
-		if line, ok := restrict(x.r.Context(), line); ok {
+		if line, ok := restrict(x, line); ok {
 			return x.sendLine(line)
 		}
 		return nil

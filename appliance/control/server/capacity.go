@@ -17,7 +17,9 @@ func capacityRoutes(b Capacity) []Route {
 		return nil
 	}
 	return []Route{
-		value1("GET /v1/volumes/{volume}/space", b.VolumeSpace, volumeArg),
-		action2("PUT /v1/volumes/{volume}/auto-grow", b.SetAutoGrow, volumeArg, body[api.SetAutoGrow]()),
+		value1("GET /v1/volumes/{volume}/space", b.VolumeSpace, volumeArg).
+			token(viewer).volumeToken(pathVolume, unfiltered).console(api.WebReadOnly),
+		action2("PUT /v1/volumes/{volume}/auto-grow", b.SetAutoGrow, volumeArg, body[api.SetAutoGrow]()).
+			token(admin).console(api.WebAdmin),
 	}
 }

@@ -15,5 +15,8 @@ func imageSnapshotRoutes(b ImageSnapshots) []Route {
 	if b == nil {
 		return nil
 	}
-	return []Route{value2("GET /v1/images/{volume}/{path}/snapshots", b.ImageSnapshots, volumeArg, pathArg)}
+	return []Route{
+		value2("GET /v1/images/{volume}/{path}/snapshots", b.ImageSnapshots, volumeArg, pathArg).
+			token(viewer).volumeToken(pathVolume, unfiltered),
+	}
 }

@@ -45,12 +45,18 @@ type JobResult struct {
 func (s *Server) jobRoutes() []Route {
 	b := s.o.ClusterJobs
 	if b == nil {
-		return []Route{value0("GET /v1/jobs", s.o.Jobs.Jobs)}
+		return []Route{
+			value0("GET /v1/jobs", s.o.Jobs.Jobs).
+				token(viewer).volumeToken(unchecked, ownJobs).console(api.WebReadOnly),
+		}
 	}
 	return []Route{
-		value1("GET /v1/jobs", b.ListJobs, queryBool("all")),
-		value1("GET /v1/jobs/{id}", b.Job, pathValue("id")),
-		action1("DELETE /v1/jobs/{id}", b.CancelJob, pathValue("id")),
+		value1("GET /v1/jobs", b.ListJobs, queryBool("all")).
+			token(viewer).volumeToken(unchecked, ownJobs).console(api.WebReadOnly),
+		value1("GET /v1/jobs/{id}", b.Job, pathValue("id")).
+			token(viewer).volumeToken(unchecked, unfiltered), // package jobs checks the owner
+		action1("DELETE /v1/jobs/{id}", b.CancelJob, pathValue("id")).
+			token(operator).volumeToken(unchecked, unfiltered),
 	}
 }
 
@@ -77,7 +83,7 @@ func (rt Route) takesRawBody() bool { return requestMedia(rt) == mediaBinary }
 
 // serveCall serves a request, as a job if its headers ask for that.
 func (s *Server) serveCall(rt *Route, w http.ResponseWriter, r *http.Request) error {
-	direct := &routeCall{w: w, r: r, paged: rt.HasPages()}
+	direct := &routeCall{w: w, r: r, paged: rt.HasPages(), filter: rt.access.filter}
 	if s.o.ClusterJobs == nil || !rt.TakesKey() {
 		return rt.serve(direct)
 	}
@@ -97,7 +103,7 @@ func (s *Server) serveCall(rt *Route, w http.ResponseWriter, r *http.Request) er
 		out.ResponseWriter = discardWriter{}
 	}
 	job.Work = func(ctx context.Context) (JobResult, error) {
-		err := rt.serve(&routeCall{w: out, r: inner.WithContext(ctx)})
+		err := rt.serve(&routeCall{w: out, r: inner.WithContext(ctx), filter: rt.access.filter})
 		return out.result(), err
 	}
 	return s.serveJob(r.Context(), rt, w, job)

@@ -50,14 +50,16 @@ func remoteRoutes(o *Options) []Route {
 		return nil
 	}
 	return []Route{
-		value0("GET /v1/endpoint", o.Tokens.Endpoint),
-		value0("GET /v1/token", ownToken),
-		value0("GET /v1/tokens", o.Tokens.APITokens),
-		value1("POST /v1/tokens", createToken(o.Tokens), body[api.CreateAPIToken]()),
-		action1("DELETE /v1/tokens/{name}", o.Tokens.RevokeAPIToken, nameArg),
-		stream1("GET /v1/audit", o.Audit.AuditLog, queryBool("follow")),
-		tunnelTransfer("GET /v1/transfers/{id}/nbd", o.Streams),
-		downloadImage("GET /v1/downloads/{volume}/{path}", o.Streams),
+		value0("GET /v1/endpoint", o.Tokens.Endpoint).token(viewer).volumeToken(unchecked, unfiltered),
+		value0("GET /v1/token", ownToken).token(viewer).volumeToken(unchecked, unfiltered),
+		value0("GET /v1/tokens", o.Tokens.APITokens).token(admin),
+		value1("POST /v1/tokens", createToken(o.Tokens), body[api.CreateAPIToken]()).socketOnly(),
+		action1("DELETE /v1/tokens/{name}", o.Tokens.RevokeAPIToken, nameArg).token(admin),
+		stream1("GET /v1/audit", o.Audit.AuditLog, queryBool("follow")).token(admin),
+		tunnelTransfer("GET /v1/transfers/{id}/nbd", o.Streams).
+			token(operator).volumeToken(transferInScope, unfiltered).audited(),
+		downloadImage("GET /v1/downloads/{volume}/{path}", o.Streams).
+			token(operator).volumeToken(pathVolume, unfiltered).audited(),
 	}
 }
 

@@ -14,7 +14,8 @@ type Route struct {
 	Response Response
 	Name     string // of the backend's method; empty if an adapter calls it
 
-	serve func(*routeCall) error
+	serve  func(*routeCall) error
+	access accessRule
 }
 
 // Input describes a parameter or the body of a request.
@@ -41,7 +42,7 @@ type Response struct {
 }
 
 // Routes returns the table of all calls that the server offers. A row names a pattern, the
-// backend's method, and the source of each of the method's arguments.
+// backend's method, the source of each of the method's arguments, and who may call it (roles.go).
 func (s *Server) Routes() []Route {
 	o := &s.o
 	return slices.Concat(
@@ -69,11 +70,15 @@ var (
 
 func (s *Server) monitorRoutes() []Route {
 	return []Route{
-		value0("GET /v1/version", infallible(func() api.Version { return s.o.Version })),
-		value0("GET /v1/status", s.health.Status),
-		value0("GET /v1/sessions", s.o.Sessions.Sessions),
-		descriptionRoute("GET /v1/openapi.json", s.o.Description),
-		eventRoute("GET /v1/log", s.o.Events),
+		value0("GET /v1/version", infallible(func() api.Version { return s.o.Version })).
+			token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
+		value0("GET /v1/status", s.health.Status).token(viewer).console(api.WebReadOnly),
+		value0("GET /v1/sessions", s.o.Sessions.Sessions).
+			token(viewer).volumeToken(findTargets, ownSessions).console(api.WebReadOnly),
+		descriptionRoute("GET /v1/openapi.json", s.o.Description).
+			token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
+		eventRoute("GET /v1/log", s.o.Events).
+			token(viewer).volumeToken(queryVolume, ownEvents).consoleStream(api.WebReadOnly),
 	}
 }
 
@@ -82,8 +87,8 @@ func traceRoutes(b Traces) []Route {
 		return nil
 	}
 	return []Route{
-		value1("GET /v1/top", b.Top, topArg),
-		stream1("GET /v1/trace/io", b.TraceIO, traceArg),
+		value1("GET /v1/top", b.Top, topArg).token(viewer).consoleStream(api.WebReadOnly),
+		stream1("GET /v1/trace/io", b.TraceIO, traceArg).token(operator), // it slows I/O down
 	}
 }
 
@@ -91,15 +96,20 @@ func volumeRoutes(b Volumes) []Route {
 	newName := bodyField(func(r api.RenameVolume) string { return r.Name })
 	toNode := bodyField(func(r api.MoveVolume) string { return r.To })
 	return []Route{
-		value0("GET /v1/volumes", b.Volumes),
-		value1("POST /v1/volumes", b.AddVolume, body[api.AddVolume]()),
-		value1("GET /v1/volumes/{volume}", b.Volume, volumeArg),
-		action1("DELETE /v1/volumes/{volume}", b.EjectVolume, volumeArg),
-		action2("POST /v1/volumes/{volume}/rename", b.RenameVolume, volumeArg, newName),
-		action2("POST /v1/volumes/{volume}/redirect", b.RedirectVolume, volumeArg, body[api.RedirectVolume]()),
-		value2("POST /v1/volumes/{volume}/move", b.MoveVolume, volumeArg, toNode),
-		value1("POST /v1/volumes/{volume}/grow", b.GrowVolume, volumeArg),
-		stream2("POST /v1/volumes/{volume}/repair", repairSteps(b), volumeArg, body[api.Repair]()),
+		value0("GET /v1/volumes", b.Volumes).token(viewer).volumeToken(unchecked, ownVolumes).console(api.WebReadOnly),
+		value1("POST /v1/volumes", b.AddVolume, body[api.AddVolume]()).
+			token(admin).tokenOptions(diskByWWID).console(api.WebAdmin),
+		value1("GET /v1/volumes/{volume}", b.Volume, volumeArg).
+			token(viewer).volumeToken(pathVolume, unfiltered).console(api.WebReadOnly),
+		action1("DELETE /v1/volumes/{volume}", b.EjectVolume, volumeArg).token(admin).console(api.WebAdmin),
+		action2("POST /v1/volumes/{volume}/rename", b.RenameVolume, volumeArg, newName).
+			token(admin).console(api.WebAdmin),
+		action2("POST /v1/volumes/{volume}/redirect", b.RedirectVolume, volumeArg, body[api.RedirectVolume]()).
+			token(admin).console(api.WebAdmin),
+		value2("POST /v1/volumes/{volume}/move", b.MoveVolume, volumeArg, toNode).token(admin).console(api.WebAdmin),
+		value1("POST /v1/volumes/{volume}/grow", b.GrowVolume, volumeArg).token(admin).console(api.WebAdmin),
+		stream2("POST /v1/volumes/{volume}/repair", repairSteps(b), volumeArg, body[api.Repair]()).
+			token(admin).console(api.WebAdmin),
 	}
 }
 
@@ -108,32 +118,43 @@ func onlineRoutes(b Lines) []Route {
 		return nil
 	}
 	return []Route{
-		value1("POST /v1/volumes/{volume}/online", b.OnlineVolume, volumeArg),
-		action2("POST /v1/volumes/{volume}/offline", b.OfflineVolume, volumeArg, forceArg),
-		stream1("GET /v1/volumes/{volume}/follow", b.FollowVolume, volumeArg),
+		value1("POST /v1/volumes/{volume}/online", b.OnlineVolume, volumeArg).token(admin),
+		action2("POST /v1/volumes/{volume}/offline", b.OfflineVolume, volumeArg, forceArg).token(admin),
+		stream1("GET /v1/volumes/{volume}/follow", b.FollowVolume, volumeArg).
+			token(viewer).volumeToken(pathVolume, unfiltered),
 	}
 }
 
 func imageRoutes(b Images) []Route {
 	return []Route{
-		value1("GET /v1/images", b.Images, queryValue("volume")),
-		value1("POST /v1/images", b.CreateImage, body[api.CreateImage]()),
-		value2("GET /v1/images/{volume}/{path}", b.Image, volumeArg, pathArg),
-		value3("PATCH /v1/images/{volume}/{path}", b.ChangeImage, volumeArg, pathArg, body[api.ChangeImage]()),
-		action3("DELETE /v1/images/{volume}/{path}", b.DeleteImage, volumeArg, pathArg, forceArg),
+		value1("GET /v1/images", b.Images, queryValue("volume")).
+			token(viewer).volumeToken(queryVolume, ownImages).console(api.WebReadOnly),
+		value1("POST /v1/images", b.CreateImage, body[api.CreateImage]()).
+			token(operator).volumeToken(withBody(newImageInScope), unfiltered).console(api.WebAdmin),
+		value2("GET /v1/images/{volume}/{path}", b.Image, volumeArg, pathArg).
+			token(viewer).volumeToken(pathVolume, unfiltered).console(api.WebReadOnly),
+		value3("PATCH /v1/images/{volume}/{path}", b.ChangeImage, volumeArg, pathArg, body[api.ChangeImage]()).
+			token(operator).volumeToken(withBody(changedImageInScope), unfiltered).console(api.WebAdmin),
+		action3("DELETE /v1/images/{volume}/{path}", b.DeleteImage, volumeArg, pathArg, forceArg).
+			token(operator).volumeToken(pathVolume, unfiltered).console(api.WebAdmin),
 	}
 }
 
 func snapshotRoutes(b Snapshots) []Route {
 	return []Route{
-		value1("GET /v1/snapshots", b.Snapshots, queryValue("volume")),
-		value1("POST /v1/snapshots", b.CreateSnapshot, body[api.CreateSnapshot]()),
-		value4("GET /v1/snapshots/{volume}/diff", b.Diff, volumeArg, queryValue("path"), queryValue("from"), queryValue("to")),
-		action4("DELETE /v1/snapshots/{volume}/{name}", b.DeleteSnapshot, volumeArg, queryValue("path"), nameArg, forceArg),
-		value3("POST /v1/snapshots/{volume}/{name}/revert", revertImage(b), volumeArg, nameArg, body[api.RevertImage]()),
-		value2("GET /v1/images/{volume}/{path}/hook", b.Hook, volumeArg, pathArg),
-		value3("PUT /v1/images/{volume}/{path}/hook", b.SetHook, volumeArg, pathArg, body[api.Hook]()),
-		action2("DELETE /v1/images/{volume}/{path}/hook", b.ClearHook, volumeArg, pathArg),
+		value1("GET /v1/snapshots", b.Snapshots, queryValue("volume")).
+			token(viewer).volumeToken(queryVolume, ownSnapshots).console(api.WebReadOnly),
+		value1("POST /v1/snapshots", b.CreateSnapshot, body[api.CreateSnapshot]()).
+			token(operator).volumeToken(withBody(snapshotInScope), unfiltered).console(api.WebAdmin),
+		value4("GET /v1/snapshots/{volume}/diff", b.Diff, volumeArg, queryValue("path"), queryValue("from"), queryValue("to")).
+			token(viewer).volumeToken(pathVolume, unfiltered),
+		action4("DELETE /v1/snapshots/{volume}/{name}", b.DeleteSnapshot, volumeArg, queryValue("path"), nameArg, forceArg).
+			token(operator).volumeToken(pathVolume, unfiltered).console(api.WebAdmin),
+		value3("POST /v1/snapshots/{volume}/{name}/revert", revertImage(b), volumeArg, nameArg, body[api.RevertImage]()).
+			token(operator).volumeToken(pathVolume, unfiltered).console(api.WebAdmin),
+		value2("GET /v1/images/{volume}/{path}/hook", b.Hook, volumeArg, pathArg).socketOnly(),
+		value3("PUT /v1/images/{volume}/{path}/hook", b.SetHook, volumeArg, pathArg, body[api.Hook]()).socketOnly(),
+		action2("DELETE /v1/images/{volume}/{path}/hook", b.ClearHook, volumeArg, pathArg).socketOnly(),
 	}
 }
 
@@ -141,61 +162,76 @@ func transferRoutes(b Transfers) []Route {
 	return []Route{
 		// The response has one line and then stays open, so that a caller's death ends the
 		// transfer.
-		stream1("POST /v1/transfers", b.Transfer, body[api.Transfer]()),
-		value1("POST /v1/transfers/{id}/finish", b.FinishTransfer, pathValue("id")),
-		action1("DELETE /v1/transfers/{id}", b.DropTransfer, pathValue("id")),
+		stream1("POST /v1/transfers", b.Transfer, body[api.Transfer]()).
+			token(operator).volumeToken(withBody(newTransferInScope), unfiltered),
+		value1("POST /v1/transfers/{id}/finish", b.FinishTransfer, pathValue("id")).
+			token(operator).volumeToken(transferInScope, unfiltered),
+		action1("DELETE /v1/transfers/{id}", b.DropTransfer, pathValue("id")).
+			token(operator).volumeToken(transferInScope, unfiltered),
 	}
 }
 
 func backupRoutes(b Backups) []Route {
 	return []Route{
-		value0("GET /v1/backups", b.Backups),
-		beginBackup("POST /v1/backups", b, body[api.BeginBackup]()),
-		action1("DELETE /v1/backups/{name}", b.EndBackup, nameArg),
+		value0("GET /v1/backups", b.Backups).token(viewer).volumeToken(unchecked, ownBackups).console(api.WebReadOnly),
+		beginBackup("POST /v1/backups", b, body[api.BeginBackup]()).
+			token(operator).tokenOptions(withBody(backupOptions)).console(api.WebAdmin),
+		action1("DELETE /v1/backups/{name}", b.EndBackup, nameArg).token(operator).console(api.WebAdmin),
 	}
 }
 
 func targetRoutes(b Targets) []Route {
 	newName := bodyField(func(r api.CreateTarget) string { return r.Name })
 	return []Route{
-		value0("GET /v1/targets", b.Targets),
-		value1("POST /v1/targets", b.CreateTarget, newName),
-		action2("DELETE /v1/targets/{target}", b.DeleteTarget, targetArg, forceArg),
-		value2("POST /v1/targets/{target}/luns", b.Map, targetArg, body[api.Map]()),
-		action3("DELETE /v1/targets/{target}/luns/{lun}", b.Unmap, targetArg, lunArg, forceArg),
-		action2("PUT /v1/targets/{target}/allow/{initiator}", b.Allow, targetArg, pathValue("initiator")),
-		action2("DELETE /v1/targets/{target}/allow/{initiator}", b.Disallow, targetArg, pathValue("initiator")),
-		action2("PUT /v1/targets/{target}/chap", b.SetCHAP, targetArg, body[api.SetCHAP]()),
+		value0("GET /v1/targets", b.Targets).
+			token(viewer).volumeToken(findTargets, ownTargets).console(api.WebReadOnly),
+		value1("POST /v1/targets", b.CreateTarget, newName).
+			token(operator).volumeToken(unchecked, unfiltered).console(api.WebAdmin),
+		action2("DELETE /v1/targets/{target}", b.DeleteTarget, targetArg, forceArg).
+			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
+		value2("POST /v1/targets/{target}/luns", b.Map, targetArg, body[api.Map]()).
+			token(operator).volumeToken(withBody(newLUNInScope), unfiltered).console(api.WebAdmin),
+		action3("DELETE /v1/targets/{target}/luns/{lun}", b.Unmap, targetArg, lunArg, forceArg).
+			token(operator).volumeToken(lunInScope, unfiltered).console(api.WebAdmin),
+		action2("PUT /v1/targets/{target}/allow/{initiator}", b.Allow, targetArg, pathValue("initiator")).
+			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
+		action2("DELETE /v1/targets/{target}/allow/{initiator}", b.Disallow, targetArg, pathValue("initiator")).
+			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
+		action2("PUT /v1/targets/{target}/chap", b.SetCHAP, targetArg, body[api.SetCHAP]()).
+			socketOnly().console(api.WebAdmin),
 	}
 }
 
 func clusterRoutes(b Cluster) []Route {
 	return []Route{
-		value0("GET /v1/cluster", b.Cluster),
-		value0("POST /v1/cluster/init", b.InitCluster),
-		value1("POST /v1/cluster/join", b.JoinCluster, body[api.Join]()),
-		action1("POST /v1/cluster/leave", b.LeaveCluster, body[api.Leave]()),
-		value1("POST /v1/cluster/token", b.NewToken, body[api.NewToken]()),
-		saveCluster("GET /v1/cluster/save", b),
+		value0("GET /v1/cluster", b.Cluster).
+			token(viewer).volumeToken(unchecked, withoutAdvice).console(api.WebReadOnly),
+		value0("POST /v1/cluster/init", b.InitCluster).socketOnly(),
+		value1("POST /v1/cluster/join", b.JoinCluster, body[api.Join]()).socketOnly(),
+		action1("POST /v1/cluster/leave", b.LeaveCluster, body[api.Leave]()).socketOnly(),
+		value1("POST /v1/cluster/token", b.NewToken, body[api.NewToken]()).socketOnly(),
+		saveCluster("GET /v1/cluster/save", b).socketOnly().audited(),
 	}
 }
 
 func nodeRoutes(b Nodes) []Route {
 	return []Route{
-		value0("GET /v1/nodes", b.Nodes),
-		value1("GET /v1/nodes/{node}", b.Node, nodeArg),
-		value1("POST /v1/nodes/{node}/drain", b.DrainNode, nodeArg),
-		action1("POST /v1/nodes/{node}/resume", b.ResumeNode, nodeArg),
-		value2("DELETE /v1/nodes/{node}", b.EvictNode, nodeArg, forceArg),
+		value0("GET /v1/nodes", b.Nodes).token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
+		value1("GET /v1/nodes/{node}", b.Node, nodeArg).token(viewer).console(api.WebReadOnly),
+		value1("POST /v1/nodes/{node}/drain", b.DrainNode, nodeArg).token(admin).console(api.WebAdmin),
+		action1("POST /v1/nodes/{node}/resume", b.ResumeNode, nodeArg).token(admin).console(api.WebAdmin),
+		value2("DELETE /v1/nodes/{node}", b.EvictNode, nodeArg, forceArg).socketOnly(),
 	}
 }
 
 func networkRoutes(b Networks) []Route {
 	return []Route{
-		value0("GET /v1/networks", b.Networks),
-		value2("PATCH /v1/networks/{network}", b.SetNetwork, pathValue("network"), body[api.SetNetwork]()),
-		value0("GET /v1/heartbeats", b.Heartbeats),
-		value0("POST /v1/cluster/validate", b.ValidateCluster),
+		value0("GET /v1/networks", b.Networks).
+			token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
+		value2("PATCH /v1/networks/{network}", b.SetNetwork, pathValue("network"), body[api.SetNetwork]()).
+			token(admin).console(api.WebAdmin),
+		value0("GET /v1/heartbeats", b.Heartbeats).token(viewer).console(api.WebReadOnly),
+		value0("POST /v1/cluster/validate", b.ValidateCluster).token(admin).console(api.WebAdmin),
 	}
 }
 
@@ -206,15 +242,18 @@ func webRoutes(b Web) []Route {
 	console := b.Console()
 	password := bodyField(func(r api.SetWebPassword) string { return r.Password })
 	return []Route{
-		value0("GET /v1/web", b.Web),
-		value0("GET /v1/web/users", b.WebUsers),
-		value1("POST /v1/web/users", b.AddWebUser, body[api.AddWebUser]()),
-		action2("PUT /v1/web/users/{user}/password", b.SetWebPassword, pathValue("user"), password),
-		action1("DELETE /v1/web/users/{user}", b.RemoveWebUser, pathValue("user")),
-		value0("GET /v1/disks", console.Disks),
-		value0("GET /v1/history", infallible(console.History)),
-		value0("GET /v1/settings", infallible(console.Settings)),
-		value0("GET /v1/reasons", infallible(api.Causes)),
-		value2("PUT /v1/uploads/{volume}/{path}", console.Upload, uploadArg, rawBody),
+		value0("GET /v1/web", b.Web).token(admin).console(api.WebAdmin),
+		value0("GET /v1/web/users", b.WebUsers).token(admin).console(api.WebAdmin),
+		value1("POST /v1/web/users", b.AddWebUser, body[api.AddWebUser]()).socketOnly().console(api.WebAdmin),
+		action2("PUT /v1/web/users/{user}/password", b.SetWebPassword, pathValue("user"), password).
+			socketOnly().console(api.WebAdmin),
+		action1("DELETE /v1/web/users/{user}", b.RemoveWebUser, pathValue("user")).token(admin).console(api.WebAdmin),
+		value0("GET /v1/disks", console.Disks).token(admin).console(api.WebAdmin),
+		value0("GET /v1/history", infallible(console.History)).token(viewer).console(api.WebReadOnly),
+		value0("GET /v1/settings", infallible(console.Settings)).token(admin).console(api.WebAdmin),
+		value0("GET /v1/reasons", infallible(api.Causes)).
+			token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
+		value2("PUT /v1/uploads/{volume}/{path}", console.Upload, uploadArg, rawBody).
+			token(operator).volumeToken(pathVolume, unfiltered).console(api.WebAdmin),
 	}
 }

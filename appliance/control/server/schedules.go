@@ -21,12 +21,14 @@ func scheduleRoutes(b Schedules) []Route {
 		return nil
 	}
 	return []Route{
-		value0("GET /v1/schedules", b.Schedules),
-		value1("POST /v1/schedules", b.CreateSchedule, body[api.ScheduleSpec]()),
-		value1("GET /v1/schedules/{name}", b.Schedule, nameArg),
-		value2("PATCH /v1/schedules/{name}", b.ChangeSchedule, nameArg, body[api.ChangeSchedule]()),
-		action1("DELETE /v1/schedules/{name}", b.DeleteSchedule, nameArg),
-		value1("POST /v1/schedules/{name}/run", b.RunSchedule, nameArg),
+		value0("GET /v1/schedules", b.Schedules).token(viewer),
+		value1("POST /v1/schedules", b.CreateSchedule, body[api.ScheduleSpec]()).
+			token(admin).tokenOptions(withBody(newScheduleOptions)),
+		value1("GET /v1/schedules/{name}", b.Schedule, nameArg).token(viewer),
+		value2("PATCH /v1/schedules/{name}", b.ChangeSchedule, nameArg, body[api.ChangeSchedule]()).
+			token(admin).tokenOptions(withBody(changedScheduleOptions)),
+		action1("DELETE /v1/schedules/{name}", b.DeleteSchedule, nameArg).token(admin),
+		value1("POST /v1/schedules/{name}/run", b.RunSchedule, nameArg).token(admin),
 	}
 }
 

@@ -2,9 +2,9 @@ package server
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
-	"slices"
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/metrics"
@@ -74,6 +74,9 @@ func New(o Options) (*Server, error) {
 	}
 	s := &Server{o: o, mux: http.NewServeMux(), metrics: metrics.NewRegistry(o.Stats, o.Version), health: newChecker(&o)}
 	for _, r := range s.Routes() {
+		if takes := r.access.filter.takes; takes != nil && takes != r.Response.Type {
+			return nil, fmt.Errorf("server: %s returns %v, but its filter takes %v", r.Pattern, r.Response.Type, takes)
+		}
 		s.mux.Handle(r.Pattern, s.guard(r))
 	}
 	s.mux.HandleFunc("/", s.unknownRoute)
@@ -100,13 +103,3 @@ func (s *Server) Handler() http.Handler { return Recorded(s.mux) }
 
 // Metrics returns the handler of the Prometheus endpoint, /metrics.
 func (s *Server) Metrics() http.Handler { return s.metrics.Handler() }
-
-// Patterns returns the sorted patterns of all routes.
-func (s *Server) Patterns() []string {
-	var out []string
-	for _, r := range s.Routes() {
-		out = append(out, r.Pattern)
-	}
-	slices.Sort(out)
-	return out
-}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/control/server"
 	"lunar/appliance/control/web/openid"
 )
 
@@ -33,7 +34,8 @@ type Users interface {
 
 // Options for New; every field but Now and OIDC is needed.
 type Options struct {
-	API    http.Handler // the control API
+	API    http.Handler   // the control API
+	Routes []server.Route // of API; their rows say which browsers may call
 	Users  Users
 	Secure bool // served by TLS; else on a loopback address only
 	Node   string
@@ -85,7 +87,7 @@ func New(o Options) (*Console, error) {
 	mux.HandleFunc("DELETE /session", c.signOut)
 	mux.HandleFunc("PUT /session/password", c.changePassword)
 	c.registerOIDC(mux)
-	for _, route := range allowedRoutes {
+	for _, route := range allowedRoutes(o.Routes) {
 		method, path := splitPattern(route.pattern)
 		mux.HandleFunc(method+" "+apiPrefix+path, c.forward(route))
 	}

@@ -18,6 +18,7 @@ import (
 	"go.uber.org/goleak"
 
 	"lunar/appliance/api"
+	"lunar/appliance/control/server/servertest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -49,8 +50,8 @@ func newSite(t *testing.T, secure bool) *testSite {
 		"bob": {Name: "bob", Role: api.WebReadOnly, Hash: cheapHash(), Version: "1"},
 	}}
 	var err error
-	s.console, err = New(Options{API: http.HandlerFunc(s.call), Users: s, Secure: secure, Node: "n1",
-		Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return s.now }})
+	s.console, err = New(Options{API: http.HandlerFunc(s.call), Routes: servertest.Routes(t), Users: s, Secure: secure,
+		Node: "n1", Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return s.now }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +127,7 @@ var wildcard = regexp.MustCompile(`\{[^}]*\}`)
 func TestCalls(t *testing.T) {
 	s := newSite(t, true)
 	ada, bob := s.signIn("ada"), s.signIn("bob")
-	for _, one := range allowedRoutes {
+	for _, one := range allowedRoutes(servertest.Routes(t)) {
 		method, path := splitPattern(one.pattern)
 		path = wildcard.ReplaceAllString(path, "a%2Fb")
 		write := isMutating(method)

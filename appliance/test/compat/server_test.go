@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"reflect"
@@ -15,65 +14,13 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/control/server"
+	"lunar/appliance/control/server/servertest"
+	"lunar/appliance/internal/metrics"
 )
-
-// serverBackends is everything that a server needs to offer all of its routes.
-type serverBackends interface {
-	server.Volumes
-	server.Images
-	server.Targets
-	server.Sessions
-	server.Events
-	server.Jobs
-	server.ClusterJobs
-	server.Cluster
-	server.Nodes
-	server.Networks
-	server.Transfers
-	server.Backups
-	server.BackupPoints
-	server.Schedules
-	server.Traces
-	server.Lines
-	server.Web
-	server.Alerts
-	server.Capacity
-	server.Console
-	server.ImageSnapshots
-	server.Attachments
-	server.Tokens
-	server.Audit
-	server.Streams
-}
-
-// unusedBackends lets a server be built. Its methods are never called, except Console.
-type unusedBackends struct{ serverBackends }
-
-func (b unusedBackends) Console() server.Console { return b }
 
 // newServer returns a server with all routes, and with a value for every metric.
 func newServer(t *testing.T) *server.Server {
-	b := unusedBackends{}
-	o := server.Options{
-		Volumes: b, Images: b, Targets: b, Sessions: b, Events: b, Jobs: b, Cluster: b, Nodes: b, Networks: b,
-		Transfers: b, Backups: b, BackupPoints: b, Traces: b, Lines: b, Web: b, Log: slog.New(slog.DiscardHandler),
-	}
-	o.ClusterJobs = b
-	o.Alerts, o.Capacity = b, b
-	o.Tokens, o.Audit, o.Streams = b, b, b
-	o.Schedules = b
-	o.Stats = sample
-	for f, field := range reflect.ValueOf(&o).Elem().Fields() {
-		if f.Type.Kind() == reflect.Interface && field.IsNil() {
-			if !reflect.TypeOf(b).Implements(f.Type) {
-				t.Fatalf("add %v to serverBackends", f.Type)
-			}
-			field.Set(reflect.ValueOf(b))
-		}
-	}
-	s, err := server.New(o)
-	must(t, err)
-	return s
+	return servertest.New(t, server.Options{Stats: sample[metrics.Stats]})
 }
 
 func sample[T any]() T { return sampleOf(reflect.TypeFor[T]()).Interface().(T) }

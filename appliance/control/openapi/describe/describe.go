@@ -113,14 +113,14 @@ func (s *schemaSet) components() jsonObject {
 }
 
 func (s *schemaSet) operation(rt server.Route) jsonObject {
-	given, access := operationTexts[rt.Pattern], server.RoleOf(rt.Pattern)
+	given, access := operationTexts[rt.Pattern], rt.Access()
 	id := cmp.Or(given.id, operationID(rt))
 	summary, more, _ := strings.Cut(cmp.Or(given.text, s.comments.sentence("Client."+rt.Name, nil)), ". ")
 	if id == "" || summary == "" {
 		s.errs = append(s.errs, fmt.Errorf("%s has no namesake in api.Client: add it to operationTexts", rt.Pattern))
 	}
 	if access.Role == "" {
-		s.errs = append(s.errs, fmt.Errorf("%s has no row in the table of roles", rt.Pattern))
+		s.errs = append(s.errs, fmt.Errorf("%s names no role for tokens", rt.Pattern))
 	}
 	noun := strings.Split(rt.Pattern, "/")[2]
 	op := jsonObject{

@@ -82,6 +82,7 @@ type Service struct {
 	probes  diskProbes
 
 	sharesPort bool // the remote API listens for it
+	routes     []server.Route
 
 	mu      sync.Mutex // guards what follows
 	server  *http.Server
@@ -106,6 +107,10 @@ const (
 	listenRetry     = 2 * time.Second // delay after a failure to listen or serve
 	certificateFile = "web.pem"       // in the state directory: key and certificate
 )
+
+// SetRoutes tells the console the routes of the control API. It must be called before Serve, and
+// before a shared port opens.
+func (w *Service) SetRoutes(routes []server.Route) { w.routes = routes }
 
 // Serve serves the console until ctx ends.
 func (w *Service) Serve(ctx context.Context, calls http.Handler) {
@@ -150,7 +155,8 @@ func (w *Service) setError(err error) {
 
 func (w *Service) newSite(calls http.Handler) (*web.Console, error) {
 	return web.New(web.Options{
-		API: calls, Users: w, Secure: w.usesTLS(), Node: w.name, Log: w.log, OIDC: openid.NewClient(w.oidc), Audit: w.events.Audit,
+		API: calls, Routes: w.routes, Users: w, Secure: w.usesTLS(), Node: w.name, Log: w.log,
+		OIDC: openid.NewClient(w.oidc), Audit: w.events.Audit,
 	})
 }
 
