@@ -158,7 +158,7 @@ own-kernels: test-programs ## short runs of the model, the torture and other tes
 
 own-kernels-test: test-programs ## nodes with kernels of their own in full: a disk that answers after 40 s, disks without a serial number, open-iscsi and multipath
 	@$(PACKAGES) client initiator
-	@$(SCRATCH); LUNAR_BIN=$(TEST_BIN) LUNAR_LONG=1 $(GOTEST) -v -timeout 30m -run '$(OWN_KERNELS)' -skip Torture ./appliance/test/e2e/cluster; \
+	@$(SCRATCH); LUNAR_BIN=$(TEST_BIN) LUNAR_LONG=1 $(GOTEST) -v -timeout 30m -run '$(OWN_KERNELS)' -skip Torture -p 1 ./appliance/test/e2e/cluster ./appliance/test/e2e/upgrade; \
 	TMPDIR= appliance/test/leftovers.sh $$scratch
 
 model-test: test-programs ## LUNAR_MINUTES=10 of all that changes data or extents, under faults, against a model of each sector; takes LUNAR_SEED

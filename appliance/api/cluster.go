@@ -132,6 +132,7 @@ type Node struct {
 	Draining    bool      `json:"draining,omitempty"`
 	Coordinates int       `json:"coordinates"` // number of volumes
 	Joined      time.Time `json:"joined,omitzero"`
+	Features    []string  `json:"features,omitempty"` // in a cluster: what it could do in its last session
 }
 
 // NodePath describes a node's access to a volume.

@@ -31,6 +31,8 @@ type Version struct {
 	Commit  string `json:"commit,omitempty"`
 	Go      string `json:"go"`
 	Node    string `json:"node,omitempty"` // set by a node
+	// What the node can do, where releases differ. Older releases name none.
+	Features []string `json:"features,omitempty"`
 }
 
 // Version asks a node for its version.

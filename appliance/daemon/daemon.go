@@ -155,7 +155,7 @@ func (d *Daemon) openSockets(context.Context) (err error) {
 func (d *Daemon) openAPI(ctx context.Context) error {
 	o := d.parts.backends()
 	o.Version, o.Log = api.BuildVersion(), d.log
-	o.Version.Node = d.config.Node.Name
+	o.Version.Node, o.Version.Features = d.config.Node.Name, api.Features()
 	s, err := server.New(o) //nolint:contextcheck // handlers use the context of their request
 	if err != nil {
 		return err

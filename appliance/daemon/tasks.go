@@ -45,5 +45,6 @@ func (d *Daemon) startMembershipTasks(ctx context.Context, m *lease.Membership) 
 		repeat("networks", func() error { return p.networks.Follow(ctx, m) })
 		m.Go(func() { p.networks.PublishInterfaces(ctx) })
 		m.Go(func() { p.failover.Rebalance(ctx, m) })
+		m.Go(func() { p.peers.RecordFeatures(ctx, m) })
 	}
 }

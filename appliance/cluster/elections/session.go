@@ -39,6 +39,7 @@ type Presence struct {
 	Portals     []string      `json:"portals,omitempty"` // host:port of its iSCSI portals
 	Incarnation uint64        `json:"incarnation"`       // rises with every session of the node
 	TTL         time.Duration `json:"ttl"`
+	Features    []string      `json:"features,omitempty"` // what the node can do
 	// Paths reports by volume ID whether the node reaches the LUN; unknown volumes are missing.
 	Paths       map[string]bool `json:"paths,omitempty"`
 	Stopping    bool            `json:"stopping,omitempty"` // it is shutting down
@@ -50,10 +51,11 @@ type Presence struct {
 // SessionOptions configure StartSession. The callbacks are called one at a time, from the session's
 // goroutine or from StartSession. They must not block, because renewals wait for them.
 type SessionOptions struct {
-	Address string        // where the other nodes reach this one
-	Portals []string      // host:port where initiators reach its targets
-	TTL     time.Duration // whole seconds from MinTTL; 0: DefaultTTL
-	Log     *slog.Logger
+	Address  string        // where the other nodes reach this one
+	Portals  []string      // host:port where initiators reach its targets
+	TTL      time.Duration // whole seconds from MinTTL; 0: DefaultTTL
+	Log      *slog.Logger
+	Features []string // see Presence
 	// Unshared declares that no other node can take over from this one. The session then does not
 	// expire while the database is unavailable.
 	Unshared bool
@@ -367,7 +369,7 @@ func (s *Session) publish(ctx context.Context, l *incarnationState) error {
 func (s *Session) presence(l *incarnationState) Presence {
 	return Presence{
 		Node: s.db.kv.Node, Address: s.options.Address, Portals: s.options.Portals,
-		Incarnation: l.incarnation, TTL: l.ttl, Paths: s.paths, Stopping: s.stopping,
+		Incarnation: l.incarnation, TTL: l.ttl, Paths: s.paths, Stopping: s.stopping, Features: s.options.Features,
 	}
 }
 

@@ -88,7 +88,7 @@ func (reg *Registry) clusterRecord(ctx context.Context) (store.Record[clusterRec
 // changes.
 func (reg *Registry) changeMembership(ctx context.Context, r *store.Record[clusterRecord], guards []clientv3.Cmp, ops ...clientv3.Op) (bool, error) {
 	r.Value.Changes++
-	op, err := store.PutOp(store.ClusterKey, &r.Value)
+	op, err := r.PutOp()
 	if err != nil {
 		return false, err
 	}
@@ -124,6 +124,15 @@ func newMember(r *store.Record[clusterRecord], id *localMembership, serial strin
 func (reg *Registry) setEtcdID(ctx context.Context, node string, id uint64) error {
 	_, err := store.Update(ctx, reg.kv, store.MemberKeys+node, func(m *records.Member) ([]clientv3.Cmp, error) {
 		m.EtcdID = id
+		return nil, nil
+	})
+	return err
+}
+
+// SetFeatures records what a node can do.
+func (reg *Registry) SetFeatures(ctx context.Context, node string, features []string) error {
+	_, err := store.Update(ctx, reg.kv, store.MemberKeys+node, func(m *records.Member) ([]clientv3.Cmp, error) {
+		m.Features = features
 		return nil, nil
 	})
 	return err

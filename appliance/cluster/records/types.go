@@ -171,6 +171,8 @@ type Member struct {
 	Joined  time.Time `json:"joined"`
 	Leaving bool      `json:"leaving,omitempty"` // it is handing its vote over
 	EtcdID  uint64    `json:"etcdId,omitempty"`  // its etcd member, 0: none
+	// What it could do in its last session. Older releases drop it, and other nodes restore it.
+	Features []string `json:"features,omitempty"`
 }
 
 // Witness reports whether the member only votes.

@@ -54,7 +54,7 @@ func (c nodeCommands) show(ctx context.Context, args []string) error {
 	}
 	err = c.printFields("Node", n.Name, "State", string(n.State), "Number", number, "Role", n.Role, "Vote", n.Vote, "Leader", yesOrEmpty(n.Leader),
 		"Address", n.Address, "Portals", strings.Join(n.Portals, ", "), "Answers", yesOrNo(n.Answers), "Session", session,
-		"Draining", yesOrEmpty(n.Draining), "Joined", timeCell(n.Joined))
+		"Draining", yesOrEmpty(n.Draining), "Joined", timeCell(n.Joined), "Features", strings.Join(n.Features, ", "))
 	if err != nil {
 		return err
 	}

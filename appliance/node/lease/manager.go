@@ -131,6 +131,7 @@ func (mgr *Manager) Open(ctx context.Context) (_ *Membership, err error) {
 	mgr.current.Store(m) // the session's callbacks need it
 	m.Session, err = mgr.db.StartSession(ctx, elections.SessionOptions{
 		Address: mgr.db.Address(), Portals: mgr.networks.PortalAddresses(), TTL: m.TTL, Log: mgr.log,
+		Features:    api.Features(),
 		Unshared:    !m.Shared && !mgr.db.External(),
 		Established: m.established, Renewed: m.deadline.renewed, Lost: m.sessionLost,
 	})

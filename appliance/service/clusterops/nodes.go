@@ -55,7 +55,7 @@ func (svc *Service) DescribeNodes(st *members.Status, view *elections.View) []ap
 		out[i] = api.Node{
 			Name: m.Name, Number: m.Number, Role: m.Role, Vote: string(m.RaftRole), Leader: m.Name == st.Leader, Address: m.Address,
 			Portals: p.Portals, Answers: m.Alive, Present: present, Incarnation: p.Incarnation, Draining: p.Draining,
-			Coordinates: p.Coordinates, Joined: m.Joined,
+			Coordinates: p.Coordinates, Joined: m.Joined, Features: m.Features,
 		}
 		out[i].State = nodeState(m, &out[i])
 	}

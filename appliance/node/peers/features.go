@@ -1,0 +1,49 @@
+package peers
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/lease"
+	"lunar/internal/clock"
+)
+
+// featurePoll is the interval at which the members' records follow their sessions.
+const featurePoll = 2 * time.Second
+
+// Require refuses a command unless every other node has the feature. A node that is down counts with
+// what it could do last, since it may return. Witnesses do not count.
+func (c *Client) Require(feature string) error {
+	for _, member := range c.All() {
+		if err := api.RequireFeature(member.Name, featuresOf(c.membership.Current(), &member), feature); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// featuresOf prefers the session to the record, which is out of date after a node went back a release.
+func featuresOf(m *lease.Membership, member *records.Member) []string {
+	if session, present := m.View().Nodes[member.Name]; present {
+		return session.Features
+	}
+	return member.Features
+}
+
+// RecordFeatures copies each node's features from its session to its member record, until ctx ends.
+func (c *Client) RecordFeatures(ctx context.Context, m *lease.Membership) {
+	for clock.Sleep(ctx, featurePoll) == nil {
+		for _, member := range m.Members() {
+			features := featuresOf(m, &member)
+			if slices.Equal(features, member.Features) {
+				continue
+			}
+			if err := c.db.SetFeatures(ctx, member.Name, features); err != nil {
+				c.log.Debug("a node's features are not recorded yet", "node", member.Name, "error", err)
+			}
+		}
+	}
+}
