@@ -160,7 +160,7 @@ func (t *Term) campaign(ctx context.Context) error {
 		return err
 	}
 	volume.Value.Epoch = after.Epoch
-	op, err := store.PutOp(volume.Key, &volume.Value)
+	op, err := volume.PutOp()
 	if err != nil {
 		return err
 	}

@@ -60,7 +60,7 @@ func (c *Catalog) Attach(ctx context.Context, name string, disk Disk, change fun
 		if err != nil {
 			return false, err
 		}
-		op, err := store.PutOp(key, &r.Value)
+		op, err := r.PutOp()
 		if err != nil {
 			return false, err
 		}
@@ -109,7 +109,7 @@ func (c *Catalog) Detach(ctx context.Context, name string, change func(*Target) 
 		removed = len(r.Value.Allow) < before
 		op := clientv3.OpDelete(r.Key)
 		if len(r.Value.Allow) > 0 {
-			if op, err = store.PutOp(r.Key, &r.Value); err != nil {
+			if op, err = r.PutOp(); err != nil {
 				return false, err
 			}
 		}

@@ -2,6 +2,7 @@ package records
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -113,8 +114,15 @@ func (ss *ScheduleStore) Add(ctx context.Context, s Schedule) error {
 // Swap stores s if the record is still at s.Revision, and reports whether it was. After an error
 // the outcome is unknown.
 func (ss *ScheduleStore) Swap(ctx context.Context, s *Schedule) (bool, error) {
-	read := store.Record[Schedule]{Key: store.ScheduleKeys + s.Name, Revision: s.Revision}
-	op, err := store.PutOp(read.Key, s)
+	read, err := store.Get[Schedule](ctx, ss.kv, store.ScheduleKeys+s.Name)
+	switch {
+	case errors.Is(err, store.ErrNotFound), err == nil && read.Revision != s.Revision:
+		return false, nil
+	case err != nil:
+		return false, err
+	}
+	read.Value = *s
+	op, err := read.PutOp()
 	if err != nil {
 		return false, err
 	}

@@ -125,7 +125,7 @@ func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (
 		if lun.Number, err = targets[i].Value.insert(lun, number); err != nil {
 			return false, err
 		}
-		op, err := store.PutOp(targets[i].Key, &targets[i].Value)
+		op, err := targets[i].PutOp()
 		if err != nil {
 			return false, err
 		}

@@ -79,7 +79,7 @@ func (c *Catalog) RenameVolume(ctx context.Context, id, name string) error {
 		}
 		old := r.Value.Name
 		r.Value.Name = name
-		op, err := store.PutOp(r.Key, &r.Value)
+		op, err := r.PutOp()
 		if err != nil {
 			return false, err
 		}
@@ -143,7 +143,9 @@ func (c *Catalog) SetVolumeLUN(ctx context.Context, id, wwid, device string) (v 
 			return true, err
 		}
 		v.WWID, v.Device = wwid, device
-		op, err := store.PutOp(r.Key, &v)
+		changed := r
+		changed.Value = v
+		op, err := changed.PutOp()
 		if err != nil {
 			return false, err
 		}

@@ -45,6 +45,8 @@ type Record[T any] struct {
 	Value    T
 	Key      string
 	Revision int64
+
+	stored []byte // as it was read
 }
 
 // Unchanged is the condition that the record has not been written since it was read.
@@ -70,7 +72,7 @@ func UnchangedSince(prefix string, revision int64) clientv3.Cmp {
 
 // Decode parses a stored JSON value. Its errors wrap ErrDamaged.
 func Decode[T any](kv *mvccpb.KeyValue) (Record[T], error) {
-	r := Record[T]{Key: string(kv.Key), Revision: kv.ModRevision}
+	r := Record[T]{Key: string(kv.Key), Revision: kv.ModRevision, stored: kv.Value}
 	if err := json.Unmarshal(kv.Value, &r.Value); err != nil {
 		return r, fmt.Errorf("record %s: %w: %w", kv.Key, ErrDamaged, err)
 	}
@@ -110,7 +112,8 @@ func List[T any](ctx context.Context, kv *KV, prefix string, opts ...clientv3.Op
 	return out, resp.Header.Revision, nil
 }
 
-// PutOp returns the operation that stores value as JSON, or ErrFull beyond MaxRecordSize.
+// PutOp returns the operation that stores value as JSON, or ErrFull beyond MaxRecordSize. A record
+// that was read is written back by Record.PutOp.
 func PutOp(key string, value any) (clientv3.Op, error) {
 	data, err := json.Marshal(value)
 	if err != nil {
@@ -160,7 +163,7 @@ func Update[T any](ctx context.Context, kv *KV, key string, change func(*T) ([]c
 		if err != nil {
 			return false, err
 		}
-		op, err := PutOp(key, &r.Value)
+		op, err := r.PutOp()
 		if err != nil {
 			return false, err
 		}
