@@ -7,8 +7,9 @@ import (
 	"runtime/debug"
 )
 
-// release is set by the linker: -X lunar/appliance/api.release=1.2.3.
-var release = "devel"
+// release is the version of a plain build. Packages set theirs by the linker:
+// -X lunar/appliance/api.release=1.2.3.
+var release = "0.7~dev"
 
 // BuildVersion returns the version of the running binary.
 func BuildVersion() Version {

@@ -233,7 +233,7 @@ func TestCommandLine(t *testing.T) {
 		code int
 		says string
 	}{
-		{[]string{"--version"}, exitOK, "lunard devel"},
+		{[]string{"--version"}, exitOK, "lunard 0.7~dev"},
 		{[]string{"--help"}, exitOK, "-state-dir"},
 		{[]string{"--colour"}, exitUsage, "not defined"},
 		{[]string{"extra"}, exitUsage, "unexpected argument"},

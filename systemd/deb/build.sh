@@ -12,7 +12,7 @@ work=$out/work
 rm -rf "$work" "$out"/lunar_* "$out"/lunar-appliance_*
 mkdir -p "$work"/{bin,units,man,completions,docs,debian}
 
-go build -ldflags='-s -w' -o "$work/bin/" ./appliance/cmd/...
+go build -ldflags="-s -w -X lunar/appliance/api.release=$version" -o "$work/bin/" ./appliance/cmd/...
 systemd/deb/config-page.sh >"$work/lunard.toml.5.md"
 go run -tags man ./appliance/cmd/lunarctl "$work/man" systemd/deb/*.md "$work/lunard.toml.5.md"
 env -u LUNAR_SOCKET "$work/bin/lunarctl" completion bash >"$work/completions/lunarctl"
