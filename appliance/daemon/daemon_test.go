@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -301,13 +302,14 @@ func TestLogAndMetrics(t *testing.T) {
 	c := b.start()
 	b.exportImage(b.disk())
 	var kinds []string
+	want := []string{"volume.add", "image.create", "target.create", "target.map"}
 	must(t, c.Log(t.Context(), "", false, func(e api.Event) error {
-		if e.Kind != "coordinator.chosen" { // its position in the log varies
+		if slices.Contains(want, e.Kind) { // the election and the monitor add theirs at any time
 			kinds = append(kinds, e.Kind)
 		}
 		return nil
 	}))
-	if want := []string{"volume.add", "image.create", "target.create", "target.map"}; !reflect.DeepEqual(kinds, want) {
+	if !reflect.DeepEqual(kinds, want) {
 		t.Fatalf("log %v, want %v", kinds, want)
 	}
 	resp, err := http.Get("http://" + b.daemon.listeners.metrics.Addr().String() + "/metrics")
