@@ -9,9 +9,8 @@
 //   - listen.go, author.go, lanes.go, namespace.go: sockets, callers, rings, /ClusterStorage
 //   - notify.go, status.go, journal.go, volume_units.go: systemd
 //
-// The parts, from the bottom up: operation, events and listen; membership; peers, networks and
-// volumes; export and failover; images and reconcile; backup, files, volumeops, clusterops, repair,
-// validate, stats and webconsole. A part that needs one above it declares an interface.
+// The parts lie on the floors node, service and control (docs/architecture.md). A part that needs one
+// above it declares an interface.
 //
 // A new feature is a package with a Deps struct and a constructor. Build it in parts.go, and add
 // its calls to routes.go and its goroutines to tasks.go. The tests here run whole nodes.

@@ -20,7 +20,7 @@ env -u LUNAR_SOCKET "$work/bin/lunarctl" completion zsh >"$work/completions/_lun
 env -u LUNAR_SOCKET "$work/bin/lunarctl" completion fish >"$work/completions/lunarctl.fish"
 go version -m "$work/bin/lunard" "$work/bin/lunarctl" | awk '$1 == "dep" { print $2, $3, $4 }' | sort -u >"$work/modules"
 cp systemd/*.service systemd/*.socket systemd/*.target "$work/units/"
-cp -r README.md appliance/docs/* "$work/docs/"
+cp -r README.md CONTRIBUTING.md SECURITY.md appliance/docs/* "$work/docs/"
 sed -i 's|appliance/docs/||g; s|](\.\./\.\./|](|g; s|](LICENSE)|](copyright)|' "$work"/docs/*.md
 cp -r systemd/appliance "$work/"
 cp systemd/deb/lunard.toml "$work/"

@@ -5,8 +5,8 @@
 // serves Handler on the unix socket and Metrics on a TCP address, and shuts both servers down.
 //
 // A new call needs its types and client method in package api, a method in backends.go, and a row
-// in the table in routes.go. bind.go and arguments.go turn a row into a handler; adapters.go has
-// the calls that do not map directly to a method.
+// in the table in routes.go, which also says who may call it. bind.go and arguments.go turn a
+// row into a handler; adapters.go has the calls that do not map directly to a method.
 //
 // Every row gets the API's conventions: pages.go cuts lists, and jobs.go handles idempotency keys
 // and asynchronous answers. A field with a secret needs a name that secrets.go knows. After a
