@@ -54,17 +54,17 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (*volumes.Vo
 	if err := volumes.CheckSingleLUN(ctx, dev); err != nil {
 		return nil, err
 	}
+	if device.ReportsPlaceholder(dev.Path) {
+		if err := svc.peers.Require(api.FeaturePlaceholderSerials); err != nil {
+			return nil, err
+		}
+	}
 	if v := svc.movedTo(dev, r); v != nil {
 		err := svc.adoptLUN(ctx, v, dev)
 		return v, err
 	}
 	if err := svc.volumes.CheckNew(dev, r); err != nil {
 		return nil, err
-	}
-	if device.ReportsPlaceholder(dev.Path) {
-		if err := svc.peers.Require(api.FeaturePlaceholderSerials); err != nil {
-			return nil, err
-		}
 	}
 	if err := svc.attacher.CheckFenceable(ctx, r, dev.Path); err != nil {
 		return nil, err
