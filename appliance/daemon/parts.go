@@ -141,6 +141,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 	p.targets = export.NewService(export.Deps{
 		DB: d.db, Front: d.front, Changes: p.changes, Events: p.events, Volumes: p.volumes,
 		Exports: p.exports, Sessions: p.sessions, Peers: p.peers, Advertised: d.config.ISCSI.Advertise,
+		Witness: d.config.Cluster.Role == config.RoleWitness,
 	})
 	p.failover = failover.NewManager(failover.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Counters: &d.counters,

@@ -1,6 +1,9 @@
 package daemon
 
 import (
+	"bytes"
+	"fmt"
+	"os/exec"
 	"testing"
 
 	"lunar/appliance/api"
@@ -61,6 +64,24 @@ func TestStaleNodeLeavesAnImageItsNewIdentity(t *testing.T) {
 	must(t, targets.Unmap(ctx, iqn, 0, false))
 	if again, err := targets.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"}); err != nil || again.NAA != naa {
 		t.Errorf("the image is %s, not %s: %v", again.NAA, naa, err)
+	}
+}
+
+// The LUNs of one image share a unit, which has the identity of the first.
+func TestStaleNodeServesAnImageUnderItsNewIdentity(t *testing.T) {
+	ctx := t.Context()
+	d, targets := newStaleNode(t)
+	const other, naa = iqn + "2", "60014055555555555555555555555555"
+	_, err := targets.CreateTarget(ctx, other)
+	must(t, err)
+	_, err = d.db.Unmap(ctx, iqn, 0)
+	must(t, err)
+	_, err = targets.Map(ctx, other, api.Map{Image: "Volume1/disk.img", NAA: naa})
+	must(t, err)
+	url := fmt.Sprintf("iscsi://%s/%s/0", d.Portals()[0], other)
+	page, err := exec.CommandContext(ctx, "iscsi-inq", "-e", "1", "-c", "131", url).CombinedOutput()
+	if err != nil || !bytes.Contains(page, []byte("UUUUUUUU")) { // it prints the bytes as they are
+		t.Errorf("the LUN does not have the name %s: %q, %v", naa, page, err)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
 	"lunar/appliance/config"
 )
 
@@ -30,6 +31,9 @@ func TestWitness(t *testing.T) {
 	must(t, err)
 	defer w.stop()
 	time.Sleep(time.Second) // long enough for a node to take the target over
+	apitest.WantRefusal(t, w.client.DeleteTarget(t.Context(), iqn, true), api.Refused, "witness")
+	_, err = w.client.CreateTarget(t.Context(), iqn+"2")
+	apitest.WantRefusal(t, err, api.Refused, "witness")
 	if all, err := w.client.Targets(t.Context()); err != nil || len(all) != 0 {
 		t.Fatalf("targets %+v, %v", all, err)
 	}

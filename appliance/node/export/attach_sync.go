@@ -6,13 +6,11 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/iscsi"
 )
@@ -44,25 +42,11 @@ func (svc *Service) syncTarget(ctx context.Context, name string) error {
 		return err
 	}
 	defer end()
-	return svc.catchUp(ctx, name)
-}
-
-// currentTarget returns a target with the changes that other nodes have made to it, which this node's
-// watch may not have brought yet. The caller holds the change lock.
-func (svc *Service) currentTarget(ctx context.Context, name string) (*exportedTarget, error) {
-	if err := svc.catchUp(ctx, strings.ToLower(name)); err != nil {
-		return nil, operation.APIError(err)
-	}
-	return svc.table.target(name)
-}
-
-// catchUp is syncTarget for a caller that holds the change lock.
-func (svc *Service) catchUp(ctx context.Context, name string) (err error) {
 	if len(svc.front.Portals()) == 0 || svc.table.shutdown.Draining() {
 		return nil // the node is starting or stopping, and has no sessions
 	}
 	var stored []records.Target
-	switch r, err := readTarget(ctx, svc.db, name); {
+	switch r, err := svc.db.Target(ctx, name); {
 	case err == nil:
 		stored = append(stored, r)
 	case !errors.Is(err, store.ErrNotFound):

@@ -8,7 +8,6 @@ import (
 	"reflect"
 	"slices"
 
-	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/operation"
@@ -109,18 +108,14 @@ func (tbl *Table) ReopenGoneImages(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-func readTarget(ctx context.Context, db *cluster.DB, name string) (records.Target, error) {
-	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
-	defer cancel()
-	return db.Target(ctx, name)
-}
-
 // RetryLUNs opens the unavailable LUNs again, and reports whether one came back. It opens only those
 // that the database still has: the path of another may be a different disk's by now. The caller holds
 // the change lock.
 func (tbl *Table) RetryLUNs(ctx context.Context) (recovered bool) {
 	for t, l := range tbl.unavailableLUNs() {
-		stored, err := readTarget(ctx, tbl.db, t.name)
+		limited, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
+		stored, err := tbl.db.Target(limited, t.name)
+		cancel()
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			tbl.log.Warn("unavailable LUNs wait for the database", "error", err)
 			break

@@ -32,6 +32,7 @@ type Deps struct {
 	Peers    *peers.Client
 
 	Advertised []string // iscsi.advertise
+	Witness    bool     // the node only votes
 }
 
 // Service implements server.Targets and server.Attachments: it changes the database, and then the
@@ -47,13 +48,14 @@ type Service struct {
 	peers    *peers.Client
 
 	advertised []string
+	witness    bool
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
 		db: d.DB, front: d.Front, changes: d.Changes, events: d.Events, volumes: d.Volumes,
-		table: d.Exports, sessions: d.Sessions, peers: d.Peers, advertised: d.Advertised,
+		table: d.Exports, sessions: d.Sessions, peers: d.Peers, advertised: d.Advertised, witness: d.Witness,
 	}
 }
 
@@ -109,6 +111,9 @@ func describeLUN(l *mappedLUN, names map[string]string) api.LUN {
 
 // CreateTarget implements server.Targets.
 func (svc *Service) CreateTarget(ctx context.Context, name string) (api.Target, error) {
+	if svc.witness {
+		return api.Target{}, errWitness
+	}
 	name = strings.ToLower(name)
 	if err := iscsi.ValidName(name); err != nil {
 		return api.Target{}, operation.APIError(err)

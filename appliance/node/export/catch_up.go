@@ -1,0 +1,38 @@
+package export
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+)
+
+// errWitness refuses a change of targets on a node that never follows them.
+var errWitness = api.Errorf(api.Refused, "this node is a witness, and has no targets").WithHint("use another node")
+
+// currentTarget returns a target with the changes that other nodes have made to it, which this node's
+// watch may not have brought yet. It drops the stale LUNs of other targets too, whose images this one
+// may have taken over. The caller holds the change lock.
+func (svc *Service) currentTarget(ctx context.Context, name string) (*exportedTarget, error) {
+	if svc.witness {
+		return nil, errWitness
+	}
+	stored, err := svc.db.Targets(ctx)
+	if err != nil {
+		return nil, operation.APIError(err)
+	}
+	// A caller that goes away must not leave a LUN unavailable.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), syncLimit)
+	defer cancel()
+	if err := svc.table.RemoveStale(ctx, stored); err != nil {
+		return nil, operation.APIError(err)
+	}
+	named := slices.DeleteFunc(stored, func(r records.Target) bool { return !strings.EqualFold(r.Name, name) })
+	if err := svc.table.Apply(ctx, named); err != nil {
+		return nil, operation.APIError(err)
+	}
+	return svc.table.target(name)
+}
