@@ -164,7 +164,7 @@ func (d *Daemon) openAPI(ctx context.Context) error {
 	if d.listeners.metrics != nil {
 		d.metrics = d.serve(d.listeners.metrics, s.Metrics())
 	}
-	d.parts.console.SetRoutes(s.Routes())
+	d.parts.console.SetRoutes(s.Routes()) //nolint:contextcheck // as for server.New
 	d.parts.remote.Start(ctx, s.Handler())
 	d.startAlerts(ctx, s.Health().ProblemSource())
 	ctx, d.stopWeb = context.WithCancel(context.WithoutCancel(ctx))
