@@ -25,9 +25,15 @@ type reservationStore struct {
 	saves   chan saveRequest
 	workers sync.WaitGroup
 
-	mu        sync.Mutex             // guards what follows
-	applied   map[string]int64       // by NAA: the revision in effect on this node
-	unitLocks map[string]*sync.Mutex // by NAA: serializes apply
+	mu        sync.Mutex              // guards what follows
+	applied   map[string]int64        // by NAA: the revision in effect on this node
+	unitLocks map[string]*recordLocks // by NAA
+}
+
+// recordLocks orders what happens to one unit's record on this node. Nobody holds both.
+type recordLocks struct {
+	applying sync.Mutex // serializes apply
+	writing  sync.Mutex // held from the write of a record until it is known as this node's own
 }
 
 type saveRequest struct {
@@ -43,7 +49,7 @@ const saveWorkers = 4
 func newReservationStore(tbl *Table) *reservationStore {
 	s := &reservationStore{
 		tbl: tbl, saves: make(chan saveRequest, maxQueuedSaves),
-		applied: map[string]int64{}, unitLocks: map[string]*sync.Mutex{},
+		applied: map[string]int64{}, unitLocks: map[string]*recordLocks{},
 	}
 	for range saveWorkers {
 		s.workers.Go(s.run)
@@ -60,13 +66,33 @@ func (s *reservationStore) close() {
 func (s *reservationStore) run() {
 	for job := range s.saves {
 		ctx, cancel := context.WithTimeout(context.Background(), operation.DatabaseTimeout)
-		job.done(s.save(ctx, job))
+		revision, err := s.save(ctx, job)
 		cancel()
+		job.done(revision, err)
+		if err != nil && revision != 0 {
+			s.applyStored(job, revision)
+		}
 	}
 }
 
+// applyStored applies a record whose command has failed after it was stored. The unit does not
+// publish it then, but the other nodes follow it.
+func (s *reservationStore) applyStored(job saveRequest, revision int64) {
+	s.mu.Lock()
+	if s.applied[job.naa] == revision {
+		s.applied[job.naa] = job.after
+	}
+	s.mu.Unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), operation.DatabaseTimeout)
+	defer cancel()
+	if err := s.apply(ctx, job.naa, scsi.Saved{Record: job.record, Revision: revision}); err != nil {
+		s.tbl.log.Warn("a change of reservations is stored, but not acknowledged", "unit", job.naa, "error", err)
+	}
+}
+
+// save returns the record's revision once it is stored, also with an error.
 func (s *reservationStore) save(ctx context.Context, job saveRequest) (int64, error) {
-	revision, err := s.tbl.db.SwapReservations(ctx, job.naa, job.after, job.record)
+	revision, err := s.write(ctx, job)
 	if errors.Is(err, store.ErrConflict) {
 		return 0, errors.Join(s.refresh(ctx, job.naa), scsi.ErrRecordChanged)
 	}
@@ -74,7 +100,7 @@ func (s *reservationStore) save(ctx context.Context, job saveRequest) (int64, er
 		return 0, err
 	}
 	if err := s.acknowledge(ctx, job.naa, revision); err != nil {
-		return 0, err
+		return revision, err
 	}
 	if m := s.tbl.membership.Current(); m != nil && m.Shared {
 		err = m.Session.AwaitReservations(ctx, job.naa, revision)
@@ -82,12 +108,30 @@ func (s *reservationStore) save(ctx context.Context, job saveRequest) (int64, er
 	return revision, err
 }
 
-// acknowledge records that a revision is in effect here, and publishes that to the other nodes.
-func (s *reservationStore) acknowledge(ctx context.Context, naa string, revision int64) error {
+// write stores a record. The watch may bring it back before the database answers, and must not take
+// it for another node's: the command's sender would get the unit attention that is for the others.
+func (s *reservationStore) write(ctx context.Context, job saveRequest) (int64, error) {
+	locks := s.locksOf(job.naa)
+	locks.writing.Lock()
+	defer locks.writing.Unlock()
+	revision, err := s.tbl.db.SwapReservations(ctx, job.naa, job.after, job.record)
+	if err == nil {
+		s.markApplied(job.naa, revision)
+	}
+	return revision, err
+}
+
+// markApplied records that a revision is in effect here, and returns the latest that is.
+func (s *reservationStore) markApplied(naa string, revision int64) int64 {
 	s.mu.Lock()
-	revision = max(s.applied[naa], revision)
-	s.applied[naa] = revision
-	s.mu.Unlock()
+	defer s.mu.Unlock()
+	s.applied[naa] = max(s.applied[naa], revision)
+	return s.applied[naa]
+}
+
+// acknowledge is markApplied, and publishes that to the other nodes.
+func (s *reservationStore) acknowledge(ctx context.Context, naa string, revision int64) error {
+	revision = s.markApplied(naa, revision)
 	if m := s.tbl.membership.Current(); m != nil && m.Shared {
 		return m.Session.AckReservations(ctx, naa, revision)
 	}
@@ -106,9 +150,15 @@ func (s *reservationStore) refresh(ctx context.Context, naa string) error {
 // apply passes a record to its unit, if this node serves it, and acknowledges the record once it is
 // in effect.
 func (s *reservationStore) apply(ctx context.Context, naa string, saved scsi.Saved) error {
-	lock := s.unitLock(naa)
-	lock.Lock()
-	defer lock.Unlock()
+	locks := s.locksOf(naa)
+	locks.writing.Lock()
+	known := s.isApplied(naa, saved.Revision)
+	locks.writing.Unlock()
+	if known {
+		return nil
+	}
+	locks.applying.Lock()
+	defer locks.applying.Unlock()
 	u := s.tbl.unitByNAA(naa)
 	if u == nil || s.isApplied(naa, saved.Revision) {
 		return nil
@@ -125,11 +175,11 @@ func (s *reservationStore) apply(ctx context.Context, naa string, saved scsi.Sav
 	return s.acknowledge(ctx, naa, saved.Revision)
 }
 
-func (s *reservationStore) unitLock(naa string) *sync.Mutex {
+func (s *reservationStore) locksOf(naa string) *recordLocks {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.unitLocks[naa] == nil {
-		s.unitLocks[naa] = new(sync.Mutex)
+		s.unitLocks[naa] = new(recordLocks)
 	}
 	return s.unitLocks[naa]
 }
