@@ -24,12 +24,15 @@ func (svc *Service) currentTarget(ctx context.Context, name string) (*exportedTa
 	if err != nil {
 		return nil, operation.APIError(err)
 	}
-	// A caller that goes away must not leave a LUN unavailable.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), syncLimit)
+	// A caller that goes away must not leave a LUN unavailable, and nor must slow removals.
+	ctx = context.WithoutCancel(ctx)
+	removing, cancel := context.WithTimeout(ctx, syncLimit)
 	defer cancel()
-	if err := svc.table.RemoveStale(ctx, stored); err != nil {
+	if err := svc.table.RemoveStale(removing, stored); err != nil {
 		return nil, operation.APIError(err)
 	}
+	ctx, cancel = context.WithTimeout(ctx, syncLimit)
+	defer cancel()
 	named := slices.DeleteFunc(stored, func(r records.Target) bool { return !strings.EqualFold(r.Name, name) })
 	if err := svc.table.Apply(ctx, named); err != nil {
 		return nil, operation.APIError(err)
