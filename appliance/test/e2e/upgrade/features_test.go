@@ -51,7 +51,7 @@ func TestMissingFeatureOnOwnKernels(t *testing.T) {
 	apitest.WantRefusal(t, add(), api.Refused, "node "+old.Name, api.FeaturePlaceholderSerials)
 
 	old.Bin = l.Bin
-	labtest.Check(t, old.Restart(ctx))
+	labtest.Check(t, old.Start(ctx))
 	awaitOld(func(n api.Node) bool { return len(n.Features) > 0 })
 	stopOld()
 	labtest.Check(t, add())
