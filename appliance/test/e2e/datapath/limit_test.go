@@ -63,8 +63,8 @@ func (n *node) attachTardy(im *volume.Image) *tardyHolder {
 	return h
 }
 
-// changer is what an Image and a Unit have in common.
-type changer interface {
+// writableImage is what an Image and a Unit have in common.
+type writableImage interface {
 	Write(lane int, p []byte, off int64, fua bool, done func(error))
 	Unmap(lane int, off, n int64, done func(error))
 	CompareAndWrite(lane int, expect, data []byte, off int64, fua bool, done func(int, error))
@@ -73,7 +73,7 @@ type changer interface {
 
 // startRecallingChanges starts each kind of change that needs a recall, each in a region of its own.
 // Regions 0 to 3 of the image hold data and 4 to 7 are holes.
-func (n *node) startRecallingChanges(c changer) map[string]<-chan error {
+func (n *node) startRecallingChanges(c writableImage) map[string]<-chan error {
 	all := map[string]<-chan error{}
 	for name, do := range map[string]func(lane int, p []byte, done func(error)){
 		"first write":   func(lane int, p []byte, done func(error)) { c.Write(lane, p, 6*mib, false, done) },

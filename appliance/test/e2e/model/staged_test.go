@@ -18,7 +18,7 @@ func (w *worker) zeroAndFlush(coordinator *node) error {
 		}
 	}
 	for _, im := range w.originals {
-		zero := oneOf(w.random, []changer{(*worker).unmap, (*worker).writeZeroes})
+		zero := oneOf(w.random, []sectorChangeFunc{(*worker).unmap, (*worker).writeZeroes})
 		if err := w.insist("zero", func() error { return zero(w, w.otherThan(flusher), im, s) }); err != nil {
 			return err
 		}

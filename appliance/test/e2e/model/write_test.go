@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// changer changes sectors that the worker has claimed, through a node.
-type changer func(w *worker, n *node, im *image, s sectorRange) error
+// sectorChangeFunc changes sectors that the worker has claimed, through a node.
+type sectorChangeFunc func(w *worker, n *node, im *image, s sectorRange) error
 
 // anywhere makes an operation that changes any part of any image. As a host would after a failure,
 // it then writes there through another node: the first change must not land after that.
-func anywhere(change changer) func(*worker) error {
+func anywhere(change sectorChangeFunc) func(*worker) error {
 	return func(w *worker) error {
 		n, im := w.node(), w.image()
 		s := w.span(im)

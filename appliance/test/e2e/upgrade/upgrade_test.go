@@ -11,13 +11,13 @@ import (
 	"lunar/appliance/test/lab/labtest"
 )
 
-// release is a version whose nodes have to work beside those of this tree.
-type release struct {
+// earlierRelease is a version whose nodes have to work beside those of this tree.
+type earlierRelease struct {
 	commit string
 	backUp func(m *mixedCluster, old, recent *lab.ClusterNode)
 }
 
-var releases = []release{
+var releases = []earlierRelease{
 	{"23fff06", (*mixedCluster).backUpAcrossReleases},
 	{"5f3984c", (*mixedCluster).continueBackupChain},
 }
@@ -31,7 +31,7 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 }
 
-func (from release) testRollingUpgrade(t *testing.T) {
+func (from earlierRelease) testRollingUpgrade(t *testing.T) {
 	m := newMixedCluster(t, from.commit)
 	old, others := m.Nodes[0], m.Nodes[1:]
 	m.writeFromAllNodes("the old node coordinates", old)
