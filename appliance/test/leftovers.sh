@@ -23,9 +23,6 @@ if [ -n "$dir" ]; then
 	report 'loop devices' "$(losetup --list --noheadings --output NAME,BACK-FILE | grep -F "$dir")"
 	report files "$(find "$dir" -mindepth 1 -maxdepth 1)"
 fi
-# These may belong to another stage; stages.sh checks them when all have ended.
-if [ -z "${LUNAR_SIDE_BY_SIDE:-}" ]; then
-	report 'network namespaces' "$(ip netns list 2>/dev/null | grep '^lunar-')"
-	report bridges "$(ip -brief link show type bridge 2>/dev/null | grep '^lunar-')"
-fi
+report 'network namespaces' "$(ip netns list 2>/dev/null | grep '^lunar-')"
+report bridges "$(ip -brief link show type bridge 2>/dev/null | grep '^lunar-')"
 exit $left

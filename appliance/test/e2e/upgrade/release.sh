@@ -1,9 +1,10 @@
 #!/bin/sh
 # release.sh COMMIT OUT: builds lunard and lunarctl of a release into the folder OUT, from this
-# clone's history. It exits with 3 if the clone lacks that commit.
+# clone's history, unless they are there. It exits with 3 if the clone lacks that commit.
 set -eu
 release=$1
 out=$(realpath -m "$2")
+[ ! -x "$out/lunard" ] || [ ! -x "$out/lunarctl" ] || exit 0
 cd "$(dirname "$0")"
 if ! git cat-file -e "$release^{commit}" 2>/dev/null; then
 	echo "this clone has no commit $release, a release: git fetch --unshallow gets it" >&2

@@ -1,0 +1,29 @@
+# The benchmarks beside `make bench`. appliance/docs/testing.md has their methods.
+.PHONY: bench-growth bench-api bench-program bench-snapshot bench-snapshot-holds bench-snapshot-direct
+
+# The target with 1, 100 and 1,000 LUNs and sessions: IOPS, memory, CPU at rest.
+bench-growth: build
+	@$(PACKAGES) client bench
+	$(GO) run ./appliance/test/bench -bin $(BIN) -growth -seconds 2
+
+# The machines' p99 at half of full I/O, with and without 500 API requests a second.
+bench-api: build
+	@$(PACKAGES) client bench
+	$(GO) run ./appliance/test/bench -bin $(BIN) -api -rounds 11 -seconds 1.5 -dir /dev/shm
+
+bench-program: build
+	@$(PACKAGES) client bench
+	@$(GO) build -o $(LAB)/ ./appliance/test/bench
+
+# First writes after a snapshot through two nodes, beside fio on the same XFS; wants an idle machine.
+bench-snapshot: bench-program
+	@exec $(LAB)/bench -bin $(BIN) -snapshot writes -rounds 6 -seconds 1
+
+# The longest command while snapshots of a fragmented image are taken and deleted; wants an idle machine.
+bench-snapshot-holds: bench-program
+	@exec $(LAB)/bench -bin $(BIN) -snapshot holds
+
+# Bench-snapshot in a virtual machine, where the other node writes by layout.
+bench-snapshot-direct: bench-program $(LAB)/beneath
+	@$(PACKAGES) build beneath
+	@exec $(LAB)/beneath $(KERNEL) $(LAB)/bench -bin $(BIN) -snapshot writes -rounds $(or $(ROUNDS),3) -seconds 2 -mib 32

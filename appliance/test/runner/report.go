@@ -1,0 +1,129 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// slowestShown is the length of the list of slow tests.
+const slowestShown = 10
+
+// jobResult is the outcome of one process.
+type jobResult struct {
+	testJob
+	err       error
+	output    string
+	shown     bool // its output was printed as it came
+	took, cpu time.Duration
+}
+
+// testReport prints each failure at once, and the rest at the end.
+type testReport struct {
+	out io.Writer
+
+	mu       sync.Mutex // guards what follows, and out
+	results  []*testResult
+	cpu      map[string]time.Duration // by folder
+	failures []string
+}
+
+func (r *testReport) printf(format string, args ...any) { _, _ = fmt.Fprintf(r.out, format, args...) }
+
+func (r *testReport) add(j jobResult) {
+	results, rest := parseOutput(j.folder, j.output)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.cpu == nil {
+		r.cpu = map[string]time.Duration{}
+	}
+	r.cpu[j.folder] += j.cpu
+	r.results = append(r.results, results...)
+	failed := len(r.failures)
+	for _, t := range results {
+		if t.verdict == verdictSkip && !excusedSkip.MatchString(t.lastEntry()) {
+			t.verdict, t.log = verdictFail, t.log+"    it skipped, and names no target of make that runs it\n"
+		}
+		if t.verdict = cmp.Or(t.verdict, verdictFail); t.verdict == verdictFail {
+			r.failures = append(r.failures, t.folder+" "+t.name)
+			r.printf("--- FAIL: %s (%.2fs)\n%s", t.name, t.took.Seconds(), t.log)
+		}
+	}
+	for _, name := range j.tests {
+		if !slices.ContainsFunc(results, func(t *testResult) bool { return t.name == name }) {
+			j.err = errors.Join(j.err, fmt.Errorf("%s did not run", name))
+		}
+	}
+	if j.err == nil && len(r.failures) == failed {
+		return
+	}
+	if len(r.failures) == failed {
+		r.failures = append(r.failures, j.folder+" "+strings.Join(j.tests[:min(len(j.tests), 1)], ""))
+	}
+	if !j.shown {
+		r.printf("%s", rest)
+	}
+	r.printf("FAIL\t%s%s\t%.1fs\t%v\n", modulePrefix, j.folder, j.took.Seconds(), j.err)
+}
+
+// finish prints the summary. It returns an error if a test failed, or if none passed.
+func (r *testReport) finish() error {
+	tests := slices.DeleteFunc(slices.Clone(r.results), func(t *testResult) bool { return strings.Contains(t.name, "/") })
+	counts := map[string]int{}
+	for _, t := range tests {
+		counts[t.verdict]++
+	}
+	r.printSkips()
+	slices.SortStableFunc(tests, func(a, b *testResult) int { return cmp.Compare(b.took, a.took) })
+	r.printf("slowest tests:\n")
+	for _, t := range tests[:min(len(tests), slowestShown)] {
+		r.printf("  %6.1f s  %s %s\n", t.took.Seconds(), t.folder, t.name)
+	}
+	folders := slices.SortedFunc(maps.Keys(r.cpu), func(a, b string) int { return cmp.Compare(r.cpu[b], r.cpu[a]) })
+	r.printf("most processor time:\n")
+	for _, folder := range folders[:min(len(folders), slowestShown)] {
+		r.printf("  %6.1f s  %s\n", r.cpu[folder].Seconds(), folder)
+	}
+	r.printf("%d passed, %d failed, %d skipped\n", counts[verdictPass], counts[verdictFail], counts[verdictSkip])
+	switch {
+	case len(r.failures) > 0:
+		return fmt.Errorf("failed:\n  %s", strings.Join(r.failures, "\n  "))
+	case counts[verdictPass] == 0:
+		return errors.New("no test ran")
+	}
+	return nil
+}
+
+// printSkips prints one line for each package and reason.
+func (r *testReport) printSkips() {
+	names := map[string][]string{}
+	for _, t := range r.results {
+		if t.verdict == verdictSkip {
+			key := t.folder + ": " + t.lastEntry()
+			names[key] = append(names[key], t.name)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(names)) {
+		which := fmt.Sprintf("%d tests", len(names[key]))
+		if len(names[key]) == 1 {
+			which = names[key][0]
+		}
+		r.printf("skipped %s in %s\n", which, key)
+	}
+}
+
+// listing returns a line for each test and subtest, in order.
+func (r *testReport) listing() string {
+	lines := make([]string, len(r.results))
+	for i, t := range r.results {
+		lines[i] = fmt.Sprintf("%s %s %s %.2f\n", t.folder, t.name, t.verdict, t.took.Seconds())
+	}
+	slices.Sort(lines)
+	return strings.Join(lines, "")
+}

@@ -1,0 +1,26 @@
+#!/bin/sh
+# sandbox.sh [-host] PROGRAM ARGUMENT...: runs a test program with a TMPDIR of its own below LUNAR_SCRATCH, and
+# fails if it leaves anything behind. It also serves as `go test -exec`.
+#
+# The program gets a network namespace and a mount namespace of its own. So no other test takes its ports, or keeps
+# its file systems mounted in a copy of the mount table. -host is for tests that fetch packages.
+case $1 in
+-host | -inside) ;;
+*) exec unshare --net --mount "$0" -inside "$@" ;;
+esac
+if [ "$1" = -inside ]; then
+	mkdir -p /run/netns && mount -t tmpfs none /run/netns && ip link set lo up || exit
+fi
+shift
+dir=$(mktemp -d "${LUNAR_SCRATCH:-/tmp}/lunar.XXXXXX") || exit
+trap 'rm -rf --one-file-system "$dir"' EXIT
+trap 'exit 130' INT TERM HUP
+TMPDIR=$dir "$@"
+status=$?
+# The kernel releases loop devices, and guards end, a moment after their test.
+for _ in $(seq 100); do
+	left=$("${0%/*}/leftovers.sh" "$dir" 2>&1) && exit $status
+	sleep 0.2
+done
+echo "$left" >&2
+exit 1
