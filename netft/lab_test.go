@@ -131,7 +131,7 @@ func (n *labNode) start(o Options) {
 	})
 	n.lab.t.Cleanup(n.stop)
 	if o.BPF && n.fabric.Method() != MethodKernel {
-		n.lab.t.Skipf("heartbeats by the kernel: %s", n.fabric.Method())
+		n.lab.t.Skipf("this kernel does not send the heartbeats: %s", n.fabric.Method())
 	}
 }
 

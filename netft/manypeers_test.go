@@ -145,7 +145,7 @@ func TestManyPeers(t *testing.T) {
 		ob := startObserver(t, watcher, o.BPF)
 		first := ob.request(nil)
 		if o.BPF && first.Method != MethodKernel {
-			t.Skip(first.Method)
+			t.Skip("this kernel does not send the heartbeats:", first.Method)
 		}
 		peers, ids := describePeers(n, first.Peer)
 		c := newSimulatedPeers(t, host, n, ids, o.Profile.Interval)

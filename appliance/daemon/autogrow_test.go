@@ -5,6 +5,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"lunar/internal/eventually"
 )
 
 // TestAutoGrow checks that a volume waits, with an alert, until every node sees the larger LUN.
@@ -25,9 +27,9 @@ func TestAutoGrow(t *testing.T) {
 	}
 	must(t, os.Truncate(c.file, 2<<30))
 	must(t, c.loops[0].Grow())
-	eventually(t, 0, "an alert names the node that is behind", alerted)
+	eventually.True(t, "an alert names the node that is behind", alerted)
 	must(t, c.loops[1].Grow())
-	eventually(t, 2*minWait, "the volume has grown", func() bool {
+	eventually.True(t, "the volume has grown", func() bool {
 		v, err := two.Volume(ctx, "Volume1")
 		return !alerted() && err == nil && v.Size > 3<<29 && v.Growable == 0 && v.Nodes[0].DeviceSize == 2<<30
 	})

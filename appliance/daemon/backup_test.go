@@ -22,6 +22,7 @@ import (
 	"lunar/appliance/service/clusterfs"
 	"lunar/appliance/service/clusterfs/content"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // runTool runs a program that appliance/test/packages.sh installs.
@@ -85,12 +86,12 @@ func (b *testNode) interruptedBackup(t *testing.T) {
 		return err
 	}))
 	b.restart()
-	eventually(t, 20*time.Second, "the snapshot of a backup that was cut off is removed", func() bool {
+	eventually.True(t, "the snapshot of a backup that was cut off is removed", func() bool {
 		left, err := b.client.Snapshots(ctx, "Volume1")
 		return err == nil && len(left) == len(all)-1
 	})
 	b.checkNoSnapshot("cutoff")
-	eventually(t, 20*time.Second, "nothing is recorded any more", func() bool {
+	eventually.True(t, "nothing is recorded any more", func() bool {
 		record, err := b.daemon.db.Volume(ctx, v.ID)
 		return err == nil && len(record.UnfinishedBackups) == 0
 	})
@@ -320,7 +321,7 @@ func (b *testNode) attachedBackup(t *testing.T) {
 			t.Errorf("%q, %v", reason, err)
 		}
 		gone()
-		eventually(t, 10*time.Second, "the backup has ended", func() bool {
+		eventually.True(t, "the backup has ended", func() bool {
 			all, err := b.client.Backups(t.Context())
 			return err == nil && len(all) == 0
 		})
@@ -342,7 +343,7 @@ func (b *testNode) limitedBackup(t *testing.T) {
 	apitest.WantRefusal(t, err, api.NotFound, "n9")
 	began, err := b.client.BeginBackup(ctx, api.BeginBackup{Volume: "Volume1", Snapshot: "lost", LimitNS: int64(time.Second)})
 	must(t, err)
-	eventually(t, 10*time.Second, "the backup has ended", func() bool {
+	eventually.True(t, "the backup has ended", func() bool {
 		all, err := b.client.Backups(ctx)
 		return err == nil && len(all) == 0
 	})
@@ -362,7 +363,7 @@ func (b *testNode) stoppedBackup(t *testing.T) {
 	must(t, err)
 	release()
 	b.restart()
-	eventually(t, 10*time.Second, "what was left is swept", func() bool {
+	eventually.True(t, "what was left is swept", func() bool {
 		att, release := b.daemon.parts.volumes.All()[0].Borrow()
 		defer release()
 		snapshots, err := att.IO.Snapshots(t.Context())

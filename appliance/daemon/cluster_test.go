@@ -9,10 +9,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/internal/eventually"
 )
 
 // inCluster gives the node a cluster address.
@@ -51,7 +51,7 @@ func TestClusterOfNone(t *testing.T) {
 // awaitLogout waits until the node has no iSCSI sessions.
 func awaitLogout(t *testing.T, c *api.Client) {
 	t.Helper()
-	eventually(t, 30*time.Second, "the initiators are logged out", func() bool {
+	eventually.True(t, "the initiators are logged out", func() bool {
 		s, err := c.Sessions(t.Context())
 		return err == nil && len(s.Sessions) == 0
 	})
@@ -190,7 +190,7 @@ func TestNodesAskEachOther(t *testing.T) {
 		t.Fatalf("sessions %+v, %v", s, err)
 	}
 	apitest.WantRefusal(t, one.DeleteTarget(ctx, iqn, false), api.Refused, "on node n2", "--force")
-	eventually(t, 15*time.Second, "n1 knows that n2 redirects, since it shares the coordinator's kernel", func() bool {
+	eventually.True(t, "n1 knows that n2 redirects, since it shares the coordinator's kernel", func() bool {
 		v, err := one.Volume(ctx, "Volume1")
 		must(t, err)
 		if len(v.Nodes) != 2 || v.Nodes[0].Node != "n1" || v.Nodes[1].Node != "n2" {
@@ -249,7 +249,7 @@ func TestEvictANodeThatIsOff(t *testing.T) {
 	ctx, one, last := t.Context(), c.all[0].client, c.all[2]
 	c.exportImage(t)
 	last.stop()
-	eventually(t, 30*time.Second, "the node is down", func() bool {
+	eventually.True(t, "the node is down", func() bool {
 		n, err := one.Node(ctx, "n3")
 		return err == nil && n.State == api.NodeDown
 	})
@@ -281,20 +281,20 @@ func TestEvictedNodeLivesOn(t *testing.T) {
 	c := newTestCluster(t, 3)
 	ctx, one := t.Context(), c.all[0].client
 	c.exportImage(t)
-	eventually(t, 30*time.Second, "n3 coordinates", func() bool {
+	eventually.True(t, "n3 coordinates", func() bool {
 		_, _ = one.MoveVolume(ctx, "Volume1", "n3")
 		v, err := one.Volume(ctx, "Volume1")
 		return err == nil && v.Coordinator == "n3"
 	})
 	must(t, c.all[0].daemon.db.Evict(ctx, "n3"))
 	last := c.all[2]
-	eventually(t, 10*time.Second, "the node knows", func() bool {
+	eventually.True(t, "the node knows", func() bool {
 		s, err := last.client.Cluster(ctx)
 		return err == nil && strings.Contains(s.Reason, "evicted")
 	})
 	// The takeover waits for n3's lease. A write would get BUSY several times by then, and QEMU
 	// pauses longer after each, soon for half a minute.
-	eventually(t, time.Minute, "another node has taken over", func() bool {
+	eventually.True(t, "another node has taken over", func() bool {
 		return slices.ContainsFunc(c.all[:2], func(b *testNode) bool {
 			return b.daemon.parts.failover.Coordinates(b.daemon.parts.volumes.All()[0])
 		})
@@ -332,7 +332,7 @@ func (c *testCluster) exportImage(t *testing.T) {
 func (c *testCluster) awaitServed(t *testing.T) {
 	t.Helper()
 	for _, b := range c.all {
-		eventually(t, 15*time.Second, "the LUN is on every node", func() bool {
+		eventually.True(t, "the LUN is on every node", func() bool {
 			all, err := b.client.Targets(t.Context())
 			return err == nil && len(all) == 1 && len(all[0].LUNs) == 1 && all[0].LUNs[0].State == api.LUNOnline
 		})

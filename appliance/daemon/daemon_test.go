@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -19,32 +18,9 @@ import (
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/node/volumes"
 	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
 )
-
-func TestExportsOutliveARestart(t *testing.T) {
-	b := newTestNode(t)
-	c := b.start()
-	b.exportImage(b.disk())
-	before, err := c.Targets(t.Context())
-	must(t, err)
-	must(t, qemuIO(t, b.portal(), "", "write -P 7 1M 64k", "flush"))
-	for range 2 {
-		c = b.restart()
-		after, err := c.Targets(t.Context())
-		must(t, err)
-		if !reflect.DeepEqual(before, after) {
-			t.Fatalf("before the restart %+v\nafter it %+v", before, after)
-		}
-		must(t, qemuIO(t, b.portal(), "", "read -P 7 1M 64k", "read -P 0 2M 64k"))
-	}
-	v, err := c.Volume(t.Context(), "Volume1")
-	must(t, err)
-	if v.State != api.Direct || v.Epoch != 3 || v.Nodes[0].DirectRead.Bytes == 0 || v.Coordinator != "n1" || v.Size == 0 || v.Free == 0 {
-		t.Fatalf("volume %+v", v)
-	}
-}
 
 func TestEjectedVolumeKeepsItsImages(t *testing.T) {
 	b := newTestNode(t)
@@ -94,7 +70,7 @@ func TestMissingDevice(t *testing.T) {
 	loop, err = loopdev.Attach(file, loopdev.Options{})
 	must(t, err)
 	defer func() { b.stop(); must(t, loop.Detach()) }()
-	eventually(t, 4*volumes.RetryInterval, "the LUN is back", func() bool {
+	eventually.True(t, "the LUN is back", func() bool {
 		targets, err := c.Targets(t.Context())
 		return err == nil && targets[0].LUNs[0].State == api.LUNOnline
 	})
@@ -262,7 +238,7 @@ func TestSessions(t *testing.T) {
 	defer func() { _ = cmd.Process.Kill(); _ = cmd.Wait() }()
 	_, err = io.WriteString(in, "write 0 1M\n")
 	must(t, err)
-	eventually(t, 10*time.Second, "a session has written", func() bool {
+	eventually.True(t, "a session has written", func() bool {
 		s, err := c.Sessions(ctx)
 		return err == nil && len(s.Sessions) == 1 && s.Sessions[0].Target == iqn &&
 			s.Sessions[0].Written >= 1<<20 && s.Sessions[0].Local == b.portal()

@@ -16,6 +16,8 @@ import (
 	"lunar/appliance/api/apitest"
 	"lunar/datapath/device"
 	"lunar/datapath/filesystem"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 // TestDatabaseDies fails the disk under the embedded database. I/O must continue, changes must be
@@ -38,10 +40,8 @@ func TestDatabaseDies(t *testing.T) {
 	began := time.Now()
 	_, err := c.CreateTarget(t.Context(), iqn+"-late")
 	apitest.WantRefusal(t, err, api.Unavailable, "cluster database")
-	if took := time.Since(began); took > 15*time.Second {
-		t.Errorf("the refusal took %v", took)
-	}
-	eventually(t, 15*time.Second, "the alarm", func() bool { return strings.Contains(p.log.String(), "ALARM: nothing can be changed") })
+	bars.AtMost(t, "the refusal", time.Since(began), 15*time.Second)
+	eventually.True(t, "the alarm", func() bool { return strings.Contains(p.log.String(), "ALARM: nothing can be changed") })
 	if up := scrape(t, metrics, "lunar_cluster_database_up"); up != "0" {
 		t.Errorf("lunar_cluster_database_up is %q", up)
 	}
@@ -69,7 +69,7 @@ func mountState(t *testing.T, disk, dir string) (kill func()) {
 	must(t, os.MkdirAll(dir, 0o700))
 	must(t, unix.Mount(disk, dir, "xfs", 0, ""))
 	t.Cleanup(func() {
-		eventually(t, 10*time.Second, "unmount "+dir, func() bool { return unix.Unmount(dir, 0) == nil })
+		eventually.True(t, "unmount "+dir, func() bool { return unix.Unmount(dir, 0) == nil })
 	})
 	return func() {
 		const xfsGoingDown, noLogFlush = 0x8004587d, uint32(2)

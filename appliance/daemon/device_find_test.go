@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
 )
 
 // attachLoop attaches file to a loop device that lasts until the daemon has stopped.
@@ -38,7 +39,7 @@ func TestVolumeIsKnownByItsFileSystem(t *testing.T) {
 	must(t, exec.Command("mkfs.ext4", "-q", file, "64M").Run())
 	other := b.attachLoop(file)
 	b.start()
-	eventually(t, minWait, "the data is there", func() bool { return qemuIO(t, b.portal(), "", "read -P 5 0 64k") == nil })
+	eventually.True(t, "the data is there", func() bool { return qemuIO(t, b.portal(), "", "read -P 5 0 64k") == nil })
 	_, err := b.client.AddVolume(t.Context(), api.AddVolume{Device: other})
 	apitest.WantRefusal(t, err, api.Exists, "two LUNs have one identity")
 

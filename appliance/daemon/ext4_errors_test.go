@@ -4,9 +4,9 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
 
 	"lunar/appliance/api"
+	"lunar/internal/eventually"
 )
 
 // Errors that the kernel has recorded in an ext4 superblock are reported.
@@ -25,7 +25,7 @@ func TestExt4ErrorsAreReported(t *testing.T) {
 	_, err := c.AddVolume(t.Context(), api.AddVolume{Device: dev})
 	must(t, err)
 	var v api.VolumeDetail
-	eventually(t, 15*time.Second, "the errors are told", func() bool {
+	eventually.True(t, "the errors are told", func() bool {
 		v, err = c.Volume(t.Context(), "Volume1")
 		return err == nil && strings.Contains(v.Reason, "3 so far")
 	})

@@ -6,13 +6,13 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // reservedDisk fakes a LUN's persistent reservations (SPC-4 5.13) as seen over this node's paths.
@@ -143,16 +143,16 @@ func TestPathsComeAndGo(t *testing.T) {
 	disk.mu.Lock()
 	disk.keys["left"] = stale
 	disk.mu.Unlock()
-	eventually(t, 20*time.Second, "the key of a node that left is gone", func() bool { return disk.keysAt("left")[0] == 0 })
+	eventually.True(t, "the key of a node that left is gone", func() bool { return disk.keysAt("left")[0] == 0 })
 
 	disk.mu.Lock()
 	disk.paths = []string{"b", "c"} // and "a" is gone for good
 	disk.mu.Unlock()
-	eventually(t, 30*time.Second, "the new path has this node's key", func() bool {
+	eventually.True(t, "the new path has this node's key", func() bool {
 		keys := disk.keysAt("b", "c")
 		return keys[0] != 0 && keys[0] == keys[1]
 	})
-	eventually(t, 30*time.Second, "the volume is mounted again", func() bool { return n.failover.Coordinates(v) })
+	eventually.True(t, "the volume is mounted again", func() bool { return n.failover.Coordinates(v) })
 
 	must(t, c.Unmap(t.Context(), iqn, 0))
 	must(t, c.EjectVolume(t.Context(), "Volume1"))

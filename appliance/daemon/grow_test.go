@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
 )
 
 func (b *testNode) expectGrowth(before, after int64) {
@@ -42,7 +43,7 @@ func (b *testNode) whileWriting(do func()) {
 	})
 	progress := func() {
 		was := rounds.Load()
-		eventually(b.t, 0, "the writer goes on", func() bool { return rounds.Load() > was+1 || b.t.Failed() })
+		eventually.True(b.t, "the writer goes on", func() bool { return rounds.Load() > was+1 || b.t.Failed() })
 	}
 	progress()
 	do()
@@ -63,7 +64,7 @@ func testGrow(t *testing.T, fs, fsck, readOnly string) {
 	if has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); has != 1 && fs == "ext4" {
 		_, err := c.GrowVolume(ctx, "Volume1")
 		apitest.WantRefusal(t, err, api.Refused, "node n1", "CAP_SYS_RESOURCE")
-		t.Skip("needs CAP_SYS_RESOURCE, as under go test -exec build/lab/beneath")
+		t.Skip("needs CAP_SYS_RESOURCE: make suite NAME=san runs it")
 	}
 	b.whileWriting(func() {
 		b.expectGrowth(384<<20, 768<<20)
@@ -114,7 +115,7 @@ func TestGrowOnSeveralNodes(t *testing.T) {
 	c.all[1].expectGrowth(2<<30, 3<<30)
 	_, err = two.OnlineVolume(ctx, "Volume1")
 	must(t, err)
-	eventually(t, 0, "n2 has no path, and says why", func() bool {
+	eventually.True(t, "n2 has no path, and says why", func() bool {
 		v, _ := two.Volume(ctx, "Volume1")
 		n, err := one.Node(ctx, "n2")
 		return err == nil && len(n.Volumes) == 1 && !n.Volumes[0].Path && strings.Contains(v.Reason, "has grown to 3GiB")
@@ -124,7 +125,7 @@ func TestGrowOnSeveralNodes(t *testing.T) {
 	c.awaitServed(t)
 	must(t, qemuIO(t, c.all[1].portal(), "", "write -P 5 8M 1M"))
 	must(t, c.loops[1].Grow())
-	eventually(t, 0, "n2 takes over", func() bool { _, err := one.MoveVolume(ctx, "Volume1", "n2"); return err == nil })
+	eventually.True(t, "n2 takes over", func() bool { _, err := one.MoveVolume(ctx, "Volume1", "n2"); return err == nil })
 	must(t, qemuIO(t, c.all[1].portal(), "", "read -P 5 8M 1M"))
 
 	_, err = two.BeginBackup(ctx, api.BeginBackup{Volume: "Volume1"})

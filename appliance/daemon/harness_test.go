@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"syscall"
 	"testing"
 	"time"
@@ -44,6 +45,9 @@ const subprocessEnv = "LUNAR_TEST_APART"
 // subprocessLimit bounds a test in a child process.
 const subprocessLimit = 5 * time.Minute
 
+// lastLogEntry finds what a test logged last in its output.
+var lastLogEntry = regexp.MustCompile(`(?s).*_test\.go:\d+: ([^\n]*).*`)
+
 // inOwnProcess reruns the test in a child process, and reports whether the caller is that child.
 // Several etcd members in one process leak goroutines, and a guard kills the whole process.
 // The children run side by side, each in its own network namespace.
@@ -66,8 +70,8 @@ func inOwnProcess(t *testing.T) bool {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	if bytes.Contains(out, []byte("--- SKIP")) {
-		t.Skip("skipped in its own process")
+	if before, _, skipped := bytes.Cut(out, []byte("--- SKIP")); skipped {
+		t.Skipf("%s", lastLogEntry.ReplaceAll(before, []byte("$1")))
 	}
 	return false
 }
@@ -208,16 +212,6 @@ func must(t *testing.T, err error) {
 
 // minWait is the lower bound of test timeouts, because the machine may be busy.
 const minWait = time.Minute
-
-func eventually(t *testing.T, within time.Duration, what string, done func() bool) {
-	t.Helper()
-	within = max(within, minWait)
-	for end := time.Now().Add(within); !done(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not within %v: %s", within, what)
-		}
-	}
-}
 
 func freePort(t *testing.T) string {
 	t.Helper()

@@ -9,6 +9,8 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/datapath/volume"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 // heldLimit is how soon every node must apply a hold or its end.
@@ -29,14 +31,12 @@ func (c *testCluster) awaitRedirectReason(t *testing.T, reason string) {
 		case reason != "":
 			state = api.Redirected
 		}
-		eventually(t, 10*time.Second, "every node follows "+reason, func() bool {
+		eventually.True(t, "every node follows "+reason, func() bool {
 			row := b.daemon.parts.volumeOps.LocalState(v)
 			return row.State == state && row.Reason == why
 		})
 	}
-	if took := time.Since(began); took > heldLimit {
-		t.Errorf("all nodes followed %q after %v", reason, took)
-	}
+	bars.AtMost(t, "following the reason "+reason, time.Since(began), heldLimit)
 }
 
 // A hold redirects the I/O of every node under its reason, and ends with its operation or its node.
@@ -58,7 +58,7 @@ func TestHoldRedirectsEveryNode(t *testing.T) {
 	_, err = first.client.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"})
 	must(t, err)
 	for _, b := range c.all {
-		eventually(t, 10*time.Second, "the LUN is on every node", func() bool {
+		eventually.True(t, "the LUN is on every node", func() bool {
 			all, err := b.client.Targets(ctx)
 			return err == nil && len(all) == 1 && len(all[0].LUNs) == 1 && all[0].LUNs[0].State == api.LUNOnline
 		})
@@ -82,7 +82,7 @@ func TestHoldRedirectsEveryNode(t *testing.T) {
 	apitest.WantRefusal(t, first.client.EjectVolume(ctx, "Volume1"), api.Busy, "held: test", "wait")
 	_, err = first.client.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"}) // while it is held
 	must(t, err)
-	eventually(t, 10*time.Second, "the LUN is on n2", func() bool {
+	eventually.True(t, "the LUN is on n2", func() bool {
 		all, err := second.client.Targets(ctx)
 		return err == nil && len(all[0].LUNs) == 1 && all[0].LUNs[0].State == api.LUNOnline
 	})

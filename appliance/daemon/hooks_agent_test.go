@@ -19,6 +19,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
 )
 
 // guestScript runs a guest agent that sees only in-memory file systems, and the device's at /disk.
@@ -68,7 +69,7 @@ func newGuest(t *testing.T) *agentGuest {
 			t.Log(said.String())
 		}
 	})
-	eventually(t, 20*time.Second, "the agent listens", func() bool { _, err := os.Stat(g.socket()); return err == nil })
+	eventually.True(t, "the agent listens", func() bool { _, err := os.Stat(g.socket()); return err == nil })
 	g.checkIsolated()
 	disk, err := os.Open(g.path(""))
 	must(t, err)
@@ -124,7 +125,7 @@ func (g *agentGuest) status() (state string, err error) {
 
 func (g *agentGuest) awaitState(state string) {
 	g.t.Helper()
-	eventually(g.t, 20*time.Second, "the guest is "+state, func() bool { got, err := g.status(); return err == nil && got == state })
+	eventually.True(g.t, "the guest is "+state, func() bool { got, err := g.status(); return err == nil && got == state })
 }
 
 // TestHookOfARealGuestAgent checks with QEMU's guest agent that the guest's file system is frozen

@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/internal/eventually"
 )
 
 // hookLog is a file to which an image's hook appends a line per phase.
@@ -198,18 +199,18 @@ func TestDaemonKilledWithinAHook(t *testing.T) {
 		_, err := c.CreateSnapshot(context.WithoutCancel(ctx), api.CreateSnapshot{Images: []string{"Volume1/disk.img"}, Name: "s"})
 		failed <- err
 	}()
-	eventually(t, 10*time.Second, "the hook before", func() bool { return h.contents() != "" })
+	eventually.True(t, "the hook before", func() bool { return h.contents() != "" })
 	must(t, p.cmd.Process.Kill())
 	_ = p.wait(10 * time.Second)
 	if err := <-failed; err == nil {
 		t.Error("a snapshot of a daemon that was killed")
 	}
 	c.Close()
-	eventually(t, 10*time.Second, "the hook after", func() bool { return h.contents() == "before s, after s unknown" })
+	eventually.True(t, "the hook after", func() bool { return h.contents() == "before s, after s unknown" })
 	p.start(nil, nil)
 	c = p.client()
 	defer c.Close()
-	eventually(t, 10*time.Second, "the log tells of the hook", func() bool {
+	eventually.True(t, "the log tells of the hook", func() bool {
 		found := false
 		err := c.Log(ctx, "", false, func(e api.Event) error {
 			found = found || e.Kind == "snapshot.hook" && strings.Contains(e.Text, "the daemon was gone before")
@@ -242,7 +243,7 @@ func TestHookOfAnotherNode(t *testing.T) {
 	there.Before += "; " + h.echoCommand("$PPID") // of the node's own keeper
 	_, err = first.client.SetHook(ctx, there)
 	must(t, err)
-	eventually(t, 10*time.Second, "the volume is on both nodes", func() bool {
+	eventually.True(t, "the volume is on both nodes", func() bool {
 		_, err := second.client.Image(ctx, "Volume1/disk.img")
 		return err == nil
 	})

@@ -3,10 +3,10 @@ package daemon
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/node/export"
+	"lunar/internal/eventually"
 )
 
 // The operation log names a refused initiator and the command that would admit it.
@@ -20,7 +20,7 @@ func TestRefusedLoginIsLogged(t *testing.T) {
 			t.Fatal("an initiator that is not on the list was let in")
 		}
 	}
-	eventually(t, 10*time.Second, "the event", func() bool { return len(logged(t, c, "login.refused")) > 0 })
+	eventually.True(t, "the event", func() bool { return len(logged(t, c, "login.refused")) > 0 })
 	found := logged(t, c, "login.refused")
 	if len(found) != 1 || found[0].Target != iqn || !strings.Contains(found[0].Text, "lunarctl target allow "+iqn+" iqn.") {
 		t.Errorf("%+v", found)
@@ -53,7 +53,7 @@ func TestDuplicateInitiatorName(t *testing.T) {
 	for range 2 * export.TwinReplacements {
 		login(t, b.portal(), initiatorName, iqn)
 	}
-	eventually(t, 10*time.Second, "the event", func() bool { return len(logged(t, c, "login.twins")) > 0 })
+	eventually.True(t, "the event", func() bool { return len(logged(t, c, "login.twins")) > 0 })
 	if found := logged(t, c, "login.twins"); len(found) != 1 || !strings.Contains(found[0].Text, initiatorName) {
 		t.Errorf("%+v", found)
 	}

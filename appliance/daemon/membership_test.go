@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"lunar/appliance/config"
+	"lunar/internal/eventually"
 )
 
 // A new session extends the guard's deadline only after the mounts of the previous one are gone.
@@ -27,14 +28,14 @@ func TestNextSessionWaits(t *testing.T) {
 		t.Fatalf("the volume is mounted by incarnation %d, the session is %d", was, m.Session.Incarnation())
 	}
 	before := n.membership.Guard().Deadline()
-	eventually(t, 8*time.Second, "a renewal moves the deadline", func() bool { return n.membership.Guard().Deadline() > before })
+	eventually.True(t, "a renewal moves the deadline", func() bool { return n.membership.Guard().Deadline() > before })
 	// The open descriptor keeps the volume mounted.
 	hangs, err := b.daemon.parts.failover.Participant(v).Coordinator(0).MountFD()
 	must(t, err)
 	m.Session.Renew("for the test")
-	eventually(t, 30*time.Second, "the next session", func() bool { return m.Session.Incarnation() == was+1 })
+	eventually.True(t, "the next session", func() bool { return m.Session.Incarnation() == was+1 })
 	stands, from := n.membership.Guard().Deadline(), m.Session.Deadline()
-	eventually(t, 8*time.Second, "the next session is renewed", func() bool { return m.Session.Deadline() > from })
+	eventually.True(t, "the next session is renewed", func() bool { return m.Session.Deadline() > from })
 	if now := n.membership.Guard().Deadline(); now != stands || now >= time.Duration(from) {
 		t.Errorf("the guard's deadline went from %v to %v, the next session's is %v", stands, now, time.Duration(from))
 	}
@@ -42,7 +43,7 @@ func TestNextSessionWaits(t *testing.T) {
 		t.Errorf("the volume counts as mounted by %d", v.MountedBy.Load())
 	}
 	must(t, hangs.Close())
-	eventually(t, 10*time.Second, "the volume is mounted again", func() bool { return v.MountedBy.Load() == was+1 })
+	eventually.True(t, "the volume is mounted again", func() bool { return v.MountedBy.Load() == was+1 })
 	if now := n.membership.Guard().Deadline(); m.Draining() || now < time.Duration(from) {
 		t.Errorf("the guard's deadline is %v, the next session's was %v before", now, time.Duration(from))
 	}

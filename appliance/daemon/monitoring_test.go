@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"slices"
 	"testing"
+
+	"lunar/internal/eventually"
 )
 
 // monitoringDir holds the files that the package installs for Prometheus and Grafana.
@@ -40,7 +42,7 @@ func TestMonitoringNamesRealMetrics(t *testing.T) {
 	b.exportImage(b.disk())
 	_, err := client.InitCluster(t.Context())
 	must(t, err)
-	eventually(t, minWait, "the console serves", func() bool {
+	eventually.True(t, "the console serves", func() bool {
 		w, err := client.Web(t.Context())
 		return err == nil && w.Address != ""
 	})
@@ -90,7 +92,7 @@ func (b *testNode) scrape() map[string]bool {
 func TestAlerts(t *testing.T) {
 	tool, err := exec.LookPath("promtool")
 	if err != nil {
-		t.Skip("needs promtool: run appliance/test/packages.sh web")
+		t.Skip("needs promtool: run appliance/test/packages.sh build")
 	}
 	for _, args := range [][]string{{"check", "rules", "lunar-alerts.yaml"}, {"test", "rules", "lunar-alerts.test.yaml"}} {
 		cmd := exec.CommandContext(t.Context(), tool, args...)

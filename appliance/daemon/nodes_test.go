@@ -18,6 +18,7 @@ import (
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/config"
 	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
 )
 
 // testCluster runs several nodes in this process. Each reaches the LUN through its own loop device
@@ -92,7 +93,7 @@ func TestThreeNodes(t *testing.T) {
 	_, err = first.client.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"})
 	must(t, err)
 	for _, b := range c.all {
-		eventually(t, 10*time.Second, "the LUN is on every node", func() bool {
+		eventually.True(t, "the LUN is on every node", func() bool {
 			all, err := b.client.Targets(ctx)
 			return err == nil && len(all) == 1 && len(all[0].LUNs) == 1 && all[0].LUNs[0].State == api.LUNOnline
 		})
@@ -115,7 +116,7 @@ func TestThreeNodes(t *testing.T) {
 	must(t, first.client.EjectVolume(ctx, "Volume1")) // from a node that does not coordinate it
 	must(t, exec.Command("xfs_repair", "-n", c.loops[0].Path).Run())
 	for _, b := range c.all {
-		eventually(t, 10*time.Second, "the volume is gone on every node", func() bool {
+		eventually.True(t, "the volume is gone on every node", func() bool {
 			all, err := b.client.Volumes(ctx)
 			return err == nil && len(all) == 0
 		})

@@ -3,10 +3,10 @@ package daemon
 import (
 	"errors"
 	"testing"
-	"time"
 
 	"lunar/appliance/api"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // No coordinator follows the hand-over, and the volume cannot go offline while a call has borrowed it.
@@ -22,7 +22,7 @@ func TestGoingOfflineFailsTheCallsThatWaitForACoordinator(t *testing.T) {
 			att, release := b.daemon.parts.volumes.All()[0].Borrow()
 			left := make(chan error)
 			go func() { left <- leave(b) }()
-			eventually(t, 30*time.Second, "the hand-over", func() bool { return att.IO.Status().Orphan })
+			eventually.True(t, "the hand-over", func() bool { return att.IO.Status().Orphan })
 			_, err = att.IO.List(t.Context())
 			release()
 			if !errors.Is(err, volume.ErrClosed) {

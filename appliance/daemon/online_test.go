@@ -10,6 +10,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/internal/eventually"
 )
 
 // volumeWatcher collects the states that FollowVolume reports.
@@ -53,7 +54,7 @@ func TestOffLine(t *testing.T) {
 	must(t, qemuIO(t, b.portal(), "", "write -P 3 0 1M", "flush"))
 
 	f := follow(t, c, "Volume1")
-	eventually(t, 10*time.Second, "the line tells the coordinator", func() bool {
+	eventually.True(t, "the line tells the coordinator", func() bool {
 		l := f.last()
 		return l.State == api.Direct && l.Coordinator == "n1" && l.Epoch > 0
 	})
@@ -95,7 +96,7 @@ func TestOffLineRefused(t *testing.T) {
 	ctx := t.Context()
 	(&testNode{t: t, client: c}).exportImage(dev)
 	p.initiator("write -P 1 0 4k\n")
-	eventually(t, 10*time.Second, "the initiator is logged in", func() bool {
+	eventually.True(t, "the initiator is logged in", func() bool {
 		s, err := c.Sessions(ctx)
 		return err == nil && len(s.Sessions) == 1 && s.Sessions[0].Target == iqn
 	})
@@ -116,14 +117,14 @@ func TestFollowEnds(t *testing.T) {
 	_, err := c.AddVolume(ctx, api.AddVolume{Device: dev, Format: "xfs"})
 	must(t, err)
 	f := follow(t, c, "Volume1")
-	eventually(t, 10*time.Second, "a first line", func() bool { return f.last().Volume != "" })
+	eventually.True(t, "a first line", func() bool { return f.last().Volume != "" })
 	must(t, c.RenameVolume(ctx, "Volume1", "Fast"))
 	must(t, <-f.ended)
 	if end := f.last().End; end != "it is volume Fast now" {
 		t.Errorf("the last line says %q", end)
 	}
 	f = follow(t, c, "Fast")
-	eventually(t, 10*time.Second, "a first line", func() bool { return f.last().Volume != "" })
+	eventually.True(t, "a first line", func() bool { return f.last().Volume != "" })
 	began := time.Now()
 	c = b.restart()
 	if err := <-f.ended; api.CodeOf(err) != api.Unreachable {
@@ -131,7 +132,7 @@ func TestFollowEnds(t *testing.T) {
 	}
 	t.Logf("restarted within %v", time.Since(began))
 	f = follow(t, c, "Fast")
-	eventually(t, 10*time.Second, "a first line", func() bool { return f.last().Volume != "" })
+	eventually.True(t, "a first line", func() bool { return f.last().Volume != "" })
 	must(t, c.EjectVolume(ctx, "Fast"))
 	must(t, <-f.ended)
 	if end := f.last().End; end != "it was ejected" {
@@ -152,7 +153,7 @@ func TestTermWonWhileGoingOffline(t *testing.T) {
 	defer release()
 	offline := make(chan error, 1)
 	go func() { offline <- c.OfflineVolume(ctx, "Volume1", false) }()
-	eventually(t, 30*time.Second, "the node is elected again", func() bool {
+	eventually.True(t, "the node is elected again", func() bool {
 		now := m.View().Assignments[v.ID]
 		if now.Coordinator == nil {
 			m.Session.SetPath(v.ID, true)

@@ -6,6 +6,7 @@ import (
 
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/test/load"
+	"lunar/internal/eventually"
 )
 
 // selectWriteCache sends a MODE SELECT (6) of the caching page, and repeats it after a unit attention
@@ -64,6 +65,6 @@ func TestStoredRecordTakesEffectAfterItsCommandFailed(t *testing.T) {
 	}
 	_, err = database.Delete(ctx, silentNode)
 	must(t, err)
-	eventually(t, 0, "a repetition succeeds", func() bool { return selectWriteCache(t, s, false, true) == nil })
+	eventually.True(t, "a repetition succeeds", func() bool { return selectWriteCache(t, s, false, true) == nil })
 	must(t, selectWriteCache(t, s, true, true))
 }

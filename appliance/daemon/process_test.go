@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
+	"lunar/internal/eventually"
 )
 
 // lunardProcess is a lunard in a child process, for tests that need signals.
@@ -83,7 +84,7 @@ func (p *lunardProcess) start(env []string, files []*os.File, wrapper ...string)
 	})
 	client := api.NewClient(filepath.Join(p.dir, "sock"))
 	defer client.Close()
-	eventually(p.t, 20*time.Second, "the node serves", func() bool { return strings.Contains(p.log.String(), "Serving ") })
+	eventually.True(p.t, "the node serves", func() bool { return strings.Contains(p.log.String(), "Serving ") })
 }
 
 func (p *lunardProcess) client() *api.Client { return api.NewClient(filepath.Join(p.dir, "sock")) }
@@ -137,7 +138,7 @@ func TestTerminateWithInitiators(t *testing.T) {
 			(&testNode{t: t, client: c}).exportImage(dev)
 			silent := p.initiator("read 0 4k\n")
 			p.initiator(strings.Repeat("write -P 1 0 1M\n", 100000))
-			eventually(t, 10*time.Second, "both are logged in and one writes", func() bool {
+			eventually.True(t, "both are logged in and one writes", func() bool {
 				s, err := c.Sessions(t.Context())
 				return err == nil && len(s.Sessions) == 2 && s.Sessions[0].Written+s.Sessions[1].Written > 8<<20
 			})
@@ -157,23 +158,6 @@ func TestTerminateWithInitiators(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestKilledDaemonLosesNothing(t *testing.T) {
-	dev := disk(t)
-	p := newProcess(t)
-	p.start(nil, nil)
-	c := p.client()
-	defer c.Close()
-	b := &testNode{t: t, client: c}
-	b.exportImage(dev)
-	must(t, qemuIO(t, p.portal, "", "write -f -P 6 3M 512k", "write -P 8 9M 64k", "flush"))
-	must(t, p.cmd.Process.Kill())
-	_ = p.wait(10 * time.Second)
-	p.start(nil, nil)
-	must(t, qemuIO(t, p.portal, "", "read -P 6 3M 512k", "read -P 8 9M 64k", "read -P 0 20M 64k"))
-	must(t, p.cmd.Process.Signal(unix.SIGTERM))
-	must(t, p.wait(20*time.Second))
 }
 
 func TestNotify(t *testing.T) {
@@ -198,12 +182,12 @@ func TestNotify(t *testing.T) {
 	defer l.Close()
 	p.start([]string{"NOTIFY_SOCKET=" + socket, "WATCHDOG_USEC=900000"}, nil)
 	says := func(what string) func() bool { return func() bool { return strings.Contains(got.String(), what) } }
-	eventually(t, 30*time.Second, "READY", says("READY=1"))
-	eventually(t, 30*time.Second, "a status", says("STATUS=Serving 0 volumes"))
-	eventually(t, 30*time.Second, "three signs of life", func() bool { return strings.Count(got.String(), "WATCHDOG=1") >= 3 })
+	eventually.True(t, "READY", says("READY=1"))
+	eventually.True(t, "a status", says("STATUS=Serving 0 volumes"))
+	eventually.True(t, "three signs of life", func() bool { return strings.Count(got.String(), "WATCHDOG=1") >= 3 })
 	must(t, p.cmd.Process.Signal(unix.SIGTERM))
 	must(t, p.wait(10*time.Second))
-	eventually(t, 30*time.Second, "STOPPING", says("STOPPING=1"))
+	eventually.True(t, "STOPPING", says("STOPPING=1"))
 }
 
 func TestSocketActivation(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
+	"lunar/internal/eventually"
 )
 
 // remoteCaller calls a node with one token, through api.Client or with plain HTTP.
@@ -126,7 +127,7 @@ func TestRemoteRateLimit(t *testing.T) {
 	b.start()
 	c := b.newCaller(api.CreateAPIToken{Name: "busy", Role: api.TokenViewer})
 	for _, status := range []int{http.StatusTooManyRequests, http.StatusOK} {
-		eventually(t, minWait, http.StatusText(status), func() bool {
+		eventually.True(t, http.StatusText(status), func() bool {
 			resp := c.open("GET /v1/version", "")
 			defer resp.Body.Close()
 			return resp.StatusCode == status && (status == http.StatusOK) == (resp.Header.Get("Retry-After") == "")
@@ -217,7 +218,7 @@ func TestAuditIsBounded(t *testing.T) {
 	for range queued {
 		b.daemon.events.RecordAsync(ctx, records.Event{Kind: "test.queued"})
 	}
-	eventually(t, minWait, "the audit log is written", func() bool { return b.daemon.events.Flush(ctx) == nil })
+	eventually.True(t, "the audit log is written", func() bool { return b.daemon.events.Flush(ctx) == nil })
 	b.daemon.events.RecordAsync(ctx, records.Event{Kind: "test.queued"})
 	b.restart()
 	log, kinds := b.auditText(), map[string]int{}

@@ -7,13 +7,14 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/internal/eventually"
 )
 
 // A volume that no node can mount gets no node fenced, which would stop the I/O of other volumes
 // too. Any node can repair it.
 func TestVolumeThatDoesNotMountFencesNobody(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("it takes a minute and a half: make repair-test runs it")
+		t.Skip("it takes a minute and a half: make suite NAME=repair runs it")
 	}
 	if !inOwnProcess(t) {
 		return
@@ -29,7 +30,7 @@ func TestVolumeThatDoesNotMountFencesNobody(t *testing.T) {
 	}
 	all.Wait()
 	kinds := map[string]int{} // new events, by kind and node
-	eventually(t, time.Minute, "each node has tried to take the volume over, the second one after the first", func() bool {
+	eventually.True(t, "each node has tried to take the volume over, the second one after the first", func() bool {
 		clear(kinds)
 		must(t, c.all[0].client.Log(t.Context(), "Volume1", false, func(e api.Event) error {
 			if e.Time.After(began) {

@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
 	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
 )
 
 // damage corrupts the metadata of an unmounted XFS.
@@ -140,7 +141,7 @@ func TestRepairThatWasCutOffIsEnded(t *testing.T) {
 	damage(t, b.device, "agi 0", "write -d freecount 3")
 	b.start()
 	defer b.stop()
-	eventually(t, 10*time.Second, "the log tells of it", func() (told bool) {
+	eventually.True(t, "the log tells of it", func() (told bool) {
 		must(t, b.client.Log(b.ctx, "Volume1", false, func(e api.Event) error {
 			told = told || e.Kind == "volume.repaired" && strings.Contains(e.Text, "began on node n2")
 			return nil

@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/service/schedule"
+	"lunar/internal/eventually"
 )
 
 // scheduleNode is a node with a volume, whose schedules follow the test's clock.
@@ -47,7 +48,7 @@ func (b scheduleNode) addHourly(r api.ScheduleSpec, sources ...string) {
 
 func (b scheduleNode) await(name, what string, done func(api.Schedule) bool) (s api.Schedule) {
 	b.t.Helper()
-	eventually(b.t, 0, name+": "+what, func() bool {
+	eventually.True(b.t, name+": "+what, func() bool {
 		s, _ = b.client.Schedule(b.t.Context(), name)
 		return done(s)
 	})
@@ -69,7 +70,7 @@ func (b scheduleNode) runAt(hour int, name, result, text string) {
 // awaitAlert waits until the status has that problem with a schedule, or none if text is empty.
 func (b scheduleNode) awaitAlert(text string) {
 	b.t.Helper()
-	eventually(b.t, 0, "alert "+text, func() bool {
+	eventually.True(b.t, "alert "+text, func() bool {
 		status, err := b.client.Status(b.t.Context())
 		return err == nil && (text != "") == slices.ContainsFunc(status.Problems, func(p api.Problem) bool {
 			return strings.HasPrefix(p.About, "schedule ") && strings.Contains(p.Text, text)

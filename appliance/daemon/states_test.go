@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/internal/eventually"
 )
 
 // Each change of a volume's state on a node is logged once, with epoch and reason.
@@ -24,7 +25,7 @@ func TestStateChangesAreLogged(t *testing.T) {
 	}
 	has := func(kind string, words ...string) {
 		t.Helper()
-		eventually(t, 0, kind+" "+strings.Join(words, " "), func() bool {
+		eventually.True(t, kind+" "+strings.Join(words, " "), func() bool {
 			all := events(kind)
 			if len(all) == 0 {
 				return false

@@ -8,13 +8,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/coreos/go-systemd/v22/journal"
 
 	"lunar/appliance/api"
 	"lunar/appliance/config"
 	"lunar/appliance/service/clusterops"
+	"lunar/internal/eventually"
 )
 
 func TestVolumeUnits(t *testing.T) {
@@ -99,13 +99,13 @@ func TestJoinByCredential(t *testing.T) {
 	}
 	second := comer("n2", strings.TrimSuffix(first.config.Cluster.Address, "1")+"2")
 	defer second.stop()
-	eventually(t, 30*time.Second, "it has joined", func() bool {
+	eventually.True(t, "it has joined", func() bool {
 		all, err := first.client.Cluster(t.Context())
 		return err == nil && len(all.Nodes) == 2 && !strings.Contains(second.daemon.describe(), "joining")
 	})
 	third := comer("n3", strings.TrimSuffix(first.config.Cluster.Address, "1")+"3")
 	defer third.stop()
-	eventually(t, 30*time.Second, "the spent token is an alarm", func() bool {
+	eventually.True(t, "the spent token is an alarm", func() bool {
 		return strings.Contains(third.daemon.describe(), "ALARM: the cluster of "+first.config.Cluster.Address+" refuses this node")
 	})
 }

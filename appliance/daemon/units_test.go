@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
+	"lunar/internal/eventually"
 )
 
 const unitFile = "../../systemd/lunard.service"
@@ -77,7 +78,7 @@ func TestUnitLetsItWork(t *testing.T) {
 	must(t, p.wait(20*time.Second))
 
 	allowed := allowedCalls(t)
-	eventually(t, 10*time.Second, "strace has ended", func() bool { return len(callsIn(seen)) > 0 })
+	eventually.True(t, "strace has ended", func() bool { return len(callsIn(seen)) > 0 })
 	for _, call := range callsIn(seen) {
 		if !allowed[call] {
 			t.Errorf("the unit forbids %s", call)

@@ -8,13 +8,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/layout"
+	"lunar/internal/eventually"
 	"lunar/iscsi/scsi"
 )
 
@@ -86,7 +86,7 @@ func TestThresholdIsReported(t *testing.T) {
 	i.clearAttentions()
 	_, err = b.client.CreateImage(t.Context(), api.CreateImage{Image: "Volume1/fat.img", Size: 330 << 20, Thick: true})
 	must(t, err)
-	eventually(t, 30*time.Second, "the threshold is told", func() bool { return slices.Contains(i.clearAttentions(), thresholdReached) })
+	eventually.True(t, "the threshold is told", func() bool { return slices.Contains(i.clearAttentions(), thresholdReached) })
 }
 
 // copyList returns EXTENDED COPY's parameter list for one segment of whole blocks.
@@ -178,9 +178,9 @@ func TestShrunkDeviceIsReported(t *testing.T) {
 		return v.Reason
 	}
 	setSizeLimit(t, device, 400<<20)
-	eventually(t, 30*time.Second, "the alarm", func() bool { return strings.Contains(reason(), "shrank from 512MiB to 400MiB") })
+	eventually.True(t, "the alarm", func() bool { return strings.Contains(reason(), "shrank from 512MiB to 400MiB") })
 	setSizeLimit(t, device, 0)
-	eventually(t, 30*time.Second, "the end of the alarm", func() bool { return reason() == "" })
+	eventually.True(t, "the end of the alarm", func() bool { return reason() == "" })
 }
 
 // setSizeLimit makes a loop device smaller than its file. A size of 0 removes the limit.
@@ -207,7 +207,7 @@ func TestPathForgottenDuringPoll(t *testing.T) {
 	att, release := v.Borrow()
 	done := make(chan error)
 	go func() { done <- b.daemon.parts.failover.TakeOffline(ctx, v, volumes.ReasonEjected) }()
-	eventually(t, 30*time.Second, "the volume waits for the look", func() bool {
+	eventually.True(t, "the volume waits for the look", func() bool {
 		att, release := v.TryBorrow()
 		release()
 		return att == nil
@@ -218,7 +218,7 @@ func TestPathForgottenDuringPoll(t *testing.T) {
 	m := n.membership.Current()
 	m.Session.SetPath("later", true)
 	var paths map[string]bool
-	eventually(t, 30*time.Second, "what is said later is told", func() bool {
+	eventually.True(t, "what is said later is told", func() bool {
 		view, err := m.Elections.View(ctx)
 		paths = view.Nodes[b.config.Node.Name].Paths
 		return err == nil && paths["later"]

@@ -8,6 +8,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/datapath/device"
+	"lunar/internal/eventually"
 )
 
 func TestWebDisks(t *testing.T) {
@@ -76,10 +77,10 @@ func TestWebHistoryOutlivesRestart(t *testing.T) {
 		must(t, err)
 		return slices.ContainsFunc(h.Day.Samples, func(s api.LoadSample) bool { return s.WriteBytes > 0 })
 	}
-	eventually(t, minWait, "writes are recorded", func() bool {
+	eventually.True(t, "writes are recorded", func() bool {
 		must(t, qemuIO(t, b.portal(), "", "write 0 4k"))
 		return hasWrites()
 	})
 	b.restart()
-	eventually(t, minWait, "the history is loaded", hasWrites)
+	eventually.True(t, "the history is loaded", hasWrites)
 }

@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/internal/eventually"
 )
 
 // TestWebConsole signs in to a running lunard over TLS, and checks the certificate against
@@ -84,7 +85,7 @@ func TestWebConsole(t *testing.T) {
 func (b *testNode) consoleURL() string {
 	b.t.Helper()
 	var w api.Web
-	eventually(b.t, minWait, "the console serves", func() bool {
+	eventually.True(b.t, "the console serves", func() bool {
 		var err error
 		w, err = b.client.Web(b.t.Context())
 		must(b.t, err)
@@ -108,13 +109,13 @@ func TestWebConsoleIsOff(t *testing.T) {
 	must(t, err)
 	b.config.Web.Address = taken.Addr().String()
 	client = b.restart()
-	eventually(t, minWait, "the reason is told", func() bool {
+	eventually.True(t, "the reason is told", func() bool {
 		w, err = client.Web(t.Context())
 		must(t, err)
 		return strings.Contains(w.Reason, "address already in use")
 	})
 	must(t, taken.Close())
-	eventually(t, minWait, "it is tried again", func() bool {
+	eventually.True(t, "it is tried again", func() bool {
 		w, err = client.Web(t.Context())
 		must(t, err)
 		return w.Address != "" && !w.TLS

@@ -44,8 +44,8 @@
 //	conformance       make conformance: libiscsi's test suite
 //	bench             make bench: speed against other iSCSI targets
 //	redirected        speed of redirected I/O against qemu-nbd
-//	guest/run         make guest-test: a Linux guest on Lunar and on LIO
-//	guest/fencetest   make fence-test: fencing by reservations
+//	guest/run         make suite NAME=guest: a Linux guest on Lunar and on LIO
+//	guest/fencetest   make suite NAME=fence: fencing by reservations
 //	guest/fenceprobe  the part of fencetest that runs in the guest
 //	guest/usermode    make direct: runs a test binary in a user-mode Linux
 //	guest/beneath     runs a test binary in a virtual machine with Debian's kernel

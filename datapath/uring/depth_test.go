@@ -255,7 +255,7 @@ func addPartition(t *testing.T, loop *os.File) *os.File {
 		return e
 	}
 	if e := change(unix.BLKPG_ADD_PARTITION); e != 0 {
-		t.Skipf("no partitions on loop devices: %v", e)
+		t.Skipf("this kernel has no partitions on loop devices: %v", e)
 	}
 	f, err := os.Open(loop.Name() + "p1")
 	t.Cleanup(func() {

@@ -61,7 +61,7 @@ func TestSpinIsBounded(t *testing.T) {
 // TestSpin keeps a ring busy with one read at a time, and then leaves it alone.
 func TestSpin(t *testing.T) {
 	if runtime.NumCPU() < 2 {
-		t.Skip("a ring without a CPU beside its own does not spin")
+		t.Skip("this machine has one CPU, and a ring without a second does not spin")
 	}
 	for name, c := range map[string]struct {
 		limit time.Duration

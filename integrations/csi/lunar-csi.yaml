@@ -1,4 +1,4 @@
-# Rendered from chart/ by `make chart-test UPDATE=1`. Replace the three placeholders in capitals: image, servers, fingerprint.
+# Rendered from chart/ by `make suite NAME=chart UPDATE=1`. Replace the three placeholders in capitals: image, servers, fingerprint.
 ---
 # Only the controller's sidecars talk to Kubernetes.
 apiVersion: v1

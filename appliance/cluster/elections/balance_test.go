@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"lunar/internal/eventually"
 )
 
 // placement returns a view of nodes a, b and c in which node owners[i] coordinates volume i.
@@ -80,10 +82,10 @@ func TestTwoNodesReturnAtOnce(t *testing.T) {
 	all.Go(func() { _ = first.c.Watch(ctx, view.Store) })
 	for _, name := range []string{"n2", "n3"} {
 		k := startTestNode(t, asNode(db, name), volumes...)
-		until(t, func() bool { return len(view.Load().Nodes[name].Paths) == len(volumes) })
+		eventually.True(t, "the node's paths", func() bool { return len(view.Load().Nodes[name].Paths) == len(volumes) })
 		all.Go(func() { k.c.Balance(ctx, time.Millisecond, view.Load, func(Assignment, string) {}) })
 	}
-	until(t, func() bool {
+	eventually.True(t, "an even balance", func() bool {
 		n := view.Load().Nodes
 		return n["n1"].Coordinates == 2 && n["n2"].Coordinates == 2 && n["n3"].Coordinates == 2
 	})

@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"lunar/appliance/cluster/etcdtest"
+	"lunar/internal/eventually"
 )
 
 // In the environment, childEnv makes TestClusterNode a node of a cluster, in a process that can be
@@ -194,7 +195,7 @@ func (p *processCluster) named(name string) *nodeProcess {
 // starts over if the coordinator changes in between.
 func (p *processCluster) prepare(c *Coordinators, volume string, leader bool) (a Assignment) {
 	p.t.Helper()
-	eventually(p.t, "the coordinator stays", func() bool {
+	eventually.True(p.t, "the coordinator stays", func() bool {
 		a = await(p.t, c, volume, 0)
 		p.setLeader(p.named(a.Coordinator.Node), leader)
 		return await(p.t, c, volume, 0).Epoch == a.Epoch
@@ -205,7 +206,7 @@ func (p *processCluster) prepare(c *Coordinators, volume string, leader bool) (a
 // setLeader moves etcd's leadership to n, or away from n if want is false.
 func (p *processCluster) setLeader(n *nodeProcess, want bool) {
 	p.t.Helper()
-	eventually(p.t, "the leader is where it is wanted", func() bool {
+	eventually.True(p.t, "the leader is where it is wanted", func() bool {
 		ctx, cancel := context.WithTimeout(p.t.Context(), 2*time.Second)
 		defer cancel()
 		status, err := p.client.Status(ctx, n.at)

@@ -11,7 +11,7 @@ import (
 	"lunar/appliance/cluster/store"
 )
 
-var must, wantErr, until = etcdtest.Must, etcdtest.WantErr, etcdtest.Until
+var must, wantErr = etcdtest.Must, etcdtest.WantErr
 
 var discardLog = slog.New(slog.DiscardHandler)
 

@@ -11,8 +11,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/eventually"
 )
 
 type sessionLog struct {
@@ -34,17 +34,6 @@ func startSession(t *testing.T, db *Client, ttl time.Duration) (*Session, *sessi
 	return s, &log
 }
 
-// eventually waits until done returns true.
-func eventually(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for end := time.Now().Add(etcdtest.WaitLimit); !done(); {
-		if time.Now().After(end) {
-			t.Fatalf("not within %v: %s", etcdtest.WaitLimit, what)
-		}
-		time.Sleep(2 * time.Millisecond)
-	}
-}
-
 // safeTTL is a TTL that a loaded machine does not miss.
 const safeTTL = 6 * time.Second
 
@@ -58,17 +47,17 @@ func TestSession(t *testing.T) {
 	if limit := Boottime() + int64(ttl-ttl/100); first <= before || first > limit {
 		t.Fatalf("deadline %v from now", time.Duration(first-Boottime()))
 	}
-	eventually(t, "a renewal", func() bool { return s.Deadline() > first })
+	eventually.True(t, "a renewal", func() bool { return s.Deadline() > first })
 	s.SetPath("v1", true)
 	s.SetPath("v2", false)
 	c := db.Coordinators(s)
-	eventually(t, "the paths are published", func() bool {
+	eventually.True(t, "the paths are published", func() bool {
 		v, err := c.View(t.Context())
 		must(t, err)
 		n := v.Nodes["n1"]
 		return n.Paths["v1"] && len(n.Paths) == 2 && !n.Paths["v2"] && n.Address == "127.0.0.1" && n.Incarnation == s.Incarnation()
 	})
-	eventually(t, "it outlives its first time", func() bool { return s.Deadline() > first+int64(ttl) })
+	eventually.True(t, "it outlives its first time", func() bool { return s.Deadline() > first+int64(ttl) })
 	log.mu.Lock()
 	if s.Incarnation() != 1 || len(log.lost) > 0 {
 		t.Errorf("incarnation %d, lost %v", s.Incarnation(), log.lost)
@@ -105,7 +94,7 @@ func TestSessionEnded(t *testing.T) {
 	if wait != safeTTL { // its renewals were not watched
 		t.Fatalf("a fencer waits %v", wait)
 	}
-	eventually(t, "a new incarnation with its paths", func() bool {
+	eventually.True(t, "a new incarnation with its paths", func() bool {
 		v, err := c.View(t.Context())
 		must(t, err)
 		return v.Nodes["n1"].Incarnation == 2 && v.Nodes["n1"].Paths["v"]
@@ -120,7 +109,7 @@ func TestSessionEnded(t *testing.T) {
 		t.Fatalf("again: %v, %v", wait, err)
 	}
 	again, _ := startSession(t, db, safeTTL) // as after a crash, with the old lease still there
-	eventually(t, "the older session ends", func() bool { return again.Incarnation() > 2 && s.Incarnation() != 2 })
+	eventually.True(t, "the older session ends", func() bool { return again.Incarnation() > 2 && s.Incarnation() != 2 })
 }
 
 // Without a database the session is lost exactly at its deadline, although renewals are in flight.
@@ -138,7 +127,7 @@ func TestSessionDeadline(t *testing.T) {
 	hole.swallow.Store(true)
 	deadline := s.Deadline()
 	looked, gap := Boottime(), int64(0) // gap is the longest time between two polls
-	eventually(t, "it is lost", func() bool {
+	eventually.True(t, "it is lost", func() bool {
 		current := s.Deadline()
 		deadline = max(deadline, current) // a renewal in flight may still be confirmed
 		now := Boottime()
@@ -150,7 +139,7 @@ func TestSessionDeadline(t *testing.T) {
 	}
 	ended := time.Now()
 	hole.swallow.Store(false)
-	eventually(t, "it is established again", func() bool { return s.Incarnation() == 2 })
+	eventually.True(t, "it is established again", func() bool { return s.Incarnation() == 2 })
 	t.Logf("established again after %v", time.Since(ended))
 	log.mu.Lock()
 	defer log.mu.Unlock()
@@ -191,7 +180,7 @@ func startWatching(t *testing.T, c *Coordinators, node string) {
 	done := make(chan struct{})
 	go func() { defer close(done); c.watchRenewals(ctx) }()
 	t.Cleanup(func() { cancel(); <-done })
-	eventually(t, "a renewal is seen", func() bool { return c.seen.last(node).revision != 0 })
+	eventually.True(t, "a renewal is seen", func() bool { return c.seen.last(node).revision != 0 })
 }
 
 // A node that was cut off takes all others for silent. It must not act on that after its return.
@@ -240,7 +229,7 @@ func TestSessionAfterLostAnswer(t *testing.T) {
 	node.kv.Etcd.KV, node.kv.Etcd.Lease, node.kv.Etcd.Watcher = &lossyKV{KV: db.kv.Etcd.KV}, db.kv.Etcd.Lease, db.kv.Etcd.Watcher
 	s, _ := startSession(t, node, MaxTTL)
 	s.SetPath("v", true)
-	eventually(t, "the session publishes", func() bool {
+	eventually.True(t, "the session publishes", func() bool {
 		stored, err := db.readSession(t.Context(), "n1")
 		return err == nil && stored.Value.Paths["v"]
 	})
@@ -270,7 +259,7 @@ func TestSilentNode(t *testing.T) {
 		c.seen.nodes["n1"] = is
 		c.seen.mu.Unlock()
 		must(t, c.endIfNotRenewed(t.Context(), "n1"))
-		eventually(t, "another renewal", func() bool { return c.seen.last("n1").revision > is.revision })
+		eventually.True(t, "another renewal", func() bool { return c.seen.last("n1").revision > is.revision })
 	}
 	if s.Incarnation() != 1 {
 		t.Fatal("a node that was well lost its session")
@@ -279,7 +268,7 @@ func TestSilentNode(t *testing.T) {
 	must(t, err)
 	hole.swallow.Store(true)
 	var seen int64
-	eventually(t, "its session is ended", func() bool {
+	eventually.True(t, "its session is ended", func() bool {
 		// Keep the lease alive, so that its expiry is not what ends the session.
 		_, _ = db.kv.Etcd.KeepAliveOnce(t.Context(), clientv3.LeaseID(record.Kvs[0].Lease))
 		at := c.seen.last("n1").at
@@ -332,7 +321,7 @@ func TestFullDatabase(t *testing.T) {
 	startWatching(t, c, "n1")
 	kv.full.Store(true)
 	first := s.Deadline()
-	eventually(t, "renewals go on", func() bool { return s.Deadline() > first+int64(1500*time.Millisecond) })
+	eventually.True(t, "renewals go on", func() bool { return s.Deadline() > first+int64(1500*time.Millisecond) })
 	log.mu.Lock()
 	if len(log.lost) != 0 || s.Incarnation() != 1 {
 		t.Errorf("lost: %v", log.lost)

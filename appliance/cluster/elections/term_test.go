@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/eventually"
 )
 
 // testNode takes part in elections, and opens each term that it wins at once.
@@ -248,13 +249,13 @@ func TestRunBalances(t *testing.T) {
 	})
 	t.Run("drain", func(t *testing.T) {
 		must(t, c.Drain(t.Context(), "n2"))
-		eventually(t, "n2 has none", func() bool { return count()["n2"] == 0 })
+		eventually.True(t, "n2 has none", func() bool { return count()["n2"] == 0 })
 		_, err := c.Move(t.Context(), volumes[0], "n2")
 		wantErr(t, err, ErrNotEligible)
 		must(t, c.Resume(t.Context(), "n2"))
 		_, err = c.Move(t.Context(), volumes[0], "n2")
 		must(t, err)
-		eventually(t, "n2 has one again", func() bool { return count()["n2"] == 1 })
+		eventually.True(t, "n2 has one again", func() bool { return count()["n2"] == 1 })
 	})
 	t.Run("path lost", func(t *testing.T) {
 		assigned := await(t, c, volumes[0], 0)
@@ -279,7 +280,7 @@ func TestRunBalances(t *testing.T) {
 		if old := fmt.Sprintf("won %s %d previous %+v", v, next.Epoch, &MountOwner{assigned.Coordinator.Node, assigned.Coordinator.Incarnation, assigned.Epoch, safeTTL}); !all[next.Coordinator.Node].logged(old) {
 			t.Errorf("not %q, but %q", old, all[next.Coordinator.Node].log)
 		}
-		eventually(t, "it is told", func() bool {
+		eventually.True(t, "it is told", func() bool {
 			return all[assigned.Coordinator.Node].logged(fmt.Sprintf("over %s %d %v", v, assigned.Epoch, ErrSessionLost))
 		})
 	})

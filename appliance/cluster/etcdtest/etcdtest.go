@@ -130,13 +130,3 @@ func WantErr(t *testing.T, err, want error) {
 		t.Fatalf("error %v, want %v", err, want)
 	}
 }
-
-// Until polls done until it returns true, and ends the test after twice WaitLimit.
-func Until(t *testing.T, done func() bool) {
-	t.Helper()
-	for end := time.Now().Add(2 * WaitLimit); !done(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("timed out waiting for the condition")
-		}
-	}
-}

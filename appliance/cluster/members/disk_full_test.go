@@ -15,6 +15,7 @@ import (
 
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/eventually"
 )
 
 // smallDisk puts a node's state directory on a file system of its own.
@@ -78,7 +79,7 @@ func countSessionLosses(t *testing.T, db *Manager) *atomic.Int32 {
 func churn(t *testing.T, db *Manager, victims ...*Manager) {
 	t.Helper()
 	op, _ := store.PutOp(store.ReservationKeys+"3abc", strings.Repeat("x", 512<<10))
-	until(t, func() bool {
+	eventually.True(t, "a suspended database", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, _ = db.KV.Commit(ctx, nil, op)
@@ -137,9 +138,9 @@ func TestFullDiskOfASingleNode(t *testing.T) {
 	empty := fillDisk(t, &o)
 	churn(t, a, a)
 	end := s.Deadline()
-	until(t, func() bool { return s.Deadline() > end+int64(time.Second) })
+	eventually.True(t, "a renewal", func() bool { return s.Deadline() > end+int64(time.Second) })
 	empty()
-	until(t, func() bool { return !a.Engine.suspended.Load() })
+	eventually.True(t, "the end of the suspension", func() bool { return !a.Engine.suspended.Load() })
 	mustSee(t, a, "before")
 	mustWrite(t, a, "after")
 	if s.Incarnation() != 1 {
@@ -165,10 +166,10 @@ func TestFullDisksOfMostVoters(t *testing.T) {
 	emptyA, emptyB := fillDisk(t, &oa), fillDisk(t, &ob)
 	churn(t, c, a, b)
 	emptyA()
-	until(t, func() bool { return !a.Engine.suspended.Load() })
+	eventually.True(t, "the end of a's suspension", func() bool { return !a.Engine.suspended.Load() })
 	mustWrite(t, c, "after")
 	mustSee(t, a, "before")
 	emptyB()
-	until(t, func() bool { return !b.Engine.suspended.Load() })
+	eventually.True(t, "the end of b's suspension", func() bool { return !b.Engine.suspended.Load() })
 	waitVoters(t, c, "a", "b", "c")
 }

@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/eventually"
 )
 
 // TestQuotaIsReachedAndRecovers fills the database with old revisions until it refuses, and waits
@@ -63,7 +64,7 @@ func TestDiskFills(t *testing.T) {
 	db := openNode(t, o)
 	v, err := db.catalog.AddVolume(t.Context(), records.Volume{Name: "V", WWID: "w"})
 	must(t, err)
-	until(t, func() bool { // wait until the reserve is allocated
+	eventually.True(t, "the reserve", func() bool {
 		info, err := os.Stat(filepath.Join(o.Dir, "reserve"))
 		return err == nil && info.Size() > 0
 	})
@@ -71,7 +72,7 @@ func TestDiskFills(t *testing.T) {
 	var st unix.Statfs_t
 	must(t, unix.Statfs(o.Dir, &st))
 	must(t, os.WriteFile(ballast, make([]byte, int(st.Bavail)*int(st.Bsize)-8<<20), 0o600))
-	until(t, func() bool {
+	eventually.True(t, "a refused write", func() bool {
 		return errors.Is(db.catalog.Append(context.Background(), records.Event{Text: "x"}), store.ErrFull)
 	})
 	_, err = db.catalog.AddVolume(t.Context(), records.Volume{Name: "W", WWID: "w2"})
@@ -79,5 +80,7 @@ func TestDiskFills(t *testing.T) {
 	_, err = db.catalog.UpdateVolume(t.Context(), v.ID, raiseEpoch)
 	must(t, err)
 	must(t, os.Remove(ballast))
-	until(t, func() bool { return db.catalog.Append(context.Background(), records.Event{Text: "x"}) == nil })
+	eventually.True(t, "an accepted write", func() bool {
+		return db.catalog.Append(context.Background(), records.Event{Text: "x"}) == nil
+	})
 }

@@ -11,7 +11,7 @@ import (
 	"lunar/appliance/cluster/records"
 )
 
-var must, wantErr, until = etcdtest.Must, etcdtest.WantErr, etcdtest.Until
+var must, wantErr = etcdtest.Must, etcdtest.WantErr
 
 // These environment variables give a child process of the tests its job.
 const (

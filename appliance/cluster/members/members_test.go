@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/config"
+	"lunar/internal/eventually"
 )
 
 // nodeOptions returns options for a node that can enter a cluster. Its voters are never replaced
@@ -66,7 +67,7 @@ func newCluster(t *testing.T, names ...string) []*Manager {
 func whenAvailable(t *testing.T, call func() error) {
 	t.Helper()
 	var err error
-	until(t, func() bool {
+	eventually.True(t, "the database", func() bool {
 		err = call()
 		return !errors.Is(err, store.ErrUnavailable)
 	})
@@ -410,7 +411,7 @@ func TestJoinIsRefused(t *testing.T) {
 	refused(n.Join(ctx, "", newTokenOf(t, a)), ErrMember, "leave")
 	parsed, err := parseToken(short)
 	must(t, err)
-	until(t, func() bool {
+	eventually.True(t, "the token's expiry", func() bool {
 		_, err := a.Registry.checkToken(ctx, parsed.secret[:])
 		return err != nil
 	})

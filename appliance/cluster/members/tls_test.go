@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/pki"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/eventually"
 )
 
 // dialAndRead dials with a configuration and reads one byte, since a TLS 1.3 server's refusal comes
@@ -99,7 +100,7 @@ func TestCertificates(t *testing.T) {
 
 	old := b.Keyring.identity.Load().certificate()
 	must(t, a.Evict(t.Context(), "b"))
-	until(t, func() bool {
+	eventually.True(t, "the revocation", func() bool {
 		return slices.Contains(a.Keyring.identity.Load().membership().Revoked, pki.SerialOf(old.Leaf))
 	})
 	evicted := good.Clone()
@@ -130,7 +131,7 @@ func TestRenewal(t *testing.T) {
 	must(t, err)
 	must(t, s.setCert(ending))
 	a.triggerReconcile()
-	until(t, func() bool { return s.certValidity(time.Now()) > pki.RenewBefore })
+	eventually.True(t, "a renewed certificate", func() bool { return s.certValidity(time.Now()) > pki.RenewBefore })
 	m, err := a.Registry.Member(t.Context(), "a")
 	must(t, err)
 	if s.certValidity(time.Now()) < pki.RenewBefore || len(m.Serials) != 2 || m.Serials[0] != pki.SerialOf(before) {

@@ -19,7 +19,7 @@ import (
 	"lunar/appliance/control/web/openid"
 )
 
-// oidcFlow is a sign-in at a mock provider, which can misbehave. `make web-test` uses a real one.
+// oidcFlow is a sign-in at a mock provider, which can misbehave. `make suite NAME=web` uses a real one.
 type oidcFlow struct {
 	*testSite
 	key              ed25519.PrivateKey

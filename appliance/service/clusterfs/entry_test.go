@@ -227,7 +227,7 @@ func testNoFileHandles(t *testing.T, b *testMount) {
 	b.must(unix.Uname(&name))
 	var major, minor int
 	if _, err := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor); err != nil || major < 6 || major == 6 && minor < 9 {
-		t.Skip("a file system can say so since Linux 6.9")
+		t.Skip("this kernel is older than 6.9, where a file system can say so")
 	}
 	b.createImage("Volume1/file", nil)
 	_, _, err := unix.NameToHandleAt(unix.AT_FDCWD, filepath.Join(b.dir, "Volume1/file"), 0)

@@ -120,7 +120,8 @@ func (p programRunner) jsonFields(t *testing.T) (entries []string) {
 	}
 	_, stderr, _ := p.run(t, "lunarctl --json volume list --socket none")
 	add("any error", stderr)
-	return entries
+	// Only a program that was built with -buildvcs knows its commit. The node's has the same type, and is listed.
+	return slices.DeleteFunc(entries, func(entry string) bool { return entry == "version: .client.commit string" })
 }
 
 func jsonPaths(path string, value any) (entries []string) {

@@ -22,7 +22,7 @@ type demoEvent struct {
 	bar time.Duration
 }
 
-// The bars, for nodes whose system calls are slow: `make cluster-test` has the tight ones. The lateness
+// The bars, for nodes whose system calls are slow: `make suite NAME=cluster` has the tight ones. The lateness
 // of this machine's timers is added once for each process or thread that a command passes through.
 const (
 	moveBar        = 3 * time.Second

@@ -67,7 +67,7 @@ func TestQemuBench(t *testing.T) {
 func TestFioVerify(t *testing.T) {
 	ctx, s := serve(t, 1024*mib, 128*mib)
 	if _, err := os.Stat("/dev/fuse"); err != nil {
-		t.Skipf("no FUSE here: %v", err)
+		t.Skipf("this machine has no FUSE: %v", err)
 	}
 	file := s.lab.Path("export")
 	labtest.Check(t, os.WriteFile(file, nil, 0o600))

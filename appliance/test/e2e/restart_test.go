@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"reflect"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 )
@@ -21,7 +23,10 @@ import (
 func TestRestartKeepsExports(t *testing.T) {
 	ctx, s := serve(t, 1024*mib, 256*mib)
 	source := upload(ctx, t, s, 256*mib)
-	before := ctl(ctx, t, s.node, "target list")
+	client := api.NewClient(s.node.Socket)
+	defer client.Close()
+	before, err := client.Targets(ctx)
+	labtest.Check(t, err)
 	for _, end := range []struct {
 		name string
 		do   func() error
@@ -31,12 +36,18 @@ func TestRestartKeepsExports(t *testing.T) {
 	} {
 		labtest.Check(t, end.do())
 		labtest.Check(t, s.node.Start(ctx))
-		if after := ctl(ctx, t, s.node, "target list"); after != before {
-			t.Errorf("after %s: target list\n%s\nwas\n%s", end.name, after, before)
+		if after, err := client.Targets(ctx); err != nil || !reflect.DeepEqual(before, after) {
+			t.Errorf("after %s: %v, the targets are\n%+v\nand were\n%+v", end.name, err, after, before)
 		}
 		if err := lab.Equal(ctx, source, s.url); err != nil {
 			t.Errorf("after %s: %v", end.name, err)
 		}
+	}
+	v, err := client.Volume(ctx, "Volume1")
+	labtest.Check(t, err)
+	if v.State != api.Direct || v.Epoch != 3 || v.Nodes[0].DirectRead.Bytes == 0 || v.Coordinator != "lab" ||
+		v.Size == 0 || v.Free == 0 {
+		t.Errorf("volume %+v", v)
 	}
 }
 
@@ -81,6 +92,9 @@ func TestKillDuringWrites(t *testing.T) {
 		t.Logf("writer %d: %d acknowledged writes", i, w.acknowledged.Load())
 		verify(ctx, t, s.url, w)
 	}
+	_, err := lab.QemuIO(ctx, s.url, "read -P 0 500M 64k") // nobody wrote there
+	labtest.Check(t, err)
+	labtest.Check(t, s.node.Stop())
 }
 
 const (

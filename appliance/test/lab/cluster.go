@@ -74,7 +74,7 @@ type ClusterConfig struct {
 	Front bool
 	// Family restricts the nodes to one IP version. 0 enables both and uses IPv4 subnets.
 	Family Family
-	// Lease sets cluster.lease; the default is 2s.
+	// Lease sets cluster.lease; the default is DefaultLease.
 	Lease string
 	// Profile sets cluster.profile; the default is fast, and with OwnKernels the product's.
 	Profile string
@@ -95,6 +95,10 @@ type ClusterConfig struct {
 	// machine with a kernel of its own (loopdev.OwnKernel), and for tests that lose no coordinator.
 	Direct bool
 }
+
+// DefaultLease is so long that a healthy node keeps its session on a busy machine. Only a test in which a lease
+// has to expire sets a shorter one.
+const DefaultLease = "15s"
 
 // The names of the volume, image and target that Serve creates.
 const (
@@ -297,7 +301,7 @@ func (c *ClusterConfig) sections(address, device string) string {
 	}
 	return fmt.Sprintf("\n[cluster]\n%sprofile = %q\nlease = %q\n\n[storage]\ndevices = [%q]\nshared_kernel = %t\n\n"+
 		"[fence]\n%sin_flight = \"300ms\"\n\n[engine]\nrings = 1\nbuffer_pool_mib = 32\n",
-		address, cmp.Or(c.Profile, "fast"), cmp.Or(c.Lease, "2s"), device, !c.Direct && !c.OwnKernels, agent) + c.Extra
+		address, cmp.Or(c.Profile, "fast"), cmp.Or(c.Lease, DefaultLease), device, !c.Direct && !c.OwnKernels, agent) + c.Extra
 }
 
 // StartNonMember starts the i-th node beyond Nodes on the cluster's networks. It is no member, and

@@ -64,7 +64,7 @@ func TestGrowExt4ByService(t *testing.T) {
 	must(t, Serve(file))
 	err = <-result
 	if has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); has != 1 && errors.Is(err, unix.EPERM) {
-		t.Skip("needs CAP_SYS_RESOURCE, as under go test -exec build/lab/beneath")
+		t.Skip("needs CAP_SYS_RESOURCE: make suite NAME=san runs it")
 	}
 	must(t, err)
 	var stat unix.Statfs_t

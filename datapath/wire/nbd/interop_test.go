@@ -212,7 +212,7 @@ var record = flag.Bool("record", false, "record sessions of real programs into t
 // TestRecord regenerates the seeds of the fuzz targets.
 func TestRecord(t *testing.T) {
 	if !*record {
-		t.Skip("give -record")
+		t.Skip("by hand: give -record")
 	}
 	m := newMemoryExport(1 << 20)
 	copy(m.data[64<<10:], pattern(64<<10, 9))

@@ -171,7 +171,7 @@ func TestPruneDuringRestore(t *testing.T) {
 // rclone deletes a file before it moves its replacement there, and writes new files in place.
 func TestRcloneKilled(t *testing.T) {
 	if !long {
-		t.Skip("needs rclone: make backup-test")
+		t.Skip("needs rclone: make suite NAME=backup")
 	}
 	m := newModel(t, 1, 8*block)
 	m.kind = "rclone:"

@@ -136,7 +136,7 @@ func TestFullVolume(t *testing.T) {
 // TestCluster kills the sender, takes the majority away, and starts a node without it.
 func TestCluster(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("`make alert-test` runs it")
+		t.Skip("`make suite NAME=alert` runs it")
 	}
 	t.Setenv("NO_PROXY", "*")
 	ctx, l := labtest.Open(t, 10*time.Minute, "mkfs.xfs", "ip")
@@ -196,7 +196,7 @@ func TestCluster(t *testing.T) {
 // TestMinority checks that nodes that reach each other send one alert about a lost majority.
 func TestMinority(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("`make alert-test` runs it")
+		t.Skip("`make suite NAME=alert` runs it")
 	}
 	t.Setenv("NO_PROXY", "*")
 	ctx, l := labtest.Open(t, 5*time.Minute, "ip")

@@ -26,7 +26,7 @@ const (
 // qemu-nbd on qcow2 with and without a dirty bitmap.
 func TestCostWhileRunning(t *testing.T) {
 	if !long {
-		t.Skip("a measurement: LUNAR_LONG=1, or make backup-test")
+		t.Skip("a measurement: LUNAR_LONG=1, or make suite NAME=backup")
 	}
 	ctx, l := openLab(t)
 	device, err := l.Loop("lun", 4*gib)

@@ -21,7 +21,7 @@ type remoteCase struct {
 
 func newRemoteCase(t *testing.T) *remoteCase {
 	if !long {
-		t.Skip("needs restic and rclone: make backup-test")
+		t.Skip("needs restic and rclone: make suite NAME=backup")
 	}
 	n := newSingleNode(t, 32*mib)
 	_, mount := mountDestination(n.ctx, t, n.lab, 96*mib)

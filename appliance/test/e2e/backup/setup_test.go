@@ -24,7 +24,7 @@ const (
 	imageSize = 32 * mib
 )
 
-// long selects the full sizes of `make backup-test`.
+// long selects the full sizes of `make suite NAME=backup`.
 var long = os.Getenv("LUNAR_LONG") != ""
 
 func TestMain(m *testing.M) { labtest.Main(m) }

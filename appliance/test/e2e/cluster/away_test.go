@@ -13,7 +13,7 @@ import (
 // TestRevertWhileANodeIsAway gives a LUN's path another file. The node sees no change of the LUN's
 // record, and has the old file open.
 func TestRevertWhileANodeIsAway(t *testing.T) {
-	b := newTestClusterOf(t, lab.ClusterConfig{Front: true}, testLimit)
+	b := newTestClusterOf(t, lab.ClusterConfig{Front: true, Lease: labtest.ExpiringLease().String()}, testLimit)
 	coordinator := b.coordinator()
 	away, d := b.Others(coordinator)[0], b.diskAt(coordinator, "host")
 	b.mustDo(d, load.Write(0, load.Block, false), filled(1), 0)

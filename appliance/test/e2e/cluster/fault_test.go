@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"strconv"
 	"strings"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
+	"lunar/internal/bars"
 )
 
 // TestMove moves the volume between nodes on request.
@@ -40,12 +40,11 @@ const (
 	// and redirect them, so they wait for a takeover as all other I/O does.
 	directBar   = 100 * time.Millisecond
 	failoverBar = 3 * time.Second
-	powerSlack  = 2 * time.Second // in CI, for a machine that runs other things beside
 )
 
 // TestCoordinatorDies ends the coordinator in three ways and brings it back each time.
 func TestCoordinatorDies(t *testing.T) {
-	b := newTestCluster(t, 3)
+	b := newTestClusterOf(t, lab.ClusterConfig{Lease: labtest.ExpiringLease().String()}, testLimit)
 	b.startLoad()
 	for _, death := range []struct {
 		name string
@@ -56,7 +55,7 @@ func TestCoordinatorDies(t *testing.T) {
 		{"kill -9", func(n *lab.ClusterNode) error { n.Kill(); return nil },
 			func(n *lab.ClusterNode) error { return n.Restart(b.ctx) }, failoverBar},
 		{"machine off", func(n *lab.ClusterNode) error { return n.PowerOff(b.ctx) },
-			func(n *lab.ClusterNode) error { return n.PowerOn(b.ctx) }, failoverBar + powerSlack},
+			func(n *lab.ClusterNode) error { return n.PowerOn(b.ctx) }, failoverBar + 2*time.Second},
 		{"SIGSTOP", func(n *lab.ClusterNode) error { n.Freeze(); return nil }, b.thaw, failoverBar},
 	} {
 		b.ioLoad.FailBack()
@@ -78,14 +77,11 @@ func TestCoordinatorDies(t *testing.T) {
 }
 
 // TestMachineOff powers off a node that is both coordinator and database leader. No guard is left
-// to prove its end, and the database needs a new leader. LUNAR_RUNS sets the number of runs and
-// removes the bar's slack.
+// to prove its end, and the database needs a new leader. LUNAR_RUNS sets the number of runs.
 func TestMachineOff(t *testing.T) {
-	runs, bar := 1, failoverBar+powerSlack
-	if n, err := strconv.Atoi(os.Getenv("LUNAR_RUNS")); err == nil && n > 0 {
-		runs, bar = n, failoverBar
-	}
-	b := newTestClusterFor(t, 3, testLimit+time.Duration(runs)*20*time.Second)
+	runs := labtest.Runs(1)
+	config := lab.ClusterConfig{Lease: labtest.ExpiringLease().String()}
+	b := newTestClusterOf(t, config, testLimit+time.Duration(runs)*20*time.Second)
 	b.startLoad()
 	for range runs {
 		b.ioLoad.FailBack()
@@ -98,8 +94,8 @@ func TestMachineOff(t *testing.T) {
 		b.awaitSuccessor(dead)
 		t.Logf("%s, coordinator and leader, is off: another coordinator after %v", dead.Name, time.Since(w.from).Round(time.Millisecond))
 		time.Sleep(time.Second)
-		w.checkBar(load.Direct, bar, exceptNode(dead))
-		w.checkBar(load.Redirected, bar, exceptNode(dead))
+		w.checkBar(load.Direct, failoverBar, exceptNode(dead))
+		w.checkBar(load.Redirected, failoverBar, exceptNode(dead))
 		labtest.Check(t, dead.PowerOn(b.ctx))
 	}
 	b.finish()
@@ -143,10 +139,8 @@ func TestGuardDies(t *testing.T) {
 		}
 		return err
 	}))
-	if proved := strings.Contains(proof, "its guard proved it"); !proved && slack() == 0 {
+	if !strings.Contains(proof, "its guard proved it") {
 		t.Errorf("the new guard proved nothing: %s", proof)
-	} else if !proved {
-		t.Log("the lease ended before the new guard's proof: ", proof) // a busy machine
 	}
 	labtest.Check(t, coordinator.Restart(b.ctx))
 	b.finish()
@@ -233,15 +227,14 @@ func (b *testCluster) restorePath(n *lab.ClusterNode) {
 	took := time.Since(w.from)
 	late := b.ioLoad.Record.Longest(load.TimerLag, w.from, time.Now(), nil).Took
 	b.t.Logf("path of %s back: direct after %v; bar %v", n.Name, took.Round(time.Millisecond), restoreBar)
-	if took > restoreBar+late+slack() {
-		b.t.Errorf("node %s was direct only %v after its path was back", n.Name, took)
-	}
+	bars.AtMost(b.t, "the return to direct I/O", took, restoreBar+late)
 }
 
 // TestFollowerLosesNetwork isolates a node other than the coordinator until its lease expires.
 // After reconnecting, the same daemon must work fully under a new cluster session.
 func TestFollowerLosesNetwork(t *testing.T) {
-	b := newTestCluster(t, 3)
+	lease := labtest.ExpiringLease()
+	b := newTestClusterOf(t, lab.ClusterConfig{Lease: lease.String()}, testLimit)
 	b.startLoad()
 	time.Sleep(time.Second)
 	coordinator, err := b.Coordinator(b.ctx)
@@ -249,7 +242,7 @@ func TestFollowerLosesNetwork(t *testing.T) {
 	victim := b.Others(coordinator)[0]
 	w := b.beginInterval()
 	labtest.Check(t, victim.CutNetwork(b.ctx))
-	time.Sleep(4500 * time.Millisecond)
+	time.Sleep(lease + 2500*time.Millisecond)
 	w.checkBar(load.Direct, directBar, exceptNode(victim))
 	labtest.Check(t, victim.RestoreNetwork(b.ctx))
 	w = b.beginInterval()
@@ -259,9 +252,7 @@ func TestFollowerLosesNetwork(t *testing.T) {
 	labtest.Check(t, err)
 	took := time.Since(w.from)
 	t.Logf("%s: direct, and did as it was told, %v after its network was back", victim.Name, took.Round(time.Millisecond))
-	if took > 8*time.Second+2*slack() {
-		t.Errorf("%s was of use only %v after its network was back", victim.Name, took)
-	}
+	bars.AtMost(t, "the node's return", took, 8*time.Second)
 	b.ioLoad.FailBack()
 	time.Sleep(time.Second)
 	b.finish()

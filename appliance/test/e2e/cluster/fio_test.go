@@ -30,7 +30,7 @@ func TestFioVerify(t *testing.T) {
 	skipInCI(t)
 	b := newTestCluster(t, 3)
 	if _, err := os.Stat("/dev/fuse"); err != nil {
-		t.Skipf("no FUSE here: %v", err)
+		t.Skipf("this machine has no FUSE: %v", err)
 	}
 	until := time.Now().Add(fioTime)
 	var all sync.WaitGroup

@@ -64,7 +64,7 @@ func TestOverwritesOutliveTheCoordinatorOnOwnKernels(t *testing.T) {
 func TestPausesWithGrants(t *testing.T) {
 	runs, _ := strconv.Atoi(os.Getenv("LUNAR_PAUSES"))
 	if runs <= 0 {
-		t.Skip("make cluster-pauses runs it")
+		t.Skip("make suite NAME=pauses runs it")
 	}
 	table := fmt.Sprintf("| median / worst of %d runs | longest overwrite, ms | UNMAP, ms | "+
 		"overwrites of a node while none coordinates |\n|---|---|---|---|\n", runs)

@@ -9,6 +9,8 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 	"lunar/iscsi/pdu"
 	"lunar/iscsi/scsi"
 )
@@ -23,7 +25,7 @@ const (
 
 // TestApart cuts a node off the others, but not off its initiators.
 func TestApart(t *testing.T) {
-	b := newTestClusterOf(t, lab.ClusterConfig{Front: true}, testLimit)
+	b := newTestClusterOf(t, lab.ClusterConfig{Front: true, Lease: labtest.ExpiringLease().String()}, testLimit)
 	victim := b.Others(b.coordinator())[0]
 	b.abandonCommands(victim, b.isolate, 400*time.Millisecond, 100*time.Millisecond)
 	b.abandonCommands(victim, b.freeze, 300*time.Millisecond, 0)
@@ -31,9 +33,7 @@ func TestApart(t *testing.T) {
 	// After 7 s, TCP's next retransmission is not due until 12.6 s.
 	said, served := b.checkIsolated(b.Others(b.coordinator())[0], 7*time.Second)
 	t.Logf("unavailable %v after the cut, serving %v after its end", said, served)
-	if served > serveBar+slack() {
-		t.Error("it served too late")
-	}
+	bars.AtMost(t, "serving again", served, serveBar)
 	b.ejectAndCheck()
 }
 
@@ -129,16 +129,18 @@ func (b *testCluster) checkIsolated(n *lab.ClusterNode, lasts time.Duration) (sa
 		labtest.Check(t, err)
 		if load.Unavailable(&a) {
 			said = time.Since(cut)
-		} else if time.Since(cut) > 2*unavailableBar+slack() {
+		} else if time.Since(cut) > eventually.Limit {
 			t.Fatalf("WRONG ANSWER: TEST UNIT READY: %v, %v after the cut", a.Err(), time.Since(cut))
 		}
 	}
+	bars.AtMost(t, "saying that it is unavailable", said, 2*unavailableBar)
 	if state := b.groups(prober)[i+1]; state != unavailable {
 		t.Errorf("WRONG ANSWER: its own port group is in state %d", state)
 	}
-	if a, err := stays.Await(); err != nil || a.Status == scsi.Good || time.Since(cut) > refuseBar+slack() {
+	if a, err := stays.Await(); err != nil || a.Status == scsi.Good {
 		t.Errorf("a write that waited: %v, %v, after %v", a.Err(), err, time.Since(cut))
 	}
+	bars.AtMost(t, "refusing a write that waited", time.Since(cut), refuseBar)
 	time.Sleep(time.Until(cut.Add(lasts)))
 	b.manage(aborts, pdu.LUNReset)
 	end()
@@ -157,7 +159,6 @@ func (b *testCluster) manage(s *load.Session, f pdu.TaskFunction) {
 
 func (b *testCluster) expectPrompt(what string, do func()) {
 	from := time.Now()
-	if do(); time.Since(from) > answerBar+slack() {
-		b.t.Errorf("%s took %v", what, time.Since(from))
-	}
+	do()
+	bars.AtMost(b.t, what, time.Since(from), answerBar)
 }

@@ -20,8 +20,20 @@ const patientLease = "6s"
 func skipUnlessLong(t *testing.T) {
 	t.Helper()
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("make own-kernels-test runs it")
+		t.Skip("make suite NAME=own-kernels runs it")
 	}
+}
+
+// TestDirectIOOnOwnKernels is the main path: nodes without the mount read and write the disk's sectors, also after
+// the volume has moved, and every acknowledged write is there.
+func TestDirectIOOnOwnKernels(t *testing.T) {
+	b := newTestClusterOf(t, lab.ClusterConfig{OwnKernels: true, Nodes: 2, Lease: "60s"}, testLimit)
+	b.loadWithLocks(50 * time.Millisecond)
+	b.awaitDirectIO()
+	labtest.Check(t, b.Move(b.ctx, b.Others(b.coordinator())[0]))
+	b.awaitDirectIO()
+	b.finish()
+	b.ejectAndCheck()
 }
 
 // TestLabOnOwnKernels checks what other tests rely on when each node has a kernel.

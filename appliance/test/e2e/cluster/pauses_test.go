@@ -59,7 +59,7 @@ var pauseRows = []pauseRow{
 func TestPauses(t *testing.T) {
 	runs, _ := strconv.Atoi(os.Getenv("LUNAR_PAUSES"))
 	if runs <= 0 {
-		t.Skip("make cluster-pauses runs it")
+		t.Skip("make suite NAME=pauses runs it")
 	}
 	table := fmt.Sprintf("| ms, of %d runs | median | worst | aim |\n|---|---|---|---|\n", runs)
 	add := func(t *testing.T, name string, took []time.Duration, aim time.Duration) {
@@ -106,7 +106,10 @@ func TestPauses(t *testing.T) {
 func newPauseCluster(t *testing.T, agent bool) *testCluster {
 	paths, profile := t.TempDir(), cmp.Or(os.Getenv("LUNAR_PROFILE"), "default")
 	t.Setenv(pathsEnv, paths)
-	config := lab.ClusterConfig{Second: true, Front: true, Profile: profile, Extra: fmt.Sprintf("\n[network]\nprofile = %q\n", profile)}
+	config := lab.ClusterConfig{
+		Second: true, Front: true, Profile: profile, Lease: "2s",
+		Extra: fmt.Sprintf("\n[network]\nprofile = %q\n", profile),
+	}
 	if agent {
 		var err error
 		config.Agent, err = os.Executable()

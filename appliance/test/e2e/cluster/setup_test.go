@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
+	"lunar/internal/bars"
 )
 
 const (
@@ -52,12 +53,7 @@ type testCluster struct {
 
 func newTestCluster(t *testing.T, nodes int) *testCluster {
 	t.Helper()
-	return newTestClusterFor(t, nodes, testLimit)
-}
-
-func newTestClusterFor(t *testing.T, nodes int, limit time.Duration) *testCluster {
-	t.Helper()
-	return newTestClusterOf(t, lab.ClusterConfig{Nodes: nodes}, limit)
+	return newTestClusterOf(t, lab.ClusterConfig{Nodes: nodes}, testLimit)
 }
 
 func newTestClusterOf(t *testing.T, config lab.ClusterConfig, limit time.Duration) *testCluster {
@@ -224,24 +220,15 @@ func exceptNode(n *lab.ClusterNode) func(string) bool {
 // scheduler may delay each.
 const schedulingHops = 4
 
-// skipInCI leaves a slow test to `make cluster-test`. Lower packages test the same fault.
+// skipInCI leaves a slow test to `make suite NAME=cluster`. Lower packages test the same fault.
 func skipInCI(t *testing.T) {
 	t.Helper()
-	if os.Getenv("LUNAR_RUNS") == "" {
-		t.Skip("make cluster-test runs it")
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("make suite NAME=cluster runs it")
 	}
 }
 
-// slack returns the time added to each bar. It is 0 with LUNAR_RUNS. In CI other work may delay CPU
-// and disk, so there a bar only catches hangs.
-func slack() time.Duration {
-	if os.Getenv("LUNAR_RUNS") != "" {
-		return 0
-	}
-	return 5 * time.Second
-}
-
-// checkBar fails the test if an operation of a kind exceeded limit plus timer lag and slack.
+// checkBar holds the longest operation of a kind against limit plus timer lag.
 func (w measuredInterval) checkBar(kind load.OperationKind, limit time.Duration, keep func(string) bool) {
 	w.b.t.Helper()
 	now := time.Now()
@@ -250,7 +237,5 @@ func (w measuredInterval) checkBar(kind load.OperationKind, limit time.Duration,
 	w.b.t.Logf("%s: longest %v (through %s, %v after the event); bar %v; this machine late by up to %v",
 		kind, o.Took.Round(time.Millisecond),
 		o.Path, o.Start.Sub(w.from).Round(time.Millisecond), limit, late.Round(time.Millisecond))
-	if o.Took > limit+schedulingHops*late+slack() {
-		w.b.t.Errorf("%s operation took %v, the bar is %v", kind, o.Took, limit)
-	}
+	bars.AtMost(w.b.t, fmt.Sprint(kind, " operation"), o.Took, limit+schedulingHops*late)
 }

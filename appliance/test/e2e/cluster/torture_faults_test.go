@@ -9,6 +9,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/bars"
 )
 
 // nodeFault is a fault to inject. Its function returns once the cause is removed.
@@ -129,9 +130,7 @@ func (t *tortureRun) leaveDuringStop(n *lab.ClusterNode) {
 func (t *tortureRun) keepIsolated(n *lab.ClusterNode) {
 	said, served := t.checkIsolated(n, t.between(3*time.Second, 11*time.Second))
 	t.t.Logf("unavailable %v after the cut, serving %v after its end", said, served)
-	if served > serveBar+slack() {
-		t.t.Error("it served too late")
-	}
+	bars.AtMost(t.t, "serving again", served, serveBar)
 }
 
 // fillStateDisk expects that no node loses its session, and that lunard starts on the full disk.

@@ -18,7 +18,7 @@ export PATH=$tools/bin:$PWD/build/bin:$PATH HOME=$work KUBECONFIG=$work/config
 placeholders=(--namespace lunar-csi --set 'image=IMAGE,servers={SERVERS},fingerprint=FINGERPRINT')
 helm lint --strict $csi/chart "${placeholders[@]}"
 {
-	echo '# Rendered from chart/ by `make chart-test UPDATE=1`. Replace the three placeholders in capitals: image, servers, fingerprint.'
+	echo '# Rendered from chart/ by `make suite NAME=chart UPDATE=1`. Replace the three placeholders in capitals: image, servers, fingerprint.'
 	helm template lunar-csi $csi/chart "${placeholders[@]}" | grep -v -e '^# Source' -e '^$'
 } >"$work/manifest"
 [ -z "${UPDATE-}" ] || cp "$work/manifest" $csi/lunar-csi.yaml

@@ -35,7 +35,7 @@ type testMachine struct {
 
 func newMachine(t *testing.T) *testMachine {
 	if os.Getenv(beneathEnv) == "" {
-		t.Skip("needs a virtual machine: make csi-test")
+		t.Skip("needs a virtual machine: make suite NAME=csi")
 	}
 	m := &testMachine{testSite: openSite(t, time.Hour)}
 	var err error

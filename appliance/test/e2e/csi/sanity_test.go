@@ -12,7 +12,7 @@ import (
 
 func TestSanityOfController(t *testing.T) {
 	if os.Getenv(beneathEnv) != "" {
-		t.Skip("ginkgo runs once in a process, and TestNode includes this")
+		t.Skip("a part of TestNode, since ginkgo runs once in a process")
 	}
 	s := newSite(t)
 	config := sanity.NewTestConfig()

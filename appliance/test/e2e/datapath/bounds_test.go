@@ -18,6 +18,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // holderRecorder is a coordinator that remembers the last holder to attach.
@@ -110,7 +111,7 @@ func TestAnswersWaitForAFullLane(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the lane is full", func() bool { return seen.Load() > 0 })
+	eventually.True(t, "the lane is full", func() bool { return seen.Load() > 0 })
 	time.Sleep(50 * time.Millisecond)
 	if len(results) > 0 {
 		t.Error("answered on another thread")

@@ -196,7 +196,7 @@ func flushCount(t *testing.T, path string) int64 {
 	}
 	f := strings.Fields(string(b))
 	if len(f) < 16 {
-		t.Skip("the kernel does not count flushes")
+		t.Skip("this kernel does not count flushes")
 	}
 	n, err := strconv.ParseInt(f[15], 10, 64)
 	if err != nil {

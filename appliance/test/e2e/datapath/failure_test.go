@@ -15,6 +15,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // TestNothingStaysRecalledAfterAFailure shuts the file system down before each kind of change. The
@@ -107,12 +108,12 @@ func TestDeviceThatOnlyReadsIsUnavailable(t *testing.T) {
 	if _, err := im.WriteAt(make([]byte, 4096), 0); !errors.Is(err, unix.EIO) {
 		t.Fatal(err)
 	}
-	eventually(t, "Unavailable", func() bool { return n.vol.Status().State == volume.Unavailable })
+	eventually.True(t, "Unavailable", func() bool { return n.vol.Status().State == volume.Unavailable })
 	time.Sleep(200 * time.Millisecond) // some probes
 	if s := n.vol.Status(); s.State != volume.Unavailable {
 		t.Fatalf("%+v", s)
 	}
 	on.Store(false)
 	write(t, im, pattern(4096, 2), 0)
-	eventually(t, "Direct", func() bool { return n.vol.Status().State == volume.Direct })
+	eventually.True(t, "Direct", func() bool { return n.vol.Status().State == volume.Direct })
 }

@@ -15,6 +15,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // cutLane is a lane whose disk path can be cut, which fails every operation with EIO.
@@ -34,15 +35,6 @@ func (l cutLane) Submit(op *uring.Op) {
 	})
 }
 
-func eventually(t testing.TB, what string, is func() bool) {
-	t.Helper()
-	for until := time.Now().Add(30 * time.Second); !is(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(until) {
-			t.Fatal("not in time: ", what)
-		}
-	}
-}
-
 // TestPathLostIsRedirectedWithoutAnError cuts another node's path, while the coordinator's stays.
 func TestPathLostIsRedirectedWithoutAnError(t *testing.T) {
 	loopdev.NeedsDirect(t)
@@ -57,13 +49,13 @@ func TestPathLostIsRedirectedWithoutAnError(t *testing.T) {
 	if !bytes.Equal(read(t, im, 4096, 4096), pattern(4096, 2)) || im.Sync() != nil {
 		t.Fatal("wrong content")
 	}
-	eventually(t, "Redirected for NoDiskConnectivity", func() bool {
+	eventually.True(t, "Redirected for NoDiskConnectivity", func() bool {
 		s := n.vol.Status()
 		return s.State == volume.Redirected && s.Reason == volume.NoDiskConnectivity
 	})
 	write(t, im, pattern(4096, 3), 8192)
 	cut.Store(false)
-	eventually(t, "Direct", func() bool { return n.vol.Status().State == volume.Direct })
+	eventually.True(t, "Direct", func() bool { return n.vol.Status().State == volume.Direct })
 	n.untilDirect(im, func() {
 		if !bytes.Equal(read(t, im, 4096, 8192), append(pattern(4096, 2), pattern(4096, 3)...)) {
 			t.Fatal("wrong content")
@@ -128,7 +120,7 @@ func TestDeadDeviceIsACleanError(t *testing.T) {
 	if err := loop.Limit(0); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "direct reads work again", func() bool {
+	eventually.True(t, "direct reads work again", func() bool {
 		p := make([]byte, mib)
 		_, err := im.ReadAt(p, 0)
 		return err == nil && bytes.Equal(p, pattern(mib, 1))
@@ -192,7 +184,7 @@ func lateWriteKeepsItsRange(t *testing.T, lanes func(func(int, *uring.Ring) volu
 		}
 		<-done
 	}
-	eventually(t, "the range is let go", func() bool {
+	eventually.True(t, "the range is let go", func() bool {
 		_, err := im.ReadAt(make([]byte, 4096), 8192)
 		return err == nil
 	})

@@ -15,6 +15,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // flushGate is a coordinator whose flushes wait, or fail, before they begin.
@@ -178,7 +179,7 @@ func TestDeviceThatIsNotReleased(t *testing.T) {
 		t.Fatal(err)
 	}
 	fail()
-	eventually(t, "Direct", func() bool { return n.vol.Status().State == volume.Direct })
+	eventually.True(t, "Direct", func() bool { return n.vol.Status().State == volume.Direct })
 	if err := <-written; err != nil || !bytes.Equal(read(t, im, 0, 4096), pattern(4096, 2)) {
 		t.Fatal("wrong content", err)
 	}

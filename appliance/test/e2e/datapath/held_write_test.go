@@ -12,6 +12,7 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // An initiator that is told of a failure writes through another node, which knows nothing of the write
@@ -34,7 +35,7 @@ func TestHeldWriteIsNotAnswered(t *testing.T) {
 	answer := n.startChange(pattern(4096, 2), func(lane int, p []byte, done func(error)) {
 		volume.Unit{Image: im}.Write(lane, p, 0, false, done)
 	})
-	eventually(t, "a blocked range", func() bool { e, _ := im.Layout().At(0); return e.State == layout.Withheld })
+	eventually.True(t, "a blocked range", func() bool { e, _ := im.Layout().At(0); return e.State == layout.Withheld })
 	losing.Store(false)
 	early := make(chan bool, 1)
 	n.must(n.engine.Ring(0).Post(func() { early <- len(answer) > 0; faulty[0].Release() }))

@@ -14,6 +14,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // tardyHolder is another node that is granted all of an image and returns nothing until release.
@@ -52,7 +53,7 @@ func (n *node) attachTardy(im *volume.Image) *tardyHolder {
 	}
 	n.t.Cleanup(func() { h.release(); n.coord.Detach(ctx, g.Call, id) })
 	g.Once.Node = "n3"
-	eventually(n.t, "a grant of the whole image", func() bool {
+	eventually.True(n.t, "a grant of the whole image", func() bool {
 		for off := int64(0); off < im.Size(); off += protocol.Region {
 			if err := n.coord.Read(ctx, g.Call, make([]byte, 512), off); err != nil {
 				n.t.Fatal(err)
@@ -119,7 +120,7 @@ func (n *node) awaitLane() {
 
 // outwait lets the changes that wait for h become late, and then ends their wait.
 func (h *tardyHolder) outwait(t *testing.T) {
-	eventually(t, "a recall", func() bool { return h.recalled.Load() > 0 })
+	eventually.True(t, "a recall", func() bool { return h.recalled.Load() > 0 })
 	time.Sleep(volume.MaxWriteWait + 100*time.Millisecond)
 	h.release()
 }

@@ -12,6 +12,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 // These tests leave blocks in a file's copy-on-write fork, over blocks that FIEMAP calls written and
@@ -44,7 +45,7 @@ func (n *node) inspect(path string, fn func(*os.File) error) {
 // awaitUnshared waits until XFS no longer shares the block at off.
 func (n *node) awaitUnshared(path string, off int64) {
 	n.t.Helper()
-	eventually(n.t, "a block of its own", func() (own bool) {
+	eventually.True(n.t, "a block of its own", func() (own bool) {
 		n.inspect(path, func(f *os.File) error {
 			extents, err := filesystem.Extents(f, layout.Range{Off: off, Len: 1})
 			own = len(extents) == 1 && extents[0].State == layout.Written
@@ -115,7 +116,7 @@ func TestHintedImageIsWritableAgainAfterItsSnapshot(t *testing.T) {
 			}
 			n.must(n.vol.DeleteSnapshot(ctx, "s", ""))
 			n.awaitUnshared("a.img", 4096)
-			eventually(t, "a grant for writing", func() bool {
+			eventually.True(t, "a grant for writing", func() bool {
 				return n.checkOverwrite("a.img", hinted) == layout.Written
 			})
 		})

@@ -8,6 +8,7 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // overTheWire makes a node remote. Without a kernel of its own it may only read from the device.
@@ -54,7 +55,7 @@ func (b *neighbour) write(p []byte, off int64) {
 // awaitGrant reads at off until the node is granted it, and returns what it is granted.
 func (n *node) awaitGrant(im *volume.Image, off int64) (e layout.Extent) {
 	n.t.Helper()
-	eventually(n.t, "a grant", func() bool {
+	eventually.True(n.t, "a grant", func() bool {
 		other := inBackground(func() error { _, err := im.ReadAt(make([]byte, 512), off); return err })
 		read(n.t, im, off, 512)
 		if err := <-other; err != nil {

@@ -13,6 +13,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // stalledRead is the length of the read that a stallingLane keeps from the disk.
@@ -106,7 +107,7 @@ func TestSlowDiskIsNoDeadNode(t *testing.T) {
 func TestDiskThatNeverAnswersGetsItsNodeFenced(t *testing.T) {
 	s := startWithStalledRead(t, true, shortRecallTimeout)
 	unmapped := s.unmapInBackground()
-	eventually(t, "a try to fence the node", s.fenced.Load)
+	eventually.True(t, "a try to fence the node", s.fenced.Load)
 	s.answer()
 	if err := <-unmapped; err != nil {
 		t.Error(err)

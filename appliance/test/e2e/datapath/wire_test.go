@@ -16,6 +16,7 @@ import (
 	"lunar/datapath/wire"
 	"lunar/datapath/wire/nbd"
 	"lunar/datapath/wire/wiretest"
+	"lunar/internal/eventually"
 )
 
 // overWire makes every node remote, with a real connection to its coordinator. redirected makes the
@@ -46,7 +47,7 @@ func (n *node) untilDirect(im *volume.Image, io func()) {
 		return
 	}
 	tries := 0
-	eventually(n.t, "a direct I/O to "+im.Path(), func() bool {
+	eventually.True(n.t, "a direct I/O to "+im.Path(), func() bool {
 		tries++
 		before := n.vol.Status()
 		io()

@@ -45,7 +45,7 @@ type loadedCluster struct {
 
 func TestDayTwo(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("needs LUNAR_LONG: make daytwo-test")
+		t.Skip("needs LUNAR_LONG: make suite NAME=daytwo")
 	}
 	ctx, l := labtest.Open(t, 15*time.Minute, "mkfs.xfs", "ip", "qemu-img", "nbdcopy")
 	t.Setenv(schedule.ClockVariable, l.Path("clock"))

@@ -24,6 +24,7 @@ import (
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/uring"
+	"lunar/internal/eventually"
 )
 
 // The environment of a child that is a node's daemon.
@@ -56,7 +57,7 @@ const (
 	rawBytes      = depth * block
 	diskBytes     = fsBytes + rawBytes
 	lease         = time.Hour
-	guardLifetime = 20 * time.Second // after its daemon
+	guardLifetime = 2 * eventually.Limit // after its daemon
 )
 
 // runDaemon keeps 128 direct writes in flight and prints their offset on the LUN. As coordinator it
@@ -294,13 +295,13 @@ func (v *victimNode) end() {
 // awaitUnmounted waits until the kernel has released the device.
 func awaitUnmounted(t *testing.T, dev string) {
 	t.Helper()
-	for until := time.Now().Add(10 * time.Second); time.Now().Before(until); time.Sleep(5 * time.Millisecond) {
-		if fd, err := unix.Open(dev, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0); err == nil {
-			unix.Close(fd)
-			return
+	eventually.NoError(t, "the release of "+dev, func() error {
+		fd, err := unix.Open(dev, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return err
 		}
-	}
-	t.Fatal(dev, "is still mounted")
+		return unix.Close(fd)
+	})
 }
 
 // counter reads a field of the path's counters in sysfs.

@@ -7,7 +7,6 @@ import (
 	"hash/crc64"
 	"log/slog"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,15 +17,10 @@ import (
 
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/fence/guard"
+	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
-
-// rounds returns how often a test kills the daemon; `make fence-test` raises it.
-func rounds(usual int) int {
-	if n, err := strconv.Atoi(os.Getenv("LUNAR_FENCE_RUNS")); err == nil && n > 0 {
-		return n
-	}
-	return usual
-}
 
 // checksum hashes the backing file with direct I/O, bypassing the victim's path.
 func (l *testLUN) checksum(b []byte) uint64 {
@@ -50,12 +44,8 @@ func mappedBuffer(t *testing.T) []byte {
 // awaitWrites returns when the victim's direct writes are seen to change the LUN.
 func (l *testLUN) awaitWrites(b []byte) {
 	l.t.Helper()
-	for began, sum := time.Now(), l.checksum(b); l.checksum(b) == sum; time.Sleep(time.Millisecond) {
-		if time.Since(began) > time.Minute {
-			l.t.Error("the victim's writes do not reach the LUN: the test proves nothing")
-			return
-		}
-	}
+	sum := l.checksum(b)
+	eventually.True(l.t, "the victim's writes", func() bool { return l.checksum(b) != sum })
 }
 
 // expectNoWrites fails when anything reaches the LUN.
@@ -99,7 +89,7 @@ func TestNothingAfterTheProof(t *testing.T) {
 			l.follows = how.follows
 			var took []time.Duration
 			left := 0
-			for i := range rounds(2) {
+			for i := range labtest.Runs(2) {
 				v := l.start("victim", uint64(i+1))
 				l.awaitWrites(b[:block])
 				time.Sleep(time.Duration(rand.IntN(30)) * time.Millisecond)
@@ -110,7 +100,7 @@ func TestNothingAfterTheProof(t *testing.T) {
 					_ = v.cmd.Wait()
 					under <- l.counter(inFlight)
 				}()
-				words, err := l.requestProof(c, uint64(i+1), 10*time.Second)
+				words, err := l.requestProof(c, uint64(i+1), eventually.Limit)
 				proven := l.counter(sectorsWritten)
 				took = append(took, time.Since(began))
 				l.must(err)
@@ -130,13 +120,7 @@ func TestNothingAfterTheProof(t *testing.T) {
 			t.Logf("%s: from the signal to the proof, %d runs: p50 %v, p99 %v, worst %v; writes were left under way in %d",
 				how.name, len(took), took[len(took)/2],
 				took[(len(took)*99+99)/100-1], took[len(took)-1], left)
-			bar := 9 * time.Second // for a busy CI machine; `make fence-test` requires 3 s
-			if os.Getenv("LUNAR_FENCE_RUNS") != "" {
-				bar = 3 * time.Second
-			}
-			if worst := took[len(took)-1]; worst > bar {
-				t.Errorf("a proof took %v", worst)
-			}
+			bars.AtMost(t, "the slowest proof", took[len(took)-1], 3*time.Second)
 		})
 	}
 }
@@ -148,7 +132,7 @@ func TestLeaseAsks(t *testing.T) {
 	o := fence.Options{
 		Volume: "Volume1", Device: l.path, Cluster: "c", Self: fence.Node{Name: "other", Number: 1, Incarnation: 1}, Admission: admitAll{},
 		Log: slog.New(slog.DiscardHandler), AllowUnfenced: true,
-		Lease: fence.LeaseOptions{TTL: 30 * time.Second, InFlight: time.Second, Margin: time.Second,
+		Lease: fence.LeaseOptions{TTL: eventually.Limit, InFlight: time.Second, Margin: time.Second,
 			Ask: func(ctx context.Context, n fence.Node) (string, error) {
 				return guard.Ask(ctx, l.address, c, uint64(n.Incarnation), "it does not renew its session")
 			}},
@@ -161,7 +145,7 @@ func TestLeaseAsks(t *testing.T) {
 	proof, err := f.Fence(t.Context(), fence.Victim{Node: fence.Node{Name: "victim", Number: 2, Incarnation: 4}})
 	l.must(err)
 	t.Log(proof.Took, proof.Detail)
-	if proof.Took > 20*time.Second || !strings.Contains(proof.Detail, "guard proved") {
+	if proof.Took >= o.Lease.TTL || !strings.Contains(proof.Detail, "guard proved") {
 		t.Error("the guard's proof was not taken")
 	}
 	v.end()
@@ -175,9 +159,10 @@ func TestLeaseAsks(t *testing.T) {
 	proof, err = f.Fence(t.Context(), fence.Victim{Node: fence.Node{Name: "victim", Number: 2, Incarnation: 5}})
 	l.must(err)
 	t.Log(proof.Took, proof.Detail)
-	if proof.Took < 2100*time.Millisecond || proof.Took > 20*time.Second || !strings.Contains(proof.Detail, "waited 2.1s") {
+	if proof.Took < 2100*time.Millisecond || !strings.Contains(proof.Detail, "waited 2.1s") {
 		t.Error("the wait did not decide")
 	}
+	bars.AtMost(t, "fencing by a wait of 2.1 s", proof.Took, 20*time.Second)
 }
 
 type admitAll struct{}
@@ -193,7 +178,7 @@ func TestGuardRefuses(t *testing.T) {
 	defer v.end()
 	member := l.ca.client("other")
 	for _, incarnation := range []uint64{8, 10} {
-		if _, err := l.requestProof(member, incarnation, 5*time.Second); !errors.Is(err, guard.ErrRefused) {
+		if _, err := l.requestProof(member, incarnation, eventually.Limit); !errors.Is(err, guard.ErrRefused) {
 			t.Errorf("incarnation %d: %v", incarnation, err)
 		}
 	}
@@ -215,22 +200,17 @@ func TestGuardRefuses(t *testing.T) {
 			t.Errorf("%.20q: %s", line, answer)
 		}
 	}
-	if before := l.counter(sectorsWritten); !l.changes(before) {
-		t.Error("the daemon was ended")
-	}
-	if _, err := l.requestProof(member, 9, 5*time.Second); err != nil {
+	l.awaitSectors()
+	if _, err := l.requestProof(member, 9, eventually.Limit); err != nil {
 		t.Error(err)
 	}
 }
 
-func (l *testLUN) changes(before int64) bool {
-	for range 100 {
-		time.Sleep(10 * time.Millisecond)
-		if l.counter(sectorsWritten) != before {
-			return true
-		}
-	}
-	return false
+// awaitSectors returns when the daemon is seen to write, which shows that nothing has ended it.
+func (l *testLUN) awaitSectors() {
+	l.t.Helper()
+	before := l.counter(sectorsWritten)
+	eventually.True(l.t, "the daemon's writes", func() bool { return l.counter(sectorsWritten) != before })
 }
 
 // sendRaw sends raw bytes, and returns what comes back.
@@ -241,7 +221,7 @@ func (l *testLUN) sendRaw(c *tls.Config, line string) string {
 	defer conn.Close()
 	_, err = conn.Write([]byte(line))
 	l.must(err)
-	l.must(conn.SetReadDeadline(time.Now().Add(5 * time.Second)))
+	l.must(conn.SetReadDeadline(time.Now().Add(eventually.Limit)))
 	answer := make([]byte, 1000)
 	n, _ := conn.Read(answer)
 	return string(answer[:n])
@@ -259,24 +239,19 @@ func TestRestartTakesThePort(t *testing.T) {
 	l.expectNoWrites(b)
 	second := l.start("victim", 2)
 	defer second.end()
-	words, err := l.requestProof(c, 1, 5*time.Second)
-	for until := time.Now().Add(5 * time.Second); err != nil && time.Now().Before(until); words, err = l.requestProof(c, 1, 5*time.Second) {
-		time.Sleep(10 * time.Millisecond)
-	}
-	l.must(err)
+	var words string
+	var err error
+	eventually.NoError(t, "a proof for the first daemon", func() error {
+		words, err = l.requestProof(c, 1, eventually.Limit)
+		return err
+	})
 	t.Log(words)
-	for until := time.Now().Add(5 * time.Second); unix.Kill(first.guard, 0) == nil; time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(until) {
-			t.Fatal("the first guard still has the port")
-		}
-	}
-	if words, err = l.requestProof(c, 1, 5*time.Second); err != nil || !strings.Contains(words, "earlier guard") {
+	eventually.True(t, "the first guard's end", func() bool { return unix.Kill(first.guard, 0) != nil })
+	if words, err = l.requestProof(c, 1, eventually.Limit); err != nil || !strings.Contains(words, "earlier guard") {
 		t.Fatal("the second guard does not know of the first:", words, err)
 	}
-	if before := l.counter(sectorsWritten); !l.changes(before) {
-		t.Error("the second daemon was ended for the first")
-	}
-	words, err = l.requestProof(c, 2, 5*time.Second)
+	l.awaitSectors()
+	words, err = l.requestProof(c, 2, eventually.Limit)
 	l.must(err)
 	t.Log(words)
 	l.expectNoWrites(b)
@@ -295,12 +270,8 @@ func TestNumberGivenAgain(t *testing.T) {
 	l.expectNoWrites(b)
 	second := l.start("victim", 5)
 	defer second.end()
-	for until := time.Now().Add(10 * time.Second); unix.Kill(first.guard, 0) == nil; time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(until) {
-			t.Fatal("the first guard still has the port")
-		}
-	}
-	words, err := l.requestProof(c, 5, 20*time.Second)
+	eventually.True(t, "the first guard's end", func() bool { return unix.Kill(first.guard, 0) != nil })
+	words, err := l.requestProof(c, 5, eventually.Limit)
 	l.must(err)
 	t.Log(words)
 	if strings.Contains(words, "earlier guard") {

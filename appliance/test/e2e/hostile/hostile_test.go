@@ -15,6 +15,7 @@ import (
 
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/bars"
 )
 
 const (
@@ -22,10 +23,8 @@ const (
 	imageSize = 64 << 20
 	workers   = 800
 	hostiles  = 200
-	// The share of their IOPS that the sessions must keep. The strict bar applies with LUNAR_RUNS;
-	// in CI the hostile clients compete with other work too.
-	quietShare = 0.9
-	ciShare    = 0.6
+	// The bar for the share of their IOPS that the sessions keep.
+	share = 0.9
 	// To cancel out other load, rounds with and without hostile clients alternate, and the median
 	// of their ratios counts.
 	round           = 400 * time.Millisecond
@@ -36,10 +35,6 @@ const (
 
 // TestOthersKeepTheirIOPS opens 1,000 connections, of which 200 are hostile.
 func TestOthersKeepTheirIOPS(t *testing.T) {
-	share := ciShare
-	if os.Getenv("LUNAR_RUNS") != "" {
-		share = quietShare
-	}
 	node, portal := serve(t)
 	idle := usage(t, node)
 	readers := openSessions(t, portal)
@@ -61,7 +56,10 @@ func TestOthersKeepTheirIOPS(t *testing.T) {
 	t.Logf("%d rounds: IOPS alone %.0f, besieged %.0f, kept %.2f", len(kept), labtest.Median(calm),
 		labtest.Median(besieged), labtest.Median(kept))
 	if labtest.Median(kept) < share {
-		t.Errorf("the sessions keep %.2f of their IOPS, want %.2f: %.0f, %.0f", labtest.Median(kept), share, calm, besieged)
+		bars.Missed(t, "the sessions keep %.2f of their IOPS, want %.2f", labtest.Median(kept), share)
+	}
+	if labtest.Median(besieged) == 0 {
+		t.Errorf("the sessions stood still beside the hostile clients: %.0f, alone %.0f", besieged, calm)
 	}
 	if worst.descriptors < busy.descriptors+hostiles/4 {
 		t.Errorf("%d descriptors with the attackers, %d without: where are they?", worst.descriptors, busy.descriptors)

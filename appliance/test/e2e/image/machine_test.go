@@ -36,12 +36,12 @@ const emulationArgs = "lunar.debug-shell no_timer_check norandmaps no5lvl mitiga
 // cpuModel disables fast string moves, which QEMU emulates a byte at a time.
 const cpuModel = "max,-erms"
 
-// requireImage returns the image that `make image-test` has built, or skips the test.
+// requireImage returns the image that `make suite NAME=image` has built, or skips the test.
 func requireImage(t *testing.T) string {
 	t.Helper()
 	image := os.Getenv("LUNAR_IMAGE")
 	if image == "" {
-		t.Skip("needs LUNAR_IMAGE: make image-test")
+		t.Skip("needs LUNAR_IMAGE: make suite NAME=image")
 	}
 	return image
 }

@@ -24,7 +24,7 @@ var notRunHere = map[string][]string{
 
 	"kubernetes.md": {
 		"Prepare the Kubernetes nodes",                 // not tested
-		"Install the driver", "A pod and its snapshot", // make chart-test
+		"Install the driver", "A pod and its snapshot", // make suite NAME=chart
 	},
 	"appliance.md": {"Build it", "Update it", "Add kernel arguments"}, // need the bootable image
 }
@@ -132,7 +132,7 @@ func TestCoverage(t *testing.T) {
 
 func TestCommands(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("needs LUNAR_LONG: make manual-test")
+		t.Skip("needs LUNAR_LONG: make suite NAME=manual")
 	}
 	for page, plan := range scenarios {
 		t.Run(strings.TrimLeft(page, "./"), func(t *testing.T) { runPage(t, page, plan) })

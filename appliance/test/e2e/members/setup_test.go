@@ -1,6 +1,7 @@
 package members
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -34,15 +35,15 @@ func long() bool { return os.Getenv("LUNAR_LONG") != "" }
 func onlyLong(t *testing.T) {
 	t.Helper()
 	if !long() {
-		t.Skip("make members-test runs it")
+		t.Skip("make suite NAME=members runs it")
 	}
 }
 
 // start creates the cluster. Short runs use a lease that is safe on a busy machine; long runs use
-// LUNAR_LEASE or the default.
+// LUNAR_LEASE or the product's default.
 func (b *testCluster) start(c lab.ClusterConfig) {
 	b.t.Helper()
-	if c.Size, c.Lease = 1<<30, os.Getenv("LUNAR_LEASE"); !long() {
+	if c.Size, c.Lease = 1<<30, cmp.Or(os.Getenv("LUNAR_LEASE"), "2s"); !long() {
 		c.Lease = "8s"
 	}
 	var err error

@@ -14,6 +14,7 @@ import (
 
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/bars"
 )
 
 const lockedImage = "disk.img"
@@ -125,11 +126,12 @@ func (b *lockCluster) interruptedWait(one, two *lab.ClusterNode) {
 	defer cancel()
 	began := time.Now()
 	cmd := exec.CommandContext(ctx, "flock", b.pathOn(two, lockedImage), "true")
-	if err := cmd.Run(); err == nil || time.Since(began) > 3*time.Second {
+	if err := cmd.Run(); err == nil {
 		b.t.Errorf("flock ended with %v after %v", err, time.Since(began))
 	}
+	bars.AtMost(b.t, "an interrupted wait for a lock", time.Since(began), 3*time.Second)
 	labtest.Check(b.t, holder.Close())
-	b.run("flock", "--timeout", "5", b.pathOn(two, lockedImage), "true")
+	b.run("flock", "--timeout", "60", b.pathOn(two, lockedImage), "true")
 }
 
 // qemuKeepsOut runs QEMU on an image on one node, and expects QEMU's locking error on another.

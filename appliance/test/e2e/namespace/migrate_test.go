@@ -37,7 +37,7 @@ const (
 // between nodes and across a move of the volume. No record may be lost or reordered.
 func TestLiveMigration(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("it boots guests: make namespace-test runs it")
+		t.Skip("it boots guests: make suite NAME=namespace runs it")
 	}
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
 		t.Skip("needs qemu-system-x86_64: apt install qemu-system-x86")

@@ -33,7 +33,7 @@ var supportedCalls = []string{"chmod", "chown", "ftruncate", "mkdir", "mkfifo", 
 func TestPOSIX(t *testing.T) {
 	source := os.Getenv(pjdfstest)
 	if source == "" {
-		t.Skip("it takes minutes: make namespace-test runs it, with a checkout of pjdfstest at " + pjdfstest)
+		t.Skip("it takes minutes: make suite NAME=namespace runs it, with a checkout of pjdfstest at " + pjdfstest)
 	}
 	b := newTestCluster(t)
 	suite := b.buildSuite(source)

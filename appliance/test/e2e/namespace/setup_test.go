@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 	labtest.Main(m)
 }
 
-// limit bounds a test; those of make namespace-test take longer.
+// limit bounds a test; those of make suite NAME=namespace take longer.
 func limit() time.Duration {
 	if os.Getenv("LUNAR_LONG") != "" {
 		return 45 * time.Minute

@@ -34,7 +34,7 @@ const (
 func TestXFSTests(t *testing.T) {
 	source := os.Getenv(xfstests)
 	if source == "" {
-		t.Skip("it takes minutes: make namespace-test runs it, with a checkout of xfstests at " + xfstests)
+		t.Skip("it takes minutes: make suite NAME=namespace runs it, with a checkout of xfstests at " + xfstests)
 	}
 	b := newTestCluster(t)
 	folder := b.buildXFSTests(source)

@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
+	"lunar/internal/bars"
 )
 
 // schedulingHops is the number of processes and threads that a command passes through. The
@@ -72,7 +73,7 @@ func (b *testCluster) beginRun() *loadRun {
 	return w
 }
 
-// checkStalls logs the longest operation of each kind since began, and fails if one exceeds a
+// checkStalls logs the longest operation of each kind since began, and holds it against a
 // nonzero bar.
 func (w *loadRun) checkStalls(what string, began time.Time, bar time.Duration) {
 	w.t.Helper()
@@ -82,7 +83,7 @@ func (w *loadRun) checkStalls(what string, began time.Time, bar time.Duration) {
 		o := w.ioLoad.Record.Longest(kind, began, time.Now(), nil)
 		texts = append(texts, fmt.Sprintf("%s %v", kind, o.Took.Round(time.Millisecond)))
 		if bar > 0 && o.Took > bar+schedulingHops*late {
-			w.t.Errorf("%s: %s operation took %v through %s; bar %v", what, kind, o.Took, o.Path, bar)
+			bars.Missed(w.t, "%s: %s operation took %v through %s; bar %v", what, kind, o.Took, o.Path, bar)
 		}
 	}
 	w.t.Logf("%s: longest %s; bar %v; this machine late by up to %v", what, strings.Join(texts, ", "), bar, late.Round(time.Millisecond))
@@ -245,7 +246,7 @@ func routeChanges(n *lab.ClusterNode) int {
 // TestWithoutRoutes is the baseline: the nodes have fixed addresses on one network, which is cut.
 func TestWithoutRoutes(t *testing.T) {
 	onlyLong(t)
-	b := newTestClusterOf(t, lab.ClusterConfig{Nodes: 3})
+	b := newTestClusterOf(t, lab.ClusterConfig{Nodes: 3, Lease: labtest.ExpiringLease().String()})
 	labtest.Check(t, b.Serve(b.ctx, imageSize))
 	ioLoad := b.startLoad()
 	time.Sleep(time.Second)

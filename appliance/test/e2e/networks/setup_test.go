@@ -41,11 +41,11 @@ func newTestCluster(t *testing.T, extra string) *testCluster {
 	return newTestClusterOf(t, lab.ClusterConfig{Nodes: 3, Second: true, Extra: extra})
 }
 
-// onlyLong leaves a slow test to `make networks-test`.
+// onlyLong leaves a slow test to `make suite NAME=networks`.
 func onlyLong(t *testing.T) {
 	t.Helper()
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("make networks-test runs it")
+		t.Skip("make suite NAME=networks runs it")
 	}
 }
 

@@ -81,7 +81,7 @@ func TestReadmeCluster(t *testing.T) {
 func TestReadmeLinux(t *testing.T) {
 	cache := os.Getenv("LUNAR_GUEST_CACHE")
 	if cache == "" {
-		t.Skip("needs LUNAR_GUEST_CACHE: make readme-test")
+		t.Skip("needs LUNAR_GUEST_CACHE: make suite NAME=readme")
 	}
 	node, r := firstNode(t, 30*time.Minute)
 	node.Values["sdX"] = "sda"

@@ -23,7 +23,7 @@ exec libvirtd`
 // TestLibvirt follows the manual with a real libvirtd, in software emulation.
 func TestLibvirt(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("needs LUNAR_LONG: make libvirt-test")
+		t.Skip("needs LUNAR_LONG: make suite NAME=libvirt")
 	}
 	const page = "libvirt.md"
 	s := &testSite{t: t}

@@ -12,7 +12,7 @@ import (
 func TestPVEMultipath(t *testing.T) {
 	needCheckouts(t)
 	if os.Getenv(loopdev.OwnKernelEnv) == "" {
-		t.Skip("needs a kernel of its own: make proxmox-test")
+		t.Skip("needs a kernel of its own: make suite NAME=proxmox")
 	}
 	s := singleNode(t, 320<<20, false)
 	nodes := s.startPVE(2)

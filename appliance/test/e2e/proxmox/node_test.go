@@ -17,7 +17,7 @@ import (
 
 func needCheckouts(t *testing.T) {
 	if os.Getenv("LUNAR_PVE") == "" {
-		t.Skip("needs LUNAR_PVE: make proxmox-test")
+		t.Skip("needs LUNAR_PVE: make suite NAME=proxmox")
 	}
 }
 

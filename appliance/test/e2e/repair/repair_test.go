@@ -2,6 +2,7 @@ package repair
 
 import (
 	"bytes"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -13,6 +14,8 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 // TestRepairUnderLoad repairs damage, defragments the image and trims the volume while initiators
@@ -79,12 +82,13 @@ func (b *testCluster) underLoad() {
 	labtest.Check(t, b.CheckFileSystem(b.ctx))
 }
 
-// awaitDirect waits until every node's I/O is direct, at most 2 s after since.
+// awaitDirect waits until every node's I/O is direct, and holds the time after since against its bar.
 func (b *testCluster) awaitDirect(since time.Time) {
 	b.t.Helper()
 	for _, n := range b.Nodes {
-		labtest.Check(b.t, n.AwaitState(b.ctx, api.Direct, 2*time.Second+slack()))
+		labtest.Check(b.t, n.AwaitState(b.ctx, api.Direct, eventually.Limit))
 	}
+	bars.AtMost(b.t, "the return to direct I/O", time.Since(since), 3*time.Second)
 	b.t.Logf("all nodes are direct %v after the end", time.Since(since).Round(time.Millisecond))
 }
 
@@ -97,9 +101,7 @@ func (b *testCluster) checkReportedStall(began time.Time, printed time.Duration)
 		o := b.ioLoad.Record.Longest(kind, began, now, nil)
 		b.t.Logf("%s: longest %v, through %s; bar %v; this machine late by up to %v", kind, o.Took.Round(time.Millisecond), o.Path,
 			printed.Round(time.Millisecond), late.Round(time.Millisecond))
-		if o.Took > printed+4*late+slack() {
-			b.t.Errorf("%s I/O waited for %v, the bar is %v", kind, o.Took, printed)
-		}
+		bars.AtMost(b.t, fmt.Sprint(kind, " I/O"), o.Took, printed+4*late+time.Second)
 	}
 	if n := b.ioLoad.Record.Count(load.PathLost); n > 0 {
 		b.t.Errorf("%d times an initiator lost its path", n)
@@ -112,8 +114,8 @@ func (b *testCluster) checkReportedStall(began time.Time, printed time.Duration)
 func TestRepairIsCutOff(t *testing.T) {
 	for _, fs := range fileSystems {
 		t.Run(fs.name, func(t *testing.T) {
-			if fs.name != "xfs" && os.Getenv("LUNAR_RUNS") == "" {
-				t.Skip("make repair-test runs it")
+			if fs.name != "xfs" && os.Getenv("LUNAR_LONG") == "" {
+				t.Skip("make suite NAME=repair runs it")
 			}
 			newTestCluster(t, fs, survivors+1).interruptRepairs()
 		})
@@ -130,7 +132,7 @@ func (b *testCluster) interruptRepairs() {
 	seed := rand.Uint64()
 	random := rand.New(rand.NewPCG(seed, 1))
 	ended := 0
-	for i := range runs() {
+	for i := range labtest.Runs(1) {
 		at := b.fs.before + random.IntN(b.fs.writes) // progress reports lag slightly
 		if i%4 == 3 {
 			at = 1 + random.IntN(b.fs.all)
@@ -139,7 +141,7 @@ func (b *testCluster) interruptRepairs() {
 			ended++
 		}
 	}
-	t.Logf("seed %d: of %d repairs that were cut off another node ended %d", seed, runs(), ended)
+	t.Logf("seed %d: of %d repairs that were cut off another node ended %d", seed, labtest.Runs(1), ended)
 	labtest.Check(t, b.Eject(b.ctx))
 	labtest.Check(t, b.Stop())
 	labtest.Check(t, b.CheckFileSystem(b.ctx))

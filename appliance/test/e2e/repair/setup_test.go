@@ -5,8 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"strconv"
 	"testing"
 	"time"
 
@@ -23,22 +21,6 @@ const (
 	pieces    = 64        // of the fragmented part
 	partBegin = 128 * mib // its offset; the writers stay below it
 )
-
-// runs returns the number of repetitions, which is 1 in CI.
-func runs() int {
-	if n, err := strconv.Atoi(os.Getenv("LUNAR_RUNS")); err == nil {
-		return n
-	}
-	return 1
-}
-
-// slack returns the extra time allowed on a busy CI machine.
-func slack() time.Duration {
-	if os.Getenv("LUNAR_RUNS") != "" {
-		return time.Second
-	}
-	return 10 * time.Second
-}
 
 func TestMain(m *testing.M) { labtest.Main(m) }
 
@@ -74,7 +56,7 @@ type testCluster struct {
 
 func newTestCluster(t *testing.T, fs fileSystem, nodes int) *testCluster {
 	t.Helper()
-	ctx, l := labtest.Open(t, time.Duration(runs())*limit, "qemu-io", "mkfs.xfs", "xfs_repair",
+	ctx, l := labtest.Open(t, time.Duration(labtest.Runs(1))*limit, "qemu-io", "mkfs.xfs", "xfs_repair",
 		"xfs_db", "mkfs.ext4", "e2fsck", "debugfs", "ip")
 	b := &testCluster{t: t, ctx: ctx, lab: l, fs: fs}
 	t.Cleanup(func() {
@@ -83,7 +65,8 @@ func newTestCluster(t *testing.T, fs fileSystem, nodes int) *testCluster {
 		}
 	})
 	var err error
-	b.Cluster, err = l.Cluster(ctx, lab.ClusterConfig{Nodes: nodes, Format: fs.name})
+	lease := labtest.ExpiringLease().String()
+	b.Cluster, err = l.Cluster(ctx, lab.ClusterConfig{Nodes: nodes, Format: fs.name, Lease: lease})
 	labtest.Check(t, err)
 	labtest.Check(t, b.Serve(ctx, imageSize))
 	return b

@@ -20,13 +20,7 @@ import (
 	"lunar/datapath/device/loopdev"
 )
 
-func TestMain(m *testing.M) {
-	if os.Getenv(loopdev.OwnKernelEnv) == "" {
-		fmt.Println("skipped: make san-test runs these in a virtual machine")
-		return
-	}
-	labtest.Main(m)
-}
+func TestMain(m *testing.M) { labtest.Main(m) }
 
 // waitLimit bounds each wait in the emulated machine.
 const waitLimit = 3 * time.Minute
@@ -48,6 +42,9 @@ type node struct {
 }
 
 func newSite(t *testing.T) *sanSite {
+	if os.Getenv(loopdev.OwnKernelEnv) == "" {
+		t.Skip("make suite NAME=san runs it in a virtual machine")
+	}
 	ctx, l := labtest.Open(t, time.Hour)
 	s := &sanSite{t: t, ctx: ctx, lab: l}
 	s.sh(`[ -d ` + lioRoot + ` ] || { mkdir -p /etc/target/pr /var/target/pr &&

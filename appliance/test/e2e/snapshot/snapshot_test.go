@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
+	"lunar/internal/bars"
 )
 
 const (
@@ -27,13 +28,8 @@ const (
 	region       = writers * load.ChainRegion // of each image: what the writers use
 )
 
-// stallBar returns how long a snapshot may stall I/O. In CI it only catches hangs.
-func stallBar() time.Duration {
-	if os.Getenv("LUNAR_RUNS") != "" {
-		return 200 * time.Millisecond
-	}
-	return 5 * time.Second
-}
+// stallBar is how long a snapshot may stall I/O.
+const stallBar = 200 * time.Millisecond
 
 // imageCount returns LUNAR_IMAGES, or a small number for CI.
 func imageCount() int {
@@ -80,10 +76,8 @@ func TestSnapshotsUnderLoad(t *testing.T) {
 	labtest.Check(t, w.AwaitProgress(int64(imageCount()*10)))
 	labtest.Check(t, w.Finish())
 	slices.Sort(holds)
-	t.Logf("%d images, %d writers on %d nodes: I/O was held for %v (bar %v)", imageCount(), writers, nodes, holds, stallBar())
-	if worst := holds[len(holds)-1]; worst > stallBar() {
-		t.Errorf("I/O was held for %v", worst)
-	}
+	t.Logf("%d images, %d writers on %d nodes: I/O was held for %v (bar %v)", imageCount(), writers, nodes, holds, stallBar)
+	bars.AtMost(t, "the longest hold", holds[len(holds)-1], stallBar)
 	t.Log(w)
 	for s := range taken {
 		verifySnapshot(ctx, t, c, w, s)

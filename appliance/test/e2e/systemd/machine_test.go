@@ -31,12 +31,12 @@ type nspawnMachine struct {
 	began  time.Time
 }
 
-// requireArtifacts returns the files that `make systemd-test` has built, or skips the test.
+// requireArtifacts returns the files that `make suite NAME=systemd` has built, or skips the test.
 func requireArtifacts(t *testing.T) (root, deb string) {
 	t.Helper()
 	root, deb = os.Getenv("LUNAR_ROOT"), os.Getenv("LUNAR_DEB")
 	if root == "" || deb == "" {
-		t.Skip("needs LUNAR_ROOT and LUNAR_DEB: make systemd-test")
+		t.Skip("needs LUNAR_ROOT and LUNAR_DEB: make suite NAME=systemd")
 	}
 	return root, deb
 }

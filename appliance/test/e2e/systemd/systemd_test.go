@@ -170,7 +170,7 @@ func checkGrowExt4(m *nspawnMachine, dev string) {
 		if err == nil || !strings.Contains(out, "CAP_SYS_RESOURCE") || m.property("lunar-grow.socket", "NAccepted") != "1" {
 			m.t.Fatalf("the service did not pass the kernel's refusal on: %v: %s", err, out)
 		}
-		m.t.Skip("the host lacks CAP_SYS_RESOURCE")
+		m.t.Skip("this machine lacks CAP_SYS_RESOURCE")
 	}
 	m.sh("lunarctl volume grow Small && lunarctl image create Small/large.img --size 700MiB --thick")
 }

@@ -15,6 +15,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // cutAt is the size to which a cut path's device shrinks.
@@ -30,10 +31,10 @@ func TestPathCut(t *testing.T) {
 	s.nodes[0].fill(ims[0])
 	w := s.startWriters(ims, 4)
 	cut := s.nodes[2]
-	eventually(t, minWaitLimit, "direct writes", func() bool { return cut.vol.Status().DirectWrite.IOs > 0 })
+	eventually.True(t, "direct writes", func() bool { return cut.vol.Status().DirectWrite.IOs > 0 })
 	time.Sleep(100 * time.Millisecond)
 	s.must(cut.loop.Limit(cutAt))
-	eventually(t, 2*time.Second, "NoDiskConnectivity", func() bool {
+	eventually.True(t, "NoDiskConnectivity", func() bool {
 		st := cut.vol.Status()
 		return st.State == volume.Redirected && st.Reason == volume.NoDiskConnectivity
 	})
@@ -48,10 +49,10 @@ func TestPathCut(t *testing.T) {
 	}
 	s.must(cut.loop.Limit(0))
 	began := time.Now()
-	eventually(t, 2*time.Second, "direct again", func() bool { return cut.vol.Status().Reason == 0 })
+	eventually.True(t, "direct again", func() bool { return cut.vol.Status().Reason == 0 })
 	t.Logf("direct again after %v", time.Since(began))
 	before := cut.vol.Status().DirectWrite.IOs
-	eventually(t, time.Second, "a direct write", func() bool { return cut.vol.Status().DirectWrite.IOs > before })
+	eventually.True(t, "a direct write", func() bool { return cut.vol.Status().DirectWrite.IOs > before })
 	w.stop()
 	if cut.vol.Status().RedirectedWrite.IOs == 0 {
 		t.Error("nothing was redirected")
@@ -118,7 +119,7 @@ func TestFencedNodeSendsNothing(t *testing.T) {
 	on.Store(true)
 	results := make(chan error, 3)
 	go func() { results <- n.write(im, pattern(4096, 2), 4096) }()
-	eventually(t, time.Second, "Fenced", func() bool {
+	eventually.True(t, "Fenced", func() bool {
 		st := n.vol.Status()
 		return st.State == volume.Paused && st.Reason == volume.Fenced && reported.Load() == 1
 	})
@@ -126,7 +127,7 @@ func TestFencedNodeSendsNothing(t *testing.T) {
 	redirected := n.vol.Status().RedirectedWrite.IOs
 	go func() { results <- n.write(im, pattern(4096, 3), 8192) }()
 	go func() { results <- im.Sync() }()
-	eventually(t, time.Second, "all wait", func() bool { return n.vol.Status().Waiting == 3 })
+	eventually.True(t, "all wait", func() bool { return n.vol.Status().Waiting == 3 })
 	time.Sleep(100 * time.Millisecond)
 	if st := n.vol.Status(); submitted.Load() != before || st.RedirectedWrite.IOs != redirected || len(results) > 0 {
 		t.Fatalf("a fenced node went on: %d submitted, %+v", submitted.Load()-before, st)
@@ -193,7 +194,7 @@ func TestSuspendedNodeSendsNothing(t *testing.T) {
 			t.Fatalf("%+v", st)
 		}
 		far.vol.Resume(volume.LeaseLost)
-		eventually(t, 2*time.Second, "attached again", func() bool { return far.vol.Status().Astray == 0 })
+		eventually.True(t, "attached again", func() bool { return far.vol.Status().Astray == 0 })
 		unmapped()
 	}
 	end()

@@ -24,6 +24,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 const mib = 1 << 20
@@ -337,7 +338,7 @@ func (n *node) io(im *volume.Image, p []byte, fn func(buf []byte, done func(erro
 // after its blocks were allocated.
 func (n *node) untilDirect(im *volume.Image, p []byte, off int64) {
 	n.s.t.Helper()
-	eventually(n.s.t, minWaitLimit, "a direct write of "+string(n.name), func() bool {
+	eventually.True(n.s.t, "a direct write of "+string(n.name), func() bool {
 		before := n.vol.Status().DirectWrite.IOs
 		n.s.must(n.write(im, p, off))
 		return n.vol.Status().DirectWrite.IOs > before
@@ -443,19 +444,6 @@ func (s *testSAN) lossyLinks(loss float64, lost *atomic.Int64) func(protocol.Coo
 	var seed atomic.Uint64
 	return func(c protocol.Coordinator) protocol.Coordinator {
 		return &lossyLink{Coordinator: c, rng: rand.New(rand.NewPCG(s.epoch, seed.Add(1))), loss: loss, lost: lost}
-	}
-}
-
-// minWaitLimit is the shortest timeout of eventually, because the machine may be busy.
-const minWaitLimit = time.Minute
-
-func eventually(t testing.TB, limit time.Duration, what string, is func() bool) {
-	t.Helper()
-	limit = max(limit, minWaitLimit)
-	for until := time.Now().Add(limit); !is(); time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(until) {
-			t.Fatal("not in time: ", what)
-		}
 	}
 }
 

@@ -15,6 +15,8 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 // TestAcknowledgedIsThereInTheNextTerm cuts the coordinator's power after it has acknowledged
@@ -75,7 +77,7 @@ func TestNothingNeedsACoordinatorAtOnce(t *testing.T) {
 	}
 	written := make(chan error, 1)
 	go func() { written <- s.nodes[1].write(ims[1], pattern(4096, 1), 0) }()
-	eventually(t, time.Second, "stranded", func() bool { return s.nodes[1].vol.Status().Stranded == 1 })
+	eventually.True(t, "stranded", func() bool { return s.nodes[1].vol.Status().Stranded == 1 })
 	s.beginTerm(1)
 	s.must(<-written)
 	if got, err := s.nodes[0].read(ims[0], 0, 4096); err != nil || !bytes.Equal(got, pattern(4096, 1)) {
@@ -85,7 +87,7 @@ func TestNothingNeedsACoordinatorAtOnce(t *testing.T) {
 	began := time.Now()
 	err := s.nodes[0].vol.Create(ctx, "b", protocol.CreateOptions{Size: mib})
 	werr := s.nodes[1].write(ims[1], make([]byte, 512), mib-512)
-	if took := time.Since(began); !errors.Is(err, volume.ErrWaited) || werr != nil && !errors.Is(werr, volume.ErrWaited) || took > minWaitLimit {
+	if took := time.Since(began); !errors.Is(err, volume.ErrWaited) || werr != nil && !errors.Is(werr, volume.ErrWaited) || took > eventually.Limit {
 		t.Fatalf("%v, %v after %v", err, werr, took)
 	}
 	if err := s.nodes[0].vol.Follow(ctx, staleCoordinator{}); !errors.Is(err, protocol.ErrStale) {
@@ -211,8 +213,7 @@ func TestImageThatWasRenamedMeanwhileOpens(t *testing.T) {
 
 // TestOverwritesOfAnotherNodeBecomeDirect fills a thin image from a remote node, which is
 // redirected, and then overwrites it sequentially. The node must request and be granted all
-// extents. On a busy machine more writes precede the grant, so the bar of 64 applies only with
-// LUNAR_RUNS.
+// extents. On a busy machine more writes precede the grant, so 64 is a bar.
 func TestOverwritesOfAnotherNodeBecomeDirect(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	s := newSAN(t, 2, filesystem.XFS)
@@ -229,7 +230,7 @@ func TestOverwritesOfAnotherNodeBecomeDirect(t *testing.T) {
 	after := far.vol.Status()
 	redirected, maxCount := after.RedirectedWrite.IOs-before.RedirectedWrite.IOs, int64(256)
 	t.Logf("%d of 4096 writes were redirected", redirected)
-	if strictBars() {
+	if bars.Enforced() {
 		maxCount = 64
 	}
 	if redirected > maxCount || after.DirectWrite.IOs-before.DirectWrite.IOs != 4096-redirected {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
+	"lunar/internal/bars"
 )
 
 // slotSize is the size of one write. Each slot is written by one writer and read by all.
@@ -225,12 +225,9 @@ func (n *node) fill(im *volume.Image) {
 	}
 }
 
-// strictBars reports whether the bars apply without slack, which needs an idle machine.
-func strictBars() bool { return os.Getenv("LUNAR_RUNS") != "" && !raceEnabled }
-
 // TestFailoverDoesNotStallDirectIO cuts the coordinator's power every 200 ms while three nodes
 // write: directly, redirected, and through the file on the coordinator's node, which waits for the
-// next term. With LUNAR_RUNS the bar is 100 ms beyond that wait; in CI it only catches hangs.
+// next term. The bar is 100 ms beyond that wait.
 func TestFailoverDoesNotStallDirectIO(t *testing.T) {
 	s := newSAN(t, 3, filesystem.XFS)
 	s.beginTerm(0)
@@ -257,11 +254,5 @@ func TestFailoverDoesNotStallDirectIO(t *testing.T) {
 		terms, (elections / terms).Round(time.Millisecond), gap, stall, calm, stallMixed, calmMixed, d.count.Load(), m.count.Load())
 	d.stop()
 	m.stop()
-	limit := 5*time.Second + calm
-	if strictBars() {
-		limit = 100*time.Millisecond + calm + gap
-	}
-	if stall > limit {
-		t.Errorf("direct I/O stalled for %v", stall)
-	}
+	bars.AtMost(t, "the longest direct I/O", stall, 100*time.Millisecond+calm+gap)
 }

@@ -25,7 +25,7 @@ const roundSeconds = "2"
 func TestOverhead(t *testing.T) {
 	rounds, err := strconv.Atoi(os.Getenv("LUNAR_TRACE_ROUNDS"))
 	if err != nil {
-		t.Skip("LUNAR_TRACE_ROUNDS is not set")
+		t.Skip("make suite NAME=trace LUNAR_TRACE_ROUNDS=10 runs it")
 	}
 	ctx, l := labtest.Open(t, limit, "iscsi-perf", "mkfs.xfs", "qemu-io")
 	modes := []string{"off", "on", "watched"}[:2+min(len(os.Getenv("LUNAR_TRACE_WATCHED")), 1)]

@@ -31,11 +31,11 @@ const (
 
 func TestMain(m *testing.M) { labtest.Main(m) }
 
-// onlyLong leaves tests that assert times to `make trace-test`.
+// onlyLong leaves tests that assert times to `make suite NAME=trace`.
 func onlyLong(t *testing.T) {
 	t.Helper()
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("judges times: LUNAR_LONG=1, or make trace-test")
+		t.Skip("judges times: LUNAR_LONG=1, or make suite NAME=trace")
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 // refused while the node is old, up or down, and works once it is upgraded, even if it is down then.
 func TestMissingFeatureOnOwnKernels(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("make own-kernels-test runs it")
+		t.Skip("make suite NAME=own-kernels runs it")
 	}
 	ctx, l := labtest.Open(t, testLimit, "mkfs.xfs", "ip")
 	m := &mixedCluster{t: t, ctx: ctx, lab: l}

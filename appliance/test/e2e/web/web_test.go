@@ -35,7 +35,7 @@ type testCluster struct {
 func openLab(t *testing.T) (context.Context, *lab.Lab) {
 	t.Helper()
 	if os.Getenv("LUNAR_LONG") == "" {
-		t.Skip("`make web-test` runs it")
+		t.Skip("`make suite NAME=web` runs it")
 	}
 	return labtest.Open(t, testLimit, "chromium", "nginx", "qemu-io", "mkfs.xfs", "ip")
 }

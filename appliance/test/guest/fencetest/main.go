@@ -41,7 +41,7 @@ func run(ctx context.Context, dir, bin string, targets []string) error {
 	}
 	program := filepath.Join(bin, "fenceprobe")
 	if _, err := exec.LookPath(program); err != nil {
-		return fmt.Errorf("%w: `make fence-test` builds it", err)
+		return fmt.Errorf("%w: `make suite NAME=fence` builds it", err)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err

@@ -1,4 +1,4 @@
-// Command generated manages a node for `make api-test`. It knows Lunar only by a client that
+// Command generated manages a node for `make suite NAME=api`. It knows Lunar only by a client that
 // oapi-codegen generates from the description, and is a module of its own to keep it so.
 //
 //	lunarctl token create NAME --role admin --json | generated publish|eject|add-again DEVICE TARGET

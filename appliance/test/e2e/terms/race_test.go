@@ -1,5 +1,0 @@
-//go:build race
-
-package terms
-
-const raceEnabled = true // measured times mean little
