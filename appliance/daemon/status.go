@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/statusline"
 )
 
 // statusInterval is how often the status text and the volumes' units are updated. A poll only reads
@@ -68,9 +69,8 @@ func (d *Daemon) describe() string {
 	add("not available: %s", shortList(namesOf(lines, func(l *api.VolumeLine) bool { return l.End == "" && l.State == api.StateAbsent })))
 	add("taken off line: %s", shortList(namesOf(lines, func(l *api.VolumeLine) bool { return l.End != "" })))
 	add("%s", n.describeJobs())
-	add("%s", n.clusterOps.JoinStatus())
-	add("ALARM: %s", n.database.Alarm())
-	return strings.Join(parts, "; ")
+	join := n.clusterOps.JoinStatus()
+	return statusline.Format(append(parts, join.Progress), []string{join.Alarm, n.database.Alarm()})
 }
 
 // describeJobs lists the running long operations, or returns "" if there are none.

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/statusline"
 	"lunar/appliance/machine/firstboot"
 	"lunar/appliance/machine/slot"
 )
@@ -259,11 +260,7 @@ func (m *Machine) collectDaemon(ctx context.Context, s *machineStatus) bool {
 		return false
 	}
 	s.lunard = p["ActiveState"]
-	for part := range strings.SplitSeq(p["StatusText"], "; ") {
-		if why, ok := strings.CutPrefix(part, "ALARM: "); ok {
-			s.alarm("%s", why)
-		}
-	}
+	s.alarms = append(s.alarms, statusline.Alarms(p["StatusText"])...)
 	switch p["ActiveState"] {
 	case "active":
 		s.lunard = p["StatusText"]

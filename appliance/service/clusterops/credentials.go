@@ -34,13 +34,13 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 	r, err := joinCredentials(os.Getenv("CREDENTIALS_DIRECTORY"))
 	if err != nil {
 		svc.log.Error("this node does not join by its credentials", "error", err)
-		svc.setJoinStatus("ALARM: it joins no cluster: " + err.Error())
+		svc.joining.Store(&JoinStatus{Alarm: "it joins no cluster: " + err.Error()})
 		return
 	}
 	if r.Address == "" || svc.db.InCluster() != "" || len(svc.volumes.All())+svc.exports.TargetCount() > 0 {
 		return
 	}
-	svc.setJoinStatus("joining the cluster of " + r.Address)
+	svc.joining.Store(&JoinStatus{Progress: "joining the cluster of " + r.Address})
 	for {
 		_, err := svc.JoinCluster(ctx, r)
 		code := api.CodeOf(err)
@@ -57,11 +57,11 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 		}
 		svc.log.Warn("this node has not joined the cluster yet", "address", r.Address, "error", err)
 		if code == api.Invalid || code == api.Refused {
-			svc.setJoinStatus(fmt.Sprintf("ALARM: the cluster of %s refuses this node: %v; "+
-				"make a new token there, and `lunarctl cluster join` here", r.Address, err))
+			svc.joining.Store(&JoinStatus{Alarm: fmt.Sprintf("the cluster of %s refuses this node: %v; "+
+				"make a new token there, and `lunarctl cluster join` here", r.Address, err)})
 			return
 		}
-		svc.setJoinStatus(fmt.Sprintf("joining the cluster of %s: %v", r.Address, err))
+		svc.joining.Store(&JoinStatus{Progress: fmt.Sprintf("joining the cluster of %s: %v", r.Address, err)})
 		select {
 		case <-time.After(joinRetry):
 		case <-ctx.Done():
@@ -69,8 +69,6 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 		}
 	}
 }
-
-func (svc *Service) setJoinStatus(text string) { svc.joining.Store(&text) }
 
 // joinCredentials reads the credentials in dir. They may be missing, but an address without a token
 // is an error.
@@ -106,10 +104,16 @@ func readCredential(dir, name string) (string, error) {
 	return strings.TrimSpace(string(text)), nil
 }
 
-// JoinStatus describes the join by credentials, or returns "" if none is under way.
-func (svc *Service) JoinStatus() string {
-	if text := svc.joining.Load(); text != nil {
-		return *text
+// JoinStatus describes a join by credentials. At most one field is set.
+type JoinStatus struct {
+	Progress string // while it is tried
+	Alarm    string // why it was given up
+}
+
+// JoinStatus returns the zero value if no join by credentials is under way or has failed.
+func (svc *Service) JoinStatus() JoinStatus {
+	if status := svc.joining.Load(); status != nil {
+		return *status
 	}
-	return ""
+	return JoinStatus{}
 }

@@ -71,7 +71,7 @@ type Service struct {
 	failover   *failover.Manager
 	reconciler *reconcile.Reconciler
 
-	joining atomic.Pointer[string] // see JoinStatus
+	joining atomic.Pointer[JoinStatus] // nil: no join by credentials
 }
 
 // NewService returns a Service. It starts no goroutine.
