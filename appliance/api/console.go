@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"maps"
 	"net/http"
 	"time"
 )
@@ -86,6 +85,3 @@ type Upload struct {
 	// refusal while it sends, so it asks first.
 	DryRun bool
 }
-
-// Causes returns the explanation of each reason of a volume's state, by the reason's name.
-func Causes() map[string]Cause { return maps.Clone(causes) }

@@ -22,6 +22,8 @@ type Event struct {
 	Seq    int64     `json:"seq,omitempty"` // rises with each event, alike on all nodes
 
 	VolumeID string `json:"-"` // of Volume at the time, if known; set only inside a node
+
+	StateReason // set only if Reason names a cause
 }
 
 // Log calls fn with each event, oldest first. A volume name selects that volume's events. With

@@ -39,7 +39,9 @@ func (l *VolumeLine) String() string {
 
 // OnlineVolume brings a volume online on the node, and waits until the node follows a coordinator.
 func (c *volumeClient) OnlineVolume(ctx context.Context, name string) (Volume, error) {
-	return call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(name)+"/online", nil)
+	v, err := call[Volume](ctx, &c.requestSender, http.MethodPost, volumePath(name)+"/online", nil)
+	v.completeReason()
+	return v, err
 }
 
 // OfflineVolume takes a volume offline on the node until OnlineVolume: the node hands it over and

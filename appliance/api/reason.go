@@ -1,37 +1,128 @@
 package api
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
+
+// CauseName identifies a cause of redirected or paused I/O.
+type CauseName string
+
+// The values of CauseName.
+const (
+	CauseUserRequest        CauseName = "UserRequest"
+	CauseNoDiskConnectivity CauseName = "NoDiskConnectivity"
+	CauseBackup             CauseName = "Backup"
+	CauseMaintenance        CauseName = "Maintenance"
+	CauseInitialisingLayout CauseName = "InitialisingLayout"
+	CauseFenced             CauseName = "Fenced"
+	CauseLeaseLost          CauseName = "LeaseLost"
+	CauseSharedKernel       CauseName = "IncompatibleVolumeFilter"
+)
 
 // Cause explains why I/O is redirected or paused.
 type Cause struct {
 	What   string // the meaning, worded as the end of a sentence
 	Advice string // what to do; empty: nothing, it ends by itself or was asked for
+	Name   CauseName
 }
 
-// causes maps each reason for a volume's state to its explanation.
-var causes = map[string]Cause{
-	"UserRequest":        {"somebody asked for it", "`lunarctl volume redirect VOLUME off` ends that"},
-	"NoDiskConnectivity": {"this node does not reach the LUN itself", "check its path to the disk: cable, zoning, multipath -ll"},
-	"Backup":             {"a backup is under way", "it ends with the backup: `lunarctl backup list`"},
-	"Maintenance":        {"the file system is being checked or repaired", ""},
-	"InitialisingLayout": {"the node is learning where the images' blocks lie", ""},
-	"Fenced": {"a reservation keeps this node from writing", "another node took over and fenced this one: " +
-		"`lunarctl log` says why; `lunarctl cluster status` tells how the cluster is"},
-	"LeaseLost": {"this node cannot renew its place in the cluster",
-		"`lunarctl cluster status` and `lunarctl trace heartbeat` show whom it does not reach"},
-	"IncompatibleVolumeFilter": {"this node may share a kernel with the coordinator, and must not write beneath its mount; that is correct, and slower",
-		"give each node a machine of its own, without storage.shared_kernel; update a coordinator of an older release"},
+// causes explains each CauseName. The keys of alerts are derived from What, so its words must stay.
+var causes = []Cause{
+	{"somebody asked for it", "`lunarctl volume redirect VOLUME off` ends that", CauseUserRequest},
+	{"this node does not reach the LUN itself",
+		"check its path to the disk: cable, zoning, multipath -ll", CauseNoDiskConnectivity},
+	{"a backup is under way", "it ends with the backup: `lunarctl backup list`", CauseBackup},
+	{"the file system is being checked or repaired", "", CauseMaintenance},
+	{"the node is learning where the images' blocks lie", "", CauseInitialisingLayout},
+	{"a reservation keeps this node from writing", "another node took over and fenced this one: " +
+		"`lunarctl log` says why; `lunarctl cluster status` tells how the cluster is", CauseFenced},
+	{"this node cannot renew its place in the cluster",
+		"`lunarctl cluster status` and `lunarctl trace heartbeat` show whom it does not reach", CauseLeaseLost},
+	{"this node may share a kernel with the coordinator, and must not write beneath its mount; " +
+		"that is correct, and slower",
+		"give each node a machine of its own, without storage.shared_kernel; update a coordinator of an older release",
+		CauseSharedKernel},
 }
 
-// ExplainReason returns the causes for a volume's Reason, a comma-separated list of names. It skips
-// free text.
-func ExplainReason(reason string) []Cause {
-	var out []Cause
-	reason, _, _ = strings.Cut(reason, "; ") // alarms follow as free text
-	for name := range strings.SplitSeq(reason, ",") {
-		if c, ok := causes[name]; ok {
-			out = append(out, c)
+// Causes returns the explanation of each reason of a volume's state, by the reason's name.
+func Causes() map[string]Cause {
+	out := make(map[string]Cause, len(causes))
+	for _, c := range causes {
+		out[string(c.Name)] = c
+	}
+	return out
+}
+
+// CausesNamed returns the causes of these names, in their order. It skips names that it does not know.
+func CausesNamed(names ...string) (out []Cause) {
+	for _, name := range names {
+		if i := slices.IndexFunc(causes, func(c Cause) bool { return string(c.Name) == name }); i >= 0 {
+			out = append(out, causes[i])
 		}
 	}
 	return out
 }
+
+// StateReason says why a volume is in its state. The types that embed it have its text in Reason.
+type StateReason struct {
+	Causes []Cause  `json:"causes,omitempty"` // why I/O is redirected or paused
+	Alarms []string `json:"alarms,omitempty"` // what else is wrong, or why it is unavailable; for people
+}
+
+// The separators of a Reason, as in "Backup,Fenced; an alarm; another".
+const (
+	causeSeparator = ","
+	alarmSeparator = "; "
+)
+
+// ReasonInWords returns a reason whose only alarm is text, or the zero value if text is empty.
+func ReasonInWords(text string) StateReason {
+	if text == "" {
+		return StateReason{}
+	}
+	return StateReason{Alarms: []string{text}}
+}
+
+// HasCause reports whether name is among the causes.
+func (r StateReason) HasCause(name CauseName) bool {
+	return slices.ContainsFunc(r.Causes, func(c Cause) bool { return c.Name == name })
+}
+
+// AlarmText returns the alarms as one text.
+func (r StateReason) AlarmText() string { return strings.Join(r.Alarms, alarmSeparator) }
+
+// ReasonText returns the value for a field Reason: the names of the causes, then the alarms.
+func (r StateReason) ReasonText() string {
+	if len(r.Causes) == 0 {
+		return r.AlarmText()
+	}
+	names := make([]string, len(r.Causes))
+	for i, c := range r.Causes {
+		names[i] = string(c.Name)
+	}
+	return strings.Join(slices.Concat([]string{strings.Join(names, causeSeparator)}, r.Alarms), alarmSeparator)
+}
+
+// ParseReason returns the values of a Reason that came without them: from a node that sends only the
+// text, or from the event log. All alarms become one, since an alarm may contain their separator.
+func ParseReason(text string) StateReason {
+	names, alarms, _ := strings.Cut(text, alarmSeparator)
+	found := CausesNamed(strings.Split(names, causeSeparator)...)
+	if len(found) == 0 {
+		return ReasonInWords(text)
+	}
+	return StateReason{Causes: found, Alarms: ReasonInWords(alarms).Alarms}
+}
+
+// OrParsed returns r, or the values of text if a node has sent only that.
+func (r StateReason) OrParsed(text string) StateReason {
+	if len(r.Causes)+len(r.Alarms) > 0 {
+		return r
+	}
+	return ParseReason(text)
+}
+
+// ExplainReason returns the causes that a volume's Reason names. A Volume or VolumeNode from a Client
+// has them in its field Causes.
+func ExplainReason(reason string) []Cause { return ParseReason(reason).Causes }

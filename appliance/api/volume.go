@@ -58,7 +58,11 @@ type Volume struct {
 	AutoGrow    bool      `json:"autoGrow,omitempty"` // it grows with its LUN
 
 	SectorSize int `json:"sectorSize,omitempty"` // bytes; an image's size is a multiple
+	StateReason
 }
+
+// completeReason gives v the values of its Reason if the node has sent none.
+func (v *Volume) completeReason() { v.StateReason = v.OrParsed(v.Reason) }
 
 // Count is a number of I/Os and their bytes.
 type Count struct {
@@ -82,6 +86,7 @@ type VolumeNode struct {
 	Reason     string `json:"reason,omitempty"`
 	DeviceSize int64  `json:"deviceSize,omitempty"` // bytes of the LUN that this node sees
 	Counters
+	StateReason
 }
 
 // VolumeDetail is a volume with its state on each node, for `volume show`.
@@ -103,17 +108,29 @@ type RedirectVolume struct {
 
 // Volumes lists the volumes, ordered by name.
 func (c *volumeClient) Volumes(ctx context.Context) ([]Volume, error) {
-	return call[[]Volume](ctx, &c.requestSender, http.MethodGet, "/v1/volumes", nil)
+	all, err := call[[]Volume](ctx, &c.requestSender, http.MethodGet, "/v1/volumes", nil)
+	for i := range all {
+		all[i].completeReason()
+	}
+	return all, err
 }
 
 // AddVolume makes a device a volume and brings it online.
 func (c *volumeClient) AddVolume(ctx context.Context, r AddVolume) (Volume, error) {
-	return call[Volume](ctx, &c.requestSender, http.MethodPost, "/v1/volumes", r)
+	v, err := call[Volume](ctx, &c.requestSender, http.MethodPost, "/v1/volumes", r)
+	v.completeReason()
+	return v, err
 }
 
 // Volume returns a volume and its state on each node.
 func (c *volumeClient) Volume(ctx context.Context, name string) (VolumeDetail, error) {
-	return call[VolumeDetail](ctx, &c.requestSender, http.MethodGet, volumePath(name), nil)
+	v, err := call[VolumeDetail](ctx, &c.requestSender, http.MethodGet, volumePath(name), nil)
+	v.completeReason()
+	for i := range v.Nodes {
+		n := &v.Nodes[i]
+		n.StateReason = n.OrParsed(n.Reason)
+	}
+	return v, err
 }
 
 // RenameVolume gives a volume another name; exports follow.

@@ -36,14 +36,16 @@ var reasonNames = []string{"UserRequest", "NoDiskConnectivity", "Backup", "Maint
 	"InitialisingLayout", "Fenced", "LeaseLost", "IncompatibleVolumeFilter"}
 
 // String lists the reasons' names, "" when there is none.
-func (r Reason) String() string {
-	var names []string
+func (r Reason) String() string { return strings.Join(r.Names(), ",") }
+
+// Names returns the name of each reason.
+func (r Reason) Names() (names []string) {
 	for i, name := range reasonNames {
 		if r&(1<<i) != 0 {
 			names = append(names, name)
 		}
 	}
-	return strings.Join(names, ",")
+	return names
 }
 
 // Count is a number of I/Os and their bytes.

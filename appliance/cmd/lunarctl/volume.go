@@ -121,7 +121,7 @@ func (c volumeCommands) show(ctx context.Context, args []string) error {
 func (c volumeCommands) explainReasons(v *api.VolumeDetail) {
 	printed := map[string]bool{}
 	for i := range v.Nodes {
-		for _, cause := range api.ExplainReason(v.Nodes[i].Reason) {
+		for _, cause := range v.Nodes[i].Causes {
 			if printed[cause.What] {
 				continue
 			}

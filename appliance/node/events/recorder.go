@@ -99,8 +99,13 @@ func (rec *Recorder) Events(ctx context.Context, follow bool, fn func(api.Event)
 
 // ToAPI converts an event of the database to the API's form.
 func ToAPI(e records.Event) api.Event {
-	return api.Event{
+	out := api.Event{
 		Time: e.Time, Node: e.Node, Kind: e.Kind, Volume: e.Volume, Target: e.Target,
 		Epoch: e.Epoch, Reason: e.Reason, Text: e.Text, By: e.By, VolumeID: e.VolumeID, Seq: e.Revision,
 	}
+	// The log stores only the text. Without a cause it may be about something else, such as an election.
+	if reason := api.ParseReason(e.Reason); len(reason.Causes) > 0 {
+		out.StateReason = reason
+	}
+	return out
 }

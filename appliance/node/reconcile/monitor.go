@@ -102,7 +102,8 @@ func (mon *Monitor) pollVolumes(ctx context.Context, space bool) {
 		}
 		if att.CheckSize() {
 			_, reason := att.State()
-			mon.log.Error("the size of a volume's device has changed", "volume", v.Name(), "device", att.Device.Path, "reason", reason)
+			mon.log.Error("the size of a volume's device has changed", "volume", v.Name(), "device", att.Device.Path,
+				"reason", reason.ReasonText())
 		}
 		release()
 	}

@@ -34,8 +34,10 @@ func (mon *Monitor) logState(ctx context.Context, v *volumes.Volume, att *volume
 	if att == nil && offlineReason == "" {
 		return // no attempt to attach it has ended yet
 	}
+	var reason api.StateReason
 	if att != nil {
-		now.state, now.reason = att.State()
+		now.state, reason = att.State()
+		now.reason = reason.ReasonText()
 		s := att.IO.Status()
 		epoch, now.direct = s.Epoch, s.Reason&(volume.NoDiskConnectivity|volume.IncompatibleVolumeFilter) == 0
 	}
@@ -55,7 +57,7 @@ func (mon *Monitor) logState(ctx context.Context, v *volumes.Volume, att *volume
 	if !first {
 		event.Text += fmt.Sprintf("; it was %s%s", before.state, reasonSuffix(before.reason))
 	}
-	for _, cause := range api.ExplainReason(now.reason) {
+	for _, cause := range reason.Causes {
 		event.Text += "; " + cause.What
 	}
 	mon.events.RecordAsync(ctx, event)

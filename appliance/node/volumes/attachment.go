@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -47,13 +46,13 @@ func (att *Attachment) Redirect(ctx context.Context, on bool) error {
 	return att.IO.Redirect(ctx, volume.UserRequest, on)
 }
 
-// State returns how this node reaches the volume, and the reason, including any alarms.
-func (att *Attachment) State() (api.State, string) {
+// State returns how this node reaches the volume, and why.
+func (att *Attachment) State() (api.State, api.StateReason) {
 	s := att.IO.Status()
-	reason := s.Reason.String()
+	reason := api.StateReason{Causes: api.CausesNamed(s.Reason.Names()...)}
 	for _, alarm := range []*string{att.lun.alarm(), att.sizeAlarm.Load(), att.FileSystemAlarm.Load()} {
 		if alarm != nil {
-			reason = strings.TrimPrefix(reason+"; "+*alarm, "; ")
+			reason.Alarms = append(reason.Alarms, *alarm)
 		}
 	}
 	return api.State(s.State), reason

@@ -34,7 +34,8 @@ func (a *statusBuilder) otherNodes(details []api.VolumeDetail) {
 		v := &details[i]
 		for _, n := range v.Nodes {
 			if n.Node != a.Node && !slices.Contains(a.down, n.Node) && (n.State != v.State || n.Reason != v.Reason) {
-				a.explain(api.HealthWarning, v.Name, fmt.Sprintf("on node %s volume %s", n.Node, v.Name), n.State, n.Reason)
+				subject := fmt.Sprintf("on node %s volume %s", n.Node, v.Name)
+				a.explain(api.HealthWarning, v.Name, subject, n.State, n.StateReason)
 			}
 		}
 	}

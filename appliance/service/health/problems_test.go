@@ -51,12 +51,14 @@ func everyProblem() []api.Problem {
 	return a.Problems
 }
 
+var parsed = api.ParseReason
+
 func volumeIn(name string, state api.State, reason string) api.Volume {
-	return api.Volume{Name: name, State: state, Reason: reason}
+	return api.Volume{Name: name, State: state, Reason: reason, StateReason: parsed(reason)}
 }
 
 func nodeIn(name string, state api.State, reason string) api.VolumeNode {
-	return api.VolumeNode{Node: name, State: state, Reason: reason}
+	return api.VolumeNode{Node: name, State: state, Reason: reason, StateReason: parsed(reason)}
 }
 
 // Receivers of alerts and nodes of other releases depend on the keys, and scripts on the rest.

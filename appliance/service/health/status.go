@@ -1,7 +1,6 @@
 package health
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"hash/crc32"
@@ -191,26 +190,25 @@ func (a *statusBuilder) volumeAccess(v *api.Volume) {
 	if v.State == api.StateAbsent {
 		health = api.HealthCritical
 	}
-	a.explain(health, v.Name, "volume "+v.Name, v.State, v.Reason)
+	a.explain(health, v.Name, "volume "+v.Name, v.State, v.StateReason)
 }
 
-// explain adds a problem for each cause in a volume's reason, and one for its free text.
-func (a *statusBuilder) explain(health api.Health, volume, subject string, state api.State, reason string) {
+// explain adds a problem for each cause in a volume's reason, and one for its alarms.
+func (a *statusBuilder) explain(health api.Health, volume, subject string, state api.State, reason api.StateReason) {
+	alarms := reason.AlarmText()
 	if state != api.Direct {
 		subject += " is " + strings.ToLower(string(state))
-		reason = cmp.Or(reason, "the reason is not known")
+		if alarms == "" && len(reason.Causes) == 0 {
+			alarms = "the reason is not known"
+		}
 	}
-	causes := api.ExplainReason(reason)
-	for _, c := range causes {
+	for _, c := range reason.Causes {
 		a.add("volume/"+volume+"/access/"+keyOfText(c.What), health, volume,
 			strings.ReplaceAll(c.Advice, "VOLUME", volume), "%s: %s", subject, c.What)
 	}
-	if len(causes) > 0 {
-		_, reason, _ = strings.Cut(reason, "; ")
-	}
-	if reason != "" {
+	if alarms != "" {
 		a.add("volume/"+volume+"/access", health, volume,
-			"`lunarctl log --volume "+volume+"` tells what happened", "%s: %s", subject, reason)
+			"`lunarctl log --volume "+volume+"` tells what happened", "%s: %s", subject, alarms)
 	}
 }
 

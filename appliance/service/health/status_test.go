@@ -13,13 +13,15 @@ func TestAssessment(t *testing.T) {
 	a.cluster(api.Cluster{Advice: []string{"Not one more voter may fail."}}, nil)
 	a.nodes([]api.Node{{Name: "n1", State: api.NodeUp}, {Name: "n2", State: api.NodeDown}, {Name: "n3", State: api.NodeDrained}}, nil)
 	a.volumes([]api.Volume{
-		{Name: "A", State: api.Direct, Reason: "the LUN shrank", Size: 100 << 30, Free: 50 << 30},
-		{Name: "B", State: api.Redirected, Reason: "IncompatibleVolumeFilter", Size: 100 << 30, Free: 8 << 30},
-		{Name: "C", State: api.StateAbsent, Reason: "the device is gone"},
-		{Name: "D", State: api.Redirected, Reason: "UserRequest,NoDiskConnectivity", Size: 100 << 30, Free: 1 << 30},
+		{Name: "A", State: api.Direct, StateReason: parsed("the LUN shrank"), Size: 100 << 30, Free: 50 << 30},
+		{Name: "B", State: api.Redirected, StateReason: parsed("IncompatibleVolumeFilter"),
+			Size: 100 << 30, Free: 8 << 30},
+		{Name: "C", State: api.StateAbsent, StateReason: parsed("the device is gone")},
+		{Name: "D", State: api.Redirected, StateReason: parsed("UserRequest,NoDiskConnectivity"),
+			Size: 100 << 30, Free: 1 << 30},
 	}, nil)
 	a.otherNodes([]api.VolumeDetail{{Volume: api.Volume{Name: "A"},
-		Nodes: []api.VolumeNode{{Node: "n3", State: api.Redirected, Reason: "UserRequest; errors"}}}})
+		Nodes: []api.VolumeNode{{Node: "n3", State: api.Redirected, StateReason: parsed("UserRequest; errors")}}}})
 	a.networks(api.Networks{Networks: []api.Network{{Name: "Back", Role: api.RoleCluster, State: api.NetworkDown}}}, nil)
 	a.images([]api.Image{{Size: 1 << 40}}, nil)
 	a.targets([]api.Target{
@@ -86,10 +88,11 @@ func TestEmptyStatus(t *testing.T) {
 // TestProblemKeys checks that a problem has one key on all nodes, also while a third is down.
 func TestProblemKeys(t *testing.T) {
 	var here, there statusBuilder
-	here.volumeAccess(&api.Volume{Name: "A", State: api.Redirected, Reason: "NoDiskConnectivity"})
+	here.volumeAccess(&api.Volume{Name: "A", State: api.Redirected, StateReason: parsed("NoDiskConnectivity")})
 	there.nodes([]api.Node{{Name: "n3", State: api.NodeDown}}, nil)
 	there.otherNodes([]api.VolumeDetail{{Volume: api.Volume{Name: "A", State: api.Direct}, Nodes: []api.VolumeNode{
-		{Node: "n1", State: api.Redirected, Reason: "NoDiskConnectivity"}, {Node: "n3", State: api.StateAbsent},
+		{Node: "n1", State: api.Redirected, StateReason: parsed("NoDiskConnectivity")},
+		{Node: "n3", State: api.StateAbsent},
 	}}})
 	if len(there.Problems) != 2 || there.Problems[1].Key != here.Problems[0].Key {
 		t.Errorf("%+v and %+v", here.Problems, there.Problems)

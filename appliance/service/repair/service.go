@@ -354,7 +354,7 @@ const directLimit = 3 * time.Second
 func (r *repairRun) awaitDirect(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), directLimit)
 	defer cancel()
-	maintained := func(row api.VolumeNode) bool { return strings.Contains(row.Reason, volume.Maintenance.String()) }
+	maintained := func(row api.VolumeNode) bool { return row.HasCause(api.CauseMaintenance) }
 	for !r.redirectedAt.IsZero() && slices.ContainsFunc(r.svc.volumeOps.NodeStates(ctx, r.v), maintained) &&
 		clock.Sleep(ctx, failover.HoldPoll) == nil {
 	}

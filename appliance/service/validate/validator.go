@@ -218,7 +218,8 @@ func (val *Validator) volumeFacts(v *volumes.Volume) volumeFacts {
 	if late := device.LateWritesOf(att.Device.Path); late.Limit > 0 {
 		out.Late, out.LateAdvice, out.Outage = late.Describe(), late.Advice, late.Outage
 	}
-	out.State, out.Reason = att.State()
+	state, reason := att.State()
+	out.State, out.Reason = state, reason.ReasonText()
 	return out
 }
 

@@ -24,34 +24,43 @@ const pathVolume = "/node/v1/volumes/"
 func (svc *Service) NodeStates(ctx context.Context, v *volumes.Volume) []api.VolumeNode {
 	out := []api.VolumeNode{svc.LocalState(v)}
 	for _, absent := range svc.peers.Absent() {
-		out = append(out, api.VolumeNode{Node: absent.Name, State: api.StateAbsent, Reason: "the node is not present in the cluster"})
+		out = append(out, absentRow(absent.Name, "the node is not present in the cluster"))
 	}
 	path := pathVolume + url.PathEscape(v.ID)
 	for _, h := range peers.CallAll[api.VolumeNode](ctx, svc.peers, svc.peers.Present(), stateLimit, http.MethodGet, path, nil) {
-		var refused *api.Error
-		switch {
-		case errors.As(h.Err, &refused):
-			h.Value = api.VolumeNode{State: api.StateAbsent, Reason: refused.Message}
-		case h.Err != nil:
-			h.Value = api.VolumeNode{State: api.StateAbsent, Reason: "the node does not answer"}
-		}
-		h.Value.Node = h.Peer.Name
-		out = append(out, h.Value)
+		out = append(out, peerRow(h.Peer.Name, h.Value, h.Err))
 	}
 	slices.SortFunc(out, func(a, b api.VolumeNode) int { return cmp.Compare(a.Node, b.Node) })
 	return out
 }
 
+// peerRow returns the row for another node's answer, in which a reason may be only a text.
+func peerRow(node string, row api.VolumeNode, err error) api.VolumeNode {
+	var refused *api.Error
+	switch {
+	case errors.As(err, &refused):
+		return absentRow(node, refused.Message)
+	case err != nil:
+		return absentRow(node, "the node does not answer")
+	}
+	row.Node, row.StateReason = node, row.OrParsed(row.Reason)
+	return row
+}
+
+func absentRow(node, why string) api.VolumeNode {
+	return api.VolumeNode{Node: node, State: api.StateAbsent, Reason: why, StateReason: api.ReasonInWords(why)}
+}
+
 // LocalState returns the state of v on this node.
 func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
-	row := api.VolumeNode{Node: svc.name, State: api.StateAbsent}
 	att, release := v.Borrow()
 	if att == nil {
-		row.Reason = v.OfflineReason()
-		return row
+		return absentRow(svc.name, v.OfflineReason())
 	}
 	defer release()
-	row.State, row.Reason = att.State()
+	row := api.VolumeNode{Node: svc.name}
+	row.State, row.StateReason = att.State()
+	row.Reason = row.ReasonText()
 	row.Counters = att.Counters()
 	row.DeviceSize, _ = att.DeviceSize()
 	return row

@@ -146,7 +146,8 @@ func (svc *Service) summary(v *volumes.Volume, name string) (_ api.VolumeLine, k
 			out.Reason = reason
 			return
 		}
-		out.State, out.Reason = att.State()
+		state, why := att.State()
+		out.State, out.Reason = state, why.ReasonText()
 		out.Coordinator, out.Epoch = svc.failover.CoordinatorName(v), att.IO.Status().Epoch
 	})
 	return out, known

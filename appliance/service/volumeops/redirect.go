@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -12,7 +11,6 @@ import (
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
-	"lunar/datapath/volume"
 	"lunar/internal/clock"
 )
 
@@ -67,7 +65,7 @@ func (svc *Service) setRedirected(ctx context.Context, v *volumes.Volume, r api.
 func (svc *Service) awaitRedirected(ctx context.Context, v *volumes.Volume, on bool) error {
 	behind := func(row api.VolumeNode) bool {
 		serves := row.State == api.Direct || row.State == api.Redirected
-		return serves && strings.Contains(row.Reason, volume.UserRequest.String()) != on
+		return serves && row.HasCause(api.CauseUserRequest) != on
 	}
 	for end := time.Now().Add(allNodesLimit); ; {
 		rows := svc.NodeStates(ctx, v)

@@ -122,12 +122,14 @@ func (svc *Service) describe(ctx context.Context, v *volumes.Volume) api.Volume 
 	att, release := v.Borrow()
 	if att == nil {
 		out.Reason = v.OfflineReason()
+		out.StateReason = api.ReasonInWords(out.Reason)
 		return out
 	}
 	defer release()
 	out.Coordinator, out.Device, out.Fencing = svc.failover.CoordinatorName(v), att.Device.Path, att.Fencer.Describe()
 	out.Epoch = att.IO.Status().Epoch
-	out.State, out.Reason = att.State()
+	out.State, out.StateReason = att.State()
+	out.Reason = out.ReasonText()
 	space := att.QuerySpace(ctx, stateLimit)
 	out.SectorSize = att.Device.LogicalBlock
 	out.Size, out.Free = space.Size, space.Free

@@ -76,7 +76,7 @@ function details(e) {
   const refused = e.kind === 'login.refused' && e.target && e.text.match(allowCommand)?.[1];
   dialog(e.kind, (close) => [h('p', { class: 'lead' }, sentence(textOf(e))),
     facts('Time', when(e.time), 'By', e.by, 'Node', e.node, 'Volume', e.volume, 'Target', e.target,
-      'Epoch', e.epoch, 'Reason', reason(e.reason, e.volume)),
+      'Epoch', e.epoch, 'Reason', reason(e, e.volume)),
     refused && admin() ? h('div', { class: 'buttons' }, button('Allow this initiator …', () => {
       close();
       allow({ name: e.target, restricted: true }, refused);

@@ -41,11 +41,9 @@ export function sentence(text) {
   return [prose(text), /[.!?]$|(^|: )lunarctl [^`;]*$/.test(text) ? '' : '.'];
 }
 
-// reason says in words why a volume is in its state. text is "Name,Name; a sentence".
-export function reason(text, volume, { advice } = {}) {
-  const [first, ...rest] = (text || '').split('; ');
-  const known = first.split(',').map((name) => causes.get(name));
-  if (!known.every(Boolean)) return text ? sentence(text) : null;
-  const all = known.flatMap((c) => [c.What, advice && c.Advice.replaceAll('VOLUME', volume)]);
-  return [...all, rest.join('; ')].filter(Boolean).map((t) => [sentence(t), ' ']);
+// reason says in words why a volume is in its state. of is a volume, its row for a node, or an event.
+export function reason(of, volume, { advice } = {}) {
+  if (!of.causes?.length) return of.reason ? sentence(of.reason) : null;
+  const all = of.causes.flatMap((c) => [c.What, advice && c.Advice.replaceAll('VOLUME', volume)]);
+  return [...all, of.alarms?.join('; ')].filter(Boolean).map((t) => [sentence(t), ' ']);
 }

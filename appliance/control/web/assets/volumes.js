@@ -27,7 +27,7 @@ export function show(main, signal) {
 function card(v, nodes, signal) {
   const action = (verb, open, kind) => button(`${verb} …`, () => open(v, nodes), { kind, key: `${verb} ${v.name}` });
   return h('article', { class: 'card' }, h('header', {}, h('h2', {}, v.name), pill(v.state, v.reason)),
-    v.reason ? h('p', { class: 'about' }, reason(v.reason, v.name, { advice: true })) : null,
+    v.reason ? h('p', { class: 'about' }, reason(v, v.name, { advice: true })) : null,
     h('div', { class: 'space-left' }, bar(v.size - v.free, v.size, `${bytes(v.size - v.free)} of ${bytes(v.size)} used`), h('span', {}, v.size ? `${bytes(v.free)} free of ${bytes(v.size)}` : 'size not known')),
     facts('Coordinator', v.coordinator || 'none now', 'File system', v.fileSystem, 'Fencing', v.fencing, 'Disk', v.device,
       'Can grow by', v.growable ? bytes(v.growable) : null, 'Grows', v.autoGrow ? 'by itself, with its disk' : null),
@@ -46,7 +46,7 @@ function details(name, signal) {
     poll(2000, end.signal, async () => {
       const v = await get(volumePath(name), { signal: end.signal });
       refill(body, facts('Coordinator', v.coordinator || 'none now', 'Epoch', String(v.epoch), 'Disk here', v.device, 'WWID', h('code', {}, v.wwid), 'Created', when(v.created), 'Promised', images),
-        table('Nodes', ['Node', 'State', 'Reason', 'Disk size', 'Direct I/Os read / write', 'Redirected I/Os read / write', 'Metadata'], v.nodes.map((n) => [h('strong', {}, n.node), pill(n.state), reason(n.reason, name) || '–', n.deviceSize ? bytes(n.deviceSize) : '–',
+        table('Nodes', ['Node', 'State', 'Reason', 'Disk size', 'Direct I/Os read / write', 'Redirected I/Os read / write', 'Metadata'], v.nodes.map((n) => [h('strong', {}, n.node), pill(n.state), reason(n, name) || '–', n.deviceSize ? bytes(n.deviceSize) : '–',
           `${count(n.directRead.ios)} / ${count(n.directWrite.ios)}`, `${count(n.redirectedRead.ios)} / ${count(n.redirectedWrite.ios)}`, count(n.metadata.ios)]), 'No node has it.'));
     }, (e) => { if (e) fill(body, problem(e)); });
     return h('p', { class: 'about' }, 'Asking all nodes …');
