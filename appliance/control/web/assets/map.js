@@ -111,7 +111,8 @@ act: async (v) => {
 } });
 
 function pathTable(volumes) {
-  const rows = volumes.flatMap((v) => v.nodes.map((p) => [h('strong', {}, v.name), p.node, pill(p.state, p.reason), (v.coordinator === p.node ? 'coordinator' : '') || '–', reason(p, v.name) || '–',
+  const rows = volumes.flatMap((v) => v.nodes.map((p) => [h('strong', {}, v.name), p.node, pill(p.state, p.reason),
+    (v.coordinator === p.node ? 'coordinator' : '') || '–', reason(p, v.name) || '–',
     `${bytes(p.directRead.bytes)} / ${bytes(p.directWrite.bytes)}`, `${bytes(p.redirectedRead.bytes)} / ${bytes(p.redirectedWrite.bytes)}`]));
   return section('Paths to volumes', null, table('Paths to volumes', ['Volume', 'Node', 'State', 'Part', 'Reason', 'Direct read / write', 'Redirected read / write'], rows, 'No node has a volume.'));
 }

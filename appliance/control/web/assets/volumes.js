@@ -46,7 +46,9 @@ function details(name, signal) {
     poll(2000, end.signal, async () => {
       const v = await get(volumePath(name), { signal: end.signal });
       refill(body, facts('Coordinator', v.coordinator || 'none now', 'Epoch', String(v.epoch), 'Disk here', v.device, 'WWID', h('code', {}, v.wwid), 'Created', when(v.created), 'Promised', images),
-        table('Nodes', ['Node', 'State', 'Reason', 'Disk size', 'Direct I/Os read / write', 'Redirected I/Os read / write', 'Metadata'], v.nodes.map((n) => [h('strong', {}, n.node), pill(n.state), reason(n, name) || '–', n.deviceSize ? bytes(n.deviceSize) : '–',
+        table('Nodes', ['Node', 'State', 'Reason', 'Disk size', 'Direct I/Os read / write',
+          'Redirected I/Os read / write', 'Metadata'], v.nodes.map((n) => [h('strong', {}, n.node), pill(n.state),
+          reason(n, name) || '–', n.deviceSize ? bytes(n.deviceSize) : '–',
           `${count(n.directRead.ios)} / ${count(n.directWrite.ios)}`, `${count(n.redirectedRead.ios)} / ${count(n.redirectedWrite.ios)}`, count(n.metadata.ios)]), 'No node has it.'));
     }, (e) => { if (e) fill(body, problem(e)); });
     return h('p', { class: 'about' }, 'Asking all nodes …');
