@@ -24,7 +24,24 @@ type Problem struct {
 	Text   string `json:"text"`             // what is wrong
 	Advice string `json:"advice,omitempty"` // what to do
 	Key    string `json:"key,omitempty"`    // stays while it lasts; similar problems share one
+
+	Kind string      `json:"kind,omitempty"` // such as node-down; the manual lists them
+	Page ConsolePage `json:"page,omitempty"` // where the console deals with it
 }
+
+// ConsolePage is a page of the web console.
+type ConsolePage string
+
+// The values of ConsolePage.
+const (
+	PageCluster  ConsolePage = "map" // the nodes and networks
+	PageVolumes  ConsolePage = "volumes"
+	PageImages   ConsolePage = "images"
+	PageTargets  ConsolePage = "targets"
+	PageTarget   ConsolePage = "target" // the target that the problem is about
+	PageEvents   ConsolePage = "events"
+	PageSettings ConsolePage = "settings"
+)
 
 // Status is the health of a cluster at a glance, as one node sees it.
 type Status struct {

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/service/problemkind"
 )
 
 // maxTests bounds the test messages that a node sends at once.
@@ -100,9 +101,8 @@ func (s *Service) TestAlertChannel(ctx context.Context, name string) error {
 	if i < 0 {
 		return errNoChannel(name)
 	}
-	message := api.AlertMessage{Test: true, Alerts: []api.Alert{{Since: time.Now().UTC(), Problem: api.Problem{
-		Key: "alerts/test", Health: api.HealthNotice, About: "alerts", Text: "this is a test of alert channel " + name,
-	}}}}
+	test := problemkind.ChannelTest.Newf(problemkind.Subject{}, "this is a test of alert channel %s", name)
+	message := api.AlertMessage{Test: true, Alerts: []api.Alert{{Since: time.Now().UTC(), Problem: test}}}
 	message = addressed(message, s.deps.DB.InCluster(), s.deps.Node)
 	if out := send(ctx, s.deps.DB.Keyring, channels[i], message); out.Failure != "" {
 		return api.Errorf(api.Unavailable, "node %s cannot send to %s: %s", s.deps.Node, name, out.Failure)
@@ -117,16 +117,15 @@ func (s *Service) StoredProblems(ctx context.Context) (out []api.Problem, err er
 		return nil, err
 	}
 	for _, a := range raised {
-		out = append(out, api.Problem{Key: a.Key, Health: api.Health(a.Health), About: a.About, Text: a.Text, Advice: a.Advice})
+		out = append(out, problemkind.Complete(api.Problem{
+			Kind: a.Kind, Key: a.Key, Health: api.Health(a.Health), About: a.About, Text: a.Text, Advice: a.Advice,
+		}))
 	}
 	channels, err := s.AlertChannels(ctx)
 	for _, c := range channels {
 		if c.Failure != "" {
-			out = append(out, api.Problem{
-				Key: "alerts/channel/" + c.Name, Health: api.HealthWarning, About: "alerts",
-				Text:   fmt.Sprintf("alert channel %s fails: %s", c.Name, c.Failure),
-				Advice: fmt.Sprintf("`lunarctl alert test %s` tries it now; adding it again changes its settings", c.Name),
-			})
+			out = append(out, problemkind.ChannelFailing.Newf(problemkind.Subject{Name: c.Name},
+				"alert channel %s fails: %s", c.Name, c.Failure))
 		}
 	}
 	return out, err

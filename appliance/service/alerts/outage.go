@@ -18,6 +18,7 @@ import (
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/peers"
+	"lunar/appliance/service/problemkind"
 	"lunar/internal/durable"
 )
 
@@ -137,12 +138,11 @@ func (w *outageWatcher) anotherReports(ctx context.Context) bool {
 }
 
 func outageProblem(node, text string, inCluster bool) []api.Problem {
-	advice := "check the disk of the state directory; `journalctl -u lunard` has the details"
+	kind := problemkind.DatabaseLostAlone
 	if inCluster {
-		advice = "most voters must be up and reach each other: start the other nodes, and check their network and " +
-			"state directories; `lunarctl cluster status` shows the members"
+		kind = problemkind.DatabaseLost
 	}
-	return []api.Problem{{Key: "database/" + node, Health: api.HealthCritical, About: "cluster", Text: text, Advice: advice}}
+	return []api.Problem{kind.Newf(problemkind.Subject{Name: node}, "%s", text)}
 }
 
 // ReportFailedStart reports that a node does not start because its database does not open, and

@@ -10,6 +10,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/peers"
+	"lunar/appliance/service/problemkind"
 )
 
 // Peer routes.
@@ -55,7 +56,7 @@ func (s *Service) PeerProblems(ctx context.Context) (out []api.Problem) {
 	for _, r := range peers.CallAll[[]api.Problem](ctx, c, c.Present(), peers.Timeout, http.MethodGet, pathProblems, nil) {
 		for _, p := range r.Value {
 			p.Health, p.Text = api.HealthWarning, fmt.Sprintf("on node %s %s", r.Peer.Name, p.Text)
-			out = append(out, p)
+			out = append(out, problemkind.Complete(p))
 		}
 	}
 	return out

@@ -10,6 +10,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/problemkind"
 )
 
 // Times, as multiples of the delay for which a problem must last.
@@ -24,9 +25,6 @@ const (
 	flapWindow   = 24 * time.Hour
 	maxDoublings = 6
 )
-
-// defaultAdvice is the next command for a problem that names none.
-const defaultAdvice = "`lunarctl status` shows the present state, `lunarctl log` what led to it"
 
 // deliveryPlanner decides when a problem becomes an alert and when a channel gets a message. It
 // holds only what may be lost with its node: a new planner starts all delays again.
@@ -106,7 +104,8 @@ func grouped(problems []api.Problem) (out []api.Problem) {
 			continue
 		}
 		if counts[p.Key]++; counts[p.Key] == 1 {
-			p.About, p.Text, p.Advice = oneLine(p.About), oneLine(p.Text), oneLine(cmp.Or(p.Advice, defaultAdvice))
+			p.About, p.Text = oneLine(p.About), oneLine(p.Text)
+			p.Advice = oneLine(cmp.Or(p.Advice, problemkind.DefaultAdvice))
 			out = append(out, p)
 		}
 	}
@@ -134,10 +133,10 @@ func bounded(j *alertJournal, problems []api.Problem) (out []api.Problem) {
 	if len(rest) == 0 {
 		return out
 	}
-	return append(out, api.Problem{
-		Key: "alerts/more", Health: rest[0].Health, About: "cluster", Advice: defaultAdvice,
-		Text: fmt.Sprintf("%d more problems, such as: %s", len(rest), rest[0].Text),
-	})
+	more := problemkind.MoreProblems.Newf(problemkind.Subject{},
+		"%d more problems, such as: %s", len(rest), rest[0].Text)
+	more.Health = rest[0].Health
+	return append(out, more)
 }
 
 // update brings the cursors of j up to date with the channels and the deliveries that have ended.

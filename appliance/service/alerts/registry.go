@@ -1,7 +1,6 @@
 package alerts
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -28,12 +27,11 @@ func NewRegistry(log *slog.Logger, s *records.AlertStore) *Registry {
 	return &Registry{log: log, store: s, unstored: map[string]*records.RaisedAlert{}}
 }
 
-// Raise reports a problem until Resolve is called with the same key, such as "schedule/nightly".
-// Raising it again only updates its text. The default health is a warning. If the database does not
-// answer, the change is retried in the background.
-func (r *Registry) Raise(ctx context.Context, key string, p api.Problem) {
-	r.set(ctx, key, &records.RaisedAlert{
-		Key: key, Health: string(cmp.Or(p.Health, api.HealthWarning)),
+// Raise reports a problem until Resolve is called with its key. Raising that key again replaces the
+// problem. If the database does not answer, the change is retried in the background.
+func (r *Registry) Raise(ctx context.Context, p api.Problem) {
+	r.set(ctx, p.Key, &records.RaisedAlert{
+		Key: p.Key, Kind: p.Kind, Health: string(p.Health),
 		About: truncate(p.About, maxText), Text: truncate(p.Text, maxText), Advice: truncate(p.Advice, maxText),
 	})
 }

@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"fmt"
 	"sync"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/problemkind"
 )
 
 // assessLimit bounds the wait for the Source.
@@ -95,11 +95,9 @@ func (s *clusterSender) assess(ctx context.Context) problemReport {
 	case <-time.After(assessLimit):
 	case <-ctx.Done():
 	}
-	return problemReport{unknown: []string{""}, problems: []api.Problem{{
-		Key: "alerts/status", Health: api.HealthCritical, About: s.deps.Node,
-		Text:   fmt.Sprintf("node %s cannot determine the cluster's status within %v", s.deps.Node, assessLimit),
-		Advice: "`journalctl -u lunard` on that node may show what hangs",
-	}}}
+	hangs := problemkind.StatusHangs.Newf(problemkind.Subject{Name: s.deps.Node},
+		"node %s cannot determine the cluster's status within %v", s.deps.Node, assessLimit)
+	return problemReport{unknown: []string{""}, problems: []api.Problem{hangs}}
 }
 
 func (s *Service) readJournal(ctx context.Context) (j *alertJournal, revision int64, err error) {

@@ -8,6 +8,7 @@ import (
 	"unicode"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/problemkind"
 )
 
 // Bounds of texts, in bytes.
@@ -82,7 +83,7 @@ func paragraphs(m api.AlertMessage, limit int) (out []string) {
 		out = append(out, text)
 	}
 	if more := m.Omitted + int64(len(alerts)-len(out)); more > 0 {
-		out = append(out, fmt.Sprintf("%d more changes are not listed: %s", more, defaultAdvice))
+		out = append(out, fmt.Sprintf("%d more changes are not listed: %s", more, problemkind.DefaultAdvice))
 	}
 	origin := "As seen by Lunar node " + m.Node
 	if m.Cluster != "" {

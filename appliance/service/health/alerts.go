@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/problemkind"
 )
 
 const (
@@ -32,7 +33,7 @@ func (a *statusBuilder) alerts(ctx context.Context, b Alerts) {
 	a.Problems = append(a.Problems, stored...)
 	if err != nil {
 		a.unknown = append(a.unknown, allKeys)
-		a.add("error/alerts", api.HealthWarning, "cluster", "", "the stored alerts are not known: %v", err)
+		a.addf(problemkind.AlertsUnknown, noSubject, "the stored alerts are not known: %v", err)
 	}
 }
 
@@ -51,7 +52,8 @@ func (p *ProblemSource) Problems(ctx context.Context) (problems []api.Problem, u
 	if time.Since(p.listed) >= listingInterval {
 		limited, cancel := context.WithTimeout(ctx, problemQueryLimit)
 		defer cancel()
-		if _, err := p.checker.Images(limited, ""); limited.Err() != nil || !a.addError("images", err) {
+		_, err := p.checker.Images(limited, "")
+		if limited.Err() != nil || !a.addError(problemkind.ImagesUnknown, err) {
 			p.listed = time.Now()
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/problemkind"
 )
 
 // maxVolumeQueries bounds the volumes about which a status asks the other nodes at once.
@@ -34,24 +35,22 @@ func (a *statusBuilder) otherNodes(details []api.VolumeDetail) {
 		v := &details[i]
 		for _, n := range v.Nodes {
 			if n.Node != a.Node && !slices.Contains(a.down, n.Node) && (n.State != v.State || n.Reason != v.Reason) {
-				subject := fmt.Sprintf("on node %s volume %s", n.Node, v.Name)
-				a.explain(api.HealthWarning, v.Name, subject, n.State, n.StateReason)
+				lead := fmt.Sprintf("on node %s volume %s", n.Node, v.Name)
+				a.explain(problemkind.VolumeAlarm, v.Name, lead, n.State, n.StateReason)
 			}
 		}
 	}
 }
 
 func (a *statusBuilder) networks(all api.Networks, err error) {
-	if a.addError("networks", err) {
-		a.unknown = append(a.unknown, networkKeys)
+	if a.addError(problemkind.NetworksUnknown, err) {
+		a.unknown = append(a.unknown, problemkind.NetworkDown.KeyPrefix())
 		return
 	}
 	for i := range all.Networks {
 		w := &all.Networks[i]
 		if w.Role != api.RoleNone && (w.State == api.NetworkDown || w.State == api.NetworkPartitioned) {
-			a.add(networkKeys+w.Name, api.HealthWarning, w.Name,
-				"check its cables and its switch; `lunarctl trace heartbeat` shows who is not heard",
-				"network %s is %s", w.Name, w.State)
+			a.addf(problemkind.NetworkDown, named(w.Name), "network %s is %s", w.Name, w.State)
 		}
 	}
 }

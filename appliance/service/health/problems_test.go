@@ -26,7 +26,9 @@ func everyProblem() []api.Problem {
 	a.nodes([]api.Node{
 		{Name: "n2", State: api.NodeDown}, {Name: "n3", State: api.NodeDrained}, {Name: "n4", State: api.NodeLeaving},
 	}, nil)
-	a.networks(api.Networks{Networks: []api.Network{{Name: "Back", Role: api.RoleCluster, State: api.NetworkDown}}}, nil)
+	a.networks(api.Networks{Networks: []api.Network{
+		{Name: "Back", Role: api.RoleCluster, State: api.NetworkDown},
+	}}, nil)
 	a.volumes(nil, nil)
 	const allCauses = "UserRequest,NoDiskConnectivity,Backup,Maintenance,InitialisingLayout,Fenced,LeaseLost," +
 		"IncompatibleVolumeFilter"
@@ -66,6 +68,7 @@ func TestProblemsAsReleased(t *testing.T) {
 	var got strings.Builder
 	for _, p := range everyProblem() {
 		fmt.Fprintf(&got, "%s: %s about %s\n\t%q\n\t%q\n", p.Key, p.Health, p.About, p.Text, p.Advice)
+		fmt.Fprintf(&got, "\t%s, on page %s\n", p.Kind, p.Page)
 	}
 	want, err := os.ReadFile("testdata/problems.txt")
 	if err != nil || got.String() != string(want) {

@@ -2,13 +2,12 @@ package health
 
 import (
 	"context"
-	"fmt"
-	"hash/crc32"
 	"slices"
 	"strings"
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/problemkind"
 )
 
 // Status assesses the cluster. A backend's error becomes a problem in the status and does not fail
@@ -35,7 +34,7 @@ func (c *Checker) assess(ctx context.Context) *statusBuilder {
 		a.otherNodes(c.volumeDetails(ctx, volumes))
 	}
 	if a.NodesUp < a.Nodes { // a node that is down would show in every network
-		a.unknown = append(a.unknown, networkKeys)
+		a.unknown = append(a.unknown, problemkind.NetworkDown.KeyPrefix())
 	} else if a.Nodes > 1 {
 		a.networks(c.Networks(ctx))
 	}
@@ -79,23 +78,22 @@ type statusBuilder struct {
 	unknown []string // prefixes of the keys whose problems cannot be judged now
 }
 
-// Prefixes of problems' keys. A problem has the same key whichever node sees it.
-const (
-	allKeys     = ""
-	networkKeys = "network/"
-)
+// allKeys is the prefix of every problem's key.
+const allKeys = ""
 
-// keyOfText returns a key's last part for a problem that has only a fixed text.
-func keyOfText(text string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(text))) }
+// noSubject is for the kinds of problems that are about no single object.
+var noSubject problemkind.Subject
 
-func (a *statusBuilder) add(key string, h api.Health, about, advice, format string, args ...any) {
-	a.Problems = append(a.Problems, api.Problem{Key: key, Health: h, About: about, Text: fmt.Sprintf(format, args...), Advice: advice})
+func named(name string) problemkind.Subject { return problemkind.Subject{Name: name} }
+
+func (a *statusBuilder) addf(kind *problemkind.Kind, s problemkind.Subject, format string, args ...any) {
+	a.Problems = append(a.Problems, kind.Newf(s, format, args...))
 }
 
 // addError records a backend's error as a problem, and reports whether there was one.
-func (a *statusBuilder) addError(what string, err error) bool {
+func (a *statusBuilder) addError(kind *problemkind.Kind, err error) bool {
 	if err != nil {
-		a.add("error/"+what, api.HealthCritical, what, "", "%v", err)
+		a.addf(kind, noSubject, "%v", err)
 	}
 	return err != nil
 }
@@ -104,19 +102,19 @@ func (a *statusBuilder) cluster(c api.Cluster, err error) {
 	if err != nil || c.Reason != "" {
 		a.unknown = append(a.unknown, allKeys)
 	}
-	if a.addError("cluster", err) {
+	if a.addError(problemkind.ClusterUnknown, err) {
 		return
 	}
 	if c.Reason != "" {
-		a.add("cluster/database", api.HealthCritical, "cluster", "`lunarctl cluster status` shows the members", "%s", c.Reason)
+		a.addf(problemkind.ClusterDatabase, noSubject, "%s", c.Reason)
 	}
 	for _, advice := range c.Advice {
-		a.add("cluster/"+keyOfText(advice), api.HealthWarning, "cluster", "", "%s", advice)
+		a.addf(problemkind.ClusterAdvice, problemkind.Subject{ID: problemkind.IDOfText(advice)}, "%s", advice)
 	}
 }
 
 func (a *statusBuilder) nodes(all []api.Node, err error) {
-	if a.addError("nodes", err) {
+	if a.addError(problemkind.NodesUnknown, err) {
 		a.unknown = append(a.unknown, allKeys)
 		return
 	}
@@ -127,16 +125,13 @@ func (a *statusBuilder) nodes(all []api.Node, err error) {
 			a.NodesUp++
 		case api.NodeDraining, api.NodeDrained:
 			a.NodesUp++
-			a.add("node/"+n.Name+"/drained", api.HealthNotice, n.Name,
-				"`lunarctl node resume "+n.Name+"` lets it coordinate volumes again", "it is drained by order")
+			a.addf(problemkind.NodeDrained, named(n.Name), "it is drained by order")
 		case api.NodeLeaving:
 			a.down = append(a.down, n.Name)
-			a.add("node/"+n.Name+"/leaving", api.HealthNotice, n.Name, "", "it is leaving the cluster")
+			a.addf(problemkind.NodeLeaving, named(n.Name), "it is leaving the cluster")
 		default:
 			a.down = append(a.down, n.Name)
-			a.add("node/"+n.Name+"/down", api.HealthCritical, n.Name,
-				"start its lunard, or `lunarctl node evict "+n.Name+"` when it is gone for good", "node %s is %s",
-				n.Name, strings.ToLower(string(n.State)))
+			a.addf(problemkind.NodeDown, named(n.Name), "node %s is %s", n.Name, strings.ToLower(string(n.State)))
 		}
 	}
 }
@@ -148,13 +143,12 @@ const (
 )
 
 func (a *statusBuilder) volumes(all []api.Volume, err error) {
-	if a.addError("volumes", err) {
+	if a.addError(problemkind.VolumesUnknown, err) {
 		return
 	}
 	a.Volumes = len(all)
 	if len(all) == 0 {
-		a.add("volumes/none", api.HealthNotice, "volumes",
-			"lunarctl volume add /dev/disk/by-id/DISK --name Volume1 --format xfs", "there is no volume yet")
+		a.addf(problemkind.NoVolume, noSubject, "there is no volume yet")
 	}
 	for i := range all {
 		v := &all[i]
@@ -166,54 +160,55 @@ func (a *statusBuilder) volumes(all []api.Volume, err error) {
 }
 
 func (a *statusBuilder) volumeSpace(v *api.Volume) {
-	key, grow := "volume/"+v.Name+"/space", "`lunarctl volume grow "+v.Name+"`"
+	volume, low, full := named(v.Name), problemkind.VolumeLow, problemkind.VolumeFull
 	if v.Size == 0 {
-		a.unknown = append(a.unknown, key)
+		a.unknown = append(a.unknown, low.Key(volume))
 		return
 	}
-	advice := "delete or move images or snapshots, or enlarge the LUN and run " + grow
 	if v.Growable > 0 {
-		advice = grow + " uses the rest of its LUN"
-		a.add("volume/"+v.Name+"/growable", api.HealthNotice, v.Name, advice, "volume %s can grow by %s", v.Name, api.RoundSize(v.Growable))
+		low, full = problemkind.VolumeLowGrowable, problemkind.VolumeFullGrowable
+		a.addf(problemkind.VolumeGrowable, volume, "volume %s can grow by %s", v.Name, api.RoundSize(v.Growable))
 	}
 	switch free := v.Free * 100 / v.Size; {
 	case free < criticalFree:
-		a.add(key, api.HealthCritical, v.Name, advice+": writes fail when it is full", "%d%% of volume %s are free", free, v.Name)
+		a.addf(full, volume, "%d%% of volume %s are free", free, v.Name)
 	case free < warningFree:
-		a.add(key, api.HealthWarning, v.Name, advice, "%d%% of volume %s are free", free, v.Name)
+		a.addf(low, volume, "%d%% of volume %s are free", free, v.Name)
 	}
 }
 
 // volumeAccess adds the problems with this node's access to a volume.
 func (a *statusBuilder) volumeAccess(v *api.Volume) {
-	health := api.HealthWarning
+	kind := problemkind.VolumeAlarm
 	if v.State == api.StateAbsent {
-		health = api.HealthCritical
+		kind = problemkind.VolumeUnavailable
 	}
-	a.explain(health, v.Name, "volume "+v.Name, v.State, v.StateReason)
+	a.explain(kind, v.Name, "volume "+v.Name, v.State, v.StateReason)
 }
 
-// explain adds a problem for each cause in a volume's reason, and one for its alarms.
-func (a *statusBuilder) explain(health api.Health, volume, subject string, state api.State, reason api.StateReason) {
+// explain adds a problem for each cause in a volume's reason, and one of that kind for its alarms.
+// Their texts begin with lead.
+func (a *statusBuilder) explain(kind *problemkind.Kind, volume, lead string, state api.State, reason api.StateReason) {
 	alarms := reason.AlarmText()
 	if state != api.Direct {
-		subject += " is " + strings.ToLower(string(state))
+		lead += " is " + strings.ToLower(string(state))
 		if alarms == "" && len(reason.Causes) == 0 {
 			alarms = "the reason is not known"
 		}
 	}
 	for _, c := range reason.Causes {
-		a.add("volume/"+volume+"/access/"+keyOfText(c.What), health, volume,
-			strings.ReplaceAll(c.Advice, "VOLUME", volume), "%s: %s", subject, c.What)
+		subject := problemkind.Subject{Name: volume, ID: problemkind.IDOfText(c.What)}
+		p := problemkind.VolumeCause.Newf(subject, "%s: %s", lead, c.What)
+		p.Advice = strings.ReplaceAll(c.Advice, "VOLUME", volume)
+		a.Problems = append(a.Problems, p)
 	}
 	if alarms != "" {
-		a.add("volume/"+volume+"/access", health, volume,
-			"`lunarctl log --volume "+volume+"` tells what happened", "%s: %s", subject, alarms)
+		a.addf(kind, named(volume), "%s: %s", lead, alarms)
 	}
 }
 
 func (a *statusBuilder) images(all []api.Image, err error) {
-	if a.addError("images", err) {
+	if a.addError(problemkind.ImagesUnknown, err) {
 		return
 	}
 	a.Images = len(all)
@@ -221,31 +216,30 @@ func (a *statusBuilder) images(all []api.Image, err error) {
 		a.Promised += all[i].Size
 	}
 	if a.Size > 0 && a.Promised > a.Size {
-		a.add("images/promised", api.HealthNotice, "images", "watch the free space: thin images fill a volume as guests write",
+		a.addf(problemkind.ImagesOverpromised, noSubject,
 			"the images promise %s, the volumes have %s", api.RoundSize(a.Promised), api.RoundSize(a.Size))
 	}
 }
 
 func (a *statusBuilder) targets(all []api.Target, err error) {
-	if a.addError("targets", err) {
+	if a.addError(problemkind.TargetsUnknown, err) {
 		return
 	}
 	a.Targets = len(all)
 	for i := range all {
 		t := &all[i]
+		target := problemkind.Subject{Target: t.Name}
 		a.LUNs += len(t.LUNs)
 		if t.Reason != "" {
-			a.add("targets/login", api.HealthCritical, t.Name, "`lunarctl target show "+t.Name+"` shows its settings",
-				"nobody can log in to target %s: %s", t.Name, t.Reason)
+			a.addf(problemkind.TargetClosed, target, "nobody can log in to target %s: %s", t.Name, t.Reason)
 		}
 		if !t.Restricted && t.CHAP == nil && len(t.LUNs) > 0 {
-			a.add("targets/open", api.HealthNotice, t.Name, "lunarctl target allow "+t.Name+" INITIATOR-IQN",
-				"everyone who reaches target %s may log in", t.Name)
+			a.addf(problemkind.TargetOpen, target, "everyone who reaches target %s may log in", t.Name)
 		}
 		for _, l := range t.LUNs {
 			if l.State == api.LUNUnavailable {
 				volume, _, _ := strings.Cut(l.Image, "/")
-				a.add("volume/"+volume+"/luns", api.HealthCritical, t.Name, "`lunarctl log --volume "+volume+"` tells what happened",
+				a.addf(problemkind.LUNUnavailable, problemkind.Subject{Name: volume, Target: t.Name},
 					"LUN %d of %s, %s, is unavailable: %s", l.Number, t.Name, l.Image, l.Reason)
 			}
 		}
@@ -253,12 +247,12 @@ func (a *statusBuilder) targets(all []api.Target, err error) {
 }
 
 func (a *statusBuilder) sessions(all api.Sessions, err error) {
-	if a.addError("sessions", err) {
+	if a.addError(problemkind.SessionsUnknown, err) {
 		return
 	}
 	a.Sessions = len(all.Sessions)
 	if len(all.Silent) > 0 {
-		a.add("sessions/silent", api.HealthWarning, "sessions", "",
+		a.addf(problemkind.SessionsSilent, noSubject,
 			"the sessions of %s are not counted: no answer", strings.Join(all.Silent, ", "))
 	}
 }

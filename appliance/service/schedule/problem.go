@@ -7,44 +7,44 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/problemkind"
 )
 
 // lateAfter is the delay from which a run counts as missed, although it is made up for.
 const lateAfter = 15 * time.Minute
 
-func alertKey(name string) string { return "schedule/" + name }
+// alertKey returns the key that all problems of a schedule share.
+func alertKey(name string) string {
+	return problemkind.ScheduleFailed.Key(problemkind.Subject{Name: name})
+}
 
 // problemOf returns the alert of a schedule, or the zero value. An alert lasts until a run is on
 // time and succeeds, so a schedule in lasting trouble does not alternate.
 func problemOf(s *records.Schedule, c *calendar, now time.Time) api.Problem {
-	p := api.Problem{Health: api.HealthWarning, About: "schedule " + s.Name,
-		Advice: "remove the cause, then: lunarctl schedule run " + s.Name}
-	lessOften := "run it less often: lunarctl schedule set " + s.Name + " --when TIMES"
-	current, last := &s.Current, &s.Last
+	subject, current, last := problemkind.Subject{Name: s.Name}, &s.Current, &s.Last
 	missed := cmp.Or(missedText(current, c), missedText(last, c))
 	switch {
 	case s.Paused:
 		return api.Problem{}
 	case current.Running && overruns(s, c, now):
-		p.Text = fmt.Sprintf("it cannot keep up: the run of %s has not ended on node %s, and the next is due",
+		return problemkind.ScheduleOverrun.Newf(subject,
+			"it cannot keep up: the run of %s has not ended on node %s, and the next is due",
 			c.format(current.Started), current.Node)
-		p.Advice = lessOften + "; to cancel the run: lunarctl schedule pause " + s.Name
 	case last.Result == api.RunFailed:
-		p.Text = fmt.Sprintf("the %s of %s failed: %s", s.Task, c.format(last.Started), last.Text)
+		return problemkind.ScheduleFailed.Newf(subject,
+			"the %s of %s failed: %s", s.Task, c.format(last.Started), last.Text)
 	case current.Postponed > 0 && now.Sub(current.Due) > lateAfter:
-		p.Text = fmt.Sprintf("the run of %s was missed and is being retried: %s", c.format(current.Due), current.Text)
+		return problemkind.ScheduleFailed.Newf(subject,
+			"the run of %s was missed and is being retried: %s", c.format(current.Due), current.Text)
 	case last.Result == api.RunWarning:
-		p.Text = fmt.Sprintf("the %s of %s: %s", s.Task, c.format(last.Started), last.Text)
+		return problemkind.ScheduleFailed.Newf(subject, "the %s of %s: %s", s.Task, c.format(last.Started), last.Text)
 	case last.Overran:
-		p.Text = fmt.Sprintf("it cannot keep up: the run of %s took %v", c.format(last.Started), last.Ended.Sub(last.Started))
-		p.Advice = lessOften
+		return problemkind.ScheduleSlow.Newf(subject,
+			"it cannot keep up: the run of %s took %v", c.format(last.Started), last.Ended.Sub(last.Started))
 	case missed != "":
-		p.Text = missed
-		p.Advice = "look for an outage, a wrong clock or a long run: lunarctl log; to end this alert now: lunarctl schedule run " + s.Name
-	default:
-		return api.Problem{}
+		return problemkind.ScheduleMissed.Newf(subject, "%s", missed)
 	}
-	return p
+	return api.Problem{}
 }
 
 // missedText says which runs the given one makes up for, or returns "".

@@ -276,7 +276,7 @@ func (r *nodeRunner) report(ctx context.Context, t *trackedSchedule, self record
 	case p.Text == "":
 		r.svc.deps.Alerts.Resolve(ctx, alertKey(t.record.Name))
 	default:
-		r.svc.deps.Alerts.Raise(ctx, alertKey(t.record.Name), p)
+		r.svc.deps.Alerts.Raise(ctx, p)
 	}
 	t.reported = &p
 }

@@ -47,7 +47,7 @@ type Repairs interface {
 
 // Alerts reports problems to people.
 type Alerts interface {
-	Raise(ctx context.Context, key string, p api.Problem)
+	Raise(ctx context.Context, p api.Problem)
 	Resolve(ctx context.Context, key string)
 }
 

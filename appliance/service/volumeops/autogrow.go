@@ -2,13 +2,13 @@ package volumeops
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/problemkind"
 	"lunar/internal/clock"
 )
 
@@ -21,12 +21,14 @@ const (
 
 // Alerts keeps problems until they are resolved.
 type Alerts interface {
-	Raise(ctx context.Context, key string, p api.Problem)
+	Raise(ctx context.Context, p api.Problem)
 	Resolve(ctx context.Context, key string)
 }
 
 // growAlertKey names the alert about a volume that fails to grow by itself.
-func growAlertKey(volumeID string) string { return "auto-grow/" + volumeID }
+func growAlertKey(volumeID string) string {
+	return problemkind.AutoGrowFailed.Key(problemkind.Subject{ID: volumeID})
+}
 
 // SetAutoGrow implements server.Capacity.
 func (svc *Service) SetAutoGrow(ctx context.Context, name string, r api.SetAutoGrow) error {
@@ -106,8 +108,6 @@ func (svc *Service) autoGrow(ctx context.Context, v *volumes.Volume) {
 		return
 	}
 	name := v.Name()
-	svc.alerts.Raise(ctx, growAlertKey(v.ID), api.Problem{
-		About: name, Text: fmt.Sprintf("volume %s cannot grow with its LUN: %v", name, err),
-		Advice: fmt.Sprintf("`lunarctl volume grow %s` tries again at once", name),
-	})
+	svc.alerts.Raise(ctx, problemkind.AutoGrowFailed.Newf(problemkind.Subject{Name: name, ID: v.ID},
+		"volume %s cannot grow with its LUN: %v", name, err))
 }

@@ -10,19 +10,17 @@ import { historyCharts } from './history.js';
 export function show(main, signal) {
   const head = h('div', { class: 'panels' }, h('p', { class: 'empty' }, 'Reading …'));
   const space = h('div', {});
-  let volumes = [];
   const draw = () => {
     const s = health.status;
     if (health.error) fill(head, problem(health.error));
-    else if (s) refill(head, tiles(s), firstSteps(s), problems(s, volumes));
+    else if (s) refill(head, tiles(s), firstSteps(s), problems(s));
   };
   health.addEventListener('change', draw, { signal });
   main.append(head, historyCharts(['iops', 'throughput'], signal), space);
   draw();
   poll(5000, signal, async () => {
-    volumes = await get('/volumes', { signal });
+    const volumes = await get('/volumes', { signal });
     refill(space, volumes.length ? capacity(volumes) : null);
-    draw();
   }, (e) => { if (e) fill(space, problem(e)); });
 }
 
@@ -56,28 +54,30 @@ function firstSteps(s) {
       h('a', { href: `#/${page}`, 'data-key': what }, what), h('small', {}, done ? 'done' : why)))));
 }
 
-// placeOf returns the page that deals with a problem.
-function placeOf({ about, key }, volumes) {
-  if (about === 'alerts') return ['settings', 'Settings'];
-  if (/^(schedule|backup)/.test(key)) return ['events', 'Events'];
-  if (about === 'volumes' || volumes.some((v) => v.name === about)) return ['volumes', 'Volumes'];
-  if (/^(iqn|eui|naa)\./.test(about)) return [`targets?open=${seg(about)}`, 'Open target'];
-  if (about === 'targets' || about === 'sessions') return ['targets', 'Targets'];
-  return about === 'images' ? ['images', 'Images'] : ['map', 'Cluster'];
+// The words of the link to each page that a problem can name.
+const pageNames = {
+  map: 'Cluster', volumes: 'Volumes', images: 'Images', targets: 'Targets', target: 'Open target',
+  events: 'Events', settings: 'Settings',
+};
+
+// placeOf returns the address and name of a problem's page. A later release may name one that is not here.
+function placeOf({ page, about }) {
+  if (!pageNames[page]) return ['map', pageNames.map];
+  return [page === 'target' ? `targets?open=${seg(about)}` : page, pageNames[page]];
 }
 
-// Advice that is only a command for which the problem's page has a button.
-const hasButton = /^`?lunarctl (volume add|target allow) [^`]*`?$/;
+// The kinds whose advice is only a command for which their page has a button.
+const hasButton = new Set(['no-volume', 'target-open']);
 
-function problems(s, volumes) {
-  const inFirstSteps = (p) => admin() && p.about === 'volumes' && p.health === 'notice';
+function problems(s) {
+  const inFirstSteps = (p) => admin() && p.kind === 'no-volume';
   const all = s.problems.filter((p) => !inFirstSteps(p));
   if (!all.length) return null;
   return section(s.health === 'ok' ? 'Worth knowing' : 'Needs attention', null, all.map((p, i) => {
-    const [page, name] = placeOf(p, volumes);
+    const [page, name] = placeOf(p);
     return h('div', { class: 'finding' }, h('span', { class: `pill ${toneOf[p.health]}` }, p.health),
       h('div', {}, h('p', {}, sentence(p.text.replace(/^it /, () => `${p.about} `))),
-        p.advice && !hasButton.test(p.advice) ? h('p', { class: 'dim' }, sentence(p.advice)) : null),
+        p.advice && !hasButton.has(p.kind) ? h('p', { class: 'dim' }, sentence(p.advice)) : null),
       h('a', { href: `#/${page}`, 'data-key': `problem ${i}` }, name));
   }));
 }

@@ -1,0 +1,32 @@
+package alerts
+
+import (
+	"log/slog"
+	"slices"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/etcdtest"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/problemkind"
+)
+
+// A stored problem has a kind and a page, also if a released node has raised it.
+func TestStoredProblemsHaveKinds(t *testing.T) {
+	ctx, alerts := t.Context(), records.NewCatalog(etcdtest.Start(t)).AlertStore()
+	released := problemkind.AutoGrowFailed.Newf(problemkind.Subject{Name: "V", ID: "01"}, "no room")
+	if err := alerts.Raise(ctx, records.RaisedAlert{
+		Key: "auto-grow/01", Health: "warning", About: "V", Text: "no room", Advice: released.Advice,
+	}); err != nil {
+		t.Fatal(err)
+	}
+	raised := problemkind.ScheduleSlow.Newf(problemkind.Subject{Name: "nightly"}, "too slow")
+	raised.Advice = "words from which no kind follows"
+	registry := NewRegistry(slog.New(slog.DiscardHandler), alerts)
+	registry.Raise(ctx, raised)
+	registry.flush(ctx)
+	got, err := (&Service{store: alerts}).StoredProblems(ctx)
+	if want := []api.Problem{released, raised}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("%+v, %v, want %+v", got, err, want)
+	}
+}

@@ -1,0 +1,91 @@
+// Package problemkind has the table of all kinds of problems, and makes each api.Problem from a row.
+//
+// A new kind needs a row in table.go and one in docs/monitor.md. Its name and its key are promises:
+// receivers of alerts filter by them, and nodes of different releases must agree on the key.
+package problemkind
+
+import (
+	"cmp"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+)
+
+// Kind is a row of the table. Its key, about and advice may have the placeholders of a Subject.
+type Kind struct {
+	name   string
+	key    string
+	health api.Health
+	page   api.ConsolePage
+	about  string
+	advice string
+}
+
+// Subject says which object has a problem.
+type Subject struct {
+	Name   string // {name}: a node, volume, network, schedule or channel
+	Target string // {target}
+	ID     string // {id}: a volume's ID, or the IDOfText of what has no name
+}
+
+// IDOfText returns an ID for a problem that has only a fixed text.
+func IDOfText(text string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(text))) }
+
+func (s Subject) expand(template string) string {
+	return strings.NewReplacer("{name}", s.Name, "{target}", s.Target, "{id}", s.ID).Replace(template)
+}
+
+// Key returns the key of the subject's problem, which is the same on every node.
+func (k *Kind) Key(s Subject) string { return s.expand(k.key) }
+
+// KeyPrefix returns what the keys of all problems of this kind begin with.
+func (k *Kind) KeyPrefix() string {
+	prefix, _, _ := strings.Cut(k.key, "{")
+	return prefix
+}
+
+// Newf returns the subject's problem with a formatted text.
+func (k *Kind) Newf(s Subject, format string, args ...any) api.Problem {
+	return api.Problem{
+		Kind: k.name, Key: k.Key(s), Health: k.health, Page: k.page,
+		About: s.expand(k.about), Text: fmt.Sprintf(format, args...), Advice: s.expand(k.advice),
+	}
+}
+
+// Complete adds the kind and page that a problem from the database or from another node may lack. A
+// problem that fits no row gets the cluster's page.
+func Complete(p api.Problem) api.Problem {
+	if k := kindOf(p); k != nil {
+		p.Kind, p.Page = cmp.Or(p.Kind, k.name), cmp.Or(p.Page, k.page)
+	}
+	p.Page = cmp.Or(p.Page, api.PageCluster)
+	return p
+}
+
+// kindOf returns the row that p names, or else one with its key, or nil. Among the rows that share a
+// key it prefers that with p's advice.
+func kindOf(p api.Problem) (found *Kind) {
+	if i := slices.IndexFunc(table, func(k *Kind) bool { return k.name == p.Kind }); i >= 0 {
+		return table[i]
+	}
+	for _, k := range table {
+		if s, ok := k.subjectOf(p.Key); ok && (found == nil || p.Advice != "" && s.expand(k.advice) == p.Advice) {
+			found = k
+		}
+	}
+	return found
+}
+
+// subjectOf reverses Key for the kinds with at most one placeholder in it.
+func (k *Kind) subjectOf(key string) (_ Subject, ok bool) {
+	_, suffix, variable := strings.Cut(k.key, "}")
+	if !variable {
+		return Subject{}, key == k.key
+	}
+	rest, begins := strings.CutPrefix(key, k.KeyPrefix())
+	value, ends := strings.CutSuffix(rest, suffix)
+	return Subject{Name: value, ID: value}, begins && ends
+}

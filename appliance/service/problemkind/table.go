@@ -1,0 +1,126 @@
+package problemkind
+
+import "lunar/appliance/api"
+
+// table has every kind, in the order of their declarations.
+var table []*Kind
+
+func define(name, key string, health api.Health, page api.ConsolePage, about, advice string) *Kind {
+	k := &Kind{name: name, key: key, health: health, page: page, about: about, advice: advice}
+	table = append(table, k)
+	return k
+}
+
+const (
+	notice   = api.HealthNotice
+	warning  = api.HealthWarning
+	critical = api.HealthCritical
+)
+
+// DefaultAdvice is what an alert advises if its problem has no advice.
+const DefaultAdvice = "`lunarctl status` shows the present state, `lunarctl log` what led to it"
+
+// Advice that several kinds share.
+const (
+	readVolumeLog = "`lunarctl log --volume {name}` tells what happened"
+	makeRoom      = "delete or move images or snapshots, or enlarge the LUN and run `lunarctl volume grow {name}`"
+	useRoom       = "`lunarctl volume grow {name}` uses the rest of its LUN"
+	writesFail    = ": writes fail when it is full"
+	runLessOften  = "run it less often: lunarctl schedule set {name} --when TIMES"
+)
+
+// The cluster, its nodes and its networks.
+var (
+	ClusterDatabase = define("cluster-database", "cluster/database", critical, api.PageCluster,
+		"cluster", "`lunarctl cluster status` shows the members")
+	ClusterAdvice = define("cluster-advice", "cluster/{id}", warning, api.PageCluster,
+		"cluster", "")
+	NodeDown = define("node-down", "node/{name}/down", critical, api.PageCluster,
+		"{name}", "start its lunard, or `lunarctl node evict {name}` when it is gone for good")
+	NodeDrained = define("node-drained", "node/{name}/drained", notice, api.PageCluster,
+		"{name}", "`lunarctl node resume {name}` lets it coordinate volumes again")
+	NodeLeaving = define("node-leaving", "node/{name}/leaving", notice, api.PageCluster,
+		"{name}", "")
+	NetworkDown = define("network-down", "network/{name}", warning, api.PageCluster,
+		"{name}", "check its cables and its switch; `lunarctl trace heartbeat` shows who is not heard")
+)
+
+// Volumes. A VolumeCause takes its advice from the api.Cause.
+var (
+	NoVolume = define("no-volume", "volumes/none", notice, api.PageVolumes,
+		"volumes", "lunarctl volume add /dev/disk/by-id/DISK --name Volume1 --format xfs")
+	VolumeUnavailable = define("volume-unavailable", "volume/{name}/access", critical, api.PageVolumes,
+		"{name}", readVolumeLog)
+	VolumeAlarm = define("volume-alarm", "volume/{name}/access", warning, api.PageVolumes,
+		"{name}", readVolumeLog)
+	VolumeCause = define("volume-cause", "volume/{name}/access/{id}", warning, api.PageVolumes,
+		"{name}", "")
+	VolumeLow = define("volume-low", "volume/{name}/space", warning, api.PageVolumes,
+		"{name}", makeRoom)
+	VolumeLowGrowable = define("volume-low-growable", "volume/{name}/space", warning, api.PageVolumes,
+		"{name}", useRoom)
+	VolumeFull = define("volume-full", "volume/{name}/space", critical, api.PageVolumes,
+		"{name}", makeRoom+writesFail)
+	VolumeFullGrowable = define("volume-full-growable", "volume/{name}/space", critical, api.PageVolumes,
+		"{name}", useRoom+writesFail)
+	VolumeGrowable = define("volume-growable", "volume/{name}/growable", notice, api.PageVolumes,
+		"{name}", useRoom)
+	AutoGrowFailed = define("auto-grow-failed", "auto-grow/{id}", warning, api.PageVolumes,
+		"{name}", "`lunarctl volume grow {name}` tries again at once")
+)
+
+// Images, targets and sessions.
+var (
+	ImagesOverpromised = define("images-overpromised", "images/promised", notice, api.PageImages,
+		"images", "watch the free space: thin images fill a volume as guests write")
+	TargetClosed = define("target-closed", "targets/login", critical, api.PageTarget,
+		"{target}", "`lunarctl target show {target}` shows its settings")
+	TargetOpen = define("target-open", "targets/open", notice, api.PageTarget,
+		"{target}", "lunarctl target allow {target} INITIATOR-IQN")
+	LUNUnavailable = define("lun-unavailable", "volume/{name}/luns", critical, api.PageTarget,
+		"{target}", readVolumeLog)
+	SessionsSilent = define("sessions-silent", "sessions/silent", warning, api.PageTargets,
+		"sessions", "")
+)
+
+// Schedules. They share a key, since a schedule has one alert at a time.
+var (
+	ScheduleFailed = define("schedule-failed", "schedule/{name}", warning, api.PageEvents,
+		"schedule {name}", "remove the cause, then: lunarctl schedule run {name}")
+	ScheduleOverrun = define("schedule-overrun", "schedule/{name}", warning, api.PageEvents,
+		"schedule {name}", runLessOften+"; to cancel the run: lunarctl schedule pause {name}")
+	ScheduleSlow = define("schedule-slow", "schedule/{name}", warning, api.PageEvents,
+		"schedule {name}", runLessOften)
+	ScheduleMissed = define("schedule-missed", "schedule/{name}", warning, api.PageEvents,
+		"schedule {name}", "look for an outage, a wrong clock or a long run: lunarctl log; "+
+			"to end this alert now: lunarctl schedule run {name}")
+)
+
+// Alerts. Only a ChannelFailing shows in a status; the others go to the channels alone.
+var (
+	ChannelFailing = define("channel-failing", "alerts/channel/{name}", warning, api.PageSettings,
+		"alerts", "`lunarctl alert test {name}` tries it now; adding it again changes its settings")
+	ChannelTest = define("channel-test", "alerts/test", notice, api.PageSettings,
+		"alerts", "")
+	MoreProblems = define("more-problems", "alerts/more", warning, api.PageCluster,
+		"cluster", DefaultAdvice)
+	StatusHangs = define("status-hangs", "alerts/status", critical, api.PageCluster,
+		"{name}", "`journalctl -u lunard` on that node may show what hangs")
+	DatabaseLostAlone = define("database-lost-alone", "database/{name}", critical, api.PageCluster,
+		"cluster", "check the disk of the state directory; `journalctl -u lunard` has the details")
+	DatabaseLost = define("database-lost", "database/{name}", critical, api.PageCluster,
+		"cluster", "most voters must be up and reach each other: start the other nodes, and check their network and "+
+			"state directories; `lunarctl cluster status` shows the members")
+)
+
+// Parts of a status that cannot be read.
+var (
+	ClusterUnknown  = define("cluster-unknown", "error/cluster", critical, api.PageCluster, "cluster", "")
+	NodesUnknown    = define("nodes-unknown", "error/nodes", critical, api.PageCluster, "nodes", "")
+	NetworksUnknown = define("networks-unknown", "error/networks", critical, api.PageCluster, "networks", "")
+	VolumesUnknown  = define("volumes-unknown", "error/volumes", critical, api.PageVolumes, "volumes", "")
+	ImagesUnknown   = define("images-unknown", "error/images", critical, api.PageImages, "images", "")
+	TargetsUnknown  = define("targets-unknown", "error/targets", critical, api.PageTargets, "targets", "")
+	SessionsUnknown = define("sessions-unknown", "error/sessions", critical, api.PageTargets, "sessions", "")
+	AlertsUnknown   = define("alerts-unknown", "error/alerts", warning, api.PageCluster, "cluster", "")
+)
