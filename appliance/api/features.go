@@ -10,11 +10,33 @@ const (
 	// FeaturePlaceholderSerials means that a disk whose serial number is a placeholder, such as
 	// (null), is known by its file system.
 	FeaturePlaceholderSerials = "placeholder-serials"
+
+	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
+	FeatureAttachments = "attachments"
+	// FeatureGrowOnly means ChangeImage.GrowOnly.
+	FeatureGrowOnly = "grow-only"
+	// FeatureImageSnapshots means the route that lists the snapshots of one image.
+	FeatureImageSnapshots = "image-snapshots"
+	// FeatureImageStreams means the routes of uploads and downloads.
+	FeatureImageStreams = "image-streams"
+	// FeatureVolumeGrow means that a volume grows on request, or with its LUN.
+	FeatureVolumeGrow = "volume-grow"
 )
 
 // abilities has the features of this build. Each text completes "the node cannot".
 var abilities = map[string]string{
 	FeaturePlaceholderSerials: "find a volume on a disk whose serial number is a placeholder",
+	FeatureAttachments:        "attach hosts to an image",
+	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
+	FeatureImageSnapshots:     "list the snapshots of an image",
+	FeatureImageStreams:       "upload or download an image",
+	FeatureVolumeGrow:         "grow a volume",
+}
+
+// ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first
+// with a remote API, so they are those of every node that answers there without a list. They never change.
+func ImpliedFeatures() []string {
+	return []string{FeatureAttachments, FeatureGrowOnly, FeatureImageSnapshots, FeatureImageStreams, FeatureVolumeGrow}
 }
 
 // Features returns the features of this build, sorted.

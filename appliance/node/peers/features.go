@@ -2,6 +2,8 @@ package peers
 
 import (
 	"context"
+	"errors"
+	"net/http"
 	"slices"
 	"time"
 
@@ -14,15 +16,41 @@ import (
 // featurePoll is the interval at which the members' records follow their sessions.
 const featurePoll = 2 * time.Second
 
+// probePath is a route that release 5f3984c has and 23fff06 lacks. For no volume it does nothing.
+const probePath = "/node/v1/rescan"
+
+// probeLimit bounds a call to probePath.
+const probeLimit = 10 * time.Second
+
 // Require refuses a command unless every other node has the feature. A node that is down counts with
 // what it could do last, since it may return. Witnesses do not count.
-func (c *Client) Require(feature string) error {
+func (c *Client) Require(ctx context.Context, feature string) (err error) {
 	for _, member := range c.All() {
-		if err := api.RequireFeature(member.Name, featuresOf(c.membership.Current(), &member), feature); err != nil {
+		has := featuresOf(c.membership.Current(), &member)
+		if len(has) == 0 && slices.Contains(api.ImpliedFeatures(), feature) {
+			if has, err = c.probeFeatures(ctx, member); err != nil {
+				return api.Errorf(api.Unavailable, "node %s does not say whether it has the feature %s: %v",
+					member.Name, feature, err).WithHint("start it, or upgrade it")
+			}
+		}
+		if err := api.RequireFeature(member.Name, has, feature); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// probeFeatures tells apart the two releases that name no features. Their records look alike.
+func (c *Client) probeFeatures(ctx context.Context, member records.Member) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	defer cancel()
+	switch _, err := Call[int64](ctx, c, member, http.MethodPost, probePath, ""); {
+	case errors.Is(err, ErrUnknownCall):
+		return nil, nil
+	case err != nil:
+		return nil, err
+	}
+	return api.ImpliedFeatures(), nil
 }
 
 // featuresOf prefers the session to the record, which is out of date after a node went back a release.

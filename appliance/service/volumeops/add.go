@@ -55,7 +55,7 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (*volumes.Vo
 		return nil, err
 	}
 	if device.ReportsPlaceholder(dev.Path) {
-		if err := svc.peers.Require(api.FeaturePlaceholderSerials); err != nil {
+		if err := svc.peers.Require(ctx, api.FeaturePlaceholderSerials); err != nil {
 			return nil, err
 		}
 	}

@@ -30,6 +30,11 @@ func growAlertKey(volumeID string) string { return "auto-grow/" + volumeID }
 
 // SetAutoGrow implements server.Capacity.
 func (svc *Service) SetAutoGrow(ctx context.Context, name string, r api.SetAutoGrow) error {
+	if r.On { // a node without the feature would drop the setting
+		if err := svc.peers.Require(ctx, api.FeatureVolumeGrow); err != nil {
+			return err
+		}
+	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return err

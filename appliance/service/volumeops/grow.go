@@ -56,7 +56,7 @@ func explainPeerError(node string, err error) error {
 	case err == nil || errors.As(err, new(*api.Error)):
 		return err
 	case errors.Is(err, peers.ErrUnknownCall):
-		return api.Errorf(api.Refused, "node %s runs a release that cannot grow volumes", node).WithHint("upgrade it first")
+		return api.RequireFeature(node, nil, api.FeatureVolumeGrow)
 	}
 	return api.Errorf(api.Unavailable, "node %s does not answer: %v", node, err).
 		WithHint("see `lunarctl node list`, then give the command again")

@@ -16,7 +16,7 @@ func TestNodeWithoutTheRouteIsNamed(t *testing.T) {
 	resp := w.Result()
 	defer resp.Body.Close()
 	err := explainPeerError("n2", peers.ReadResponse("n2", resp, nil))
-	if api.CodeOf(err) != api.Refused || !strings.Contains(err.Error(), "n2 runs a release") {
+	if api.CodeOf(err) != api.Refused || !strings.Contains(err.Error(), "n2 cannot grow a volume") {
 		t.Fatal(err)
 	}
 }
