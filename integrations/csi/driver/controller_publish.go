@@ -46,6 +46,9 @@ func (c *Controller) ControllerPublishVolume(ctx context.Context, r *csi.Control
 	}
 	out := &csi.ControllerPublishVolumeResponse{}
 	return out, c.change(id, func(client *api.Client) error {
+		if err := requireFeature(ctx, client, api.FeatureAttachments); err != nil {
+			return err
+		}
 		a, err := client.Attachment(ctx, id)
 		if err != nil {
 			return err
@@ -90,6 +93,9 @@ func (c *Controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contr
 		return out, required("volume ID", id)
 	}
 	return out, c.change(id, func(client *api.Client) error {
+		if err := requireFeature(ctx, client, api.FeatureAttachments); err != nil {
+			return err
+		}
 		a, err := client.Attachment(ctx, id)
 		if err != nil {
 			return err

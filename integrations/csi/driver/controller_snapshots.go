@@ -29,6 +29,9 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 	}
 	id, out := source+"@"+name, &csi.CreateSnapshotResponse{}
 	return out, c.change(id, func(client *api.Client) error {
+		if err := requireFeature(ctx, client, api.FeatureImageSnapshots); err != nil {
+			return err
+		}
 		// An earlier call's snapshot counts, even if the source is gone or the pool is full now.
 		_, refusal := client.CreateSnapshot(ctx, api.CreateSnapshot{Images: []string{source}, Name: name})
 		all, err := client.ImageSnapshots(ctx, source)

@@ -2,7 +2,6 @@ package driver
 
 import (
 	"errors"
-	"regexp"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -23,9 +22,6 @@ var refusalCodes = map[api.Code]codes.Code{
 	api.Forbidden:    codes.PermissionDenied,
 }
 
-// unknownRequest matches the errors of a lunard that lacks a route or a field.
-var unknownRequest = regexp.MustCompile(`^this node knows no call |^the request's body cannot be read: .*unknown field`)
-
 // toStatus gives an error its gRPC code. A request with an unknown outcome gets Unavailable:
 // Kubernetes then repeats it even for a deleted claim, and no image is leaked.
 func toStatus(err error) error {
@@ -40,9 +36,6 @@ func toStatus(err error) error {
 	case errors.Is(err, host.ErrNotReady):
 		code = codes.Unavailable
 	case !errors.As(err, &e):
-	case unknownRequest.MatchString(e.Message):
-		return status.Errorf(codes.FailedPrecondition, "lunard does not know a request of lunar-csi %s: upgrade it to that version (%s)",
-			api.BuildVersion().Version, e.Message)
 	case refusalCodes[e.Code] != codes.OK:
 		code = refusalCodes[e.Code]
 	default:
