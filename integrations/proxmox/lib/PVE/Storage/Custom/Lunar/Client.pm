@@ -23,6 +23,9 @@ use constant {
     UPLOAD_BYTES => 1 << 20,
 };
 
+# What a node can do that names no features: release 5f3984c, the first with a remote API.
+use constant IMPLIED_FEATURES => [qw(attachments grow-only image-snapshots image-streams volume-grow)];
+
 my %failed_at; # by server, so that a daemon does not begin each call at a dead node
 
 sub now() { clock_gettime(CLOCK_MONOTONIC) }
@@ -95,14 +98,32 @@ my sub read_answer($connection, $status) {
     my ($untainted) = $text =~ /(.*)/s;
     my $value = eval { decode_json($untainted) };
     return { value => $value } if $status == 200 && ref($value);
-    my $refusal = ref($value) eq 'HASH' && $value->{code} && $value->{message};
-    return $value if $refusal && $refusal !~ /^this node knows no call/;
+    return $value if ref($value) eq 'HASH' && $value->{code} && $value->{message};
     return { code => 'unreachable', message => "HTTP status $status" } if $status >= 500;
     return {
         code => 'incompatible',
         message => "it does not offer the API that this plugin needs (HTTP status $status)",
         hint => 'check that this is the port of api.address, and that the versions of lunard and '
             . 'lunar-proxmox match',
+    };
+}
+
+# Returns a refusal unless the node has the feature. It is asked once per connection, which an
+# upgrade ends.
+sub _lacks($self, $connection, $feature) {
+    return undef if !defined($feature);
+    if (!$connection->{version}) {
+        $self->_send_head($connection, GET => '/v1/version');
+        my $answer = read_answer($connection, $connection->read_head);
+        return $answer if $answer->{code};
+        $connection->{version} = $answer->{value};
+    }
+    my ($node, $features) = $connection->{version}->@{qw(node features)};
+    return undef if grep { $_ eq $feature } ($features // IMPLIED_FEATURES)->@*;
+    return {
+        code => 'incompatible',
+        message => "node $node lacks the feature $feature",
+        hint => 'upgrade it first',
     };
 }
 
@@ -138,6 +159,7 @@ my sub new_key() {
 
 # Returns the decoded answer. The options are
 #   body      sent as JSON
+#   needs     a feature; a node that lacks it is passed over
 #   once      the change must not be made twice if an answer is lost
 #   tolerate  an error code for which the result is undef
 #   busy      for how many seconds the call is repeated while its object is in use
@@ -145,6 +167,8 @@ sub call($self, $method, $path, %options) {
     my $body = $options{body} ? encode_json($options{body}) : '';
     my ($start, $key) = (now(), undef);
     my $exchange = sub ($connection) {
+        my $refusal = $self->_lacks($connection, $options{needs});
+        return $refusal if $refusal;
         my @headers = $options{once} ? ('Idempotency-Key' => $key //= new_key()) : ();
         push @headers, 'Content-Type' => 'application/json', 'Content-Length' => length($body)
             if length($body);
@@ -172,7 +196,7 @@ sub call($self, $method, $path, %options) {
 
 # A stream cannot be repeated, so a short call first finds a node that answers.
 sub _stream($self, $exchange) {
-    $self->call(GET => '/v1/version');
+    $self->call(GET => '/v1/version', needs => 'image-streams');
     my $answer = $self->_connected($exchange);
     delete $self->{connection};
     die 'Lunar: ' . describe($answer) . "\n" if $answer->{code};

@@ -133,7 +133,8 @@ sub clone($self, $name, $snapshot, $vmid) {
 # Returns the new size, which is never less than the old one.
 sub grow($self, $name, $bytes) {
     my $body = { size => $self->_round($bytes), growOnly => JSON::true };
-    my $size = $self->_call(PATCH => $self->_url($self->file($name)), body => $body)->{size};
+    my $url = $self->_url($self->file($name));
+    my $size = $self->_call(PATCH => $url, body => $body, needs => 'grow-only')->{size};
     die "disk '$name' has $size bytes and cannot shrink\n" if $size > $body->{size};
     return $size;
 }
@@ -164,7 +165,8 @@ sub free($self, $name) {
 # Omits the snapshots of Lunar's schedules, backups and administrators.
 sub _own_snapshots($self, $name) {
     my $url = $self->_url($self->file($name)) . '/snapshots';
-    return grep { $_->{name} =~ /^pve\.[\w-]+\.[\da-f]{16}\z/ } $self->_call(GET => $url)->@*;
+    my $all = $self->_call(GET => $url, needs => 'image-snapshots');
+    return grep { $_->{name} =~ /^pve\.[\w-]+\.[\da-f]{16}\z/ } @$all;
 }
 
 # Returns a disk's snapshots by Proxmox's names.
@@ -262,17 +264,22 @@ my sub checked($attachment) {
     return $attachment;
 }
 
+sub _call_attachments($self, @request) { $self->_call(@request, needs => 'attachments') }
+
 # Returns the attachments by file.
 sub attachments($self) {
     my $prefix = $self->_image('');
-    my $all = $self->_call(GET => "/v1/volumes/$self->{volume}/attachments");
+    my $all = $self->_call_attachments(GET => "/v1/volumes/$self->{volume}/attachments");
     return { map { $_->{image} =~ m{^\Q$prefix\E((?:vm|base)-[^/]+)\z} ? ("$1" => $_) : () } @$all };
 }
 
-sub attachment($self, $file) { checked($self->_call(GET => $self->_url($file) . '/attachment')) }
+sub attachment($self, $file) {
+    return checked($self->_call_attachments(GET => $self->_url($file) . '/attachment'));
+}
 
 sub attach($self, $file, $host) {
-    return checked($self->_call(POST => $self->_url($file) . '/attachment', body => $host, busy => 0));
+    my $url = $self->_url($file) . '/attachment';
+    return checked($self->_call_attachments(POST => $url, body => $host, busy => 0));
 }
 
 sub _detach_url($self, $file, $initiator) {
@@ -280,12 +287,14 @@ sub _detach_url($self, $file, $initiator) {
 }
 
 # Ends the host's sessions.
-sub detach($self, $file, $initiator) { $self->_call(DELETE => $self->_detach_url($file, $initiator)) }
+sub detach($self, $file, $initiator) {
+    return $self->_call_attachments(DELETE => $self->_detach_url($file, $initiator));
+}
 
 # Returns false if the host still has a session after $seconds.
 sub detach_idle($self, $file, $initiator, $seconds) {
     my $url = $self->_detach_url($file, $initiator) . '&ifIdle=true';
-    return $self->_call(DELETE => $url, busy => $seconds, tolerate => 'busy');
+    return $self->_call_attachments(DELETE => $url, busy => $seconds, tolerate => 'busy');
 }
 
 1;
