@@ -163,13 +163,14 @@ func (d *Daemon) buildServing(p *nodeParts) {
 
 // buildImages builds the parts that work on images.
 func (d *Daemon) buildImages(p *nodeParts) {
+	settings := images.NewSettingsStore(d.db, p.events)
 	p.images = images.NewService(images.Deps{
 		Jobs: p.jobs, Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
-		Exports: p.exports,
+		Exports: p.exports, Settings: settings,
 	})
 	p.hooks = snapshot.NewHookService(snapshot.HookDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, StateDir: d.config.StateDir,
-		Events: p.events, Peers: p.peers, Volumes: p.volumes, Images: p.images,
+		Events: p.events, Peers: p.peers, Volumes: p.volumes, Images: p.images, Settings: settings,
 	})
 	p.snapshots = snapshot.NewService(snapshot.Deps{
 		Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
@@ -188,7 +189,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	})
 	p.files = content.NewTree(content.Deps{
 		Log: d.log, Counters: &d.counters, Changes: p.changes, Events: p.events, Volumes: p.volumes,
-		Holds: p.holds, Exports: p.exports,
+		Holds: p.holds, Exports: p.exports, Settings: settings,
 	})
 }
 

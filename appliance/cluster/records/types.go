@@ -26,9 +26,10 @@ type Volume struct {
 	// If set, the volume must not be mounted until the repair is complete.
 	PendingRepair *PendingRepair `json:"mending,omitempty"`
 
-	AutoGrow bool `json:"autoGrow,omitempty"` // it grows with its LUN; older releases drop it
+	AutoGrow bool `json:"autoGrow,omitempty"` // it grows with its LUN; needs the feature volume-grow
 
-	Hooks map[string]Hook `json:"hooks,omitempty"` // by the image's path
+	// The settings of its images, by path. Use the methods with ImageSettings in their names.
+	Hooks map[string]ImageSettings `json:"hooks,omitempty"`
 
 	UnfinishedBackups []UnfinishedBackup `json:"unended,omitempty"`
 }

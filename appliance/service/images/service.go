@@ -27,6 +27,8 @@ type Deps struct {
 	Volumes *volumes.Table
 	Holds   *volumes.Holds
 	Exports *export.Table
+
+	Settings *SettingsStore
 }
 
 // Service answers the API's calls about images.
@@ -37,13 +39,15 @@ type Service struct {
 	volumes *volumes.Table
 	holds   *volumes.Holds
 	exports *export.Table
+
+	settings *SettingsStore
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
 		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports,
+		exports: d.Exports, settings: d.Settings,
 	}
 }
 
@@ -190,7 +194,10 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 		if err := cmp.Or(svc.exports.CheckNotMapped(v, path), svc.exports.CheckNoSnapshotMapped(v, path)); err != nil {
 			return err
 		}
-		return svc.volumes.MoveHooks(ctx, v, path, to, att.IO.Rename(ctx, path, to))
+		if err := att.IO.Rename(ctx, path, to); err != nil {
+			return err
+		}
+		return svc.settings.Renamed(ctx, v, path, to)
 	})
 	if err != nil {
 		return api.Image{}, err
@@ -233,7 +240,11 @@ func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force 
 			return api.Errorf(api.Refused, "image %s/%s holds %s of data", volume, path, api.FormatSize(s.Used)).
 				WithHint("--force deletes it all the same: that data is lost")
 		}
-		return svc.volumes.MoveHooks(ctx, v, path, "", att.IO.Delete(ctx, path))
+		if err := att.IO.Delete(ctx, path); err != nil {
+			return err
+		}
+		svc.settings.Deleted(ctx, v, path)
+		return nil
 	})
 	if err != nil {
 		return err

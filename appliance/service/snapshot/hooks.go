@@ -15,7 +15,6 @@ import (
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/events"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/images"
@@ -33,6 +32,7 @@ type HookDeps struct {
 	Peers    *peers.Client
 	Volumes  *volumes.Table
 	Images   *images.Service
+	Settings *images.SettingsStore
 }
 
 // HookService implements server.Hooks, and runs the hooks of images around their snapshots.
@@ -45,6 +45,7 @@ type HookService struct {
 	peers    *peers.Client
 	volumes  *volumes.Table
 	images   *images.Service
+	settings *images.SettingsStore
 
 	remote remoteHooks
 }
@@ -53,7 +54,7 @@ type HookService struct {
 func NewHookService(d HookDeps) *HookService {
 	return &HookService{
 		name: d.Node, log: d.Log, db: d.DB, stateDir: d.StateDir, events: d.Events, peers: d.Peers,
-		volumes: d.Volumes, images: d.Images,
+		volumes: d.Volumes, images: d.Images, settings: d.Settings,
 	}
 }
 
@@ -72,16 +73,15 @@ func (svc *HookService) Hook(ctx context.Context, volume, path string) (api.Hook
 	if err != nil {
 		return api.Hook{}, err
 	}
-	record, err := svc.db.Volume(ctx, v.ID)
+	s, err := svc.settings.Get(ctx, v, path)
 	if err != nil {
-		return api.Hook{}, operation.APIError(err)
+		return api.Hook{}, err
 	}
-	h, ok := record.Hooks[path]
-	if !ok {
+	if !s.HasHook() {
 		return api.Hook{}, api.Errorf(api.NotFound, "image %s/%s has no hook", volume, path).
 			WithHint("lunarctl image hook %s/%s --before COMMAND --after COMMAND, or --agent SOCKET, sets one", volume, path)
 	}
-	return describeHook(volume, path, &h), nil
+	return describeHook(volume, path, &s.Hook), nil
 }
 
 func describeHook(volume, path string, h *records.Hook) api.Hook {
@@ -107,7 +107,7 @@ func (svc *HookService) SetHook(ctx context.Context, volume, path string, r api.
 	if _, err := svc.images.Image(ctx, volume, path); err != nil {
 		return api.Hook{}, err
 	}
-	if err := svc.volumes.UpdateHooks(ctx, volume, func(v *records.Volume) error { return v.SetHook(path, &h) }); err != nil {
+	if err := svc.storeHook(ctx, volume, path, h); err != nil {
 		return api.Hook{}, err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
@@ -120,12 +120,20 @@ func (svc *HookService) ClearHook(ctx context.Context, volume, path string) erro
 	if _, err := svc.Hook(ctx, volume, path); err != nil {
 		return err
 	}
-	if err := svc.volumes.UpdateHooks(ctx, volume, func(v *records.Volume) error { return v.SetHook(path, nil) }); err != nil {
+	if err := svc.storeHook(ctx, volume, path, records.Hook{}); err != nil {
 		return err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
 		Text: fmt.Sprintf("image %s/%s has no hook any more", volume, path)})
 	return nil
+}
+
+func (svc *HookService) storeHook(ctx context.Context, volume, path string, h records.Hook) error {
+	v, err := svc.volumes.ByName(volume)
+	if err != nil {
+		return err
+	}
+	return svc.settings.Change(ctx, v, path, func(s *records.ImageSettings) { s.Hook = h })
 }
 
 func specOf(h *records.Hook) hook.Spec {
@@ -209,8 +217,8 @@ func (sh *snapshotHooks) load(ctx context.Context, paths []string) error {
 		return fmt.Errorf("the images' hooks: %w", err)
 	}
 	for _, p := range paths {
-		if h, ok := record.Hooks[p]; ok {
-			sh.hooks = append(sh.hooks, &imageHook{path: p, hook: h})
+		if s := record.ImageSettings(p); s.HasHook() {
+			sh.hooks = append(sh.hooks, &imageHook{path: p, hook: s.Hook})
 		}
 	}
 	return nil

@@ -168,8 +168,8 @@ func (svc *HookService) beginForPeer(ctx context.Context, o hookRequest) (hookHa
 	if err != nil {
 		return hookHandle{}, err
 	}
-	h, ok := record.Hooks[o.Path]
-	if !ok || h.Node != svc.name {
+	h := record.ImageSettings(o.Path).Hook
+	if h.Node != svc.name {
 		return hookHandle{}, api.Errorf(api.NotFound, "node %s has no hook of image %s/%s", svc.name, record.Name, o.Path)
 	}
 	k, err := svc.startHook(ctx, v, o.Path, &h, o.Snapshot)

@@ -29,6 +29,7 @@ type Deps struct {
 	Volumes  *volumes.Table
 	Holds    *volumes.Holds
 	Exports  *export.Table
+	Settings *images.SettingsStore
 }
 
 // Tree implements clusterfs.Tree with this node's volumes.
@@ -40,6 +41,7 @@ type Tree struct {
 	volumes  *volumes.Table
 	holds    *volumes.Holds
 	exports  *export.Table
+	settings *images.SettingsStore
 
 	eventLimit  events.RateLimit // for creations, renames and deletions
 	backupCache backupFileCache
@@ -49,7 +51,7 @@ type Tree struct {
 func NewTree(d Deps) *Tree {
 	return &Tree{
 		log: d.Log, counters: d.Counters, changes: d.Changes, events: d.Events, volumes: d.Volumes,
-		holds: d.Holds, exports: d.Exports,
+		holds: d.Holds, exports: d.Exports, settings: d.Settings,
 	}
 }
 
@@ -185,7 +187,10 @@ func (t *Tree) Rename(ctx context.Context, volume, from, to string, replace bool
 		if err := errors.Join(t.exports.CheckNotMapped(v, to), t.exports.CheckNoSnapshotMapped(v, from)); err != nil {
 			return errors.Join(err, syscall.EBUSY)
 		}
-		err := t.volumes.MoveHooks(ctx, v, from, to, att.IO.MoveFile(ctx, from, f.ID, to, replace))
+		err := att.IO.MoveFile(ctx, from, f.ID, to, replace)
+		if err == nil {
+			_ = t.settings.Renamed(ctx, v, from, to) // an error would tell the kernel that the old name is valid
+		}
 		t.recordChange(ctx, v, "rename", f.Mode, from, "is now "+v.Name()+"/"+to, err)
 		return err
 	})
@@ -194,7 +199,10 @@ func (t *Tree) Rename(ctx context.Context, volume, from, to string, replace bool
 // Delete implements clusterfs.Tree.
 func (t *Tree) Delete(ctx context.Context, volume, path string) error {
 	return t.changeUnmapped(ctx, volume, path, func(v *volumes.Volume, att *volumes.Attachment, f *protocol.File) error {
-		err := t.volumes.MoveHooks(ctx, v, path, "", att.IO.RemoveFile(ctx, path, f.ID))
+		err := att.IO.RemoveFile(ctx, path, f.ID)
+		if err == nil {
+			t.settings.Deleted(ctx, v, path)
+		}
 		t.recordChange(ctx, v, "delete", f.Mode, path, "was deleted", err)
 		return err
 	})

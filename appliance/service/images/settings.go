@@ -1,0 +1,95 @@
+package images
+
+import (
+	"context"
+	"fmt"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+)
+
+// VolumeRecords is the part of the cluster's database that a SettingsStore uses.
+type VolumeRecords interface {
+	Volume(ctx context.Context, id string) (records.Volume, error)
+	UpdateVolume(ctx context.Context, id string, change func(*records.Volume) error) (records.Volume, error)
+}
+
+// SettingsStore reads and writes records.ImageSettings. It needs no access to the volume's disk.
+type SettingsStore struct {
+	db     VolumeRecords
+	events *events.Recorder
+}
+
+// NewSettingsStore returns a SettingsStore.
+func NewSettingsStore(db VolumeRecords, recorder *events.Recorder) *SettingsStore {
+	return &SettingsStore{db: db, events: recorder}
+}
+
+// Get returns the settings of the image at path, as the database has them.
+func (st *SettingsStore) Get(ctx context.Context, v *volumes.Volume, path string) (records.ImageSettings, error) {
+	record, err := st.db.Volume(ctx, v.ID)
+	return record.ImageSettings(path), operation.APIError(err)
+}
+
+// Change changes the settings of the image at path; change may run several times.
+func (st *SettingsStore) Change(
+	ctx context.Context, v *volumes.Volume, path string, change func(*records.ImageSettings),
+) error {
+	return st.update(ctx, v, func(record *records.Volume) error { return record.ChangeImageSettings(path, change) })
+}
+
+// Renamed moves the settings after the rename of an image or a folder. A failure is also recorded as
+// an event, for callers that cannot report it.
+func (st *SettingsStore) Renamed(ctx context.Context, v *volumes.Volume, from, to string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
+	defer cancel()
+	record := st.latestRecord(ctx, v)
+	if len(record.ImageSettingsIn(from)) == 0 {
+		return nil
+	}
+	err := st.update(ctx, v, func(record *records.Volume) error { record.RenameImageSettings(from, to); return nil })
+	if err == nil {
+		return nil
+	}
+	text := fmt.Sprintf("%s/%s is now %s, but hooks may have stayed with the old name: %v", record.Name, from, to, err)
+	st.events.RecordAsync(ctx, records.Event{Kind: "image.hook", Volume: record.Name, Text: text})
+	return api.Errorf(api.Failed, "%s", text).WithHint("`lunarctl image hook` shows, sets and clears them")
+}
+
+// latestRecord prefers the database to this node's copy, which may lack what another node has just set.
+func (st *SettingsStore) latestRecord(ctx context.Context, v *volumes.Volume) records.Volume {
+	ctx, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
+	defer cancel()
+	if record, err := st.db.Volume(ctx, v.ID); err == nil {
+		return record
+	}
+	return v.Record()
+}
+
+// Deleted removes the settings after the deletion of an image. A failure loses nothing, and is only
+// recorded as an event. Deleting files without settings does not call the database.
+func (st *SettingsStore) Deleted(ctx context.Context, v *volumes.Volume, path string) {
+	record := v.Record()
+	if len(record.ImageSettingsIn(path)) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
+	defer cancel()
+	err := st.update(ctx, v, func(record *records.Volume) error { record.DeleteImageSettings(path); return nil })
+	if err != nil {
+		st.events.RecordAsync(ctx, records.Event{Kind: "image.hook", Volume: record.Name,
+			Text: fmt.Sprintf("image %s/%s was deleted, but its hook may have stayed: %v", record.Name, path, err)})
+	}
+}
+
+func (st *SettingsStore) update(ctx context.Context, v *volumes.Volume, change func(*records.Volume) error) error {
+	record, err := st.db.UpdateVolume(ctx, v.ID, change)
+	if err != nil {
+		return operation.APIError(err)
+	}
+	v.SetRecord(record)
+	return nil
+}
