@@ -19,7 +19,8 @@
 //
 // # Files
 //   - manager.go: bringing a volume online and offline
-//   - participant.go: the state of one volume, and the choice of the next step
+//   - participant.go: the state of one volume, and the loop that acts on it
+//   - next_step.go: the choice of the next step, as pure functions
 //   - takeover.go, handover.go, follow.go: the steps
 //   - unused_terms.go: releasing terms that were won and not used
 //   - fencing.go, fence_request.go, keys.go: fencing others, and keeping this node's keys

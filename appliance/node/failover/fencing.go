@@ -12,25 +12,6 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// fencePrevious ensures that the node that last mounted the volume cannot write to it. This node
-// need not fence itself: its earlier mounts ended with their terms, or with the process that held
-// the state directory.
-func (pt *Participant) fencePrevious(ctx context.Context, att *volumes.Attachment, t *elections.Term) error {
-	prev := t.Previous
-	if prev == nil || prev.Node == pt.mgr.name {
-		return nil
-	}
-	return pt.fenceIncarnation(ctx, att, *prev, fmt.Sprintf("node %s did not hand volume %s over", prev.Node, pt.v.Name()))
-}
-
-// fencedPredecessor returns the mount owner that the takeover of t fences, or nil.
-func fencedPredecessor(t *elections.Term, self string) *elections.MountOwner {
-	if t.Previous == nil || t.Previous.Node == self {
-		return nil
-	}
-	return t.Previous
-}
-
 // fenceUnresponsive is called by the coordinator to fence a node that does not answer recalls.
 func (pt *Participant) fenceUnresponsive(ctx context.Context, att *volumes.Attachment, node string) error {
 	incarnation, err := pt.mgr.db.LastIncarnation(ctx, node)

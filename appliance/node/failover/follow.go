@@ -82,24 +82,27 @@ func (pt *Participant) follow(ctx context.Context) error {
 	}
 	defer release()
 	c := seen.Coordinator
-	switch {
-	case own != nil:
-		return nil
-	case c == nil || c.State == elections.StateClosing:
+	switch chooseFollow(followFacts{self: pt.mgr.name, mounted: own != nil, seen: c}) {
+	case followOwn:
+	case followNobody:
 		att.IO.Orphan()
-		return nil
-	case c.Node == pt.mgr.name || !isMounted(c.State):
+	case followLater:
 		if c.Epoch > att.IO.Status().Epoch {
 			// The vacancy may have passed unseen. Writes should wait for the new coordinator, not
 			// time out on the old one: each BUSY uses up one of an initiator's few retries.
 			att.IO.Orphan()
 		}
-		return nil // a later election event triggers the next step
-	case pt.remote.matches(*c, pt.mgr.membership.Incarnation()) && pt.remote.followed &&
-		att.IO.Status().Epoch == c.Epoch && !att.IO.Status().Orphan:
-		return nil
+	case followOther:
+		if !pt.remote.serves(att.IO, *c, pt.mgr.membership.Incarnation()) {
+			return pt.followRemote(ctx, att.IO, *c)
+		}
 	}
-	return pt.followRemote(ctx, att.IO, *c)
+	return nil
+}
+
+// serves reports whether vol follows c through r, under the given incarnation of this node. r may be nil.
+func (r *remoteCoordinator) serves(vol *volume.Volume, c elections.Coordinator, incarnation uint64) bool {
+	return r.matches(c, incarnation) && r.followed && vol.Status().Epoch == c.Epoch && !vol.Status().Orphan
 }
 
 func isMounted(s elections.TermState) bool {

@@ -122,16 +122,6 @@ func (pt *Participant) release(ctx context.Context, t *elections.Term, next stri
 	return pt.recordEnd(ctx)
 }
 
-// releaseOrAbandon ends a term after a failed takeover. It abandons the term only if a mount may
-// remain. Otherwise a volume that nobody can mount would make the nodes fence each other, which
-// stops the I/O of all their volumes.
-func (pt *Participant) releaseOrAbandon(ctx context.Context, t *elections.Term, cause error) error {
-	if pt.v.MountedBy.Load() != 0 {
-		return pt.abandon(ctx, t, cause)
-	}
-	return pt.release(ctx, t, "")
-}
-
 // abandon ends a term whose mount may remain. The next coordinator has to fence this node.
 func (pt *Participant) abandon(ctx context.Context, t *elections.Term, cause error) error {
 	pt.unrecorded = &unrecordedEnd{term: t, cause: cause}

@@ -220,40 +220,49 @@ func (pt *Participant) HandOverAndWait(ctx context.Context, reason string) error
 // stopTerm handles a term that another node has ended. It shuts the file system down at once, so
 // that nothing more reaches the LUN through the mount.
 func (pt *Participant) stopTerm(t *elections.Term, reason string) {
+	if own := pt.markOver(t, reason); own != nil {
+		pt.stopFileSystem(own)
+	}
+	pt.kick()
+}
+
+// markOver aborts a running takeover and marks t as stopped. It returns t's mount, or nil.
+func (pt *Participant) markOver(t *elections.Term, reason string) *mountedTerm {
 	pt.mu.Lock()
+	defer pt.mu.Unlock()
 	if pt.won == t {
 		pt.won = nil
 	}
 	if pt.abort != nil {
 		pt.abort()
 	}
-	own := pt.own
-	if own != nil && own.term == t {
-		own.stopReason = reason
+	if pt.own == nil || pt.own.term != t {
+		return nil
 	}
-	pt.mu.Unlock()
-	if own != nil && own.term == t {
-		pt.stopFileSystem(own)
-	}
-	pt.kick()
+	pt.own.stopReason = reason
+	return pt.own
 }
 
 // stopOwnTerm aborts a running takeover and shuts a mounted file system down. The next step ends
 // the term.
 func (pt *Participant) stopOwnTerm(reason string) {
-	pt.mu.Lock()
-	if pt.abort != nil {
-		pt.abort()
-	}
-	own := pt.own
-	if own != nil && own.stopReason == "" {
-		own.stopReason = reason
-	}
-	pt.mu.Unlock()
-	if own != nil {
+	if own := pt.markStopped(reason); own != nil {
 		pt.stopFileSystem(own)
 	}
 	pt.kick()
+}
+
+// markStopped aborts a running takeover and marks the mounted term as stopped. It returns that, or nil.
+func (pt *Participant) markStopped(reason string) *mountedTerm {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if pt.abort != nil {
+		pt.abort()
+	}
+	if pt.own != nil && pt.own.stopReason == "" {
+		pt.own.stopReason = reason
+	}
+	return pt.own
 }
 
 func (pt *Participant) stopFileSystem(t *mountedTerm) {
@@ -295,36 +304,40 @@ func (pt *Participant) step(ctx context.Context) error {
 	if err := pt.recordEnd(ctx); err != nil {
 		return err
 	}
-	pt.mu.Lock()
-	won, req, own := pt.won, pt.handOverDue, pt.own
-	failed := own != nil && own.stopReason != ""
-	pt.won, pt.busy = nil, true
-	if req != nil && req.term == won {
-		pt.kick() // the hand-over is the step after the takeover
-	} else {
-		pt.handOverDue = nil
-	}
-	pt.mu.Unlock()
+	f := pt.beginStep()
 	defer func() {
 		pt.mu.Lock()
 		pt.busy = false
 		pt.mu.Unlock()
 	}()
-	if own != nil { // the mount of an earlier term is in the way
-		pt.mgr.ends.release(won)
-		won = nil
+	switch chooseStep(f) {
+	case stepCloseStopped:
+		return pt.closeStoppedTerm(ctx, f.own)
+	case stepGuardAgain:
+		return pt.guardMountAgain(f.own)
+	case stepHandOver:
+		return pt.handOver(ctx, f.own, f.req)
+	case stepTakeOver:
+		return pt.takeOver(ctx, f.won)
+	default:
+		return pt.follow(ctx)
 	}
-	switch {
-	case failed:
-		return pt.closeStoppedTerm(ctx, own)
-	case own != nil && req == nil && pt.guardReplaced.Swap(false):
-		return pt.guardMountAgain(own)
-	case req != nil && own != nil && own.term == req.term:
-		return pt.handOver(ctx, own, req)
-	case won != nil:
-		return pt.takeOver(ctx, won)
+}
+
+// beginStep takes the pending work, and marks the Participant as busy.
+func (pt *Participant) beginStep() stepFacts {
+	pt.mu.Lock()
+	f := stepFacts{own: pt.own, won: pt.won, req: pt.handOverDue, stopped: pt.own != nil && pt.own.stopReason != ""}
+	pt.won, pt.busy = nil, true
+	if f.requestWaits() {
+		pt.kick()
+	} else {
+		pt.handOverDue = nil
 	}
-	return pt.follow(ctx)
+	pt.mu.Unlock()
+	pt.mgr.ends.release(f.unusedTerm())
+	f.guardReplaced = pt.guardReplaced.Load()
+	return f
 }
 
 func (pt *Participant) recordEvent(ctx context.Context, kind string, epoch uint64, text string) {

@@ -43,20 +43,14 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 		if err != nil {
 			pt.recordEvent(ctx, "coordinator.failed", t.Epoch,
 				fmt.Sprintf("volume %s: node %s could not take over: %v", pt.v.Name(), pt.mgr.name, err))
-			err = errors.Join(err, pt.releaseOrAbandon(context.WithoutCancel(ctx), t, err))
+			pt.unrecorded = chooseEnd(t, pt.v.MountedBy.Load(), err)
+			err = errors.Join(err, pt.recordEnd(context.WithoutCancel(ctx)))
 		}
 	}()
-	if err := pt.fencePrevious(step, att, t); err != nil {
-		return err
-	}
-	if err := recordStep(step, store.CallTimeout, t.Fenced); err != nil {
-		return err
-	}
-	if err := pt.claimMount(step, att, t); err != nil {
-		return err
-	}
-	if err := pt.repairIfDue(step, att, t); err != nil {
-		return errors.Join(err, pt.disclaimMount(att))
+	for _, stage := range chooseStages(t, pt.mgr.name) {
+		if err := pt.prepare(step, stage, att, t); err != nil {
+			return err
+		}
 	}
 	own, err := pt.mount(step, att, t)
 	if err != nil {
@@ -75,6 +69,25 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 		pt.stopOwnTerm(err.Error()) // the mount must end with the term
 	}
 	return nil
+}
+
+// prepare carries out one stage before the mount.
+func (pt *Participant) prepare(ctx context.Context, s takeoverStage, att *volumes.Attachment, t *elections.Term) error {
+	switch s {
+	case stageFence:
+		reason := fmt.Sprintf("node %s did not hand volume %s over", t.Previous.Node, pt.v.Name())
+		return pt.fenceIncarnation(ctx, att, *t.Previous, reason)
+	case stageRecord:
+		return recordStep(ctx, store.CallTimeout, t.Fenced)
+	case stageClaim:
+		return pt.claimMount(ctx, att, t)
+	case stageRepair:
+		if err := pt.repairIfDue(ctx, att, t); err != nil {
+			return errors.Join(err, pt.disclaimMount(att))
+		}
+		return nil
+	}
+	return fmt.Errorf("a takeover has no stage %q", s)
 }
 
 // claimMount waits until the guard's deadline belongs to the current session, and then records that
@@ -201,6 +214,7 @@ func (pt *Participant) guardMount(c *coordinator.Coordinator) error {
 
 // guardMountAgain hands the mount to a new guard process.
 func (pt *Participant) guardMountAgain(own *mountedTerm) error {
+	pt.guardReplaced.Store(false) // first, so that the next replacement is not missed
 	if g := pt.mgr.membership.Guard(); g != nil {
 		_ = g.Remove(pt.v.ID) // it already has a mount made since its start
 	}
