@@ -15,11 +15,8 @@ type ioDeadline struct {
 	m    *Membership
 	wake chan struct{}
 
-	mu       sync.Mutex // guards what follows
-	at       int64      // CLOCK_BOOTTIME, ns; 0: there is no session
-	lost     bool       // a session was lost since the last step
-	stopped  bool       // I/O was stopped
-	resuming bool       // resuming waits for the I/O of an earlier incarnation to drain
+	mu sync.Mutex // guards what follows
+	deadlineState
 }
 
 func newIODeadline(m *Membership) *ioDeadline { return &ioDeadline{m: m, wake: make(chan struct{}, 1)} }
@@ -71,36 +68,36 @@ func (d *ioDeadline) run(ctx context.Context) {
 // complete, and less than a session has left during a leader election of the database.
 func (d *ioDeadline) margin() time.Duration { return d.m.TTL / 8 }
 
-// step stops or resumes I/O as the deadline requires, and returns the delay until the next step. A
-// lost session stops I/O even if a new one exists already, because the lost one is fenced.
+// step stops or resumes I/O as the deadline requires, and returns the delay until the next step.
 func (d *ioDeadline) step(ctx context.Context) time.Duration {
-	d.mu.Lock()
-	left := time.Duration(d.at-elections.Boottime()) - d.margin()
-	near := d.expiring()
-	again := d.lost && !near
-	gone := near || d.lost
-	stop, resume := gone && (!d.stopped || d.resuming), !gone && d.stopped
-	d.lost, d.stopped, d.resuming = false, gone || d.stopped, resume
-	d.mu.Unlock()
+	s := d.beginStep(elections.Boottime)
 	switch {
-	case stop:
+	case s.stop:
 		if d.m.mgr.failover.StopIO(ctx, d.margin()) && !d.m.unguarded.Load() {
 			d.m.Go(func() { d.m.disarm(ctx) })
 		}
 		d.m.updateAccessStatesSoon(ctx)
-	case resume && !d.m.finishDrain(ctx, d.resumed):
+	case s.resume && !d.m.finishDrain(ctx, d.resumed):
 		return IdlePoll
-	case resume:
+	case s.resume:
 		d.m.mgr.failover.ResumeIO(ctx)
 		d.m.updateAccessStatesSoon(ctx)
 	}
-	switch {
-	case again:
-		return 0
-	case gone:
-		return d.margin()
-	}
-	return left
+	return s.wait
+}
+
+// beginStep chooses the next step, and records it as taken.
+func (d *ioDeadline) beginStep(now func() int64) ioStep {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	s := chooseIOStep(d.facts(now()))
+	d.deadlineState = s.after
+	return s
+}
+
+// facts returns the state as of now. The caller holds d.mu.
+func (d *ioDeadline) facts(now int64) deadlineFacts {
+	return deadlineFacts{deadlineState: d.deadlineState, now: now, margin: d.margin()}
 }
 
 func (d *ioDeadline) resumed() {
@@ -109,17 +106,11 @@ func (d *ioDeadline) resumed() {
 	d.stopped, d.resuming = false, false
 }
 
-// expiring reports whether there is no session, or it ends within the margin. The caller holds
-// d.mu.
-func (d *ioDeadline) expiring() bool {
-	return d.at == 0 || time.Duration(d.at-elections.Boottime()) <= d.margin()
-}
-
 // expired reports whether I/O is stopped and there is no session under which it could resume.
 func (d *ioDeadline) expired() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.stopped && d.expiring()
+	return d.facts(elections.Boottime()).expired()
 }
 
 // AwayLimit is how long I/O may wait on a node that has lost its session or is fenced, before

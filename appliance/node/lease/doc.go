@@ -6,7 +6,7 @@
 // ask Manager.Current each time.
 //   - manager.go, membership.go: opening, starting and closing a membership
 //   - view.go: which nodes are members, and which have a session
-//   - deadline.go: when I/O stops and resumes
+//   - deadline.go, next_step.go: stopping and resuming I/O, and the choice of when
 //   - guard.go: starting, renewing and replacing the guard process
 //   - incarnations.go: the next session waits for the I/O of the lost one
 //   - isolation.go: whether this node or another one is cut off
