@@ -1,0 +1,102 @@
+package lease
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"time"
+
+	"lunar/appliance/cluster/elections"
+)
+
+func TestChooseIOStep(t *testing.T) {
+	const (
+		now    = int64(time.Hour)
+		margin = time.Second
+		far    = now + int64(8*time.Second)
+		edge   = now + int64(margin)
+		left   = 7 * time.Second // from now to far's margin
+	)
+	type state = deadlineState
+	for _, c := range []struct {
+		name    string
+		state   state
+		want    ioStep
+		expired bool
+	}{
+		{"valid", state{at: far}, ioStep{wait: left, after: state{at: far}}, false},
+		{"just before the margin", state{at: edge + 1}, ioStep{wait: 1, after: state{at: edge + 1}}, false},
+		{"at the margin", state{at: edge},
+			ioStep{stop: true, wait: margin, after: state{at: edge, stopped: true}}, false},
+		{"past the deadline", state{at: now - 1},
+			ioStep{stop: true, wait: margin, after: state{at: now - 1, stopped: true}}, false},
+		{"no session", state{}, ioStep{stop: true, wait: margin, after: state{stopped: true}}, false},
+		{"lost", state{lost: true}, ioStep{stop: true, wait: margin, after: state{stopped: true}}, false},
+		{"lost and replaced", state{at: far, lost: true},
+			ioStep{stop: true, after: state{at: far, stopped: true}}, false},
+		{"stopped already", state{at: edge, stopped: true},
+			ioStep{wait: margin, after: state{at: edge, stopped: true}}, true},
+		{"stopped, then lost and replaced", state{at: far, lost: true, stopped: true},
+			ioStep{after: state{at: far, stopped: true}}, false},
+		{"renewed", state{at: far, stopped: true},
+			ioStep{resume: true, wait: left, after: state{at: far, stopped: true, resuming: true}}, false},
+		{"still draining", state{at: far, stopped: true, resuming: true},
+			ioStep{resume: true, wait: left, after: state{at: far, stopped: true, resuming: true}}, false},
+		{"lost while draining", state{lost: true, stopped: true, resuming: true},
+			ioStep{stop: true, wait: margin, after: state{stopped: true}}, true},
+	} {
+		f := deadlineFacts{deadlineState: c.state, now: now, margin: margin}
+		if got := chooseIOStep(f); got != c.want {
+			t.Errorf("%s: %+v, want %+v", c.name, got, c.want)
+		}
+		if got := f.expired(); got != c.expired {
+			t.Errorf("%s: expired: %v, want %v", c.name, got, c.expired)
+		}
+	}
+}
+
+// ioRecorder notes what is done to the I/O of a node without volumes.
+type ioRecorder struct {
+	noVolumes
+	calls []string
+}
+
+func (r *ioRecorder) StopIO(context.Context, time.Duration) bool {
+	r.calls = append(r.calls, "stop")
+	return false
+}
+
+func (r *ioRecorder) SuspendIO(context.Context, time.Duration) error {
+	r.calls = append(r.calls, "suspend")
+	return context.DeadlineExceeded
+}
+
+func (r *ioRecorder) ResumeIO(context.Context) { r.calls = append(r.calls, "resume") }
+
+// A renewal resumes I/O at once. A new session does not while I/O of the lost one is in flight.
+func TestStepCarriesOutItsChoice(t *testing.T) {
+	io := new(ioRecorder)
+	m := &Membership{mgr: withoutVolumes(), Shared: true, TTL: 24 * time.Hour}
+	m.mgr.failover, m.deadline = io, newIODeadline(m)
+	t.Cleanup(m.tasks.Wait)
+	step := func(left time.Duration, want ...string) time.Duration {
+		t.Helper()
+		io.calls = nil
+		m.deadline.renewed(elections.Boottime() + int64(left))
+		wait := m.deadline.step(t.Context())
+		if !slices.Equal(io.calls, want) {
+			t.Fatalf("with %v left: %q, want %q", left, io.calls, want)
+		}
+		return wait
+	}
+	step(m.TTL)
+	step(m.TTL/16, "stop")
+	step(m.TTL / 16)
+	step(m.TTL, "resume")
+	step(m.TTL)
+	m.sessionLost(1, elections.ErrSessionLost)
+	step(m.TTL, "stop")
+	if wait := step(m.TTL, "suspend"); wait != IdlePoll {
+		t.Errorf("the drain is tried again after %v, want %v", wait, IdlePoll)
+	}
+}
