@@ -123,11 +123,12 @@ func (attacher *Attacher) WhileIdle(ctx context.Context, v *Volume, att *Attachm
 	if err == nil {
 		err = do()
 	}
-	switch {
-	case errors.Is(err, fence.ErrFenced):
-		attacher.membership.ReportFenced(v.ID, err) // the next session resumes the I/O
-	case err == nil || was == 0:
+	switch chooseIdleEnd(idleFacts{err: err, wasFenced: was != 0}) {
+	case idleReportFenced:
+		attacher.membership.ReportFenced(v.ID, err)
+	case idleResume:
 		att.IO.Resume(volume.Fenced)
+	case idleStay:
 	}
 	return err
 }

@@ -73,7 +73,11 @@ func (w *deviceWatcher) watchSize(ctx context.Context) {
 			w.recordEvent(ctx, fmt.Sprintf("its LUN has grown to %s; `lunarctl volume grow %s` uses the space",
 				api.FormatSize(size), w.v.Name()))
 		}
-		if size < w.att.lun.fileSystemSize.Load() || time.Since(last) >= rescanInterval && !w.v.PathLost.Load() {
+		facts := sizeFacts{
+			device: size, fileSystem: w.att.lun.fileSystemSize.Load(),
+			sinceRescan: time.Since(last), pathLost: w.v.PathLost.Load(),
+		}
+		if facts.rescanDue() {
 			if err := rescan(ctx, path); err != nil { // `volume grow` reports it to the user
 				w.attacher.log.Debug("rescan", "volume", w.v.Name(), "error", err)
 			}

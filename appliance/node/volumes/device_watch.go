@@ -127,8 +127,12 @@ func (w *deviceWatcher) check(ctx context.Context) {
 		}
 	}
 	w.alarmed = alarm != nil
-	unusable := w.alarmed || w.v.PathLost.Load() && !device.NamedByPath(w.att.Device.WWID) || device.MapAbove(w.att.Device.Path) != ""
-	if !unusable || w.v.MountedBy.Load() != 0 || time.Since(w.lastSearch) < RetryInterval {
+	facts := deviceFacts{
+		alarmed: w.alarmed, pathLost: w.v.PathLost.Load(), namedByPath: device.NamedByPath(w.att.Device.WWID),
+		belowMap: device.MapAbove(w.att.Device.Path) != "", mounted: w.v.MountedBy.Load() != 0,
+		sinceSearch: time.Since(w.lastSearch),
+	}
+	if !facts.searchDue() {
 		return
 	}
 	if err := w.replace(ctx); err != nil && ctx.Err() == nil {
@@ -151,7 +155,11 @@ func (w *deviceWatcher) stopQueueing(ctx context.Context) {
 	if !w.v.PathLost.Load() {
 		w.lastReached = time.Now()
 	}
-	if !w.attacher.membership.OthersServe() && !w.attacher.shutdown.Draining() && time.Since(w.lastReached) < aloneQueueLimit {
+	facts := queueFacts{
+		othersServe: w.attacher.membership.OthersServe(), shuttingDown: w.attacher.shutdown.Draining(),
+		sinceReached: time.Since(w.lastReached),
+	}
+	if facts.mayQueue() {
 		return
 	}
 	if stopped, _ := device.StopQueueing(w.att.Device.Path); stopped { // validate logs the error

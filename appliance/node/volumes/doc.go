@@ -5,6 +5,7 @@
 //   - attacher.go, attachment.go, image_paths.go: opening and using an attachment
 //   - device_find.go, device_watch.go: which block device is the volume, also after a change
 //   - device_size.go: noticing that the LUN or its file system has grown
+//   - next_step.go: when to replace, rescan or resume a device, as pure functions
 //   - fencer.go, fencer_paths.go: this node's key on the LUN, on each path
 //   - holds.go: which backup or repair holds a volume
 //
