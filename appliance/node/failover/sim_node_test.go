@@ -240,6 +240,10 @@ func (n *simNode) close(t *elections.Term) {
 }
 
 func (n *simNode) unmount() error {
+	if n.mount.guarded && n.pt.unmounting.Load() {
+		n.c.violate(errKeptByGuard, n)
+	}
+	n.mount.guarded = false
 	return n.pt.unmount(context.Background(), func(context.Context) error {
 		if n.c.unlucky(20) {
 			n.logf("cannot unmount")
@@ -331,7 +335,7 @@ func (k *simTakeover) openMount() {
 	if k.mount != nil {
 		k.c.violate(errMountedTwice, k.simNode)
 	}
-	k.mount = &simMount{guarded: true}
+	k.mount = &simMount{guarded: k.c.choose.guard(k.pt, nil) == nil}
 	k.c.mountedEpochs[k.won.Epoch] = true
 	for _, other := range k.c.nodes {
 		if other != k.simNode && other.mayWrite() && k.mayWrite() {

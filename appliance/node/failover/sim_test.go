@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"lunar/appliance/cluster/elections"
+	"lunar/datapath/coordinator"
 	"lunar/internal/seeds"
 )
 
@@ -22,6 +23,7 @@ var (
 	errNoCoordinator = errors.New("no node coordinates the volume")
 	errNotMoved      = errors.New("a hand-over is not carried out")
 	errNotGuarded    = errors.New("the guard lacks the mount")
+	errKeptByGuard   = errors.New("an unmount leaves the mount with the guard, which keeps it alive")
 	errNotFollowed   = errors.New("a node does not follow the coordinator")
 )
 
@@ -32,10 +34,13 @@ type simChoices struct {
 	stages func(*elections.Term, string) []takeoverStage
 	end    func(*elections.Term, uint64, error) *unrecordedEnd
 	follow func(followFacts) followKind
+	guard  func(*Participant, *coordinator.Coordinator) error
 }
 
 func productChoices() simChoices {
-	return simChoices{(*Participant).beginStep, chooseStep, chooseStages, chooseEnd, chooseFollow}
+	return simChoices{
+		(*Participant).beginStep, chooseStep, chooseStages, chooseEnd, chooseFollow, (*Participant).guardMount,
+	}
 }
 
 // simCluster models one volume, its record in the database and three nodes. A turn is one action of
@@ -285,6 +290,9 @@ func TestSimulatedFailoverCatchesMutants(t *testing.T) {
 			errCleanUnmount},
 		{"stop ignored", withStepFacts(func(f *stepFacts) { f.stopped, f.req = false, nil }), errNoCoordinator},
 		{"new guard ignored", withStepFacts(func(f *stepFacts) { f.guardReplaced = false }), errNotGuarded},
+		{"failed unmount remembered", func(c *simChoices) {
+			c.guard = func(*Participant, *coordinator.Coordinator) error { return nil }
+		}, errKeptByGuard},
 		{"unused term kept", afterBegin(func(pt *Participant) { pt.mgr.ends.takeAll() }), errNoCoordinator},
 		{"early request dropped", afterBegin(func(pt *Participant) { pt.handOverDue = nil }), errNotMoved},
 		{"follows at once", withFollow(followLater, followOther), errEarlyFollow},

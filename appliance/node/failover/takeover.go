@@ -201,6 +201,7 @@ func (pt *Participant) explainMountError(err error) error {
 
 // guardMount hands the mount to the guard process.
 func (pt *Participant) guardMount(c *coordinator.Coordinator) error {
+	pt.unmounting.Store(false) // an earlier mount's failed unmount must not keep this one with the guard
 	g := pt.mgr.membership.Guard()
 	if g == nil {
 		return nil
