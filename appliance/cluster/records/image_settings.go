@@ -34,22 +34,22 @@ type Hook struct {
 func (s ImageSettings) HasHook() bool { return s.Hook != Hook{} }
 
 // ImageSettings returns the settings of the image at path.
-func (v *Volume) ImageSettings(path string) ImageSettings { return v.Hooks[path] }
+func (v *Volume) ImageSettings(path string) ImageSettings { return v.Images[path] }
 
 // ChangeImageSettings changes the settings of the image at path. It returns ErrFull if too many
 // images would have some.
 func (v *Volume) ChangeImageSettings(path string, change func(*ImageSettings)) error {
-	s, had := v.Hooks[path]
+	s, had := v.Images[path]
 	change(&s)
 	switch {
 	case reflect.ValueOf(s).IsZero():
-		delete(v.Hooks, path)
-	case !had && len(v.Hooks) >= MaxImageSettings:
+		delete(v.Images, path)
+	case !had && len(v.Images) >= MaxImageSettings:
 		return fmt.Errorf("%w: a volume has %d hooks at most", store.ErrFull, MaxImageSettings)
-	case v.Hooks == nil:
-		v.Hooks = map[string]ImageSettings{path: s}
+	case v.Images == nil:
+		v.Images = map[string]ImageSettings{path: s}
 	default:
-		v.Hooks[path] = s
+		v.Images[path] = s
 	}
 	return nil
 }
@@ -57,7 +57,7 @@ func (v *Volume) ChangeImageSettings(path string, change func(*ImageSettings)) e
 // ImageSettingsIn returns, by path, the settings of the image at path or of the images in that folder.
 func (v *Volume) ImageSettingsIn(path string) map[string]ImageSettings {
 	found := map[string]ImageSettings{}
-	for image, s := range v.Hooks {
+	for image, s := range v.Images {
 		if image == path || strings.HasPrefix(image, path+"/") {
 			found[image] = s
 		}
@@ -70,24 +70,15 @@ func (v *Volume) ImageSettingsIn(path string) map[string]ImageSettings {
 func (v *Volume) RenameImageSettings(from, to string) {
 	moved := map[string]ImageSettings{}
 	for image, s := range v.ImageSettingsIn(from) {
-		delete(v.Hooks, image)
+		delete(v.Images, image)
 		moved[to+strings.TrimPrefix(image, from)] = s
 	}
-	maps.Copy(v.Hooks, moved)
+	maps.Copy(v.Images, moved)
 }
 
 // DeleteImageSettings follows the deletion of an image or a folder.
 func (v *Volume) DeleteImageSettings(path string) {
 	for image := range v.ImageSettingsIn(path) {
-		delete(v.Hooks, image)
-	}
-}
-
-// MoveHook moves a hook to another image path, or deletes it if to is empty.
-func (v *Volume) MoveHook(from, to string) {
-	h, ok := v.Hooks[from]
-	delete(v.Hooks, from)
-	if ok && to != "" {
-		v.Hooks[to] = h
+		delete(v.Images, image)
 	}
 }

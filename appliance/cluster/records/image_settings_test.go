@@ -57,7 +57,7 @@ func TestImageSettingsFollowTheirImage(t *testing.T) {
 		}
 		c.change(&v)
 		got := byPath{}
-		for path, s := range v.Hooks {
+		for path, s := range v.Images {
 			got[path] = s.Node
 		}
 		if !maps.Equal(got, c.want) {

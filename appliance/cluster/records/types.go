@@ -29,7 +29,7 @@ type Volume struct {
 	AutoGrow bool `json:"autoGrow,omitempty"` // it grows with its LUN; needs the feature volume-grow
 
 	// The settings of its images, by path. Use the methods with ImageSettings in their names.
-	Hooks map[string]ImageSettings `json:"hooks,omitempty"`
+	Images map[string]ImageSettings `json:"hooks,omitempty"` // the key is released
 
 	UnfinishedBackups []UnfinishedBackup `json:"unended,omitempty"`
 }
