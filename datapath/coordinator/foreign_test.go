@@ -225,6 +225,9 @@ func TestFilesThatCannotBeImages(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			l, err := prepared(t, c.mkfs, c.make)
+			if errors.Is(err, unix.EOPNOTSUPP) {
+				t.Skip("this kernel cannot make such a file:", err)
+			}
 			if err != nil {
 				t.Skip(err)
 			}

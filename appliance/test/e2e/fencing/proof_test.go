@@ -132,7 +132,7 @@ func TestLeaseAsks(t *testing.T) {
 	o := fence.Options{
 		Volume: "Volume1", Device: l.path, Cluster: "c", Self: fence.Node{Name: "other", Number: 1, Incarnation: 1}, Admission: admitAll{},
 		Log: slog.New(slog.DiscardHandler), AllowUnfenced: true,
-		Lease: fence.LeaseOptions{TTL: eventually.Limit, InFlight: time.Second, Margin: time.Second,
+		Lease: fence.LeaseOptions{TTL: eventually.Limit, InFlight: time.Second, Margin: 2 * time.Second,
 			Ask: func(ctx context.Context, n fence.Node) (string, error) {
 				return guard.Ask(ctx, l.address, c, uint64(n.Incarnation), "it does not renew its session")
 			}},

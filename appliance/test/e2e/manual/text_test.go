@@ -1,8 +1,10 @@
 package manual
 
 import (
+	"bytes"
 	"cmp"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -68,12 +70,24 @@ func TestLinks(t *testing.T) {
 }
 
 func TestMakeTargets(t *testing.T) {
-	targets := matches(t, "../../Makefile", `(?m)^([a-z0-9-]+):`)
+	rules, err := exec.CommandContext(t.Context(), "make", "-C", readme.Root, "--dry-run", "--print-data-base").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
 	for _, page := range pages(t) {
-		for _, target := range matches(t, page, "(?:`|    )make ([a-z0-9-]+)") {
-			if !slices.Contains(targets, target) {
+		for _, target := range matches(t, page, "(?:`|    )make ((?:suite NAME=)?[a-z0-9-]+)") {
+			if !bytes.Contains(rules, []byte("\n"+strings.Replace(target, " NAME=", "-", 1)+":")) {
 				t.Errorf("%s: the Makefile has no target %s", page, target)
 			}
+		}
+	}
+}
+
+func TestEachSuiteIsDescribed(t *testing.T) {
+	described := matches(t, "testing.md", "(?m)^\\| `([a-z-]+)` \\|")
+	for _, suite := range matches(t, "../test/suites.mk", `(?m)^suite-([a-z-]+):.*## `) {
+		if !slices.Contains(described, suite) {
+			t.Errorf("testing.md lacks the suite %s", suite)
 		}
 	}
 }
