@@ -1,7 +1,6 @@
 package iscsi
 
 import (
-	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -13,24 +12,18 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lunar/internal/seeds"
 	"lunar/iscsi/pdu"
 	"lunar/iscsi/scsi"
-)
-
-var (
-	simSeed  = flag.Uint64("seed", 0, "replay this seed of TestSimulation alone")
-	simSeeds = flag.Uint64("seeds", 300, "seeds that TestSimulation runs")
 )
 
 // TestSimulation runs a whole server on a deterministic host against model initiators. One seed
 // decides everything that happens, and time is that of a synctest bubble.
 func TestSimulation(t *testing.T) {
-	if *simSeed != 0 {
-		simulate(t, *simSeed)
-		return
-	}
-	for seed := uint64(1); seed <= *simSeeds && !t.Failed(); seed++ {
-		simulate(t, seed)
+	for _, seed := range seeds.List(t, 300) {
+		if simulate(t, seed); t.Failed() {
+			return
+		}
 	}
 }
 
@@ -52,7 +45,7 @@ func simulate(t *testing.T, seed uint64) {
 		return
 	}
 	again := runSeed(t, seed, true)
-	t.Errorf("%s\nseed %d: %v\nreplay with -run TestSimulation$ -seed %d", again.tail(), seed, w.failure, seed)
+	t.Errorf("%s\nseed %d: %v\nreplay with LUNAR_SEED=%d", again.tail(), seed, w.failure, seed)
 }
 
 func runSeed(t *testing.T, seed uint64, tracing bool) (w *simWorld) {

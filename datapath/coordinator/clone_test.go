@@ -11,6 +11,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/seeds"
 )
 
 // whileCloning calls fn after the instant of each snapshot or clone, before any block is cloned.
@@ -119,16 +120,17 @@ func TestSnapshotOfFragmentedImage(t *testing.T) {
 	local, before := v.attachLocal(t, "a"), remote.read(t, 0, size)
 	var stop atomic.Bool
 	var writers sync.WaitGroup
-	write := func() {
+	seed := seeds.One(t)
+	write := func(rng *rand.Rand) {
 		for n := 0; n < 200 && !stop.Load(); n++ {
-			if err := local.do(aligned(pattern(4096, 2)), rand.Int64N(size/4096)*4096, true); err != nil {
+			if err := local.do(aligned(pattern(4096, 2)), rng.Int64N(size/4096)*4096, true); err != nil {
 				t.Error(err)
 			}
 		}
 	}
 	v.whileCloning(func() {
-		for range 4 {
-			writers.Go(write)
+		for w := range uint64(4) {
+			writers.Go(func() { write(rand.New(rand.NewPCG(seed, w))) })
 		}
 	})
 	_, err := v.Snapshot(ctx, v.meta(), "s", []string{"a"})

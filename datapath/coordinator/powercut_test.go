@@ -15,6 +15,7 @@ import (
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
+	"lunar/internal/seeds"
 )
 
 // TestPowerCutsAmongSnapshots cuts the power, which is the mount shut down without a flush of its
@@ -24,9 +25,7 @@ import (
 func TestPowerCutsAmongSnapshots(t *testing.T) {
 	cuts := 5
 	_, _ = fmt.Sscan(os.Getenv("LUNAR_RUNS"), &cuts)
-	seed := uint64(time.Now().UnixNano())
-	_, _ = fmt.Sscan(os.Getenv("LUNAR_SEED"), &seed)
-	t.Log("LUNAR_SEED", seed)
+	seed := seeds.One(t)
 	c := &powerCutRun{t: t, rng: rand.New(rand.NewPCG(seed, 0)), kept: map[string]byte{}}
 	dev := format(t, filesystem.XFS, 400*mib, loopdev.Options{})
 	for epoch := range uint64(cuts) {

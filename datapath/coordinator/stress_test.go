@@ -19,6 +19,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/seeds"
 )
 
 // remoteReader is a remote holder that reads from the device where it may, and else redirects.
@@ -101,14 +102,15 @@ func (r *records) change(i int) error {
 
 // work changes the places i, i+step and so on, in any order, until stop is closed or a change
 // fails.
-func (r *records) work(i, step int, stop <-chan struct{}) error {
+func (r *records) work(seed uint64, i, step int, stop <-chan struct{}) error {
+	rng := rand.New(rand.NewPCG(seed, uint64(i)))
 	for {
 		select {
 		case <-stop:
 			return nil
 		default:
 		}
-		if err := r.change(i + rand.IntN(recordCount/step)*step); err != nil {
+		if err := r.change(i + rng.IntN(recordCount/step)*step); err != nil {
 			return err
 		}
 	}
@@ -143,6 +145,7 @@ func (r *records) check(i int, read func(p []byte, off int64) error) error {
 // TestNothingGrantedIsOutOfDate writes locally in every mode while remote holders read the device
 // and the image is cloned and grows. No read may return data older than an acknowledged write.
 func TestNothingGrantedIsOutOfDate(t *testing.T) {
+	seed := seeds.One(t)
 	eachFileSystem(t, func(t *testing.T, v *volume) {
 		v.image(t, "a", recordsSize)
 		r := &records{l: v.attachLocal(t, "a")}
@@ -150,7 +153,7 @@ func TestNothingGrantedIsOutOfDate(t *testing.T) {
 		var all sync.WaitGroup
 		for w := range 4 {
 			all.Go(func() {
-				if err := r.work(w, 4, stop); err != nil {
+				if err := r.work(seed, w, 4, stop); err != nil {
 					t.Error(err)
 				}
 			})
@@ -209,6 +212,7 @@ func TestAcknowledgedWritesSurvive(t *testing.T) {
 	for _, fs := range fileSystems {
 		t.Run(string(fs), func(t *testing.T) {
 			dev := format(t, fs, 400*mib, loopdev.Options{})
+			rng := rand.New(rand.NewPCG(seeds.One(t), 0))
 			for epoch := range uint64(6) {
 				v := mountAt(t, dev, 2*epoch+1)
 				name := fmt.Sprint("a", epoch)
@@ -222,9 +226,10 @@ func TestAcknowledgedWritesSurvive(t *testing.T) {
 				}
 				var all sync.WaitGroup
 				for w := range 8 {
-					all.Go(func() { _ = r.work(w, 8, nil) })
+					seed := rng.Uint64()
+					all.Go(func() { _ = r.work(seed, w, 8, nil) })
 				}
-				time.Sleep(time.Duration(20+rand.IntN(80)) * time.Millisecond)
+				time.Sleep(time.Duration(20+rng.IntN(80)) * time.Millisecond)
 				if err := v.Shutdown(); err != nil {
 					t.Fatal(err)
 				}

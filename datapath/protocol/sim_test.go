@@ -2,33 +2,18 @@ package protocol
 
 import (
 	"fmt"
-	"os"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
-)
 
-// setting returns a number from the environment: LUNAR_SEEDS (how many to run) or LUNAR_SEED (one
-// to replay).
-func setting(t *testing.T, name string, otherwise uint64) uint64 {
-	t.Helper()
-	s := os.Getenv(name)
-	if s == "" {
-		return otherwise
-	}
-	n, err := strconv.ParseUint(s, 10, 64)
-	if err != nil {
-		t.Fatalf("%s: %v", name, err)
-	}
-	return n
-}
+	"lunar/internal/seeds"
+)
 
 // TestSimulation runs the coordinators' and the holders' state machines over a model of file
 // system, device, network and machines; one seed decides everything that happens.
 func TestSimulation(t *testing.T) {
-	if seed := setting(t, "LUNAR_SEED", 0); seed != 0 {
+	if seed, ok := seeds.Replay(t); ok {
 		s := newSim(seed, mutant{})
 		s.trace = t.Logf
 		if err := s.run(); err != nil {
@@ -36,14 +21,14 @@ func TestSimulation(t *testing.T) {
 		}
 		return
 	}
-	seeds, workers := setting(t, "LUNAR_SEEDS", 1500), uint64(runtime.GOMAXPROCS(0))
+	list, workers := seeds.List(t, 1500), runtime.GOMAXPROCS(0)
 	tallies := make(chan map[string]int)
 	for w := range workers {
 		go func() {
 			tally := map[string]int{}
-			for seed := 1 + w; seed <= seeds && !t.Failed(); seed += workers {
-				if err := simulate(seed, mutant{}, tally); err != nil {
-					t.Errorf("LUNAR_SEED=%d: %v", seed, err)
+			for i := w; i < len(list) && !t.Failed(); i += workers {
+				if err := simulate(list[i], mutant{}, tally); err != nil {
+					t.Errorf("LUNAR_SEED=%d: %v", list[i], err)
 				}
 			}
 			tallies <- tally

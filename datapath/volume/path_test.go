@@ -2,33 +2,23 @@ package volume
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
-)
 
-var (
-	pathSeed  = flag.Uint64("pathseed", 0, "replay this seed of TestPathSimulation alone")
-	pathSeeds = flag.Uint64("pathseeds", 2000, "seeds that TestPathSimulation runs")
+	"lunar/internal/seeds"
 )
 
 // TestPathSimulation runs the path's state machine over a disk path that comes and goes, bad
 // blocks, and a device that takes no writes, with probes that take their time; one seed decides
 // all.
 func TestPathSimulation(t *testing.T) {
-	if *pathSeed != 0 {
-		if err := simulatePath(*pathSeed); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	for seed := uint64(1); seed <= *pathSeeds; seed++ {
+	for _, seed := range seeds.List(t, 2000) {
 		if err := simulatePath(seed); err != nil {
-			t.Fatalf("seed %d: %v", seed, err)
+			t.Fatalf("LUNAR_SEED=%d: %v", seed, err)
 		}
 	}
 }

@@ -3,7 +3,6 @@ package wire
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -16,22 +15,14 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/wiretest"
+	"lunar/internal/seeds"
 )
-
-var simSeed = flag.Uint64("seed", 0, "replay this seed of TestSimulation alone")
 
 // TestSimulation runs a server and clients with real TLS and gRPC in simulated time, over an
 // in-memory network whose delays and breaks follow a seed.
 func TestSimulation(t *testing.T) {
 	ca := wiretest.NewAuthority(t)
-	seeds := []uint64{*simSeed}
-	if *simSeed == 0 {
-		for seed := range uint64(10) {
-			seeds = append(seeds, seed+1)
-		}
-		seeds = seeds[1:] // without the zero that stands for all
-	}
-	for _, seed := range seeds {
+	for _, seed := range seeds.List(t, 10) {
 		if t.Failed() {
 			return
 		}

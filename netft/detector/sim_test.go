@@ -1,33 +1,29 @@
 package detector
 
 import (
-	"flag"
 	"fmt"
-	"os"
 	"reflect"
-	"strconv"
 	"testing"
 	"time"
+
+	"lunar/internal/seeds"
 )
 
-var (
-	oneSeed = flag.Uint64("seed", 0, "simulate this seed alone, and print its verdicts")
-	seeds   = flag.Int("seeds", 2000, "how many seeds to simulate")
-)
+const simSeeds = 2000
 
 // TestSimulation runs random fault histories and checks each verdict against the simulated state.
-// -seed replays one.
+// LUNAR_SEED replays one, and prints its verdicts.
 func TestSimulation(t *testing.T) {
 	tally := map[string]int{}
-	if *oneSeed != 0 {
-		if err := simulate(*oneSeed, 0, tally, t.Logf); err != nil {
+	if seed, ok := seeds.Replay(t); ok {
+		if err := simulate(seed, 0, tally, t.Logf); err != nil {
 			t.Fatal(err)
 		}
 		return
 	}
-	for seed := range uint64(seedCount(t)) {
-		if err := simulate(seed+1, 0, tally, nil); err != nil {
-			t.Fatalf("go test ./netft/detector -run TestSimulation -seed %d: %v", seed+1, err)
+	for _, seed := range seeds.List(t, simSeeds) {
+		if err := simulate(seed, 0, tally, nil); err != nil {
+			t.Fatalf("LUNAR_SEED=%d: %v", seed, err)
 		}
 	}
 	t.Logf("%v", tally)
@@ -41,16 +37,6 @@ func TestSimulation(t *testing.T) {
 			t.Errorf("no seed had %q", what)
 		}
 	}
-}
-
-func seedCount(t *testing.T) int {
-	if n, err := strconv.Atoi(os.Getenv("LUNAR_SEEDS")); err == nil {
-		return n
-	}
-	if raceDetector {
-		return *seeds / 10
-	}
-	return *seeds
 }
 
 // TestSimulationRepeats proves that a seed is enough to see a history again.
@@ -76,13 +62,13 @@ func TestMutants(t *testing.T) {
 		"hold": ruleHoldDown, "all paths": ruleAllPaths, "bounded grace": ruleBounded, "what was heard stays": ruleKeepSeen,
 	} {
 		t.Run(name, func(t *testing.T) {
-			for seed := range uint64(*seeds) {
+			for seed := range uint64(simSeeds) {
 				if err := simulate(seed+1, left, map[string]int{}, nil); err != nil {
 					t.Logf("seed %d: %v", seed+1, err)
 					return
 				}
 			}
-			t.Errorf("%d seeds did not find that it was left out", *seeds)
+			t.Errorf("%d seeds did not find that it was left out", simSeeds)
 		})
 	}
 }

@@ -1,6 +1,7 @@
 package network
 
 import (
+	"flag"
 	"fmt"
 	"math/rand"
 	"net/netip"
@@ -9,6 +10,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"lunar/internal/seeds"
 )
 
 // pool has subnets that are apart, that overlap, and that are link-local.
@@ -63,8 +66,17 @@ func shuffled(nodes []Node, settings []Setting, seed int64) ([]Node, []Setting) 
 	return nodes, settings
 }
 
+// checkSeeded is rapid.Check from a fixed seed. Left alone, rapid draws one.
+func checkSeeded(t *testing.T, property func(*rapid.T)) {
+	t.Helper()
+	if err := flag.Set("rapid.seed", fmt.Sprint(seeds.One(t))); err != nil {
+		t.Fatal(err)
+	}
+	rapid.Check(t, property)
+}
+
 func TestOrderDoesNotMatter(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	checkSeeded(t, func(t *rapid.T) {
 		nodes, settings := drawNodes(t), drawSettings(t)
 		want := Group(nodes, settings)
 		got := Group(shuffled(nodes, settings, rapid.Int64().Draw(t, "seed")))
@@ -80,7 +92,7 @@ func TestOrderDoesNotMatter(t *testing.T) {
 
 // TestNamesNeverSwap lets a cluster change at random and keeps its settings.
 func TestNamesNeverSwap(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	checkSeeded(t, func(t *rapid.T) {
 		before := Group(drawNodes(t), nil)
 		for range 4 {
 			after := Group(drawNodes(t), before.Settings)
@@ -116,7 +128,7 @@ func sharesSubnet(a, b []netip.Prefix) bool {
 
 // TestEachInterfaceOnce checks that a view has unique names, one member per node and no role auto.
 func TestEachInterfaceOnce(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	checkSeeded(t, func(t *rapid.T) {
 		v := Group(drawNodes(t), drawSettings(t))
 		names, ids := map[string]bool{}, map[uint32]bool{}
 		for _, n := range v.Networks {
@@ -134,7 +146,7 @@ func TestEachInterfaceOnce(t *testing.T) {
 }
 
 func TestChooseIsTheSameFromBothEnds(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	checkSeeded(t, func(t *rapid.T) {
 		v := Group(drawNodes(t), drawSettings(t))
 		down := rapid.SampledFrom([]string{"", "Network1", "LM"}).Draw(t, "down")
 		passes := func(n string) bool { return n != down }

@@ -15,6 +15,7 @@ import (
 
 	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/seeds"
 )
 
 // Campaigns, fences, releases and evictions run on a real etcd with lost and delayed transactions.
@@ -206,8 +207,11 @@ func (h *historyClient) do(call historyCall, what func(context.Context) (history
 
 func TestHistory(t *testing.T) {
 	const tries = 5 // on a busy machine a history may lack one of the required outcomes
-	for range tries {
-		if count := oneHistory(t); count["campaign ok"] > 0 && count["release ok"] > 0 && count["evict ok"] > 0 && count["campaign unknown"] > 0 {
+	first := seeds.One(t)
+	for try := range uint64(tries) {
+		count := oneHistory(t, first+try)
+		if count["campaign ok"] > 0 && count["release ok"] > 0 && count["evict ok"] > 0 &&
+			count["campaign unknown"] > 0 {
 			return
 		}
 	}
@@ -215,11 +219,10 @@ func TestHistory(t *testing.T) {
 }
 
 // oneHistory runs and checks one history, and counts its calls by kind and outcome.
-func oneHistory(t *testing.T) map[string]int {
+func oneHistory(t *testing.T, seed uint64) map[string]int {
 	t.Helper()
 	db := startDatabase(t)
 	volumes := addVolumes(t, db, 4)
-	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	var wg, late sync.WaitGroup
 	var rivals sync.Map

@@ -1,18 +1,13 @@
 package fence
 
 import (
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"lunar/datapath/device"
-)
-
-var (
-	simSeed  = flag.Uint64("sim.seed", 0, "run this seed of the simulation alone, and print it")
-	simSeeds = flag.Uint64("sim.seeds", 2000, "how many seeds to run")
+	"lunar/internal/seeds"
 )
 
 // simCluster models a volume, the cluster's records and three nodes. A step is one action of a
@@ -407,14 +402,12 @@ func simulate(seed uint64, broken string) (w *simCluster, err error) {
 }
 
 func TestSimulation(t *testing.T) {
-	first, seeds := uint64(1), *simSeeds
-	if *simSeed != 0 {
-		first, seeds = *simSeed, 1
-	}
+	list := seeds.List(t, 2000)
+	_, replay := seeds.Replay(t)
 	mounts, fenced := 0, 0
-	for seed := first; seed < first+seeds; seed++ {
+	for _, seed := range list {
 		w, err := simulate(seed, "")
-		if *simSeed != 0 || err != nil {
+		if replay || err != nil {
 			for _, line := range w.trace {
 				t.Log(line)
 			}
@@ -427,8 +420,8 @@ func TestSimulation(t *testing.T) {
 			fenced += len(n.fenced)
 		}
 	}
-	t.Logf("%d seeds, %d terms, %d incarnations fenced", seeds, mounts, fenced)
-	if *simSeed == 0 && (mounts < int(seeds)*3 || fenced < int(seeds)*3) {
+	t.Logf("%d seeds, %d terms, %d incarnations fenced", len(list), mounts, fenced)
+	if !replay && (mounts < len(list)*3 || fenced < len(list)*3) {
 		t.Fatal("hardly anything happened")
 	}
 }

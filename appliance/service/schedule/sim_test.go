@@ -1,12 +1,9 @@
 package schedule
 
 import (
-	"cmp"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
@@ -14,6 +11,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/retention"
 	"lunar/datapath/protocol"
+	"lunar/internal/seeds"
 )
 
 const (
@@ -51,8 +49,8 @@ type simCluster struct {
 	missed  int              // as told by the runs that have ended
 }
 
-func newSimCluster(t *testing.T, seed int, when string, start time.Time) *simCluster {
-	w := &simCluster{t: t, random: rand.New(rand.NewPCG(uint64(seed), 0)), calendar: must(parseCalendar(when, "Europe/Berlin")),
+func newSimCluster(t *testing.T, seed uint64, when string, start time.Time) *simCluster {
+	w := &simCluster{t: t, random: rand.New(rand.NewPCG(seed, 0)), calendar: must(parseCalendar(when, "Europe/Berlin")),
 		now: start, record: records.Schedule{ID: "new", Name: "s", Cursor: start}, takenBy: map[int64]string{}}
 	w.foreign = snapshotName(&records.Schedule{ID: "old", Name: "s"}, start, 0)
 	w.volume = []protocol.Snapshot{{Name: w.foreign, Path: "a"}}
@@ -176,8 +174,7 @@ func (w *simCluster) run(ticks int, jump func() time.Duration) {
 // TestSimulation runs three days of faults across a change of daylight saving, and then some
 // without. LUNAR_SEEDS lengthens it.
 func TestSimulation(t *testing.T) {
-	seeds, _ := strconv.Atoi(os.Getenv("LUNAR_SEEDS"))
-	for seed := range cmp.Or(seeds, 24) {
+	for _, seed := range seeds.List(t, 24) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			when, perDay := []string{"hourly", "02:30"}[seed%2], []int{24, 1}[seed%2]
 			w := newSimCluster(t, seed, when, utc([]string{"2026-03-27T12:00", "2026-10-23T12:00"}[seed/2%2]))

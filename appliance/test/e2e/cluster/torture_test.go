@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -19,10 +18,10 @@ import (
 	"lunar/appliance/test/load"
 )
 
-// Without LUNAR_MINUTES the torture is one round of a few faults, from a fixed seed.
+// Without LUNAR_MINUTES the torture is one round of a few faults.
 const (
 	shortFaults = "kill,path,slow,suspend"
-	shortSeed   = "2"
+	defaultSeed = "2"
 )
 
 // tortureOptions are read from the environment.
@@ -35,15 +34,15 @@ type tortureOptions struct {
 }
 
 func readTortureOptions(t *testing.T) (o tortureOptions) {
-	seed, lease := shortSeed, patientLease
+	lease := patientLease
 	o.faults = shortFaults
 	if minutes, err := strconv.ParseFloat(os.Getenv("LUNAR_MINUTES"), 64); err == nil {
 		o.duration, o.faults = time.Duration(minutes*float64(time.Minute)), ""
-		seed, lease = fmt.Sprint(rand.Uint32()), "2s"
+		lease = "2s"
 	}
 	o.faults = cmp.Or(os.Getenv("LUNAR_FAULTS"), o.faults)
 	var errs [3]error
-	o.seed, errs[0] = strconv.ParseUint(cmp.Or(os.Getenv("LUNAR_SEED"), seed), 10, 64)
+	o.seed, errs[0] = strconv.ParseUint(cmp.Or(os.Getenv("LUNAR_SEED"), defaultSeed), 10, 64)
 	o.pace, errs[1] = time.ParseDuration(cmp.Or(os.Getenv("LUNAR_PACE"), "100ms"))
 	o.lease, errs[2] = time.ParseDuration(cmp.Or(os.Getenv("LUNAR_LEASE"), lease))
 	labtest.Check(t, errors.Join(errs[:]...))

@@ -8,6 +8,7 @@ import (
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/filesystem"
+	"lunar/internal/seeds"
 )
 
 // TestChangesUnderIO grows, clones and snapshots an image while workers write, unmap and flush it,
@@ -20,8 +21,9 @@ func TestChangesUnderIO(t *testing.T) {
 	n := start(t, loop.Path, 1)
 	im, s := n.create("a", sectorCount*sectorSize), newSectorModel()
 	stop, ended := make(chan struct{}), make(chan error, 1)
+	seed := seeds.One(t)
 	go func() {
-		done, errs := s.work(im, *modelSeed, stop)
+		done, errs := s.work(im, seed, stop)
 		t.Logf("%d changes under the others", done)
 		ended <- errors.Join(errs...)
 	}()

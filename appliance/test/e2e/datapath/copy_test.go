@@ -14,6 +14,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/volume"
+	"lunar/internal/seeds"
 	"lunar/iscsi/scsi"
 )
 
@@ -93,13 +94,15 @@ func TestCopyUnderVerifiedIO(t *testing.T) {
 	n := start(t, loop.Path, 1)
 	images := []*volume.Image{n.create("a", copySlot*copySlots), n.create("b", copySlot*copySlots)}
 	models := [][]byte{make([]byte, copySlot*copySlots), make([]byte, copySlot*copySlots)}
+	seed := seeds.One(t)
 	var copies atomic.Int64
 	var all sync.WaitGroup
 	for w := range copyWorkers {
 		all.Go(func() {
-			c := copyRun{n: n, images: images, models: models, w: w, rng: rand.New(rand.NewPCG(*modelSeed, uint64(w))), copies: &copies}
+			rng := rand.New(rand.NewPCG(seed, uint64(w)))
+			c := copyRun{n: n, images: images, models: models, w: w, rng: rng, copies: &copies}
 			if err := c.run(); err != nil {
-				t.Errorf("seed %d, worker %d: %v", *modelSeed, w, err)
+				t.Errorf("seed %d, worker %d: %v", seed, w, err)
 			}
 		})
 	}

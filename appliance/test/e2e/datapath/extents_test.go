@@ -14,6 +14,7 @@ import (
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/volume"
+	"lunar/internal/seeds"
 )
 
 // TestManyExtents opens, reads, writes, shares and truncates an image of 100,000 extents, in which
@@ -89,8 +90,9 @@ func writeBlocks(t *testing.T, im *volume.Image, want map[int64]byte, count int,
 			}
 		})
 	}
+	rng := rand.New(rand.NewPCG(seeds.One(t), uint64(seed)))
 	for range count {
-		i := rand.Int64N(blocks)
+		i := rng.Int64N(blocks)
 		want[i] = seed
 		next <- i
 	}

@@ -2,7 +2,6 @@ package datapath
 
 import (
 	"bytes"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -11,9 +10,8 @@ import (
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/volume"
+	"lunar/internal/seeds"
 )
-
-var modelSeed = flag.Uint64("seed", 1, "of TestAgainstModel")
 
 // The slot size is not a multiple of the block size, so that neighbours share blocks. Each slot
 // belongs to one worker, which tracks its content.
@@ -32,11 +30,13 @@ func TestAgainstModel(t *testing.T) {
 		n := start(t, loop.Path, 1)
 		im := n.create("a", slotSize*slotCount)
 		m := make([]byte, slotSize*slotCount)
+		seed := seeds.One(t)
 		var workers sync.WaitGroup
 		for w := range modelWorker {
 			workers.Go(func() {
-				if err := (&modelRun{im: im, n: n, m: m, w: w, rng: rand.New(rand.NewPCG(*modelSeed, uint64(w)))}).run(); err != nil {
-					t.Errorf("seed %d, worker %d: %v", *modelSeed, w, err)
+				rng := rand.New(rand.NewPCG(seed, uint64(w)))
+				if err := (&modelRun{im: im, n: n, m: m, w: w, rng: rng}).run(); err != nil {
+					t.Errorf("seed %d, worker %d: %v", seed, w, err)
 				}
 			})
 		}
@@ -47,7 +47,7 @@ func TestAgainstModel(t *testing.T) {
 		close(stop)
 		disturber.Wait()
 		if !bytes.Equal(read(t, im, 0, len(m)), m) {
-			t.Errorf("seed %d: the image differs from the model", *modelSeed)
+			t.Errorf("seed %d: the image differs from the model", seed)
 		}
 		if err := im.Close(ctx); err != nil {
 			t.Error(err)

@@ -10,6 +10,7 @@ import (
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
+	"lunar/internal/seeds"
 )
 
 // TestPowerCutsUnderWrites shuts the mount down without a log flush at random moments during first
@@ -17,10 +18,8 @@ import (
 // Acknowledged writes must survive, flushed or not, the clone must be unchanged, and the file
 // system clean at the end. LUNAR_RUNS sets the number of cuts.
 func TestPowerCutsUnderWrites(t *testing.T) {
-	cuts, seed := uint64(6), uint64(time.Now().UnixNano())
+	cuts, seed := uint64(6), seeds.One(t)
 	_, _ = fmt.Sscan(os.Getenv("LUNAR_RUNS"), &cuts)
-	_, _ = fmt.Sscan(os.Getenv("LUNAR_SEED"), &seed)
-	t.Log("LUNAR_SEED", seed)
 	forEachFileSystem(t, func(t *testing.T, fs filesystem.Type) {
 		loop := scratchDevice(t, fs, 400*mib)
 		s, dice, done := newSectorModel(), rand.New(rand.NewPCG(seed, 0)), int64(0)

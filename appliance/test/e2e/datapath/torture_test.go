@@ -48,13 +48,18 @@ func tortureChild() {
 	os.Exit(1)
 }
 
+// lifetime is how long the child of a round works until it is killed or loses power.
+func lifetime(round uint64) time.Duration {
+	return time.Duration(200+rand.New(rand.NewPCG(round, tortureWorkers)).IntN(400)) * time.Millisecond
+}
+
 func runTortureWorkers(path string, round uint64, mode string) error {
 	n, im, err := openForCrash(path, 2*round+1, "t", tortureSlots*tortureStride)
 	if err != nil {
 		return err
 	}
 	if mode == "power" {
-		time.AfterFunc(time.Duration(200+rand.IntN(400))*time.Millisecond, func() {
+		time.AfterFunc(lifetime(round), func() {
 			_ = n.coord.Shutdown()
 			os.Exit(0)
 		})
@@ -266,7 +271,7 @@ func endChild(t *testing.T, h *slotHistory, path string, round int, mode string)
 			break // a torn last line counts for nothing
 		}
 		if strings.HasPrefix(line, "open") && mode == "kill" {
-			limit = time.Duration(200+rand.IntN(400)) * time.Millisecond
+			limit = lifetime(uint64(round))
 		}
 		if strings.HasPrefix(line, "open") {
 			defer time.AfterFunc(limit, func() { cmd.Process.Kill() }).Stop()

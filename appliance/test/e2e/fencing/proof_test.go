@@ -18,6 +18,7 @@ import (
 
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/fence/guard"
+	"lunar/internal/seeds"
 )
 
 // rounds returns how often a test kills the daemon; `make fence-test` raises it.
@@ -99,10 +100,11 @@ func TestNothingAfterTheProof(t *testing.T) {
 			l.follows = how.follows
 			var took []time.Duration
 			left := 0
+			rng := rand.New(rand.NewPCG(seeds.One(t), uint64(how.signal)))
 			for i := range rounds(2) {
 				v := l.start("victim", uint64(i+1))
 				l.awaitWrites(b[:block])
-				time.Sleep(time.Duration(rand.IntN(30)) * time.Millisecond)
+				time.Sleep(time.Duration(rng.IntN(30)) * time.Millisecond)
 				began := time.Now()
 				v.signal(how.signal)
 				under := make(chan int64, 1)

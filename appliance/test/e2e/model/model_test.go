@@ -12,12 +12,12 @@ import (
 
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/seeds"
 )
 
 const (
-	defaultSeed = 1
-	shortRun    = 45 * time.Second // without LUNAR_MINUTES
-	extraLimit  = 15 * time.Minute // beyond the duration; catches hangs on a busy machine
+	shortRun   = 45 * time.Second // without LUNAR_MINUTES
+	extraLimit = 15 * time.Minute // beyond the duration; catches hangs on a busy machine
 )
 
 func TestMain(m *testing.M) { labtest.Main(m) }
@@ -53,12 +53,7 @@ func TestModel(t *testing.T) {
 }
 
 func settings(t *testing.T) (seed uint64, duration time.Duration) {
-	seed, duration = defaultSeed, shortRun
-	if text := os.Getenv("LUNAR_SEED"); text != "" {
-		var err error
-		seed, err = strconv.ParseUint(text, 10, 64)
-		labtest.Check(t, err)
-	}
+	seed, duration = seeds.One(t), shortRun
 	if text := os.Getenv("LUNAR_MINUTES"); text != "" {
 		minutes, err := strconv.ParseFloat(text, 64)
 		labtest.Check(t, err)

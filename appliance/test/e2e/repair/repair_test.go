@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
+	"lunar/internal/seeds"
 )
 
 // TestRepairUnderLoad repairs damage, defragments the image and trims the volume while initiators
@@ -127,7 +128,7 @@ const survivors = 2
 func (b *testCluster) interruptRepairs() {
 	t := b.t
 	t.Helper()
-	seed := rand.Uint64()
+	seed := seeds.One(t)
 	random := rand.New(rand.NewPCG(seed, 1))
 	ended := 0
 	for i := range runs() {

@@ -3,7 +3,6 @@ package terms
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -20,11 +19,7 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
-)
-
-var (
-	bytesSeed  = flag.Uint64("bytesseed", 1, "first seed of TestBytes")
-	bytesSeeds = flag.Uint64("bytesseeds", 2, "how many seeds TestBytes runs on each volume")
+	"lunar/internal/seeds"
 )
 
 // put stores p as the namespace does: whole sectors inside the image by its layout, all else by the
@@ -68,7 +63,7 @@ func TestBytes(t *testing.T) {
 				s := newSANOf(t, 3, fs, loopdev.Options{BlockSize: block})
 				s.beginTerm(0)
 				files := map[string][]byte{}
-				for seed := *bytesSeed; seed < *bytesSeed+*bytesSeeds; seed++ {
+				for _, seed := range seeds.List(t, 2) {
 					f := &byteFile{s: s, seed: seed, name: fmt.Sprintf("f%d", seed), rng: rand.New(rand.NewPCG(seed, uint64(block)))}
 					f.run()
 					files[f.name] = f.want

@@ -15,12 +15,10 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/seeds"
 )
 
-var (
-	mixSeed = flag.Uint64("mixseed", 1, "seed of TestMix")
-	mixFor  = flag.Duration("mixfor", 3*time.Second, "how long TestMix goes on")
-)
+var mixFor = flag.Duration("mixfor", 3*time.Second, "how long TestMix goes on")
 
 // faultyLane injects faults into direct I/O.
 type faultyLane struct {
@@ -49,9 +47,10 @@ func withFaults(t testing.TB, seed uint64) nodeOption {
 // TestMix kills and moves coordinators, cuts paths, suspends nodes, and drops calls, replies and
 // direct I/O, in a seeded order. All nodes keep writing, unmapping, swapping and changing images.
 func TestMix(t *testing.T) {
-	s := newSAN(t, 3, filesystem.XFS, func(n *node) { withFaults(t, *mixSeed+uint64(len(n.name)))(n) })
+	seed := seeds.One(t)
+	s := newSAN(t, 3, filesystem.XFS, func(n *node) { withFaults(t, seed+uint64(len(n.name)))(n) })
 	var lost atomic.Int64
-	x := &faultMix{s: s, rng: rand.New(rand.NewPCG(*mixSeed, 3)), wrap: s.lossyLinks(0.02, &lost)}
+	x := &faultMix{s: s, rng: rand.New(rand.NewPCG(seed, 3)), wrap: s.lossyLinks(0.02, &lost)}
 	s.elect(0)
 	s.follow(x.wrap)
 	s.nodes[0].create("thin", 16*mib)
@@ -75,7 +74,7 @@ func TestMix(t *testing.T) {
 	}
 	w.stop()
 	t.Logf("seed %d: %v; %d calls or answers lost; %d operations, %d changes of names",
-		*mixSeed, x.counts, lost.Load(), w.count.Load(), changes.Load())
+		seed, x.counts, lost.Load(), w.count.Load(), changes.Load())
 }
 
 // faultMix chooses and injects the faults.
