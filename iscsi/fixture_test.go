@@ -13,6 +13,8 @@ import (
 
 	"go.uber.org/goleak"
 
+	"lunar/internal/eventually"
+	"lunar/internal/memnet"
 	"lunar/iscsi/pdu"
 	"lunar/iscsi/scsi"
 )
@@ -42,9 +44,37 @@ type testServer struct {
 	disk    *memoryDisk
 	target  *scsi.Target
 	addr    string
+
+	connect  func() (net.Conn, error)
+	patience time.Duration // of its initiators
 }
 
+// newTestServer returns a server on a TCP port. It waits an hour for an initiator, so that a busy
+// machine meets no limit.
 func newTestServer(t *testing.T, change ...func(*Options)) *testServer {
+	t.Helper()
+	f := newServerWithoutPortal(t, change)
+	f.addr, f.patience = f.listen("127.0.0.1:0"), eventually.Limit
+	f.connect = func() (net.Conn, error) { return net.Dial("tcp", f.addr) }
+	return f
+}
+
+// newFakeClockServer returns a server whose connections are in memory, for a test of time limits in
+// a synctest bubble.
+func newFakeClockServer(t *testing.T, change ...func(*Options)) *testServer {
+	t.Helper()
+	f := newServerWithoutPortal(t, change)
+	portal := &portalListener{Portal: Portal{Advertise: "192.0.2.1:3260"}, server: f.server}
+	f.patience = 5 * time.Second
+	f.connect = func() (net.Conn, error) {
+		ours, theirs := memnet.Pipe()
+		f.server.admit(portal, descriptorOf(theirs), theirs.RemoteAddr(), theirs.LocalAddr())
+		return ours, nil
+	}
+	return f
+}
+
+func newServerWithoutPortal(t *testing.T, change []func(*Options)) *testServer {
 	t.Helper()
 	f := &testServer{t: t, buffers: newTestBuffers()}
 	fds := openDescriptors(t)
@@ -54,6 +84,7 @@ func newTestServer(t *testing.T, change ...func(*Options)) *testServer {
 		}
 	})
 	o := Options{Buffers: f.buffers, Log: testLog(t)}
+	o.LoginTime, o.IdleTime, o.StallTime, o.ConfirmTime = time.Hour, time.Hour, time.Hour, time.Hour
 	for i := range 2 {
 		l := newTestLane(t, i)
 		f.lanes = append(f.lanes, l)
@@ -69,7 +100,6 @@ func newTestServer(t *testing.T, change ...func(*Options)) *testServer {
 	f.server = s
 	f.disk = &memoryDisk{data: make([]byte, testBlocks*512), post: f.post}
 	f.target = f.newTarget(testTarget, f.disk)
-	f.addr = f.listen("127.0.0.1:0")
 	t.Cleanup(f.close)
 	return f
 }
@@ -113,7 +143,7 @@ func (f *testServer) listen(addr string) string {
 
 func (f *testServer) close() {
 	f.disk.unblock()
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), eventually.Limit)
 	defer cancel()
 	for f.server.Connections() > 0 && ctx.Err() == nil {
 		for _, r := range f.server.reactors {
@@ -148,6 +178,8 @@ type rawInitiator struct {
 	isid  [6]byte
 	name  string
 
+	patience time.Duration // for the next PDU
+
 	headerDigest, dataDigest bool
 	tsih                     uint16
 }
@@ -160,12 +192,13 @@ type receivedPDU struct {
 
 func (f *testServer) dial() *rawInitiator {
 	f.t.Helper()
-	conn, err := net.Dial("tcp", f.addr)
+	conn, err := f.connect()
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	f.t.Cleanup(func() { conn.Close() })
 	c := &rawInitiator{t: f.t, conn: conn, cmdSN: 100, name: testInitiator, isid: [6]byte{0x80, 1, 2, 3, 4, 5}}
+	c.patience = f.patience
 	return c
 }
 
@@ -201,7 +234,7 @@ func appendDigest(b, of []byte) []byte {
 
 func (c *rawInitiator) recv() *receivedPDU {
 	c.t.Helper()
-	a, err := c.tryRecv(5 * time.Second)
+	a, err := c.tryRecv(c.patience)
 	if err != nil {
 		c.t.Fatalf("receive: %v", err)
 	}
@@ -290,7 +323,7 @@ func (c *rawInitiator) pong(a *receivedPDU) {
 // expectClosed checks that the target ends the connection, whatever it sends before.
 func (c *rawInitiator) expectClosed() {
 	c.t.Helper()
-	_ = c.conn.SetReadDeadline(time.Now().Add(5 * time.Second))
+	_ = c.conn.SetReadDeadline(time.Now().Add(c.patience))
 	if _, err := io.Copy(io.Discard, c.conn); err != nil && isTimeout(err) {
 		c.t.Fatal("the connection is still open")
 	}
@@ -471,14 +504,4 @@ func pattern(n int, seed byte) []byte {
 		p[i] = byte(i*7) ^ byte(i>>8) ^ seed
 	}
 	return p
-}
-
-func eventually(t *testing.T, what string, cond func() bool) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(time.Millisecond) {
-		if cond() {
-			return
-		}
-	}
-	t.Fatalf("did not come true: %s", what)
 }

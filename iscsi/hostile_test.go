@@ -8,8 +8,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"lunar/internal/eventually"
 	"lunar/iscsi/pdu"
 )
 
@@ -86,14 +88,19 @@ func FuzzLoginStream(f *testing.F) {
 	})
 }
 
+// hostileLimit is each time limit of a server under attack.
+const hostileLimit = 6 * time.Second
+
 // TestHostile checks that sessions keep working while other connections send garbage, stall or
-// reconnect, and that the resources of those are freed. The end-to-end tests do this with 1,000.
-func TestHostile(t *testing.T) {
-	good, bad, rounds := 20, 20, 25
-	if testing.Short() {
-		good, bad = 8, 12
-	}
-	f := newTestServer(t, func(o *Options) { o.LoginTime, o.StallTime, o.IdleTime = 6*time.Second, 6*time.Second, time.Hour })
+// reconnect, and that the resources of those are freed. The end-to-end tests measure the sessions'
+// share, beside 1,000 connections.
+func TestHostile(t *testing.T) { synctest.Test(t, testHostile) }
+
+func testHostile(t *testing.T) {
+	const good, bad, rounds, pause = 20, 20, 25, 60 * time.Millisecond
+	f := newFakeClockServer(t, func(o *Options) {
+		o.LoginTime, o.StallTime, o.ConfirmTime = hostileLimit, hostileLimit, 0
+	})
 	f.newTarget(hostileTarget, &memoryDisk{data: make([]byte, 8<<20), post: f.post})
 	var clients []*rawInitiator
 	for i := range good {
@@ -105,36 +112,26 @@ func TestHostile(t *testing.T) {
 		clients = append(clients, c)
 	}
 	stop := make(chan struct{})
-	var attackers sync.WaitGroup
-	var once sync.Once
-	end := func() {
-		once.Do(func() { close(stop) })
-		attackers.Wait()
-	}
-	t.Cleanup(end)
+	var attackers, users sync.WaitGroup
 	for i := range bad {
-		attackers.Add(1)
-		go func() {
-			defer attackers.Done()
+		attackers.Go(func() {
 			r := rand.New(rand.NewPCG(7, uint64(i)))
 			for {
 				select {
 				case <-stop:
 					return
-				case <-time.After(60 * time.Millisecond):
-					attacks[i%len(attacks)](f.addr, r)
+				case <-time.After(pause):
+					f.visit(2*time.Second, func(c net.Conn) { attacks[i%len(attacks)].do(c, r) })
 				}
 			}
-		}()
+		})
 	}
-	var users sync.WaitGroup
 	var done atomic.Int64
 	for i, c := range clients {
-		users.Add(1)
-		go func() {
-			defer users.Done()
+		users.Go(func() {
 			want := pattern(4096, byte(i))
 			for range rounds {
+				time.Sleep(2 * pause) // a round takes no time, and the attackers need some
 				c.send(c.command(write10(i*8, 8), pdu.FlagWrite, 4096), want)
 				c.expectGood()
 				if got := c.read(i*8, 8); !bytes.Equal(got, want) {
@@ -143,67 +140,92 @@ func TestHostile(t *testing.T) {
 				}
 				done.Add(1)
 			}
-		}()
+		})
 	}
 	users.Wait()
-	end()
+	close(stop)
+	attackers.Wait()
 	if int(done.Load()) != good*rounds {
 		t.Errorf("%d rounds of %d", done.Load(), good*rounds)
 	}
-	eventually(t, "the hostile connections are gone", func() bool { return f.server.Connections() == good })
+	eventually.True(t, "the hostile connections are gone", func() bool { return f.server.Connections() == good })
+}
+
+// TestHostileConnectionsEndAtTheirLimits checks that a client which never hangs up holds its
+// connection and its buffers no longer than the limits allow.
+func TestHostileConnectionsEndAtTheirLimits(t *testing.T) {
+	for _, a := range attacks {
+		t.Run(a.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFakeClockServer(t, func(o *Options) {
+					o.LoginTime, o.StallTime, o.IdleTime = hostileLimit, hostileLimit, hostileLimit
+				})
+				f.newTarget(hostileTarget, &memoryDisk{data: make([]byte, 8<<20), post: f.post})
+				go a.do(f.dial().conn, rand.New(rand.NewPCG(7, 0)))
+				time.Sleep(hostileLimit - time.Second)
+				if a.stalls && f.server.Connections() != 1 {
+					t.Error("it was dropped before its limit")
+				}
+				time.Sleep(2 * time.Second)
+				if !a.stalls {
+					time.Sleep(hostileLimit) // it may be idle, and then has a ping to answer
+				}
+				if n, held := f.server.Connections(), f.buffers.inUse(); n != 0 || held != 0 {
+					t.Errorf("%d connections and %d buffers are left", n, held)
+				}
+			})
+		})
+	}
 }
 
 // hostileTarget is a separate target for hostile clients, whose garbage sometimes forms a reset.
 const hostileTarget = "iqn.2025-01.test.lunar:hostile"
 
 // attacks lists the behaviours of hostile clients, each on one connection.
-var attacks = []func(addr string, r *rand.Rand){
-	func(addr string, r *rand.Rand) { // garbage
-		attack(addr, func(c net.Conn) { _, _ = c.Write(garbage(r, 300)) })
-	},
-	func(addr string, r *rand.Rand) { // half a header, then silence
-		attack(addr, func(c net.Conn) { _, _ = c.Write(garbage(r, 20)); drain(c) })
-	},
-	func(addr string, r *rand.Rand) { // comes and goes
-		attack(addr, func(net.Conn) {})
-	},
-	func(addr string, r *rand.Rand) { // logs in and sends garbage
-		attack(addr, func(c net.Conn) { sendRawLogin(c, r); _, _ = c.Write(garbage(r, 2000)); drain(c) })
-	},
-	func(addr string, r *rand.Rand) { // reads much and takes nothing
-		attack(addr, func(c net.Conn) {
-			sendRawLogin(c, r)
-			for sn := range uint32(64) {
-				h := scsiHeader(read10(0, 256), pdu.FlagRead, 128<<10)
-				h.SetITT(sn)
-				h.SetCmdSN(sn)
-				_, _ = c.Write(h[:])
-			}
-			time.Sleep(50 * time.Millisecond)
-		})
-	},
-	func(addr string, r *rand.Rand) { // announces writes and never sends them
-		attack(addr, func(c net.Conn) {
-			sendRawLogin(c, r)
-			for sn := range uint32(16) {
-				h := scsiHeader(write10(4000, 64), pdu.FlagWrite, 32<<10)
-				h.SetITT(sn)
-				h.SetCmdSN(sn)
-				_, _ = c.Write(h[:])
-			}
-			drain(c)
-		})
-	},
+var attacks = []struct {
+	name   string
+	stalls bool // it breaks no rule, but lets the target wait
+	do     func(c net.Conn, r *rand.Rand)
+}{
+	{"garbage", false, func(c net.Conn, r *rand.Rand) { _, _ = c.Write(garbage(r, 300)) }},
+	{"half a header", true, func(c net.Conn, r *rand.Rand) { _, _ = c.Write(garbage(r, 20)); drain(c) }},
+	{"nothing", true, func(net.Conn, *rand.Rand) {}},
+	{"garbage after a login", false, func(c net.Conn, r *rand.Rand) {
+		sendRawLogin(c, r)
+		_, _ = c.Write(garbage(r, 2000))
+		drain(c)
+	}},
+	{"reads much and takes nothing", true, func(c net.Conn, r *rand.Rand) {
+		sendRawLogin(c, r)
+		for sn := range uint32(64) {
+			h := scsiHeader(read10(0, 256), pdu.FlagRead, 128<<10)
+			h.SetITT(sn)
+			h.SetCmdSN(sn)
+			_, _ = c.Write(h[:])
+		}
+		time.Sleep(50 * time.Millisecond)
+	}},
+	{"announces writes and never sends them", true, func(c net.Conn, r *rand.Rand) {
+		sendRawLogin(c, r)
+		for sn := range uint32(16) {
+			h := scsiHeader(write10(4000, 64), pdu.FlagWrite, 32<<10)
+			h.SetITT(sn)
+			h.SetCmdSN(sn)
+			_, _ = c.Write(h[:])
+		}
+		drain(c)
+	}},
 }
 
-func attack(addr string, do func(net.Conn)) {
-	c, err := net.Dial("tcp", addr)
+// visit runs do on a connection of its own, whose calls fail after limit.
+func (f *testServer) visit(limit time.Duration, do func(net.Conn)) {
+	c, err := f.connect()
 	if err != nil {
-		time.Sleep(time.Millisecond)
+		f.t.Error(err)
 		return
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(2 * time.Second))
+	_ = c.SetDeadline(time.Now().Add(limit))
 	do(c)
 }
 
@@ -257,11 +279,11 @@ func TestBulkLogins(t *testing.T) {
 	}()
 	r := rand.New(rand.NewPCG(1, 1))
 	for range n {
-		attack(f.addr, func(c net.Conn) { sendRawLogin(c, r) })
+		f.visit(eventually.Limit, func(c net.Conn) { sendRawLogin(c, r) })
 	}
 	close(stop)
 	io.Wait()
-	eventually(t, "one session is left", func() bool { return len(f.server.Sessions()) == 1 && f.server.Connections() == 1 })
+	eventually.True(t, "one session is left", func() bool { return len(f.server.Sessions()) == 1 && f.server.Connections() == 1 })
 	if got := f.server.Totals().Logins; got != uint64(n)+1 {
 		t.Errorf("%d logins, want %d", got, n+1)
 	}

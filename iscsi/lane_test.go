@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -87,10 +88,30 @@ func (l *testLane) Post(fn func()) error {
 func (l *testLane) OnBatch(fn func())         { l.batches = append(l.batches, fn) }
 func (l *testLane) OnTick(fn func(time.Time)) { l.ticks = append(l.ticks, fn) }
 
-func (l *testLane) Attach(fd int) (Socket, error) {
+// inMemory holds connections in memory until a lane attaches them. Their descriptors are negative,
+// so that no system call on one finds a file.
+var (
+	inMemory     sync.Map
+	lastInMemory atomic.Int64
+)
+
+func descriptorOf(c net.Conn) int {
+	fd := -int(lastInMemory.Add(1))
+	inMemory.Store(fd, c)
+	return fd
+}
+
+func connOf(fd int) (net.Conn, error) {
+	if c, ok := inMemory.LoadAndDelete(fd); ok {
+		return c.(net.Conn), nil
+	}
 	f := os.NewFile(uintptr(fd), "socket")
 	defer f.Close()
-	c, err := net.FileConn(f)
+	return net.FileConn(f)
+}
+
+func (l *testLane) Attach(fd int) (Socket, error) {
+	c, err := connOf(fd)
 	if err != nil {
 		return nil, err
 	}

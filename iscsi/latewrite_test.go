@@ -2,6 +2,7 @@ package iscsi
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lunar/iscsi/pdu"
@@ -171,9 +172,11 @@ func TestPongAfterLaneStall(t *testing.T) {
 }
 
 // A write that waits for an older task is as late as one that waits in the socket.
-func TestDormantWriteAfterSilence(t *testing.T) {
+func TestDormantWriteAfterSilence(t *testing.T) { synctest.Test(t, testDormantWriteAfterSilence) }
+
+func testDormantWriteAfterSilence(t *testing.T) {
 	const confirmTime = 200 * time.Millisecond
-	f := newTestServer(t, func(o *Options) { o.ConfirmTime = confirmTime })
+	f := newFakeClockServer(t, func(o *Options) { o.ConfirmTime = confirmTime })
 	c := f.readyInitiator()
 	f.blockedReads(c, 1)
 	h := c.command(write10(0, 1), pdu.FlagWrite, 512)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"lunar/internal/eventually"
 	"lunar/iscsi/pdu"
 )
 
@@ -38,7 +39,7 @@ func TestSourceEvictsItsOldest(t *testing.T) {
 		crowd = append(crowd, f.dialFrom("127.0.0.2"))
 	}
 	for i, c := range crowd[:2] {
-		if !closedWithin(c, 5*time.Second) {
+		if !closedWithin(c, eventually.Limit) {
 			t.Errorf("connection %d is open", i)
 		}
 	}
@@ -66,7 +67,7 @@ func TestFullServerMakesRoom(t *testing.T) {
 	second := f.dial()
 	second.isid[5] = 9
 	second.login()
-	if !closedWithin(crowd[0], 5*time.Second) || closedWithin(crowd[1], 20*time.Millisecond) || closedWithin(lone, 20*time.Millisecond) {
+	if !closedWithin(crowd[0], eventually.Limit) || closedWithin(crowd[1], 20*time.Millisecond) || closedWithin(lone, 20*time.Millisecond) {
 		t.Error("not the oldest of the largest crowd went")
 	}
 	first.clearAttention()

@@ -6,8 +6,10 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"lunar/internal/eventually"
 	"lunar/iscsi/pdu"
 	"lunar/iscsi/scsi"
 )
@@ -278,7 +280,7 @@ func TestLogout(t *testing.T) {
 		}
 		if x.want == pdu.LogoutDone {
 			c.expectClosed()
-			eventually(t, "the session is gone", func() bool { return len(f.server.Sessions()) == 0 })
+			eventually.True(t, "the session is gone", func() bool { return len(f.server.Sessions()) == 0 })
 		}
 	}
 }
@@ -307,19 +309,23 @@ func TestConnectionLimit(t *testing.T) {
 	}
 	c.expectClosed()
 	a.conn.Close()
-	eventually(t, "a place comes free", func() bool { return f.server.Connections() == 1 })
+	eventually.True(t, "a place comes free", func() bool { return f.server.Connections() == 1 })
 	f.readyInitiator()
 }
 
-func TestLoginTimeLimit(t *testing.T) {
-	f := newTestServer(t, func(o *Options) { o.LoginTime = 30 * time.Millisecond })
+func TestLoginTimeLimit(t *testing.T) { synctest.Test(t, testLoginTimeLimit) }
+
+func testLoginTimeLimit(t *testing.T) {
+	f := newFakeClockServer(t, func(o *Options) { o.LoginTime = 30 * time.Millisecond })
 	c := f.dial()
 	c.expectClosed()
 }
 
 // A silent initiator gets a NOP-In and is dropped if it does not answer.
-func TestKeepalive(t *testing.T) {
-	f := newTestServer(t, func(o *Options) { o.IdleTime, o.StallTime = 40*time.Millisecond, 60*time.Millisecond })
+func TestKeepalive(t *testing.T) { synctest.Test(t, testKeepalive) }
+
+func testKeepalive(t *testing.T) {
+	f := newFakeClockServer(t, func(o *Options) { o.IdleTime, o.StallTime = 40*time.Millisecond, 60*time.Millisecond })
 	c := f.readyInitiator()
 	for range 3 {
 		c.pong(c.expect(pdu.OpNopIn))
@@ -330,8 +336,12 @@ func TestKeepalive(t *testing.T) {
 
 // A server that was stopped for longer than any time limit drops no initiator, since their replies
 // may still be unread.
-func TestStalledServerSkipsTimeouts(t *testing.T) {
-	f := newTestServer(t)
+func TestStalledServerSkipsTimeouts(t *testing.T) { synctest.Test(t, testStalledServerSkipsTimeouts) }
+
+func testStalledServerSkipsTimeouts(t *testing.T) {
+	f := newFakeClockServer(t, func(o *Options) {
+		o.IdleTime, o.StallTime, o.ConfirmTime = 0, 0, 0 // the defaults
+	})
 	c := f.readyInitiator()
 	f.server.onReactors(func(r *laneReactor) {
 		r.each(func(c *conn) { c.sendAsync(pdu.AsyncLogout, 0, 0, 1) })
@@ -344,14 +354,16 @@ func TestStalledServerSkipsTimeouts(t *testing.T) {
 }
 
 // An initiator that answers every NOP-In but never sends its data holds no buffer for ever.
-func TestDataThatNeverComes(t *testing.T) {
-	f := newTestServer(t, func(o *Options) { o.StallTime = 50 * time.Millisecond })
+func TestDataThatNeverComes(t *testing.T) { synctest.Test(t, testDataThatNeverComes) }
+
+func testDataThatNeverComes(t *testing.T) {
+	f := newFakeClockServer(t, func(o *Options) { o.StallTime = 50 * time.Millisecond })
 	c := f.readyInitiator("ImmediateData", "No")
 	h := c.command(write10(0, 8), pdu.FlagWrite, 4096)
 	c.send(h, nil)
 	c.r2t(h.ITT(), 0, 0, 4096)
 	c.expectClosed()
-	eventually(t, "the buffer is back", func() bool { return f.buffers.inUse() == 0 })
+	eventually.True(t, "the buffer is back", func() bool { return f.buffers.inUse() == 0 })
 }
 
 // When buffers run out, commands wait and then continue, even one with immediate data.
@@ -464,8 +476,10 @@ func TestDropSession(t *testing.T) {
 }
 
 // §11.9: a target that goes away asks its initiators to log out first.
-func TestRemoveTarget(t *testing.T) {
-	f := newTestServer(t, func(o *Options) { o.LogoutTime = 50 * time.Millisecond })
+func TestRemoveTarget(t *testing.T) { synctest.Test(t, testRemoveTarget) }
+
+func testRemoveTarget(t *testing.T) {
+	f := newFakeClockServer(t, func(o *Options) { o.LogoutTime = 50 * time.Millisecond })
 	c := f.readyInitiator()
 	gone := make(chan error)
 	go func() { gone <- f.server.RemoveTarget(context.Background(), testTarget) }()
@@ -485,8 +499,10 @@ func TestRemoveTarget(t *testing.T) {
 }
 
 // Close answers the commands that are in the backend.
-func TestCloseDrains(t *testing.T) {
-	f := newTestServer(t, func(o *Options) { o.LogoutTime = 20 * time.Millisecond })
+func TestCloseDrains(t *testing.T) { synctest.Test(t, testCloseDrains) }
+
+func testCloseDrains(t *testing.T) {
+	f := newFakeClockServer(t, func(o *Options) { o.LogoutTime = 20 * time.Millisecond })
 	c := f.readyInitiator()
 	all := f.blockedReads(c, 2)
 	closed := make(chan error)
@@ -505,8 +521,10 @@ func TestCloseDrains(t *testing.T) {
 	}
 }
 
-func TestCloseIsBounded(t *testing.T) {
-	f := newTestServer(t)
+func TestCloseIsBounded(t *testing.T) { synctest.Test(t, testCloseIsBounded) }
+
+func testCloseIsBounded(t *testing.T) {
+	f := newFakeClockServer(t)
 	c := f.readyInitiator()
 	f.blockedReads(c, 1)
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
@@ -515,7 +533,7 @@ func TestCloseIsBounded(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	f.disk.unblock()
-	eventually(t, "the connection ends", func() bool { return f.server.Connections() == 0 })
+	eventually.True(t, "the connection ends", func() bool { return f.server.Connections() == 0 })
 }
 
 func TestSessionInfo(t *testing.T) {

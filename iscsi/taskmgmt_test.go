@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"lunar/internal/eventually"
 	"lunar/iscsi/pdu"
 	"lunar/iscsi/scsi"
 )
@@ -48,7 +49,7 @@ func (f *testServer) blockedReads(c *rawInitiator, n int) (all []*pdu.Header) {
 		c.send(h, nil)
 		all = append(all, h)
 	}
-	eventually(f.t, "the reads are in the backend", func() bool { return f.disk.blockedCalls() >= n })
+	eventually.True(f.t, "the reads are in the backend", func() bool { return f.disk.blockedCalls() >= n })
 	return all
 }
 
@@ -158,7 +159,7 @@ func TestAbortTaskSet(t *testing.T) {
 	a.r2t(w.ITT(), 0, 0, 1024)
 	other := b.command(read10(0, 1), pdu.FlagRead, 512)
 	b.send(other, nil)
-	eventually(t, "all reads held", func() bool { return f.disk.blockedCalls() == 3 })
+	eventually.True(t, "all reads held", func() bool { return f.disk.blockedCalls() == 3 })
 	a.sendManagement(pdu.AbortTaskSet, 0, nil)
 	a.expectSilence()
 	f.disk.unblock()
@@ -168,7 +169,7 @@ func TestAbortTaskSet(t *testing.T) {
 	}
 	a.expectSilence()
 	b.collect(other.ITT(), 512)
-	eventually(t, "the write's buffer is back", func() bool { return f.buffers.inUse() == 0 })
+	eventually.True(t, "the write's buffer is back", func() bool { return f.buffers.inUse() == 0 })
 }
 
 // secondInitiator logs in as a second initiator.
@@ -203,7 +204,7 @@ func TestResets(t *testing.T) {
 				t.Error("not complete")
 			}
 			b.expectSilence()
-			eventually(t, "the write's buffer is back", func() bool { return f.buffers.inUse() == 0 })
+			eventually.True(t, "the write's buffer is back", func() bool { return f.buffers.inUse() == 0 })
 			b.send(b.command(cdb(0), 0, 0), nil)
 			got := b.expect(pdu.OpSCSIResponse).senseCode()
 			if got[0] != 6 || got[1] != 0x29 && got[1] != 0x2f {
@@ -259,7 +260,7 @@ func TestResetDuringData(t *testing.T) {
 	}
 	b.clearAttention()
 	f.expectContent(0, make([]byte, n))
-	eventually(t, "the buffer is back", func() bool { return f.buffers.inUse() == 0 })
+	eventually.True(t, "the buffer is back", func() bool { return f.buffers.inUse() == 0 })
 }
 
 // §4.2.2.1: an initiator whose last command is silently cleared learns that its window is open.
@@ -283,7 +284,7 @@ func TestResetDuringDataThatStops(t *testing.T) {
 	b := f.secondInitiator("ImmediateData", "No")
 	f.resetDuringData(b, 128<<10)
 	b.conn.Close()
-	eventually(t, "the buffer is back", func() bool { return f.server.Connections() == 1 && f.buffers.inUse() == 0 })
+	eventually.True(t, "the buffer is back", func() bool { return f.server.Connections() == 1 && f.buffers.inUse() == 0 })
 }
 
 // setTAS sets the control mode page's TAS bit.
@@ -342,7 +343,7 @@ func TestOthersLearnOfAbortedGathering(t *testing.T) {
 				t.Errorf("status %v", r.scsiStatus())
 			}
 			f.expectContent(0, make([]byte, 1024))
-			eventually(t, "the buffer is back", func() bool { return f.buffers.inUse() == 0 })
+			eventually.True(t, "the buffer is back", func() bool { return f.buffers.inUse() == 0 })
 		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"testing"
 
+	"lunar/internal/eventually"
 	"lunar/iscsi/pdu"
 	"lunar/iscsi/scsi"
 )
@@ -369,7 +370,7 @@ func TestCommandWindow(t *testing.T) {
 	for range 4 {
 		c.send(c.command(read10(0, 1), pdu.FlagRead, 512), nil)
 	}
-	eventually(t, "four reads held", func() bool { return f.disk.blockedCalls() == 4 })
+	eventually.True(t, "four reads held", func() bool { return f.disk.blockedCalls() == 4 })
 	h := c.request(pdu.OpNopOut, pdu.FlagFinal)
 	h.SetImmediate()
 	c.cmdSN--

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"lunar/internal/eventually"
 )
 
 // testLanes imitates the host's lanes: each runs posted functions one at a time.
@@ -150,7 +152,7 @@ func disturb(t *testing.T, l *testLanes, target *Target, lu *LogicalUnit, finish
 		func(done func(ManagementResponse)) { target.TargetReset(n, 0, done) },
 		func(done func(ManagementResponse)) { target.AbortTaskSet(n, 0, 0, done) },
 	}
-	timeout := time.After(30 * time.Second)
+	timeout := time.After(eventually.Limit)
 	for i := 0; ; i++ {
 		select {
 		case <-finished:
