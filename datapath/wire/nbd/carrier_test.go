@@ -8,12 +8,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/eventually"
 )
 
 // fakeCarrier executes transfers on goroutines. It declines some and returns others undone, so that
@@ -95,15 +97,17 @@ func (m *memoryExport) startWriters(t *testing.T, c *nbd.Client, n int) (failed 
 	for i := range n {
 		go func() { failed <- c.Write(ctx, pattern(4096, 1), int64(i)*4096, false) }()
 	}
-	eventually(t, "some are under way", func() bool { return m.running.Load() > was })
+	eventually.True(t, "some are under way", func() bool { return m.running.Load() > was })
 	return failed
 }
 
 // TestYoungerSetWaitsForTransfers opens a set while an older one has transfers in flight. They
 // cannot be cancelled, so the new set must wait for them.
-func TestYoungerSetWaitsForTransfers(t *testing.T) {
+func TestYoungerSetWaitsForTransfers(t *testing.T) { synctest.Test(t, testYoungerSetWaitsForTransfers) }
+
+func testYoungerSetWaitsForTransfers(t *testing.T) {
 	m := newMemoryExport(1 << 20)
-	s := serve(t, nbd.Options{Open: openAlways(m)})
+	s := serveInMemory(t, nbd.Options{Open: openAlways(m)})
 	open := m.pauseCarrier()
 	defer open()
 	old := dial(t, nbd.ClientOptions{Address: s.addr, Export: nbd.Plain(nodeName(1, 1).String())})
@@ -139,9 +143,9 @@ func TestStopWaitsForTransfers(t *testing.T) {
 		"stop": func(s *testServer, c context.Context) error { return s.Stop(c) },
 		"end":  func(s *testServer, c context.Context) error { return s.End(c, "v", "n.example.org") },
 	} {
-		t.Run(name, func(t *testing.T) {
+		runOnFakeClock(t, name, func(t *testing.T) {
 			m := newMemoryExport(1 << 20)
-			s := serve(t, nbd.Options{Open: openAlways(m)})
+			s := serveInMemory(t, nbd.Options{Open: openAlways(m)})
 			open := m.pauseCarrier()
 			defer open()
 			c := dial(t, nbd.ClientOptions{Address: s.addr, Export: nbd.Plain(nodeName(1, 1).String())})
@@ -183,7 +187,7 @@ func TestClientGoesWithTransfersUnderWay(t *testing.T) {
 			t.Error("a connection ended before its transfers")
 		}
 		open()
-		eventually(t, "all ended", func() bool { return m.running.Load() == 0 && s.Connections() == 0 })
+		eventually.True(t, "all ended", func() bool { return m.running.Load() == 0 && s.Connections() == 0 })
 	}
 	c := dial(t, nbd.ClientOptions{Address: s.addr})
 	if err := c.Write(ctx, make([]byte, nbd.MaxPayload/64), 0, false); err != nil {
@@ -228,9 +232,11 @@ func TestOneAtATime(t *testing.T) {
 
 // TestRequestsBeforeTheLast sends requests followed by DISC or garbage in one write. The requests
 // before DISC must be executed and all buffers freed.
-func TestRequestsBeforeTheLast(t *testing.T) {
+func TestRequestsBeforeTheLast(t *testing.T) { synctest.Test(t, testRequestsBeforeTheLast) }
+
+func testRequestsBeforeTheLast(t *testing.T) {
 	m := newMemoryExport(1 << 20)
-	s := serve(t, nbd.Options{Open: openAlways(m)})
+	s := serveInMemory(t, nbd.Options{Open: openAlways(m)})
 	for last, magic := range map[string]uint32{"DISC": request, "nonsense": 1} {
 		r := dialRaw(t, s.addr).begin()
 		want := pattern(8192, byte(magic))
@@ -247,7 +253,7 @@ func TestRequestsBeforeTheLast(t *testing.T) {
 		if !r.closed() {
 			t.Error("the connection stays")
 		}
-		eventually(t, "the end", func() bool { return s.Connections() == 0 })
+		eventually.True(t, "the end", func() bool { return s.Connections() == 0 })
 		m.mu.Lock()
 		if magic == request && !bytes.Equal(m.data[:8192], want) {
 			t.Errorf("before %s: not executed", last)

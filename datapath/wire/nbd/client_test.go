@@ -8,12 +8,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/eventually"
 )
 
 func TestThereAndBack(t *testing.T) {
@@ -196,9 +198,11 @@ func TestLateAnswer(t *testing.T) {
 }
 
 // TestAbandonedWrite checks that the retry of a write waits for the abandoned attempt.
-func TestAbandonedWrite(t *testing.T) {
+func TestAbandonedWrite(t *testing.T) { synctest.Test(t, testAbandonedWrite) }
+
+func testAbandonedWrite(t *testing.T) {
 	m := newMemoryExport(1 << 20)
-	s := serve(t, nbd.Options{Open: openAlways(m)})
+	s := serveInMemory(t, nbd.Options{Open: openAlways(m)})
 	d, err := nbd.NewDataPath(nbd.DataPathOptions{Address: s.addr, Volume: "v", Node: "n", Incarnation: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -279,9 +283,7 @@ func TestGivenUpIsNotDelivered(t *testing.T) {
 			}
 		})
 	}
-	for begun.Load() == 0 {
-		time.Sleep(time.Millisecond)
-	}
+	eventually.True(t, "the first write", func() bool { return begun.Load() > 0 })
 	time.Sleep(50 * time.Millisecond) // the others are in the kernels' buffers
 	giveUp()
 	all.Wait()

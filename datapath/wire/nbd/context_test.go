@@ -7,6 +7,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"golang.org/x/sys/unix"
 
@@ -159,9 +160,11 @@ func (r *rawConn) status(flags uint16, off uint64, n uint32) (out []string) {
 	}
 }
 
-func TestSeveralContexts(t *testing.T) {
+func TestSeveralContexts(t *testing.T) { synctest.Test(t, testSeveralContexts) }
+
+func testSeveralContexts(t *testing.T) {
 	m := newBitmapExport()
-	s := serve(t, nbd.Options{Open: m.open})
+	s := serveInMemory(t, nbd.Options{Open: m.open})
 	r := dialRaw(t, s.addr).greet()
 	r.send(option, uint32(8), uint32(0)) // structured replies
 	r.reply()
@@ -207,8 +210,10 @@ func TestSeveralContexts(t *testing.T) {
 }
 
 // TestContextsAreOfOneExport selects contexts for one export and then opens another.
-func TestContextsAreOfOneExport(t *testing.T) {
-	s := serve(t, nbd.Options{Open: newBitmapExport().open})
+func TestContextsAreOfOneExport(t *testing.T) { synctest.Test(t, testContextsAreOfOneExport) }
+
+func testContextsAreOfOneExport(t *testing.T) {
+	s := serveInMemory(t, nbd.Options{Open: newBitmapExport().open})
 	r := dialRaw(t, s.addr).greet()
 	r.send(option, uint32(8), uint32(0))
 	r.reply()

@@ -21,10 +21,13 @@ type negotiatedConn struct {
 	structured bool
 }
 
+// dialStream is a variable so that tests on a fake clock can connect in memory.
+var dialStream = (&net.Dialer{KeepAlive: -1}).DialContext
+
 // dial connects, starts TLS if configured and selects the export.
 func (o ClientOptions) dial(ctx context.Context, name string) (*negotiatedConn, error) {
 	network, address := o.network()
-	raw, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, address)
+	raw, err := dialStream(ctx, network, address)
 	if err != nil {
 		return nil, fmt.Errorf("nbd: connect to %s: %w: %w", o.Address, protocol.ErrUnreachable, err)
 	}

@@ -12,10 +12,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/eventually"
+	"lunar/internal/memnet"
 )
 
 var be = binary.BigEndian
@@ -26,9 +29,10 @@ type rawConn struct {
 	t testing.TB
 }
 
+// dialRaw connects to a server in memory.
 func dialRaw(t testing.TB, addr string) *rawConn {
 	t.Helper()
-	c, err := net.Dial("tcp", addr)
+	c, err := memnet.Dial(ctx, addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,8 +90,7 @@ func (r *rawConn) begin() *rawConn {
 }
 
 func TestHostileClients(t *testing.T) {
-	m := newMemoryExport(1 << 20)
-	s := serve(t, nbd.Options{Open: openAlways(m), Limits: nbd.Limits{Handshake: time.Second, Stall: 300 * time.Millisecond}})
+	limits := nbd.Limits{Handshake: time.Second, Stall: 300 * time.Millisecond}
 	for name, do := range map[string]func(r *rawConn){
 		"garbage":              func(r *rawConn) { r.send(strings.Repeat("GET / HTTP/1.1\r\n", 100)) },
 		"silence":              func(r *rawConn) {},
@@ -100,21 +103,24 @@ func TestHostileClients(t *testing.T) {
 		"write without data":   func(r *rawConn) { r.begin().send(request, uint32(1), uint64(1), uint64(0), uint32(65536), "abc") },
 		"a structured request": func(r *rawConn) { r.begin().send(uint32(0x668e33ef), make([]byte, 28)) },
 	} {
-		t.Run(name, func(t *testing.T) {
+		runOnFakeClock(t, name, func(t *testing.T) {
+			s := serveInMemory(t, nbd.Options{Open: openAlways(newMemoryExport(1 << 20)), Limits: limits})
 			r := dialRaw(t, s.addr)
 			do(r)
 			if !r.closed() {
 				t.Error("the connection is still there")
 			}
+			if err := dial(t, nbd.ClientOptions{Address: s.addr}).Read(ctx, make([]byte, 512), 0); err != nil {
+				t.Error("after that:", err)
+			}
 		})
-	}
-	if err := dial(t, nbd.ClientOptions{Address: s.addr}).Read(ctx, make([]byte, 512), 0); err != nil {
-		t.Error("after that:", err)
 	}
 }
 
-func TestOddOptions(t *testing.T) {
-	s := serve(t, nbd.Options{Open: func(_ context.Context, name string, _ nbd.Peer) (nbd.Export, error) {
+func TestOddOptions(t *testing.T) { synctest.Test(t, testOddOptions) }
+
+func testOddOptions(t *testing.T) {
+	s := serveInMemory(t, nbd.Options{Open: func(_ context.Context, name string, _ nbd.Peer) (nbd.Export, error) {
 		if name != "disk" {
 			return nil, protocol.ErrStale
 		}
@@ -152,10 +158,12 @@ func TestOddOptions(t *testing.T) {
 }
 
 // TestOddRequests checks that invalid requests get their errors and the connection survives.
-func TestOddRequests(t *testing.T) {
+func TestOddRequests(t *testing.T) { synctest.Test(t, testOddRequests) }
+
+func testOddRequests(t *testing.T) {
 	m := newMemoryExport(1 << 20)
 	m.info.Block = 512
-	s := serve(t, nbd.Options{Open: openAlways(m)})
+	s := serveInMemory(t, nbd.Options{Open: openAlways(m)})
 	r := dialRaw(t, s.addr).begin()
 	for name, x := range map[string]struct {
 		flags, command uint16
@@ -235,17 +243,14 @@ func TestCrowd(t *testing.T) {
 		t.Errorf("%d MiB more than before", grown>>20)
 	}
 	if n := s.Connections(); n > 2+32+32 {
-		eventually(t, "most are gone", func() bool { return s.Connections() <= 2+32+32 })
+		eventually.True(t, "most are gone", func() bool { return s.Connections() <= 2+32+32 })
 	}
 }
 
-// dialScripted returns a client of a server that replies by calling answer.
+// dialScripted returns a client of a server in memory that replies by calling answer.
 func dialScripted(t testing.TB, structured bool, answer func(c *rawConn, header []byte)) *nbd.Client {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := memnet.Listen()
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {
@@ -345,15 +350,14 @@ func TestHostileServers(t *testing.T) {
 		"message too long": {true, func(c *rawConn, h []byte) { chunk(c, h, 1, 0x8001, 6); c.send(uint32(5), uint16(100)) }},
 		"silence":          {true, func(c *rawConn, h []byte) {}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		runOnFakeClock(t, name, func(t *testing.T) {
 			c := dialScripted(t, x.structured, x.answer)
 			p := pattern(4096, 3)
 			short, cancel := context.WithTimeout(ctx, 30*time.Second)
 			defer cancel()
 			err := c.Read(short, p, 8192)
 			if name == "twice" {
-				eventually(t, "a second answer breaks the connection", broken.Load)
+				eventually.True(t, "a second answer breaks the connection", broken.Load)
 				return
 			}
 			if !errors.Is(err, protocol.ErrUnreachable) || short.Err() != nil {
@@ -364,7 +368,9 @@ func TestHostileServers(t *testing.T) {
 }
 
 // TestChunks reads an answer that comes in pieces, in the wrong order, some of them holes.
-func TestChunks(t *testing.T) {
+func TestChunks(t *testing.T) { synctest.Test(t, testChunks) }
+
+func testChunks(t *testing.T) {
 	c := dialScripted(t, true, func(c *rawConn, h []byte) {
 		off := be.Uint64(h[16:])
 		for _, at := range []uint64{2048, 0, 3072} {

@@ -17,12 +17,13 @@ import (
 	"time"
 
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/eventually"
 )
 
 // tool runs a program that appliance/test/packages.sh installs; where CI lacks it the test fails.
 func tool(t *testing.T, argv ...string) string {
 	t.Helper()
-	c, cancel := context.WithTimeout(ctx, 20*time.Second)
+	c, cancel := context.WithTimeout(ctx, eventually.Limit)
 	defer cancel()
 	out, err := exec.CommandContext(c, argv[0], argv[1:]...).CombinedOutput()
 	if err != nil {
@@ -183,7 +184,7 @@ func TestServersOfOthers(t *testing.T) {
 			t.Fatal(err)
 		}
 		c := dial(t, o)
-		eventually(t, "qemu-nbd listens", func() bool { _, _, err := c.Connect(ctx); return err == nil })
+		eventually.True(t, "qemu-nbd listens", func() bool { _, _, err := c.Connect(ctx); return err == nil })
 		exercise(t, c)
 		c.Close()
 		server.Process.Kill()

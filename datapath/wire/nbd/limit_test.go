@@ -5,10 +5,12 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/eventually"
 )
 
 // limitRecorder is an export that reports the limit of each change, of a transfer too.
@@ -43,6 +45,10 @@ func limitUntil(deadline time.Time) protocol.Limit {
 // A slow write has all of the server's buffers. The next one waits for a buffer, and the one behind
 // it in the socket.
 func TestDeadlinePassesInTheServersSocket(t *testing.T) {
+	synctest.Test(t, testDeadlinePassesInTheServersSocket)
+}
+
+func testDeadlinePassesInTheServersSocket(t *testing.T) {
 	x := newMemoryExport(nbd.MaxPayload)
 	var calls atomic.Int32
 	entered, release := make(chan struct{}), make(chan struct{})
@@ -56,7 +62,7 @@ func TestDeadlinePassesInTheServersSocket(t *testing.T) {
 		return nil
 	}
 	x.before.Store(&before)
-	s := serve(t, nbd.Options{Limits: nbd.Limits{Memory: nbd.MaxPayload},
+	s := serveInMemory(t, nbd.Options{Limits: nbd.Limits{Memory: nbd.MaxPayload},
 		Open: func(context.Context, string, nbd.Peer) (nbd.Export, error) { return x, nil }})
 	c := dial(t, nbd.ClientOptions{Address: s.addr, Export: nbd.Plain(nodeName(1, 1).String()), Connections: 1})
 	slow, late := make(chan error, 1), make(chan error, 2)
@@ -66,7 +72,7 @@ func TestDeadlinePassesInTheServersSocket(t *testing.T) {
 	for range cap(late) {
 		go func() { late <- c.Write(protocol.WithLimit(ctx, limit), pattern(4096, 1), 0, false) }()
 	}
-	eventually(t, "the deadline", limit.Passed)
+	eventually.True(t, "the deadline", limit.Passed)
 	close(release)
 	for range cap(late) {
 		if err := <-late; !errors.Is(err, protocol.ErrStale) { // as which NBD returns a change
@@ -148,5 +154,5 @@ func TestLostConnectionAbortsItsTransfers(t *testing.T) {
 	if err := <-answer; errors.Is(err, protocol.ErrUnsent) {
 		t.Error("a write that was sent:", err)
 	}
-	eventually(t, "the abort", limit.IsAborted)
+	eventually.True(t, "the abort", limit.IsAborted)
 }

@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
+	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -13,6 +16,7 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/eventually"
 )
 
 func nodeName(incarnation, set uint64) nbd.Name {
@@ -81,7 +85,7 @@ func TestOneSetBesideOthers(t *testing.T) {
 		c := dial(t, nbd.ClientOptions{Address: s.addr, Export: nbd.Plain(n), Connections: 1})
 		go func() { failed <- c.Write(ctx, pattern(512, 1), 0, false) }()
 	}
-	eventually(t, "all run", func() bool { return int(m.running.Load()) == len(names) })
+	eventually.True(t, "all run", func() bool { return int(m.running.Load()) == len(names) })
 	release()
 	for range names {
 		if err := <-failed; err != nil {
@@ -131,14 +135,26 @@ func TestCertificates(t *testing.T) {
 	}
 }
 
+// lateEnd reports its end a moment late. The end of one connection fails the calls on all of a set,
+// even those whose reply has arrived but is unread.
+type lateEnd struct{ net.Conn }
+
+func (c lateEnd) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if errors.Is(err, io.EOF) {
+		time.Sleep(time.Millisecond)
+	}
+	return n, err
+}
+
 func TestStop(t *testing.T) {
 	for name, patient := range map[string]bool{"in time": true, "out of time": false} {
-		t.Run(name, func(t *testing.T) {
+		runOnFakeClock(t, name, func(t *testing.T) {
 			m := newMemoryExport(1 << 20)
-			s := serve(t, nbd.Options{Open: openAlways(m)})
+			s := serveInMemory(t, nbd.Options{Open: openAlways(m)})
 			entered, release := m.block("write")
 			defer release()
-			c := dial(t, nbd.ClientOptions{Address: s.addr})
+			c := dial(t, nbd.ClientOptions{Address: s.addr, Wrap: func(c net.Conn) net.Conn { return lateEnd{c} }})
 			failed := make(chan error, 1)
 			go func() { failed <- c.Write(ctx, pattern(512, 1), 0, false) }()
 			<-entered
@@ -162,11 +178,13 @@ func TestStop(t *testing.T) {
 }
 
 // TestStopInTheHandshake checks that a connection in its handshake does not delay Stop.
-func TestStopInTheHandshake(t *testing.T) {
+func TestStopInTheHandshake(t *testing.T) { synctest.Test(t, testStopInTheHandshake) }
+
+func testStopInTheHandshake(t *testing.T) {
 	m := newMemoryExport(1 << 20)
 	var s *testServer
 	stopped := make(chan error, 1)
-	s = serve(t, nbd.Options{Open: func(context.Context, string, nbd.Peer) (nbd.Export, error) {
+	s = serveInMemory(t, nbd.Options{Open: func(context.Context, string, nbd.Peer) (nbd.Export, error) {
 		limit, cancel := context.WithTimeout(ctx, 5*time.Second)
 		go func() { defer cancel(); stopped <- s.Stop(limit) }()
 		time.Sleep(50 * time.Millisecond) // lets Stop reach this connection
@@ -182,10 +200,15 @@ func TestStopInTheHandshake(t *testing.T) {
 	}
 }
 
-func TestDataPath(t *testing.T) {
+func TestDataPath(t *testing.T) { synctest.Test(t, testDataPath) }
+
+func testDataPath(t *testing.T) {
 	m := newMemoryExport(1 << 20)
 	opened := make(chan string, 100)
-	s := serve(t, nbd.Options{Open: func(_ context.Context, name string, _ nbd.Peer) (nbd.Export, error) { opened <- name; return m, nil }})
+	s := serveInMemory(t, nbd.Options{Open: func(_ context.Context, name string, _ nbd.Peer) (nbd.Export, error) {
+		opened <- name
+		return m, nil
+	}})
 	d, err := nbd.NewDataPath(nbd.DataPathOptions{Address: s.addr, Volume: "v", Node: "n",
 		Incarnation: 4, Connections: 1, Idle: 30 * time.Millisecond})
 	if err != nil {
@@ -209,7 +232,7 @@ func TestDataPath(t *testing.T) {
 		name.Incarnation != 4 || name.Set == 0 || len(opened) != 0 {
 		t.Errorf("%+v, %v, %d more", name, err, len(opened))
 	}
-	eventually(t, "idle connections are closed", func() bool { return m.closed.Load() == 1 })
+	eventually.True(t, "idle connections are closed", func() bool { return m.closed.Load() == 1 })
 	if err := d.Flush(ctx, call); err != nil {
 		t.Error("after the idle time:", err)
 	}
@@ -218,7 +241,7 @@ func TestDataPath(t *testing.T) {
 		t.Errorf("set %d after %d", next.Set, name.Set)
 	}
 	d.Detach(call)
-	eventually(t, "detached", func() bool { return m.closed.Load() == 2 })
+	eventually.True(t, "detached", func() bool { return m.closed.Load() == 2 })
 	entered, release := m.block("flush")
 	defer release()
 	failed := make(chan error, 1)

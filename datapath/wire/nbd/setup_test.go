@@ -2,6 +2,7 @@ package nbd_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -20,12 +21,15 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/eventually"
+	"lunar/internal/memnet"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -141,14 +145,30 @@ type testServer struct {
 
 func serve(t testing.TB, o nbd.Options) *testServer {
 	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return serveOn(t, l, o)
+}
+
+// serveInMemory is serve for a test on a fake clock.
+func serveInMemory(t testing.TB, o nbd.Options) *testServer {
+	t.Helper()
+	return serveOn(t, memnet.Listen(), o)
+}
+
+func runOnFakeClock(t *testing.T, name string, test func(*testing.T)) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
+}
+
+func serveOn(t testing.TB, l net.Listener, o nbd.Options) *testServer {
+	t.Helper()
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	s, err := nbd.NewServer(o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,6 +195,7 @@ func dial(t testing.TB, o nbd.ClientOptions) *nbd.Client {
 	if o.Export == nil {
 		o.Export = nbd.Plain("disk")
 	}
+	o.DialTimeout = cmp.Or(o.DialTimeout, eventually.Limit)
 	c, err := nbd.NewClient(o)
 	if err != nil {
 		t.Fatal(err)
@@ -313,14 +334,4 @@ func (p *proxy) cut() {
 		c.Close()
 	}
 	p.conns = nil
-}
-
-// eventually waits for a condition.
-func eventually(t testing.TB, what string, is func() bool) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); !is(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("not reached: ", what)
-		}
-	}
 }

@@ -1,0 +1,5 @@
+package nbd
+
+import "lunar/internal/memnet"
+
+func init() { dialStream = memnet.Or(dialStream) }
