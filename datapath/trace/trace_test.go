@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -80,7 +81,9 @@ func redirected(l *LaneTimer, took time.Duration) func(uint32) {
 }
 
 // TestStages checks that a delay appears in its stage and that the stages add up to the latency.
-func TestStages(t *testing.T) {
+func TestStages(t *testing.T) { synctest.Test(t, testStages) }
+
+func testStages(t *testing.T) {
 	const delay = 5 * time.Millisecond
 	slept := func(uint32) { time.Sleep(delay) }
 	tr := newOn(1)
@@ -127,7 +130,9 @@ func TestStages(t *testing.T) {
 }
 
 // TestData checks that the wait for an initiator's data is a stage of its own.
-func TestData(t *testing.T) {
+func TestData(t *testing.T) { synctest.Test(t, testData) }
+
+func testData(t *testing.T) {
 	tr := newOn(1)
 	l := tr.Lane(0)
 	w := watch(t, tr)
