@@ -27,9 +27,12 @@ type agentConn struct {
 	id   int64
 }
 
+// dialStream is a variable so that tests on a fake clock can connect in memory.
+var dialStream = (&net.Dialer{}).DialContext
+
 // dialAgent connects and discards stale responses. The connection takes the deadline of ctx.
 func dialAgent(ctx context.Context, socket string) (*agentConn, error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
+	conn, err := dialStream(ctx, "unix", socket)
 	if err != nil {
 		return nil, fmt.Errorf("guest agent: %w", err)
 	}

@@ -11,7 +11,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"lunar/internal/bars"
+	"lunar/internal/memnet"
 )
 
 // guestAgent fakes a QEMU guest agent on a unix socket. Like a chardev it serves one client at a
@@ -33,11 +37,16 @@ type guestAgent struct {
 
 func newGuestAgent(t *testing.T) *guestAgent {
 	t.Helper()
-	g := &guestAgent{t: t, socket: filepath.Join(t.TempDir(), "qga.sock"), systems: 2, ignored: map[string]bool{}, refuse: map[string]bool{}}
-	var err error
-	if g.listen, err = net.Listen("unix", g.socket); err != nil {
+	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "qga.sock"))
+	if err != nil {
 		t.Fatal(err)
 	}
+	return newGuestAgentOn(t, l)
+}
+
+func newGuestAgentOn(t *testing.T, l net.Listener) *guestAgent {
+	g := &guestAgent{t: t, socket: l.Addr().String(), listen: l, systems: 2}
+	g.ignored, g.refuse = map[string]bool{}, map[string]bool{}
 	g.ended.Go(g.serve)
 	t.Cleanup(func() {
 		_ = g.listen.Close()
@@ -165,6 +174,7 @@ func TestGuestWasThawed(t *testing.T) {
 }
 
 func TestGuestDoesNotFreeze(t *testing.T) {
+	t.Parallel()
 	for name, set := range map[string]func(g *guestAgent){
 		"refuses": func(g *guestAgent) { g.refuse["guest-fsfreeze-freeze"] = true },
 		"is deaf": func(g *guestAgent) { g.ignored["guest-fsfreeze-freeze"] = true },
@@ -176,7 +186,7 @@ func TestGuestDoesNotFreeze(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g, p := newGuestAgent(t), newHookFixture(t)
 			g.set(func() { set(g) })
-			_, err := p.start(Spec{Agent: g.socket, Limit: MinLimit})
+			_, err := p.start(Spec{Agent: g.socket, Limit: shortLimit})
 			if !errors.Is(err, ErrBefore) {
 				t.Error(err)
 			}
@@ -187,12 +197,14 @@ func TestGuestDoesNotFreeze(t *testing.T) {
 }
 
 func TestNoGuestAgent(t *testing.T) {
+	t.Parallel()
 	p := newHookFixture(t)
 	began := time.Now()
 	_, err := p.start(Spec{Agent: filepath.Join(t.TempDir(), "none"), Limit: MinLimit})
-	if !errors.Is(err, ErrBefore) || time.Since(began) > 30*time.Second {
-		t.Error(time.Since(began), err)
+	if !errors.Is(err, ErrBefore) {
+		t.Error(err)
 	}
+	bars.AtMost(t, "the refusal", time.Since(began), 30*time.Second)
 	p.expectNoRecords()
 	g := newGuestAgent(t)
 	g.set(func() { g.ignored["guest-sync-delimited"] = true })
@@ -216,6 +228,46 @@ func TestGuestIsThawedAtLast(t *testing.T) {
 	}
 	g.expectThawed()
 	p.expectNoRecords()
+}
+
+// TestStepsEndAtTheLimit runs the supervisor's steps against an agent that does not do its part.
+func TestStepsEndAtTheLimit(t *testing.T) {
+	before := (*hookRecord).quiesce
+	after := func(r *hookRecord) (int, error) { return r.resume(resultTaken) }
+	for name, c := range map[string]struct {
+		step             func(*hookRecord) (int, error)
+		ignored, refused string
+	}{
+		"no agent runs":    {before, syncCommand, ""},
+		"deaf to a freeze": {before, "guest-fsfreeze-freeze", ""},
+		"deaf to a thaw":   {after, "guest-fsfreeze-thaw", ""},
+		"refuses to thaw":  {after, "", "guest-fsfreeze-thaw"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := newGuestAgentOn(t, memnet.Listen())
+				g.set(func() { g.ignored[c.ignored], g.refuse[c.refused] = true, true })
+				began := time.Now()
+				_, err := c.step(&hookRecord{Spec: Spec{Agent: g.socket, Limit: DefaultLimit}})
+				if took := time.Since(began); err == nil || took != DefaultLimit {
+					t.Errorf("after %v: %v", took, err)
+				}
+			})
+		})
+	}
+}
+
+func TestThawIsTriedUntilTheLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGuestAgentOn(t, memnet.Listen())
+		g.set(func() { g.frozen, g.refuse["guest-fsfreeze-thaw"] = g.systems, true })
+		time.AfterFunc(DefaultLimit-3*thawRetry/2, func() { g.set(func() { clear(g.refuse) }) })
+		r := &hookRecord{Spec: Spec{Agent: g.socket, Limit: DefaultLimit}}
+		if n, err := r.resume(resultTaken); err != nil || n != g.systems {
+			t.Error(n, err)
+		}
+		g.expectThawed()
+	})
 }
 
 // FuzzAgent feeds arbitrary responses to the client.

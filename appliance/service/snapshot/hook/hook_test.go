@@ -13,6 +13,10 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
+	"lunar/internal/memnet"
 )
 
 // crashVariable, set to a state directory, makes the test binary act as a daemon: it starts a hook
@@ -25,6 +29,7 @@ func TestMain(m *testing.M) {
 		crash(dir, os.Args[1], os.Args[2])
 	}
 	_ = os.Setenv("GORACE", "atexit_sleep_ms=0") // for the supervisors
+	dialStream = memnet.Or(dialStream)
 	goleak.VerifyTestMain(m)
 }
 
@@ -37,6 +42,9 @@ func crash(dir, before, after string) {
 	fmt.Println(k.cmd.Process.Pid)
 	time.Sleep(time.Hour)
 }
+
+// shortLimit is a limit that a test waits for. The other step has to fit it on a busy machine.
+const shortLimit = 4 * time.Second
 
 var job = Job{Volume: "V", Image: "V/a.img", Snapshot: "monday"}
 
@@ -76,18 +84,9 @@ func (p *hookFixture) expectNoRecords() {
 
 func (p *hookFixture) start(s Spec) (*Keeper, error) {
 	if s.Limit == 0 {
-		s.Limit = 30 * time.Second
+		s.Limit = eventually.Limit
 	}
 	return Start(p.t.Context(), p.dir, s, job)
-}
-
-func eventually(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for until := time.Now().Add(time.Minute); !done(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(until) {
-			t.Fatal("in vain: ", what)
-		}
-	}
 }
 
 func TestCommandsRunAroundASnapshot(t *testing.T) {
@@ -119,26 +118,30 @@ func TestFailedBefore(t *testing.T) {
 
 // The limit ends what a command started, too.
 func TestSlowBefore(t *testing.T) {
+	t.Parallel()
 	p := newHookFixture(t)
 	began := time.Now()
-	_, err := p.start(Spec{Before: "echo $$ >" + p.file + ".pid; sleep 1000 | sleep 1001", After: p.echoCommand("after"), Limit: MinLimit})
-	if !errors.Is(err, ErrBefore) || !strings.Contains(err.Error(), "limit of 1s") || time.Since(began) > 30*time.Second {
-		t.Error(time.Since(began), err)
+	before := "echo $$ >" + p.file + ".pid; sleep 1000 | sleep 1001"
+	_, err := p.start(Spec{Before: before, After: p.echoCommand("after"), Limit: shortLimit})
+	if !errors.Is(err, ErrBefore) || !strings.Contains(err.Error(), "limit of 4s") {
+		t.Error(err)
 	}
+	bars.AtMost(t, "the refusal", time.Since(began), 30*time.Second)
 	p.expectLines("after")
 	p.expectNoRecords()
 	text, _ := os.ReadFile(p.file + ".pid")
 	pid := strings.TrimSpace(string(text))
-	eventually(t, "the command's processes are gone", func() bool { return exec.Command("pgrep", "-g", pid).Run() != nil })
+	eventually.True(t, "the command's processes are gone", func() bool { return exec.Command("pgrep", "-g", pid).Run() != nil })
 }
 
 func TestLateSnapshot(t *testing.T) {
+	t.Parallel()
 	p := newHookFixture(t)
-	k, err := p.start(Spec{Before: p.echoCommand("before"), After: p.echoCommand("after $LUNAR_RESULT"), Limit: MinLimit})
+	k, err := p.start(Spec{Before: p.echoCommand("before"), After: p.echoCommand("after $LUNAR_RESULT"), Limit: shortLimit})
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "what was stopped goes on", func() bool { text, _ := os.ReadFile(p.file); return strings.Contains(string(text), "after") })
+	eventually.True(t, "what was stopped goes on", func() bool { text, _ := os.ReadFile(p.file); return strings.Contains(string(text), "after") })
 	if err := k.End(t.Context(), true); !errors.Is(err, ErrLate) {
 		t.Error(err)
 	}
@@ -162,9 +165,19 @@ func TestFailedAfter(t *testing.T) {
 func TestCancelled(t *testing.T) {
 	p := newHookFixture(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	time.AfterFunc(100*time.Millisecond, cancel)
-	_, err := Start(ctx, p.dir, Spec{Before: "sleep 1", After: p.echoCommand("after"), Limit: time.Minute}, job)
-	if !errors.Is(err, context.Canceled) {
+	defer cancel()
+	mark, ended := p.file+".running", make(chan error, 1)
+	before := fmt.Sprintf(": >%[1]s; while [ -e %[1]s ]; do sleep 0.05; done; sleep 1", mark)
+	go func() {
+		_, err := Start(ctx, p.dir, Spec{Before: before, After: p.echoCommand("after"), Limit: time.Minute}, job)
+		ended <- err
+	}()
+	eventually.NoError(t, "the step before", func() error { _, err := os.Stat(mark); return err })
+	cancel()
+	if err := os.Remove(mark); err != nil {
+		t.Error(err)
+	}
+	if err := <-ended; !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
 	p.expectLines("after")
@@ -204,7 +217,7 @@ func TestDaemonKilled(t *testing.T) {
 	daemon, _ := p.startDaemon(p.echoCommand("before"), p.echoCommand("after $LUNAR_RESULT"))
 	_ = daemon.Process.Kill()
 	_ = daemon.Wait()
-	eventually(t, "the hook after", func() bool { text, _ := os.ReadFile(p.file); return strings.Contains(string(text), "after") })
+	eventually.True(t, "the hook after", func() bool { text, _ := os.ReadFile(p.file); return strings.Contains(string(text), "after") })
 	p.expectLines("before", "after unknown")
 	if all := p.recovered(); len(all) != 1 || all[0].Job != job || all[0].Err != nil {
 		t.Error(all)
@@ -240,7 +253,7 @@ func kill(t *testing.T, pid int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the end of "+strconv.Itoa(pid), func() bool {
+	eventually.True(t, "the end of "+strconv.Itoa(pid), func() bool {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		return err != nil || strings.Contains(string(text), ") Z ")
 	})
