@@ -9,11 +9,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/device"
+	"lunar/internal/eventually"
 )
 
 var errPath = errors.New("path failed")
@@ -90,7 +92,9 @@ func TestAdmitFenceCheck(t *testing.T) {
 }
 
 // The response to the first preempt is lost and the second conflicts. Fencing still succeeds.
-func TestRetriedPreemptConflicts(t *testing.T) {
+func TestRetriedPreemptConflicts(t *testing.T) { synctest.Test(t, testRetriedPreemptConflicts) }
+
+func testRetriedPreemptConflicts(t *testing.T) {
 	l, all := newLUN(), &fakeAdmission{}
 	var preempts int
 	a := &initiator{fakeLUN: l, name: "a", after: func(command string) error {
@@ -115,7 +119,9 @@ func TestRetriedPreemptConflicts(t *testing.T) {
 }
 
 // A LUN that accepts the preempt but keeps the key yields no proof.
-func TestNoProofWhileTheKeyIsThere(t *testing.T) {
+func TestNoProofWhileTheKeyIsThere(t *testing.T) { synctest.Test(t, testNoProofWhileTheKeyIsThere) }
+
+func testNoProofWhileTheKeyIsThere(t *testing.T) {
 	l, all := newLUN(), &fakeAdmission{}
 	a := &ignoredPreempt{initiator{fakeLUN: l, name: "a"}}
 	fa, fb := openTestFencer(t, a, testNode(1), all), openTestFencer(t, &initiator{fakeLUN: l, name: "b"}, testNode(2), all)
@@ -130,6 +136,7 @@ func TestNoProofWhileTheKeyIsThere(t *testing.T) {
 type ignoredPreempt struct{ initiator }
 
 func (*ignoredPreempt) PreemptAbort(context.Context, device.ReservationKey, device.ReservationKey, device.ReservationType) error {
+	time.Sleep(10 * time.Millisecond) // it is repeated without a pause, which would hold a fake clock
 	return nil
 }
 
@@ -277,7 +284,9 @@ func TestRefusesAnUnfencedDevice(t *testing.T) {
 }
 
 // The wait uses the longer of the configured time and the device's current limit.
-func TestLeaseWaitsForTheDevice(t *testing.T) {
+func TestLeaseWaitsForTheDevice(t *testing.T) { synctest.Test(t, testLeaseWaitsForTheDevice) }
+
+func testLeaseWaitsForTheDevice(t *testing.T) {
 	late := device.LateWrites{Limit: 300 * time.Millisecond, Reason: "by its session", Advice: "set it lower"}
 	o := baseOptions()
 	o.AllowUnfenced, o.Lease = true, LeaseOptions{TTL: 50 * time.Millisecond, InFlight: 10 * time.Millisecond, Margin: 10 * time.Millisecond,
@@ -286,7 +295,7 @@ func TestLeaseWaitsForTheDevice(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p, err := f.Fence(t.Context(), Victim{Node: testNode(2)}); err != nil || p.Took < 360*time.Millisecond {
+	if p, err := f.Fence(t.Context(), Victim{Node: testNode(2)}); err != nil || p.Took != 360*time.Millisecond {
 		t.Errorf("%+v %v", p, err)
 	}
 	for _, want := range []string{"wait 360ms", "300ms (by its session)", "set it lower on every node"} {
@@ -306,7 +315,9 @@ func TestLeaseWaitsForTheDevice(t *testing.T) {
 	}
 }
 
-func TestLeaseWaits(t *testing.T) {
+func TestLeaseWaits(t *testing.T) { synctest.Test(t, testLeaseWaits) }
+
+func testLeaseWaits(t *testing.T) {
 	o := baseOptions()
 	o.AllowUnfenced, o.Lease = true, LeaseOptions{TTL: 200 * time.Millisecond, InFlight: 30 * time.Millisecond, Margin: 10 * time.Millisecond}
 	f, err := Open(t.Context(), o)
@@ -314,20 +325,10 @@ func TestLeaseWaits(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		silent, min time.Duration
+		silent, wait time.Duration
 	}{{0, 240 * time.Millisecond}, {200 * time.Millisecond, 40 * time.Millisecond}, {220 * time.Millisecond, 20 * time.Millisecond}, {time.Second, 0}, {-100 * time.Millisecond, 340 * time.Millisecond}} {
-		shortest := time.Hour // a busy machine may be late, but not each time
-		for range 20 {
-			p, err := f.Fence(t.Context(), Victim{Node: testNode(2), Silent: c.silent})
-			if err != nil || p.Took < c.min {
-				t.Errorf("%+v %v", p, err)
-			}
-			if shortest = min(shortest, p.Took); shortest <= c.min+150*time.Millisecond {
-				break
-			}
-		}
-		if shortest > c.min+150*time.Millisecond {
-			t.Errorf("silent for %v: it took %v", c.silent, shortest)
+		if p, err := f.Fence(t.Context(), Victim{Node: testNode(2), Silent: c.silent}); err != nil || p.Took != c.wait {
+			t.Errorf("silent for %v: %+v %v", c.silent, p, err)
 		}
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
@@ -366,7 +367,10 @@ func TestAgent(t *testing.T) {
 	}
 }
 
-func TestAgentFails(t *testing.T) {
+// The fake clock stands still while the agent runs, so the context ends between two runs.
+func TestAgentFails(t *testing.T) { synctest.Test(t, testAgentFails) }
+
+func testAgentFails(t *testing.T) {
 	o := baseOptions()
 	o.Agent.Command = []string{script(t, "echo no route to the switch >&2; exit 3")}
 	f, err := Open(t.Context(), o)
@@ -386,31 +390,27 @@ func TestAgentFails(t *testing.T) {
 func TestAgentHangs(t *testing.T) {
 	pid := filepath.Join(t.TempDir(), "pid")
 	o := baseOptions()
-	o.Agent = AgentOptions{Command: []string{script(t, "sleep 3600 & echo $! >"+pid+"; echo waiting; wait")}, Timeout: 2 * time.Second}
+	agent := script(t, "echo waiting; sleep 3600 & echo $! >>"+pid+"; wait")
+	o.Agent = AgentOptions{Command: []string{agent}, Timeout: 2 * time.Second}
 	f, err := Open(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	began := time.Now()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	if _, err := f.Fence(ctx, Victim{Node: testNode(2)}); err == nil || !strings.Contains(err.Error(), "waiting") {
+	ended := make(chan error, 1)
+	go func() { _, err := f.Fence(ctx, Victim{Node: testNode(2)}); ended <- err }()
+	children := func() []string { text, _ := os.ReadFile(pid); return strings.Fields(string(text)) }
+	eventually.True(t, "a run after the first has timed out", func() bool { return len(children()) > 1 })
+	cancel()
+	eventually.True(t, "the end of the fence", func() bool { return len(ended) > 0 })
+	if err := <-ended; err == nil || !strings.Contains(err.Error(), "waiting") {
 		t.Fatal(err)
 	}
-	if took := time.Since(began); took > time.Minute {
-		t.Fatal("took", took)
-	}
-	text, err := os.ReadFile(pid)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for until := time.Now().Add(time.Minute); ; time.Sleep(5 * time.Millisecond) {
-		state, err := os.ReadFile("/proc/" + strings.TrimSpace(string(text)) + "/stat")
-		if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) || strings.Contains(string(state), ") Z ") {
-			return
-		}
-		if time.Now().After(until) {
-			t.Fatal("the agent's child still runs")
-		}
+	for _, child := range children() {
+		eventually.True(t, "the end of the agent's child", func() bool {
+			state, err := os.ReadFile("/proc/" + child + "/stat")
+			return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) || strings.Contains(string(state), ") Z ")
+		})
 	}
 }

@@ -22,6 +22,8 @@ import (
 
 	"lunar/appliance/node/fence/guard"
 	"lunar/datapath/device/loopdev"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 // The environment of a child that is a coordinator's daemon: its device, and whether it has a
@@ -202,7 +204,7 @@ func sectorsWritten(t *testing.T, dev string) int64 {
 
 const (
 	takeoverFiles = 50
-	leaseTime     = 600 * time.Millisecond
+	leaseTime     = 3 * time.Second // which a child renews in time even on a busy machine
 )
 
 // takeover stops a coordinator, waits as the lease method does, mounts through the other path and
@@ -212,7 +214,10 @@ func takeover(t *testing.T, guarded bool) (late int64, whole int) {
 	a, b := twoPathDisk(t)
 	z := startChildDaemon(t, a.Path, guarded, leaseTime)
 	defer z.end()
-	time.Sleep(300 * time.Millisecond)
+	eventually.NoError(t, "the old coordinator's files", func() error {
+		_, err := os.Stat(fmt.Sprintf("/proc/self/fd/%d/f499", z.root.Fd()))
+		return err
+	})
 	if err := z.cmd.Process.Signal(unix.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
@@ -224,6 +229,10 @@ func takeover(t *testing.T, guarded bool) (late int64, whole int) {
 	}
 	if _, err := f.Fence(t.Context(), Victim{Node: testNode(2)}); err != nil {
 		t.Fatal(err)
+	}
+	if guarded && !bars.Enforced() { // that the guard needs no more than the lease's margin is a bar
+		z.shutDownAt(t)
+		_ = z.cmd.Wait() // its own writes in flight are over
 	}
 	before := sectorsWritten(t, a.Path)
 	root, err := loopdev.Mount(b.Path)
@@ -252,13 +261,13 @@ func takeover(t *testing.T, guarded bool) (late int64, whole int) {
 // waitUnmounted waits until the kernel has released the device.
 func waitUnmounted(t *testing.T, dev string) {
 	t.Helper()
-	for until := time.Now().Add(10 * time.Second); time.Now().Before(until); time.Sleep(5 * time.Millisecond) {
-		if fd, err := unix.Open(dev, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0); err == nil {
+	eventually.NoError(t, "the end of the mount of "+dev, func() error {
+		fd, err := unix.Open(dev, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0)
+		if err == nil {
 			unix.Close(fd)
-			return
 		}
-	}
-	t.Fatal(dev, "is still mounted")
+		return err
+	})
 }
 
 func countIntactFiles(dev string) (whole int) {
@@ -292,16 +301,16 @@ func TestStoppedCoordinator(t *testing.T) {
 	}
 }
 
-// fenceRuns is how many deaths TestDeathToShutdown measures; `make fence-test` takes 50.
+// fenceRuns is how many deaths TestDeathToShutdown measures: LUNAR_RUNS, or 5.
 func fenceRuns() int {
-	if n, err := strconv.Atoi(os.Getenv("LUNAR_FENCE_RUNS")); err == nil && n > 0 {
+	if n, err := strconv.Atoi(os.Getenv("LUNAR_RUNS")); err == nil && n > 0 {
 		return n
 	}
 	return 5
 }
 
 // TestDeathToShutdown measures the time from SIGKILL to the volume's shutdown, and checks that no
-// write follows. Only `make fence-test` enforces the limit of 2 s, since CI may be busy.
+// write follows.
 func TestDeathToShutdown(t *testing.T) {
 	a, _ := twoPathDisk(t)
 	var took []time.Duration
@@ -324,13 +333,7 @@ func TestDeathToShutdown(t *testing.T) {
 	}
 	slices.Sort(took)
 	t.Logf("from kill -9 to the end of the shutdown, %d runs: p50 %v, p99 %v, worst %v", len(took), took[len(took)/2], took[len(took)*99/100], took[len(took)-1])
-	bar := 20 * time.Second
-	if os.Getenv("LUNAR_FENCE_RUNS") != "" {
-		bar = 2 * time.Second
-	}
-	if worst := took[len(took)-1]; worst > bar {
-		t.Errorf("the shutdown took %v", worst)
-	}
+	bars.AtMost(t, "the slowest shutdown", took[len(took)-1], 2*time.Second)
 }
 
 var shutDownLine = regexp.MustCompile(`msg="volume shut down".* at=(\d+) error=none`)

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -17,6 +18,9 @@ import (
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 const childMark = "LUNAR_GUARD_TEST_CHILD"
@@ -74,11 +78,11 @@ func startDaemon(t *testing.T, ahead string) (*exec.Cmd, *bufio.Reader) {
 	return cmd, lines
 }
 
-func readUntil(t *testing.T, lines *bufio.Reader, words string) string {
+func readUntil(t *testing.T, lines *bufio.Reader, words ...string) string {
 	t.Helper()
 	for {
 		line, err := lines.ReadString('\n')
-		if strings.Contains(line, words) {
+		if slices.ContainsFunc(words, func(w string) bool { return strings.Contains(line, w) }) {
 			return line
 		}
 		if err != nil {
@@ -87,13 +91,30 @@ func readUntil(t *testing.T, lines *bufio.Reader, words string) string {
 	}
 }
 
+// shortLease is a deadline that a test waits for. A busy machine does the steps before it in time.
+const shortLease = 2 * time.Second
+
 func TestKillsAStoppedDaemonAtItsDeadline(t *testing.T) {
+	t.Parallel()
+	// The kernel's timer comes first if the guard gets no CPU for killTimerDelay.
+	eventually.True(t, "a kill by the guard", func() bool {
+		line := stopUntilKilled(t)
+		byGuard := strings.Contains(line, string(reasonDeadline))
+		if !byGuard {
+			bars.Missed(t, "the guard was later than the kernel's timer: %s", line)
+		}
+		return byGuard
+	})
+}
+
+// stopUntilKilled stops a daemon, and returns the line of the guard's log that has the reason of its end.
+func stopUntilKilled(t *testing.T) string {
 	began := Now()
-	cmd, lines := startDaemon(t, "400ms")
+	cmd, lines := startDaemon(t, shortLease.String())
 	if err := cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	readUntil(t, lines, string(reasonDeadline))
+	line := readUntil(t, lines, string(reasonDeadline), string(reasonDied))
 	err := cmd.Wait()
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) {
@@ -102,15 +123,17 @@ func TestKillsAStoppedDaemonAtItsDeadline(t *testing.T) {
 	if s, ok := exit.Sys().(syscall.WaitStatus); !ok || s.Signal() != syscall.SIGKILL {
 		t.Fatalf("ended by %v", err)
 	}
-	if took := Now() - began; took < 400*time.Millisecond {
+	if took := Now() - began; took < shortLease {
 		t.Fatal("killed before its deadline, after", took)
 	}
 	readUntil(t, lines, "the daemon is gone")
+	return line
 }
 
 // The kernel's timer kills a stopped daemon whose guard has died.
 func TestStoppedWithoutAGuard(t *testing.T) {
-	const ahead, limit = 600 * time.Millisecond, 10 * time.Second
+	t.Parallel()
+	const ahead, limit = shortLease, eventually.Limit
 	began := Now()
 	cmd, _ := startDaemon(t, ahead.String())
 	if err := cmd.Process.Signal(syscall.SIGSTOP); err != nil {
@@ -123,6 +146,7 @@ func TestStoppedWithoutAGuard(t *testing.T) {
 	if took := Now() - began; took < ahead || took >= limit {
 		t.Fatal("killed after", took)
 	}
+	bars.AtMost(t, "the kill", Now()-began, 10*time.Second)
 }
 
 // killGuards ends the children of a process.
@@ -304,15 +328,16 @@ func TestOptionsValidate(t *testing.T) {
 
 // A daemon without mounts may let its deadline pass after Disarm.
 func TestDisarm(t *testing.T) {
+	t.Parallel()
 	g := launch(t)
 	for range 3 {
-		if err := g.Renew(Now() + 100*time.Millisecond); err != nil {
+		if err := g.Renew(Now() + shortLease); err != nil {
 			t.Fatal(err)
 		}
 		if err := g.Disarm(); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(150 * time.Millisecond)
+		time.Sleep(shortLease + 2*killTimerDelay)
 	}
 	seen := Now() + time.Hour
 	if err := g.Renew(seen); err != nil {
