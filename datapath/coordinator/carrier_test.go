@@ -20,6 +20,7 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
+	"lunar/internal/eventually"
 )
 
 // gatedLane is a lane that delays operations while it is shut, and may inject faults.
@@ -72,7 +73,11 @@ const carriedSize = 8 * mib
 
 func newCarrierFixture(t *testing.T, fs filesystem.Type, o coordinator.Options, plan *uring.Plan) *carrierFixture {
 	t.Helper()
-	engine := newEngine(t, uring.Options{Deadline: 100 * time.Millisecond, Grace: 50 * time.Millisecond})
+	times := uring.Options{Deadline: eventually.Limit}
+	if plan != nil { // its faults end only by the deadline
+		times = uring.Options{Deadline: 100 * time.Millisecond, Grace: 50 * time.Millisecond}
+	}
+	engine := newEngine(t, times)
 	g := &gatedLane{Ring: engine.Ring(0), to: engine.Ring(0)}
 	if plan != nil {
 		var err error
@@ -116,7 +121,7 @@ func (x *carrierFixture) await(t *testing.T, n int, done bool) {
 			if tr.Done != done {
 				t.Errorf("at %d: done is %v", tr.Off, tr.Done)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(eventually.Limit):
 			t.Fatal("a transfer does not come back")
 		}
 	}
@@ -276,10 +281,10 @@ func TestNoTransferAfterHandover(t *testing.T) {
 	if len(x.k.Start(batch)) != 0 {
 		t.Fatal("not begun")
 	}
-	eventually(t, "all wait", func() bool { return x.gate.held() == 32 })
+	eventually.True(t, "all wait", func() bool { return x.gate.held() == 32 })
 	ended := make(chan error, 1)
 	go func() { ended <- x.v.Handover(ctx) }()
-	eventually(t, "the term's end", func() bool { _, err := x.v.Layout(x.call); return errors.Is(err, coordinator.ErrStaleEpoch) })
+	eventually.True(t, "the term's end", func() bool { _, err := x.v.Layout(x.call); return errors.Is(err, coordinator.ErrStaleEpoch) })
 	if len(x.k.Start([]*protocol.Transfer{writeTransfer(pattern(4096, 1), 0)})) != 1 {
 		t.Error("begun after the term")
 	}

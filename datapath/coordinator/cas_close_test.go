@@ -7,6 +7,7 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
+	"lunar/internal/eventually"
 )
 
 // A range that COMPARE AND WRITE has used cannot be released once its image is closed.
@@ -21,5 +22,5 @@ func TestReleaseOfKeptRangesEndsWithTheImage(t *testing.T) {
 	if err := v.Detach(ctx, o.call, o.id); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the end of the goroutine", func() bool { return !releasing() })
+	eventually.True(t, "the end of the goroutine", func() bool { return !releasing() })
 }

@@ -15,13 +15,15 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 // TestCompareAndWriteKeepsItsRange checks that no holder gets the range until it is idle, and that
 // a second call recalls nothing. A remote holder loses the whole region.
 func TestCompareAndWriteKeepsItsRange(t *testing.T) {
+	t.Parallel()
 	for _, fs := range fileSystems {
-		v := mountWith(t, format(t, fs, 400*mib, loopdev.Options{}), coordinator.Options{Epoch: 1, Quiet: 300 * time.Millisecond})
+		v := mountWith(t, format(t, fs, 400*mib, loopdev.Options{}), coordinator.Options{Epoch: 1, Quiet: shortWait})
 		other := v.image(t, "a", 4*mib)
 		other.write(t, pattern(8192, 1), 0)
 		near := v.attachLocal(t, "a")
@@ -53,7 +55,7 @@ func TestCompareAndWriteKeepsItsRange(t *testing.T) {
 		if !bytes.Equal(near.read(t, 4608, 512), pattern(512, 4)) {
 			t.Error("ReadAfterWrite")
 		}
-		eventually(t, "the quiet", func() bool { return near.layout().Is(kept, layout.State.Writable) })
+		eventually.True(t, "the quiet", func() bool { return near.layout().Is(kept, layout.State.Writable) })
 		if l := other.granted(t, 4608); !l.Is(kept, layout.State.Writable) || !bytes.Equal(alignedRead(t, v.dev, l, 4608, 512), pattern(512, 4)) {
 			t.Errorf("after the quiet: %v", l.Extents())
 		}

@@ -11,6 +11,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 	"lunar/internal/seeds"
 )
 
@@ -154,10 +155,10 @@ func TestSnapshotOfFragmentedImage(t *testing.T) {
 	if err := v.DeleteSnapshot(ctx, v.meta(), "s", ""); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "local overwrites", func() bool { return local.layout().Bytes(layout.Shared) == 0 })
+	eventually.True(t, "local overwrites", func() bool { return local.layout().Bytes(layout.Shared) == 0 })
 	back := make(chan struct{}, 1)
 	k := v.Carrier(remote.call, func([]*protocol.Transfer) { back <- struct{}{} })
-	eventually(t, "direct writes of another node", func() bool {
+	eventually.True(t, "direct writes of another node", func() bool {
 		if len(k.Start([]*protocol.Transfer{writeTransfer(pattern(4096, 3), 0)})) == 0 {
 			<-back
 		}
@@ -181,5 +182,5 @@ func TestFailedCloneFailsNoWrite(t *testing.T) {
 	if !bytes.Equal(local.read(t, 0, 4096), pattern(4096, 2)) {
 		t.Error("the write is lost")
 	}
-	eventually(t, "overwrites", func() bool { return local.layout().Bytes(layout.Written) == mib })
+	eventually.True(t, "overwrites", func() bool { return local.layout().Bytes(layout.Written) == mib })
 }

@@ -367,7 +367,14 @@ func TestCanceledWaitLeavesNothingBehind(t *testing.T) {
 	o := v.image(t, "a", 4*mib)
 	gone, cancel := context.WithCancel(ctx)
 	cancel()
-	_ = v.Write(gone, o.call, make([]byte, 4096), 0, false)
+	// The wait for the range finds both the range free and the context ended, and may take either.
+	err := v.Write(gone, o.call, pattern(4096, 1), 0, false)
+	if !errors.Is(err, protocol.ErrUnsent) && !(errors.Is(err, unix.ETIMEDOUT) && errors.Is(err, context.Canceled)) {
+		t.Error("a write that was given up:", err)
+	}
+	if !bytes.Equal(o.read(t, 0, 4096), make([]byte, 4096)) {
+		t.Error("it was made")
+	}
 	o.write(t, pattern(4096, 2), 0)
 }
 

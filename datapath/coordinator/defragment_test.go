@@ -15,6 +15,7 @@ import (
 	"lunar/datapath/device"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
+	"lunar/internal/eventually"
 )
 
 // fragmented returns an image whose parts were allocated in another order than they have in the
@@ -136,7 +137,7 @@ func TestTrim(t *testing.T) {
 		}
 		needsDiscards(t, v.dev)
 		before := allocated(t, v.dev)
-		eventually(t, "the backing file shrinks", func() bool { // XFS frees a deleted file a little later
+		eventually.True(t, "the backing file shrinks", func() bool { // XFS frees a deleted file a little later
 			looked := int64(0)
 			n, err := v.Trim(ctx, func(at, _ int64) { looked = at })
 			if err != nil {

@@ -6,6 +6,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 // At queue depth 1 another node's I/O does not pass through a Carrier.
@@ -20,7 +21,7 @@ func TestBlockingIOOfAnotherNodeAsksForAGrant(t *testing.T) {
 			o.write(t, pattern(4096, 1), 0)
 			call := o.call
 			call.Once.Node = "n1"
-			eventually(t, "a grant", func() bool {
+			eventually.True(t, "a grant", func() bool {
 				if err := io(call); err != nil {
 					t.Fatal(err)
 				}

@@ -19,6 +19,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 // failureLog records the calls of Options.Failed.
@@ -185,7 +186,7 @@ func TestFailureWakesWhoWaits(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "the recall", func() bool { return h.asked.Load() > 0 })
+	eventually.True(t, "the recall", func() bool { return h.asked.Load() > 0 })
 	if err := v.Shutdown(); err != nil {
 		t.Fatal(err)
 	}

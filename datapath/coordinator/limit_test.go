@@ -12,6 +12,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 // stalledQueue is an image whose first block is written and whose first writes wait.
@@ -42,7 +43,7 @@ func (q stalledQueue) carry(t *testing.T, off int64, limit protocol.Limit) {
 
 func (q stalledQueue) awaitWaiting(t *testing.T, n int) {
 	t.Helper()
-	eventually(t, "the writes in the queue", func() bool {
+	eventually.True(t, "the writes in the queue", func() bool {
 		writing, waiting := q.v.FirstWrites(q.call)
 		return writing && waiting == n
 	})
@@ -63,6 +64,7 @@ func (q stalledQueue) expectUnwritten(t *testing.T) {
 // A write that is returned only when its turn comes would hold up an abort, and on a slow disk no
 // write in the queue would be young enough for the next batch.
 func TestQueuedFirstWriteIsReturnedWhenItsLimitPasses(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"deadline", "abort"} {
 		t.Run(name, func(t *testing.T) {
 			q, aborted := newStalledQueue(t), new(atomic.Bool)
@@ -70,7 +72,7 @@ func TestQueuedFirstWriteIsReturnedWhenItsLimitPasses(t *testing.T) {
 			q.awaitWaiting(t, 0)
 			limit := protocol.Limit{Aborted: aborted}
 			if name == "deadline" {
-				limit = protocol.Limit{Deadline: time.Now().Add(200 * time.Millisecond)}
+				limit = protocol.Limit{Deadline: time.Now().Add(2 * time.Second)}
 			}
 			q.carry(t, 0, limit)
 			q.carry(t, 6*mib, protocol.Limit{Deadline: time.Now().Add(time.Hour)})

@@ -12,6 +12,7 @@ import (
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
+	"lunar/internal/bars"
 )
 
 // damage corrupts the file system's free counts, as a flipped bit would.
@@ -74,9 +75,10 @@ func TestCheckIsEndedAndLogsAreKept(t *testing.T) {
 	short, cancel := context.WithCancel(ctx)
 	began := time.Now()
 	_, err := filesystem.Check(short, d, func(string) { cancel() })
-	if !errors.Is(err, context.Canceled) || time.Since(began) > 10*time.Second {
+	if !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
+	bars.AtMost(t, "the end of the check", time.Since(began), 10*time.Second)
 	v := mountAt(t, d, 1)
 	v.image(t, "a", mib).write(t, pattern(mib, 1), 0)
 	if err := v.Shutdown(); err != nil {

@@ -10,6 +10,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 // TestRetryAfterOthersUndidIt repeats changes whose keys have gone from their files: in the same
@@ -58,12 +59,13 @@ func TestRetryAfterOthersUndidIt(t *testing.T) {
 
 // TestWaitingWriteIsSentBack holds another node's write at the barrier.
 func TestWaitingWriteIsSentBack(t *testing.T) {
+	t.Parallel()
 	dev := format(t, filesystem.XFS, 400*mib, loopdev.Options{})
 	v := mountWith(t, dev, coordinator.Options{Epoch: 1, Members: []protocol.NodeID{"slow"}})
 	o := v.image(t, "a", mib)
 	call := o.call
 	call.Once.Node = "other"
-	time.AfterFunc(time.Second, func() { v.Expel("slow", 0) })
+	time.AfterFunc(shortWait, func() { v.Expel("slow", 0) })
 	swapped := make(chan error)
 	go func() {
 		_, err := v.CompareAndWrite(ctx, call, make([]byte, 512), pattern(512, 2), 0, false)
@@ -80,6 +82,6 @@ func TestWaitingWriteIsSentBack(t *testing.T) {
 	if [4096]byte(o.read(t, 0, 4096)) != [4096]byte{} {
 		t.Error("it was made")
 	}
-	eventually(t, "the next try", func() bool { return v.Write(ctx, call, pattern(4096, 1), 0, false) == nil })
-	eventually(t, "the next copy", func() bool { return copyBlock() == nil })
+	eventually.True(t, "the next try", func() bool { return v.Write(ctx, call, pattern(4096, 1), 0, false) == nil })
+	eventually.True(t, "the next copy", func() bool { return copyBlock() == nil })
 }

@@ -14,6 +14,7 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
+	"lunar/internal/eventually"
 )
 
 var ctx = context.Background()
@@ -54,6 +55,10 @@ func format(t testing.TB, fs filesystem.Type, size int64, o loopdev.Options) *de
 	}
 	return d
 }
+
+// shortWait is a time of the coordinator that a test waits for. A busy machine does the steps before
+// it in time.
+const shortWait = 3 * time.Second
 
 func mountAt(t testing.TB, d *device.Device, epoch uint64) *volume {
 	t.Helper()
@@ -176,7 +181,7 @@ func (o *attachedImage) granted(t testing.TB, off int64) *layout.Layout {
 	t.Helper()
 	back := make(chan struct{}, 1)
 	k := o.v.Carrier(o.call, func([]*protocol.Transfer) { back <- struct{}{} })
-	eventually(t, "a grant", func() bool {
+	eventually.True(t, "a grant", func() bool {
 		if e, _ := o.layout().At(off); e.State != layout.Withheld {
 			return true
 		}
@@ -218,16 +223,6 @@ func (h *holder) refuses(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.refuse = err
-}
-
-// eventually waits until fn returns true.
-func eventually(t testing.TB, what string, fn func() bool) {
-	t.Helper()
-	for until := time.Now().Add(time.Minute); !fn(); time.Sleep(time.Millisecond) {
-		if time.Now().After(until) {
-			t.Fatal("in vain: ", what)
-		}
-	}
 }
 
 func (o *attachedImage) write(t testing.TB, p []byte, off int64) {

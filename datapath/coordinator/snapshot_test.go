@@ -20,6 +20,8 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 // takeSnapshot takes a snapshot.
@@ -70,9 +72,12 @@ func TestSnapshotKeepsWhatWasThere(t *testing.T) {
 	if err := v.Create(ctx, v.meta(), "closed", protocol.CreateOptions{Size: mib}); err != nil {
 		t.Fatal(err)
 	}
-	if hold := v.takeSnapshot(t, "s1", "a", "dir/b", "closed"); hold <= 0 || hold > 10*time.Second {
+	began := time.Now()
+	hold := v.takeSnapshot(t, "s1", "a", "dir/b", "closed")
+	if hold <= 0 || hold > time.Since(began) {
 		t.Fatal("hold", hold)
 	}
+	bars.AtMost(t, "the hold", hold, 10*time.Second)
 	if got := v.snapshots(t); !slices.Equal(got, []string{"a@s1", "closed@s1", "dir/b@s1"}) {
 		t.Fatal(got)
 	}
@@ -265,7 +270,7 @@ func TestSnapshotIsOfOneInstant(t *testing.T) {
 	}
 	for i := range 10 {
 		before := wrote.Load()
-		eventually(t, "writes", func() bool { return wrote.Load() > before+50 })
+		eventually.True(t, "writes", func() bool { return wrote.Load() > before+50 })
 		t.Log("hold", v.takeSnapshot(t, fmt.Sprint("s", i), paths...))
 	}
 	close(stop)

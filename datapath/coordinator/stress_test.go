@@ -19,6 +19,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 	"lunar/internal/seeds"
 )
 
@@ -282,7 +283,7 @@ func TestManyExtents(t *testing.T) {
 	if got := l.layout().Len(); got < 2*extents-1 {
 		t.Fatal("only", got, "extents")
 	}
-	eventually(t, "a grant", func() bool {
+	eventually.True(t, "a grant", func() bool {
 		if err := n.read(aligned(make([]byte, 512)), (extents-1)*8192); err != nil {
 			t.Fatal(err)
 		}

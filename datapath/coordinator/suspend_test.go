@@ -13,6 +13,7 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 func suspended(wait time.Duration) *coordinator.Suspension {
@@ -94,7 +95,7 @@ func TestSuspension(t *testing.T) {
 			ended <- nil
 		}()
 	}
-	eventually(t, "changes that wait", func() bool { return v.SuspendedChanges() == len(v.changes()) })
+	eventually.True(t, "changes that wait", func() bool { return v.SuspendedChanges() == len(v.changes()) })
 	v.Suspend(nil)
 	for range v.changes() {
 		if err := <-ended; err != nil {
@@ -119,7 +120,7 @@ func TestSuspensionEnds(t *testing.T) {
 	for range all {
 		go func() { ended <- v.Delete(ctx, v.meta(), "c") }()
 	}
-	eventually(t, "changes that wait", func() bool { return v.SuspendedChanges() == all })
+	eventually.True(t, "changes that wait", func() bool { return v.SuspendedChanges() == all })
 	if err := v.Delete(ctx, v.meta(), "c"); !errors.Is(err, coordinator.ErrSuspended) {
 		t.Error("one more:", err)
 	}

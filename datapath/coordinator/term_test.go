@@ -14,6 +14,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 // within returns a context that times out after d.
@@ -67,7 +68,13 @@ func TestBarrier(t *testing.T) {
 		"delete": func(c context.Context) error { return v.Delete(c, v.meta(), "b") },
 		"rename": func(c context.Context) error { return v.Rename(c, v.meta(), "b", "d") },
 	} {
-		if err := change(within(t, 20*time.Millisecond)); !errors.Is(err, coordinator.ErrRecall) {
+		var err error
+		eventually.True(t, name+" to reach the barrier before its context ends", func() bool {
+			err = change(within(t, 20*time.Millisecond))
+			early := errors.Is(err, protocol.ErrUnsent) || errors.Is(err, context.DeadlineExceeded)
+			return !early || errors.Is(err, coordinator.ErrRecall)
+		})
+		if !errors.Is(err, coordinator.ErrRecall) {
 			t.Errorf("%s before the barrier: %v", name, err)
 		}
 	}
@@ -89,9 +96,10 @@ func TestBarrier(t *testing.T) {
 
 // TestBarrierFencesTheSilent has a member that never acknowledges.
 func TestBarrierFencesTheSilent(t *testing.T) {
+	t.Parallel()
 	var tries atomic.Int32
 	v := mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), coordinator.Options{
-		Epoch: 1, Members: []protocol.NodeID{"n1", "n2"}, RecallTimeout: 300 * time.Millisecond,
+		Epoch: 1, Members: []protocol.NodeID{"n1", "n2"}, RecallTimeout: shortWait,
 		Fence: func(_ context.Context, node protocol.NodeID) error {
 			if node != "n2" {
 				t.Errorf("fenced %s", node)
@@ -125,7 +133,7 @@ func TestBarrierWaitsForASlowDisk(t *testing.T) {
 			fenced.Store(true)
 			return nil
 		}})
-	eventually(t, "the node is fenced", func() bool {
+	eventually.True(t, "the node is fenced", func() bool {
 		_, err := v.ClaimLocks(ctx, "n2", 1, protocol.Claim{})
 		return fenced.Load() && errors.Is(err, protocol.ErrStale)
 	})
@@ -145,11 +153,13 @@ func (s *silentHolder) Publish(protocol.Grant) {}
 // TestSilentHolderIsFenced: it is asked again, then fenced until that is proven, and then the
 // change goes on; also when nobody waits for the change any more.
 func TestSilentHolderIsFenced(t *testing.T) {
-	for name, limit := range map[string]time.Duration{"patient": time.Minute, "gone": 10 * time.Millisecond} {
+	t.Parallel()
+	for name, patient := range map[string]bool{"patient": true, "gone": false} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			var tries atomic.Int32
 			v := mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), coordinator.Options{
-				Epoch: 1, AnswerTimeout: 10 * time.Millisecond, RecallTimeout: 50 * time.Millisecond,
+				Epoch: 1, AnswerTimeout: shortWait / 10, RecallTimeout: shortWait,
 				Fence: func(_ context.Context, node protocol.NodeID) error {
 					if node != "dead" {
 						t.Errorf("fenced %s", node)
@@ -165,12 +175,19 @@ func TestSilentHolderIsFenced(t *testing.T) {
 				t.Fatal(err)
 			}
 			o.granted(t, 0) // and so the other has it too
-			err := v.Write(within(t, limit), o.call, pattern(512, 1), 0, false)
-			if limit == time.Minute && err != nil || limit != time.Minute && !errors.Is(err, coordinator.ErrRecall) {
+			wanted, giveUp := context.WithTimeout(ctx, eventually.Limit)
+			defer giveUp()
+			wrote := make(chan error, 1)
+			go func() { wrote <- v.Write(wanted, o.call, pattern(512, 1), 0, false) }()
+			eventually.True(t, "the recall", func() bool { return h.asked.Load() > 0 })
+			if !patient {
+				giveUp()
+			}
+			if err := <-wrote; patient && err != nil || !patient && !errors.Is(err, coordinator.ErrRecall) {
 				t.Fatal(err)
 			}
-			eventually(t, "the node is fenced", func() bool { return tries.Load() == 3 })
-			eventually(t, "the recall ends", func() bool { o.mu.Lock(); defer o.mu.Unlock(); return o.view.Recalls() == 0 })
+			eventually.True(t, "the node is fenced", func() bool { return tries.Load() == 3 })
+			eventually.True(t, "the recall ends", func() bool { o.mu.Lock(); defer o.mu.Unlock(); return o.view.Recalls() == 0 })
 			if n := h.asked.Load(); n < 3 {
 				t.Errorf("asked %d times", n)
 			}
@@ -196,7 +213,7 @@ func TestNewProcessEndsTheOld(t *testing.T) {
 	o.granted(t, 0)
 	wrote := make(chan error, 1)
 	go func() { wrote <- v.Write(ctx, o.call, pattern(512, 1), 0, false) }()
-	eventually(t, "the recall", func() bool { return h.asked.Load() > 0 })
+	eventually.True(t, "the recall", func() bool { return h.asked.Load() > 0 })
 	if err := errors.Join(v.Hello(ctx, "n2", 1), v.Hello(ctx, "n2", 2)); err != nil {
 		t.Fatal(err)
 	}
@@ -214,9 +231,10 @@ func TestNewProcessEndsTheOld(t *testing.T) {
 // TestFencedProcessIsNotTheNext completes a slow fence after the node has restarted. The new
 // process must still get recalls.
 func TestFencedProcessIsNotTheNext(t *testing.T) {
+	t.Parallel()
 	fencing, proven := make(chan struct{}), make(chan struct{})
 	v := mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), coordinator.Options{
-		Epoch: 1, AnswerTimeout: 10 * time.Millisecond, RecallTimeout: 50 * time.Millisecond,
+		Epoch: 1, AnswerTimeout: shortWait / 10, RecallTimeout: shortWait,
 		Fence: func(context.Context, protocol.NodeID) error {
 			close(fencing)
 			<-proven
@@ -248,9 +266,10 @@ func TestFencedProcessIsNotTheNext(t *testing.T) {
 // TestNextProcessIsNotFenced checks that a failed fence is not retried after the node has
 // restarted.
 func TestNextProcessIsNotFenced(t *testing.T) {
+	t.Parallel()
 	var tries atomic.Int32
 	v := mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), coordinator.Options{
-		Epoch: 1, AnswerTimeout: 10 * time.Millisecond, RecallTimeout: 50 * time.Millisecond,
+		Epoch: 1, AnswerTimeout: shortWait / 10, RecallTimeout: shortWait,
 		Fence: func(context.Context, protocol.NodeID) error {
 			tries.Add(1)
 			return errors.New("no answer")
@@ -265,7 +284,7 @@ func TestNextProcessIsNotFenced(t *testing.T) {
 	o.granted(t, 0)
 	wrote := make(chan error, 1)
 	go func() { wrote <- v.Write(ctx, o.call, pattern(512, 1), 0, false) }()
-	eventually(t, "a try", func() bool { return tries.Load() > 0 })
+	eventually.True(t, "a try", func() bool { return tries.Load() > 0 })
 	if err := errors.Join(v.Hello(ctx, "n2", 2), <-wrote); err != nil {
 		t.Fatal(err)
 	}
@@ -308,7 +327,7 @@ func TestExpelLeavesTheNextProcess(t *testing.T) {
 	others.Go(func() { _ = v.WriteBytes(ctx, g.Call, pattern(4096, 1), mib) })
 	<-h.told
 	others.Go(func() { v.Expel("n2", 1) })
-	eventually(t, "the node is refused", func() bool { return errors.Is(v.Acknowledge(ctx, "n2", v.Epoch()), protocol.ErrStale) })
+	eventually.True(t, "the node is refused", func() bool { return errors.Is(v.Acknowledge(ctx, "n2", v.Epoch()), protocol.ErrStale) })
 	if err := v.Hello(ctx, "n2", 2); err != nil {
 		t.Fatal(err)
 	}

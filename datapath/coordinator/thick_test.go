@@ -3,14 +3,15 @@ package coordinator_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 // While zeroes are written to a new image all others can be used, and it cannot be seen.
@@ -50,13 +51,10 @@ func TestThickCreationGivenUpLeavesNothing(t *testing.T) {
 	if found, _ := v.List(ctx); len(found) != 0 {
 		t.Errorf("left: %v", found)
 	}
-	for end := time.Now().Add(5 * time.Second); ; time.Sleep(10 * time.Millisecond) { // XFS frees later
-		after, _ := v.Space(ctx)
-		if before.Free-after.Free < mib {
-			return
+	eventually.NoError(t, "XFS to free the blocks", func() error {
+		if after, _ := v.Space(ctx); before.Free-after.Free >= mib {
+			return fmt.Errorf("%d bytes are not given back", before.Free-after.Free)
 		}
-		if time.Now().After(end) {
-			t.Fatalf("%d bytes are not given back", before.Free-after.Free)
-		}
-	}
+		return nil
+	})
 }

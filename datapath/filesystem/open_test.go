@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/eventually"
 )
 
 // hostileTree opens a folder as a volume's root, next to a folder that must be unreachable from it.
@@ -122,7 +124,7 @@ func TestBeneathRace(t *testing.T) {
 	defer wg.Wait()
 	defer close(stop)
 	opened, refused := 0, 0
-	for end := time.Now().Add(10 * time.Second); opened < 200 || refused < 200; {
+	for end := time.Now().Add(eventually.Limit); opened < 200 || refused < 200; {
 		if time.Now().After(end) {
 			t.Fatalf("%d were opened, %d refused", opened, refused)
 		}

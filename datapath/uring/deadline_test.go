@@ -10,16 +10,19 @@ import (
 
 	"lunar/datapath/uring"
 	"lunar/datapath/uring/uringtest"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 func TestDeadline(t *testing.T) {
-	e := uringtest.Open(t, uring.Options{})
+	e := uringtest.Open(t, uring.Options{Deadline: eventually.Limit})
 	op := &uring.Op{Code: uring.Read, File: openPipe(t, e), Buf: e.Pool().Get(4096), Deadline: 20 * time.Millisecond}
 	start := time.Now()
 	wantError(t, e.Do(context.Background(), 0, op), uring.ErrDeadline, unix.ETIMEDOUT)
-	if d := time.Since(start); d < 20*time.Millisecond || d > 10*time.Second {
+	if d := time.Since(start); d < 20*time.Millisecond || d >= eventually.Limit {
 		t.Errorf("after %v", d)
 	}
+	bars.AtMost(t, "the operation", time.Since(start), 10*time.Second)
 	if op.Held {
 		t.Error("held, although it came back")
 	}
@@ -203,17 +206,22 @@ func TestReleasedAfterDone(t *testing.T) {
 	e := uringtest.Open(t, uring.Options{Grace: 10 * time.Millisecond})
 	faulty := newFaulty(t, e, uring.FaultLose)
 	f, events := openFile(t, e, 4096), make(chan string, 2)
-	onRing(t, e, func(*uring.Ring) {
-		faulty.Submit(&uring.Op{Code: uring.Write, File: f, Buf: make([]byte, 512), Deadline: 50 * time.Millisecond,
-			Done: func(*uring.Op) { events <- "done" }, Released: func() { events <- "released" }})
+	eventually.True(t, "a release that comes after the deadline", func() bool {
+		op := &uring.Op{Code: uring.Write, File: f, Buf: make([]byte, 512), Deadline: 50 * time.Millisecond,
+			Done: func(*uring.Op) { events <- "done" }, Released: func() { events <- "released" }}
+		onRing(t, e, func(*uring.Ring) { faulty.Submit(op) })
+		time.Sleep(55 * time.Millisecond) // the deadline has passed, Grace has not
+		if err := e.Ring(0).Post(func() { time.Sleep(50 * time.Millisecond) }); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(20 * time.Millisecond)
+		onRing(t, e, func(*uring.Ring) { faulty.Release() }) // in the batch that finds Grace over
+		if first := wait(t, events); first != "done" {
+			t.Fatalf("%s before done", first)
+		}
+		return op.Held // not if the ring was too late to see the deadline first
 	})
-	time.Sleep(55 * time.Millisecond) // the deadline has passed, Grace has not
-	if err := e.Ring(0).Post(func() { time.Sleep(50 * time.Millisecond) }); err != nil {
-		t.Fatal(err)
-	}
-	time.Sleep(20 * time.Millisecond)
-	onRing(t, e, func(*uring.Ring) { faulty.Release() }) // in the batch that finds Grace over
-	if first, second := wait(t, events), wait(t, events); first != "done" || second != "released" {
-		t.Fatalf("%s before %s", first, second)
+	if second := wait(t, events); second != "released" {
+		t.Fatalf("%s after done", second)
 	}
 }

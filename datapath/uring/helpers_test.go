@@ -10,10 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/uring"
+	"lunar/internal/eventually"
 )
 
 // waitLimit bounds every wait of a test.
-const waitLimit = 30 * time.Second
+const waitLimit = eventually.Limit
 
 // openFile registers a new file of size bytes.
 func openFile(t testing.TB, e *uring.Engine, size int64) *uring.File {

@@ -14,6 +14,7 @@ import (
 
 	"lunar/datapath/uring"
 	"lunar/datapath/uring/uringtest"
+	"lunar/internal/bars"
 )
 
 func TestWriteReadBack(t *testing.T) {
@@ -172,6 +173,7 @@ func TestPostOrderAndConcurrency(t *testing.T) {
 
 func TestHooks(t *testing.T) {
 	e := uringtest.Open(t, uring.Options{})
+	start := time.Now()
 	batches, ticks := 0, make(chan time.Time, 100)
 	onRing(t, e, func(r *uring.Ring) {
 		r.OnBatch(func() { batches++ })
@@ -182,11 +184,12 @@ func TestHooks(t *testing.T) {
 			}
 		})
 	})
-	start := time.Now()
 	for range 3 {
-		if now := wait(t, ticks); time.Since(now).Abs() > 5*time.Second {
+		now := wait(t, ticks)
+		if now.Before(start.Add(-5*time.Second)) || time.Until(now) > 5*time.Second {
 			t.Fatalf("tick says %v", now)
 		}
+		bars.AtMost(t, "the way of a tick", time.Since(now), 5*time.Second)
 	}
 	if d := time.Since(start); d < 200*time.Millisecond {
 		t.Errorf("three ticks in %v", d)

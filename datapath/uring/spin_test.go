@@ -8,6 +8,7 @@ import (
 
 	"lunar/datapath/uring"
 	"lunar/datapath/uring/uringtest"
+	"lunar/internal/eventually"
 )
 
 // TestSpinLearns plays waits of 50 µs with one of another kind among them.
@@ -69,8 +70,12 @@ func TestSpin(t *testing.T) {
 	}{"by default": {0, true}, "never": {uring.NoSpin, false}} {
 		t.Run(name, func(t *testing.T) {
 			e := uringtest.Open(t, uring.Options{Spin: c.limit})
-			transfers(t, e, uring.Read, make([]byte, 512)).run(t, 10000)
-			first := spins(t, e)
+			reads, first := transfers(t, e, uring.Read, make([]byte, 512)), 0
+			eventually.True(t, "a busy wait", func() bool { // a ring does not spin beside a rival for its CPU
+				reads.run(t, 10000)
+				first = spins(t, e)
+				return first > 0 || !c.spins
+			})
 			if first > 0 != c.spins {
 				t.Errorf("%d busy waits", first)
 			}

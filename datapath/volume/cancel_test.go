@@ -10,6 +10,7 @@ import (
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
+	"lunar/internal/bars"
 )
 
 // silentCoordinator blocks writes until their context ends.
@@ -94,6 +95,7 @@ func TestCancelledIsNotMade(t *testing.T) {
 			u.Read(0, buf, 0, func(err error) { other <- err })
 		})
 		time.Sleep(10 * time.Millisecond)
+		canceled := time.Now()
 		on(func() {
 			gone.Store(true)
 			Unit{im}.Cancel(0)
@@ -103,7 +105,8 @@ func TestCancelledIsNotMade(t *testing.T) {
 			if !errors.Is(err, ErrLate) {
 				t.Errorf("%s: %v", name, err)
 			}
-		case <-time.After(time.Second):
+			bars.AtMost(t, name, time.Since(canceled), time.Second)
+		case <-time.After(MaxWriteWait * 9 / 10): // at MaxWriteWait a change is late by itself
 			t.Errorf("%s: it waits on", name)
 		}
 		end()

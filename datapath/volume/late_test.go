@@ -15,6 +15,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/uring/uringtest"
+	"lunar/internal/eventually"
 )
 
 // fakeCoordinator serves one image and grants all of it for writing.
@@ -118,9 +119,8 @@ func TestLateAfterTheDisk(t *testing.T) {
 	buf := pool.Get(4096)
 	defer pool.Put(buf)
 	write := func(lane int, done func(error)) { Unit{im}.Write(lane, buf, 0, false, done) }
-	for im.v.writer.use() == nil { // until then writes are redirected at once
-		time.Sleep(time.Millisecond)
-	}
+	// Until then writes are redirected at once.
+	eventually.True(t, "the device to be open for writes", func() bool { return im.v.writer.use() != nil })
 	if err := im.runOnLane(write); !errors.Is(err, ErrLate) || c.written.Load() != 0 {
 		t.Errorf("%v; made %d times", err, c.written.Load())
 	}

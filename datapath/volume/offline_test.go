@@ -3,9 +3,9 @@ package volume
 import (
 	"errors"
 	"testing"
-	"time"
 
 	"lunar/datapath/uring"
+	"lunar/internal/eventually"
 )
 
 func TestCallsWaitForNoCoordinatorWhileGoingOffline(t *testing.T) {
@@ -14,9 +14,9 @@ func TestCallsWaitForNoCoordinatorWhileGoingOffline(t *testing.T) {
 	startWaiting := func() {
 		go func() { _, err := v.Space(t.Context()); answers <- err }()
 		go func() { answers <- im.Discard(0, 4096) }()
-		for len(answers) == 0 && (v.metadataCalls.Load() == 0 || v.Status().Stranded == 0) {
-			time.Sleep(time.Millisecond)
-		}
+		eventually.True(t, "both calls to wait", func() bool {
+			return len(answers) > 0 || v.metadataCalls.Load() != 0 && v.Status().Stranded != 0
+		})
 	}
 	expect := func(when string, want error) {
 		t.Helper()

@@ -8,6 +8,7 @@ import (
 
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 func changesOf(c *Client) map[string]func(context.Context) error {
@@ -25,7 +26,7 @@ func changesOf(c *Client) map[string]func(context.Context) error {
 // connectedClient returns a client whose calls do not have to wait for a connection.
 func (p *testServer) connectedClient(t *testing.T) *Client {
 	c := p.client()
-	eventually(t, "a connection", func() bool { _, err := c.awaitConn(ctx, "test"); return err == nil })
+	eventually.True(t, "a connection", func() bool { _, err := c.awaitConn(ctx, "test"); return err == nil })
 	return c
 }
 
@@ -104,7 +105,7 @@ func TestDrainWaitsForAnUnansweredChange(t *testing.T) {
 				t.Error("drained while the change runs")
 			}
 			close(finish)
-			eventually(t, "the drain", func() bool { return c.Drain(ctx, protocol.Call{}) == nil })
+			eventually.True(t, "the drain", func() bool { return c.Drain(ctx, protocol.Call{}) == nil })
 		})
 	}
 }

@@ -6,13 +6,13 @@ import (
 	"reflect"
 	"sync"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/wirepb"
+	"lunar/internal/eventually"
 )
 
 // fakeLocks is the locking part of fakeCoordinator. AwaitLock blocks until the call ends.
@@ -99,19 +99,15 @@ func TestLockWaitsHoldNoCalls(t *testing.T) {
 			}
 		})
 	}
-	for p.coord.waits() < (Limits{}).withDefaults().Waits {
-		time.Sleep(time.Millisecond)
-	}
-	soon, cancel := context.WithTimeout(ctx, 10*time.Second)
+	eventually.True(t, "all waits", func() bool { return p.coord.waits() >= (Limits{}).withDefaults().Waits })
+	soon, cancel := context.WithTimeout(ctx, eventually.Limit)
 	defer cancel()
 	if _, err := c.Space(soon); err != nil {
 		t.Error(err)
 	}
 	end()
 	all.Wait()
-	for p.coord.waits() > 0 {
-		time.Sleep(time.Millisecond)
-	}
+	eventually.True(t, "the end of the waits", func() bool { return p.coord.waits() == 0 })
 }
 
 // FuzzLockRequest decodes arbitrary lock requests. An accepted one must be valid, survive a round

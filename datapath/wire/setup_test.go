@@ -17,6 +17,7 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/wiretest"
+	"lunar/internal/eventually"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -393,7 +394,9 @@ type testServer struct {
 }
 
 // testTiming suits tests that break connections on purpose, and tolerates a busy machine.
-var testTiming = Timing{Ping: 50 * time.Millisecond, Silence: 2 * time.Second, Connect: 5 * time.Second, Wait: 5 * time.Second}
+var testTiming = Timing{
+	Ping: 50 * time.Millisecond, Silence: eventually.Limit, Connect: eventually.Limit, Wait: 5 * time.Second,
+}
 
 func newTestServer(t testing.TB, change ...func(*ServerOptions)) *testServer {
 	t.Helper()
@@ -414,7 +417,7 @@ func newTestServer(t testing.TB, change ...func(*ServerOptions)) *testServer {
 	served := make(chan error, 1)
 	go func() { served <- sv.Serve(l) }()
 	t.Cleanup(func() {
-		limit, cancel := context.WithTimeout(ctx, 10*time.Second)
+		limit, cancel := context.WithTimeout(ctx, eventually.Limit)
 		defer cancel()
 		if err := sv.Stop(limit); err != nil {
 			t.Error(err)
@@ -488,16 +491,6 @@ func attach(t testing.TB, c *Client, path string) (*fakeHolder, protocol.Call, p
 	}
 	h.start(t, g)
 	return h, g.Call, id
-}
-
-// eventually waits a bounded time for ok to return true.
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("not in time: " + what)
-		}
-	}
 }
 
 func hole(at layout.Range) []layout.Extent {

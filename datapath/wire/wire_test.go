@@ -21,6 +21,8 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/wirepb"
 	"lunar/datapath/wire/wiretest"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 var errFull = errors.New("the volume is full")
@@ -151,7 +153,7 @@ func TestRecallRoundTrip(t *testing.T) {
 	if err := p.coord.change(ctx, r, at, hole(at)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the grant", func() bool { return !h.waits(at) })
+	eventually.True(t, "the grant", func() bool { return !h.waits(at) })
 	if e, _ := h.layout().At(8192); e.State != layout.Hole || h.layout().Len() != 100 {
 		t.Fatal(e)
 	}
@@ -192,7 +194,7 @@ func TestRecallOutlivesTheConnection(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the grant", func() bool { return !h.waits(at) })
+	eventually.True(t, "the grant", func() bool { return !h.waits(at) })
 	if h.mu.Lock(); len(h.told) != 1 || h.refused != 0 {
 		t.Errorf("told %d times, %d grants refused", len(h.told), h.refused)
 	}
@@ -215,7 +217,7 @@ func TestRecallWhileAwayIsToldLater(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the grant", func() bool { return !h.waits(at) })
+	eventually.True(t, "the grant", func() bool { return !h.waits(at) })
 	if e, _ := h.layout().At(0); e.State != layout.Hole {
 		t.Fatal(e)
 	}
@@ -235,7 +237,7 @@ func TestGivenUpRecallIsCancelled(t *testing.T) {
 	if err := p.coord.change(short, r, at, hole(at)); err == nil {
 		t.Fatal("nobody returned it")
 	}
-	eventually(t, "the grant", func() bool { return !h.waits(at) })
+	eventually.True(t, "the grant", func() bool { return !h.waits(at) })
 	if e, _ := h.layout().At(0); e.State != layout.Written {
 		t.Fatal(e)
 	}
@@ -244,7 +246,7 @@ func TestGivenUpRecallIsCancelled(t *testing.T) {
 func TestStaleEpoch(t *testing.T) {
 	p := newTestServer(t)
 	c := p.client(func(o *ClientOptions) { o.Epoch = 4 })
-	eventually(t, "a refusal", func() bool {
+	eventually.True(t, "a refusal", func() bool {
 		_, err := c.Space(ctx)
 		return errors.Is(err, protocol.ErrStale)
 	})
@@ -357,8 +359,8 @@ func TestLostAttachLeavesNothing(t *testing.T) {
 	p.coord.called = nil
 	p.coord.mu.Unlock()
 	p.reconnect()
-	eventually(t, "a detach", func() bool { return p.coord.opens(r) == 0 })
-	eventually(t, "an answer", func() bool {
+	eventually.True(t, "a detach", func() bool { return p.coord.opens(r) == 0 })
+	eventually.True(t, "an answer", func() bool {
 		_, _, err := c.Attach(ctx, "n2", "nowhere", &fakeHolder{})
 		return errors.Is(err, unix.ENOENT)
 	})
@@ -389,7 +391,7 @@ func TestNewProcessReplacesTheOld(t *testing.T) {
 	if err := <-done; !errors.Is(err, protocol.ErrUnreachable) {
 		t.Fatal(err)
 	}
-	eventually(t, "the old one's refusal", func() bool { _, err := old.Space(ctx); return errors.Is(err, protocol.ErrStale) })
+	eventually.True(t, "the old one's refusal", func() bool { _, err := old.Space(ctx); return errors.Is(err, protocol.ErrStale) })
 }
 
 func TestBigGrants(t *testing.T) {
@@ -432,26 +434,23 @@ func TestSlowNode(t *testing.T) {
 		t.Errorf("%d letters wait", waiting)
 	}
 	p.reconnect()
-	eventually(t, "the newest layout", func() bool { return h.layout().Generation == r.gen })
+	eventually.True(t, "the newest layout", func() bool { return h.layout().Generation == r.gen })
 	if !slices.Equal(h.layout().Extents(), r.layout.Extents()) || h.refused != 0 {
 		t.Fatal("layouts differ", h.refused)
 	}
 }
 
-// TestDeadPeerIsFound logs the detection time, normally under a second. Its bounds allow for a busy
-// machine.
+// TestDeadPeerIsFound logs the detection time, normally under a second.
 func TestDeadPeerIsFound(t *testing.T) {
 	p := newTestServer(t, func(o *ServerOptions) { o.Timing = Timing{} })
 	c := p.client(func(o *ClientOptions) { o.Timing = Timing{} })
-	if _, err := c.Space(ctx); err != nil {
-		t.Fatal(err)
-	}
+	eventually.NoError(t, "a connection", func() error { _, err := c.Space(ctx); return err })
 	began := make(chan struct{})
 	p.coord.called = func(ctx context.Context, _ string) error { close(began); <-ctx.Done(); return ctx.Err() }
 	proxy := newProxy(t, p.addr)
 	far := p.client(func(o *ClientOptions) {
 		o.Timing, o.Node, o.TLS, o.Dial = Timing{}, "n3", p.ca.Config(t, "n3"), nil
-		o.Address = proxy.addr
+		o.Address, o.Timing.Wait = proxy.addr, eventually.Limit
 	})
 	done := make(chan error, 1)
 	go func() { _, err := far.Space(ctx); done <- err }()
@@ -462,14 +461,10 @@ func TestDeadPeerIsFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("the node found it after %v", time.Since(at))
-	if took := time.Since(at); took > 10*time.Second {
-		t.Errorf("the node found it after %v", took)
-	}
-	eventually(t, "the server to end the call", func() bool { p.coord.mu.Lock(); defer p.coord.mu.Unlock(); return p.coord.running == 0 })
+	bars.AtMost(t, "the node's detection", time.Since(at), 10*time.Second)
+	eventually.True(t, "the server to end the call", func() bool { p.coord.mu.Lock(); defer p.coord.mu.Unlock(); return p.coord.running == 0 })
 	t.Logf("the coordinator found it after %v", time.Since(at))
-	if took := time.Since(at); took > 10*time.Second {
-		t.Errorf("the coordinator found it after %v", took)
-	}
+	bars.AtMost(t, "the coordinator's detection", time.Since(at), 10*time.Second)
 }
 
 func TestForeignNodes(t *testing.T) {
@@ -479,7 +474,7 @@ func TestForeignNodes(t *testing.T) {
 		t.Helper()
 		limit, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
-		eventually(t, "a refusal", func() bool { _, err := c.Space(limit); return errors.Is(err, want) })
+		eventually.True(t, "a refusal", func() bool { _, err := c.Space(limit); return errors.Is(err, want) })
 	}
 	never(p.client(func(o *ClientOptions) { o.TLS = foreign.Config(t, "n2") }), protocol.ErrUnreachable)
 	never(p.client(func(o *ClientOptions) {
@@ -509,7 +504,7 @@ func TestHostileNode(t *testing.T) {
 		t.Cleanup(func() { conn.Close() })
 		return wirepb.NewLayoutsClient(conn)
 	}
-	limit, cancel := context.WithTimeout(ctx, 20*time.Second)
+	limit, cancel := context.WithTimeout(ctx, eventually.Limit)
 	defer cancel()
 	mallory, victim := raw("mallory"), p.client()
 	if _, err := victim.Space(ctx); err != nil {

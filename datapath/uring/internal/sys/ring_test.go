@@ -9,6 +9,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/eventually"
 )
 
 // newRing makes a ring on this thread; the test stays on it.
@@ -32,7 +34,7 @@ func newRing(t *testing.T, c Config) *Ring {
 func submitOne(t *testing.T, r *Ring) CQE {
 	t.Helper()
 	for range 100 {
-		if e := r.Wait(time.Second, true); e != 0 && e != unix.EINTR {
+		if e := r.Wait(eventually.Limit, true); e != 0 && e != unix.EINTR {
 			t.Fatalf("wait: %v", e)
 		}
 		if c := r.Reap(nil); len(c) == 1 {
@@ -203,7 +205,7 @@ func TestTimeoutAndCancel(t *testing.T) {
 	e.Tag(8)
 	got := map[uint64]int32{}
 	for len(got) < 2 {
-		if e := r.Wait(time.Second, true); e != 0 && e != unix.EINTR {
+		if e := r.Wait(eventually.Limit, true); e != 0 && e != unix.EINTR {
 			t.Fatal(e)
 		}
 		for _, c := range r.Reap(nil) {
