@@ -6,6 +6,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"lunar/internal/eventually"
 	"lunar/netft/detector"
 )
 
@@ -72,7 +73,7 @@ func TestChangesUnderWay(t *testing.T) {
 			began := time.Now()
 			c.do(l, a)
 			l.awaitHealthy(1)
-			until(t, 10*time.Second, c.name+": the route", func() bool { return a.via(2) == "netA" && l.nodes[1].via(1) == "netA" })
+			eventually.True(t, c.name+": the route", func() bool { return a.via(2) == "netA" && l.nodes[1].via(1) == "netA" })
 			s := newStream(t, a, l.nodes[1])
 			s.awaitTraffic()
 			s.stop()

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 	"lunar/netft/detector"
 )
 
@@ -24,7 +26,7 @@ func TestNetworkLost(t *testing.T) {
 		a, b := l.nodes[0], l.nodes[1]
 		l.start(o)
 		l.awaitHealthy(2)
-		until(t, 5*time.Second, "routes over netA", func() bool { return a.via(2) == "netA" && b.via(1) == "netA" })
+		eventually.True(t, "routes over netA", func() bool { return a.via(2) == "netA" && b.via(1) == "netA" })
 		s := newStream(t, a, b)
 		s.awaitTraffic()
 		for name, fault := range map[string]struct{ cut, fix func() }{
@@ -35,11 +37,11 @@ func TestNetworkLost(t *testing.T) {
 		} {
 			s.progress()
 			fault.cut()
-			moved := until(t, 5*time.Second, name+": routes over netB", func() bool { return a.via(2) == "netB" && b.via(1) == "netB" })
+			moved := timeUntil(t, name+": routes over netB", func() bool { return a.via(2) == "netB" && b.via(1) == "netB" })
 			s.awaitTraffic()
 			_, stall := s.progress()
 			fault.fix()
-			back := until(t, 30*time.Second, name+": routes over netA again", func() bool { return a.via(2) == "netA" && b.via(1) == "netA" })
+			back := timeUntil(t, name+": routes over netA again", func() bool { return a.via(2) == "netA" && b.via(1) == "netA" })
 			t.Logf("%s: moved after %v, connection waited %v, back after %v", name, moved, stall, back)
 		}
 		l.expectNoSuspicion()
@@ -53,19 +55,18 @@ func TestDefaults(t *testing.T) {
 	a, b := l.nodes[0], l.nodes[1]
 	l.start(Options{BPF: true})
 	l.awaitHealthy(2)
-	until(t, 5*time.Second, "routes over netA", func() bool { return a.via(2) == "netA" && b.via(1) == "netA" })
+	eventually.True(t, "routes over netA", func() bool { return a.via(2) == "netA" && b.via(1) == "netA" })
 	s := newStream(t, a, b)
 	s.awaitTraffic()
 	s.progress()
+	cut := time.Now()
 	l.dropInbound(b, 0, true)
-	moved := until(t, 5*time.Second, "routes over netB", func() bool { return a.via(2) == "netB" && b.via(1) == "netB" })
+	moved := timeUntil(t, "routes over netB", func() bool { return a.via(2) == "netB" && b.via(1) == "netB" })
 	s.awaitTraffic()
 	_, stall := s.progress()
 	t.Logf("moved after %v, connection waited %v", moved, stall)
-	if stall > 10*time.Second { // under 0.5 s on an idle machine
-		t.Errorf("the connection waited %v", stall)
-	}
-	if got := a.count(detector.PathLost); got != 0 {
+	bars.AtMost(t, "the connection's wait", stall, 10*time.Second) // under 0.5 s on an idle machine
+	if got := a.count(detector.PathLost); got != 0 && time.Since(cut) < detector.Default().Threshold()*9/10 {
 		t.Errorf("%d paths given up before the threshold", got)
 	}
 	l.expectNoSuspicion()

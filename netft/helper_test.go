@@ -61,7 +61,6 @@ func helperMain(mode string) int {
 // observe runs node 2 of the lab.
 func observe(bpf bool) error {
 	runtime.LockOSThread()
-	lowerPriority()
 	space, err := os.Open(os.Getenv(helperSpace))
 	if err != nil {
 		return err
@@ -97,14 +96,26 @@ func observe(bpf bool) error {
 	return n.fabric.Close()
 }
 
-// lowerPriority gives the process the lowest ordinary priority, so that other load starves it. The
-// heartbeat thread raises its own.
-func lowerPriority() {
-	threads, _ := os.ReadDir("/proc/self/task")
-	for _, thread := range threads {
-		id, _ := strconv.Atoi(thread.Name())
-		_ = unix.Setpriority(unix.PRIO_PROCESS, id, 19)
+// starve gives the process the lowest ordinary priority until restore is called, so that other load
+// starves it. The heartbeat thread keeps the one that it has taken.
+func (ob *observerProcess) starve() (restore func()) {
+	renice := func(from, to int) {
+		threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", ob.command.Process.Pid))
+		for _, thread := range threads {
+			id, _ := strconv.Atoi(thread.Name())
+			if niceOf(id) == from {
+				_ = unix.Setpriority(unix.PRIO_PROCESS, id, to)
+			}
+		}
 	}
+	usual := niceOf(ob.command.Process.Pid)
+	renice(usual, 19)
+	return func() { renice(19, usual) }
+}
+
+func niceOf(thread int) int {
+	raw, _ := unix.Getpriority(unix.PRIO_PROCESS, thread)
+	return 20 - raw // the system call returns no negative number
 }
 
 func (n *labNode) report(plain *atomic.Int64) observerReport {

@@ -9,6 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 	"lunar/netft/detector"
 )
 
@@ -171,7 +173,7 @@ func TestHostileNetwork(t *testing.T) {
 		a.clearVerdicts()
 		x := newPacketInjector(t, l)
 		x.set(func(frame []byte) { x.send(frame); x.send(forge(frame)) })
-		until(t, 20*time.Second, "copies and forged ones counted", func() bool {
+		eventually.True(t, "copies and forged ones counted", func() bool {
 			return totals(a).Duplicates > 10 && a.fabric.Counters().Forged > 10
 		})
 		// From now on only the injector delivers frames, each pair of beats in reverse order.
@@ -189,7 +191,7 @@ func TestHostileNetwork(t *testing.T) {
 			}
 		})
 		l.dropInbound(a, 0, true)
-		until(t, 20*time.Second, "reordered ones counted", func() bool { return totals(a).Reordered > 3 })
+		eventually.True(t, "reordered ones counted", func() bool { return totals(a).Reordered > 3 })
 		l.dropInbound(a, 0, false)
 		x.set(nil)
 		if got := a.count(detector.NodeRestarted); got != 0 {
@@ -200,14 +202,12 @@ func TestHostileNetwork(t *testing.T) {
 		before := totals(a)
 		b.stop()
 		died := time.Now()
-		until(t, 5*time.Second, "node lost", func() bool { x.replayAll(); return a.count(detector.NodeLost) == 1 })
+		eventually.True(t, "node lost", func() bool { x.replayAll(); return a.count(detector.NodeLost) == 1 })
 		took, limit := time.Since(died), o.Profile.Threshold()+o.Profile.Period
 		t.Logf("lost after %v, threshold %v", took, o.Profile.Threshold())
-		if took > limit+5*time.Second { // margin for a busy machine
-			t.Errorf("lost after %v, want at most %v", took, limit)
-		}
+		bars.AtMost(t, "the verdict", took, limit+5*time.Second)
 		x.replayAll()
-		until(t, 5*time.Second, "recordings counted", func() bool {
+		eventually.True(t, "recordings counted", func() bool {
 			now := totals(a)
 			return now.Duplicates+now.Replayed+now.Unsolicited > before.Duplicates+before.Replayed+before.Unsolicited+10
 		})
@@ -224,7 +224,7 @@ func TestFlapping(t *testing.T) {
 	a := l.nodes[0]
 	l.start(Options{Profile: detector.Fast(), BPF: true})
 	l.awaitHealthy(2)
-	until(t, 5*time.Second, "routes over netA", func() bool { return a.via(2) == "netA" && a.via(3) == "netA" })
+	eventually.True(t, "routes over netA", func() bool { return a.via(2) == "netA" && a.via(3) == "netA" })
 	s := newStream(t, a, l.nodes[1])
 	s.awaitTraffic()
 	s.progress()
@@ -239,14 +239,14 @@ func TestFlapping(t *testing.T) {
 			}
 		}
 		if via := a.via(3); via != "netA" {
-			t.Errorf("traffic to the third node goes over %s", via)
+			errorUnlessLate(t, l.lateTicks(), "traffic to the third node goes over %s", via)
 		}
 	}
 	_, stall := s.progress()
 	t.Logf("5 cuts of 300 ms: %d moves of the route, the connection waited %v at most", moves, stall)
 	if moves > 8 { // 10 if each cut moved it both ways
-		t.Errorf("the route moved %d times", moves)
+		errorUnlessLate(t, l.lateTicks(), "the route moved %d times", moves)
 	}
-	until(t, 20*time.Second, "back on netA", func() bool { return a.via(2) == "netA" })
+	eventually.True(t, "back on netA", func() bool { return a.via(2) == "netA" })
 	l.expectNoSuspicion()
 }

@@ -17,6 +17,8 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 	"lunar/netft/detector"
 	"lunar/netft/internal/netnstest"
 	"lunar/netft/network"
@@ -175,24 +177,18 @@ func (l *networkLab) introduce() {
 	}
 }
 
-// until polls with a bound.
-func until(t *testing.T, limit time.Duration, what string, ok func() bool) time.Duration {
+// timeUntil waits for a condition, and returns how long that took.
+func timeUntil(t *testing.T, what string, holds func() bool) time.Duration {
 	t.Helper()
-	limit = max(limit, time.Minute) // the machine may be busy with other things
-	start := time.Now()
-	for !ok() {
-		if time.Since(start) > limit {
-			t.Fatalf("not within %v: %s", limit, what)
-		}
-		time.Sleep(2 * time.Millisecond)
-	}
-	return time.Since(start)
+	began := time.Now()
+	eventually.True(t, what, holds)
+	return time.Since(began)
 }
 
 // awaitHealthy waits until all paths are up, of all nodes.
 func (l *networkLab) awaitHealthy(networks int) {
 	l.t.Helper()
-	until(l.t, 20*time.Second, "all paths up", func() bool {
+	eventually.True(l.t, "all paths up", func() bool {
 		l.publish()
 		for _, n := range l.nodes {
 			if !n.allUp(2 * networks * (len(l.nodes) - 1)) {
@@ -232,10 +228,7 @@ func (n *labNode) count(kinds ...detector.Kind) (count int) {
 // heartbeat thread.
 func (l *networkLab) expectNoSuspicion() {
 	l.t.Helper()
-	late := uint64(0)
-	for _, n := range l.nodes {
-		late += n.fabric.Counters().LateTicks
-	}
+	late := l.lateTicks()
 	for _, n := range l.nodes {
 		got := n.count(detector.NodeLost, detector.DaemonStalled)
 		switch {
@@ -245,6 +238,24 @@ func (l *networkLab) expectNoSuspicion() {
 			l.t.Logf("node %d: %d verdicts on nodes that live, after %d late ticks", n.number, got, late)
 		}
 	}
+}
+
+// errorUnlessLate reports what only heartbeats in time rule out: as an error, or as a missed bar if
+// the machine delayed a heartbeat thread.
+func errorUnlessLate(t *testing.T, lateTicks uint64, format string, args ...any) {
+	t.Helper()
+	if lateTicks == 0 {
+		t.Errorf(format, args...)
+		return
+	}
+	bars.Missed(t, "after %d late ticks: %s", lateTicks, fmt.Sprintf(format, args...))
+}
+
+func (l *networkLab) lateTicks() (late uint64) {
+	for _, n := range l.nodes {
+		late += n.fabric.Counters().LateTicks
+	}
+	return late
 }
 
 func (n *labNode) clearVerdicts() {
@@ -329,7 +340,7 @@ func newStream(t *testing.T, from, to *labNode) *echoStream {
 			_ = c.Close()
 		}
 	}()
-	from.Must(func() (err error) { s.conn, err = net.DialTimeout("tcp", address, 5*time.Second); return err })
+	from.Must(func() (err error) { s.conn, err = net.DialTimeout("tcp", address, eventually.Limit); return err })
 	s.wg.Add(1)
 	go s.run()
 	t.Cleanup(s.stop)
@@ -376,7 +387,7 @@ func (s *echoStream) awaitTraffic() {
 	s.mu.Lock()
 	before := s.rounds
 	s.mu.Unlock()
-	until(s.t, 10*time.Second, "bytes over the connection", func() bool {
+	eventually.True(s.t, "bytes over the connection", func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return s.rounds > before+5 || s.err != nil

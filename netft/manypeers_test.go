@@ -4,12 +4,13 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 	"lunar/netft/beat"
 	"lunar/netft/detector"
 	"lunar/netft/heartbeat"
@@ -27,6 +28,8 @@ type simulatedPeers struct {
 	wg      sync.WaitGroup
 	// interval is the time between two beats of a peer.
 	interval time.Duration
+	// late counts the beats and answers that the machine has delayed.
+	late atomic.Uint64
 }
 
 type simulatedPeer struct {
@@ -97,6 +100,13 @@ func (c *simulatedPeers) beats() {
 			p.sequence++
 			p.send(&beat.Message{Kind: beat.Beat, Sequence: p.sequence, Sent: uint64(heartbeat.Now())})
 		}
+		c.countIfLate(time.Since(due))
+	}
+}
+
+func (c *simulatedPeers) countIfLate(by time.Duration) {
+	if by > c.interval/2 {
+		c.late.Add(1)
 	}
 }
 
@@ -121,6 +131,7 @@ func (p *simulatedPort) answers() {
 		var m beat.Message
 		if p.crowd.key.Open(b[:n], &m) == nil && m.Kind == beat.Beat {
 			p.send(&beat.Message{Kind: beat.Answer, Sequence: m.Sequence, Echo: m.Sent, Sent: uint64(heartbeat.Now())})
+			p.crowd.countIfLate(heartbeat.Now() - time.Duration(m.Sent))
 		}
 	}
 }
@@ -129,7 +140,7 @@ func (p *simulatedPort) answers() {
 // only the dead must be declared lost, and in time. It logs the observer's CPU cost.
 func TestManyPeers(t *testing.T) {
 	n := 24
-	if os.Getenv("LUNAR_NETFT_ROUNDS") != "" {
+	if bars.Enforced() || rounds() > 1 {
 		n = 64
 	}
 	forBothMethods(t, func(t *testing.T, o Options) {
@@ -150,14 +161,15 @@ func TestManyPeers(t *testing.T) {
 		peers, ids := describePeers(n, first.Peer)
 		c := newSimulatedPeers(t, host, n, ids, o.Profile.Interval)
 		ob.request(peers)
-		until(t, 30*time.Second, "all paths up", func() bool { return ob.request(nil).Up == 3*n })
+		eventually.True(t, "all paths up", func() bool { return ob.request(nil).Up == 3*n })
 		before, start := ob.request(nil), time.Now()
 		time.Sleep(time.Duration(rounds()) * time.Second)
 		after := ob.request(nil)
 		t.Logf("%d peers × 3 networks, %v: %.2f %% of a CPU, %d suspicions", n, o.Profile.Interval,
 			100*float64(after.CPU-before.CPU)/float64(time.Since(start)), after.Suspect-before.Suspect)
 		if after.Suspect != before.Suspect {
-			t.Errorf("%d suspicions of healthy peers", after.Suspect-before.Suspect)
+			errorUnlessLate(t, c.late.Load()+after.Late-before.Late, "%d suspicions of healthy peers",
+				after.Suspect-before.Suspect)
 		}
 		died := map[uint16]time.Duration{}
 		for i, m := range c.members {
@@ -170,30 +182,37 @@ func TestManyPeers(t *testing.T) {
 				c.ports[3*i+1].mute.Store(true)
 			}
 		}
-		verdictsInTime(t, ob, died, o.Profile)
+		c.verdictsInTime(t, ob, died, o.Profile)
 	})
 }
 
-func verdictsInTime(t *testing.T, ob *observerProcess, died map[uint16]time.Duration, p detector.Profile) {
+func (c *simulatedPeers) verdictsInTime(
+	t *testing.T, ob *observerProcess, died map[uint16]time.Duration, p detector.Profile,
+) {
 	t.Helper()
 	var last observerReport
-	until(t, 10*time.Second, "the dead are lost", func() bool { last = ob.request(nil); return len(last.Lost) >= len(died) })
+	eventually.True(t, "the dead are lost", func() bool {
+		last = ob.request(nil)
+		for number, when := range died {
+			if last.Lost[number] < when {
+				return false
+			}
+		}
+		return true
+	})
 	time.Sleep(p.Period)
 	last = ob.request(nil)
 	longest := time.Duration(0)
 	for number, at := range last.Lost {
 		when, dead := died[number]
 		if !dead {
-			t.Errorf("node %d is lost, and lives on one network", number)
+			errorUnlessLate(t, c.late.Load(), "node %d is lost, and lives on one network", number)
 			continue
 		}
 		longest = max(longest, at-when)
 	}
 	t.Logf("%d nodes lost, the last after %v; threshold %v", len(last.Lost), longest, p.Threshold())
-	// margin for a busy machine
-	if limit := p.Threshold() + p.Period + 5*time.Second; longest > limit {
-		t.Errorf("lost after %v, want at most %v", longest, limit)
-	}
+	bars.AtMost(t, "the last verdict", longest, p.Threshold()+p.Period+5*time.Second)
 }
 
 // describePeers returns the peers for node 2's SetPeers, and the networks' numbers in heartbeats.

@@ -11,14 +11,15 @@ import (
 	"testing"
 	"time"
 
+	"lunar/internal/eventually"
 	"lunar/netft/detector"
 )
 
 func (n *labNode) context() context.Context { return context.Background() }
 
-// rounds returns how often the long form repeats; 1 in CI.
+// rounds returns how often the long form repeats: LUNAR_RUNS, or 1.
 func rounds() int {
-	n, err := strconv.Atoi(os.Getenv("LUNAR_NETFT_ROUNDS"))
+	n, err := strconv.Atoi(os.Getenv("LUNAR_RUNS"))
 	if err != nil {
 		return 1
 	}
@@ -33,11 +34,11 @@ func newObserverLab(t *testing.T, o Options) (*labNode, *observerProcess) {
 	a.start(o)
 	ob := startObserver(t, b, o.BPF)
 	feed(t, a)
-	until(t, 20*time.Second, "all addresses", func() bool { return hasLinkLocals(a.peer()) && hasLinkLocals(ob.request(nil).Peer) })
+	eventually.True(t, "all addresses", func() bool { return hasLinkLocals(a.peer()) && hasLinkLocals(ob.request(nil).Peer) })
 	if err := a.fabric.SetPeers([]Peer{ob.request([]Peer{a.peer()}).Peer}); err != nil {
 		t.Fatal(err)
 	}
-	until(t, 20*time.Second, "all paths up", func() bool { return ob.request(nil).Up == 4 && a.allUp(4) })
+	eventually.True(t, "all paths up", func() bool { return ob.request(nil).Up == 4 && a.allUp(4) })
 	return a, ob
 }
 
@@ -95,28 +96,34 @@ func TestObserverStopped(t *testing.T) {
 		a, ob := newObserverLab(t, o)
 		before := ob.request(nil)
 		a.clearVerdicts()
-		for range rounds() {
+		for round := range rounds() {
 			ob.signal(syscall.SIGSTOP)
 			time.Sleep(3 * time.Second)
+			eventually.True(t, "a verdict", func() bool { return a.count(detector.NodeLost, detector.DaemonStalled) > round })
 			ob.signal(syscall.SIGCONT)
-			until(t, 20*time.Second, "all paths up", func() bool { return a.allUp(4) })
+			eventually.True(t, "all paths up", func() bool { return a.allUp(4) })
 		}
 		after := ob.request(nil)
 		plain := after.Plain - before.Plain
 		t.Logf("%d stops of 3 s, 2 networks: %d suspicions, %d by a plain detector", rounds(), after.Suspect-before.Suspect, plain)
 		if got := after.Suspect - before.Suspect; got != 0 {
-			t.Errorf("%d suspicions of a healthy peer", got)
+			errorUnlessLate(t, a.fabric.Counters().LateTicks, "%d suspicions of a healthy peer", got)
 		}
 		if plain == 0 && rounds() > 1 {
 			t.Error("the plain detector suspects nobody: the test proves nothing")
 		}
 		lost, stalled := a.count(detector.NodeLost), a.count(detector.DaemonStalled)
 		t.Logf("seen from the peer: %d times lost, %d times stalled", lost, stalled)
-		if o.BPF && (lost != 0 || stalled != rounds()) {
+		if o.BPF && (lost != 0 || stalled < rounds()) {
 			t.Errorf("the stopped process's peer: %d times lost, %d times stalled, want 0 and %d", lost, stalled, rounds())
 		}
-		if !o.BPF && lost != rounds() {
+		if !o.BPF && lost < rounds() {
 			t.Errorf("without the kernel's answers the node was lost %d times, want %d", lost, rounds())
+		}
+		if o.BPF && stalled > rounds() || !o.BPF && lost > rounds() {
+			// Each stop is a late tick of the thread, and the machine has caused the others.
+			late := after.Late - before.Late
+			errorUnlessLate(t, late-min(late, uint64(rounds())), "more verdicts than the %d stops", rounds())
 		}
 	})
 }
@@ -127,6 +134,7 @@ func TestBusy(t *testing.T) {
 		a, ob := newObserverLab(t, o)
 		before := ob.request(nil)
 		a.clearVerdicts()
+		defer ob.starve()()
 		defer spin(t, 8)()
 		time.Sleep(time.Duration(rounds()) * 2 * time.Second)
 		after := ob.request(nil)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"lunar/internal/eventually"
 	"lunar/netft/detector"
 )
 
@@ -56,7 +57,7 @@ func TestLastingTrouble(t *testing.T) {
 	t.Cleanup(a.stop)
 	l.nodes[1].start(Options{Profile: detector.Fast(), BPF: true})
 	l.introduce()
-	until(t, 10*time.Second, "the trouble is said", func() bool { return j.count("do not go over all paths") > 0 })
+	eventually.True(t, "the trouble is said", func() bool { return j.count("do not go over all paths") > 0 })
 	l.settled(1)
 	said, told := j.count("do not go over all paths"), changes.Load()
 	time.Sleep(3 * minRetryDelay)
@@ -71,7 +72,7 @@ func TestLastingTrouble(t *testing.T) {
 // settled waits until all paths over so many networks are up.
 func (l *networkLab) settled(networks int) {
 	l.t.Helper()
-	until(l.t, 20*time.Second, "paths up", func() bool {
+	eventually.True(l.t, "paths up", func() bool {
 		l.publish()
 		up := 0
 		for _, p := range l.nodes[0].fabric.Paths() {
@@ -98,7 +99,7 @@ func TestTroubleEnds(t *testing.T) {
 	t.Cleanup(a.stop)
 	l.nodes[1].start(Options{Profile: detector.Fast()})
 	l.introduce()
-	until(t, 10*time.Second, "the trouble is said", func() bool { return j.count("address already in use") > 0 })
+	eventually.True(t, "the trouble is said", func() bool { return j.count("address already in use") > 0 })
 	for range 5 { // as verdicts do
 		a.fabric.wake()
 		time.Sleep(20 * time.Millisecond)

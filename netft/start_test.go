@@ -8,10 +8,10 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/vishvananda/netlink"
 
+	"lunar/internal/eventually"
 	"lunar/netft/detector"
 	"lunar/netft/heartbeat"
 )
@@ -33,9 +33,9 @@ func TestColdStart(t *testing.T) {
 		t.Errorf("SetPeers after Close: %v", err)
 	}
 	a.start(o)
-	until(t, 10*time.Second, "route from the file", func() bool { return a.via(2) == "netA" })
+	eventually.True(t, "route from the file", func() bool { return a.via(2) == "netA" })
 	l.awaitHealthy(1)
-	until(t, 10*time.Second, "the peer's word of the restart", func() bool { return b.count(detector.NodeRestarted) == 1 })
+	eventually.True(t, "the peer's word of the restart", func() bool { return b.count(detector.NodeRestarted) == 1 })
 }
 
 // TestAddressMoves changes a node's addresses without publishing them. The peer learns them from
@@ -49,7 +49,7 @@ func TestAddressMoves(t *testing.T) {
 		b.RemoveAddress("netA", "10.1.0.2/24")
 		b.Address("netA", "10.1.0.77/24")
 		a.flushARP("netA") // the old address works while its neighbour entry exists
-		until(t, 20*time.Second, "the new address", func() bool { return a.reaches(detector.IPv4, "10.1.0.77") })
+		eventually.True(t, "the new address", func() bool { return a.reaches(detector.IPv4, "10.1.0.77") })
 	})
 }
 
@@ -78,7 +78,7 @@ func TestNewCards(t *testing.T) {
 			b.Address(iface(i), fmt.Sprintf("10.%d.0.99/24", i+1))
 		}
 		b.start(o)
-		until(t, 20*time.Second, "the peer's word of the new addresses", func() bool {
+		eventually.True(t, "the peer's word of the new addresses", func() bool {
 			return a.reaches(detector.IPv4, "10.1.0.99") && a.reaches(detector.IPv6, "fe80::ca:7dff:fe00:1")
 		})
 		s := newStream(t, b, a)
@@ -115,7 +115,7 @@ func TestProbeMTU(t *testing.T) {
 		a := l.nodes[0]
 		l.start(o)
 		l.awaitHealthy(1)
-		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), eventually.Limit)
 		defer cancel()
 		if err := a.fabric.ProbeMTU(ctx, 2, "netA", 1500); err != nil {
 			t.Error(err)

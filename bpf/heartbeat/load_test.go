@@ -9,12 +9,15 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unsafe"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/eventually"
 )
 
 func TestOptions(t *testing.T) {
@@ -179,7 +182,7 @@ func expectGone(t *testing.T, h *Heartbeat, end func() error) {
 	if err := end(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "no program, map or link is left", func() bool {
+	eventually.True(t, "no program, map or link is left", func() bool {
 		left := 0
 		for _, id := range programs {
 			left += countIfFound(ebpf.NewProgramFromID(id))
@@ -259,7 +262,7 @@ func TestNothingLeft(t *testing.T) {
 		t.Fatal(err)
 	}
 	expectGone(t, n.Heartbeat, n.Close)
-	eventually(t, "no descriptor is left", func() bool { return descriptors(t) <= before })
+	eventually.True(t, "no descriptor is left", func() bool { return descriptors(t) <= before })
 	var s Stamp
 	if n.Stamp(Path{2, 1, IPv4}, &s) || n.Stamps(nil) != nil || n.Node() != (Node{}) || n.Close() != nil {
 		t.Error("a closed one gives stamps")
@@ -273,7 +276,9 @@ func TestNothingLeft(t *testing.T) {
 }
 
 // TestReadAfterAPause simulates a virtual CPU that stalls while it writes a slot.
-func TestReadAfterAPause(t *testing.T) {
+func TestReadAfterAPause(t *testing.T) { synctest.Test(t, testReadAfterAPause) }
+
+func testReadAfterAPause(t *testing.T) {
 	m := sharedMaps{slots: make([]programSlot, 1)}
 	version := (*uint64)(unsafe.Pointer(&m.slots[0]))
 	atomic.StoreUint64(version, 1)
@@ -300,9 +305,12 @@ func TestReadWhileWritten(t *testing.T) {
 			_, _, _ = h.objects.HbIngress.Test(packet(IPv4, f.bytes(testKey())))
 		}
 	})
-	reads := 0
-	for since := Now(); Now()-since < 300*time.Millisecond; reads++ {
-		var s Stamp
+	var s Stamp
+	reads, since := 0, Now()
+	for ; Now()-since < 300*time.Millisecond || min(s.Beats, uint64(reads)) < 10; reads++ {
+		if Now()-since > eventually.Limit {
+			break
+		}
 		if !h.Stamp(path, &s) {
 			t.Fatal("no stamp")
 		}
@@ -312,7 +320,6 @@ func TestReadWhileWritten(t *testing.T) {
 	}
 	close(stop)
 	wait.Wait()
-	var s Stamp
 	if h.Stamp(path, &s); s.Beats < 10 || reads < 10 {
 		t.Errorf("%d beats, %d reads", s.Beats, reads)
 	}

@@ -13,6 +13,9 @@ import (
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 // newPair creates nodes 1 and 2 on the given networks.
@@ -47,7 +50,7 @@ func TestExchange(t *testing.T) {
 			if s.Family == IPv6 {
 				want *= 2
 			}
-			eventually(t, "all beats and answers have come", func() bool {
+			eventually.True(t, "all beats and answers have come", func() bool {
 				s = n.stamp(s.Path)
 				return s.Beats == want && s.Answers == want && s.Sent == want
 			})
@@ -77,9 +80,10 @@ func checkStamp(t *testing.T, s Stamp) {
 		t.Errorf("times, at %v: %+v", now, s)
 	case s.Daemon < s.LastBeat || s.Daemon > now:
 		t.Errorf("the daemon's time: %+v", s)
-	case trips != s.Answers || s.MinRTT <= 0 || s.LastRTT < s.MinRTT || s.LastRTT > time.Second:
+	case trips != s.Answers || s.MinRTT <= 0 || s.LastRTT < s.MinRTT || s.LastRTT > eventually.Limit:
 		t.Errorf("round trips: %+v", s)
 	}
+	bars.AtMost(t, "a round trip", s.LastRTT, time.Second)
 }
 
 // TestPlainPeer checks that a peer without the programs receives the kernel's answer on its socket.
@@ -109,7 +113,7 @@ func exchangePlain(t *testing.T, a *testNode, peer *testHost, family Family, loc
 	asked := frame{kind: 1, from: 2, to: 1, network: 1, family: family, inc: 8, seq: seq, sent: 1234}
 	write(t, c, a.addr(1, family, local), asked.bytes(testKey()))
 	b := make([]byte, 100)
-	c.SetReadDeadline(time.Now().Add(5 * time.Second))
+	c.SetReadDeadline(time.Now().Add(eventually.Limit))
 	n, from, err := c.ReadFromUDPAddrPort(b)
 	if err != nil {
 		t.Fatalf("IPv%d, link-local %v: no answer: %v", family, local, err)
@@ -155,7 +159,7 @@ func TestHostile(t *testing.T) {
 	to := a.addr(1, IPv4, false)
 	first := frame{kind: 1, from: 2, to: 1, network: 1, family: IPv4, inc: 8, seq: 1}
 	write(t, c, to, first.bytes(testKey()))
-	eventually(t, "the true beat is stamped", func() bool { return a.stamp(path).Beats == 1 })
+	eventually.True(t, "the true beat is stamped", func() bool { return a.stamp(path).Beats == 1 })
 	seen := a.stamp(path)
 
 	second := first
@@ -170,7 +174,7 @@ func TestHostile(t *testing.T) {
 		write(t, c, to, forged)                  // forged
 		write(t, c, to, answer.bytes(testKey())) // unsolicited
 	}
-	eventually(t, "all were counted", func() bool {
+	eventually.True(t, "all were counted", func() bool {
 		s := a.stamp(path)
 		return s.Duplicates == times && s.Forged == times && s.Unsolicited == times
 	})
@@ -183,7 +187,7 @@ func TestHostile(t *testing.T) {
 		t.Errorf("node: %+v", n)
 	}
 	b := make([]byte, 100)
-	c.SetReadDeadline(time.Now().Add(5 * time.Second))
+	c.SetReadDeadline(time.Now().Add(eventually.Limit))
 	if _, err := c.Read(b); err != nil {
 		t.Errorf("the true beat got no answer: %v", err)
 	}
@@ -211,12 +215,12 @@ func TestAnswerOnce(t *testing.T) {
 	answer := frame{kind: 2, from: 2, to: 1, network: 1, family: IPv4, inc: 8, seq: beat.seq, echo: beat.sent + 1, age: 3_000_000}
 	send := func() { write(t, c, a.addr(1, IPv4, false), answer.bytes(testKey())) }
 	send()
-	eventually(t, "the wrong echo is refused", func() bool { return a.stamp(path).Unsolicited == 1 })
+	eventually.True(t, "the wrong echo is refused", func() bool { return a.stamp(path).Unsolicited == 1 })
 	answer.echo = beat.sent
 	send()
-	eventually(t, "the answer is taken", func() bool { return a.stamp(path).Answers == 1 })
+	eventually.True(t, "the answer is taken", func() bool { return a.stamp(path).Answers == 1 })
 	send()
-	eventually(t, "its copy is refused", func() bool { return a.stamp(path).Unsolicited == 2 })
+	eventually.True(t, "its copy is refused", func() bool { return a.stamp(path).Unsolicited == 2 })
 	s := a.stamp(path)
 	if s.Answers != 1 || !s.Confirmed || s.Incarnation != 8 || s.LastBeat != 0 {
 		t.Errorf("stamp %+v", s)
@@ -232,9 +236,9 @@ func TestDaemonStalled(t *testing.T) {
 	path := Path{2, 1, IPv6}
 	a.beat(b.testHost, path, false)
 	b.beat(a.testHost, Path{1, 1, IPv6}, false)
-	eventually(t, "both are seen", func() bool { s := a.stamp(path); return s.Beats == 1 && s.Answers == 1 })
+	eventually.True(t, "both are seen", func() bool { s := a.stamp(path); return s.Beats == 1 && s.Answers == 1 })
 	stalled := a.stamp(path).LastBeat
-	eventually(t, "the node answers for 100 ms without its daemon", func() bool {
+	eventually.True(t, "the node answers for 100 ms without its daemon", func() bool {
 		a.beat(b.testHost, path, false)
 		s := a.stamp(path)
 		return s.LastAnswer-s.Daemon > 100*time.Millisecond
@@ -244,7 +248,7 @@ func TestDaemonStalled(t *testing.T) {
 		t.Errorf("stamp: %+v", s)
 	}
 	b.beat(a.testHost, Path{1, 1, IPv6}, false)
-	eventually(t, "the daemon is back", func() bool { return a.stamp(path).Daemon > stalled+100*time.Millisecond })
+	eventually.True(t, "the daemon is back", func() bool { return a.stamp(path).Daemon > stalled+100*time.Millisecond })
 }
 
 // drop makes a host lose all that it sends on a network, by a hook that runs after ours.
@@ -277,11 +281,11 @@ func TestOneWayLoss(t *testing.T) {
 		}
 	}
 	exchange()
-	eventually(t, "all see each other", func() bool {
+	eventually.True(t, "all see each other", func() bool {
 		return a.stamp(Path{2, 1, IPv4}).Answers == 1 && b.stamp(Path{1, 1, IPv4}).Answers == 1 && b.stamp(Path{1, 2, IPv4}).Beats == 1
 	})
 	restore := drop(t, a.testHost, 1)
-	eventually(t, "node 2 finds network 1 silent, and nothing else is", func() bool {
+	eventually.True(t, "node 2 finds network 1 silent, and nothing else is", func() bool {
 		exchange()
 		return b.stamp(Path{1, 1, IPv4}).Silent && !a.stamp(Path{2, 1, IPv4}).Silent &&
 			!a.stamp(Path{2, 2, IPv4}).Silent && !b.stamp(Path{1, 2, IPv4}).Silent
@@ -291,7 +295,7 @@ func TestOneWayLoss(t *testing.T) {
 		t.Errorf("node 1 sees %+v\nnode 2 sees %+v", ab, ba)
 	}
 	restore()
-	eventually(t, "network 1 is back", func() bool { exchange(); return !b.stamp(Path{1, 1, IPv4}).Silent })
+	eventually.True(t, "network 1 is back", func() bool { exchange(); return !b.stamp(Path{1, 1, IPv4}).Silent })
 	if ba := b.stamp(Path{1, 1, IPv4}); ba.Gaps == 0 {
 		t.Errorf("no beat is missing: %+v", ba)
 	}
@@ -334,7 +338,7 @@ func TestEvents(t *testing.T) {
 		t.Fatal(err)
 	}
 	since := Now()
-	eventually(t, "20 ms pass", func() bool { return Now()-since > 20*time.Millisecond })
+	eventually.True(t, "20 ms pass", func() bool { return Now()-since > 20*time.Millisecond })
 	if err := a.runTimer(a.objects.HbStart); err != nil {
 		t.Fatal(err)
 	}
@@ -347,7 +351,7 @@ func TestEvents(t *testing.T) {
 
 func nextEvent(t *testing.T, events *EventReader) Event {
 	t.Helper()
-	events.reader.SetDeadline(time.Now().Add(10 * time.Second))
+	events.reader.SetDeadline(time.Now().Add(eventually.Limit))
 	e, err := events.Next()
 	if err != nil {
 		t.Fatal(err)
@@ -381,7 +385,7 @@ func TestDeliver(t *testing.T) {
 	c := b.conn(b.addr(1, IPv4, false))
 	a.beat(b.testHost, Path{2, 1, IPv4}, false)
 	buffer := make([]byte, 100)
-	c.SetReadDeadline(time.Now().Add(5 * time.Second))
+	c.SetReadDeadline(time.Now().Add(eventually.Limit))
 	if n, err := c.Read(buffer); err != nil || n != beatSize {
 		t.Fatalf("%d bytes, %v", n, err)
 	}
@@ -405,7 +409,7 @@ func TestInterfaceGone(t *testing.T) {
 	a.watch([]uint16{1}, 2)
 	b.watch([]uint16{1}, 1)
 	a.beat(b.testHost, Path{2, 1, IPv6}, false)
-	eventually(t, "beats pass again", func() bool { return a.stamp(Path{2, 1, IPv6}).Answers == 1 })
+	eventually.True(t, "beats pass again", func() bool { return a.stamp(Path{2, 1, IPv6}).Answers == 1 })
 	a.do(func() error {
 		if err := a.Attach(99999, 1); err == nil {
 			return errors.New("an interface that is not there was accepted")
@@ -434,7 +438,7 @@ func TestVLAN(t *testing.T) {
 	}
 	send(0x81, 0, 0, 7)
 	send()
-	eventually(t, "the beat without a tag is answered", func() bool { return b.Node().Answered == 1 })
+	eventually.True(t, "the beat without a tag is answered", func() bool { return b.Node().Answered == 1 })
 	if s := b.stamp(Path{1, 1, IPv4}); s.Beats != 1 || s.Duplicates != 0 {
 		t.Errorf("the one with a tag counted: %+v", s)
 	}

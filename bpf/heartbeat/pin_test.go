@@ -15,6 +15,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/eventually"
 )
 
 // bpffs mounts a bpf file system for a test.
@@ -120,7 +122,7 @@ func setUpChild(t *testing.T, pin string) (a *testNode, two *testHost, c *exec.C
 		From: two.addr(1, IPv4, false), To: one.addr(1, IPv4, false)}
 	c = startChild(t, two, o)
 	path := Path{2, 1, IPv4}
-	eventually(t, "the daemon's node answers", func() bool {
+	eventually.True(t, "the daemon's node answers", func() bool {
 		a.beat(two, path, false)
 		s := a.stamp(path)
 		return s.Answers > 0 && s.Beats > 0
@@ -131,7 +133,7 @@ func setUpChild(t *testing.T, pin string) (a *testNode, two *testHost, c *exec.C
 // awaitSilence waits until beats have been unanswered for 100 ms.
 func awaitSilence(t *testing.T, a *testNode, peer *testHost, path Path) {
 	t.Helper()
-	eventually(t, "the node is silent", func() bool {
+	eventually.True(t, "the node is silent", func() bool {
 		a.beat(peer, path, false)
 		s := a.stamp(path)
 		return s.LastSent-s.LastAnswer > 100*time.Millisecond
@@ -153,7 +155,7 @@ func TestKilledPinned(t *testing.T) {
 	a, two, c, o := setUpChild(t, pin)
 	path := Path{2, 1, IPv4}
 	kill(t, c)
-	eventually(t, "the node answers for 100 ms without its daemon", func() bool {
+	eventually.True(t, "the node answers for 100 ms without its daemon", func() bool {
 		a.beat(two, path, false)
 		s := a.stamp(path)
 		return s.LastAnswer-s.Daemon > 100*time.Millisecond
@@ -172,11 +174,11 @@ func TestKilledPinned(t *testing.T) {
 		t.Errorf("the counters did not survive: %+v", heard)
 	}
 	ticks := b.Node().Ticks
-	eventually(t, "the timer ticks on", func() bool { return b.Node().Ticks > ticks })
+	eventually.True(t, "the timer ticks on", func() bool { return b.Node().Ticks > ticks })
 	b.watch([]uint16{1}, 1)
 	a.beat(two, path, false)
 	b.beat(a.testHost, o.Path, false)
-	eventually(t, "all are well again", func() bool {
+	eventually.True(t, "all are well again", func() bool {
 		s := a.stamp(path)
 		return s.Incarnation == 101 && s.Confirmed && s.Daemon > last && s.Restarts == 1
 	})
@@ -258,5 +260,5 @@ func TestPinnedInterfaceGone(t *testing.T) {
 	path := Path{2, 1, IPv4}
 	before := a.stamp(path).Answers
 	a.beat(two, path, false)
-	eventually(t, "the new interface answers", func() bool { return a.stamp(path).Answers == before+1 })
+	eventually.True(t, "the new interface answers", func() bool { return a.stamp(path).Answers == before+1 })
 }

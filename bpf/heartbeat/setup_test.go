@@ -10,11 +10,12 @@ import (
 	"runtime"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/dchest/siphash"
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/eventually"
 )
 
 func TestMain(m *testing.M) {
@@ -170,7 +171,7 @@ func connectHosts(t testing.TB, network uint16, a, b *testHost) {
 		h.run("ip", "addr", "add", h.addr(network, IPv6, false).String()+"/64", "dev", dev, "nodad")
 		h.run("ip", "addr", "add", h.addr(network, IPv6, true).WithZone("").String()+"/64", "dev", dev, "nodad")
 	}
-	eventually(t, "the veth pair passes packets", func() bool {
+	eventually.True(t, "the veth pair passes packets", func() bool {
 		return a.try(func() error {
 			return exec.Command("ip", "-6", "route", "get", b.addr(network, IPv6, false).String()).Run()
 		}) == nil
@@ -281,14 +282,4 @@ func (n *testNode) stamp(p Path) (s Stamp) {
 		n.t.Fatalf("no stamp of %+v", p)
 	}
 	return s
-}
-
-// eventually polls until a condition holds.
-func eventually(t testing.TB, what string, holds func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !holds(); time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within 10 s: %s", what)
-		}
-	}
 }

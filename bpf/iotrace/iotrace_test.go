@@ -15,6 +15,8 @@ import (
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/eventually"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -320,7 +322,7 @@ func TestRights(t *testing.T) {
 				t.Errorf("missing is %q", m)
 			}
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(eventually.Limit):
 		t.Fatal("no answer")
 	}
 }

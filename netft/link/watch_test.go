@@ -17,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"lunar/internal/eventually"
 	"lunar/netft/internal/netnstest"
 	"lunar/netft/network"
 )
@@ -24,7 +25,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // waitLimit bounds every wait for something that must come.
-const waitLimit = 10 * time.Second
+const waitLimit = eventually.Limit
 
 // reportedLists collects the lists that a Watcher reports.
 type reportedLists struct {

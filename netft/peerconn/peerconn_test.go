@@ -3,7 +3,8 @@ package peerconn
 import (
 	"net"
 	"testing"
-	"time"
+
+	"lunar/internal/eventually"
 )
 
 func TestNothingIsReadAfterReset(t *testing.T) {
@@ -27,9 +28,7 @@ func TestNothingIsReadAfterReset(t *testing.T) {
 			client.(*net.TCPConn).SetLinger(0)
 		}
 		client.Close()
-		for i := 0; reset && i < 5000 && !server.(incomingConn).wasReset(); i++ {
-			time.Sleep(time.Millisecond)
-		}
+		eventually.True(t, "the reset", func() bool { return !reset || server.(incomingConn).wasReset() })
 		if n, err := server.Read(make([]byte, 16)); (n == 0) != reset {
 			t.Errorf("reset %v: read %d bytes, %v", reset, n, err)
 		}

@@ -11,6 +11,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/bars"
 )
 
 // cuts lists the ways in which a network fails. detect imitates the heartbeats' detection time.
@@ -103,9 +105,7 @@ func TestConnectionsOutliveTheirNetwork(t *testing.T) {
 					t.Errorf("no stall before the routes moved: the network was not cut")
 				}
 				t.Logf("stall %v and %v, of which %v until the routes moved", stallThere, stallBack, cut.detect)
-				if bound := 3*cut.detect + 10*time.Second; stallThere > bound || stallBack > bound {
-					t.Errorf("longer than %v", bound)
-				}
+				bars.AtMost(t, "the longest stall", max(stallThere, stallBack), 3*cut.detect+10*time.Second)
 			})
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"lunar/internal/eventually"
 	"lunar/netft/internal/netnstest"
 	"lunar/netft/network"
 )
@@ -48,11 +49,11 @@ func TestClusterAddressTakenByHand(t *testing.T) {
 					}
 					return netlink.AddrDel(l, &netlink.Addr{IPNet: hostNet(a.cluster)})
 				})
-				poll(t, "the address", func() bool { return len(a.addresses()) == 1 })
+				eventually.True(t, "the address", func() bool { return len(a.addresses()) == 1 })
 				a.expectRoutes(b.cluster, ours(eth0, 1000))
 			}
 			a.Down(network.ClusterInterface)
-			poll(t, "the interface is up", func() bool { return a.up(network.ClusterInterface) && len(a.addresses()) == 1 })
+			eventually.True(t, "the interface is up", func() bool { return a.up(network.ClusterInterface) && len(a.addresses()) == 1 })
 			a.expectRoutes(b.cluster, ours(eth0, 1000))
 		})
 	}
@@ -80,7 +81,7 @@ func TestOurInterfaceIsRenamed(t *testing.T) {
 		}
 		return netlink.LinkSetName(l, "stolen0")
 	})
-	poll(t, "the address", func() bool {
+	eventually.True(t, "the address", func() bool {
 		there := false
 		a.Must(func() error { _, err := netlink.LinkByName(network.ClusterInterface); there = err == nil; return nil })
 		return there && len(a.addresses()) == 1

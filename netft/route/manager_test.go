@@ -13,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"lunar/internal/eventually"
 	"lunar/netft/internal/netnstest"
 	"lunar/netft/network"
 )
@@ -164,7 +165,7 @@ func TestWhatOthersDeleteIsPutBack(t *testing.T) {
 				return netlink.LinkDel(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: network.ClusterInterface}})
 			})
 			a.expectRoutes(b.cluster, ours(eth0, 1000))
-			poll(t, "the cluster address", func() bool {
+			eventually.True(t, "the cluster address", func() bool {
 				return a.Do(func() error { _, err := netlink.LinkByName(network.ClusterInterface); return err }) == nil &&
 					len(a.addresses()) == 1
 			})
@@ -173,15 +174,6 @@ func TestWhatOthersDeleteIsPutBack(t *testing.T) {
 			a.Up("eth0")
 			a.expectRoutes(b.cluster, ours(eth0, 1000))
 		})
-	}
-}
-
-func poll(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(patience); !holds(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not in time", what)
-		}
 	}
 }
 

@@ -10,18 +10,18 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/vishvananda/netlink"
 	"go.uber.org/goleak"
 
+	"lunar/internal/eventually"
 	"lunar/netft/internal/netnstest"
 	"lunar/netft/network"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const patience = 10 * time.Second
+const patience = eventually.Limit
 
 // addressFamilies describes the addressing of a test's networks.
 type addressFamilies struct {
@@ -132,17 +132,12 @@ func (m *testMachine) routes(to netip.Addr) []string {
 
 func (m *testMachine) expectRoutes(to netip.Addr, want ...string) {
 	m.t.Helper()
-	deadline := time.Now().Add(patience)
-	for {
-		got := m.routes(to)
-		if slices.Equal(got, want) {
-			return
+	eventually.NoError(m.t, "the routes to "+to.String(), func() error {
+		if got := m.routes(to); !slices.Equal(got, want) {
+			return fmt.Errorf("%v, want %v", got, want)
 		}
-		if time.Now().After(deadline) {
-			m.t.Fatalf("routes to %s: %v, want %v", to, got, want)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
+		return nil
+	})
 }
 
 func (m *testMachine) set(routes ...Route) {
