@@ -283,7 +283,9 @@ func TestBulkLogins(t *testing.T) {
 	}
 	close(stop)
 	io.Wait()
-	eventually.True(t, "one session is left", func() bool { return len(f.server.Sessions()) == 1 && f.server.Connections() == 1 })
+	eventually.True(t, "one session is left", func() bool {
+		return len(f.server.Sessions()) == 1 && f.server.Connections() == 1
+	})
 	if got := f.server.Totals().Logins; got != uint64(n)+1 {
 		t.Errorf("%d logins, want %d", got, n+1)
 	}

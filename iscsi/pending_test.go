@@ -67,7 +67,8 @@ func TestFullServerMakesRoom(t *testing.T) {
 	second := f.dial()
 	second.isid[5] = 9
 	second.login()
-	if !closedWithin(crowd[0], eventually.Limit) || closedWithin(crowd[1], 20*time.Millisecond) || closedWithin(lone, 20*time.Millisecond) {
+	if !closedWithin(crowd[0], eventually.Limit) || closedWithin(crowd[1], 20*time.Millisecond) ||
+		closedWithin(lone, 20*time.Millisecond) {
 		t.Error("not the oldest of the largest crowd went")
 	}
 	first.clearAttention()

@@ -284,7 +284,9 @@ func TestResetDuringDataThatStops(t *testing.T) {
 	b := f.secondInitiator("ImmediateData", "No")
 	f.resetDuringData(b, 128<<10)
 	b.conn.Close()
-	eventually.True(t, "the buffer is back", func() bool { return f.server.Connections() == 1 && f.buffers.inUse() == 0 })
+	eventually.True(t, "the buffer is back", func() bool {
+		return f.server.Connections() == 1 && f.buffers.inUse() == 0
+	})
 }
 
 // setTAS sets the control mode page's TAS bit.

@@ -73,7 +73,9 @@ func TestChangesUnderWay(t *testing.T) {
 			began := time.Now()
 			c.do(l, a)
 			l.awaitHealthy(1)
-			eventually.True(t, c.name+": the route", func() bool { return a.via(2) == "netA" && l.nodes[1].via(1) == "netA" })
+			eventually.True(t, c.name+": the route", func() bool {
+				return a.via(2) == "netA" && l.nodes[1].via(1) == "netA"
+			})
 			s := newStream(t, a, l.nodes[1])
 			s.awaitTraffic()
 			s.stop()

@@ -37,11 +37,15 @@ func TestNetworkLost(t *testing.T) {
 		} {
 			s.progress()
 			fault.cut()
-			moved := timeUntil(t, name+": routes over netB", func() bool { return a.via(2) == "netB" && b.via(1) == "netB" })
+			moved := timeUntil(t, name+": routes over netB", func() bool {
+				return a.via(2) == "netB" && b.via(1) == "netB"
+			})
 			s.awaitTraffic()
 			_, stall := s.progress()
 			fault.fix()
-			back := timeUntil(t, name+": routes over netA again", func() bool { return a.via(2) == "netA" && b.via(1) == "netA" })
+			back := timeUntil(t, name+": routes over netA again", func() bool {
+				return a.via(2) == "netA" && b.via(1) == "netA"
+			})
 			t.Logf("%s: moved after %v, connection waited %v, back after %v", name, moved, stall, back)
 		}
 		l.expectNoSuspicion()

@@ -34,7 +34,9 @@ func newObserverLab(t *testing.T, o Options) (*labNode, *observerProcess) {
 	a.start(o)
 	ob := startObserver(t, b, o.BPF)
 	feed(t, a)
-	eventually.True(t, "all addresses", func() bool { return hasLinkLocals(a.peer()) && hasLinkLocals(ob.request(nil).Peer) })
+	eventually.True(t, "all addresses", func() bool {
+		return hasLinkLocals(a.peer()) && hasLinkLocals(ob.request(nil).Peer)
+	})
 	if err := a.fabric.SetPeers([]Peer{ob.request([]Peer{a.peer()}).Peer}); err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +101,9 @@ func TestObserverStopped(t *testing.T) {
 		for round := range rounds() {
 			ob.signal(syscall.SIGSTOP)
 			time.Sleep(3 * time.Second)
-			eventually.True(t, "a verdict", func() bool { return a.count(detector.NodeLost, detector.DaemonStalled) > round })
+			eventually.True(t, "a verdict", func() bool {
+				return a.count(detector.NodeLost, detector.DaemonStalled) > round
+			})
 			ob.signal(syscall.SIGCONT)
 			eventually.True(t, "all paths up", func() bool { return a.allUp(4) })
 		}

@@ -284,7 +284,10 @@ func TestNoTransferAfterHandover(t *testing.T) {
 	eventually.True(t, "all wait", func() bool { return x.gate.held() == 32 })
 	ended := make(chan error, 1)
 	go func() { ended <- x.v.Handover(ctx) }()
-	eventually.True(t, "the term's end", func() bool { _, err := x.v.Layout(x.call); return errors.Is(err, coordinator.ErrStaleEpoch) })
+	eventually.True(t, "the term's end", func() bool {
+		_, err := x.v.Layout(x.call)
+		return errors.Is(err, coordinator.ErrStaleEpoch)
+	})
 	if len(x.k.Start([]*protocol.Transfer{writeTransfer(pattern(4096, 1), 0)})) != 1 {
 		t.Error("begun after the term")
 	}

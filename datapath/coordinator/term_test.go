@@ -187,7 +187,11 @@ func TestSilentHolderIsFenced(t *testing.T) {
 				t.Fatal(err)
 			}
 			eventually.True(t, "the node is fenced", func() bool { return tries.Load() == 3 })
-			eventually.True(t, "the recall ends", func() bool { o.mu.Lock(); defer o.mu.Unlock(); return o.view.Recalls() == 0 })
+			eventually.True(t, "the recall ends", func() bool {
+				o.mu.Lock()
+				defer o.mu.Unlock()
+				return o.view.Recalls() == 0
+			})
 			if n := h.asked.Load(); n < 3 {
 				t.Errorf("asked %d times", n)
 			}
@@ -327,7 +331,9 @@ func TestExpelLeavesTheNextProcess(t *testing.T) {
 	others.Go(func() { _ = v.WriteBytes(ctx, g.Call, pattern(4096, 1), mib) })
 	<-h.told
 	others.Go(func() { v.Expel("n2", 1) })
-	eventually.True(t, "the node is refused", func() bool { return errors.Is(v.Acknowledge(ctx, "n2", v.Epoch()), protocol.ErrStale) })
+	eventually.True(t, "the node is refused", func() bool {
+		return errors.Is(v.Acknowledge(ctx, "n2", v.Epoch()), protocol.ErrStale)
+	})
 	if err := v.Hello(ctx, "n2", 2); err != nil {
 		t.Fatal(err)
 	}

@@ -391,7 +391,10 @@ func TestNewProcessReplacesTheOld(t *testing.T) {
 	if err := <-done; !errors.Is(err, protocol.ErrUnreachable) {
 		t.Fatal(err)
 	}
-	eventually.True(t, "the old one's refusal", func() bool { _, err := old.Space(ctx); return errors.Is(err, protocol.ErrStale) })
+	eventually.True(t, "the old one's refusal", func() bool {
+		_, err := old.Space(ctx)
+		return errors.Is(err, protocol.ErrStale)
+	})
 }
 
 func TestBigGrants(t *testing.T) {
@@ -462,7 +465,11 @@ func TestDeadPeerIsFound(t *testing.T) {
 	}
 	t.Logf("the node found it after %v", time.Since(at))
 	bars.AtMost(t, "the node's detection", time.Since(at), 10*time.Second)
-	eventually.True(t, "the server to end the call", func() bool { p.coord.mu.Lock(); defer p.coord.mu.Unlock(); return p.coord.running == 0 })
+	eventually.True(t, "the server to end the call", func() bool {
+		p.coord.mu.Lock()
+		defer p.coord.mu.Unlock()
+		return p.coord.running == 0
+	})
 	t.Logf("the coordinator found it after %v", time.Since(at))
 	bars.AtMost(t, "the coordinator's detection", time.Since(at), 10*time.Second)
 }

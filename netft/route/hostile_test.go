@@ -53,7 +53,9 @@ func TestClusterAddressTakenByHand(t *testing.T) {
 				a.expectRoutes(b.cluster, ours(eth0, 1000))
 			}
 			a.Down(network.ClusterInterface)
-			eventually.True(t, "the interface is up", func() bool { return a.up(network.ClusterInterface) && len(a.addresses()) == 1 })
+			eventually.True(t, "the interface is up", func() bool {
+				return a.up(network.ClusterInterface) && len(a.addresses()) == 1
+			})
 			a.expectRoutes(b.cluster, ours(eth0, 1000))
 		})
 	}

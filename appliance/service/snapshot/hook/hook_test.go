@@ -131,17 +131,23 @@ func TestSlowBefore(t *testing.T) {
 	p.expectNoRecords()
 	text, _ := os.ReadFile(p.file + ".pid")
 	pid := strings.TrimSpace(string(text))
-	eventually.True(t, "the command's processes are gone", func() bool { return exec.Command("pgrep", "-g", pid).Run() != nil })
+	eventually.True(t, "the command's processes are gone", func() bool {
+		return exec.Command("pgrep", "-g", pid).Run() != nil
+	})
 }
 
 func TestLateSnapshot(t *testing.T) {
 	t.Parallel()
 	p := newHookFixture(t)
-	k, err := p.start(Spec{Before: p.echoCommand("before"), After: p.echoCommand("after $LUNAR_RESULT"), Limit: shortLimit})
+	after := p.echoCommand("after $LUNAR_RESULT")
+	k, err := p.start(Spec{Before: p.echoCommand("before"), After: after, Limit: shortLimit})
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually.True(t, "what was stopped goes on", func() bool { text, _ := os.ReadFile(p.file); return strings.Contains(string(text), "after") })
+	eventually.True(t, "what was stopped goes on", func() bool {
+		text, _ := os.ReadFile(p.file)
+		return strings.Contains(string(text), "after")
+	})
 	if err := k.End(t.Context(), true); !errors.Is(err, ErrLate) {
 		t.Error(err)
 	}
@@ -217,7 +223,10 @@ func TestDaemonKilled(t *testing.T) {
 	daemon, _ := p.startDaemon(p.echoCommand("before"), p.echoCommand("after $LUNAR_RESULT"))
 	_ = daemon.Process.Kill()
 	_ = daemon.Wait()
-	eventually.True(t, "the hook after", func() bool { text, _ := os.ReadFile(p.file); return strings.Contains(string(text), "after") })
+	eventually.True(t, "the hook after", func() bool {
+		text, _ := os.ReadFile(p.file)
+		return strings.Contains(string(text), "after")
+	})
 	p.expectLines("before", "after unknown")
 	if all := p.recovered(); len(all) != 1 || all[0].Job != job || all[0].Err != nil {
 		t.Error(all)
