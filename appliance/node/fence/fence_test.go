@@ -41,6 +41,16 @@ func openTestFencer(t *testing.T, l LUN, n Node, a Admission) *Fencer {
 	return f
 }
 
+// onFakeClock runs a test in a synctest bubble, whose clock stands in for CLOCK_BOOTTIME too.
+func onFakeClock(t *testing.T, test func(*testing.T)) {
+	defer func(kernel func() time.Duration) { bootTime = kernel }(bootTime)
+	synctest.Test(t, func(t *testing.T) {
+		boot := time.Now()
+		bootTime = func() time.Duration { return time.Since(boot) }
+		test(t)
+	})
+}
+
 func shortContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	t.Cleanup(cancel)
@@ -92,7 +102,7 @@ func TestAdmitFenceCheck(t *testing.T) {
 }
 
 // The response to the first preempt is lost and the second conflicts. Fencing still succeeds.
-func TestRetriedPreemptConflicts(t *testing.T) { synctest.Test(t, testRetriedPreemptConflicts) }
+func TestRetriedPreemptConflicts(t *testing.T) { onFakeClock(t, testRetriedPreemptConflicts) }
 
 func testRetriedPreemptConflicts(t *testing.T) {
 	l, all := newLUN(), &fakeAdmission{}
@@ -119,7 +129,7 @@ func testRetriedPreemptConflicts(t *testing.T) {
 }
 
 // A LUN that accepts the preempt but keeps the key yields no proof.
-func TestNoProofWhileTheKeyIsThere(t *testing.T) { synctest.Test(t, testNoProofWhileTheKeyIsThere) }
+func TestNoProofWhileTheKeyIsThere(t *testing.T) { onFakeClock(t, testNoProofWhileTheKeyIsThere) }
 
 func testNoProofWhileTheKeyIsThere(t *testing.T) {
 	l, all := newLUN(), &fakeAdmission{}
@@ -284,7 +294,7 @@ func TestRefusesAnUnfencedDevice(t *testing.T) {
 }
 
 // The wait uses the longer of the configured time and the device's current limit.
-func TestLeaseWaitsForTheDevice(t *testing.T) { synctest.Test(t, testLeaseWaitsForTheDevice) }
+func TestLeaseWaitsForTheDevice(t *testing.T) { onFakeClock(t, testLeaseWaitsForTheDevice) }
 
 func testLeaseWaitsForTheDevice(t *testing.T) {
 	late := device.LateWrites{Limit: 300 * time.Millisecond, Reason: "by its session", Advice: "set it lower"}
@@ -315,7 +325,7 @@ func testLeaseWaitsForTheDevice(t *testing.T) {
 	}
 }
 
-func TestLeaseWaits(t *testing.T) { synctest.Test(t, testLeaseWaits) }
+func TestLeaseWaits(t *testing.T) { onFakeClock(t, testLeaseWaits) }
 
 func testLeaseWaits(t *testing.T) {
 	o := baseOptions()

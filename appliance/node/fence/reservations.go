@@ -437,7 +437,8 @@ func (r *reservationDriver) withdraw(ctx context.Context) error {
 }
 
 // bootTime returns CLOCK_BOOTTIME, which never steps and counts during suspend.
-func bootTime() time.Duration {
+// It is a variable so that tests can use a fake clock.
+var bootTime = func() time.Duration {
 	var t unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &t) // cannot fail for this clock
 	return time.Duration(t.Nano())
