@@ -123,6 +123,17 @@ func TestCompareAndWriteCounts(t *testing.T) {
 	}
 }
 
+// swapAsNode is COMPARE AND WRITE of another node, which sends it again while it comes back unsent.
+// On a busy machine it may wait longer than the coordinator lets it.
+func (v *volume) swapAsNode(call protocol.Call, old, next []byte, off int64) (int, error) {
+	for began := time.Now(); ; {
+		at, err := v.CompareAndWrite(ctx, call, old, next, off, false)
+		if !errors.Is(err, protocol.ErrUnsent) || time.Since(began) > eventually.Limit {
+			return at, err
+		}
+	}
+}
+
 // TestCompareAndWriteOnce retries calls whose answers were lost. A retry must neither undo later
 // writes nor mistake them for its own.
 func TestCompareAndWriteOnce(t *testing.T) {
@@ -133,7 +144,7 @@ func TestCompareAndWriteOnce(t *testing.T) {
 		t.Helper()
 		call := o.call
 		call.Retry, call.Once = retry, protocol.Once{Node: "n1", Slot: 3, Serial: serial}
-		if at, err := v.CompareAndWrite(ctx, call, a, b, 8192, false); err != nil || at != want {
+		if at, err := v.swapAsNode(call, a, b, 8192); err != nil || at != want {
 			t.Fatal(at, err)
 		}
 	}
@@ -174,7 +185,7 @@ func TestCompareAndWriteOutlivesTheSession(t *testing.T) {
 	swap := func(serial uint64, retry bool) (int, error) {
 		call := o.call
 		call.Retry, call.Once = retry, protocol.Once{Node: "n2", Slot: 3, Serial: serial}
-		return v.CompareAndWrite(ctx, call, old, own, 0, false)
+		return v.swapAsNode(call, old, own, 0)
 	}
 	hello := func(incarnation uint64) {
 		t.Helper()
@@ -219,7 +230,7 @@ func TestCompareAndWriteThatCannotBeKnown(t *testing.T) {
 		return call
 	}
 	swap := func(call protocol.Call) error {
-		_, err := v.CompareAndWrite(ctx, call, pattern(512, 1), pattern(512, 1), 0, false)
+		_, err := v.swapAsNode(call, pattern(512, 1), pattern(512, 1), 0)
 		return err
 	}
 	nameless, old := named("", 0, 0), named("n1", 0, 9)
@@ -270,7 +281,7 @@ func TestTriesAtOnce(t *testing.T) {
 		all.Go(func() {
 			call := o.call
 			call.Retry, call.Once = true, protocol.Once{Node: "n1", Serial: 5}
-			if at, err := v.CompareAndWrite(ctx, call, pattern(512, 1), pattern(512, 2), 0, false); at >= 0 || err != nil {
+			if at, err := v.swapAsNode(call, pattern(512, 1), pattern(512, 2), 0); at >= 0 || err != nil {
 				t.Error(at, err)
 			}
 		})
@@ -287,12 +298,12 @@ func TestUndecidedTryIsMadeAgain(t *testing.T) {
 	call.Once = protocol.Once{Node: "n1", Serial: 5}
 	o.granted(t, 0)
 	o.refuses(unix.EBUSY)
-	if _, err := v.CompareAndWrite(ctx, call, pattern(512, 1), pattern(512, 2), 0, false); !errors.Is(err, coordinator.ErrRecall) {
+	if _, err := v.swapAsNode(call, pattern(512, 1), pattern(512, 2), 0); !errors.Is(err, coordinator.ErrRecall) {
 		t.Fatal("it did not wait for the holder:", err)
 	}
 	o.refuses(nil)
 	call.Retry = true
-	if at, err := v.CompareAndWrite(ctx, call, pattern(512, 1), pattern(512, 2), 0, false); at >= 0 || err != nil {
+	if at, err := v.swapAsNode(call, pattern(512, 1), pattern(512, 2), 0); at >= 0 || err != nil {
 		t.Fatal(at, err)
 	}
 	if !bytes.Equal(o.read(t, 0, 512), pattern(512, 2)) {

@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"errors"
 	"testing"
 
 	"lunar/datapath/filesystem"
@@ -22,7 +23,11 @@ func TestBlockingIOOfAnotherNodeAsksForAGrant(t *testing.T) {
 			call := o.call
 			call.Once.Node = "n1"
 			eventually.True(t, "a grant", func() bool {
-				if err := io(call); err != nil {
+				err := io(call)
+				if errors.Is(err, protocol.ErrUnsent) { // it has waited on a busy machine
+					return false
+				}
+				if err != nil {
 					t.Fatal(err)
 				}
 				e, _ := o.layout().At(0)
