@@ -11,6 +11,8 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
+	"lunar/internal/seeds"
 )
 
 // whileCloning calls fn after the instant of each snapshot or clone, before any block is cloned.
@@ -119,16 +121,17 @@ func TestSnapshotOfFragmentedImage(t *testing.T) {
 	local, before := v.attachLocal(t, "a"), remote.read(t, 0, size)
 	var stop atomic.Bool
 	var writers sync.WaitGroup
-	write := func() {
+	seed := seeds.One(t)
+	write := func(rng *rand.Rand) {
 		for n := 0; n < 200 && !stop.Load(); n++ {
-			if err := local.do(aligned(pattern(4096, 2)), rand.Int64N(size/4096)*4096, true); err != nil {
+			if err := local.do(aligned(pattern(4096, 2)), rng.Int64N(size/4096)*4096, true); err != nil {
 				t.Error(err)
 			}
 		}
 	}
 	v.whileCloning(func() {
-		for range 4 {
-			writers.Go(write)
+		for w := range uint64(4) {
+			writers.Go(func() { write(rand.New(rand.NewPCG(seed, w))) })
 		}
 	})
 	_, err := v.Snapshot(ctx, v.meta(), "s", []string{"a"})
@@ -152,10 +155,10 @@ func TestSnapshotOfFragmentedImage(t *testing.T) {
 	if err := v.DeleteSnapshot(ctx, v.meta(), "s", ""); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "local overwrites", func() bool { return local.layout().Bytes(layout.Shared) == 0 })
+	eventually.True(t, "local overwrites", func() bool { return local.layout().Bytes(layout.Shared) == 0 })
 	back := make(chan struct{}, 1)
 	k := v.Carrier(remote.call, func([]*protocol.Transfer) { back <- struct{}{} })
-	eventually(t, "direct writes of another node", func() bool {
+	eventually.True(t, "direct writes of another node", func() bool {
 		if len(k.Start([]*protocol.Transfer{writeTransfer(pattern(4096, 3), 0)})) == 0 {
 			<-back
 		}
@@ -179,5 +182,5 @@ func TestFailedCloneFailsNoWrite(t *testing.T) {
 	if !bytes.Equal(local.read(t, 0, 4096), pattern(4096, 2)) {
 		t.Error("the write is lost")
 	}
-	eventually(t, "overwrites", func() bool { return local.layout().Bytes(layout.Written) == mib })
+	eventually.True(t, "overwrites", func() bool { return local.layout().Bytes(layout.Written) == mib })
 }

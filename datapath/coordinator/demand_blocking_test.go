@@ -1,11 +1,13 @@
 package coordinator_test
 
 import (
+	"errors"
 	"testing"
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 // At queue depth 1 another node's I/O does not pass through a Carrier.
@@ -20,8 +22,12 @@ func TestBlockingIOOfAnotherNodeAsksForAGrant(t *testing.T) {
 			o.write(t, pattern(4096, 1), 0)
 			call := o.call
 			call.Once.Node = "n1"
-			eventually(t, "a grant", func() bool {
-				if err := io(call); err != nil {
+			eventually.True(t, "a grant", func() bool {
+				err := io(call)
+				if errors.Is(err, protocol.ErrUnsent) { // it has waited on a busy machine
+					return false
+				}
+				if err != nil {
 					t.Fatal(err)
 				}
 				e, _ := o.layout().At(0)

@@ -20,6 +20,7 @@ import (
 	"lunar/appliance/test/lab/labtest"
 	"lunar/internal/bars"
 	"lunar/internal/eventually"
+	"lunar/internal/seeds"
 )
 
 // checksum hashes the backing file with direct I/O, bypassing the victim's path.
@@ -89,10 +90,11 @@ func TestNothingAfterTheProof(t *testing.T) {
 			l.follows = how.follows
 			var took []time.Duration
 			left := 0
+			rng := rand.New(rand.NewPCG(seeds.One(t), uint64(how.signal)))
 			for i := range labtest.Runs(2) {
 				v := l.start("victim", uint64(i+1))
 				l.awaitWrites(b[:block])
-				time.Sleep(time.Duration(rand.IntN(30)) * time.Millisecond)
+				time.Sleep(time.Duration(rng.IntN(30)) * time.Millisecond)
 				began := time.Now()
 				v.signal(how.signal)
 				under := make(chan int64, 1)

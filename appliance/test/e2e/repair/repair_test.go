@@ -16,6 +16,7 @@ import (
 	"lunar/appliance/test/load"
 	"lunar/internal/bars"
 	"lunar/internal/eventually"
+	"lunar/internal/seeds"
 )
 
 // TestRepairUnderLoad repairs damage, defragments the image and trims the volume while initiators
@@ -129,7 +130,7 @@ const survivors = 2
 func (b *testCluster) interruptRepairs() {
 	t := b.t
 	t.Helper()
-	seed := rand.Uint64()
+	seed := seeds.One(t)
 	random := rand.New(rand.NewPCG(seed, 1))
 	ended := 0
 	for i := range labtest.Runs(1) {
