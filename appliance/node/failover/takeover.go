@@ -160,14 +160,15 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		err = recordStep(ctx, store.CallTimeout, t.Mounted) // last: the others connect at once
 	}
 	if err == nil {
-		err = ctx.Err()
+		pt.mu.Lock() // a stop either has cancelled ctx, or finds pt.own
+		if err = ctx.Err(); err == nil {
+			pt.own = own
+		}
+		pt.mu.Unlock()
 	}
 	if err != nil {
 		return nil, errors.Join(err, pt.closeMount(context.WithoutCancel(ctx), own))
 	}
-	pt.mu.Lock()
-	pt.own = own
-	pt.mu.Unlock()
 	view := pt.mgr.membership.Current().View()
 	pt.expelAbsent(view)
 	pt.ApplyHolds(view.Holds[pt.v.ID])
