@@ -82,6 +82,7 @@ func (d *ioDeadline) step(ctx context.Context) time.Duration {
 	case s.resume:
 		d.m.mgr.failover.ResumeIO(ctx)
 		d.m.updateAccessStatesSoon(ctx)
+		return 0 // resuming took time, which s.wait does not know of
 	}
 	return s.wait
 }

@@ -197,7 +197,7 @@ func (n *simNode) runDeadline() error {
 		n.timer = n.now + IdlePoll
 	case s.resume:
 		n.logf("I/O resumes")
-		n.admits, n.excused = n.incarnation, false
+		n.admits, n.excused, n.timer = n.incarnation, false, n.now
 		if n.mountedBy == 0 {
 			n.mountedBy = n.incarnation
 		}

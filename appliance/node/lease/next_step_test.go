@@ -92,7 +92,9 @@ func TestStepCarriesOutItsChoice(t *testing.T) {
 	step(m.TTL)
 	step(m.TTL/16, "stop")
 	step(m.TTL / 16)
-	step(m.TTL, "resume")
+	if wait := step(m.TTL, "resume"); wait != 0 {
+		t.Errorf("after a resume of unknown length the clock is read again in %v", wait)
+	}
 	step(m.TTL)
 	m.sessionLost(1, elections.ErrSessionLost)
 	step(m.TTL, "stop")
