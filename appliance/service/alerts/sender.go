@@ -107,6 +107,11 @@ func (s *Service) readJournal(ctx context.Context) (j *alertJournal, revision in
 	}
 	j = &alertJournal{}
 	err = json.Unmarshal(data, j)
+	for _, alerts := range [][]api.Alert{j.Active, j.Changes} { // a sender of an earlier release drops kind and page
+		for i := range alerts {
+			alerts[i].Problem = problemkind.Complete(alerts[i].Problem)
+		}
+	}
 	return j, revision, err
 }
 

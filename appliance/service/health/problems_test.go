@@ -63,6 +63,14 @@ func nodeIn(name string, state api.State, reason string) api.VolumeNode {
 	return api.VolumeNode{Node: name, State: state, Reason: reason, StateReason: parsed(reason)}
 }
 
+func TestVolumeWithoutItsDiskIsCritical(t *testing.T) {
+	var a statusBuilder
+	a.volumeAccess(new(volumeIn("G", api.StateAbsent, "NoDiskConnectivity")))
+	if len(a.Problems) != 1 || a.Problems[0].Health != api.HealthCritical {
+		t.Errorf("%+v", a.Problems)
+	}
+}
+
 // Receivers of alerts and nodes of other releases depend on the keys, and scripts on the rest.
 func TestProblemsAsReleased(t *testing.T) {
 	var got strings.Builder

@@ -196,9 +196,13 @@ func (a *statusBuilder) explain(kind *problemkind.Kind, volume, lead string, sta
 			alarms = "the reason is not known"
 		}
 	}
+	causeKind := problemkind.VolumeCause
+	if kind == problemkind.VolumeUnavailable {
+		causeKind = problemkind.VolumeUnavailableCause
+	}
 	for _, c := range reason.Causes {
 		subject := problemkind.Subject{Name: volume, ID: problemkind.IDOfText(c.What)}
-		p := problemkind.VolumeCause.Newf(subject, "%s: %s", lead, c.What)
+		p := causeKind.Newf(subject, "%s: %s", lead, c.What)
 		p.Advice = strings.ReplaceAll(c.Advice, "VOLUME", volume)
 		a.Problems = append(a.Problems, p)
 	}

@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"fmt"
 	"hash/crc32"
+	"path"
 	"slices"
 	"strings"
 
@@ -66,21 +67,33 @@ func Complete(p api.Problem) api.Problem {
 }
 
 // kindOf returns the row that p names, or else one with its key, or nil. Among the rows that share a
-// key it prefers that with p's advice.
+// key it prefers that with p's advice, and then that with its health.
 func kindOf(p api.Problem) (found *Kind) {
 	if i := slices.IndexFunc(table, func(k *Kind) bool { return k.name == p.Kind }); i >= 0 {
 		return table[i]
 	}
+	advised := false
 	for _, k := range table {
-		if s, ok := k.subjectOf(p.Key); ok && (found == nil || p.Advice != "" && s.expand(k.advice) == p.Advice) {
+		s, ok := k.subjectOf(p.Key)
+		switch {
+		case !ok:
+		case p.Advice != "" && s.expand(k.advice) == p.Advice && (!advised || k.health == p.Health):
+			found, advised = k, true
+		case found == nil, !advised && found.health != p.Health && k.health == p.Health:
 			found = k
 		}
 	}
 	return found
 }
 
-// subjectOf reverses Key for the kinds with at most one placeholder in it.
+// subjectOf reverses Key. A key has at most one placeholder, or ends with "/{id}" after one.
 func (k *Kind) subjectOf(key string) (_ Subject, ok bool) {
+	if outer, inner := strings.CutSuffix(k.key, "/{id}"); inner && strings.Contains(outer, "{") {
+		folder, id := path.Split(key)
+		s, ok := (&Kind{key: outer + "/"}).subjectOf(folder)
+		s.ID = id
+		return s, ok
+	}
 	_, suffix, variable := strings.Cut(k.key, "}")
 	if !variable {
 		return Subject{}, key == k.key

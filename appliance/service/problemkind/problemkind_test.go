@@ -87,6 +87,8 @@ func TestReleasedProblemsAreCompleted(t *testing.T) {
 		{AutoGrowFailed, "auto-grow/01ab", "N", "`lunarctl volume grow N` tries again at once"},
 		{TargetClosed, "targets/login", "iqn.a", "`lunarctl target show iqn.a` shows its settings"},
 		{LUNUnavailable, "volume/N/luns", "iqn.a", "`lunarctl log --volume N` tells what happened"},
+		{VolumeCause, "volume/N/access/01ab", "N", ""},
+		{VolumeUnavailableCause, "volume/N/access/01ab", "N", ""},
 		{TargetsUnknown, "error/targets", "targets", ""},
 	} {
 		released := api.Problem{Key: c.key, Health: c.kind.health, About: c.about, Text: "x", Advice: c.advice}

@@ -1,6 +1,8 @@
 package problemkind
 
-import "lunar/appliance/api"
+import (
+	"lunar/appliance/api"
+)
 
 // table has every kind, in the order of their declarations.
 var table []*Kind
@@ -45,7 +47,7 @@ var (
 		"{name}", "check its cables and its switch; `lunarctl trace heartbeat` shows who is not heard")
 )
 
-// Volumes. A VolumeCause takes its advice from the api.Cause.
+// Volumes. The two kinds for a cause take their advice from the api.Cause.
 var (
 	NoVolume = define("no-volume", "volumes/none", notice, api.PageVolumes,
 		"volumes", "lunarctl volume add /dev/disk/by-id/DISK --name Volume1 --format xfs")
@@ -54,6 +56,8 @@ var (
 	VolumeAlarm = define("volume-alarm", "volume/{name}/access", warning, api.PageVolumes,
 		"{name}", readVolumeLog)
 	VolumeCause = define("volume-cause", "volume/{name}/access/{id}", warning, api.PageVolumes,
+		"{name}", "")
+	VolumeUnavailableCause = define("volume-unavailable-cause", "volume/{name}/access/{id}", critical, api.PageVolumes,
 		"{name}", "")
 	VolumeLow = define("volume-low", "volume/{name}/space", warning, api.PageVolumes,
 		"{name}", makeRoom)

@@ -40,8 +40,14 @@ var fieldFeatures = map[string]string{}
 
 // restoredFields has the fields that release 5f3984c may drop, and why nothing is lost.
 var restoredFields = map[string]string{
-	"member.features[]": "the nodes copy it from the sessions again",
+	"member.features[]":            "the nodes copy it from the sessions again",
+	"alert-journal.active[].kind":  fromTheKey,
+	"alert-journal.active[].page":  fromTheKey,
+	"alert-journal.changes[].kind": fromTheKey,
+	"alert-journal.changes[].page": fromTheKey,
 }
+
+const fromTheKey = "a reader of the journal finds it by the key"
 
 // TestNewRecordFieldsHaveAFeature compares the records with those of release 5f3984c. That list is
 // a fact about the release, so -update leaves it alone.
