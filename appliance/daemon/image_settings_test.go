@@ -56,17 +56,23 @@ func TestHookStaysWithItsImage(t *testing.T) {
 	must(t, b.client.DeleteSnapshot(ctx, "Volume1@s", true))
 
 	v.SetRecord(withoutHook) // as on a node that has not heard of the hook yet
-	must(t, tree.Rename(ctx, v.ID, "a.img", "b.img", false))
+	_, err = b.client.ChangeImage(ctx, "Volume1/a.img", api.ChangeImage{Name: "Volume1/between.img"})
+	must(t, err)
 	expect("a.img", false)
+	must(t, tree.Rename(ctx, v.ID, "between.img", "b.img", false))
+	expect("between.img", false)
 	expect("b.img", true)
 
 	failing := images.NewSettingsStore(readOnlyRecords{b.daemon.db}, b.daemon.parts.events)
 	const reported = "hooks may have stayed with the old name"
-	apitest.WantRefusal(t, failing.Renamed(ctx, v, "b.img", "c.img"), api.Failed, reported)
+	failing.Renamed(ctx, v, v.Record(), "clone.img", "c.img")
+	if strings.Contains(b.log.String(), reported) {
+		t.Error("the log reports a hook of an image without one")
+	}
+	failing.Renamed(ctx, v, v.Record(), "b.img", "c.img")
 	if !strings.Contains(b.log.String(), reported) {
 		t.Error("the log does not report the hook")
 	}
-	must(t, failing.Renamed(ctx, v, "clone.img", "c.img"))
 
 	must(t, b.client.OfflineVolume(ctx, "Volume1", true))
 	expect("b.img", true)

@@ -1,7 +1,7 @@
 // Package volumes holds the volumes of this node. The Table finds a Volume. One that is on line has
 // an Attachment: its device, its data path and its Fencer. Use an attachment only between
 // Volume.Borrow and its release, or within Table.With.
-//   - table.go, volume.go, hook_records.go: the volumes and their records
+//   - table.go, volume.go: the volumes and their records
 //   - attacher.go, attachment.go, image_paths.go: opening and using an attachment
 //   - device_find.go, device_watch.go: which block device is the volume, also after a change
 //   - device_size.go: noticing that the LUN or its file system has grown

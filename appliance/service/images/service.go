@@ -197,7 +197,8 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 		if err := att.IO.Rename(ctx, path, to); err != nil {
 			return err
 		}
-		return svc.settings.Renamed(ctx, v, path, to)
+		svc.settings.Renamed(ctx, v, svc.settings.latestRecord(ctx, v), path, to)
+		return nil
 	})
 	if err != nil {
 		return api.Image{}, err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/operation"
@@ -41,27 +40,25 @@ func (st *SettingsStore) Change(
 	return st.update(ctx, v, func(record *records.Volume) error { return record.ChangeImageSettings(path, change) })
 }
 
-// Renamed moves the settings after the rename of an image or a folder. A failure is also recorded as
-// an event, for callers that cannot report it.
-func (st *SettingsStore) Renamed(ctx context.Context, v *volumes.Volume, from, to string) error {
+// Renamed moves the settings after the rename of an image or a folder. The rename stands, so a failure
+// is recorded as an event. If record has no settings to move, the database is not called.
+func (st *SettingsStore) Renamed(ctx context.Context, v *volumes.Volume, record records.Volume, from, to string) {
+	if len(record.ImageSettingsIn(from)) == 0 {
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
 	defer cancel()
-	record := st.latestRecord(ctx, v)
-	if len(record.ImageSettingsIn(from)) == 0 {
-		return nil
-	}
 	err := st.update(ctx, v, func(record *records.Volume) error { record.RenameImageSettings(from, to); return nil })
 	if err == nil {
-		return nil
+		return
 	}
 	text := fmt.Sprintf("%s/%s is now %s, but hooks may have stayed with the old name: %v", record.Name, from, to, err)
 	st.events.RecordAsync(ctx, records.Event{Kind: "image.hook", Volume: record.Name, Text: text})
-	return api.Errorf(api.Failed, "%s", text).WithHint("`lunarctl image hook` shows, sets and clears them")
 }
 
 // latestRecord prefers the database to this node's copy, which may lack what another node has just set.
 func (st *SettingsStore) latestRecord(ctx context.Context, v *volumes.Volume) records.Volume {
-	ctx, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.RecordTimeout)
 	defer cancel()
 	if record, err := st.db.Volume(ctx, v.ID); err == nil {
 		return record

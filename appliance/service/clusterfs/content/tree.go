@@ -189,7 +189,7 @@ func (t *Tree) Rename(ctx context.Context, volume, from, to string, replace bool
 		}
 		err := att.IO.MoveFile(ctx, from, f.ID, to, replace)
 		if err == nil {
-			_ = t.settings.Renamed(ctx, v, from, to) // an error would tell the kernel that the old name is valid
+			t.settings.Renamed(ctx, v, v.Record(), from, to) // programs rename many files, and must not wait for each
 		}
 		t.recordChange(ctx, v, "rename", f.Mode, from, "is now "+v.Name()+"/"+to, err)
 		return err
