@@ -32,7 +32,11 @@ func growAlertKey(volumeID string) string {
 
 // SetAutoGrow implements server.Capacity.
 func (svc *Service) SetAutoGrow(ctx context.Context, name string, r api.SetAutoGrow) error {
-	if r.On { // a node without the feature would drop the setting
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return err
+	}
+	if r.On && !v.Record().AutoGrow { // a node without the feature would drop the setting
 		if err := svc.peers.Require(ctx, api.FeatureVolumeGrow); err != nil {
 			return err
 		}
@@ -42,10 +46,6 @@ func (svc *Service) SetAutoGrow(ctx context.Context, name string, r api.SetAutoG
 		return err
 	}
 	defer end()
-	v, err := svc.volumes.ByName(name)
-	if err != nil {
-		return err
-	}
 	record, err := svc.db.UpdateVolume(ctx, v.ID, func(record *records.Volume) error { record.AutoGrow = r.On; return nil })
 	if err != nil {
 		return operation.APIError(err)
