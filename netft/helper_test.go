@@ -98,9 +98,9 @@ func observe(bpf bool) error {
 
 // starve gives the process the lowest ordinary priority until restore is called, so that other load
 // starves it. The heartbeat thread keeps the one that it has taken.
-func (ob *observerProcess) starve() (restore func()) {
+func (o *observerProcess) starve() (restore func()) {
 	renice := func(from, to int) {
-		threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", ob.command.Process.Pid))
+		threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", o.command.Process.Pid))
 		for _, thread := range threads {
 			id, _ := strconv.Atoi(thread.Name())
 			if niceOf(id) == from {
@@ -108,7 +108,7 @@ func (ob *observerProcess) starve() (restore func()) {
 			}
 		}
 	}
-	usual := niceOf(ob.command.Process.Pid)
+	usual := niceOf(o.command.Process.Pid)
 	renice(usual, 19)
 	return func() { renice(19, usual) }
 }

@@ -44,7 +44,7 @@ func parseOutput(folder, output string) (results []*testResult, rest string) {
 			current = ""
 			if m := turnLine.FindStringSubmatch(line); m != nil {
 				current = m[1]
-			} else if m := verdictLine.FindStringSubmatch(line); m != nil && byName[m[2]] != nil {
+			} else if m := verdictLine.FindStringSubmatch(line); len(m) > 0 && byName[m[2]] != nil {
 				byName[m[2]].verdict = m[1]
 				byName[m[2]].took, _ = time.ParseDuration(m[3])
 			}
