@@ -10,6 +10,7 @@ SANDBOX  := $(CURDIR)/appliance/test/sandbox.sh
 RUNNER    = LUNAR_BIN=$(TEST_BIN) LUNAR_RELEASE_BIN=$(CURDIR)/build/releases $(LAB)/runner -build-flags '$(CHECKED)'
 STAGE     = $(RUNNER) -exec $(SANDBOX) -list build/test/$@.tests
 IN_MEMORY = LUNAR_SCRATCH=$$(appliance/test/scratch.sh)
+PARALLEL := -test-flags -test.parallel=4
 UNIT      = $$($(GO) list ./... | grep -v /appliance/test)
 RACE     := -build-flags '$(CHECKED) -race' -programs build/tests/race -tier all
 # TMPDIR is ours alone, so that what is left behind can be told from what others do here.
@@ -26,7 +27,7 @@ test-build: test-programs runner
 	@$(RUNNER) -tier quick -build-only ./...
 
 quick: test-programs runner test-packages
-	@$(IN_MEMORY) $(STAGE) -tier quick ./...
+	@$(IN_MEMORY) $(STAGE) $(PARALLEL) -tier quick ./...
 
 # What `make check` adds to `make test`.
 check-rest: needs-go
@@ -62,7 +63,7 @@ race-netft: PICK = -x lunar/netft
 race-disk: PICK = -E 'datapath/(uring|device|coordinator)'
 race-rest: PICK = -vE '/netft$$|datapath/(uring|device|coordinator)'
 race race-netft race-disk race-rest: runner test-packages
-	@$(IN_MEMORY) $(STAGE) $(RACE) $$(grep $(PICK) <<<"$(UNIT)")
+	@$(IN_MEMORY) $(STAGE) $(PARALLEL) $(RACE) $$(grep $(PICK) <<<"$(UNIT)")
 
 # The engine against giouring.
 peer: runner

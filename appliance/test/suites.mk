@@ -116,7 +116,7 @@ suite-namespace: test-programs runner ## /ClusterStorage in full: pjdfstest and 
 	[ -e $$pjdfstest ] || { git clone -q https://github.com/pjd/pjdfstest $$pjdfstest && git -C $$pjdfstest checkout -q $(PJDFSTEST); }; \
 	[ -e $$xfstests ] || { git clone -q https://github.com/kdave/xfstests $$xfstests && git -C $$xfstests checkout -q $(XFSTESTS); }; \
 	LUNAR_PJDFSTEST=$$pjdfstest LUNAR_XFSTESTS=$$xfstests LUNAR_LONG=1 \
-	$(SUITE) -timeout 60m -run '$(or $(RUN),TestPOSIX|TestXFSTests|TestLiveMigration)' $(E2E)/namespace
+	$(SUITE) $(PARALLEL) -timeout 60m -run '$(or $(RUN),TestPOSIX|TestXFSTests|TestLiveMigration)' $(E2E)/namespace
 
 suite-networks: test-programs runner ## networks between nodes in full: silent loss, a flapping cable, one IP version, a killed daemon, and what a reconnect costs
 	@$(PACKAGES) client

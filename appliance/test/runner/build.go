@@ -24,10 +24,7 @@ type testPackage struct {
 // listPackages returns the packages of the command line that may have tests of its tier.
 func listPackages(ctx context.Context, o *runOptions) ([]testPackage, error) {
 	const withTests = "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}"
-	args := slices.Concat([]string{"list", "-f", withTests}, strings.Fields(o.buildFlags), o.packages)
-	cmd := exec.CommandContext(ctx, "go", args...)
-	cmd.Stderr = os.Stderr
-	out, err := cmd.Output()
+	out, err := goCommand(ctx, o, []string{"list", "-f", withTests}, o.packages).Output()
 	if err != nil {
 		return nil, fmt.Errorf("go list: %w", err)
 	}
@@ -64,15 +61,21 @@ func buildPrograms(ctx context.Context, o *runOptions, packages []testPackage) e
 			return nil
 		}
 		// go vet's checks are part of `make lint`.
-		args := slices.Concat([]string{"test", "-c", "-vet=off", "-o", dir + "/"}, strings.Fields(o.buildFlags), folders)
-		cmd := exec.CommandContext(ctx, "go", args...)
-		cmd.Env = append(os.Environ(), "GOGC=400") // trades memory for a quarter of the time
-		if slices.Contains(args, "-race") {
-			cmd.Env = append(cmd.Env, "CGO_ENABLED=1")
-		}
-		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+		cmd := goCommand(ctx, o, []string{"test", "-c", "-vet=off", "-o", dir + "/"}, folders)
+		cmd.Stdout = os.Stdout
 		if err := cmd.Run(); err != nil {
 			return fmt.Errorf("build the tests: %w", err)
 		}
 	}
+}
+
+func goCommand(ctx context.Context, o *runOptions, verb, packages []string) *exec.Cmd {
+	flags := strings.Fields(o.buildFlags)
+	cmd := exec.CommandContext(ctx, "go", slices.Concat(verb, flags, packages)...)
+	cmd.Env = append(os.Environ(), "GOGC=400") // trades memory for a quarter of the time
+	if slices.Contains(flags, "-race") {
+		cmd.Env = append(cmd.Env, "CGO_ENABLED=1")
+	}
+	cmd.Stderr = os.Stderr
+	return cmd
 }

@@ -102,7 +102,7 @@ func (j testJob) command(o *runOptions) []string {
 		selected = "^(" + strings.Join(j.tests, "|") + ")$"
 	}
 	return slices.Concat(strings.Fields(o.wrapper), []string{
-		j.program, "-test.v=test2json", "-test.paniconexit0", "-test.parallel=4", "-test.timeout=" + o.timeout.String(),
+		j.program, "-test.v=test2json", "-test.paniconexit0", "-test.timeout=" + o.timeout.String(),
 		"-test.run=" + selected, "-test.skip=" + o.skip,
 	}, strings.Fields(o.testFlags))
 }
