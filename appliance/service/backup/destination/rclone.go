@@ -1,23 +1,40 @@
 package destination
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"path"
 	"strconv"
 	"strings"
+
+	"lunar/appliance/api"
 )
 
 // rcloneStore keeps the same files as a folder, on a remote of rclone.
 //
 // A file is replaced by moving a verified NAME.part over it. rclone deletes NAME first, so a
 // NAME.part without NAME is the file itself, until Claim completes the move.
+//
+// rclone's exit code proves nothing: during an outage it may take a file for an empty folder, and
+// then moves or prints nothing with success.
 type rcloneStore struct {
 	program *helperProgram
 	remote  string
-	exists  map[string]bool
+	sizes   map[string]int64 // of the files that exist; -1: unknown
+}
+
+// headSize is how much of a moved file is compared. It covers a qcow2 header with its backing file's name.
+const headSize = 4096
+
+func (s *rcloneStore) exists(name string) bool { _, ok := s.sizes[name]; return ok }
+
+func (s *rcloneStore) notDoneError(format string, args ...any) error {
+	return api.Errorf(api.Unavailable, "destination %s: rclone reported success, but %s",
+		s.program.options.Location, fmt.Sprintf(format, args...)).WithHint("check its server, and try again")
 }
 
 func (s *rcloneStore) path(name string) string {
@@ -28,7 +45,7 @@ func (s *rcloneStore) path(name string) string {
 }
 
 func (s *rcloneStore) halfMoved(name string) bool {
-	return s.exists[name+partSuffix] && !s.exists[name]
+	return s.exists(name+partSuffix) && !s.exists(name)
 }
 
 // List implements Store.
@@ -45,9 +62,9 @@ func (s *rcloneStore) List(ctx context.Context) (all []Entry, err error) {
 	if err := json.Unmarshal(out, &files); err != nil {
 		return nil, fmt.Errorf("rclone's list of %s: %w", s.remote, err)
 	}
-	s.exists = map[string]bool{}
+	s.sizes = map[string]int64{}
 	for _, f := range files {
-		s.exists[f.Path] = true
+		s.sizes[f.Path] = f.Size
 	}
 	for _, f := range files {
 		e := entryOf(f.Path, f.Size)
@@ -64,12 +81,24 @@ func (s *rcloneStore) Open(ctx context.Context, name, version string) (io.ReadCl
 	if s.halfMoved(name) {
 		version = partSuffix
 	}
-	return s.program.stream(ctx, "cat", "-q", s.path(name+version))
+	r, err := s.program.stream(ctx, "cat", "-q", s.path(name+version))
+	if err != nil {
+		return nil, err
+	}
+	empty := s.sizes[name+version] > 0
+	read := func(p []byte) (int, error) {
+		n, err := r.Read(p)
+		if empty = empty && n == 0; empty && errors.Is(err, io.EOF) {
+			err = s.notDoneError("it read nothing of %s", name)
+		}
+		return n, err
+	}
+	return &storeReader{readFunc(read), r.Close}, nil
 }
 
 // Claim implements Store.
 func (s *rcloneStore) Claim(ctx context.Context, folder string) error {
-	for at := range s.exists {
+	for at := range s.sizes {
 		if name := strings.TrimSuffix(at, partSuffix); path.Dir(name) == folder && s.halfMoved(name) {
 			if err := s.replace(ctx, name); err != nil {
 				return err
@@ -79,10 +108,30 @@ func (s *rcloneStore) Claim(ctx context.Context, folder string) error {
 	return nil
 }
 
+func (s *rcloneStore) head(ctx context.Context, name string) ([]byte, error) {
+	return s.program.output(ctx, "cat", "-q", "--count="+strconv.Itoa(headSize), s.path(name))
+}
+
+// replace moves NAME.part over NAME, and succeeds only if it then sees the file there.
 func (s *rcloneStore) replace(ctx context.Context, name string) error {
-	err := s.program.runSilent(ctx, "moveto", "-q", "--ignore-times", s.path(name+partSuffix), s.path(name))
-	if err == nil {
-		s.exists[name], s.exists[name+partSuffix] = true, false
+	part := name + partSuffix
+	size := s.sizes[part]
+	want, err := s.head(ctx, part)
+	if err != nil {
+		return err
+	}
+	if err := s.program.runSilent(ctx, "moveto", "-q", "--ignore-times", s.path(part), s.path(name)); err != nil {
+		return err
+	}
+	if _, err := s.List(ctx); err != nil {
+		return err
+	}
+	if s.exists(part) || !s.exists(name) || s.sizes[name] >= 0 && s.sizes[name] != size {
+		return s.notDoneError("it has not moved %s into place", part)
+	}
+	got, err := s.head(ctx, name)
+	if err == nil && (!bytes.Equal(got, want) || len(got) == 0 && size > 0) {
+		return s.notDoneError("%s does not have its new content", name)
 	}
 	return err
 }
@@ -90,13 +139,13 @@ func (s *rcloneStore) replace(ctx context.Context, name string) error {
 // Put implements Store.
 func (s *rcloneStore) Put(ctx context.Context, name string, c Content, verify func(io.Reader) error) (string, error) {
 	suffix := ""
-	if s.exists[name] {
+	if s.exists(name) {
 		suffix = partSuffix
 	}
 	if _, err := s.program.feed(ctx, c, "rcat", "-q", "--size="+strconv.FormatInt(c.Size(), 10), s.path(name+suffix)); err != nil {
 		return "", err
 	}
-	s.exists[name+suffix] = true
+	s.sizes[name+suffix] = c.Size()
 	if err := readBack(ctx, s, name, suffix, verify); err != nil || suffix == "" {
 		return "", err
 	}
@@ -109,7 +158,7 @@ func (s *rcloneStore) Delete(ctx context.Context, entries []Entry) error {
 		if _, err := s.program.output(ctx, "deletefile", "-q", s.path(e.Name+e.Version)); err != nil {
 			return err
 		}
-		delete(s.exists, e.Name+e.Version)
+		delete(s.sizes, e.Name+e.Version)
 	}
 	return nil
 }

@@ -1,0 +1,76 @@
+package destination
+
+import (
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+const testFile = "V-0123456789abcdef/file"
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// textContent is a Content of one chunk.
+type textContent string
+
+func (c textContent) Size() int64           { return int64(len(c)) }
+func (c textContent) Next() ([]byte, error) { return []byte(c), nil }
+func (textContent) Checkpoint() []byte      { return nil }
+func (textContent) Resume([]byte) int64     { return 0 }
+
+func readAll(r io.Reader) error { _, err := io.ReadAll(r); return err }
+
+// openScripted opens dir through a shell script that stands in for the program.
+func openScripted(t *testing.T, program, dir, script string) Store {
+	t.Helper()
+	bin := t.TempDir()
+	must(t, os.WriteFile(filepath.Join(bin, program), []byte("#!/bin/sh\n"+script), 0o700))
+	must(t, os.WriteFile(bin+"/env", []byte("RESTIC_HOST=other\n"), 0o600))
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	s, err := Open(t.Context(), Options{Location: program + ":" + dir, EnvFile: bin + "/env", Home: bin, Timeout: time.Hour})
+	must(t, err)
+	t.Cleanup(s.Close)
+	return s
+}
+
+// During an outage of S3, rclone takes a file for an empty folder, and exits with 0.
+func TestRcloneMoveIsConfirmed(t *testing.T) {
+	rclone, err := exec.LookPath("rclone")
+	if err != nil {
+		t.Skip("needs rclone: make suite NAME=backup runs it")
+	}
+	for move, works := range map[string]bool{
+		`mv "$4" "$5"`: true, `true`: false, `rm "$4"`: false, `rm "$5"`: false,
+		`mv "$4" "$5"; echo >>"$5"`: false,
+	} {
+		t.Run(move, func(t *testing.T) {
+			dir := t.TempDir()
+			must(t, os.Mkdir(filepath.Dir(dir+"/"+testFile), 0o700))
+			must(t, os.WriteFile(dir+"/"+testFile, []byte("old"), 0o600))
+			s := openScripted(t, "rclone", dir, `[ $1 = moveto ] || exec `+rclone+` "$@"; `+move)
+			_, err := s.List(t.Context())
+			must(t, err)
+			if _, err := s.Put(t.Context(), testFile, textContent("new"), readAll); (err == nil) != works {
+				t.Errorf("Put: %v", err)
+			}
+		})
+	}
+}
+
+// An empty answer must not pass for a file that was cut off.
+func TestRcloneShortRead(t *testing.T) {
+	s := openScripted(t, "rclone", "/far", `[ $1 = cat ] || echo '[{"Path":"`+testFile+`","Size":3}]'`)
+	_, err := s.List(t.Context())
+	must(t, err)
+	if readBack(t.Context(), s, testFile, "", readAll) == nil {
+		t.Error("nothing was read, without an error")
+	}
+}
