@@ -34,6 +34,7 @@ type BackupRun struct {
 	Read      int64       `json:"read"`                // bytes read from the volume
 	HoldNS    int64       `json:"hold_ns"`             // how long the images' I/O was paused
 	Warnings  []string    `json:"warnings,omitempty"`
+	LeftOut   []string    `json:"left_out,omitempty"` // images that Point lacks; Warnings says why
 }
 
 // BackupPoint is a restore point: verified copies of images as they were at one instant.

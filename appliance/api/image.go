@@ -25,6 +25,8 @@ type Image struct {
 	Allocated int64     `json:"allocated"` // bytes that it occupies
 	Mapped    []Mapping `json:"mapped,omitempty"`
 	Modified  time.Time `json:"modified"`
+
+	Unreadable bool `json:"unreadable,omitempty"` // its inode is damaged: sizes and time are unknown
 }
 
 // Name returns VOLUME/PATH.

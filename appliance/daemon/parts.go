@@ -185,7 +185,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Socket: d.config.Socket, Events: p.events,
 		Membership: p.membership, Peers: p.peers, Volumes: p.volumes, Holds: p.holds,
 		Failover: p.failover, Images: p.images, Hooks: p.hooks,
-		Transfers: p.transfers, Jobs: p.jobs, StateDir: d.config.StateDir,
+		Transfers: p.transfers, Jobs: p.jobs, Alerts: p.alerts, StateDir: d.config.StateDir,
 	})
 	p.files = content.NewTree(content.Deps{
 		Log: d.log, Counters: &d.counters, Changes: p.changes, Events: p.events, Volumes: p.volumes,

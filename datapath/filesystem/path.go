@@ -72,17 +72,15 @@ func (m *Mount) CheckStillAt(folder *os.File, dir string) error {
 	return nil
 }
 
-// Bounds of a walk over the volume.
-const (
-	maxDepth  = 32
-	maxImages = 100_000
-)
+// maxImages bounds a walk over the volume. The length of a path bounds its depth.
+const maxImages = 100_000
 
-// Walk lists the regular files below dir. It does not descend into reserved folders.
-func (m *Mount) Walk(dir string) ([]protocol.Stat, error) { return m.walk(dir, 0, nil) }
+// Walk lists the regular files below dir. It does not descend into reserved folders. An image whose
+// inode cannot be read has only its Path; such a file of a snapshot is left out.
+func (m *Mount) Walk(dir string) ([]protocol.Stat, error) { return m.walk(dir, nil) }
 
 // walk appends the regular files below dir to found.
-func (m *Mount) walk(dir string, depth int, found []protocol.Stat) ([]protocol.Stat, error) {
+func (m *Mount) walk(dir string, found []protocol.Stat) ([]protocol.Stat, error) {
 	folder, err := m.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
 		return found, err
@@ -97,15 +95,18 @@ func (m *Mount) walk(dir string, depth int, found []protocol.Stat) ([]protocol.S
 		switch {
 		case len(found) >= maxImages:
 			return found, fmt.Errorf("more than %d files: %w", maxImages, ErrUnsupported)
-		case e.IsDir() && at != lostAndFound && at != HiddenFolder && depth < maxDepth:
-			found, err = m.walk(at, depth+1, found)
+		case e.IsDir() && at != lostAndFound && at != HiddenFolder:
+			found, err = m.walk(at, found)
 			// Deeper than a path can name: no image.
 			if err != nil && !errors.Is(err, unix.ENAMETOOLONG) {
 				return found, err
 			}
 		case e.Type().IsRegular():
-			if st, err := m.stat(folder, at); err == nil {
+			switch st, err := m.stat(folder, at); {
+			case err == nil:
 				found = append(found, st)
+			case !errors.Is(err, fs.ErrNotExist) && !strings.HasPrefix(at, HiddenFolder+"/"):
+				found = append(found, protocol.Stat{Path: at})
 			}
 		}
 	}
@@ -175,7 +176,7 @@ func (m *Mount) FilesAt(p string) ([]protocol.Stat, error) {
 	defer func() { _ = f.Close() }()
 	st, id, err := statx(int(f.Fd()), "")
 	if err == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR {
-		return m.walk(p, 0, nil)
+		return m.walk(p, nil)
 	}
 	return []protocol.Stat{{Path: p, ID: id}}, err
 }

@@ -123,6 +123,9 @@ type Stat struct {
 	Extents int     `json:"extents"`  // 0 unless it is open
 }
 
+// Unreadable reports whether a listing has found the image's name, but could not read its inode.
+func (s Stat) Unreadable() bool { return s.ID == 0 }
+
 // Space is a volume's size and free space in bytes.
 type Space struct {
 	Size int64 `json:"size"`

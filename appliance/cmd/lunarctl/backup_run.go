@@ -53,7 +53,10 @@ func (c backupCommands) runCommand() *cobra.Command {
 			}
 			var done api.BackupRun
 			err = c.withProgress(ctx, r.Volume, func() (err error) { done, err = c.client.RunBackup(ctx, r); return err })
-			return firstError(err, func() error { return c.showRun(done) })
+			if err = firstError(err, func() error { return c.showRun(done) }); err != nil || len(done.LeftOut) == 0 {
+				return err
+			}
+			return api.Errorf(api.Failed, "point %s lacks %s", done.Point.Name, strings.Join(done.LeftOut, ", "))
 		})
 	cmd.Long = `Take a snapshot of a volume's images and write it to a destination, as qcow2 files that qemu-img alone can restore.
 The first run copies all data, later ones what has changed. Each file is read back and verified. The next run continues

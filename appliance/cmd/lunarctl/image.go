@@ -74,6 +74,9 @@ func (c imageCommands) list(ctx context.Context, args []string) error {
 		return err
 	}
 	return printList(c.cli, images, "IMAGE SIZE ALLOCATED MAPPED", func(i *api.Image) []string {
+		if i.Unreadable {
+			return []string{i.Name(), "unreadable", "", mappingsCell(i.Mapped)}
+		}
 		return []string{i.Name(), api.RoundSize(i.Size), api.RoundSize(i.Allocated), mappingsCell(i.Mapped)}
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/internal/listen"
 	"lunar/appliance/node/failover"
+	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/snapshot"
 	"lunar/datapath/coordinator"
@@ -56,6 +57,8 @@ type takenSnapshot struct {
 	holdNS   int64
 	hooks    int // number of hooks that ran around it
 	warnings []string
+	paths    []string // of its images
+	leftOut  []string // paths of the images that cannot be read; warnings has the reasons
 }
 
 // endReason says why a backup ends. Completed means that the user ended it, so that a named
@@ -190,12 +193,40 @@ func (b *activeBackup) takeSnapshot(ctx context.Context) (taken takenSnapshot, e
 		if paths, err = b.imagePaths(ctx); err != nil {
 			break
 		}
-		err = b.withAttachment(func(att *volumes.Attachment) error { return b.takeWithHooks(ctx, att, paths, &taken) })
+		err = b.withAttachment(func(att *volumes.Attachment) error { return b.takeReadable(ctx, att, paths, &taken) })
 		if api.CodeOf(err) != api.NotFound || len(b.request.Images) > 0 {
 			break
 		}
 	}
 	return taken, err
+}
+
+// takeReadable takes the snapshot of those images that can be opened, so that a damaged one does not
+// keep the others from being saved. It fails if there is none.
+func (b *activeBackup) takeReadable(
+	ctx context.Context, att *volumes.Attachment, paths []string, taken *takenSnapshot,
+) error {
+	var reasons []string
+	var damage error
+	taken.paths, taken.leftOut = nil, nil
+	for _, p := range paths {
+		_, err := att.IO.Stat(ctx, p)
+		if err == nil || ctx.Err() != nil || api.CodeOf(operation.APIError(err)) != api.Failed {
+			taken.paths = append(taken.paths, p) // the snapshot reports any other error
+			continue
+		}
+		damage, taken.leftOut, reasons = err, append(taken.leftOut, p), append(reasons, leftOutWarning(p, err))
+	}
+	if len(taken.paths) == 0 {
+		return damage
+	}
+	err := b.takeWithHooks(ctx, att, taken.paths, taken)
+	taken.warnings = append(reasons, taken.warnings...)
+	return err
+}
+
+func leftOutWarning(path string, cause error) string {
+	return fmt.Sprintf("%s is left out: %v", path, cause)
 }
 
 // takeWithHooks takes the snapshot and runs the hooks of its images around it, unless the request

@@ -15,10 +15,12 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/backup/retention"
+	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/snapshot"
 	"lunar/datapath/protocol"
 )
@@ -115,12 +117,33 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	r.result.Read = r.read.Load()
 	outcome := fmt.Sprintf("has written point %s: %d images, %s read, %d points expired",
 		r.result.Point.Name, len(r.result.Point.Images), api.RoundSize(r.result.Read), len(r.result.Expired))
+	if len(r.result.LeftOut) > 0 {
+		outcome += "; it lacks " + strings.Join(r.result.LeftOut, ", ")
+	}
 	if err != nil {
 		outcome = "has failed: " + err.Error()
 	}
 	svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: "backup.run", Volume: r.v.Name(),
 		Text: fmt.Sprintf("backup %s of volume %s to %s %s", r.record.ID, r.v.Name(), order.To, outcome)})
+	if err == nil && order.Series == "" { // a schedule names its series, and has an alert of its own
+		r.reportLeftOut(ctx)
+	}
 	return r.result, err
+}
+
+// problemSubject stands for the backups of a volume at a destination.
+func problemSubject(v *volumes.Volume, o destination.Options) problemkind.Subject {
+	return problemkind.Subject{Name: v.Name(), ID: v.ID + "-" + shortHash(o.Identity())}
+}
+
+func (r *backupRun) reportLeftOut(ctx context.Context) {
+	subject := problemSubject(r.v, r.options)
+	if len(r.result.LeftOut) == 0 {
+		r.svc.alerts.Resolve(ctx, problemkind.BackupIncomplete.Key(subject))
+		return
+	}
+	r.svc.alerts.Raise(ctx, problemkind.BackupIncomplete.Newf(subject, "the backup to %s lacks %s",
+		r.order.To, strings.Join(r.result.LeftOut, ", ")))
 }
 
 // whileHeld runs work as a backup that is listed and can be ended. Its hold excludes other runs of
@@ -168,7 +191,7 @@ func (r *backupRun) write(ctx context.Context) error {
 		return err
 	}
 	if interrupted != nil {
-		if err := r.writePoint(ctx, interrupted); err != nil {
+		if err := r.writePoint(ctx, interrupted, takenSnapshot{}); err != nil {
 			return err
 		}
 		r.result.Continued = interrupted.Name
@@ -183,7 +206,7 @@ func (r *backupRun) write(ctx context.Context) error {
 		return err
 	}
 	r.result.HoldNS, r.result.Warnings = taken.holdNS, append(r.result.Warnings, taken.warnings...)
-	if err := r.writePoint(ctx, p); err != nil {
+	if err := r.writePoint(ctx, p, taken); err != nil {
 		return err
 	}
 	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx))

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"lunar/appliance/api"
@@ -41,24 +42,38 @@ func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error)
 // hasSnapshotOf reports whether the volume still has what im is a copy of.
 func (l volumeListing) hasSnapshotOf(im *archive.Image) bool { return l.byID[im.SnapshotID].Name != "" }
 
-// writePoint copies the images of a pending point's snapshot, and commits it.
-func (r *backupRun) writePoint(ctx context.Context, p *archive.Point) error {
+// writePoint copies the images of a pending point's snapshot, and commits it. It notes as left
+// out what the point lacks of wanted, which is empty for the point of an earlier run.
+func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted takenSnapshot) error {
 	l, err := r.listVolume(ctx)
 	if err != nil {
 		return err
 	}
 	var taken int64
+	var found []string
 	for _, s := range l.snapshots {
 		if s.Name != p.Snapshot {
 			continue
 		}
-		taken = s.Taken
+		taken, found = s.Taken, append(found, s.Path)
 		if err := r.writeImage(ctx, p, s, l); err != nil {
 			return err
 		}
 	}
 	if len(p.Images) == 0 {
 		return errSnapshotGone(p.Snapshot)
+	}
+	leftOut := slices.Clone(wanted.leftOut)
+	for _, path := range wanted.paths {
+		// An image that was renamed meanwhile is there under its new name.
+		if len(found) < len(wanted.paths) && !slices.Contains(found, path) {
+			leftOut = append(leftOut, path)
+			r.result.Warnings = append(r.result.Warnings, leftOutWarning(path, errors.New("the snapshot lacks it")))
+		}
+	}
+	r.result.LeftOut = nil
+	for _, path := range leftOut {
+		r.result.LeftOut = append(r.result.LeftOut, r.v.Name()+"/"+path)
 	}
 	return r.writer.Commit(ctx, p, time.Unix(0, taken).UTC())
 }

@@ -43,7 +43,14 @@ type Deps struct {
 	Hooks      *snapshot.HookService
 	Transfers  *transfer.Service
 	Jobs       *operation.JobList
+	Alerts     AlertRegistry
 	StateDir   string
+}
+
+// AlertRegistry holds the problems that runs and restores find.
+type AlertRegistry interface {
+	Raise(ctx context.Context, p api.Problem)
+	Resolve(ctx context.Context, key string)
 }
 
 // Service implements server.Backups, and owns the backups that this node serves.
@@ -62,6 +69,7 @@ type Service struct {
 	hooks      *snapshot.HookService
 	transfers  *transfer.Service
 	jobs       *operation.JobList
+	alerts     AlertRegistry
 	stateDir   string
 
 	registry backupRegistry
@@ -73,7 +81,7 @@ func NewService(d Deps) *Service {
 		name: d.Node, log: d.Log, db: d.DB, socket: d.Socket, events: d.Events,
 		membership: d.Membership, peers: d.Peers, volumes: d.Volumes, holds: d.Holds,
 		failover: d.Failover, images: d.Images, hooks: d.Hooks,
-		transfers: d.Transfers, jobs: d.Jobs, stateDir: d.StateDir,
+		transfers: d.Transfers, jobs: d.Jobs, alerts: d.Alerts, stateDir: d.StateDir,
 	}
 }
 

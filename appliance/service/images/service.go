@@ -54,7 +54,7 @@ func NewService(d Deps) *Service {
 func (svc *Service) imageOf(v *volumes.Volume, s protocol.Stat) api.Image {
 	r := v.Record()
 	return api.Image{
-		Volume: r.Name, Path: s.Path, Size: s.Size, Allocated: s.Used,
+		Volume: r.Name, Path: s.Path, Size: s.Size, Allocated: s.Used, Unreadable: s.Unreadable(),
 		Modified: time.Unix(s.ModTime, 0).UTC(), Mapped: svc.exports.Mappings(r.ID, s.Path),
 	}
 }

@@ -96,6 +96,12 @@ var (
 			"to end this alert now: lunarctl schedule run {name}")
 )
 
+// Backups. The ID stands for a volume and a destination.
+var (
+	BackupIncomplete = define("backup-incomplete", "backup/{id}/incomplete", warning, api.PageEvents,
+		"{name}", "remove the cause, then run the backup again; `lunarctl volume repair {name}` mends a damaged volume")
+)
+
 // Alerts. Only a ChannelFailing shows in a status; the others go to the channels alone.
 var (
 	ChannelFailing = define("channel-failing", "alerts/channel/{name}", warning, api.PageSettings,

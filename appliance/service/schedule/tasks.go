@@ -103,6 +103,9 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 			return err
 		}
 		paths, unmatched := selectImages(all, a.s.Paths)
+		if a.s.Task == api.TaskSnapshot { // a backup does this itself
+			paths = a.withoutUnreadable(all, paths)
+		}
 		gone := noImageAt(a.volume, unmatched).WithHint("name others: lunarctl schedule set %s --source VOLUME/PATH", a.s.Name)
 		switch {
 		case len(paths) == 0 && len(unmatched) > 0:
@@ -120,6 +123,20 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 		}
 	}
 	return failure
+}
+
+// withoutUnreadable leaves out the damaged images with a warning, unless no other would remain.
+func (a *taskAttempt) withoutUnreadable(all []api.Image, paths []string) []string {
+	for i := range all {
+		if !all[i].Unreadable || len(paths) == 1 {
+			continue
+		}
+		if at := slices.Index(paths, all[i].Path); at >= 0 {
+			paths = slices.Delete(paths, at, at+1)
+			a.warnings = append(a.warnings, all[i].Name()+" is left out: it cannot be read; see: lunarctl image show")
+		}
+	}
+	return paths
 }
 
 func (a *taskAttempt) snapshotAndPrune(ctx context.Context) error {

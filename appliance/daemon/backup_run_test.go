@@ -1,0 +1,86 @@
+package daemon
+
+import (
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/internal/eventually"
+)
+
+func (b *testNode) createImages(paths ...string) {
+	b.t.Helper()
+	for _, p := range paths {
+		_, err := b.client.CreateImage(b.t.Context(), api.CreateImage{Image: "Volume1/" + p, Size: 1 << 20})
+		must(b.t, err)
+	}
+}
+
+// newBackupNode returns a node whose Volume1 has those images, and the volume's device.
+func newBackupNode(t *testing.T, paths ...string) (b *testNode, device string) {
+	b = newTestNode(t)
+	b.start()
+	device = b.disk()
+	_, err := b.client.AddVolume(t.Context(), api.AddVolume{Device: device, Format: "xfs"})
+	must(t, err)
+	b.createImages(paths...)
+	return b, device
+}
+
+func (b *testNode) awaitProblem(kind string, want bool) {
+	b.t.Helper()
+	eventually.True(b.t, "the status of "+kind, func() bool {
+		status, err := b.client.Status(b.t.Context())
+		isIt := func(p api.Problem) bool { return p.Kind == kind }
+		return err == nil && slices.ContainsFunc(status.Problems, isIt) == want
+	})
+}
+
+func TestBackupNamesDamagedImage(t *testing.T) {
+	b, device := newBackupNode(t, "db.img", "web.img")
+	ctx, to := t.Context(), t.TempDir()
+	must(t, b.client.OfflineVolume(ctx, "Volume1", false))
+	damage := exec.Command("xfs_db", "-x", "-c", "path /db.img", "-c", "write -c core.nlinkv2 7", device)
+	if out, err := damage.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	_, err := b.client.OnlineVolume(ctx, "Volume1")
+	must(t, err)
+	var images []api.Image
+	eventually.True(t, "the volume is back", func() bool {
+		images, err = b.client.Images(ctx, "Volume1")
+		return err == nil
+	})
+	if len(images) != 2 || !images[0].Unreadable || images[1].Unreadable {
+		t.Errorf("images: %+v", images)
+	}
+	for _, named := range [][]string{nil, {"Volume1/db.img", "Volume1/web.img"}} {
+		run, err := b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to, Images: named})
+		if err != nil || len(run.Point.Images) != 1 || !slices.Equal(run.LeftOut, []string{"Volume1/db.img"}) {
+			t.Fatalf("%+v, %v", run, err)
+		}
+	}
+	b.awaitProblem("backup-incomplete", true)
+	for task, to := range map[string]string{api.TaskBackup: to, api.TaskSnapshot: ""} {
+		_, err := b.client.CreateSchedule(ctx, api.ScheduleSpec{Name: task, Task: task, To: to, Keep: "1",
+			When: "monthly", Sources: []string{"Volume1"}})
+		must(t, err)
+		s, err := b.client.RunSchedule(ctx, task)
+		if err != nil || s.Result != api.RunWarning || !strings.Contains(s.Text, "db.img is left out") {
+			t.Errorf("%s: %+v, %v", task, s, err)
+		}
+	}
+	_, err = b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to, Images: []string{"Volume1/web.img"}})
+	must(t, err)
+	b.awaitProblem("backup-incomplete", false)
+}
+
+func TestBackupOfDeepImage(t *testing.T) {
+	b, _ := newBackupNode(t, "a.img", strings.Repeat("d/", 100)+"deep.img")
+	run, err := b.client.RunBackup(t.Context(), api.RunBackup{Volume: "Volume1", To: t.TempDir()})
+	if err != nil || len(run.Point.Images) != 2 || len(run.Warnings) > 0 {
+		t.Errorf("%+v, %v", run, err)
+	}
+}
