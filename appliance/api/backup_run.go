@@ -53,6 +53,8 @@ type BackupFile struct {
 	Size   int64  `json:"size"`   // bytes that a guest saw
 	Stored int64  `json:"stored"` // length of File
 	Full   bool   `json:"full"`   // File has no backing file
+
+	Damaged bool `json:"damaged,omitempty"` // File, or one that it depends on, is known to be damaged or missing
 }
 
 // RestoreBackup requests a new image with the content of a restore point. It replaces nothing.

@@ -1,12 +1,15 @@
 package daemon
 
 import (
+	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
 	"lunar/internal/eventually"
 )
 
@@ -83,4 +86,27 @@ func TestBackupOfDeepImage(t *testing.T) {
 	if err != nil || len(run.Point.Images) != 2 || len(run.Warnings) > 0 {
 		t.Errorf("%+v, %v", run, err)
 	}
+}
+
+func TestRestoreReportsDamagedBackup(t *testing.T) {
+	b, _ := newBackupNode(t, "db.img")
+	ctx, order := t.Context(), api.RunBackup{Volume: "Volume1", To: t.TempDir()}
+	good, err := b.client.RunBackup(ctx, order)
+	must(t, err)
+	bad, err := b.client.RunBackup(ctx, order)
+	must(t, err)
+	file := filepath.Join(order.To, bad.Point.Images[0].File)
+	data, err := os.ReadFile(file)
+	must(t, err)
+	data[len(data)-1]++
+	must(t, os.WriteFile(file, data, 0o600))
+
+	_, err = b.client.RestoreBackup(ctx, api.RestoreBackup{Image: "Volume1/db.img", From: order.To})
+	apitest.WantRefusal(t, err, api.Failed, "is damaged", "--point "+good.Point.Name)
+	b.awaitProblem("backup-damaged", true)
+	run, err := b.client.RunBackup(ctx, order)
+	if err != nil || !run.Point.Images[0].Full || len(run.Warnings) != 1 {
+		t.Errorf("%+v, %v", run, err)
+	}
+	b.awaitProblem("backup-damaged", false)
 }

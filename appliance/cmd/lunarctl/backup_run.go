@@ -95,6 +95,9 @@ func backupFileRow(f *api.BackupFile) []string {
 	if f.Full {
 		kind = "full"
 	}
+	if f.Damaged {
+		kind = "DAMAGED"
+	}
 	return []string{f.Image, api.RoundSize(f.Size), api.RoundSize(f.Stored), kind, f.File}
 }
 

@@ -17,6 +17,8 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/problemkind"
 	"lunar/datapath/wire/nbd"
 )
 
@@ -63,7 +65,9 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)
 	defer svc.jobs.End(job)
 	err = svc.withDestination(ctx, r.From, r.EnvFile, r.TimeoutNS, func(ctx context.Context, s destination.Store) error {
-		return archive.WithCopy(ctx, s, volume, image, r.Point, func(c *archive.Copy) (err error) {
+		var tried *archive.Copy
+		err := archive.WithCopy(ctx, s, volume, image, r.Point, func(c *archive.Copy) (err error) {
+			tried = c
 			suffix := path.Ext(image)
 			name := cmp.Or(r.As, c.Volume+"/"+strings.TrimSuffix(image, suffix)+"-"+c.Point+suffix)
 			svc.jobs.SetTotal(job, c.Size)
@@ -73,11 +77,33 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 			}
 			return err
 		})
+		if tried != nil && errors.Is(err, qcow2.ErrDamaged) {
+			return svc.reportDamagedCopy(ctx, r, tried, err)
+		}
+		return err
 	})
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Exists {
 		return out, api.Errorf(e.Code, "%s", e.Message).WithHint("a restore replaces nothing: choose another name with --as")
 	}
 	return out, err
+}
+
+// reportDamagedCopy logs a restore that has met damage, and returns its error. It raises an alert if a
+// run of this cluster can mend the image's newest copy.
+func (svc *Service) reportDamagedCopy(ctx context.Context, r api.RestoreBackup, c *archive.Copy, cause error) error {
+	failure := api.Errorf(api.Failed, "image %s of point %s at %s cannot be restored: %v", r.Image, c.Point, r.From, cause)
+	event := records.Event{Kind: "backup.restore", Text: failure.Message}
+	if v := svc.volumes.ByID(c.VolumeID()); v != nil {
+		if event.Volume = v.Name(); c.NewestIsDamaged() {
+			subject := problemSubject(v, destination.Options{Location: r.From, EnvFile: r.EnvFile})
+			svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "%s", failure.Message))
+		}
+	}
+	svc.events.Record(ctx, event)
+	if good := c.NewestGoodPoint(); good != "" {
+		return failure.WithHint("the newest copy without known damage: --point %s", good)
+	}
+	return failure.WithHint("this destination has no other good copy of it")
 }
 
 // importCopy makes an image, which gets its name only after all its files have been verified.

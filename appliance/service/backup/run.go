@@ -136,6 +136,23 @@ func problemSubject(v *volumes.Volume, o destination.Options) problemkind.Subjec
 	return problemkind.Subject{Name: v.Name(), ID: v.ID + "-" + shortHash(o.Identity())}
 }
 
+// reportDamage raises an alert while the newest copy of an image of the volume is damaged.
+func (r *backupRun) reportDamage(ctx context.Context, live volumeListing) {
+	var paths []string
+	for _, im := range r.writer.Unprotected() {
+		if _, exists := live.liveIDs[im.Path]; exists {
+			paths = append(paths, im.Path)
+		}
+	}
+	subject := problemSubject(r.v, r.options)
+	if len(paths) == 0 {
+		r.svc.alerts.Resolve(ctx, problemkind.BackupDamaged.Key(subject))
+		return
+	}
+	r.svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "at %s, the newest backup of %s is damaged",
+		r.order.To, strings.Join(paths, ", ")))
+}
+
 func (r *backupRun) reportLeftOut(ctx context.Context) {
 	subject := problemSubject(r.v, r.options)
 	if len(r.result.LeftOut) == 0 {
@@ -209,9 +226,19 @@ func (r *backupRun) write(ctx context.Context) error {
 	if err := r.writePoint(ctx, p, taken); err != nil {
 		return err
 	}
-	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx))
+	live, err := r.listVolume(ctx)
+	if err != nil {
+		return err
+	}
+	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx, live))
 	r.result.Expired, err = r.writer.Prune(ctx, p.Series, r.policy, r.zone)
 	r.result.Point = r.writer.Describe(p)
+	r.reportDamage(ctx, live)
+	if i := slices.IndexFunc(r.result.Point.Images, func(f api.BackupFile) bool { return f.Damaged }); i >= 0 {
+		if !errors.Is(err, qcow2.ErrDamaged) {
+			err = fmt.Errorf("a file that %s needs %w", r.result.Point.Images[i].Image, qcow2.ErrDamaged)
+		}
+	}
 	if errors.Is(err, qcow2.ErrDamaged) {
 		return api.Errorf(api.Failed, "at destination %s, %v", r.order.To, err).
 			WithHint("the points that depend on it cannot be restored; check the disk and run the backup again, which starts a new chain")

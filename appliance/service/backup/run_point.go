@@ -140,11 +140,7 @@ func rangesOf(changes []coordinator.Change) (out qcow2.Ranges) {
 
 // deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps
 // the images that this run has left out.
-func (r *backupRun) deleteOldSnapshots(ctx context.Context) error {
-	l, err := r.listVolume(ctx)
-	if err != nil {
-		return err
-	}
+func (r *backupRun) deleteOldSnapshots(ctx context.Context, l volumeListing) (err error) {
 	spared := map[string]bool{r.record.Snapshot: true}
 	for _, p := range r.writer.Points {
 		spared[p.Snapshot] = spared[p.Snapshot] || p.Pending

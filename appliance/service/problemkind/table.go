@@ -100,6 +100,8 @@ var (
 var (
 	BackupIncomplete = define("backup-incomplete", "backup/{id}/incomplete", warning, api.PageEvents,
 		"{name}", "remove the cause, then run the backup again; `lunarctl volume repair {name}` mends a damaged volume")
+	BackupDamaged = define("backup-damaged", "backup/{id}/damaged", warning, api.PageEvents,
+		"{name}", "check the destination's disk, then run the backup again: it copies those images in full")
 )
 
 // Alerts. Only a ChannelFailing shows in a status; the others go to the channels alone.

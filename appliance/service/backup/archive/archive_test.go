@@ -121,11 +121,6 @@ func TestDamagedDestination(t *testing.T) {
 	m := newModel(t, 1, 64*block)
 	must(t, m.run(keepOne, noCrash))
 	m.damage(m.files("*.qcow2")[0])
-	s := m.open()
-	defer s.Close()
-	if _, err := m.restore(s, ""); !errors.Is(err, qcow2.ErrDamaged) {
-		t.Error("restore:", err)
-	}
 	if err := m.run(keepOne, noCrash); !errors.Is(err, qcow2.ErrDamaged) {
 		t.Error("merge:", err)
 	}

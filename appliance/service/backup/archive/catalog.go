@@ -33,7 +33,10 @@ type Catalog struct {
 	Merging string                 `json:"merging,omitempty"`
 
 	folder string
+	byName map[string][]destination.Entry // what the folder has, except partial files
 }
+
+func (c *Catalog) pathOf(file string) string { return path.Join(c.folder, file) }
 
 // Point is a restore point.
 type Point struct {
@@ -194,12 +197,14 @@ func pointOf(e destination.Entry) string {
 }
 
 // Describe returns a point in the API's form.
-func (c *Catalog) Describe(p *Point) api.BackupPoint {
+func (c *Catalog) Describe(p *Point) api.BackupPoint { return c.describe(p, c.deadFiles()) }
+
+func (c *Catalog) describe(p *Point, dead map[string]bool) api.BackupPoint {
 	out := api.BackupPoint{Name: p.Name, Volume: c.Volume, Series: p.Series, Taken: p.Taken}
 	for _, im := range p.Images {
 		f := c.Files[im.File]
-		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path, File: c.folder + "/" + im.File,
-			Size: im.Size, Stored: f.Length, Full: f.Backing == ""})
+		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path, File: c.pathOf(im.File),
+			Size: im.Size, Stored: f.Length, Full: f.Backing == "", Damaged: dead[im.File]})
 	}
 	return out
 }

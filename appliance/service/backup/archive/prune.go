@@ -39,7 +39,7 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 			}
 			garbage = 0
 		}
-		if err := w.merge(ctx); err != nil {
+		if err := w.diagnose(ctx, w.store, w.merge(ctx)); err != nil {
 			_ = w.deleteGarbage(ctx) // the half-written file may fill the destination
 			if errors.Is(err, qcow2.ErrDamaged) {
 				err = errors.Join(err, w.save(ctx))
@@ -171,7 +171,7 @@ func (w *Writer) settleMerge(ctx context.Context) error {
 		return nil
 	}
 	f, err := w.openFile(ctx, w.store, name)
-	if errors.Is(err, qcow2.ErrDamaged) {
+	if err = w.diagnose(ctx, w.store, err); errors.Is(err, qcow2.ErrDamaged) {
 		return nil // it is marked, and the next copy is a full one
 	}
 	if err != nil {

@@ -24,6 +24,7 @@ const restoreChunk = 1 << 20
 // fileReader is an open qcow2 file. It marks the file in the catalog if it finds it damaged.
 type fileReader struct {
 	*qcow2.Decoder
+	name   string
 	record *storedFile
 	stream io.Closer
 }
@@ -33,11 +34,11 @@ func (c *Catalog) openFile(ctx context.Context, s destination.Store, name string
 	if record == nil {
 		return nil, fmt.Errorf("the backing file %q is not in the catalog", name)
 	}
-	r, err := s.Open(ctx, c.folder+"/"+name, record.Version)
+	r, err := s.Open(ctx, c.pathOf(name), record.Version)
 	if err != nil {
-		return nil, err
+		return nil, &readError{name, err}
 	}
-	f := &fileReader{record: record, stream: r}
+	f := &fileReader{name: name, record: record, stream: r}
 	if f.Decoder, err = qcow2.NewDecoder(name, r); err == nil && f.Size != record.Size {
 		err = fmt.Errorf("%s %w: it has another size", name, qcow2.ErrDamaged)
 	}
@@ -49,8 +50,11 @@ func (c *Catalog) openFile(ctx context.Context, s destination.Store, name string
 }
 
 func (f *fileReader) note(err error) error {
+	if err == nil {
+		return nil
+	}
 	f.record.Damaged = f.record.Damaged || errors.Is(err, qcow2.ErrDamaged)
-	return err
+	return &readError{f.name, err}
 }
 
 func (f *fileReader) close()        { _ = f.stream.Close() }
@@ -112,6 +116,7 @@ func loadCatalogs(ctx context.Context, s destination.Store, entries []destinatio
 		case err != nil:
 			skipped = err
 		case volume == "" || volume == c.Volume || volume == folder:
+			c.setListing(entries)
 			c.followVersions(entries)
 			all = append(all, c)
 		}
@@ -128,9 +133,10 @@ func Points(ctx context.Context, s destination.Store, volume string) ([]api.Back
 	out := []api.BackupPoint{}
 	err := withCatalogs(ctx, s, volume, func(all []*Catalog) error {
 		for _, c := range all {
+			dead := c.deadFiles()
 			for _, p := range c.Points {
 				if !p.Pending {
-					out = append(out, c.Describe(p))
+					out = append(out, c.describe(p, dead))
 				}
 			}
 		}
@@ -149,10 +155,11 @@ type Copy struct {
 }
 
 // WithCopy calls use with an image of the newest point whose name starts with point. It repeats a
-// call that a concurrent Prune has made fail.
+// call that a concurrent Prune has made fail. Damage is qcow2.ErrDamaged, and is noted at the destination.
 func WithCopy(ctx context.Context, s destination.Store, volume, image, point string, use func(*Copy) error) error {
-	return withCatalogs(ctx, s, volume, func(all []*Catalog) error {
-		var found *Copy
+	var found *Copy
+	err := withCatalogs(ctx, s, volume, func(all []*Catalog) error {
+		found = nil
 		for _, c := range all {
 			for _, p := range c.Points {
 				i := slices.IndexFunc(p.Images, func(im Image) bool { return im.Path == image })
@@ -172,6 +179,10 @@ func WithCopy(ctx context.Context, s destination.Store, volume, image, point str
 		}
 		return use(found)
 	})
+	if err != nil && found != nil {
+		return found.remember(ctx, err)
+	}
+	return err
 }
 
 // Restore passes the image's data to write, each part once; the rest is zeroes. Parts are whole
@@ -186,6 +197,9 @@ func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) erro
 		}
 		err = f.copyOut(missing.Intersect(f.Data), write)
 		f.close()
+		if err == nil && f.Backing != "" && c.catalog.Files[f.Backing] == nil {
+			err = f.note(fmt.Errorf("%s %w: its backing file is not in the catalog", name, qcow2.ErrDamaged))
+		}
 		inherited := qcow2.Span(0, f.Size).Align(qcow2.ClusterSize(f.Size)).Subtract(f.Data).Subtract(f.Zero)
 		if name, missing = f.Backing, missing.Intersect(inherited); err != nil || name == "" || len(missing) == 0 {
 			return err
@@ -201,7 +215,7 @@ func (f *fileReader) copyOut(ranges qcow2.Ranges, write func(p []byte, off int64
 		for off := r.Off; off < r.End(); off += restoreChunk {
 			p := buf[:min(restoreChunk, r.End()-off)]
 			if err := f.ReadData(p, off); err != nil {
-				return err
+				return f.note(err)
 			}
 			if err := destination.EachNonZero(p, func(run []byte, at int64) error { return write(run, off+at) }); err != nil {
 				return err

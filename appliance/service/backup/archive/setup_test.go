@@ -83,6 +83,8 @@ type modelImage struct {
 	clock   time.Time
 	read    atomic.Int64
 	badFrom int64 // reads from this offset on fail, unless it is 0
+
+	wrap func(destination.Store) destination.Store // adds faults, unless it is nil
 }
 
 func newModel(t *testing.T, seed byte, size int) *modelImage {
@@ -95,6 +97,9 @@ func newModel(t *testing.T, seed byte, size int) *modelImage {
 func (m *modelImage) open() destination.Store {
 	s, err := destination.Open(m.t.Context(), destination.Options{Location: m.kind + m.dir, EnvFile: m.emptyFile(), Home: m.dir, Timeout: time.Hour})
 	must(m.t, err)
+	if m.wrap != nil {
+		return m.wrap(s)
+	}
 	return s
 }
 
@@ -171,7 +176,7 @@ func (m *modelImage) restore(s destination.Store, point string) (content []byte,
 	return content, err
 }
 
-// verify restores every point and returns them.
+// verify restores every point that is listed as good, and returns all.
 func (m *modelImage) verify() []api.BackupPoint {
 	m.t.Helper()
 	s := m.open()
@@ -179,6 +184,9 @@ func (m *modelImage) verify() []api.BackupPoint {
 	all, err := Points(m.t.Context(), s, "")
 	must(m.t, err)
 	for _, p := range all {
+		if p.Images[0].Damaged {
+			continue
+		}
 		if got, err := m.restore(s, p.Name); err != nil || !bytes.Equal(got, m.points[p.Name]) {
 			m.t.Fatalf("point %s differs at %v: %v", p.Name, differences(got, m.points[p.Name]), err)
 		}

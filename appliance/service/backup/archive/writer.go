@@ -25,10 +25,9 @@ type Writer struct {
 	*Catalog
 
 	store   destination.Store
-	entries []destination.Entry            // of the folder, as last listed
-	byName  map[string][]destination.Entry // those that are not partial, by file name
-	current string                         // the name of the stored catalog
-	newest  int64                          // the highest number of a catalog, whole or not
+	entries []destination.Entry // of the folder, as last listed
+	current string              // the name of the stored catalog
+	newest  int64               // the highest number of a catalog, whole or not
 }
 
 // OpenWriter claims the folder of a volume. With expectBackups it returns ErrEmpty, and writes
@@ -63,12 +62,9 @@ func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName s
 // setEntries records a listing, and returns the highest number of a catalog in the folder.
 func (w *Writer) setEntries(all []destination.Entry) (newest int64) {
 	w.entries = slices.DeleteFunc(all, func(e destination.Entry) bool { return path.Dir(e.Name) != w.folder })
-	w.byName = map[string][]destination.Entry{}
+	w.setListing(w.entries)
 	for _, e := range w.entries {
 		newest = max(newest, generation(e))
-		if name := path.Base(e.Name); !e.Partial() {
-			w.byName[name] = append(w.byName[name], e)
-		}
 	}
 	return newest
 }
@@ -138,6 +134,10 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 			if e.Partial() || e.Name != w.current && generation(e) < w.newest {
 				catalogs = append(catalogs, e)
 			}
+		case strings.HasSuffix(name, markSuffix):
+			if marked := strings.TrimSuffix(name, markSuffix); imageName.MatchString(marked) && w.Files[marked] == nil {
+				images = append(images, e)
+			}
 		case point == "", f != nil && !e.Partial() && (f.Version == e.Version || !w.present(name)):
 		case !slices.ContainsFunc(w.Points, func(p *Point) bool { return p.Pending && p.Name == point }):
 			images = append(images, e)
@@ -163,14 +163,6 @@ func (w *Writer) deleteGarbage(ctx context.Context) error {
 	}
 	catalogs, images := w.garbage()
 	return w.store.Delete(ctx, append(catalogs, images...))
-}
-
-// present reports whether the destination lists a file of the catalog with the right length.
-func (w *Writer) present(name string) bool {
-	f := w.Files[name]
-	return slices.ContainsFunc(w.byName[name], func(e destination.Entry) bool {
-		return e.Version == f.Version && (e.Size < 0 || e.Size == f.Length)
-	})
 }
 
 // followVersions takes the version of each file that has only one, since `restic copy` and `restic

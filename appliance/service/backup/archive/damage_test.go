@@ -1,0 +1,139 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/backup/retention"
+)
+
+var errRead = errors.New("input/output error")
+
+// rottenStore fails the reads of one file after some bytes, as restic does with a damaged pack.
+type rottenStore struct {
+	destination.Store
+	file   string
+	after  int64
+	times  int  // how often it fails
+	outage bool // from the first failure on, no file can be opened
+	down   bool
+}
+
+func (s *rottenStore) Open(ctx context.Context, name, version string) (io.ReadCloser, error) {
+	if s.down {
+		return nil, errRead
+	}
+	r, err := s.Store.Open(ctx, name, version)
+	if err != nil || filepath.Base(name) != s.file || s.times == 0 {
+		return r, err
+	}
+	s.times, s.down = s.times-1, s.outage
+	return struct {
+		io.Reader
+		io.Closer
+	}{io.MultiReader(io.LimitReader(r, s.after), iotest.ErrReader(errRead)), r}, nil
+}
+
+func (m *modelImage) rot(s rottenStore) {
+	m.wrap = func(inner destination.Store) destination.Store { s := s; s.Store = inner; return &s }
+}
+
+// addPoints writes points with a small change each, and returns the paths of their files.
+func (m *modelImage) addPoints(n int) []string {
+	m.t.Helper()
+	for i := range n {
+		m.content[i*block]++
+		must(m.t, m.run(keepAll, noCrash))
+	}
+	return m.files("*.qcow2")
+}
+
+// wantPoints restores the good points, and checks the list: F is a full copy, i an increment, x damaged.
+func (m *modelImage) wantPoints(want string) {
+	m.t.Helper()
+	var got strings.Builder
+	for _, p := range m.verify() {
+		switch f := p.Images[0]; {
+		case f.Damaged:
+			got.WriteByte('x')
+		case f.Full:
+			got.WriteByte('F')
+		default:
+			got.WriteByte('i')
+		}
+	}
+	if got.String() != want {
+		m.t.Fatalf("points %s, want %s", &got, want)
+	}
+}
+
+func TestUnreadableFileStartsNewChain(t *testing.T) {
+	for _, after := range []int64{0, 5 * block} {
+		m := newModel(t, 1, 64*block)
+		m.rot(rottenStore{file: filepath.Base(m.addPoints(1)[0]), after: after, times: noCrash})
+		if err := m.run(keepOne, noCrash); !errors.Is(err, qcow2.ErrDamaged) {
+			t.Fatal("the merge:", err)
+		}
+		must(t, m.run(keepOne, noCrash))
+		m.wantPoints("F")
+	}
+}
+
+func TestPassingFailureIsNoDamage(t *testing.T) {
+	for _, s := range []rottenStore{{times: 1}, {times: noCrash, outage: true}} {
+		m := newModel(t, 1, 64*block)
+		s.file = filepath.Base(m.addPoints(1)[0])
+		m.rot(s)
+		if err := m.run(keepOne, noCrash); err == nil || errors.Is(err, qcow2.ErrDamaged) {
+			t.Fatal("the merge:", err)
+		}
+		m.wrap = nil
+		m.wantPoints("i")
+	}
+}
+
+// The header of a file whose merge was interrupted is read first of all.
+func TestUnreadableMergeDoesNotBlock(t *testing.T) {
+	m := newModel(t, 1, 64*block)
+	m.rot(rottenStore{file: filepath.Base(m.addPoints(2)[1]), times: 1})
+	if m.run(keepOne, noCrash) == nil {
+		t.Fatal("the merge has succeeded")
+	}
+	m.rot(rottenStore{file: filepath.Base(m.files("*.qcow2")[1]), times: noCrash})
+	must(t, m.run(keepAll, noCrash))
+	m.wantPoints("xF")
+}
+
+func TestRestoreRemembersDamage(t *testing.T) {
+	for name, spoil := range map[string]func(*modelImage, string){
+		"checksum":   (*modelImage).damage,
+		"unreadable": func(m *modelImage, f string) { m.rot(rottenStore{file: filepath.Base(f), times: noCrash}) },
+		"missing":    func(m *modelImage, f string) { must(m.t, os.Remove(f)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newModel(t, 1, 64*block)
+			spoil(m, m.addPoints(3)[1])
+			s := m.open()
+			defer s.Close()
+			if _, err := m.restore(s, ""); !errors.Is(err, qcow2.ErrDamaged) {
+				t.Fatal("restore:", err)
+			}
+			m.wantPoints("Fxx")
+			must(t, m.run(keepAll, noCrash))
+			m.wantPoints("FxxF")
+			must(t, m.run(retention.Policy{Last: 1}, noCrash))
+			if slices.ContainsFunc(m.files("*"), func(f string) bool { return strings.HasSuffix(f, ".damaged") }) {
+				t.Errorf("left over: %q", m.files("*"))
+			}
+		})
+	}
+}
