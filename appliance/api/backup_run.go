@@ -35,6 +35,7 @@ type BackupRun struct {
 	HoldNS    int64       `json:"hold_ns"`             // how long the images' I/O was paused
 	Warnings  []string    `json:"warnings,omitempty"`
 	LeftOut   []string    `json:"left_out,omitempty"` // images that Point lacks; Warnings says why
+	Spared    []string    `json:"spared,omitempty"`   // images that keep a copy in an expired point
 }
 
 // BackupPoint is a restore point: verified copies of images as they were at one instant.

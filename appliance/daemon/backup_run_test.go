@@ -110,3 +110,23 @@ func TestRestoreReportsDamagedBackup(t *testing.T) {
 	}
 	b.awaitProblem("backup-damaged", false)
 }
+
+func TestBackupSparesDeletedImage(t *testing.T) {
+	b, _ := newBackupNode(t, "db.img", "web.img")
+	ctx, order := t.Context(), api.RunBackup{Volume: "Volume1", To: t.TempDir(), Keep: "2"}
+	var run api.BackupRun
+	var err error
+	for i := range 5 {
+		if i == 2 {
+			must(t, b.client.DeleteImage(ctx, "Volume1/db.img", true))
+		}
+		run, err = b.client.RunBackup(ctx, order)
+		must(t, err)
+	}
+	points, err := b.client.BackupPoints(ctx, order.To, "", "")
+	if err != nil || len(points) != 3 || !slices.Equal(run.Spared, []string{"Volume1/db.img"}) {
+		t.Errorf("%+v, %+v, %v", run, points, err)
+	}
+	_, err = b.client.RestoreBackup(ctx, api.RestoreBackup{Image: "Volume1/db.img", From: order.To})
+	must(t, err)
+}

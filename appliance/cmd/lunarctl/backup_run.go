@@ -80,7 +80,8 @@ func (c backupCommands) showRun(r api.BackupRun) error {
 		return c.printJSON(r)
 	}
 	err := c.printFields("Point", r.Point.Name, "Continued", r.Continued, "Read", api.RoundSize(r.Read),
-		"I/O held", pauseDuration(r.HoldNS).String(), "Expired", strings.Join(r.Expired, ", "))
+		"I/O held", pauseDuration(r.HoldNS).String(), "Expired", strings.Join(r.Expired, ", "),
+		"Spared", strings.Join(r.Spared, ", "))
 	if err != nil {
 		return err
 	}

@@ -231,7 +231,9 @@ func (r *backupRun) write(ctx context.Context) error {
 		return err
 	}
 	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx, live))
+	r.writer.Gone = live.goneFunc()
 	r.result.Expired, err = r.writer.Prune(ctx, p.Series, r.policy, r.zone)
+	r.result.Spared = r.fullNames(r.writer.Spared)
 	r.result.Point = r.writer.Describe(p)
 	r.reportDamage(ctx, live)
 	if i := slices.IndexFunc(r.result.Point.Images, func(f api.BackupFile) bool { return f.Damaged }); i >= 0 {
@@ -245,6 +247,13 @@ func (r *backupRun) write(ctx context.Context) error {
 	}
 	r.warn("the space of expired points is not freed yet", err)
 	return nil
+}
+
+func (r *backupRun) fullNames(paths []string) (names []string) {
+	for _, path := range paths {
+		names = append(names, r.v.Name()+"/"+path)
+	}
+	return names
 }
 
 func (r *backupRun) warn(consequence string, err error) {

@@ -42,6 +42,18 @@ func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error)
 // hasSnapshotOf reports whether the volume still has what im is a copy of.
 func (l volumeListing) hasSnapshotOf(im *archive.Image) bool { return l.byID[im.SnapshotID].Name != "" }
 
+// goneFunc returns whether the volume lacks the image of a copy. One that cannot be read is there.
+func (l volumeListing) goneFunc() func(*archive.Image) bool {
+	exists := map[uint64]bool{}
+	for _, id := range l.liveIDs {
+		exists[id] = id != 0
+	}
+	return func(im *archive.Image) bool {
+		_, named := l.liveIDs[im.Path] // a revert gives it another ID
+		return !exists[im.LiveID] && !named
+	}
+}
+
 // writePoint copies the images of a pending point's snapshot, and commits it. It notes as left
 // out what the point lacks of wanted, which is empty for the point of an earlier run.
 func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted takenSnapshot) error {
@@ -71,10 +83,7 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 			r.result.Warnings = append(r.result.Warnings, leftOutWarning(path, errors.New("the snapshot lacks it")))
 		}
 	}
-	r.result.LeftOut = nil
-	for _, path := range leftOut {
-		r.result.LeftOut = append(r.result.LeftOut, r.v.Name()+"/"+path)
-	}
+	r.result.LeftOut = r.fullNames(leftOut)
 	return r.writer.Commit(ctx, p, time.Unix(0, taken).UTC())
 }
 

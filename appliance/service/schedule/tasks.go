@@ -244,6 +244,9 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 	a.warnings = append(a.warnings, run.Warnings...)
 	a.done = append(a.done, fmt.Sprintf("wrote %s; read %s", run.Point.Name, api.RoundSize(run.Read)))
 	a.count("deleted %d", len(run.Expired))
+	if len(run.Spared) > 0 {
+		a.done = append(a.done, "kept older copies of "+strings.Join(run.Spared, ", "))
+	}
 	return nil
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"slices"
 	"time"
 
 	"lunar/appliance/service/backup/qcow2"
@@ -22,12 +21,14 @@ const (
 	maxGarbage = 256 << 20 // bytes of merged files that wait for their deletion
 )
 
-// Prune removes the points of a series that the policy does not keep, and frees their space. It
-// returns their names, even with an error. The next call completes an interrupted one.
+// Prune removes the copies of a series that the policy does not keep, and frees their space. It
+// returns the names of the points that are gone, even with an error. The next call completes an
+// interrupted one.
 func (w *Writer) Prune(ctx context.Context, series string, policy retention.Policy, zone *time.Location) ([]string, error) {
-	expired := w.expire(series, policy, zone)
+	before, rules := w.Points, expiry{series, policy, zone}
+	expired, changed := w.expire(rules)
 	garbage := w.dropUnneeded()
-	if w.Merging = w.nextMerge(); w.Merging != "" || len(expired) > 0 || garbage > 0 {
+	if w.Merging = w.nextMerge(); w.Merging != "" || changed || garbage > 0 {
 		if err := w.save(ctx); err != nil {
 			return nil, err
 		}
@@ -42,6 +43,7 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 		if err := w.diagnose(ctx, w.store, w.merge(ctx)); err != nil {
 			_ = w.deleteGarbage(ctx) // the half-written file may fill the destination
 			if errors.Is(err, qcow2.ErrDamaged) {
+				expired = w.undoExpiry(before, rules)
 				err = errors.Join(err, w.save(ctx))
 			}
 			return expired, err
@@ -53,23 +55,6 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 		}
 	}
 	return expired, w.deleteGarbage(ctx)
-}
-
-func (c *Catalog) expire(series string, policy retention.Policy, zone *time.Location) (expired []string) {
-	var names []string
-	var times []time.Time
-	for _, p := range c.Points {
-		if p.Series == series && !p.Pending {
-			names, times = append(names, p.Name), append(times, p.Taken)
-		}
-	}
-	for i, keep := range policy.Keep(times, zone) {
-		if !keep {
-			expired = append(expired, names[i])
-		}
-	}
-	c.Points = slices.DeleteFunc(c.Points, func(p *Point) bool { return slices.Contains(expired, p.Name) })
-	return expired
 }
 
 // references counts for each needed file the points and files that refer to it. order lists those

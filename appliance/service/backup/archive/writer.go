@@ -24,6 +24,11 @@ var ErrEmpty = errors.New("the destination is empty")
 type Writer struct {
 	*Catalog
 
+	// Gone tells Prune whether the image of a copy no longer exists. If it is nil, all do.
+	Gone func(*Image) bool
+	// Spared is set by Prune: the paths of the images that keep a copy in a point which has otherwise expired.
+	Spared []string
+
 	store   destination.Store
 	entries []destination.Entry // of the folder, as last listed
 	current string              // the name of the stored catalog

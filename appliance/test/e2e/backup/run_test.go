@@ -123,7 +123,7 @@ func TestRunFollowsImages(t *testing.T) {
 	if r := n.run(to, "--image", "V/b.img", "--keep", "1"); len(r.Expired) > 0 {
 		t.Errorf("one series expired the points of another: %+v", r)
 	}
-	if r := n.run(to, "--keep", "1"); len(r.Expired) != len(points) {
+	if r := n.run(to, "--keep", "1"); len(r.Expired) != len(points)-1 || len(r.Spared) != 1 { // the deleted a.img
 		t.Errorf("%+v", r)
 	}
 	kept := ctlJSON[[]api.Snapshot](n, "snapshot", "list")

@@ -1,0 +1,145 @@
+package archive
+
+import (
+	"slices"
+	"time"
+
+	"lunar/appliance/service/backup/retention"
+)
+
+// pointCopy is an image of a point.
+type pointCopy struct {
+	point *Point
+	image *Image
+}
+
+// imageHistory has the copies of one image, the newest first.
+type imageHistory struct{ copies []pointCopy }
+
+// historiesOf groups the copies in points by image. As in Base, an image is the same file, which may
+// have been renamed, or else the same path, as after a revert.
+func historiesOf(points []*Point) (all []*imageHistory) {
+	byID, byPath := map[uint64]*imageHistory{}, map[string]*imageHistory{}
+	for _, p := range slices.Backward(points) {
+		free := func(h *imageHistory) bool { return h != nil && h.copies[len(h.copies)-1].point != p }
+		add := func(h *imageHistory, im *Image) {
+			if h.copies, byPath[im.Path] = append(h.copies, pointCopy{p, im}), h; im.LiveID != 0 {
+				byID[im.LiveID] = h
+			}
+		}
+		var rest []*Image
+		for i := range p.Images {
+			if im := &p.Images[i]; free(byID[im.LiveID]) {
+				add(byID[im.LiveID], im)
+			} else {
+				rest = append(rest, im)
+			}
+		}
+		for _, im := range rest {
+			h := byPath[im.Path]
+			if !free(h) {
+				h = &imageHistory{}
+				all = append(all, h)
+			}
+			add(h, im)
+		}
+	}
+	return all
+}
+
+// expiry is the retention of one series.
+type expiry struct {
+	series string
+	policy retention.Policy
+	zone   *time.Location
+}
+
+// keptOf returns the copies that an image needs: the good ones that the policy keeps, or only the last
+// if the image is gone. Without a good one the others count, since a file may come back.
+func (e expiry) keptOf(h *imageHistory, dead map[string]bool, gone func(*Image) bool) (kept []pointCopy) {
+	counted := slices.DeleteFunc(slices.Clone(h.copies), func(c pointCopy) bool { return dead[c.image.File] })
+	if len(counted) == 0 {
+		counted = slices.Clone(h.copies)
+	}
+	if gone != nil && gone(h.copies[0].image) {
+		return counted[:1]
+	}
+	slices.Reverse(counted)
+	var times []time.Time
+	for _, c := range counted {
+		times = append(times, c.point.Taken)
+	}
+	for i, keep := range e.policy.Keep(times, e.zone) {
+		if keep {
+			kept = append(kept, counted[i])
+		}
+	}
+	return kept
+}
+
+// expire leaves whole the points that the policy keeps. Of the others it leaves the copies that an image
+// needs, and returns the names of those with none. It changes no Point, so that undoExpiry can go back.
+func (w *Writer) expire(e expiry) (expired []string, changed bool) {
+	points := slices.DeleteFunc(slices.Clone(w.Points), func(p *Point) bool { return p.Series != e.series || p.Pending })
+	var times []time.Time
+	for _, p := range points {
+		times = append(times, p.Taken)
+	}
+	surplus := map[*Point]bool{}
+	for i, keep := range e.policy.Keep(times, e.zone) {
+		surplus[points[i]] = !keep
+	}
+	dead, needed := w.deadFiles(), map[*Image]bool{}
+	w.Spared = nil
+	for _, h := range historiesOf(points) {
+		for _, c := range e.keptOf(h, dead, w.Gone) {
+			if needed[c.image] = true; surplus[c.point] {
+				w.Spared = append(w.Spared, c.image.Path)
+			}
+		}
+	}
+	slices.Sort(w.Spared)
+	w.Spared = slices.Compact(w.Spared)
+	var left []*Point
+	for _, p := range w.Points {
+		if !surplus[p] {
+			left = append(left, p)
+			continue
+		}
+		rest := p.withImages(func(im *Image) bool { return needed[im] })
+		if changed = changed || len(rest.Images) < len(p.Images); len(rest.Images) > 0 {
+			left = append(left, rest)
+		} else {
+			expired, changed = append(expired, p.Name), true
+		}
+	}
+	w.Points = left
+	return expired, changed
+}
+
+// withImages returns a copy of p with the images that keep selects.
+func (p *Point) withImages(keep func(*Image) bool) *Point {
+	rest := *p
+	rest.Images = nil
+	for i := range p.Images {
+		if keep(&p.Images[i]) {
+			rest.Images = append(rest.Images, p.Images[i])
+		}
+	}
+	return &rest
+}
+
+// undoExpiry applies the retention anew to the points as they were before it, once a merge has found
+// damage. An expired copy whose file is still there may be the last good one.
+func (w *Writer) undoExpiry(before []*Point, e expiry) (expired []string) {
+	w.Points = nil
+	for _, p := range before {
+		if rest := p.withImages(func(im *Image) bool { return w.Files[im.File] != nil }); p.Pending || len(rest.Images) > 0 {
+			w.Points = append(w.Points, rest)
+		} else {
+			expired = append(expired, p.Name)
+		}
+	}
+	more, _ := w.expire(e)
+	return append(expired, more...)
+}
