@@ -16,7 +16,7 @@ import (
 
 // volumeListing has a volume's images, and those in the snapshots of one destination.
 type volumeListing struct {
-	liveIDs   map[string]uint64 // by path
+	liveIDs   map[string]uint64 // by archive.StoredPath
 	snapshots []protocol.Snapshot
 	byID      map[uint64]protocol.Snapshot
 }
@@ -26,7 +26,7 @@ func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error)
 	err = r.withAttachment(func(att *volumes.Attachment) error {
 		all, err := att.IO.List(ctx)
 		for _, s := range all {
-			l.liveIDs[s.Path] = uint64(s.ID)
+			l.liveIDs[archive.StoredPath(s.Path)] = uint64(s.ID)
 		}
 		return err
 	})
@@ -107,7 +107,8 @@ func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image
 }
 
 func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol.Snapshot, l volumeListing) error {
-	source := archive.Source{Image: archive.Image{Path: s.Path, Size: s.Size, LiveID: l.liveIDs[s.Path], SnapshotID: uint64(s.ID)}}
+	liveID := l.liveIDs[archive.StoredPath(s.Path)]
+	source := archive.Source{Image: archive.Image{Path: s.Path, Size: s.Size, LiveID: liveID, SnapshotID: uint64(s.ID)}}
 	var base protocol.Snapshot
 	if !p.Full {
 		source.Base = r.chooseBase(source.Image, l)

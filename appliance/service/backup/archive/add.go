@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/layout"
@@ -36,6 +37,7 @@ type Source struct {
 // a correct copy; a related one gives a small copy.
 func (c *Catalog) Base(of Image, usable func(*Image) bool) *Image {
 	var byPath *Image
+	of.Path = StoredPath(of.Path)
 	for _, p := range slices.Backward(c.Points) {
 		for i := range p.Images {
 			switch im := &p.Images[i]; {
@@ -69,6 +71,10 @@ func (w *Writer) CheckBase(base *Image, size int64) error {
 
 // Add writes and verifies one image of a pending point. It keeps what an interrupted run wrote.
 func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
+	stored := StoredPath(s.Path)
+	if slices.ContainsFunc(p.Images, func(im Image) bool { return im.Path == stored }) {
+		return api.Errorf(api.Invalid, "two images would have the name %s in the backup", stored).WithHint("rename one")
+	}
 	plan, err := s.plan(!w.store.Sparse())
 	if err != nil {
 		return err
@@ -82,7 +88,7 @@ func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
 	if err != nil {
 		return err
 	}
-	w.Files[s.File] = fileOf(plan, version)
+	w.Files[s.File], s.Path = fileOf(plan, version), stored
 	p.Images = append(p.Images, s.Image)
 	return nil
 }

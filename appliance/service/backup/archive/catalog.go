@@ -12,7 +12,9 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
+	"unicode/utf8"
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
@@ -86,6 +88,22 @@ var (
 func safeName(name string) string {
 	name = unsafeChars.ReplaceAllString(name, "_")
 	return name[:min(len(name), 80)]
+}
+
+// StoredPath returns the path that an image has in a catalog. JSON would lose the bytes that are not
+// UTF-8, so each is written as %XX.
+func StoredPath(p string) string {
+	var out strings.Builder
+	for len(p) > 0 {
+		r, n := utf8.DecodeRuneInString(p)
+		if r == utf8.RuneError && n == 1 {
+			fmt.Fprintf(&out, "%%%02X", p[0])
+		} else {
+			out.WriteString(p[:n])
+		}
+		p = p[n:]
+	}
+	return out.String()
 }
 
 var errBadCatalog = errors.New("the catalog is damaged")

@@ -150,19 +150,21 @@ type Copy struct {
 	Image
 	Volume, Point string
 
-	catalog *Catalog
-	store   destination.Store
+	catalog   *Catalog
+	store     destination.Store
+	ambiguous bool // its point has another image of that path
 }
 
 // WithCopy calls use with an image of the newest point whose name starts with point. It repeats a
 // call that a concurrent Prune has made fail. Damage is qcow2.ErrDamaged, and is noted at the destination.
 func WithCopy(ctx context.Context, s destination.Store, volume, image, point string, use func(*Copy) error) error {
 	var found *Copy
+	isNamed := func(im Image) bool { return im.Path == image }
 	err := withCatalogs(ctx, s, volume, func(all []*Catalog) error {
 		found = nil
 		for _, c := range all {
 			for _, p := range c.Points {
-				i := slices.IndexFunc(p.Images, func(im Image) bool { return im.Path == image })
+				i := slices.IndexFunc(p.Images, isNamed)
 				if i < 0 || p.Pending || !strings.HasPrefix(p.Name, point) {
 					continue
 				}
@@ -170,12 +172,16 @@ func WithCopy(ctx context.Context, s destination.Store, volume, image, point str
 					return api.Errorf(api.Invalid, "the destination has %s of two volumes named %s", image, volume).
 						WithHint("give --point, or write %s or %s for the volume", found.catalog.folder, c.folder)
 				}
-				found = &Copy{p.Images[i], c.Volume, p.Name, c, s}
+				found = &Copy{p.Images[i], c.Volume, p.Name, c, s, slices.ContainsFunc(p.Images[i+1:], isNamed)}
 			}
 		}
 		if found == nil {
 			return api.Errorf(api.NotFound, "the destination has no %s with image %s/%s", strings.TrimSpace("restore point "+point), volume, image).
 				WithHint("`lunarctl backup points --from DESTINATION` shows what it has")
+		}
+		if found.ambiguous {
+			return api.Errorf(api.Invalid, "point %s has several images named %s", found.Point, image).
+				WithHint("`lunarctl backup points` lists their files, which qemu-img restores")
 		}
 		return use(found)
 	})

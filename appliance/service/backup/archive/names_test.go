@@ -1,0 +1,33 @@
+package archive
+
+import (
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+)
+
+func TestNamesThatAreNotUTF8(t *testing.T) {
+	m := newModel(t, 1, 0)
+	for range 2 {
+		m.addPoint(keepOne, nil, "m\xfcller0", "m\xf6ller0", "müller0")
+	}
+	if got := m.listCopies(); got != "2:m%FCller,m%F6ller,müller" {
+		t.Error(got)
+	}
+	apitest.WantRefusal(t, m.tryPoint(keepOne, noCrash, nil, "%FC1", "\xfc2"), api.Invalid, "rename")
+}
+
+// Older releases have stored all bytes that are not UTF-8 as one character.
+func TestAmbiguousNameIsNotRestored(t *testing.T) {
+	m := newModel(t, 1, 0)
+	m.addPoint(keepAll, nil, "a1", "b2")
+	s := m.open()
+	defer s.Close()
+	w, err := OpenWriter(t.Context(), s, volumeID, "V", false)
+	must(t, err)
+	w.Points[0].Images[0].Path, w.Points[0].Images[1].Path = "\xfc", "\xf6"
+	must(t, w.save(t.Context()))
+	err = WithCopy(t.Context(), s, "V", "\ufffd", "", func(*Copy) error { return nil })
+	apitest.WantRefusal(t, err, api.Invalid, "qemu-img")
+}
