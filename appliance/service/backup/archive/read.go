@@ -117,7 +117,7 @@ func loadCatalogs(ctx context.Context, s destination.Store, entries []destinatio
 			skipped = err
 		case volume == "" || volume == c.Volume || volume == folder:
 			c.setListing(entries)
-			c.followVersions(entries)
+			c.followVersions()
 			all = append(all, c)
 		}
 	}

@@ -59,7 +59,7 @@ func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName s
 		return nil, err
 	}
 	w.Volume, w.newest = volumeName, w.setEntries(entries)
-	w.followVersions(w.entries)
+	w.followVersions()
 	err = w.settleMerge(ctx)
 	return w, err
 }
@@ -170,18 +170,17 @@ func (w *Writer) deleteGarbage(ctx context.Context) error {
 	return w.store.Delete(ctx, append(catalogs, images...))
 }
 
-// followVersions takes the version of each file that has only one, since `restic copy` and `restic
-// tag` change the IDs of snapshots.
-func (c *Catalog) followVersions(entries []destination.Entry) {
-	versions := map[string][]string{}
-	for _, e := range entries {
-		if !e.Partial() {
-			versions[e.Name] = append(versions[e.Name], e.Version)
-		}
-	}
+// followVersions finds each file's version in the listing, since `restic copy` and `restic tag` change
+// the IDs of snapshots: the one that stems from the recorded version, or else the only one.
+func (c *Catalog) followVersions() {
 	for name, f := range c.Files {
-		if found := versions[c.folder+"/"+name]; len(found) == 1 {
-			f.Version = found[0]
+		found := c.byName[name]
+		if slices.ContainsFunc(found, func(e destination.Entry) bool { return e.Version == f.Version }) {
+			continue
+		}
+		i := slices.IndexFunc(found, func(e destination.Entry) bool { return e.Original == f.Version })
+		if i >= 0 || len(found) == 1 {
+			f.Version = found[max(i, 0)].Version
 		}
 	}
 }

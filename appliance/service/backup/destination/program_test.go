@@ -74,3 +74,12 @@ func TestRcloneShortRead(t *testing.T) {
 		t.Error("nothing was read, without an error")
 	}
 }
+
+func TestResticListsOriginals(t *testing.T) {
+	s := openScripted(t, "restic", "/far", `echo '[{"id":"1111111100","original":"2222222200",
+		"paths":["/file"],"tags":["lunar","V-0123456789abcdef"]}]'`)
+	all, err := s.List(t.Context())
+	if err != nil || len(all) != 1 || all[0] != (Entry{testFile, "11111111", -1, "22222222"}) {
+		t.Errorf("%+v, %v", all, err)
+	}
+}

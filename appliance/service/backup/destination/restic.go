@@ -45,8 +45,8 @@ func (s *resticStore) List(ctx context.Context) (all []Entry, err error) {
 		return nil, err
 	}
 	var snapshots []struct {
-		ID          string
-		Paths, Tags []string
+		ID, Original string
+		Paths, Tags  []string
 	}
 	if err := json.Unmarshal(out, &snapshots); err != nil {
 		return nil, fmt.Errorf("restic's list of snapshots: %w", err)
@@ -55,6 +55,7 @@ func (s *resticStore) List(ctx context.Context) (all []Entry, err error) {
 		i := slices.IndexFunc(one.Tags, func(tag string) bool { ours, _ := path.Match(FolderPattern, tag); return ours })
 		if i >= 0 && len(one.Paths) == 1 && len(one.ID) >= shortIDLength {
 			e := Entry{Name: one.Tags[i] + "/" + path.Base(one.Paths[0]), Version: one.ID[:shortIDLength], Size: -1}
+			e.Original = one.Original[:min(len(one.Original), shortIDLength)]
 			all, s.fullIDs[[2]string{e.Name, e.Version}] = append(all, e), one.ID
 		}
 	}

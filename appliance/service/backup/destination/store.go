@@ -30,13 +30,16 @@ type Entry struct {
 	Name    string // FOLDER/FILE
 	Version string
 	Size    int64 // -1: unknown
+
+	Original string // the version that it had before it was copied or retagged, if any
 }
 
 // Partial reports whether the entry is known to be the rest of an unfinished Put.
 func (e Entry) Partial() bool { return e.Version == partSuffix || e.Version == checkpointSuffix }
 
 func entryOf(path string, size int64) Entry {
-	if e := (Entry{strings.TrimSuffix(path, filepath.Ext(path)), filepath.Ext(path), size}); e.Partial() {
+	suffix := filepath.Ext(path)
+	if e := (Entry{Name: strings.TrimSuffix(path, suffix), Version: suffix, Size: size}); e.Partial() {
 		return e
 	}
 	return Entry{Name: path, Size: size}
