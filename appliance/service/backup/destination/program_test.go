@@ -83,3 +83,9 @@ func TestResticListsOriginals(t *testing.T) {
 		t.Errorf("%+v, %v", all, err)
 	}
 }
+
+// restic 0.18 lists only the snapshots of RESTIC_HOST.
+func TestResticIgnoresHostVariable(t *testing.T) {
+	_, err := openScripted(t, "restic", "/far", `[ -z "$RESTIC_HOST" ] && echo []`).List(t.Context())
+	must(t, err)
+}

@@ -28,6 +28,7 @@ const (
 )
 
 func newResticStore(p *helperProgram, repository string) *resticStore {
+	p.env = append(p.env, "RESTIC_HOST=") // it would hide our snapshots
 	if repository != "" {
 		p.env = append(p.env, "RESTIC_REPOSITORY="+repository, "RESTIC_REPOSITORY_FILE=")
 	}
