@@ -289,7 +289,7 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 		}
 		return time.Since(p.Taken) > pendingLife
 	})
-	r.warn("the rest of an earlier run is not deleted yet", r.writer.Sweep(ctx))
+	r.writer.Sweep(ctx)
 	for _, p := range r.writer.Points {
 		if p.Pending && p.Series == r.order.Series {
 			return p, nil

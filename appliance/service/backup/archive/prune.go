@@ -35,13 +35,13 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 	}
 	for w.Merging != "" {
 		if garbage > maxGarbage {
-			if err := w.deleteGarbage(ctx); err != nil {
+			if err := w.deleteGarbage(ctx, policy.KeepsAll()); err != nil {
 				return expired, err
 			}
 			garbage = 0
 		}
 		if err := w.diagnose(ctx, w.store, w.merge(ctx)); err != nil {
-			_ = w.deleteGarbage(ctx) // the half-written file may fill the destination
+			_ = w.deleteGarbage(ctx, true) // the half-written file may fill the destination
 			if errors.Is(err, qcow2.ErrDamaged) {
 				expired = w.undoExpiry(before, rules)
 				err = errors.Join(err, w.save(ctx))
@@ -54,7 +54,7 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 			return expired, err
 		}
 	}
-	return expired, w.deleteGarbage(ctx)
+	return expired, w.deleteGarbage(ctx, policy.KeepsAll())
 }
 
 // references counts for each needed file the points and files that refer to it. order lists those

@@ -130,9 +130,7 @@ func (m *modelImage) run(keep retention.Policy, steps int) error {
 	if err != nil {
 		return err
 	}
-	if err := w.Sweep(ctx); err != nil {
-		return err
-	}
+	w.Sweep(ctx)
 	m.clock = m.clock.Add(25 * time.Minute)
 	p := &Point{Taken: m.clock}
 	if n := len(w.Points); n > 0 && w.Points[n-1].Pending {
@@ -149,6 +147,9 @@ func (m *modelImage) run(keep retention.Policy, steps int) error {
 	}
 	if err == nil {
 		_, err = w.Prune(ctx, "", keep, time.UTC)
+	}
+	if err == nil && s.steps < 0 { // a failed deletion may pass in silence
+		return errCrash
 	}
 	return err
 }

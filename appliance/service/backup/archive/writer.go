@@ -19,7 +19,7 @@ import (
 // ErrEmpty means that a destination holds no backups, although the caller expects some.
 var ErrEmpty = errors.New("the destination is empty")
 
-// Writer adds points to a volume's folder and removes them. After an error of any method but Sweep,
+// Writer adds points to a volume's folder and removes them. After an error of any method but Add,
 // only its Catalog may be read.
 type Writer struct {
 	*Catalog
@@ -151,23 +151,39 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 	return catalogs, images
 }
 
-// maxOldCatalogs bounds the catalogs that failing runs collect.
-const maxOldCatalogs = 4
+// Old catalogs go with all other garbage, and each run adds two or more. So their number tells for how
+// long deletions have failed, without a record of that.
+const (
+	maxOldCatalogs = 4  // failing runs collect no more
+	lastingRefusal = 12 // from so many on, a lock is reported, and they alone are rarely worth a try
+	catalogRetry   = 64 // namely once for so many
+)
 
-// Sweep deletes what interrupted runs have left. It needs no space itself.
-func (w *Writer) Sweep(ctx context.Context) error {
-	if catalogs, images := w.garbage(); len(images) == 0 && len(catalogs) < maxOldCatalogs {
-		return nil
+// Sweep deletes what interrupted runs have left, as far as the destination lets it. It needs no space
+// itself. Prune tries again, and reports what matters.
+func (w *Writer) Sweep(ctx context.Context) {
+	catalogs, images := w.garbage()
+	if len(images) > 0 || len(catalogs) >= maxOldCatalogs && len(catalogs) < 2*maxOldCatalogs {
+		_ = w.deleteGarbage(ctx, true)
 	}
-	return w.deleteGarbage(ctx)
 }
 
-func (w *Writer) deleteGarbage(ctx context.Context) error {
+// deleteGarbage deletes what nothing needs. Old catalogs are small, so it is no error if they stay.
+// Neither is a lock that has not lasted, nor with quiet any other refusal.
+func (w *Writer) deleteGarbage(ctx context.Context, quiet bool) error {
 	if err := w.refresh(ctx); err != nil {
 		return err
 	}
 	catalogs, images := w.garbage()
-	return w.store.Delete(ctx, append(catalogs, images...))
+	lasts := len(catalogs) >= lastingRefusal
+	if len(images) == 0 && lasts && len(catalogs)%catalogRetry >= maxOldCatalogs {
+		return nil
+	}
+	err := w.store.Delete(ctx, append(catalogs, images...))
+	if quiet || len(images) == 0 || errors.Is(err, destination.ErrLocked) && !lasts {
+		return ctx.Err()
+	}
+	return err
 }
 
 // followVersions finds each file's version in the listing, since `restic copy` and `restic tag` change

@@ -71,12 +71,14 @@ func (s *resticStore) Open(ctx context.Context, name, version string) (io.ReadCl
 // Claim implements Store.
 func (s *resticStore) Claim(context.Context, string) error { return nil }
 
+func isLocked(err error) bool { return err != nil && strings.Contains(err.Error(), "already locked") }
+
 // whenUnlocked repeats call for up to wait while the repository is locked. It removes stale locks,
 // which a killed restic leaves.
 func (s *resticStore) whenUnlocked(ctx context.Context, wait time.Duration, call func() error) error {
 	for end, pause := time.Now().Add(wait), time.Duration(0); ; pause = lockRetry {
 		err := call()
-		if err == nil || !strings.Contains(err.Error(), "already locked") || pause > 0 && time.Now().After(end) {
+		if !isLocked(err) || pause > 0 && time.Now().After(end) {
 			return err
 		}
 		select {
@@ -121,7 +123,11 @@ func (s *resticStore) Delete(ctx context.Context, entries []Entry) error {
 		for _, e := range batch {
 			args = append(args, s.id(e.Name, e.Version))
 		}
-		if err := s.whenUnlocked(ctx, 0, func() error { return s.program.runSilent(ctx, args...) }); err != nil {
+		err := s.whenUnlocked(ctx, 0, func() error { return s.program.runSilent(ctx, args...) })
+		if isLocked(err) {
+			return fmt.Errorf("destination %s: %w; see: restic list locks", s.program.options.Location, ErrLocked)
+		}
+		if err != nil {
 			return err
 		}
 	}

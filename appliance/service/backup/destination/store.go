@@ -6,6 +6,7 @@ package destination
 
 import (
 	"context"
+	"errors"
 	"io"
 	"path/filepath"
 	"regexp"
@@ -24,6 +25,9 @@ const (
 	partSuffix       = ".part"
 	checkpointSuffix = ".resume"
 )
+
+// ErrLocked means that Delete has to wait until another program is done with the destination.
+var ErrLocked = errors.New("another program holds a lock on the repository")
 
 // Entry is one version of a file.
 type Entry struct {
