@@ -34,6 +34,12 @@ type Catalog struct {
 	Files   map[string]*storedFile `json:"files"`
 	Merging string                 `json:"merging,omitempty"`
 
+	// MergingToo has the further merges of a batch. Older releases drop it. They would then take a merged
+	// file's former backing file for needed, and merge away the one that is. So the stored catalog calls
+	// those files damaged, which no release merges, and Shielded names the ones that are not.
+	MergingToo []string `json:"merging_too,omitempty"`
+	Shielded   []string `json:"shielded,omitempty"`
+
 	folder string
 	byName map[string][]destination.Entry // what the folder has, except partial files
 }
@@ -108,8 +114,41 @@ func StoredPath(p string) string {
 
 var errBadCatalog = errors.New("the catalog is damaged")
 
+// merging returns the files that may have taken in their backing files.
+func (c *Catalog) merging() []string {
+	if c.Merging == "" {
+		return nil
+	}
+	return append([]string{c.Merging}, c.MergingToo...)
+}
+
+func (c *Catalog) setMerging(names []string) {
+	if c.Merging, c.MergingToo = "", nil; len(names) > 0 {
+		c.Merging, c.MergingToo = names[0], names[1:]
+	}
+}
+
+func (c *Catalog) shield() {
+	for _, name := range c.MergingToo {
+		if lower := c.Files[name].Backing; !c.Files[lower].Damaged {
+			c.Files[lower].Damaged, c.Shielded = true, append(c.Shielded, lower)
+		}
+	}
+}
+
+func (c *Catalog) unshield() {
+	for _, name := range c.Shielded {
+		if f := c.Files[name]; f != nil {
+			f.Damaged = false
+		}
+	}
+	c.Shielded = nil
+}
+
 func (c *Catalog) encode() ([]byte, error) {
+	c.shield()
 	body, err := json.Marshal(c)
+	c.unshield()
 	if err != nil {
 		return nil, err
 	}
@@ -130,6 +169,7 @@ func decodeCatalog(data []byte) (*Catalog, error) {
 	if err != nil || f.CRC != crc32.ChecksumIEEE(f.Catalog) || json.Unmarshal(f.Catalog, c) != nil || !c.consistent() {
 		return nil, errBadCatalog
 	}
+	c.unshield()
 	return c, nil
 }
 
@@ -148,7 +188,8 @@ func (c *Catalog) consistent() bool {
 			return false
 		}
 	}
-	return c.Files != nil && (c.Merging == "" || c.Files[c.Merging] != nil && c.Files[c.Merging].Backing != "")
+	lacksBacking := func(name string) bool { return c.Files[name] == nil || c.Files[name].Backing == "" }
+	return c.Files != nil && !slices.ContainsFunc(c.merging(), lacksBacking)
 }
 
 // generation returns the number of a catalog, and 0 for any other entry.

@@ -49,7 +49,7 @@ func (c *Catalog) setListing(entries []destination.Entry) {
 func (c *Catalog) present(name string) bool {
 	f := c.Files[name]
 	return slices.ContainsFunc(c.byName[name], func(e destination.Entry) bool {
-		return e.Version == f.Version && (e.Size < 0 || e.Size == f.Length || name == c.Merging)
+		return e.Version == f.Version && (e.Size < 0 || e.Size == f.Length || slices.Contains(c.merging(), name))
 	})
 }
 

@@ -7,8 +7,8 @@
 //  2. A file enters the catalog after it was read back, and is deleted after it has left it.
 //  3. What a guest sees in a file never changes. A merge replaces the file atomically by one that
 //     includes its backing file, so the files above it stay valid.
-//  4. The catalog names the file that is being merged. The next writer reads from its header
-//     whether the merge took place. Readers always follow the headers.
+//  4. The catalog names the files that are being merged. The next writer reads from their headers
+//     which merges took place. Readers always follow the headers.
 //
 // The caller lets only one writer work on a volume's folder. A writer that finds another one's
 // catalog stops.

@@ -28,7 +28,7 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 	before, rules := w.Points, expiry{series, policy, zone}
 	expired, changed := w.expire(rules)
 	garbage := w.dropUnneeded()
-	if w.Merging = w.nextMerge(); w.Merging != "" || changed || garbage > 0 {
+	if w.setMerging(w.nextMerges()); w.Merging != "" || changed || garbage > 0 {
 		if err := w.save(ctx); err != nil {
 			return nil, err
 		}
@@ -40,7 +40,7 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 			}
 			garbage = 0
 		}
-		if err := w.diagnose(ctx, w.store, w.merge(ctx)); err != nil {
+		if err := w.mergeBatch(ctx); err != nil {
 			_ = w.deleteGarbage(ctx, true) // the half-written file may fill the destination
 			if errors.Is(err, qcow2.ErrDamaged) {
 				expired = w.undoExpiry(before, rules)
@@ -49,7 +49,7 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 			return expired, err
 		}
 		garbage += w.dropUnneeded()
-		w.Merging = w.nextMerge()
+		w.setMerging(w.nextMerges())
 		if err := w.save(ctx); err != nil {
 			return expired, err
 		}
@@ -88,34 +88,51 @@ func (c *Catalog) dropUnneeded() (length int64) {
 	return length
 }
 
-// nextMerge returns a file that should take in its backing file, or "".
-func (w *Writer) nextMerge() string {
+// nextMerges returns files that should take in their backing files. No file is part of two of these
+// merges, and all but the last leave at most maxGarbage behind.
+func (w *Writer) nextMerges() (names []string) {
 	count, order := w.references()
-	usable := func(name string) bool { return !w.Files[name].Damaged && len(w.byName[name]) > 0 }
+	taken, length := map[string]bool{}, int64(0)
+	usable := func(name string) bool { return !w.Files[name].Damaged && len(w.byName[name]) > 0 && !taken[name] }
 	for _, name := range order {
 		f := w.Files[name]
-		if f.Backing != "" && count[f.Backing] == 1 && usable(name) && usable(f.Backing) &&
+		if length <= maxGarbage && f.Backing != "" && count[f.Backing] == 1 && usable(name) && usable(f.Backing) &&
 			w.Files[f.Backing].Length <= mergeRatio*(f.Length+f.Zeroed)+mergeSlack {
-			return name
+			names, taken[name] = append(names, name), true
+			length += f.Length + w.Files[f.Backing].Length
 		}
 	}
-	return ""
+	return names
 }
 
-// merge replaces the file w.Merging by one that includes its backing file.
-func (w *Writer) merge(ctx context.Context) error {
-	name := w.Merging
+// mergeBatch does the merges that the catalog names. It records all or none: what Files does not name
+// counts as garbage, and the stored catalog still needs the old versions.
+func (w *Writer) mergeBatch(ctx context.Context) error {
+	merged := map[string]*storedFile{}
+	for _, name := range w.merging() {
+		f, err := w.merge(ctx, name)
+		if err != nil {
+			return w.diagnose(ctx, w.store, err)
+		}
+		merged[name] = f
+	}
+	maps.Copy(w.Files, merged)
+	return nil
+}
+
+// merge replaces a file by one that includes its backing file, and returns its new record.
+func (w *Writer) merge(ctx context.Context, name string) (*storedFile, error) {
 	upper, err := w.openFile(ctx, w.store, name)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer upper.close()
 	if upper.Backing != upper.record.Backing {
-		return upper.note(fmt.Errorf("%s %w: it names another backing file", name, qcow2.ErrDamaged))
+		return nil, upper.note(fmt.Errorf("%s %w: it names another backing file", name, qcow2.ErrDamaged))
 	}
 	lower, err := w.openFile(ctx, w.store, upper.Backing)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer lower.close()
 	plan := w.mergedPlan(upper.Plan, lower.Plan)
@@ -131,10 +148,7 @@ func (w *Writer) merge(ctx context.Context) error {
 	version, err := w.store.Put(ctx, w.folder+"/"+name, qcow2.NewEncoder(name, plan, fill), func(r io.Reader) error {
 		return errors.Join(upper.finish(), lower.finish(), verifyFile(name, plan, r))
 	})
-	if err == nil {
-		w.Files[name] = fileOf(plan, version)
-	}
-	return err
+	return fileOf(plan, version), err
 }
 
 func (c *Catalog) mergedPlan(upper, lower qcow2.Plan) qcow2.Plan {
@@ -149,10 +163,23 @@ func (c *Catalog) mergedPlan(upper, lower qcow2.Plan) qcow2.Plan {
 	return p
 }
 
-// settleMerge brings the catalog in line with a merge that was interrupted.
-func (w *Writer) settleMerge(ctx context.Context) error {
-	name := w.Merging
-	if w.Merging = ""; len(w.byName[name]) == 0 {
+// settleMerges brings the catalog in line with a batch of merges that was interrupted.
+func (w *Writer) settleMerges(ctx context.Context) error {
+	names := w.merging()
+	w.setMerging(nil)
+	for _, name := range names {
+		if err := w.settleMerge(ctx, name); err != nil {
+			return err
+		}
+	}
+	if len(names) > 0 {
+		w.dropUnneeded()
+	}
+	return nil
+}
+
+func (w *Writer) settleMerge(ctx context.Context, name string) error {
+	if len(w.byName[name]) == 0 {
 		return nil
 	}
 	f, err := w.openFile(ctx, w.store, name)
@@ -165,7 +192,6 @@ func (w *Writer) settleMerge(ctx context.Context) error {
 	defer f.close()
 	if f.Backing == w.Files[f.record.Backing].Backing {
 		w.Files[name] = fileOf(f.Plan, f.record.Version)
-		w.dropUnneeded()
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName s
 	}
 	w.Volume, w.newest = volumeName, w.setEntries(entries)
 	w.followVersions()
-	err = w.settleMerge(ctx)
+	err = w.settleMerges(ctx)
 	return w, err
 }
 

@@ -1,0 +1,72 @@
+package archive
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"testing"
+
+	"lunar/appliance/service/backup/destination"
+)
+
+func (m *modelImage) newestCatalog() (file string, number int64) {
+	all := m.files("catalog-*.json")
+	return all[len(all)-1], generation(destination.Entry{Name: all[len(all)-1]})
+}
+
+func TestMergesShareOneCatalog(t *testing.T) {
+	m := newModel(t, 1, 0)
+	var images []string
+	for i := range 16 {
+		images = append(images, fmt.Sprint(i, "-0"))
+	}
+	m.addPoint(keepOne, nil, images...)
+	_, before := m.newestCatalog()
+	m.addPoint(keepOne, nil, images...)
+	if _, after := m.newestCatalog(); after-before > 4 || len(m.files("*.qcow2")) != len(images) {
+		t.Errorf("%d catalogs were written; files: %q", after-before, m.files("*.qcow2"))
+	}
+}
+
+func TestCrashInBatchOfMerges(t *testing.T) {
+	images := []string{"a1", "b2"}
+	for steps, err := 12, errCrash; err != nil; steps++ { // the earlier steps write the point
+		m := newModel(t, 1, 0)
+		m.addPoint(keepAll, nil, images...)
+		if err = m.tryPoint(keepOne, steps, nil, images...); !errors.Is(err, errCrash) {
+			must(t, err)
+		}
+		m.listCopies()
+		m.checkAsOlderRelease()
+		m.addPoint(keepOne, nil, images...)
+		if got := m.listCopies(); got != "3:a,b" || len(m.files("[^.]*")) != 3 {
+			t.Fatalf("after a crash at step %d: %s, %q", steps, got, m.files("*"))
+		}
+	}
+}
+
+// checkAsOlderRelease reads the fields that all releases know. Where they name another backing file
+// than a header does, they must keep that file from being merged.
+func (m *modelImage) checkAsOlderRelease() {
+	m.t.Helper()
+	file, _ := m.newestCatalog()
+	data, err := os.ReadFile(file)
+	must(m.t, err)
+	var old struct {
+		Catalog struct {
+			Files   map[string]*storedFile
+			Merging string
+		}
+	}
+	must(m.t, json.Unmarshal(data, &old))
+	s, c := m.open(), Catalog{Files: old.Catalog.Files, folder: "V-" + volumeID}
+	defer s.Close()
+	for name, record := range c.Files {
+		f, err := c.openFile(m.t.Context(), s, name)
+		must(m.t, err)
+		if f.close(); f.Backing != record.Backing && name != old.Catalog.Merging && !c.Files[record.Backing].Damaged {
+			m.t.Errorf("an older release would not notice that %s was merged", name)
+		}
+	}
+}
