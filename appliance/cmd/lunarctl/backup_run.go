@@ -111,6 +111,10 @@ func (c backupCommands) pointsCommand() *cobra.Command {
 				return err
 			}
 			all, err := c.client.BackupPoints(ctx, location, envFile, strings.Join(args, ""))
+			if err == nil && len(all) == 0 {
+				c.notice("found no points: Lunar looks directly below %s, in folders named VOLUME-ID with an ID of 16 "+
+					"characters; give a renamed folder its name back, or on a node name that folder itself", location)
+			}
 			return firstError(err, func() error { return c.showPoints(all) })
 		})
 	cmd.Args = cobra.MaximumNArgs(1)

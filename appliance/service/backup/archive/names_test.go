@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"os"
 	"testing"
 
 	"lunar/appliance/api"
@@ -30,4 +31,19 @@ func TestAmbiguousNameIsNotRestored(t *testing.T) {
 	must(t, w.save(t.Context()))
 	err = WithCopy(t.Context(), s, "V", "\ufffd", "", func(*Copy) error { return nil })
 	apitest.WantRefusal(t, err, api.Invalid, "qemu-img")
+}
+
+func TestVolumeFolderAsDestination(t *testing.T) {
+	m := newModel(t, 1, 8*block)
+	m.addPoints(2)
+	top := t.TempDir()
+	must(t, os.Rename(m.dir+"/V-"+volumeID, top+"/january"))
+	m.dir = top + "/january"
+	m.wantPoints("Fi")
+
+	m.dir = top
+	s := m.open()
+	defer s.Close()
+	_, err := m.restore(s, "")
+	apitest.WantRefusal(t, err, api.NotFound, "VOLUME-ID")
 }

@@ -102,11 +102,12 @@ func anyDeleted(before, now []destination.Entry) bool {
 
 // loadCatalogs lets no damaged folder of another volume prevent a restore.
 func loadCatalogs(ctx context.Context, s destination.Store, entries []destination.Entry, volume string) (all []*Catalog, err error) {
-	seen := map[string]bool{".": true}
+	seen := map[string]bool{}
 	var skipped error
 	for _, e := range entries {
 		folder := path.Dir(e.Name)
-		if seen[folder] {
+		// A destination that is itself a volume's folder has a catalog at its top.
+		if seen[folder] || folder == "." && generation(e) == 0 {
 			continue
 		}
 		seen[folder] = true
@@ -174,6 +175,10 @@ func WithCopy(ctx context.Context, s destination.Store, volume, image, point str
 				}
 				found = &Copy{p.Images[i], c.Volume, p.Name, c, s, slices.ContainsFunc(p.Images[i+1:], isNamed)}
 			}
+		}
+		if len(all) == 0 {
+			return api.Errorf(api.NotFound, "the destination has no restore point of volume %s", volume).
+				WithHint("Lunar looks in its folders named VOLUME-ID; `lunarctl backup points` shows what they have")
 		}
 		if found == nil {
 			return api.Errorf(api.NotFound, "the destination has no %s with image %s/%s", strings.TrimSpace("restore point "+point), volume, image).
