@@ -130,3 +130,32 @@ func TestBackupSparesDeletedImage(t *testing.T) {
 	_, err = b.client.RestoreBackup(ctx, api.RestoreBackup{Image: "Volume1/db.img", From: order.To})
 	must(t, err)
 }
+
+// A folder in the place of its file stands for any cause that fails one image at each try.
+func TestBackupGetsPastImageThatFails(t *testing.T) {
+	b, _ := newBackupNode(t, "a.img", "b.img", "c.img")
+	ctx, order := t.Context(), api.RunBackup{Volume: "Volume1", To: t.TempDir()}
+	first, err := b.client.RunBackup(ctx, order)
+	must(t, err)
+	folder := filepath.Dir(filepath.Join(order.To, first.Point.Images[0].File))
+	// A run that cannot commit its point shows the names of its files.
+	blocker := folder + "/catalog-0000000004.json.part"
+	must(t, os.MkdirAll(blocker+"/x", 0o700))
+	if _, err := b.client.RunBackup(ctx, order); err == nil {
+		t.Fatal("the point was committed")
+	}
+	must(t, os.RemoveAll(blocker))
+	written, err := filepath.Glob(folder + "/b.img@*")
+	must(t, err)
+	for _, file := range written {
+		if !strings.HasSuffix(file, first.Point.Images[1].File) {
+			must(t, os.Remove(file))
+			must(t, os.MkdirAll(file+".part/x", 0o700))
+		}
+	}
+	run, err := b.client.RunBackup(ctx, order)
+	if err != nil || run.Continued == "" || len(run.Point.Images) != 3 || len(run.LeftOut) > 0 ||
+		len(run.Warnings) != 1 || !strings.Contains(run.Warnings[0], "b.img is left out") {
+		t.Errorf("%+v, %v", run, err)
+	}
+}

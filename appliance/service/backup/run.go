@@ -42,6 +42,8 @@ type backupRun struct {
 	job     *operation.Job
 	writer  *archive.Writer
 
+	retrying bool // an earlier run has failed to write its point
+
 	read   atomic.Int64
 	total  int64 // bytes to read of the images that were begun
 	result api.BackupRun
@@ -207,11 +209,10 @@ func (r *backupRun) write(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if interrupted != nil {
-		if err := r.writePoint(ctx, interrupted, takenSnapshot{}); err != nil {
+	if r.retrying = interrupted != nil; r.retrying {
+		if err := r.continuePoint(ctx, interrupted); err != nil {
 			return err
 		}
-		r.result.Continued = interrupted.Name
 	}
 	// The catalog comes first: a snapshot without one means that the destination has gone.
 	p := &archive.Point{Series: r.order.Series, Snapshot: r.record.Snapshot, Taken: time.Now().UTC(), Full: r.order.Full && interrupted == nil}
@@ -260,6 +261,19 @@ func (r *backupRun) warn(consequence string, err error) {
 	if err != nil {
 		r.result.Warnings = append(r.result.Warnings, fmt.Sprintf("%s: %v", consequence, err))
 	}
+}
+
+// continuePoint completes an interrupted point. It gives up one of which no image can be written, since
+// that would block all later points.
+func (r *backupRun) continuePoint(ctx context.Context, p *archive.Point) error {
+	err := r.writePoint(ctx, p, takenSnapshot{})
+	if err == nil {
+		r.result.Continued = p.Name
+	} else if _, ok := errors.AsType[*emptyPointError](err); ok {
+		r.writer.Abandon(func(other *archive.Point) bool { return other == p })
+		return nil
+	}
+	return err
 }
 
 // openArchive opens the volume's folder at the destination, and returns the point to continue, or

@@ -63,19 +63,27 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 	}
 	var taken int64
 	var found []string
+	var failure error
+	leftOut := slices.Clone(wanted.leftOut)
 	for _, s := range l.snapshots {
 		if s.Name != p.Snapshot {
 			continue
 		}
 		taken, found = s.Taken, append(found, s.Path)
 		if err := r.writeImage(ctx, p, s, l); err != nil {
-			return err
+			if !r.failsAlone(ctx, err) {
+				return err
+			}
+			failure, leftOut = err, append(leftOut, s.Path)
+			r.warn(s.Path+" is left out of point "+p.Name, err)
 		}
+	}
+	if len(p.Images) == 0 && failure != nil {
+		return &emptyPointError{failure}
 	}
 	if len(p.Images) == 0 {
 		return errSnapshotGone(p.Snapshot)
 	}
-	leftOut := slices.Clone(wanted.leftOut)
 	for _, path := range wanted.paths {
 		// An image that was renamed meanwhile is there under its new name.
 		if len(found) < len(wanted.paths) && !slices.Contains(found, path) {
@@ -86,6 +94,25 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 	r.result.LeftOut = r.fullNames(leftOut)
 	return r.writer.Commit(ctx, p, time.Unix(0, taken).UTC())
 }
+
+// failsAlone reports whether a run should go on without an image that has failed. The first failure ends
+// the run, so that the next one continues the file. That one goes on, unless the trouble is general.
+func (r *backupRun) failsAlone(ctx context.Context, err error) bool {
+	if !r.retrying || api.CodeOf(err) == api.Full || !r.writer.Answers(ctx) {
+		return false
+	}
+	_, err = r.listVolume(ctx)
+	return err == nil
+}
+
+// emptyPointError is the failure of a point's last image, after all others have failed too.
+type emptyPointError struct{ cause error }
+
+// Error implements error.
+func (e *emptyPointError) Error() string { return e.cause.Error() }
+
+// Unwrap returns the cause.
+func (e *emptyPointError) Unwrap() error { return e.cause }
 
 func errSnapshotGone(name string) error {
 	return api.Errorf(api.Unavailable, "snapshot %s was deleted during the backup", name).WithHint("try again")

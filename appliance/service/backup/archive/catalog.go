@@ -88,11 +88,12 @@ var (
 	catalogName = regexp.MustCompile(`^catalog-(\d{10})\.json$`)
 	imageName   = regexp.MustCompile(`^\w[\w.-]*@(\d{8}-\d{6}-[0-9a-f]{4})\.[0-9a-f]{8}\.qcow2$`)
 	unsafeChars = regexp.MustCompile(`^\W|[^\w.-]`)
+	deviceName  = regexp.MustCompile(`(?i)^(con|prn|aux|nul|com\d|lpt\d)\.`) // which Windows refuses
 )
 
 // safeName returns name in characters that every store and qemu-img take literally.
 func safeName(name string) string {
-	name = unsafeChars.ReplaceAllString(name, "_")
+	name = deviceName.ReplaceAllString(unsafeChars.ReplaceAllString(name, "_"), "_$0")
 	return name[:min(len(name), 80)]
 }
 

@@ -75,6 +75,9 @@ func (c *Catalog) answers(ctx context.Context, s destination.Store) bool {
 	return err == nil && name != ""
 }
 
+// Answers reports whether the destination works, so that a failure of Add was one of its image.
+func (w *Writer) Answers(ctx context.Context) bool { return w.answers(ctx, w.store) }
+
 // diagnose turns a failed read into qcow2.ErrDamaged, and marks the file, if it fails again while the
 // destination answers: restic, rclone and a disk notice damage before our checksum can. It returns any
 // other error as it is.

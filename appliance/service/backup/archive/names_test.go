@@ -47,3 +47,15 @@ func TestVolumeFolderAsDestination(t *testing.T) {
 	_, err := m.restore(s, "")
 	apitest.WantRefusal(t, err, api.NotFound, "VOLUME-ID")
 }
+
+// Windows refuses the names of its devices before a dot.
+func TestSafeName(t *testing.T) {
+	for name, want := range map[string]string{
+		"aux.img": "_aux.img", "Com1.a.b": "_Com1.a.b", "NUL.": "_NUL.", "lpt9.x": "_lpt9.x", "con.x": "_con.x",
+		"aux": "aux", "auxiliary.img": "auxiliary.img", "vm/aux.img": "vm_aux.img", "com10.img": "com10.img",
+	} {
+		if got := safeName(name); got != want {
+			t.Errorf("%s: %s, want %s", name, got, want)
+		}
+	}
+}
