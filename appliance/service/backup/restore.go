@@ -91,7 +91,8 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 // reportDamagedCopy logs a restore that has met damage, and returns its error. It raises an alert if a
 // run of this cluster can mend the image's newest copy.
 func (svc *Service) reportDamagedCopy(ctx context.Context, r api.RestoreBackup, c *archive.Copy, cause error) error {
-	failure := api.Errorf(api.Failed, "image %s of point %s at %s cannot be restored: %v", r.Image, c.Point, r.From, cause)
+	failure := api.Errorf(api.Failed, "image %s of point %s at %s cannot be restored: %v",
+		r.Image, c.Point, r.From, cause)
 	event := records.Event{Kind: "backup.restore", Text: failure.Message}
 	if v := svc.volumes.ByID(c.VolumeID()); v != nil {
 		if event.Volume = v.Name(); c.NewestIsDamaged() {

@@ -134,7 +134,8 @@ func (p *Point) withImages(keep func(*Image) bool) *Point {
 func (w *Writer) undoExpiry(before []*Point, e expiry) (expired []string) {
 	w.Points = nil
 	for _, p := range before {
-		if rest := p.withImages(func(im *Image) bool { return w.Files[im.File] != nil }); p.Pending || len(rest.Images) > 0 {
+		rest := p.withImages(func(im *Image) bool { return w.Files[im.File] != nil })
+		if p.Pending || len(rest.Images) > 0 {
 			w.Points = append(w.Points, rest)
 		} else {
 			expired = append(expired, p.Name)

@@ -34,8 +34,10 @@ func (m *modelImage) tryPoint(keep retention.Policy, steps int, gone func(*Image
 	}
 	for i, text := range images {
 		last := len(text) - 1
-		source := Source{Image: Image{Path: text[:last], Size: block, LiveID: uint64(text[last] - '0'), SnapshotID: uint64(i)}}
-		if base := w.Base(source.Image, func(*Image) bool { return true }); base != nil && w.CheckBase(base, block) == nil {
+		source := Source{Image: Image{Path: text[:last], Size: block, LiveID: uint64(text[last] - '0')}}
+		source.SnapshotID = uint64(i)
+		base := w.Base(source.Image, func(*Image) bool { return true })
+		if base != nil && w.CheckBase(base, block) == nil {
 			source.Base = base
 		}
 		if err := w.Add(ctx, p, source); err != nil {

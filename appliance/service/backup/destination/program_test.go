@@ -35,7 +35,8 @@ func openScripted(t *testing.T, program, dir, script string) Store {
 	must(t, os.WriteFile(filepath.Join(bin, program), []byte("#!/bin/sh\n"+script), 0o700))
 	must(t, os.WriteFile(bin+"/env", []byte("RESTIC_HOST=other\n"), 0o600))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-	s, err := Open(t.Context(), Options{Location: program + ":" + dir, EnvFile: bin + "/env", Home: bin, Timeout: time.Hour})
+	o := Options{Location: program + ":" + dir, EnvFile: bin + "/env", Home: bin, Timeout: time.Hour}
+	s, err := Open(t.Context(), o)
 	must(t, err)
 	t.Cleanup(s.Close)
 	return s
