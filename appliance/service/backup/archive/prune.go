@@ -120,17 +120,24 @@ func (w *Writer) mergeBatch(ctx context.Context) error {
 	return nil
 }
 
+// openAsRecorded opens a file whose header must name the backing file that the catalog does.
+func (w *Writer) openAsRecorded(ctx context.Context, name string) (*fileReader, error) {
+	f, err := w.openFile(ctx, w.store, name)
+	if err == nil && f.Backing != f.record.Backing {
+		f.close()
+		return nil, f.note(fmt.Errorf("%s %w: it names another backing file", name, qcow2.ErrDamaged))
+	}
+	return f, err
+}
+
 // merge replaces a file by one that includes its backing file, and returns its new record.
 func (w *Writer) merge(ctx context.Context, name string) (*storedFile, error) {
-	upper, err := w.openFile(ctx, w.store, name)
+	upper, err := w.openAsRecorded(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	defer upper.close()
-	if upper.Backing != upper.record.Backing {
-		return nil, upper.note(fmt.Errorf("%s %w: it names another backing file", name, qcow2.ErrDamaged))
-	}
-	lower, err := w.openFile(ctx, w.store, upper.Backing)
+	lower, err := w.openAsRecorded(ctx, upper.Backing)
 	if err != nil {
 		return nil, err
 	}
