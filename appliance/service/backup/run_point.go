@@ -50,7 +50,7 @@ func (l volumeListing) goneFunc() func(*archive.Image) bool {
 	}
 	return func(im *archive.Image) bool {
 		_, named := l.liveIDs[im.Path] // a revert gives it another ID
-		return !exists[im.LiveID] && !named
+		return !exists[im.LiveID] && (!named || im.Displaced)
 	}
 }
 

@@ -64,6 +64,8 @@ type Image struct {
 	File       string `json:"file"`
 	LiveID     uint64 `json:"live_id,string"`     // of the image, which a rename keeps; 0: unknown
 	SnapshotID uint64 `json:"snapshot_id,string"` // of its file in the snapshot
+
+	Displaced bool `json:"displaced,omitempty"` // another image of its series was later renamed to its path
 }
 
 // storedFile is a qcow2 file that a point needs, directly or as a backing file.

@@ -14,15 +14,20 @@ type pointCopy struct {
 }
 
 // imageHistory has the copies of one image, the newest first.
-type imageHistory struct{ copies []pointCopy }
+type imageHistory struct {
+	copies    []pointCopy
+	displaced bool
+}
 
 // historiesOf groups the copies in points by image. As in Base, an image is the same file, which may
-// have been renamed, or else the same path, as after a revert.
+// have been renamed, or else the same path, as after a revert. It sets Image.Displaced, since the
+// copies that show it may expire.
 func historiesOf(points []*Point) (all []*imageHistory) {
 	byID, byPath := map[uint64]*imageHistory{}, map[string]*imageHistory{}
 	for _, p := range slices.Backward(points) {
 		free := func(h *imageHistory) bool { return h != nil && h.copies[len(h.copies)-1].point != p }
 		add := func(h *imageHistory, im *Image) {
+			im.Displaced = h.displaced
 			if h.copies, byPath[im.Path] = append(h.copies, pointCopy{p, im}), h; im.LiveID != 0 {
 				byID[im.LiveID] = h
 			}
@@ -37,8 +42,8 @@ func historiesOf(points []*Point) (all []*imageHistory) {
 		}
 		for _, im := range rest {
 			h := byPath[im.Path]
-			if !free(h) {
-				h = &imageHistory{}
+			if !free(h) || im.Displaced && !h.displaced {
+				h = &imageHistory{displaced: h != nil || im.Displaced}
 				all = append(all, h)
 			}
 			add(h, im)
@@ -78,7 +83,8 @@ func (e expiry) keptOf(h *imageHistory, dead map[string]bool, gone func(*Image) 
 }
 
 // expire leaves whole the points that the policy keeps. Of the others it leaves the copies that an image
-// needs, and returns the names of those with none. It changes no Point, so that undoExpiry can go back.
+// needs, and returns the names of those with none. It replaces a Point that it trims, so that
+// undoExpiry can go back.
 func (w *Writer) expire(e expiry) (expired []string, changed bool) {
 	points := slices.DeleteFunc(slices.Clone(w.Points), func(p *Point) bool { return p.Series != e.series || p.Pending })
 	var times []time.Time

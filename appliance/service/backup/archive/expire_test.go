@@ -83,7 +83,7 @@ func TestRetentionCountsEachImage(t *testing.T) {
 		"renamed":           {"a1 a1 b1 b1", "a", "3:b 4:b"},
 		"reverted":          {"a1 a2 a3 a3", "", "3:a 4:a"},
 		"without IDs":       {"a0,b0 b0 b0", "a", "1:a 2:b 3:b"},
-		"renamed over it":   {"a1,b2 a2 a2", "a", "1:a 2:a 3:a"},
+		"renamed over it":   {"a1,b2 a2 a2 a2", "a", "1:a 3:a 4:a"},
 		"its name is taken": {"a1 a1 a2,b1 a2,b1", "", "3:a,b 4:a,b"},
 	} {
 		t.Run(name, func(t *testing.T) {
