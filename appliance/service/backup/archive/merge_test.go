@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/retention"
 )
 
 func (m *modelImage) newestCatalog() (file string, number int64) {
@@ -69,4 +70,12 @@ func (m *modelImage) checkAsOlderRelease() {
 			m.t.Errorf("an older release would not notice that %s was merged", name)
 		}
 	}
+}
+
+// Reading a file that is known to be cut off would only fail a run whose own point is good.
+func TestDeadChainIsNotMerged(t *testing.T) {
+	m := newModel(t, 1, 64*block)
+	must(t, os.Truncate(m.addPoints(2)[0], 9*block))
+	must(t, m.run(retention.Policy{Last: 2}, noCrash))
+	m.wantPoints("xF")
 }

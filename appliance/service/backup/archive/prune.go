@@ -27,8 +27,8 @@ const (
 func (w *Writer) Prune(ctx context.Context, series string, policy retention.Policy, zone *time.Location) ([]string, error) {
 	before, rules := w.Points, expiry{series, policy, zone}
 	expired, changed := w.expire(rules)
-	garbage := w.dropUnneeded()
-	if w.setMerging(w.nextMerges()); w.Merging != "" || changed || garbage > 0 {
+	garbage, dead := w.dropUnneeded(), w.deadFiles()
+	if w.setMerging(w.nextMerges(dead)); w.Merging != "" || changed || garbage > 0 {
 		if err := w.save(ctx); err != nil {
 			return nil, err
 		}
@@ -49,7 +49,7 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 			return expired, err
 		}
 		garbage += w.dropUnneeded()
-		w.setMerging(w.nextMerges())
+		w.setMerging(w.nextMerges(dead))
 		if err := w.save(ctx); err != nil {
 			return expired, err
 		}
@@ -90,10 +90,10 @@ func (c *Catalog) dropUnneeded() (length int64) {
 
 // nextMerges returns files that should take in their backing files. No file is part of two of these
 // merges, and all but the last leave at most maxGarbage behind.
-func (w *Writer) nextMerges() (names []string) {
+func (w *Writer) nextMerges(dead map[string]bool) (names []string) {
 	count, order := w.references()
 	taken, length := map[string]bool{}, int64(0)
-	usable := func(name string) bool { return !w.Files[name].Damaged && len(w.byName[name]) > 0 && !taken[name] }
+	usable := func(name string) bool { return !dead[name] && !taken[name] }
 	for _, name := range order {
 		f := w.Files[name]
 		if length <= maxGarbage && f.Backing != "" && count[f.Backing] == 1 && usable(name) && usable(f.Backing) &&
