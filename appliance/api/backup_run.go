@@ -34,6 +34,8 @@ type BackupRun struct {
 	Read      int64       `json:"read"`                // bytes read from the volume
 	HoldNS    int64       `json:"hold_ns"`             // how long the images' I/O was paused
 	Warnings  []string    `json:"warnings,omitempty"`
+	LeftOut   []string    `json:"left_out,omitempty"` // images that Point lacks; Warnings says why
+	Spared    []string    `json:"spared,omitempty"`   // images that keep a copy in an expired point
 }
 
 // BackupPoint is a restore point: verified copies of images as they were at one instant.
@@ -52,6 +54,8 @@ type BackupFile struct {
 	Size   int64  `json:"size"`   // bytes that a guest saw
 	Stored int64  `json:"stored"` // length of File
 	Full   bool   `json:"full"`   // File has no backing file
+
+	Damaged bool `json:"damaged,omitempty"` // File, or one that it depends on, is known to be damaged or missing
 }
 
 // RestoreBackup requests a new image with the content of a restore point. It replaces nothing.

@@ -53,7 +53,10 @@ func (c backupCommands) runCommand() *cobra.Command {
 			}
 			var done api.BackupRun
 			err = c.withProgress(ctx, r.Volume, func() (err error) { done, err = c.client.RunBackup(ctx, r); return err })
-			return firstError(err, func() error { return c.showRun(done) })
+			if err = firstError(err, func() error { return c.showRun(done) }); err != nil || len(done.LeftOut) == 0 {
+				return err
+			}
+			return api.Errorf(api.Failed, "point %s lacks %s", done.Point.Name, strings.Join(done.LeftOut, ", "))
 		})
 	cmd.Long = `Take a snapshot of a volume's images and write it to a destination, as qcow2 files that qemu-img alone can restore.
 The first run copies all data, later ones what has changed. Each file is read back and verified. The next run continues
@@ -77,7 +80,8 @@ func (c backupCommands) showRun(r api.BackupRun) error {
 		return c.printJSON(r)
 	}
 	err := c.printFields("Point", r.Point.Name, "Continued", r.Continued, "Read", api.RoundSize(r.Read),
-		"I/O held", pauseDuration(r.HoldNS).String(), "Expired", strings.Join(r.Expired, ", "))
+		"I/O held", pauseDuration(r.HoldNS).String(), "Expired", strings.Join(r.Expired, ", "),
+		"Spared", strings.Join(r.Spared, ", "))
 	if err != nil {
 		return err
 	}
@@ -92,6 +96,9 @@ func backupFileRow(f *api.BackupFile) []string {
 	if f.Full {
 		kind = "full"
 	}
+	if f.Damaged {
+		kind = "DAMAGED"
+	}
 	return []string{f.Image, api.RoundSize(f.Size), api.RoundSize(f.Stored), kind, f.File}
 }
 
@@ -104,6 +111,10 @@ func (c backupCommands) pointsCommand() *cobra.Command {
 				return err
 			}
 			all, err := c.client.BackupPoints(ctx, location, envFile, strings.Join(args, ""))
+			if err == nil && len(all) == 0 {
+				c.notice("found no points: Lunar looks directly below %s, in folders named VOLUME-ID with an ID of 16 "+
+					"characters; give a renamed folder its name back, or on a node name that folder itself", location)
+			}
 			return firstError(err, func() error { return c.showPoints(all) })
 		})
 	cmd.Args = cobra.MaximumNArgs(1)

@@ -15,10 +15,12 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/backup/retention"
+	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/snapshot"
 	"lunar/datapath/protocol"
 )
@@ -39,6 +41,8 @@ type backupRun struct {
 	zone    *time.Location
 	job     *operation.Job
 	writer  *archive.Writer
+
+	retrying bool // an earlier run has failed to write its point
 
 	read   atomic.Int64
 	total  int64 // bytes to read of the images that were begun
@@ -115,12 +119,50 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	r.result.Read = r.read.Load()
 	outcome := fmt.Sprintf("has written point %s: %d images, %s read, %d points expired",
 		r.result.Point.Name, len(r.result.Point.Images), api.RoundSize(r.result.Read), len(r.result.Expired))
+	if len(r.result.LeftOut) > 0 {
+		outcome += "; it lacks " + strings.Join(r.result.LeftOut, ", ")
+	}
 	if err != nil {
 		outcome = "has failed: " + err.Error()
 	}
 	svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: "backup.run", Volume: r.v.Name(),
 		Text: fmt.Sprintf("backup %s of volume %s to %s %s", r.record.ID, r.v.Name(), order.To, outcome)})
+	if err == nil && order.Series == "" { // a schedule names its series, and has an alert of its own
+		r.reportLeftOut(ctx)
+	}
 	return r.result, err
+}
+
+// problemSubject stands for the backups of a volume at a destination.
+func problemSubject(v *volumes.Volume, o destination.Options) problemkind.Subject {
+	return problemkind.Subject{Name: v.Name(), ID: v.ID + "-" + shortHash(o.Identity())}
+}
+
+// reportDamage raises an alert while the newest copy of an image of the volume is damaged.
+func (r *backupRun) reportDamage(ctx context.Context, live volumeListing) {
+	var paths []string
+	for _, im := range r.writer.Unprotected() {
+		if _, exists := live.liveIDs[im.Path]; exists {
+			paths = append(paths, im.Path)
+		}
+	}
+	subject := problemSubject(r.v, r.options)
+	if len(paths) == 0 {
+		r.svc.alerts.Resolve(ctx, problemkind.BackupDamaged.Key(subject))
+		return
+	}
+	r.svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "at %s, the newest backup of %s is damaged",
+		r.order.To, strings.Join(paths, ", ")))
+}
+
+func (r *backupRun) reportLeftOut(ctx context.Context) {
+	subject := problemSubject(r.v, r.options)
+	if len(r.result.LeftOut) == 0 {
+		r.svc.alerts.Resolve(ctx, problemkind.BackupIncomplete.Key(subject))
+		return
+	}
+	r.svc.alerts.Raise(ctx, problemkind.BackupIncomplete.Newf(subject, "the backup to %s lacks %s",
+		r.order.To, strings.Join(r.result.LeftOut, ", ")))
 }
 
 // whileHeld runs work as a backup that is listed and can be ended. Its hold excludes other runs of
@@ -167,11 +209,10 @@ func (r *backupRun) write(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if interrupted != nil {
-		if err := r.writePoint(ctx, interrupted); err != nil {
+	if r.retrying = interrupted != nil; r.retrying {
+		if err := r.continuePoint(ctx, interrupted); err != nil {
 			return err
 		}
-		r.result.Continued = interrupted.Name
 	}
 	// The catalog comes first: a snapshot without one means that the destination has gone.
 	p := &archive.Point{Series: r.order.Series, Snapshot: r.record.Snapshot, Taken: time.Now().UTC(), Full: r.order.Full && interrupted == nil}
@@ -183,12 +224,24 @@ func (r *backupRun) write(ctx context.Context) error {
 		return err
 	}
 	r.result.HoldNS, r.result.Warnings = taken.holdNS, append(r.result.Warnings, taken.warnings...)
-	if err := r.writePoint(ctx, p); err != nil {
+	if err := r.writePoint(ctx, p, taken); err != nil {
 		return err
 	}
-	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx))
+	live, err := r.listVolume(ctx)
+	if err != nil {
+		return err
+	}
+	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx, live))
+	r.writer.Gone = live.goneFunc()
 	r.result.Expired, err = r.writer.Prune(ctx, p.Series, r.policy, r.zone)
+	r.result.Spared = r.fullNames(r.writer.Spared)
 	r.result.Point = r.writer.Describe(p)
+	r.reportDamage(ctx, live)
+	if i := slices.IndexFunc(r.result.Point.Images, func(f api.BackupFile) bool { return f.Damaged }); i >= 0 {
+		if !errors.Is(err, qcow2.ErrDamaged) {
+			err = fmt.Errorf("a file that %s needs %w", r.result.Point.Images[i].Image, qcow2.ErrDamaged)
+		}
+	}
 	if errors.Is(err, qcow2.ErrDamaged) {
 		return api.Errorf(api.Failed, "at destination %s, %v", r.order.To, err).
 			WithHint("the points that depend on it cannot be restored; check the disk and run the backup again, which starts a new chain")
@@ -197,10 +250,30 @@ func (r *backupRun) write(ctx context.Context) error {
 	return nil
 }
 
+func (r *backupRun) fullNames(paths []string) (names []string) {
+	for _, path := range paths {
+		names = append(names, r.v.Name()+"/"+path)
+	}
+	return names
+}
+
 func (r *backupRun) warn(consequence string, err error) {
 	if err != nil {
 		r.result.Warnings = append(r.result.Warnings, fmt.Sprintf("%s: %v", consequence, err))
 	}
+}
+
+// continuePoint completes an interrupted point. It gives up one of which no image can be written, since
+// that would block all later points.
+func (r *backupRun) continuePoint(ctx context.Context, p *archive.Point) error {
+	err := r.writePoint(ctx, p, takenSnapshot{})
+	if err == nil {
+		r.result.Continued = p.Name
+	} else if _, ok := errors.AsType[*emptyPointError](err); ok {
+		r.writer.Abandon(func(other *archive.Point) bool { return other == p })
+		return nil
+	}
+	return err
 }
 
 // openArchive opens the volume's folder at the destination, and returns the point to continue, or
@@ -230,7 +303,7 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 		}
 		return time.Since(p.Taken) > pendingLife
 	})
-	r.warn("the rest of an earlier run is not deleted yet", r.writer.Sweep(ctx))
+	r.writer.Sweep(ctx)
 	for _, p := range r.writer.Points {
 		if p.Pending && p.Series == r.order.Series {
 			return p, nil

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"lunar/appliance/api"
@@ -15,7 +16,7 @@ import (
 
 // volumeListing has a volume's images, and those in the snapshots of one destination.
 type volumeListing struct {
-	liveIDs   map[string]uint64 // by path
+	liveIDs   map[string]uint64 // by archive.StoredPath
 	snapshots []protocol.Snapshot
 	byID      map[uint64]protocol.Snapshot
 }
@@ -25,7 +26,7 @@ func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error)
 	err = r.withAttachment(func(att *volumes.Attachment) error {
 		all, err := att.IO.List(ctx)
 		for _, s := range all {
-			l.liveIDs[s.Path] = uint64(s.ID)
+			l.liveIDs[archive.StoredPath(s.Path)] = uint64(s.ID)
 		}
 		return err
 	})
@@ -41,27 +42,77 @@ func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error)
 // hasSnapshotOf reports whether the volume still has what im is a copy of.
 func (l volumeListing) hasSnapshotOf(im *archive.Image) bool { return l.byID[im.SnapshotID].Name != "" }
 
-// writePoint copies the images of a pending point's snapshot, and commits it.
-func (r *backupRun) writePoint(ctx context.Context, p *archive.Point) error {
+// goneFunc returns whether the volume lacks the image of a copy. One that cannot be read is there.
+func (l volumeListing) goneFunc() func(*archive.Image) bool {
+	exists := map[uint64]bool{}
+	for _, id := range l.liveIDs {
+		exists[id] = id != 0
+	}
+	return func(im *archive.Image) bool {
+		_, named := l.liveIDs[im.Path] // a revert gives it another ID
+		return !exists[im.LiveID] && (!named || im.Displaced)
+	}
+}
+
+// writePoint copies the images of a pending point's snapshot, and commits it. It notes as left
+// out what the point lacks of wanted, which is empty for the point of an earlier run.
+func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted takenSnapshot) error {
 	l, err := r.listVolume(ctx)
 	if err != nil {
 		return err
 	}
 	var taken int64
+	var found []string
+	var failure error
+	leftOut := slices.Clone(wanted.leftOut)
 	for _, s := range l.snapshots {
 		if s.Name != p.Snapshot {
 			continue
 		}
-		taken = s.Taken
+		taken, found = s.Taken, append(found, s.Path)
 		if err := r.writeImage(ctx, p, s, l); err != nil {
-			return err
+			if !r.failsAlone(ctx, err) {
+				return err
+			}
+			failure, leftOut = err, append(leftOut, s.Path)
+			r.warn(s.Path+" is left out of point "+p.Name, err)
 		}
+	}
+	if len(p.Images) == 0 && failure != nil {
+		return &emptyPointError{failure}
 	}
 	if len(p.Images) == 0 {
 		return errSnapshotGone(p.Snapshot)
 	}
+	for _, path := range wanted.paths {
+		// An image that was renamed meanwhile is there under its new name.
+		if len(found) < len(wanted.paths) && !slices.Contains(found, path) {
+			leftOut = append(leftOut, path)
+			r.result.Warnings = append(r.result.Warnings, leftOutWarning(path, errors.New("the snapshot lacks it")))
+		}
+	}
+	r.result.LeftOut = r.fullNames(leftOut)
 	return r.writer.Commit(ctx, p, time.Unix(0, taken).UTC())
 }
+
+// failsAlone reports whether a run should go on without an image that has failed. The first failure ends
+// the run, so that the next one continues the file. That one goes on, unless the trouble is general.
+func (r *backupRun) failsAlone(ctx context.Context, err error) bool {
+	if !r.retrying || api.CodeOf(err) == api.Full || !r.writer.Answers(ctx) {
+		return false
+	}
+	_, err = r.listVolume(ctx)
+	return err == nil
+}
+
+// emptyPointError is the failure of a point's last image, after all others have failed too.
+type emptyPointError struct{ cause error }
+
+// Error implements error.
+func (e *emptyPointError) Error() string { return e.cause.Error() }
+
+// Unwrap returns the cause.
+func (e *emptyPointError) Unwrap() error { return e.cause }
 
 func errSnapshotGone(name string) error {
 	return api.Errorf(api.Unavailable, "snapshot %s was deleted during the backup", name).WithHint("try again")
@@ -83,7 +134,8 @@ func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image
 }
 
 func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol.Snapshot, l volumeListing) error {
-	source := archive.Source{Image: archive.Image{Path: s.Path, Size: s.Size, LiveID: l.liveIDs[s.Path], SnapshotID: uint64(s.ID)}}
+	liveID := l.liveIDs[archive.StoredPath(s.Path)]
+	source := archive.Source{Image: archive.Image{Path: s.Path, Size: s.Size, LiveID: liveID, SnapshotID: uint64(s.ID)}}
 	var base protocol.Snapshot
 	if !p.Full {
 		source.Base = r.chooseBase(source.Image, l)
@@ -125,11 +177,7 @@ func rangesOf(changes []coordinator.Change) (out qcow2.Ranges) {
 
 // deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps
 // the images that this run has left out.
-func (r *backupRun) deleteOldSnapshots(ctx context.Context) error {
-	l, err := r.listVolume(ctx)
-	if err != nil {
-		return err
-	}
+func (r *backupRun) deleteOldSnapshots(ctx context.Context, l volumeListing) (err error) {
 	spared := map[string]bool{r.record.Snapshot: true}
 	for _, p := range r.writer.Points {
 		spared[p.Snapshot] = spared[p.Snapshot] || p.Pending

@@ -12,7 +12,9 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
+	"unicode/utf8"
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
@@ -32,8 +34,17 @@ type Catalog struct {
 	Files   map[string]*storedFile `json:"files"`
 	Merging string                 `json:"merging,omitempty"`
 
+	// MergingToo has the further merges of a batch. Older releases drop it. They would then take a merged
+	// file's former backing file for needed, and merge away the one that is. So the stored catalog calls
+	// those files damaged, which no release merges, and Shielded names the ones that are not.
+	MergingToo []string `json:"merging_too,omitempty"`
+	Shielded   []string `json:"shielded,omitempty"`
+
 	folder string
+	byName map[string][]destination.Entry // what the folder has, except partial files
 }
+
+func (c *Catalog) pathOf(file string) string { return path.Join(c.folder, file) }
 
 // Point is a restore point.
 type Point struct {
@@ -53,6 +64,8 @@ type Image struct {
 	File       string `json:"file"`
 	LiveID     uint64 `json:"live_id,string"`     // of the image, which a rename keeps; 0: unknown
 	SnapshotID uint64 `json:"snapshot_id,string"` // of its file in the snapshot
+
+	Displaced bool `json:"displaced,omitempty"` // another image of its series was later renamed to its path
 }
 
 // storedFile is a qcow2 file that a point needs, directly or as a backing file.
@@ -77,18 +90,68 @@ var (
 	catalogName = regexp.MustCompile(`^catalog-(\d{10})\.json$`)
 	imageName   = regexp.MustCompile(`^\w[\w.-]*@(\d{8}-\d{6}-[0-9a-f]{4})\.[0-9a-f]{8}\.qcow2$`)
 	unsafeChars = regexp.MustCompile(`^\W|[^\w.-]`)
+	deviceName  = regexp.MustCompile(`(?i)^(con|prn|aux|nul|com\d|lpt\d)\.`) // which Windows refuses
 )
 
 // safeName returns name in characters that every store and qemu-img take literally.
 func safeName(name string) string {
-	name = unsafeChars.ReplaceAllString(name, "_")
+	name = deviceName.ReplaceAllString(unsafeChars.ReplaceAllString(name, "_"), "_$0")
 	return name[:min(len(name), 80)]
+}
+
+// StoredPath returns the path that an image has in a catalog. JSON would lose the bytes that are not
+// UTF-8, so each is written as %XX.
+func StoredPath(p string) string {
+	var out strings.Builder
+	for len(p) > 0 {
+		r, n := utf8.DecodeRuneInString(p)
+		if r == utf8.RuneError && n == 1 {
+			fmt.Fprintf(&out, "%%%02X", p[0])
+		} else {
+			out.WriteString(p[:n])
+		}
+		p = p[n:]
+	}
+	return out.String()
 }
 
 var errBadCatalog = errors.New("the catalog is damaged")
 
+// merging returns the files that may have taken in their backing files.
+func (c *Catalog) merging() []string {
+	if c.Merging == "" {
+		return nil
+	}
+	return append([]string{c.Merging}, c.MergingToo...)
+}
+
+func (c *Catalog) setMerging(names []string) {
+	if c.Merging, c.MergingToo = "", nil; len(names) > 0 {
+		c.Merging, c.MergingToo = names[0], names[1:]
+	}
+}
+
+func (c *Catalog) shield() {
+	for _, name := range c.MergingToo {
+		if lower := c.Files[name].Backing; !c.Files[lower].Damaged {
+			c.Files[lower].Damaged, c.Shielded = true, append(c.Shielded, lower)
+		}
+	}
+}
+
+func (c *Catalog) unshield() {
+	for _, name := range c.Shielded {
+		if f := c.Files[name]; f != nil {
+			f.Damaged = false
+		}
+	}
+	c.Shielded = nil
+}
+
 func (c *Catalog) encode() ([]byte, error) {
+	c.shield()
 	body, err := json.Marshal(c)
+	c.unshield()
 	if err != nil {
 		return nil, err
 	}
@@ -109,6 +172,7 @@ func decodeCatalog(data []byte) (*Catalog, error) {
 	if err != nil || f.CRC != crc32.ChecksumIEEE(f.Catalog) || json.Unmarshal(f.Catalog, c) != nil || !c.consistent() {
 		return nil, errBadCatalog
 	}
+	c.unshield()
 	return c, nil
 }
 
@@ -127,7 +191,8 @@ func (c *Catalog) consistent() bool {
 			return false
 		}
 	}
-	return c.Files != nil && (c.Merging == "" || c.Files[c.Merging] != nil && c.Files[c.Merging].Backing != "")
+	lacksBacking := func(name string) bool { return c.Files[name] == nil || c.Files[name].Backing == "" }
+	return c.Files != nil && !slices.ContainsFunc(c.merging(), lacksBacking)
 }
 
 // generation returns the number of a catalog, and 0 for any other entry.
@@ -194,12 +259,14 @@ func pointOf(e destination.Entry) string {
 }
 
 // Describe returns a point in the API's form.
-func (c *Catalog) Describe(p *Point) api.BackupPoint {
+func (c *Catalog) Describe(p *Point) api.BackupPoint { return c.describe(p, c.deadFiles()) }
+
+func (c *Catalog) describe(p *Point, dead map[string]bool) api.BackupPoint {
 	out := api.BackupPoint{Name: p.Name, Volume: c.Volume, Series: p.Series, Taken: p.Taken}
 	for _, im := range p.Images {
 		f := c.Files[im.File]
-		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path, File: c.folder + "/" + im.File,
-			Size: im.Size, Stored: f.Length, Full: f.Backing == ""})
+		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path, File: c.pathOf(im.File),
+			Size: im.Size, Stored: f.Length, Full: f.Backing == "", Damaged: dead[im.File]})
 	}
 	return out
 }

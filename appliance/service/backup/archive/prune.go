@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"slices"
 	"time"
 
 	"lunar/appliance/service/backup/qcow2"
@@ -22,54 +21,40 @@ const (
 	maxGarbage = 256 << 20 // bytes of merged files that wait for their deletion
 )
 
-// Prune removes the points of a series that the policy does not keep, and frees their space. It
-// returns their names, even with an error. The next call completes an interrupted one.
+// Prune removes the copies of a series that the policy does not keep, and frees their space. It
+// returns the names of the points that are gone, even with an error. The next call completes an
+// interrupted one.
 func (w *Writer) Prune(ctx context.Context, series string, policy retention.Policy, zone *time.Location) ([]string, error) {
-	expired := w.expire(series, policy, zone)
-	garbage := w.dropUnneeded()
-	if w.Merging = w.nextMerge(); w.Merging != "" || len(expired) > 0 || garbage > 0 {
+	before, rules := w.Points, expiry{series, policy, zone}
+	expired, changed := w.expire(rules)
+	garbage, dead := w.dropUnneeded(), w.deadFiles()
+	if w.setMerging(w.nextMerges(dead)); w.Merging != "" || changed || garbage > 0 {
 		if err := w.save(ctx); err != nil {
 			return nil, err
 		}
 	}
 	for w.Merging != "" {
 		if garbage > maxGarbage {
-			if err := w.deleteGarbage(ctx); err != nil {
+			if err := w.deleteGarbage(ctx, policy.KeepsAll()); err != nil {
 				return expired, err
 			}
 			garbage = 0
 		}
-		if err := w.merge(ctx); err != nil {
-			_ = w.deleteGarbage(ctx) // the half-written file may fill the destination
+		if err := w.mergeBatch(ctx); err != nil {
+			_ = w.deleteGarbage(ctx, true) // the half-written file may fill the destination
 			if errors.Is(err, qcow2.ErrDamaged) {
+				expired = w.undoExpiry(before, rules)
 				err = errors.Join(err, w.save(ctx))
 			}
 			return expired, err
 		}
 		garbage += w.dropUnneeded()
-		w.Merging = w.nextMerge()
+		w.setMerging(w.nextMerges(dead))
 		if err := w.save(ctx); err != nil {
 			return expired, err
 		}
 	}
-	return expired, w.deleteGarbage(ctx)
-}
-
-func (c *Catalog) expire(series string, policy retention.Policy, zone *time.Location) (expired []string) {
-	var names []string
-	var times []time.Time
-	for _, p := range c.Points {
-		if p.Series == series && !p.Pending {
-			names, times = append(names, p.Name), append(times, p.Taken)
-		}
-	}
-	for i, keep := range policy.Keep(times, zone) {
-		if !keep {
-			expired = append(expired, names[i])
-		}
-	}
-	c.Points = slices.DeleteFunc(c.Points, func(p *Point) bool { return slices.Contains(expired, p.Name) })
-	return expired
+	return expired, w.deleteGarbage(ctx, policy.KeepsAll())
 }
 
 // references counts for each needed file the points and files that refer to it. order lists those
@@ -103,34 +88,58 @@ func (c *Catalog) dropUnneeded() (length int64) {
 	return length
 }
 
-// nextMerge returns a file that should take in its backing file, or "".
-func (w *Writer) nextMerge() string {
+// nextMerges returns files that should take in their backing files. No file is part of two of these
+// merges, and all but the last leave at most maxGarbage behind.
+func (w *Writer) nextMerges(dead map[string]bool) (names []string) {
 	count, order := w.references()
-	usable := func(name string) bool { return !w.Files[name].Damaged && len(w.byName[name]) > 0 }
+	taken, length := map[string]bool{}, int64(0)
+	usable := func(name string) bool { return !dead[name] && !taken[name] }
 	for _, name := range order {
 		f := w.Files[name]
-		if f.Backing != "" && count[f.Backing] == 1 && usable(name) && usable(f.Backing) &&
+		if length <= maxGarbage && f.Backing != "" && count[f.Backing] == 1 && usable(name) && usable(f.Backing) &&
 			w.Files[f.Backing].Length <= mergeRatio*(f.Length+f.Zeroed)+mergeSlack {
-			return name
+			names, taken[name] = append(names, name), true
+			length += f.Length + w.Files[f.Backing].Length
 		}
 	}
-	return ""
+	return names
 }
 
-// merge replaces the file w.Merging by one that includes its backing file.
-func (w *Writer) merge(ctx context.Context) error {
-	name := w.Merging
-	upper, err := w.openFile(ctx, w.store, name)
+// mergeBatch does the merges that the catalog names. It records all or none: what Files does not name
+// counts as garbage, and the stored catalog still needs the old versions.
+func (w *Writer) mergeBatch(ctx context.Context) error {
+	merged := map[string]*storedFile{}
+	for _, name := range w.merging() {
+		f, err := w.merge(ctx, name)
+		if err != nil {
+			return w.diagnose(ctx, w.store, err)
+		}
+		merged[name] = f
+	}
+	maps.Copy(w.Files, merged)
+	return nil
+}
+
+// openAsRecorded opens a file whose header must name the backing file that the catalog does.
+func (w *Writer) openAsRecorded(ctx context.Context, name string) (*fileReader, error) {
+	f, err := w.openFile(ctx, w.store, name)
+	if err == nil && f.Backing != f.record.Backing {
+		f.close()
+		return nil, f.note(fmt.Errorf("%s %w: it names another backing file", name, qcow2.ErrDamaged))
+	}
+	return f, err
+}
+
+// merge replaces a file by one that includes its backing file, and returns its new record.
+func (w *Writer) merge(ctx context.Context, name string) (*storedFile, error) {
+	upper, err := w.openAsRecorded(ctx, name)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer upper.close()
-	if upper.Backing != upper.record.Backing {
-		return upper.note(fmt.Errorf("%s %w: it names another backing file", name, qcow2.ErrDamaged))
-	}
-	lower, err := w.openFile(ctx, w.store, upper.Backing)
+	lower, err := w.openAsRecorded(ctx, upper.Backing)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer lower.close()
 	plan := w.mergedPlan(upper.Plan, lower.Plan)
@@ -146,10 +155,7 @@ func (w *Writer) merge(ctx context.Context) error {
 	version, err := w.store.Put(ctx, w.folder+"/"+name, qcow2.NewEncoder(name, plan, fill), func(r io.Reader) error {
 		return errors.Join(upper.finish(), lower.finish(), verifyFile(name, plan, r))
 	})
-	if err == nil {
-		w.Files[name] = fileOf(plan, version)
-	}
-	return err
+	return fileOf(plan, version), err
 }
 
 func (c *Catalog) mergedPlan(upper, lower qcow2.Plan) qcow2.Plan {
@@ -164,14 +170,27 @@ func (c *Catalog) mergedPlan(upper, lower qcow2.Plan) qcow2.Plan {
 	return p
 }
 
-// settleMerge brings the catalog in line with a merge that was interrupted.
-func (w *Writer) settleMerge(ctx context.Context) error {
-	name := w.Merging
-	if w.Merging = ""; len(w.byName[name]) == 0 {
+// settleMerges brings the catalog in line with a batch of merges that was interrupted.
+func (w *Writer) settleMerges(ctx context.Context) error {
+	names := w.merging()
+	w.setMerging(nil)
+	for _, name := range names {
+		if err := w.settleMerge(ctx, name); err != nil {
+			return err
+		}
+	}
+	if len(names) > 0 {
+		w.dropUnneeded()
+	}
+	return nil
+}
+
+func (w *Writer) settleMerge(ctx context.Context, name string) error {
+	if len(w.byName[name]) == 0 {
 		return nil
 	}
 	f, err := w.openFile(ctx, w.store, name)
-	if errors.Is(err, qcow2.ErrDamaged) {
+	if err = w.diagnose(ctx, w.store, err); errors.Is(err, qcow2.ErrDamaged) {
 		return nil // it is marked, and the next copy is a full one
 	}
 	if err != nil {
@@ -180,7 +199,6 @@ func (w *Writer) settleMerge(ctx context.Context) error {
 	defer f.close()
 	if f.Backing == w.Files[f.record.Backing].Backing {
 		w.Files[name] = fileOf(f.Plan, f.record.Version)
-		w.dropUnneeded()
 	}
 	return nil
 }

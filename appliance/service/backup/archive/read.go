@@ -24,6 +24,7 @@ const restoreChunk = 1 << 20
 // fileReader is an open qcow2 file. It marks the file in the catalog if it finds it damaged.
 type fileReader struct {
 	*qcow2.Decoder
+	name   string
 	record *storedFile
 	stream io.Closer
 }
@@ -33,11 +34,11 @@ func (c *Catalog) openFile(ctx context.Context, s destination.Store, name string
 	if record == nil {
 		return nil, fmt.Errorf("the backing file %q is not in the catalog", name)
 	}
-	r, err := s.Open(ctx, c.folder+"/"+name, record.Version)
+	r, err := s.Open(ctx, c.pathOf(name), record.Version)
 	if err != nil {
-		return nil, err
+		return nil, &readError{name, err}
 	}
-	f := &fileReader{record: record, stream: r}
+	f := &fileReader{name: name, record: record, stream: r}
 	if f.Decoder, err = qcow2.NewDecoder(name, r); err == nil && f.Size != record.Size {
 		err = fmt.Errorf("%s %w: it has another size", name, qcow2.ErrDamaged)
 	}
@@ -49,8 +50,11 @@ func (c *Catalog) openFile(ctx context.Context, s destination.Store, name string
 }
 
 func (f *fileReader) note(err error) error {
+	if err == nil {
+		return nil
+	}
 	f.record.Damaged = f.record.Damaged || errors.Is(err, qcow2.ErrDamaged)
-	return err
+	return &readError{f.name, err}
 }
 
 func (f *fileReader) close()        { _ = f.stream.Close() }
@@ -98,11 +102,12 @@ func anyDeleted(before, now []destination.Entry) bool {
 
 // loadCatalogs lets no damaged folder of another volume prevent a restore.
 func loadCatalogs(ctx context.Context, s destination.Store, entries []destination.Entry, volume string) (all []*Catalog, err error) {
-	seen := map[string]bool{".": true}
+	seen := map[string]bool{}
 	var skipped error
 	for _, e := range entries {
 		folder := path.Dir(e.Name)
-		if seen[folder] {
+		// A destination that is itself a volume's folder has a catalog at its top.
+		if seen[folder] || folder == "." && generation(e) == 0 {
 			continue
 		}
 		seen[folder] = true
@@ -112,7 +117,8 @@ func loadCatalogs(ctx context.Context, s destination.Store, entries []destinatio
 		case err != nil:
 			skipped = err
 		case volume == "" || volume == c.Volume || volume == folder:
-			c.followVersions(entries)
+			c.setListing(entries)
+			c.followVersions()
 			all = append(all, c)
 		}
 	}
@@ -128,9 +134,10 @@ func Points(ctx context.Context, s destination.Store, volume string) ([]api.Back
 	out := []api.BackupPoint{}
 	err := withCatalogs(ctx, s, volume, func(all []*Catalog) error {
 		for _, c := range all {
+			dead := c.deadFiles()
 			for _, p := range c.Points {
 				if !p.Pending {
-					out = append(out, c.Describe(p))
+					out = append(out, c.describe(p, dead))
 				}
 			}
 		}
@@ -144,18 +151,21 @@ type Copy struct {
 	Image
 	Volume, Point string
 
-	catalog *Catalog
-	store   destination.Store
+	catalog   *Catalog
+	store     destination.Store
+	ambiguous bool // its point has another image of that path
 }
 
 // WithCopy calls use with an image of the newest point whose name starts with point. It repeats a
-// call that a concurrent Prune has made fail.
+// call that a concurrent Prune has made fail. Damage is qcow2.ErrDamaged, and is noted at the destination.
 func WithCopy(ctx context.Context, s destination.Store, volume, image, point string, use func(*Copy) error) error {
-	return withCatalogs(ctx, s, volume, func(all []*Catalog) error {
-		var found *Copy
+	var found *Copy
+	isNamed := func(im Image) bool { return im.Path == image }
+	err := withCatalogs(ctx, s, volume, func(all []*Catalog) error {
+		found = nil
 		for _, c := range all {
 			for _, p := range c.Points {
-				i := slices.IndexFunc(p.Images, func(im Image) bool { return im.Path == image })
+				i := slices.IndexFunc(p.Images, isNamed)
 				if i < 0 || p.Pending || !strings.HasPrefix(p.Name, point) {
 					continue
 				}
@@ -163,15 +173,27 @@ func WithCopy(ctx context.Context, s destination.Store, volume, image, point str
 					return api.Errorf(api.Invalid, "the destination has %s of two volumes named %s", image, volume).
 						WithHint("give --point, or write %s or %s for the volume", found.catalog.folder, c.folder)
 				}
-				found = &Copy{p.Images[i], c.Volume, p.Name, c, s}
+				found = &Copy{p.Images[i], c.Volume, p.Name, c, s, slices.ContainsFunc(p.Images[i+1:], isNamed)}
 			}
+		}
+		if len(all) == 0 {
+			return api.Errorf(api.NotFound, "the destination has no restore point of volume %s", volume).
+				WithHint("Lunar looks in its folders named VOLUME-ID; `lunarctl backup points` shows what they have")
 		}
 		if found == nil {
 			return api.Errorf(api.NotFound, "the destination has no %s with image %s/%s", strings.TrimSpace("restore point "+point), volume, image).
 				WithHint("`lunarctl backup points --from DESTINATION` shows what it has")
 		}
+		if found.ambiguous {
+			return api.Errorf(api.Invalid, "point %s has several images named %s", found.Point, image).
+				WithHint("`lunarctl backup points` lists their files, which qemu-img restores")
+		}
 		return use(found)
 	})
+	if err != nil && found != nil {
+		return found.remember(ctx, err)
+	}
+	return err
 }
 
 // Restore passes the image's data to write, each part once; the rest is zeroes. Parts are whole
@@ -186,6 +208,9 @@ func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) erro
 		}
 		err = f.copyOut(missing.Intersect(f.Data), write)
 		f.close()
+		if err == nil && f.Backing != "" && c.catalog.Files[f.Backing] == nil {
+			err = f.note(fmt.Errorf("%s %w: its backing file is not in the catalog", name, qcow2.ErrDamaged))
+		}
 		inherited := qcow2.Span(0, f.Size).Align(qcow2.ClusterSize(f.Size)).Subtract(f.Data).Subtract(f.Zero)
 		if name, missing = f.Backing, missing.Intersect(inherited); err != nil || name == "" || len(missing) == 0 {
 			return err
@@ -201,7 +226,7 @@ func (f *fileReader) copyOut(ranges qcow2.Ranges, write func(p []byte, off int64
 		for off := r.Off; off < r.End(); off += restoreChunk {
 			p := buf[:min(restoreChunk, r.End()-off)]
 			if err := f.ReadData(p, off); err != nil {
-				return err
+				return f.note(err)
 			}
 			if err := destination.EachNonZero(p, func(run []byte, at int64) error { return write(run, off+at) }); err != nil {
 				return err

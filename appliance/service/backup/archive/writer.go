@@ -19,16 +19,20 @@ import (
 // ErrEmpty means that a destination holds no backups, although the caller expects some.
 var ErrEmpty = errors.New("the destination is empty")
 
-// Writer adds points to a volume's folder and removes them. After an error of any method but Sweep,
+// Writer adds points to a volume's folder and removes them. After an error of any method but Add,
 // only its Catalog may be read.
 type Writer struct {
 	*Catalog
 
+	// Gone tells Prune whether the image of a copy no longer exists. If it is nil, all do.
+	Gone func(*Image) bool
+	// Spared is set by Prune: the paths of the images that keep a copy in a point which has otherwise expired.
+	Spared []string
+
 	store   destination.Store
-	entries []destination.Entry            // of the folder, as last listed
-	byName  map[string][]destination.Entry // those that are not partial, by file name
-	current string                         // the name of the stored catalog
-	newest  int64                          // the highest number of a catalog, whole or not
+	entries []destination.Entry // of the folder, as last listed
+	current string              // the name of the stored catalog
+	newest  int64               // the highest number of a catalog, whole or not
 }
 
 // OpenWriter claims the folder of a volume. With expectBackups it returns ErrEmpty, and writes
@@ -55,20 +59,17 @@ func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName s
 		return nil, err
 	}
 	w.Volume, w.newest = volumeName, w.setEntries(entries)
-	w.followVersions(w.entries)
-	err = w.settleMerge(ctx)
+	w.followVersions()
+	err = w.settleMerges(ctx)
 	return w, err
 }
 
 // setEntries records a listing, and returns the highest number of a catalog in the folder.
 func (w *Writer) setEntries(all []destination.Entry) (newest int64) {
 	w.entries = slices.DeleteFunc(all, func(e destination.Entry) bool { return path.Dir(e.Name) != w.folder })
-	w.byName = map[string][]destination.Entry{}
+	w.setListing(w.entries)
 	for _, e := range w.entries {
 		newest = max(newest, generation(e))
-		if name := path.Base(e.Name); !e.Partial() {
-			w.byName[name] = append(w.byName[name], e)
-		}
 	}
 	return newest
 }
@@ -138,6 +139,10 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 			if e.Partial() || e.Name != w.current && generation(e) < w.newest {
 				catalogs = append(catalogs, e)
 			}
+		case strings.HasSuffix(name, markSuffix):
+			if marked := strings.TrimSuffix(name, markSuffix); imageName.MatchString(marked) && w.Files[marked] == nil {
+				images = append(images, e)
+			}
 		case point == "", f != nil && !e.Partial() && (f.Version == e.Version || !w.present(name)):
 		case !slices.ContainsFunc(w.Points, func(p *Point) bool { return p.Pending && p.Name == point }):
 			images = append(images, e)
@@ -146,45 +151,52 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 	return catalogs, images
 }
 
-// maxOldCatalogs bounds the catalogs that failing runs collect.
-const maxOldCatalogs = 4
+// Old catalogs go with all other garbage, and each run adds two or more. So their number tells for how
+// long deletions have failed, without a record of that.
+const (
+	maxOldCatalogs = 4  // failing runs collect no more
+	lastingRefusal = 12 // from so many on, a lock is reported, and they alone are rarely worth a try
+	catalogRetry   = 64 // namely once for so many
+)
 
-// Sweep deletes what interrupted runs have left. It needs no space itself.
-func (w *Writer) Sweep(ctx context.Context) error {
-	if catalogs, images := w.garbage(); len(images) == 0 && len(catalogs) < maxOldCatalogs {
-		return nil
+// Sweep deletes what interrupted runs have left, as far as the destination lets it. It needs no space
+// itself. Prune tries again, and reports what matters.
+func (w *Writer) Sweep(ctx context.Context) {
+	catalogs, images := w.garbage()
+	if len(images) > 0 || len(catalogs) >= maxOldCatalogs && len(catalogs) < 2*maxOldCatalogs {
+		_ = w.deleteGarbage(ctx, true)
 	}
-	return w.deleteGarbage(ctx)
 }
 
-func (w *Writer) deleteGarbage(ctx context.Context) error {
+// deleteGarbage deletes what nothing needs. Old catalogs are small, so it is no error if they stay.
+// Neither is a lock that has not lasted, nor with quiet any other refusal.
+func (w *Writer) deleteGarbage(ctx context.Context, quiet bool) error {
 	if err := w.refresh(ctx); err != nil {
 		return err
 	}
 	catalogs, images := w.garbage()
-	return w.store.Delete(ctx, append(catalogs, images...))
-}
-
-// present reports whether the destination lists a file of the catalog with the right length.
-func (w *Writer) present(name string) bool {
-	f := w.Files[name]
-	return slices.ContainsFunc(w.byName[name], func(e destination.Entry) bool {
-		return e.Version == f.Version && (e.Size < 0 || e.Size == f.Length)
-	})
-}
-
-// followVersions takes the version of each file that has only one, since `restic copy` and `restic
-// tag` change the IDs of snapshots.
-func (c *Catalog) followVersions(entries []destination.Entry) {
-	versions := map[string][]string{}
-	for _, e := range entries {
-		if !e.Partial() {
-			versions[e.Name] = append(versions[e.Name], e.Version)
-		}
+	lasts := len(catalogs) >= lastingRefusal
+	if len(images) == 0 && lasts && len(catalogs)%catalogRetry >= maxOldCatalogs {
+		return nil
 	}
+	err := w.store.Delete(ctx, append(catalogs, images...))
+	if quiet || len(images) == 0 || errors.Is(err, destination.ErrLocked) && !lasts {
+		return ctx.Err()
+	}
+	return err
+}
+
+// followVersions finds each file's version in the listing, since `restic copy` and `restic tag` change
+// the IDs of snapshots: the one that stems from the recorded version, or else the only one.
+func (c *Catalog) followVersions() {
 	for name, f := range c.Files {
-		if found := versions[c.folder+"/"+name]; len(found) == 1 {
-			f.Version = found[0]
+		found := c.byName[name]
+		if slices.ContainsFunc(found, func(e destination.Entry) bool { return e.Version == f.Version }) {
+			continue
+		}
+		i := slices.IndexFunc(found, func(e destination.Entry) bool { return e.Original == f.Version })
+		if i >= 0 || len(found) == 1 {
+			f.Version = found[max(i, 0)].Version
 		}
 	}
 }

@@ -28,6 +28,7 @@ const (
 )
 
 func newResticStore(p *helperProgram, repository string) *resticStore {
+	p.env = append(p.env, "RESTIC_HOST=") // it would hide our snapshots
 	if repository != "" {
 		p.env = append(p.env, "RESTIC_REPOSITORY="+repository, "RESTIC_REPOSITORY_FILE=")
 	}
@@ -45,8 +46,8 @@ func (s *resticStore) List(ctx context.Context) (all []Entry, err error) {
 		return nil, err
 	}
 	var snapshots []struct {
-		ID          string
-		Paths, Tags []string
+		ID, Original string
+		Paths, Tags  []string
 	}
 	if err := json.Unmarshal(out, &snapshots); err != nil {
 		return nil, fmt.Errorf("restic's list of snapshots: %w", err)
@@ -55,6 +56,7 @@ func (s *resticStore) List(ctx context.Context) (all []Entry, err error) {
 		i := slices.IndexFunc(one.Tags, func(tag string) bool { ours, _ := path.Match(FolderPattern, tag); return ours })
 		if i >= 0 && len(one.Paths) == 1 && len(one.ID) >= shortIDLength {
 			e := Entry{Name: one.Tags[i] + "/" + path.Base(one.Paths[0]), Version: one.ID[:shortIDLength], Size: -1}
+			e.Original = one.Original[:min(len(one.Original), shortIDLength)]
 			all, s.fullIDs[[2]string{e.Name, e.Version}] = append(all, e), one.ID
 		}
 	}
@@ -69,12 +71,14 @@ func (s *resticStore) Open(ctx context.Context, name, version string) (io.ReadCl
 // Claim implements Store.
 func (s *resticStore) Claim(context.Context, string) error { return nil }
 
+func isLocked(err error) bool { return err != nil && strings.Contains(err.Error(), "already locked") }
+
 // whenUnlocked repeats call for up to wait while the repository is locked. It removes stale locks,
 // which a killed restic leaves.
 func (s *resticStore) whenUnlocked(ctx context.Context, wait time.Duration, call func() error) error {
 	for end, pause := time.Now().Add(wait), time.Duration(0); ; pause = lockRetry {
 		err := call()
-		if err == nil || !strings.Contains(err.Error(), "already locked") || pause > 0 && time.Now().After(end) {
+		if !isLocked(err) || pause > 0 && time.Now().After(end) {
 			return err
 		}
 		select {
@@ -119,7 +123,11 @@ func (s *resticStore) Delete(ctx context.Context, entries []Entry) error {
 		for _, e := range batch {
 			args = append(args, s.id(e.Name, e.Version))
 		}
-		if err := s.whenUnlocked(ctx, 0, func() error { return s.program.runSilent(ctx, args...) }); err != nil {
+		err := s.whenUnlocked(ctx, 0, func() error { return s.program.runSilent(ctx, args...) })
+		if isLocked(err) {
+			return fmt.Errorf("destination %s: %w; see: restic list locks", s.program.options.Location, ErrLocked)
+		}
+		if err != nil {
 			return err
 		}
 	}
