@@ -10,6 +10,8 @@ const (
 	// FeaturePlaceholderSerials means that a disk whose serial number is a placeholder, such as
 	// (null), is known by its file system.
 	FeaturePlaceholderSerials = "placeholder-serials"
+	// FeatureKeepAges means that a retention such as "2 weeks" or "within 30d" is an age.
+	FeatureKeepAges = "keep-ages"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -26,6 +28,7 @@ const (
 // abilities has the features of this build. Each text completes "the node cannot".
 var abilities = map[string]string{
 	FeaturePlaceholderSerials: "find a volume on a disk whose serial number is a placeholder",
+	FeatureKeepAges:           "keep copies by their age",
 	FeatureAttachments:        "attach hosts to an image",
 	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
 	FeatureImageSnapshots:     "list the snapshots of an image",

@@ -38,7 +38,7 @@ type ScheduleSpec struct {
 	Sources []string `json:"sources"`           // VOLUME, or folders and images as VOLUME/PATH
 	When    string   `json:"when"`              // "hourly", "mon-fri 22:30", or the fields of cron
 	Zone    string   `json:"zone,omitempty"`    // such as Europe/Berlin; default: the node's
-	Keep    string   `json:"keep,omitempty"`    // such as "24 hourly, 7 daily", or "all"
+	Keep    string   `json:"keep,omitempty"`    // such as "24 hourly, 7 daily", "within 30d" or "all"
 	To      string   `json:"to,omitempty"`      // a backup's destination
 	EnvFile string   `json:"envFile,omitempty"` // on the node: variables for restic or rclone
 	Node    string   `json:"node,omitempty"`    // the only node that may run it; default: any
@@ -69,6 +69,7 @@ type Schedule struct {
 	Last    *ScheduleRun `json:"last,omitempty"`
 	LastOK  time.Time    `json:"lastOk,omitzero"`   // start of the last run that did not fail
 	Problem string       `json:"problem,omitempty"` // the text of its alert
+	Keeps   string       `json:"keeps,omitempty"`   // Keep in plain words
 }
 
 // ScheduleRun is one run of a schedule.

@@ -30,7 +30,7 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f := cmd.Flags()
 	f.StringVar(&r.When, "when", "", "such as hourly, 'every 15m', 'daily 02:30', 'mon-fri 22:00', or the five fields of cron")
 	f.StringVar(&r.Zone, "zone", "", "time zone, such as Europe/Berlin (default: the node's)")
-	f.StringVar(&r.Keep, "keep", "", "retention, such as '24 hourly, 7 daily, 4 weekly', or all")
+	f.StringVar(&r.Keep, "keep", "", "retention, such as '24 hourly, 7 daily, 4 weekly', '2 weeks', or all")
 	f.StringVar(&r.To, "to", "", "a backup's destination: /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH")
 	f.StringVar(&r.EnvFile, "env-file", "", "file on the node with variables for restic or rclone")
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
@@ -82,13 +82,18 @@ func (c scheduleCommands) setPaused(paused bool) func(context.Context, []string)
 }
 
 func (c scheduleCommands) printNext(s api.Schedule, err error) error {
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case s.State == api.SchedulePaused:
-		return c.printOne(s, "schedule %s is paused", s.Name)
 	}
-	return c.printOne(s, "schedule %s: the next %s is at %s", s.Name, s.Task, s.Next.Local().Format("2006-01-02 15:04 MST"))
+	text := fmt.Sprintf("schedule %s: the next %s is at %s",
+		s.Name, s.Task, s.Next.Local().Format("2006-01-02 15:04 MST"))
+	if s.State == api.SchedulePaused {
+		text = "schedule " + s.Name + " is paused"
+	}
+	if s.Keeps != "" {
+		text += "\nit keeps " + s.Keeps
+	}
+	return c.printOne(s, "%s", text)
 }
 
 func (c scheduleCommands) list(ctx context.Context, _ []string) error {
@@ -117,7 +122,8 @@ func (c scheduleCommands) show(ctx context.Context, args []string) error {
 		return c.printJSON(s)
 	}
 	return c.printFields("Schedule", s.Name, "Task", s.Task, "Of", strings.Join(s.Sources, ", "), "When", s.When+" ("+s.Zone+")",
-		"Keep", s.Keep, "To", s.To, "Environment", s.EnvFile, "Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,
+		"Keep", s.Keep, "It keeps", s.Keeps, "To", s.To, "Environment", s.EnvFile,
+		"Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,
 		"Run by", s.Owner, "State", s.State, "This run", scheduleRunText(s.Current), "Last run", scheduleRunText(s.Last),
 		"Last success", timeCell(s.LastOK), "Next run", timeCell(s.Next), "Problem", s.Problem)
 }

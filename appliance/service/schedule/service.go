@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/retention"
 )
 
 // Images lists a volume's images.
@@ -68,7 +69,8 @@ type Deps struct {
 	Repairs   Repairs
 	Alerts    Alerts
 
-	CheckDestination func(to string) error // checks the form of a backup's destination
+	Require          func(ctx context.Context, feature string) error // refuses unless all nodes have it
+	CheckDestination func(to string) error                           // checks the form of a backup's destination
 }
 
 // Service implements server.Schedules.
@@ -119,6 +121,9 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 	if len(s.Paths) == 0 {
 		out.Sources = []string{volume}
 	}
+	if policy, err := retention.Parse(s.Keep); err == nil && makesCopies(s.Task) {
+		out.Keeps = policy.Describe()
+	}
 	switch {
 	case s.Paused:
 		out.State = api.SchedulePaused
@@ -151,10 +156,20 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 		return api.Schedule{}, operation.APIError(err)
 	}
 	out := svc.describe(&s)
+	equal := func() (api.Schedule, bool) {
+		old, err := svc.Schedule(ctx, s.Name)
+		return old, err == nil && reflect.DeepEqual(old.ScheduleSpec, out.ScheduleSpec)
+	}
+	if old, ok := equal(); ok {
+		return old, nil
+	}
+	if err := svc.requireAges(ctx, s.Keep); err != nil {
+		return api.Schedule{}, err
+	}
 	err := svc.deps.Store.Add(ctx, s)
 	if errors.Is(err, store.ErrExists) {
-		if old, err := svc.Schedule(ctx, s.Name); err != nil || reflect.DeepEqual(old.ScheduleSpec, out.ScheduleSpec) {
-			return old, err
+		if old, ok := equal(); ok {
+			return old, nil
 		}
 		err = api.Errorf(api.Exists, "there is another schedule %s", s.Name).WithHint("`lunarctl schedule set %s` changes it", s.Name)
 	}
@@ -195,6 +210,9 @@ func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.Chang
 		}
 		if r.Sources != nil {
 			err = svc.setSources(ctx, s, r.Sources)
+		}
+		if r.Keep != nil {
+			err = cmp.Or(err, svc.requireAges(ctx, s.Keep))
 		}
 		if r.Node != nil {
 			err = cmp.Or(err, svc.checkNode(s.Node))

@@ -98,3 +98,11 @@ func (svc *Service) checkNode(name string) error {
 	}
 	return api.Errorf(api.NotFound, "there is no node %q in the cluster", name).WithHint("`lunarctl node list` shows the nodes")
 }
+
+// requireAges refuses a retention by age while a node could run it that takes "2 weeks" for two copies.
+func (svc *Service) requireAges(ctx context.Context, keep string) error {
+	if policy, _ := retention.Parse(keep); policy.WithinHours > 0 { // checkSpec reports the error
+		return svc.deps.Require(ctx, api.FeatureKeepAges)
+	}
+	return nil
+}

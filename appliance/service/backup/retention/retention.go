@@ -1,9 +1,9 @@
 // Package retention decides which copies of a series are kept, by rules such as "24 hourly, 7
 // daily, 4 weekly". It reads no clock and does no I/O.
 //
-// Rules count the periods that have a copy, not the time that has passed, so neither an outage nor
-// a clock that jumps makes copies expire. The caller passes only good copies, and spares those that
-// are in use.
+// Rules count the periods that have a copy, and an age counts back from the newest copy, so neither
+// an outage nor a clock that jumps makes copies expire. The caller passes only good copies, and
+// spares those that are in use.
 package retention
 
 import (
@@ -23,7 +23,11 @@ const (
 
 // Policy keeps the Last newest copies, the newest copy of each of the last Hourly hours that have
 // one, and so on. A copy may satisfy several rules. The zero Policy keeps everything.
-type Policy struct{ Last, Hourly, Daily, Weekly, Monthly, Yearly int }
+type Policy struct {
+	Last, Hourly, Daily, Weekly, Monthly, Yearly int
+
+	WithinHours int // every copy up to this age stays
+}
 
 // keepRule is one field of a Policy.
 type keepRule struct {
@@ -36,25 +40,28 @@ func (p *Policy) rules() []keepRule {
 	return []keepRule{
 		{[]string{"last", "latest"}, &p.Last, func(i int, _ time.Time) int64 { return int64(i) }},
 		// The hour's start tells the two hours apart that have one name when daylight saving ends.
-		{[]string{"hourly", "hour", "hours"}, &p.Hourly, func(_ int, t time.Time) int64 {
+		{[]string{"hourly"}, &p.Hourly, func(_ int, t time.Time) int64 {
 			return t.Unix() - int64(60*t.Minute()+t.Second())
 		}},
-		{[]string{"daily", "day", "days"}, &p.Daily, func(_ int, t time.Time) int64 {
+		{[]string{"daily"}, &p.Daily, func(_ int, t time.Time) int64 {
 			return int64(t.Year())*1000 + int64(t.YearDay())
 		}},
-		{[]string{"weekly", "week", "weeks"}, &p.Weekly, func(_ int, t time.Time) int64 {
+		{[]string{"weekly"}, &p.Weekly, func(_ int, t time.Time) int64 {
 			year, week := t.ISOWeek()
 			return int64(year)*100 + int64(week)
 		}},
-		{[]string{"monthly", "month", "months"}, &p.Monthly, func(_ int, t time.Time) int64 {
+		{[]string{"monthly"}, &p.Monthly, func(_ int, t time.Time) int64 {
 			return int64(t.Year())*100 + int64(t.Month())
 		}},
-		{[]string{"yearly", "year", "years"}, &p.Yearly, func(_ int, t time.Time) int64 { return int64(t.Year()) }},
+		{[]string{"yearly"}, &p.Yearly, func(_ int, t time.Time) int64 { return int64(t.Year()) }},
 	}
 }
 
 // Parse reads "24 hourly, 7 daily", "hourly=24,daily=7" or "keep-daily=7". A number alone means the
 // last so many. "all" and the empty text give the zero Policy.
+//
+// "within 30d", "30d" and "2 weeks" are ages. The last form also implies "2 weekly": release 5f3984c
+// reads it so, and a schedule that it has stored must not come to keep less.
 func Parse(text string) (Policy, error) {
 	if len(text) > maxText {
 		return Policy{}, fmt.Errorf("a retention has at most %d characters", maxText)
@@ -63,44 +70,75 @@ func Parse(text string) (Policy, error) {
 	if len(words) == 0 || slices.Equal(words, []string{"all"}) {
 		return Policy{}, nil
 	}
-	if len(words) == 1 && startsWithDigit(words[0]) {
+	if len(words) == 1 && startsWithDigit(words[0]) && !shortAge.MatchString(words[0]) {
 		words = append(words, "last")
 	}
-	var p Policy
-	for pair := range slices.Chunk(words, 2) {
-		if err := p.set(pair); err != nil {
-			return Policy{}, fmt.Errorf(`retention %q: %w; write it like "24 hourly, 7 daily, 4 weekly"`, text, err)
+	var p, implied Policy
+	for len(words) > 0 {
+		var err error
+		if words, err = p.readRule(words, &implied); err != nil {
+			return Policy{}, fmt.Errorf(`retention %q: %w; write it like "24 hourly, 7 daily" or "within 30d"`,
+				text, err)
 		}
+	}
+	for _, r := range p.rules() {
+		*r.count = max(*r.count, *implied.countOf(r.words[0]))
 	}
 	return p, nil
 }
 
 func startsWithDigit(word string) bool { return '0' <= word[0] && word[0] <= '9' }
 
-// set applies a count and the name of a rule, in either order.
-func (p *Policy) set(pair []string) error {
-	if len(pair) != 2 {
-		return fmt.Errorf("%q lacks a count or a period", pair[0])
+func parseCount(number string) (int, error) {
+	count, err := strconv.Atoi(number)
+	if err != nil || count < 1 || count > MaxCount {
+		return 0, fmt.Errorf("%q is not a count from 1 to %d", number, MaxCount)
 	}
-	number, name := pair[0], pair[1]
+	return count, nil
+}
+
+// countOf returns the field of the rule with that name, or nil.
+func (p *Policy) countOf(name string) *int {
+	for _, r := range p.rules() {
+		if slices.Contains(r.words, name) {
+			return r.count
+		}
+	}
+	return nil
+}
+
+// readRule applies the rule with which words begin, and returns the rest. A count and its name come
+// in either order. The count that an age implies goes to implied.
+func (p *Policy) readRule(words []string, implied *Policy) (rest []string, err error) {
+	switch {
+	case strings.TrimPrefix(words[0], "keep-") == "within":
+		return p.readAge(words[1:])
+	case shortAge.MatchString(words[0]):
+		return p.readAge(words)
+	case len(words) == 1:
+		return nil, fmt.Errorf("%q lacks a count or a period", words[0])
+	}
+	number, name := words[0], words[1]
 	if startsWithDigit(name) {
 		number, name = name, number
 	}
-	count, err := strconv.Atoi(number)
-	if err != nil || count < 1 || count > MaxCount {
-		return fmt.Errorf("%q is not a count from 1 to %d", number, MaxCount)
+	count, err := parseCount(number)
+	if err != nil {
+		return nil, err
 	}
-	for _, r := range p.rules() {
-		if !slices.Contains(r.words, strings.TrimPrefix(name, "keep-")) {
-			continue
-		}
-		if *r.count != 0 {
-			return fmt.Errorf("%s is given twice", r.words[0])
-		}
-		*r.count = count
-		return nil
+	name = strings.TrimPrefix(name, "keep-")
+	field := p.countOf(name)
+	if i := slices.IndexFunc(ageUnits, func(u ageUnit) bool { return u.isNamed(name) }); i >= 0 {
+		field, p.WithinHours = implied.countOf(ageUnits[i].rule), max(p.WithinHours, count*ageUnits[i].hours)
 	}
-	return fmt.Errorf("%q is none of last, hourly, daily, weekly, monthly, yearly", name)
+	switch {
+	case field == nil:
+		return nil, fmt.Errorf("%q is none of last, hourly, daily, weekly, monthly, yearly, or hours to years", name)
+	case *field != 0:
+		return nil, fmt.Errorf("%s is given twice", name)
+	}
+	*field = count
+	return words[2:], nil
 }
 
 // String returns the policy in a form that Parse reads.
@@ -109,6 +147,10 @@ func (p Policy) String() string {
 		return "all"
 	}
 	var parts []string
+	if p.WithinHours > 0 {
+		n, u := p.age()
+		parts = append(parts, "within "+strconv.Itoa(n)+u.short)
+	}
 	for _, r := range p.rules() {
 		if *r.count > 0 {
 			parts = append(parts, strconv.Itoa(*r.count)+" "+r.words[0])
@@ -128,6 +170,7 @@ func (p Policy) Keep(made []time.Time, zone *time.Location) []bool {
 	for i := range keep {
 		keep[i] = p.KeepsAll() || i == len(made)-1
 	}
+	p.keepYoung(made, keep)
 	for _, r := range p.rules() {
 		seen := map[int64]bool{}
 		for i := len(made) - 1; i >= 0 && len(seen) < *r.count; i-- {

@@ -11,7 +11,11 @@ func TestParse(t *testing.T) {
 	for text, want := range map[string]string{
 		"24 hourly, 7 daily, 4 weekly": "24 hourly, 7 daily, 4 weekly",
 		"keep-yearly=1,keep-last=3":    "3 last, 1 yearly",
-		" 12 Months\u00a0last 2\r\n":   "2 last, 12 monthly",
+		" 12 Months\u00a0last 2\r\n":   "within 12mo, 2 last, 12 monthly",
+		"keep-within=30d":              "within 30d",
+		"within 14 days, 6 monthly":    "within 2w, 6 monthly",
+		"36h":                          "within 36h",
+		"48 hours, 7 days":             "within 1w, 48 hourly, 7 daily",
 		"5":                            "5 last",
 		"":                             "all",
 	} {
@@ -25,7 +29,11 @@ func TestParse(t *testing.T) {
 		"10001 daily":            "not a count",
 		"7 dayly":                "none of",
 		"daily":                  "lacks a count",
-		"7 daily, 3 days":        "twice",
+		"7 daily, 3 daily":       "twice",
+		"within":                 "lacks an age",
+		"within 30":              "lacks an age",
+		"within 0d":              "not a count",
+		"within 6m":              "months (mo)",
 		strings.Repeat("1", 201): "at most 200",
 	} {
 		if _, err := Parse(text); err == nil || !strings.Contains(err.Error(), want) {
@@ -69,7 +77,7 @@ func TestKeep(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	for _, seed := range []string{"24 hourly, 7 daily, 4 weekly", "keep-last=3", "7", "all", "daily,"} {
+	for _, seed := range []string{"24 hourly, 7 daily, 4 weeks", "keep-last=3", "7", "all", "daily,", "within 3d"} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

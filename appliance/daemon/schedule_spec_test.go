@@ -1,0 +1,21 @@
+package daemon
+
+import (
+	"testing"
+
+	"lunar/appliance/api"
+)
+
+func TestScheduleKeepsByAge(t *testing.T) {
+	b := newScheduleNode(t)
+	b.addHourly(api.ScheduleSpec{Name: "s", Task: api.TaskSnapshot, Keep: "1 day"}, "Volume1")
+	for hour := 1; hour <= 3; hour++ {
+		b.runAt(hour, "s", api.RunOK, "took")
+	}
+	b.wantCopies("disk.img@1 disk.img@2 disk.img@3")
+	s, err := b.client.ChangeSchedule(t.Context(), "s", api.ChangeSchedule{Keep: new("within 1h")})
+	if err != nil || s.Keeps != "every copy of the last hour" {
+		t.Fatalf("%+v, %v", s, err)
+	}
+	b.runAt(4, "s", api.RunOK, "deleted 2")
+}
