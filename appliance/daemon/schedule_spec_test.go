@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
 )
 
 func TestScheduleKeepsByAge(t *testing.T) {
@@ -18,4 +19,16 @@ func TestScheduleKeepsByAge(t *testing.T) {
 		t.Fatalf("%+v, %v", s, err)
 	}
 	b.runAt(4, "s", api.RunOK, "deleted 2")
+}
+
+func TestScheduleAsksForAZone(t *testing.T) {
+	b := newScheduleNode(t)
+	r := api.ScheduleSpec{Name: "c", Task: api.TaskCheck, Sources: []string{"Volume1"}, When: "02:30"}
+	t.Setenv("TZ", "JST-9")
+	_, err := b.client.CreateSchedule(t.Context(), r)
+	apitest.WantRefusal(t, err, api.Invalid, "--zone")
+	t.Setenv("TZ", ":Asia/Tokyo")
+	if s, err := b.client.CreateSchedule(t.Context(), r); err != nil || s.Zone != "Asia/Tokyo" {
+		t.Fatalf("%+v, %v", s, err)
+	}
 }

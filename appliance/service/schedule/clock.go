@@ -31,15 +31,3 @@ func (c wallClock) now() time.Time {
 	}
 	return now.Truncate(time.Second).UTC()
 }
-
-// localZone returns the name of this machine's time zone, or UTC if it has none.
-func localZone() string {
-	link, _ := os.Readlink("/etc/localtime")
-	_, linked, _ := strings.Cut(link, "zoneinfo/")
-	for _, name := range []string{os.Getenv("TZ"), linked} {
-		if _, err := time.LoadLocation(name); err == nil && name != "" {
-			return name
-		}
-	}
-	return "UTC"
-}

@@ -14,5 +14,5 @@
 //   - service.go, spec.go: the API's calls and their checks
 //   - runner.go: the loop that drives the machine on each node
 //   - tasks.go: the work
-//   - clock.go: the time and the default time zone
+//   - clock.go, zone.go: the time and the default time zone
 package schedule

@@ -149,7 +149,11 @@ func describeRun(r *records.ScheduleRun) *api.ScheduleRun {
 
 // CreateSchedule implements server.Schedules.
 func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api.Schedule, error) {
-	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: cmp.Or(r.Zone, localZone()), Keep: r.Keep,
+	zone, err := svc.zoneOrLocal(r.Zone)
+	if err != nil {
+		return api.Schedule{}, err
+	}
+	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: r.Keep,
 		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Cursor: svc.clock.now()}
 	sourcesErr := svc.setSources(ctx, &s, r.Sources)
 	if err := cmp.Or(svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node)); err != nil {
@@ -166,7 +170,7 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	if err := svc.requireAges(ctx, s.Keep); err != nil {
 		return api.Schedule{}, err
 	}
-	err := svc.deps.Store.Add(ctx, s)
+	err = svc.deps.Store.Add(ctx, s)
 	if errors.Is(err, store.ErrExists) {
 		if old, ok := equal(); ok {
 			return old, nil
@@ -202,7 +206,10 @@ func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.Chang
 		setIfGiven(&s.EnvFile, r.EnvFile)
 		setIfGiven(&s.Node, r.Node)
 		setIfGiven(&s.NoHooks, r.NoHooks)
-		if s.Zone = cmp.Or(s.Zone, localZone()); s.When != was.When || s.Zone != was.Zone {
+		if s.Zone, err = svc.zoneOrLocal(s.Zone); err != nil {
+			return err
+		}
+		if s.When != was.When || s.Zone != was.Zone {
 			s.Cursor = svc.clock.now() // past times of the new calendar were not missed
 		}
 		if r.Paused != nil {
