@@ -12,6 +12,8 @@ const (
 	FeaturePlaceholderSerials = "placeholder-serials"
 	// FeatureKeepAges means that a retention such as "2 weeks" or "within 30d" is an age.
 	FeatureKeepAges = "keep-ages"
+	// FeatureCronRules means that a schedule's times are read as in crontab(5).
+	FeatureCronRules = "cron-rules"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -29,6 +31,7 @@ const (
 var abilities = map[string]string{
 	FeaturePlaceholderSerials: "find a volume on a disk whose serial number is a placeholder",
 	FeatureKeepAges:           "keep copies by their age",
+	FeatureCronRules:          "read these times as cron does",
 	FeatureAttachments:        "attach hosts to an image",
 	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
 	FeatureImageSnapshots:     "list the snapshots of an image",

@@ -70,6 +70,8 @@ type Schedule struct {
 	LastOK  time.Time    `json:"lastOk,omitzero"`   // start of the last run that did not fail
 	Problem string       `json:"problem,omitempty"` // the text of its alert
 	Keeps   string       `json:"keeps,omitempty"`   // Keep in plain words
+
+	Warnings []string `json:"warnings,omitempty"` // about its settings
 }
 
 // ScheduleRun is one run of a schedule.

@@ -31,6 +31,9 @@ type Schedule struct {
 	NoHooks  bool     `json:"noHooks,omitempty"`
 	Paused   bool     `json:"paused,omitempty"`
 
+	// CronRules means that When is read as in crontab(5). It is set only where release 5f3984c differs.
+	CronRules bool `json:"cronRules,omitempty"`
+
 	Owner     ScheduleOwner `json:"owner,omitzero"`
 	Cursor    time.Time     `json:"cursor"`              // the times up to here have had their run
 	Requested bool          `json:"requested,omitempty"` // a user wants a run now

@@ -93,7 +93,16 @@ func (c scheduleCommands) printNext(s api.Schedule, err error) error {
 	if s.Keeps != "" {
 		text += "\nit keeps " + s.Keeps
 	}
+	c.printWarnings(&s)
 	return c.printOne(s, "%s", text)
+}
+
+func (c scheduleCommands) printWarnings(s *api.Schedule) {
+	for _, text := range s.Warnings {
+		if !c.json {
+			c.notice("schedule %s: %s", s.Name, text)
+		}
+	}
 }
 
 func (c scheduleCommands) list(ctx context.Context, _ []string) error {
@@ -109,6 +118,7 @@ func (c scheduleCommands) list(ctx context.Context, _ []string) error {
 		if s.Problem != "" && !c.json {
 			c.notice("schedule %s: %s", s.Name, s.Problem)
 		}
+		c.printWarnings(&s)
 	}
 	return err
 }
@@ -121,6 +131,7 @@ func (c scheduleCommands) show(ctx context.Context, args []string) error {
 	if c.json {
 		return c.printJSON(s)
 	}
+	c.printWarnings(&s)
 	return c.printFields("Schedule", s.Name, "Task", s.Task, "Of", strings.Join(s.Sources, ", "), "When", s.When+" ("+s.Zone+")",
 		"Keep", s.Keep, "It keeps", s.Keeps, "To", s.To, "Environment", s.EnvFile,
 		"Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,

@@ -11,6 +11,8 @@ import (
 	_ "time/tzdata" // a node without zone files must read every schedule
 
 	"github.com/robfig/cron/v3"
+
+	"lunar/appliance/cluster/records"
 )
 
 const (
@@ -30,6 +32,27 @@ type calendar struct {
 
 // parseCalendar reads a phrase or the five fields of cron, and the name of a time zone.
 func parseCalendar(when, zone string) (*calendar, error) {
+	return newCalendar(when, zone, parseCrontab)
+}
+
+// calendarOf returns the calendar of a stored schedule, by the rules under which it was stored.
+func calendarOf(s *records.Schedule) (*calendar, error) {
+	if s.CronRules {
+		return parseCalendar(s.When, s.Zone)
+	}
+	return newCalendar(s.When, s.Zone, parseByLibrary)
+}
+
+// calendarWarnings says if s runs at other times than its line has in cron.
+func calendarWarnings(s *records.Schedule) []string {
+	if s.CronRules || !needsCronRules(s.When) {
+		return nil
+	}
+	return []string{fmt.Sprintf("it keeps the days that an earlier release read from its times, which are not those "+
+		"of cron; to follow cron: lunarctl schedule set %s --when '%s'", s.Name, s.When)}
+}
+
+func newCalendar(when, zone string, parse func(string) (*cron.SpecSchedule, error)) (*calendar, error) {
 	if len(when) > maxWhen || len(zone) > maxWhen {
 		return nil, fmt.Errorf("times and zone have at most %d characters", maxWhen)
 	}
@@ -37,13 +60,12 @@ func parseCalendar(when, zone string) (*calendar, error) {
 	if err != nil || zone == "Local" {
 		return nil, fmt.Errorf("%q is not a time zone such as UTC or Europe/Berlin", zone)
 	}
-	wall, err := parseWallTimes(when)
+	wall, err := parse(when)
 	if err != nil {
 		return nil, fmt.Errorf(`times %q: %w; write them like "hourly", "every 15m", "daily 02:30", "mon-fri 22:00" or "30 2 * * *"`, when, err)
 	}
 	const allHours = 1<<24 - 1
-	spec, ok := wall.(*cron.SpecSchedule)
-	return &calendar{wall: wall, everyHour: ok && spec.Hour&allHours == allHours, zone: location}, nil
+	return &calendar{wall: wall, everyHour: wall.Hour&allHours == allHours, zone: location}, nil
 }
 
 var (
@@ -61,9 +83,15 @@ var (
 	}
 )
 
-func parseWallTimes(when string) (cron.Schedule, error) {
+func normalize(when string) string {
 	when = strings.ReplaceAll(strings.Join(strings.Fields(strings.ToLower(when)), " "), ", ", ",")
-	line, err := cronLine(longWeekday.ReplaceAllString(strings.TrimPrefix(when, "@"), "$1"))
+	return longWeekday.ReplaceAllString(strings.TrimPrefix(when, "@"), "$1")
+}
+
+// parseByLibrary reads times as release 5f3984c does. It differs from cron above all in a day field
+// such as */2, with which it runs on the days of either field.
+func parseByLibrary(when string) (*cron.SpecSchedule, error) {
+	line, err := cronLine(normalize(when))
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +102,8 @@ func parseWallTimes(when string) (cron.Schedule, error) {
 	if err == nil && wall.Next(time.Unix(0, 0).UTC()).IsZero() {
 		err = errors.New("there is no such day")
 	}
-	return wall, err
+	spec, _ := wall.(*cron.SpecSchedule) // five fields give no other type
+	return spec, err
 }
 
 // cronLine translates a phrase to the five fields of cron.

@@ -5,7 +5,7 @@
 // afterwards. If it dies in between, the next owner repeats the work, which must tolerate that.
 //
 // Without clock or I/O:
-//   - calendar.go: the times of a schedule
+//   - calendar.go, crontab.go: the times of a schedule
 //   - machine.go: who owns a schedule, and when runs begin, are retried and end
 //   - problem.go: what needs a person
 //   - series.go: which snapshots are a schedule's own, and which of them expire

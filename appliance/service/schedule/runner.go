@@ -136,8 +136,8 @@ func (r *nodeRunner) read(ctx context.Context) error {
 	}
 	for _, s := range all {
 		t := cmp.Or(r.tracked[s.ID], &trackedSchedule{})
-		if s.When != t.record.When || s.Zone != t.record.Zone {
-			if t.calendar, err = parseCalendar(s.When, s.Zone); err != nil {
+		if s.When != t.record.When || s.Zone != t.record.Zone || s.CronRules != t.record.CronRules {
+			if t.calendar, err = calendarOf(&s); err != nil {
 				r.svc.deps.Log.Error("this node cannot run a schedule", "schedule", s.Name, "error", err)
 			}
 		}

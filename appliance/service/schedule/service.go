@@ -117,6 +117,7 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 			When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks},
 		Volume: volume, State: api.ScheduleIdle, Owner: s.Owner.Node,
 		Current: describeRun(&s.Current), Last: describeRun(&s.Last), LastOK: s.LastOK,
+		Warnings: calendarWarnings(s),
 	}
 	if len(s.Paths) == 0 {
 		out.Sources = []string{volume}
@@ -132,7 +133,7 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 	case s.Current.Number != 0 || s.Requested:
 		out.State = api.ScheduleWaiting
 	}
-	if c, err := parseCalendar(s.When, s.Zone); err != nil {
+	if c, err := calendarOf(s); err != nil {
 		out.Problem = err.Error()
 	} else if !s.Paused {
 		out.Next, out.Problem = c.next(s.Cursor), problemOf(s, c, svc.clock.now()).Text
@@ -156,20 +157,20 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: r.Keep,
 		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Cursor: svc.clock.now()}
 	sourcesErr := svc.setSources(ctx, &s, r.Sources)
-	if err := cmp.Or(svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node)); err != nil {
+	spec := svc.describe(&s).ScheduleSpec
+	equal := func() (api.Schedule, bool) {
+		old, err := svc.Schedule(ctx, s.Name)
+		return old, err == nil && reflect.DeepEqual(old.ScheduleSpec, spec)
+	}
+	if old, ok := equal(); ok && sourcesErr == nil {
+		return old, nil
+	}
+	whenErr := svc.setWhen(ctx, &s, r.When)
+	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), svc.requireAges(ctx, s.Keep))
+	if err != nil {
 		return api.Schedule{}, operation.APIError(err)
 	}
 	out := svc.describe(&s)
-	equal := func() (api.Schedule, bool) {
-		old, err := svc.Schedule(ctx, s.Name)
-		return old, err == nil && reflect.DeepEqual(old.ScheduleSpec, out.ScheduleSpec)
-	}
-	if old, ok := equal(); ok {
-		return old, nil
-	}
-	if err := svc.requireAges(ctx, s.Keep); err != nil {
-		return api.Schedule{}, err
-	}
 	err = svc.deps.Store.Add(ctx, s)
 	if errors.Is(err, store.ErrExists) {
 		if old, ok := equal(); ok {
@@ -199,7 +200,6 @@ func (svc *Service) recordChange(ctx context.Context, kind, what string, s *api.
 func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.ChangeSchedule) (api.Schedule, error) {
 	s, err := svc.deps.Store.Update(ctx, name, func(s *records.Schedule) (err error) {
 		was := *s
-		setIfGiven(&s.When, r.When)
 		setIfGiven(&s.Zone, r.Zone)
 		setIfGiven(&s.Keep, r.Keep)
 		setIfGiven(&s.To, r.To)
@@ -209,7 +209,12 @@ func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.Chang
 		if s.Zone, err = svc.zoneOrLocal(s.Zone); err != nil {
 			return err
 		}
-		if s.When != was.When || s.Zone != was.Zone {
+		if r.When != nil {
+			if err := svc.setWhen(ctx, s, *r.When); err != nil {
+				return err
+			}
+		}
+		if s.When != was.When || s.Zone != was.Zone || s.CronRules != was.CronRules {
 			s.Cursor = svc.clock.now() // past times of the new calendar were not missed
 		}
 		if r.Paused != nil {

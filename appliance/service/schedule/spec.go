@@ -61,7 +61,7 @@ func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources
 
 // checkSpec refuses a schedule that could never run.
 func (svc *Service) checkSpec(s *records.Schedule) error {
-	if _, err := parseCalendar(s.When, s.Zone); err != nil {
+	if _, err := calendarOf(s); err != nil {
 		return invalid("%v", err)
 	}
 	if _, err := retention.Parse(s.Keep); err != nil {
@@ -103,6 +103,17 @@ func (svc *Service) checkNode(name string) error {
 func (svc *Service) requireAges(ctx context.Context, keep string) error {
 	if policy, _ := retention.Parse(keep); policy.WithinHours > 0 { // checkSpec reports the error
 		return svc.deps.Require(ctx, api.FeatureKeepAges)
+	}
+	return nil
+}
+
+// setWhen gives s times that are read as in cron. It refuses them while a node would read others.
+func (svc *Service) setWhen(ctx context.Context, s *records.Schedule, when string) error {
+	if _, err := parseCalendar(when, s.Zone); err != nil {
+		return invalid("%v", err)
+	}
+	if s.When, s.CronRules = when, needsCronRules(when); s.CronRules {
+		return svc.deps.Require(ctx, api.FeatureCronRules)
 	}
 	return nil
 }

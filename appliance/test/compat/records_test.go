@@ -36,7 +36,9 @@ var rewrittenRecords = map[string]string{
 
 // fieldFeatures has, for each field that release 5f3984c drops, the feature that a command requires
 // before it sets the field.
-var fieldFeatures = map[string]string{}
+var fieldFeatures = map[string]string{
+	"schedule.cronRules": api.FeatureCronRules,
+}
 
 // restoredFields has the fields that release 5f3984c may drop, and why nothing is lost.
 var restoredFields = map[string]string{
