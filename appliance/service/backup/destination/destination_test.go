@@ -20,7 +20,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-const variables = "# comment\r\nexport A='x y' # why\r\n\r\nB=\"$1=\"\nC = a#b\nD=\n"
+const variables = "# comment\r\nexport A='x y' # why\r\n\r\nB='$1='\nC = a#b\nD=\n"
 
 func TestParseVariables(t *testing.T) {
 	if got, err := parseVariables(variables); err != nil || !slices.Equal(got, []string{"A=x y", "B=$1=", "C=a#b", "D="}) {

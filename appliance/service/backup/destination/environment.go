@@ -46,7 +46,26 @@ func environment(o Options) ([]string, error) {
 
 var assignment = regexp.MustCompile(`^(?:export\s+)?(\w+)\s*=\s*(?:"(.*)"(?:\s+#.*)?|'(.*)'(?:\s+#.*)?|(.*))$`)
 
-// parseVariables reads lines of NAME=VALUE, with optional export and quotes. It expands nothing.
+// What a shell does not take literally.
+const expansion = "`" + `|\$[\w{(\[@*#?$!-]`
+
+var (
+	specialInQuotes = regexp.MustCompile(expansion + `|"|\\([$\\]|$)`)
+	specialUnquoted = regexp.MustCompile(expansion + `|["'\\;&|<>()]|(^|:)~|\s#|\s\w+=`)
+	exportOfSeveral = regexp.MustCompile(`^export\s+\w+=.*\s`)
+)
+
+// shellDiffers reports whether a shell may get another value from a line. m is its match of assignment.
+func shellDiffers(m []string) bool {
+	if m[4] == "" {
+		return specialInQuotes.MatchString(m[2]) || strings.Contains(m[3], "'")
+	}
+	_, value, _ := strings.Cut(m[0], "=") // with its leading spaces
+	return specialUnquoted.MatchString(value) || exportOfSeveral.MatchString(m[0])
+}
+
+// parseVariables reads lines of NAME=VALUE, with optional export and quotes. It expands nothing, and
+// refuses a line that a shell reads differently: a repository may have been made with either value.
 // Its errors do not quote the text, which holds passwords.
 func parseVariables(text string) (env []string, err error) {
 	for i, line := range strings.Split(text, "\n") {
@@ -56,6 +75,11 @@ func parseVariables(text string) (env []string, err error) {
 		m := assignment.FindStringSubmatch(line)
 		if m == nil || strings.ContainsRune(line, 0) {
 			return nil, fmt.Errorf("line %d is not NAME=VALUE", i+1)
+		}
+		if shellDiffers(m) {
+			return nil, fmt.Errorf("line %d has quotes, a comment or a sign such as $ \\ ; that a shell would not "+
+				"take literally; write the value itself as NAME='VALUE', or put a password into a file and name "+
+				"that in RESTIC_PASSWORD_FILE", i+1)
 		}
 		env = append(env, m[1]+"="+m[2]+m[3]+m[4])
 	}
