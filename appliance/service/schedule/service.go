@@ -39,6 +39,7 @@ type Exports interface {
 // Backups writes restore points and applies their retention.
 type Backups interface {
 	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
+	BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error)
 }
 
 // Repairs checks, repairs and trims volumes.

@@ -210,26 +210,6 @@ func (a *taskAttempt) count(format string, n int) {
 	}
 }
 
-func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
-	s := a.s
-	r := api.RunBackup{Volume: a.volume, To: s.To, EnvFile: s.EnvFile, NoHooks: s.NoHooks, Keep: s.Keep, Zone: s.Zone,
-		Series: s.Name + "-" + s.ID[:8]} // the retention spares the points of others
-	if len(s.Paths) > 0 {
-		r.Images = fullNames(a.volume, paths)
-	}
-	run, err := a.deps.Backups.RunBackup(ctx, r)
-	if api.CodeOf(err) == api.Unavailable { // a destination that is gone or hangs needs a person
-		return api.Errorf(api.Failed, "%v", err)
-	}
-	if err != nil {
-		return err
-	}
-	a.warnings = append(a.warnings, run.Warnings...)
-	a.done = append(a.done, fmt.Sprintf("wrote %s; read %s", run.Point.Name, api.RoundSize(run.Read)))
-	a.count("deleted %d", len(run.Expired))
-	return nil
-}
-
 func (a *taskAttempt) repair(ctx context.Context) error {
 	trim := a.s.Task == api.TaskTrim
 	r := api.Repair{CheckOnly: a.s.Task == api.TaskCheck, NoCheck: trim, Trim: trim}

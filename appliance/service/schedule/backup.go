@@ -1,0 +1,98 @@
+package schedule
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/datapath/protocol"
+)
+
+// partSeries names the series of a part of the schedule's images. The retention spares the points of
+// other series, so each part keeps all that the schedule promises.
+func (a *taskAttempt) partSeries(part int) string {
+	name := a.s.Name + "-" + a.s.ID[:8]
+	if part > 0 {
+		name += "-" + strconv.Itoa(part+1)
+	}
+	return name
+}
+
+// backupParts divides paths into parts that fit into a snapshot; some may be empty. An image stays in
+// the part that has its newest copy, or that part could expire it before another has written it.
+func (a *taskAttempt) backupParts(ctx context.Context, paths []string) ([][]string, error) {
+	if len(paths) <= protocol.MaxSnapshotImages {
+		return [][]string{paths}, nil
+	}
+	points, err := a.deps.Backups.BackupPoints(ctx, a.s.To, a.s.EnvFile, a.volume)
+	if err != nil && api.CodeOf(err) != api.NotFound {
+		return nil, err
+	}
+	slices.SortStableFunc(points, func(p, q api.BackupPoint) int { return p.Taken.Compare(q.Taken) })
+	parts, partOf := make([][]string, len(points)+len(paths)/protocol.MaxSnapshotImages+1), map[string]int{}
+	numbers := map[string]int{}
+	for part := range parts {
+		numbers[a.partSeries(part)] = part
+	}
+	for _, p := range points {
+		if part, own := numbers[p.Series]; own {
+			for _, file := range p.Images {
+				_, path, _ := strings.Cut(file.Image, "/")
+				partOf[path] = part
+			}
+		}
+	}
+	hasRoom := func(part []string) bool { return len(part) < protocol.MaxSnapshotImages }
+	var others []string
+	for _, path := range paths {
+		if part, known := partOf[path]; known && hasRoom(parts[part]) {
+			parts[part] = append(parts[part], path)
+		} else {
+			others = append(others, path)
+		}
+	}
+	for _, path := range others {
+		part := slices.IndexFunc(parts, hasRoom)
+		parts[part] = append(parts[part], path)
+	}
+	return parts, nil
+}
+
+// backup writes a point for each part. One that fails does not keep the others from being written.
+func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
+	parts, failure := a.backupParts(ctx, paths)
+	for i, part := range parts {
+		if len(part) == 0 || ctx.Err() != nil {
+			continue
+		}
+		whole := len(a.s.Paths) == 0 && len(part) == len(paths)
+		failure = cmp.Or(failure, a.writePoint(ctx, a.partSeries(i), part, whole))
+	}
+	if api.CodeOf(failure) == api.Unavailable { // a destination that is gone or hangs needs a person
+		return api.Errorf(api.Failed, "%v", failure)
+	}
+	return cmp.Or(failure, ctx.Err())
+}
+
+// writePoint backs up paths. whole means that they are all images of the volume.
+func (a *taskAttempt) writePoint(ctx context.Context, series string, paths []string, whole bool) error {
+	s := a.s
+	r := api.RunBackup{
+		Volume: a.volume, To: s.To, EnvFile: s.EnvFile, NoHooks: s.NoHooks, Keep: s.Keep, Zone: s.Zone, Series: series,
+	}
+	if !whole {
+		r.Images = fullNames(a.volume, paths)
+	}
+	run, err := a.deps.Backups.RunBackup(ctx, r)
+	if err != nil {
+		return err
+	}
+	a.warnings = append(a.warnings, run.Warnings...)
+	a.done = append(a.done, fmt.Sprintf("wrote %s; read %s", run.Point.Name, api.RoundSize(run.Read)))
+	a.count("deleted %d", len(run.Expired))
+	return nil
+}
