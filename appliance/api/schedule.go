@@ -43,6 +43,7 @@ type ScheduleSpec struct {
 	EnvFile string   `json:"envFile,omitempty"` // on the node: variables for restic or rclone
 	Node    string   `json:"node,omitempty"`    // the only node that may run it; default: any
 	NoHooks bool     `json:"noHooks,omitempty"` // the images' hooks are not run
+	Force   bool     `json:"force,omitempty"`   // accept a destination that fails; not stored
 }
 
 // ChangeSchedule changes the fields of a ScheduleSpec that are given.
@@ -56,6 +57,7 @@ type ChangeSchedule struct {
 	Node    *string  `json:"node,omitempty"`
 	NoHooks *bool    `json:"noHooks,omitempty"`
 	Paused  *bool    `json:"paused,omitempty"` // true also cancels a run
+	Force   bool     `json:"force,omitempty"`  // accept a destination that fails
 }
 
 // Schedule is a task that the cluster repeats.
@@ -95,7 +97,8 @@ func (c *snapshotClient) Schedule(ctx context.Context, name string) (Schedule, e
 	return call[Schedule](ctx, &c.requestSender, http.MethodGet, schedulePath(name), nil)
 }
 
-// CreateSchedule adds a schedule. It succeeds if an equal one exists.
+// CreateSchedule adds a schedule. It succeeds if an equal one exists. A backup's destination is tried
+// from each node that may run it.
 func (c *snapshotClient) CreateSchedule(ctx context.Context, r ScheduleSpec) (Schedule, error) {
 	return call[Schedule](ctx, &c.requestSender, http.MethodPost, "/v1/schedules", r)
 }

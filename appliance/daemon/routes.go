@@ -74,6 +74,7 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.clusterOps.RegisterPeerRoutes(mux)
 	p.hooks.RegisterPeerRoutes(mux)
 	p.backups.RegisterPeerRoutes(mux)
+	p.schedules.RegisterPeerRoutes(mux)
 	p.repairs.RegisterPeerRoutes(mux)
 	p.profiler.RegisterPeerRoutes(mux)
 	p.validator.RegisterPeerRoutes(mux)

@@ -35,6 +35,7 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f.StringVar(&r.EnvFile, "env-file", "", "file on the node with variables for restic or rclone")
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
 	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
+	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
 
 func (c scheduleCommands) createCommand() *cobra.Command {
@@ -61,6 +62,7 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 		if reflect.ValueOf(change).IsZero() {
 			return usagef("give a flag that says what to change")
 		}
+		change.Force = r.Force
 		return c.printNext(c.client.ChangeSchedule(ctx, args[0], change))
 	})
 	addScheduleFlags(cmd, &r)

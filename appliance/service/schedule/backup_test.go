@@ -14,6 +14,7 @@ import (
 
 // lastPointOnly is a destination that keeps one point of each series.
 type lastPointOnly struct {
+	Backups
 	points  []api.BackupPoint
 	failing string // a series
 	runs    int64

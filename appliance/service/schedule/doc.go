@@ -11,7 +11,7 @@
 //   - series.go: which snapshots are a schedule's own, and which of them expire
 //
 // Around them:
-//   - service.go, spec.go: the API's calls and their checks
+//   - service.go, spec.go, destination.go: the API's calls and their checks
 //   - runner.go: the loop that drives the machine on each node
 //   - tasks.go, backup.go: the work
 //   - clock.go, zone.go: the time and the default time zone

@@ -40,6 +40,7 @@ type Exports interface {
 type Backups interface {
 	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
 	BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error)
+	TryDestination(ctx context.Context, to, envFile string) error
 }
 
 // Repairs checks, repairs and trims volumes.
@@ -172,6 +173,9 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 		return api.Schedule{}, operation.APIError(err)
 	}
 	out := svc.describe(&s)
+	if out.Warnings, err = svc.tryDestination(ctx, &s, r.Force); err != nil {
+		return api.Schedule{}, err
+	}
 	err = svc.deps.Store.Add(ctx, s)
 	if errors.Is(err, store.ErrExists) {
 		if old, ok := equal(); ok {
@@ -199,45 +203,67 @@ func (svc *Service) recordChange(ctx context.Context, kind, what string, s *api.
 
 // ChangeSchedule implements server.Schedules.
 func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.ChangeSchedule) (api.Schedule, error) {
-	s, err := svc.deps.Store.Update(ctx, name, func(s *records.Schedule) (err error) {
-		was := *s
-		setIfGiven(&s.Zone, r.Zone)
-		setIfGiven(&s.Keep, r.Keep)
-		setIfGiven(&s.To, r.To)
-		setIfGiven(&s.EnvFile, r.EnvFile)
-		setIfGiven(&s.Node, r.Node)
-		setIfGiven(&s.NoHooks, r.NoHooks)
-		if s.Zone, err = svc.zoneOrLocal(s.Zone); err != nil {
-			return err
-		}
-		if r.When != nil {
-			if err := svc.setWhen(ctx, s, *r.When); err != nil {
-				return err
-			}
-		}
-		if s.When != was.When || s.Zone != was.Zone || s.CronRules != was.CronRules {
-			s.Cursor = svc.clock.now() // past times of the new calendar were not missed
-		}
-		if r.Paused != nil {
-			setPaused(s, *r.Paused, svc.clock.now())
-		}
-		if r.Sources != nil {
-			err = svc.setSources(ctx, s, r.Sources)
-		}
-		if r.Keep != nil {
-			err = cmp.Or(err, svc.requireAges(ctx, s.Keep))
-		}
-		if r.Node != nil {
-			err = cmp.Or(err, svc.checkNode(s.Node))
-		}
-		return cmp.Or(err, svc.checkSpec(s))
-	})
+	warnings, err := svc.tryChange(ctx, name, &r)
+	if err != nil {
+		return api.Schedule{}, explain(name, err)
+	}
+	s, err := svc.deps.Store.Update(ctx, name, func(s *records.Schedule) error { return svc.applyChange(ctx, s, &r) })
 	if err != nil {
 		return api.Schedule{}, explain(name, err)
 	}
 	out := svc.describe(&s)
+	out.Warnings = append(out.Warnings, warnings...)
 	svc.recordChange(ctx, "schedule.change", "changed", &out)
 	return out, nil
+}
+
+// tryChange tries the destination if r says where a backup goes, or from where.
+func (svc *Service) tryChange(ctx context.Context, name string, r *api.ChangeSchedule) (warnings []string, err error) {
+	if r.To == nil && r.EnvFile == nil && r.Node == nil {
+		return nil, nil
+	}
+	s, err := svc.deps.Store.Get(ctx, name)
+	if err == nil {
+		err = svc.applyChange(ctx, &s, r)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return svc.tryDestination(ctx, &s, r.Force)
+}
+
+func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api.ChangeSchedule) (err error) {
+	was := *s
+	setIfGiven(&s.Zone, r.Zone)
+	setIfGiven(&s.Keep, r.Keep)
+	setIfGiven(&s.To, r.To)
+	setIfGiven(&s.EnvFile, r.EnvFile)
+	setIfGiven(&s.Node, r.Node)
+	setIfGiven(&s.NoHooks, r.NoHooks)
+	if s.Zone, err = svc.zoneOrLocal(s.Zone); err != nil {
+		return err
+	}
+	if r.When != nil {
+		if err := svc.setWhen(ctx, s, *r.When); err != nil {
+			return err
+		}
+	}
+	if s.When != was.When || s.Zone != was.Zone || s.CronRules != was.CronRules {
+		s.Cursor = svc.clock.now() // past times of the new calendar were not missed
+	}
+	if r.Paused != nil {
+		setPaused(s, *r.Paused, svc.clock.now())
+	}
+	if r.Sources != nil {
+		err = svc.setSources(ctx, s, r.Sources)
+	}
+	if r.Keep != nil {
+		err = cmp.Or(err, svc.requireAges(ctx, s.Keep))
+	}
+	if r.Node != nil {
+		err = cmp.Or(err, svc.checkNode(s.Node))
+	}
+	return cmp.Or(err, svc.checkSpec(s))
 }
 
 func setIfGiven[T any](field, value *T) {

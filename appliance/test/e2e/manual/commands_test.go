@@ -43,12 +43,15 @@ var scenarios = map[string]pageScenario{
 	"configuration.md": {setup: (*exampleCluster).start},
 	"connect.md":       {setup: (*exampleCluster).serve},
 	"snapshots.md":     {setup: (*exampleCluster).serve},
-	"schedules.md":     {setup: (*exampleCluster).serve},
 	"kubernetes.md":    {setup: (*exampleCluster).serve},
 	"repair.md":        {setup: (*exampleCluster).serve},
 	"files.md":         {setup: (*exampleCluster).serve},
 	"proxmox.md":       {setup: (*exampleCluster).serve},
 	"libvirt.md":       {setup: (*exampleCluster).serve},
+	"schedules.md": {setup: func(s *exampleCluster) {
+		s.serve()
+		s.nodes[0].Values["/mnt/backup"] = "$PWD/backups"
+	}},
 	"monitor.md": {setup: func(s *exampleCluster) { // e2e/alerts has receivers
 		s.serve()
 		s.nodes[0].Values["mail.example.org"] = "127.0.0.1"

@@ -1,0 +1,93 @@
+package daemon
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+	"lunar/internal/eventually"
+)
+
+func nightlyBackup(name, to string) api.ScheduleSpec {
+	return api.ScheduleSpec{
+		Name: name, Task: api.TaskBackup, Sources: []string{"Volume1"},
+		When: "0 0 29 2 *", Zone: "UTC", Keep: "7", To: to,
+	}
+}
+
+func TestScheduleTriesItsDestination(t *testing.T) {
+	b, ctx, readOnly := newScheduleNode(t), t.Context(), t.TempDir()
+	must(t, unix.Mount("none", readOnly, "tmpfs", unix.MS_RDONLY, ""))
+	t.Cleanup(func() { must(t, unix.Unmount(readOnly, 0)) })
+	good := t.TempDir()
+	_, err := b.client.CreateSchedule(ctx, nightlyBackup("good", good))
+	must(t, err)
+	t.Setenv("PATH", good)
+	for to, text := range map[string]string{
+		good + "/typo": "no such file", readOnly: "read-only", "restic:": "restic is not installed",
+	} {
+		_, err = b.client.CreateSchedule(ctx, nightlyBackup("bad", to))
+		apitest.WantRefusal(t, err, api.Refused, text, "on node "+b.config.Node.Name)
+		_, err = b.client.ChangeSchedule(ctx, "good", api.ChangeSchedule{To: &to})
+		apitest.WantRefusal(t, err, api.Refused, text)
+	}
+	if all, err := b.client.Schedules(ctx); err != nil || len(all) != 1 || all[0].To != good {
+		t.Fatalf("%+v, %v", all, err)
+	}
+	s, err := b.client.ChangeSchedule(ctx, "good", api.ChangeSchedule{To: new(good + "/later"), Force: true})
+	if err != nil || len(s.Warnings) != 1 {
+		t.Fatalf("%+v, %v", s, err)
+	}
+	_, err = b.client.ChangeSchedule(ctx, "good", api.ChangeSchedule{Paused: new(true)})
+	must(t, err)
+}
+
+func TestScheduleConsidersOtherNodes(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	c := newTestCluster(t, 3)
+	ctx, one := t.Context(), c.all[0].client
+	c.exportImage(t)
+	bin := t.TempDir() // its rclone lacks the remote on n2, which it knows by its home
+	script := "#!/bin/sh\ncase $HOME in " + c.all[1].config.StateDir + "*) echo no section >&2; exit 1; esac; echo []\n"
+	must(t, os.WriteFile(filepath.Join(bin, "rclone"), []byte(script), 0o700))
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	r := nightlyBackup("n", "rclone:remote:")
+	_, err := one.CreateSchedule(ctx, r)
+	apitest.WantRefusal(t, err, api.Refused, "would fail on node n2", "no section")
+	r.Node = "n3"
+	s, err := one.CreateSchedule(ctx, r)
+	if err != nil || len(s.Warnings) != 0 {
+		t.Fatalf("%+v, %v", s, err)
+	}
+	_, err = one.ChangeSchedule(ctx, "n", api.ChangeSchedule{Node: new("")})
+	apitest.WantRefusal(t, err, api.Refused, "would fail on node n2")
+
+	c.all[2].stop()
+	eventually.True(t, "n3 is down, and counts as a node of release 5f3984c", func() bool {
+		must(t, c.all[0].daemon.db.SetFeatures(ctx, "n3", nil))
+		n, err := one.Node(ctx, "n3")
+		return err == nil && !n.Present && c.all[0].daemon.parts.peers.Require(ctx, api.FeatureKeepAges) != nil
+	})
+	s, err = one.ChangeSchedule(ctx, "n", api.ChangeSchedule{To: &r.To, When: new("0 0 29 2 7"), Keep: new("2 weekly")})
+	if err != nil || !strings.Contains(strings.Join(s.Warnings, ""), "not tried from node n3") {
+		t.Fatalf("%+v, %v", s, err)
+	}
+	for feature, change := range map[string]api.ChangeSchedule{
+		api.FeatureKeepAges:  {Keep: new("2 weeks"), When: &r.When},
+		api.FeatureCronRules: {Keep: &r.Keep, When: new("0 3 1-7 * */7")},
+	} {
+		_, err = one.ChangeSchedule(ctx, "n", change)
+		apitest.WantRefusal(t, err, api.Refused, "node n3", feature)
+		other := r
+		other.Name, other.Keep, other.When = "other", *change.Keep, *change.When
+		_, err = one.CreateSchedule(ctx, other)
+		apitest.WantRefusal(t, err, api.Refused, "node n3", feature)
+	}
+}
