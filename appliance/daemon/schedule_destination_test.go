@@ -91,3 +91,34 @@ func TestScheduleConsidersOtherNodes(t *testing.T) {
 		apitest.WantRefusal(t, err, api.Refused, "node n3", feature)
 	}
 }
+
+// The hook of one image does not begin. Its copies stay, and the other gets new ones.
+func TestScheduleSavesImagesBesideAFailedHook(t *testing.T) {
+	b, ctx, to := newScheduleNode(t), t.Context(), t.TempDir()
+	_, err := b.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/db", Size: 1 << 20})
+	must(t, err)
+	b.addHourly(api.ScheduleSpec{Name: "s", Task: api.TaskSnapshot, Keep: "2"}, "Volume1")
+	run := func(name string) error { _, err := b.client.RunSchedule(ctx, name); return err }
+	must(t, run("s"))
+	must(t, run("s"))
+	setHook := func() {
+		_, err = b.client.SetHook(ctx, api.Hook{Image: "Volume1/db", Before: "echo it is busy; false"})
+		must(t, err)
+	}
+	setHook()
+	for range 2 {
+		apitest.WantRefusal(t, run("s"), api.Failed, "left out db", "it is busy", "schedule set s --no-hooks")
+	}
+	b.wantCopies("db@1 db@2 disk.img@3 disk.img@4")
+	must(t, b.client.DeleteSchedule(ctx, "s"))
+
+	must(t, b.client.ClearHook(ctx, "Volume1/db"))
+	b.addHourly(api.ScheduleSpec{Name: "b", Task: api.TaskBackup, Keep: "1", To: to}, "Volume1")
+	must(t, run("b"))
+	setHook()
+	apitest.WantRefusal(t, run("b"), api.Failed, "left out db", "wrote")
+	points, err := b.client.BackupPoints(ctx, to, "", "")
+	if err != nil || len(points) != 2 || len(points[0].Images) != 2 || len(points[1].Images) != 1 {
+		t.Fatalf("%+v, %v", points, err)
+	}
+}

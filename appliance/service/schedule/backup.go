@@ -69,8 +69,16 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 		if len(part) == 0 || ctx.Err() != nil {
 			continue
 		}
-		whole := len(a.s.Paths) == 0 && len(part) == len(paths)
-		failure = cmp.Or(failure, a.writePoint(ctx, a.partSeries(i), part, whole))
+		failure = cmp.Or(failure, a.aroundFailedHooks(part, func(some []string) error {
+			r := api.RunBackup{Series: a.partSeries(i), Keep: a.s.Keep}
+			if len(a.s.Paths) > 0 || len(some) < len(paths) {
+				r.Images = fullNames(a.volume, some)
+			}
+			if len(some) < len(part) {
+				r.Keep = "all" // a point without an image must not displace those that have it
+			}
+			return a.writePoint(ctx, r)
+		}))
 	}
 	if api.CodeOf(failure) == api.Unavailable { // a destination that is gone or hangs needs a person
 		return api.Errorf(api.Failed, "%v", failure)
@@ -78,15 +86,9 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 	return cmp.Or(failure, ctx.Err())
 }
 
-// writePoint backs up paths. whole means that they are all images of the volume.
-func (a *taskAttempt) writePoint(ctx context.Context, series string, paths []string, whole bool) error {
-	s := a.s
-	r := api.RunBackup{
-		Volume: a.volume, To: s.To, EnvFile: s.EnvFile, NoHooks: s.NoHooks, Keep: s.Keep, Zone: s.Zone, Series: series,
-	}
-	if !whole {
-		r.Images = fullNames(a.volume, paths)
-	}
+// writePoint completes r from the schedule, and runs it.
+func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup) error {
+	r.Volume, r.To, r.EnvFile, r.NoHooks, r.Zone = a.volume, a.s.To, a.s.EnvFile, a.s.NoHooks, a.s.Zone
 	run, err := a.deps.Backups.RunBackup(ctx, r)
 	if err != nil {
 		return err

@@ -13,6 +13,6 @@
 // Around them:
 //   - service.go, spec.go, destination.go: the API's calls and their checks
 //   - runner.go: the loop that drives the machine on each node
-//   - tasks.go, backup.go: the work
+//   - tasks.go, backup.go, hooks.go: the work
 //   - clock.go, zone.go: the time and the default time zone
 package schedule

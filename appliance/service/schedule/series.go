@@ -98,8 +98,11 @@ func (series snapshotSeries) missing(s *records.Schedule, paths []string) (take 
 type expiredCopy struct{ snapshot, path string }
 
 // expired returns what the policy does not keep. The newest copy of each image stays regardless,
-// since it is all that is left of an image that was deleted; lastCopies counts those.
-func (series snapshotSeries) expired(policy retention.Policy, zone *time.Location) (out []expiredCopy, lastCopies int) {
+// since it is all that is left of an image that was deleted; lastCopies counts those. So do all copies of
+// the spared paths.
+func (series snapshotSeries) expired(
+	policy retention.Policy, zone *time.Location, spared ...string,
+) (out []expiredCopy, lastCopies int) {
 	var runs []time.Time
 	runOf, newest := make([]int, len(series)), map[string]int{}
 	for i, one := range series {
@@ -116,8 +119,9 @@ func (series snapshotSeries) expired(policy retention.Policy, zone *time.Locatio
 		if keep[runOf[i]] {
 			continue
 		}
-		replaced := slices.DeleteFunc(slices.Clone(one.paths), func(p string) bool { return newest[p] == i })
-		lastCopies += len(one.paths) - len(replaced)
+		due := slices.DeleteFunc(slices.Clone(one.paths), func(p string) bool { return slices.Contains(spared, p) })
+		replaced := slices.DeleteFunc(slices.Clone(due), func(p string) bool { return newest[p] == i })
+		lastCopies += len(due) - len(replaced)
 		if len(replaced) == len(one.paths) {
 			replaced = []string{""}
 		}

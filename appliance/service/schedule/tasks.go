@@ -29,10 +29,16 @@ type taskAttempt struct {
 	volume   string // its present name
 	done     []string
 	warnings []string
+
+	leftOut    []string // paths of the images whose hooks failed
+	hookCauses []string
 }
 
 func (a *taskAttempt) run(ctx context.Context) *attemptResult {
 	err := operation.APIError(a.work(ctx))
+	if err == nil {
+		err = a.leftOutError()
+	}
 	r := &attemptResult{run: a.s.Current.Number, result: api.RunOK, text: strings.Join(slices.Concat(a.warnings, a.done), "; ")}
 	switch code := api.CodeOf(err); {
 	case code == api.Busy || code == api.Unavailable:
@@ -158,17 +164,24 @@ func (a *taskAttempt) snapshot(ctx context.Context, paths []string) error {
 		a.done = append(a.done, "took "+series[len(series)-1].name)
 	}
 	for _, one := range missing {
-		r := api.CreateSnapshot{Name: one.name, Images: fullNames(a.volume, one.paths), NoHooks: a.s.NoHooks}
-		set, err := a.deps.Snapshots.CreateSnapshot(ctx, r)
-		if api.CodeOf(err) == api.Exists {
-			return api.Errorf(api.Busy, "an interrupted attempt has only now taken %s", one.name)
-		}
+		err := a.aroundFailedHooks(one.paths, func(paths []string) error { return a.take(ctx, one.name, paths) })
 		if err != nil {
 			return err
 		}
-		a.done, a.warnings = append(a.done, "took "+one.name), append(a.warnings, set.Warnings...)
 	}
 	return nil
+}
+
+func (a *taskAttempt) take(ctx context.Context, name string, paths []string) error {
+	r := api.CreateSnapshot{Name: name, Images: fullNames(a.volume, paths), NoHooks: a.s.NoHooks}
+	set, err := a.deps.Snapshots.CreateSnapshot(ctx, r)
+	if api.CodeOf(err) == api.Exists {
+		return api.Errorf(api.Busy, "an interrupted attempt has only now taken %s", name)
+	}
+	if err == nil {
+		a.done, a.warnings = append(a.done, "took "+name), append(a.warnings, set.Warnings...)
+	}
+	return err
 }
 
 // prune deletes the expired snapshots. Those in use stay for a later run.
@@ -181,7 +194,7 @@ func (a *taskAttempt) prune(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	expired, lastCopies := series.expired(policy, a.zone)
+	expired, lastCopies := series.expired(policy, a.zone, a.leftOut...)
 	deleted, inUse := 0, 0
 	for _, one := range expired {
 		if err = a.deps.Exports.CheckSnapshotNotMapped(a.volume, one.snapshot, ""); err == nil {

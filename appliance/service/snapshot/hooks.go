@@ -160,6 +160,31 @@ type imageHook struct {
 	path string
 	hook records.Hook
 	end  func(ctx context.Context, taken bool) error // nil unless the hook is in effect
+
+	failed bool // it did not begin, or ended too early
+}
+
+// hookError is the failure of a snapshot by the fault of some images' hooks.
+type hookError struct {
+	error
+	paths []string
+}
+
+// Unwrap returns the error for the user.
+func (e *hookError) Unwrap() error { return e.error }
+
+// FailedPaths returns those images. A snapshot of the others may succeed.
+func (e *hookError) FailedPaths() []string { return e.paths }
+
+// blame adds to err the images whose hooks have failed.
+func (sh *snapshotHooks) blame(err error) error {
+	e := &hookError{error: err}
+	for _, b := range sh.hooks {
+		if b.failed {
+			e.paths = append(e.paths, b.path)
+		}
+	}
+	return e
 }
 
 // RunAround calls take between the before and after steps of the images' hooks, which run in
@@ -192,8 +217,13 @@ func (svc *HookService) RunAround(
 	case errors.Is(err, protocol.ErrInstantLost):
 		err = errors.Join(api.Errorf(api.Busy, "%v: the guests were no longer frozen", err).WithHint("try again"), undo())
 	case err == nil && sh.late != nil:
-		err = errors.Join(api.Errorf(api.Failed, "%v", sh.late).
-			WithHint("give the hook more time: lunarctl image hook IMAGE --limit D …"), undo())
+		err = api.Errorf(api.Failed, "%v", sh.late).
+			WithHint("give the hook more time: lunarctl image hook IMAGE --limit D …")
+		if stays := undo(); stays != nil {
+			err = errors.Join(err, stays)
+		} else {
+			err = sh.blame(err)
+		}
 	}
 	return len(sh.hooks), sh.warnings, err
 }
@@ -247,6 +277,7 @@ func (sh *snapshotHooks) begin(ctx context.Context) error {
 		} else {
 			b.end, err = sh.beginRemote(ctx, b)
 		}
+		b.failed = err != nil
 		return err
 	})
 	if err == nil {
@@ -254,7 +285,7 @@ func (sh *snapshotHooks) begin(ctx context.Context) error {
 	}
 	sh.svc.events.Record(ctx, records.Event{Kind: "snapshot.hook", Volume: sh.v.Name(),
 		Text: fmt.Sprintf("snapshot %s was not taken: %v", sh.snapshot, err)})
-	return api.Errorf(api.Refused, "%v", err).WithHint("fix the hook, or take the snapshot without: lunarctl snapshot create --no-hooks")
+	return sh.blame(api.Errorf(api.Refused, "%v", err).WithHint("fix the hook, or repeat the command with --no-hooks"))
 }
 
 func (sh *snapshotHooks) beginLocal(ctx context.Context, b *imageHook) (func(context.Context, bool) error, error) {
@@ -286,6 +317,7 @@ func (sh *snapshotHooks) finish(ctx context.Context, taken bool, selected func(*
 		switch {
 		case err == nil:
 		case errors.Is(err, hook.ErrLate):
+			b.failed = true
 			sh.late = errors.Join(sh.late, fmt.Errorf("image %s: %w", b.path, err))
 		default:
 			sh.warnings = append(sh.warnings, fmt.Sprintf("image %s, node %s: %v", b.path, b.hook.Node, err))

@@ -2,10 +2,13 @@ package snapshot
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/snapshot/hook"
 )
 
 func TestGuestsThawAtTheInstant(t *testing.T) {
@@ -32,4 +35,19 @@ func TestGuestsThawAtTheInstant(t *testing.T) {
 		sh.finish(t.Context(), true, func(*imageHook) bool { return true })
 		want("at the end", 1, 1)
 	})
+}
+
+func TestLateHookIsBlamed(t *testing.T) {
+	ending := func(err error) func(context.Context, bool) error {
+		return func(context.Context, bool) error { return err }
+	}
+	sh := &snapshotHooks{hooks: []*imageHook{
+		{path: "good", end: ending(nil)}, {path: "late", end: ending(hook.ErrLate)},
+		{path: "untidy", end: ending(hook.ErrAfter)},
+	}}
+	sh.finish(t.Context(), true, func(*imageHook) bool { return true })
+	var blamed *hookError
+	if !errors.As(sh.blame(sh.late), &blamed) || !slices.Equal(blamed.FailedPaths(), []string{"late"}) {
+		t.Errorf("%+v", blamed)
+	}
 }
