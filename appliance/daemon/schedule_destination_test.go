@@ -60,7 +60,7 @@ func TestScheduleConsidersOtherNodes(t *testing.T) {
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	r := nightlyBackup("n", "rclone:remote:")
 	_, err := one.CreateSchedule(ctx, r)
-	apitest.WantRefusal(t, err, api.Refused, "would fail on node n2", "no section")
+	apitest.WantRefusal(t, err, api.Refused, "would fail on node n2", "no section", "/etc/lunar/rclone.conf")
 	r.Node = "n3"
 	s, err := one.CreateSchedule(ctx, r)
 	if err != nil || len(s.Warnings) != 0 {

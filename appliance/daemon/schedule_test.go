@@ -208,5 +208,5 @@ func TestSchedulesAtOneMoment(t *testing.T) {
 	b.awaitAlert("")
 	must(t, os.RemoveAll(b.dir+"/to"))
 	b.runAt(8, "b", api.RunFailed, b.dir+"/to")
-	b.awaitAlert("the backup of 2026-01-05 08:00 UTC failed")
+	b.awaitAlert("volume Volume1: the backup of 2026-01-05 08:00 UTC failed on node " + b.config.Node.Name)
 }

@@ -17,24 +17,27 @@ func TestRetries(t *testing.T) {
 		seconds []int // after each attempt
 		problem string
 	}{
-		{&attemptResult{run: 1, result: api.RunFailed, text: "full"}, []int{60, 240, 960, 3840, 0}, "failed: full"},
+		{&attemptResult{run: 1, result: api.RunFailed, text: "full"}, []int{60, 240, 960, 3840, 0}, "n1: full"},
 		{&attemptResult{run: 1, result: api.RunFailed, final: true}, []int{0}, "failed"},
-		{&attemptResult{run: 1, text: "offline"}, []int{1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600}, "retried: offline"},
-		{nil, []int{0, 0, 0, 0, 0}, "failed: interrupted"},
+		{&attemptResult{run: 1, text: "offline"}, []int{1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600},
+			"retried on node n1: offline"},
+		{nil, []int{0, 0, 0, 0, 0}, "failed on node n1: interrupted"},
 	} {
 		s, n := &records.Schedule{Cursor: utc("2026-01-01T12:00")}, &nodeState{now: utc("2026-01-02T00:00"), result: want.result}
+		n.self.Node = "n1"
+		s.Owner = n.self
 		var seconds []int
 		for len(seconds) < 12 && advance(s, c, n) == stepStart {
 			var delay time.Duration
 			if advance(s, c, n) == stepRecord {
 				delay = retryDelay(&s.Current, n.result)
 			}
-			if advance(s, c, &nodeState{now: n.now, backoff: true}) != stepNone {
+			if advance(s, c, &nodeState{self: n.self, now: n.now, backoff: true}) != stepNone {
 				t.Fatal("an attempt starts before its delay has passed")
 			}
 			seconds, n.now = append(seconds, int(delay.Seconds())), n.now.Add(delay)
 		}
-		if p := problemOf(s, c, n.now); !slices.Equal(seconds, want.seconds) || !strings.Contains(p.Text, want.problem) {
+		if p := troubleOf(s, c, n.now); !slices.Equal(seconds, want.seconds) || !strings.Contains(p.Text, want.problem) {
 			t.Errorf("%v, %q; want %v, %q", seconds, p.Text, want.seconds, want.problem)
 		}
 	}
@@ -48,7 +51,7 @@ func TestSlowScheduleKeepsItsAlert(t *testing.T) {
 		for action := stepStore; action != stepNone; {
 			action = advance(s, c, &nodeState{now: now, result: &attemptResult{run: s.Current.Number, result: api.RunOK},
 				working: s.Current.Running && now.Sub(s.Current.Started) < 70*time.Minute})
-			if text := problemOf(s, c, now).Text; strings.Contains(text, "cannot keep up") != (now.Sub(start) >= 2*time.Hour) {
+			if text := troubleOf(s, c, now).Text; strings.Contains(text, "cannot keep up") != (now.Sub(start) >= 2*time.Hour) {
 				t.Fatalf("at %v: %q", now, text)
 			}
 		}

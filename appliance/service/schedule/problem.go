@@ -20,7 +20,15 @@ func alertKey(name string) string {
 
 // problemOf returns the alert of a schedule, or the zero value. An alert lasts until a run is on
 // time and succeeds, so a schedule in lasting trouble does not alternate.
-func problemOf(s *records.Schedule, c *calendar, now time.Time) api.Problem {
+func problemOf(s *records.Schedule, volume string, c *calendar, now time.Time) api.Problem {
+	p := troubleOf(s, c, now)
+	if p.Text != "" {
+		p.Text = "volume " + volume + ": " + p.Text
+	}
+	return p
+}
+
+func troubleOf(s *records.Schedule, c *calendar, now time.Time) api.Problem {
 	subject, current, last := problemkind.Subject{Name: s.Name}, &s.Current, &s.Last
 	missed := cmp.Or(missedText(current, c), missedText(last, c))
 	switch {
@@ -32,15 +40,19 @@ func problemOf(s *records.Schedule, c *calendar, now time.Time) api.Problem {
 			c.format(current.Started), current.Node)
 	case last.Result == api.RunFailed:
 		return problemkind.ScheduleFailed.Newf(subject,
-			"the %s of %s failed: %s", s.Task, c.format(last.Started), last.Text)
+			"the %s of %s failed on node %s: %s", s.Task, c.format(last.Started), cmp.Or(last.Node, s.Owner.Node),
+			last.Text)
 	case current.Postponed > 0 && now.Sub(current.Due) > lateAfter:
 		return problemkind.ScheduleFailed.Newf(subject,
-			"the run of %s was missed and is being retried: %s", c.format(current.Due), current.Text)
+			"the run of %s was missed and is being retried on node %s: %s",
+			c.format(current.Due), current.Node, current.Text)
 	case last.Result == api.RunWarning:
-		return problemkind.ScheduleFailed.Newf(subject, "the %s of %s: %s", s.Task, c.format(last.Started), last.Text)
+		return problemkind.ScheduleFailed.Newf(subject,
+			"the %s of %s on node %s: %s", s.Task, c.format(last.Started), last.Node, last.Text)
 	case last.Overran:
 		return problemkind.ScheduleSlow.Newf(subject,
-			"it cannot keep up: the run of %s took %v", c.format(last.Started), last.Ended.Sub(last.Started))
+			"it cannot keep up: the run of %s took %v on node %s",
+			c.format(last.Started), last.Ended.Sub(last.Started), last.Node)
 	case missed != "":
 		return problemkind.ScheduleMissed.Newf(subject, "%s", missed)
 	}

@@ -270,7 +270,7 @@ func (r *nodeRunner) report(ctx context.Context, t *trackedSchedule, self record
 		t.reported = nil
 		return
 	}
-	p := problemOf(&t.record, t.calendar, r.svc.clock.now())
+	p := problemOf(&t.record, r.svc.deps.Volumes.NameOf(t.record.VolumeID), t.calendar, r.svc.clock.now())
 	switch {
 	case t.reported != nil && *t.reported == p:
 	case p.Text == "":

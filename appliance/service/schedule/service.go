@@ -138,7 +138,7 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 	if c, err := calendarOf(s); err != nil {
 		out.Problem = err.Error()
 	} else if !s.Paused {
-		out.Next, out.Problem = c.next(s.Cursor), problemOf(s, c, svc.clock.now()).Text
+		out.Next, out.Problem = c.next(s.Cursor), problemOf(s, volume, c, svc.clock.now()).Text
 	}
 	return out
 }
@@ -303,7 +303,8 @@ func (svc *Service) RunSchedule(ctx context.Context, name string) (api.ScheduleR
 		case s.ID != asked.ID || s.Paused:
 			return api.ScheduleRun{}, api.Errorf(api.Failed, "schedule %s was paused or deleted", name)
 		case s.Last.Number > before && s.Last.Result == api.RunFailed:
-			return api.ScheduleRun{}, api.Errorf(api.Failed, "schedule %s failed: %s", name, s.Last.Text)
+			return api.ScheduleRun{}, api.Errorf(api.Failed, "schedule %s failed on node %s: %s",
+				name, s.Last.Node, s.Last.Text)
 		case s.Last.Number > before:
 			return *describeRun(&s.Last), nil
 		case s.Current.Number > before && s.Current.Postponed >= awaitedPostpones:

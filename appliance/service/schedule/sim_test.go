@@ -84,7 +84,7 @@ func (w *simCluster) decide(n *simNode) {
 	if s.Last != w.record.Last {
 		w.ended, w.missed = w.ended+1, w.missed+s.Last.Missed
 		w.require(s.Last.Result != api.RunOK || w.has(w.takenBy[s.Last.Number]), "a run has succeeded without a snapshot")
-		w.require(s.Last.Result == api.RunOK && s.Last.Missed == 0 || problemOf(&s, w.calendar, w.now).Text != "", "no alert")
+		w.require(s.Last.Result == api.RunOK && s.Last.Missed == 0 || troubleOf(&s, w.calendar, w.now).Text != "", "no alert")
 	}
 	s.Revision++
 	if w.record = s; w.fault(10) {
@@ -188,7 +188,7 @@ func TestSimulation(t *testing.T) {
 			w.run(simTicks/3, nil)
 			if spread < 60 || perDay > 1 { // a very wrong clock may yet meet a day of 23 or 25 hours
 				w.require(len(w.made)-before == perDay, "%d snapshots in a day without faults", len(w.made)-before)
-				w.require(problemOf(&w.record, w.calendar, w.now).Text == "", "the alert stays")
+				w.require(troubleOf(&w.record, w.calendar, w.now).Text == "", "the alert stays")
 			}
 			w.require(w.has(w.made[len(w.made)-1]) && len(w.volume) <= simKeep+1, "the wrong snapshots are kept")
 			if spread < 60 { // each time has had one run, or was reported

@@ -20,6 +20,15 @@ const (
 	rcloneConfig   = "/etc/lunar/rclone.conf"
 )
 
+// settingsOf names the files in which a program's failure may have its cause.
+func settingsOf(program string, o Options) string {
+	file := cmp.Or(o.EnvFile, defaultEnvFile+" or --env-file")
+	if program == "rclone" {
+		return "that node's " + rcloneConfig + ", and its variables in " + file
+	}
+	return "that node's credentials in " + file
+}
+
 // environment returns the variables of a program. Of lunard's own it gets only PATH.
 func environment(o Options) ([]string, error) {
 	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + o.Home, "RCLONE_CONFIG=" + rcloneConfig, "RCLONE_ASK_PASSWORD=false"}

@@ -101,7 +101,7 @@ func (p *helperProgram) explain(verb string, err error, output string) error {
 		return fullError(p.options.Location, output)
 	}
 	return api.Errorf(api.Unavailable, "destination %s: %s %s: %v: %s", p.options.Location, p.name, verb, err, output).
-		WithHint("check that it exists, and the credentials in %s or --env-file", defaultEnvFile)
+		WithHint("check that it exists, and %s", settingsOf(p.name, p.options))
 }
 
 // stop kills the program. It does not wait for one that hangs in the kernel.
