@@ -38,11 +38,12 @@ type ScheduleSpec struct {
 	Sources []string `json:"sources"`           // VOLUME, or folders and images as VOLUME/PATH
 	When    string   `json:"when"`              // "hourly", "mon-fri 22:30", or the fields of cron
 	Zone    string   `json:"zone,omitempty"`    // such as Europe/Berlin; default: the node's
-	Keep    string   `json:"keep,omitempty"`    // such as "24 hourly, 7 daily", or "all"
+	Keep    string   `json:"keep,omitempty"`    // such as "24 hourly, 7 daily", "within 30d" or "all"
 	To      string   `json:"to,omitempty"`      // a backup's destination
 	EnvFile string   `json:"envFile,omitempty"` // on the node: variables for restic or rclone
 	Node    string   `json:"node,omitempty"`    // the only node that may run it; default: any
 	NoHooks bool     `json:"noHooks,omitempty"` // the images' hooks are not run
+	Force   bool     `json:"force,omitempty"`   // accept a destination that fails; not stored
 }
 
 // ChangeSchedule changes the fields of a ScheduleSpec that are given.
@@ -56,6 +57,7 @@ type ChangeSchedule struct {
 	Node    *string  `json:"node,omitempty"`
 	NoHooks *bool    `json:"noHooks,omitempty"`
 	Paused  *bool    `json:"paused,omitempty"` // true also cancels a run
+	Force   bool     `json:"force,omitempty"`  // accept a destination that fails
 }
 
 // Schedule is a task that the cluster repeats.
@@ -69,6 +71,9 @@ type Schedule struct {
 	Last    *ScheduleRun `json:"last,omitempty"`
 	LastOK  time.Time    `json:"lastOk,omitzero"`   // start of the last run that did not fail
 	Problem string       `json:"problem,omitempty"` // the text of its alert
+	Keeps   string       `json:"keeps,omitempty"`   // Keep in plain words
+
+	Warnings []string `json:"warnings,omitempty"` // about its settings
 }
 
 // ScheduleRun is one run of a schedule.
@@ -92,7 +97,8 @@ func (c *snapshotClient) Schedule(ctx context.Context, name string) (Schedule, e
 	return call[Schedule](ctx, &c.requestSender, http.MethodGet, schedulePath(name), nil)
 }
 
-// CreateSchedule adds a schedule. It succeeds if an equal one exists.
+// CreateSchedule adds a schedule. It succeeds if an equal one exists. A backup's destination is tried
+// from each node that may run it.
 func (c *snapshotClient) CreateSchedule(ctx context.Context, r ScheduleSpec) (Schedule, error) {
 	return call[Schedule](ctx, &c.requestSender, http.MethodPost, "/v1/schedules", r)
 }

@@ -30,11 +30,12 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f := cmd.Flags()
 	f.StringVar(&r.When, "when", "", "such as hourly, 'every 15m', 'daily 02:30', 'mon-fri 22:00', or the five fields of cron")
 	f.StringVar(&r.Zone, "zone", "", "time zone, such as Europe/Berlin (default: the node's)")
-	f.StringVar(&r.Keep, "keep", "", "retention, such as '24 hourly, 7 daily, 4 weekly', or all")
+	f.StringVar(&r.Keep, "keep", "", "retention, such as '24 hourly, 7 daily, 4 weekly', '2 weeks', or all")
 	f.StringVar(&r.To, "to", "", "a backup's destination: /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH")
 	f.StringVar(&r.EnvFile, "env-file", "", "file on the node with variables for restic or rclone")
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
 	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
+	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
 
 func (c scheduleCommands) createCommand() *cobra.Command {
@@ -61,6 +62,7 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 		if reflect.ValueOf(change).IsZero() {
 			return usagef("give a flag that says what to change")
 		}
+		change.Force = r.Force
 		return c.printNext(c.client.ChangeSchedule(ctx, args[0], change))
 	})
 	addScheduleFlags(cmd, &r)
@@ -82,13 +84,27 @@ func (c scheduleCommands) setPaused(paused bool) func(context.Context, []string)
 }
 
 func (c scheduleCommands) printNext(s api.Schedule, err error) error {
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case s.State == api.SchedulePaused:
-		return c.printOne(s, "schedule %s is paused", s.Name)
 	}
-	return c.printOne(s, "schedule %s: the next %s is at %s", s.Name, s.Task, s.Next.Local().Format("2006-01-02 15:04 MST"))
+	text := fmt.Sprintf("schedule %s: the next %s is at %s",
+		s.Name, s.Task, s.Next.Local().Format("2006-01-02 15:04 MST"))
+	if s.State == api.SchedulePaused {
+		text = "schedule " + s.Name + " is paused"
+	}
+	if s.Keeps != "" {
+		text += "\nit keeps " + s.Keeps
+	}
+	c.printWarnings(&s)
+	return c.printOne(s, "%s", text)
+}
+
+func (c scheduleCommands) printWarnings(s *api.Schedule) {
+	for _, text := range s.Warnings {
+		if !c.json {
+			c.notice("schedule %s: %s", s.Name, text)
+		}
+	}
 }
 
 func (c scheduleCommands) list(ctx context.Context, _ []string) error {
@@ -104,6 +120,7 @@ func (c scheduleCommands) list(ctx context.Context, _ []string) error {
 		if s.Problem != "" && !c.json {
 			c.notice("schedule %s: %s", s.Name, s.Problem)
 		}
+		c.printWarnings(&s)
 	}
 	return err
 }
@@ -116,8 +133,10 @@ func (c scheduleCommands) show(ctx context.Context, args []string) error {
 	if c.json {
 		return c.printJSON(s)
 	}
+	c.printWarnings(&s)
 	return c.printFields("Schedule", s.Name, "Task", s.Task, "Of", strings.Join(s.Sources, ", "), "When", s.When+" ("+s.Zone+")",
-		"Keep", s.Keep, "To", s.To, "Environment", s.EnvFile, "Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,
+		"Keep", s.Keep, "It keeps", s.Keeps, "To", s.To, "Environment", s.EnvFile,
+		"Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,
 		"Run by", s.Owner, "State", s.State, "This run", scheduleRunText(s.Current), "Last run", scheduleRunText(s.Last),
 		"Last success", timeCell(s.LastOK), "Next run", timeCell(s.Next), "Problem", s.Problem)
 }

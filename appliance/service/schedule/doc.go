@@ -5,14 +5,14 @@
 // afterwards. If it dies in between, the next owner repeats the work, which must tolerate that.
 //
 // Without clock or I/O:
-//   - calendar.go: the times of a schedule
+//   - calendar.go, crontab.go: the times of a schedule
 //   - machine.go: who owns a schedule, and when runs begin, are retried and end
 //   - problem.go: what needs a person
 //   - series.go: which snapshots are a schedule's own, and which of them expire
 //
 // Around them:
-//   - service.go, spec.go: the API's calls and their checks
+//   - service.go, spec.go, destination.go: the API's calls and their checks
 //   - runner.go: the loop that drives the machine on each node
-//   - tasks.go: the work
-//   - clock.go: the time and the default time zone
+//   - tasks.go, backup.go, hooks.go: the work
+//   - clock.go, zone.go: the time and the default time zone
 package schedule

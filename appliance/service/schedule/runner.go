@@ -136,8 +136,8 @@ func (r *nodeRunner) read(ctx context.Context) error {
 	}
 	for _, s := range all {
 		t := cmp.Or(r.tracked[s.ID], &trackedSchedule{})
-		if s.When != t.record.When || s.Zone != t.record.Zone {
-			if t.calendar, err = parseCalendar(s.When, s.Zone); err != nil {
+		if s.When != t.record.When || s.Zone != t.record.Zone || s.CronRules != t.record.CronRules {
+			if t.calendar, err = calendarOf(&s); err != nil {
 				r.svc.deps.Log.Error("this node cannot run a schedule", "schedule", s.Name, "error", err)
 			}
 		}
@@ -270,7 +270,7 @@ func (r *nodeRunner) report(ctx context.Context, t *trackedSchedule, self record
 		t.reported = nil
 		return
 	}
-	p := problemOf(&t.record, t.calendar, r.svc.clock.now())
+	p := problemOf(&t.record, r.svc.deps.Volumes.NameOf(t.record.VolumeID), t.calendar, r.svc.clock.now())
 	switch {
 	case t.reported != nil && *t.reported == p:
 	case p.Text == "":

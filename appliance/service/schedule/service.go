@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/retention"
 )
 
 // Images lists a volume's images.
@@ -38,6 +39,8 @@ type Exports interface {
 // Backups writes restore points and applies their retention.
 type Backups interface {
 	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
+	BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error)
+	TryDestination(ctx context.Context, to, envFile string) error
 }
 
 // Repairs checks, repairs and trims volumes.
@@ -68,7 +71,8 @@ type Deps struct {
 	Repairs   Repairs
 	Alerts    Alerts
 
-	CheckDestination func(to string) error // checks the form of a backup's destination
+	Require          func(ctx context.Context, feature string) error // refuses unless all nodes have it
+	CheckDestination func(to string) error                           // checks the form of a backup's destination
 }
 
 // Service implements server.Schedules.
@@ -115,9 +119,13 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 			When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks},
 		Volume: volume, State: api.ScheduleIdle, Owner: s.Owner.Node,
 		Current: describeRun(&s.Current), Last: describeRun(&s.Last), LastOK: s.LastOK,
+		Warnings: calendarWarnings(s),
 	}
 	if len(s.Paths) == 0 {
 		out.Sources = []string{volume}
+	}
+	if policy, err := retention.Parse(s.Keep); err == nil && makesCopies(s.Task) {
+		out.Keeps = policy.Describe()
 	}
 	switch {
 	case s.Paused:
@@ -127,10 +135,10 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 	case s.Current.Number != 0 || s.Requested:
 		out.State = api.ScheduleWaiting
 	}
-	if c, err := parseCalendar(s.When, s.Zone); err != nil {
+	if c, err := calendarOf(s); err != nil {
 		out.Problem = err.Error()
 	} else if !s.Paused {
-		out.Next, out.Problem = c.next(s.Cursor), problemOf(s, c, svc.clock.now()).Text
+		out.Next, out.Problem = c.next(s.Cursor), problemOf(s, volume, c, svc.clock.now()).Text
 	}
 	return out
 }
@@ -144,17 +152,34 @@ func describeRun(r *records.ScheduleRun) *api.ScheduleRun {
 
 // CreateSchedule implements server.Schedules.
 func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api.Schedule, error) {
-	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: cmp.Or(r.Zone, localZone()), Keep: r.Keep,
+	zone, err := svc.zoneOrLocal(r.Zone)
+	if err != nil {
+		return api.Schedule{}, err
+	}
+	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: r.Keep,
 		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Cursor: svc.clock.now()}
 	sourcesErr := svc.setSources(ctx, &s, r.Sources)
-	if err := cmp.Or(svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node)); err != nil {
+	spec := svc.describe(&s).ScheduleSpec
+	equal := func() (api.Schedule, bool) {
+		old, err := svc.Schedule(ctx, s.Name)
+		return old, err == nil && reflect.DeepEqual(old.ScheduleSpec, spec)
+	}
+	if old, ok := equal(); ok && sourcesErr == nil {
+		return old, nil
+	}
+	whenErr := svc.setWhen(ctx, &s, r.When)
+	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), svc.requireAges(ctx, s.Keep))
+	if err != nil {
 		return api.Schedule{}, operation.APIError(err)
 	}
 	out := svc.describe(&s)
-	err := svc.deps.Store.Add(ctx, s)
+	if out.Warnings, err = svc.tryDestination(ctx, &s, r.Force); err != nil {
+		return api.Schedule{}, err
+	}
+	err = svc.deps.Store.Add(ctx, s)
 	if errors.Is(err, store.ErrExists) {
-		if old, err := svc.Schedule(ctx, s.Name); err != nil || reflect.DeepEqual(old.ScheduleSpec, out.ScheduleSpec) {
-			return old, err
+		if old, ok := equal(); ok {
+			return old, nil
 		}
 		err = api.Errorf(api.Exists, "there is another schedule %s", s.Name).WithHint("`lunarctl schedule set %s` changes it", s.Name)
 	}
@@ -178,35 +203,67 @@ func (svc *Service) recordChange(ctx context.Context, kind, what string, s *api.
 
 // ChangeSchedule implements server.Schedules.
 func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.ChangeSchedule) (api.Schedule, error) {
-	s, err := svc.deps.Store.Update(ctx, name, func(s *records.Schedule) (err error) {
-		was := *s
-		setIfGiven(&s.When, r.When)
-		setIfGiven(&s.Zone, r.Zone)
-		setIfGiven(&s.Keep, r.Keep)
-		setIfGiven(&s.To, r.To)
-		setIfGiven(&s.EnvFile, r.EnvFile)
-		setIfGiven(&s.Node, r.Node)
-		setIfGiven(&s.NoHooks, r.NoHooks)
-		if s.Zone = cmp.Or(s.Zone, localZone()); s.When != was.When || s.Zone != was.Zone {
-			s.Cursor = svc.clock.now() // past times of the new calendar were not missed
-		}
-		if r.Paused != nil {
-			setPaused(s, *r.Paused, svc.clock.now())
-		}
-		if r.Sources != nil {
-			err = svc.setSources(ctx, s, r.Sources)
-		}
-		if r.Node != nil {
-			err = cmp.Or(err, svc.checkNode(s.Node))
-		}
-		return cmp.Or(err, svc.checkSpec(s))
-	})
+	warnings, err := svc.tryChange(ctx, name, &r)
+	if err != nil {
+		return api.Schedule{}, explain(name, err)
+	}
+	s, err := svc.deps.Store.Update(ctx, name, func(s *records.Schedule) error { return svc.applyChange(ctx, s, &r) })
 	if err != nil {
 		return api.Schedule{}, explain(name, err)
 	}
 	out := svc.describe(&s)
+	out.Warnings = append(out.Warnings, warnings...)
 	svc.recordChange(ctx, "schedule.change", "changed", &out)
 	return out, nil
+}
+
+// tryChange tries the destination if r says where a backup goes, or from where.
+func (svc *Service) tryChange(ctx context.Context, name string, r *api.ChangeSchedule) (warnings []string, err error) {
+	if r.To == nil && r.EnvFile == nil && r.Node == nil {
+		return nil, nil
+	}
+	s, err := svc.deps.Store.Get(ctx, name)
+	if err == nil {
+		err = svc.applyChange(ctx, &s, r)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return svc.tryDestination(ctx, &s, r.Force)
+}
+
+func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api.ChangeSchedule) (err error) {
+	was := *s
+	setIfGiven(&s.Zone, r.Zone)
+	setIfGiven(&s.Keep, r.Keep)
+	setIfGiven(&s.To, r.To)
+	setIfGiven(&s.EnvFile, r.EnvFile)
+	setIfGiven(&s.Node, r.Node)
+	setIfGiven(&s.NoHooks, r.NoHooks)
+	if s.Zone, err = svc.zoneOrLocal(s.Zone); err != nil {
+		return err
+	}
+	if r.When != nil {
+		if err := svc.setWhen(ctx, s, *r.When); err != nil {
+			return err
+		}
+	}
+	if s.When != was.When || s.Zone != was.Zone || s.CronRules != was.CronRules {
+		s.Cursor = svc.clock.now() // past times of the new calendar were not missed
+	}
+	if r.Paused != nil {
+		setPaused(s, *r.Paused, svc.clock.now())
+	}
+	if r.Sources != nil {
+		err = svc.setSources(ctx, s, r.Sources)
+	}
+	if r.Keep != nil {
+		err = cmp.Or(err, svc.requireAges(ctx, s.Keep))
+	}
+	if r.Node != nil {
+		err = cmp.Or(err, svc.checkNode(s.Node))
+	}
+	return cmp.Or(err, svc.checkSpec(s))
 }
 
 func setIfGiven[T any](field, value *T) {
@@ -246,7 +303,8 @@ func (svc *Service) RunSchedule(ctx context.Context, name string) (api.ScheduleR
 		case s.ID != asked.ID || s.Paused:
 			return api.ScheduleRun{}, api.Errorf(api.Failed, "schedule %s was paused or deleted", name)
 		case s.Last.Number > before && s.Last.Result == api.RunFailed:
-			return api.ScheduleRun{}, api.Errorf(api.Failed, "schedule %s failed: %s", name, s.Last.Text)
+			return api.ScheduleRun{}, api.Errorf(api.Failed, "schedule %s failed on node %s: %s",
+				name, s.Last.Node, s.Last.Text)
 		case s.Last.Number > before:
 			return *describeRun(&s.Last), nil
 		case s.Current.Number > before && s.Current.Postponed >= awaitedPostpones:

@@ -61,7 +61,7 @@ func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources
 
 // checkSpec refuses a schedule that could never run.
 func (svc *Service) checkSpec(s *records.Schedule) error {
-	if _, err := parseCalendar(s.When, s.Zone); err != nil {
+	if _, err := calendarOf(s); err != nil {
 		return invalid("%v", err)
 	}
 	if _, err := retention.Parse(s.Keep); err != nil {
@@ -97,4 +97,23 @@ func (svc *Service) checkNode(name string) error {
 		return nil
 	}
 	return api.Errorf(api.NotFound, "there is no node %q in the cluster", name).WithHint("`lunarctl node list` shows the nodes")
+}
+
+// requireAges refuses a retention by age while a node could run it that takes "2 weeks" for two copies.
+func (svc *Service) requireAges(ctx context.Context, keep string) error {
+	if policy, _ := retention.Parse(keep); policy.WithinHours > 0 { // checkSpec reports the error
+		return svc.deps.Require(ctx, api.FeatureKeepAges)
+	}
+	return nil
+}
+
+// setWhen gives s times that are read as in cron. It refuses them while a node would read others.
+func (svc *Service) setWhen(ctx context.Context, s *records.Schedule, when string) error {
+	if _, err := parseCalendar(when, s.Zone); err != nil {
+		return invalid("%v", err)
+	}
+	if s.When, s.CronRules = when, needsCronRules(when); s.CronRules {
+		return svc.deps.Require(ctx, api.FeatureCronRules)
+	}
+	return nil
 }

@@ -29,10 +29,16 @@ type taskAttempt struct {
 	volume   string // its present name
 	done     []string
 	warnings []string
+
+	leftOut    []string // paths of the images whose hooks failed
+	hookCauses []string
 }
 
 func (a *taskAttempt) run(ctx context.Context) *attemptResult {
 	err := operation.APIError(a.work(ctx))
+	if err == nil {
+		err = a.leftOutError()
+	}
 	r := &attemptResult{run: a.s.Current.Number, result: api.RunOK, text: strings.Join(slices.Concat(a.warnings, a.done), "; ")}
 	switch code := api.CodeOf(err); {
 	case code == api.Busy || code == api.Unavailable:
@@ -175,17 +181,24 @@ func (a *taskAttempt) snapshot(ctx context.Context, paths []string) error {
 		a.done = append(a.done, "took "+series[len(series)-1].name)
 	}
 	for _, one := range missing {
-		r := api.CreateSnapshot{Name: one.name, Images: fullNames(a.volume, one.paths), NoHooks: a.s.NoHooks}
-		set, err := a.deps.Snapshots.CreateSnapshot(ctx, r)
-		if api.CodeOf(err) == api.Exists {
-			return api.Errorf(api.Busy, "an interrupted attempt has only now taken %s", one.name)
-		}
+		err := a.aroundFailedHooks(one.paths, func(paths []string) error { return a.take(ctx, one.name, paths) })
 		if err != nil {
 			return err
 		}
-		a.done, a.warnings = append(a.done, "took "+one.name), append(a.warnings, set.Warnings...)
 	}
 	return nil
+}
+
+func (a *taskAttempt) take(ctx context.Context, name string, paths []string) error {
+	r := api.CreateSnapshot{Name: name, Images: fullNames(a.volume, paths), NoHooks: a.s.NoHooks}
+	set, err := a.deps.Snapshots.CreateSnapshot(ctx, r)
+	if api.CodeOf(err) == api.Exists {
+		return api.Errorf(api.Busy, "an interrupted attempt has only now taken %s", name)
+	}
+	if err == nil {
+		a.done, a.warnings = append(a.done, "took "+name), append(a.warnings, set.Warnings...)
+	}
+	return err
 }
 
 // prune deletes the expired snapshots. Those in use stay for a later run.
@@ -198,7 +211,7 @@ func (a *taskAttempt) prune(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	expired, lastCopies := series.expired(policy, a.zone)
+	expired, lastCopies := series.expired(policy, a.zone, a.leftOut...)
 	deleted, inUse := 0, 0
 	for _, one := range expired {
 		if err = a.deps.Exports.CheckSnapshotNotMapped(a.volume, one.snapshot, ""); err == nil {
@@ -225,29 +238,6 @@ func (a *taskAttempt) count(format string, n int) {
 	if n > 0 {
 		a.done = append(a.done, fmt.Sprintf(format, n))
 	}
-}
-
-func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
-	s := a.s
-	r := api.RunBackup{Volume: a.volume, To: s.To, EnvFile: s.EnvFile, NoHooks: s.NoHooks, Keep: s.Keep, Zone: s.Zone,
-		Series: s.Name + "-" + s.ID[:8]} // the retention spares the points of others
-	if len(s.Paths) > 0 {
-		r.Images = fullNames(a.volume, paths)
-	}
-	run, err := a.deps.Backups.RunBackup(ctx, r)
-	if api.CodeOf(err) == api.Unavailable { // a destination that is gone or hangs needs a person
-		return api.Errorf(api.Failed, "%v", err)
-	}
-	if err != nil {
-		return err
-	}
-	a.warnings = append(a.warnings, run.Warnings...)
-	a.done = append(a.done, fmt.Sprintf("wrote %s; read %s", run.Point.Name, api.RoundSize(run.Read)))
-	a.count("deleted %d", len(run.Expired))
-	if len(run.Spared) > 0 {
-		a.done = append(a.done, "kept older copies of "+strings.Join(run.Spared, ", "))
-	}
-	return nil
 }
 
 func (a *taskAttempt) repair(ctx context.Context) error {

@@ -20,6 +20,15 @@ const (
 	rcloneConfig   = "/etc/lunar/rclone.conf"
 )
 
+// settingsOf names the files in which a program's failure may have its cause.
+func settingsOf(program string, o Options) string {
+	file := cmp.Or(o.EnvFile, defaultEnvFile+" or --env-file")
+	if program == "rclone" {
+		return "that node's " + rcloneConfig + ", and its variables in " + file
+	}
+	return "that node's credentials in " + file
+}
+
 // environment returns the variables of a program. Of lunard's own it gets only PATH.
 func environment(o Options) ([]string, error) {
 	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + o.Home, "RCLONE_CONFIG=" + rcloneConfig, "RCLONE_ASK_PASSWORD=false"}
@@ -46,7 +55,26 @@ func environment(o Options) ([]string, error) {
 
 var assignment = regexp.MustCompile(`^(?:export\s+)?(\w+)\s*=\s*(?:"(.*)"(?:\s+#.*)?|'(.*)'(?:\s+#.*)?|(.*))$`)
 
-// parseVariables reads lines of NAME=VALUE, with optional export and quotes. It expands nothing.
+// What a shell does not take literally.
+const expansion = "`" + `|\$[\w{(\[@*#?$!-]`
+
+var (
+	specialInQuotes = regexp.MustCompile(expansion + `|"|\\([$\\]|$)`)
+	specialUnquoted = regexp.MustCompile(expansion + `|["'\\;&|<>()]|(^|:)~|\s#|\s\w+=`)
+	exportOfSeveral = regexp.MustCompile(`^export\s+\w+=.*\s`)
+)
+
+// shellDiffers reports whether a shell may get another value from a line. m is its match of assignment.
+func shellDiffers(m []string) bool {
+	if m[4] == "" {
+		return specialInQuotes.MatchString(m[2]) || strings.Contains(m[3], "'")
+	}
+	_, value, _ := strings.Cut(m[0], "=") // with its leading spaces
+	return specialUnquoted.MatchString(value) || exportOfSeveral.MatchString(m[0])
+}
+
+// parseVariables reads lines of NAME=VALUE, with optional export and quotes. It expands nothing, and
+// refuses a line that a shell reads differently: a repository may have been made with either value.
 // Its errors do not quote the text, which holds passwords.
 func parseVariables(text string) (env []string, err error) {
 	for i, line := range strings.Split(text, "\n") {
@@ -56,6 +84,11 @@ func parseVariables(text string) (env []string, err error) {
 		m := assignment.FindStringSubmatch(line)
 		if m == nil || strings.ContainsRune(line, 0) {
 			return nil, fmt.Errorf("line %d is not NAME=VALUE", i+1)
+		}
+		if shellDiffers(m) {
+			return nil, fmt.Errorf("line %d has quotes, a comment or a sign such as $ \\ ; that a shell would not "+
+				"take literally; write the value itself as NAME='VALUE', or put a password into a file and name "+
+				"that in RESTIC_PASSWORD_FILE", i+1)
 		}
 		env = append(env, m[1]+"="+m[2]+m[3]+m[4])
 	}
