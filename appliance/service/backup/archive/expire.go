@@ -57,6 +57,33 @@ type expiry struct {
 	series string
 	policy retention.Policy
 	zone   *time.Location
+
+	// Unless reserve is nil, each image also keeps its newest good copy in a chain that would expire as a
+	// whole, since a merge may yet find the kept ones damaged. expire adds the files of those chains.
+	reserve map[string]bool
+}
+
+// chainOf returns a file and those that it depends on, the full copy last.
+func (c *Catalog) chainOf(name string) (chain []string) {
+	for ; name != ""; name = c.Files[name].Backing {
+		chain = append(chain, name)
+	}
+	return chain
+}
+
+// reserveOf returns the newest good copy of an image that shares no file with the kept ones, or nil.
+func (c *Catalog) reserveOf(h *imageHistory, kept []pointCopy, dead map[string]bool) *Image {
+	rootOf := func(of pointCopy) string { chain := c.chainOf(of.image.File); return chain[len(chain)-1] }
+	roots := map[string]bool{}
+	for _, k := range kept {
+		roots[rootOf(k)] = true
+	}
+	for _, other := range h.copies {
+		if !dead[other.image.File] && !roots[rootOf(other)] {
+			return other.image
+		}
+	}
+	return nil
 }
 
 // keptOf returns the copies that an image needs: the good ones that the policy keeps, or only the last
@@ -98,7 +125,14 @@ func (w *Writer) expire(e expiry) (expired []string, changed bool) {
 	dead, needed := w.deadFiles(), map[*Image]bool{}
 	w.Spared = nil
 	for _, h := range historiesOf(points) {
-		for _, c := range e.keptOf(h, dead, w.Gone) {
+		kept := e.keptOf(h, dead, w.Gone)
+		if im := w.reserveOf(h, kept, dead); im != nil && e.reserve != nil {
+			needed[im] = true
+			for _, name := range w.chainOf(im.File) {
+				e.reserve[name] = true
+			}
+		}
+		for _, c := range kept {
 			if needed[c.image] = true; surplus[c.point] {
 				w.Spared = append(w.Spared, c.image.Path)
 			}

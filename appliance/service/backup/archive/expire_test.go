@@ -131,3 +131,40 @@ func (m *modelImage) pointNames() (names []string) {
 	}
 	return names
 }
+
+// addTwoChains writes two points of one chain and one of another, and returns the file of the last.
+func (m *modelImage) addTwoChains() string {
+	m.t.Helper()
+	first := m.addPoints(2)[0]
+	must(m.t, os.Rename(first, first+".away"))
+	files := m.addPoints(1)
+	must(m.t, os.Rename(first+".away", first))
+	m.wantPoints("FiF")
+	return files[len(files)-1]
+}
+
+func TestOlderChainOutlastsMerges(t *testing.T) {
+	for steps, err := 0, errCrash; errors.Is(err, errCrash); steps++ {
+		m := newModel(t, 1, 64*block)
+		m.damage(m.addTwoChains())
+		good := m.pointNames()[1]
+		if err = m.run(keepOne, steps); errors.Is(err, errCrash) {
+			_ = m.run(keepOne, noCrash)
+		}
+		s := m.open()
+		_, lost := m.restore(s, good)
+		_, newest := m.restore(s, "")
+		if s.Close(); lost != nil && newest != nil {
+			t.Fatalf("after a crash at step %d no good copy is left: %v", steps, lost)
+		}
+	}
+}
+
+func TestOlderChainGoesAfterMerges(t *testing.T) {
+	m := newModel(t, 1, 64*block)
+	m.addTwoChains()
+	must(t, m.run(keepOne, noCrash))
+	if m.wantPoints("F"); len(m.files("*.qcow2")) != 1 {
+		t.Errorf("files: %q", m.files("*"))
+	}
+}

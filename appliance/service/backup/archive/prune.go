@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"slices"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/backup/retention"
 )
@@ -25,36 +27,75 @@ const (
 // returns the names of the points that are gone, even with an error. The next call completes an
 // interrupted one.
 func (w *Writer) Prune(ctx context.Context, series string, policy retention.Policy, zone *time.Location) ([]string, error) {
-	before, rules := w.Points, expiry{series, policy, zone}
-	expired, changed := w.expire(rules)
-	garbage, dead := w.dropUnneeded(), w.deadFiles()
-	if w.setMerging(w.nextMerges(dead)); w.Merging != "" || changed || garbage > 0 {
-		if err := w.save(ctx); err != nil {
-			return nil, err
+	p := &pruning{Writer: w, rules: expiry{series: series, policy: policy, zone: zone, reserve: map[string]bool{}}}
+	err := p.pass(ctx)
+	if len(p.rules.reserve) > 0 {
+		p.rules.reserve = nil
+		if err == nil {
+			err = p.pass(ctx)
+		} else if api.CodeOf(err) == api.Full {
+			err = errors.Join(err, p.makeRoom(ctx))
 		}
 	}
-	for w.Merging != "" {
+	if err != nil {
+		return p.expired, err
+	}
+	return p.expired, w.deleteGarbage(ctx, policy.KeepsAll())
+}
+
+// pruning is one call of Prune. Its first pass keeps a reserve in the stored catalog, so that neither a
+// crash nor an early deletion takes it. The second lets that expire.
+type pruning struct {
+	*Writer
+	rules   expiry
+	expired []string
+}
+
+// pass applies the retention, and does the merges that this allows.
+func (p *pruning) pass(ctx context.Context) error {
+	before, earlier := p.Points, p.expired
+	expired, changed := p.expire(p.rules)
+	garbage, unmerged := p.dropUnneeded(), p.deadFiles()
+	maps.Copy(unmerged, p.rules.reserve)
+	if p.setMerging(p.nextMerges(unmerged)); p.Merging != "" || changed || garbage > 0 {
+		if err := p.save(ctx); err != nil {
+			return err
+		}
+	}
+	p.expired = slices.Concat(earlier, expired)
+	for p.Merging != "" {
 		if garbage > maxGarbage {
-			if err := w.deleteGarbage(ctx, policy.KeepsAll()); err != nil {
-				return expired, err
+			if err := p.deleteGarbage(ctx, p.rules.policy.KeepsAll()); err != nil {
+				return err
 			}
 			garbage = 0
 		}
-		if err := w.mergeBatch(ctx); err != nil {
-			_ = w.deleteGarbage(ctx, true) // the half-written file may fill the destination
+		if err := p.mergeBatch(ctx); err != nil {
+			_ = p.deleteGarbage(ctx, true) // the half-written file may fill the destination
 			if errors.Is(err, qcow2.ErrDamaged) {
-				expired = w.undoExpiry(before, rules)
-				err = errors.Join(err, w.save(ctx))
+				p.expired = slices.Concat(earlier, p.undoExpiry(before, p.rules))
+				err = errors.Join(err, p.save(ctx))
 			}
-			return expired, err
+			return err
 		}
-		garbage += w.dropUnneeded()
-		w.setMerging(w.nextMerges(dead))
-		if err := w.save(ctx); err != nil {
-			return expired, err
+		garbage += p.dropUnneeded()
+		p.setMerging(p.nextMerges(unmerged))
+		if err := p.save(ctx); err != nil {
+			return err
 		}
 	}
-	return expired, w.deleteGarbage(ctx, policy.KeepsAll())
+	return nil
+}
+
+// makeRoom lets the reserve expire without merges, which would otherwise never find room.
+func (p *pruning) makeRoom(ctx context.Context) error {
+	expired, _ := p.expire(p.rules)
+	p.dropUnneeded() // no file of the reserve is being merged
+	if err := p.save(ctx); err != nil {
+		return err
+	}
+	p.expired = append(p.expired, expired...)
+	return p.deleteGarbage(ctx, true)
 }
 
 // references counts for each needed file the points and files that refer to it. order lists those
