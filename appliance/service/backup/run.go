@@ -242,9 +242,20 @@ func (r *backupRun) write(ctx context.Context) error {
 			err = fmt.Errorf("a file that %s needs %w", r.result.Point.Images[i].Image, qcow2.ErrDamaged)
 		}
 	}
+	return r.judgePrune(err)
+}
+
+// judgePrune returns the run's error for one of Prune. A file that cannot be read may be one that the
+// new point needs; all else only leaves space in use.
+func (r *backupRun) judgePrune(err error) error {
 	if errors.Is(err, qcow2.ErrDamaged) {
 		return api.Errorf(api.Failed, "at destination %s, %v", r.order.To, err).
 			WithHint("the points that depend on it cannot be restored; check the disk and run the backup again, which starts a new chain")
+	}
+	if file := archive.Unreadable(err); file != "" {
+		return api.Errorf(api.Failed, "at destination %s, %s cannot be read: %v", r.order.To, file, err).
+			WithHint("the points that depend on it may not restore; check the destination and run the backup again, " +
+				"or move that file away to start a new chain")
 	}
 	r.warn("the space of expired points is not freed yet", err)
 	return nil

@@ -30,6 +30,14 @@ func (e *readError) Error() string { return e.cause.Error() }
 // Unwrap returns the cause.
 func (e *readError) Unwrap() error { return e.cause }
 
+// Unreadable returns the file of the catalog that err has failed to read, or "".
+func Unreadable(err error) string {
+	if failed, ok := errors.AsType[*readError](err); ok {
+		return failed.file
+	}
+	return ""
+}
+
 // setListing records what the destination lists of the folder, and takes in the marks of damage.
 func (c *Catalog) setListing(entries []destination.Entry) {
 	c.byName = map[string][]destination.Entry{}

@@ -1,0 +1,52 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"io"
+	"path"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/retention"
+)
+
+// stallingStore opens no image.
+type stallingStore struct{ destination.Store }
+
+func (s stallingStore) Open(ctx context.Context, name, version string) (io.ReadCloser, error) {
+	if path.Ext(name) == ".qcow2" {
+		s.Close() // as a folder does, it answers no later call
+		return nil, api.Errorf(api.Unavailable, "no progress")
+	}
+	return s.Store.Open(ctx, name, version)
+}
+
+func TestUnreadFileFailsRun(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx := t.Context()
+	s, err := destination.Open(ctx, destination.Options{Location: t.TempDir(), Timeout: time.Hour})
+	must(err)
+	w, err := archive.OpenWriter(ctx, stallingStore{s}, "0123456789abcdef", "V", false)
+	must(err)
+	for hour := range 2 {
+		p, im := &archive.Point{Taken: time.Unix(int64(hour)*3600, 0)}, archive.Image{Path: "a", Size: 4096}
+		must(w.Begin(ctx, p))
+		must(w.Add(ctx, p, archive.Source{Image: im, Base: w.Base(im, func(*archive.Image) bool { return true })}))
+		must(w.Commit(ctx, p, p.Taken))
+	}
+	_, err = w.Prune(ctx, "", retention.Policy{Last: 1}, time.UTC)
+	r := &backupRun{}
+	if r.judgePrune(err) == nil || len(w.Unprotected()) > 0 {
+		t.Errorf("after %v: warnings %q, damaged %v", err, r.result.Warnings, w.Unprotected())
+	}
+	must(r.judgePrune(errors.New("the destination forbids deletion")))
+}
