@@ -159,3 +159,25 @@ func TestBackupGetsPastImageThatFails(t *testing.T) {
 		t.Errorf("%+v, %v", run, err)
 	}
 }
+
+func TestDamageThatDestinationCannotNote(t *testing.T) {
+	b, _ := newBackupNode(t, "db.img", "web.img")
+	ctx, order := t.Context(), api.RunBackup{Volume: "Volume1", To: t.TempDir()}
+	first, err := b.client.RunBackup(ctx, order)
+	must(t, err)
+	file, restore := filepath.Join(order.To, first.Point.Images[0].File), api.RestoreBackup{From: order.To}
+	must(t, os.WriteFile(file, make([]byte, first.Point.Images[0].Stored), 0o600))
+	must(t, os.MkdirAll(file+".damaged.part/x", 0o700))
+	restore.Image = "Volume1/db.img"
+	_, err = b.client.RestoreBackup(ctx, restore)
+	apitest.WantRefusal(t, err, api.Failed, "takes no note", "no other good copy")
+	b.awaitProblem("backup-damaged", true)
+
+	run, err := b.client.RunBackup(ctx, order)
+	if err != nil || !run.Point.Images[0].Full || run.Point.Images[1].Full {
+		t.Fatalf("%+v, %v", run, err)
+	}
+	b.awaitProblem("backup-damaged", false)
+	_, err = b.client.RestoreBackup(ctx, restore)
+	must(t, err)
+}

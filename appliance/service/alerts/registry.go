@@ -39,6 +39,27 @@ func (r *Registry) Raise(ctx context.Context, p api.Problem) {
 // Resolve ends the problem of that key, if there is one.
 func (r *Registry) Resolve(ctx context.Context, key string) { r.set(ctx, key, nil) }
 
+// Keys returns the keys of the problems that are raised, by any node.
+func (r *Registry) Keys(ctx context.Context) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	stored, err := r.store.Raised(ctx)
+	var keys []string
+	for _, a := range stored {
+		if _, changed := r.unstored[a.Key]; !changed {
+			keys = append(keys, a.Key)
+		}
+	}
+	for key, a := range r.unstored {
+		if a != nil {
+			keys = append(keys, key)
+		}
+	}
+	return keys, err
+}
+
 func (r *Registry) set(ctx context.Context, key string, a *records.RaisedAlert) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
 	defer cancel()

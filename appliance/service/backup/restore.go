@@ -95,8 +95,12 @@ func (svc *Service) reportDamagedCopy(ctx context.Context, r api.RestoreBackup, 
 		r.Image, c.Point, r.From, cause)
 	event := records.Event{Kind: "backup.restore", Text: failure.Message}
 	if v := svc.volumes.ByID(c.VolumeID()); v != nil {
-		if event.Volume = v.Name(); c.NewestIsDamaged() {
-			subject := problemSubject(v, destination.Options{Location: r.From, EnvFile: r.EnvFile})
+		event.Volume = v.Name()
+		subject := problemSubject(v, destination.Options{Location: r.From, EnvFile: r.EnvFile})
+		if c.Unmarked != "" {
+			subject = fileSubject(subject, c.Unmarked)
+		}
+		if c.Unmarked != "" || c.NewestIsDamaged() {
 			svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "%s", failure.Message))
 		}
 	}

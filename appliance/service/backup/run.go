@@ -42,7 +42,8 @@ type backupRun struct {
 	job     *operation.Job
 	writer  *archive.Writer
 
-	retrying bool // an earlier run has failed to write its point
+	raised   []string // the keys of all alerts when the run began
+	retrying bool     // an earlier run has failed to write its point
 
 	read   atomic.Int64
 	total  int64 // bytes to read of the images that were begun
@@ -136,6 +137,37 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 // problemSubject stands for the backups of a volume at a destination.
 func problemSubject(v *volumes.Volume, o destination.Options) problemkind.Subject {
 	return problemkind.Subject{Name: v.Name(), ID: v.ID + "-" + shortHash(o.Identity())}
+}
+
+// fileInfix begins the part of a subject's ID that stands for a file.
+const fileInfix = "-file-"
+
+// fileSubject stands for a damaged file that a restore could not mark at the destination. Its alert is
+// the only record of that until a run has written it into the catalog.
+func fileSubject(s problemkind.Subject, file string) problemkind.Subject {
+	s.ID += fmt.Sprintf("%s%.8x", fileInfix, sha256.Sum256([]byte(file)))
+	return s
+}
+
+// markAlertedFiles marks the files that have such an alert.
+func (r *backupRun) markAlertedFiles(ctx context.Context) (err error) {
+	if r.raised, err = r.svc.alerts.Keys(ctx); err != nil {
+		return fmt.Errorf("look for alerts about damaged backups: %w", err)
+	}
+	subject := problemSubject(r.v, r.options)
+	r.writer.MarkDamaged(func(file string) bool {
+		return slices.Contains(r.raised, problemkind.BackupDamaged.Key(fileSubject(subject, file)))
+	})
+	return nil
+}
+
+// resolveAll resolves the alerts that the run has found raised, and whose subject's ID goes on with infix.
+func (r *backupRun) resolveAll(ctx context.Context, infix string) {
+	for _, key := range r.raised {
+		if strings.Contains(key, problemSubject(r.v, r.options).ID+infix) {
+			r.svc.alerts.Resolve(ctx, key)
+		}
+	}
 }
 
 // reportDamage raises an alert while the newest copy of an image of the volume is damaged.
@@ -237,6 +269,7 @@ func (r *backupRun) write(ctx context.Context) error {
 	r.result.Spared = r.fullNames(r.writer.Spared)
 	r.result.Point = r.writer.Describe(p)
 	r.reportDamage(ctx, live)
+	r.resolveAll(ctx, fileInfix) // the stored catalog has those marks
 	if i := slices.IndexFunc(r.result.Point.Images, func(f api.BackupFile) bool { return f.Damaged }); i >= 0 {
 		if !errors.Is(err, qcow2.ErrDamaged) {
 			err = fmt.Errorf("a file that %s needs %w", r.result.Point.Images[i].Image, qcow2.ErrDamaged)
@@ -300,6 +333,9 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 			WithHint("check that it is mounted on node %s; `lunarctl backup run --full` starts over", r.svc.name)
 	}
 	if err != nil {
+		return nil, err
+	}
+	if err := r.markAlertedFiles(ctx); err != nil {
 		return nil, err
 	}
 	if len(kept) > 0 && len(r.writer.Points) == 0 && !r.order.Full {

@@ -51,6 +51,7 @@ type Deps struct {
 type AlertRegistry interface {
 	Raise(ctx context.Context, p api.Problem)
 	Resolve(ctx context.Context, key string)
+	Keys(ctx context.Context) ([]string, error)
 }
 
 // Service implements server.Backups, and owns the backups that this node serves.

@@ -122,9 +122,18 @@ func (c *Copy) remember(ctx context.Context, err error) error {
 	text := &byteContent{data: []byte("A restore could not read this file, or found it changed.\n")}
 	discard := func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
 	if _, refused := c.store.Put(ctx, c.catalog.pathOf(failed.file+markSuffix), text, discard); refused != nil {
-		return fmt.Errorf("%w; the destination takes no note of that, so give the next run --full", err)
+		c.Unmarked = failed.file
+		return fmt.Errorf("%w; the destination takes no note of that, so give the next run --full "+
+			"if it is another cluster's or has another name for the destination", err)
 	}
 	return err
+}
+
+// MarkDamaged marks the files that are known to be damaged by other means. The next change stores that.
+func (w *Writer) MarkDamaged(known func(file string) bool) {
+	for name, f := range w.Files {
+		f.Damaged = f.Damaged || known(name)
+	}
 }
 
 // NewestGoodPoint returns the newest point whose copy of the image is not known to be damaged, or "".

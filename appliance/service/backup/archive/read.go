@@ -150,6 +150,7 @@ func Points(ctx context.Context, s destination.Store, volume string) ([]api.Back
 type Copy struct {
 	Image
 	Volume, Point string
+	Unmarked      string // a damaged file of which the destination has taken no note
 
 	catalog   *Catalog
 	store     destination.Store
@@ -173,7 +174,7 @@ func WithCopy(ctx context.Context, s destination.Store, volume, image, point str
 					return api.Errorf(api.Invalid, "the destination has %s of two volumes named %s", image, volume).
 						WithHint("give --point, or write %s or %s for the volume", found.catalog.folder, c.folder)
 				}
-				found = &Copy{p.Images[i], c.Volume, p.Name, c, s, slices.ContainsFunc(p.Images[i+1:], isNamed)}
+				found = &Copy{p.Images[i], c.Volume, p.Name, "", c, s, slices.ContainsFunc(p.Images[i+1:], isNamed)}
 			}
 		}
 		if len(all) == 0 {
