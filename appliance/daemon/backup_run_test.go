@@ -131,28 +131,10 @@ func TestBackupSparesDeletedImage(t *testing.T) {
 	must(t, err)
 }
 
-// A folder in the place of its file stands for any cause that fails one image at each try.
 func TestBackupGetsPastImageThatFails(t *testing.T) {
 	b, _ := newBackupNode(t, "a.img", "b.img", "c.img")
 	ctx, order := t.Context(), api.RunBackup{Volume: "Volume1", To: t.TempDir()}
-	first, err := b.client.RunBackup(ctx, order)
-	must(t, err)
-	folder := filepath.Dir(filepath.Join(order.To, first.Point.Images[0].File))
-	// A run that cannot commit its point shows the names of its files.
-	blocker := folder + "/catalog-0000000004.json.part"
-	must(t, os.MkdirAll(blocker+"/x", 0o700))
-	if _, err := b.client.RunBackup(ctx, order); err == nil {
-		t.Fatal("the point was committed")
-	}
-	must(t, os.RemoveAll(blocker))
-	written, err := filepath.Glob(folder + "/b.img@*")
-	must(t, err)
-	for _, file := range written {
-		if !strings.HasSuffix(file, first.Point.Images[1].File) {
-			must(t, os.Remove(file))
-			must(t, os.MkdirAll(file+".part/x", 0o700))
-		}
-	}
+	b.interruptSecondRun(order, "b.img@*")
 	run, err := b.client.RunBackup(ctx, order)
 	if err != nil || run.Continued == "" || len(run.Point.Images) != 3 || len(run.LeftOut) > 0 ||
 		len(run.Warnings) != 1 || !strings.Contains(run.Warnings[0], "b.img is left out") {
@@ -180,4 +162,46 @@ func TestDamageThatDestinationCannotNote(t *testing.T) {
 	b.awaitProblem("backup-damaged", false)
 	_, err = b.client.RestoreBackup(ctx, restore)
 	must(t, err)
+}
+
+// interruptSecondRun leaves a pending point in which the files that match pattern cannot be written.
+// A run that cannot commit its point shows their names, and a folder in their place fails each try.
+func (b *testNode) interruptSecondRun(order api.RunBackup, pattern string) {
+	b.t.Helper()
+	first, err := b.client.RunBackup(b.t.Context(), order)
+	must(b.t, err)
+	folder := filepath.Dir(filepath.Join(order.To, first.Point.Images[0].File))
+	blocker := folder + "/catalog-0000000004.json.part"
+	must(b.t, os.MkdirAll(blocker+"/x", 0o700))
+	if _, err := b.client.RunBackup(b.t.Context(), order); err == nil {
+		b.t.Fatal("the point was committed")
+	}
+	must(b.t, os.RemoveAll(blocker))
+	written, err := filepath.Glob(folder + "/" + pattern)
+	must(b.t, err)
+	for _, file := range written {
+		if !strings.Contains(file, first.Point.Name) {
+			must(b.t, os.Remove(file))
+			must(b.t, os.MkdirAll(file+".part/x", 0o700))
+		}
+	}
+}
+
+func TestFullBackupAfterInterruptedOne(t *testing.T) {
+	b, _ := newBackupNode(t, "a.img", "b.img")
+	for pattern, firstIsFull := range map[string]bool{"b.img@*": false, "*.img@*": true} {
+		order := api.RunBackup{Volume: "Volume1", To: t.TempDir(), Full: true}
+		b.interruptSecondRun(order, pattern)
+		run, err := b.client.RunBackup(t.Context(), order)
+		if err != nil || run.Point.Images[0].Full != firstIsFull || !run.Point.Images[1].Full {
+			t.Errorf("%s: %+v, %v", pattern, run, err)
+		}
+	}
+	order := api.RunBackup{Volume: "Volume1", To: t.TempDir()}
+	b.interruptSecondRun(order, "b.img@*")
+	must(t, b.client.DeleteImage(t.Context(), "Volume1/b.img", true))
+	run, err := b.client.RunBackup(t.Context(), order)
+	if err != nil || !slices.Equal(run.LeftOut, []string{"Volume1/b.img"}) {
+		t.Errorf("an image that neither point has: %+v, %v", run, err)
+	}
 }

@@ -42,8 +42,9 @@ type backupRun struct {
 	job     *operation.Job
 	writer  *archive.Writer
 
-	raised   []string // the keys of all alerts when the run began
-	retrying bool     // an earlier run has failed to write its point
+	raised   []string        // the keys of all alerts when the run began
+	retrying bool            // an earlier run has failed to write its point
+	fresh    []archive.Image // of a full point that this run has completed
 
 	read   atomic.Int64
 	total  int64 // bytes to read of the images that were begun
@@ -247,7 +248,8 @@ func (r *backupRun) write(ctx context.Context) error {
 		}
 	}
 	// The catalog comes first: a snapshot without one means that the destination has gone.
-	p := &archive.Point{Series: r.order.Series, Snapshot: r.record.Snapshot, Taken: time.Now().UTC(), Full: r.order.Full && interrupted == nil}
+	p := &archive.Point{Series: r.order.Series, Snapshot: r.record.Snapshot, Taken: time.Now().UTC()}
+	p.Full = r.order.Full || interrupted != nil && interrupted.Full
 	if err := r.writer.Begin(ctx, p); err != nil {
 		return err
 	}
@@ -312,7 +314,9 @@ func (r *backupRun) warn(consequence string, err error) {
 func (r *backupRun) continuePoint(ctx context.Context, p *archive.Point) error {
 	err := r.writePoint(ctx, p, takenSnapshot{})
 	if err == nil {
-		r.result.Continued = p.Name
+		if r.result.Continued = p.Name; p.Full {
+			r.fresh = p.Images
+		}
 	} else if _, ok := errors.AsType[*emptyPointError](err); ok {
 		r.writer.Abandon(func(other *archive.Point) bool { return other == p })
 		return nil

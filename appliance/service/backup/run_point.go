@@ -79,6 +79,7 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 		}
 	}
 	if len(p.Images) == 0 && failure != nil {
+		r.noteLeftOut(leftOut, p)
 		return &emptyPointError{failure}
 	}
 	if len(p.Images) == 0 {
@@ -91,8 +92,19 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 			r.result.Warnings = append(r.result.Warnings, leftOutWarning(path, errors.New("the snapshot lacks it")))
 		}
 	}
-	r.result.LeftOut = r.fullNames(leftOut)
+	r.noteLeftOut(leftOut, p)
 	return r.writer.Commit(ctx, p, time.Unix(0, taken).UTC())
+}
+
+// noteLeftOut records what p lacks. What the run's earlier point lacks stays recorded unless p has it.
+func (r *backupRun) noteLeftOut(paths []string, p *archive.Point) {
+	all := slices.DeleteFunc(r.result.LeftOut, func(name string) bool {
+		isIt := func(im archive.Image) bool { return r.v.Name()+"/"+im.Path == archive.StoredPath(name) }
+		return slices.ContainsFunc(p.Images, isIt)
+	})
+	all = append(all, r.fullNames(paths)...)
+	slices.Sort(all)
+	r.result.LeftOut = slices.Compact(all)
 }
 
 // failsAlone reports whether a run should go on without an image that has failed. The first failure ends
@@ -133,11 +145,23 @@ func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image
 	return nil
 }
 
+// freshBase returns the full copy of an image that this run has completed, or nil. It begins the new
+// chain that was asked for, so a second one is not needed.
+func (r *backupRun) freshBase(im archive.Image, l volumeListing) *archive.Image {
+	base := r.writer.Base(im, func(c *archive.Image) bool { return l.hasSnapshotOf(c) && slices.Contains(r.fresh, *c) })
+	if base == nil || r.writer.CheckBase(base, im.Size) != nil {
+		return nil
+	}
+	return base
+}
+
 func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol.Snapshot, l volumeListing) error {
 	liveID := l.liveIDs[archive.StoredPath(s.Path)]
 	source := archive.Source{Image: archive.Image{Path: s.Path, Size: s.Size, LiveID: liveID, SnapshotID: uint64(s.ID)}}
 	var base protocol.Snapshot
-	if !p.Full {
+	if p.Full {
+		source.Base = r.freshBase(source.Image, l)
+	} else {
 		source.Base = r.chooseBase(source.Image, l)
 	}
 	if source.Base != nil {

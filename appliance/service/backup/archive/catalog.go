@@ -52,7 +52,7 @@ type Point struct {
 	Series   string    `json:"series"`
 	Snapshot string    `json:"snapshot"` // on the volume
 	Taken    time.Time `json:"taken"`
-	Full     bool      `json:"full,omitempty"`    // it was requested to depend on no other
+	Full     bool      `json:"full,omitempty"`    // it was requested to depend on no earlier run
 	Pending  bool      `json:"pending,omitempty"` // it is not written yet
 	Images   []Image   `json:"images"`
 }
