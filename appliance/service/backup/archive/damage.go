@@ -88,10 +88,10 @@ func (w *Writer) Answers(ctx context.Context) bool { return w.answers(ctx, w.sto
 
 // diagnose turns a failed read into qcow2.ErrDamaged, and marks the file, if it fails again while the
 // destination answers: restic, rclone and a disk notice damage before our checksum can. It returns any
-// other error as it is.
+// other error as it is, also a stall or a refusal.
 func (c *Catalog) diagnose(ctx context.Context, s destination.Store, err error) error {
 	failed, ok := errors.AsType[*readError](err)
-	if !ok || errors.Is(err, qcow2.ErrDamaged) || !c.answers(ctx, s) {
+	if !ok || errors.Is(err, qcow2.ErrDamaged) || destination.Inconclusive(err) || !c.answers(ctx, s) {
 		return err
 	}
 	f, again := c.openFile(ctx, s, failed.file)
@@ -99,7 +99,7 @@ func (c *Catalog) diagnose(ctx context.Context, s destination.Store, err error) 
 		again = f.finish()
 		f.close()
 	}
-	if again == nil || !c.answers(ctx, s) {
+	if again == nil || destination.Inconclusive(again) || !c.answers(ctx, s) {
 		return err
 	}
 	c.Files[failed.file].Damaged = true

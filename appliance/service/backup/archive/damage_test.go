@@ -11,6 +11,7 @@ import (
 	"testing"
 	"testing/iotest"
 
+	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/backup/retention"
@@ -135,5 +136,49 @@ func TestRestoreRemembersDamage(t *testing.T) {
 				t.Errorf("left over: %q", m.files("*"))
 			}
 		})
+	}
+}
+
+// refusingStore fails to open one file.
+type refusingStore struct {
+	destination.Store
+	file string
+	err  error
+}
+
+func (s *refusingStore) Open(ctx context.Context, name, version string) (io.ReadCloser, error) {
+	if filepath.Base(name) == s.file {
+		return nil, s.err
+	}
+	return s.Store.Open(ctx, name, version)
+}
+
+func TestRefusalIsNoDamage(t *testing.T) {
+	m := newModel(t, 1, 64*block)
+	file, refusal := filepath.Base(m.addPoints(1)[0]), api.Errorf(api.Refused, "permission denied")
+	m.wrap = func(s destination.Store) destination.Store { return &refusingStore{s, file, refusal} }
+	if err := m.run(keepOne, noCrash); err == nil || errors.Is(err, qcow2.ErrDamaged) {
+		t.Fatal("the merge:", err)
+	}
+	s := m.open()
+	defer s.Close()
+	if _, err := m.restore(s, ""); err == nil || errors.Is(err, qcow2.ErrDamaged) {
+		t.Fatal("the restore:", err)
+	}
+	m.wrap = nil
+	m.wantPoints("i")
+}
+
+func TestGoneImageKeepsNewestCopyToo(t *testing.T) {
+	m := newModel(t, 1, 0)
+	for range 3 {
+		m.addPoint(keepAll, nil, "a1")
+	}
+	newest := m.files("a@*")[2]
+	must(t, os.Rename(newest, newest+".away"))
+	m.addPoint(keepOne, func(im *Image) bool { return im.Path == "a" }, "b2")
+	must(t, os.Rename(newest+".away", newest))
+	if got := m.listCopies(); got != "2:a 3:a 4:b" {
+		t.Error(got)
 	}
 }

@@ -86,15 +86,16 @@ func (c *Catalog) reserveOf(h *imageHistory, kept []pointCopy, dead map[string]b
 	return nil
 }
 
-// keptOf returns the copies that an image needs: the good ones that the policy keeps, or only the last
-// if the image is gone. Without a good one the others count, since a file may come back.
+// keptOf returns the copies that an image needs: the good ones that the policy keeps, or the last good
+// one if the image is gone. A file may come back, so a gone image keeps its newest copy too, and without a
+// good one the others count.
 func (e expiry) keptOf(h *imageHistory, dead map[string]bool, gone func(*Image) bool) (kept []pointCopy) {
 	counted := slices.DeleteFunc(slices.Clone(h.copies), func(c pointCopy) bool { return dead[c.image.File] })
 	if len(counted) == 0 {
 		counted = slices.Clone(h.copies)
 	}
 	if gone != nil && gone(h.copies[0].image) {
-		return counted[:1]
+		return slices.Compact([]pointCopy{h.copies[0], counted[0]})
 	}
 	slices.Reverse(counted)
 	var times []time.Time

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -107,8 +108,16 @@ func (s *folderStore) explain(err error) error {
 	case errors.Is(err, unix.EWOULDBLOCK):
 		return api.Errorf(api.Busy, "another backup of this volume writes to %s", s.path).WithHint("wait for its end: lunarctl backup list")
 	}
-	return api.Errorf(api.Unavailable, "destination %s: %v", s.path, err).WithHint("check that the folder exists and is mounted on this node")
+	failure := api.Errorf(api.Unavailable, "destination %s: %v", s.path, err).
+		WithHint("check that the folder exists and is mounted on this node")
+	if errno, _ := errors.AsType[unix.Errno](err); slices.Contains(lossErrors, errno) {
+		return failure
+	}
+	return accessError{failure}
 }
+
+// lossErrors are what a file system answers for a file that is rotten or gone.
+var lossErrors = []unix.Errno{unix.EIO, unix.EUCLEAN, unix.EBADMSG, unix.ENODATA, unix.EILSEQ, unix.ENOENT}
 
 func (s *folderStore) release() {
 	for f := range s.files {

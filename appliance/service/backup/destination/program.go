@@ -100,9 +100,18 @@ func (p *helperProgram) explain(verb string, err error, output string) error {
 	if fullMessage.MatchString(output) {
 		return fullError(p.options.Location, output)
 	}
-	return api.Errorf(api.Unavailable, "destination %s: %s %s: %v: %s", p.options.Location, p.name, verb, err, output).
+	failure := api.Errorf(api.Unavailable, "destination %s: %s %s: %v: %s", p.options.Location, p.name, verb, err, output).
 		WithHint("check that it exists, and %s", settingsOf(p.name, p.options))
+	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || !exit.Exited() || accessMessage.MatchString(output) {
+		return accessError{failure}
+	}
+	return failure
 }
+
+// accessMessage matches what restic and rclone print when they are refused, throttled or cut off.
+var accessMessage = regexp.MustCompile(`(?i)permission denied|not permitted|access ?denied|forbidden|unauthorized|` +
+	`too many (requests|open files)|slow ?down|rate ?limit|service ?unavailable|bad gateway|InvalidObjectState|` +
+	`timeout|timed out|deadline exceeded|connection (refused|reset|lost)|out of memory|cannot allocate`)
 
 // stop kills the program. It does not wait for one that hangs in the kernel.
 func (p *helperProcess) stop() {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -89,4 +90,23 @@ func TestResticListsOriginals(t *testing.T) {
 func TestResticIgnoresHostVariable(t *testing.T) {
 	_, err := openScripted(t, "restic", "/far", `[ -z "$RESTIC_HOST" ] && echo []`).List(t.Context())
 	must(t, err)
+}
+
+func TestInconclusiveFailures(t *testing.T) {
+	for script, want := range map[string]bool{
+		`echo "open data/1f: permission denied" >&2; exit 1`: true,
+		`echo "503 Service Unavailable" >&2; exit 1`:         true,
+		`kill -9 $$`: true,
+		`echo "ciphertext verification failed" >&2; exit 1`: false,
+	} {
+		err := readBack(t.Context(), openScripted(t, "restic", "/far", script), testFile, "1", readAll)
+		if err == nil || Inconclusive(err) != want {
+			t.Errorf("%s: %v", script, err)
+		}
+	}
+	folder := &folderStore{}
+	if !Inconclusive(stalledError("/far", time.Second)) || !Inconclusive(folder.explain(syscall.EACCES)) ||
+		!Inconclusive(folder.explain(syscall.EMFILE)) || Inconclusive(folder.explain(syscall.EIO)) {
+		t.Error("a stall or a folder's error is misjudged")
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"io"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -150,9 +151,20 @@ func readBack(ctx context.Context, s Store, name, version string, verify func(io
 	return verify(r)
 }
 
+// accessError is a failure to get at a file, whatever its content.
+type accessError struct{ error }
+
+// Unwrap returns the cause.
+func (e accessError) Unwrap() error { return e.error }
+
+// Inconclusive reports whether a failed read says nothing about the file, as a stall or a refusal does.
+func Inconclusive(err error) bool {
+	return errors.As(err, &accessError{}) || slices.Contains([]api.Code{api.Refused, api.Busy, api.Full}, api.CodeOf(err))
+}
+
 func stalledError(location string, timeout time.Duration) error {
-	return api.Errorf(api.Unavailable, "destination %s has made no progress for %v", location, timeout).
-		WithHint("check its disk or server, or raise --timeout")
+	return accessError{api.Errorf(api.Unavailable, "destination %s has made no progress for %v", location, timeout).
+		WithHint("check its disk or server, or raise --timeout")}
 }
 
 func fullError(location string, cause any) error {
