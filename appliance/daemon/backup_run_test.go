@@ -42,20 +42,9 @@ func (b *testNode) awaitProblem(kind string, want bool) {
 }
 
 func TestBackupNamesDamagedImage(t *testing.T) {
-	b, device := newBackupNode(t, "db.img", "web.img")
-	ctx, to := t.Context(), t.TempDir()
-	must(t, b.client.OfflineVolume(ctx, "Volume1", false))
-	damage := exec.Command("xfs_db", "-x", "-c", "path /db.img", "-c", "write -c core.nlinkv2 7", device)
-	if out, err := damage.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	_, err := b.client.OnlineVolume(ctx, "Volume1")
+	b, ctx, to := newDamagedNode(t), t.Context(), t.TempDir()
+	images, err := b.client.Images(ctx, "Volume1")
 	must(t, err)
-	var images []api.Image
-	eventually.True(t, "the volume is back", func() bool {
-		images, err = b.client.Images(ctx, "Volume1")
-		return err == nil
-	})
 	if len(images) != 2 || !images[0].Unreadable || images[1].Unreadable {
 		t.Errorf("images: %+v", images)
 	}
@@ -203,5 +192,32 @@ func TestFullBackupAfterInterruptedOne(t *testing.T) {
 	run, err := b.client.RunBackup(t.Context(), order)
 	if err != nil || !slices.Equal(run.LeftOut, []string{"Volume1/b.img"}) {
 		t.Errorf("an image that neither point has: %+v, %v", run, err)
+	}
+}
+
+// newDamagedNode returns a node with db.img, whose inode is damaged, and web.img.
+func newDamagedNode(t *testing.T) *testNode {
+	b, device := newBackupNode(t, "db.img", "web.img")
+	must(t, b.client.OfflineVolume(t.Context(), "Volume1", false))
+	damage := exec.Command("xfs_db", "-x", "-c", "path /db.img", "-c", "write -c core.nlinkv2 7", device)
+	if out, err := damage.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	_, err := b.client.OnlineVolume(t.Context(), "Volume1")
+	must(t, err)
+	eventually.True(t, "the volume is back", func() bool {
+		_, err := b.client.Images(t.Context(), "Volume1")
+		return err == nil
+	})
+	return b
+}
+
+func TestBeginBackupRefusesDamagedImage(t *testing.T) {
+	b := newDamagedNode(t)
+	for _, named := range [][]string{{"Volume1/db.img", "Volume1/web.img"}, nil} {
+		begun, err := b.client.BeginBackup(t.Context(), api.BeginBackup{Volume: "Volume1", Images: named})
+		if err == nil || !strings.Contains(err.Error(), "db.img") {
+			t.Fatalf("%+v, %v", begun, err)
+		}
 	}
 }

@@ -193,7 +193,11 @@ func (b *activeBackup) takeSnapshot(ctx context.Context) (taken takenSnapshot, e
 		if paths, err = b.imagePaths(ctx); err != nil {
 			break
 		}
-		err = b.withAttachment(func(att *volumes.Attachment) error { return b.takeReadable(ctx, att, paths, &taken) })
+		take := b.takeReadable
+		if b.record.To == "" { // a script finds its image by its position among those that are served
+			take = b.takeWithHooks
+		}
+		err = b.withAttachment(func(att *volumes.Attachment) error { return take(ctx, att, paths, &taken) })
 		if api.CodeOf(err) != api.NotFound || len(b.request.Images) > 0 {
 			break
 		}
