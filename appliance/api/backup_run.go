@@ -24,6 +24,8 @@ type RunBackup struct {
 	Series string `json:"series,omitempty"` // the points that Keep counts; default: by Images
 
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
+
+	Scheduled bool `json:"-"` // set within a node by a schedule, which raises its own alerts
 }
 
 // BackupRun is the result of RunBackup.

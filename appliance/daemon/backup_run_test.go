@@ -42,7 +42,8 @@ func (b *testNode) awaitProblem(kind string, want bool) {
 }
 
 func TestBackupNamesDamagedImage(t *testing.T) {
-	b, ctx, to := newDamagedNode(t), t.Context(), t.TempDir()
+	b, _ := newDamagedNode(t)
+	ctx, to := t.Context(), t.TempDir()
 	images, err := b.client.Images(ctx, "Volume1")
 	must(t, err)
 	if len(images) != 2 || !images[0].Unreadable || images[1].Unreadable {
@@ -64,9 +65,6 @@ func TestBackupNamesDamagedImage(t *testing.T) {
 			t.Errorf("%s: %+v, %v", task, s, err)
 		}
 	}
-	_, err = b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to, Images: []string{"Volume1/web.img"}})
-	must(t, err)
-	b.awaitProblem("backup-incomplete", false)
 }
 
 func TestBackupOfDeepImage(t *testing.T) {
@@ -196,28 +194,54 @@ func TestFullBackupAfterInterruptedOne(t *testing.T) {
 }
 
 // newDamagedNode returns a node with db.img, whose inode is damaged, and web.img.
-func newDamagedNode(t *testing.T) *testNode {
-	b, device := newBackupNode(t, "db.img", "web.img")
+func newDamagedNode(t *testing.T) (b *testNode, device string) {
+	b, device = newBackupNode(t, "db.img", "web.img")
 	must(t, b.client.OfflineVolume(t.Context(), "Volume1", false))
 	damage := exec.Command("xfs_db", "-x", "-c", "path /db.img", "-c", "write -c core.nlinkv2 7", device)
 	if out, err := damage.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	_, err := b.client.OnlineVolume(t.Context(), "Volume1")
-	must(t, err)
-	eventually.True(t, "the volume is back", func() bool {
-		_, err := b.client.Images(t.Context(), "Volume1")
+	b.bringOnline()
+	return b, device
+}
+
+func (b *testNode) bringOnline() {
+	b.t.Helper()
+	_, err := b.client.OnlineVolume(b.t.Context(), "Volume1")
+	must(b.t, err)
+	eventually.True(b.t, "the volume is back", func() bool {
+		_, err := b.client.Images(b.t.Context(), "Volume1")
 		return err == nil
 	})
-	return b
 }
 
 func TestBeginBackupRefusesDamagedImage(t *testing.T) {
-	b := newDamagedNode(t)
+	b, _ := newDamagedNode(t)
 	for _, named := range [][]string{{"Volume1/db.img", "Volume1/web.img"}, nil} {
 		begun, err := b.client.BeginBackup(t.Context(), api.BeginBackup{Volume: "Volume1", Images: named})
 		if err == nil || !strings.Contains(err.Error(), "db.img") {
 			t.Fatalf("%+v, %v", begun, err)
 		}
 	}
+}
+
+func TestIncompleteBackupAlert(t *testing.T) {
+	b, device := newDamagedNode(t)
+	to := t.TempDir()
+	run := func(series string, images ...string) {
+		t.Helper()
+		_, err := b.client.RunBackup(t.Context(), api.RunBackup{Volume: "Volume1", To: to, Series: series, Images: images})
+		must(t, err)
+	}
+	run("nightly")
+	run("", "Volume1/web.img")
+	b.awaitProblem("backup-incomplete", true)
+	run("", "Volume1/db.img", "Volume1/web.img")
+	must(t, b.client.OfflineVolume(t.Context(), "Volume1", false))
+	if out, err := exec.Command("xfs_repair", device).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	b.bringOnline()
+	run("")
+	b.awaitProblem("backup-incomplete", false)
 }

@@ -65,6 +65,12 @@ func (svc *Service) destinationOptions(location, envFile string, timeoutNS int64
 
 func shortHash(text string) string { return fmt.Sprintf("%.4x", sha256.Sum256([]byte(text))) }
 
+func hashOfImages(images []string) string {
+	_, paths, _ := snapshot.ImagesOfOneVolume(images) // imagePaths reports the error
+	slices.Sort(paths)
+	return shortHash(strings.Join(paths, "\x00"))
+}
+
 // newRun validates a request.
 func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 	r = &backupRun{order: order, zone: time.Local}
@@ -82,9 +88,7 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 	case len(order.Images) == 0:
 		r.order.Series = cmp.Or(order.Series, "volume")
 	default:
-		_, paths, _ := snapshot.ImagesOfOneVolume(order.Images) // imagePaths reports the error
-		slices.Sort(paths)
-		r.order.Series = cmp.Or(order.Series, "images-"+shortHash(strings.Join(paths, "\x00")))
+		r.order.Series = cmp.Or(order.Series, "images-"+hashOfImages(order.Images))
 	}
 	r.activeBackup, err = svc.newBackup(api.BeginBackup{
 		Volume: order.Volume, Images: order.Images, NoHooks: order.NoHooks, LimitNS: int64(api.MaxBackupLimit),
@@ -129,7 +133,7 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	}
 	svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: "backup.run", Volume: r.v.Name(),
 		Text: fmt.Sprintf("backup %s of volume %s to %s %s", r.record.ID, r.v.Name(), order.To, outcome)})
-	if err == nil && order.Series == "" { // a schedule names its series, and has an alert of its own
+	if err == nil {
 		r.reportLeftOut(ctx)
 	}
 	return r.result, err
@@ -188,14 +192,26 @@ func (r *backupRun) reportDamage(ctx context.Context, live volumeListing) {
 		r.order.To, strings.Join(paths, ", ")))
 }
 
+// imagesInfix begins the part of a subject's ID that stands for a choice of images.
+const imagesInfix = "-images-"
+
+// reportLeftOut raises an alert for an incomplete point. A complete one of the same images resolves it,
+// and so does one of the whole volume.
 func (r *backupRun) reportLeftOut(ctx context.Context) {
 	subject := problemSubject(r.v, r.options)
-	if len(r.result.LeftOut) == 0 {
-		r.svc.alerts.Resolve(ctx, problemkind.BackupIncomplete.Key(subject))
-		return
+	if len(r.order.Images) > 0 {
+		subject.ID += imagesInfix + hashOfImages(r.order.Images)
 	}
-	r.svc.alerts.Raise(ctx, problemkind.BackupIncomplete.Newf(subject, "the backup to %s lacks %s",
-		r.order.To, strings.Join(r.result.LeftOut, ", ")))
+	switch {
+	case len(r.result.LeftOut) == 0:
+		r.svc.alerts.Resolve(ctx, problemkind.BackupIncomplete.Key(subject))
+		if len(r.order.Images) == 0 {
+			r.resolveAll(ctx, imagesInfix)
+		}
+	case !r.order.Scheduled:
+		r.svc.alerts.Raise(ctx, problemkind.BackupIncomplete.Newf(subject, "the backup to %s lacks %s",
+			r.order.To, strings.Join(r.result.LeftOut, ", ")))
+	}
 }
 
 // whileHeld runs work as a backup that is listed and can be ended. Its hold excludes other runs of

@@ -89,6 +89,7 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 // writePoint completes r from the schedule, and runs it.
 func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup) error {
 	r.Volume, r.To, r.EnvFile, r.NoHooks, r.Zone = a.volume, a.s.To, a.s.EnvFile, a.s.NoHooks, a.s.Zone
+	r.Scheduled = true
 	run, err := a.deps.Backups.RunBackup(ctx, r)
 	if err != nil {
 		return err
