@@ -71,6 +71,25 @@ type RestoreBackup struct {
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
 }
 
+// DeleteBackup requests that a destination lose all copies of an image of one of the cluster's volumes.
+type DeleteBackup struct {
+	Image   string `json:"image"` // VOLUME/PATH, with the path that the points show
+	From    string `json:"from"`  // like RunBackup.To
+	EnvFile string `json:"env_file,omitempty"`
+	DryRun  bool   `json:"dry_run,omitempty"` // change nothing
+	Force   bool   `json:"force,omitempty"`   // although the image exists
+
+	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
+}
+
+// BackupDeletion is the result of DeleteBackup.
+type BackupDeletion struct {
+	Points   []string `json:"points"`            // that had a copy
+	Dropped  []string `json:"dropped,omitempty"` // those of them that had no other image
+	Freed    int64    `json:"freed"`             // length of the files that nothing needs any more
+	Warnings []string `json:"warnings,omitempty"`
+}
+
 // RunBackup writes a restore point and waits for it. The next call continues an interrupted one.
 func (c *backupClient) RunBackup(ctx context.Context, r RunBackup) (BackupRun, error) {
 	return call[BackupRun](ctx, &c.requestSender, http.MethodPost, "/v1/backup-points", r)
@@ -85,4 +104,9 @@ func (c *backupClient) BackupPoints(ctx context.Context, from, envFile, volume s
 // RestoreBackup makes an image from a restore point and waits for it.
 func (c *backupClient) RestoreBackup(ctx context.Context, r RestoreBackup) (Image, error) {
 	return call[Image](ctx, &c.requestSender, http.MethodPost, "/v1/backup-points/restore", r)
+}
+
+// DeleteBackup deletes all copies of an image at a destination, and waits for it.
+func (c *backupClient) DeleteBackup(ctx context.Context, r DeleteBackup) (BackupDeletion, error) {
+	return call[BackupDeletion](ctx, &c.requestSender, http.MethodPost, "/v1/backup-points/delete", r)
 }

@@ -245,3 +245,36 @@ func TestIncompleteBackupAlert(t *testing.T) {
 	run("")
 	b.awaitProblem("backup-incomplete", false)
 }
+
+func TestDeleteBackup(t *testing.T) {
+	b, _ := newBackupNode(t, "db.img", "web.img")
+	ctx, order := t.Context(), api.RunBackup{Volume: "Volume1", To: t.TempDir(), Keep: "1"}
+	remove := api.DeleteBackup{Image: "Volume1/db.img", From: order.To}
+	_, err := b.client.DeleteBackup(ctx, remove)
+	apitest.WantRefusal(t, err, api.NotFound, "no copy", "backup points")
+	first, err := b.client.RunBackup(ctx, order)
+	must(t, err)
+	_, err = b.client.DeleteBackup(ctx, remove)
+	apitest.WantRefusal(t, err, api.Refused, "still exists", "--force")
+	must(t, b.client.DeleteImage(ctx, remove.Image, true))
+	_, err = b.client.RunBackup(ctx, order)
+	must(t, err)
+
+	for _, remove.DryRun = range []bool{true, false} {
+		done, err := b.client.DeleteBackup(ctx, remove)
+		if err != nil || !slices.Equal(done.Dropped, []string{first.Point.Name}) || done.Freed == 0 {
+			t.Fatalf("%+v, %v", done, err)
+		}
+		if _, err := os.Stat(filepath.Join(order.To, first.Point.Images[0].File)); (err == nil) != remove.DryRun {
+			t.Errorf("its file, with dry run %t: %v", remove.DryRun, err)
+		}
+	}
+	_, err = b.client.RestoreBackup(ctx, api.RestoreBackup{Image: "Volume1/web.img", From: order.To, As: "Volume1/x"})
+	must(t, err)
+	_, err = b.client.DeleteBackup(ctx, api.DeleteBackup{Image: "Volume1/web.img", From: order.To, Force: true})
+	must(t, err)
+	run, err := b.client.RunBackup(ctx, order)
+	if err != nil || len(run.Spared) > 0 || !run.Point.Images[0].Full {
+		t.Errorf("%+v, %v", run, err)
+	}
+}

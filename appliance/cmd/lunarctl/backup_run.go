@@ -79,6 +79,9 @@ func (c backupCommands) showRun(r api.BackupRun) error {
 	if c.json {
 		return c.printJSON(r)
 	}
+	if len(r.Spared) > 0 {
+		c.notice("to free the spared copies of a deleted image: lunarctl backup delete VOLUME/PATH --from DESTINATION")
+	}
 	err := c.printFields("Point", r.Point.Name, "Continued", r.Continued, "Read", api.RoundSize(r.Read),
 		"I/O held", pauseDuration(r.HoldNS).String(), "Expired", strings.Join(r.Expired, ", "),
 		"Spared", strings.Join(r.Spared, ", "))
@@ -159,4 +162,37 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	cmd.Flags().StringVar(&r.Point, "point", "", "a point's name or its start, such as 20260131; default: the newest")
 	cmd.Flags().StringVar(&r.As, "as", "", "the new image, on any volume; default: the old name with the point's")
 	return cmd
+}
+
+func (c backupCommands) deleteCommand() *cobra.Command {
+	var r api.DeleteBackup
+	var from destinationFlags
+	cmd := c.verb("delete VOLUME/PATH --from DESTINATION [--dry-run] [--force] [--env-file FILE] [--timeout D]",
+		"Delete all copies of one image at a destination", 1, func(ctx context.Context, args []string) (err error) {
+			r.Image = args[0]
+			if r.From, r.EnvFile, err = from.resolve(); err != nil {
+				return err
+			}
+			done, err := c.client.DeleteBackup(ctx, r)
+			return firstError(err, func() error { return c.showDeletion(r, done) })
+		})
+	from.add(cmd, "from")
+	addDestinationTimeout(cmd, &r.TimeoutNS)
+	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "show what would be deleted, and change nothing")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "although the image exists on the volume")
+	return cmd
+}
+
+func (c backupCommands) showDeletion(r api.DeleteBackup, done api.BackupDeletion) error {
+	for _, w := range done.Warnings {
+		c.notice("%s", w)
+	}
+	if c.json {
+		return c.printJSON(done)
+	}
+	if r.DryRun {
+		c.notice("this is a dry run: nothing is deleted")
+	}
+	return c.printFields("Image", r.Image, "Deleted from", strings.Join(done.Points, ", "),
+		"Points dropped", strings.Join(done.Dropped, ", "), "Freed", api.RoundSize(done.Freed))
 }

@@ -13,6 +13,7 @@ type BackupPoints interface {
 	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
 	BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error)
 	RestoreBackup(ctx context.Context, r api.RestoreBackup) (api.Image, error)
+	DeleteBackup(ctx context.Context, r api.DeleteBackup) (api.BackupDeletion, error)
 }
 
 func backupPointRoutes(b BackupPoints) []Route {
@@ -26,6 +27,8 @@ func backupPointRoutes(b BackupPoints) []Route {
 			token(admin).tokenOptions(backupPointsOptions),
 		value1("POST /v1/backup-points/restore", b.RestoreBackup, body[api.RestoreBackup]()).
 			token(admin).tokenOptions(withBody(restoreBackupOptions)),
+		value1("POST /v1/backup-points/delete", b.DeleteBackup, body[api.DeleteBackup]()).
+			token(admin).tokenOptions(withBody(deleteBackupOptions)),
 	}
 }
 
@@ -59,5 +62,9 @@ func runBackupOptions(c *checkedRequest, r api.RunBackup) error {
 }
 
 func restoreBackupOptions(c *checkedRequest, r api.RestoreBackup) error {
+	return c.checkDestination(r.From, r.EnvFile)
+}
+
+func deleteBackupOptions(c *checkedRequest, r api.DeleteBackup) error {
 	return c.checkDestination(r.From, r.EnvFile)
 }

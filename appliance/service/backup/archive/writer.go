@@ -2,6 +2,7 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,12 +46,7 @@ func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName s
 	if expectBackups && !slices.ContainsFunc(entries, func(e destination.Entry) bool { return generation(e) > 0 }) {
 		return nil, ErrEmpty
 	}
-	folder := safeName(volumeName) + "-" + volumeID
-	for _, e := range entries {
-		if strings.HasSuffix(path.Dir(e.Name), "-"+volumeID) { // the volume may have been renamed
-			folder = path.Dir(e.Name)
-		}
-	}
+	folder := cmp.Or(folderOf(entries, volumeID), safeName(volumeName)+"-"+volumeID)
 	if err := s.Claim(ctx, folder); err != nil {
 		return nil, err
 	}
