@@ -110,3 +110,16 @@ func TestInconclusiveFailures(t *testing.T) {
 		t.Error("a stall or a folder's error is misjudged")
 	}
 }
+
+func TestRcloneReplaceListsOneFolder(t *testing.T) {
+	s := openScripted(t, "rclone", "/far", `case "$*" in
+		lsjson*' -R '*) [ ! -e listed ] && touch listed && echo '[{"Path":"`+testFile+`","Size":3}]';;
+		lsjson*/far/V-*) echo '[{"Path":"file","Size":3}]';;
+		rcat*) cat >/dev/null;;
+		cat*) printf new;;
+		esac`)
+	_, err := s.List(t.Context())
+	must(t, err)
+	_, err = s.Put(t.Context(), testFile, textContent("new"), readAll)
+	must(t, err)
+}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"path"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -48,19 +49,47 @@ func (s *rcloneStore) halfMoved(name string) bool {
 	return s.exists(name+partSuffix) && !s.exists(name)
 }
 
-// List implements Store.
-func (s *rcloneStore) List(ctx context.Context) (all []Entry, err error) {
-	out, err := s.program.output(ctx, "lsjson", "-q", "-R", "--max-depth=2", "--files-only", "--no-modtime", "--no-mimetype",
-		"--include=/"+FolderPattern+"/*", s.remote)
+// remoteFile is a file as rclone lists it.
+type remoteFile struct {
+	Path string
+	Size int64
+}
+
+func (s *rcloneStore) listFiles(ctx context.Context, at string, flags ...string) (files []remoteFile, err error) {
+	args := append([]string{"lsjson", "-q", "--files-only", "--no-modtime", "--no-mimetype"}, flags...)
+	out, err := s.program.output(ctx, append(args, at)...)
 	if err != nil {
 		return nil, err
 	}
-	var files []struct {
-		Path string
-		Size int64
-	}
 	if err := json.Unmarshal(out, &files); err != nil {
-		return nil, fmt.Errorf("rclone's list of %s: %w", s.remote, err)
+		return nil, fmt.Errorf("rclone's list of %s: %w", at, err)
+	}
+	return files, nil
+}
+
+// patternChars matches what a filter of rclone does not take literally.
+var patternChars = regexp.MustCompile(`[*?\\[\]{}]`)
+
+// relist brings sizes up to date for NAME and NAME.part.
+func (s *rcloneStore) relist(ctx context.Context, name string) error {
+	folder, only := path.Dir(name), "--include=/"+patternChars.ReplaceAllString(path.Base(name), `\$0`)
+	files, err := s.listFiles(ctx, s.path(folder), only, only+partSuffix)
+	if err != nil {
+		return err
+	}
+	delete(s.sizes, name)
+	delete(s.sizes, name+partSuffix)
+	for _, f := range files {
+		s.sizes[path.Join(folder, f.Path)] = f.Size
+	}
+	return nil
+}
+
+// List implements Store.
+func (s *rcloneStore) List(ctx context.Context) (all []Entry, err error) {
+	files, err := s.listFiles(ctx, s.remote, "-R", "--max-depth=2", "--include=/"+FolderPattern+"/*")
+	if err != nil {
+		return nil, err
 	}
 	s.sizes = map[string]int64{}
 	for _, f := range files {
@@ -123,7 +152,7 @@ func (s *rcloneStore) replace(ctx context.Context, name string) error {
 	if err := s.program.runSilent(ctx, "moveto", "-q", "--ignore-times", s.path(part), s.path(name)); err != nil {
 		return err
 	}
-	if _, err := s.List(ctx); err != nil {
+	if err := s.relist(ctx, name); err != nil {
 		return err
 	}
 	if s.exists(part) || !s.exists(name) || s.sizes[name] >= 0 && s.sizes[name] != size {
