@@ -65,7 +65,8 @@ an interrupted one. The destination must exist.`
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	fl := cmd.Flags()
 	fl.StringArrayVar(&r.Images, "image", nil, "VOLUME/PATH, may be given again; default: all images")
-	fl.StringVar(&r.Keep, "keep", "", `points to keep, such as "7 daily, 4 weekly"; default: all`)
+	fl.StringVar(&r.Keep, "keep", "",
+		`points to keep, by count ("7 daily, 4 weekly") or by age ("2 weeks", "within 30d"); default: all`)
 	fl.StringVar(&r.Series, "series", "", "the points that --keep counts; default: those with the same --image")
 	fl.BoolVar(&r.Full, "full", false, "copy all data, and start a new chain")
 	fl.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
