@@ -230,7 +230,8 @@ func TestIncompleteBackupAlert(t *testing.T) {
 	to := t.TempDir()
 	run := func(series string, images ...string) {
 		t.Helper()
-		_, err := b.client.RunBackup(t.Context(), api.RunBackup{Volume: "Volume1", To: to, Series: series, Images: images})
+		order := api.RunBackup{Volume: "Volume1", To: to, Series: series, Images: images}
+		_, err := b.client.RunBackup(t.Context(), order)
 		must(t, err)
 	}
 	run("nightly")

@@ -171,11 +171,8 @@ func (c backupCommands) deleteCommand() *cobra.Command {
 	cmd := c.verb("delete VOLUME/PATH --from DESTINATION [--dry-run] [--force] [--env-file FILE] [--timeout D]",
 		"Delete all copies of one image at a destination", 1, func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
-			if r.From, r.EnvFile, err = from.resolve(); err != nil {
-				return err
-			}
-			done, err := c.client.DeleteBackup(ctx, r)
-			return firstError(err, func() error { return c.showDeletion(r, done) })
+			r.From, r.EnvFile, err = from.resolve()
+			return firstError(err, func() error { return c.deleteCopies(ctx, r) })
 		})
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
@@ -184,16 +181,15 @@ func (c backupCommands) deleteCommand() *cobra.Command {
 	return cmd
 }
 
-func (c backupCommands) showDeletion(r api.DeleteBackup, done api.BackupDeletion) error {
+func (c backupCommands) deleteCopies(ctx context.Context, r api.DeleteBackup) error {
+	done, err := c.client.DeleteBackup(ctx, r)
 	for _, w := range done.Warnings {
 		c.notice("%s", w)
 	}
-	if c.json {
-		return c.printJSON(done)
+	if err != nil || c.json {
+		return firstError(err, func() error { return c.printJSON(done) })
 	}
-	if r.DryRun {
-		c.notice("this is a dry run: nothing is deleted")
-	}
-	return c.printFields("Image", r.Image, "Deleted from", strings.Join(done.Points, ", "),
+	heading := map[bool]string{false: "Deleted from", true: "Would be deleted from"}[r.DryRun]
+	return c.printFields("Image", r.Image, heading, strings.Join(done.Points, ", "),
 		"Points dropped", strings.Join(done.Dropped, ", "), "Freed", api.RoundSize(done.Freed))
 }

@@ -18,7 +18,8 @@ func (svc *Service) DeleteBackup(ctx context.Context, order api.DeleteBackup) (o
 	if err != nil {
 		return out, err
 	}
-	r, err := svc.newRun(api.RunBackup{Volume: volume, To: order.From, EnvFile: order.EnvFile, TimeoutNS: order.TimeoutNS})
+	r, err := svc.newRun(api.RunBackup{Volume: volume, To: order.From, EnvFile: order.EnvFile,
+		TimeoutNS: order.TimeoutNS})
 	if err != nil {
 		return out, err
 	}

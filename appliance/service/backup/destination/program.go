@@ -100,7 +100,8 @@ func (p *helperProgram) explain(verb string, err error, output string) error {
 	if fullMessage.MatchString(output) {
 		return fullError(p.options.Location, output)
 	}
-	failure := api.Errorf(api.Unavailable, "destination %s: %s %s: %v: %s", p.options.Location, p.name, verb, err, output).
+	failure := api.Errorf(api.Unavailable, "destination %s: %s %s: %v: %s",
+		p.options.Location, p.name, verb, err, output).
 		WithHint("check that it exists, and %s", settingsOf(p.name, p.options))
 	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || !exit.Exited() || accessMessage.MatchString(output) {
 		return accessError{failure}

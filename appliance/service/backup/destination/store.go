@@ -159,7 +159,8 @@ func (e accessError) Unwrap() error { return e.error }
 
 // Inconclusive reports whether a failed read says nothing about the file, as a stall or a refusal does.
 func Inconclusive(err error) bool {
-	return errors.As(err, &accessError{}) || slices.Contains([]api.Code{api.Refused, api.Busy, api.Full}, api.CodeOf(err))
+	return errors.As(err, &accessError{}) ||
+		slices.Contains([]api.Code{api.Refused, api.Busy, api.Full}, api.CodeOf(err))
 }
 
 func stalledError(location string, timeout time.Duration) error {
