@@ -32,6 +32,7 @@ type taskAttempt struct {
 
 	leftOut    []string // paths of the images whose hooks failed
 	hookCauses []string
+	unreadable []string // paths of the images whose inodes are damaged
 }
 
 func (a *taskAttempt) run(ctx context.Context) *attemptResult {
@@ -138,7 +139,7 @@ func (a *taskAttempt) withoutUnreadable(all []api.Image, paths []string) []strin
 			continue
 		}
 		if at := slices.Index(paths, all[i].Path); at >= 0 {
-			paths = slices.Delete(paths, at, at+1)
+			paths, a.unreadable = slices.Delete(paths, at, at+1), append(a.unreadable, all[i].Path)
 			a.warnings = append(a.warnings, all[i].Name()+" is left out: it cannot be read; see: lunarctl image show")
 		}
 	}
@@ -211,7 +212,7 @@ func (a *taskAttempt) prune(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	expired, lastCopies := series.expired(policy, a.zone, a.leftOut...)
+	expired, lastCopies := series.expired(policy, a.zone, slices.Concat(a.leftOut, a.unreadable)...)
 	deleted, inUse := 0, 0
 	for _, one := range expired {
 		if err = a.deps.Exports.CheckSnapshotNotMapped(a.volume, one.snapshot, ""); err == nil {

@@ -1,0 +1,41 @@
+package daemon
+
+import (
+	"os/exec"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/internal/eventually"
+)
+
+// damageInode makes an image of Volume1 unreadable.
+func (b *testNode) damageInode(device, path string) {
+	b.t.Helper()
+	ctx := b.t.Context()
+	must(b.t, b.client.OfflineVolume(ctx, "Volume1", false))
+	damage := exec.CommandContext(ctx, "xfs_db", "-x", "-c", "path /"+path, "-c", "write -c core.nlinkv2 7", device)
+	if out, err := damage.CombinedOutput(); err != nil {
+		b.t.Fatalf("%v: %s", err, out)
+	}
+	_, err := b.client.OnlineVolume(ctx, "Volume1")
+	must(b.t, err)
+	eventually.True(b.t, "the volume is back", func() bool {
+		_, err := b.client.Images(ctx, "Volume1")
+		return err == nil
+	})
+}
+
+func TestScheduleSparesSnapshotsOfUnreadableImage(t *testing.T) {
+	b, device := newBackupNode(t, "db.img", "web.img")
+	r := nightlyBackup("s", "")
+	r.Task, r.Keep = api.TaskSnapshot, "2"
+	_, err := b.client.CreateSchedule(t.Context(), r)
+	must(t, err)
+	for run := range 4 {
+		if run == 2 {
+			b.damageInode(device, "db.img")
+		}
+		_, _ = b.client.RunSchedule(t.Context(), "s") // the copies show what it did
+	}
+	scheduleNode{testNode: b}.wantCopies("db.img@1 db.img@2 web.img@3 web.img@4")
+}
