@@ -43,7 +43,7 @@ func (svc *Service) withDestination(
 		return operation.APIError(err)
 	}
 	defer store.Close()
-	return operation.APIError(use(ctx, store))
+	return withShellNote(operation.APIError(use(ctx, store)), o)
 }
 
 // BackupPoints implements server.BackupPoints.

@@ -286,7 +286,8 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 	r.writer, err = archive.OpenWriter(ctx, store, r.v.ID, r.v.Name(), len(kept) > 0 && !r.order.Full)
 	if errors.Is(err, archive.ErrEmpty) {
 		return nil, api.Errorf(api.Unavailable, "destination %s is empty, but volume %s was backed up there", r.order.To, r.v.Name()).
-			WithHint("check that it is mounted on node %s; `lunarctl backup run --full` starts over", r.svc.name)
+			WithHint("check that it is mounted on node %s; `lunarctl backup run --full` starts over%s",
+				r.svc.name, r.options.ShellNote())
 	}
 	if err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"lunar/appliance/api"
@@ -24,33 +25,58 @@ const (
 func settingsOf(program string, o Options) string {
 	file := cmp.Or(o.EnvFile, defaultEnvFile+" or --env-file")
 	if program == "rclone" {
-		return "that node's " + rcloneConfig + ", and its variables in " + file
+		return "that node's " + rcloneConfig + ", and its variables in " + file + o.ShellNote()
 	}
-	return "that node's credentials in " + file
+	return "that node's credentials in " + file + o.ShellNote()
+}
+
+// ShellNote returns a clause to append to advice, or "". It names the lines of variables that a shell
+// reads differently, since the destination may have been made with a shell's values. It quotes none.
+func (o Options) ShellNote() string {
+	if filepath.IsAbs(o.Location) {
+		return ""
+	}
+	text, _ := readVariables(o) // Open reports the error
+	lines, noun := ambiguousLines(text), "line"
+	if len(lines) == 0 {
+		return ""
+	}
+	if len(lines) > 1 {
+		noun = "lines"
+	}
+	return fmt.Sprintf("; Lunar takes %s %s of %s literally, unlike a shell: if a shell's value is meant, "+
+		"write that as NAME='VALUE'", noun, strings.Join(lines, ", "), cmp.Or(o.EnvFile, defaultEnvFile))
 }
 
 // environment returns the variables of a program. Of lunard's own it gets only PATH.
 func environment(o Options) ([]string, error) {
 	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + o.Home, "RCLONE_CONFIG=" + rcloneConfig, "RCLONE_ASK_PASSWORD=false"}
+	text, err := readVariables(o)
+	if err != nil {
+		return nil, err
+	}
+	more, err := parseVariables(text)
+	if err != nil {
+		return nil, api.Errorf(api.Invalid, "%s: %v", cmp.Or(o.EnvFile, defaultEnvFile), err)
+	}
+	return append(env, more...), nil
+}
+
+// readVariables returns the text of the file with variables. The default file may be missing.
+func readVariables(o Options) (string, error) {
 	file := cmp.Or(o.EnvFile, defaultEnvFile)
 	info, err := os.Stat(file)
 	switch {
 	case o.EnvFile == "" && errors.Is(err, fs.ErrNotExist):
-		return env, nil
+		return "", nil
 	case err != nil:
-		return nil, api.Errorf(api.Invalid, "%v", err).WithHint("put the file below /etc/lunar on every node; lunard sees neither /root nor /home")
+		return "", api.Errorf(api.Invalid, "%v", err).
+			WithHint("put the file below /etc/lunar on every node; lunard sees neither /root nor /home")
 	case !filepath.IsAbs(file) || !info.Mode().IsRegular() || info.Size() > api.MaxBody:
-		return nil, api.Errorf(api.Invalid, "%s is not the absolute path of a file with variables", file)
+		return "", api.Errorf(api.Invalid, "%s is not the absolute path of a file with variables", file)
 	}
 	text, err := textfile.Read(file)
-	if err != nil {
-		return nil, err
-	}
-	more, err := parseVariables(string(text))
-	if err != nil {
-		return nil, api.Errorf(api.Invalid, "%s: %v", file, err)
-	}
-	return append(env, more...), nil
+	return string(text), err
 }
 
 var assignment = regexp.MustCompile(`^(?:export\s+)?(\w+)\s*=\s*(?:"(.*)"(?:\s+#.*)?|'(.*)'(?:\s+#.*)?|(.*))$`)
@@ -73,8 +99,17 @@ func shellDiffers(m []string) bool {
 	return specialUnquoted.MatchString(value) || exportOfSeveral.MatchString(m[0])
 }
 
-// parseVariables reads lines of NAME=VALUE, with optional export and quotes. It expands nothing, and
-// refuses a line that a shell reads differently: a repository may have been made with either value.
+// ambiguousLines returns the numbers of the lines from which a shell may get another value.
+func ambiguousLines(text string) (numbers []string) {
+	for i, line := range strings.Split(text, "\n") {
+		if m := assignment.FindStringSubmatch(strings.TrimSpace(line)); m != nil && shellDiffers(m) {
+			numbers = append(numbers, strconv.Itoa(i+1))
+		}
+	}
+	return numbers
+}
+
+// parseVariables reads lines of NAME=VALUE, with optional export and quotes. It expands nothing.
 // Its errors do not quote the text, which holds passwords.
 func parseVariables(text string) (env []string, err error) {
 	for i, line := range strings.Split(text, "\n") {
@@ -84,11 +119,6 @@ func parseVariables(text string) (env []string, err error) {
 		m := assignment.FindStringSubmatch(line)
 		if m == nil || strings.ContainsRune(line, 0) {
 			return nil, fmt.Errorf("line %d is not NAME=VALUE", i+1)
-		}
-		if shellDiffers(m) {
-			return nil, fmt.Errorf("line %d has quotes, a comment or a sign such as $ \\ ; that a shell would not "+
-				"take literally; write the value itself as NAME='VALUE', or put a password into a file and name "+
-				"that in RESTIC_PASSWORD_FILE", i+1)
 		}
 		env = append(env, m[1]+"="+m[2]+m[3]+m[4])
 	}

@@ -1,10 +1,12 @@
 package destination
 
 import (
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestVariablesAreThoseOfAShell(t *testing.T) {
@@ -16,6 +18,9 @@ func TestVariablesAreThoseOfAShell(t *testing.T) {
 		if got, refused := parseVariables(line); err != nil || !slices.Equal(got, []string{string(want)}) {
 			t.Errorf("%s: %q, %v; a shell has %q, %v", line, got, refused, want, err)
 		}
+		if ambiguousLines(line) != nil {
+			t.Errorf("%s is called ambiguous", line)
+		}
 	}
 }
 
@@ -24,7 +29,7 @@ func TestVariablesThatNoShellReads(t *testing.T) {
 	for line, want := range map[string]string{
 		`P=north gate`: "P=north gate", `P = north`: "P=north", `export P = "north"`: "P=north",
 	} {
-		if got, err := parseVariables(line); !slices.Equal(got, []string{want}) {
+		if got, err := parseVariables(line); !slices.Equal(got, []string{want}) || ambiguousLines(line) != nil {
 			t.Errorf("%s: %q, %v", line, got, err)
 		}
 	}
@@ -38,9 +43,32 @@ func TestVariablesWithTwoMeanings(t *testing.T) {
 		`P=north;`, `P=north; export P`, `P=north&gate`, `P=north|gate`, `P=north>gate`, `P=~/north`, `P=a:~/north`,
 		`P=north Q=gate`, `export P=north gate`, `export P= north`, `P= # north`, `P=$'north'`, `P=(north)`,
 	} {
-		_, err := parseVariables("BASE=x\n" + line)
-		if err == nil || !strings.HasPrefix(err.Error(), "line 2 ") || strings.Contains(err.Error(), "north") {
-			t.Errorf("%s: %v", line, err)
+		text := "BASE=x\n" + line
+		if _, err := parseVariables(text); err != nil || !slices.Equal(ambiguousLines(text), []string{"2"}) {
+			t.Errorf("%s: lines %v, %v", line, ambiguousLines(text), err)
 		}
+	}
+}
+
+// Release 5f3984c takes these values literally, and repositories have them as passwords.
+func TestVariablesStayLiteral(t *testing.T) {
+	dir := t.TempDir()
+	script := "#!/bin/sh\n[ \"$P\" = \"$(cat right)\" ] && echo []\n"
+	must(t, os.WriteFile(dir+"/restic", []byte(script), 0o700))
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	o := Options{Location: "restic:/repo", EnvFile: dir + "/env", Home: dir, Timeout: time.Hour}
+	for _, value := range []string{"north$gate", "north;gate", "north's", "north # gate"} {
+		must(t, os.WriteFile(o.EnvFile, []byte("A=$b\n# c\nP="+value), 0o600))
+		s, err := Open(t.Context(), o)
+		must(t, err)
+		must(t, os.WriteFile(dir+"/right", []byte(value), 0o600))
+		must(t, Try(t.Context(), s))
+		must(t, os.WriteFile(dir+"/right", []byte("other"), 0o600))
+		err = Try(t.Context(), s)
+		if err == nil || !strings.Contains(err.Error(), "lines 1, 3 of "+o.EnvFile) ||
+			strings.Contains(err.Error(), "north") {
+			t.Errorf("%s: %v", value, err)
+		}
+		s.Close()
 	}
 }
