@@ -66,15 +66,6 @@ func TestBackupNamesDamagedImage(t *testing.T) {
 		}
 	}
 	b.awaitProblem("backup-incomplete", true)
-	for task, to := range map[string]string{api.TaskBackup: to, api.TaskSnapshot: ""} {
-		_, err := b.client.CreateSchedule(ctx, api.ScheduleSpec{Name: task, Task: task, To: to, Keep: "1",
-			When: "monthly", Sources: []string{"Volume1"}})
-		must(t, err)
-		s, err := b.client.RunSchedule(ctx, task)
-		if err != nil || s.Result != api.RunWarning || !strings.Contains(s.Text, "db.img is left out") {
-			t.Errorf("%s: %+v, %v", task, s, err)
-		}
-	}
 	_, err = b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to, Images: []string{"Volume1/web.img"}})
 	must(t, err)
 	b.awaitProblem("backup-incomplete", false)

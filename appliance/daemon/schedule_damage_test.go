@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
 	"lunar/internal/eventually"
 )
 
@@ -38,4 +39,25 @@ func TestScheduleSparesSnapshotsOfUnreadableImage(t *testing.T) {
 		_, _ = b.client.RunSchedule(t.Context(), "s") // the copies show what it did
 	}
 	scheduleNode{testNode: b}.wantCopies("db.img@1 db.img@2 web.img@3 web.img@4")
+}
+
+func TestScheduleFailsForUnreadableImage(t *testing.T) {
+	b, device := newBackupNode(t, "db.img", "web.img")
+	b.damageInode(device, "db.img")
+	for _, c := range []struct{ name, task, source, to, text string }{
+		{"a", api.TaskSnapshot, "Volume1", "", "took"},
+		{"b", api.TaskBackup, "Volume1", t.TempDir(), "wrote"},
+		{"c", api.TaskSnapshot, "Volume1/db.img", "", ""},
+		{"d", api.TaskBackup, "Volume1/db.img", t.TempDir(), ""},
+	} {
+		r := nightlyBackup(c.name, c.to)
+		r.Task, r.Sources = c.task, []string{c.source}
+		_, err := b.client.CreateSchedule(t.Context(), r)
+		must(t, err)
+		_, err = b.client.RunSchedule(t.Context(), c.name)
+		apitest.WantRefusal(t, err, api.Failed, "left out db.img, which cannot be read", c.text)
+		if s, err := b.client.Schedule(t.Context(), c.name); err != nil || s.Current != nil || !s.LastOK.IsZero() {
+			t.Errorf("%s is retried, or counts as a success: %+v, %v", c.name, s, err)
+		}
+	}
 }

@@ -69,7 +69,7 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 		if len(part) == 0 || ctx.Err() != nil {
 			continue
 		}
-		failure = cmp.Or(failure, a.aroundFailedHooks(part, func(some []string) error {
+		failure = cmp.Or(failure, a.aroundFailedHooks(without(part, a.unreadable), func(some []string) error {
 			r := api.RunBackup{Series: a.partSeries(i), Keep: a.s.Keep}
 			if len(a.s.Paths) > 0 || len(some) < len(paths) {
 				r.Images = fullNames(a.volume, some)
@@ -94,6 +94,9 @@ func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup) error {
 		return err
 	}
 	a.warnings = append(a.warnings, run.Warnings...)
+	for _, image := range run.LeftOut {
+		a.notCopied = append(a.notCopied, strings.TrimPrefix(image, a.volume+"/"))
+	}
 	a.done = append(a.done, fmt.Sprintf("wrote %s; read %s", run.Point.Name, api.RoundSize(run.Read)))
 	a.count("deleted %d", len(run.Expired))
 	if len(run.Spared) > 0 {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -64,4 +65,20 @@ func TestBackupOfManyImages(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.wantCopies(t, paths)
+}
+
+// lackingPoints is a destination whose points lack an image.
+type lackingPoints struct{ Backups }
+
+func (lackingPoints) RunBackup(context.Context, api.RunBackup) (api.BackupRun, error) {
+	return api.BackupRun{LeftOut: []string{"V/db"}}, nil
+}
+
+func TestPointThatLacksAnImageIsAFailure(t *testing.T) {
+	s := &records.Schedule{ID: "12345678", Name: "n"}
+	a := &taskAttempt{deps: &Deps{Backups: lackingPoints{}}, s: s, volume: "V"}
+	must(0, a.backup(t.Context(), []string{"db", "web"}))
+	if err := a.leftOutError(); err == nil || !strings.Contains(err.Error(), "left out db,") {
+		t.Fatal(err)
+	}
 }

@@ -28,7 +28,7 @@ func (a *taskAttempt) aroundFailedHooks(paths []string, save func(paths []string
 			return err
 		}
 		failed := failure.FailedPaths()
-		rest := slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return slices.Contains(failed, p) })
+		rest := without(paths, failed)
 		if len(rest) == len(paths) {
 			return err
 		}
@@ -41,14 +41,31 @@ func (a *taskAttempt) aroundFailedHooks(paths []string, save func(paths []string
 
 // leftOutError fails a run that has left images out, and says what it has done all the same.
 func (a *taskAttempt) leftOutError() error {
-	if len(a.leftOut) == 0 {
+	var parts, hints []string
+	if len(a.unreadable) > 0 {
+		parts = append(parts, "left out "+someOf(a.unreadable)+", which cannot be read")
+		hints = append(hints, "repair the volume: lunarctl volume repair "+a.volume)
+	}
+	if len(a.notCopied) > 0 {
+		parts = append(parts, "left out "+someOf(a.notCopied)+", which could not be copied")
+	}
+	if len(a.leftOut) > 0 {
+		causes := strings.Join(a.hookCauses, "; ")
+		parts = append(parts, "left out "+someOf(a.leftOut)+", where a hook failed: "+causes)
+		hints = append(hints, "fix the hook, or: lunarctl schedule set "+a.s.Name+" --no-hooks")
+	}
+	if len(parts) == 0 {
 		return nil
 	}
-	names := strings.Join(a.leftOut[:min(len(a.leftOut), maxNamed)], ", ")
-	if more := len(a.leftOut) - maxNamed; more > 0 {
+	return api.Errorf(api.Failed, "%s", strings.Join(slices.Concat(parts, a.warnings, a.done), "; ")).
+		WithHint("%s", strings.Join(hints, "; "))
+}
+
+// someOf names the first paths, and counts the rest.
+func someOf(paths []string) string {
+	names := strings.Join(paths[:min(len(paths), maxNamed)], ", ")
+	if more := len(paths) - maxNamed; more > 0 {
 		names += fmt.Sprintf(" and %d more", more)
 	}
-	return api.Errorf(api.Failed, "left out %s, where a hook failed: %s", names,
-		strings.Join(slices.Concat(a.hookCauses, a.warnings, a.done), "; ")).
-		WithHint("fix the hook, or: lunarctl schedule set %s --no-hooks", a.s.Name)
+	return names
 }

@@ -33,10 +33,12 @@ type taskAttempt struct {
 	leftOut    []string // paths of the images whose hooks failed
 	hookCauses []string
 	unreadable []string // paths of the images whose inodes are damaged
+	notCopied  []string // paths of the images that a point lacks for another reason; warnings has it
 }
 
 func (a *taskAttempt) run(ctx context.Context) *attemptResult {
 	err := operation.APIError(a.work(ctx))
+	hopeless := err == nil && len(a.leftOut)+len(a.notCopied) == 0 // at most for inodes, which no retry mends
 	if err == nil {
 		err = a.leftOutError()
 	}
@@ -46,7 +48,7 @@ func (a *taskAttempt) run(ctx context.Context) *attemptResult {
 		r.result, r.text = "", err.Error()
 	case err != nil:
 		r.result, r.text = api.RunFailed, err.Error()
-		r.final = a.s.Task == api.TaskCheck || a.s.Task == api.TaskRepair // each try pauses I/O
+		r.final = hopeless || a.s.Task == api.TaskCheck || a.s.Task == api.TaskRepair // each try pauses I/O
 	case len(a.warnings) > 0:
 		r.result = api.RunWarning
 	}
@@ -110,9 +112,7 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 			return err
 		}
 		paths, unmatched := selectImages(all, a.s.Paths)
-		if a.s.Task == api.TaskSnapshot { // a backup does this itself
-			paths = a.withoutUnreadable(all, paths)
-		}
+		a.unreadable = unreadableAmong(all, paths)
 		gone := noImageAt(a.volume, unmatched).WithHint("name others: lunarctl schedule set %s --source VOLUME/PATH", a.s.Name)
 		switch {
 		case len(paths) == 0 && len(unmatched) > 0:
@@ -132,18 +132,18 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 	return failure
 }
 
-// withoutUnreadable leaves out the damaged images with a warning, unless no other would remain.
-func (a *taskAttempt) withoutUnreadable(all []api.Image, paths []string) []string {
+func unreadableAmong(all []api.Image, paths []string) (unreadable []string) {
 	for i := range all {
-		if !all[i].Unreadable || len(paths) == 1 {
-			continue
-		}
-		if at := slices.Index(paths, all[i].Path); at >= 0 {
-			paths, a.unreadable = slices.Delete(paths, at, at+1), append(a.unreadable, all[i].Path)
-			a.warnings = append(a.warnings, all[i].Name()+" is left out: it cannot be read; see: lunarctl image show")
+		if all[i].Unreadable && slices.Contains(paths, all[i].Path) {
+			unreadable = append(unreadable, all[i].Path)
 		}
 	}
-	return paths
+	return unreadable
+}
+
+// without returns the paths that are not among others.
+func without(paths, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return slices.Contains(others, p) })
 }
 
 func (a *taskAttempt) snapshotAndPrune(ctx context.Context) error {
@@ -173,6 +173,9 @@ func (a *taskAttempt) series(ctx context.Context) (series snapshotSeries, err er
 }
 
 func (a *taskAttempt) snapshot(ctx context.Context, paths []string) error {
+	if paths = without(paths, a.unreadable); len(paths) == 0 {
+		return nil
+	}
 	series, err := a.series(ctx)
 	if err != nil {
 		return err
