@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"os"
 	"os/exec"
 	"testing"
 
@@ -59,5 +60,24 @@ func TestScheduleFailsForUnreadableImage(t *testing.T) {
 		if s, err := b.client.Schedule(t.Context(), c.name); err != nil || s.Current != nil || !s.LastOK.IsZero() {
 			t.Errorf("%s is retried, or counts as a success: %+v, %v", c.name, s, err)
 		}
+	}
+}
+
+func TestScheduleListsPointsByVolumeID(t *testing.T) {
+	b, _ := newBackupNode(t, "a.img")
+	ctx, to := t.Context(), t.TempDir()
+	_, err := b.client.CreateSchedule(ctx, nightlyBackup("n", to))
+	must(t, err)
+	_, err = b.client.RunSchedule(ctx, "n")
+	must(t, err)
+	s, err := b.daemon.db.ScheduleStore().Get(ctx, "n")
+	must(t, err)
+	// The folder has an earlier name of the volume, and a stranger of its present name has no catalog.
+	must(t, os.Rename(to+"/Volume1-"+s.VolumeID, to+"/Old-"+s.VolumeID))
+	stranger := to + "/Volume1-0123456789abcdef"
+	must(t, os.Mkdir(stranger, 0o700))
+	must(t, os.WriteFile(stranger+"/a@20260101-000000-abcd.01234567.qcow2", nil, 0o600))
+	if points, err := b.daemon.parts.backups.VolumePoints(ctx, to, "", s.VolumeID); err != nil || len(points) != 1 {
+		t.Fatalf("%+v, %v", points, err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/backup/archive"
 	"lunar/datapath/protocol"
 )
 
@@ -22,13 +23,13 @@ func (a *taskAttempt) partSeries(part int) string {
 	return name
 }
 
-// backupParts divides paths into parts that fit into a snapshot; some may be empty. An image stays in
-// the part that has its newest copy, or that part could expire it before another has written it.
+// backupParts divides paths into parts that fit into a snapshot; some may be empty. A path stays in
+// the part that has its newest copy, so that one retention counts all its copies.
 func (a *taskAttempt) backupParts(ctx context.Context, paths []string) ([][]string, error) {
 	if len(paths) <= protocol.MaxSnapshotImages {
 		return [][]string{paths}, nil
 	}
-	points, err := a.deps.Backups.BackupPoints(ctx, a.s.To, a.s.EnvFile, a.volume)
+	points, err := a.deps.Backups.VolumePoints(ctx, a.s.To, a.s.EnvFile, a.s.VolumeID)
 	if err != nil && api.CodeOf(err) != api.NotFound {
 		return nil, err
 	}
@@ -49,7 +50,7 @@ func (a *taskAttempt) backupParts(ctx context.Context, paths []string) ([][]stri
 	hasRoom := func(part []string) bool { return len(part) < protocol.MaxSnapshotImages }
 	var others []string
 	for _, path := range paths {
-		if part, known := partOf[path]; known && hasRoom(parts[part]) {
+		if part, known := partOf[archive.StoredPath(path)]; known && hasRoom(parts[part]) {
 			parts[part] = append(parts[part], path)
 		} else {
 			others = append(others, path)

@@ -10,6 +10,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/backup/archive"
 	"lunar/datapath/protocol"
 )
 
@@ -21,7 +22,7 @@ type lastPointOnly struct {
 	runs    int64
 }
 
-func (d *lastPointOnly) BackupPoints(context.Context, string, string, string) ([]api.BackupPoint, error) {
+func (d *lastPointOnly) VolumePoints(context.Context, string, string, string) ([]api.BackupPoint, error) {
 	return slices.Clone(d.points), nil
 }
 
@@ -32,7 +33,7 @@ func (d *lastPointOnly) RunBackup(_ context.Context, r api.RunBackup) (api.Backu
 	d.runs++
 	p := api.BackupPoint{Series: r.Series, Taken: time.Unix(d.runs, 0)}
 	for _, image := range r.Images {
-		p.Images = append(p.Images, api.BackupFile{Image: image})
+		p.Images = append(p.Images, api.BackupFile{Image: archive.StoredPath(image)})
 	}
 	d.points = append(slices.DeleteFunc(d.points, func(old api.BackupPoint) bool { return old.Series == r.Series }), p)
 	return api.BackupRun{Point: p}, nil
@@ -41,7 +42,8 @@ func (d *lastPointOnly) RunBackup(_ context.Context, r api.RunBackup) (api.Backu
 func (d *lastPointOnly) wantCopies(t *testing.T, paths []string) {
 	t.Helper()
 	for _, image := range fullNames("V", paths) {
-		has := func(p api.BackupPoint) bool { return slices.Contains(p.Images, api.BackupFile{Image: image}) }
+		file := api.BackupFile{Image: archive.StoredPath(image)}
+		has := func(p api.BackupPoint) bool { return slices.Contains(p.Images, file) }
 		if !slices.ContainsFunc(d.points, has) {
 			t.Fatalf("there is no copy of %s", image)
 		}
@@ -53,7 +55,7 @@ func TestBackupOfManyImages(t *testing.T) {
 	a := &taskAttempt{deps: &Deps{Backups: d}, s: &records.Schedule{ID: "12345678", Name: "n"}, volume: "V"}
 	var paths []string
 	for i := range 2*protocol.MaxSnapshotImages + 1 {
-		paths = append(paths, fmt.Sprint(i))
+		paths = append(paths, fmt.Sprint("not UTF-8: \xff", i))
 	}
 	must(0, a.backup(t.Context(), paths))
 	d.wantCopies(t, paths)

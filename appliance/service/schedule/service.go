@@ -39,7 +39,7 @@ type Exports interface {
 // Backups writes restore points and applies their retention.
 type Backups interface {
 	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
-	BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error)
+	VolumePoints(ctx context.Context, from, envFile, volumeID string) ([]api.BackupPoint, error)
 	TryDestination(ctx context.Context, to, envFile string) error
 }
 
