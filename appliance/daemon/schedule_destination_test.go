@@ -113,12 +113,22 @@ func TestScheduleSavesImagesBesideAFailedHook(t *testing.T) {
 	must(t, b.client.DeleteSchedule(ctx, "s"))
 
 	must(t, b.client.ClearHook(ctx, "Volume1/db"))
-	b.addHourly(api.ScheduleSpec{Name: "b", Task: api.TaskBackup, Keep: "1", To: to}, "Volume1")
+	b.addHourly(api.ScheduleSpec{Name: "b", Task: api.TaskBackup, Keep: "2", To: to}, "Volume1")
+	must(t, run("b"))
 	must(t, run("b"))
 	setHook()
-	apitest.WantRefusal(t, run("b"), api.Failed, "left out db", "wrote")
+	for range 3 {
+		apitest.WantRefusal(t, run("b"), api.Failed, "left out db", "wrote")
+	}
 	points, err := b.client.BackupPoints(ctx, to, "", "")
-	if err != nil || len(points) != 2 || len(points[0].Images) != 2 || len(points[1].Images) != 1 {
-		t.Fatalf("%+v, %v", points, err)
+	must(t, err)
+	var copies []string
+	for _, p := range points {
+		for _, file := range p.Images {
+			copies = append(copies, strings.TrimPrefix(file.Image, "Volume1/"))
+		}
+	}
+	if got := strings.Join(copies, " "); got != "db db disk.img disk.img" {
+		t.Fatal(got)
 	}
 }

@@ -7,8 +7,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/archive"
 	"lunar/datapath/protocol"
 )
@@ -63,20 +65,59 @@ func (a *taskAttempt) backupParts(ctx context.Context, paths []string) ([][]stri
 	return parts, nil
 }
 
-// backup writes a point for each part. One that fails does not keep the others from being written.
+// runPoints names the points that a node has written for one run. Their times would not tell, since they
+// come from another clock than the run's start.
+type runPoints struct {
+	number  int64
+	started time.Time
+	names   []string
+}
+
+// begin forgets the points of any other run.
+func (p *runPoints) begin(run *records.ScheduleRun) *runPoints {
+	if p.number != run.Number || !p.started.Equal(run.Started) {
+		*p = runPoints{number: run.Number, started: run.Started}
+	}
+	return p
+}
+
+// saved returns the paths of which this run has left a good copy at the destination. Another copy would
+// displace an older one.
+func (a *taskAttempt) saved(ctx context.Context, paths []string) ([]string, error) {
+	if len(a.written.names) == 0 {
+		return nil, nil
+	}
+	points, err := a.deps.Backups.VolumePoints(ctx, a.s.To, a.s.EnvFile, a.s.VolumeID)
+	good := map[string]bool{}
+	for _, p := range points {
+		if slices.Contains(a.written.names, p.Name) {
+			for _, file := range p.Images {
+				_, path, _ := strings.Cut(file.Image, "/")
+				good[path] = good[path] || !file.Damaged
+			}
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return !good[archive.StoredPath(p)] }), err
+}
+
+// backup writes a point for each part, of the images that the run has not saved yet. One that fails does
+// not keep the others from being written.
 func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
-	parts, failure := a.backupParts(ctx, paths)
+	var parts [][]string
+	saved, failure := a.saved(ctx, paths)
+	if failure == nil {
+		a.count("images saved earlier in this run: %d", len(saved))
+		parts, failure = a.backupParts(ctx, paths)
+	}
+	skipped := slices.Concat(saved, a.unreadable)
 	for i, part := range parts {
 		if len(part) == 0 || ctx.Err() != nil {
 			continue
 		}
-		failure = cmp.Or(failure, a.aroundFailedHooks(without(part, a.unreadable), func(some []string) error {
+		failure = cmp.Or(failure, a.aroundFailedHooks(without(part, skipped), func(some []string) error {
 			r := api.RunBackup{Series: a.partSeries(i), Keep: a.s.Keep}
 			if len(a.s.Paths) > 0 || len(some) < len(paths) {
 				r.Images = fullNames(a.volume, some)
-			}
-			if len(some) < len(part) {
-				r.Keep = "all" // a point without an image must not displace those that have it
 			}
 			return a.writePoint(ctx, r)
 		}))
@@ -91,6 +132,9 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup) error {
 	r.Volume, r.To, r.EnvFile, r.NoHooks, r.Zone = a.volume, a.s.To, a.s.EnvFile, a.s.NoHooks, a.s.Zone
 	run, err := a.deps.Backups.RunBackup(ctx, r)
+	if run.Point.Name != "" { // also that of a run which has then found damage
+		a.written.names = append(a.written.names, run.Point.Name)
+	}
 	if err != nil {
 		return err
 	}

@@ -52,7 +52,7 @@ func (d *lastPointOnly) wantCopies(t *testing.T, paths []string) {
 
 func TestBackupOfManyImages(t *testing.T) {
 	d := &lastPointOnly{}
-	a := &taskAttempt{deps: &Deps{Backups: d}, s: &records.Schedule{ID: "12345678", Name: "n"}, volume: "V"}
+	a := attemptAt(d, &runPoints{})
 	var paths []string
 	for i := range 2*protocol.MaxSnapshotImages + 1 {
 		paths = append(paths, fmt.Sprint("not UTF-8: \xff", i))
@@ -77,10 +77,63 @@ func (lackingPoints) RunBackup(context.Context, api.RunBackup) (api.BackupRun, e
 }
 
 func TestPointThatLacksAnImageIsAFailure(t *testing.T) {
-	s := &records.Schedule{ID: "12345678", Name: "n"}
-	a := &taskAttempt{deps: &Deps{Backups: lackingPoints{}}, s: s, volume: "V"}
+	a := attemptAt(lackingPoints{}, &runPoints{})
 	must(0, a.backup(t.Context(), []string{"db", "web"}))
 	if err := a.leftOutError(); err == nil || !strings.Contains(err.Error(), "left out db,") {
 		t.Fatal(err)
 	}
+}
+
+func attemptAt(d Backups, written *runPoints) *taskAttempt {
+	s := &records.Schedule{ID: "12345678", Name: "n", Keep: "3"}
+	return &taskAttempt{deps: &Deps{Backups: d}, s: s, volume: "V", written: written}
+}
+
+type failedHook string
+
+func (h failedHook) Error() string         { return "its hook failed" }
+func (h failedHook) FailedPaths() []string { return []string{string(h)} }
+
+// hookedPoints is a destination for the images db and web that keeps all points.
+type hookedPoints struct {
+	lastPointOnly
+	failing failedHook
+	log     []string
+}
+
+func (d *hookedPoints) RunBackup(_ context.Context, r api.RunBackup) (api.BackupRun, error) {
+	if len(r.Images) == 0 {
+		r.Images = []string{"V/db", "V/web"}
+	}
+	if slices.Contains(r.Images, "V/"+string(d.failing)) {
+		return api.BackupRun{}, d.failing
+	}
+	p := api.BackupPoint{Name: fmt.Sprint(len(d.points)), Series: r.Series}
+	for _, image := range r.Images {
+		p.Images = append(p.Images, api.BackupFile{Image: image})
+	}
+	d.points, d.log = append(d.points, p), append(d.log, r.Images...)
+	return api.BackupRun{Point: p}, nil
+}
+
+func TestRetryWritesOnlyWhatIsMissing(t *testing.T) {
+	d, written := &hookedPoints{failing: "db"}, &runPoints{}
+	attempt := func(run int64, want string) {
+		t.Helper()
+		a := attemptAt(d, written.begin(&records.ScheduleRun{Number: run}))
+		d.log = nil
+		must(0, a.backup(t.Context(), []string{"db", "web"}))
+		if got := strings.Join(d.log, " "); got != want || (a.leftOutError() != nil) != (d.failing != "") {
+			t.Fatalf("wrote %q, want %q; %v", got, want, a.leftOutError())
+		}
+	}
+	attempt(1, "V/web")
+	attempt(1, "")
+	d.points[0].Images[0].Damaged = true
+	attempt(1, "V/web")
+	d.failing = ""
+	attempt(1, "V/db")
+	d.points = nil // another disk is mounted
+	attempt(1, "V/db V/web")
+	attempt(2, "V/db V/web")
 }

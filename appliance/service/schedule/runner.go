@@ -41,6 +41,7 @@ type trackedSchedule struct {
 
 	attempt   *runningAttempt
 	result    *attemptResult
+	written   runPoints    // belongs to the attempt while there is one
 	startedAt time.Time    // of the last attempt; monotonic
 	retryAt   time.Time    // monotonic
 	reported  *api.Problem // nil: unknown
@@ -251,7 +252,8 @@ func (r *nodeRunner) mustQueue(s *records.Schedule) bool {
 func (r *nodeRunner) start(ctx context.Context, t *trackedSchedule) {
 	ctx, cancel := context.WithCancel(api.WithAuthor(ctx, "schedule "+t.record.Name))
 	a := &runningAttempt{claim: t.record, cancel: cancel, done: make(chan *attemptResult, 1)}
-	work := &taskAttempt{deps: &r.svc.deps, s: &a.claim, zone: t.calendar.zone}
+	written := t.written.begin(&t.record.Current)
+	work := &taskAttempt{deps: &r.svc.deps, s: &a.claim, zone: t.calendar.zone, written: written}
 	t.attempt, t.startedAt = a, time.Now()
 	r.running.Go(func() {
 		defer cancel()

@@ -26,6 +26,8 @@ type taskAttempt struct {
 	s    *records.Schedule
 	zone *time.Location
 
+	written *runPoints // by this attempt and earlier ones
+
 	volume   string // its present name
 	done     []string
 	warnings []string
