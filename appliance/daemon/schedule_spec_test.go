@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"strings"
 	"testing"
 
 	"lunar/appliance/api"
@@ -54,5 +55,43 @@ func TestScheduleChangesToCronRules(t *testing.T) {
 	b.setHour(27*24 + 3)
 	if s = b.await("s", "it runs", func(s api.Schedule) bool { return s.Last != nil }); s.Last.Missed != 0 {
 		t.Fatalf("%+v", s.Last)
+	}
+}
+
+// The words of an age are counts in a schedule of the last release, until they are given again.
+func TestScheduleKeepsItsStoredCounts(t *testing.T) {
+	b, ctx, keep, to := newScheduleNode(t), t.Context(), "2 days", t.TempDir()
+	for _, r := range []api.ScheduleSpec{
+		{Name: "s", Task: api.TaskSnapshot, Keep: "1 day"}, {Name: "b", Task: api.TaskBackup, Keep: "1 day", To: to},
+	} {
+		b.addHourly(r, "Volume1")
+		b.addHourly(r, "Volume1")
+		_, err := b.daemon.db.ScheduleStore().Update(ctx, r.Name, func(s *records.Schedule) error {
+			s.Keep = keep
+			return nil
+		})
+		must(t, err)
+		r.Keep = keep
+		b.addHourly(r, "Volume1") // a repeated command changes nothing
+		for range 3 {
+			_, err = b.client.RunSchedule(ctx, r.Name)
+			must(t, err)
+		}
+		s, err := b.client.ChangeSchedule(ctx, r.Name, api.ChangeSchedule{NoHooks: new(true)})
+		if err != nil || s.Keep != keep || !strings.Contains(strings.Join(s.Warnings, ""), "as '2 daily'") ||
+			strings.Contains(s.Keeps, "every copy") {
+			t.Errorf("%+v, %v", s, err)
+		}
+		s, err = b.client.ChangeSchedule(ctx, r.Name, api.ChangeSchedule{Keep: &keep})
+		if err != nil || s.Keep != "within 2d, 2 daily" || len(s.Warnings) != 0 {
+			t.Errorf("%+v, %v", s, err)
+		}
+		if r.To == "" {
+			b.wantCopies("disk.img@3")
+		}
+	}
+	// Points have the real time, so midnight may lie between two of them.
+	if points, err := b.client.BackupPoints(ctx, to, "", ""); err != nil || len(points) > 2 {
+		t.Fatalf("%+v, %v", points, err)
 	}
 }

@@ -51,6 +51,9 @@ func (c backupCommands) runCommand() *cobra.Command {
 			if r.To, r.EnvFile, err = to.resolve(); err != nil {
 				return err
 			}
+			if err := requireAges(ctx, c.client, r.Keep); err != nil {
+				return err
+			}
 			var done api.BackupRun
 			err = c.withProgress(ctx, r.Volume, func() (err error) { done, err = c.client.RunBackup(ctx, r); return err })
 			if err = firstError(err, func() error { return c.showRun(done) }); err != nil || len(done.LeftOut) == 0 {

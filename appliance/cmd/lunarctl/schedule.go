@@ -43,6 +43,9 @@ func (c scheduleCommands) createCommand() *cobra.Command {
 	cmd := c.verb("create NAME TASK VOLUME[/PATH]... --when TIMES [--keep RETENTION] [--to DESTINATION]",
 		"Repeat a task: snapshot, backup, check, repair or trim", 3, func(ctx context.Context, args []string) error {
 			r.Name, r.Task, r.Sources = args[0], strings.ToLower(args[1]), args[2:]
+			if err := requireAges(ctx, c.client, r.Keep); err != nil {
+				return err
+			}
 			return c.printNext(c.client.CreateSchedule(ctx, r))
 		})
 	cmd.Args = cobra.MinimumNArgs(3)
@@ -61,6 +64,9 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 			Node: ifFlagGiven(cmd, "node", r.Node), NoHooks: ifFlagGiven(cmd, "no-hooks", r.NoHooks)}
 		if reflect.ValueOf(change).IsZero() {
 			return usagef("give a flag that says what to change")
+		}
+		if err := requireAges(ctx, c.client, r.Keep); err != nil {
+			return err
 		}
 		change.Force = r.Force
 		return c.printNext(c.client.ChangeSchedule(ctx, args[0], change))

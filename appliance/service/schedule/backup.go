@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/retention"
 	"lunar/datapath/protocol"
 )
 
@@ -103,6 +104,10 @@ func (a *taskAttempt) saved(ctx context.Context, paths []string) ([]string, erro
 // backup writes a point for each part, of the images that the run has not saved yet. One that fails does
 // not keep the others from being written.
 func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
+	policy, err := retention.ParseStored(a.s.Keep)
+	if err != nil {
+		return err
+	}
 	var parts [][]string
 	saved, failure := a.saved(ctx, paths)
 	if failure == nil {
@@ -115,7 +120,7 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 			continue
 		}
 		failure = cmp.Or(failure, a.aroundFailedHooks(without(part, skipped), func(some []string) error {
-			r := api.RunBackup{Series: a.partSeries(i), Keep: a.s.Keep}
+			r := api.RunBackup{Series: a.partSeries(i), Keep: policy.String()}
 			if len(a.s.Paths) > 0 || len(some) < len(paths) {
 				r.Images = fullNames(a.volume, some)
 			}

@@ -119,12 +119,12 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 			When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks},
 		Volume: volume, State: api.ScheduleIdle, Owner: s.Owner.Node,
 		Current: describeRun(&s.Current), Last: describeRun(&s.Last), LastOK: s.LastOK,
-		Warnings: calendarWarnings(s),
+		Warnings: append(calendarWarnings(s), keepWarnings(s)...),
 	}
 	if len(s.Paths) == 0 {
 		out.Sources = []string{volume}
 	}
-	if policy, err := retention.Parse(s.Keep); err == nil && makesCopies(s.Task) {
+	if policy, err := retention.ParseStored(s.Keep); err == nil && makesCopies(s.Task) {
 		out.Keeps = policy.Describe()
 	}
 	switch {
@@ -156,13 +156,15 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	if err != nil {
 		return api.Schedule{}, err
 	}
-	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: r.Keep,
+	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: storedKeep(r.Keep),
 		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Cursor: svc.clock.now()}
 	sourcesErr := svc.setSources(ctx, &s, r.Sources)
 	spec := svc.describe(&s).ScheduleSpec
 	equal := func() (api.Schedule, bool) {
 		old, err := svc.Schedule(ctx, s.Name)
-		return old, err == nil && reflect.DeepEqual(old.ScheduleSpec, spec)
+		found := old.ScheduleSpec
+		found.Keep = storedKeep(found.Keep) // the same command may have made it in an earlier release
+		return old, err == nil && reflect.DeepEqual(found, spec)
 	}
 	if old, ok := equal(); ok && sourcesErr == nil {
 		return old, nil
@@ -235,7 +237,6 @@ func (svc *Service) tryChange(ctx context.Context, name string, r *api.ChangeSch
 func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api.ChangeSchedule) (err error) {
 	was := *s
 	setIfGiven(&s.Zone, r.Zone)
-	setIfGiven(&s.Keep, r.Keep)
 	setIfGiven(&s.To, r.To)
 	setIfGiven(&s.EnvFile, r.EnvFile)
 	setIfGiven(&s.Node, r.Node)
@@ -258,6 +259,7 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 		err = svc.setSources(ctx, s, r.Sources)
 	}
 	if r.Keep != nil {
+		s.Keep = storedKeep(*r.Keep)
 		err = cmp.Or(err, svc.requireAges(ctx, s.Keep))
 	}
 	if r.Node != nil {

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"context"
+	"fmt"
 	"path"
 	"regexp"
 	"slices"
@@ -99,7 +100,25 @@ func (svc *Service) checkNode(name string) error {
 	return api.Errorf(api.NotFound, "there is no node %q in the cluster", name).WithHint("`lunarctl node list` shows the nodes")
 }
 
-// requireAges refuses a retention by age while a node could run it that takes "2 weeks" for two copies.
+// storedKeep returns a retention that a user gives in the form for retention.ParseStored.
+func storedKeep(given string) string {
+	if policy, _ := retention.Parse(given); policy.WithinHours > 0 { // checkSpec reports the error
+		return policy.String()
+	}
+	return given
+}
+
+// keepWarnings tells of a stored retention that looks like an age, and is none.
+func keepWarnings(s *records.Schedule) []string {
+	stored, _ := retention.ParseStored(s.Keep)
+	if anew, _ := retention.Parse(s.Keep); anew == stored {
+		return nil
+	}
+	return []string{fmt.Sprintf("its retention is from an earlier release, and is read as '%s', not as an age; "+
+		"to keep every copy up to that age: lunarctl schedule set %s --keep '%s'", stored, s.Name, s.Keep)}
+}
+
+// requireAges refuses a retention by age while a node could run it that knows no ages.
 func (svc *Service) requireAges(ctx context.Context, keep string) error {
 	if policy, _ := retention.Parse(keep); policy.WithinHours > 0 { // checkSpec reports the error
 		return svc.deps.Require(ctx, api.FeatureKeepAges)

@@ -209,7 +209,7 @@ func (a *taskAttempt) take(ctx context.Context, name string, paths []string) err
 
 // prune deletes the expired snapshots. Those in use stay for a later run.
 func (a *taskAttempt) prune(ctx context.Context) error {
-	policy, err := retention.Parse(a.s.Keep)
+	policy, err := retention.ParseStored(a.s.Keep)
 	if err != nil {
 		return err
 	}

@@ -65,7 +65,7 @@ func TestAges(t *testing.T) {
 	}
 }
 
-// Release 5f3984c reads these words as counts, and schedules that it has stored rely on that.
+// Release 5f3984c reads these words as counts, and scripts rely on that.
 func TestAgeKeepsWhatItsCountKeeps(t *testing.T) {
 	days := []int{1, 400, 800, 1200, 1600, 2000, 2400}
 	for text, count := range map[string]Policy{
@@ -91,6 +91,18 @@ func TestDescribe(t *testing.T) {
 	} {
 		if got := mustParse(t, text).Describe(); got != want {
 			t.Errorf("%s: %s", text, got)
+		}
+	}
+}
+
+func TestParseStored(t *testing.T) {
+	for text, want := range map[string]Policy{
+		"24 hours, 7 days, 12 months":    {Hourly: 24, Daily: 7, Monthly: 12},
+		"keep-week=2":                    {Weekly: 2},
+		mustParse(t, "2 weeks").String(): {Weekly: 2, WithinHours: 14 * 24},
+	} {
+		if got, err := ParseStored(text); err != nil || got != want {
+			t.Errorf("%s: %v, %v", text, got, err)
 		}
 	}
 }

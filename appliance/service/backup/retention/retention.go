@@ -61,30 +61,42 @@ func (p *Policy) rules() []keepRule {
 // last so many. "all" and the empty text give the zero Policy.
 //
 // "within 30d", "30d" and "2 weeks" are ages. The last form also implies "2 weekly": release 5f3984c
-// reads it so, and a schedule that it has stored must not come to keep less.
+// reads it so, and a command that is repeated must not come to keep less.
 func Parse(text string) (Policy, error) {
+	p, implied, err := parse(text)
+	p.WithinHours = max(p.WithinHours, implied.WithinHours)
+	return p, err
+}
+
+// ParseStored is Parse for a schedule's record. There "2 weeks" is only "2 weekly", as for release 5f3984c,
+// which has stored it. An age must be stored as String writes it, which that release refuses.
+func ParseStored(text string) (Policy, error) {
+	p, _, err := parse(text)
+	return p, err
+}
+
+// parse takes words such as "2 weeks" for counts, and returns in implied what they mean as ages.
+func parse(text string) (p, implied Policy, err error) {
 	if len(text) > maxText {
-		return Policy{}, fmt.Errorf("a retention has at most %d characters", maxText)
+		return p, implied, fmt.Errorf("a retention has at most %d characters", maxText)
 	}
 	words := strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r == ',' || r == '=' || unicode.IsSpace(r) })
 	if len(words) == 0 || slices.Equal(words, []string{"all"}) {
-		return Policy{}, nil
+		return p, implied, nil
 	}
 	if len(words) == 1 && startsWithDigit(words[0]) && !shortAge.MatchString(words[0]) {
 		words = append(words, "last")
 	}
-	var p, implied Policy
 	for len(words) > 0 {
-		var err error
 		if words, err = p.readRule(words, &implied); err != nil {
-			return Policy{}, fmt.Errorf(`retention %q: %w; write it like "24 hourly, 7 daily" or "within 30d"`,
-				text, err)
+			return Policy{}, Policy{}, fmt.Errorf(
+				`retention %q: %w; write it like "24 hourly, 7 daily" or "within 30d"`, text, err)
 		}
 	}
 	for _, r := range p.rules() {
 		*r.count = max(*r.count, *implied.countOf(r.words[0]))
 	}
-	return p, nil
+	return p, implied, nil
 }
 
 func startsWithDigit(word string) bool { return '0' <= word[0] && word[0] <= '9' }
@@ -108,7 +120,7 @@ func (p *Policy) countOf(name string) *int {
 }
 
 // readRule applies the rule with which words begin, and returns the rest. A count and its name come
-// in either order. The count that an age implies goes to implied.
+// in either order. A rule such as "2 weeks" goes to implied, as a count and as an age.
 func (p *Policy) readRule(words []string, implied *Policy) (rest []string, err error) {
 	switch {
 	case strings.TrimPrefix(words[0], "keep-") == "within":
@@ -129,7 +141,8 @@ func (p *Policy) readRule(words []string, implied *Policy) (rest []string, err e
 	name = strings.TrimPrefix(name, "keep-")
 	field := p.countOf(name)
 	if i := slices.IndexFunc(ageUnits, func(u ageUnit) bool { return u.isNamed(name) }); i >= 0 {
-		field, p.WithinHours = implied.countOf(ageUnits[i].rule), max(p.WithinHours, count*ageUnits[i].hours)
+		field = implied.countOf(ageUnits[i].rule)
+		implied.WithinHours = max(implied.WithinHours, count*ageUnits[i].hours)
 	}
 	switch {
 	case field == nil:

@@ -85,6 +85,9 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
+		if stored, err := ParseStored(p.String()); err != nil || stored != p {
+			t.Fatalf("%q is %v, which is stored as %v, %v", text, p, stored, err)
+		}
 		if again, err := Parse(p.String()); err != nil || again != p {
 			t.Fatalf("%q is %v, which is read as %v, %v", text, p, again, err)
 		}

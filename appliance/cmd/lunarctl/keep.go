@@ -1,0 +1,23 @@
+package main
+
+import (
+	"context"
+	"regexp"
+
+	"lunar/appliance/api"
+)
+
+// ageWord matches the ages that a node without api.FeatureKeepAges takes for counts. It refuses the others.
+var ageWord = regexp.MustCompile(`(?i)\b(hour|day|week|month|year)s?\b`)
+
+// requireAges refuses a retention that the node would misread.
+func requireAges(ctx context.Context, client *api.Client, keep string) error {
+	if !ageWord.MatchString(keep) {
+		return nil
+	}
+	v, err := client.Version(ctx)
+	if err != nil {
+		return err
+	}
+	return api.RequireFeature(v.Node, v.Features, api.FeatureKeepAges)
+}
