@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/backup/archive"
 	"lunar/datapath/protocol"
 )
 
@@ -20,7 +22,7 @@ type lastPointOnly struct {
 	runs    int64
 }
 
-func (d *lastPointOnly) BackupPoints(context.Context, string, string, string) ([]api.BackupPoint, error) {
+func (d *lastPointOnly) VolumePoints(context.Context, string, string, string) ([]api.BackupPoint, error) {
 	return slices.Clone(d.points), nil
 }
 
@@ -31,7 +33,7 @@ func (d *lastPointOnly) RunBackup(_ context.Context, r api.RunBackup) (api.Backu
 	d.runs++
 	p := api.BackupPoint{Series: r.Series, Taken: time.Unix(d.runs, 0)}
 	for _, image := range r.Images {
-		p.Images = append(p.Images, api.BackupFile{Image: image})
+		p.Images = append(p.Images, api.BackupFile{Image: archive.StoredPath(image)})
 	}
 	d.points = append(slices.DeleteFunc(d.points, func(old api.BackupPoint) bool { return old.Series == r.Series }), p)
 	return api.BackupRun{Point: p}, nil
@@ -40,7 +42,8 @@ func (d *lastPointOnly) RunBackup(_ context.Context, r api.RunBackup) (api.Backu
 func (d *lastPointOnly) wantCopies(t *testing.T, paths []string) {
 	t.Helper()
 	for _, image := range fullNames("V", paths) {
-		has := func(p api.BackupPoint) bool { return slices.Contains(p.Images, api.BackupFile{Image: image}) }
+		file := api.BackupFile{Image: archive.StoredPath(image)}
+		has := func(p api.BackupPoint) bool { return slices.Contains(p.Images, file) }
 		if !slices.ContainsFunc(d.points, has) {
 			t.Fatalf("there is no copy of %s", image)
 		}
@@ -49,10 +52,10 @@ func (d *lastPointOnly) wantCopies(t *testing.T, paths []string) {
 
 func TestBackupOfManyImages(t *testing.T) {
 	d := &lastPointOnly{}
-	a := &taskAttempt{deps: &Deps{Backups: d}, s: &records.Schedule{ID: "12345678", Name: "n"}, volume: "V"}
+	a := attemptAt(d, &runPoints{})
 	var paths []string
 	for i := range 2*protocol.MaxSnapshotImages + 1 {
-		paths = append(paths, fmt.Sprint(i))
+		paths = append(paths, fmt.Sprint("not UTF-8: \xff", i))
 	}
 	must(0, a.backup(t.Context(), paths))
 	d.wantCopies(t, paths)
@@ -64,4 +67,73 @@ func TestBackupOfManyImages(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.wantCopies(t, paths)
+}
+
+// lackingPoints is a destination whose points lack an image.
+type lackingPoints struct{ Backups }
+
+func (lackingPoints) RunBackup(context.Context, api.RunBackup) (api.BackupRun, error) {
+	return api.BackupRun{LeftOut: []string{"V/db"}}, nil
+}
+
+func TestPointThatLacksAnImageIsAFailure(t *testing.T) {
+	a := attemptAt(lackingPoints{}, &runPoints{})
+	must(0, a.backup(t.Context(), []string{"db", "web"}))
+	if err := a.leftOutError(); err == nil || !strings.Contains(err.Error(), "left out db,") {
+		t.Fatal(err)
+	}
+}
+
+func attemptAt(d Backups, written *runPoints) *taskAttempt {
+	s := &records.Schedule{ID: "12345678", Name: "n", Keep: "3"}
+	return &taskAttempt{deps: &Deps{Backups: d}, s: s, volume: "V", written: written}
+}
+
+type failedHook string
+
+func (h failedHook) Error() string         { return "its hook failed" }
+func (h failedHook) FailedPaths() []string { return []string{string(h)} }
+
+// hookedPoints is a destination for the images db and web that keeps all points.
+type hookedPoints struct {
+	lastPointOnly
+	failing failedHook
+	log     []string
+}
+
+func (d *hookedPoints) RunBackup(_ context.Context, r api.RunBackup) (api.BackupRun, error) {
+	if len(r.Images) == 0 {
+		r.Images = []string{"V/db", "V/web"}
+	}
+	if slices.Contains(r.Images, "V/"+string(d.failing)) {
+		return api.BackupRun{}, d.failing
+	}
+	p := api.BackupPoint{Name: fmt.Sprint(len(d.points)), Series: r.Series}
+	for _, image := range r.Images {
+		p.Images = append(p.Images, api.BackupFile{Image: image})
+	}
+	d.points, d.log = append(d.points, p), append(d.log, r.Images...)
+	return api.BackupRun{Point: p}, nil
+}
+
+func TestRetryWritesOnlyWhatIsMissing(t *testing.T) {
+	d, written := &hookedPoints{failing: "db"}, &runPoints{}
+	attempt := func(run int64, want string) {
+		t.Helper()
+		a := attemptAt(d, written.begin(&records.ScheduleRun{Number: run}))
+		d.log = nil
+		must(0, a.backup(t.Context(), []string{"db", "web"}))
+		if got := strings.Join(d.log, " "); got != want || (a.leftOutError() != nil) != (d.failing != "") {
+			t.Fatalf("wrote %q, want %q; %v", got, want, a.leftOutError())
+		}
+	}
+	attempt(1, "V/web")
+	attempt(1, "")
+	d.points[0].Images[0].Damaged = true
+	attempt(1, "V/web")
+	d.failing = ""
+	attempt(1, "V/db")
+	d.points = nil // another disk is mounted
+	attempt(1, "V/db V/web")
+	attempt(2, "V/db V/web")
 }
