@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
 	"lunar/appliance/service/transfer/diskfile"
 )
 
@@ -171,7 +172,7 @@ func (c clusterCommands) save(ctx context.Context, args []string) error {
 
 // saveToPipe writes the database to standard output and the summary to standard error.
 func (c clusterCommands) saveToPipe(ctx context.Context) error {
-	if isTerminal(c.out) {
+	if terminal.Is(c.out) {
 		return usagef("standard output is a terminal; send the database into a pipe or a file")
 	}
 	saved, err := c.client.SaveCluster(ctx, c.out)

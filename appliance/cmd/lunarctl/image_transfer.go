@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
 	"lunar/appliance/service/transfer/diskfile"
 )
 
@@ -129,7 +130,7 @@ func (c imageCommands) importStream(ctx context.Context, path, sizeText string, 
 		}
 		defer func() { _ = file.Close() }()
 		name, in = path, file
-	} else if isTerminal(c.in) {
+	} else if terminal.Is(c.in) {
 		return usagef("standard input is a terminal; send the image through a pipe")
 	}
 	stream, err := diskfile.OpenStream(ctx, name, in, as)
@@ -224,7 +225,7 @@ func (c imageCommands) exportStream(ctx context.Context, name, path string, as d
 		}
 		defer func() { _ = file.Close() }()
 		to, out = path, file
-	} else if isTerminal(c.out) {
+	} else if terminal.Is(c.out) {
 		return usagef("standard output is a terminal; send the image into a pipe or a file")
 	}
 	return imageCommands{c.onStderr()}.exportTo(ctx, name, to, func(ctx context.Context, p api.TransferPoint) error {

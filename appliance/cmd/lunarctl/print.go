@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
 )
 
 // printList prints values as a table, or as a JSON array that is never null.
@@ -19,7 +20,7 @@ func printList[T any](c *cli, values []T, header string, row func(*T) []string) 
 		}
 		return c.printJSON(values)
 	}
-	if step := emptyListHint(values); len(values) == 0 && step != "" && isTerminal(c.out) {
+	if step := emptyListHint(values); len(values) == 0 && step != "" && terminal.Is(c.out) {
 		_, err := fmt.Fprintln(c.out, step)
 		return err
 	}

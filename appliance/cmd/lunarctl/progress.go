@@ -3,13 +3,11 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
 )
 
 // progressInterval is the time between updates of the progress line.
@@ -17,7 +15,7 @@ const progressInterval = 300 * time.Millisecond
 
 // withProgress runs call. On a terminal it shows the progress of the node's job on object.
 func (c *cli) withProgress(ctx context.Context, object string, call func() error) error {
-	if !isTerminal(c.err) {
+	if !terminal.Is(c.err) {
 		return call()
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -25,15 +23,6 @@ func (c *cli) withProgress(ctx context.Context, object string, call func() error
 	shown.Go(func() { c.showJob(ctx, object) })
 	defer func() { cancel(); shown.Wait() }()
 	return call()
-}
-
-func isTerminal(w any) bool {
-	file, ok := w.(*os.File)
-	if !ok {
-		return false
-	}
-	_, err := unix.IoctlGetTermios(int(file.Fd()), unix.TCGETS)
-	return err == nil
 }
 
 const (

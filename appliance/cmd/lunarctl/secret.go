@@ -1,16 +1,12 @@
 package main
 
 import (
-	"bufio"
-	"bytes"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
+	"lunar/appliance/internal/terminal"
 	"lunar/appliance/internal/textfile"
 )
 
@@ -20,13 +16,13 @@ const maxSecret = 4096
 // readSecret reads one line from standard input, without echo if that is a terminal.
 func (c *cli) readSecret(prompt string) (string, error) {
 	if file, ok := c.in.(*os.File); ok {
-		if restore, err := echoOff(int(file.Fd())); err == nil {
+		if restore, err := terminal.EchoOff(int(file.Fd())); err == nil {
 			defer restore()
 			_, _ = fmt.Fprint(c.err, prompt)
 			defer func() { _, _ = fmt.Fprintln(c.err) }()
 		}
 	}
-	line, err := readLine(io.LimitReader(c.in, maxSecret))
+	line, err := terminal.ReadLine(io.LimitReader(c.in, maxSecret))
 	if err != nil {
 		return "", fmt.Errorf("read the secret from standard input: %w", err)
 	}
@@ -44,7 +40,7 @@ func (c *cli) readSecret(prompt string) (string, error) {
 // readNewSecret reads a secret. On a terminal it asks twice, because typing is not echoed.
 func (c *cli) readNewSecret(prompt string) (string, error) {
 	secret, err := c.readSecret(prompt)
-	if err != nil || !isTerminal(c.in) {
+	if err != nil || !terminal.Is(c.in) {
 		return secret, err
 	}
 	again, err := c.readSecret("Once more: ")
@@ -52,32 +48,4 @@ func (c *cli) readNewSecret(prompt string) (string, error) {
 		err = usagef("the two differ; nothing was changed")
 	}
 	return secret, err
-}
-
-// readLine reads the first line. For UTF-16 it reads all input, because a newline has two bytes.
-func readLine(r io.Reader) ([]byte, error) {
-	in := bufio.NewReader(r)
-	line, err := in.ReadBytes('\n')
-	if err == nil && bytes.IndexByte(line, 0) >= 0 {
-		rest, restErr := io.ReadAll(in)
-		line, err = append(line, rest...), restErr
-	}
-	if errors.Is(err, io.EOF) {
-		err = nil
-	}
-	return line, err
-}
-
-// echoOff turns a terminal's echo off. It fails if fd is not a terminal.
-func echoOff(fd int) (restore func(), err error) {
-	old, err := unix.IoctlGetTermios(fd, unix.TCGETS)
-	if err != nil {
-		return nil, err
-	}
-	quiet := *old
-	quiet.Lflag &^= unix.ECHO
-	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &quiet); err != nil {
-		return nil, err
-	}
-	return func() { _ = unix.IoctlSetTermios(fd, unix.TCSETS, old) }, nil
 }

@@ -8,6 +8,8 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/appliance/internal/terminal"
 )
 
 // printTable prints aligned columns. An empty cell prints as a dash, so that no field is missing
@@ -160,7 +162,7 @@ func terminalWidth(w any) int {
 
 // hasColours reports whether w shows colours and the user wants them (no-color.org).
 func hasColours(w any) bool {
-	return isTerminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
+	return terminal.Is(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
 }
 
 // ECMA-48 escape sequences for the colours of states.

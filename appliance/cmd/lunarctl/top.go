@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
 )
 
 // topCommands implements `lunarctl top`.
@@ -59,7 +60,7 @@ func (c topCommands) showTop(t *api.Top, once bool) error {
 	if c.json {
 		return json.NewEncoder(c.out).Encode(t)
 	}
-	if !once && isTerminal(c.out) {
+	if !once && terminal.Is(c.out) {
 		_, _ = fmt.Fprint(c.out, clearScreen)
 	}
 	_, _ = fmt.Fprintf(c.out, "%s  over %v, asked node %s\n\n", timeCell(t.Time), t.Window.Round(time.Millisecond), t.Node)

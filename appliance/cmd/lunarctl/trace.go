@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
 )
 
 // traceCommands implements `lunarctl trace`.
@@ -80,7 +81,7 @@ func (c traceCommands) showHeartbeats(h *api.Heartbeats) error {
 	if c.json {
 		return json.NewEncoder(c.out).Encode(h)
 	}
-	if isTerminal(c.out) {
+	if terminal.Is(c.out) {
 		_, _ = fmt.Fprint(c.out, clearScreen)
 	}
 	if h.Method == "" {

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
 )
 
 func (c traceCommands) ioCommand() *cobra.Command {
@@ -51,7 +52,7 @@ func (c traceCommands) ioCommand() *cobra.Command {
 
 // followIO prints reports as they arrive. An interrupt is not an error.
 func (c traceCommands) followIO(ctx context.Context, q api.TraceQuery) error {
-	v := ioView{c: c, query: q, live: !c.json && isTerminal(c.out), stages: map[stageKey]*api.Stage{}, rows: map[rowKey]*api.TraceRow{}}
+	v := ioView{c: c, query: q, live: !c.json && terminal.Is(c.out), stages: map[stageKey]*api.Stage{}, rows: map[rowKey]*api.TraceRow{}}
 	err := c.client.TraceIO(ctx, q, v.showReport)
 	if err != nil && (ctx.Err() != nil || errors.Is(err, context.Canceled)) {
 		err = nil

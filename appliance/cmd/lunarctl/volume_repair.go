@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
 )
 
 func (c volumeCommands) repairCommand() *cobra.Command {
@@ -36,7 +37,7 @@ which blocks the file system does not use. Neither redirects I/O.`
 }
 
 func (c volumeCommands) repair(ctx context.Context, volume string, r api.Repair) error {
-	line := repairProgress{c: c.cli, terminal: isTerminal(c.err), began: time.Now()}
+	line := repairProgress{c: c.cli, terminal: terminal.Is(c.err), began: time.Now()}
 	result, err := c.client.RepairVolume(ctx, volume, r, line.show)
 	line.end()
 	if err != nil {
