@@ -42,11 +42,11 @@ var whoMayCall = map[string]string{
 		GET settings, GET web, GET web/users, DELETE web/users/*, GET tokens, DELETE tokens/*, GET audit,
 		POST schedules, PATCH schedules/*, DELETE schedules/*, POST schedules/*/run, PUT volumes/*/auto-grow,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
-		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/delete`,
+		GET backup-points, POST backup-points, POST backup-points/restore`,
 	"": `
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
-		POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*`,
+		POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete`,
 }
 
 var pathParameter = regexp.MustCompile(`\{\w+\}`)
@@ -208,8 +208,6 @@ func checkDestinations(b *testNode, admin *remoteCaller) {
 	admin.want("403", "POST /v1/backup-points", run(""))
 	admin.want("403", "GET /v1/backup-points?from="+folder, "")
 	admin.want("403", "POST /v1/backup-points/restore", restore)
-	remove := `{"image":"Own/a","force":true,"from":"` + folder + `"}`
-	admin.want("403", "POST /v1/backup-points/delete", remove)
 	_, err := b.client.CreateSchedule(b.t.Context(),
 		api.ScheduleSpec{Name: "leap", Task: api.TaskBackup, Sources: []string{"Own"}, When: "0 0 29 2 *", Keep: "all", To: folder})
 	must(b.t, err)
@@ -220,7 +218,7 @@ func checkDestinations(b *testNode, admin *remoteCaller) {
 	admin.want("200", "POST /v1/backup-points", run(""))
 	admin.want("200 .*Own/a", "GET /v1/backup-points?from="+folder, "")
 	admin.want("200 .*restored", "POST /v1/backup-points/restore", restore)
-	admin.want("200 .*freed", "POST /v1/backup-points/delete", remove)
+	admin.want("403", "POST /v1/backup-points/delete", `{"image":"Own/a","force":true,"from":"`+folder+`"}`)
 }
 
 func checkBodiesAndPaths(c *remoteCaller) {

@@ -27,8 +27,7 @@ func backupPointRoutes(b BackupPoints) []Route {
 			token(admin).tokenOptions(backupPointsOptions),
 		value1("POST /v1/backup-points/restore", b.RestoreBackup, body[api.RestoreBackup]()).
 			token(admin).tokenOptions(withBody(restoreBackupOptions)),
-		value1("POST /v1/backup-points/delete", b.DeleteBackup, body[api.DeleteBackup]()).
-			token(admin).tokenOptions(withBody(deleteBackupOptions)),
+		value1("POST /v1/backup-points/delete", b.DeleteBackup, body[api.DeleteBackup]()).socketOnly(),
 	}
 }
 
@@ -62,9 +61,5 @@ func runBackupOptions(c *checkedRequest, r api.RunBackup) error {
 }
 
 func restoreBackupOptions(c *checkedRequest, r api.RestoreBackup) error {
-	return c.checkDestination(r.From, r.EnvFile)
-}
-
-func deleteBackupOptions(c *checkedRequest, r api.DeleteBackup) error {
 	return c.checkDestination(r.From, r.EnvFile)
 }
