@@ -72,6 +72,7 @@ type runPoints struct {
 	number  int64
 	started time.Time
 	names   []string
+	doubt   error // of a point that may not restore, and that a retry would skip
 }
 
 // begin forgets the points of any other run.
@@ -130,7 +131,7 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 	if api.CodeOf(failure) == api.Unavailable { // a destination that is gone or hangs needs a person
 		return api.Errorf(api.Failed, "%v", failure)
 	}
-	return cmp.Or(failure, ctx.Err())
+	return cmp.Or(failure, a.written.doubt, ctx.Err())
 }
 
 // writePoint completes r from the schedule, and runs it.
@@ -140,6 +141,9 @@ func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup) error {
 	run, err := a.deps.Backups.RunBackup(ctx, r)
 	if run.Point.Name != "" { // also that of a run which has then found damage
 		a.written.names = append(a.written.names, run.Point.Name)
+		if !slices.ContainsFunc(run.Point.Images, func(f api.BackupFile) bool { return f.Damaged }) {
+			a.written.doubt = cmp.Or(a.written.doubt, err)
+		}
 	}
 	if err != nil {
 		return err

@@ -137,3 +137,20 @@ func TestRetryWritesOnlyWhatIsMissing(t *testing.T) {
 	attempt(1, "V/db V/web")
 	attempt(2, "V/db V/web")
 }
+
+// unreadChain is a destination that takes each point, and then cannot read a file that it needs.
+type unreadChain struct{ hookedPoints }
+
+func (d *unreadChain) RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error) {
+	run, _ := d.hookedPoints.RunBackup(ctx, r)
+	return run, api.Errorf(api.Failed, "a file cannot be read")
+}
+
+func TestRetryDoesNotVouchForAnUnreadChain(t *testing.T) {
+	d, written := &unreadChain{}, &runPoints{}
+	for range 2 {
+		if err := attemptAt(d, written).backup(t.Context(), []string{"db", "web"}); err == nil || len(d.points) != 1 {
+			t.Fatalf("%v, with %d points", err, len(d.points))
+		}
+	}
+}
