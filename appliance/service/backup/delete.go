@@ -80,8 +80,10 @@ func (r *backupRun) checkRemoval(ctx context.Context, order api.DeleteBackup, pa
 	}
 	_, named := live.liveIDs[path]
 	gone := live.goneFunc()
-	if named || slices.ContainsFunc(of.Copies, func(im archive.Image) bool { return !gone(&im) }) {
-		return api.Errorf(api.Refused, "image %s still exists, under this name or another", order.Image).
+	exists := func(im archive.Image) bool { return !gone(&im) }
+	if named || slices.ContainsFunc(of.Copies, exists) || slices.ContainsFunc(of.Newest, exists) {
+		return api.Errorf(api.Refused, "image %s still exists, under this name or another, or one cannot be read",
+			order.Image).
 			WithHint("--force deletes its copies all the same")
 	}
 	return nil

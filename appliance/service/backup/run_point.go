@@ -42,11 +42,15 @@ func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error)
 // hasSnapshotOf reports whether the volume still has what im is a copy of.
 func (l volumeListing) hasSnapshotOf(im *archive.Image) bool { return l.byID[im.SnapshotID].Name != "" }
 
-// goneFunc returns whether the volume lacks the image of a copy. One that cannot be read is there.
+// goneFunc returns whether the volume lacks the image of a copy. One that cannot be read has no ID, and
+// may be any image under a new name, so then none counts as gone.
 func (l volumeListing) goneFunc() func(*archive.Image) bool {
 	exists := map[uint64]bool{}
 	for _, id := range l.liveIDs {
-		exists[id] = id != 0
+		if id == 0 {
+			return func(*archive.Image) bool { return false }
+		}
+		exists[id] = true
 	}
 	return func(im *archive.Image) bool {
 		_, named := l.liveIDs[im.Path] // a revert gives it another ID

@@ -50,3 +50,12 @@ func TestUnreadFileFailsRun(t *testing.T) {
 	}
 	must(r.judgePrune(errors.New("the destination forbids deletion")))
 }
+
+func TestUnreadableImageMayBeAnyRenamedOne(t *testing.T) {
+	copied := &archive.Image{Path: "a", LiveID: 1}
+	for id, want := range map[uint64]bool{0: false, 1: false, 2: true} {
+		if gone := (volumeListing{liveIDs: map[string]uint64{"b": id}}).goneFunc()(copied); gone != want {
+			t.Errorf("beside an image with ID %d: gone is %v", id, gone)
+		}
+	}
+}

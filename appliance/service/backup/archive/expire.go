@@ -86,23 +86,25 @@ func (c *Catalog) reserveOf(h *imageHistory, kept []pointCopy, dead map[string]b
 	return nil
 }
 
-// keptOf returns the copies that an image needs: the good ones that the policy keeps, or the last good
-// one if the image is gone. A file may come back, so a gone image keeps its newest copy too, and without a
-// good one the others count.
-func (e expiry) keptOf(h *imageHistory, dead map[string]bool, gone func(*Image) bool) (kept []pointCopy) {
+// keptOf returns the copies that an image needs: the good ones that the policy keeps, or without a good
+// one the others. For an image that is gone the later points count as copies, so its own age out, but for
+// the last good one. A file may come back, so it keeps its newest copy too. points has the series' times.
+func (e expiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, points []time.Time) (kept []pointCopy) {
 	counted := slices.DeleteFunc(slices.Clone(h.copies), func(c pointCopy) bool { return dead[c.image.File] })
 	if len(counted) == 0 {
 		counted = slices.Clone(h.copies)
-	}
-	if gone != nil && gone(h.copies[0].image) {
-		return slices.Compact([]pointCopy{h.copies[0], counted[0]})
 	}
 	slices.Reverse(counted)
 	var times []time.Time
 	for _, c := range counted {
 		times = append(times, c.point.Taken)
 	}
-	for i, keep := range e.policy.Keep(times, e.zone) {
+	if gone {
+		kept = []pointCopy{h.copies[0], counted[len(counted)-1]}
+		earlier := func(taken time.Time) bool { return !taken.After(h.copies[0].point.Taken) }
+		times = append(times, slices.DeleteFunc(slices.Clone(points), earlier)...)
+	}
+	for i, keep := range e.policy.Keep(times, e.zone)[:len(counted)] {
 		if keep {
 			kept = append(kept, counted[i])
 		}
@@ -126,7 +128,7 @@ func (w *Writer) expire(e expiry) (expired []string, changed bool) {
 	dead, needed := w.deadFiles(), map[*Image]bool{}
 	w.Spared = nil
 	for _, h := range historiesOf(points) {
-		kept := e.keptOf(h, dead, w.Gone)
+		kept := e.keptOf(h, dead, w.Gone != nil && w.Gone(h.copies[0].image), times)
 		if im := w.reserveOf(h, kept, dead); im != nil && e.reserve != nil {
 			needed[im] = true
 			for _, name := range w.chainOf(im.File) {

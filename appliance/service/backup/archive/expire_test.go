@@ -168,3 +168,25 @@ func TestOlderChainGoesAfterMerges(t *testing.T) {
 		t.Errorf("files: %q", m.files("*"))
 	}
 }
+
+// A retry's point, which lacks b, is the one that each day keeps.
+func TestCopiesOfAGoneImageAgeOut(t *testing.T) {
+	m := newModel(t, 1, 0)
+	keep, err := retention.Parse("3 daily")
+	must(t, err)
+	day := func(gone func(*Image) bool, points ...string) int {
+		for _, image := range points {
+			m.addPoint(keep, gone, image)
+		}
+		m.clock = m.clock.Add(time.Duration(24-len(points)) * time.Hour)
+		return strings.Count(m.listCopies(), "b")
+	}
+	for range 3 {
+		day(nil, "b2", "a1")
+	}
+	for _, want := range []int{2, 1, 1, 1} {
+		if got := day(func(im *Image) bool { return im.Path == "b" }, "a1"); got != want {
+			t.Fatalf("%d copies of b, want %d: %s", got, want, m.listCopies())
+		}
+	}
+}

@@ -3,6 +3,7 @@ package archive
 import (
 	"context"
 	"path"
+	"slices"
 	"strings"
 
 	"lunar/appliance/service/backup/destination"
@@ -11,6 +12,7 @@ import (
 // Removal is what the removal of an image's copies takes from a catalog.
 type Removal struct {
 	Copies  []Image
+	Newest  []Image  // the last copy of each image that has one of them, under whatever name
 	Points  []string // that had a copy
 	Dropped []string // those of them that had no other image
 	Length  int64    // of the files that nothing else needs
@@ -19,6 +21,15 @@ type Removal struct {
 // remove takes the copies with that path out of the points.
 func (c *Catalog) remove(image string) (r Removal) {
 	c.dropUnneeded()
+	var copied []*Point // historiesOf marks images, and the marks are for one series
+	for _, p := range c.Points {
+		copied = append(copied, p.withImages(func(*Image) bool { return true }))
+	}
+	for _, h := range historiesOf(copied) {
+		if slices.ContainsFunc(h.copies, func(of pointCopy) bool { return of.image.Path == image }) {
+			r.Newest = append(r.Newest, *h.copies[0].image)
+		}
+	}
 	var left []*Point
 	for _, p := range c.Points {
 		rest := p.withImages(func(im *Image) bool {

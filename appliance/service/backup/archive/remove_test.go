@@ -27,3 +27,17 @@ func TestRemoveLeavesOtherCopies(t *testing.T) {
 		}
 	}
 }
+
+// a was renamed to b, and then a revert gave it another ID.
+func TestRemovalFollowsTheImage(t *testing.T) {
+	m := newModel(t, 1, 0)
+	for _, image := range []string{"a1", "b1", "b2"} {
+		m.addPoint(keepAll, nil, image)
+	}
+	s := m.open()
+	defer s.Close()
+	r, err := PlanRemoval(t.Context(), s, volumeID, "a")
+	if err != nil || len(r.Newest) != 1 || r.Newest[0].Path != "b" || r.Newest[0].LiveID != 2 {
+		t.Errorf("%+v, %v", r, err)
+	}
+}
