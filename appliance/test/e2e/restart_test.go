@@ -25,8 +25,13 @@ func TestRestartKeepsExports(t *testing.T) {
 	source := upload(ctx, t, s, 256*mib)
 	client := api.NewClient(s.node.Socket)
 	defer client.Close()
-	before, err := client.Targets(ctx)
-	labtest.Check(t, err)
+	targets := func() []api.Target {
+		all, err := client.Targets(ctx)
+		labtest.Check(t, err)
+		all[0].Sessions = 0 // that of the last client may still be ending
+		return all
+	}
+	before := targets()
 	for _, end := range []struct {
 		name string
 		do   func() error
@@ -36,8 +41,8 @@ func TestRestartKeepsExports(t *testing.T) {
 	} {
 		labtest.Check(t, end.do())
 		labtest.Check(t, s.node.Start(ctx))
-		if after, err := client.Targets(ctx); err != nil || !reflect.DeepEqual(before, after) {
-			t.Errorf("after %s: %v, the targets are\n%+v\nand were\n%+v", end.name, err, after, before)
+		if after := targets(); !reflect.DeepEqual(before, after) {
+			t.Errorf("after %s the targets are\n%+v\nand were\n%+v", end.name, after, before)
 		}
 		if err := lab.Equal(ctx, source, s.url); err != nil {
 			t.Errorf("after %s: %v", end.name, err)
