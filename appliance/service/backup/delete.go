@@ -41,10 +41,12 @@ func (svc *Service) DeleteBackup(ctx context.Context, order api.DeleteBackup) (o
 	return out, operation.APIError(err)
 }
 
-func (r *backupRun) deleteCopies(ctx context.Context, order api.DeleteBackup, path string) (archive.Removal, error) {
+func (r *backupRun) deleteCopies(
+	ctx context.Context, order api.DeleteBackup, path string,
+) (archive.CopyRemoval, error) {
 	store, err := destination.Open(ctx, r.options)
 	if err != nil {
-		return archive.Removal{}, err
+		return archive.CopyRemoval{}, err
 	}
 	defer store.Close()
 	removal, err := archive.PlanRemoval(ctx, store, r.v.ID, path)
@@ -66,7 +68,9 @@ func (r *backupRun) deleteCopies(ctx context.Context, order api.DeleteBackup, pa
 
 // checkRemoval refuses to delete nothing, or without Force the copies of an image that the volume has
 // under any name.
-func (r *backupRun) checkRemoval(ctx context.Context, order api.DeleteBackup, path string, of archive.Removal) error {
+func (r *backupRun) checkRemoval(
+	ctx context.Context, order api.DeleteBackup, path string, of archive.CopyRemoval,
+) error {
 	if len(of.Copies) == 0 {
 		return api.Errorf(api.NotFound, "destination %s has no copy of image %s", order.From, order.Image).
 			WithHint("`lunarctl backup points --from DESTINATION` shows what it has")

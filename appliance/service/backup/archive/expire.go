@@ -52,8 +52,8 @@ func historiesOf(points []*Point) (all []*imageHistory) {
 	return all
 }
 
-// expiry is the retention of one series.
-type expiry struct {
+// seriesExpiry is the retention of one series.
+type seriesExpiry struct {
 	series string
 	policy retention.Policy
 	zone   *time.Location
@@ -89,7 +89,7 @@ func (c *Catalog) reserveOf(h *imageHistory, kept []pointCopy, dead map[string]b
 // keptOf returns the copies that an image needs: the good ones that the policy keeps, or without a good
 // one the others. For an image that is gone the later points count as copies, so its own age out, but for
 // the last good one. A file may come back, so it keeps its newest copy too. points has the series' times.
-func (e expiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, points []time.Time) (kept []pointCopy) {
+func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, points []time.Time) (kept []pointCopy) {
 	counted := slices.DeleteFunc(slices.Clone(h.copies), func(c pointCopy) bool { return dead[c.image.File] })
 	if len(counted) == 0 {
 		counted = slices.Clone(h.copies)
@@ -115,7 +115,7 @@ func (e expiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, points 
 // expire leaves whole the points that the policy keeps. Of the others it leaves the copies that an image
 // needs, and returns the names of those with none. It replaces a Point that it trims, so that
 // undoExpiry can go back.
-func (w *Writer) expire(e expiry) (expired []string, changed bool) {
+func (w *Writer) expire(e seriesExpiry) (expired []string, changed bool) {
 	points := slices.DeleteFunc(slices.Clone(w.Points), func(p *Point) bool { return p.Series != e.series || p.Pending })
 	var times []time.Time
 	for _, p := range points {
@@ -174,7 +174,7 @@ func (p *Point) withImages(keep func(*Image) bool) *Point {
 
 // undoExpiry applies the retention anew to the points as they were before it, once a merge has found
 // damage. An expired copy whose file is still there may be the last good one.
-func (w *Writer) undoExpiry(before []*Point, e expiry) (expired []string) {
+func (w *Writer) undoExpiry(before []*Point, e seriesExpiry) (expired []string) {
 	w.Points = nil
 	for _, p := range before {
 		rest := p.withImages(func(im *Image) bool { return w.Files[im.File] != nil })

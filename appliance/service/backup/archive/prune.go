@@ -27,7 +27,8 @@ const (
 // returns the names of the points that are gone, even with an error. The next call completes an
 // interrupted one.
 func (w *Writer) Prune(ctx context.Context, series string, policy retention.Policy, zone *time.Location) ([]string, error) {
-	p := &pruning{Writer: w, rules: expiry{series: series, policy: policy, zone: zone, reserve: map[string]bool{}}}
+	rules := seriesExpiry{series: series, policy: policy, zone: zone, reserve: map[string]bool{}}
+	p := &pruneRun{Writer: w, rules: rules}
 	err := p.pass(ctx)
 	if len(p.rules.reserve) > 0 {
 		p.rules.reserve = nil
@@ -43,16 +44,16 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 	return p.expired, w.deleteGarbage(ctx, policy.KeepsAll())
 }
 
-// pruning is one call of Prune. Its first pass keeps a reserve in the stored catalog, so that neither a
+// pruneRun is one call of Prune. Its first pass keeps a reserve in the stored catalog, so that neither a
 // crash nor an early deletion takes it. The second lets that expire.
-type pruning struct {
+type pruneRun struct {
 	*Writer
-	rules   expiry
+	rules   seriesExpiry
 	expired []string
 }
 
 // pass applies the retention, and does the merges that this allows.
-func (p *pruning) pass(ctx context.Context) error {
+func (p *pruneRun) pass(ctx context.Context) error {
 	before, earlier := p.Points, p.expired
 	expired, changed := p.expire(p.rules)
 	garbage, unmerged := p.dropUnneeded(), p.deadFiles()
@@ -88,7 +89,7 @@ func (p *pruning) pass(ctx context.Context) error {
 }
 
 // makeRoom lets the reserve expire without merges, which would otherwise never find room.
-func (p *pruning) makeRoom(ctx context.Context) error {
+func (p *pruneRun) makeRoom(ctx context.Context) error {
 	expired, _ := p.expire(p.rules)
 	p.dropUnneeded() // no file of the reserve is being merged
 	if err := p.save(ctx); err != nil {

@@ -9,8 +9,8 @@ import (
 	"lunar/appliance/service/backup/destination"
 )
 
-// Removal is what the removal of an image's copies takes from a catalog.
-type Removal struct {
+// CopyRemoval is what the removal of an image's copies takes from a catalog.
+type CopyRemoval struct {
 	Copies  []Image
 	Newest  []Image  // the last copy of each image that has one of them, under whatever name
 	Points  []string // that had a copy
@@ -19,7 +19,7 @@ type Removal struct {
 }
 
 // remove takes the copies with that path out of the points.
-func (c *Catalog) remove(image string) (r Removal) {
+func (c *Catalog) remove(image string) (r CopyRemoval) {
 	c.dropUnneeded()
 	var copied []*Point // historiesOf marks images, and the marks are for one series
 	for _, p := range c.Points {
@@ -52,18 +52,18 @@ func (c *Catalog) remove(image string) (r Removal) {
 }
 
 // PlanRemoval returns what Writer.Remove would do. It writes nothing.
-func PlanRemoval(ctx context.Context, s destination.Store, volumeID, image string) (Removal, error) {
+func PlanRemoval(ctx context.Context, s destination.Store, volumeID, image string) (CopyRemoval, error) {
 	entries, err := s.List(ctx)
 	if err != nil {
-		return Removal{}, err
+		return CopyRemoval{}, err
 	}
 	folder := folderOf(entries, volumeID)
 	if folder == "" {
-		return Removal{}, nil
+		return CopyRemoval{}, nil
 	}
 	c, _, err := loadCatalog(ctx, s, entries, folder)
 	if err != nil {
-		return Removal{}, err
+		return CopyRemoval{}, err
 	}
 	return c.remove(image), nil
 }
@@ -80,7 +80,7 @@ func folderOf(entries []destination.Entry, volumeID string) (folder string) {
 
 // Remove takes all copies with that path out of the stored catalog. Free deletes their files, except
 // those on which another copy depends.
-func (w *Writer) Remove(ctx context.Context, image string) (Removal, error) {
+func (w *Writer) Remove(ctx context.Context, image string) (CopyRemoval, error) {
 	r := w.remove(image)
 	return r, w.save(ctx)
 }
