@@ -2,10 +2,12 @@ package daemon
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/node/fence"
@@ -123,6 +125,14 @@ func (d *reservedDisk) keysAt(paths ...string) (keys []device.ReservationKey) {
 	return keys
 }
 
+// delayNewSessions holds a session up between its first deadline and its announcement, so that I/O resumes in between.
+func delayNewSessions(_ []string, a slog.Attr) slog.Attr {
+	if a.Key == slog.MessageKey && a.Value.String() == "cluster session established" {
+		time.Sleep(300 * time.Millisecond)
+	}
+	return a
+}
+
 // TestPathsComeAndGo covers a new unregistered path, the stale key of a departed node, and the
 // removal of the reservation with the volume.
 func TestPathsComeAndGo(t *testing.T) {
@@ -132,6 +142,7 @@ func TestPathsComeAndGo(t *testing.T) {
 	disk := &reservedDisk{paths: []string{"a"}, keys: map[string]device.ReservationKey{}}
 	openReservations = func(string) (volumes.ReservedLUN, error) { return disk, nil }
 	b := newTestNode(t).inCluster()
+	b.logOptions = &slog.HandlerOptions{ReplaceAttr: delayNewSessions}
 	c := b.start()
 	_, err := c.InitCluster(t.Context())
 	must(t, err)

@@ -85,6 +85,8 @@ type testNode struct {
 	log    bytes.Buffer
 	daemon *Daemon // nil while stopped
 	client *api.Client
+
+	logOptions *slog.HandlerOptions
 }
 
 func newTestNode(t *testing.T) *testNode {
@@ -221,4 +223,6 @@ func freePort(t *testing.T) string {
 	return l.Addr().String()
 }
 
-func (b *testNode) daemonLog() *slog.Logger { return slog.New(slog.NewTextHandler(&b.log, nil)) }
+func (b *testNode) daemonLog() *slog.Logger {
+	return slog.New(slog.NewTextHandler(&b.log, b.logOptions))
+}

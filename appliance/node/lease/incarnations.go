@@ -50,6 +50,8 @@ func (m *Membership) finishDrain(ctx context.Context, resumed func()) bool {
 		return false
 	}
 	m.draining, m.guardedIncarnation = false, truncateIncarnation(incarnation)
+	// The session gives its first deadline before it calls established, and the LUNs need the new key.
+	m.mgr.incarnation.Store(incarnation)
 	if g := m.guard.Load(); g != nil && !m.unguarded.Load() {
 		g.SetIncarnation(m.guardedIncarnation)
 		if err := g.Renew(time.Duration(at)); err != nil {
