@@ -88,7 +88,7 @@ func (c *Catalog) reserveOf(h *imageHistory, kept []pointCopy, dead map[string]b
 
 // keptOf returns the copies that an image needs: the good ones that the policy keeps, or without a good
 // one the others. For an image that is gone the later points count as copies, so its own age out, but for
-// the last good one. A file may come back, so it keeps its newest copy too. points has the series' times.
+// the last good one. A file may come back, so the newest copy always stays. points has the series' times.
 func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, points []time.Time) (kept []pointCopy) {
 	counted := slices.DeleteFunc(slices.Clone(h.copies), func(c pointCopy) bool { return dead[c.image.File] })
 	if len(counted) == 0 {
@@ -99,8 +99,9 @@ func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, p
 	for _, c := range counted {
 		times = append(times, c.point.Taken)
 	}
+	kept = []pointCopy{h.copies[0]}
 	if gone {
-		kept = []pointCopy{h.copies[0], counted[len(counted)-1]}
+		kept = append(kept, counted[len(counted)-1])
 		earlier := func(taken time.Time) bool { return !taken.After(h.copies[0].point.Taken) }
 		times = append(times, slices.DeleteFunc(slices.Clone(points), earlier)...)
 	}
