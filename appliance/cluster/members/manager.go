@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 
 	"lunar/appliance/cluster/etcd"
@@ -153,7 +154,11 @@ func (mgr *Manager) open(ctx context.Context) error {
 	mgr.startBackground(ctx, s)
 	starting, cancel := context.WithTimeout(ctx, etcd.StartTimeout)
 	defer cancel()
-	return mgr.Engine.Ping(starting)
+	for { // a read that an election has cut off says nothing about this node
+		if err := mgr.Engine.Ping(starting); !errors.Is(err, rpctypes.ErrLeaderChanged) || starting.Err() != nil {
+			return err
+		}
+	}
 }
 
 // Close stops the database and waits for it; later calls to the database fail. Close may be
