@@ -49,6 +49,7 @@ func TestDeadlinePassesInTheServersSocket(t *testing.T) {
 }
 
 func testDeadlinePassesInTheServersSocket(t *testing.T) {
+	time.Sleep(time.Until(protocol.Stamp(0).Time())) // the fake clock begins before the stamps, which are never negative
 	x := newMemoryExport(nbd.MaxPayload)
 	var calls atomic.Int32
 	entered, release := make(chan struct{}), make(chan struct{})
