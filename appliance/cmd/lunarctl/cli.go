@@ -26,7 +26,6 @@ type cli struct {
 	json   bool
 	client *api.Client
 	parsed bool // cobra accepted the arguments, so later errors are not its usage errors
-	live   bool // the screen is redrawn periodically: print no notes between tables
 }
 
 // usageError is a usage error that a command detects after cobra has parsed the arguments.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 func (c clusterCommands) validate(ctx context.Context, _ []string) error {
@@ -42,8 +43,8 @@ func (c clusterCommands) printValidation(v *api.Validation) error {
 			passed--
 		}
 		pad := strings.Repeat(" ", max(0, len(api.Warning)-len(outcome)))
-		if hasColours(c.out) {
-			outcome = coloured(outcome)
+		if display.HasColours(c.out) {
+			outcome = display.Coloured(outcome)
 		}
 		if _, err := fmt.Fprintf(c.out, "%s %-*s  %s\n", outcome+pad, wide, k.Name, text); err != nil {
 			return err

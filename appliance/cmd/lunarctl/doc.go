@@ -10,7 +10,7 @@
 // and cli.root lists the nouns. All nouns share:
 //
 //	cli.go                global flags, the API client, errors and exit codes
-//	print.go, table.go    tables, "Key: value" lines and JSON
+//	print.go, display/    tables, "Key: value" lines and JSON
 //	progress.go           the progress line of long operations
 //	idempotent.go         when a repeated command succeeds
 //	usage.go, help.go     argument checks, suggestions and the layout of the help
@@ -22,7 +22,8 @@
 //
 // A table is one call of printList, with a header and a function that returns a row's cells. For
 // `lunarctl volume show`, extend both in volumeCommands.show in volume.go, and the expected output
-// in testdata/volume.txtar. Add the column to optionalColumns if a narrow terminal may drop it.
+// in testdata/volume.txtar. Add the column to optionalColumns in display/table.go if a narrow
+// terminal may drop it.
 // A value that the node does not send yet needs a field in the row's type, api.VolumeNode, set by
 // the implementation of server.Volumes; --json then prints it too. Record new commands, flags and
 // JSON fields as appliance/test/compat describes.

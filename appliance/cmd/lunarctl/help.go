@@ -5,6 +5,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
+
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 // Help texts follow the terminal's width, from half of helpWidth to maxHelpWidth.
@@ -42,7 +44,7 @@ Use "{{.CommandPath}} COMMAND --help" for more information about a command.{{end
 // layOutHelp installs help templates that fit the terminal's width.
 func (c *cli) layOutHelp(root *cobra.Command) {
 	width := helpWidth
-	if columns := terminalWidth(c.out); columns > 0 {
+	if columns := display.Width(c.out); columns > 0 {
 		width = min(max(columns, helpWidth/2), maxHelpWidth)
 	}
 	cobra.AddTemplateFunc("wrap", func(indent int, text string) string { return wrap(text, indent, width) })

@@ -3,12 +3,10 @@ package main
 import (
 	"encoding/json"
 	"fmt"
-	"io"
-	"strings"
 	"text/tabwriter"
-	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 	"lunar/appliance/internal/terminal"
 )
 
@@ -24,12 +22,19 @@ func printList[T any](c *cli, values []T, header string, row func(*T) []string) 
 		_, err := fmt.Fprintln(c.out, step)
 		return err
 	}
-	rows := make([][]string, len(values))
-	for i := range values {
-		rows[i] = row(&values[i])
-	}
-	return c.printTable(header, rows)
+	return c.printTable(header, display.Rows(values, row))
 }
+
+func (c *cli) screen() display.Screen { return display.Screen{Out: c.out, Err: c.err} }
+
+func (c *cli) printTable(header string, rows [][]string) error { return c.screen().Table(header, rows) }
+
+// Short names for the cells of nearly every table.
+var (
+	timeCell   = display.TimeCell
+	sizeCell   = display.SizeCell
+	yesOrEmpty = display.YesOrEmpty
+)
 
 // emptyListHint returns how to create a list's first entry, or "" if users do not create them.
 func emptyListHint(values any) string {
@@ -89,40 +94,11 @@ func (c *cli) printFields(pairs ...string) error {
 
 func countCell(n api.Count) string { return fmt.Sprintf("%d/%s", n.IOs, api.RoundSize(int64(n.Bytes))) }
 
-func timeCell(t time.Time) string {
-	if t.IsZero() {
-		return ""
-	}
-	return t.Local().Format("2006-01-02T15:04:05")
-}
-
-// sizeCell formats a rounded size. It returns "" for 0, which means unknown.
-func sizeCell(n int64) string {
-	if n == 0 {
-		return ""
-	}
-	return api.RoundSize(n)
-}
-
-func yesOrEmpty(b bool) string {
-	if b {
-		return "yes"
-	}
-	return ""
-}
-
 func yesOrNo(b bool) string {
 	if b {
 		return "yes"
 	}
 	return "no"
-}
-
-// warnSilentNodes warns that a list lacks the entries of nodes that did not respond.
-func warnSilentNodes(w io.Writer, what string, nodes []string) {
-	if len(nodes) > 0 {
-		_, _ = fmt.Fprintf(w, "lunarctl: %s of %s are missing: no answer\n", what, strings.Join(nodes, ", "))
-	}
 }
 
 // notice prints a message to standard error.

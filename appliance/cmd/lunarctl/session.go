@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 // sessionCommands implements `lunarctl session`.
@@ -21,7 +22,7 @@ func (c sessionCommands) list(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
-	warnSilentNodes(c.err, "the sessions", all.Silent)
+	display.WarnSilentNodes(c.err, "the sessions", all.Silent)
 	const header = "NODE INITIATOR TARGET ADDRESS PORTAL LANE IN-FLIGHT COMMANDS READ WRITTEN SINCE"
 	return printList(c.cli, all.Sessions, header, func(s *api.Session) []string {
 		return []string{s.Node, s.Initiator, s.Target, s.Remote, s.Local, strconv.Itoa(s.Lane), strconv.Itoa(s.InFlight),

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 // statusCommands implements `lunarctl status`.
@@ -41,8 +42,8 @@ var errUnhealthy = api.Errorf(api.Failed, "")
 
 func (c statusCommands) printStatus(s *api.Status) error {
 	word := string(s.Health)
-	if hasColours(c.out) {
-		word = coloured(word)
+	if display.HasColours(c.out) {
+		word = display.Coloured(word)
 	}
 	nodes := ""
 	if s.Nodes > 1 {
@@ -60,8 +61,8 @@ func (c statusCommands) printStatus(s *api.Status) error {
 	for i := range s.Problems {
 		p := &s.Problems[i]
 		word := string(p.Health)
-		if hasColours(c.out) {
-			word = coloured(word)
+		if display.HasColours(c.out) {
+			word = display.Coloured(word)
 		}
 		text := fmt.Sprintf("\n%s: %s\n", word, p.Text)
 		if p.Advice != "" {
@@ -104,7 +105,7 @@ func loadSummary(r *api.Rates) string {
 	}{{"read", &r.Read}, {"written", &r.Write}} {
 		if f.flow.IOPS > 0 {
 			parts = append(parts, fmt.Sprintf("%.0f IOPS %s at %s/s, %s for 99%%", f.flow.IOPS, f.name,
-				api.RoundSize(int64(f.flow.Bandwidth)), durationCell(f.flow.P99)))
+				api.RoundSize(int64(f.flow.Bandwidth)), display.DurationCell(f.flow.P99)))
 		}
 	}
 	if len(parts) == 0 {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 // targetCommands implements `lunarctl target`.
@@ -86,7 +87,7 @@ func (c targetCommands) show(ctx context.Context, args []string) error {
 		return err
 	}
 	_, _ = fmt.Fprintln(c.out)
-	warnSilentNodes(c.err, "the sessions", all.Silent)
+	display.WarnSilentNodes(c.err, "the sessions", all.Silent)
 	here := slices.DeleteFunc(all.Sessions, func(s api.Session) bool { return s.Target != t.Name })
 	return printList(c.cli, here, "INITIATOR ADDRESS NODE SINCE", func(s *api.Session) []string {
 		return []string{s.Initiator, s.Remote, s.Node, timeCell(s.Since)}

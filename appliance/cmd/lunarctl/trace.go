@@ -3,15 +3,9 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"fmt"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-
-	"lunar/appliance/api"
-	"lunar/appliance/internal/terminal"
 )
 
 // traceCommands implements `lunarctl trace`.
@@ -58,8 +52,10 @@ func (c traceCommands) followHeartbeats(ctx context.Context, length, interval ti
 		if ctx.Err() != nil {
 			return nil
 		}
-		if err == nil {
-			err = c.showHeartbeats(&h)
+		if err == nil && c.json {
+			err = json.NewEncoder(c.out).Encode(h)
+		} else if err == nil {
+			err = c.screen().Heartbeats(&h)
 		}
 		if err != nil {
 			return err
@@ -72,91 +68,4 @@ func (c traceCommands) followHeartbeats(ctx context.Context, length, interval ti
 		case <-tick.C:
 		}
 	}
-}
-
-// clearScreen moves the cursor to the top left and clears the screen.
-const clearScreen = "\x1b[H\x1b[2J"
-
-func (c traceCommands) showHeartbeats(h *api.Heartbeats) error {
-	if c.json {
-		return json.NewEncoder(c.out).Encode(h)
-	}
-	if terminal.Is(c.out) {
-		_, _ = fmt.Fprint(c.out, clearScreen)
-	}
-	if h.Method == "" {
-		return api.Errorf(api.Unavailable, "node %s sends no heartbeats", h.Node).
-			WithHint("it is in no cluster, or could not begin: see `lunarctl cluster status` and its journal")
-	}
-	method := h.Method
-	if h.Fallback != "" {
-		method += ": " + h.Fallback
-	}
-	_, err := fmt.Fprintf(c.out, "%s  %s  each %v, lost after %v  stamped by the %s\n", timeCell(h.Time), h.Node, h.Interval,
-		h.Threshold, method)
-	if err != nil {
-		return err
-	}
-	const header = "PEER NETWORK FAMILY STATE ROUTE LAST DAEMON BEATS GAPS JITTER RTT-P50 RTT-P99 RTT-HISTOGRAM"
-	return printList(c.cli, h.Paths, header, heartbeatRow)
-}
-
-func heartbeatRow(p *api.HeartbeatPath) []string {
-	state := p.State
-	if p.Down != "" {
-		state += " (" + p.Down + ")"
-	}
-	return []string{
-		p.Peer, p.Network, p.Family, state, yesOrEmpty(p.Route), durationCell(p.Last), durationCell(p.Daemon),
-		strconv.FormatUint(p.Beats, 10),
-		strconv.FormatUint(p.Gaps, 10), durationCell(p.Jitter), upperBoundCell(p.Quantile(0.5)), upperBoundCell(p.Quantile(0.99)),
-		rttHistogram(&p.RTT),
-	}
-}
-
-// durationCell formats d with three significant digits. It returns "" if d is negative (never).
-func durationCell(d time.Duration) string {
-	if d < 0 {
-		return ""
-	}
-	unit := time.Duration(1)
-	for d/unit >= 1000 {
-		unit *= 10
-	}
-	return d.Round(unit).String()
-}
-
-func upperBoundCell(d time.Duration) string {
-	if d == 0 {
-		return ""
-	}
-	return "<" + durationCell(d)
-}
-
-// The range of round-trip buckets that is drawn. Buckets outside count toward the first or last.
-const (
-	firstRTTBucket = 9
-	lastRTTBucket  = 30
-)
-
-// bars are the histogram's glyphs, from empty to the largest count.
-var bars = []rune("·▁▂▃▄▅▆▇█")
-
-// rttHistogram draws a bar per bucket. A bucket that is not empty is always visible.
-func rttHistogram(rtt *[api.RTTBuckets]uint32) string {
-	var classes [lastRTTBucket - firstRTTBucket + 1]uint64
-	var peak uint64
-	for i, n := range rtt {
-		k := min(max(i, firstRTTBucket), lastRTTBucket) - firstRTTBucket
-		classes[k] += uint64(n)
-		peak = max(peak, classes[k])
-	}
-	if peak == 0 {
-		return ""
-	}
-	var b strings.Builder
-	for _, n := range classes {
-		b.WriteRune(bars[(n*uint64(len(bars)-1)+peak-1)/peak])
-	}
-	return b.String()
 }

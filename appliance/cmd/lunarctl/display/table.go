@@ -1,7 +1,8 @@
-package main
+package display
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"slices"
 	"strings"
@@ -12,9 +13,27 @@ import (
 	"lunar/appliance/internal/terminal"
 )
 
-// printTable prints aligned columns. An empty cell prints as a dash, so that no field is missing
+// Screen is where a command prints.
+type Screen struct {
+	Out, Err io.Writer
+}
+
+func printRows[T any](screen Screen, values []T, header string, row func(*T) []string) error {
+	return screen.Table(header, Rows(values, row))
+}
+
+// Rows returns the cells of each value.
+func Rows[T any](values []T, row func(*T) []string) [][]string {
+	rows := make([][]string, len(values))
+	for i := range values {
+		rows[i] = row(&values[i])
+	}
+	return rows
+}
+
+// Table prints aligned columns. An empty cell prints as a dash, so that no field is missing
 // when a script splits a line. On a terminal the table fits the width, and states are coloured.
-func (c *cli) printTable(header string, rows [][]string) error {
+func (screen Screen) Table(header string, rows [][]string) error {
 	t := textTable{columns: strings.Fields(header), rows: rows}
 	for _, row := range rows {
 		for i, cell := range row {
@@ -24,12 +43,12 @@ func (c *cli) printTable(header string, rows [][]string) error {
 		}
 	}
 	var dropped []string
-	if width := terminalWidth(c.out); width > 0 && !slices.Contains(t.columns, "URI") { // keep URIs
+	if width := Width(screen.Out); width > 0 && !slices.Contains(t.columns, "URI") { // keep URIs
 		dropped = t.fit(width)
 	}
-	t.print(c)
-	if len(dropped) > 0 && !c.live {
-		_, _ = fmt.Fprintf(c.err, "(no room for %s; a wider terminal or --json shows them)\n", strings.Join(dropped, ", "))
+	t.print(screen.Out)
+	if len(dropped) > 0 {
+		_, _ = fmt.Fprintf(screen.Err, "(no room for %s; a wider terminal or --json shows them)\n", strings.Join(dropped, ", "))
 	}
 	return nil
 }
@@ -123,9 +142,9 @@ func (t *textTable) shorten(column, width int) {
 	}
 }
 
-func (t *textTable) print(c *cli) {
+func (t *textTable) print(out io.Writer) {
 	widths := t.widths()
-	colours := hasColours(c.out)
+	colours := HasColours(out)
 	write := func(cells []string, colour func(string) string) {
 		var b strings.Builder
 		for i, cell := range cells {
@@ -134,21 +153,21 @@ func (t *textTable) print(c *cli) {
 				b.WriteString(strings.Repeat(" ", widths[i]-utf8.RuneCountInString(cell)) + columnGap)
 			}
 		}
-		_, _ = fmt.Fprintln(c.out, b.String())
+		_, _ = fmt.Fprintln(out, b.String())
 	}
 	plain := func(cell string) string { return cell }
 	write(t.columns, plain)
 	for _, row := range t.rows {
 		if colours {
-			write(row, coloured)
+			write(row, Coloured)
 		} else {
 			write(row, plain)
 		}
 	}
 }
 
-// terminalWidth returns 0 if w is not a terminal or its width is unknown.
-func terminalWidth(w any) int {
+// Width returns 0 if w is not a terminal or its width is unknown.
+func Width(w any) int {
 	file, ok := w.(*os.File)
 	if !ok {
 		return 0
@@ -160,8 +179,8 @@ func terminalWidth(w any) int {
 	return int(size.Col)
 }
 
-// hasColours reports whether w shows colours and the user wants them (no-color.org).
-func hasColours(w any) bool {
+// HasColours reports whether w shows colours and the user wants them (no-color.org).
+func HasColours(w any) bool {
 	return terminal.Is(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
 }
 
@@ -180,8 +199,8 @@ var stateColours = map[string]string{
 	"Unavailable": red, "Down": red, "Silent": red, "lost": red, "FAILURE": red, "Evicted": red, "critical": red,
 }
 
-// coloured gives a state its colour, and leaves other words alone.
-func coloured(word string) string {
+// Coloured gives a state its colour, and leaves other words alone.
+func Coloured(word string) string {
 	state, _, _ := strings.Cut(word, ",")
 	if colour := stateColours[state]; colour != "" {
 		return colour + word + normal

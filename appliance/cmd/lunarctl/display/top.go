@@ -1,0 +1,108 @@
+package display
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
+)
+
+// Top prints the tables of `lunarctl top`. Unless once is set, it clears a terminal first.
+func (screen Screen) Top(t *api.Top, once bool) error {
+	if !once && terminal.Is(screen.Out) {
+		_, _ = fmt.Fprint(screen.Out, clearScreen)
+	}
+	_, _ = fmt.Fprintf(screen.Out, "%s  over %v, asked node %s\n\n", TimeCell(t.Time), t.Window.Round(time.Millisecond), t.Node)
+	const rates = " R-IOPS W-IOPS READ-BW WRITE-BW R-P50 R-P99 W-P50 W-P99"
+	err := printRows(screen, t.Nodes, "NODE SESSIONS"+rates+" DIRECT", func(n *api.TopNode) []string {
+		return append(append([]string{n.Node, strconv.Itoa(n.Sessions)}, rateCells(&n.Rates)...), directShare(&n.Split))
+	})
+	if err == nil {
+		err = screen.printSection(t.Volumes != nil, func() error {
+			return printRows(screen, t.Volumes, "VOLUME COORDINATOR"+rates+" DIRECT", func(v *api.TopVolume) []string {
+				return append(append([]string{v.Volume, v.Coordinator}, rateCells(&v.Rates)...), directShare(&v.Split))
+			})
+		})
+	}
+	if err == nil {
+		err = screen.printSection(len(t.LUNs) > 0, func() error {
+			return printRows(screen, t.LUNs, "TARGET LUN IMAGE NODES"+rates, func(l *api.TopLUN) []string {
+				return append([]string{l.Target, strconv.Itoa(int(l.LUN)), l.Image, strings.Join(l.Nodes, ",")}, rateCells(&l.Rates)...)
+			})
+		})
+	}
+	if err == nil {
+		err = screen.printSection(len(t.Initiators) > 0, func() error {
+			return printRows(screen, t.Initiators, "INITIATOR NODES RTT"+rates, func(i *api.TopInitiator) []string {
+				return append([]string{i.Initiator, strings.Join(i.Nodes, ","), latencyCell(i.RTT)}, rateCells(&i.Rates)...)
+			})
+		})
+	}
+	screen.printNotes(t)
+	return err
+}
+
+// printNotes prints what the tables leave out.
+func (screen Screen) printNotes(t *api.Top) {
+	if more := t.LUNsActive - len(t.LUNs); more > 0 {
+		_, _ = fmt.Fprintf(screen.Out, "\n%d more LUNs: --limit shows more\n", more)
+	}
+	if more := t.InitiatorsActive - len(t.Initiators); more > 0 {
+		_, _ = fmt.Fprintf(screen.Out, "\n%d more initiators: --limit shows more\n", more)
+	}
+	for _, note := range t.Notes {
+		_, _ = fmt.Fprintf(screen.Out, "\n%s\n", note)
+	}
+	WarnSilentNodes(screen.Err, "numbers", t.Silent)
+}
+
+// printSection prints a blank line and calls show, if shown is set.
+func (screen Screen) printSection(shown bool, show func() error) error {
+	if !shown {
+		return nil
+	}
+	_, _ = fmt.Fprintln(screen.Out)
+	return show()
+}
+
+func rateCells(r *api.Rates) []string {
+	return []string{
+		perSecond(r.Read.IOPS), perSecond(r.Write.IOPS), bandwidth(r.Read.Bandwidth), bandwidth(r.Write.Bandwidth),
+		latencyCell(r.Read.P50), latencyCell(r.Read.P99), latencyCell(r.Write.P50), latencyCell(r.Write.P99),
+	}
+}
+
+// directShare formats the percentage of direct I/O, or returns "" without I/O.
+func directShare(s *api.Split) string {
+	direct := s.DirectRead + s.DirectWrite
+	all := direct + s.RedirectedRead + s.RedirectedWrite
+	if all == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.0f%%", 100*direct/all)
+}
+
+func perSecond(n float64) string {
+	if n == 0 {
+		return ""
+	}
+	return strconv.FormatFloat(n, 'f', 0, 64)
+}
+
+func bandwidth(n float64) string {
+	if n == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.1fMiB/s", n/(1<<20))
+}
+
+// latencyCell is like DurationCell, but returns "" for 0.
+func latencyCell(d time.Duration) string {
+	if d == 0 {
+		return ""
+	}
+	return DurationCell(d)
+}
