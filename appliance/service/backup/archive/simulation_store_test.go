@@ -143,6 +143,8 @@ func (s *memoryStore) Delete(_ context.Context, entries []destination.Entry) err
 func (s *memoryStore) Claim(context.Context, string) error { return nil }
 func (s *memoryStore) Sparse() bool                        { return true }
 
+func (s *memoryStore) Encrypts(string) bool { return false }
+
 // spoil lets an image's file rot or vanish, and reports whether only a read can tell.
 func (s *memoryStore) spoil() (silently bool) {
 	// The names of points have a random part, but begin with a time that is each one's own.

@@ -60,6 +60,9 @@ func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName s
 	return w, err
 }
 
+// Encrypted reports whether all that is written into the folder is encrypted, and so may hold secrets.
+func (w *Writer) Encrypted() bool { return w.store.Encrypts(w.folder) }
+
 // setEntries records a listing, and returns the highest number of a catalog in the folder.
 func (w *Writer) setEntries(all []destination.Entry) (newest int64) {
 	w.entries = slices.DeleteFunc(all, func(e destination.Entry) bool { return path.Dir(e.Name) != w.folder })

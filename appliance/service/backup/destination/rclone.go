@@ -195,5 +195,8 @@ func (s *rcloneStore) Delete(ctx context.Context, entries []Entry) error {
 // Sparse implements Store.
 func (s *rcloneStore) Sparse() bool { return false }
 
+// Encrypts implements Store.
+func (s *rcloneStore) Encrypts(string) bool { return false }
+
 // Close implements Store.
 func (s *rcloneStore) Close() {}

@@ -137,5 +137,8 @@ func (s *resticStore) Delete(ctx context.Context, entries []Entry) error {
 // Sparse implements Store.
 func (s *resticStore) Sparse() bool { return true }
 
+// Encrypts implements Store.
+func (s *resticStore) Encrypts(string) bool { return true }
+
 // Close implements Store.
 func (s *resticStore) Close() {}

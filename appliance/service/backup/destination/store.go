@@ -76,6 +76,8 @@ type Store interface {
 	Delete(ctx context.Context, entries []Entry) error
 	// Sparse reports whether zeroes take no space.
 	Sparse() bool
+	// Encrypts reports whether what Put writes into a claimed folder is encrypted.
+	Encrypts(folder string) bool
 	Close()
 }
 
