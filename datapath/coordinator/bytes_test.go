@@ -217,6 +217,26 @@ func thinVolume(t *testing.T, fs filesystem.Type) (v *volume, fill string) {
 	return mountAt(t, d, 1), filepath.Join(dir, "fill")
 }
 
+// provisionMetadata gives all but the free blocks of a thinVolume their space on the device. Otherwise
+// any commit on the full device, as by another program's sync(2), ends the log.
+func provisionMetadata(t *testing.T, v *volume, fill string) {
+	t.Helper()
+	dir := filepath.Dir(fill)
+	lun, err := os.OpenFile(filepath.Join(dir, "lun"), os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lun.Close()
+	resize := func(size string) error { return unix.Mount("thin", dir, "", unix.MS_REMOUNT, "size="+size) }
+	if err := errors.Join(resize("400m"), unix.Fallocate(int(lun.Fd()), 0, 0, 400*mib)); err != nil {
+		t.Fatal(err)
+	}
+	_, err = v.Trim(ctx, func(int64, int64) {})
+	if err := errors.Join(err, resize("160m")); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // fillDevice writes the file fill until the device of a thinVolume is full.
 func fillDevice(t *testing.T, fill string) {
 	t.Helper()
@@ -240,6 +260,9 @@ func TestAppendToFullDevice(t *testing.T) {
 	for _, fs := range fileSystems {
 		t.Run(string(fs), func(t *testing.T) {
 			v, fill := thinVolume(t, fs)
+			if fs == filesystem.Ext4 { // mkfs.xfs has written its log
+				provisionMetadata(t, v, fill)
+			}
 			o := v.image(t, "a", 0)
 			want := pattern(1000, 1)
 			if err := v.WriteBytes(ctx, o.call, want, 0); err != nil {
@@ -249,6 +272,9 @@ func TestAppendToFullDevice(t *testing.T) {
 			// Linux 6.1's loop devices say EIO.
 			if err := v.WriteBytes(ctx, o.call, pattern(16*mib, 2), 1000); !errors.Is(err, coordinator.ErrNoSpace) && !errors.Is(err, unix.EIO) {
 				t.Errorf("on a full device: %v", err)
+			}
+			if err := v.Create(ctx, v.meta(), "b", protocol.CreateOptions{}); err != nil {
+				t.Errorf("a commit on the full device: %v", err)
 			}
 			if st, err := v.Stat(ctx, "a"); err != nil || st.Size != 1000 {
 				t.Errorf("%d bytes, %v", st.Size, err)
