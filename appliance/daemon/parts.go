@@ -27,6 +27,7 @@ import (
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/repair"
 	"lunar/appliance/service/schedule"
+	"lunar/appliance/service/setup"
 	"lunar/appliance/service/snapshot"
 	"lunar/appliance/service/stats"
 	"lunar/appliance/service/transfer"
@@ -61,6 +62,7 @@ type nodeParts struct {
 	images    *images.Service
 	hooks     *snapshot.HookService
 	snapshots *snapshot.Service
+	setups    *setup.Service
 	backups   *backup.Service
 	transfers *transfer.Service
 	files     *content.Tree
@@ -180,6 +182,10 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		Node: d.config.Node.Name, Log: d.log, Jobs: p.jobs, Socket: d.config.Socket,
 		Changes: p.changes, Events: p.events, Membership: p.membership, Volumes: p.volumes,
 		Holds: p.holds, Exports: p.exports, Sessions: p.sessions, Images: p.images,
+	})
+	p.setups = setup.NewService(setup.Deps{
+		DB: d.db, Events: p.events, Volumes: p.volumes, Targets: export.NewSetupAccess(p.targets),
+		Require: p.peers.Require,
 	})
 	p.backups = backup.NewService(backup.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Socket: d.config.Socket, Events: p.events,

@@ -113,6 +113,11 @@ type CHAP struct {
 	MutualSealed []byte `json:"mutualSealed,omitempty"`
 }
 
+// LacksSecret reports whether a user has no secret, as after a restore without it. Nobody can log in then.
+func (c *CHAP) LacksSecret() bool {
+	return len(c.Sealed) == 0 || c.MutualUser != "" && len(c.MutualSealed) == 0
+}
+
 // LUN finds a LUN by number.
 func (t *Target) LUN(number uint16) (LUN, bool) {
 	i, ok := slices.BinarySearchFunc(t.LUNs, number, compareLUN)

@@ -288,6 +288,9 @@ func allowList(t *records.Target) *iscsi.Policy {
 }
 
 func (tbl *Table) credentials(t *records.Target) (*iscsi.Credentials, error) {
+	if t.CHAP.LacksSecret() {
+		return nil, errNoSecret
+	}
 	secret, err := tbl.db.Unseal(t.CHAP.Sealed, chapSealLabel(t.Name, t.CHAP.User))
 	if err != nil {
 		return nil, err

@@ -112,17 +112,23 @@ func (svc *Service) Schedule(ctx context.Context, name string) (api.Schedule, er
 	return svc.describe(&s), nil
 }
 
+// SpecOf returns what a schedule of that volume does, and when.
+func SpecOf(s *records.Schedule, volume string) api.ScheduleSpec {
+	out := api.ScheduleSpec{Name: s.Name, Task: s.Task, Sources: fullNames(volume, s.Paths),
+		When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks}
+	if len(s.Paths) == 0 {
+		out.Sources = []string{volume}
+	}
+	return out
+}
+
 func (svc *Service) describe(s *records.Schedule) api.Schedule {
 	volume := svc.deps.Volumes.NameOf(s.VolumeID)
 	out := api.Schedule{
-		ScheduleSpec: api.ScheduleSpec{Name: s.Name, Task: s.Task, Sources: fullNames(volume, s.Paths),
-			When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks},
-		Volume: volume, State: api.ScheduleIdle, Owner: s.Owner.Node,
+		ScheduleSpec: SpecOf(s, volume),
+		Volume:       volume, State: api.ScheduleIdle, Owner: s.Owner.Node,
 		Current: describeRun(&s.Current), Last: describeRun(&s.Last), LastOK: s.LastOK,
 		Warnings: append(calendarWarnings(s), keepWarnings(s)...),
-	}
-	if len(s.Paths) == 0 {
-		out.Sources = []string{volume}
 	}
 	if policy, err := retention.ParseStored(s.Keep); err == nil && makesCopies(s.Task) {
 		out.Keeps = policy.Describe()

@@ -1,0 +1,50 @@
+package records
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"lunar/appliance/cluster/store"
+)
+
+// MergeTarget stores what merge returns for the target of that name. merge gets all targets, and may run
+// several times. Access rules and LUNs are stored together, so a new target is never open to everybody.
+func (c *Catalog) MergeTarget(
+	ctx context.Context, name, volumeID string, merge func(all []Target) (Target, error),
+) error {
+	err := store.RetryOnConflict(func() (bool, error) {
+		if err := c.volumeExists(ctx, volumeID); err != nil {
+			return false, err
+		}
+		all, revision, err := store.List[Target](ctx, c.kv, store.TargetKeys)
+		if err != nil {
+			return false, err
+		}
+		merged, err := merge(store.Values(all))
+		if err != nil {
+			return false, err
+		}
+		r := store.Record[Target]{Key: store.TargetKeys + name}
+		if i := slices.IndexFunc(all, func(t store.Record[Target]) bool { return t.Key == r.Key }); i >= 0 {
+			r = all[i]
+		} else {
+			merged.Created = time.Now().UTC()
+		}
+		r.Value = merged
+		op, err := r.PutOp()
+		if err != nil {
+			return false, err
+		}
+		return c.kv.Commit(ctx, []clientv3.Cmp{
+			r.Unchanged(), store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys + volumeID),
+		}, op)
+	})
+	if err != nil {
+		return fmt.Errorf("cluster: target %s: %w", name, err)
+	}
+	return nil
+}

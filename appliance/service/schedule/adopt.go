@@ -1,0 +1,40 @@
+package schedule
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/operation"
+)
+
+// Adopt stores a schedule that was made in another cluster, with the checks of CreateSchedule. Its times and
+// its retention keep their stored form, and so their meaning. If its volume has one of that name, that stays.
+func (svc *Service) Adopt(ctx context.Context, s records.Schedule, force bool) error {
+	if old, err := svc.deps.Store.Get(ctx, s.Name); err == nil && old.VolumeID == s.VolumeID {
+		return nil
+	}
+	s.Cursor = svc.clock.now()
+	out := svc.describe(&s)
+	err := cmp.Or(svc.checkSpec(&s), svc.setSources(ctx, &s, out.Sources), svc.checkNode(s.Node),
+		svc.requireAges(ctx, s.Keep))
+	if err == nil && s.CronRules {
+		err = svc.deps.Require(ctx, api.FeatureCronRules)
+	}
+	if err == nil {
+		_, err = svc.tryDestination(ctx, &s, force)
+	}
+	if err == nil {
+		err = svc.deps.Store.Add(ctx, s)
+	}
+	if errors.Is(err, store.ErrExists) {
+		return api.Errorf(api.Exists, "there is another schedule %s", s.Name)
+	}
+	if err == nil {
+		svc.recordChange(ctx, "schedule.create", "approved", &out)
+	}
+	return operation.APIError(err)
+}

@@ -1,0 +1,68 @@
+package setup
+
+import (
+	"context"
+	"fmt"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+)
+
+// Apply carries out a plan; its images must exist by now. After a failure, a new plan of the same
+// description does the rest. Targets come last, so that no host sees a disk before all else is done.
+func (svc *Service) Apply(ctx context.Context, p *Plan) error {
+	for _, im := range p.images {
+		if err := svc.deps.Targets.StoreDiskID(ctx, p.volume.Name, im.Path, im.diskID()); err != nil {
+			return operation.APIError(fmt.Errorf("store the identity of %s: %w", im.Path, err))
+		}
+	}
+	if err := svc.applySettings(ctx, p); err != nil {
+		return operation.APIError(err)
+	}
+	for i := range p.targets {
+		if err := svc.applyTarget(ctx, &p.volume, &p.targets[i]); err != nil {
+			return operation.APIError(err)
+		}
+	}
+	return nil
+}
+
+func (svc *Service) applySettings(ctx context.Context, p *Plan) error {
+	if p.AutoGrow {
+		_, err := svc.deps.DB.UpdateVolume(ctx, p.volume.ID, func(v *records.Volume) error {
+			v.AutoGrow = true
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if p.waiting.Empty() {
+		return nil
+	}
+	err := svc.deps.DB.WaitingStore().Update(ctx, p.volume.ID, func(w *records.WaitingSetup) error {
+		p.addTo(w)
+		return nil
+	})
+	if err == nil {
+		svc.deps.Events.Record(ctx, records.Event{Kind: "volume.waiting", Volume: p.volume.Name,
+			Text: fmt.Sprintf("hooks or schedules came with volume %s, and wait for approval", p.volume.Name)})
+	}
+	return err
+}
+
+func (svc *Service) applyTarget(ctx context.Context, v *records.Volume, wanted *records.Target) error {
+	err := svc.deps.DB.MergeTarget(ctx, wanted.Name, v.ID, func(all []records.Target) (records.Target, error) {
+		return mergeTarget(all, wanted)
+	})
+	if err != nil {
+		return err
+	}
+	var numbers []uint16
+	for _, l := range wanted.LUNs {
+		numbers = append(numbers, l.Number)
+	}
+	svc.deps.Events.Record(ctx, records.Event{Kind: "target.restore", Target: wanted.Name, Volume: v.Name,
+		Text: fmt.Sprintf("target %s has its LUNs %v of volume %s again", wanted.Name, numbers, v.Name)})
+	return svc.deps.Targets.Serve(ctx, wanted.Name, numbers)
+}

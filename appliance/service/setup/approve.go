@@ -1,0 +1,150 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/service/schedule"
+)
+
+// HookSetter checks and sets the hooks of images.
+type HookSetter interface {
+	Hook(ctx context.Context, volume, path string) (api.Hook, error)
+	SetHook(ctx context.Context, volume, path string, h api.Hook) (api.Hook, error)
+}
+
+// ScheduleAdopter checks and stores a schedule that was made elsewhere. One that its volume has is no error.
+type ScheduleAdopter interface {
+	Adopt(ctx context.Context, s records.Schedule, force bool) error
+}
+
+// Approver implements server.Approvals.
+type Approver struct {
+	Setups    *Service
+	Hooks     HookSetter
+	Schedules ScheduleAdopter
+	HasNode   func(name string) bool
+}
+
+func describeWaiting(volume string, w *records.WaitingSetup) api.WaitingSetup {
+	out := api.WaitingSetup{Volume: volume}
+	if w.Empty() {
+		return out
+	}
+	for _, path := range slices.Sorted(maps.Keys(w.Hooks)) {
+		h := w.Hooks[path]
+		out.Hooks = append(out.Hooks, api.Hook{Image: volume + "/" + path, Node: h.Node,
+			Before: h.Before, After: h.After, Agent: h.Agent, LimitNS: int64(h.Limit)})
+	}
+	for i := range w.Schedules {
+		out.Schedules = append(out.Schedules, schedule.SpecOf(&w.Schedules[i], volume))
+	}
+	data, _ := json.Marshal(w) // it was read from JSON
+	out.Digest = fmt.Sprintf("%.16x", sha256.Sum256(data))
+	return out
+}
+
+// AllWaiting lists the volumes for which something waits.
+func (a *Approver) AllWaiting(ctx context.Context) (out []api.WaitingSetup, err error) {
+	all, err := a.Setups.deps.DB.WaitingStore().All(ctx)
+	for _, v := range a.Setups.deps.Volumes.All() {
+		if w, ok := all[v.ID]; ok {
+			out = append(out, describeWaiting(v.Name(), &w))
+		}
+	}
+	return out, operation.APIError(err)
+}
+
+// WaitingSetup implements server.Approvals.
+func (a *Approver) WaitingSetup(ctx context.Context, volume string) (api.WaitingSetup, error) {
+	v, err := a.Setups.deps.Volumes.ByName(volume)
+	if err != nil {
+		return api.WaitingSetup{}, err
+	}
+	w, err := a.Setups.deps.DB.WaitingStore().Get(ctx, v.ID)
+	return describeWaiting(volume, &w), operation.APIError(err)
+}
+
+// ApproveSetup implements server.Approvals. Hooks are set before a schedule can run.
+func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.ApproveSetup) error {
+	deps := &a.Setups.deps
+	v, err := deps.Volumes.ByName(volume)
+	if err != nil {
+		return err
+	}
+	seen, err := deps.DB.WaitingStore().Get(ctx, v.ID)
+	switch {
+	case err != nil:
+		return operation.APIError(err)
+	case seen.Empty():
+		return nil
+	case describeWaiting(volume, &seen).Digest != r.Digest:
+		return api.Errorf(api.Refused, "what waits for volume %s is not what was shown", volume).
+			WithHint("look at it again: lunarctl volume approve %s", volume)
+	}
+	done, what := seen, "discarded"
+	var failures []string
+	if !r.Discard {
+		what = "approved"
+		done, failures = a.approve(ctx, v.ID, volume, &seen, r)
+	}
+	err = deps.DB.WaitingStore().Update(ctx, v.ID, func(w *records.WaitingSetup) error {
+		maps.DeleteFunc(w.Hooks, func(path string, h records.Hook) bool { return done.Hooks[path] == h })
+		for i := range done.Schedules {
+			w.Schedules = slices.DeleteFunc(w.Schedules, named(done.Schedules[i].Name))
+		}
+		return nil
+	})
+	if err == nil && !done.Empty() {
+		deps.Events.Record(ctx, records.Event{Kind: "volume.approve", Volume: volume, Text: fmt.Sprintf(
+			"of volume %s, hooks (%d) and schedules (%d) were %s", volume, len(done.Hooks), len(done.Schedules), what)})
+	}
+	if len(failures) > 0 {
+		return api.Errorf(api.Refused, "these go on waiting: %s", strings.Join(failures, "; ")).
+			WithHint("correct that, and run `lunarctl volume approve %s` again; --node replaces an unknown node, "+
+				"--force accepts a failing destination, --discard forgets what is left", volume)
+	}
+	return operation.APIError(err)
+}
+
+func (a *Approver) approve(
+	ctx context.Context, volumeID, volume string, w *records.WaitingSetup, r api.ApproveSetup,
+) (done records.WaitingSetup, failures []string) {
+	nodeFor := func(name string) string {
+		if name == "" || a.HasNode(name) {
+			return name
+		}
+		return cmp.Or(r.Node, name)
+	}
+	done.Hooks = map[string]records.Hook{}
+	for _, h := range describeWaiting(volume, w).Hooks {
+		path := strings.TrimPrefix(h.Image, volume+"/")
+		_, err := a.Hooks.Hook(ctx, volume, path) // one that was set meanwhile stays
+		if h.Node = nodeFor(h.Node); api.CodeOf(err) == api.NotFound {
+			_, err = a.Hooks.SetHook(ctx, volume, path, h)
+		}
+		if err != nil {
+			failures = append(failures, fmt.Sprintf("the hook of %s: %v", h.Image, err))
+			continue
+		}
+		done.Hooks[path] = w.Hooks[path]
+	}
+	for _, s := range w.Schedules {
+		s.VolumeID, s.Node = volumeID, nodeFor(s.Node)
+		if err := a.Schedules.Adopt(ctx, s, r.Force); err != nil {
+			failures = append(failures, fmt.Sprintf("schedule %s: %v", s.Name, err))
+			continue
+		}
+		done.Schedules = append(done.Schedules, s)
+	}
+	return done, failures
+}

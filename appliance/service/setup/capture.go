@@ -1,0 +1,146 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
+)
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	DB      *cluster.DB
+	Events  *events.Recorder
+	Volumes *volumes.Table
+	Targets export.SetupAccess
+
+	Require func(ctx context.Context, feature string) error // refuses unless all nodes have it
+}
+
+// Service captures, plans and applies setups. Only Disks and Targets need the volume to be online, and
+// Apply takes the change lock for Targets.
+type Service struct{ deps Deps }
+
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service { return &Service{d} }
+
+// Capture describes those parts of a volume's setup. Hooks and schedules that wait are part of it. The
+// targets of attached images are not: their hosts attach again.
+func (svc *Service) Capture(ctx context.Context, volumeID string, parts Parts) (*Description, error) {
+	record, err := svc.deps.DB.Volume(ctx, volumeID)
+	if err != nil {
+		return nil, operation.APIError(err)
+	}
+	d := &Description{Version: formatVersion, AutoGrow: parts&Settings != 0 && record.AutoGrow}
+	if parts&Disks != 0 {
+		err = svc.captureDisks(ctx, d, &record, parts)
+	}
+	if err == nil {
+		err = svc.captureTasks(ctx, d, &record, parts)
+	}
+	return d, operation.APIError(err)
+}
+
+func (svc *Service) captureTasks(ctx context.Context, d *Description, v *records.Volume, parts Parts) error {
+	// What waits is read first: an approval adds a schedule before it forgets it there.
+	waiting, err := svc.deps.DB.WaitingStore().Get(ctx, v.ID)
+	if err != nil {
+		return err
+	}
+	if parts&Hooks != 0 {
+		d.Hooks = map[string]records.Hook{}
+		for path, s := range v.Images {
+			if s.HasHook() {
+				d.Hooks[path] = s.Hook
+			}
+		}
+		for _, path := range slices.Sorted(maps.Keys(waiting.Hooks)) {
+			if _, set := d.Hooks[path]; !set && len(d.Hooks) < records.MaxImageSettings {
+				d.Hooks[path] = waiting.Hooks[path]
+			}
+		}
+	}
+	if parts&Schedules == 0 {
+		return nil
+	}
+	all, err := svc.deps.DB.ScheduleStore().List(ctx)
+	all = slices.DeleteFunc(all, func(s records.Schedule) bool { return s.VolumeID != v.ID })
+	for _, s := range append(all, waiting.Schedules...) {
+		if !slices.ContainsFunc(d.Schedules, named(s.Name)) && len(d.Schedules) < records.MaxSchedules {
+			d.Schedules = append(d.Schedules, definitionOf(s))
+		}
+	}
+	return err
+}
+
+func named(name string) func(records.Schedule) bool {
+	return func(s records.Schedule) bool { return s.Name == name }
+}
+
+func (svc *Service) captureDisks(ctx context.Context, d *Description, v *records.Volume, parts Parts) error {
+	var files []protocol.Stat
+	err := svc.deps.Volumes.With(v.Name, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
+		d.SectorSize = sectorSize(att)
+		files, err = att.IO.List(ctx)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	targets, err := svc.deps.DB.Targets(ctx)
+	if err != nil {
+		return err
+	}
+	mapped := map[string]records.DiskID{}
+	for i := range targets {
+		t := &targets[i]
+		var luns []LUN
+		for _, l := range t.LUNs {
+			if l.VolumeID == v.ID {
+				mapped[l.Path], luns = l.DiskID(), append(luns, LUN{l.Number, l.Path})
+			}
+		}
+		if parts&Targets != 0 && len(luns) > 0 && !export.IsAttachment(t.Name) {
+			d.Targets = append(d.Targets, svc.describeTarget(t, luns, parts))
+		}
+	}
+	for _, f := range slices.DeleteFunc(files, func(f protocol.Stat) bool { return images.IsReserved(f.Path) }) {
+		id, known := mapped[f.Path]
+		if !known && !f.Unreadable() {
+			id, err = svc.deps.Targets.StoredDiskID(ctx, v.Name, f.Path)
+			if errors.Is(err, coordinator.ErrNotFound) || api.CodeOf(err) == api.NotFound {
+				continue // it was deleted meanwhile
+			} else if err != nil {
+				return err
+			}
+		}
+		d.Images = append(d.Images, Image{f.Path, uint64(f.ID), f.Size > 0 && f.Used >= f.Size, id.NAA, id.Serial})
+	}
+	slices.SortFunc(d.Images, func(a, b Image) int { return cmp.Compare(a.Path, b.Path) })
+	return nil
+}
+
+func sectorSize(att *volumes.Attachment) int { return max(512, att.Device.LogicalBlock) }
+
+func (svc *Service) describeTarget(t *records.Target, luns []LUN, parts Parts) Target {
+	out := Target{Name: t.Name, LUNs: luns, Restricted: t.Restricted, Allow: t.Allow}
+	if t.CHAP != nil {
+		out.CHAP = &CHAP{User: t.CHAP.User, MutualUser: t.CHAP.MutualUser}
+		if parts&Secrets != 0 {
+			out.CHAP.Secret, out.CHAP.MutualSecret = svc.deps.Targets.Secrets(t)
+		}
+	}
+	return out
+}

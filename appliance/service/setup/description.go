@@ -1,0 +1,173 @@
+// Package setup describes what a volume has besides its data: the identities of its images, their targets
+// and hooks, its schedules and its settings. Service captures a Description, and plans and applies one,
+// also in another cluster. Hooks and schedules run commands and delete copies, so Apply only puts them
+// aside, until the administrator has seen them and calls the Approver.
+package setup
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/export"
+	"lunar/appliance/service/snapshot/hook"
+	"lunar/iscsi"
+)
+
+// formatVersion rises when a reader must not ignore something new, such as a further access rule.
+const formatVersion = 1
+
+// MaxEncoded bounds an encoded Description, in bytes.
+const MaxEncoded = 64 << 20
+
+// Parts selects what is captured or applied.
+type Parts uint
+
+// The parts of a setup.
+const (
+	Disks     Parts = 1 << iota // each image with its identity, and the sector size
+	Targets                     // with LUNs and access rules; needs Disks
+	Secrets                     // of CHAP; needs Targets
+	Hooks                       // they wait for approval
+	Schedules                   // they wait for approval
+	Settings                    // of the volume
+
+	AllButSecrets = Disks | Targets | Hooks | Schedules | Settings
+)
+
+// Description is a volume's setup. It names no volume, so it fits one of any name.
+type Description struct {
+	Version    int  `json:"version"`
+	SectorSize int  `json:"sectorSize,omitempty"` // bytes
+	AutoGrow   bool `json:"autoGrow,omitempty"`
+
+	Images    []Image                 `json:"images,omitempty"` // sorted by path
+	Targets   []Target                `json:"targets,omitempty"`
+	Hooks     map[string]records.Hook `json:"hooks,omitempty"`     // by the image's path
+	Schedules []records.Schedule      `json:"schedules,omitempty"` // without their volume and their runs
+}
+
+// Image is one of the volume's images.
+type Image struct {
+	Path   string `json:"path"`
+	ID     uint64 `json:"id,string"`       // of its file, which a rename keeps; 0: unknown
+	Thick  bool   `json:"thick,omitempty"` // all of it is allocated
+	NAA    string `json:"naa,omitempty"`   // empty if it was never mapped
+	Serial string `json:"serial,omitempty"`
+}
+
+func (im *Image) diskID() records.DiskID { return records.DiskID{NAA: im.NAA, Serial: im.Serial} }
+
+// Target is a target with the LUNs that it has on the volume.
+type Target struct {
+	Name       string   `json:"name"`
+	LUNs       []LUN    `json:"luns"`
+	Restricted bool     `json:"restricted,omitempty"`
+	Allow      []string `json:"allow,omitempty"` // sorted
+	CHAP       *CHAP    `json:"chap,omitempty"`
+}
+
+// LUN maps a number to an image, or to one in a snapshot.
+type LUN struct {
+	Number uint16 `json:"number"`
+	Path   string `json:"path"`
+}
+
+// CHAP has a target's credentials. The secrets are empty unless Secrets was captured.
+type CHAP struct {
+	User         string `json:"user"`
+	Secret       string `json:"secret,omitempty"`
+	MutualUser   string `json:"mutualUser,omitempty"`
+	MutualSecret string `json:"mutualSecret,omitempty"`
+}
+
+// Encode returns the description as JSON that Decode accepts.
+func (d *Description) Encode() ([]byte, error) {
+	data, err := json.Marshal(d)
+	if err == nil {
+		_, err = Decode(data)
+	}
+	return data, err
+}
+
+// Decode reads and checks what Encode has written, which may come from anywhere.
+func Decode(data []byte) (*Description, error) {
+	if len(data) > MaxEncoded {
+		return nil, api.Errorf(api.Invalid, "a setup has at most %d bytes", MaxEncoded)
+	}
+	d := &Description{}
+	err := json.Unmarshal(data, d)
+	if d.Version > formatVersion {
+		return nil, api.Errorf(api.Invalid, "the setup was written by a later release of Lunar").
+			WithHint("upgrade this node")
+	}
+	if err == nil {
+		err = d.check()
+	}
+	if err != nil {
+		return nil, api.Errorf(api.Invalid, "the setup is not valid: %v", err)
+	}
+	return d, nil
+}
+
+func (d *Description) check() error {
+	if d.Version < 1 || len(d.Hooks) > records.MaxImageSettings || len(d.Schedules) > records.MaxSchedules {
+		return errors.New("it has no version, or too many hooks or schedules")
+	}
+	for _, im := range d.Images {
+		if id := im.diskID(); !fs.ValidPath(im.Path) || id != (records.DiskID{}) && !export.ValidDiskID(id) {
+			return fmt.Errorf("image %q has a bad path or identity", im.Path)
+		}
+	}
+	for path, h := range d.Hooks {
+		spec := hook.Spec{Before: h.Before, After: h.After, Agent: h.Agent, Limit: h.Limit}
+		if err := spec.Validate(); err != nil {
+			return fmt.Errorf("the hook of %q: %w", path, err)
+		}
+	}
+	for i := range d.Targets {
+		if err := d.Targets[i].check(); err != nil {
+			return fmt.Errorf("target %q: %w", d.Targets[i].Name, err)
+		}
+	}
+	return nil
+}
+
+func (t *Target) check() error {
+	for _, name := range append([]string{t.Name}, t.Allow...) {
+		if err := iscsi.ValidName(name); err != nil {
+			return err
+		}
+	}
+	switch {
+	case t.Name != strings.ToLower(t.Name) || export.IsAttachment(t.Name):
+		return errors.New("no target can be made with this name")
+	case len(t.Allow) > records.MaxAllow || !slices.IsSorted(t.Allow) || len(t.Allow) > 0 && !t.Restricted:
+		return errors.New("its list of initiators is malformed")
+	case slices.ContainsFunc(t.LUNs, func(l LUN) bool { return l.Number >= records.MaxLUNs }):
+		return errors.New("a LUN's number is too high")
+	case t.CHAP == nil:
+		return nil
+	case t.CHAP.User == "":
+		return errors.New("its CHAP has no user")
+	}
+	for _, c := range [][2]string{{t.CHAP.User, t.CHAP.Secret}, {t.CHAP.MutualUser, t.CHAP.MutualSecret}} {
+		if err := export.CheckCredentials(c[0], c[1]); err != nil && c[1] != "" {
+			return err
+		}
+	}
+	return nil
+}
+
+// definitionOf returns what an administrator has set of a schedule.
+func definitionOf(s records.Schedule) records.Schedule {
+	var none records.Schedule
+	s.ID, s.VolumeID, s.Revision, s.Requested = "", "", 0, false
+	s.Owner, s.Cursor, s.Current, s.Last, s.LastOK = none.Owner, none.Cursor, none.Current, none.Last, none.LastOK
+	return s
+}

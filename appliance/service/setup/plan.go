@@ -1,0 +1,195 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
+)
+
+// Plan is what Apply will do to a volume. What the cluster has already stays as it is.
+type Plan struct {
+	Targets  []api.RestoredTarget
+	AutoGrow bool             // it is turned on
+	Waiting  api.WaitingSetup // all that will wait, also from earlier
+	Warnings []string
+
+	volume  records.Volume
+	images  []Image // that have an identity
+	targets []records.Target
+	waiting records.WaitingSetup // what is added
+}
+
+// Plan checks those parts of a setup against the cluster, and changes nothing. It fails if an identity or a
+// LUN's number is taken. The images of d need not exist before Apply; LUNs of other images are left out.
+func (svc *Service) Plan(ctx context.Context, volumeID string, d *Description, parts Parts) (*Plan, error) {
+	record, err := svc.deps.DB.Volume(ctx, volumeID)
+	if err != nil {
+		return nil, operation.APIError(err)
+	}
+	p := &Plan{volume: record, AutoGrow: parts&Settings != 0 && d.AutoGrow && !record.AutoGrow}
+	if p.AutoGrow {
+		if err := svc.deps.Require(ctx, api.FeatureVolumeGrow); err != nil {
+			p.AutoGrow = false
+			p.warn("auto-grow stays off: %v", err)
+		}
+	}
+	if parts&Disks != 0 {
+		err = svc.planDisks(ctx, p, d, parts)
+	}
+	if err == nil {
+		err = svc.planTasks(ctx, p, d, parts)
+	}
+	return p, operation.APIError(err)
+}
+
+func (p *Plan) warn(format string, args ...any) {
+	p.Warnings = append(p.Warnings, fmt.Sprintf(format, args...))
+}
+
+func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, parts Parts) error {
+	err := svc.deps.Volumes.With(p.volume.Name, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		if has := sectorSize(att); d.SectorSize != 0 && has != d.SectorSize {
+			return api.Errorf(api.Refused, "the disks had sectors of %d bytes, and volume %s has %d",
+				d.SectorSize, p.volume.Name, has).WithHint("hosts could not read them: use a LUN with such sectors")
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	all, err := svc.deps.DB.Targets(ctx)
+	if err != nil {
+		return err
+	}
+	index, disks := indexIdentities(all), map[string]records.LUN{}
+	for _, im := range d.Images {
+		if im.NAA == "" {
+			continue
+		}
+		l := records.LUN{VolumeID: p.volume.ID, Path: im.Path, NAA: im.NAA, Serial: im.Serial}
+		if err := index.check(l); err != nil {
+			return err
+		}
+		disks[im.Path], p.images = l, append(p.images, im)
+	}
+	for i := 0; parts&Targets != 0 && i < len(d.Targets); i++ {
+		if all, err = p.addTarget(all, svc.wantedTarget(p, &d.Targets[i], disks, parts)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// wantedTarget returns the record of a target, with those of its LUNs that are among disks.
+func (svc *Service) wantedTarget(p *Plan, t *Target, disks map[string]records.LUN, parts Parts) records.Target {
+	out := records.Target{Name: t.Name, Restricted: t.Restricted, Allow: t.Allow}
+	if t.CHAP != nil {
+		c := *t.CHAP
+		if parts&Secrets == 0 {
+			c.Secret, c.MutualSecret = "", ""
+		}
+		users := api.CHAP{User: c.User, MutualUser: c.MutualUser}
+		out.CHAP = svc.deps.Targets.Seal(t.Name, users, c.Secret, c.MutualSecret)
+	}
+	for _, l := range t.LUNs {
+		if disk, ok := disks[l.Path]; ok {
+			disk.Number = l.Number
+			out.LUNs = append(out.LUNs, disk)
+		} else if snapshot, path, ok := protocol.CutSnapshotPath(l.Path); ok {
+			p.warn("LUN %d of %s is left out: it was the snapshot %s@%s", l.Number, t.Name, path, snapshot)
+		} else {
+			p.warn("LUN %d of %s is left out with its image %s", l.Number, t.Name, l.Path)
+		}
+	}
+	return out
+}
+
+// addTarget plans a target, and returns all targets as they will be with it.
+func (p *Plan) addTarget(all []records.Target, wanted records.Target) ([]records.Target, error) {
+	if len(wanted.LUNs) == 0 {
+		return all, nil
+	}
+	t, err := mergeTarget(all, &wanted)
+	if err != nil {
+		return nil, err
+	}
+	at := findTarget(all, t.Name)
+	out := api.RestoredTarget{Name: t.Name, Restricted: t.Restricted, Allow: t.Allow, Exists: at >= 0}
+	for _, l := range wanted.LUNs {
+		out.LUNs = append(out.LUNs, api.RestoredLUN{Number: l.Number, Image: p.volume.Name + "/" + l.Path})
+	}
+	if c := t.CHAP; c != nil {
+		out.CHAP, out.Closed = &api.CHAP{User: c.User, MutualUser: c.MutualUser}, c.LacksSecret()
+	}
+	if t.Restricted && (!wanted.Restricted || len(t.Allow) < len(wanted.Allow)) {
+		p.warn("target %s keeps its list of initiators, which admits fewer than the saved one", t.Name)
+	}
+	p.Targets, p.targets = append(p.Targets, out), append(p.targets, wanted)
+	if at < 0 {
+		return append(all, t), nil
+	}
+	all[at] = t
+	return all, nil
+}
+
+func (svc *Service) planTasks(ctx context.Context, p *Plan, d *Description, parts Parts) error {
+	if parts&Hooks != 0 {
+		p.waiting.Hooks = maps.Clone(d.Hooks)
+		maps.DeleteFunc(p.waiting.Hooks, func(path string, _ records.Hook) bool {
+			return p.volume.ImageSettings(path).HasHook()
+		})
+	}
+	all, err := svc.deps.DB.ScheduleStore().List(ctx)
+	if err != nil {
+		return err
+	}
+	for i := 0; parts&Schedules != 0 && i < len(d.Schedules); i++ {
+		s := definitionOf(d.Schedules[i])
+		name, has := nameFor(s.Name, p.volume.ID, all, d.Schedules)
+		if has {
+			continue
+		}
+		if name != s.Name {
+			p.warn("schedule %s is named %s, since another volume has one of its name", s.Name, name)
+		}
+		s.Name = name
+		p.waiting.Schedules = append(p.waiting.Schedules, s)
+	}
+	waiting, err := svc.deps.DB.WaitingStore().Get(ctx, p.volume.ID)
+	p.addTo(&waiting)
+	p.Waiting = describeWaiting(p.volume.Name, &waiting)
+	return err
+}
+
+// nameFor returns the name that a schedule can have beside all, and whether the volume has it already.
+func nameFor(wanted, volumeID string, all, siblings []records.Schedule) (name string, has bool) {
+	name = wanted
+	for n := 2; ; n++ { // it ends, since both lists do
+		if name == wanted || !slices.ContainsFunc(siblings, named(name)) {
+			if i := slices.IndexFunc(all, named(name)); i < 0 || all[i].VolumeID == volumeID {
+				return name, i >= 0
+			}
+		}
+		name = fmt.Sprintf("%.26s-%d", wanted, n) // a name has at most 30 bytes
+	}
+}
+
+// addTo adds the plan's hooks and schedules to those that wait, in place of their namesakes.
+func (p *Plan) addTo(w *records.WaitingSetup) {
+	if w.Hooks == nil {
+		w.Hooks = map[string]records.Hook{}
+	}
+	maps.Copy(w.Hooks, p.waiting.Hooks)
+	for _, s := range p.waiting.Schedules {
+		w.Schedules = append(slices.DeleteFunc(w.Schedules, named(s.Name)), s)
+	}
+	slices.SortFunc(w.Schedules, func(a, b records.Schedule) int { return cmp.Compare(a.Name, b.Name) })
+}

@@ -1,0 +1,105 @@
+package setup
+
+import (
+	"cmp"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+)
+
+// identityIndex finds the LUNs that an identity or an image's path is bound to.
+type identityIndex struct {
+	byNAA, bySerial, byImage map[string]placedLUN
+}
+
+type placedLUN struct {
+	target string
+	records.LUN
+}
+
+func indexIdentities(all []records.Target) identityIndex {
+	x := identityIndex{map[string]placedLUN{}, map[string]placedLUN{}, map[string]placedLUN{}}
+	for i := range all {
+		for _, l := range all[i].LUNs {
+			x.add(all[i].Name, l)
+		}
+	}
+	return x
+}
+
+func imageKey(l *records.LUN) string { return l.VolumeID + "/" + l.Path }
+
+func (x identityIndex) add(target string, l records.LUN) {
+	placed := placedLUN{target, l}
+	x.byNAA[l.NAA], x.bySerial[l.Serial], x.byImage[imageKey(&l)] = placed, placed, placed
+}
+
+// check refuses an image whose identity is another mapped image's, or that is mapped under another one.
+func (x identityIndex) check(l records.LUN) error {
+	if o, ok := x.byImage[imageKey(&l)]; ok && o.DiskID() != l.DiskID() {
+		return api.Errorf(api.Exists, "%s was naa.%s, but LUN %d of %s maps that name as naa.%s",
+			l.Path, l.NAA, o.Number, o.target, o.NAA).WithHint(unmapHint, o.target, o.Number)
+	}
+	for _, o := range []placedLUN{x.byNAA[l.NAA], x.bySerial[l.Serial]} {
+		if o.target != "" && imageKey(&o.LUN) != imageKey(&l) {
+			return api.Errorf(api.Exists, "the identity of %s is taken by LUN %d of %s", l.Path, o.Number, o.target).
+				WithHint(unmapHint, o.target, o.Number)
+		}
+	}
+	return nil
+}
+
+const unmapHint = "if no host needs that one: lunarctl target unmap %s %d"
+
+func findTarget(all []records.Target, name string) int {
+	return slices.IndexFunc(all, func(t records.Target) bool { return t.Name == name })
+}
+
+// mergeTarget returns wanted, or the target of its name with the LUNs of both. That one keeps its access
+// rules, so it gets no LUN if it admits a host that wanted does not.
+func mergeTarget(all []records.Target, wanted *records.Target) (records.Target, error) {
+	merged := *wanted
+	merged.LUNs = nil
+	if i := findTarget(all, wanted.Name); i >= 0 {
+		merged = all[i]
+		merged.LUNs = slices.Clone(merged.LUNs)
+	}
+	index := indexIdentities(all)
+	for _, l := range wanted.LUNs {
+		switch old, taken := merged.LUN(l.Number); {
+		case taken && old == l:
+			continue
+		case taken && imageKey(&old) != imageKey(&l):
+			return merged, api.Errorf(api.Exists, "LUN %d of %s is taken by another image", l.Number, merged.Name).
+				WithHint(unmapHint, merged.Name, l.Number)
+		}
+		if err := cmp.Or(index.check(l), checkNoWider(&merged, wanted)); err != nil {
+			return merged, err
+		}
+		index.add(merged.Name, l)
+		merged.LUNs = append(merged.LUNs, l)
+		slices.SortFunc(merged.LUNs, func(a, b records.LUN) int { return cmp.Compare(a.Number, b.Number) })
+	}
+	if has, saved := merged.CHAP, wanted.CHAP; has != nil && saved != nil && len(has.Sealed)+len(has.MutualSealed) == 0 &&
+		has.User == saved.User && has.MutualUser == saved.MutualUser {
+		merged.CHAP = saved // the restore of another volume had no secrets
+	}
+	return merged, nil
+}
+
+func checkNoWider(t, saved *records.Target) error {
+	stranger := slices.IndexFunc(t.Allow, func(name string) bool { return !slices.Contains(saved.Allow, name) })
+	switch {
+	case saved.CHAP != nil && t.CHAP == nil:
+		return api.Errorf(api.Exists, "there is a target %s already, and it lacks the CHAP that it had", t.Name).
+			WithHint("set that first: lunarctl target chap %s", t.Name)
+	case saved.Restricted && !t.Restricted:
+		return api.Errorf(api.Exists, "there is a target %s already, and it admits every initiator", t.Name).
+			WithHint("restrict it first: lunarctl target allow %s INITIATOR", t.Name)
+	case saved.Restricted && stranger >= 0:
+		return api.Errorf(api.Exists, "there is a target %s already, and it also admits %s", t.Name, t.Allow[stranger]).
+			WithHint("for the time of the restore: lunarctl target disallow %s %s", t.Name, t.Allow[stranger])
+	}
+	return nil
+}
