@@ -35,6 +35,7 @@ const (
 // last point stays on the volume: the next run finds the changes by comparing their extents.
 type backupRun struct {
 	*activeBackup
+	source  runSource
 	order   api.RunBackup
 	options destination.Options
 	policy  retention.Policy
@@ -100,6 +101,7 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 		return nil, api.Errorf(api.Invalid, "volume %s has %s, which cannot take the snapshot that a backup reads", order.Volume, fs).
 			WithHint("move the images to a volume with XFS, or stop their machines and use `lunarctl image export`")
 	}
+	r.source = r.activeBackup
 	r.record.To, r.record.Snapshot, r.socket = order.To, r.snapshotPrefix()+r.record.ID, ""
 	return r, nil
 }
@@ -244,9 +246,9 @@ func (r *backupRun) whileHeld(ctx context.Context, work func(context.Context) er
 	return err
 }
 
-// write completes an interrupted point, adds a new one, and applies the retention.
+// write is the work of a run.
 func (r *backupRun) write(ctx context.Context) error {
-	if _, err := r.imagePaths(ctx); err != nil {
+	if _, err := r.source.imagePaths(ctx); err != nil {
 		return err
 	}
 	store, err := destination.Open(ctx, r.options)
@@ -254,6 +256,11 @@ func (r *backupRun) write(ctx context.Context) error {
 		return err
 	}
 	defer store.Close()
+	return r.writeTo(ctx, store)
+}
+
+// writeTo completes an interrupted point, adds a new one, and applies the retention.
+func (r *backupRun) writeTo(ctx context.Context, store destination.Store) error {
 	interrupted, err := r.openArchive(ctx, store)
 	if err != nil {
 		return err
@@ -269,7 +276,7 @@ func (r *backupRun) write(ctx context.Context) error {
 	if err := r.writer.Begin(ctx, p); err != nil {
 		return err
 	}
-	taken, err := r.takeSnapshot(ctx)
+	taken, err := r.source.takeSnapshot(ctx)
 	if err != nil {
 		return err
 	}
@@ -343,7 +350,7 @@ func (r *backupRun) continuePoint(ctx context.Context, p *archive.Point) error {
 // openArchive opens the volume's folder at the destination, and returns the point to continue, or
 // nil.
 func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*archive.Point, error) {
-	kept, err := r.snapshots(ctx, r.isOwnSnapshot)
+	kept, err := r.source.snapshots(ctx, r.isOwnSnapshot)
 	if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/coordinator"
@@ -22,16 +21,9 @@ type volumeListing struct {
 }
 
 func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error) {
-	l.liveIDs, l.byID = map[string]uint64{}, map[uint64]protocol.Snapshot{}
-	err = r.withAttachment(func(att *volumes.Attachment) error {
-		all, err := att.IO.List(ctx)
-		for _, s := range all {
-			l.liveIDs[archive.StoredPath(s.Path)] = uint64(s.ID)
-		}
-		return err
-	})
-	if err == nil {
-		l.snapshots, err = r.snapshots(ctx, r.isOwnSnapshot)
+	l.byID = map[uint64]protocol.Snapshot{}
+	if l.liveIDs, err = r.source.liveIDs(ctx); err == nil {
+		l.snapshots, err = r.source.snapshots(ctx, r.isOwnSnapshot)
 	}
 	for _, s := range l.snapshots {
 		l.byID[uint64(s.ID)] = s
@@ -171,7 +163,7 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol
 	if source.Base != nil {
 		base = l.byID[source.Base.SnapshotID]
 	}
-	im := &backupImage{b: r.activeBackup, path: s.Path}
+	im := r.source.newReader(s.Path)
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), backupEndLimit)
 		defer cancel()
@@ -220,9 +212,9 @@ func (r *backupRun) deleteOldSnapshots(ctx context.Context, l volumeListing) (er
 		switch {
 		case spared[s.Name] || isBase[uint64(s.ID)]:
 		case hasBase[s.Name]:
-			err = errors.Join(err, r.deleteSnapshot(ctx, s.Name, s.Path))
+			err = errors.Join(err, r.source.deleteSnapshot(ctx, s.Name, s.Path))
 		default:
-			err = errors.Join(err, r.deleteSnapshot(ctx, s.Name, ""))
+			err = errors.Join(err, r.source.deleteSnapshot(ctx, s.Name, ""))
 			spared[s.Name] = true // its other images went with it
 		}
 	}

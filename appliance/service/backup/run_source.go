@@ -1,0 +1,41 @@
+package backup
+
+import (
+	"context"
+
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/archive"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
+)
+
+// runSource is all that a run does with its volume. An activeBackup is one; the simulation has another.
+type runSource interface {
+	imagePaths(ctx context.Context) ([]string, error)
+	liveIDs(ctx context.Context) (map[string]uint64, error)
+	takeSnapshot(ctx context.Context) (takenSnapshot, error)
+	snapshots(ctx context.Context, match func(name string) bool) ([]protocol.Snapshot, error)
+	deleteSnapshot(ctx context.Context, name, path string) error
+	newReader(path string) snapshotReader
+}
+
+// snapshotReader reads one image of a snapshot.
+type snapshotReader interface {
+	open(ctx context.Context, s, base protocol.Snapshot) (coordinator.SnapshotMap, error)
+	readAt(ctx context.Context, p []byte, off int64) error
+	close(ctx context.Context) error
+}
+
+// liveIDs returns the IDs of the volume's images by archive.StoredPath.
+func (b *activeBackup) liveIDs(ctx context.Context) (map[string]uint64, error) {
+	ids := map[string]uint64{}
+	return ids, b.withAttachment(func(att *volumes.Attachment) error {
+		all, err := att.IO.List(ctx)
+		for _, s := range all {
+			ids[archive.StoredPath(s.Path)] = uint64(s.ID)
+		}
+		return err
+	})
+}
+
+func (b *activeBackup) newReader(path string) snapshotReader { return &backupImage{b: b, path: path} }
