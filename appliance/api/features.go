@@ -14,6 +14,10 @@ const (
 	FeatureKeepAges = "keep-ages"
 	// FeatureCronRules means that a schedule's times are read as in crontab(5).
 	FeatureCronRules = "cron-rules"
+	// FeatureBackupVerify means VerifyBackup, and the task of that name.
+	FeatureBackupVerify = "backup-verify"
+	// FeatureBackupExempt means ChangeImage.BackupExempt.
+	FeatureBackupExempt = "backup-exempt"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -32,6 +36,8 @@ var abilities = map[string]string{
 	FeaturePlaceholderSerials: "find a volume on a disk whose serial number is a placeholder",
 	FeatureKeepAges:           "keep copies by their age",
 	FeatureCronRules:          "read these times as cron does",
+	FeatureBackupVerify:       "verify backups",
+	FeatureBackupExempt:       "note that an image needs no backup",
 	FeatureAttachments:        "attach hosts to an image",
 	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
 	FeatureImageSnapshots:     "list the snapshots of an image",

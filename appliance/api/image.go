@@ -27,6 +27,8 @@ type Image struct {
 	Modified  time.Time `json:"modified"`
 
 	Unreadable bool `json:"unreadable,omitempty"` // its inode is damaged: sizes and time are unknown
+
+	BackupExempt bool `json:"backupExempt,omitempty"` // the status does not ask for a backup schedule that covers it
 }
 
 // Name returns VOLUME/PATH.
@@ -52,6 +54,8 @@ type ChangeImage struct {
 	Force bool   `json:"force,omitempty"`
 
 	GrowOnly bool `json:"growOnly,omitempty"` // an image that has Size or more stays as it is
+
+	BackupExempt *bool `json:"backupExempt,omitempty"` // sets that of the Image; given without Size and Name
 }
 
 // SplitImage cuts VOLUME/PATH at its first slash.

@@ -14,6 +14,7 @@ const (
 	TaskCheck    = "check" // of the file system, without a repair
 	TaskRepair   = "repair"
 	TaskTrim     = "trim"
+	TaskVerify   = "verify" // of the volume's backups at a destination
 )
 
 // The results of a schedule's run.
@@ -34,7 +35,7 @@ const (
 // ScheduleSpec says what a schedule does, and when.
 type ScheduleSpec struct {
 	Name    string   `json:"name"`
-	Task    string   `json:"task"`              // snapshot, backup, check, repair or trim
+	Task    string   `json:"task"`              // snapshot, backup, verify, check, repair or trim
 	Sources []string `json:"sources"`           // VOLUME, or folders and images as VOLUME/PATH
 	When    string   `json:"when"`              // "hourly", "mon-fri 22:30", or the fields of cron
 	Zone    string   `json:"zone,omitempty"`    // such as Europe/Berlin; default: the node's
@@ -44,6 +45,8 @@ type ScheduleSpec struct {
 	Node    string   `json:"node,omitempty"`    // the only node that may run it; default: any
 	NoHooks bool     `json:"noHooks,omitempty"` // the images' hooks are not run
 	Force   bool     `json:"force,omitempty"`   // accept a destination that fails; not stored
+
+	ReadPercent int `json:"readPercent,omitempty"` // share of the files that a verify reads; 0: by the catalog only
 }
 
 // ChangeSchedule changes the fields of a ScheduleSpec that are given.
@@ -58,6 +61,8 @@ type ChangeSchedule struct {
 	NoHooks *bool    `json:"noHooks,omitempty"`
 	Paused  *bool    `json:"paused,omitempty"` // true also cancels a run
 	Force   bool     `json:"force,omitempty"`  // accept a destination that fails
+
+	ReadPercent *int `json:"readPercent,omitempty"`
 }
 
 // Schedule is a task that the cluster repeats.

@@ -19,6 +19,8 @@ const MaxImageSettings = 256
 // without it drops the field, and one of a release that names no features takes every entry for a hook.
 type ImageSettings struct {
 	Hook // embedded, because the released format has its fields at this level
+
+	BackupExempt bool `json:"backupExempt,omitzero"` // it needs no backup schedule
 }
 
 // Hook makes an image's application consistent around a snapshot. Package hook runs it.
@@ -45,7 +47,7 @@ func (v *Volume) ChangeImageSettings(path string, change func(*ImageSettings)) e
 	case reflect.ValueOf(s).IsZero():
 		delete(v.Images, path)
 	case !had && len(v.Images) >= MaxImageSettings:
-		return fmt.Errorf("%w: a volume has %d hooks at most", store.ErrFull, MaxImageSettings)
+		return fmt.Errorf("%w: a volume has %d hooks at most, exempt images included", store.ErrFull, MaxImageSettings)
 	case v.Images == nil:
 		v.Images = map[string]ImageSettings{path: s}
 	default:

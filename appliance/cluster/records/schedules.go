@@ -34,6 +34,8 @@ type Schedule struct {
 	// CronRules means that When is read as in crontab(5). It is set only where release 5f3984c differs.
 	CronRules bool `json:"cronRules,omitempty"`
 
+	ReadPercent int `json:"readPercent,omitempty"` // of a verify
+
 	Owner     ScheduleOwner `json:"owner,omitzero"`
 	Cursor    time.Time     `json:"cursor"`              // the times up to here have had their run
 	Requested bool          `json:"requested,omitempty"` // a user wants a run now
@@ -140,7 +142,8 @@ func (ss *ScheduleStore) Update(ctx context.Context, name string, change func(*S
 // Remove deletes a schedule. It returns ErrNotFound for an unknown name.
 func (ss *ScheduleStore) Remove(ctx context.Context, name string) error {
 	key := store.ScheduleKeys + name
-	ok, err := ss.kv.Commit(ctx, []clientv3.Cmp{store.Present(key)}, clientv3.OpDelete(key))
+	ok, err := ss.kv.Commit(ctx, []clientv3.Cmp{store.Present(key)},
+		clientv3.OpDelete(key), clientv3.OpDelete(store.BackupAgeKeys+name))
 	if err == nil && !ok {
 		return store.ErrNotFound
 	}

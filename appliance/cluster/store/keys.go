@@ -12,6 +12,8 @@ const (
 	ReservationKeys = Root + "reservations/" // NAA → blob
 	EventKeys       = Root + "event/"        // random ID → Event
 	ScheduleKeys    = Root + "schedule/"     // name → Schedule
+	BackupAgeKeys   = Root + "backup-ages/"  // schedule's name → BackupAges
+	VerifyTurnsKey  = Root + "verify-turns"  // verifyTurns
 	HookLockKeys    = Root + "hook-lock/"    // volume ID/lease → nothing
 	WebUserKeys     = Root + "web-user/"     // name → WebUser
 	JobKeys         = Root + "job/"          // ID → Job

@@ -38,6 +38,9 @@ var rewrittenRecords = map[string]string{
 // before it sets the field.
 var fieldFeatures = map[string]string{
 	"schedule.cronRules": api.FeatureCronRules,
+
+	"schedule.readPercent":        api.FeatureBackupVerify,
+	"volume.hooks{}.backupExempt": api.FeatureBackupExempt,
 }
 
 // restoredFields has the fields that release 5f3984c may drop, and why nothing is lost.
