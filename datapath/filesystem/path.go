@@ -76,7 +76,7 @@ func (m *Mount) CheckStillAt(folder *os.File, dir string) error {
 const maxImages = 100_000
 
 // Walk lists the regular files below dir. It does not descend into reserved folders. An image whose
-// inode cannot be read has only its Path; such a file of a snapshot is left out.
+// inode cannot be read has only its Path, and so has a damaged folder. Such a file of a snapshot is left out.
 func (m *Mount) Walk(dir string) ([]protocol.Stat, error) { return m.walk(dir, nil) }
 
 // walk appends the regular files below dir to found.
@@ -97,8 +97,10 @@ func (m *Mount) walk(dir string, found []protocol.Stat) ([]protocol.Stat, error)
 			return found, fmt.Errorf("more than %d files: %w", maxImages, ErrUnsupported)
 		case e.IsDir() && at != lostAndFound && at != HiddenFolder:
 			found, err = m.walk(at, found)
-			// Deeper than a path can name: no image.
-			if err != nil && !errors.Is(err, unix.ENAMETOOLONG) {
+			switch damaged := errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG); {
+			case damaged && !strings.HasPrefix(at, HiddenFolder+"/"):
+				found = append(found, protocol.Stat{Path: at})
+			case err != nil && !errors.Is(err, unix.ENAMETOOLONG): // deeper than a path can name: no image
 				return found, err
 			}
 		case e.Type().IsRegular():

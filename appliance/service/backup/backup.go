@@ -18,7 +18,6 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/internal/listen"
 	"lunar/appliance/node/failover"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/snapshot"
 	"lunar/datapath/coordinator"
@@ -43,6 +42,8 @@ type activeBackup struct {
 	address string // of the TLS listener, or ""
 	keys    *api.BackupKeys
 
+	scheduled bool // a schedule has asked for it
+
 	servers []*backupServer
 	renewed atomic.Int64 // time of the last lease renewal, in Unix nanoseconds
 
@@ -51,14 +52,14 @@ type activeBackup struct {
 	cleanupErr  error          // set before done is closed
 }
 
-// takenSnapshot is the outcome of takeSnapshot.
+// takenSnapshot is the outcome of takeSnapshot or takeServed.
 type takenSnapshot struct {
 	mayExist bool // even a failed attempt may create it
 	holdNS   int64
 	hooks    int // number of hooks that ran around it
 	warnings []string
 	paths    []string // of its images
-	leftOut  []string // paths of the images that cannot be read; warnings has the reasons
+	leftOut  []string // paths of the images that it lacks; warnings has the reasons
 }
 
 // endReason says why a backup ends. Completed means that the user ended it, so that a named
@@ -168,7 +169,7 @@ func (b *activeBackup) snapshot(ctx context.Context) (err error) {
 	if err := b.checkNames(ctx); err != nil {
 		return err
 	}
-	if b.taken, err = b.takeSnapshot(ctx); err != nil || b.request.Snapshot == "" {
+	if b.taken, err = b.takeServed(ctx); err != nil || b.request.Snapshot == "" {
 		return err
 	}
 	named, err := b.imagesIn(ctx, b.record.Snapshot)
@@ -186,18 +187,17 @@ func (b *activeBackup) snapshot(ctx context.Context) (err error) {
 // maxAttempts bounds the repeats of a step that the rename or deletion of an image has overtaken.
 const maxAttempts = 10
 
-// takeSnapshot takes the snapshot that the record names.
-func (b *activeBackup) takeSnapshot(ctx context.Context) (taken takenSnapshot, err error) {
+// takeServed takes the snapshot that the record names. It leaves no image out, since a script finds
+// its image by its position among those that are served.
+func (b *activeBackup) takeServed(ctx context.Context) (taken takenSnapshot, err error) {
 	for range maxAttempts {
 		var paths []string
 		if paths, err = b.imagePaths(ctx); err != nil {
 			break
 		}
-		take := b.takeReadable
-		if b.record.To == "" { // a script finds its image by its position among those that are served
-			take = b.takeWithHooks
-		}
-		err = b.withAttachment(func(att *volumes.Attachment) error { return take(ctx, att, paths, &taken) })
+		err = b.withAttachment(func(att *volumes.Attachment) error {
+			return b.takeWithHooks(ctx, att, b.record.Snapshot, paths, &taken)
+		})
 		if api.CodeOf(err) != api.NotFound || len(b.request.Images) > 0 {
 			break
 		}
@@ -205,38 +205,11 @@ func (b *activeBackup) takeSnapshot(ctx context.Context) (taken takenSnapshot, e
 	return taken, err
 }
 
-// takeReadable takes the snapshot of those images that can be opened, so that a damaged one does not
-// keep the others from being saved. It fails if there is none.
-func (b *activeBackup) takeReadable(
-	ctx context.Context, att *volumes.Attachment, paths []string, taken *takenSnapshot,
-) error {
-	var reasons []string
-	var damage error
-	taken.paths, taken.leftOut = nil, nil
-	for _, p := range paths {
-		_, err := att.IO.Stat(ctx, p)
-		if err == nil || ctx.Err() != nil || api.CodeOf(operation.APIError(err)) != api.Failed {
-			taken.paths = append(taken.paths, p) // the snapshot reports any other error
-			continue
-		}
-		damage, taken.leftOut, reasons = err, append(taken.leftOut, p), append(reasons, leftOutWarning(p, err))
-	}
-	if len(taken.paths) == 0 {
-		return damage
-	}
-	err := b.takeWithHooks(ctx, att, taken.paths, taken)
-	taken.warnings = append(reasons, taken.warnings...)
-	return err
-}
-
-func leftOutWarning(path string, cause error) string {
-	return fmt.Sprintf("%s is left out: %v", path, cause)
-}
-
 // takeWithHooks takes the snapshot and runs the hooks of its images around it, unless the request
 // turns them off.
-func (b *activeBackup) takeWithHooks(ctx context.Context, att *volumes.Attachment, paths []string, taken *takenSnapshot) (err error) {
-	name := b.record.Snapshot
+func (b *activeBackup) takeWithHooks(
+	ctx context.Context, att *volumes.Attachment, name string, paths []string, taken *takenSnapshot,
+) (err error) {
 	take := func(atInstant func()) error {
 		hold, err := att.IO.SnapshotReporting(ctx, name, paths, atInstant)
 		taken.holdNS, taken.mayExist = int64(hold), !errors.Is(err, coordinator.ErrExists) // another's
@@ -298,29 +271,35 @@ func (b *activeBackup) checkNames(ctx context.Context) error {
 // imagePaths returns the paths of the requested images, by default those of all images on the
 // volume.
 func (b *activeBackup) imagePaths(ctx context.Context) ([]string, error) {
+	paths, _, err := b.listImages(ctx)
+	return paths, err
+}
+
+// listImages is imagePaths. unreadable has those that the listing could not read.
+func (b *activeBackup) listImages(ctx context.Context) (paths []string, unreadable map[string]bool, _ error) {
 	if len(b.request.Images) > 0 {
 		on, paths, err := snapshot.ImagesOfOneVolume(b.request.Images)
 		if err == nil && on != b.v.Name() {
 			err = api.Errorf(api.Invalid, "image %s is not on volume %s", b.request.Images[0], b.v.Name())
 		}
-		return paths, err
+		return paths, nil, err
 	}
 	all, err := b.svc.images.OnVolume(ctx, b.v.Name())
 	switch {
 	case err != nil:
-		return nil, err
+		return nil, nil, err
 	case len(all) == 0:
-		return nil, api.Errorf(api.NotFound, "volume %s has no images", b.v.Name())
-	case len(all) > protocol.MaxSnapshotImages:
-		return nil, api.Errorf(api.Invalid, "volume %s has %d images, and a backup has %d at most",
+		return nil, nil, api.Errorf(api.NotFound, "volume %s has no images", b.v.Name())
+	case len(all) > protocol.MaxSnapshotImages && b.record.To == "":
+		return nil, nil, api.Errorf(api.Invalid, "volume %s has %d images, and a backup has %d at most",
 			b.v.Name(), len(all), protocol.MaxSnapshotImages).
 			WithHint("name images: --image %s, once for each", all[0].Name())
 	}
-	var paths []string
+	unreadable = map[string]bool{}
 	for i := range all {
-		paths = append(paths, all[i].Path)
+		paths, unreadable[all[i].Path] = append(paths, all[i].Path), all[i].Unreadable
 	}
-	return paths, nil
+	return paths, unreadable, nil
 }
 
 // withAttachment borrows the volume's attachment for the duration of call.

@@ -102,6 +102,7 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 			WithHint("move the images to a volume with XFS, or stop their machines and use `lunarctl image export`")
 	}
 	r.source = r.activeBackup
+	r.scheduled = order.Scheduled
 	r.record.To, r.record.Snapshot, r.socket = order.To, r.snapshotPrefix()+r.record.ID, ""
 	return r, nil
 }

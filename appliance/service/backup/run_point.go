@@ -17,16 +17,17 @@ import (
 type volumeListing struct {
 	liveIDs   map[string]uint64 // by archive.StoredPath
 	snapshots []protocol.Snapshot
+	names     map[string]bool // of the snapshots
 	byID      map[uint64]protocol.Snapshot
 }
 
 func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error) {
-	l.byID = map[uint64]protocol.Snapshot{}
+	l.names, l.byID = map[string]bool{}, map[uint64]protocol.Snapshot{}
 	if l.liveIDs, err = r.source.liveIDs(ctx); err == nil {
 		l.snapshots, err = r.source.snapshots(ctx, r.isOwnSnapshot)
 	}
 	for _, s := range l.snapshots {
-		l.byID[uint64(s.ID)] = s
+		l.byID[uint64(s.ID)], l.names[s.Name] = s, true
 	}
 	return l, err
 }
@@ -58,14 +59,14 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 		return err
 	}
 	var taken int64
-	var found []string
+	found, parts := map[string]bool{}, l.partsOf(p.Snapshot)
 	var failure error
 	leftOut := slices.Clone(wanted.leftOut)
 	for _, s := range l.snapshots {
-		if s.Name != p.Snapshot {
+		if !slices.Contains(parts, s.Name) {
 			continue
 		}
-		taken, found = s.Taken, append(found, s.Path)
+		taken, found[s.Path] = max(taken, s.Taken), true
 		if err := r.writeImage(ctx, p, s, l); err != nil {
 			if !r.failsAlone(ctx, err) {
 				return err
@@ -83,7 +84,7 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 	}
 	for _, path := range wanted.paths {
 		// An image that was renamed meanwhile is there under its new name.
-		if len(found) < len(wanted.paths) && !slices.Contains(found, path) {
+		if len(found) < len(wanted.paths) && !found[path] {
 			leftOut = append(leftOut, path)
 			r.result.Warnings = append(r.result.Warnings, leftOutWarning(path, errors.New("the snapshot lacks it")))
 		}
@@ -198,9 +199,15 @@ func rangesOf(changes []coordinator.Change) (out qcow2.Ranges) {
 // deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps
 // the images that this run has left out.
 func (r *backupRun) deleteOldSnapshots(ctx context.Context, l volumeListing) (err error) {
-	spared := map[string]bool{r.record.Snapshot: true}
+	keep := l.partsOf(r.record.Snapshot)
 	for _, p := range r.writer.Points {
-		spared[p.Snapshot] = spared[p.Snapshot] || p.Pending
+		if p.Pending {
+			keep = append(keep, l.partsOf(p.Snapshot)...)
+		}
+	}
+	spared := map[string]bool{}
+	for _, name := range keep {
+		spared[name] = true
 	}
 	isBase, hasBase := map[uint64]bool{}, map[string]bool{}
 	for path, id := range l.liveIDs {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -13,58 +12,10 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/retention"
-	"lunar/datapath/protocol"
 )
 
-// partSeries names the series of a part of the schedule's images. The retention spares the points of
-// other series, so each part keeps all that the schedule promises.
-func (a *taskAttempt) partSeries(part int) string {
-	name := a.s.Name + "-" + a.s.ID[:8]
-	if part > 0 {
-		name += "-" + strconv.Itoa(part+1)
-	}
-	return name
-}
-
-// backupParts divides paths into parts that fit into a snapshot; some may be empty. A path stays in
-// the part that has its newest copy, so that one retention counts all its copies.
-func (a *taskAttempt) backupParts(ctx context.Context, paths []string) ([][]string, error) {
-	if len(paths) <= protocol.MaxSnapshotImages {
-		return [][]string{paths}, nil
-	}
-	points, err := a.deps.Backups.VolumePoints(ctx, a.s.To, a.s.EnvFile, a.s.VolumeID)
-	if err != nil && api.CodeOf(err) != api.NotFound {
-		return nil, err
-	}
-	slices.SortStableFunc(points, func(p, q api.BackupPoint) int { return p.Taken.Compare(q.Taken) })
-	parts, partOf := make([][]string, len(points)+len(paths)/protocol.MaxSnapshotImages+1), map[string]int{}
-	numbers := map[string]int{}
-	for part := range parts {
-		numbers[a.partSeries(part)] = part
-	}
-	for _, p := range points {
-		if part, own := numbers[p.Series]; own {
-			for _, file := range p.Images {
-				_, path, _ := strings.Cut(file.Image, "/")
-				partOf[path] = part
-			}
-		}
-	}
-	hasRoom := func(part []string) bool { return len(part) < protocol.MaxSnapshotImages }
-	var others []string
-	for _, path := range paths {
-		if part, known := partOf[archive.StoredPath(path)]; known && hasRoom(parts[part]) {
-			parts[part] = append(parts[part], path)
-		} else {
-			others = append(others, path)
-		}
-	}
-	for _, path := range others {
-		part := slices.IndexFunc(parts, hasRoom)
-		parts[part] = append(parts[part], path)
-	}
-	return parts, nil
-}
+// backupSeries names the series of the schedule's points.
+func backupSeries(s *records.Schedule) string { return s.Name + "-" + s.ID[:8] }
 
 // runPoints names the points that a node has written for one run. Their times would not tell, since they
 // come from another clock than the run's start.
@@ -102,31 +53,22 @@ func (a *taskAttempt) saved(ctx context.Context, paths []string) ([]string, erro
 	return slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return !good[archive.StoredPath(p)] }), err
 }
 
-// backup writes a point for each part, of the images that the run has not saved yet. One that fails does
-// not keep the others from being written.
+// backup writes a point of the images that the run has not saved yet.
 func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 	policy, err := retention.ParseStored(a.s.Keep)
 	if err != nil {
 		return err
 	}
-	var parts [][]string
 	saved, failure := a.saved(ctx, paths)
 	if failure == nil {
 		a.count("images saved earlier in this run: %d", len(saved))
-		parts, failure = a.backupParts(ctx, paths)
-	}
-	skipped := slices.Concat(saved, a.unreadable)
-	for i, part := range parts {
-		if len(part) == 0 || ctx.Err() != nil {
-			continue
-		}
-		failure = cmp.Or(failure, a.aroundFailedHooks(without(part, skipped), func(some []string) error {
-			r := api.RunBackup{Series: a.partSeries(i), Keep: policy.String()}
+		failure = a.aroundFailedHooks(without(paths, slices.Concat(saved, a.unreadable)), func(some []string) error {
+			r := api.RunBackup{Series: backupSeries(a.s), Keep: policy.String()}
 			if len(a.s.Paths) > 0 || len(some) < len(paths) {
 				r.Images = fullNames(a.volume, some)
 			}
 			return a.writePoint(ctx, r)
-		}))
+		})
 	}
 	if api.CodeOf(failure) == api.Unavailable { // a destination that is gone or hangs needs a person
 		return api.Errorf(api.Failed, "%v", failure)

@@ -6,68 +6,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/service/backup/archive"
-	"lunar/datapath/protocol"
 )
-
-// lastPointOnly is a destination that keeps one point of each series.
-type lastPointOnly struct {
-	Backups
-	points  []api.BackupPoint
-	failing string // a series
-	runs    int64
-}
-
-func (d *lastPointOnly) VolumePoints(context.Context, string, string, string) ([]api.BackupPoint, error) {
-	return slices.Clone(d.points), nil
-}
-
-func (d *lastPointOnly) RunBackup(_ context.Context, r api.RunBackup) (api.BackupRun, error) {
-	if len(r.Images) == 0 || len(r.Images) > protocol.MaxSnapshotImages || r.Series == d.failing {
-		return api.BackupRun{}, api.Errorf(api.Unavailable, "no point of %d images", len(r.Images))
-	}
-	d.runs++
-	p := api.BackupPoint{Series: r.Series, Taken: time.Unix(d.runs, 0)}
-	for _, image := range r.Images {
-		p.Images = append(p.Images, api.BackupFile{Image: archive.StoredPath(image)})
-	}
-	d.points = append(slices.DeleteFunc(d.points, func(old api.BackupPoint) bool { return old.Series == r.Series }), p)
-	return api.BackupRun{Point: p}, nil
-}
-
-func (d *lastPointOnly) wantCopies(t *testing.T, paths []string) {
-	t.Helper()
-	for _, image := range fullNames("V", paths) {
-		file := api.BackupFile{Image: archive.StoredPath(image)}
-		has := func(p api.BackupPoint) bool { return slices.Contains(p.Images, file) }
-		if !slices.ContainsFunc(d.points, has) {
-			t.Fatalf("there is no copy of %s", image)
-		}
-	}
-}
-
-func TestBackupOfManyImages(t *testing.T) {
-	d := &lastPointOnly{}
-	a := attemptAt(d, &runPoints{})
-	var paths []string
-	for i := range 2*protocol.MaxSnapshotImages + 1 {
-		paths = append(paths, fmt.Sprint("not UTF-8: \xff", i))
-	}
-	must(0, a.backup(t.Context(), paths))
-	d.wantCopies(t, paths)
-
-	// A new image comes first in the list, and the second part fails.
-	d.failing = "n-12345678-2"
-	paths = slices.Insert(paths, 0, "new")
-	if err := a.backup(t.Context(), paths); err == nil || api.CodeOf(err) != api.Failed {
-		t.Fatal(err)
-	}
-	d.wantCopies(t, paths)
-}
 
 // lackingPoints is a destination whose points lack an image.
 type lackingPoints struct{ Backups }
@@ -96,9 +38,14 @@ func (h failedHook) FailedPaths() []string { return []string{string(h)} }
 
 // hookedPoints is a destination for the images db and web that keeps all points.
 type hookedPoints struct {
-	lastPointOnly
+	Backups
+	points  []api.BackupPoint
 	failing failedHook
 	log     []string
+}
+
+func (d *hookedPoints) VolumePoints(context.Context, string, string, string) ([]api.BackupPoint, error) {
+	return slices.Clone(d.points), nil
 }
 
 func (d *hookedPoints) RunBackup(_ context.Context, r api.RunBackup) (api.BackupRun, error) {

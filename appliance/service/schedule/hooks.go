@@ -7,36 +7,20 @@ import (
 	"strings"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/snapshot"
 )
 
 // maxNamed images leave room for the cause in the text of a result.
 const maxNamed = 5
 
-// hookFailure is an error that names the images whose hooks prevented a snapshot.
-type hookFailure interface {
-	error
-	FailedPaths() []string
-}
-
 // aroundFailedHooks calls save with paths, and again without those whose hooks have failed, so that one
 // hook does not leave all images unprotected. leftOutError reports them.
 func (a *taskAttempt) aroundFailedHooks(paths []string, save func(paths []string) error) error {
-	for len(paths) > 0 {
-		err := save(paths)
-		var failure hookFailure
-		if !errors.As(err, &failure) {
-			return err
-		}
-		failed := failure.FailedPaths()
-		rest := without(paths, failed)
-		if len(rest) == len(paths) {
-			return err
-		}
+	return snapshot.AroundFailedHooks(paths, save, func(failed []string, err error) {
 		cause := &api.Error{Message: err.Error()}
 		errors.As(err, &cause) // drops the advice, which is for a single command
-		paths, a.leftOut, a.hookCauses = rest, append(a.leftOut, failed...), append(a.hookCauses, cause.Message)
-	}
-	return nil
+		a.leftOut, a.hookCauses = append(a.leftOut, failed...), append(a.hookCauses, cause.Message)
+	})
 }
 
 // leftOutError fails a run that has left images out, and says what it has done all the same.

@@ -115,11 +115,14 @@ func (series snapshotSeries) expired(
 		}
 	}
 	keep := policy.Keep(runs, zone)
+	isSpared := func(p string) bool {
+		return slices.ContainsFunc(spared, func(at string) bool { return isWithin(p, at) })
+	}
 	for i, one := range series {
 		if keep[runOf[i]] {
 			continue
 		}
-		due := slices.DeleteFunc(slices.Clone(one.paths), func(p string) bool { return slices.Contains(spared, p) })
+		due := slices.DeleteFunc(slices.Clone(one.paths), isSpared)
 		replaced := slices.DeleteFunc(slices.Clone(due), func(p string) bool { return newest[p] == i })
 		lastCopies += len(due) - len(replaced)
 		if len(replaced) == len(one.paths) {

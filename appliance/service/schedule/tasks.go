@@ -84,13 +84,17 @@ func (a *taskAttempt) work(ctx context.Context) error {
 func selectImages(all []api.Image, wanted []string) (paths, unmatched []string) {
 	unmatched = slices.Clone(wanted)
 	for _, image := range all {
-		covers := func(p string) bool { return image.Path == p || strings.HasPrefix(image.Path, p+"/") }
+		// What is unreadable may be a folder.
+		covers := func(p string) bool { return isWithin(image.Path, p) || image.Unreadable && isWithin(p, image.Path) }
 		if len(wanted) == 0 || slices.ContainsFunc(wanted, covers) {
 			paths, unmatched = append(paths, image.Path), slices.DeleteFunc(unmatched, covers)
 		}
 	}
 	return paths, unmatched
 }
+
+// isWithin reports whether path is at, or lies below it.
+func isWithin(path, at string) bool { return path == at || strings.HasPrefix(path, at+"/") }
 
 func fullNames(volume string, paths []string) (names []string) {
 	for _, p := range paths {

@@ -1,0 +1,120 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/snapshot"
+	"lunar/datapath/protocol"
+)
+
+// nextPart names the snapshot that follows another of the same point. A point has one for each
+// protocol.MaxSnapshotImages images, and records only the name of the first.
+func nextPart(name string) string { return name[:strings.LastIndex(name, "-")+1] + shortHash(name) }
+
+// partsOf returns the names of the point's snapshots that the volume has.
+func (l volumeListing) partsOf(first string) (names []string) {
+	for name := first; l.names[name] && !slices.Contains(names, name); name = nextPart(name) {
+		names = append(names, name)
+	}
+	return names
+}
+
+// pointSnapshots takes the snapshots of a run's point.
+type pointSnapshots struct {
+	*activeBackup
+	takenSnapshot
+	next    string // the name of the next one
+	failure error  // of the last image that was left out
+}
+
+// takeSnapshot takes the snapshots of all images that allow it, so that a damaged image or a failing
+// hook does not keep the others from being saved. It fails if there is none, and then leaves nothing.
+func (b *activeBackup) takeSnapshot(ctx context.Context) (takenSnapshot, error) {
+	s := &pointSnapshots{activeBackup: b, next: b.record.Snapshot}
+	var err error
+	for range maxAttempts {
+		err = b.withAttachment(func(att *volumes.Attachment) error { return s.takeRest(ctx, att) })
+		if api.CodeOf(err) != api.NotFound || len(b.request.Images) > 0 {
+			break
+		}
+	}
+	if err == nil && len(s.paths) == 0 {
+		err = s.failure
+	}
+	for name := b.record.Snapshot; err != nil && name != s.next; name = nextPart(name) {
+		_ = b.deleteSnapshot(ctx, name, "") // or the next run does
+	}
+	return s.takenSnapshot, err
+}
+
+// takeRest lists the images, and takes those that are neither taken nor left out.
+func (s *pointSnapshots) takeRest(ctx context.Context, att *volumes.Attachment) error {
+	paths, unreadable, err := s.listImages(ctx)
+	if err != nil {
+		return err
+	}
+	settled := map[string]bool{}
+	for _, p := range slices.Concat(s.paths, s.leftOut) {
+		settled[p] = true
+	}
+	paths = slices.DeleteFunc(paths, func(p string) bool {
+		return settled[p] || (unreadable[p] || len(s.request.Images) > 0) && s.leaveOutDamaged(ctx, att, p, unreadable[p])
+	})
+	for part := range slices.Chunk(paths, protocol.MaxSnapshotImages) {
+		take := func(paths []string) error { return s.takePart(ctx, att, paths) }
+		if s.scheduled { // the schedule leaves images out itself, since it tries them again
+			err = take(part)
+		} else {
+			err = snapshot.AroundFailedHooks(part, take, s.leaveOut)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// leaveOutDamaged reports whether it has left the image out. The snapshot reports any other error.
+func (s *pointSnapshots) leaveOutDamaged(ctx context.Context, att *volumes.Attachment, path string, listed bool) bool {
+	_, err := att.IO.Stat(ctx, path)
+	if err == nil || ctx.Err() != nil {
+		return false
+	}
+	switch code := api.CodeOf(operation.APIError(err)); {
+	case code == api.Invalid && listed:
+		err = fmt.Errorf("folder %s cannot be listed", path)
+	case code != api.Failed:
+		return false
+	}
+	s.leaveOut([]string{path}, err)
+	return true
+}
+
+func (s *pointSnapshots) leaveOut(paths []string, cause error) {
+	s.failure, s.leftOut = cause, append(s.leftOut, paths...)
+	if e, ok := errors.AsType[*api.Error](cause); ok {
+		cause = errors.New(e.Message) // its hint is for a snapshot
+	}
+	s.warnings = append(s.warnings, leftOutWarning(strings.Join(paths, ", "), cause))
+}
+
+func (s *pointSnapshots) takePart(ctx context.Context, att *volumes.Attachment, paths []string) error {
+	var part takenSnapshot
+	if err := s.takeWithHooks(ctx, att, s.next, paths, &part); err != nil {
+		return err
+	}
+	s.next, s.paths, s.warnings = nextPart(s.next), append(s.paths, paths...), append(s.warnings, part.warnings...)
+	s.holdNS = max(s.holdNS, part.holdNS)
+	return nil
+}
+
+func leftOutWarning(path string, cause error) string {
+	return fmt.Sprintf("%s is left out: %v", path, cause)
+}
