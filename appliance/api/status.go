@@ -62,6 +62,8 @@ type Status struct {
 	Sessions  int   `json:"sessions"` // of initiators
 	JobsUnder []Job `json:"jobs"`     // long operations under way
 
+	Snapshots []SnapshotSpace `json:"snapshots,omitempty"` // of the volumes that have some and answer in time
+
 	IO *Rates `json:"io,omitempty"` // of all nodes during StatusWindow; nil: unknown
 }
 

@@ -34,10 +34,16 @@ func newBackupNode(t *testing.T, paths ...string) (b *testNode, device string) {
 
 func (b *testNode) awaitProblem(kind string, want bool) {
 	b.t.Helper()
-	eventually.True(b.t, "the status of "+kind, func() bool {
+	b.awaitStatus("the status of "+kind, func(s *api.Status) bool {
+		return slices.ContainsFunc(s.Problems, func(p api.Problem) bool { return p.Kind == kind }) == want
+	})
+}
+
+func (b *testNode) awaitStatus(what string, holds func(*api.Status) bool) {
+	b.t.Helper()
+	eventually.True(b.t, what, func() bool {
 		status, err := b.client.Status(b.t.Context())
-		isIt := func(p api.Problem) bool { return p.Kind == kind }
-		return err == nil && slices.ContainsFunc(status.Problems, isIt) == want
+		return err == nil && holds(&status)
 	})
 }
 

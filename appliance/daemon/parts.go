@@ -29,6 +29,7 @@ import (
 	"lunar/appliance/service/schedule"
 	"lunar/appliance/service/setup"
 	"lunar/appliance/service/snapshot"
+	"lunar/appliance/service/snapshotspace"
 	"lunar/appliance/service/stats"
 	"lunar/appliance/service/transfer"
 	"lunar/appliance/service/validate"
@@ -59,13 +60,14 @@ type nodeParts struct {
 	reconciler *reconcile.Reconciler
 	monitor    *reconcile.Monitor
 
-	images    *images.Service
-	hooks     *snapshot.HookService
-	snapshots *snapshot.Service
-	setups    *setup.Service
-	backups   *backup.Service
-	transfers *transfer.Service
-	files     *content.Tree
+	images        *images.Service
+	hooks         *snapshot.HookService
+	snapshots     *snapshot.Service
+	snapshotSpace *snapshotspace.Service
+	setups        *setup.Service
+	backups       *backup.Service
+	transfers     *transfer.Service
+	files         *content.Tree
 
 	volumeOps  *volumeops.Service
 	repairs    *repair.Service
@@ -177,6 +179,9 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	p.snapshots = snapshot.NewService(snapshot.Deps{
 		Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
 		Exports: p.exports, Images: p.images, Hooks: p.hooks,
+	})
+	p.snapshotSpace = snapshotspace.NewService(snapshotspace.Deps{
+		DB: d.db, Peers: p.peers, Volumes: p.volumes, Failover: p.failover,
 	})
 	p.transfers = transfer.NewService(transfer.Deps{
 		Node: d.config.Node.Name, Log: d.log, Jobs: p.jobs, Socket: d.config.Socket,

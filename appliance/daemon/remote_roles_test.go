@@ -33,7 +33,8 @@ var whoMayCall = map[string]string{
 		POST transfers, GET transfers/*/nbd, POST transfers/*/finish, DELETE transfers/*, PUT uploads/*/*, GET downloads/*/*,
 		POST targets, DELETE targets/*, POST targets/*/luns, DELETE targets/*/luns/*,
 		PUT targets/*/allow/*, DELETE targets/*/allow/*`,
-	"viewer operator admin": `GET status, GET history, GET top, GET nodes/*, GET heartbeats, GET schedules, GET schedules/*`,
+	"viewer operator admin": `GET status, GET history, GET top, GET nodes/*, GET heartbeats, GET schedules, GET schedules/*,
+		GET volumes/*/snapshot-space`,
 	"operator admin":        `GET trace/io, POST backups, DELETE backups/*`,
 	"admin": `
 		GET disks, POST volumes, DELETE volumes/*, POST volumes/*/rename, POST volumes/*/redirect, POST volumes/*/move,

@@ -42,6 +42,7 @@ func (p *nodeParts) backends() server.Options {
 		Networks:       networkBackend{p.networks, p.validator},
 		Targets:        p.targets,
 		ImageSnapshots: p.images,
+		SnapshotSpace:  p.snapshotSpace,
 		Attachments:    p.targets,
 		Sessions:       p.sessions,
 		Events:         p.events,
@@ -74,6 +75,7 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.clusterOps.RegisterPeerRoutes(mux)
 	p.hooks.RegisterPeerRoutes(mux)
 	p.backups.RegisterPeerRoutes(mux)
+	p.snapshotSpace.RegisterPeerRoutes(mux)
 	p.schedules.RegisterPeerRoutes(mux)
 	p.repairs.RegisterPeerRoutes(mux)
 	p.profiler.RegisterPeerRoutes(mux)

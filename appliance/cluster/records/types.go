@@ -32,6 +32,8 @@ type Volume struct {
 	Images map[string]ImageSettings `json:"hooks,omitempty"` // the key is released
 
 	UnfinishedBackups []UnfinishedBackup `json:"unended,omitempty"`
+	// Where the backups go whose base snapshots it has, by the prefix of their names. It is only shown.
+	Destinations map[string]string `json:"destinations,omitempty"`
 }
 
 // UnfinishedBackup marks the named snapshot of a backup that has not completed. The snapshot is

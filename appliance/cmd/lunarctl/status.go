@@ -53,6 +53,11 @@ func (c statusCommands) printStatus(s *api.Status) error {
 	if err != nil {
 		return err
 	}
+	for i := range s.Snapshots {
+		if _, err := fmt.Fprintln(c.out, display.SnapshotLine(&s.Snapshots[i])); err != nil {
+			return err
+		}
+	}
 	for i := range s.JobsUnder {
 		if _, err := fmt.Fprintf(c.out, "Under way: %s\n", jobLine(&s.JobsUnder[i], s.Time)); err != nil {
 			return err

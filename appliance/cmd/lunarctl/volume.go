@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 // volumeCommands implements `lunarctl volume`.
@@ -91,17 +92,20 @@ func (c volumeCommands) show(ctx context.Context, args []string) error {
 		return err
 	}
 	var space api.VolumeSpace
+	var snapshots api.SnapshotSpace
 	if v.State == api.Direct || v.State == api.Redirected { // a paused volume does not list its images
-		space = c.volumeSpace(ctx, args[0])
+		space, snapshots = c.volumeSpace(ctx, args[0]), c.snapshotSpace(ctx, args[0])
 	}
 	if c.json {
 		return c.printJSON(struct {
 			api.VolumeDetail
-			Promised int64 `json:"promised,omitempty"`
-		}{v, space.Promised})
+			Promised  int64             `json:"promised,omitempty"`
+			Snapshots api.SnapshotSpace `json:"snapshots,omitzero"`
+		}{v, space.Promised, snapshots})
 	}
 	err = c.printFields("Volume", v.Name, "LUN", v.WWID, "Device", v.Device, "File system", v.FileSystem,
 		"Size", sizeCell(v.Size), "Free", sizeCell(v.Free), "Promised", promisedCell(space),
+		"Snapshots", display.SnapshotSummary(&snapshots),
 		"Can grow by", growableCell(&v.Volume), "Auto-grow", yesOrEmpty(v.AutoGrow),
 		"Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),
 		"Fencing", v.Fencing, "Added", timeCell(v.Created))
@@ -109,6 +113,12 @@ func (c volumeCommands) show(ctx context.Context, args []string) error {
 		return err
 	}
 	c.explainReasons(&v)
+	if snapshots.Snapshots > 0 {
+		_, _ = fmt.Fprintln(c.out)
+		if err := c.screen().SnapshotOwners(&snapshots); err != nil {
+			return err
+		}
+	}
 	_, _ = fmt.Fprintln(c.out)
 	const header = "NODE STATE REASON DIRECT-READ DIRECT-WRITE REDIRECTED-READ REDIRECTED-WRITE METADATA"
 	return printList(c.cli, v.Nodes, header, func(n *api.VolumeNode) []string {

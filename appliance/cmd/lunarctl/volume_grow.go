@@ -59,6 +59,14 @@ func (c *cli) volumeSpace(ctx context.Context, volume string) api.VolumeSpace {
 	return space
 }
 
+// snapshotSpace returns zeroes if the node cannot tell.
+func (c *cli) snapshotSpace(ctx context.Context, volume string) api.SnapshotSpace {
+	ctx, cancel := context.WithTimeout(ctx, api.SnapshotSpaceLimit+spaceLimit)
+	defer cancel()
+	space, _ := c.client.SnapshotSpace(ctx, volume)
+	return space
+}
+
 func promisedCell(s api.VolumeSpace) string {
 	if s.Size == 0 {
 		return ""

@@ -53,7 +53,7 @@ func (s *Server) Routes() []Route {
 		targetRoutes(o.Targets), attachmentRoutes(o.Attachments), imageSnapshotRoutes(o.ImageSnapshots),
 		scheduleRoutes(o.Schedules),
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),
-		alertRoutes(o.Alerts), capacityRoutes(o.Capacity),
+		alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
 		webRoutes(o.Web), remoteRoutes(o),
 	)
 }

@@ -33,6 +33,7 @@ type Options struct {
 	Alerts         Alerts               // nil: no routes for alerts, and no stored problems
 	Capacity       Capacity             // nil: no routes for space and automatic growth
 	ImageSnapshots ImageSnapshots       // nil: no route for them
+	SnapshotSpace  SnapshotSpace        // nil: no route for it
 	Attachments    Attachments          // nil: no routes for them
 	Tokens         Tokens               // nil: no routes for remote callers
 	Audit          Audit                // needed with Tokens
@@ -88,6 +89,9 @@ func newChecker(o *Options) *health.Checker {
 		Node: o.Version.Node, Cluster: o.Cluster.Cluster, Nodes: o.Nodes.Nodes, Networks: o.Networks.Networks,
 		Volumes: o.Volumes.Volumes, Volume: o.Volumes.Volume, Images: o.Images.Images,
 		Targets: o.Targets.Targets, Sessions: o.Sessions.Sessions, Jobs: o.Jobs.Jobs, Alerts: o.Alerts,
+	}
+	if o.SnapshotSpace != nil {
+		c.SnapshotSpace = o.SnapshotSpace.SnapshotSpace
 	}
 	if o.Traces != nil {
 		c.Top = o.Traces.Top

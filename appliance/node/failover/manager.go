@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
 )
@@ -258,4 +259,15 @@ func (mgr *Manager) explainNoCoordinator(v *volumes.Volume, err error) error {
 			pt.v.Name(), pt.seen.Coordinator.Node, pt.seen.Coordinator.State, err)
 	}
 	return fmt.Errorf("volume %s: no node was elected its coordinator: %w", pt.v.Name(), err)
+}
+
+// LocalCoordinator returns nil unless this node coordinates v, which may be nil.
+func (mgr *Manager) LocalCoordinator(v *volumes.Volume) *coordinator.Coordinator {
+	if v == nil {
+		return nil
+	}
+	if pt := mgr.Participant(v); pt != nil {
+		return pt.Coordinator(0)
+	}
+	return nil
 }

@@ -83,7 +83,7 @@ func readSnapshotMap(node string, resp *http.Response) (out coordinator.Snapshot
 }
 
 func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (out coordinator.SnapshotMap, err error) {
-	c := svc.localCoordinator(svc.volumes.ByID(call.VolumeID))
+	c := svc.failover.LocalCoordinator(svc.volumes.ByID(call.VolumeID))
 	switch {
 	case c == nil:
 		err = api.Errorf(api.Unavailable, "node %s does not coordinate volume %s", svc.name, svc.volumes.NameOf(call.VolumeID)).
@@ -97,15 +97,4 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 		}
 	}
 	return out, operation.APIError(err)
-}
-
-// localCoordinator returns nil unless this node coordinates v, which may be nil.
-func (svc *Service) localCoordinator(v *volumes.Volume) *coordinator.Coordinator {
-	if v == nil {
-		return nil
-	}
-	if pt := svc.failover.Participant(v); pt != nil {
-		return pt.Coordinator(0)
-	}
-	return nil
 }

@@ -39,7 +39,7 @@ func (svc *Service) RunSweeper(ctx context.Context) {
 }
 
 func (svc *Service) sweepIfChanged(ctx context.Context, v *volumes.Volume, was sweepState) sweepState {
-	c := svc.localCoordinator(v)
+	c := svc.failover.LocalCoordinator(v)
 	if c == nil {
 		return sweepState{}
 	}

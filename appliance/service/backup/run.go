@@ -108,7 +108,7 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 }
 
 func (r *backupRun) snapshotPrefix() string {
-	return snapshot.TemporaryPrefix + "to-" + shortHash(r.options.Identity()) + "-"
+	return SnapshotPrefix(r.options.Location, r.options.EnvFile)
 }
 
 // RunBackup implements server.BackupPoints.
@@ -126,6 +126,7 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	defer svc.jobs.End(r.job)
 	err = operation.APIError(r.whileHeld(ctx, r.write))
 	r.result.Read = r.read.Load()
+	_ = r.recordDestination(ctx) // the next run tries again
 	outcome := fmt.Sprintf("has written point %s: %d images, %s read, %d points expired",
 		r.result.Point.Name, len(r.result.Point.Images), api.RoundSize(r.result.Read), len(r.result.Expired))
 	if len(r.result.LeftOut) > 0 {

@@ -2,6 +2,7 @@ package health
 
 import (
 	"context"
+	"time"
 
 	"lunar/appliance/api"
 )
@@ -20,6 +21,8 @@ type Checker struct {
 	Jobs     func(context.Context) ([]api.Job, error)
 	Top      func(context.Context, api.TopQuery) (api.Top, error) // nil: the load is not measured
 	Alerts   Alerts                                               // may be nil
+
+	SnapshotSpace func(ctx context.Context, volume string, limit time.Duration) (api.SnapshotSpace, error) // may be nil
 }
 
 // Alerts knows the problems that nothing else on this node shows.

@@ -19,6 +19,7 @@ func (c *Checker) Status(ctx context.Context) (api.Status, error) {
 		a.JobsUnder = append(a.JobsUnder, jobs...)
 	}
 	a.IO = c.measureLoad(ctx)
+	a.Snapshots = c.snapshotSpace(ctx, a.usable)
 	a.finish()
 	return a.Status, ctx.Err()
 }
@@ -74,6 +75,7 @@ func (c *Checker) measureLoad(ctx context.Context) *api.Rates {
 // statusBuilder collects the totals and problems of a status.
 type statusBuilder struct {
 	api.Status
+	usable  []string // names of the volumes whose I/O runs on this node
 	down    []string // names of the nodes that are not up
 	unknown []string // prefixes of the keys whose problems cannot be judged now
 }
@@ -154,6 +156,9 @@ func (a *statusBuilder) volumes(all []api.Volume, err error) {
 		v := &all[i]
 		a.Size += v.Size
 		a.Free += v.Free
+		if v.State == api.Direct || v.State == api.Redirected {
+			a.usable = append(a.usable, v.Name)
+		}
 		a.volumeAccess(v)
 		a.volumeSpace(v)
 	}

@@ -53,6 +53,9 @@ func parseSnapshotName(s *records.Schedule, name string) *seriesSnapshot {
 	return &seriesSnapshot{name: name, number: number, started: started}
 }
 
+// OwnsSnapshot reports whether s has taken the named snapshot.
+func OwnsSnapshot(s *records.Schedule, name string) bool { return parseSnapshotName(s, name) != nil }
+
 // snapshotSeries lists a schedule's snapshots, the oldest first. A run with more images than fit
 // into one snapshot has several with the same time.
 type snapshotSeries []*seriesSnapshot

@@ -1,0 +1,42 @@
+package backup
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/snapshot"
+	"lunar/datapath/protocol"
+)
+
+// SnapshotPrefix returns how the names of the snapshots begin that runs to a destination take.
+func SnapshotPrefix(location, envFile string) string {
+	o := destination.Options{Location: location, EnvFile: envFile}
+	return snapshot.TemporaryPrefix + "to-" + shortHash(o.Identity()) + "-"
+}
+
+// recordDestination notes in the volume's record for which destination the run's snapshots are, since
+// their names have only its hash. It forgets the destinations that have no snapshot any more.
+func (r *backupRun) recordDestination(ctx context.Context) error {
+	prefix := r.snapshotPrefix()
+	if r.v.Record().Destinations[prefix] != "" {
+		return nil
+	}
+	kept, err := r.snapshots(ctx, protocol.IsBackupSnapshot)
+	if err != nil {
+		return err
+	}
+	_, err = r.svc.db.UpdateVolume(ctx, r.v.ID, func(v *records.Volume) error {
+		known := map[string]string{prefix: r.order.To}
+		maps.Copy(known, v.Destinations)
+		maps.DeleteFunc(known, func(prefix, _ string) bool {
+			return !slices.ContainsFunc(kept, func(s protocol.Snapshot) bool { return strings.HasPrefix(s.Name, prefix) })
+		})
+		v.Destinations = known
+		return nil
+	})
+	return err
+}

@@ -1,0 +1,54 @@
+package snapshotspace
+
+import (
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/backup"
+	"lunar/appliance/service/schedule"
+	"lunar/datapath/protocol"
+)
+
+// byOwner returns the owners of a volume's snapshots, which are sorted by name, and the images of each.
+func byOwner(
+	v *records.Volume, schedules []records.Schedule, all []protocol.Snapshot,
+) (space api.SnapshotSpace, groups [][]protocol.Snapshot) {
+	schedules = slices.DeleteFunc(schedules, func(s records.Schedule) bool { return s.VolumeID != v.ID })
+	index, i := map[string]int{}, 0
+	for n, image := range all {
+		if n == 0 || image.Name != all[n-1].Name {
+			key, owner := ownerOf(v, schedules, image.Name)
+			known := false
+			if i, known = index[key]; !known {
+				i, index[key] = len(groups), len(groups)
+				space.Owners, groups = append(space.Owners, owner), append(groups, nil)
+			}
+			space.Owners[i].Snapshots = append(space.Owners[i].Snapshots, image.Name)
+			space.Snapshots++
+		}
+		groups[i] = append(groups[i], image)
+	}
+	return space, groups
+}
+
+// ownerOf returns the owner of a snapshot, and a key that is equal for all of that owner's.
+func ownerOf(v *records.Volume, schedules []records.Schedule, name string) (key string, owner api.SnapshotOwner) {
+	if !protocol.IsBackupSnapshot(name) {
+		for i := range schedules {
+			if s := &schedules[i]; schedule.OwnsSnapshot(s, name) {
+				return s.ID, api.SnapshotOwner{Kind: api.OwnerSchedule, Schedules: []string{s.Name}}
+			}
+		}
+		return api.OwnerUser, api.SnapshotOwner{Kind: api.OwnerUser}
+	}
+	prefix := name[:strings.LastIndex(name, "-")+1]
+	owner = api.SnapshotOwner{Kind: api.OwnerBackup, Destination: v.Destinations[prefix]}
+	for i := range schedules {
+		if s := &schedules[i]; s.Task == api.TaskBackup && backup.SnapshotPrefix(s.To, s.EnvFile) == prefix {
+			owner.Destination, owner.Schedules = s.To, append(owner.Schedules, s.Name)
+		}
+	}
+	return prefix, owner
+}

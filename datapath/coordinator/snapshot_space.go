@@ -1,0 +1,75 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// extentsPerCheck bounds the work of SnapshotSpace between two looks at its context and the term.
+const extentsPerCheck = 4096
+
+// SnapshotSpace returns the bytes that deleting all the listed snapshots would free, and for each
+// group those that deleting that group alone would. It reads the extents of all files. I/O goes on
+// meanwhile, so the result is of no single instant.
+func (c *Coordinator) SnapshotSpace(
+	ctx context.Context, groups [][]protocol.Snapshot,
+) (total int64, alone []int64, err error) {
+	if err := c.term.enter(); err != nil {
+		return 0, nil, err
+	}
+	defer c.exit(&err)
+	live, err := c.fs.Walk(".")
+	var images catalog.BlockSet
+	for _, st := range live {
+		if err == nil && !st.Unreadable() {
+			err = c.addBlocks(ctx, &images, st.Path, st.Size)
+		}
+	}
+	sets := make([]catalog.BlockSet, len(groups))
+	for i, group := range groups {
+		for _, s := range group {
+			if err == nil {
+				err = c.addBlocks(ctx, &sets[i], path.Join(catalog.SnapshotFolder, s.Name, s.Path), s.Size)
+			}
+		}
+	}
+	if err != nil {
+		return 0, nil, fmt.Errorf("measure snapshots: %w", err)
+	}
+	total, alone = catalog.BytesBeyond(images, sets)
+	return total, alone, nil
+}
+
+// addBlocks adds the blocks of a file, unless it has just been deleted.
+func (c *Coordinator) addBlocks(ctx context.Context, to *catalog.BlockSet, file string, size int64) error {
+	f, err := c.fs.Open(file, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer func() { _ = f.Close() }()
+	for rest := (layout.Range{Len: size}); rest.Len > 0; {
+		extents, front, err := filesystem.FirstExtents(f, rest, extentsPerCheck)
+		if err = errors.Join(err, c.term.checkActive(ctx)); err != nil {
+			return err
+		}
+		for _, e := range extents {
+			if e.State != layout.Withheld {
+				to.Add(layout.Range{Off: e.DevOff, Len: e.Len})
+			}
+		}
+		rest = layout.Range{Off: front.End(), Len: rest.Len - front.Len}
+	}
+	return nil
+}
