@@ -21,11 +21,13 @@ var operationTexts = map[string]struct{ id, text string }{
 	"GET /v1/audit":        {"streamAudit", "Streams the audit log, oldest first."},
 	"GET /v1/top":          {"", "Measures the I/O of the whole cluster. The call takes as long as `window`."},
 	"GET /v1/trace/io":     {"traceIO", "Streams reports of where the node's I/O spends its time."},
-	"GET /v1/history":      {"getHistory", "Returns the load of the last 24 hours."},
-	"GET /v1/settings":     {"listSettings", "Lists the configuration with which the node runs."},
-	"GET /v1/reasons":      {"getReasons", "Explains each reason for a volume's state."},
-	"GET /v1/token":        {"getOwnToken", "Describes the caller's token."},
-	"POST /v1/tokens":      {"createAPIToken", "Makes a token. Its secret is shown only in this answer."},
+
+	"GET /v1/volumes/{volume}/snapshot-space": {"getSnapshotSpace", "Returns what the snapshots hold, and whose they are."},
+	"GET /v1/history":                         {"getHistory", "Returns the load of the last 24 hours."},
+	"GET /v1/settings":                        {"listSettings", "Lists the configuration with which the node runs."},
+	"GET /v1/reasons":                         {"getReasons", "Explains each reason for a volume's state."},
+	"GET /v1/token":                           {"getOwnToken", "Describes the caller's token."},
+	"POST /v1/tokens":                         {"createAPIToken", "Makes a token. Its secret is shown only in this answer."},
 
 	"GET /v1/cluster/save":   {"saveCluster", "Returns the cluster's database, secrets included."},
 	"POST /v1/cluster/token": {"createJoinToken", ""},

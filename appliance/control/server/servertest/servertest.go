@@ -31,6 +31,7 @@ type serverBackends interface {
 	server.Web
 	server.Alerts
 	server.Capacity
+	server.SnapshotSpace
 	server.Console
 	server.ImageSnapshots
 	server.Attachments
