@@ -18,6 +18,10 @@ const (
 	FeatureBackupVerify = "backup-verify"
 	// FeatureBackupExempt means ChangeImage.BackupExempt.
 	FeatureBackupExempt = "backup-exempt"
+	// FeatureRestoreInPlace means the route of RestoreInPlace, and a node's part in such a restore.
+	FeatureRestoreInPlace = "restore-in-place"
+	// FeatureDatabaseSchedules means TaskDatabase.
+	FeatureDatabaseSchedules = "database-schedules"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -38,6 +42,8 @@ var abilities = map[string]string{
 	FeatureCronRules:          "read these times as cron does",
 	FeatureBackupVerify:       "verify backups",
 	FeatureBackupExempt:       "note that an image needs no backup",
+	FeatureRestoreInPlace:     "restore an image in place",
+	FeatureDatabaseSchedules:  "save the database by a schedule",
 	FeatureAttachments:        "attach hosts to an image",
 	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
 	FeatureImageSnapshots:     "list the snapshots of an image",

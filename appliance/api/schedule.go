@@ -14,7 +14,8 @@ const (
 	TaskCheck    = "check" // of the file system, without a repair
 	TaskRepair   = "repair"
 	TaskTrim     = "trim"
-	TaskVerify   = "verify" // of the volume's backups at a destination
+	TaskVerify   = "verify"   // of the volume's backups at a destination
+	TaskDatabase = "database" // saves the cluster's database; it has no sources
 )
 
 // The results of a schedule's run.
@@ -47,6 +48,8 @@ type ScheduleSpec struct {
 	Force   bool     `json:"force,omitempty"`   // accept a destination that fails; not stored
 
 	ReadPercent int `json:"readPercent,omitempty"` // share of the files that a verify reads; 0: by the catalog only
+	// Unencrypted lets the database, with its secrets, go to a destination of rclone without a key.
+	Unencrypted bool `json:"unencrypted,omitempty"`
 }
 
 // ChangeSchedule changes the fields of a ScheduleSpec that are given.
@@ -62,7 +65,8 @@ type ChangeSchedule struct {
 	Paused  *bool    `json:"paused,omitempty"` // true also cancels a run
 	Force   bool     `json:"force,omitempty"`  // accept a destination that fails
 
-	ReadPercent *int `json:"readPercent,omitempty"`
+	ReadPercent *int  `json:"readPercent,omitempty"`
+	Unencrypted *bool `json:"unencrypted,omitempty"`
 }
 
 // Schedule is a task that the cluster repeats.

@@ -186,7 +186,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	p.transfers = transfer.NewService(transfer.Deps{
 		Node: d.config.Node.Name, Log: d.log, Jobs: p.jobs, Socket: d.config.Socket,
 		Changes: p.changes, Events: p.events, Membership: p.membership, Volumes: p.volumes,
-		Holds: p.holds, Exports: p.exports, Sessions: p.sessions, Images: p.images,
+		Holds: p.holds, Exports: p.exports, Targets: p.targets, Sessions: p.sessions, Images: p.images,
 	})
 	p.setups = setup.NewService(setup.Deps{
 		DB: d.db, Events: p.events, Volumes: p.volumes, Targets: export.NewSetupAccess(p.targets),

@@ -43,7 +43,7 @@ var whoMayCall = map[string]string{
 		GET settings, GET web, GET web/users, DELETE web/users/*, GET tokens, DELETE tokens/*, GET audit,
 		POST schedules, PATCH schedules/*, DELETE schedules/*, POST schedules/*/run, PUT volumes/*/auto-grow,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
-		GET backup-points, POST backup-points, POST backup-points/restore`,
+		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place`,
 	"": `
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
@@ -209,6 +209,7 @@ func checkDestinations(b *testNode, admin *remoteCaller) {
 	admin.want("403", "POST /v1/backup-points", run(""))
 	admin.want("403", "GET /v1/backup-points?from="+folder, "")
 	admin.want("403", "POST /v1/backup-points/restore", restore)
+	admin.want("403", "POST /v1/backup-points/restore-in-place", restore)
 	_, err := b.client.CreateSchedule(b.t.Context(),
 		api.ScheduleSpec{Name: "leap", Task: api.TaskBackup, Sources: []string{"Own"}, When: "0 0 29 2 *", Keep: "all", To: folder})
 	must(b.t, err)

@@ -104,6 +104,15 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 	})
 }
 
+// ReplaceImage is like Revert, but takes the content from the image at from, which ceases to exist. The
+// image at p must be m.Image, or be missing if that is 0. In both cases the snapshots at p stay its own.
+func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p string) error {
+	if err := filesystem.CheckPath(from); err != nil {
+		return err
+	}
+	return c.changeImage(ctx, m, p, "replace", func() error { return c.tree.MoveOver(m, from, p) })
+}
+
 // Diff returns, in order, the ranges of an image whose blocks two snapshots do not share. A range
 // rewritten with the same data counts as different.
 func (c *Coordinator) Diff(ctx context.Context, p, from, to string) (changed []layout.Range, err error) {

@@ -92,6 +92,15 @@ func (v *Volume) Revert(ctx context.Context, name, path string) error {
 	})
 }
 
+// ReplaceImage moves the image at from into the place of the one at path, which keeps its identity and
+// snapshots. That one must have the ID old, or be missing if old is 0. Neither may be open on any node.
+func (v *Volume) ReplaceImage(ctx context.Context, from, path string, old protocol.ImageID) error {
+	replace := func(ctx context.Context, c protocol.Coordinator, m protocol.Meta) error {
+		return c.ReplaceImage(ctx, m, from, path)
+	}
+	return v.changeOnce(ctx, protocol.Meta{Image: old}, replace)
+}
+
 // Diff returns, in order, the byte ranges of an image that differ between two snapshots.
 func (v *Volume) Diff(ctx context.Context, path, from, to string) (changed []layout.Range, err error) {
 	v.countMetadata(0)

@@ -88,6 +88,13 @@ func (sv *Server) Revert(ctx context.Context, m *wirepb.RevertRequest) (*wirepb.
 	})
 }
 
+// ReplaceImage implements the service.
+func (sv *Server) ReplaceImage(ctx context.Context, m *wirepb.ReplaceImageRequest) (*wirepb.Done, error) {
+	return runChange(ctx, m.GetMeta(), func(s *nodeSession, meta protocol.Meta) error {
+		return s.coord.ReplaceImage(ctx, meta, string(m.GetFrom()), string(m.GetPath()))
+	})
+}
+
 // Diff implements the service.
 func (sv *Server) Diff(m *wirepb.DiffRequest, stream wirepb.Layouts_DiffServer) error {
 	s, err := sessionOf(stream.Context())
@@ -179,6 +186,15 @@ func (c *Client) CloneSnapshot(ctx context.Context, m protocol.Meta, name, path,
 func (c *Client) Revert(ctx context.Context, m protocol.Meta, name, path string) error {
 	return c.do(ctx, "revert "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
 		_, err := api.Revert(ctx, &wirepb.RevertRequest{Meta: metaOut(m), Name: []byte(name), Path: []byte(path)})
+		return err
+	})
+}
+
+// ReplaceImage makes the file of one image that of another.
+func (c *Client) ReplaceImage(ctx context.Context, m protocol.Meta, from, path string) error {
+	req := &wirepb.ReplaceImageRequest{Meta: metaOut(m), From: []byte(from), Path: []byte(path)}
+	return c.do(ctx, "replace "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
+		_, err := api.ReplaceImage(ctx, req)
 		return err
 	})
 }

@@ -144,12 +144,20 @@ func (c backupCommands) showPoints(all []api.BackupPoint) error {
 
 func (c backupCommands) restoreCommand() *cobra.Command {
 	var r api.RestoreBackup
+	var inPlace, force bool
 	var from destinationFlags
-	cmd := c.verb("restore VOLUME/PATH --from DESTINATION [--point POINT] [--as VOLUME/PATH] [--env-file FILE] [--timeout D]",
-		"Bring an image of a restore point back, beside the old one", 1, func(ctx context.Context, args []string) (err error) {
+	cmd := c.verb("restore VOLUME/PATH --from DESTINATION [--point POINT] [--as VOLUME/PATH] [--in-place [--force]] "+
+		"[--env-file FILE] [--timeout D]",
+		"Bring an image of a restore point back, beside the old one or in its place", 1, func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
+			}
+			if inPlace {
+				return c.restoreInPlace(ctx, api.RestoreInPlace{RestoreBackup: r, Force: force})
+			}
+			if force {
+				return usagef("--force goes with --in-place")
 			}
 			var image api.Image
 			err = c.withProgress(ctx, r.Image, func() (err error) { image, err = c.client.RestoreBackup(ctx, r); return err })
@@ -165,6 +173,8 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	cmd.Flags().StringVar(&r.Point, "point", "", "a point's name or its start, such as 20260131; default: the newest")
 	cmd.Flags().StringVar(&r.As, "as", "", "the new image, on any volume; default: the old name with the point's")
+	cmd.Flags().BoolVar(&inPlace, "in-place", false, "replace the image, or --as, which stays the same disk to its hosts")
+	cmd.Flags().BoolVar(&force, "force", false, "replace it although hosts are logged in")
 	return cmd
 }
 

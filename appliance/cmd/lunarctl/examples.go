@@ -80,9 +80,10 @@ lunarctl snapshot delete Volume1@monday --force   # of all its images`,
 
 	"backup run": `lunarctl backup run Volume1 --to /mnt/backup --keep '7 daily, 4 weekly'
 lunarctl backup run Volume1 --to rclone:offsite:lunar`,
-	"backup points":  "lunarctl backup points Volume1 --from /mnt/backup",
-	"backup restore": "lunarctl backup restore Volume1/vm1.img --from /mnt/backup --point 20260131",
-	"backup delete":  "lunarctl backup delete Volume1/old.img --from /mnt/backup --dry-run",
+	"backup points": "lunarctl backup points Volume1 --from /mnt/backup",
+	"backup restore": `lunarctl backup restore Volume1/vm1.img --from /mnt/backup --point 20260131
+lunarctl backup restore Volume1/vm1.img --from /mnt/backup --in-place`,
+	"backup delete": "lunarctl backup delete Volume1/old.img --from /mnt/backup --dry-run",
 	"backup begin": `lunarctl backup begin Volume1 --snapshot tuesday --since monday
 lunarctl backup begin Volume1 --image Volume1/vm1.img --listen 192.0.2.10:10810 --keys keys`,
 	"backup end":  "lunarctl backup end Volume1",

@@ -15,9 +15,14 @@ func requireAges(ctx context.Context, client *api.Client, keep string) error {
 	if !ageWord.MatchString(keep) {
 		return nil
 	}
+	return requireFeature(ctx, client, api.FeatureKeepAges)
+}
+
+// requireFeature refuses a node that lacks a feature.
+func requireFeature(ctx context.Context, client *api.Client, feature string) error {
 	v, err := client.Version(ctx)
 	if err != nil {
 		return err
 	}
-	return api.RequireFeature(v.Node, v.Features, api.FeatureKeepAges)
+	return api.RequireFeature(v.Node, v.Features, feature)
 }

@@ -13,6 +13,7 @@ type BackupPoints interface {
 	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
 	BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error)
 	RestoreBackup(ctx context.Context, r api.RestoreBackup) (api.Image, error)
+	RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (api.ReplacedImage, error)
 	DeleteBackup(ctx context.Context, r api.DeleteBackup) (api.BackupDeletion, error)
 }
 
@@ -27,6 +28,8 @@ func backupPointRoutes(b BackupPoints) []Route {
 			token(admin).tokenOptions(backupPointsOptions),
 		value1("POST /v1/backup-points/restore", b.RestoreBackup, body[api.RestoreBackup]()).
 			token(admin).tokenOptions(withBody(restoreBackupOptions)),
+		value1("POST /v1/backup-points/restore-in-place", b.RestoreInPlace, body[api.RestoreInPlace]()).
+			token(admin).tokenOptions(withBody(restoreInPlaceOptions)),
 		value1("POST /v1/backup-points/delete", b.DeleteBackup, body[api.DeleteBackup]()).socketOnly(),
 	}
 }
@@ -58,6 +61,10 @@ func runBackupOptions(c *checkedRequest, r api.RunBackup) error {
 		return needsSocket("a backup's retention or series")
 	}
 	return c.checkDestination(r.To, r.EnvFile)
+}
+
+func restoreInPlaceOptions(c *checkedRequest, r api.RestoreInPlace) error {
+	return restoreBackupOptions(c, r.RestoreBackup)
 }
 
 func restoreBackupOptions(c *checkedRequest, r api.RestoreBackup) error {

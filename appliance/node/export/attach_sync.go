@@ -22,8 +22,11 @@ const pathSyncTarget = "/node/v1/targets/sync"
 // syncLimit bounds the wait for another node in an attach or a detach.
 const syncLimit = 20 * time.Second
 
-// RegisterPeerRoutes adds the route by which other nodes announce an attach or a detach.
+// RegisterPeerRoutes serves pathWithhold and pathSyncTarget.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST "+pathWithhold, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.peers, w, r, svc.withholdHere)
+	})
 	mux.HandleFunc("POST "+pathSyncTarget, func(w http.ResponseWriter, r *http.Request) {
 		peers.Handle(svc.peers, w, r, func(ctx context.Context, name string) (struct{}, error) {
 			return struct{}{}, svc.syncTarget(ctx, name)

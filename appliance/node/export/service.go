@@ -176,7 +176,7 @@ func (svc *Service) DeleteTarget(ctx context.Context, name string, force bool) e
 
 // checkUnused refuses a target that has sessions or LUNs.
 func (svc *Service) checkUnused(ctx context.Context, t *exportedTarget) error {
-	if err := svc.checkLoggedOut(ctx, t); err != nil {
+	if err := svc.checkLoggedOut(ctx, t.name); err != nil {
 		return err
 	}
 	if len(t.luns) > 0 {
@@ -187,14 +187,14 @@ func (svc *Service) checkUnused(ctx context.Context, t *exportedTarget) error {
 }
 
 // checkLoggedOut refuses a target to which an initiator is logged in, on any node.
-func (svc *Service) checkLoggedOut(ctx context.Context, t *exportedTarget) error {
+func (svc *Service) checkLoggedOut(ctx context.Context, target string) error {
 	for _, s := range svc.front.Sessions() {
-		if s.Target == t.name {
-			return api.Errorf(api.Refused, "%s is logged in to target %s from %s", s.Initiator, t.name, s.Remote).
+		if s.Target == target {
+			return api.Errorf(api.Refused, "%s is logged in to target %s from %s", s.Initiator, target, s.Remote).
 				WithHint("log it out, or give --force: its I/O fails then")
 		}
 	}
-	return svc.sessions.checkNoneElsewhere(ctx, t.name)
+	return svc.sessions.checkNoneElsewhere(ctx, target)
 }
 
 // Map implements server.Targets.
@@ -318,7 +318,7 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force
 		return api.Errorf(api.NotFound, "target %s has no LUN %d", t.name, number)
 	}
 	if !force {
-		if err := svc.checkLoggedOut(ctx, t); err != nil {
+		if err := svc.checkLoggedOut(ctx, t.name); err != nil {
 			return err
 		}
 	}

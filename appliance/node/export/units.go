@@ -43,6 +43,9 @@ func (tbl *Table) acquireUnit(ctx context.Context, l records.LUN) (*Unit, error)
 		u.luns++
 		return u, nil
 	}
+	if tbl.isWithheld(key) {
+		return nil, errWithheld
+	}
 	v := tbl.volumes.ByID(l.VolumeID)
 	if v == nil {
 		return nil, api.Errorf(api.NotFound, "its volume is gone")

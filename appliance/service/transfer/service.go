@@ -44,6 +44,7 @@ type Deps struct {
 	Volumes    *volumes.Table
 	Holds      *volumes.Holds
 	Exports    *export.Table
+	Targets    *export.Service
 	Sessions   *export.SessionList
 	Images     *images.Service
 }
@@ -60,6 +61,7 @@ type Service struct {
 	volumes    *volumes.Table
 	holds      *volumes.Holds
 	exports    *export.Table
+	targets    *export.Service
 	sessions   *export.SessionList
 	images     *images.Service
 
@@ -71,7 +73,7 @@ func NewService(d Deps) *Service {
 	return &Service{
 		name: d.Node, log: d.Log, jobs: d.Jobs, socket: d.Socket, changes: d.Changes,
 		events: d.Events, membership: d.Membership, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports, sessions: d.Sessions, images: d.Images,
+		exports: d.Exports, targets: d.Targets, sessions: d.Sessions, images: d.Images,
 	}
 }
 
@@ -80,6 +82,7 @@ const (
 	maxTransfers     = 16               // running on one node
 	transferEndLimit = 30 * time.Second // to finish or drop one
 	sweepInterval    = 2 * time.Second  // between checks for volumes that need a sweep
+	sweepAgain       = 10 * time.Minute // a node that died may never start again
 )
 
 // transferRegistry tracks the running transfers. The zero value is ready to use.
@@ -106,6 +109,8 @@ type imageTransfer struct {
 	endJob   func() // may be repeated
 
 	snapshot *protocol.Snapshot // the exported snapshot; nil for the current content
+
+	replacing *replacingImport // nil unless it is a Replacement
 
 	image   *volume.Image
 	server  *nbd.Server
@@ -200,6 +205,12 @@ func (t *transferRegistry) stop() {
 
 // Transfer implements server.Transfers.
 func (svc *Service) Transfer(ctx context.Context, r api.Transfer, ready func(api.TransferPoint) error) error {
+	return svc.transfer(ctx, r, nil, ready)
+}
+
+func (svc *Service) transfer(
+	ctx context.Context, r api.Transfer, replacing *replacingImport, ready func(api.TransferPoint) error,
+) error {
 	ctx, leave, err := svc.registry.admit(ctx)
 	if err != nil {
 		return err
@@ -210,7 +221,7 @@ func (svc *Service) Transfer(ctx context.Context, r api.Transfer, ready func(api
 	ctx, job := svc.jobs.Start(ctx, kind, r.Image, r.Size)
 	endJob := sync.OnceFunc(func() { svc.jobs.End(job) })
 	defer endJob()
-	t, err := svc.openTransfer(ctx, r, job, endJob)
+	t, err := svc.openTransfer(ctx, r, replacing, job, endJob)
 	if err != nil {
 		svc.registry.openFailed()
 		return operation.APIError(err)
@@ -245,7 +256,9 @@ func (t *imageTransfer) await(ctx context.Context) error {
 	return nil
 }
 
-func (svc *Service) openTransfer(ctx context.Context, r api.Transfer, job *operation.Job, endJob func()) (_ *imageTransfer, err error) {
+func (svc *Service) openTransfer(
+	ctx context.Context, r api.Transfer, replacing *replacingImport, job *operation.Job, endJob func(),
+) (_ *imageTransfer, err error) {
 	volume, path, err := api.SplitImage(r.Image)
 	if err != nil {
 		return nil, err
@@ -257,6 +270,7 @@ func (svc *Service) openTransfer(ctx context.Context, r api.Transfer, job *opera
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails
 	t := &imageTransfer{svc: svc, request: r, v: v, path: path, job: job, endJob: endJob, done: make(chan struct{})}
+	t.replacing = replacing
 	t.point.ID = hex.EncodeToString(id[:])
 	t.point.Name, t.point.Socket = r.Image, svc.socket+"."+t.point.ID[:8]
 	t.workPath = images.TransferFolder + svc.name + "/" + t.point.ID
@@ -292,14 +306,18 @@ func (t *imageTransfer) servedPath() string {
 
 // openImport creates the temporary image, after checking the final name and the free space.
 func (t *imageTransfer) openImport(ctx context.Context, att *volumes.Attachment) error {
-	r := t.request
+	r := &t.request
 	if r.Size <= 0 || r.Data < 0 || r.Data > r.Size {
 		return api.Errorf(api.Invalid, "an image of %d bytes with %d bytes of data cannot be", r.Size, r.Data)
 	}
 	if images.IsTransfer(t.path) {
 		return api.Errorf(api.Invalid, "%s is a name that Lunar keeps", r.Image)
 	}
-	if err := t.checkNameFree(ctx, att); err != nil {
+	check := t.checkNameFree
+	if t.replacing != nil {
+		check = t.checkReplaceable
+	}
+	if err := check(ctx, att); err != nil {
 		return err
 	}
 	space, err := att.IO.Space(ctx)
@@ -316,8 +334,8 @@ func (t *imageTransfer) openImport(ctx context.Context, att *volumes.Attachment)
 			WithHint("delete images, or enlarge the LUN and run `lunarctl volume grow`; nothing was imported")
 	}
 	unit := int64(t.blockSize(att))
-	t.request.Size = (r.Size + unit - 1) / unit * unit
-	err = att.IO.Create(ctx, t.workPath, protocol.CreateOptions{Size: t.request.Size, Thick: r.Thick,
+	r.Size = (r.Size + unit - 1) / unit * unit
+	err = att.IO.Create(ctx, t.workPath, protocol.CreateOptions{Size: r.Size, Thick: r.Thick,
 		Eager: r.Thick, Progress: t.job.SetDone})
 	return images.ExplainTooLarge(r.Image, r.Size, err)
 }
@@ -422,7 +440,10 @@ func (svc *Service) FinishTransfer(ctx context.Context, id string) (api.Image, e
 	if t.request.Export {
 		kind, done = "image.export", "exported"
 	}
-	svc.events.Record(ctx, records.Event{Kind: kind, Volume: t.v.Name(), Text: fmt.Sprintf("image %s was %s", t.request.Image, done)})
+	if t.replacing == nil { // its caller knows more
+		text := fmt.Sprintf("image %s was %s", t.request.Image, done)
+		svc.events.Record(ctx, records.Event{Kind: kind, Volume: t.v.Name(), Text: text})
+	}
 	if s := t.snapshot; s != nil {
 		return api.Image{Volume: t.v.Name(), Path: t.path, Size: s.Size, Allocated: s.Exclusive, Modified: t.point.Taken}, nil
 	}
@@ -458,6 +479,9 @@ func (t *imageTransfer) finish(ctx context.Context) error {
 	defer stop()
 	if err := errors.Join(synced, t.closeImage(closing)); err != nil {
 		return err
+	}
+	if t.replacing != nil {
+		return t.replace(ctx)
 	}
 	return t.rename(closing)
 }
@@ -544,14 +568,14 @@ func (t *imageTransfer) cleanUp(ctx context.Context) error {
 }
 
 // RunSweeper deletes the sockets and temporary images of transfers whose daemon died. It sweeps
-// each volume once, and runs until ctx ends.
+// each volume every sweepAgain, and runs until ctx ends.
 func (svc *Service) RunSweeper(ctx context.Context) {
 	svc.sweepSockets()
-	swept := map[string]bool{}
+	swept := map[string]time.Time{}
 	for {
 		for _, v := range svc.volumes.All() {
-			if !swept[v.ID] {
-				swept[v.ID] = svc.sweepTransfers(ctx, v)
+			if time.Since(swept[v.ID]) > sweepAgain && svc.sweepTransfers(ctx, v) {
+				swept[v.ID] = time.Now()
 			}
 		}
 		if clock.Sleep(ctx, sweepInterval) != nil {

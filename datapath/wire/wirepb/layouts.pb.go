@@ -3092,6 +3092,66 @@ func (x *CloneSnapshotRequest) GetTo() []byte {
 	return nil
 }
 
+type ReplaceImageRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	From          []byte                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	Path          []byte                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplaceImageRequest) Reset() {
+	*x = ReplaceImageRequest{}
+	mi := &file_layouts_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplaceImageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplaceImageRequest) ProtoMessage() {}
+
+func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplaceImageRequest.ProtoReflect.Descriptor instead.
+func (*ReplaceImageRequest) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *ReplaceImageRequest) GetMeta() *Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *ReplaceImageRequest) GetFrom() []byte {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *ReplaceImageRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
 type RevertRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
@@ -3103,7 +3163,7 @@ type RevertRequest struct {
 
 func (x *RevertRequest) Reset() {
 	*x = RevertRequest{}
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3115,7 +3175,7 @@ func (x *RevertRequest) String() string {
 func (*RevertRequest) ProtoMessage() {}
 
 func (x *RevertRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3128,7 +3188,7 @@ func (x *RevertRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertRequest.ProtoReflect.Descriptor instead.
 func (*RevertRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{48}
+	return file_layouts_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RevertRequest) GetMeta() *Meta {
@@ -3163,7 +3223,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3235,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3248,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{49}
+	return file_layouts_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DiffRequest) GetPath() []byte {
@@ -3221,7 +3281,7 @@ type DiffPage struct {
 
 func (x *DiffPage) Reset() {
 	*x = DiffPage{}
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3233,7 +3293,7 @@ func (x *DiffPage) String() string {
 func (*DiffPage) ProtoMessage() {}
 
 func (x *DiffPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3246,7 +3306,7 @@ func (x *DiffPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffPage.ProtoReflect.Descriptor instead.
 func (*DiffPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{50}
+	return file_layouts_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DiffPage) GetChanged() []*Range {
@@ -3265,7 +3325,7 @@ type FileRequest struct {
 
 func (x *FileRequest) Reset() {
 	*x = FileRequest{}
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3277,7 +3337,7 @@ func (x *FileRequest) String() string {
 func (*FileRequest) ProtoMessage() {}
 
 func (x *FileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3290,7 +3350,7 @@ func (x *FileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileRequest.ProtoReflect.Descriptor instead.
 func (*FileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{51}
+	return file_layouts_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FileRequest) GetPath() []byte {
@@ -3320,7 +3380,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3392,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3405,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{52}
+	return file_layouts_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *File) GetPath() []byte {
@@ -3441,7 +3501,7 @@ type FilePage struct {
 
 func (x *FilePage) Reset() {
 	*x = FilePage{}
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3513,7 @@ func (x *FilePage) String() string {
 func (*FilePage) ProtoMessage() {}
 
 func (x *FilePage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3526,7 @@ func (x *FilePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePage.ProtoReflect.Descriptor instead.
 func (*FilePage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{53}
+	return file_layouts_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FilePage) GetFiles() []*File {
@@ -3490,7 +3550,7 @@ type MakeFileRequest struct {
 
 func (x *MakeFileRequest) Reset() {
 	*x = MakeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3502,7 +3562,7 @@ func (x *MakeFileRequest) String() string {
 func (*MakeFileRequest) ProtoMessage() {}
 
 func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3515,7 +3575,7 @@ func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeFileRequest.ProtoReflect.Descriptor instead.
 func (*MakeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{54}
+	return file_layouts_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MakeFileRequest) GetMeta() *Meta {
@@ -3570,7 +3630,7 @@ type RemoveFileRequest struct {
 
 func (x *RemoveFileRequest) Reset() {
 	*x = RemoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +3642,7 @@ func (x *RemoveFileRequest) String() string {
 func (*RemoveFileRequest) ProtoMessage() {}
 
 func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +3655,7 @@ func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveFileRequest.ProtoReflect.Descriptor instead.
 func (*RemoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{55}
+	return file_layouts_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RemoveFileRequest) GetMeta() *Meta {
@@ -3624,7 +3684,7 @@ type MoveFileRequest struct {
 
 func (x *MoveFileRequest) Reset() {
 	*x = MoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3636,7 +3696,7 @@ func (x *MoveFileRequest) String() string {
 func (*MoveFileRequest) ProtoMessage() {}
 
 func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3649,7 +3709,7 @@ func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveFileRequest.ProtoReflect.Descriptor instead.
 func (*MoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{56}
+	return file_layouts_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MoveFileRequest) GetMeta() *Meta {
@@ -3696,7 +3756,7 @@ type ChangeFileRequest struct {
 
 func (x *ChangeFileRequest) Reset() {
 	*x = ChangeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3708,7 +3768,7 @@ func (x *ChangeFileRequest) String() string {
 func (*ChangeFileRequest) ProtoMessage() {}
 
 func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3721,7 +3781,7 @@ func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeFileRequest.ProtoReflect.Descriptor instead.
 func (*ChangeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{57}
+	return file_layouts_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ChangeFileRequest) GetMeta() *Meta {
@@ -3783,7 +3843,7 @@ type AttributeRequest struct {
 
 func (x *AttributeRequest) Reset() {
 	*x = AttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +3855,7 @@ func (x *AttributeRequest) String() string {
 func (*AttributeRequest) ProtoMessage() {}
 
 func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +3868,7 @@ func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeRequest.ProtoReflect.Descriptor instead.
 func (*AttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{58}
+	return file_layouts_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AttributeRequest) GetPath() []byte {
@@ -3834,7 +3894,7 @@ type AttributeReply struct {
 
 func (x *AttributeReply) Reset() {
 	*x = AttributeReply{}
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3846,7 +3906,7 @@ func (x *AttributeReply) String() string {
 func (*AttributeReply) ProtoMessage() {}
 
 func (x *AttributeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3859,7 +3919,7 @@ func (x *AttributeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeReply.ProtoReflect.Descriptor instead.
 func (*AttributeReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{59}
+	return file_layouts_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *AttributeReply) GetValue() []byte {
@@ -3878,7 +3938,7 @@ type AttributesReply struct {
 
 func (x *AttributesReply) Reset() {
 	*x = AttributesReply{}
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3890,7 +3950,7 @@ func (x *AttributesReply) String() string {
 func (*AttributesReply) ProtoMessage() {}
 
 func (x *AttributesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3903,7 +3963,7 @@ func (x *AttributesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributesReply.ProtoReflect.Descriptor instead.
 func (*AttributesReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{60}
+	return file_layouts_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AttributesReply) GetNames() [][]byte {
@@ -3928,7 +3988,7 @@ type ChangeAttributeRequest struct {
 
 func (x *ChangeAttributeRequest) Reset() {
 	*x = ChangeAttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3940,7 +4000,7 @@ func (x *ChangeAttributeRequest) String() string {
 func (*ChangeAttributeRequest) ProtoMessage() {}
 
 func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3953,7 +4013,7 @@ func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAttributeRequest.ProtoReflect.Descriptor instead.
 func (*ChangeAttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{61}
+	return file_layouts_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ChangeAttributeRequest) GetMeta() *Meta {
@@ -4224,7 +4284,11 @@ const file_layouts_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\fR\x04path\x12\x0e\n" +
-	"\x02to\x18\x04 \x01(\fR\x02to\"`\n" +
+	"\x02to\x18\x04 \x01(\fR\x02to\"f\n" +
+	"\x13ReplaceImageRequest\x12'\n" +
+	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\fR\x04from\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\fR\x04path\"`\n" +
 	"\rRevertRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -4300,7 +4364,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x16\n" +
 	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x16\n" +
 	"\x06create\x18\x06 \x01(\bR\x06create\x12\x16\n" +
-	"\x06exists\x18\a \x01(\bR\x06exists2\x8d\x12\n" +
+	"\x06exists\x18\a \x01(\bR\x06exists2\xd6\x12\n" +
 	"\aLayouts\x12=\n" +
 	"\aSession\x12\x17.lunar.wire.v1.FromNode\x1a\x15.lunar.wire.v1.ToNode(\x010\x01\x12B\n" +
 	"\x06Attach\x12\x1c.lunar.wire.v1.AttachRequest\x1a\x1a.lunar.wire.v1.AttachReply\x12;\n" +
@@ -4327,7 +4391,8 @@ const file_layouts_proto_rawDesc = "" +
 	"\tSnapshots\x12\x1f.lunar.wire.v1.SnapshotsRequest\x1a\x1b.lunar.wire.v1.SnapshotPage0\x01\x12K\n" +
 	"\x0eDeleteSnapshot\x12$.lunar.wire.v1.DeleteSnapshotRequest\x1a\x13.lunar.wire.v1.Done\x12I\n" +
 	"\rCloneSnapshot\x12#.lunar.wire.v1.CloneSnapshotRequest\x1a\x13.lunar.wire.v1.Done\x12;\n" +
-	"\x06Revert\x12\x1c.lunar.wire.v1.RevertRequest\x1a\x13.lunar.wire.v1.Done\x12=\n" +
+	"\x06Revert\x12\x1c.lunar.wire.v1.RevertRequest\x1a\x13.lunar.wire.v1.Done\x12G\n" +
+	"\fReplaceImage\x12\".lunar.wire.v1.ReplaceImageRequest\x1a\x13.lunar.wire.v1.Done\x12=\n" +
 	"\x04Diff\x12\x1a.lunar.wire.v1.DiffRequest\x1a\x17.lunar.wire.v1.DiffPage0\x01\x12:\n" +
 	"\aGetFile\x12\x1a.lunar.wire.v1.FileRequest\x1a\x13.lunar.wire.v1.File\x12C\n" +
 	"\n" +
@@ -4354,7 +4419,7 @@ func file_layouts_proto_rawDescGZIP() []byte {
 	return file_layouts_proto_rawDescData
 }
 
-var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_layouts_proto_goTypes = []any{
 	(*Done)(nil),                   // 0: lunar.wire.v1.Done
 	(*FromNode)(nil),               // 1: lunar.wire.v1.FromNode
@@ -4404,20 +4469,21 @@ var file_layouts_proto_goTypes = []any{
 	(*ImageSnapshot)(nil),          // 45: lunar.wire.v1.ImageSnapshot
 	(*DeleteSnapshotRequest)(nil),  // 46: lunar.wire.v1.DeleteSnapshotRequest
 	(*CloneSnapshotRequest)(nil),   // 47: lunar.wire.v1.CloneSnapshotRequest
-	(*RevertRequest)(nil),          // 48: lunar.wire.v1.RevertRequest
-	(*DiffRequest)(nil),            // 49: lunar.wire.v1.DiffRequest
-	(*DiffPage)(nil),               // 50: lunar.wire.v1.DiffPage
-	(*FileRequest)(nil),            // 51: lunar.wire.v1.FileRequest
-	(*File)(nil),                   // 52: lunar.wire.v1.File
-	(*FilePage)(nil),               // 53: lunar.wire.v1.FilePage
-	(*MakeFileRequest)(nil),        // 54: lunar.wire.v1.MakeFileRequest
-	(*RemoveFileRequest)(nil),      // 55: lunar.wire.v1.RemoveFileRequest
-	(*MoveFileRequest)(nil),        // 56: lunar.wire.v1.MoveFileRequest
-	(*ChangeFileRequest)(nil),      // 57: lunar.wire.v1.ChangeFileRequest
-	(*AttributeRequest)(nil),       // 58: lunar.wire.v1.AttributeRequest
-	(*AttributeReply)(nil),         // 59: lunar.wire.v1.AttributeReply
-	(*AttributesReply)(nil),        // 60: lunar.wire.v1.AttributesReply
-	(*ChangeAttributeRequest)(nil), // 61: lunar.wire.v1.ChangeAttributeRequest
+	(*ReplaceImageRequest)(nil),    // 48: lunar.wire.v1.ReplaceImageRequest
+	(*RevertRequest)(nil),          // 49: lunar.wire.v1.RevertRequest
+	(*DiffRequest)(nil),            // 50: lunar.wire.v1.DiffRequest
+	(*DiffPage)(nil),               // 51: lunar.wire.v1.DiffPage
+	(*FileRequest)(nil),            // 52: lunar.wire.v1.FileRequest
+	(*File)(nil),                   // 53: lunar.wire.v1.File
+	(*FilePage)(nil),               // 54: lunar.wire.v1.FilePage
+	(*MakeFileRequest)(nil),        // 55: lunar.wire.v1.MakeFileRequest
+	(*RemoveFileRequest)(nil),      // 56: lunar.wire.v1.RemoveFileRequest
+	(*MoveFileRequest)(nil),        // 57: lunar.wire.v1.MoveFileRequest
+	(*ChangeFileRequest)(nil),      // 58: lunar.wire.v1.ChangeFileRequest
+	(*AttributeRequest)(nil),       // 59: lunar.wire.v1.AttributeRequest
+	(*AttributeReply)(nil),         // 60: lunar.wire.v1.AttributeReply
+	(*AttributesReply)(nil),        // 61: lunar.wire.v1.AttributesReply
+	(*ChangeAttributeRequest)(nil), // 62: lunar.wire.v1.ChangeAttributeRequest
 }
 var file_layouts_proto_depIdxs = []int32{
 	2,  // 0: lunar.wire.v1.FromNode.hello:type_name -> lunar.wire.v1.Hello
@@ -4450,87 +4516,90 @@ var file_layouts_proto_depIdxs = []int32{
 	45, // 27: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
 	12, // 28: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
 	12, // 29: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 30: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
-	7,  // 31: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
-	52, // 32: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
-	12, // 33: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 34: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 35: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 36: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 37: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
-	1,  // 38: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
-	13, // 39: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
-	15, // 40: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
-	16, // 41: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
-	18, // 42: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
-	18, // 43: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
-	21, // 44: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
-	23, // 45: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
-	24, // 46: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
-	26, // 47: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
-	27, // 48: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
-	29, // 49: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
-	31, // 50: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
-	32, // 51: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
-	33, // 52: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
-	34, // 53: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
-	35, // 54: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
-	37, // 55: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
-	39, // 56: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
-	41, // 57: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
-	43, // 58: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
-	46, // 59: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
-	47, // 60: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
-	48, // 61: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
-	49, // 62: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
-	51, // 63: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
-	51, // 64: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
-	54, // 65: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
-	55, // 66: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
-	56, // 67: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
-	57, // 68: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
-	58, // 69: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
-	51, // 70: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
-	61, // 71: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
-	5,  // 72: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
-	14, // 73: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
-	0,  // 74: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
-	0,  // 75: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
-	19, // 76: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
-	0,  // 77: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
-	22, // 78: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
-	0,  // 79: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
-	25, // 80: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
-	0,  // 81: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
-	28, // 82: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
-	30, // 83: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
-	0,  // 84: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
-	0,  // 85: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
-	0,  // 86: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
-	0,  // 87: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
-	36, // 88: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
-	38, // 89: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
-	40, // 90: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
-	42, // 91: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
-	44, // 92: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
-	0,  // 93: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 94: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 95: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
-	50, // 96: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
-	52, // 97: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
-	53, // 98: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
-	0,  // 99: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
-	0,  // 100: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 101: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 102: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
-	59, // 103: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
-	60, // 104: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
-	0,  // 105: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
-	72, // [72:106] is the sub-list for method output_type
-	38, // [38:72] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	12, // 30: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 31: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
+	7,  // 32: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
+	53, // 33: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
+	12, // 34: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 35: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 36: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 37: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 38: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
+	1,  // 39: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
+	13, // 40: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
+	15, // 41: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
+	16, // 42: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
+	18, // 43: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
+	18, // 44: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
+	21, // 45: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
+	23, // 46: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
+	24, // 47: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
+	26, // 48: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
+	27, // 49: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
+	29, // 50: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
+	31, // 51: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
+	32, // 52: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
+	33, // 53: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
+	34, // 54: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
+	35, // 55: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
+	37, // 56: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
+	39, // 57: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
+	41, // 58: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
+	43, // 59: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
+	46, // 60: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
+	47, // 61: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
+	49, // 62: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
+	48, // 63: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
+	50, // 64: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
+	52, // 65: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
+	52, // 66: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
+	55, // 67: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
+	56, // 68: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
+	57, // 69: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
+	58, // 70: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
+	59, // 71: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
+	52, // 72: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
+	62, // 73: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
+	5,  // 74: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
+	14, // 75: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
+	0,  // 76: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
+	0,  // 77: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
+	19, // 78: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
+	0,  // 79: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
+	22, // 80: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
+	0,  // 81: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
+	25, // 82: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
+	0,  // 83: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
+	28, // 84: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
+	30, // 85: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
+	0,  // 86: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
+	0,  // 87: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
+	0,  // 88: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
+	0,  // 89: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
+	36, // 90: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
+	38, // 91: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
+	40, // 92: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
+	42, // 93: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
+	44, // 94: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
+	0,  // 95: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 96: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 97: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
+	0,  // 98: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
+	51, // 99: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
+	53, // 100: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
+	54, // 101: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
+	0,  // 102: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
+	0,  // 103: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 104: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 105: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
+	60, // 106: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
+	61, // 107: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
+	0,  // 108: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
+	74, // [74:109] is the sub-list for method output_type
+	39, // [39:74] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_layouts_proto_init() }
@@ -4548,14 +4617,14 @@ func file_layouts_proto_init() {
 		(*ToNode_Recall)(nil),
 		(*ToNode_Grant)(nil),
 	}
-	file_layouts_proto_msgTypes[57].OneofWrappers = []any{}
+	file_layouts_proto_msgTypes[58].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_layouts_proto_rawDesc), len(file_layouts_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   62,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -48,6 +48,7 @@ const (
 	Layouts_DeleteSnapshot_FullMethodName  = "/lunar.wire.v1.Layouts/DeleteSnapshot"
 	Layouts_CloneSnapshot_FullMethodName   = "/lunar.wire.v1.Layouts/CloneSnapshot"
 	Layouts_Revert_FullMethodName          = "/lunar.wire.v1.Layouts/Revert"
+	Layouts_ReplaceImage_FullMethodName    = "/lunar.wire.v1.Layouts/ReplaceImage"
 	Layouts_Diff_FullMethodName            = "/lunar.wire.v1.Layouts/Diff"
 	Layouts_GetFile_FullMethodName         = "/lunar.wire.v1.Layouts/GetFile"
 	Layouts_ListFolder_FullMethodName      = "/lunar.wire.v1.Layouts/ListFolder"
@@ -95,6 +96,7 @@ type LayoutsClient interface {
 	DeleteSnapshot(ctx context.Context, in *DeleteSnapshotRequest, opts ...grpc.CallOption) (*Done, error)
 	CloneSnapshot(ctx context.Context, in *CloneSnapshotRequest, opts ...grpc.CallOption) (*Done, error)
 	Revert(ctx context.Context, in *RevertRequest, opts ...grpc.CallOption) (*Done, error)
+	ReplaceImage(ctx context.Context, in *ReplaceImageRequest, opts ...grpc.CallOption) (*Done, error)
 	Diff(ctx context.Context, in *DiffRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DiffPage], error)
 	// What a volume's folders hold, as programs see it: images, folders and symbolic links.
 	GetFile(ctx context.Context, in *FileRequest, opts ...grpc.CallOption) (*File, error)
@@ -395,6 +397,16 @@ func (c *layoutsClient) Revert(ctx context.Context, in *RevertRequest, opts ...g
 	return out, nil
 }
 
+func (c *layoutsClient) ReplaceImage(ctx context.Context, in *ReplaceImageRequest, opts ...grpc.CallOption) (*Done, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Done)
+	err := c.cc.Invoke(ctx, Layouts_ReplaceImage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *layoutsClient) Diff(ctx context.Context, in *DiffRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DiffPage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[5], Layouts_Diff_FullMethodName, cOpts...)
@@ -548,6 +560,7 @@ type LayoutsServer interface {
 	DeleteSnapshot(context.Context, *DeleteSnapshotRequest) (*Done, error)
 	CloneSnapshot(context.Context, *CloneSnapshotRequest) (*Done, error)
 	Revert(context.Context, *RevertRequest) (*Done, error)
+	ReplaceImage(context.Context, *ReplaceImageRequest) (*Done, error)
 	Diff(*DiffRequest, grpc.ServerStreamingServer[DiffPage]) error
 	// What a volume's folders hold, as programs see it: images, folders and symbolic links.
 	GetFile(context.Context, *FileRequest) (*File, error)
@@ -640,6 +653,9 @@ func (UnimplementedLayoutsServer) CloneSnapshot(context.Context, *CloneSnapshotR
 }
 func (UnimplementedLayoutsServer) Revert(context.Context, *RevertRequest) (*Done, error) {
 	return nil, status.Error(codes.Unimplemented, "method Revert not implemented")
+}
+func (UnimplementedLayoutsServer) ReplaceImage(context.Context, *ReplaceImageRequest) (*Done, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReplaceImage not implemented")
 }
 func (UnimplementedLayoutsServer) Diff(*DiffRequest, grpc.ServerStreamingServer[DiffPage]) error {
 	return status.Error(codes.Unimplemented, "method Diff not implemented")
@@ -1085,6 +1101,24 @@ func _Layouts_Revert_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Layouts_ReplaceImage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReplaceImageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayoutsServer).ReplaceImage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layouts_ReplaceImage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayoutsServer).ReplaceImage(ctx, req.(*ReplaceImageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Layouts_Diff_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(DiffRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -1333,6 +1367,10 @@ var Layouts_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Revert",
 			Handler:    _Layouts_Revert_Handler,
+		},
+		{
+			MethodName: "ReplaceImage",
+			Handler:    _Layouts_ReplaceImage_Handler,
 		},
 		{
 			MethodName: "GetFile",

@@ -200,6 +200,17 @@ func WithCopy(ctx context.Context, s destination.Store, volume, image, point str
 // Restore passes the image's data to write, each part once; the rest is zeroes. Parts are whole
 // clusters, so the last may reach beyond the image. The data is verified only when it returns nil.
 func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) error) error {
+	return c.walkChain(ctx, func(f *fileReader, ranges qcow2.Ranges) error { return f.copyOut(ranges, write) })
+}
+
+// DataBytes returns how much Restore passes on at most. It reads only the files' tables.
+func (c *Copy) DataBytes(ctx context.Context) (sum int64, err error) {
+	err = c.walkChain(ctx, func(_ *fileReader, ranges qcow2.Ranges) error { sum += ranges.Bytes(); return nil })
+	return sum, err
+}
+
+// walkChain calls visit with each file that the copy needs, and the data that comes from it.
+func (c *Copy) walkChain(ctx context.Context, visit func(*fileReader, qcow2.Ranges) error) error {
 	missing := qcow2.Span(0, c.Size).Align(qcow2.ClusterSize(c.Size))
 	name := c.File
 	for range maxChain {
@@ -207,7 +218,7 @@ func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) erro
 		if err != nil {
 			return err
 		}
-		err = f.copyOut(missing.Intersect(f.Data), write)
+		err = visit(f, missing.Intersect(f.Data))
 		f.close()
 		if err == nil && f.Backing != "" && c.catalog.Files[f.Backing] == nil {
 			err = f.note(fmt.Errorf("%s %w: its backing file is not in the catalog", name, qcow2.ErrDamaged))

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
@@ -16,11 +17,17 @@ const keptPoints = "3 last"
 
 // backUp adds a restore point of two images and the chain, and compares all points that there are.
 // A run that was interrupted leaves a point of its own, from the time of the same cut.
-func (w *worker) backUp() error {
+func (w *worker) backUp() error { return w.backUpAfter(func([]*image) error { return nil }) }
+
+// backUpAfter is backUp with a first step, before which no other worker gets at the points.
+func (w *worker) backUpAfter(first func([]*image) error) error {
 	images := []*image{w.original(thinImage), w.original(hintedImage), w.chain[0], w.chain[1]}
 	r := api.RunBackup{Volume: lab.ClusterVolume, Images: namesOf(images), To: w.backups, Keep: keptPoints}
 	return withImage(images[0], func(*image) error {
 		return withImage(images[1], func(*image) error {
+			if err := first(images); err != nil {
+				return err
+			}
 			c, err := w.capture("backup", images, w.besideDenseChain(func(ctx context.Context, c *api.Client) error {
 				_, err := c.RunBackup(ctx, r)
 				return err
@@ -33,13 +40,17 @@ func (w *worker) backUp() error {
 	})
 }
 
-// checkPoints compares the new restore points with a cut, and the others with what they held before.
-func (w *worker) checkPoints(images []*image, c copyWindows) error {
-	var listed []api.BackupPoint
-	err := w.demand("list the restore points", func(ctx context.Context, c *api.Client) (err error) {
+func (w *worker) listPoints() (listed []api.BackupPoint, err error) {
+	err = w.demand("list the restore points", func(ctx context.Context, c *api.Client) (err error) {
 		listed, err = c.BackupPoints(ctx, w.backups, "", lab.ClusterVolume)
 		return err
 	})
+	return listed, err
+}
+
+// checkPoints compares the new restore points with a cut, and the others with what they held before.
+func (w *worker) checkPoints(images []*image, c copyWindows) error {
+	listed, err := w.listPoints()
 	if err != nil {
 		return err
 	}
@@ -104,5 +115,79 @@ func (w *worker) restore() error {
 			return err
 		}
 		return w.adopt(name, p.images[k], func(data []byte) error { return p.check(k, data) })
+	})
+}
+
+// deleteCopies deletes the copies of one image after the other. Those that are left must not change, and
+// the next backup must not build on those that are gone.
+func (w *worker) deleteCopies() error {
+	return w.backUpAfter(func(images []*image) error {
+		if len(w.points) == 0 {
+			return errSkipped
+		}
+		for k, im := range images {
+			r := api.DeleteBackup{Image: fullName(im.name), From: w.backups, Force: true}
+			err := w.demand("delete the copies of "+im.name, func(ctx context.Context, c *api.Client) error {
+				_, err := c.DeleteBackup(ctx, r)
+				return err
+			}, api.NotFound)
+			if err == nil {
+				err = w.checkCopiesLeft(images, k+1)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		w.points = nil
+		return nil
+	})
+}
+
+// checkCopiesLeft checks that the known points have the images from the first-th on, and no others.
+func (w *worker) checkCopiesLeft(images []*image, first int) error {
+	listed, err := w.listPoints()
+	if err != nil {
+		return err
+	}
+	for _, known := range w.points {
+		var p api.BackupPoint
+		if i := slices.IndexFunc(listed, func(p api.BackupPoint) bool { return p.Name == known.name }); i >= 0 {
+			p = listed[i]
+		}
+		if len(p.Images) != len(images)-first {
+			return fmt.Errorf("restore point %s has %+v after %d deletions", known.name, p.Images, first)
+		}
+		s, err := w.readPoint(p, images[first:])
+		for k := first; k < len(images) && err == nil; k++ {
+			err = known.check(k, s.data[k-first])
+		}
+		if err != nil {
+			return fmt.Errorf("restore point %s: %w", known.name, err)
+		}
+	}
+	return nil
+}
+
+// restoreInPlace also deletes the snapshots of what was replaced, of which each try may leave one.
+func (w *worker) restoreInPlace() error {
+	return withImage(w.original(thinImage), func(im *image) error {
+		if len(w.points) == 0 {
+			return errSkipped
+		}
+		p := oneOf(w.random, w.points)
+		r := api.RestoreInPlace{RestoreBackup: api.RestoreBackup{Image: fullName(im.name), From: w.backups, Point: p.name}}
+		restore := func(ctx context.Context, c *api.Client) error { _, err := c.RestoreInPlace(ctx, r); return err }
+		if err := w.replaceContent(im, "restore of "+p.name+" in place", p.data[0], restore); err != nil {
+			return err
+		}
+		return w.demand("delete what was replaced", func(ctx context.Context, c *api.Client) error {
+			all, err := c.Snapshots(ctx, lab.ClusterVolume)
+			for _, s := range all {
+				if err == nil && strings.HasPrefix(s.Name, "before-restore-") {
+					err = c.DeleteSnapshot(ctx, lab.ClusterVolume+"@"+s.Name, true)
+				}
+			}
+			return err
+		})
 	})
 }

@@ -63,6 +63,8 @@ var operations = []operation{
 	{"defragment", operator, 2, (*worker).defragment},
 	{"backup", operator, 2, (*worker).backUp},
 	{"restore", operator, 1, (*worker).restore},
+	{"restore in place", operator, 1, (*worker).restoreInPlace},
+	{"delete backups", operator, 1, (*worker).deleteCopies},
 	{"fill the volume", operator, 1, (*worker).fillVolume},
 }
 

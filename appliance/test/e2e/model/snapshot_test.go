@@ -236,17 +236,20 @@ func (w *worker) deleteSnapshot(s *snapshot) error {
 func (w *worker) revert() error {
 	return w.withSnapshot(func(s *snapshot) error {
 		return withImage(s.images[0], func(im *image) error {
-			size := len(s.data[0]) / sectorSize
-			contents := slices.Concat(sectorsOf(s.data[0]), repeated(zeroSector, capacity-size))
-			return w.offline(im, func() error {
-				defer im.setSize(size)
-				return w.change(im, "revert to "+s.name, 0, contents, func() error {
-					return w.demand("revert "+im.name, func(ctx context.Context, c *api.Client) error {
-						_, err := c.Revert(ctx, fullName(im.name)+"@"+s.name, true)
-						return err
-					})
-				})
+			return w.replaceContent(im, "revert to "+s.name, s.data[0], func(ctx context.Context, c *api.Client) error {
+				_, err := c.Revert(ctx, fullName(im.name)+"@"+s.name, true)
+				return err
 			})
 		})
+	})
+}
+
+// replaceContent runs an order that gives an image that data and its size.
+func (w *worker) replaceContent(im *image, what string, data []byte, o apiCall) error {
+	size := len(data) / sectorSize
+	contents := slices.Concat(sectorsOf(data), repeated(zeroSector, capacity-size))
+	return w.offline(im, func() error {
+		defer im.setSize(size)
+		return w.change(im, what, 0, contents, func() error { return w.demand(im.name+": "+what, o) })
 	})
 }

@@ -336,3 +336,45 @@ func (tr *Tree) Replace(m protocol.Meta, f *os.File, p string) error {
 	}
 	return tr.fs.Rename(at, p, 0)
 }
+
+// MoveOver renames the image at from to p, once per key of m. It takes over the metadata of the image
+// m.Image there; if that is 0, p must be free. No snapshot moves or becomes an orphan.
+func (tr *Tree) MoveOver(m protocol.Meta, from, p string) error {
+	done, err := tr.AlreadyMade(m, p)
+	if done || err != nil && (m.Image == 0 || !errors.Is(err, filesystem.ErrExists)) {
+		return err
+	}
+	source, err := tr.folderOfUnused(from)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = source.Close() }()
+	var target *os.File
+	if m.Image == 0 {
+		target, err = tr.fs.OpenParent(p, true)
+	} else {
+		target, err = tr.sourceFolder(protocol.Meta{Image: m.Image}, p)
+	}
+	if err != nil {
+		return err
+	}
+	defer func() { _ = target.Close() }()
+	if err := tr.prepareMove(m, from, p); err != nil {
+		return err
+	}
+	tr.fs.CrashPoint("file made")
+	return tr.fs.RenameBetween(source, target, from, p, 0)
+}
+
+// prepareMove durably gives the image at from what it must have once it is at p.
+func (tr *Tree) prepareMove(m protocol.Meta, from, p string) error {
+	f, _, err := tr.fs.OpenImage(from)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = f.Close() }()
+	if m.Image != 0 {
+		err = tr.copyMetadata(f, p)
+	}
+	return errors.Join(err, SetKey(f, KeyAttribute, m.Key), filesystem.SyncFile(f))
+}

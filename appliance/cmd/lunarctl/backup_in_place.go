@@ -1,0 +1,26 @@
+package main
+
+import (
+	"context"
+
+	"lunar/appliance/api"
+)
+
+func (c backupCommands) restoreInPlace(ctx context.Context, r api.RestoreInPlace) error {
+	if err := requireFeature(ctx, c.client, api.FeatureRestoreInPlace); err != nil {
+		return err
+	}
+	var done api.ReplacedImage
+	err := c.withProgress(ctx, r.Image, func() (err error) { done, err = c.client.RestoreInPlace(ctx, r); return err })
+	if err != nil {
+		return err
+	}
+	for _, w := range done.Warnings {
+		c.notice("%s", w)
+	}
+	name, wayBack := done.Image.Name(), ""
+	if done.Snapshot != "" {
+		wayBack = "\nwhat it held before is in snapshot " + name + "@" + done.Snapshot + ", until you delete that"
+	}
+	return c.printOne(done, "%s is again what it was in point %s%s", name, done.Point, wayBack)
+}

@@ -1,0 +1,141 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
+)
+
+// replaceLimit bounds the last step of a replacement, whose snapshot takes longer the more extents it has.
+const replaceLimit = 10 * time.Minute
+
+// Replacement asks for new content for an image that stays the same disk to its hosts.
+type Replacement struct {
+	Image    string // VOLUME/PATH; it may have been deleted
+	Size     int64
+	Data     int64  // estimate of the bytes that will be written
+	Thick    bool   // for a deleted image; another one stays what it is
+	Snapshot string // the name under which the present content is kept
+	Force    bool   // although hosts are logged in
+}
+
+// replacingImport is the part of an imageTransfer that only a Replacement has.
+type replacingImport struct {
+	Replacement
+	result api.ReplacedImage
+}
+
+// Replace imports an image beside the present one, and swaps the two atomically once fill has returned
+// nil. The identity, mappings, settings and snapshots stay.
+func (svc *Service) Replace(
+	ctx context.Context, r Replacement, fill func(api.TransferPoint) error,
+) (api.ReplacedImage, error) {
+	replacing := &replacingImport{Replacement: r}
+	size := max(1, r.Size)
+	order := api.Transfer{Image: r.Image, Size: size, Data: min(r.Data, size), Thick: r.Thick}
+	err := svc.transfer(ctx, order, replacing, func(p api.TransferPoint) error {
+		err := fill(p)
+		if err == nil {
+			replacing.result.Image, err = svc.FinishTransfer(ctx, p.ID)
+		}
+		return err
+	})
+	return replacing.result, err
+}
+
+// checkReplaceable refuses, before any data is copied, what would fail at the end.
+func (t *imageTransfer) checkReplaceable(ctx context.Context, att *volumes.Attachment) error {
+	if fs := t.v.Record().FileSystem; fs != "xfs" {
+		return api.Errorf(api.Refused, "volume %s has %s, which has no snapshots to keep what is replaced", t.v.Name(), fs).
+			WithHint("restore it beside the old image")
+	}
+	old, err := t.presentImage(ctx, att)
+	if err != nil {
+		return err
+	}
+	if old.Opens > 0 && len(t.svc.exports.Mappings(t.v.ID, t.path)) == 0 {
+		return api.Errorf(api.Busy, "a program has image %s open", t.request.Image).WithHint("stop it first")
+	}
+	if old.Size > 0 {
+		t.request.Thick = old.Used >= old.Size
+	}
+	return t.checkNoHost(ctx)
+}
+
+// presentImage describes the image that is to be replaced. Its ID is 0 if there is none.
+func (t *imageTransfer) presentImage(ctx context.Context, att *volumes.Attachment) (protocol.Stat, error) {
+	s, err := att.IO.Stat(ctx, t.path)
+	if errors.Is(err, coordinator.ErrNotFound) {
+		return protocol.Stat{}, nil
+	}
+	return s, err
+}
+
+func (t *imageTransfer) checkNoHost(ctx context.Context) error {
+	if t.replacing.Force {
+		return nil
+	}
+	err := t.svc.targets.CheckNoHost(ctx, t.v.ID, t.path)
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Refused {
+		return api.Errorf(e.Code, "image %s may be in use: %s", t.request.Image, e.Message).
+			WithHint("log the host out; or stop all that uses this disk there, and give --force")
+	}
+	return err
+}
+
+// replace puts the complete temporary image in the place of the present one.
+func (t *imageTransfer) replace(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, replaceLimit)
+	defer cancel()
+	if err := t.svc.holds.AwaitBackupEnd(ctx, t.v.Name()); err != nil {
+		return err
+	}
+	if size := t.replacing.Size; size != t.request.Size { // an import has whole sectors
+		shrink := func(att *volumes.Attachment) error { return att.IO.Resize(ctx, t.workPath, size, true) }
+		if err := t.withAttachment(shrink); err != nil {
+			return err
+		}
+	}
+	err := t.checkNoHost(ctx) // one that has come during the copy must not lose its disk for a moment
+	if err != nil {
+		return err
+	}
+	t.replacing.result.Warnings, err = t.svc.targets.Withhold(ctx, t.v.ID, t.path, func() error {
+		if err := t.checkNoHost(ctx); err != nil {
+			return err
+		}
+		return t.withAttachment(func(att *volumes.Attachment) error { return t.swap(ctx, att) })
+	})
+	return err
+}
+
+// swap keeps the present content in a snapshot, and replaces it.
+func (t *imageTransfer) swap(ctx context.Context, att *volumes.Attachment) error {
+	old, err := t.presentImage(ctx, att)
+	if err != nil {
+		return err
+	}
+	if old.ID == 0 {
+		return att.IO.ReplaceImage(ctx, t.workPath, t.path, 0)
+	}
+	name := t.replacing.Snapshot
+	if _, err := att.IO.Snapshot(ctx, name, []string{t.path}); err != nil {
+		return err
+	}
+	switch err := att.IO.ReplaceImage(ctx, t.workPath, t.path, old.ID); {
+	case errors.Is(err, coordinator.ErrInUse):
+		busy := api.Errorf(api.Busy, "image %s was not replaced: a program or a node still has it open", t.request.Image).
+			WithHint("stop what uses it in /ClusterStorage, and try again")
+		return errors.Join(busy, att.IO.DeleteSnapshot(ctx, name, ""))
+	case err != nil:
+		return api.Errorf(api.Failed, "image %s may or may not have been replaced: %v", t.request.Image, err).
+			WithHint("try again; snapshot %s has what it held before", name)
+	}
+	t.replacing.result.Snapshot = name
+	return nil
+}
