@@ -1,9 +1,11 @@
 package daemon
 
 import (
+	"context"
 	"os"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/config"
 	"lunar/appliance/control/jobs"
 	"lunar/appliance/control/remote"
@@ -22,6 +24,7 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/alerts"
 	"lunar/appliance/service/backup"
+	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/clusterfs/content"
 	"lunar/appliance/service/clusterops"
 	"lunar/appliance/service/images"
@@ -170,7 +173,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	settings := images.NewSettingsStore(d.db, p.events)
 	p.images = images.NewService(images.Deps{
 		Jobs: p.jobs, Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
-		Exports: p.exports, Settings: settings,
+		Exports: p.exports, Settings: settings, Require: p.peers.Require,
 	})
 	p.hooks = snapshot.NewHookService(snapshot.HookDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, StateDir: d.config.StateDir,
@@ -197,6 +200,9 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		Membership: p.membership, Peers: p.peers, Volumes: p.volumes, Holds: p.holds,
 		Failover: p.failover, Images: p.images, Hooks: p.hooks,
 		Transfers: p.transfers, Jobs: p.jobs, Alerts: p.alerts, StateDir: d.config.StateDir,
+		PointsSeen: func(ctx context.Context, volumeID string, at destination.Options, all []api.BackupPoint) {
+			p.schedules.PointsSeen(ctx, volumeID, at, all) // which are built later
+		},
 	})
 	p.files = content.NewTree(content.Deps{
 		Log: d.log, Counters: &d.counters, Changes: p.changes, Events: p.events, Volumes: p.volumes,

@@ -35,7 +35,7 @@ var whoMayCall = map[string]string{
 		PUT targets/*/allow/*, DELETE targets/*/allow/*`,
 	"viewer operator admin": `GET status, GET history, GET top, GET nodes/*, GET heartbeats, GET schedules, GET schedules/*,
 		GET volumes/*/snapshot-space`,
-	"operator admin":        `GET trace/io, POST backups, DELETE backups/*`,
+	"operator admin": `GET trace/io, POST backups, DELETE backups/*`,
 	"admin": `
 		GET disks, POST volumes, DELETE volumes/*, POST volumes/*/rename, POST volumes/*/redirect, POST volumes/*/move,
 		POST volumes/*/grow, POST volumes/*/repair, POST volumes/*/online, POST volumes/*/offline,
@@ -43,7 +43,8 @@ var whoMayCall = map[string]string{
 		GET settings, GET web, GET web/users, DELETE web/users/*, GET tokens, DELETE tokens/*, GET audit,
 		POST schedules, PATCH schedules/*, DELETE schedules/*, POST schedules/*/run, PUT volumes/*/auto-grow,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
-		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place`,
+		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place,
+		POST backup-points/verify`,
 	"": `
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
@@ -210,7 +211,15 @@ func checkDestinations(b *testNode, admin *remoteCaller) {
 	admin.want("403", "GET /v1/backup-points?from="+folder, "")
 	admin.want("403", "POST /v1/backup-points/restore", restore)
 	admin.want("403", "POST /v1/backup-points/restore-in-place", restore)
+	verify := `{"from":"` + folder + `"}`
+	admin.want("403", "POST /v1/backup-points/verify", verify)
 	_, err := b.client.CreateSchedule(b.t.Context(),
+		api.ScheduleSpec{Name: "look", Task: api.TaskVerify, Sources: []string{"Own"}, When: "0 0 29 2 *", To: folder})
+	must(b.t, err)
+	admin.want("404", "POST /v1/backup-points/verify", verify)
+	admin.want("403", "POST /v1/backup-points", run(""))
+	admin.want("403", "PATCH /v1/schedules/look", `{"node":""}`)
+	_, err = b.client.CreateSchedule(b.t.Context(),
 		api.ScheduleSpec{Name: "leap", Task: api.TaskBackup, Sources: []string{"Own"}, When: "0 0 29 2 *", Keep: "all", To: folder})
 	must(b.t, err)
 	for _, more := range []string{`,"env_file":"/env"`, `,"keep":"1 last"`, `,"series":"leap"`, `,"TO":"` + folder + `/below"`} {

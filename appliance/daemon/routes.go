@@ -53,6 +53,7 @@ func (p *nodeParts) backends() server.Options {
 		Transfers:      p.transfers,
 		Backups:        p.backups,
 		BackupPoints:   p.backups,
+		BackupProblems: p.schedules.BackupProblems,
 		Schedules:      p.schedules,
 		Traces:         p.profiler,
 		Web:            p.console,

@@ -86,11 +86,15 @@ lunarctl backup restore Volume1/vm1.img --from /mnt/backup --in-place`,
 	"backup delete": "lunarctl backup delete Volume1/old.img --from /mnt/backup --dry-run",
 	"backup begin": `lunarctl backup begin Volume1 --snapshot tuesday --since monday
 lunarctl backup begin Volume1 --image Volume1/vm1.img --listen 192.0.2.10:10810 --keys keys`,
-	"backup end":  "lunarctl backup end Volume1",
-	"backup list": "lunarctl backup list",
+	"backup verify": `lunarctl backup verify --from /mnt/backup
+lunarctl backup verify Volume1 --from /mnt/backup --read 10%`,
+	"backup exempt": "lunarctl backup exempt Volume1/swap.img",
+	"backup end":    "lunarctl backup end Volume1",
+	"backup list":   "lunarctl backup list",
 
 	"schedule create": `lunarctl schedule create hourly snapshot Volume1 --when hourly --keep '24 hourly, 7 daily, 4 weekly'
 lunarctl schedule create nightly backup Volume1/web Volume1/db.img --when 02:30 --keep '7 daily' --to /mnt/backup
+lunarctl schedule create proof verify Volume1 --when 06:00 --to /mnt/backup --read 10%
 lunarctl schedule create trim trim Volume1 --when 'sun 04:00'`,
 	"schedule list":   "lunarctl schedule list",
 	"schedule set":    "lunarctl schedule set nightly --when 'mon-fri 22:00'",

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 // imageCommands implements `lunarctl image`.
@@ -98,7 +99,8 @@ func (c imageCommands) show(ctx context.Context, args []string) error {
 		return c.printJSON(i)
 	}
 	return c.printFields("Image", i.Name(), "Size", fmt.Sprintf("%s (%d bytes)", api.FormatSize(i.Size), i.Size),
-		"Allocated", api.RoundSize(i.Allocated), "Mapped", mappingsCell(i.Mapped), "Modified", timeCell(i.Modified))
+		"Allocated", api.RoundSize(i.Allocated), "Mapped", mappingsCell(i.Mapped), "Modified", timeCell(i.Modified),
+		"Needs no backup", display.YesOrEmpty(i.BackupExempt))
 }
 
 func (c imageCommands) resizeCommand() *cobra.Command {

@@ -35,13 +35,14 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f.StringVar(&r.EnvFile, "env-file", "", "file on the node with variables for restic or rclone")
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
 	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
+	addReadFlag(cmd, &r.ReadPercent)
 	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
 
 func (c scheduleCommands) createCommand() *cobra.Command {
 	var r api.ScheduleSpec
 	cmd := c.verb("create NAME TASK VOLUME[/PATH]... --when TIMES [--keep RETENTION] [--to DESTINATION]",
-		"Repeat a task: snapshot, backup, check, repair or trim", 3, func(ctx context.Context, args []string) error {
+		"Repeat a task: snapshot, backup, verify, check, repair or trim", 3, func(ctx context.Context, args []string) error {
 			r.Name, r.Task, r.Sources = args[0], strings.ToLower(args[1]), args[2:]
 			if err := requireAges(ctx, c.client, r.Keep); err != nil {
 				return err
@@ -62,6 +63,7 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 			When: ifFlagGiven(cmd, "when", r.When), Zone: ifFlagGiven(cmd, "zone", r.Zone), Keep: ifFlagGiven(cmd, "keep", r.Keep),
 			To: ifFlagGiven(cmd, "to", r.To), EnvFile: ifFlagGiven(cmd, "env-file", r.EnvFile),
 			Node: ifFlagGiven(cmd, "node", r.Node), NoHooks: ifFlagGiven(cmd, "no-hooks", r.NoHooks)}
+		change.ReadPercent = ifFlagGiven(cmd, "read", r.ReadPercent)
 		if reflect.ValueOf(change).IsZero() {
 			return usagef("give a flag that says what to change")
 		}
@@ -143,6 +145,7 @@ func (c scheduleCommands) show(ctx context.Context, args []string) error {
 	return c.printFields("Schedule", s.Name, "Task", s.Task, "Of", strings.Join(s.Sources, ", "), "When", s.When+" ("+s.Zone+")",
 		"Keep", s.Keep, "It keeps", s.Keeps, "To", s.To, "Environment", s.EnvFile,
 		"Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,
+		"Reads", (*readShare)(&s.ReadPercent).String(),
 		"Run by", s.Owner, "State", s.State, "This run", scheduleRunText(s.Current), "Last run", scheduleRunText(s.Last),
 		"Last success", timeCell(s.LastOK), "Next run", timeCell(s.Next), "Problem", s.Problem)
 }

@@ -15,6 +15,7 @@ type BackupPoints interface {
 	RestoreBackup(ctx context.Context, r api.RestoreBackup) (api.Image, error)
 	RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (api.ReplacedImage, error)
 	DeleteBackup(ctx context.Context, r api.DeleteBackup) (api.BackupDeletion, error)
+	VerifyBackup(ctx context.Context, r api.VerifyBackup) (api.BackupVerification, error)
 }
 
 func backupPointRoutes(b BackupPoints) []Route {
@@ -30,6 +31,8 @@ func backupPointRoutes(b BackupPoints) []Route {
 			token(admin).tokenOptions(withBody(restoreBackupOptions)),
 		value1("POST /v1/backup-points/restore-in-place", b.RestoreInPlace, body[api.RestoreInPlace]()).
 			token(admin).tokenOptions(withBody(restoreInPlaceOptions)),
+		value1("POST /v1/backup-points/verify", b.VerifyBackup, body[api.VerifyBackup]()).
+			token(admin).tokenOptions(withBody(verifyBackupOptions)),
 		value1("POST /v1/backup-points/delete", b.DeleteBackup, body[api.DeleteBackup]()).socketOnly(),
 	}
 }
@@ -37,12 +40,18 @@ func backupPointRoutes(b BackupPoints) []Route {
 // checkDestination limits a token to the destinations that a schedule uses on this node. Only the
 // socket can give a schedule one.
 func (c *checkedRequest) checkDestination(location, envFile string) error {
+	return c.checkDestinationOf(location, envFile, api.TaskBackup, api.TaskVerify)
+}
+
+// checkDestinationOf counts only the schedules with one of those tasks.
+func (c *checkedRequest) checkDestinationOf(location, envFile string, tasks ...string) error {
 	if location == "" {
 		return api.Errorf(api.Invalid, "no destination is named")
 	}
 	all, err := c.s.o.Schedules.Schedules(c.r.Context())
 	usesIt := func(s api.Schedule) bool {
-		return s.To == location && s.EnvFile == envFile && (s.Node == "" || s.Node == c.s.o.Version.Node)
+		return slices.Contains(tasks, s.Task) && s.To == location && s.EnvFile == envFile &&
+			(s.Node == "" || s.Node == c.s.o.Version.Node)
 	}
 	if err != nil || slices.ContainsFunc(all, usesIt) {
 		return err
@@ -60,7 +69,11 @@ func runBackupOptions(c *checkedRequest, r api.RunBackup) error {
 	if r.Keep != "" || r.Series != "" {
 		return needsSocket("a backup's retention or series")
 	}
-	return c.checkDestination(r.To, r.EnvFile)
+	return c.checkDestinationOf(r.To, r.EnvFile, api.TaskBackup)
+}
+
+func verifyBackupOptions(c *checkedRequest, r api.VerifyBackup) error {
+	return c.checkDestination(r.From, r.EnvFile)
 }
 
 func restoreInPlaceOptions(c *checkedRequest, r api.RestoreInPlace) error {

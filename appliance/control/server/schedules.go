@@ -51,7 +51,7 @@ func changedScheduleOptions(c *checkedRequest, r api.ChangeSchedule) error {
 		return nil
 	}
 	s, err := c.s.o.Schedules.Schedule(c.r.Context(), c.r.PathValue("name"))
-	if s.Task == api.TaskBackup {
+	if s.To != "" {
 		return refused
 	}
 	return err

@@ -44,6 +44,8 @@ type Options struct {
 	Description    string               // of the API: OpenAPI in JSON
 	Version        api.Version
 	Log            *slog.Logger
+
+	BackupProblems health.BackupJudge // may be nil
 }
 
 // Validate checks that no required field is missing.
@@ -89,6 +91,7 @@ func newChecker(o *Options) *health.Checker {
 		Node: o.Version.Node, Cluster: o.Cluster.Cluster, Nodes: o.Nodes.Nodes, Networks: o.Networks.Networks,
 		Volumes: o.Volumes.Volumes, Volume: o.Volumes.Volume, Images: o.Images.Images,
 		Targets: o.Targets.Targets, Sessions: o.Sessions.Sessions, Jobs: o.Jobs.Jobs, Alerts: o.Alerts,
+		Backups: o.BackupProblems,
 	}
 	if o.SnapshotSpace != nil {
 		c.SnapshotSpace = o.SnapshotSpace.SnapshotSpace

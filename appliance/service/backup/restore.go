@@ -49,6 +49,7 @@ func (svc *Service) withDestination(
 // BackupPoints implements server.BackupPoints.
 func (svc *Service) BackupPoints(ctx context.Context, from, envFile, volume string) (all []api.BackupPoint, err error) {
 	err = svc.withDestination(ctx, from, envFile, 0, func(ctx context.Context, s destination.Store) (err error) {
+		s = svc.withAlertedMarks(ctx, s, destination.Options{Location: from, EnvFile: envFile})
 		all, err = archive.Points(ctx, s, volume)
 		return err
 	})
@@ -96,7 +97,9 @@ func (svc *Service) reportDamagedCopy(ctx context.Context, r api.RestoreBackup, 
 	event := records.Event{Kind: "backup.restore", Text: failure.Message}
 	if v := svc.volumes.ByID(c.VolumeID()); v != nil {
 		event.Volume = v.Name()
-		subject := problemSubject(v, destination.Options{Location: r.From, EnvFile: r.EnvFile})
+		at := destination.Options{Location: r.From, EnvFile: r.EnvFile}
+		svc.pointsSeen(ctx, v.ID, at, c.Points())
+		subject := problemSubject(v, at)
 		if c.Unmarked != "" {
 			subject = fileSubject(subject, c.Unmarked)
 		}

@@ -126,6 +126,9 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	defer svc.jobs.End(r.job)
 	err = operation.APIError(r.whileHeld(ctx, r.write))
 	r.result.Read = r.read.Load()
+	if r.result.Point.Name != "" && !order.Scheduled {
+		svc.pointsSeen(ctx, r.v.ID, r.options, r.writer.DescribePoints())
+	}
 	_ = r.recordDestination(ctx) // the next run tries again
 	outcome := fmt.Sprintf("has written point %s: %d images, %s read, %d points expired",
 		r.result.Point.Name, len(r.result.Point.Images), api.RoundSize(r.result.Read), len(r.result.Expired))
@@ -179,21 +182,28 @@ func (r *backupRun) resolveAll(ctx context.Context, infix string) {
 	}
 }
 
-// reportDamage raises an alert while the newest copy of an image of the volume is damaged.
 func (r *backupRun) reportDamage(ctx context.Context, live volumeListing) {
+	exists := func(path string) bool { _, ok := live.liveIDs[path]; return ok }
+	r.svc.alertUnprotected(ctx, r.v, r.options, r.writer.Catalog, exists)
+}
+
+// alertUnprotected raises an alert while the newest copy of an image that exists is damaged.
+func (svc *Service) alertUnprotected(
+	ctx context.Context, v *volumes.Volume, at destination.Options, c *archive.Catalog, exists func(path string) bool,
+) {
 	var paths []string
-	for _, im := range r.writer.Unprotected() {
-		if _, exists := live.liveIDs[im.Path]; exists {
+	for _, im := range c.Unprotected() {
+		if exists(im.Path) {
 			paths = append(paths, im.Path)
 		}
 	}
-	subject := problemSubject(r.v, r.options)
+	subject := problemSubject(v, at)
 	if len(paths) == 0 {
-		r.svc.alerts.Resolve(ctx, problemkind.BackupDamaged.Key(subject))
+		svc.alerts.Resolve(ctx, problemkind.BackupDamaged.Key(subject))
 		return
 	}
-	r.svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "at %s, the newest backup of %s is damaged",
-		r.order.To, strings.Join(paths, ", ")))
+	svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(subject, "at %s, the newest backup of %s is damaged",
+		at.Location, strings.Join(paths, ", ")))
 }
 
 // imagesInfix begins the part of a subject's ID that stands for a choice of images.

@@ -21,6 +21,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/snapshot"
 	"lunar/appliance/service/transfer"
@@ -45,7 +46,12 @@ type Deps struct {
 	Jobs       *operation.JobList
 	Alerts     AlertRegistry
 	StateDir   string
+
+	PointsSeen PointObserver
 }
+
+// PointObserver is told all points of a volume at a destination, after they were changed or checked.
+type PointObserver func(ctx context.Context, volumeID string, at destination.Options, all []api.BackupPoint)
 
 // AlertRegistry holds the problems that runs and restores find.
 type AlertRegistry interface {
@@ -72,6 +78,7 @@ type Service struct {
 	jobs       *operation.JobList
 	alerts     AlertRegistry
 	stateDir   string
+	pointsSeen PointObserver
 
 	registry backupRegistry
 }
@@ -82,7 +89,7 @@ func NewService(d Deps) *Service {
 		name: d.Node, log: d.Log, db: d.DB, socket: d.Socket, events: d.Events,
 		membership: d.Membership, peers: d.Peers, volumes: d.Volumes, holds: d.Holds,
 		failover: d.Failover, images: d.Images, hooks: d.Hooks,
-		transfers: d.Transfers, jobs: d.Jobs, alerts: d.Alerts, stateDir: d.StateDir,
+		transfers: d.Transfers, jobs: d.Jobs, alerts: d.Alerts, stateDir: d.StateDir, pointsSeen: d.PointsSeen,
 	}
 }
 

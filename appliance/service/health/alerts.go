@@ -41,6 +41,10 @@ func (a *statusBuilder) alerts(ctx context.Context, b Alerts) {
 type ProblemSource struct {
 	checker *Checker
 	listed  time.Time // when the images were last listed without an error
+
+	images []api.Image // of that listing
+	known  bool        // it has ended in time
+	online []string    // the volumes that it could include
 }
 
 // ProblemSource returns a new ProblemSource.
@@ -49,14 +53,16 @@ func (c *Checker) ProblemSource() *ProblemSource { return &ProblemSource{checker
 // Problems implements alerts.Source. Unlike a status it measures no load and seldom lists images.
 func (p *ProblemSource) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
 	a := p.checker.assess(ctx)
-	if time.Since(p.listed) >= listingInterval {
+	if time.Since(p.listed) >= listingInterval || !slices.Equal(a.online, p.online) {
 		limited, cancel := context.WithTimeout(ctx, problemQueryLimit)
 		defer cancel()
-		_, err := p.checker.Images(limited, "")
+		images, err := p.checker.Images(limited, "")
+		p.images, p.known, p.online = images, err == nil, a.online
 		if limited.Err() != nil || !a.addError(problemkind.ImagesUnknown, err) {
 			p.listed = time.Now()
 		}
 	}
+	a.backups(ctx, p.checker, p.images, p.known)
 	a.finish()
 	return a.Problems, a.unknown
 }

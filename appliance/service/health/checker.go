@@ -23,7 +23,11 @@ type Checker struct {
 	Alerts   Alerts                                               // may be nil
 
 	SnapshotSpace func(ctx context.Context, volume string, limit time.Duration) (api.SnapshotSpace, error) // may be nil
+	Backups       BackupJudge                                                                              // may be nil
 }
+
+// BackupJudge returns the problems with the backups of those images. It asks no destination.
+type BackupJudge func(ctx context.Context, images []api.Image) ([]api.Problem, error)
 
 // Alerts knows the problems that nothing else on this node shows.
 type Alerts interface {

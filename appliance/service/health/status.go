@@ -14,7 +14,9 @@ import (
 // the call, because the status is needed most when something is wrong.
 func (c *Checker) Status(ctx context.Context) (api.Status, error) {
 	a := c.assess(ctx)
-	a.images(c.Images(ctx, ""))
+	images, err := c.Images(ctx, "")
+	a.images(images, err)
+	a.backups(ctx, c, images, err == nil)
 	if jobs, err := c.Jobs(ctx); err == nil {
 		a.JobsUnder = append(a.JobsUnder, jobs...)
 	}
@@ -78,6 +80,9 @@ type statusBuilder struct {
 	usable  []string // names of the volumes whose I/O runs on this node
 	down    []string // names of the nodes that are not up
 	unknown []string // prefixes of the keys whose problems cannot be judged now
+
+	volumeNames []string
+	online      []string // those of them that this node can use
 }
 
 // allKeys is the prefix of every problem's key.
@@ -158,6 +163,9 @@ func (a *statusBuilder) volumes(all []api.Volume, err error) {
 		a.Free += v.Free
 		if v.State == api.Direct || v.State == api.Redirected {
 			a.usable = append(a.usable, v.Name)
+		}
+		if a.volumeNames = append(a.volumeNames, v.Name); v.Size > 0 {
+			a.online = append(a.online, v.Name)
 		}
 		a.volumeAccess(v)
 		a.volumeSpace(v)

@@ -29,6 +29,7 @@ type Deps struct {
 	Exports *export.Table
 
 	Settings *SettingsStore
+	Require  func(ctx context.Context, feature string) error // refuses unless all nodes have it
 }
 
 // Service answers the API's calls about images.
@@ -41,13 +42,14 @@ type Service struct {
 	exports *export.Table
 
 	settings *SettingsStore
+	require  func(ctx context.Context, feature string) error
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
 		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports, settings: d.Settings,
+		exports: d.Exports, settings: d.Settings, require: d.Require,
 	}
 }
 
@@ -56,6 +58,7 @@ func (svc *Service) imageOf(v *volumes.Volume, s protocol.Stat) api.Image {
 	return api.Image{
 		Volume: r.Name, Path: s.Path, Size: s.Size, Allocated: s.Used, Unreadable: s.Unreadable(),
 		Modified: time.Unix(s.ModTime, 0).UTC(), Mapped: svc.exports.Mappings(r.ID, s.Path),
+		BackupExempt: r.ImageSettings(s.Path).BackupExempt,
 	}
 }
 
@@ -126,6 +129,10 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 // ChangeImage implements server.Images.
 func (svc *Service) ChangeImage(ctx context.Context, volume, path string, r api.ChangeImage) (api.Image, error) {
 	switch {
+	case r.BackupExempt != nil && (r.Name != "" || r.Size != 0):
+		return api.Image{}, api.Errorf(api.Invalid, "an exemption from backups is changed without a name or a size")
+	case r.BackupExempt != nil:
+		return svc.exemptImage(ctx, volume, path, *r.BackupExempt)
 	case (r.Name == "") == (r.Size == 0):
 		return api.Image{}, api.Errorf(api.Invalid, "either a new name or a new size has to be given")
 	case r.Name != "":

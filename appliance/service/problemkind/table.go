@@ -108,6 +108,16 @@ var (
 		"{name}", "check the destination's disk, then run the backup again: it copies those images in full")
 )
 
+// The backups of a volume's images. The ID is a schedule's name. All keys begin with that of BackupUncovered.
+var (
+	BackupOld = define("backup-old", "volume/{name}/backup/{id}", warning, api.PageEvents,
+		"{name}", "`lunarctl schedule show {id}` tells why; then: lunarctl schedule run {id}")
+	BackupOldPaused = define("backup-old-paused", "volume/{name}/backup/{id}", warning, api.PageEvents,
+		"{name}", "`lunarctl schedule resume {id}` and run it, or delete it if these backups are given up")
+	BackupUncovered = define("backup-uncovered", "volume/{name}/backup", warning, api.PageImages,
+		"{name}", "add them to a schedule, or say that one needs none: lunarctl backup exempt {name}/PATH")
+)
+
 // Alerts. Only a ChannelFailing shows in a status; the others go to the channels alone.
 var (
 	ChannelFailing = define("channel-failing", "alerts/channel/{name}", warning, api.PageSettings,
@@ -134,5 +144,6 @@ var (
 	ImagesUnknown   = define("images-unknown", "error/images", critical, api.PageImages, "images", "")
 	TargetsUnknown  = define("targets-unknown", "error/targets", critical, api.PageTargets, "targets", "")
 	SessionsUnknown = define("sessions-unknown", "error/sessions", critical, api.PageTargets, "sessions", "")
+	BackupsUnknown  = define("backups-unknown", "error/backups", warning, api.PageEvents, "backups", "")
 	AlertsUnknown   = define("alerts-unknown", "error/alerts", warning, api.PageCluster, "cluster", "")
 )

@@ -27,6 +27,8 @@ const (
 type destinationTrial struct {
 	To      string `json:"to"`
 	EnvFile string `json:"envFile,omitempty"`
+
+	ReadOf string `json:"readOf,omitempty"` // a volume's ID: its points are only read, so nothing need be writable
 }
 
 // RegisterPeerRoutes serves pathTrials.
@@ -42,7 +44,13 @@ func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (failur
 	ctx, cancel := context.WithTimeoutCause(ctx, trialLimit,
 		fmt.Errorf("destination %s has not answered within %v", trial.To, trialLimit))
 	defer cancel()
-	if err := svc.deps.Backups.TryDestination(ctx, trial.To, trial.EnvFile); err != nil {
+	var err error
+	if trial.ReadOf != "" {
+		_, err = svc.deps.Backups.VolumePoints(ctx, trial.To, trial.EnvFile, trial.ReadOf)
+	} else {
+		err = svc.deps.Backups.TryDestination(ctx, trial.To, trial.EnvFile)
+	}
+	if err != nil {
 		return err.Error()
 	}
 	return ""
@@ -51,11 +59,15 @@ func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (failur
 // tryDestination tries a backup's destination from each node that may run it. A node that cannot be
 // asked gives a warning. One that fails refuses the schedule, or with force gives a warning too.
 func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, force bool) ([]string, error) {
-	if s.Task != api.TaskBackup {
+	if !hasDestination(s.Task) {
 		return nil, nil
 	}
 	excluded := func(m records.Member) bool { return s.Node != "" && s.Node != m.Name }
-	trial, self := destinationTrial{s.To, s.EnvFile}, peers.Result[string]{Peer: records.Member{Name: svc.deps.Node}}
+	trial := destinationTrial{To: s.To, EnvFile: s.EnvFile}
+	if s.Task == api.TaskVerify {
+		trial.ReadOf = s.VolumeID
+	}
+	self := peers.Result[string]{Peer: records.Member{Name: svc.deps.Node}}
 	var here sync.WaitGroup
 	if !svc.deps.Witness && !excluded(self.Peer) {
 		here.Go(func() { self.Value = svc.tryHere(ctx, trial) })
@@ -77,11 +89,11 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 		}
 	}
 	if len(failures) > 0 && !force {
-		return nil, api.Errorf(api.Refused, "the backup would fail %s", strings.Join(failures, "; and ")).
+		return nil, api.Errorf(api.Refused, "the %s would fail %s", s.Task, strings.Join(failures, "; and ")).
 			WithHint("correct that, or give --node with a node that has the destination, or --force")
 	}
 	for _, text := range failures {
-		warnings = append(warnings, "the backup would fail "+text)
+		warnings = append(warnings, "the "+s.Task+" would fail "+text)
 	}
 	return warnings, nil
 }

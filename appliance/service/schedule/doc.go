@@ -13,6 +13,7 @@
 // Around them:
 //   - service.go, spec.go, destination.go: the API's calls and their checks
 //   - runner.go: the loop that drives the machine on each node
-//   - tasks.go, backup.go, hooks.go: the work
+//   - tasks.go, backup.go, verify.go, hooks.go: the work
+//   - ages.go, coverage.go: how old the backups of images are, and what a status says about that
 //   - clock.go, zone.go: the time and the default time zone
 package schedule

@@ -181,6 +181,9 @@ func retryDelay(run *records.ScheduleRun, r *attemptResult) time.Duration {
 // backups and TRIM, which may take hours.
 func conflicts(a, b *records.Schedule) bool {
 	pair := func(x, y string) bool { return a.Task == x && b.Task == y || a.Task == y && b.Task == x }
+	if a.Task == api.TaskVerify || b.Task == api.TaskVerify { // it needs no volume, and is safe beside a backup
+		return a.Task == b.Task && a.To == b.To
+	}
 	if pair(api.TaskBackup, api.TaskBackup) {
 		return a.To == b.To
 	}

@@ -113,7 +113,7 @@ func (r *nodeRunner) pass(ctx context.Context) error {
 	for _, t := range all {
 		if t.deleted {
 			r.forget(ctx, t)
-		} else if t.calendar != nil {
+		} else if t.calendar != nil && slices.Contains(knownTasks, t.record.Task) {
 			if err := r.step(ctx, t, self); err != nil {
 				return err
 			}

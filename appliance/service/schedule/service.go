@@ -40,6 +40,7 @@ type Exports interface {
 type Backups interface {
 	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
 	VolumePoints(ctx context.Context, from, envFile, volumeID string) ([]api.BackupPoint, error)
+	VerifyBackup(ctx context.Context, r api.VerifyBackup) (api.BackupVerification, error)
 	TryDestination(ctx context.Context, to, envFile string) error
 }
 
@@ -115,7 +116,8 @@ func (svc *Service) Schedule(ctx context.Context, name string) (api.Schedule, er
 // SpecOf returns what a schedule of that volume does, and when.
 func SpecOf(s *records.Schedule, volume string) api.ScheduleSpec {
 	out := api.ScheduleSpec{Name: s.Name, Task: s.Task, Sources: fullNames(volume, s.Paths),
-		When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks}
+		When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks,
+		ReadPercent: s.ReadPercent}
 	if len(s.Paths) == 0 {
 		out.Sources = []string{volume}
 	}
@@ -163,7 +165,7 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 		return api.Schedule{}, err
 	}
 	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: storedKeep(r.Keep),
-		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Cursor: svc.clock.now()}
+		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, ReadPercent: r.ReadPercent, Cursor: svc.clock.now()}
 	sourcesErr := svc.setSources(ctx, &s, r.Sources)
 	spec := svc.describe(&s).ScheduleSpec
 	equal := func() (api.Schedule, bool) {
@@ -176,7 +178,8 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 		return old, nil
 	}
 	whenErr := svc.setWhen(ctx, &s, r.When)
-	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), svc.requireAges(ctx, s.Keep))
+	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), svc.requireAges(ctx, s.Keep),
+		svc.requireTask(ctx, s.Task))
 	if err != nil {
 		return api.Schedule{}, operation.APIError(err)
 	}
@@ -247,6 +250,7 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 	setIfGiven(&s.EnvFile, r.EnvFile)
 	setIfGiven(&s.Node, r.Node)
 	setIfGiven(&s.NoHooks, r.NoHooks)
+	setIfGiven(&s.ReadPercent, r.ReadPercent)
 	if s.Zone, err = svc.zoneOrLocal(s.Zone); err != nil {
 		return err
 	}

@@ -26,6 +26,21 @@ func invalid(format string, args ...any) *api.Error { return api.Errorf(api.Inva
 
 func makesCopies(task string) bool { return task == api.TaskSnapshot || task == api.TaskBackup }
 
+func hasDestination(task string) bool { return task == api.TaskBackup || task == api.TaskVerify }
+
+// knownTasks are those that this release runs. It leaves a schedule with another one to other nodes.
+var knownTasks = []string{
+	api.TaskSnapshot, api.TaskBackup, api.TaskVerify, api.TaskCheck, api.TaskRepair, api.TaskTrim,
+}
+
+// requireTask refuses a task while a node lacks it.
+func (svc *Service) requireTask(ctx context.Context, task string) error {
+	if task == api.TaskVerify {
+		return svc.deps.Require(ctx, api.FeatureBackupVerify)
+	}
+	return nil
+}
+
 // setSources stores the volume and paths that sources name. Each path must have an image.
 func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources []string) error {
 	if len(sources) == 0 || len(sources) > maxSources {
@@ -71,20 +86,22 @@ func (svc *Service) checkSpec(s *records.Schedule) error {
 	switch {
 	case !validName.MatchString(s.Name):
 		return invalid("%.40q is not a schedule's name", s.Name).WithHint("use 1 to 30 letters, digits, '-', '_' and '.'")
-	case !makesCopies(s.Task) && s.Task != api.TaskCheck && s.Task != api.TaskRepair && s.Task != api.TaskTrim:
-		return invalid("%.40q is not a task", s.Task).WithHint("choose snapshot, backup, check, repair or trim")
+	case !slices.Contains(knownTasks, s.Task):
+		return invalid("%.40q is not a task", s.Task).WithHint("choose one of: %s", strings.Join(knownTasks, ", "))
 	case makesCopies(s.Task) && s.Keep == "":
 		return invalid("a schedule of %ss needs a retention", s.Task).WithHint("give --keep '24 hourly, 7 daily, 4 weekly', or --keep all")
 	case !makesCopies(s.Task) && (s.Keep != "" || s.NoHooks):
 		return invalid("a %s has neither a retention nor hooks", s.Task)
 	case len(strings.Join(s.Paths, ""))+len(s.To)+len(s.EnvFile) > maxSpecBytes:
 		return invalid("a schedule's paths have at most %d bytes in all", maxSpecBytes).WithHint("name folders instead of images")
-	case s.Task != api.TaskBackup && s.To+s.EnvFile != "":
-		return invalid("only a backup has a destination")
-	case s.Task != api.TaskBackup:
+	case s.ReadPercent != 0 && s.Task != api.TaskVerify, s.ReadPercent < 0, s.ReadPercent > 100:
+		return invalid("only a verify reads a share of the backups, of up to 100%%")
+	case !hasDestination(s.Task) && s.To+s.EnvFile != "":
+		return invalid("only a backup has a destination, or its verify")
+	case !hasDestination(s.Task):
 		return nil
 	case s.To == "":
-		return invalid("a backup needs a destination").WithHint("give --to")
+		return invalid("a %s needs a destination", s.Task).WithHint("give --to")
 	case s.EnvFile != "" && !path.IsAbs(s.EnvFile):
 		return invalid("%q is not an absolute path", s.EnvFile)
 	}

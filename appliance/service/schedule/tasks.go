@@ -31,6 +31,8 @@ type taskAttempt struct {
 	volume   string // its present name
 	done     []string
 	warnings []string
+	final    bool     // no retry mends its failure
+	listed   []string // paths of the schedule's images
 
 	leftOut    []string // paths of the images whose hooks failed
 	hookCauses []string
@@ -40,6 +42,9 @@ type taskAttempt struct {
 
 func (a *taskAttempt) run(ctx context.Context) *attemptResult {
 	err := operation.APIError(a.work(ctx))
+	if a.s.Task == api.TaskBackup {
+		a.recordAges(ctx)
+	}
 	hopeless := err == nil && len(a.leftOut)+len(a.notCopied) == 0 // at most for inodes, which no retry mends
 	if err == nil {
 		err = a.leftOutError()
@@ -50,7 +55,7 @@ func (a *taskAttempt) run(ctx context.Context) *attemptResult {
 		r.result, r.text = "", err.Error()
 	case err != nil:
 		r.result, r.text = api.RunFailed, err.Error()
-		r.final = hopeless || a.s.Task == api.TaskCheck || a.s.Task == api.TaskRepair // each try pauses I/O
+		r.final = hopeless || a.final || a.s.Task == api.TaskCheck || a.s.Task == api.TaskRepair // each try pauses I/O
 	case len(a.warnings) > 0:
 		r.result = api.RunWarning
 	}
@@ -73,6 +78,8 @@ func (a *taskAttempt) work(ctx context.Context) error {
 		return a.snapshotAndPrune(ctx)
 	case api.TaskBackup:
 		return a.withImages(ctx, a.backup)
+	case api.TaskVerify:
+		return a.verify(ctx)
 	case api.TaskCheck, api.TaskRepair, api.TaskTrim:
 		return a.repair(ctx)
 	}
@@ -118,7 +125,7 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 			return err
 		}
 		paths, unmatched := selectImages(all, a.s.Paths)
-		a.unreadable = unreadableAmong(all, paths)
+		a.listed, a.unreadable = paths, unreadableAmong(all, paths)
 		gone := noImageAt(a.volume, unmatched).WithHint("name others: lunarctl schedule set %s --source VOLUME/PATH", a.s.Name)
 		switch {
 		case len(paths) == 0 && len(unmatched) > 0:

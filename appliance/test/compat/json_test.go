@@ -29,6 +29,7 @@ var jsonArguments = map[string]string{
 	"snapshot diff": "x/x@x x/x@y", "backup begin": "x", "backup end": "x", "backup list": "",
 	"backup run": "x --to /x", "backup points": "--from /x", "backup restore": "x/x --from /x",
 	"backup delete": "x/x --from /x",
+	"backup verify": "--from /x", "backup exempt": "x/x",
 	"target create": "x", "target list": "", "target show": "x", "target delete": "x", "target map": "x x/x",
 	"target unmap": "x 1", "target allow": "x x", "target chap": "x --remove",
 	"cluster init": "", "cluster status": "", "cluster token": "", "cluster join": "x --token x", "cluster leave": "",

@@ -134,12 +134,7 @@ func Points(ctx context.Context, s destination.Store, volume string) ([]api.Back
 	out := []api.BackupPoint{}
 	err := withCatalogs(ctx, s, volume, func(all []*Catalog) error {
 		for _, c := range all {
-			dead := c.deadFiles()
-			for _, p := range c.Points {
-				if !p.Pending {
-					out = append(out, c.describe(p, dead))
-				}
-			}
+			out = append(out, c.DescribePoints()...)
 		}
 		return nil
 	})

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 )
 
@@ -89,4 +90,12 @@ func (c *Catalog) DescribePoints() (all []api.BackupPoint) {
 		}
 	}
 	return all
+}
+
+// Points returns the points of the copy's volume, with the damage that is known now.
+func (c *Copy) Points() []api.BackupPoint { return c.catalog.DescribePoints() }
+
+// MarkOf returns the entry that marks a file as damaged.
+func MarkOf(file destination.Entry) destination.Entry {
+	return destination.Entry{Name: file.Name + markSuffix}
 }

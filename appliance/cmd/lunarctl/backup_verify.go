@@ -1,0 +1,114 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
+)
+
+// readShare is the value of --read, in percent.
+type readShare int
+
+// Set implements pflag.Value.
+func (s *readShare) Set(text string) error {
+	number, isPercent := strings.CutSuffix(cmp.Or(map[string]string{"all": "100%", "none": "0%"}[text], text), "%")
+	percent, err := strconv.Atoi(number)
+	if !isPercent || err != nil || percent < 0 || percent > 100 {
+		return errors.New("write all, none, or a share from 1% to 100%")
+	}
+	*s = readShare(percent)
+	return nil
+}
+
+// String implements pflag.Value.
+func (s *readShare) String() string {
+	if *s == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d%%", *s)
+}
+
+// Type implements pflag.Value.
+func (*readShare) Type() string { return "share" }
+
+func addReadFlag(cmd *cobra.Command, percent *int) {
+	cmd.Flags().Var((*readShare)(percent), "read",
+		"verify by reading all files, or the next share of them, such as 10% (default: none, only the catalog)")
+}
+
+func (c backupCommands) verifyCommand() *cobra.Command {
+	r := api.VerifyBackup{Report: true}
+	var from destinationFlags
+	cmd := c.verb("verify [VOLUME] --from DESTINATION [--read all|PERCENT%] [--env-file FILE] [--timeout D]",
+		"Check that the points at a destination can be restored", 0, func(ctx context.Context, args []string) (err error) {
+			r.Volume = strings.Join(args, "")
+			if r.From, r.EnvFile, err = from.resolve(); err != nil {
+				return err
+			}
+			var v api.BackupVerification
+			err = c.withProgress(ctx, cmp.Or(r.Volume, r.From), func() (err error) {
+				v, err = c.client.VerifyBackup(ctx, r)
+				return err
+			})
+			return firstError(err, func() error { return cmp.Or(c.showVerification(&v, r.ReadPercent), v.Err()) })
+		})
+	cmd.Long = `Check that every file of every restore point is at the destination, with its length. --read also reads the
+files and compares their checksums: all of them, or a share, with which each run goes on where the last one ended.
+Damage is remembered, so the next backup copies in full. The command exits with 1 if anything is damaged or could not be
+checked. It needs neither the volume nor the cluster that wrote the backups.`
+	cmd.Args = cobra.MaximumNArgs(1)
+	from.add(cmd, "from")
+	addDestinationTimeout(cmd, &r.TimeoutNS)
+	addReadFlag(cmd, &r.ReadPercent)
+	return cmd
+}
+
+func (c backupCommands) showVerification(v *api.BackupVerification, percent int) error {
+	for _, w := range v.Warnings {
+		c.notice("%s", w)
+	}
+	if c.json {
+		return c.printJSON(v)
+	}
+	err := printList(c.cli, v.Volumes, "FOLDER POINTS NEWEST FILES STORED READ", func(f *api.VerifiedVolume) []string {
+		return []string{f.Folder, strconv.Itoa(f.Points), display.TimeCell(f.Newest), strconv.Itoa(f.Files),
+			api.RoundSize(f.Stored), api.RoundSize(f.Read)}
+	})
+	for _, f := range v.Faults {
+		verdict := map[bool]string{false: "Not checked", true: "Damaged"}[f.Damaged]
+		_, _ = fmt.Fprintln(c.out)
+		err = cmp.Or(err,
+			c.printFields(verdict, cmp.Or(f.Image, f.File), "Points", strings.Join(f.Points, ", "), "Reason", f.Reason))
+	}
+	switch {
+	case err != nil || !v.OK:
+		return err
+	case percent == 0:
+		return c.printDone("ok: no file is missing; their data was not read (--read all)")
+	case percent < 100:
+		return c.printDone("ok: no file is missing, and this share of them is whole")
+	}
+	return c.printDone("ok: all files are whole")
+}
+
+func (c backupCommands) exemptCommand() *cobra.Command {
+	var undo bool
+	cmd := c.verb("exempt VOLUME/PATH [--clear]", "Say that an image needs no backup schedule", 1,
+		func(ctx context.Context, args []string) error {
+			image, err := c.client.ChangeImage(ctx, args[0], api.ChangeImage{BackupExempt: new(!undo)})
+			text := map[bool]string{false: "%s needs no backup", true: "%s needs a backup again"}[undo]
+			return firstError(err, func() error { return c.printOne(image, text, args[0]) })
+		})
+	cmd.Long = `Once a volume has a backup schedule, the status names its mapped images that no such schedule covers.
+This exempts an image from that. A schedule that covers the image still saves it.`
+	cmd.Flags().BoolVar(&undo, "clear", false, "take the exemption back")
+	return cmd
+}

@@ -1,0 +1,201 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/problemkind"
+	"lunar/datapath/protocol"
+)
+
+// maxFileAlerts bounds the alerts that one verification raises for a volume's files that it cannot mark.
+const maxFileAlerts = 32
+
+// verifyRun is one `backup verify`. It holds nothing, so backups go on.
+type verifyRun struct {
+	svc     *Service
+	order   api.VerifyBackup
+	options destination.Options
+	job     *operation.Job
+	result  archive.Verification
+}
+
+// VerifyBackup implements server.BackupPoints.
+func (svc *Service) VerifyBackup(ctx context.Context, order api.VerifyBackup) (api.BackupVerification, error) {
+	if order.ReadPercent < 0 || order.ReadPercent > 100 {
+		return api.BackupVerification{}, api.Errorf(api.Invalid, "%d%% of the files cannot be read", order.ReadPercent).
+			WithHint("give 0 to 100")
+	}
+	r := &verifyRun{svc: svc, order: order, options: destination.Options{Location: order.From, EnvFile: order.EnvFile}}
+	ctx, r.job = svc.jobs.Start(ctx, "backup.verify", cmp.Or(order.Volume, order.From), 0)
+	defer svc.jobs.End(r.job)
+	err := svc.withDestination(ctx, order.From, order.EnvFile, order.TimeoutNS, r.verify)
+	if api.CodeOf(err) != api.Invalid {
+		r.record(ctx, cmp.Or(err, r.result.Err()))
+	}
+	if err == nil && !order.Report {
+		err = r.result.Err()
+	}
+	return r.result.BackupVerification, err
+}
+
+func (r *verifyRun) record(ctx context.Context, failure error) {
+	event := records.Event{Kind: "backup.verify", Text: "the backups at " + r.order.From + " were verified"}
+	if v := r.namedVolume(); v != nil {
+		event.Volume = v.Name()
+	}
+	if failure != nil {
+		event.Text = fmt.Sprintf("the verification of the backups at %s has failed: %v", r.order.From, failure)
+	}
+	r.svc.events.Record(context.WithoutCancel(ctx), event)
+}
+
+// namedVolume returns the cluster's volume that the order names, or nil.
+func (r *verifyRun) namedVolume() *volumes.Volume {
+	if r.order.VolumeID != "" {
+		return r.svc.volumes.ByID(r.order.VolumeID)
+	}
+	v, _ := r.svc.volumes.ByName(r.order.Volume) // it need not exist
+	return v
+}
+
+func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error) {
+	o := archive.VerifyOptions{Volume: r.order.Volume, VolumeID: r.order.VolumeID, ReadPercent: r.order.ReadPercent}
+	o.Progress = func(done, total int64) { r.svc.jobs.SetTotal(r.job, total); r.job.SetDone(done) }
+	if o.VolumeID != "" {
+		o.Volume = "" // the folder may have an earlier name
+	}
+	turns, inTurns := r.svc.db.ScheduleStore(), o.ReadPercent%100 != 0
+	turn := shortHash(r.options.Identity()) + "-" + cmp.Or(o.VolumeID, shortHash(o.Volume))
+	if inTurns {
+		if o.FirstSlot, err = turns.VerifyTurn(ctx, turn); err != nil {
+			return err
+		}
+	}
+	// A volume that gets its first backup meanwhile must not count as lost.
+	expected := r.backedUpVolumes(ctx)
+	if r.result, err = archive.Verify(ctx, r.svc.withAlertedMarks(ctx, s, r.options), o); err != nil {
+		return err
+	}
+	unread := func(f api.BackupFault) bool { return f.Image != "" && !f.Damaged }
+	if inTurns && len(r.result.Folders) > 0 && !slices.ContainsFunc(r.result.Faults, unread) {
+		if err := turns.SetVerifyTurn(ctx, turn, r.result.NextSlot); err != nil {
+			r.warnf("the next verification reads the same share again: %v", err)
+		}
+	}
+	for _, f := range r.result.Folders {
+		r.reportFolder(ctx, f)
+	}
+	r.reportAbsent(expected)
+	return nil
+}
+
+func (r *verifyRun) warnf(format string, args ...any) {
+	r.result.Warnings = append(r.result.Warnings, fmt.Sprintf(format, args...))
+}
+
+// backedUpVolumes returns the wanted volumes of this cluster whose snapshots show a backup to the destination.
+func (r *verifyRun) backedUpVolumes(ctx context.Context) (found []*volumes.Volume) {
+	ctx, cancel := context.WithTimeout(ctx, backupEndLimit)
+	defer cancel()
+	prefix, named := SnapshotPrefix(r.order.From, r.order.EnvFile), r.namedVolume()
+	isBase := func(s protocol.Snapshot) bool { return strings.HasPrefix(s.Name, prefix) }
+	for _, v := range r.svc.volumes.All() {
+		if r.order.Volume != "" && v != named {
+			continue
+		}
+		_ = r.svc.volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error { // it may be offline
+			all, err := att.IO.SnapshotEntries(ctx)
+			if slices.ContainsFunc(all, isBase) {
+				found = append(found, v)
+			}
+			return err
+		})
+	}
+	return found
+}
+
+// reportAbsent keeps the points of other volumes from passing for those that this cluster has written.
+func (r *verifyRun) reportAbsent(expected []*volumes.Volume) {
+	absent := func(v *volumes.Volume) bool {
+		isIt := func(f api.VerifiedVolume) bool { return strings.HasSuffix(f.Folder, "-"+v.ID) }
+		return !slices.ContainsFunc(r.result.Volumes, isIt)
+	}
+	for _, v := range expected {
+		if absent(v) {
+			r.result.OK, r.result.Faults = false, append(r.result.Faults, api.BackupFault{File: v.Name() + "-" + v.ID,
+				Reason: "volume " + v.Name() + " was backed up to this destination, which has no point of it; " +
+					"if that is meant, delete its snapshot " + SnapshotPrefix(r.order.From, r.order.EnvFile) + "…"})
+		}
+	}
+	if v := r.namedVolume(); v != nil && absent(v) {
+		r.warnf("these are backups of another volume than this cluster's %s", v.Name())
+	}
+}
+
+// reportFolder raises the alerts that a restore would, if a run of this cluster can mend the damage.
+func (r *verifyRun) reportFolder(ctx context.Context, f archive.VerifiedFolder) {
+	v := r.svc.volumes.ByID(f.VolumeID)
+	if n := len(f.Unmarked); n > maxFileAlerts || n > 0 && v == nil {
+		r.warnf("the destination takes no note of %d damaged files of %s: give its next backup --full", n, f.Volume)
+	} else if n > 0 {
+		r.warnf("the destination takes no note of the damage, so give the next backup of %s --full "+
+			"if it is another cluster's or has another name for the destination", f.Volume)
+	}
+	if v == nil {
+		return
+	}
+	subject := problemSubject(v, r.options)
+	for _, file := range f.Unmarked[:min(len(f.Unmarked), maxFileAlerts)] {
+		r.svc.alerts.Raise(ctx, problemkind.BackupDamaged.Newf(fileSubject(subject, file),
+			"at %s, %s is damaged", r.order.From, file))
+	}
+	live, offline := r.svc.images.Images(ctx, v.Name())
+	exists := map[string]bool{}
+	for i := range live {
+		exists[archive.StoredPath(live[i].Path)] = true
+	}
+	r.svc.alertUnprotected(ctx, v, r.options, f.Catalog, func(path string) bool { return exists[path] || offline != nil })
+	r.svc.pointsSeen(ctx, v.ID, r.options, f.DescribePoints())
+}
+
+// alertedMarks is a destination, for reading, that also lists the marks of damage which it has refused.
+type alertedMarks struct {
+	destination.Store
+	alerted func(volumeID, file string) bool
+}
+
+// withAlertedMarks returns s with the marks for which alerts stand. A reader does without the database.
+func (svc *Service) withAlertedMarks(
+	ctx context.Context, s destination.Store, o destination.Options,
+) destination.Store {
+	keys, _ := svc.alerts.Keys(ctx)
+	if keys = slices.DeleteFunc(keys, func(key string) bool { return !strings.Contains(key, fileInfix) }); len(keys) == 0 {
+		return s
+	}
+	return alertedMarks{s, func(volumeID, file string) bool {
+		v := svc.volumes.ByID(volumeID)
+		return v != nil && slices.Contains(keys, problemkind.BackupDamaged.Key(fileSubject(problemSubject(v, o), file)))
+	}}
+}
+
+// List implements destination.Store.
+func (m alertedMarks) List(ctx context.Context) ([]destination.Entry, error) {
+	all, err := m.Store.List(ctx)
+	for _, e := range all {
+		if folder := path.Dir(e.Name); m.alerted(folder[strings.LastIndex(folder, "-")+1:], path.Base(e.Name)) {
+			all = append(all, archive.MarkOf(e))
+		}
+	}
+	return all, err
+}

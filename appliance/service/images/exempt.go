@@ -1,0 +1,33 @@
+package images
+
+import (
+	"context"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+)
+
+// exemptImage notes whether an image needs no backup.
+func (svc *Service) exemptImage(ctx context.Context, volume, path string, exempt bool) (api.Image, error) {
+	image, err := svc.Image(ctx, volume, path)
+	if err != nil {
+		return image, err
+	}
+	v, err := svc.volumes.ByName(volume)
+	if err == nil && exempt {
+		err = svc.require(ctx, api.FeatureBackupExempt)
+	}
+	if err == nil {
+		err = svc.settings.Change(ctx, v, image.Path, func(s *records.ImageSettings) { s.BackupExempt = exempt })
+	}
+	if err != nil {
+		return image, operation.APIError(err)
+	}
+	text := "image " + image.Name() + " needs a backup again"
+	if image.BackupExempt = exempt; exempt {
+		text = "image " + image.Name() + " needs no backup"
+	}
+	svc.events.Record(ctx, records.Event{Kind: "image.exempt", Volume: image.Volume, Text: text})
+	return image, nil
+}
