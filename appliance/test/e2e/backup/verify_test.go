@@ -47,7 +47,7 @@ func (n *singleNode) checkVerify(to, dir string, listsLengths bool, flags string
 	verify := "backup verify V --from " + to + flags
 	for _, harm := range harms {
 		n.t.Log(harm.name)
-		labtest.Check(n.t, os.WriteFile(n.lab.Path("random"), labtest.RandomBytes(2*mib), 0o600))
+		labtest.Check(n.t, os.WriteFile(n.lab.Path("random"), labtest.RandomBytes(2<<20), 0o600))
 		n.write("write -s " + n.lab.Path("random") + " 0 2M")
 		before := largeFiles(n.t, dir)
 		n.script("backup run V --keep 1 --full --to "+to+flags, verify, verify+" --read all")
