@@ -23,6 +23,8 @@ type RunBackup struct {
 	Zone   string `json:"zone,omitempty"`   // time zone of Keep's days; default: the node's
 	Series string `json:"series,omitempty"` // the points that Keep counts; default: by Images
 
+	TakeOver bool `json:"take_over,omitempty"` // although another cluster wrote the volume's folder last
+
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
 
 	Scheduled bool `json:"-"` // set within a node by a schedule, which raises its own alerts
@@ -71,23 +73,50 @@ type RestoreBackup struct {
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
 }
 
-// DeleteBackup requests that a destination lose all copies of an image of one of the cluster's volumes.
+// DeleteBackup requests that a destination lose copies of a volume's images: those that match Image, Points
+// and Series, as far as these are given. The volume need not be in the cluster.
 type DeleteBackup struct {
-	Image   string `json:"image"` // VOLUME/PATH, with the path that the points show
+	Image   string `json:"image"` // VOLUME/PATH, with the path that the points show; or empty, with Volume
 	From    string `json:"from"`  // like RunBackup.To
 	EnvFile string `json:"env_file,omitempty"`
 	DryRun  bool   `json:"dry_run,omitempty"` // change nothing
-	Force   bool   `json:"force,omitempty"`   // although the image exists
+	Force   bool   `json:"force,omitempty"`   // although the image exists, or one loses its last good copy
+
+	Volume   string   `json:"volume,omitempty"` // its name, or its folder at the destination
+	Points   []string `json:"points,omitempty"` // names, or starts that only one name has
+	Series   []string `json:"series,omitempty"`
+	All      bool     `json:"all,omitempty"`       // the whole folder, with its base snapshots and alerts
+	TakeOver bool     `json:"take_over,omitempty"` // as in RunBackup
 
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
 }
 
-// BackupDeletion is the result of DeleteBackup.
+// PruneBackups requests that a retention be applied to a volume's points at a destination.
+type PruneBackups struct {
+	Volume  string `json:"volume"` // its name, or its folder at the destination
+	From    string `json:"from"`   // like RunBackup.To
+	EnvFile string `json:"env_file,omitempty"`
+
+	Keep   string   `json:"keep"`             // as in RunBackup; it counts within each series
+	Zone   string   `json:"zone,omitempty"`   // time zone of Keep's days; default: the node's
+	Series []string `json:"series,omitempty"` // default: all
+
+	DryRun   bool `json:"dry_run,omitempty"`   // change nothing
+	TakeOver bool `json:"take_over,omitempty"` // as in RunBackup
+
+	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
+}
+
+// BackupDeletion is the result of DeleteBackup and PruneBackups.
 type BackupDeletion struct {
-	Points   []string `json:"points"`            // that had a copy
-	Dropped  []string `json:"dropped,omitempty"` // those of them that had no other image
-	Freed    int64    `json:"freed"`             // length of the files that nothing needs any more
+	Points   []string `json:"points"`            // that lose a copy
+	Dropped  []string `json:"dropped,omitempty"` // those of them that are gone
+	Freed    int64    `json:"freed"`             // by which the files shrink; a dry run leaves out what merges free
 	Warnings []string `json:"warnings,omitempty"`
+
+	Folder     string   `json:"folder,omitempty"`      // the volume's, at the destination
+	LastCopies []string `json:"last_copies,omitempty"` // images that lose their last good copy there
+	Spared     []string `json:"spared,omitempty"`      // images that keep a copy in an expired point
 }
 
 // RunBackup writes a restore point and waits for it. The next call continues an interrupted one.
@@ -106,7 +135,12 @@ func (c *backupClient) RestoreBackup(ctx context.Context, r RestoreBackup) (Imag
 	return call[Image](ctx, &c.requestSender, http.MethodPost, "/v1/backup-points/restore", r)
 }
 
-// DeleteBackup deletes all copies of an image at a destination, and waits for it.
+// PruneBackups applies a retention at a destination, and waits for it.
+func (c *backupClient) PruneBackups(ctx context.Context, r PruneBackups) (BackupDeletion, error) {
+	return call[BackupDeletion](ctx, &c.requestSender, http.MethodPost, "/v1/backup-points/prune", r)
+}
+
+// DeleteBackup deletes copies at a destination, and waits for it.
 func (c *backupClient) DeleteBackup(ctx context.Context, r DeleteBackup) (BackupDeletion, error) {
 	return call[BackupDeletion](ctx, &c.requestSender, http.MethodPost, "/v1/backup-points/delete", r)
 }

@@ -14,6 +14,8 @@ const (
 	FeatureKeepAges = "keep-ages"
 	// FeatureCronRules means that a schedule's times are read as in crontab(5).
 	FeatureCronRules = "cron-rules"
+	// FeatureBackupPrune means PruneBackups, DeleteBackup for points, series and folders, and TakeOver.
+	FeatureBackupPrune = "backup-prune"
 	// FeatureBackupVerify means VerifyBackup, and the task of that name.
 	FeatureBackupVerify = "backup-verify"
 	// FeatureBackupExempt means ChangeImage.BackupExempt.
@@ -44,6 +46,7 @@ var abilities = map[string]string{
 	FeatureBackupExempt:       "note that an image needs no backup",
 	FeatureRestoreInPlace:     "restore an image in place",
 	FeatureDatabaseSchedules:  "save the database by a schedule",
+	FeatureBackupPrune:        "prune or delete restore points, or take a folder over",
 	FeatureAttachments:        "attach hosts to an image",
 	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
 	FeatureImageSnapshots:     "list the snapshots of an image",

@@ -48,7 +48,8 @@ var whoMayCall = map[string]string{
 	"": `
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
-		POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete`,
+		POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete,
+		POST backup-points/prune`,
 }
 
 var pathParameter = regexp.MustCompile(`\{\w+\}`)
@@ -222,7 +223,8 @@ func checkDestinations(b *testNode, admin *remoteCaller) {
 	_, err = b.client.CreateSchedule(b.t.Context(),
 		api.ScheduleSpec{Name: "leap", Task: api.TaskBackup, Sources: []string{"Own"}, When: "0 0 29 2 *", Keep: "all", To: folder})
 	must(b.t, err)
-	for _, more := range []string{`,"env_file":"/env"`, `,"keep":"1 last"`, `,"series":"leap"`, `,"TO":"` + folder + `/below"`} {
+	for _, more := range []string{`,"env_file":"/env"`, `,"keep":"1 last"`, `,"series":"leap"`, `,"take_over":true`,
+		`,"TO":"` + folder + `/below"`} {
 		admin.want("403", "POST /v1/backup-points", run(more))
 	}
 	admin.want("403", "GET /v1/backup-points?env_file=/env&from="+folder, "")

@@ -25,7 +25,7 @@ func (c backupCommands) command() *cobra.Command {
 		return c.printDone("the backup of %s has ended", args[0])
 	})
 	return noun("backup", "Back up and restore images, or serve them to a backup tool by NBD",
-		c.runCommand(), c.pointsCommand(), c.restoreCommand(), c.deleteCommand(),
+		c.runCommand(), c.pointsCommand(), c.restoreCommand(), c.deleteCommand(), c.pruneCommand(),
 		c.verifyCommand(), c.exemptCommand(),
 		begin, end, c.verb("list", "List the backups that are under way", 0, c.list))
 }

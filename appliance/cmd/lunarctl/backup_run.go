@@ -54,6 +54,9 @@ func (c backupCommands) runCommand() *cobra.Command {
 			if err := requireAges(ctx, c.client, r.Keep); err != nil {
 				return err
 			}
+			if err := c.requirePrune(ctx, r.TakeOver); err != nil {
+				return err
+			}
 			var done api.BackupRun
 			err = c.withProgress(ctx, r.Volume, func() (err error) { done, err = c.client.RunBackup(ctx, r); return err })
 			if err = firstError(err, func() error { return c.showRun(done) }); err != nil || len(done.LeftOut) == 0 {
@@ -66,6 +69,7 @@ The first run copies all data, later ones what has changed. Each file is read ba
 an interrupted one. The destination must exist.`
 	to.add(cmd, "to")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
+	addTakeOver(cmd, &r.TakeOver)
 	fl := cmd.Flags()
 	fl.StringArrayVar(&r.Images, "image", nil, "VOLUME/PATH, may be given again; default: all images")
 	fl.StringVar(&r.Keep, "keep", "",
@@ -176,33 +180,4 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	cmd.Flags().BoolVar(&inPlace, "in-place", false, "replace the image, or --as, which stays the same disk to its hosts")
 	cmd.Flags().BoolVar(&force, "force", false, "replace it although hosts are logged in")
 	return cmd
-}
-
-func (c backupCommands) deleteCommand() *cobra.Command {
-	var r api.DeleteBackup
-	var from destinationFlags
-	cmd := c.verb("delete VOLUME/PATH --from DESTINATION [--dry-run] [--force] [--env-file FILE] [--timeout D]",
-		"Delete all copies of one image at a destination", 1, func(ctx context.Context, args []string) (err error) {
-			r.Image = args[0]
-			r.From, r.EnvFile, err = from.resolve()
-			return firstError(err, func() error { return c.deleteCopies(ctx, r) })
-		})
-	from.add(cmd, "from")
-	addDestinationTimeout(cmd, &r.TimeoutNS)
-	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "show what would be deleted, and change nothing")
-	cmd.Flags().BoolVar(&r.Force, "force", false, "although the image exists on the volume")
-	return cmd
-}
-
-func (c backupCommands) deleteCopies(ctx context.Context, r api.DeleteBackup) error {
-	done, err := c.client.DeleteBackup(ctx, r)
-	for _, w := range done.Warnings {
-		c.notice("%s", w)
-	}
-	if err != nil || c.json {
-		return firstError(err, func() error { return c.printJSON(done) })
-	}
-	heading := map[bool]string{false: "Deleted from", true: "Would be deleted from"}[r.DryRun]
-	return c.printFields("Image", r.Image, heading, strings.Join(done.Points, ", "),
-		"Points dropped", strings.Join(done.Dropped, ", "), "Freed", api.RoundSize(done.Freed))
 }

@@ -38,7 +38,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"image rename": {image, c.sameVolumePrefix}, "image clone": {c.mappableNames, c.sameVolumePrefix}, "image hook": {image},
 		"image import": {nil, c.volumePrefixes}, "image export": {c.mappableNames, nil},
 		"snapshot list": {volume}, "snapshot create": {image}, "snapshot delete": {snapshot}, "snapshot revert": {snapshot},
-		"snapshot diff": {snapshot, c.snapshotsOfImage}, "backup delete": {image},
+		"snapshot diff": {snapshot, c.snapshotsOfImage}, "backup delete": {image}, "backup prune": {volume},
 		"backup begin": {volume}, "backup end": {volume}, "backup run": {volume}, "backup points": {volume}, "backup restore": {image},
 		"backup verify": {volume}, "backup exempt": {image},
 		"target show": {target}, "target delete": {target}, "target map": {target, c.mappableNames}, "target unmap": {target, c.lunNumbers},

@@ -84,6 +84,7 @@ lunarctl backup run Volume1 --to rclone:offsite:lunar`,
 	"backup restore": `lunarctl backup restore Volume1/vm1.img --from /mnt/backup --point 20260131
 lunarctl backup restore Volume1/vm1.img --from /mnt/backup --in-place`,
 	"backup delete": "lunarctl backup delete Volume1/old.img --from /mnt/backup --dry-run",
+	"backup prune":  "lunarctl backup prune Volume1 --from /mnt/backup --keep '7 daily' --dry-run",
 	"backup begin": `lunarctl backup begin Volume1 --snapshot tuesday --since monday
 lunarctl backup begin Volume1 --image Volume1/vm1.img --listen 192.0.2.10:10810 --keys keys`,
 	"backup verify": `lunarctl backup verify --from /mnt/backup

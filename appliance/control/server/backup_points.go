@@ -16,6 +16,7 @@ type BackupPoints interface {
 	RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (api.ReplacedImage, error)
 	DeleteBackup(ctx context.Context, r api.DeleteBackup) (api.BackupDeletion, error)
 	VerifyBackup(ctx context.Context, r api.VerifyBackup) (api.BackupVerification, error)
+	PruneBackups(ctx context.Context, r api.PruneBackups) (api.BackupDeletion, error)
 }
 
 func backupPointRoutes(b BackupPoints) []Route {
@@ -34,6 +35,7 @@ func backupPointRoutes(b BackupPoints) []Route {
 		value1("POST /v1/backup-points/verify", b.VerifyBackup, body[api.VerifyBackup]()).
 			token(admin).tokenOptions(withBody(verifyBackupOptions)),
 		value1("POST /v1/backup-points/delete", b.DeleteBackup, body[api.DeleteBackup]()).socketOnly(),
+		value1("POST /v1/backup-points/prune", b.PruneBackups, body[api.PruneBackups]()).socketOnly(),
 	}
 }
 
@@ -68,6 +70,9 @@ func backupPointsOptions(c *checkedRequest) error {
 func runBackupOptions(c *checkedRequest, r api.RunBackup) error {
 	if r.Keep != "" || r.Series != "" {
 		return needsSocket("a backup's retention or series")
+	}
+	if r.TakeOver {
+		return needsSocket("taking over another cluster's backups")
 	}
 	return c.checkDestinationOf(r.To, r.EnvFile, api.TaskBackup)
 }

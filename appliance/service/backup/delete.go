@@ -1,94 +1,107 @@
 package backup
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"slices"
+	"strings"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cluster/records"
-	"lunar/appliance/node/operation"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 )
 
-// DeleteBackup implements server.BackupPoints. It holds the destination as a run does.
-func (svc *Service) DeleteBackup(ctx context.Context, order api.DeleteBackup) (out api.BackupDeletion, err error) {
-	volume, image, err := api.SplitImage(order.Image)
+// DeleteBackup implements server.BackupPoints.
+func (svc *Service) DeleteBackup(ctx context.Context, order api.DeleteBackup) (api.BackupDeletion, error) {
+	c, err := svc.newDeletion(order)
 	if err != nil {
-		return out, err
+		return api.BackupDeletion{}, err
 	}
-	r, err := svc.newRun(api.RunBackup{Volume: volume, To: order.From, EnvFile: order.EnvFile,
-		TimeoutNS: order.TimeoutNS})
-	if err != nil {
-		return out, err
-	}
-	ctx, leave, err := svc.registry.admit(ctx)
-	if err != nil {
-		return out, err
-	}
-	defer leave()
-	err = r.whileHeld(ctx, func(ctx context.Context) error {
-		removal, err := r.deleteCopies(ctx, order, archive.StoredPath(image))
-		out = api.BackupDeletion{Points: removal.Points, Dropped: removal.Dropped, Freed: removal.Length,
-			Warnings: r.result.Warnings}
-		return err
-	})
-	if err == nil && !order.DryRun {
-		svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: "backup.delete", Volume: r.v.Name(),
-			Text: fmt.Sprintf("%d copies of image %s were deleted at %s", len(out.Points), order.Image, order.From)})
-	}
-	return out, operation.APIError(err)
+	return c.execute(ctx, "backup.delete")
 }
 
-func (r *backupRun) deleteCopies(
-	ctx context.Context, order api.DeleteBackup, path string,
-) (archive.CopyRemoval, error) {
-	store, err := destination.Open(ctx, r.options)
-	if err != nil {
-		return archive.CopyRemoval{}, err
+func (svc *Service) newDeletion(order api.DeleteBackup) (c *folderCleanup, err error) {
+	c = &folderCleanup{svc: svc, order: order, selection: archive.Cleanup{Series: order.Series}}
+	selects := order.Image != "" || len(order.Points) > 0 || len(order.Series) > 0
+	switch {
+	case (order.Image == "") == (order.Volume == ""):
+		return nil, api.Errorf(api.Invalid, "name either an image or a volume")
+	case selects == order.All || slices.Contains(order.Points, ""):
+		return nil, api.Errorf(api.Invalid, "it is not clear what to delete").
+			WithHint("name an image, --point or --series; or only the volume, with --all")
+	case order.Image != "":
+		c.order.Volume, c.selection.Image, err = api.SplitImage(order.Image)
+		c.selection.Image = archive.StoredPath(c.selection.Image)
 	}
-	defer store.Close()
-	removal, err := archive.PlanRemoval(ctx, store, r.v.ID, path)
-	if err == nil {
-		err = r.checkRemoval(ctx, order, path, removal)
-	}
-	if err != nil || order.DryRun {
-		return removal, err
-	}
-	if r.writer, err = archive.OpenWriter(ctx, store, r.v.ID, r.v.Name(), true); err != nil {
-		return removal, err
-	}
-	r.writer.Sweep(ctx) // the catalog needs room
-	if removal, err = r.writer.Remove(ctx, path); err == nil {
-		r.warn("the space is not freed until a later run", r.writer.Free(ctx))
-	}
-	return removal, err
+	return c, err
 }
 
-// checkRemoval refuses to delete nothing, or without Force the copies of an image that the volume has
-// under any name.
-func (r *backupRun) checkRemoval(
-	ctx context.Context, order api.DeleteBackup, path string, of archive.CopyRemoval,
-) error {
-	if len(of.Copies) == 0 {
-		return api.Errorf(api.NotFound, "destination %s has no copy of image %s", order.From, order.Image).
-			WithHint("`lunarctl backup points --from DESTINATION` shows what it has")
+// PruneBackups implements server.BackupPoints.
+func (svc *Service) PruneBackups(ctx context.Context, order api.PruneBackups) (api.BackupDeletion, error) {
+	c, err := svc.newPruning(order)
+	if err != nil {
+		return api.BackupDeletion{}, err
 	}
-	if order.Force {
+	return c.execute(ctx, "backup.prune")
+}
+
+func (svc *Service) newPruning(order api.PruneBackups) (*folderCleanup, error) {
+	if strings.TrimSpace(order.Keep) == "" || order.Volume == "" {
+		return nil, api.Errorf(api.Invalid, "a volume and what to keep are needed").WithHint("such as --keep '7 daily'")
+	}
+	policy, zone, err := parseKeep(order.Keep, order.Zone)
+	return &folderCleanup{svc: svc, selection: archive.Cleanup{Series: order.Series, Keep: &policy, Zone: zone},
+		order: api.DeleteBackup{Volume: order.Volume, From: order.From, EnvFile: order.EnvFile, DryRun: order.DryRun,
+			TakeOver: order.TakeOver, TimeoutNS: order.TimeoutNS}}, err
+}
+
+// checkDeletion refuses to delete nothing, or without Force an image's last good copy. Who names an image
+// that the volume no longer has means just that.
+func (c *folderCleanup) checkDeletion(plan archive.CopyRemoval) error {
+	switch image := c.selection.Image; {
+	case len(plan.Points) == 0 && (image != "" || len(c.order.Points) > 0):
+		return c.nothingError(cmp.Or(c.order.Image, c.order.Volume) + " as it was selected")
+	case c.order.Force:
+		return nil
+	case image != "" && len(c.order.Points)+len(c.order.Series) == 0 && c.mayExist(plan):
+		return api.Errorf(api.Refused, "image %s still exists, under this name or another, or that cannot be told",
+			c.order.Image).WithHint("--force deletes its copies anyway")
+	case len(plan.LastGood) == 0 || c.order.DryRun || image != "" && !c.mayExist(plan):
 		return nil
 	}
+	return api.Errorf(api.Refused, "that would leave %s without a good copy of %s", c.order.From,
+		strings.Join(imageNames(c.folder.Volume, plan.LastGood), ", ")).WithHint("--force deletes them anyway")
+}
+
+// mayExist reports whether the volume may have the selected image, under any name.
+func (c *folderCleanup) mayExist(plan archive.CopyRemoval) bool {
+	if c.live == nil {
+		return true
+	}
+	_, named := c.live.liveIDs[c.selection.Image]
+	exists := func(im archive.Image) bool { return !c.writer.Gone(&im) }
+	return named || slices.ContainsFunc(plan.Copies, exists) || slices.ContainsFunc(plan.Newest, exists)
+}
+
+// makeRoom applies the run's retention to a destination that had no room for its point, and reports whether
+// that has freed any.
+func (r *backupRun) makeRoom(ctx context.Context, store destination.Store) (freed bool, err error) {
 	live, err := r.listVolume(ctx)
 	if err != nil {
-		return err
+		return false, err
 	}
-	_, named := live.liveIDs[path]
-	gone := live.goneFunc()
-	exists := func(im archive.Image) bool { return !gone(&im) }
-	if named || slices.ContainsFunc(of.Copies, exists) || slices.ContainsFunc(of.Newest, exists) {
-		return api.Errorf(api.Refused, "image %s still exists, under this name or another, or one cannot be read",
-			order.Image).
-			WithHint("--force deletes its copies all the same")
+	if _, err := r.openArchive(ctx, store); err != nil {
+		return false, err
 	}
-	return nil
+	r.writer.Gone = live.goneFunc()
+	expiry := archive.Cleanup{Series: []string{r.order.Series}, Keep: &r.policy, Zone: r.zone}
+	if len(r.writer.Plan(expiry).Points) == 0 {
+		return false, nil
+	}
+	done, err := r.writer.Clean(ctx, expiry)
+	if r.result.Expired = done.Dropped; api.CodeOf(err) == api.Full {
+		err = nil
+	}
+	r.reportDamage(ctx, live)
+	return done.Length > 0, err
 }

@@ -44,6 +44,7 @@ type backupRun struct {
 	writer  *archive.Writer
 
 	raised   []string        // the keys of all alerts when the run began
+	instant  *takenSnapshot  // nil until the run has its snapshot
 	retrying bool            // an earlier run has failed to write its point
 	fresh    []archive.Image // of a full point that this run has completed
 
@@ -72,18 +73,26 @@ func hashOfImages(images []string) string {
 	return shortHash(strings.Join(paths, "\x00"))
 }
 
+func parseKeep(keep, zoneName string) (policy retention.Policy, zone *time.Location, err error) {
+	zone = time.Local
+	if policy, err = retention.Parse(keep); err == nil && zoneName != "" {
+		zone, err = time.LoadLocation(zoneName)
+	}
+	if err != nil {
+		err = api.Errorf(api.Invalid, "%v", err)
+	}
+	return policy, zone, err
+}
+
 // newRun validates a request.
 func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
-	r = &backupRun{order: order, zone: time.Local}
+	r = &backupRun{order: order}
 	if r.options, err = svc.destinationOptions(order.To, order.EnvFile, order.TimeoutNS); err != nil {
 		return nil, err
 	}
-	if r.policy, err = retention.Parse(order.Keep); err == nil && order.Zone != "" {
-		r.zone, err = time.LoadLocation(order.Zone)
-	}
-	switch {
+	switch r.policy, r.zone, err = parseKeep(order.Keep, order.Zone); {
 	case err != nil:
-		return nil, api.Errorf(api.Invalid, "%v", err)
+		return nil, err
 	case len(order.Series) > maxSeriesName:
 		return nil, api.Errorf(api.Invalid, "the name of a series has at most %d bytes", maxSeriesName)
 	case len(order.Images) == 0:
@@ -148,7 +157,11 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 
 // problemSubject stands for the backups of a volume at a destination.
 func problemSubject(v *volumes.Volume, o destination.Options) problemkind.Subject {
-	return problemkind.Subject{Name: v.Name(), ID: v.ID + "-" + shortHash(o.Identity())}
+	return problemkind.Subject{Name: v.Name(), ID: subjectID(v.ID, o)}
+}
+
+func subjectID(volumeID string, o destination.Options) string {
+	return volumeID + "-" + shortHash(o.Identity())
 }
 
 // fileInfix begins the part of a subject's ID that stands for a file.
@@ -271,38 +284,69 @@ func (r *backupRun) write(ctx context.Context) error {
 	return r.writeTo(ctx, store)
 }
 
-// writeTo completes an interrupted point, adds a new one, and applies the retention.
+// writeTo adds a point. If the destination is full, it applies the retention first, and tries once more.
 func (r *backupRun) writeTo(ctx context.Context, store destination.Store) error {
+	err := r.addPoint(ctx, store)
+	if api.CodeOf(err) != api.Full || r.policy.KeepsAll() || r.writer == nil {
+		return err
+	}
+	freed, failed := r.makeRoom(ctx, store)
+	if failed != nil || !freed {
+		return errors.Join(err, failed)
+	}
+	return r.addPoint(ctx, store)
+}
+
+// addPoint completes an interrupted point, adds a new one, and applies the retention.
+func (r *backupRun) addPoint(ctx context.Context, store destination.Store) error {
 	interrupted, err := r.openArchive(ctx, store)
 	if err != nil {
 		return err
 	}
+	var p *archive.Point
+	if r.instant != nil && interrupted != nil && interrupted.Snapshot == r.record.Snapshot { // of this run's first try
+		p = interrupted
+	} else if p, err = r.beginPoint(ctx, interrupted); err != nil {
+		return err
+	}
+	if err := r.writePoint(ctx, p, *r.instant); err != nil {
+		return err
+	}
+	return r.expire(ctx, p)
+}
+
+// beginPoint completes the interrupted point unless that is nil, and begins a new one with its snapshot.
+func (r *backupRun) beginPoint(ctx context.Context, interrupted *archive.Point) (*archive.Point, error) {
 	if r.retrying = interrupted != nil; r.retrying {
 		if err := r.continuePoint(ctx, interrupted); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	// The catalog comes first: a snapshot without one means that the destination has gone.
 	p := &archive.Point{Series: r.order.Series, Snapshot: r.record.Snapshot, Taken: time.Now().UTC()}
 	p.Full = r.order.Full || interrupted != nil && interrupted.Full
-	if err := r.writer.Begin(ctx, p); err != nil {
-		return err
+	if err := r.writer.Begin(ctx, p); err != nil || r.instant != nil {
+		return p, err
 	}
 	taken, err := r.source.takeSnapshot(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
+	r.instant = &taken
 	r.result.HoldNS, r.result.Warnings = taken.holdNS, append(r.result.Warnings, taken.warnings...)
-	if err := r.writePoint(ctx, p, taken); err != nil {
-		return err
-	}
+	return p, nil
+}
+
+// expire deletes the snapshots and copies that the new point p has made needless, and judges the run.
+func (r *backupRun) expire(ctx context.Context, p *archive.Point) error {
 	live, err := r.listVolume(ctx)
 	if err != nil {
 		return err
 	}
 	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx, live))
 	r.writer.Gone = live.goneFunc()
-	r.result.Expired, err = r.writer.Prune(ctx, p.Series, r.policy, r.zone)
+	expired, err := r.writer.Prune(ctx, p.Series, r.policy, r.zone)
+	r.result.Expired = append(r.result.Expired, expired...)
 	r.result.Spared = r.fullNames(r.writer.Spared)
 	r.result.Point = r.writer.Describe(p)
 	r.reportDamage(ctx, live)
@@ -331,9 +375,11 @@ func (r *backupRun) judgePrune(err error) error {
 	return nil
 }
 
-func (r *backupRun) fullNames(paths []string) (names []string) {
+func (r *backupRun) fullNames(paths []string) []string { return imageNames(r.v.Name(), paths) }
+
+func imageNames(volume string, paths []string) (names []string) {
 	for _, path := range paths {
-		names = append(names, r.v.Name()+"/"+path)
+		names = append(names, volume+"/"+path)
 	}
 	return names
 }
@@ -366,7 +412,11 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 	if err != nil {
 		return nil, err
 	}
-	r.writer, err = archive.OpenWriter(ctx, store, r.v.ID, r.v.Name(), len(kept) > 0 && !r.order.Full)
+	by, err := r.svc.claimant(kept, r.order.TakeOver)
+	if err != nil {
+		return nil, err
+	}
+	r.writer, err = by.OpenWriter(ctx, store, r.v.ID, r.v.Name(), len(kept) > 0 && !r.order.Full)
 	if errors.Is(err, archive.ErrEmpty) {
 		return nil, api.Errorf(api.Unavailable, "destination %s is empty, but volume %s was backed up there", r.order.To, r.v.Name()).
 			WithHint("check that it is mounted on node %s; `lunarctl backup run --full` starts over%s",
@@ -378,6 +428,7 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 	if err := r.markAlertedFiles(ctx); err != nil {
 		return nil, err
 	}
+	r.result.Warnings = append(r.result.Warnings, takeOverWarnings(r.writer)...)
 	if len(kept) > 0 && len(r.writer.Points) == 0 && !r.order.Full {
 		r.warn("all images are copied in full", errors.New("the destination lacks this volume's earlier points"))
 	}

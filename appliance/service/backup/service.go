@@ -79,6 +79,7 @@ type Service struct {
 	alerts     AlertRegistry
 	stateDir   string
 	pointsSeen PointObserver
+	clusterID  func() (string, error)
 
 	registry backupRegistry
 }
@@ -90,6 +91,7 @@ func NewService(d Deps) *Service {
 		membership: d.Membership, peers: d.Peers, volumes: d.Volumes, holds: d.Holds,
 		failover: d.Failover, images: d.Images, hooks: d.Hooks,
 		transfers: d.Transfers, jobs: d.Jobs, alerts: d.Alerts, stateDir: d.StateDir, pointsSeen: d.PointsSeen,
+		clusterID: clusterIDFunc(d),
 	}
 }
 

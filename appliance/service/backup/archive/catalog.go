@@ -40,6 +40,8 @@ type Catalog struct {
 	MergingToo []string `json:"merging_too,omitempty"`
 	Shielded   []string `json:"shielded,omitempty"`
 
+	Owner *folderOwner `json:"owner,omitempty"`
+
 	folder string
 	byName map[string][]destination.Entry // what the folder has, except partial files
 }
@@ -210,7 +212,9 @@ func catalogsIn(entries []destination.Entry, folder string) (all []destination.E
 			all = append(all, e)
 		}
 	}
-	slices.SortFunc(all, func(a, b destination.Entry) int { return cmp.Compare(b.Name, a.Name) })
+	slices.SortFunc(all, func(a, b destination.Entry) int {
+		return cmp.Or(cmp.Compare(b.Name, a.Name), cmp.Compare(b.Version, a.Version))
+	})
 	return all
 }
 
@@ -224,11 +228,22 @@ func loadCatalog(ctx context.Context, s destination.Store, entries []destination
 		}
 	}
 	if slices.ContainsFunc(entries, func(e destination.Entry) bool { return path.Dir(e.Name) == folder && pointOf(e) != "" }) {
-		return nil, "", api.Errorf(api.Failed, "the catalog of folder %s at the destination is missing or damaged", folder).
+		lost := api.Errorf(api.Failed, "the catalog of folder %s at the destination is missing or damaged", folder).
 			WithHint("qemu-img still restores its files; move the folder away, and begin again with --full")
+		return nil, "", lostCatalogError{lost}
 	}
-	return &Catalog{Files: map[string]*storedFile{}, folder: folder}, "", nil
+	return newCatalog(folder), "", nil
 }
+
+func newCatalog(folder string) *Catalog {
+	return &Catalog{Files: map[string]*storedFile{}, folder: folder}
+}
+
+// lostCatalogError is that of a folder with images, but without a whole catalog.
+type lostCatalogError struct{ error }
+
+// Unwrap returns the cause.
+func (e lostCatalogError) Unwrap() error { return e.error }
 
 func readCatalog(ctx context.Context, s destination.Store, e destination.Entry) (*Catalog, error) {
 	r, err := s.Open(ctx, e.Name, e.Version)

@@ -52,9 +52,9 @@ func historiesOf(points []*Point) (all []*imageHistory) {
 	return all
 }
 
-// seriesExpiry is the retention of one series.
+// seriesExpiry is a retention, which counts within each of some series.
 type seriesExpiry struct {
-	series string
+	series []string
 	policy retention.Policy
 	zone   *time.Location
 
@@ -113,11 +113,24 @@ func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, p
 	return kept
 }
 
-// expire leaves whole the points that the policy keeps. Of the others it leaves the copies that an image
+// expire applies the retention, and returns the names of the points that are gone.
+func (w *Writer) expire(e seriesExpiry) (expired []string, changed bool) {
+	w.Spared = nil
+	dead := w.deadFiles()
+	for _, series := range e.series {
+		gone, trimmed := w.expireSeries(e, series, dead)
+		expired, changed = append(expired, gone...), changed || trimmed
+	}
+	slices.Sort(w.Spared)
+	w.Spared = slices.Compact(w.Spared)
+	return expired, changed
+}
+
+// expireSeries leaves whole the points that the policy keeps. Of the others it leaves the copies that an image
 // needs, and returns the names of those with none. It replaces a Point that it trims, so that
 // undoExpiry can go back.
-func (w *Writer) expire(e seriesExpiry) (expired []string, changed bool) {
-	points := slices.DeleteFunc(slices.Clone(w.Points), func(p *Point) bool { return p.Series != e.series || p.Pending })
+func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]bool) (expired []string, changed bool) {
+	points := slices.DeleteFunc(slices.Clone(w.Points), func(p *Point) bool { return p.Series != series || p.Pending })
 	var times []time.Time
 	for _, p := range points {
 		times = append(times, p.Taken)
@@ -126,8 +139,7 @@ func (w *Writer) expire(e seriesExpiry) (expired []string, changed bool) {
 	for i, keep := range e.policy.Keep(times, e.zone) {
 		surplus[points[i]] = !keep
 	}
-	dead, needed := w.deadFiles(), map[*Image]bool{}
-	w.Spared = nil
+	needed := map[*Image]bool{}
 	for _, h := range historiesOf(points) {
 		kept := e.keptOf(h, dead, w.Gone != nil && w.Gone(h.copies[0].image), times)
 		if im := w.reserveOf(h, kept, dead); im != nil && e.reserve != nil {
@@ -142,8 +154,6 @@ func (w *Writer) expire(e seriesExpiry) (expired []string, changed bool) {
 			}
 		}
 	}
-	slices.Sort(w.Spared)
-	w.Spared = slices.Compact(w.Spared)
 	var left []*Point
 	for _, p := range w.Points {
 		if !surplus[p] {

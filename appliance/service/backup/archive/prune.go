@@ -27,7 +27,11 @@ const (
 // returns the names of the points that are gone, even with an error. The next call completes an
 // interrupted one.
 func (w *Writer) Prune(ctx context.Context, series string, policy retention.Policy, zone *time.Location) ([]string, error) {
-	rules := seriesExpiry{series: series, policy: policy, zone: zone, reserve: map[string]bool{}}
+	return w.prune(ctx, seriesExpiry{series: []string{series}, policy: policy, zone: zone})
+}
+
+func (w *Writer) prune(ctx context.Context, rules seriesExpiry) ([]string, error) {
+	rules.reserve = map[string]bool{}
 	p := &pruneRun{Writer: w, rules: rules}
 	err := p.pass(ctx)
 	if len(p.rules.reserve) > 0 {
@@ -41,7 +45,7 @@ func (w *Writer) Prune(ctx context.Context, series string, policy retention.Poli
 	if err != nil {
 		return p.expired, err
 	}
-	return p.expired, w.deleteGarbage(ctx, policy.KeepsAll())
+	return p.expired, w.deleteGarbage(ctx, rules.policy.KeepsAll())
 }
 
 // pruneRun is one call of Prune. Its first pass keeps a reserve in the stored catalog, so that neither a

@@ -1,9 +1,6 @@
 package archive
 
-import (
-	"errors"
-	"testing"
-)
+import "testing"
 
 // b is a under a new name, so its file depends on those of a.
 func TestRemoveLeavesOtherCopies(t *testing.T) {
@@ -15,14 +12,12 @@ func TestRemoveLeavesOtherCopies(t *testing.T) {
 		w, failed := OpenWriter(t.Context(), s, volumeID, "V", false)
 		must(t, failed)
 		s.steps = steps
-		if _, err = w.Remove(t.Context(), "a"); err == nil {
-			err = w.Free(t.Context())
-		}
-		if s.Close(); !errors.Is(err, errCrash) {
+		_, err = w.Clean(t.Context(), Cleanup{Image: "a"})
+		if s.Close(); s.steps >= 0 {
 			must(t, err)
 		}
 		got := m.listCopies()
-		if got != "2:b" && (err == nil || got != "1:a 2:a,b") || err == nil && len(m.files("*.qcow2")) != 2 {
+		if got != "2:b" && (err == nil || got != "1:a 2:a,b") || err == nil && len(m.files("*.qcow2")) != 1 {
 			t.Fatalf("after %d steps: %s, %q", steps, got, m.files("*"))
 		}
 	}
@@ -36,8 +31,9 @@ func TestRemovalFollowsTheImage(t *testing.T) {
 	}
 	s := m.open()
 	defer s.Close()
-	r, err := PlanRemoval(t.Context(), s, volumeID, "a")
-	if err != nil || len(r.Newest) != 1 || r.Newest[0].Path != "b" || r.Newest[0].LiveID != 2 {
-		t.Errorf("%+v, %v", r, err)
+	w, err := Claimant{ReadOnly: true}.OpenWriter(t.Context(), s, volumeID, "V", false)
+	must(t, err)
+	if r := w.Plan(Cleanup{Image: "a"}); len(r.Newest) != 1 || r.Newest[0].Path != "b" || r.Newest[0].LiveID != 2 {
+		t.Errorf("%+v", r)
 	}
 }

@@ -1,9 +1,9 @@
 package archive
 
 import (
-	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -29,6 +29,13 @@ type Writer struct {
 	Gone func(*Image) bool
 	// Spared is set by Prune: the paths of the images that keep a copy in a point which has otherwise expired.
 	Spared []string
+	// FormerNode is the node of another cluster that wrote the folder last, or "".
+	FormerNode string
+
+	by     Claimant
+	volume string            // its name
+	saves  int               // catalogs that were stored since the folder was read
+	saved  [sha256.Size]byte // the digest of the last
 
 	store   destination.Store
 	entries []destination.Entry // of the folder, as last listed
@@ -36,9 +43,16 @@ type Writer struct {
 	newest  int64               // the highest number of a catalog, whole or not
 }
 
+// OpenWriter is that of the zero Claimant.
+func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName string, expectBackups bool) (*Writer, error) {
+	return Claimant{}.OpenWriter(ctx, s, volumeID, volumeName, expectBackups)
+}
+
 // OpenWriter claims the folder of a volume. With expectBackups it returns ErrEmpty, and writes
 // nothing, if the destination has no catalog at all.
-func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName string, expectBackups bool) (*Writer, error) {
+func (by Claimant) OpenWriter(
+	ctx context.Context, s destination.Store, volumeID, volumeName string, expectBackups bool,
+) (*Writer, error) {
 	entries, err := s.List(ctx)
 	if err != nil {
 		return nil, err
@@ -46,18 +60,40 @@ func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName s
 	if expectBackups && !slices.ContainsFunc(entries, func(e destination.Entry) bool { return generation(e) > 0 }) {
 		return nil, ErrEmpty
 	}
-	folder := cmp.Or(folderOf(entries, volumeID), safeName(volumeName)+"-"+volumeID)
-	if err := s.Claim(ctx, folder); err != nil {
+	w := &Writer{store: s, by: by, volume: volumeName}
+	if err := w.loadFrom(ctx, entries, cmp.Or(folderOf(entries, volumeID), safeName(volumeName)+"-"+volumeID)); err != nil {
 		return nil, err
 	}
-	w := &Writer{store: s}
-	if w.Catalog, w.current, err = loadCatalog(ctx, s, entries, folder); err != nil {
-		return nil, err
+	return w, nil
+}
+
+// reload replaces what the Writer knows by what is stored, so that it can go on after an error.
+func (w *Writer) reload(ctx context.Context) error {
+	entries, err := w.store.List(ctx)
+	if err != nil {
+		return err
 	}
-	w.Volume, w.newest = volumeName, w.setEntries(entries)
+	return w.loadFrom(ctx, entries, w.folder)
+}
+
+func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, folder string) error {
+	c, current, err := loadCatalog(ctx, w.store, entries, folder)
+	if w.by.LostCatalog && errors.As(err, &lostCatalogError{}) {
+		c, err = newCatalog(folder), nil
+	}
+	if err == nil {
+		w.FormerNode, err = w.by.admit(c)
+	}
+	if err == nil && !w.by.ReadOnly {
+		err = w.store.Claim(ctx, folder)
+	}
+	if err != nil {
+		return err
+	}
+	w.Catalog, w.current, w.saves = c, current, 0
+	w.Volume, w.newest = w.volume, w.setEntries(entries)
 	w.followVersions()
-	err = w.settleMerges(ctx)
-	return w, err
+	return w.settleMerges(ctx)
 }
 
 // Encrypted reports whether all that is written into the folder is encrypted, and so may hold secrets.
@@ -76,15 +112,27 @@ func (w *Writer) setEntries(all []destination.Entry) (newest int64) {
 // refresh lists the folder again, and fails if somebody else has changed its catalog.
 func (w *Writer) refresh(ctx context.Context) error {
 	entries, err := w.store.List(ctx)
-	if err == nil && w.setEntries(entries) != w.newest {
-		return api.Errorf(api.Busy, "the catalog of folder %s at the destination was changed or removed during the run", w.folder).
-			WithHint("give the destination the same name in all runs, and try again")
+	if err != nil {
+		return err
+	}
+	if w.setEntries(entries) != w.newest {
+		return w.changedError()
+	}
+	return w.checkRival(ctx)
+}
+
+// save stores the catalog under the next number, on a full destination in the place of what it lets go.
+func (w *Writer) save(ctx context.Context) error {
+	err := w.putCatalog(ctx)
+	if api.CodeOf(err) == api.Full && w.deleteAhead(ctx) {
+		if err = w.putCatalog(ctx); api.CodeOf(err) == api.Full {
+			w.deleteAhead(ctx) // what that try has left
+		}
 	}
 	return err
 }
 
-// save stores the catalog under the next number.
-func (w *Writer) save(ctx context.Context) error {
+func (w *Writer) putCatalog(ctx context.Context) error {
 	if err := w.refresh(ctx); err != nil {
 		return err
 	}
@@ -93,16 +141,21 @@ func (w *Writer) save(ctx context.Context) error {
 		return err
 	}
 	name := fmt.Sprintf("%s/catalog-%010d.json", w.folder, w.newest+1)
-	_, err = w.store.Put(ctx, name, &byteContent{data: data}, func(r io.Reader) error {
-		stored, err := io.ReadAll(io.LimitReader(r, maxCatalog))
-		if err == nil && !bytes.Equal(stored, data) {
-			return fmt.Errorf("%s reads back differently: %w", name, errBadCatalog)
-		}
-		return err
-	})
+	sum := sha256.Sum256(data)
+	_, err = w.store.Put(ctx, name, &byteContent{data: data}, func(r io.Reader) error { return readsAs(name, sum, r) })
 	if err == nil {
-		w.current = name
+		w.current, w.saved = name, sum
 		w.newest++
+		w.saves++
+	}
+	return err
+}
+
+// readsAs returns errBadCatalog unless a catalog has that digest.
+func readsAs(name string, sum [sha256.Size]byte, r io.Reader) error {
+	stored, err := io.ReadAll(io.LimitReader(r, maxCatalog))
+	if err == nil && sha256.Sum256(stored) != sum {
+		return fmt.Errorf("%s reads back differently: %w", name, errBadCatalog)
 	}
 	return err
 }
@@ -162,7 +215,8 @@ const (
 // itself. Prune tries again, and reports what matters.
 func (w *Writer) Sweep(ctx context.Context) {
 	catalogs, images := w.garbage()
-	if len(images) > 0 || len(catalogs) >= maxOldCatalogs && len(catalogs) < 2*maxOldCatalogs {
+	due := len(images) > 0 || len(catalogs) >= maxOldCatalogs && len(catalogs) < 2*maxOldCatalogs
+	if due && w.announce(ctx) == nil {
 		_ = w.deleteGarbage(ctx, true)
 	}
 }

@@ -26,6 +26,7 @@ type folderStore struct {
 	timeout time.Duration
 	root    *os.Root
 	files   map[*os.File]bool // the open ones
+	claimed string            // the folder that it has locked
 	failed  error             // why do has abandoned a call; the store is unusable then
 }
 
@@ -210,16 +211,20 @@ func ignoreMissing(err error) error {
 // folder by another path, or whose node has dropped out of the cluster.
 func (s *folderStore) Claim(ctx context.Context, folder string) error {
 	return s.do(ctx, func() error {
+		if s.claimed == folder {
+			return nil
+		}
 		if err := s.root.MkdirAll(folder, 0o700); err != nil {
 			return err
 		}
-		lock, err := s.openFile(folder+"/.lock", os.O_RDWR|os.O_CREATE)
+		lock, err := s.openFile(folder+lockName, os.O_RDWR|os.O_CREATE)
 		if err != nil {
 			return err
 		}
 		if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
 			return err
 		}
+		s.claimed = folder
 		return errors.Join(s.syncFolder("."), s.syncFolder(folder))
 	})
 }

@@ -66,7 +66,7 @@ type Content interface {
 type Store interface {
 	List(ctx context.Context) ([]Entry, error)
 	Open(ctx context.Context, name, version string) (io.ReadCloser, error)
-	// Claim prepares a folder for Put and Delete.
+	// Claim prepares a folder for Put and Delete. It may be repeated.
 	Claim(ctx context.Context, folder string) error
 	// Put writes a file durably and reads it back through verify. Whenever it is interrupted, a
 	// listed version of that name still has its old content or all of the new one. A new name or
@@ -172,5 +172,5 @@ func stalledError(location string, timeout time.Duration) error {
 
 func fullError(location string, cause any) error {
 	return api.Errorf(api.Full, "destination %s is full: %v", location, cause).
-		WithHint("its restore points are intact; make room, and the next run continues")
+		WithHint("its restore points are intact; make room, as with `lunarctl backup prune`, and the next run continues")
 }

@@ -1,0 +1,105 @@
+package main
+
+import (
+	"context"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"lunar/appliance/api"
+)
+
+func addTakeOver(cmd *cobra.Command, to *bool) {
+	cmd.Flags().BoolVar(to, "take-over", false, "although another cluster wrote the volume's folder last")
+}
+
+// requirePrune refuses a node that would ignore a request's fields, if the request uses them.
+func (c backupCommands) requirePrune(ctx context.Context, uses bool) error {
+	if !uses {
+		return nil
+	}
+	return requireFeature(ctx, c.client, api.FeatureBackupPrune)
+}
+
+func (c backupCommands) deleteCommand() *cobra.Command {
+	var r api.DeleteBackup
+	var from destinationFlags
+	cmd := c.verb("delete VOLUME[/PATH] --from DESTINATION [--point POINT]... [--series NAME]... [--all] [--dry-run] "+
+		"[--force] [--take-over] [--env-file FILE] [--timeout D]",
+		"Delete an image's copies, points, a series or a volume's folder at a destination", 1,
+		func(ctx context.Context, args []string) (err error) {
+			if r.Volume = args[0]; strings.Contains(args[0], "/") {
+				r.Volume, r.Image = "", args[0]
+			}
+			if r.From, r.EnvFile, err = from.resolve(); err != nil {
+				return err
+			}
+			narrowed := len(r.Points)+len(r.Series) > 0
+			if r.All == (narrowed || r.Image != "") {
+				return usagef("name an image, --point or --series; or only the volume, with --all")
+			}
+			if err := c.requirePrune(ctx, narrowed || r.All || r.TakeOver); err != nil {
+				return err
+			}
+			done, err := c.client.DeleteBackup(ctx, r)
+			return firstError(err, func() error { return c.showDeletion(done, r.DryRun) })
+		})
+	cmd.Long = `Delete copies at a destination, also a full one. VOLUME may be a folder there, and need not be in the cluster.
+An image's last good copy needs --force. --all gives the destination up: the volume's folder, base snapshot and alerts go.`
+	from.add(cmd, "from")
+	addDestinationTimeout(cmd, &r.TimeoutNS)
+	addTakeOver(cmd, &r.TakeOver)
+	fl := cmd.Flags()
+	fl.StringArrayVar(&r.Points, "point", nil, "a point's name, or a start that only it has; may be given again")
+	fl.StringArrayVar(&r.Series, "series", nil, "a series, as the list of points shows it; may be given again")
+	fl.BoolVar(&r.All, "all", false, "the volume's whole folder")
+	fl.BoolVar(&r.DryRun, "dry-run", false, "show what would be deleted, and change nothing")
+	fl.BoolVar(&r.Force, "force", false, "although the image exists on the volume, or one loses its last good copy")
+	return cmd
+}
+
+func (c backupCommands) pruneCommand() *cobra.Command {
+	var r api.PruneBackups
+	var from destinationFlags
+	cmd := c.verb("prune VOLUME --from DESTINATION --keep RULES [--series NAME]... [--dry-run] [--take-over] "+
+		"[--env-file FILE] [--timeout D]",
+		"Let restore points expire, without writing a new one", 1, func(ctx context.Context, args []string) (err error) {
+			if r.Volume = args[0]; r.Keep == "" {
+				return usagef("--keep is needed")
+			}
+			if r.From, r.EnvFile, err = from.resolve(); err != nil {
+				return err
+			}
+			if err := c.requirePrune(ctx, true); err != nil {
+				return err
+			}
+			done, err := c.client.PruneBackups(ctx, r)
+			return firstError(err, func() error { return c.showDeletion(done, r.DryRun) })
+		})
+	cmd.Long = `Apply --keep to each series of a volume at a destination, also a full one. No image loses its last good copy.
+VOLUME may be a folder there, and need not be in the cluster.`
+	from.add(cmd, "from")
+	addDestinationTimeout(cmd, &r.TimeoutNS)
+	addTakeOver(cmd, &r.TakeOver)
+	fl := cmd.Flags()
+	fl.StringVar(&r.Keep, "keep", "", `points to keep in each series, by count ("7 daily") or by age ("within 30d")`)
+	fl.StringArrayVar(&r.Series, "series", nil, "only this series; may be given again; default: all")
+	fl.BoolVar(&r.DryRun, "dry-run", false, "show what would be deleted, and change nothing")
+	return cmd
+}
+
+func (c backupCommands) showDeletion(done api.BackupDeletion, dryRun bool) error {
+	for _, w := range done.Warnings {
+		c.notice("%s", w)
+	}
+	if c.json {
+		return c.printJSON(done)
+	}
+	heading, freed := "Deleted from", api.RoundSize(done.Freed)
+	if dryRun {
+		heading, freed = "Would be deleted from", "at least "+freed
+	}
+	return c.printFields("Folder", done.Folder, heading, strings.Join(done.Points, ", "),
+		"Points dropped", strings.Join(done.Dropped, ", "), "Last good copy of", strings.Join(done.LastCopies, ", "),
+		"Spared", strings.Join(done.Spared, ", "), "Freed", freed)
+}

@@ -1,0 +1,48 @@
+package archive
+
+import (
+	"context"
+	"path"
+	"slices"
+	"strings"
+
+	"lunar/appliance/service/backup/destination"
+)
+
+// VolumeFolder is the folder of a volume at a destination.
+type VolumeFolder struct {
+	Name, VolumeID string
+	Volume         string // its name at the last run, or the folder's if the catalog cannot be read
+}
+
+// Folders lists the folders that have a file of Lunar's.
+func Folders(ctx context.Context, s destination.Store) (all []VolumeFolder, err error) {
+	entries, err := s.List(ctx)
+	for _, e := range entries {
+		name := path.Dir(e.Name)
+		if name == "." || generation(e) == 0 && pointOf(e) == "" ||
+			slices.ContainsFunc(all, func(f VolumeFolder) bool { return f.Name == name }) {
+			continue
+		}
+		at := len(name) - volumeIDLength
+		f := VolumeFolder{Name: name, VolumeID: name[at:], Volume: name[:at-1]}
+		if c, _, err := loadCatalog(ctx, s, entries, name); err == nil && c.Volume != "" {
+			f.Volume = c.Volume
+		}
+		all = append(all, f)
+	}
+	return all, err
+}
+
+// volumeIDLength is that of the ID in destination.FolderPattern.
+const volumeIDLength = 16
+
+// folderOf returns the folder of a volume, which may have been renamed, or "".
+func folderOf(entries []destination.Entry, volumeID string) (folder string) {
+	for _, e := range entries {
+		if strings.HasSuffix(path.Dir(e.Name), "-"+volumeID) {
+			folder = path.Dir(e.Name)
+		}
+	}
+	return folder
+}

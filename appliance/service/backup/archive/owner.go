@@ -1,0 +1,100 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"path"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+)
+
+// rivalLife is how long a pending point counts as a run that is under way.
+const rivalLife = 24 * time.Hour
+
+// folderOwner is who has written a catalog. Older releases drop it, and then anybody may go on.
+type folderOwner struct {
+	Cluster string `json:"cluster"`
+	Node    string `json:"node"`
+}
+
+// Claimant opens a volume's folder for a cluster. Copies of one disk have one ID and so one folder, which
+// only one cluster may change: the one that wrote last, or one whose volume has the snapshot of the newest
+// point, as after a move. The zero Claimant is not checked, and leaves the owner as it is.
+type Claimant struct {
+	Cluster, Node string
+	Snapshots     []string // that the volume has for this destination
+	TakeOver      bool     // the user says that the other cluster has stopped
+
+	ReadOnly    bool // claim nothing; the Writer may only Plan
+	LostCatalog bool // take a folder whose catalog is lost for one without points
+}
+
+// admit refuses a folder that is another cluster's. It returns that cluster's node if the folder changes hands.
+func (by Claimant) admit(c *Catalog) (formerNode string, err error) {
+	if by.Cluster == "" {
+		return "", nil
+	}
+	if c.Owner != nil && c.Owner.Cluster != by.Cluster {
+		formerNode = c.Owner.Node
+		if p := c.newestPoint(); p != nil && !by.TakeOver && !slices.Contains(by.Snapshots, p.Snapshot) {
+			return "", api.Errorf(api.Refused, "folder %s at the destination belongs to another cluster: "+
+				"its node %s wrote point %s, whose snapshot is not here", c.folder, formerNode, p.Name).
+				WithHint("two clusters with copies of one disk need a destination each; " +
+					"if the other has stopped for good, give lunarctl --take-over once")
+		}
+	}
+	c.Owner = &folderOwner{by.Cluster, by.Node}
+	return formerNode, nil
+}
+
+// newestPoint returns the last point that is written or may be under way, or nil.
+func (c *Catalog) newestPoint() *Point {
+	for _, p := range slices.Backward(c.Points) {
+		if !p.Pending || time.Since(p.Taken) < rivalLife {
+			return p
+		}
+	}
+	return nil
+}
+
+// announce stores a change of the owner, so that a run of the former one stops before it misses a file.
+// On a full destination that run cannot store its point either.
+func (w *Writer) announce(ctx context.Context) error {
+	if w.FormerNode == "" || w.saves > 0 {
+		return nil
+	}
+	if err := w.save(ctx); api.CodeOf(err) != api.Full {
+		return err
+	}
+	return nil
+}
+
+// checkRival fails if another writer has stored a catalog under the number of this one's. Without locks two
+// that start in the same instant both take the next number; restic then has two versions, rclone the later.
+func (w *Writer) checkRival(ctx context.Context) error {
+	versions := w.byName[path.Base(w.current)]
+	switch {
+	case w.saves == 0:
+		return nil
+	case len(versions) != 1:
+		return w.changedError()
+	case w.saves > 1:
+		return nil
+	}
+	r, err := w.store.Open(ctx, w.current, versions[0].Version)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = r.Close() }()
+	if err = readsAs(w.current, w.saved, r); errors.Is(err, errBadCatalog) {
+		return w.changedError()
+	}
+	return err
+}
+
+func (w *Writer) changedError() error {
+	return api.Errorf(api.Busy, "the catalog of folder %s at the destination was changed or removed during the run",
+		w.folder).WithHint("give the destination the same name in all runs, let only one cluster write, and try again")
+}
