@@ -19,6 +19,10 @@ type RunBackup struct {
 	Full    bool     `json:"full,omitempty"`     // depend on nothing that the destination has
 	NoHooks bool     `json:"no_hooks,omitempty"` // skip the images' hooks
 
+	// Both need FeatureBackupFormats, and change nothing for restic, which does this itself.
+	Compress bool `json:"compress,omitempty"` // the files that this run writes
+	Encrypt  bool `json:"encrypt,omitempty"`  // the volume's folder, for good, with the password in EnvFile
+
 	Keep   string `json:"keep,omitempty"`   // such as "7 daily, 4 weekly"; default: all
 	Zone   string `json:"zone,omitempty"`   // time zone of Keep's days; default: the node's
 	Series string `json:"series,omitempty"` // the points that Keep counts; default: by Images

@@ -12,6 +12,8 @@ const (
 	FeaturePlaceholderSerials = "placeholder-serials"
 	// FeatureKeepAges means that a retention such as "2 weeks" or "within 30d" is an age.
 	FeatureKeepAges = "keep-ages"
+	// FeatureBackupFormats means Compress and Encrypt of RunBackup and of schedules, and reading such backups.
+	FeatureBackupFormats = "backup-formats"
 	// FeatureCronRules means that a schedule's times are read as in crontab(5).
 	FeatureCronRules = "cron-rules"
 	// FeatureBackupPrune means PruneBackups, DeleteBackup for points, series and folders, and TakeOver.
@@ -41,6 +43,7 @@ const (
 var abilities = map[string]string{
 	FeaturePlaceholderSerials: "find a volume on a disk whose serial number is a placeholder",
 	FeatureKeepAges:           "keep copies by their age",
+	FeatureBackupFormats:      "compress or encrypt a backup",
 	FeatureCronRules:          "read these times as cron does",
 	FeatureBackupVerify:       "verify backups",
 	FeatureBackupExempt:       "note that an image needs no backup",

@@ -47,6 +47,10 @@ type ScheduleSpec struct {
 	NoHooks bool     `json:"noHooks,omitempty"` // the images' hooks are not run
 	Force   bool     `json:"force,omitempty"`   // accept a destination that fails; not stored
 
+	// Of a backup, as in RunBackup.
+	Compress bool `json:"compress,omitempty"`
+	Encrypt  bool `json:"encrypt,omitempty"`
+
 	ReadPercent int `json:"readPercent,omitempty"` // share of the files that a verify reads; 0: by the catalog only
 	// Unencrypted lets the database, with its secrets, go to a destination of rclone without a key.
 	Unencrypted bool `json:"unencrypted,omitempty"`
@@ -64,6 +68,9 @@ type ChangeSchedule struct {
 	NoHooks *bool    `json:"noHooks,omitempty"`
 	Paused  *bool    `json:"paused,omitempty"` // true also cancels a run
 	Force   bool     `json:"force,omitempty"`  // accept a destination that fails
+
+	Compress *bool `json:"compress,omitempty"`
+	Encrypt  *bool `json:"encrypt,omitempty"`
 
 	ReadPercent *int  `json:"readPercent,omitempty"`
 	Unencrypted *bool `json:"unencrypted,omitempty"`

@@ -228,6 +228,8 @@ func checkDestinations(b *testNode, admin *remoteCaller) {
 		admin.want("403", "POST /v1/backup-points", run(more))
 	}
 	admin.want("403", "GET /v1/backup-points?env_file=/env&from="+folder, "")
+	admin.want("403 .*another format", "POST /v1/backup-points", run(`,"encrypt":true`))
+	admin.want("403 .*another format", "POST /v1/backup-points", run(`,"compress":true`))
 	admin.want("200", "POST /v1/backup-points", run(""))
 	admin.want("200 .*Own/a", "GET /v1/backup-points?from="+folder, "")
 	admin.want("200 .*restored", "POST /v1/backup-points/restore", restore)

@@ -90,6 +90,11 @@ func TestScheduleConsidersOtherNodes(t *testing.T) {
 		_, err = one.CreateSchedule(ctx, other)
 		apitest.WantRefusal(t, err, api.Refused, "node n3", feature)
 	}
+	_, err = one.ChangeSchedule(ctx, "n", api.ChangeSchedule{Encrypt: new(true)})
+	apitest.WantRefusal(t, err, api.Refused, "node n3", api.FeatureBackupFormats)
+	r.Name, r.Compress = "other", true
+	_, err = one.CreateSchedule(ctx, r)
+	apitest.WantRefusal(t, err, api.Refused, "node n3", api.FeatureBackupFormats)
 }
 
 // The hook of one image does not begin. Its copies stay, and the other gets new ones.

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// laterTaskMark precedes the stored times of a schedule whose task release 5f3984c lacks. That release
+// laterTaskMark precedes the stored times of a schedule whose task or format release 5f3984c lacks. It
 // would take such a schedule over, fail its runs and drop its settings, but it leaves alone one whose
 // times it cannot read.
 const laterTaskMark = "needs a later release: "
@@ -19,7 +19,7 @@ type plainSchedule Schedule
 
 // MarshalJSON implements json.Marshaler.
 func (s Schedule) MarshalJSON() ([]byte, error) {
-	if !slices.Contains(firstTasks, s.Task) {
+	if !slices.Contains(firstTasks, s.Task) || s.Compress || s.Encrypt {
 		s.When = laterTaskMark + s.When
 	}
 	return json.Marshal(plainSchedule(s))

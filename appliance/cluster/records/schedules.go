@@ -31,6 +31,9 @@ type Schedule struct {
 	NoHooks  bool     `json:"noHooks,omitempty"`
 	Paused   bool     `json:"paused,omitempty"`
 
+	Compress bool `json:"compress,omitempty"`
+	Encrypt  bool `json:"encrypt,omitempty"`
+
 	// CronRules means that When is read as in crontab(5). It is set only where release 5f3984c differs.
 	CronRules bool `json:"cronRules,omitempty"`
 

@@ -18,7 +18,7 @@ type destinationFlags struct{ flag, location, envFile string }
 func (f *destinationFlags) add(cmd *cobra.Command, flag string) {
 	f.flag = flag
 	cmd.Flags().StringVar(&f.location, flag, "", "a folder of the node, restic:REPOSITORY or rclone:REMOTE:PATH")
-	cmd.Flags().StringVar(&f.envFile, "env-file", "", "variables for restic or rclone (default: /etc/lunar/backup.env)")
+	cmd.Flags().StringVar(&f.envFile, "env-file", "", envFileUsage)
 }
 
 // resolve returns the flags with absolute paths, since lunard has another working directory.
@@ -45,7 +45,8 @@ func addDestinationTimeout(cmd *cobra.Command, ns *int64) {
 func (c backupCommands) runCommand() *cobra.Command {
 	var r api.RunBackup
 	var to destinationFlags
-	cmd := c.verb("run VOLUME --to DESTINATION [--image V/PATH]... [--keep RULES] [--series NAME] [--full] [--no-hooks] [--env-file FILE] [--timeout D]",
+	cmd := c.verb("run VOLUME --to DESTINATION [--image V/PATH]... [--keep RULES] [--series NAME] [--full] "+
+		"[--compress] [--encrypt] [--no-hooks] [--env-file FILE] [--timeout D]",
 		"Write a restore point: everything once, then what has changed", 1, func(ctx context.Context, args []string) (err error) {
 			r.Volume = args[0]
 			if r.To, r.EnvFile, err = to.resolve(); err != nil {
@@ -55,6 +56,9 @@ func (c backupCommands) runCommand() *cobra.Command {
 				return err
 			}
 			if err := c.requirePrune(ctx, r.TakeOver); err != nil {
+				return err
+			}
+			if err := requireFormats(ctx, c.client, r.Compress, r.Encrypt); err != nil {
 				return err
 			}
 			var done api.BackupRun
@@ -70,6 +74,7 @@ an interrupted one. The destination must exist.`
 	to.add(cmd, "to")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	addTakeOver(cmd, &r.TakeOver)
+	addFormatFlags(cmd, &r.Compress, &r.Encrypt)
 	fl := cmd.Flags()
 	fl.StringArrayVar(&r.Images, "image", nil, "VOLUME/PATH, may be given again; default: all images")
 	fl.StringVar(&r.Keep, "keep", "",

@@ -32,7 +32,8 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f.StringVar(&r.Zone, "zone", "", "time zone, such as Europe/Berlin (default: the node's)")
 	f.StringVar(&r.Keep, "keep", "", "retention, such as '24 hourly, 7 daily, 4 weekly', '2 weeks', or all")
 	f.StringVar(&r.To, "to", "", "a backup's destination: /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH")
-	f.StringVar(&r.EnvFile, "env-file", "", "file on the node with variables for restic or rclone")
+	f.StringVar(&r.EnvFile, "env-file", "", envFileUsage)
+	addFormatFlags(cmd, &r.Compress, &r.Encrypt)
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
 	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
 	addReadFlag(cmd, &r.ReadPercent)
@@ -45,6 +46,9 @@ func (c scheduleCommands) createCommand() *cobra.Command {
 		"Repeat a task: snapshot, backup, verify, check, repair or trim", 3, func(ctx context.Context, args []string) error {
 			r.Name, r.Task, r.Sources = args[0], strings.ToLower(args[1]), args[2:]
 			if err := requireAges(ctx, c.client, r.Keep); err != nil {
+				return err
+			}
+			if err := requireFormats(ctx, c.client, r.Compress, r.Encrypt); err != nil {
 				return err
 			}
 			return c.printNext(c.client.CreateSchedule(ctx, r))
@@ -62,12 +66,16 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 		change := api.ChangeSchedule{Sources: r.Sources,
 			When: ifFlagGiven(cmd, "when", r.When), Zone: ifFlagGiven(cmd, "zone", r.Zone), Keep: ifFlagGiven(cmd, "keep", r.Keep),
 			To: ifFlagGiven(cmd, "to", r.To), EnvFile: ifFlagGiven(cmd, "env-file", r.EnvFile),
+			Compress: ifFlagGiven(cmd, "compress", r.Compress), Encrypt: ifFlagGiven(cmd, "encrypt", r.Encrypt),
 			Node: ifFlagGiven(cmd, "node", r.Node), NoHooks: ifFlagGiven(cmd, "no-hooks", r.NoHooks)}
 		change.ReadPercent = ifFlagGiven(cmd, "read", r.ReadPercent)
 		if reflect.ValueOf(change).IsZero() {
 			return usagef("give a flag that says what to change")
 		}
 		if err := requireAges(ctx, c.client, r.Keep); err != nil {
+			return err
+		}
+		if err := requireFormats(ctx, c.client, r.Compress, r.Encrypt); err != nil {
 			return err
 		}
 		change.Force = r.Force
@@ -144,6 +152,7 @@ func (c scheduleCommands) show(ctx context.Context, args []string) error {
 	c.printWarnings(&s)
 	return c.printFields("Schedule", s.Name, "Task", s.Task, "Of", strings.Join(s.Sources, ", "), "When", s.When+" ("+s.Zone+")",
 		"Keep", s.Keep, "It keeps", s.Keeps, "To", s.To, "Environment", s.EnvFile,
+		"Compressed", yesOrEmpty(s.Compress), "Encrypted", yesOrEmpty(s.Encrypt),
 		"Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,
 		"Reads", (*readShare)(&s.ReadPercent).String(),
 		"Run by", s.Owner, "State", s.State, "This run", scheduleRunText(s.Current), "Last run", scheduleRunText(s.Last),

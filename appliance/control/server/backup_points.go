@@ -74,7 +74,27 @@ func runBackupOptions(c *checkedRequest, r api.RunBackup) error {
 	if r.TakeOver {
 		return needsSocket("taking over another cluster's backups")
 	}
-	return c.checkDestinationOf(r.To, r.EnvFile, api.TaskBackup)
+	if err := c.checkDestinationOf(r.To, r.EnvFile, api.TaskBackup); err != nil {
+		return err
+	}
+	return c.checkFormat(r)
+}
+
+// checkFormat limits a token to what the destination's schedules write, since a folder's first run decides
+// for good whether it is encrypted, and compression locks older nodes out.
+func (c *checkedRequest) checkFormat(r api.RunBackup) error {
+	all, err := c.s.o.Schedules.Schedules(c.r.Context())
+	var encrypts, compresses bool
+	for _, s := range all {
+		if s.Task == api.TaskBackup && s.To == r.To {
+			encrypts, compresses = encrypts || s.Encrypt, compresses || s.Compress
+		}
+	}
+	if err != nil || r.Encrypt == encrypts && (compresses || !r.Compress) {
+		return err
+	}
+	return needsSocket("another format than that of the destination's schedules").
+		WithHint("give --encrypt and --compress as `lunarctl schedule show` has them")
 }
 
 func verifyBackupOptions(c *checkedRequest, r api.VerifyBackup) error {

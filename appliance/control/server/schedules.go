@@ -43,9 +43,9 @@ func newScheduleOptions(_ *checkedRequest, r api.ScheduleSpec) error {
 // changedScheduleOptions lets a token decide only when a backup runs: not what it sends where, nor
 // what it deletes there.
 func changedScheduleOptions(c *checkedRequest, r api.ChangeSchedule) error {
-	refused := needsSocket("a change of a backup's sources, destination, node or retention")
+	refused := needsSocket("a change of a backup's sources, destination, format, node or retention")
 	switch {
-	case r.To != nil || r.EnvFile != nil:
+	case r.To != nil || r.EnvFile != nil || r.Encrypt != nil || r.Compress != nil:
 		return refused
 	case r.Sources == nil && r.Node == nil && r.Keep == nil:
 		return nil

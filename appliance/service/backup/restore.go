@@ -33,6 +33,12 @@ func (svc *Service) withDestination(
 	if err != nil {
 		return err
 	}
+	return svc.withStore(ctx, o, use)
+}
+
+func (svc *Service) withStore(
+	ctx context.Context, o destination.Options, use func(context.Context, destination.Store) error,
+) error {
 	ctx, leave, err := svc.registry.admit(ctx)
 	if err != nil {
 		return err

@@ -90,6 +90,7 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 	if r.options, err = svc.destinationOptions(order.To, order.EnvFile, order.TimeoutNS); err != nil {
 		return nil, err
 	}
+	r.options.Encrypt, r.order.Compress = order.Encrypt, order.Compress && !r.options.Compresses()
 	switch r.policy, r.zone, err = parseKeep(order.Keep, order.Zone); {
 	case err != nil:
 		return nil, err

@@ -182,8 +182,13 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol
 		r.job.Reached(r.read.Add(int64(len(p))))
 		return im.readAt(ctx, p, off)
 	}
-	if r.total += source.Data.Bytes(); source.Base != nil {
-		r.total -= source.Data.Subtract(source.Changed).Bytes()
+	toRead := source.Data
+	if source.Base != nil {
+		toRead = toRead.Intersect(source.Changed)
+	}
+	r.total += toRead.Bytes()
+	if source.Compress = r.order.Compress; source.Compress {
+		r.total += toRead.Bytes() // it is read twice
 	}
 	r.svc.jobs.SetTotal(r.job, r.total)
 	return r.writer.Add(ctx, p, source)

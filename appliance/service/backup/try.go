@@ -6,7 +6,14 @@ import (
 	"lunar/appliance/service/backup/destination"
 )
 
-// TryDestination returns why this node cannot use a destination, or nil. It writes nothing there.
-func (svc *Service) TryDestination(ctx context.Context, to, envFile string) error {
-	return svc.withDestination(ctx, to, envFile, 0, destination.Try)
+// TryDestination returns why this node cannot back a volume up to a destination, or nil. It writes nothing there.
+func (svc *Service) TryDestination(ctx context.Context, to, envFile, volumeID string, encrypt bool) error {
+	o, err := svc.destinationOptions(to, envFile, 0)
+	if err != nil {
+		return err
+	}
+	o.Encrypt = encrypt
+	return svc.withStore(ctx, o, func(ctx context.Context, s destination.Store) error {
+		return destination.Try(ctx, s, volumeID)
+	})
 }

@@ -79,7 +79,7 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 // writePoint completes r from the schedule, and runs it.
 func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup) error {
 	r.Volume, r.To, r.EnvFile, r.NoHooks, r.Zone = a.volume, a.s.To, a.s.EnvFile, a.s.NoHooks, a.s.Zone
-	r.Scheduled = true
+	r.Compress, r.Encrypt, r.Scheduled = a.s.Compress, a.s.Encrypt, true
 	run, err := a.deps.Backups.RunBackup(ctx, r)
 	if run.Point.Name != "" { // also that of a run which has then found damage
 		a.written.names = append(a.written.names, run.Point.Name)

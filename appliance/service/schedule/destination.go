@@ -25,8 +25,10 @@ const (
 
 // destinationTrial is the body of a call to pathTrials. The answer is why it failed, or "".
 type destinationTrial struct {
-	To      string `json:"to"`
-	EnvFile string `json:"envFile,omitempty"`
+	To       string `json:"to"`
+	EnvFile  string `json:"envFile,omitempty"`
+	VolumeID string `json:"volumeId,omitempty"`
+	Encrypt  bool   `json:"encrypt,omitempty"`
 
 	ReadOf string `json:"readOf,omitempty"` // a volume's ID: its points are only read, so nothing need be writable
 }
@@ -48,7 +50,7 @@ func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (failur
 	if trial.ReadOf != "" {
 		_, err = svc.deps.Backups.VolumePoints(ctx, trial.To, trial.EnvFile, trial.ReadOf)
 	} else {
-		err = svc.deps.Backups.TryDestination(ctx, trial.To, trial.EnvFile)
+		err = svc.deps.Backups.TryDestination(ctx, trial.To, trial.EnvFile, trial.VolumeID, trial.Encrypt)
 	}
 	if err != nil {
 		return err.Error()
@@ -63,7 +65,7 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 		return nil, nil
 	}
 	excluded := func(m records.Member) bool { return s.Node != "" && s.Node != m.Name }
-	trial := destinationTrial{To: s.To, EnvFile: s.EnvFile}
+	trial := destinationTrial{To: s.To, EnvFile: s.EnvFile, VolumeID: s.VolumeID, Encrypt: s.Encrypt}
 	if s.Task == api.TaskVerify {
 		trial.ReadOf = s.VolumeID
 	}

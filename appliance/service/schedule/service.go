@@ -41,7 +41,7 @@ type Backups interface {
 	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
 	VolumePoints(ctx context.Context, from, envFile, volumeID string) ([]api.BackupPoint, error)
 	VerifyBackup(ctx context.Context, r api.VerifyBackup) (api.BackupVerification, error)
-	TryDestination(ctx context.Context, to, envFile string) error
+	TryDestination(ctx context.Context, to, envFile, volumeID string, encrypt bool) error
 }
 
 // Repairs checks, repairs and trims volumes.
@@ -117,7 +117,7 @@ func (svc *Service) Schedule(ctx context.Context, name string) (api.Schedule, er
 func SpecOf(s *records.Schedule, volume string) api.ScheduleSpec {
 	out := api.ScheduleSpec{Name: s.Name, Task: s.Task, Sources: fullNames(volume, s.Paths),
 		When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks,
-		ReadPercent: s.ReadPercent}
+		ReadPercent: s.ReadPercent, Compress: s.Compress, Encrypt: s.Encrypt}
 	if len(s.Paths) == 0 {
 		out.Sources = []string{volume}
 	}
@@ -165,7 +165,8 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 		return api.Schedule{}, err
 	}
 	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: storedKeep(r.Keep),
-		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, ReadPercent: r.ReadPercent, Cursor: svc.clock.now()}
+		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Compress: r.Compress, Encrypt: r.Encrypt,
+		ReadPercent: r.ReadPercent, Cursor: svc.clock.now()}
 	sourcesErr := svc.setSources(ctx, &s, r.Sources)
 	spec := svc.describe(&s).ScheduleSpec
 	equal := func() (api.Schedule, bool) {
@@ -179,7 +180,7 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	}
 	whenErr := svc.setWhen(ctx, &s, r.When)
 	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), svc.requireAges(ctx, s.Keep),
-		svc.requireTask(ctx, s.Task))
+		svc.requireTask(ctx, s.Task), svc.requireFormats(ctx, &s, &records.Schedule{}))
 	if err != nil {
 		return api.Schedule{}, operation.APIError(err)
 	}
@@ -230,7 +231,7 @@ func (svc *Service) ChangeSchedule(ctx context.Context, name string, r api.Chang
 
 // tryChange tries the destination if r says where a backup goes, or from where.
 func (svc *Service) tryChange(ctx context.Context, name string, r *api.ChangeSchedule) (warnings []string, err error) {
-	if r.To == nil && r.EnvFile == nil && r.Node == nil {
+	if r.To == nil && r.EnvFile == nil && r.Node == nil && r.Encrypt == nil {
 		return nil, nil
 	}
 	s, err := svc.deps.Store.Get(ctx, name)
@@ -251,6 +252,11 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 	setIfGiven(&s.Node, r.Node)
 	setIfGiven(&s.NoHooks, r.NoHooks)
 	setIfGiven(&s.ReadPercent, r.ReadPercent)
+	setIfGiven(&s.Compress, r.Compress)
+	setIfGiven(&s.Encrypt, r.Encrypt)
+	if err := svc.requireFormats(ctx, s, &was); err != nil {
+		return err
+	}
 	if s.Zone, err = svc.zoneOrLocal(s.Zone); err != nil {
 		return err
 	}

@@ -143,6 +143,18 @@ func (svc *Service) requireAges(ctx context.Context, keep string) error {
 	return nil
 }
 
+// requireFormats refuses compression and encryption for another task than a backup, and to turn them on
+// while a node could not read the result.
+func (svc *Service) requireFormats(ctx context.Context, s, was *records.Schedule) error {
+	switch {
+	case (!s.Compress || was.Compress) && (!s.Encrypt || was.Encrypt):
+		return nil
+	case s.Task != api.TaskBackup:
+		return invalid("only a backup can be compressed or encrypted")
+	}
+	return svc.deps.Require(ctx, api.FeatureBackupFormats)
+}
+
 // setWhen gives s times that are read as in cron. It refuses them while a node would read others.
 func (svc *Service) setWhen(ctx context.Context, s *records.Schedule, when string) error {
 	if _, err := parseCalendar(when, s.Zone); err != nil {

@@ -28,6 +28,8 @@ type Source struct {
 	Data    qcow2.Ranges // everything else reads as zeroes
 	Changed qcow2.Ranges // since Base, including all beyond its end
 
+	Compress bool
+
 	// Read fills p, which has whole sectors. It is called concurrently.
 	Read func(p []byte, off int64) error
 }
@@ -75,11 +77,13 @@ func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
 	if slices.ContainsFunc(p.Images, func(im Image) bool { return im.Path == stored }) {
 		return api.Errorf(api.Invalid, "two images would have the name %s in the backup", stored).WithHint("rename one")
 	}
-	plan, err := s.plan(!w.store.Sparse())
+	s.File = fmt.Sprintf("%s@%s.%08x.qcow2", safeName(s.Path), p.Name, uint32(s.SnapshotID^s.SnapshotID>>32))
+	encrypted := w.suffix == qcow2.LUKSSuffix
+	plan, err := s.plan(encrypted || !w.store.Sparse())
 	if err != nil {
 		return err
 	}
-	s.File = fmt.Sprintf("%s@%s.%08x.qcow2", safeName(s.Path), p.Name, uint32(s.SnapshotID^s.SnapshotID>>32))
+	plan.LUKS = encrypted
 	version, found, err := w.findWritten(ctx, s.File, plan)
 	if err == nil && !found {
 		version, err = w.store.Put(ctx, w.folder+"/"+s.File, qcow2.NewEncoder(s.File, plan, s.fill),
@@ -94,7 +98,8 @@ func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
 }
 
 func fileOf(p qcow2.Plan, version string) *storedFile {
-	return &storedFile{Version: version, Backing: p.Backing, Size: p.Size, Length: p.FileSize(), Zeroed: p.Zero.Bytes()}
+	return &storedFile{Version: version, Backing: p.Backing, Size: p.Size, Length: p.FileSize(), Zeroed: p.Zero.Bytes(),
+		Compressed: p.Compressed()}
 }
 
 // findWritten looks for a version of a file that is complete and has the plan.
@@ -138,12 +143,28 @@ func (s *Source) plan(dropZeroes bool) (p qcow2.Plan, err error) {
 		changed = changed.Intersect(s.Changed.Union(resized).Align(cluster))
 		p.Backing, inherited = s.Base.File, qcow2.Span(0, shorter).Align(cluster)
 	}
+	if s.Compress {
+		changed = widenIfCheap(changed, p.Size)
+	}
 	p.Data = changed.Intersect(s.Data.Align(cluster))
-	if dropZeroes {
+	if dropZeroes && !s.Compress {
 		p.Data, err = s.withoutZeroes(p.Data, cluster)
 	}
 	p.Zero = changed.Subtract(p.Data).Intersect(inherited)
+	if s.Compress {
+		return p.Compress(inherited.Bytes(), s.fill)
+	}
 	return p, err
+}
+
+// widenIfCheap returns changes in the clusters that compress best, unless that adds more than a quarter.
+func widenIfCheap(changed qcow2.Ranges, size int64) qcow2.Ranges {
+	disk := qcow2.Span(0, size).Align(qcow2.ClusterSize(size))
+	wide := changed.Align(qcow2.BestCluster(size, changed.Bytes())).Intersect(disk)
+	if wide.Bytes() > changed.Bytes()+changed.Bytes()/4 {
+		return changed
+	}
+	return wide
 }
 
 // withoutZeroes narrows the long ranges of data down. A part that begins with data is kept unread,

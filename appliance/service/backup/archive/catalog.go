@@ -18,11 +18,13 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
 )
 
 // Limits of a catalog.
 const (
-	catalogFormat = 1
+	plainFormat   = 1
+	catalogFormat = 2         // it has compressed files, which a release that knows only plainFormat would call damaged
 	maxCatalog    = 256 << 20 // bytes
 	maxChain      = 256       // files; qemu-img opens all of a chain at once
 )
@@ -43,6 +45,7 @@ type Catalog struct {
 	Owner *folderOwner `json:"owner,omitempty"`
 
 	folder string
+	suffix string                         // that the stored name of an image's file has in addition
 	byName map[string][]destination.Entry // what the folder has, except partial files
 }
 
@@ -78,6 +81,8 @@ type storedFile struct {
 	Length  int64  `json:"length"` // of the file
 	Zeroed  int64  `json:"zeroed,omitempty"`
 	Damaged bool   `json:"damaged,omitempty"`
+
+	Compressed bool `json:"compressed,omitempty"`
 }
 
 // catalogFile is the stored form of a Catalog.
@@ -150,6 +155,16 @@ func (c *Catalog) unshield() {
 	c.Shielded = nil
 }
 
+// format returns the lowest that the catalog can have, so that older releases go on with plain folders.
+func (c *Catalog) format() int {
+	for _, f := range c.Files {
+		if f.Compressed {
+			return catalogFormat
+		}
+	}
+	return plainFormat
+}
+
 func (c *Catalog) encode() ([]byte, error) {
 	c.shield()
 	body, err := json.Marshal(c)
@@ -157,7 +172,7 @@ func (c *Catalog) encode() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	data, err := json.Marshal(catalogFile{catalogFormat, crc32.ChecksumIEEE(body), body})
+	data, err := json.Marshal(catalogFile{c.format(), crc32.ChecksumIEEE(body), body})
 	if len(data) > maxCatalog {
 		return nil, api.Errorf(api.Full, "the catalog of %s has too many points", c.folder).WithHint("use a new destination, with --keep")
 	}
@@ -235,6 +250,12 @@ func loadCatalog(ctx context.Context, s destination.Store, entries []destination
 	return newCatalog(folder), "", nil
 }
 
+// imageSuffix returns what a store appends to the names of images' files in a folder.
+func imageSuffix(s destination.Store, folder string) string {
+	name := path.Join(folder, "image.qcow2")
+	return strings.TrimPrefix(s.StoredName(name), name)
+}
+
 func newCatalog(folder string) *Catalog {
 	return &Catalog{Files: map[string]*storedFile{}, folder: folder}
 }
@@ -252,6 +273,9 @@ func readCatalog(ctx context.Context, s destination.Store, e destination.Entry) 
 	}
 	defer func() { _ = r.Close() }()
 	data, err := io.ReadAll(io.LimitReader(r, maxCatalog))
+	if errors.Is(err, qcow2.ErrDamaged) {
+		return nil, errBadCatalog
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -260,7 +284,7 @@ func readCatalog(ctx context.Context, s destination.Store, e destination.Entry) 
 	}
 	c, err := decodeCatalog(data)
 	if err == nil {
-		c.folder = path.Dir(e.Name)
+		c.folder, c.suffix = path.Dir(e.Name), imageSuffix(s, path.Dir(e.Name))
 	}
 	return c, err
 }
@@ -280,7 +304,7 @@ func (c *Catalog) describe(p *Point, dead map[string]bool) api.BackupPoint {
 	out := api.BackupPoint{Name: p.Name, Volume: c.Volume, Series: p.Series, Taken: p.Taken}
 	for _, im := range p.Images {
 		f := c.Files[im.File]
-		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path, File: c.pathOf(im.File),
+		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path, File: c.pathOf(im.File) + c.suffix,
 			Size: im.Size, Stored: f.Length, Full: f.Backing == "", Damaged: dead[im.File]})
 	}
 	return out

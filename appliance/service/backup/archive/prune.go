@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"time"
@@ -176,38 +175,10 @@ func (w *Writer) openAsRecorded(ctx context.Context, name string) (*fileReader, 
 	return f, err
 }
 
-// merge replaces a file by one that includes its backing file, and returns its new record.
-func (w *Writer) merge(ctx context.Context, name string) (*storedFile, error) {
-	upper, err := w.openAsRecorded(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	defer upper.close()
-	lower, err := w.openAsRecorded(ctx, upper.Backing)
-	if err != nil {
-		return nil, err
-	}
-	defer lower.close()
-	plan := w.mergedPlan(upper.Plan, lower.Plan)
-	fill := func(pieces []qcow2.Piece) error {
-		for _, p := range pieces {
-			all := qcow2.Span(p.Off, p.Off+int64(len(p.Buf)))
-			if err := errors.Join(upper.readInto(p, all.Intersect(upper.Data)), lower.readInto(p, all.Subtract(upper.Data))); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	version, err := w.store.Put(ctx, w.folder+"/"+name, qcow2.NewEncoder(name, plan, fill), func(r io.Reader) error {
-		return errors.Join(upper.finish(), lower.finish(), verifyFile(name, plan, r))
-	})
-	return fileOf(plan, version), err
-}
-
 func (c *Catalog) mergedPlan(upper, lower qcow2.Plan) qcow2.Plan {
 	cluster := qcow2.ClusterSize(upper.Size)
 	upTo := func(size int64) qcow2.Ranges { return qcow2.Span(0, min(size, upper.Size)).Align(cluster) }
-	p := qcow2.Plan{Size: upper.Size, Backing: lower.Backing}
+	p := qcow2.Plan{Size: upper.Size, Backing: lower.Backing, LUKS: lower.LUKS}
 	p.Data = lower.Data.Subtract(upper.Zero).Intersect(upTo(upper.Size)).Union(upper.Data)
 	if below := c.Files[lower.Backing]; below != nil {
 		cutOff := upTo(upper.Size).Subtract(upTo(lower.Size)) // a shorter file hid what is below it

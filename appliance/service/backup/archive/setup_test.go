@@ -2,6 +2,7 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -84,6 +85,9 @@ type modelImage struct {
 	read    atomic.Int64
 	badFrom int64 // reads from this offset on fail, unless it is 0
 
+	compress, encrypt bool
+	envFile           string // default: an empty one
+
 	wrap func(destination.Store) destination.Store // adds faults, unless it is nil
 }
 
@@ -95,7 +99,8 @@ func newModel(t *testing.T, seed byte, size int) *modelImage {
 }
 
 func (m *modelImage) open() destination.Store {
-	s, err := destination.Open(m.t.Context(), destination.Options{Location: m.kind + m.dir, EnvFile: m.emptyFile(), Home: m.dir, Timeout: time.Hour})
+	s, err := destination.Open(m.t.Context(), destination.Options{Location: m.kind + m.dir,
+		EnvFile: cmp.Or(m.envFile, m.emptyFile()), Home: m.dir, Timeout: time.Hour, Encrypt: m.encrypt})
 	must(m.t, err)
 	if m.wrap != nil {
 		return m.wrap(s)
@@ -156,6 +161,7 @@ func (m *modelImage) run(keep retention.Policy, steps int) error {
 
 func (m *modelImage) source(w *Writer, content []byte) Source {
 	s := Source{Image: Image{Path: imagePath, Size: int64(len(content))}, Data: differences(content, make([]byte, len(content)))}
+	s.Compress = m.compress
 	s.Read = func(p []byte, off int64) error {
 		if m.badFrom > 0 && off >= m.badFrom {
 			return errCrash

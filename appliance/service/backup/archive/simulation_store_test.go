@@ -143,7 +143,8 @@ func (s *memoryStore) Delete(_ context.Context, entries []destination.Entry) err
 func (s *memoryStore) Claim(context.Context, string) error { return nil }
 func (s *memoryStore) Sparse() bool                        { return true }
 
-func (s *memoryStore) Encrypts(string) bool { return false }
+func (s *memoryStore) Encrypts(string) bool          { return false }
+func (s *memoryStore) StoredName(name string) string { return name }
 
 // spoil lets an image's file rot or vanish, and reports whether only a read can tell.
 func (s *memoryStore) spoil() (silently bool) {

@@ -90,6 +90,7 @@ func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, fold
 	if err != nil {
 		return err
 	}
+	c.suffix = imageSuffix(w.store, folder) // Claim decides it for a new folder
 	w.Catalog, w.current, w.saves = c, current, 0
 	w.Volume, w.newest = w.volume, w.setEntries(entries)
 	w.followVersions()

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -36,6 +37,13 @@ func (o Options) ShellNote() string {
 	if filepath.IsAbs(o.Location) {
 		return ""
 	}
+	return o.literalNote()
+}
+
+func (o Options) envFile() string { return cmp.Or(o.EnvFile, defaultEnvFile) }
+
+// literalNote is ShellNote for any kind of destination.
+func (o Options) literalNote() string {
 	text, _ := readVariables(o) // Open reports the error
 	lines, noun := ambiguousLines(text), "line"
 	if len(lines) == 0 {
@@ -45,26 +53,35 @@ func (o Options) ShellNote() string {
 		noun = "lines"
 	}
 	return fmt.Sprintf("; Lunar takes %s %s of %s literally, unlike a shell: if a shell's value is meant, "+
-		"write that as NAME='VALUE'", noun, strings.Join(lines, ", "), cmp.Or(o.EnvFile, defaultEnvFile))
+		"write that as NAME='VALUE'", noun, strings.Join(lines, ", "), o.envFile())
 }
 
 // environment returns the variables of a program. Of lunard's own it gets only PATH.
 func environment(o Options) ([]string, error) {
 	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + o.Home, "RCLONE_CONFIG=" + rcloneConfig, "RCLONE_ASK_PASSWORD=false"}
+	more, err := variablesOf(o)
+	if err != nil {
+		return nil, err
+	}
+	return append(env, slices.DeleteFunc(more, isPassword)...), nil
+}
+
+// variablesOf returns the assignments in a destination's file with variables.
+func variablesOf(o Options) ([]string, error) {
 	text, err := readVariables(o)
 	if err != nil {
 		return nil, err
 	}
-	more, err := parseVariables(text)
+	all, err := parseVariables(text)
 	if err != nil {
-		return nil, api.Errorf(api.Invalid, "%s: %v", cmp.Or(o.EnvFile, defaultEnvFile), err)
+		return nil, api.Errorf(api.Invalid, "%s: %v", o.envFile(), err)
 	}
-	return append(env, more...), nil
+	return all, nil
 }
 
 // readVariables returns the text of the file with variables. The default file may be missing.
 func readVariables(o Options) (string, error) {
-	file := cmp.Or(o.EnvFile, defaultEnvFile)
+	file := o.envFile()
 	info, err := os.Stat(file)
 	switch {
 	case o.EnvFile == "" && errors.Is(err, fs.ErrNotExist):

@@ -62,9 +62,9 @@ func TestVariablesStayLiteral(t *testing.T) {
 		s, err := Open(t.Context(), o)
 		must(t, err)
 		must(t, os.WriteFile(dir+"/right", []byte(value), 0o600))
-		must(t, Try(t.Context(), s))
+		must(t, Try(t.Context(), s, ""))
 		must(t, os.WriteFile(dir+"/right", []byte("other"), 0o600))
-		err = Try(t.Context(), s)
+		err = Try(t.Context(), s, "")
 		if err == nil || !strings.Contains(err.Error(), "lines 1, 3 of "+o.EnvFile) ||
 			strings.Contains(err.Error(), "north") {
 			t.Errorf("%s: %v", value, err)

@@ -141,6 +141,9 @@ func (s *folderStore) Sparse() bool { return true }
 // Encrypts implements Store.
 func (s *folderStore) Encrypts(string) bool { return false }
 
+// StoredName implements Store.
+func (s *folderStore) StoredName(name string) string { return name }
+
 func (s *folderStore) openFile(name string, flags int) (*os.File, error) {
 	f, err := s.root.OpenFile(name, flags, 0o600)
 	if err == nil {

@@ -198,5 +198,8 @@ func (s *rcloneStore) Sparse() bool { return false }
 // Encrypts implements Store.
 func (s *rcloneStore) Encrypts(string) bool { return false }
 
+// StoredName implements Store.
+func (s *rcloneStore) StoredName(name string) string { return name }
+
 // Close implements Store.
 func (s *rcloneStore) Close() {}

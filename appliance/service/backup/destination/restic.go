@@ -140,5 +140,8 @@ func (s *resticStore) Sparse() bool { return true }
 // Encrypts implements Store.
 func (s *resticStore) Encrypts(string) bool { return true }
 
+// StoredName implements Store.
+func (s *resticStore) StoredName(name string) string { return name }
+
 // Close implements Store.
 func (s *resticStore) Close() {}

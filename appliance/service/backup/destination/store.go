@@ -1,5 +1,6 @@
 // Package destination stores the files of backups: in a folder (folder*.go), or through restic or
-// rclone (restic.go, rclone.go, program.go). It never creates a destination, since a missing one
+// rclone (restic.go, rclone.go, program.go). It encrypts what restic does not (encrypted*.go).
+// It never creates a destination, since a missing one
 // may be a disk that is not mounted. Every call ends with its context, or when the destination has
 // made no progress for the timeout.
 package destination
@@ -78,15 +79,18 @@ type Store interface {
 	Sparse() bool
 	// Encrypts reports whether what Put writes into a claimed folder is encrypted.
 	Encrypts(folder string) bool
+	// StoredName returns the name that other programs see for a file. It differs if Lunar encrypts the file.
+	StoredName(name string) string
 	Close()
 }
 
 // Options names a destination.
 type Options struct {
 	Location string // /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH
-	EnvFile  string // variables for restic and rclone; default: defaultEnvFile, if it exists
+	EnvFile  string // the password, and variables for restic and rclone; default: defaultEnvFile, if it exists
 	Home     string // where those programs keep their caches
 	Timeout  time.Duration
+	Encrypt  bool // Claim makes a new folder an encrypted one, and refuses a plain one
 }
 
 const maxLocation = 1024
@@ -121,13 +125,20 @@ func (o Options) Identity() string {
 	return filepath.Clean(o.Location)
 }
 
+// Compresses reports whether the destination compresses by itself. Compressed files would defeat its deduplication.
+func (o Options) Compresses() bool { return strings.HasPrefix(o.Location, "restic:") }
+
 // Open opens a destination. The caller must call Close.
 func Open(ctx context.Context, o Options) (Store, error) {
 	if err := Check(o.Location); err != nil {
 		return nil, err
 	}
 	if filepath.IsAbs(o.Location) {
-		return openFolder(ctx, filepath.Clean(o.Location), o.Timeout)
+		s, err := openFolder(ctx, filepath.Clean(o.Location), o.Timeout)
+		if err != nil {
+			return nil, err
+		}
+		return newEncryptingStore(s, o), nil
 	}
 	kind, rest, _ := strings.Cut(o.Location, ":")
 	if err := checkNotPrivate(rest); err != nil {
@@ -140,7 +151,7 @@ func Open(ctx context.Context, o Options) (Store, error) {
 	case kind == "restic":
 		return newResticStore(p, rest), nil
 	}
-	return &rcloneStore{program: p, remote: rest}, nil
+	return newEncryptingStore(&rcloneStore{program: p, remote: rest}, o), nil
 }
 
 // readBack passes a stored file to verify.

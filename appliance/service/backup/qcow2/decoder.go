@@ -2,7 +2,6 @@ package qcow2
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -28,12 +27,18 @@ type Decoder struct {
 	at     int64
 	sum    *xxhash.Digest
 	buf    []byte
+
+	// Of a compressed file:
+	starts          []int64 // the file offsets of the clusters, while the tables are read
+	frameBuf, plain []byte
+	inflated        int64 // the number of the cluster in plain
 }
 
 // NewDecoder reads the metadata of the file name.
 func NewDecoder(name string, in io.Reader) (*Decoder, error) {
 	d := &Decoder{name: name, in: in, sum: newSum(name), buf: make([]byte, 256<<10)}
-	if err := d.readHeader(); err != nil {
+	compressedLength, err := d.readHeader()
+	if err != nil {
 		return nil, err
 	}
 	l := newFileLayout(d.Plan)
@@ -43,7 +48,12 @@ func NewDecoder(name string, in io.Reader) (*Decoder, error) {
 	}
 	table := make([]byte, l.cluster)
 	for _, index := range tables {
-		if err := d.readL2(table, index*l.tableSpan); err != nil {
+		if err := d.readL2(l, table, index*l.tableSpan); err != nil {
+			return nil, err
+		}
+	}
+	if d.Compressed() {
+		if err := d.setFrames(d.starts, compressedLength); err != nil {
 			return nil, err
 		}
 	}
@@ -74,20 +84,6 @@ func (d *Decoder) read(p []byte, at int64) error {
 	return err
 }
 
-func (d *Decoder) readHeader() error {
-	p := make([]byte, minCluster)
-	if err := d.read(p, 0); err != nil {
-		return err
-	}
-	var h fileHeader
-	_, _ = binary.Decode(p, bigEndian, &h) // p is long enough
-	if h.Magic != magic || h.Size > layout.MaxSize || h.BackingLength > maxBackingName {
-		return d.damaged("its header is wrong")
-	}
-	d.Size, d.Backing = int64(h.Size), string(p[backingOffset:][:h.BackingLength])
-	return nil
-}
-
 // readL1 returns the indexes that have an L2 table.
 func (d *Decoder) readL1(l *fileLayout) (tables []int64, err error) {
 	p := make([]byte, l.l2-l.cluster)
@@ -103,7 +99,7 @@ func (d *Decoder) readL1(l *fileLayout) (tables []int64, err error) {
 }
 
 // readL2 adds the next table, which begins at the guest offset first, to the plan.
-func (d *Decoder) readL2(table []byte, first int64) error {
+func (d *Decoder) readL2(l *fileLayout, table []byte, first int64) error {
 	if err := d.read(table, d.at); err != nil {
 		return err
 	}
@@ -116,9 +112,14 @@ func (d *Decoder) readL2(table []byte, first int64) error {
 			return d.damaged("it has clusters beyond its size")
 		case entry == flagZero:
 			d.Zero = d.Zero.Append(r)
+		case d.Compressed():
+			d.Data, d.starts = d.Data.Append(r), append(d.starts, int64(entry&(1<<l.offsetBits()-1)))
 		default:
 			d.Data = d.Data.Append(r)
 		}
+	}
+	if len(d.starts) > maxClusters {
+		return d.damaged("it has too many clusters")
 	}
 	if len(d.Data)+len(d.Zero) > maxRanges {
 		return fmt.Errorf("%s has more than %d extents", d.name, maxRanges)
@@ -127,10 +128,18 @@ func (d *Decoder) readL2(table []byte, first int64) error {
 }
 
 // ReadData fills p with the guest's bytes at off. They must be in Data, after those read so far.
-func (d *Decoder) ReadData(p []byte, off int64) error { return d.read(p, d.layout.fileOffset(off)) }
+func (d *Decoder) ReadData(p []byte, off int64) error {
+	if d.Compressed() {
+		return d.readCompressed(p, off)
+	}
+	return d.read(p, d.layout.fileOffset(off))
+}
 
 // Finish reads the rest of the file and verifies its checksum.
 func (d *Decoder) Finish() error {
+	if err := d.inflateRest(); err != nil {
+		return err
+	}
 	if err := d.read(nil, d.layout.trailer); err != nil {
 		return err
 	}

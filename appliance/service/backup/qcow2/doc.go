@@ -10,4 +10,7 @@
 //
 // Clusters have 4 KiB, so that an increment holds no more than the blocks that changed. The Decoder
 // reads only what the Encoder wrote: a file that another program has changed counts as damaged.
+//
+// In a compressed file each cluster of data is one zstd frame, and the frames follow each other without
+// gaps. Its clusters are larger, unless that would hide parts of the backing file.
 package qcow2

@@ -4,12 +4,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"sort"
 
 	"github.com/cespare/xxhash/v2"
 )
 
-// Sizes of what Next returns at most, a multiple of every cluster size, and of a Piece.
+// Sizes of what Next reads at most, a multiple of every cluster size, and of a Piece.
 const (
 	chunkSize = 4 << 20
 	pieceSize = 1 << 20
@@ -29,15 +28,24 @@ type Encoder struct {
 	at       int64
 	sum      *xxhash.Digest
 	buf      []byte
+	frames   *frameStream // nil unless the file is compressed
 }
 
 // NewEncoder returns the encoder of the file name. It calls fill with the pieces of p.Data in
 // ascending order. Files with the same name and plan must have the same data.
 func NewEncoder(name string, p Plan, fill func([]Piece) error) *Encoder {
 	identity := newSum(name)
-	fmt.Fprint(identity, p)
+	fmt.Fprintf(identity, "{%d %s %v %v}", p.Size, p.backingName(), p.Data, p.Zero)
+	for _, end := range p.Ends {
+		fmt.Fprint(identity, " ", end)
+	}
 	l := newFileLayout(p)
-	return &Encoder{layout: l, fill: fill, identity: identity.Sum64(), sum: newSum(name), buf: make([]byte, min(chunkSize, l.trailer))}
+	e := &Encoder{layout: l, fill: fill, identity: identity.Sum64(), sum: newSum(name),
+		buf: make([]byte, min(chunkSize, l.trailer))}
+	if p.Compressed() {
+		e.frames = &frameStream{layout: l, batch: newClusterBatch(p.Size, p.Cluster, l.Data, fill)}
+	}
+	return e
 }
 
 func newSum(name string) *xxhash.Digest {
@@ -49,15 +57,18 @@ func newSum(name string) *xxhash.Digest {
 // Size returns the length of the file.
 func (e *Encoder) Size() int64 { return e.layout.trailer + trailerSize }
 
-// Next returns the next chunk, which is valid until the next call, or io.EOF.
-func (e *Encoder) Next() ([]byte, error) {
+// Next returns the next chunk, which has whole sectors and is valid until the next call, or io.EOF.
+func (e *Encoder) Next() (p []byte, err error) {
 	l := e.layout
-	var p []byte
 	switch {
 	case e.at < l.data:
 		p = e.buf[:min(chunkSize, l.data-e.at)]
 		for off := int64(0); off < int64(len(p)); off += l.cluster {
 			l.putMetadata(p[off:off+l.cluster], e.at+off)
+		}
+	case e.at < l.trailer && l.Compressed():
+		if p, err = e.frames.chunkAt(e.at); err != nil {
+			return nil, err
 		}
 	case e.at < l.trailer:
 		p = e.buf[:min(chunkSize, l.trailer-e.at)]
@@ -78,9 +89,8 @@ func (e *Encoder) Next() ([]byte, error) {
 func (e *Encoder) pieces(p []byte) (out []Piece) {
 	l := e.layout
 	for at := e.at; len(p) > 0; {
-		i := sort.Search(len(l.dataAt), func(i int) bool { return l.dataAt[i] > at }) - 1
-		off := l.Data[i].Off + at - l.dataAt[i]
-		n := min(pieceSize, int64(len(p)), l.Data[i].End()-off)
+		off := l.index.offsetOf((at-l.data)/l.cluster) + (at-l.data)%l.cluster
+		n := min(pieceSize, int64(len(p)), l.Data[l.Data.indexAfter(off)].End()-off)
 		out = append(out, Piece{off, p[:n]})
 		at, p = at+n, p[n:]
 	}
@@ -108,8 +118,14 @@ func (e *Encoder) Resume(checkpoint []byte) int64 {
 	var s encoderState
 	sum := xxhash.New()
 	if json.Unmarshal(checkpoint, &s) == nil && s.Identity == e.identity && sum.UnmarshalBinary(s.Sum) == nil &&
-		s.At >= 0 && s.At <= e.layout.trailer && s.At%e.layout.cluster == 0 {
+		s.At >= 0 && s.At <= e.layout.trailer && e.isBoundary(s.At) {
 		e.at, e.sum = s.At, sum
 	}
 	return e.at
+}
+
+// isBoundary reports whether a chunk can begin at a file offset.
+func (e *Encoder) isBoundary(at int64) bool {
+	l := e.layout
+	return at%l.cluster == 0 || l.Compressed() && at > l.data && at%sectorSize == 0
 }

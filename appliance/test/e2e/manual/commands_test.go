@@ -87,7 +87,12 @@ var scenarios = map[string]pageScenario{
 			"Grow a volume": onFirst("test $(df -m --output=size files/Volume1 | tail -1) -gt 2500"),
 		},
 	},
-	"backup.md": {setup: func(s *exampleCluster) { s.serve(); s.nodes[0].Values["/mnt/backup"] = "backups" }, after: map[string]func(*exampleCluster){
+	"backup.md": {setup: func(s *exampleCluster) {
+		s.serve()
+		s.nodes[0].Values["/mnt/backup"], s.nodes[0].Values["/mnt/offsite"] = "backups", "offsite"
+		s.nodes[0].Values["/etc/lunar/offsite.env"] = "./offsite.env"
+	}, after: map[string]func(*exampleCluster){
+		"Compress and encrypt":  onFirst("qemu-img compare files/Volume1/db.img db.raw"),
 		"Restore":               onFirst("qemu-img compare files/Volume1/db.img files/Volume1/db-back.img"),
 		"Serve a backup by NBD": onFirst("qemu-io -f raw -c 'write -P 9 3M 40M' files/Volume1/db.img"),
 		"Import a chain":        onFirst("qemu-img compare files/Volume1/db.img files/Volume1/db-restored.img"),

@@ -2,7 +2,9 @@ package upgrade
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"lunar/appliance/api"
@@ -51,14 +53,35 @@ func (m *mixedCluster) continueBackupChain(old, recent *lab.ClusterNode) {
 	labtest.Check(t, m.Export(ctx, image, target, 4*mib))
 	run := api.RunBackup{Volume: lab.ClusterVolume, Images: []string{image}, To: t.TempDir()}
 	reads := []string{"qemu-io", "-r"}
-	for i, n := range []*lab.ClusterNode{old, recent, old} {
+	for i, n := range []*lab.ClusterNode{old, recent, old, recent} {
 		block := fmt.Sprintf("-P %d %dM 64k", i+1, i)
 		_, err := lab.Run(ctx, "qemu-io", "-f", "raw", "-c", "write "+block, n.URL(target))
 		labtest.Check(t, err)
+		run.Compress = i == 3
 		done, err := n.API.RunBackup(ctx, run)
 		labtest.Check(t, err)
 		reads = append(reads, "-c", "read "+block)
 		_, err = lab.Run(ctx, append(reads, filepath.Join(run.To, done.Point.Images[0].File))...)
 		labtest.Check(t, err)
+	}
+	m.keepOldReleaseOut(old, recent)
+}
+
+// keepOldReleaseOut lets the old release meet folders that it cannot read. It must change nothing in them.
+func (m *mixedCluster) keepOldReleaseOut(old, recent *lab.ClusterNode) {
+	t, ctx, env := m.t, m.ctx, filepath.Join(m.t.TempDir(), "env")
+	labtest.Check(t, os.WriteFile(env, []byte("LUNAR_BACKUP_PASSWORD=a long password"), 0o600))
+	for _, encrypt := range []bool{false, true} {
+		run := api.RunBackup{Volume: lab.ClusterVolume, Images: []string{lab.ClusterVolume + "/small.img"},
+			To: t.TempDir(), EnvFile: env, Compress: !encrypt, Encrypt: encrypt}
+		_, err := recent.API.RunBackup(ctx, run)
+		labtest.Check(t, err)
+		before, _ := filepath.Glob(run.To + "/*/*")
+		run.Full, run.Keep = true, "1"
+		_, err = old.API.RunBackup(ctx, run)
+		apitest.WantRefusal(t, err, api.Invalid, "later release")
+		if after, _ := filepath.Glob(run.To + "/*/*"); !slices.Equal(before, after) {
+			t.Errorf("%q has become %q", before, after)
+		}
 	}
 }

@@ -1,0 +1,41 @@
+package destination
+
+import (
+	"strings"
+	"unicode/utf8"
+
+	"lunar/appliance/api"
+)
+
+// passwordVariable has the password of encrypted folders. No program gets it.
+const passwordVariable = "LUNAR_BACKUP_PASSWORD"
+
+// minPassword is the least number of characters for a new folder, since a thief can guess without limit.
+const minPassword = 12
+
+func isPassword(assignment string) bool { return strings.HasPrefix(assignment, passwordVariable+"=") }
+
+// passwordOf returns the password from a destination's variables.
+func passwordOf(o Options) (password string, err error) {
+	all, err := variablesOf(o)
+	for _, assignment := range all {
+		if isPassword(assignment) {
+			_, password, _ = strings.Cut(assignment, "=")
+		}
+	}
+	if err == nil && password == "" {
+		return "", api.Errorf(api.Refused, "encrypted backups at destination %s need a password, and %s has none",
+			o.Location, o.envFile()).
+			WithHint("write %s=… into that file on every node, or name another with --env-file", passwordVariable)
+	}
+	return password, err
+}
+
+// checkNewPassword refuses a password that is weak, or that qemu-img would not take.
+func checkNewPassword(password string, o Options) error {
+	if utf8.ValidString(password) && utf8.RuneCountInString(password) >= minPassword {
+		return nil
+	}
+	return api.Errorf(api.Refused, "%s in %s needs at least %d characters of UTF-8", passwordVariable, o.envFile(),
+		minPassword).WithHint("`openssl rand -hex 20` prints a good one")
+}

@@ -1,0 +1,85 @@
+// Package encryption has the two forms in which Lunar encrypts the files of a backup.
+//
+// An image's file lies in a LUKS1 container (luks.go), which qemu-img opens with the password. Any other
+// file is small, and lies in an envelope (envelope.go), which also proves that it was not changed.
+//
+// All files of a folder have the same salt, so the slow derivation of the Key is done once for them.
+// Each file holds that salt, so none depends on another.
+package encryption
+
+import (
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+)
+
+// Why a file cannot be decrypted.
+var (
+	ErrCorrupt  = errors.New("it cannot be decrypted")
+	ErrWrongKey = errors.New("it has another password")
+	ErrNewer    = errors.New("it was written by a later release")
+)
+
+// Rounds of PBKDF2 with SHA-256: OWASP's advice, and a bound for what a file may ask for.
+const (
+	newIterations = 600_000
+	maxIterations = 20_000_000
+)
+
+const keySize = 32
+
+// keyParameters are the public part of a Key.
+type keyParameters struct {
+	Iterations uint32
+	Salt       [32]byte
+	Check      [16]byte // tells a wrong password from damage
+}
+
+// Key is what a password gives with one salt.
+type Key struct {
+	parameters keyParameters
+	slotKey    []byte // of the LUKS key slot; all else is derived from it
+	envelopes  cipher.AEAD
+}
+
+// NewKey returns a key with a new salt.
+func NewKey(password string) (*Key, error) {
+	p := keyParameters{Iterations: newIterations}
+	_, _ = rand.Read(p.Salt[:]) // never fails
+	return deriveKey(password, p)
+}
+
+// KeyOf returns the key of an envelope, of which it needs HeaderSize bytes.
+func KeyOf(password string, envelope []byte) (*Key, error) {
+	p, err := parametersOf(envelope)
+	if err != nil {
+		return nil, err
+	}
+	k, err := deriveKey(password, p)
+	if err == nil && k.parameters != p {
+		return nil, ErrWrongKey
+	}
+	return k, err
+}
+
+func deriveKey(password string, p keyParameters) (*Key, error) {
+	slotKey, err := pbkdf2.Key(sha256.New, password, p.Salt[:], int(p.Iterations), keySize)
+	if err != nil {
+		return nil, err
+	}
+	derived, err := hkdf.Expand(sha256.New, slotKey, "lunar backup envelope", keySize+len(p.Check))
+	if err != nil {
+		return nil, err
+	}
+	copy(p.Check[:], derived[keySize:])
+	block, err := aes.NewCipher(derived[:keySize])
+	if err != nil {
+		return nil, err
+	}
+	envelopes, err := cipher.NewGCMWithRandomNonce(block)
+	return &Key{p, slotKey, envelopes}, err
+}
