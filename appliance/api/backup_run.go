@@ -42,7 +42,7 @@ type BackupRun struct {
 	Read      int64       `json:"read"`                // bytes read from the volume
 	HoldNS    int64       `json:"hold_ns"`             // how long the images' I/O was paused
 	Warnings  []string    `json:"warnings,omitempty"`
-	LeftOut   []string    `json:"left_out,omitempty"` // images that Point lacks; Warnings says why
+	LeftOut   []string    `json:"left_out,omitempty"` // images that Point lacks, or its setup; Warnings says why
 	Spared    []string    `json:"spared,omitempty"`   // images that keep a copy in an expired point
 }
 
@@ -53,6 +53,8 @@ type BackupPoint struct {
 	Series string       `json:"series"`
 	Taken  time.Time    `json:"taken"`
 	Images []BackupFile `json:"images"`
+
+	SetupDamaged bool `json:"setup_damaged,omitempty"` // the file with its setup is known to be damaged or missing
 }
 
 // BackupFile is one image of a restore point.

@@ -28,6 +28,8 @@ type Image struct {
 
 	Unreadable bool `json:"unreadable,omitempty"` // its inode is damaged: sizes and time are unknown
 
+	RestoredFrom string `json:"restoredFrom,omitempty"` // in the result of a restore: the point and its folder, in words
+
 	BackupExempt bool `json:"backupExempt,omitempty"` // the status does not ask for a backup schedule that covers it
 }
 

@@ -69,10 +69,10 @@ type RestoredLUN struct {
 
 // WaitingSetup has the hooks and schedules that came with a volume. They do nothing until they are approved.
 type WaitingSetup struct {
-	Volume    string         `json:"volume"`
-	Hooks     []Hook         `json:"hooks,omitempty"`
-	Schedules []ScheduleSpec `json:"schedules,omitempty"`
-	Digest    string         `json:"digest,omitempty"` // changes with them; empty if nothing waits
+	Volume    string     `json:"volume"`
+	Hooks     []Hook     `json:"hooks,omitempty"`
+	Schedules []Schedule `json:"schedules,omitempty"` // Idle or Paused, as they will be
+	Digest    string     `json:"digest,omitempty"`    // changes with them; empty if nothing waits
 }
 
 // ApproveSetup puts the hooks and schedules of a WaitingSetup into effect.

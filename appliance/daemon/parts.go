@@ -75,6 +75,7 @@ type nodeParts struct {
 	volumeOps  *volumeops.Service
 	repairs    *repair.Service
 	schedules  *schedule.Service
+	approver   *setup.Approver
 	clusterOps *clusterops.Service
 	database   *clusterops.DatabaseMonitor
 	validator  *validate.Validator
@@ -198,7 +199,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	p.backups = backup.NewService(backup.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Socket: d.config.Socket, Events: p.events,
 		Membership: p.membership, Peers: p.peers, Volumes: p.volumes, Holds: p.holds,
-		Failover: p.failover, Images: p.images, Hooks: p.hooks,
+		Failover: p.failover, Images: p.images, Hooks: p.hooks, Setups: p.setups,
 		Transfers: p.transfers, Jobs: p.jobs, Alerts: p.alerts, StateDir: d.config.StateDir,
 		PointsSeen: func(ctx context.Context, volumeID string, at destination.Options, all []api.BackupPoint) {
 			p.schedules.PointsSeen(ctx, volumeID, at, all) // which are built later
@@ -267,6 +268,7 @@ func (d *Daemon) buildSchedules(p *nodeParts) {
 		Backups: p.backups, Repairs: p.repairs, Alerts: p.alerts, CheckDestination: backup.CheckDestination,
 		Require: p.peers.Require,
 	})
+	p.approver = &setup.Approver{Setups: p.setups, Hooks: p.hooks, Schedules: p.schedules}
 }
 
 func (d *Daemon) agentOptions() fence.AgentOptions {

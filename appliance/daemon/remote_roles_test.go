@@ -46,6 +46,7 @@ var whoMayCall = map[string]string{
 		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place,
 		POST backup-points/verify`,
 	"": `
+		POST backup-points/restore-volume, GET volumes/*/waiting, POST volumes/*/approve,
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
 		POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete,

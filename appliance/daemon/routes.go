@@ -54,6 +54,7 @@ func (p *nodeParts) backends() server.Options {
 		Backups:        p.backups,
 		BackupPoints:   p.backups,
 		BackupProblems: p.schedules.BackupProblems,
+		Approvals:      p.approver,
 		Schedules:      p.schedules,
 		Traces:         p.profiler,
 		Web:            p.console,

@@ -147,6 +147,9 @@ func (c backupCommands) showPoints(all []api.BackupPoint) error {
 		for i := range p.Images {
 			rows = append(rows, append([]string{p.Name, p.Series}, backupFileRow(&p.Images[i])...))
 		}
+		if p.SetupDamaged {
+			rows = append(rows, []string{p.Name, p.Series, "(setup)", "", "", "DAMAGED", ""})
+		}
 	}
 	return printList(c.cli, rows, "POINT SERIES "+backupFileColumns, func(row *[]string) []string { return *row })
 }
@@ -155,18 +158,25 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	var r api.RestoreBackup
 	var inPlace, force bool
 	var from destinationFlags
-	cmd := c.verb("restore VOLUME/PATH --from DESTINATION [--point POINT] [--as VOLUME/PATH] [--in-place [--force]] "+
-		"[--env-file FILE] [--timeout D]",
-		"Bring an image of a restore point back, beside the old one or in its place", 1, func(ctx context.Context, args []string) (err error) {
+	var whole volumeRestoreFlags
+	cmd := c.verb("restore VOLUME[/PATH] --from DESTINATION [--point POINT] [--as VOLUME[/PATH]] "+
+		"[--in-place [--force]] [--dry-run] [--images-only] [--approve] [--env-file FILE] [--timeout D]",
+		"Bring back a volume with its setup, or one image", 1, func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
 			}
-			if inPlace {
-				return c.restoreInPlace(ctx, api.RestoreInPlace{RestoreBackup: r, Force: force})
-			}
-			if force {
+			switch isImage := strings.Contains(r.Image, "/"); {
+			case force && !inPlace:
 				return usagef("--force goes with --in-place")
+			case inPlace && !isImage:
+				return usagef("--in-place is for one image: write VOLUME/PATH")
+			case !isImage:
+				return c.restoreVolume(ctx, &r, whole)
+			case whole != volumeRestoreFlags{}:
+				return usagef("--dry-run, --images-only and --approve are for a whole volume")
+			case inPlace:
+				return c.restoreInPlace(ctx, api.RestoreInPlace{RestoreBackup: r, Force: force})
 			}
 			var image api.Image
 			err = c.withProgress(ctx, r.Image, func() (err error) { image, err = c.client.RestoreBackup(ctx, r); return err })
@@ -176,12 +186,14 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 			case c.json:
 				return c.printJSON(image)
 			}
-			return c.printDone("%s is restored as %s", r.Image, image.Name())
+			return c.printDone("%s is restored as %s%s", r.Image, image.Name(), originOf(&image))
 		})
+	whole.add(cmd)
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
-	cmd.Flags().StringVar(&r.Point, "point", "", "a point's name or its start, such as 20260131; default: the newest")
-	cmd.Flags().StringVar(&r.As, "as", "", "the new image, on any volume; default: the old name with the point's")
+	cmd.Flags().StringVar(&r.Point, "point", "", "a point's name, its start, or a date in UTC; default: the newest")
+	cmd.Flags().StringVar(&r.As, "as", "",
+		"the volume to fill, or the new image; default: the same volume, or the image's name with the point's")
 	cmd.Flags().BoolVar(&inPlace, "in-place", false, "replace the image, or --as, which stays the same disk to its hosts")
 	cmd.Flags().BoolVar(&force, "force", false, "replace it although hosts are logged in")
 	return cmd

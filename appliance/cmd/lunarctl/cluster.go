@@ -20,7 +20,7 @@ type clusterCommands struct{ *cli }
 
 func (c clusterCommands) command() *cobra.Command {
 	return noun("cluster", "This node's part in a cluster",
-		c.verb("init", "Make a cluster of this node, which keeps its volumes and targets", 0, c.init),
+		c.initCommand(),
 		c.verb("status", "Show the members, their votes, and what to do", 0, c.status),
 		c.tokenCommand(), c.joinCommand(), c.leaveCommand(),
 		c.verb("validate", "Check networks, clocks, versions, disk paths and reservations, and say what to do", 0, c.validate),

@@ -32,7 +32,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 	none := fixedWords()
 	return map[string][]candidateFunc{
 		"volume show": {volume}, "volume rename": {volume, none}, "volume redirect": {volume, fixedWords("on", "off")},
-		"volume move": {volume}, "volume grow": {volume},
+		"volume move": {volume}, "volume grow": {volume}, "volume approve": {volume},
 		"volume repair": {volume}, "volume eject": {volume}, "volume online": {volume}, "volume offline": {volume}, "volume add": {nil},
 		"image list": {volume}, "image show": {image}, "image create": {c.volumePrefixes}, "image resize": {image}, "image delete": {image},
 		"image rename": {image, c.sameVolumePrefix}, "image clone": {c.mappableNames, c.sameVolumePrefix}, "image hook": {image},
@@ -66,6 +66,7 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 	return map[string]candidateFunc{
 		"volume add format": fixedWords("xfs", "ext4"), "format": fixedWords("raw", "qcow2", "vhd", "vhdx", "vmdk"),
 		"volume": c.volumeNames, "image": c.imageNames, "defragment": c.imageNames, "target": c.targetNames, "node": c.nodeNames,
+		"volume approve node":        c.nodeNames,
 		"volume move to":             c.nodeNames,
 		"network set live-migration": fixedWords("on", "auto"),
 

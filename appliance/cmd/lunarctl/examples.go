@@ -38,6 +38,7 @@ lunarctl alert add ops --type mail --smtp mail.example.org --from lunar@example.
 
 	"volume add": `lunarctl volume add /dev/disk/by-id/scsi-36001405abcdef --name Volume1 --format xfs
 lunarctl volume add /dev/sdb                # keeps the XFS or ext4 that is there`,
+	"volume approve":  "lunarctl volume approve Volume1",
 	"volume list":     "lunarctl volume list",
 	"volume show":     "lunarctl volume show Volume1",
 	"volume rename":   "lunarctl volume rename Volume1 Fast",
@@ -81,7 +82,8 @@ lunarctl snapshot delete Volume1@monday --force   # of all its images`,
 	"backup run": `lunarctl backup run Volume1 --to /mnt/backup --keep '7 daily, 4 weekly'
 lunarctl backup run Volume1 --to rclone:offsite:lunar`,
 	"backup points": "lunarctl backup points Volume1 --from /mnt/backup",
-	"backup restore": `lunarctl backup restore Volume1/vm1.img --from /mnt/backup --point 20260131
+	"backup restore": `lunarctl backup restore Volume1 --from /mnt/backup --dry-run
+lunarctl backup restore Volume1/vm1.img --from /mnt/backup --point 2026-01-31
 lunarctl backup restore Volume1/vm1.img --from /mnt/backup --in-place`,
 	"backup delete": "lunarctl backup delete Volume1/old.img --from /mnt/backup --dry-run",
 	"backup prune":  "lunarctl backup prune Volume1 --from /mnt/backup --keep '7 daily' --dry-run",
@@ -119,7 +121,7 @@ lunarctl target allow iqn.2026-01.example:vms all`,
 lunarctl target chap iqn.2026-01.example:vms --remove`,
 	"session list": "lunarctl session list",
 
-	"cluster init":     "lunarctl cluster init",
+	"cluster init":     "lunarctl cluster init\nlunarctl cluster init --tokens 2",
 	"cluster status":   "lunarctl cluster status",
 	"cluster token":    "lunarctl cluster token --life 10m",
 	"cluster join":     "lunarctl cluster join 192.0.2.10 --token TOKEN",

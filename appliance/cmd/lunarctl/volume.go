@@ -24,7 +24,8 @@ func (c volumeCommands) command() *cobra.Command {
 	eject := c.verb("eject VOLUME", "Unmount a volume and forget it; its files stay", 1, c.eject)
 	online, offline := c.onlineCommand(), c.offlineCommand()
 	return noun("volume", "Back-end LUNs with their file systems",
-		c.addCommand(), c.verb("list", "List the volumes", 0, c.list), show, rename, grow, move, redirect, online, offline, repair, eject)
+		c.addCommand(), c.verb("list", "List the volumes", 0, c.list), c.approveCommand(),
+		show, rename, grow, move, redirect, online, offline, repair, eject)
 }
 
 func (c volumeCommands) addCommand() *cobra.Command {

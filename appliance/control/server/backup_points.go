@@ -14,6 +14,7 @@ type BackupPoints interface {
 	BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error)
 	RestoreBackup(ctx context.Context, r api.RestoreBackup) (api.Image, error)
 	RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (api.ReplacedImage, error)
+	RestoreVolume(ctx context.Context, r api.RestoreVolume) (api.VolumeRestore, error)
 	DeleteBackup(ctx context.Context, r api.DeleteBackup) (api.BackupDeletion, error)
 	VerifyBackup(ctx context.Context, r api.VerifyBackup) (api.BackupVerification, error)
 	PruneBackups(ctx context.Context, r api.PruneBackups) (api.BackupDeletion, error)
@@ -34,6 +35,7 @@ func backupPointRoutes(b BackupPoints) []Route {
 			token(admin).tokenOptions(withBody(restoreInPlaceOptions)),
 		value1("POST /v1/backup-points/verify", b.VerifyBackup, body[api.VerifyBackup]()).
 			token(admin).tokenOptions(withBody(verifyBackupOptions)),
+		value1("POST /v1/backup-points/restore-volume", b.RestoreVolume, body[api.RestoreVolume]()).socketOnly(),
 		value1("POST /v1/backup-points/delete", b.DeleteBackup, body[api.DeleteBackup]()).socketOnly(),
 		value1("POST /v1/backup-points/prune", b.PruneBackups, body[api.PruneBackups]()).socketOnly(),
 	}

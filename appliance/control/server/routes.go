@@ -49,7 +49,7 @@ func (s *Server) Routes() []Route {
 		s.monitorRoutes(), s.jobRoutes(), traceRoutes(o.Traces),
 		volumeRoutes(o.Volumes), onlineRoutes(o.Lines),
 		imageRoutes(o.Images), snapshotRoutes(o.Images), transferRoutes(o.Transfers), backupRoutes(o.Backups),
-		backupPointRoutes(o.BackupPoints),
+		backupPointRoutes(o.BackupPoints), approvalRoutes(o.Approvals),
 		targetRoutes(o.Targets), attachmentRoutes(o.Attachments), imageSnapshotRoutes(o.ImageSnapshots),
 		scheduleRoutes(o.Schedules),
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),

@@ -27,6 +27,7 @@ type Options struct {
 	Transfers      Transfers
 	Backups        Backups
 	BackupPoints   BackupPoints         // may be nil
+	Approvals      Approvals            // may be nil
 	Traces         Traces               // nil: I/O is not traced
 	Lines          Lines                // nil: no routes for online and offline
 	Web            Web                  // nil: no routes for the web console
@@ -95,6 +96,9 @@ func newChecker(o *Options) *health.Checker {
 	}
 	if o.SnapshotSpace != nil {
 		c.SnapshotSpace = o.SnapshotSpace.SnapshotSpace
+	}
+	if o.Approvals != nil {
+		c.Waiting = o.Approvals.AllWaiting
 	}
 	if o.Traces != nil {
 		c.Top = o.Traces.Top

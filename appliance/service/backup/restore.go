@@ -79,6 +79,7 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 			name := cmp.Or(r.As, c.Volume+"/"+strings.TrimSuffix(image, suffix)+"-"+c.Point+suffix)
 			svc.jobs.SetTotal(job, c.Size)
 			if out, err = svc.importCopy(ctx, c, name, job); err == nil {
+				out.RestoredFrom = "point " + c.Point + " in " + c.Folder()
 				svc.events.Record(ctx, records.Event{Kind: "backup.restore", Volume: out.Volume,
 					Text: fmt.Sprintf("image %s of point %s at %s was restored as %s", r.Image, c.Point, r.From, name)})
 			}
@@ -98,8 +99,7 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 // reportDamagedCopy logs a restore that has met damage, and returns its error. It raises an alert if a
 // run of this cluster can mend the image's newest copy.
 func (svc *Service) reportDamagedCopy(ctx context.Context, r api.RestoreBackup, c *archive.Copy, cause error) error {
-	failure := api.Errorf(api.Failed, "image %s of point %s at %s cannot be restored: %v",
-		r.Image, c.Point, r.From, cause)
+	failure := damagedCopyError(c, r.From, cause)
 	event := records.Event{Kind: "backup.restore", Text: failure.Message}
 	if v := svc.volumes.ByID(c.VolumeID()); v != nil {
 		event.Volume = v.Name()
@@ -114,6 +114,12 @@ func (svc *Service) reportDamagedCopy(ctx context.Context, r api.RestoreBackup, 
 		}
 	}
 	svc.events.Record(ctx, event)
+	return failure
+}
+
+func damagedCopyError(c *archive.Copy, from string, cause error) *api.Error {
+	failure := api.Errorf(api.Failed, "image %s/%s of point %s at %s cannot be restored: %v",
+		c.Volume, c.Path, c.Point, from, cause)
 	if good := c.NewestGoodPoint(); good != "" {
 		return failure.WithHint("the newest copy without known damage: --point %s", good)
 	}
@@ -121,9 +127,20 @@ func (svc *Service) reportDamagedCopy(ctx context.Context, r api.RestoreBackup, 
 }
 
 // importCopy makes an image, which gets its name only after all its files have been verified.
-func (svc *Service) importCopy(ctx context.Context, c *archive.Copy, name string, job *operation.Job) (out api.Image, err error) {
-	err = svc.transfers.Transfer(ctx, api.Transfer{Image: name, Size: max(1, c.Size)}, func(p api.TransferPoint) error {
+func (svc *Service) importCopy(ctx context.Context, c *archive.Copy, name string, job *operation.Job) (api.Image, error) {
+	return svc.importAs(ctx, c, api.Transfer{Image: name}, job, func(string) error { return nil })
+}
+
+// importAs is importCopy with the options of t. It calls filled with the transfer's ID before the image gets its name.
+func (svc *Service) importAs(
+	ctx context.Context, c *archive.Copy, t api.Transfer, job *operation.Job, filled func(id string) error,
+) (out api.Image, err error) {
+	t.Size = max(1, c.Size)
+	err = svc.transfers.Transfer(ctx, t, func(p api.TransferPoint) error {
 		err := sendCopy(ctx, c, p, job)
+		if err == nil {
+			err = filled(p.ID)
+		}
 		if err == nil {
 			out, err = svc.transfers.FinishTransfer(ctx, p.ID)
 		}

@@ -58,6 +58,7 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 	if err != nil {
 		return err
 	}
+	setupErr := r.writeSetup(ctx, p, l) // first, while it is as it was at the snapshot
 	var taken int64
 	found, parts := map[string]bool{}, l.partsOf(p.Snapshot)
 	var failure error
@@ -90,6 +91,7 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 		}
 	}
 	r.noteLeftOut(leftOut, p)
+	r.noteLostSetup(p, setupErr)
 	return r.writer.Commit(ctx, p, time.Unix(0, taken).UTC())
 }
 

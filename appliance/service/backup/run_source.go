@@ -5,6 +5,7 @@ import (
 
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/setup"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 )
@@ -17,6 +18,7 @@ type runSource interface {
 	snapshots(ctx context.Context, match func(name string) bool) ([]protocol.Snapshot, error)
 	deleteSnapshot(ctx context.Context, name, path string) error
 	newReader(path string) snapshotReader
+	captureSetup(ctx context.Context, parts setup.Parts, chosen func(path string) bool) (*setup.Description, error)
 }
 
 // snapshotReader reads one image of a snapshot.

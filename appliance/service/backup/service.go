@@ -23,6 +23,7 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/images"
+	"lunar/appliance/service/setup"
 	"lunar/appliance/service/snapshot"
 	"lunar/appliance/service/transfer"
 	"lunar/internal/clock"
@@ -43,6 +44,7 @@ type Deps struct {
 	Images     *images.Service
 	Hooks      *snapshot.HookService
 	Transfers  *transfer.Service
+	Setups     *setup.Service
 	Jobs       *operation.JobList
 	Alerts     AlertRegistry
 	StateDir   string
@@ -75,6 +77,7 @@ type Service struct {
 	images     *images.Service
 	hooks      *snapshot.HookService
 	transfers  *transfer.Service
+	setups     *setup.Service
 	jobs       *operation.JobList
 	alerts     AlertRegistry
 	stateDir   string
@@ -89,7 +92,7 @@ func NewService(d Deps) *Service {
 	return &Service{
 		name: d.Node, log: d.Log, db: d.DB, socket: d.Socket, events: d.Events,
 		membership: d.Membership, peers: d.Peers, volumes: d.Volumes, holds: d.Holds,
-		failover: d.Failover, images: d.Images, hooks: d.Hooks,
+		failover: d.Failover, images: d.Images, hooks: d.Hooks, setups: d.Setups,
 		transfers: d.Transfers, jobs: d.Jobs, alerts: d.Alerts, stateDir: d.StateDir, pointsSeen: d.PointsSeen,
 		clusterID: clusterIDFunc(d),
 	}

@@ -18,6 +18,7 @@ type Checker struct {
 	Images   func(ctx context.Context, volume string) ([]api.Image, error)
 	Targets  func(context.Context) ([]api.Target, error)
 	Sessions func(context.Context) (api.Sessions, error)
+	Waiting  func(context.Context) ([]api.WaitingSetup, error) // may be nil
 	Jobs     func(context.Context) ([]api.Job, error)
 	Top      func(context.Context, api.TopQuery) (api.Top, error) // nil: the load is not measured
 	Alerts   Alerts                                               // may be nil

@@ -10,6 +10,9 @@ import (
 // omit them. An import renames its image once it is complete; an export reads from a clone.
 const TransferFolder = ".transfer/"
 
+// TransferPath returns the path of the temporary image of a node's transfer.
+func TransferPath(node, id string) string { return TransferFolder + node + "/" + id }
+
 // IsTransfer reports whether a path lies in TransferFolder.
 func IsTransfer(path string) bool { return strings.HasPrefix(path, TransferFolder) }
 

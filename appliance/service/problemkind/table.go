@@ -69,6 +69,8 @@ var (
 		"{name}", useRoom+writesFail)
 	VolumeGrowable = define("volume-growable", "volume/{name}/growable", notice, api.PageVolumes,
 		"{name}", useRoom)
+	SetupWaiting = define("setup-waiting", "waiting/{name}", warning, api.PageVolumes,
+		"{name}", "`lunarctl volume approve {name}` shows and approves them")
 	AutoGrowFailed = define("auto-grow-failed", "auto-grow/{id}", warning, api.PageVolumes,
 		"{name}", "`lunarctl volume grow {name}` tries again at once")
 )

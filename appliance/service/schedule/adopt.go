@@ -11,6 +11,9 @@ import (
 	"lunar/appliance/node/operation"
 )
 
+// HasNode reports whether a schedule or a hook can name that node. The empty name means any.
+func (svc *Service) HasNode(name string) bool { return svc.checkNode(name) == nil }
+
 // Adopt stores a schedule that was made in another cluster, with the checks of CreateSchedule. Its times and
 // its retention keep their stored form, and so their meaning. If its volume has one of that name, that stays.
 func (svc *Service) Adopt(ctx context.Context, s records.Schedule, force bool) error {
@@ -20,7 +23,7 @@ func (svc *Service) Adopt(ctx context.Context, s records.Schedule, force bool) e
 	s.Cursor = svc.clock.now()
 	out := svc.describe(&s)
 	err := cmp.Or(svc.checkSpec(&s), svc.setSources(ctx, &s, out.Sources), svc.checkNode(s.Node),
-		svc.requireAges(ctx, s.Keep))
+		svc.requireAges(ctx, s.Keep), svc.requireTask(ctx, s.Task), svc.requireFormats(ctx, &s, &records.Schedule{}))
 	if err == nil && s.CronRules {
 		err = svc.deps.Require(ctx, api.FeatureCronRules)
 	}

@@ -28,9 +28,14 @@ func (svc *Service) Apply(ctx context.Context, p *Plan) error {
 }
 
 func (svc *Service) applySettings(ctx context.Context, p *Plan) error {
-	if p.AutoGrow {
+	if p.AutoGrow || len(p.exempt) > 0 {
 		_, err := svc.deps.DB.UpdateVolume(ctx, p.volume.ID, func(v *records.Volume) error {
-			v.AutoGrow = true
+			v.AutoGrow = v.AutoGrow || p.AutoGrow
+			for _, path := range p.exempt {
+				if err := v.ChangeImageSettings(path, func(s *records.ImageSettings) { s.BackupExempt = true }); err != nil {
+					return err
+				}
+			}
 			return nil
 		})
 		if err != nil {

@@ -24,6 +24,7 @@ type HookSetter interface {
 
 // ScheduleAdopter checks and stores a schedule that was made elsewhere. One that its volume has is no error.
 type ScheduleAdopter interface {
+	HasNode(name string) bool
 	Adopt(ctx context.Context, s records.Schedule, force bool) error
 }
 
@@ -32,7 +33,6 @@ type Approver struct {
 	Setups    *Service
 	Hooks     HookSetter
 	Schedules ScheduleAdopter
-	HasNode   func(name string) bool
 }
 
 func describeWaiting(volume string, w *records.WaitingSetup) api.WaitingSetup {
@@ -46,7 +46,11 @@ func describeWaiting(volume string, w *records.WaitingSetup) api.WaitingSetup {
 			Before: h.Before, After: h.After, Agent: h.Agent, LimitNS: int64(h.Limit)})
 	}
 	for i := range w.Schedules {
-		out.Schedules = append(out.Schedules, schedule.SpecOf(&w.Schedules[i], volume))
+		s := api.Schedule{ScheduleSpec: schedule.SpecOf(&w.Schedules[i], volume), Volume: volume, State: api.ScheduleIdle}
+		if w.Schedules[i].Paused {
+			s.State = api.SchedulePaused
+		}
+		out.Schedules = append(out.Schedules, s)
 	}
 	data, _ := json.Marshal(w) // it was read from JSON
 	out.Digest = fmt.Sprintf("%.16x", sha256.Sum256(data))
@@ -120,7 +124,7 @@ func (a *Approver) approve(
 	ctx context.Context, volumeID, volume string, w *records.WaitingSetup, r api.ApproveSetup,
 ) (done records.WaitingSetup, failures []string) {
 	nodeFor := func(name string) string {
-		if name == "" || a.HasNode(name) {
+		if a.Schedules.HasNode(name) {
 			return name
 		}
 		return cmp.Or(r.Node, name)

@@ -3,7 +3,6 @@ package setup
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 
@@ -15,7 +14,6 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/images"
-	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 )
 
@@ -39,13 +37,26 @@ func NewService(d Deps) *Service { return &Service{d} }
 // Capture describes those parts of a volume's setup. Hooks and schedules that wait are part of it. The
 // targets of attached images are not: their hosts attach again.
 func (svc *Service) Capture(ctx context.Context, volumeID string, parts Parts) (*Description, error) {
+	return svc.CaptureFor(ctx, volumeID, parts, func(string) bool { return true })
+}
+
+// CaptureFor is Capture for a caller that copies only the chosen images. It saves a call to the coordinator for
+// each other image that is not mapped, whose identity it leaves unread.
+func (svc *Service) CaptureFor(
+	ctx context.Context, volumeID string, parts Parts, chosen func(path string) bool,
+) (*Description, error) {
 	record, err := svc.deps.DB.Volume(ctx, volumeID)
 	if err != nil {
 		return nil, operation.APIError(err)
 	}
 	d := &Description{Version: formatVersion, AutoGrow: parts&Settings != 0 && record.AutoGrow}
+	for _, path := range slices.Sorted(maps.Keys(record.Images)) {
+		if parts&Settings != 0 && record.ImageSettings(path).BackupExempt {
+			d.BackupExempt = append(d.BackupExempt, path)
+		}
+	}
 	if parts&Disks != 0 {
-		err = svc.captureDisks(ctx, d, &record, parts)
+		err = svc.captureDisks(ctx, d, &record, parts, chosen)
 	}
 	if err == nil {
 		err = svc.captureTasks(ctx, d, &record, parts)
@@ -89,7 +100,9 @@ func named(name string) func(records.Schedule) bool {
 	return func(s records.Schedule) bool { return s.Name == name }
 }
 
-func (svc *Service) captureDisks(ctx context.Context, d *Description, v *records.Volume, parts Parts) error {
+func (svc *Service) captureDisks(
+	ctx context.Context, d *Description, v *records.Volume, parts Parts, chosen func(string) bool,
+) error {
 	var files []protocol.Stat
 	err := svc.deps.Volumes.With(v.Name, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
 		d.SectorSize = sectorSize(att)
@@ -116,20 +129,36 @@ func (svc *Service) captureDisks(ctx context.Context, d *Description, v *records
 			d.Targets = append(d.Targets, svc.describeTarget(t, luns, parts))
 		}
 	}
+	d.Images, err = svc.describeImages(ctx, v.Name, files, mapped, chosen)
+	return err
+}
+
+// describeImages also lists a mapped image that the volume lacks, as in the middle of its restore.
+func (svc *Service) describeImages(
+	ctx context.Context, volume string, files []protocol.Stat, mapped map[string]records.DiskID, chosen func(string) bool,
+) (all []Image, err error) {
 	for _, f := range slices.DeleteFunc(files, func(f protocol.Stat) bool { return images.IsReserved(f.Path) }) {
 		id, known := mapped[f.Path]
-		if !known && !f.Unreadable() {
-			id, err = svc.deps.Targets.StoredDiskID(ctx, v.Name, f.Path)
-			if errors.Is(err, coordinator.ErrNotFound) || api.CodeOf(err) == api.NotFound {
+		delete(mapped, f.Path)
+		if !known && !f.Unreadable() && chosen(f.Path) {
+			id, err = svc.deps.Targets.StoredDiskID(ctx, volume, f.Path)
+			if api.CodeOf(err) == api.NotFound {
 				continue // it was deleted meanwhile
-			} else if err != nil {
-				return err
+			}
+			if known = true; err != nil {
+				return nil, err
 			}
 		}
-		d.Images = append(d.Images, Image{f.Path, uint64(f.ID), f.Size > 0 && f.Used >= f.Size, id.NAA, id.Serial})
+		all = append(all, Image{Path: f.Path, ID: uint64(f.ID), Thick: f.Size > 0 && f.Used >= f.Size,
+			NAA: id.NAA, Serial: id.Serial, IdentityUnread: !known})
 	}
-	slices.SortFunc(d.Images, func(a, b Image) int { return cmp.Compare(a.Path, b.Path) })
-	return nil
+	for path, id := range mapped {
+		if _, _, snapshot := protocol.CutSnapshotPath(path); !snapshot {
+			all = append(all, Image{Path: path, NAA: id.NAA, Serial: id.Serial})
+		}
+	}
+	slices.SortFunc(all, func(a, b Image) int { return cmp.Compare(a.Path, b.Path) })
+	return all, nil
 }
 
 func sectorSize(att *volumes.Attachment) int { return max(512, att.Device.LogicalBlock) }

@@ -35,7 +35,7 @@ const (
 	Secrets                     // of CHAP; needs Targets
 	Hooks                       // they wait for approval
 	Schedules                   // they wait for approval
-	Settings                    // of the volume
+	Settings                    // of the volume, and of its images but for hooks
 
 	AllButSecrets = Disks | Targets | Hooks | Schedules | Settings
 )
@@ -45,6 +45,8 @@ type Description struct {
 	Version    int  `json:"version"`
 	SectorSize int  `json:"sectorSize,omitempty"` // bytes
 	AutoGrow   bool `json:"autoGrow,omitempty"`
+
+	BackupExempt []string `json:"backupExempt,omitempty"` // the paths of the images that need no backup, sorted
 
 	Images    []Image                 `json:"images,omitempty"` // sorted by path
 	Targets   []Target                `json:"targets,omitempty"`
@@ -59,6 +61,8 @@ type Image struct {
 	Thick  bool   `json:"thick,omitempty"` // all of it is allocated
 	NAA    string `json:"naa,omitempty"`   // empty if it was never mapped
 	Serial string `json:"serial,omitempty"`
+
+	IdentityUnread bool `json:"identityUnread,omitempty"` // it may have one that CaptureFor was not asked for
 }
 
 func (im *Image) diskID() records.DiskID { return records.DiskID{NAA: im.NAA, Serial: im.Serial} }

@@ -23,6 +23,7 @@ type Plan struct {
 
 	volume  records.Volume
 	images  []Image // that have an identity
+	exempt  []string
 	targets []records.Target
 	waiting records.WaitingSetup // what is added
 }
@@ -34,12 +35,9 @@ func (svc *Service) Plan(ctx context.Context, volumeID string, d *Description, p
 	if err != nil {
 		return nil, operation.APIError(err)
 	}
-	p := &Plan{volume: record, AutoGrow: parts&Settings != 0 && d.AutoGrow && !record.AutoGrow}
-	if p.AutoGrow {
-		if err := svc.deps.Require(ctx, api.FeatureVolumeGrow); err != nil {
-			p.AutoGrow = false
-			p.warn("auto-grow stays off: %v", err)
-		}
+	p := &Plan{volume: record}
+	if parts&Settings != 0 {
+		svc.planSettings(ctx, p, d)
 	}
 	if parts&Disks != 0 {
 		err = svc.planDisks(ctx, p, d, parts)
@@ -52,6 +50,21 @@ func (svc *Service) Plan(ctx context.Context, volumeID string, d *Description, p
 
 func (p *Plan) warn(format string, args ...any) {
 	p.Warnings = append(p.Warnings, fmt.Sprintf(format, args...))
+}
+
+// planSettings leaves out the settings that a node would drop. Nothing is lost without them.
+func (svc *Service) planSettings(ctx context.Context, p *Plan, d *Description) {
+	allHave := func(feature, what string) bool {
+		err := svc.deps.Require(ctx, feature)
+		if err != nil {
+			p.warn("%s left out: %v", what, err)
+		}
+		return err == nil
+	}
+	p.AutoGrow = d.AutoGrow && !p.volume.AutoGrow && allHave(api.FeatureVolumeGrow, "auto-grow is")
+	if len(d.BackupExempt) > 0 && allHave(api.FeatureBackupExempt, "exemptions from backups are") {
+		p.exempt = d.BackupExempt
+	}
 }
 
 func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, parts Parts) error {

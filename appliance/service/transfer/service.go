@@ -273,7 +273,7 @@ func (svc *Service) openTransfer(
 	t.replacing = replacing
 	t.point.ID = hex.EncodeToString(id[:])
 	t.point.Name, t.point.Socket = r.Image, svc.socket+"."+t.point.ID[:8]
-	t.workPath = images.TransferFolder + svc.name + "/" + t.point.ID
+	t.workPath = images.TransferPath(svc.name, t.point.ID)
 	open := map[bool]func(context.Context, *volumes.Attachment) error{false: t.openImport, true: t.openExport}[r.Export]
 	err = svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		err := open(ctx, att)

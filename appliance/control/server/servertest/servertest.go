@@ -26,6 +26,7 @@ type serverBackends interface {
 	server.Backups
 	server.BackupPoints
 	server.Schedules
+	server.Approvals
 	server.Traces
 	server.Lines
 	server.Web

@@ -60,6 +60,8 @@ type Point struct {
 	Full     bool      `json:"full,omitempty"`    // it was requested to depend on no earlier run
 	Pending  bool      `json:"pending,omitempty"` // it is not written yet
 	Images   []Image   `json:"images"`
+
+	HasSetup bool `json:"setup,omitempty"` // tells a lost setup from none; older releases drop it
 }
 
 // Image is one image of a Point.
@@ -302,6 +304,7 @@ func (c *Catalog) Describe(p *Point) api.BackupPoint { return c.describe(p, c.de
 
 func (c *Catalog) describe(p *Point, dead map[string]bool) api.BackupPoint {
 	out := api.BackupPoint{Name: p.Name, Volume: c.Volume, Series: p.Series, Taken: p.Taken}
+	out.SetupDamaged = c.knownSetupDamage(p) != nil
 	for _, im := range p.Images {
 		f := c.Files[im.File]
 		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path, File: c.pathOf(im.File) + c.suffix,

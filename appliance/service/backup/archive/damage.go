@@ -119,13 +119,18 @@ func (c *Copy) remember(ctx context.Context, err error) error {
 		len(c.catalog.byName[failed.file+markSuffix]) > 0 {
 		return err
 	}
-	text := &byteContent{data: []byte("A restore could not read this file, or found it changed.\n")}
-	discard := func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
-	if _, refused := c.store.Put(ctx, c.catalog.pathOf(failed.file+markSuffix), text, discard); refused != nil {
+	if refused := c.catalog.putMark(ctx, c.store, failed.file); refused != nil {
 		c.Unmarked = failed.file
 		return fmt.Errorf("%w; the destination takes no note of that, so give the next run --full "+
 			"if it is another cluster's or has another name for the destination", err)
 	}
+	return err
+}
+
+func (c *Catalog) putMark(ctx context.Context, s destination.Store, file string) error {
+	text := &byteContent{data: []byte("A restore could not read this file, or found it changed.\n")}
+	discard := func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
+	_, err := s.Put(ctx, c.pathOf(file+markSuffix), text, discard)
 	return err
 }
 

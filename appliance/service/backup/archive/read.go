@@ -152,37 +152,24 @@ type Copy struct {
 	ambiguous bool // its point has another image of that path
 }
 
-// WithCopy calls use with an image of the newest point whose name starts with point. It repeats a
+// WithCopy calls use with an image of the newest point whose name or date starts with point. It repeats a
 // call that a concurrent Prune has made fail. Damage is qcow2.ErrDamaged, and is noted at the destination.
 func WithCopy(ctx context.Context, s destination.Store, volume, image, point string, use func(*Copy) error) error {
 	var found *Copy
 	isNamed := func(im Image) bool { return im.Path == image }
 	err := withCatalogs(ctx, s, volume, func(all []*Catalog) error {
 		found = nil
-		for _, c := range all {
-			for _, p := range c.Points {
-				i := slices.IndexFunc(p.Images, isNamed)
-				if i < 0 || p.Pending || !strings.HasPrefix(p.Name, point) {
-					continue
-				}
-				if found != nil && found.catalog != c {
-					return api.Errorf(api.Invalid, "the destination has %s of two volumes named %s", image, volume).
-						WithHint("give --point, or write %s or %s for the volume", found.catalog.folder, c.folder)
-				}
-				found = &Copy{p.Images[i], c.Volume, p.Name, "", c, s, slices.ContainsFunc(p.Images[i+1:], isNamed)}
-			}
-		}
 		if len(all) == 0 {
-			return api.Errorf(api.NotFound, "the destination has no restore point of volume %s", volume).
-				WithHint("Lunar looks in its folders named VOLUME-ID; `lunarctl backup points` shows what they have")
+			return errNoVolume(volume)
 		}
-		if found == nil {
+		c, p := newestPoint(all, point, func(p *Point) bool { return slices.ContainsFunc(p.Images, isNamed) })
+		if p == nil {
 			return api.Errorf(api.NotFound, "the destination has no %s with image %s/%s", strings.TrimSpace("restore point "+point), volume, image).
 				WithHint("`lunarctl backup points --from DESTINATION` shows what it has")
 		}
-		if found.ambiguous {
-			return api.Errorf(api.Invalid, "point %s has several images named %s", found.Point, image).
-				WithHint("`lunarctl backup points` lists their files, which qemu-img restores")
+		found = c.copyOf(s, p, slices.IndexFunc(p.Images, isNamed))
+		if err := found.checkUnambiguous(); err != nil {
+			return err
 		}
 		return use(found)
 	})

@@ -103,6 +103,7 @@ func Verify(ctx context.Context, s destination.Store, o VerifyOptions) (out Veri
 	}
 	for _, c := range v.catalogs {
 		v.report(ctx, c, unsettled == nil, &out)
+		out.Faults = append(out.Faults, v.setupFaults(ctx, c, out.NextSlot)...)
 	}
 	out.OK = len(out.Faults) == 0
 	return out, nil

@@ -192,6 +192,8 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 			if e.Partial() || e.Name != w.current && generation(e) < w.newest {
 				catalogs = append(catalogs, e)
 			}
+		case w.isStaleSetup(e):
+			images = append(images, e)
 		case strings.HasSuffix(name, markSuffix):
 			if marked := strings.TrimSuffix(name, markSuffix); imageName.MatchString(marked) && w.Files[marked] == nil {
 				images = append(images, e)

@@ -20,6 +20,7 @@ const (
 // with two networks and one shared disk.
 type exampleCluster struct {
 	t     *testing.T
+	lab   *lab.Lab
 	nodes []*readme.Shell
 }
 
@@ -32,7 +33,7 @@ func newSite(t *testing.T, nodes int) *exampleCluster {
 		networks[i], err = l.Network(ctx)
 		check(t, err)
 	}
-	s := &exampleCluster{t: t}
+	s := &exampleCluster{t: t, lab: l}
 	for i := range nodes {
 		disk, err := l.Loop("disk", 2<<30)
 		check(t, err)
@@ -86,6 +87,15 @@ func (s *exampleCluster) addVolume() {
 	for _, node := range s.nodes {
 		node.Await("test -e files/Volume1/db.img")
 	}
+}
+
+// addSpareVolume adds the empty Volume2 to a single node.
+func (s *exampleCluster) addSpareVolume() {
+	disk, err := s.lab.Loop("spare", 2<<30)
+	check(s.t, err)
+	s.nodes[0].Run("systemctl stop lunar.target", `sed -i "s|devices = \[|&'`+disk.Path+`', |" lunard.toml`,
+		"systemctl start lunard", "lunarctl volume add "+disk.Path+" --name Volume2 --format xfs")
+	s.nodes[0].Await("test -e files/Volume1/db.img")
 }
 
 // serve starts the nodes, joins them if there are several, and adds the volume.

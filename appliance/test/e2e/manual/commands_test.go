@@ -18,9 +18,10 @@ var notRunHere = map[string][]string{
 		"Proxmox VE", "ESXi", "Windows", // not tested
 	},
 	// e2e/proxmox runs these three, but only unpacks the plugin's package.
-	"proxmox.md": {"Install the plugin", "Add the storage", "Make a machine with a snapshot"},
-	"libvirt.md": {"Define the pool", "Start a machine", "A pool of files"},
-	"files.md":   {"Directory storage for Proxmox VE"},
+	"proxmox.md":  {"Install the plugin", "Add the storage", "Make a machine with a snapshot"},
+	"libvirt.md":  {"Define the pool", "Start a machine", "A pool of files"},
+	"recovery.md": {"Everything is lost"}, // e2e/backup
+	"files.md":    {"Directory storage for Proxmox VE"},
 
 	"kubernetes.md": {
 		"Prepare the Kubernetes nodes",                 // not tested
@@ -89,10 +90,12 @@ var scenarios = map[string]pageScenario{
 	},
 	"backup.md": {setup: func(s *exampleCluster) {
 		s.serve()
+		s.addSpareVolume()
 		s.nodes[0].Values["/mnt/backup"], s.nodes[0].Values["/mnt/offsite"] = "backups", "offsite"
 		s.nodes[0].Values["/etc/lunar/offsite.env"] = "./offsite.env"
 	}, after: map[string]func(*exampleCluster){
 		"Compress and encrypt":  onFirst("qemu-img compare files/Volume1/db.img db.raw"),
+		"Restore a volume":      onFirst("qemu-img compare files/Volume1/db.img files/Volume2/db.img"),
 		"Restore":               onFirst("qemu-img compare files/Volume1/db.img files/Volume1/db-back.img"),
 		"Serve a backup by NBD": onFirst("qemu-io -f raw -c 'write -P 9 3M 40M' files/Volume1/db.img"),
 		"Import a chain":        onFirst("qemu-img compare files/Volume1/db.img files/Volume1/db-restored.img"),

@@ -1,0 +1,107 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"lunar/appliance/api"
+)
+
+// volumeRestoreFlags holds the flags of `backup restore` that are for a whole volume.
+type volumeRestoreFlags struct{ dryRun, imagesOnly, approve bool }
+
+func (f *volumeRestoreFlags) add(cmd *cobra.Command) {
+	fl := cmd.Flags()
+	fl.BoolVar(&f.dryRun, "dry-run", false, "of a volume: show what would be restored, and change nothing")
+	fl.BoolVar(&f.imagesOnly, "images-only", false, "of a volume: restore the images as new disks, without the setup")
+	fl.BoolVar(&f.approve, "approve", false, "of a volume: let its hooks and schedules run at once")
+}
+
+// restoreVolume shows the plan, and then restores that very point.
+func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup, f volumeRestoreFlags) error {
+	if f.approve && (f.dryRun || f.imagesOnly) {
+		return usagef("--approve goes with neither --dry-run nor --images-only")
+	}
+	r := api.RestoreVolume{Volume: of.Image, From: of.From, EnvFile: of.EnvFile, Point: of.Point, As: of.As,
+		TimeoutNS: of.TimeoutNS, ImagesOnly: f.imagesOnly, DryRun: true}
+	plan, err := c.client.RestoreVolume(ctx, r)
+	if err == nil {
+		err = c.showPlan(&plan)
+	}
+	if err != nil {
+		return err
+	}
+	done := plan
+	if !f.dryRun {
+		r.Point, r.DryRun = plan.Point, false
+		err = c.withProgress(ctx, r.Volume, func() (err error) { done, err = c.client.RestoreVolume(ctx, r); return err })
+	}
+	if err == nil {
+		err = c.showRestored(&plan, &done, f.dryRun)
+	}
+	switch {
+	case err != nil || f.dryRun:
+		return err
+	case done.Waiting.Digest == "":
+	case f.approve:
+		err = c.approve(ctx, &plan.Waiting, api.ApproveSetup{})
+	default:
+		c.notice("its hooks and schedules wait for your word: lunarctl volume approve %s", done.Volume)
+	}
+	if err == nil && len(done.LeftOut) > 0 {
+		return api.Errorf(api.Failed, "the destination has no copy of %s", strings.Join(done.LeftOut, ", "))
+	}
+	return err
+}
+
+func (c backupCommands) showPlan(plan *api.VolumeRestore) error {
+	for _, w := range plan.Warnings {
+		c.notice("%s", w)
+	}
+	if c.json {
+		return nil
+	}
+	err := c.printFields("Point", plan.Point+" in "+plan.Folder, "Taken", timeCell(plan.Taken), "Onto", plan.Volume,
+		"Space", fmt.Sprintf("at most %s of %s free", api.RoundSize(plan.Needed), api.RoundSize(plan.Free)),
+		"Auto-grow", yesOrEmpty(plan.AutoGrow), "Without a copy", strings.Join(plan.LeftOut, ", "))
+	return firstError(err, func() error { return c.screen().RestorePlan(plan) })
+}
+
+func (c backupCommands) showRestored(plan, done *api.VolumeRestore, dryRun bool) error {
+	for _, w := range done.Warnings {
+		if !slices.Contains(plan.Warnings, w) {
+			c.notice("%s", w)
+		}
+	}
+	for i := range done.Targets {
+		if t := &done.Targets[i]; t.Closed {
+			c.notice("%s", closedTargetAdvice(t))
+		}
+	}
+	if dryRun {
+		return c.printOne(done, "\nnothing was changed")
+	}
+	return c.printOne(done, "\nvolume %s is restored from point %s: %s, %s", done.Volume, done.Point,
+		plural(len(done.Images), "image"), plural(len(done.Targets), "target"))
+}
+
+func closedTargetAdvice(t *api.RestoredTarget) string {
+	text := fmt.Sprintf("the backup lacks a CHAP secret, so target %s admits nobody until you set it:\n"+
+		"  lunarctl target chap %[1]s --user %q", t.Name, t.CHAP.User)
+	if t.CHAP.MutualUser != "" {
+		text += fmt.Sprintf("\n  lunarctl target chap %s --user %q --mutual", t.Name, t.CHAP.MutualUser)
+	}
+	return text
+}
+
+// originOf ends the sentence about a restored image. A node of an older release does not tell the point.
+func originOf(image *api.Image) string {
+	if image.RestoredFrom == "" {
+		return ""
+	}
+	return ", from " + image.RestoredFrom
+}

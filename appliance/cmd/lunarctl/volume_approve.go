@@ -1,0 +1,69 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/terminal"
+)
+
+// maxAnswer bounds the bytes read for a yes or no.
+const maxAnswer = 64
+
+func (c volumeCommands) approveCommand() *cobra.Command {
+	var r api.ApproveSetup
+	var yes bool
+	cmd := c.verb("approve VOLUME [--yes] [--node NODE] [--force] [--discard]",
+		"Show the hooks and schedules that came with a volume, and let them run", 1,
+		func(ctx context.Context, args []string) error {
+			w, err := c.client.WaitingSetup(ctx, args[0])
+			if err != nil || w.Digest == "" {
+				return firstError(err, func() error { return c.printOne(w, "nothing waits for volume %s", args[0]) })
+			}
+			if c.json {
+				err = c.printJSON(w)
+			} else {
+				err = display.Waiting(c.out, &w)
+			}
+			verb := map[bool]string{false: "Approve", true: "Discard"}[r.Discard]
+			if err == nil && !yes && !c.agrees(verb+" these?") {
+				return api.Errorf(api.Refused, "they go on waiting").WithHint("--yes answers without being asked")
+			}
+			return firstError(err, func() error { return c.approve(ctx, &w, r) })
+		})
+	cmd.Long = `Hooks and schedules that come from a backup, or with a volume of another cluster, do nothing until they
+are approved: a hook is a command that root runs, and a schedule deletes old copies. This shows them, and asks.`
+	fl := cmd.Flags()
+	fl.BoolVar(&yes, "yes", false, "do not ask")
+	fl.StringVar(&r.Node, "node", "", "takes the place of the nodes that this cluster lacks")
+	fl.BoolVar(&r.Force, "force", false, "accept a schedule whose destination fails")
+	fl.BoolVar(&r.Discard, "discard", false, "forget them instead")
+	return cmd
+}
+
+// agrees asks a question. Without a terminal the answer is no.
+func (c *cli) agrees(question string) bool {
+	if !terminal.Is(c.in) {
+		return false
+	}
+	_, _ = fmt.Fprintf(c.err, "%s [y/N] ", question)
+	line, _ := terminal.ReadLine(io.LimitReader(c.in, maxAnswer))
+	answer := strings.ToLower(strings.TrimSpace(string(line)))
+	return answer == "y" || answer == "yes"
+}
+
+// approve approves or discards exactly what was shown.
+func (c *cli) approve(ctx context.Context, shown *api.WaitingSetup, r api.ApproveSetup) error {
+	r.Digest = shown.Digest
+	if err := c.client.ApproveSetup(ctx, shown.Volume, r); err != nil || c.json {
+		return err
+	}
+	return c.printDone("%s and %s of volume %s are %s", plural(len(shown.Hooks), "hook"),
+		plural(len(shown.Schedules), "schedule"), shown.Volume, map[bool]string{false: "approved", true: "discarded"}[r.Discard])
+}

@@ -1,0 +1,221 @@
+package daemon
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
+)
+
+// savedVolume is a node whose Volume1 is backed up, and which has an empty volume New.
+type savedVolume struct {
+	*testNode
+	run     api.BackupRun
+	restore api.RestoreVolume
+}
+
+func newSavedVolume(t *testing.T, before func(*testNode)) *savedVolume {
+	b, _ := newBackupNode(t, "a.img", "b.img")
+	ctx := t.Context()
+	_, err := b.client.CreateTarget(ctx, iqn)
+	must(t, err)
+	_, err = b.client.Map(ctx, iqn, api.Map{Image: "Volume1/a.img"})
+	must(t, err)
+	must(t, qemuIO(t, b.portal(), "", "write -P 7 0 64k"))
+	before(b)
+	s := &savedVolume{testNode: b, restore: api.RestoreVolume{Volume: "Volume1", From: t.TempDir(), As: "New"}}
+	s.run, err = b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: s.restore.From})
+	must(t, err)
+	_, err = b.client.AddVolume(ctx, api.AddVolume{Device: b.disk(), Name: "New", Format: "xfs"})
+	must(t, err)
+	return s
+}
+
+// wantRefusal checks that the restore fails, and leaves New with so many images.
+func (s *savedVolume) wantRefusal(images int, code api.Code, words ...string) {
+	s.t.Helper()
+	_, err := s.client.RestoreVolume(s.t.Context(), s.restore)
+	apitest.WantRefusal(s.t, err, code, words...)
+	if all, err := s.client.Images(s.t.Context(), "New"); err != nil || len(all) != images {
+		s.t.Fatalf("images: %+v, %v", all, err)
+	}
+}
+
+// flip changes the last byte of a file at the destination, and returns what undoes that and its mark.
+func (s *savedVolume) flip(file string) (undo func()) {
+	file = filepath.Join(s.restore.From, file)
+	data, err := os.ReadFile(file)
+	must(s.t, err)
+	changed := slices.Clone(data)
+	changed[len(data)-1]++
+	must(s.t, os.WriteFile(file, changed, 0o600))
+	return func() {
+		must(s.t, os.WriteFile(file, data, 0o600))
+		must(s.t, os.Remove(file+".damaged"))
+	}
+}
+
+func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
+	s, ctx := newSavedVolume(t, func(b *testNode) {
+		must(t, b.client.SetCHAP(t.Context(), iqn, api.SetCHAP{User: "u", Secret: "twelve-letters"}))
+	}), t.Context()
+	s.wantRefusal(0, api.Exists, "the identity of a.img is taken")
+	must(t, s.client.UnmapLUN(ctx, iqn, 0, true))
+	_, err := s.client.Map(ctx, iqn, api.Map{Image: "Volume1/b.img"})
+	must(t, err)
+	s.wantRefusal(0, api.Exists, "LUN 0", "taken by another image")
+	must(t, s.client.DeleteTarget(ctx, iqn, true))
+	_, err = s.client.CreateImage(ctx, api.CreateImage{Image: "New/b.img", Size: 1 << 20})
+	must(t, err)
+	s.wantRefusal(1, api.Exists, "New/b.img already")
+	must(t, s.client.DeleteImage(ctx, "New/b.img", true))
+
+	second := s.run.Point.Images[1].File
+	undo := s.flip(filepath.Join(filepath.Dir(second), "setup-"+s.run.Point.Name+".json"))
+	s.wantRefusal(0, api.Failed, "the setup of point", "--images-only")
+	undo()
+	undo = s.flip(second)
+	s.wantRefusal(1, api.Failed, "b.img", "the same command does the rest")
+	s.wantRefusal(1, api.Failed, "known to be damaged")
+	undo()
+	done, err := s.client.RestoreVolume(ctx, s.restore)
+	if err != nil || !done.Images[0].Kept || done.Images[1].Kept || !done.Targets[0].Closed {
+		t.Fatalf("%+v, %v", done, err)
+	}
+	s.wantRefusal(2, api.Exists, "New/a.img already")
+
+	for _, user := range []string{"", "u%twelve-letters@"} {
+		if qemuIO(t, s.portal(), user, "read 0 4k") == nil {
+			t.Errorf("%q logs in to a target without its secret", user)
+		}
+	}
+	s.awaitProblem("target-closed", true)
+	must(t, s.client.SetCHAP(ctx, iqn, api.SetCHAP{User: "u", Secret: "twelve-letters"}))
+	must(t, qemuIO(t, s.portal(), "u%twelve-letters@", "read -P 7 0 64k"))
+}
+
+func TestRestoreVolumeOfPartialPoint(t *testing.T) {
+	var unmapped api.LUN
+	s, ctx := newSavedVolume(t, func(b *testNode) {
+		var err error
+		unmapped, err = b.client.Map(t.Context(), iqn, api.Map{Image: "Volume1/b.img"})
+		must(t, err)
+		must(t, b.client.UnmapLUN(t.Context(), iqn, unmapped.Number, true))
+		_, err = b.client.CreateImage(t.Context(), api.CreateImage{Image: "Volume1/thin.img", Size: 1 << 40})
+		must(t, err)
+		_, err = b.client.CreateImage(t.Context(), api.CreateImage{Image: "Volume1/thick.img", Size: 16 << 20, Thick: true})
+		must(t, err)
+	}), t.Context()
+	s.createImages("unsaved.img", "scratch.img")
+	for _, name := range []string{"Volume1/scratch.img", "Volume1/thin.img"} {
+		_, err := s.client.ChangeImage(ctx, name, api.ChangeImage{BackupExempt: new(true)})
+		must(t, err)
+	}
+	_, err := s.client.ChangeImage(ctx, "Volume1/b.img", api.ChangeImage{Name: "Volume1/c.img"})
+	must(t, err)
+	part, err := s.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: s.restore.From, Images: []string{"Volume1/a.img"}})
+	must(t, err)
+	must(t, s.client.DeleteTarget(ctx, iqn, true))
+
+	s.restore.DryRun = true
+	plan, err := s.client.RestoreVolume(ctx, s.restore)
+	must(t, err)
+	s.restore.DryRun = false
+	s.fill("New", plan.Free-8<<20)
+	s.wantRefusal(1, api.Full, "need 16")
+	must(t, s.client.DeleteImage(ctx, "New/filler", true))
+
+	eventuallyRestored := func() bool { plan, err = s.client.RestoreVolume(ctx, s.restore); return api.CodeOf(err) != api.Full }
+	eventually.True(t, "the filler's space is free", eventuallyRestored)
+	if err != nil || plan.Point != part.Point.Name || len(plan.Images) != 4 || plan.Images[1].Point != s.run.Point.Name ||
+		!slices.Equal(plan.LeftOut, []string{"New/unsaved.img"}) {
+		t.Fatalf("%+v, %v", plan, err)
+	}
+	if l, err := s.client.Map(ctx, iqn, api.Map{Image: "New/c.img"}); err != nil || l.NAA != unmapped.NAA {
+		t.Errorf("%+v, %v; want %+v", l, err, unmapped)
+	}
+	eventually.True(t, "the exemption is back", func() bool {
+		im, err := s.client.Image(ctx, "New/thin.img")
+		return err == nil && im.BackupExempt
+	})
+	for name, want := range map[string]int64{"New/thick.img": 16 << 20, "New/thin.img": 0} {
+		if im, err := s.client.Image(ctx, name); err != nil || im.Allocated>>20 != want>>20 {
+			t.Errorf("%+v, %v", im, err)
+		}
+	}
+}
+
+// fill takes so many bytes of a volume.
+func (b *testNode) fill(volume string, bytes int64) {
+	b.t.Helper()
+	must(b.t, b.daemon.parts.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		return att.IO.Create(b.t.Context(), "filler", protocol.CreateOptions{Size: bytes &^ 4095, Thick: true})
+	}))
+}
+
+func TestRestoredHooksAndSchedulesWait(t *testing.T) {
+	ran := filepath.Join(t.TempDir(), "ran")
+	s, ctx := newSavedVolume(t, func(b *testNode) {
+		_, err := b.client.SetHook(t.Context(), api.Hook{Image: "Volume1/b.img", Before: "touch " + ran})
+		must(t, err)
+		_, err = b.client.CreateSchedule(t.Context(),
+			api.ScheduleSpec{Name: "trim", Task: api.TaskTrim, Sources: []string{"Volume1"}, When: "daily"})
+		must(t, err)
+		_, err = b.client.ChangeSchedule(t.Context(), "trim", api.ChangeSchedule{Paused: new(true)})
+		must(t, err)
+	}), t.Context()
+	must(t, os.Remove(ran))
+	must(t, s.client.DeleteTarget(ctx, iqn, true))
+	done, err := s.client.RestoreVolume(ctx, s.restore)
+	must(t, err)
+	wantInEffect := func(want bool) {
+		t.Helper()
+		_, err := s.client.CreateSnapshot(ctx, api.CreateSnapshot{Images: []string{"New/b.img"}, Name: fmt.Sprint(want)})
+		must(t, err)
+		_, notRun := os.Stat(ran)
+		schedule, unknown := s.client.Schedule(ctx, "trim-2")
+		if (notRun == nil) != want || (unknown == nil) != want || want && schedule.State != api.SchedulePaused {
+			t.Fatalf("hook: %v; schedule: %+v, %v", notRun, schedule, unknown)
+		}
+		s.awaitProblem("setup-waiting", !want)
+	}
+	apitest.WantRefusal(t, s.client.ApproveSetup(ctx, "New", api.ApproveSetup{Digest: "other"}), api.Refused, "shown")
+	wantInEffect(false)
+	must(t, s.client.ApproveSetup(ctx, "New", api.ApproveSetup{Digest: done.Waiting.Digest}))
+	wantInEffect(true)
+}
+
+func TestBackupWithoutItsSetupIsIncomplete(t *testing.T) {
+	s, ctx := newSavedVolume(t, func(*testNode) {}), t.Context()
+	v, err := s.daemon.parts.volumes.ByName("Volume1")
+	must(t, err)
+	_, err = s.daemon.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error { // no reader would accept this hook
+		return r.ChangeImageSettings("other.img", func(s *records.ImageSettings) { s.Node = "n1" })
+	})
+	must(t, err)
+	run, err := s.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: s.restore.From})
+	if err != nil || len(run.Point.Images) != 2 || !slices.Equal(run.LeftOut, []string{"the setup of Volume1"}) {
+		t.Fatalf("%+v, %v", run, err)
+	}
+	s.awaitProblem("backup-incomplete", true)
+
+	must(t, s.client.DeleteTarget(ctx, iqn, true))
+	s.restore.DryRun = true
+	plan, err := s.client.RestoreVolume(ctx, s.restore)
+	if err != nil || len(plan.Targets) != 1 || !strings.Contains(plan.Warnings[0], "that of point "+s.run.Point.Name) {
+		t.Fatalf("%+v, %v", plan, err)
+	}
+	s.restore.DryRun, s.restore.ImagesOnly = false, true
+	if plan, err = s.client.RestoreVolume(ctx, s.restore); err != nil || len(plan.Images) != 2 || len(plan.Targets) > 0 {
+		t.Fatalf("%+v, %v", plan, err)
+	}
+}

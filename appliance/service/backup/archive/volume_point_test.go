@@ -1,0 +1,152 @@
+package archive
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/backup/retention"
+)
+
+// runWithSetup writes a point whose setup is its own name, and keeps two.
+func (m *modelImage) runWithSetup() string {
+	ctx, s := m.t.Context(), m.open()
+	defer s.Close()
+	w, err := OpenWriter(ctx, s, volumeID, "V", false)
+	must(m.t, err)
+	m.clock = m.clock.Add(time.Hour)
+	p := &Point{Taken: m.clock}
+	must(m.t, w.Begin(ctx, p))
+	m.points[p.Name] = slices.Clone(m.content)
+	must(m.t, w.AddSetup(ctx, p, func() ([]byte, error) { return fmt.Appendf(nil, "%q", p.Name), nil }))
+	must(m.t, w.Add(ctx, p, m.source(w, m.content)))
+	must(m.t, w.Commit(ctx, p, p.Taken))
+	keep, err := retention.Parse("2")
+	must(m.t, err)
+	_, err = w.Prune(ctx, "", keep, time.UTC)
+	must(m.t, err)
+	return p.Name
+}
+
+func (m *modelImage) setupOf(point string) (setup []byte, err error) {
+	s := m.open()
+	defer s.Close()
+	err = WithVolumePoint(m.t.Context(), s, "V", point, func(v *VolumePoint) (err error) {
+		setup, err = v.Setup(m.t.Context(), v.SetupPoint())
+		return err
+	})
+	return setup, err
+}
+
+func TestSetupLivesAndGoesWithItsPoint(t *testing.T) {
+	m := newModel(t, 1, 16*block)
+	m.runWithSetup()
+	older, newer := m.runWithSetup(), m.runWithSetup()
+	files := m.files("setup-*")
+	if got, err := m.setupOf(older); len(files) != 2 || err != nil || string(got) != `"`+older+`"` {
+		t.Fatalf("%v: %s, %v", files, got, err)
+	}
+
+	m.damage(files[1])
+	if v, err := m.tryVerify(VerifyOptions{}, nil); err != nil || !v.OK {
+		t.Errorf("without reading: %+v, %v", v, err)
+	}
+	v, err := m.tryVerify(VerifyOptions{ReadPercent: 1}, nil)
+	m.wantFault(v, err, true, 1, "checksum is wrong")
+	v, err = m.tryVerify(VerifyOptions{}, nil)
+	m.wantFault(v, err, true, 1, "found earlier")
+	if points := m.verify(); points[0].SetupDamaged || !points[1].SetupDamaged {
+		t.Errorf("%+v", points)
+	}
+
+	m.runWithSetup()
+	lost := m.runWithSetup()
+	if left := m.files("setup-" + newer + "*"); len(left) > 0 {
+		t.Errorf("%v are left", left)
+	}
+	must(t, os.Remove(m.files(setupFileOf(lost))[0]))
+	v, err = m.tryVerify(VerifyOptions{}, nil)
+	m.wantFault(v, err, true, 1, "is missing")
+	if _, err := m.setupOf(""); !errors.Is(err, qcow2.ErrDamaged) {
+		t.Errorf("a lost setup: %v", err)
+	}
+}
+
+func FuzzSetupFile(f *testing.F) {
+	f.Add(encodeSetup("p", []byte(`{"version":1}`)))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		setup, err := decodeSetup("p", data)
+		if err != nil {
+			return
+		}
+		if _, err := decodeSetup("q", data); err == nil {
+			t.Errorf("%s also passes for another point's", setup)
+		}
+	})
+}
+
+// imagesOf parses "PATH:ID ...".
+func imagesOf(text string) (all []Image) {
+	for _, field := range strings.Fields(text) {
+		path, id, _ := strings.Cut(field, ":")
+		all = append(all, Image{Path: path, LiveID: uint64(id[0] - '0')})
+	}
+	return all
+}
+
+func TestCopiesOfAVolume(t *testing.T) {
+	for name, c := range map[string]struct {
+		points            []string // "SERIES IMAGES", the newest first; their names are 0, 1 and so on
+		listed, setupFrom string
+		want              string // "PATH=POINT/PATH ..."
+	}{
+		"a partial point": {[]string{"x a:1", "y a:1 b:2", "y b:2"}, "a:1 b:2 c:3", "0", "a=0/a b=1/b"},
+		"a deleted image": {[]string{"x a:1", "x b:2"}, "a:1", "0", "a=0/a"},
+		"swapped names":   {[]string{"x c:3", "y a:1 b:2"}, "a:2 b:1 c:3", "0", "a=1/b b=1/a c=0/c"},
+		"a reverted one":  {[]string{"x c:3", "y a:1"}, "a:4 c:3", "0", "a=1/a c=0/c"},
+		"a reused name":   {[]string{"x c:3", "y a:1"}, "a:4 b:1 c:3", "0", "b=1/a c=0/c"},
+		"no setup":        {[]string{"x a:1", "y b:2 old:1", "x gone:3"}, "", "", "a=0/a b=1/b"},
+		"an older setup":  {[]string{"x n:4", "y m:5", "x a:1", "z gone:3"}, "a:1", "2", "a=2/a m=1/m n=0/n"},
+	} {
+		v := &VolumePoint{catalog: &Catalog{}}
+		for i, text := range c.points {
+			series, images, _ := strings.Cut(text, " ")
+			v.points = append(v.points, &Point{Name: fmt.Sprint(i), Series: series, Images: imagesOf(images)})
+		}
+		copies, err := v.Copies(imagesOf(c.listed), c.setupFrom)
+		var got []string
+		for _, path := range slices.Sorted(maps.Keys(copies)) {
+			got = append(got, path+"="+copies[path].Point+"/"+copies[path].Path)
+		}
+		if err != nil || strings.Join(got, " ") != c.want {
+			t.Errorf("%s: %v, %v; want %s", name, got, err, c.want)
+		}
+	}
+}
+
+func TestNewestPointOfTwoFolders(t *testing.T) {
+	folderWith := func(names ...string) *Catalog {
+		c := &Catalog{}
+		for _, name := range names {
+			taken, err := time.Parse("20060102-150405", name)
+			must(t, err)
+			c.Points = append(c.Points, &Point{Name: name, Taken: taken})
+		}
+		return c
+	}
+	all := []*Catalog{folderWith("20260130-100000", "20260201-100000"), folderWith("20260131-090000", "20260131-223000")}
+	for given, want := range map[string]string{
+		"": "20260201-100000", "2026-01": "20260131-223000", "2026-01-30": "20260130-100000",
+		"2026-01-31T09:00": "20260131-090000", "2026-01-31 09": "20260131-090000", "20260131-09": "20260131-090000",
+	} {
+		if _, p := newestPoint(all, given, func(*Point) bool { return true }); p == nil || p.Name != want {
+			t.Errorf("%q: %+v, want %s", given, p, want)
+		}
+	}
+}

@@ -1,0 +1,174 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/images"
+	"lunar/appliance/service/setup"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
+)
+
+// restoredAttribute marks an image of a volume's restore until all of that is done, so that the next attempt
+// tells it from a stranger of its name. The image has it before it has its name. The value is
+// "FILE POINT COPY": the image's own file, the restore's point, and the file at the destination.
+const restoredAttribute = "user.lunar.restored"
+
+// volumeRestore is one restore of a volume.
+type volumeRestore struct {
+	svc   *Service
+	order api.RestoreVolume
+	point *archive.VolumePoint
+	job   *operation.Job
+
+	v      *volumes.Volume
+	parts  setup.Parts
+	setup  *setup.Description // with just the images that are restored
+	copies []*archive.Copy    // of setup.Images, and of result.Images
+	result api.VolumeRestore
+}
+
+// RestoreVolume implements server.BackupPoints. Like RestoreBackup, it needs only the destination.
+func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) (out api.VolumeRestore, err error) {
+	if order.Volume == "" || strings.Contains(order.Volume+order.As, "/") {
+		return out, api.Errorf(api.Invalid, "a volume is restored from a volume's name, and as one").
+			WithHint("for one image, write VOLUME/PATH in both places")
+	}
+	ctx, job := svc.jobs.Start(ctx, "backup.restore", order.Volume, 0)
+	defer svc.jobs.End(job)
+	err = svc.withDestination(ctx, order.From, order.EnvFile, order.TimeoutNS,
+		func(ctx context.Context, s destination.Store) error {
+			return archive.WithVolumePoint(ctx, s, order.Volume, order.Point, func(p *archive.VolumePoint) error {
+				r := &volumeRestore{svc: svc, order: order, point: p, job: job}
+				err := r.plan(ctx)
+				if err == nil && !order.DryRun {
+					err = r.run(ctx)
+				}
+				out = r.result
+				return err
+			})
+		})
+	return out, err
+}
+
+func (r *volumeRestore) run(ctx context.Context) error {
+	err := r.restoreAll(ctx)
+	text := fmt.Sprintf("volume %s was restored from point %s at %s: %d images, %d targets",
+		r.v.Name(), r.point.Name, r.order.From, len(r.copies), len(r.result.Targets))
+	if err != nil {
+		text = fmt.Sprintf("the restore of volume %s from point %s at %s has failed: %v",
+			r.v.Name(), r.point.Name, r.order.From, err)
+	}
+	r.svc.events.Record(context.WithoutCancel(ctx), records.Event{Kind: "backup.restore", Volume: r.v.Name(), Text: text})
+	if e, ok := errors.AsType[*api.Error](operation.APIError(err)); ok {
+		return api.Errorf(e.Code, "%s", e.Message).WithHint("%s", strings.TrimPrefix(
+			e.Hint+"; the images that are complete stay, and the same command does the rest", "; "))
+	}
+	return err
+}
+
+func (r *volumeRestore) restoreAll(ctx context.Context) error {
+	for i, c := range r.copies {
+		if err := r.read(ctx, c, func() error { return r.restoreImage(ctx, i) }); err != nil {
+			return err
+		}
+	}
+	plan, err := r.planSetup(ctx) // the cluster may have changed in these hours
+	if err == nil {
+		err = r.svc.setups.Apply(ctx, plan)
+	}
+	if err != nil {
+		return err
+	}
+	r.result.Warnings = append(r.result.Warnings, plan.Warnings...)
+	for _, im := range r.setup.Images {
+		if err := r.mark(ctx, im.Path, ""); err != nil { // all is restored, so this is no failure
+			r.warn("%s still counts as part of an interrupted restore: %v", im.Path, err)
+		}
+	}
+	return nil
+}
+
+// read calls use, and reports the damage that it meets in c.
+func (r *volumeRestore) read(ctx context.Context, c *archive.Copy, use func() error) error {
+	err := r.point.Read(ctx, c, use)
+	if errors.Is(err, qcow2.ErrDamaged) {
+		about := api.RestoreBackup{From: r.order.From, EnvFile: r.order.EnvFile}
+		return r.svc.reportDamagedCopy(ctx, about, c, err)
+	}
+	return err
+}
+
+func (r *volumeRestore) restoreImage(ctx context.Context, i int) error {
+	c, im := r.copies[i], &r.result.Images[i]
+	if im.Kept {
+		return nil
+	}
+	r.svc.jobs.SetTotal(r.job, c.Size)
+	_, err := r.svc.importAs(ctx, c, api.Transfer{Image: im.Image, Thick: im.Thick}, r.job, func(id string) error {
+		return r.mark(ctx, images.TransferPath(r.svc.name, id), r.point.Name+" "+c.File)
+	})
+	return err
+}
+
+// mark sets restoredAttribute, or removes it if text is empty.
+func (r *volumeRestore) mark(ctx context.Context, path, text string) error {
+	return r.svc.volumes.With(r.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+		f, err := att.IO.File(ctx, path)
+		if err != nil {
+			return err
+		}
+		change := protocol.AttributeChange{Name: restoredAttribute, Remove: text == ""}
+		if text != "" {
+			change.Value = []byte(coordinator.DiskPrefix(f.ID) + text)
+		}
+		return att.IO.ChangeAttribute(ctx, path, f.ID, change)
+	})
+}
+
+// isRestored reports whether an interrupted restore has made the image at path of that copy. It refuses
+// anything else of that name.
+func (r *volumeRestore) isRestored(
+	ctx context.Context, att *volumes.Attachment, path string, c *archive.Copy,
+) (bool, error) {
+	f, err := att.IO.File(ctx, path)
+	if errors.Is(err, unix.ENOENT) {
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("image %s/%s: %w", r.v.Name(), path, err)
+	}
+	value, err := att.IO.Attribute(ctx, path, restoredAttribute)
+	if err != nil && !errors.Is(err, unix.ENODATA) {
+		return false, err
+	}
+	mark, own := strings.CutPrefix(string(value), coordinator.DiskPrefix(f.ID))
+	point, file, _ := strings.Cut(mark, " ")
+	if own && file == c.File && f.Size == c.Size {
+		return true, nil
+	}
+	hint := "a restore replaces nothing: rename or delete it, or choose another volume with --as"
+	if own && point != r.point.Name {
+		hint = "an interrupted restore has made it: continue that with --point " + point + ", or delete the image"
+	}
+	return false, api.Errorf(api.Exists, "there is an image %s/%s already", r.v.Name(), path).WithHint("%s", hint)
+}
+
+func (r *volumeRestore) warn(format string, args ...any) {
+	r.result.Warnings = append(r.result.Warnings, fmt.Sprintf(format, args...))
+}
+
+func (r *volumeRestore) volumeName() string { return cmp.Or(r.order.As, r.point.Volume) }
