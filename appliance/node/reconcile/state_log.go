@@ -41,6 +41,9 @@ func (mon *Monitor) logState(ctx context.Context, v *volumes.Volume, att *volume
 		s := att.IO.Status()
 		epoch, now.direct = s.Epoch, s.Reason&(volume.NoDiskConnectivity|volume.IncompatibleVolumeFilter) == 0
 	}
+	if now.state == api.Direct && epoch == 0 {
+		return // it is attached, and about to wait for its first coordinator
+	}
 	before, first, ok := mon.logged.update(v.ID, now)
 	if !ok {
 		return
