@@ -36,7 +36,7 @@ const (
 // ScheduleSpec says what a schedule does, and when.
 type ScheduleSpec struct {
 	Name    string   `json:"name"`
-	Task    string   `json:"task"`              // snapshot, backup, verify, check, repair or trim
+	Task    string   `json:"task"`              // snapshot, backup, verify, check, repair, trim or database
 	Sources []string `json:"sources"`           // VOLUME, or folders and images as VOLUME/PATH
 	When    string   `json:"when"`              // "hourly", "mon-fri 22:30", or the fields of cron
 	Zone    string   `json:"zone,omitempty"`    // such as Europe/Berlin; default: the node's
@@ -47,7 +47,7 @@ type ScheduleSpec struct {
 	NoHooks bool     `json:"noHooks,omitempty"` // the images' hooks are not run
 	Force   bool     `json:"force,omitempty"`   // accept a destination that fails; not stored
 
-	// Of a backup, as in RunBackup.
+	// Of a backup, as in RunBackup. The database can be encrypted too.
 	Compress bool `json:"compress,omitempty"`
 	Encrypt  bool `json:"encrypt,omitempty"`
 

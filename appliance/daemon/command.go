@@ -36,6 +36,7 @@ type commandOptions struct {
 	state, socket  string
 	check, version bool
 	restore        string
+	from, envFile  string
 	force, leave   bool
 	accept         bool
 }
@@ -75,7 +76,7 @@ func Command(args []string, stdout, stderr io.Writer) int {
 		return acceptDatabase(context.Background(), c, stdout, stderr)
 	}
 	if o.restore != "" {
-		return restoreFile(context.Background(), c, o.restore, o.force, stdout, stderr)
+		return restoreFile(context.Background(), c, &o, stdout, stderr)
 	}
 	if err := run(c, newLogger(c.Log, c.Node.Name, stderr)); err != nil {
 		_, _ = fmt.Fprintln(stderr, "lunard:", err)
@@ -95,6 +96,8 @@ func parseFlags(args []string, stderr io.Writer) (commandOptions, error) {
 	f.BoolVar(&o.version, "version", false, "print the version and exit")
 	f.StringVar(&o.restore, "restore", "",
 		"put a saved cluster database `FILE` in the place of this node's, and exit; see lunarctl cluster restore")
+	f.StringVar(&o.from, "from", "", "with --restore: the `DESTINATION` at which a schedule has saved the file")
+	f.StringVar(&o.envFile, "env-file", "", "with --from: the `FILE` with the destination's variables")
 	f.BoolVar(&o.leave, "leave", false, "forget the cluster, which has evicted this node, and exit; see lunarctl cluster leave")
 	f.BoolVar(&o.accept, "accept-database", false, "after the external etcd of cluster.endpoints was put back to an older state, "+
 		"with no lunard of the cluster running: accept that state, and exit; on one node")

@@ -7,21 +7,33 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/config"
 	"lunar/appliance/node/networks"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/service/backup"
 	"lunar/appliance/service/clusterops"
 )
 
 // restoreFile replaces this node's cluster database with a saved one. It prints JSON because
 // lunarctl runs it: an api.Saved, or an api.Error as the last line of stderr.
-func restoreFile(ctx context.Context, c config.Config, file string, force bool, stdout, stderr io.Writer) int {
+func restoreFile(ctx context.Context, c config.Config, o *commandOptions, stdout, stderr io.Writer) int {
+	file := o.restore
+	if o.from != "" {
+		var err error
+		file, err = backup.FetchDatabase(ctx, c.StateDir, o.from, o.envFile, o.restore)
+		defer func() { _ = os.Remove(file) }()
+		if err != nil {
+			return printResult(nil, err, stdout, stderr)
+		}
+	}
 	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	saved, err := members.Restore(ctx, members.RestoreOptions{
-		Dir: c.StateDir, Node: c.Node.Name, Config: c.Cluster, File: file, Force: force, Log: log, Network: networks.NewFabric(&c, log),
+		Dir: c.StateDir, Node: c.Node.Name, Config: c.Cluster, File: file, Force: o.force, Log: log,
+		Network: networks.NewFabric(&c, log),
 	})
 	return printResult(clusterops.SavedOf(saved), err, stdout, stderr)
 }

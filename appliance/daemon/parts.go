@@ -266,7 +266,7 @@ func (d *Daemon) buildSchedules(p *nodeParts) {
 		Store: d.db.ScheduleStore(), Shutdown: d.shutdown, Events: p.events, Peers: p.peers,
 		Volumes: p.volumes, Images: p.images, Snapshots: p.snapshots, Exports: p.exports,
 		Backups: p.backups, Repairs: p.repairs, Alerts: p.alerts, CheckDestination: backup.CheckDestination,
-		Require: p.peers.Require,
+		Require: p.peers.Require, Databases: backup.DatabaseSaver{Backups: p.backups, Save: p.clusterOps.SaveCluster},
 	})
 	p.approver = &setup.Approver{Setups: p.setups, Hooks: p.hooks, Schedules: p.schedules}
 }

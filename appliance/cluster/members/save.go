@@ -155,6 +155,12 @@ func writeSave(w io.Writer, head *saveHeader, body io.Reader) error {
 	return err
 }
 
+// CheckSave verifies a saved file. It returns ErrDamaged as readSave does.
+func CheckSave(r io.Reader) error {
+	_, err := readSave(r, io.Discard)
+	return err
+}
+
 // readSave verifies a saved file and copies its database to body. It returns ErrDamaged for a file
 // that is damaged or of another kind.
 func readSave(r io.Reader, body io.Writer) (*saveHeader, error) {

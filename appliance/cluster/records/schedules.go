@@ -34,6 +34,8 @@ type Schedule struct {
 	Compress bool `json:"compress,omitempty"`
 	Encrypt  bool `json:"encrypt,omitempty"`
 
+	Unencrypted bool `json:"unencrypted,omitempty"` // the database may go to a remote without a key
+
 	// CronRules means that When is read as in crontab(5). It is set only where release 5f3984c differs.
 	CronRules bool `json:"cronRules,omitempty"`
 

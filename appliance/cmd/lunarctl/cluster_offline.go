@@ -70,8 +70,7 @@ func (o *offlineDaemon) call(ctx context.Context, answer any, args ...string) er
 	return nil
 }
 
-func (c clusterCommands) restore(ctx context.Context, o *offlineDaemon, force bool, file string) error {
-	args := []string{"--restore", file}
+func (c clusterCommands) restore(ctx context.Context, o *offlineDaemon, force bool, args ...string) error {
 	if force {
 		args = append(args, "--force")
 	}
@@ -112,18 +111,29 @@ func (c clusterCommands) leaveOffline(ctx context.Context, o *offlineDaemon, unr
 func (c clusterCommands) restoreCommand() *cobra.Command {
 	var o offlineDaemon
 	var force bool
+	var from destinationFlags
 	cmd := &cobra.Command{
-		Use: "restore FILE [--force]", Short: "Begin again from a saved file, when most voters are lost for good",
-		Args: cobra.ExactArgs(1), DisableFlagsInUseLine: true,
+		Use:   "restore FILE [--from DESTINATION [--env-file FILE]] [--force]",
+		Short: "Begin again from a saved file, when most voters are lost for good",
+		Args:  cobra.ExactArgs(1), DisableFlagsInUseLine: true,
 		RunE: c.withClient(func(ctx context.Context, args []string) error {
 			if err := rejectPipe(args[0], "what is restored"); err != nil {
 				return err
 			}
-			return c.restore(ctx, &o, force, args[0])
+			if from.location == "" && from.envFile == "" {
+				return c.restore(ctx, &o, force, "--restore", args[0])
+			}
+			location, envFile, err := from.resolve()
+			if err != nil {
+				return err
+			}
+			return c.restore(ctx, &o, force, "--restore", args[0], "--from", location, "--env-file", envFile)
 		}),
 	}
 	cmd.Long = "Put a saved file in the place of this node's database. lunard must not run here, nor on any other node of\n" +
-		"the cluster: they leave it with --force and join again. The database before is kept beside it."
+		"the cluster: they leave it with --force and join again. The database before is kept beside it.\n" +
+		"With --from, FILE is one that a schedule has saved: newest, or the start of its name, such as 20260131."
+	from.add(cmd, "from")
 	o.addFlags(cmd)
 	cmd.Flags().BoolVar(&force, "force", false, "over the database of another cluster, or of a node in no cluster")
 	return cmd

@@ -45,7 +45,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"target allow": {target, c.initiatorNames}, "target chap": {target}, "target create": {none},
 		"job show": {c.jobIDs}, "job wait": {c.jobIDs}, "job cancel": {c.jobIDs},
 		"schedule create": {none, fixedWords(api.TaskSnapshot, api.TaskBackup, api.TaskVerify,
-			api.TaskCheck, api.TaskRepair, api.TaskTrim), volume},
+			api.TaskCheck, api.TaskRepair, api.TaskTrim, api.TaskDatabase), volume},
 		"schedule show": {c.scheduleNames}, "schedule set": {c.scheduleNames}, "schedule run": {c.scheduleNames},
 		"schedule pause": {c.scheduleNames}, "schedule resume": {c.scheduleNames}, "schedule delete": {c.scheduleNames},
 		"node show": {node}, "node drain": {node}, "node resume": {node}, "node evict": {node},

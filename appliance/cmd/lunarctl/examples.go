@@ -98,6 +98,7 @@ lunarctl backup verify Volume1 --from /mnt/backup --read 10%`,
 	"schedule create": `lunarctl schedule create hourly snapshot Volume1 --when hourly --keep '24 hourly, 7 daily, 4 weekly'
 lunarctl schedule create nightly backup Volume1/web Volume1/db.img --when 02:30 --keep '7 daily' --to /mnt/backup
 lunarctl schedule create proof verify Volume1 --when 06:00 --to /mnt/backup --read 10%
+lunarctl schedule create db database --when daily --keep '14 daily' --to /mnt/backup --encrypt
 lunarctl schedule create trim trim Volume1 --when 'sun 04:00'`,
 	"schedule list":   "lunarctl schedule list",
 	"schedule set":    "lunarctl schedule set nightly --when 'mon-fri 22:00'",
@@ -129,14 +130,15 @@ lunarctl target chap iqn.2026-01.example:vms --remove`,
 	"cluster validate": "lunarctl cluster validate",
 	"cluster save": `lunarctl cluster save /root/cluster-2026-01-31
 lunarctl cluster save - | gpg --encrypt -r ops >cluster.gpg`,
-	"cluster restore": "lunarctl cluster restore /root/cluster-2026-01-31",
-	"node list":       "lunarctl node list",
-	"node show":       "lunarctl node show node2",
-	"node drain":      "lunarctl node drain node2",
-	"node resume":     "lunarctl node resume node2",
-	"node evict":      "lunarctl node evict node2",
-	"network list":    "lunarctl network list",
-	"network set":     "lunarctl network set Network1 --role cluster-and-client --metric 1000",
+	"cluster restore": `lunarctl cluster restore /root/cluster-2026-01-31
+lunarctl cluster restore newest --from /mnt/backup`,
+	"node list":    "lunarctl node list",
+	"node show":    "lunarctl node show node2",
+	"node drain":   "lunarctl node drain node2",
+	"node resume":  "lunarctl node resume node2",
+	"node evict":   "lunarctl node evict node2",
+	"network list": "lunarctl network list",
+	"network set":  "lunarctl network set Network1 --role cluster-and-client --metric 1000",
 
 	"trace io": `lunarctl trace io --for 10s
 lunarctl trace io --volume Volume1 --slowest 3`,

@@ -37,14 +37,19 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
 	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
 	addReadFlag(cmd, &r.ReadPercent)
+	f.BoolVar(&r.Unencrypted, "unencrypted", false, "let the database and its secrets go to rclone without --encrypt")
 	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
 
 func (c scheduleCommands) createCommand() *cobra.Command {
 	var r api.ScheduleSpec
-	cmd := c.verb("create NAME TASK VOLUME[/PATH]... --when TIMES [--keep RETENTION] [--to DESTINATION]",
-		"Repeat a task: snapshot, backup, verify, check, repair or trim", 3, func(ctx context.Context, args []string) error {
+	cmd := c.verb("create NAME TASK [VOLUME[/PATH]]... --when TIMES [--keep RETENTION] [--to DESTINATION]",
+		"Repeat a task: snapshot, backup, verify, check, repair, trim, or database (no volume)", 2,
+		func(ctx context.Context, args []string) error {
 			r.Name, r.Task, r.Sources = args[0], strings.ToLower(args[1]), args[2:]
+			if len(r.Sources) == 0 && r.Task != api.TaskDatabase {
+				return usagef("a %s needs a volume", r.Task)
+			}
 			if err := requireAges(ctx, c.client, r.Keep); err != nil {
 				return err
 			}
@@ -53,7 +58,7 @@ func (c scheduleCommands) createCommand() *cobra.Command {
 			}
 			return c.printNext(c.client.CreateSchedule(ctx, r))
 		})
-	cmd.Args = cobra.MinimumNArgs(3)
+	cmd.Args = cobra.MinimumNArgs(2)
 	addScheduleFlags(cmd, &r)
 	_ = cmd.MarkFlagRequired("when")
 	return cmd
@@ -68,6 +73,7 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 			To: ifFlagGiven(cmd, "to", r.To), EnvFile: ifFlagGiven(cmd, "env-file", r.EnvFile),
 			Compress: ifFlagGiven(cmd, "compress", r.Compress), Encrypt: ifFlagGiven(cmd, "encrypt", r.Encrypt),
 			Node: ifFlagGiven(cmd, "node", r.Node), NoHooks: ifFlagGiven(cmd, "no-hooks", r.NoHooks)}
+		change.Unencrypted = ifFlagGiven(cmd, "unencrypted", r.Unencrypted)
 		change.ReadPercent = ifFlagGiven(cmd, "read", r.ReadPercent)
 		if reflect.ValueOf(change).IsZero() {
 			return usagef("give a flag that says what to change")
@@ -104,7 +110,7 @@ func (c scheduleCommands) printNext(s api.Schedule, err error) error {
 		return err
 	}
 	text := fmt.Sprintf("schedule %s: the next %s is at %s",
-		s.Name, s.Task, s.Next.Local().Format("2006-01-02 15:04 MST"))
+		s.Name, strings.Replace(s.Task, api.TaskDatabase, "copy of the database", 1), s.Next.Local().Format("2006-01-02 15:04 MST"))
 	if s.State == api.SchedulePaused {
 		text = "schedule " + s.Name + " is paused"
 	}
@@ -155,6 +161,7 @@ func (c scheduleCommands) show(ctx context.Context, args []string) error {
 		"Compressed", yesOrEmpty(s.Compress), "Encrypted", yesOrEmpty(s.Encrypt),
 		"Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,
 		"Reads", (*readShare)(&s.ReadPercent).String(),
+		"Unencrypted allowed", yesOrEmpty(s.Unencrypted),
 		"Run by", s.Owner, "State", s.State, "This run", scheduleRunText(s.Current), "Last run", scheduleRunText(s.Last),
 		"Last success", timeCell(s.LastOK), "Next run", timeCell(s.Next), "Problem", s.Problem)
 }

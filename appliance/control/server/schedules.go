@@ -45,7 +45,7 @@ func newScheduleOptions(_ *checkedRequest, r api.ScheduleSpec) error {
 func changedScheduleOptions(c *checkedRequest, r api.ChangeSchedule) error {
 	refused := needsSocket("a change of a backup's sources, destination, format, node or retention")
 	switch {
-	case r.To != nil || r.EnvFile != nil || r.Encrypt != nil || r.Compress != nil:
+	case r.To != nil || r.EnvFile != nil || r.Encrypt != nil || r.Compress != nil || r.Unencrypted != nil:
 		return refused
 	case r.Sources == nil && r.Node == nil && r.Keep == nil:
 		return nil

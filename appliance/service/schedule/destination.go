@@ -91,11 +91,11 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 		}
 	}
 	if len(failures) > 0 && !force {
-		return nil, api.Errorf(api.Refused, "the %s would fail %s", s.Task, strings.Join(failures, "; and ")).
+		return nil, api.Errorf(api.Refused, "the %s would fail %s", runName(s), strings.Join(failures, "; and ")).
 			WithHint("correct that, or give --node with a node that has the destination, or --force")
 	}
 	for _, text := range failures {
-		warnings = append(warnings, "the "+s.Task+" would fail "+text)
+		warnings = append(warnings, "the "+runName(s)+" would fail "+text)
 	}
 	return warnings, nil
 }

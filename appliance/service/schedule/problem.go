@@ -22,7 +22,7 @@ func alertKey(name string) string {
 // time and succeeds, so a schedule in lasting trouble does not alternate.
 func problemOf(s *records.Schedule, volume string, c *calendar, now time.Time) api.Problem {
 	p := troubleOf(s, c, now)
-	if p.Text != "" {
+	if p.Text != "" && volume != "" {
 		p.Text = "volume " + volume + ": " + p.Text
 	}
 	return p
@@ -40,7 +40,7 @@ func troubleOf(s *records.Schedule, c *calendar, now time.Time) api.Problem {
 			c.format(current.Started), current.Node)
 	case last.Result == api.RunFailed:
 		return problemkind.ScheduleFailed.Newf(subject,
-			"the %s of %s failed on node %s: %s", s.Task, c.format(last.Started), cmp.Or(last.Node, s.Owner.Node),
+			"the %s of %s failed on node %s: %s", runName(s), c.format(last.Started), cmp.Or(last.Node, s.Owner.Node),
 			last.Text)
 	case current.Postponed > 0 && now.Sub(current.Due) > lateAfter:
 		return problemkind.ScheduleFailed.Newf(subject,
@@ -48,7 +48,7 @@ func troubleOf(s *records.Schedule, c *calendar, now time.Time) api.Problem {
 			c.format(current.Due), current.Node, current.Text)
 	case last.Result == api.RunWarning:
 		return problemkind.ScheduleFailed.Newf(subject,
-			"the %s of %s on node %s: %s", s.Task, c.format(last.Started), last.Node, last.Text)
+			"the %s of %s on node %s: %s", runName(s), c.format(last.Started), last.Node, last.Text)
 	case last.Overran:
 		return problemkind.ScheduleSlow.Newf(subject,
 			"it cannot keep up: the run of %s took %v on node %s",

@@ -69,6 +69,7 @@ type Deps struct {
 	Snapshots Snapshots
 	Exports   Exports
 	Backups   Backups
+	Databases Databases
 	Repairs   Repairs
 	Alerts    Alerts
 
@@ -117,8 +118,10 @@ func (svc *Service) Schedule(ctx context.Context, name string) (api.Schedule, er
 func SpecOf(s *records.Schedule, volume string) api.ScheduleSpec {
 	out := api.ScheduleSpec{Name: s.Name, Task: s.Task, Sources: fullNames(volume, s.Paths),
 		When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks,
-		ReadPercent: s.ReadPercent, Compress: s.Compress, Encrypt: s.Encrypt}
-	if len(s.Paths) == 0 {
+		ReadPercent: s.ReadPercent, Compress: s.Compress, Encrypt: s.Encrypt, Unencrypted: s.Unencrypted}
+	if s.Task == api.TaskDatabase {
+		out.Sources = []string{}
+	} else if len(s.Paths) == 0 {
 		out.Sources = []string{volume}
 	}
 	return out
@@ -166,7 +169,7 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	}
 	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: storedKeep(r.Keep),
 		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Compress: r.Compress, Encrypt: r.Encrypt,
-		ReadPercent: r.ReadPercent, Cursor: svc.clock.now()}
+		ReadPercent: r.ReadPercent, Unencrypted: r.Unencrypted, Cursor: svc.clock.now()}
 	sourcesErr := svc.setSources(ctx, &s, r.Sources)
 	spec := svc.describe(&s).ScheduleSpec
 	equal := func() (api.Schedule, bool) {
@@ -254,6 +257,11 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 	setIfGiven(&s.ReadPercent, r.ReadPercent)
 	setIfGiven(&s.Compress, r.Compress)
 	setIfGiven(&s.Encrypt, r.Encrypt)
+	s.Unencrypted = s.Unencrypted && s.To == was.To && !s.Encrypt // it was allowed for that destination
+	setIfGiven(&s.Unencrypted, r.Unencrypted)
+	if s.Task == api.TaskDatabase && r.To != nil {
+		s.LastOK = time.Time{} // so the destination may be empty
+	}
 	if err := svc.requireFormats(ctx, s, &was); err != nil {
 		return err
 	}

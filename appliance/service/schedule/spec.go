@@ -24,25 +24,38 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,29}$`)
 
 func invalid(format string, args ...any) *api.Error { return api.Errorf(api.Invalid, format, args...) }
 
-func makesCopies(task string) bool { return task == api.TaskSnapshot || task == api.TaskBackup }
+func makesCopies(task string) bool {
+	return task == api.TaskSnapshot || task == api.TaskBackup || task == api.TaskDatabase
+}
 
-func hasDestination(task string) bool { return task == api.TaskBackup || task == api.TaskVerify }
+func hasDestination(task string) bool {
+	return task == api.TaskBackup || task == api.TaskVerify || task == api.TaskDatabase
+}
 
 // knownTasks are those that this release runs. It leaves a schedule with another one to other nodes.
 var knownTasks = []string{
-	api.TaskSnapshot, api.TaskBackup, api.TaskVerify, api.TaskCheck, api.TaskRepair, api.TaskTrim,
+	api.TaskSnapshot, api.TaskBackup, api.TaskVerify, api.TaskCheck, api.TaskRepair, api.TaskTrim, api.TaskDatabase,
 }
 
 // requireTask refuses a task while a node lacks it.
 func (svc *Service) requireTask(ctx context.Context, task string) error {
-	if task == api.TaskVerify {
+	switch task {
+	case api.TaskVerify:
 		return svc.deps.Require(ctx, api.FeatureBackupVerify)
+	case api.TaskDatabase:
+		return svc.deps.Require(ctx, api.FeatureDatabaseSchedules)
 	}
 	return nil
 }
 
 // setSources stores the volume and paths that sources name. Each path must have an image.
 func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources []string) error {
+	if s.Task == api.TaskDatabase {
+		if len(sources) > 0 {
+			return invalid("a schedule of the database takes no volume")
+		}
+		return nil
+	}
 	if len(sources) == 0 || len(sources) > maxSources {
 		return invalid("a schedule needs a volume, or 1 to %d folders and images", maxSources)
 	}
@@ -83,6 +96,9 @@ func (svc *Service) checkSpec(s *records.Schedule) error {
 	if _, err := retention.Parse(s.Keep); err != nil {
 		return invalid("%v", err)
 	}
+	if err := checkDatabaseSpec(s); err != nil {
+		return err
+	}
 	switch {
 	case !validName.MatchString(s.Name):
 		return invalid("%.40q is not a schedule's name", s.Name).WithHint("use 1 to 30 letters, digits, '-', '_' and '.'")
@@ -97,7 +113,7 @@ func (svc *Service) checkSpec(s *records.Schedule) error {
 	case s.ReadPercent != 0 && s.Task != api.TaskVerify, s.ReadPercent < 0, s.ReadPercent > 100:
 		return invalid("only a verify reads a share of the backups, of up to 100%%")
 	case !hasDestination(s.Task) && s.To+s.EnvFile != "":
-		return invalid("only a backup has a destination, or its verify")
+		return invalid("only a backup has a destination, or its verify, or the database")
 	case !hasDestination(s.Task):
 		return nil
 	case s.To == "":
@@ -149,7 +165,7 @@ func (svc *Service) requireFormats(ctx context.Context, s, was *records.Schedule
 	switch {
 	case (!s.Compress || was.Compress) && (!s.Encrypt || was.Encrypt):
 		return nil
-	case s.Task != api.TaskBackup:
+	case s.Task != api.TaskBackup && s.Task != api.TaskDatabase:
 		return invalid("only a backup can be compressed or encrypted")
 	}
 	return svc.deps.Require(ctx, api.FeatureBackupFormats)

@@ -68,6 +68,8 @@ func (a *taskAttempt) work(ctx context.Context) error {
 	switch {
 	case a.s.Node != "" && a.s.Node != a.deps.Node:
 		return api.Errorf(api.Unavailable, "it runs only on node %s, which is absent or of an older release", a.s.Node)
+	case a.s.Task == api.TaskDatabase:
+		return a.saveDatabase(ctx)
 	case v == nil:
 		return api.Errorf(api.Unavailable, "its volume is not in the cluster").
 			WithHint("if it was ejected and added again: lunarctl schedule set %s --source VOLUME", a.s.Name)

@@ -37,9 +37,10 @@ var rewrittenRecords = map[string]string{
 // fieldFeatures has, for each field that release 5f3984c drops, the feature that a command requires
 // before it sets the field.
 var fieldFeatures = map[string]string{
-	"schedule.compress":  api.FeatureBackupFormats,
-	"schedule.encrypt":   api.FeatureBackupFormats,
-	"schedule.cronRules": api.FeatureCronRules,
+	"schedule.compress":    api.FeatureBackupFormats,
+	"schedule.encrypt":     api.FeatureBackupFormats,
+	"schedule.unencrypted": api.FeatureDatabaseSchedules,
+	"schedule.cronRules":   api.FeatureCronRules,
 
 	"schedule.readPercent":        api.FeatureBackupVerify,
 	"volume.hooks{}.backupExempt": api.FeatureBackupExempt,

@@ -1,0 +1,116 @@
+package dbsave
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/retention"
+)
+
+// maxChecked bounds the earlier files that Add reads.
+const maxChecked = 8
+
+// Series names the files that one retention counts.
+type Series struct {
+	ID        string // any text that no other series has
+	Keep      retention.Policy
+	Zone      *time.Location
+	Continues bool // the destination should have files of it, and else may be a disk that is not mounted
+}
+
+// Result says what Add has done.
+type Result struct {
+	File     string // relative to the destination
+	Expired  int
+	Warnings []string
+}
+
+// Add stores a saved database and verifies it. Only then it deletes those that have expired.
+func (sh Shelf) Add(ctx context.Context, series Series, data []byte, taken time.Time) (r Result, err error) {
+	if err := members.CheckSave(bytes.NewReader(data)); err != nil {
+		return r, err
+	}
+	folder := fmt.Sprintf("%s%.8x", folderPrefix, sha256.Sum256([]byte(series.ID)))
+	earlier, _, err := sh.list(ctx, folder)
+	if err != nil {
+		return r, err
+	}
+	if series.Continues && len(earlier) == 0 {
+		return r, api.Errorf(api.NotFound, "destination %s has none of the databases that were saved earlier",
+			sh.Options.Location)
+	}
+	number := int64(1)
+	if len(earlier) > 0 {
+		number += earlier[len(earlier)-1].number
+	}
+	name := fmt.Sprintf("%s/%s-%d", folder, taken.UTC().Format(timeLayout), number)
+	if r.File = name + plainSuffix; sh.Options.Encrypt {
+		r.File = name + sealedSuffix
+		if data, err = destination.SealFile(sh.Options, r.File, data); err != nil {
+			return r, err
+		}
+	}
+	if err := sh.Store.Claim(ctx, folder); err != nil {
+		return r, err
+	}
+	if _, err := destination.PutBytes(ctx, sh.Store, r.File, data); err != nil {
+		return r, err
+	}
+	return r, sh.expire(ctx, series, folder, sh.findDamaged(ctx, earlier, &r), &r)
+}
+
+// findDamaged reads the newest earlier files, back to a good one. A failed run may have left one that was
+// never verified, and that must not take a good one's place in the retention.
+func (sh Shelf) findDamaged(ctx context.Context, earlier []savedFile, r *Result) (damaged []savedFile) {
+	for _, f := range slices.Backward(earlier[max(0, len(earlier)-maxChecked):]) {
+		_, err := sh.read(ctx, f)
+		if err != nil {
+			r.Warnings = append(r.Warnings, fmt.Sprintf("the earlier %s cannot be restored: %v", f.Name, err))
+		}
+		if !isDamage(err) {
+			break
+		}
+		damaged = append(damaged, f)
+	}
+	return damaged
+}
+
+// expire deletes what the retention does not keep of the files up to r.File, and the damaged ones.
+func (sh Shelf) expire(ctx context.Context, series Series, folder string, damaged []savedFile, r *Result) error {
+	files, unwanted, err := sh.list(ctx, folder)
+	if err != nil {
+		return err
+	}
+	own := slices.IndexFunc(files, func(f savedFile) bool { return f.Name == r.File })
+	if own < 0 {
+		return api.Errorf(api.Failed, "destination %s does not list %s, which it has taken", sh.Options.Location, r.File)
+	}
+	var made []time.Time
+	files = slices.DeleteFunc(files[:own+1], func(f savedFile) bool { return slices.Contains(damaged, f) })
+	for _, f := range files {
+		made = append(made, f.taken)
+	}
+	for _, f := range damaged {
+		unwanted = append(unwanted, f.Entry)
+	}
+	for i, kept := range series.Keep.Keep(made, series.Zone) {
+		if !kept {
+			unwanted, r.Expired = append(unwanted, files[i].Entry), r.Expired+1
+		}
+	}
+	if err = sh.Store.Delete(ctx, unwanted); err != nil {
+		r.Expired = 0
+	}
+	if err != nil && !errors.Is(err, destination.ErrLocked) { // then they go with a later run
+		r.Warnings = append(r.Warnings, fmt.Sprintf("what has expired was not deleted: %v", err))
+	}
+	return nil
+}

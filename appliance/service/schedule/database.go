@@ -1,0 +1,61 @@
+package schedule
+
+import (
+	"context"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/backup/dbsave"
+	"lunar/appliance/service/backup/retention"
+)
+
+// Databases saves the cluster's database at a destination.
+type Databases interface {
+	SaveDatabase(ctx context.Context, to, envFile string, encrypt bool, s dbsave.Series) (dbsave.Result, error)
+}
+
+// runName returns the noun for one run of a schedule.
+func runName(s *records.Schedule) string {
+	if s.Task == api.TaskDatabase {
+		return "database's copy"
+	}
+	return s.Task
+}
+
+// checkDatabaseSpec refuses what does not fit a schedule's task, as far as TaskDatabase is concerned.
+func checkDatabaseSpec(s *records.Schedule) error {
+	switch isDatabase := s.Task == api.TaskDatabase; {
+	case s.Unencrypted && (!isDatabase || s.Encrypt):
+		return invalid("--unencrypted is for a schedule of the database without --encrypt")
+	case !isDatabase:
+		return nil
+	case s.NoHooks || s.Compress:
+		return invalid("the database has no hooks, and is not compressed")
+	case strings.HasPrefix(s.To, "rclone:") && !s.Encrypt && !s.Unencrypted:
+		return api.Errorf(api.Refused, "the database holds the cluster's keys and secrets, and %s would get it "+
+			"unencrypted", s.To).WithHint("give --encrypt; or --unencrypted, if that remote encrypts or is private")
+	}
+	return nil
+}
+
+func (a *taskAttempt) saveDatabase(ctx context.Context) error {
+	policy, err := retention.ParseStored(a.s.Keep)
+	if err != nil {
+		return err
+	}
+	series := dbsave.Series{ID: a.s.ID, Keep: policy, Zone: a.zone, Continues: !a.s.LastOK.IsZero()}
+	saved, err := a.deps.Databases.SaveDatabase(ctx, a.s.To, a.s.EnvFile, a.s.Encrypt, series)
+	switch {
+	case api.CodeOf(err) == api.NotFound && series.Continues:
+		return api.Errorf(api.Failed, "%v", err).
+			WithHint("mount it on this node; to begin anew: lunarctl schedule set %s --to %s", a.s.Name, a.s.To)
+	case api.CodeOf(err) == api.Unavailable: // a destination that is gone or hangs needs a person
+		return api.Errorf(api.Failed, "%v", err)
+	case err != nil:
+		return err
+	}
+	a.done, a.warnings = append(a.done, "saved "+saved.File), saved.Warnings
+	a.count("deleted %d", saved.Expired)
+	return nil
+}

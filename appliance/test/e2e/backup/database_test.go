@@ -1,0 +1,95 @@
+package backup
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
+)
+
+const chapSecret = "a-secret-of-chap"
+
+// saveAndRestoreDatabase lets a schedule save the database, destroys the node's state, and restores it.
+func (n *singleNode) saveAndRestoreDatabase(to, envFile, flags string) {
+	n.t.Helper()
+	n.write("write -P 1 0 1M")
+	saved, where := n.export("V/disk.img"), fmt.Sprintf("%s --env-file %s", to, envFile)
+	n.script("schedule create db database --keep 2 --when monthly --to "+where+" "+flags,
+		"schedule run db", "schedule run db")
+	_, err := n.CtlInput(n.ctx, chapSecret, "target", "chap", diskTarget, "--user", "me")
+	labtest.Check(n.t, err)
+	if r := ctlJSON[api.ScheduleRun](n, "schedule", "run", "db"); r.Result != api.RunOK || !strings.Contains(r.Text, "deleted 1") {
+		n.t.Errorf("%+v", r)
+	}
+	n.script("backup run V --to "+where, "backup points --from "+where, "backup verify --from "+where)
+
+	labtest.Check(n.t, n.Stop())
+	labtest.Check(n.t, os.RemoveAll(n.lab.Path("lab-state")))
+	restore := "cluster restore --config " + n.ConfigPath + " --from " + where
+	n.refused(restore+" 1999", "the newest: cluster_database-")
+	n.script(restore + " newest")
+	if left, _ := filepath.Glob(n.lab.Path("lab-state") + "/*.db"); len(left) > 0 {
+		n.t.Errorf("%v is left", left)
+	}
+	labtest.Check(n.t, n.Start(n.ctx))
+	withSecret := strings.Replace(n.url, "://", "://me%"+chapSecret+"@", 1)
+	labtest.Check(n.t, lab.Poll(limit, func() error { return lab.Equal(n.ctx, saved, withSecret) }))
+	if _, err := lab.Run(n.ctx, "iscsi-inq", n.url); err == nil {
+		n.t.Error("the restored target needs no secret")
+	}
+	n.script("schedule run db")
+}
+
+func TestDatabaseSchedule(t *testing.T) {
+	n, to := newSingleNode(t, 8*mib), t.TempDir()
+	envFile := n.lab.Path("backup.env")
+	labtest.Check(t, os.WriteFile(envFile, nil, 0o600))
+	create := "schedule create db database --keep 2 --when monthly --env-file " + envFile + " --to "
+	n.refused(create+to+" --encrypt", "need a password")
+	n.refused(create+"rclone:"+to, "--unencrypted")
+	n.refused(create+to+" V", "no volume")
+	labtest.Check(t, os.WriteFile(envFile, []byte("LUNAR_BACKUP_PASSWORD=a long password"), 0o600))
+	n.saveAndRestoreDatabase(to, envFile, "--encrypt")
+
+	files, _ := filepath.Glob(to + "/cluster_database-*/2*")
+	if len(files) != 2 {
+		t.Fatal(files)
+	}
+	for _, file := range files {
+		data, _ := os.ReadFile(file)
+		if info, err := os.Stat(file); err != nil || info.Mode() != 0o600 || bytes.Contains(data, []byte(diskTarget)) {
+			t.Errorf("%s is not private: %v, %v", file, info, err)
+		}
+	}
+	labtest.Check(t, os.RemoveAll(filepath.Dir(files[0])))
+	n.refused("schedule run db", "none of the databases that were saved earlier")
+	labtest.Check(t, lab.Poll(limit, func() error {
+		s, err := n.Ctl(n.ctx, "--json", "status")
+		if strings.Contains(s+fmt.Sprint(err), "schedule/db") {
+			return nil
+		}
+		return fmt.Errorf("no alert in %s", s)
+	}))
+	n.script("schedule set db --encrypt=false --to "+to, "schedule run db")
+	files, _ = filepath.Glob(to + "/cluster_database-*/*.db")
+	labtest.Check(t, n.Stop())
+	n.script("cluster restore --force --config " + n.ConfigPath + " " + strings.Join(files, " "))
+}
+
+func TestDatabaseScheduleWithRestic(t *testing.T) {
+	c := newRemoteCase(t)
+	runTool(c.ctx, t, "restic", "-r", c.dir, "init")
+	c.saveAndRestoreDatabase("restic:"+c.dir, c.envFile, "")
+}
+
+func TestDatabaseScheduleWithRclone(t *testing.T) {
+	c := newRemoteCase(t)
+	c.setVariables("LUNAR_BACKUP_PASSWORD=a long password")
+	c.saveAndRestoreDatabase("rclone:"+c.dir, c.envFile, "--encrypt")
+}
