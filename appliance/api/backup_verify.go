@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -45,7 +46,7 @@ type VerifiedVolume struct {
 
 // BackupFault names copies that cannot be restored, or could not be checked, for one reason.
 type BackupFault struct {
-	Image   string   `json:"image,omitempty"`  // VOLUME/PATH; absent if the fault is with a whole folder
+	Image   string   `json:"image,omitempty"`  // VOLUME/PATH; absent if the fault is with a folder or a setup
 	Points  []string `json:"points,omitempty"` // oldest first
 	File    string   `json:"file"`             // or folder, relative to the destination
 	Damaged bool     `json:"damaged"`          // false: it could not be checked, and may be whole
@@ -75,14 +76,14 @@ func (f *BackupFault) summary() string {
 	if len(f.Points) == 0 {
 		return f.File + ": " + f.Reason
 	}
-	points := "point " + f.Points[0]
+	what, points := cmp.Or(f.Image, f.File), "point "+f.Points[0]
 	if n := len(f.Points); n > 1 {
 		points = fmt.Sprintf("%d points from %s to %s", n, f.Points[0], f.Points[n-1])
 	}
 	if f.Damaged {
-		return fmt.Sprintf("%s cannot be restored from %s", f.Image, points)
+		return fmt.Sprintf("%s cannot be restored from %s", what, points)
 	}
-	return fmt.Sprintf("%s could not be checked in %s: %s", f.Image, points, f.Reason)
+	return fmt.Sprintf("%s could not be checked in %s: %s", what, points, f.Reason)
 }
 
 // VerifyBackup checks a destination's restore points and waits for it. It remembers the damage that it finds.

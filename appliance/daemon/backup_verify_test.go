@@ -122,9 +122,13 @@ func TestScheduledVerifyAndAgesOfBackups(t *testing.T) {
 	_, err = b.client.ChangeSchedule(ctx, "n", api.ChangeSchedule{When: new("daily"), Paused: new(true)})
 	must(t, err)
 	must(t, b.client.DeleteSchedule(ctx, "v"))
-	must(t, os.RemoveAll(to)) // the status does not look there
+	must(t, os.Rename(to, to+".away")) // the status does not look there
 	b.setHour(int(time.Since(scheduleStart).Hours()) + 51)
 	b.wantProblem("backup-old-paused", "Volume1/vm/db.img (2")
+	must(t, os.Rename(to+".away", to))
+	_, err = b.client.DeleteBackup(ctx, api.DeleteBackup{Image: "Volume1/vm/db.img", From: to, Force: true})
+	must(t, err)
+	b.wantProblem("backup-old-paused", "Volume1/vm/db.img (none)")
 	must(t, b.client.DeleteSchedule(ctx, "n"))
 	b.wantProblem("backup-old-paused", "")
 	if ages, err := b.daemon.db.ScheduleStore().BackupAges(ctx); err != nil || len(ages) > 0 {

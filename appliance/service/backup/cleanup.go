@@ -190,6 +190,7 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 		}
 	}
 	c.tidyVolume(ctx)
+	c.svc.pointsSeen(ctx, c.folder.VolumeID, c.options, c.writer.DescribePoints())
 	return nil
 }
 

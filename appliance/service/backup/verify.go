@@ -129,7 +129,8 @@ func (r *verifyRun) backedUpVolumes(ctx context.Context) (found []*volumes.Volum
 func (r *verifyRun) reportAbsent(expected []*volumes.Volume) {
 	absent := func(v *volumes.Volume) bool {
 		isIt := func(f api.VerifiedVolume) bool { return strings.HasSuffix(f.Folder, "-"+v.ID) }
-		return !slices.ContainsFunc(r.result.Volumes, isIt)
+		unread := func(f api.BackupFault) bool { return strings.HasSuffix(f.File, "-"+v.ID) }
+		return !slices.ContainsFunc(r.result.Volumes, isIt) && !slices.ContainsFunc(r.result.Faults, unread)
 	}
 	for _, v := range expected {
 		if absent(v) {

@@ -242,9 +242,7 @@ func (v *verifier) check(ctx context.Context, c *Catalog, name string) bool {
 		f.failures, f.err = 1, api.Errorf(api.Busy, "it was not read, since too many other reads had failed")
 		return false
 	default:
-		if f.err = v.read(ctx, c, name); f.failures > 0 {
-			f.err = c.diagnose(ctx, v.store, f.err)
-		}
+		f.err = v.readAfter(ctx, c, name, f.err)
 		if f.read = f.err == nil; !destination.Inconclusive(f.err) {
 			v.failedReads = 0
 		} else if api.CodeOf(f.err) != api.Refused {
@@ -275,6 +273,17 @@ func (e *missingError) Error() string { return e.file + " is missing" }
 
 // Unwrap returns qcow2.ErrDamaged.
 func (e *missingError) Unwrap() error { return qcow2.ErrDamaged }
+
+// readAfter reads a file whose last read has ended with that error, if any. A failure that does not speak
+// for itself is left to diagnose, which repeats the read: restic takes a minute to give up on lost data.
+func (v *verifier) readAfter(ctx context.Context, c *Catalog, name string, last error) error {
+	if last != nil && !errors.Is(last, qcow2.ErrDamaged) {
+		if err := c.diagnose(ctx, v.store, last); errors.Is(err, qcow2.ErrDamaged) {
+			return err
+		}
+	}
+	return v.read(ctx, c, name)
+}
 
 // read verifies a file's checksum and its place in the chain.
 func (v *verifier) read(ctx context.Context, c *Catalog, name string) error {

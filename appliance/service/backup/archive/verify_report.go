@@ -18,18 +18,18 @@ func (v *verifier) report(ctx context.Context, c *Catalog, settled bool, out *Ve
 	faultOf := map[string]*api.BackupFault{} // by file: its own, or the worst of those that it depends on
 	_, order := c.references()
 	for _, name := range order {
-		record, f := c.Files[name], v.files[c.pathOf(name)]
+		record, f, file := c.Files[name], v.files[c.pathOf(name)], c.pathOf(name)+c.suffix
 		sum.Files, sum.Stored = sum.Files+1, sum.Stored+record.Length
 		var own *api.BackupFault
 		switch {
 		case f != nil && f.err != nil && (!settled || !record.Damaged):
-			own = &api.BackupFault{File: c.pathOf(name), Reason: messageOf(f.err),
+			own = &api.BackupFault{File: file, Reason: messageOf(f.err),
 				Damaged: settled && errors.Is(f.err, qcow2.ErrDamaged)}
 			if record.Damaged = own.Damaged; own.Damaged {
 				found = append(found, name)
 			}
 		case record.Damaged:
-			own = &api.BackupFault{File: c.pathOf(name), Reason: name + " was found damaged earlier", Damaged: true}
+			own = &api.BackupFault{File: file, Reason: name + " was found damaged earlier", Damaged: true}
 		case f != nil && f.read:
 			sum.FilesRead, sum.Read = sum.FilesRead+1, sum.Read+record.Length
 		}
@@ -64,18 +64,12 @@ func (c *Catalog) faultsOfCopies(faultOf map[string]*api.BackupFault) (faults []
 	return faults
 }
 
-// mark leaves the marks that a restore would, and returns the files that got none.
+// mark leaves the marks that a restore would, and returns the files that got none. A file that the
+// listing shows to be missing or cut short needs none.
 func (v *verifier) mark(ctx context.Context, c *Catalog, damaged []string) (unmarked []string) {
-	refusals := 0
 	for _, name := range slices.Backward(damaged) {
-		reader := Copy{catalog: c, store: v.store}
-		if refusals < maxFailedReads {
-			_ = reader.remember(ctx, &readError{name, qcow2.ErrDamaged}) // Unmarked has the outcome
-		} else if c.present(name) {
-			reader.Unmarked = name
-		}
-		if reader.Unmarked != "" {
-			refusals, unmarked = refusals+1, append(unmarked, name)
+		if c.present(name) && (len(unmarked) >= maxFailedReads || c.putMark(ctx, v.store, name) != nil) {
+			unmarked = append(unmarked, name)
 		}
 	}
 	return unmarked

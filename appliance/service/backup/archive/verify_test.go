@@ -190,3 +190,29 @@ func TestVerifyBesideARun(t *testing.T) {
 		}
 	}
 }
+
+func TestVerifyEncryptedAndCompressed(t *testing.T) {
+	m := newEncryptedModel(t, 1, 64*block)
+	m.compress = true
+	for range 2 {
+		m.fillText(m.content)
+		must(t, m.run(retention.Policy{}, noCrash))
+	}
+	if v, err := m.tryVerify(readAll, nil); err != nil || !v.OK || v.Volumes[0].FilesRead != 2 {
+		t.Fatalf("%+v, %v", v, err)
+	}
+	m.setPassword("another one, as long")
+	if v, err := m.tryVerify(readAll, nil); err == nil || len(m.files("*"+markSuffix+"*")) > 0 {
+		t.Fatalf("with a wrong key: %+v, %v", v, err)
+	}
+	m.setPassword(testPassword)
+	newest := filepath.Join(m.dir, m.verify()[1].Images[0].File)
+	data, err := os.ReadFile(newest)
+	must(t, err)
+	data[len(data)-2*block]++
+	must(t, os.WriteFile(newest, data, 0o600))
+	v, err := m.tryVerify(readAll, nil)
+	if m.wantFault(v, err, true, 1, "damaged"); !m.verify()[1].Images[0].Damaged {
+		t.Error("the damage is not remembered")
+	}
+}

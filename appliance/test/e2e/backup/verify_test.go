@@ -61,7 +61,7 @@ func (n *singleNode) checkVerify(to, dir string, listsLengths bool, flags string
 			n.refused(verify+" --read all", "V/disk.img cannot be restored from point")
 		}
 		n.refused(verify, "V/disk.img cannot be restored from point")
-		n.write("write -P 7 0 2M") // restic would not store the same data again
+		n.write("write -P 7 0 2M") // restic takes data for stored that is in a damaged pack
 		args := append([]string{"backup", "run", "V", "--keep", "1", "--to", to}, strings.Fields(flags)...)
 		if r := ctlJSON[api.BackupRun](n, args...); !r.Point.Images[0].Full {
 			n.t.Fatalf("%+v", r)
