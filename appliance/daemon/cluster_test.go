@@ -151,12 +151,12 @@ func TestSaveAndRestore(t *testing.T) {
 	must(t, os.WriteFile(file, saved.Bytes(), 0o600))
 
 	var out, complaint bytes.Buffer
-	if code := restoreFile(ctx, b.config, file, false, &out, &complaint); code != exitFailed ||
+	if code := restoreFile(ctx, b.config, &commandOptions{restore: file}, &out, &complaint); code != exitFailed ||
 		!strings.Contains(complaint.String(), "systemctl stop") {
 		t.Fatalf("exit %d: %s", code, &complaint)
 	}
 	b.stop()
-	if code := restoreFile(ctx, b.config, file, false, &out, &complaint); code != exitOK {
+	if code := restoreFile(ctx, b.config, &commandOptions{restore: file}, &out, &complaint); code != exitOK {
 		t.Fatalf("exit %d: %s", code, &complaint)
 	}
 	var restored api.Saved
