@@ -5,13 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/setup"
 	"lunar/appliance/service/transfer"
 )
 
@@ -33,9 +36,11 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	restore := func(ctx context.Context, c *archive.Copy) error {
 		tried = c
 		svc.jobs.SetTotal(job, c.Size)
-		order, err := replacementBy(ctx, c, cmp.Or(r.As, c.Volume+"/"+image), r.Force)
+		order, warnings, err := svc.planReplacement(ctx, c, &r)
 		if err == nil {
-			out, err = svc.transfers.Replace(ctx, order, func(p api.TransferPoint) error { return sendCopy(ctx, c, p, job) })
+			fill := func(p api.TransferPoint) error { return sendCopy(ctx, c, p, job) }
+			out, err = svc.transfers.Replace(ctx, order, fill)
+			out.Warnings = append(warnings, out.Warnings...)
 		}
 		return err
 	}
@@ -59,8 +64,72 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	return out, nil
 }
 
-func replacementBy(ctx context.Context, c *archive.Copy, image string, force bool) (transfer.Replacement, error) {
-	data, err := c.DataBytes(ctx)
-	return transfer.Replacement{Image: image, Size: c.Size, Data: data, Force: force,
-		Snapshot: time.Now().UTC().Format(replacedSnapshot)}, err
+// planReplacement says how a copy is to replace an image. A deleted one is made as the point describes it.
+func (svc *Service) planReplacement(
+	ctx context.Context, c *archive.Copy, r *api.RestoreInPlace,
+) (order transfer.Replacement, warnings []string, err error) {
+	order = transfer.Replacement{Image: cmp.Or(r.As, c.Volume+"/"+c.Path), Size: c.Size, Force: r.Force,
+		Snapshot: time.Now().UTC().Format(replacedSnapshot)}
+	volume, path, err := api.SplitImage(order.Image)
+	if err != nil {
+		return order, nil, err
+	}
+	v, err := svc.volumes.ByName(volume)
+	if err != nil {
+		return order, nil, err
+	}
+	if order.Data, err = c.DataBytes(ctx); err != nil {
+		return order, nil, err
+	}
+	if _, err := svc.images.Image(ctx, volume, path); api.CodeOf(err) != api.NotFound {
+		return order, nil, err
+	}
+	saved, unknown := savedImageOf(ctx, c)
+	if order.Thick = saved.Thick; r.As != "" { // the saved image may well exist
+		return order, nil, nil
+	}
+	if err := svc.checkNotRenamed(ctx, v, c, saved.NAA); err != nil {
+		return order, nil, err
+	}
+	if unknown == nil {
+		_, unknown = svc.setups.Plan(ctx, v.ID, &setup.Description{Images: []setup.Image{saved}}, setup.Disks)
+	}
+	if unknown != nil {
+		return order, []string{fmt.Sprintf("%s does not get its identity from point %s: %v",
+			order.Image, c.Point, unknown)}, nil
+	}
+	order.Identity = records.DiskID{NAA: saved.NAA, Serial: saved.Serial}
+	return order, nil, nil
+}
+
+// savedImageOf returns what the setup of a copy's point says about its image.
+func savedImageOf(ctx context.Context, c *archive.Copy) (setup.Image, error) {
+	data, err := c.Setup(ctx)
+	if err != nil || data == nil {
+		return setup.Image{}, cmp.Or(err, errors.New("it holds no setup"))
+	}
+	d, err := setup.Decode(data)
+	if err != nil {
+		return setup.Image{}, err
+	}
+	i := slices.IndexFunc(d.Images, func(im setup.Image) bool { return im.Path == c.Path })
+	if i < 0 {
+		return setup.Image{}, errors.New("its setup lacks the image")
+	}
+	return d.Images[i], nil
+}
+
+// checkNotRenamed refuses to make an image again that the volume has under another name.
+func (svc *Service) checkNotRenamed(ctx context.Context, v *volumes.Volume, c *archive.Copy, naa string) error {
+	now, err := svc.setups.Capture(ctx, v.ID, setup.Disks)
+	if err != nil {
+		return err
+	}
+	for _, im := range now.Images {
+		if im.Path != c.Path && (naa != "" && im.NAA == naa || im.ID != 0 && im.ID == c.LiveID) {
+			return api.Errorf(api.Refused, "image %s/%s is now named %s", v.Name(), c.Path, im.Path).
+				WithHint("to replace that one, give --as %s/%s", v.Name(), im.Path)
+		}
+	}
+	return nil
 }

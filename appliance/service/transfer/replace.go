@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/export"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
@@ -19,9 +21,12 @@ type Replacement struct {
 	Image    string // VOLUME/PATH; it may have been deleted
 	Size     int64
 	Data     int64  // estimate of the bytes that will be written
-	Thick    bool   // for a deleted image; another one stays what it is
 	Snapshot string // the name under which the present content is kept
 	Force    bool   // although hosts are logged in
+
+	// These are for a deleted image. Another one stays what it is.
+	Thick    bool
+	Identity records.DiskID // may be zero
 }
 
 // replacingImport is the part of an imageTransfer that only a Replacement has.
@@ -121,6 +126,11 @@ func (t *imageTransfer) swap(ctx context.Context, att *volumes.Attachment) error
 		return err
 	}
 	if old.ID == 0 {
+		if id := t.replacing.Identity; id.NAA != "" {
+			if err := export.NewSetupAccess(t.svc.targets).StoreDiskID(ctx, t.v.Name(), t.workPath, id); err != nil {
+				return err
+			}
+		}
 		return att.IO.ReplaceImage(ctx, t.workPath, t.path, 0)
 	}
 	name := t.replacing.Snapshot

@@ -63,6 +63,13 @@ func (c *Copy) checkUnambiguous() error {
 // Folder returns the copy's folder at the destination.
 func (c *Copy) Folder() string { return c.catalog.folder }
 
+// Setup returns the setup of the copy's point, or nil if that never had one.
+func (c *Copy) Setup(ctx context.Context) ([]byte, error) {
+	p := c.catalog.Points[slices.IndexFunc(c.catalog.Points, func(p *Point) bool { return p.Name == c.Point })]
+	setup, err := c.catalog.readSetup(ctx, c.store, p)
+	return setup, c.catalog.rememberSetup(ctx, c.store, p, err)
+}
+
 // VolumePoint is a volume as it was at a restore point, ready to be read. The point may have only some of its
 // images: the others are in earlier points, of any series.
 type VolumePoint struct {

@@ -118,7 +118,7 @@ func TestRestoreInPlaceChangesNothingUnlessItCan(t *testing.T) {
 	n.compare(saved, n.url)
 }
 
-// TestRestoreInPlaceOfLostImage deletes a mapped image's file while lunard is stopped.
+// TestRestoreInPlaceOfLostImage deletes a mapped image's file, and then the image when it is not mapped.
 func TestRestoreInPlaceOfLostImage(t *testing.T) {
 	n, to := newSingleNode(t, 8*mib), t.TempDir()
 	identity := func() string { return runTool(n.ctx, t, "iscsi-inq", "-e", "1", "-c", "128", n.url) }
@@ -137,4 +137,11 @@ func TestRestoreInPlaceOfLostImage(t *testing.T) {
 		t.Errorf("%+v, %s", r, identity())
 	}
 	n.compare(saved, n.url)
+
+	n.script("target unmap --force "+diskTarget+" 0", "image rename V/disk.img V/other.img")
+	n.refused(strings.Join(restore, " "), "--as V/other.img")
+	n.script("image delete --force V/other.img", strings.Join(restore, " "), "target map "+diskTarget+" V/disk.img")
+	if n.compare(saved, n.url); identity() != was {
+		t.Error("a deleted image has come back as another disk:", identity())
+	}
 }
