@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -59,14 +58,7 @@ func (w *Writer) AddSetup(ctx context.Context, p *Point, capture func() ([]byte,
 	if err != nil {
 		return err
 	}
-	name, data := w.pathOf(setupFileOf(p.Name)), encodeSetup(p.Name, setup)
-	_, err = w.store.Put(ctx, name, &byteContent{data: data}, func(r io.Reader) error {
-		stored, err := io.ReadAll(io.LimitReader(r, maxSetupFile))
-		if err == nil && !bytes.Equal(stored, data) {
-			return fmt.Errorf("%s reads back differently", name)
-		}
-		return err
-	})
+	_, err = destination.PutBytes(ctx, w.store, w.pathOf(setupFileOf(p.Name)), encodeSetup(p.Name, setup))
 	p.HasSetup = err == nil
 	return err
 }

@@ -105,7 +105,7 @@ func TestResticRepository(t *testing.T) {
 	t.Setenv("RESTIC_REPOSITORY", c.dir)
 	runTool(c.ctx, t, "sh", "-ec", `for id in $(restic list snapshots -q); do restic restore $id --target $0; done`, restored)
 	c.compare(c.url, filepath.Join(restored, filepath.Base(file)))
-	if files, _ := os.ReadDir(restored); len(files) != 3 {
+	if files, _ := os.ReadDir(restored); len(files) != 5 { // the catalog; two images, each with a setup
 		t.Errorf("the repository holds %v", files)
 	}
 	c.overfill(to, "is full")
