@@ -22,6 +22,7 @@ type Cluster struct {
 	Reason  string   `json:"reason,omitempty"` // why the description is incomplete
 	Nodes   []Node   `json:"nodes"`            // sorted by name
 	Advice  []string `json:"advice,omitempty"` // what to do, in sentences
+	Notes   []string `json:"notes,omitempty"`  // only from an init or join: the volumes that cannot be shared yet
 }
 
 // Join takes a node into a cluster.

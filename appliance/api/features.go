@@ -26,6 +26,10 @@ const (
 	FeatureRestoreInPlace = "restore-in-place"
 	// FeatureDatabaseSchedules means TaskDatabase.
 	FeatureDatabaseSchedules = "database-schedules"
+	// FeatureVolumeReplace means that a node gives up a volume's disk once the volume is on another.
+	FeatureVolumeReplace = "volume-replace"
+	// FeatureFencingChange means that a node changes the fencing method of a volume in use.
+	FeatureFencingChange = "fencing-change"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -50,6 +54,8 @@ var abilities = map[string]string{
 	FeatureRestoreInPlace:     "restore an image in place",
 	FeatureDatabaseSchedules:  "save the database by a schedule",
 	FeatureBackupPrune:        "prune or delete restore points, or take a folder over",
+	FeatureVolumeReplace:      "follow a volume to another disk",
+	FeatureFencingChange:      "change the fencing of a volume in use",
 	FeatureAttachments:        "attach hosts to an image",
 	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
 	FeatureImageSnapshots:     "list the snapshots of an image",

@@ -67,12 +67,13 @@ type RestoredLUN struct {
 	Image  string `json:"image"` // VOLUME/PATH
 }
 
-// WaitingSetup has the hooks and schedules that came with a volume. They do nothing until they are approved.
+// WaitingSetup has the hooks, schedules and tokens that came with a volume. They do nothing until approved.
 type WaitingSetup struct {
-	Volume    string     `json:"volume"`
-	Hooks     []Hook     `json:"hooks,omitempty"`
-	Schedules []Schedule `json:"schedules,omitempty"` // Idle or Paused, as they will be
-	Digest    string     `json:"digest,omitempty"`    // changes with them; empty if nothing waits
+	Volume    string        `json:"volume"`
+	Hooks     []Hook        `json:"hooks,omitempty"`
+	Schedules []Schedule    `json:"schedules,omitempty"` // Idle or Paused, as they will be
+	Tokens    []AccessToken `json:"tokens,omitempty"`    // only from a disk; approved, they are valid for this volume
+	Digest    string        `json:"digest,omitempty"`    // changes with them; empty if nothing waits
 }
 
 // ApproveSetup puts the hooks and schedules of a WaitingSetup into effect.

@@ -58,6 +58,9 @@ type Volume struct {
 	AutoGrow    bool      `json:"autoGrow,omitempty"` // it grows with its LUN
 
 	SectorSize int `json:"sectorSize,omitempty"` // bytes; an image's size is a multiple
+
+	AllowUnfenced bool     `json:"allowUnfenced,omitempty"` // it may be fenced by lease
+	Notes         []string `json:"notes,omitempty"`         // only from AddVolume: which volume the disk turned out to be
 	StateReason
 }
 
@@ -85,6 +88,8 @@ type VolumeNode struct {
 	State      State  `json:"state"`
 	Reason     string `json:"reason,omitempty"`
 	DeviceSize int64  `json:"deviceSize,omitempty"` // bytes of the LUN that this node sees
+
+	FencingMethod string `json:"fencingMethod,omitempty"` // reservations, agent or lease; empty: none
 	Counters
 	StateReason
 }

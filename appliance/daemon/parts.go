@@ -72,6 +72,7 @@ type nodeParts struct {
 	transfers     *transfer.Service
 	files         *content.Tree
 
+	carrier    *setup.Carrier
 	volumeOps  *volumeops.Service
 	repairs    *repair.Service
 	schedules  *schedule.Service
@@ -216,11 +217,14 @@ const growSocketEnv = "LUNAR_GROW_SOCKET"
 
 // buildAdmin builds the parts that administer and observe the cluster.
 func (d *Daemon) buildAdmin(p *nodeParts) {
+	p.carrier = &setup.Carrier{Setups: p.setups, Log: d.log, Failover: p.failover, Peers: p.peers}
 	p.volumeOps = volumeops.NewService(volumeops.Deps{
 		Node: d.config.Node.Name, DB: d.db, Jobs: p.jobs, Shutdown: d.shutdown, Changes: p.changes,
 		Events: p.events, Membership: p.membership, Peers: p.peers, Volumes: p.volumes,
 		Holds: p.holds, Attacher: p.attacher, Exports: p.exports, Failover: p.failover,
-		Reconciler: p.reconciler, Alerts: p.alerts, GrowSocket: os.Getenv(growSocketEnv),
+		Log: d.log, Reconciler: p.reconciler, Alerts: p.alerts, GrowSocket: os.Getenv(growSocketEnv),
+		Carrier:      p.carrier,
+		AwaitRestore: func(ctx context.Context, id string) ([]string, error) { return p.schedules.AwaitRestore(ctx, id) },
 	})
 	p.repairs = repair.NewService(repair.Deps{
 		Node: d.config.Node.Name, Shutdown: d.shutdown, Events: p.events, Membership: p.membership,
@@ -232,6 +236,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		StateDir: d.config.StateDir, StartTasks: d.startMembershipTasks, Changes: p.changes,
 		Events: p.events, Membership: p.membership, Peers: p.peers, Volumes: p.volumes,
 		Exports: p.exports, Sessions: p.sessions, Failover: p.failover, Reconciler: p.reconciler,
+		Attacher: p.attacher,
 	})
 	p.database = clusterops.NewDatabaseMonitor(clusterops.MonitorDeps{Log: d.log, DB: d.db})
 	p.validator = validate.NewValidator(validate.Deps{

@@ -42,11 +42,12 @@ var whoMayCall = map[string]string{
 		POST cluster/validate, POST nodes/*/drain, POST nodes/*/resume, PATCH networks/*,
 		GET settings, GET web, GET web/users, DELETE web/users/*, GET tokens, DELETE tokens/*, GET audit,
 		POST schedules, PATCH schedules/*, DELETE schedules/*, POST schedules/*/run, PUT volumes/*/auto-grow,
+		PUT volumes/*/fencing,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
 		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place,
 		POST backup-points/verify`,
 	"": `
-		POST backup-points/restore-volume, GET volumes/*/waiting, POST volumes/*/approve,
+		POST backup-points/restore-volume, GET volumes/*/waiting, POST volumes/*/approve, POST volumes/*/replace,
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
 		POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete,

@@ -59,6 +59,7 @@ func (p *nodeParts) backends() server.Options {
 		Traces:         p.profiler,
 		Web:            p.console,
 		Alerts:         p.notifier,
+		VolumeDisks:    p.volumeOps,
 		Capacity:       p.volumeOps,
 		Tokens:         tokenBackend{p.tokens, p.remote},
 		Audit:          p.events,
@@ -74,6 +75,7 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.sessions.RegisterPeerRoutes(mux)
 	p.targets.RegisterPeerRoutes(mux)
 	p.volumeOps.RegisterPeerRoutes(mux)
+	p.carrier.RegisterPeerRoutes(mux)
 	p.clusterOps.RegisterPeerRoutes(mux)
 	p.hooks.RegisterPeerRoutes(mux)
 	p.backups.RegisterPeerRoutes(mux)

@@ -23,6 +23,7 @@ func (d *Daemon) startTasks(ctx context.Context) {
 	d.tasks.Go(func() { d.parts.backups.RunSweeper(ctx) })
 	d.tasks.Go(func() { d.parts.allJobs.RunSweeper(ctx) })
 	d.tasks.Go(func() { d.parts.volumeOps.RunAutoGrow(ctx) })
+	d.tasks.Go(func() { d.parts.carrier.Run(ctx) })
 	d.tasks.Go(func() { d.updateStatusText(ctx) })
 	d.tasks.Go(func() { d.parts.clusterOps.JoinByCredential(ctx) })
 	d.tasks.Go(func() { newVolumeUnits(d.log).run(ctx, d.parts.volumeOps.Summaries) })
@@ -40,6 +41,7 @@ func (d *Daemon) startMembershipTasks(ctx context.Context, m *lease.Membership) 
 		return m.Elections.Run(ctx, p.failover.ElectionCallbacks(m)) //nolint:contextcheck // their work outlives Run
 	})
 	repeat("configuration", func() error { return d.db.WatchExports(ctx, p.reconciler.Kick) })
+	repeat("setups", func() error { return d.db.WatchSetups(ctx, p.carrier.Changed) })
 	repeat("reservations", func() error { return p.exports.FollowReservations(ctx) })
 	if m.Shared {
 		repeat("networks", func() error { return p.networks.Follow(ctx, m) })

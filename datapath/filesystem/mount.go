@@ -92,6 +92,15 @@ func mountDetached(dev *device.Device, fs Type, twin bool) (*Mount, error) {
 }
 
 func mountDevice(dev *device.Device, fs Type, twin bool) (*Mount, error) {
+	tree, err := mountWith(dev, fs, func(ctxFd int) error { return setOptions(ctxFd, fs, twin) })
+	if err != nil {
+		return nil, err
+	}
+	return newMount(dev, fs, tree)
+}
+
+// mountWith returns a detached mount with the options that configure sets.
+func mountWith(dev *device.Device, fs Type, configure func(ctxFd int) error) (*os.File, error) {
 	ctxFd, err := unix.Fsopen(string(fs), unix.FSOPEN_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("mount %s: kernel has no %s: %w", dev.Path, fs, err)
@@ -99,7 +108,7 @@ func mountDevice(dev *device.Device, fs Type, twin bool) (*Mount, error) {
 	defer func() { _ = unix.Close(ctxFd) }()
 	err = unix.FsconfigSetString(ctxFd, "source", dev.Path)
 	if err == nil {
-		err = setOptions(ctxFd, fs, twin)
+		err = configure(ctxFd)
 	}
 	if err == nil {
 		err = createSuperblock(ctxFd)
@@ -112,7 +121,7 @@ func mountDevice(dev *device.Device, fs Type, twin bool) (*Mount, error) {
 	if err != nil {
 		return nil, fmt.Errorf("mount %s as %s: %w", dev.Path, fs, err)
 	}
-	return newMount(dev, fs, os.NewFile(uintptr(fd), dev.Path))
+	return os.NewFile(uintptr(fd), dev.Path), nil
 }
 
 func createSuperblock(ctxFd int) error {

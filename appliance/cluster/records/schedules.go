@@ -40,6 +40,8 @@ type Schedule struct {
 	CronRules bool `json:"cronRules,omitempty"`
 
 	ReadPercent int `json:"readPercent,omitempty"` // of a verify
+	// AwaitsRestore means that it is paused because its volume's disk was replaced.
+	AwaitsRestore bool `json:"awaitsRestore,omitempty"`
 
 	Owner     ScheduleOwner `json:"owner,omitzero"`
 	Cursor    time.Time     `json:"cursor"`              // the times up to here have had their run
@@ -98,23 +100,28 @@ func (ss *ScheduleStore) Get(ctx context.Context, name string) (Schedule, error)
 	return r.Value, err
 }
 
-// Add stores a new schedule under a new ID. It returns ErrExists if the name is taken.
+// Add stores a schedule, under a new ID unless it brings one that is free. It returns ErrExists if the name is taken.
 func (ss *ScheduleStore) Add(ctx context.Context, s Schedule) error {
-	s.ID = store.NewID()
 	key := store.ScheduleKeys + s.Name
-	op, err := store.PutOp(key, &s)
-	if err != nil {
-		return err
+	type onlyID struct {
+		ID string `json:"id"`
 	}
 	return store.RetryOnConflict(func() (bool, error) {
-		all, revision, err := store.List[struct{}](ctx, ss.kv, store.ScheduleKeys)
+		all, revision, err := store.List[onlyID](ctx, ss.kv, store.ScheduleKeys)
 		switch {
 		case err != nil:
 			return false, err
-		case slices.ContainsFunc(all, func(r store.Record[struct{}]) bool { return r.Key == key }):
+		case slices.ContainsFunc(all, func(r store.Record[onlyID]) bool { return r.Key == key }):
 			return false, store.ErrExists
 		case len(all) >= MaxSchedules:
 			return false, fmt.Errorf("%w: at most %d schedules", store.ErrFull, MaxSchedules)
+		}
+		if s.ID == "" || slices.Contains(store.Values(all), onlyID{s.ID}) {
+			s.ID = store.NewID()
+		}
+		op, err := store.PutOp(key, &s)
+		if err != nil {
+			return false, err
 		}
 		noneAdded := clientv3.Compare(clientv3.CreateRevision(store.ScheduleKeys).WithPrefix(), "<", revision+1)
 		return ss.kv.Commit(ctx, []clientv3.Cmp{noneAdded}, op)

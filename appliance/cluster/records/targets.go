@@ -187,15 +187,27 @@ func (c *Catalog) Unmap(ctx context.Context, name string, number uint16) (LUN, e
 // WatchExports calls changed once at the start and after every change to volumes or targets, until
 // ctx ends or the watch fails. Changes may be coalesced. changed must not block.
 func (c *Catalog) WatchExports(ctx context.Context, changed func()) error {
+	return c.watchAll(ctx, changed, store.VolumeKeys, store.TargetKeys)
+}
+
+// WatchSetups is like WatchExports for volumes, schedules, tokens and what waits for approval.
+func (c *Catalog) WatchSetups(ctx context.Context, changed func()) error {
+	return c.watchAll(ctx, changed, store.VolumeKeys, store.ScheduleKeys, store.APITokenKeys, store.WaitingKeys)
+}
+
+func (c *Catalog) watchAll(ctx context.Context, changed func(), prefixes ...string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	failed := make(chan error, 2)
-	for _, prefix := range []string{store.VolumeKeys, store.TargetKeys} {
+	failed := make(chan error, len(prefixes))
+	for _, prefix := range prefixes {
 		go func() {
 			failed <- c.kv.WatchPrefix(ctx, prefix, func() error { changed(); return nil })
 		}()
 	}
 	err := <-failed
 	cancel()
-	return errors.Join(err, <-failed)
+	for range prefixes[1:] {
+		err = errors.Join(err, <-failed)
+	}
+	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
@@ -25,6 +26,11 @@ type AccessToken struct {
 	Created   time.Time `json:"created"`
 	Expires   time.Time `json:"expires,omitzero"`
 }
+
+var tokenName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,62}$`)
+
+// ValidTokenName reports whether a token can have that name.
+func ValidTokenName(name string) bool { return tokenName.MatchString(name) }
 
 // TokenUse is the last use of a token.
 type TokenUse struct {
@@ -74,6 +80,39 @@ func (s *TokenStore) Put(ctx context.Context, t AccessToken, replace bool) error
 			return false, fmt.Errorf("%w: at most %d tokens", store.ErrFull, MaxAPITokens)
 		}
 		return s.kv.Commit(ctx, []clientv3.Cmp{store.UnchangedSince(store.APITokenKeys, revision)}, op, newTokenVersion())
+	})
+}
+
+// Grant makes a token from another cluster valid for a volume, and for no other unless it is so already. It
+// returns ErrExists if another token has its name, ID or secret.
+func (s *TokenStore) Grant(ctx context.Context, t AccessToken, volumeID string) error {
+	return store.RetryOnConflict(func() (bool, error) {
+		all, revision, err := store.List[AccessToken](ctx, s.kv, store.APITokenKeys)
+		if err != nil {
+			return false, err
+		}
+		guards := []clientv3.Cmp{store.UnchangedSince(store.APITokenKeys, revision)}
+		granted := t
+		granted.VolumeIDs = []string{volumeID}
+		for _, r := range all {
+			switch has := r.Value; {
+			case has.ID == t.ID && has.Name == t.Name && has.Hash == t.Hash && has.Role == t.Role && len(has.VolumeIDs) > 0:
+				if granted = has; !slices.Contains(has.VolumeIDs, volumeID) {
+					granted.VolumeIDs = append(has.VolumeIDs, volumeID)
+				}
+				guards = append(guards, r.Unchanged())
+			case has.ID == t.ID || has.Name == t.Name || has.Hash == t.Hash:
+				return false, fmt.Errorf("another token %s %w", has.Name, store.ErrExists)
+			}
+		}
+		if len(guards) == 1 && len(all) >= MaxAPITokens {
+			return false, fmt.Errorf("%w: at most %d tokens", store.ErrFull, MaxAPITokens)
+		}
+		op, err := store.PutOp(store.APITokenKeys+t.Name, &granted)
+		if err != nil {
+			return false, err
+		}
+		return s.kv.Commit(ctx, guards, op, newTokenVersion())
 	})
 }
 

@@ -9,7 +9,7 @@ import (
 
 // Volume is a back-end LUN with its file system.
 type Volume struct {
-	ID         string `json:"id"`               // 16 hex digits, never changes
+	ID         string `json:"id"`               // 16 hex digits; stays with its file system
 	Name       string `json:"name"`             // unique, can change
 	WWID       string `json:"wwid"`             // the LUN's identity, unique
 	UUID       string `json:"uuid,omitempty"`   // of its file system; older releases drop it
@@ -22,7 +22,7 @@ type Volume struct {
 	Redirected    []string `json:"redirected,omitempty"`
 	// Nodes on which the user has taken it offline.
 	Offline []string  `json:"offLine,omitempty"`
-	Created time.Time `json:"created"`
+	Created time.Time `json:"created"` // when it was last added, or its disk replaced
 	// If set, the volume must not be mounted until the repair is complete.
 	PendingRepair *PendingRepair `json:"mending,omitempty"`
 

@@ -3,6 +3,7 @@ package records
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -32,32 +33,37 @@ func (c *Catalog) Volume(ctx context.Context, id string) (Volume, error) {
 	return r.Value, nil
 }
 
-// AddVolume sets ID and Created and stores a new volume. It returns ErrExists if the name or WWID
-// is taken.
+// AddVolume sets Created, and the ID unless v has one, and stores a volume. One that has been here before
+// gets its settings back. It returns ErrExists if the ID, name or WWID is taken.
 func (c *Catalog) AddVolume(ctx context.Context, v Volume) (Volume, error) {
-	v.ID, v.Created = store.NewID(), time.Now().UTC()
-	record, err := store.PutOp(store.VolumeKeys+v.ID, &v)
+	v.ID, v.Created = cmp.Or(v.ID, store.NewID()), time.Now().UTC()
+	key, name, wwid := store.VolumeKeys+v.ID, store.VolumeNameKeys+v.Name, store.WWIDKeys+v.WWID
+	err := store.RetryOnConflict(func() (bool, error) {
+		h, err := c.storedHistory(ctx, v.ID)
+		if err == nil && h.Revision != 0 {
+			err = c.resume(ctx, &v, &h)
+		}
+		if err != nil {
+			return false, err
+		}
+		h.Value.Last, h.Value.Ejected = v, time.Time{}
+		record, err := store.PutOp(key, &v)
+		history, historyErr := historyOp(&h)
+		if err := errors.Join(err, historyErr); err != nil {
+			return false, err
+		}
+		guards := []clientv3.Cmp{store.Absent(key), store.Absent(name), store.Absent(wwid), h.Unchanged()}
+		added, err := c.kv.Commit(ctx, guards, record, history, clientv3.OpPut(name, v.ID), clientv3.OpPut(wwid, v.ID))
+		if added || err != nil {
+			return added, err
+		}
+		return false, cmp.Or(c.checkNameFree(ctx, v.Name), c.checkAbsent(ctx, wwid, "a volume on LUN "+v.WWID),
+			c.checkAbsent(ctx, key, "a volume with this file system"))
+	})
 	if err != nil {
 		return v, fmt.Errorf("cluster: add volume: %w", err)
 	}
-	name, wwid := store.VolumeNameKeys+v.Name, store.WWIDKeys+v.WWID
-	if err := c.kv.CheckSpace([]clientv3.Op{clientv3.OpPut(name, v.ID)}); err != nil {
-		return v, fmt.Errorf("cluster: add volume: %w", err)
-	}
-	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
-	defer cancel()
-	resp, err := c.kv.Etcd.Txn(ctx).If(store.Absent(name), store.Absent(wwid)).
-		Then(record, clientv3.OpPut(name, v.ID), clientv3.OpPut(wwid, v.ID)).
-		Else(clientv3.OpGet(name)).Commit()
-	switch {
-	case err != nil:
-		return v, fmt.Errorf("cluster: add volume: %w", store.Unavailable(err))
-	case resp.Succeeded:
-		return v, nil
-	case len(resp.Responses[0].GetResponseRange().Kvs) > 0:
-		return v, fmt.Errorf("cluster: add volume: a volume named %q %w", v.Name, store.ErrExists)
-	}
-	return v, fmt.Errorf("cluster: add volume: a volume on LUN %s %w", v.WWID, store.ErrExists)
+	return v, nil
 }
 
 // UpdateVolume changes a volume's record; change may run several times and must not touch ID,
@@ -96,20 +102,25 @@ func (c *Catalog) RenameVolume(ctx context.Context, id, name string) error {
 }
 
 func (c *Catalog) checkNameFree(ctx context.Context, name string) error {
+	return c.checkAbsent(ctx, store.VolumeNameKeys+name, fmt.Sprintf("a volume named %q", name))
+}
+
+// checkAbsent returns ErrExists if there is such a key, which stands for what.
+func (c *Catalog) checkAbsent(ctx context.Context, key, what string) error {
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
-	resp, err := c.kv.Etcd.Get(ctx, store.VolumeNameKeys+name, clientv3.WithCountOnly())
+	resp, err := c.kv.Etcd.Get(ctx, key, clientv3.WithCountOnly())
 	if err != nil {
 		return store.Unavailable(err)
 	}
 	if resp.Count > 0 {
-		return fmt.Errorf("a volume named %q %w", name, store.ErrExists)
+		return fmt.Errorf("%s %w", what, store.ErrExists)
 	}
 	return nil
 }
 
-// RemoveVolume deletes a volume's record and election state. It returns ErrInUse while a target
-// maps one of its images.
+// RemoveVolume moves a volume's record to its history, and deletes its election state. It returns
+// ErrInUse while a target maps one of its images.
 func (c *Catalog) RemoveVolume(ctx context.Context, id string) error {
 	err := store.RetryOnConflict(func() (bool, error) {
 		r, err := store.Get[Volume](ctx, c.kv, store.VolumeKeys+id)
@@ -125,9 +136,16 @@ func (c *Catalog) RemoveVolume(ctx context.Context, id string) error {
 				return false, fmt.Errorf("%w: target %s maps LUN %d to it", store.ErrInUse, t.Value.Name, t.Value.LUNs[i].Number)
 			}
 		}
-		return c.kv.Commit(ctx, []clientv3.Cmp{r.Unchanged(), store.UnchangedSince(store.TargetKeys, revision)},
-			clientv3.OpDelete(r.Key), clientv3.OpDelete(store.VolumeNameKeys+r.Value.Name), clientv3.OpDelete(store.WWIDKeys+r.Value.WWID),
-			clientv3.OpDelete(store.CoordinatorKeys+id), clientv3.OpDelete(store.SuccessionKeys+id))
+		ops, guard, err := c.ejectionOps(ctx, &r.Value)
+		if err != nil {
+			return false, err
+		}
+		for _, key := range []string{r.Key, store.VolumeNameKeys + r.Value.Name, store.WWIDKeys + r.Value.WWID,
+			store.CoordinatorKeys + id, store.SuccessionKeys + id} {
+			ops = append(ops, clientv3.OpDelete(key))
+		}
+		guards := []clientv3.Cmp{r.Unchanged(), guard, store.UnchangedSince(store.TargetKeys, revision)}
+		return c.kv.Commit(ctx, guards, ops...)
 	})
 	if err != nil {
 		return fmt.Errorf("cluster: remove volume: %w", err)

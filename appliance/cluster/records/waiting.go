@@ -10,15 +10,16 @@ import (
 	"lunar/appliance/cluster/store"
 )
 
-// WaitingSetup has the hooks and schedules that came with a volume and wait for approval. It has a key
-// of its own, which nothing that runs hooks or schedules reads, in any release.
+// WaitingSetup has the hooks, schedules and tokens that came with a volume and wait for approval. It has a key
+// of its own, which nothing that runs or checks those reads, in any release.
 type WaitingSetup struct {
 	Hooks     map[string]Hook `json:"hooks,omitempty"` // by the image's path
 	Schedules []Schedule      `json:"schedules,omitempty"`
+	Tokens    []AccessToken   `json:"tokens,omitempty"` // without their volumes
 }
 
 // Empty reports whether nothing waits.
-func (w *WaitingSetup) Empty() bool { return len(w.Hooks)+len(w.Schedules) == 0 }
+func (w *WaitingSetup) Empty() bool { return len(w.Hooks)+len(w.Schedules)+len(w.Tokens) == 0 }
 
 // WaitingStore reads and writes each volume's WaitingSetup.
 type WaitingStore struct{ kv *store.KV }

@@ -17,7 +17,9 @@ const (
 	HookLockKeys    = Root + "hook-lock/"    // volume ID/lease → nothing
 	WebUserKeys     = Root + "web-user/"     // name → WebUser
 	JobKeys         = Root + "job/"          // ID → Job
-	WaitingKeys     = Root + "waiting/"      // volume ID → WaitingSetup
+
+	VolumeHistoryKeys = Root + "volume-history/" // volume ID → VolumeHistory
+	WaitingKeys       = Root + "waiting/"        // volume ID → WaitingSetup
 )
 
 // Keys of package members. The network keys share a prefix, so that one watch sees them.

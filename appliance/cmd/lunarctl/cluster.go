@@ -41,7 +41,8 @@ func (c clusterCommands) init(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
-	return c.printOne(s, "cluster %s: %s is its first node, at %s; `lunarctl cluster token` lets another one in", s.ID, s.Node, s.Address)
+	return c.printOne(s, "cluster %s: %s is its first node, at %s; `lunarctl cluster token` lets another one in%s",
+		s.ID, s.Node, s.Address, noteLines(s.Notes))
 }
 
 func (c clusterCommands) status(ctx context.Context, _ []string) error {
@@ -106,7 +107,8 @@ func (c clusterCommands) joinCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return c.printOne(s, "%s is in cluster %s now, with %s", s.Node, s.ID, otherNodeNames(s.Nodes, s.Node))
+			return c.printOne(s, "%s is in cluster %s now, with %s%s",
+				s.Node, s.ID, otherNodeNames(s.Nodes, s.Node), noteLines(s.Notes))
 		})
 	cmd.Flags().StringVar(&r.Token, "token", "", "what 'lunarctl cluster token' printed; - reads it from standard input")
 	_ = cmd.MarkFlagRequired("token")

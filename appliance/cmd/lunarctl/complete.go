@@ -33,6 +33,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 	return map[string][]candidateFunc{
 		"volume show": {volume}, "volume rename": {volume, none}, "volume redirect": {volume, fixedWords("on", "off")},
 		"volume move": {volume}, "volume grow": {volume}, "volume approve": {volume},
+		"volume set": {volume}, "volume replace": {volume, nil},
 		"volume repair": {volume}, "volume eject": {volume}, "volume online": {volume}, "volume offline": {volume}, "volume add": {nil},
 		"image list": {volume}, "image show": {image}, "image create": {c.volumePrefixes}, "image resize": {image}, "image delete": {image},
 		"image rename": {image, c.sameVolumePrefix}, "image clone": {c.mappableNames, c.sameVolumePrefix}, "image hook": {image},
@@ -76,8 +77,8 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 		"by":                fixedWords(string(api.ByIOPS), string(api.ByBandwidth), string(api.ByLatency)), "since": c.snapshotsOfVolume,
 		"alert add type": fixedWords(alertTypes...), "alert add tls": fixedWords(api.MailStartTLS, api.MailTLS, api.MailPlain),
 		"alert add level": fixedWords(string(api.HealthWarning), string(api.HealthCritical)), "alert add to": fixedWords(),
-		"volume grow auto": fixedWords("on", "off"),
-		"log since":        fixedWords("10m", "1h", "24h"), "naa": fixedWords(api.NewNAA),
+		"volume grow auto": fixedWords("on", "off"), "volume set allow-unfenced": fixedWords("on", "off"),
+		"log since": fixedWords("10m", "1h", "24h"), "naa": fixedWords(api.NewNAA),
 	}
 }
 

@@ -65,7 +65,10 @@ func (c volumeCommands) addedAlready(ctx context.Context, r api.AddVolume, refus
 	}
 	device := realPath(r.Device)
 	for i := range all {
-		if v := &all[i]; realPath(v.Device) == device && (r.Name == "" || r.Name == v.Name) && (r.Format == "" || r.Format == v.FileSystem) {
+		// Only the node can tell whether the device holds the volume. Every release says so in these words.
+		v := &all[i]
+		isIt := realPath(v.Device) == device && strings.Contains(refused.Error(), " is volume "+v.Name+" already")
+		if isIt && (r.Name == "" || r.Name == v.Name) && (r.Format == "" || r.Format == v.FileSystem) {
 			return v
 		}
 	}

@@ -21,11 +21,11 @@ func (c volumeCommands) command() *cobra.Command {
 	move := c.moveCommand()
 	repair := c.repairCommand()
 	grow := c.growCommand()
-	eject := c.verb("eject VOLUME", "Unmount a volume and forget it; its files stay", 1, c.eject)
+	eject := c.verb("eject VOLUME", "Take a volume out of the cluster; its files stay", 1, c.eject)
 	online, offline := c.onlineCommand(), c.offlineCommand()
 	return noun("volume", "Back-end LUNs with their file systems",
 		c.addCommand(), c.verb("list", "List the volumes", 0, c.list), c.approveCommand(),
-		show, rename, grow, move, redirect, online, offline, repair, eject)
+		show, rename, grow, move, redirect, online, offline, repair, c.setCommand(), c.replaceCommand(), eject)
 }
 
 func (c volumeCommands) addCommand() *cobra.Command {
@@ -49,7 +49,7 @@ func (c volumeCommands) addCommand() *cobra.Command {
 			if r.AllowUnfenced && v.Fencing != "" {
 				line += "\nfencing by " + v.Fencing
 			}
-			return c.printOne(v, "%s", line)
+			return c.printOne(v, "%s%s", line, noteLines(v.Notes))
 		})
 	cmd.Long = "Make a block device a volume. An XFS or ext4 file system that is there is used as it is;\n" +
 		"--format makes a new one, and refuses a device that holds something unless --force is given."
@@ -57,8 +57,7 @@ func (c volumeCommands) addCommand() *cobra.Command {
 	cmd.Flags().StringVar(&r.Format, "format", "", "make a new file system, xfs or ext4")
 	cmd.Flags().BoolVar(&r.Force, "force", false,
 		"with --format: what the device holds is lost; without: take a volume that another cluster has not ejected")
-	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false,
-		"share a device without reservations: a node that is out is then only waited for")
+	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
 	return cmd
 }
 
@@ -171,15 +170,4 @@ func (c volumeCommands) redirectCommand() *cobra.Command {
 		})
 	cmd.Flags().BoolVar(&all, "all-nodes", false, "the I/O of every node, also of those that join later")
 	return cmd
-}
-
-func (c volumeCommands) eject(ctx context.Context, args []string) error {
-	how := "" // mount needs the type if the device has stale signatures
-	if v, err := c.client.Volume(ctx, args[0]); err == nil {
-		how = fmt.Sprintf(": mount -t %s %s /mnt", v.FileSystem, v.Device)
-	}
-	if err := c.client.EjectVolume(ctx, args[0]); err != nil {
-		return err
-	}
-	return c.printDone("%s is ejected; its device can be mounted on any Linux%s", args[0], how)
 }

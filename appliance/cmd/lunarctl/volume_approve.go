@@ -20,7 +20,7 @@ func (c volumeCommands) approveCommand() *cobra.Command {
 	var r api.ApproveSetup
 	var yes bool
 	cmd := c.verb("approve VOLUME [--yes] [--node NODE] [--force] [--discard]",
-		"Show the hooks and schedules that came with a volume, and let them run", 1,
+		"Show the hooks, schedules and tokens that came with a volume, and let them run", 1,
 		func(ctx context.Context, args []string) error {
 			w, err := c.client.WaitingSetup(ctx, args[0])
 			if err != nil || w.Digest == "" {
@@ -38,7 +38,8 @@ func (c volumeCommands) approveCommand() *cobra.Command {
 			return firstError(err, func() error { return c.approve(ctx, &w, r) })
 		})
 	cmd.Long = `Hooks and schedules that come from a backup, or with a volume of another cluster, do nothing until they
-are approved: a hook is a command that root runs, and a schedule deletes old copies. This shows them, and asks.`
+are approved: a hook is a command that root runs, and a schedule deletes old copies. So do the tokens
+on a volume's disk. This shows them, and asks.`
 	fl := cmd.Flags()
 	fl.BoolVar(&yes, "yes", false, "do not ask")
 	fl.StringVar(&r.Node, "node", "", "takes the place of the nodes that this cluster lacks")
@@ -64,6 +65,10 @@ func (c *cli) approve(ctx context.Context, shown *api.WaitingSetup, r api.Approv
 	if err := c.client.ApproveSetup(ctx, shown.Volume, r); err != nil || c.json {
 		return err
 	}
-	return c.printDone("%s and %s of volume %s are %s", plural(len(shown.Hooks), "hook"),
-		plural(len(shown.Schedules), "schedule"), shown.Volume, map[bool]string{false: "approved", true: "discarded"}[r.Discard])
+	what := plural(len(shown.Hooks), "hook") + " and " + plural(len(shown.Schedules), "schedule")
+	if len(shown.Tokens) > 0 {
+		what = plural(len(shown.Tokens), "token") + ", " + what
+	}
+	return c.printDone("%s of volume %s are %s", what, shown.Volume,
+		map[bool]string{false: "approved", true: "discarded"}[r.Discard])
 }

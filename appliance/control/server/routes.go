@@ -54,6 +54,7 @@ func (s *Server) Routes() []Route {
 		scheduleRoutes(o.Schedules),
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),
 		alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
+		volumeDiskRoutes(o.VolumeDisks),
 		webRoutes(o.Web), remoteRoutes(o),
 	)
 }

@@ -32,6 +32,7 @@ type Options struct {
 	Lines          Lines                // nil: no routes for online and offline
 	Web            Web                  // nil: no routes for the web console
 	Alerts         Alerts               // nil: no routes for alerts, and no stored problems
+	VolumeDisks    VolumeDisks          // nil: no routes to replace a disk or change fencing
 	Capacity       Capacity             // nil: no routes for space and automatic growth
 	ImageSnapshots ImageSnapshots       // nil: no route for them
 	SnapshotSpace  SnapshotSpace        // nil: no route for it

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -53,8 +52,6 @@ const (
 	maxSeconds   = 100 * 365 * 24 * 60 * 60
 )
 
-var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,62}$`)
-
 func newSecret() string {
 	var random [secretBytes]byte
 	_, _ = rand.Read(random[:]) // never fails
@@ -69,7 +66,7 @@ func hashOf(secret string) string {
 
 func checkRequest(r *api.CreateAPIToken) error {
 	switch {
-	case !validName.MatchString(r.Name):
+	case !records.ValidTokenName(r.Name):
 		return api.Errorf(api.Invalid, "%.100q is no name for a token", r.Name).
 			WithHint("use 1 to 63 letters, digits, '.', '_', '-' and '@', a letter or digit first")
 	case !slices.Contains(api.TokenRoles(), r.Role):

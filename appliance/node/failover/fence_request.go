@@ -66,7 +66,16 @@ func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest) (fenc
 		return fence.Proof{}, errors.New(pt.v.OfflineReason())
 	}
 	defer release()
-	if att.Fencer == nil {
+	if att.Fencer.Alone() { // unless the others have just been let in
+		record, err := pt.mgr.db.Volume(ctx, pt.v.ID)
+		if err == nil {
+			err = att.Fencer.Follow(ctx, &record)
+		}
+		if err != nil {
+			return fence.Proof{}, err
+		}
+	}
+	if att.Fencer.Alone() {
 		return fence.Proof{Method: "none needed", Detail: "no other node was ever given the volume"}, nil
 	}
 	proof, err := att.Fencer.Fence(ctx, o.victim(pt.mgr.membership.Current().TTL))

@@ -12,6 +12,7 @@ import (
 
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/node/lease"
+	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
@@ -94,7 +95,7 @@ func (pt *Participant) follow(ctx context.Context) error {
 		}
 	case followOther:
 		if !pt.remote.serves(att.IO, *c, pt.mgr.membership.Incarnation()) {
-			return pt.followRemote(ctx, att.IO, *c)
+			return pt.followRemote(ctx, att, *c)
 		}
 	}
 	return nil
@@ -109,13 +110,17 @@ func isMounted(s elections.TermState) bool {
 	return s == elections.StateMounted || s == elections.StateOpen
 }
 
-func (pt *Participant) followRemote(ctx context.Context, vol *volume.Volume, c elections.Coordinator) error {
+func (pt *Participant) followRemote(ctx context.Context, att *volumes.Attachment, c elections.Coordinator) error {
+	vol := att.IO
 	address, ok := pt.mgr.membership.AddressOf(c.Node)
 	if !ok {
 		return fmt.Errorf("volume %s: its coordinator %s is no member that is known here", pt.v.Name(), c.Node)
 	}
 	limited, cancel := pt.termContext(ctx, c)
 	defer cancel()
+	if err := pt.confirmDisk(limited, att, confirmedTerm{pt.mgr.membership.Incarnation(), c.Epoch}); err != nil {
+		return err
+	}
 	was := pt.remote
 	if was.matches(c, pt.mgr.membership.Incarnation()) {
 		return pt.followVia(limited, vol, c, was)

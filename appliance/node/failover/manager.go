@@ -116,7 +116,7 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 	}
 	record := v.Record()
 	if record.Ejecting {
-		v.SetAttachment(nil, "it is being ejected; if that was cut short, eject it again")
+		v.SetAttachment(nil, "it is being ejected or replaced; if that was cut short, repeat the command")
 		return api.Errorf(api.Unavailable, "volume %s is being ejected", record.Name)
 	}
 	if record.OfflineOn(mgr.name) {

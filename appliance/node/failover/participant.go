@@ -51,6 +51,7 @@ type Participant struct {
 	interrupt context.CancelFunc // cancels the wait for an outdated coordinator; may be nil
 
 	unrecorded   *unrecordedEnd     // owned by run
+	confirmed    confirmedTerm      // owned by run
 	refusedSince time.Time          // first refusal by the coordinator; owned by run
 	remote       *remoteCoordinator // the one that the volume follows; owned by run
 	cancel       context.CancelFunc

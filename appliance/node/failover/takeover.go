@@ -47,6 +47,9 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 			err = errors.Join(err, pt.recordEnd(context.WithoutCancel(ctx)))
 		}
 	}()
+	if err := pt.confirmDisk(step, att, confirmedTerm{t.Incarnation, t.Epoch}); err != nil {
+		return err
+	}
 	for _, stage := range chooseStages(t, pt.mgr.name) {
 		if err := pt.prepare(step, stage, att, t); err != nil {
 			return err
@@ -175,7 +178,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	return own, nil
 }
 
-// recordMount stores the volume's device, file system type and UUID in the database.
+// recordMount stores the volume's device, file system type and UUID in the database, and its ID on it.
 func (mgr *Manager) recordMount(ctx context.Context, v *volumes.Volume, att *volumes.Attachment, c *coordinator.Coordinator) error {
 	record, err := mgr.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
 		r.Device, r.FileSystem = att.Device.Path, string(c.FS())
@@ -186,6 +189,10 @@ func (mgr *Manager) recordMount(ctx context.Context, v *volumes.Volume, att *vol
 		return err
 	}
 	v.SetRecord(record)
+	// A full volume must mount without it. The next term tries again.
+	if err := c.SetLabel(coordinator.VolumeLabel{ID: v.ID, UUID: record.UUID}); err != nil {
+		mgr.log.Warn("a volume's ID was not written to it", "volume", record.Name, "error", err)
+	}
 	return nil
 }
 

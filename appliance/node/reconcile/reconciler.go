@@ -114,7 +114,10 @@ func (rec *Reconciler) reconcileVolumes(ctx context.Context, stored []records.Vo
 	var errs []error
 	for _, v := range rec.volumes.All() {
 		if !slices.ContainsFunc(stored, func(r records.Volume) bool { return r.ID == v.ID }) {
-			errs = append(errs, rec.failover.TakeOffline(ctx, v, volumes.ReasonEjected), rec.volumes.Remove(v.ID))
+			errs = append(errs, rec.detach(ctx, v, volumes.ReasonEjected))
+			if rec.failover.Participant(v) == nil { // or its return would attach it twice
+				errs = append(errs, rec.volumes.Remove(v.ID))
+			}
 		}
 	}
 	for _, r := range stored {
@@ -124,7 +127,19 @@ func (rec *Reconciler) reconcileVolumes(ctx context.Context, stored []records.Vo
 			errs = append(errs, rec.UpdateVolume(ctx, v, r))
 		}
 	}
-	return errors.Join(errs...)
+	histories, err := rec.db.VolumeHistories(ctx)
+	if err == nil {
+		rec.volumes.SetHistories(histories)
+	}
+	return errors.Join(append(errs, err)...)
+}
+
+// detach takes a volume and its LUNs off line.
+func (rec *Reconciler) detach(ctx context.Context, v *volumes.Volume, reason string) error {
+	if rec.failover.Participant(v) == nil {
+		return nil
+	}
+	return errors.Join(rec.exports.DetachVolume(ctx, v, reason), rec.failover.TakeOffline(ctx, v, reason))
 }
 
 // addVolume brings a volume on line that another node has added. Without a path to its LUN it stays
@@ -142,16 +157,30 @@ func (rec *Reconciler) addVolume(ctx context.Context, r records.Volume) {
 
 // UpdateVolume applies a volume's new record. The caller holds the change lock.
 func (rec *Reconciler) UpdateVolume(ctx context.Context, v *volumes.Volume, r records.Volume) error {
-	if r.Ejecting {
-		if err := rec.failover.TakeOffline(ctx, v, "it is being ejected"); err != nil {
+	att, release := v.Borrow()
+	outdated := att != nil && att.Outdated(&r)
+	release()
+	if r.Ejecting || outdated {
+		reason := "it is being ejected or replaced"
+		if outdated {
+			reason = volumes.ReasonOutdated
+		}
+		if err := rec.detach(ctx, v, reason); err != nil {
 			return err
 		}
 	}
+	was := v.Record()
 	v.SetRecord(r)
-	att, release := v.Borrow()
-	if att == nil {
+	mayOpenNow := outdated || !was.Created.Equal(r.Created) || was.AllowUnfenced != r.AllowUnfenced
+	// A failure becomes the volume's reason, and RetryVolumes tries again.
+	if mayOpenNow && rec.failover.Participant(v) == nil && rec.failover.BringOnline(ctx, v) == nil {
+		if rec.failover.AwaitCoordinator(ctx, v) == nil {
+			rec.exports.RetryLUNs(ctx)
+		}
+	}
+	if att, release = v.Borrow(); att == nil {
 		return nil
 	}
 	defer release()
-	return att.Redirect(ctx, r.RedirectedOn(rec.name))
+	return errors.Join(att.Fencer.Follow(ctx, &r), att.Redirect(ctx, r.RedirectedOn(rec.name)))
 }

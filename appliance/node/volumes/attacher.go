@@ -88,7 +88,8 @@ func (attacher *Attacher) attachDevice(ctx context.Context, r records.Volume, de
 	if err != nil {
 		return nil, err
 	}
-	att := &Attachment{Device: dev, size: size, lun: &lunCheck{uuid: r.UUID, wake: make(chan struct{}, 1)}}
+	att := &Attachment{Device: dev, size: size, added: r.Created,
+		lun: &lunCheck{uuid: r.UUID, wake: make(chan struct{}, 1)}}
 	if r.UUID == "" { // recorded by an older release
 		att.lun.uuid = fileSystemIDs(ctx, dev.Path)[dev.Path]
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
 	"lunar/datapath/device"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
@@ -18,9 +19,10 @@ import (
 type Attachment struct {
 	Device  *device.Device
 	IO      *volume.Volume
-	Fencer  *Fencer // nil where no other node has the volume
-	size    int64   // of the device, when it was opened
-	unguard func()  // unregisters the device from the guard
+	Fencer  *Fencer   // nil on a node that is in no cluster
+	added   time.Time // Created of the record that it was opened for
+	size    int64     // of the device, when it was opened
+	unguard func()    // unregisters the device from the guard
 
 	lun          *lunCheck
 	stopWatching func() // ends the deviceWatcher
@@ -39,6 +41,14 @@ func (att *Attachment) close(ctx context.Context) (stillOpen bool, err error) {
 	att.stopWatching()
 	att.unguard()
 	return false, errors.Join(att.Fencer.close(ctx), att.Device.Close())
+}
+
+// ReasonOutdated is the OfflineReason of a volume whose attachment was outdated.
+const ReasonOutdated = "its disk or its fencing has changed since this node opened it"
+
+// Outdated reports whether the volume must be opened anew to match its present record.
+func (att *Attachment) Outdated(r *records.Volume) bool {
+	return !att.added.Equal(r.Created) || att.Fencer.leaseWithdrawn(r)
 }
 
 // Redirect turns redirected I/O on or off at the user's request.

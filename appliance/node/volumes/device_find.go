@@ -165,7 +165,8 @@ func (f *deviceFinder) byFileSystem(ctx context.Context, missing string) ([]stri
 	switch {
 	case len(found) == 0:
 		return nil, api.Errorf(api.Unavailable, "no disk path: %s", missing).
-			WithHint("check the SAN connection; the node looks again by itself")
+			WithHint("check the SAN connection; the node looks again by itself. If the disk is lost: "+
+				"lunarctl volume replace %s DEVICE", f.volume.Name)
 	case len(found) == 1 && f.accepts(found[0], device.Identity(found[0])):
 		return found, nil
 	}
@@ -190,4 +191,10 @@ func FileSystemID(dev *device.Device) string {
 // CheckSingleLUN refuses a multipath map whose paths lead to different LUNs.
 func CheckSingleLUN(ctx context.Context, dev *device.Device) error {
 	return checkMultipathMap(fileSystemIDs(ctx, withPathsBelow(dev.Path)...))
+}
+
+// Finds reports whether this node has a device with the volume's LUN and file system.
+func (attacher *Attacher) Finds(ctx context.Context, r records.Volume) bool {
+	_, err := attacher.finder(r).paths(ctx)
+	return err == nil
 }

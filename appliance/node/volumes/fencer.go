@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -17,13 +18,17 @@ import (
 func leaseMargin(ttl time.Duration) time.Duration { return max(250*time.Millisecond, ttl/20) }
 
 // Fencer keeps evicted nodes from writing to one volume, and registers this node on the LUN once
-// per incarnation. It is nil for a volume that no other node uses; all exported methods except
+// per incarnation. It is nil on a node that is in no cluster; all exported methods except
 // Register accept a nil receiver.
 type Fencer struct {
 	attacher *Attacher
 	options  fence.Options
 	lun      ReservedLUN // nil: the device has no reservations
 	check    *lunCheck   // records whether this node has its key
+
+	allowUnfenced atomic.Bool                  // as in the volume's record
+	alone         atomic.Bool                  // it has no method, so no other node gets the volume
+	method        atomic.Pointer[fence.Method] // of fencer; a registration that hangs holds mu
 
 	mu        sync.Mutex // guards what follows
 	fencer    *fence.Fencer
@@ -44,7 +49,13 @@ func (attacher *Attacher) CheckFenceable(ctx context.Context, r api.AddVolume, p
 	if !m.Shared || len(m.Others()) == 0 {
 		return nil
 	}
-	f, err := attacher.newFencer(records.Volume{Name: attacher.volumes.NameOrDefault(r.Name), AllowUnfenced: r.AllowUnfenced}, path)
+	record := records.Volume{Name: attacher.volumes.NameOrDefault(r.Name), AllowUnfenced: r.AllowUnfenced}
+	return attacher.tryFencer(ctx, record, path)
+}
+
+// tryFencer chooses a method, and registers nothing.
+func (attacher *Attacher) tryFencer(ctx context.Context, r records.Volume, path string) error {
+	f, err := attacher.newFencer(r, path)
 	if err != nil {
 		return err
 	}
@@ -54,7 +65,7 @@ func (attacher *Attacher) CheckFenceable(ctx context.Context, r api.AddVolume, p
 }
 
 // openFencer registers this node on a volume before its first I/O there. It returns nil on a
-// standalone node, and for a device without fencing while the cluster has no other node.
+// standalone node. It accepts a device without fencing while the cluster has no other node.
 func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path string, check *lunCheck) (*Fencer, error) {
 	m := attacher.membership.Current()
 	if !m.Shared {
@@ -77,7 +88,10 @@ func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path
 		return f, nil
 	case errors.Is(err, fence.ErrUnfenced) && len(m.Others()) == 0:
 		attacher.log.Warn("no other node of the cluster will be given this volume", "volume", r.Name, "reason", err)
-		return nil, f.close(ctx)
+		f.alone.Store(true)
+		return f, nil
+	case errors.Is(err, fence.ErrUnfenced):
+		err = fmt.Errorf("%w: `lunarctl volume set %s --allow-unfenced on`", err, r.Name)
 	}
 	return nil, errors.Join(err, f.close(ctx))
 }
@@ -98,6 +112,7 @@ func (attacher *Attacher) newFencer(r records.Volume, path string) (*Fencer, err
 		return nil, err
 	}
 	f.lun, f.options.LUN = lun, lun
+	f.allowUnfenced.Store(r.AllowUnfenced)
 	return f, nil
 }
 
@@ -112,7 +127,7 @@ func (f *Fencer) Register(ctx context.Context) (*fence.Fencer, error) {
 		return f.fencer, nil
 	}
 	o := f.options
-	o.Self.Incarnation = incarnation
+	o.Self.Incarnation, o.AllowUnfenced = incarnation, f.allowUnfenced.Load()
 	f.rescan() // so that every current path gets the new key
 	next, err := fence.Open(ctx, o)
 	if err == nil {
@@ -122,13 +137,14 @@ func (f *Fencer) Register(ctx context.Context) (*fence.Fencer, error) {
 		return nil, err
 	}
 	f.fencer, f.options.Self.Incarnation = next, incarnation
+	f.method.Store(new(next.Method()))
 	f.check.noKey.Store(false)
 	return next, nil
 }
 
 // Fence keeps another node from writing to the volume, and returns the proof.
 func (f *Fencer) Fence(ctx context.Context, v fence.Victim) (fence.Proof, error) {
-	if f == nil {
+	if f.Alone() {
 		return fence.Proof{}, errors.New("the volume is this node's alone")
 	}
 	fencer, err := f.Register(ctx)
@@ -141,7 +157,7 @@ func (f *Fencer) Fence(ctx context.Context, v fence.Victim) (fence.Proof, error)
 // Renew registers this node's current incarnation. If the LUN does not answer, its path counts as
 // lost and I/O is redirected to the coordinator until a later Register succeeds.
 func (f *Fencer) Renew(ctx context.Context) error {
-	if f == nil {
+	if f.Alone() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, PathLimit)
@@ -159,6 +175,9 @@ func (f *Fencer) Renew(ctx context.Context) error {
 func (f *Fencer) Describe() string {
 	if f == nil {
 		return "not needed: this node is the only one"
+	}
+	if f.alone.Load() {
+		return "none: the LUN has no reservations, so no other node can use it; " + UnfencedAdvice(f.options.Volume)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -190,12 +209,10 @@ func (f *Fencer) Method() string {
 	if f == nil {
 		return ""
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.fencer == nil {
-		return ""
+	if method := f.method.Load(); method != nil {
+		return string(*method)
 	}
-	return string(f.fencer.Method())
+	return ""
 }
 
 // MaxStall returns how long a takeover may wait for a node's late writes.

@@ -27,8 +27,9 @@ type Table struct {
 	log *slog.Logger
 	db  *cluster.DB
 
-	mu   sync.RWMutex // guards byID and each volume's record; no other lock is taken under it
-	byID map[string]*Volume
+	mu          sync.RWMutex // guards the maps and each volume's record; no other lock is taken under it
+	byID        map[string]*Volume
+	formerNames map[string]string // by ID; nil until the table has been compared with the database
 }
 
 // NewTable returns an empty table.
@@ -52,8 +53,28 @@ func (tbl *Table) Add(r records.Volume) *Volume {
 func (tbl *Table) Remove(volumeID string) error {
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
+	if v := tbl.byID[volumeID]; v != nil && tbl.formerNames != nil {
+		tbl.formerNames[volumeID] = v.record.Name
+	}
 	delete(tbl.byID, volumeID)
 	return nil
+}
+
+// SetHistories tells the table, once it matches the database, what volumes were called.
+func (tbl *Table) SetHistories(all []records.VolumeHistory) {
+	tbl.mu.Lock()
+	defer tbl.mu.Unlock()
+	tbl.formerNames = map[string]string{}
+	for i := range all {
+		tbl.formerNames[all[i].Last.ID] = all[i].Last.Name
+	}
+}
+
+// Ejected reports whether a volume is known not to be in the cluster.
+func (tbl *Table) Ejected(volumeID string) bool {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	return tbl.formerNames != nil && tbl.byID[volumeID] == nil
 }
 
 // All returns the volumes, sorted by name.
@@ -87,10 +108,16 @@ func (tbl *Table) ByID(id string) *Volume {
 	return tbl.byID[id]
 }
 
-// NameOf returns a volume's name, or the ID itself if the volume is not known.
+// NameOf returns a volume's name, or the ID itself if the volume is not known. The name of an ejected
+// volume is marked, since another may have it by now.
 func (tbl *Table) NameOf(volumeID string) string {
-	if v := tbl.ByID(volumeID); v != nil {
-		return v.Name()
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	if v := tbl.byID[volumeID]; v != nil {
+		return v.record.Name
+	}
+	if name := tbl.formerNames[volumeID]; name != "" {
+		return name + " (ejected)"
 	}
 	return volumeID
 }
@@ -163,28 +190,53 @@ func (tbl *Table) NameOrDefault(name string) string {
 
 // CheckNew refuses a name or a LUN that is a volume already, before anything is formatted.
 func (tbl *Table) CheckNew(dev *device.Device, r api.AddVolume) error {
-	id := FileSystemID(dev)
-	tbl.mu.RLock()
-	defer tbl.mu.RUnlock()
-	for _, v := range tbl.byID {
-		// Any number of disks may have one placeholder, so there the file system decides.
-		byPlaceholder := device.HasPlaceholder(dev.Path, v.record.WWID) && (v.record.UUID == "" || id == v.record.UUID)
-		// So it does for a disk without an identity, which has another name on each node.
-		nameless := device.NamedByKernel(v.record.WWID) && device.NamedByKernel(dev.WWID)
-		if device.SameLUN(v.record.WWID, dev.WWID) || byPlaceholder || nameless && id != "" && id == v.record.UUID {
-			if v.record.UUID != "" && id != v.record.UUID {
-				return api.Errorf(api.Exists,
-					"%s has the identity of volume %s (%s), but %s: two LUNs have one identity, or it was overwritten",
-					dev.Path, v.record.Name, dev.WWID, mismatchText(id, v.record.UUID)).
-					WithHint("give each LUN a serial number of its own on the array, or eject a volume that is no more")
-			}
-			return api.Errorf(api.Exists, "%s is volume %s already (%s)", dev.Path, v.record.Name, dev.WWID)
-		}
-		if v.record.Name == r.Name {
-			return api.Errorf(api.Exists, "there is a volume %s already, on %s", r.Name, v.record.Device).WithHint("choose another --name")
-		}
+	if err := tbl.checkLUNFree(dev, "", r.AllowUnfenced); err != nil {
+		return err
+	}
+	if v, _ := tbl.ByName(r.Name); v != nil {
+		return api.Errorf(api.Exists, "there is a volume %s already, on LUN %s, and %s is another disk",
+			r.Name, v.Record().WWID, dev.Path).
+			WithHint("choose another --name; or, if its disk is lost: lunarctl volume replace %s %s", r.Name, dev.Path)
 	}
 	return nil
+}
+
+// CheckNotAnother refuses the LUN of any volume but that with the given ID.
+func (tbl *Table) CheckNotAnother(dev *device.Device, volumeID string) error {
+	return tbl.checkLUNFree(dev, volumeID, false)
+}
+
+func (tbl *Table) checkLUNFree(dev *device.Device, exceptID string, allowUnfenced bool) error {
+	id := FileSystemID(dev)
+	for _, v := range tbl.All() {
+		r := v.Record()
+		// Any number of disks may have one placeholder, so there the file system decides.
+		byPlaceholder := device.HasPlaceholder(dev.Path, r.WWID) && (r.UUID == "" || id == r.UUID)
+		// So it does for a disk without an identity, which has another name on each node.
+		nameless := device.NamedByKernel(r.WWID) && device.NamedByKernel(dev.WWID)
+		same := device.SameLUN(r.WWID, dev.WWID) || byPlaceholder || nameless && id != "" && id == r.UUID
+		switch {
+		case !same || r.ID == exceptID:
+			continue
+		case id == "" || r.UUID != "" && id != r.UUID:
+			return api.Errorf(api.Exists,
+				"%s has the identity of volume %s (%s), but %s: two LUNs have one identity, or it was overwritten",
+				dev.Path, r.Name, dev.WWID, mismatchText(id, cmp.Or(r.UUID, r.FileSystem))).
+				WithHint("give each LUN a serial number of its own on the array; or, if the volume's disk is lost: "+
+					"lunarctl volume replace %s %s", r.Name, dev.Path)
+		case allowUnfenced && !r.AllowUnfenced:
+			return RefuseFencingFlag(r.Name)
+		}
+		// lunarctl knows these words, which every release has.
+		return api.Errorf(api.Exists, "%s is volume %s already (%s)", dev.Path, r.Name, dev.WWID)
+	}
+	return nil
+}
+
+// RefuseFencingFlag returns the error for an add that would have to change the fencing of a volume.
+func RefuseFencingFlag(volume string) error {
+	return api.Errorf(api.Refused, "volume %s exists, and was added without --allow-unfenced", volume).
+		WithHint("lunarctl volume set %s --allow-unfenced on", volume)
 }
 
 // Responsive reports whether the table's lock can be taken in time, for the watchdog.

@@ -50,6 +50,7 @@ type Deps struct {
 	Sessions   *export.SessionList
 	Failover   *failover.Manager
 	Reconciler *reconcile.Reconciler
+	Attacher   *volumes.Attacher
 }
 
 // Service implements server.Cluster and server.Nodes.
@@ -70,6 +71,7 @@ type Service struct {
 	sessions   *export.SessionList
 	failover   *failover.Manager
 	reconciler *reconcile.Reconciler
+	attacher   *volumes.Attacher
 
 	joining atomic.Pointer[JoinStatus] // nil: no join by credentials
 }
@@ -80,7 +82,7 @@ func NewService(d Deps) *Service {
 		name: d.Node, log: d.Log, db: d.DB, front: d.Front, jobs: d.Jobs, stateDir: d.StateDir,
 		startTasks: d.StartTasks, changes: d.Changes, events: d.Events, membership: d.Membership,
 		peers: d.Peers, volumes: d.Volumes, exports: d.Exports, sessions: d.Sessions,
-		failover: d.Failover, reconciler: d.Reconciler,
+		failover: d.Failover, reconciler: d.Reconciler, attacher: d.Attacher,
 	}
 }
 
@@ -129,7 +131,7 @@ func (svc *Service) InitCluster(ctx context.Context) (api.Cluster, error) {
 	if err := svc.switchCluster(ctx, svc.exports.DetachTargets, svc.db.Init); err != nil {
 		return api.Cluster{}, operation.APIError(err)
 	}
-	return svc.Cluster(ctx)
+	return svc.entered(ctx)
 }
 
 // JoinCluster implements server.Cluster.
@@ -146,7 +148,25 @@ func (svc *Service) JoinCluster(ctx context.Context, r api.Join) (api.Cluster, e
 	if err != nil {
 		return api.Cluster{}, operation.APIError(err)
 	}
-	return svc.Cluster(ctx)
+	return svc.entered(ctx)
+}
+
+// fencingNotesLimit bounds the look at the volumes' disks after an init or join.
+const fencingNotesLimit = 10 * time.Second
+
+// entered describes the cluster after an init or join, and names the volumes that its nodes cannot share.
+func (svc *Service) entered(ctx context.Context) (api.Cluster, error) {
+	out, err := svc.Cluster(ctx)
+	ctx, cancel := context.WithTimeout(ctx, fencingNotesLimit)
+	defer cancel()
+	all, _ := svc.db.Volumes(ctx) // the status tells the same later
+	for _, r := range all {
+		if ctx.Err() == nil && svc.attacher.LacksFencing(ctx, r) {
+			out.Notes = append(out.Notes, fmt.Sprintf("volume %s is on a LUN without reservations; "+
+				"before a second node can use it, %s", r.Name, volumes.UnfencedAdvice(r.Name)))
+		}
+	}
+	return out, err
 }
 
 // checkCanEnter checks the preconditions of init and join, before anything is taken offline.

@@ -21,6 +21,7 @@ func (a *statusBuilder) waiting(ctx context.Context, list func(context.Context) 
 	}
 	for _, w := range all {
 		a.addf(problemkind.SetupWaiting, named(w.Volume),
-			"its hooks (%d) and schedules (%d) do not run until they are approved", len(w.Hooks), len(w.Schedules))
+			"its hooks (%d), schedules (%d) and tokens (%d) do nothing until they are approved",
+			len(w.Hooks), len(w.Schedules), len(w.Tokens))
 	}
 }

@@ -97,6 +97,10 @@ var (
 		"schedule {name}", runLessOften+"; to cancel the run: lunarctl schedule pause {name}")
 	ScheduleSlow = define("schedule-slow", "schedule/{name}", warning, api.PageEvents,
 		"schedule {name}", runLessOften)
+	ScheduleNoVolume = define("schedule-no-volume", "schedule/{name}", warning, api.PageVolumes,
+		"schedule {name}", "add the volume again; or `lunarctl schedule set {name} --source VOLUME`; or pause or delete it")
+	ScheduleAwaitsRestore = define("schedule-awaits-restore", "schedule/{name}", warning, api.PageVolumes,
+		"schedule {name}", "restore the volume's images, then: lunarctl schedule resume {name}")
 	ScheduleMissed = define("schedule-missed", "schedule/{name}", warning, api.PageEvents,
 		"schedule {name}", "look for an outage, a wrong clock or a long run: lunarctl log; "+
 			"to end this alert now: lunarctl schedule run {name}")

@@ -74,3 +74,17 @@ func missedText(run *records.ScheduleRun, c *calendar) string {
 	}
 	return fmt.Sprintf("%s missed; that of %s catches up", what, c.format(run.Started))
 }
+
+// problem is problemOf, unless the schedule waits for its volume.
+func (svc *Service) problem(s *records.Schedule, c *calendar) api.Problem {
+	subject, volume := problemkind.Subject{Name: s.Name}, svc.deps.Volumes.NameOf(s.VolumeID)
+	switch {
+	case s.Paused && s.AwaitsRestore:
+		return problemkind.ScheduleAwaitsRestore.Newf(subject,
+			"volume %s: its disk was replaced, and it is not backed up until its images are back", volume)
+	case !s.Paused && svc.deps.Volumes.Ejected(s.VolumeID):
+		return problemkind.ScheduleNoVolume.Newf(subject,
+			"volume %s is not in the cluster: no %s runs until it is added again", volume, s.Task)
+	}
+	return problemOf(s, volume, c, svc.clock.now())
+}

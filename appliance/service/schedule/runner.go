@@ -272,7 +272,7 @@ func (r *nodeRunner) report(ctx context.Context, t *trackedSchedule, self record
 		t.reported = nil
 		return
 	}
-	p := problemOf(&t.record, r.svc.deps.Volumes.NameOf(t.record.VolumeID), t.calendar, r.svc.clock.now())
+	p := r.svc.problem(&t.record, t.calendar)
 	switch {
 	case t.reported != nil && *t.reported == p:
 	case p.Text == "":

@@ -128,7 +128,7 @@ func SpecOf(s *records.Schedule, volume string) api.ScheduleSpec {
 }
 
 func (svc *Service) describe(s *records.Schedule) api.Schedule {
-	volume := svc.deps.Volumes.NameOf(s.VolumeID)
+	volume, ejected := svc.deps.Volumes.NameOf(s.VolumeID), svc.deps.Volumes.Ejected(s.VolumeID)
 	out := api.Schedule{
 		ScheduleSpec: SpecOf(s, volume),
 		Volume:       volume, State: api.ScheduleIdle, Owner: s.Owner.Node,
@@ -143,13 +143,13 @@ func (svc *Service) describe(s *records.Schedule) api.Schedule {
 		out.State = api.SchedulePaused
 	case s.Current.Running:
 		out.State = api.ScheduleRunning
-	case s.Current.Number != 0 || s.Requested:
+	case s.Current.Number != 0 || s.Requested || ejected:
 		out.State = api.ScheduleWaiting
 	}
 	if c, err := calendarOf(s); err != nil {
 		out.Problem = err.Error()
-	} else if !s.Paused {
-		out.Next, out.Problem = c.next(s.Cursor), problemOf(s, volume, c, svc.clock.now()).Text
+	} else if out.Problem = svc.problem(s, c).Text; !s.Paused && !ejected {
+		out.Next = c.next(s.Cursor)
 	}
 	return out
 }
@@ -278,6 +278,7 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 	}
 	if r.Paused != nil {
 		setPaused(s, *r.Paused, svc.clock.now())
+		s.AwaitsRestore = false
 	}
 	if r.Sources != nil {
 		err = svc.setSources(ctx, s, r.Sources)

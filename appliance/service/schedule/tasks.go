@@ -72,7 +72,7 @@ func (a *taskAttempt) work(ctx context.Context) error {
 		return a.saveDatabase(ctx)
 	case v == nil:
 		return api.Errorf(api.Unavailable, "its volume is not in the cluster").
-			WithHint("if it was ejected and added again: lunarctl schedule set %s --source VOLUME", a.s.Name)
+			WithHint("add it again, or name another: lunarctl schedule set %s --source VOLUME", a.s.Name)
 	}
 	a.volume = v.Name()
 	switch a.s.Task {

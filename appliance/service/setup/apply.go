@@ -51,7 +51,7 @@ func (svc *Service) applySettings(ctx context.Context, p *Plan) error {
 	})
 	if err == nil {
 		svc.deps.Events.Record(ctx, records.Event{Kind: "volume.waiting", Volume: p.volume.Name,
-			Text: fmt.Sprintf("hooks or schedules came with volume %s, and wait for approval", p.volume.Name)})
+			Text: fmt.Sprintf("hooks, schedules or tokens came with volume %s, and wait for approval", p.volume.Name)})
 	}
 	return err
 }

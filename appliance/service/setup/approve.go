@@ -52,6 +52,10 @@ func describeWaiting(volume string, w *records.WaitingSetup) api.WaitingSetup {
 		}
 		out.Schedules = append(out.Schedules, s)
 	}
+	for _, t := range w.Tokens {
+		out.Tokens = append(out.Tokens, api.AccessToken{ID: t.ID, Name: t.Name, Role: t.Role, Volumes: []string{volume},
+			Created: t.Created, Expires: t.Expires})
+	}
 	data, _ := json.Marshal(w) // it was read from JSON
 	out.Digest = fmt.Sprintf("%.16x", sha256.Sum256(data))
 	return out
@@ -106,11 +110,15 @@ func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.Approv
 		for i := range done.Schedules {
 			w.Schedules = slices.DeleteFunc(w.Schedules, named(done.Schedules[i].Name))
 		}
+		for i := range done.Tokens {
+			w.Tokens = slices.DeleteFunc(w.Tokens, withID(done.Tokens[i].ID))
+		}
 		return nil
 	})
 	if err == nil && !done.Empty() {
 		deps.Events.Record(ctx, records.Event{Kind: "volume.approve", Volume: volume, Text: fmt.Sprintf(
-			"of volume %s, hooks (%d) and schedules (%d) were %s", volume, len(done.Hooks), len(done.Schedules), what)})
+			"of volume %s, hooks (%d), schedules (%d) and tokens (%d) were %s",
+			volume, len(done.Hooks), len(done.Schedules), len(done.Tokens), what)})
 	}
 	if len(failures) > 0 {
 		return api.Errorf(api.Refused, "these go on waiting: %s", strings.Join(failures, "; ")).
@@ -149,6 +157,13 @@ func (a *Approver) approve(
 			continue
 		}
 		done.Schedules = append(done.Schedules, s)
+	}
+	for _, t := range w.Tokens {
+		if err := a.Setups.approveToken(ctx, volumeID, t); err != nil {
+			failures = append(failures, fmt.Sprintf("token %s: %v", t.Name, err))
+			continue
+		}
+		done.Tokens = append(done.Tokens, t)
 	}
 	return done, failures
 }

@@ -204,5 +204,9 @@ func (p *Plan) addTo(w *records.WaitingSetup) {
 	for _, s := range p.waiting.Schedules {
 		w.Schedules = append(slices.DeleteFunc(w.Schedules, named(s.Name)), s)
 	}
+	for _, t := range p.waiting.Tokens {
+		w.Tokens = append(slices.DeleteFunc(w.Tokens, withID(t.ID)), t)
+	}
+	w.Tokens = w.Tokens[max(0, len(w.Tokens)-records.MaxAPITokens):]
 	slices.SortFunc(w.Schedules, func(a, b records.Schedule) int { return cmp.Compare(a.Name, b.Name) })
 }

@@ -574,7 +574,8 @@ func (svc *Service) RunSweeper(ctx context.Context) {
 	swept := map[string]time.Time{}
 	for {
 		for _, v := range svc.volumes.All() {
-			if time.Since(swept[v.ID]) > sweepAgain && svc.sweepTransfers(ctx, v) {
+			due := time.Since(swept[v.ID]) > sweepAgain || v.Record().Created.After(swept[v.ID]) // it has returned
+			if due && svc.sweepTransfers(ctx, v) {
 				swept[v.ID] = time.Now()
 			}
 		}

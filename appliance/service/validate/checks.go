@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/fence"
 	"lunar/appliance/node/networks"
+	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
 	"lunar/netft/network"
 )
@@ -288,6 +289,9 @@ func (ck *clusterChecker) diskPaths() {
 		for _, node := range ck.storageNodes() {
 			v, ok := ck.facts[node].Volumes[id]
 			switch {
+			case v.State == api.StateAbsent && strings.Contains(v.Reason, fence.ErrUnfenced.Error()):
+				bad = append(bad, failure(volumes.UnfencedAdvice(name),
+					"%s reaches the LUN of %s, but cannot be fenced from it", node, name))
 			case !ok || v.State == api.StateAbsent:
 				bad = append(bad,
 					failure("make the LUN visible there (zoning, initiator, multipath); `lunarctl volume show` tells when it is",
@@ -401,7 +405,7 @@ func (ck *clusterChecker) reservations() {
 					"%s is fenced by lease, the weaker way", name))
 			bad = append(bad, ck.stallFindings(id, name)...)
 		case len(methods) == 0 && len(ck.storageNodes()) > 1:
-			bad = append(bad, warning("`lunarctl volume show` tells more", "nothing fences %s yet", name))
+			bad = append(bad, warning(volumes.UnfencedAdvice(name), "nothing fences %s yet", name))
 		}
 	})
 	good := "every volume is fenced by reservations or an agent"

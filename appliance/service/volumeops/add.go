@@ -31,68 +31,116 @@ func (svc *Service) AddVolume(ctx context.Context, r api.AddVolume) (api.Volume,
 		return api.Volume{}, err
 	}
 	defer end()
-	v, err := svc.addVolume(ctx, r)
+	v, notes, err := svc.addVolume(ctx, r)
 	if err != nil {
 		return api.Volume{}, operation.APIError(adviseFormat(err))
 	}
 	record := v.Record()
 	svc.events.Record(ctx, records.Event{Kind: "volume.add", Volume: record.Name,
 		Text: fmt.Sprintf("device %s is volume %s, %s", record.Device, record.Name, record.FileSystem)})
-	return svc.describe(ctx, v), nil
+	out := svc.describe(ctx, v)
+	out.Notes = notes
+	return out, nil
 }
 
-func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (*volumes.Volume, error) {
-	dev, err := device.Open(r.Device)
+// openDisk opens a device to probe and format it. An attachment opens it again.
+func openDisk(ctx context.Context, path string) (*device.Device, error) {
+	dev, err := device.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, api.Errorf(api.NotFound, "there is no device %s", r.Device).WithHint("`lsblk` lists the block devices")
+		return nil, api.Errorf(api.NotFound, "there is no device %s", path).WithHint("`lsblk` lists the block devices")
 	}
 	if err != nil {
 		return nil, err
 	}
-	// dev only serves to probe and format. The attachment opens the device again.
-	defer func() { _ = dev.Close() }()
 	if err := volumes.CheckSingleLUN(ctx, dev); err != nil {
+		_ = dev.Close()
 		return nil, err
 	}
-	if device.ReportsPlaceholder(dev.Path) {
-		if err := svc.peers.Require(ctx, api.FeaturePlaceholderSerials); err != nil {
-			return nil, err
-		}
+	return dev, nil
+}
+
+// requirePlaceholders refuses a device whose serial number is a placeholder while a node would take it for an identity.
+func (svc *Service) requirePlaceholders(ctx context.Context, dev *device.Device) error {
+	if !device.ReportsPlaceholder(dev.Path) {
+		return nil
+	}
+	return svc.peers.Require(ctx, api.FeaturePlaceholderSerials)
+}
+
+func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.Volume, notes []string, err error) {
+	dev, err := openDisk(ctx, r.Device)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer func() { _ = dev.Close() }()
+	if err := svc.requirePlaceholders(ctx, dev); err != nil {
+		return nil, nil, err
 	}
 	if v := svc.movedTo(dev, r); v != nil {
+		if r.AllowUnfenced && !v.Record().AllowUnfenced {
+			return nil, nil, volumes.RefuseFencingFlag(r.Name)
+		}
 		err := svc.adoptLUN(ctx, v, dev)
-		return v, err
+		return v, nil, err
 	}
-	if err := svc.volumes.CheckNew(dev, r); err != nil {
-		return nil, err
+	if err := svc.prepare(ctx, dev, r); err != nil {
+		return nil, nil, err
 	}
-	if err := svc.attacher.CheckFenceable(ctx, r, dev.Path); err != nil {
-		return nil, err
+	record := records.Volume{Name: svc.volumes.NameOrDefault(r.Name), WWID: dev.WWID, UUID: volumes.FileSystemID(dev),
+		Device: dev.Path, AllowUnfenced: r.AllowUnfenced}
+	if notes, err = svc.chooseID(ctx, dev, &record, r.Format != ""); err != nil {
+		return nil, nil, err
 	}
-	if err := svc.format(ctx, dev, r); err != nil {
-		return nil, err
+	if svc.volumes.ByID(record.ID) != nil {
+		return nil, nil, api.Errorf(api.Busy, "node %s has not given the volume up since it was ejected", svc.name).
+			WithHint("close its files there, and try again")
 	}
-	if err := svc.checkNotCopy(dev); err != nil {
-		return nil, err
+	if record, err = svc.db.AddVolume(ctx, record); err != nil {
+		return nil, nil, err
 	}
-	record, err := svc.db.AddVolume(ctx, records.Volume{Name: svc.volumes.NameOrDefault(r.Name),
-		WWID: dev.WWID, UUID: volumes.FileSystemID(dev),
-		Device: dev.Path, AllowUnfenced: r.AllowUnfenced})
-	if err != nil {
-		return nil, err
-	}
-	v := svc.volumes.Add(record)
-	v.AllowForeign.Store(r.Force)
-	defer v.AllowForeign.Store(false)
-	if err = svc.failover.BringOnline(ctx, v); err == nil {
-		err = svc.failover.AwaitCoordinator(ctx, v)
-	}
-	if err != nil {
+	v = svc.volumes.Add(record)
+	if err := svc.start(ctx, v, r.Force); err != nil {
 		ctx = context.WithoutCancel(ctx)
-		return nil, errors.Join(explainMount(dev, err), svc.failover.TakeOffline(ctx, v, "it was not added"),
+		return nil, nil, errors.Join(explainMount(dev, err), svc.failover.TakeOffline(ctx, v, "it was not added"),
 			svc.db.RemoveVolume(ctx, record.ID), svc.volumes.Remove(record.ID))
 	}
-	return v, nil
+	if r.Format != "" {
+		return v, notes, nil
+	}
+	switch waiting, err := svc.carrier.Sync(ctx, v); {
+	case err != nil:
+		notes = append(notes, fmt.Sprintf("the setup on its disk is not taken in yet: %v", err))
+	case waiting:
+		notes = append(notes, "hooks, schedules or tokens came with it, and wait: lunarctl volume approve "+record.Name)
+	}
+	if record, err := svc.db.Volume(ctx, v.ID); err == nil { // with the settings from its disk
+		v.SetRecord(record)
+	}
+	return v, notes, nil
+}
+
+// prepare refuses a device that cannot become another volume, and formats it if requested.
+func (svc *Service) prepare(ctx context.Context, dev *device.Device, r api.AddVolume) error {
+	if err := svc.volumes.CheckNew(dev, r); err != nil {
+		return err
+	}
+	if err := svc.attacher.CheckFenceable(ctx, r, dev.Path); err != nil {
+		return err
+	}
+	if err := svc.format(ctx, dev, r); err != nil {
+		return err
+	}
+	return svc.checkNotCopy(dev)
+}
+
+// start brings a volume online on a disk that is new to it, with force also one that another cluster owns.
+func (svc *Service) start(ctx context.Context, v *volumes.Volume, force bool) error {
+	v.AllowForeign.Store(force)
+	defer v.AllowForeign.Store(false)
+	if err := svc.failover.BringOnline(ctx, v); err != nil {
+		return err
+	}
+	return svc.failover.AwaitCoordinator(ctx, v)
 }
 
 // format creates the file system if requested. It refuses a device that is in use and, without

@@ -61,7 +61,7 @@ func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 	row := api.VolumeNode{Node: svc.name}
 	row.State, row.StateReason = att.State()
 	row.Reason = row.ReasonText()
-	row.Counters = att.Counters()
+	row.Counters, row.FencingMethod = att.Counters(), att.Fencer.Method()
 	row.DeviceSize, _ = att.DeviceSize()
 	return row
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync"
 
@@ -25,9 +26,15 @@ type Reconciler interface {
 	UpdateVolume(ctx context.Context, v *volumes.Volume, r records.Volume) error
 }
 
+// SetupCarrier keeps a volume's setup on its disk.
+type SetupCarrier interface {
+	Sync(ctx context.Context, v *volumes.Volume) (waiting bool, err error)
+}
+
 // Deps holds the arguments of NewService.
 type Deps struct {
 	Node       string // this node's name
+	Log        *slog.Logger
 	DB         *cluster.DB
 	Jobs       *operation.JobList
 	Shutdown   *operation.Shutdown
@@ -43,11 +50,15 @@ type Deps struct {
 	Reconciler Reconciler
 	Alerts     Alerts
 	GrowSocket string // of the service that grows ext4; empty: there is none
+
+	Carrier      SetupCarrier
+	AwaitRestore func(ctx context.Context, volumeID string) (paused []string, err error) // pauses its backups
 }
 
 // Service answers the API's calls about volumes.
 type Service struct {
 	name       string
+	log        *slog.Logger
 	db         *cluster.DB
 	jobs       *operation.JobList
 	shutdown   *operation.Shutdown
@@ -63,15 +74,19 @@ type Service struct {
 	reconciler Reconciler
 	alerts     Alerts
 	growSocket string
+
+	carrier      SetupCarrier
+	awaitRestore func(ctx context.Context, volumeID string) ([]string, error)
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
-		name: d.Node, db: d.DB, jobs: d.Jobs, shutdown: d.Shutdown, changes: d.Changes,
+		name: d.Node, log: d.Log, db: d.DB, jobs: d.Jobs, shutdown: d.Shutdown, changes: d.Changes,
 		events: d.Events, membership: d.Membership, peers: d.Peers, volumes: d.Volumes,
 		holds: d.Holds, attacher: d.Attacher, exports: d.Exports, failover: d.Failover,
 		reconciler: d.Reconciler, alerts: d.Alerts, growSocket: d.GrowSocket,
+		carrier: d.Carrier, awaitRestore: d.AwaitRestore,
 	}
 }
 
@@ -117,7 +132,7 @@ func (svc *Service) describe(ctx context.Context, v *volumes.Volume) api.Volume 
 	r := v.Record()
 	out := api.Volume{
 		Name: r.Name, WWID: r.WWID, Device: r.Device, FileSystem: r.FileSystem, Epoch: r.Epoch, Created: r.Created,
-		State: api.StateAbsent, AutoGrow: r.AutoGrow,
+		State: api.StateAbsent, AutoGrow: r.AutoGrow, AllowUnfenced: r.AllowUnfenced,
 	}
 	att, release := v.Borrow()
 	if att == nil {
@@ -180,6 +195,12 @@ func (svc *Service) EjectVolume(ctx context.Context, name string) error {
 	}
 	if err := svc.failover.CoordinateHere(ctx, v); err != nil {
 		return err
+	}
+	if svc.failover.Coordinates(v) {
+		if _, err := svc.carrier.Sync(ctx, v); err != nil { // a full volume must come out too
+			svc.events.Record(ctx, records.Event{Kind: "volume.setup", Volume: name,
+				Text: fmt.Sprintf("volume %s: another cluster would find an older setup on its disk: %v", name, err)})
+		}
 	}
 	if err := svc.awaitOthersDetached(ctx, v); err != nil {
 		return operation.APIError(errors.Join(err, svc.setEjecting(context.WithoutCancel(ctx), v, false)))
@@ -244,7 +265,7 @@ func (svc *Service) awaitUnmounted(ctx context.Context, volumeID string) error {
 		return view.Assignments[volumeID].Coordinator == nil
 	})
 	if lease.IsViewTimeout(err) {
-		return fmt.Errorf("the volume is ejected, but node %s has not unmounted it yet: %w",
+		return fmt.Errorf("node %s has not unmounted the volume yet: %w",
 			view.Assignments[volumeID].Coordinator.Node, err)
 	}
 	return err

@@ -44,6 +44,7 @@ var fieldFeatures = map[string]string{
 
 	"schedule.readPercent":        api.FeatureBackupVerify,
 	"volume.hooks{}.backupExempt": api.FeatureBackupExempt,
+	"schedule.awaitsRestore":      api.FeatureVolumeReplace,
 }
 
 // restoredFields has the fields that release 5f3984c may drop, and why nothing is lost.

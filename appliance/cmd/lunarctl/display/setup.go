@@ -24,6 +24,10 @@ func Waiting(out io.Writer, w *api.WaitingSetup) error {
 		paused := map[bool]string{true: "paused, "}[s.State == api.SchedulePaused]
 		_, _ = fmt.Fprintf(&text, "Schedule %q: %s%s\n", s.Name, paused, settings(s.ScheduleSpec, "name"))
 	}
+	for i := range w.Tokens {
+		t := &w.Tokens[i]
+		_, _ = fmt.Fprintf(&text, "Token %q: %s\n", t.Name, settings(t, "name"))
+	}
 	_, err := io.WriteString(out, text.String())
 	return err
 }

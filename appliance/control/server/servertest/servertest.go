@@ -33,6 +33,7 @@ type serverBackends interface {
 	server.Alerts
 	server.Capacity
 	server.SnapshotSpace
+	server.VolumeDisks
 	server.Console
 	server.ImageSnapshots
 	server.Attachments

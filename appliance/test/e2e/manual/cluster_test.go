@@ -98,6 +98,24 @@ func (s *exampleCluster) addSpareVolume() {
 	s.nodes[0].Await("test -e files/Volume1/db.img")
 }
 
+// loseDisk serves a mapped and backed up volume, and then leaves the nodes a blank disk under its disk's name.
+func (s *exampleCluster) loseDisk() {
+	s.serve()
+	first := s.nodes[0]
+	first.Values["/mnt/backup"] = s.lab.Path("backups")
+	first.Values["/dev/disk/by-id/NEW-DISK"] = first.Values["/dev/disk/by-id/SOME-DISK"]
+	first.Run("mkdir /mnt/backup", "lunarctl image delete Volume1/vm1.img", "lunarctl target map "+iqn+" Volume1/db.img",
+		"lunarctl schedule create nightly backup Volume1 --when '0 0 29 2 *' --keep 2 --to /mnt/backup",
+		"lunarctl schedule run nightly")
+	for _, node := range s.nodes {
+		node.Await("lunarctl volume offline Volume1")
+	}
+	first.Run("blkdiscard -f /dev/disk/by-id/SOME-DISK")
+	for _, node := range s.nodes {
+		node.Run("blockdev --flushbufs /dev/disk/by-id/SOME-DISK", "! lunarctl volume online Volume1")
+	}
+}
+
 // serve starts the nodes, joins them if there are several, and adds the volume.
 func (s *exampleCluster) serve() {
 	s.start()

@@ -104,7 +104,11 @@ var scenarios = map[string]pageScenario{
 		"Create a cluster": func(s *exampleCluster) { s.join(s.nodes[2:]); s.addVolume() },
 		"Live migration":   (*exampleCluster).checkMigration,
 	}},
-	"recovery.md": {nodes: 3, setup: (*exampleCluster).serve, after: map[string]func(*exampleCluster){
+	"recovery.md": {nodes: 3, setup: (*exampleCluster).loseDisk, after: map[string]func(*exampleCluster){
+		"A disk is lost": func(s *exampleCluster) {
+			s.nodes[2].Await("qemu-io -f raw -c 'read -P 7 1M 4M' files/Volume1/db.img")
+			s.nodes[0].Await("lunarctl target show " + iqn + " | grep -i 'db.img.*online'")
+		},
 		"A node fails": func(s *exampleCluster) {
 			s.nodes[2].Kill()
 			s.nodes[0].Await("lunarctl node list | grep -i '^n3 .*down'")

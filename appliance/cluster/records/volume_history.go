@@ -1,0 +1,176 @@
+package records
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"lunar/appliance/cluster/store"
+)
+
+const (
+	maxEjected = 256 // histories of ejected volumes; the oldest is forgotten
+	maxRetired = 16  // replaced LUNs in a history
+
+	// epochGap is the number of epochs that stay unused when a volume returns or gets another disk. So
+	// a node can tell that the epoch after one that it knows belongs to the disk that it has open.
+	epochGap = 1
+)
+
+// VolumeHistory is what a cluster remembers of a volume beyond its record, also once it is ejected.
+// It has a key of its own, which older releases leave alone.
+type VolumeHistory struct {
+	Last    Volume    `json:"last"`              // the record when the history was written
+	Ejected time.Time `json:"ejected,omitzero"`  // zero also if an older release has ejected it
+	Retired []string  `json:"retired,omitempty"` // the WWIDs of its replaced LUNs
+
+	Written []string `json:"written,omitempty"` // hashes of the last setups stored on its disk
+	Tokens  []string `json:"tokens,omitempty"`  // IDs of the tokens that it has had
+}
+
+// DeriveVolumeID returns the ID of a file system that has never been a volume.
+func DeriveVolumeID(uuid string) string { return fmt.Sprintf("%.8x", sha256.Sum256([]byte(uuid))) }
+
+// VolumeHistories returns all histories, the one that was written last first.
+func (c *Catalog) VolumeHistories(ctx context.Context) ([]VolumeHistory, error) {
+	stored, err := c.storedHistories(ctx)
+	return store.Values(stored), err
+}
+
+func (c *Catalog) storedHistories(ctx context.Context) ([]store.Record[VolumeHistory], error) {
+	stored, _, err := store.List[VolumeHistory](ctx, c.kv, store.VolumeHistoryKeys,
+		clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortDescend))
+	return stored, err
+}
+
+// VolumeHistory returns a volume's history, which may be empty.
+func (c *Catalog) VolumeHistory(ctx context.Context, id string) (VolumeHistory, error) {
+	h, err := c.storedHistory(ctx, id)
+	return h.Value, err
+}
+
+func (c *Catalog) storedHistory(ctx context.Context, id string) (store.Record[VolumeHistory], error) {
+	h, err := store.Get[VolumeHistory](ctx, c.kv, store.VolumeHistoryKeys+id)
+	if errors.Is(err, store.ErrNotFound) {
+		h.Key, err = store.VolumeHistoryKeys+id, nil
+	}
+	return h, err
+}
+
+// historyOp returns the operation that stores h.
+func historyOp(h *store.Record[VolumeHistory]) (clientv3.Op, error) {
+	if h.Revision == 0 {
+		return store.PutOp(h.Key, &h.Value)
+	}
+	return h.PutOp()
+}
+
+// UpdateVolumeHistory changes the history of a volume of the cluster; change may run several times.
+func (c *Catalog) UpdateVolumeHistory(ctx context.Context, id string, change func(*VolumeHistory)) error {
+	return store.RetryOnConflict(func() (bool, error) {
+		r, err := store.Get[Volume](ctx, c.kv, store.VolumeKeys+id)
+		if err != nil {
+			return false, err
+		}
+		h, err := c.storedHistory(ctx, id)
+		if err != nil {
+			return false, err
+		}
+		h.Value.Last = r.Value
+		change(&h.Value)
+		op, err := historyOp(&h)
+		if err != nil {
+			return false, err
+		}
+		return c.kv.Commit(ctx, []clientv3.Cmp{r.Unchanged(), h.Unchanged()}, op)
+	})
+}
+
+// resume gives a volume that returns its settings, and an epoch beyond all that it has had.
+func (c *Catalog) resume(ctx context.Context, v *Volume, h *store.Record[VolumeHistory]) error {
+	last := &h.Value.Last
+	if !h.Value.Ejected.IsZero() {
+		v.Epoch = last.Epoch + epochGap
+		v.AutoGrow, v.Images, v.Redirected = last.AutoGrow, last.Images, last.Redirected
+		v.UnfinishedBackups = last.UnfinishedBackups
+		return nil
+	}
+	// An older release has ejected it. Each term since the history was written took a revision.
+	_, now, err := store.List[struct{}](ctx, c.kv, store.VolumeKeys)
+	v.Epoch = last.Epoch + uint64(max(0, now-h.Revision)) + epochGap
+	return err
+}
+
+// ejectionOps returns the operations that remember an ejected volume, and their condition.
+func (c *Catalog) ejectionOps(ctx context.Context, v *Volume) ([]clientv3.Op, clientv3.Cmp, error) {
+	h, err := c.storedHistory(ctx, v.ID)
+	if err != nil {
+		return nil, h.Unchanged(), err
+	}
+	others, err := c.storedHistories(ctx)
+	if err != nil {
+		return nil, h.Unchanged(), err
+	}
+	h.Value.Last, h.Value.Ejected = *v, time.Now().UTC()
+	op, err := historyOp(&h)
+	ops := []clientv3.Op{op}
+	others = slices.DeleteFunc(others, func(o store.Record[VolumeHistory]) bool {
+		return o.Value.Ejected.IsZero() || o.Key == h.Key
+	})
+	if len(others) >= maxEjected {
+		ops = append(ops, clientv3.OpDelete(others[len(others)-1].Key))
+	}
+	return ops, h.Unchanged(), err
+}
+
+// ReplaceVolumeDisk gives a volume the WWID, UUID and Device of disk, and ends Ejecting. It returns
+// ErrExists if another volume uses that LUN.
+func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume) (v Volume, err error) {
+	err = store.RetryOnConflict(func() (bool, error) {
+		r, err := store.Get[Volume](ctx, c.kv, store.VolumeKeys+id)
+		if err != nil {
+			return false, err
+		}
+		h, err := c.storedHistory(ctx, id)
+		if err != nil {
+			return false, err
+		}
+		guards, ops := []clientv3.Cmp{r.Unchanged(), h.Unchanged()}, []clientv3.Op{}
+		if old := r.Value.WWID; old != disk.WWID {
+			if err := c.checkAbsent(ctx, store.WWIDKeys+disk.WWID, "a volume on LUN "+disk.WWID); err != nil {
+				return false, err
+			}
+			guards = append(guards, store.Absent(store.WWIDKeys+disk.WWID))
+			ops = append(ops, clientv3.OpDelete(store.WWIDKeys+old), clientv3.OpPut(store.WWIDKeys+disk.WWID, id))
+			retired := slices.DeleteFunc(h.Value.Retired, func(wwid string) bool { return wwid == disk.WWID })
+			h.Value.Retired = append(retired[max(0, len(retired)-maxRetired+1):], old)
+		}
+		r.Value.takeDisk(&disk)
+		v, h.Value.Last = r.Value, r.Value
+		record, err := r.PutOp()
+		history, historyErr := historyOp(&h)
+		if err := errors.Join(err, historyErr); err != nil {
+			return false, err
+		}
+		return c.kv.Commit(ctx, guards, append(ops, record, history)...)
+	})
+	if err != nil {
+		return v, fmt.Errorf("cluster: replace the disk of volume %s: %w", id, err)
+	}
+	return v, nil
+}
+
+func (v *Volume) takeDisk(disk *Volume) {
+	if v.UUID != disk.UUID {
+		v.PendingRepair, v.UnfinishedBackups = nil, nil
+	}
+	v.WWID, v.UUID, v.Device = disk.WWID, disk.UUID, disk.Device
+	v.AllowUnfenced = disk.AllowUnfenced
+	v.Created, v.Ejecting = time.Now().UTC(), false
+	v.Epoch += epochGap
+}

@@ -1,0 +1,109 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"lunar/appliance/api"
+)
+
+func (c volumeCommands) replaceCommand() *cobra.Command {
+	var r api.ReplaceVolume
+	cmd := c.verb("replace VOLUME DEVICE [--erase] [--force] [--allow-unfenced]", "Put a disk in a lost one's place", 2,
+		func(ctx context.Context, args []string) error {
+			r.Device = args[1]
+			var v api.ReplacedVolume
+			err := c.withProgress(ctx, r.Device, func() (err error) {
+				v, err = c.client.ReplaceVolume(ctx, args[0], r)
+				return err
+			})
+			return firstError(err, func() error { return c.printOne(v, "%s", replacedText(&v)) })
+		})
+	cmd.Long = "Put a blank disk, or a copy of the volume on another LUN, in the place of a lost disk. The volume keeps\n" +
+		"its name, schedules, tokens, hooks and LUNs. Its backup schedules are paused until you resume them."
+	cmd.Flags().BoolVar(&r.Erase, "erase", false, "make a new file system: what the device holds is lost")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "also if the old disk works, or an absent node may still write to it")
+	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
+	return cmd
+}
+
+const allowUnfencedHelp = "share a device without reservations: a node that is out is then only waited for"
+
+func replacedText(v *api.ReplacedVolume) string {
+	text := fmt.Sprintf("%s is on %s now", v.Name, v.Device)
+	if v.Blank {
+		text += ", and empty: `lunarctl backup restore` brings its images back, and their LUNs with them"
+	}
+	for _, name := range v.Paused {
+		text += fmt.Sprintf("\nschedule %s is paused, so that no good backup expires; once the images are right: "+
+			"lunarctl schedule resume %s", name, name)
+	}
+	return text
+}
+
+func (c volumeCommands) setCommand() *cobra.Command {
+	var allow string
+	cmd := c.verb("set VOLUME --allow-unfenced on|off", "Change how a volume is fenced, while it is in use", 1,
+		func(ctx context.Context, args []string) error {
+			if allow == "" {
+				return usagef("give --allow-unfenced on or off")
+			}
+			on, err := parseOnOff(allow)
+			if err != nil {
+				return err
+			}
+			v, err := c.client.SetFencing(ctx, args[0], api.SetFencing{AllowUnfenced: on})
+			if err != nil {
+				return err
+			}
+			if v.Fencing == "" {
+				return c.printOne(v, "%s: allow-unfenced is %s", v.Name, allow)
+			}
+			return c.printOne(v, "%s: allow-unfenced is %s\nfencing: %s", v.Name, allow, v.Fencing)
+		})
+	cmd.Flags().StringVar(&allow, "allow-unfenced", "", "on: "+allowUnfencedHelp)
+	return cmd
+}
+
+func (c volumeCommands) eject(ctx context.Context, args []string) error {
+	text := args[0] + " is ejected"
+	// Only a device that this node has open, without an alarm, is known to hold the volume.
+	v, err := c.client.Volume(ctx, args[0])
+	if err == nil && v.State != api.StateAbsent && len(v.Alarms) == 0 {
+		// mount needs the type if the device has stale signatures
+		text += fmt.Sprintf("; its device can be mounted on any Linux: mount -t %s %s /mnt", v.FileSystem, v.Device)
+	}
+	if waiting := c.dependents(ctx, args[0]); len(waiting) > 0 {
+		text += "\nthese wait until it is added again: " + strings.Join(waiting, ", ")
+	}
+	if err := c.client.EjectVolume(ctx, args[0]); err != nil {
+		return err
+	}
+	return c.printDone("%s", text)
+}
+
+// dependents names a volume's schedules and tokens, as far as the caller may see them.
+func (c volumeCommands) dependents(ctx context.Context, volume string) (names []string) {
+	schedules, _ := c.client.Schedules(ctx)
+	for i := range schedules {
+		if schedules[i].Volume == volume {
+			names = append(names, "schedule "+schedules[i].Name)
+		}
+	}
+	tokens, _ := c.client.APITokens(ctx)
+	for i := range tokens {
+		if slices.Contains(tokens[i].Volumes, volume) {
+			names = append(names, "token "+tokens[i].Name)
+		}
+	}
+	return names
+}
+
+// noteLines returns each note on a line of its own, to follow a line of output.
+func noteLines(notes []string) string {
+	return strings.Join(append([]string{""}, notes...), "\n")
+}

@@ -1,0 +1,230 @@
+package daemon
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/records"
+	"lunar/internal/eventually"
+)
+
+// equip gives Volume1 a backup schedule, a hook, auto-grow and the tokens "kept" and "revoked". It returns the
+// schedule's destination.
+func (b *testNode) equip() string {
+	b.t.Helper()
+	c, ctx, to := b.client, b.t.Context(), b.t.TempDir()
+	_, err := c.CreateSchedule(ctx, api.ScheduleSpec{Name: "nightly", Task: api.TaskBackup, Sources: []string{"Volume1"},
+		When: "0 0 29 2 *", Keep: "2", To: to})
+	must(b.t, err)
+	_, err = c.SetHook(ctx, api.Hook{Image: "Volume1/a.img", Before: "true", After: "true"})
+	must(b.t, err)
+	must(b.t, c.SetAutoGrow(ctx, "Volume1", true))
+	for _, name := range []string{"kept", "revoked"} {
+		_, err = c.CreateAPIToken(ctx, api.CreateAPIToken{Name: name, Role: "viewer", Volumes: []string{"Volume1"}})
+		must(b.t, err)
+	}
+	return to
+}
+
+// runNightly runs that schedule, and checks that it leaves so many points in one folder, the newest an increment or not.
+func (b *testNode) runNightly(to string, points int, full bool) {
+	b.t.Helper()
+	_, err := b.client.RunSchedule(b.t.Context(), "nightly")
+	must(b.t, err)
+	all, err := b.client.BackupPoints(b.t.Context(), to, "", "")
+	must(b.t, err)
+	folders, _ := filepath.Glob(to + "/Volume1-*")
+	if len(all) != points || len(folders) != 1 || all[points-1].Images[0].Full != full {
+		b.t.Fatalf("folders %v, points %+v", folders, all)
+	}
+}
+
+func (b *testNode) addDisk(r api.AddVolume, note string) {
+	b.t.Helper()
+	v, err := b.client.AddVolume(b.t.Context(), r)
+	must(b.t, err)
+	if notes := strings.Join(v.Notes, "\n"); !strings.Contains(notes, note) || note == "" && notes != "" {
+		b.t.Fatalf("notes %q, want %q", notes, note)
+	}
+}
+
+// wantSetup checks what is in effect, given as words.
+func (b *testNode) wantSetup(volume, want string) {
+	b.t.Helper()
+	c, ctx := b.client, b.t.Context()
+	var got []string
+	v, err := c.Volume(ctx, volume)
+	if must(b.t, err); v.AutoGrow {
+		got = append(got, "auto-grow")
+	}
+	if _, err := c.Hook(ctx, volume+"/a.img"); err == nil {
+		got = append(got, "hook")
+	}
+	schedules, err := c.Schedules(ctx)
+	must(b.t, err)
+	for _, s := range schedules {
+		if s.Volume == volume {
+			got = append(got, s.Name)
+		}
+	}
+	tokens, err := c.APITokens(ctx)
+	must(b.t, err)
+	for _, token := range tokens {
+		if slices.Equal(token.Volumes, []string{volume}) {
+			got = append(got, token.Name)
+		}
+	}
+	if strings.Join(got, " ") != want {
+		b.t.Fatalf("%s has %v, want %q", volume, got, want)
+	}
+}
+
+func (b *testNode) approveAll() {
+	b.t.Helper()
+	w, err := b.client.WaitingSetup(b.t.Context(), "Volume1")
+	must(b.t, err)
+	must(b.t, b.client.ApproveSetup(b.t.Context(), "Volume1", api.ApproveSetup{Digest: w.Digest}))
+}
+
+func TestVolumeReturnsAfterEject(t *testing.T) {
+	b, device := newBackupNode(t, "a.img")
+	c, ctx, to := b.client, t.Context(), b.equip()
+	b.runNightly(to, 1, true)
+	before, err := c.Volume(ctx, "Volume1")
+	must(t, err)
+	must(t, c.EjectVolume(ctx, "Volume1"))
+	must(t, c.RevokeAPIToken(ctx, "revoked"))
+	c = b.restart()
+	b.awaitProblem("schedule-no-volume", true)
+	s, err := c.Schedule(ctx, "nightly")
+	if err != nil || s.Volume != "Volume1 (ejected)" || s.State != api.ScheduleWaiting || !s.Next.IsZero() {
+		t.Fatalf("%+v, %v", s, err)
+	}
+	b.addDisk(api.AddVolume{Device: b.disk(), Format: "xfs"}, "")
+	b.wantSetup("Volume1", "") // the name alone inherits nothing
+	must(t, c.EjectVolume(ctx, "Volume1"))
+
+	b.addDisk(api.AddVolume{Device: device}, "it was volume Volume1")
+	b.wantSetup("Volume1", "auto-grow hook nightly kept")
+	b.awaitProblem("schedule-no-volume", false)
+	if after, err := c.Volume(ctx, "Volume1"); err != nil || after.Epoch < before.Epoch+2 {
+		t.Errorf("epoch %d after %d, %v", after.Epoch, before.Epoch, err)
+	}
+	if w, err := b.client.WaitingSetup(ctx, "Volume1"); err != nil || w.Digest != "" {
+		t.Errorf("waiting: %+v, %v", w, err)
+	}
+	b.runNightly(to, 2, false)
+}
+
+// The volume has a random ID, as from an older release, which only its label can tell.
+func TestVolumeMovesToAnotherCluster(t *testing.T) {
+	first, ctx := newTestNode(t), t.Context()
+	first.start()
+	device := first.disk()
+	must(t, exec.Command("mkfs.xfs", "-q", device).Run())
+	_, err := first.daemon.db.AddVolume(ctx, records.Volume{Name: "Volume1", WWID: wwidOf(t, device)})
+	must(t, err)
+	first.restart()
+	first.createImages("a.img")
+	to := first.equip()
+	first.runNightly(to, 1, true)
+	first.runNightly(to, 2, false)
+	must(t, first.client.EjectVolume(ctx, "Volume1"))
+
+	second := newTestNode(t)
+	second.start()
+	second.addDisk(api.AddVolume{Device: device}, "volume approve Volume1")
+	second.wantSetup("Volume1", "auto-grow")
+	second.approveAll()
+	second.wantSetup("Volume1", "auto-grow hook nightly kept revoked")
+	second.runNightly(to, 2, false) // the first cluster's oldest point expires
+	must(t, second.client.RevokeAPIToken(ctx, "revoked"))
+	must(t, second.client.EjectVolume(ctx, "Volume1"))
+
+	// Neither cluster's revocation is undone by the other.
+	must(t, first.client.RevokeAPIToken(ctx, "kept"))
+	first.addDisk(api.AddVolume{Device: device}, "it was volume Volume1")
+	first.approveAll()
+	first.wantSetup("Volume1", "auto-grow hook nightly")
+}
+
+func TestVolumeAfterRestoredDatabase(t *testing.T) {
+	b, ctx := newTestNode(t).inCluster(), t.Context()
+	c := b.start()
+	_, err := c.InitCluster(ctx)
+	must(t, err)
+	b.addDisk(api.AddVolume{Device: b.disk(), Format: "xfs"}, "")
+	b.createImages("a.img")
+	_, err = c.CreateAPIToken(ctx, api.CreateAPIToken{Name: "early", Role: "viewer", Volumes: []string{"Volume1"}})
+	must(t, err)
+	var saved, out bytes.Buffer
+	_, err = c.SaveCluster(ctx, &saved)
+	must(t, err)
+	file := filepath.Join(t.TempDir(), "saved")
+	must(t, os.WriteFile(file, saved.Bytes(), 0o600))
+	b.awaitOnDisk(`"early"`)
+	must(t, c.RevokeAPIToken(ctx, "early"))
+	b.equip()
+	b.awaitOnDisk(`"name":"revoked"`)
+	b.stop()
+	if code := restoreFile(ctx, b.config, file, false, &out, &out); code != exitOK {
+		t.Fatalf("exit %d: %s", code, &out)
+	}
+	b.start()
+	eventually.True(t, "the setup waits", func() bool {
+		w, _ := b.client.WaitingSetup(ctx, "Volume1")
+		v, _ := b.client.Volume(ctx, "Volume1")
+		return w.Digest != "" && v.AutoGrow
+	})
+	b.wantSetup("Volume1", "auto-grow")
+	b.approveAll()
+	b.wantSetup("Volume1", "auto-grow hook nightly kept revoked")
+}
+
+// awaitOnDisk waits until the setup on the only volume contains text.
+func (b *testNode) awaitOnDisk(text string) {
+	b.t.Helper()
+	p := b.daemon.parts
+	eventually.True(b.t, text+" is on the disk", func() bool {
+		data, _ := p.failover.Participant(p.volumes.All()[0]).Coordinator(0).ReadSetup()
+		return bytes.Contains(data, []byte(text))
+	})
+}
+
+// copyOf returns another device with the content of Volume1's.
+func (b *testNode) copyOf(device string) string {
+	b.t.Helper()
+	must(b.t, b.client.OfflineVolume(b.t.Context(), "Volume1", true))
+	copied := b.disk()
+	must(b.t, exec.Command("dd", "if="+device, "of="+copied, "bs=1M", "conv=fsync,sparse").Run())
+	_, err := b.client.OnlineVolume(b.t.Context(), "Volume1")
+	must(b.t, err)
+	return copied
+}
+
+func TestCloneIsAnotherVolume(t *testing.T) {
+	b, device := newBackupNode(t, "a.img")
+	b.equip()
+	b.awaitOnDisk(`"name":"revoked"`)
+	clone := b.copyOf(device)
+	must(t, b.client.OfflineVolume(t.Context(), "Volume1", true)) // so that XFS mounts its twin
+	b.addDisk(api.AddVolume{Device: clone, Name: "Clone"}, "a volume of its own")
+	must(t, b.client.EjectVolume(t.Context(), "Clone"))
+	must(t, b.client.EjectVolume(t.Context(), "Volume1"))
+	b.addDisk(api.AddVolume{Device: clone}, "it was volume Clone")
+	b.approveAll()
+	b.wantSetup("Volume1", "")
+	must(t, b.client.EjectVolume(t.Context(), "Volume1"))
+	b.addDisk(api.AddVolume{Device: device}, "it was volume Volume1")
+	b.wantSetup("Volume1", "auto-grow hook nightly kept revoked")
+
+	_, err := b.client.AddVolume(t.Context(), api.AddVolume{Device: device, AllowUnfenced: true})
+	apitest.WantRefusal(t, err, api.Refused, "volume set Volume1 --allow-unfenced on")
+}

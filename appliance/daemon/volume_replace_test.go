@@ -1,0 +1,162 @@
+package daemon
+
+import (
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/device"
+	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
+)
+
+func wwidOf(t *testing.T, path string) string {
+	t.Helper()
+	dev, err := device.Open(path)
+	must(t, err)
+	defer func() { must(t, dev.Close()) }()
+	return dev.WWID
+}
+
+// The disk fails while its image is mapped.
+func TestReplaceLostDisk(t *testing.T) {
+	b, ctx := newTestNode(t), t.Context()
+	c, old, blank, foreign := b.start(), b.disk(), b.disk(), b.disk()
+	b.exportImage(old)
+	b.createImages("a.img")
+	to := b.equip()
+	must(t, qemuIO(t, b.portal(), "", "write -P 7 0 1M", "flush"))
+	b.runNightly(to, 1, true)
+	targets, err := c.Targets(ctx)
+	must(t, err)
+
+	_, err = c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: blank})
+	apitest.WantRefusal(t, err, api.Refused, "still works on node n1", "--force")
+	_, err = c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: old, Force: true})
+	apitest.WantRefusal(t, err, api.Exists, "volume repair")
+	must(t, exec.Command("mkfs.ext4", "-q", foreign).Run())
+	_, err = c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: foreign, Force: true})
+	apitest.WantRefusal(t, err, api.Refused, "neither blank nor a copy", "--erase")
+	_, err = c.AddVolume(ctx, api.AddVolume{Device: blank, Name: "Volume1", Format: "xfs"})
+	apitest.WantRefusal(t, err, api.Exists, "volume replace Volume1 "+blank)
+
+	must(t, loopdev.Cut(old))
+	var replaced api.ReplacedVolume
+	eventually.True(t, "the loss is noticed", func() bool {
+		replaced, err = c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: blank})
+		return api.CodeOf(err) != api.Refused
+	})
+	if err != nil || !replaced.Blank || replaced.Device != blank || !slices.Equal(replaced.Paused, []string{"nightly"}) {
+		t.Fatalf("%+v, %v", replaced, err)
+	}
+	b.awaitProblem("schedule-awaits-restore", true)
+	_, err = c.RunSchedule(ctx, "nightly")
+	apitest.WantRefusal(t, err, api.Refused, "paused")
+	for _, image := range []string{"Volume1/a.img", "Volume1/disk.img"} {
+		_, err = c.RestoreBackup(ctx, api.RestoreBackup{Image: image, From: to, As: image})
+		must(t, err)
+	}
+	eventually.True(t, "the LUN is back", func() bool {
+		now, err := c.Targets(ctx)
+		return err == nil && now[0].LUNs[0].State == api.LUNOnline && now[0].LUNs[0].NAA == targets[0].LUNs[0].NAA
+	})
+	must(t, qemuIO(t, b.portal(), "", "read -P 7 0 1M"))
+	b.wantSetup("Volume1", "auto-grow hook nightly kept revoked")
+	_, err = c.ChangeSchedule(ctx, "nightly", api.ChangeSchedule{Paused: new(false)})
+	must(t, err)
+	b.awaitProblem("schedule-awaits-restore", false)
+	b.runNightly(to, 2, true)
+
+	// The old disk returns, even while the volume is away.
+	must(t, loopdev.Restore(old))
+	must(t, c.Unmap(ctx, iqn, 0))
+	must(t, c.EjectVolume(ctx, "Volume1"))
+	b.addDisk(api.AddVolume{Device: old}, "a volume of its own")
+	b.wantSetup("Volume1", "")
+	b.addDisk(api.AddVolume{Device: blank, Name: "New"}, "it was volume Volume1")
+	b.wantSetup("New", "auto-grow hook nightly kept revoked")
+}
+
+func TestReplaceByCopy(t *testing.T) {
+	b, ctx := newTestNode(t), t.Context()
+	c, old := b.start(), b.disk()
+	b.exportImage(old)
+	must(t, qemuIO(t, b.portal(), "", "write -P 1 0 64k", "flush"))
+	copied := b.copyOf(old)
+	must(t, qemuIO(t, b.portal(), "", "write -P 2 0 64k", "flush"))
+	replaced, err := c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: copied, Force: true})
+	if err != nil || replaced.Blank {
+		t.Fatalf("%+v, %v", replaced, err)
+	}
+	must(t, qemuIO(t, b.portal(), "", "read -P 1 0 64k"))
+	b.restart()
+	must(t, qemuIO(t, b.portal(), "", "read -P 1 0 64k"))
+}
+
+func TestReplaceInCluster(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	c := newTestCluster(t, 2)
+	c.exportImage(t)
+	ctx, first, second := t.Context(), c.all[0], c.all[1]
+	_, err := first.client.MoveVolume(ctx, "Volume1", "n2")
+	must(t, err)
+	must(t, qemuIO(t, second.portal(), "", "write -P 3 0 64k"))
+	_, err = first.client.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: c.loops[0].Path, Erase: true, Force: true})
+	must(t, err)
+	_, err = first.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/disk.img", Size: 64 << 20})
+	must(t, err)
+	c.awaitServed(t)
+	must(t, qemuIO(t, second.portal(), "", "read -P 0 0 64k", "write -P 4 0 64k"))
+	must(t, qemuIO(t, first.portal(), "", "read -P 4 0 64k"))
+}
+
+// A node that has missed the change of disk, here because its reconciler is kept waiting, takes part in no later term.
+func TestNodeMissesTheReplacement(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	c := newTestCluster(t, 2)
+	c.exportImage(t)
+	ctx, first, stale := t.Context(), c.all[0], c.all[1].daemon.parts
+	_, err := first.client.MoveVolume(ctx, "Volume1", "n2")
+	must(t, err)
+	_, err = first.client.MoveVolume(ctx, "Volume1", "n1")
+	must(t, err)
+	end, err := stale.changes.Acquire(ctx)
+	must(t, err)
+	v := stale.volumes.All()[0]
+	p := first.daemon.parts
+	endFirst, err := p.changes.Acquire(ctx)
+	must(t, err)
+	record, err := first.daemon.db.ReplaceVolumeDisk(ctx, v.ID, v.Record())
+	must(t, err)
+	must(t, p.exports.DetachVolume(ctx, p.volumes.All()[0], "replaced"))
+	must(t, p.failover.TakeOffline(ctx, p.volumes.All()[0], "replaced"))
+	eventually.True(t, "n2 refuses a term", func() bool {
+		err := stale.failover.Participant(v).TakeoverError()
+		return err != nil && strings.Contains(err.Error(), volumes.ReasonOutdated)
+	})
+	endFirst()
+	eventually.True(t, "n1 has mounted the new disk", func() bool {
+		pt := p.failover.Participant(p.volumes.All()[0])
+		return pt != nil && pt.Coordinator(0) != nil && pt.KnownEpoch() == stale.failover.Participant(v).KnownEpoch()
+	})
+	att, release := v.Borrow()
+	if epoch := att.IO.Status().Epoch; epoch > record.Epoch {
+		t.Errorf("n2 follows epoch %d with the disk of those before %d", epoch, record.Epoch)
+	}
+	release()
+	end()
+	eventually.True(t, "n2 has opened it anew", func() bool {
+		now, err := c.all[1].client.Volume(ctx, "Volume1")
+		return err == nil && now.State != api.StateAbsent && now.Epoch > record.Epoch
+	})
+	c.awaitServed(t)
+	must(t, qemuIO(t, c.all[1].portal(), "", "write -P 5 0 64k"))
+}

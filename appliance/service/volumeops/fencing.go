@@ -1,0 +1,78 @@
+package volumeops
+
+import (
+	"context"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/fence"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+)
+
+// SetFencing implements server.VolumeDisks.
+func (svc *Service) SetFencing(ctx context.Context, name string, r api.SetFencing) (api.Volume, error) {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return api.Volume{}, err
+	}
+	defer end()
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return api.Volume{}, err
+	}
+	if err := svc.setFencing(ctx, v, r.AllowUnfenced); err != nil {
+		return api.Volume{}, operation.APIError(err)
+	}
+	return svc.describe(ctx, v), nil
+}
+
+func (svc *Service) setFencing(ctx context.Context, v *volumes.Volume, allow bool) error {
+	record, err := svc.db.Volume(ctx, v.ID)
+	if err != nil {
+		return err
+	}
+	if record.AllowUnfenced != allow {
+		if err := svc.checkFencingChange(ctx, v, allow); err != nil {
+			return err
+		}
+		change := func(r *records.Volume) error { r.AllowUnfenced = allow; return nil }
+		if record, err = svc.db.UpdateVolume(ctx, v.ID, change); err != nil {
+			return err
+		}
+		text := "volume " + record.Name + " may be fenced by lease"
+		if !allow {
+			text = "volume " + record.Name + " needs reservations or a fence agent"
+		}
+		svc.events.Record(ctx, records.Event{Kind: "volume.fencing", Volume: record.Name, Text: text})
+	}
+	return svc.reconciler.UpdateVolume(ctx, v, record)
+}
+
+// checkFencingChange refuses a change after which nodes would use different methods, or none.
+func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, allow bool) error {
+	if err := svc.peers.Require(ctx, api.FeatureFencingChange); err != nil {
+		return err
+	}
+	view, err := svc.membership.Current().Elections.View(ctx)
+	if err != nil {
+		return err
+	}
+	shared := len(svc.membership.Current().Others()) > 0
+	for _, n := range svc.NodeStates(ctx, v) {
+		_, takesPart := view.Nodes[n.Node].Paths[v.ID]
+		switch method := fence.Method(n.FencingMethod); {
+		case takesPart && n.State == api.StateAbsent:
+			return api.Errorf(api.Unavailable, "node %s does not say how it fences volume %s: %s", n.Node, v.Name(), n.Reason).
+				WithHint("try again")
+		case allow && method == fence.Reservations:
+			return api.Errorf(api.Refused, "node %s fences volume %s by reservations, which shut out a node without them",
+				n.Node, v.Name()).WithHint("give every node a path with reservations")
+		case !allow && method == fence.Lease && shared:
+			return api.Errorf(api.Busy, "node %s fences volume %s by lease", n.Node, v.Name()).
+				WithHint("first give each node a fence agent and restart it; or, for a LUN that has reservations, "+
+					"run `lunarctl volume offline %s` on every node", v.Name())
+		}
+	}
+	return nil
+}

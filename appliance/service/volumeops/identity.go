@@ -1,0 +1,121 @@
+package volumeops
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/device"
+)
+
+// diskFacts is what tells which volume a disk is.
+type diskFacts struct {
+	wwid, uuid string
+	labelID    string // from its file system; empty: none
+
+	volumes   []records.Volume
+	histories []records.VolumeHistory // the newest first
+}
+
+// volumeIdentity is the ID that a disk gets.
+type volumeIdentity struct {
+	id    string                 // empty: a new one
+	past  *records.VolumeHistory // if the volume returns to this cluster
+	notOf string                 // the name of the volume that it resembles, and is not
+}
+
+// identify decides which volume a disk is.
+func (d *diskFacts) identify() volumeIdentity {
+	if d.uuid == "" {
+		return volumeIdentity{}
+	}
+	id := d.claimedID()
+	isOriginal := func(v records.Volume) bool { return v.ID == id || d.labelID == "" && v.UUID == d.uuid }
+	if i := slices.IndexFunc(d.volumes, isOriginal); i >= 0 {
+		return volumeIdentity{notOf: d.volumes[i].Name}
+	}
+	past := d.history(func(last *records.Volume) bool { return last.ID == id })
+	if past != nil && (past.Last.UUID != d.uuid || slices.Contains(past.Retired, d.wwid)) {
+		return volumeIdentity{notOf: past.Last.Name} // its disk was replaced
+	}
+	return volumeIdentity{id: id, past: past}
+}
+
+// claimedID prefers the label, unless this cluster knows the very disk under another ID.
+func (d *diskFacts) claimedID() string {
+	if d.labelID != "" && d.history(func(last *records.Volume) bool { return last.ID == d.labelID }) != nil {
+		return d.labelID
+	}
+	if h := d.history(func(last *records.Volume) bool { return last.UUID == d.uuid && last.WWID == d.wwid }); h != nil {
+		return h.Last.ID
+	}
+	if d.labelID != "" {
+		return d.labelID
+	}
+	if h := d.history(func(last *records.Volume) bool { return last.UUID == d.uuid }); h != nil {
+		return h.Last.ID
+	}
+	return records.DeriveVolumeID(d.uuid)
+}
+
+func (d *diskFacts) history(match func(last *records.Volume) bool) *records.VolumeHistory {
+	for i := range d.histories {
+		if match(&d.histories[i].Last) {
+			return &d.histories[i]
+		}
+	}
+	return nil
+}
+
+// labelOf returns the ID that the file system on dev, of that UUID, has been given, or "". What keeps it
+// from being read shows at the mount, if it matters.
+func (svc *Service) labelOf(ctx context.Context, dev *device.Device, uuid string) string {
+	label, err := coordinator.PeekLabel(ctx, dev)
+	if err != nil {
+		svc.log.Warn("a disk's label was not read", "device", dev.Path, "error", err)
+	}
+	if label.UUID != uuid {
+		return ""
+	}
+	return label.ID
+}
+
+// chooseID sets the ID of a volume that is being added, and returns what the user should know of it.
+func (svc *Service) chooseID(
+	ctx context.Context, dev *device.Device, r *records.Volume, formatted bool,
+) (notes []string, err error) {
+	d := diskFacts{wwid: r.WWID, uuid: r.UUID}
+	if !formatted && r.UUID != "" {
+		d.labelID = svc.labelOf(ctx, dev, r.UUID)
+	}
+	if d.volumes, err = svc.db.Volumes(ctx); err != nil {
+		return nil, err
+	}
+	if d.histories, err = svc.db.VolumeHistories(ctx); err != nil {
+		return nil, err
+	}
+	const own = "it is a volume of its own, without the schedules, tokens and backups of "
+	found := d.identify()
+	r.ID = found.id
+	switch {
+	case found.notOf != "":
+		return []string{"the disk is a copy or a former disk of volume " + found.notOf + ": " + own + found.notOf}, nil
+	case found.past == nil:
+		return nil, nil
+	}
+	last := &found.past.Last
+	note := fmt.Sprintf("it was volume %s, and goes on with its schedules, tokens, settings and backups", last.Name)
+	if device.SameLUN(last.WWID, r.WWID) {
+		return []string{note}, nil
+	}
+	// An older node that missed the eject would keep the old LUN open under that ID.
+	if err := svc.peers.Require(ctx, api.FeatureVolumeReplace); err != nil {
+		r.ID = store.NewID()
+		return []string{fmt.Sprintf("%v; so on another LUN %s", err, own+last.Name)}, nil
+	}
+	return []string{note + "; its LUN was " + last.WWID}, nil
+}

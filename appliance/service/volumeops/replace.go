@@ -1,0 +1,187 @@
+package volumeops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/device"
+)
+
+// ReplaceVolume implements server.VolumeDisks. The volume keeps its ID, and so all that refers to it.
+func (svc *Service) ReplaceVolume(ctx context.Context, name string, r api.ReplaceVolume) (api.ReplacedVolume, error) {
+	end, err := svc.changes.Acquire(ctx)
+	if err != nil {
+		return api.ReplacedVolume{}, err
+	}
+	defer end()
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return api.ReplacedVolume{}, err
+	}
+	out, err := svc.replaceDisk(ctx, v, r)
+	if err != nil {
+		return api.ReplacedVolume{}, operation.APIError(err)
+	}
+	out.Volume = svc.describe(ctx, v)
+	return out, nil
+}
+
+func (svc *Service) replaceDisk(
+	ctx context.Context, v *volumes.Volume, r api.ReplaceVolume,
+) (out api.ReplacedVolume, err error) {
+	if err := errors.Join(svc.peers.Require(ctx, api.FeatureVolumeReplace), svc.holds.CheckNone(v)); err != nil {
+		return out, err
+	}
+	dev, err := openDisk(ctx, r.Device)
+	if err != nil {
+		return out, err
+	}
+	defer func() { _ = dev.Close() }()
+	old := v.Record()
+	r.AllowUnfenced = r.AllowUnfenced || old.AllowUnfenced
+	if out.Blank, err = svc.checkReplacement(ctx, &old, dev, r); err != nil {
+		return out, err
+	}
+	if !r.Force {
+		if err := svc.checkDiskLost(ctx, v); err != nil {
+			return out, err
+		}
+	}
+	ctx = context.WithoutCancel(ctx) // each step has its limit, and none may be left half done
+	defer svc.exports.UpdateAccessStates()
+	defer svc.exports.RetryLUNs(ctx)
+	if out.Paused, err = svc.switchDisk(ctx, v, dev, r, out.Blank); err != nil {
+		if svc.setEjecting(ctx, v, false) == nil {
+			_ = svc.failover.BringOnline(ctx, v) // a failure becomes the volume's reason
+		}
+		return out, err
+	}
+	svc.events.Record(ctx, records.Event{Kind: "volume.replace", Volume: old.Name,
+		Text: fmt.Sprintf("%s (%s) replaces LUN %s of volume %s", dev.Path, dev.WWID, old.WWID, old.Name)})
+	if old.OfflineOn(svc.name) {
+		return out, nil
+	}
+	if err := svc.start(ctx, v, r.Force); err != nil {
+		return out, fmt.Errorf("volume %s has the disk %s now, but is not online: %w", old.Name, dev.Path, err)
+	}
+	return out, nil
+}
+
+// checkReplacement refuses a device that cannot take the place of a volume's disk, and reports whether it
+// gets a new file system.
+func (svc *Service) checkReplacement(
+	ctx context.Context, old *records.Volume, dev *device.Device, r api.ReplaceVolume,
+) (blank bool, err error) {
+	if err := svc.checkUsable(ctx, dev); err != nil {
+		return false, err
+	}
+	if err := svc.volumes.CheckNotAnother(dev, old.ID); err != nil {
+		return false, err
+	}
+	found, err := dev.Probe()
+	if err != nil {
+		return false, err
+	}
+	uuid := volumes.FileSystemID(dev)
+	switch {
+	case len(found) == 0 || r.Erase:
+		blank = true
+	case uuid != "" && uuid == old.UUID && device.SameLUN(dev.WWID, old.WWID):
+		return false, api.Errorf(api.Exists, "%s is the disk of volume %s already", dev.Path, old.Name).
+			WithHint("`lunarctl volume repair %s` mends its file system; --erase makes an empty one", old.Name)
+	case uuid == "" || uuid != old.UUID && svc.labelOf(ctx, dev, uuid) != old.ID:
+		return false, api.Errorf(api.Refused, "%s is neither blank nor a copy of volume %s: it holds %s",
+			dev.Path, old.Name, found[0]).WithHint("--erase makes a new file system: what the device holds is lost")
+	}
+	// The volume's own mount ends before the device is formatted.
+	if err := dev.InUse(); err != nil && !device.SameLUN(dev.WWID, old.WWID) {
+		return false, err
+	}
+	return blank, svc.attacher.CheckFenceable(ctx, api.AddVolume{Name: old.Name, AllowUnfenced: r.AllowUnfenced}, dev.Path)
+}
+
+// checkUsable refuses a device that not every node could use.
+func (svc *Service) checkUsable(ctx context.Context, dev *device.Device) error {
+	if dev.ReadOnly {
+		return api.Errorf(api.Refused, "device %s is read-only", dev.Path)
+	}
+	return svc.requirePlaceholders(ctx, dev)
+}
+
+// checkDiskLost refuses unless every node either says that it cannot reach the volume's disk, or has left in order.
+func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error {
+	const force = "--force replaces it anyway: hosts lose what is on the old disk"
+	record, e := v.Record(), svc.membership.Current().Elections
+	view, err := e.View(ctx)
+	if err != nil {
+		return err
+	}
+	for name, p := range view.Nodes {
+		if p.Paths[v.ID] {
+			return api.Errorf(api.Refused, "the disk of volume %s still works on node %s", record.Name, name).
+				WithHint("%s", force)
+		}
+	}
+	if len(record.Offline) > 0 && svc.attacher.Finds(ctx, record) {
+		return api.Errorf(api.Refused, "the disk of volume %s still works, and is only offline", record.Name).
+			WithHint("%s", force)
+	}
+	for _, other := range svc.membership.Current().Others() {
+		if _, present := view.Nodes[other.Name]; present {
+			continue
+		}
+		last, err := svc.db.LastIncarnation(ctx, other.Name)
+		if err != nil {
+			return err
+		}
+		if last != 0 && !e.LeftInOrder(ctx, other.Name, last) {
+			return api.Errorf(api.Refused, "node %s is absent, and may still write to the disk of volume %s",
+				other.Name, record.Name).WithHint("start it; or make sure that it is switched off, and give --force")
+		}
+	}
+	return nil
+}
+
+// switchDisk takes the old disk from all nodes and records the new one. It returns the schedules that it has paused.
+func (svc *Service) switchDisk(
+	ctx context.Context, v *volumes.Volume, dev *device.Device, r api.ReplaceVolume, blank bool,
+) (paused []string, err error) {
+	if err := svc.awaitOthersDetached(ctx, v); err != nil {
+		return nil, err
+	}
+	// A lost disk fails its unmount. It is enough that the mount is gone.
+	err = svc.reconciler.UpdateVolume(ctx, v, v.Record())
+	if svc.failover.Participant(v) != nil || v.MountedBy.Load() != 0 {
+		return nil, errors.Join(api.Errorf(api.Busy, "node %s still uses the old disk", svc.name), err)
+	}
+	if err := svc.awaitUnmounted(ctx, v.ID); err != nil {
+		return nil, err
+	}
+	if blank {
+		format := api.AddVolume{Device: r.Device, Format: cmp.Or(v.Record().FileSystem, "xfs"), Force: r.Erase}
+		if err := svc.format(ctx, dev, format); err != nil {
+			return nil, err
+		}
+	}
+	disk := records.Volume{WWID: dev.WWID, UUID: volumes.FileSystemID(dev), Device: dev.Path, AllowUnfenced: r.AllowUnfenced}
+	if disk.UUID == "" {
+		return nil, api.Errorf(api.Unavailable, "the file system on %s cannot be read", dev.Path)
+	}
+	if paused, err = svc.awaitRestore(ctx, v.ID); err == nil {
+		disk, err = svc.db.ReplaceVolumeDisk(ctx, v.ID, disk)
+	}
+	if err != nil && len(paused) > 0 {
+		err = fmt.Errorf("%w; these schedules stay paused: %s", err, strings.Join(paused, ", "))
+	}
+	if err == nil {
+		v.SetRecord(disk)
+	}
+	return paused, err
+}

@@ -1,0 +1,113 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/device"
+	"lunar/datapath/filesystem"
+)
+
+// labelAttribute, on the root folder, holds "ID UUID". Only root sees it.
+const labelAttribute = "trusted.lunar.volume"
+
+var labelForm = regexp.MustCompile(`^([0-9a-f]{16}) ([[:graph:]]{1,64})$`)
+
+// VolumeLabel says which volume a file system is. The zero value means none.
+type VolumeLabel struct {
+	ID   string
+	UUID string // of the file system; a copy that got another one is not that volume
+}
+
+// parseLabel returns the zero value for a damaged label.
+func parseLabel(value []byte) VolumeLabel {
+	parts := labelForm.FindSubmatch(value)
+	if parts == nil {
+		return VolumeLabel{}
+	}
+	return VolumeLabel{string(parts[1]), string(parts[2])}
+}
+
+// PeekLabel reads the label of a device that is not mounted, within the limits of
+// filesystem.PeekAttribute.
+func PeekLabel(ctx context.Context, dev *device.Device) (VolumeLabel, error) {
+	value, err := filesystem.PeekAttribute(ctx, dev, labelAttribute)
+	if errors.Is(err, unix.ENODATA) {
+		err = nil
+	}
+	return parseLabel(value), err
+}
+
+// SetLabel stores the label durably, unless the volume has it.
+func (c *Coordinator) SetLabel(l VolumeLabel) error {
+	return c.readEntry(".", "label", func() error {
+		root, buf := int(c.fs.Root().Fd()), make([]byte, maxOwner)
+		if n, err := unix.Fgetxattr(root, labelAttribute, buf); err == nil && parseLabel(buf[:n]) == l {
+			return nil
+		}
+		if err := unix.Fsetxattr(root, labelAttribute, []byte(l.ID+" "+l.UUID), 0); err != nil {
+			return err
+		}
+		return filesystem.SyncFile(c.fs.Root())
+	})
+}
+
+// setupFile holds what the volume takes along to another cluster. Its content is the caller's.
+const setupFile = filesystem.HiddenFolder + "/setup.json"
+
+// MaxSetup bounds the setup of a volume, in bytes.
+const MaxSetup = 8 << 20
+
+// ReadSetup returns what WriteSetup has stored, if anything. It cuts what exceeds MaxSetup.
+func (c *Coordinator) ReadSetup() (data []byte, err error) {
+	err = c.readEntry(setupFile, "read", func() error {
+		f, err := c.fs.Open(setupFile, unix.O_RDONLY|unix.O_NONBLOCK, 0) // a stranger may have put a pipe there
+		if errors.Is(err, unix.ENOENT) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		defer func() { _ = f.Close() }()
+		if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
+			return err
+		}
+		data, err = io.ReadAll(io.LimitReader(f, MaxSetup))
+		return err
+	})
+	return data, err
+}
+
+// WriteSetup replaces the volume's setup, atomically and durably. Calls must not overlap.
+func (c *Coordinator) WriteSetup(data []byte) error {
+	if len(data) > MaxSetup {
+		return fmt.Errorf("%w: a setup of %d bytes, at most %d", ErrSize, len(data), MaxSetup)
+	}
+	const next = setupFile + ".new"
+	return c.readEntry(setupFile, "write", func() error {
+		if err := c.fs.MkdirAll(filesystem.HiddenFolder); err != nil {
+			return err
+		}
+		if err := c.fs.Remove(next, 0); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+		f, err := c.fs.Open(next, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, 0o600)
+		if err != nil {
+			return err
+		}
+		_, err = f.Write(data)
+		if err := errors.Join(err, filesystem.SyncFile(f), f.Close()); err != nil {
+			return err
+		}
+		if err := c.fs.Rename(next, setupFile, 0); err != nil {
+			return err
+		}
+		return c.fs.SyncParent(setupFile)
+	})
+}
