@@ -174,7 +174,7 @@ func TestVolumeAfterRestoredDatabase(t *testing.T) {
 	b.equip()
 	b.awaitOnDisk(`"name":"revoked"`)
 	b.stop()
-	if code := restoreFile(ctx, b.config, file, false, &out, &out); code != exitOK {
+	if code := restoreFile(ctx, b.config, &commandOptions{restore: file}, &out, &out); code != exitOK {
 		t.Fatalf("exit %d: %s", code, &out)
 	}
 	b.start()

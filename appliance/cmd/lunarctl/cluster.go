@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/service/transfer/diskfile"
 )
@@ -42,7 +43,7 @@ func (c clusterCommands) init(ctx context.Context, _ []string) error {
 		return err
 	}
 	return c.printOne(s, "cluster %s: %s is its first node, at %s; `lunarctl cluster token` lets another one in%s",
-		s.ID, s.Node, s.Address, noteLines(s.Notes))
+		s.ID, s.Node, s.Address, display.NoteLines(s.Notes))
 }
 
 func (c clusterCommands) status(ctx context.Context, _ []string) error {
@@ -108,7 +109,7 @@ func (c clusterCommands) joinCommand() *cobra.Command {
 				return err
 			}
 			return c.printOne(s, "%s is in cluster %s now, with %s%s",
-				s.Node, s.ID, otherNodeNames(s.Nodes, s.Node), noteLines(s.Notes))
+				s.Node, s.ID, otherNodeNames(s.Nodes, s.Node), display.NoteLines(s.Notes))
 		})
 	cmd.Flags().StringVar(&r.Token, "token", "", "what 'lunarctl cluster token' printed; - reads it from standard input")
 	_ = cmd.MarkFlagRequired("token")

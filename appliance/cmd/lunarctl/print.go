@@ -92,8 +92,6 @@ func (c *cli) printFields(pairs ...string) error {
 	return w.Flush()
 }
 
-func countCell(n api.Count) string { return fmt.Sprintf("%d/%s", n.IOs, api.RoundSize(int64(n.Bytes))) }
-
 func yesOrNo(b bool) string {
 	if b {
 		return "yes"

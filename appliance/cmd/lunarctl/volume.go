@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -49,7 +48,7 @@ func (c volumeCommands) addCommand() *cobra.Command {
 			if r.AllowUnfenced && v.Fencing != "" {
 				line += "\nfencing by " + v.Fencing
 			}
-			return c.printOne(v, "%s%s", line, noteLines(v.Notes))
+			return c.printOne(v, "%s%s", line, display.NoteLines(v.Notes))
 		})
 	cmd.Long = "Make a block device a volume. An XFS or ext4 file system that is there is used as it is;\n" +
 		"--format makes a new one, and refuses a device that holds something unless --force is given."
@@ -103,45 +102,10 @@ func (c volumeCommands) show(ctx context.Context, args []string) error {
 			Snapshots api.SnapshotSpace `json:"snapshots,omitzero"`
 		}{v, space.Promised, snapshots})
 	}
-	err = c.printFields("Volume", v.Name, "LUN", v.WWID, "Device", v.Device, "File system", v.FileSystem,
-		"Size", sizeCell(v.Size), "Free", sizeCell(v.Free), "Promised", promisedCell(space),
-		"Snapshots", display.SnapshotSummary(&snapshots),
-		"Can grow by", growableCell(&v.Volume), "Auto-grow", yesOrEmpty(v.AutoGrow),
-		"Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),
-		"Fencing", v.Fencing, "Added", timeCell(v.Created))
-	if err != nil {
+	if err := c.printFields(display.VolumeFields(&v.Volume, space, &snapshots)...); err != nil {
 		return err
 	}
-	c.explainReasons(&v)
-	if snapshots.Snapshots > 0 {
-		_, _ = fmt.Fprintln(c.out)
-		if err := c.screen().SnapshotOwners(&snapshots); err != nil {
-			return err
-		}
-	}
-	_, _ = fmt.Fprintln(c.out)
-	const header = "NODE STATE REASON DIRECT-READ DIRECT-WRITE REDIRECTED-READ REDIRECTED-WRITE METADATA"
-	return printList(c.cli, v.Nodes, header, func(n *api.VolumeNode) []string {
-		return []string{n.Node, string(n.State), n.Reason, countCell(n.DirectRead), countCell(n.DirectWrite),
-			countCell(n.RedirectedRead), countCell(n.RedirectedWrite), countCell(n.Metadata)}
-	})
-}
-
-// explainReasons prints the meaning of each distinct reason in the nodes' states.
-func (c volumeCommands) explainReasons(v *api.VolumeDetail) {
-	printed := map[string]bool{}
-	for i := range v.Nodes {
-		for _, cause := range v.Nodes[i].Causes {
-			if printed[cause.What] {
-				continue
-			}
-			printed[cause.What] = true
-			_, _ = fmt.Fprintf(c.out, "\n%s on %s: %s\n", v.Nodes[i].State, v.Nodes[i].Node, cause.What)
-			if cause.Advice != "" {
-				_, _ = fmt.Fprintf(c.out, "  %s\n", strings.ReplaceAll(cause.Advice, "VOLUME", v.Name))
-			}
-		}
-	}
+	return c.screen().VolumeTables(&v, &snapshots)
 }
 
 func (c volumeCommands) rename(ctx context.Context, args []string) error {

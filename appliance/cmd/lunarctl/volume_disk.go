@@ -2,13 +2,12 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 func (c volumeCommands) replaceCommand() *cobra.Command {
@@ -21,7 +20,7 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 				v, err = c.client.ReplaceVolume(ctx, args[0], r)
 				return err
 			})
-			return firstError(err, func() error { return c.printOne(v, "%s", replacedText(&v)) })
+			return firstError(err, func() error { return c.printOne(v, "%s", display.Replaced(&v)) })
 		})
 	cmd.Long = "Put a blank disk, or a copy of the volume on another LUN, in the place of a lost disk. The volume keeps\n" +
 		"its name, schedules, tokens, hooks and LUNs. Its backup schedules are paused until you resume them."
@@ -32,18 +31,6 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 }
 
 const allowUnfencedHelp = "share a device without reservations: a node that is out is then only waited for"
-
-func replacedText(v *api.ReplacedVolume) string {
-	text := fmt.Sprintf("%s is on %s now", v.Name, v.Device)
-	if v.Blank {
-		text += ", and empty: `lunarctl backup restore` brings its images back, and their LUNs with them"
-	}
-	for _, name := range v.Paused {
-		text += fmt.Sprintf("\nschedule %s is paused, so that no good backup expires; once the images are right: "+
-			"lunarctl schedule resume %s", name, name)
-	}
-	return text
-}
 
 func (c volumeCommands) setCommand() *cobra.Command {
 	var allow string
@@ -70,16 +57,8 @@ func (c volumeCommands) setCommand() *cobra.Command {
 }
 
 func (c volumeCommands) eject(ctx context.Context, args []string) error {
-	text := args[0] + " is ejected"
-	// Only a device that this node has open, without an alarm, is known to hold the volume.
-	v, err := c.client.Volume(ctx, args[0])
-	if err == nil && v.State != api.StateAbsent && len(v.Alarms) == 0 {
-		// mount needs the type if the device has stale signatures
-		text += fmt.Sprintf("; its device can be mounted on any Linux: mount -t %s %s /mnt", v.FileSystem, v.Device)
-	}
-	if waiting := c.dependents(ctx, args[0]); len(waiting) > 0 {
-		text += "\nthese wait until it is added again: " + strings.Join(waiting, ", ")
-	}
+	v, _ := c.client.Volume(ctx, args[0]) // the eject fails alike
+	text := display.Ejected(args[0], &v.Volume, c.dependents(ctx, args[0]))
 	if err := c.client.EjectVolume(ctx, args[0]); err != nil {
 		return err
 	}
@@ -101,9 +80,4 @@ func (c volumeCommands) dependents(ctx context.Context, volume string) (names []
 		}
 	}
 	return names
-}
-
-// noteLines returns each note on a line of its own, to follow a line of output.
-func noteLines(notes []string) string {
-	return strings.Join(append([]string{""}, notes...), "\n")
 }

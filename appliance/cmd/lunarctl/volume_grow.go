@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"time"
 
@@ -65,24 +64,6 @@ func (c *cli) snapshotSpace(ctx context.Context, volume string) api.SnapshotSpac
 	defer cancel()
 	space, _ := c.client.SnapshotSpace(ctx, volume)
 	return space
-}
-
-func promisedCell(s api.VolumeSpace) string {
-	if s.Size == 0 {
-		return ""
-	}
-	text := fmt.Sprintf("%s to images, %.0f%% of the size", api.RoundSize(s.Promised), 100*float64(s.Promised)/float64(s.Size))
-	if s.Overcommitted() {
-		text += ": overcommitted by " + api.RoundSize(s.Promised-s.Size)
-	}
-	return text
-}
-
-func growableCell(v *api.Volume) string {
-	if v.Growable == 0 {
-		return ""
-	}
-	return fmt.Sprintf("%s: lunarctl volume grow %s", api.RoundSize(v.Growable), v.Name)
 }
 
 // warnOfOvercommit warns if a new or resized image may not find room. With --json, standard error

@@ -1,0 +1,104 @@
+package display
+
+import (
+	"fmt"
+	"strings"
+
+	"lunar/appliance/api"
+)
+
+// VolumeFields returns the names and values of a volume's properties, in turns.
+func VolumeFields(v *api.Volume, space api.VolumeSpace, snapshots *api.SnapshotSpace) []string {
+	return []string{"Volume", v.Name, "LUN", v.WWID, "Device", v.Device, "File system", v.FileSystem,
+		"Size", SizeCell(v.Size), "Free", SizeCell(v.Free), "Promised", promisedCell(space),
+		"Snapshots", SnapshotSummary(snapshots),
+		"Can grow by", growableCell(v), "Auto-grow", YesOrEmpty(v.AutoGrow),
+		"Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),
+		"Fencing", v.Fencing, "Added", TimeCell(v.Created)}
+}
+
+// VolumeTables prints why nodes are in their states, whose the snapshots are, and one row per node.
+func (screen Screen) VolumeTables(v *api.VolumeDetail, snapshots *api.SnapshotSpace) error {
+	screen.explainReasons(v)
+	if snapshots.Snapshots > 0 {
+		_, _ = fmt.Fprintln(screen.Out)
+		if err := screen.SnapshotOwners(snapshots); err != nil {
+			return err
+		}
+	}
+	_, _ = fmt.Fprintln(screen.Out)
+	const header = "NODE STATE REASON DIRECT-READ DIRECT-WRITE REDIRECTED-READ REDIRECTED-WRITE METADATA"
+	return printRows(screen, v.Nodes, header, func(n *api.VolumeNode) []string {
+		return []string{n.Node, string(n.State), n.Reason, countCell(n.DirectRead), countCell(n.DirectWrite),
+			countCell(n.RedirectedRead), countCell(n.RedirectedWrite), countCell(n.Metadata)}
+	})
+}
+
+// Ejected says what has become of a volume that was as v, and what waits for it.
+func Ejected(name string, v *api.Volume, waiting []string) string {
+	text := name + " is ejected"
+	// Only a device that the node had open, without an alarm, is known to hold the volume.
+	if v.Device != "" && v.State != api.StateAbsent && len(v.Alarms) == 0 {
+		// mount needs the type if the device has stale signatures
+		text += fmt.Sprintf("; its device can be mounted on any Linux: mount -t %s %s /mnt", v.FileSystem, v.Device)
+	}
+	if len(waiting) > 0 {
+		text += "\nthese wait until it is added again: " + strings.Join(waiting, ", ")
+	}
+	return text
+}
+
+func promisedCell(s api.VolumeSpace) string {
+	if s.Size == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("%s to images, %.0f%% of the size", api.RoundSize(s.Promised), 100*float64(s.Promised)/float64(s.Size))
+	if s.Overcommitted() {
+		text += ": overcommitted by " + api.RoundSize(s.Promised-s.Size)
+	}
+	return text
+}
+
+func growableCell(v *api.Volume) string {
+	if v.Growable == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s: lunarctl volume grow %s", api.RoundSize(v.Growable), v.Name)
+}
+
+// explainReasons prints the meaning of each distinct reason in the nodes' states.
+func (screen Screen) explainReasons(v *api.VolumeDetail) {
+	printed := map[string]bool{}
+	for i := range v.Nodes {
+		for _, cause := range v.Nodes[i].Causes {
+			if printed[cause.What] {
+				continue
+			}
+			printed[cause.What] = true
+			_, _ = fmt.Fprintf(screen.Out, "\n%s on %s: %s\n", v.Nodes[i].State, v.Nodes[i].Node, cause.What)
+			if cause.Advice != "" {
+				_, _ = fmt.Fprintf(screen.Out, "  %s\n", strings.ReplaceAll(cause.Advice, "VOLUME", v.Name))
+			}
+		}
+	}
+}
+
+// Replaced says what has become of a volume with another disk, and what is left to do.
+func Replaced(v *api.ReplacedVolume) string {
+	text := fmt.Sprintf("%s is on %s now", v.Name, v.Device)
+	if v.Blank {
+		text += ", and empty: `lunarctl backup restore` brings its images back, and their LUNs with them"
+	}
+	for _, name := range v.Paused {
+		text += fmt.Sprintf("\nschedule %s is paused, so that no good backup expires; once the images are right: "+
+			"lunarctl schedule resume %s", name, name)
+	}
+	return text
+}
+
+// NoteLines returns each note on a line of its own, to follow a line of output.
+func NoteLines(notes []string) string {
+	return strings.Join(append([]string{""}, notes...), "\n")
+}
+
+func countCell(n api.Count) string { return fmt.Sprintf("%d/%s", n.IOs, api.RoundSize(int64(n.Bytes))) }
