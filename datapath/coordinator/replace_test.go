@@ -45,7 +45,8 @@ func TestReplaceImageIsAtomic(t *testing.T) {
 	for cut, steps := 0, 0; cut <= steps; cut++ {
 		v := scratch(t, filesystem.XFS)
 		old, fresh := v.closedImage(t, "d/a", mib, 1), v.closedImage(t, "new", 2*mib, 2)
-		identity := protocol.AttributeChange{Name: coordinator.DiskAttribute, Value: []byte(coordinator.DiskPrefix(old) + "x")}
+		identity := protocol.AttributeChange{Name: coordinator.DiskAttribute}
+		identity.Value = []byte(coordinator.DiskPrefix(old) + "x")
 		if err := v.ChangeAttribute(ctx, v.meta(), "d/a", identity); err != nil {
 			t.Fatal(err)
 		}

@@ -109,8 +109,9 @@ func (c scheduleCommands) printNext(s api.Schedule, err error) error {
 	if err != nil {
 		return err
 	}
+	run := strings.Replace(s.Task, api.TaskDatabase, "copy of the database", 1)
 	text := fmt.Sprintf("schedule %s: the next %s is at %s",
-		s.Name, strings.Replace(s.Task, api.TaskDatabase, "copy of the database", 1), s.Next.Local().Format("2006-01-02 15:04 MST"))
+		s.Name, run, s.Next.Local().Format("2006-01-02 15:04 MST"))
 	if s.State == api.SchedulePaused {
 		text = "schedule " + s.Name + " is paused"
 	}

@@ -56,7 +56,7 @@ func (svc *Service) Replace(
 // checkReplaceable refuses, before any data is copied, what would fail at the end.
 func (t *imageTransfer) checkReplaceable(ctx context.Context, att *volumes.Attachment) error {
 	if fs := t.v.Record().FileSystem; fs != "xfs" {
-		return api.Errorf(api.Refused, "volume %s has %s, which has no snapshots to keep what is replaced", t.v.Name(), fs).
+		return api.Errorf(api.Refused, "volume %s has %s, which cannot keep what is replaced", t.v.Name(), fs).
 			WithHint("restore it beside the old image")
 	}
 	old, err := t.presentImage(ctx, att)
@@ -139,7 +139,7 @@ func (t *imageTransfer) swap(ctx context.Context, att *volumes.Attachment) error
 	}
 	switch err := att.IO.ReplaceImage(ctx, t.workPath, t.path, old.ID); {
 	case errors.Is(err, coordinator.ErrInUse):
-		busy := api.Errorf(api.Busy, "image %s was not replaced: a program or a node still has it open", t.request.Image).
+		busy := api.Errorf(api.Busy, "image %s was not replaced: a program or a node has it open", t.request.Image).
 			WithHint("stop what uses it in /ClusterStorage, and try again")
 		return errors.Join(busy, att.IO.DeleteSnapshot(ctx, name, ""))
 	case err != nil:

@@ -24,7 +24,8 @@ func (n *singleNode) saveAndRestoreDatabase(to, envFile, flags string) {
 		"schedule run db", "schedule run db")
 	_, err := n.CtlInput(n.ctx, chapSecret, "target", "chap", diskTarget, "--user", "me")
 	labtest.Check(n.t, err)
-	if r := ctlJSON[api.ScheduleRun](n, "schedule", "run", "db"); r.Result != api.RunOK || !strings.Contains(r.Text, "deleted 1") {
+	r := ctlJSON[api.ScheduleRun](n, "schedule", "run", "db")
+	if r.Result != api.RunOK || !strings.Contains(r.Text, "deleted 1") {
 		n.t.Errorf("%+v", r)
 	}
 	n.script("backup run V --to "+where, "backup points --from "+where, "backup verify --from "+where)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
@@ -58,7 +59,7 @@ func TestRestoreInPlace(t *testing.T) {
 		!slices.Contains(attentions, capacityChanged) {
 		t.Fatalf("the host reads %d after the unit attentions %06x", data[0], attentions)
 	}
-	if done.Image.Size != imageSize || done.Image.Allocated > imageSize/2 || len(done.Warnings) > 0 || identity() != was {
+	if im := done.Image; im.Size != imageSize || im.Allocated > imageSize/2 || len(done.Warnings) > 0 || identity() != was {
 		t.Errorf("%+v, %s", done, identity())
 	}
 	for _, node := range c.Nodes {
@@ -125,13 +126,7 @@ func TestRestoreInPlaceOfLostImage(t *testing.T) {
 	n.write("write -P 1 1M 1M")
 	saved, was := n.export("V/disk.img"), identity()
 	n.run(to)
-	labtest.Check(t, n.Stop())
-	mount, err := n.lab.Mount(n.device.Path, "plain", "xfs", 0)
-	labtest.Check(t, err)
-	labtest.Check(t, os.Remove(filepath.Join(mount.Path, "disk.img")))
-	labtest.Check(t, mount.Close())
-	labtest.Check(t, n.Start(n.ctx))
-	labtest.Check(t, lab.Poll(limit, func() error { return n.Script(n.ctx, "image list V") }))
+	n.withPlainVolume(func(root string) { labtest.Check(t, os.Remove(root+"/disk.img")) })
 	restore := strings.Fields("backup restore V/disk.img --in-place --force --from " + to)
 	if r := ctlJSON[api.ReplacedImage](n, restore...); r.Snapshot != "" || identity() != was {
 		t.Errorf("%+v, %s", r, identity())
@@ -144,4 +139,57 @@ func TestRestoreInPlaceOfLostImage(t *testing.T) {
 	if n.compare(saved, n.url); identity() != was {
 		t.Error("a deleted image has come back as another disk:", identity())
 	}
+}
+
+// TestRestoreInPlaceIsKilled kills lunard at moments that are spread over the time of a restore.
+func TestRestoreInPlaceIsKilled(t *testing.T) {
+	rounds := map[bool]int{false: 1, true: 10}[long]
+	n, to := newSingleNode(t, 16*mib), t.TempDir()
+	n.write("write -P 1 0 16M")
+	saved := n.export("V/disk.img")
+	n.run(to)
+	n.write("write -P 2 0 16M")
+	present, restore := n.export("V/disk.img"), "backup restore V/disk.img --in-place --force --from "+to
+	began := time.Now()
+	n.script(restore)
+	took := time.Since(began)
+	for round := range rounds {
+		n.write("write -P 2 0 16M")
+		ended := make(chan error, 1)
+		go func() { ended <- n.Script(n.ctx, restore) }()
+		time.Sleep(took * time.Duration(2*round+1) / time.Duration(2*rounds))
+		n.Kill()
+		failure := <-ended
+		labtest.Check(t, n.Start(n.ctx))
+		labtest.Check(t, lab.Poll(limit, func() error { _, err := lab.QemuIO(n.ctx, n.url, "read 0 4k"); return err }))
+		isNew := lab.Equal(n.ctx, saved, n.url) == nil
+		if t.Log("restored:", isNew); !isNew {
+			if failure == nil {
+				t.Fatal("it has reported success, and the image is not restored")
+			}
+			n.compare(present, n.url)
+		}
+	}
+	var uptime time.Duration // grows until the sweep has had its turn; only a stopped node's volume can be seen
+	labtest.Check(t, lab.Poll(limit, func() error {
+		uptime += time.Second
+		time.Sleep(uptime)
+		var left []string
+		n.withPlainVolume(func(root string) { left, _ = filepath.Glob(root + "/.transfer/*/*") })
+		if len(left) > 0 {
+			return fmt.Errorf("%v is left", left)
+		}
+		return nil
+	}))
+}
+
+// withPlainVolume stops lunard while use has the volume as a plain mount.
+func (n *singleNode) withPlainVolume(use func(root string)) {
+	labtest.Check(n.t, n.Stop())
+	mount, err := n.lab.Mount(n.device.Path, fmt.Sprint("plain-", n.PID()), "xfs", 0)
+	labtest.Check(n.t, err)
+	use(mount.Path)
+	labtest.Check(n.t, mount.Close())
+	labtest.Check(n.t, n.Start(n.ctx))
+	labtest.Check(n.t, lab.Poll(limit, func() error { return n.Script(n.ctx, "image list V") }))
 }

@@ -175,7 +175,8 @@ func (w *worker) restoreInPlace() error {
 			return errSkipped
 		}
 		p := oneOf(w.random, w.points)
-		r := api.RestoreInPlace{RestoreBackup: api.RestoreBackup{Image: fullName(im.name), From: w.backups, Point: p.name}}
+		var r api.RestoreInPlace
+		r.Image, r.From, r.Point = fullName(im.name), w.backups, p.name
 		restore := func(ctx context.Context, c *api.Client) error { _, err := c.RestoreInPlace(ctx, r); return err }
 		if err := w.replaceContent(im, "restore of "+p.name+" in place", p.data[0], restore); err != nil {
 			return err
