@@ -48,7 +48,7 @@ type Table struct {
 	reservations *reservationStore
 	statesMu     sync.Mutex // orders the changes of access states; taken before mu
 
-	withheld map[unitKey]time.Time // until when an image is not opened; guarded by the change lock
+	withheld withheldImages // guarded by the change lock
 
 	mu      sync.RWMutex // guards the maps, and the fields of their values that say so
 	targets map[string]*exportedTarget
@@ -63,7 +63,7 @@ func NewTable(d TableDeps) *Table {
 		directory: newUnitDirectory(),
 		targets:   map[string]*exportedTarget{},
 		units:     map[unitKey]*Unit{},
-		withheld:  map[unitKey]time.Time{},
+		withheld:  withheldImages{},
 	}
 	tbl.reservations = newReservationStore(tbl)
 	return tbl

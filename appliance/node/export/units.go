@@ -43,7 +43,7 @@ func (tbl *Table) acquireUnit(ctx context.Context, l records.LUN) (*Unit, error)
 		u.luns++
 		return u, nil
 	}
-	if tbl.isWithheld(key) {
+	if tbl.withheld.has(key) {
 		return nil, errWithheld
 	}
 	v := tbl.volumes.ByID(l.VolumeID)

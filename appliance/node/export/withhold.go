@@ -104,7 +104,7 @@ func (svc *Service) withholdHere(ctx context.Context, order withholdOrder) (none
 	defer cancel()
 	key := unitKey{order.VolumeID, string(order.Path)}
 	if !order.End {
-		return none, svc.table.withhold(ctx, key)
+		return none, svc.closeUnit(ctx, key)
 	}
 	delete(svc.table.withheld, key)
 	if svc.table.RetryLUNs(ctx) {
@@ -113,9 +113,10 @@ func (svc *Service) withholdHere(ctx context.Context, order withholdOrder) (none
 	return none, nil
 }
 
-// withhold closes an image's unit, and keeps it closed for withholdLease. The caller holds the change lock.
-func (tbl *Table) withhold(ctx context.Context, key unitKey) error {
-	maps.DeleteFunc(tbl.withheld, func(other unitKey, _ time.Time) bool { return !tbl.isWithheld(other) })
+// closeUnit closes an image's unit, and keeps it closed for withholdLease. The caller holds the change lock.
+func (svc *Service) closeUnit(ctx context.Context, key unitKey) error {
+	tbl := svc.table
+	maps.DeleteFunc(tbl.withheld, func(other unitKey, _ time.Time) bool { return !tbl.withheld.has(other) })
 	tbl.withheld[key] = time.Now().Add(withholdLease)
 	var errs []error
 	for _, t := range tbl.sortedTargets() {
@@ -128,4 +129,7 @@ func (tbl *Table) withhold(ctx context.Context, key unitKey) error {
 	return errors.Join(errs...)
 }
 
-func (tbl *Table) isWithheld(key unitKey) bool { return time.Now().Before(tbl.withheld[key]) }
+// withheldImages says until when images are not to be opened.
+type withheldImages map[unitKey]time.Time
+
+func (w withheldImages) has(key unitKey) bool { return time.Now().Before(w[key]) }
