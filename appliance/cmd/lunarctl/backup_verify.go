@@ -48,7 +48,7 @@ func (c backupCommands) verifyCommand() *cobra.Command {
 	r := api.VerifyBackup{Report: true}
 	var from destinationFlags
 	cmd := c.verb("verify [VOLUME] --from DESTINATION [--read all|PERCENT%] [--env-file FILE] [--timeout D]",
-		"Check that the points at a destination can be restored", 0, func(ctx context.Context, args []string) (err error) {
+		"Check that a destination's points can be restored", 0, func(ctx context.Context, args []string) (err error) {
 			r.Volume = strings.Join(args, "")
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
 				return err
@@ -60,7 +60,7 @@ func (c backupCommands) verifyCommand() *cobra.Command {
 			})
 			return firstError(err, func() error { return cmp.Or(c.showVerification(&v, r.ReadPercent), v.Err()) })
 		})
-	cmd.Long = `Check that every file of every restore point is at the destination, with its length. --read also reads the
+	cmd.Long = `Check that every file of every point is at the destination, with its length. --read also reads the
 files and compares their checksums: all of them, or a share, with which each run goes on where the last one ended.
 Damage is remembered, so the next backup copies in full. The command exits with 1 if anything is damaged or could not be
 checked. It needs neither the volume nor the cluster that wrote the backups.`

@@ -166,7 +166,8 @@ func (r *verifyRun) reportFolder(ctx context.Context, f archive.VerifiedFolder) 
 	for i := range live {
 		exists[archive.StoredPath(live[i].Path)] = true
 	}
-	r.svc.alertUnprotected(ctx, v, r.options, f.Catalog, func(path string) bool { return exists[path] || offline != nil })
+	mayExist := func(path string) bool { return exists[path] || offline != nil }
+	r.svc.alertUnprotected(ctx, v, r.options, f.Catalog, mayExist)
 	r.svc.pointsSeen(ctx, v.ID, r.options, f.DescribePoints())
 }
 
@@ -181,7 +182,8 @@ func (svc *Service) withAlertedMarks(
 	ctx context.Context, s destination.Store, o destination.Options,
 ) destination.Store {
 	keys, _ := svc.alerts.Keys(ctx)
-	if keys = slices.DeleteFunc(keys, func(key string) bool { return !strings.Contains(key, fileInfix) }); len(keys) == 0 {
+	keys = slices.DeleteFunc(keys, func(key string) bool { return !strings.Contains(key, fileInfix) })
+	if len(keys) == 0 {
 		return s
 	}
 	return alertedMarks{s, func(volumeID, file string) bool {

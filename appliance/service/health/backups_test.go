@@ -31,7 +31,7 @@ func TestAlertsAboutBackupsOutlastAnOfflineVolume(t *testing.T) {
 	for _, size := range []int64{1, 1, 0, 1} {
 		volumes[0].Size = size
 		problems, unknown := source.Problems(t.Context())
-		undecided := slices.ContainsFunc(unknown, func(prefix string) bool { return strings.HasPrefix(old.Key, prefix) })
+		undecided := slices.ContainsFunc(unknown, func(start string) bool { return strings.HasPrefix(old.Key, start) })
 		if online := size > 0; slices.Contains(problems, old) != online || undecided == online {
 			t.Errorf("size %d: %+v, %q", size, problems, unknown)
 		}

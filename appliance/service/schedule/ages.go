@@ -110,7 +110,8 @@ func (t *ageTable) record() records.BackupAges {
 	for _, key := range keys[:min(len(keys), records.MaxAgedImages)] {
 		age := t.images[key]
 		if _, known := groups[age]; !known {
-			groups[age], r.Groups = len(r.Groups), append(r.Groups, records.AgeGroup{Since: age.since, Saved: age.saved})
+			groups[age] = len(r.Groups)
+			r.Groups = append(r.Groups, records.AgeGroup{Since: age.since, Saved: age.saved})
 		}
 		r.Groups[groups[age]].Images = append(r.Groups[groups[age]].Images, key)
 	}

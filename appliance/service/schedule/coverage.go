@@ -52,7 +52,8 @@ func (svc *Service) BackupProblems(ctx context.Context, images []api.Image) (pro
 		for _, path := range paths {
 			covered[volume][path] = true
 		}
-		problems = append(problems, overdueProblems(s, ageTableOf(s, new(ages[s.ID])), volume, paths, svc.clock.now())...)
+		table := ageTableOf(s, new(ages[s.ID]))
+		problems = append(problems, overdueProblems(s, table, volume, paths, svc.clock.now())...)
 	}
 	for _, volume := range slices.Sorted(maps.Keys(covered)) {
 		problems = append(problems, uncoveredProblems(volume, onVolume[volume], covered[volume])...)
