@@ -91,6 +91,10 @@ func sampleNode(t *testing.T) http.Handler {
 			if step, ok := value.(api.RepairStep); ok {
 				value = api.RepairStep{Result: step.Result}
 			}
+			if version, ok := value.(api.Version); ok {
+				version.Features = api.Features()
+				value = version
+			}
 			json.NewEncoder(w).Encode(value)
 		})
 	}
