@@ -37,7 +37,7 @@ suite-api: test-programs ## kin-openapi validates the description; a client that
 
 suite-backup: test-programs runner ## backups in full: by NBD under load, to folders, restic and rclone, an increment of 10 GiB (needs 22 GiB)
 	@$(PACKAGES) client backup
-	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -timeout 30m ./appliance/service/backup/{archive,destination} $(E2E)/backup
+	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -timeout 30m ./appliance/service/backup{,/archive,/destination} $(E2E)/backup
 
 suite-bars: test-programs runner ## the bars in tests that no other suite runs; wants an idle machine
 	@$(PACKAGES) build client

@@ -282,6 +282,7 @@ func (c *folderCleanup) giveUpUnseen(ctx context.Context, unreachable error) err
 			return cmp.Or(unreachable, nothing)
 		}
 		c.run.writer = &archive.Writer{Catalog: &archive.Catalog{}}
+		c.svc.pointsSeen(ctx, c.folder.VolumeID, c.options, nil)
 		err = c.run.deleteOldSnapshots(ctx, live)
 	}
 	c.warn("only the volume's snapshots and alerts for the destination go", cmp.Or(unreachable, nothing))

@@ -3,6 +3,7 @@
 //   - backup_hold.go, backup_coordinator.go: its record in the cluster, its calls to the
 //     coordinator
 //   - run.go, run_point.go, restore.go: backups that Lunar writes itself, through package archive
+//   - delete.go, cleanup.go: deleting and pruning those; owner.go: which cluster may
 //   - backup_nbd.go, backup_changes.go, backup_tls.go: serving it, with its changed blocks
 //   - backup_sweep.go: removing what an interrupted backup left
 package backup

@@ -39,7 +39,9 @@ func (r *backupRun) writeSetup(ctx context.Context, p *archive.Point, l volumeLi
 // noteLostSetup makes the run incomplete if its own point lacks the setup. The images are saved anyway.
 func (r *backupRun) noteLostSetup(p *archive.Point, err error) {
 	r.warn("the setup is left out of point "+p.Name, err)
+	name := "the setup of " + r.v.Name()
+	r.result.LeftOut = slices.DeleteFunc(r.result.LeftOut, func(s string) bool { return s == name }) // of a first try
 	if err != nil && p.Snapshot == r.record.Snapshot {
-		r.result.LeftOut = append(r.result.LeftOut, "the setup of "+r.v.Name())
+		r.result.LeftOut = append(r.result.LeftOut, name)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
 )
 
 // maxCleanRounds bounds the tries of Clean on a full destination. Each has the room that the last has freed.
@@ -28,17 +29,27 @@ func (w *Writer) Clean(ctx context.Context, c Cleanup) (CopyRemoval, error) {
 	}
 	err = w.cleanOnce(ctx, c)
 	for round, length := 0, int64(0); api.CodeOf(err) == api.Full; round++ {
+		cause := err
 		if failed := w.reload(ctx); failed != nil {
 			return CopyRemoval{}, failed
 		}
 		w.MarkDamaged(func(file string) bool { return before.Files[file] != nil && before.Files[file].Damaged })
-		if round > 0 && w.length() >= length || round == maxCleanRounds {
+		damaged := errors.Is(cause, qcow2.ErrDamaged)
+		if !damaged && (round > 0 && w.length() >= length || round == maxCleanRounds) {
 			break
 		}
 		length = w.length()
 		w.Abandon(c.coversSeries)
-		if err = w.Free(ctx); err == nil {
+		if err = w.Free(ctx); damaged {
+			err = cause
+		} else if err == nil {
 			err = w.cleanOnce(ctx, c)
+		}
+		if errors.Is(err, qcow2.ErrDamaged) {
+			if c.Keep != nil { // an earlier round has stored the expiry
+				w.undoExpiry(before.Points, w.expiryOf(c))
+			}
+			return CopyRemoval{}, errors.Join(err, w.save(ctx))
 		}
 	}
 	if err != nil && api.CodeOf(err) != api.Full {

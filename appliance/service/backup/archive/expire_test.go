@@ -190,3 +190,17 @@ func TestCopiesOfAGoneImageAgeOut(t *testing.T) {
 		}
 	}
 }
+
+// The newest copy counts for nothing while its file is missing, but the file may come back.
+func TestNewestCopyOutlastsItsFilesAbsence(t *testing.T) {
+	m := newModel(t, 1, 0)
+	m.addPoint(keepAll, nil, "a1")
+	m.addPoint(keepAll, nil, "a1")
+	newest := m.files("a@*")[1]
+	must(t, os.Rename(newest, newest+".away"))
+	m.addPoint(keepOne, nil, "b2")
+	must(t, os.Rename(newest+".away", newest))
+	if got := m.listCopies(); got != "1:a 2:a 3:b" {
+		t.Error(got)
+	}
+}

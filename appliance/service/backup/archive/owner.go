@@ -59,10 +59,10 @@ func (c *Catalog) newestPoint() *Point {
 	return nil
 }
 
-// announce stores a change of the owner, so that a run of the former one stops before it misses a file.
-// On a full destination that run cannot store its point either.
+// announce stores what opening the folder has changed, before files are deleted on that ground. A run of a former
+// owner then stops before it misses one, and readers know of the merges that were settled. Without room it goes on.
 func (w *Writer) announce(ctx context.Context) error {
-	if w.FormerNode == "" || w.saves > 0 {
+	if w.FormerNode == "" && !w.settled || w.saves > 0 {
 		return nil
 	}
 	if err := w.save(ctx); api.CodeOf(err) != api.Full {

@@ -65,7 +65,7 @@ func (w *Writer) AddSetup(ctx context.Context, p *Point, capture func() ([]byte,
 
 // readSetup returns a point's setup, or nil if it never had one. Damage is qcow2.ErrDamaged.
 func (c *Catalog) readSetup(ctx context.Context, s destination.Store, p *Point) (setup []byte, err error) {
-	err = c.knownSetupDamage(p) // a file that was put back whole is still read
+	err = c.knownSetupDamage(p)                       // a file that was put back whole is still read
 	for _, e := range c.byName[setupFileOf(p.Name)] { // an interrupted Put may have left a torn version
 		if setup, err = readSetupVersion(ctx, s, e, p.Name); err == nil {
 			break

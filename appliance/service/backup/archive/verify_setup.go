@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 )
 
@@ -55,5 +56,9 @@ func (v *verifier) checkSetupAgain(ctx context.Context, folder, point string, re
 		return nil
 	}
 	c.setListing(entries)
-	return c.rememberSetup(ctx, v.store, c.Points[i], v.checkSetup(ctx, c, c.Points[i], read))
+	err = v.checkSetup(ctx, c, c.Points[i], read)
+	if err != nil && !errors.Is(err, qcow2.ErrDamaged) && !destination.Inconclusive(err) && c.answers(ctx, v.store) {
+		err = fmt.Errorf("%s %w: it cannot be read: %s", setupFileOf(point), qcow2.ErrDamaged, messageOf(err))
+	}
+	return c.rememberSetup(ctx, v.store, c.Points[i], err)
 }

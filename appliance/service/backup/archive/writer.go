@@ -32,10 +32,11 @@ type Writer struct {
 	// FormerNode is the node of another cluster that wrote the folder last, or "".
 	FormerNode string
 
-	by     Claimant
-	volume string            // its name
-	saves  int               // catalogs that were stored since the folder was read
-	saved  [sha256.Size]byte // the digest of the last
+	by      Claimant
+	volume  string            // its name
+	settled bool              // merges that the stored catalog names
+	saves   int               // catalogs that were stored since the folder was read
+	saved   [sha256.Size]byte // the digest of the last
 
 	store   destination.Store
 	entries []destination.Entry // of the folder, as last listed
@@ -91,7 +92,7 @@ func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, fold
 		return err
 	}
 	c.suffix = imageSuffix(w.store, folder) // Claim decides it for a new folder
-	w.Catalog, w.current, w.saves = c, current, 0
+	w.Catalog, w.current, w.saves, w.settled = c, current, 0, c.Merging != ""
 	w.Volume, w.newest = w.volume, w.setEntries(entries)
 	w.followVersions()
 	return w.settleMerges(ctx)

@@ -40,7 +40,8 @@ type encryptingStore struct {
 	guarded map[string]bool
 }
 
-func newEncryptingStore(s Store, o Options) *encryptingStore {
+// Encrypting returns a Store that keeps the encrypted folders of s. Open adds it where it is needed.
+func Encrypting(s Store, o Options) Store {
 	return &encryptingStore{Store: s, options: o, keys: map[string]*encryption.Key{}, guarded: map[string]bool{}}
 }
 

@@ -138,7 +138,7 @@ func Open(ctx context.Context, o Options) (Store, error) {
 		if err != nil {
 			return nil, err
 		}
-		return newEncryptingStore(s, o), nil
+		return Encrypting(s, o), nil
 	}
 	kind, rest, _ := strings.Cut(o.Location, ":")
 	if err := checkNotPrivate(rest); err != nil {
@@ -151,7 +151,7 @@ func Open(ctx context.Context, o Options) (Store, error) {
 	case kind == "restic":
 		return newResticStore(p, rest), nil
 	}
-	return newEncryptingStore(&rcloneStore{program: p, remote: rest}, o), nil
+	return Encrypting(&rcloneStore{program: p, remote: rest}, o), nil
 }
 
 // readBack passes a stored file to verify.

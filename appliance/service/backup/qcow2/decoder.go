@@ -17,6 +17,9 @@ var ErrDamaged = errors.New("is damaged, or was changed by another program")
 // maxRanges bounds the memory for a file's plan.
 const maxRanges = 1 << 25
 
+// maxSkip bounds one read of bytes that are only checksummed.
+const maxSkip = 256 << 10
+
 // Decoder reads a file from its start to its end. Nothing of it is verified until Finish succeeds.
 type Decoder struct {
 	Plan
@@ -36,7 +39,7 @@ type Decoder struct {
 
 // NewDecoder reads the metadata of the file name.
 func NewDecoder(name string, in io.Reader) (*Decoder, error) {
-	d := &Decoder{name: name, in: in, sum: newSum(name), buf: make([]byte, 256<<10)}
+	d := &Decoder{name: name, in: in, sum: newSum(name)}
 	compressedLength, err := d.readHeader()
 	if err != nil {
 		return nil, err
@@ -71,7 +74,11 @@ func (d *Decoder) read(p []byte, at int64) error {
 		return fmt.Errorf("%s cannot be read a second time", d.name)
 	}
 	for d.at < at {
-		if err := d.read(d.buf[:min(int64(len(d.buf)), at-d.at)], d.at); err != nil {
+		n := min(maxSkip, at-d.at)
+		if int64(len(d.buf)) < n {
+			d.buf = make([]byte, n)
+		}
+		if err := d.read(d.buf[:n], d.at); err != nil {
 			return err
 		}
 	}
