@@ -28,7 +28,10 @@ func TestAcknowledgedAfterTheLogFailed(t *testing.T) {
 				if step != "renamed" {
 					return
 				}
-				cut, failed := a.Limit(4096), unix.Syncfs(int(root.Fd()))
+				cut := a.Limit(4096)
+				// Another program's sync(2) may have written the log already, or have ended it just now.
+				_ = unix.UtimesNanoAt(int(root.Fd()), ".", nil, 0)
+				failed := unix.Syncfs(int(root.Fd()))
 				if fixed := a.Limit(0); cut != nil || failed == nil || fixed != nil {
 					t.Error(cut, failed, fixed)
 				}

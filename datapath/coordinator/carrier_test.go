@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 	"unsafe"
@@ -226,8 +227,9 @@ func TestChangesWaitForTransfers(t *testing.T) {
 			if len(x.k.Start([]*protocol.Transfer{writeTransfer(pattern(4096, 1), 0), writeTransfer(pattern(4096, 1), carriedSize-4096)})) != 0 {
 				t.Fatal("not begun")
 			}
-			ended := make(chan error, 1)
+			ended, waiters := make(chan error, 1), x.v.RangeWaiters(x.call)
 			go func() { ended <- change(x) }()
+			eventually.True(t, "the change waits or has ended", func() bool { return waiters()+len(ended) > 0 })
 			select {
 			case err := <-ended:
 				t.Fatal("the change did not wait:", err)
@@ -319,6 +321,7 @@ func TestHandoverUnderLoad(t *testing.T) {
 	x := newCarrierFixture(t, filesystem.XFS, coordinator.Options{}, nil)
 	stop := make(chan struct{})
 	done := make(chan map[int64]byte)
+	var flowing atomic.Bool
 	go func() {
 		last := map[int64]byte{}
 		defer func() { done <- last }()
@@ -333,6 +336,7 @@ func TestHandoverUnderLoad(t *testing.T) {
 					last[tr.Off] = tr.Buf[0]
 				}
 			}
+			flowing.Store(len(last) == len(batch))
 			select {
 			case <-stop:
 				return
@@ -340,6 +344,7 @@ func TestHandoverUnderLoad(t *testing.T) {
 			}
 		}
 	}()
+	eventually.True(t, "a whole batch is done", flowing.Load)
 	time.Sleep(50 * time.Millisecond)
 	if err := x.v.Handover(ctx); err != nil {
 		t.Fatal(err)

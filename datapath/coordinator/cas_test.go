@@ -23,7 +23,7 @@ import (
 func TestCompareAndWriteKeepsItsRange(t *testing.T) {
 	t.Parallel()
 	for _, fs := range fileSystems {
-		v := mountWith(t, format(t, fs, 400*mib, loopdev.Options{}), coordinator.Options{Epoch: 1, Quiet: shortWait})
+		v := mountWith(t, format(t, fs, 400*mib, loopdev.Options{}), coordinator.Options{Epoch: 1, Quiet: time.Hour})
 		other := v.image(t, "a", 4*mib)
 		other.write(t, pattern(8192, 1), 0)
 		near := v.attachLocal(t, "a")
@@ -55,6 +55,7 @@ func TestCompareAndWriteKeepsItsRange(t *testing.T) {
 		if !bytes.Equal(near.read(t, 4608, 512), pattern(512, 4)) {
 			t.Error("ReadAfterWrite")
 		}
+		v.SkipQuiet(other.call, kept)
 		eventually.True(t, "the quiet", func() bool { return near.layout().Is(kept, layout.State.Writable) })
 		if l := other.granted(t, 4608); !l.Is(kept, layout.State.Writable) || !bytes.Equal(alignedRead(t, v.dev, l, 4608, 512), pattern(512, 4)) {
 			t.Errorf("after the quiet: %v", l.Extents())
@@ -66,6 +67,22 @@ func TestCompareAndWriteKeepsItsRange(t *testing.T) {
 		if near.recalled() != nears+1 || other.recalled() != others+1 {
 			t.Error("not recalled again")
 		}
+	}
+}
+
+func TestKeptRangeIsReleasedAfterTheQuiet(t *testing.T) {
+	const quiet = 200 * time.Millisecond
+	v := mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), coordinator.Options{Epoch: 1, Quiet: quiet})
+	o := v.image(t, "a", mib)
+	o.write(t, make([]byte, 4096), 0)
+	near := v.attachLocal(t, "a")
+	began := time.Now()
+	if at, err := v.CompareAndWrite(ctx, o.call, make([]byte, 512), pattern(512, 1), 0, false); at >= 0 || err != nil {
+		t.Fatal(at, err)
+	}
+	eventually.True(t, "the quiet", func() bool { return near.layout().Is(layout.Range{Len: 4096}, layout.State.Writable) })
+	if took := time.Since(began); took < quiet {
+		t.Errorf("released after %v", took)
 	}
 }
 

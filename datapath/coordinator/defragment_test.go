@@ -191,6 +191,9 @@ func TestDefragmentOnFullDevice(t *testing.T) {
 	for _, fs := range fileSystems {
 		t.Run(string(fs), func(t *testing.T) {
 			v, fill := thinVolume(t, fs)
+			if fs == filesystem.Ext4 { // mkfs.xfs has written its log
+				provisionMetadata(t, v, fill)
+			}
 			o, want := fragmented(t, v, "a", 24*mib)
 			fillDevice(t, fill)
 			if m, err := v.Defragment(ctx, "n1", "a", func(coordinator.DefragmentProgress) {}); err == nil {

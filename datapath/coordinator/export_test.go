@@ -42,3 +42,14 @@ func (c *Coordinator) GrantByExtents(call protocol.Call) error {
 	im := c.images.find(call.Image)
 	return errors.Join(im.checkSharing(c.term.ctx), im.grantInSteps(c.term.ctx, layout.Range{Len: grantWindow}))
 }
+
+// RangeWaiters returns a function that counts the operations which wait for a range of an image. It
+// works while the image is being closed, too.
+func (c *Coordinator) RangeWaiters(call protocol.Call) func() int {
+	im := c.images.find(call.Image)
+	return func() int {
+		im.mu.Lock()
+		defer im.mu.Unlock()
+		return len(im.waiting)
+	}
+}

@@ -105,18 +105,31 @@ func (c *powerCutRun) run() {
 		c.t.Fatal(err)
 	}
 	o := v.attach(c.t, "a")
+	if c.done == 0 { // on a slow machine every cut could precede the first answer
+		if err := c.step(o); err != nil {
+			c.t.Fatal(err)
+		}
+	}
 	cut := time.AfterFunc(time.Duration(c.rng.IntN(250))*time.Millisecond+time.Millisecond, func() { _ = v.Shutdown() })
 	defer cut.Stop()
 	for {
-		c.fill++
-		if v.Write(ctx, o.call, bytes.Repeat([]byte{c.fill}, cutSize), 0, true) != nil {
+		if c.step(o) != nil {
 			return
 		}
-		if err := c.randomOperation(); err != nil {
-			return
-		}
-		c.done++
 	}
+}
+
+// step fills the image anew and runs one operation.
+func (c *powerCutRun) step(o *attachedImage) error {
+	c.fill++
+	if err := c.v.Write(ctx, o.call, bytes.Repeat([]byte{c.fill}, cutSize), 0, true); err != nil {
+		return err
+	}
+	if err := c.randomOperation(); err != nil {
+		return err
+	}
+	c.done++
+	return nil
 }
 
 // randomOperation runs one operation of a random kind.

@@ -65,7 +65,13 @@ func TestWaitingWriteIsSentBack(t *testing.T) {
 	o := v.image(t, "a", mib)
 	call := o.call
 	call.Once.Node = "other"
-	time.AfterFunc(shortWait, func() { v.Expel("slow", 0) })
+	go func() {
+		const steps = 100 // a stall of the process uses up only one
+		for range steps {
+			time.Sleep(shortWait / steps)
+		}
+		v.Expel("slow", 0)
+	}()
 	swapped := make(chan error)
 	go func() {
 		_, err := v.CompareAndWrite(ctx, call, make([]byte, 512), pattern(512, 2), 0, false)

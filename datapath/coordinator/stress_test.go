@@ -101,6 +101,15 @@ func (r *records) change(i int) error {
 	return err
 }
 
+func (r *records) anyAcknowledged() bool {
+	for i := range r.places {
+		if r.places[i].ended.Load() > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // work changes the places i, i+step and so on, in any order, until stop is closed or a change
 // fails.
 func (r *records) work(seed uint64, i, step int, stop <-chan struct{}) error {
@@ -230,6 +239,7 @@ func TestAcknowledgedWritesSurvive(t *testing.T) {
 					seed := rng.Uint64()
 					all.Go(func() { _ = r.work(seed, w, 8, nil) })
 				}
+				eventually.True(t, "an acknowledged change", r.anyAcknowledged)
 				time.Sleep(time.Duration(20+rng.IntN(80)) * time.Millisecond)
 				if err := v.Shutdown(); err != nil {
 					t.Fatal(err)

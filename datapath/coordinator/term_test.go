@@ -120,23 +120,26 @@ func TestBarrierFencesTheSilent(t *testing.T) {
 
 // TestBarrierWaitsForASlowDisk has a member that keeps trying to follow, as while it waits for older I/O.
 func TestBarrierWaitsForASlowDisk(t *testing.T) {
-	const slowDisk = 4 * time.Second
+	const recall, slowDisk = 2 * time.Second, 4 * time.Second
 	device := format(t, filesystem.XFS, 400*mib, loopdev.Options{})
-	var fenced atomic.Bool
+	var fencedAfter atomic.Int64
 	began := time.Now()
 	v := mountWith(t, device, coordinator.Options{
-		Epoch: 1, Members: []protocol.NodeID{"n2"}, RecallTimeout: 2 * time.Second, SlowDiskTimeout: slowDisk,
+		Epoch: 1, Members: []protocol.NodeID{"n2"}, RecallTimeout: recall, SlowDiskTimeout: slowDisk,
 		Fence: func(context.Context, protocol.NodeID) error {
-			if took := time.Since(began); took < slowDisk {
-				t.Errorf("fenced after %v", took)
-			}
-			fenced.Store(true)
+			fencedAfter.CompareAndSwap(0, int64(time.Since(began)))
 			return nil
 		}})
+	tried, silence := began, time.Duration(0) // a stalled machine makes the member silent, which is rightly fenced
 	eventually.True(t, "the node is fenced", func() bool {
+		now := time.Now()
 		_, err := v.ClaimLocks(ctx, "n2", 1, protocol.Claim{})
-		return fenced.Load() && errors.Is(err, protocol.ErrStale)
+		tried, silence = now, max(silence, time.Since(tried))
+		return fencedAfter.Load() != 0 && errors.Is(err, protocol.ErrStale)
 	})
+	if took := time.Duration(fencedAfter.Load()); took < slowDisk && silence < recall {
+		t.Errorf("fenced after %v, and it was silent for %v at most", took, silence)
+	}
 }
 
 // silentHolder is a holder whose node answers no recall.
