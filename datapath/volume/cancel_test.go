@@ -106,7 +106,7 @@ func TestCancelledIsNotMade(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 			bars.AtMost(t, name, time.Since(canceled), time.Second)
-		case <-time.After(MaxWriteWait * 9 / 10): // at MaxWriteWait a change is late by itself
+		case <-time.After(v.opts.Redirected / 2): // none of these waits ends by itself before Redirected
 			t.Errorf("%s: it waits on", name)
 		}
 		end()

@@ -65,16 +65,31 @@ func (c *fakeCoordinator) Unmap(_ context.Context, _ protocol.Call, ranges []lay
 	return nil
 }
 
-// slowToFail is a lane whose path to the disk takes its time to fail writes.
-type slowToFail struct{ *uring.Ring }
+// slowToFail is a lane whose path to the disk takes its time to fail writes. It lets one probe pass
+// after that and holds the next, so that the path's state stays however slow the machine is.
+type slowToFail struct {
+	*uring.Ring
+	failed bool
+	reads  int // since it failed
+	held   chan *uring.Op
+}
 
-func (l slowToFail) Submit(op *uring.Op) {
+func (l *slowToFail) Submit(op *uring.Op) {
+	const probeReads = 3
 	if op.Code != uring.Write {
+		if l.failed {
+			l.reads++
+		}
+		if l.reads == probeReads+1 {
+			l.held <- op
+			return
+		}
 		l.Ring.Submit(op)
 		return
 	}
 	time.AfterFunc(MaxWriteWait+100*time.Millisecond, func() {
 		_ = l.Post(func() {
+			l.failed = true
 			op.Err = &uring.OpError{Code: op.Code, Errno: unix.EIO, Kind: uring.ErrIO}
 			op.Done(op)
 		})
@@ -114,7 +129,8 @@ func openGranted(t *testing.T, lane func(*uring.Ring) Lane) (*Image, *fakeCoordi
 // TestLateAfterTheDisk checks that a write which used up its limit on a failing disk is not
 // redirected.
 func TestLateAfterTheDisk(t *testing.T) {
-	im, c := openGranted(t, func(r *uring.Ring) Lane { return slowToFail{r} })
+	slow := &slowToFail{held: make(chan *uring.Op, 1)}
+	im, c := openGranted(t, func(r *uring.Ring) Lane { slow.Ring = r; return slow })
 	pool := im.v.opts.Engine.Pool()
 	buf := pool.Get(4096)
 	defer pool.Put(buf)
@@ -124,7 +140,8 @@ func TestLateAfterTheDisk(t *testing.T) {
 	if err := im.runOnLane(write); !errors.Is(err, ErrLate) || c.written.Load() != 0 {
 		t.Errorf("%v; made %d times", err, c.written.Load())
 	}
-	time.Sleep(100 * time.Millisecond) // probes find the disk healthy
+	eventually.True(t, "a probe has found the disk healthy", func() bool { return len(slow.held) > 0 })
+	defer func() { _ = slow.Post(func() { slow.Ring.Submit(<-slow.held) }) }()
 	if err := im.runOnLane(write); err != nil || c.written.Load() != 1 {
 		t.Errorf("sent again: %v; made %d times", err, c.written.Load())
 	}
@@ -138,11 +155,12 @@ func TestLateUnmapIsLateAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	answers := [3]chan error{make(chan error, 1), make(chan error, 1), make(chan error, 1)}
-	err := im.v.opts.Lanes[0].Post(func() {
+	err := im.runOnLane(func(_ int, queued func(error)) {
 		// the others queue behind it
 		Unit{im}.Unmap(0, 0, 4096, func(err error) { answers[0] <- err })
 		Unit{im}.Unmap(0, 0, 4096, func(err error) { answers[1] <- err })
 		im.Unmap(0, 4096, 4096, func(err error) { answers[2] <- err })
+		queued(nil)
 	})
 	if err != nil {
 		t.Fatal(err)

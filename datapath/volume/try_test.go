@@ -16,9 +16,10 @@ type backloggedCoordinator struct {
 }
 
 func (c backloggedCoordinator) Write(ctx context.Context, _ protocol.Call, _ []byte, _ int64, _ bool) error {
-	limit := protocol.LimitOf(ctx)
-	c.waits <- time.Until(limit.Deadline)
-	if time.Sleep(firstTryWait + 100*time.Millisecond); limit.Passed() {
+	const backlog = firstTryWait + 100*time.Millisecond
+	wait := time.Until(protocol.LimitOf(ctx).Deadline)
+	c.waits <- wait
+	if time.Sleep(backlog); wait < backlog { // not by the clock: a busy machine sleeps longer
 		return protocol.ErrStale // as NBD returns a change
 	}
 	return nil
