@@ -9,14 +9,20 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/config"
 	"lunar/internal/eventually"
 )
 
-// inCluster gives the node a cluster address.
+// safeLease is a lease that a loaded machine renews in time.
+const safeLease = config.Duration(20 * time.Second)
+
+// inCluster gives the node a cluster address and safeLease.
 func (b *testNode) inCluster() *testNode {
+	b.config.Cluster.Lease = safeLease
 	b.config.Cluster.Address = fmt.Sprintf("127.0.%d.1", os.Getpid()%250+1)
 	b.config.ISCSI.Portals = []string{b.config.Cluster.Address + ":0"}
 	return b

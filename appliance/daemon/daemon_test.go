@@ -28,6 +28,7 @@ func TestEjectedVolumeKeepsItsImages(t *testing.T) {
 	b.exportImage(dev)
 	apitest.WantRefusal(t, c.EjectVolume(t.Context(), "Volume1"), api.Busy, "LUN 0", "unmap")
 	must(t, qemuIO(t, b.portal(), "", "write -P 9 0 64k"))
+	awaitLogout(t, c)
 	must(t, c.Unmap(t.Context(), iqn, 0))
 	must(t, c.EjectVolume(t.Context(), "Volume1"))
 	if v, err := c.Volumes(t.Context()); err != nil || len(v) != 0 {
@@ -138,6 +139,7 @@ func TestImages(t *testing.T) {
 	}
 	must(t, qemuIO(t, b.portal(), "", "write -P 4 127M 1M", "read -P 3 32M 1M"))
 
+	awaitLogout(t, c)
 	must(t, c.Unmap(ctx, iqn, 0))
 	_, err = c.ChangeImage(ctx, "Volume1/disk.img", api.ChangeImage{Size: 1 << 20})
 	apitest.WantRefusal(t, err, api.Refused, "--force")

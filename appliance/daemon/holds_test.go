@@ -78,6 +78,7 @@ func TestHoldRedirectsEveryNode(t *testing.T) {
 	other := second.daemon.parts
 	_, err = other.failover.Hold(ctx, other.volumes.All()[0], volume.Maintenance, true, "another")
 	apitest.WantRefusal(t, err, api.Busy, "test on node n1", "")
+	awaitLogout(t, second.client)
 	must(t, first.client.Unmap(ctx, iqn, 0))
 	apitest.WantRefusal(t, first.client.EjectVolume(ctx, "Volume1"), api.Busy, "held: test", "wait")
 	_, err = first.client.Map(ctx, iqn, api.Map{Image: "Volume1/disk.img"}) // while it is held

@@ -190,8 +190,8 @@ func TestDaemonKilledWithinAHook(t *testing.T) {
 	must(t, err)
 	_, err = c.CreateImage(ctx, api.CreateImage{Image: "Volume1/disk.img", Size: 1 << 20})
 	must(t, err)
-	stopped := h.hook()
-	stopped.Before += "; sleep 1"
+	stopped, killed := h.hook(), filepath.Join(t.TempDir(), "killed")
+	stopped.Before += "; until [ -e " + killed + " ]; do sleep 0.05; done"
 	_, err = c.SetHook(ctx, stopped)
 	must(t, err)
 	failed := make(chan error, 1)
@@ -201,10 +201,11 @@ func TestDaemonKilledWithinAHook(t *testing.T) {
 	}()
 	eventually.True(t, "the hook before", func() bool { return h.contents() != "" })
 	must(t, p.cmd.Process.Kill())
-	_ = p.wait(10 * time.Second)
 	if err := <-failed; err == nil {
 		t.Error("a snapshot of a daemon that was killed")
 	}
+	must(t, os.WriteFile(killed, nil, 0o600))
+	_ = p.wait(10 * time.Second) // for the hook too, which shares its log
 	c.Close()
 	eventually.True(t, "the hook after", func() bool { return h.contents() == "before s, after s unknown" })
 	p.start(nil, nil)

@@ -56,7 +56,7 @@ func (i *initiator) send(h *pdu.Header, data []byte) {
 
 func (i *initiator) receive() (h pdu.Header, data []byte) {
 	i.t.Helper()
-	must(i.t, i.conn.SetReadDeadline(time.Now().Add(10*time.Second)))
+	must(i.t, i.conn.SetReadDeadline(time.Now().Add(minWait)))
 	_, err := io.ReadFull(i.conn, h[:])
 	must(i.t, err)
 	data = make([]byte, h.DataLen()+pdu.Pad(h.DataLen()))

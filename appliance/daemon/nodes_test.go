@@ -46,7 +46,7 @@ func newTestCluster(t *testing.T, n int) *testCluster {
 		b.config.Node.Name = fmt.Sprintf("n%d", i+1)
 		b.config.Cluster.Address = fmt.Sprintf("127.0.%d.%d", os.Getpid()%250+1, i+1)
 		b.config.Cluster.Profile = config.ProfileFast
-		b.config.Cluster.Lease = config.Duration(20 * time.Second) // a loaded machine renews late
+		b.config.Cluster.Lease = safeLease
 		b.config.ISCSI.Portals = []string{b.config.Cluster.Address + ":0"}
 		b.config.Storage = config.Storage{Devices: []string{loop.Path}, SharedKernel: true}
 		b.config.Fence.InFlight = config.Duration(300 * time.Millisecond)
@@ -111,6 +111,9 @@ func TestThreeNodes(t *testing.T) {
 	}
 	for _, b := range c.all {
 		must(t, qemuIO(t, b.portal(), "", "read -P 11 8M 1M", "read -P 12 9M 1M", "read -P 13 10M 1M", "read -P 3 2M 1M"))
+	}
+	for _, b := range c.all {
+		awaitLogout(t, b.client)
 	}
 	must(t, first.client.Unmap(ctx, iqn, 0))
 	must(t, first.client.EjectVolume(ctx, "Volume1")) // from a node that does not coordinate it

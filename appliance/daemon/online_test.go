@@ -58,6 +58,7 @@ func TestOffLine(t *testing.T) {
 		l := f.last()
 		return l.State == api.Direct && l.Coordinator == "n1" && l.Epoch > 0
 	})
+	awaitLogout(t, c)
 	must(t, c.OfflineVolume(ctx, "Volume1", false))
 	must(t, c.OfflineVolume(ctx, "Volume1", false)) // idempotent
 	must(t, <-f.ended)

@@ -145,6 +145,10 @@ func TestTerminateWithInitiators(t *testing.T) {
 			must(t, silent.Process.Signal(unix.SIGSTOP))
 			for range tt.signals {
 				must(t, p.cmd.Process.Signal(unix.SIGTERM))
+				// Two signals that are pending together count as one.
+				eventually.True(t, "the first signal has arrived", func() bool {
+					return strings.Contains(p.log.String(), "a second signal makes it quick")
+				})
 				time.Sleep(100 * time.Millisecond)
 			}
 			began := time.Now()
