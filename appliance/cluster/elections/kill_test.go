@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -19,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"lunar/appliance/cluster/etcdtest"
+	"lunar/internal/bars"
 	"lunar/internal/eventually"
 )
 
@@ -203,6 +205,23 @@ func (p *processCluster) prepare(c *Coordinators, volume string, leader bool) (a
 	return a
 }
 
+// incarnations returns those of the present nodes other than except.
+func (p *processCluster) incarnations(c *Coordinators, except *nodeProcess) map[string]uint64 {
+	p.t.Helper()
+	var view *View
+	eventually.NoError(p.t, "a view of the cluster", func() (err error) {
+		view, err = c.View(p.t.Context())
+		return err
+	})
+	all := map[string]uint64{}
+	for name, n := range view.Nodes {
+		if name != except.name {
+			all[name] = n.Incarnation
+		}
+	}
+	return all
+}
+
 // setLeader moves etcd's leadership to n, or away from n if want is false.
 func (p *processCluster) setLeader(n *nodeProcess, want bool) {
 	p.t.Helper()
@@ -285,6 +304,7 @@ func TestKillCoordinator(t *testing.T) {
 		for range rounds {
 			assigned := p.prepare(c, volume, tt.leader)
 			holder := p.named(assigned.Coordinator.Node)
+			survivors := p.incarnations(c, holder)
 			started := Boottime()
 			p.kill(holder)
 			if tt.suspect {
@@ -299,8 +319,8 @@ func TestKillCoordinator(t *testing.T) {
 			won := p.await(winner, fmt.Sprintf("won %s %d ", volume, next.Epoch))
 			at, err := strconv.ParseInt(won, 10, 64)
 			must(t, err)
-			// On a busy machine the election of a leader may cost the first winner its session.
-			mayLapse := tt.leader && slack > 1
+			// On a busy machine the first winner may lose its session, above all while a leader is elected.
+			mayLapse := slack > 1 && (tt.leader || !maps.Equal(survivors, p.incarnations(c, holder)))
 			if winner == holder || next.Epoch != assigned.Epoch+1 && !mayLapse {
 				t.Fatalf("%+v follows %+v", next.Coordinator, assigned.Coordinator)
 			}
@@ -311,7 +331,9 @@ func TestKillCoordinator(t *testing.T) {
 		}
 		slices.Sort(took)
 		t.Logf("%s: median %v, from %v to %v, %d rounds", tt.name, took[len(took)/2].Round(time.Millisecond), took[0].Round(time.Millisecond), took[len(took)-1].Round(time.Millisecond), len(took))
-		if took[len(took)/2] > slack*tt.bound {
+		if median := took[len(took)/2]; slack > 1 {
+			bars.AtMost(t, tt.name, median, slack*tt.bound)
+		} else if median > tt.bound {
 			t.Errorf("%s: it took %v", tt.name, took)
 		}
 	}

@@ -96,6 +96,8 @@ type Session struct {
 	cancel   context.CancelFunc
 	ended    chan struct{}
 
+	closeLimit time.Duration // of the requests that Close makes
+
 	mu       sync.Mutex      // guards what follows
 	paths    map[string]bool // copied on change
 	stopping bool
@@ -138,7 +140,10 @@ func (db *Client) StartSession(ctx context.Context, o SessionOptions) (*Session,
 	if err := o.Validate(); err != nil {
 		return nil, err
 	}
-	s := &Session{db: db, options: o, wake: make(chan struct{}, 1), ended: make(chan struct{}), paths: map[string]bool{}}
+	s := &Session{
+		db: db, options: o, wake: make(chan struct{}, 1), ended: make(chan struct{}), paths: map[string]bool{},
+		closeLimit: closeTimeout,
+	}
 	if err := s.establish(ctx, nil); err != nil {
 		return nil, fmt.Errorf("cluster: start session: %w", err)
 	}
@@ -259,7 +264,7 @@ func (s *Session) markLost(l *incarnationState, reason error) {
 
 // releaseLease revokes the lease. If that fails, the lease expires.
 func (s *Session) releaseLease(l *incarnationState) {
-	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), s.closeLimit)
 	defer cancel()
 	s.mu.Lock()
 	idle := s.idle

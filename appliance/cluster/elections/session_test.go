@@ -34,14 +34,16 @@ func startSession(t *testing.T, db *Client, ttl time.Duration) (*Session, *sessi
 	return s, &log
 }
 
-// safeTTL is a TTL that a loaded machine does not miss.
-const safeTTL = 6 * time.Second
+const (
+	safeTTL  = 15 * time.Second // a loaded machine does not miss it
+	shortTTL = 6 * time.Second  // for a test that waits until it has passed
+)
 
 func TestSession(t *testing.T) {
 	t.Parallel()
 	db := startDatabase(t)
 	before := Boottime()
-	const ttl = 3 * time.Second
+	const ttl = shortTTL
 	s, log := startSession(t, db, ttl)
 	first := s.Deadline()
 	if limit := Boottime() + int64(ttl-ttl/100); first <= before || first > limit {
@@ -63,6 +65,7 @@ func TestSession(t *testing.T) {
 		t.Errorf("incarnation %d, lost %v", s.Incarnation(), log.lost)
 	}
 	log.mu.Unlock()
+	s.closeLimit = eventually.Limit
 	s.Close()
 	if s.Deadline() != 0 || log.deadline != 0 || s.Incarnation() != 0 {
 		t.Fatal("a closed session has a deadline")
@@ -119,15 +122,19 @@ func TestSessionDeadline(t *testing.T) {
 	hole := &blackHole{KV: db.kv.Etcd.KV, Lease: db.kv.Etcd.Lease}
 	slow.kv.Etcd = clientv3.NewCtxClient(t.Context())
 	slow.kv.Etcd.KV, slow.kv.Etcd.Lease, slow.kv.Etcd.Watcher = hole, hole, db.kv.Etcd.Watcher
-	const ttl = 3 * time.Second
+	const ttl = shortTTL
 	s, log := startSession(t, slow, ttl)
 	other, _ := startSession(t, asNode(db, "n2"), safeTTL)
 	c := asNode(db, "n2").Coordinators(other)
 	startWatching(t, c, "n1")
+	stored, err := db.readSession(t.Context(), "n1")
+	must(t, err)
 	hole.swallow.Store(true)
 	deadline := s.Deadline()
 	looked, gap := Boottime(), int64(0) // gap is the longest time between two polls
 	eventually.True(t, "it is lost", func() bool {
+		// The lease is refreshed less often than the session, and must not be what ends it.
+		_, _ = db.kv.Etcd.KeepAliveOnce(t.Context(), stored.lease)
 		current := s.Deadline()
 		deadline = max(deadline, current) // a renewal in flight may still be confirmed
 		now := Boottime()
@@ -137,6 +144,11 @@ func TestSessionDeadline(t *testing.T) {
 	if late := time.Duration(looked - deadline); late < 0 || late > 100*time.Millisecond+2*time.Duration(gap) {
 		t.Errorf("lost %v after the deadline, looked each %v", late, time.Duration(gap))
 	}
+	eventually.True(t, "it has expired for n2, which counts from when it saw the last renewal", func() bool {
+		last, err := db.lastRenewal(t.Context(), "n1")
+		seen := c.seen.last("n1")
+		return err == nil && seen.revision == last.Revision && seen.until() < Boottime()
+	})
 	ended := time.Now()
 	hole.swallow.Store(false)
 	eventually.True(t, "it is established again", func() bool { return s.Incarnation() == 2 })
@@ -164,6 +176,7 @@ func TestSessionLeft(t *testing.T) {
 	other, _ := startSession(t, asNode(db, "n2"), safeTTL)
 	for i, end := range []func(*Session){(*Session).Close, (*Session).Leave} {
 		s, _ := startSession(t, db, safeTTL)
+		s.closeLimit = eventually.Limit
 		end(s)
 		left, err := asNode(db, "n2").Coordinators(other).Suspect(t.Context(), "n1", uint64(i)+1, "test")
 		must(t, err)
@@ -247,9 +260,9 @@ func TestSilentNode(t *testing.T) {
 	dead := asNode(db, "n1")
 	dead.kv.Etcd = clientv3.NewCtxClient(t.Context())
 	dead.kv.Etcd.KV, dead.kv.Etcd.Lease, dead.kv.Etcd.Watcher = hole, hole, db.kv.Etcd.Watcher
-	const ttl = 3 * time.Second
+	const ttl = shortTTL
 	s, _ := startSession(t, dead, ttl)
-	other, _ := startSession(t, asNode(db, "n2"), ttl)
+	other, _ := startSession(t, asNode(db, "n2"), safeTTL)
 	c := asNode(db, "n2").Coordinators(other)
 	startWatching(t, c, "n1")
 	for range 20 { // renewals that are not seen: the watch is behind

@@ -219,6 +219,16 @@ func TestRunBalances(t *testing.T) {
 	for _, v := range volumes {
 		await(t, c, v, 0)
 	}
+	eventually.True(t, "all paths are published", func() bool {
+		view, err := c.View(t.Context())
+		must(t, err)
+		for name := range all {
+			if len(view.Nodes[name].Paths) != len(volumes) {
+				return false
+			}
+		}
+		return true
+	})
 	t.Logf("dealt out: %v", count()) // the first node there may have taken all of them
 
 	t.Run("move", func(t *testing.T) {
@@ -280,10 +290,31 @@ func TestRunBalances(t *testing.T) {
 		if old := fmt.Sprintf("won %s %d previous %+v", v, next.Epoch, &MountOwner{assigned.Coordinator.Node, assigned.Coordinator.Incarnation, assigned.Epoch, safeTTL}); !all[next.Coordinator.Node].logged(old) {
 			t.Errorf("not %q, but %q", old, all[next.Coordinator.Node].log)
 		}
-		eventually.True(t, "it is told", func() bool {
-			return all[assigned.Coordinator.Node].logged(fmt.Sprintf("over %s %d %v", v, assigned.Epoch, ErrSessionLost))
+		// The suspect may see the vacant seat before it sees the end of its session.
+		suspect, over := all[assigned.Coordinator.Node], fmt.Sprintf("over %s %d ", v, assigned.Epoch)
+		eventually.NoError(t, "it is told", func() error {
+			if suspect.logged(over+ErrSessionLost.Error()) || suspect.logged(over+"its seat was taken") {
+				return nil
+			}
+			suspect.mu.Lock()
+			defer suspect.mu.Unlock()
+			return fmt.Errorf("its log is %q", suspect.log)
+		})
+		eventually.True(t, "its session is lost", func() bool {
+			return suspect.session.Incarnation() != assigned.Coordinator.Incarnation
 		})
 	})
+}
+
+func TestLostSessionIsWhyATermIsOver(t *testing.T) {
+	term := &Term{inc: &incarnationState{lost: make(chan struct{})}, key: 1}
+	close(term.inc.lost)
+	for _, seat := range []int64{term.key, 0} {
+		reason, over := term.overIn(&View{Revision: 2}, &Assignment{Term: seat})
+		if !over || reason != ErrSessionLost.Error() {
+			t.Errorf("seat %d: over is %v, for %q", seat, over, reason)
+		}
+	}
 }
 
 // A watch delivers the latest state even if earlier revisions were compacted.
