@@ -26,13 +26,18 @@ type packetInjector struct {
 	treat    func(frame []byte)
 	recorded [][]byte
 	paused   map[detector.Family][]byte // beats that wait for the next one
+	ran      time.Time                  // when it last looked for a frame
+	gap      time.Duration              // the longest between two looks
 }
+
+// lookInterval is how long the injector waits for a frame.
+const lookInterval = 50 * time.Millisecond
 
 func newPacketInjector(t *testing.T, l *networkLab) *packetInjector {
 	t.Helper()
-	x := &packetInjector{t: t, done: make(chan struct{}), paused: map[detector.Family][]byte{}}
+	x := &packetInjector{t: t, done: make(chan struct{}), ran: time.Now(), paused: map[detector.Family][]byte{}}
 	x.in, x.out = x.tap(l, port(2, 0)), x.tap(l, port(1, 0))
-	if err := unix.SetsockoptTimeval(x.in, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 50_000}); err != nil {
+	if err := unix.SetsockoptTimeval(x.in, unix.SOL_SOCKET, unix.SO_RCVTIMEO, new(unix.NsecToTimeval(int64(lookInterval)))); err != nil {
 		t.Fatal(err)
 	}
 	x.wg.Add(1)
@@ -67,6 +72,7 @@ func (x *packetInjector) run() {
 			return
 		default:
 		}
+		x.recordLook()
 		n, from, err := unix.Recvfrom(x.in, b, 0)
 		link, ok := from.(*unix.SockaddrLinklayer)
 		if err != nil || !ok || link.Pkttype == unix.PACKET_OUTGOING {
@@ -74,6 +80,21 @@ func (x *packetInjector) run() {
 		}
 		x.handleFrame(bytes.Clone(b[:n]))
 	}
+}
+
+func (x *packetInjector) recordLook() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.ran, x.gap = time.Now(), max(x.gap, time.Since(x.ran))
+}
+
+// takeDelay returns how long at most the machine has held the injector up since the last call.
+func (x *packetInjector) takeDelay() time.Duration {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	gap := max(x.gap, time.Since(x.ran))
+	x.gap = 0
+	return gap - lookInterval
 }
 
 // handleFrame processes a captured frame if it is a heartbeat.
@@ -190,13 +211,18 @@ func TestHostileNetwork(t *testing.T) {
 				x.paused[f] = nil
 			}
 		})
+		x.takeDelay()
 		l.dropInbound(a, 0, true)
 		eventually.True(t, "reordered ones counted", func() bool { return totals(a).Reordered > 3 })
 		l.dropInbound(a, 0, false)
+		if x.takeDelay() > o.Profile.Interval/2 {
+			l.lateFrames++
+		}
 		x.set(nil)
 		if got := a.count(detector.NodeRestarted); got != 0 {
 			t.Errorf("%d restarts of a node that goes on", got)
 		}
+		l.awaitHealthy(1)
 		l.expectNoSuspicion()
 		a.clearVerdicts()
 		before := totals(a)

@@ -36,6 +36,8 @@ type networkLab struct {
 	t     *testing.T
 	nodes []*labNode
 	hub   *netnstest.Namespace
+	// lateFrames counts how often the machine has delayed heartbeats that the test forwards.
+	lateFrames uint64
 }
 
 type labNode struct {
@@ -228,7 +230,7 @@ func (n *labNode) count(kinds ...detector.Kind) (count int) {
 // heartbeat thread.
 func (l *networkLab) expectNoSuspicion() {
 	l.t.Helper()
-	late := l.lateTicks()
+	late := l.lateTicks() + l.lateFrames
 	for _, n := range l.nodes {
 		got := n.count(detector.NodeLost, detector.DaemonStalled)
 		switch {
