@@ -38,7 +38,7 @@ func testFolders(t *testing.T, b *testMount) {
 	at, err := unix.Open(b.path("Volume1/d/e"), unix.O_PATH|unix.O_CLOEXEC, 0)
 	b.must(err)
 	defer b.closeFD(at)
-	b.must(unix.Rename(b.path("Volume1/d"), b.path("Volume1/f")))
+	b.afterClose(func() error { return unix.Rename(b.path("Volume1/d"), b.path("Volume1/f")) })
 	if got := b.size("Volume1/f/e/x"); got != 512 {
 		t.Errorf("size %d under the new name", got)
 	}

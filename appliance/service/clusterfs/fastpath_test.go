@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/eventually"
 )
 
 // Aligned reads and writes are served on the lane, all others on goroutines.
@@ -80,7 +82,7 @@ func (b *testMount) waitNoHandles() {
 		defer x.mu.RUnlock()
 		return len(x.handles) + len(x.opening)
 	}
-	for until := time.Now().Add(10 * time.Second); left() > 0; time.Sleep(time.Millisecond) {
+	for until := time.Now().Add(eventually.Limit); left() > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(until) {
 			b.t.Fatalf("%d handles are left", left())
 		}
@@ -156,7 +158,7 @@ func testMoreThanTheLaneTakes(t *testing.T, b *testMount) {
 			}
 		})
 	}
-	for until := time.Now().Add(10 * time.Second); held.begun() < MaxInFlight; time.Sleep(time.Millisecond) {
+	for until := time.Now().Add(eventually.Limit); held.begun() < MaxInFlight; time.Sleep(time.Millisecond) {
 		if time.Now().After(until) {
 			t.Fatalf("%d I/Os have begun", held.begun())
 		}
@@ -214,7 +216,7 @@ func testCloseUnderIO(t *testing.T, b *testMount) {
 		fd := b.open("Volume1/x", unix.O_RDWR)
 		all.Go(func() { program(fd, int64(i)*4096) })
 	}
-	for until := time.Now().Add(10 * time.Second); served.Load() < 100 || held.begun() == 0; time.Sleep(time.Millisecond) {
+	for until := time.Now().Add(eventually.Limit); served.Load() < 100 || held.begun() == 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(until) {
 			t.Fatalf("%d rounds, %d slow", served.Load(), held.begun())
 		}
@@ -231,7 +233,7 @@ func testCloseUnderIO(t *testing.T, b *testMount) {
 	select {
 	case err := <-ended:
 		b.must(err)
-	case <-time.After(10 * time.Second):
+	case <-time.After(eventually.Limit):
 		t.Fatal("it does not close")
 	}
 	b.tree.mu.Lock()

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 )
 
 // fakeLocks holds an image's locks. It does not split or merge ranges.
@@ -88,7 +89,7 @@ func (l *fakeLocks) waitCount(t *testing.T, want int) {
 		defer l.locks.Unlock()
 		return len(l.held)
 	}
-	for until := time.Now().Add(5 * time.Second); got() != want && time.Now().Before(until); {
+	for until := time.Now().Add(eventually.Limit); got() != want && time.Now().Before(until); {
 		time.Sleep(time.Millisecond)
 	}
 	if n := got(); n != want {

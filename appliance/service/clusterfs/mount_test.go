@@ -14,6 +14,9 @@ import (
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -49,10 +52,13 @@ func newTestMount(t *testing.T, onLane bool) *testMount {
 	return b
 }
 
+// shortBusyWait is how long the tests' mounts wait for a busy image.
+const shortBusyWait = 250 * time.Millisecond
+
 func (b *testMount) mount() *Namespace {
 	b.t.Helper()
 	o := Options{
-		Mount: b.dir, Tree: b.tree, Lanes: b.tree.lanes, Post: fakeLanes(b.t, b.tree.lanes), Buffers: b.pool, waitLimit: 250 * time.Millisecond,
+		Mount: b.dir, Tree: b.tree, Lanes: b.tree.lanes, Post: fakeLanes(b.t, b.tree.lanes), Buffers: b.pool, waitLimit: shortBusyWait,
 	}
 	b.post = o.Post
 	if b.onLane {
@@ -69,7 +75,7 @@ func (b *testMount) mount() *Namespace {
 
 // close unmounts the last mount; it may be called again.
 func (b *testMount) close() {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), eventually.Limit)
 	defer cancel()
 	b.must(b.ns.Close(ctx))
 	if n := b.pool.inUse(); n != 0 {
@@ -103,6 +109,35 @@ func (b *testMount) open(p string, flags int) int {
 func (b *testMount) closeFD(fd int) {
 	b.t.Helper()
 	b.must(unix.Close(fd))
+}
+
+// awaitCloses waits until the kernel has reported the close of every file.
+func (b *testMount) awaitCloses() {
+	b.t.Helper()
+	eventually.True(b.t, "all files are closed", func() bool {
+		b.tree.mu.Lock()
+		defer b.tree.mu.Unlock()
+		for _, f := range b.tree.images {
+			if f.opens > 0 {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// afterClose makes a change at once after the last close(2). A busy machine may report the close
+// after shortBusyWait, so a change that has waited so long, and no other, may be refused.
+func (b *testMount) afterClose(change func() error) {
+	b.t.Helper()
+	began := time.Now()
+	err := change()
+	if took := time.Since(began); errors.Is(err, unix.EBUSY) && took >= shortBusyWait {
+		bars.Missed(b.t, "a close was not reported within %v", took)
+		b.awaitCloses()
+		err = change()
+	}
+	b.must(err)
 }
 
 // createImage creates an image that holds data.
@@ -184,10 +219,8 @@ func testChangesElsewhere(t *testing.T, b *testMount) {
 	if got := b.size("Volume1/x"); got != 8192 {
 		t.Errorf("size %d after it grew elsewhere", got)
 	}
-	deadline := time.Now().Add(5 * time.Second) // until the kernel has reported the close
-	for b.tree.Rename(t.Context(), "v1", "x", "y", false) != nil && time.Now().Before(deadline) {
-		time.Sleep(time.Millisecond)
-	}
+	b.awaitCloses()
+	b.must(b.tree.Rename(t.Context(), "v1", "x", "y", false))
 	var st unix.Stat_t
 	b.wantErrno(unix.ENOENT, unix.Stat(b.path("Volume1/x"), &st))
 	if got := b.size("Volume1/y"); got != 8192 {
@@ -265,7 +298,7 @@ func testSharedByHandles(t *testing.T, b *testMount) {
 	}
 	b.closeFD(one)
 	b.closeFD(two)
-	b.must(unix.Unlink(b.path("Volume1/x")))
+	b.afterClose(func() error { return unix.Unlink(b.path("Volume1/x")) })
 }
 
 func TestSizes(t *testing.T) { withBothServers(t, testSizes) }
@@ -378,7 +411,7 @@ func testRename(t *testing.T, b *testMount) {
 	b.wantErrno(unix.EEXIST, unix.Renameat2(-1, b.path("Volume1/x"), -1, b.path("Volume1/y"), unix.RENAME_NOREPLACE))
 	b.wantErrno(unix.EXDEV, unix.Rename(b.path("Volume1/x"), b.path("Volume2/x")))
 	b.wantErrno(unix.EINVAL, unix.Renameat2(-1, b.path("Volume1/x"), -1, b.path("Volume1/y"), unix.RENAME_EXCHANGE))
-	b.must(unix.Rename(b.path("Volume1/x"), b.path("Volume1/y")))
+	b.afterClose(func() error { return unix.Rename(b.path("Volume1/x"), b.path("Volume1/y")) })
 	b.must(unix.Rename(b.path("Volume1/y"), b.path("Volume1/x")))
 	b.must(unix.Rename(b.path("Volume1/x"), b.path("Volume1/d/x")))
 	if got := b.names("Volume1/d"); !slices.Equal(got, []string{"x", "z"}) {
@@ -551,7 +584,7 @@ func testReplacesStaleMount(t *testing.T, b *testMount) {
 	}
 	select {
 	case <-old.served:
-	case <-time.After(10 * time.Second):
+	case <-time.After(eventually.Limit):
 		t.Fatal("the old mount is still served")
 	}
 	b.must(old.images.closeAll(t.Context()))
