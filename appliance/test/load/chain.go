@@ -60,7 +60,7 @@ func StartChains(ctx context.Context, n int, targets []string, on ...*lab.Cluste
 
 func (c *chainWriter) login(ctx context.Context, targets []string, n *lab.ClusterNode) error {
 	for i, target := range targets {
-		s, err := Login(ctx, n.Portal(), target, fmt.Sprintf("iqn.2026-01.lunar.test:chain-%d", c.id),
+		s, err := TryLogin(ctx, n.Portal(), target, fmt.Sprintf("iqn.2026-01.lunar.test:chain-%d", c.id),
 			uint32(c.id*1000+i+1), chainCommandLimit)
 		if err != nil {
 			return err

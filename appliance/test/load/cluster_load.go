@@ -15,7 +15,8 @@ type ClusterLoad struct {
 	Record *LatencyLog
 
 	pace        time.Duration
-	blocks      int // of each BlockWriter
+	limit       time.Duration // of each Disk
+	blocks      int           // of each BlockWriter
 	target      string
 	paths       []Path
 	writers     []*BlockWriter
@@ -50,6 +51,15 @@ func StartPacedClusterLoad(ctx context.Context, c *lab.Cluster, pace time.Durati
 // StartNarrowClusterLoad is like StartPacedClusterLoad, but each BlockWriter uses at most that many
 // blocks. Under repeated snapshots every block becomes an extent.
 func StartNarrowClusterLoad(ctx context.Context, c *lab.Cluster, pace time.Duration, blocks int) (*ClusterLoad, error) {
+	return startClusterLoad(ctx, c, func(f *ClusterLoad) { f.pace, f.blocks = pace, min(blocks, f.blocks) })
+}
+
+// StartPatientClusterLoad is like StartClusterLoad, but a path counts as lost only after patientLimit.
+func StartPatientClusterLoad(ctx context.Context, c *lab.Cluster) (*ClusterLoad, error) {
+	return startClusterLoad(ctx, c, func(f *ClusterLoad) { f.limit = patientLimit })
+}
+
+func startClusterLoad(ctx context.Context, c *lab.Cluster, adjust func(*ClusterLoad)) (*ClusterLoad, error) {
 	fill := fmt.Sprintf("write -P 0 0 %d", Allocated(len(c.Nodes)))
 	if _, err := lab.QemuIO(ctx, c.Nodes[0].URL(lab.ClusterTarget), fill); err != nil {
 		return nil, err
@@ -59,7 +69,7 @@ func StartNarrowClusterLoad(ctx context.Context, c *lab.Cluster, pace time.Durat
 		paths = append(paths, Path{Name: n.Name, Portal: n.Portal()})
 	}
 	f := NewClusterLoad(lab.ClusterTarget, paths...)
-	f.pace, f.blocks = pace, min(blocks, f.blocks)
+	adjust(f)
 	f.Start(ctx)
 	return f, nil
 }
@@ -76,7 +86,7 @@ func (f *ClusterLoad) Disk(i int) *Disk {
 		paths = append(paths, f.paths[(i+k)%len(f.paths)])
 	}
 	d := NewDisk(f.Record, f.target, fmt.Sprintf("iqn.2026-01.lunar.test:writer-%d", i%len(f.paths)), paths...)
-	d.pace = f.pace
+	d.pace, d.limit = f.pace, f.limit
 	f.disks = append(f.disks, d)
 	return d
 }

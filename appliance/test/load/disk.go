@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ type Path struct {
 // Timeouts of an initiator.
 const (
 	commandLimit = 8 * time.Second        // per command and path; then the path counts as lost
+	patientLimit = 45 * time.Second       // in its place, where no path is meant to fail
 	noPathLimit  = 60 * time.Second       // without any path
 	loginPause   = 100 * time.Millisecond // between two tries
 )
@@ -37,6 +39,7 @@ type Disk struct {
 	record         *LatencyLog
 	retries        int           // commands resent after BUSY and the like
 	pace           time.Duration // pause before each command
+	limit          time.Duration // replaces commandLimit if set
 	failBackWanted atomic.Bool
 }
 
@@ -144,7 +147,7 @@ func (d *Disk) nextPath() {
 
 func (d *Disk) connect(ctx context.Context) error {
 	for start := time.Now(); d.session == nil; {
-		s, err := Login(ctx, d.paths[d.current].Portal, d.target, d.name, d.isid, commandLimit)
+		s, err := TryLogin(ctx, d.paths[d.current].Portal, d.target, d.name, d.isid, cmp.Or(d.limit, commandLimit))
 		if err == nil {
 			d.session = s
 			return nil

@@ -47,10 +47,22 @@ type Session struct {
 	limit     time.Duration
 }
 
-// Login opens a session. The initiator's name and isid make the I_T nexus; limit bounds each
-// command.
+// Login opens a session. The initiator's name and isid make the I_T nexus; limit bounds the
+// wait for the connection and each command.
 func Login(ctx context.Context, portal, target, name string, isid uint32, limit time.Duration) (*Session, error) {
-	dialer := net.Dialer{Timeout: min(limit, time.Second)}
+	return openSession(ctx, portal, target, name, isid, limit, limit)
+}
+
+// TryLogin is Login for a caller that tries again or has other paths: it waits a second at most for
+// the connection.
+func TryLogin(ctx context.Context, portal, target, name string, isid uint32, limit time.Duration) (*Session, error) {
+	return openSession(ctx, portal, target, name, isid, min(limit, time.Second), limit)
+}
+
+func openSession(
+	ctx context.Context, portal, target, name string, isid uint32, dialLimit, limit time.Duration,
+) (*Session, error) {
+	dialer := net.Dialer{Timeout: dialLimit}
 	conn, err := dialer.DialContext(ctx, "tcp", portal)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrPath, err)

@@ -169,7 +169,7 @@ func (h *historyClient) connected() bool {
 		return true
 	}
 	n := h.b.Nodes[h.at%len(h.b.Nodes)]
-	s, err := load.Login(h.b.ctx, n.Portal(), lab.ClusterTarget,
+	s, err := load.TryLogin(h.b.ctx, n.Portal(), lab.ClusterTarget,
 		fmt.Sprintf("iqn.2026-01.lunar.test:historian-%d", h.id%clients), uint32(100+h.id), 8*time.Second)
 	if err != nil {
 		h.at++

@@ -125,7 +125,7 @@ func (b *testCluster) awaitServing(n *lab.ClusterNode) {
 			labtest.Check(b.t, n.Restart(b.ctx))
 		default:
 		}
-		s, err := load.Login(b.ctx, n.Portal(), lab.ClusterTarget, "iqn.2026-01.lunar.test:probe", 1, 10*time.Second)
+		s, err := load.TryLogin(b.ctx, n.Portal(), lab.ClusterTarget, "iqn.2026-01.lunar.test:probe", 1, 10*time.Second)
 		if err != nil {
 			return err
 		}

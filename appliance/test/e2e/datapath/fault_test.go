@@ -70,7 +70,8 @@ func TestFaultsAreInvisible(t *testing.T) {
 		plan.Rate[k] = 0.08
 	}
 	plan.Rate[uring.FaultDrop] = 0.02
-	n := start(t, scratchDevice(t, filesystem.XFS, 400*mib).Path, 1,
+	// A loop device cannot cancel, and its I/O would count as held on a busy machine.
+	n := startWithGrace(t, scratchDevice(t, filesystem.XFS, 400*mib).Path, 1, eventually.Limit,
 		func(n *node) { n.options.Deadline = 100 * time.Millisecond },
 		wrapLanes(func(_ int, r *uring.Ring) volume.Lane {
 			f, err := uring.NewFaulty(r, plan)

@@ -100,12 +100,19 @@ func formatDevice(t testing.TB, path string, fs filesystem.Type) {
 // start opens the volume on the device at path.
 func start(t testing.TB, path string, epoch uint64, settings ...nodeOption) *node {
 	t.Helper()
+	return startWithGrace(t, path, epoch, 0, settings...)
+}
+
+// startWithGrace is start with the engine's Options.Grace.
+func startWithGrace(t testing.TB, path string, epoch uint64, grace time.Duration, settings ...nodeOption) *node {
+	t.Helper()
 	n := &node{t: t}
 	var err error
 	if n.dev, err = device.Open(path); err != nil {
 		t.Fatal(err)
 	}
-	if n.engine, err = uring.Open(uring.Options{Rings: 2, PoolBytes: 32 * mib, Deadline: 5 * time.Second, Log: discardLogger()}); err != nil {
+	engine := uring.Options{Rings: 2, PoolBytes: 32 * mib, Deadline: 5 * time.Second, Grace: grace, Log: discardLogger()}
+	if n.engine, err = uring.Open(engine); err != nil {
 		t.Fatal(err)
 	}
 	n.term = coordinator.Options{Epoch: epoch, RecallTimeout: 10 * time.Second, Log: discardLogger(), Engine: n.engine}

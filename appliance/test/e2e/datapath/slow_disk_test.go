@@ -43,7 +43,7 @@ type slowDiskNode struct {
 
 const (
 	shortAnswerTimeout = 200 * time.Millisecond
-	shortRecallTimeout = 3 * time.Second
+	shortRecallTimeout = 5 * time.Second // a busy machine answers a recall within it
 )
 
 func startWithStalledRead(t *testing.T, remote bool, slowDisk time.Duration) *slowDiskNode {
@@ -105,7 +105,7 @@ func TestSlowDiskIsNoDeadNode(t *testing.T) {
 }
 
 func TestDiskThatNeverAnswersGetsItsNodeFenced(t *testing.T) {
-	s := startWithStalledRead(t, true, shortRecallTimeout)
+	s := startWithStalledRead(t, true, 2*time.Second)
 	unmapped := s.unmapInBackground()
 	eventually.True(t, "a try to fence the node", s.fenced.Load)
 	s.answer()

@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 const lockedImage = "disk.img"
@@ -106,8 +107,32 @@ func (b *lockCluster) compete(k lockKind, one, two *lab.ClusterNode) {
 	labtest.Check(b.t, k.unlock(there))
 	labtest.Check(b.t, k.exclusive(again))
 	labtest.Check(b.t, again.Close())
-	labtest.Check(b.t, k.exclusive(there)) // at once after the close
+	b.lockAfterClose(k, there)
 	labtest.Check(b.t, there.Close())
+}
+
+// lockAfterClose takes a lock at once after its holder has closed the file. The kernel reports a
+// close later, on a busy machine even after the grace. Only a request that has waited so long may be
+// refused.
+func (b *lockCluster) lockAfterClose(k lockKind, f *os.File) {
+	b.t.Helper()
+	const closeGrace = 100 * time.Millisecond
+	began := time.Now()
+	err := k.exclusive(f)
+	if took := time.Since(began); errors.Is(err, unix.EAGAIN) && took >= closeGrace {
+		bars.Missed(b.t, "%s: the lock of a closed file was not free within %v", k.name, took)
+		eventually.NoError(b.t, "the lock of a closed file", func() error { return k.exclusive(f) })
+		return
+	}
+	labtest.Check(b.t, err)
+}
+
+// isLocked reports whether another open file has an fcntl lock on any of n bytes; 0 means all.
+func (b *lockCluster) isLocked(f *os.File, first, n int64) bool {
+	b.t.Helper()
+	lock := unix.Flock_t{Type: unix.F_WRLCK, Start: first, Len: n}
+	labtest.Check(b.t, unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &lock))
+	return lock.Type != unix.F_UNLCK
 }
 
 func (b *lockCluster) expectRefusal(k lockKind, f *os.File) {
@@ -138,11 +163,18 @@ func (b *lockCluster) interruptedWait(one, two *lab.ClusterNode) {
 func (b *lockCluster) qemuKeepsOut(one, two *lab.ClusterNode) {
 	b.t.Helper()
 	write := []string{"qemu-io", "-f", "raw", "-t", "none", "-c", "write -P 1 0 4k", b.pathOn(two, lockedImage)}
+	// QEMU only tests for the locks of others, and a test has no grace for a close.
+	watched := b.openAt(two)
+	free := func() bool { return !b.isLocked(watched, 0, 0) }
+	eventually.True(b.t, "earlier locks are gone", free)
 	b.run(write...)
+	eventually.True(b.t, "the locks of qemu-io are gone", free)
 	machine := exec.CommandContext(b.ctx, "qemu-system-x86_64", "-accel", "tcg", "-m", "16", "-nodefaults", "-display", "none", "-S",
 		"-blockdev", "driver=file,node-name=disk,cache.direct=on,filename="+b.pathOn(one, lockedImage),
 		"-device", "virtio-blk-pci,drive=disk")
 	labtest.Check(b.t, machine.Start())
+	const noOtherWriter = 201 // the byte that QEMU locks for that; an earlier qemu-io would keep the machine out
+	eventually.True(b.t, "the machine has its locks", func() bool { return b.isLocked(watched, noOtherWriter, 1) })
 	labtest.Check(b.t, lab.Poll(20*time.Second, func() error {
 		out, err := lab.Run(b.ctx, write...)
 		if err == nil || !strings.Contains(out+err.Error(), `Failed to get "write" lock`) {
@@ -152,6 +184,7 @@ func (b *lockCluster) qemuKeepsOut(one, two *lab.ClusterNode) {
 	}))
 	labtest.Check(b.t, machine.Process.Kill())
 	_ = machine.Wait()
+	eventually.True(b.t, "the locks of the machine are gone", free)
 	b.run(write...)
 }
 
@@ -161,7 +194,7 @@ func (b *lockCluster) locksOutliveCoordinators(holder, rival *lab.ClusterNode) {
 	b.t.Helper()
 	k := lockKinds[1]
 	f := b.openAt(holder)
-	labtest.Check(b.t, k.exclusive(f))
+	b.lockAfterClose(k, f)
 	b.expectRefusal(k, b.openAt(rival))
 	labtest.Check(b.t, b.Move(b.ctx, holder))
 	b.expectRefusal(k, b.openAt(rival))

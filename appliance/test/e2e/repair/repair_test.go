@@ -24,7 +24,7 @@ import (
 // or stall longer than reported, and every node must be redirected during the repair.
 func TestRepairUnderLoad(t *testing.T) {
 	for _, fs := range fileSystems {
-		t.Run(fs.name, func(t *testing.T) { newTestCluster(t, fs, fs.nodes).underLoad() })
+		t.Run(fs.name, func(t *testing.T) { newTestCluster(t, fs, fs.nodes, lab.DefaultLease).underLoad() })
 	}
 }
 
@@ -33,7 +33,7 @@ func (b *testCluster) underLoad() {
 	t.Helper()
 	b.fragment()
 	b.damage()
-	b.startLoad()
+	b.startPatientLoad()
 	b.awaitProgress()
 	coordinator, err := b.Coordinator(b.ctx)
 	labtest.Check(t, err)
@@ -118,7 +118,7 @@ func TestRepairIsCutOff(t *testing.T) {
 			if fs.name != "xfs" && os.Getenv("LUNAR_LONG") == "" {
 				t.Skip("make suite NAME=repair runs it")
 			}
-			newTestCluster(t, fs, survivors+1).interruptRepairs()
+			newTestCluster(t, fs, survivors+1, labtest.ExpiringLease().String()).interruptRepairs()
 		})
 	}
 }

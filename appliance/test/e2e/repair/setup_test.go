@@ -54,7 +54,7 @@ type testCluster struct {
 	eventsReadAt time.Time // last call of hasNewEvent
 }
 
-func newTestCluster(t *testing.T, fs fileSystem, nodes int) *testCluster {
+func newTestCluster(t *testing.T, fs fileSystem, nodes int, lease string) *testCluster {
 	t.Helper()
 	ctx, l := labtest.Open(t, time.Duration(labtest.Runs(1))*limit, "qemu-io", "mkfs.xfs", "xfs_repair",
 		"xfs_db", "mkfs.ext4", "e2fsck", "debugfs", "ip")
@@ -65,7 +65,6 @@ func newTestCluster(t *testing.T, fs fileSystem, nodes int) *testCluster {
 		}
 	})
 	var err error
-	lease := labtest.ExpiringLease().String()
 	b.Cluster, err = l.Cluster(ctx, lab.ClusterConfig{Nodes: nodes, Format: fs.name, Lease: lease})
 	labtest.Check(t, err)
 	labtest.Check(t, b.Serve(ctx, imageSize))
@@ -77,6 +76,15 @@ func (b *testCluster) startLoad() {
 	b.t.Helper()
 	var err error
 	b.ioLoad, err = load.StartClusterLoad(b.ctx, b.Cluster)
+	labtest.Check(b.t, err)
+}
+
+// startPatientLoad is startLoad for a test in which no path fails. A repair on a busy machine stalls I/O for longer
+// than an initiator's usual limit.
+func (b *testCluster) startPatientLoad() {
+	b.t.Helper()
+	var err error
+	b.ioLoad, err = load.StartPatientClusterLoad(b.ctx, b.Cluster)
 	labtest.Check(b.t, err)
 }
 

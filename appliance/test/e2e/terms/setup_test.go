@@ -126,7 +126,9 @@ func (s *testSAN) newNode(i int) *node {
 	s.must(err)
 	n.dev, err = device.Open(n.loop.Path)
 	s.must(err)
-	n.engine, err = uring.Open(uring.Options{PoolBytes: 16 * mib, Deadline: 5 * time.Second, Log: testLogger()})
+	// A loop device cannot cancel, and its I/O would count as held on a busy machine.
+	n.engine, err = uring.Open(uring.Options{PoolBytes: 16 * mib, Deadline: 5 * time.Second, Grace: eventually.Limit,
+		Log: testLogger()})
 	s.must(err)
 	n.options = volume.Options{Name: "Volume1", Node: n.name, Device: n.dev, Engine: n.engine,
 		Redirected: 30 * time.Second, Probe: 100 * time.Millisecond, Log: testLogger()}

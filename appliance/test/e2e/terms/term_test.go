@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -60,7 +61,7 @@ func TestAcknowledgedIsThereInTheNextTerm(t *testing.T) {
 // TestNothingNeedsACoordinatorAtOnce opens a volume without a coordinator. Requests must wait for
 // one.
 func TestNothingNeedsACoordinatorAtOnce(t *testing.T) {
-	s := newSAN(t, 2, filesystem.XFS, func(n *node) { n.options.Redirected = 4 * time.Second })
+	s := newSAN(t, 2, filesystem.XFS)
 	created := make(chan error, 1)
 	go func() { created <- s.nodes[0].vol.Create(ctx, "a", protocol.CreateOptions{Size: mib}) }()
 	short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
@@ -84,14 +85,23 @@ func TestNothingNeedsACoordinatorAtOnce(t *testing.T) {
 		t.Fatal("wrong content", err)
 	}
 	s.kill()
+	if err := s.nodes[0].vol.Follow(ctx, staleCoordinator{}); !errors.Is(err, protocol.ErrStale) {
+		t.Fatal("EpochOrder: went back a term:", err)
+	}
+	s.beginTerm(0)
+}
+
+func TestWaitForACoordinatorEnds(t *testing.T) {
+	s := newSAN(t, 2, filesystem.XFS, func(n *node) { n.options.Redirected = 4 * time.Second })
+	s.beginTerm(1)
+	s.nodes[0].create("a", mib)
+	ims := s.openAll("a")
+	s.kill()
 	began := time.Now()
 	err := s.nodes[0].vol.Create(ctx, "b", protocol.CreateOptions{Size: mib})
 	werr := s.nodes[1].write(ims[1], make([]byte, 512), mib-512)
 	if took := time.Since(began); !errors.Is(err, volume.ErrWaited) || werr != nil && !errors.Is(werr, volume.ErrWaited) || took > eventually.Limit {
 		t.Fatalf("%v, %v after %v", err, werr, took)
-	}
-	if err := s.nodes[0].vol.Follow(ctx, staleCoordinator{}); !errors.Is(err, protocol.ErrStale) {
-		t.Fatal("EpochOrder: went back a term:", err)
 	}
 	s.beginTerm(0)
 }
@@ -105,14 +115,16 @@ type attachRefuser struct {
 	protocol.Coordinator
 	path string
 	err  error
-	left int
+
+	refused atomic.Int32
+	over    atomic.Bool
 }
 
 func (r *attachRefuser) Attach(
 	ctx context.Context, node protocol.NodeID, path string, h protocol.Holder,
 ) (protocol.Grant, protocol.HolderID, error) {
-	if path == r.path && r.left > 0 {
-		r.left--
+	if path == r.path && !r.over.Load() {
+		r.refused.Add(1)
 		return protocol.Grant{}, 0, r.err
 	}
 	return r.Coordinator.Attach(ctx, node, path, h)
@@ -130,21 +142,32 @@ func TestOneImageThatCannotBeAttachedWaitsAlone(t *testing.T) {
 	s.must(errors.Join(n.write(a, pattern(4096, 1), 0), n.write(b, pattern(4096, 2), 0)))
 	s.kill()
 	s.elect(0)
+	refuser := &attachRefuser{path: "a", err: unix.ENOMEM}
+	defer refuser.over.Store(true)
 	s.follow(func(c protocol.Coordinator) protocol.Coordinator {
-		return &attachRefuser{Coordinator: c, path: "a", err: unix.ENOMEM, left: 4}
+		refuser.Coordinator = c
+		return refuser
 	})
-	began := time.Now()
 	if got, err := n.read(b, 0, 4096); err != nil || !bytes.Equal(got, pattern(4096, 2)) {
 		t.Fatal("wrong content", err)
 	}
 	if st := n.vol.Status(); st.Astray != 1 {
 		t.Fatalf("%+v", st)
 	}
-	if got, err := n.read(a, 0, 4096); err != nil || !bytes.Equal(got, pattern(4096, 1)) {
-		t.Fatal("wrong content", err)
+	var got []byte
+	read, refused := make(chan error, 1), refuser.refused.Load()
+	go func() {
+		var err error
+		got, err = n.read(a, 0, 4096)
+		read <- err
+	}()
+	eventually.True(t, "more tries to attach", func() bool { return refuser.refused.Load() >= refused+4 })
+	if len(read) > 0 {
+		t.Fatal("an image that is not attached was read:", <-read)
 	}
-	if took := time.Since(began); took < 50*time.Millisecond {
-		t.Fatal("an image that is not attached was read after", took)
+	refuser.over.Store(true)
+	if err := <-read; err != nil || !bytes.Equal(got, pattern(4096, 1)) {
+		t.Fatal("wrong content", err)
 	}
 	s.must(n.write(a, pattern(4096, 3), 8192))
 }
@@ -223,15 +246,21 @@ func TestOverwritesOfAnotherNodeBecomeDirect(t *testing.T) {
 	im := far.open("a")
 	far.fill(im)
 	time.Sleep(time.Second) // recently allocated ranges are not granted
+	const bar = 64
 	before := far.vol.Status()
+	paced := before.RedirectedWrite.IOs + bar
 	for off := int64(0); off < 256*mib; off += 64 << 10 {
 		s.must(far.write(im, pattern(64<<10, 1), off))
+		if now := far.vol.Status().RedirectedWrite.IOs; now > paced {
+			paced = now
+			time.Sleep(100 * time.Millisecond) // the writes must not outrun a grant that gets no CPU
+		}
 	}
 	after := far.vol.Status()
 	redirected, maxCount := after.RedirectedWrite.IOs-before.RedirectedWrite.IOs, int64(256)
 	t.Logf("%d of 4096 writes were redirected", redirected)
 	if bars.Enforced() {
-		maxCount = 64
+		maxCount = bar
 	}
 	if redirected > maxCount || after.DirectWrite.IOs-before.DirectWrite.IOs != 4096-redirected {
 		t.Errorf("%d writes were redirected: %+v", redirected, after)
