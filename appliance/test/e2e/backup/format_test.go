@@ -51,7 +51,7 @@ func TestScheduleCompressesAndEncrypts(t *testing.T) {
 
 	setVariables(passwordLine)
 	from := " --from " + to + " --env-file " + env
-	n.script("backup verify --read-data"+from, "backup prune V --keep 1"+from, "schedule delete s",
+	n.script("backup verify --read 100%"+from, "backup prune V --keep 1"+from, "schedule delete s",
 		"backup delete V --all --force"+from)
 	if left, err := os.ReadDir(to); len(left) > 0 || err != nil {
 		t.Errorf("%v is left: %v", left, err)
