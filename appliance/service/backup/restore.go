@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"slices"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
@@ -164,10 +163,17 @@ func sendCopy(ctx context.Context, c *archive.Copy, to api.TransferPoint, job *o
 	writes, running := errgroup.WithContext(ctx)
 	writes.SetLimit(restoreWindow)
 	var done int64
+	free := make(chan []byte, restoreWindow+1) // the buffers of the writes, and of the one that waits
+	for range cap(free) {
+		free <- nil
+	}
 	err = c.Restore(ctx, func(p []byte, off int64) error {
 		if off < to.Size {
-			data := slices.Clone(p[:min(int64(len(p)), to.Size-off)])
-			writes.Go(func() error { return client.Write(running, data, off, false) })
+			data := append(<-free, p[:min(int64(len(p)), to.Size-off)]...)
+			writes.Go(func() error {
+				defer func() { free <- data[:0] }()
+				return client.Write(running, data, off, false)
+			})
 			done += int64(len(data))
 			job.SetDone(done)
 		}

@@ -27,6 +27,7 @@ type folderStore struct {
 	root    *os.Root
 	files   map[*os.File]bool // the open ones
 	claimed string            // the folder that it has locked
+	started sync.WaitGroup    // the calls of start
 	failed  error             // why do has abandoned a call; the store is unusable then
 }
 
@@ -98,6 +99,17 @@ func (s *folderStore) do(ctx context.Context, call func() error) error {
 	}
 }
 
+// start runs call beside the caller, who must then call wait. It may use only files that are open already, or
+// that it opens by itself.
+func (s *folderStore) start(ctx context.Context, call func() error) (wait func() error) {
+	if s.failed != nil {
+		return func() error { return s.failed }
+	}
+	result := make(chan error, 1)
+	s.started.Go(func() { result <- call() })
+	return func() error { return s.do(ctx, func() error { return <-result }) }
+}
+
 func (s *folderStore) explain(err error) error {
 	switch {
 	case err == nil || errors.Is(err, io.EOF):
@@ -121,6 +133,7 @@ func (s *folderStore) explain(err error) error {
 var lossErrors = []unix.Errno{unix.EIO, unix.EUCLEAN, unix.EBADMSG, unix.ENODATA, unix.EILSEQ, unix.ENOENT}
 
 func (s *folderStore) release() {
+	s.started.Wait()
 	for f := range s.files {
 		_ = f.Close()
 	}

@@ -2,11 +2,14 @@ package destination
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"os"
 	"path"
+
+	"golang.org/x/sys/unix"
 )
 
 // A file is synced and gets a checkpoint whenever it has grown by an eighth, within these bounds.
@@ -15,7 +18,7 @@ const (
 	maxCheckpointGap = 128 << 20
 )
 
-// partialFile is a file that Put writes. Its methods run in folderStore.do.
+// partialFile is a file that Put writes. Its system calls run in folderStore.do or start.
 type partialFile struct {
 	store      *folderStore
 	name       string
@@ -29,15 +32,8 @@ func (s *folderStore) Put(ctx context.Context, name string, c Content, verify fu
 	if err := s.do(ctx, func() error { return f.open(c) }); err != nil {
 		return "", err
 	}
-	for f.at < c.Size() {
-		chunk, err := c.Next()
-		if err != nil {
-			return "", err
-		}
-		checkpoint := c.Checkpoint()
-		if err := s.do(ctx, func() error { return f.write(chunk, checkpoint) }); err != nil {
-			return "", err
-		}
+	if err := f.copyFrom(ctx, c); err != nil {
+		return "", err
 	}
 	if err := s.do(ctx, func() error { return errors.Join(f.sync(), s.closeFile(f.file)) }); err != nil {
 		return "", err
@@ -51,6 +47,22 @@ func (s *folderStore) Put(ctx context.Context, name string, c Content, verify fu
 		return "", err
 	}
 	return "", s.do(ctx, func() error { return errors.Join(s.root.Rename(name+partSuffix, name), s.syncFolder(path.Dir(name))) })
+}
+
+// copyFrom appends the rest of c. Each chunk is written while the next one is made.
+func (f *partialFile) copyFrom(ctx context.Context, c Content) error {
+	var own []byte
+	wait := func() error { return nil }
+	for left := c.Size() - f.at; left > 0; left -= int64(len(own)) {
+		chunk, err := c.Next()
+		if failed := cmp.Or(wait(), err); failed != nil {
+			return failed
+		}
+		own = append(own[:0], chunk...)
+		data, checkpoint := own, c.Checkpoint()
+		wait = f.store.start(ctx, func() error { return f.write(data, checkpoint) })
+	}
+	return wait()
 }
 
 func (f *partialFile) open(c Content) (err error) {
@@ -83,6 +95,8 @@ func (f *partialFile) write(chunk, checkpoint []byte) error {
 		_, err := f.file.WriteAt(p, f.at+off)
 		return err
 	})
+	// The disk begins at once, so that the next sync has little to wait for.
+	_ = unix.SyncFileRange(int(f.file.Fd()), f.at, int64(len(chunk)), unix.SYNC_FILE_RANGE_WRITE)
 	f.at += int64(len(chunk))
 	if err != nil || f.at-f.synced < min(max(f.at/8, minCheckpointGap), maxCheckpointGap) {
 		return err
