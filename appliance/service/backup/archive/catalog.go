@@ -312,27 +312,3 @@ func (c *Catalog) describe(p *Point, dead map[string]bool) api.BackupPoint {
 	}
 	return out
 }
-
-// byteContent is a destination.Content of one chunk.
-type byteContent struct {
-	data []byte
-	sent bool
-}
-
-// Size implements destination.Content.
-func (b *byteContent) Size() int64 { return int64(len(b.data)) }
-
-// Checkpoint implements destination.Content.
-func (b *byteContent) Checkpoint() []byte { return nil }
-
-// Resume implements destination.Content.
-func (b *byteContent) Resume([]byte) int64 { b.sent = false; return 0 }
-
-// Next implements destination.Content.
-func (b *byteContent) Next() ([]byte, error) {
-	if b.sent {
-		return nil, io.EOF
-	}
-	b.sent = true
-	return b.data, nil
-}

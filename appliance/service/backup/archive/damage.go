@@ -128,7 +128,7 @@ func (c *Copy) remember(ctx context.Context, err error) error {
 }
 
 func (c *Catalog) putMark(ctx context.Context, s destination.Store, file string) error {
-	text := &byteContent{data: []byte("A restore could not read this file, or found it changed.\n")}
+	text := destination.BytesContent([]byte("A restore could not read this file, or found it changed.\n"))
 	discard := func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
 	_, err := s.Put(ctx, c.pathOf(file+markSuffix), text, discard)
 	return err

@@ -144,7 +144,9 @@ func (w *Writer) putCatalog(ctx context.Context) error {
 	}
 	name := fmt.Sprintf("%s/catalog-%010d.json", w.folder, w.newest+1)
 	sum := sha256.Sum256(data)
-	_, err = w.store.Put(ctx, name, &byteContent{data: data}, func(r io.Reader) error { return readsAs(name, sum, r) })
+	_, err = w.store.Put(ctx, name, destination.BytesContent(data), func(r io.Reader) error {
+		return readsAs(name, sum, r)
+	})
 	if err == nil {
 		w.current, w.saved = name, sum
 		w.newest++

@@ -3,20 +3,16 @@ package destination
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 )
-
-// ErrDiffers means that PutBytes has read back something else than it wrote.
-var ErrDiffers = errors.New("reads back differently")
 
 // PutBytes writes and verifies a small file.
 func PutBytes(ctx context.Context, s Store, name string, data []byte) (version string, err error) {
 	return s.Put(ctx, name, BytesContent(data), func(r io.Reader) error {
 		stored, err := io.ReadAll(io.LimitReader(r, int64(len(data))+1))
 		if err == nil && !bytes.Equal(stored, data) {
-			return fmt.Errorf("%s %w", name, ErrDiffers)
+			return fmt.Errorf("%s reads back differently", name)
 		}
 		return err
 	})
