@@ -143,6 +143,29 @@ func TestCompressionRaisesTheCatalogFormat(t *testing.T) {
 	m.checkWithQEMU(p)
 }
 
+func TestNewerCatalogChangesNothing(t *testing.T) {
+	m := newModel(t, 1, 8*block)
+	must(t, m.run(keepAll, noCrash))
+	text := fmt.Appendf(nil, `{"format":%d,"catalog":"of another shape"}`, catalogFormat+1)
+	must(t, os.WriteFile(m.files("")[0]+"/catalog-0000000099.json", text, 0o600))
+	m.expectRefusal(api.Invalid, "later release")
+}
+
+// expectRefusal checks that a run, a restore and a verification are refused, and change nothing.
+func (m *modelImage) expectRefusal(code api.Code, text string) {
+	m.t.Helper()
+	before, s := m.stored(), m.open()
+	defer s.Close()
+	apitest.WantRefusal(m.t, m.run(keepOne, noCrash), code, text)
+	_, err := m.restore(s, "")
+	apitest.WantRefusal(m.t, err, code, text)
+	_, err = Verify(m.t.Context(), s, VerifyOptions{ReadPercent: 100})
+	apitest.WantRefusal(m.t, err, code, text)
+	if !maps.Equal(before, m.stored()) {
+		m.t.Errorf("the folder has changed: %q", m.files("*"))
+	}
+}
+
 func TestEncryptedChain(t *testing.T) {
 	m := newEncryptedModel(t, 1, 3<<20)
 	m.fillText(m.content)
@@ -169,20 +192,10 @@ func TestEncryptedChain(t *testing.T) {
 func TestWrongPasswordChangesNothing(t *testing.T) {
 	m := newEncryptedModel(t, 1, 8*block)
 	must(t, m.run(keepAll, noCrash))
-	before := m.stored()
 	for password, want := range map[string]string{"": "need a password", "another password": "does not open"} {
 		m.setPassword(password)
 		m.encrypt = password != ""
-		apitest.WantRefusal(t, m.run(keepOne, noCrash), api.Refused, want)
-		s := m.open()
-		_, err := m.restore(s, "")
-		apitest.WantRefusal(t, err, api.Refused, want)
-		_, err = Verify(t.Context(), s, VerifyOptions{ReadPercent: 100})
-		apitest.WantRefusal(t, err, api.Refused, want)
-		s.Close()
-	}
-	if !maps.Equal(before, m.stored()) {
-		t.Errorf("the folder has changed: %q", m.files("*"))
+		m.expectRefusal(api.Refused, want)
 	}
 }
 

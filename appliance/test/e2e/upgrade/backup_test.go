@@ -77,7 +77,7 @@ func (m *mixedCluster) keepOldReleaseOut(old, recent *lab.ClusterNode) {
 		_, err := recent.API.RunBackup(ctx, run)
 		labtest.Check(t, err)
 		before, _ := filepath.Glob(run.To + "/*/*")
-		run.Full, run.Keep = true, "1"
+		run.Full, run.Keep, run.Compress, run.Encrypt = true, "1", false, false
 		_, err = old.API.RunBackup(ctx, run)
 		apitest.WantRefusal(t, err, api.Invalid, "later release")
 		if after, _ := filepath.Glob(run.To + "/*/*"); !slices.Equal(before, after) {
