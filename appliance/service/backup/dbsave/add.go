@@ -64,7 +64,8 @@ func (sh Shelf) Add(ctx context.Context, series Series, data []byte, taken time.
 	if _, err := destination.PutBytes(ctx, sh.Store, r.File, data); err != nil {
 		return r, err
 	}
-	return r, sh.expire(ctx, series, folder, sh.findDamaged(ctx, earlier, &r), &r)
+	err = sh.expire(ctx, series, folder, sh.findDamaged(ctx, earlier, &r), &r)
+	return r, err
 }
 
 // findDamaged reads the newest earlier files, back to a good one. A failed run may have left one that was
