@@ -60,7 +60,7 @@ type Volume struct {
 	SectorSize int `json:"sectorSize,omitempty"` // bytes; an image's size is a multiple
 
 	AllowUnfenced bool     `json:"allowUnfenced,omitempty"` // it may be fenced by lease
-	Notes         []string `json:"notes,omitempty"`         // only from AddVolume: which volume the disk turned out to be
+	Notes         []string `json:"notes,omitempty"`         // only from AddVolume: which volume the disk is
 	StateReason
 }
 

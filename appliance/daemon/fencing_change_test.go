@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/internal/eventually"
 )
 
 const setUnfenced = "lunarctl volume set Volume1 --allow-unfenced on"
@@ -57,10 +58,13 @@ func TestFencingChangesInPlace(t *testing.T) {
 	first.awaitStatus("the advice", func(s *api.Status) bool {
 		return slices.ContainsFunc(s.Problems, func(p api.Problem) bool { return strings.Contains(p.Text, setUnfenced) })
 	})
-	report, err := first.client.ValidateCluster(ctx)
-	if text := fmt.Sprint(report); err != nil || !strings.Contains(text, setUnfenced) || strings.Contains(text, "zoning") {
-		t.Errorf("%s, %v", text, err)
-	}
+	eventually.True(t, "the validation advises it", func() bool {
+		report, _ := first.client.ValidateCluster(ctx)
+		return slices.ContainsFunc(report.Checks, func(c api.Check) bool {
+			text := fmt.Sprint(c)
+			return strings.Contains(text, "cannot be fenced from it") && strings.Contains(text, setUnfenced)
+		})
+	})
 
 	writing, stop := context.WithCancel(ctx)
 	defer stop()
@@ -72,8 +76,7 @@ func TestFencingChangesInPlace(t *testing.T) {
 		}
 		written <- err
 	}()
-	_, err = second.client.SetFencing(ctx, "Volume1", api.SetFencing{AllowUnfenced: true})
-	must(t, err)
+	must(t, second.setFencing(true))
 	c.awaitServed(t)
 	stop()
 	must(t, <-written)
@@ -82,8 +85,15 @@ func TestFencingChangesInPlace(t *testing.T) {
 		v, _ := first.client.Volume(ctx, "Volume1")
 		return len(v.Nodes) == 2 && v.Nodes[0].FencingMethod == "lease" && v.Nodes[1].FencingMethod == "lease"
 	})
-	_, err = first.client.SetFencing(ctx, "Volume1", api.SetFencing{})
-	if api.CodeOf(err) != api.Unavailable { // a starved node does not answer in time
-		apitest.WantRefusal(t, err, api.Busy, "by lease", "fence agent")
-	}
+	apitest.WantRefusal(t, first.setFencing(false), api.Busy, "by lease", "fence agent")
+}
+
+// setFencing repeats the call while a starved node does not answer in time.
+func (b *testNode) setFencing(allow bool) (err error) {
+	b.t.Helper()
+	eventually.True(b.t, "all nodes answer", func() bool {
+		_, err = b.client.SetFencing(b.t.Context(), "Volume1", api.SetFencing{AllowUnfenced: allow})
+		return api.CodeOf(err) != api.Unavailable
+	})
+	return err
 }

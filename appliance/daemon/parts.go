@@ -223,8 +223,10 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		Events: p.events, Membership: p.membership, Peers: p.peers, Volumes: p.volumes,
 		Holds: p.holds, Attacher: p.attacher, Exports: p.exports, Failover: p.failover,
 		Log: d.log, Reconciler: p.reconciler, Alerts: p.alerts, GrowSocket: os.Getenv(growSocketEnv),
-		Carrier:      p.carrier,
-		AwaitRestore: func(ctx context.Context, id string) ([]string, error) { return p.schedules.AwaitRestore(ctx, id) },
+		Carrier: p.carrier,
+		AwaitRestore: func(ctx context.Context, id string) ([]string, error) {
+			return p.schedules.AwaitRestore(ctx, id) // which are built later
+		},
 	})
 	p.repairs = repair.NewService(repair.Deps{
 		Node: d.config.Node.Name, Shutdown: d.shutdown, Events: p.events, Membership: p.membership,

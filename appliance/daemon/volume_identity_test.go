@@ -12,6 +12,8 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/device"
 	"lunar/internal/eventually"
 )
 
@@ -33,7 +35,7 @@ func (b *testNode) equip() string {
 	return to
 }
 
-// runNightly runs that schedule, and checks that it leaves so many points in one folder, the newest an increment or not.
+// runNightly runs that schedule, and checks the number of points, their folder, and whether the newest is full.
 func (b *testNode) runNightly(to string, points int, full bool) {
 	b.t.Helper()
 	_, err := b.client.RunSchedule(b.t.Context(), "nightly")
@@ -106,6 +108,9 @@ func TestVolumeReturnsAfterEject(t *testing.T) {
 	s, err := c.Schedule(ctx, "nightly")
 	if err != nil || s.Volume != "Volume1 (ejected)" || s.State != api.ScheduleWaiting || !s.Next.IsZero() {
 		t.Fatalf("%+v, %v", s, err)
+	}
+	if b.daemon.parts.volumes.Ejected("") {
+		t.Error("a schedule without a volume, as for the database, would wait for one")
 	}
 	b.addDisk(api.AddVolume{Device: b.disk(), Format: "xfs"}, "")
 	b.wantSetup("Volume1", "") // the name alone inherits nothing
@@ -227,4 +232,29 @@ func TestCloneIsAnotherVolume(t *testing.T) {
 
 	_, err := b.client.AddVolume(t.Context(), api.AddVolume{Device: device, AllowUnfenced: true})
 	apitest.WantRefusal(t, err, api.Refused, "volume set Volume1 --allow-unfenced on")
+}
+
+// The label is read before anybody is fenced, so not a sector may be written for it.
+func TestLabelIsReadWithoutWriting(t *testing.T) {
+	b := newTestNode(t)
+	b.start()
+	for _, fs := range []string{"xfs", "ext4"} {
+		path := b.disk()
+		b.addDisk(api.AddVolume{Device: path, Format: fs}, "")
+		id := b.daemon.parts.volumes.All()[0].ID
+		must(t, b.client.EjectVolume(t.Context(), "Volume1"))
+		written := func() string {
+			stat, err := os.ReadFile("/sys/block/" + filepath.Base(path) + "/stat")
+			must(t, err)
+			return strings.Fields(string(stat))[6]
+		}
+		dev, err := device.Open(path)
+		must(t, err)
+		before := written()
+		label, err := coordinator.PeekLabel(t.Context(), dev)
+		if err != nil || label.ID != id || written() != before {
+			t.Errorf("%s: %+v, want %s; %s sectors written after %s; %v", fs, label, id, written(), before, err)
+		}
+		must(t, dev.Close())
+	}
 }

@@ -107,7 +107,8 @@ func TestReplaceInCluster(t *testing.T) {
 	_, err := first.client.MoveVolume(ctx, "Volume1", "n2")
 	must(t, err)
 	must(t, qemuIO(t, second.portal(), "", "write -P 3 0 64k"))
-	_, err = first.client.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: c.loops[0].Path, Erase: true, Force: true})
+	anew := api.ReplaceVolume{Device: c.loops[0].Path, Erase: true, Force: true}
+	_, err = first.client.ReplaceVolume(ctx, "Volume1", anew)
 	must(t, err)
 	_, err = first.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/disk.img", Size: 64 << 20})
 	must(t, err)

@@ -95,8 +95,9 @@ func (s *TokenStore) Grant(ctx context.Context, t AccessToken, volumeID string) 
 		granted := t
 		granted.VolumeIDs = []string{volumeID}
 		for _, r := range all {
-			switch has := r.Value; {
-			case has.ID == t.ID && has.Name == t.Name && has.Hash == t.Hash && has.Role == t.Role && len(has.VolumeIDs) > 0:
+			has := r.Value
+			switch same := has.ID == t.ID && has.Name == t.Name && has.Hash == t.Hash && has.Role == t.Role; {
+			case same && len(has.VolumeIDs) > 0:
 				if granted = has; !slices.Contains(has.VolumeIDs, volumeID) {
 					granted.VolumeIDs = append(has.VolumeIDs, volumeID)
 				}

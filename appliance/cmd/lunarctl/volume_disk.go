@@ -22,8 +22,8 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 			})
 			return firstError(err, func() error { return c.printOne(v, "%s", display.Replaced(&v)) })
 		})
-	cmd.Long = "Put a blank disk, or a copy of the volume on another LUN, in the place of a lost disk. The volume keeps\n" +
-		"its name, schedules, tokens, hooks and LUNs. Its backup schedules are paused until you resume them."
+	cmd.Long = "Put a blank disk, or a copy of the volume on another LUN, in the place of a lost disk. The volume\n" +
+		"keeps its name, schedules, tokens, hooks and LUNs. Its backup schedules are paused until you resume them."
 	cmd.Flags().BoolVar(&r.Erase, "erase", false, "make a new file system: what the device holds is lost")
 	cmd.Flags().BoolVar(&r.Force, "force", false, "also if the old disk works, or an absent node may still write to it")
 	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)

@@ -70,11 +70,11 @@ func (tbl *Table) SetHistories(all []records.VolumeHistory) {
 	}
 }
 
-// Ejected reports whether a volume is known not to be in the cluster.
+// Ejected reports whether a volume is known not to be in the cluster. The empty ID names no volume.
 func (tbl *Table) Ejected(volumeID string) bool {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
-	return tbl.formerNames != nil && tbl.byID[volumeID] == nil
+	return volumeID != "" && tbl.formerNames != nil && tbl.byID[volumeID] == nil
 }
 
 // All returns the volumes, sorted by name.

@@ -98,7 +98,7 @@ var (
 	ScheduleSlow = define("schedule-slow", "schedule/{name}", warning, api.PageEvents,
 		"schedule {name}", runLessOften)
 	ScheduleNoVolume = define("schedule-no-volume", "schedule/{name}", warning, api.PageVolumes,
-		"schedule {name}", "add the volume again; or `lunarctl schedule set {name} --source VOLUME`; or pause or delete it")
+		"schedule {name}", "add the volume again, or pause the schedule, or: lunarctl schedule set {name} --source VOLUME")
 	ScheduleAwaitsRestore = define("schedule-awaits-restore", "schedule/{name}", warning, api.PageVolumes,
 		"schedule {name}", "restore the volume's images, then: lunarctl schedule resume {name}")
 	ScheduleMissed = define("schedule-missed", "schedule/{name}", warning, api.PageEvents,

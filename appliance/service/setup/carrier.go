@@ -65,7 +65,8 @@ func (c *Carrier) Run(ctx context.Context) {
 			if now.term == nil {
 				continue
 			}
-			if was.term == now.term && was.changes == now.changes && (was.retry.IsZero() || time.Now().Before(was.retry)) {
+			due := !was.retry.IsZero() && time.Now().After(was.retry)
+			if was.term == now.term && was.changes == now.changes && !due {
 				now = was
 			} else if _, err := c.syncHere(ctx, v.ID); err != nil && ctx.Err() == nil {
 				c.Log.Warn("the setup on a volume is not current", "volume", v.Name(), "error", err)

@@ -59,7 +59,8 @@ func decodeDiskSetup(data []byte) (*diskSetup, error) {
 	}
 	for i := range d.Tokens {
 		t := &d.Tokens[i]
-		if !records.ValidTokenName(t.Name) || !hashForm.MatchString(t.Hash) || !slices.Contains(api.TokenRoles(), t.Role) {
+		if !records.ValidTokenName(t.Name) || !hashForm.MatchString(t.Hash) ||
+			!slices.Contains(api.TokenRoles(), t.Role) {
 			return nil, fmt.Errorf("token %.70q is malformed", t.Name)
 		}
 		t.VolumeIDs, ids = nil, append(ids, t.ID)

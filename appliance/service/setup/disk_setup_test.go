@@ -17,7 +17,8 @@ func TestDecodeDiskSetup(t *testing.T) {
 	if d, err := decodeDiskSetup([]byte(sampleDiskSetup)); err != nil || d.Tokens[0].VolumeIDs != nil {
 		t.Fatalf("%+v, %v", d, err)
 	}
-	for from, to := range map[string]string{`"viewer"`: `"root"`, `"t"`: `"a/b"`, `"abab`: `"`, `"1123456789abcdef"`: `"1"`} {
+	faults := map[string]string{`"viewer"`: `"root"`, `"t"`: `"a/b"`, `"abab`: `"`, `"1123456789abcdef"`: `"1"`}
+	for from, to := range faults {
 		if _, err := decodeDiskSetup([]byte(strings.Replace(sampleDiskSetup, from, to, 1))); err == nil {
 			t.Errorf("%s is accepted for %s", to, from)
 		}

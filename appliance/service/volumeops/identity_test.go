@@ -9,13 +9,14 @@ import (
 func TestIdentify(t *testing.T) {
 	v := records.Volume{ID: "v", Name: "V", WWID: "w", UUID: "u"}
 	live, ejected := []records.Volume{v}, []records.VolumeHistory{{Last: v, Retired: []string{"old"}}}
+	derived := records.DeriveVolumeID("n")
 	for name, c := range map[string]struct {
 		facts     diskFacts
 		id, notOf string
 	}{
 		"blank":                     {diskFacts{wwid: "w", histories: ejected}, "", ""},
-		"new":                       {diskFacts{wwid: "x", uuid: "n"}, records.DeriveVolumeID("n"), ""},
-		"formatted anew":            {diskFacts{wwid: "w", uuid: "n", histories: ejected}, records.DeriveVolumeID("n"), ""},
+		"new":                       {diskFacts{wwid: "x", uuid: "n"}, derived, ""},
+		"formatted anew":            {diskFacts{wwid: "w", uuid: "n", histories: ejected}, derived, ""},
 		"from another cluster":      {diskFacts{wwid: "x", uuid: "n", labelID: "l"}, "l", ""},
 		"returns without a label":   {diskFacts{wwid: "w", uuid: "u", histories: ejected}, "v", ""},
 		"returns relabelled":        {diskFacts{wwid: "w", uuid: "u", labelID: "l", histories: ejected}, "v", ""},

@@ -104,7 +104,8 @@ func (svc *Service) checkReplacement(
 	if err := dev.InUse(); err != nil && !device.SameLUN(dev.WWID, old.WWID) {
 		return false, err
 	}
-	return blank, svc.attacher.CheckFenceable(ctx, api.AddVolume{Name: old.Name, AllowUnfenced: r.AllowUnfenced}, dev.Path)
+	asNew := api.AddVolume{Name: old.Name, AllowUnfenced: r.AllowUnfenced}
+	return blank, svc.attacher.CheckFenceable(ctx, asNew, dev.Path)
 }
 
 // checkUsable refuses a device that not every node could use.
@@ -170,7 +171,8 @@ func (svc *Service) switchDisk(
 			return nil, err
 		}
 	}
-	disk := records.Volume{WWID: dev.WWID, UUID: volumes.FileSystemID(dev), Device: dev.Path, AllowUnfenced: r.AllowUnfenced}
+	disk := records.Volume{WWID: dev.WWID, UUID: volumes.FileSystemID(dev), Device: dev.Path,
+		AllowUnfenced: r.AllowUnfenced}
 	if disk.UUID == "" {
 		return nil, api.Errorf(api.Unavailable, "the file system on %s cannot be read", dev.Path)
 	}

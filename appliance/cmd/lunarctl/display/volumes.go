@@ -52,7 +52,8 @@ func promisedCell(s api.VolumeSpace) string {
 	if s.Size == 0 {
 		return ""
 	}
-	text := fmt.Sprintf("%s to images, %.0f%% of the size", api.RoundSize(s.Promised), 100*float64(s.Promised)/float64(s.Size))
+	text := fmt.Sprintf("%s to images, %.0f%% of the size",
+		api.RoundSize(s.Promised), 100*float64(s.Promised)/float64(s.Size))
 	if s.Overcommitted() {
 		text += ": overcommitted by " + api.RoundSize(s.Promised-s.Size)
 	}
