@@ -73,6 +73,7 @@ func TestReplaceLostDisk(t *testing.T) {
 
 	// The old disk returns, even while the volume is away.
 	must(t, loopdev.Restore(old))
+	awaitLogout(t, c)
 	must(t, c.Unmap(ctx, iqn, 0))
 	must(t, c.EjectVolume(ctx, "Volume1"))
 	b.addDisk(api.AddVolume{Device: old}, "a volume of its own")
