@@ -15,8 +15,9 @@ type RestoreVolume struct {
 	Point   string `json:"point,omitempty"` // the newest point whose name or date starts so
 	As      string `json:"as,omitempty"`    // the volume that gets the images; default: the one of that name
 
-	ImagesOnly bool `json:"images_only,omitempty"` // as new disks, without the setup
-	DryRun     bool `json:"dry_run,omitempty"`     // change nothing
+	ImagesOnly  bool `json:"images_only,omitempty"`  // as new disks, without the setup
+	SkipDamaged bool `json:"skip_damaged,omitempty"` // of a damaged copy, take an earlier good one or none
+	DryRun      bool `json:"dry_run,omitempty"`      // change nothing
 
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
 }
@@ -35,7 +36,7 @@ type VolumeRestore struct {
 	AutoGrow bool             `json:"auto_grow,omitempty"` // it is turned on
 	Waiting  WaitingSetup     `json:"waiting"`
 
-	LeftOut  []string `json:"left_out,omitempty"` // images that the volume had, and the destination lacks
+	LeftOut  []string `json:"left_out,omitempty"` // images that the volume had, and that have no good copy
 	Warnings []string `json:"warnings,omitempty"`
 }
 

@@ -85,7 +85,12 @@ func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
 	undo()
 	undo = s.flip(second)
 	s.wantRefusal(1, api.Failed, "b.img", "the same command does the rest")
-	s.wantRefusal(1, api.Failed, "known to be damaged")
+	s.wantRefusal(1, api.Failed, "known to be damaged", "--skip-damaged")
+	skipping := s.restore
+	skipping.SkipDamaged, skipping.DryRun = true, true
+	if plan, err := s.client.RestoreVolume(ctx, skipping); err != nil || len(plan.Images) != 1 || len(plan.LeftOut) != 1 {
+		t.Errorf("%+v, %v", plan, err)
+	}
 	undo()
 	done, err := s.client.RestoreVolume(ctx, s.restore)
 	if err != nil || !done.Images[0].Kept || done.Images[1].Kept || !done.Targets[0].Closed {
@@ -112,7 +117,8 @@ func TestRestoreVolumeOfPartialPoint(t *testing.T) {
 		must(t, b.client.UnmapLUN(t.Context(), iqn, unmapped.Number, true))
 		_, err = b.client.CreateImage(t.Context(), api.CreateImage{Image: "Volume1/thin.img", Size: 1 << 40})
 		must(t, err)
-		_, err = b.client.CreateImage(t.Context(), api.CreateImage{Image: "Volume1/thick.img", Size: 16 << 20, Thick: true})
+		_, err = b.client.CreateImage(t.Context(),
+			api.CreateImage{Image: "Volume1/thick.img", Size: 16 << 20, Thick: true})
 		must(t, err)
 	}), t.Context()
 	s.createImages("unsaved.img", "scratch.img")
@@ -122,7 +128,8 @@ func TestRestoreVolumeOfPartialPoint(t *testing.T) {
 	}
 	_, err := s.client.ChangeImage(ctx, "Volume1/b.img", api.ChangeImage{Name: "Volume1/c.img"})
 	must(t, err)
-	part, err := s.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: s.restore.From, Images: []string{"Volume1/a.img"}})
+	part, err := s.client.RunBackup(ctx,
+		api.RunBackup{Volume: "Volume1", To: s.restore.From, Images: []string{"Volume1/a.img"}})
 	must(t, err)
 	must(t, s.client.DeleteTarget(ctx, iqn, true))
 
@@ -134,8 +141,10 @@ func TestRestoreVolumeOfPartialPoint(t *testing.T) {
 	s.wantRefusal(1, api.Full, "need 16")
 	must(t, s.client.DeleteImage(ctx, "New/filler", true))
 
-	eventuallyRestored := func() bool { plan, err = s.client.RestoreVolume(ctx, s.restore); return api.CodeOf(err) != api.Full }
-	eventually.True(t, "the filler's space is free", eventuallyRestored)
+	eventually.True(t, "the filler's space is free", func() bool {
+		plan, err = s.client.RestoreVolume(ctx, s.restore)
+		return api.CodeOf(err) != api.Full
+	})
 	if err != nil || plan.Point != part.Point.Name || len(plan.Images) != 4 || plan.Images[1].Point != s.run.Point.Name ||
 		!slices.Equal(plan.LeftOut, []string{"New/unsaved.img"}) {
 		t.Fatalf("%+v, %v", plan, err)

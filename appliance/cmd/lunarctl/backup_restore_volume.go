@@ -12,12 +12,13 @@ import (
 )
 
 // volumeRestoreFlags holds the flags of `backup restore` that are for a whole volume.
-type volumeRestoreFlags struct{ dryRun, imagesOnly, approve bool }
+type volumeRestoreFlags struct{ dryRun, imagesOnly, skipDamaged, approve bool }
 
 func (f *volumeRestoreFlags) add(cmd *cobra.Command) {
 	fl := cmd.Flags()
 	fl.BoolVar(&f.dryRun, "dry-run", false, "of a volume: show what would be restored, and change nothing")
 	fl.BoolVar(&f.imagesOnly, "images-only", false, "of a volume: restore the images as new disks, without the setup")
+	fl.BoolVar(&f.skipDamaged, "skip-damaged", false, "of a volume: for a damaged copy, take an earlier one or none")
 	fl.BoolVar(&f.approve, "approve", false, "of a volume: let its hooks and schedules run at once")
 }
 
@@ -27,7 +28,7 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 		return usagef("--approve goes with neither --dry-run nor --images-only")
 	}
 	r := api.RestoreVolume{Volume: of.Image, From: of.From, EnvFile: of.EnvFile, Point: of.Point, As: of.As,
-		TimeoutNS: of.TimeoutNS, ImagesOnly: f.imagesOnly, DryRun: true}
+		TimeoutNS: of.TimeoutNS, ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, DryRun: true}
 	plan, err := c.client.RestoreVolume(ctx, r)
 	if err == nil {
 		err = c.showPlan(&plan)
@@ -53,7 +54,7 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 		c.notice("its hooks and schedules wait for your word: lunarctl volume approve %s", done.Volume)
 	}
 	if err == nil && len(done.LeftOut) > 0 {
-		return api.Errorf(api.Failed, "the destination has no copy of %s", strings.Join(done.LeftOut, ", "))
+		return api.Errorf(api.Failed, "the destination has no good copy of %s", strings.Join(done.LeftOut, ", "))
 	}
 	return err
 }

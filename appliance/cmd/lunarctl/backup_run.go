@@ -160,7 +160,8 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	var from destinationFlags
 	var whole volumeRestoreFlags
 	cmd := c.verb("restore VOLUME[/PATH] --from DESTINATION [--point POINT] [--as VOLUME[/PATH]] "+
-		"[--in-place [--force]] [--dry-run] [--images-only] [--approve] [--env-file FILE] [--timeout D]",
+		"[--in-place [--force]] [--dry-run] [--images-only] [--skip-damaged] [--approve] "+
+		"[--env-file FILE] [--timeout D]",
 		"Bring back a volume with its setup, or one image", 1, func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
@@ -174,7 +175,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 			case !isImage:
 				return c.restoreVolume(ctx, &r, whole)
 			case whole != volumeRestoreFlags{}:
-				return usagef("--dry-run, --images-only and --approve are for a whole volume")
+				return usagef("--dry-run, --images-only, --skip-damaged and --approve are for a whole volume")
 			case inPlace:
 				return c.restoreInPlace(ctx, api.RestoreInPlace{RestoreBackup: r, Force: force})
 			}

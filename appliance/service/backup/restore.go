@@ -126,7 +126,9 @@ func damagedCopyError(c *archive.Copy, from string, cause error) *api.Error {
 }
 
 // importCopy makes an image, which gets its name only after all its files have been verified.
-func (svc *Service) importCopy(ctx context.Context, c *archive.Copy, name string, job *operation.Job) (api.Image, error) {
+func (svc *Service) importCopy(
+	ctx context.Context, c *archive.Copy, name string, job *operation.Job,
+) (api.Image, error) {
 	return svc.importAs(ctx, c, api.Transfer{Image: name}, job, func(string) error { return nil })
 }
 

@@ -35,7 +35,8 @@ func (r *volumeRestore) plan(ctx context.Context) (err error) {
 	if r.v, err = r.svc.volumes.ByName(r.volumeName()); api.CodeOf(err) == api.NotFound {
 		return api.Errorf(api.NotFound, "there is no volume %s for the %s of images in point %s",
 			r.volumeName(), api.RoundSize(r.mostNeeded()), p.Name).
-			WithHint("make it: lunarctl volume add DISK --name %s --format xfs; or name another with --as", r.volumeName())
+			WithHint("make it: lunarctl volume add DISK --name %s --format xfs; or name another with --as",
+				r.volumeName())
 	}
 	if err == nil {
 		err = r.checkVolume(ctx)
@@ -117,15 +118,15 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 			r.result.LeftOut = append(r.result.LeftOut, r.volumeName()+"/"+im.Path)
 		}
 	}
+	if err := r.avoidDamage(copies); err != nil {
+		return err
+	}
 	maps.DeleteFunc(r.setup.Hooks, func(path string, _ records.Hook) bool { return copies[path] == nil })
-	r.setup.BackupExempt = slices.DeleteFunc(r.setup.BackupExempt, func(path string) bool { return copies[path] == nil })
+	r.setup.BackupExempt = slices.DeleteFunc(r.setup.BackupExempt, func(p string) bool { return copies[p] == nil })
 	r.setup.Images = nil
 	earlier := map[string]*setup.Description{}
 	for _, path := range slices.Sorted(maps.Keys(copies)) {
 		c, im := copies[path], described[path]
-		if r.point.Damaged(c) {
-			return damagedCopyError(c, r.order.From, errors.New("it is known to be damaged, or to lack a file"))
-		}
 		if im.Path = path; im.IdentityUnread {
 			if im.NAA, im.Serial, err = r.identityAt(ctx, c, earlier); err != nil {
 				return err
@@ -134,6 +135,28 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 		r.copies, r.setup.Images = append(r.copies, c), append(r.setup.Images, im)
 		r.result.Images = append(r.result.Images, api.RestoredImage{Image: r.volumeName() + "/" + path,
 			Point: c.Point, Size: c.Size, Thick: im.Thick, NAA: im.NAA, Serial: im.Serial})
+	}
+	return nil
+}
+
+// avoidDamage refuses a copy that is known to be damaged, or on request takes an earlier one or none.
+func (r *volumeRestore) avoidDamage(copies map[string]*archive.Copy) error {
+	for _, path := range slices.Sorted(maps.Keys(copies)) {
+		c := copies[path]
+		if !r.point.Damaged(c) {
+			continue
+		}
+		if !r.order.SkipDamaged {
+			e := damagedCopyError(c, r.order.From, errors.New("it is known to be damaged, or to lack a file"))
+			return api.Errorf(e.Code, "%s", e.Message).
+				WithHint("%s; --skip-damaged takes the newest good copy of each such image, if it has one", e.Hint)
+		}
+		if copies[path] = r.point.EarlierGood(c); copies[path] != nil {
+			r.warn("%s is damaged in point %s, and comes from point %s", path, c.Point, copies[path].Point)
+			continue
+		}
+		delete(copies, path)
+		r.result.LeftOut = append(r.result.LeftOut, r.volumeName()+"/"+path)
 	}
 	return nil
 }

@@ -31,8 +31,9 @@ func (svc *Service) applySettings(ctx context.Context, p *Plan) error {
 	if p.AutoGrow || len(p.exempt) > 0 {
 		_, err := svc.deps.DB.UpdateVolume(ctx, p.volume.ID, func(v *records.Volume) error {
 			v.AutoGrow = v.AutoGrow || p.AutoGrow
+			exempt := func(s *records.ImageSettings) { s.BackupExempt = true }
 			for _, path := range p.exempt {
-				if err := v.ChangeImageSettings(path, func(s *records.ImageSettings) { s.BackupExempt = true }); err != nil {
+				if err := v.ChangeImageSettings(path, exempt); err != nil {
 					return err
 				}
 			}

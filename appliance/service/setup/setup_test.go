@@ -114,7 +114,8 @@ func TestNameOfATakenSchedule(t *testing.T) {
 		name string
 		has  bool
 	}{"a": {"a-3", false}, "b": {"b", true}, "c": {"c-2", true}, "d": {"d", false}} {
-		if name, has := nameFor(wanted, "v", all, []records.Schedule{{Name: "a-2"}}); name != want.name || has != want.has {
+		name, has := nameFor(wanted, "v", all, []records.Schedule{{Name: "a-2"}})
+		if name != want.name || has != want.has {
 			t.Errorf("%s: %s, %t", wanted, name, has)
 		}
 	}

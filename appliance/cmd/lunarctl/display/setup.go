@@ -59,9 +59,9 @@ func plainValue(v any) string {
 }
 
 // RestorePlan prints the images, LUNs, hooks and schedules of a volume's restore.
-func (s Screen) RestorePlan(r *api.VolumeRestore) error {
-	_, _ = fmt.Fprintln(s.Out)
-	err := s.Table("IMAGE SIZE KIND NAA POINT", Rows(r.Images, func(im *api.RestoredImage) []string {
+func (screen Screen) RestorePlan(r *api.VolumeRestore) error {
+	_, _ = fmt.Fprintln(screen.Out)
+	err := screen.Table("IMAGE SIZE KIND NAA POINT", Rows(r.Images, func(im *api.RestoredImage) []string {
 		kind := map[bool]string{false: "thin", true: "thick"}[im.Thick]
 		if im.Kept {
 			kind += ", restored already"
@@ -76,14 +76,14 @@ func (s Screen) RestorePlan(r *api.VolumeRestore) error {
 		}
 	}
 	if err == nil && len(luns) > 0 {
-		_, _ = fmt.Fprintln(s.Out)
-		err = s.Table("TARGET LUN IMAGE ACCESS", luns)
+		_, _ = fmt.Fprintln(screen.Out)
+		err = screen.Table("TARGET LUN IMAGE ACCESS", luns)
 	}
 	if err != nil || r.Waiting.Digest == "" {
 		return err
 	}
-	_, _ = fmt.Fprintln(s.Out)
-	return Waiting(s.Out, &r.Waiting)
+	_, _ = fmt.Fprintln(screen.Out)
+	return Waiting(screen.Out, &r.Waiting)
 }
 
 func accessCell(t *api.RestoredTarget) string {

@@ -152,36 +152,73 @@ func (v *VolumePoint) Setup(ctx context.Context, point string) ([]byte, error) {
 // LiveID of the images in the setup of setupPoint. What that cannot know is added: the images of this point,
 // and those of each series' newest point if that is later than setupPoint, which may be empty.
 func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Copy, error) {
-	pathOf, isListed := map[uint64]string{}, map[string]bool{}
+	choice := copyChoice{pathOf: map[uint64]string{}, isListed: map[string]bool{}, found: map[string]*Copy{},
+		seenIDs: map[uint64]bool{}}
 	for _, im := range listed {
-		if isListed[im.Path] = true; im.LiveID != 0 {
-			pathOf[im.LiveID] = im.Path
+		if choice.isListed[im.Path] = true; im.LiveID != 0 {
+			choice.pathOf[im.LiveID] = im.Path
 		}
 	}
-	found, seenSeries, seenIDs := map[string]*Copy{}, map[string]bool{}, map[uint64]bool{}
-	setupAt := v.indexOf(setupPoint)
+	seenSeries, setupAt := map[string]bool{}, v.indexOf(setupPoint)
 	for at, p := range v.points {
 		addsImages := at == 0 || at < setupAt && !seenSeries[p.Series]
 		seenSeries[p.Series] = true
-		for _, byID := range []bool{true, false} { // a rename keeps the ID, and a revert the path
-			for i, im := range p.Images {
-				path, known := pathOf[im.LiveID]
-				if !known {
-					path = im.Path
-				}
-				wanted := known || !seenIDs[im.LiveID] && (addsImages || isListed[path] && !im.Displaced)
-				if known != byID || !wanted || found[path] != nil {
-					continue
-				}
-				found[path] = v.catalog.copyOf(v.store, p, i)
-				if err := found[path].checkUnambiguous(); err != nil {
-					return nil, err
-				}
-				seenIDs[im.LiveID] = im.LiveID != 0
-			}
+		choice.takeFrom(v, p, addsImages)
+	}
+	for _, c := range choice.found {
+		if err := c.checkUnambiguous(); err != nil {
+			return nil, err
 		}
 	}
-	return found, nil
+	return choice.found, nil
+}
+
+// copyChoice is one call of Copies.
+type copyChoice struct {
+	pathOf   map[uint64]string // of the listed images
+	isListed map[string]bool
+	found    map[string]*Copy
+	seenIDs  map[uint64]bool // of the copies that were found
+}
+
+// takeFrom takes a point's copies of the images that have none yet. A rename keeps an image's ID, and a
+// revert its path; the ID counts first.
+func (ch *copyChoice) takeFrom(v *VolumePoint, p *Point, addsImages bool) {
+	take := func(path string, i int) {
+		if id := p.Images[i].LiveID; ch.found[path] == nil {
+			ch.found[path], ch.seenIDs[id] = v.catalog.copyOf(v.store, p, i), id != 0
+		}
+	}
+	for i, im := range p.Images {
+		if path, known := ch.pathOf[im.LiveID]; known {
+			take(path, i)
+		}
+	}
+	for i, im := range p.Images {
+		_, known := ch.pathOf[im.LiveID]
+		if !known && !ch.seenIDs[im.LiveID] && (addsImages || ch.isListed[im.Path] && !im.Displaced) {
+			take(im.Path, i)
+		}
+	}
+}
+
+// EarlierGood returns the newest copy of c's image before c that is not known to be damaged, or nil.
+func (v *VolumePoint) EarlierGood(c *Copy) *Copy {
+	sameFile := func(im Image) bool { return c.LiveID != 0 && im.LiveID == c.LiveID }
+	samePath := func(im Image) bool { return im.Path == c.Path && !im.Displaced }
+	for _, p := range v.points[v.indexOf(c.Point)+1:] {
+		i := slices.IndexFunc(p.Images, sameFile)
+		if i < 0 {
+			i = slices.IndexFunc(p.Images, samePath)
+		}
+		if i < 0 {
+			continue
+		}
+		if earlier := v.catalog.copyOf(v.store, p, i); !v.Damaged(earlier) && !earlier.ambiguous {
+			return earlier
+		}
+	}
+	return nil
 }
 
 // Damaged reports whether a copy of Copies is known to be damaged, or to lack a file.

@@ -130,6 +130,17 @@ func TestCopiesOfAVolume(t *testing.T) {
 	}
 }
 
+func TestEarlierGoodCopy(t *testing.T) {
+	v := &VolumePoint{catalog: &Catalog{}, dead: map[string]bool{"0": true, "1": true}}
+	for i, images := range []string{"a:1", "a:1", "other:2", "old:1 a:3", "a:1"} {
+		p := &Point{Name: fmt.Sprint(i), Images: imagesOf(images)}
+		p.Images[0].File, v.points = p.Name, append(v.points, p)
+	}
+	if c := v.EarlierGood(v.catalog.copyOf(nil, v.points[0], 0)); c == nil || c.Point != "3" || c.Path != "old" {
+		t.Errorf("%+v", c)
+	}
+}
+
 func TestNewestPointOfTwoFolders(t *testing.T) {
 	folderWith := func(names ...string) *Catalog {
 		c := &Catalog{}

@@ -48,7 +48,8 @@ func TestDrillUnderMultipath(t *testing.T) {
 				record+" --login")
 		}
 	}
-	const view = `for disk in /dev/disk/by-id/dm-uuid-mpath-*; do echo $disk $(dd if=$disk iflag=direct bs=1M | md5sum); done`
+	const view = `for disk in /dev/disk/by-id/dm-uuid-mpath-*; do
+		echo $disk $(dd if=$disk iflag=direct bs=1M | md5sum); done`
 	allPaths := fmt.Sprintf("until test $(multipath -ll | grep -c 'active ready') = %d; do sleep 1; done; udevadm settle",
 		len(drillLUNs)*nodes)
 	run(allPaths, view+" >/tmp/before", fmt.Sprintf("test $(wc -l </tmp/before) = %d", len(drillLUNs)))

@@ -213,7 +213,8 @@ func (s *drillSite) loseAndRestore(from string) {
 func (s *drillSite) drill(destination string, encrypted bool) {
 	s.build(destination)
 	before := s.hostView()
-	if out, err := lab.Run(s.ctx, "grep", "-rlF", "-e", hostSecret, "-e", targetSecret, s.folder); lab.ExitStatus(err) != 1 {
+	out, err := lab.Run(s.ctx, "grep", "-rlF", "-e", hostSecret, "-e", targetSecret, s.folder)
+	if lab.ExitStatus(err) != 1 {
 		s.t.Errorf("a secret can be read at the destination: %s, %v", out, err)
 	}
 	s.loseAndRestore(strings.TrimSuffix(destination, " --encrypt"))
@@ -268,6 +269,19 @@ func TestDrillRclone(t *testing.T) {
 func TestDrillPlainFolder(t *testing.T) {
 	s := newLongDrill(t)
 	s.drill(s.folder, false)
+
+	// Once more, from the newer of the two folders, and approved at once.
+	n3 := s.nodes[2]
+	n3.Run("lunarctl schedule delete nightly")
+	for _, target := range []string{vmsTarget, dbTarget} {
+		n3.Run("lunarctl target delete --force " + target)
+	}
+	for _, l := range drillLUNs {
+		n3.Await("lunarctl image delete --force Volume1/" + l.image)
+	}
+	const restore = "lunarctl backup restore Volume1 --from /mnt/backup"
+	n3.Run(restore+" --dry-run 2>&1 | grep 'for one from Volume1-'", "test $(lunarctl image list | grep -c img) = 1",
+		restore+" --approve", "lunarctl schedule show nightly", "lunarctl image hook Volume1/db.img | grep touch")
 }
 
 func TestDrillRestic(t *testing.T) {
