@@ -203,6 +203,30 @@ func TestRestoredHooksAndSchedulesWait(t *testing.T) {
 	wantInEffect(true)
 }
 
+// The targets, the hook and the schedule are still there, and only their images are gone.
+func TestRestoreVolumeOntoReplacedDisk(t *testing.T) {
+	b, ctx := newTestNode(t), t.Context()
+	c, old, blank := b.start(), b.disk(), b.disk()
+	b.exportImage(old)
+	b.createImages("a.img")
+	from := b.equip()
+	must(t, qemuIO(t, b.portal(), "", "write -P 7 0 1M", "flush"))
+	b.runNightly(from, 1, true)
+	before, err := c.Targets(ctx)
+	must(t, err)
+	_, err = c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: blank, Force: true})
+	must(t, err)
+	done, err := c.RestoreVolume(ctx, api.RestoreVolume{Volume: "Volume1", From: from})
+	if err != nil || !done.Targets[0].Exists || done.Waiting.Digest != "" ||
+		!strings.Contains(fmt.Sprint(done.Warnings), "schedule resume nightly") {
+		t.Fatalf("%+v, %v", done, err)
+	}
+	if after, err := c.Targets(ctx); err != nil || !slices.Equal(after[0].LUNs, before[0].LUNs) {
+		t.Errorf("%+v, %v; want %+v", after, err, before)
+	}
+	must(t, qemuIO(t, b.portal(), "", "read -P 7 0 1M"))
+}
+
 func TestBackupWithoutItsSetupIsIncomplete(t *testing.T) {
 	s, ctx := newSavedVolume(t, func(*testNode) {}), t.Context()
 	v, err := s.daemon.parts.volumes.ByName("Volume1")

@@ -171,6 +171,7 @@ func (t *Target) check() error {
 // definitionOf returns what an administrator has set of a schedule.
 func definitionOf(s records.Schedule) records.Schedule {
 	var none records.Schedule
+	s.Paused, s.AwaitsRestore = s.Paused && !s.AwaitsRestore, false
 	s.ID, s.VolumeID, s.Revision, s.Requested = "", "", 0, false
 	s.Owner, s.Cursor, s.Current, s.Last, s.LastOK = none.Owner, none.Cursor, none.Current, none.Last, none.LastOK
 	return s

@@ -164,6 +164,11 @@ func (svc *Service) planTasks(ctx context.Context, p *Plan, d *Description, part
 	if err != nil {
 		return err
 	}
+	for i := range all {
+		if s := &all[i]; s.VolumeID == p.volume.ID && s.AwaitsRestore {
+			p.warn("schedule %s stays paused; once the images are right: lunarctl schedule resume %[1]s", s.Name)
+		}
+	}
 	for i := 0; parts&Schedules != 0 && i < len(d.Schedules); i++ {
 		s := definitionOf(d.Schedules[i])
 		name, has := nameFor(s.Name, p.volume.ID, all, d.Schedules)
