@@ -23,7 +23,7 @@ var jsonArguments = map[string]string{
 	"trace io": "", "trace heartbeat": "--for 1ms",
 	"volume add": "x", "volume list": "", "volume show": "x", "volume rename": "x y", "volume move": "x", "volume grow": "x",
 	"volume redirect": "x on", "volume online": "x", "volume offline": "x", "volume eject": "x", "volume repair": "x",
-	"volume replace": "x x", "volume set": "x --allow-unfenced on",
+	"volume replace": "x x", "volume set": "x --allow-unfenced on", "volume approve": "x --yes",
 	"image create": "x/x --size 1GiB", "image list": "", "image show": "x/x", "image resize": "x/x --size 1GiB",
 	"image rename": "x/x x/y", "image clone": "x/x x/y", "image delete": "x/x", "image hook": "x/x",
 	"snapshot create": "x/x", "snapshot list": "", "snapshot delete": "x/x@x", "snapshot revert": "x/x@x",
