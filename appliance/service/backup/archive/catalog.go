@@ -307,8 +307,9 @@ func (c *Catalog) describe(p *Point, dead map[string]bool) api.BackupPoint {
 	out.SetupDamaged = c.knownSetupDamage(p) != nil
 	for _, im := range p.Images {
 		f := c.Files[im.File]
-		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path, File: c.pathOf(im.File) + c.suffix,
-			Size: im.Size, Stored: f.Length, Full: f.Backing == "", Damaged: dead[im.File]})
+		out.Images = append(out.Images, api.BackupFile{Image: c.Volume + "/" + im.Path,
+			File: c.pathOf(im.File) + c.suffix, Size: im.Size,
+			Stored: f.Length, Full: f.Backing == "", Damaged: dead[im.File]})
 	}
 	return out
 }

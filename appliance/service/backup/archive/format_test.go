@@ -117,6 +117,23 @@ func TestMixedChains(t *testing.T) {
 	}
 }
 
+// Large clusters would hide the blocks between the changes, and would have to store them.
+func TestScatteredIncrementKeepsSmallClusters(t *testing.T) {
+	m := newModel(t, 1, 5<<20)
+	m.fillText(m.content)
+	m.compress = true
+	must(t, m.run(keepAll, noCrash))
+	for off := 0; off < len(m.content); off += 2 * block {
+		m.content[off]++
+	}
+	must(t, m.run(keepAll, noCrash))
+	all := m.verify()
+	if full, step := all[0].Images[0], all[1].Images[0]; step.Stored > full.Stored*2/3 {
+		t.Errorf("%+v on %+v", step, full)
+	}
+	m.checkWithQEMU(all[1])
+}
+
 // A release that cannot read compressed files must refuse the folder, and only such a one.
 func TestCompressionRaisesTheCatalogFormat(t *testing.T) {
 	m := newModel(t, 1, 4<<20)

@@ -8,7 +8,8 @@ func (d *Decoder) setFrames(starts []int64, length int64) error {
 		return d.damaged("it has no compressed cluster")
 	}
 	first, last := starts[0], int64(0)
-	d.Ends = append(starts[1:], first+length)
+	starts = append(starts, first+length)
+	d.Ends = starts[1:]
 	for i := range d.Ends {
 		if d.Ends[i] -= first; d.Ends[i] <= last || d.Ends[i]-last > 2*d.Cluster {
 			return d.damaged("a compressed cluster has an impossible length")

@@ -29,7 +29,8 @@ const LUKSSuffix = ".luks"
 
 // Around the name of such a backing file, these tell QEMU to open it with the secret whose ID is "key".
 const (
-	luksOpening = `json:{"driver":"qcow2","file":{"driver":"luks","key-secret":"key","file":{"driver":"file","filename":"`
+	luksOpening = `json:{"driver":"qcow2","file":{"driver":"luks","key-secret":"key",` +
+		`"file":{"driver":"file","filename":"`
 	luksClosing = LUKSSuffix + `"}}}`
 )
 

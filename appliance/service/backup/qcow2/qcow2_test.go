@@ -72,7 +72,8 @@ func checkWithQEMU(t *testing.T, p Plan) {
 	}
 	commands := [][]string{{"qemu-img", "check", path}}
 	for _, r := range p.Data {
-		commands = append(commands, []string{"qemu-io", "-r", "-c", fmt.Sprintf("read -P 7 %d %d", r.Off, min(r.Len, p.Size)), path})
+		read := fmt.Sprintf("read -P 7 %d %d", r.Off, min(r.Len, p.Size))
+		commands = append(commands, []string{"qemu-io", "-r", "-c", read, path})
 	}
 	for _, argv := range commands {
 		if out, err := exec.Command(argv[0], argv[1:]...).CombinedOutput(); err != nil {
