@@ -1,8 +1,8 @@
 package records
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
 	"reflect"
 	"strings"
 	"time"
@@ -68,14 +68,17 @@ func (v *Volume) ImageSettingsIn(path string) map[string]ImageSettings {
 }
 
 // RenameImageSettings follows the rename of an image or a folder. An image without settings takes
-// over those of the one that it replaces.
+// over those of the one that it replaces, and one without a hook its hook.
 func (v *Volume) RenameImageSettings(from, to string) {
 	moved := map[string]ImageSettings{}
 	for image, s := range v.ImageSettingsIn(from) {
 		delete(v.Images, image)
 		moved[to+strings.TrimPrefix(image, from)] = s
 	}
-	maps.Copy(v.Images, moved)
+	for image, s := range moved {
+		s.Hook = cmp.Or(s.Hook, v.Images[image].Hook)
+		v.Images[image] = s
+	}
 }
 
 // DeleteImageSettings follows the deletion of an image or a folder.

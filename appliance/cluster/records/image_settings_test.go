@@ -79,3 +79,12 @@ func TestImageSettingsAreBounded(t *testing.T) {
 	must(t, set("0", ""))
 	must(t, set("more", "n1"))
 }
+
+func TestExemptImageTakesOverTheHookOfTheOneItReplaces(t *testing.T) {
+	hook := Hook{Node: "n1", Before: "stop"}
+	v := Volume{Images: map[string]ImageSettings{"new": {BackupExempt: true}, "old": {Hook: hook}}}
+	v.RenameImageSettings("new", "old")
+	if want := (map[string]ImageSettings{"old": {Hook: hook, BackupExempt: true}}); !maps.Equal(v.Images, want) {
+		t.Errorf("%+v", v.Images)
+	}
+}
