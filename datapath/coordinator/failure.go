@@ -12,7 +12,7 @@ import (
 var pathErrnos = []error{unix.EIO, unix.EROFS, unix.ENXIO, unix.ENODEV, unix.ENOLINK,
 	unix.EREMOTEIO, unix.EBADE, unix.ETIMEDOUT, unix.ESHUTDOWN}
 
-// readError marks a failed read of image data, which may concern a single sector.
+// readError marks a failed read of an image's data or extents, which may concern a single sector.
 type readError struct{ error }
 
 // Unwrap returns the cause.

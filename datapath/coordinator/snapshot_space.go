@@ -61,7 +61,8 @@ func (c *Coordinator) addBlocks(ctx context.Context, to *catalog.BlockSet, file 
 	defer func() { _ = f.Close() }()
 	for rest := (layout.Range{Len: size}); rest.Len > 0; {
 		extents, front, err := filesystem.FirstExtents(f, rest, extentsPerCheck)
-		if err = errors.Join(err, c.term.checkActive(ctx)); err != nil {
+		// A bad sector in one file's block map must not end the term at each look at the status.
+		if err = errors.Join(asReadError(err), c.term.checkActive(ctx)); err != nil {
 			return err
 		}
 		for _, e := range extents {
