@@ -40,6 +40,8 @@ type Service struct {
 
 	mu   sync.Mutex
 	slow map[string]slowMeasurement // by volume ID
+
+	turns turnTable
 }
 
 type slowMeasurement struct {
@@ -52,7 +54,7 @@ type slowMeasurement struct {
 // spaceCall asks a volume's coordinator.
 type spaceCall struct {
 	VolumeID string
-	Limit    time.Duration // of the measurement
+	Limit    time.Duration // of the measurement; 0 only asks for a sign of life
 }
 
 // NewService returns a Service. It starts no goroutine.
@@ -73,7 +75,9 @@ func (svc *Service) SnapshotSpace(ctx context.Context, volume string, limit time
 	}
 	call := spaceCall{v.ID, limit}
 	if peer, absent := svc.deps.Peers.Find(svc.deps.Failover.CoordinatorName(v)); absent == nil {
-		space, err := peers.Call[api.SnapshotSpace](ctx, svc.deps.Peers, peer, http.MethodPost, pathSpace, call)
+		space, err := askWhileAlive(ctx, call, func(ctx context.Context, call spaceCall) (api.SnapshotSpace, error) {
+			return peers.Call[api.SnapshotSpace](ctx, svc.deps.Peers, peer, http.MethodPost, pathSpace, call)
+		})
 		return space, operation.APIError(err)
 	}
 	return svc.serve(ctx, call)
@@ -86,6 +90,9 @@ func (svc *Service) serve(ctx context.Context, call spaceCall) (api.SnapshotSpac
 		name := svc.deps.Volumes.NameOf(call.VolumeID)
 		return api.SnapshotSpace{}, api.Errorf(api.Unavailable, "the coordinator of volume %s is changing", name).
 			WithHint("try again")
+	}
+	if call.Limit == 0 {
+		return api.SnapshotSpace{}, nil
 	}
 	space, err := svc.describe(ctx, v, c, call.Limit)
 	space.Volume = v.Name()
@@ -113,6 +120,14 @@ func (svc *Service) describe(
 	space, groups := byOwner(&record, schedules, all)
 	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+	release, ok := svc.turns.take(limited, v.ID)
+	if !ok {
+		return space, ctx.Err()
+	}
+	defer release()
+	if space, ok := svc.recall(v.ID, all, limit); ok { // of the caller that had the turn
+		return space, nil
+	}
 	begun := time.Now()
 	total, alone, err := c.SnapshotSpace(limited, groups)
 	if err == nil {
