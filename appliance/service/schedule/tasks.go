@@ -158,7 +158,11 @@ func unreadableAmong(all []api.Image, paths []string) (unreadable []string) {
 
 // without returns the paths that are not among others.
 func without(paths, others []string) []string {
-	return slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return slices.Contains(others, p) })
+	isOther := map[string]bool{}
+	for _, p := range others {
+		isOther[p] = true
+	}
+	return slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return isOther[p] })
 }
 
 func (a *taskAttempt) snapshotAndPrune(ctx context.Context) error {
