@@ -32,9 +32,9 @@ type BackupVerification struct {
 	Warnings []string         `json:"warnings,omitempty"`
 }
 
-// VerifiedVolume says what was checked of one volume's folder.
+// VerifiedVolume says what was checked of one volume's folder, or of a folder of saved databases.
 type VerifiedVolume struct {
-	Volume    string    `json:"volume"`
+	Volume    string    `json:"volume"` // empty for databases, whose files count as points
 	Folder    string    `json:"folder"`
 	Points    int       `json:"points"`
 	Newest    time.Time `json:"newest"`     // when the newest point was taken
@@ -46,7 +46,7 @@ type VerifiedVolume struct {
 
 // BackupFault names copies that cannot be restored, or could not be checked, for one reason.
 type BackupFault struct {
-	Image   string   `json:"image,omitempty"`  // VOLUME/PATH; absent if the fault is with a folder or a setup
+	Image   string   `json:"image,omitempty"`  // VOLUME/PATH; absent for a folder, a setup or a database
 	Points  []string `json:"points,omitempty"` // oldest first
 	File    string   `json:"file"`             // or folder, relative to the destination
 	Damaged bool     `json:"damaged"`          // false: it could not be checked, and may be whole

@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/service/schedule"
+	"lunar/internal/eventually"
 )
 
 func rotFile(t *testing.T, file string) {
@@ -134,4 +135,45 @@ func TestScheduledVerifyAndAgesOfBackups(t *testing.T) {
 	if ages, err := b.daemon.db.ScheduleStore().BackupAges(ctx); err != nil || len(ages) > 0 {
 		t.Errorf("%+v, %v", ages, err)
 	}
+}
+
+func TestVerifyOfDatabasesAndBesideAFirstBackup(t *testing.T) {
+	b, _ := newBackupNode(t, "db.img")
+	ctx, to := t.Context(), t.TempDir()
+	wantWarning := func(text string) {
+		t.Helper()
+		v, err := b.client.VerifyBackup(ctx, api.VerifyBackup{From: to})
+		if err != nil || !v.OK || !strings.Contains(strings.Join(v.Warnings, ""), text) {
+			t.Fatalf("%+v, %v; want %q", v, err, text)
+		}
+	}
+	_, err := b.client.CreateSchedule(ctx,
+		api.ScheduleSpec{Name: "d", Task: api.TaskDatabase, Keep: "2", When: "0 0 29 2 *", Zone: "UTC", To: to})
+	must(t, err)
+	_, err = b.client.RunSchedule(ctx, "d")
+	must(t, err)
+	wantWarning("saved databases, but no restore point")
+
+	// The hook holds the first backup between its snapshot and its point.
+	gate := t.TempDir()
+	_, err = b.client.SetHook(ctx, api.Hook{Image: "Volume1/db.img", LimitNS: int64(5 * time.Minute),
+		After: "cd " + gate + "; touch reached; while [ -e reached ]; do sleep 0.05; done"})
+	must(t, err)
+	ended := make(chan error, 1)
+	go func() {
+		_, err := b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to})
+		ended <- err
+	}()
+	eventually.NoError(t, "the hook runs", func() error { _, err := os.Stat(gate + "/reached"); return err })
+	wantWarning("its first backup is under way")
+	must(t, os.Remove(gate+"/reached"))
+	must(t, <-ended)
+
+	files, err := filepath.Glob(to + "/*/*.db")
+	must(t, err)
+	rotFile(t, files[0])
+	_, err = b.client.VerifyBackup(ctx, api.VerifyBackup{From: to})
+	apitest.WantRefusal(t, err, api.Failed, filepath.Base(files[0]))
+	_, err = b.client.VerifyBackup(ctx, api.VerifyBackup{From: to, Volume: "Volume1"})
+	must(t, err)
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/backup/dbsave"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/problemkind"
 	"lunar/datapath/protocol"
@@ -84,7 +86,9 @@ func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error)
 	}
 	// A volume that gets its first backup meanwhile must not count as lost.
 	expected := r.backedUpVolumes(ctx)
-	if r.result, err = archive.Verify(ctx, r.svc.withAlertedMarks(ctx, s, r.options), o); err != nil {
+	r.result, err = archive.Verify(ctx, r.svc.withAlertedMarks(ctx, s, r.options), o)
+	_, noPoints := errors.AsType[archive.NoPointsError](err)
+	if err != nil && !noPoints {
 		return err
 	}
 	unread := func(f api.BackupFault) bool { return f.Image != "" && !f.Damaged }
@@ -96,8 +100,29 @@ func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error)
 	for _, f := range r.result.Folders {
 		r.reportFolder(ctx, f)
 	}
+	if r.order.Volume == "" {
+		if err := r.verifyDatabases(ctx, s); err != nil {
+			return err
+		}
+	}
+	if noPoints && len(r.result.Volumes) == 0 {
+		return err
+	} else if noPoints {
+		r.warnf("the destination has saved databases, but no restore point")
+	}
 	r.reportAbsent(expected)
+	r.result.OK = len(r.result.Faults) == 0
 	return nil
+}
+
+// verifyDatabases adds the folders of saved databases to the result.
+func (r *verifyRun) verifyDatabases(ctx context.Context, s destination.Store) error {
+	folders, faults, err := dbsave.Shelf{Store: s, Options: r.options}.Verify(ctx, r.order.ReadPercent > 0)
+	if err != nil && ctx.Err() == nil && len(r.result.Faults) > 0 {
+		return nil // the faults tell more, and it has failed anyway
+	}
+	r.result.Volumes, r.result.Faults = append(r.result.Volumes, folders...), append(r.result.Faults, faults...)
+	return err
 }
 
 func (r *verifyRun) warnf(format string, args ...any) {
@@ -133,13 +158,17 @@ func (r *verifyRun) reportAbsent(expected []*volumes.Volume) {
 		return !slices.ContainsFunc(r.result.Volumes, isIt) && !slices.ContainsFunc(r.result.Faults, unread)
 	}
 	for _, v := range expected {
-		if absent(v) {
-			r.result.OK, r.result.Faults = false, append(r.result.Faults, api.BackupFault{File: v.Name() + "-" + v.ID,
+		isIts := func(folder string) bool { return strings.HasSuffix(folder, "-"+v.ID) }
+		if slices.ContainsFunc(r.result.Begun, isIts) {
+			r.warnf("volume %s has no restore point yet: its first backup is under way, or was interrupted", v.Name())
+		} else if absent(v) {
+			r.result.Faults = append(r.result.Faults, api.BackupFault{File: v.Name() + "-" + v.ID,
 				Reason: "volume " + v.Name() + " was backed up to this destination, which has no point of it; " +
 					"if that is meant, delete its snapshot " + SnapshotPrefix(r.order.From, r.order.EnvFile) + "…"})
 		}
 	}
-	if v := r.namedVolume(); v != nil && absent(v) {
+	// A destination that is itself a volume's folder does not tell the ID.
+	if v := r.namedVolume(); v != nil && absent(v) && r.result.Volumes[0].Folder != "." {
 		r.warnf("these are backups of another volume than this cluster's %s", v.Name())
 	}
 }

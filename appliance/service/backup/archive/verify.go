@@ -40,8 +40,15 @@ type VerifyOptions struct {
 type Verification struct {
 	api.BackupVerification
 	Folders  []VerifiedFolder
+	Begun    []string // folders whose only points are not complete yet
 	NextSlot int
 }
+
+// NoPointsError says that a destination can be read, and has none of the wanted points.
+type NoPointsError struct{ error }
+
+// Unwrap returns the cause.
+func (e NoPointsError) Unwrap() error { return e.error }
 
 // VerifiedFolder is a folder's catalog as it was at the end, with the damage that was found.
 type VerifiedFolder struct {
@@ -68,6 +75,7 @@ type verifier struct {
 
 	catalogs    []*Catalog
 	broken      []api.BackupFault       // of whole folders, in the last pass
+	begun       []string                // likewise
 	files       map[string]*fileVerdict // by path
 	failedReads int
 	done, total int64
@@ -79,7 +87,7 @@ type verifier struct {
 func Verify(ctx context.Context, s destination.Store, o VerifyOptions) (out Verification, err error) {
 	v := &verifier{VerifyOptions: o, store: s, files: map[string]*fileVerdict{}}
 	if err := v.load(ctx); err != nil {
-		return out, err
+		return Verification{Begun: v.begun}, err
 	}
 	out.NextSlot = v.chooseShare()
 	v.pass(ctx)
@@ -97,7 +105,7 @@ func Verify(ctx context.Context, s destination.Store, o VerifyOptions) (out Veri
 	if ctx.Err() != nil {
 		return out, context.Cause(ctx)
 	}
-	out.Faults = v.broken
+	out.Faults, out.Begun = v.broken, v.begun
 	if unsettled != nil {
 		out.Faults = append(out.Faults, api.BackupFault{File: ".", Reason: messageOf(unsettled)})
 	}
@@ -135,9 +143,9 @@ func (v *verifier) load(ctx context.Context) error {
 		case cause != nil:
 			return cause
 		default:
-			return api.Errorf(api.NotFound, "the destination has no %s", strings.TrimSuffix(
+			return NoPointsError{api.Errorf(api.NotFound, "the destination has no %s", strings.TrimSuffix(
 				"restore point of volume "+v.Volume, " of volume ")).
-				WithHint("check that it is mounted; Lunar looks directly below it, in folders named VOLUME-ID")
+				WithHint("check that it is mounted; Lunar looks directly below it, in folders named VOLUME-ID")}
 		}
 	}
 }
@@ -147,6 +155,7 @@ func (v *verifier) load(ctx context.Context) error {
 func (v *verifier) loadFolders(
 	ctx context.Context, entries []destination.Entry,
 ) (catalogs []*Catalog, broken []api.BackupFault, cause error) {
+	v.begun = nil
 	byFolder := map[string][]destination.Entry{}
 	for _, e := range entries {
 		folder := path.Dir(e.Name)
@@ -174,8 +183,11 @@ func (v *verifier) loadFolders(
 		}
 		c.setListing(entries)
 		c.followVersions()
+		withPending := len(c.Points)
 		if c.Points = slices.DeleteFunc(c.Points, func(p *Point) bool { return p.Pending }); len(c.Points) > 0 {
 			catalogs = append(catalogs, c)
+		} else if withPending > 0 {
+			v.begun = append(v.begun, folder)
 		}
 	}
 	return catalogs, broken, cause
