@@ -20,7 +20,7 @@ func byOwner(
 	for n, image := range all {
 		if n == 0 || image.Name != all[n-1].Name {
 			key, owner := ownerOf(v, schedules, image.Name)
-			known := false
+			var known bool
 			if i, known = index[key]; !known {
 				i, index[key] = len(groups), len(groups)
 				space.Owners, groups = append(space.Owners, owner), append(groups, nil)
