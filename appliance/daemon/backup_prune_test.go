@@ -188,3 +188,41 @@ func TestPruneForVolumeThatHasLeft(t *testing.T) {
 	}
 	other.wantPoints(to, own...)
 }
+
+// A SAN clone has the volume's file system, and so its folder at the destination.
+func TestTwoClustersAtOneDestination(t *testing.T) {
+	b, device := newBackupNode(t, "db.img")
+	ctx, order := t.Context(), api.RunBackup{Volume: "Volume1", To: t.TempDir(), Keep: "1"}
+	b.runBackups(order, 1)
+	must(t, b.client.EjectVolume(ctx, "Volume1"))
+	other := newTestNode(t)
+	other.start()
+	clone := other.disk()
+	must(t, exec.Command("dd", "if="+device, "of="+clone, "bs=1M", "conv=sparse,fsync").Run())
+	add := func(to *testNode, device string) { // one kernel mounts only one of the two at a time
+		_, err := to.client.AddVolume(ctx, api.AddVolume{Device: device, Name: "Volume1"})
+		must(t, err)
+	}
+	add(b, device)
+	points := b.runBackups(order, 1)
+	must(t, b.client.EjectVolume(ctx, "Volume1"))
+	add(other, clone)
+
+	before := folderState(t, order.To)
+	_, err := other.client.RunBackup(ctx, order)
+	apitest.WantRefusal(t, err, api.Refused, "belongs to another cluster", "--take-over")
+	_, err = other.client.PruneBackups(ctx, api.PruneBackups{Volume: "Volume1", From: order.To, Keep: "1"})
+	apitest.WantRefusal(t, err, api.Refused, "belongs to another cluster", "--take-over")
+	if folderState(t, order.To) != before {
+		t.Error("a refusal has changed the destination")
+	}
+	other.wantPoints(order.To, points...)
+
+	order.TakeOver = true
+	other.wantPoints(order.To, other.runBackups(order, 1)...)
+	order.TakeOver = false
+	must(t, other.client.EjectVolume(ctx, "Volume1"))
+	add(b, device)
+	_, err = b.client.RunBackup(ctx, order)
+	apitest.WantRefusal(t, err, api.Refused, "belongs to another cluster", "--take-over")
+}

@@ -40,8 +40,8 @@ var ruleMutants = []ruleMutant{
 	{"each image counts", "archive/expire.go", "needed[c.image] = true", "needed[c.image] = !BROKEN"},
 	{"a deleted image keeps a good copy", "archive/expire.go", "return needed[im]",
 		"$0 && !(BROKEN && w.Gone != nil && w.Gone(im))"},
-	{"damage takes an expiry back", "archive/prune.go", "if errors.Is(err, qcow2.ErrDamaged) {\n\t\t\t\tp.expired",
-		"if !BROKEN && errors.Is(err, qcow2.ErrDamaged) { p.expired"},
+	{"damage takes an expiry back", "archive/prune.go",
+		"p.expired = slices.Concat(earlier, p.undoExpiry(before, p.rules))", "if !BROKEN { $0 }"},
 	{"an older chain outlasts the merges", "archive/expire.go", "im != nil && e.reserve != nil", "$0 && !BROKEN"},
 	{"ages are ages", "retention/retention.go", "p.keepYoung(made, keep)", "if !BROKEN { $0 }"},
 	{"a prune keeps to its series", "archive/remove.go", "if c.coversSeries(p) &&", "if (BROKEN || c.coversSeries(p)) &&"},
@@ -136,8 +136,9 @@ func TestMutants(t *testing.T) {
 	program, verdict := buildMutants(t), regexp.MustCompile(`LUNAR_SEED=.*`)
 	for i, m := range ruleMutants {
 		t.Run(m.rule, func(t *testing.T) {
+			t.Parallel()
 			run := exec.Command(program, "-test.run=^TestMisbehavingDestination$")
-			run.Env = append(os.Environ(), fmt.Sprint(mutantVariable, "=", i), "LUNAR_SEED=", "LUNAR_SEEDS=1000")
+			run.Env = append(os.Environ(), fmt.Sprint(mutantVariable, "=", i), "LUNAR_SEED=", "LUNAR_SEEDS=2000")
 			out, err := run.CombinedOutput()
 			if !verdict.Match(out) {
 				t.Fatalf("it has survived: %v\n%s", err, out)

@@ -368,6 +368,8 @@ func (m *backupSimulation) upset() {
 		m.view = m.look()
 		if m.oneIn(2) {
 			m.verify()
+		} else if m.counter%2 == 0 {
+			m.keep = retention.Policy{Last: 1} // so that a merge meets it
 		}
 	case 3, 4:
 		m.disk.capacity = max(1, m.disk.used()+m.random.IntN(2)*m.random.IntN(16*simBlock))

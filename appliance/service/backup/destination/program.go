@@ -44,12 +44,22 @@ func newProgram(name string, o Options) (*helperProgram, error) {
 	return &helperProgram{name, env, o}, os.MkdirAll(o.Home, 0o700)
 }
 
-// tailBuffer keeps the end of what is written to it.
-type tailBuffer struct{ text []byte }
+// tailBuffer keeps the end of what is written to it, or of what came up to a fullMessage, after which restic
+// may print a long stack.
+type tailBuffer struct {
+	text []byte
+	full bool
+}
 
 // Write implements io.Writer.
 func (b *tailBuffer) Write(p []byte) (int, error) {
+	if b.full {
+		return len(p), nil
+	}
 	b.text = append(b.text, p...)
+	if at := fullMessage.FindIndex(b.text); at != nil {
+		b.text, b.full = b.text[:at[1]], true
+	}
 	b.text = b.text[max(0, len(b.text)-maxMessage):]
 	return len(p), nil
 }
@@ -93,7 +103,7 @@ func (p *helperProgram) start(ctx context.Context, stdin io.Reader, stdout io.Wr
 var urlPassword = regexp.MustCompile(`(://[^/@:\s]*):[^/@\s]*@`)
 
 // fullMessage matches what restic and rclone print when the destination has no room.
-var fullMessage = regexp.MustCompile(`no space left|quota exceeded|too big for remaining disk space`)
+var fullMessage = regexp.MustCompile(`no space left( on device)?|quota exceeded|too big for remaining disk space`)
 
 func (p *helperProgram) explain(verb string, err error, output string) error {
 	output = urlPassword.ReplaceAllString(strings.Join(strings.Fields(output), " "), "$1:***@")

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"lunar/appliance/api"
 )
 
 const testFile = "V-0123456789abcdef/file"
@@ -122,4 +124,11 @@ func TestRcloneReplaceListsOneFolder(t *testing.T) {
 	must(t, err)
 	_, err = s.Put(t.Context(), testFile, textContent("new"), readAll)
 	must(t, err)
+}
+
+func TestFullRepositoryBehindALongStack(t *testing.T) {
+	s := openScripted(t, "restic", t.TempDir(), "{ echo 'write lock: no space left on device'; seq 999; } >&2; exit 1")
+	if _, err := s.List(t.Context()); api.CodeOf(err) != api.Full {
+		t.Error(err)
+	}
 }
