@@ -44,8 +44,9 @@ func (c backupCommands) deleteCommand() *cobra.Command {
 			done, err := c.client.DeleteBackup(ctx, r)
 			return firstError(err, func() error { return c.showDeletion(done, r.DryRun) })
 		})
-	cmd.Long = `Delete copies at a destination, also a full one. VOLUME may be a folder there, and need not be in the cluster.
-An image's last good copy needs --force. --all gives the destination up: the volume's folder, base snapshot and alerts go.`
+	cmd.Long = `Delete copies at a destination, also a full one. VOLUME may be a folder there, and need not be in
+the cluster. An image's last good copy needs --force. --all gives the destination up: the volume's folder, base snapshot
+and alerts go.`
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	addTakeOver(cmd, &r.TakeOver)
@@ -63,7 +64,8 @@ func (c backupCommands) pruneCommand() *cobra.Command {
 	var from destinationFlags
 	cmd := c.verb("prune VOLUME --from DESTINATION --keep RULES [--series NAME]... [--dry-run] [--take-over] "+
 		"[--env-file FILE] [--timeout D]",
-		"Let restore points expire, without writing a new one", 1, func(ctx context.Context, args []string) (err error) {
+		"Let restore points expire, without writing a new one", 1,
+		func(ctx context.Context, args []string) (err error) {
 			if r.Volume = args[0]; r.Keep == "" {
 				return usagef("--keep is needed")
 			}
@@ -76,8 +78,8 @@ func (c backupCommands) pruneCommand() *cobra.Command {
 			done, err := c.client.PruneBackups(ctx, r)
 			return firstError(err, func() error { return c.showDeletion(done, r.DryRun) })
 		})
-	cmd.Long = `Apply --keep to each series of a volume at a destination, also a full one. No image loses its last good copy.
-VOLUME may be a folder there, and need not be in the cluster.`
+	cmd.Long = `Apply --keep to each series of a volume at a destination, also a full one. No image loses its last
+good copy. VOLUME may be a folder there, and need not be in the cluster.`
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	addTakeOver(cmd, &r.TakeOver)

@@ -196,7 +196,8 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 
 func (c *folderCleanup) report(r archive.CopyRemoval) {
 	c.result.Folder, c.result.Points, c.result.Dropped, c.result.Freed = c.folder.Name, r.Points, r.Dropped, r.Length
-	c.result.LastCopies, c.result.Spared = imageNames(c.folder.Volume, r.LastGood), imageNames(c.folder.Volume, r.Spared)
+	c.result.LastCopies = imageNames(c.folder.Volume, r.LastGood)
+	c.result.Spared = imageNames(c.folder.Volume, r.Spared)
 }
 
 func (c *folderCleanup) warn(consequence string, err error) {

@@ -184,7 +184,8 @@ func (m *backupSimulation) cleanUp(c *simCluster, f *simFaults, create newCleanu
 		m.failf("%v", err)
 		return api.BackupDeletion{}, err
 	}
-	cleanup.folder, cleanup.run = archive.VolumeFolder{Name: "V-" + simVolumeID, VolumeID: simVolumeID, Volume: "V"}, c.run
+	cleanup.run = c.run
+	cleanup.folder = archive.VolumeFolder{Name: "V-" + simVolumeID, VolumeID: simVolumeID, Volume: "V"}
 	err = cleanup.clean(m.ctx, m.wrap(s))
 	m.logf("%s: clean %+v, keep %v, odds %d, dies %d: %+v, %v", c.id, cleanup.order, cleanup.selection.Keep,
 		f.odds, f.dies, cleanup.result, err)
@@ -252,7 +253,8 @@ func (m *backupSimulation) delete() {
 	done, err := m.cleanUp(m.cluster, f, deletion)
 	now := m.look()
 	m.checkNoLoss(now, func(c seenCopy) bool {
-		named := slices.ContainsFunc(plan.LastCopies, func(name string) bool { return m.numbers[path.Base(name)] == c.number })
+		isIt := func(name string) bool { return m.numbers[path.Base(name)] == c.number }
+		named := slices.ContainsFunc(plan.LastCopies, isIt)
 		exists := slices.ContainsFunc(m.cluster.images, func(im simImage) bool { return im.number == c.number })
 		return m.unreadRot || named && (force || order.Image != "" && !exists)
 	})

@@ -134,11 +134,14 @@ func (c *simCluster) deleteSnapshot(_ context.Context, name, path string) error 
 	if err := c.faults.step(); err != nil {
 		return err
 	}
-	c.kept = slices.DeleteFunc(c.kept, func(s simImage) bool { return s.Name == name && (path == "" || s.Path == path) })
+	isIt := func(s simImage) bool { return s.Name == name && (path == "" || s.Path == path) }
+	c.kept = slices.DeleteFunc(c.kept, isIt)
 	return nil
 }
 
-func (c *simCluster) captureSetup(_ context.Context, parts setup.Parts, _ func(string) bool) (*setup.Description, error) {
+func (c *simCluster) captureSetup(
+	_ context.Context, parts setup.Parts, _ func(string) bool,
+) (*setup.Description, error) {
 	if parts&setup.Secrets != 0 && c.sim.encrypting == nil {
 		c.sim.failf("secrets are written into a plain folder")
 	}

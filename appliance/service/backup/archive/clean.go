@@ -134,7 +134,7 @@ func (w *Writer) deleteAhead(ctx context.Context) bool {
 	}
 	catalogs, images := w.garbage()
 	images = slices.DeleteFunc(images, func(e destination.Entry) bool { return strings.HasSuffix(e.Name, markSuffix) })
-	all := append(catalogs, images...)
+	all := slices.Concat(catalogs, images)
 	return len(all) > 0 && w.checkRival(ctx) == nil && w.store.Delete(ctx, all) == nil
 }
 

@@ -45,7 +45,9 @@ type Writer struct {
 }
 
 // OpenWriter is that of the zero Claimant.
-func OpenWriter(ctx context.Context, s destination.Store, volumeID, volumeName string, expectBackups bool) (*Writer, error) {
+func OpenWriter(
+	ctx context.Context, s destination.Store, volumeID, volumeName string, expectBackups bool,
+) (*Writer, error) {
 	return Claimant{}.OpenWriter(ctx, s, volumeID, volumeName, expectBackups)
 }
 
@@ -62,7 +64,8 @@ func (by Claimant) OpenWriter(
 		return nil, ErrEmpty
 	}
 	w := &Writer{store: s, by: by, volume: volumeName}
-	if err := w.loadFrom(ctx, entries, cmp.Or(folderOf(entries, volumeID), safeName(volumeName)+"-"+volumeID)); err != nil {
+	folder := cmp.Or(folderOf(entries, volumeID), safeName(volumeName)+"-"+volumeID)
+	if err := w.loadFrom(ctx, entries, folder); err != nil {
 		return nil, err
 	}
 	return w, nil
