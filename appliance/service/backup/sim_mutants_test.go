@@ -42,7 +42,6 @@ var ruleMutants = []ruleMutant{
 		"$0 && !(BROKEN && w.Gone != nil && w.Gone(im))"},
 	{"damage takes an expiry back", "archive/prune.go",
 		"p.expired = slices.Concat(earlier, p.undoExpiry(before, p.rules))", "if !BROKEN { $0 }"},
-	{"an older chain outlasts the merges", "archive/expire.go", "im != nil && e.reserve != nil", "$0 && !BROKEN"},
 	{"ages are ages", "retention/retention.go", "p.keepYoung(made, keep)", "if !BROKEN { $0 }"},
 	{"a prune keeps to its series", "archive/remove.go", "if c.coversSeries(p) &&",
 		"if (BROKEN || c.coversSeries(p)) &&"},
