@@ -99,7 +99,7 @@ func (s *TokenStore) Grant(ctx context.Context, t AccessToken, volumeID string) 
 			switch same := has.ID == t.ID && has.Name == t.Name && has.Hash == t.Hash && has.Role == t.Role; {
 			case same && len(has.VolumeIDs) > 0:
 				if granted = has; !slices.Contains(has.VolumeIDs, volumeID) {
-					granted.VolumeIDs = append(has.VolumeIDs, volumeID)
+					granted.VolumeIDs = append(granted.VolumeIDs, volumeID)
 				}
 				guards = append(guards, r.Unchanged())
 			case has.ID == t.ID || has.Name == t.Name || has.Hash == t.Hash:

@@ -148,7 +148,8 @@ func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume)
 			guards = append(guards, store.Absent(store.WWIDKeys+disk.WWID))
 			ops = append(ops, clientv3.OpDelete(store.WWIDKeys+old), clientv3.OpPut(store.WWIDKeys+disk.WWID, id))
 			retired := slices.DeleteFunc(h.Value.Retired, func(wwid string) bool { return wwid == disk.WWID })
-			h.Value.Retired = append(retired[max(0, len(retired)-maxRetired+1):], old)
+			retired = append(retired, old)
+			h.Value.Retired = retired[max(0, len(retired)-maxRetired):]
 		}
 		r.Value.takeDisk(&disk)
 		v, h.Value.Last = r.Value, r.Value

@@ -114,8 +114,9 @@ func (c *Carrier) syncHere(ctx context.Context, volumeID string) (waiting bool, 
 	if term == nil {
 		return false, errors.New("this node does not coordinate the volume")
 	}
-	lock, _ := c.locks.LoadOrStore(volumeID, operation.NewChangeLock())
-	end, err := lock.(*operation.ChangeLock).Acquire(ctx)
+	stored, _ := c.locks.LoadOrStore(volumeID, operation.NewChangeLock())
+	lock, _ := stored.(*operation.ChangeLock)
+	end, err := lock.Acquire(ctx)
 	if err != nil {
 		return false, err
 	}
