@@ -14,12 +14,16 @@ import (
 // closedImage makes an image with a pattern, and returns its ID.
 func (v *volume) closedImage(t *testing.T, p string, size int64, seed byte) protocol.ImageID {
 	t.Helper()
-	o := v.image(t, p, size)
+	v.writeAndClose(t, v.image(t, p, size), size, seed)
+	return v.idOf(t, p)
+}
+
+func (v *volume) writeAndClose(t *testing.T, o *attachedImage, size int64, seed byte) {
+	t.Helper()
 	o.write(t, pattern(int(size), seed), 0)
 	if err := v.Detach(ctx, o.call, o.id); err != nil {
 		t.Fatal(err)
 	}
-	return v.idOf(t, p)
 }
 
 func (v *volume) idOf(t *testing.T, p string) protocol.ImageID {
@@ -59,7 +63,7 @@ func TestReplaceImageIsAtomic(t *testing.T) {
 		})
 		m := v.meta()
 		m.Image = old
-		err := v.ReplaceImage(ctx, m, "new", "d/a")
+		err := v.ReplaceImage(ctx, m, "new", "d/a", "kept")
 		if steps = max(steps, int(reached.Load())); steps == 0 || (err == nil) != (cut == 0) {
 			t.Fatalf("cut at %d of %d: %v", cut, steps, err)
 		}
@@ -69,14 +73,23 @@ func TestReplaceImageIsAtomic(t *testing.T) {
 			t.Fatal(err)
 		}
 		next := mountAt(t, v.dev, v.Epoch()+1)
-		if !next.holds(t, "d/a", 2*mib, 2) && (cut == 0 || !next.holds(t, "d/a", mib, 1)) {
-			t.Fatalf("cut at %d: the image is neither the old nor the new one", cut)
+		last := byte(1) // the pattern that the old image has in the end
+		if !next.holds(t, "d/a", 2*mib, 2) {
+			if cut == 0 || !next.holds(t, "d/a", mib, 1) {
+				t.Fatalf("cut at %d: the image is neither the old nor the new one", cut)
+			}
+			last = 3
+			next.writeAndClose(t, next.attach(t, "d/a"), mib, last)
 		}
 		m.Epoch, m.Retry = next.Epoch(), true
-		err = errors.Join(next.ReplaceImage(ctx, m, "new", "d/a"), next.ReplaceImage(ctx, m, "new", "d/a"))
+		retry := func() error { return next.ReplaceImage(ctx, m, "new", "d/a", "kept") }
+		err = errors.Join(retry(), retry())
 		value, _ := next.Attribute(ctx, "d/a", coordinator.DiskAttribute)
 		if err != nil || !next.holds(t, "d/a", 2*mib, 2) || string(value) != coordinator.DiskPrefix(fresh)+"x" {
 			t.Fatalf("cut at %d, after the retry: identity %q, %v", cut, value, err)
+		}
+		if err := next.Revert(ctx, next.meta(), "kept", "d/a"); err != nil || !next.holds(t, "d/a", mib, last) {
+			t.Fatalf("cut at %d: the snapshot lacks the last write: %v", cut, err)
 		}
 		if err := next.Revert(ctx, next.meta(), "s", "d/a"); err != nil || !next.holds(t, "d/a", mib, 1) {
 			t.Fatalf("cut at %d: its snapshot is not its own any more: %v", cut, err)
@@ -107,11 +120,14 @@ func TestReplaceImageTakesOnlyTheOneMeant(t *testing.T) {
 	} {
 		m := v.meta()
 		m.Image = c.id
-		if err := v.ReplaceImage(ctx, m, c.from, c.to); !errors.Is(err, c.want) {
+		if err := v.ReplaceImage(ctx, m, c.from, c.to, "kept"); !errors.Is(err, c.want) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
 	if !v.holds(t, "closed", mib, 1) || !v.holds(t, "folder/gone", mib, 2) {
 		t.Error("an image has another content")
+	}
+	if all, err := v.SnapshotEntries(ctx); err != nil || len(all) > 0 {
+		t.Errorf("nothing was replaced, but there are the snapshots %+v, %v", all, err)
 	}
 }

@@ -106,11 +106,26 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 
 // ReplaceImage is like Revert, but takes the content from the image at from, which ceases to exist. The
 // image at p must be m.Image, or be missing if that is 0. In both cases the snapshots at p stay its own.
-func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p string) error {
-	if err := filesystem.CheckPath(from); err != nil {
+// What is replaced becomes the new snapshot of that name. Nobody can open the image between the two
+// steps, so the snapshot lacks no write.
+func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p, snapshot string) error {
+	if err := errors.Join(filesystem.CheckPath(from), protocol.CheckSnapshotName(snapshot)); err != nil {
 		return err
 	}
-	return c.changeImage(ctx, m, p, "replace", func() error { return c.tree.MoveOver(m, from, p) })
+	keep := func() error { return c.takeSnapshotAnew(ctx, protocol.Meta{Key: m.Key}, snapshot, p) }
+	return c.changeImage(ctx, m, p, "replace", func() error { return c.tree.MoveOver(m, from, p, keep) })
+}
+
+// takeSnapshotAnew discards what an earlier try of m has taken, since the image may have been written since.
+func (c *Coordinator) takeSnapshotAnew(ctx context.Context, m protocol.Meta, name, p string) error {
+	outdated, _, err := c.snapshots.AlreadyTaken(m, name)
+	if outdated && err == nil {
+		err = c.snapshots.Remove(m, name, "")
+	}
+	if err == nil {
+		_, err = c.takeSnapshot(ctx, m, name, []string{p})
+	}
+	return err
 }
 
 // Diff returns, in order, the ranges of an image whose blocks two snapshots do not share. A range

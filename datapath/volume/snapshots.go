@@ -94,9 +94,10 @@ func (v *Volume) Revert(ctx context.Context, name, path string) error {
 
 // ReplaceImage moves the image at from into the place of the one at path, which keeps its identity and
 // snapshots. That one must have the ID old, or be missing if old is 0. Neither may be open on any node.
-func (v *Volume) ReplaceImage(ctx context.Context, from, path string, old protocol.ImageID) error {
+// What is replaced becomes the new snapshot of that name.
+func (v *Volume) ReplaceImage(ctx context.Context, from, path, snapshot string, old protocol.ImageID) error {
 	replace := func(ctx context.Context, c protocol.Coordinator, m protocol.Meta) error {
-		return c.ReplaceImage(ctx, m, from, path)
+		return c.ReplaceImage(ctx, m, from, path, snapshot)
 	}
 	return v.changeOnce(ctx, protocol.Meta{Image: old}, replace)
 }

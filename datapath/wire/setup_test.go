@@ -292,8 +292,8 @@ func (c *fakeCoordinator) Revert(ctx context.Context, m protocol.Meta, name, pat
 	return c.enter(ctx, fmt.Sprintf("revert %v %q %q", m.Key, name, path))
 }
 
-func (c *fakeCoordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, path string) error {
-	return c.enter(ctx, fmt.Sprintf("replace %v %q %q", m.Key, from, path))
+func (c *fakeCoordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, path, snapshot string) error {
+	return c.enter(ctx, fmt.Sprintf("replace %v %q %q %q", m.Key, from, path, snapshot))
 }
 
 func (c *fakeCoordinator) Diff(ctx context.Context, path, from, to string) (changed []layout.Range, err error) {

@@ -91,7 +91,7 @@ func (sv *Server) Revert(ctx context.Context, m *wirepb.RevertRequest) (*wirepb.
 // ReplaceImage implements the service.
 func (sv *Server) ReplaceImage(ctx context.Context, m *wirepb.ReplaceImageRequest) (*wirepb.Done, error) {
 	return runChange(ctx, m.GetMeta(), func(s *nodeSession, meta protocol.Meta) error {
-		return s.coord.ReplaceImage(ctx, meta, string(m.GetFrom()), string(m.GetPath()))
+		return s.coord.ReplaceImage(ctx, meta, string(m.GetFrom()), string(m.GetPath()), string(m.GetSnapshot()))
 	})
 }
 
@@ -191,8 +191,9 @@ func (c *Client) Revert(ctx context.Context, m protocol.Meta, name, path string)
 }
 
 // ReplaceImage makes the file of one image that of another.
-func (c *Client) ReplaceImage(ctx context.Context, m protocol.Meta, from, path string) error {
-	req := &wirepb.ReplaceImageRequest{Meta: metaOut(m), From: []byte(from), Path: []byte(path)}
+func (c *Client) ReplaceImage(ctx context.Context, m protocol.Meta, from, path, snapshot string) error {
+	req := &wirepb.ReplaceImageRequest{Meta: metaOut(m), From: []byte(from), Path: []byte(path),
+		Snapshot: []byte(snapshot)}
 	return c.do(ctx, "replace "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
 		_, err := api.ReplaceImage(ctx, req)
 		return err

@@ -57,7 +57,7 @@ func TestCallsArriveWhole(t *testing.T) {
 		},
 		`delete snapshot 9 "s" ""`:                        func() error { return c.DeleteSnapshot(ctx, m, "s", "") },
 		`clone snapshot ` + key.String() + ` "s" "a" "b"`: func() error { return c.CloneSnapshot(ctx, m, "s", "a", "b") },
-		`replace ` + key.String() + ` "b" "a"`:            func() error { return c.ReplaceImage(ctx, m, "b", "a") },
+		`replace ` + key.String() + ` "b" "a" "s"`:        func() error { return c.ReplaceImage(ctx, m, "b", "a", "s") },
 		`revert ` + key.String() + ` "s" "a"`:             func() error { return c.Revert(ctx, m, "s", "a") },
 		`create ` + key.String() + ` true "a" 77 true false`: func() error {
 			return c.Create(ctx, m, "a", protocol.CreateOptions{Size: 77, Thick: true,

@@ -32,7 +32,9 @@ type Replacement struct {
 // replacingImport is the part of an imageTransfer that only a Replacement has.
 type replacingImport struct {
 	Replacement
-	result api.ReplacedImage
+	old     protocol.ImageID // of the image when the copy began; 0 if there was none
+	swapped bool
+	result  api.ReplacedImage
 }
 
 // Replace imports an image beside the present one, and swaps the two atomically once fill has returned
@@ -50,6 +52,12 @@ func (svc *Service) Replace(
 		}
 		return err
 	})
+	if err != nil && replacing.swapped { // the caller must learn of the snapshot, and not try again
+		out := &replacing.result
+		out.Image.Volume, out.Image.Path, _ = api.SplitImage(r.Image)
+		out.Image.Size, out.Warnings = r.Size, append(out.Warnings, "it was replaced, but cannot be shown: "+err.Error())
+		return *out, nil
+	}
 	return replacing.result, err
 }
 
@@ -66,7 +74,7 @@ func (t *imageTransfer) checkReplaceable(ctx context.Context, att *volumes.Attac
 	if old.Opens > 0 && len(t.svc.exports.Mappings(t.v.ID, t.path)) == 0 {
 		return api.Errorf(api.Busy, "a program has image %s open", t.request.Image).WithHint("stop it first")
 	}
-	if old.Size > 0 {
+	if t.replacing.old = old.ID; old.Size > 0 {
 		t.request.Thick = old.Used >= old.Size
 	}
 	return t.checkNoHost(ctx)
@@ -119,33 +127,35 @@ func (t *imageTransfer) replace(ctx context.Context) error {
 	return err
 }
 
-// swap keeps the present content in a snapshot, and replaces it.
+// swap replaces the present content, which the coordinator keeps in a snapshot.
 func (t *imageTransfer) swap(ctx context.Context, att *volumes.Attachment) error {
-	old, err := t.presentImage(ctx, att)
-	if err != nil {
-		return err
-	}
-	if old.ID == 0 {
-		if id := t.replacing.Identity; id.NAA != "" {
-			if err := export.NewSetupAccess(t.svc.targets).StoreDiskID(ctx, t.v.Name(), t.workPath, id); err != nil {
-				return err
-			}
+	r := t.replacing
+	if r.old == 0 && r.Identity.NAA != "" {
+		if err := export.NewSetupAccess(t.svc.targets).StoreDiskID(ctx, t.v.Name(), t.workPath, r.Identity); err != nil {
+			return err
 		}
-		return att.IO.ReplaceImage(ctx, t.workPath, t.path, 0)
 	}
-	name := t.replacing.Snapshot
-	if _, err := att.IO.Snapshot(ctx, name, []string{t.path}); err != nil {
+	if err := att.IO.ReplaceImage(ctx, t.workPath, t.path, r.Snapshot, r.old); err != nil {
+		return r.explain(err)
+	}
+	if r.swapped = true; r.old != 0 {
+		r.result.Snapshot = r.Snapshot
+	}
+	return nil
+}
+
+// explain tells the coordinator's refusals from the failures that leave the outcome unknown.
+func (r *replacingImport) explain(err error) error {
+	switch {
+	case errors.Is(err, coordinator.ErrInUse):
+		return api.Errorf(api.Busy, "image %s was not replaced: a program or a node has it open", r.Image).
+			WithHint("stop what uses it in /ClusterStorage, and try again")
+	case errors.Is(err, coordinator.ErrNotFound), errors.Is(err, coordinator.ErrExists):
+		return api.Errorf(api.Refused, "image %s was not replaced: it or its copy was deleted, renamed or "+
+			"made again during the restore", r.Image).WithHint("see `lunarctl image list`, and try again")
+	case r.old == 0, errors.Is(err, coordinator.ErrNoSpace):
 		return err
 	}
-	switch err := att.IO.ReplaceImage(ctx, t.workPath, t.path, old.ID); {
-	case errors.Is(err, coordinator.ErrInUse):
-		busy := api.Errorf(api.Busy, "image %s was not replaced: a program or a node has it open", t.request.Image).
-			WithHint("stop what uses it in /ClusterStorage, and try again")
-		return errors.Join(busy, att.IO.DeleteSnapshot(ctx, name, ""))
-	case err != nil:
-		return api.Errorf(api.Failed, "image %s may or may not have been replaced: %v", t.request.Image, err).
-			WithHint("try again; snapshot %s has what it held before", name)
-	}
-	t.replacing.result.Snapshot = name
-	return nil
+	return api.Errorf(api.Failed, "image %s may or may not have been replaced: %v", r.Image, err).
+		WithHint("try again; if it was, snapshot %s has what it held before", r.Snapshot)
 }

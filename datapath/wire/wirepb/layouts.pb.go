@@ -3097,6 +3097,7 @@ type ReplaceImageRequest struct {
 	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	From          []byte                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	Path          []byte                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	Snapshot      []byte                 `protobuf:"bytes,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3148,6 +3149,13 @@ func (x *ReplaceImageRequest) GetFrom() []byte {
 func (x *ReplaceImageRequest) GetPath() []byte {
 	if x != nil {
 		return x.Path
+	}
+	return nil
+}
+
+func (x *ReplaceImageRequest) GetSnapshot() []byte {
+	if x != nil {
+		return x.Snapshot
 	}
 	return nil
 }
@@ -4284,11 +4292,12 @@ const file_layouts_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\fR\x04path\x12\x0e\n" +
-	"\x02to\x18\x04 \x01(\fR\x02to\"f\n" +
+	"\x02to\x18\x04 \x01(\fR\x02to\"\x82\x01\n" +
 	"\x13ReplaceImageRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x12\n" +
-	"\x04path\x18\x03 \x01(\fR\x04path\"`\n" +
+	"\x04path\x18\x03 \x01(\fR\x04path\x12\x1a\n" +
+	"\bsnapshot\x18\x04 \x01(\fR\bsnapshot\"`\n" +
 	"\rRevertRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +

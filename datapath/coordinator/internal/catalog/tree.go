@@ -338,8 +338,9 @@ func (tr *Tree) Replace(m protocol.Meta, f *os.File, p string) error {
 }
 
 // MoveOver renames the image at from to p, once per key of m. It takes over the metadata of the image
-// m.Image there; if that is 0, p must be free. No snapshot moves or becomes an orphan.
-func (tr *Tree) MoveOver(m protocol.Meta, from, p string) error {
+// m.Image there, and calls keep just before that image goes; if m.Image is 0, p must be free. No
+// snapshot moves or becomes an orphan.
+func (tr *Tree) MoveOver(m protocol.Meta, from, p string, keep func() error) error {
 	done, err := tr.AlreadyMade(m, p)
 	if done || err != nil && (m.Image == 0 || !errors.Is(err, filesystem.ErrExists)) {
 		return err
@@ -361,6 +362,11 @@ func (tr *Tree) MoveOver(m protocol.Meta, from, p string) error {
 	defer func() { _ = target.Close() }()
 	if err := tr.prepareMove(m, from, p); err != nil {
 		return err
+	}
+	if m.Image != 0 {
+		if err := keep(); err != nil {
+			return err
+		}
 	}
 	tr.fs.CrashPoint("file made")
 	return tr.fs.RenameBetween(source, target, from, p, 0)
