@@ -33,14 +33,30 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)
 	defer svc.jobs.End(job)
 	var tried *archive.Copy
+	var swapErr error
 	restore := func(ctx context.Context, c *archive.Copy) error {
+		// WithCopy repeats a failed call if a run has changed the destination meanwhile.
+		if swapErr != nil {
+			return swapErr // the image may have been replaced
+		}
+		if tried != nil && tried.Point != c.Point { // a new one holds what the user wants to be rid of
+			return api.Errorf(api.Busy, "image %s was not replaced: a backup has changed the destination while "+
+				"point %s was read", r.Image, tried.Point).WithHint("try again, with --point")
+		}
 		tried = c
 		svc.jobs.SetTotal(job, c.Size)
 		order, warnings, err := svc.planReplacement(ctx, c, &r)
-		if err == nil {
-			fill := func(p api.TransferPoint) error { return sendCopy(ctx, c, p, job) }
-			out, err = svc.transfers.Replace(ctx, order, fill)
-			out.Warnings = append(warnings, out.Warnings...)
+		if err != nil {
+			return err
+		}
+		filled := false
+		out, err = svc.transfers.Replace(ctx, order, func(p api.TransferPoint) error {
+			err := sendCopy(ctx, c, p, job)
+			filled = err == nil
+			return err
+		})
+		if out.Warnings = append(warnings, out.Warnings...); filled {
+			swapErr = err
 		}
 		return err
 	}
@@ -60,7 +76,8 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	if out.Snapshot != "" {
 		text += "; snapshot " + out.Snapshot + " has what it held before"
 	}
-	svc.events.Record(ctx, records.Event{Kind: "backup.restore", Volume: out.Image.Volume, Text: text})
+	event := records.Event{Kind: "backup.restore", Volume: out.Image.Volume, Text: text}
+	svc.events.Record(context.WithoutCancel(ctx), event) // a client that has gone learns of the snapshot only here
 	return out, nil
 }
 
@@ -81,7 +98,13 @@ func (svc *Service) planReplacement(
 	if order.Data, err = c.DataBytes(ctx); err != nil {
 		return order, nil, err
 	}
-	if _, err := svc.images.Image(ctx, volume, path); api.CodeOf(err) != api.NotFound {
+	_, err = svc.images.Image(ctx, volume, path)
+	if err == nil && r.As == "" && c.VolumeID() != v.ID {
+		return order, nil, api.Errorf(api.Refused, "point %s in folder %s is of another volume named %s",
+			c.Point, c.Folder(), volume).WithHint("choose one of this volume with --point; or confirm it with --as %s",
+			order.Image)
+	}
+	if api.CodeOf(err) != api.NotFound {
 		return order, nil, err
 	}
 	saved, unknown := savedImageOf(ctx, c)
