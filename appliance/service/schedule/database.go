@@ -40,6 +40,9 @@ func checkDatabaseSpec(s *records.Schedule) error {
 }
 
 func (a *taskAttempt) saveDatabase(ctx context.Context) error {
+	if err := checkDatabaseSpec(a.s); err != nil { // an older node may have dropped Encrypt from the record
+		return err
+	}
 	policy, err := retention.ParseStored(a.s.Keep)
 	if err != nil {
 		return err

@@ -52,7 +52,7 @@ func (sh Shelf) Add(ctx context.Context, series Series, data []byte, taken time.
 		number += earlier[len(earlier)-1].number
 	}
 	name := fmt.Sprintf("%s/%s-%d", folder, taken.UTC().Format(timeLayout), number)
-	if r.File = name + plainSuffix; sh.Options.Encrypt {
+	if r.File = name + plainSuffix; sh.Options.Encrypt && !sh.Store.Encrypts(folder) {
 		r.File = name + sealedSuffix
 		if data, err = destination.SealFile(sh.Options, r.File, data); err != nil {
 			return r, err

@@ -60,7 +60,7 @@ func parseEntry(e destination.Entry) (f savedFile, ok bool) {
 // Shelf is an open destination.
 type Shelf struct {
 	Store   destination.Store
-	Options destination.Options // Encrypt puts new files into envelopes
+	Options destination.Options // Encrypt puts new files into envelopes, unless the Store encrypts
 }
 
 // list returns the files whose names start with prefix, by folder and number, and what is left of unfinished ones.

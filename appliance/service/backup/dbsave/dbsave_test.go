@@ -103,6 +103,14 @@ func (f *testFolder) wantDays(days ...int) {
 	}
 }
 
+func (f *testFolder) wantPlain(file string, want bool) {
+	f.Helper()
+	data, err := os.ReadFile(file)
+	if f.check(err); bytes.Contains(data, []byte("the database")) != want {
+		f.Fatalf("%q", data)
+	}
+}
+
 func (f *testFolder) wantRefused(wanted, text string) {
 	f.Helper()
 	if _, err := f.fetch(wanted); !strings.Contains(fmt.Sprint(err), text) {
@@ -111,41 +119,58 @@ func (f *testFolder) wantRefused(wanted, text string) {
 }
 
 func TestRetentionCountsGoodFilesInTheirOrder(t *testing.T) {
-	for _, encrypt := range []bool{false, true} {
-		f := newTestFolder(t)
-		f.options.Encrypt = encrypt
-		f.add(1, 0)
-		good, damaged := f.add(2, 0), f.add(3, 0)
-		f.wantDays(2, 3)
-		if data, _ := os.ReadFile(good); bytes.Contains(data, []byte("the database")) == encrypt {
-			t.Errorf("encrypt is %v: %q", encrypt, data)
-		}
-		f.check(os.Truncate(damaged, 100))
-		f.wantRefused(Newest, filepath.Base(good))
-		f.check(os.WriteFile(damaged+".part", nil, 0o600))
-		f.add(0, 1) // the clock has gone back
-		f.wantDays(2, 0)
-		if data, err := f.fetch(Newest); !bytes.Equal(data, savedOn(0)) {
-			t.Errorf("%q, %v", data, err)
-		}
+	f := newTestFolder(t)
+	f.add(1, 0)
+	good, damaged := f.add(2, 0), f.add(3, 0)
+	f.wantDays(2, 3)
+	f.wantPlain(good, true)
+	f.check(os.Truncate(damaged, 100))
+	f.wantRefused(Newest, filepath.Base(good))
+	f.check(os.WriteFile(damaged+".part", nil, 0o600))
+	f.add(0, 1) // the clock has gone back
+	f.wantDays(2, 0)
+	if data, err := f.fetch(Newest); !bytes.Equal(data, savedOn(0)) {
+		t.Errorf("%q, %v", data, err)
 	}
 }
 
-func TestAnotherPasswordIsNoDamage(t *testing.T) {
+// TestEnvelopes tells another password from damage. Each envelope that it seals or opens costs a derivation.
+func TestEnvelopes(t *testing.T) {
 	f := newTestFolder(t)
 	f.options.Encrypt = true
-	f.add(1, 0)
-	f.setPassword("quite another password")
-	f.wantRefused(Newest, "the password does not open")
-	f.add(2, 1)
+	f.wantPlain(f.add(1, 0), false)
 	f.setPassword("")
-	if _, err := f.try(3); api.CodeOf(err) != api.Refused {
+	if _, err := f.try(2); api.CodeOf(err) != api.Refused {
 		t.Fatal(err)
 	}
-	f.setPassword("the right password")
-	if data, err := f.fetch("20260102"); !bytes.Equal(data, savedOn(1)) {
-		t.Errorf("%q, %v", data, err)
+	f.setPassword("quite another password")
+	f.options.Encrypt = false
+	r, err := f.try(2)
+	if f.check(err); !strings.Contains(fmt.Sprint(r.Warnings), "the password does not open") {
+		t.Fatalf("%+v", r)
 	}
+	f.setPassword("the right password")
+	f.wantDays(1, 2)
+
+	f.options.Encrypt = true
+	f.check(os.Truncate(f.add(3, 0), 100))
+	f.options.Encrypt = false
+	f.add(4, 1)
+	f.wantDays(2, 4)
+}
+
+// encryptingStore says that it encrypts, as restic does.
+type encryptingStore struct{ destination.Store }
+
+func (encryptingStore) Encrypts(string) bool { return true }
+
+func TestStoreThatEncryptsNeedsNoPassword(t *testing.T) {
+	f := newTestFolder(t)
+	f.options.Encrypt = true
+	f.setPassword("")
+	f.wrap = func(s destination.Store) destination.Store { return encryptingStore{s} }
+	f.add(1, 0)
+	f.wantDays(1)
 }
 
 func TestSeriesKeepApart(t *testing.T) {

@@ -86,7 +86,7 @@ func TestDatabaseSchedule(t *testing.T) {
 func TestDatabaseScheduleWithRestic(t *testing.T) {
 	c := newRemoteCase(t)
 	runTool(c.ctx, t, "restic", "-r", c.dir, "init")
-	c.saveAndRestoreDatabase("restic:"+c.dir, c.envFile, "")
+	c.saveAndRestoreDatabase("restic:"+c.dir, c.envFile, "--encrypt")
 }
 
 func TestDatabaseScheduleWithRclone(t *testing.T) {
