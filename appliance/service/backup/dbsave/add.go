@@ -54,6 +54,9 @@ func (sh Shelf) Add(ctx context.Context, series Series, data []byte, taken time.
 	name := fmt.Sprintf("%s/%s-%d", folder, taken.UTC().Format(timeLayout), number)
 	if r.File = name + plainSuffix; sh.Options.Encrypt && !sh.Store.Encrypts(folder) {
 		r.File = name + sealedSuffix
+		if err := sh.checkPassword(ctx, earlier); err != nil {
+			return r, err
+		}
 		if data, err = destination.SealFile(sh.Options, r.File, data); err != nil {
 			return r, err
 		}

@@ -1,0 +1,23 @@
+package dbsave
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+)
+
+func TestAnotherPasswordIsRefused(t *testing.T) {
+	f := newTestFolder(t)
+	f.options.Encrypt = true
+	folder := filepath.Dir(f.add(1, 0))
+	f.check(os.WriteFile(folder+"/20260103-020000-2"+sealedSuffix, []byte("torn"), 0o600))
+	f.setPassword("quite another password")
+	_, err := f.try(3)
+	apitest.WantRefusal(t, err, api.Refused, "the password does not open")
+	if all, _ := filepath.Glob(folder + "/2*"); len(all) != 2 {
+		t.Error(all)
+	}
+}
