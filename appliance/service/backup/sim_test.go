@@ -148,6 +148,8 @@ func (m *backupSimulation) backUp() {
 	case err == nil:
 		m.checkRun(c, s, now)
 		m.takeOver = false
+	case api.CodeOf(err) == api.Refused && len(c.kept) == 0: // it has moved, and then lost all images of its snapshot
+		m.takeOver = true
 	case calm && m.disk.capacity == 0 && !broken && !strings.Contains(err.Error(), "is empty"):
 		m.failf("nothing was wrong, but the run has failed")
 	case calm && api.CodeOf(err) == api.Full && wouldFree.Freed > 0 && !m.disk.appendOnly && m.pristine() &&
