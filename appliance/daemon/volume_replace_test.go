@@ -145,9 +145,11 @@ func TestNodeMissesTheReplacement(t *testing.T) {
 		return err != nil && strings.Contains(err.Error(), volumes.ReasonOutdated)
 	})
 	endFirst()
-	eventually.True(t, "n1 has mounted the new disk", func() bool {
-		pt := p.failover.Participant(p.volumes.All()[0])
-		return pt != nil && pt.Coordinator(0) != nil && pt.KnownEpoch() == stale.failover.Participant(v).KnownEpoch()
+	eventually.True(t, "n2 has tried to follow n1", func() bool {
+		att, release := v.Borrow()
+		defer release()
+		err := stale.failover.Participant(v).StepError()
+		return att.IO.Status().Epoch > record.Epoch || err != nil && strings.Contains(err.Error(), "follow node n1")
 	})
 	att, release := v.Borrow()
 	if epoch := att.IO.Status().Epoch; epoch > record.Epoch {

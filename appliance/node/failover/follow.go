@@ -119,7 +119,7 @@ func (pt *Participant) followRemote(ctx context.Context, att *volumes.Attachment
 	limited, cancel := pt.termContext(ctx, c)
 	defer cancel()
 	if err := pt.confirmDisk(limited, att, confirmedTerm{pt.mgr.membership.Incarnation(), c.Epoch}); err != nil {
-		return err
+		return fmt.Errorf("follow node %s: %w", c.Node, err)
 	}
 	was := pt.remote
 	if was.matches(c, pt.mgr.membership.Incarnation()) {
