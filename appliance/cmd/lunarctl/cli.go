@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/help"
 	"lunar/appliance/internal/profile"
 )
 
@@ -73,7 +74,7 @@ func (c *cli) reportError(cmd *cobra.Command, err error) int {
 	switch {
 	case !c.parsed || errors.As(err, &usage):
 		code = api.ExitUsage
-		refusal = api.Errorf(api.Invalid, "%s", rewordUsageError(cmd, err)).WithHint("see '%s --help'", cmd.CommandPath())
+		refusal = api.Errorf(api.Invalid, "%s", help.Reword(cmd, err)).WithHint("see '%s --help'", cmd.CommandPath())
 	case errors.Is(err, context.Canceled):
 		code = api.ExitFailed
 		refusal.Message = "interrupted"
@@ -149,7 +150,7 @@ func noun(name, short string, verbs ...*cobra.Command) *cobra.Command {
 
 func needVerb(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return usagef("%s knows no %q%s", cmd.CommandPath(), args[0], didYouMean(cmd, args[0]))
+		return usagef("%s knows no %q%s", cmd.CommandPath(), args[0], help.DidYouMean(cmd, args[0]))
 	}
 	cmd.SetOut(cmd.ErrOrStderr())
 	_ = cmd.Help()

@@ -13,8 +13,8 @@
 //	print.go, display/    tables, "Key: value" lines and JSON
 //	progress.go           the progress line of long operations
 //	idempotent.go         when a repeated command succeeds
-//	usage.go, help.go     argument checks, suggestions and the layout of the help
-//	examples.go           an example for every command
+//	usage.go, help/       argument checks, suggestions and the layout of the help
+//	help/examples.go      an example for every command
 //	complete.go           shell completion for every argument
 //	testdata/*.txtar      expected output, against a fake node
 //

@@ -11,6 +11,8 @@ import (
 	"github.com/cpuguy83/go-md2man/v2/md2man"
 	"github.com/spf13/cobra"
 	"github.com/spf13/cobra/doc"
+
+	"lunar/appliance/cmd/lunarctl/help"
 )
 
 // With the build tag man, main generates the manual pages: `go run -tags man
@@ -31,7 +33,7 @@ func writeManual(dir string, pages []string) error {
 	}
 	root.DisableAutoGenTag = true
 	root.Long += "\n\n" + conventions
-	walkCommands(root, func(c *cobra.Command) {
+	help.Walk(root, func(c *cobra.Command) {
 		c.DisableFlagsInUseLine = true
 		c.Long = strings.ReplaceAll(c.Long, "\t", "    ")
 	})

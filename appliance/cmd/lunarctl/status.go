@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -89,10 +90,15 @@ func capacitySummary(s *api.Status) string {
 }
 
 func imageSummary(s *api.Status) string {
-	if s.Images == 0 {
-		return "0"
+	text := "0"
+	if s.Images > 0 {
+		text = fmt.Sprintf("%d, %s for guests", s.Images, api.RoundSize(s.Promised))
 	}
-	return fmt.Sprintf("%d, %s for guests", s.Images, api.RoundSize(s.Promised))
+	unavailable := func(p api.Problem) bool { return strings.HasPrefix(p.Kind, "volume-unavailable") }
+	if slices.ContainsFunc(s.Problems, unavailable) {
+		text += ", without those of unavailable volumes"
+	}
+	return text
 }
 
 func targetSummary(s *api.Status) string {

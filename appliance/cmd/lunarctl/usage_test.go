@@ -9,12 +9,14 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"lunar/appliance/cmd/lunarctl/help"
 )
 
 func commands(t *testing.T) (root *cobra.Command, all []*cobra.Command) {
 	t.Helper()
 	root = (&cli{out: &bytes.Buffer{}, err: &bytes.Buffer{}}).root()
-	walkCommands(root, func(c *cobra.Command) {
+	help.Walk(root, func(c *cobra.Command) {
 		for up := c; up != nil; up = up.Parent() {
 			if up.Hidden {
 				return
@@ -65,7 +67,7 @@ func TestExamples(t *testing.T) {
 			}
 		}
 	}
-	for path := range examples {
+	for path := range help.Examples {
 		if !seen[path] {
 			t.Errorf("an example is for %q, which is no command", path)
 		}
@@ -84,7 +86,7 @@ func TestHelpFits(t *testing.T) {
 		_, text, _ := strings.Cut(out.String(), "Usage:")
 		for line := range strings.Lines(out.String()) {
 			example := strings.Contains(c.Example, strings.TrimSpace(line))
-			if utf8.RuneCountInString(strings.TrimRight(line, "\n")) > helpWidth && !example {
+			if utf8.RuneCountInString(strings.TrimRight(line, "\n")) > help.DefaultWidth && !example {
 				t.Errorf("%s: %q", c.CommandPath(), line)
 			}
 		}
@@ -121,16 +123,5 @@ func TestEveryArgumentCompletes(t *testing.T) {
 	delete(table, "system files show")
 	for path := range table {
 		t.Errorf("%q is no command", path)
-	}
-}
-
-func TestWrap(t *testing.T) {
-	const text = "one two three four\nfive\n\n  kept as it is, however long that is\nsix"
-	want := "  one two\n  three four\n  five\n\n  kept as it is, however long that is\n  six"
-	if got := wrap(text, 2, 13); got != want {
-		t.Errorf("%q, want %q", got, want)
-	}
-	if got := wrap("a-word-that-is-too-long b", 0, 5); got != "a-word-that-is-too-long\nb" {
-		t.Errorf("%q", got)
 	}
 }

@@ -1,18 +1,16 @@
-package main
+package help
 
 import (
 	"strings"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
-
-	"lunar/appliance/cmd/lunarctl/display"
 )
 
-// Help texts follow the terminal's width, from half of helpWidth to maxHelpWidth.
+// Help texts follow the terminal's width, from half of DefaultWidth to maxWidth.
 const (
-	helpWidth    = 80 // used if there is no terminal
-	maxHelpWidth = 120
+	DefaultWidth = 80 // used if there is no terminal
+	maxWidth     = 120
 )
 
 const helpTemplate = `{{with (or .Long .Short)}}{{. | trimTrailingWhitespaces | wrap 0}}
@@ -41,11 +39,11 @@ Global Flags:
 Use "{{.CommandPath}} COMMAND --help" for more information about a command.{{end}}
 `
 
-// layOutHelp installs help templates that fit the terminal's width.
-func (c *cli) layOutHelp(root *cobra.Command) {
-	width := helpWidth
-	if columns := display.Width(c.out); columns > 0 {
-		width = min(max(columns, helpWidth/2), maxHelpWidth)
+// layOut installs help templates that fit a terminal of so many columns; 0 is no terminal.
+func layOut(root *cobra.Command, columns int) {
+	width := DefaultWidth
+	if columns > 0 {
+		width = min(max(columns, DefaultWidth/2), maxWidth)
 	}
 	cobra.AddTemplateFunc("wrap", func(indent int, text string) string { return wrap(text, indent, width) })
 	cobra.AddTemplateFunc("entry", func(name string, padding int, short string) string {

@@ -1,8 +1,8 @@
-package main
+package help
 
-// examples holds each command's examples for the help and the manual pages. TestExamples parses
+// Examples holds each command's examples for the help and the manual pages. TestExamples parses
 // them.
-var examples = map[string]string{
+var Examples = map[string]string{
 	"lunarctl": `lunarctl volume add /dev/sdb --name Volume1 --format xfs
 lunarctl image create Volume1/vm1.img --size 100G
 lunarctl target create iqn.2026-01.example:vms

@@ -1,0 +1,14 @@
+package main
+
+import (
+	"testing"
+
+	"lunar/appliance/api"
+)
+
+func TestImagesOfUnavailableVolumesAreNotCalledNone(t *testing.T) {
+	s := api.Status{Problems: []api.Problem{{Kind: "volume-unavailable-cause"}}}
+	if got := imageSummary(&s); got != "0, without those of unavailable volumes" {
+		t.Error(got)
+	}
+}
