@@ -10,6 +10,8 @@ type ReplaceVolume struct {
 	Device string `json:"device"`          // path of a blank block device, or of a copy of the volume
 	Erase  bool   `json:"erase,omitempty"` // make a new file system, whatever the device holds
 	Force  bool   `json:"force,omitempty"` // also if the old disk works, or a node may still write to it
+	// TakeOver accepts a copy that another cluster has not ejected. That cluster must have stopped.
+	TakeOver bool `json:"takeOver,omitempty"`
 	// AllowUnfenced lets several nodes use a device that has no reservations. A volume that has it keeps it.
 	AllowUnfenced bool `json:"allowUnfenced,omitempty"`
 }

@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/node/failover"
 	"lunar/internal/eventually"
 )
 
@@ -46,14 +47,8 @@ func TestFencingChangesInPlace(t *testing.T) {
 	c := newTestCluster(t, 2)
 	t.Cleanup(c.stop)
 	ctx, first, second := t.Context(), c.all[0], c.all[1]
-	must(t, second.client.LeaveCluster(ctx, api.Leave{}))
-	first.awaitStatus("n1 is alone", func(*api.Status) bool {
-		return len(first.daemon.parts.membership.Current().Others()) == 0
-	})
-	first.exportImage(c.loops[0].Path)
-	token, err := first.client.NewToken(ctx, api.NewToken{})
-	must(t, err)
-	s, err := second.client.JoinCluster(ctx, api.Join{Address: first.config.Cluster.Address, Token: token.Token})
+	c.shrinkToFirst(t)
+	s, err := c.joinSecond(t)
 	wantFencingNote(t, s, err)
 	first.awaitStatus("the advice", func(s *api.Status) bool {
 		return slices.ContainsFunc(s.Problems, func(p api.Problem) bool { return strings.Contains(p.Text, setUnfenced) })
@@ -86,6 +81,45 @@ func TestFencingChangesInPlace(t *testing.T) {
 		return len(v.Nodes) == 2 && v.Nodes[0].FencingMethod == "lease" && v.Nodes[1].FencingMethod == "lease"
 	})
 	apitest.WantRefusal(t, first.setFencing(false), api.Busy, "by lease", "fence agent")
+}
+
+// The first node has no method, and the second gets the volume by its agent.
+func TestNodeWithoutMethodProvesNothing(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	c := newTestCluster(t, 2)
+	t.Cleanup(c.stop)
+	ctx, first, second := t.Context(), c.all[0], c.all[1]
+	c.shrinkToFirst(t)
+	second.config.Fence.Agent = []string{"/bin/true"}
+	second.restart()
+	_, err := c.joinSecond(t)
+	must(t, err)
+	p := first.daemon.parts
+	v := p.volumes.All()[0]
+	eventually.True(t, "n1 refuses to give a proof", func() bool {
+		return strings.Contains(p.failover.FenceHere(ctx, failover.FenceRequest{Node: "n2"}).Failed[v.ID], "no method")
+	})
+}
+
+// shrinkToFirst lets the second of two nodes leave, and gives the first a volume without a fencing method.
+func (c *testCluster) shrinkToFirst(t *testing.T) {
+	t.Helper()
+	first := c.all[0]
+	must(t, c.all[1].client.LeaveCluster(t.Context(), api.Leave{}))
+	first.awaitStatus("n1 is alone", func(*api.Status) bool {
+		return len(first.daemon.parts.membership.Current().Others()) == 0
+	})
+	first.exportImage(c.loops[0].Path)
+}
+
+func (c *testCluster) joinSecond(t *testing.T) (api.Cluster, error) {
+	t.Helper()
+	token, err := c.all[0].client.NewToken(t.Context(), api.NewToken{})
+	must(t, err)
+	join := api.Join{Address: c.all[0].config.Cluster.Address, Token: token.Token}
+	return c.all[1].client.JoinCluster(t.Context(), join)
 }
 
 // setFencing repeats the call while a starved node does not answer in time.

@@ -141,6 +141,8 @@ func TestVolumeMovesToAnotherCluster(t *testing.T) {
 	to := first.equip()
 	first.runNightly(to, 1, true)
 	first.runNightly(to, 2, false)
+	_, err = first.client.ChangeImage(ctx, "Volume1/a.img", api.ChangeImage{BackupExempt: new(true)})
+	must(t, err)
 	must(t, first.client.EjectVolume(ctx, "Volume1"))
 
 	second := newTestNode(t)
@@ -148,6 +150,10 @@ func TestVolumeMovesToAnotherCluster(t *testing.T) {
 	second.addDisk(api.AddVolume{Device: device}, "volume approve Volume1")
 	second.wantSetup("Volume1", "auto-grow")
 	second.approveAll()
+	moved, err := second.daemon.db.Volume(ctx, second.daemon.parts.volumes.All()[0].ID)
+	if err != nil || moved.ImageSettings("a.img").BackupExempt {
+		t.Errorf("a disk has exempted its image from backups: %+v, %v", moved, err)
+	}
 	second.wantSetup("Volume1", "auto-grow hook nightly kept revoked")
 	second.runNightly(to, 2, false) // the first cluster's oldest point expires
 	must(t, second.client.RevokeAPIToken(ctx, "revoked"))
@@ -169,20 +175,12 @@ func TestVolumeAfterRestoredDatabase(t *testing.T) {
 	b.createImages("a.img")
 	_, err = c.CreateAPIToken(ctx, api.CreateAPIToken{Name: "early", Role: "viewer", Volumes: []string{"Volume1"}})
 	must(t, err)
-	var saved, out bytes.Buffer
-	_, err = c.SaveCluster(ctx, &saved)
-	must(t, err)
-	file := filepath.Join(t.TempDir(), "saved")
-	must(t, os.WriteFile(file, saved.Bytes(), 0o600))
+	restore := b.saveDatabase()
 	b.awaitOnDisk(`"early"`)
 	must(t, c.RevokeAPIToken(ctx, "early"))
 	b.equip()
 	b.awaitOnDisk(`"name":"revoked"`)
-	b.stop()
-	if code := restoreFile(ctx, b.config, &commandOptions{restore: file}, &out, &out); code != exitOK {
-		t.Fatalf("exit %d: %s", code, &out)
-	}
-	b.start()
+	restore()
 	eventually.True(t, "the setup waits", func() bool {
 		w, _ := b.client.WaitingSetup(ctx, "Volume1")
 		v, _ := b.client.Volume(ctx, "Volume1")
@@ -193,12 +191,81 @@ func TestVolumeAfterRestoredDatabase(t *testing.T) {
 	b.wantSetup("Volume1", "auto-grow hook nightly kept revoked")
 }
 
+// saveDatabase returns a function that restarts the node with its database as it is now.
+func (b *testNode) saveDatabase() (restore func()) {
+	b.t.Helper()
+	var saved, out bytes.Buffer
+	_, err := b.client.SaveCluster(b.t.Context(), &saved)
+	must(b.t, err)
+	file := filepath.Join(b.t.TempDir(), "saved")
+	must(b.t, os.WriteFile(file, saved.Bytes(), 0o600))
+	return func() {
+		b.stop()
+		if code := restoreFile(b.t.Context(), b.config, &commandOptions{restore: file}, &out, &out); code != exitOK {
+			b.t.Fatalf("exit %d: %s", code, &out)
+		}
+		b.start()
+	}
+}
+
+// The restored database knows one volume as ejected, and not the other.
+func TestEpochsAfterRestoredDatabase(t *testing.T) {
+	b, ctx := newTestNode(t).inCluster(), t.Context()
+	_, err := b.start().InitCluster(ctx)
+	must(t, err)
+	disks, epochs := map[string]string{"Known": b.disk(), "Later": b.disk()}, map[string]uint64{}
+	b.addDisk(api.AddVolume{Device: disks["Known"], Name: "Known", Format: "xfs"}, "")
+	must(t, b.client.EjectVolume(ctx, "Known"))
+	restore := b.saveDatabase()
+	b.addDisk(api.AddVolume{Device: disks["Known"], Name: "Known"}, "it was volume Known")
+	b.addDisk(api.AddVolume{Device: disks["Later"], Name: "Later", Format: "xfs"}, "")
+	for name := range disks {
+		v, err := b.client.Volume(ctx, name)
+		must(t, err)
+		epochs[name] = v.Epoch
+	}
+	must(t, b.client.EjectVolume(ctx, "Known")) // so only the database can tell its epoch
+	restore()
+	for name, disk := range disks {
+		v, err := b.client.AddVolume(ctx, api.AddVolume{Device: disk, Name: name})
+		if err != nil || v.Epoch <= epochs[name] {
+			t.Errorf("%s: epoch %d after %d, %v", name, v.Epoch, epochs[name], err)
+		}
+	}
+}
+
+// A token of two volumes is revoked after the first has moved, and the second brings the news.
+func TestRevocationMovesWithSecondVolume(t *testing.T) {
+	first, one := newBackupNode(t)
+	ctx, two := t.Context(), first.disk()
+	first.addDisk(api.AddVolume{Device: two, Name: "Two", Format: "xfs"}, "")
+	both := api.CreateAPIToken{Name: "both", Role: "viewer", Volumes: []string{"Volume1", "Two"}}
+	_, err := first.client.CreateAPIToken(ctx, both)
+	must(t, err)
+	must(t, first.client.EjectVolume(ctx, "Volume1"))
+	first.awaitOnDisk(`"both"`)
+	must(t, first.client.RevokeAPIToken(ctx, "both"))
+	must(t, first.client.EjectVolume(ctx, "Two"))
+
+	second := newTestNode(t)
+	second.start()
+	second.addDisk(api.AddVolume{Device: one}, "volume approve Volume1")
+	second.approveAll()
+	second.wantSetup("Volume1", "both")
+	second.addDisk(api.AddVolume{Device: two, Name: "Two"}, "")
+	second.wantSetup("Volume1", "")
+}
+
 // awaitOnDisk waits until the setup on the only volume contains text.
 func (b *testNode) awaitOnDisk(text string) {
 	b.t.Helper()
 	p := b.daemon.parts
 	eventually.True(b.t, text+" is on the disk", func() bool {
-		data, _ := p.failover.Participant(p.volumes.All()[0]).Coordinator(0).ReadSetup()
+		term := p.failover.LocalCoordinator(p.volumes.All()[0])
+		if term == nil {
+			return false
+		}
+		data, _ := term.ReadSetup()
 		return bytes.Contains(data, []byte(text))
 	})
 }
@@ -238,11 +305,15 @@ func TestCloneIsAnotherVolume(t *testing.T) {
 func TestLabelIsReadWithoutWriting(t *testing.T) {
 	b := newTestNode(t)
 	b.start()
-	for _, fs := range []string{"xfs", "ext4"} {
+	for _, kind := range []string{"xfs", "ext4", "ext4 unclean"} {
 		path := b.disk()
+		fs, _, unclean := strings.Cut(kind, " ")
 		b.addDisk(api.AddVolume{Device: path, Format: fs}, "")
 		id := b.daemon.parts.volumes.All()[0].ID
 		must(t, b.client.EjectVolume(t.Context(), "Volume1"))
+		if unclean {
+			must(t, exec.Command("debugfs", "-w", "-R", "feature needs_recovery", path).Run())
+		}
 		written := func() string {
 			stat, err := os.ReadFile("/sys/block/" + filepath.Base(path) + "/stat")
 			must(t, err)
@@ -253,7 +324,10 @@ func TestLabelIsReadWithoutWriting(t *testing.T) {
 		before := written()
 		label, err := coordinator.PeekLabel(t.Context(), dev)
 		if err != nil || label.ID != id || written() != before {
-			t.Errorf("%s: %+v, want %s; %s sectors written after %s; %v", fs, label, id, written(), before, err)
+			t.Errorf("%s: %+v, want %s; %s sectors written after %s; %v", kind, label, id, written(), before, err)
+		}
+		if cluster, _, err := coordinator.PeekOwner(t.Context(), dev); cluster != "" || err != nil {
+			t.Errorf("%s: owner %q, %v", kind, cluster, err)
 		}
 		must(t, dev.Close())
 	}

@@ -1,14 +1,21 @@
 package daemon
 
 import (
+	"errors"
+	"fmt"
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
 	"lunar/internal/eventually"
@@ -41,6 +48,9 @@ func TestReplaceLostDisk(t *testing.T) {
 	must(t, exec.Command("mkfs.ext4", "-q", foreign).Run())
 	_, err = c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: foreign, Force: true})
 	apitest.WantRefusal(t, err, api.Refused, "neither blank nor a copy", "--erase")
+	wide := loopdev.Scratch(t, 512<<20, loopdev.Options{BlockSize: 4096}).Path
+	_, err = c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: wide, Force: true})
+	apitest.WantRefusal(t, err, api.Refused, "sectors of 512 bytes")
 	_, err = c.AddVolume(ctx, api.AddVolume{Device: blank, Name: "Volume1", Format: "xfs"})
 	apitest.WantRefusal(t, err, api.Exists, "volume replace Volume1 "+blank)
 
@@ -94,8 +104,66 @@ func TestReplaceByCopy(t *testing.T) {
 		t.Fatalf("%+v, %v", replaced, err)
 	}
 	must(t, qemuIO(t, b.portal(), "", "read -P 1 0 64k"))
-	b.restart()
+	c = b.restart()
 	must(t, qemuIO(t, b.portal(), "", "read -P 1 0 64k"))
+
+	// The former disk is not mistaken for a LUN that has moved; a later copy is accepted as one.
+	awaitLogout(t, c)
+	moved := b.copyOf(copied)
+	must(t, loopdev.Cut(copied))
+	eventually.True(t, "the loss is noticed", func() bool {
+		_, err = c.AddVolume(ctx, api.AddVolume{Device: old, Name: "Volume1"})
+		return api.CodeOf(err) != api.Exists
+	})
+	apitest.WantRefusal(t, err, api.Refused, "former disk", "volume replace Volume1 "+old)
+	before := b.daemon.parts.volumes.All()[0].Record()
+	v, err := c.AddVolume(ctx, api.AddVolume{Device: moved, Name: "Volume1"})
+	after := b.daemon.parts.volumes.All()[0].Record()
+	if err != nil || v.Device != moved || v.Epoch < before.Epoch+2 || after.Created.Equal(before.Created) {
+		t.Fatalf("%+v after %+v: %v", v, before, err)
+	}
+	must(t, qemuIO(t, b.portal(), "", "read -P 1 0 64k"))
+}
+
+// No node has the volume attached, so none says that its disk works.
+func TestReplaceSparesUnattachedDisk(t *testing.T) {
+	b, device := newBackupNode(t, "a.img")
+	must(t, b.daemon.setEjecting(t))
+	c := b.restart()
+	_, err := c.ReplaceVolume(t.Context(), "Volume1", api.ReplaceVolume{Device: device, Erase: true})
+	apitest.WantRefusal(t, err, api.Refused, "is still there", "--force")
+}
+
+// setEjecting leaves the record of the only volume as the first step of an eject does.
+func (d *Daemon) setEjecting(t *testing.T) error {
+	_, err := d.db.UpdateVolume(t.Context(), d.parts.volumes.All()[0].ID, func(r *records.Volume) error {
+		r.Ejecting = true
+		return nil
+	})
+	return err
+}
+
+func TestReplaceByCopyOfAnotherCluster(t *testing.T) {
+	b, old := newBackupNode(t, "a.img")
+	ctx, copied := t.Context(), b.copyOf(old)
+	dev, err := device.Open(copied)
+	must(t, err)
+	other, err := coordinator.Open(ctx, dev, coordinator.Options{Cluster: "other", Epoch: 1, Twin: true})
+	must(t, err)
+	must(t, errors.Join(other.Close(ctx), dev.Close()))
+
+	r := api.ReplaceVolume{Device: copied, Force: true}
+	_, err = b.client.ReplaceVolume(ctx, "Volume1", r)
+	apitest.WantRefusal(t, err, api.Refused, "another cluster", "--take-over")
+	if v, err := b.client.Volume(ctx, "Volume1"); err != nil || v.Device != old {
+		t.Fatalf("%+v, %v", v, err)
+	}
+	r.TakeOver = true
+	_, err = b.client.ReplaceVolume(ctx, "Volume1", r)
+	must(t, err)
+	r.Force = false // as after a mount that has found an owner
+	_, err = b.client.ReplaceVolume(ctx, "Volume1", r)
+	must(t, err)
 }
 
 func TestReplaceInCluster(t *testing.T) {
@@ -130,32 +198,33 @@ func TestNodeMissesTheReplacement(t *testing.T) {
 	must(t, err)
 	_, err = first.client.MoveVolume(ctx, "Volume1", "n1")
 	must(t, err)
-	end, err := stale.changes.Acquire(ctx)
-	must(t, err)
-	v := stale.volumes.All()[0]
-	p := first.daemon.parts
-	endFirst, err := p.changes.Acquire(ctx)
-	must(t, err)
-	record, err := first.daemon.db.ReplaceVolumeDisk(ctx, v.ID, v.Record())
-	must(t, err)
+	p, v := first.daemon.parts, stale.volumes.All()[0]
+	end, endFirst := keepWaiting(t, stale.changes), keepWaiting(t, p.changes)
+	must(t, first.daemon.setEjecting(t))
+	if _, err := first.daemon.db.ReplaceVolumeDisk(ctx, v.ID, v.Record()); !errors.Is(err, store.ErrInUse) {
+		t.Fatalf("replaced under a coordinator: %v", err)
+	}
 	must(t, p.exports.DetachVolume(ctx, p.volumes.All()[0], "replaced"))
 	must(t, p.failover.TakeOffline(ctx, p.volumes.All()[0], "replaced"))
+	late := stale.membership.Current().Elections
+	eventually.True(t, "the volume is vacant", func() bool {
+		view, err := late.View(ctx)
+		return err == nil && view.Assignments[v.ID].Coordinator == nil
+	})
+	if _, err := late.Campaign(ctx, v.ID); !errors.Is(err, store.ErrInUse) {
+		t.Fatalf("n2 campaigns for the old disk: %v", err)
+	}
+	record, err := first.daemon.db.ReplaceVolumeDisk(ctx, v.ID, v.Record())
+	must(t, err)
 	eventually.True(t, "n2 refuses a term", func() bool {
 		err := stale.failover.Participant(v).TakeoverError()
 		return err != nil && strings.Contains(err.Error(), volumes.ReasonOutdated)
 	})
 	endFirst()
-	eventually.True(t, "n2 has tried to follow n1", func() bool {
-		att, release := v.Borrow()
-		defer release()
-		err := stale.failover.Participant(v).StepError()
-		return att.IO.Status().Epoch > record.Epoch || err != nil && strings.Contains(err.Error(), "follow node n1")
+	eventually.True(t, "n2 refuses to follow n1", func() bool {
+		text := fmt.Sprint(stale.failover.StepError(v))
+		return strings.Contains(text, "follow node n1") && strings.Contains(text, volumes.ReasonOutdated)
 	})
-	att, release := v.Borrow()
-	if epoch := att.IO.Status().Epoch; epoch > record.Epoch {
-		t.Errorf("n2 follows epoch %d with the disk of those before %d", epoch, record.Epoch)
-	}
-	release()
 	end()
 	eventually.True(t, "n2 has opened it anew", func() bool {
 		now, err := c.all[1].client.Volume(ctx, "Volume1")
@@ -163,4 +232,14 @@ func TestNodeMissesTheReplacement(t *testing.T) {
 	})
 	c.awaitServed(t)
 	must(t, qemuIO(t, c.all[1].portal(), "", "write -P 5 0 64k"))
+}
+
+// keepWaiting holds a node's change lock until end is called, or the test ends.
+func keepWaiting(t *testing.T, lock *operation.ChangeLock) (end func()) {
+	t.Helper()
+	release, err := lock.Acquire(t.Context())
+	must(t, err)
+	end = sync.OnceFunc(release)
+	t.Cleanup(end)
+	return end
 }

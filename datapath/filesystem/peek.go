@@ -1,10 +1,15 @@
 package filesystem
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,9 +22,8 @@ var peekOptions = map[Type][]string{
 	Ext4: {"ro", "noload"},
 }
 
-// PeekAttribute returns an extended attribute of the root folder on dev, or ENODATA. It writes nothing,
-// so it needs no fencing. It misses a change that is only in the log, and refuses an ext4 that was not
-// unmounted cleanly.
+// PeekAttribute returns an extended attribute of the root folder on dev, which is text, or ENODATA. It writes
+// nothing, so it needs no fencing. It misses a change that is only in the log.
 func PeekAttribute(ctx context.Context, dev *device.Device, name string) ([]byte, error) {
 	if err := dev.InUse(); err != nil {
 		return nil, err
@@ -28,13 +32,16 @@ func PeekAttribute(ctx context.Context, dev *device.Device, name string) ([]byte
 	if err != nil {
 		return nil, err
 	}
-	if fs == Ext4 {
-		if err := checkExt4Clean(dev); err != nil {
-			return nil, err
-		}
-	}
 	if err := errors.Join(dev.StopWriting(), dropDeviceCache(dev)); err != nil {
 		return nil, err
+	}
+	if fs == Ext4 {
+		switch clean, err := isExt4Clean(dev); {
+		case err != nil:
+			return nil, err
+		case !clean:
+			return readExt4Attribute(ctx, dev, name)
+		}
 	}
 	value, err := readRootAttribute(dev, fs, name)
 	ctx, cancel := context.WithTimeout(ctx, unmountWait)
@@ -42,18 +49,37 @@ func PeekAttribute(ctx context.Context, dev *device.Device, name string) ([]byte
 	return value, errors.Join(err, dev.WaitUnused(ctx))
 }
 
-// checkExt4Clean refuses an ext4 that may have orphans, which even a read-only mount deletes.
-func checkExt4Clean(dev *device.Device) error {
+// isExt4Clean is false for an ext4 that may have orphans, which even a read-only mount deletes.
+func isExt4Clean(dev *device.Device) (bool, error) {
 	p := AlignedBuffer(4096)
 	if _, err := dev.ReadAt(p, 0); err != nil {
-		return fmt.Errorf("read the superblock of %s: %w", dev.Path, err)
+		return false, fmt.Errorf("read the superblock of %s: %w", dev.Path, err)
 	}
 	const super, incompat, roCompat, lastOrphan, needsRecovery, orphanPresent = 1024, 0x60, 0x64, 0xe8, 4, 0x10000
 	word := func(at int) uint32 { return binary.LittleEndian.Uint32(p[super+at:]) }
-	if word(incompat)&needsRecovery != 0 || word(roCompat)&orphanPresent != 0 || word(lastOrphan) != 0 {
-		return fmt.Errorf("ext4 on %s was not unmounted cleanly: %w", dev.Path, ErrUnsupported)
+	return word(incompat)&needsRecovery == 0 && word(roCompat)&orphanPresent == 0 && word(lastOrphan) == 0, nil
+}
+
+// debugfsLimit bounds readExt4Attribute.
+const debugfsLimit = time.Minute
+
+// readExt4Attribute needs no mount. debugfs exits with 0 whatever happens, so only its words tell.
+func readExt4Attribute(ctx context.Context, dev *device.Device, name string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, debugfsLimit)
+	defer cancel()
+	var complaint strings.Builder
+	cmd := exec.CommandContext(ctx, "debugfs", "-c", "-R", "ea_get -V / "+name, "--", dev.Path) // -c: read-only
+	cmd.Env, cmd.Stderr = append(os.Environ(), "LC_ALL=C"), &complaint
+	out, err := cmd.Output()
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("debugfs %s: %w", dev.Path, err)
+	case len(out) > 0:
+		return bytes.TrimSuffix(out, []byte("\n")), nil
+	case strings.Contains(complaint.String(), "key not found"):
+		return nil, unix.ENODATA
 	}
-	return nil
+	return nil, fmt.Errorf("debugfs %s: %.300q", dev.Path, complaint.String())
 }
 
 func readRootAttribute(dev *device.Device, fs Type, name string) ([]byte, error) {

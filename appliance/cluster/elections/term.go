@@ -123,8 +123,8 @@ func assignmentOps(before *storedAssignment, after *Assignment, lease clientv3.L
 }
 
 // Campaign tries to make this node the volume's coordinator; one transaction wins and raises the
-// epoch. It returns ErrInUse if another node coordinates the volume or this node's term is past
-// StateElected, ErrNotFound for an unknown volume, and ErrSessionLost without a session.
+// epoch. It returns ErrInUse if another node coordinates the volume, this node's term is past StateElected
+// or the volume is Ejecting, ErrNotFound for an unknown volume, and ErrSessionLost without a session.
 func (c *Coordinators) Campaign(ctx context.Context, volume string) (*Term, error) {
 	l := c.session.current()
 	if l == nil {
@@ -150,6 +150,9 @@ func (t *Term) campaign(ctx context.Context) error {
 	volume, err := store.Get[records.Volume](ctx, t.db.kv, store.VolumeKeys+t.Volume)
 	if err != nil {
 		return err
+	}
+	if volume.Value.Ejecting { // whoever has set that relies on a vacancy lasting
+		return fmt.Errorf("%w: it is being ejected or replaced", store.ErrInUse)
 	}
 	after, err := s.win(t.party(), volume.Value.Epoch)
 	if err != nil {

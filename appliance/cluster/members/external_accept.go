@@ -81,6 +81,9 @@ func (mgr *Manager) raiseCounters(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := mgr.catalog.RaiseHistoryEpochs(ctx, epochBump); err != nil {
+		return err
+	}
 	counters, _, err := store.List[uint64](ctx, mgr.KV, store.IncarnationKeys)
 	if err != nil {
 		return err

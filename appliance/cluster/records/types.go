@@ -18,7 +18,7 @@ type Volume struct {
 	Epoch      uint64 `json:"epoch"`            // number of the present coordinator's term
 	// Several nodes may use it although its LUN does not support reservations.
 	AllowUnfenced bool     `json:"allowUnfenced,omitempty"`
-	Ejecting      bool     `json:"ejecting,omitempty"` // no node may attach it any more
+	Ejecting      bool     `json:"ejecting,omitempty"` // no node may attach it, or win a term
 	Redirected    []string `json:"redirected,omitempty"`
 	// Nodes on which the user has taken it offline.
 	Offline []string  `json:"offLine,omitempty"`

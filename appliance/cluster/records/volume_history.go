@@ -95,14 +95,24 @@ func (c *Catalog) UpdateVolumeHistory(ctx context.Context, id string, change fun
 func (c *Catalog) resume(ctx context.Context, v *Volume, h *store.Record[VolumeHistory]) error {
 	last := &h.Value.Last
 	if !h.Value.Ejected.IsZero() {
-		v.Epoch = last.Epoch + epochGap
+		v.Epoch = max(v.Epoch, last.Epoch+epochGap)
 		v.AutoGrow, v.Images, v.Redirected = last.AutoGrow, last.Images, last.Redirected
 		v.UnfinishedBackups = last.UnfinishedBackups
 		return nil
 	}
 	// An older release has ejected it. Each term since the history was written took a revision.
 	_, now, err := store.List[struct{}](ctx, c.kv, store.VolumeKeys)
-	v.Epoch = last.Epoch + uint64(max(0, now-h.Revision)) + epochGap
+	v.Epoch = max(v.Epoch, last.Epoch+uint64(max(0, now-h.Revision))+epochGap)
+	return err
+}
+
+// RaiseHistoryEpochs adds to the epoch in each history, and keeps their order.
+func (c *Catalog) RaiseHistoryEpochs(ctx context.Context, by uint64) error {
+	all, err := c.storedHistories(ctx)
+	raise := func(h *VolumeHistory) ([]clientv3.Cmp, error) { h.Last.Epoch += by; return nil, nil }
+	for i := len(all) - 1; i >= 0 && err == nil; i-- {
+		_, err = store.Update(ctx, c.kv, all[i].Key, raise)
+	}
 	return err
 }
 
@@ -128,9 +138,50 @@ func (c *Catalog) ejectionOps(ctx context.Context, v *Volume) ([]clientv3.Op, cl
 	return ops, h.Unchanged(), err
 }
 
-// ReplaceVolumeDisk gives a volume the WWID, UUID and Device of disk, and ends Ejecting. It returns
-// ErrExists if another volume uses that LUN.
-func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume) (v Volume, err error) {
+// ReplaceVolumeDisk gives a volume the WWID, UUID, Device and AllowUnfenced of disk, and ends Ejecting. It returns
+// ErrInUse unless the volume is Ejecting and without a coordinator, and ErrExists if another volume uses that LUN.
+func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume) (Volume, error) {
+	v, err := c.changeDisk(ctx, id, func(v *Volume, h *VolumeHistory) ([]clientv3.Cmp, error) {
+		// Nodes that follow a term of the old disk would apply its layouts to the new one.
+		seat := store.CoordinatorKeys + id
+		err := c.checkAbsent(ctx, seat, "a coordinator")
+		if errors.Is(err, store.ErrExists) || !v.Ejecting {
+			return nil, fmt.Errorf("%w: its nodes have not given it up", store.ErrInUse)
+		}
+		if v.WWID != disk.WWID {
+			retired := slices.DeleteFunc(h.Retired, func(wwid string) bool { return wwid == disk.WWID })
+			retired = append(retired, v.WWID)
+			h.Retired = retired[max(0, len(retired)-maxRetired):]
+		}
+		if v.UUID != disk.UUID {
+			v.PendingRepair, v.UnfinishedBackups = nil, nil
+		}
+		v.WWID, v.UUID, v.Device = disk.WWID, disk.UUID, disk.Device
+		v.AllowUnfenced, v.Ejecting = disk.AllowUnfenced, false
+		return []clientv3.Cmp{store.Absent(seat)}, err
+	})
+	if err != nil {
+		return v, fmt.Errorf("cluster: replace the disk of volume %s: %w", id, err)
+	}
+	return v, nil
+}
+
+// SetVolumeLUN records that a volume has moved to another LUN, which no other volume may use.
+func (c *Catalog) SetVolumeLUN(ctx context.Context, id, wwid, device string) (Volume, error) {
+	v, err := c.changeDisk(ctx, id, func(v *Volume, _ *VolumeHistory) ([]clientv3.Cmp, error) {
+		v.WWID, v.Device = wwid, device
+		return nil, nil
+	})
+	if err != nil {
+		return v, fmt.Errorf("cluster: volume %s to LUN %s: %w", id, wwid, err)
+	}
+	return v, nil
+}
+
+// changeDisk commits change under the conditions that it returns, so that every node opens the volume anew.
+func (c *Catalog) changeDisk(
+	ctx context.Context, id string, change func(*Volume, *VolumeHistory) ([]clientv3.Cmp, error),
+) (v Volume, err error) {
 	err = store.RetryOnConflict(func() (bool, error) {
 		r, err := store.Get[Volume](ctx, c.kv, store.VolumeKeys+id)
 		if err != nil {
@@ -140,38 +191,28 @@ func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume)
 		if err != nil {
 			return false, err
 		}
-		guards, ops := []clientv3.Cmp{r.Unchanged(), h.Unchanged()}, []clientv3.Op{}
-		if old := r.Value.WWID; old != disk.WWID {
-			if err := c.checkAbsent(ctx, store.WWIDKeys+disk.WWID, "a volume on LUN "+disk.WWID); err != nil {
+		old := r.Value.WWID
+		guards, err := change(&r.Value, &h.Value)
+		if err != nil {
+			return false, err
+		}
+		var ops []clientv3.Op
+		if wwid := r.Value.WWID; wwid != old {
+			if err := c.checkAbsent(ctx, store.WWIDKeys+wwid, "a volume on LUN "+wwid); err != nil {
 				return false, err
 			}
-			guards = append(guards, store.Absent(store.WWIDKeys+disk.WWID))
-			ops = append(ops, clientv3.OpDelete(store.WWIDKeys+old), clientv3.OpPut(store.WWIDKeys+disk.WWID, id))
-			retired := slices.DeleteFunc(h.Value.Retired, func(wwid string) bool { return wwid == disk.WWID })
-			retired = append(retired, old)
-			h.Value.Retired = retired[max(0, len(retired)-maxRetired):]
+			guards = append(guards, store.Absent(store.WWIDKeys+wwid))
+			ops = append(ops, clientv3.OpDelete(store.WWIDKeys+old), clientv3.OpPut(store.WWIDKeys+wwid, id))
 		}
-		r.Value.takeDisk(&disk)
+		r.Value.Created = time.Now().UTC()
+		r.Value.Epoch += epochGap
 		v, h.Value.Last = r.Value, r.Value
 		record, err := r.PutOp()
 		history, historyErr := historyOp(&h)
 		if err := errors.Join(err, historyErr); err != nil {
 			return false, err
 		}
-		return c.kv.Commit(ctx, guards, append(ops, record, history)...)
+		return c.kv.Commit(ctx, append(guards, r.Unchanged(), h.Unchanged()), append(ops, record, history)...)
 	})
-	if err != nil {
-		return v, fmt.Errorf("cluster: replace the disk of volume %s: %w", id, err)
-	}
-	return v, nil
-}
-
-func (v *Volume) takeDisk(disk *Volume) {
-	if v.UUID != disk.UUID {
-		v.PendingRepair, v.UnfinishedBackups = nil, nil
-	}
-	v.WWID, v.UUID, v.Device = disk.WWID, disk.UUID, disk.Device
-	v.AllowUnfenced = disk.AllowUnfenced
-	v.Created, v.Ejecting = time.Now().UTC(), false
-	v.Epoch += epochGap
+	return v, err
 }

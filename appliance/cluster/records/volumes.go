@@ -152,26 +152,3 @@ func (c *Catalog) RemoveVolume(ctx context.Context, id string) error {
 	}
 	return nil
 }
-
-// SetVolumeLUN records that a volume has moved to another LUN, which no other volume may use.
-func (c *Catalog) SetVolumeLUN(ctx context.Context, id, wwid, device string) (v Volume, err error) {
-	err = store.RetryOnConflict(func() (bool, error) {
-		r, err := store.Get[Volume](ctx, c.kv, store.VolumeKeys+id)
-		if v = r.Value; err != nil || v.WWID == wwid {
-			return true, err
-		}
-		v.WWID, v.Device = wwid, device
-		changed := r
-		changed.Value = v
-		op, err := changed.PutOp()
-		if err != nil {
-			return false, err
-		}
-		return c.kv.Commit(ctx, []clientv3.Cmp{r.Unchanged(), store.Absent(store.WWIDKeys + wwid)},
-			op, clientv3.OpDelete(store.WWIDKeys+r.Value.WWID), clientv3.OpPut(store.WWIDKeys+wwid, id))
-	})
-	if err != nil {
-		return v, fmt.Errorf("cluster: volume %s to LUN %s: %w", id, wwid, err)
-	}
-	return v, nil
-}

@@ -12,8 +12,8 @@ import (
 
 func (c volumeCommands) replaceCommand() *cobra.Command {
 	var r api.ReplaceVolume
-	cmd := c.verb("replace VOLUME DEVICE [--erase] [--force] [--allow-unfenced]", "Put a disk in a lost one's place", 2,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("replace VOLUME DEVICE [--erase] [--force] [--take-over] [--allow-unfenced]",
+		"Put a disk in a lost one's place", 2, func(ctx context.Context, args []string) error {
 			r.Device = args[1]
 			var v api.ReplacedVolume
 			err := c.withProgress(ctx, r.Device, func() (err error) {
@@ -26,6 +26,7 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 		"keeps its name, schedules, tokens, hooks and LUNs. Its backup schedules are paused until you resume them."
 	cmd.Flags().BoolVar(&r.Erase, "erase", false, "make a new file system: what the device holds is lost")
 	cmd.Flags().BoolVar(&r.Force, "force", false, "also if the old disk works, or an absent node may still write to it")
+	cmd.Flags().BoolVar(&r.TakeOver, "take-over", false, "also a copy that another cluster, now gone, has not ejected")
 	cmd.Flags().BoolVar(&r.AllowUnfenced, "allow-unfenced", false, allowUnfencedHelp)
 	return cmd
 }

@@ -35,6 +35,7 @@ func (mgr *Manager) viewChanged(m *lease.Membership, v *elections.View) {
 	m.SetView(v)
 	for id, seen := range v.Assignments {
 		if pt := mgr.participantByID(id); pt != nil {
+			mgr.noteSharing(pt.v, v)
 			pt.observe(seen)
 			pt.expelAbsent(v)
 		}
@@ -42,6 +43,15 @@ func (mgr *Manager) viewChanged(m *lease.Membership, v *elections.View) {
 	mgr.applyHolds(m, v)
 	mgr.exports.UpdatePeerPortals()
 	mgr.exports.UpdateAccessStates()
+}
+
+// noteSharing remembers that another node has v, as one with a fence agent can while this one has no method.
+func (mgr *Manager) noteSharing(v *volumes.Volume, view *elections.View) {
+	for name, p := range view.Nodes {
+		if _, takesPart := p.Paths[v.ID]; takesPart && name != mgr.name {
+			v.Shared.Store(true)
+		}
+	}
 }
 
 // reportPathLost tells the cluster that this node cannot coordinate v. PublishPath reports when it

@@ -75,7 +75,7 @@ func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest) (fenc
 			return fence.Proof{}, err
 		}
 	}
-	if att.Fencer.Alone() {
+	if att.Fencer.Alone() && !pt.v.Shared.Load() {
 		return fence.Proof{Method: "none needed", Detail: "no other node was ever given the volume"}, nil
 	}
 	proof, err := att.Fencer.Fence(ctx, o.victim(pt.mgr.membership.Current().TTL))

@@ -92,7 +92,7 @@ func (c *fsChecker) checkDuration(req *RepairRequest, check time.Duration) error
 
 // checkFenceable refuses a repair whose writes could reach the LUN after this node was fenced.
 func (c *fsChecker) checkFenceable(att *volumes.Attachment, fs filesystem.Type, clean bool) error {
-	if att.Fencer.Alone() || clean {
+	if clean || att.Fencer.Alone() && !c.v.Shared.Load() {
 		return nil
 	}
 	return api.Errorf(api.Refused, "volume %s is damaged, and without FUSE %s is not repaired while several nodes have the volume",

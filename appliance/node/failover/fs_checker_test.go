@@ -61,6 +61,8 @@ func TestRepairsThatCouldWriteLater(t *testing.T) {
 	s := newChecker()
 	alone, several := &volumes.Attachment{}, &volumes.Attachment{Fencer: &volumes.Fencer{}}
 	must(t, s.checkFenceable(alone, "ext4", false))
+	s.v.Shared.Store(true)
+	apitest.WantRefusal(t, s.checkFenceable(alone, "ext4", false), api.Refused, "several nodes")
 	must(t, s.checkFenceable(several, "ext4", true))
 	apitest.WantRefusal(t, s.checkFenceable(several, "ext4", false), api.Refused, "several nodes", "modprobe fuse", "e2fsck -f")
 }

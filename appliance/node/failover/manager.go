@@ -196,6 +196,17 @@ func (mgr *Manager) CoordinatorName(v *volumes.Volume) string {
 	return pt.seen.Coordinator.Node
 }
 
+// StepError returns why this node's last step for v failed, such as following its coordinator, or nil.
+func (mgr *Manager) StepError(v *volumes.Volume) error {
+	pt := mgr.Participant(v)
+	if pt == nil {
+		return nil
+	}
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	return pt.stepErr
+}
+
 // CoordinatorLimit bounds the wait for a volume's first coordinator, which may need seconds to
 // replay the journal.
 const CoordinatorLimit = 30 * time.Second

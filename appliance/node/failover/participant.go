@@ -180,13 +180,6 @@ func sameTerm(a, b elections.Assignment) bool {
 	return a.Coordinator.Epoch == b.Coordinator.Epoch && isMounted(a.Coordinator.State) == isMounted(b.Coordinator.State)
 }
 
-// StepError returns why the last step has failed, or nil.
-func (pt *Participant) StepError() error {
-	pt.mu.Lock()
-	defer pt.mu.Unlock()
-	return pt.stepErr
-}
-
 // TakeoverError returns the error of this node's last takeover, or nil.
 func (pt *Participant) TakeoverError() error {
 	pt.mu.Lock()

@@ -145,7 +145,8 @@ func (f *Fencer) Register(ctx context.Context) (*fence.Fencer, error) {
 // Fence keeps another node from writing to the volume, and returns the proof.
 func (f *Fencer) Fence(ctx context.Context, v fence.Victim) (fence.Proof, error) {
 	if f.Alone() {
-		return fence.Proof{}, errors.New("the volume is this node's alone")
+		return fence.Proof{}, errors.New("this node has no method for the volume: configure a fence agent and " +
+			"restart it, or run `lunarctl volume set VOLUME --allow-unfenced on`")
 	}
 	fencer, err := f.Register(ctx)
 	if err != nil {

@@ -11,11 +11,11 @@ import (
 
 // UnfencedAdvice says how other nodes get a volume that cannot be fenced.
 func UnfencedAdvice(volume string) string {
-	return fmt.Sprintf("configure a fence agent, or accept fencing by lease: "+
+	return fmt.Sprintf("configure a fence agent on each node and restart it, or accept fencing by lease: "+
 		"lunarctl volume set %s --allow-unfenced on", volume)
 }
 
-// Alone reports whether no other node may have the volume, so that nobody needs fencing.
+// Alone reports whether this node has no method for the volume. Unless that is Shared, nobody needs fencing.
 func (f *Fencer) Alone() bool { return f == nil || f.alone.Load() }
 
 // Follow applies a changed AllowUnfenced. No I/O has to stop for that: the lease keeps nothing on the LUN,

@@ -20,6 +20,7 @@ type Volume struct {
 	ID           string         // never changes
 	record       records.Volume // guarded by Table.mu
 	AllowForeign atomic.Bool    // accept it even if another cluster owns it
+	Shared       atomic.Bool    // another node has been seen to take part in it
 	PathLost     atomic.Bool    // as last published to the cluster
 	MountedBy    atomic.Uint64  // incarnation of this node that may have it mounted; 0: none
 

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -61,7 +62,7 @@ func (c *Carrier) Run(ctx context.Context) {
 		before := states
 		states = map[string]carriedState{}
 		for _, v := range c.Setups.deps.Volumes.All() {
-			was, now := before[v.ID], carriedState{term: c.coordinator(v), changes: c.changes.Load()}
+			was, now := before[v.ID], carriedState{term: c.Failover.LocalCoordinator(v), changes: c.changes.Load()}
 			if now.term == nil {
 				continue
 			}
@@ -80,7 +81,7 @@ func (c *Carrier) Run(ctx context.Context) {
 // Sync brings the copy on v up to date now, through its coordinator, and reports whether anything waits for approval.
 func (c *Carrier) Sync(ctx context.Context, v *volumes.Volume) (waiting bool, err error) {
 	peer, absent := c.Peers.Find(c.Failover.CoordinatorName(v))
-	if absent != nil || c.coordinator(v) != nil {
+	if absent != nil || c.Failover.LocalCoordinator(v) != nil {
 		return c.syncHere(ctx, v.ID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, carryLimit)
@@ -99,18 +100,10 @@ func (c *Carrier) RegisterPeerRoutes(mux *http.ServeMux) {
 	})
 }
 
-// coordinator returns nil unless this node coordinates v, which may be nil.
-func (c *Carrier) coordinator(v *volumes.Volume) *coordinator.Coordinator {
-	if pt := c.Failover.Participant(v); pt != nil {
-		return pt.Coordinator(0)
-	}
-	return nil
-}
-
 func (c *Carrier) syncHere(ctx context.Context, volumeID string) (waiting bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, carryLimit)
 	defer cancel()
-	term := c.coordinator(c.Setups.deps.Volumes.ByID(volumeID))
+	term := c.Failover.LocalCoordinator(c.Setups.deps.Volumes.ByID(volumeID))
 	if term == nil {
 		return false, errors.New("this node does not coordinate the volume")
 	}
@@ -207,8 +200,12 @@ func (svc *Service) takeIn(ctx context.Context, volumeID string, stored []byte) 
 		svc.recordFinding(ctx, volumeID, fmt.Sprintf("the setup on its disk is damaged, and is replaced: %.200q", err))
 		return nil
 	case d.Volume != volumeID:
+		svc.recordFinding(ctx, volumeID,
+			fmt.Sprintf("the setup on its disk is another volume's (%.16q), and is replaced", d.Volume))
 		return nil
 	}
+	exempt := d.BackupExempt // they would silence alerts, so they are only named
+	d.BackupExempt = nil
 	p, err := svc.Plan(ctx, volumeID, &d.Description, carried)
 	if err != nil {
 		return err
@@ -218,6 +215,11 @@ func (svc *Service) takeIn(ctx context.Context, volumeID string, stored []byte) 
 	}
 	if p.waiting.Tokens, err = svc.takeInTokens(ctx, d); err != nil {
 		return err
+	}
+	exempt = slices.DeleteFunc(exempt, func(path string) bool { return p.volume.ImageSettings(path).BackupExempt })
+	if len(exempt) > 0 {
+		p.warn("its disk exempts images from backups, which here only `lunarctl backup exempt` does: %.1000q",
+			strings.Join(exempt, ", "))
 	}
 	differences, err := svc.differences(ctx, &p.volume, d)
 	if err != nil {

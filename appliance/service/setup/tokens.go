@@ -76,7 +76,8 @@ func (svc *Service) captureTokens(
 	return valid, err
 }
 
-// takeInTokens revokes those tokens of the volume that d knows as revoked, and returns those of d that may wait.
+// takeInTokens revokes the tokens that d knows as revoked, and returns those of d that may wait. A token may have
+// come with another of its volumes; one for the whole cluster has never been on a disk, and stays.
 func (svc *Service) takeInTokens(ctx context.Context, d *diskSetup) (waiting []records.AccessToken, err error) {
 	f, err := svc.readTokens(ctx)
 	if err != nil {
@@ -84,7 +85,7 @@ func (svc *Service) takeInTokens(ctx context.Context, d *diskSetup) (waiting []r
 	}
 	isOwn := func(t *records.AccessToken) bool { return t != nil && slices.Contains(t.VolumeIDs, d.Volume) }
 	for _, id := range d.Revoked {
-		if t := f.find(id); isOwn(t) {
+		if t := f.find(id); t != nil && len(t.VolumeIDs) > 0 {
 			if err := svc.deps.DB.TokenStore().Delete(ctx, t.Name); err != nil && !errors.Is(err, store.ErrNotFound) {
 				return nil, err
 			}

@@ -187,13 +187,25 @@ func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device
 	if err := svc.volumes.CheckNew(dev, api.AddVolume{}); err != nil {
 		return err
 	}
+	history, err := svc.db.VolumeHistory(ctx, v.ID)
+	if err != nil {
+		return err
+	}
+	if isRetired(&history, dev.WWID) {
+		return api.Errorf(api.Refused, "%s is a former disk of volume %s, with older data", dev.Path, v.Name()).
+			WithHint("to go back to it: lunarctl volume replace %s %s", v.Name(), dev.Path)
+	}
 	record, err := svc.db.SetVolumeLUN(ctx, v.ID, dev.WWID, dev.Path)
 	if err != nil {
 		return err
 	}
+	// A lost LUN fails its unmount. It is enough that the node has given it up.
+	if err := svc.reconciler.UpdateVolume(ctx, v, record); err != nil && svc.failover.Participant(v) != nil {
+		return fmt.Errorf("volume %s is on %s now, but this node has not changed over: %w", v.Name(), dev.Path, err)
+	}
 	v.SetRecord(record)
-	if svc.failover.Participant(v) != nil || record.OfflineOn(svc.name) {
-		return nil // the device watcher or `volume online` attaches the new LUN
+	if record.OfflineOn(svc.name) {
+		return nil // `volume online` attaches the new LUN
 	}
 	if err := svc.failover.BringOnline(ctx, v); err != nil {
 		return err

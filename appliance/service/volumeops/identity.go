@@ -1,6 +1,7 @@
 package volumeops
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -39,18 +40,23 @@ func (d *diskFacts) identify() volumeIdentity {
 		return volumeIdentity{notOf: d.volumes[i].Name}
 	}
 	past := d.history(func(last *records.Volume) bool { return last.ID == id })
-	if past != nil && (past.Last.UUID != d.uuid || slices.Contains(past.Retired, d.wwid)) {
+	if past != nil && (past.Last.UUID != d.uuid || isRetired(past, d.wwid)) {
 		return volumeIdentity{notOf: past.Last.Name} // its disk was replaced
 	}
 	return volumeIdentity{id: id, past: past}
 }
 
-// claimedID prefers the label, unless this cluster knows the very disk under another ID.
+// isRetired reports whether another LUN has replaced that one.
+func isRetired(h *records.VolumeHistory, wwid string) bool {
+	same := func(other string) bool { return device.SameLUN(other, wwid) }
+	return !same(h.Last.WWID) && slices.ContainsFunc(h.Retired, same)
+}
+
+// claimedID prefers the label, unless this cluster knows the very disk only under another ID.
 func (d *diskFacts) claimedID() string {
-	if d.labelID != "" && d.history(func(last *records.Volume) bool { return last.ID == d.labelID }) != nil {
-		return d.labelID
-	}
-	if h := d.history(func(last *records.Volume) bool { return last.UUID == d.uuid && last.WWID == d.wwid }); h != nil {
+	very := func(last *records.Volume) bool { return last.UUID == d.uuid && device.SameLUN(last.WWID, d.wwid) }
+	labelled := func(last *records.Volume) bool { return very(last) && last.ID == d.labelID }
+	if h := cmp.Or(d.history(labelled), d.history(very)); h != nil {
 		return h.Last.ID
 	}
 	if d.labelID != "" {
@@ -84,7 +90,28 @@ func (svc *Service) labelOf(ctx context.Context, dev *device.Device, uuid string
 	return label.ID
 }
 
-// chooseID sets the ID of a volume that is being added, and returns what the user should know of it.
+// ownerOf is coordinator.PeekOwner. An owner that it misses shows at the mount.
+func (svc *Service) ownerOf(ctx context.Context, dev *device.Device) (cluster string, epoch uint64) {
+	cluster, epoch, err := coordinator.PeekOwner(ctx, dev)
+	if err != nil {
+		svc.log.Warn("a disk's owner was not read", "device", dev.Path, "error", err)
+	}
+	return cluster, epoch
+}
+
+// unseenEpochs bounds the terms that only the log of a file system knows of.
+const unseenEpochs = 1 << 20
+
+// firstEpoch returns an epoch beyond those in which this cluster has mounted dev, if the database has lost them.
+func (svc *Service) firstEpoch(ctx context.Context, dev *device.Device, past *records.VolumeHistory) uint64 {
+	cluster, epoch := svc.ownerOf(ctx, dev)
+	if cluster == "" || cluster != svc.db.InCluster() || past != nil && epoch <= past.Last.Epoch {
+		return 0
+	}
+	return epoch + unseenEpochs
+}
+
+// chooseID sets the ID and epoch of a volume that is being added, and returns what the user should know of it.
 func (svc *Service) chooseID(
 	ctx context.Context, dev *device.Device, r *records.Volume, formatted bool,
 ) (notes []string, err error) {
@@ -100,7 +127,9 @@ func (svc *Service) chooseID(
 	}
 	const own = "it is a volume of its own, without the schedules, tokens and backups of "
 	found := d.identify()
-	r.ID = found.id
+	if r.ID = found.id; r.ID != "" && !formatted {
+		r.Epoch = svc.firstEpoch(ctx, dev, found.past)
+	}
 	switch {
 	case found.notOf != "":
 		return []string{"the disk is a copy or a former disk of volume " + found.notOf + ": " + own + found.notOf}, nil

@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/device"
 )
 
@@ -49,7 +50,10 @@ func (svc *Service) replaceDisk(
 	if out.Blank, err = svc.checkReplacement(ctx, &old, dev, r); err != nil {
 		return out, err
 	}
-	if !r.Force {
+	if err := checkSectors(v, dev); err != nil {
+		return out, err
+	}
+	if !r.Force && (out.Blank || !isDiskOf(&old, dev)) {
 		if err := svc.checkDiskLost(ctx, v); err != nil {
 			return out, err
 		}
@@ -68,10 +72,42 @@ func (svc *Service) replaceDisk(
 	if old.OfflineOn(svc.name) {
 		return out, nil
 	}
-	if err := svc.start(ctx, v, r.Force); err != nil {
-		return out, fmt.Errorf("volume %s has the disk %s now, but is not online: %w", old.Name, dev.Path, err)
+	if err = svc.start(ctx, v, r.TakeOver); err == nil {
+		return out, nil
 	}
-	return out, nil
+	err = fmt.Errorf("volume %s has the disk %s now, but is not online: %w", old.Name, dev.Path, err)
+	if errors.Is(err, coordinator.ErrForeign) { // its owner was only in the log
+		return out, api.Errorf(api.Refused, "%v", err).WithHint(takeOverHint)
+	}
+	return out, err
+}
+
+const takeOverHint = "if that cluster is surely gone, repeat the command with --take-over"
+
+// isDiskOf reports whether dev is the LUN and the file system that a volume has.
+func isDiskOf(v *records.Volume, dev *device.Device) bool {
+	return v.UUID != "" && v.UUID == volumes.FileSystemID(dev) && device.SameLUN(dev.WWID, v.WWID)
+}
+
+// checkSectors refuses a device whose sectors differ from those of the old disk, if this node has that open.
+func checkSectors(v *volumes.Volume, dev *device.Device) error {
+	att, release := v.Borrow()
+	defer release()
+	if att == nil || att.Device.LogicalBlock == dev.LogicalBlock {
+		return nil
+	}
+	return api.Errorf(api.Refused, "volume %s has sectors of %d bytes, and %s has %d", v.Name(),
+		att.Device.LogicalBlock, dev.Path, dev.LogicalBlock).
+		WithHint("hosts could not read their disks: use a LUN with such sectors")
+}
+
+// checkNotForeign refuses a copy that another cluster may have mounted.
+func (svc *Service) checkNotForeign(ctx context.Context, dev *device.Device) error {
+	if cluster, _ := svc.ownerOf(ctx, dev); cluster != "" && cluster != svc.db.InCluster() {
+		return api.Errorf(api.Refused, "%s belongs to another cluster, %s, which may have it mounted",
+			dev.Path, cluster).WithHint("eject it there; or, " + takeOverHint)
+	}
+	return nil
 }
 
 // checkReplacement refuses a device that cannot take the place of a volume's disk, and reports whether it
@@ -93,7 +129,7 @@ func (svc *Service) checkReplacement(
 	switch {
 	case len(found) == 0 || r.Erase:
 		blank = true
-	case uuid != "" && uuid == old.UUID && device.SameLUN(dev.WWID, old.WWID):
+	case isDiskOf(old, dev) && !r.TakeOver:
 		return false, api.Errorf(api.Exists, "%s is the disk of volume %s already", dev.Path, old.Name).
 			WithHint("`lunarctl volume repair %s` mends its file system; --erase makes an empty one", old.Name)
 	case uuid == "" || uuid != old.UUID && svc.labelOf(ctx, dev, uuid) != old.ID:
@@ -103,6 +139,11 @@ func (svc *Service) checkReplacement(
 	// The volume's own mount ends before the device is formatted.
 	if err := dev.InUse(); err != nil && !device.SameLUN(dev.WWID, old.WWID) {
 		return false, err
+	}
+	if !blank && !r.TakeOver {
+		if err := svc.checkNotForeign(ctx, dev); err != nil {
+			return false, err
+		}
 	}
 	asNew := api.AddVolume{Name: old.Name, AllowUnfenced: r.AllowUnfenced}
 	return blank, svc.attacher.CheckFenceable(ctx, asNew, dev.Path)
@@ -130,9 +171,10 @@ func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error 
 				WithHint("%s", force)
 		}
 	}
-	if len(record.Offline) > 0 && svc.attacher.Finds(ctx, record) {
-		return api.Errorf(api.Refused, "the disk of volume %s still works, and is only offline", record.Name).
-			WithHint("%s", force)
+	// A node that has not attached the volume says nothing about its path.
+	if (len(record.Offline) > 0 || svc.failover.Participant(v) == nil) && svc.attacher.Finds(ctx, record) {
+		return api.Errorf(api.Refused, "the disk of volume %s is still there, and the volume is only offline",
+			record.Name).WithHint("`lunarctl volume show %s` says why; %s", record.Name, force)
 	}
 	for _, other := range svc.membership.Current().Others() {
 		if _, present := view.Nodes[other.Name]; present {
