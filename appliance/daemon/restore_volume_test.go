@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/setup"
 	"lunar/datapath/protocol"
 	"lunar/internal/eventually"
 )
@@ -69,8 +70,12 @@ func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
 		must(t, b.client.SetCHAP(t.Context(), iqn, api.SetCHAP{User: "u", Secret: "twelve-letters"}))
 	}), t.Context()
 	s.wantRefusal(0, api.Exists, "the identity of a.img is taken")
+	v, err := s.daemon.parts.volumes.ByName("New")
+	must(t, err)
+	_, err = s.daemon.parts.setups.Plan(ctx, v.ID, &setup.Description{SectorSize: 4096}, setup.Disks)
+	apitest.WantRefusal(t, err, api.Refused, "sectors of 4096 bytes", "New has 512")
 	must(t, s.client.UnmapLUN(ctx, iqn, 0, true))
-	_, err := s.client.Map(ctx, iqn, api.Map{Image: "Volume1/b.img"})
+	_, err = s.client.Map(ctx, iqn, api.Map{Image: "Volume1/b.img"})
 	must(t, err)
 	s.wantRefusal(0, api.Exists, "LUN 0", "taken by another image")
 	must(t, s.client.DeleteTarget(ctx, iqn, true))
@@ -201,6 +206,119 @@ func TestRestoredHooksAndSchedulesWait(t *testing.T) {
 	wantInEffect(false)
 	must(t, s.client.ApproveSetup(ctx, "New", api.ApproveSetup{Digest: done.Waiting.Digest}))
 	wantInEffect(true)
+}
+
+func TestApprovalOptions(t *testing.T) {
+	b, _ := newBackupNode(t, "a.img", "b.img")
+	ctx := t.Context()
+	v, err := b.daemon.parts.volumes.ByName("Volume1")
+	must(t, err)
+	scheduleOf := func(name, task, to string, paths ...string) records.Schedule {
+		return records.Schedule{Name: name, Task: task, To: to, Paths: paths,
+			When: "0 0 29 2 *", Zone: "UTC", Keep: "2"}
+	}
+	wait := func(hooked string, schedules ...records.Schedule) {
+		must(t, b.daemon.db.WaitingStore().Update(ctx, v.ID, func(w *records.WaitingSetup) error {
+			w.Hooks, w.Schedules = map[string]records.Hook{hooked: {Node: "gone", Before: "true"}}, schedules
+			return nil
+		}))
+	}
+	approve := func(r api.ApproveSetup, inEffect string, refusal ...string) {
+		t.Helper()
+		w, err := b.client.WaitingSetup(ctx, "Volume1")
+		must(t, err)
+		r.Digest = w.Digest
+		if err = b.client.ApproveSetup(ctx, "Volume1", r); refusal != nil {
+			apitest.WantRefusal(t, err, api.Refused, refusal...)
+		} else if w, readErr := b.client.WaitingSetup(ctx, "Volume1"); err != nil || readErr != nil || w.Digest != "" {
+			t.Fatalf("%v; waiting: %+v, %v", err, w, readErr)
+		}
+		all, err := b.daemon.db.ScheduleStore().List(ctx)
+		var names []string
+		for i := range all {
+			names = append(names, all[i].Name)
+		}
+		if slices.Sort(names); err != nil || strings.Join(names, " ") != inEffect {
+			t.Fatalf("schedules: %v, %v; want %s", names, err, inEffect)
+		}
+	}
+	wait("a.img", scheduleOf("all", api.TaskSnapshot, ""), scheduleOf("b", api.TaskSnapshot, "", "b.img"),
+		scheduleOf("far", api.TaskBackup, filepath.Join(t.TempDir(), "missing")))
+	approve(api.ApproveSetup{}, "b", "the hook of Volume1/a.img", "schedule all: it would run without a hook")
+	status, err := b.client.Status(ctx)
+	must(t, err)
+	approve(api.ApproveSetup{Node: status.Node}, "all b", "schedule far")
+	if h, err := b.daemon.parts.hooks.Hook(ctx, "Volume1", "a.img"); err != nil || h.Node != status.Node {
+		t.Errorf("%+v, %v", h, err)
+	}
+	approve(api.ApproveSetup{Force: true}, "all b far")
+
+	wait("b.img", scheduleOf("unwanted", api.TaskSnapshot, ""))
+	approve(api.ApproveSetup{Node: status.Node, Discard: true}, "all b far")
+	if h, err := b.daemon.parts.hooks.Hook(ctx, "Volume1", "b.img"); api.CodeOf(err) != api.NotFound {
+		t.Errorf("%+v, %v", h, err)
+	}
+}
+
+// b.img is deleted and made anew, a.img is reverted, and the newest point has only c.img.
+func TestRestoreVolumeTellsDisksOfOneName(t *testing.T) {
+	mapImage := func(b *testNode) {
+		_, err := b.client.Map(t.Context(), iqn, api.Map{Image: "Volume1/b.img"})
+		must(t, err)
+	}
+	s, ctx := newSavedVolume(t, mapImage), t.Context()
+	_, err := s.client.CreateSnapshot(ctx, api.CreateSnapshot{Images: []string{"Volume1/a.img"}, Name: "s"})
+	must(t, err)
+	must(t, s.client.UnmapLUN(ctx, iqn, 0, true))
+	_, err = s.client.Revert(ctx, "Volume1/a.img@s", true)
+	must(t, err)
+	_, err = s.client.Map(ctx, iqn, api.Map{Image: "Volume1/a.img"})
+	must(t, err)
+	must(t, s.client.UnmapLUN(ctx, iqn, 1, true))
+	must(t, s.client.DeleteImage(ctx, "Volume1/b.img", true))
+	s.createImages("b.img", "c.img")
+	mapImage(s.testNode)
+	part, err := s.client.RunBackup(ctx,
+		api.RunBackup{Volume: "Volume1", To: s.restore.From, Images: []string{"Volume1/c.img"}})
+	must(t, err)
+	must(t, s.client.DeleteTarget(ctx, iqn, true))
+	s.restore.DryRun = true
+	plan, err := s.client.RestoreVolume(ctx, s.restore)
+	if err != nil || len(plan.Images) != 2 || plan.Images[0].NAA == "" ||
+		!slices.Equal(plan.LeftOut, []string{"New/b.img"}) {
+		t.Fatalf("%+v, %v", plan, err)
+	}
+
+	// Without the newest setup, the one before it tells what the volume had.
+	s.flip(filepath.Join(plan.Folder, "setup-"+part.Point.Name+".json"))
+	s.wantRefusal(0, api.Failed, "the setup of point", "--skip-damaged")
+	for _, imagesOnly := range []bool{false, true} {
+		s.restore.SkipDamaged, s.restore.ImagesOnly = !imagesOnly, imagesOnly
+		plan, err = s.client.RestoreVolume(ctx, s.restore)
+		if err != nil || len(plan.Images) != 3 || (plan.Images[0].NAA == "") != imagesOnly ||
+			!strings.Contains(fmt.Sprint(plan.Warnings), part.Point.Name+" cannot be read") {
+			t.Errorf("%+v, %v", plan, err)
+		}
+	}
+}
+
+// The schedule has no option to encrypt: its folder's first run had.
+func TestRestoredVolumeStaysEncrypted(t *testing.T) {
+	b, _ := newBackupNode(t, "a.img")
+	ctx, to, key := t.Context(), t.TempDir(), filepath.Join(t.TempDir(), "key")
+	must(t, os.WriteFile(key, []byte("LUNAR_BACKUP_PASSWORD=a key of some length\n"), 0o600))
+	_, err := b.client.CreateSchedule(ctx, api.ScheduleSpec{Name: "nightly", Task: api.TaskBackup,
+		Sources: []string{"Volume1"}, When: "0 0 29 2 *", Keep: "2", To: to, EnvFile: key})
+	must(t, err)
+	_, err = b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to, EnvFile: key, Encrypt: true})
+	must(t, err)
+	_, err = b.client.AddVolume(ctx, api.AddVolume{Device: b.disk(), Name: "New", Format: "xfs"})
+	must(t, err)
+	plan, err := b.client.RestoreVolume(ctx,
+		api.RestoreVolume{Volume: "Volume1", From: to, EnvFile: key, As: "New", DryRun: true})
+	if err != nil || len(plan.Waiting.Schedules) != 1 || !plan.Waiting.Schedules[0].Encrypt {
+		t.Errorf("%+v, %v", plan, err)
+	}
 }
 
 // The targets, the hook and the schedule are still there, and only their images are gone.

@@ -38,7 +38,7 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 	}
 	done := plan
 	if !f.dryRun {
-		r.Point, r.DryRun = plan.Point, false
+		r.Volume, r.Point, r.DryRun = plan.Folder, plan.Point, false
 		err = c.withProgress(ctx, r.Volume, func() (err error) { done, err = c.client.RestoreVolume(ctx, r); return err })
 	}
 	if err == nil {
@@ -54,7 +54,7 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 		c.notice("its hooks and schedules wait for your word: lunarctl volume approve %s", done.Volume)
 	}
 	if err == nil && len(done.LeftOut) > 0 {
-		return api.Errorf(api.Failed, "the destination has no good copy of %s", strings.Join(done.LeftOut, ", "))
+		return api.Errorf(api.Failed, "folder %s has no good copy of %s", done.Folder, strings.Join(done.LeftOut, ", "))
 	}
 	return err
 }

@@ -43,7 +43,7 @@ on a volume's disk. This shows them, and asks.`
 	fl := cmd.Flags()
 	fl.BoolVar(&yes, "yes", false, "do not ask")
 	fl.StringVar(&r.Node, "node", "", "takes the place of the nodes that this cluster lacks")
-	fl.BoolVar(&r.Force, "force", false, "accept a schedule whose destination fails")
+	fl.BoolVar(&r.Force, "force", false, "accept a schedule whose destination fails, or whose hook cannot be set")
 	fl.BoolVar(&r.Discard, "discard", false, "forget them instead")
 	return cmd
 }

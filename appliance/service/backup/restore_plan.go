@@ -3,14 +3,10 @@ package backup
 import (
 	"context"
 	"errors"
-	"maps"
-	"slices"
 	"strings"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/volumes"
-	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/setup"
 )
@@ -32,6 +28,9 @@ func (r *volumeRestore) plan(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if len(r.result.LeftOut) > 0 && len(p.OtherFolders) > 0 {
+		r.warn("another folder may have what this one lacks: lunarctl backup restore %s/IMAGE", p.OtherFolders[0])
+	}
 	if r.v, err = r.svc.volumes.ByName(r.volumeName()); api.CodeOf(err) == api.NotFound {
 		return api.Errorf(api.NotFound, "there is no volume %s for the %s of images in point %s",
 			r.volumeName(), api.RoundSize(r.mostNeeded()), p.Name).
@@ -51,131 +50,43 @@ func (r *volumeRestore) plan(ctx context.Context) (err error) {
 	return err
 }
 
-// loadSetup reads the newest setup up to the point, and returns the point that has it, or "".
+// loadSetup reads the newest setup up to the point, and returns the point that has it, or "". With ImagesOnly it
+// still tells which images the volume had.
 func (r *volumeRestore) loadSetup(ctx context.Context) (from string, err error) {
 	r.setup = &setup.Description{}
-	if r.order.ImagesOnly {
-		from = r.point.SetupPoint() // it still tells which images the volume had, if it can be read
-		if d, err := r.readSetup(ctx, from); err == nil && d != nil {
-			r.setup.BackupExempt = d.BackupExempt
-			for _, im := range d.Images {
-				r.setup.Images = append(r.setup.Images, setup.Image{Path: im.Path, ID: im.ID, Thick: im.Thick})
-			}
-			return from, nil
+	for _, point := range r.point.SetupPoints() {
+		d, err := r.readSetup(ctx, point)
+		switch damaged := errors.Is(err, qcow2.ErrDamaged); {
+		case damaged && r.order.SkipDamaged, r.order.ImagesOnly && (damaged || api.CodeOf(err) == api.Invalid):
+			r.warn("the setup of point %s cannot be read: images that only it lists may be missing", point)
+			continue
+		case damaged:
+			return "", api.Errorf(api.Failed, "the setup of point %s cannot be restored: %v", point, err).
+				WithHint("--skip-damaged takes the setup of an earlier point, if there is one; or %s", imagesOnlyHint)
+		case err != nil:
+			return "", err
+		case r.order.ImagesOnly:
+			r.setup.Images, r.setup.BackupExempt = d.Images, d.BackupExempt
+			return point, nil
+		case point != r.point.Name:
+			r.warn("point %s holds no usable setup: that of point %s is used", r.point.Name, point)
 		}
-		return "", nil
+		r.setup, r.parts = d, setup.AllButSecrets|setup.Secrets
+		return point, nil
 	}
-	switch from = r.point.SetupPoint(); from {
-	case "":
+	if !r.order.ImagesOnly {
 		r.warn("point %s holds no setup: the images come back thin, as new disks, and without targets", r.point.Name)
-		return "", nil
-	case r.point.Name:
-	default:
-		r.warn("point %s holds no setup: that of point %s is used", r.point.Name, from)
 	}
-	r.parts = setup.AllButSecrets | setup.Secrets
-	r.setup, err = r.readSetup(ctx, from)
-	return from, err
+	return "", nil
 }
 
-// readSetup returns the setup of a point, or nil if it has none.
+// readSetup returns the setup of a point, which is empty if it has none. Damage is qcow2.ErrDamaged.
 func (r *volumeRestore) readSetup(ctx context.Context, point string) (*setup.Description, error) {
-	if point == "" {
-		return nil, nil
-	}
 	data, err := r.point.Setup(ctx, point)
-	if errors.Is(err, qcow2.ErrDamaged) {
-		hint := imagesOnlyHint
-		if previous := r.point.Previous(point); previous != "" {
-			hint = "try --point " + previous + "; or " + hint
-		}
-		return nil, api.Errorf(api.Failed, "the setup of point %s cannot be restored: %v", point, err).
-			WithHint("%s", hint)
-	}
 	if err != nil || data == nil {
-		return nil, err
+		return &setup.Description{}, err
 	}
 	return setup.Decode(data)
-}
-
-// chooseCopies finds a copy of each image, and takes those without one out of the setup.
-func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) error {
-	var listed []archive.Image
-	described := map[string]setup.Image{}
-	for _, im := range r.setup.Images {
-		listed, described[im.Path] = append(listed, archive.Image{Path: im.Path, LiveID: im.ID}), im
-	}
-	copies, err := r.point.Copies(listed, setupPoint)
-	if err != nil {
-		return err
-	}
-	for _, im := range listed {
-		switch {
-		case copies[im.Path] != nil:
-		case slices.Contains(r.setup.BackupExempt, im.Path):
-			r.warn("%s is not restored: it was exempt from backups", im.Path)
-		default:
-			r.result.LeftOut = append(r.result.LeftOut, r.volumeName()+"/"+im.Path)
-		}
-	}
-	if err := r.avoidDamage(copies); err != nil {
-		return err
-	}
-	maps.DeleteFunc(r.setup.Hooks, func(path string, _ records.Hook) bool { return copies[path] == nil })
-	r.setup.BackupExempt = slices.DeleteFunc(r.setup.BackupExempt, func(p string) bool { return copies[p] == nil })
-	r.setup.Images = nil
-	earlier := map[string]*setup.Description{}
-	for _, path := range slices.Sorted(maps.Keys(copies)) {
-		c, im := copies[path], described[path]
-		if im.Path = path; im.IdentityUnread {
-			if im.NAA, im.Serial, err = r.identityAt(ctx, c, earlier); err != nil {
-				return err
-			}
-		}
-		r.copies, r.setup.Images = append(r.copies, c), append(r.setup.Images, im)
-		r.result.Images = append(r.result.Images, api.RestoredImage{Image: r.volumeName() + "/" + path,
-			Point: c.Point, Size: c.Size, Thick: im.Thick, NAA: im.NAA, Serial: im.Serial})
-	}
-	return nil
-}
-
-// avoidDamage refuses a copy that is known to be damaged, or on request takes an earlier one or none.
-func (r *volumeRestore) avoidDamage(copies map[string]*archive.Copy) error {
-	for _, path := range slices.Sorted(maps.Keys(copies)) {
-		c := copies[path]
-		if !r.point.Damaged(c) {
-			continue
-		}
-		if !r.order.SkipDamaged {
-			e := damagedCopyError(c, r.order.From, errors.New("it is known to be damaged, or to lack a file"))
-			return api.Errorf(e.Code, "%s", e.Message).
-				WithHint("%s; --skip-damaged takes the newest good copy of each such image, if it has one", e.Hint)
-		}
-		if copies[path] = r.point.EarlierGood(c); copies[path] != nil {
-			r.warn("%s is damaged in point %s, and comes from point %s", path, c.Point, copies[path].Point)
-			continue
-		}
-		delete(copies, path)
-		r.result.LeftOut = append(r.result.LeftOut, r.volumeName()+"/"+path)
-	}
-	return nil
-}
-
-// identityAt returns the identity that an image has in the setup of its copy's own point.
-func (r *volumeRestore) identityAt(
-	ctx context.Context, c *archive.Copy, read map[string]*setup.Description,
-) (naa, serial string, err error) {
-	d, known := read[c.Point]
-	if !known {
-		d, err = r.readSetup(ctx, c.Point)
-		read[c.Point] = d
-	}
-	if d != nil {
-		if i := slices.IndexFunc(d.Images, func(im setup.Image) bool { return im.Path == c.Path }); i >= 0 {
-			return d.Images[i].NAA, d.Images[i].Serial, nil
-		}
-	}
-	return "", "", err
 }
 
 func (r *volumeRestore) mostNeeded() (bytes int64) {

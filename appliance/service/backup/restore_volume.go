@@ -39,6 +39,8 @@ type volumeRestore struct {
 	setup  *setup.Description // with just the images that are restored
 	copies []*archive.Copy    // of setup.Images, and of result.Images
 	result api.VolumeRestore
+
+	earlier map[string]map[string]setup.Image // by point and path, of the setups that were read for an identity
 }
 
 // RestoreVolume implements server.BackupPoints. Like RestoreBackup, it needs only the destination.
@@ -49,9 +51,13 @@ func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) 
 	}
 	ctx, job := svc.jobs.Start(ctx, "backup.restore", order.Volume, 0)
 	defer svc.jobs.End(job)
+	var ownID string
+	if v, err := svc.volumes.ByName(order.Volume); err == nil {
+		ownID = v.ID
+	}
 	err = svc.withDestination(ctx, order.From, order.EnvFile, order.TimeoutNS,
 		func(ctx context.Context, s destination.Store) error {
-			return archive.WithVolumePoint(ctx, s, order.Volume, order.Point, func(p *archive.VolumePoint) error {
+			restore := func(p *archive.VolumePoint) error {
 				r := &volumeRestore{svc: svc, order: order, point: p, job: job}
 				err := r.plan(ctx)
 				if err == nil && !order.DryRun {
@@ -59,7 +65,8 @@ func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) 
 				}
 				out = r.result
 				return err
-			})
+			}
+			return archive.WithVolumePoint(ctx, s, order.Volume, ownID, order.Point, restore)
 		})
 	return out, err
 }

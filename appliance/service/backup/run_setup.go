@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/setup"
 )
@@ -32,8 +34,22 @@ func (r *backupRun) writeSetup(ctx context.Context, p *archive.Point, l volumeLi
 		for i := range d.Images {
 			d.Images[i].Path = archive.StoredPath(d.Images[i].Path)
 		}
+		r.markEncrypted(d.Schedules)
 		return d.Encode()
 	})
+}
+
+// markEncrypted sets Encrypt in the schedules that encrypt only because the run's folder does. After a restore
+// they write into a new one.
+func (r *backupRun) markEncrypted(schedules []records.Schedule) {
+	if !r.writer.Encrypted() || r.options.Compresses() { // restic does both by itself
+		return
+	}
+	for i := range schedules {
+		if s := &schedules[i]; s.Task == api.TaskBackup && SnapshotPrefix(s.To, s.EnvFile) == r.snapshotPrefix() {
+			s.Encrypt = true
+		}
+	}
 }
 
 // noteLostSetup makes the run incomplete if its own point lacks the setup. The images are saved anyway.

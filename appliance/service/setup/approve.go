@@ -123,7 +123,7 @@ func (a *Approver) ApproveSetup(ctx context.Context, volume string, r api.Approv
 	if len(failures) > 0 {
 		return api.Errorf(api.Refused, "these go on waiting: %s", strings.Join(failures, "; ")).
 			WithHint("correct that, and run `lunarctl volume approve %s` again; --node replaces an unknown node, "+
-				"--force accepts a failing destination, --discard forgets what is left", volume)
+				"--force accepts a failing destination or a missing hook, --discard forgets what is left", volume)
 	}
 	return operation.APIError(err)
 }
@@ -138,6 +138,7 @@ func (a *Approver) approve(
 		return cmp.Or(r.Node, name)
 	}
 	done.Hooks = map[string]records.Hook{}
+	var unhooked []string // the paths of the images whose hooks go on waiting
 	for _, h := range describeWaiting(volume, w).Hooks {
 		path := strings.TrimPrefix(h.Image, volume+"/")
 		_, err := a.Hooks.Hook(ctx, volume, path) // one that was set meanwhile stays
@@ -146,11 +147,16 @@ func (a *Approver) approve(
 		}
 		if err != nil {
 			failures = append(failures, fmt.Sprintf("the hook of %s: %v", h.Image, err))
+			unhooked = append(unhooked, path)
 			continue
 		}
 		done.Hooks[path] = w.Hooks[path]
 	}
 	for _, s := range w.Schedules {
+		if !r.Force && runsHookOf(&s, unhooked) {
+			failures = append(failures, fmt.Sprintf("schedule %s: it would run without a hook", s.Name))
+			continue
+		}
 		s.VolumeID, s.Node = volumeID, nodeFor(s.Node)
 		if err := a.Schedules.Adopt(ctx, s, r.Force); err != nil {
 			failures = append(failures, fmt.Sprintf("schedule %s: %v", s.Name, err))
@@ -166,4 +172,15 @@ func (a *Approver) approve(
 		done.Tokens = append(done.Tokens, t)
 	}
 	return done, failures
+}
+
+// runsHookOf reports whether a schedule runs the hook of an image at one of the paths.
+func runsHookOf(s *records.Schedule, paths []string) bool {
+	if s.NoHooks || s.Task != api.TaskSnapshot && s.Task != api.TaskBackup {
+		return false
+	}
+	return slices.ContainsFunc(paths, func(path string) bool {
+		covers := func(source string) bool { return strings.HasPrefix(path+"/", source+"/") }
+		return len(s.Paths) == 0 || slices.ContainsFunc(s.Paths, covers)
+	})
 }

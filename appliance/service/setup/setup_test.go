@@ -86,6 +86,7 @@ func TestMergeTarget(t *testing.T) {
 		"serial taken":   {func(t *records.Target) { t.LUNs[0].Serial = "sx" }, "identity of a.img is taken"},
 		"another disk":   {func(t *records.Target) { t.LUNs[0].VolumeID = "v" }, "maps that name as naa.y"},
 		"without CHAP":   {func(t *records.Target) { t.CHAP = nil }, "lacks the CHAP"},
+		"another user":   {func(t *records.Target) { t.CHAP = &records.CHAP{User: "other"} }, `CHAP user "other"`},
 		"open to all":    {func(t *records.Target) { t.Restricted, t.Allow = false, nil }, "every initiator"},
 		"a further host": {func(t *records.Target) { t.Allow = []string{host1, host2} }, "also admits " + host2},
 	} {

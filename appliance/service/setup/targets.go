@@ -94,6 +94,9 @@ func checkNoWider(t, saved *records.Target) error {
 	case saved.CHAP != nil && t.CHAP == nil:
 		return api.Errorf(api.Exists, "there is a target %s already, and it lacks the CHAP that it had", t.Name).
 			WithHint("set that first: lunarctl target chap %s", t.Name)
+	case saved.CHAP != nil && t.CHAP.User != saved.CHAP.User:
+		return api.Errorf(api.Exists, "there is a target %s already, with the CHAP user %q", t.Name, t.CHAP.User).
+			WithHint("set the one that it had first: lunarctl target chap %s --user %q", t.Name, saved.CHAP.User)
 	case saved.Restricted && !t.Restricted:
 		return api.Errorf(api.Exists, "there is a target %s already, and it admits every initiator", t.Name).
 			WithHint("restrict it first: lunarctl target allow %s INITIATOR", t.Name)

@@ -83,20 +83,46 @@ type VolumePoint struct {
 	dead    map[string]bool
 }
 
-// WithVolumePoint calls use with the newest point whose name or date starts with point. It repeats a call
-// that a concurrent Prune has made fail, with the same point.
+// choosePoint returns the newest point of one folder whose name or date starts with given. A folder of the
+// name may be anybody's, so of several with such a point only that of the volume with ownID is taken.
+func choosePoint(all []*Catalog, volume, ownID, given string) (*Catalog, *Point, error) {
+	var fitting, own []*Catalog
+	var choices []string
+	anyPoint := func(*Point) bool { return true }
+	for _, c := range all {
+		if _, p := newestPoint([]*Catalog{c}, given, anyPoint); p != nil {
+			fitting, choices = append(fitting, c), append(choices, c.folder+" has "+p.Name)
+			if ownID != "" && strings.HasSuffix(c.folder, "-"+ownID) {
+				own = append(own, c)
+			}
+		}
+	}
+	switch {
+	case len(all) == 0:
+		return nil, nil, errNoVolume(volume)
+	case len(fitting) == 0:
+		return nil, nil, api.Errorf(api.NotFound, "the destination has no %s of volume %s",
+			strings.TrimSpace("restore point "+given), volume).
+			WithHint("`lunarctl backup points --from DESTINATION` shows what it has; their times are in UTC")
+	case len(own) == 1:
+		fitting = own
+	case len(fitting) > 1:
+		return nil, nil, api.Errorf(api.Refused, "several folders have points of a volume %s: %s",
+			volume, strings.Join(choices, ", ")).WithHint("write the folder that you mean in place of the volume")
+	}
+	c, p := newestPoint(fitting, given, anyPoint)
+	return c, p, nil
+}
+
+// WithVolumePoint calls use with the newest point whose name or date starts with point. ownID is that of the
+// cluster's volume of the name, or "". It repeats a call that a concurrent Prune has made fail, with the same point.
 func WithVolumePoint(
-	ctx context.Context, s destination.Store, volume, point string, use func(*VolumePoint) error,
+	ctx context.Context, s destination.Store, volume, ownID, point string, use func(*VolumePoint) error,
 ) error {
 	return withCatalogs(ctx, s, volume, func(all []*Catalog) error {
-		if len(all) == 0 {
-			return errNoVolume(volume)
-		}
-		c, p := newestPoint(all, point, func(*Point) bool { return true })
-		if p == nil {
-			return api.Errorf(api.NotFound, "the destination has no %s of volume %s",
-				strings.TrimSpace("restore point "+point), volume).
-				WithHint("`lunarctl backup points --from DESTINATION` shows what it has; their times are in UTC")
+		c, p, err := choosePoint(all, volume, ownID, point)
+		if err != nil {
+			return err
 		}
 		point = p.Name
 		v := &VolumePoint{Volume: c.Volume, Folder: c.folder, Name: p.Name, Taken: p.Taken,
@@ -115,22 +141,14 @@ func WithVolumePoint(
 	})
 }
 
-// SetupPoint returns the newest point up to this one that was written with a setup, or "".
-func (v *VolumePoint) SetupPoint() string {
+// SetupPoints returns the points up to this one that were written with a setup, the newest first.
+func (v *VolumePoint) SetupPoints() (names []string) {
 	for _, p := range v.points {
 		if p.HasSetup || len(v.catalog.byName[setupFileOf(p.Name)]) > 0 {
-			return p.Name
+			names = append(names, p.Name)
 		}
 	}
-	return ""
-}
-
-// Previous returns the name of the point before the named one, or "".
-func (v *VolumePoint) Previous(point string) string {
-	if i := v.indexOf(point); i+1 < len(v.points) {
-		return v.points[i+1].Name
-	}
-	return ""
+	return names
 }
 
 // indexOf returns the place of a point in v.points, or their number.
@@ -149,73 +167,91 @@ func (v *VolumePoint) Setup(ctx context.Context, point string) ([]byte, error) {
 }
 
 // Copies returns the newest copy of each image that the volume had, by its path then. listed has the Path and
-// LiveID of the images in the setup of setupPoint. What that cannot know is added: the images of this point,
-// and those of each series' newest point if that is later than setupPoint, which may be empty.
+// LiveID of the images in the setup of setupPoint, which may be empty. What that cannot know is added: the
+// images of this point, and those of each series' newest point if that is later, under their names there.
+//
+// A rename keeps an image's ID, and a revert its path. So does a new image of a deleted one's name, which is
+// why a copy with the ID counts first, however old it is.
 func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Copy, error) {
-	choice := copyChoice{pathOf: map[uint64]string{}, isListed: map[string]bool{}, found: map[string]*Copy{},
-		seenIDs: map[uint64]bool{}}
-	for _, im := range listed {
-		if choice.isListed[im.Path] = true; im.LiveID != 0 {
-			choice.pathOf[im.LiveID] = im.Path
+	wanted := wantedImages{pathOf: map[uint64]string{}, paths: map[string]bool{}}
+	seenSeries := map[string]bool{}
+	for _, p := range v.points[:v.indexOf(setupPoint)] {
+		if !seenSeries[p.Series] {
+			wanted.add(p.Images)
 		}
-	}
-	seenSeries, setupAt := map[string]bool{}, v.indexOf(setupPoint)
-	for at, p := range v.points {
-		addsImages := at == 0 || at < setupAt && !seenSeries[p.Series]
 		seenSeries[p.Series] = true
-		choice.takeFrom(v, p, addsImages)
 	}
-	for _, c := range choice.found {
+	wanted.add(listed)
+	wanted.add(v.points[0].Images)
+
+	found := map[string]*Copy{}
+	byPath := func(p *Point, im Image) string {
+		if wanted.paths[im.Path] && wanted.pathOf[im.LiveID] == "" && (p == v.points[0] || !im.Displaced) {
+			return im.Path
+		}
+		return ""
+	}
+	v.takeCopies(found, func(p *Point, im Image) string {
+		if im.LiveID == 0 {
+			return byPath(p, im)
+		}
+		return wanted.pathOf[im.LiveID]
+	})
+	v.takeCopies(found, byPath)
+	for _, c := range found {
 		if err := c.checkUnambiguous(); err != nil {
 			return nil, err
 		}
 	}
-	return choice.found, nil
+	return found, nil
 }
 
-// copyChoice is one call of Copies.
-type copyChoice struct {
-	pathOf   map[uint64]string // of the listed images
-	isListed map[string]bool
-	found    map[string]*Copy
-	seenIDs  map[uint64]bool // of the copies that were found
-}
-
-// takeFrom takes a point's copies of the images that have none yet. A rename keeps an image's ID, and a
-// revert its path; the ID counts first.
-func (ch *copyChoice) takeFrom(v *VolumePoint, p *Point, addsImages bool) {
-	take := func(path string, i int) {
-		if id := p.Images[i].LiveID; ch.found[path] == nil {
-			ch.found[path], ch.seenIDs[id] = v.catalog.copyOf(v.store, p, i), id != 0
-		}
-	}
-	for i, im := range p.Images {
-		if path, known := ch.pathOf[im.LiveID]; known {
-			take(path, i)
-		}
-	}
-	for i, im := range p.Images {
-		_, known := ch.pathOf[im.LiveID]
-		if !known && !ch.seenIDs[im.LiveID] && (addsImages || ch.isListed[im.Path] && !im.Displaced) {
-			take(im.Path, i)
+// takeCopies adds the newest copy for each path that found lacks. pathFor returns a copy's path, or "".
+func (v *VolumePoint) takeCopies(found map[string]*Copy, pathFor func(*Point, Image) string) {
+	takenIDs := map[uint64]bool{}
+	for _, p := range v.points {
+		for i, im := range p.Images {
+			if path := pathFor(p, im); path != "" && found[path] == nil && !takenIDs[im.LiveID] {
+				found[path], takenIDs[im.LiveID] = v.catalog.copyOf(v.store, p, i), im.LiveID != 0
+			}
 		}
 	}
 }
 
-// EarlierGood returns the newest copy of c's image before c that is not known to be damaged, or nil.
-func (v *VolumePoint) EarlierGood(c *Copy) *Copy {
-	sameFile := func(im Image) bool { return c.LiveID != 0 && im.LiveID == c.LiveID }
-	samePath := func(im Image) bool { return im.Path == c.Path && !im.Displaced }
-	for _, p := range v.points[v.indexOf(c.Point)+1:] {
-		i := slices.IndexFunc(p.Images, sameFile)
-		if i < 0 {
-			i = slices.IndexFunc(p.Images, samePath)
-		}
-		if i < 0 {
+// wantedImages has the images that a volume had.
+type wantedImages struct {
+	pathOf map[uint64]string
+	paths  map[string]bool
+}
+
+// add adds the images of an earlier time than the last call's, unless their ID or their path is known.
+func (w wantedImages) add(images []Image) {
+	for _, im := range images {
+		if w.paths[im.Path] || w.pathOf[im.LiveID] != "" {
 			continue
 		}
-		if earlier := v.catalog.copyOf(v.store, p, i); !v.Damaged(earlier) && !earlier.ambiguous {
-			return earlier
+		if w.paths[im.Path] = true; im.LiveID != 0 {
+			w.pathOf[im.LiveID] = im.Path
+		}
+	}
+}
+
+// EarlierGood returns the newest copy of c's image before c that is not known to be damaged, or nil. inUse has
+// the IDs of the volume's images, so that the copy of one that had c's path is not taken.
+func (v *VolumePoint) EarlierGood(c *Copy, inUse map[uint64]bool) *Copy {
+	sameFile := func(im Image) bool { return c.LiveID != 0 && im.LiveID == c.LiveID }
+	samePath := func(im Image) bool {
+		return im.Path == c.Path && !im.Displaced && (im.LiveID == 0 || !inUse[im.LiveID])
+	}
+	for _, same := range []func(Image) bool{sameFile, samePath} {
+		for _, p := range v.points[v.indexOf(c.Point)+1:] {
+			i := slices.IndexFunc(p.Images, same)
+			if i < 0 {
+				continue
+			}
+			if earlier := v.catalog.copyOf(v.store, p, i); !v.Damaged(earlier) && !earlier.ambiguous {
+				return earlier
+			}
 		}
 	}
 	return nil

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/backup/retention"
 )
@@ -37,8 +39,8 @@ func (m *modelImage) runWithSetup() string {
 func (m *modelImage) setupOf(point string) (setup []byte, err error) {
 	s := m.open()
 	defer s.Close()
-	err = WithVolumePoint(m.t.Context(), s, "V", point, func(v *VolumePoint) (err error) {
-		setup, err = v.Setup(m.t.Context(), v.SetupPoint())
+	err = WithVolumePoint(m.t.Context(), s, "V", "", point, func(v *VolumePoint) (err error) {
+		setup, err = v.Setup(m.t.Context(), v.SetupPoints()[0])
 		return err
 	})
 	return setup, err
@@ -111,6 +113,10 @@ func TestCopiesOfAVolume(t *testing.T) {
 		"swapped names":   {[]string{"x c:3", "y a:1 b:2"}, "a:2 b:1 c:3", "0", "a=1/b b=1/a c=0/c"},
 		"a reverted one":  {[]string{"x c:3", "y a:1"}, "a:4 c:3", "0", "a=1/a c=0/c"},
 		"a reused name":   {[]string{"x c:3", "y a:1"}, "a:4 b:1 c:3", "0", "b=1/a c=0/c"},
+		"a freed name":    {[]string{"x c:3", "y a:9", "z x:4"}, "a:4 c:3", "0", "a=2/x c=0/c"},
+		"reused later":    {[]string{"x old:1 db:2", "x db:1"}, "db:1", "1", "db=0/db old=0/old"},
+		"reverted later":  {[]string{"x a:2", "x a:1"}, "a:1", "1", "a=0/a"},
+		"an unknown ID":   {[]string{"x a:0", "x a:1"}, "a:1", "0", "a=0/a"},
 		"no setup":        {[]string{"x a:1", "y b:2 old:1", "x gone:3"}, "", "", "a=0/a b=1/b"},
 		"an older setup":  {[]string{"x n:4", "y m:5", "x a:1", "z gone:3"}, "a:1", "2", "a=2/a m=1/m n=0/n"},
 	} {
@@ -136,9 +142,32 @@ func TestEarlierGoodCopy(t *testing.T) {
 		p := &Point{Name: fmt.Sprint(i), Images: imagesOf(images)}
 		p.Images[0].File, v.points = p.Name, append(v.points, p)
 	}
-	if c := v.EarlierGood(v.catalog.copyOf(nil, v.points[0], 0)); c == nil || c.Point != "3" || c.Path != "old" {
+	if c := v.EarlierGood(v.catalog.copyOf(nil, v.points[0], 0), nil); c == nil || c.Point != "3" || c.Path != "old" {
 		t.Errorf("%+v", c)
 	}
+
+	v.points = []*Point{{Name: "0", Images: imagesOf("a:4 b:1")}, {Name: "1", Images: imagesOf("a:1")}}
+	damaged := v.catalog.copyOf(nil, v.points[0], 0)
+	if c := v.EarlierGood(damaged, map[uint64]bool{1: true, 4: true}); c != nil {
+		t.Errorf("a gets the data of b: %+v", c)
+	}
+	if v.EarlierGood(damaged, map[uint64]bool{4: true}) == nil {
+		t.Error("the copy from before a revert is not taken")
+	}
+}
+
+func TestFolderOfAVolumeRestore(t *testing.T) {
+	all := []*Catalog{
+		{folder: "V-a", Points: []*Point{{Name: "20260130-100000", Taken: time.Unix(1, 0)}}},
+		{folder: "V-b", Points: []*Point{{Name: "20260131-100000", Taken: time.Unix(2, 0)}}},
+	}
+	for _, c := range [][3]string{{"a", "", "V-a"}, {"a", "2026-01-31", "V-b"}, {"c", "2026-01-30", "V-a"}} {
+		if got, _, err := choosePoint(all, "V", c[0], c[1]); err != nil || got.folder != c[2] {
+			t.Errorf("%q: %+v, %v", c, got, err)
+		}
+	}
+	_, _, err := choosePoint(all, "V", "c", "")
+	apitest.WantRefusal(t, err, api.Refused, "V-a has 20260130-100000", "V-b has")
 }
 
 func TestNewestPointOfTwoFolders(t *testing.T) {

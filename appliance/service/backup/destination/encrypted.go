@@ -182,7 +182,7 @@ func (s *encryptingStore) explain(name string, err error) error {
 // admit refuses a folder that cannot be written with these options. It changes nothing there.
 func (s *encryptingStore) admit(ctx context.Context, folder string) error {
 	if s.options.Encrypt && !s.Encrypts(folder) {
-		if len(s.storedIn(folder, func(e Entry) bool { return e.isPlainCatalog() || e.matches(imagePattern) })) > 0 {
+		if s.hasPlainBackups(folder) {
 			return api.Errorf(api.Refused, "folder %s at destination %s has backups that are not encrypted",
 				folder, s.options.Location).
 				WithHint("send encrypted backups to a new destination, and delete this one when it has aged out")
@@ -193,8 +193,36 @@ func (s *encryptingStore) admit(ctx context.Context, folder string) error {
 	return err
 }
 
+func (s *encryptingStore) hasPlainBackups(folder string) bool {
+	return len(s.storedIn(folder, func(e Entry) bool { return e.isPlainCatalog() || e.matches(imagePattern) })) > 0
+}
+
+// inheritEncryption encrypts a new folder beside an encrypted one of its volume's name: a volume that was
+// restored in a new cluster has a new ID, and its runs may lack the option.
+func (s *encryptingStore) inheritEncryption(folder string) error {
+	if s.Encrypts(folder) || s.hasPlainBackups(folder) {
+		return nil
+	}
+	nameOf := func(folder string) string { return folder[:strings.LastIndex(folder, "-")+1] }
+	for other := range s.keys {
+		if nameOf(other) == "" || nameOf(other) != nameOf(folder) {
+			continue
+		}
+		if _, err := passwordOf(s.options); err != nil {
+			return api.Errorf(api.Refused, "folder %s is encrypted, so %s has to be: %v", other, folder, err).
+				WithHint("set %s on every node, or send plain backups to another destination", passwordVariable)
+		}
+		s.keys[folder] = nil
+		break
+	}
+	return nil
+}
+
 // Claim implements Store.
 func (s *encryptingStore) Claim(ctx context.Context, folder string) error {
+	if err := s.inheritEncryption(folder); err != nil {
+		return err
+	}
 	if err := s.admit(ctx, folder); err != nil {
 		return err
 	}
