@@ -48,7 +48,7 @@ func (c *folderCleanup) execute(ctx context.Context, kind string) (_ api.BackupD
 		folders, err = archive.Folders(ctx, store)
 	}
 	unreachable := err
-	if err = c.findFolder(folders); unreachable != nil && (err != nil || !c.order.All || !c.order.Force) {
+	if err = c.findFolder(folders); unreachable != nil && (err != nil || !c.mayGiveUp(unreachable)) {
 		err = unreachable
 	}
 	if err == nil {
@@ -63,6 +63,11 @@ func (c *folderCleanup) execute(ctx context.Context, kind string) (_ api.BackupD
 		c.record(ctx, kind, err)
 	}
 	return c.result, withShellNote(operation.APIError(err), c.options)
+}
+
+// mayGiveUp reports whether the order goes on at a destination that has failed so.
+func (c *folderCleanup) mayGiveUp(unreachable error) bool {
+	return c.order.All && c.order.Force && destination.MayBeLost(unreachable)
 }
 
 func (c *folderCleanup) record(ctx context.Context, kind string, err error) {
@@ -136,15 +141,15 @@ func (c *folderCleanup) open(ctx context.Context, store destination.Store) error
 	if err != nil {
 		return err
 	}
-	by.ReadOnly, by.LostCatalog = c.order.DryRun, c.order.All && c.order.Force
+	by.Folder, by.ReadOnly, by.LostCatalog = c.folder.Name, c.order.DryRun, c.order.All && c.order.Force
 	w, err := by.OpenWriter(ctx, store, c.folder.VolumeID, c.folder.Volume, false)
 	if err != nil {
 		return err
 	}
 	if c.writer, c.result.Warnings = w, takeOverWarnings(w); c.live != nil {
-		w.Gone = c.live.goneFunc()
+		c.live.inform(w)
 	}
-	if c.run == nil {
+	if c.run == nil || c.folder.Spare {
 		return nil
 	}
 	c.run.writer = w
@@ -162,15 +167,21 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 	if err := c.checkDeletion(plan); err != nil {
 		return err
 	}
+	orphans := c.announceOrphans()
 	if c.order.DryRun {
 		c.report(plan)
+		c.result.Freed += orphans
 		return nil
 	}
 	done, err := c.writer.Clean(ctx, c.selection)
 	c.report(done)
+	var unfreed error
+	if err == nil || api.CodeOf(err) == api.Full {
+		unfreed = destination.Compact(ctx, store)
+	}
 	switch {
 	case errors.Is(err, qcow2.ErrDamaged):
-		if c.live != nil {
+		if c.live != nil && !c.folder.Spare {
 			c.run.reportDamage(ctx, *c.live)
 		}
 		return api.Errorf(api.Failed, "at destination %s, %v", c.order.From, err).
@@ -189,9 +200,26 @@ func (c *folderCleanup) clean(ctx context.Context, store destination.Store) erro
 			return err
 		}
 	}
-	c.tidyVolume(ctx)
-	c.svc.pointsSeen(ctx, c.folder.VolumeID, c.options, c.writer.DescribePoints())
+	if c.result.Freed += orphans; !c.folder.Spare {
+		c.tidyVolume(ctx)
+		c.svc.pointsSeen(ctx, c.folder.VolumeID, c.options, c.writer.DescribePoints())
+	}
+	if unfreed != nil {
+		return api.Errorf(api.CodeOf(unfreed), "%d points were removed or trimmed, but the space is not freed: %v",
+			len(done.Points), unfreed).WithHint("when that is mended, run `restic prune` on the repository")
+	}
 	return nil
+}
+
+// announceOrphans warns of the files that go with a lost catalog, and returns their length.
+func (c *folderCleanup) announceOrphans() int64 {
+	if !c.writer.CatalogLost {
+		return 0
+	}
+	files, length := c.writer.Orphans()
+	c.warn("the folder's catalog is lost",
+		fmt.Errorf("all its %d files of images go, which qemu-img may still restore", files))
+	return length
 }
 
 func (c *folderCleanup) report(r archive.CopyRemoval) {
@@ -253,18 +281,18 @@ func (c *folderCleanup) tidyVolume(ctx context.Context) {
 	}
 }
 
-// resolveAlerts resolves all alerts about the volume's backups at the destination, and returns their number.
-func (c *folderCleanup) resolveAlerts(ctx context.Context) (n int) {
+// alertKeys returns the keys of all alerts about the volume's backups at the destination.
+func (c *folderCleanup) alertKeys(ctx context.Context) []string {
 	keys, err := c.svc.alerts.Keys(ctx)
 	c.warn("its alerts may stay", err)
 	subject := subjectID(c.folder.VolumeID, c.options)
-	for _, key := range keys {
-		if strings.Contains(key, subject) {
-			c.svc.alerts.Resolve(ctx, key)
-			n++
-		}
+	return slices.DeleteFunc(keys, func(key string) bool { return !strings.Contains(key, subject) })
+}
+
+func (c *folderCleanup) resolveAlerts(ctx context.Context) {
+	for _, key := range c.alertKeys(ctx) {
+		c.svc.alerts.Resolve(ctx, key)
 	}
-	return n
 }
 
 // giveUpUnseen gives up a destination that lacks the volume's folder, or cannot be reached. It may be a disk
@@ -278,10 +306,11 @@ func (c *folderCleanup) giveUpUnseen(ctx context.Context, unreachable error) err
 	if err != nil {
 		return err
 	}
+	if len(c.alertKeys(ctx))+len(live.snapshots) == 0 {
+		return cmp.Or(unreachable, nothing)
+	}
 	if !c.order.DryRun {
-		if c.resolveAlerts(ctx)+len(live.snapshots) == 0 {
-			return cmp.Or(unreachable, nothing)
-		}
+		c.resolveAlerts(ctx)
 		c.run.writer = &archive.Writer{Catalog: &archive.Catalog{}}
 		c.svc.pointsSeen(ctx, c.folder.VolumeID, c.options, nil)
 		err = c.run.deleteOldSnapshots(ctx, live)

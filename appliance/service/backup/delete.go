@@ -93,7 +93,7 @@ func (r *backupRun) makeRoom(ctx context.Context, store destination.Store) (free
 	if _, err := r.openArchive(ctx, store); err != nil {
 		return false, err
 	}
-	r.writer.Gone = live.goneFunc()
+	live.inform(r.writer)
 	expiry := archive.Cleanup{Series: []string{r.order.Series}, Keep: &r.policy, Zone: r.zone}
 	if len(r.writer.Plan(expiry).Points) == 0 {
 		return false, nil
@@ -101,6 +101,9 @@ func (r *backupRun) makeRoom(ctx context.Context, store destination.Store) (free
 	done, err := r.writer.Clean(ctx, expiry)
 	if r.result.Expired = done.Dropped; api.CodeOf(err) == api.Full {
 		err = nil
+	}
+	if err == nil {
+		r.warn("the space of expired points is not freed yet", destination.Compact(ctx, store))
 	}
 	r.reportDamage(ctx, live)
 	return done.Length > 0, err

@@ -345,7 +345,7 @@ func (r *backupRun) expire(ctx context.Context, p *archive.Point) error {
 		return err
 	}
 	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx, live))
-	r.writer.Gone = live.goneFunc()
+	live.inform(r.writer)
 	expired, err := r.writer.Prune(ctx, p.Series, r.policy, r.zone)
 	r.result.Expired = append(r.result.Expired, expired...)
 	r.result.Spared = r.fullNames(r.writer.Spared)

@@ -35,6 +35,13 @@ func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error)
 // hasSnapshotOf reports whether the volume still has what im is a copy of.
 func (l volumeListing) hasSnapshotOf(im *archive.Image) bool { return l.byID[im.SnapshotID].Name != "" }
 
+// inform tells a Writer which images exist.
+func (l volumeListing) inform(w *archive.Writer) {
+	gone := l.goneFunc()
+	w.Gone = gone
+	w.MayLive = func(id uint64) bool { return !gone(&archive.Image{LiveID: id, Displaced: true}) }
+}
+
 // goneFunc returns whether the volume lacks the image of a copy. One that cannot be read has no ID, and
 // may be any image under a new name, so then none counts as gone.
 func (l volumeListing) goneFunc() func(*archive.Image) bool {

@@ -46,24 +46,17 @@ func (w *Writer) Clean(ctx context.Context, c Cleanup) (CopyRemoval, error) {
 			err = w.cleanOnce(ctx, c)
 		}
 		if errors.Is(err, qcow2.ErrDamaged) {
-			if c.Keep != nil { // an earlier round has stored the expiry
-				w.undoExpiry(before.Points, w.expiryOf(c))
-			}
+			w.undoExpiry(before.Points, w.expiryOf(c)) // an earlier round has stored it
 			return CopyRemoval{}, errors.Join(err, w.save(ctx))
 		}
 	}
 	if err != nil && api.CodeOf(err) != api.Full {
 		return CopyRemoval{}, err
 	}
-	return w.removedFrom(before), err
+	return w.removedFrom(before, c), err
 }
 
 func (w *Writer) cleanOnce(ctx context.Context, c Cleanup) error {
-	if w.remove(c) {
-		if err := w.save(ctx); err != nil {
-			return err
-		}
-	}
 	if _, err := w.prune(ctx, w.expiryOf(c)); err != nil {
 		return err
 	}

@@ -63,10 +63,15 @@ func (c *Catalog) present(name string) bool {
 
 // deadFiles returns the needed files that are damaged or missing, or depend on such a one.
 func (c *Catalog) deadFiles() map[string]bool {
+	return c.filesOver(func(name string) bool { return c.Files[name].Damaged || !c.present(name) })
+}
+
+// filesOver returns the needed files that are bad, or depend on such a one.
+func (c *Catalog) filesOver(bad func(name string) bool) map[string]bool {
 	dead := map[string]bool{}
 	_, order := c.references()
 	for _, name := range order {
-		if f := c.Files[name]; f.Damaged || dead[f.Backing] || !c.present(name) {
+		if f := c.Files[name]; dead[f.Backing] || bad(name) {
 			dead[name] = true
 		}
 	}

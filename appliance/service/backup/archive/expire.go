@@ -19,12 +19,15 @@ type imageHistory struct {
 	displaced bool
 }
 
-// historiesOf groups the copies in points by image. As in Base, an image is the same file, which may
-// have been renamed, or else the same path, as after a revert. It sets Image.Displaced, since the
-// copies that show it may expire.
-func historiesOf(points []*Point) (all []*imageHistory) {
+// historiesOf groups the copies in written points by image. As in Base, an image is the same file, which may
+// have been renamed, or else the same path, as after a revert, unless the earlier file lives on. It sets
+// Image.Displaced, since the copies that show it may expire.
+func (w *Writer) historiesOf(points []*Point) (all []*imageHistory) {
 	byID, byPath := map[uint64]*imageHistory{}, map[string]*imageHistory{}
 	for _, p := range slices.Backward(points) {
+		if p.Pending {
+			continue
+		}
 		free := func(h *imageHistory) bool { return h != nil && h.copies[len(h.copies)-1].point != p }
 		add := func(h *imageHistory, im *Image) {
 			im.Displaced = h.displaced
@@ -45,6 +48,9 @@ func historiesOf(points []*Point) (all []*imageHistory) {
 			if !free(h) || im.Displaced && !h.displaced {
 				h = &imageHistory{displaced: h != nil || im.Displaced}
 				all = append(all, h)
+			} else if im.LiveID != 0 && h.copies[0].image.LiveID != 0 && w.MayLive != nil && w.MayLive(im.LiveID) {
+				h = &imageHistory{displaced: im.Displaced}
+				all = append(all, h)
 			}
 			add(h, im)
 		}
@@ -52,11 +58,13 @@ func historiesOf(points []*Point) (all []*imageHistory) {
 	return all
 }
 
-// seriesExpiry is a retention, which counts within each of some series.
+// seriesExpiry is a retention, which counts within each of some series, or a deletion.
 type seriesExpiry struct {
 	series []string
 	policy retention.Policy
 	zone   *time.Location
+
+	deletion *Cleanup // in the place of all that
 
 	// Unless reserve is nil, each image also keeps its newest good copy in a chain that would expire as a
 	// whole, since a merge may yet find the kept ones damaged. expire adds the files of those chains.
@@ -84,6 +92,20 @@ func (c *Catalog) reserveOf(h *imageHistory, kept []pointCopy, dead map[string]b
 		}
 	}
 	return nil
+}
+
+// addReserve adds the chain of an image's reserve to those of e, and returns that copy, or nil.
+func (c *Catalog) addReserve(e seriesExpiry, h *imageHistory, kept []pointCopy, dead map[string]bool) *Image {
+	if e.reserve == nil || len(kept) == 0 {
+		return nil
+	}
+	im := c.reserveOf(h, kept, dead)
+	if im != nil {
+		for _, name := range c.chainOf(im.File) {
+			e.reserve[name] = true
+		}
+	}
+	return im
 }
 
 // keptOf returns the copies that an image needs: the good ones that the policy keeps, or without a good
@@ -117,6 +139,9 @@ func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, p
 func (w *Writer) expire(e seriesExpiry) (expired []string, changed bool) {
 	w.Spared = nil
 	dead := w.deadFiles()
+	if e.deletion != nil {
+		return nil, w.remove(e, dead)
+	}
 	for _, series := range e.series {
 		gone, trimmed := w.expireSeries(e, series, dead)
 		expired, changed = append(expired, gone...), changed || trimmed
@@ -140,14 +165,9 @@ func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]boo
 		surplus[points[i]] = !keep
 	}
 	needed := map[*Image]bool{}
-	for _, h := range historiesOf(points) {
+	for _, h := range w.historiesOf(points) {
 		kept := e.keptOf(h, dead, w.Gone != nil && w.Gone(h.copies[0].image), times)
-		if im := w.reserveOf(h, kept, dead); im != nil && e.reserve != nil {
-			needed[im] = true
-			for _, name := range w.chainOf(im.File) {
-				e.reserve[name] = true
-			}
-		}
+		needed[w.addReserve(e, h, kept, dead)] = true
 		for _, c := range kept {
 			if needed[c.image] = true; surplus[c.point] {
 				w.Spared = append(w.Spared, c.image.Path)
@@ -184,9 +204,10 @@ func (p *Point) withImages(keep func(*Image) bool) *Point {
 }
 
 // undoExpiry applies the retention anew to the points as they were before it, once a merge has found
-// damage. An expired copy whose file is still there may be the last good one.
+// damage. An expired copy whose file is still there may be the last good one. A deletion is not applied anew,
+// since nobody has agreed to lose that.
 func (w *Writer) undoExpiry(before []*Point, e seriesExpiry) (expired []string) {
-	w.Points = nil
+	w.Points, e.deletion = nil, nil
 	for _, p := range before {
 		rest := p.withImages(func(im *Image) bool { return w.Files[im.File] != nil })
 		if p.Pending || len(rest.Images) > 0 {

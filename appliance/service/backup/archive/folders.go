@@ -13,6 +13,7 @@ import (
 type VolumeFolder struct {
 	Name, VolumeID string
 	Volume         string // its name at the last run, or the folder's if the catalog cannot be read
+	Spare          bool   // runs use another folder with this ID, as after somebody has copied one
 }
 
 // Folders lists the folders that have a file of Lunar's.
@@ -26,6 +27,7 @@ func Folders(ctx context.Context, s destination.Store) (all []VolumeFolder, err 
 		}
 		at := len(name) - volumeIDLength
 		f := VolumeFolder{Name: name, VolumeID: name[at:], Volume: name[:at-1]}
+		f.Spare = folderOf(entries, f.VolumeID) != name
 		if c, _, err := loadCatalog(ctx, s, entries, name); err == nil && c.Volume != "" {
 			f.Volume = c.Volume
 		}

@@ -27,6 +27,8 @@ type Claimant struct {
 	Snapshots     []string // that the volume has for this destination
 	TakeOver      bool     // the user says that the other cluster has stopped
 
+	Folder string // if it may be another than the one that runs use
+
 	ReadOnly    bool // claim nothing; the Writer may only Plan
 	LostCatalog bool // take a folder whose catalog is lost for one without points
 }

@@ -23,10 +23,10 @@ func (c Cleanup) coversSeries(p *Point) bool {
 	return len(c.Series) == 0 || slices.Contains(c.Series, p.Series)
 }
 
-// expiryOf returns the retention that c asks for. Without Keep it has no series.
+// expiryOf returns the retention or the deletion that c asks for.
 func (w *Writer) expiryOf(c Cleanup) (e seriesExpiry) {
 	if c.Keep == nil {
-		return e
+		return seriesExpiry{deletion: &c}
 	}
 	e.policy, e.zone = *c.Keep, c.Zone
 	for _, p := range w.Points {
@@ -37,22 +37,34 @@ func (w *Writer) expiryOf(c Cleanup) (e seriesExpiry) {
 	return e
 }
 
-// remove takes out the copies that a Cleanup without Keep selects, and reports whether there were any.
-func (c *Catalog) remove(of Cleanup) (changed bool) {
+func (c Cleanup) coversPoint(p *Point) bool {
+	return c.coversSeries(p) && (len(c.Points) == 0 || slices.Contains(c.Points, p.Name))
+}
+
+func (c Cleanup) coversImage(im *Image) bool { return c.Image == "" || im.Path == c.Image }
+
+// remove takes out the copies that e.deletion selects, but for the reserve, and reports whether there were any.
+func (w *Writer) remove(e seriesExpiry, dead map[string]bool) (changed bool) {
+	of, reserved := e.deletion, map[*Image]bool{}
+	for _, h := range w.historiesOf(w.Points) {
+		kept := slices.DeleteFunc(slices.Clone(h.copies), func(c pointCopy) bool {
+			return dead[c.image.File] || of.coversPoint(c.point) && of.coversImage(c.image)
+		})
+		reserved[w.addReserve(e, h, kept, dead)] = true
+	}
 	var left []*Point
-	for _, p := range c.Points {
-		if of.Keep != nil || !of.coversSeries(p) || len(of.Points) > 0 && !slices.Contains(of.Points, p.Name) {
+	for _, p := range w.Points {
+		if !of.coversPoint(p) {
 			left = append(left, p)
 			continue
 		}
-		rest := p.withImages(func(im *Image) bool { return of.Image != "" && im.Path != of.Image })
-		gone := of.Image == "" || len(rest.Images) == 0 && len(p.Images) > 0
+		rest := p.withImages(func(im *Image) bool { return reserved[im] || !of.coversImage(im) })
+		gone := len(rest.Images) == 0 && (of.Image == "" || len(p.Images) > 0)
 		if changed = changed || gone || len(rest.Images) < len(p.Images); !gone {
 			left = append(left, rest)
 		}
 	}
-	c.Points = left
-	c.dropUnneeded()
+	w.Points = left
 	return changed
 }
 
@@ -69,11 +81,10 @@ type CopyRemoval struct {
 
 // Plan returns what Clean would do, apart from the space that merges free. It changes nothing.
 func (w *Writer) Plan(c Cleanup) CopyRemoval {
-	trial := &Writer{Catalog: w.clone(), Gone: w.Gone}
-	trial.remove(c)
+	trial := &Writer{Catalog: w.clone(), Gone: w.Gone, MayLive: w.MayLive}
 	trial.expire(w.expiryOf(c))
 	trial.dropUnneeded()
-	return trial.removedFrom(w.clone())
+	return trial.removedFrom(w.clone(), c)
 }
 
 // clone returns a catalog whose points and set of files can change apart from c's.
@@ -94,7 +105,7 @@ func (c *Catalog) length() (sum int64) {
 }
 
 // removedFrom compares the catalog with a clone of an earlier state.
-func (w *Writer) removedFrom(before *Catalog) CopyRemoval {
+func (w *Writer) removedFrom(before *Catalog, by Cleanup) CopyRemoval {
 	r := CopyRemoval{Spared: w.Spared, Length: max(0, before.length()-w.length())}
 	points, copies := map[string]bool{}, map[string]bool{}
 	for _, p := range w.Points {
@@ -113,11 +124,18 @@ func (w *Writer) removedFrom(before *Catalog) CopyRemoval {
 		}
 	}
 	dead := before.deadFiles()
-	for _, h := range historiesOf(before.Points) {
+	worthless := dead
+	if by.Keep == nil { // a file that is only not listed may come back
+		worthless = before.filesOver(func(name string) bool { return before.Files[name].Damaged })
+	}
+	for _, h := range w.historiesOf(before.Points) {
 		loses, losesGood, keepsGood := false, false, false
 		for _, c := range h.copies {
-			stays, good := copies[c.image.File], !dead[c.image.File]
-			loses, losesGood, keepsGood = loses || !stays, losesGood || good && !stays, keepsGood || good && stays
+			if file := c.image.File; copies[file] {
+				keepsGood = keepsGood || !dead[file]
+			} else {
+				loses, losesGood = true, losesGood || !worthless[file]
+			}
 		}
 		if loses {
 			r.Newest = append(r.Newest, *h.copies[0].image)

@@ -27,10 +27,14 @@ type Writer struct {
 
 	// Gone tells Prune whether the image of a copy no longer exists. If it is nil, all do.
 	Gone func(*Image) bool
+	// MayLive tells whether the volume may still have the image with an ID, under any path. It may be nil.
+	MayLive func(id uint64) bool
 	// Spared is set by Prune: the paths of the images that keep a copy in a point which has otherwise expired.
 	Spared []string
 	// FormerNode is the node of another cluster that wrote the folder last, or "".
 	FormerNode string
+	// CatalogLost is set if Claimant.LostCatalog was needed.
+	CatalogLost bool
 
 	by      Claimant
 	volume  string            // its name
@@ -64,7 +68,7 @@ func (by Claimant) OpenWriter(
 		return nil, ErrEmpty
 	}
 	w := &Writer{store: s, by: by, volume: volumeName}
-	folder := cmp.Or(folderOf(entries, volumeID), safeName(volumeName)+"-"+volumeID)
+	folder := cmp.Or(by.Folder, folderOf(entries, volumeID), safeName(volumeName)+"-"+volumeID)
 	if err := w.loadFrom(ctx, entries, folder); err != nil {
 		return nil, err
 	}
@@ -83,7 +87,7 @@ func (w *Writer) reload(ctx context.Context) error {
 func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, folder string) error {
 	c, current, err := loadCatalog(ctx, w.store, entries, folder)
 	if w.by.LostCatalog && errors.As(err, &lostCatalogError{}) {
-		c, err = newCatalog(folder), nil
+		c, err, w.CatalogLost = newCatalog(folder), nil, true
 	}
 	if err == nil {
 		w.FormerNode, err = w.by.admit(c)
@@ -210,6 +214,17 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 		}
 	}
 	return catalogs, images
+}
+
+// Orphans returns the number of images' files that no point needs, and their length as far as it is listed.
+func (w *Writer) Orphans() (files int, length int64) {
+	_, all := w.garbage()
+	for _, e := range all {
+		if pointOf(e) != "" && !e.Partial() {
+			files, length = files+1, length+max(0, e.Size)
+		}
+	}
+	return files, length
 }
 
 // Old catalogs go with all other garbage, and each run adds two or more. So their number tells for how

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"lunar/appliance/api"
 )
 
 // resticStore keeps each file as one snapshot of a restic repository, tagged with resticTag and its
@@ -123,15 +125,34 @@ func (s *resticStore) Delete(ctx context.Context, entries []Entry) error {
 		for _, e := range batch {
 			args = append(args, s.id(e.Name, e.Version))
 		}
-		err := s.whenUnlocked(ctx, 0, func() error { return s.program.runSilent(ctx, args...) })
-		if isLocked(err) {
-			return fmt.Errorf("destination %s: %w; see: restic list locks", s.program.options.Location, ErrLocked)
-		}
-		if err != nil {
+		if err := s.runExclusive(ctx, args...); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// runExclusive runs a command that needs the repository for itself.
+func (s *resticStore) runExclusive(ctx context.Context, args ...string) error {
+	err := s.whenUnlocked(ctx, 0, func() error { return s.program.runSilent(ctx, args...) })
+	if isLocked(err) {
+		return fmt.Errorf("destination %s: %w; see: restic list locks", s.program.options.Location, ErrLocked)
+	}
+	return err
+}
+
+// Compact frees the space of deleted files. Only restic keeps any, which no listing shows, if its prune has failed
+// or was interrupted. Without room to repack, the packs go first of which nothing is needed.
+func Compact(ctx context.Context, store Store) error {
+	s, ok := store.(*resticStore)
+	if !ok {
+		return nil
+	}
+	err := s.runExclusive(ctx, "prune", "-q")
+	if api.CodeOf(err) == api.Full && s.runExclusive(ctx, "prune", "-q", "--max-repack-size=0") == nil {
+		return s.runExclusive(ctx, "prune", "-q")
+	}
+	return err
 }
 
 // Sparse implements Store.

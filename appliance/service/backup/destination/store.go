@@ -176,6 +176,15 @@ func Inconclusive(err error) bool {
 		slices.Contains([]api.Code{api.Refused, api.Busy, api.Full}, api.CodeOf(err))
 }
 
+// deniedMessage matches the failures of a destination that is there, or that was not even tried.
+var deniedMessage = regexp.MustCompile(`(?i)(wrong|empty) password|permission denied|access ?denied|forbidden|` +
+	`unauthorized|is not installed`)
+
+// MayBeLost reports whether a failure of Open or List is one that a destination has which no longer exists.
+func MayBeLost(err error) bool {
+	return api.CodeOf(err) == api.Unavailable && !deniedMessage.MatchString(err.Error())
+}
+
 func stalledError(location string, timeout time.Duration) error {
 	return accessError{api.Errorf(api.Unavailable, "destination %s has made no progress for %v", location, timeout).
 		WithHint("check its disk or server, or raise --timeout")}
