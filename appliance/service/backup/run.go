@@ -442,7 +442,9 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 		}
 		return time.Since(p.Taken) > pendingLife
 	})
-	r.writer.Sweep(ctx)
+	if err := r.writer.Sweep(ctx); err != nil {
+		return nil, err
+	}
 	for _, p := range r.writer.Points {
 		if p.Pending && p.Series == r.order.Series {
 			return p, nil

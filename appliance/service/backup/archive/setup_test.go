@@ -135,7 +135,9 @@ func (m *modelImage) run(keep retention.Policy, steps int) error {
 	if err != nil {
 		return err
 	}
-	w.Sweep(ctx)
+	if err := w.Sweep(ctx); err != nil {
+		return err
+	}
 	m.clock = m.clock.Add(25 * time.Minute)
 	p := &Point{Taken: m.clock}
 	if n := len(w.Points); n > 0 && w.Points[n-1].Pending {

@@ -236,13 +236,18 @@ const (
 )
 
 // Sweep deletes what interrupted runs have left, as far as the destination lets it. It needs no space
-// itself. Prune tries again, and reports what matters.
-func (w *Writer) Sweep(ctx context.Context) {
+// itself. Prune tries again, and reports what matters. Only a catalog that it fails to store is an error.
+func (w *Writer) Sweep(ctx context.Context) error {
 	catalogs, images := w.garbage()
 	due := len(images) > 0 || len(catalogs) >= maxOldCatalogs && len(catalogs) < 2*maxOldCatalogs
-	if due && w.announce(ctx) == nil {
+	if !due {
+		return nil
+	}
+	err := w.announce(ctx)
+	if err == nil {
 		_ = w.deleteGarbage(ctx, true)
 	}
+	return err
 }
 
 // deleteGarbage deletes what nothing needs. Old catalogs are small, so it is no error if they stay.
