@@ -7,6 +7,7 @@ E2E  := ./appliance/test/e2e
 OWN_KERNELS := OnOwnKernels$$
 FUZZTIME ?= 10s
 FENCE_SEEDS ?= 100000
+BACKUP_SEEDS ?= 10000
 # The version of github.com/pjd/pjdfstest.
 PJDFSTEST ?= 85a8aea
 # The version of github.com/kdave/xfstests, a mirror.
@@ -35,9 +36,11 @@ suite-api: test-programs ## kin-openapi validates the description; a client that
 	@$(GO) build -o $(LAB)/ ./appliance/test/run
 	@exec $(LAB)/run -bin $(TEST_BIN) -dir $(CURDIR)/build/api-test -once -client $(LAB)/generated
 
-suite-backup: test-programs runner ## backups in full: by NBD under load, to folders, restic and rclone, an increment of 10 GiB (needs 22 GiB)
+suite-backup: test-programs runner ## backups in full: by NBD under load, to folders, restic and rclone, 10,000 seeds, an increment of 10 GiB (needs 22 GiB)
 	@$(PACKAGES) client backup
 	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -timeout 30m ./appliance/service/backup{,/archive,/destination} $(E2E)/backup
+	@LUNAR_LONG=1 $(SUITE) -exec $(SANDBOX) -run '^TestFreeFullDestination$$' ./appliance/daemon
+	@LUNAR_SEEDS=$(BACKUP_SEEDS) $(SUITE) -timeout 60m -run '^TestMisbehavingDestination$$' ./appliance/service/backup
 
 suite-bars: test-programs runner ## the bars in tests that no other suite runs; wants an idle machine
 	@$(PACKAGES) build client

@@ -30,6 +30,9 @@ type seenCopy struct {
 
 func (c seenCopy) good() bool { return !c.Damaged && c.failure == nil }
 
+// rotten reports whether the copy is only taken for good.
+func (c seenCopy) rotten() bool { return !c.Damaged && c.failure != nil }
+
 // destinationView is what a user finds at the destination.
 type destinationView struct {
 	copies []seenCopy // the oldest first
@@ -62,7 +65,7 @@ func (m *backupSimulation) look() destinationView {
 		for _, f := range p.Images {
 			c := seenCopy{BackupFile: f, point: p.Name, series: p.Series}
 			c.copyID = copyID{p.Taken.UnixNano(), m.numbers[path.Base(f.Image)]}
-			if c.failure = m.restoreIfChanged(store, c); c.failure != nil && !c.Damaged && !m.unreadRot {
+			if c.failure = m.restoreIfChanged(store, c); c.rotten() && !m.hasMetRot(store) {
 				m.failf("%s is listed as good, but: %v", f.File, c.failure)
 			}
 			if c.Damaged && m.tame {
@@ -78,6 +81,27 @@ func (m *backupSimulation) look() destinationView {
 		}
 	}
 	return v
+}
+
+// hasMetRot reports whether the last restore has read a spoilt file, or may have gone by an outdated catalog.
+func (m *backupSimulation) hasMetRot(s *simStore) bool {
+	for key, f := range s.files { // an older version stands in for one that has vanished
+		if f.spoilt && slices.ContainsFunc(s.read, func(e destination.Entry) bool { return e.Name == key.Name }) {
+			return m.unreadRot
+		}
+	}
+	return m.unreadRot && m.catalogSpoilt
+}
+
+// misleads reports whether, before the command, an image had a file or a copy that was only taken for good.
+func (m *backupSimulation) misleads(number int) bool {
+	for key, f := range m.view.files {
+		image, _, _ := strings.Cut(path.Base(key.Name), "@")
+		if m.unreadRot && f.spoilt && !f.vanished && m.numbers[image] == number {
+			return true
+		}
+	}
+	return m.view.has(func(c seenCopy) bool { return c.number == number && c.rotten() })
 }
 
 // checkSetup fails if a point that was written with its setup has lost it, and does not say so.
@@ -126,16 +150,14 @@ func (m *backupSimulation) restore(s destination.Store, c seenCopy) error {
 	return err
 }
 
-// checkNoLoss fails if an image has lost its last copy that restores, unless that was announced. Where rot
-// lies unread, Lunar may have gone by a copy that it took for good. If it then meets the rot, it takes the expiry
+// checkNoLoss fails if an image has lost its last copy that restores, unless that was announced. Where its own
+// rot lies unread, Lunar may have gone by a copy that it took for good. If it then meets the rot, it takes the expiry
 // back, provided that it can write a catalog.
 func (m *backupSimulation) checkNoLoss(now destinationView, announced func(seenCopy) bool) {
-	if m.unreadRot && (m.disk.capacity > 0 || !m.cluster.faults.none()) {
-		return
-	}
+	hindered := m.disk.capacity > 0 || !m.cluster.faults.none()
 	for _, c := range m.view.copies {
 		stays := func(o seenCopy) bool { return o.number == c.number && (o.failure == nil || !o.Damaged) }
-		if c.good() && !now.has(stays) && !announced(c) {
+		if c.good() && !now.has(stays) && !announced(c) && !(hindered && m.misleads(c.number)) {
 			m.failf("%s has lost its last good copy, %s", c.Image, c.File)
 		}
 	}
@@ -146,11 +168,8 @@ func never(seenCopy) bool { return false }
 // checkRetention fails if an image of the volume lacks a good copy that the policy keeps, or if a series
 // that it was not applied to has lost one.
 func (m *backupSimulation) checkRetention(now destinationView, keep retention.Policy, series []string) {
-	if m.unreadRot {
-		return
-	}
 	for _, c := range m.view.copies {
-		if !c.good() || now.has(func(o seenCopy) bool { return o.copyID == c.copyID }) {
+		if !c.good() || m.misleads(c.number) || now.has(func(o seenCopy) bool { return o.copyID == c.copyID }) {
 			continue
 		}
 		newer, newest := 0, c.taken

@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"lunar/internal/seeds"
 )
 
 // mutantVariable names the mutant that is switched on in the program which TestMutants builds.
@@ -42,6 +44,8 @@ var ruleMutants = []ruleMutant{
 		"$0 && !(BROKEN && w.Gone != nil && w.Gone(im))"},
 	{"damage takes an expiry back", "archive/prune.go",
 		"p.expired = slices.Concat(earlier, p.undoExpiry(before, p.rules))", "if !BROKEN { $0 }"},
+	{"an older chain outlasts the merges", "archive/expire.go", "e.reserve == nil ||", "$0 BROKEN ||"},
+	{"an older chain outlasts a deletion's merges", "archive/remove.go", "return reserved[im]", "$0 && !BROKEN"},
 	{"ages are ages", "retention/retention.go", "p.keepYoung(made, keep)", "if !BROKEN { $0 }"},
 	{"a prune keeps to its series", "archive/remove.go", "if c.coversSeries(p) &&",
 		"if (BROKEN || c.coversSeries(p)) &&"},
@@ -89,8 +93,8 @@ var ruleMutants = []ruleMutant{
 		"if !BROKEN { $0 }"},
 }
 
-// buildMutants builds this package's tests from a source that has all mutants, and returns the program.
-func buildMutants(t *testing.T) string {
+// mutatedSources returns the files that have all mutants, by name.
+func mutatedSources(t *testing.T) map[string]string {
 	sources := map[string]string{}
 	for i, m := range ruleMutants {
 		if sources[m.file] == "" {
@@ -101,7 +105,8 @@ func buildMutants(t *testing.T) string {
 			sources[m.file] = string(data)
 		}
 		if n := strings.Count(sources[m.file], m.text); n != 1 {
-			t.Fatalf("%s: %s has %q %d times; adapt the mutant", m.rule, m.file, m.text, n)
+			t.Errorf("%s: %s has %q %d times; adapt the mutant", m.rule, m.file, m.text, n)
+			continue
 		}
 		with := strings.NewReplacer("BROKEN", fmt.Sprintf(`(mutant == "%d")`, i), "$0", m.text).Replace(m.with)
 		sources[m.file] = strings.Replace(sources[m.file], m.text, with, 1)
@@ -109,6 +114,11 @@ func buildMutants(t *testing.T) string {
 		sources[filepath.Join(filepath.Dir(m.file), "mutant.go")] = fmt.Sprintf(
 			"%s\nimport \"os\"\nvar mutant = os.Getenv(%q)\n", clause, mutantVariable)
 	}
+	return sources
+}
+
+// buildMutants builds this package's tests from those sources, and returns the program.
+func buildMutants(t *testing.T) string {
 	folder, replace := t.TempDir(), map[string]string{}
 	write := func(name string, data []byte) string {
 		name = filepath.Join(folder, strings.ReplaceAll(name, "/", "-"))
@@ -117,7 +127,7 @@ func buildMutants(t *testing.T) string {
 		}
 		return name
 	}
-	for file, text := range sources {
+	for file, text := range mutatedSources(t) {
 		replace[file] = write(file, []byte(text))
 	}
 	overlay, _ := json.Marshal(map[string]any{"Replace": replace})
@@ -136,12 +146,22 @@ func TestMutants(t *testing.T) {
 		t.Skip("it builds a program: make suite NAME=backup")
 	}
 	program, verdict := buildMutants(t), regexp.MustCompile(`LUNAR_SEED=.*`)
+	simulateWith := func(mutant any) ([]byte, error) {
+		run := exec.Command(program, "-test.run=^TestMisbehavingDestination$")
+		run.Env = append(os.Environ(), fmt.Sprint(mutantVariable, "=", mutant), "LUNAR_SEED=",
+			fmt.Sprint("LUNAR_SEEDS=", len(seeds.List(t, 2000))))
+		return run.CombinedOutput()
+	}
+	t.Run("no mutant", func(t *testing.T) {
+		t.Parallel()
+		if out, err := simulateWith("none"); err != nil {
+			t.Fatalf("a seed that fails by itself would kill each mutant: %v\n%s", err, out)
+		}
+	})
 	for i, m := range ruleMutants {
 		t.Run(m.rule, func(t *testing.T) {
 			t.Parallel()
-			run := exec.Command(program, "-test.run=^TestMisbehavingDestination$")
-			run.Env = append(os.Environ(), fmt.Sprint(mutantVariable, "=", i), "LUNAR_SEED=", "LUNAR_SEEDS=2000")
-			out, err := run.CombinedOutput()
+			out, err := simulateWith(i)
 			if !verdict.Match(out) {
 				t.Fatalf("it has survived: %v\n%s", err, out)
 			}

@@ -162,6 +162,11 @@ func (s *simStore) List(context.Context) (all []destination.Entry, err error) {
 			all = append(all, e)
 		}
 	}
+	if f := s.faults; f.odds > 0 && len(all) > 0 && f.random.IntN(f.odds) < 3 {
+		if i := f.random.IntN(len(all)); strings.Contains(all[i].Name, ".qcow2") {
+			all = slices.Delete(all, i, i+1) // it reports success, and omits a file
+		}
+	}
 	return all, nil
 }
 

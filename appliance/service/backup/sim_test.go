@@ -29,6 +29,7 @@ const (
 	simVolumeID    = "0123456789abcdef"
 	maxFailedSeeds = 10
 	simCommands    = 14  // of a seed
+	rottenSeeds    = 10  // one in so many begins with rotUnderNewChain
 	encryptedSeeds = 250 // one in so many, since each of its files has a header of a megabyte
 )
 
@@ -129,8 +130,10 @@ func (m *backupSimulation) someRun() api.RunBackup {
 	return order
 }
 
-func (m *backupSimulation) backUp() {
-	c, order := m.cluster, m.someRun()
+func (m *backupSimulation) backUp() { m.backUpAs(m.someRun()) }
+
+func (m *backupSimulation) backUpAs(order api.RunBackup) {
+	c := m.cluster
 	wouldFree := m.planPrune(order.Series)
 	s := m.begin(c, m.someFaults(), order)
 	if len(m.view.copies) > 0 && !m.tame && m.oneIn(10) {
@@ -202,6 +205,11 @@ func (m *backupSimulation) checkCleanup(now destinationView, f *simFaults, plan,
 		m.failf("the destination forbids deletion, and points are lost or said to be")
 	case err == nil:
 		m.checkFreed(now, done)
+		same := slices.Equal(plan.Points, done.Points) && slices.Equal(plan.Dropped, done.Dropped) &&
+			slices.Equal(plan.LastCopies, done.LastCopies)
+		if !same && f.none() && m.pristine() && m.disk.capacity == 0 {
+			m.failf("the dry run has told something else")
+		}
 	case f.none() && plan.Freed > 0 && m.pristine() && !m.disk.appendOnly && api.CodeOf(err) != api.Refused &&
 		now.used >= m.view.used:
 		m.failf("nothing was freed")
@@ -243,11 +251,12 @@ func (m *backupSimulation) someDeletion() (order api.DeleteBackup, selects func(
 	}
 }
 
-func (m *backupSimulation) delete() {
-	order, selects := m.someDeletion()
+func (m *backupSimulation) delete() { m.deleteAs(m.someDeletion()) }
+
+func (m *backupSimulation) deleteAs(order api.DeleteBackup, selects func(seenCopy) bool) {
 	deletion := func(svc *Service) (*folderCleanup, error) { return svc.newDeletion(order) }
 	force := order.Force
-	order.DryRun, order.Force = true, true
+	order.DryRun, order.Force = true, force || order.Image != "" // or an image that exists is refused
 	plan, _ := m.cleanUp(m.cluster, &simFaults{}, deletion)
 	m.checkUnchanged("a dry run")
 	order.DryRun, order.Force = false, force
@@ -258,10 +267,10 @@ func (m *backupSimulation) delete() {
 		isIt := func(name string) bool { return m.numbers[path.Base(name)] == c.number }
 		named := slices.ContainsFunc(plan.LastCopies, isIt)
 		exists := slices.ContainsFunc(m.cluster.images, func(im simImage) bool { return im.number == c.number })
-		return m.unreadRot || named && (force || order.Image != "" && !exists)
+		return named && (force || order.Image != "" && !exists)
 	})
 	for _, c := range m.view.copies {
-		stays := now.has(func(o seenCopy) bool { return o.copyID == c.copyID && (o.failure == nil || m.unreadRot) })
+		stays := now.has(func(o seenCopy) bool { return o.copyID == c.copyID && (o.failure == nil || !c.good()) })
 		if c.good() && !selects(c) && !stays || err == nil && selects(c) && stays && len(done.Warnings) == 0 {
 			m.failf("%s: selected is %t, stays is %t", c.File, selects(c), stays)
 		}
@@ -386,6 +395,33 @@ func (m *backupSimulation) upset() {
 	}
 }
 
+// rotUnderNewChain is an opening that chance hardly finds: an older chain is to go, by the retention or by a
+// deletion, and only the merge that follows shows that the newer one is rotten.
+func (m *backupSimulation) rotUnderNewChain() {
+	run := func(series string, full bool) {
+		time.Sleep(25 * time.Minute)
+		m.backUpAs(api.RunBackup{Series: series, Full: full, TakeOver: m.takeOver})
+	}
+	m.keep = retention.Policy{}
+	run("other", false)
+	older := m.view.files
+	run("other", true)
+	for _, key := range m.disk.keys() {
+		if f := m.disk.files[key]; older[key] == nil && strings.Contains(key.Name, ".qcow2") && !key.Partial() {
+			m.disk.files[key], m.unreadRot = &simFile{data: f.data, spoilt: true, unreadable: true}, true
+			m.logf("%s is spoilt", key.Name)
+		}
+	}
+	m.view, m.keep = m.look(), retention.Policy{Last: 1}
+	if m.oneIn(2) {
+		run("other", false)
+		return
+	}
+	run("main", false)
+	m.deleteAs(api.DeleteBackup{Volume: "V", Series: []string{"other"}, TakeOver: m.takeOver},
+		func(c seenCopy) bool { return c.series == "other" })
+}
+
 func newSimulation(t *testing.T, seed uint64, mutant storeMutant) *backupSimulation {
 	random := rand.New(rand.NewPCG(seed, 0))
 	m := &backupSimulation{random: random, numbers: map[string]int{}, contents: map[copyID][]byte{},
@@ -419,7 +455,9 @@ func simulate(t *testing.T, seed uint64, mutant storeMutant) error {
 	m := newSimulation(t, seed, mutant)
 	commands := append(slices.Repeat([]func(){m.backUp}, 7), m.prune, m.delete, m.verify)
 	synctest.Test(t, func(t *testing.T) {
-		m.ctx = t.Context()
+		if m.ctx = t.Context(); seed%rottenSeeds == 3 {
+			m.rotUnderNewChain()
+		}
 		for n := 0; n < simCommands && m.failure == nil; n++ {
 			time.Sleep(25 * time.Minute)
 			m.cluster.change()
