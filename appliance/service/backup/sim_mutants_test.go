@@ -3,6 +3,8 @@ package backup
 import (
 	"encoding/json"
 	"fmt"
+	"go/parser"
+	"go/token"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -115,6 +117,15 @@ func mutatedSources(t *testing.T) map[string]string {
 			"%s\nimport \"os\"\nvar mutant = os.Getenv(%q)\n", clause, mutantVariable)
 	}
 	return sources
+}
+
+// TestMutantsApply tells whoever changes a line that a mutant stands on, without waiting for the suite.
+func TestMutantsApply(t *testing.T) {
+	for name, text := range mutatedSources(t) {
+		if _, err := parser.ParseFile(token.NewFileSet(), name, text, parser.SkipObjectResolution); err != nil {
+			t.Error(err)
+		}
+	}
 }
 
 // buildMutants builds this package's tests from those sources, and returns the program.
