@@ -124,6 +124,9 @@ func (r *backupRun) snapshotPrefix() string {
 // RunBackup implements server.BackupPoints.
 func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.BackupRun, error) {
 	r, err := svc.newRun(order)
+	if err == nil {
+		err = r.encryptAsScheduled(ctx)
+	}
 	if err != nil {
 		return api.BackupRun{}, err
 	}
@@ -432,6 +435,9 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 	r.result.Warnings = append(r.result.Warnings, takeOverWarnings(r.writer)...)
 	if len(kept) > 0 && len(r.writer.Points) == 0 && !r.order.Full {
 		r.warn("all images are copied in full", errors.New("the destination lacks this volume's earlier points"))
+	}
+	if len(r.writer.Points) == 0 && !r.writer.Encrypted() && r.options.HasPassword() {
+		r.warn("these backups are not encrypted", errors.New("a password is set, but --encrypt was not given"))
 	}
 	r.writer.Abandon(func(p *archive.Point) bool {
 		switch {

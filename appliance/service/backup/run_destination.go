@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/snapshot"
@@ -37,6 +38,17 @@ func (r *backupRun) recordDestination(ctx context.Context) error {
 		})
 		v.Destinations = known
 		return nil
+	})
+	return err
+}
+
+// encryptAsScheduled makes the run encrypt if a schedule of its volume and destination does. A plain run into
+// a new folder would expose the images, and keep that schedule out for good.
+func (r *backupRun) encryptAsScheduled(ctx context.Context) error {
+	all, err := r.svc.db.ScheduleStore().List(ctx)
+	r.options.Encrypt = r.options.Encrypt || slices.ContainsFunc(all, func(s records.Schedule) bool {
+		to := destination.Options{Location: s.To, EnvFile: s.EnvFile}
+		return s.Task == api.TaskBackup && s.Encrypt && s.VolumeID == r.v.ID && to.Identity() == r.options.Identity()
 	})
 	return err
 }

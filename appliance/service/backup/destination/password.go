@@ -5,6 +5,7 @@ import (
 	"unicode/utf8"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/backup/encryption"
 )
 
 // passwordVariable has the password of encrypted folders. No program gets it.
@@ -38,4 +39,19 @@ func checkNewPassword(password string, o Options) error {
 	}
 	return api.Errorf(api.Refused, "%s in %s needs at least %d characters of UTF-8", passwordVariable, o.envFile(),
 		minPassword).WithHint("`openssl rand -hex 20` prints a good one")
+}
+
+// HasPassword reports whether the destination's variables have a password for encrypted folders.
+func (o Options) HasPassword() bool { _, err := passwordOf(o); return err == nil }
+
+// PasswordCheck returns a text by which nodes compare their passwords, or "" if the destination needs none.
+func (o Options) PasswordCheck(salt encryption.Salt) (string, error) {
+	if strings.HasPrefix(o.Location, "restic:") {
+		return "", nil
+	}
+	password, err := passwordOf(o)
+	if err != nil {
+		return "", err
+	}
+	return encryption.CheckValue(password, salt)
 }

@@ -14,6 +14,7 @@ import (
 	"crypto/pbkdf2"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 )
 
@@ -32,10 +33,19 @@ const (
 
 const keySize = 32
 
+// Salt makes the keys of one password differ.
+type Salt = [32]byte
+
+// NewSalt returns a random Salt.
+func NewSalt() (s Salt) {
+	_, _ = rand.Read(s[:]) // never fails
+	return s
+}
+
 // keyParameters are the public part of a Key.
 type keyParameters struct {
 	Iterations uint32
-	Salt       [32]byte
+	Salt       Salt
 	Check      [16]byte // tells a wrong password from damage
 }
 
@@ -48,9 +58,16 @@ type Key struct {
 
 // NewKey returns a key with a new salt.
 func NewKey(password string) (*Key, error) {
-	p := keyParameters{Iterations: newIterations}
-	_, _ = rand.Read(p.Salt[:]) // never fails
-	return deriveKey(password, p)
+	return deriveKey(password, keyParameters{Iterations: newIterations, Salt: NewSalt()})
+}
+
+// CheckValue returns a text that is equal for equal passwords, and tells no more about one than an envelope does.
+func CheckValue(password string, salt Salt) (string, error) {
+	k, err := deriveKey(password, keyParameters{Iterations: newIterations, Salt: salt})
+	if err != nil {
+		return "", err
+	}
+	return hex.EncodeToString(k.parameters.Check[:]), nil
 }
 
 // KeyOf returns the key of an envelope, of which it needs HeaderSize bytes.

@@ -34,7 +34,15 @@ func TestScheduleCompressesAndEncrypts(t *testing.T) {
 	n.refused("schedule create s trim V --when @yearly --encrypt", "only a backup")
 	setVariables(passwordLine)
 	n.write("write -P 1 0 12M")
-	n.script(create, "schedule run s")
+	plain := ctlJSON[api.BackupRun](n, "backup", "run", "V", "--to", t.TempDir(), "--env-file", env)
+	if !strings.Contains(strings.Join(plain.Warnings, ""), "not encrypted") {
+		t.Errorf("a password is set in vain: %+v", plain)
+	}
+	n.script(create)
+	if first := n.run(to+"/", "--env-file", env, "--full").Point.Images[0]; !strings.HasSuffix(first.File, ".luks") {
+		t.Fatalf("a run by hand ignores the schedule's --encrypt: %+v", first)
+	}
+	n.script("backup delete V --all --force --from "+to+" --env-file "+env, "schedule run s")
 	n.write("write -P 2 1M 4k", "discard 4M 1M")
 	file := n.run(to, "--env-file", env).Point.Images[0]
 	full := ctlJSON[[]api.BackupPoint](n, "backup", "points", "--from", to, "--env-file", env)[0].Images[0]
