@@ -12,6 +12,8 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/peers"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/encryption"
 )
 
 // pathTrials is the peer route that tries a destination.
@@ -23,7 +25,7 @@ const (
 	trialCallLimit = trialLimit + 10*time.Second
 )
 
-// destinationTrial is the body of a call to pathTrials. The answer is why it failed, or "".
+// destinationTrial is the body of a call to pathTrials.
 type destinationTrial struct {
 	To       string `json:"to"`
 	EnvFile  string `json:"envFile,omitempty"`
@@ -31,18 +33,26 @@ type destinationTrial struct {
 	Encrypt  bool   `json:"encrypt,omitempty"`
 
 	ReadOf string `json:"readOf,omitempty"` // a volume's ID: its points are only read, so nothing need be writable
+
+	Salt encryption.Salt `json:"salt,omitzero"` // asks for a PasswordCheck
+}
+
+// trialResult is the answer to a destinationTrial.
+type trialResult struct {
+	Failure       string `json:"failure,omitempty"`
+	PasswordCheck string `json:"passwordCheck,omitempty"`
 }
 
 // RegisterPeerRoutes serves pathTrials.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST "+pathTrials, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(svc.deps.Peers, w, r, func(ctx context.Context, trial destinationTrial) (string, error) {
+		peers.Handle(svc.deps.Peers, w, r, func(ctx context.Context, trial destinationTrial) (trialResult, error) {
 			return svc.tryHere(ctx, trial), nil
 		})
 	})
 }
 
-func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (failure string) {
+func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (r trialResult) {
 	ctx, cancel := context.WithTimeoutCause(ctx, trialLimit,
 		fmt.Errorf("destination %s has not answered within %v", trial.To, trialLimit))
 	defer cancel()
@@ -52,10 +62,24 @@ func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (failur
 	} else {
 		err = svc.deps.Backups.TryDestination(ctx, trial.To, trial.EnvFile, trial.VolumeID, trial.Encrypt)
 	}
-	if err != nil {
-		return err.Error()
+	if err == nil && trial.Salt != (encryption.Salt{}) {
+		r.PasswordCheck, err = destination.Options{Location: trial.To, EnvFile: trial.EnvFile}.PasswordCheck(trial.Salt)
 	}
-	return ""
+	if err != nil {
+		r.Failure = err.Error()
+	}
+	return r
+}
+
+// failOtherPasswords fails the nodes whose password differs from the first one's. A new destination would take
+// that of whichever node runs first.
+func failOtherPasswords(results []peers.Result[trialResult]) {
+	first := slices.IndexFunc(results, func(r peers.Result[trialResult]) bool { return r.Value.PasswordCheck != "" })
+	for i := range results {
+		if r := &results[i].Value; r.PasswordCheck != "" && r.PasswordCheck != results[first].Value.PasswordCheck {
+			r.Failure = "its password differs from that on node " + results[first].Peer.Name
+		}
+	}
 }
 
 // tryDestination tries a backup's destination from each node that may run it. A node that cannot be
@@ -69,7 +93,11 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 	if s.Task == api.TaskVerify {
 		trial.ReadOf = s.VolumeID
 	}
-	self := peers.Result[string]{Peer: records.Member{Name: svc.deps.Node}}
+	present := slices.DeleteFunc(slices.Clone(svc.deps.Peers.Present()), excluded)
+	if s.Encrypt && s.Node == "" && len(present) > 0 {
+		trial.Salt = encryption.NewSalt()
+	}
+	self := peers.Result[trialResult]{Peer: records.Member{Name: svc.deps.Node}}
 	var here sync.WaitGroup
 	if !svc.deps.Witness && !excluded(self.Peer) {
 		here.Go(func() { self.Value = svc.tryHere(ctx, trial) })
@@ -78,16 +106,18 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 	for _, m := range slices.DeleteFunc(slices.Clone(svc.deps.Peers.Absent()), excluded) {
 		warnings = append(warnings, fmt.Sprintf("the destination was not tried from node %s, which is down", m.Name))
 	}
-	present := slices.DeleteFunc(slices.Clone(svc.deps.Peers.Present()), excluded)
-	results := peers.CallAll[string](ctx, svc.deps.Peers, present, trialCallLimit, http.MethodPost, pathTrials, trial)
+	results := peers.CallAll[trialResult](ctx, svc.deps.Peers, present, trialCallLimit,
+		http.MethodPost, pathTrials, trial)
 	here.Wait()
-	for _, r := range slices.Insert(results, 0, self) {
+	results = slices.Insert(results, 0, self)
+	failOtherPasswords(results)
+	for _, r := range results {
 		switch {
 		case r.Err != nil:
 			warnings = append(warnings,
 				fmt.Sprintf("the destination was not tried from node %s: %v", r.Peer.Name, r.Err))
-		case r.Value != "":
-			failures = append(failures, fmt.Sprintf("on node %s: %s", r.Peer.Name, r.Value))
+		case r.Value.Failure != "":
+			failures = append(failures, fmt.Sprintf("on node %s: %s", r.Peer.Name, r.Value.Failure))
 		}
 	}
 	if len(failures) > 0 && !force {
