@@ -230,6 +230,11 @@ func checkDestinations(b *testNode, admin *remoteCaller) {
 		admin.want("403", "POST /v1/backup-points", run(more))
 	}
 	admin.want("403", "GET /v1/backup-points?env_file=/env&from="+folder, "")
+	_, err = b.client.CreateSchedule(b.t.Context(), api.ScheduleSpec{Name: "secret", Task: api.TaskBackup, Force: true,
+		Sources: []string{"Hidden"}, When: "0 0 29 2 *", Keep: "all", To: folder, EnvFile: "/other", Encrypt: true,
+		Compress: true})
+	must(b.t, err)
+	admin.want("403 .*another format", "POST /v1/backup-points", run(`,"env_file":"/other"`))
 	admin.want("403 .*another format", "POST /v1/backup-points", run(`,"encrypt":true`))
 	admin.want("403 .*another format", "POST /v1/backup-points", run(`,"compress":true`))
 	admin.want("200", "POST /v1/backup-points", run(""))

@@ -82,21 +82,24 @@ func runBackupOptions(c *checkedRequest, r api.RunBackup) error {
 	return c.checkFormat(r)
 }
 
-// checkFormat limits a token to what the destination's schedules write, since a folder's first run decides
-// for good whether it is encrypted, and compression locks older nodes out.
+// checkFormat limits a token to what the volume's schedules write to the destination, or without one, the
+// others. A folder's first run decides its encryption and password for good, and compression locks older nodes out.
 func (c *checkedRequest) checkFormat(r api.RunBackup) error {
 	all, err := c.s.o.Schedules.Schedules(c.r.Context())
-	var encrypts, compresses bool
-	for _, s := range all {
-		if s.Task == api.TaskBackup && s.To == r.To {
-			encrypts, compresses = encrypts || s.Encrypt, compresses || s.Compress
-		}
+	all = slices.DeleteFunc(all, func(s api.Schedule) bool { return s.Task != api.TaskBackup || s.To != r.To })
+	if slices.ContainsFunc(all, func(s api.Schedule) bool { return s.Volume == r.Volume }) {
+		all = slices.DeleteFunc(all, func(s api.Schedule) bool { return s.Volume != r.Volume })
 	}
-	if err != nil || r.Encrypt == encrypts && (compresses || !r.Compress) {
+	var encrypts, compresses, hasEnvFile bool
+	for _, s := range all {
+		encrypts, compresses = encrypts || s.Encrypt, compresses || s.Compress
+		hasEnvFile = hasEnvFile || s.EnvFile == r.EnvFile
+	}
+	if err != nil || hasEnvFile && r.Encrypt == encrypts && (compresses || !r.Compress) {
 		return err
 	}
 	return needsSocket("another format than that of the destination's schedules").
-		WithHint("give --encrypt and --compress as `lunarctl schedule show` has them")
+		WithHint("give --encrypt, --compress and --env-file as `lunarctl schedule show` has them")
 }
 
 func verifyBackupOptions(c *checkedRequest, r api.VerifyBackup) error {
