@@ -241,8 +241,10 @@ func (s *encryptingStore) Open(ctx context.Context, name, version string) (io.Re
 		return r, err
 	}
 	var size int64
-	if i := slices.IndexFunc(s.stored, func(e Entry) bool { return e.Name == stored && e.Version == version }); i >= 0 {
-		size = s.stored[i].Size
+	if !isImage(name) { // images need none, and are too many for this search
+		if i := slices.IndexFunc(s.stored, func(e Entry) bool { return e.Name == stored && e.Version == version }); i >= 0 {
+			size = s.stored[i].Size
+		}
 	}
 	return &storeReader{s.decrypt(key, name, r, size), r.Close}, nil
 }

@@ -41,8 +41,8 @@ type luksContent struct {
 	name      string
 	key       *encryption.Key
 	container *encryption.Container
-	at        int64 // of the next chunk, counting the header
-	buf       []byte
+	at        int64  // of the next chunk, counting the header
+	buf, last []byte // the chunks take turns
 }
 
 // Size implements Content.
@@ -61,7 +61,7 @@ func (c *luksContent) Next() ([]byte, error) {
 	if len(chunk)%encryption.SectorSize != 0 {
 		return nil, fmt.Errorf("%s has a chunk of %d bytes, which cannot be encrypted", c.name, len(chunk))
 	}
-	c.buf = slices.Grow(c.buf[:0], len(chunk))[:len(chunk)]
+	c.buf, c.last = slices.Grow(c.last[:0], len(chunk))[:len(chunk)], c.buf
 	c.container.Encrypt(c.buf, chunk, c.at-encryption.LUKSHeaderSize)
 	c.at += int64(len(chunk))
 	return c.buf, nil

@@ -1,7 +1,6 @@
 package destination
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"io"
@@ -79,6 +78,14 @@ func (s *folderStore) do(ctx context.Context, call func() error) error {
 	}
 	result := make(chan error, 1)
 	go func() { result <- call() }()
+	return s.await(ctx, result)
+}
+
+// await returns the result of a call, or abandons it.
+func (s *folderStore) await(ctx context.Context, result <-chan error) error {
+	if s.failed != nil {
+		return s.failed
+	}
 	limit, reason := time.After(s.timeout), stalledError(s.path, s.timeout)
 	for canceled := ctx.Done(); ; {
 		select {
@@ -100,14 +107,14 @@ func (s *folderStore) do(ctx context.Context, call func() error) error {
 }
 
 // start runs call beside the caller, who must then call wait. It may use only files that are open already, or
-// that it opens by itself.
+// that it opens by itself. When wait returns, the call has ended, or the store is unusable.
 func (s *folderStore) start(ctx context.Context, call func() error) (wait func() error) {
 	if s.failed != nil {
 		return func() error { return s.failed }
 	}
 	result := make(chan error, 1)
 	s.started.Go(func() { result <- call() })
-	return func() error { return s.do(ctx, func() error { return <-result }) }
+	return func() error { return s.await(ctx, result) }
 }
 
 func (s *folderStore) explain(err error) error {
@@ -255,8 +262,11 @@ func (s *folderStore) Delete(ctx context.Context, entries []Entry) error {
 	return nil
 }
 
-// readSize is the size of one read from a folder.
-const readSize = 1 << 20
+// The size of one read from a folder, and how much of what was read may stay in the page cache.
+const (
+	readSize  = 1 << 20
+	maxCached = 16 << 20
+)
 
 // Open implements Store. It reads the medium, not what is cached of it.
 func (s *folderStore) Open(ctx context.Context, name, version string) (io.ReadCloser, error) {
@@ -271,15 +281,30 @@ func (s *folderStore) Open(ctx context.Context, name, version string) (io.ReadCl
 		return nil, err
 	}
 	own := make([]byte, readSize) // an abandoned read must not reach the caller's buffer
+	var left []byte
+	var at int64
 	read := func(p []byte) (int, error) {
-		var n int
-		if err := s.do(ctx, func() (err error) { n, err = f.Read(own[:min(len(p), readSize)]); return err }); err != nil {
-			return 0, err
+		if len(left) == 0 {
+			var n int
+			if err := s.do(ctx, func() (err error) { n, err = readOnce(f, own, at); return err }); err != nil {
+				return 0, err
+			}
+			left, at = own[:n], at+int64(n)
 		}
-		return copy(p, own[:n]), nil
+		n := copy(p, left)
+		left = left[n:]
+		return n, nil
 	}
 	done := func() error { return s.do(ctx, func() error { dropCache(f); return s.closeFile(f) }) }
-	return &storeReader{bufio.NewReaderSize(readFunc(read), readSize), done}, nil
+	return &storeReader{readFunc(read), done}, nil
+}
+
+// readOnce reads on from f's position at. It frees the cache behind it, which a large file would fill in vain.
+func readOnce(f *os.File, p []byte, at int64) (int, error) {
+	if at >= maxCached && at%maxCached < readSize {
+		_ = unix.Fadvise(int(f.Fd()), 0, at, unix.FADV_DONTNEED)
+	}
+	return f.Read(p)
 }
 
 func dropCache(f *os.File) { _ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) }

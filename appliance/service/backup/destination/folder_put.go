@@ -51,16 +51,15 @@ func (s *folderStore) Put(ctx context.Context, name string, c Content, verify fu
 
 // copyFrom appends the rest of c. Each chunk is written while the next one is made.
 func (f *partialFile) copyFrom(ctx context.Context, c Content) error {
-	var own []byte
 	wait := func() error { return nil }
-	for left := c.Size() - f.at; left > 0; left -= int64(len(own)) {
+	for left := c.Size() - f.at; left > 0; {
 		chunk, err := c.Next()
-		if failed := cmp.Or(wait(), err); failed != nil {
+		if failed := cmp.Or(wait(), err, context.Cause(ctx)); failed != nil {
 			return failed
 		}
-		own = append(own[:0], chunk...)
-		data, checkpoint := own, c.Checkpoint()
-		wait = f.store.start(ctx, func() error { return f.write(data, checkpoint) })
+		left -= int64(len(chunk))
+		checkpoint := c.Checkpoint()
+		wait = f.store.start(ctx, func() error { return f.write(chunk, checkpoint) })
 	}
 	return wait()
 }

@@ -54,7 +54,7 @@ func entryOf(path string, size int64) Entry {
 // Content is what Put writes.
 type Content interface {
 	Size() int64
-	// Next returns the next chunk, or io.EOF.
+	// Next returns the next chunk, or io.EOF. A chunk stays valid during one more call.
 	Next() ([]byte, error)
 	// Checkpoint returns the state after the last chunk.
 	Checkpoint() []byte

@@ -180,8 +180,9 @@ type frameStream struct {
 	layout *fileLayout
 	batch  *clusterBatch
 	buf    []byte
-	sent   int   // of buf; the rest is less than a sector
-	next   int64 // the file offset of that rest
+	last   []byte // the buffer of the chunk before
+	sent   int    // of buf; the rest is less than a sector
+	next   int64  // the file offset of that rest
 }
 
 // chunkAt returns whole sectors from a file offset on.
@@ -190,7 +191,7 @@ func (s *frameStream) chunkAt(at int64) ([]byte, error) {
 	if at != s.next {
 		s.sent = len(s.buf)
 	}
-	s.buf = append(s.buf[:0], s.buf[s.sent:]...)
+	s.buf, s.last = append(s.last[:0], s.buf[s.sent:]...), s.buf
 	s.next, s.sent = at, 0
 	for len(s.buf) < sectorSize {
 		from := at - l.data + int64(len(s.buf))

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -22,13 +23,13 @@ type Piece struct {
 
 // Encoder produces a file, chunk by chunk.
 type Encoder struct {
-	layout   *fileLayout
-	fill     func([]Piece) error
-	identity uint64 // of name and plan
-	at       int64
-	sum      *xxhash.Digest
-	buf      []byte
-	frames   *frameStream // nil unless the file is compressed
+	layout    *fileLayout
+	fill      func([]Piece) error
+	identity  uint64 // of name and plan
+	at        int64
+	sum       *xxhash.Digest
+	buf, last []byte       // the chunks take turns
+	frames    *frameStream // nil unless the file is compressed
 }
 
 // NewEncoder returns the encoder of the file name. It calls fill with the pieces of p.Data in
@@ -40,8 +41,7 @@ func NewEncoder(name string, p Plan, fill func([]Piece) error) *Encoder {
 		fmt.Fprint(identity, " ", end)
 	}
 	l := newFileLayout(p)
-	e := &Encoder{layout: l, fill: fill, identity: identity.Sum64(), sum: newSum(name),
-		buf: make([]byte, min(chunkSize, l.trailer))}
+	e := &Encoder{layout: l, fill: fill, identity: identity.Sum64(), sum: newSum(name)}
 	if p.Compressed() {
 		e.frames = &frameStream{layout: l, batch: newClusterBatch(p.Size, p.Cluster, l.Data, fill)}
 	}
@@ -57,12 +57,12 @@ func newSum(name string) *xxhash.Digest {
 // Size returns the length of the file.
 func (e *Encoder) Size() int64 { return e.layout.trailer + trailerSize }
 
-// Next returns the next chunk, which has whole sectors and is valid until the next call, or io.EOF.
+// Next returns the next chunk, which has whole sectors and stays valid during one more call, or io.EOF.
 func (e *Encoder) Next() (p []byte, err error) {
 	l := e.layout
 	switch {
 	case e.at < l.data:
-		p = e.buf[:min(chunkSize, l.data-e.at)]
+		p = e.buffer(l.data - e.at)
 		for off := int64(0); off < int64(len(p)); off += l.cluster {
 			l.putMetadata(p[off:off+l.cluster], e.at+off)
 		}
@@ -71,7 +71,7 @@ func (e *Encoder) Next() (p []byte, err error) {
 			return nil, err
 		}
 	case e.at < l.trailer:
-		p = e.buf[:min(chunkSize, l.trailer-e.at)]
+		p = e.buffer(l.trailer - e.at)
 		if err := e.fill(e.pieces(p)); err != nil {
 			return nil, err
 		}
@@ -83,6 +83,13 @@ func (e *Encoder) Next() (p []byte, err error) {
 	e.at += int64(len(p))
 	_, _ = e.sum.Write(p)
 	return p, nil
+}
+
+// buffer returns room for the next chunk of left bytes, apart from the last chunk.
+func (e *Encoder) buffer(left int64) []byte {
+	n := int(min(chunkSize, left))
+	e.buf, e.last = slices.Grow(e.last[:0], n)[:n], e.buf
+	return e.buf
 }
 
 // pieces divides p, the data at the present file offset, by its places in the guest.
