@@ -7,8 +7,7 @@ import (
 	"fmt"
 	"path"
 	"strings"
-
-	"golang.org/x/sync/errgroup"
+	"sync/atomic"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -18,11 +17,7 @@ import (
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/problemkind"
-	"lunar/datapath/wire/nbd"
 )
-
-// restoreWindow bounds the writes of a restore that are in flight.
-const restoreWindow = 8
 
 // withDestination opens a destination for use, whose context ends when the node stops.
 func (svc *Service) withDestination(
@@ -138,7 +133,7 @@ func (svc *Service) importAs(
 ) (out api.Image, err error) {
 	t.Size = max(1, c.Size)
 	err = svc.transfers.Transfer(ctx, t, func(p api.TransferPoint) error {
-		err := sendCopy(ctx, c, p, job)
+		err := svc.sendCopy(ctx, c, p, job)
 		if err == nil {
 			err = filled(p.ID)
 		}
@@ -156,33 +151,22 @@ func (svc *Service) importAs(
 	})
 }
 
-func sendCopy(ctx context.Context, c *archive.Copy, to api.TransferPoint, job *operation.Job) error {
-	client, err := nbd.NewClient(nbd.ClientOptions{Address: "unix:" + to.Socket, Export: nbd.Plain(to.Name), Window: restoreWindow})
+// sendCopy writes a copy into the image of an import.
+func (svc *Service) sendCopy(ctx context.Context, c *archive.Copy, to api.TransferPoint, job *operation.Job) error {
+	image, err := svc.transfers.Export(to.ID)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = client.Close() }()
-	writes, running := errgroup.WithContext(ctx)
-	writes.SetLimit(restoreWindow)
-	var done int64
-	free := make(chan []byte, restoreWindow+1) // the buffers of the writes, and of the one that waits
-	for range cap(free) {
-		free <- nil
-	}
-	err = c.Restore(ctx, func(p []byte, off int64) error {
-		if off < to.Size {
-			data := append(<-free, p[:min(int64(len(p)), to.Size-off)]...)
-			writes.Go(func() error {
-				defer func() { free <- data[:0] }()
-				return client.Write(running, data, off, false)
-			})
-			done += int64(len(data))
-			job.SetDone(done)
+	var done atomic.Int64
+	return c.Restore(ctx, func(p []byte, off int64) error {
+		if off >= to.Size {
+			return nil
 		}
-		return running.Err()
+		p = p[:min(int64(len(p)), to.Size-off)]
+		if err := image.Write(ctx, p, off, false); err != nil {
+			return fmt.Errorf("write image %s: %w", to.Name, err)
+		}
+		job.Reached(done.Add(int64(len(p))))
+		return nil
 	})
-	if failed := writes.Wait(); failed != nil {
-		return fmt.Errorf("write image %s: %w", to.Name, failed)
-	}
-	return err
 }

@@ -51,7 +51,7 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 		}
 		filled := false
 		out, err = svc.transfers.Replace(ctx, order, func(p api.TransferPoint) error {
-			err := sendCopy(ctx, c, p, job)
+			err := svc.sendCopy(ctx, c, p, job)
 			filled = err == nil
 			return err
 		})

@@ -113,6 +113,7 @@ type imageTransfer struct {
 	replacing *replacingImport // nil unless it is a Replacement
 
 	image   *volume.Image
+	export  *transferExport // never changes once the transfer is in the registry
 	server  *nbd.Server
 	served  chan struct{} // closed when Serve has returned
 	written writeBitmap
@@ -288,6 +289,7 @@ func (svc *Service) openTransfer(
 	if err == nil {
 		t.point.Size = t.image.Size()
 		svc.jobs.SetTotal(t.job, t.point.Size)
+		t.export = &transferExport{t: t, image: t.image, readOnly: r.Export}
 		err = t.serve()
 	}
 	if err != nil {
@@ -422,7 +424,7 @@ func (t *imageTransfer) open(_ context.Context, name string, _ nbd.Peer) (nbd.Ex
 	if name != t.point.Name {
 		return nil, fmt.Errorf("this socket serves %s alone: %w", t.point.Name, unix.ENOENT)
 	}
-	return &transferExport{t: t, image: t.image, readOnly: t.request.Export}, nil
+	return t.export, nil
 }
 
 // FinishTransfer implements server.Transfers.

@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/transfer/diskfile"
+	"lunar/datapath/wire/nbd"
 )
 
 // find returns a running transfer.
@@ -27,6 +28,16 @@ func (svc *Service) TransferVolume(id string) (string, error) {
 		return "", err
 	}
 	return t.v.Name(), nil
+}
+
+// Export returns what a transfer's socket serves, for a caller in this process. Its writes must have ended
+// before FinishTransfer, and fail once the transfer was dropped.
+func (svc *Service) Export(id string) (nbd.Export, error) {
+	t, err := svc.registry.find(id)
+	if err != nil {
+		return nil, err
+	}
+	return t.export, nil
 }
 
 // DialTransfer implements server.Streams.

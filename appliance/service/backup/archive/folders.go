@@ -2,10 +2,12 @@ package archive
 
 import (
 	"context"
+	"errors"
 	"path"
 	"slices"
 	"strings"
 
+	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
 )
 
@@ -47,4 +49,30 @@ func folderOf(entries []destination.Entry, volumeID string) (folder string) {
 		}
 	}
 	return folder
+}
+
+// isFolderOf reports whether a folder was made for a volume of that name.
+func isFolderOf(folder, volume string) bool {
+	id, ok := strings.CutPrefix(folder, safeName(volume)+"-")
+	return ok && len(id) == volumeIDLength
+}
+
+// maxNamedFolders bounds the folders in a hint.
+const maxNamedFolders = 32
+
+// withOtherFolders adds to the refusal of a folder, as for its password, which others can be asked for.
+func withOtherFolders(err error, entries []destination.Entry, refused string) error {
+	var others []string
+	for _, e := range entries {
+		folder := path.Dir(e.Name)
+		if generation(e) > 0 && folder != refused && len(others) < maxNamedFolders && !slices.Contains(others, folder) {
+			others = append(others, folder)
+		}
+	}
+	e, ok := errors.AsType[*api.Error](err)
+	if !ok || e.Code != api.Refused || len(others) == 0 {
+		return err
+	}
+	return api.Errorf(e.Code, "%s", e.Message).
+		WithHint("%s; or name another volume than %s: %s", e.Hint, refused, strings.Join(others, ", "))
 }

@@ -216,6 +216,20 @@ func TestWrongPasswordChangesNothing(t *testing.T) {
 	}
 }
 
+func TestEncryptedFolderHidesNoOtherVolume(t *testing.T) {
+	m := newModel(t, 1, 8*block)
+	must(t, m.run(keepAll, noCrash))
+	plain, other := filepath.Base(m.files("")[0]), m.dir+"/V-2-00000000000000ff"
+	must(t, os.Mkdir(other, 0o700))
+	must(t, os.WriteFile(other+"/catalog-0000000001.json.enc", nil, 0o600))
+	s := m.open()
+	defer s.Close()
+	_, err := m.restore(s, "")
+	must(t, err)
+	_, err = Points(t.Context(), s, "")
+	apitest.WantRefusal(t, err, api.Refused, "need a password", plain)
+}
+
 func TestEncryptionIsRefused(t *testing.T) {
 	m := newEncryptedModel(t, 1, 8*block)
 	m.setPassword("short")
@@ -242,7 +256,11 @@ func TestDamageInAnEncryptedFolder(t *testing.T) {
 	guard := m.files("catalog-*.json")[0]
 	must(t, os.Remove(guard))
 	must(t, os.WriteFile(filepath.Dir(guard)+"/catalog-0000000009.json.enc", []byte("LUNARENC torn"), 0o600))
-	m.damage(m.files("*.luks")[0]) // in its header
+	file := m.files("*.luks")[0]
+	data, err := os.ReadFile(file)
+	must(t, err)
+	data[5000] ^= 1 // in its key slot
+	must(t, os.WriteFile(file, data, 0o600))
 	s := m.open()
 	defer s.Close()
 	if _, err := m.restore(s, ""); !errors.Is(err, qcow2.ErrDamaged) {

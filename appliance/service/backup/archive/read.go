@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,9 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
@@ -18,8 +22,13 @@ import (
 // if the destination has changed, maxReadAttempts times in all.
 const maxReadAttempts = 5
 
-// restoreChunk bounds one write of a restore.
-const restoreChunk = 1 << 20
+// Bounds of a restore: the size of a write, and the writes in flight.
+const (
+	restoreChunk  = 1 << 20
+	restoreWindow = 8
+)
+
+var restoreBuffers = sync.Pool{New: func() any { return new([restoreChunk]byte) }}
 
 // fileReader is an open qcow2 file. It marks the file in the catalog if it finds it damaged.
 type fileReader struct {
@@ -112,7 +121,9 @@ func loadCatalogs(ctx context.Context, s destination.Store, entries []destinatio
 		}
 		seen[folder] = true
 		switch c, _, err := loadCatalog(ctx, s, entries, folder); {
-		case err != nil && (volume == "" || strings.HasPrefix(folder, safeName(volume)+"-")):
+		case err != nil && volume == "":
+			return nil, withOtherFolders(err, entries, folder)
+		case err != nil && isFolderOf(folder, volume):
 			return nil, err
 		case err != nil:
 			skipped = err
@@ -181,8 +192,9 @@ func WithCopy(ctx context.Context, s destination.Store, volume, image, point str
 
 // Restore passes the image's data to write, each part once; the rest is zeroes. Parts are whole
 // clusters, so the last may reach beyond the image. The data is verified only when it returns nil.
+// The calls of write run concurrently, and have ended when it returns.
 func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) error) error {
-	return c.walkChain(ctx, func(f *fileReader, ranges qcow2.Ranges) error { return f.copyOut(ranges, write) })
+	return c.walkChain(ctx, func(f *fileReader, ranges qcow2.Ranges) error { return f.copyOut(ctx, ranges, write) })
 }
 
 // DataBytes returns how much Restore passes on at most. It reads only the files' tables.
@@ -214,18 +226,24 @@ func (c *Copy) walkChain(ctx context.Context, visit func(*fileReader, qcow2.Rang
 }
 
 // copyOut passes what is not zeroes of ranges to write, and verifies the file.
-func (f *fileReader) copyOut(ranges qcow2.Ranges, write func(p []byte, off int64) error) error {
-	buf := make([]byte, min(restoreChunk, ranges.Bytes()))
+func (f *fileReader) copyOut(ctx context.Context, ranges qcow2.Ranges, write func(p []byte, off int64) error) error {
+	writes, running := errgroup.WithContext(ctx)
+	writes.SetLimit(restoreWindow)
 	for _, r := range ranges {
 		for off := r.Off; off < r.End(); off += restoreChunk {
+			buf, _ := restoreBuffers.Get().(*[restoreChunk]byte)
 			p := buf[:min(restoreChunk, r.End()-off)]
-			if err := f.ReadData(p, off); err != nil {
-				return f.note(err)
+			if err := cmp.Or(f.note(f.ReadData(p, off)), context.Cause(running)); err != nil {
+				return cmp.Or(writes.Wait(), err)
 			}
-			if err := destination.EachNonZero(p, func(run []byte, at int64) error { return write(run, off+at) }); err != nil {
-				return err
-			}
+			writes.Go(func() error {
+				defer restoreBuffers.Put(buf)
+				return destination.EachNonZero(p, func(run []byte, at int64) error { return write(run, off+at) })
+			})
 		}
+	}
+	if err := writes.Wait(); err != nil {
+		return err
 	}
 	return f.finish()
 }

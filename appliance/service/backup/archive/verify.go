@@ -169,7 +169,7 @@ func (v *verifier) loadFolders(
 		named := v.Volume == "" || v.Volume == folder
 		c, loaded, err := loadCatalog(ctx, v.store, own, folder)
 		if err != nil {
-			if cause = err; named || strings.HasPrefix(folder, safeName(v.Volume)+"-") {
+			if cause = err; named || isFolderOf(folder, v.Volume) {
 				broken = append(broken, api.BackupFault{File: folder, Reason: messageOf(err)})
 			}
 			continue

@@ -61,18 +61,22 @@ func newHeader(tb testing.TB, k *Key) (*Container, []byte) {
 }
 
 // Lunar must not accept a header that qemu-img would refuse.
-func TestAnyChangeOfAHeaderIsDamage(t *testing.T) {
+func TestChangeOfAHeaderIsDamage(t *testing.T) {
 	k := quickKey(t)
 	c, header := newHeader(t, k)
 	if got, err := k.Unlock(header); err != nil || got.MasterKey() != c.MasterKey() {
 		t.Fatal(err)
 	}
-	for _, at := range []int{0, 8, 107, 112, 140, 170, 215, 300, firstSlot, firstSlot + 100_000, LUKSHeaderSize - 1} {
+	for _, at := range []int{0, 8, 107, 112, 140, 170, 215, 300, firstSlot, firstSlot + 100_000, usedSize - 1} {
 		header[at] ^= 1
 		if _, err := k.Unlock(header); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("flipped at %d: %v", at, err)
 		}
 		header[at] ^= 1
+	}
+	header[usedSize] ^= 1
+	if _, err := k.Unlock(header); err != nil {
+		t.Errorf("flipped in what is not used: %v", err)
 	}
 }
 
@@ -93,7 +97,7 @@ func FuzzHeader(f *testing.F) {
 	f.Fuzz(func(t *testing.T, at uint, patch []byte) {
 		changed := slices.Clone(header)
 		copy(changed[at%LUKSHeaderSize:], patch)
-		if _, err := k.Unlock(changed); (err == nil) != bytes.Equal(changed, header) {
+		if _, err := k.Unlock(changed); (err == nil) != bytes.Equal(changed[:usedSize], header[:usedSize]) {
 			t.Error(err)
 		}
 	})

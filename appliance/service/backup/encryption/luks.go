@@ -25,6 +25,7 @@ const (
 	firstSlot        = 4096
 	slotSize         = 128 << 10
 	stripes          = 4000
+	usedSize         = firstSlot + stripes*keySize // of a header; no program reads the rest
 	slotActive       = 0x00ac71f3
 	slotInactive     = 0x0000dead
 	digestIterations = 1000 // the master key is random, so more would add nothing
@@ -97,7 +98,7 @@ func eachSector(crypt func(out, in []byte, sector uint64), out, in []byte, off i
 }
 
 // Header returns the LUKSHeaderSize bytes that precede the content. They follow from the two keys alone, so
-// that Unlock notices a change of any of them.
+// that Unlock notices a change of any that is used.
 func (k *Key) Header(c *Container) ([]byte, error) {
 	// HKDF gives too little for the stripes, so they are a key stream.
 	seed, err := hkdf.Expand(sha256.New, c.masterKey, "lunar backup header", 2*keySize+16)
@@ -175,7 +176,7 @@ func (k *Key) Unlock(header []byte) (*Container, error) {
 		return nil, err
 	}
 	want, err := k.Header(c)
-	if err == nil && !bytes.Equal(header, want) {
+	if err == nil && !bytes.Equal(header[:usedSize], want[:usedSize]) {
 		return nil, ErrCorrupt
 	}
 	return c, err

@@ -66,7 +66,7 @@ func TestSpeedAgainstQEMU(t *testing.T) {
 		timed("restore", func() { n.script("backup restore V/disk.img --as V/back.img --from " + to) })
 		n.script("image delete --force V/back.img")
 		url := n.newLUN("V/back.img", programsSize)
-		timed("qemu-img in", func() { convert("-T", "none", "-n", "--target-is-zero", "-O", "raw", file, url) })
+		timed("qemu-img in", func() { convert("-W", "-T", "none", "-n", "--target-is-zero", file, url) })
 		n.script("target unmap "+diskTarget+" 1", "image delete --force V/back.img")
 		labtest.Check(t, os.RemoveAll(to))
 	}
