@@ -92,6 +92,17 @@ func TestReplaceLostDisk(t *testing.T) {
 	b.wantSetup("New", "auto-grow hook nightly kept revoked")
 }
 
+// The unmount fails, since the node has not noticed the loss yet.
+func TestReplaceRightAfterTheLoss(t *testing.T) {
+	b := newTestNode(t)
+	c, old, blank := b.start(), b.disk(), b.disk()
+	b.exportImage(old)
+	must(t, loopdev.Cut(old))
+	_, err := c.ReplaceVolume(t.Context(), "Volume1", api.ReplaceVolume{Device: blank, Force: true})
+	must(t, err)
+	b.createImages("a.img")
+}
+
 func TestReplaceByCopy(t *testing.T) {
 	b, ctx := newTestNode(t), t.Context()
 	c, old := b.start(), b.disk()

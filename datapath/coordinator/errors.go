@@ -30,6 +30,7 @@ var (
 	ErrUnsupported = filesystem.ErrUnsupported
 	ErrShrunk      = filesystem.ErrShrunk
 	ErrNoVolume    = filesystem.ErrNoVolume
+	ErrUnclean     = filesystem.ErrUnclean
 )
 
 // errnoHints maps errnos to sentinels and to advice for the user.

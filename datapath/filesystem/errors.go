@@ -1,6 +1,8 @@
 package filesystem
 
-import "golang.org/x/sys/unix"
+import (
+	"golang.org/x/sys/unix"
+)
 
 // Errors about a volume and its files. Each wraps the errno that it stands for.
 var (
@@ -15,6 +17,9 @@ var (
 	ErrShrunk      = NewSentinel("the device is smaller than its file system", unix.EFBIG)
 	ErrNoVolume    = NewSentinel("no file system that can be a volume", unix.EINVAL)
 )
+
+// ErrUnclean means that a mount is gone, although its last changes may not have reached the device.
+var ErrUnclean = NewSentinel("it is unmounted, but not cleanly", unix.EIO)
 
 // NewSentinel returns an error with the given text that also matches errno.
 func NewSentinel(text string, errno error) error { return &errnoSentinel{text, errno} }

@@ -233,7 +233,8 @@ const unmountWait = 30 * time.Second
 
 // Unmount closes the mount, after a sync unless failed is set, and waits until the kernel has
 // released the device. After a shutdown XFS writes nothing back, but ext4 still writes committed
-// metadata. So the next coordinator must wait for Unmount or fence this node.
+// metadata. So the next coordinator must wait for Unmount or fence this node. After
+// any error but ErrUnclean the mount may remain.
 func (m *Mount) Unmount(ctx context.Context, failed bool) error {
 	var err error
 	if !failed {
@@ -242,7 +243,10 @@ func (m *Mount) Unmount(ctx context.Context, failed bool) error {
 	err = errors.Join(err, m.close())
 	ctx, cancel := context.WithTimeout(ctx, unmountWait)
 	defer cancel()
-	return errors.Join(err, m.dev.WaitUnused(ctx))
+	if inUse := m.dev.WaitUnused(ctx); inUse != nil || err == nil {
+		return errors.Join(err, inUse)
+	}
+	return fmt.Errorf("%w: %w", ErrUnclean, err)
 }
 
 // safeOptions override a superblock's defaults. Flushes must reach the device, and data must bypass

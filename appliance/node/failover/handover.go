@@ -98,7 +98,7 @@ func (pt *Participant) unmount(ctx context.Context, end func(context.Context) er
 	}
 	err := end(ctx)
 	pt.unmounting.Store(err != nil)
-	if err == nil {
+	if err == nil || errors.Is(err, coordinator.ErrUnclean) {
 		pt.v.MountedBy.Store(0)
 	}
 	return errors.Join(released, err)
