@@ -19,7 +19,7 @@ import (
 
 // replaceImage replaces an image of Volume1 with zeroes, and calls during in the place of the copy.
 func (b *testNode) replaceImage(path string, during func() error) error {
-	order := transfer.Replacement{Image: "Volume1/" + path, Size: 1 << 20, Snapshot: "kept", Force: true}
+	order := transfer.ImageReplacement{Image: "Volume1/" + path, Size: 1 << 20, Snapshot: "kept", Force: true}
 	_, err := b.daemon.parts.transfers.Replace(b.t.Context(), order, func(api.TransferPoint) error { return during() })
 	return err
 }

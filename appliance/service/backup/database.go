@@ -37,7 +37,7 @@ func (d DatabaseSaver) SaveDatabase(
 	}
 	err = d.Backups.withDestination(ctx, to, envFile, 0, func(ctx context.Context, s destination.Store) (err error) {
 		o.Encrypt = encrypt // of each file; the folder is a plain one
-		out, err = dbsave.Shelf{Store: s, Options: o}.Add(ctx, series, data, saved.Time)
+		out, err = dbsave.Destination{Store: s, Options: o}.Add(ctx, series, data, saved.Time)
 		return err
 	})
 	return out, err
@@ -58,7 +58,7 @@ func FetchDatabase(ctx context.Context, stateDir, from, envFile, wanted string) 
 		return "", err
 	}
 	defer s.Close()
-	data, err := dbsave.Shelf{Store: s, Options: o}.Fetch(ctx, wanted)
+	data, err := dbsave.Destination{Store: s, Options: o}.Fetch(ctx, wanted)
 	if err != nil {
 		return "", withShellNote(operation.APIError(err), o)
 	}

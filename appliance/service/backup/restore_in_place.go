@@ -84,8 +84,8 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 // planReplacement says how a copy is to replace an image. A deleted one is made as the point describes it.
 func (svc *Service) planReplacement(
 	ctx context.Context, c *archive.Copy, r *api.RestoreInPlace,
-) (order transfer.Replacement, warnings []string, err error) {
-	order = transfer.Replacement{Image: cmp.Or(r.As, c.Volume+"/"+c.Path), Size: c.Size, Force: r.Force,
+) (order transfer.ImageReplacement, warnings []string, err error) {
+	order = transfer.ImageReplacement{Image: cmp.Or(r.As, c.Volume+"/"+c.Path), Size: c.Size, Force: r.Force,
 		Snapshot: time.Now().UTC().Format(replacedSnapshot)}
 	volume, path, err := api.SplitImage(order.Image)
 	if err != nil {

@@ -117,7 +117,7 @@ func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error)
 
 // verifyDatabases adds the folders of saved databases to the result.
 func (r *verifyRun) verifyDatabases(ctx context.Context, s destination.Store) error {
-	folders, faults, err := dbsave.Shelf{Store: s, Options: r.options}.Verify(ctx, r.order.ReadPercent > 0)
+	folders, faults, err := dbsave.Destination{Store: s, Options: r.options}.Verify(ctx, r.order.ReadPercent > 0)
 	if err != nil && ctx.Err() == nil && len(r.result.Faults) > 0 {
 		return nil // the faults tell more, and it has failed anyway
 	}

@@ -16,8 +16,8 @@ import (
 // replaceLimit bounds the last step of a replacement, whose snapshot takes longer the more extents it has.
 const replaceLimit = 10 * time.Minute
 
-// Replacement asks for new content for an image that stays the same disk to its hosts.
-type Replacement struct {
+// ImageReplacement asks for new content for an image that stays the same disk to its hosts.
+type ImageReplacement struct {
 	Image    string // VOLUME/PATH; it may have been deleted
 	Size     int64
 	Data     int64  // estimate of the bytes that will be written
@@ -29,9 +29,9 @@ type Replacement struct {
 	Identity records.DiskID // may be zero
 }
 
-// replacingImport is the part of an imageTransfer that only a Replacement has.
+// replacingImport is the part of an imageTransfer that only an ImageReplacement has.
 type replacingImport struct {
-	Replacement
+	ImageReplacement
 	old     protocol.ImageID // of the image when the copy began; 0 if there was none
 	swapped bool
 	result  api.ReplacedImage
@@ -40,9 +40,9 @@ type replacingImport struct {
 // Replace imports an image beside the present one, and swaps the two atomically once fill has returned
 // nil. The identity, mappings, settings and snapshots stay.
 func (svc *Service) Replace(
-	ctx context.Context, r Replacement, fill func(api.TransferPoint) error,
+	ctx context.Context, r ImageReplacement, fill func(api.TransferPoint) error,
 ) (api.ReplacedImage, error) {
-	replacing := &replacingImport{Replacement: r}
+	replacing := &replacingImport{ImageReplacement: r}
 	size := max(1, r.Size)
 	order := api.Transfer{Image: r.Image, Size: size, Data: min(r.Data, size), Thick: r.Thick}
 	err := svc.transfer(ctx, order, replacing, func(p api.TransferPoint) error {

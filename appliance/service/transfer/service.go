@@ -110,7 +110,7 @@ type imageTransfer struct {
 
 	snapshot *protocol.Snapshot // the exported snapshot; nil for the current content
 
-	replacing *replacingImport // nil unless it is a Replacement
+	replacing *replacingImport // nil unless it is an ImageReplacement
 
 	image   *volume.Image
 	export  *transferExport // never changes once the transfer is in the registry

@@ -66,10 +66,10 @@ type fileVerdict struct {
 	err      error
 }
 
-// verifier is one call of Verify. It takes no lock, so a writer may merge or delete what it looks at. It
+// pointVerifier is one call of Verify. It takes no lock, so a writer may merge or delete what it looks at. It
 // therefore goes over the destination until a pass finds nothing to do, and believes a failure only if it
 // repeats, and the file's record and listing are still the same afterwards.
-type verifier struct {
+type pointVerifier struct {
 	VerifyOptions
 	store destination.Store
 
@@ -85,7 +85,7 @@ type verifier struct {
 // it finds damaged. What it cannot check is a fault too, but no damage. An error means that there is no
 // result, as at a destination without points.
 func Verify(ctx context.Context, s destination.Store, o VerifyOptions) (out Verification, err error) {
-	v := &verifier{VerifyOptions: o, store: s, files: map[string]*fileVerdict{}}
+	v := &pointVerifier{VerifyOptions: o, store: s, files: map[string]*fileVerdict{}}
 	if err := v.load(ctx); err != nil {
 		return Verification{Begun: v.begun}, err
 	}
@@ -126,7 +126,7 @@ func messageOf(err error) string {
 }
 
 // load reads the catalogs, again if a writer may have taken one away. After an error the earlier ones stay.
-func (v *verifier) load(ctx context.Context) error {
+func (v *pointVerifier) load(ctx context.Context) error {
 	var before []destination.Entry
 	for attempt := 1; ; attempt++ {
 		entries, err := v.store.List(ctx)
@@ -152,7 +152,7 @@ func (v *verifier) load(ctx context.Context) error {
 
 // loadFolders returns the wanted catalogs that have points, the folders whose newest catalog cannot be
 // read, and the last error. No folder keeps another from being checked.
-func (v *verifier) loadFolders(
+func (v *pointVerifier) loadFolders(
 	ctx context.Context, entries []destination.Entry,
 ) (catalogs []*Catalog, broken []api.BackupFault, cause error) {
 	v.begun = nil
@@ -195,7 +195,7 @@ func (v *verifier) loadFolders(
 
 // chooseShare decides which files are read, and returns the slot that follows them. A file keeps its name,
 // and so its slot, for life. Those that are written later were just read back by their writer.
-func (v *verifier) chooseShare() (next int) {
+func (v *pointVerifier) chooseShare() (next int) {
 	var bySlot [Slots][]string
 	lengths := map[string]int64{}
 	for _, c := range v.catalogs {
@@ -217,7 +217,7 @@ func (v *verifier) chooseShare() (next int) {
 }
 
 // pass checks the files that have no verdict yet, and reports whether another pass is needed.
-func (v *verifier) pass(ctx context.Context) (again bool) {
+func (v *pointVerifier) pass(ctx context.Context) (again bool) {
 	for _, c := range v.catalogs {
 		_, order := c.references()
 		for _, name := range order {
@@ -230,7 +230,7 @@ func (v *verifier) pass(ctx context.Context) (again bool) {
 }
 
 // check looks at one file, and reports whether that was worth another pass.
-func (v *verifier) check(ctx context.Context, c *Catalog, name string) bool {
+func (v *pointVerifier) check(ctx context.Context, c *Catalog, name string) bool {
 	f := v.files[c.pathOf(name)]
 	if f == nil {
 		f = &fileVerdict{}
@@ -288,7 +288,7 @@ func (e *missingError) Unwrap() error { return qcow2.ErrDamaged }
 
 // readAfter reads a file whose last read has ended with that error, if any. A failure that does not speak
 // for itself is left to diagnose, which repeats the read: restic takes a minute to give up on lost data.
-func (v *verifier) readAfter(ctx context.Context, c *Catalog, name string, last error) error {
+func (v *pointVerifier) readAfter(ctx context.Context, c *Catalog, name string, last error) error {
 	if last != nil && !errors.Is(last, qcow2.ErrDamaged) {
 		if err := c.diagnose(ctx, v.store, last); errors.Is(err, qcow2.ErrDamaged) {
 			return err
@@ -298,7 +298,7 @@ func (v *verifier) readAfter(ctx context.Context, c *Catalog, name string, last 
 }
 
 // read verifies a file's checksum and its place in the chain.
-func (v *verifier) read(ctx context.Context, c *Catalog, name string) error {
+func (v *pointVerifier) read(ctx context.Context, c *Catalog, name string) error {
 	f, err := c.openFile(ctx, countingStore{v.store, v.advance}, name)
 	if err != nil {
 		return err
@@ -311,7 +311,7 @@ func (v *verifier) read(ctx context.Context, c *Catalog, name string) error {
 	return f.finish()
 }
 
-func (v *verifier) advance(n int) {
+func (v *pointVerifier) advance(n int) {
 	if v.done += int64(n); v.Progress != nil {
 		v.Progress(v.done, max(v.done, v.total))
 	}

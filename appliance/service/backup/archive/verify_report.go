@@ -11,7 +11,7 @@ import (
 )
 
 // report adds a folder to the result. Failures count as damage, and are marked, only if the passes have settled.
-func (v *verifier) report(ctx context.Context, c *Catalog, settled bool, out *Verification) {
+func (v *pointVerifier) report(ctx context.Context, c *Catalog, settled bool, out *Verification) {
 	sum := api.VerifiedVolume{Volume: c.Volume, Folder: c.folder, Points: len(c.Points),
 		Newest: c.Points[len(c.Points)-1].Taken}
 	var found []string
@@ -66,7 +66,7 @@ func (c *Catalog) faultsOfCopies(faultOf map[string]*api.BackupFault) (faults []
 
 // mark leaves the marks that a restore would, and returns the files that got none. A file that the
 // listing shows to be missing or cut short needs none.
-func (v *verifier) mark(ctx context.Context, c *Catalog, damaged []string) (unmarked []string) {
+func (v *pointVerifier) mark(ctx context.Context, c *Catalog, damaged []string) (unmarked []string) {
 	for _, name := range slices.Backward(damaged) {
 		if c.present(name) && (len(unmarked) >= maxFailedReads || c.putMark(ctx, v.store, name) != nil) {
 			unmarked = append(unmarked, name)

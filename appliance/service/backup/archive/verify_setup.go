@@ -14,7 +14,7 @@ import (
 
 // setupFaults checks the setups of a folder's points. If any data is read, so are the newest setup and those
 // in the slots before nextSlot.
-func (v *verifier) setupFaults(ctx context.Context, c *Catalog, nextSlot int) (faults []api.BackupFault) {
+func (v *pointVerifier) setupFaults(ctx context.Context, c *Catalog, nextSlot int) (faults []api.BackupFault) {
 	first := max(v.FirstSlot, 0) % Slots
 	slots := (nextSlot-first+Slots-1)%Slots + 1
 	for i, p := range c.Points {
@@ -33,7 +33,7 @@ func (v *verifier) setupFaults(ctx context.Context, c *Catalog, nextSlot int) (f
 	return faults
 }
 
-func (v *verifier) checkSetup(ctx context.Context, c *Catalog, p *Point, read bool) error {
+func (v *pointVerifier) checkSetup(ctx context.Context, c *Catalog, p *Point, read bool) error {
 	if err := c.knownSetupDamage(p); err != nil || !read {
 		return err
 	}
@@ -42,7 +42,7 @@ func (v *verifier) checkSetup(ctx context.Context, c *Catalog, p *Point, read bo
 }
 
 // checkSetupAgain takes a new look at the folder, since a writer may have deleted the point meanwhile.
-func (v *verifier) checkSetupAgain(ctx context.Context, folder, point string, read bool) error {
+func (v *pointVerifier) checkSetupAgain(ctx context.Context, folder, point string, read bool) error {
 	entries, err := v.store.List(ctx)
 	if err != nil {
 		return err

@@ -34,48 +34,48 @@ type Result struct {
 }
 
 // Add stores a saved database and verifies it. Only then it deletes those that have expired.
-func (sh Shelf) Add(ctx context.Context, series Series, data []byte, taken time.Time) (r Result, err error) {
+func (dest Destination) Add(ctx context.Context, series Series, data []byte, taken time.Time) (r Result, err error) {
 	if err := members.CheckSave(bytes.NewReader(data)); err != nil {
 		return r, err
 	}
 	folder := fmt.Sprintf("%s%.8x", folderPrefix, sha256.Sum256([]byte(series.ID)))
-	earlier, _, err := sh.list(ctx, folder)
+	earlier, _, err := dest.list(ctx, folder)
 	if err != nil {
 		return r, err
 	}
 	if series.Continues && len(earlier) == 0 {
 		return r, api.Errorf(api.NotFound, "destination %s has none of the databases that were saved earlier",
-			sh.Options.Location)
+			dest.Options.Location)
 	}
 	number := int64(1)
 	if len(earlier) > 0 {
 		number += earlier[len(earlier)-1].number
 	}
 	name := fmt.Sprintf("%s/%s-%d", folder, taken.UTC().Format(timeLayout), number)
-	if r.File = name + plainSuffix; sh.Options.Encrypt && !sh.Store.Encrypts(folder) {
+	if r.File = name + plainSuffix; dest.Options.Encrypt && !dest.Store.Encrypts(folder) {
 		r.File = name + sealedSuffix
-		if err := sh.checkPassword(ctx, earlier); err != nil {
+		if err := dest.checkPassword(ctx, earlier); err != nil {
 			return r, err
 		}
-		if data, err = destination.SealFile(sh.Options, r.File, data); err != nil {
+		if data, err = destination.SealFile(dest.Options, r.File, data); err != nil {
 			return r, err
 		}
 	}
-	if err := sh.Store.Claim(ctx, folder); err != nil {
+	if err := dest.Store.Claim(ctx, folder); err != nil {
 		return r, err
 	}
-	if _, err := destination.PutBytes(ctx, sh.Store, r.File, data); err != nil {
+	if _, err := destination.PutBytes(ctx, dest.Store, r.File, data); err != nil {
 		return r, err
 	}
-	err = sh.expire(ctx, series, folder, sh.findDamaged(ctx, earlier, &r), &r)
+	err = dest.expire(ctx, series, folder, dest.findDamaged(ctx, earlier, &r), &r)
 	return r, err
 }
 
 // findDamaged reads the newest earlier files, back to a good one. A failed run may have left one that was
 // never verified, and that must not take a good one's place in the retention.
-func (sh Shelf) findDamaged(ctx context.Context, earlier []savedFile, r *Result) (damaged []savedFile) {
+func (dest Destination) findDamaged(ctx context.Context, earlier []savedFile, r *Result) (damaged []savedFile) {
 	for _, f := range slices.Backward(earlier[max(0, len(earlier)-maxChecked):]) {
-		_, err := sh.read(ctx, f)
+		_, err := dest.read(ctx, f)
 		if err != nil {
 			r.Warnings = append(r.Warnings, fmt.Sprintf("the earlier %s cannot be restored: %v", f.Name, err))
 		}
@@ -88,14 +88,14 @@ func (sh Shelf) findDamaged(ctx context.Context, earlier []savedFile, r *Result)
 }
 
 // expire deletes what the retention does not keep of the files up to r.File, and the damaged ones.
-func (sh Shelf) expire(ctx context.Context, series Series, folder string, damaged []savedFile, r *Result) error {
-	files, unwanted, err := sh.list(ctx, folder)
+func (dest Destination) expire(ctx context.Context, series Series, folder string, damaged []savedFile, r *Result) error {
+	files, unwanted, err := dest.list(ctx, folder)
 	if err != nil {
 		return err
 	}
 	own := slices.IndexFunc(files, func(f savedFile) bool { return f.Name == r.File })
 	if own < 0 {
-		return api.Errorf(api.Failed, "destination %s does not list %s, which it has taken", sh.Options.Location, r.File)
+		return api.Errorf(api.Failed, "destination %s does not list %s, which it has taken", dest.Options.Location, r.File)
 	}
 	var made []time.Time
 	files = slices.DeleteFunc(files[:own+1], func(f savedFile) bool { return slices.Contains(damaged, f) })
@@ -110,7 +110,7 @@ func (sh Shelf) expire(ctx context.Context, series Series, folder string, damage
 			unwanted, r.Expired = append(unwanted, files[i].Entry), r.Expired+1
 		}
 	}
-	if err = sh.Store.Delete(ctx, unwanted); err != nil {
+	if err = dest.Store.Delete(ctx, unwanted); err != nil {
 		r.Expired = 0
 	}
 	if err != nil && !errors.Is(err, destination.ErrLocked) { // then they go with a later run

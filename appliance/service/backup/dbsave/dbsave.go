@@ -57,15 +57,15 @@ func parseEntry(e destination.Entry) (f savedFile, ok bool) {
 	return savedFile{e, taken, number}, err == nil
 }
 
-// Shelf is an open destination.
-type Shelf struct {
+// Destination is an open store, with the options that opened it.
+type Destination struct {
 	Store   destination.Store
 	Options destination.Options // Encrypt puts new files into envelopes, unless the Store encrypts
 }
 
 // list returns the files whose names start with prefix, by folder and number, and what is left of unfinished ones.
-func (sh Shelf) list(ctx context.Context, prefix string) (files []savedFile, partial []destination.Entry, err error) {
-	entries, err := sh.Store.List(ctx)
+func (dest Destination) list(ctx context.Context, prefix string) (files []savedFile, partial []destination.Entry, err error) {
+	entries, err := dest.Store.List(ctx)
 	for _, e := range entries {
 		switch f, ok := parseEntry(e); {
 		case !ok || !strings.HasPrefix(e.Name, prefix):
@@ -82,8 +82,8 @@ func (sh Shelf) list(ctx context.Context, prefix string) (files []savedFile, par
 }
 
 // read returns a file as `cluster save` wrote it, after verifying it.
-func (sh Shelf) read(ctx context.Context, f savedFile) ([]byte, error) {
-	r, err := sh.Store.Open(ctx, f.Name, f.Version)
+func (dest Destination) read(ctx context.Context, f savedFile) ([]byte, error) {
+	r, err := dest.Store.Open(ctx, f.Name, f.Version)
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +93,7 @@ func (sh Shelf) read(ctx context.Context, f savedFile) ([]byte, error) {
 		err = fmt.Errorf("it has %d bytes, of which %d could be read", f.Size, len(data))
 	}
 	if err == nil && strings.HasSuffix(f.Name, sealedSuffix) {
-		data, err = destination.UnsealFile(sh.Options, f.Name, data)
+		data, err = destination.UnsealFile(dest.Options, f.Name, data)
 	}
 	if err == nil {
 		err = members.CheckSave(bytes.NewReader(data))
@@ -106,8 +106,8 @@ func isDamage(err error) bool {
 }
 
 // Fetch returns the newest file whose name, with or without its folder, starts with wanted.
-func (sh Shelf) Fetch(ctx context.Context, wanted string) ([]byte, error) {
-	all, _, err := sh.list(ctx, "")
+func (dest Destination) Fetch(ctx context.Context, wanted string) ([]byte, error) {
+	all, _, err := dest.list(ctx, "")
 	if err != nil {
 		return nil, err
 	}
@@ -116,21 +116,21 @@ func (sh Shelf) Fetch(ctx context.Context, wanted string) ([]byte, error) {
 	})
 	switch newest := newestOfEach(found); {
 	case len(all) == 0:
-		return nil, api.Errorf(api.NotFound, "destination %s has no saved database", sh.Options.Location).
+		return nil, api.Errorf(api.NotFound, "destination %s has no saved database", dest.Options.Location).
 			WithHint("name the folder that holds %sID", folderPrefix)
 	case len(found) == 0:
 		return nil, api.Errorf(api.NotFound, "no saved database at %s has a name that starts with %q",
-			sh.Options.Location, wanted).WithHint("the newest: %s", strings.Join(newestOfEach(all), ", "))
+			dest.Options.Location, wanted).WithHint("the newest: %s", strings.Join(newestOfEach(all), ", "))
 	case len(newest) > 1:
 		return nil, api.Errorf(api.Invalid, "destination %s has the databases of several schedules or clusters",
-			sh.Options.Location).WithHint("name one: %s", strings.Join(newest, ", "))
+			dest.Options.Location).WithHint("name one: %s", strings.Join(newest, ", "))
 	}
 	f := found[len(found)-1]
-	data, err := sh.read(ctx, f)
+	data, err := dest.read(ctx, f)
 	if !isDamage(err) {
 		return data, err
 	}
-	failure := api.Errorf(api.Failed, "%s at destination %s: %v", f.Name, sh.Options.Location, err)
+	failure := api.Errorf(api.Failed, "%s at destination %s: %v", f.Name, dest.Options.Location, err)
 	if i := slices.Index(all, f); i > 0 && path.Dir(all[i-1].Name) == path.Dir(f.Name) {
 		return nil, failure.WithHint("the one before it: %s", all[i-1].Name)
 	}

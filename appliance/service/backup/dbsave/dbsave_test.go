@@ -57,14 +57,14 @@ func (f *testFolder) setPassword(password string) {
 	f.check(os.WriteFile(f.options.EnvFile, []byte("LUNAR_BACKUP_PASSWORD="+password), 0o600))
 }
 
-func (f *testFolder) open() Shelf {
+func (f *testFolder) open() Destination {
 	plain := f.options
 	plain.Encrypt = false
 	s, err := destination.Open(f.Context(), plain)
 	if f.check(err); f.wrap != nil {
 		s = f.wrap(s)
 	}
-	return Shelf{s, f.options}
+	return Destination{s, f.options}
 }
 
 func (f *testFolder) try(day int) (Result, error) {

@@ -10,11 +10,11 @@ import (
 
 // checkPassword refuses another password than that of the newest envelope that is whole. Files with it would
 // make those expire that the administrator can open.
-func (sh Shelf) checkPassword(ctx context.Context, earlier []savedFile) error {
+func (dest Destination) checkPassword(ctx context.Context, earlier []savedFile) error {
 	isPlain := func(f savedFile) bool { return !strings.HasSuffix(f.Name, sealedSuffix) }
 	sealed := slices.DeleteFunc(slices.Clone(earlier), isPlain)
 	for _, f := range slices.Backward(sealed[max(0, len(sealed)-maxChecked):]) {
-		if _, err := sh.read(ctx, f); err == nil || destination.Inconclusive(err) {
+		if _, err := dest.read(ctx, f); err == nil || destination.Inconclusive(err) {
 			return err
 		}
 	}

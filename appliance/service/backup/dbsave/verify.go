@@ -11,10 +11,10 @@ import (
 
 // Verify reads the newest file of each folder, or all files. No catalog has their lengths, so a listing
 // proves nothing. Each file counts as a point.
-func (sh Shelf) Verify(
+func (dest Destination) Verify(
 	ctx context.Context, all bool,
 ) (folders []api.VerifiedVolume, faults []api.BackupFault, _ error) {
-	files, _, err := sh.list(ctx, "")
+	files, _, err := dest.list(ctx, "")
 	if err != nil {
 		return nil, nil, err
 	}
@@ -29,11 +29,11 @@ func (sh Shelf) Verify(
 		if !all && !isNewest || inconclusive >= maxChecked {
 			continue
 		}
-		data, err := sh.read(ctx, f)
-		if err != nil && sh.hasExpired(ctx, f) {
+		data, err := dest.read(ctx, f)
+		if err != nil && dest.hasExpired(ctx, f) {
 			continue
 		} else if err != nil {
-			data, err = sh.read(ctx, f)
+			data, err = dest.read(ctx, f)
 		}
 		if err == nil {
 			sum.FilesRead, sum.Read = sum.FilesRead+1, sum.Read+max(f.Size, int64(len(data)))
@@ -51,8 +51,8 @@ func (sh Shelf) Verify(
 }
 
 // hasExpired reports whether a file is gone, and a later one is there, as after a run beside the caller.
-func (sh Shelf) hasExpired(ctx context.Context, f savedFile) bool {
-	now, _, err := sh.list(ctx, path.Dir(f.Name))
+func (dest Destination) hasExpired(ctx context.Context, f savedFile) bool {
+	now, _, err := dest.list(ctx, path.Dir(f.Name))
 	return err == nil && len(now) > 0 && now[len(now)-1].number > f.number &&
 		!slices.ContainsFunc(now, func(other savedFile) bool { return other.Entry == f.Entry })
 }

@@ -94,9 +94,11 @@ var scenarios = map[string]pageScenario{
 		s.nodes[0].Values["/mnt/backup"], s.nodes[0].Values["/mnt/offsite"] = "backups", "offsite"
 		s.nodes[0].Values["/etc/lunar/offsite.env"] = "./offsite.env"
 	}, after: map[string]func(*exampleCluster){
-		"Compress and encrypt":  onFirst("qemu-img compare files/Volume1/db.img db.raw"),
-		"Restore a volume":      onFirst("qemu-img compare files/Volume1/db.img files/Volume2/db.img"),
-		"Restore":               onFirst("qemu-img compare files/Volume1/db.img files/Volume1/db-back.img"),
+		"Compress and encrypt": onFirst("qemu-img compare files/Volume1/db.img db.raw"),
+		"Restore a volume":     onFirst("qemu-img compare files/Volume1/db.img files/Volume2/db.img"),
+		"Restore":              onFirst("qemu-img compare files/Volume1/db.img files/Volume1/db-back.img"),
+	}},
+	"backup-nbd.md": {setup: (*exampleCluster).serve, after: map[string]func(*exampleCluster){
 		"Serve a backup by NBD": onFirst("qemu-io -f raw -c 'write -P 9 3M 40M' files/Volume1/db.img"),
 		"Import a chain":        onFirst("qemu-img compare files/Volume1/db.img files/Volume1/db-restored.img"),
 	}},
