@@ -171,7 +171,7 @@ func (v *VolumePoint) Setup(ctx context.Context, point string) ([]byte, error) {
 // images of this point, and those of each series' newest point if that is later, under their names there.
 //
 // A rename keeps an image's ID, and a revert its path. So does a new image of a deleted one's name, which is
-// why a copy with the ID counts first, however old it is.
+// why, among the earlier points, a copy with the ID counts first, however old it is.
 func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Copy, error) {
 	wanted := wantedImages{pathOf: map[uint64]string{}, paths: map[string]bool{}}
 	seenSeries := map[string]bool{}
@@ -191,13 +191,18 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 		}
 		return ""
 	}
-	v.takeCopies(found, func(p *Point, im Image) string {
-		if im.LiveID == 0 {
-			return byPath(p, im)
+	newest := map[string]*Copy{}
+	v.takeCopies(newest, v.points, byPath)
+	byID := func(p *Point, im Image) string {
+		if c := newest[im.Path]; im.LiveID == 0 && c != nil && c.Point == p.Name {
+			return im.Path
 		}
 		return wanted.pathOf[im.LiveID]
-	})
-	v.takeCopies(found, byPath)
+	}
+	for _, points := range [][]*Point{v.points[:1], v.points} { // the point's own copies come first
+		v.takeCopies(found, points, byID)
+		v.takeCopies(found, points, byPath)
+	}
 	for _, c := range found {
 		if err := c.checkUnambiguous(); err != nil {
 			return nil, err
@@ -207,9 +212,9 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 }
 
 // takeCopies adds the newest copy for each path that found lacks. pathFor returns a copy's path, or "".
-func (v *VolumePoint) takeCopies(found map[string]*Copy, pathFor func(*Point, Image) string) {
+func (v *VolumePoint) takeCopies(found map[string]*Copy, points []*Point, pathFor func(*Point, Image) string) {
 	takenIDs := map[uint64]bool{}
-	for _, p := range v.points {
+	for _, p := range points {
 		for i, im := range p.Images {
 			if path := pathFor(p, im); path != "" && found[path] == nil && !takenIDs[im.LiveID] {
 				found[path], takenIDs[im.LiveID] = v.catalog.copyOf(v.store, p, i), im.LiveID != 0

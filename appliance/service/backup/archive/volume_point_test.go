@@ -108,17 +108,20 @@ func TestCopiesOfAVolume(t *testing.T) {
 		listed, setupFrom string
 		want              string // "PATH=POINT/PATH ..."
 	}{
-		"a partial point": {[]string{"x a:1", "y a:1 b:2", "y b:2"}, "a:1 b:2 c:3", "0", "a=0/a b=1/b"},
-		"a deleted image": {[]string{"x a:1", "x b:2"}, "a:1", "0", "a=0/a"},
-		"swapped names":   {[]string{"x c:3", "y a:1 b:2"}, "a:2 b:1 c:3", "0", "a=1/b b=1/a c=0/c"},
-		"a reverted one":  {[]string{"x c:3", "y a:1"}, "a:4 c:3", "0", "a=1/a c=0/c"},
-		"a reused name":   {[]string{"x c:3", "y a:1"}, "a:4 b:1 c:3", "0", "b=1/a c=0/c"},
-		"a freed name":    {[]string{"x c:3", "y a:9", "z x:4"}, "a:4 c:3", "0", "a=2/x c=0/c"},
-		"reused later":    {[]string{"x old:1 db:2", "x db:1"}, "db:1", "1", "db=0/db old=0/old"},
-		"reverted later":  {[]string{"x a:2", "x a:1"}, "a:1", "1", "a=0/a"},
-		"an unknown ID":   {[]string{"x a:0", "x a:1"}, "a:1", "0", "a=0/a"},
-		"no setup":        {[]string{"x a:1", "y b:2 old:1", "x gone:3"}, "", "", "a=0/a b=1/b"},
-		"an older setup":  {[]string{"x n:4", "y m:5", "x a:1", "z gone:3"}, "a:1", "2", "a=2/a m=1/m n=0/n"},
+		"a partial point":   {[]string{"x a:1", "y a:1 b:2", "y b:2"}, "a:1 b:2 c:3", "0", "a=0/a b=1/b"},
+		"a deleted image":   {[]string{"x a:1", "x b:2"}, "a:1", "0", "a=0/a"},
+		"swapped names":     {[]string{"x c:3", "y a:1 b:2"}, "a:2 b:1 c:3", "0", "a=1/b b=1/a c=0/c"},
+		"a reverted one":    {[]string{"x c:3", "y a:1"}, "a:4 c:3", "0", "a=1/a c=0/c"},
+		"a reused name":     {[]string{"x c:3", "y a:1"}, "a:4 b:1 c:3", "0", "b=1/a c=0/c"},
+		"a freed name":      {[]string{"x c:3", "y a:9", "z x:4"}, "a:4 c:3", "0", "a=2/x c=0/c"},
+		"reused later":      {[]string{"x old:1 db:2", "x db:1"}, "db:1", "1", "db=0/db old=0/old"},
+		"reverted later":    {[]string{"x a:2", "x a:1"}, "a:1", "1", "a=0/a"},
+		"an unknown ID":     {[]string{"x a:0", "x a:1"}, "a:1", "0", "a=0/a"},
+		"reverted in a run": {[]string{"x a:2", "x a:1"}, "a:1", "0", "a=0/a"},
+		"an old unknown ID": {[]string{"x c:3", "y a:1", "y a:0"}, "a:4 c:3", "0", "a=1/a c=0/c"},
+		"an ID known since": {[]string{"x a:1", "x a:0"}, "a:0", "0", "a=0/a"},
+		"no setup":          {[]string{"x a:1", "y b:2 old:1", "x gone:3"}, "", "", "a=0/a b=1/b"},
+		"an older setup":    {[]string{"x n:4", "y m:5", "x a:1", "z gone:3"}, "a:1", "2", "a=2/a m=1/m n=0/n"},
 	} {
 		v := &VolumePoint{catalog: &Catalog{}}
 		for i, text := range c.points {
