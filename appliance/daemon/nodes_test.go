@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -142,8 +143,17 @@ func TestVolumeOfAnotherCluster(t *testing.T) {
 	other.config.Storage = first.config.Storage
 	other.start()
 	defer other.stop()
+	sectorsWritten := func() string {
+		stat, err := os.ReadFile("/sys/block/" + filepath.Base(device) + "/stat")
+		must(t, err)
+		return strings.Fields(string(stat))[6]
+	}
+	before := sectorsWritten()
 	_, err = other.client.AddVolume(t.Context(), api.AddVolume{Device: device})
 	apitest.WantRefusal(t, err, api.Refused, "another cluster", "--force")
+	if sectorsWritten() != before {
+		t.Error("the refusal has written to a disk that the other cluster may have mounted")
+	}
 	_, err = other.client.AddVolume(t.Context(), api.AddVolume{Device: device, Force: true})
 	must(t, err)
 	must(t, other.client.EjectVolume(t.Context(), "Volume1"))

@@ -141,13 +141,7 @@ func (c *Catalog) ejectionOps(ctx context.Context, v *Volume) ([]clientv3.Op, cl
 // ReplaceVolumeDisk gives a volume the WWID, UUID, Device and AllowUnfenced of disk, and ends Ejecting. It returns
 // ErrInUse unless the volume is Ejecting and without a coordinator, and ErrExists if another volume uses that LUN.
 func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume) (Volume, error) {
-	v, err := c.changeDisk(ctx, id, func(v *Volume, h *VolumeHistory) ([]clientv3.Cmp, error) {
-		// Nodes that follow a term of the old disk would apply its layouts to the new one.
-		seat := store.CoordinatorKeys + id
-		err := c.checkAbsent(ctx, seat, "a coordinator")
-		if errors.Is(err, store.ErrExists) || !v.Ejecting {
-			return nil, fmt.Errorf("%w: its nodes have not given it up", store.ErrInUse)
-		}
+	v, err := c.changeDisk(ctx, id, func(v *Volume, h *VolumeHistory) {
 		if v.WWID != disk.WWID {
 			retired := slices.DeleteFunc(h.Retired, func(wwid string) bool { return wwid == disk.WWID })
 			retired = append(retired, v.WWID)
@@ -157,8 +151,7 @@ func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume)
 			v.PendingRepair, v.UnfinishedBackups = nil, nil
 		}
 		v.WWID, v.UUID, v.Device = disk.WWID, disk.UUID, disk.Device
-		v.AllowUnfenced, v.Ejecting = disk.AllowUnfenced, false
-		return []clientv3.Cmp{store.Absent(seat)}, err
+		v.AllowUnfenced = disk.AllowUnfenced
 	})
 	if err != nil {
 		return v, fmt.Errorf("cluster: replace the disk of volume %s: %w", id, err)
@@ -166,21 +159,18 @@ func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume)
 	return v, nil
 }
 
-// SetVolumeLUN records that a volume has moved to another LUN, which no other volume may use.
+// SetVolumeLUN records that a volume has moved to another LUN, under the conditions of ReplaceVolumeDisk.
 func (c *Catalog) SetVolumeLUN(ctx context.Context, id, wwid, device string) (Volume, error) {
-	v, err := c.changeDisk(ctx, id, func(v *Volume, _ *VolumeHistory) ([]clientv3.Cmp, error) {
-		v.WWID, v.Device = wwid, device
-		return nil, nil
-	})
+	v, err := c.changeDisk(ctx, id, func(v *Volume, _ *VolumeHistory) { v.WWID, v.Device = wwid, device })
 	if err != nil {
 		return v, fmt.Errorf("cluster: volume %s to LUN %s: %w", id, wwid, err)
 	}
 	return v, nil
 }
 
-// changeDisk commits change under the conditions that it returns, so that every node opens the volume anew.
+// changeDisk commits change and ends Ejecting, so that every node opens the volume anew.
 func (c *Catalog) changeDisk(
-	ctx context.Context, id string, change func(*Volume, *VolumeHistory) ([]clientv3.Cmp, error),
+	ctx context.Context, id string, change func(*Volume, *VolumeHistory),
 ) (v Volume, err error) {
 	err = store.RetryOnConflict(func() (bool, error) {
 		r, err := store.Get[Volume](ctx, c.kv, store.VolumeKeys+id)
@@ -192,10 +182,16 @@ func (c *Catalog) changeDisk(
 			return false, err
 		}
 		old := r.Value.WWID
-		guards, err := change(&r.Value, &h.Value)
-		if err != nil {
+		// Nodes that follow a term of the old disk would apply its layouts to the new one.
+		seat := store.CoordinatorKeys + id
+		if err = c.checkAbsent(ctx, seat, "a coordinator"); errors.Is(err, store.ErrExists) || !r.Value.Ejecting {
+			return false, fmt.Errorf("%w: its nodes have not given it up", store.ErrInUse)
+		} else if err != nil {
 			return false, err
 		}
+		change(&r.Value, &h.Value)
+		r.Value.Ejecting = false
+		guards := []clientv3.Cmp{store.Absent(seat)}
 		var ops []clientv3.Op
 		if wwid := r.Value.WWID; wwid != old {
 			if err := c.checkAbsent(ctx, store.WWIDKeys+wwid, "a volume on LUN "+wwid); err != nil {

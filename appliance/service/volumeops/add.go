@@ -130,7 +130,10 @@ func (svc *Service) prepare(ctx context.Context, dev *device.Device, r api.AddVo
 	if err := svc.format(ctx, dev, r); err != nil {
 		return err
 	}
-	return svc.checkNotCopy(dev)
+	if err := svc.checkNotCopy(dev); err != nil || r.Format != "" || r.Force {
+		return err
+	}
+	return svc.checkNotForeign(ctx, dev, "if that cluster is surely gone, take it by `volume add --force`")
 }
 
 // start brings a volume online on a disk that is new to it, with force also one that another cluster owns.
@@ -195,13 +198,15 @@ func (svc *Service) adoptLUN(ctx context.Context, v *volumes.Volume, dev *device
 		return api.Errorf(api.Refused, "%s is a former disk of volume %s, with older data", dev.Path, v.Name()).
 			WithHint("to go back to it: lunarctl volume replace %s %s", v.Name(), dev.Path)
 	}
-	record, err := svc.db.SetVolumeLUN(ctx, v.ID, dev.WWID, dev.Path)
-	if err != nil {
-		return err
+	ctx = context.WithoutCancel(ctx) // each step has its limit, and none may be left half done
+	defer svc.exports.UpdateAccessStates()
+	var record records.Volume
+	if err = svc.releaseDisk(ctx, v); err == nil {
+		record, err = svc.db.SetVolumeLUN(ctx, v.ID, dev.WWID, dev.Path)
 	}
-	// A lost LUN fails its unmount. It is enough that the node has given it up.
-	if err := svc.reconciler.UpdateVolume(ctx, v, record); err != nil && svc.failover.Participant(v) != nil {
-		return fmt.Errorf("volume %s is on %s now, but this node has not changed over: %w", v.Name(), dev.Path, err)
+	if err != nil {
+		svc.keepDisk(ctx, v)
+		return err
 	}
 	v.SetRecord(record)
 	if record.OfflineOn(svc.name) {

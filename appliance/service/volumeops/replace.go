@@ -62,9 +62,7 @@ func (svc *Service) replaceDisk(
 	defer svc.exports.UpdateAccessStates()
 	defer svc.exports.RetryLUNs(ctx)
 	if out.Paused, err = svc.switchDisk(ctx, v, dev, r, out.Blank); err != nil {
-		if svc.setEjecting(ctx, v, false) == nil {
-			_ = svc.failover.BringOnline(ctx, v) // a failure becomes the volume's reason
-		}
+		svc.keepDisk(ctx, v)
 		return out, err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "volume.replace", Volume: old.Name,
@@ -101,11 +99,12 @@ func checkSectors(v *volumes.Volume, dev *device.Device) error {
 		WithHint("hosts could not read their disks: use a LUN with such sectors")
 }
 
-// checkNotForeign refuses a copy that another cluster may have mounted.
-func (svc *Service) checkNotForeign(ctx context.Context, dev *device.Device) error {
+// checkNotForeign refuses a disk that another cluster may have mounted. The mount would refuse it too, but
+// only after it has replayed that cluster's log.
+func (svc *Service) checkNotForeign(ctx context.Context, dev *device.Device, wayOut string) error {
 	if cluster, _ := svc.ownerOf(ctx, dev); cluster != "" && cluster != svc.db.InCluster() {
 		return api.Errorf(api.Refused, "%s belongs to another cluster, %s, which may have it mounted",
-			dev.Path, cluster).WithHint("eject it there; or, " + takeOverHint)
+			dev.Path, cluster).WithHint("eject it there; or, %s", wayOut)
 	}
 	return nil
 }
@@ -141,7 +140,7 @@ func (svc *Service) checkReplacement(
 		return false, err
 	}
 	if !blank && !r.TakeOver {
-		if err := svc.checkNotForeign(ctx, dev); err != nil {
+		if err := svc.checkNotForeign(ctx, dev, takeOverHint); err != nil {
 			return false, err
 		}
 	}
@@ -192,19 +191,31 @@ func (svc *Service) checkDiskLost(ctx context.Context, v *volumes.Volume) error 
 	return nil
 }
 
+// releaseDisk takes a volume's disk from all nodes, and leaves it Ejecting, so that no term begins.
+func (svc *Service) releaseDisk(ctx context.Context, v *volumes.Volume) error {
+	if err := svc.awaitOthersDetached(ctx, v); err != nil {
+		return err
+	}
+	// A lost disk fails its unmount. It is enough that the mount is gone.
+	err := svc.reconciler.UpdateVolume(ctx, v, v.Record())
+	if svc.failover.Participant(v) != nil || v.MountedBy.Load() != 0 {
+		return errors.Join(api.Errorf(api.Busy, "node %s still uses the old disk", svc.name), err)
+	}
+	return svc.awaitUnmounted(ctx, v.ID)
+}
+
+// keepDisk undoes releaseDisk.
+func (svc *Service) keepDisk(ctx context.Context, v *volumes.Volume) {
+	if svc.setEjecting(ctx, v, false) == nil {
+		_ = svc.failover.BringOnline(ctx, v) // a failure becomes the volume's reason
+	}
+}
+
 // switchDisk takes the old disk from all nodes and records the new one. It returns the schedules that it has paused.
 func (svc *Service) switchDisk(
 	ctx context.Context, v *volumes.Volume, dev *device.Device, r api.ReplaceVolume, blank bool,
 ) (paused []string, err error) {
-	if err := svc.awaitOthersDetached(ctx, v); err != nil {
-		return nil, err
-	}
-	// A lost disk fails its unmount. It is enough that the mount is gone.
-	err = svc.reconciler.UpdateVolume(ctx, v, v.Record())
-	if svc.failover.Participant(v) != nil || v.MountedBy.Load() != 0 {
-		return nil, errors.Join(api.Errorf(api.Busy, "node %s still uses the old disk", svc.name), err)
-	}
-	if err := svc.awaitUnmounted(ctx, v.ID); err != nil {
+	if err := svc.releaseDisk(ctx, v); err != nil {
 		return nil, err
 	}
 	if blank {
