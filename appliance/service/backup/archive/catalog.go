@@ -168,6 +168,9 @@ func (c *Catalog) format() int {
 }
 
 func (c *Catalog) encode() ([]byte, error) {
+	if !c.consistent() { // no reader would take it, and the last good one would be deleted
+		return nil, fmt.Errorf("the new catalog of %s refers to files that it lacks", c.folder)
+	}
 	c.shield()
 	body, err := json.Marshal(c)
 	c.unshield()

@@ -79,3 +79,19 @@ func TestDeadChainIsNotMerged(t *testing.T) {
 	must(t, m.run(retention.Policy{Last: 2}, noCrash))
 	m.wantPoints("xF")
 }
+
+func TestCatalogNamesNoMergeOfADroppedFile(t *testing.T) {
+	name := func(n string) string { return "a@20260101-000000-0000.0000000" + n + ".qcow2" }
+	c := &Catalog{Points: []*Point{{Images: []Image{{File: name("2")}}}}, Files: map[string]*storedFile{
+		name("1"): {}, name("2"): {Backing: name("1")}, name("3"): {}, name("4"): {Backing: name("3")},
+	}}
+	c.setMerging([]string{name("4"), name("2")})
+	c.dropUnneeded()
+	if _, err := c.encode(); err != nil || c.Merging != name("2") || len(c.MergingToo) > 0 {
+		t.Errorf("%v, merging %v", err, c.merging())
+	}
+	c.Merging = name("4")
+	if _, err := c.encode(); err == nil {
+		t.Error("a catalog that no reader takes would be written")
+	}
+}

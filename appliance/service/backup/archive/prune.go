@@ -94,7 +94,7 @@ func (p *pruneRun) pass(ctx context.Context) error {
 // makeRoom lets the reserve expire without merges, which would otherwise never find room.
 func (p *pruneRun) makeRoom(ctx context.Context) error {
 	expired, _ := p.expire(p.rules)
-	p.dropUnneeded() // no file of the reserve is being merged
+	p.dropUnneeded()
 	if err := p.save(ctx); err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func (c *Catalog) references() (count map[string]int, order []string) {
 	return count, order
 }
 
-// dropUnneeded takes the files that no point needs out of the catalog, and returns their length.
+// dropUnneeded takes the files that no point needs out of the catalog and its merges, and returns their length.
 func (c *Catalog) dropUnneeded() (length int64) {
 	count, _ := c.references()
 	maps.DeleteFunc(c.Files, func(name string, f *storedFile) bool {
@@ -130,6 +130,7 @@ func (c *Catalog) dropUnneeded() (length int64) {
 		}
 		return count[name] == 0
 	})
+	c.setMerging(slices.DeleteFunc(c.merging(), func(name string) bool { return count[name] == 0 }))
 	return length
 }
 
