@@ -154,8 +154,10 @@ func (mgr *Manager) open(ctx context.Context) error {
 	mgr.startBackground(ctx, s)
 	starting, cancel := context.WithTimeout(ctx, etcd.StartTimeout)
 	defer cancel()
-	for { // a read that an election has cut off says nothing about this node
-		if err := mgr.Engine.Ping(starting); !errors.Is(err, rpctypes.ErrLeaderChanged) || starting.Err() != nil {
+	for { // a read that was lost in an election, or before the leader has dialled again, says nothing about this node
+		err := mgr.Engine.Ping(starting)
+		lost := errors.Is(err, rpctypes.ErrLeaderChanged) || errors.Is(err, rpctypes.ErrTimeout)
+		if !lost || starting.Err() != nil {
 			return err
 		}
 	}
