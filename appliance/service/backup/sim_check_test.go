@@ -174,7 +174,7 @@ func (m *backupSimulation) checkRetention(now destinationView, keep retention.Po
 		}
 		newer, newest := 0, c.taken
 		for _, o := range now.copies {
-			if o.number == c.number && o.series == c.series && o.taken > c.taken && !o.Damaged {
+			if o.number == c.number && o.series == c.series && o.taken > c.taken && (!o.Damaged || o.failure == nil) {
 				newer, newest = newer+1, o.taken
 			}
 		}

@@ -485,6 +485,15 @@ func TestMisbehavingDestination(t *testing.T) {
 	}
 }
 
+// In these seeds a listing omits an older copy that the retention keeps.
+func TestUnlistedCopyDoesNotExpire(t *testing.T) {
+	for _, seed := range []uint64{2121, 7584} {
+		if err := simulate(t, seed, noMutant); err != nil {
+			t.Errorf("LUNAR_SEED=%d: %v", seed, err)
+		}
+	}
+}
+
 func TestSimulationFindsBrokenStores(t *testing.T) {
 	for _, mutant := range []storeMutant{unconfirmedMove, forgottenDamage, hiddenLoss} {
 		finds := func(seed uint64) bool { return simulate(t, seed, mutant) != nil }

@@ -164,10 +164,14 @@ func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]boo
 	for i, keep := range e.policy.Keep(times, e.zone) {
 		surplus[points[i]] = !keep
 	}
-	needed := map[*Image]bool{}
+	needed, damaged := map[*Image]bool{}, w.filesOver(func(name string) bool { return w.Files[name].Damaged })
 	for _, h := range w.historiesOf(points) {
-		kept := e.keptOf(h, dead, w.Gone != nil && w.Gone(h.copies[0].image), times)
+		gone := w.Gone != nil && w.Gone(h.copies[0].image)
+		kept := e.keptOf(h, dead, gone, times)
 		needed[w.addReserve(e, h, kept, dead)] = true
+		if len(dead) > len(damaged) {
+			kept = append(kept, e.keptOf(h, damaged, gone, times)...) // a listing may omit a file that is there
+		}
 		for _, c := range kept {
 			if needed[c.image] = true; surplus[c.point] {
 				w.Spared = append(w.Spared, c.image.Path)

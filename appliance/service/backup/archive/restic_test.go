@@ -20,3 +20,14 @@ func TestVersionsOfCopiedRepository(t *testing.T) {
 		}
 	}
 }
+
+// The listing lacks the merged version. The one from before the merge names a backing file that is gone.
+func TestOnlyACopiedVersionStandsIn(t *testing.T) {
+	for original, want := range map[string]string{"": "merged", "first": "other"} {
+		c := Catalog{folder: "V", Files: map[string]*storedFile{"f": {Version: "merged"}}}
+		c.setListing([]destination.Entry{{Name: "V/f", Version: "other", Original: original}})
+		if c.followVersions(); c.Files["f"].Version != want {
+			t.Errorf("with the original %q it has become %s, want %s", original, c.Files["f"].Version, want)
+		}
+	}
+}
