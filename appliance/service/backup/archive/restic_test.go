@@ -29,5 +29,9 @@ func TestOnlyACopiedVersionStandsIn(t *testing.T) {
 		if c.followVersions(); c.Files["f"].Version != want {
 			t.Errorf("with the original %q it has become %s, want %s", original, c.Files["f"].Version, want)
 		}
+		c.Merging = "f" // a full destination loses the old version before the catalog names the new one
+		if c.followVersions(); c.Files["f"].Version != "other" {
+			t.Errorf("during a merge it has stayed %s", c.Files["f"].Version)
+		}
 	}
 }

@@ -214,6 +214,9 @@ func (v *VolumePoint) Copies(listed []Image, setupPoint string) (map[string]*Cop
 // takeCopies adds the newest copy for each path that found lacks. pathFor returns a copy's path, or "".
 func (v *VolumePoint) takeCopies(found map[string]*Copy, points []*Point, pathFor func(*Point, Image) string) {
 	takenIDs := map[uint64]bool{}
+	for _, c := range found {
+		takenIDs[c.LiveID] = c.LiveID != 0
+	}
 	for _, p := range points {
 		for i, im := range p.Images {
 			if path := pathFor(p, im); path != "" && found[path] == nil && !takenIDs[im.LiveID] {

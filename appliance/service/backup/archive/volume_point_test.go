@@ -120,6 +120,7 @@ func TestCopiesOfAVolume(t *testing.T) {
 		"reverted in a run": {[]string{"x a:2", "x a:1"}, "a:1", "0", "a=0/a"},
 		"an old unknown ID": {[]string{"x c:3", "y a:1", "y a:0"}, "a:4 c:3", "0", "a=1/a c=0/c"},
 		"an ID known since": {[]string{"x a:1", "x a:0"}, "a:0", "0", "a=0/a"},
+		"renamed as well":   {[]string{"x a:2", "x b:2"}, "a:1 b:3", "0", "a=0/a"},
 		"no setup":          {[]string{"x a:1", "y b:2 old:1", "x gone:3"}, "", "", "a=0/a b=1/b"},
 		"an older setup":    {[]string{"x n:4", "y m:5", "x a:1", "z gone:3"}, "a:1", "2", "a=2/a m=1/m n=0/n"},
 	} {

@@ -270,7 +270,7 @@ func (w *Writer) deleteGarbage(ctx context.Context, quiet bool) error {
 
 // followVersions finds each file's version in the listing, since `restic copy` and `restic tag` change
 // the IDs of snapshots: the one that stems from the recorded version, or else the only one if it stems
-// from any. One that never changed its ID is from before a merge, and the listing may have omitted the right one.
+// from any or is being merged. Any other is from before a merge, and the listing may have omitted the right one.
 func (c *Catalog) followVersions() {
 	for name, f := range c.Files {
 		found := c.byName[name]
@@ -278,7 +278,7 @@ func (c *Catalog) followVersions() {
 			continue
 		}
 		i := slices.IndexFunc(found, func(e destination.Entry) bool { return e.Original == f.Version })
-		if i >= 0 || len(found) == 1 && found[0].Original != "" {
+		if i >= 0 || len(found) == 1 && (found[0].Original != "" || slices.Contains(c.merging(), name)) {
 			f.Version = found[max(i, 0)].Version
 		}
 	}
