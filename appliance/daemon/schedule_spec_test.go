@@ -35,7 +35,7 @@ func TestScheduleAsksForAZone(t *testing.T) {
 	}
 }
 
-// A line of the last release keeps its days through other changes, until it is given again.
+// A line of release 5f3984c keeps its days through other changes, until it is given again.
 func TestScheduleChangesToCronRules(t *testing.T) {
 	b, ctx, line := newScheduleNode(t), t.Context(), "0 3 1-7 * */7"
 	b.addHourly(api.ScheduleSpec{Name: "s", Task: api.TaskSnapshot, Keep: "1"}, "Volume1")
@@ -58,7 +58,7 @@ func TestScheduleChangesToCronRules(t *testing.T) {
 	}
 }
 
-// The words of an age are counts in a schedule of the last release, until they are given again.
+// The words of an age are counts in a schedule of release 5f3984c, until they are given again.
 func TestScheduleKeepsItsStoredCounts(t *testing.T) {
 	b, ctx, keep, to := newScheduleNode(t), t.Context(), "2 days", t.TempDir()
 	for _, r := range []api.ScheduleSpec{

@@ -4,7 +4,7 @@
 
 SOURCES  := appliance bpf datapath integrations internal iscsi netft
 # The commits that count as released, the last one last. appliance/test/e2e/upgrade runs a node of each.
-RELEASES := 23fff06 5f3984c
+RELEASES := $(shell cat appliance/test/e2e/upgrade/releases.txt)
 SANDBOX  := $(CURDIR)/appliance/test/sandbox.sh
 # runner/tiers.go says which test is in which tier.
 RUNNER    = LUNAR_BIN=$(TEST_BIN) LUNAR_RELEASE_BIN=$(CURDIR)/build/releases $(LAB)/runner -build-flags '$(CHECKED)'

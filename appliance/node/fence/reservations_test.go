@@ -41,7 +41,7 @@ func (nvmeNamespace) Capabilities(context.Context) (device.ReservationCapabiliti
 	return device.ReservationCapabilities{NVMe: true}, nil
 }
 
-// An update must not reserve a namespace that nodes of the last release share by lease.
+// An update must not reserve a namespace that nodes of release 5f3984c share by lease.
 func TestNamespaceKeepsItsLease(t *testing.T) {
 	l := newLUN()
 	for _, c := range []struct {

@@ -81,6 +81,25 @@ func TestNewRecordFieldsHaveAFeature(t *testing.T) {
 	}
 }
 
+// TestRecordsOfTheLastRelease does the same for release 029bb26. That keeps most fields that it does not know,
+// but does not act on them, so a feature that it has cannot guard one.
+func TestRecordsOfTheLastRelease(t *testing.T) {
+	gone, added := compareList(t, "testdata/records-029bb26.txt", recordFields(t, repository), false)
+	for _, field := range gone {
+		t.Errorf("release 029bb26 stores a field that is gone or changed: %s", field)
+	}
+	lost, gating := compareList(t, "testdata/features-029bb26.txt", api.Features(), false)
+	if len(lost) > 0 {
+		t.Errorf("release 029bb26 has features that are gone: %q", lost)
+	}
+	for _, field := range added {
+		path, _, _ := strings.Cut(field, " ")
+		if restoredFields[path] == "" && !slices.Contains(gating, fieldFeatures[path]) {
+			t.Errorf("release 029bb26 ignores %s: name a feature that it lacks in fieldFeatures", path)
+		}
+	}
+}
+
 // sourceTypes has the module's types by PACKAGE.NAME. Reflection cannot reach the unexported ones.
 type sourceTypes map[string]ast.Expr
 

@@ -13,6 +13,19 @@ import (
 	"lunar/appliance/test/lab/labtest"
 )
 
+// backUp checks the backups that the old node's release has.
+func (m *mixedCluster) backUp(commit string, old, recent *lab.ClusterNode) {
+	switch commit {
+	case "23fff06":
+		m.backUpAcrossReleases(old, recent)
+	case "5f3984c":
+		m.continueBackupChain(old, recent, false)
+		m.keepOldReleaseOut(old, recent)
+	default:
+		m.continueBackupChain(old, recent, true)
+	}
+}
+
 // backUpAcrossReleases lets each release see and end the other's backup. The old node coordinates
 // before and after.
 func (m *mixedCluster) backUpAcrossReleases(old, recent *lab.ClusterNode) {
@@ -47,7 +60,8 @@ func (m *mixedCluster) backUpAcrossReleases(old, recent *lab.ClusterNode) {
 }
 
 // continueBackupChain has the two releases take turns at the restore points of one destination.
-func (m *mixedCluster) continueBackupChain(old, recent *lab.ClusterNode) {
+// The last point is compressed, and if the old release can do that, all but the first.
+func (m *mixedCluster) continueBackupChain(old, recent *lab.ClusterNode, oldCompresses bool) {
 	const target = "iqn.2026-01.lunar.test:chain"
 	t, ctx, image := m.t, m.ctx, lab.ClusterVolume+"/small.img"
 	labtest.Check(t, m.Export(ctx, image, target, 4*mib))
@@ -57,14 +71,13 @@ func (m *mixedCluster) continueBackupChain(old, recent *lab.ClusterNode) {
 		block := fmt.Sprintf("-P %d %dM 64k", i+1, i)
 		_, err := lab.Run(ctx, "qemu-io", "-f", "raw", "-c", "write "+block, n.URL(target))
 		labtest.Check(t, err)
-		run.Compress = i == 3
+		run.Compress = i == 3 || i > 0 && oldCompresses
 		done, err := n.API.RunBackup(ctx, run)
 		labtest.Check(t, err)
 		reads = append(reads, "-c", "read "+block)
 		_, err = lab.Run(ctx, append(reads, filepath.Join(run.To, done.Point.Images[0].File))...)
 		labtest.Check(t, err)
 	}
-	m.keepOldReleaseOut(old, recent)
 }
 
 // keepOldReleaseOut lets the old release meet folders that it cannot read. It must change nothing in them.

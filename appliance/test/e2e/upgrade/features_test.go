@@ -13,7 +13,7 @@ import (
 	"lunar/appliance/test/lab/labtest"
 )
 
-// TestMissingFeatureOnOwnKernels adds a volume that a node of the last release would not find. That is
+// TestMissingFeatureOnOwnKernels adds a volume that a node of release 5f3984c would not find. That is
 // refused while the node is old, up or down, and works once it is upgraded, even if it is down then.
 func TestMissingFeatureOnOwnKernels(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
@@ -22,7 +22,7 @@ func TestMissingFeatureOnOwnKernels(t *testing.T) {
 	ctx, l := labtest.Open(t, testLimit, "mkfs.xfs", "ip")
 	m := &mixedCluster{t: t, ctx: ctx, lab: l}
 	c, err := l.Cluster(ctx, lab.ClusterConfig{
-		OwnKernels: true, Serial: new("(null)"), FirstBin: m.releaseDir(releases[len(releases)-1].commit), Lease: lease,
+		OwnKernels: true, Serial: new("(null)"), FirstBin: m.releaseDir("5f3984c"), Lease: lease,
 	})
 	labtest.Check(t, err)
 	old, recent := c.Nodes[0], c.Nodes[1]

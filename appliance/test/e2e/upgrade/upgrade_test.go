@@ -1,6 +1,7 @@
 package upgrade
 
 import (
+	_ "embed"
 	"fmt"
 	"strings"
 	"testing"
@@ -11,34 +12,28 @@ import (
 	"lunar/appliance/test/lab/labtest"
 )
 
-// earlierRelease is a version whose nodes have to work beside those of this tree.
-type earlierRelease struct {
-	commit string
-	backUp func(m *mixedCluster, old, recent *lab.ClusterNode)
-}
-
-var releases = []earlierRelease{
-	{"23fff06", (*mixedCluster).backUpAcrossReleases},
-	{"5f3984c", (*mixedCluster).continueBackupChain},
-}
+// releases has the commits whose nodes have to work beside those of this tree, the last one last.
+//
+//go:embed releases.txt
+var releases string
 
 // TestRollingUpgrade moves the volume between a node of an earlier release and new nodes, under
 // verified I/O through all of them. The old node is killed as coordinator, and finally upgraded as
 // coordinator.
 func TestRollingUpgrade(t *testing.T) {
-	for _, from := range releases {
-		t.Run(from.commit, from.testRollingUpgrade)
+	for commit := range strings.FieldsSeq(releases) {
+		t.Run(commit, func(t *testing.T) { testRollingUpgrade(t, commit) })
 	}
 }
 
-func (from earlierRelease) testRollingUpgrade(t *testing.T) {
-	m := newMixedCluster(t, from.commit)
+func testRollingUpgrade(t *testing.T, commit string) {
+	m := newMixedCluster(t, commit)
 	old, others := m.Nodes[0], m.Nodes[1:]
 	m.writeFromAllNodes("the old node coordinates", old)
 	m.attachThrough(old, others[0])
 	m.writeFromAllNodes("a new node coordinates", others[0])
 	m.writeFromAllNodes("the old node coordinates again", old)
-	from.backUp(m, old, others[0])
+	m.backUp(commit, old, others[0])
 
 	old.Kill()
 	m.awaitSuccessor(old)
