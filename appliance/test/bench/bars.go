@@ -19,9 +19,7 @@ const (
 var bars = map[string]map[string]SpeedBar{
 	tgtdAIO: {
 		"4k random read QD1 ×1":         {IOPS: 1.2},
-		"4k random write QD1 ×1":        {IOPS: 1.4},
 		"4k random read QD1 ×8":         {IOPS: 1.3},
-		"4k random write QD1 ×8":        {IOPS: 1.4},
 		"4k random read QD32 ×1":        {IOPS: 2.2, PerCPU: 4},
 		"4k random write QD32 ×1":       {IOPS: 1.9, PerCPU: 2.5},
 		"4k random read QD32 ×8":        {IOPS: 2.2, PerCPU: 4},
@@ -30,6 +28,12 @@ var bars = map[string]map[string]SpeedBar{
 		"128k sequential write QD16 ×1": {IOPS: 3, PerCPU: 5},
 		"128k sequential read QD16 ×8":  {IOPS: 2.2, PerCPU: 2.2},
 		"128k sequential write QD16 ×8": {IOPS: 3, PerCPU: 5},
+	},
+	fioPlain: {
+		"4k random read QD32 ×1 batched":  {IOPS: 0.9},
+		"4k random write QD32 ×1 batched": {IOPS: 0.9},
+		"4k random read QD32 ×8 batched":  {IOPS: 0.9},
+		"4k random write QD32 ×8 batched": {IOPS: 0.9},
 	},
 	fioDsync: {
 		"4k write into holes QD32":         {IOPS: 0.8},
@@ -40,7 +44,7 @@ var bars = map[string]map[string]SpeedBar{
 // barBeside returns the bar for a workload against a peer. SPDK spends a whole core on polling for
 // its speed at depth 1, so there lunard need only match its CPU time per command.
 func barBeside(peer string, l Workload) SpeedBar {
-	if peer != spdk {
+	if peer != spdk || l.Batched {
 		return bars[peer][l.String()]
 	}
 	if l.Depth == 1 {

@@ -56,13 +56,20 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-// Each bar is for a load that exists, and each load of the benchmark has one beside tgtd.
+// Each bar is for a load that exists, and each load of libiscsi has one beside tgtd, but for writes
+// at depth 1, which have SPDK's alone. Each batched load at depth 32 has one beside fio.
 func TestBarsHaveLoads(t *testing.T) {
 	names := map[string]bool{}
 	for _, l := range slices.Concat(loads([]int{1, 8}), firstLoads()) {
 		names[l.String()] = true
-		if _, ok := bars[tgtdAIO][l.String()]; !ok && l.Into == "" {
+		if l.Into != "" {
+			continue
+		}
+		if _, ok := bars[tgtdAIO][l.String()]; !ok && !l.Batched && (l.Depth > 1 || !l.Write) {
 			t.Errorf("%s has no bar beside %s", l, tgtdAIO)
+		}
+		if l.Batched && l.Depth == 32 && barBeside(fioPlain, l).IOPS != 0.9 {
+			t.Errorf("%s has no bar of 0.9 beside %s", l, fioPlain)
 		}
 	}
 	for peer, byLoad := range bars {
@@ -82,7 +89,7 @@ func TestJudgeCountsMissedBars(t *testing.T) {
 			lunardName: {IOPS: 100, CPU: 1}, tgtdAIO: {IOPS: 10, CPU: 10}, "gotgt": {IOPS: 1000, CPU: 1},
 		}
 	}
-	results[order[3]][lunardName] = Sample{IOPS: 1, CPU: 1}
+	results[order[4]][lunardName] = Sample{IOPS: 1, CPU: 1}
 	var table strings.Builder
 	if missed := results.report(&table, order, []string{lunardName, tgtdAIO, "gotgt"}); missed != 1 {
 		t.Errorf("%d bars missed, want 1", missed)
@@ -94,13 +101,13 @@ func TestJudgeCountsMissedBars(t *testing.T) {
 
 func TestLoads(t *testing.T) {
 	all := slices.Concat(loads([]int{1, 8}), firstLoads())
-	if len(all) != 20 {
-		t.Fatalf("%d loads, want 20", len(all))
+	if len(all) != 28 {
+		t.Fatalf("%d loads, want 28", len(all))
 	}
 	if got, want := all[0].String(), "4k random read QD1 ×1"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if got, want := all[13].String(), "4k write into holes QD32"; got != want {
+	if got, want := all[21].String(), "4k write into holes QD32"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -111,6 +118,9 @@ func TestParseFio(t *testing.T) {
 	got, err := parseFio([]byte(report))
 	if want := (Sample{IOPS: 1234.5, Completed: 900, P50: 7, P99: 90}); err != nil || got != want {
 		t.Errorf("got %+v, %v, want %+v", got, err, want)
+	}
+	if read, err := parseFio([]byte(strings.Replace(report, "write", "read", 1))); err != nil || read != got {
+		t.Errorf("reads: got %+v, %v, want %+v", read, err, got)
 	}
 	for _, bad := range []string{"", "{}", `{"jobs":[{"write":{"total_ios":0}}]}`} {
 		if _, err := parseFio([]byte(bad)); err == nil {
@@ -147,6 +157,9 @@ func TestBarsBesideSPDK(t *testing.T) {
 		want := SpeedBar{IOPS: 1, PerCPU: 2}
 		if l.Depth == 1 {
 			want.PerCPU = 1
+		}
+		if l.Batched {
+			want = SpeedBar{}
 		}
 		if got := barBeside(spdk, l); got != want {
 			t.Errorf("%s: got %+v, want %+v", l, got, want)

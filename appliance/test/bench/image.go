@@ -13,8 +13,8 @@ import (
 	"lunar/appliance/test/lab"
 )
 
-// fioPlain is fio without O_DSYNC. It is the peer for overwrites of unshared blocks, for which
-// lunard does not promise a cache flush either.
+// fioPlain is fio without O_DSYNC. It is the peer for reads and for overwrites of unshared blocks,
+// for which lunard does not promise a cache flush either.
 const fioPlain = "fio"
 
 // startFirstWriteTargets starts lunard, or makes the file system that fio writes to, on a new loop
@@ -108,6 +108,19 @@ func (f *fioImage) write(ctx context.Context, load Workload, seconds float64) (S
 	return f.fio(ctx, args...)
 }
 
+// run is what a target does to the file under load, without the network: one thread keeps the
+// commands of all connections under way, with registered buffers and in batches.
+func (f *fioImage) run(ctx context.Context, load Workload, seconds float64) (Sample, error) {
+	pattern, depth := load.verb(), load.Depth*load.Connections
+	if load.Random {
+		pattern = "rand" + pattern
+	}
+	return f.fio(ctx, "--rw="+pattern, fmt.Sprint("--bs=", load.Block), fmt.Sprint("--iodepth=", depth),
+		fmt.Sprint("--iodepth_batch_submit=", depth), fmt.Sprint("--iodepth_batch_complete_max=", depth),
+		"--fixedbufs", "--registerfiles", "--norandommap", "--time_based",
+		fmt.Sprintf("--ramp_time=%dms", warmUp.Milliseconds()), fmt.Sprintf("--runtime=%.0fms", seconds*1000))
+}
+
 func (f *fioImage) fio(ctx context.Context, args ...string) (Sample, error) {
 	output, err := lab.Run(ctx, append([]string{
 		"fio", "--name=image", "--filename=" + f.path, "--ioengine=io_uring", "--direct=1",
@@ -119,26 +132,30 @@ func (f *fioImage) fio(ctx context.Context, args ...string) (Sample, error) {
 	return parseFio([]byte(output))
 }
 
-// parseFio extracts the write statistics of fio's only job.
+// fioFigures is what fio reports of one direction.
+type fioFigures struct {
+	IOPS  float64 `json:"iops"`
+	Total float64 `json:"total_ios"`
+	Clat  struct {
+		Percentile map[string]float64 `json:"percentile"` // nanoseconds
+	} `json:"clat_ns"`
+}
+
+// parseFio extracts the statistics of fio's only job, which either writes or reads.
 func parseFio(output []byte) (Sample, error) {
 	var report struct {
-		Jobs []struct {
-			Write struct {
-				IOPS  float64 `json:"iops"`
-				Total float64 `json:"total_ios"`
-				Clat  struct {
-					Percentile map[string]float64 `json:"percentile"` // nanoseconds
-				} `json:"clat_ns"`
-			} `json:"write"`
-		} `json:"jobs"`
+		Jobs []struct{ Read, Write fioFigures }
 	}
 	if err := json.Unmarshal(output, &report); err != nil {
 		return Sample{}, fmt.Errorf("fio's report: %w", err)
 	}
-	if len(report.Jobs) != 1 || report.Jobs[0].Write.Total == 0 {
-		return Sample{}, errors.New("fio's report: no writes")
+	if len(report.Jobs) != 1 || report.Jobs[0].Write.Total+report.Jobs[0].Read.Total == 0 {
+		return Sample{}, errors.New("fio's report: no I/O")
 	}
 	w := report.Jobs[0].Write
+	if w.Total == 0 {
+		w = report.Jobs[0].Read
+	}
 	return Sample{
 		IOPS: w.IOPS, Completed: w.Total,
 		P50: w.Clat.Percentile["50.000000"] / 1000, P99: w.Clat.Percentile["99.000000"] / 1000,

@@ -16,9 +16,12 @@ type Workload struct {
 	// Into names the block state, such as "holes". Such a workload writes no block twice.
 	Into string
 	Size int64 // of the image, with Into; 0 is imageSize
+	// Batched is set for client/batch.c in place of libiscsi.
+	Batched bool
 }
 
-// loads returns 4 KiB random I/O at depths 1 and 32, and 128 KiB sequential I/O at depth 16.
+// loads returns 4 KiB random I/O at depths 1 and 32, and 128 KiB sequential I/O at depth 16. Each
+// load with a queue is followed by its batched twin.
 func loads(connections []int) []Workload {
 	var all []Workload
 	for _, conns := range connections {
@@ -30,18 +33,27 @@ func loads(connections []int) []Workload {
 			for _, write := range []bool{false, true} {
 				shape.Write, shape.Connections = write, conns
 				all = append(all, shape)
+				if twin := shape; twin.Depth > 1 {
+					twin.Batched = true
+					all = append(all, twin)
+				}
 			}
 		}
 	}
 	return all
 }
 
-// String names the load, as in "4k random read QD32 ×8" or "4k write into holes QD32".
+// String names the load, as in "4k random read QD32 ×8", "4k random read QD32 ×8 batched" or
+// "4k write into holes QD32".
 func (l Workload) String() string {
 	if l.Into != "" {
 		return fmt.Sprintf("%dk %s into %s QD%d", l.Block>>10, l.verb(), l.Into, l.Depth)
 	}
-	return fmt.Sprintf("%dk %s %s QD%d ×%d", l.Block>>10, l.order(), l.verb(), l.Depth, l.Connections)
+	name := fmt.Sprintf("%dk %s %s QD%d ×%d", l.Block>>10, l.order(), l.verb(), l.Depth, l.Connections)
+	if l.Batched {
+		name += " batched"
+	}
+	return name
 }
 
 func (l Workload) verb() string {

@@ -59,7 +59,8 @@ func parse(args []string) (benchOptions, error) {
 		"comma-separated `names`; lunard=FOLDER is another build of lunard; floor-pread, floor-ring and floor-null bound what any target can do at depth 1 (pread, null: one connection)")
 	flags.StringVar(&o.spdk, "spdk", "", "SPDK's iscsi_tgt, a `program`: one more target")
 	flags.StringVar(&connections, "connections", "1,8", "comma-separated `numbers`")
-	flags.StringVar(&only, "loads", "", "`expression` that the names of the loads match, such as \"4k .* QD1 \"; \" into \" are first writes")
+	flags.StringVar(&only, "loads", "", "`expression` that the names of the loads match, such as \"4k .* QD1 \"; "+
+		"\"batched\" are those of the batching client, \"×.$\" those of libiscsi, \" into \" first writes")
 	flags.BoolVar(&o.api, "api", false, "measure lunard's latency with and without requests to its remote API")
 	flags.IntVar(&o.rounds, "rounds", 9, "`number` of rounds")
 	flags.Float64Var(&o.seconds, "seconds", 0.5, "`length` of each run")
@@ -125,7 +126,7 @@ func runBenchmark(ctx context.Context, o benchOptions) (err error) {
 		if err != nil {
 			return err
 		}
-		missed += results.report(os.Stdout, order, o.targets)
+		missed += results.report(os.Stdout, order, append(slices.Clone(o.targets), fioPlain))
 	}
 	lunards := slices.DeleteFunc(slices.Clone(o.targets), notLunard)
 	if len(first) > 0 && len(lunards) > 0 {
@@ -159,7 +160,14 @@ func compareTargets(
 	if err := fill(ctx, client, f.targets); err != nil {
 		return nil, err
 	}
-	return rounds(ctx, o, client, f.targets, order)
+	c := targetComparison{benchOptions: o, client: client, batch: l.Path("batch"), started: f.targets, order: order}
+	if err := compile(ctx, filepath.Join(o.source, "client", "batch.c"), c.batch); err != nil {
+		return nil, err
+	}
+	if err := c.check(ctx); err != nil {
+		return nil, err
+	}
+	return c.run(ctx)
 }
 
 // selectedLoads returns the requested workloads: those for all targets, and those of first.go.
@@ -195,22 +203,4 @@ func fill(ctx context.Context, client string, targets []Target) error {
 		}
 	}
 	return nil
-}
-
-// rounds runs each workload on the targets in turn, so that noise affects all of them alike.
-func rounds(ctx context.Context, o benchOptions, client string, targets []Target, order []Workload) (MedianTable, error) {
-	samples := SampleSet{}
-	for round := range o.rounds {
-		for i, load := range order {
-			fmt.Fprintf(os.Stderr, "round %d of %d, load %d of %d: %s\n", round+1, o.rounds, i+1, len(order), load)
-			for _, t := range targets {
-				s, err := t.measure(ctx, client, load, o.seconds)
-				if err != nil {
-					return nil, fmt.Errorf("%s, %s: %w", t.Name, load, err)
-				}
-				samples.add(load, t.Name, s)
-			}
-		}
-	}
-	return samples.medians(), nil
 }

@@ -31,12 +31,13 @@ const (
 
 // startFloor starts floor/floor.c, a minimal target that serves one command per connection at a
 // time. Like lunard's direct I/O, it uses a loop device without going through a file system.
-func (f *targetSet) startFloor(ctx context.Context, name, mode string) (*lab.Export, error) {
+func (f *targetSet) startFloor(ctx context.Context, name, mode string) (*lab.Export, string, error) {
 	device, err := f.lab.Loop(name+".disk", imageSize)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
-	return f.startFloorOn(ctx, name, mode, device.Path)
+	export, err := f.startFloorOn(ctx, name, mode, device.Path)
+	return export, device.Path, err
 }
 
 // startFloorOn is like startFloor, with an existing disk.

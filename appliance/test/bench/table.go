@@ -23,16 +23,25 @@ func (r MedianTable) report(w io.Writer, order []Workload, targets []string) (mi
 
 func (r MedianTable) print(w io.Writer, order []Workload, targets []string) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "load\ttarget\tIOPS\tMiB/s\tp50 µs\tp99 µs\tCPU s/100k\t")
+	fmt.Fprintln(t, "load\ttarget\tIOPS\t÷ fio\tMiB/s\tp50 µs\tp99 µs\tCPU s/100k\t")
 	for _, load := range order {
 		for _, name := range targets {
 			if s, ok := r[load][name]; ok {
-				fmt.Fprintf(t, "%s\t%s\t%.0f\t%.0f\t%.0f\t%.0f\t%s\t\n", load, name,
-					s.IOPS, s.IOPS*float64(load.Block)/(1<<20), s.P50, s.P99, formatRatio(s.CPU))
+				fmt.Fprintf(t, "%s\t%s\t%.0f\t%s\t%.0f\t%.0f\t%.0f\t%s\t\n", load, name, s.IOPS,
+					formatRatio(r.shareOfFio(load, s)), s.IOPS*float64(load.Block)/(1<<20), s.P50, s.P99, formatRatio(s.CPU))
 			}
 		}
 	}
 	_ = t.Flush()
+}
+
+// shareOfFio returns s's IOPS divided by fio's under the same load, or 0 if fio did not run it.
+func (r MedianTable) shareOfFio(load Workload, s Sample) float64 {
+	limit, ok := r[load][fioPlain]
+	if !ok {
+		return 0
+	}
+	return s.IOPS / limit.IOPS
 }
 
 // printRatios compares lunard with each peer and returns the number of missed bars.

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"lunar/appliance/test/lab"
 )
 
@@ -22,20 +24,27 @@ const (
 type Target struct {
 	Name   string
 	Export *lab.Export
+	File   string // what it serves
 	// Polls is set for one that needs a CPU even when it has nothing to do: it is stopped while
 	// others run.
 	Polls bool
 }
 
 // measure runs a load on the target.
-func (t *Target) measure(
-	ctx context.Context, client string, l Workload, seconds float64,
-) (s Sample, err error) {
+func (t *Target) measure(ctx context.Context, client string, l Workload, seconds float64) (s Sample, err error) {
+	err = t.awake(func() error {
+		s, err = measure(ctx, client, t.Export, l, seconds)
+		return err
+	})
+	return s, err
+}
+
+// awake calls fn while the target runs.
+func (t *Target) awake(fn func() error) error {
 	if err := t.resume(); err != nil {
-		return Sample{}, err
+		return err
 	}
-	defer func() { err = errors.Join(err, t.pause()) }()
-	return measure(ctx, client, t.Export, l, seconds)
+	return errors.Join(fn(), t.pause())
 }
 
 // lunardName names the target that is compared with all others.
@@ -52,11 +61,11 @@ type targetSet struct {
 
 func (f *targetSet) start(ctx context.Context, names []string) error {
 	for _, name := range names {
-		export, err := f.startTarget(ctx, name)
+		export, file, err := f.startTarget(ctx, name)
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		f.targets = append(f.targets, Target{Name: name, Export: export, Polls: name == spdk})
+		f.targets = append(f.targets, Target{Name: name, Export: export, File: file, Polls: name == spdk})
 		if err := f.targets[len(f.targets)-1].pause(); err != nil {
 			return err
 		}
@@ -64,7 +73,8 @@ func (f *targetSet) start(ctx context.Context, names []string) error {
 	return nil
 }
 
-func (f *targetSet) startTarget(ctx context.Context, name string) (*lab.Export, error) {
+// startTarget returns a new target and the file that it serves.
+func (f *targetSet) startTarget(ctx context.Context, name string) (*lab.Export, string, error) {
 	kind, bin, _ := strings.Cut(name, "=")
 	if kind == lunardName {
 		return f.startLunard(ctx, cmp.Or(bin, f.lab.Bin))
@@ -74,12 +84,17 @@ func (f *targetSet) startTarget(ctx context.Context, name string) (*lab.Export, 
 	}
 	device, err := f.lab.Loop(name+".disk", deviceSize)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	path, err := f.fileOn(ctx, device, name)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
+	export, err := f.startPeer(ctx, name, path)
+	return export, path, err
+}
+
+func (f *targetSet) startPeer(ctx context.Context, name, path string) (*lab.Export, error) {
 	switch name {
 	case tgtdAIO:
 		return f.lab.Tgtd(ctx, lab.TgtdAIO, path)
@@ -94,21 +109,30 @@ func (f *targetSet) startTarget(ctx context.Context, name string) (*lab.Export, 
 }
 
 // startLunard starts the build in the folder bin, in a lab of its own: there may be several.
-func (f *targetSet) startLunard(ctx context.Context, bin string) (*lab.Export, error) {
+func (f *targetSet) startLunard(ctx context.Context, bin string) (*lab.Export, string, error) {
 	own, err := lab.Open(f.lab.Path(fmt.Sprint("l", len(f.targets))), bin)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	f.labs = append(f.labs, own)
 	device, err := own.Loop("disk", deviceSize)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	node, err := own.Lunard(ctx, lab.Config{})
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
-	return node.ServeImage(ctx, device.Path, fmt.Sprint(imageSize), iqn)
+	export, err := node.ServeImage(ctx, device.Path, fmt.Sprint(imageSize), iqn)
+	if err != nil {
+		return nil, "", err
+	}
+	// A second mount of the same device is a view of the same file system.
+	mount, err := own.Mount(device.Path, "volume", "xfs", unix.MS_NOATIME)
+	if err != nil {
+		return nil, "", err
+	}
+	return export, filepath.Join(mount.Path, "disk.img"), nil
 }
 
 // close stops the polling targets and closes the labs of the lunards. The rest ends with the main
