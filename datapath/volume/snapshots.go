@@ -57,6 +57,19 @@ func (v *Volume) DeleteSnapshot(ctx context.Context, name, path string) error {
 	if err != nil {
 		return err
 	}
+	return v.deleteSnapshot(ctx, id, name, path)
+}
+
+// DeleteListedSnapshot is DeleteSnapshot for an entry of SnapshotEntries, or for its whole snapshot. It
+// does not list the snapshots again, which for many deletions would take quadratic time.
+func (v *Volume) DeleteListedSnapshot(ctx context.Context, s protocol.Snapshot, whole bool) error {
+	if whole {
+		return v.deleteSnapshot(ctx, s.Set, s.Name, "")
+	}
+	return v.deleteSnapshot(ctx, s.ID, s.Name, s.Path)
+}
+
+func (v *Volume) deleteSnapshot(ctx context.Context, id protocol.ImageID, name, path string) error {
 	return v.changeOnce(ctx, protocol.Meta{Image: id}, func(ctx context.Context, c protocol.Coordinator, m protocol.Meta) error {
 		return c.DeleteSnapshot(ctx, m, name, path)
 	})

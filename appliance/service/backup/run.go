@@ -46,7 +46,9 @@ type backupRun struct {
 	raised   []string        // the keys of all alerts when the run began
 	instant  *takenSnapshot  // nil until the run has its snapshot
 	retrying bool            // an earlier run has failed to write its point
-	fresh    []archive.Image // of a full point that this run has completed
+	fresh    map[string]bool // the files of a full point that this run has completed
+
+	bases archive.BaseIndex // for the point that is being written
 
 	read   atomic.Int64
 	total  int64 // bytes to read of the images that were begun
@@ -400,7 +402,10 @@ func (r *backupRun) continuePoint(ctx context.Context, p *archive.Point) error {
 	err := r.writePoint(ctx, p, takenSnapshot{})
 	if err == nil {
 		if r.result.Continued = p.Name; p.Full {
-			r.fresh = p.Images
+			r.fresh = map[string]bool{}
+			for _, im := range p.Images {
+				r.fresh[im.File] = true
+			}
 		}
 	} else if _, ok := errors.AsType[*emptyPointError](err); ok {
 		r.writer.Abandon(func(other *archive.Point) bool { return other == p })

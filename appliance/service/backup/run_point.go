@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -67,13 +68,11 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 	}
 	setupErr := r.writeSetup(ctx, p, l) // first, while it is as it was at the snapshot
 	var taken int64
-	found, parts := map[string]bool{}, l.partsOf(p.Snapshot)
+	found := map[string]bool{}
 	var failure error
+	r.bases = r.writer.Bases()
 	leftOut := slices.Clone(wanted.leftOut)
-	for _, s := range l.snapshots {
-		if !slices.Contains(parts, s.Name) {
-			continue
-		}
+	for _, s := range l.imagesOf(p.Snapshot) {
 		taken, found[s.Path] = max(taken, s.Taken), true
 		if err := r.writeImage(ctx, p, s, l); err != nil {
 			if !r.failsAlone(ctx, err) {
@@ -104,10 +103,11 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 
 // noteLeftOut records what p lacks. What the run's earlier point lacks stays recorded unless p has it.
 func (r *backupRun) noteLeftOut(paths []string, p *archive.Point) {
-	all := slices.DeleteFunc(r.result.LeftOut, func(name string) bool {
-		isIt := func(im archive.Image) bool { return r.v.Name()+"/"+im.Path == archive.StoredPath(name) }
-		return slices.ContainsFunc(p.Images, isIt)
-	})
+	saved, volume := map[string]bool{}, r.v.Name()
+	for _, im := range p.Images {
+		saved[volume+"/"+im.Path] = true
+	}
+	all := slices.DeleteFunc(r.result.LeftOut, func(name string) bool { return saved[archive.StoredPath(name)] })
 	all = append(all, r.fullNames(paths)...)
 	slices.Sort(all)
 	r.result.LeftOut = slices.Compact(all)
@@ -139,12 +139,12 @@ func errSnapshotGone(name string) error {
 // chooseBase returns the copy of which an image becomes an increment, or nil.
 func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image {
 	var reason error
-	switch base := r.writer.Base(im, l.hasSnapshotOf); {
+	switch base := r.bases.Find(im, l.hasSnapshotOf); {
 	case base != nil:
 		if reason = r.writer.CheckBase(base, im.Size); reason == nil {
 			return base
 		}
-	case r.writer.Base(im, func(*archive.Image) bool { return true }) != nil:
+	case r.bases.Find(im, func(*archive.Image) bool { return true }) != nil:
 		reason = errors.New("the snapshot of its last backup is gone")
 	}
 	r.warn(im.Path+" is copied in full", reason)
@@ -154,7 +154,7 @@ func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image
 // freshBase returns the full copy of an image that this run has completed, or nil. It begins the new
 // chain that was asked for, so a second one is not needed.
 func (r *backupRun) freshBase(im archive.Image, l volumeListing) *archive.Image {
-	base := r.writer.Base(im, func(c *archive.Image) bool { return l.hasSnapshotOf(c) && slices.Contains(r.fresh, *c) })
+	base := r.bases.Find(im, func(c *archive.Image) bool { return l.hasSnapshotOf(c) && r.fresh[c.File] })
 	if base == nil || r.writer.CheckBase(base, im.Size) != nil {
 		return nil
 	}
@@ -213,19 +213,15 @@ func rangesOf(changes []coordinator.Change) (out qcow2.Ranges) {
 // deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps
 // the images that this run has left out.
 func (r *backupRun) deleteOldSnapshots(ctx context.Context, l volumeListing) (err error) {
-	keep := l.partsOf(r.record.Snapshot)
+	spared := l.partsOf(r.record.Snapshot)
 	for _, p := range r.writer.Points {
 		if p.Pending {
-			keep = append(keep, l.partsOf(p.Snapshot)...)
+			maps.Copy(spared, l.partsOf(p.Snapshot))
 		}
 	}
-	spared := map[string]bool{}
-	for _, name := range keep {
-		spared[name] = true
-	}
-	isBase, hasBase := map[uint64]bool{}, map[string]bool{}
+	bases, isBase, hasBase := r.writer.Bases(), map[uint64]bool{}, map[string]bool{}
 	for path, id := range l.liveIDs {
-		if base := r.writer.Base(archive.Image{Path: path, LiveID: id}, l.hasSnapshotOf); base != nil {
+		if base := bases.Find(archive.Image{Path: path, LiveID: id}, l.hasSnapshotOf); base != nil {
 			isBase[base.SnapshotID], hasBase[l.byID[base.SnapshotID].Name] = true, true
 		}
 	}
@@ -233,9 +229,9 @@ func (r *backupRun) deleteOldSnapshots(ctx context.Context, l volumeListing) (er
 		switch {
 		case spared[s.Name] || isBase[uint64(s.ID)]:
 		case hasBase[s.Name]:
-			err = errors.Join(err, r.source.deleteSnapshot(ctx, s.Name, s.Path))
+			err = errors.Join(err, r.source.deleteListed(ctx, s, false))
 		default:
-			err = errors.Join(err, r.source.deleteSnapshot(ctx, s.Name, ""))
+			err = errors.Join(err, r.source.deleteListed(ctx, s, true))
 			spared[s.Name] = true // its other images went with it
 		}
 	}

@@ -22,9 +22,8 @@ func (r *backupRun) writeSetup(ctx context.Context, p *archive.Point, l volumeLi
 	if r.writer.Encrypted() {
 		parts |= setup.Secrets
 	}
-	snapshots := l.partsOf(p.Snapshot)
-	for _, s := range l.snapshots {
-		inPoint[s.Path] = inPoint[s.Path] || slices.Contains(snapshots, s.Name)
+	for _, s := range l.imagesOf(p.Snapshot) {
+		inPoint[s.Path] = true
 	}
 	return r.writer.AddSetup(ctx, p, func() ([]byte, error) {
 		d, err := r.source.captureSetup(ctx, parts, func(path string) bool { return inPoint[path] })

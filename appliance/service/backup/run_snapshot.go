@@ -19,11 +19,18 @@ import (
 func nextPart(name string) string { return name[:strings.LastIndex(name, "-")+1] + shortHash(name) }
 
 // partsOf returns the names of the point's snapshots that the volume has.
-func (l volumeListing) partsOf(first string) (names []string) {
-	for name := first; l.names[name] && !slices.Contains(names, name); name = nextPart(name) {
-		names = append(names, name)
+func (l volumeListing) partsOf(first string) map[string]bool {
+	names := map[string]bool{}
+	for name := first; l.names[name] && !names[name]; name = nextPart(name) {
+		names[name] = true
 	}
 	return names
+}
+
+// imagesOf returns the images in those snapshots.
+func (l volumeListing) imagesOf(first string) []protocol.Snapshot {
+	parts := l.partsOf(first)
+	return slices.DeleteFunc(slices.Clone(l.snapshots), func(s protocol.Snapshot) bool { return !parts[s.Name] })
 }
 
 // pointSnapshots takes the snapshots of a run's point.

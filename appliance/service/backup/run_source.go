@@ -16,7 +16,7 @@ type runSource interface {
 	liveIDs(ctx context.Context) (map[string]uint64, error)
 	takeSnapshot(ctx context.Context) (takenSnapshot, error)
 	snapshots(ctx context.Context, match func(name string) bool) ([]protocol.Snapshot, error)
-	deleteSnapshot(ctx context.Context, name, path string) error
+	deleteListed(ctx context.Context, s protocol.Snapshot, whole bool) error
 	newReader(path string) snapshotReader
 	captureSetup(ctx context.Context, parts setup.Parts, chosen func(path string) bool) (*setup.Description, error)
 }
@@ -38,6 +38,13 @@ func (b *activeBackup) liveIDs(ctx context.Context) (map[string]uint64, error) {
 		}
 		return err
 	})
+}
+
+// deleteListed deletes an image of a snapshot, or the whole snapshot, if it still exists.
+func (b *activeBackup) deleteListed(ctx context.Context, s protocol.Snapshot, whole bool) error {
+	return ignoreNotFound(b.withAttachment(func(att *volumes.Attachment) error {
+		return att.IO.DeleteListedSnapshot(ctx, s, whole)
+	}))
 }
 
 func (b *activeBackup) newReader(path string) snapshotReader { return &backupImage{b: b, path: path} }

@@ -130,11 +130,11 @@ func (c *simCluster) snapshots(_ context.Context, match func(string) bool) (all 
 	return all, c.alive()
 }
 
-func (c *simCluster) deleteSnapshot(_ context.Context, name, path string) error {
+func (c *simCluster) deleteListed(_ context.Context, gone protocol.Snapshot, whole bool) error {
 	if err := c.faults.step(); err != nil {
 		return err
 	}
-	isIt := func(s simImage) bool { return s.Name == name && (path == "" || s.Path == path) }
+	isIt := func(s simImage) bool { return s.Name == gone.Name && (whole || s.Path == gone.Path) }
 	c.kept = slices.DeleteFunc(c.kept, isIt)
 	return nil
 }

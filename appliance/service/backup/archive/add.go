@@ -24,7 +24,7 @@ const (
 // Source is an image in a snapshot.
 type Source struct {
 	Image                // without File
-	Base    *Image       // from Writer.Base; nil for a full copy
+	Base    *Image       // from BaseIndex.Find; nil for a full copy
 	Data    qcow2.Ranges // everything else reads as zeroes
 	Changed qcow2.Ranges // since Base, including all beyond its end
 
@@ -32,26 +32,6 @@ type Source struct {
 
 	// Read fills p, which has whole sectors. It is called concurrently.
 	Read func(p []byte, off int64) error
-}
-
-// Base returns the newest copy of an image that usable accepts, or nil. It looks for the same file
-// first, which may have been renamed, and then for the same path, as after a revert. Any base gives
-// a correct copy; a related one gives a small copy.
-func (c *Catalog) Base(of Image, usable func(*Image) bool) *Image {
-	var byPath *Image
-	of.Path = StoredPath(of.Path)
-	for _, p := range slices.Backward(c.Points) {
-		for i := range p.Images {
-			switch im := &p.Images[i]; {
-			case p.Pending:
-			case of.LiveID != 0 && im.LiveID == of.LiveID && usable(im):
-				return im
-			case byPath == nil && im.Path == of.Path && usable(im):
-				byPath = im
-			}
-		}
-	}
-	return byPath
 }
 
 // CheckBase returns why an image of that size cannot be an increment of base, or nil.
@@ -74,7 +54,7 @@ func (w *Writer) CheckBase(base *Image, size int64) error {
 // Add writes and verifies one image of a pending point. It keeps what an interrupted run wrote.
 func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
 	stored := StoredPath(s.Path)
-	if slices.ContainsFunc(p.Images, func(im Image) bool { return im.Path == stored }) {
+	if w.pathsIn(p)[stored] {
 		return api.Errorf(api.Invalid, "two images would have the name %s in the backup", stored).WithHint("rename one")
 	}
 	s.File = fmt.Sprintf("%s@%s.%08x.qcow2", safeName(s.Path), p.Name, uint32(s.SnapshotID^s.SnapshotID>>32))
@@ -93,8 +73,19 @@ func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
 		return err
 	}
 	w.Files[s.File], s.Path = fileOf(plan, version), stored
-	p.Images = append(p.Images, s.Image)
+	p.Images, w.added[stored] = append(p.Images, s.Image), true
 	return nil
+}
+
+// pathsIn returns the paths of a pending point's images. Add keeps them up to date.
+func (w *Writer) pathsIn(p *Point) map[string]bool {
+	if w.addedTo != p || len(w.added) != len(p.Images) {
+		w.addedTo, w.added = p, map[string]bool{}
+		for _, im := range p.Images {
+			w.added[im.Path] = true
+		}
+	}
+	return w.added
 }
 
 func fileOf(p qcow2.Plan, version string) *storedFile {

@@ -19,7 +19,7 @@ type imageHistory struct {
 	displaced bool
 }
 
-// historiesOf groups the copies in written points by image. As in Base, an image is the same file, which may
+// historiesOf groups the copies in written points by image. As for a base, an image is the same file, which may
 // have been renamed, or else the same path, as after a revert, unless the earlier file lives on. It sets
 // Image.Displaced, since the copies that show it may expire.
 func (w *Writer) historiesOf(points []*Point) (all []*imageHistory) {

@@ -36,7 +36,7 @@ func (m *modelImage) tryPoint(keep retention.Policy, steps int, gone func(*Image
 		last := len(text) - 1
 		source := Source{Image: Image{Path: text[:last], Size: block, LiveID: uint64(text[last] - '0')}}
 		source.SnapshotID = uint64(i)
-		base := w.Base(source.Image, func(*Image) bool { return true })
+		base := w.Bases().Find(source.Image, func(*Image) bool { return true })
 		if base != nil && w.CheckBase(base, block) == nil {
 			source.Base = base
 		}

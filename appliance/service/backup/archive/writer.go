@@ -42,6 +42,9 @@ type Writer struct {
 	saves   int               // catalogs that were stored since the folder was read
 	saved   [sha256.Size]byte // the digest of the last
 
+	addedTo *Point // see pathsIn
+	added   map[string]bool
+
 	store   destination.Store
 	entries []destination.Entry // of the folder, as last listed
 	current string              // the name of the stored catalog

@@ -1,6 +1,7 @@
 package destination
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -86,7 +87,8 @@ func (s *folderStore) await(ctx context.Context, result <-chan error) error {
 	if s.failed != nil {
 		return s.failed
 	}
-	limit, reason := time.After(s.timeout), stalledError(s.path, s.timeout)
+	var reason error
+	limit := time.After(s.timeout)
 	for canceled := ctx.Done(); ; {
 		select {
 		case err := <-result:
@@ -94,14 +96,14 @@ func (s *folderStore) await(ctx context.Context, result <-chan error) error {
 		case <-canceled:
 			canceled, limit, reason = nil, time.After(cancelGrace), context.Cause(ctx)
 		case <-limit:
-			s.failed = reason
+			s.failed = cmp.Or(reason, stalledError(s.path, s.timeout))
 			hungFolders.Store(s.path, true)
 			go func() {
 				<-result
 				s.release()
 				hungFolders.Delete(s.path)
 			}()
-			return reason
+			return s.failed
 		}
 	}
 }
@@ -271,16 +273,21 @@ const (
 // Open implements Store. It reads the medium, not what is cached of it.
 func (s *folderStore) Open(ctx context.Context, name, version string) (io.ReadCloser, error) {
 	var f *os.File
+	size := int64(readSize)
 	err := s.do(ctx, func() (err error) {
-		if f, err = s.openFile(name+version, os.O_RDONLY); err == nil {
-			dropCache(f)
+		if f, err = s.openFile(name+version, os.O_RDONLY); err != nil {
+			return err
 		}
-		return err
+		if info, err := f.Stat(); err == nil {
+			size = min(size, info.Size()+1) // never 0, or no read would see the end
+		}
+		dropCache(f)
+		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	own := make([]byte, readSize) // an abandoned read must not reach the caller's buffer
+	own := make([]byte, size) // an abandoned read must not reach the caller's buffer
 	var left []byte
 	var at int64
 	read := func(p []byte) (int, error) {
