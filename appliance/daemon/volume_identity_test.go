@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -322,13 +323,37 @@ func TestLabelIsReadWithoutWriting(t *testing.T) {
 		dev, err := device.Open(path)
 		must(t, err)
 		before := written()
-		label, err := coordinator.PeekLabel(t.Context(), dev)
-		if err != nil || label.ID != id || written() != before {
-			t.Errorf("%s: %+v, want %s; %s sectors written after %s; %v", kind, label, id, written(), before, err)
-		}
-		if cluster, _, err := coordinator.PeekOwner(t.Context(), dev); cluster != "" || err != nil {
-			t.Errorf("%s: owner %q, %v", kind, cluster, err)
+		marks, err := coordinator.PeekMarks(t.Context(), dev)
+		if err != nil || marks.Label.ID != id || marks.Cluster != "" || written() != before {
+			t.Errorf("%s: %+v, want %s; %s sectors written after %s; %v", kind, marks, id, written(), before, err)
 		}
 		must(t, dev.Close())
+	}
+}
+
+// An ext4 that was not unmounted is read by debugfs, which here counts its calls and can fail.
+func TestUnreadLabelIsRefused(t *testing.T) {
+	debugfs, err := exec.LookPath("debugfs")
+	must(t, err)
+	tools := t.TempDir()
+	script := "#!/bin/sh\ncd " + tools + "; echo >>calls\n" +
+		"if [ -e broken ]; then echo Input/output error >&2; else exec " + debugfs + ` "$@"; fi`
+	must(t, os.WriteFile(tools+"/debugfs", []byte(script), 0o700))
+	t.Setenv("PATH", tools+":"+os.Getenv("PATH"))
+	b := newTestNode(t)
+	b.start()
+	add := api.AddVolume{Device: b.disk(), Name: "Volume1"}
+	b.addDisk(api.AddVolume{Device: add.Device, Format: "ext4"}, "")
+	must(t, b.client.EjectVolume(t.Context(), "Volume1"))
+	must(t, exec.Command(debugfs, "-w", "-R", "feature needs_recovery", add.Device).Run())
+
+	must(t, os.WriteFile(tools+"/broken", nil, 0o600))
+	_, err = b.client.AddVolume(t.Context(), add)
+	apitest.WantRefusal(t, err, api.Unavailable, "which volume it is", "Input/output error")
+
+	must(t, errors.Join(os.Remove(tools+"/broken"), os.Remove(tools+"/calls")))
+	b.addDisk(add, "it was volume Volume1")
+	if calls, err := os.ReadFile(tools + "/calls"); len(calls) != 2 {
+		t.Errorf("the label and the owner were read in %d calls: %v", len(calls), err)
 	}
 }

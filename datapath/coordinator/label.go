@@ -34,14 +34,19 @@ func parseLabel(value []byte) VolumeLabel {
 	return VolumeLabel{string(parts[1]), string(parts[2])}
 }
 
-// PeekLabel reads the label of a device that is not mounted, within the limits of
-// filesystem.PeekAttribute.
-func PeekLabel(ctx context.Context, dev *device.Device) (VolumeLabel, error) {
-	value, err := filesystem.PeekAttribute(ctx, dev, labelAttribute)
-	if errors.Is(err, unix.ENODATA) {
-		err = nil
-	}
-	return parseLabel(value), err
+// VolumeMarks is what a file system says about its volume. The zero value means nothing.
+type VolumeMarks struct {
+	Label   VolumeLabel
+	Cluster string // that has not ejected it, or ""
+	Epoch   uint64 // of that cluster's last mount
+}
+
+// PeekMarks reads the marks of a device that is not mounted, within the limits of filesystem.PeekAttributes.
+// It leaves a malformed owner to the mount, which refuses it.
+func PeekMarks(ctx context.Context, dev *device.Device) (VolumeMarks, error) {
+	values, err := filesystem.PeekAttributes(ctx, dev, labelAttribute, ownerAttribute)
+	owner, _ := parseOwner(string(values[ownerAttribute]))
+	return VolumeMarks{parseLabel(values[labelAttribute]), owner.cluster, owner.epoch}, err
 }
 
 // SetLabel stores the label durably, unless the volume has it.

@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strconv"
@@ -9,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"lunar/datapath/device"
 	"lunar/datapath/filesystem"
 )
 
@@ -37,20 +35,6 @@ func parseOwner(s string) (volumeOwner, error) {
 		return volumeOwner{}, fmt.Errorf("the owner of the volume, %q, is not readable: %w", s, ErrForeign)
 	}
 	return volumeOwner{cluster, epoch}, nil
-}
-
-// PeekOwner returns the cluster that has not ejected an unmounted device, or "", and the epoch of its last mount.
-// It has the limits of filesystem.PeekAttribute.
-func PeekOwner(ctx context.Context, dev *device.Device) (cluster string, epoch uint64, err error) {
-	value, err := filesystem.PeekAttribute(ctx, dev, ownerAttribute)
-	if errors.Is(err, unix.ENODATA) {
-		return "", 0, nil
-	}
-	if err != nil {
-		return "", 0, err
-	}
-	owner, err := parseOwner(string(value))
-	return owner.cluster, owner.epoch, err
 }
 
 func readOwner(m *filesystem.Mount) (volumeOwner, error) {

@@ -22,9 +22,9 @@ var peekOptions = map[Type][]string{
 	Ext4: {"ro", "noload"},
 }
 
-// PeekAttribute returns an extended attribute of the root folder on dev, which is text, or ENODATA. It writes
-// nothing, so it needs no fencing. It misses a change that is only in the log.
-func PeekAttribute(ctx context.Context, dev *device.Device, name string) ([]byte, error) {
+// PeekAttributes returns those of the named extended attributes, which are text, that the root folder on dev
+// has. It writes nothing, so it needs no fencing. It misses a change that is only in the log.
+func PeekAttributes(ctx context.Context, dev *device.Device, names ...string) (map[string][]byte, error) {
 	if err := dev.InUse(); err != nil {
 		return nil, err
 	}
@@ -40,13 +40,26 @@ func PeekAttribute(ctx context.Context, dev *device.Device, name string) ([]byte
 		case err != nil:
 			return nil, err
 		case !clean:
-			return readExt4Attribute(ctx, dev, name)
+			return readEach(names, func(name string) ([]byte, error) { return readExt4Attribute(ctx, dev, name) })
 		}
 	}
-	value, err := readRootAttribute(dev, fs, name)
+	values, err := readRootAttributes(dev, fs, names)
 	ctx, cancel := context.WithTimeout(ctx, unmountWait)
 	defer cancel()
-	return value, errors.Join(err, dev.WaitUnused(ctx))
+	return values, errors.Join(err, dev.WaitUnused(ctx))
+}
+
+func readEach(names []string, read func(name string) ([]byte, error)) (map[string][]byte, error) {
+	values := map[string][]byte{}
+	for _, name := range names {
+		switch value, err := read(name); {
+		case err == nil:
+			values[name] = value
+		case !errors.Is(err, unix.ENODATA) && !errors.Is(err, unix.EOPNOTSUPP):
+			return nil, err
+		}
+	}
+	return values, nil
 }
 
 // isExt4Clean is false for an ext4 that may have orphans, which even a read-only mount deletes.
@@ -82,7 +95,7 @@ func readExt4Attribute(ctx context.Context, dev *device.Device, name string) ([]
 	return nil, fmt.Errorf("debugfs %s: %.300q", dev.Path, complaint.String())
 }
 
-func readRootAttribute(dev *device.Device, fs Type, name string) ([]byte, error) {
+func readRootAttributes(dev *device.Device, fs Type, names []string) (map[string][]byte, error) {
 	tree, err := mountWith(dev, fs, func(ctxFd int) (err error) {
 		for _, option := range peekOptions[fs] {
 			err = errors.Join(err, unix.FsconfigSetFlag(ctxFd, option))
@@ -93,10 +106,12 @@ func readRootAttribute(dev *device.Device, fs Type, name string) ([]byte, error)
 		return nil, err
 	}
 	defer func() { _ = tree.Close() }()
-	buf := make([]byte, MaxXattr)
-	n, err := unix.Getxattr(ProcPath(tree), name, buf)
-	if err != nil {
-		return nil, err
-	}
-	return buf[:n:n], nil
+	return readEach(names, func(name string) ([]byte, error) {
+		buf := make([]byte, MaxXattr)
+		n, err := unix.Getxattr(ProcPath(tree), name, buf)
+		if err != nil {
+			return nil, err
+		}
+		return buf[:n:n], nil
+	})
 }

@@ -83,12 +83,13 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.
 		err := svc.adoptLUN(ctx, v, dev)
 		return v, nil, err
 	}
-	if err := svc.prepare(ctx, dev, r); err != nil {
+	peeked := svc.peekAt(ctx, dev)
+	if err := svc.prepare(ctx, peeked, r); err != nil {
 		return nil, nil, err
 	}
 	record := records.Volume{Name: svc.volumes.NameOrDefault(r.Name), WWID: dev.WWID, UUID: volumes.FileSystemID(dev),
 		Device: dev.Path, AllowUnfenced: r.AllowUnfenced}
-	if notes, err = svc.chooseID(ctx, dev, &record, r.Format != ""); err != nil {
+	if notes, err = svc.chooseID(ctx, peeked, &record, r.Format != ""); err != nil {
 		return nil, nil, err
 	}
 	if svc.volumes.ByID(record.ID) != nil {
@@ -120,7 +121,8 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.
 }
 
 // prepare refuses a device that cannot become another volume, and formats it if requested.
-func (svc *Service) prepare(ctx context.Context, dev *device.Device, r api.AddVolume) error {
+func (svc *Service) prepare(ctx context.Context, peeked peekedDisk, r api.AddVolume) error {
+	dev := peeked.Device
 	if err := svc.volumes.CheckNew(dev, r); err != nil {
 		return err
 	}
@@ -133,7 +135,7 @@ func (svc *Service) prepare(ctx context.Context, dev *device.Device, r api.AddVo
 	if err := svc.checkNotCopy(dev); err != nil || r.Format != "" || r.Force {
 		return err
 	}
-	return svc.checkNotForeign(ctx, dev, "if that cluster is surely gone, take it by `volume add --force`")
+	return svc.checkNotForeign(peeked, "if that cluster is surely gone, take it by `volume add --force`")
 }
 
 // start brings a volume online on a disk that is new to it, with force also one that another cluster owns.

@@ -9,7 +9,6 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
-	"lunar/datapath/coordinator"
 	"lunar/datapath/device"
 )
 
@@ -77,34 +76,12 @@ func (d *diskFacts) history(match func(last *records.Volume) bool) *records.Volu
 	return nil
 }
 
-// labelOf returns the ID that the file system on dev, of that UUID, has been given, or "". What keeps it
-// from being read shows at the mount, if it matters.
-func (svc *Service) labelOf(ctx context.Context, dev *device.Device, uuid string) string {
-	label, err := coordinator.PeekLabel(ctx, dev)
-	if err != nil {
-		svc.log.Warn("a disk's label was not read", "device", dev.Path, "error", err)
-	}
-	if label.UUID != uuid {
-		return ""
-	}
-	return label.ID
-}
-
-// ownerOf is coordinator.PeekOwner. An owner that it misses shows at the mount.
-func (svc *Service) ownerOf(ctx context.Context, dev *device.Device) (cluster string, epoch uint64) {
-	cluster, epoch, err := coordinator.PeekOwner(ctx, dev)
-	if err != nil {
-		svc.log.Warn("a disk's owner was not read", "device", dev.Path, "error", err)
-	}
-	return cluster, epoch
-}
-
 // unseenEpochs bounds the terms that only the log of a file system knows of.
 const unseenEpochs = 1 << 20
 
 // firstEpoch returns an epoch beyond those in which this cluster has mounted dev, if the database has lost them.
-func (svc *Service) firstEpoch(ctx context.Context, dev *device.Device, past *records.VolumeHistory) uint64 {
-	cluster, epoch := svc.ownerOf(ctx, dev)
+func (svc *Service) firstEpoch(dev peekedDisk, past *records.VolumeHistory) uint64 {
+	cluster, epoch := dev.owner()
 	if cluster == "" || cluster != svc.db.InCluster() || past != nil && epoch <= past.Last.Epoch {
 		return 0
 	}
@@ -113,11 +90,13 @@ func (svc *Service) firstEpoch(ctx context.Context, dev *device.Device, past *re
 
 // chooseID sets the ID and epoch of a volume that is being added, and returns what the user should know of it.
 func (svc *Service) chooseID(
-	ctx context.Context, dev *device.Device, r *records.Volume, formatted bool,
+	ctx context.Context, dev peekedDisk, r *records.Volume, formatted bool,
 ) (notes []string, err error) {
 	d := diskFacts{wwid: r.WWID, uuid: r.UUID}
 	if !formatted && r.UUID != "" {
-		d.labelID = svc.labelOf(ctx, dev, r.UUID)
+		if d.labelID, err = dev.labelID(r.UUID); err != nil {
+			return nil, err
+		}
 	}
 	if d.volumes, err = svc.db.Volumes(ctx); err != nil {
 		return nil, err
@@ -128,7 +107,7 @@ func (svc *Service) chooseID(
 	const own = "it is a volume of its own, without the schedules, tokens and backups of "
 	found := d.identify()
 	if r.ID = found.id; r.ID != "" && !formatted {
-		r.Epoch = svc.firstEpoch(ctx, dev, found.past)
+		r.Epoch = svc.firstEpoch(dev, found.past)
 	}
 	switch {
 	case found.notOf != "":

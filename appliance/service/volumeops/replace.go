@@ -101,8 +101,8 @@ func checkSectors(v *volumes.Volume, dev *device.Device) error {
 
 // checkNotForeign refuses a disk that another cluster may have mounted. The mount would refuse it too, but
 // only after it has replayed that cluster's log.
-func (svc *Service) checkNotForeign(ctx context.Context, dev *device.Device, wayOut string) error {
-	if cluster, _ := svc.ownerOf(ctx, dev); cluster != "" && cluster != svc.db.InCluster() {
+func (svc *Service) checkNotForeign(dev peekedDisk, wayOut string) error {
+	if cluster, _ := dev.owner(); cluster != "" && cluster != svc.db.InCluster() {
 		return api.Errorf(api.Refused, "%s belongs to another cluster, %s, which may have it mounted",
 			dev.Path, cluster).WithHint("eject it there; or, %s", wayOut)
 	}
@@ -124,28 +124,43 @@ func (svc *Service) checkReplacement(
 	if err != nil {
 		return false, err
 	}
-	uuid := volumes.FileSystemID(dev)
+	peeked := svc.peekAt(ctx, dev)
 	switch {
 	case len(found) == 0 || r.Erase:
 		blank = true
 	case isDiskOf(old, dev) && !r.TakeOver:
 		return false, api.Errorf(api.Exists, "%s is the disk of volume %s already", dev.Path, old.Name).
 			WithHint("`lunarctl volume repair %s` mends its file system; --erase makes an empty one", old.Name)
-	case uuid == "" || uuid != old.UUID && svc.labelOf(ctx, dev, uuid) != old.ID:
-		return false, api.Errorf(api.Refused, "%s is neither blank nor a copy of volume %s: it holds %s",
-			dev.Path, old.Name, found[0]).WithHint("--erase makes a new file system: what the device holds is lost")
+	default:
+		if err := checkCopyOf(old, peeked, fmt.Sprint(found[0])); err != nil {
+			return false, err
+		}
 	}
 	// The volume's own mount ends before the device is formatted.
 	if err := dev.InUse(); err != nil && !device.SameLUN(dev.WWID, old.WWID) {
 		return false, err
 	}
 	if !blank && !r.TakeOver {
-		if err := svc.checkNotForeign(ctx, dev, takeOverHint); err != nil {
+		if err := svc.checkNotForeign(peeked, takeOverHint); err != nil {
 			return false, err
 		}
 	}
 	asNew := api.AddVolume{Name: old.Name, AllowUnfenced: r.AllowUnfenced}
 	return blank, svc.attacher.CheckFenceable(ctx, asNew, dev.Path)
+}
+
+// checkCopyOf refuses a disk that is not a copy of a volume. holds says what is on it.
+func checkCopyOf(v *records.Volume, dev peekedDisk, holds string) error {
+	if uuid := volumes.FileSystemID(dev.Device); uuid != "" {
+		if uuid == v.UUID {
+			return nil
+		}
+		if id, err := dev.labelID(uuid); err != nil || id == v.ID {
+			return err
+		}
+	}
+	return api.Errorf(api.Refused, "%s is neither blank nor a copy of volume %s: it holds %s", dev.Path, v.Name, holds).
+		WithHint("--erase makes a new file system: what the device holds is lost")
 }
 
 // checkUsable refuses a device that not every node could use.
