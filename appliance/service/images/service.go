@@ -119,7 +119,14 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 		}
 		build = func(_ *volumes.Volume, att *volumes.Attachment) error { return att.Clone(ctx, source, path) }
 	}
-	if err := svc.volumes.With(volume, build); err != nil {
+	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+		err := build(v, att)
+		if err == nil && !r.Thick {
+			MarkThin(ctx, att, path)
+		}
+		return err
+	})
+	if err != nil {
 		return api.Image{}, err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "image.create", Volume: volume, Text: fmt.Sprintf("image %s was made", r.Image)})

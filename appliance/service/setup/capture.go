@@ -104,9 +104,13 @@ func (svc *Service) captureDisks(
 	ctx context.Context, d *Description, v *records.Volume, parts Parts, chosen func(string) bool,
 ) error {
 	var files []protocol.Stat
+	thick := map[string]bool{}
 	err := svc.deps.Volumes.With(v.Name, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
 		d.SectorSize = sectorSize(att)
 		files, err = att.IO.List(ctx)
+		for _, f := range files {
+			thick[f.Path] = images.IsThick(ctx, att, f)
+		}
 		return err
 	})
 	if err != nil {
@@ -130,6 +134,9 @@ func (svc *Service) captureDisks(
 		}
 	}
 	d.Images, err = svc.describeImages(ctx, v.Name, files, mapped, chosen)
+	for i := range d.Images {
+		d.Images[i].Thick = thick[d.Images[i].Path]
+	}
 	return err
 }
 
@@ -149,8 +156,7 @@ func (svc *Service) describeImages(
 				return nil, err
 			}
 		}
-		all = append(all, Image{Path: f.Path, ID: uint64(f.ID), Thick: f.Size > 0 && f.Used >= f.Size,
-			NAA: id.NAA, Serial: id.Serial, IdentityUnread: !known})
+		all = append(all, Image{Path: f.Path, ID: uint64(f.ID), NAA: id.NAA, Serial: id.Serial, IdentityUnread: !known})
 	}
 	for path, id := range mapped {
 		if _, _, snapshot := protocol.CutSnapshotPath(path); !snapshot {

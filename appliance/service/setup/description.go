@@ -58,7 +58,7 @@ type Description struct {
 type Image struct {
 	Path   string `json:"path"`
 	ID     uint64 `json:"id,string"`       // of its file, which a rename keeps; 0: unknown
-	Thick  bool   `json:"thick,omitempty"` // all of it is allocated
+	Thick  bool   `json:"thick,omitempty"` // see images.IsThick
 	NAA    string `json:"naa,omitempty"`   // empty if it was never mapped
 	Serial string `json:"serial,omitempty"`
 

@@ -9,6 +9,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 )
@@ -75,7 +76,7 @@ func (t *imageTransfer) checkReplaceable(ctx context.Context, att *volumes.Attac
 		return api.Errorf(api.Busy, "a program has image %s open", t.request.Image).WithHint("stop it first")
 	}
 	if t.replacing.old = old.ID; old.Size > 0 {
-		t.request.Thick = old.Used >= old.Size
+		t.request.Thick = images.IsThick(ctx, att, old)
 	}
 	return t.checkNoHost(ctx)
 }

@@ -339,6 +339,9 @@ func (t *imageTransfer) openImport(ctx context.Context, att *volumes.Attachment)
 	r.Size = (r.Size + unit - 1) / unit * unit
 	err = att.IO.Create(ctx, t.workPath, protocol.CreateOptions{Size: r.Size, Thick: r.Thick,
 		Eager: r.Thick, Progress: t.job.SetDone})
+	if err == nil && !r.Thick {
+		images.MarkThin(ctx, att, t.workPath)
+	}
 	return images.ExplainTooLarge(r.Image, r.Size, err)
 }
 

@@ -226,9 +226,14 @@ func nanoseconds(t *time.Time) *int64 {
 	return new(t.UnixNano())
 }
 
+// isOwnAttribute reports whether programs can neither see nor set an attribute.
+func isOwnAttribute(name string) bool {
+	return name == coordinator.DiskAttribute || name == images.ThinAttribute
+}
+
 // Attribute implements clusterfs.Tree.
 func (t *Tree) Attribute(ctx context.Context, volume, path, name string) (value []byte, err error) {
-	if volume == BackupFolder || name == coordinator.DiskAttribute {
+	if volume == BackupFolder || isOwnAttribute(name) {
 		return nil, syscall.ENODATA
 	}
 	err = t.withVolume(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
@@ -247,12 +252,12 @@ func (t *Tree) Attributes(ctx context.Context, volume, path string) (names []str
 		names, err = att.IO.Attributes(ctx, path)
 		return err
 	})
-	return slices.DeleteFunc(names, func(name string) bool { return name == coordinator.DiskAttribute }), err
+	return slices.DeleteFunc(names, isOwnAttribute), err
 }
 
 // SetAttribute implements clusterfs.Tree.
 func (t *Tree) SetAttribute(ctx context.Context, volume, path string, id uint64, a clusterfs.Attribute) error {
-	if a.Name == coordinator.DiskAttribute {
+	if isOwnAttribute(a.Name) {
 		return errReserved
 	}
 	if images.IsReserved(path) {
