@@ -44,6 +44,8 @@ type BackupRun struct {
 	Warnings  []string    `json:"warnings,omitempty"`
 	LeftOut   []string    `json:"left_out,omitempty"` // images that Point lacks, or its setup; Warnings says why
 	Spared    []string    `json:"spared,omitempty"`   // images that keep a copy in an expired point
+
+	FailedHooks map[string]string `json:"-"` // within a node, also with an error: their causes, by image's path
 }
 
 // BackupPoint is a restore point: verified copies of images as they were at one instant.
@@ -123,6 +125,8 @@ type BackupDeletion struct {
 	Folder     string   `json:"folder,omitempty"`      // the volume's, at the destination
 	LastCopies []string `json:"last_copies,omitempty"` // images that lose their last good copy there
 	Spared     []string `json:"spared,omitempty"`      // images that keep a copy in an expired point
+
+	Unreached bool `json:"unreached,omitempty"` // the destination was given up unseen, and keeps its copies
 }
 
 // RunBackup writes a restore point and waits for it. The next call continues an interrupted one.

@@ -20,6 +20,8 @@ const (
 	FeatureBackupPrune = "backup-prune"
 	// FeatureBackupVerify means VerifyBackup, and the task of that name.
 	FeatureBackupVerify = "backup-verify"
+	// FeatureBackupListing means the route of BackupListing.
+	FeatureBackupListing = "backup-listing"
 	// FeatureBackupExempt means ChangeImage.BackupExempt.
 	FeatureBackupExempt = "backup-exempt"
 	// FeatureRestoreInPlace means the route of RestoreInPlace, and a node's part in such a restore.
@@ -50,6 +52,7 @@ var abilities = map[string]string{
 	FeatureBackupFormats:      "compress or encrypt a backup",
 	FeatureCronRules:          "read these times as cron does",
 	FeatureBackupVerify:       "verify backups",
+	FeatureBackupListing:      "list restore points beside a folder that it cannot read",
 	FeatureBackupExempt:       "note that an image needs no backup",
 	FeatureRestoreInPlace:     "restore an image in place",
 	FeatureDatabaseSchedules:  "save the database by a schedule",

@@ -30,6 +30,8 @@ type Image struct {
 
 	RestoredFrom string `json:"restoredFrom,omitempty"` // in the result of a restore: the point and its folder, in words
 
+	Warnings []string `json:"warnings,omitempty"` // in the result of a restore
+
 	BackupExempt bool `json:"backupExempt,omitempty"` // the status does not ask for a backup schedule that covers it
 }
 

@@ -45,7 +45,7 @@ var whoMayCall = map[string]string{
 		PUT volumes/*/fencing,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
 		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place,
-		POST backup-points/verify`,
+		POST backup-points/verify, GET backup-points/listing`,
 	"": `
 		POST backup-points/restore-volume, GET volumes/*/waiting, POST volumes/*/approve, POST volumes/*/replace,
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
@@ -212,6 +212,7 @@ func checkDestinations(b *testNode, admin *remoteCaller) {
 	restore := `{"image":"Own/a","as":"Own/restored","from":"` + folder + `"}`
 	admin.want("403", "POST /v1/backup-points", run(""))
 	admin.want("403", "GET /v1/backup-points?from="+folder, "")
+	admin.want("403", "GET /v1/backup-points/listing?from="+folder, "")
 	admin.want("403", "POST /v1/backup-points/restore", restore)
 	admin.want("403", "POST /v1/backup-points/restore-in-place", restore)
 	verify := `{"from":"` + folder + `"}`

@@ -123,7 +123,11 @@ func TestScheduleSavesImagesBesideAFailedHook(t *testing.T) {
 	must(t, run("b"))
 	setHook()
 	for range 3 {
-		apitest.WantRefusal(t, run("b"), api.Failed, "left out db", "wrote")
+		err := run("b")
+		apitest.WantRefusal(t, err, api.Failed, "left out db, where a hook failed", "wrote", "schedule set b --no-hooks")
+		if strings.Count(err.Error(), "exit status") != 1 || strings.Contains(err.Error(), "could not be copied") {
+			t.Errorf("the failure is not told once: %v", err)
+		}
 	}
 	points, err := b.client.BackupPoints(ctx, to, "", "")
 	must(t, err)

@@ -42,7 +42,14 @@ func (c backupCommands) deleteCommand() *cobra.Command {
 				return err
 			}
 			done, err := c.client.DeleteBackup(ctx, r)
-			return firstError(err, func() error { return c.showDeletion(done, r.DryRun) })
+			if err = firstError(err, func() error { return c.showDeletion(done, r.DryRun) }); err != nil {
+				return err
+			}
+			if done.Unreached {
+				return api.Errorf(api.Failed, "%s cannot be reached, so its copies stay", r.From).
+					WithHint("if it comes back, repeat the command to delete them")
+			}
+			return nil
 		})
 	cmd.Long = `Delete copies at a destination, also a full one. VOLUME may be a folder there, and need not be in
 the cluster. An image's last good copy needs --force. --all gives the destination up: the volume's folder, base snapshot
@@ -96,6 +103,9 @@ func (c backupCommands) showDeletion(done api.BackupDeletion, dryRun bool) error
 	}
 	if c.json {
 		return c.printJSON(done)
+	}
+	if done.Folder == "" && len(done.Points) == 0 {
+		return c.printDone("nothing was deleted at the destination")
 	}
 	heading, freed := "Deleted from", api.RoundSize(done.Freed)
 	if dryRun {

@@ -126,16 +126,40 @@ func (c backupCommands) pointsCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			all, err := c.client.BackupPoints(ctx, location, envFile, strings.Join(args, ""))
-			if err == nil && len(all) == 0 {
+			l, err := c.listPoints(ctx, location, envFile, strings.Join(args, ""))
+			if err == nil && len(l.Points) == 0 {
 				c.notice("found no points: Lunar looks directly below %s, in folders named VOLUME-ID with an ID of 16 "+
 					"characters; give a renamed folder its name back, or on a node name that folder itself", location)
 			}
-			return firstError(err, func() error { return c.showPoints(all) })
+			return firstError(err, func() error { return c.showListing(l) })
 		})
 	cmd.Args = cobra.MaximumNArgs(1)
 	from.add(cmd, "from")
 	return cmd
+}
+
+// listPoints takes the list of an older node, which is whole or fails.
+func (c backupCommands) listPoints(ctx context.Context, from, envFile, volume string) (l api.BackupListing, err error) {
+	if err = requireFeature(ctx, c.client, api.FeatureBackupListing); err == nil {
+		return c.client.BackupListing(ctx, from, envFile, volume)
+	}
+	l.Points, err = c.client.BackupPoints(ctx, from, envFile, volume)
+	return l, err
+}
+
+func (c backupCommands) showListing(l api.BackupListing) error {
+	for _, w := range l.Warnings {
+		c.notice("%s", w)
+	}
+	if err := c.showPoints(l.Points); err != nil || len(l.Unread) == 0 {
+		return err
+	}
+	var reasons []string
+	for _, f := range l.Unread {
+		reasons = append(reasons, "folder "+f.Folder+" is not listed: "+f.Reason)
+	}
+	return api.Errorf(api.Failed, "%s", strings.Join(reasons, "; ")).
+		WithHint("write such a folder in place of VOLUME, with the --env-file that has its password")
 }
 
 func (c backupCommands) showPoints(all []api.BackupPoint) error {
@@ -181,6 +205,9 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 			}
 			var image api.Image
 			err = c.withProgress(ctx, r.Image, func() (err error) { image, err = c.client.RestoreBackup(ctx, r); return err })
+			for _, w := range image.Warnings {
+				c.notice("%s", w)
+			}
 			switch {
 			case err != nil:
 				return err

@@ -12,6 +12,7 @@ import (
 type BackupPoints interface {
 	RunBackup(ctx context.Context, r api.RunBackup) (api.BackupRun, error)
 	BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error)
+	BackupListing(ctx context.Context, from, envFile, volume string) (api.BackupListing, error)
 	RestoreBackup(ctx context.Context, r api.RestoreBackup) (api.Image, error)
 	RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (api.ReplacedImage, error)
 	RestoreVolume(ctx context.Context, r api.RestoreVolume) (api.VolumeRestore, error)
@@ -28,6 +29,9 @@ func backupPointRoutes(b BackupPoints) []Route {
 		value1("POST /v1/backup-points", b.RunBackup, body[api.RunBackup]()).
 			token(admin).tokenOptions(withBody(runBackupOptions)),
 		value3("GET /v1/backup-points", b.BackupPoints, queryValue("from"), queryValue("env_file"), queryValue("volume")).
+			token(admin).tokenOptions(backupPointsOptions),
+		value3("GET /v1/backup-points/listing", b.BackupListing,
+			queryValue("from"), queryValue("env_file"), queryValue("volume")).
 			token(admin).tokenOptions(backupPointsOptions),
 		value1("POST /v1/backup-points/restore", b.RestoreBackup, body[api.RestoreBackup]()).
 			token(admin).tokenOptions(withBody(restoreBackupOptions)),

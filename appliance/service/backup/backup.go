@@ -42,8 +42,6 @@ type activeBackup struct {
 	address string // of the TLS listener, or ""
 	keys    *api.BackupKeys
 
-	scheduled bool // a schedule has asked for it
-
 	servers []*backupServer
 	renewed atomic.Int64 // time of the last lease renewal, in Unix nanoseconds
 
@@ -60,6 +58,8 @@ type takenSnapshot struct {
 	warnings []string
 	paths    []string // of its images
 	leftOut  []string // paths of the images that it lacks; warnings has the reasons
+
+	failedHooks map[string]string // the causes for those of them whose hook has failed
 }
 
 // endReason says why a backup ends. Completed means that the user ended it, so that a named

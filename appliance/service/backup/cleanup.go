@@ -316,5 +316,6 @@ func (c *folderCleanup) giveUpUnseen(ctx context.Context, unreachable error) err
 		err = c.run.deleteOldSnapshots(ctx, live)
 	}
 	c.warn("only the volume's snapshots and alerts for the destination go", cmp.Or(unreachable, nothing))
+	c.result.Unreached = unreachable != nil
 	return err
 }

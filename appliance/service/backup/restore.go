@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -56,6 +57,34 @@ func (svc *Service) BackupPoints(ctx context.Context, from, envFile, volume stri
 	return all, err
 }
 
+// BackupListing implements server.BackupPoints.
+func (svc *Service) BackupListing(ctx context.Context, from, envFile, volume string) (l api.BackupListing, err error) {
+	err = svc.withDestination(ctx, from, envFile, 0, func(ctx context.Context, s destination.Store) (err error) {
+		s = svc.withAlertedMarks(ctx, s, destination.Options{Location: from, EnvFile: envFile})
+		if l, err = archive.Listing(ctx, s, volume); err != nil {
+			return err
+		}
+		for _, folder := range foldersOf(l.Points) {
+			warnings, refusal := svc.checkPlain(ctx, s, from, envFile, folder)
+			if l.Warnings = append(l.Warnings, warnings...); refusal != nil {
+				l.Warnings = append(l.Warnings, refusal.Message)
+			}
+		}
+		return nil
+	})
+	return l, err
+}
+
+// foldersOf returns the folders of points that are listed folder by folder.
+func foldersOf(points []api.BackupPoint) (folders []string) {
+	for _, p := range points {
+		if len(p.Images) > 0 {
+			folders = append(folders, path.Dir(p.Images[0].File))
+		}
+	}
+	return slices.Compact(folders)
+}
+
 // RestoreBackup implements server.BackupPoints. It needs only the destination, not the volume or
 // the cluster that wrote it.
 func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out api.Image, err error) {
@@ -69,11 +98,15 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 		var tried *archive.Copy
 		err := archive.WithCopy(ctx, s, volume, image, r.Point, func(c *archive.Copy) (err error) {
 			tried = c
+			warnings, refusal := svc.checkPlain(ctx, s, r.From, r.EnvFile, c.Folder())
+			if refusal != nil {
+				return refusal
+			}
 			suffix := path.Ext(image)
 			name := cmp.Or(r.As, c.Volume+"/"+strings.TrimSuffix(image, suffix)+"-"+c.Point+suffix)
 			svc.jobs.SetTotal(job, c.Size)
 			if out, err = svc.importCopy(ctx, c, name, job); err == nil {
-				out.RestoredFrom = "point " + c.Point + " in " + c.Folder()
+				out.RestoredFrom, out.Warnings = "point "+c.Point+" in "+c.Folder(), warnings
 				svc.events.Record(ctx, records.Event{Kind: "backup.restore", Volume: out.Volume,
 					Text: fmt.Sprintf("image %s of point %s at %s was restored as %s", r.Image, c.Point, r.From, name)})
 			}

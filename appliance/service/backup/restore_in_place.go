@@ -61,7 +61,15 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 		return err
 	}
 	err = svc.withDestination(ctx, r.From, r.EnvFile, r.TimeoutNS, func(ctx context.Context, s destination.Store) error {
-		err := archive.WithCopy(ctx, s, volume, image, r.Point, func(c *archive.Copy) error { return restore(ctx, c) })
+		err := archive.WithCopy(ctx, s, volume, image, r.Point, func(c *archive.Copy) error {
+			warnings, refusal := svc.checkPlain(ctx, s, r.From, r.EnvFile, c.Folder())
+			if refusal != nil {
+				return refusal
+			}
+			err := restore(ctx, c)
+			out.Warnings = append(warnings, out.Warnings...)
+			return err
+		})
 		if tried != nil && errors.Is(err, qcow2.ErrDamaged) {
 			return svc.reportDamagedCopy(ctx, r.RestoreBackup, tried, err)
 		}

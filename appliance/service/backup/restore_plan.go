@@ -16,7 +16,7 @@ const imagesOnlyHint = "--images-only restores the images as new disks, without 
 // plan chooses what is restored, and refuses what would fail. It changes nothing in the cluster.
 func (r *volumeRestore) plan(ctx context.Context) (err error) {
 	p := r.point
-	r.result = api.VolumeRestore{Volume: r.volumeName(), Folder: p.Folder, Point: p.Name, Taken: p.Taken}
+	r.result.Volume, r.result.Folder, r.result.Point, r.result.Taken = r.volumeName(), p.Folder, p.Name, p.Taken
 	if len(p.OtherFolders) > 0 {
 		r.warn("the point is from folder %s; for one from %s, write that in place of the volume",
 			p.Folder, strings.Join(p.OtherFolders, " or "))

@@ -58,7 +58,12 @@ func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) 
 	err = svc.withDestination(ctx, order.From, order.EnvFile, order.TimeoutNS,
 		func(ctx context.Context, s destination.Store) error {
 			restore := func(p *archive.VolumePoint) error {
+				warnings, refusal := svc.checkPlain(ctx, s, order.From, order.EnvFile, p.Folder)
+				if refusal != nil {
+					return refusal
+				}
 				r := &volumeRestore{svc: svc, order: order, point: p, job: job}
+				r.result.Warnings = warnings
 				err := r.plan(ctx)
 				if err == nil && !order.DryRun {
 					err = r.run(ctx)

@@ -114,7 +114,6 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 			WithHint("move the images to a volume with XFS, or stop their machines and use `lunarctl image export`")
 	}
 	r.source = r.activeBackup
-	r.scheduled = order.Scheduled
 	r.record.To, r.record.Snapshot, r.socket = order.To, r.snapshotPrefix()+r.record.ID, ""
 	return r, nil
 }
@@ -335,7 +334,7 @@ func (r *backupRun) beginPoint(ctx context.Context, interrupted *archive.Point) 
 		return p, err
 	}
 	taken, err := r.source.takeSnapshot(ctx)
-	if err != nil {
+	if r.result.FailedHooks = taken.failedHooks; err != nil {
 		return nil, err
 	}
 	r.instant = &taken

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/snapshot"
@@ -47,8 +46,7 @@ func (r *backupRun) recordDestination(ctx context.Context) error {
 func (r *backupRun) encryptAsScheduled(ctx context.Context) error {
 	all, err := r.svc.db.ScheduleStore().List(ctx)
 	r.options.Encrypt = r.options.Encrypt || slices.ContainsFunc(all, func(s records.Schedule) bool {
-		to := destination.Options{Location: s.To, EnvFile: s.EnvFile}
-		return s.Task == api.TaskBackup && s.Encrypt && s.VolumeID == r.v.ID && to.Identity() == r.options.Identity()
+		return s.VolumeID == r.v.ID && encryptsTo(&s, r.options)
 	})
 	return err
 }

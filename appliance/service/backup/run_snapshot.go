@@ -45,6 +45,7 @@ type pointSnapshots struct {
 // hook does not keep the others from being saved. It fails if there is none, and then leaves nothing.
 func (b *activeBackup) takeSnapshot(ctx context.Context) (takenSnapshot, error) {
 	s := &pointSnapshots{activeBackup: b, next: b.record.Snapshot}
+	s.failedHooks = map[string]string{}
 	var err error
 	for range maxAttempts {
 		err = b.withAttachment(func(att *volumes.Attachment) error { return s.takeRest(ctx, att) })
@@ -76,12 +77,7 @@ func (s *pointSnapshots) takeRest(ctx context.Context, att *volumes.Attachment) 
 	})
 	for part := range slices.Chunk(paths, protocol.MaxSnapshotImages) {
 		take := func(paths []string) error { return s.takePart(ctx, att, paths) }
-		if s.scheduled { // the schedule leaves images out itself, since it tries them again
-			err = take(part)
-		} else {
-			err = snapshot.AroundFailedHooks(part, take, s.leaveOut)
-		}
-		if err != nil {
+		if err := snapshot.AroundFailedHooks(part, take, s.leaveOutForHook); err != nil {
 			return err
 		}
 	}
@@ -104,12 +100,21 @@ func (s *pointSnapshots) leaveOutDamaged(ctx context.Context, att *volumes.Attac
 	return true
 }
 
-func (s *pointSnapshots) leaveOut(paths []string, cause error) {
+func (s *pointSnapshots) leaveOutForHook(paths []string, cause error) {
+	why := s.leaveOut(paths, cause)
+	for _, path := range paths {
+		s.failedHooks[path] = why
+	}
+}
+
+// leaveOut returns the cause as it has noted it.
+func (s *pointSnapshots) leaveOut(paths []string, cause error) string {
 	s.failure, s.leftOut = cause, append(s.leftOut, paths...)
 	if e, ok := errors.AsType[*api.Error](cause); ok {
 		cause = errors.New(e.Message) // its hint is for a snapshot
 	}
 	s.warnings = append(s.warnings, leftOutWarning(strings.Join(paths, ", "), cause))
+	return cause.Error()
 }
 
 func (s *pointSnapshots) takePart(ctx context.Context, att *volumes.Attachment, paths []string) error {

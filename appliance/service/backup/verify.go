@@ -100,6 +100,7 @@ func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error)
 	for _, f := range r.result.Folders {
 		r.reportFolder(ctx, f)
 	}
+	r.reportPlain(ctx, s)
 	if r.order.Volume == "" {
 		if err := r.verifyDatabases(ctx, s); err != nil {
 			return err
@@ -113,6 +114,19 @@ func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error)
 	r.reportAbsent(expected)
 	r.result.OK = len(r.result.Faults) == 0
 	return nil
+}
+
+// reportPlain fails a folder that a restore would refuse. A schedule does not warn of a password that
+// is only set, or it would in every run.
+func (r *verifyRun) reportPlain(ctx context.Context, s destination.Store) {
+	for _, v := range r.result.Volumes {
+		warnings, refusal := r.svc.checkPlain(ctx, s, r.order.From, r.order.EnvFile, v.Folder)
+		if refusal != nil {
+			r.result.Faults = append(r.result.Faults, api.BackupFault{File: v.Folder, Reason: refusal.Message})
+		} else if r.order.VolumeID == "" {
+			r.result.Warnings = append(r.result.Warnings, warnings...)
+		}
+	}
 }
 
 // verifyDatabases adds the folders of saved databases to the result.

@@ -62,13 +62,13 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 	saved, failure := a.saved(ctx, paths)
 	if failure == nil {
 		a.count("images saved earlier in this run: %d", len(saved))
-		failure = a.aroundFailedHooks(without(paths, slices.Concat(saved, a.unreadable)), func(some []string) error {
+		if some := without(paths, slices.Concat(saved, a.unreadable)); len(some) > 0 {
 			r := api.RunBackup{Series: backupSeries(a.s), Keep: policy.String()}
 			if len(a.s.Paths) > 0 || len(some) < len(paths) {
 				r.Images = fullNames(a.volume, some)
 			}
-			return a.writePoint(ctx, r)
-		})
+			failure = a.writePoint(ctx, r, len(some))
+		}
 	}
 	if api.CodeOf(failure) == api.Unavailable { // a destination that is gone or hangs needs a person
 		return api.Errorf(api.Failed, "%v", failure)
@@ -76,11 +76,14 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 	return cmp.Or(failure, a.written.doubt, ctx.Err())
 }
 
-// writePoint completes r from the schedule, and runs it.
-func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup) error {
+// writePoint completes r from the schedule, and runs it for that many images.
+func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup, images int) error {
 	r.Volume, r.To, r.EnvFile, r.NoHooks, r.Zone = a.volume, a.s.To, a.s.EnvFile, a.s.NoHooks, a.s.Zone
 	r.Compress, r.Encrypt, r.Scheduled = a.s.Compress, a.s.Encrypt, true
 	run, err := a.deps.Backups.RunBackup(ctx, r)
+	if a.takeFailedHooks(&run); err != nil && run.Point.Name == "" && len(run.FailedHooks) == images {
+		return nil // leftOutError has all there is to say
+	}
 	if run.Point.Name != "" { // also that of a run which has then found damage
 		a.written.names = append(a.written.names, run.Point.Name)
 		if !slices.ContainsFunc(run.Point.Images, func(f api.BackupFile) bool { return f.Damaged }) {

@@ -31,16 +31,11 @@ func attemptAt(d Backups, written *runPoints) *taskAttempt {
 	return &taskAttempt{deps: &Deps{Backups: d}, s: s, volume: "V", written: written}
 }
 
-type failedHook string
-
-func (h failedHook) Error() string         { return "its hook failed" }
-func (h failedHook) FailedPaths() []string { return []string{string(h)} }
-
 // hookedPoints is a destination for the images db and web that keeps all points.
 type hookedPoints struct {
 	Backups
 	points  []api.BackupPoint
-	failing failedHook
+	failing string
 	log     []string
 }
 
@@ -52,15 +47,20 @@ func (d *hookedPoints) RunBackup(_ context.Context, r api.RunBackup) (api.Backup
 	if len(r.Images) == 0 {
 		r.Images = []string{"V/db", "V/web"}
 	}
-	if slices.Contains(r.Images, "V/"+string(d.failing)) {
-		return api.BackupRun{}, d.failing
+	var run api.BackupRun
+	if slices.Contains(r.Images, "V/"+d.failing) {
+		run.LeftOut, run.FailedHooks = []string{"V/" + d.failing}, map[string]string{d.failing: "its hook failed"}
+	}
+	if r.Images = without(r.Images, run.LeftOut); len(r.Images) == 0 {
+		return run, api.Errorf(api.Failed, "its hook failed")
 	}
 	p := api.BackupPoint{Name: fmt.Sprint(len(d.points)), Series: r.Series}
 	for _, image := range r.Images {
 		p.Images = append(p.Images, api.BackupFile{Image: image})
 	}
 	d.points, d.log = append(d.points, p), append(d.log, r.Images...)
-	return api.BackupRun{Point: p}, nil
+	run.Point = p
+	return run, nil
 }
 
 func TestRetryWritesOnlyWhatIsMissing(t *testing.T) {

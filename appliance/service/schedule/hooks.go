@@ -3,6 +3,7 @@ package schedule
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -21,6 +22,18 @@ func (a *taskAttempt) aroundFailedHooks(paths []string, save func(paths []string
 		errors.As(err, &cause) // drops the advice, which is for a single command
 		a.leftOut, a.hookCauses = append(a.leftOut, failed...), append(a.hookCauses, cause.Message)
 	})
+}
+
+// takeFailedHooks moves what a backup says of failed hooks from its result to the attempt.
+func (a *taskAttempt) takeFailedHooks(run *api.BackupRun) {
+	for _, path := range slices.Sorted(maps.Keys(run.FailedHooks)) {
+		cause := run.FailedHooks[path]
+		if a.leftOut = append(a.leftOut, path); !slices.Contains(a.hookCauses, cause) {
+			a.hookCauses = append(a.hookCauses, cause)
+			run.Warnings = slices.DeleteFunc(run.Warnings, func(w string) bool { return strings.HasSuffix(w, cause) })
+		}
+	}
+	run.LeftOut = without(run.LeftOut, fullNames(a.volume, a.leftOut))
 }
 
 // leftOutError fails a run that has left images out, and says what it has done all the same.

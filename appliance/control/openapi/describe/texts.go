@@ -44,6 +44,8 @@ var operationTexts = map[string]struct{ id, text string }{
 		"It needs `force` if the snapshot has data that nothing else has."},
 	"POST /v1/backups":      {"beginBackup", "Serves a point-in-time copy of a volume's images by NBD."},
 	"GET /v1/backup-points": {"", "Lists a destination's restore points, oldest first."},
+	"GET /v1/backup-points/listing": {"getBackupListing", "Lists a destination's restore points, " +
+		"and names the folders that cannot be read."},
 
 	"POST /v1/transfers": {"openTransfer", "Opens an image for an import or export by NBD. " +
 		"The response has one line and stays open; closing it drops the transfer."},
@@ -91,6 +93,7 @@ var parameterTexts = map[string]string{
 	"/v1/jobs ?all":                        "also the caller's jobs that have ended; for an administrator, everybody's",
 	"/v1/log ?after":                       "the `seq` of the last event that the client has",
 	"/v1/backups/{name} {name}":            "the backup's ID, or its volume's name",
+	"/v1/backup-points/listing ?from":      "required: the destination",
 	"/v1/backup-points ?from":              "required: the destination",
 	"/v1/snapshots/{volume}/diff ?path":    "required: the image's path in the volume",
 	"/v1/snapshots/{volume}/diff ?from":    "required: the name of one snapshot",

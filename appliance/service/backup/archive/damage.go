@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 )
@@ -108,10 +107,7 @@ func (c *Catalog) diagnose(ctx context.Context, s destination.Store, err error) 
 		return err
 	}
 	c.Files[failed.file].Damaged = true
-	why := again.Error()
-	if e, ok := errors.AsType[*api.Error](again); ok {
-		why = e.Message // its hint is about a destination that does not answer
-	}
+	why := messageOf(again) // its hint is about a destination that does not answer
 	return &readError{failed.file, fmt.Errorf("%s %w: it cannot be read: %s", failed.file, qcow2.ErrDamaged, why)}
 }
 

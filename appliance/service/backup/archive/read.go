@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -80,7 +79,18 @@ func (f *fileReader) readInto(p qcow2.Piece, ranges qcow2.Ranges) error {
 }
 
 // withCatalogs calls use with the catalogs of the named volume, or of all volumes.
-func withCatalogs(ctx context.Context, s destination.Store, volume string, use func([]*Catalog) error) (err error) {
+func withCatalogs(ctx context.Context, s destination.Store, volume string, use func([]*Catalog) error) error {
+	return withListing(ctx, s, func(entries []destination.Entry) error {
+		all, err := loadCatalogs(ctx, s, entries, volume)
+		if err != nil {
+			return err
+		}
+		return use(all)
+	})
+}
+
+// withListing calls use with the destination's entries, and again if it fails while some are deleted.
+func withListing(ctx context.Context, s destination.Store, use func([]destination.Entry) error) (err error) {
 	var before []destination.Entry
 	for attempt := range maxReadAttempts {
 		entries, listErr := s.List(ctx)
@@ -90,11 +100,7 @@ func withCatalogs(ctx context.Context, s destination.Store, volume string, use f
 		if listErr != nil {
 			return listErr
 		}
-		var all []*Catalog
-		if all, err = loadCatalogs(ctx, s, entries, volume); err == nil {
-			err = use(all)
-		}
-		if before = entries; err == nil {
+		if before, err = entries, use(entries); err == nil {
 			break
 		}
 	}
@@ -111,15 +117,8 @@ func anyDeleted(before, now []destination.Entry) bool {
 
 // loadCatalogs lets no damaged folder of another volume prevent a restore.
 func loadCatalogs(ctx context.Context, s destination.Store, entries []destination.Entry, volume string) (all []*Catalog, err error) {
-	seen := map[string]bool{}
 	var skipped error
-	for _, e := range entries {
-		folder := path.Dir(e.Name)
-		// A destination that is itself a volume's folder has a catalog at its top.
-		if seen[folder] || folder == "." && generation(e) == 0 {
-			continue
-		}
-		seen[folder] = true
+	for _, folder := range foldersIn(entries) {
 		switch c, _, err := loadCatalog(ctx, s, entries, folder); {
 		case err != nil && volume == "":
 			return nil, withOtherFolders(err, entries, folder)

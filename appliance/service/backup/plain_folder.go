@@ -1,0 +1,42 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/backup/destination"
+)
+
+// encryptsTo reports whether a schedule writes encrypted backups to a destination.
+func encryptsTo(s *records.Schedule, o destination.Options) bool {
+	to := destination.Options{Location: s.To, EnvFile: s.EnvFile}
+	return s.Task == api.TaskBackup && s.Encrypt && to.Identity() == o.Identity()
+}
+
+// checkPlain judges a folder that is about to be read. Anybody who can write to the destination can make a
+// plain one. It is refused if a schedule encrypts that very folder, and warned of if a password is set.
+func (svc *Service) checkPlain(
+	ctx context.Context, s destination.Store, from, envFile, folder string,
+) (warnings []string, refusal *api.Error) {
+	if s.Encrypts(folder) {
+		return nil, nil
+	}
+	o := destination.Options{Location: from, EnvFile: envFile}
+	if o.HasPassword() {
+		warnings = []string{fmt.Sprintf("folder %s is not encrypted, although a password is set; "+
+			"if it should be, somebody has replaced it", folder)}
+	}
+	all, _ := svc.db.ScheduleStore().List(ctx) // a node without its database still reads backups
+	for i := range all {
+		if encryptsTo(&all[i], o) && strings.HasSuffix(folder, "-"+all[i].VolumeID) {
+			return nil, api.Errorf(api.Refused, "folder %s is not encrypted, although schedule %s encrypts it: "+
+				"somebody may have replaced it", folder, all[i].Name).
+				WithHint("if you trust it, name the folder itself with --from, or first run "+
+					"`lunarctl schedule set %s --encrypt=false`", all[i].Name)
+		}
+	}
+	return warnings, nil
+}
