@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"strings"
+	"sync/atomic"
 )
 
 // Network is a segment that hosts share: a bridge in the lab's own namespace, which has the
@@ -83,9 +84,13 @@ func (n *Network) addAddressArgs(a netip.Addr, device string) []string {
 	return words
 }
 
+// hostCounter numbers the hosts of this process, whose labs may use the same names.
+var hostCounter atomic.Uint32
+
 // Host makes a host without a network.
 func (l *Lab) Host(ctx context.Context, name string) (*Host, error) {
-	h := &Host{Namespace: fmt.Sprintf("lunar-%d-%s", os.Getpid(), name), lab: l, links: map[*Network]string{}}
+	namespace := fmt.Sprintf("lunar-%d-%d-%s", os.Getpid(), hostCounter.Add(1), name)
+	h := &Host{Namespace: namespace, lab: l, links: map[*Network]string{}}
 	if err := ip(ctx, "netns", "add", h.Namespace); err != nil {
 		return nil, err
 	}
