@@ -24,6 +24,9 @@ $(addsuffix -test,$(SUITES)): %-test: suite-%
 conformance fuzz image-faults: %: suite-%
 cluster-torture cluster-pauses: cluster-%: suite-%
 
+suite-aging: bench-program ## images after many snapshots beside fresh ones, long work beside commands, first writes beside QEMU; wants an idle machine and 38 GiB; RUN=workload,first for parts
+	@exec appliance/test/bench/network.sh $(LAB)/bench aging -bin $(BIN) $(if $(RUN),-parts $(RUN))
+
 suite-alert: test-programs runner ## alerts by mail and webhook: a full volume, the sender's death, a lost majority
 	@$(PACKAGES) client
 	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) $(E2E)/alerts

@@ -14,4 +14,7 @@
 //
 // With -snapshot it measures a cluster of two nodes: first writes against fio on the volume's own
 // XFS, or the longest command while snapshots of a fragmented image are taken and deleted.
+//
+// "bench aging" is the suite of that name, with flags of its own (aging*.go): images after many
+// snapshots beside fresh ones. Each row of agingParts starts its own nodes and fills a figureTable.
 package main

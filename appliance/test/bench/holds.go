@@ -13,7 +13,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
-	"lunar/datapath/filesystem"
 )
 
 const (
@@ -51,7 +50,7 @@ func (b *snapshotBench) measureHolds(ctx context.Context) error {
 		{"delete an older snapshot", func() error { return b.deleteSnapshot(ctx, "first") }, afterDeletion},
 		{"delete the last snapshot", func() error { return b.deleteSnapshot(ctx, "second") }, afterDeletion},
 	} {
-		extents, err := b.countExtents()
+		extents, err := countExtents(filepath.Join(b.mount, filepath.Base(lab.ClusterImage)))
 		if err != nil {
 			return err
 		}
@@ -66,15 +65,6 @@ func (b *snapshotBench) measureHolds(ctx context.Context) error {
 		}
 	}
 	return missed
-}
-
-func (b *snapshotBench) countExtents() (int, error) {
-	f, err := os.Open(filepath.Join(b.mount, filepath.Base(lab.ClusterImage)))
-	if err != nil {
-		return 0, err
-	}
-	n, err := filesystem.MappedExtents(f)
-	return n, errors.Join(err, f.Close())
 }
 
 // underLoad calls do while an initiator reads and another writes through each node. The load ends

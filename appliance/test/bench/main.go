@@ -33,13 +33,13 @@ type benchOptions struct {
 }
 
 func main() {
-	o, err := parse(os.Args[1:])
+	run, err := selectRun(os.Args[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(2)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err = runBenchmark(ctx, o)
+	err = run(ctx)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
