@@ -65,6 +65,9 @@ func (im *image) writeBuffered(p []byte, off int64) (err error) {
 		}
 		off = blocks.Off
 	}
+	if err := im.recordBuffering(); err != nil {
+		return err
+	}
 	if err := filesystem.WriteBuffered(im.file, p, off); err != nil {
 		return err
 	}
@@ -91,6 +94,14 @@ func (im *image) completeBlocks(p []byte, off int64, blocks layout.Range) ([]byt
 func (c *Coordinator) warnOfHint(path string) {
 	c.opts.Log.Warn("an extent size hint slows writes while the image shares blocks; a revert removes it",
 		"image", path)
+}
+
+// noticeSpreading warns of an image that has been opened and spreads, and checks whether it must.
+func (im *image) noticeSpreading() {
+	if im.spreads() && !im.c.fs.AlwaysCopies() {
+		im.c.warnOfHint(im.name())
+		im.c.unshare.recheckImage(im) // XFS may still be deleting the other owner of its blocks
+	}
 }
 
 // openFork returns the fork of an image that is being opened and has these extents. The caller holds
@@ -125,6 +136,7 @@ const maxClosedSpares = 1024
 func (c *Coordinator) keepSpares(im *image) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
+	im.unassumeSpreading()
 	spare := im.fork.spare
 	if spare.l == nil {
 		delete(c.closedSpares, im.id)

@@ -71,6 +71,7 @@ func (im *image) grantOnDemand(r layout.Range) {
 
 // grantInSteps grants a window to the remote holders, and lets waiting I/O run between the steps.
 func (im *image) grantInSteps(ctx context.Context, window layout.Range) (err error) {
+	err = im.loadRange(ctx, window)
 	for at := window.Off; err == nil; {
 		rest := im.fromFirstDue(layout.Range{Off: at, Len: window.End() - at})
 		if rest.Len <= 0 {

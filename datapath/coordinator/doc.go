@@ -5,7 +5,7 @@
 //
 //   - coordinator.go, term.go, termstate.go: start, barrier and end of a term
 //   - owner.go, fence.go, failure.go: the owning cluster; silent nodes; a failed volume
-//   - open.go, imageset.go, image.go: open images, their range locks and layouts
+//   - open.go, load.go, imageset.go, image.go: open images, their range locks and layouts
 //   - local.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
 //   - cowfork.go: blocks that XFS may move when they are overwritten
 //   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
@@ -24,6 +24,7 @@
 //   - RecallBeforeChange: a change runs once every holder has returned its range (image.change).
 //   - BlocksStay: a block that an overwrite could move is not granted for writing (cowfork.go).
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
+//   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).
 //   - ExclusiveWrite, NoLeak: only written, unshared extents are granted for writing. Preallocated
 //     blocks stay unwritten and read as zeroes (image.preallocate).
 //   - EpochOrder: a call of another epoch or an ended term is refused (termState.enterEpoch).

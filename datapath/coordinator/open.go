@@ -22,9 +22,7 @@ func (c *Coordinator) Attach(
 		return g, 0, err
 	}
 	defer c.exit(&err)
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
-	im, err := c.openImage(path)
+	im, err := c.beginJoin(path)
 	if err != nil {
 		return g, 0, explain(path, "open", err)
 	}
@@ -40,11 +38,26 @@ func (c *Coordinator) Attach(
 			im.leave(id)
 		}
 	}
+	im.joining.Add(-1)
 	if err != nil {
-		return g, id, errors.Join(explain(path, "open", err), c.closeIfUnused(ctx, im))
+		return g, id, errors.Join(explain(path, "open", err), c.closeWhenIdle(ctx, im))
 	}
 	return g, id, nil
 }
+
+// beginJoin opens an image and keeps it open for a holder, which may have to wait for a long change.
+func (c *Coordinator) beginJoin(path string) (*image, error) {
+	c.namesMu.Lock()
+	defer c.namesMu.Unlock()
+	im, err := c.openImage(path)
+	if err == nil {
+		im.joining.Add(1)
+	}
+	return im, err
+}
+
+// inUse reports whether the image has a holder, or is about to get one.
+func (im *image) inUse() bool { return im.joining.Load() > 0 || im.holderCount() > 0 }
 
 // openImage finds or opens the image at path. The caller holds namesMu.
 func (c *Coordinator) openImage(path string) (*image, error) {
@@ -55,7 +68,7 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 	if im := c.images.find(st.ID); im != nil {
 		return im, f.Close()
 	}
-	im, err := c.newImage(st.ID, path, f, st.Size)
+	im, err := c.newImage(path, f, st)
 	if err == nil {
 		im.lanes, err = im.openLaneFile()
 	}
@@ -63,38 +76,38 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 	c.images.add(im)
-	if im.spreads() && !c.fs.AlwaysCopies() {
-		c.warnOfHint(path)
-		c.unshare.recheckImage(im) // XFS may still be deleting the other owner of its blocks
+	if !im.load.assumed {
+		im.noticeSpreading()
 	}
+	im.startLoading()
 	return im, nil
 }
 
-func (c *Coordinator) newImage(id protocol.ImageID, path string, f *os.File, size int64) (*image, error) {
+func (c *Coordinator) newImage(path string, f *os.File, st protocol.Stat) (*image, error) {
 	if err := unix.Fdatasync(int(f.Fd())); err != nil {
 		return nil, err
 	}
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
-	_, _, readOnly := protocol.CutSnapshotPath(path)
-	extents, err := grantableExtents(f, layout.Range{Len: layout.Sectors(size)}, readOnly)
+	l, err := layout.New(layout.Sectors(st.Size), nil)
 	if err != nil {
 		return nil, err
 	}
-	var fork cowFork
-	if !readOnly {
-		if fork, err = c.openFork(id, f, extents); err != nil {
-			return nil, err
-		}
+	im := newImage(c, st.ID, path, f, l.Withhold(protocol.Everywhere))
+	_, _, im.readOnly = protocol.CutSnapshotPath(path)
+	im.length = st.Size
+	extents, whole, err := im.readAtOnce()
+	if err == nil && !im.readOnly {
+		im.fork, err = c.openFork(im.id, f, extents)
 	}
-	l, err := layout.New(layout.Sectors(size), fork.spare.restrict(atFileOffsets(extents)))
 	if err != nil {
 		return nil, err
 	}
-	im := newImage(c, id, path, f, l)
-	im.readOnly, im.length, im.fork = readOnly, size, fork
-	im.shares.Store(fork.spreading)
-	im.detectSharing()
-	return im, nil
+	if !whole {
+		im.deferLoading(st.Used)
+		return im, nil
+	}
+	im.shares.Store(im.fork.spreading)
+	return im, im.replaceExtents(st.Size, protocol.Everywhere, im.fork.spare.restrict(atFileOffsets(extents)))
 }
 
 // Detach undoes Attach. The holder must have no I/O in flight.
@@ -104,16 +117,26 @@ func (c *Coordinator) Detach(ctx context.Context, call protocol.Call, h protocol
 		return err
 	}
 	defer c.exit(&err)
+	im.leave(h)
+	return c.closeWhenIdle(ctx, im)
+}
+
+// closeWhenIdle closes an image that has no holder. It locks the namespace only after the changes
+// that the holders have left behind.
+func (c *Coordinator) closeWhenIdle(ctx context.Context, im *image) error {
+	if im.inUse() {
+		return nil
+	}
+	_ = im.withShared(context.WithoutCancel(ctx), protocol.Everywhere, func() error { return nil }) // retire tells
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
-	im.leave(h)
 	return c.closeIfUnused(ctx, im)
 }
 
 // closeIfUnused closes an image that has no holder. The caller holds namesMu. While it waited for
 // that, the image may have been closed, and its file opened again.
 func (c *Coordinator) closeIfUnused(ctx context.Context, im *image) error {
-	if im.holderCount() > 0 || c.images.find(im.id) != im {
+	if im.inUse() || c.images.find(im.id) != im {
 		return nil
 	}
 	c.images.remove(im)

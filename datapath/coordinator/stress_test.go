@@ -290,6 +290,7 @@ func TestManyExtents(t *testing.T) {
 	}
 	v := mountAt(t, dev, 1)
 	l, n := v.attachLocal(t, "a"), v.neighbour(t, "n1", "a")
+	eventually.True(t, "a loaded image", func() bool { return l.layout().Bytes(layout.Withheld) == 0 })
 	if got := l.layout().Len(); got < 2*extents-1 {
 		t.Fatal("only", got, "extents")
 	}

@@ -87,6 +87,14 @@ func (im *image) checkSharing(ctx context.Context) error {
 	if im.spreads() {
 		return im.checkSpreading(ctx)
 	}
+	if err := im.findUnshared(ctx); err != nil {
+		return err
+	}
+	return im.freezeMapping(ctx, protocol.Everywhere, im.clearReflinkFlag)
+}
+
+// findUnshared marks the blocks as writable that are shared no longer.
+func (im *image) findUnshared(ctx context.Context) error {
 	for off := int64(0); off < im.size(); {
 		window := layout.Range{Off: off, Len: sharingWindow}
 		err := im.freezeMapping(ctx, window, func() (err error) {
@@ -97,7 +105,7 @@ func (im *image) checkSharing(ctx context.Context) error {
 			return err
 		}
 	}
-	return im.freezeMapping(ctx, protocol.Everywhere, im.clearReflinkFlag)
+	return nil
 }
 
 // checkWindow examines the start of a frozen window and returns the offset at which to continue.
@@ -148,8 +156,8 @@ const maxFlagExtents = 32 << 10
 // writeUnit stays.
 func (im *image) clearReflinkFlag() error {
 	l := im.currentLayout()
-	if l.Bytes(layout.Shared)+l.Bytes(layout.Withheld) > 0 || l.Bytes(layout.Written) == 0 {
-		return nil // ClearReflinkFlag would have to change blocks
+	if !canClearReflinkFlag(l) {
+		return nil
 	}
 	if n, err := filesystem.MappedExtents(im.file); err != nil || n > maxFlagExtents {
 		return err
@@ -159,4 +167,9 @@ func (im *image) clearReflinkFlag() error {
 		return err
 	}
 	return errors.Join(im.c.fs.ClearReflinkFlag(f, l), f.Close())
+}
+
+// canClearReflinkFlag reports whether ClearReflinkFlag would change no block of a file with this layout.
+func canClearReflinkFlag(l *layout.Layout) bool {
+	return l.Bytes(layout.Shared)+l.Bytes(layout.Withheld) == 0 && l.Bytes(layout.Written) > 0
 }

@@ -34,10 +34,11 @@ func (c *Coordinator) Write(ctx context.Context, call protocol.Call, p []byte, o
 type writeMode uint8
 
 const (
-	writeInPlace     writeMode = iota // overwrites unshared blocks
-	writeBatched                      // whole blocks that need allocation
-	writeAfterRecall                  // batched, after a recall from remote holders
-	writePartial                      // partial blocks, which XFS would buffer
+	writeInPlace      writeMode = iota // overwrites unshared blocks
+	writeBatched                       // whole blocks that need allocation
+	writeAfterRecall                   // batched, after a recall from remote holders
+	writePartial                       // partial blocks, which XFS would buffer
+	writeAfterLoading                  // its range is not loaded yet
 )
 
 // chooseMode returns the mode for a write of r. The caller holds mu, and r at least shared.
@@ -46,6 +47,8 @@ func (im *image) chooseMode(r layout.Range) writeMode {
 	switch {
 	case (r.Off|r.Len)&(unit-1) == 0 && im.layout.Is(r, layout.State.Writable):
 		return writeInPlace
+	case im.awaitsLoading(protocol.Regions(r)):
+		return writeAfterLoading
 	case (r.Off|r.Len)&(im.c.fs.BlockSize()-1) != 0:
 		return writePartial
 	case im.table.Granted(r):
@@ -78,6 +81,11 @@ func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remot
 		switch {
 		case err != nil || made:
 			return err
+		case mode == writeAfterLoading:
+			if err := im.loadRange(ctx, r); err != nil {
+				return err
+			}
+			continue
 		case mode == writePartial:
 			return im.changeInTime(ctx, remote, im.pageRange(r), func() (mappingEffect, error) { return im.writePartialBlocks(p, r, fua) })
 		}
