@@ -32,9 +32,9 @@ func (c *Coordinator) Settle() {
 // AwaitDeletions waits until the blocks of deleted files are free.
 func (c *Coordinator) AwaitDeletions() error {
 	if c.fs.Type() != filesystem.XFS {
-		return nil
+		return c.fs.EmptyTrash(c.term.ctx)
 	}
-	return c.fs.AwaitDeletions()
+	return c.unshare.awaitDeletions()
 }
 
 // GrantByExtents runs the check for unshared blocks and a grant to the remote holders.
@@ -53,3 +53,6 @@ func (c *Coordinator) RangeWaiters(call protocol.Call) func() int {
 		return len(im.waiting)
 	}
 }
+
+// TermEnded is closed when background work has to stop.
+func (c *Coordinator) TermEnded() <-chan struct{} { return c.term.ctx.Done() }

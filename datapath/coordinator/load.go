@@ -34,10 +34,8 @@ type layoutLoad struct {
 
 // readAtOnce returns all extents of an image that is being opened, unless it has many.
 func (im *image) readAtOnce() (extents []layout.Extent, whole bool, err error) {
-	if im.c.fs.Type() == filesystem.XFS { // it reads the whole block map at the first look into it
-		if n, err := filesystem.MappedExtents(im.file); err != nil || n > maxFrozenExtents {
-			return nil, false, err
-		}
+	if many, err := im.c.fs.HasManyExtents(im.file); many || err != nil {
+		return nil, false, err
 	}
 	all := layout.Range{Len: im.layout.Size()}
 	extents, front, err := im.readFront(all)

@@ -72,7 +72,7 @@ func (s *unshareTracker) recheckImage(im *image) {
 
 func (s *unshareTracker) run() {
 	for due := s.take(); len(due) > 0; due = s.take() {
-		waitErr := s.fs.AwaitDeletions()
+		waitErr := s.awaitDeletions()
 		for _, im := range due {
 			err := errors.Join(waitErr, im.checkSharing(s.term.ctx))
 			if err != nil && s.term.ctx.Err() == nil && !errors.Is(err, ErrNotFound) {
@@ -80,6 +80,17 @@ func (s *unshareTracker) run() {
 			}
 		}
 	}
+}
+
+// awaitDeletions waits until the blocks of deleted files are free.
+func (s *unshareTracker) awaitDeletions() error {
+	if names, _ := s.fs.Names(filesystem.TrashFolder); len(names) > 0 {
+		if err := s.term.awaitBarrier(s.term.ctx); err != nil {
+			return err
+		}
+		_ = s.fs.EmptyTrash(s.term.ctx) // emptyTrashSoon reports it
+	}
+	return s.fs.AwaitDeletions()
 }
 
 // checkSharing updates the layout, window by window, and then the reflink flag.

@@ -51,6 +51,7 @@ func (m *Mount) RemoveIn(folder *os.File, name string, flags int) error {
 	if err := awaitNextTick(folder, name); err != nil {
 		return err
 	}
+	defer m.keepInTrash(folder, name)()
 	if err := unix.Unlinkat(int(folder.Fd()), name, flags); err != nil {
 		return err
 	}
@@ -64,6 +65,7 @@ func (m *Mount) RemoveAll(dir string) error {
 	if err != nil {
 		return err
 	}
+	m.removeLargeFiles(root, dir)
 	return errors.Join(root.RemoveAll(dir), root.Close())
 }
 
@@ -105,6 +107,7 @@ func (m *Mount) RenameBetween(source, target *os.File, from, to string, flags ui
 		if err := awaitNextTick(target, path.Base(to)); err != nil {
 			return err
 		}
+		defer m.keepInTrash(target, path.Base(to))()
 	}
 	if err := unix.Renameat2(int(source.Fd()), path.Base(from), int(target.Fd()), path.Base(to), flags); err != nil {
 		return err

@@ -48,6 +48,10 @@ type Mount struct {
 
 	reserveMu sync.RWMutex // exclusive while blocks of the reserve pool are free
 
+	trashFilled func()       // see UseTrash; may be nil
+	trashMu     sync.RWMutex // shared from a link into the trash until the file's removal
+	emptyMu     sync.Mutex   // held by EmptyTrash
+
 	hook func(step string) // see OnCrashPoint
 }
 

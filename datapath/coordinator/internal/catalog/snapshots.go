@@ -106,10 +106,12 @@ func (ss *SnapshotStore) CleanUp() error {
 		return err
 	}
 	names, err := ss.fs.Names(StagingFolder)
-	if err != nil || len(names) == 0 {
-		return err
+	for _, name := range names {
+		if at := path.Join(StagingFolder, name); at != filesystem.TrashFolder && name != "unfinished" {
+			err = errors.Join(err, ss.fs.RemoveAll(at))
+		}
 	}
-	return ss.fs.RemoveAll(StagingFolder)
+	return err
 }
 
 // List describes the images of one snapshot, sorted by path. It sets Exclusive only on request,

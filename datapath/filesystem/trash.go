@@ -1,0 +1,191 @@
+package filesystem
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/layout"
+	"lunar/internal/clock"
+)
+
+// A file system frees a deleted file in one go. ext4 does that within the removal. XFS does it in the
+// background, but an unmount waits for it, and after a crash the next mount does. So a file with many
+// extents gets another name, in TrashFolder, before it loses its own, and is freed in steps.
+
+// TrashFolder holds deleted files. It lies in a folder that older releases empty when they mount.
+const TrashFolder = HiddenFolder + "/making/trash"
+
+const (
+	// FewExtents is how many extents of a file may be worked on while others wait.
+	FewExtents = 4096
+
+	trashStep  = 256                    // extents that are freed at once
+	trashRetry = 200 * time.Millisecond // before another look at a file that is still open
+
+	// With less free space than this, or than that share of the volume, the trash is not used: a
+	// write that finds no space waits for the file system's own deletions, but not for the trash.
+	trashSpare      = 4 << 30
+	trashSpareShare = 20
+)
+
+// HasManyExtents reports whether a file has more than FewExtents, in bounded time. XFS would read
+// all of its block map for the first look into it.
+func (m *Mount) HasManyExtents(f *os.File) (bool, error) {
+	if m.fs == XFS {
+		n, err := MappedExtents(f)
+		return n > FewExtents, err
+	}
+	extents, _, err := FirstExtents(f, layout.Range{Len: layout.MaxSize}, FewExtents+1)
+	return len(extents) > FewExtents, err
+}
+
+// UseTrash makes removals go through the trash. filled is called when EmptyTrash has new work, and
+// must not block. The caller calls UseTrash before any removal.
+func (m *Mount) UseTrash(filled func()) { m.trashFilled = filled }
+
+// keepInTrash links the entry name of folder into the trash if it is worth it. The caller calls done
+// after it has removed that name, or failed to. After any error the file system frees the file.
+func (m *Mount) keepInTrash(folder *os.File, name string) (done func()) {
+	st, id, err := statx(int(folder.Fd()), name)
+	if err != nil || m.trashFilled == nil || st.Mode&unix.S_IFMT != unix.S_IFREG ||
+		int64(st.Blocks)*layout.Sector <= FewExtents*m.block || !m.deservesTrash(folder, name) {
+		return func() {}
+	}
+	if m.MkdirAll(TrashFolder) != nil {
+		return func() {}
+	}
+	m.trashMu.RLock()
+	_ = unix.Linkat(int(folder.Fd()), name, int(m.root.Fd()), path.Join(TrashFolder, strconv.FormatUint(uint64(id), 16)), 0)
+	m.CrashPoint("trashed")
+	return func() {
+		m.trashMu.RUnlock()
+		m.trashFilled()
+	}
+}
+
+func (m *Mount) deservesTrash(folder *os.File, name string) bool {
+	if size, free, err := m.Space(); err != nil || free < min(trashSpare, size/trashSpareShare) {
+		return false
+	}
+	fd, err := unix.Openat(int(folder.Fd()), name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return false
+	}
+	f := os.NewFile(uintptr(fd), name)
+	defer func() { _ = f.Close() }()
+	many, _ := m.HasManyExtents(f)
+	return many
+}
+
+// removeLargeFiles removes the files at and below dir that go through the trash.
+func (m *Mount) removeLargeFiles(root *os.Root, dir string) {
+	_ = fs.WalkDir(root.FS(), dir, func(p string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
+			return nil //nolint:nilerr // RemoveAll reports it
+		}
+		if folder, err := root.Open(path.Dir(p)); err == nil {
+			done := m.keepInTrash(folder, entry.Name())
+			_ = unix.Unlinkat(int(folder.Fd()), entry.Name(), 0)
+			done()
+			_ = folder.Close()
+		}
+		return nil
+	})
+}
+
+// EmptyTrash frees the files that are in the trash, step by step. It waits for those that are still
+// open, whose readers must not see them change. One call runs at a time.
+func (m *Mount) EmptyTrash(ctx context.Context) error {
+	m.emptyMu.Lock()
+	defer m.emptyMu.Unlock()
+	for {
+		names, err := m.Names(TrashFolder)
+		busy := false
+		for _, name := range names {
+			freeErr := m.freeTrashed(ctx, path.Join(TrashFolder, name))
+			if errors.Is(freeErr, errStillOpen) {
+				busy = true
+			} else {
+				err = errors.Join(err, freeErr)
+			}
+		}
+		if err != nil || !busy {
+			return err
+		}
+		m.CrashPoint("trash open")
+		if err := clock.Sleep(ctx, trashRetry); err != nil {
+			return err
+		}
+	}
+}
+
+var errStillOpen = errors.New("the file is still open")
+
+// freeTrashed removes a name from the trash. If it is the file's last, it frees the blocks first.
+func (m *Mount) freeTrashed(ctx context.Context, p string) error {
+	f, err := m.Open(p, unix.O_RDWR|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	if err == nil {
+		defer func() { _ = f.Close() }()
+		err = m.freeIfUnused(ctx, f)
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if errors.Is(err, errStillOpen) {
+		return err
+	}
+	// After another error the file system frees the rest.
+	if err := unix.Unlinkat(int(m.root.Fd()), p, 0); err != nil {
+		return fmt.Errorf("remove %s: %w", p, err)
+	}
+	return nil
+}
+
+func (m *Mount) freeIfUnused(ctx context.Context, f *os.File) error {
+	var st unix.Stat_t
+	m.trashMu.Lock() // no removal is half done
+	err := unix.Fstat(int(f.Fd()), &st)
+	m.trashMu.Unlock()
+	if err != nil || st.Nlink != 1 { // a hard link, or a crash before the removal
+		return err
+	}
+	if err := checkSoleUser(f); err != nil {
+		return err
+	}
+	for rest := (layout.Range{Len: st.Size}).Align(m.block); rest.Len > 0 && ctx.Err() == nil; {
+		_, front, err := FirstExtents(f, rest, trashStep)
+		if err == nil {
+			err = m.PunchHole(f, front)
+		}
+		if err != nil {
+			return err
+		}
+		m.CrashPoint("trash step")
+		rest = layout.Range{Off: front.End(), Len: rest.Len - front.Len}
+	}
+	return nil
+}
+
+// checkSoleUser returns errStillOpen if the file is open other than by f. The kernel then refuses a
+// write lease, which it gives only to the file's owner.
+func checkSoleUser(f *os.File) error {
+	if err := f.Chown(os.Geteuid(), -1); err != nil {
+		return err
+	}
+	_, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
+	if errors.Is(err, unix.EAGAIN) {
+		return errStillOpen
+	}
+	if err == nil {
+		_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
+	}
+	return err
+}
