@@ -11,9 +11,9 @@
 //   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
 //   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O
 //   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
-//   - namespace.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
+//   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
 //   - internal/catalog, suspend.go: how namespace changes are made, retried and suspended
-//   - snapshot*.go, clone.go, defragment.go, trim.go: snapshots and maintenance
+//   - snapshot*.go, clone.go, defragment.go, trim.go, trash.go: snapshots and maintenance
 //
 // These invariants make direct access safe next to a mounted file system:
 //

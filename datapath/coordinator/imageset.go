@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 
-	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
 
@@ -70,7 +69,7 @@ func (set *imageSet) checkUnused(f *protocol.File) error {
 
 func (set *imageSet) addOpenStats(s *protocol.Stat) {
 	if im := set.find(s.ID); im != nil {
-		s.Opens, s.Extents = im.holderCount(), filesystem.CountExtents(im.file)
+		s.Opens, s.Extents = im.holderCount(), im.currentLayout().Len()
 	}
 }
 

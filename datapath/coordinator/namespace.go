@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -106,47 +105,6 @@ func (c *Coordinator) Rename(ctx context.Context, m protocol.Meta, from, to stri
 		return err
 	}
 	return c.changeImage(ctx, m, from, "rename to "+to, func() error { return c.tree.Rename(m, from, to) })
-}
-
-// Resize changes an image's size. An open image can grow but not shrink (ErrInUse). Cutting off
-// data needs force (ErrHoldsData).
-func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, size int64, force bool) error {
-	if size < 0 || size > layout.MaxSize {
-		return explain(p, "resize", fmt.Errorf("%w: %d", ErrSize, size))
-	}
-	return c.changeImage(ctx, m, p, "resize", func() error {
-		f, st, err := c.fs.OpenImage(p)
-		if err != nil {
-			return err
-		}
-		defer func() { _ = f.Close() }()
-		im := c.images.find(st.ID)
-		switch {
-		case m.Retry && catalog.HasKey(f, catalog.SizeAttribute, m.Key): // keep later changes
-			return filesystem.SyncFile(f)
-		case size < st.Size && im != nil:
-			return fmt.Errorf("shrink: %w: unmap it from its targets first", ErrInUse)
-		case im != nil:
-			return im.grow(ctx, size, m.Key)
-		}
-		if err := c.prepareClosedResize(f, st, size); err != nil {
-			return err
-		}
-		if size < st.Size {
-			return c.tree.Shrink(f, st.Size, size, m.Key, force)
-		}
-		return c.tree.SetSize(f, size, m.Key)
-	})
-}
-
-// grow makes an open image larger, unless a write has done so meanwhile.
-func (im *image) grow(ctx context.Context, size int64, key protocol.Key) error {
-	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
-		if size < im.size() {
-			return effectNone, nil
-		}
-		return effectRemapped, im.c.tree.SetSize(im.file, size, key)
-	})
 }
 
 // Clone makes a new image that shares the blocks of another, as they are at this moment; the other

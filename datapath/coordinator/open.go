@@ -56,7 +56,7 @@ func (c *Coordinator) beginJoin(path string) (*image, error) {
 	return im, err
 }
 
-// inUse reports whether the image has a holder, or is about to get one.
+// inUse reports whether the image has a holder, or a call keeps it open.
 func (im *image) inUse() bool { return im.joining.Load() > 0 || im.holderCount() > 0 }
 
 // openImage finds or opens the image at path. The caller holds namesMu.
@@ -127,10 +127,15 @@ func (c *Coordinator) closeWhenIdle(ctx context.Context, im *image) error {
 	if im.inUse() {
 		return nil
 	}
-	_ = im.withShared(context.WithoutCancel(ctx), protocol.Everywhere, func() error { return nil }) // retire tells
+	im.awaitChanges(ctx)
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
 	return c.closeIfUnused(ctx, im)
+}
+
+// awaitChanges waits for the changes of the image that have begun, or for the end of the term.
+func (im *image) awaitChanges(ctx context.Context) {
+	_ = im.withShared(context.WithoutCancel(ctx), protocol.Everywhere, func() error { return nil })
 }
 
 // closeIfUnused closes an image that has no holder. The caller holds namesMu. While it waited for

@@ -1,0 +1,105 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+var errShrinkInUse = fmt.Errorf("shrink: %w: unmap it from its targets first", ErrInUse)
+
+// Resize changes an image's size. An open image can grow but not shrink (ErrInUse). Cutting off
+// data needs force (ErrHoldsData).
+func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, size int64, force bool) error {
+	if size < 0 || size > layout.MaxSize {
+		return explain(p, "resize", fmt.Errorf("%w: %d", ErrSize, size))
+	}
+	return c.changeImage(ctx, m, p, "resize", func() error {
+		f, st, err := c.fs.OpenImage(p)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = f.Close() }()
+		im := c.images.find(st.ID)
+		switch {
+		case m.Retry && catalog.HasKey(f, catalog.SizeAttribute, m.Key): // keep later changes
+			return filesystem.SyncFile(f)
+		case size < st.Size && im != nil:
+			return errShrinkInUse
+		case im != nil:
+			return c.besideNamespace(ctx, im, func() error { return im.grow(ctx, size, m.Key) })
+		}
+		many, err := c.fs.HasManyExtents(f)
+		if err != nil {
+			return err
+		}
+		if !many {
+			return c.resizeClosed(f, st, size, m.Key, force)
+		}
+		if im, err = c.openImage(p); err != nil {
+			return err
+		}
+		return c.besideNamespace(ctx, im, func() error {
+			if size < st.Size {
+				return im.shrink(ctx, size, m.Key, force)
+			}
+			return im.grow(ctx, size, m.Key)
+		})
+	})
+}
+
+// resizeClosed resizes a file that is not open. The caller holds namesMu.
+func (c *Coordinator) resizeClosed(f *os.File, st protocol.Stat, size int64, key protocol.Key, force bool) error {
+	if err := c.prepareClosedResize(f, st, size); err != nil {
+		return err
+	}
+	if size < st.Size {
+		return c.tree.Shrink(f, st.Size, size, key, force)
+	}
+	return c.tree.SetSize(f, size, key)
+}
+
+// besideNamespace keeps an image open and runs fn without namesMu, which the caller holds.
+func (c *Coordinator) besideNamespace(ctx context.Context, im *image, fn func() error) error {
+	im.joining.Add(1)
+	c.namesMu.Unlock()
+	err := fn()
+	if im.holderCount() == 0 {
+		im.awaitChanges(ctx)
+	}
+	c.namesMu.Lock()
+	im.joining.Add(-1)
+	return errors.Join(err, c.closeIfUnused(ctx, im))
+}
+
+// grow makes an open image larger, unless a write has done so meanwhile.
+func (im *image) grow(ctx context.Context, size int64, key protocol.Key) error {
+	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
+		if size < im.size() {
+			return effectNone, nil
+		}
+		return effectRemapped, im.c.tree.SetSize(im.file, size, key)
+	})
+}
+
+// shrink truncates an image that has been opened only for that. Holders wait to join until it is
+// done, and it refuses if one has come first.
+func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force bool) error {
+	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
+		if im.holderCount() > 0 {
+			return effectNone, errShrinkInUse
+		}
+		im.c.fs.CrashPoint("shrinking")
+		err := im.c.tree.Shrink(im.file, im.size(), size, key, force)
+		if errors.Is(err, ErrHoldsData) {
+			return effectNone, err
+		}
+		return effectRemapped, err
+	})
+}
