@@ -182,7 +182,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		Events: p.events, Peers: p.peers, Volumes: p.volumes, Images: p.images, Settings: settings,
 	})
 	p.snapshots = snapshot.NewService(snapshot.Deps{
-		Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
+		Events: p.events, Volumes: p.volumes, Holds: p.holds,
 		Exports: p.exports, Images: p.images, Hooks: p.hooks,
 	})
 	p.snapshotSpace = snapshotspace.NewService(snapshotspace.Deps{

@@ -38,8 +38,8 @@ func (tbl *Table) mappingsWhere(match func(*records.LUN) bool) []api.Mapping {
 	return out
 }
 
-// CheckNotMapped refuses an image that a LUN maps, and a folder that contains one. The caller holds
-// the change lock.
+// CheckNotMapped refuses an image that a LUN maps, and a folder that contains one. The change lock
+// keeps this node from mapping it afterwards.
 func (tbl *Table) CheckNotMapped(v *volumes.Volume, path string) error {
 	what, m := "image", tbl.Mappings(v.ID, path)
 	if len(m) == 0 {

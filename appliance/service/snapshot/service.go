@@ -18,7 +18,6 @@ import (
 
 // Deps holds the arguments of NewService.
 type Deps struct {
-	Changes *operation.ChangeLock
 	Events  *events.Recorder
 	Volumes *volumes.Table
 	Holds   *volumes.Holds
@@ -29,7 +28,6 @@ type Deps struct {
 
 // Service answers the API's calls about snapshots.
 type Service struct {
-	changes *operation.ChangeLock
 	events  *events.Recorder
 	volumes *volumes.Table
 	holds   *volumes.Holds
@@ -41,7 +39,7 @@ type Service struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
-		changes: d.Changes, events: d.Events, volumes: d.Volumes, holds: d.Holds,
+		events: d.Events, volumes: d.Volumes, holds: d.Holds,
 		exports: d.Exports, images: d.Images, hooks: d.Hooks,
 	}
 }
@@ -154,12 +152,9 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
 		return api.Image{}, operation.APIError(err)
 	}
-	end, err := svc.changes.Acquire(ctx)
-	if err != nil {
-		return api.Image{}, err
-	}
-	defer end()
-	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	// It takes no change lock, which would be held for as long as the image has extents. If the image
+	// is mapped meanwhile, on any node, the coordinator refuses to replace it.
+	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		if err := svc.exports.CheckNotMapped(v, path); err != nil {
 			return err
 		}

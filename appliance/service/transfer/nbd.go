@@ -108,14 +108,23 @@ func (x *transferExport) WriteZeroes(ctx context.Context, off, n int64, o nbd.Ze
 }
 
 // Status implements nbd.Export.
-func (x *transferExport) Status(_ context.Context, off, n int64, each func(nbd.Extent) bool) error {
-	l := x.image.Layout()
-	if l == nil {
-		return fmt.Errorf("image %s: %w", x.t.request.Image, unix.EIO)
-	}
-	for e := range l.In(layout.Range{Off: off, Len: n}) {
-		if !each(nbd.Extent{Len: e.Len, Hole: !e.State.Allocated(), Zero: e.State.Zero()}) {
+func (x *transferExport) Status(ctx context.Context, off, n int64, each func(nbd.Extent) bool) error {
+	for end := min(off+n, x.image.Size()); off < end; {
+		l := x.image.Layout()
+		if l == nil {
+			return fmt.Errorf("image %s: %w", x.t.request.Image, unix.EIO)
+		}
+		e, _ := l.At(off)
+		next := nbd.Extent{Len: e.End() - off, Hole: !e.State.Allocated(), Zero: e.State.Zero()}
+		if e.State == layout.Withheld { // as is a large image that has just been opened
+			mapped, length := x.image.MappedAt(off)
+			next = nbd.Extent{Len: length, Hole: !mapped, Zero: !mapped}
+		}
+		if next.Len = min(next.Len, end-off); !each(next) {
 			return nil
+		}
+		if off += next.Len; ctx.Err() != nil {
+			return ctx.Err()
 		}
 	}
 	return nil
