@@ -140,14 +140,12 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 	for _, w := range writes {
 		im.auditUngranted(w.blocks())
 	}
-	im.cloning.Load().preserveAndWrite(writes, func() {
-		im.c.fs.Allocate(func() {
-			dropLate(writes)
-			b.reserved = im.preallocate(writes)
-			for some := range slices.Chunk(writes, aioDepth) {
-				im.writeAll(some)
-			}
-		})
+	im.preserveAndWrite(writes, func() {
+		dropLate(writes)
+		b.reserved = im.preallocate(writes)
+		for some := range slices.Chunk(writes, aioDepth) {
+			im.writeAll(some)
+		}
 	})
 	return b
 }

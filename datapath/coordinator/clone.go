@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -13,9 +16,9 @@ import (
 )
 
 // XFS clones a file with one transaction per extent and locks it throughout, which takes seconds if
-// it is fragmented. So an open image is paused only to mark its layout as shared. From that instant
-// every write needs the coordinator, which clones the range first (CloneBeforeChange). The rest is
-// cloned in short steps while I/O continues.
+// it is fragmented. So an image is held only to mark its layout as shared. From that instant every
+// write needs the coordinator, which clones the range first (CloneBeforeChange). The rest is cloned
+// in short steps, while I/O and changes of the namespace continue.
 
 const (
 	cloneStep  = 256              // extents that are cloned under one lock of the file
@@ -26,70 +29,88 @@ const (
 	minCloneStep  = 16
 )
 
-// liveClone makes a file equal to an open image as it was at one instant. Its owner holds namesMu
-// from start to stop, so the image stays open and has one liveClone at most.
+// liveClone makes a file equal to another as that was at one instant. Both files stay open until
+// the clone has ended.
 type liveClone struct {
-	im     *image
-	target *os.File // empty at the start
+	c              *Coordinator
+	source, target *os.File
+	from, into     protocol.ImageID // of source and target
 
-	mu   sync.Mutex // held during a step and a batch of writes; guards the fields below
-	left protocol.Uncloned
-	err  error // of the step that failed; it fails the clone, never a write
+	mu     *sync.Mutex // the source's, set by cloneRegistry.add; guards the fields below
+	left   protocol.Uncloned
+	pledge *clonePledge // nil unless a successor could finish the clone
+	ended  bool
+	err    error // why it has ended early, unless it was stopped
 }
 
-// cloneTo makes the empty file target a clone of the image.
-func (im *image) cloneTo(ctx context.Context, target *os.File) error {
-	if err := errors.Join(im.c.fs.ProbeReflink(), im.c.fs.RecordReflinkFlag(target)); err != nil {
+// newClone prepares a clone into the empty file target. The caller calls start and then stop.
+func (c *Coordinator) newClone(source, target *os.File) (*liveClone, error) {
+	from, fromErr := filesystem.StatAt(int(source.Fd()), "", "")
+	into, intoErr := filesystem.StatAt(int(target.Fd()), "", "")
+	k := &liveClone{c: c, source: source, target: target, from: from.ID, into: into.ID, mu: new(sync.Mutex)}
+	return k, errors.Join(fromErr, intoErr, c.fs.RecordReflinkFlag(source), c.fs.RecordReflinkFlag(target))
+}
+
+// start sets the clone's instant. The source must not change meanwhile. A partial last page is
+// cloned at once, since XFS refuses that after the source has grown.
+func (k *liveClone) start() error {
+	st, err := filesystem.StatAt(int(k.source.Fd()), "", "")
+	if err != nil {
 		return err
 	}
-	k := &liveClone{im: im, target: target}
-	defer k.stop()
-	if err := im.change(ctx, protocol.Everywhere, k.start); err != nil {
+	if err := errors.Join(k.cover(st.Size), k.target.Truncate(st.Size)); err != nil {
 		return err
 	}
-	return k.finish()
-}
-
-// start sets the clone's instant. It is a change of the whole image.
-func (k *liveClone) start() (_ mappingEffect, err error) {
-	im, size := k.im, k.im.size()
-	k.left, err = protocol.NewUncloned(size)
-	if err = errors.Join(err, im.c.fs.RecordReflinkFlag(im.file), k.target.Truncate(size)); err != nil {
-		return effectNone, err
+	_ = unix.Fadvise(int(k.source.Fd()), 0, 0, unix.FADV_DONTNEED)
+	if n := st.Size % k.c.fs.PageSize(); n > 0 {
+		if err := k.share(layout.Range{Off: st.Size - n, Len: n}); err != nil {
+			return err
+		}
 	}
-	im.dropCache(layout.Range{Len: size})
-	im.cloning.Store(k)
-	return effectShared, nil
+	k.c.clones.add(k)
+	return nil
 }
 
-// finish clones all that is left. It goes on if the caller has given up, whose retry then finds the
-// result, but not beyond the term.
-func (k *liveClone) finish() error {
-	k.im.c.fs.CrashPoint("cloning")
-	k.preserve(protocol.Everywhere)
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.err
+// cover leaves all whole pages of a file of that size to be cloned.
+func (k *liveClone) cover(size int64) (err error) {
+	page := k.c.fs.PageSize()
+	if k.left, err = protocol.NewUncloned(size - size%page); err == nil && k.pledge != nil {
+		k.pledge.bare, err = protocol.NewUncloned(layout.Range{Len: size}.Align(page).Len)
+	}
+	return err
 }
 
-// stop ends the use of the target, whether the clone is complete or not.
-func (k *liveClone) stop() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.left = protocol.Uncloned{}
-	k.im.cloning.CompareAndSwap(k, nil)
+// finish clones all that is left, and may run on several goroutines. It returns nil also for a clone
+// that was stopped.
+func (k *liveClone) finish(ctx context.Context) error {
+	k.c.fs.CrashPoint("cloning")
+	return k.inSteps(func(budget int) (more bool, err error) {
+		if k.ended {
+			return false, k.err
+		}
+		if err := k.c.term.checkActive(ctx); err != nil {
+			return false, err
+		}
+		if more, err = k.step(protocol.Everywhere, budget); !more && err == nil && k.pledge != nil {
+			more, err = k.pledge.redeem(k, budget)
+		}
+		if !more && err == nil {
+			k.end(nil)
+		}
+		return more, errors.Join(k.excuse(err), k.err)
+	})
 }
 
-// preserve clones what is left of r, so that r may be changed. k may be nil.
-func (k *liveClone) preserve(r layout.Range) {
-	for more, budget := k != nil, cloneStep; more; {
+// inSteps calls step under mu while it reports more work, with a budget of extents.
+func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) (err error) {
+	for more, budget := true, cloneStep; ; time.Sleep(clonePause) {
 		k.mu.Lock()
 		began := time.Now()
-		more = k.step(r, budget)
+		k.c.fs.Allocate(func() { more, err = step(budget) })
 		budget = nextCloneStep(budget, time.Since(began))
 		k.mu.Unlock()
-		if more {
-			time.Sleep(clonePause)
+		if !more || err != nil {
+			return err
 		}
 	}
 }
@@ -102,32 +123,51 @@ func nextCloneStep(extents int, took time.Duration) int {
 	return min(cloneStep, extents+minCloneStep)
 }
 
-// preserveAndWrite clones the ranges of a batch and calls write. No step runs during that call:
-// each write of the batch could have to wait for another one. k may be nil.
-func (k *liveClone) preserveAndWrite(writes []*mappingWrite, write func()) {
-	if k != nil {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		for _, w := range writes {
-			for more := true; more; {
-				more = k.step(w.blocks(), cloneStep)
-			}
-		}
+// stop ends the use of both files, whether the clone is complete or not.
+func (k *liveClone) stop() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.end(nil)
+}
+
+// end lets the source change freely. The caller holds mu.
+func (k *liveClone) end(cause error) {
+	if !k.ended {
+		k.ended, k.err, k.left, k.pledge = true, cause, protocol.Uncloned{}, nil
+		k.c.clones.remove(k)
 	}
-	write()
+}
+
+// excuse fails the clone instead of the change that met err, and returns nil. If the clone must not
+// fail, it returns err. The caller holds mu.
+func (k *liveClone) excuse(err error) error {
+	if err == nil || k.pledge != nil && !k.pledge.revoke(k) {
+		return err
+	}
+	k.end(err)
+	return nil
+}
+
+// preserve is one step towards a change of r. filling means that the change may put data into holes.
+// The caller holds mu.
+func (k *liveClone) preserve(r layout.Range, filling bool, budget int) (more bool, err error) {
+	r = r.Align(k.c.fs.PageSize())
+	if more, err = k.step(r, budget); !more && err == nil && filling && k.pledge != nil {
+		err = k.pledge.markHoles(k, r)
+	}
+	return more, k.excuse(err)
 }
 
 // step clones about budget extents of r and reports whether more are left. The caller holds mu.
-func (k *liveClone) step(r layout.Range, budget int) (more bool) {
-	r = k.im.pageRange(r)
+func (k *liveClone) step(r layout.Range, budget int) (more bool, err error) {
 	for {
 		run, ok := k.left.First(r)
 		if !ok || budget <= 0 {
-			return ok
+			return ok, nil
 		}
 		n, err := k.cloneFront(run, budget)
 		if err != nil {
-			k.left, k.err = protocol.Uncloned{}, err
+			return false, asReadError(err) // it may concern this file alone
 		}
 		budget -= max(1, n)
 	}
@@ -135,16 +175,48 @@ func (k *liveClone) step(r layout.Range, budget int) (more bool) {
 
 // cloneFront clones up to limit extents at the start of run, and returns their number.
 func (k *liveClone) cloneFront(run layout.Range, limit int) (int, error) {
-	im := k.im
-	if im.c.term.ctx.Err() != nil {
-		return 0, errEnded
+	if n, err := k.pledge.skipInherited(k, run, limit); n > 0 || err != nil {
+		return n, err
 	}
-	extents, front, err := filesystem.FirstExtents(im.file, run, limit)
+	extents, front, err := filesystem.FirstExtents(k.source, run, limit)
+	if err != nil {
+		return 0, err
+	}
+	data := slices.DeleteFunc(slices.Clone(extents), func(e layout.Extent) bool { return e.State.Zero() })
+	if n := len(data); n > 0 { // the source may have been cut off in the hole that follows
+		if err := k.share(front.Intersect(layout.Range{Len: data[n-1].End()})); err != nil {
+			return 0, err
+		}
+	}
+	k.left.Remove(front)
+	k.pledge.recordCloned(front, data)
+	return len(extents), nil
+}
+
+func (k *liveClone) share(r layout.Range) error {
+	return filesystem.CloneRange(int(k.target.Fd()), r.Off, int(k.source.Fd()), r)
+}
+
+// cloneFile makes the empty file target a clone of source, which may be open as an image. The caller
+// holds namesMu, which is released from the instant on. The work goes on if the caller has given up,
+// whose retry then finds the result, but not beyond the term.
+func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) error {
+	k, err := c.newClone(source, target)
+	if err = errors.Join(err, c.fs.ProbeReflink()); err != nil {
+		return err
+	}
+	defer k.stop()
+	if im := c.images.find(k.from); im != nil && !im.readOnly {
+		err = im.change(ctx, protocol.Everywhere, func() (mappingEffect, error) { return effectShared, k.start() })
+	} else {
+		err = k.start()
+	}
 	if err == nil {
-		err = filesystem.CloneRange(int(k.target.Fd()), front.Off, im.fd(), front)
+		err = c.withoutNames(func() error { return k.finish(c.term.ctx) })
 	}
-	if err == nil {
-		k.left.Remove(front)
+	if err != nil {
+		k.stop()
+		c.unshare.recheckFile(k.from)
 	}
-	return len(extents), err
+	return err
 }

@@ -74,6 +74,9 @@ func (s *rangeCopy) run(ctx context.Context) error {
 	if err := errors.Join(sourceErr, targetErr); err != nil {
 		return err
 	}
+	if err := errors.Join(s.target.preserveAhead(ctx, s.at), s.source.completeRange(s.r)); err != nil {
+		return err
+	}
 	if s.source != s.target {
 		s.source.c.multiImageMu.RLock()
 		defer s.source.c.multiImageMu.RUnlock()
@@ -103,6 +106,9 @@ type imageRange struct {
 // clone makes the target share the source's blocks.
 func (s *rangeCopy) clone() (mappingEffect, error) {
 	if err := errors.Join(s.source.c.fs.RecordReflinkFlag(s.source.file), s.target.c.fs.RecordReflinkFlag(s.target.file)); err != nil {
+		return effectNone, err
+	}
+	if err := s.target.preserveForWrite(s.at); err != nil {
 		return effectNone, err
 	}
 	source, target := s.source.fd(), s.target.fd()

@@ -56,6 +56,9 @@ func (im *image) recordFailure(r layout.Range) {
 // writeBuffered is filesystem.WriteBuffered, which uses spare blocks up as any write does.
 func (im *image) writeBuffered(p []byte, off int64) (err error) {
 	blocks := layout.Range{Off: off, Len: int64(len(p))}.Align(im.c.fs.BlockSize())
+	if err := im.preserveForWrite(blocks); err != nil {
+		return err
+	}
 	im.mu.Lock()
 	spare := im.fork.spare.overlaps(blocks)
 	im.mu.Unlock()
@@ -207,7 +210,7 @@ func (im *image) spreads() bool {
 func (im *image) sharingStamp() (stamp uint64, ok bool) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	return im.fork.sharings, im.fork.sharers == 0 && im.cloning.Load() == nil
+	return im.fork.sharings, im.fork.sharers == 0 && !im.isCloned()
 }
 
 // checkSpreading ends the spreading of an image that shares no block any more. Each block is then

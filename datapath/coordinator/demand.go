@@ -51,7 +51,7 @@ func (o *recentRegions) settled(region int64, now time.Time) bool {
 func (im *image) grantOnDemand(r layout.Range) {
 	c := im.c
 	if im.regions.granting || c.opts.SharedKernel || c.withheld.Load() || !im.table.NeedsGrant(r) ||
-		im.cloning.Load() != nil || !im.regions.settled(protocol.Regions(r).Off, time.Now()) {
+		im.isCloned() || !im.regions.settled(protocol.Regions(r).Off, time.Now()) {
 		return
 	}
 	im.regions.granting = true
@@ -100,7 +100,7 @@ func (im *image) fromFirstDue(window layout.Range) layout.Range {
 // grantFront grants whole regions at the start of a frozen window, and returns their end.
 // CloneBeforeChange: it grants nothing of an image that is being cloned.
 func (im *image) grantFront(window layout.Range) (end int64, err error) {
-	if im.cloning.Load() != nil {
+	if im.isCloned() {
 		return window.End(), nil
 	}
 	im.auditGrants(window)

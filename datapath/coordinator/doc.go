@@ -12,8 +12,8 @@
 //   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O
 //   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
 //   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
-//   - internal/catalog, suspend.go: how namespace changes are made, retried and suspended
-//   - snapshot*.go, clone.go, defragment.go, trim.go, trash.go: snapshots and maintenance
+//   - internal/catalog, change_turns.go, suspend.go: how namespace changes are made, retried and suspended
+//   - snapshot*.go, clone*.go, defragment.go, trim.go, trash.go: snapshots and maintenance
 //
 // These invariants make direct access safe next to a mounted file system:
 //
@@ -25,6 +25,7 @@
 //   - BlocksStay: a block that an overwrite could move is not granted for writing (cowfork.go).
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
 //   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).
+//   - TargetTells: a successor sees in a snapshot's file what it still lacks (clone_pledge.go).
 //   - ExclusiveWrite, NoLeak: only written, unshared extents are granted for writing. Preallocated
 //     blocks stay unwritten and read as zeroes (image.preallocate).
 //   - EpochOrder: a call of another epoch or an ended term is refused (termState.enterEpoch).

@@ -12,7 +12,7 @@ import (
 )
 
 // exhaust fills a volume, until the test ends, so far that XFS refuses to punch a hole.
-func (v *volume) exhaust(t testing.TB) {
+func (v *volume) exhaust(t testing.TB) (filler *os.File) {
 	t.Helper()
 	root, err := v.MountFD()
 	if err != nil {
@@ -40,6 +40,7 @@ func (v *volume) exhaust(t testing.TB) {
 			t.Skip("this kernel punches holes on a full volume")
 		}
 	}
+	return f
 }
 
 // TestFullVolumeCanBeEmptied frees space on a volume that is too full for XFS to punch a hole.

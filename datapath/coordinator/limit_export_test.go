@@ -9,9 +9,9 @@ import (
 // StallFirstWrites makes the next batch of an image wait until resume is called, as a step of a
 // clone does on a slow disk.
 func (c *Coordinator) StallFirstWrites(call protocol.Call) (resume func()) {
-	k := &liveClone{im: c.images.find(call.Image)}
+	k := &liveClone{c: c, from: call.Image, mu: new(sync.Mutex)}
 	k.mu.Lock()
-	k.im.cloning.Store(k)
+	c.clones.add(k)
 	return sync.OnceFunc(func() {
 		k.mu.Unlock()
 		k.stop()

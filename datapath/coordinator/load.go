@@ -34,6 +34,9 @@ type layoutLoad struct {
 
 // readAtOnce returns all extents of an image that is being opened, unless it has many.
 func (im *image) readAtOnce() (extents []layout.Extent, whole bool, err error) {
+	if im.filledBy != nil {
+		return nil, false, nil
+	}
 	if many, err := im.c.fs.HasManyExtents(im.file); many || err != nil {
 		return nil, false, err
 	}
@@ -48,6 +51,9 @@ func (im *image) readAtOnce() (extents []layout.Extent, whole bool, err error) {
 // readFront returns a bounded number of extents at the start of a frozen window, and the range that
 // they describe. Every extent that is loaded comes from here.
 func (im *image) readFront(window layout.Range) (extents []layout.Extent, front layout.Range, err error) {
+	if window, err = im.completeFront(window); err != nil {
+		return nil, front, err
+	}
 	shared := im.countsAsShared() // first: a clone may end meanwhile, but none can begin
 	extents, front, err = filesystem.FirstExtents(im.file, window, maxFrozenExtents)
 	if shared {
@@ -58,7 +64,7 @@ func (im *image) readFront(window layout.Range) (extents []layout.Extent, front 
 
 // countsAsShared reports whether written blocks are loaded as Shared, whatever FIEMAP says.
 // CloneBeforeChange: blocks that have yet to be cloned only look unshared.
-func (im *image) countsAsShared() bool { return im.readOnly || im.cloning.Load() != nil }
+func (im *image) countsAsShared() bool { return im.readOnly || im.isCloned() }
 
 // deferLoading leaves the layout Withheld until startLoading. The image is not published yet.
 func (im *image) deferLoading(used int64) {

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -52,9 +53,18 @@ func (c *Coordinator) runChange(ctx context.Context, m protocol.Meta, fn func() 
 	if err := c.term.awaitBarrier(ctx); err != nil {
 		return err
 	}
+	endTurn, err := c.turns.take(ctx, m.Key)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
-	return c.done.Once(c.fs, m, fn)
+	for {
+		if err := c.done.Once(c.fs, m, fn); !errors.Is(err, errRepeat) {
+			return err
+		}
+	}
 }
 
 // Create makes an image, and the folders above it. It appears whole or not at all, also after a
@@ -114,23 +124,12 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 		return err
 	}
 	return c.changeImage(ctx, m, from, "clone to "+to, func() error {
-		f, st, err := c.fs.OpenImage(from)
+		f, _, err := c.fs.OpenImage(from)
 		if err != nil {
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		if done, err := c.tree.AlreadyMade(m, to); done || err != nil {
-			return err
-		}
-		im := c.images.find(st.ID)
-		if im == nil {
-			return c.tree.Reflink(m, f, to)
-		}
-		err = c.tree.BuildImage(m, to, func(t *os.File) error { return im.cloneTo(ctx, t) })
-		if err != nil {
-			c.unshare.recheckImage(im)
-		}
-		return err
+		return c.tree.BuildImage(m, to, func(target *os.File) error { return c.cloneFile(ctx, f, target) })
 	})
 }
 

@@ -95,6 +95,11 @@ func (c *Coordinator) newImage(path string, f *os.File, st protocol.Stat) (*imag
 	im := newImage(c, st.ID, path, f, l.Withhold(protocol.Everywhere))
 	_, _, im.readOnly = protocol.CutSnapshotPath(path)
 	im.length = st.Size
+	if im.filledBy = c.clones.into(im.id); im.readOnly && im.filledBy == nil {
+		if err := checkComplete(f); err != nil {
+			return nil, err
+		}
+	}
 	extents, whole, err := im.readAtOnce()
 	if err == nil && !im.readOnly {
 		im.fork, err = c.openFork(im.id, f, extents)

@@ -39,7 +39,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		if err != nil {
 			return err
 		}
-		if !many {
+		if !many && (size >= st.Size || len(c.clones.of(st.ID).all) == 0) {
 			return c.resizeClosed(f, st, size, m.Key, force)
 		}
 		if im, err = c.openImage(p); err != nil {
@@ -94,6 +94,9 @@ func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force
 	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
 		if im.holderCount() > 0 {
 			return effectNone, errShrinkInUse
+		}
+		if err := im.preserveForUnmap(im.tailRange(size)); err != nil {
+			return effectNone, err
 		}
 		im.c.fs.CrashPoint("shrinking")
 		err := im.c.tree.Shrink(im.file, im.size(), size, key, force)

@@ -18,8 +18,8 @@ import (
 
 // Snapshot takes a named snapshot of the images at paths at one instant, once per key of m. Their
 // I/O pauses on all nodes; hold is the time from the first recall to the last grant. Foreseeable
-// failures pause nothing. The snapshot is complete and durable on return, and absent after an
-// error.
+// failures pause nothing. The snapshot is durable on return, and absent after an error. It may be
+// unfinished if Options.Inheritable allows that.
 //
 // It returns ErrUnsupported if the file system cannot share blocks, ErrNoSpace if too little is
 // free for later writes, ErrRecall if a node did not return an image in time, ErrExists or
@@ -28,12 +28,25 @@ func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string
 	if err := checkSnapshotPaths(paths); err != nil {
 		return 0, explainOf("snapshot "+name, "create", err)
 	}
+	s := &snapshotBuilder{c: c, m: m, name: name, early: c.answersEarly()}
 	err = c.changeSnapshot(ctx, m, name, "create", func() error {
-		hold, err = c.takeSnapshot(ctx, m, name, paths)
-		return err
+		if made, err := s.prepare(ctx); made || err != nil {
+			return err
+		}
+		if err := s.takeImages(ctx, paths); err != nil {
+			return err
+		}
+		protocol.ReportInstant(ctx)
+		return s.conclude(c.withoutNames)
 	})
-	return hold, err
+	if err != nil {
+		return 0, err
+	}
+	return s.paused, nil
 }
+
+// answersEarly reports whether a snapshot may be answered before it is finished.
+func (c *Coordinator) answersEarly() bool { return c.opts.Inheritable != nil && c.opts.Inheritable() }
 
 // checkSnapshotPaths validates the list of a snapshot's images.
 func checkSnapshotPaths(paths []string) error {
@@ -64,123 +77,189 @@ func (c *Coordinator) changeSnapshot(ctx context.Context, m protocol.Meta, name,
 	return c.changeAndExplain(ctx, m, what, operation, fn)
 }
 
-// snapshotBuilder makes one snapshot. It puts all files in a staging folder and renames that last.
+// snapshotBuilder makes one snapshot. It puts all files in a staging folder, and names that after the
+// instant. Its caller holds namesMu.
 type snapshotBuilder struct {
-	c      *Coordinator
-	m      protocol.Meta
-	folder string // the folder
-	images []*snapshotImage
+	c     *Coordinator
+	m     protocol.Meta
+	name  string
+	early bool // see answersEarly
+
+	made   *unfinishedSnapshot
 	taken  time.Time
 	paused time.Duration
 }
 
-// snapshotImage is one image of a snapshot that is being made.
-type snapshotImage struct {
-	path           string
-	source, target *os.File
-	im             *image     // nil unless it is open
-	clone          *liveClone // of an open image, for the first of its names
+// snapshotSource opens the file of which a snapshot is to have a clone at p.
+type snapshotSource func(p string) (*os.File, protocol.Stat, error)
+
+func (s *snapshotBuilder) folder() string { return path.Join(catalog.StagingFolder, s.m.Key.String()) }
+
+// prepare reports whether an earlier try has made the snapshot, and else waits until there is room.
+func (s *snapshotBuilder) prepare(ctx context.Context) (made bool, err error) {
+	c := s.c
+	if made, s.paused, err = c.snapshots.AlreadyTaken(s.m, s.name); err != nil {
+		return made, err
+	}
+	awaited := c.unfinished.named(s.name)
+	if all := c.unfinished.all(); !made && len(all) >= maxUnfinished {
+		awaited = all[0]
+	} else if s.early || awaited == nil {
+		return made, nil
+	}
+	return made, c.repeatAfter(func() error { return c.finishSnapshot(ctx, awaited) })
 }
 
-func (c *Coordinator) takeSnapshot(ctx context.Context, m protocol.Meta, name string, paths []string) (hold time.Duration, err error) {
-	if made, hold, err := c.snapshots.AlreadyTaken(m, name); made || err != nil {
-		return hold, err
+// takeImages is take for the volume's images.
+func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error {
+	if err := s.c.snapshots.CheckSpace(); err != nil {
+		return err
 	}
-	if err := c.snapshots.CheckSpace(); err != nil {
-		return 0, err
+	return s.take(ctx, paths, s.c.fs.OpenImage)
+}
+
+// take sets the snapshot's instant and names it, durably. The caller concludes it unless that fails.
+func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snapshotSource) error {
+	c := s.c
+	s.made = &unfinishedSnapshot{name: s.name}
+	err := s.begin(paths, source)
+	if err == nil {
+		c.fs.CrashPoint("files made")
+		err = s.startClones(ctx)
 	}
-	s := &snapshotBuilder{c: c, m: m, folder: path.Join(catalog.StagingFolder, m.Key.String())}
-	defer func() {
-		s.close()
-		if err != nil && !c.down.Load() {
-			s.discard()
-		}
-	}()
-	if err := s.begin(paths); err != nil {
-		return 0, err
+	if err == nil {
+		c.fs.CrashPoint("taken")
+		err = s.describe()
 	}
-	c.fs.CrashPoint("files made")
-	if err := s.take(ctx); err != nil {
-		return 0, err
+	if err != nil {
+		s.discard()
+		return err
 	}
-	c.fs.CrashPoint("taken")
-	if err := s.publish(name); err != nil {
-		return 0, err
+	c.unfinished.add(s.made)
+	if err := c.snapshots.Announce(s.folder(), s.name); err != nil {
+		return s.withdraw(err)
 	}
-	c.opts.Log.Info("snapshot taken", "name", name, "images", len(paths), "hold", s.paused)
-	return s.paused, nil
+	c.opts.Log.Info("snapshot taken", "name", s.name, "images", len(paths), "hold", s.paused)
+	return nil
 }
 
 // begin makes the staging folder, with an empty file for each image.
-func (s *snapshotBuilder) begin(paths []string) error {
-	if err := errors.Join(s.c.fs.RemoveAll(s.folder), s.c.fs.MkdirAll(catalog.SnapshotFolder), s.c.fs.MkdirAll(s.folder)); err != nil {
+func (s *snapshotBuilder) begin(paths []string, source snapshotSource) error {
+	fs := s.c.fs
+	if err := fs.ProbeReflink(); err != nil {
+		return err
+	}
+	if err := errors.Join(fs.RemoveAll(s.folder()), fs.MkdirAll(catalog.SnapshotFolder), fs.MkdirAll(s.folder())); err != nil {
 		return err
 	}
 	for _, p := range paths {
-		m := &snapshotImage{path: p}
-		s.images = append(s.images, m)
-		if err := s.open(m); err != nil {
+		if err := s.add(p, source); err != nil {
 			return explain(p, "open", err)
 		}
 	}
-	return s.c.fs.ProbeReflink() // before any I/O is paused
+	return nil
 }
 
-func (s *snapshotBuilder) open(m *snapshotImage) error {
-	f, st, err := s.c.fs.OpenImage(m.path)
+func (s *snapshotBuilder) add(p string, open snapshotSource) error {
+	c := s.c
+	source, _, err := open(p)
 	if err != nil {
 		return err
 	}
-	m.source, m.im = f, s.c.images.find(st.ID)
-	at := path.Join(s.folder, m.path)
-	folder, err := s.c.fs.OpenParent(at, true)
+	target, err := s.makeTarget(p)
 	if err != nil {
+		return errors.Join(err, source.Close())
+	}
+	k, err := c.newClone(source, target)
+	k.pledge = &clonePledge{}
+	if s.made.clones = append(s.made.clones, k); err != nil {
 		return err
 	}
-	defer func() { _ = folder.Close() }()
-	m.target, err = s.c.fs.Open(at, unix.O_CREAT|unix.O_EXCL|unix.O_RDWR|unix.O_DIRECT, 0o600)
-	return err
+	return c.snapshots.KeepSource(source, target, k.into)
 }
 
-// discard removes a snapshot that has failed. Its images get their blocks back for writing.
-func (s *snapshotBuilder) discard() {
-	_ = s.c.fs.RemoveAll(s.folder) // the next mount removes any rest
-	for _, m := range s.images {
-		if m.clone != nil {
-			s.c.unshare.recheckImage(m.im)
-		}
+func (s *snapshotBuilder) makeTarget(p string) (*os.File, error) {
+	at := path.Join(s.folder(), p)
+	if err := s.c.fs.MkdirAll(path.Dir(at)); err != nil {
+		return nil, err
 	}
+	f, err := s.c.fs.Open(at, unix.O_CREAT|unix.O_EXCL|unix.O_RDWR|unix.O_DIRECT, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	// With its folder's extent size hint, a mark would cover data that is not cloned yet.
+	wide, err := s.c.fs.LimitCopyOnWrite(f)
+	if wide && err == nil {
+		err = fmt.Errorf("%w: the volume's extent size hint cannot be removed from a new file", ErrUnsupported)
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
 }
 
-func (s *snapshotBuilder) close() {
-	for _, m := range s.images {
-		if m.clone != nil {
-			m.clone.stop()
-		}
-		for _, f := range []*os.File{m.source, m.target} {
-			if f != nil {
-				_ = f.Close()
-			}
-		}
-	}
-}
-
-// publish makes the snapshot durable and then names it atomically.
-func (s *snapshotBuilder) publish(name string) error {
-	for _, m := range s.images {
-		if err := filesystem.SyncFile(m.target); err != nil {
-			return explain(m.path, "commit", err)
-		}
-	}
-	folder, err := s.c.fs.Open(s.folder, unix.O_RDONLY|unix.O_DIRECTORY, 0)
+// describe makes the staging folder durable, with the snapshot's key and time. That also flushes the
+// disk's cache, and with it what other nodes wrote before the instant.
+func (s *snapshotBuilder) describe() error {
+	folder, err := s.c.fs.OpenDir(s.folder())
 	if err != nil {
 		return err
 	}
 	defer func() { _ = folder.Close() }()
 	if err := errors.Join(catalog.SetKey(folder, catalog.KeyAttribute, s.m.Key),
-		catalog.SetTaken(folder, s.taken, s.paused), s.c.fs.Sync(), filesystem.SyncFile(folder)); err != nil {
+		catalog.SetTaken(folder, s.taken, s.paused), filesystem.SyncFile(folder)); err != nil {
 		return err
 	}
 	s.c.fs.CrashPoint("set durable")
-	return s.c.fs.RenameNew(s.folder, path.Join(catalog.SnapshotFolder, name))
+	return nil
+}
+
+// conclude makes the snapshot fit for its answer. Unless that is early, it finishes it within during,
+// even if the caller has given up, whose retry then finds the result.
+func (s *snapshotBuilder) conclude(during func(work func() error) error) (err error) {
+	c := s.c
+	if s.early {
+		for _, k := range s.made.clones {
+			err = errors.Join(err, k.bind())
+		}
+		if err != nil {
+			return s.withdraw(err)
+		}
+		c.finishInBackground(s.made)
+		return nil
+	}
+	if err = during(func() error { return s.made.shareAll(c.term.ctx) }); err == nil {
+		err = c.publishSnapshot(s.made)
+	}
+	if err != nil {
+		return s.withdraw(err)
+	}
+	return nil
+}
+
+// discard removes a snapshot that has no name.
+func (s *snapshotBuilder) discard() {
+	if !s.c.down.Load() {
+		_ = s.c.fs.RemoveAll(s.folder()) // the next mount removes any rest
+		for _, k := range s.made.clones {
+			s.c.abandonClone(k)
+		}
+	}
+	s.made.close()
+}
+
+// withdraw removes a snapshot that may have its name, and returns cause. If the term has ended, it is
+// left to the caller's retry, and if it cannot be removed, it is finished.
+func (s *snapshotBuilder) withdraw(cause error) error {
+	c := s.c
+	if c.term.ctx.Err() != nil || c.down.Load() || c.unfinished.named(s.name) != s.made {
+		return cause
+	}
+	_ = c.removeSnapshot(protocol.Meta{Key: s.m.Key}, s.name, "")
+	if c.unfinished.named(s.name) == s.made {
+		c.finishInBackground(s.made)
+	} else {
+		s.discard()
+	}
+	return cause
 }

@@ -2,8 +2,9 @@ package coordinator
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,52 +17,43 @@ import (
 // maxQuiesce bounds how long a snapshot pauses the I/O of its images before it gives up.
 const maxQuiesce = 10 * time.Second
 
-// take clones all images into the snapshot's files as they are at one instant.
-//
-// Each open image has its own goroutine, and these synchronize twice. No image is recalled before
-// all have acquired their range, so direct I/O continues until then. No image resumes before all
-// have been returned: that is the snapshot's instant. Their blocks are cloned afterwards.
-// Nothing needs to be durable yet: nodes get back only a subset of their rights, and a crash
-// discards the snapshot, which has no name yet.
-func (s *snapshotBuilder) take(ctx context.Context) error {
-	var open, links []*snapshotImage
-	targets := map[*image]*os.File{}
-	for _, m := range s.images {
-		switch {
-		case m.im == nil: // it stays closed, since the caller holds namesMu
-			if err := s.c.fs.CloneFile(m.target, m.source); err != nil {
-				return explain(m.path, "share", err)
+// heldImage is an open image with its clones, one for each name that it has in the snapshot.
+type heldImage struct {
+	im     *image
+	clones []*liveClone
+}
+
+// startClones starts all clones at one instant. Closed images stay closed, since the caller holds
+// namesMu.
+func (s *snapshotBuilder) startClones(ctx context.Context) error {
+	var open []*heldImage
+	for _, k := range s.made.clones {
+		im := s.c.images.find(k.from)
+		switch i := slices.IndexFunc(open, func(h *heldImage) bool { return h.im == im }); {
+		case im == nil || im.readOnly:
+			if err := k.start(); err != nil {
+				return explain(k.source.Name(), "share", err)
 			}
-		case targets[m.im] != nil: // a hard link: an image can be held only once
-			links = append(links, m)
+		case i < 0:
+			open = append(open, &heldImage{im, []*liveClone{k}})
 		default:
-			m.clone, targets[m.im] = &liveClone{im: m.im, target: m.target}, m.target
-			open = append(open, m)
+			open[i].clones = append(open[i].clones, k)
 		}
 	}
-	s.taken = time.Now()
-	if len(open) == 0 {
-		return nil
+	if len(open) > 0 {
+		return s.quiesce(ctx, open)
 	}
-	if err := s.startClones(ctx, open); err != nil {
-		return err
-	}
-	protocol.ReportInstant(ctx)
-	for _, m := range open {
-		if err := m.clone.finish(); err != nil {
-			return explain(m.path, "share", err)
-		}
-		m.clone.stop()
-	}
-	for _, m := range links {
-		if err := s.c.fs.CloneFile(m.target, targets[m.im]); err != nil {
-			return explain(m.path, "share", err)
-		}
+	if s.taken.IsZero() {
+		s.taken = time.Now()
 	}
 	return nil
 }
 
-func (s *snapshotBuilder) startClones(ctx context.Context, open []*snapshotImage) error {
+// quiesce gives each open image its own goroutine, and these synchronize twice. No image is recalled
+// before all have acquired their range, so direct I/O continues until then. No image resumes before
+// all have been returned: that is the snapshot's instant. Nothing needs to be durable yet: nodes get
+// back only a subset of their rights, and a crash discards the snapshot, which has no name yet.
+func (s *snapshotBuilder) quiesce(ctx context.Context, open []*heldImage) error {
 	if len(open) > 1 { // a copy holds one image while it waits for another
 		s.c.multiImageMu.Lock()
 		defer s.c.multiImageMu.Unlock()
@@ -72,23 +64,26 @@ func (s *snapshotBuilder) startClones(ctx context.Context, open []*snapshotImage
 	began := time.Now()
 	var all sync.WaitGroup
 	for _, m := range open {
-		all.Go(func() { h.abort(m.startClone(ctx, h)) })
+		all.Go(func() { h.abort(m.startClones(ctx, h)) })
 	}
 	all.Wait()
 	s.taken, s.paused = h.instant, time.Since(began)
 	return h.err
 }
 
-// startClone pauses the image's I/O until the snapshot's instant.
-func (m *snapshotImage) startClone(ctx context.Context, h *quiesceGroup) error {
+// startClones pauses the image's I/O until the snapshot's instant.
+func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 	arrive := func() error { return h.acquired.arrive(ctx, h) }
-	err := m.im.changeAfter(ctx, &protocol.Op{Range: protocol.Everywhere}, arrive, func() (mappingEffect, error) {
+	err := m.im.changeAfter(ctx, &protocol.Op{Range: protocol.Everywhere}, arrive, func() (_ mappingEffect, err error) {
 		if err := h.recalled.arrive(ctx, h); err != nil {
 			return effectNone, err
 		}
-		return m.clone.start()
+		for _, k := range m.clones {
+			err = errors.Join(err, k.start())
+		}
+		return effectShared, err
 	})
-	return explain(m.path, "hold", err)
+	return explain(m.im.name(), "hold", err)
 }
 
 // quiesceGroup synchronizes the images of one snapshot.

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"path"
+	"os"
 
 	"golang.org/x/sys/unix"
 
@@ -32,14 +32,16 @@ func (c *Coordinator) SnapshotSpace(
 	var images catalog.BlockSet
 	for _, st := range live {
 		if err == nil && !st.Unreadable() {
-			err = c.addBlocks(ctx, &images, st.Path, st.Size)
+			f, openErr := c.fs.Open(st.Path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+			err = c.addBlocks(ctx, &images, f, st.Size, openErr)
 		}
 	}
 	sets := make([]catalog.BlockSet, len(groups))
 	for i, group := range groups {
 		for _, s := range group {
 			if err == nil {
-				err = c.addBlocks(ctx, &sets[i], path.Join(catalog.SnapshotFolder, s.Name, s.Path), s.Size)
+				f, _, openErr := c.snapshots.OpenImage(s.Name, s.Path)
+				err = c.addBlocks(ctx, &sets[i], f, s.Size, openErr)
 			}
 		}
 	}
@@ -50,9 +52,8 @@ func (c *Coordinator) SnapshotSpace(
 	return total, alone, nil
 }
 
-// addBlocks adds the blocks of a file, unless it has just been deleted.
-func (c *Coordinator) addBlocks(ctx context.Context, to *catalog.BlockSet, file string, size int64) error {
-	f, err := c.fs.Open(file, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+// addBlocks adds the blocks of f and closes it. err is from opening it: it may just have been deleted.
+func (c *Coordinator) addBlocks(ctx context.Context, to *catalog.BlockSet, f *os.File, size int64, err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	} else if err != nil {

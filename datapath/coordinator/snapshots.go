@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -30,11 +29,10 @@ func (c *Coordinator) listSnapshots(ctx context.Context, exclusive bool) (all []
 		return nil, err
 	}
 	defer c.exit(&err)
-	names, err := c.fs.Names(catalog.SnapshotFolder)
+	names, err := c.snapshots.Names()
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots: %w", err)
 	}
-	slices.Sort(names)
 	for _, name := range names {
 		if err := ctx.Err(); err != nil {
 			return nil, fmt.Errorf("list snapshots: %w", err)
@@ -42,6 +40,9 @@ func (c *Coordinator) listSnapshots(ctx context.Context, exclusive bool) (all []
 		some, err := c.snapshots.List(name, exclusive)
 		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: deleted concurrently
 			return nil, fmt.Errorf("list snapshot %s: %w", name, err)
+		}
+		for i, why := 0, c.unfinished.whyStalled(name); i < len(some) && some[i].Unfinished; i++ {
+			some[i].Stalled = why
 		}
 		all = append(all, some...)
 	}
@@ -58,7 +59,7 @@ func (c *Coordinator) DeleteSnapshot(ctx context.Context, m protocol.Meta, name,
 		}
 	}
 	return c.changeSnapshot(ctx, m, name, "delete", func() error {
-		err := c.snapshots.Remove(m, name, p)
+		err := c.removeSnapshot(m, name, p)
 		if errors.Is(err, unix.ENOENT) && m.Retry {
 			return nil // an earlier try did it
 		}
@@ -69,26 +70,36 @@ func (c *Coordinator) DeleteSnapshot(ctx context.Context, m protocol.Meta, name,
 // CloneSnapshot makes a new image at to, equal to an image of a snapshot, which shares its blocks.
 func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, p, to string) error {
 	return c.changeImage(ctx, m, to, "clone of "+p+"@"+name, func() error {
-		f, _, err := c.snapshots.OpenImage(name, p)
+		f, st, err := c.snapshots.OpenImage(name, p)
 		if err != nil {
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		if done, err := c.tree.AlreadyMade(m, to); done || err != nil {
-			return err
-		}
-		if to == p && !c.snapshots.IsOrphan(name, p) {
-			return c.tree.BuildFile(m, to, c.fs.CloneOf(f)) // a restored image keeps its snapshots
-		}
-		return c.tree.Reflink(m, f, to)
+		return c.tree.BuildFile(m, to, func(target *os.File) error {
+			if err := c.cloneSnapshotFile(ctx, f, st.ID, target); err != nil {
+				return err
+			}
+			if c.snapshots.Owns(to, name, st.ID) { // a restored image keeps its snapshots
+				return nil
+			}
+			return c.snapshots.OrphanAt(to)
+		})
 	})
 }
 
-// Revert atomically restores an image's content and size from a snapshot. It returns ErrInUse while
-// the image is open, since its users rely on the present content.
+// cloneSnapshotFile is cloneFile for an image of a snapshot, which may be unfinished.
+func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, id protocol.ImageID, target *os.File) error {
+	if err := c.withoutNames(func() error { return c.completeFile(c.term.ctx, f, id) }); err != nil {
+		return err
+	}
+	return c.cloneFile(ctx, f, target)
+}
+
+// Revert atomically restores an image's content and size from a snapshot. It returns ErrInUse if the
+// image is open at the start or at the end, since its users rely on the present content.
 func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p string) error {
 	return c.changeImage(ctx, m, p, "revert to "+name, func() error {
-		f, _, err := c.snapshots.OpenImage(name, p)
+		f, st, err := c.snapshots.OpenImage(name, p)
 		if err != nil {
 			return err
 		}
@@ -96,36 +107,44 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 		if done, err := c.tree.AlreadyReverted(m, p); done || err != nil {
 			return err
 		}
-		if c.snapshots.IsOrphan(name, p) {
+		if !c.snapshots.Owns(p, name, st.ID) {
 			return fmt.Errorf("the snapshot %w for this image: it is of an earlier image of that name, which was deleted or replaced; "+
 				"clone the snapshot to get at its content", ErrNotFound)
 		}
-		return c.tree.Replace(m, f, p)
+		return c.tree.Replace(m, p, func(target *os.File) error { return c.cloneSnapshotFile(ctx, f, st.ID, target) })
 	})
 }
 
 // ReplaceImage is like Revert, but takes the content from the image at from, which ceases to exist. The
 // image at p must be m.Image, or be missing if that is 0. In both cases the snapshots at p stay its own.
 // What is replaced becomes the new snapshot of that name. Nobody can open the image between the two
-// steps, so the snapshot lacks no write.
+// steps, so the snapshot lacks no write. Unless it is answered early, that locks the namespace until
+// the snapshot is finished.
 func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p, snapshot string) error {
 	if err := errors.Join(filesystem.CheckPath(from), protocol.CheckSnapshotName(snapshot)); err != nil {
 		return err
 	}
-	keep := func() error { return c.takeSnapshotAnew(ctx, protocol.Meta{Key: m.Key}, snapshot, p) }
+	s := &snapshotBuilder{c: c, m: protocol.Meta{Key: m.Key}, name: snapshot, early: c.answersEarly()}
+	keep := func() error { return s.takeAnew(ctx, p) }
 	return c.changeImage(ctx, m, p, "replace", func() error { return c.tree.MoveOver(m, from, p, keep) })
 }
 
-// takeSnapshotAnew discards what an earlier try of m has taken, since the image may have been written since.
-func (c *Coordinator) takeSnapshotAnew(ctx context.Context, m protocol.Meta, name, p string) error {
-	outdated, _, err := c.snapshots.AlreadyTaken(m, name)
+// takeAnew discards what an earlier try has taken, since the image may have been written since.
+func (s *snapshotBuilder) takeAnew(ctx context.Context, p string) error {
+	outdated, _, err := s.c.snapshots.AlreadyTaken(s.m, s.name)
 	if outdated && err == nil {
-		err = c.snapshots.Remove(m, name, "")
+		err = s.c.removeSnapshot(s.m, s.name, "")
 	}
 	if err == nil {
-		_, err = c.takeSnapshot(ctx, m, name, []string{p})
+		_, err = s.prepare(ctx)
 	}
-	return err
+	if err == nil {
+		err = s.takeImages(ctx, []string{p})
+	}
+	if err != nil {
+		return err
+	}
+	return s.conclude(func(work func() error) error { return work() })
 }
 
 // Diff returns, in order, the ranges of an image whose blocks two snapshots do not share. A range
@@ -151,16 +170,16 @@ type Change struct {
 }
 
 // Changes is like Diff, with details for callers that narrow the result down by reading.
-func (c *Coordinator) Changes(_ context.Context, p, from, to string) (changes []Change, err error) {
+func (c *Coordinator) Changes(ctx context.Context, p, from, to string) (changes []Change, err error) {
 	if err := c.term.enter(); err != nil {
 		return nil, err
 	}
 	defer c.exit(&err)
-	before, err := snapshotLayout(c.snapshots, from, p)
+	before, err := c.snapshotLayout(ctx, protocol.Snapshot{Name: from, Path: p})
 	if err != nil {
 		return nil, err
 	}
-	after, err := snapshotLayout(c.snapshots, to, p)
+	after, err := c.snapshotLayout(ctx, protocol.Snapshot{Name: to, Path: p})
 	if err != nil {
 		return nil, err
 	}
@@ -188,15 +207,6 @@ func sameContent(a, b layout.Extent) bool {
 		return true
 	}
 	return a.State.Readable() && b.State.Readable() && a.DevOff == b.DevOff
-}
-
-func snapshotLayout(ss *catalog.SnapshotStore, name, p string) (*layout.Layout, error) {
-	f, st, err := ss.OpenImage(name, p)
-	if err != nil {
-		return nil, explain(p, "compare", err)
-	}
-	defer func() { _ = f.Close() }()
-	return comparableLayout(f, p, st.Size)
 }
 
 func comparableLayout(f *os.File, p string, size int64) (*layout.Layout, error) {

@@ -63,6 +63,13 @@ func (s *unshareTracker) recheck(deleted []protocol.Snapshot) {
 	}
 }
 
+// recheckFile is recheckImage for a file that may not be open.
+func (s *unshareTracker) recheckFile(id protocol.ImageID) {
+	if im := s.images.find(id); im != nil && !im.readOnly {
+		s.recheckImage(im)
+	}
+}
+
 // recheckImage examines one image in the background.
 func (s *unshareTracker) recheckImage(im *image) {
 	if s.fs.Type() == filesystem.XFS && s.add(im) {
@@ -122,7 +129,7 @@ func (im *image) findUnshared(ctx context.Context) error {
 // checkWindow examines the start of a frozen window and returns the offset at which to continue.
 // CloneBeforeChange: it skips an image that is being cloned, whose blocks only look unshared.
 func (im *image) checkWindow(window layout.Range) (next int64, err error) {
-	if im.cloning.Load() != nil || im.currentLayout().Is(window, func(s layout.State) bool { return s != layout.Shared }) {
+	if im.isCloned() || im.currentLayout().Is(window, func(s layout.State) bool { return s != layout.Shared }) {
 		return window.End(), nil
 	}
 	extents, front, err := filesystem.FirstExtents(im.file, window, maxFrozenExtents)

@@ -42,11 +42,6 @@ func (m *Mount) ProbeReflink() error {
 	return m.CloneFile(to, from)
 }
 
-// CloneOf returns a function that makes a new file a clone of f.
-func (m *Mount) CloneOf(f *os.File) func(*os.File) error {
-	return func(t *os.File) error { return errors.Join(m.RecordReflinkFlag(t), m.CloneFile(t, f)) }
-}
-
 // CloneRange makes the file to share, at off, the blocks that the file from has in r.
 func CloneRange(to int, off int64, from int, r layout.Range) error {
 	return unix.IoctlFileCloneRange(to, &unix.FileCloneRange{

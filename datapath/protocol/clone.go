@@ -1,6 +1,8 @@
 package protocol
 
-import "lunar/datapath/layout"
+import (
+	"lunar/datapath/layout"
+)
 
 // Uncloned is the set of an image's ranges that a snapshot or clone in progress has yet to share.
 // The zero value is empty.
@@ -31,7 +33,9 @@ func (u *Uncloned) First(r layout.Range) (run layout.Range, ok bool) {
 	return run, false
 }
 
-// Remove records that r, a part of a run that First returned, has been cloned.
+// Remove records that r has been cloned.
 func (u *Uncloned) Remove(r layout.Range) {
-	u.ranges, _ = u.ranges.Replace(r, nil) // only extents can be invalid
+	if u.ranges != nil {
+		u.ranges, _ = u.ranges.Replace(r, nil) // only extents can be invalid
+	}
 }

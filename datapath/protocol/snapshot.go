@@ -65,4 +65,8 @@ type Snapshot struct {
 	Exclusive int64   `json:"exclusive"` // bytes on the volume that no other file has
 	Taken     int64   `json:"taken"`     // nanoseconds since 1970
 	Hold      int64   `json:"hold"`      // nanoseconds for which I/O was held
+
+	// Unfinished means that the snapshot does not share all its blocks yet. Exclusive is 0 then.
+	Unfinished bool   `json:"unfinished,omitempty"`
+	Stalled    string `json:"stalled,omitempty"` // why an unfinished one does not get on
 }

@@ -89,7 +89,7 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 		err = api.Errorf(api.Unavailable, "node %s does not coordinate volume %s", svc.name, svc.volumes.NameOf(call.VolumeID)).
 			WithHint("`lunarctl volume show` says how the nodes are; then try again")
 	case call.CopyTo == "":
-		out, err = c.MapSnapshot(call.Image.snapshot(), call.Base.snapshot())
+		out, err = c.MapSnapshot(ctx, call.Image.snapshot(), call.Base.snapshot())
 	default:
 		err = c.CopySnapshot(ctx, protocol.Meta{Key: protocol.NewKey(), Epoch: c.Epoch()}, call.Image.Name, call.CopyTo)
 		if errors.Is(err, coordinator.ErrExists) { // the name is random: an earlier try made it

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path"
 	"slices"
 	"strings"
 
@@ -19,7 +20,7 @@ import (
 // read and cloned, but which no image is reverted to. Callers in this file hold
 // the namespace lock.
 const (
-	orphanAttribute = "trusted.lunar.orphan"
+	OrphanAttribute = "trusted.lunar.orphan"
 	renameRecord    = filesystem.HiddenFolder + "/renaming" // the renameIntent in progress
 )
 
@@ -29,46 +30,55 @@ type snapshotFile struct {
 	ID         protocol.ImageID
 }
 
-func (s snapshotFile) at() string { return protocol.SnapshotPath(s.Name, s.Path) }
+// pathOf returns where a snapshot has the image p. If that cannot be told, its use fails too.
+func (ss *SnapshotStore) pathOf(name, p string) string {
+	folder, err := ss.folderOf(name)
+	if err != nil {
+		folder = path.Join(unfinishedFolder, name)
+	}
+	return folder + "/" + p
+}
 
 // filesAt lists the files of all snapshots at or below p.
 func (ss *SnapshotStore) filesAt(p string) (all []snapshotFile, err error) {
-	names, err := ss.fs.Names(SnapshotFolder)
+	names, err := ss.Names()
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range names {
-		files, err := ss.fs.FilesAt(protocol.SnapshotPath(name, p))
+		folder := ss.pathOf(name, "")
+		files, err := ss.fs.FilesAt(folder + p)
 		if err != nil && !errors.Is(err, unix.ENOTDIR) {
 			return nil, err
 		}
 		for _, f := range files {
-			_, image, _ := protocol.CutSnapshotPath(f.Path)
-			all = append(all, snapshotFile{name, image, f.ID})
+			all = append(all, snapshotFile{name, strings.TrimPrefix(f.Path, folder), f.ID})
 		}
 	}
 	return all, nil
 }
 
-// IsOrphan reports whether the image p of a snapshot belongs to an earlier image of that path.
-func (ss *SnapshotStore) IsOrphan(name, p string) bool {
-	return ss.hasOrphanMark(snapshotFile{Name: name, Path: p})
+// Owns reports whether the named snapshot has the file id for the image at p, and not for an earlier
+// image of that path.
+func (ss *SnapshotStore) Owns(p, name string, id protocol.ImageID) bool {
+	there, _ := ss.fs.IsAt(id, ss.pathOf(name, p))
+	return there && !ss.hasOrphanMark(snapshotFile{Name: name, Path: p})
 }
 
 func (ss *SnapshotStore) hasOrphanMark(s snapshotFile) bool {
-	f, err := ss.fs.Open(s.at(), unix.O_PATH|unix.O_NOFOLLOW, 0)
+	f, err := ss.fs.Open(ss.pathOf(s.Name, s.Path), unix.O_PATH|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return false
 	}
 	defer func() { _ = f.Close() }()
-	_, err = unix.Getxattr(filesystem.ProcPath(f), orphanAttribute, nil)
+	_, err = unix.Getxattr(filesystem.ProcPath(f), OrphanAttribute, nil)
 	return err == nil
 }
 
 // markOrphans marks those of the files that are still there, durably.
 func (ss *SnapshotStore) markOrphans(files []snapshotFile) error {
 	for _, s := range slices.DeleteFunc(files, ss.hasOrphanMark) {
-		f, st, err := ss.fs.OpenFile(s.at(), unix.O_RDONLY)
+		f, st, err := ss.fs.OpenFile(ss.pathOf(s.Name, s.Path), unix.O_RDONLY)
 		if errors.Is(err, unix.ENOENT) {
 			continue
 		}
@@ -76,7 +86,7 @@ func (ss *SnapshotStore) markOrphans(files []snapshotFile) error {
 			return err
 		}
 		if st.ID == s.ID {
-			err = errors.Join(unix.Fsetxattr(int(f.Fd()), orphanAttribute, nil, 0), filesystem.SyncFile(f))
+			err = errors.Join(unix.Fsetxattr(int(f.Fd()), OrphanAttribute, nil, 0), filesystem.SyncFile(f))
 		}
 		if err := errors.Join(err, f.Close()); err != nil {
 			return fmt.Errorf("mark snapshot %s@%s: %w", s.Path, s.Name, err)
@@ -85,9 +95,9 @@ func (ss *SnapshotStore) markOrphans(files []snapshotFile) error {
 	return nil
 }
 
-// orphanAt marks the snapshots that a deleted image has left at p, before a new image gets that
+// OrphanAt marks the snapshots that a deleted image has left at p, before a new image gets that
 // path.
-func (ss *SnapshotStore) orphanAt(p string) error {
+func (ss *SnapshotStore) OrphanAt(p string) error {
 	if err := ss.finishRename(); err != nil {
 		return err
 	}
@@ -109,8 +119,8 @@ type renameIntent struct {
 	Move, Orphan []snapshotFile
 }
 
-func (r *renameIntent) destination(s snapshotFile) string {
-	return protocol.SnapshotPath(s.Name, r.To+strings.TrimPrefix(s.Path, r.From))
+func (ss *SnapshotStore) destination(r *renameIntent, s snapshotFile) string {
+	return ss.pathOf(s.Name, r.To+strings.TrimPrefix(s.Path, r.From))
 }
 
 // FollowRename runs rename, which moves an image or a folder, and moves the snapshots along.
@@ -151,7 +161,7 @@ func (ss *SnapshotStore) planRename(from, to string) (*renameIntent, error) {
 		if ss.isOpen(s.ID) {
 			return nil, fmt.Errorf("snapshot %s@%s: %w: unmap it from its targets first", s.Path, s.Name, filesystem.ErrInUse)
 		}
-		others, err := ss.fs.FilesAt(r.destination(s))
+		others, err := ss.fs.FilesAt(ss.destination(r, s))
 		if len(others) > 0 || errors.Is(err, unix.ENOTDIR) {
 			return nil, fmt.Errorf("another image of that name %w in snapshot %s: choose another name, "+
 				"or delete that image from the snapshot", filesystem.ErrExists, s.Name)
@@ -192,9 +202,9 @@ func (ss *SnapshotStore) moveSnapshots(r *renameIntent) error {
 		return err
 	}
 	for _, s := range r.Move {
-		there, err := ss.fs.IsAt(s.ID, s.at())
+		there, err := ss.fs.IsAt(s.ID, ss.pathOf(s.Name, s.Path))
 		if err == nil && there {
-			err = ss.moveSnapshotFile(s.at(), r.destination(s))
+			err = ss.moveSnapshotFile(ss.pathOf(s.Name, s.Path), ss.destination(r, s))
 		}
 		if err != nil {
 			return err

@@ -32,7 +32,7 @@ func NewSnapshotStore(fs *filesystem.Mount, isOpen func(protocol.ImageID) bool, 
 // Folders within the volume's hidden folder.
 const (
 	SnapshotFolder = filesystem.HiddenFolder + "/snapshots" // NAME/PATH
-	// unfinished or half removed; emptied at each mount
+	// half made or half removed; emptied at each mount, but for unfinishedFolder
 	StagingFolder = filesystem.HiddenFolder + "/making"
 )
 
@@ -84,7 +84,11 @@ func (ss *SnapshotStore) CheckSpace() error {
 // AlreadyTaken reports whether an earlier try of m took the snapshot. It returns ErrExists if
 // another call did.
 func (ss *SnapshotStore) AlreadyTaken(m protocol.Meta, name string) (made bool, hold time.Duration, err error) {
-	folder, err := ss.fs.Open(path.Join(SnapshotFolder, name), unix.O_RDONLY|unix.O_DIRECTORY, 0)
+	at, err := ss.folderOf(name)
+	if err != nil {
+		return false, 0, err
+	}
+	folder, err := ss.fs.OpenDir(at)
 	if errors.Is(err, unix.ENOENT) {
 		return false, 0, nil
 	}
@@ -96,10 +100,10 @@ func (ss *SnapshotStore) AlreadyTaken(m protocol.Meta, name string) (made bool, 
 		return false, 0, filesystem.ErrExists
 	}
 	_, hold, err = takenAt(folder)
-	return true, hold, errors.Join(err, filesystem.SyncFile(folder), ss.fs.SyncParent(path.Join(SnapshotFolder, name)))
+	return true, hold, errors.Join(err, filesystem.SyncFile(folder), ss.fs.SyncParent(at))
 }
 
-// CleanUp removes snapshots that a crash left unfinished or half removed, and completes an
+// CleanUp removes snapshots that a crash left without a name or half removed, and completes an
 // interrupted rename.
 func (ss *SnapshotStore) CleanUp() error {
 	if err := ss.finishRename(); err != nil {
@@ -107,7 +111,7 @@ func (ss *SnapshotStore) CleanUp() error {
 	}
 	names, err := ss.fs.Names(StagingFolder)
 	for _, name := range names {
-		if at := path.Join(StagingFolder, name); at != filesystem.TrashFolder && name != "unfinished" {
+		if at := path.Join(StagingFolder, name); at != filesystem.TrashFolder && at != unfinishedFolder {
 			err = errors.Join(err, ss.fs.RemoveAll(at))
 		}
 	}
@@ -115,9 +119,17 @@ func (ss *SnapshotStore) CleanUp() error {
 }
 
 // List describes the images of one snapshot, sorted by path. It sets Exclusive only on request,
-// since that reads all their extents.
+// since that reads all their extents, and only if the snapshot is finished.
 func (ss *SnapshotStore) List(name string, exclusive bool) (all []protocol.Snapshot, err error) {
-	at := path.Join(SnapshotFolder, name)
+	err = ss.inFolderOf(name, func(folder string) (err error) {
+		all, err = ss.listFolder(folder, exclusive)
+		return err
+	})
+	return all, err
+}
+
+func (ss *SnapshotStore) listFolder(at string, exclusive bool) (all []protocol.Snapshot, err error) {
+	name := path.Base(at)
 	folder, err := ss.fs.Open(at, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
 		return nil, err
@@ -135,7 +147,7 @@ func (ss *SnapshotStore) List(name string, exclusive bool) (all []protocol.Snaps
 	for _, f := range files {
 		p := strings.TrimPrefix(f.Path, at+"/")
 		s := protocol.Snapshot{Name: name, Path: p, ID: f.ID, Set: st.ID, Size: f.Size, Taken: taken, Hold: int64(hold)}
-		if exclusive {
+		if s.Unfinished = path.Dir(at) != SnapshotFolder; exclusive && !s.Unfinished {
 			s.Exclusive = ss.fs.ExclusiveBytes(f)
 		}
 		all = append(all, s)
@@ -144,12 +156,15 @@ func (ss *SnapshotStore) List(name string, exclusive bool) (all []protocol.Snaps
 	return all, err
 }
 
-// OpenImage opens one image of a snapshot.
-func (ss *SnapshotStore) OpenImage(name, p string) (*os.File, protocol.Stat, error) {
+// OpenImage opens one image of a snapshot for reading. It may lack blocks: see IsComplete.
+func (ss *SnapshotStore) OpenImage(name, p string) (f *os.File, st protocol.Stat, err error) {
 	if err := errors.Join(protocol.CheckSnapshotName(name), filesystem.CheckPath(p)); err != nil {
 		return nil, protocol.Stat{}, err
 	}
-	f, st, err := ss.fs.OpenFile(path.Join(SnapshotFolder, name, p), unix.O_RDONLY)
+	f, st, err = ss.fs.OpenFile(path.Join(unfinishedFolder, name, p), unix.O_RDONLY)
+	if errors.Is(err, os.ErrNotExist) { // in this order, so that it is not missed on its way
+		f, st, err = ss.fs.OpenFile(path.Join(SnapshotFolder, name, p), unix.O_RDONLY)
+	}
 	if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("snapshot %s of image %s: %w: list the snapshots to see what there is", name, p, filesystem.ErrNotFound)
 	}
@@ -174,15 +189,20 @@ func (ss *SnapshotStore) Remove(m protocol.Meta, name, p string) error {
 		return fmt.Errorf("image %s@%s: %w: unmap it from its targets first", at.Path, name, filesystem.ErrInUse)
 	case p != "" && len(all) > 1:
 		defer ss.deleted(all[i : i+1])
-		return ss.fs.Remove(path.Join(SnapshotFolder, name, p), 0)
+		return ss.inFolderOf(name, func(folder string) error { return ss.fs.Remove(path.Join(folder, p), 0) })
 	}
 	defer ss.deleted(all)
-	trash := path.Join(StagingFolder, m.Key.String())
-	if err := ss.fs.RemoveAll(trash); err != nil {
+	return ss.Discard(m.Key, name)
+}
+
+// Discard removes a whole snapshot, none of whose images is open, for the call with that key.
+func (ss *SnapshotStore) Discard(key protocol.Key, name string) error {
+	trash := path.Join(StagingFolder, key.String())
+	folder, err := ss.folderOf(name)
+	if err = errors.Join(err, ss.fs.RemoveAll(trash)); err != nil {
 		return err
 	}
-	rename := func() error { return ss.fs.RenameNew(path.Join(SnapshotFolder, name), trash) }
-	if err := ss.fs.WithReserve(rename); err != nil {
+	if err := ss.fs.WithReserve(func() error { return ss.fs.RenameNew(folder, trash) }); err != nil {
 		return err
 	}
 	return ss.fs.RemoveAll(trash)

@@ -62,7 +62,7 @@ func (tr *Tree) BuildImage(m protocol.Meta, p string, fn func(*os.File) error) e
 		if err := fn(f); err != nil {
 			return err
 		}
-		return tr.snapshots.orphanAt(p)
+		return tr.snapshots.OrphanAt(p)
 	})
 }
 
@@ -122,11 +122,6 @@ func (tr *Tree) AlreadyMade(m protocol.Meta, p string) (bool, error) {
 		return false, filesystem.ErrExists
 	}
 	return true, errors.Join(filesystem.SyncFile(f), tr.fs.SyncParent(p))
-}
-
-// Reflink makes a new image at to that shares the blocks of f.
-func (tr *Tree) Reflink(m protocol.Meta, f *os.File, to string) error {
-	return tr.BuildImage(m, to, tr.fs.CloneOf(f))
 }
 
 // MakeSpecial makes a non-regular file in the staging folder and moves it into place, once per key
@@ -324,13 +319,24 @@ func (tr *Tree) AlreadyReverted(m protocol.Meta, p string) (bool, error) {
 	return false, nil
 }
 
-// Replace replaces the image at p with a clone of f.
-func (tr *Tree) Replace(m protocol.Meta, f *os.File, p string) error {
+// Replace replaces the image at p with a new file, as in BuildFile. The image must still be there, and
+// be closed, when fill returns.
+func (tr *Tree) Replace(m protocol.Meta, p string, fill func(*os.File) error) error {
+	old, _, err := LookUp(tr.fs, protocol.Meta{}, p)
 	at := path.Join(StagingFolder, m.Key.String())
-	if err := tr.fs.RemoveAll(at); err != nil {
+	if err = errors.Join(err, tr.fs.RemoveAll(at)); err != nil {
 		return err
 	}
-	shape := func(t *os.File) error { return errors.Join(tr.copyMetadata(t, p), tr.fs.CloneOf(f)(t)) }
+	shape := func(f *os.File) error {
+		if err := fill(f); err != nil {
+			return err
+		}
+		folder, err := tr.sourceFolder(protocol.Meta{Image: old.ID}, p)
+		if err != nil {
+			return err
+		}
+		return errors.Join(tr.copyMetadata(f, p), folder.Close())
+	}
 	if err := tr.BuildFile(m, at, shape); err != nil {
 		return err
 	}

@@ -1,0 +1,105 @@
+package coordinator
+
+import (
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// A successor finishes a snapshot's clone by one rule, TargetTells: where the target has no extent,
+// the source still has the content of the instant. Cloned data is an extent. A hole is none, so
+// before the source's hole is written, the target gets a mark there: an unwritten extent, which reads
+// as zeroes. Nothing needs a commit of its own, since XFS logs the clone or the mark before the change
+// of the source, and replays its log in order.
+
+// clonePledge keeps TargetTells for one liveClone, whose mu guards it.
+type clonePledge struct {
+	bare      protocol.Uncloned // where the target may have no extent
+	binding   bool              // the snapshot was answered, so it must not fail
+	inherited bool              // an earlier term may have given the target extents
+	marked    bool              // the target may have marks
+	complete  bool              // the target is recorded as such
+	swept     int64             // there is no mark before this offset
+}
+
+// recordCloned records that the target has got these extents within r. p may be nil.
+func (p *clonePledge) recordCloned(r layout.Range, extents []layout.Extent) {
+	if p == nil {
+		return
+	}
+	for _, run := range runs(extents) {
+		p.bare.Remove(run.Intersect(r))
+	}
+}
+
+// skipInherited counts up to limit extents that the target has in run as cloned, and returns their
+// number. p may be nil.
+func (p *clonePledge) skipInherited(k *liveClone, run layout.Range, limit int) (int, error) {
+	if p == nil || !p.inherited {
+		return 0, nil
+	}
+	extents, _, err := filesystem.FirstExtents(k.target, run, limit)
+	for _, done := range runs(extents) {
+		k.left.Remove(done.Intersect(run))
+	}
+	p.recordCloned(run, extents)
+	return len(extents), err
+}
+
+// markHoles marks the holes of r, all of whose data has been cloned.
+func (p *clonePledge) markHoles(k *liveClone, r layout.Range) error {
+	for hole, ok := p.bare.First(r); ok; hole, ok = p.bare.First(r) {
+		p.marked = true
+		if err := unix.Fallocate(int(k.target.Fd()), unix.FALLOC_FL_KEEP_SIZE, hole.Off, hole.Len); err != nil {
+			return err
+		}
+		p.bare.Remove(hole)
+	}
+	return nil
+}
+
+// revoke tells a successor not to finish the clone, and reports whether that was allowed and done.
+func (p *clonePledge) revoke(k *liveClone) bool {
+	return !p.binding && k.c.snapshots.ReleaseSource(k.into) == nil
+}
+
+// redeem is one step of what remains after the last extent: it records the target as complete, frees
+// the marks, and releases the source.
+func (p *clonePledge) redeem(k *liveClone, budget int) (more bool, err error) {
+	if !p.complete {
+		if err := k.c.snapshots.SetComplete(k.target); err != nil {
+			return false, err
+		}
+		p.complete, p.bare = true, protocol.Uncloned{}
+	}
+	if !p.marked || p.swept == layout.MaxSize {
+		return false, k.c.snapshots.ReleaseSource(k.into)
+	}
+	extents, front, err := filesystem.FirstExtents(k.target, layout.Range{Off: p.swept, Len: layout.MaxSize - p.swept}, budget)
+	if err != nil {
+		return false, err
+	}
+	marks := slices.DeleteFunc(extents, func(e layout.Extent) bool { return e.State != layout.Unwritten })
+	for _, mark := range runs(marks) {
+		if err := filesystem.PunchHole(k.target, mark); err != nil {
+			return false, err
+		}
+	}
+	p.swept = front.End()
+	return true, nil
+}
+
+// bind makes the snapshot outrank the writes to its image. It returns the clone's error if it has
+// failed already.
+func (k *liveClone) bind() error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.pledge != nil {
+		k.pledge.binding = true
+	}
+	return k.err
+}

@@ -1,0 +1,37 @@
+package coordinator
+
+import (
+	"time"
+
+	"lunar/datapath/protocol"
+)
+
+// FinishingOnDemand returns o for a term that answers snapshots early, and finishes them only for
+// those who wait.
+func (o Options) FinishingOnDemand() Options {
+	o.Inheritable, o.finishDelay = func() bool { return true }, time.Hour
+	return o
+}
+
+// AdvanceSnapshots clones about that many extents for each image of each unfinished snapshot.
+func (c *Coordinator) AdvanceSnapshots(extents int) (err error) {
+	for _, s := range c.unfinished.all() {
+		for _, k := range s.clones {
+			if k.mu.Lock(); err == nil {
+				_, err = k.step(protocol.Everywhere, extents)
+			}
+			k.mu.Unlock()
+		}
+	}
+	return err
+}
+
+// FinishInBackground ends the delay of FinishingOnDemand.
+func (c *Coordinator) FinishInBackground() {
+	for _, s := range c.unfinished.all() {
+		c.term.background.Go(func() { c.keepFinishing(s, 0) })
+	}
+}
+
+// MaxUnfinished exports the bound.
+const MaxUnfinished = maxUnfinished

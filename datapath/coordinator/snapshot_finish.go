@@ -1,0 +1,224 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/protocol"
+	"lunar/internal/clock"
+)
+
+const (
+	// maxUnfinished bounds the unfinished snapshots of a volume, and so the clones that one write
+	// serves. A further snapshot waits for the oldest.
+	maxUnfinished = 16
+	// stallRetry is the delay before another try at a snapshot that could not be finished.
+	stallRetry = time.Second
+)
+
+// unfinishedSnapshot is a snapshot that has its instant and its name, but not all of its blocks. It
+// owns its clones' files.
+type unfinishedSnapshot struct {
+	name    string
+	clones  []*liveClone // fixed once it is in the set
+	stalled error        // of the last try; guarded by unfinishedSet.mu
+}
+
+// unfinishedSet holds a volume's unfinished snapshots. Adding or removing one also needs namesMu.
+type unfinishedSet struct {
+	mu     sync.Mutex
+	oldest []*unfinishedSnapshot // first
+}
+
+func (set *unfinishedSet) add(s *unfinishedSnapshot) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	set.oldest = append(set.oldest, s)
+}
+
+func (set *unfinishedSet) remove(s *unfinishedSnapshot) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	set.oldest = slices.DeleteFunc(set.oldest, func(o *unfinishedSnapshot) bool { return o == s })
+}
+
+func (set *unfinishedSet) all() []*unfinishedSnapshot {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	return slices.Clone(set.oldest)
+}
+
+// named returns the unfinished snapshot of that name, or nil.
+func (set *unfinishedSet) named(name string) *unfinishedSnapshot {
+	for _, s := range set.all() {
+		if s.name == name {
+			return s
+		}
+	}
+	return nil
+}
+
+// setStalled records why s does not get on, or nil, and reports whether it was stalled before.
+func (set *unfinishedSet) setStalled(s *unfinishedSnapshot, err error) (was bool) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	was, s.stalled = s.stalled != nil, err
+	return was
+}
+
+// whyStalled returns why the named snapshot does not get on, or "".
+func (set *unfinishedSet) whyStalled(name string) string {
+	s := set.named(name)
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if s == nil || s.stalled == nil {
+		return ""
+	}
+	return s.stalled.Error()
+}
+
+// close stops the clones and closes their files. Unless the snapshot is finished or gone, nothing may
+// change its images any more in this term.
+func (s *unfinishedSnapshot) close() {
+	for _, k := range s.clones {
+		k.close()
+	}
+}
+
+// close stops a snapshot's clone and closes its files. It may be repeated.
+func (k *liveClone) close() {
+	k.stop()
+	_, _ = k.source.Close(), k.target.Close()
+}
+
+// shareAll finishes the clones.
+func (s *unfinishedSnapshot) shareAll(ctx context.Context) error {
+	for _, k := range s.clones {
+		if err := k.finish(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finishSnapshot finishes s, unless it is deleted first. It may run on several goroutines.
+func (c *Coordinator) finishSnapshot(ctx context.Context, s *unfinishedSnapshot) error {
+	if err := c.term.awaitBarrier(ctx); err != nil {
+		return err
+	}
+	if err := s.shareAll(ctx); err != nil {
+		return err
+	}
+	c.namesMu.Lock()
+	defer c.namesMu.Unlock()
+	return c.publishSnapshot(s)
+}
+
+// publishSnapshot ends a snapshot whose clones are finished. The caller holds namesMu.
+func (c *Coordinator) publishSnapshot(s *unfinishedSnapshot) error {
+	if c.unfinished.named(s.name) != s {
+		return nil
+	}
+	c.fs.CrashPoint("shared")
+	if err := c.snapshots.Publish(s.name); err != nil {
+		return err
+	}
+	c.unfinished.remove(s)
+	s.close()
+	c.opts.Log.Debug("snapshot finished", "name", s.name)
+	return nil
+}
+
+func (c *Coordinator) finishInBackground(s *unfinishedSnapshot) {
+	c.term.background.Go(func() { c.keepFinishing(s, c.opts.finishDelay) })
+}
+
+// keepFinishing tries to finish s, after delay, until that is done or the term ends.
+func (c *Coordinator) keepFinishing(s *unfinishedSnapshot, delay time.Duration) {
+	for ctx := c.term.ctx; clock.Sleep(ctx, delay) == nil; delay = stallRetry {
+		err := c.finishSnapshot(ctx, s)
+		if err == nil || ctx.Err() != nil || c.down.Load() {
+			return
+		}
+		if c.opts.Failed != nil && c.isFatal(err) {
+			c.fail(err)
+			return
+		}
+		if !c.unfinished.setStalled(s, explainOf("snapshot "+s.name, "finish", err)) {
+			c.opts.Log.Warn("snapshot not finished; trying again", "name", s.name, "err", err)
+		}
+	}
+}
+
+// AwaitSnapshots finishes the snapshots that are unfinished now. It fails if one is stalled.
+func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
+	if err := c.term.enter(); err != nil {
+		return err
+	}
+	defer c.exit(&err)
+	for _, s := range c.unfinished.all() {
+		if err := c.finishSnapshot(ctx, s); err != nil {
+			return explainOf("snapshot "+s.name, "finish", err)
+		}
+	}
+	return nil
+}
+
+// completeFile finishes one image of a snapshot, which is open as f. The caller holds no lock.
+func (c *Coordinator) completeFile(ctx context.Context, f *os.File, id protocol.ImageID) error {
+	if k := c.clones.into(id); k != nil {
+		if err := c.term.awaitBarrier(ctx); err != nil {
+			return err
+		}
+		if err := k.finish(ctx); err != nil {
+			return fmt.Errorf("finish the snapshot: %w", err)
+		}
+	}
+	return checkComplete(f)
+}
+
+// checkComplete refuses an image of a snapshot that lacks blocks although nothing fills it.
+func checkComplete(f *os.File) error {
+	complete, err := catalog.IsComplete(f)
+	if err == nil && !complete {
+		return fmt.Errorf("the snapshot %w any more: it was given up before it was finished", ErrNotFound)
+	}
+	return err
+}
+
+// removeSnapshot deletes the image p of a snapshot, or all of it. A clone is stopped only once its
+// target is gone, since a successor would finish it. The caller holds namesMu.
+func (c *Coordinator) removeSnapshot(m protocol.Meta, name, p string) error {
+	err := c.snapshots.Remove(m, name, p)
+	s := c.unfinished.named(name)
+	if s == nil {
+		return err
+	}
+	rest, listErr := c.snapshots.List(name, false)
+	gone := errors.Is(listErr, os.ErrNotExist)
+	if listErr != nil && !gone {
+		return errors.Join(err, listErr)
+	}
+	for _, k := range s.clones {
+		if !slices.ContainsFunc(rest, func(kept protocol.Snapshot) bool { return kept.ID == k.into }) {
+			c.abandonClone(k)
+		}
+	}
+	if gone {
+		c.unfinished.remove(s)
+	}
+	return err
+}
+
+// abandonClone stops a clone whose target no snapshot has. Its image gets its blocks back for writing.
+func (c *Coordinator) abandonClone(k *liveClone) {
+	k.close()
+	_ = c.snapshots.ReleaseSource(k.into) // else the next mount does
+	c.unshare.recheckFile(k.from)
+}

@@ -1,0 +1,101 @@
+package coordinator
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/protocol"
+)
+
+// errUnfinishable means that what a snapshot lacks can no longer be taken from its images.
+var errUnfinishable = errors.New("it cannot be finished")
+
+// inheritSnapshots takes over the snapshots that earlier terms left unfinished. It runs before any
+// image is opened, and reads no extents. After an error no image may be changed.
+func (c *Coordinator) inheritSnapshots() error {
+	names, err := c.snapshots.UnfinishedNames()
+	if err != nil {
+		return fmt.Errorf("list unfinished snapshots: %w", err)
+	}
+	var targets []protocol.ImageID
+	for _, name := range names {
+		s := &unfinishedSnapshot{name: name}
+		err := c.inheritSnapshot(s)
+		if err == nil {
+			c.unfinished.add(s)
+			for _, k := range s.clones {
+				targets = append(targets, k.into)
+			}
+			continue
+		}
+		s.close()
+		if errors.Is(err, errUnfinishable) || errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
+			c.opts.Log.Error("unfinished snapshot discarded", "name", name, "err", err)
+			err = c.snapshots.Discard(protocol.NewKey(), name)
+		}
+		if err != nil {
+			return explainOf("unfinished snapshot "+name, "take over", err)
+		}
+	}
+	if err := c.snapshots.ReleaseOtherSources(targets); err != nil {
+		c.opts.Log.Warn("sources of snapshots not released", "device", c.dev.Path, "err", err)
+	}
+	for _, s := range c.unfinished.all() {
+		c.finishInBackground(s)
+	}
+	return nil
+}
+
+func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
+	images, err := c.snapshots.List(s.name, false)
+	if err != nil {
+		return err
+	}
+	for _, image := range images {
+		k, err := c.inheritClone(image)
+		if k != nil {
+			s.clones = append(s.clones, k)
+		}
+		if err != nil {
+			return fmt.Errorf("image %s: %w", image.Path, err)
+		}
+	}
+	return nil
+}
+
+// inheritClone resumes the clone into one image of a snapshot. It returns nil if that needs none.
+func (c *Coordinator) inheritClone(image protocol.Snapshot) (*liveClone, error) {
+	target, _, err := c.snapshots.OpenUnfinished(image.Name, image.Path)
+	if err != nil {
+		return nil, err
+	}
+	complete, err := catalog.IsComplete(target)
+	if err != nil {
+		return nil, errors.Join(err, target.Close())
+	}
+	source, err := c.snapshots.OpenSource(image.ID)
+	switch missing := errors.Is(err, os.ErrNotExist); {
+	case missing && complete:
+		return nil, target.Close()
+	case missing:
+		return nil, errors.Join(fmt.Errorf("%w: it had failed, or its image is lost", errUnfinishable), target.Close())
+	case err != nil:
+		return nil, errors.Join(err, target.Close())
+	}
+	k, err := c.newClone(source, target)
+	k.pledge = &clonePledge{binding: true, inherited: true, marked: true, complete: complete}
+	if err == nil && !complete {
+		err = k.cover(image.Size)
+		if c.opts.TakeOver {
+			err = fmt.Errorf("%w: the image may have been changed outside this cluster", errUnfinishable)
+		}
+	}
+	if err == nil {
+		c.clones.add(k)
+	}
+	return k, err
+}
