@@ -57,7 +57,7 @@ func (w *worker) checkPoints(images []*image, c copyWindows) error {
 	known, added := w.points, false
 	w.points = nil
 	for _, p := range listed {
-		s, err := w.readPoint(p, images)
+		s, err := w.readPoint(w.backups, p, images)
 		if err != nil {
 			return err
 		}
@@ -80,14 +80,14 @@ func (w *worker) checkPoints(images []*image, c copyWindows) error {
 }
 
 // readPoint reads a restore point without Lunar.
-func (w *worker) readPoint(p api.BackupPoint, images []*image) (*snapshot, error) {
+func (w *worker) readPoint(folder string, p api.BackupPoint, images []*image) (*snapshot, error) {
 	s, raw := &snapshot{name: p.Name, images: images}, w.lab.Path("point.raw")
 	for _, im := range images {
 		i := slices.IndexFunc(p.Images, func(f api.BackupFile) bool { return f.Image == fullName(im.name) })
 		if i < 0 {
 			return nil, fmt.Errorf("restore point %s lacks %s", p.Name, im.name)
 		}
-		file := filepath.Join(w.backups, p.Images[i].File)
+		file := filepath.Join(folder, p.Images[i].File)
 		if _, err := lab.Run(w.ctx, "qemu-img", "convert", "-f", "qcow2", "-O", "raw", file, raw); err != nil {
 			return nil, err
 		}
@@ -157,7 +157,7 @@ func (w *worker) checkCopiesLeft(images []*image, first int) error {
 		if len(p.Images) != len(images)-first {
 			return fmt.Errorf("restore point %s has %+v after %d deletions", known.name, p.Images, first)
 		}
-		s, err := w.readPoint(p, images[first:])
+		s, err := w.readPoint(w.backups, p, images[first:])
 		for k := first; k < len(images) && err == nil; k++ {
 			err = known.check(k, s.data[k-first])
 		}

@@ -20,4 +20,7 @@
 // worker.change, and compares them through worker.read or, for a copy of images, copyWindows. It returns
 // errSkipped if it found nothing to work on, and a setback if the cluster declined for a reason that
 // a fault explains. Any other error fails the test, as does a row that never succeeds.
+//
+// An operation that takes the whole volume away has the role administrator, and a time in worker.administer.
+// It runs alone between two faults, and only with LUNAR_MINUTES.
 package model

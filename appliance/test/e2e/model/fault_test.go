@@ -84,8 +84,8 @@ const (
 )
 
 // injectFaults injects one fault after the other, shuffled in each round. Every run opens with the
-// same two, and calls startWorkers during the first.
-func (w *worker) injectFaults(until time.Time, startWorkers func()) error {
+// same two, and calls startWorkers during the first. It calls between after each later one.
+func (w *worker) injectFaults(until time.Time, startWorkers func(), between func() error) error {
 	round, err := chosenFaults()
 	if err != nil {
 		return err
@@ -99,7 +99,7 @@ func (w *worker) injectFaults(until time.Time, startWorkers func()) error {
 	for err == nil && time.Now().Before(until) {
 		for _, f := range shuffled(w.random, round) {
 			if err == nil && time.Now().Add(f.least).Before(until) {
-				err = w.inject(f, w.oneIn(2) && !f.spares)
+				err = inTurn(func() error { return w.inject(f, w.oneIn(2) && !f.spares) }, between)
 			}
 		}
 		err = cmp.Or(err, w.pass(retryPause))

@@ -43,7 +43,7 @@ func TestModel(t *testing.T) {
 		t.Fatalf("LUNAR_SEED=%d, after %v: %v", seed, r.failedAfter.Round(time.Millisecond), err)
 	}
 	for _, o := range operations {
-		if r.tally.successes(o.name) == 0 {
+		if r.tally.successes(o.name) == 0 && takesPart(o.role) {
 			t.Errorf("LUNAR_SEED=%d: %s has never succeeded", seed, o.name)
 		}
 	}
@@ -78,6 +78,7 @@ type modelRun struct {
 	failOnce    sync.Once
 	failedAfter time.Duration
 
+	turns     sync.RWMutex // an operation of the administrator excludes all others
 	model     *model
 	chain     [2]*image
 	originals []*image
@@ -142,10 +143,14 @@ func (w *worker) workUnderFaults(duration time.Duration) error {
 	})
 	w.logf("the cluster serves")
 	w.began = time.Now()
-	if err := w.injectFaults(w.began.Add(duration), start); err != nil {
+	administer := func() error { return w.administer(duration) }
+	if err := w.injectFaults(w.began.Add(duration), start, administer); err != nil {
 		w.fail(err)
 	}
 	w.catchUp()
+	if w.ctx.Err() == nil {
+		_ = administer() // the cause of ctx tells
+	}
 	close(stop)
 	working.Wait()
 	w.logf("the workers have stopped")

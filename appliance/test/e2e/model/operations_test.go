@@ -19,6 +19,9 @@ var (
 	chainer  = &role{count: 1}
 	operator = &role{count: 2, pause: 700 * time.Millisecond}
 
+	// administrator has no worker of its own. The one that injects the faults does its operations, alone.
+	administrator = &role{}
+
 	roles = []*role{database, guest, chainer, operator}
 )
 
@@ -66,6 +69,13 @@ var operations = []operation{
 	{"restore in place", operator, 1, (*worker).restoreInPlace},
 	{"delete backups", operator, 1, (*worker).deleteCopies},
 	{"fill the volume", operator, 1, (*worker).fillVolume},
+
+	{ejectName, administrator, 1, alone((*worker).ejectAndAdd)},
+	{replaceName, administrator, 1, alone((*worker).replaceAndRestore)},
+}
+
+func operationNamed(name string) operation {
+	return operations[slices.IndexFunc(operations, func(o operation) bool { return o.name == name })]
 }
 
 // work does the operations of a role, shuffled in each round, until stop is closed.
@@ -92,6 +102,13 @@ func (w *worker) work(as *role, stop <-chan struct{}) {
 }
 
 func (w *worker) perform(o operation) {
+	turn := w.turns.RLocker()
+	if o.role == administrator {
+		turn = &w.turns
+		w.logf("%s", o.name)
+	}
+	turn.Lock()
+	defer turn.Unlock()
 	err := o.do(w)
 	w.tally.count(o.name, err)
 	if !tolerable(err) {
@@ -100,12 +117,12 @@ func (w *worker) perform(o operation) {
 }
 
 // catchUp repeats the operations that have not succeeded yet: a short run ends before a round does.
-// The chain has only one writer.
+// The chain has only one writer, and the administrator has times of its own.
 func (w *worker) catchUp() {
 	const tries = 300
 	for range tries {
 		for _, o := range operations {
-			if w.tally.successes(o.name) == 0 && w.ctx.Err() == nil && o.role != chainer {
+			if w.tally.successes(o.name) == 0 && w.ctx.Err() == nil && o.role != chainer && o.role != administrator {
 				w.perform(o)
 				w.sleep(retryPause)
 			}

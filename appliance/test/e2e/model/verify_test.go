@@ -25,13 +25,12 @@ func (w *worker) verifyThroughAllNodes() error {
 
 // verifyByPlainKernel ejects the volume, and checks its file system and files without Lunar.
 func (r *modelRun) verifyByPlainKernel() error {
-	err := inTurn(
-		func() error { return r.cluster.Eject(r.ctx) },
-		r.checkDaemons,
-		r.cluster.Stop,
-		r.cluster.Device.DropCache,
-		func() error { return r.cluster.CheckFileSystem(r.ctx) })
-	if err != nil {
+	return inTurn(func() error { return r.cluster.Eject(r.ctx) }, r.checkDaemons, r.cluster.Stop, r.checkDisk)
+}
+
+// checkDisk checks the file system and the files of the ejected volume.
+func (r *modelRun) checkDisk() error {
+	if err := r.cluster.CheckFileSystem(r.ctx); err != nil {
 		return err
 	}
 	mount, err := r.lab.Mount(r.cluster.Device.Path, "after", "xfs", unix.MS_RDONLY)

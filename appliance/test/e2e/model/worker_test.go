@@ -55,18 +55,19 @@ type setback string
 func (s setback) Error() string { return string(s) }
 
 const (
-	errNoLogin    setback = "no login"
-	errPathLost   setback = "path lost"
-	errBusy       setback = "BUSY"
-	errNoSpace    setback = "SPACE ALLOCATION FAILED"
-	errAborted    setback = "aborted"
-	errTooLate    setback = "answered before the abort"
-	errFileAccess setback = "no access to the file"
+	errNoLogin     setback = "no login"
+	errPathLost    setback = "path lost"
+	errBusy        setback = "BUSY"
+	errNoSpace     setback = "SPACE ALLOCATION FAILED"
+	errUnavailable setback = "port unavailable"
+	errAborted     setback = "aborted"
+	errTooLate     setback = "answered before the abort"
+	errFileAccess  setback = "no access to the file"
 )
 
 // senseSetbacks has the sense data that a host may get. An I/O error is not among them.
 var senseSetbacks = map[uint32]setback{
-	0x02040C: "port unavailable",
+	0x02040C: errUnavailable,
 	0x020412: "unit offline",
 	0x044400: "outcome unknown",
 	0x052100: "beyond the end", // the node has yet to learn of a resize
