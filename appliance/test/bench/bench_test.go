@@ -140,6 +140,8 @@ func TestFloorTakes(t *testing.T) {
 		{"floor-ring", 1, 8, true},
 		{"floor-ring", 2, 1, false},
 		{"floor-ring", 1, 65, false},
+		{"floor-deep", 32, 8, true},
+		{"floor-deep", 32, 9, false},
 		{"floor-pread", 1, 1, true},
 		{"floor-pread", 1, 8, false},
 		{"floor-null", 1, 8, false},

@@ -56,7 +56,8 @@ func parse(args []string) (benchOptions, error) {
 	flags.StringVar(&o.dir, "dir", os.TempDir(), "`folder` for the disks, 3 GiB each")
 	flags.StringVar(&o.firstDir, "first-dir", "/dev/shm", "`folder` for the disks of first writes, 2.5 GiB each")
 	flags.StringVar(&targets, "targets", "lunard,tgtd-aio,tgtd-rdwr,gotgt",
-		"comma-separated `names`; lunard=FOLDER is another build of lunard; floor-pread, floor-ring and floor-null bound what any target can do at depth 1 (pread, null: one connection)")
+		"comma-separated `names`; lunard=FOLDER is another build of lunard; floor-pread, floor-ring and floor-null "+
+			"bound what any target can do at depth 1 (pread, null: one connection), floor-deep with queues of 4 KiB")
 	flags.StringVar(&o.spdk, "spdk", "", "SPDK's iscsi_tgt, a `program`: one more target")
 	flags.StringVar(&connections, "connections", "1,8", "comma-separated `numbers`")
 	flags.StringVar(&only, "loads", "", "`expression` that the names of the loads match, such as \"4k .* QD1 \"; "+

@@ -29,8 +29,8 @@ const (
 	startLimit  = 15 * time.Second
 )
 
-// startFloor starts floor/floor.c, a minimal target that serves one command per connection at a
-// time. Like lunard's direct I/O, it uses a loop device without going through a file system.
+// startFloor starts floor/floor.c, a minimal target. Like lunard's direct I/O, it uses a loop device
+// without going through a file system.
 func (f *targetSet) startFloor(ctx context.Context, name, mode string) (*lab.Export, string, error) {
 	device, err := f.lab.Loop(name+".disk", imageSize)
 	if err != nil {
@@ -84,13 +84,16 @@ func awaitReady(p *lab.Process, ready func() error) error {
 // have such limits.
 func checkSupported(target string, l Workload) error {
 	mode, ok := strings.CutPrefix(target, floorPrefix)
-	maxCount := 1
-	if mode == "ring" {
+	maxDepth, maxCount := 1, 1
+	switch mode {
+	case "ring":
 		maxCount = 64
+	case "deep":
+		maxDepth, maxCount = 64, 8
 	}
-	if ok && (l.Depth > 1 || l.Connections > maxCount) {
-		return fmt.Errorf("%s takes depth 1 and at most %d connections, not %s: give -loads 'QD1 ' -connections %d",
-			target, maxCount, l, maxCount)
+	if ok && (l.Depth > maxDepth || l.Connections > maxCount) {
+		return fmt.Errorf("%s takes at most depth %d and %d connections, not %s: choose by -loads and -connections",
+			target, maxDepth, maxCount, l)
 	}
 	return nil
 }

@@ -105,7 +105,7 @@ func (f *targetSet) startPeer(ctx context.Context, name, path string) (*lab.Expo
 	case spdk:
 		return startSPDK(ctx, f.lab, f.spdk, path)
 	}
-	return nil, errors.New("unknown target: use lunard, tgtd-aio, tgtd-rdwr, gotgt, floor-pread, floor-ring, floor-null")
+	return nil, errors.New("unknown target: -help lists them")
 }
 
 // startLunard starts the build in the folder bin, in a lab of its own: there may be several.

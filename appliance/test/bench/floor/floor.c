@@ -1,12 +1,16 @@
 /*
  * floor: the least that an iSCSI target can do for a command, as a lower bound of its CPU time.
  *
- *   floor pread|ring|null FILE PORT
+ *   floor pread|ring|null|deep FILE PORT
  *
- * One thread serves one command at a time per connection. "pread" serves one connection with three
+ * One thread serves all connections. "pread" serves one, a command at a time, with three
  * system calls per command: recv, pread or pwrite, and send. "ring" serves up to 64: like lunard it
  * receives and does disk I/O through one io_uring and replies by send, with one io_uring_enter per
  * batch and an earlier one for a lone disk I/O. "null" is "pread" without the disk.
+ *
+ * "deep" is "ring" with 64 commands at a time on each of up to 8 connections. One recv takes all
+ * that have arrived, and one sendmsg answers those of a batch. It copies the data of writes, so it
+ * is a bound for small blocks only.
  *
  * It has no checks, time limits or task management, and any error ends it, so never use it for real
  * data. It implements just enough for appliance/test/bench/client to log in.
@@ -19,6 +23,7 @@
 #include <linux/io_uring.h>
 #include <netinet/tcp.h>
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -38,9 +43,13 @@ enum {
 	PAGE = 4096,
 	MOST = 256 << 10, /* of data per command */
 	CONNECTIONS = 64,
-	ENTRIES = 256,
-	DISK = 0x100, /* in user_data, beside the number of the connection */
-	ACCEPT = 0x200,
+	WINDOW = 64,
+	STREAMS = 8,
+	SLOTS = STREAMS * WINDOW,
+	ENTRIES = 1024,
+	DISK = SLOTS, /* in user_data, beside the number of the slot or stream */
+	ACCEPT = 2 * SLOTS,
+	STREAM = 4 * SLOTS,
 
 	OP_NOP = 0x00,
 	OP_COMMAND = 0x01,
@@ -58,19 +67,32 @@ static const char keys[] = "HeaderDigest=None\0DataDigest=None\0InitialR2T=Yes\0
 			   "MaxRecvDataSegmentLength=262144\0MaxBurstLength=262144\0FirstBurstLength=262144\0"
 			   "MaxOutstandingR2T=1\0MaxConnections=1\0ErrorRecoveryLevel=0\0TargetPortalGroupTag=1";
 
+/* A connection of "deep". Each of its commands has a struct connection, as a slot. */
+struct stream {
+	int sock;
+	uint32_t stat_sn, expected, answered;
+	size_t have, free_count, out_count;
+	struct connection *free[WINDOW];
+	struct iovec out[WINDOW];
+	uint8_t in[2 * MOST];
+};
+
 struct connection {
+	struct stream *stream; /* of a slot */
 	int sock;
 	uint32_t stat_sn;
 	size_t have;
 	uint8_t *page; /* the header lies before it, so that data received with it is aligned */
 };
 
-enum mode { PREAD, RING, NONE };
+enum mode { PREAD, RING, NONE, DEEP };
 
 static enum mode mode;
 static int file;
 static off_t size;
-static struct connection connections[CONNECTIONS];
+static struct connection connections[SLOTS];
+static size_t used; /* of connections */
+static struct stream streams[STREAMS];
 
 static _Noreturn void die(const char *what)
 {
@@ -97,25 +119,27 @@ static uint32_t data_length(const uint8_t *h) { return get32(h + 4) & 0xffffff; 
 
 static uint8_t *header(const struct connection *c) { return c->page - HEADER; }
 
-/* whole reports whether a complete PDU has arrived. The client never pipelines PDUs. */
-static bool whole(const struct connection *c)
-{
-	return c->have >= HEADER && c->have >= HEADER + ((data_length(header(c)) + 3) & ~3u);
-}
+static size_t pdu_length(const uint8_t *h) { return HEADER + ((data_length(h) + 3) & ~3u); }
+
+/* whole reports whether a complete PDU begins at h. Only "deep" expects another one behind it. */
+static bool whole(const uint8_t *h, size_t have) { return have >= HEADER && have >= pdu_length(h); }
 
 static void transmit(struct connection *c, uint32_t length)
 {
 	size_t n = HEADER + ((length + 3) & ~3u);
-	if (send(c->sock, header(c), n, MSG_NOSIGNAL) != (ssize_t)n)
+	if (c->stream != NULL)
+		c->stream->out[c->stream->out_count++] = (struct iovec){header(c), n};
+	else if (send(c->sock, header(c), n, MSG_NOSIGNAL) != (ssize_t)n)
 		die("send");
 	c->have = 0;
 }
 
 static void sequence(struct connection *c, uint8_t *h, uint32_t expected)
 {
-	put32(h + 24, c->stat_sn++);
-	put32(h + 28, expected);
-	put32(h + 32, expected + 63);
+	struct stream *s = c->stream;
+	put32(h + 24, s != NULL ? s->stat_sn++ : c->stat_sn++);
+	put32(h + 28, s != NULL ? s->expected : expected);
+	put32(h + 32, (s != NULL ? s->answered : expected) + WINDOW - 1);
 	memset(h + 36, 0, 12);
 }
 
@@ -123,6 +147,8 @@ static void answer(struct connection *c, uint8_t opcode, uint8_t flags, uint32_t
 {
 	uint8_t *h = header(c);
 	uint32_t expected = get32(h + 24) + !(h[0] & 0x40);
+	if (c->stream != NULL)
+		c->stream->answered += !(h[0] & 0x40);
 	memset(h, 0, 16);
 	h[0] = TO_INITIATOR | opcode;
 	h[1] = flags;
@@ -141,6 +167,8 @@ static void login(struct connection *c)
 		memset(c->page + length, 0, 4);
 		memcpy(c->page, keys, length);
 	}
+	if (c->stream != NULL)
+		c->stream->expected = c->stream->answered = get32(h + 24);
 	h[0] = TO_INITIATOR | OP_LOGIN;
 	h[2] = h[3] = 0;
 	put32(h + 4, length);
@@ -185,7 +213,7 @@ static void move(struct connection *c)
 {
 	if (length(c) > MOST)
 		die("a command of more than 256 KiB");
-	if (mode == RING)
+	if (mode == RING || mode == DEEP)
 		submit_disk(c);
 	else if (mode == NONE)
 		moved(c, (ssize_t)length(c));
@@ -248,7 +276,7 @@ static void serve(struct connection *c)
 	ssize_t n;
 	while ((n = recv(c->sock, header(c) + c->have, HEADER + MOST - c->have, 0)) > 0) {
 		c->have += (size_t)n;
-		if (whole(c))
+		if (whole(header(c), c->have))
 			handle(c);
 	}
 	close(c->sock);
@@ -266,7 +294,7 @@ static void open_ring(void)
 {
 	struct io_uring_params p = {.flags = IORING_SETUP_SINGLE_ISSUER | IORING_SETUP_DEFER_TASKRUN | IORING_SETUP_NO_SQARRAY};
 	const int prot = PROT_READ | PROT_WRITE, flags = MAP_SHARED | MAP_POPULATE;
-	struct iovec all[CONNECTIONS];
+	struct iovec all[SLOTS];
 	ring.fd = (int)syscall(SYS_io_uring_setup, ENTRIES, &p);
 	if (ring.fd < 0)
 		die("io_uring_setup");
@@ -281,9 +309,9 @@ static void open_ring(void)
 	ring.cqes = (struct io_uring_cqe *)(m + p.cq_off.cqes);
 	ring.sq_mask = p.sq_entries - 1;
 	ring.cq_mask = p.cq_entries - 1;
-	for (int i = 0; i < CONNECTIONS; i++)
+	for (size_t i = 0; i < used; i++)
 		all[i] = (struct iovec){connections[i].page, MOST};
-	if (syscall(SYS_io_uring_register, ring.fd, IORING_REGISTER_BUFFERS, all, CONNECTIONS) != 0 ||
+	if (syscall(SYS_io_uring_register, ring.fd, IORING_REGISTER_BUFFERS, all, used) != 0 ||
 	    syscall(SYS_io_uring_register, ring.fd, IORING_REGISTER_FILES, &file, 1) != 0)
 		die("io_uring_register");
 }
@@ -343,22 +371,83 @@ static void received(struct connection *c, int n)
 		return;
 	}
 	c->have += (size_t)n;
-	bool waits = whole(c) && (header(c)[0] & 0x3f) == OP_COMMAND && (cdb(c)[0] == READ_16 || writes(c));
-	if (whole(c))
+	bool ready = whole(header(c), c->have);
+	bool waits = ready && (header(c)[0] & 0x3f) == OP_COMMAND && (cdb(c)[0] == READ_16 || writes(c));
+	if (ready)
 		handle(c);
 	if (!waits)
 		submit_recv(c);
 }
 
+static void submit_stream(struct stream *s)
+{
+	build(IORING_OP_RECV, s->sock, s->in + s->have, sizeof(s->in) - s->have, (uint64_t)(s - streams) | STREAM);
+}
+
+static void stream_accepted(int listener, int sock)
+{
+	struct stream *s = streams;
+	while (s->sock != 0)
+		if (++s == streams + STREAMS)
+			die("too many connections");
+	if (sock < 0)
+		die("accept");
+	memset(s, 0, offsetof(struct stream, in));
+	s->sock = sock;
+	for (; s->free_count < WINDOW; s->free_count++) {
+		s->free[s->free_count] = &connections[(size_t)(s - streams) * WINDOW + s->free_count];
+		s->free[s->free_count]->stream = s;
+	}
+	adopt(s->free[0], sock);
+	submit_stream(s);
+	submit_accept(listener);
+}
+
+/* stream_received moves each complete PDU into a slot, and handles it there. */
+static void stream_received(struct stream *s, int n)
+{
+	if (n <= 0) {
+		close(s->sock);
+		s->sock = 0;
+		return;
+	}
+	const uint8_t *h = s->in;
+	for (s->have += (size_t)n; whole(h, s->have); s->have -= pdu_length(h), h += pdu_length(h)) {
+		if (s->free_count == 0 || data_length(h) > MOST)
+			die("more than was negotiated");
+		struct connection *c = s->free[--s->free_count];
+		memcpy(header(c), h, pdu_length(h));
+		s->expected += !(h[0] & 0x40);
+		handle(c);
+	}
+	memmove(s->in, h, s->have);
+	submit_stream(s);
+}
+
+/* flush sends a stream's answers and frees their slots. */
+static void flush(struct stream *s)
+{
+	struct msghdr m = {.msg_iov = s->out, .msg_iovlen = s->out_count};
+	if (s->out_count > 0 && sendmsg(s->sock, &m, MSG_NOSIGNAL) < 0) /* waits until all is sent */
+		die("sendmsg");
+	for (; s->out_count > 0; s->out_count--) {
+		ptrdiff_t at = (uint8_t *)s->out[s->out_count - 1].iov_base - header(connections);
+		s->free[s->free_count++] = &connections[at / (PAGE + MOST)];
+	}
+}
+
 static void complete(int listener, const struct io_uring_cqe *e)
 {
-	struct connection *c = &connections[e->user_data & (CONNECTIONS - 1)];
+	struct connection *c = &connections[e->user_data & (SLOTS - 1)];
 	if (e->user_data & ACCEPT) {
-		accepted(listener, e->res);
+		(mode == DEEP ? stream_accepted : accepted)(listener, e->res);
+	} else if (e->user_data & STREAM) {
+		stream_received(&streams[e->user_data & (STREAMS - 1)], e->res);
 	} else if (e->user_data & DISK) {
 		ring.under_way--;
 		moved(c, e->res);
-		submit_recv(c);
+		if (mode != DEEP)
+			submit_recv(c);
 	} else {
 		received(c, e->res);
 	}
@@ -385,16 +474,19 @@ static void turn(int listener)
 		for (; head != __atomic_load_n(ring.cq_tail, __ATOMIC_ACQUIRE); head++)
 			complete(listener, &ring.cqes[head & ring.cq_mask]);
 		__atomic_store_n(ring.cq_head, head, __ATOMIC_RELEASE);
+		for (int i = 0; mode == DEEP && i < STREAMS; i++)
+			flush(&streams[i]);
 	}
 }
 
 static void make_room(void)
 {
 	const size_t each = PAGE + MOST;
-	uint8_t *all = mmap(NULL, each * CONNECTIONS, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
+	used = mode == DEEP ? SLOTS : CONNECTIONS;
+	uint8_t *all = mmap(NULL, each * used, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
 	if (all == MAP_FAILED)
 		die("mmap");
-	for (size_t i = 0; i < CONNECTIONS; i++)
+	for (size_t i = 0; i < used; i++)
 		connections[i].page = all + i * each + PAGE;
 }
 
@@ -417,6 +509,8 @@ static enum mode parse(const char *name)
 		return RING;
 	if (strcmp(name, "null") == 0)
 		return NONE;
+	if (strcmp(name, "deep") == 0)
+		return DEEP;
 	errno = EINVAL;
 	die(name);
 }
@@ -424,7 +518,7 @@ static enum mode parse(const char *name)
 int main(int argc, char **argv)
 {
 	if (argc != 4) {
-		fprintf(stderr, "usage: floor pread|ring|null FILE PORT\n");
+		fprintf(stderr, "usage: floor pread|ring|null|deep FILE PORT\n");
 		return 2;
 	}
 	mode = parse(argv[1]);
@@ -434,7 +528,7 @@ int main(int argc, char **argv)
 	size = lseek(file, 0, SEEK_END);
 	make_room();
 	int listener = listen_on(atoi(argv[3]));
-	if (mode == RING)
+	if (mode == RING || mode == DEEP)
 		turn(listener);
 	for (int sock; (sock = accept(listener, NULL, NULL)) >= 0;) {
 		adopt(connections, sock);
