@@ -109,7 +109,8 @@ func (f *fioImage) write(ctx context.Context, load Workload, seconds float64) (S
 }
 
 // run is what a target does to the file under load, without the network: one thread keeps the
-// commands of all connections under way, with registered buffers and in batches.
+// commands of all connections under way, with registered buffers and in batches. The file is not
+// registered: the kernel would release it only some time after fio's end, and keep the mount busy.
 func (f *fioImage) run(ctx context.Context, load Workload, seconds float64) (Sample, error) {
 	pattern, depth := load.verb(), load.Depth*load.Connections
 	if load.Random {
@@ -117,7 +118,7 @@ func (f *fioImage) run(ctx context.Context, load Workload, seconds float64) (Sam
 	}
 	return f.fio(ctx, "--rw="+pattern, fmt.Sprint("--bs=", load.Block), fmt.Sprint("--iodepth=", depth),
 		fmt.Sprint("--iodepth_batch_submit=", depth), fmt.Sprint("--iodepth_batch_complete_max=", depth),
-		"--fixedbufs", "--registerfiles", "--norandommap", "--time_based",
+		"--fixedbufs", "--norandommap", "--time_based",
 		fmt.Sprintf("--ramp_time=%dms", warmUp.Milliseconds()), fmt.Sprintf("--runtime=%.0fms", seconds*1000))
 }
 
