@@ -115,7 +115,8 @@ func TestFullThinImageIsRestoredThin(t *testing.T) {
 	b, _ := newBackupNode(t)
 	ctx, to := t.Context(), t.TempDir()
 	for _, kind := range []string{"thin", "thick"} {
-		_, err := b.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/" + kind, Size: size, Thick: kind == "thick"})
+		order := api.CreateImage{Image: "Volume1/" + kind, Size: size, Thick: kind == "thick"}
+		_, err := b.client.CreateImage(ctx, order)
 		must(t, err)
 	}
 	fill := func() { // with zeroes, which a thin restore leaves out
@@ -146,7 +147,8 @@ func TestFullThinImageIsRestoredThin(t *testing.T) {
 
 	fill()
 	for _, image := range []string{"Volume1/thin", "Volume1/thick"} {
-		_, err = b.client.RestoreInPlace(ctx, api.RestoreInPlace{RestoreBackup: api.RestoreBackup{Image: image, From: to}})
+		order := api.RestoreBackup{Image: image, From: to}
+		_, err = b.client.RestoreInPlace(ctx, api.RestoreInPlace{RestoreBackup: order})
 		must(t, err)
 	}
 	wantFull("after a restore in place", false)

@@ -40,7 +40,8 @@ func TestUnreadFileFailsRun(t *testing.T) {
 	for hour := range 2 {
 		p, im := &archive.Point{Taken: time.Unix(int64(hour)*3600, 0)}, archive.Image{Path: "a", Size: 4096}
 		must(w.Begin(ctx, p))
-		must(w.Add(ctx, p, archive.Source{Image: im, Base: w.Bases().Find(im, func(*archive.Image) bool { return true })}))
+		base := w.Bases().Find(im, func(*archive.Image) bool { return true })
+		must(w.Add(ctx, p, archive.Source{Image: im, Base: base}))
 		must(w.Commit(ctx, p, p.Taken))
 	}
 	_, err = w.Prune(ctx, "", retention.Policy{Last: 1}, time.UTC)

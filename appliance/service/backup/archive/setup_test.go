@@ -171,7 +171,8 @@ func (m *modelImage) source(w *Writer, content []byte) Source {
 		m.read.Add(int64(copy(p, content[off:])))
 		return nil
 	}
-	if base := w.Bases().Find(s.Image, func(*Image) bool { return true }); base != nil && w.CheckBase(base, s.Size) == nil {
+	base := w.Bases().Find(s.Image, func(*Image) bool { return true })
+	if base != nil && w.CheckBase(base, s.Size) == nil {
 		s.Base, s.Changed = base, differences(content, m.points[pointOf(destination.Entry{Name: base.File})])
 	}
 	return s
