@@ -82,7 +82,8 @@ func (c *Controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest)
 // the driver's folder, so that they can be imported.
 func (c *Controller) ListSnapshots(ctx context.Context, r *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
 	id, source := r.GetSnapshotId(), r.GetSourceVolumeId()
-	all, err := collect(ctx, c, poolOf(cmp.Or(id, source)), (*api.Client).Snapshots)
+	image, _, _ := strings.Cut(cmp.Or(id, source), "@")
+	all, err := collect(ctx, c, poolOf(image), snapshotLister(image))
 	if err != nil {
 		return nil, err
 	}
@@ -99,4 +100,23 @@ func (c *Controller) ListSnapshots(ctx context.Context, r *csi.ListSnapshotsRequ
 		out.Entries = append(out.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: described})
 	}
 	return out, err
+}
+
+// snapshotLister returns a function that lists at least the snapshots of an image, or with "" all of a
+// pool. The list of all reads every extent of every snapshot, so it is avoided.
+func snapshotLister(image string) func(*api.Client, context.Context, string) ([]api.Snapshot, error) {
+	if checkVolumeID(image) != nil {
+		return (*api.Client).Snapshots
+	}
+	return func(client *api.Client, ctx context.Context, pool string) (out []api.Snapshot, err error) {
+		if err := requireFeature(ctx, client, api.FeatureImageSnapshots); err != nil {
+			return client.Snapshots(ctx, pool)
+		}
+		all, err := client.ImageSnapshots(ctx, image)
+		for _, s := range all {
+			path := strings.TrimPrefix(image, pool+"/")
+			out = append(out, api.Snapshot{Volume: pool, Path: path, Name: s.Name, Size: s.Size, Taken: s.Taken})
+		}
+		return out, err
+	}
 }
