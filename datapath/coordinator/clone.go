@@ -212,6 +212,7 @@ func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) er
 		err = k.start()
 	}
 	if err == nil {
+		protocol.ReportLongWork(ctx)
 		err = c.withoutNames(func() error { return k.finish(c.term.ctx) })
 	}
 	if err != nil {

@@ -68,12 +68,13 @@ func (c *Coordinator) resizeClosed(f *os.File, st protocol.Stat, size int64, key
 // besideNamespace keeps an image open and runs fn without namesMu, which the caller holds.
 func (c *Coordinator) besideNamespace(ctx context.Context, im *image, fn func() error) error {
 	im.joining.Add(1)
-	c.namesMu.Unlock()
-	err := fn()
-	if im.holderCount() == 0 {
-		im.awaitChanges(ctx)
-	}
-	c.namesMu.Lock()
+	err := c.withoutNames(func() error {
+		err := fn()
+		if im.holderCount() == 0 {
+			im.awaitChanges(ctx)
+		}
+		return err
+	})
 	im.joining.Add(-1)
 	return errors.Join(err, c.closeIfUnused(ctx, im))
 }
@@ -95,6 +96,7 @@ func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force
 		if im.holderCount() > 0 {
 			return effectNone, errShrinkInUse
 		}
+		protocol.ReportLongWork(ctx)
 		if err := im.preserveForUnmap(im.tailRange(size)); err != nil {
 			return effectNone, err
 		}

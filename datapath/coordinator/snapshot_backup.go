@@ -24,7 +24,7 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 		if original := c.unfinished.named(from); original != nil {
 			return c.repeatAfter(func() error { return c.finishSnapshot(ctx, original) })
 		}
-		all, err := c.snapshots.List(from, false)
+		all, err := c.snapshots.List(from)
 		if err != nil {
 			return err
 		}
@@ -36,6 +36,7 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 		if err := s.take(ctx, paths, original); err != nil {
 			return err
 		}
+		protocol.ReportLongWork(ctx)
 		return s.conclude(c.withoutNames)
 	})
 }
@@ -84,5 +85,5 @@ func (c *Coordinator) snapshotLayout(ctx context.Context, s protocol.Snapshot) (
 	if err := c.completeFile(ctx, f, st.ID); err != nil {
 		return nil, explain(s.Path, "compare", err)
 	}
-	return comparableLayout(f, s.Path, st.Size)
+	return c.comparableLayout(ctx, f, s.Path, st.Size)
 }

@@ -37,6 +37,7 @@ func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string
 			return err
 		}
 		protocol.ReportInstant(ctx)
+		protocol.ReportLongWork(ctx)
 		return s.conclude(c.withoutNames)
 	})
 	if err != nil {

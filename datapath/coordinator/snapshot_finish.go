@@ -200,7 +200,7 @@ func (c *Coordinator) removeSnapshot(m protocol.Meta, name, p string) error {
 	if s == nil {
 		return err
 	}
-	rest, listErr := c.snapshots.List(name, false)
+	rest, listErr := c.snapshots.List(name)
 	gone := errors.Is(listErr, os.ErrNotExist)
 	if listErr != nil && !gone {
 		return errors.Join(err, listErr)

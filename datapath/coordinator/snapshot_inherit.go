@@ -51,7 +51,7 @@ func (c *Coordinator) inheritSnapshots() error {
 }
 
 func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
-	images, err := c.snapshots.List(s.name, false)
+	images, err := c.snapshots.List(s.name)
 	if err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// extentsPerCheck bounds the work of SnapshotSpace between two looks at its context and the term.
+// extentsPerCheck bounds the work of visitExtents between two looks at its context and the term.
 const extentsPerCheck = 4096
 
 // SnapshotSpace returns the bytes that deleting all the listed snapshots would free, and for each
@@ -60,6 +60,16 @@ func (c *Coordinator) addBlocks(ctx context.Context, to *catalog.BlockSet, f *os
 		return err
 	}
 	defer func() { _ = f.Close() }()
+	return c.visitExtents(ctx, f, size, func(e layout.Extent) {
+		if e.State != layout.Withheld {
+			to.Add(layout.Range{Off: e.DevOff, Len: e.Len})
+		}
+	})
+}
+
+// visitExtents calls visit for each extent of a file, in order. It stops when ctx or the term ends,
+// since a handover and a node's next connection wait for calls.
+func (c *Coordinator) visitExtents(ctx context.Context, f *os.File, size int64, visit func(layout.Extent)) error {
 	for rest := (layout.Range{Len: size}); rest.Len > 0; {
 		extents, front, err := filesystem.FirstExtents(f, rest, extentsPerCheck)
 		// A bad sector in one file's block map must not end the term at each look at the status.
@@ -67,11 +77,27 @@ func (c *Coordinator) addBlocks(ctx context.Context, to *catalog.BlockSet, f *os
 			return err
 		}
 		for _, e := range extents {
-			if e.State != layout.Withheld {
-				to.Add(layout.Range{Off: e.DevOff, Len: e.Len})
-			}
+			visit(e)
 		}
 		rest = layout.Range{Off: front.End(), Len: rest.Len - front.Len}
 	}
 	return nil
+}
+
+// exclusiveBytes returns how many bytes an image of a snapshot shares with no other file, or 0 if it
+// cannot be read. It fails only when ctx or the term ends.
+func (c *Coordinator) exclusiveBytes(ctx context.Context, s protocol.Snapshot) (n int64, err error) {
+	f, _, err := c.snapshots.OpenImage(s.Name, s.Path)
+	if err == nil {
+		defer func() { _ = f.Close() }()
+		err = c.visitExtents(ctx, f, s.Size, func(e layout.Extent) {
+			if e.State == layout.Written || e.State == layout.Unwritten {
+				n += e.Len
+			}
+		})
+	}
+	if err != nil {
+		return 0, c.term.checkActive(ctx)
+	}
+	return n, nil
 }

@@ -37,7 +37,7 @@ func (c *Coordinator) listSnapshots(ctx context.Context, exclusive bool) (all []
 		if err := ctx.Err(); err != nil {
 			return nil, fmt.Errorf("list snapshots: %w", err)
 		}
-		some, err := c.snapshots.List(name, exclusive)
+		some, err := c.snapshots.List(name)
 		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: deleted concurrently
 			return nil, fmt.Errorf("list snapshot %s: %w", name, err)
 		}
@@ -45,6 +45,14 @@ func (c *Coordinator) listSnapshots(ctx context.Context, exclusive bool) (all []
 			some[i].Stalled = why
 		}
 		all = append(all, some...)
+	}
+	for i := range all {
+		if !exclusive || all[i].Unfinished {
+			continue
+		}
+		if all[i].Exclusive, err = c.exclusiveBytes(ctx, all[i]); err != nil {
+			return nil, fmt.Errorf("list snapshots: %w", err)
+		}
 	}
 	return all, nil
 }
@@ -89,6 +97,7 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 
 // cloneSnapshotFile is cloneFile for an image of a snapshot, which may be unfinished.
 func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, id protocol.ImageID, target *os.File) error {
+	protocol.ReportLongWork(ctx)
 	if err := c.withoutNames(func() error { return c.completeFile(c.term.ctx, f, id) }); err != nil {
 		return err
 	}
@@ -209,9 +218,9 @@ func sameContent(a, b layout.Extent) bool {
 	return a.State.Readable() && b.State.Readable() && a.DevOff == b.DevOff
 }
 
-func comparableLayout(f *os.File, p string, size int64) (*layout.Layout, error) {
-	extents, err := filesystem.Extents(f, layout.Range{Len: size})
-	if err != nil {
+func (c *Coordinator) comparableLayout(ctx context.Context, f *os.File, p string, size int64) (*layout.Layout, error) {
+	var extents []layout.Extent
+	if err := c.visitExtents(ctx, f, size, func(e layout.Extent) { extents = append(extents, e) }); err != nil {
 		return nil, explain(p, "compare", err)
 	}
 	if slices.ContainsFunc(extents, func(e layout.Extent) bool { return e.State == layout.Withheld }) {

@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/layout"
-	"lunar/datapath/protocol"
 )
 
 // struct fiemap and struct fiemap_extent of linux/fiemap.h.
@@ -110,22 +109,6 @@ func extentOf(e fiemapExtent) layout.Extent {
 		out.State = layout.Shared
 	}
 	return out
-}
-
-// ExclusiveBytes returns how many bytes a file shares with no other, or 0 if it cannot be read.
-func (m *Mount) ExclusiveBytes(st protocol.Stat) (n int64) {
-	f, err := m.Open(st.Path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return 0
-	}
-	defer func() { _ = f.Close() }()
-	extents, _ := Extents(f, layout.Range{Len: st.Size})
-	for _, e := range extents {
-		if e.State == layout.Written || e.State == layout.Unwritten {
-			n += e.Len
-		}
-	}
-	return n
 }
 
 // iocMoveExt is EXT4_IOC_MOVE_EXT, with struct move_extent; offsets and lengths in blocks.

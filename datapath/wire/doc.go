@@ -14,7 +14,8 @@
 // so no grant is lost or applied twice. A recall ends only with the node's answer.
 //
 // When a stream breaks, the calls of its turn are cancelled. The node's next turn begins after the
-// last of them has returned, so no abandoned attempt takes effect late.
+// last of them has returned, so no abandoned attempt takes effect late. It does not wait for a change
+// that has begun long work (protocol.OnLongWork); the retry of that change does.
 //
 // A Hello lists the node's holders, and the server detaches all others. An Attach whose reply was
 // lost therefore leaves nothing behind.

@@ -353,11 +353,12 @@ func (t *sessionTurn) beginCall(ctx context.Context, slots chan struct{}) (in co
 	t.calls++
 	in, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(t.ctx, func() { cancel(context.Cause(t.ctx)) })
-	return in, func() {
+	end := sync.OnceFunc(t.endCall) // the next turn, and with it every recall, must not wait for long work
+	return protocol.OnLongWork(in, end), func() {
 		stop()
 		cancel(nil)
 		<-slots
-		t.endCall()
+		end()
 	}, nil
 }
 

@@ -118,17 +118,16 @@ func (ss *SnapshotStore) CleanUp() error {
 	return err
 }
 
-// List describes the images of one snapshot, sorted by path. It sets Exclusive only on request,
-// since that reads all their extents, and only if the snapshot is finished.
-func (ss *SnapshotStore) List(name string, exclusive bool) (all []protocol.Snapshot, err error) {
+// List describes the images of one snapshot, sorted by path, without Exclusive.
+func (ss *SnapshotStore) List(name string) (all []protocol.Snapshot, err error) {
 	err = ss.inFolderOf(name, func(folder string) (err error) {
-		all, err = ss.listFolder(folder, exclusive)
+		all, err = ss.listFolder(folder)
 		return err
 	})
 	return all, err
 }
 
-func (ss *SnapshotStore) listFolder(at string, exclusive bool) (all []protocol.Snapshot, err error) {
+func (ss *SnapshotStore) listFolder(at string) (all []protocol.Snapshot, err error) {
 	name := path.Base(at)
 	folder, err := ss.fs.Open(at, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
@@ -147,9 +146,7 @@ func (ss *SnapshotStore) listFolder(at string, exclusive bool) (all []protocol.S
 	for _, f := range files {
 		p := strings.TrimPrefix(f.Path, at+"/")
 		s := protocol.Snapshot{Name: name, Path: p, ID: f.ID, Set: st.ID, Size: f.Size, Taken: taken, Hold: int64(hold)}
-		if s.Unfinished = path.Dir(at) != SnapshotFolder; exclusive && !s.Unfinished {
-			s.Exclusive = ss.fs.ExclusiveBytes(f)
-		}
+		s.Unfinished = path.Dir(at) != SnapshotFolder
 		all = append(all, s)
 	}
 	slices.SortFunc(all, func(a, b protocol.Snapshot) int { return strings.Compare(a.Path, b.Path) })
@@ -173,7 +170,7 @@ func (ss *SnapshotStore) OpenImage(name, p string) (f *os.File, st protocol.Stat
 
 // Remove deletes the image p of a snapshot, or all of it if p is empty.
 func (ss *SnapshotStore) Remove(m protocol.Meta, name, p string) error {
-	all, err := ss.List(name, false)
+	all, err := ss.List(name)
 	if err != nil {
 		return err
 	}
