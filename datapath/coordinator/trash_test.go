@@ -129,12 +129,13 @@ func TestSharingEndsWithTheTrash(t *testing.T) {
 		}
 	})
 	v.takeSnapshot(t, "s", "aged")
-	if err := v.Revert(ctx, v.meta(), "s", "aged"); err != nil {
-		t.Fatal(err)
+	trashed.Store(0) // the snapshot has had a link to its image
+	if err := v.Revert(ctx, v.meta(), "s", "aged"); err != nil || trashed.Swap(0) != 1 {
+		t.Fatalf("the replaced image has not gone into the trash: %v", err)
 	}
 	local := v.attachLocal(t, "aged")
 	eventually.True(t, "a loaded image", func() bool { return local.layout().Bytes(layout.Withheld) == 0 })
-	if err := v.DeleteSnapshot(ctx, v.meta(), "s", ""); err != nil || trashed.Load() != 2 {
+	if err := v.DeleteSnapshot(ctx, v.meta(), "s", ""); err != nil || trashed.Load() != 1 {
 		t.Fatalf("%d files went into the trash: %v", trashed.Load(), err)
 	}
 	eventually.True(t, "writable blocks", func() bool { return local.layout().Bytes(layout.Written) == agedEnd/2 })
