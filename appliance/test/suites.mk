@@ -5,6 +5,7 @@ SUITES := $(shell sed -n 's/^suite-\([a-z-]*\):.*[#][#] .*/\1/p' appliance/test/
 SUITE = $(RUNNER) -v -jobs 1 -exec '$(SANDBOX) -host' -run '$(RUN)'
 E2E  := ./appliance/test/e2e
 OWN_KERNELS := OnOwnKernels$$
+GUEST_CACHE = LUNAR_GUEST_CACHE=$${LUNAR_GUEST_CACHE:-$(CURDIR)/build/guest/cache}
 FUZZTIME ?= 10s
 FENCE_SEEDS ?= 100000
 BACKUP_SEEDS ?= 10000
@@ -39,9 +40,9 @@ suite-api: test-programs ## kin-openapi validates the description; a client that
 	@$(GO) build -o $(LAB)/ ./appliance/test/run
 	@exec $(LAB)/run -bin $(TEST_BIN) -dir $(CURDIR)/build/api-test -once -client $(LAB)/generated
 
-suite-backup: test-programs runner ## backups in full: by NBD under load, to folders, restic and rclone, 10,000 seeds, an increment of 10 GiB (needs 22 GiB)
-	@$(PACKAGES) client backup
-	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -timeout 30m ./appliance/service/backup{,/archive,/destination} $(E2E)/backup
+suite-backup: test-programs runner ## backups in full: by NBD under load, to folders, restic and rclone, the drill under multipath in a guest, 10,000 seeds, an increment of 10 GiB (needs 22 GiB)
+	@$(PACKAGES) client backup guest
+	@$(GUEST_CACHE) LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -timeout 45m ./appliance/service/backup{,/archive,/destination} $(E2E)/backup
 	@LUNAR_LONG=1 $(SUITE) -exec $(SANDBOX) -run '^TestFreeFullDestination$$' ./appliance/daemon
 	@LUNAR_SEEDS=$(BACKUP_SEEDS) $(SUITE) -timeout 60m -run '^TestMisbehavingDestination$$' ./appliance/service/backup
 
@@ -150,7 +151,7 @@ suite-proxmox: test-programs runner ## the plugin under Proxmox's own code, of w
 
 suite-readme: test-programs runner ## the README's commands as they stand, also those of open-iscsi in a guest
 	@$(PACKAGES) client guest
-	@LUNAR_GUEST_CACHE=$${LUNAR_GUEST_CACHE:-$(CURDIR)/build/guest/cache} $(SUITE) -timeout 40m -run '^TestReadme' $(E2E)/operator
+	@$(GUEST_CACHE) $(SUITE) -timeout 40m -run '^TestReadme' $(E2E)/operator
 
 suite-repair: test-programs runner ## repair, defragmentation and TRIM under load in full: ten repairs are cut off at random moments
 	@$(PACKAGES) client
