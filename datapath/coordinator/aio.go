@@ -9,8 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// aioDepth bounds the writes in flight on one context.
-const aioDepth = 64
+const (
+	aioWrites = 64            // of a batch that are made at once
+	aioDepth  = 3 * aioWrites // transfers in flight on one context: a write and the fills at its edges
+)
 
 // struct iocb and struct io_event of linux/aio_abi.h, little endian.
 type iocb struct {
@@ -31,7 +33,10 @@ type ioEvent struct {
 	res, res2 int64
 }
 
-const iocbPwrite = 1 // IOCB_CMD_PWRITE
+const (
+	iocbPread  = 0 // IOCB_CMD_PREAD
+	iocbPwrite = 1 // IOCB_CMD_PWRITE
+)
 
 // aioContext is a context of the kernel's native AIO, used for writes that change a mapping. XFS
 // starts these one after the other inside io_submit(2), whereas io_uring would hand each to a
@@ -61,11 +66,11 @@ func (a *aioContext) close() error {
 	return nil
 }
 
-// write submits at most aioDepth writes, waits for all of them, and marks those that completed in
+// transfer submits at most aioDepth reads or writes, waits for all, and marks those that completed in
 // full. The buffers are on the heap, so their addresses do not change.
-func (a *aioContext) write(fd int, writes []*mappingWrite) {
+func (a *aioContext) transfer(fd int, opcode uint16, writes []*mappingWrite) {
 	for i, w := range writes {
-		a.blocks[i] = iocb{data: uint64(i), opcode: iocbPwrite, fd: uint32(fd),
+		a.blocks[i] = iocb{data: uint64(i), opcode: opcode, fd: uint32(fd),
 			buf: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(w.p)))), bytes: uint64(len(w.p)), offset: w.off}
 	}
 	begun := a.submit(len(writes))

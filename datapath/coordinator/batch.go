@@ -16,13 +16,18 @@ import (
 type mappingWrite struct {
 	p    []byte // aligned and on the heap; nil only commits earlier changes
 	off  int64
+	held layout.Range // what the caller holds of the image, if that is more than the write: see unit.go
 	wait changeWait
 	end  func(error) // called once, on any goroutine; nil means durable
 	done bool        // AIO wrote all of it
 	err  error
 }
 
-func (w *mappingWrite) blocks() layout.Range { return layout.Range{Off: w.off, Len: int64(len(w.p))} }
+// data returns the range of p.
+func (w *mappingWrite) data() layout.Range { return layout.Range{Off: w.off, Len: int64(len(w.p))} }
+
+// blocks returns all that the write may change, with the units that it may fill.
+func (w *mappingWrite) blocks() layout.Range { return cmp.Or(w.held, w.data()) }
 
 // writeQueue batches an image's mappingWrites so that one fdatasync commits many. Writes that
 // arrive while a batch is written form the next batch. All that is written during a commit shares
@@ -40,7 +45,8 @@ type writeQueue struct {
 // writeBatch holds writes that have been written and are not committed yet.
 type writeBatch struct {
 	writes   []*mappingWrite
-	reserved []layout.Range // allocated around them
+	fills    []*mappingWrite // of units around them; their buffers are not valid any more
+	reserved []layout.Range  // allocated around them
 }
 
 // enqueueWrite starts w. The caller holds its range, at least shared, until w.end is called.
@@ -57,24 +63,25 @@ func (im *image) enqueueWrite(w *mappingWrite) {
 	im.c.term.background.Go(im.writeBatches)
 }
 
-// writeAndCommit writes whole blocks and waits until they and all earlier changes are durable.
-func (im *image) writeAndCommit(p []byte, off int64) error {
-	return im.writeInTime(changeWait{}, p, off)
+// writeAndCommit writes whole blocks and waits until they and all earlier changes are durable. It may
+// fill the units in held, which the caller holds.
+func (im *image) writeAndCommit(p []byte, off int64, held layout.Range) error {
+	return im.writeInTime(changeWait{}, p, off, held)
 }
 
 // writeInTime is writeAndCommit for a caller that only shares the range, so that a newer write may
 // overtake this one. It fails with errWriteWaited if wait is over before the write begins.
-func (im *image) writeInTime(wait changeWait, p []byte, off int64) error {
+func (im *image) writeInTime(wait changeWait, p []byte, off int64, held layout.Range) error {
 	if !filesystem.IsAligned(p) {
 		p = filesystem.AlignedCopy(p)
 	}
 	done := make(chan error, 1)
-	im.enqueueWrite(&mappingWrite{p: p, off: off, wait: wait, end: func(err error) { done <- err }})
+	im.enqueueWrite(&mappingWrite{p: p, off: off, held: held, wait: wait, end: func(err error) { done <- err }})
 	return <-done
 }
 
 // commit makes all earlier changes durable.
-func (im *image) commit() error { return im.writeAndCommit(nil, 0) }
+func (im *image) commit() error { return im.writeAndCommit(nil, 0, layout.Range{}) }
 
 // writeBatches writes batches until the queue is empty. It commits the last one itself, which
 // spares a lone write a change of goroutine.
@@ -106,6 +113,7 @@ func (q *writeQueue) advance(done writeBatch) (next []*mappingWrite, commit bool
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.written.writes = append(q.written.writes, done.writes...)
+	q.written.fills = append(q.written.fills, done.fills...)
 	q.written.reserved = append(q.written.reserved, done.reserved...)
 	commit = !q.committing && len(q.written.writes) > 0
 	q.committing = q.committing || commit
@@ -143,8 +151,9 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 	im.preserveAndWrite(writes, func() {
 		dropLate(writes)
 		b.reserved = im.preallocate(writes)
-		for some := range slices.Chunk(writes, aioDepth) {
-			im.writeAll(some)
+		unit := im.c.unit.Load()
+		for some := range slices.Chunk(writes, writesPerChunk(unit)) {
+			b.fills = append(b.fills, im.writeFilling(some, unit)...)
 		}
 	})
 	return b
@@ -152,31 +161,34 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 
 // commitBatch makes a batch durable with one call and completes each of its writes.
 func (im *image) commitBatch(b writeBatch) {
+	im.c.fs.CrashPoint("batch written")
 	err := filesystem.SyncData(im.file)
-	for _, w := range b.writes {
+	all := slices.Concat(b.writes, b.fills)
+	for _, w := range all {
 		if w.err == nil {
 			w.err = err
 		}
 	}
-	im.recordWritten(b.writes, b.reserved)
+	im.recordWritten(all, b.reserved)
+	im.dropUnrecorded(len(b.writes))
 	for _, w := range b.writes {
 		w.end(w.err)
 	}
 }
 
-// writeAll performs up to aioDepth writes, unless they are late, and records the result of each.
-func (im *image) writeAll(writes []*mappingWrite) {
-	dropLate(writes)
-	if len(writes) > 1 {
-		if a, err := im.c.aios.get(); err == nil { // else the system is out of AIO contexts
-			a.write(im.fd(), writes)
-			im.c.aios.put(a)
+// finishPlainly performs the writes that are not done, unless they are late, and records the result of
+// each. If begun is set, parts of them may have been written.
+func (im *image) finishPlainly(writes []*mappingWrite, begun bool) {
+	if !begun {
+		dropLate(writes)
+		if begun = len(writes) > 1; begun {
+			im.transferAll(iocbPwrite, writes)
 		}
 	}
 	for _, w := range writes {
 		switch {
 		case w.done || len(w.p) == 0:
-		case len(writes) > 1 && w.wait.over(): // a part may be written, so it counts as failed
+		case begun && w.wait.over(): // a part may be written, so it counts as failed
 			w.err = errWriteWaited
 		default: // a plain write finishes it or yields the error
 			w.err = filesystem.WriteFull(im.fd(), w.p, w.off, false)
@@ -184,9 +196,25 @@ func (im *image) writeAll(writes []*mappingWrite) {
 	}
 }
 
-// allocationUnit is how much is allocated at once in a hole. That makes the next first writes
+// transferAll reads or writes all at once, and marks those that completed in full.
+func (im *image) transferAll(opcode uint16, all []*mappingWrite) {
+	switch w := all[0]; {
+	case len(all) > 1:
+		if a, err := im.c.aios.get(); err == nil { // else the system is out of AIO contexts
+			a.transfer(im.fd(), opcode, all)
+			im.c.aios.put(a)
+		}
+	case opcode == iocbPread:
+		n, err := unix.Pread(im.fd(), w.p, w.off)
+		w.done = err == nil && n == len(w.p)
+	default:
+		w.done = filesystem.WriteFull(im.fd(), w.p, w.off, false) == nil
+	}
+}
+
+// preallocation is how much is allocated at least in a hole. That makes the next first writes
 // nearby cheaper and the image less fragmented. Unwritten blocks read as zeroes.
-const allocationUnit = 256 << 10
+const preallocation = 256 << 10
 
 // preallocate allocates the blocks around writes into holes and returns the allocated ranges. On a
 // nearly full volume each write allocates only what it needs.
@@ -198,7 +226,7 @@ func (im *image) preallocate(writes []*mappingWrite) (reserved []layout.Range) {
 		if e, ok := l.At(w.off); len(w.p) == 0 || !ok || e.State != layout.Hole {
 			continue
 		}
-		unit := w.blocks().Align(allocationUnit).Intersect(layout.Range{Len: size})
+		unit := w.blocks().Align(preallocation).Intersect(layout.Range{Len: size})
 		if slices.ContainsFunc(reserved, func(r layout.Range) bool { return r.Contains(unit) }) {
 			continue
 		}

@@ -29,11 +29,14 @@ func (c *Coordinator) WriteBytes(ctx context.Context, call protocol.Call, p []by
 // writeUnaligned implements WriteBytes. An open image never shrinks, so a range that lies inside it
 // now still does when the change runs.
 func (im *image) writeUnaligned(ctx context.Context, r layout.Range, p []byte) error {
-	op := &protocol.Op{Range: im.pageRange(r)}
+	op := &protocol.Op{Range: im.pageRange(im.rangeToHold(r))}
 	if r.End() > im.size() {
 		op.Range, op.Resizes = im.tailRange(r.Off), true
 	}
 	return im.runInTime(ctx, waitOf(ctx), op, func() (mappingEffect, error) {
+		if fills := !op.Resizes && op.Range != im.pageRange(r); fills {
+			return im.writePartialBlocks(p, r, op.Range, true)
+		}
 		size := im.size()
 		err := im.writeBuffered(p, r.Off)
 		if err == nil {

@@ -81,6 +81,7 @@ type activeTransfer struct {
 	io      uring.Op
 	write   mappingWrite // instead of io
 	batch   bool         // write is in use
+	stamp   uint64       // of the fillLog, when a read began
 }
 
 // Carrier returns a Carrier for an image that another node has open, or nil if there is no engine.
@@ -176,6 +177,9 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 		t.Executor = f
 	}
 	f.rangeOp = protocol.Op{Range: r}
+	if t.Write {
+		f.rangeOp.Range = im.unitsAround(r)
+	}
 	if im.table.Begin(&f.rangeOp); !f.rangeOp.Runnable() { // a change holds the range
 		im.wake(im.table.End(&f.rangeOp))
 		return nil
@@ -191,10 +195,10 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	f.im, f.batch = im, mode == writeBatched
 	if f.batch {
 		f.write.p, f.write.off, f.write.done, f.write.err = t.Buf, t.Off, false, nil
-		f.write.wait = changeWait{limit: t.Limit}
+		f.write.held, f.write.wait = f.rangeOp.Range, changeWait{limit: t.Limit}
 		return f
 	}
-	f.io.Code, f.io.FUA = uring.Read, false
+	f.io.Code, f.io.FUA, f.stamp = uring.Read, false, im.fills.stamp()
 	if t.Write {
 		f.io.Code, f.io.FUA = uring.Write, t.FUA
 	}
@@ -256,7 +260,8 @@ func (k *Carrier) submitQueued() {
 // stays in flight.
 func (f *activeTransfer) ioDone(op *uring.Op) {
 	if k := f.carrier; !op.Held {
-		k.complete(f.finish(op.Err == nil && (!op.FUA || f.im.lanes.Alive() == nil)))
+		moved := !f.t.Write && f.im.fills.movedSince(f.stamp, f.rangeOp.Range)
+		k.complete(f.finish(op.Err == nil && !moved && (!op.FUA || f.im.lanes.Alive() == nil)))
 	}
 }
 

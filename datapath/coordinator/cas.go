@@ -57,9 +57,9 @@ func (c *Coordinator) compareAndWrite(
 		return -1, im.explain(err, "compare and write", off, len(data))
 	}
 	miscompare = -1
-	around := im.pageRange(r)
-	err = im.changeInTime(ctx, call.Once.Node != "", around, func() (mappingEffect, error) {
-		at, did, err := im.compareAndWrite(t, expect, data, r, fua)
+	around, held := im.pageRange(r), im.pageRange(im.rangeToHold(r))
+	err = im.changeInTime(ctx, call.Once.Node != "", held, func() (mappingEffect, error) {
+		at, did, err := im.compareAndWrite(t, expect, data, r, held, fua)
 		miscompare = at
 		im.keepRange(around)
 		return did, err
@@ -70,7 +70,9 @@ func (c *Coordinator) compareAndWrite(
 	return miscompare, im.explain(err, "compare and write", off, len(data))
 }
 
-func (im *image) compareAndWrite(t *casResult, expect, data []byte, r layout.Range, fua bool) (int, mappingEffect, error) {
+func (im *image) compareAndWrite(
+	t *casResult, expect, data []byte, r, held layout.Range, fua bool,
+) (int, mappingEffect, error) {
 	present := filesystem.AlignedBuffer(len(expect))
 	if err := im.pread(present, r.Off); err != nil {
 		return -1, effectNone, err
@@ -79,7 +81,7 @@ func (im *image) compareAndWrite(t *casResult, expect, data []byte, r layout.Ran
 	if at := firstDifference(present, expect); at >= 0 {
 		return at, effectNone, nil
 	}
-	did, err := im.writeExclusive(data, r, fua)
+	did, err := im.writeExclusive(data, r, held, fua)
 	return -1, did, err
 }
 

@@ -11,6 +11,7 @@
 //   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
 //   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O
 //   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
+//   - unit.go, fill_log.go: first writes fill their allocation units, which bounds the extents
 //   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
 //   - internal/catalog, change_turns.go, suspend.go: how namespace changes are made, retried and suspended
 //   - snapshot*.go, clone*.go, defragment.go, trim.go, trash.go: snapshots and maintenance
@@ -23,6 +24,7 @@
 //   - CommitBeforeGrant: fdatasync precedes the grant of an extent (image.refresh).
 //   - RecallBeforeChange: a change runs once every holder has returned its range (image.change).
 //   - BlocksStay: a block that an overwrite could move is not granted for writing (cowfork.go).
+//   - NeighboursStay: a fill rewrites only blocks that nobody else can write meanwhile (unit.go).
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
 //   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).
 //   - TargetTells: a successor sees in a snapshot's file what it still lacks (clone_pledge.go).

@@ -82,6 +82,14 @@ func (l *laneFile) Alive() error {
 	return nil
 }
 
+// Stamp implements protocol.LocalFile.
+func (l *laneFile) Stamp() uint64 { return l.im.fills.stamp() }
+
+// MovedSince implements protocol.LocalFile.
+func (l *laneFile) MovedSince(stamp uint64, r layout.Range) bool {
+	return l.im.fills.movedSince(stamp, r)
+}
+
 // Carrier implements protocol.LocalFile.
 func (l *laneFile) Carrier(lane int, done func([]*protocol.Transfer)) protocol.Carrier {
 	c := l.im.c

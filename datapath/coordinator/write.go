@@ -62,7 +62,8 @@ func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remot
 	for wait := waitOf(ctx).shortenedFor(remote); ; {
 		var mode writeMode
 		made := false
-		err := im.withShared(ctx, r, func() error {
+		held := im.rangeToHold(r)
+		err := im.withShared(ctx, held, func() error {
 			im.mu.Lock()
 			mode = im.chooseMode(r)
 			im.mu.Unlock()
@@ -74,7 +75,7 @@ func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remot
 				return im.overwrite(p, r.Off, fua)
 			case mode == writeBatched && im.c.term.barrierPassed():
 				made = true
-				return im.writeInTime(waitOf(ctx), p, r.Off)
+				return im.writeInTime(waitOf(ctx), p, r.Off, held)
 			}
 			return nil
 		})
@@ -87,7 +88,10 @@ func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remot
 			}
 			continue
 		case mode == writePartial:
-			return im.changeInTime(ctx, remote, im.pageRange(r), func() (mappingEffect, error) { return im.writePartialBlocks(p, r, fua) })
+			held = im.pageRange(held)
+			return im.changeInTime(ctx, remote, held, func() (mappingEffect, error) {
+				return im.writePartialBlocks(p, r, held, fua)
+			})
 		}
 		if err := im.c.term.awaitBarrier(ctx); err != nil {
 			return err
@@ -106,8 +110,8 @@ func (im *image) overwrite(p []byte, off int64, fua bool) error {
 	return errors.Join(filesystem.WriteFull(im.fd(), p, off, fua), filesystem.CheckRunning(im.file))
 }
 
-// writeExclusive writes p to r, which the caller has exclusively.
-func (im *image) writeExclusive(p []byte, r layout.Range, fua bool) (mappingEffect, error) {
+// writeExclusive writes p to r. The caller has held, which has the pages of r, exclusively.
+func (im *image) writeExclusive(p []byte, r, held layout.Range, fua bool) (mappingEffect, error) {
 	im.mu.Lock()
 	mode := im.chooseMode(r)
 	im.mu.Unlock()
@@ -115,17 +119,21 @@ func (im *image) writeExclusive(p []byte, r layout.Range, fua bool) (mappingEffe
 	case writeInPlace:
 		return effectNone, im.overwrite(p, r.Off, fua)
 	case writePartial:
-		return im.writePartialBlocks(p, r, fua)
+		return im.writePartialBlocks(p, r, held, fua)
 	}
-	return effectNone, im.writeAndCommit(p, r.Off)
+	return effectNone, im.writeAndCommit(p, r.Off, held)
 }
 
-// writePartialBlocks writes p to an unaligned r, whose pages the caller has exclusively. Unshared
-// blocks are read, modified and written back whole, which needs no commit.
-func (im *image) writePartialBlocks(p []byte, r layout.Range, fua bool) (mappingEffect, error) {
+// writePartialBlocks writes p to an unaligned r. The caller has held, which has the pages of r,
+// exclusively. Blocks are read, modified and written back whole, which needs no commit if they are
+// unshared.
+func (im *image) writePartialBlocks(p []byte, r, held layout.Range, fua bool) (mappingEffect, error) {
 	blocks := r.Align(im.c.fs.BlockSize())
-	if blocks.End() > im.size() || !im.currentLayout().Is(blocks, layout.State.Writable) {
+	inPlace := im.currentLayout().Is(blocks, layout.State.Writable)
+	if blocks.End() > im.size() || !inPlace {
 		im.recordAllocation(r)
+	}
+	if blocks.End() > im.size() || !inPlace && held == im.pageRange(r) { // there is no unit to fill
 		return effectRemapped, im.writeBuffered(p, r.Off)
 	}
 	whole := filesystem.AlignedBuffer(int(blocks.Len))
@@ -133,7 +141,10 @@ func (im *image) writePartialBlocks(p []byte, r layout.Range, fua bool) (mapping
 		return effectNone, err
 	}
 	copy(whole[r.Off-blocks.Off:], p)
-	return effectNone, im.overwrite(whole, blocks.Off, fua)
+	if inPlace {
+		return effectNone, im.overwrite(whole, blocks.Off, fua)
+	}
+	return effectNone, im.writeAndCommit(whole, blocks.Off, held)
 }
 
 // recordAllocation keeps the regions of r from being granted for settleTime.

@@ -1,5 +1,7 @@
 package protocol
 
+import "lunar/datapath/layout"
+
 // Transfer is a redirected READ or WRITE that the coordinator executes on a lane.
 type Transfer struct {
 	Buf        []byte // aligned to 4096; the executor owns it until completion
@@ -30,6 +32,11 @@ type LocalFile interface {
 	// Alive fails if the file system has been shut down, in which case a successful flush may have
 	// done nothing.
 	Alive() error
+	// Stamp is called before a read, for MovedSince.
+	Stamp() uint64
+	// MovedSince reports whether a write nearby may have moved blocks of r during a read. What was read
+	// is not valid then, and the coordinator has to read it.
+	MovedSince(stamp uint64, r layout.Range) bool
 	// Carrier returns a Carrier on that lane, for I/O that the holder may not do itself.
 	Carrier(lane int, done func([]*Transfer)) Carrier
 }

@@ -1,0 +1,211 @@
+package coordinator
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// A first write of one block would make an extent of that block. So it fills the aligned allocation
+// unit around it: the unit is read, changed and written in one piece, and a file has at most one
+// extent per unit.
+//
+// NeighboursStay: nobody else may write a block between that read and that write. Holders overwrite
+// Written blocks without a lock, so a unit is filled only if none of its blocks is Written, may be
+// (Withheld), or becomes so at a commit that is still to come (image.unrecorded). All other writes
+// come from the image's one writer, or are changes, which wait since a write holds the whole unit.
+
+// SetAllocationUnit sets the allocation unit, in bytes, of the writes that begin from now on. 0 means
+// protocol.DefaultAllocationUnit.
+func (c *Coordinator) SetAllocationUnit(unit int64) error {
+	if err := checkAllocationUnit(unit); err != nil {
+		return err
+	}
+	c.unit.Store(max(c.fs.BlockSize(), cmp.Or(unit, protocol.DefaultAllocationUnit)))
+	return nil
+}
+
+func checkAllocationUnit(unit int64) error {
+	if unit != 0 && !protocol.IsAllocationUnit(unit) {
+		return fmt.Errorf("an allocation unit of %d bytes: give a power of two from %d to %d: %w",
+			unit, protocol.MinAllocationUnit, protocol.MaxAllocationUnit, unix.EINVAL)
+	}
+	return nil
+}
+
+// unitsAround returns the range that a write of r should hold: its whole units if it may fill them,
+// or else r. The caller holds mu.
+func (im *image) unitsAround(r layout.Range) layout.Range {
+	// Where spare blocks spread, a filled unit would be filled again by every write.
+	if im.fork.spreading || im.layout.Is(r, layout.State.Writable) {
+		return r
+	}
+	return r.Align(im.c.unit.Load())
+}
+
+// rangeToHold is unitsAround for a caller without mu.
+func (im *image) rangeToHold(r layout.Range) layout.Range {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return im.unitsAround(r)
+}
+
+// writeFilling writes a chunk of a batch, and returns the fills that it has tried. What a fill has
+// not written is left to a plain write, which needs less space and reads nothing.
+func (im *image) writeFilling(writes []*mappingWrite, unit int64) (fills []*mappingWrite) {
+	dropLate(writes)
+	units, shared := im.claimUnits(writes, unit)
+	if len(units) > 0 {
+		buf := im.c.fillBuffers.get()
+		defer im.c.fillBuffers.put(buf)
+		fills = im.readUnits(units, buf[:])
+		im.c.fs.CrashPoint("units read")
+		im.fills.begin(shared)
+		fills = im.writeMerged(writes, fills)
+		im.fills.end()
+	}
+	im.finishPlainly(writes, len(fills) > 0)
+	return fills
+}
+
+// claimUnits returns the units that the writes may fill, and those of them that have shared blocks. It
+// adds the writes to unrecorded.
+func (im *image) claimUnits(writes []*mappingWrite, unit int64) (units, shared []layout.Range) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	blocks := layout.Range{Len: im.length &^ (im.c.fs.BlockSize() - 1)}
+	for _, w := range writes {
+		if len(w.p) == 0 {
+			continue
+		}
+		for _, edge := range [...]int64{w.off, w.data().End() - 1} {
+			u := layout.Range{Off: edge &^ (unit - 1), Len: unit}.Intersect(blocks)
+			covers := func(other *mappingWrite) bool { return other.data().Contains(u) }
+			if !w.held.Contains(u) || slices.ContainsFunc(writes, covers) || slices.Contains(units, u) || !im.mayFill(u) {
+				continue
+			}
+			if units = append(units, u); !im.layout.Is(u, layout.State.Zero) {
+				shared = append(shared, u)
+			}
+		}
+	}
+	for _, w := range writes {
+		var r layout.Range
+		if len(w.p) > 0 {
+			r = w.blocks()
+		}
+		im.unrecorded = append(im.unrecorded, r)
+	}
+	return units, shared
+}
+
+// dropUnrecorded is called when the oldest n unrecorded writes are in the layout.
+func (im *image) dropUnrecorded(n int) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	im.unrecorded = slices.Delete(im.unrecorded, 0, n)
+}
+
+// mayFill reports whether only the writer can write any block of u. The caller holds mu.
+func (im *image) mayFill(u layout.Range) bool {
+	return !im.fork.spreading && !slices.ContainsFunc(im.unrecorded, u.Overlaps) &&
+		im.layout.Is(u, func(s layout.State) bool { return s == layout.Shared || s.Zero() })
+}
+
+// readUnits reads the units into buf, and returns a write of each that could be read. Holes are read
+// too, so that no neighbour depends on the layout being up to date.
+func (im *image) readUnits(units []layout.Range, buf []byte) (fills []*mappingWrite) {
+	for _, u := range units {
+		fills, buf = append(fills, &mappingWrite{p: buf[:u.Len], off: u.Off}), buf[u.Len:]
+	}
+	im.transferAll(iocbPread, fills)
+	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.done })
+}
+
+// writeMerged copies the writes into the fills, and writes those and the rest of each write. It marks
+// the writes that are complete. It returns the fills without those that only late writes had asked for.
+func (im *image) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
+	dropLate(writes)
+	var pieces []*mappingWrite
+	piecesOf := make([][]*mappingWrite, len(writes))
+	for i, w := range writes {
+		piecesOf[i] = w.mergeInto(fills)
+		for _, piece := range piecesOf[i] {
+			if !slices.Contains(pieces, piece) {
+				piece.done = false
+				pieces = append(pieces, piece)
+			}
+		}
+	}
+	fills = slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !slices.Contains(pieces, f) })
+	if len(fills) == 0 {
+		return nil
+	}
+	im.transferAll(iocbPwrite, pieces)
+	for i, w := range writes {
+		w.done = !slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return !piece.done })
+	}
+	for _, f := range fills {
+		if !f.done {
+			f.err = unix.EIO // only that it failed counts
+		}
+	}
+	return fills
+}
+
+// mergeInto copies w's edges into the fills that they lie in. It returns those fills, and a write of
+// what lies between them. w covers no fill entirely.
+func (w *mappingWrite) mergeInto(fills []*mappingWrite) (pieces []*mappingWrite) {
+	from, to := w.off, w.data().End()
+	for _, f := range fills {
+		part := w.data().Intersect(f.data())
+		if part.Len == 0 {
+			continue
+		}
+		copy(f.p[part.Off-f.off:], w.p[part.Off-w.off:][:part.Len])
+		if pieces = append(pieces, f); part.Off == w.off {
+			from = part.End()
+		} else {
+			to = part.Off
+		}
+	}
+	if from < to {
+		pieces = append(pieces, &mappingWrite{p: w.p[from-w.off : to-w.off], off: from})
+	}
+	return pieces
+}
+
+// Bounds of the memory for fills.
+const (
+	fillBufferSize = 4 << 20 // for one chunk of a batch
+	maxFillBuffers = 16      // in use on a volume; further writers wait
+)
+
+// writesPerChunk returns how many writes are made at once: the two edges of each fit a fill buffer.
+func writesPerChunk(unit int64) int { return int(min(aioWrites, fillBufferSize/(2*unit))) }
+
+// fillBufferPool lends buffers for fills. The garbage collector takes idle ones.
+type fillBufferPool struct {
+	lent chan struct{} // of capacity maxFillBuffers
+	idle sync.Pool
+}
+
+func (p *fillBufferPool) get() *[fillBufferSize]byte {
+	p.lent <- struct{}{}
+	if buf, ok := p.idle.Get().(*[fillBufferSize]byte); ok {
+		return buf
+	}
+	return (*[fillBufferSize]byte)(filesystem.AlignedBuffer(fillBufferSize))
+}
+
+func (p *fillBufferPool) put(buf *[fillBufferSize]byte) {
+	p.idle.Put(buf)
+	<-p.lent
+}
