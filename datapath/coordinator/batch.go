@@ -151,7 +151,7 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 	im.preserveAndWrite(writes, func() {
 		dropLate(writes)
 		b.reserved = im.preallocate(writes)
-		unit := im.c.unit.Load()
+		unit := im.c.allocationUnit()
 		for some := range slices.Chunk(writes, writesPerChunk(unit)) {
 			b.fills = append(b.fills, im.writeFilling(some, unit)...)
 		}

@@ -82,7 +82,7 @@ func TestFirstWriteIsGrantedOnDemand(t *testing.T) {
 	t.Parallel()
 	eachFileSystem(t, func(t *testing.T, v *volume) {
 		const at, around = 5*mib + 8192, 256 << 10
-		o := v.withUnit(t, fsBlock).image(t, "vm/disk.raw", 64*mib)
+		o := v.withUnit(fsBlock).image(t, "vm/disk.raw", 64*mib)
 		l := v.attachLocal(t, "vm/disk.raw")
 		if got := l.layout(); got.Len() != 1 || got.Bytes(layout.Hole) != 64*mib {
 			t.Fatalf("a thin image is a hole: %v", got.Extents())
@@ -332,7 +332,7 @@ func TestEpochOrder(t *testing.T) {
 
 func TestRecallBeforeChange(t *testing.T) {
 	t.Parallel()
-	v := scratch(t, filesystem.XFS).withUnit(t, fsBlock)
+	v := scratch(t, filesystem.XFS).withUnit(fsBlock)
 	o := v.image(t, "a", 4*mib)
 	o.write(t, pattern(4096, 1), 0)
 	o.granted(t, 0)

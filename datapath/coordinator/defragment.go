@@ -26,6 +26,10 @@ type DefragmentProgress struct {
 	Before, Now int   // extents
 	Looked      int64 // bytes examined
 	Moved       int64 // bytes relocated
+	Taken       int64 // bytes of the volume that rewriting crowded regions has cost
+
+	Crowded   bool  // crowded regions are left
+	WouldTake int64 // bytes that rewriting them would cost
 }
 
 // Defragment reduces the number of an image's extents while it is in use. Piece by piece it recalls
@@ -34,6 +38,12 @@ type DefragmentProgress struct {
 // would duplicate.
 func (c *Coordinator) Defragment(
 	ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress),
+) (DefragmentProgress, error) {
+	return c.defragment(ctx, node, path, &defragmentJob{progress: progress})
+}
+
+func (c *Coordinator) defragment(
+	ctx context.Context, node protocol.NodeID, path string, d *defragmentJob,
 ) (m DefragmentProgress, err error) {
 	g, id, err := c.Attach(ctx, node, path, idleHolder{})
 	if err != nil {
@@ -45,7 +55,7 @@ func (c *Coordinator) Defragment(
 		return m, err
 	}
 	defer c.exit(&err)
-	d := &defragmentJob{im: im, progress: progress, move: movers[c.fs.Type()]}
+	d.im, d.move = im, movers[c.fs.Type()]
 	err = d.run(ctx)
 	return d.DefragmentProgress, explain(path, "defragment", err)
 }
@@ -73,6 +83,7 @@ type defragmentJob struct {
 	progress func(DefragmentProgress)
 	move     func(*defragmentJob, layout.Range) error
 	buf      []byte
+	unshare  bool // it rewrites crowded regions
 }
 
 // count returns the number of the image's extents.
@@ -88,11 +99,23 @@ func (d *defragmentJob) run(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, d.donor.Close()) }()
 	size := d.im.size() &^ (d.im.c.fs.BlockSize() - 1) // a partial last block stays
 	for at := int64(0); at < size; at += defragWindow {
-		if err := d.moveWindow(ctx, layout.Range{Off: at, Len: min(defragWindow, size-at)}); err != nil {
+		if err := d.improveWindow(ctx, layout.Range{Off: at, Len: min(defragWindow, size-at)}); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (d *defragmentJob) improveWindow(ctx context.Context, w layout.Range) error {
+	if d.unshare && !d.im.readOnly {
+		if err := d.rewriteCrowded(ctx, w); err != nil {
+			return err
+		}
+	}
+	if err := d.moveWindow(ctx, w); err != nil || d.im.readOnly {
+		return err
+	}
+	return d.countCrowded(ctx, w)
 }
 
 // moveWindow moves the fragmented parts of w, unless the free space is as fragmented.
@@ -143,13 +166,18 @@ func (d *defragmentJob) movable(r layout.Range) (out []layout.Extent, err error)
 // runs joins extents that follow each other in the file.
 func runs(parts []layout.Extent) (out []layout.Range) {
 	for _, e := range parts {
-		if n := len(out); n > 0 && out[n-1].End() == e.FileOff {
-			out[n-1].Len += e.Len
-		} else {
-			out = append(out, layout.Range{Off: e.FileOff, Len: e.Len})
-		}
+		out = appendRun(out, e.Range())
 	}
 	return out
+}
+
+// appendRun appends r to runs, or to the last of them if it follows that.
+func appendRun(runs []layout.Range, r layout.Range) []layout.Range {
+	if n := len(runs); n > 0 && runs[n-1].End() == r.Off {
+		runs[n-1].Len += r.Len
+		return runs
+	}
+	return append(runs, r)
 }
 
 // allocate allocates all runs in the donor file and reports whether that took fewer extents. A full
@@ -208,18 +236,18 @@ func (d *defragmentJob) movePiece(r layout.Range) error {
 }
 
 func (d *defragmentJob) report(off int64) {
-	d.Looked = off
+	d.Looked = max(d.Looked, off)
 	d.progress(d.DefragmentProgress)
 }
 
-// copyToDonor copies r to the donor file. A full thin device fails here, before any remapping.
-func (d *defragmentJob) copyToDonor(r layout.Range) error {
+// copyTo copies r of the image to f. A full thin device fails here, before any remapping.
+func (d *defragmentJob) copyTo(f *os.File, r layout.Range) error {
 	for at := r.Off; at < r.End(); {
 		p := d.buf[:min(int64(len(d.buf)), r.End()-at)]
 		if err := d.im.pread(p, at); err != nil {
 			return err
 		}
-		if err := filesystem.WriteFull(int(d.donor.Fd()), p, at, false); err != nil {
+		if err := filesystem.WriteFull(int(f.Fd()), p, at, false); err != nil {
 			return err
 		}
 		at += int64(len(p))
@@ -230,7 +258,7 @@ func (d *defragmentJob) copyToDonor(r layout.Range) error {
 // remap clones the donor file's blocks into the image and then frees them in the donor. The image's
 // content is the same throughout.
 func (d *defragmentJob) remap(r layout.Range) error {
-	if err := d.copyToDonor(r); err != nil {
+	if err := d.copyTo(d.donor, r); err != nil {
 		return err
 	}
 	if err := d.im.c.fs.RecordReflinkFlag(d.im.file); err != nil {
@@ -247,7 +275,7 @@ func (d *defragmentJob) remap(r layout.Range) error {
 // swap makes ext4 exchange the two files' blocks. ext4 copies r through the page cache, which must
 // hold no stale pages. If the device refuses that copy, the blocks have the content already.
 func (d *defragmentJob) swap(r layout.Range) error {
-	if err := d.copyToDonor(r); err != nil {
+	if err := d.copyTo(d.donor, r); err != nil {
 		return err
 	}
 	_ = unix.Fadvise(d.im.fd(), r.Off, r.Len, unix.FADV_DONTNEED)

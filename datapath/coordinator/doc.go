@@ -14,7 +14,7 @@
 //   - unit.go, fill_log.go: first writes fill their allocation units, which bounds the extents
 //   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
 //   - internal/catalog, change_turns.go, suspend.go: how namespace changes are made, retried and suspended
-//   - snapshot*.go, clone*.go, defragment.go, trim.go, trash.go: snapshots and maintenance
+//   - snapshot*.go, clone*.go, defragment.go, crowded.go, trim.go, trash.go: snapshots and maintenance
 //
 // These invariants make direct access safe next to a mounted file system:
 //

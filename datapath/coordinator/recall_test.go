@@ -12,7 +12,7 @@ import (
 // a local one.
 func TestEveryHolderIsAsked(t *testing.T) {
 	t.Parallel()
-	v := scratch(t, filesystem.XFS).withUnit(t, fsBlock)
+	v := scratch(t, filesystem.XFS).withUnit(fsBlock)
 	first := v.image(t, "a", 8*mib)
 	others := []*attachedImage{first, v.attach(t, "a"), v.attach(t, "a")}
 	near := v.attachLocal(t, "a")

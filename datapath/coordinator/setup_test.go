@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -27,6 +28,7 @@ type volume struct {
 	dev    *device.Device
 	path   string
 	engine *uring.Engine
+	unit   *atomic.Int64 // of allocation; 0 for the default
 }
 
 func openDevice(t testing.TB, path string) *device.Device {
@@ -88,13 +90,15 @@ func mountWith(t testing.TB, d *device.Device, o coordinator.Options) *volume {
 	if o.Engine == nil {
 		o.Engine = newEngine(t, uring.Options{})
 	}
+	unit := new(atomic.Int64)
+	o.AllocationUnit = unit.Load
 	deviceMu.Lock()
 	c, err := coordinator.Open(ctx, d, o)
 	deviceMu.Unlock()
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := &volume{Coordinator: c, dev: d, path: d.Path, engine: o.Engine}
+	v := &volume{Coordinator: c, dev: d, path: d.Path, engine: o.Engine, unit: unit}
 	t.Cleanup(func() { c.Close(ctx) })
 	return v
 }

@@ -64,7 +64,7 @@ func (v *volume) content(t testing.TB, name, path string, n int) []byte {
 
 func TestSnapshotKeepsWhatWasThere(t *testing.T) {
 	t.Parallel()
-	v := scratch(t, filesystem.XFS).withUnit(t, fsBlock)
+	v := scratch(t, filesystem.XFS).withUnit(fsBlock)
 	a, b := v.image(t, "a", 16*mib), v.image(t, "dir/b", 8*mib)
 	before := pattern(4*mib, 1)
 	a.write(t, before, 0)
@@ -331,7 +331,7 @@ func TestSnapshotsAndCopiesDoNotWaitInACircle(t *testing.T) {
 
 func TestSnapshotDiff(t *testing.T) {
 	t.Parallel()
-	v := scratch(t, filesystem.XFS).withUnit(t, fsBlock)
+	v := scratch(t, filesystem.XFS).withUnit(fsBlock)
 	a := v.image(t, "a", 16*mib)
 	a.write(t, pattern(4*mib, 1), 0)
 	v.takeSnapshot(t, "s1", "a")

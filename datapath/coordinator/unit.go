@@ -1,8 +1,6 @@
 package coordinator
 
 import (
-	"cmp"
-	"fmt"
 	"slices"
 	"sync"
 
@@ -22,22 +20,13 @@ import (
 // (Withheld), or becomes so at a commit that is still to come (image.unrecorded). All other writes
 // come from the image's one writer, or are changes, which wait since a write holds the whole unit.
 
-// SetAllocationUnit sets the allocation unit, in bytes, of the writes that begin from now on. 0 means
-// protocol.DefaultAllocationUnit.
-func (c *Coordinator) SetAllocationUnit(unit int64) error {
-	if err := checkAllocationUnit(unit); err != nil {
-		return err
+// allocationUnit returns the present unit in bytes. It is at least a block.
+func (c *Coordinator) allocationUnit() int64 {
+	unit := c.opts.AllocationUnit()
+	if !protocol.IsAllocationUnit(unit) {
+		unit = protocol.DefaultAllocationUnit
 	}
-	c.unit.Store(max(c.fs.BlockSize(), cmp.Or(unit, protocol.DefaultAllocationUnit)))
-	return nil
-}
-
-func checkAllocationUnit(unit int64) error {
-	if unit != 0 && !protocol.IsAllocationUnit(unit) {
-		return fmt.Errorf("an allocation unit of %d bytes: give a power of two from %d to %d: %w",
-			unit, protocol.MinAllocationUnit, protocol.MaxAllocationUnit, unix.EINVAL)
-	}
-	return nil
+	return max(unit, c.fs.BlockSize())
 }
 
 // unitsAround returns the range that a write of r should hold: its whole units if it may fill them,
@@ -47,7 +36,7 @@ func (im *image) unitsAround(r layout.Range) layout.Range {
 	if im.fork.spreading || im.layout.Is(r, layout.State.Writable) {
 		return r
 	}
-	return r.Align(im.c.unit.Load())
+	return r.Align(im.c.allocationUnit())
 }
 
 // rangeToHold is unitsAround for a caller without mu.

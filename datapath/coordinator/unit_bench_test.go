@@ -18,8 +18,8 @@ func BenchmarkAllocationUnits(b *testing.B) {
 	const size, writes = 1 << 30, 20000
 	for _, unit := range []int64{4 << 10, 16 << 10, 64 << 10, 256 << 10} {
 		b.Run(fmt.Sprintf("%dKiB", unit>>10), func(b *testing.B) {
-			options := coordinator.Options{Epoch: 1, AllocationUnit: unit, SharedKernel: true} // so nothing is granted
-			v := mountWith(b, format(b, filesystem.XFS, 8<<30, loopdev.Options{}), options)
+			options := coordinator.Options{Epoch: 1, SharedKernel: true} // so nothing is granted
+			v := mountWith(b, format(b, filesystem.XFS, 8<<30, loopdev.Options{}), options).withUnit(unit)
 			rng := rand.New(rand.NewPCG(1, 1))
 			thin := v.image(b, "thin", size)
 			b.ReportMetric(thin.randomWrites(b, rng, writes/10), "first-into-holes/s")

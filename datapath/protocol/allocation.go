@@ -12,3 +12,11 @@ const (
 func IsAllocationUnit(n int64) bool {
 	return n >= MinAllocationUnit && n <= MaxAllocationUnit && n&(n-1) == 0
 }
+
+// minCrowded is the number of extents up to which no image is worth defragmenting.
+const minCrowded = 1024
+
+// Crowded reports whether an open image has clearly more extents than the default allocation unit leaves.
+func (s Stat) Crowded() bool {
+	return int64(s.Extents) > max(minCrowded, s.Used/DefaultAllocationUnit*5/4)
+}

@@ -1,0 +1,137 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// A region is crowded if it has more extents than allocation units with blocks. Rewriting those units
+// heals it, but takes space for what is shared, and for the holes within them.
+
+// unshareHeadroom is the share of the volume, in percent, that DefragmentShared leaves free.
+const unshareHeadroom = 5
+
+// DefragmentShared is like Defragment, but also rewrites crowded regions with shared or unwritten blocks.
+// It stops with ErrNoSpace before the volume is full; what it has rewritten stays so.
+func (c *Coordinator) DefragmentShared(
+	ctx context.Context, node protocol.NodeID, path string, progress func(DefragmentProgress),
+) (DefragmentProgress, error) {
+	return c.defragment(ctx, node, path, &defragmentJob{progress: progress, unshare: true})
+}
+
+// crowdedRuns returns the runs of units that have blocks and lie in the crowded regions of piece, and
+// the bytes that rewriting them takes from the volume.
+func (d *defragmentJob) crowdedRuns(piece layout.Range) (runs []layout.Range, cost int64, err error) {
+	extents, err := filesystem.Extents(d.im.file, piece)
+	if err != nil {
+		return nil, 0, err
+	}
+	l, err := layout.New(piece.End(), extents)
+	if err != nil {
+		return nil, 0, err
+	}
+	unit := max(d.im.c.allocationUnit(), protocol.DefaultAllocationUnit)
+	for at := piece.Off; at < piece.End(); at += protocol.Region {
+		region := layout.Range{Off: at, Len: protocol.Region}.Intersect(piece)
+		for _, u := range crowdedUnits(l, region, unit) {
+			runs = appendRun(runs, u)
+			for e := range l.In(u) {
+				if e.State == layout.Shared || e.State == layout.Hole {
+					cost += e.Len
+				}
+			}
+		}
+	}
+	return runs, cost, nil
+}
+
+// crowdedUnits returns the units of a region that have blocks, if it is crowded.
+func crowdedUnits(l *layout.Layout, region layout.Range, unit int64) (units []layout.Range) {
+	extents := slices.DeleteFunc(slices.Collect(l.In(region)), func(e layout.Extent) bool { return isHole(e.State) })
+	for at := region.Off; at < region.End(); at += unit {
+		if u := (layout.Range{Off: at, Len: unit}).Intersect(region); !l.Is(u, isHole) {
+			units = append(units, u)
+		}
+	}
+	if len(extents) <= len(units) {
+		return nil
+	}
+	return units
+}
+
+// eachCrowded calls fn for each piece of w that has crowded regions.
+func (d *defragmentJob) eachCrowded(ctx context.Context, w layout.Range, fn func(piece layout.Range, cost int64) error) error {
+	for at := w.Off; at < w.End(); at += defragPiece {
+		piece := layout.Range{Off: at, Len: defragPiece}.Intersect(w)
+		runs, cost, err := d.crowdedRuns(piece)
+		if err = errors.Join(err, d.im.c.term.checkActive(ctx)); err == nil && len(runs) > 0 {
+			err = fn(piece, cost)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// countCrowded adds what is still crowded in w to the progress.
+func (d *defragmentJob) countCrowded(ctx context.Context, w layout.Range) error {
+	return d.eachCrowded(ctx, w, func(_ layout.Range, cost int64) error {
+		d.Crowded, d.WouldTake = true, d.WouldTake+cost
+		return nil
+	})
+}
+
+// rewriteCrowded rewrites the crowded regions of w.
+func (d *defragmentJob) rewriteCrowded(ctx context.Context, w layout.Range) error {
+	defer d.im.c.unshare.recheck(nil)
+	return d.eachCrowded(ctx, w, func(piece layout.Range, _ int64) error {
+		size, free, err := d.im.c.fs.Space()
+		if err != nil {
+			return err
+		}
+		if free-piece.Len < size/100*unshareHeadroom {
+			return fmt.Errorf("stopped at %d extents of %d after taking %d MiB, to leave %d %% of the volume free: %w",
+				d.count(), d.Before, d.Taken>>20, unshareHeadroom, ErrNoSpace)
+		}
+		done, err := d.im.prepareSharing(ctx)
+		defer done()
+		if err == nil {
+			err = d.im.change(ctx, piece, func() (mappingEffect, error) { return effectRemapped, d.rewritePiece(piece) })
+		}
+		d.report(piece.End())
+		return errors.Join(err, d.freeDonor(piece))
+	})
+}
+
+// rewritePiece moves what is crowded in piece, which the caller has exclusively.
+func (d *defragmentJob) rewritePiece(piece layout.Range) error {
+	runs, cost, err := d.crowdedRuns(piece)
+	if err != nil {
+		return err
+	}
+	for _, r := range runs {
+		if err := unix.Fallocate(int(d.donor.Fd()), 0, r.Off, r.Len); err != nil {
+			return fmt.Errorf("allocate %d bytes: %w", r.Len, err)
+		}
+		if d.im.c.fs.Type() == filesystem.Ext4 { // its move leaves holes and unwritten blocks as they are
+			if err := d.copyTo(d.im.file, r); err != nil {
+				return err
+			}
+		}
+		if err := d.move(d, r); err != nil {
+			return err
+		}
+		d.Moved += r.Len
+	}
+	d.Taken += cost
+	return nil
+}
