@@ -22,6 +22,16 @@ type SetAutoGrow struct {
 	On bool `json:"on"`
 }
 
+// SetAllocationUnit says how much a volume copies or allocates at least, when a block is first written.
+type SetAllocationUnit struct {
+	Bytes int64 `json:"bytes"` // a power of two from 4 KiB to 1 MiB; a new volume has 64 KiB
+}
+
+// SetAllocationUnit changes the allocation unit of a volume, for the writes that follow.
+func (c *volumeClient) SetAllocationUnit(ctx context.Context, name string, r SetAllocationUnit) (Volume, error) {
+	return call[Volume](ctx, &c.requestSender, http.MethodPut, volumePath(name)+"/allocation-unit", r)
+}
+
 // VolumeSpace returns how much of a volume is promised to images. The node lists them all for it.
 func (c *volumeClient) VolumeSpace(ctx context.Context, name string) (VolumeSpace, error) {
 	return call[VolumeSpace](ctx, &c.requestSender, http.MethodGet, volumePath(name)+"/space", nil)

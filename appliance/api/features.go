@@ -32,6 +32,8 @@ const (
 	FeatureVolumeReplace = "volume-replace"
 	// FeatureFencingChange means that a node changes the fencing method of a volume in use.
 	FeatureFencingChange = "fencing-change"
+	// FeatureAllocationUnit means SetAllocationUnit, and Repair.Unshare.
+	FeatureAllocationUnit = "allocation-unit"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -59,6 +61,7 @@ var abilities = map[string]string{
 	FeatureBackupPrune:        "prune or delete restore points, or take a folder over",
 	FeatureVolumeReplace:      "follow a volume to another disk",
 	FeatureFencingChange:      "change the fencing of a volume in use",
+	FeatureAllocationUnit:     "write in allocation units, or defragment shared blocks",
 	FeatureAttachments:        "attach hosts to an image",
 	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
 	FeatureImageSnapshots:     "list the snapshots of an image",

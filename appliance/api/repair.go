@@ -19,6 +19,8 @@ type Repair struct {
 	Trim       bool     `json:"trim,omitempty"`       // discard the file system's free blocks
 	Wait       bool     `json:"wait,omitempty"`       // I/O may wait for as long as it takes
 	Force      bool     `json:"force,omitempty"`      // discard a log that cannot be replayed
+
+	Unshare bool `json:"unshare,omitempty"` // Defragment also copies crowded regions that are shared, which takes space
 }
 
 // RepairStep is a line of a repair's progress; the last one has Result or Error.
@@ -59,6 +61,10 @@ type Defragmented struct {
 	Before int    `json:"before"` // extents
 	After  int    `json:"after"`
 	Moved  int64  `json:"moved"` // bytes
+
+	Taken     int64 `json:"taken,omitempty"`     // bytes of the volume that Unshare has cost
+	Crowded   bool  `json:"crowded,omitempty"`   // regions are left that only Unshare rewrites
+	WouldTake int64 `json:"wouldTake,omitempty"` // bytes that this would cost
 }
 
 // RepairVolume repairs a volume and reports progress to step. The end of ctx cancels the repair,

@@ -59,6 +59,8 @@ type Volume struct {
 
 	SectorSize int `json:"sectorSize,omitempty"` // bytes; an image's size is a multiple
 
+	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes that a first write copies or allocates at least
+
 	AllowUnfenced bool     `json:"allowUnfenced,omitempty"` // it may be fenced by lease
 	Notes         []string `json:"notes,omitempty"`         // only from AddVolume: which volume the disk is
 	StateReason

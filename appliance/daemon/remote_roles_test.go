@@ -42,6 +42,7 @@ var whoMayCall = map[string]string{
 		POST cluster/validate, POST nodes/*/drain, POST nodes/*/resume, PATCH networks/*,
 		GET settings, GET web, GET web/users, DELETE web/users/*, GET tokens, DELETE tokens/*, GET audit,
 		POST schedules, PATCH schedules/*, DELETE schedules/*, POST schedules/*/run, PUT volumes/*/auto-grow,
+		PUT volumes/*/allocation-unit,
 		PUT volumes/*/fencing,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
 		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place,

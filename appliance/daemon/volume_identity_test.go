@@ -18,8 +18,8 @@ import (
 	"lunar/internal/eventually"
 )
 
-// equip gives Volume1 a backup schedule, a hook, auto-grow and the tokens "kept" and "revoked". It returns the
-// schedule's destination.
+// equip gives Volume1 a backup schedule, a hook, auto-grow, an allocation unit and the tokens "kept" and "revoked".
+// It returns the schedule's destination.
 func (b *testNode) equip() string {
 	b.t.Helper()
 	c, ctx, to := b.client, b.t.Context(), b.t.TempDir()
@@ -29,6 +29,8 @@ func (b *testNode) equip() string {
 	_, err = c.SetHook(ctx, api.Hook{Image: "Volume1/a.img", Before: "true", After: "true"})
 	must(b.t, err)
 	must(b.t, c.SetAutoGrow(ctx, "Volume1", true))
+	_, err = c.SetAllocationUnit(ctx, "Volume1", api.SetAllocationUnit{Bytes: 16 << 10})
+	must(b.t, err)
 	for _, name := range []string{"kept", "revoked"} {
 		_, err = c.CreateAPIToken(ctx, api.CreateAPIToken{Name: name, Role: "viewer", Volumes: []string{"Volume1"}})
 		must(b.t, err)
@@ -66,6 +68,9 @@ func (b *testNode) wantSetup(volume, want string) {
 	v, err := c.Volume(ctx, volume)
 	if must(b.t, err); v.AutoGrow {
 		got = append(got, "auto-grow")
+	}
+	if v.AutoGrow != (v.AllocationUnit == 16<<10) {
+		b.t.Errorf("the allocation unit, %d, has not come along with auto-grow", v.AllocationUnit)
 	}
 	if _, err := c.Hook(ctx, volume+"/a.img"); err == nil {
 		got = append(got, "hook")

@@ -28,6 +28,8 @@ type Volume struct {
 
 	AutoGrow bool `json:"autoGrow,omitempty"` // it grows with its LUN; needs the feature volume-grow
 
+	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes, 0 for the default; needs the feature allocation-unit
+
 	// The settings of its images, by path. Use the methods with ImageSettings in their names.
 	Images map[string]ImageSettings `json:"hooks,omitempty"` // the key is released
 

@@ -100,7 +100,7 @@ func (c imageCommands) show(ctx context.Context, args []string) error {
 	}
 	return c.printFields("Image", i.Name(), "Size", fmt.Sprintf("%s (%d bytes)", api.FormatSize(i.Size), i.Size),
 		"Allocated", api.RoundSize(i.Allocated), "Mapped", mappingsCell(i.Mapped), "Modified", timeCell(i.Modified),
-		"Needs no backup", display.YesOrEmpty(i.BackupExempt))
+		"Extents", display.ExtentsCell(&i), "Needs no backup", display.YesOrEmpty(i.BackupExempt))
 }
 
 func (c imageCommands) resizeCommand() *cobra.Command {

@@ -34,11 +34,14 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 const allowUnfencedHelp = "share a device without reservations: a node that is out is then only waited for"
 
 func (c volumeCommands) setCommand() *cobra.Command {
-	var allow string
-	cmd := c.verb("set VOLUME --allow-unfenced on|off", "Change how a volume is fenced, while it is in use", 1,
+	var allow, unit string
+	cmd := c.verb("set VOLUME --allow-unfenced on|off | --allocation-unit S", "Change a volume's setting, while it is in use", 1,
 		func(ctx context.Context, args []string) error {
-			if allow == "" {
-				return usagef("give --allow-unfenced on or off")
+			switch {
+			case (allow == "") == (unit == ""):
+				return usagef("give either --allow-unfenced on or off, or --allocation-unit with a size")
+			case unit != "":
+				return c.setAllocationUnit(ctx, args[0], unit)
 			}
 			on, err := parseOnOff(allow)
 			if err != nil {
@@ -54,7 +57,20 @@ func (c volumeCommands) setCommand() *cobra.Command {
 			return c.printOne(v, "%s: allow-unfenced is %s\nfencing: %s", v.Name, allow, v.Fencing)
 		})
 	cmd.Flags().StringVar(&allow, "allow-unfenced", "", "on: "+allowUnfencedHelp)
+	cmd.Flags().StringVar(&unit, "allocation-unit", "", "what a first write copies or allocates: 4KiB to 1MiB; at first 64KiB")
 	return cmd
+}
+
+func (c volumeCommands) setAllocationUnit(ctx context.Context, volume, size string) error {
+	bytes, err := api.ParseSize(size)
+	if err != nil {
+		return usagef("--allocation-unit: %v", err)
+	}
+	v, err := c.client.SetAllocationUnit(ctx, volume, api.SetAllocationUnit{Bytes: bytes})
+	if err != nil {
+		return err
+	}
+	return c.printOne(v, "%s: the allocation unit is %s", v.Name, api.FormatSize(v.AllocationUnit))
 }
 
 func (c volumeCommands) eject(ctx context.Context, args []string) error {

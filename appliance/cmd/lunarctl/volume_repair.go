@@ -9,12 +9,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 	"lunar/appliance/internal/terminal"
 )
 
 func (c volumeCommands) repairCommand() *cobra.Command {
 	var r api.Repair
-	cmd := c.verb("repair VOLUME [--check-only|--no-check] [--defragment VOLUME/PATH]... [--trim] [--wait] [--force]",
+	cmd := c.verb("repair VOLUME [--check-only|--no-check] [--defragment VOLUME/PATH]... [--unshare] [--trim] [--wait] [--force]",
 		"Check a volume, and repair it when needed; I/O waits and does not fail", 1,
 		func(ctx context.Context, args []string) error { return c.repair(ctx, args[0], r) })
 	cmd.Long = `Check a volume's file system, and repair it when that finds damage. The coordinator does it.
@@ -24,12 +25,14 @@ and mounted again; I/O waits for that long, and the command prints how long that
 most: a check that needs more is given up, and a repair that would is not begun, unless --wait is given. A
 repair that has begun to write is ended in any case: by this node, or by the next coordinator.
 
---defragment joins the extents of an image while it is in use; give it once for each image. --trim tells the device
-which blocks the file system does not use. Neither redirects I/O.`
+--defragment joins the extents of an image while it is in use; give it once for each image. With --unshare it also
+copies crowded regions that snapshots or clones share, which takes space. --trim tells the device which blocks the file
+system does not use. None of them redirects I/O.`
 	f := cmd.Flags()
 	f.BoolVar(&r.CheckOnly, "check-only", false, "look for damage and change nothing")
 	f.BoolVar(&r.NoCheck, "no-check", false, "leave the check out: the volume stays mounted")
 	f.StringArrayVar(&r.Defragment, "defragment", nil, "join the extents of this image, VOLUME/PATH")
+	f.BoolVar(&r.Unshare, "unshare", false, "defragment shared blocks too; it stops at 5 % of free space")
 	f.BoolVar(&r.Trim, "trim", false, "tell the device which blocks are not used")
 	f.BoolVar(&r.Wait, "wait", false, "let I/O wait for as long as it takes: after a minute it fails")
 	f.BoolVar(&r.Force, "force", false, "repair also when the log cannot be replayed: what it has of the last changes is lost")
@@ -97,7 +100,7 @@ func repairFields(r *api.RepairResult) []string {
 		out = append(out, "I/O waited", "for at most "+formatMillis(r.WaitedNS))
 	}
 	for _, d := range r.Defragmented {
-		out = append(out, "Defragmented", fmt.Sprintf("%s: %d extents, was %d; %s moved", d.Image, d.After, d.Before, sizeCell(d.Moved)))
+		out = append(out, "Defragmented", display.Defragmented(d))
 	}
 	if r.Trimmed > 0 {
 		out = append(out, "Trimmed", sizeCell(r.Trimmed))

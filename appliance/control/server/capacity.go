@@ -6,10 +6,11 @@ import (
 	"lunar/appliance/api"
 )
 
-// Capacity reports the overcommitment of volumes and lets them grow by themselves.
+// Capacity reports the overcommitment of volumes, and sets how they grow and allocate.
 type Capacity interface {
 	VolumeSpace(ctx context.Context, name string) (api.VolumeSpace, error)
 	SetAutoGrow(ctx context.Context, name string, r api.SetAutoGrow) error
+	SetAllocationUnit(ctx context.Context, name string, r api.SetAllocationUnit) (api.Volume, error)
 }
 
 func capacityRoutes(b Capacity) []Route {
@@ -21,5 +22,7 @@ func capacityRoutes(b Capacity) []Route {
 			token(viewer).volumeToken(pathVolume, unfiltered).console(api.WebReadOnly),
 		action2("PUT /v1/volumes/{volume}/auto-grow", b.SetAutoGrow, volumeArg, body[api.SetAutoGrow]()).
 			token(admin).console(api.WebAdmin),
+		value2("PUT /v1/volumes/{volume}/allocation-unit", b.SetAllocationUnit, volumeArg, body[api.SetAllocationUnit]()).
+			token(admin),
 	}
 }

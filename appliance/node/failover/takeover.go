@@ -140,7 +140,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		Epoch: t.Epoch, Cluster: pt.mgr.db.InCluster(), TakeOver: pt.v.AllowForeign.Load(),
 		Log: pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
-		Withheld: own.withheld,
+		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit,
 		Fence: func(ctx context.Context, node protocol.NodeID) error {
 			return pt.fenceUnresponsive(ctx, att, string(node))
 		},

@@ -43,6 +43,7 @@ func NewTable(d TableDeps) *Table {
 // Add adds a volume to the table. It starts off line.
 func (tbl *Table) Add(r records.Volume) *Volume {
 	v := &Volume{tbl: tbl, ID: r.ID, record: r}
+	v.unit.Store(r.AllocationUnit)
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
 	tbl.byID[r.ID] = v

@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/records"
+	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 )
 
@@ -19,6 +21,7 @@ type Volume struct {
 	tbl          *Table
 	ID           string         // never changes
 	record       records.Volume // guarded by Table.mu
+	unit         atomic.Int64   // the AllocationUnit of record
 	AllowForeign atomic.Bool    // accept it even if another cluster owns it
 	Shared       atomic.Bool    // another node has been seen to take part in it
 	PathLost     atomic.Bool    // as last published to the cluster
@@ -129,7 +132,11 @@ func (v *Volume) SetRecord(r records.Volume) {
 	v.tbl.mu.Lock()
 	defer v.tbl.mu.Unlock()
 	v.record = r
+	v.unit.Store(r.AllocationUnit)
 }
+
+// AllocationUnit returns the bytes that a first write fills. It takes no lock.
+func (v *Volume) AllocationUnit() int64 { return cmp.Or(v.unit.Load(), protocol.DefaultAllocationUnit) }
 
 // SetName changes the name in this node's copy of the record.
 func (v *Volume) SetName(name string) {

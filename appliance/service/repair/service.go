@@ -127,6 +127,9 @@ func (svc *Service) RepairVolume(
 	if err == nil {
 		err = checkRepair(name, r)
 	}
+	if err == nil && r.Unshare {
+		err = svc.peers.Require(ctx, api.FeatureAllocationUnit)
+	}
 	if err != nil {
 		return api.RepairResult{}, err
 	}
@@ -150,6 +153,8 @@ func checkRepair(name string, r api.Repair) error {
 		return api.Errorf(api.Invalid, "a repair without a check has nothing to repair").WithHint("leave --no-check out")
 	case r.NoCheck && !r.Trim && len(r.Defragment) == 0:
 		return api.Errorf(api.Invalid, "nothing is left to do").WithHint("give --trim or --defragment, or leave --no-check out")
+	case r.Unshare && len(r.Defragment) == 0:
+		return api.Errorf(api.Invalid, "no image is named to unshare").WithHint("give --defragment, or leave --unshare out")
 	case r.CheckOnly && r.Force:
 		return api.Errorf(api.Invalid, "a check alone changes nothing, and needs no force").WithHint("leave --check-only or --force out")
 	}
@@ -439,8 +444,11 @@ func (r *repairRun) defragment(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		last := time.Now()
-		m, err := c.Defragment(ctx, protocol.NodeID(r.svc.name), path, func(m coordinator.DefragmentProgress) {
+		last, defragment := time.Now(), c.Defragment
+		if r.request.Unshare {
+			defragment = c.DefragmentShared
+		}
+		m, err := defragment(ctx, protocol.NodeID(r.svc.name), path, func(m coordinator.DefragmentProgress) {
 			if time.Since(last) >= progressInterval {
 				last = time.Now()
 				r.report(api.RepairStep{Phase: failover.PhaseDefragment, Text: image, Done: m.Looked, Total: size})
@@ -451,7 +459,8 @@ func (r *repairRun) defragment(ctx context.Context) error {
 		}
 		r.report(api.RepairStep{Phase: failover.PhaseDefragment, Text: fmt.Sprintf("%s: %d extents, was %d", image, m.Now, m.Before)})
 		r.result.Defragmented = append(r.result.Defragmented,
-			api.Defragmented{Image: image, Before: m.Before, After: m.Now, Moved: m.Moved})
+			api.Defragmented{Image: image, Before: m.Before, After: m.Now, Moved: m.Moved,
+				Taken: m.Taken, Crowded: m.Crowded, WouldTake: m.WouldTake})
 	}
 	return nil
 }

@@ -50,6 +50,9 @@ func (svc *Service) CaptureFor(
 		return nil, operation.APIError(err)
 	}
 	d := &Description{Version: formatVersion, AutoGrow: parts&Settings != 0 && record.AutoGrow}
+	if parts&Settings != 0 {
+		d.AllocationUnit = record.AllocationUnit
+	}
 	for _, path := range slices.Sorted(maps.Keys(record.Images)) {
 		if parts&Settings != 0 && record.ImageSettings(path).BackupExempt {
 			d.BackupExempt = append(d.BackupExempt, path)

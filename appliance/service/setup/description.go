@@ -16,6 +16,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/export"
 	"lunar/appliance/service/snapshot/hook"
+	"lunar/datapath/protocol"
 	"lunar/iscsi"
 )
 
@@ -45,6 +46,8 @@ type Description struct {
 	Version    int  `json:"version"`
 	SectorSize int  `json:"sectorSize,omitempty"` // bytes
 	AutoGrow   bool `json:"autoGrow,omitempty"`
+
+	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes; 0 for the default
 
 	BackupExempt []string `json:"backupExempt,omitempty"` // the paths of the images that need no backup, sorted
 
@@ -122,6 +125,9 @@ func Decode(data []byte) (*Description, error) {
 func (d *Description) check() error {
 	if d.Version < 1 || len(d.Hooks) > records.MaxImageSettings || len(d.Schedules) > records.MaxSchedules {
 		return errors.New("it has no version, or too many hooks or schedules")
+	}
+	if d.AllocationUnit != 0 && !protocol.IsAllocationUnit(d.AllocationUnit) {
+		return fmt.Errorf("%d bytes are no allocation unit", d.AllocationUnit)
 	}
 	for _, im := range d.Images {
 		if id := im.diskID(); !fs.ValidPath(im.Path) || id != (records.DiskID{}) && !export.ValidDiskID(id) {

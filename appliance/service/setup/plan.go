@@ -24,6 +24,7 @@ type Plan struct {
 	volume  records.Volume
 	images  []Image // that have an identity
 	exempt  []string
+	unit    int64 // of allocation; 0: it stays
 	targets []records.Target
 	waiting records.WaitingSetup // what is added
 }
@@ -62,6 +63,9 @@ func (svc *Service) planSettings(ctx context.Context, p *Plan, d *Description) {
 		return err == nil
 	}
 	p.AutoGrow = d.AutoGrow && !p.volume.AutoGrow && allHave(api.FeatureVolumeGrow, "auto-grow is")
+	if d.AllocationUnit != 0 && p.volume.AllocationUnit == 0 && allHave(api.FeatureAllocationUnit, "the allocation unit is") {
+		p.unit = d.AllocationUnit
+	}
 	if len(d.BackupExempt) > 0 && allHave(api.FeatureBackupExempt, "exemptions from backups are") {
 		p.exempt = d.BackupExempt
 	}

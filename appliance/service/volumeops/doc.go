@@ -4,6 +4,6 @@
 //   - node_states.go: the row of each node in `volume show`
 //   - add.go: add, and the refusal of copies
 //   - grow.go: grow, once all nodes see the larger LUN
-//   - autogrow.go, space.go: automatic growth; overcommitment
+//   - autogrow.go, space.go, allocation_unit.go: automatic growth; overcommitment; the unit of first writes
 //   - online.go, redirect.go: online, offline and redirect
 package volumeops

@@ -132,7 +132,7 @@ func (svc *Service) describe(ctx context.Context, v *volumes.Volume) api.Volume 
 	r := v.Record()
 	out := api.Volume{
 		Name: r.Name, WWID: r.WWID, Device: r.Device, FileSystem: r.FileSystem, Epoch: r.Epoch, Created: r.Created,
-		State: api.StateAbsent, AutoGrow: r.AutoGrow, AllowUnfenced: r.AllowUnfenced,
+		State: api.StateAbsent, AutoGrow: r.AutoGrow, AllowUnfenced: r.AllowUnfenced, AllocationUnit: v.AllocationUnit(),
 	}
 	att, release := v.Borrow()
 	if att == nil {

@@ -44,6 +44,7 @@ var fieldFeatures = map[string]string{
 
 	"schedule.readPercent":        api.FeatureBackupVerify,
 	"volume.hooks{}.backupExempt": api.FeatureBackupExempt,
+	"volume.allocationUnit":       api.FeatureAllocationUnit,
 	"schedule.awaitsRestore":      api.FeatureVolumeReplace,
 }
 

@@ -12,7 +12,7 @@ func VolumeFields(v *api.Volume, space api.VolumeSpace, snapshots *api.SnapshotS
 	return []string{"Volume", v.Name, "LUN", v.WWID, "Device", v.Device, "File system", v.FileSystem,
 		"Size", SizeCell(v.Size), "Free", SizeCell(v.Free), "Promised", promisedCell(space),
 		"Snapshots", SnapshotSummary(snapshots),
-		"Can grow by", growableCell(v), "Auto-grow", YesOrEmpty(v.AutoGrow),
+		"Can grow by", growableCell(v), "Auto-grow", YesOrEmpty(v.AutoGrow), "Allocation unit", unitCell(v),
 		"Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),
 		"Fencing", v.Fencing, "Added", TimeCell(v.Created)}
 }

@@ -30,6 +30,7 @@ function card(v, nodes, signal) {
     v.reason ? h('p', { class: 'about' }, reason(v, v.name, { advice: true })) : null,
     h('div', { class: 'space-left' }, bar(v.size - v.free, v.size, `${bytes(v.size - v.free)} of ${bytes(v.size)} used`), h('span', {}, v.size ? `${bytes(v.free)} free of ${bytes(v.size)}` : 'size not known')),
     facts('Coordinator', v.coordinator || 'none now', 'File system', v.fileSystem, 'Fencing', v.fencing, 'Disk', v.device,
+      'Allocation unit', v.allocationUnit ? bytes(v.allocationUnit) : null,
       'Can grow by', v.growable ? bytes(v.growable) : null, 'Grows', v.autoGrow ? 'by itself, with its disk' : null),
     h('div', { class: 'buttons' }, button('Details', () => details(v.name, signal), { key: `details ${v.name}` }),
       h('a', { class: 'button', href: `#/images?volume=${seg(v.name)}`, 'data-key': `images ${v.name}` }, 'Images'),

@@ -1,0 +1,40 @@
+package display
+
+import (
+	"fmt"
+	"strconv"
+
+	"lunar/appliance/api"
+)
+
+// unitCell is empty for a node that has no allocation units.
+func unitCell(v *api.Volume) string {
+	if v.AllocationUnit == 0 {
+		return ""
+	}
+	return api.FormatSize(v.AllocationUnit)
+}
+
+// ExtentsCell returns the number of an image's extents if it is known, with advice if they are too many.
+func ExtentsCell(i *api.Image) string {
+	switch {
+	case i.Extents == 0:
+		return ""
+	case i.Crowded:
+		return fmt.Sprintf("%d, which slows it: lunarctl volume repair %s --no-check --defragment %s",
+			i.Extents, i.Volume, i.Name())
+	}
+	return strconv.Itoa(i.Extents)
+}
+
+// Defragmented says what defragmenting an image has done and cost, and what is left.
+func Defragmented(d api.Defragmented) string {
+	text := fmt.Sprintf("%s: %d extents, was %d; %s moved", d.Image, d.After, d.Before, SizeCell(d.Moved))
+	if d.Taken > 0 {
+		text += fmt.Sprintf(", which took %s of the volume", api.RoundSize(d.Taken))
+	}
+	if d.Crowded {
+		text += fmt.Sprintf("; --unshare joins more, and takes %s", api.RoundSize(d.WouldTake))
+	}
+	return text
+}
