@@ -163,7 +163,7 @@ func TestHintedImageIsWritableOnlyIfItSharedNothing(t *testing.T) {
 
 // XFS may keep the reflink flag of a file whose pages were dirty.
 func TestBufferedWriteWhileLoadingKeepsTheWriteUnit(t *testing.T) {
-	v := agedVolume(t, filesystem.XFS, plainFile)
+	v := agedVolume(t, filesystem.XFS, plainFile).withUnit(fsBlock) // a fill would be direct
 	finish := v.holdLoading(t, func(string) {})
 	local := v.attachLocal(t, "aged")
 	local.write(t, pattern(512, 2), 4096)
