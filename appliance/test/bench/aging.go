@@ -30,7 +30,8 @@ type agingOptions struct {
 type agingRun struct {
 	agingOptions
 	lab    *lab.Lab
-	client string
+	client string // the programs
+	batch  string
 	table  figureTable
 }
 
@@ -117,8 +118,10 @@ func runAging(ctx context.Context, o agingOptions) error {
 		return err
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // a temporary folder
-	client := filepath.Join(dir, "client")
-	if err := compile(ctx, filepath.Join(o.source, "client", "client.c"), client, "-liscsi"); err != nil {
+	client, batch := filepath.Join(dir, "client"), filepath.Join(dir, "batch")
+	err = errors.Join(compile(ctx, filepath.Join(o.source, "client", "client.c"), client, "-liscsi"),
+		compile(ctx, filepath.Join(o.source, "client", "batch.c"), batch))
+	if err != nil {
 		return err
 	}
 	var failures []error
@@ -126,7 +129,7 @@ func runAging(ctx context.Context, o agingOptions) error {
 		if !slices.Contains(o.parts, p.name) || ctx.Err() != nil {
 			continue
 		}
-		r, began := &agingRun{agingOptions: o, client: client}, time.Now()
+		r, began := &agingRun{agingOptions: o, client: client, batch: batch}, time.Now()
 		err := r.inLab(filepath.Join(dir, p.name), func() error { return p.measure(r, ctx) })
 		fmt.Printf("\n== %s, %.0f s\n", p.name, time.Since(began).Seconds())
 		if missed := r.table.print(os.Stdout); missed > 0 {

@@ -50,7 +50,7 @@ func agedRoom(size int64) int64 { return size * 7 / 2 }
 type agingNode struct {
 	*lab.Lunard
 	api    *api.Client
-	client string // the program
+	client string // the program that fills images
 	mount  string // a second mount of the volume; "" in a cluster
 }
 
@@ -123,7 +123,7 @@ func (n *agingNode) thinImage(ctx context.Context, name string, size int64) (agi
 func (n *agingNode) freshImage(ctx context.Context, name string, size int64) (agingImage, error) {
 	im, err := n.thinImage(ctx, name, size)
 	if err == nil {
-		_, err = im.run(ctx, wholeLUN, 0)
+		_, err = im.run(ctx, n.client, wholeLUN, 0)
 	}
 	return im, err
 }
@@ -179,8 +179,8 @@ func (im agingImage) close(ctx context.Context) error {
 
 func (im agingImage) url() string { return im.node.Export(im.target, 0).URLs[0] }
 
-func (im agingImage) run(ctx context.Context, l Workload, seconds float64) (Sample, error) {
-	return measure(ctx, im.node.client, im.node.Export(im.target, 0), l, seconds)
+func (im agingImage) run(ctx context.Context, client string, l Workload, seconds float64) (Sample, error) {
+	return measure(ctx, client, im.node.Export(im.target, 0), l, seconds)
 }
 
 // login returns the image's session of that number, after it has read a block.

@@ -154,7 +154,11 @@ func (r *agingRun) compareTwins(ctx context.Context, label string, t twinImages,
 		return err
 	}
 	random := Workload{Random: true, Block: smallBlock, Depth: 32, Connections: 1}
-	return r.compareReads(ctx, label+": random reads ÷ fresh", t, random, bars.random)
+	if err := r.compareReads(ctx, label+": random reads ÷ fresh", t, random, bars.random); err != nil {
+		return err
+	}
+	random.Batched = true
+	return r.compareReads(ctx, label+": the same, batched", t, random, noBar)
 }
 
 // inTurns calls fn for both twins in each round, in changing order, and returns the medians.
@@ -172,8 +176,12 @@ func (t twinImages) inTurns(rounds int, fn func(agingImage) (float64, error)) (a
 }
 
 func (r *agingRun) compareReads(ctx context.Context, name string, t twinImages, l Workload, bar figureBar) error {
+	client := r.client
+	if l.Batched {
+		client = r.batch
+	}
 	aged, fresh, err := t.inTurns(r.rounds, func(im agingImage) (float64, error) {
-		s, err := im.run(ctx, l, r.seconds)
+		s, err := im.run(ctx, client, l, r.seconds)
 		return s.IOPS, err
 	})
 	if err == nil {
