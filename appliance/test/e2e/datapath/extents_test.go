@@ -13,7 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
 	"lunar/datapath/volume"
+	"lunar/internal/eventually"
 	"lunar/internal/seeds"
 )
 
@@ -38,6 +40,7 @@ func TestManyExtents(t *testing.T) {
 	began := time.Now()
 	im := n.open("a")
 	opened := time.Since(began)
+	eventually.True(t, "a loaded image", func() bool { return im.Layout().Bytes(layout.Withheld) == 0 })
 	if got := im.Layout().Len(); got != extents {
 		t.Fatalf("%d extents", got)
 	}
