@@ -41,6 +41,7 @@ func TestRunReadsOnlyChanges(t *testing.T) {
 		t.Errorf("the full copy read %d bytes", read)
 	}
 
+	n.script("volume set V --allocation-unit 4KiB") // the changes are single blocks
 	commands = nil
 	for i, block := range rand.New(rand.NewPCG(1, 2)).Perm(int(size / 4096))[:size/4096/100+1] {
 		commands = append(commands, fmt.Sprintf("aio_write -q -P %d %d 4k", 128+i%128, block*4096))
