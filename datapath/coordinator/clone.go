@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -36,7 +35,7 @@ type liveClone struct {
 	source, target *os.File
 	from, into     protocol.ImageID // of source and target
 
-	mu     *sync.Mutex // the source's, set by cloneRegistry.add; guards the fields below
+	mu     *sourceLock // the source's, set by cloneRegistry.add; guards the fields below
 	left   protocol.Uncloned
 	pledge *clonePledge // nil unless a successor could finish the clone
 	ended  bool
@@ -47,7 +46,7 @@ type liveClone struct {
 func (c *Coordinator) newClone(source, target *os.File) (*liveClone, error) {
 	from, fromErr := filesystem.StatAt(int(source.Fd()), "", "")
 	into, intoErr := filesystem.StatAt(int(target.Fd()), "", "")
-	k := &liveClone{c: c, source: source, target: target, from: from.ID, into: into.ID, mu: new(sync.Mutex)}
+	k := &liveClone{c: c, source: source, target: target, from: from.ID, into: into.ID, mu: new(sourceLock)}
 	return k, errors.Join(fromErr, intoErr, c.fs.RecordReflinkFlag(source), c.fs.RecordReflinkFlag(target))
 }
 
@@ -91,7 +90,7 @@ func (k *liveClone) finish(ctx context.Context) error {
 		if err := k.c.term.checkActive(ctx); err != nil {
 			return false, err
 		}
-		if more, err = k.step(protocol.Everywhere, budget); !more && err == nil && k.pledge != nil {
+		if more, err = k.stepApart(protocol.Everywhere, budget); !more && err == nil && k.pledge != nil {
 			more, err = k.pledge.redeem(k, budget)
 		}
 		if !more && err == nil {
@@ -101,18 +100,27 @@ func (k *liveClone) finish(ctx context.Context) error {
 	})
 }
 
-// inSteps calls step under mu while it reports more work, with a budget of extents.
-func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) (err error) {
-	for more, budget := true, cloneStep; ; time.Sleep(clonePause) {
+// inSteps calls step under mu while it reports more work, with a budget of extents. The first step
+// runs at once. Later ones take turns with those of the source's other clones, each after a pause.
+func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) error {
+	budget := cloneStep
+	once := func() (bool, error) {
 		k.mu.Lock()
-		began := time.Now()
-		k.c.fs.Allocate(func() { more, err = step(budget) })
-		budget = nextCloneStep(budget, time.Since(began))
-		k.mu.Unlock()
-		if !more || err != nil {
-			return err
-		}
+		defer k.mu.Unlock()
+		defer func(began time.Time) { budget = nextCloneStep(budget, time.Since(began)) }(time.Now())
+		return step(budget)
 	}
+	more, err := once()
+	for more && err == nil {
+		if k.c.term.ctx.Err() != nil {
+			return errEnded
+		}
+		k.mu.turn.Lock()
+		time.Sleep(clonePause)
+		more, err = once()
+		k.mu.turn.Unlock()
+	}
+	return err
 }
 
 // nextCloneStep returns the size of the step that follows one of that size and duration.
@@ -173,6 +181,12 @@ func (k *liveClone) step(r layout.Range, budget int) (more bool, err error) {
 	}
 }
 
+// stepApart is step for a caller outside of Mount.Allocate.
+func (k *liveClone) stepApart(r layout.Range, budget int) (more bool, err error) {
+	k.c.fs.Allocate(func() { more, err = k.step(r, budget) })
+	return more, err
+}
+
 // cloneFront clones up to limit extents at the start of run, and returns their number.
 func (k *liveClone) cloneFront(run layout.Range, limit int) (int, error) {
 	if n, err := k.pledge.skipInherited(k, run, limit); n > 0 || err != nil {
@@ -193,12 +207,25 @@ func (k *liveClone) cloneFront(run layout.Range, limit int) (int, error) {
 	return len(extents), nil
 }
 
+// share clones r. The kernel reports a failure after a part of it as EINVAL, so the rest is tried for
+// the cause.
 func (k *liveClone) share(r layout.Range) error {
-	return filesystem.CloneRange(int(k.target.Fd()), r.Off, int(k.source.Fd()), r)
+	for {
+		err := filesystem.CloneRange(int(k.target.Fd()), r.Off, int(k.source.Fd()), r)
+		if !errors.Is(err, unix.EINVAL) {
+			return err
+		}
+		done, _ := filesystem.Extents(k.target, r)
+		if len(done) == 0 || done[len(done)-1].End() >= r.End() {
+			return err
+		}
+		end := done[len(done)-1].End()
+		r = layout.Range{Off: end, Len: r.End() - end}
+	}
 }
 
 // cloneFile makes the empty file target a clone of source, which may be open as an image. The caller
-// holds namesMu, which is released from the instant on. The work goes on if the caller has given up,
+// holds namesMu, which is released meanwhile. The work goes on if the caller has given up,
 // whose retry then finds the result, but not beyond the term.
 func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) error {
 	k, err := c.newClone(source, target)
@@ -207,7 +234,8 @@ func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) er
 	}
 	defer k.stop()
 	if im := c.images.find(k.from); im != nil && !im.readOnly {
-		err = im.change(ctx, protocol.Everywhere, func() (mappingEffect, error) { return effectShared, k.start() })
+		start := func() (mappingEffect, error) { return effectShared, k.start() }
+		err = c.besideNamespace(ctx, im, func() error { return im.change(ctx, protocol.Everywhere, start) })
 	} else {
 		err = k.start()
 	}

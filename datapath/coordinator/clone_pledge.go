@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"errors"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -63,8 +64,9 @@ func (p *clonePledge) markHoles(k *liveClone, r layout.Range) error {
 }
 
 // revoke tells a successor not to finish the clone, and reports whether that was allowed and done.
+// It commits, since the log does not order the overwrites that may follow.
 func (p *clonePledge) revoke(k *liveClone) bool {
-	return !p.binding && k.c.snapshots.ReleaseSource(k.into) == nil
+	return !p.binding && k.c.snapshots.ReleaseSource(k.into) == nil && k.c.fs.CommitUnsharing() == nil
 }
 
 // redeem is one step of what remains after the last extent: it records the target as complete, frees
@@ -85,7 +87,8 @@ func (p *clonePledge) redeem(k *liveClone, budget int) (more bool, err error) {
 	}
 	marks := slices.DeleteFunc(extents, func(e layout.Extent) bool { return e.State != layout.Unwritten })
 	for _, mark := range runs(marks) {
-		if err := filesystem.PunchHole(k.target, mark); err != nil {
+		// A mark that stays only takes space.
+		if err := k.c.fs.PunchHole(k.target, mark); err != nil && !errors.Is(err, unix.ENOSPC) {
 			return false, err
 		}
 	}
@@ -93,13 +96,14 @@ func (p *clonePledge) redeem(k *liveClone, budget int) (more bool, err error) {
 	return true, nil
 }
 
-// bind makes the snapshot outrank the writes to its image. It returns the clone's error if it has
-// failed already.
-func (k *liveClone) bind() error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.pledge != nil {
-		k.pledge.binding = true
+// bind makes the snapshot outrank the writes to its images. It fails if a clone has failed already.
+func (s *unfinishedSnapshot) bind() (err error) {
+	for _, k := range s.clones {
+		k.mu.Lock()
+		if err = errors.Join(err, k.err); k.pledge != nil && err == nil {
+			k.pledge.binding = true
+		}
+		k.mu.Unlock()
 	}
-	return k.err
+	return err
 }

@@ -22,8 +22,14 @@ type cloneRegistry struct {
 
 // sourceClones are the clones of one file. The zero value has none.
 type sourceClones struct {
-	mu  *sync.Mutex  // held during a step of any of them, and during a batch of writes
+	mu  *sourceLock
 	all []*liveClone // never changed in place
+}
+
+// sourceLock is held during a step of any clone of one file, and during a batch of writes to it.
+type sourceLock struct {
+	sync.Mutex
+	turn sync.Mutex // taken first by long work, so that a batch waits for one step of that at most
 }
 
 func (reg *cloneRegistry) add(k *liveClone) {
@@ -85,7 +91,11 @@ func (im *image) preserveAhead(ctx context.Context, r layout.Range) error {
 
 func (im *image) preserve(r layout.Range, filling bool) error {
 	for _, k := range im.c.clones.of(im.id).all {
-		if err := k.inSteps(func(budget int) (bool, error) { return k.preserve(r, filling, budget) }); err != nil {
+		err := k.inSteps(func(budget int) (more bool, err error) {
+			im.c.fs.Allocate(func() { more, err = k.preserve(r, filling, budget) })
+			return more, err
+		})
+		if err != nil {
 			return unpreserved(err)
 		}
 	}
@@ -129,6 +139,9 @@ func (clones sourceClones) preserveNow(r layout.Range) (err error) {
 func (im *image) completeRange(r layout.Range) error {
 	for r.Len > 0 {
 		front, err := im.completeFront(r)
+		if err == nil && front != r && im.c.term.ctx.Err() != nil {
+			err = errEnded
+		}
 		if err != nil {
 			return err
 		}
@@ -145,7 +158,7 @@ func (im *image) completeFront(r layout.Range) (front layout.Range, err error) {
 	}
 	pages, front := r.Align(im.c.fs.PageSize()), r
 	err = k.inSteps(func(budget int) (bool, error) {
-		_, err := k.step(pages, budget)
+		_, err := k.stepApart(pages, budget)
 		if rest, more := k.left.First(pages); more {
 			front.Len = max(0, rest.Off-r.Off)
 		}

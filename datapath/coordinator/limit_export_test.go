@@ -9,7 +9,7 @@ import (
 // StallFirstWrites makes the next batch of an image wait until resume is called, as a step of a
 // clone does on a slow disk.
 func (c *Coordinator) StallFirstWrites(call protocol.Call) (resume func()) {
-	k := &liveClone{c: c, from: call.Image, mu: new(sync.Mutex)}
+	k := &liveClone{c: c, from: call.Image, mu: new(sourceLock)}
 	k.mu.Lock()
 	c.clones.add(k)
 	return sync.OnceFunc(func() {

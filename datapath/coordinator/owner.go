@@ -37,9 +37,9 @@ func parseOwner(s string) (volumeOwner, error) {
 	return volumeOwner{cluster, epoch}, nil
 }
 
-func readOwner(m *filesystem.Mount) (volumeOwner, error) {
+func readOwner(m *filesystem.Mount, attribute string) (volumeOwner, error) {
 	buf := make([]byte, maxOwner)
-	n, err := unix.Fgetxattr(int(m.Root().Fd()), ownerAttribute, buf)
+	n, err := unix.Fgetxattr(int(m.Root().Fd()), attribute, buf)
 	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
 		return volumeOwner{}, nil
 	}
@@ -53,7 +53,7 @@ func readOwner(m *filesystem.Mount) (volumeOwner, error) {
 // another cluster has not ejected the volume, and ErrStaleEpoch if the volume is newer than the
 // cluster's database.
 func (c *Coordinator) claimVolume() error {
-	is, err := readOwner(c.fs)
+	is, err := readOwner(c.fs, ownerAttribute)
 	mine := volumeOwner{c.opts.Cluster, c.opts.Epoch}
 	switch {
 	case c.opts.TakeOver:
@@ -64,6 +64,9 @@ func (c *Coordinator) claimVolume() error {
 	case is.cluster != "" && is.epoch >= mine.epoch:
 		return fmt.Errorf("volume on %s: it was mounted in epoch %d, and this is epoch %d: the cluster's database was put back to an older state: %w",
 			c.dev.Path, is.epoch, mine.epoch, ErrStaleEpoch)
+	}
+	if err := c.claimInheritance(is); err != nil {
+		return err
 	}
 	if mine.cluster == "" {
 		return c.Disown()

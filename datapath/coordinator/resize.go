@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/filesystem"
@@ -45,13 +46,31 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		if im, err = c.openImage(p); err != nil {
 			return err
 		}
-		return c.besideNamespace(ctx, im, func() error {
-			if size < st.Size {
-				return im.shrink(ctx, size, m.Key, force)
-			}
-			return im.grow(ctx, size, m.Key)
-		})
+		if size >= st.Size {
+			return c.besideNamespace(ctx, im, func() error { return im.grow(ctx, size, m.Key) })
+		}
+		im.shrunk = make(chan struct{})
+		defer func() { close(im.shrunk); im.shrunk = nil }()
+		return c.besideNamespace(ctx, im, func() error { return im.shrink(ctx, size, m.Key, force) })
 	})
+}
+
+// awaitShrinks returns nil if none of the images at paths is being shrunk, which holds it for long.
+// Else it waits for that as repeatAfter does. The caller holds namesMu.
+func (c *Coordinator) awaitShrinks(ctx context.Context, paths []string) error {
+	for _, im := range c.images.all() {
+		if shrunk := im.shrunk; shrunk != nil && slices.Contains(paths, im.name()) {
+			return c.repeatAfter(func() error {
+				select {
+				case <-shrunk: // at the latest with the term
+					return nil
+				case <-ctx.Done():
+					return fmt.Errorf("image %s is being shrunk: %w: %w", im.name(), ErrInUse, ctx.Err())
+				}
+			})
+		}
+	}
+	return nil
 }
 
 // resizeClosed resizes a file that is not open. The caller holds namesMu.

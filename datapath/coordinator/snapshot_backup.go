@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"time"
@@ -32,7 +33,16 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 		for _, one := range all {
 			paths, s.taken = append(paths, one.Path), time.Unix(0, one.Taken)
 		}
-		original := func(p string) (*os.File, protocol.Stat, error) { return c.snapshots.OpenImage(from, p) }
+		original := func(p string) (*os.File, protocol.Stat, error) {
+			f, st, err := c.snapshots.OpenImage(from, p)
+			if err != nil {
+				return nil, st, err
+			}
+			if err := checkComplete(f); err != nil {
+				return nil, st, errors.Join(err, f.Close())
+			}
+			return f, st, nil
+		}
 		if err := s.take(ctx, paths, original); err != nil {
 			return err
 		}

@@ -103,10 +103,13 @@ func (s *snapshotBuilder) prepare(ctx context.Context) (made bool, err error) {
 		return made, err
 	}
 	awaited := c.unfinished.named(s.name)
-	if all := c.unfinished.all(); !made && len(all) >= maxUnfinished {
+	switch all := c.unfinished.all(); {
+	case !made && len(all) >= maxUnfinished:
 		awaited = all[0]
-	} else if s.early || awaited == nil {
+	case awaited == nil:
 		return made, nil
+	case s.early:
+		return made, awaited.bind()
 	}
 	return made, c.repeatAfter(func() error { return c.finishSnapshot(ctx, awaited) })
 }
@@ -114,6 +117,9 @@ func (s *snapshotBuilder) prepare(ctx context.Context) (made bool, err error) {
 // takeImages is take for the volume's images.
 func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error {
 	if err := s.c.snapshots.CheckSpace(); err != nil {
+		return err
+	}
+	if err := s.c.awaitShrinks(ctx, paths); err != nil {
 		return err
 	}
 	return s.take(ctx, paths, s.c.fs.OpenImage)
@@ -220,10 +226,7 @@ func (s *snapshotBuilder) describe() error {
 func (s *snapshotBuilder) conclude(during func(work func() error) error) (err error) {
 	c := s.c
 	if s.early {
-		for _, k := range s.made.clones {
-			err = errors.Join(err, k.bind())
-		}
-		if err != nil {
+		if err := s.made.bind(); err != nil {
 			return s.withdraw(err)
 		}
 		c.finishInBackground(s.made)

@@ -14,6 +14,36 @@ import (
 // errUnfinishable means that what a snapshot lacks can no longer be taken from its images.
 var errUnfinishable = errors.New("it cannot be finished")
 
+// heirAttribute, on the root folder, is the ownerAttribute of the last term that kept TargetTells. An
+// older release removes unfinished snapshots when it mounts, but goes on if that fails.
+const heirAttribute = "trusted.lunar.heir"
+
+// claimInheritance checks that the term of the previous owner was an heir, before that is replaced.
+func (c *Coordinator) claimInheritance(previous volumeOwner) error {
+	heir, err := readOwner(c.fs, heirAttribute)
+	if err != nil && !errors.Is(err, ErrForeign) {
+		return err
+	}
+	c.disinherited = c.opts.TakeOver ||
+		previous.cluster != "" && (heir.cluster != previous.cluster || heir.epoch < previous.epoch)
+	if c.disinherited {
+		return nil // recordHeir follows when the snapshots are gone
+	}
+	return c.recordHeir()
+}
+
+// recordHeir is durable with the next commit, and so before any snapshot of this term.
+func (c *Coordinator) recordHeir() error {
+	if c.opts.Cluster == "" {
+		return nil
+	}
+	heir := volumeOwner{c.opts.Cluster, c.opts.Epoch}
+	if err := unix.Fsetxattr(int(c.fs.Root().Fd()), heirAttribute, []byte(heir.String()), 0); err != nil {
+		return fmt.Errorf("set %s: %w", heirAttribute, err)
+	}
+	return nil
+}
+
 // inheritSnapshots takes over the snapshots that earlier terms left unfinished. It runs before any
 // image is opened, and reads no extents. After an error no image may be changed.
 func (c *Coordinator) inheritSnapshots() error {
@@ -41,6 +71,11 @@ func (c *Coordinator) inheritSnapshots() error {
 			return explainOf("unfinished snapshot "+name, "take over", err)
 		}
 	}
+	if c.disinherited {
+		if err := c.recordHeir(); err != nil {
+			return err
+		}
+	}
 	if err := c.snapshots.ReleaseOtherSources(targets); err != nil {
 		c.opts.Log.Warn("sources of snapshots not released", "device", c.dev.Path, "err", err)
 	}
@@ -51,6 +86,9 @@ func (c *Coordinator) inheritSnapshots() error {
 }
 
 func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
+	if c.disinherited {
+		return fmt.Errorf("%w: another cluster or an older release has had the volume", errUnfinishable)
+	}
 	images, err := c.snapshots.List(s.name)
 	if err != nil {
 		return err
@@ -90,9 +128,6 @@ func (c *Coordinator) inheritClone(image protocol.Snapshot) (*liveClone, error) 
 	k.pledge = &clonePledge{binding: true, inherited: true, marked: true, complete: complete}
 	if err == nil && !complete {
 		err = k.cover(image.Size)
-		if c.opts.TakeOver {
-			err = fmt.Errorf("%w: the image may have been changed outside this cluster", errUnfinishable)
-		}
 	}
 	if err == nil {
 		c.clones.add(k)

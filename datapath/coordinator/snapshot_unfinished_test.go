@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"lunar/datapath/coordinator"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
@@ -239,6 +241,44 @@ func TestTakeOverDiscardsUnfinishedSnapshots(t *testing.T) {
 	v = v.cutPower(t, coordinator.Options{TakeOver: true})
 	if f, err := v.File(ctx, "a"); err != nil || f.Links != 1 || !slices.Equal(v.snapshots(t), []string{"a@finished"}) {
 		t.Error(v.snapshots(t), f.Links, err)
+	}
+}
+
+// An older release records its term as the owner, and may have failed to remove the snapshot.
+func TestSnapshotIsNotInheritedFromAnOlderRelease(t *testing.T) {
+	t.Parallel()
+	options := coordinator.Options{Epoch: 1, Cluster: "c"}.FinishingOnDemand()
+	v := mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), options)
+	v.halfWritten(t, "a")
+	v.takeSnapshot(t, "s", "a")
+	if v = v.cutPower(t, options); v.unfinished(t) == nil {
+		t.Fatal("the snapshot was not inherited")
+	}
+	root, err := v.MountFD()
+	must(t, err)
+	must(t, unix.Fsetxattr(int(root.Fd()), "trusted.lunar.owner", []byte("c 3"), 0), root.Close(), v.Handover(ctx))
+	options.Epoch = 4
+	if v = mountWith(t, v.dev, options); v.snapshots(t) != nil {
+		t.Fatal("inherited:", v.snapshots(t))
+	}
+	v.takeSnapshot(t, "t", "a")
+	if v = v.cutPower(t, options); v.unfinished(t) == nil {
+		t.Error("the next snapshot was not inherited")
+	}
+}
+
+// Marks may be what has filled the volume.
+func TestMarksAreFreedOnAFullVolume(t *testing.T) {
+	t.Parallel()
+	v := earlyVolume(t)
+	a, _ := v.halfWritten(t, "a")
+	v.takeSnapshot(t, "s", "a")
+	a.write(t, pattern(mib, 2), mib)
+	must(t, v.AdvanceSnapshots(100))
+	v.exhaust(t)
+	must(t, v.AwaitSnapshots(ctx))
+	if l := v.attachLocal(t, protocol.SnapshotPath("s", "a")).layout(); l.Allocated() != mib {
+		t.Errorf("the snapshot keeps its marks: %v", l.Extents())
 	}
 }
 

@@ -72,11 +72,15 @@ func (m *Mount) CheckStillAt(folder *os.File, dir string) error {
 	return nil
 }
 
+// StagingFolder holds what is half made or half removed. Older releases empty it when they mount.
+const StagingFolder = HiddenFolder + "/making"
+
 // maxImages bounds a walk over the volume. The length of a path bounds its depth.
 const maxImages = 100_000
 
 // Walk lists the regular files below dir. It does not descend into reserved folders. An image whose
-// inode cannot be read has only its Path, and so has a damaged folder. Such a file of a snapshot is left out.
+// inode cannot be read has only its Path, and so has a damaged folder. Such a file of a snapshot is left out,
+// but fails the walk while the snapshot is being made.
 func (m *Mount) Walk(dir string) ([]protocol.Stat, error) { return m.walk(dir, nil) }
 
 // walk appends the regular files below dir to found.
@@ -107,7 +111,10 @@ func (m *Mount) walk(dir string, found []protocol.Stat) ([]protocol.Stat, error)
 			switch st, err := m.stat(folder, at); {
 			case err == nil:
 				found = append(found, st)
-			case !errors.Is(err, fs.ErrNotExist) && !strings.HasPrefix(at, HiddenFolder+"/"):
+			case errors.Is(err, fs.ErrNotExist):
+			case strings.HasPrefix(at, StagingFolder+"/"):
+				return found, err
+			case !strings.HasPrefix(at, HiddenFolder+"/"):
 				found = append(found, protocol.Stat{Path: at})
 			}
 		}

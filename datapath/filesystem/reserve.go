@@ -29,12 +29,9 @@ type reservePool struct{ size, available uint64 }
 
 // PunchHole frees the blocks of r, also on a full volume.
 func (m *Mount) PunchHole(f *os.File, r layout.Range) error {
-	return m.WithReserve(func() error { return PunchHole(f, r) })
-}
-
-// PunchHole frees the blocks of r. It fails on a full volume.
-func PunchHole(f *os.File, r layout.Range) error {
-	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, r.Off, r.Len)
+	return m.WithReserve(func() error {
+		return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, r.Off, r.Len)
+	})
 }
 
 // Allocate calls write, which may allocate blocks, and keeps it from those of WithReserve.

@@ -21,7 +21,7 @@ import (
 // extents gets another name, in TrashFolder, before it loses its own, and is freed in steps.
 
 // TrashFolder holds deleted files. It lies in a folder that older releases empty when they mount.
-const TrashFolder = HiddenFolder + "/making/trash"
+const TrashFolder = StagingFolder + "/trash"
 
 const (
 	// FewExtents is how many extents of a file may be worked on while others wait.

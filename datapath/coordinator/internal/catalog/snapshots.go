@@ -33,7 +33,7 @@ func NewSnapshotStore(fs *filesystem.Mount, isOpen func(protocol.ImageID) bool, 
 const (
 	SnapshotFolder = filesystem.HiddenFolder + "/snapshots" // NAME/PATH
 	// half made or half removed; emptied at each mount, but for unfinishedFolder
-	StagingFolder = filesystem.HiddenFolder + "/making"
+	StagingFolder = filesystem.StagingFolder
 )
 
 // takenAttribute, on a snapshot's folder, holds when it was taken (since 1970) and how long I/O was
