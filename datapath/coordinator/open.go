@@ -112,7 +112,8 @@ func (c *Coordinator) newImage(path string, f *os.File, st protocol.Stat) (*imag
 		return im, nil
 	}
 	im.shares.Store(im.fork.spreading)
-	return im, im.replaceExtents(st.Size, protocol.Everywhere, im.fork.spare.restrict(atFileOffsets(extents)))
+	err = im.replaceExtents(st.Size, protocol.Everywhere, im.fork.spare.restrict(atFileOffsets(extents)))
+	return im, err
 }
 
 // Detach undoes Attach. The holder must have no I/O in flight.

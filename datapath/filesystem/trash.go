@@ -62,8 +62,9 @@ func (m *Mount) keepInTrash(folder *os.File, name string) (done func()) {
 	if m.MkdirAll(TrashFolder) != nil {
 		return func() {}
 	}
+	trashed := path.Join(TrashFolder, strconv.FormatUint(uint64(id), 16))
 	m.trashMu.RLock()
-	_ = unix.Linkat(int(folder.Fd()), name, int(m.root.Fd()), path.Join(TrashFolder, strconv.FormatUint(uint64(id), 16)), 0)
+	_ = unix.Linkat(int(folder.Fd()), name, int(m.root.Fd()), trashed, 0)
 	m.CrashPoint("trashed")
 	return func() {
 		m.trashMu.RUnlock()
