@@ -35,6 +35,7 @@
 //
 //	engine.go, options.go, close.go      starting and stopping
 //	ring.go, slot.go, post.go, spin.go   a ring's event loop
+//	priority.go                          its thread's nice value
 //	op.go, submit.go, do.go, discard.go  disk operations
 //	deadline.go, held.go                 deadlines, cancellation, buffers that the kernel holds
 //	file.go, depth.go                    registered files and the limit per device

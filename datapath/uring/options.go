@@ -31,6 +31,9 @@ type Options struct {
 	Grace     time.Duration // from a cancellation to reporting an operation as held; default 1 s
 	Spin      time.Duration // longest busy wait of a ring, or NoSpin; default 200 µs
 	Log       *slog.Logger  // default slog.Default()
+	// Priority is subtracted from the nice value of the rings' threads and their kernel workers. Without
+	// CAP_SYS_NICE or room in RLIMIT_NICE they run as they are, and the log says so.
+	Priority int
 	// Clock returns the Clock for a ring. If it is nil, no operation is timed.
 	Clock func(ring int) Clock
 }
@@ -94,6 +97,7 @@ func (o Options) Validate() error {
 		{"PoolBytes", o.PoolBytes, slabSize, 1 << 40},
 		{"Deadline", int64(o.Deadline), int64(time.Millisecond), int64(24 * time.Hour)},
 		{"Grace", int64(o.Grace), int64(time.Millisecond), int64(time.Hour)},
+		{"Priority", int64(o.Priority), 0, maxPriority},
 		{"Spin", int64(o.Spin), int64(NoSpin), int64(time.Millisecond)},
 	} {
 		if f.value < f.lo || f.value > f.hi {

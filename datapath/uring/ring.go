@@ -141,6 +141,9 @@ func (r *Ring) run(ready chan<- error) {
 	defer close(r.stopped)
 	defer r.mail.close()
 	defer r.pipe.close()
+	if err := raisePriority(r.opts.Priority); err != nil {
+		r.log.Warn("priority not raised, other work delays I/O more; raise RLIMIT_NICE", "err", err)
+	}
 	err := r.setup()
 	if err == nil {
 		r.armWake()
