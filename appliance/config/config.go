@@ -82,7 +82,15 @@ type Engine struct {
 	Queue         int      `toml:"queue"`           // operations that wait per ring beyond those
 	BufferPoolMiB int      `toml:"buffer_pool_mib"` // locked memory for I/O data; 0: see PoolMiB
 	Deadline      Duration `toml:"deadline"`        // an I/O fails or is redirected after this time
+	Priority      string   `toml:"priority"`        // of the threads: PriorityAuto, PriorityRaised or PriorityNormal
 }
+
+// The values of engine.priority.
+const (
+	PriorityAuto   = "auto" // raised as far as RLIMIT_NICE allows, if the rings leave a CPU free
+	PriorityRaised = "raised"
+	PriorityNormal = "normal"
+)
 
 // Cluster configures the node's membership and the cluster database. Without Endpoints lunard runs
 // its own etcd. Without Address the cluster assigns one that is routed over any working network.
@@ -226,7 +234,7 @@ func Default() Config {
 		Log:      Log{Level: "info", Format: "text"},
 		Metrics:  Metrics{Listen: "127.0.0.1:9469"},
 		ISCSI:    ISCSI{Portals: []string{"[::]:3260"}, MaxConnections: 2048, MaxPending: 256},
-		Engine:   Engine{Deadline: Duration(30 * time.Second)},
+		Engine:   Engine{Deadline: Duration(30 * time.Second), Priority: PriorityAuto},
 		Fence: Fence{AgentTimeout: Duration(time.Minute), InFlight: Duration(30 * time.Second),
 			WatchdogTimeout: Duration(10 * time.Second)},
 		Cluster: Cluster{Profile: ProfileDefault, Lease: Duration(2 * time.Second), Role: RoleNode,

@@ -35,7 +35,7 @@ func TestParseAllKeys(t *testing.T) {
 	want := Config{
 		StateDir: "/s", Socket: "/r/l.sock", Node: Node{"n1"}, Log: Log{"debug", "json"},
 		ISCSI:   ISCSI{[]string{"192.0.2.1:3260", "[fe80::1%eth0]:3260"}, 10, 5, []string{"203.0.113.7:3260"}},
-		Engine:  Engine{2, 64, 128, 64, Duration(5 * time.Second)},
+		Engine:  Engine{2, 64, 128, 64, Duration(5 * time.Second), "normal"},
 		Storage: Storage{[]string{"/dev/mapper/lun*"}, true},
 		Fence:   Fence{[]string{"/usr/sbin/fence", "-x"}, Duration(9 * time.Second), Duration(2 * time.Second), "/dev/watchdog", Duration(20 * time.Second)},
 		Cluster: Cluster{"192.0.2.1", "fast", Duration(5 * time.Second), "witness", []string{"https://192.0.2.2:2379"}, "/ca", "/cert", "/key", Default().Cluster.RebalanceAfter},
@@ -78,6 +78,7 @@ in_flight = 64
 queue = 128
 buffer_pool_mib = 64
 deadline = "5s"
+priority = "normal"
 [cluster]
 address = "192.0.2.1"
 profile = "fast"
@@ -177,6 +178,7 @@ func TestParseErrors(t *testing.T) {
 		{"wrong type", "\n\nsocket = 3\n", "socket", 3, `write a text in quotes, such as socket = "…"`},
 		{"duration", "[engine]\ndeadline = \"soon\"\n", "engine.deadline", 2, "not a duration"},
 		{"binary", "socket = \"/a\"\n\x00\x01", "", 2, "damaged"},
+		{"priority", "[engine]\npriority = \"high\"\n", "engine.priority", 2, "high"},
 		{"range", "[engine]\nrings = 1\nqueue = -1\n", "engine.queue", 3, "out of range"},
 		{"dotted", "node.name = \"a b\"\n", "node.name", 1, "not a node name"},
 		{"relative", "state_dir = \"lunar\"\n", "state_dir", 1, "not an absolute path"},

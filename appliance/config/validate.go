@@ -74,6 +74,9 @@ var keyRules = []keyRule{
 		return intRange(c.Engine.BufferPoolMiB, minBufferPoolMiB, maxBufferPoolMiB)
 	}},
 	{"engine.deadline", checkDeadline},
+	{"engine.priority", func(c *Config) (string, string) {
+		return oneOf(c.Engine.Priority, PriorityAuto, PriorityRaised, PriorityNormal)
+	}},
 	{"storage.devices", checkDevices},
 	{"fence.agent_timeout", func(c *Config) (string, string) { return durationRange(c.Fence.AgentTimeout, time.Second, maxDeadline) }},
 	{"fence.in_flight", func(c *Config) (string, string) { return durationRange(c.Fence.InFlight, minInFlight, maxDeadline) }},

@@ -123,6 +123,8 @@ func (d *Daemon) openEngine(context.Context) (err error) {
 	if o.Rings == 0 {
 		o.Rings = min((runtime.NumCPU()+1)/2, uring.MaxRings) // the kernel needs the other half
 	}
+	o.Priority = currentSchedulingRoom(o.Rings).lanePriority(e.Priority)
+	d.log.Debug("I/O threads", "rings", o.Rings, "priority_steps", o.Priority)
 	// a busy ring holds a P
 	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), runtime.NumCPU()+o.Rings))
 	d.tracing = stats.NewTracing(d.config.Trace, o.Rings, d.post)

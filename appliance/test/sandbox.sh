@@ -12,6 +12,8 @@ if [ "$1" = -inside ]; then
 	mkdir -p /run/netns && mount -t tmpfs none /run/netns && ip link set lo up || exit
 fi
 shift
+# Tests share the CPUs, so no lunard may raise its I/O threads unasked.
+prlimit --pid $$ --nice=0: || exit
 dir=$(mktemp -d "${LUNAR_SCRATCH:-/tmp}/lunar.XXXXXX") || exit
 trap 'rm -rf --one-file-system "$dir"' EXIT
 trap 'exit 130' INT TERM HUP

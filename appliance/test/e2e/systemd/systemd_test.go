@@ -113,7 +113,7 @@ func checkFiles(m *nspawnMachine) {
 	m.sh("systemctl start lunard")
 	seen()
 	m.awaitProperty(unit, "ActiveState", "active")
-	lacks := []string{"not scheduled in real time"}
+	lacks := []string{"not scheduled in real time", "priority not raised"}
 	if strings.Contains(m.sh("grep 'locked memory' /proc/1/limits; grep 'locked memory' /proc/$(systemctl show --value -p MainPID lunard)/limits"), "unlimited") {
 		// These apply only where the host allows raising the limit.
 		lacks = append(lacks, "buffer pool not registered", "memory is not locked")
