@@ -134,6 +134,7 @@ func (r *sessionRenewer) handleResult(ctx context.Context, a renewalResult) (tim
 		return 0, fmt.Errorf("%w: a renewal was confirmed too late", ErrSessionLost)
 	}
 	r.s.confirm(a.sent, r.l.ttl)
+	r.s.options.Log.Debug("session renewed", "took", time.Duration(Boottime()-a.sent), "left", left)
 	r.refreshLease(ctx)
 	return r.l.ttl / renewsPerTTL, nil
 }
