@@ -6,7 +6,7 @@ bench-growth: build
 	@$(PACKAGES) client bench
 	$(GO) run ./appliance/test/bench -bin $(BIN) -growth -seconds 2
 
-# The machines' p99 at half of full I/O, with and without 500 API requests a second.
+# The machines' p99 at half of full I/O, with and without raised lanes: alone, beside API requests, beside busy loops.
 bench-api: build
 	@$(PACKAGES) client bench
 	$(GO) run ./appliance/test/bench -bin $(BIN) -api -rounds 11 -seconds 1.5 -dir /dev/shm

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strconv"
 	"time"
@@ -12,59 +13,60 @@ import (
 	"lunar/appliance/test/lab"
 )
 
-// The load on the remote API, and the bar for the machines' p99 beside it.
+// The load on the remote API.
 const (
 	apiClients = 100
 	apiRate    = 500 // requests a second, of all clients
 	apiImages  = 50
 	apiTargets = 10
-	apiBar     = 1.2
 	minShare   = 0.95 // of both rates, for a run to count
 )
 
-// apiBench measures what requests to the remote API cost the machines.
+// apiBench is a node on which to measure what other work costs the machines.
 type apiBench struct {
 	benchOptions
-	client  string
-	export  *lab.Export
-	callers []*apiCaller
+	priority string // engine.priority
+	lab      *lab.Lab
+	client   string
+	export   *lab.Export
+	callers  []*apiCaller
 }
 
+// measureAPI compares a node whose lanes have the normal priority with one whose lanes are raised.
 func measureAPI(ctx context.Context, o benchOptions, l *lab.Lab, client string) error {
-	b := &apiBench{benchOptions: o, client: client}
-	if err := b.setUp(ctx, l); err != nil {
-		return err
-	}
-	if err := b.reportCost(ctx); err != nil {
-		return err
-	}
-	missed := 0
-	for _, write := range []bool{false, true} {
-		load := Workload{Write: write, Random: true, Block: 4 << 10, Depth: 32, Connections: 8}
-		if !o.only.MatchString(load.String()) {
-			continue
-		}
-		met, err := b.compare(ctx, load)
-		if err != nil {
+	var nodes []*apiBench
+	for _, priority := range []string{"normal", "raised"} {
+		b := &apiBench{benchOptions: o, priority: priority, lab: l, client: client}
+		if err := b.setUp(ctx); err != nil {
 			return err
 		}
-		if !met {
-			missed++
+		nodes = append(nodes, b)
+	}
+	if err := nodes[0].reportCost(ctx); err != nil {
+		return err
+	}
+	var errs []error
+	for _, write := range []bool{false, true} {
+		load := Workload{Write: write, Random: true, Block: 4 << 10, Depth: 32, Connections: 8}
+		if o.only.MatchString(load.String()) {
+			errs = append(errs, comparePriorities(ctx, nodes, load))
 		}
 	}
-	if missed > 0 {
-		return fmt.Errorf("%d bars are missed", missed)
-	}
-	return nil
+	return errors.Join(errs...)
 }
 
-func (b *apiBench) setUp(ctx context.Context, l *lab.Lab) error {
-	device, err := l.Loop("disk", deviceSize)
+func (b *apiBench) setUp(ctx context.Context) error {
+	device, err := b.lab.Loop(b.priority+"-disk", deviceSize)
 	if err != nil {
 		return err
 	}
-	node, err := l.Lunard(ctx, lab.Config{Extra: "[api]\naddress = '127.0.0.1:0'\n"})
+	node, err := b.lab.Lunard(ctx, lab.Config{
+		Name: b.priority, Extra: fmt.Sprintf("[api]\naddress = '127.0.0.1:0'\n[engine]\npriority = %q\n", b.priority),
+	})
 	if err != nil {
+		return err
+	}
+	if _, err := node.ExpectPriority(b.priority); err != nil {
 		return err
 	}
 	if b.export, err = node.ServeImage(ctx, device.Path, fmt.Sprint(imageSize), iqn); err != nil {
@@ -109,44 +111,101 @@ func (b *apiBench) reportCost(ctx context.Context) error {
 	return errors.Join(callErr, err)
 }
 
-// compare runs a load at half of its full rate, in turns without and with requests.
-func (b *apiBench) compare(ctx context.Context, load Workload) (met bool, err error) {
-	full, err := measure(ctx, b.client, b.export, load, 2*b.seconds)
-	if err != nil {
-		return false, err
-	}
-	half := full.IOPS / 2
-	var p99 [2][]float64 // without, with
-	var iops, rates []float64
-	for turn := range 2 * b.rounds {
-		side := (turn + 1) / 2 % 2 // 0 1 1 0, so that neither is always first
-		s, rate, err := b.run(ctx, load, half, b.callers[:side*apiClients])
-		if err != nil {
-			return false, err
-		}
-		if p99[side] = append(p99[side], s.P99); side == 1 {
-			iops, rates = append(iops, s.IOPS), append(rates, rate)
-		}
-	}
-	fmt.Printf("%s\n  p99 without, µs: %.0f\n  p99 with, µs:    %.0f\n", load, p99[0], p99[1])
-	middle := func(v []float64) float64 { return slices.Sorted(slices.Values(v))[len(v)/2] }
-	ratio := middle(p99[1]) / middle(p99[0])
-	fmt.Printf("  %.0f of %.0f IOPS beside %.0f requests/s: p99 %.0f ÷ %.0f µs = %.2f (bar %.1f)\n",
-		middle(iops), full.IOPS, middle(rates), middle(p99[1]), middle(p99[0]), ratio, apiBar)
-	return ratio <= apiBar && middle(iops) >= minShare*half && middle(rates) >= minShare*apiRate, nil
+// otherWork is what runs beside the I/O.
+type otherWork string
+
+const (
+	noWork    otherWork = "alone"
+	apiWork   otherWork = "beside requests"
+	busyLoops otherWork = "beside busy loops" // one per CPU, as when a backup compresses
+)
+
+// apiSeries is the runs of one node beside one kind of work.
+type apiSeries struct {
+	node             *apiBench
+	work             otherWork
+	p99, iops, rates []float64
 }
 
-// run measures a load at a fixed rate, and returns the requests a second that the callers made.
-func (b *apiBench) run(ctx context.Context, load Workload, iops float64, callers []*apiCaller) (Sample, float64, error) {
-	stop := startCallers(ctx, callers)
-	output, err := lab.Run(ctx, slices.Concat([]string{b.client}, load.arguments(b.export.URLs[0], b.seconds), []string{strconv.Itoa(int(iops))})...)
-	rate, callErr := stop()
-	if err == nil {
-		err = callErr
-	}
+// comparePriorities runs a load at half of its full rate, in turns on each node beside each kind of work.
+func comparePriorities(ctx context.Context, nodes []*apiBench, load Workload) error {
+	first := nodes[0]
+	full, err := measure(ctx, first.client, first.export, load, 2*first.seconds)
 	if err != nil {
-		return Sample{}, 0, err
+		return err
 	}
-	s, err := parseClient(output)
-	return s, rate, err
+	var all []*apiSeries
+	for _, work := range []otherWork{noWork, apiWork, busyLoops} {
+		for _, b := range nodes {
+			all = append(all, &apiSeries{node: b, work: work})
+		}
+	}
+	for round := range first.rounds {
+		for i := range all { // so that none is always first
+			if err := all[(round+i)%len(all)].run(ctx, load, full.IOPS/2); err != nil {
+				return err
+			}
+		}
+	}
+	fmt.Printf("%s, at half of %.0f IOPS\n", load, full.IOPS)
+	for same := range slices.Chunk(all, len(nodes)) {
+		fmt.Printf("  %s: p99 raised ÷ normal = %.2f\n", same[0].work, middle(same[1].p99)/middle(same[0].p99))
+		for _, series := range same {
+			err = errors.Join(err, series.report(full.IOPS/2))
+		}
+	}
+	return err
+}
+
+// report prints the series. It fails if it fell short of its pace, unless busy loops took the CPUs.
+func (s *apiSeries) report(pace float64) error {
+	iops, rate := middle(s.iops), middle(s.rates)
+	fmt.Printf("    %s: %.0f IOPS, %.0f requests/s, p99 %.0f µs of %.0f\n",
+		s.node.priority, iops, rate, middle(s.p99), s.p99)
+	if s.work != busyLoops && iops < minShare*pace || s.work == apiWork && rate < minShare*apiRate {
+		return fmt.Errorf("%s, %s: %.0f IOPS and %.0f requests/s are too few", s.node.priority, s.work, iops, rate)
+	}
+	return nil
+}
+
+func middle(v []float64) float64 { return slices.Sorted(slices.Values(v))[len(v)/2] }
+
+// run measures a load once, at a fixed rate. The client is raised for both nodes, since a node's work does not
+// delay a real host.
+func (s *apiSeries) run(ctx context.Context, load Workload, iops float64) error {
+	b := s.node
+	stop, err := b.startWork(ctx, s.work)
+	if err != nil {
+		return err
+	}
+	output, err := lab.Run(ctx, slices.Concat([]string{"nice", "-n", "-10", b.client},
+		load.arguments(b.export.URLs[0], b.seconds), []string{strconv.Itoa(int(iops))})...)
+	rate, workErr := stop()
+	if err := errors.Join(err, workErr); err != nil {
+		return err
+	}
+	sample, err := parseClient(output)
+	s.p99, s.iops, s.rates = append(s.p99, sample.P99), append(s.iops, sample.IOPS), append(s.rates, rate)
+	return err
+}
+
+// startWork starts other work. stop returns the requests a second that it made.
+func (b *apiBench) startWork(ctx context.Context, work otherWork) (stop func() (float64, error), err error) {
+	if work == apiWork {
+		return startCallers(ctx, b.callers), nil
+	}
+	var loops []*lab.Process
+	for work == busyLoops && len(loops) < runtime.NumCPU() {
+		loop, err := b.lab.Start("sh", "-c", "while :; do :; done")
+		if err != nil {
+			return nil, err // the lab ends the others
+		}
+		loops = append(loops, loop)
+	}
+	return func() (float64, error) {
+		for _, loop := range loops {
+			loop.Kill()
+		}
+		return 0, nil
+	}, nil
 }

@@ -62,7 +62,7 @@ func parse(args []string) (benchOptions, error) {
 	flags.StringVar(&connections, "connections", "1,8", "comma-separated `numbers`")
 	flags.StringVar(&only, "loads", "", "`expression` that the names of the loads match, such as \"4k .* QD1 \"; "+
 		"\"batched\" are those of the batching client, \"×.$\" those of libiscsi, \" into \" first writes")
-	flags.BoolVar(&o.api, "api", false, "measure lunard's latency with and without requests to its remote API")
+	flags.BoolVar(&o.api, "api", false, "measure lunard's latency beside other work, with and without raised lanes")
 	flags.IntVar(&o.rounds, "rounds", 9, "`number` of rounds")
 	flags.Float64Var(&o.seconds, "seconds", 0.5, "`length` of each run")
 	flags.BoolVar(&o.growth, "growth", false, "measure lunard alone, with up to 1,000 LUNs and sessions")
