@@ -20,6 +20,7 @@ type lastSeen struct {
 	pingAt       time.Time // when nopTag was sent
 	waiting      int       // commands that wait for newer proof
 	waitingSince time.Time // when the first of them began to wait
+	openIn       uint64    // the last batch in which the socket was found open
 }
 
 // recordResponse records that the response with StatSN stat is being sent. now may be slightly old,
@@ -61,7 +62,20 @@ func (t *task) stale() bool { return !t.conn.seenRecently() }
 
 func (c *conn) seenRecently() bool {
 	age := c.reactor.batchTime().Sub(c.lastSeen.at)
-	return age < c.opts().ConfirmTime && (age < hangupAge || !c.hungUp())
+	return age < c.opts().ConfirmTime && (age < hangupAge || c.openInBatch())
+}
+
+// openInBatch reports whether the peer had not closed the connection when this batch began. Like
+// batchTime, it asks at most once per batch: a stall within a batch also delays the commands that
+// have passed the check and wait to be submitted.
+func (c *conn) openInBatch() bool {
+	if s := &c.lastSeen; c.closing || s.openIn != c.reactor.batch {
+		if c.hungUp() {
+			return false
+		}
+		s.openIn = c.reactor.batch
+	}
+	return true
 }
 
 // hangupAge is the age from which a command may have sat in the socket, followed by the peer's

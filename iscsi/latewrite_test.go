@@ -193,3 +193,45 @@ func testDormantWriteAfterSilence(t *testing.T) {
 	}
 	f.expectContent(0, make([]byte, 512))
 }
+
+// hangupSocket is a pumpSocket that counts how often it is asked for the peer's close.
+type hangupSocket struct {
+	*pumpSocket
+	gone  bool
+	asked int
+}
+
+func (s *hangupSocket) HungUp() bool {
+	s.asked++
+	return s.gone
+}
+
+// Each batch of writes costs one look at the socket, and none is executed behind the peer's close.
+func TestHangupIsCheckedOncePerBatch(t *testing.T) { synctest.Test(t, testHangupIsCheckedOncePerBatch) }
+
+func testHangupIsCheckedOncePerBatch(t *testing.T) {
+	const writes = 4
+	s, sn := newPump(t)
+	d, sock := &silentSession{s, t, sn}, &hangupSocket{pumpSocket: s}
+	d.conn.sock = sock
+	batch := func() {
+		d.conn.lastSeen.at = time.Now().Add(-hangupAge)
+		var stream []byte
+		for range writes {
+			h := scsiHeader(write10(0, 8), pdu.FlagWrite, 4096)
+			h.SetITT(d.sn)
+			h.SetCmdSN(d.sn)
+			d.sn++
+			stream = append(stream, (&rawInitiator{}).encode(h, make([]byte, 4096))...)
+		}
+		d.feed(stream)
+	}
+	batch()
+	batch()
+	if d.expectCounts("two batches", 2*writes, 0); sock.asked != 2 {
+		t.Errorf("%d looks at the socket in two batches", sock.asked)
+	}
+	sock.gone = true
+	batch()
+	d.expectCounts("after the close", 2*writes, 1)
+}

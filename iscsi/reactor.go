@@ -9,6 +9,7 @@ type laneReactor struct {
 	clock           Clock
 	now             time.Time // of the last tick: good enough for time limits
 	batchStart      time.Time // zero until batchTime is called
+	batch           uint64    // counts the values of batchStart, from 1
 	skippedTimeouts bool      // the last tick did not enforce time limits
 	load            loadCount
 	conns           []*conn
@@ -56,6 +57,7 @@ func (r *laneReactor) endBatch() {
 func (r *laneReactor) batchTime() time.Time {
 	if r.batchStart.IsZero() {
 		r.batchStart = time.Now()
+		r.batch++
 	}
 	return r.batchStart
 }
