@@ -68,7 +68,9 @@ func crowdedUnits(l *layout.Layout, region layout.Range, unit int64) (units []la
 }
 
 // eachCrowded calls fn for each piece of w that has crowded regions.
-func (d *defragmentJob) eachCrowded(ctx context.Context, w layout.Range, fn func(piece layout.Range, cost int64) error) error {
+func (d *defragmentJob) eachCrowded(
+	ctx context.Context, w layout.Range, fn func(piece layout.Range, cost int64) error,
+) error {
 	for at := w.Off; at < w.End(); at += defragPiece {
 		piece := layout.Range{Off: at, Len: defragPiece}.Intersect(w)
 		runs, cost, err := d.crowdedRuns(piece)

@@ -77,7 +77,8 @@ func (im *image) claimUnits(writes []*mappingWrite, unit int64) (units, shared [
 		for _, edge := range [...]int64{w.off, w.data().End() - 1} {
 			u := layout.Range{Off: edge &^ (unit - 1), Len: unit}.Intersect(blocks)
 			covers := func(other *mappingWrite) bool { return other.data().Contains(u) }
-			if !w.held.Contains(u) || slices.ContainsFunc(writes, covers) || slices.Contains(units, u) || !im.mayFill(u) {
+			if !w.held.Contains(u) || slices.ContainsFunc(writes, covers) ||
+				slices.Contains(units, u) || !im.mayFill(u) {
 				continue
 			}
 			if units = append(units, u); !im.layout.Is(u, layout.State.Zero) {

@@ -43,10 +43,12 @@ var smallWrites = map[string]struct {
 	size  int
 	write func(l *localNode, old, p []byte, off int64) error
 }{
-	"block":          {fsBlock, func(l *localNode, _, p []byte, off int64) error { return l.do(aligned(p), off, true) }},
-	"blocking block": {fsBlock, func(l *localNode, _, p []byte, off int64) error { return l.v.Write(ctx, l.call, p, off, false) }},
-	"sector":         {512, func(l *localNode, _, p []byte, off int64) error { return l.do(aligned(p), off, true) }},
-	"bytes":          {100, func(l *localNode, _, p []byte, off int64) error { return l.v.WriteBytes(ctx, l.call, p, off) }},
+	"block": {fsBlock, func(l *localNode, _, p []byte, off int64) error { return l.do(aligned(p), off, true) }},
+	"blocking block": {fsBlock, func(l *localNode, _, p []byte, off int64) error {
+		return l.v.Write(ctx, l.call, p, off, false)
+	}},
+	"sector": {512, func(l *localNode, _, p []byte, off int64) error { return l.do(aligned(p), off, true) }},
+	"bytes":  {100, func(l *localNode, _, p []byte, off int64) error { return l.v.WriteBytes(ctx, l.call, p, off) }},
 	"compare and write": {512, func(l *localNode, old, p []byte, off int64) error {
 		at, err := l.v.CompareAndWrite(ctx, l.call, old, p, off, false)
 		if at >= 0 {
@@ -169,7 +171,8 @@ func TestNeighboursStay(t *testing.T) {
 			})
 		}
 		workers.Wait()
-		if !bytes.Equal(o.read(t, 0, neighbourSize), r.want) || !bytes.Equal(v.content(t, name, "a", neighbourSize), before) {
+		if !bytes.Equal(o.read(t, 0, neighbourSize), r.want) ||
+			!bytes.Equal(v.content(t, name, "a", neighbourSize), before) {
 			t.Fatalf("round %d: the image or its snapshot has another content", round)
 		}
 	}
@@ -263,7 +266,8 @@ func TestReadBesideAFillIsRepeated(t *testing.T) {
 	t.Parallel()
 	x, _ := sharedFixture(t)
 	x.gate.set(true)
-	beside, far := &protocol.Transfer{Buf: alignedFor(fsBlock), Off: fsBlock}, &protocol.Transfer{Buf: alignedFor(fsBlock), Off: mib}
+	beside := &protocol.Transfer{Buf: alignedFor(fsBlock), Off: fsBlock}
+	far := &protocol.Transfer{Buf: alignedFor(fsBlock), Off: mib}
 	x.start(t, beside, far)
 	eventually.True(t, "the reads on the lane", func() bool { return x.gate.held() == 2 })
 	x.write(t, pattern(fsBlock, 2), 0)

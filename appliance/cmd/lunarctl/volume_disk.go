@@ -35,7 +35,8 @@ const allowUnfencedHelp = "share a device without reservations: a node that is o
 
 func (c volumeCommands) setCommand() *cobra.Command {
 	var allow, unit string
-	cmd := c.verb("set VOLUME --allow-unfenced on|off | --allocation-unit S", "Change a volume's setting, while it is in use", 1,
+	cmd := c.verb("set VOLUME --allow-unfenced on|off | --allocation-unit S",
+		"Change a volume's setting, while it is in use", 1,
 		func(ctx context.Context, args []string) error {
 			switch {
 			case (allow == "") == (unit == ""):
@@ -57,7 +58,8 @@ func (c volumeCommands) setCommand() *cobra.Command {
 			return c.printOne(v, "%s: allow-unfenced is %s\nfencing: %s", v.Name, allow, v.Fencing)
 		})
 	cmd.Flags().StringVar(&allow, "allow-unfenced", "", "on: "+allowUnfencedHelp)
-	cmd.Flags().StringVar(&unit, "allocation-unit", "", "what a first write copies or allocates: 4KiB to 1MiB; at first 64KiB")
+	cmd.Flags().StringVar(&unit, "allocation-unit", "",
+		"what a first write copies or allocates: 4KiB to 1MiB; at first 64KiB")
 	return cmd
 }
 

@@ -63,7 +63,8 @@ func (svc *Service) planSettings(ctx context.Context, p *Plan, d *Description) {
 		return err == nil
 	}
 	p.AutoGrow = d.AutoGrow && !p.volume.AutoGrow && allHave(api.FeatureVolumeGrow, "auto-grow is")
-	if d.AllocationUnit != 0 && p.volume.AllocationUnit == 0 && allHave(api.FeatureAllocationUnit, "the allocation unit is") {
+	if d.AllocationUnit != 0 && p.volume.AllocationUnit == 0 &&
+		allHave(api.FeatureAllocationUnit, "the allocation unit is") {
 		p.unit = d.AllocationUnit
 	}
 	if len(d.BackupExempt) > 0 && allHave(api.FeatureBackupExempt, "exemptions from backups are") {
