@@ -34,6 +34,8 @@ const (
 	FeatureFencingChange = "fencing-change"
 	// FeatureAllocationUnit means SetAllocationUnit, and Repair.Unshare.
 	FeatureAllocationUnit = "allocation-unit"
+	// FeatureInstantSnapshots means that a node finishes the snapshots of its predecessor, and CreateSnapshot.Wait.
+	FeatureInstantSnapshots = "instant-snapshots"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -62,6 +64,7 @@ var abilities = map[string]string{
 	FeatureVolumeReplace:      "follow a volume to another disk",
 	FeatureFencingChange:      "change the fencing of a volume in use",
 	FeatureAllocationUnit:     "write in allocation units, or defragment shared blocks",
+	FeatureInstantSnapshots:   "finish a snapshot in the background",
 	FeatureAttachments:        "attach hosts to an image",
 	FeatureGrowOnly:           "grow an image without the risk of shrinking it",
 	FeatureImageSnapshots:     "list the snapshots of an image",

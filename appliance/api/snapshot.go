@@ -14,6 +14,7 @@ type CreateSnapshot struct {
 	Name   string   `json:"name,omitempty"` // default: the time
 
 	NoHooks bool `json:"no_hooks,omitempty"` // the images' hooks are not run
+	Wait    bool `json:"wait,omitempty"`     // answer only when it is finished; needs the feature instant-snapshots
 }
 
 // SnapshotSet is a snapshot that was taken.
@@ -22,6 +23,8 @@ type SnapshotSet struct {
 	Name   string   `json:"name"`
 	Images []string `json:"images"`  // VOLUME/PATH each
 	HoldNS int64    `json:"hold_ns"` // how long the images' I/O was paused
+
+	Unfinished bool `json:"unfinished,omitempty"` // it exists, and is finished in the background
 
 	Hooks    int      `json:"hooks,omitempty"`    // number of hooks that ran
 	Warnings []string `json:"warnings,omitempty"` // from the hooks after the snapshot
@@ -33,9 +36,12 @@ type Snapshot struct {
 	Path      string    `json:"path"`
 	Name      string    `json:"name"`
 	Size      int64     `json:"size"`      // bytes that a guest saw
-	Exclusive int64     `json:"exclusive"` // bytes that it alone occupies
+	Exclusive int64     `json:"exclusive"` // bytes that it alone occupies; 0 while it is unfinished
 	Taken     time.Time `json:"taken"`
 	HoldNS    int64     `json:"hold_ns"`
+
+	Unfinished bool   `json:"unfinished,omitempty"` // it does not share all of the image's blocks yet
+	Stalled    string `json:"stalled,omitempty"`    // why it cannot be finished for now
 }
 
 // FullName returns VOLUME/PATH@NAME.

@@ -157,7 +157,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 		SharesKernel:   d.config.Storage.SharedKernel,
 		RebalanceAfter: time.Duration(d.config.Cluster.RebalanceAfter), Events: p.events,
 		Membership: p.membership, Volumes: p.volumes, Holds: p.holds, Attacher: p.attacher,
-		Exports: p.exports,
+		Exports: p.exports, Require: p.peers.Require,
 	})
 	p.reconciler = reconcile.NewReconciler(reconcile.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Shutdown: d.shutdown,

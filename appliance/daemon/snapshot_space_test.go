@@ -27,7 +27,7 @@ func TestSnapshotSpace(t *testing.T) {
 	_, err = b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to})
 	must(t, err)
 	create("Volume1/own")
-	_, err = b.client.CreateSnapshot(ctx, api.CreateSnapshot{Name: "mine", Images: []string{"Volume1/own"}})
+	_, err = b.client.CreateSnapshot(ctx, api.CreateSnapshot{Name: "mine", Images: []string{"Volume1/own"}, Wait: true})
 	must(t, err)
 	must(t, b.client.DeleteImage(ctx, "Volume1/shared", true))
 	must(t, b.client.DeleteImage(ctx, "Volume1/own", true))

@@ -225,7 +225,7 @@ func (s *snapshotBuilder) describe() error {
 // even if the caller has given up, whose retry then finds the result.
 func (s *snapshotBuilder) conclude(during func(work func() error) error) (err error) {
 	c := s.c
-	if s.early {
+	if s.early && c.answersEarly() { // whoever has ended that since may have missed this snapshot
 		if err := s.made.bind(); err != nil {
 			return s.withdraw(err)
 		}

@@ -20,6 +20,8 @@ const (
 	maxUnfinished = 16
 	// stallRetry is the delay before another try at a snapshot that could not be finished.
 	stallRetry = time.Second
+	// stallOver is how long a try must last for its snapshot to count as getting on again.
+	stallOver = 5 * time.Second
 )
 
 // unfinishedSnapshot is a snapshot that has its instant and its name, but not all of its blocks. It
@@ -52,6 +54,13 @@ func (set *unfinishedSet) all() []*unfinishedSnapshot {
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	return slices.Clone(set.oldest)
+}
+
+func (set *unfinishedSet) names() (names []string) {
+	for _, s := range set.all() {
+		names = append(names, s.name)
+	}
+	return names
 }
 
 // named returns the unfinished snapshot of that name, or nil.
@@ -142,7 +151,7 @@ func (c *Coordinator) finishInBackground(s *unfinishedSnapshot) {
 // keepFinishing tries to finish s, after delay, until that is done or the term ends.
 func (c *Coordinator) keepFinishing(s *unfinishedSnapshot, delay time.Duration) {
 	for ctx := c.term.ctx; clock.Sleep(ctx, delay) == nil; delay = stallRetry {
-		err := c.finishSnapshot(ctx, s)
+		err := c.tryFinishing(ctx, s)
 		if err == nil || ctx.Err() != nil || c.down.Load() {
 			return
 		}
@@ -150,10 +159,32 @@ func (c *Coordinator) keepFinishing(s *unfinishedSnapshot, delay time.Duration) 
 			c.fail(err)
 			return
 		}
-		if !c.unfinished.setStalled(s, explainOf("snapshot "+s.name, "finish", err)) {
-			c.opts.Log.Warn("snapshot not finished; trying again", "name", s.name, "err", err)
+	}
+}
+
+// tryFinishing is finishSnapshot, and records whether s is stalled.
+func (c *Coordinator) tryFinishing(ctx context.Context, s *unfinishedSnapshot) error {
+	gettingOn := time.AfterFunc(stallOver, func() { c.unfinished.setStalled(s, nil) })
+	err := c.finishSnapshot(ctx, s)
+	gettingOn.Stop()
+	if err == nil || c.term.checkActive(ctx) != nil {
+		return err
+	}
+	if !c.unfinished.setStalled(s, err) {
+		c.opts.Log.Warn("snapshot not finished; trying again", "name", s.name, "err", err)
+	}
+	return err
+}
+
+// StalledSnapshots returns why snapshots do not get on, by their names. It only reads memory.
+func (c *Coordinator) StalledSnapshots() map[string]string {
+	stalled := map[string]string{}
+	for _, name := range c.unfinished.names() {
+		if why := c.unfinished.whyStalled(name); why != "" {
+			stalled[name] = why
 		}
 	}
+	return stalled
 }
 
 // AwaitSnapshots finishes the snapshots that are unfinished now. It fails if one is stalled.
@@ -163,7 +194,7 @@ func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
 	}
 	defer c.exit(&err)
 	for _, s := range c.unfinished.all() {
-		if err := c.finishSnapshot(ctx, s); err != nil {
+		if err := c.tryFinishing(ctx, s); err != nil {
 			return explainOf("snapshot "+s.name, "finish", err)
 		}
 	}

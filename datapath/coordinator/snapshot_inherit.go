@@ -24,7 +24,7 @@ func (c *Coordinator) claimInheritance(previous volumeOwner) error {
 	if err != nil && !errors.Is(err, ErrForeign) {
 		return err
 	}
-	c.disinherited = c.opts.TakeOver ||
+	c.disinherited = c.opts.TakeOver || c.opts.DiscardUnfinished ||
 		previous.cluster != "" && (heir.cluster != previous.cluster || heir.epoch < previous.epoch)
 	if c.disinherited {
 		return nil // recordHeir follows when the snapshots are gone
@@ -65,6 +65,7 @@ func (c *Coordinator) inheritSnapshots() error {
 		s.close()
 		if errors.Is(err, errUnfinishable) || errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
 			c.opts.Log.Error("unfinished snapshot discarded", "name", name, "err", err)
+			c.discarded = append(c.discarded, name)
 			err = c.snapshots.Discard(protocol.NewKey(), name)
 		}
 		if err != nil {
@@ -85,9 +86,12 @@ func (c *Coordinator) inheritSnapshots() error {
 	return nil
 }
 
+// DiscardedSnapshots names the unfinished snapshots that Open has removed instead of taking them over.
+func (c *Coordinator) DiscardedSnapshots() []string { return c.discarded }
+
 func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
 	if c.disinherited {
-		return fmt.Errorf("%w: another cluster or an older release has had the volume", errUnfinishable)
+		return fmt.Errorf("%w: another cluster, an older release or another program has had the volume", errUnfinishable)
 	}
 	images, err := c.snapshots.List(s.name)
 	if err != nil {

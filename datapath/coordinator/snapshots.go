@@ -16,20 +16,28 @@ import (
 
 // Snapshots describes every image of every snapshot on the volume, by name and path.
 func (c *Coordinator) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, true)
+	return c.listSnapshots(ctx, c.snapshots.Names, true)
 }
 
 // SnapshotEntries is Snapshots without Exclusive, and so reads no extents.
 func (c *Coordinator) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, false)
+	return c.listSnapshots(ctx, c.snapshots.Names, false)
 }
 
-func (c *Coordinator) listSnapshots(ctx context.Context, exclusive bool) (all []protocol.Snapshot, err error) {
+// UnfinishedSnapshots is SnapshotEntries for the unfinished ones. It reads nothing of the others.
+func (c *Coordinator) UnfinishedSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
+	all, err := c.listSnapshots(ctx, func() ([]string, error) { return c.unfinished.names(), nil }, false)
+	return protocol.OnlyUnfinished(all), err
+}
+
+func (c *Coordinator) listSnapshots(
+	ctx context.Context, listNames func() ([]string, error), exclusive bool,
+) (all []protocol.Snapshot, err error) {
 	if err := c.term.enter(); err != nil {
 		return nil, err
 	}
 	defer c.exit(&err)
-	names, err := c.snapshots.Names()
+	names, err := listNames()
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots: %w", err)
 	}

@@ -72,6 +72,10 @@ type ControlPath interface {
 	Snapshot(ctx context.Context, m Meta, name string, paths []string) (hold time.Duration, err error)
 	Snapshots(ctx context.Context) ([]Snapshot, error)
 	SnapshotEntries(ctx context.Context) ([]Snapshot, error) // Exclusive need not be set
+	// UnfinishedSnapshots is SnapshotEntries for those alone.
+	UnfinishedSnapshots(ctx context.Context) ([]Snapshot, error)
+	// AwaitSnapshots waits until they are finished. It fails at once if one is stalled.
+	AwaitSnapshots(ctx context.Context) error
 	DeleteSnapshot(ctx context.Context, m Meta, name, path string) error
 	CloneSnapshot(ctx context.Context, m Meta, name, path, to string) error
 	Revert(ctx context.Context, m Meta, name, path string) error

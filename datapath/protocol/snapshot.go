@@ -3,6 +3,7 @@ package protocol
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -69,4 +70,9 @@ type Snapshot struct {
 	// Unfinished means that the snapshot does not share all its blocks yet. Exclusive is 0 then.
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Stalled    string `json:"stalled,omitempty"` // why an unfinished one does not get on
+}
+
+// OnlyUnfinished removes the finished ones from all.
+func OnlyUnfinished(all []Snapshot) []Snapshot {
+	return slices.DeleteFunc(all, func(s Snapshot) bool { return !s.Unfinished })
 }

@@ -271,13 +271,22 @@ func (c *fakeCoordinator) Snapshot(ctx context.Context, m protocol.Meta, name st
 func (c *fakeCoordinator) Snapshots(ctx context.Context) (all []protocol.Snapshot, err error) {
 	for i := range 2*statPageSize + 1 {
 		all = append(all, protocol.Snapshot{Name: "s", Path: fmt.Sprintf("d/%d\xff", i),
-			ID: protocol.ImageID(i), Set: 2, Size: 3, Exclusive: 4, Taken: 5, Hold: 6})
+			ID: protocol.ImageID(i), Set: 2, Size: 3, Exclusive: 4, Taken: 5, Hold: 6, Unfinished: true, Stalled: "\xff"})
 	}
 	return all, c.enter(ctx, "snapshots")
 }
 
 func (c *fakeCoordinator) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error) {
 	return []protocol.Snapshot{{Name: "entry"}}, c.enter(ctx, "snapshot entries")
+}
+
+// UnfinishedSnapshots also lists a finished one, as an older coordinator does.
+func (c *fakeCoordinator) UnfinishedSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
+	return []protocol.Snapshot{{Name: "finished"}, {Name: "not", Unfinished: true}}, c.enter(ctx, "unfinished snapshots")
+}
+
+func (c *fakeCoordinator) AwaitSnapshots(ctx context.Context) error {
+	return c.enter(ctx, "await snapshots")
 }
 
 func (c *fakeCoordinator) DeleteSnapshot(ctx context.Context, m protocol.Meta, name, path string) error {

@@ -47,8 +47,13 @@ func (sv *Server) Snapshots(r *wirepb.SnapshotsRequest, stream wirepb.Layouts_Sn
 	if err != nil {
 		return err
 	}
+	if r.GetAwaitOnly() {
+		return s.coord.AwaitSnapshots(stream.Context())
+	}
 	list := s.coord.Snapshots
-	if r.GetEntriesOnly() {
+	if r.GetUnfinishedOnly() {
+		list = s.coord.UnfinishedSnapshots
+	} else if r.GetEntriesOnly() {
 		list = s.coord.SnapshotEntries
 	}
 	all, err := list(stream.Context())
@@ -147,6 +152,18 @@ func (c *Client) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, erro
 	return c.listSnapshots(ctx, &wirepb.SnapshotsRequest{EntriesOnly: true})
 }
 
+// UnfinishedSnapshots is SnapshotEntries for those alone.
+func (c *Client) UnfinishedSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
+	all, err := c.listSnapshots(ctx, &wirepb.SnapshotsRequest{EntriesOnly: true, UnfinishedOnly: true})
+	return protocol.OnlyUnfinished(all), err
+}
+
+// AwaitSnapshots waits until the unfinished snapshots are finished.
+func (c *Client) AwaitSnapshots(ctx context.Context) error {
+	_, err := c.listSnapshots(ctx, &wirepb.SnapshotsRequest{EntriesOnly: true, AwaitOnly: true})
+	return err
+}
+
 func (c *Client) listSnapshots(ctx context.Context, r *wirepb.SnapshotsRequest) (all []protocol.Snapshot, err error) {
 	err = c.do(ctx, "list snapshots", func(ctx context.Context, api wirepb.LayoutsClient) error {
 		stream, err := api.Snapshots(ctx, r)
@@ -222,10 +239,12 @@ func (c *Client) Diff(ctx context.Context, path, from, to string) (changed []lay
 
 func snapshotOut(s protocol.Snapshot) *wirepb.ImageSnapshot {
 	return &wirepb.ImageSnapshot{Name: []byte(s.Name), Path: []byte(s.Path), Id: uint64(s.ID), Set: uint64(s.Set),
-		Size: s.Size, Exclusive: s.Exclusive, TakenNs: s.Taken, HoldNs: s.Hold}
+		Size: s.Size, Exclusive: s.Exclusive, TakenNs: s.Taken, HoldNs: s.Hold,
+		Unfinished: s.Unfinished, Stalled: []byte(s.Stalled)}
 }
 
 func snapshotIn(m *wirepb.ImageSnapshot) protocol.Snapshot {
 	return protocol.Snapshot{Name: string(m.GetName()), Path: string(m.GetPath()), ID: protocol.ImageID(m.GetId()),
-		Set: protocol.ImageID(m.GetSet()), Size: m.GetSize(), Exclusive: m.GetExclusive(), Taken: m.GetTakenNs(), Hold: m.GetHoldNs()}
+		Set: protocol.ImageID(m.GetSet()), Size: m.GetSize(), Exclusive: m.GetExclusive(), Taken: m.GetTakenNs(),
+		Hold: m.GetHoldNs(), Unfinished: m.GetUnfinished(), Stalled: string(m.GetStalled())}
 }

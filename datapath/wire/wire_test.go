@@ -66,6 +66,7 @@ func TestCallsArriveWhole(t *testing.T) {
 		`bytes 4 true "a\xff" 7`: func() error {
 			return c.WriteBytes(ctx, protocol.Call{Image: 4, Epoch: 5, Retry: true}, []byte("a\xff"), 7)
 		},
+		"await snapshots": func() error { return c.AwaitSnapshots(ctx) },
 		"mapped 4 512": func() error {
 			mapped, n, err := c.Mapped(ctx, protocol.Call{Image: 4, Epoch: 5}, 512)
 			if mapped || n != 1024 {
@@ -103,6 +104,9 @@ func TestCallsArriveWhole(t *testing.T) {
 	}
 	if got, err := c.SnapshotEntries(ctx); err != nil || len(got) != 1 || got[0].Name != "entry" {
 		t.Errorf("%d entries, %v", len(got), err)
+	}
+	if got, err := c.UnfinishedSnapshots(ctx); err != nil || len(got) != 1 || got[0].Name != "not" {
+		t.Errorf("unfinished: %+v, %v", got, err)
 	}
 	snapshots, _ := p.coord.Snapshots(ctx)
 	if got, err := c.Snapshots(ctx); err != nil || !slices.Equal(got, snapshots) {

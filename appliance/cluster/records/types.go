@@ -25,6 +25,8 @@ type Volume struct {
 	Created time.Time `json:"created"` // when it was last added, or its disk replaced
 	// If set, the volume must not be mounted until the repair is complete.
 	PendingRepair *PendingRepair `json:"mending,omitempty"`
+	// Its files may have changed while no coordinator had them, so the next discards unfinished snapshots.
+	ChangedUnmounted bool `json:"changedUnmounted,omitempty"`
 
 	AutoGrow bool `json:"autoGrow,omitempty"` // it grows with its LUN; needs the feature volume-grow
 

@@ -151,7 +151,7 @@ func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume)
 			v.PendingRepair, v.UnfinishedBackups = nil, nil
 		}
 		v.WWID, v.UUID, v.Device = disk.WWID, disk.UUID, disk.Device
-		v.AllowUnfenced = disk.AllowUnfenced
+		v.AllowUnfenced, v.ChangedUnmounted = disk.AllowUnfenced, true
 	})
 	if err != nil {
 		return v, fmt.Errorf("cluster: replace the disk of volume %s: %w", id, err)

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -26,33 +27,50 @@ func (c snapshotCommands) command() *cobra.Command {
 
 func (c snapshotCommands) createCommand() *cobra.Command {
 	var name string
-	var noHooks bool
+	var noHooks, wait bool
 	cmd := &cobra.Command{
-		Use: "create VOLUME[/PATH]... [--name S] [--no-hooks]", Short: "Keep images of one volume as they are at one instant",
-		Args: cobra.MinimumNArgs(1), DisableFlagsInUseLine: true,
+		Use:   "create VOLUME[/PATH]... [--name S] [--no-hooks] [--wait]",
+		Short: "Keep images of one volume as they are at one instant",
+		Args:  cobra.MinimumNArgs(1), DisableFlagsInUseLine: true,
 		RunE: c.withClient(func(ctx context.Context, args []string) error {
 			images, err := c.expandVolumes(ctx, args)
 			if err != nil {
 				return err
 			}
-			s, err := c.client.CreateSnapshot(ctx, api.CreateSnapshot{Images: images, Name: name, NoHooks: noHooks})
+			s, err := c.create(ctx, api.CreateSnapshot{Images: images, Name: name, NoHooks: noHooks, Wait: wait})
 			if err != nil {
 				return err
 			}
 			for _, w := range s.Warnings {
 				_, _ = fmt.Fprintln(c.err, "lunarctl:", w)
 			}
-			hooks := ""
+			more := ""
 			if s.Hooks > 0 {
-				hooks = ", " + plural(s.Hooks, "hook") + " ran"
+				more = ", " + plural(s.Hooks, "hook") + " ran"
+			}
+			if s.Unfinished {
+				more += "; it can be used, and is finished in the background"
 			}
 			return c.printOne(s, "%s@%s: %s, I/O was held for %v%s", s.Volume, s.Name, plural(len(s.Images), "image"),
-				pauseDuration(s.HoldNS), hooks)
+				pauseDuration(s.HoldNS), more)
 		}),
 	}
 	cmd.Flags().StringVar(&name, "name", "", "the snapshot's name, by default the time")
 	cmd.Flags().BoolVar(&noHooks, "no-hooks", false, "run no hooks of the images: applications are not stopped for it")
+	cmd.Flags().BoolVar(&wait, "wait", false, "return only when the snapshot is finished")
 	return cmd
+}
+
+// create leaves Wait out for an older node, which knows no such field and always waits.
+func (c snapshotCommands) create(ctx context.Context, r api.CreateSnapshot) (api.SnapshotSet, error) {
+	if r.Wait {
+		v, err := c.client.Version(ctx)
+		if err != nil {
+			return api.SnapshotSet{}, err
+		}
+		r.Wait = slices.Contains(v.Features, api.FeatureInstantSnapshots)
+	}
+	return c.client.CreateSnapshot(ctx, r)
 }
 
 // expandVolumes replaces each volume name in args by the volume's images.
@@ -84,8 +102,14 @@ func (c snapshotCommands) list(ctx context.Context, args []string) error {
 		return err
 	}
 	return printList(c.cli, all, "SNAPSHOT SIZE EXCLUSIVE TAKEN HOLD", func(s *api.Snapshot) []string {
-		return []string{s.FullName(), api.RoundSize(s.Size), api.RoundSize(s.Exclusive), timeCell(s.Taken),
-			pauseDuration(s.HoldNS).String()}
+		exclusive := api.RoundSize(s.Exclusive)
+		if s.Stalled != "" {
+			exclusive = "stalled"
+			_, _ = fmt.Fprintf(c.err, "lunarctl: %s cannot be finished: %s\n", s.FullName(), s.Stalled)
+		} else if s.Unfinished {
+			exclusive = "unfinished"
+		}
+		return []string{s.FullName(), api.RoundSize(s.Size), exclusive, timeCell(s.Taken), pauseDuration(s.HoldNS).String()}
 	})
 }
 

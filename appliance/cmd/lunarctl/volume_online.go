@@ -46,7 +46,8 @@ func (c volumeCommands) offlineCommand() *cobra.Command {
 		})
 	cmd.Long = "End this node's part in a volume, also after a restart, until `volume online`: hand it over to another node if this one\n" +
 		"coordinates it, take its LUNs off line here, and let its device go. The other nodes keep it."
-	cmd.Flags().BoolVar(&force, "force", false, "also while initiators are logged in to its LUNs on this node")
+	cmd.Flags().BoolVar(&force, "force", false, "also while initiators are logged in to its LUNs on this node,\n"+
+		"or a snapshot cannot be finished")
 	return cmd
 }
 

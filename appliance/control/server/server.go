@@ -48,6 +48,8 @@ type Options struct {
 	Log            *slog.Logger
 
 	BackupProblems health.BackupJudge // may be nil
+
+	StalledSnapshots func() []api.Snapshot // see health.Checker
 }
 
 // Validate checks that no required field is missing.
@@ -93,7 +95,7 @@ func newChecker(o *Options) *health.Checker {
 		Node: o.Version.Node, Cluster: o.Cluster.Cluster, Nodes: o.Nodes.Nodes, Networks: o.Networks.Networks,
 		Volumes: o.Volumes.Volumes, Volume: o.Volumes.Volume, Images: o.Images.Images,
 		Targets: o.Targets.Targets, Sessions: o.Sessions.Sessions, Jobs: o.Jobs.Jobs, Alerts: o.Alerts,
-		Backups: o.BackupProblems,
+		Backups: o.BackupProblems, StalledSnapshots: o.StalledSnapshots,
 	}
 	if o.SnapshotSpace != nil {
 		c.SnapshotSpace = o.SnapshotSpace.SnapshotSpace

@@ -150,6 +150,9 @@ func (c *fsChecker) resumeRepair(ctx context.Context, att *volumes.Attachment, t
 func (c *fsChecker) recordRepair(ctx context.Context, m *records.PendingRepair) error {
 	ctx, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
 	defer cancel()
-	_, err := c.mgr.db.UpdateVolume(ctx, c.v.ID, func(r *records.Volume) error { r.PendingRepair = m; return nil })
+	_, err := c.mgr.db.UpdateVolume(ctx, c.v.ID, func(r *records.Volume) error {
+		r.PendingRepair, r.ChangedUnmounted = m, r.ChangedUnmounted || m != nil
+		return nil
+	})
 	return err
 }

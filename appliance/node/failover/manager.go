@@ -40,6 +40,7 @@ type Deps struct {
 	Holds          *volumes.Holds
 	Attacher       *volumes.Attacher
 	Exports        Exports
+	Require        func(ctx context.Context, feature string) error // of all other nodes
 }
 
 // Manager brings volumes online and offline, and runs a Participant for each that is online.
@@ -57,6 +58,7 @@ type Manager struct {
 	holds          *volumes.Holds
 	attacher       *volumes.Attacher
 	exports        Exports
+	require        func(ctx context.Context, feature string) error
 
 	ownHolds ownHolds
 	ends     *endQueue
@@ -72,6 +74,7 @@ func NewManager(d Deps) *Manager {
 		sharesKernel: d.SharesKernel, rebalanceAfter: d.RebalanceAfter, events: d.Events,
 		membership: d.Membership, volumes: d.Volumes, holds: d.Holds, attacher: d.Attacher,
 		exports:      d.Exports,
+		require:      d.Require,
 		ends:         newEndQueue(),
 		participants: map[*volumes.Volume]*Participant{},
 	}

@@ -131,7 +131,10 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	own.ctx, own.cancel = context.WithCancel(context.Background())
 	own.wantWithheld = volumes.RedirectReason(pt.mgr.holds.Of(pt.v.ID)) != 0
 	own.withheld = own.wantWithheld
-	err := att.IO.ReleaseDevice(ctx)
+	record, err := pt.mgr.db.Volume(ctx, pt.v.ID)
+	if err == nil {
+		err = att.IO.ReleaseDevice(ctx)
+	}
 	if err != nil {
 		own.cancel()
 		return nil, errors.Join(err, pt.disclaimMount(att))
@@ -140,7 +143,8 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		Epoch: t.Epoch, Cluster: pt.mgr.db.InCluster(), TakeOver: pt.v.AllowForeign.Load(),
 		Log: pt.log, Members: append(pt.mgr.membership.LayoutHolders(), protocol.NodeID(pt.mgr.name)),
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
-		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit,
+		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, DiscardUnfinished: record.ChangedUnmounted,
+		Inheritable: func() bool { return pt.mgr.snapshotsInheritable(own.ctx, pt.v) },
 		Fence: func(ctx context.Context, node protocol.NodeID) error {
 			return pt.fenceUnresponsive(ctx, att, string(node))
 		},
@@ -150,6 +154,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		own.cancel()
 		return nil, errors.Join(err, pt.disclaimMount(att))
 	}
+	pt.mgr.reportDiscarded(ctx, pt.v, own.coord)
 	if previous := fencedPredecessor(t, pt.mgr.name); previous != nil {
 		own.coord.Expel(protocol.NodeID(previous.Node), previous.Incarnation)
 	}
@@ -157,7 +162,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		err = own.coord.Hello(ctx, protocol.NodeID(pt.mgr.name), t.Incarnation)
 	}
 	if err == nil {
-		err = pt.mgr.recordMount(ctx, pt.v, att, own.coord)
+		err = pt.mgr.recordMount(ctx, pt.v, att, own.coord, record.ChangedUnmounted)
 	}
 	if err == nil {
 		err = recordStep(ctx, store.CallTimeout, t.Mounted) // last: the others connect at once
@@ -179,10 +184,14 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 }
 
 // recordMount stores the volume's device, file system type and UUID in the database, and its ID on it.
-func (mgr *Manager) recordMount(ctx context.Context, v *volumes.Volume, att *volumes.Attachment, c *coordinator.Coordinator) error {
+// discarded means that c has discarded the unfinished snapshots.
+func (mgr *Manager) recordMount(
+	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, c *coordinator.Coordinator, discarded bool,
+) error {
 	record, err := mgr.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
 		r.Device, r.FileSystem = att.Device.Path, string(c.FS())
 		r.UUID = cmp.Or(r.UUID, att.FileSystemID())
+		r.ChangedUnmounted = r.ChangedUnmounted && !discarded
 		return nil
 	})
 	if err != nil {

@@ -49,6 +49,7 @@ var errorCodes = []struct {
 	{coordinator.ErrUnsupported, api.Invalid, ""},
 	{volume.ErrClosed, api.Unavailable, ""},
 	{volume.ErrInUse, api.Busy, ""},
+	{volume.ErrStalled, api.Busy, "make room on the volume, or: lunarctl snapshot delete VOLUME@NAME --force"},
 	{volume.ErrBusy, api.Busy, "try again"},
 	{members.ErrToken, api.Invalid, ""},
 	{members.ErrAddress, api.Invalid, ""},

@@ -133,11 +133,10 @@ func (svc *Service) beginBackup(ctx context.Context, r api.BeginBackup) (_ api.B
 			leave()
 		}
 	}()
-	limited, cancel := context.WithTimeout(ctx, backupBeginLimit)
-	defer cancel()
-	if err := b.begin(limited); err != nil {
+	if err := b.begin(ctx); err != nil {
 		return api.Backup{}, err
 	}
+	b.renewed.Store(time.Now().UnixNano()) // the client's node renews it from the answer on
 	if err := svc.registry.add(b); err != nil {
 		return api.Backup{}, err
 	}
@@ -156,7 +155,17 @@ func (svc *Service) beginBackup(ctx context.Context, r api.BeginBackup) (_ api.B
 
 // begin runs the steps that start a backup. After an error, cleanUp undoes those that ran.
 func (b *activeBackup) begin(ctx context.Context) error {
-	for _, step := range []func(context.Context) error{b.holdVolume, b.coordinate, b.snapshot, b.open, b.serve} {
+	if err := runSteps(ctx, backupBeginLimit, b.holdVolume, b.coordinate); err != nil {
+		return err
+	}
+	return runSteps(ctx, backupOpenLimit, b.snapshot, b.open, b.serve)
+}
+
+// runSteps runs steps up to the first that fails, within one limit.
+func runSteps(ctx context.Context, limit time.Duration, steps ...func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -178,6 +187,9 @@ func (b *activeBackup) snapshot(ctx context.Context) (err error) {
 	}
 	err = b.svc.RecordUnfinished(ctx, b.v, records.UnfinishedBackup{ID: b.record.ID,
 		Snapshot: b.record.Snapshot, Set: uint64(named[0].Set), Taken: named[0].Taken})
+	if err == nil {
+		err = b.awaitFinished(ctx, named...)
+	}
 	if err == nil {
 		_, err = b.svc.callCoordinator(ctx, b.v, snapshotCall{Image: refOf(named[0]), CopyTo: b.record.Served()})
 	}

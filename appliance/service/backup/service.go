@@ -101,6 +101,7 @@ func NewService(d Deps) *Service {
 // Time limits of backups.
 const (
 	backupBeginLimit = 2 * time.Minute  // to begin one, which may move the coordinator
+	backupOpenLimit  = time.Hour        // then to take, finish and map its snapshot
 	backupEndLimit   = 30 * time.Second // to clean up
 	backupLease      = 15 * time.Second // an attached backup ends if not renewed for this long
 	backupRenewal    = time.Second      // between renewals by the client's node
@@ -222,7 +223,7 @@ func (svc *Service) BeginBackup(ctx context.Context, r api.BeginBackup) (api.Bac
 	if err != nil {
 		return api.Backup{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, backupBeginLimit)
+	ctx, cancel := context.WithTimeout(ctx, backupBeginLimit+backupOpenLimit)
 	defer cancel()
 	b, err := peers.Call[api.Backup](ctx, svc.peers, peer, http.MethodPost, pathBackups, r)
 	return b, operation.APIError(err)

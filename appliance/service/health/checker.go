@@ -25,6 +25,8 @@ type Checker struct {
 
 	SnapshotSpace func(ctx context.Context, volume string, limit time.Duration) (api.SnapshotSpace, error) // may be nil
 	Backups       BackupJudge                                                                              // may be nil
+
+	StalledSnapshots func() []api.Snapshot // on the volumes that this node coordinates; may be nil
 }
 
 // BackupJudge returns the problems with the backups of those images. It asks no destination.

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/problemkind"
 )
 
 // snapshotMeasurement is how long a status lets a coordinator measure. It waits twice as long for all.
@@ -31,4 +32,15 @@ func (c *Checker) snapshotSpace(ctx context.Context, volumes []string) []api.Sna
 	}
 	_ = asked.Wait() // a volume that does not answer is a problem already
 	return slices.DeleteFunc(all, func(s api.SnapshotSpace) bool { return s.Snapshots == 0 })
+}
+
+// stalledSnapshots adds one problem for each snapshot that cannot be finished.
+func (a *statusBuilder) stalledSnapshots(list func() []api.Snapshot) {
+	if list == nil {
+		return
+	}
+	for _, s := range list() {
+		a.addf(problemkind.SnapshotStalled, problemkind.Subject{Name: s.Volume, ID: s.Name},
+			"snapshot %s@%s cannot be finished, and writes to its images may fail: %s", s.Volume, s.Name, s.Stalled)
+	}
 }

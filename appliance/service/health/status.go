@@ -43,6 +43,7 @@ func (c *Checker) assess(ctx context.Context) *statusBuilder {
 	}
 	a.targets(c.Targets(ctx))
 	a.sessions(c.Sessions(ctx))
+	a.stalledSnapshots(c.StalledSnapshots)
 	a.waiting(ctx, c.Waiting)
 	a.alerts(ctx, c.Alerts)
 	return a

@@ -79,6 +79,8 @@ var (
 var (
 	ImagesOverpromised = define("images-overpromised", "images/promised", notice, api.PageImages,
 		"images", "watch the free space: thin images fill a volume as guests write")
+	SnapshotStalled = define("snapshot-stalled", "volume/{name}/snapshot/{id}", critical, api.PageImages,
+		"{name}", "make room on the volume, or: lunarctl snapshot delete {name}@{id} --force")
 	TargetClosed = define("target-closed", "targets/login", critical, api.PageTarget,
 		"{target}", "`lunarctl target show {target}` shows its settings")
 	TargetOpen = define("target-open", "targets/open", notice, api.PageTarget,

@@ -228,6 +228,7 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 	svc.events.Record(ctx, records.Event{Kind: "volume.maintenance", Volume: r.v.Name(),
 		Text: fmt.Sprintf("maintenance of volume %s begins on node %s: %s", r.v.Name(), svc.name, r.describe())})
 	if !r.request.NoCheck {
+		r.finishSnapshots(ctx)
 		err := r.whileHeld(ctx, true, r.check)
 		r.awaitDirect(ctx)
 		if err != nil {

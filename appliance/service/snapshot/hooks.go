@@ -228,8 +228,8 @@ func (svc *HookService) RunAround(
 	return len(sh.hooks), sh.warnings, err
 }
 
-// takeAndThaw takes the snapshot, and thaws guests at its instant: sharing the blocks of a
-// fragmented image takes seconds. Commands wait, since they may use the snapshot.
+// takeAndThaw takes the snapshot, and thaws guests at its instant: beside an older node the answer comes
+// only when all blocks are shared. Commands wait for the answer, since they may use the snapshot.
 func (sh *snapshotHooks) takeAndThaw(ctx context.Context, take TakeFunc) error {
 	isAgent := func(b *imageHook) bool { return b.hook.Agent != "" }
 	if !slices.ContainsFunc(sh.hooks, isAgent) {

@@ -55,7 +55,7 @@ func (svc *Service) snapshotsOn(ctx context.Context, volume string) ([]api.Snaps
 		all, err := att.IO.Snapshots(ctx)
 		for _, s := range all {
 			out = append(out, api.Snapshot{Volume: volume, Path: s.Path, Name: s.Name, Size: s.Size, Exclusive: s.Exclusive,
-				Taken: time.Unix(0, s.Taken).UTC(), HoldNS: s.Hold})
+				Taken: time.Unix(0, s.Taken).UTC(), HoldNS: s.Hold, Unfinished: s.Unfinished, Stalled: s.Stalled})
 		}
 		return err
 	})
@@ -94,6 +94,10 @@ func (svc *Service) CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (a
 	svc.events.Record(ctx, records.Event{Kind: "snapshot.create", Volume: volume,
 		Text: fmt.Sprintf("snapshot %s of %s was taken, I/O was held for %v",
 			out.Name, strings.Join(r.Images, ", "), time.Duration(out.HoldNS).Round(time.Microsecond))})
+	if r.Wait {
+		return out, svc.awaitNew(ctx, volume, out.Name)
+	}
+	out.Unfinished = !svc.isFinished(ctx, volume, out.Name)
 	return out, nil
 }
 
@@ -115,22 +119,10 @@ func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name strin
 				return BackupInProgress(v, h)
 			}
 		}
-		if force {
-			return att.IO.DeleteSnapshot(ctx, name, path)
-		}
-		all, err := att.IO.Snapshots(ctx)
-		if err != nil {
-			return err
-		}
-		var own int64
-		for _, s := range all {
-			if s.Name == name && (path == "" || s.Path == path) {
-				own += s.Exclusive
+		if !force {
+			if err := checkNothingExclusive(ctx, att, what, imagesOf(name, path)); err != nil {
+				return err
 			}
-		}
-		if own > 0 {
-			return api.Errorf(api.Refused, "snapshot %s has %s of data that nothing else has", what, api.FormatSize(own)).
-				WithHint("--force deletes it all the same: that data is lost")
 		}
 		return att.IO.DeleteSnapshot(ctx, name, path)
 	})

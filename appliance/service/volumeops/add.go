@@ -88,7 +88,7 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.
 		return nil, nil, err
 	}
 	record := records.Volume{Name: svc.volumes.NameOrDefault(r.Name), WWID: dev.WWID, UUID: volumes.FileSystemID(dev),
-		Device: dev.Path, AllowUnfenced: r.AllowUnfenced}
+		Device: dev.Path, AllowUnfenced: r.AllowUnfenced, ChangedUnmounted: r.Format == ""}
 	if notes, err = svc.chooseID(ctx, peeked, &record, r.Format != ""); err != nil {
 		return nil, nil, err
 	}

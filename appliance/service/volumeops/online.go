@@ -45,6 +45,9 @@ func (svc *Service) OnlineVolume(ctx context.Context, name string) (api.Volume, 
 
 // OfflineVolume implements server.Lines. The setting survives a restart.
 func (svc *Service) OfflineVolume(ctx context.Context, name string, force bool) error {
+	if err := svc.finishBeforeOffline(ctx, name, force); err != nil {
+		return err
+	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return err

@@ -177,6 +177,9 @@ func (svc *Service) RenameVolume(ctx context.Context, name, to string) error {
 // EjectVolume implements server.Volumes. It unmounts the volume and deletes its record, but keeps
 // its files. It refuses while a LUN maps one of its images.
 func (svc *Service) EjectVolume(ctx context.Context, name string) error {
+	if err := svc.awaitSnapshotsAnywhere(ctx, name); err != nil {
+		return err
+	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return err
@@ -202,7 +205,10 @@ func (svc *Service) EjectVolume(ctx context.Context, name string) error {
 				Text: fmt.Sprintf("volume %s: another cluster would find an older setup on its disk: %v", name, err)})
 		}
 	}
-	if err := svc.awaitOthersDetached(ctx, v); err != nil {
+	if err = svc.awaitOthersDetached(ctx, v); err == nil {
+		err = svc.failover.FinishSnapshots(ctx, v) // those taken since; later ones are answered when finished
+	}
+	if err != nil {
 		return operation.APIError(errors.Join(err, svc.setEjecting(context.WithoutCancel(ctx), v, false)))
 	}
 	if att, release := v.Borrow(); att != nil {

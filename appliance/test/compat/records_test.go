@@ -51,6 +51,7 @@ var fieldFeatures = map[string]string{
 // restoredFields has the fields that release 5f3984c may drop, and why nothing is lost.
 var restoredFields = map[string]string{
 	"volume.destinations{}":        "the next run writes it again",
+	"volume.changedUnmounted":      "an older node discards unfinished snapshots at every mount",
 	"member.features[]":            "the nodes copy it from the sessions again",
 	"alert-journal.active[].kind":  fromTheKey,
 	"alert-journal.active[].page":  fromTheKey,

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 )
 
 // Lab is a folder and what runs in it. Its methods may be called from several goroutines.
@@ -16,6 +17,9 @@ type Lab struct {
 	Bin string
 	// Recording, if set before nodes start, is the file in which they record their API calls.
 	Recording string
+	// FinishDelay keeps the snapshots of nodes that start later unfinished for so long, unless
+	// somebody waits for them. Only programs with the checks of invariants heed it.
+	FinishDelay time.Duration
 
 	mu       sync.Mutex
 	closers  []func() error // guarded by mu; ended in reverse order

@@ -104,7 +104,7 @@ func (n *Lunard) Start(ctx context.Context) error {
 		return err
 	}
 	defer ready.Close() //nolint:errcheck // nothing is lost
-	env := []string{"NOTIFY_SOCKET=" + n.path("notify")}
+	env := append(n.lab.daemonEnv(), "NOTIFY_SOCKET="+n.path("notify"))
 	n.Process, err = n.lab.startWith(env, n.host.command(argv...)...)
 	if err != nil {
 		return err
@@ -113,6 +113,14 @@ func (n *Lunard) Start(ctx context.Context) error {
 		return fmt.Errorf("lunard: %w\n%s", err, n.Log())
 	}
 	return nil
+}
+
+// daemonEnv returns what the lab adds to the environment of every lunard.
+func (l *Lab) daemonEnv() []string {
+	if l.FinishDelay == 0 {
+		return nil
+	}
+	return []string{"LUNAR_FINISH_DELAY=" + l.FinishDelay.String()}
 }
 
 // Ctl runs lunarctl against the node and returns what it printed.

@@ -139,7 +139,8 @@ func (h *Host) startDaemon(ctx context.Context, argv []string) (*Process, error)
 	}
 	p := &Process{LogPath: h.lab.logPath(h.own.name), name: argv[0], pid: m.PID(), exited: make(chan struct{})}
 	program, err := m.Start(ctx, kernel.Command{
-		Argv: argv, Env: []string{"LUNAR_API_RECORD=" + h.recording()}, Dir: h.lab.Dir, Log: p.LogPath, Notifies: true,
+		Argv: argv, Env: append(h.lab.daemonEnv(), "LUNAR_API_RECORD="+h.recording()),
+		Dir: h.lab.Dir, Log: p.LogPath, Notifies: true,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", p.name, err)

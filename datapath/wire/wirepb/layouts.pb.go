@@ -2776,10 +2776,13 @@ func (x *SnapshotReply) GetInstant() bool {
 }
 
 type SnapshotsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	EntriesOnly   bool                   `protobuf:"varint,1,opt,name=entries_only,json=entriesOnly,proto3" json:"entries_only,omitempty"` // exclusive need not be set; older coordinators set it regardless
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	EntriesOnly bool                   `protobuf:"varint,1,opt,name=entries_only,json=entriesOnly,proto3" json:"entries_only,omitempty"` // exclusive need not be set; older coordinators set it regardless
+	// Older coordinators list all snapshots for these two, and none of them is unfinished.
+	AwaitOnly      bool `protobuf:"varint,2,opt,name=await_only,json=awaitOnly,proto3" json:"await_only,omitempty"` // list nothing, and end when the unfinished ones are finished
+	UnfinishedOnly bool `protobuf:"varint,3,opt,name=unfinished_only,json=unfinishedOnly,proto3" json:"unfinished_only,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SnapshotsRequest) Reset() {
@@ -2815,6 +2818,20 @@ func (*SnapshotsRequest) Descriptor() ([]byte, []int) {
 func (x *SnapshotsRequest) GetEntriesOnly() bool {
 	if x != nil {
 		return x.EntriesOnly
+	}
+	return false
+}
+
+func (x *SnapshotsRequest) GetAwaitOnly() bool {
+	if x != nil {
+		return x.AwaitOnly
+	}
+	return false
+}
+
+func (x *SnapshotsRequest) GetUnfinishedOnly() bool {
+	if x != nil {
+		return x.UnfinishedOnly
 	}
 	return false
 }
@@ -2874,6 +2891,8 @@ type ImageSnapshot struct {
 	Exclusive     int64                  `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
 	TakenNs       int64                  `protobuf:"varint,7,opt,name=taken_ns,json=takenNs,proto3" json:"taken_ns,omitempty"` // since 1970
 	HoldNs        int64                  `protobuf:"varint,8,opt,name=hold_ns,json=holdNs,proto3" json:"hold_ns,omitempty"`
+	Unfinished    bool                   `protobuf:"varint,9,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
+	Stalled       []byte                 `protobuf:"bytes,10,opt,name=stalled,proto3" json:"stalled,omitempty"` // why finishing fails
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2962,6 +2981,20 @@ func (x *ImageSnapshot) GetHoldNs() int64 {
 		return x.HoldNs
 	}
 	return 0
+}
+
+func (x *ImageSnapshot) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
+}
+
+func (x *ImageSnapshot) GetStalled() []byte {
+	if x != nil {
+		return x.Stalled
+	}
+	return nil
 }
 
 type DeleteSnapshotRequest struct {
@@ -4270,11 +4303,14 @@ const file_layouts_proto_rawDesc = "" +
 	"\x0ereport_instant\x18\x04 \x01(\bR\rreportInstant\"B\n" +
 	"\rSnapshotReply\x12\x17\n" +
 	"\ahold_ns\x18\x01 \x01(\x03R\x06holdNs\x12\x18\n" +
-	"\ainstant\x18\x02 \x01(\bR\ainstant\"5\n" +
+	"\ainstant\x18\x02 \x01(\bR\ainstant\"}\n" +
 	"\x10SnapshotsRequest\x12!\n" +
-	"\fentries_only\x18\x01 \x01(\bR\ventriesOnly\"J\n" +
+	"\fentries_only\x18\x01 \x01(\bR\ventriesOnly\x12\x1d\n" +
+	"\n" +
+	"await_only\x18\x02 \x01(\bR\tawaitOnly\x12'\n" +
+	"\x0funfinished_only\x18\x03 \x01(\bR\x0eunfinishedOnly\"J\n" +
 	"\fSnapshotPage\x12:\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xbf\x01\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xf9\x01\n" +
 	"\rImageSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x0e\n" +
@@ -4283,7 +4319,12 @@ const file_layouts_proto_rawDesc = "" +
 	"\x04size\x18\x05 \x01(\x03R\x04size\x12\x1c\n" +
 	"\texclusive\x18\x06 \x01(\x03R\texclusive\x12\x19\n" +
 	"\btaken_ns\x18\a \x01(\x03R\atakenNs\x12\x17\n" +
-	"\ahold_ns\x18\b \x01(\x03R\x06holdNs\"h\n" +
+	"\ahold_ns\x18\b \x01(\x03R\x06holdNs\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\t \x01(\bR\n" +
+	"unfinished\x12\x18\n" +
+	"\astalled\x18\n" +
+	" \x01(\fR\astalled\"h\n" +
 	"\x15DeleteSnapshotRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +

@@ -114,13 +114,19 @@ function details(image, signal, again) {
   return box;
 }
 
+/** What a snapshot alone occupies, which is not known while it is unfinished. */
+function occupiedBy(s) {
+  if (s.stalled) return `cannot be finished: ${s.stalled}`;
+  return s.unfinished ? 'unfinished' : bytes(s.exclusive);
+}
+
 function snapshotRow(s, image, done) {
   const full = `${image}@${s.name}`;
   const revert = () => ask({ title: `Revert ${image}`, danger: true, verb: 'Revert', about: `${image} becomes what it was when ${s.name} was taken. What was written since is lost, unless another snapshot has it.`,
     act: async () => { await change('POST', `${snapshotPath(s.volume, s.name)}/revert`, { path: s.path, force: true }); done(); return `${image} is what it was in ${s.name}`; } });
-  const remove = () => ask({ title: `Delete snapshot ${s.name}`, danger: true, verb: 'Delete', about: `${full} is deleted for good, with ${bytes(s.exclusive)} of data that nothing else has.`,
+  const remove = () => ask({ title: `Delete snapshot ${s.name}`, danger: true, verb: 'Delete', about: `${full} is deleted for good, with ${s.unfinished ? 'any' : `${bytes(s.exclusive)} of`} data that nothing else has.`,
     act: async () => { await change('DELETE', `${snapshotPath(s.volume, s.name)}?path=${seg(s.path)}&force=true`); done(); return `${full} is deleted`; } });
-  return [h('strong', {}, s.name), when(s.taken), bytes(s.exclusive), `${(s.hold_ns / 1e6).toFixed(1)} ms`,
+  return [h('strong', {}, s.name), when(s.taken), occupiedBy(s), `${(s.hold_ns / 1e6).toFixed(1)} ms`,
     admin() ? h('span', { class: 'buttons small' }, button('Clone …', () => clone(full, done), { key: `clone ${s.name}` }), button('Map …', () => map(full, done), { key: `map ${s.name}` }), button('Revert …', revert, { key: `revert ${s.name}` }), button('Delete …', remove, { kind: 'danger', key: `delete ${s.name}` })) : ''];
 }
 

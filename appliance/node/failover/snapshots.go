@@ -1,0 +1,55 @@
+package failover
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+	"lunar/datapath/protocol"
+)
+
+// snapshotsInheritable reports whether whoever coordinates v next would finish its snapshots. It only reads memory.
+func (mgr *Manager) snapshotsInheritable(ctx context.Context, v *volumes.Volume) bool {
+	return !v.Record().Ejecting && mgr.require(ctx, api.FeatureInstantSnapshots) == nil
+}
+
+// reportDiscarded tells the user of the snapshots that a new coordinator has not inherited.
+func (mgr *Manager) reportDiscarded(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
+	for _, name := range c.DiscardedSnapshots() {
+		mgr.events.Record(ctx, records.Event{Kind: "snapshot.discard", Volume: v.Name(), Text: fmt.Sprintf(
+			"snapshot %s@%s was discarded: it was unfinished, and its images may have been changed or lost",
+			v.Name(), name)})
+	}
+}
+
+// FinishSnapshots waits until v has no unfinished snapshot, if this node coordinates it.
+func (mgr *Manager) FinishSnapshots(ctx context.Context, v *volumes.Volume) error {
+	c := mgr.LocalCoordinator(v)
+	if c == nil {
+		return nil
+	}
+	if all, err := c.UnfinishedSnapshots(ctx); err != nil || len(all) == 0 {
+		return ctx.Err() // a coordinator that has failed finishes nothing, and must not keep its volume here
+	}
+	return mgr.volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
+		return att.IO.AwaitSnapshots(ctx, func(protocol.Snapshot) bool { return true })
+	})
+}
+
+// StalledSnapshots returns the snapshots that this node fails to finish, without their images. It only reads memory.
+func (mgr *Manager) StalledSnapshots() (stalled []api.Snapshot) {
+	for _, v := range mgr.volumes.All() {
+		if c := mgr.LocalCoordinator(v); c != nil {
+			why := c.StalledSnapshots()
+			for _, name := range slices.Sorted(maps.Keys(why)) {
+				stalled = append(stalled, api.Snapshot{Volume: v.Name(), Name: name, Stalled: why[name]})
+			}
+		}
+	}
+	return stalled
+}

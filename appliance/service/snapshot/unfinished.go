@@ -1,0 +1,79 @@
+package snapshot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
+	"lunar/datapath/volume"
+)
+
+// imagesOf selects one image of a snapshot, or with an empty path all of them.
+func imagesOf(name, path string) func(protocol.Snapshot) bool {
+	return func(s protocol.Snapshot) bool { return s.Name == name && (path == "" || s.Path == path) }
+}
+
+// finishedQueryLimit bounds isFinished, which must not hold up the answer while the coordinator changes.
+const finishedQueryLimit = 5 * time.Second
+
+// isFinished reports whether a snapshot is known not to be unfinished.
+func (svc *Service) isFinished(ctx context.Context, volume, name string) (finished bool) {
+	ctx, cancel := context.WithTimeout(ctx, finishedQueryLimit)
+	defer cancel()
+	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		all, err := att.IO.UnfinishedSnapshots(ctx, imagesOf(name, ""))
+		finished = len(all) == 0
+		return err
+	})
+	return finished && err == nil
+}
+
+// awaitNew waits until a snapshot that was just taken is finished. The snapshot stays if that fails.
+func (svc *Service) awaitNew(ctx context.Context, volume, name string) error {
+	return svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		if err := att.IO.AwaitSnapshots(ctx, imagesOf(name, "")); err != nil {
+			return fmt.Errorf("snapshot %s@%s was taken, but: %w", volume, name, err)
+		}
+		all, err := att.IO.SnapshotEntries(ctx)
+		if err == nil && !slices.ContainsFunc(all, imagesOf(name, "")) {
+			return api.Errorf(api.NotFound, "snapshot %s@%s was taken, but is gone", volume, name).
+				WithHint("`lunarctl log --volume %s` tells what happened", volume)
+		}
+		return err
+	})
+}
+
+// checkNothingExclusive refuses to delete images of a snapshot that have data which nothing else has.
+// That is known only when they are finished, so it waits for that.
+func checkNothingExclusive(
+	ctx context.Context, att *volumes.Attachment, what string, match func(protocol.Snapshot) bool,
+) error {
+	const force = "--force deletes it all the same: that data is lost"
+	if err := att.IO.AwaitSnapshots(ctx, match); err != nil && !errors.Is(err, volume.ErrStalled) {
+		return err
+	}
+	all, err := att.IO.Snapshots(ctx)
+	if err != nil {
+		return err
+	}
+	var own int64
+	for _, s := range all {
+		if !match(s) {
+			continue
+		}
+		if own += s.Exclusive; s.Unfinished {
+			return api.Errorf(api.Refused, "snapshot %s is unfinished, and may have data that nothing else has", what).
+				WithHint(force)
+		}
+	}
+	if own > 0 {
+		return api.Errorf(api.Refused, "snapshot %s has %s of data that nothing else has", what, api.FormatSize(own)).
+			WithHint(force)
+	}
+	return nil
+}

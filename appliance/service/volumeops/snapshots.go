@@ -1,0 +1,54 @@
+package volumeops
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
+	"lunar/datapath/volume"
+)
+
+// These waits come before the change lock is taken, since they grow with the images.
+
+// awaitSnapshotsAnywhere lets the coordinator of a volume that is to be ejected finish its snapshots, and
+// refuses if one is stalled. A volume that is offline, or has no coordinator that answers, must come out too.
+func (svc *Service) awaitSnapshotsAnywhere(ctx context.Context, name string) error {
+	var waited error
+	err := svc.volumes.With(name, func(v *volumes.Volume, att *volumes.Attachment) error {
+		if !att.IO.Status().Orphan && len(svc.exports.MappedOn(v.ID)) == 0 {
+			waited = att.IO.AwaitSnapshots(ctx, func(protocol.Snapshot) bool { return true })
+		}
+		return waited
+	})
+	if errors.Is(waited, volume.ErrStalled) {
+		return err
+	}
+	return ctx.Err()
+}
+
+// forcedFinishLimit bounds the wait for snapshots when a volume is taken offline by force, as systemd does.
+const forcedFinishLimit = 20 * time.Second
+
+// finishBeforeOffline finishes the snapshots of a volume that this node coordinates: it may have no successor.
+func (svc *Service) finishBeforeOffline(ctx context.Context, name string, force bool) error {
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return err
+	}
+	if force {
+		limited, cancel := context.WithTimeout(ctx, forcedFinishLimit)
+		defer cancel()
+		if err := svc.failover.FinishSnapshots(limited, v); err != nil {
+			svc.log.Warn("snapshots are left to the next coordinator", "volume", name, "error", err)
+		}
+		return nil
+	}
+	err = svc.failover.FinishSnapshots(ctx, v)
+	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Code == api.Busy {
+		return refusal.WithHint("%s; `volume offline --force` leaves it to the next coordinator", refusal.Hint)
+	}
+	return err
+}
