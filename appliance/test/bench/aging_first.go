@@ -31,7 +31,7 @@ type firstBurst struct {
 // firstBursts returns the bursts for an image. They have no cluster in common.
 func firstBursts(size int64) []firstBurst {
 	clusters := size / clusterSize
-	return []firstBurst{{depth: 32, count: clusters / 4}, {depth: 1, first: clusters / 4, count: clusters / 16}}
+	return []firstBurst{{depth: 32, count: clusters / 8}, {depth: 1, first: clusters / 8, count: clusters / 32}}
 }
 
 // scatterStep returns a distance that visits each cluster once before it returns, if size is a power
