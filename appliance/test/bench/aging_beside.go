@@ -36,10 +36,11 @@ func longWorks(im agingImage) []longWork {
 	n, c := im.node, im.node.api
 	first, second := n.image("clone", im.size), n.image("clone-of-snapshot", im.size)
 	type ctx = context.Context
+	snapshot := func(ctx ctx, name string) error { return errors.Join(im.snapshot(ctx, name), n.awaitFinished(ctx)) }
 	return []longWork{
 		{timedStep{"clone", func(ctx ctx) error { return first.clone(ctx, im.name) }}, false},
 		{timedStep{"delete", func(ctx ctx) error { return c.DeleteImage(ctx, first.name, true) }}, true},
-		{timedStep{"snapshot, closed", func(ctx ctx) error { return im.finishedSnapshot(ctx, "closed") }}, false},
+		{timedStep{"snapshot, closed", func(ctx ctx) error { return snapshot(ctx, "closed") }}, false},
 		{timedStep{"clone of a snapshot", func(ctx ctx) error { return second.clone(ctx, im.at("closed")) }}, false},
 		{timedStep{"revert", func(ctx ctx) error { return errorOf(c.Revert(ctx, im.at("closed"), true)) }}, true},
 		{timedStep{"listing", func(ctx ctx) error {
@@ -48,7 +49,7 @@ func longWorks(im agingImage) []longWork {
 		}}, false},
 		{timedStep{"attach", func(ctx ctx) error { return errorOf(c.AttachImage(ctx, second.name, probeHost)) }}, false},
 		{timedStep{"map and first read", im.open}, false},
-		{timedStep{"snapshot, open", func(ctx ctx) error { return im.finishedSnapshot(ctx, "open") }}, false},
+		{timedStep{"snapshot, open", func(ctx ctx) error { return snapshot(ctx, "open") }}, false},
 		{timedStep{"snapshot delete", func(ctx ctx) error { return im.deleteSnapshot(ctx, "open") }}, true},
 		{timedStep{"defragment", im.defragment}, false},
 	}

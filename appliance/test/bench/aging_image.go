@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -278,10 +277,8 @@ func (im agingImage) snapshot(ctx context.Context, name string) error {
 
 // finishedSnapshot returns when the snapshot is finished.
 func (im agingImage) finishedSnapshot(ctx context.Context, name string) error {
-	if err := im.snapshot(ctx, name); err != nil {
-		return err
-	}
-	return im.node.awaitFinished(ctx)
+	request := api.CreateSnapshot{Images: []string{im.name}, Name: im.snapshotName(name), Wait: true}
+	return errorOf(im.node.api.CreateSnapshot(ctx, request))
 }
 
 func (im agingImage) deleteSnapshot(ctx context.Context, name string) error {
@@ -292,13 +289,9 @@ func (im agingImage) deleteSnapshot(ctx context.Context, name string) error {
 func (n *agingNode) awaitFinished(ctx context.Context) error {
 	var failure error
 	err := lab.Poll(finishLimit, func() error {
-		type listed struct{ Unfinished bool }
-		var all []listed
-		var text string
-		if text, failure = n.Ctl(ctx, "snapshot", "list", lab.ClusterVolume, "--json"); failure == nil {
-			failure = json.Unmarshal([]byte(text), &all)
-		}
-		if slices.Contains(all, listed{Unfinished: true}) {
+		var all []api.Snapshot
+		all, failure = n.api.Snapshots(ctx, lab.ClusterVolume)
+		if slices.ContainsFunc(all, func(s api.Snapshot) bool { return s.Unfinished }) {
 			return errors.New("a snapshot is not finished")
 		}
 		return nil

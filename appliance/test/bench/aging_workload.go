@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"lunar/appliance/test/lab"
 )
@@ -149,16 +148,7 @@ func (r *agingRun) compareTwins(ctx context.Context, label string, t twinImages,
 		r.table.add(label+": held by snapshots ÷ size", float64(space.Held)/float64(t.aged.size), noBar,
 			"%d MiB in %d", space.Held>>20, space.Snapshots)
 	}
-	sequential := Workload{Block: 1 << 20, Depth: 4, Connections: 1}
-	if err := r.compareReads(ctx, label+": sequential reads ÷ fresh", t, sequential, bars.sequential); err != nil {
-		return err
-	}
-	random := Workload{Random: true, Block: smallBlock, Depth: 32, Connections: 1}
-	if err := r.compareReads(ctx, label+": random reads ÷ fresh", t, random, bars.random); err != nil {
-		return err
-	}
-	random.Batched = true
-	return r.compareReads(ctx, label+": the same, batched", t, random, noBar)
+	return r.compareReads(ctx, label, t, bars)
 }
 
 // inTurns calls fn for both twins in each round, in changing order, and returns the medians.
@@ -175,40 +165,57 @@ func (t twinImages) inTurns(rounds int, fn func(agingImage) (float64, error)) (a
 	return median(values[0]), median(values[1]), nil
 }
 
-func (r *agingRun) compareReads(ctx context.Context, name string, t twinImages, l Workload, bar figureBar) error {
-	client := r.client
-	if l.Batched {
-		client = r.batch
+// compareReads adds the reads with bars, each followed by a row that explains it: fio shows what
+// the files allow, and the batching client what libiscsi hides.
+func (r *agingRun) compareReads(ctx context.Context, label string, t twinImages, bars agedBars) error {
+	sequential := Workload{Block: 1 << 20, Depth: 4, Connections: 1}
+	random := Workload{Random: true, Block: smallBlock, Depth: 32, Connections: 1}
+	for _, row := range []struct {
+		name   string
+		client string // "" is fio
+		load   Workload
+		bar    figureBar
+	}{
+		{"sequential reads ÷ fresh", r.client, sequential, bars.sequential},
+		{"the same by fio on the files", "", sequential, noBar},
+		{"random reads ÷ fresh", r.client, random, bars.random},
+		{"the same, batched", r.batch, random, noBar},
+	} {
+		aged, fresh, err := t.inTurns(r.rounds, func(im agingImage) (float64, error) {
+			if row.client == "" {
+				s, err := (&fioImage{path: im.file(), size: im.size}).run(ctx, row.load, r.seconds)
+				return s.IOPS, err
+			}
+			s, err := im.run(ctx, row.client, row.load, r.seconds)
+			return s.IOPS, err
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", row.name, err)
+		}
+		r.table.add(label+": "+row.name, aged/fresh, row.bar, "%.0f ÷ %.0f IOPS", aged, fresh)
 	}
-	aged, fresh, err := t.inTurns(r.rounds, func(im agingImage) (float64, error) {
-		s, err := im.run(ctx, client, l, r.seconds)
-		return s.IOPS, err
-	})
-	if err == nil {
-		r.table.add(name, aged/fresh, bar, "%.0f ÷ %.0f IOPS", aged, fresh)
-	}
-	return err
+	return nil
 }
 
-// compareSnapshots adds the times until a snapshot is answered, and until it is listed as finished.
+// compareSnapshots adds the times until a snapshot is answered, and until it is finished. The second
+// is that of a snapshot that is waited for, since a listing reads extents itself.
 func (r *agingRun) compareSnapshots(ctx context.Context, label string, t twinImages, rounds int) error {
-	finished := map[agingImage][]float64{}
-	aged, fresh, err := t.inTurns(rounds, func(im agingImage) (float64, error) {
-		began := time.Now()
-		if err := im.snapshot(ctx, "timed"); err != nil {
-			return 0, err
+	for _, row := range []struct {
+		name string
+		take func(agingImage, context.Context, string) error
+		bar  figureBar
+	}{
+		{"answered", agingImage.snapshot, workloadBars.answer},
+		{"finished", agingImage.finishedSnapshot, noBar},
+	} {
+		aged, fresh, err := t.inTurns(rounds, func(im agingImage) (float64, error) {
+			took, err := timed(func() error { return row.take(im, ctx, "timed") })
+			return milliseconds(took), errors.Join(err, im.node.awaitFinished(ctx), im.deleteSnapshot(ctx, "timed"))
+		})
+		if err != nil {
+			return err
 		}
-		answered := time.Since(began)
-		if err := im.node.awaitFinished(ctx); err != nil {
-			return 0, err
-		}
-		finished[im] = append(finished[im], milliseconds(time.Since(began)))
-		return milliseconds(answered), im.deleteSnapshot(ctx, "timed")
-	})
-	if err != nil {
-		return err
+		r.table.add(label+": snapshot "+row.name+", ms", aged, row.bar, "fresh %.0f", fresh)
 	}
-	r.table.add(label+": snapshot answered, ms", aged, workloadBars.answer, "fresh %.0f", fresh)
-	r.table.add(label+": snapshot finished, ms", median(finished[t.aged]), noBar, "fresh %.0f", median(finished[t.fresh]))
 	return nil
 }
