@@ -90,3 +90,21 @@ func TestConcurrentOpensShareOneImage(t *testing.T) {
 		}
 	}
 }
+
+// An open by a second name shares the image, and gives its own attachment back.
+func TestFailedDetachLeaksNoOpen(t *testing.T) {
+	v, c := openNaming(t)
+	c.onAttach = func(string) {}
+	im, err := v.OpenImage(t.Context(), "b")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.onDetach = func() error { return errors.ErrUnsupported }
+	if same, err := v.OpenImage(t.Context(), "b-link"); err != nil || same != im {
+		t.Errorf("the same image: %v; %v", same == im, err)
+	}
+	c.onDetach = nil
+	if err := errors.Join(im.Close(t.Context()), im.Close(t.Context())); err != nil || len(v.openImages()) > 0 {
+		t.Errorf("%d images are open: %v", len(v.openImages()), err)
+	}
+}
