@@ -224,7 +224,7 @@ func (k *liveClone) share(r layout.Range) error {
 	}
 }
 
-// cloneFile makes the empty file target a clone of source, which may be open as an image. The caller
+// cloneFile makes the empty target of BuildFile a clone of source, which may be open as an image. The caller
 // holds namesMu, which is released meanwhile. The work goes on if the caller has given up,
 // whose retry then finds the result, but not beyond the term.
 func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) error {
@@ -233,6 +233,9 @@ func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) er
 		return err
 	}
 	defer k.stop()
+	if many, _ := c.fs.HasManyExtents(source); many {
+		c.tree.Stage(target)
+	}
 	if im := c.images.find(k.from); im != nil && !im.readOnly {
 		start := func() (mappingEffect, error) { return effectShared, k.start() }
 		err = c.besideNamespace(ctx, im, func() error { return im.change(ctx, protocol.Everywhere, start) })
@@ -242,10 +245,6 @@ func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) er
 	if err == nil {
 		protocol.ReportLongWork(ctx)
 		err = c.withoutNames(func() error { return k.finish(c.term.ctx) })
-	}
-	if err != nil {
-		k.stop()
-		c.unshare.recheckFile(k.from)
 	}
 	return err
 }

@@ -184,3 +184,24 @@ func TestFailedCloneFailsNoWrite(t *testing.T) {
 	}
 	eventually.True(t, "overwrites", func() bool { return local.layout().Bytes(layout.Written) == mib })
 }
+
+// The caller of a revert may have given up, and its user gone on with the image.
+func TestRevertSparesWritesMadeMeanwhile(t *testing.T) {
+	t.Parallel()
+	v := scratch(t, filesystem.XFS)
+	must(t, v.Create(ctx, v.meta(), "a", protocol.CreateOptions{Size: mib}))
+	v.takeSnapshot(t, "s", "a")
+	v.whileCloning(sync.OnceFunc(func() {
+		o := v.attach(t, "a")
+		o.write(t, pattern(4096, 1), 0)
+		must(t, v.Detach(ctx, o.call, o.id))
+	}))
+	if err := v.Revert(ctx, v.meta(), "s", "a"); !errors.Is(err, filesystem.ErrInUse) {
+		t.Error(err)
+	}
+	o := v.attach(t, "a")
+	if !bytes.Equal(o.read(t, 0, 4096), pattern(4096, 1)) {
+		t.Error("the write is lost")
+	}
+	must(t, v.Detach(ctx, o.call, o.id), v.Revert(ctx, v.meta(), "s", "a"))
+}

@@ -32,9 +32,10 @@ func (c *Coordinator) Settle() {
 // AwaitDeletions waits until the blocks of deleted files are free.
 func (c *Coordinator) AwaitDeletions() error {
 	if c.fs.Type() != filesystem.XFS {
-		return c.fs.EmptyTrash(c.term.ctx)
+		_, err := c.fs.SweepTrash(c.term.ctx)
+		return err
 	}
-	return c.unshare.awaitDeletions()
+	return c.unshare.awaitDeletions(nil)
 }
 
 // GrantByExtents runs the check for unshared blocks and a grant to the remote holders.
@@ -56,3 +57,18 @@ func (c *Coordinator) RangeWaiters(call protocol.Call) func() int {
 
 // TermEnded is closed when background work has to stop.
 func (c *Coordinator) TermEnded() <-chan struct{} { return c.term.ctx.Done() }
+
+// RecheckAll looks for unshared blocks in all open images, and returns a function that reports the end.
+func (c *Coordinator) RecheckAll() (done func() bool) {
+	for _, im := range c.images.all() {
+		c.unshare.recheckImage(im)
+	}
+	return func() bool {
+		c.unshare.mu.Lock()
+		defer c.unshare.mu.Unlock()
+		return !c.unshare.running
+	}
+}
+
+// RenameUnlocked renames a file without the namespace lock.
+func (c *Coordinator) RenameUnlocked(from, to string) error { return c.fs.Rename(from, to, 0) }

@@ -82,10 +82,10 @@ func (set *imageSet) closeLaneFiles() error {
 	return errors.Join(errs...)
 }
 
-// regrant calls one for each open image, several at a time.
+// regrant calls one for each open image that may have holders, several at a time.
 func (set *imageSet) regrant(ctx context.Context, one func(*image, context.Context) error) error {
 	const atOnce = 16
-	all := set.all()
+	all := slices.DeleteFunc(set.all(), func(im *image) bool { return im.shrinking.Load() })
 	errs := make([]error, len(all))
 	room := make(chan struct{}, atOnce)
 	var work sync.WaitGroup

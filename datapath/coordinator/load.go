@@ -5,8 +5,6 @@ import (
 	"errors"
 	"slices"
 
-	"golang.org/x/sys/unix"
-
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -255,16 +253,12 @@ func (im *image) settleSharing(ctx context.Context) error {
 // flag. The caller has frozen all of the image.
 func (im *image) restoreWriteUnit() error {
 	im.mu.Lock()
-	l, unshared := im.layout, im.sharesNothingLoaded()
+	unshared := im.sharesNothingLoaded()
 	im.mu.Unlock()
-	if !unshared || !canClearReflinkFlag(l) || im.c.fs.MayKeepReflinkFlag(im.id) {
+	if !unshared || im.c.fs.MayKeepReflinkFlag(im.id) {
 		return nil
 	}
-	f, err := im.c.fs.Reopen(im.file, unix.O_RDWR)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(im.c.fs.ClearReflinkFlag(f, l), f.Close()); err != nil {
+	if cleared, err := im.clearReflinkFlag(); !cleared || err != nil {
 		return err
 	}
 	im.mu.Lock()

@@ -7,6 +7,9 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -68,7 +71,17 @@ func (v *volume) holdLoading(t *testing.T, others func(step string)) (finish fun
 	})
 	return func() {
 		release()
-		<-loaded
+		awaitClosed(t, "the end of the loading", loaded)
+	}
+}
+
+// awaitClosed waits for a channel. It may be called at a step, on any goroutine.
+func awaitClosed(t *testing.T, what string, closed <-chan struct{}) {
+	t.Helper()
+	select {
+	case <-closed:
+	case <-time.After(eventually.Limit):
+		t.Errorf("waited %v for %s", eventually.Limit, what)
 	}
 }
 
@@ -202,5 +215,38 @@ func TestWaitForAnImageHoldsUpNoOther(t *testing.T) {
 			t.Error(err)
 		}
 		waiting.Wait()
+	}
+}
+
+// XFS would hold all I/O while it looks for a shared block among so many extents.
+func TestReflinkFlagOfHugeImageStays(t *testing.T) {
+	const extents = 33 << 10
+	for _, flagged := range []bool{false, true} {
+		v := agedVolume(t, filesystem.XFS, func(path string) error {
+			f, err := os.OpenFile(path, os.O_RDWR, 0)
+			if err != nil {
+				return err
+			}
+			if flagged { // the source of a clone keeps the flag when its shared block is gone
+				_, err = f.Write(pattern(4096, 1))
+				err = errors.Join(err, runAll([]string{"cp", "--reflink", path, path + "-clone"}),
+					unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, 4096))
+			}
+			for i := int64(agedExtents); i < extents && err == nil; i++ {
+				err = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, i*agedStride, 4096)
+			}
+			return errors.Join(err, f.Close())
+		})
+		finish := v.holdLoading(t, func(string) {})
+		local := v.attachLocal(t, "aged")
+		finish()
+		f, st, want := v.openFile(t, "aged"), unix.Statx_t{}, int64(4096)
+		must(t, unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_DIO_READ_ALIGN, &st), f.Close())
+		if !flagged && st.Mask&unix.STATX_DIO_READ_ALIGN != 0 {
+			want = 512
+		}
+		if unit := local.way.Unit(); unit != want {
+			t.Errorf("flagged: %v; writes need %d bytes, not %d", flagged, unit, want)
+		}
 	}
 }

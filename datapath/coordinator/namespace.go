@@ -124,12 +124,17 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 		return err
 	}
 	return c.changeImage(ctx, m, from, "clone to "+to, func() error {
-		f, _, err := c.fs.OpenImage(from)
+		f, st, err := c.fs.OpenImage(from)
 		if err != nil {
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		return c.tree.BuildImage(m, to, func(target *os.File) error { return c.cloneFile(ctx, f, target) })
+		begun := false
+		err = c.tree.BuildImage(m, to, func(target *os.File) error { begun = true; return c.cloneFile(ctx, f, target) })
+		if err != nil && begun { // only now is the target deleted
+			c.unshare.recheckFile(st.ID)
+		}
+		return err
 	})
 }
 

@@ -14,7 +14,7 @@ import (
 
 // Attach opens the image at path for a holder on a node and returns a grant that covers all of it.
 // A protocol.SnapshotPath opens an image of a snapshot: nothing of it is granted for writing, and
-// changes fail with ErrReadOnly. Each Attach needs a Detach.
+// changes fail with ErrReadOnly. Each Attach needs a Detach. It returns ErrInUse during a long shrink.
 func (c *Coordinator) Attach(
 	ctx context.Context, node protocol.NodeID, path string, h protocol.Holder,
 ) (g protocol.Grant, id protocol.HolderID, err error) {
@@ -39,10 +39,8 @@ func (c *Coordinator) Attach(
 		}
 	}
 	im.joining.Add(-1)
-	if err != nil {
-		return g, id, errors.Join(explain(path, "open", err), c.closeWhenIdle(ctx, im))
-	}
-	return g, id, nil
+	// Also after a success: an Expel that has removed the holder just now has left the image open.
+	return g, id, errors.Join(explain(path, "open", err), c.closeWhenIdle(ctx, im))
 }
 
 // beginJoin opens an image and keeps it open for a holder, which may have to wait for a long change.
@@ -50,10 +48,17 @@ func (c *Coordinator) beginJoin(path string) (*image, error) {
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
 	im, err := c.openImage(path)
-	if err == nil {
-		im.joining.Add(1)
+	if err != nil {
+		return nil, err
 	}
-	return im, err
+	if im.shrunk != nil {
+		return nil, fmt.Errorf("%w: it is being shrunk: try again afterwards", ErrInUse)
+	}
+	if joins := c.reverting[im.id]; joins != nil {
+		joins.count++
+	}
+	im.joining.Add(1)
+	return im, nil
 }
 
 // inUse reports whether the image has a holder, or a call keeps it open.

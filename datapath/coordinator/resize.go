@@ -31,6 +31,8 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		switch {
 		case m.Retry && catalog.HasKey(f, catalog.SizeAttribute, m.Key): // keep later changes
 			return filesystem.SyncFile(f)
+		case im != nil && im.shrunk != nil:
+			return c.awaitShrinks(ctx, []string{im.name()})
 		case size < st.Size && im != nil:
 			return errShrinkInUse
 		case im != nil:
@@ -50,7 +52,8 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 			return c.besideNamespace(ctx, im, func() error { return im.grow(ctx, size, m.Key) })
 		}
 		im.shrunk = make(chan struct{})
-		defer func() { close(im.shrunk); im.shrunk = nil }()
+		im.shrinking.Store(true)
+		defer func() { im.shrinking.Store(false); close(im.shrunk); im.shrunk = nil }()
 		return c.besideNamespace(ctx, im, func() error { return im.shrink(ctx, size, m.Key, force) })
 	})
 }
@@ -78,10 +81,18 @@ func (c *Coordinator) resizeClosed(f *os.File, st protocol.Stat, size int64, key
 	if err := c.prepareClosedResize(f, st, size); err != nil {
 		return err
 	}
-	if size < st.Size {
-		return c.tree.Shrink(f, st.Size, size, key, force)
+	if err := c.checkCut(f, st.Size, size, force); err != nil {
+		return err
 	}
 	return c.tree.SetSize(f, size, key)
+}
+
+// checkCut refuses a resize that would cut off data, unless it is forced.
+func (c *Coordinator) checkCut(f *os.File, from, to int64, force bool) error {
+	if force {
+		return nil
+	}
+	return catalog.CheckNoData(f, from, to, func() error { return c.term.checkActive(c.term.ctx) })
 }
 
 // besideNamespace keeps an image open and runs fn without namesMu, which the caller holds.
@@ -108,22 +119,21 @@ func (im *image) grow(ctx context.Context, size int64, key protocol.Key) error {
 	})
 }
 
-// shrink truncates an image that has been opened only for that. Holders wait to join until it is
-// done, and it refuses if one has come first.
+// shrink truncates an image that has been opened only for that, and that no holder can join. The cut
+// is one call, for which the end of the term waits: in steps, a shrink could fail with some of the data gone.
 func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force bool) error {
 	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
-		if im.holderCount() > 0 {
-			return effectNone, errShrinkInUse
-		}
 		protocol.ReportLongWork(ctx)
+		im.c.fs.CrashPoint("shrinking")
+		if err := im.c.checkCut(im.file, im.size(), size, force); err != nil {
+			return effectNone, err
+		}
 		if err := im.preserveForUnmap(im.tailRange(size)); err != nil {
 			return effectNone, err
 		}
-		im.c.fs.CrashPoint("shrinking")
-		err := im.c.tree.Shrink(im.file, im.size(), size, key, force)
-		if errors.Is(err, ErrHoldsData) {
+		if err := im.c.term.checkActive(im.c.term.ctx); err != nil {
 			return effectNone, err
 		}
-		return effectRemapped, err
+		return effectRemapped, im.c.tree.SetSize(im.file, size, key)
 	})
 }

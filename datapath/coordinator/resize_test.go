@@ -2,8 +2,8 @@ package coordinator_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
-	"sync"
 	"testing"
 
 	"lunar/datapath/coordinator"
@@ -27,12 +27,21 @@ func TestShrinkOfAgedImageHoldsUpNoOther(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	var late *attachedImage
-	var attaching sync.WaitGroup
-	during = func() { attaching.Go(func() { late = v.attach(t, "closed") }) }
-	err := v.Resize(ctx, v.meta(), "closed", mib+512, true)
-	if attaching.Wait(); err != nil || late.view.Size != mib+512 {
-		t.Fatalf("a holder has %d bytes: %v", late.view.Size, err)
+	during = func() {
+		if _, _, err := v.Attach(ctx, "n1", "closed", &holder{}); !errors.Is(err, coordinator.ErrInUse) {
+			t.Errorf("an open during the shrink: %v", err)
+		}
+		impatient, cancel := context.WithCancel(ctx)
+		cancel()
+		if err := v.Resize(impatient, v.meta(), "closed", 2*agedSize, false); !errors.Is(err, coordinator.ErrInUse) {
+			t.Errorf("a second resize has not waited for the shrink: %v", err)
+		}
+		must(t, v.Withhold(ctx))
+	}
+	must(t, v.Resize(ctx, v.meta(), "closed", mib+512, true))
+	late := v.attach(t, "closed")
+	if late.view.Size != mib+512 {
+		t.Fatalf("a holder has %d bytes", late.view.Size)
 	}
 	if !bytes.Equal(late.read(t, mib, 512), pattern(512, 1)) {
 		t.Error("the last sector is lost")

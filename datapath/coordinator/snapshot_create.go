@@ -47,7 +47,9 @@ func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string
 }
 
 // answersEarly reports whether a snapshot may be answered before it is finished.
-func (c *Coordinator) answersEarly() bool { return c.opts.Inheritable != nil && c.opts.Inheritable() }
+func (c *Coordinator) answersEarly() bool {
+	return !c.noHeir && c.opts.Inheritable != nil && c.opts.Inheritable()
+}
 
 // checkSnapshotPaths validates the list of a snapshot's images.
 func checkSnapshotPaths(paths []string) error {

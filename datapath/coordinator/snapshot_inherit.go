@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
 
@@ -32,13 +33,21 @@ func (c *Coordinator) claimInheritance(previous volumeOwner) error {
 	return c.recordHeir()
 }
 
-// recordHeir is durable with the next commit, and so before any snapshot of this term.
+// recordHeir is durable with the next commit, and so before any snapshot of this term. A volume that
+// is too full for it is mounted all the same, unless the successor would discard an answered snapshot.
 func (c *Coordinator) recordHeir() error {
-	if c.opts.Cluster == "" {
+	if c.opts.Cluster == "" || c.fs.Type() != filesystem.XFS {
 		return nil
 	}
 	heir := volumeOwner{c.opts.Cluster, c.opts.Epoch}
-	if err := unix.Fsetxattr(int(c.fs.Root().Fd()), heirAttribute, []byte(heir.String()), 0); err != nil {
+	err := unix.Fsetxattr(int(c.fs.Root().Fd()), heirAttribute, []byte(heir.String()), 0)
+	if errors.Is(err, unix.ENOSPC) {
+		if names, listErr := c.snapshots.UnfinishedNames(); listErr == nil && len(names) == 0 {
+			c.opts.Log.Warn("the volume is full: snapshots are answered late until the next mount", "device", c.dev.Path)
+			c.noHeir, err = true, nil
+		}
+	}
+	if err != nil {
 		return fmt.Errorf("set %s: %w", heirAttribute, err)
 	}
 	return nil

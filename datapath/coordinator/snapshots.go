@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -113,7 +114,7 @@ func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, id prot
 }
 
 // Revert atomically restores an image's content and size from a snapshot. It returns ErrInUse if the
-// image is open at the start or at the end, since its users rely on the present content.
+// image is open at any time until the end, since its users rely on the present content.
 func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p string) error {
 	return c.changeImage(ctx, m, p, "revert to "+name, func() error {
 		f, st, err := c.snapshots.OpenImage(name, p)
@@ -128,8 +129,30 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 			return fmt.Errorf("the snapshot %w for this image: it is of an earlier image of that name, which was deleted or replaced; "+
 				"clone the snapshot to get at its content", ErrNotFound)
 		}
-		return c.tree.Replace(m, p, func(target *os.File) error { return c.cloneSnapshotFile(ctx, f, st.ID, target) })
+		return c.tree.Replace(m, p, func(old protocol.ImageID, target *os.File) error {
+			return c.unlessJoined(old, func() error { return c.cloneSnapshotFile(ctx, f, st.ID, target) })
+		})
 	})
+}
+
+// joinCount counts the holders that have come to an image during its reverts.
+type joinCount struct{ reverts, count int }
+
+// unlessJoined runs work, which may release namesMu, and fails if a holder has opened the image meanwhile.
+// The revert's caller may have given up long ago, and that holder's writes would be lost.
+func (c *Coordinator) unlessJoined(id protocol.ImageID, work func() error) error {
+	joins := cmp.Or(c.reverting[id], &joinCount{})
+	c.reverting[id] = joins
+	joins.reverts++
+	before := joins.count
+	err := work()
+	if joins.reverts--; joins.reverts == 0 {
+		delete(c.reverting, id)
+	}
+	if err == nil && joins.count != before {
+		return fmt.Errorf("%w: it was opened during the revert: keep it unmapped, and revert again", ErrInUse)
+	}
+	return err
 }
 
 // ReplaceImage is like Revert, but takes the content from the image at from, which ceases to exist. The

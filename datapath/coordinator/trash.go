@@ -1,6 +1,15 @@
 package coordinator
 
-import "lunar/datapath/filesystem"
+import (
+	"context"
+	"time"
+
+	"lunar/datapath/filesystem"
+	"lunar/internal/clock"
+)
+
+// trashRetry is the delay before another look at a deleted file that is still open.
+const trashRetry = 200 * time.Millisecond
 
 // emptyTrashSoon frees deleted files in the background, once the barrier has passed.
 func (c *Coordinator) emptyTrashSoon() {
@@ -15,10 +24,25 @@ func (c *Coordinator) emptyTrashSoon() {
 		c.trashMu.Lock()
 		defer c.trashMu.Unlock()
 		c.trashDue.Store(false)
-		if err := c.fs.EmptyTrash(ctx); err != nil && ctx.Err() == nil {
+		if err := c.emptyTrash(ctx); err != nil && ctx.Err() == nil {
 			c.opts.Log.Warn("deleted files keep their space until the next deletion", "device", c.dev.Path, "err", err)
 		}
 	})
+}
+
+// emptyTrash sweeps the trash until no open file is left in it.
+func (c *Coordinator) emptyTrash(ctx context.Context) error {
+	for {
+		open, err := c.fs.SweepTrash(ctx)
+		c.unshare.recheckPostponed(open)
+		if err != nil || len(open) == 0 {
+			return err
+		}
+		c.fs.CrashPoint("trash open")
+		if err := clock.Sleep(ctx, trashRetry); err != nil {
+			return err
+		}
+	}
 }
 
 // resumeTrash frees what earlier terms have left in the trash. Images that are opened meanwhile may
@@ -27,8 +51,9 @@ func (c *Coordinator) resumeTrash() {
 	if names, _ := c.fs.Names(filesystem.TrashFolder); len(names) == 0 {
 		return
 	}
+	c.emptyTrashSoon()
 	c.term.background.Go(func() {
-		if c.term.awaitBarrier(c.term.ctx) == nil && c.fs.EmptyTrash(c.term.ctx) == nil {
+		if _, err := c.unshare.sweepTrash(); err == nil {
 			for _, im := range c.images.all() {
 				c.unshare.recheckImage(im)
 			}

@@ -58,8 +58,8 @@ func TestDeletedFileIsFreedInSteps(t *testing.T) {
 		t.Run(string(fs), func(t *testing.T) {
 			v := agedVolume(t, fs, plainFile)
 			before := v.freeBytes(t)
-			stepped, resume := make(chan struct{}), make(chan struct{})
-			hold := sync.OnceFunc(func() { close(stepped); <-resume })
+			stepped, ended := make(chan struct{}), v.TermEnded()
+			hold := sync.OnceFunc(func() { close(stepped); <-ended })
 			v.OnStep(func(step string) {
 				if step == "trash step" {
 					hold()
@@ -68,10 +68,9 @@ func TestDeletedFileIsFreedInSteps(t *testing.T) {
 			if err := v.Delete(ctx, v.meta(), "aged"); err != nil {
 				t.Fatal(err)
 			}
-			<-stepped
+			awaitClosed(t, "a step of the trash", stepped)
 			err := errors.Join(v.Create(ctx, v.meta(), "aged", protocol.CreateOptions{Size: mib}),
 				v.Delete(ctx, v.meta(), "aged"))
-			go func() { <-v.TermEnded(); close(resume) }()
 			if err := errors.Join(err, v.Handover(ctx)); err != nil {
 				t.Fatal(err)
 			}
@@ -139,4 +138,67 @@ func TestSharingEndsWithTheTrash(t *testing.T) {
 		t.Fatalf("%d files went into the trash: %v", trashed.Load(), err)
 	}
 	eventually.True(t, "writable blocks", func() bool { return local.layout().Bytes(layout.Written) == agedEnd/2 })
+}
+
+// A deleted file that stays open delays only the blocks that it shares.
+func TestOpenFileInTheTrashHoldsUpNoUnsharing(t *testing.T) {
+	v := agedVolume(t, filesystem.XFS, plainFile)
+	v.image(t, "small", mib).write(t, pattern(mib, 1), 0)
+	v.takeSnapshot(t, "s", "aged")
+	aged, small := v.attachLocal(t, "aged"), v.attachLocal(t, "small")
+	reader := v.openFile(t, filesystem.HiddenFolder+"/snapshots/s/aged")
+	defer reader.Close()
+	eventually.True(t, "a loaded image", func() bool { return aged.layout().Bytes(layout.Withheld) == 0 })
+	v.takeSnapshot(t, "t", "small")
+	must(t, v.DeleteSnapshot(ctx, v.meta(), "s", ""), v.DeleteSnapshot(ctx, v.meta(), "t", ""))
+	eventually.True(t, "the other image", func() bool { return small.layout().Bytes(layout.Written) == mib })
+	must(t, reader.Close())
+	eventually.True(t, "writable blocks", func() bool { return aged.layout().Bytes(layout.Written) == agedEnd/2 })
+}
+
+func TestSnapshotStaysUnwritableAfterARecheck(t *testing.T) {
+	t.Parallel()
+	v := scratch(t, filesystem.XFS)
+	a := v.image(t, "a", mib)
+	a.write(t, pattern(mib, 1), 0)
+	v.takeSnapshot(t, "s", "a")
+	a.write(t, pattern(mib, 2), 0)
+	snapshot := v.attachLocal(t, protocol.SnapshotPath("s", "a"))
+	eventually.True(t, "the end of the check", v.RecheckAll())
+	if n := snapshot.layout().Bytes(layout.Written); n > 0 {
+		t.Errorf("%d bytes of a snapshot are writable", n)
+	}
+}
+
+// Neither the end of a term nor the next mount frees a clone that was not completed.
+func TestAbandonedCloneGoesThroughTheTrash(t *testing.T) {
+	for _, crash := range []bool{false, true} {
+		v := agedVolume(t, filesystem.XFS, plainFile)
+		must(t, v.Clone(ctx, v.meta(), "aged", "whole"))
+		if f, err := v.File(ctx, "whole"); err != nil || f.Links != 1 {
+			t.Errorf("a clone has %d names: %v", f.Links, err)
+		}
+		var ending sync.WaitGroup
+		v.OnStep(func(step string) {
+			switch {
+			case step == "file made" && crash:
+				must(t, v.Shutdown())
+			case step == "file made":
+				must(t, v.RenameUnlocked("whole", "clone"))
+				ending.Go(func() { _ = v.Handover(ctx) })
+				awaitClosed(t, "the end of the term", v.TermEnded())
+			}
+		})
+		if err := v.Clone(ctx, v.meta(), "aged", "clone"); err == nil {
+			t.Fatal("the clone has succeeded")
+		}
+		ending.Wait()
+		_ = v.Handover(ctx) // it complains of the shutdown
+		v = mountWith(t, v.dev, coordinator.Options{Epoch: 2, Members: []protocol.NodeID{"n1"}})
+		if n := v.trashed(t); n != 1 {
+			t.Errorf("crash: %v; the trash has %d files", crash, n)
+		}
+		must(t, v.Hello(ctx, "n1", 1), v.Acknowledge(ctx, "n1", 2))
+		eventually.True(t, "an empty trash", func() bool { return v.trashed(t) == 0 })
+	}
 }

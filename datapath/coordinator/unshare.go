@@ -26,10 +26,14 @@ type unshareTracker struct {
 	fs     *filesystem.Mount
 	term   *termState
 	images *imageSet
+	empty  func() // has the trash swept until it is empty; does not block
 
 	mu      sync.Mutex // guards the fields below
 	due     []*image
 	running bool
+
+	postponed map[protocol.ImageID]bool // examined while the trash had open files
+	awaited   map[string]bool           // the names of those
 }
 
 // add queues an image, and reports whether the caller has to start the goroutine.
@@ -65,21 +69,21 @@ func (s *unshareTracker) recheck(deleted []protocol.Snapshot) {
 
 // recheckFile is recheckImage for a file that may not be open.
 func (s *unshareTracker) recheckFile(id protocol.ImageID) {
-	if im := s.images.find(id); im != nil && !im.readOnly {
+	if im := s.images.find(id); im != nil {
 		s.recheckImage(im)
 	}
 }
 
-// recheckImage examines one image in the background.
+// recheckImage examines one image in the background. The blocks of a snapshot never become writable.
 func (s *unshareTracker) recheckImage(im *image) {
-	if s.fs.Type() == filesystem.XFS && s.add(im) {
+	if !im.readOnly && s.fs.Type() == filesystem.XFS && s.add(im) {
 		s.term.background.Go(s.run)
 	}
 }
 
 func (s *unshareTracker) run() {
 	for due := s.take(); len(due) > 0; due = s.take() {
-		waitErr := s.awaitDeletions()
+		waitErr := s.awaitDeletions(due)
 		for _, im := range due {
 			err := errors.Join(waitErr, im.checkSharing(s.term.ctx))
 			if err != nil && s.term.ctx.Err() == nil && !errors.Is(err, ErrNotFound) {
@@ -89,15 +93,61 @@ func (s *unshareTracker) run() {
 	}
 }
 
-// awaitDeletions waits until the blocks of deleted files are free.
-func (s *unshareTracker) awaitDeletions() error {
-	if names, _ := s.fs.Names(filesystem.TrashFolder); len(names) > 0 {
-		if err := s.term.awaitBarrier(s.term.ctx); err != nil {
-			return err
-		}
-		_ = s.fs.EmptyTrash(s.term.ctx) // emptyTrashSoon reports it
+// awaitDeletions waits until the blocks of deleted files are free. It does not wait for a file that is
+// still open: the images in due are examined again after that.
+func (s *unshareTracker) awaitDeletions(due []*image) error {
+	open, err := s.sweepTrash()
+	if err != nil {
+		return err
+	}
+	if len(open) > 0 {
+		s.postpone(due, open)
+		s.empty()
 	}
 	return s.fs.AwaitDeletions()
+}
+
+// sweepTrash frees what can be freed now, and returns the names of the files that are still open.
+func (s *unshareTracker) sweepTrash() (open []string, err error) {
+	if names, _ := s.fs.Names(filesystem.TrashFolder); len(names) == 0 {
+		return nil, nil
+	}
+	if err := s.term.awaitBarrier(s.term.ctx); err != nil {
+		return nil, err
+	}
+	open, _ = s.fs.SweepTrash(s.term.ctx) // emptyTrashSoon reports it
+	return open, s.term.ctx.Err()
+}
+
+// postpone records that images may share blocks with these files in the trash.
+func (s *unshareTracker) postpone(images []*image, open []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.awaited == nil {
+		s.postponed, s.awaited = map[protocol.ImageID]bool{}, map[string]bool{}
+	}
+	for _, im := range images {
+		s.postponed[im.id] = true
+	}
+	for _, name := range open {
+		s.awaited[name] = true
+	}
+}
+
+// recheckPostponed examines the postponed images, unless all files that they wait for are still open.
+func (s *unshareTracker) recheckPostponed(open []string) {
+	var due map[protocol.ImageID]bool
+	s.mu.Lock()
+	for name := range s.awaited {
+		if !slices.Contains(open, name) {
+			due, s.postponed, s.awaited = s.postponed, nil, nil
+			break
+		}
+	}
+	s.mu.Unlock()
+	for id := range due {
+		s.recheckFile(id)
+	}
 }
 
 // checkSharing updates the layout, window by window, and then the reflink flag.
@@ -108,7 +158,7 @@ func (im *image) checkSharing(ctx context.Context) error {
 	if err := im.findUnshared(ctx); err != nil {
 		return err
 	}
-	return im.freezeMapping(ctx, protocol.Everywhere, im.clearReflinkFlag)
+	return im.freezeMapping(ctx, protocol.Everywhere, im.dropReflinkFlag)
 }
 
 // findUnshared marks the blocks as writable that are shared no longer.
@@ -170,21 +220,28 @@ func (im *image) recordUnshared(window layout.Range, extents []layout.Extent) er
 // I/O to the file while it examines them.
 const maxFlagExtents = 32 << 10
 
-// clearReflinkFlag asks XFS to treat the file as unshared. XFS may silently decline, so the image's
+// dropReflinkFlag asks XFS to treat the file as unshared. XFS may silently decline, so the image's
 // writeUnit stays.
-func (im *image) clearReflinkFlag() error {
+func (im *image) dropReflinkFlag() error {
+	_, err := im.clearReflinkFlag()
+	return err
+}
+
+// clearReflinkFlag reports whether the file lacks the flag, or XFS was asked to clear it. The caller has
+// frozen all of the image.
+func (im *image) clearReflinkFlag() (bool, error) {
 	l := im.currentLayout()
 	if !canClearReflinkFlag(l) {
-		return nil
+		return false, nil
 	}
 	if n, err := filesystem.MappedExtents(im.file); err != nil || n > maxFlagExtents {
-		return err
+		return im.c.fs.LacksReflinkFlag(im.file), err
 	}
 	f, err := im.c.fs.Reopen(im.file, unix.O_RDWR)
 	if err != nil {
-		return err
+		return false, err
 	}
-	return errors.Join(im.c.fs.ClearReflinkFlag(f, l), f.Close())
+	return true, errors.Join(im.c.fs.ClearReflinkFlag(f, l), f.Close())
 }
 
 // canClearReflinkFlag reports whether ClearReflinkFlag would change no block of a file with this layout.

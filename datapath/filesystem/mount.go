@@ -50,7 +50,7 @@ type Mount struct {
 
 	trashFilled func()       // see UseTrash; may be nil
 	trashMu     sync.RWMutex // shared from a link into the trash until the file's removal
-	emptyMu     sync.Mutex   // held by EmptyTrash
+	sweepMu     sync.Mutex   // held by SweepTrash
 
 	hook func(step string) // see OnCrashPoint
 }

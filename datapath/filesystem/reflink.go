@@ -74,6 +74,15 @@ func (m *Mount) MayKeepReflinkFlag(id protocol.ImageID) bool {
 	return marked
 }
 
+// LacksReflinkFlag reports whether the file is known to have no reflink flag. Only Linux 6.14 and later
+// tell: there XFS wants direct writes to a flagged file aligned to blocks.
+func (m *Mount) LacksReflinkFlag(f *os.File) bool {
+	const mask = unix.STATX_DIOALIGN | unix.STATX_DIO_READ_ALIGN
+	var st unix.Statx_t
+	err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, mask, &st)
+	return err == nil && st.Mask&mask == mask && st.Dio_offset_align > 0 && int64(st.Dio_offset_align) < m.block
+}
+
 // ClearReflinkFlag asks XFS to clear the reflink flag of a file that shares no block. While the
 // flag is set, XFS treats every write as a possible copy on write. f must come from Reopen, so that
 // its times stay.

@@ -8,12 +8,10 @@ import (
 	"os"
 	"path"
 	"strconv"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/layout"
-	"lunar/internal/clock"
 )
 
 // A file system frees a deleted file in one go. ext4 does that within the removal. XFS does it in the
@@ -27,8 +25,7 @@ const (
 	// FewExtents is how many extents of a file may be worked on while others wait.
 	FewExtents = 4096
 
-	trashStep  = 256                    // extents that are freed at once
-	trashRetry = 200 * time.Millisecond // before another look at a file that is still open
+	trashStep = 256 // extents that are freed at once
 
 	// With less free space than this, or than that share of the volume, the trash is not used: a
 	// write that finds no space waits for the file system's own deletions, but not for the trash.
@@ -47,7 +44,7 @@ func (m *Mount) HasManyExtents(f *os.File) (bool, error) {
 	return len(extents) > FewExtents, err
 }
 
-// UseTrash makes removals go through the trash. filled is called when EmptyTrash has new work, and
+// UseTrash makes removals go through the trash. filled is called when SweepTrash has new work, and
 // must not block. The caller calls UseTrash before any removal.
 func (m *Mount) UseTrash(filled func()) { m.trashFilled = filled }
 
@@ -102,36 +99,29 @@ func (m *Mount) removeLargeFiles(root *os.Root, dir string) {
 	})
 }
 
-// EmptyTrash frees the files that are in the trash, step by step. It waits for those that are still
-// open, whose readers must not see them change. One call runs at a time.
-func (m *Mount) EmptyTrash(ctx context.Context) error {
-	m.emptyMu.Lock()
-	defer m.emptyMu.Unlock()
-	for {
-		names, err := m.Names(TrashFolder)
-		busy := false
-		for _, name := range names {
-			freeErr := m.freeTrashed(ctx, path.Join(TrashFolder, name))
-			if errors.Is(freeErr, errStillOpen) {
-				busy = true
-			} else {
-				err = errors.Join(err, freeErr)
-			}
-		}
-		if err != nil || !busy {
-			return err
-		}
-		m.CrashPoint("trash open")
-		if err := clock.Sleep(ctx, trashRetry); err != nil {
-			return err
+// SweepTrash frees the files that are in the trash, step by step. It leaves those that are still open,
+// whose readers must not see them change, and returns their names. One call runs at a time.
+func (m *Mount) SweepTrash(ctx context.Context) (open []string, err error) {
+	m.sweepMu.Lock()
+	defer m.sweepMu.Unlock()
+	names, err := m.Names(TrashFolder)
+	for _, name := range names {
+		if freeErr := m.freeTrashed(ctx, path.Join(TrashFolder, name)); errors.Is(freeErr, errStillOpen) {
+			open = append(open, name)
+		} else {
+			err = errors.Join(err, freeErr)
 		}
 	}
+	return open, err
 }
 
 var errStillOpen = errors.New("the file is still open")
 
 // freeTrashed removes a name from the trash. If it is the file's last, it frees the blocks first.
 func (m *Mount) freeTrashed(ctx context.Context, p string) error {
+	if last, err := m.dropUnlessLast(p); !last {
+		return err
+	}
 	f, err := m.Open(p, unix.O_RDWR|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err == nil {
 		defer func() { _ = f.Close() }()
@@ -143,7 +133,21 @@ func (m *Mount) freeTrashed(ctx context.Context, p string) error {
 	if errors.Is(err, errStillOpen) {
 		return err
 	}
-	// After another error the file system frees the rest.
+	return m.dropTrashed(p) // after another error the file system frees the rest
+}
+
+// dropUnlessLast removes a name from the trash if the file has another: a hard link, or its own after
+// a crash. A removal between the look and the unlink would leave the file without any.
+func (m *Mount) dropUnlessLast(p string) (last bool, err error) {
+	m.trashMu.Lock()
+	defer m.trashMu.Unlock()
+	if st, _, err := statx(int(m.root.Fd()), p); err == nil && st.Nlink == 1 {
+		return true, nil
+	}
+	return false, m.dropTrashed(p)
+}
+
+func (m *Mount) dropTrashed(p string) error {
 	if err := unix.Unlinkat(int(m.root.Fd()), p, 0); err != nil {
 		return fmt.Errorf("remove %s: %w", p, err)
 	}
@@ -152,13 +156,7 @@ func (m *Mount) freeTrashed(ctx context.Context, p string) error {
 
 func (m *Mount) freeIfUnused(ctx context.Context, f *os.File) error {
 	var st unix.Stat_t
-	m.trashMu.Lock() // no removal is half done
-	err := unix.Fstat(int(f.Fd()), &st)
-	m.trashMu.Unlock()
-	if err != nil || st.Nlink != 1 { // a hard link, or a crash before the removal
-		return err
-	}
-	if err := checkSoleUser(f); err != nil {
+	if err := errors.Join(unix.Fstat(int(f.Fd()), &st), checkSoleUser(f)); err != nil {
 		return err
 	}
 	for rest := (layout.Range{Len: st.Size}).Align(m.block); rest.Len > 0 && ctx.Err() == nil; {

@@ -82,7 +82,7 @@ func (tr *Tree) BuildFile(m protocol.Meta, p string, fn func(*os.File) error) er
 	if err != nil {
 		return err
 	}
-	defer func() { _ = f.Close() }()
+	defer tr.closeBuilt(f)
 	if _, err := tr.fs.LimitCopyOnWrite(f); err != nil { // it may have its folder's hints
 		return err
 	}
@@ -93,8 +93,7 @@ func (tr *Tree) BuildFile(m protocol.Meta, p string, fn func(*os.File) error) er
 	if err := tr.fs.CheckStillAt(folder, path.Dir(p)); err != nil {
 		return err
 	}
-	if err := unix.Linkat(unix.AT_FDCWD, filesystem.ProcPath(f), int(folder.Fd()),
-		path.Base(p), unix.AT_SYMLINK_FOLLOW); errors.Is(err, unix.EEXIST) {
+	if err := tr.nameBuilt(f, folder, path.Base(p)); errors.Is(err, unix.EEXIST) {
 		_, err := tr.AlreadyMade(m, p) // another try of this call may have made it
 		return err
 	} else if err != nil {
@@ -275,16 +274,20 @@ func (tr *Tree) ConfirmMoved(m protocol.Meta, from, to string) error {
 	return errors.Join(tr.fs.SyncParent(to), tr.fs.SyncParent(from))
 }
 
-// Shrink truncates a file that is not open as an image. Cutting off data needs force.
-func (tr *Tree) Shrink(f *os.File, from, to int64, key protocol.Key, force bool) error {
-	extents, err := filesystem.Extents(f, layout.Range{Off: to, Len: from - to})
-	if err != nil {
-		return err
+// CheckNoData returns ErrHoldsData if a shrink from one size to the other would cut off data. It stops
+// when active returns an error.
+func CheckNoData(f *os.File, from, to int64, active func() error) error {
+	for rest := (layout.Range{Off: to, Len: from - to}); rest.Len > 0; {
+		extents, front, err := filesystem.FirstExtents(f, rest, filesystem.FewExtents)
+		if err = errors.Join(err, active()); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(extents, func(e layout.Extent) bool { return !e.State.Zero() }) {
+			return fmt.Errorf("shrink to %d bytes: %w: force it to lose what lies beyond", to, filesystem.ErrHoldsData)
+		}
+		rest = layout.Range{Off: front.End(), Len: rest.Len - front.Len}
 	}
-	if !force && slices.ContainsFunc(extents, func(e layout.Extent) bool { return !e.State.Zero() }) {
-		return fmt.Errorf("shrink to %d bytes: %w: force it to lose what lies beyond", to, filesystem.ErrHoldsData)
-	}
-	return tr.SetSize(f, to, key)
+	return nil
 }
 
 // SetSize durably sets a file's size and records the call's key. The page with the old end passes
@@ -321,14 +324,14 @@ func (tr *Tree) AlreadyReverted(m protocol.Meta, p string) (bool, error) {
 
 // Replace replaces the image at p with a new file, as in BuildFile. The image must still be there, and
 // be closed, when fill returns.
-func (tr *Tree) Replace(m protocol.Meta, p string, fill func(*os.File) error) error {
+func (tr *Tree) Replace(m protocol.Meta, p string, fill func(old protocol.ImageID, f *os.File) error) error {
 	old, _, err := LookUp(tr.fs, protocol.Meta{}, p)
 	at := path.Join(StagingFolder, m.Key.String())
 	if err = errors.Join(err, tr.fs.RemoveAll(at)); err != nil {
 		return err
 	}
 	shape := func(f *os.File) error {
-		if err := fill(f); err != nil {
+		if err := fill(old.ID, f); err != nil {
 			return err
 		}
 		folder, err := tr.sourceFolder(protocol.Meta{Image: old.ID}, p)
@@ -340,7 +343,10 @@ func (tr *Tree) Replace(m protocol.Meta, p string, fill func(*os.File) error) er
 	if err := tr.BuildFile(m, at, shape); err != nil {
 		return err
 	}
-	return tr.fs.Rename(at, p, 0)
+	if err := tr.fs.Rename(at, p, 0); err != nil {
+		return errors.Join(err, tr.fs.RemoveAll(at))
+	}
+	return nil
 }
 
 // MoveOver renames the image at from to p, once per key of m. It takes over the metadata of the image
