@@ -21,17 +21,23 @@ type fault struct {
 	harmless    bool                       // the node must not be fenced
 	serves      bool                       // it goes on serving hosts
 	spares      bool                       // the coordinator
+	aims        bool                       // at the coordinator
+	after       func(*worker) error        // runs when the cluster is whole again; may be nil
 	begin, end  func(*worker, *node) error // a daemon that has ended is started after end
 }
 
 var (
 	powerFault  = fault{name: "power", most: 4 * time.Second, begin: powerOff}
 	recallFault = fault{name: "recall", most: 3 * time.Second, spares: true, begin: cutDuringRecall, end: reconnect}
+
+	unfinishedFault = duringSnapshot("unfinished-kill", kill)
 )
 
 var faults = []fault{
 	powerFault,
 	recallFault,
+	unfinishedFault,
+	duringSnapshot("unfinished-power", powerOff),
 	{name: "kill", most: 3 * time.Second, begin: kill},
 	{name: "stop", most: 3 * lease / 2, begin: freeze, end: thaw},
 	{name: "cut", most: 3 * lease / 2, begin: isolate, end: reconnect},
@@ -84,7 +90,7 @@ const (
 )
 
 // injectFaults injects one fault after the other, shuffled in each round. Every run opens with the
-// same two, and calls startWorkers during the first. It calls between after each later one.
+// same three, and calls startWorkers during the first. It calls between after each later one.
 func (w *worker) injectFaults(until time.Time, startWorkers func(), between func() error) error {
 	round, err := chosenFaults()
 	if err != nil {
@@ -95,11 +101,14 @@ func (w *worker) injectFaults(until time.Time, startWorkers func(), between func
 		defer startWorkers()
 		return inTurn(func() error { return w.zeroAndFlush(n) }, func() error { return powerOff(w, n) })
 	}
-	err = inTurn(func() error { return w.inject(first, true) }, func() error { return w.inject(recallFault, false) })
+	err = inTurn(
+		func() error { return w.inject(first, true) },
+		func() error { return w.inject(recallFault, false) },
+		func() error { return w.inject(unfinishedFault, true) })
 	for err == nil && time.Now().Before(until) {
 		for _, f := range shuffled(w.random, round) {
 			if err == nil && time.Now().Add(f.least).Before(until) {
-				err = inTurn(func() error { return w.inject(f, w.oneIn(2) && !f.spares) }, between)
+				err = inTurn(func() error { return w.inject(f, w.oneIn(2) && !f.spares || f.aims) }, between)
 			}
 		}
 		err = cmp.Or(err, w.pass(retryPause))
@@ -141,6 +150,11 @@ func (w *worker) inject(f fault, onCoordinator bool) error {
 		n.outages.Add(1)
 	}
 	w.logf("the cluster is whole")
+	if f.after != nil {
+		if err := f.after(w); err != nil {
+			return fmt.Errorf("after %s of %s: %w", f.name, n.Name, err)
+		}
+	}
 	return inTurn(w.countWrites, func() error { return w.pass(calm) })
 }
 

@@ -100,6 +100,7 @@ type modelRun struct {
 
 func newRun(t *testing.T, seed uint64, limit time.Duration) *modelRun {
 	ctx, l := labtest.Open(t, limit, "qemu-img", "mkfs.xfs", "xfs_repair", "fallocate", "ip")
+	l.FinishDelay = finishDelay
 	r := &modelRun{
 		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(),
 		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{},

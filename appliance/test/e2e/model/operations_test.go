@@ -64,6 +64,8 @@ var operations = []operation{
 	{"shrink", operator, 1, (*worker).shrink},
 	{"map again", operator, 1, (*worker).mapAgain},
 	{"defragment", operator, 2, (*worker).defragment},
+	{"heal", operator, 1, (*worker).heal},
+	{"change the unit", operator, 2, (*worker).changeUnit},
 	{"backup", operator, 2, (*worker).backUp},
 	{"restore", operator, 1, (*worker).restore},
 	{"restore in place", operator, 1, (*worker).restoreInPlace},

@@ -177,25 +177,27 @@ func (w *worker) shrink() error {
 	})
 }
 
-// defragment succeeds only if it has moved something.
 func (w *worker) defragment() error {
-	return w.withAnyImage(func(im *image) error {
-		var result api.RepairResult
-		began := time.Now()
-		err := w.try(func(ctx context.Context, c *api.Client) (err error) {
-			r := api.Repair{NoCheck: true, Defragment: []string{fullName(im.name)}}
-			result, err = c.RepairVolume(ctx, lab.ClusterVolume, r, func(api.RepairStep) {})
-			return err
-		})
-		im.note(fmt.Sprintf("defragmentation (%+v, %v)", result.Defragmented, err), began)
-		if err != nil {
-			return err
-		}
-		if result.Defragmented[0].Moved == 0 {
-			return errSkipped
-		}
-		return w.verify(im, w.node)
+	return w.withAnyImage(func(im *image) error { return w.rewrite(im, false) })
+}
+
+// rewrite defragments an image, and succeeds only if it has moved something.
+func (w *worker) rewrite(im *image, unshare bool) error {
+	var result api.RepairResult
+	began := time.Now()
+	err := w.try(func(ctx context.Context, c *api.Client) (err error) {
+		r := api.Repair{NoCheck: true, Defragment: []string{fullName(im.name)}, Unshare: unshare}
+		result, err = c.RepairVolume(ctx, lab.ClusterVolume, r, func(api.RepairStep) {})
+		return err
 	})
+	im.note(fmt.Sprintf("defragmentation (%+v, %v)", result.Defragmented, err), began)
+	if err != nil {
+		return err
+	}
+	if result.Defragmented[0].Moved == 0 {
+		return errSkipped
+	}
+	return w.verify(im, w.node)
 }
 
 func createOrder(r api.CreateImage) apiCall {
