@@ -271,7 +271,8 @@ func (c *fakeCoordinator) Snapshot(ctx context.Context, m protocol.Meta, name st
 func (c *fakeCoordinator) Snapshots(ctx context.Context) (all []protocol.Snapshot, err error) {
 	for i := range 2*statPageSize + 1 {
 		all = append(all, protocol.Snapshot{Name: "s", Path: fmt.Sprintf("d/%d\xff", i),
-			ID: protocol.ImageID(i), Set: 2, Size: 3, Exclusive: 4, Taken: 5, Hold: 6, Unfinished: true, Stalled: "\xff"})
+			ID: protocol.ImageID(i), Set: 2, Size: 3, Exclusive: 4, Taken: 5, Hold: 6,
+			Unfinished: true, Stalled: "\xff"})
 	}
 	return all, c.enter(ctx, "snapshots")
 }

@@ -109,7 +109,8 @@ func (c snapshotCommands) list(ctx context.Context, args []string) error {
 		} else if s.Unfinished {
 			exclusive = "unfinished"
 		}
-		return []string{s.FullName(), api.RoundSize(s.Size), exclusive, timeCell(s.Taken), pauseDuration(s.HoldNS).String()}
+		return []string{s.FullName(), api.RoundSize(s.Size), exclusive, timeCell(s.Taken),
+			pauseDuration(s.HoldNS).String()}
 	})
 }
 

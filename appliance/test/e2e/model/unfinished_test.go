@@ -74,7 +74,7 @@ func (w *worker) isUnfinished(s *snapshot) (bool, error) {
 	}
 	listed = slices.DeleteFunc(listed, func(l api.Snapshot) bool { return l.Name != s.name })
 	if len(listed) != len(s.images) {
-		return false, fmt.Errorf("snapshot %s of %d images was answered, and is listed as %+v", s.name, len(s.images), listed)
+		return false, fmt.Errorf("snapshot %s was answered, and is listed as %+v", s.name, listed)
 	}
 	return listed[0].Unfinished, nil
 }
