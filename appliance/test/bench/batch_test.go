@@ -104,7 +104,8 @@ func (s *strictTarget) handle(h, data []byte) {
 	case 0x03:
 		word := map[bool]string{true: "Yes", false: "No"}
 		keys := fmt.Appendf(nil, "MaxRecvDataSegmentLength=%d FirstBurstLength=%d MaxBurstLength=%d "+
-			"ImmediateData=%s InitialR2T=%s ", strictSegment, strictFirst, strictBurst, word[s.immediate], word[s.initialR2T])
+			"ImmediateData=%s InitialR2T=%s ",
+			strictSegment, strictFirst, strictBurst, word[s.immediate], word[s.initialR2T])
 		s.expected = be.Uint32(h[24:])
 		s.send(0x23, 0x87, task, bytes.ReplaceAll(keys, []byte{' '}, []byte{0}), nil)
 		s.send(0x20, 0x80, noTag, []byte("odd"), map[int]uint32{20: 7})
@@ -173,7 +174,7 @@ func (s *strictTarget) run(t *testing.T, client func(url string) error) error {
 	if s.file, err = os.Create(filepath.Join(t.TempDir(), "disk")); err != nil {
 		t.Fatal(err)
 	}
-	defer s.file.Close() //nolint:errcheck // a temporary file
+	defer s.file.Close()
 	if err := s.file.Truncate(strictSize); err != nil {
 		t.Fatal(err)
 	}

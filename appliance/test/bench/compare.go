@@ -84,7 +84,8 @@ func (c *targetComparison) check(ctx context.Context) error {
 			if t.Name == floorPrefix+"null" { // it has no disk
 				continue
 			}
-			if err := t.awake(func() error { return checkData(ctx, c.batch, t.Export.URLs[0], t.File, load) }); err != nil {
+			err := t.awake(func() error { return checkData(ctx, c.batch, t.Export.URLs[0], t.File, load) })
+			if err != nil {
 				shape := strings.Replace(load.String(), " read", "", 1)
 				return fmt.Errorf("%s, check with %s: %w", t.Name, shape, err)
 			}

@@ -28,7 +28,8 @@ func (r MedianTable) print(w io.Writer, order []Workload, targets []string) {
 		for _, name := range targets {
 			if s, ok := r[load][name]; ok {
 				fmt.Fprintf(t, "%s\t%s\t%.0f\t%s\t%.0f\t%.0f\t%.0f\t%s\t\n", load, name, s.IOPS,
-					formatRatio(r.shareOfFio(load, s)), s.IOPS*float64(load.Block)/(1<<20), s.P50, s.P99, formatRatio(s.CPU))
+					formatRatio(r.shareOfFio(load, s)), s.IOPS*float64(load.Block)/(1<<20),
+					s.P50, s.P99, formatRatio(s.CPU))
 			}
 		}
 	}
