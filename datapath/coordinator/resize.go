@@ -131,8 +131,8 @@ func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force
 		if err := im.preserveForUnmap(im.tailRange(size)); err != nil {
 			return effectNone, err
 		}
-		if err := im.c.term.checkActive(im.c.term.ctx); err != nil {
-			return effectNone, err
+		if im.c.term.ctx.Err() != nil {
+			return effectNone, errEnded
 		}
 		return effectRemapped, im.c.tree.SetSize(im.file, size, key)
 	})
