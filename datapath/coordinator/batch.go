@@ -29,6 +29,9 @@ func (w *mappingWrite) data() layout.Range { return layout.Range{Off: w.off, Len
 // blocks returns all that the write may change, with the units that it may fill.
 func (w *mappingWrite) blocks() layout.Range { return cmp.Or(w.held, w.data()) }
 
+// forgoFills keeps the write from filling units.
+func (w *mappingWrite) forgoFills() { w.held = layout.Range{} }
+
 // writeQueue batches an image's mappingWrites so that one fdatasync commits many. Writes that
 // arrive while a batch is written form the next batch. All that is written during a commit shares
 // the next one, so the writer never waits for the committer. The callers' limits bound both lists.
@@ -150,10 +153,10 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 	}
 	im.preserveAndWrite(writes, func() {
 		dropLate(writes)
-		b.reserved = im.preallocate(writes)
+		im.c.fs.Allocate(func() { b.reserved = im.preallocate(writes) })
 		unit := im.c.allocationUnit()
 		for some := range slices.Chunk(writes, writesPerChunk(unit)) {
-			b.fills = append(b.fills, im.writeFilling(some, unit)...)
+			b.fills = append(b.fills, im.writeClaimed(some, unit)...)
 		}
 	})
 	return b
@@ -162,7 +165,7 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 // commitBatch makes a batch durable with one call and completes each of its writes.
 func (im *image) commitBatch(b writeBatch) {
 	im.c.fs.CrashPoint("batch written")
-	err := filesystem.SyncData(im.file)
+	err := im.c.commitClaims(im.id, im.file)
 	all := slices.Concat(b.writes, b.fills)
 	for _, w := range all {
 		if w.err == nil {

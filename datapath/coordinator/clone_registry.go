@@ -121,8 +121,8 @@ func (im *image) preserveAndWrite(writes []*mappingWrite, write func()) {
 				w.p, w.err = nil, unpreserved(err)
 			}
 		}
-		write()
 	})
+	write()
 }
 
 // preserveNow is preserveForWrite without pauses. The caller holds mu.

@@ -114,7 +114,7 @@ func (s *rangeCopy) clone() (mappingEffect, error) {
 	source, target := s.source.fd(), s.target.fd()
 	_ = unix.Fadvise(source, s.r.Off, s.r.Len, unix.FADV_DONTNEED)
 	_ = unix.Fadvise(target, s.at.Off, s.at.Len, unix.FADV_DONTNEED)
-	err := filesystem.CloneRange(target, s.at.Off, source, s.r)
+	err := s.target.giveUp(s.at, func() error { return filesystem.CloneRange(target, s.at.Off, source, s.r) })
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		s.source.c.noReflink.Store(true)
 		return effectNone, fmt.Errorf("%w: %s cannot share blocks here", ErrUnsupported, s.source.c.fs.Type())

@@ -71,7 +71,7 @@ func (im *image) writeBuffered(p []byte, off int64) (err error) {
 	if err := im.recordBuffering(); err != nil {
 		return err
 	}
-	if err := filesystem.WriteBuffered(im.file, p, off); err != nil {
+	if err := im.writeBufferedClaimed(p, off); err != nil {
 		return err
 	}
 	im.mu.Lock()

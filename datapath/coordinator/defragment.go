@@ -265,7 +265,7 @@ func (d *defragmentJob) remap(r layout.Range) error {
 		return err
 	}
 	_ = unix.Fadvise(d.im.fd(), r.Off, r.Len, unix.FADV_DONTNEED)
-	err := filesystem.CloneRange(d.im.fd(), r.Off, int(d.donor.Fd()), r)
+	err := d.im.giveUp(r, func() error { return filesystem.CloneRange(d.im.fd(), r.Off, int(d.donor.Fd()), r) })
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		return fmt.Errorf("%w: an XFS without reflink cannot be defragmented while it is in use", ErrUnsupported)
 	}

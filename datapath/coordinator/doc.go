@@ -7,7 +7,7 @@
 //   - owner.go, fence.go, failure.go: the owning cluster; silent nodes; a failed volume
 //   - open.go, load.go, imageset.go, image.go: open images, their range locks and layouts
 //   - local.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
-//   - cowfork.go: blocks that XFS may move when they are overwritten
+//   - cowfork.go, claims.go: blocks that XFS may move when they are overwritten, or may not
 //   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
 //   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O
 //   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
@@ -24,6 +24,8 @@
 //   - CommitBeforeGrant: fdatasync precedes the grant of an extent (image.refresh).
 //   - RecallBeforeChange: a change runs once every holder has returned its range (image.change).
 //   - BlocksStay: a block that an overwrite could move is not granted for writing (cowfork.go).
+//   - CommitBeforeReuse: a shared block is overwritten only once its other owners have durably
+//     given it up (claims.go).
 //   - NeighboursStay: a fill rewrites only blocks that nobody else can write meanwhile (unit.go).
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
 //   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).

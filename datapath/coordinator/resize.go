@@ -84,7 +84,7 @@ func (c *Coordinator) resizeClosed(f *os.File, st protocol.Stat, size int64, key
 	if err := c.checkCut(f, st.Size, size, force); err != nil {
 		return err
 	}
-	return c.tree.SetSize(f, size, key)
+	return c.setSize(st.ID, f, st.Size, size, key)
 }
 
 // checkCut refuses a resize that would cut off data, unless it is forced.
@@ -115,7 +115,7 @@ func (im *image) grow(ctx context.Context, size int64, key protocol.Key) error {
 		if size < im.size() {
 			return effectNone, nil
 		}
-		return effectRemapped, im.c.tree.SetSize(im.file, size, key)
+		return effectRemapped, im.c.setSize(im.id, im.file, im.size(), size, key)
 	})
 }
 
@@ -134,6 +134,6 @@ func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force
 		if im.c.term.ctx.Err() != nil {
 			return effectNone, errEnded
 		}
-		return effectRemapped, im.c.tree.SetSize(im.file, size, key)
+		return effectRemapped, im.c.setSize(im.id, im.file, im.size(), size, key)
 	})
 }

@@ -52,11 +52,26 @@ func (m *Mount) RemoveIn(folder *os.File, name string, flags int) error {
 		return err
 	}
 	defer m.keepInTrash(folder, name)()
+	release, err := holdBlocks(folder, name)
+	if err != nil {
+		return err
+	}
+	defer release()
 	if err := unix.Unlinkat(int(folder.Fd()), name, flags); err != nil {
 		return err
 	}
 	m.CrashPoint("unlinked")
 	return SyncFile(folder)
+}
+
+// holdBlocks keeps the file that is about to lose a name from being freed until that is committed. The
+// other owner of a shared block could overwrite it in place, and a power failure bring the file back.
+func holdBlocks(folder *os.File, name string) (release func(), err error) {
+	fd, err := unix.Openat(int(folder.Fd()), name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if errors.Is(err, unix.ENOENT) {
+		return func() {}, nil
+	}
+	return func() { _ = unix.Close(fd) }, err
 }
 
 // RemoveAll removes a folder and its content. A missing folder is not an error.
@@ -108,6 +123,11 @@ func (m *Mount) RenameBetween(source, target *os.File, from, to string, flags ui
 			return err
 		}
 		defer m.keepInTrash(target, path.Base(to))()
+		release, err := holdBlocks(target, path.Base(to))
+		if err != nil {
+			return err
+		}
+		defer release()
 	}
 	if err := unix.Renameat2(int(source.Fd()), path.Base(from), int(target.Fd()), path.Base(to), flags); err != nil {
 		return err
