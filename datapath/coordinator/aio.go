@@ -74,6 +74,9 @@ func (a *aioContext) transfer(fd int, opcode uint16, writes []*mappingWrite) {
 			buf: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(w.p)))), bytes: uint64(len(w.p)), offset: w.off}
 	}
 	begun := a.submit(len(writes))
+	for _, w := range writes[:begun] {
+		w.submitted = true
+	}
 	for ended := 0; ended < begun; {
 		left := uintptr(begun - ended)
 		n, _, errno := unix.Syscall6(unix.SYS_IO_GETEVENTS, a.id, left, left, uintptr(unsafe.Pointer(&a.events[0])), 0, 0)

@@ -2,6 +2,8 @@ package coordinator
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"slices"
 	"sync"
 
@@ -21,13 +23,22 @@ type mappingWrite struct {
 	end  func(error) // called once, on any goroutine; nil means durable
 	done bool        // AIO wrote all of it
 	err  error
+
+	submitted bool // the kernel has taken it
+	partial   bool // it was split, and a piece is written
 }
+
+// errPartlyWritten accompanies the error of a write of which a piece is stored.
+var errPartlyWritten = errors.New("a part is written")
 
 // data returns the range of p.
 func (w *mappingWrite) data() layout.Range { return layout.Range{Off: w.off, Len: int64(len(w.p))} }
 
 // blocks returns all that the write may change, with the units that it may fill.
 func (w *mappingWrite) blocks() layout.Range { return cmp.Or(w.held, w.data()) }
+
+// holdsMore reports whether the write may change more than its own blocks.
+func (w *mappingWrite) holdsMore() bool { return w.blocks() != w.data() }
 
 // forgoFills keeps the write from filling units.
 func (w *mappingWrite) forgoFills() { w.held = layout.Range{} }
@@ -151,6 +162,11 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 	for _, w := range writes {
 		im.auditUngranted(w.blocks())
 	}
+	if slices.ContainsFunc(writes, (*mappingWrite).holdsMore) && !im.c.hasRoomForFills() {
+		for _, w := range writes {
+			w.forgoFills()
+		}
+	}
 	im.preserveAndWrite(writes, func() {
 		dropLate(writes)
 		im.c.fs.Allocate(func() { b.reserved = im.preallocate(writes) })
@@ -174,6 +190,7 @@ func (im *image) commitBatch(b writeBatch) {
 	}
 	im.recordWritten(all, b.reserved)
 	im.dropUnrecorded(len(b.writes))
+	im.describeFailedFills(b)
 	for _, w := range b.writes {
 		w.end(w.err)
 	}
@@ -196,6 +213,9 @@ func (im *image) finishPlainly(writes []*mappingWrite, begun bool) {
 		default: // a plain write finishes it or yields the error
 			w.err = filesystem.WriteFull(im.fd(), w.p, w.off, false)
 		}
+		if w.err != nil && w.partial {
+			w.err = fmt.Errorf("%w: %w", errPartlyWritten, w.err)
+		}
 	}
 }
 
@@ -211,7 +231,7 @@ func (im *image) transferAll(opcode uint16, all []*mappingWrite) {
 		n, err := unix.Pread(im.fd(), w.p, w.off)
 		w.done = err == nil && n == len(w.p)
 	default:
-		w.done = filesystem.WriteFull(im.fd(), w.p, w.off, false) == nil
+		w.submitted, w.done = true, filesystem.WriteFull(im.fd(), w.p, w.off, false) == nil
 	}
 }
 

@@ -195,7 +195,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	f.im, f.batch = im, mode == writeBatched
 	if f.batch {
 		f.write.p, f.write.off, f.write.done, f.write.err = t.Buf, t.Off, false, nil
-		f.write.held, f.write.wait = f.rangeOp.Range, changeWait{limit: t.Limit}
+		f.write.held, f.write.wait, f.write.partial = f.rangeOp.Range, changeWait{limit: t.Limit}, false
 		return f
 	}
 	f.io.Code, f.io.FUA, f.stamp = uring.Read, false, im.fills.stamp()

@@ -34,7 +34,7 @@ func (c *Coordinator) CompareAndWrite(
 	}
 	t.miscompare, t.err = c.compareAndWrite(ctx, t, call, expect, data, off, fua)
 	// the blocks may hold all or part of the data
-	if t.decided && t.err != nil && !errors.Is(t.err, ErrNoSpace) {
+	if t.decided && t.err != nil && (t.partial || !errors.Is(t.err, ErrNoSpace)) {
 		t.err = fmt.Errorf("%w: %s", protocol.ErrOutcome, t.err.Error())
 	}
 	close(t.done)
@@ -82,6 +82,7 @@ func (im *image) compareAndWrite(
 		return at, effectNone, nil
 	}
 	did, err := im.writeExclusive(data, r, held, fua)
+	t.partial = errors.Is(err, errPartlyWritten)
 	return -1, did, err
 }
 

@@ -21,6 +21,7 @@ type casResults struct {
 type casResult struct {
 	done       chan struct{}
 	decided    bool // compared, and perhaps written: it must not run again
+	partial    bool // a part of the data is stored
 	miscompare int
 	err        error
 }

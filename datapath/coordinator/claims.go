@@ -134,6 +134,7 @@ func (c *Coordinator) withClaim(k *blockClaim, change func() error) error {
 	var awaited []*blockClaim
 	for _, earlier := range c.claims.add(k) {
 		if k.follows(earlier) {
+			c.fs.CrashPoint("claim met")
 			<-earlier.returned
 			awaited = append(awaited, earlier)
 		}
@@ -143,6 +144,7 @@ func (c *Coordinator) withClaim(k *blockClaim, change func() error) error {
 			return err
 		}
 		c.claims.drop(awaited)
+		c.fs.CrashPoint("claims committed")
 	}
 	return change()
 }

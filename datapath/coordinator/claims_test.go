@@ -27,15 +27,12 @@ func twinImages(t *testing.T) (*volume, *attachedImage) {
 // afterPowerCut mounts a volume again that has been shut down, and returns what an image holds.
 func (v *volume) afterPowerCut(t *testing.T, path string) []byte {
 	_ = v.Handover(ctx) // it complains of the shutdown
-	next := mountAt(t, v.dev, 2)
-	if _, err := next.Stat(ctx, path); err != nil {
-		return nil
-	}
-	o := next.attach(t, path)
+	o := mountAt(t, v.dev, 2).attach(t, path)
 	return o.read(t, 0, int(o.layout().Size()))
 }
 
 // One image gives a block up, its other owner writes it, and the power is cut before either commits.
+// Some kernels force the log for that write themselves, so the test also looks for the coordinator's commit.
 func TestBlockGivenUpIsNotOverwrittenBeforeTheCommit(t *testing.T) {
 	t.Parallel()
 	const at = defaultUnit + fsBlock // what b writes
@@ -59,23 +56,32 @@ func TestBlockGivenUpIsNotOverwrittenBeforeTheCommit(t *testing.T) {
 			_ = v.Copy(ctx, a.call, defaultUnit, a.call, layout.Range{Len: defaultUnit})
 		}},
 		"shrink": {"resized", func(_ *testing.T, v *volume) { _ = v.Resize(ctx, v.meta(), "a", defaultUnit, true) }},
-		"delete": {"unlinked", func(_ *testing.T, v *volume) { _ = v.Delete(ctx, v.meta(), "a") }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v, b := twinImages(t)
-			var reached, cut atomic.Bool
-			block := pattern(fsBlock, 2)
+			var reached, committed, cut atomic.Bool
+			block, met, written := pattern(fsBlock, 2), make(chan struct{}, 1), make(chan struct{})
 			v.OnStep(func(step string) {
 				switch {
 				case step == giver.step && !reached.Swap(true):
-					_ = v.AwaitDeletions()
-					_ = v.Write(ctx, b.call, block, at, false)
-				case step == "batch written" && reached.Load() && !cut.Swap(true): // b's commit may force the log
+					go func() { _ = v.Write(ctx, b.call, block, at, false); close(written) }()
+					select {
+					case <-met:
+					case <-written:
+					}
+				case step == "claim met" && giver.step == "resized": // that claim lasts beyond its step
+					met <- struct{}{}
+				case step == "claims committed":
+					committed.Store(true)
+				case step == "batch written" && reached.Load() && !cut.Swap(true):
 					_ = v.Shutdown()
 				}
 			})
-			if giver.run(t, v); !cut.Load() {
-				t.Fatal("b was not written")
+			if giver.run(t, v); !reached.Load() {
+				t.Fatal("nothing was given up")
+			}
+			if <-written; !committed.Load() {
+				t.Error("CommitBeforeReuse: b was written without a commit")
 			}
 			if a := v.afterPowerCut(t, "a"); len(a) > at && bytes.Equal(a[at:][:fsBlock], block) {
 				t.Error("CommitBeforeReuse: a holds what was written to b")
@@ -117,5 +123,19 @@ func TestWritesToOneSharedBlockAreMadeApart(t *testing.T) {
 	copy(want[defaultUnit+fsBlock:], pattern(fsBlock, 3))
 	if !bytes.Equal(o.read(t, 0, len(want)), want) {
 		t.Error("the image is not what was written")
+	}
+}
+
+func TestDeletedImageKeepsItsBlocksUntilTheCommit(t *testing.T) {
+	t.Parallel()
+	v, b := twinImages(t)
+	shared := false
+	v.OnStep(func(step string) {
+		if step == "unlinked" {
+			shared = v.AwaitDeletions() == nil && v.SharesBlocks(b.call)
+		}
+	})
+	if err := v.Delete(ctx, v.meta(), "a"); err != nil || !shared {
+		t.Errorf("CommitBeforeReuse: shared before the commit: %v, error: %v", shared, err)
 	}
 }

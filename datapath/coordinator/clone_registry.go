@@ -117,7 +117,12 @@ func (im *image) preserveAndWrite(writes []*mappingWrite, write func()) {
 	}
 	im.c.fs.Allocate(func() {
 		for _, w := range writes {
-			if err := clones.preserveNow(w.blocks()); err != nil {
+			err := clones.preserveNow(w.blocks())
+			if err != nil && w.holdsMore() { // its own blocks may fit
+				w.forgoFills()
+				err = clones.preserveNow(w.blocks())
+			}
+			if err != nil {
 				w.p, w.err = nil, unpreserved(err)
 			}
 		}

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"slices"
 	"sync"
 
@@ -61,7 +62,45 @@ func (im *image) writeFilling(writes []*mappingWrite, unit int64) (fills []*mapp
 		im.fills.end()
 	}
 	im.finishPlainly(writes, len(fills) > 0)
-	return fills
+	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.submitted })
+}
+
+// hasRoomForFills reports whether all fills that can run at once fit the volume. A failed fill keeps
+// the space that it has got, which the plain write then lacks.
+func (c *Coordinator) hasRoomForFills() bool {
+	return c.fs.FreeBytes() >= maxFillBuffers*fillBufferSize
+}
+
+// describeFailedFills ends the withholding of the failed fills of a committed batch, in the background.
+// If a write has failed too, the disk is left alone.
+func (im *image) describeFailedFills(b writeBatch) {
+	failed := mergeWrites(b.fills, layout.Withheld)
+	if len(failed) == 0 || len(mergeWrites(b.writes, layout.Withheld)) > 0 {
+		return
+	}
+	im.c.term.background.Go(func() {
+		for _, e := range failed { // after an error it stays withheld
+			_ = im.change(im.c.term.ctx, im.pageRange(e.Range()), func() (mappingEffect, error) { return effectCommitted, nil })
+		}
+	})
+}
+
+// fillEdges zeroes the partial, shared blocks at the ends of r as a first write does, with their units.
+// It is only a preparation: what fails is left to the unmap of r.
+func (im *image) fillEdges(ctx context.Context, r layout.Range) {
+	block := im.c.fs.BlockSize()
+	for _, at := range [...]int64{r.Off, r.End() - 1} {
+		edge := layout.Range{Off: at &^ (block - 1), Len: block}.Intersect(r)
+		if edge.Len == block || edge.End() == im.size() {
+			continue
+		}
+		im.mu.Lock()
+		fills := im.mayFill(im.unitsAround(edge)) && !im.layout.Is(edge, layout.State.Zero)
+		im.mu.Unlock()
+		if fills && im.c.hasRoomForFills() {
+			_ = im.write(ctx, edge, make([]byte, edge.Len), false, false)
+		}
+	}
 }
 
 // claimUnits returns the units that the writes may fill, and those of them that have shared blocks. It
@@ -129,7 +168,7 @@ func (im *image) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
 		piecesOf[i] = w.mergeInto(fills)
 		for _, piece := range piecesOf[i] {
 			if !slices.Contains(pieces, piece) {
-				piece.done = false
+				piece.submitted, piece.done = false, false
 				pieces = append(pieces, piece)
 			}
 		}
@@ -141,6 +180,7 @@ func (im *image) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
 	im.transferAll(iocbPwrite, pieces)
 	for i, w := range writes {
 		w.done = !slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return !piece.done })
+		w.partial = !w.done && slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return piece.done })
 	}
 	for _, f := range fills {
 		if !f.done {

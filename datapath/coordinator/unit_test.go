@@ -343,3 +343,70 @@ func TestPowerCutKeepsNeighbours(t *testing.T) {
 		}
 	}
 }
+
+// Near the end of the space no fill is tried, so nothing is withheld.
+func TestNothingIsFilledOnANearlyFullVolume(t *testing.T) {
+	t.Parallel()
+	x, _ := sharedFixture(t)
+	space, _ := x.v.Space(ctx)
+	if err := x.v.Create(ctx, x.v.meta(), "thick", protocol.CreateOptions{Size: space.Free - 32*mib, Thick: true}); err != nil {
+		t.Fatal(err)
+	}
+	x.write(t, pattern(fsBlock, 2), 0)
+	if l := x.v.layoutOf(t, x.call); l.Bytes(layout.Written) != fsBlock || l.Bytes(layout.Withheld) != 0 {
+		t.Errorf("more than the block has changed: %v", l.Extents())
+	}
+}
+
+// shrinkingVolume returns an image of two shared units of 1 MiB. Once the first units have been read,
+// the volume has only room bytes free.
+func shrinkingVolume(t *testing.T, room int64) (*volume, *attachedImage) {
+	v := scratch(t, filesystem.XFS).withUnit(mib)
+	o, spare := v.image(t, "a", 2*mib), v.image(t, "spare", room)
+	o.write(t, pattern(2*mib, 1), 0)
+	spare.write(t, pattern(int(room), 1), 0)
+	v.takeSnapshot(t, "s", "a")
+	var reached atomic.Bool
+	v.OnStep(func(step string) {
+		if step == "units read" && !reached.Swap(true) {
+			if err := v.ExhaustBut(spare.call, func() { v.exhaust(t) }); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	return v, o
+}
+
+func TestFailedFillIsDescribedAgain(t *testing.T) {
+	t.Parallel()
+	v, o := shrinkingVolume(t, mib/2)
+	o.write(t, pattern(fsBlock, 2), 0)
+	eventually.True(t, "nothing is withheld", func() bool { return v.layoutOf(t, o.call).Bytes(layout.Withheld) == 0 })
+	if l := v.layoutOf(t, o.call); l.Bytes(layout.Written) != fsBlock {
+		t.Errorf("not just the block is writable: %v", l.Extents())
+	}
+}
+
+// The volume has room for one of the two units of a COMPARE AND WRITE, and not for its other half.
+func TestHalfStoredCompareAndWriteHasNoOutcome(t *testing.T) {
+	t.Parallel()
+	v, o := shrinkingVolume(t, mib+mib/4)
+	old, p := pattern(mib, 1), pattern(mib, 2)
+	_, err := v.CompareAndWrite(ctx, o.call, old, p, mib/2, false)
+	if got := o.read(t, mib/2, mib); bytes.Equal(got, old) || bytes.Equal(got, p) || !errors.Is(err, protocol.ErrOutcome) {
+		t.Errorf("unchanged: %v, stored: %v, error: %v", bytes.Equal(got, old), bytes.Equal(got, p), err)
+	}
+}
+
+func TestUnalignedUnmapFillsItsUnits(t *testing.T) {
+	t.Parallel()
+	x, want := sharedFixture(t)
+	const off, n = defaultUnit - 512, 1024
+	if err := x.v.Unmap(ctx, x.call, ranges(off, n)); err != nil {
+		t.Fatal(err)
+	}
+	clear(want[off:][:n])
+	if l := x.v.layoutOf(t, x.call); l.Bytes(layout.Written) != 2*defaultUnit || !bytes.Equal(x.read(t, 0, carriedSize), want) {
+		t.Errorf("not both units are filled, or the content is another: %v", l.Extents())
+	}
+}
