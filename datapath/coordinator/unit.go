@@ -80,7 +80,8 @@ func (im *image) describeFailedFills(b writeBatch) {
 	}
 	im.c.term.background.Go(func() {
 		for _, e := range failed { // after an error it stays withheld
-			_ = im.change(im.c.term.ctx, im.pageRange(e.Range()), func() (mappingEffect, error) { return effectCommitted, nil })
+			r := im.pageRange(e.Range())
+			_ = im.change(im.c.term.ctx, r, func() (mappingEffect, error) { return effectCommitted, nil })
 		}
 	})
 }

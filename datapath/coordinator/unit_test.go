@@ -349,7 +349,8 @@ func TestNothingIsFilledOnANearlyFullVolume(t *testing.T) {
 	t.Parallel()
 	x, _ := sharedFixture(t)
 	space, _ := x.v.Space(ctx)
-	if err := x.v.Create(ctx, x.v.meta(), "thick", protocol.CreateOptions{Size: space.Free - 32*mib, Thick: true}); err != nil {
+	most := protocol.CreateOptions{Size: space.Free - 32*mib, Thick: true}
+	if err := x.v.Create(ctx, x.v.meta(), "thick", most); err != nil {
 		t.Fatal(err)
 	}
 	x.write(t, pattern(fsBlock, 2), 0)
@@ -406,7 +407,8 @@ func TestUnalignedUnmapFillsItsUnits(t *testing.T) {
 		t.Fatal(err)
 	}
 	clear(want[off:][:n])
-	if l := x.v.layoutOf(t, x.call); l.Bytes(layout.Written) != 2*defaultUnit || !bytes.Equal(x.read(t, 0, carriedSize), want) {
+	l := x.v.layoutOf(t, x.call)
+	if l.Bytes(layout.Written) != 2*defaultUnit || !bytes.Equal(x.read(t, 0, carriedSize), want) {
 		t.Errorf("not both units are filled, or the content is another: %v", l.Extents())
 	}
 }
