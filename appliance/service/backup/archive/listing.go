@@ -37,7 +37,7 @@ func Listing(ctx context.Context, s destination.Store, volume string) (out api.B
 			switch {
 			case err == nil:
 				c.setListing(entries)
-				c.followVersions()
+				_ = c.resolveVersions(ctx, s) // one file must not hide the others
 				out.Points = append(out.Points, c.DescribePoints()...)
 			case api.CodeOf(err) == api.Unavailable || ctx.Err() != nil:
 				return err

@@ -128,7 +128,7 @@ func loadCatalogs(ctx context.Context, s destination.Store, entries []destinatio
 			skipped = err
 		case volume == "" || volume == c.Volume || volume == folder:
 			c.setListing(entries)
-			c.followVersions()
+			_ = c.resolveVersions(ctx, s) // one file must not hide the others
 			all = append(all, c)
 		}
 	}

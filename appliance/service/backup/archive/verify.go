@@ -182,7 +182,7 @@ func (v *pointVerifier) loadFolders(
 				Reason: "the newest catalog is damaged or half written, so a point may be lost"})
 		}
 		c.setListing(entries)
-		c.followVersions()
+		_ = c.resolveVersions(ctx, v.store) // one file must not hide the others
 		withPending := len(c.Points)
 		if c.Points = slices.DeleteFunc(c.Points, func(p *Point) bool { return p.Pending }); len(c.Points) > 0 {
 			catalogs = append(catalogs, c)

@@ -104,7 +104,9 @@ func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, fold
 	c.suffix = imageSuffix(w.store, folder) // Claim decides it for a new folder
 	w.Catalog, w.current, w.saves, w.settled = c, current, 0, c.Merging != ""
 	w.Volume, w.newest = w.volume, w.setEntries(entries)
-	w.followVersions()
+	if err := w.resolveVersions(ctx, w.store); err != nil {
+		return err
+	}
 	return w.settleMerges(ctx)
 }
 
@@ -269,20 +271,4 @@ func (w *Writer) deleteGarbage(ctx context.Context, quiet bool) error {
 		return ctx.Err()
 	}
 	return err
-}
-
-// followVersions finds each file's version in the listing, since `restic copy` and `restic tag` change
-// the IDs of snapshots: the one that stems from the recorded version, or else the only one if it stems
-// from any or is being merged. Any other is from before a merge, and the listing may have omitted the right one.
-func (c *Catalog) followVersions() {
-	for name, f := range c.Files {
-		found := c.byName[name]
-		if slices.ContainsFunc(found, func(e destination.Entry) bool { return e.Version == f.Version }) {
-			continue
-		}
-		i := slices.IndexFunc(found, func(e destination.Entry) bool { return e.Original == f.Version })
-		if i >= 0 || len(found) == 1 && (found[0].Original != "" || slices.Contains(c.merging(), name)) {
-			f.Version = found[max(i, 0)].Version
-		}
-	}
 }
