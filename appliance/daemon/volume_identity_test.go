@@ -362,3 +362,25 @@ func TestUnreadLabelIsRefused(t *testing.T) {
 		t.Errorf("the label and the owner were read in %d calls: %v", len(calls), err)
 	}
 }
+
+func TestUnreadLabelYieldsToForce(t *testing.T) {
+	b := newTestNode(t)
+	b.start()
+	add := api.AddVolume{Device: b.disk(), Name: "Volume1"}
+	b.addDisk(api.AddVolume{Device: add.Device, Format: "ext4"}, "")
+	must(t, b.client.EjectVolume(t.Context(), "Volume1"))
+	must(t, exec.Command("debugfs", "-w", "-R", "feature needs_recovery", add.Device).Run())
+	t.Setenv("PATH", t.TempDir())
+	_, err := b.client.AddVolume(t.Context(), add)
+	apitest.WantRefusal(t, err, api.Unavailable, "e2fsprogs", "mount and unmount it once", "--force")
+	add.Force = true
+	b.addDisk(add, "its volume ID was not read")
+}
+
+func TestOtherFileSystemHasNoLabel(t *testing.T) {
+	b, _ := newBackupNode(t)
+	path := b.disk()
+	must(t, exec.Command("mkfs.ext2", "-q", path).Run())
+	_, err := b.client.AddVolume(t.Context(), api.AddVolume{Device: path, Name: "Other"})
+	apitest.WantRefusal(t, err, api.Refused, "--format")
+}

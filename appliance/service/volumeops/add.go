@@ -89,7 +89,7 @@ func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.
 	}
 	record := records.Volume{Name: svc.volumes.NameOrDefault(r.Name), WWID: dev.WWID, UUID: volumes.FileSystemID(dev),
 		Device: dev.Path, AllowUnfenced: r.AllowUnfenced, ChangedUnmounted: r.Format == ""}
-	if notes, err = svc.chooseID(ctx, peeked, &record, r.Format != ""); err != nil {
+	if notes, err = svc.chooseID(ctx, peeked, &record, r); err != nil {
 		return nil, nil, err
 	}
 	if svc.volumes.ByID(record.ID) != nil {

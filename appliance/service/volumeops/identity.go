@@ -90,11 +90,11 @@ func (svc *Service) firstEpoch(dev peekedDisk, past *records.VolumeHistory) uint
 
 // chooseID sets the ID and epoch of a volume that is being added, and returns what the user should know of it.
 func (svc *Service) chooseID(
-	ctx context.Context, dev peekedDisk, r *records.Volume, formatted bool,
+	ctx context.Context, dev peekedDisk, r *records.Volume, order api.AddVolume,
 ) (notes []string, err error) {
-	d := diskFacts{wwid: r.WWID, uuid: r.UUID}
+	d, formatted := diskFacts{wwid: r.WWID, uuid: r.UUID}, order.Format != ""
 	if !formatted && r.UUID != "" {
-		if d.labelID, err = dev.labelID(r.UUID); err != nil {
+		if d.labelID, notes, err = dev.labelToAdd(r.UUID, order.Force); err != nil {
 			return nil, err
 		}
 	}
@@ -111,19 +111,20 @@ func (svc *Service) chooseID(
 	}
 	switch {
 	case found.notOf != "":
-		return []string{"the disk is a copy or a former disk of volume " + found.notOf + ": " + own + found.notOf}, nil
+		note := "the disk is a copy or a former disk of volume " + found.notOf + ": " + own + found.notOf
+		return append(notes, note), nil
 	case found.past == nil:
-		return nil, nil
+		return notes, nil
 	}
 	last := &found.past.Last
 	note := fmt.Sprintf("it was volume %s, and goes on with its schedules, tokens, settings and backups", last.Name)
 	if device.SameLUN(last.WWID, r.WWID) {
-		return []string{note}, nil
+		return append(notes, note), nil
 	}
 	// An older node that missed the eject would keep the old LUN open under that ID.
 	if err := svc.peers.Require(ctx, api.FeatureVolumeReplace); err != nil {
 		r.ID = store.NewID()
-		return []string{fmt.Sprintf("%v; so on another LUN %s", err, own+last.Name)}, nil
+		return append(notes, fmt.Sprintf("%v; so on another LUN %s", err, own+last.Name)), nil
 	}
-	return []string{note + "; its LUN was " + last.WWID}, nil
+	return append(notes, note+"; its LUN was "+last.WWID), nil
 }

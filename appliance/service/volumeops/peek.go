@@ -3,6 +3,8 @@ package volumeops
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os/exec"
 	"sync"
 
 	"lunar/appliance/api"
@@ -36,7 +38,7 @@ func (d peekedDisk) owner() (cluster string, epoch uint64) {
 // cannot be read: under another ID the volume would lose its schedules and its chain of backups.
 func (d peekedDisk) labelID(uuid string) (string, error) {
 	marks, err := d.marks()
-	if err != nil {
+	if err != nil && !errors.Is(err, coordinator.ErrNoVolume) {
 		return "", d.explainUnread(err)
 	}
 	if marks.Label.UUID != uuid {
@@ -45,13 +47,35 @@ func (d peekedDisk) labelID(uuid string) (string, error) {
 	return marks.Label.ID, nil
 }
 
+// labelToAdd is labelID for `volume add`. With force it goes on without a label that it cannot read, and says so.
+func (d peekedDisk) labelToAdd(uuid string, force bool) (id string, notes []string, err error) {
+	const loss = "unless this cluster knows the disk, it may get another ID, and so lose its schedules, tokens and " +
+		"chain of backups"
+	id, err = d.labelID(uuid)
+	refusal, ok := errors.AsType[*api.Error](err)
+	switch {
+	case !ok || d.InUse() != nil:
+		return id, nil, err
+	case force:
+		_, cause := d.marks()
+		return "", []string{fmt.Sprintf("its volume ID was not read (%v): %s", cause, loss)}, nil
+	}
+	return "", nil, refusal.WithHint("%s; --force adds it all the same, also from another cluster: %s",
+		refusal.Hint, loss)
+}
+
 func (d peekedDisk) explainUnread(err error) error {
 	if inUse := d.InUse(); inUse != nil {
 		return inUse
 	}
+	// A peek does not replay the log, so a sound file system may look damaged, and a repair would discard the log.
+	const replay = "after a crash, mount and unmount it once while no other host uses it, which replays its log"
 	if known, ok := errors.AsType[*api.Error](explainMount(d.Device, err)); ok {
-		return known
+		return known.WithHint("%s; otherwise %s", replay, known.Hint)
 	}
-	return api.Errorf(api.Unavailable, "%s cannot tell which volume it is: %v", d.Path, err).
-		WithHint("check the disk and its paths, and try again; if that lasts, check its file system")
+	unread := api.Errorf(api.Unavailable, "%s cannot tell which volume it is: %v", d.Path, err)
+	if errors.Is(err, exec.ErrNotFound) {
+		return unread.WithHint("install e2fsprogs; or, %s", replay)
+	}
+	return unread.WithHint("%s; otherwise check the disk, its paths and its file system", replay)
 }
