@@ -46,8 +46,8 @@ func (c backupCommands) deleteCommand() *cobra.Command {
 				return err
 			}
 			if done.Unreached {
-				return api.Errorf(api.Failed, "%s cannot be reached, so its copies stay", r.From).
-					WithHint("if it comes back, repeat the command to delete them")
+				c.notice("%s cannot be reached, so its copies stay; if it comes back, repeat the command to delete them",
+					r.From)
 			}
 			return nil
 		})

@@ -114,8 +114,8 @@ func (p programRunner) jsonFields(t *testing.T) (entries []string) {
 	}
 	for _, command := range slices.Sorted(maps.Keys(jsonArguments)) {
 		stdout, stderr, code := p.run(t, "lunarctl --json "+command+" "+jsonArguments[command])
-		// Their samples have left an image out, missed a folder, and not reached the destination.
-		if code != 0 && !slices.Contains([]string{"backup run", "backup points", "backup delete"}, command) {
+		// Their samples have left an image out, and missed a folder.
+		if code != 0 && !slices.Contains([]string{"backup run", "backup points"}, command) {
 			t.Errorf("%s: exit code %d: %s", command, code, stderr)
 			continue
 		}
