@@ -119,15 +119,7 @@ func TestFullThinImageIsRestoredThin(t *testing.T) {
 		_, err := b.client.CreateImage(ctx, order)
 		must(t, err)
 	}
-	fill := func() { // with zeroes, which a thin restore leaves out
-		att, release := b.daemon.parts.volumes.All()[0].Borrow()
-		defer release()
-		image, err := att.IO.OpenImage(ctx, "thin")
-		must(t, err)
-		_, err = image.WriteAt(make([]byte, size), 0)
-		must(t, err)
-		must(t, image.Close(ctx))
-	}
+	fill := func() { b.fillWithZeroes("thin", size) } // which a thin restore leaves out
 	wantFull := func(when string, thinToo bool) {
 		t.Helper()
 		all, err := b.client.Images(ctx, "Volume1")

@@ -34,9 +34,17 @@ func (svc *Service) checkPlain(
 		if encryptsTo(&all[i], o) && strings.HasSuffix(folder, "-"+all[i].VolumeID) {
 			return nil, api.Errorf(api.Refused, "folder %s is not encrypted, although schedule %s encrypts it: "+
 				"somebody may have replaced it", folder, all[i].Name).
-				WithHint("if you trust it, name the folder itself with --from, or first run "+
-					"`lunarctl schedule set %s --encrypt=false`", all[i].Name)
+				WithHint("if you trust it, %s, or first run `lunarctl schedule set %s --encrypt=false`",
+					wayToRead(from, folder), all[i].Name)
 		}
 	}
 	return warnings, nil
+}
+
+// wayToRead says how to read a refused folder. Only in a file system can it be a destination by itself.
+func wayToRead(from, folder string) string {
+	if strings.HasPrefix(from, "rclone:") {
+		return fmt.Sprintf("fetch it with `rclone copy` into /DIR/%s on this node and give --from /DIR", folder)
+	}
+	return "name the folder itself with --from"
 }

@@ -22,11 +22,6 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// restoredAttribute marks an image of a volume's restore until all of that is done, so that the next attempt
-// tells it from a stranger of its name. The image has it before it has its name. The value is
-// "FILE POINT COPY": the image's own file, the restore's point, and the file at the destination.
-const restoredAttribute = "user.lunar.restored"
-
 // volumeRestore is one restore of a volume.
 type volumeRestore struct {
 	svc   *Service
@@ -136,14 +131,14 @@ func (r *volumeRestore) restoreImage(ctx context.Context, i int) error {
 	return err
 }
 
-// mark sets restoredAttribute, or removes it if text is empty.
+// mark sets images.RestoredAttribute, or removes it if text is empty.
 func (r *volumeRestore) mark(ctx context.Context, path, text string) error {
 	return r.svc.volumes.With(r.v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) error {
 		f, err := att.IO.File(ctx, path)
 		if err != nil {
 			return err
 		}
-		change := protocol.AttributeChange{Name: restoredAttribute, Remove: text == ""}
+		change := protocol.AttributeChange{Name: images.RestoredAttribute, Remove: text == ""}
 		if text != "" {
 			change.Value = []byte(coordinator.DiskPrefix(f.ID) + text)
 		}
@@ -163,7 +158,7 @@ func (r *volumeRestore) isRestored(
 	if err != nil {
 		return false, fmt.Errorf("image %s/%s: %w", r.v.Name(), path, err)
 	}
-	value, err := att.IO.Attribute(ctx, path, restoredAttribute)
+	value, err := att.IO.Attribute(ctx, path, images.RestoredAttribute)
 	if err != nil && !errors.Is(err, unix.ENODATA) {
 		return false, err
 	}

@@ -28,3 +28,8 @@ func checkNotReserved(volume, path string) error {
 	top, _, _ := strings.Cut(path, "/")
 	return api.Errorf(api.Invalid, "%s/%s is a name that Lunar keeps", volume, path).WithHint("use a folder of another name than %s", top)
 }
+
+// RestoredAttribute marks an image of a volume's restore until all of that is done, so that the next attempt
+// tells it from a stranger of its name. The image has it before it has its name. The value is
+// "FILE POINT COPY": the image's own file, the restore's point, and the file at the destination.
+const RestoredAttribute = "user.lunar.restored"

@@ -106,6 +106,9 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 		ctx, job := svc.jobs.Start(ctx, "image.create", r.Image, r.Size)
 		defer svc.jobs.End(job)
 		err := att.IO.Create(ctx, path, protocol.CreateOptions{Size: r.Size, Thick: r.Thick, Eager: r.Thick, Progress: job.SetDone})
+		if err == nil && !r.Thick {
+			MarkThin(ctx, att, path)
+		}
 		return ExplainTooLarge(r.Image, r.Size, err)
 	}
 	if r.From != "" {
@@ -117,16 +120,15 @@ func (svc *Service) CreateImage(ctx context.Context, r api.CreateImage) (api.Ima
 			return api.Image{}, api.Errorf(api.Invalid, "a clone shares its blocks with %s: it has to be on volume %s too", r.From, from).
 				WithHint("%s", svc.copyHint(ctx, from, source, r.Image))
 		}
-		build = func(_ *volumes.Volume, att *volumes.Attachment) error { return att.Clone(ctx, source, path) }
-	}
-	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
-		err := build(v, att)
-		if err == nil && !r.Thick {
-			MarkThin(ctx, att, path)
+		build = func(_ *volumes.Volume, att *volumes.Attachment) error {
+			err := att.Clone(ctx, source, path)
+			if err == nil && !r.Thick {
+				markClone(ctx, att, source, path)
+			}
+			return err
 		}
-		return err
-	})
-	if err != nil {
+	}
+	if err := svc.volumes.With(volume, build); err != nil {
 		return api.Image{}, err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "image.create", Volume: volume, Text: fmt.Sprintf("image %s was made", r.Image)})

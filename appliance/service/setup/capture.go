@@ -112,7 +112,7 @@ func (svc *Service) captureDisks(
 		d.SectorSize = sectorSize(att)
 		files, err = att.IO.List(ctx)
 		for _, f := range files {
-			thick[f.Path] = images.IsThick(ctx, att, f)
+			thick[f.Path], _ = images.IsThick(ctx, att, f) // one unreadable mark is not worth the whole setup
 		}
 		return err
 	})

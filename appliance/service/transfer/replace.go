@@ -76,7 +76,9 @@ func (t *imageTransfer) checkReplaceable(ctx context.Context, att *volumes.Attac
 		return api.Errorf(api.Busy, "a program has image %s open", t.request.Image).WithHint("stop it first")
 	}
 	if t.replacing.old = old.ID; old.Size > 0 {
-		t.request.Thick = images.IsThick(ctx, att, old)
+		if t.request.Thick, err = images.IsThick(ctx, att, old); err != nil {
+			return err
+		}
 	}
 	return t.checkNoHost(ctx)
 }

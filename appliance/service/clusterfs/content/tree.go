@@ -228,7 +228,7 @@ func nanoseconds(t *time.Time) *int64 {
 
 // isOwnAttribute reports whether programs can neither see nor set an attribute.
 func isOwnAttribute(name string) bool {
-	return name == coordinator.DiskAttribute || name == images.ThinAttribute
+	return name == coordinator.DiskAttribute || name == images.ThinAttribute || name == images.RestoredAttribute
 }
 
 // Attribute implements clusterfs.Tree.
