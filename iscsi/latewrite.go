@@ -20,7 +20,8 @@ type lastSeen struct {
 	pingAt       time.Time // when nopTag was sent
 	waiting      int       // commands that wait for newer proof
 	waitingSince time.Time // when the first of them began to wait
-	openIn       uint64    // the last batch in which the socket was found open
+	openAt       time.Time // when the socket was last found open
+	openIn       uint64    // the batch of openAt
 }
 
 // recordResponse records that the response with StatSN stat is being sent. now may be slightly old,
@@ -60,20 +61,21 @@ func (c *conn) mayExecute(t *task) bool {
 // stale implements scsi.Command.Stale.
 func (t *task) stale() bool { return !t.conn.seenRecently() }
 
+// seenRecently reads the clock itself, since the process may have stalled within the batch.
 func (c *conn) seenRecently() bool {
-	age := c.reactor.batchTime().Sub(c.lastSeen.at)
-	return age < c.opts().ConfirmTime && (age < hangupAge || c.openInBatch())
+	now := time.Now()
+	age := now.Sub(c.lastSeen.at)
+	return age < c.opts().ConfirmTime && (age < hangupAge || c.stillOpen(now))
 }
 
-// openInBatch reports whether the peer had not closed the connection when this batch began. Like
-// batchTime, it asks at most once per batch: a stall within a batch also delays the commands that
-// have passed the check and wait to be submitted.
-func (c *conn) openInBatch() bool {
-	if s := &c.lastSeen; c.closing || s.openIn != c.reactor.batch {
+// stillOpen reports whether the peer has not closed the connection. One look at the socket serves
+// the rest of its batch, but for less than hangupAge.
+func (c *conn) stillOpen(now time.Time) bool {
+	if s := &c.lastSeen; c.closing || s.openIn != c.reactor.batch || now.Sub(s.openAt) >= hangupAge {
 		if c.hungUp() {
 			return false
 		}
-		s.openIn = c.reactor.batch
+		s.openAt, s.openIn = now, c.reactor.batch
 	}
 	return true
 }

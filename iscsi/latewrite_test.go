@@ -235,3 +235,22 @@ func testHangupIsCheckedOncePerBatch(t *testing.T) {
 	batch()
 	d.expectCounts("after the close", 2*writes, 1)
 }
+
+func TestStallWithinBatch(t *testing.T) { synctest.Test(t, testStallWithinBatch) }
+
+func testStallWithinBatch(t *testing.T) {
+	s, _ := newPump(t)
+	c, sock := s.conn, &hangupSocket{pumpSocket: s}
+	c.sock, c.lastSeen.at = sock, time.Now().Add(-hangupAge)
+	if !c.seenRecently() {
+		t.Fatal("an open connection is not trusted")
+	}
+	time.Sleep(hangupAge)
+	if sock.gone = true; c.seenRecently() {
+		t.Error("the look at the socket has outlasted a stall")
+	}
+	time.Sleep(c.opts().ConfirmTime)
+	if sock.gone = false; c.seenRecently() {
+		t.Error("the proof has outlasted a stall")
+	}
+}

@@ -9,7 +9,7 @@ type laneReactor struct {
 	clock           Clock
 	now             time.Time // of the last tick: good enough for time limits
 	batchStart      time.Time // zero until batchTime is called
-	batch           uint64    // counts the values of batchStart, from 1
+	batch           uint64    // counts the batches that have ended
 	skippedTimeouts bool      // the last tick did not enforce time limits
 	load            loadCount
 	conns           []*conn
@@ -51,13 +51,13 @@ func (r *laneReactor) endBatch() {
 		r.dirty = r.dirty[:0]
 	}
 	r.batchStart = time.Time{}
+	r.batch++
 }
 
 // batchTime returns the current time, reading the clock at most once per batch.
 func (r *laneReactor) batchTime() time.Time {
 	if r.batchStart.IsZero() {
 		r.batchStart = time.Now()
-		r.batch++
 	}
 	return r.batchStart
 }
