@@ -156,8 +156,8 @@ func (m *Mount) dropTrashed(p string) error {
 
 func (m *Mount) freeIfUnused(ctx context.Context, f *os.File) error {
 	var st unix.Stat_t
-	if err := errors.Join(unix.Fstat(int(f.Fd()), &st), checkSoleUser(f)); err != nil {
-		return err
+	if err := errors.Join(checkSoleUser(f), unix.Fstat(int(f.Fd()), &st)); err != nil || st.Nlink != 1 {
+		return err // whoever had it open may have given it another name
 	}
 	for rest := (layout.Range{Len: st.Size}).Align(m.block); rest.Len > 0 && ctx.Err() == nil; {
 		_, front, err := FirstExtents(f, rest, trashStep)
