@@ -107,6 +107,9 @@ func (d *defragmentJob) run(ctx context.Context) (err error) {
 }
 
 func (d *defragmentJob) improveWindow(ctx context.Context, w layout.Range) error {
+	if err := d.im.finishClones(ctx); err != nil {
+		return err
+	}
 	if d.unshare && !d.im.readOnly {
 		if err := d.rewriteCrowded(ctx, w); err != nil {
 			return err

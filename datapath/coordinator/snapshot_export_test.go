@@ -35,3 +35,12 @@ func (c *Coordinator) FinishInBackground() {
 
 // MaxUnfinished exports the bound.
 const MaxUnfinished = maxUnfinished
+
+// StallSnapshot makes every try to finish a snapshot fail.
+func (c *Coordinator) StallSnapshot(name string) {
+	for _, k := range c.unfinished.named(name).clones {
+		k.mu.Lock()
+		k.end(ErrNoSpace)
+		k.mu.Unlock()
+	}
+}

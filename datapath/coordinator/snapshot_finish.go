@@ -187,18 +187,22 @@ func (c *Coordinator) StalledSnapshots() map[string]string {
 	return stalled
 }
 
-// AwaitSnapshots finishes the snapshots that are unfinished now. It fails if one is stalled.
+// AwaitSnapshots finishes the snapshots that are unfinished now. It fails if one is stalled, but
+// only after it has tried all.
 func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
 	if err := c.term.enter(); err != nil {
 		return err
 	}
 	defer c.exit(&err)
 	for _, s := range c.unfinished.all() {
-		if err := c.tryFinishing(ctx, s); err != nil {
-			return explainOf("snapshot "+s.name, "finish", err)
+		if failure := c.tryFinishing(ctx, s); failure != nil {
+			err = errors.Join(err, explainOf("snapshot "+s.name, "finish", failure))
+			if c.term.checkActive(ctx) != nil {
+				break
+			}
 		}
 	}
-	return nil
+	return err
 }
 
 // completeFile finishes one image of a snapshot, which is open as f. The caller holds no lock.
@@ -212,6 +216,20 @@ func (c *Coordinator) completeFile(ctx context.Context, f *os.File, id protocol.
 		}
 	}
 	return checkComplete(f)
+}
+
+// finishClones finishes the clones of the image, so that FIEMAP shows all that it shares. The caller
+// holds no lock.
+func (im *image) finishClones(ctx context.Context) error {
+	for _, k := range im.c.clones.of(im.id).all {
+		if err := im.c.term.awaitBarrier(ctx); err != nil {
+			return err
+		}
+		if err := k.finish(ctx); err != nil {
+			return fmt.Errorf("finish a snapshot or clone of it: %w", err)
+		}
+	}
+	return nil
 }
 
 // checkComplete refuses an image of a snapshot that lacks blocks although nothing fills it.

@@ -346,3 +346,26 @@ func TestImageOpenedWhileItIsReverted(t *testing.T) {
 		t.Error("an open image was reverted")
 	}
 }
+
+func TestStalledSnapshotDoesNotHoldUpOthers(t *testing.T) {
+	t.Parallel()
+	v := earlyVolume(t)
+	v.halfWritten(t, "a")
+	v.halfWritten(t, "b")
+	v.takeSnapshot(t, "stalled", "a")
+	v.takeSnapshot(t, "healthy", "b")
+	v.StallSnapshot("stalled")
+	if err := v.AwaitSnapshots(ctx); err == nil || !slices.Equal(v.unfinished(t), []string{"a@stalled"}) {
+		t.Error(v.unfinished(t), err)
+	}
+}
+
+func TestDefragmentLeavesWhatUnfinishedSnapshotsLack(t *testing.T) {
+	t.Parallel()
+	v := earlyVolume(t)
+	fragmented(t, v, "a", 16*mib)
+	v.takeSnapshot(t, "s", "a")
+	if m, err := v.Defragment(ctx, "n1", "a", noProgress); err != nil || m.Before < 2 || m.Moved != 0 {
+		t.Errorf("%+v, %v", m, err)
+	}
+}

@@ -31,15 +31,15 @@ func (v *Volume) UnfinishedSnapshots(
 }
 
 // AwaitSnapshots waits until the images of snapshots that match are finished or deleted, whichever
-// node coordinates meanwhile. It returns ErrStalled if one of them is stalled and another try fails.
+// node coordinates meanwhile. It returns ErrStalled if only stalled ones are left and another try fails.
 func (v *Volume) AwaitSnapshots(ctx context.Context, match func(protocol.Snapshot) bool) error {
 	for failed := false; ; failed = v.finishSnapshots(ctx) != nil {
 		all, err := v.UnfinishedSnapshots(ctx, match)
 		if err != nil || len(all) == 0 {
 			return err
 		}
-		if i := slices.IndexFunc(all, func(s protocol.Snapshot) bool { return s.Stalled != "" }); failed && i >= 0 {
-			return &stallError{all[i]}
+		if failed && !slices.ContainsFunc(all, func(s protocol.Snapshot) bool { return s.Stalled == "" }) {
+			return &stallError{all[0]}
 		}
 		if failed { // at another snapshot
 			_ = clock.Sleep(ctx, finishPoll)
