@@ -15,7 +15,8 @@ use PVE::Storage::Custom::Lunar::Connection;
 use constant {
     Connection => 'PVE::Storage::Custom::Lunar::Connection',
     DEFAULT_PORT => 9443,
-    ANSWER_SECONDS => 300, # a clone of a fragmented image is slow
+    ANSWER_SECONDS => 300,
+    SLOW_ANSWER_SECONDS => 3600, # to finish a snapshot of a fragmented image, and then to clone it
     RETRY_SECONDS => 60, # outlasts a change of coordinator
     BUSY_SECONDS => 15,
     MAX_PAUSE_SECONDS => 2,
@@ -163,10 +164,13 @@ my sub new_key() {
 #   once      the change must not be made twice if an answer is lost
 #   tolerate  an error code for which the result is undef
 #   busy      for how many seconds the call is repeated while its object is in use
+#   slow      the answer takes longer the more extents an image has
 sub call($self, $method, $path, %options) {
     my $body = $options{body} ? encode_json($options{body}) : '';
     my ($start, $key) = (now(), undef);
+    my $seconds = $self->{timeout} // ($options{slow} ? SLOW_ANSWER_SECONDS : ANSWER_SECONDS);
     my $exchange = sub ($connection) {
+        $connection->set_timeout($seconds);
         my $refusal = $self->_lacks($connection, $options{needs});
         return $refusal if $refusal;
         my @headers = $options{once} ? ('Idempotency-Key' => $key //= new_key()) : ();

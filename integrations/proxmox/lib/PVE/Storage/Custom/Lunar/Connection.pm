@@ -75,6 +75,8 @@ sub new($class, $server, $pins, $seconds) {
     return bless { socket => $socket }, $class;
 }
 
+sub set_timeout($self, $seconds) { $self->{socket}->timeout($seconds) }
+
 sub send_head($self, $method, $path, @headers) {
     return $self->send_bytes($self->{socket}->format_request($method, $path, @headers));
 }

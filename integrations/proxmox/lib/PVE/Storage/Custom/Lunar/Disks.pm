@@ -102,7 +102,8 @@ sub with_free_name($self, $vmid, $claim) {
 
 sub _create($self, $name, %request) {
     $request{image} = $self->_image($self->file($name));
-    return $self->_call(POST => '/v1/images', body => \%request, once => 1, tolerate => 'exists');
+    my @options = (once => 1, tolerate => 'exists', slow => exists($request{from}));
+    return $self->_call(POST => '/v1/images', body => \%request, @options);
 }
 
 # QEMU mirrors only between disks of one size, so a size is rounded up no more than the volume's
@@ -209,7 +210,7 @@ sub check_snapshot($self, $name, $snapshot) {
 sub rollback($self, $name, $snapshot) {
     my $url = "/v1/snapshots/$self->{volume}/" . $self->_snapshot_name($name, $snapshot);
     my $body = { path => $self->_path($self->file($name)), force => JSON::true };
-    $self->_call(POST => "$url/revert", body => $body, once => 1);
+    $self->_call(POST => "$url/revert", body => $body, once => 1, slow => 1);
 }
 
 sub delete_snapshot($self, $name, $snapshot) {
