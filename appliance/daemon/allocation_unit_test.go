@@ -28,7 +28,7 @@ func TestCrowdedImageIsHealed(t *testing.T) {
 		writes = append(writes, fmt.Sprintf("aio_write -q -P 7 %dk 4k", 8*i))
 	}
 	must(t, qemuIO(t, b.portal(), "", append(writes, "aio_flush")...))
-	_, err = b.client.CreateSnapshot(b.ctx, api.CreateSnapshot{Images: []string{image}, Name: "s"})
+	_, err = b.client.CreateSnapshot(b.ctx, api.CreateSnapshot{Images: []string{image}, Name: "s", Wait: true})
 	must(t, err)
 	wantCrowded := func(want bool) {
 		t.Helper()

@@ -107,8 +107,9 @@ func (c *fsChecker) repair(ctx context.Context, att *volumes.Attachment, t *elec
 	if err := c.checkFenceable(att, fs, fs.RepairsUncached()); err != nil {
 		return err
 	}
-	if err := c.recordRepair(ctx, &records.PendingRepair{Node: c.mgr.name, Epoch: t.Epoch,
-		Since: time.Now().UTC(), Force: force}); err != nil {
+	record := repairRecord{own: records.PendingRepair{Node: c.mgr.name, Epoch: t.Epoch,
+		Since: time.Now().UTC(), Force: force}}
+	if err := c.updateRecord(ctx, record.begin); err != nil {
 		return err
 	}
 	req.Unfinished = true
@@ -120,11 +121,12 @@ func (c *fsChecker) repair(ctx context.Context, att *volumes.Attachment, t *elec
 	if err != nil && !errors.Is(err, filesystem.ErrDirtyLog) {
 		return err
 	}
-	if err := c.recordRepair(ctx, nil); err != nil {
+	wrote := err == nil
+	if err := c.updateRecord(ctx, func(r *records.Volume) { record.end(r, wrote) }); err != nil {
 		return err
 	}
 	req.Unfinished = false
-	if err != nil { // nothing was written
+	if !wrote {
 		return api.Errorf(api.Refused, "volume %s: %v", c.v.Name(), err).
 			WithHint("`lunarctl volume repair %s --force` gives the log up: what it has of the last changes is lost", c.v.Name())
 	}
@@ -146,12 +148,30 @@ func (c *fsChecker) resumeRepair(ctx context.Context, att *volumes.Attachment, t
 	return nil
 }
 
-// recordRepair sets the volume's pending repair, or clears it if m is nil.
-func (c *fsChecker) recordRepair(ctx context.Context, m *records.PendingRepair) error {
+// repairRecord enters one run of the repair tool into the volume's record.
+type repairRecord struct {
+	own           records.PendingRepair
+	changedBefore bool // also by an interrupted repair that this one resumes
+}
+
+func (rec *repairRecord) begin(r *records.Volume) {
+	rec.changedBefore = r.ChangedUnmounted || r.PendingRepair != nil
+	r.PendingRepair, r.ChangedUnmounted = &rec.own, true
+}
+
+// end keeps the unfinished snapshots if the tool wrote nothing, unless a successor has resumed the repair.
+func (rec *repairRecord) end(r *records.Volume, wrote bool) {
+	if p := r.PendingRepair; !wrote && p != nil && p.Epoch == rec.own.Epoch {
+		r.ChangedUnmounted = rec.changedBefore
+	}
+	r.PendingRepair = nil
+}
+
+func (c *fsChecker) updateRecord(ctx context.Context, change func(*records.Volume)) error {
 	ctx, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
 	defer cancel()
 	_, err := c.mgr.db.UpdateVolume(ctx, c.v.ID, func(r *records.Volume) error {
-		r.PendingRepair, r.ChangedUnmounted = m, r.ChangedUnmounted || m != nil
+		change(r)
 		return nil
 	})
 	return err

@@ -227,6 +227,10 @@ func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) err
 		}
 		s, pt := att.IO.Status(), mgr.Participant(v)
 		release()
+		if pt == nil { // it is going offline
+			tick.Stop()
+			return api.Errorf(api.Unavailable, "volume %s is offline", v.Name())
+		}
 		if err := pt.TakeoverError(); err != nil || s.Epoch > 0 && !s.Orphan {
 			tick.Stop()
 			return err

@@ -15,7 +15,7 @@ import (
 
 // snapshotsInheritable reports whether whoever coordinates v next would finish its snapshots. It only reads memory.
 func (mgr *Manager) snapshotsInheritable(ctx context.Context, v *volumes.Volume) bool {
-	return !v.Record().Ejecting && mgr.require(ctx, api.FeatureInstantSnapshots) == nil
+	return !v.UnmountExpected() && mgr.require(ctx, api.FeatureInstantSnapshots) == nil
 }
 
 // reportDiscarded tells the user of the snapshots that a new coordinator has not inherited.

@@ -29,6 +29,8 @@ type Volume struct {
 
 	AbsentSince atomic.Pointer[time.Time] // since when it has been unreachable, or nil
 
+	unmounters atomic.Int32 // see ExpectUnmount
+
 	mountMu sync.Mutex // while it is held, no mount begins on this node
 
 	attachMu   sync.RWMutex // read-locked by borrowers, write-locked to change the attachment
@@ -38,6 +40,16 @@ type Volume struct {
 
 // Name returns the volume's current name.
 func (v *Volume) Name() string { return v.Record().Name }
+
+// ExpectUnmount makes this node answer the volume's snapshots only when they are finished, until the
+// caller calls done.
+func (v *Volume) ExpectUnmount() (done func()) {
+	v.unmounters.Add(1)
+	return func() { v.unmounters.Add(-1) }
+}
+
+// UnmountExpected reports whether the volume is being ejected, or ExpectUnmount is in force.
+func (v *Volume) UnmountExpected() bool { return v.unmounters.Load() > 0 || v.Record().Ejecting }
 
 // Borrow returns the attachment, which stays valid until the caller calls release. It returns nil
 // while the volume is off line.

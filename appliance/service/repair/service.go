@@ -228,8 +228,9 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 	svc.events.Record(ctx, records.Event{Kind: "volume.maintenance", Volume: r.v.Name(),
 		Text: fmt.Sprintf("maintenance of volume %s begins on node %s: %s", r.v.Name(), svc.name, r.describe())})
 	if !r.request.NoCheck {
-		r.finishSnapshots(ctx)
+		done := r.finishSnapshots(ctx)
 		err := r.whileHeld(ctx, true, r.check)
+		done()
 		r.awaitDirect(ctx)
 		if err != nil {
 			return err

@@ -114,13 +114,14 @@ func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name strin
 		return err
 	}
 	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
-		for _, h := range svc.holds.CurrentBackups(ctx, v.ID) {
-			if h.Backup.Uses(name) {
-				return BackupInProgress(v, h)
-			}
+		if err := svc.checkNoBackupUses(ctx, v, name); err != nil {
+			return err
 		}
 		if !force {
 			if err := checkNothingExclusive(ctx, att, what, imagesOf(name, path)); err != nil {
+				return err
+			}
+			if err := svc.checkNoBackupUses(ctx, v, name); err != nil { // that may have taken minutes
 				return err
 			}
 		}
@@ -130,6 +131,15 @@ func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name strin
 		return err
 	}
 	svc.events.Record(ctx, records.Event{Kind: "snapshot.delete", Volume: volume, Text: fmt.Sprintf("snapshot %s was deleted", what)})
+	return nil
+}
+
+func (svc *Service) checkNoBackupUses(ctx context.Context, v *volumes.Volume, snapshot string) error {
+	for _, h := range svc.holds.CurrentBackups(ctx, v.ID) {
+		if h.Backup.Uses(snapshot) {
+			return BackupInProgress(v, h)
+		}
+	}
 	return nil
 }
 

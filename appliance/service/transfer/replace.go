@@ -3,6 +3,8 @@ package transfer
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
 	"lunar/appliance/api"
@@ -53,6 +55,12 @@ func (svc *Service) Replace(
 		}
 		return err
 	})
+	if kept := replacing.result.Snapshot; kept != "" {
+		if err := svc.awaitKept(ctx, r.Image, kept); err != nil {
+			replacing.result.Warnings = append(replacing.result.Warnings,
+				fmt.Sprintf("what was replaced may not be safe in snapshot %s; see `lunarctl snapshot list`: %v", kept, err))
+		}
+	}
 	if err != nil && replacing.swapped { // the caller must learn of the snapshot, and not try again
 		out := &replacing.result
 		out.Image.Volume, out.Image.Path, _ = api.SplitImage(r.Image)
@@ -60,6 +68,24 @@ func (svc *Service) Replace(
 		return *out, nil
 	}
 	return replacing.result, err
+}
+
+// awaitKept waits until the snapshot of a replaced image is finished, since it is the only copy.
+func (svc *Service) awaitKept(ctx context.Context, image, snapshot string) error {
+	ctx, cancel := context.WithTimeout(ctx, replaceLimit)
+	defer cancel()
+	volume, _, _ := api.SplitImage(image) // validated by the transfer
+	return svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		kept := func(s protocol.Snapshot) bool { return s.Name == snapshot }
+		if err := att.IO.AwaitSnapshots(ctx, kept); err != nil {
+			return err
+		}
+		all, err := att.IO.SnapshotEntries(ctx)
+		if err == nil && !slices.ContainsFunc(all, kept) {
+			return api.Errorf(api.NotFound, "it was deleted or discarded")
+		}
+		return err
+	})
 }
 
 // checkReplaceable refuses, before any data is copied, what would fail at the end.

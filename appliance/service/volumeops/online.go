@@ -45,16 +45,21 @@ func (svc *Service) OnlineVolume(ctx context.Context, name string) (api.Volume, 
 
 // OfflineVolume implements server.Lines. The setting survives a restart.
 func (svc *Service) OfflineVolume(ctx context.Context, name string, force bool) error {
-	if err := svc.finishBeforeOffline(ctx, name, force); err != nil {
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
 		return err
+	}
+	defer v.ExpectUnmount()()
+	unfinished := svc.finishBeforeOffline(ctx, v, force)
+	if unfinished != nil && !force {
+		return unfinished
 	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	v, err := svc.volumes.ByName(name)
-	if err != nil {
+	if v, err = svc.volumes.ByName(name); err != nil { // it may have been ejected meanwhile
 		return err
 	}
 	if r := v.Record(); r.OfflineOn(svc.name) {
@@ -80,6 +85,11 @@ func (svc *Service) OfflineVolume(ctx context.Context, name string, force bool) 
 	svc.exports.UpdateAccessStates()
 	svc.events.Record(ctx, records.Event{Kind: "volume.offline", Volume: name,
 		Text: fmt.Sprintf("volume %s was taken off line on node %s", name, svc.name)})
+	if unfinished != nil {
+		svc.events.Record(ctx, records.Event{Kind: "snapshot.unfinished", Volume: name, Text: fmt.Sprintf(
+			"volume %s has unfinished snapshots, which are left to its next coordinator; do not change it by hand: %v",
+			name, unfinished)})
+	}
 	return nil
 }
 

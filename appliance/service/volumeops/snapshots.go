@@ -13,12 +13,22 @@ import (
 
 // These waits come before the change lock is taken, since they grow with the images.
 
+// nextTermLimit bounds an eject's wait for a volume that is between two coordinators.
+const nextTermLimit = 15 * time.Second
+
 // awaitSnapshotsAnywhere lets the coordinator of a volume that is to be ejected finish its snapshots, and
 // refuses if one is stalled. A volume that is offline, or has no coordinator that answers, must come out too.
 func (svc *Service) awaitSnapshotsAnywhere(ctx context.Context, name string) error {
+	v, err := svc.volumes.ByName(name)
+	if err != nil || len(svc.exports.MappedOn(v.ID)) > 0 { // the eject is refused
+		return err
+	}
+	limited, cancel := context.WithTimeout(ctx, nextTermLimit)
+	defer cancel()
+	_ = svc.failover.AwaitCoordinator(limited, v) // returns at once if the volume is offline or does not mount
 	var waited error
-	err := svc.volumes.With(name, func(v *volumes.Volume, att *volumes.Attachment) error {
-		if !att.IO.Status().Orphan && len(svc.exports.MappedOn(v.ID)) == 0 {
+	err = svc.volumes.With(name, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		if !att.IO.Status().Orphan {
 			waited = att.IO.AwaitSnapshots(ctx, func(protocol.Snapshot) bool { return true })
 		}
 		return waited
@@ -33,20 +43,13 @@ func (svc *Service) awaitSnapshotsAnywhere(ctx context.Context, name string) err
 const forcedFinishLimit = 20 * time.Second
 
 // finishBeforeOffline finishes the snapshots of a volume that this node coordinates: it may have no successor.
-func (svc *Service) finishBeforeOffline(ctx context.Context, name string, force bool) error {
-	v, err := svc.volumes.ByName(name)
-	if err != nil {
-		return err
-	}
+func (svc *Service) finishBeforeOffline(ctx context.Context, v *volumes.Volume, force bool) error {
 	if force {
 		limited, cancel := context.WithTimeout(ctx, forcedFinishLimit)
 		defer cancel()
-		if err := svc.failover.FinishSnapshots(limited, v); err != nil {
-			svc.log.Warn("snapshots are left to the next coordinator", "volume", name, "error", err)
-		}
-		return nil
+		return svc.failover.FinishSnapshots(limited, v)
 	}
-	err = svc.failover.FinishSnapshots(ctx, v)
+	err := svc.failover.FinishSnapshots(ctx, v)
 	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Code == api.Busy {
 		return refusal.WithHint("%s; `volume offline --force` leaves it to the next coordinator", refusal.Hint)
 	}

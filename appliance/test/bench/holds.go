@@ -36,7 +36,8 @@ func (b *snapshotBench) measureHolds(ctx context.Context) error {
 		return err
 	}
 	take := func() error {
-		_, err := client.CreateSnapshot(ctx, api.CreateSnapshot{Images: []string{lab.ClusterImage}, Name: "second"})
+		request := api.CreateSnapshot{Images: []string{lab.ClusterImage}, Name: "second", Wait: true}
+		_, err := client.CreateSnapshot(ctx, request)
 		return err
 	}
 	var missed error

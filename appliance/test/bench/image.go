@@ -52,7 +52,7 @@ func (l *lunImage) fill(ctx context.Context) error {
 }
 
 func (l *lunImage) snapshot(ctx context.Context) error {
-	return l.node.Script(ctx, "snapshot create Volume1/disk.img --name first")
+	return l.node.Script(ctx, "snapshot create Volume1/disk.img --name first --wait")
 }
 
 func (l *lunImage) write(ctx context.Context, load Workload, seconds float64) (Sample, error) {

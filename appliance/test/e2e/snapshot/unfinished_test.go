@@ -200,6 +200,7 @@ func TestVolumeFillsUnderAnUnfinishedSnapshot(t *testing.T) {
 	a := newAgedImage(t)
 	a.inCluster()
 	instant := a.take("stalled")
+	a.ctl(unmap) // first, since closing an image may free blocks
 	a.fillVolume()
 	err := a.api().DeleteSnapshot(a.ctx, lab.ClusterVolume+"@stalled", false)
 	apitest.WantRefusal(t, err, api.Refused, "unfinished", "--force")
@@ -207,7 +208,6 @@ func TestVolumeFillsUnderAnUnfinishedSnapshot(t *testing.T) {
 		t.Errorf("on a full volume: %+v", s)
 	}
 	eventually.True(t, "the status shows it", a.reportsStall)
-	a.ctl(unmap)
 	apitest.WantRefusal(t, a.api().EjectVolume(a.ctx, lab.ClusterVolume), api.Busy, "stalled", "cannot be finished")
 
 	a.ctl("image delete " + lab.ClusterVolume + "/ballast-0 --force")
@@ -220,12 +220,14 @@ func TestVolumeFillsUnderAnUnfinishedSnapshot(t *testing.T) {
 	a.expectWhole("stalled", instant)
 }
 
-// fillVolume makes thick images for as long as they fit, and then writes to a thin one.
+// fillVolume makes thick images for as long as they fit, and then writes to a thin one. It ends with a
+// round in which no block fits, so what XFS frees after a failure or a close has been taken too.
 func (a *agedImage) fillVolume() {
 	a.t.Helper()
 	const thin = lab.ClusterVolume + "/thin"
 	a.ctl("image create " + thin + " --size 1G")
-	a.ctl("target map " + lab.ClusterTarget + " " + thin + " --lun 1")
+	const mapThin = "target map " + lab.ClusterTarget + " " + thin + " --lun 1"
+	a.ctl(mapThin)
 	for n, size := 0, volumeSize/2; size >= mib; {
 		name := fmt.Sprint(lab.ClusterVolume, "/ballast-", n)
 		_, err := a.api().CreateImage(a.ctx, api.CreateImage{Image: name, Size: size, Thick: true})
@@ -237,16 +239,28 @@ func (a *agedImage) fillVolume() {
 		n++
 	}
 	at := int64(0)
-	for _, size := range []int64{mib, 16 * block, block} {
-		for err := error(nil); err == nil; at += 32 * size {
-			var commands []string
-			for i := range int64(32) {
-				commands = append(commands, fmt.Sprintf("write -q %d %d", at+i*size, size))
-			}
-			_, err = lab.QemuIO(a.ctx, a.url(1), commands...)
+	fits := func(count int, size int64) bool {
+		var commands []string
+		for range count {
+			commands = append(commands, fmt.Sprintf("write -q %d %d", at, size))
+			at += size
 		}
+		_, err := lab.QemuIO(a.ctx, a.url(1), commands...)
+		return err == nil
 	}
-	a.ctl("target unmap " + lab.ClusterTarget + " 1 --force")
+	for sizes := []int64{mib, 16 * block, block}; ; sizes = []int64{block} {
+		hadRoom := fits(1, sizes[0]) || len(sizes) > 1
+		for _, size := range sizes {
+			for more := hadRoom; more; {
+				more = fits(32, size)
+			}
+		}
+		a.ctl("target unmap " + lab.ClusterTarget + " 1 --force")
+		if !hadRoom {
+			return
+		}
+		a.ctl(mapThin)
+	}
 }
 
 func (a *agedImage) reportsStall() bool {

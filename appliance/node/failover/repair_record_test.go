@@ -1,0 +1,28 @@
+package failover
+
+import (
+	"testing"
+
+	"lunar/appliance/cluster/records"
+)
+
+func TestOnlyRepairThatWroteDiscardsSnapshots(t *testing.T) {
+	for name, c := range map[string]struct {
+		before                 records.Volume
+		wrote, overtaken, want bool
+	}{
+		"refused":        {},
+		"wrote":          {wrote: true, want: true},
+		"changed before": {before: records.Volume{ChangedUnmounted: true}, want: true},
+		"resumed":        {before: records.Volume{PendingRepair: &records.PendingRepair{Epoch: 1}}, want: true},
+		"overtaken":      {overtaken: true, want: true},
+	} {
+		r, record := c.before, repairRecord{own: records.PendingRepair{Epoch: 2}}
+		if record.begin(&r); c.overtaken {
+			r.PendingRepair = &records.PendingRepair{Epoch: 3}
+		}
+		if record.end(&r, c.wrote); r.ChangedUnmounted != c.want {
+			t.Errorf("%s: ChangedUnmounted is %t", name, r.ChangedUnmounted)
+		}
+	}
+}
