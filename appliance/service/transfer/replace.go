@@ -57,8 +57,8 @@ func (svc *Service) Replace(
 	})
 	if kept := replacing.result.Snapshot; kept != "" {
 		if err := svc.awaitKept(ctx, r.Image, kept); err != nil {
-			replacing.result.Warnings = append(replacing.result.Warnings,
-				fmt.Sprintf("what was replaced may not be safe in snapshot %s; see `lunarctl snapshot list`: %v", kept, err))
+			replacing.result.Warnings = append(replacing.result.Warnings, fmt.Sprintf(
+				"what was replaced may not be safe in snapshot %s; see `lunarctl snapshot list`: %v", kept, err))
 		}
 	}
 	if err != nil && replacing.swapped { // the caller must learn of the snapshot, and not try again
