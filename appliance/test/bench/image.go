@@ -51,8 +51,12 @@ func (l *lunImage) fill(ctx context.Context) error {
 	return err
 }
 
+// copyAsFioDoes makes first writes copy single blocks, so that lunard and fio do the same work. The
+// suite aging measures the default unit, beside QEMU, which copies as much.
+const copyAsFioDoes = "volume set Volume1 --allocation-unit 4096"
+
 func (l *lunImage) snapshot(ctx context.Context) error {
-	return l.node.Script(ctx, "snapshot create Volume1/disk.img --name first --wait")
+	return l.node.Script(ctx, copyAsFioDoes, "snapshot create Volume1/disk.img --name first --wait")
 }
 
 func (l *lunImage) write(ctx context.Context, load Workload, seconds float64) (Sample, error) {

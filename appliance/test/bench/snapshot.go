@@ -47,6 +47,9 @@ func startSnapshotBench(ctx context.Context, o benchOptions, l *lab.Lab, client 
 	if err != nil {
 		return nil, err
 	}
+	if err := coordinator.Script(ctx, copyAsFioDoes); err != nil {
+		return nil, err
+	}
 	b.cluster, b.nodes = c, map[string]*lab.ClusterNode{coordinatorNode: coordinator, otherNode: c.Others(coordinator)[0]}
 	// A second mount of the same device is a view of the same file system.
 	mount, err := l.Mount(coordinator.Path.Path, "volume", "xfs", unix.MS_NOATIME)
