@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"os"
 	"slices"
+	"sort"
 	"sync"
 
 	"lunar/datapath/filesystem"
@@ -65,15 +66,16 @@ func (k *blockClaim) hasTwins() bool {
 
 // follows reports whether earlier gives up a block that k has as another owner.
 func (k *blockClaim) follows(earlier *blockClaim) bool {
-	for mine, theirs := k.blocks, earlier.shared; len(mine) > 0 && len(theirs) > 0; {
-		a, b := mine[0], theirs[0]
-		if a.Overlaps(b.Range) && (k.file != earlier.file || a.shift != b.shift || a.twice || b.twice) {
-			return true
-		}
-		if a.End() < b.End() {
-			mine = mine[1:]
-		} else {
-			theirs = theirs[1:]
+	for _, a := range k.blocks {
+		theirs := earlier.shared // may be millions, so they are searched
+		for i := sort.Search(len(theirs), func(i int) bool { return theirs[i].End() > a.Off }); i < len(theirs); i++ {
+			b := theirs[i]
+			if !a.Overlaps(b.Range) {
+				break
+			}
+			if k.file != earlier.file || a.shift != b.shift || a.twice || b.twice {
+				return true
+			}
 		}
 	}
 	return false
@@ -116,6 +118,16 @@ func (t *claimTable) returnedOf(file protocol.ImageID) (claims []*blockClaim) {
 	return claims
 }
 
+// hasAny reports whether one of the claims is not committed yet.
+func (t *claimTable) hasAny(claims []*blockClaim) bool {
+	if len(claims) == 0 {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.ContainsFunc(t.all, func(k *blockClaim) bool { return slices.Contains(claims, k) })
+}
+
 // drop removes claims that are committed.
 func (t *claimTable) drop(claims []*blockClaim) {
 	if len(claims) == 0 {
@@ -139,7 +151,7 @@ func (c *Coordinator) withClaim(k *blockClaim, change func() error) error {
 			awaited = append(awaited, earlier)
 		}
 	}
-	if len(awaited) > 0 {
+	if c.claims.hasAny(awaited) { // else they were committed during the wait
 		if err := c.fs.CommitUnsharing(); err != nil {
 			return err
 		}
@@ -239,7 +251,9 @@ func (im *image) punchHole(r layout.Range) (err error) {
 func (im *image) writeClaimed(writes []*mappingWrite, unit int64) (fills []*mappingWrite) {
 	ranges := make([]layout.Range, len(writes))
 	for i, w := range writes {
-		ranges[i] = w.blocks()
+		if len(w.p) > 0 {
+			ranges[i] = w.blocks()
+		}
 	}
 	k, err := im.claimOf(ranges...)
 	if err == nil && k.hasTwins() {

@@ -9,6 +9,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 const twinSize = 2 * defaultUnit
@@ -108,13 +109,16 @@ func TestWritesToOneSharedBlockAreMadeApart(t *testing.T) {
 	var reads atomic.Int32
 	v.OnStep(func(step string) {
 		if step == "units read" && reads.Add(1) == 1 {
-			k.Start([]*protocol.Transfer{
+			refused := k.Start([]*protocol.Transfer{
 				writeTransfer(pattern(fsBlock, 2), 0), writeTransfer(pattern(fsBlock, 3), defaultUnit+fsBlock),
 			})
+			if len(refused) > 0 {
+				t.Errorf("the carrier has refused %d writes", len(refused))
+			}
 		}
 	})
 	o.write(t, pattern(fsBlock, 4), mib/2)
-	_, _ = <-back, <-back
+	eventually.True(t, "both writes", func() bool { return len(back) == 2 })
 	if n := reads.Load(); n != 3 {
 		t.Errorf("CommitBeforeReuse: units were read %d times, so the writes were submitted together", n)
 	}
