@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -12,18 +13,16 @@ import (
 
 // resolveVersions is followVersions, but keeps a stand-in only if its header fits the catalog. It may be from
 // before a merge, in a listing that omits the right version, which would then be deleted as garbage.
-// After an error some stand-ins are unchecked, and the catalog must not be stored.
-func (c *Catalog) resolveVersions(ctx context.Context, s destination.Store) error {
+// One that cannot be checked is not kept either; after that error the catalog must not be stored.
+func (c *Catalog) resolveVersions(ctx context.Context, s destination.Store) (err error) {
 	recorded := c.followVersions()
 	for _, name := range slices.Sorted(maps.Keys(recorded)) {
-		switch fits, err := c.fitsChain(ctx, s, name); {
-		case err != nil:
-			return err
-		case !fits:
+		fits, checkErr := c.fitsChain(ctx, s, name)
+		if err = cmp.Or(err, checkErr); !fits {
 			*c.Files[name] = recorded[name]
 		}
 	}
-	return nil
+	return err
 }
 
 // fitsChain reports whether a file's header names its recorded backing file, or during its merge the one below.
