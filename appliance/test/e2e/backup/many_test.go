@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -66,20 +67,25 @@ func TestCostOfManyImages(t *testing.T) {
 		t.Skip("a measurement: LUNAR_LONG=1, or make suite NAME=backup")
 	}
 	const bar = 12
-	var few, many []runCost
-	if !t.Run("250", func(t *testing.T) { few = costOfRuns(t, 250) }) ||
-		!t.Run("2500", func(t *testing.T) { many = costOfRuns(t, 2500) }) {
-		return
-	}
-	for i := range min(len(few), len(many)) {
-		cpu, written := many[i].ticks/few[i].ticks, many[i].written/few[i].written
-		t.Logf("run %d: %.0f and %.0f ticks of CPU, ratio %.1f; %.0f and %.0f bytes written, ratio %.1f",
-			i+1, few[i].ticks, many[i].ticks, cpu, few[i].written, many[i].written, written)
-		if written > bar {
-			t.Errorf("run %d writes %.1f times as much", i+1, written)
+	var cpu, written [3][]float64 // ratios of each run, by round
+	for range rounds {
+		var few, many []runCost
+		if !t.Run("250", func(t *testing.T) { few = costOfRuns(t, 250) }) ||
+			!t.Run("2500", func(t *testing.T) { many = costOfRuns(t, 2500) }) {
+			return
 		}
-		if cpu > bar {
-			bars.Missed(t, "run %d takes %.1f times the CPU; the bar is %d", i+1, cpu, bar)
+		for i := range min(len(few), len(many)) {
+			cpu[i] = append(cpu[i], many[i].ticks/few[i].ticks)
+			written[i] = append(written[i], many[i].written/few[i].written)
+		}
+	}
+	for i := range cpu {
+		t.Logf("run %d: ratios of CPU %.1f, of bytes written %.1f", i+1, cpu[i], written[i])
+		if slices.ContainsFunc(written[i], func(ratio float64) bool { return ratio > bar }) {
+			t.Errorf("run %d writes %.1f times as much", i+1, written[i])
+		}
+		if len(cpu[i]) > 0 && labtest.Median(cpu[i]) > bar {
+			bars.Missed(t, "run %d takes %.1f times the CPU; the bar is %d for the median", i+1, cpu[i], bar)
 		}
 	}
 }
