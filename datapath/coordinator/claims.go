@@ -118,16 +118,6 @@ func (t *claimTable) returnedOf(file protocol.ImageID) (claims []*blockClaim) {
 	return claims
 }
 
-// hasAny reports whether one of the claims is not committed yet.
-func (t *claimTable) hasAny(claims []*blockClaim) bool {
-	if len(claims) == 0 {
-		return false
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return slices.ContainsFunc(t.all, func(k *blockClaim) bool { return slices.Contains(claims, k) })
-}
-
 // drop removes claims that are committed.
 func (t *claimTable) drop(claims []*blockClaim) {
 	if len(claims) == 0 {
@@ -151,7 +141,7 @@ func (c *Coordinator) withClaim(k *blockClaim, change func() error) error {
 			awaited = append(awaited, earlier)
 		}
 	}
-	if c.claims.hasAny(awaited) { // else they were committed during the wait
+	if len(awaited) > 0 {
 		if err := c.fs.CommitUnsharing(); err != nil {
 			return err
 		}
