@@ -166,15 +166,14 @@ func (c *chainWriter) run(end <-chan struct{}) error {
 	}
 }
 
-// writeFUA writes durably, retrying after unit attentions.
+// writeFUA writes durably, and resends what a host would: a move that takes over 3 s gives BUSY.
 func writeFUA(s *Session, off int64, p []byte) error {
-	const unitAttention = 6
 	for try := 0; ; try++ {
 		a, err := s.Do(Write(off, int64(len(p)), true), p, 0)
 		if err != nil {
 			return err
 		}
-		if err := a.Err(); err == nil || a.Key() != unitAttention || try > 8 {
+		if err := a.Err(); err == nil || !shouldRetry(&a) || try > 8 {
 			return err
 		}
 	}
