@@ -83,21 +83,24 @@ func TestNewRecordFieldsHaveAFeature(t *testing.T) {
 	}
 }
 
-// TestRecordsOfTheLastRelease does the same for release 029bb26. That keeps most fields that it does not know,
-// but does not act on them, so a feature that it has cannot guard one.
-func TestRecordsOfTheLastRelease(t *testing.T) {
-	gone, added := compareList(t, "testdata/records-029bb26.txt", recordFields(t, repository), false)
-	for _, field := range gone {
-		t.Errorf("release 029bb26 stores a field that is gone or changed: %s", field)
-	}
-	lost, gating := compareList(t, "testdata/features-029bb26.txt", api.Features(), false)
-	if len(lost) > 0 {
-		t.Errorf("release 029bb26 has features that are gone: %q", lost)
-	}
-	for _, field := range added {
-		path, _, _ := strings.Cut(field, " ")
-		if restoredFields[path] == "" && !slices.Contains(gating, fieldFeatures[path]) {
-			t.Errorf("release 029bb26 ignores %s: name a feature that it lacks in fieldFeatures", path)
+// TestRecordsOfLaterReleases does the same for the releases that name their features. They keep most fields that
+// they do not know, but do not act on them, so a feature that they have cannot guard one.
+func TestRecordsOfLaterReleases(t *testing.T) {
+	fields := recordFields(t, repository)
+	for _, release := range []string{"029bb26", "9068dce"} {
+		gone, added := compareList(t, "testdata/records-"+release+".txt", fields, false)
+		for _, field := range gone {
+			t.Errorf("release %s stores a field that is gone or changed: %s", release, field)
+		}
+		lost, gating := compareList(t, "testdata/features-"+release+".txt", api.Features(), false)
+		if len(lost) > 0 {
+			t.Errorf("release %s has features that are gone: %q", release, lost)
+		}
+		for _, field := range added {
+			path, _, _ := strings.Cut(field, " ")
+			if restoredFields[path] == "" && !slices.Contains(gating, fieldFeatures[path]) {
+				t.Errorf("release %s ignores %s: name a feature that it lacks in fieldFeatures", release, path)
+			}
 		}
 	}
 }
