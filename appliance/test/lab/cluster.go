@@ -57,6 +57,8 @@ type ClusterConfig struct {
 	// OwnKernels gives each node a kernel of its own, so that the nodes without the mount write to the
 	// disk's sectors. Otherwise they redirect all I/O.
 	OwnKernels bool
+	// MiB, with OwnKernels, is each node's memory, if it is not to be 768.
+	MiB int
 	// Serial, with OwnKernels, points to the LUN's serial number if it is not to be the lab's.
 	Serial *string
 

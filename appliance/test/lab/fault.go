@@ -160,7 +160,7 @@ func (n *ClusterNode) FreeState() error {
 // killed, so that no other node is notified.
 func (n *ClusterNode) PowerOff(ctx context.Context) error {
 	if n.Host.hasKernel() {
-		n.Host.powerOff()
+		n.Host.PowerOff()
 		return nil
 	}
 	err := errors.Join(n.Isolate(ctx), n.CutPath())

@@ -21,6 +21,8 @@ type Lab struct {
 	// somebody waits for them. Only programs with the checks of invariants heed it.
 	FinishDelay time.Duration
 
+	kernelHosts byte // how many KernelHost has made
+
 	mu       sync.Mutex
 	closers  []func() error // guarded by mu; ended in reverse order
 	launched int            // guarded by mu; numbers the log files

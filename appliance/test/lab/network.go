@@ -56,7 +56,8 @@ func (l *Lab) NetworkOf(ctx context.Context, f Family) (*Network, error) {
 		if f == IPv6 {
 			n.Subnet = netip.MustParsePrefix(fmt.Sprintf("2001:db8:213:%x::/120", i+1))
 		}
-		if ip(ctx, "link", "add", n.Bridge, "type", "bridge", "forward_delay", "0") != nil {
+		mac := fmt.Sprintf("02:01:00:00:00:%02x", i) // or it would take that of a host that joins later
+		if ip(ctx, "link", "add", n.Bridge, "address", mac, "type", "bridge", "forward_delay", "0") != nil {
 			continue
 		}
 		l.onClose(func() error { return ip(context.Background(), "link", "del", n.Bridge) }) //nolint:contextcheck // at the lab's end

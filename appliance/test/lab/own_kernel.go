@@ -43,11 +43,14 @@ type ownKernel struct {
 	life    context.Context //nolint:containedctx // ends at the lab's end
 	workers sync.WaitGroup  // the goroutines that end with life
 
-	power  sync.Mutex      // held by powerOff; guards buried
-	buried *kernel.Machine // the last one that powerOff has dealt with
+	power  sync.Mutex      // held by PowerOff; guards buried
+	buried *kernel.Machine // the last one that PowerOff has dealt with
 
-	mu    sync.Mutex // guards cards
-	cards []*networkCard
+	forwards atomic.Uint32 // numbers the sockets of Forward
+
+	mu     sync.Mutex // guards cards and atBoot
+	cards  []*networkCard
+	atBoot [][]string // commands, run after setUp
 }
 
 // daemon is a program that startDaemon has started.
@@ -65,20 +68,20 @@ func (h *Host) giveKernel(k *ownKernel) {
 	k.life, end = context.WithCancel(context.Background())
 	h.own = k
 	h.lab.onClose(func() error {
-		h.powerOff()
+		h.PowerOff()
 		end()
 		k.workers.Wait()
 		return h.collectRecording()
 	})
 }
 
-// boot starts the kernel unless it runs.
-func (h *Host) boot(ctx context.Context) (*kernel.Machine, error) {
+// PowerOn boots the host's own kernel unless it runs. ClusterNode.PowerOn also starts lunard.
+func (h *Host) PowerOn(ctx context.Context) error {
 	k, l := h.own, h.lab
 	if m := k.machine.Load(); m != nil && !m.Off() {
-		return m, nil
+		return nil
 	}
-	h.powerOff() // the kernel may have ended by itself
+	h.PowerOff() // the kernel may have ended by itself
 	c := kernel.Config{
 		Namespace: h.Namespace, Dir: l.Path(k.name + "-kernel"), Console: l.logPath(k.name + "-kernel"), MiB: k.mib,
 		Taps: k.taps(), Shared: []string{l.Dir},
@@ -88,21 +91,28 @@ func (h *Host) boot(ctx context.Context) (*kernel.Machine, error) {
 	}
 	m, err := kernel.Boot(ctx, c)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	k.machine.Store(m)
 	if k.serve != nil {
 		k.workers.Go(func() { k.serve(k.life, m) })
 	}
-	if _, err := h.runInKernel(ctx, "sh", "-ec", k.setUp+k.cardScript()); err != nil {
-		return nil, err
+	commands := [][]string{{"sh", "-ec", k.setUp + k.cardScript()}}
+	k.mu.Lock()
+	commands = append(commands, k.atBoot...)
+	k.mu.Unlock()
+	for _, argv := range commands {
+		if _, err := h.runInKernel(ctx, argv...); err != nil {
+			return err
+		}
 	}
-	return m, h.applyCarriers(ctx)
+	return h.applyCarriers(ctx)
 }
 
-// powerOff returns when the kernel is gone, its I/O has ended and its daemon counts as exited. It
-// spares a kernel that is still booting, which has nothing of the one before.
-func (h *Host) powerOff() {
+// PowerOff ends the host's own kernel, whose peers get no last packet. It returns when the kernel is
+// gone, its I/O has ended and its daemon counts as exited. It spares a kernel that is still booting,
+// which has nothing of the one before.
+func (h *Host) PowerOff() {
 	h.own.power.Lock()
 	defer h.own.power.Unlock()
 	m := h.own.machine.Load()
@@ -133,26 +143,16 @@ func (h *Host) runInKernel(ctx context.Context, argv ...string) (string, error) 
 // startDaemon starts a program in the kernel, after a boot if that is off, and waits for its READY
 // notification. It returns the program also if that does not come.
 func (h *Host) startDaemon(ctx context.Context, argv []string) (*Process, error) {
-	m, err := h.boot(ctx)
+	if err := h.PowerOn(ctx); err != nil {
+		return nil, err
+	}
+	p, program, err := h.startInKernel(ctx, h.own.name, kernel.Command{
+		Argv: argv, Env: append(h.lab.daemonEnv(), "LUNAR_API_RECORD="+h.recording()), Notifies: true,
+	})
 	if err != nil {
 		return nil, err
 	}
-	p := &Process{LogPath: h.lab.logPath(h.own.name), name: argv[0], pid: m.PID(), exited: make(chan struct{})}
-	program, err := m.Start(ctx, kernel.Command{
-		Argv: argv, Env: append(h.lab.daemonEnv(), "LUNAR_API_RECORD="+h.recording()),
-		Dir: h.lab.Dir, Log: p.LogPath, Notifies: true,
-	})
-	if err != nil {
-		return nil, fmt.Errorf("start %s: %w", p.name, err)
-	}
-	p.send = func(s syscall.Signal) error { //nolint:contextcheck // it outlives ctx
-		return h.signalInKernel(program.PID, s)
-	}
 	h.own.daemon.Store(&daemon{p, program.PID})
-	h.own.workers.Go(func() {
-		defer close(p.exited)
-		p.err = program.Wait(h.own.life)
-	})
 	h.lab.onClose(p.Stop)
 	select {
 	case <-program.Ready:
@@ -167,10 +167,12 @@ func (h *Host) startDaemon(ctx context.Context, argv []string) (*Process, error)
 	return p, fmt.Errorf("%s did not get ready: %w\n%s", p.name, err, p.Log())
 }
 
-func (h *Host) signalInKernel(pid int, s syscall.Signal) error {
+func (h *Host) signalInKernel(pid int, s syscall.Signal) error { return signalIn(h.Kernel(), pid, s) }
+
+func signalIn(m *kernel.Machine, pid int, s syscall.Signal) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
-	return h.own.machine.Load().Signal(ctx, pid, s)
+	return m.Signal(ctx, pid, s)
 }
 
 // daemonChildren returns the IDs that the daemon's children have in the kernel.

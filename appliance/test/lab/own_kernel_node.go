@@ -36,7 +36,9 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	k := &ownKernel{name: n.Name, mib: nodeMiB, disks: []*vdisk.Disk{state}, setUp: n.setUpScript()}
+	k := &ownKernel{
+		name: n.Name, mib: cmp.Or(c.config.MiB, nodeMiB), disks: []*vdisk.Disk{state}, setUp: n.setUpScript(),
+	}
 	if n.Path.Path == lunDisk {
 		serial := lunSerial
 		if c.config.Serial != nil {
@@ -129,7 +131,7 @@ func (c *Cluster) fence(ctx context.Context, args []string) error {
 	defer c.mu.Unlock()
 	for _, n := range c.Nodes {
 		if len(args) > 1 && args[0] == "off" && args[1] == n.Name {
-			n.Host.powerOff()
+			n.Host.PowerOff()
 			return nil
 		}
 	}
