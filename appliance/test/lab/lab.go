@@ -20,6 +20,8 @@ type Lab struct {
 	// FinishDelay keeps the snapshots of nodes that start later unfinished for so long, unless
 	// somebody waits for them. Only programs with the checks of invariants heed it.
 	FinishDelay time.Duration
+	// PinKernels sets kernel.Config.Pinned for later boots. It serves tests that start many programs there.
+	PinKernels bool
 
 	kernelHosts byte // how many KernelHost has made
 

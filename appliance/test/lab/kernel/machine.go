@@ -46,6 +46,9 @@ type Config struct {
 	// Shared are folders of this machine that the kernel's programs can write. What one kernel has
 	// closed, another sees when it opens it.
 	Shared []string
+	// Pinned keeps the kernel on one processor of this machine. Each system call passes from one of its
+	// processes to another and back, which is quicker there, above all on a busy machine.
+	Pinned bool
 }
 
 // Machine is a kernel from its boot to its end. It also ends with this process. Its methods may be
@@ -89,7 +92,13 @@ func (m *Machine) run(started chan<- error, ended func()) {
 	defer ended()
 	runtime.LockOSThread()
 	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL, Cloneflags: syscall.CLONE_NEWPID}
-	err := m.cmd.Start()
+	var err error
+	if m.config.Pinned {
+		err = pinThread()
+	}
+	if err == nil {
+		err = m.cmd.Start()
+	}
 	started <- err
 	if err == nil {
 		_ = m.cmd.Wait()
