@@ -13,7 +13,9 @@ conffile=/etc/multipath/conf.d/lunar.conf
 mkdir -p "$out" "$tree/DEBIAN" "$doc"
 
 cp -r lib "$tree/usr/share/perl5"
+install -D -m 0755 bin/lunar-proxmox "$tree/usr/sbin/lunar-proxmox"
 install -D -m 0644 deb/multipath.conf "$tree$conffile"
+gzip -9n <deb/lunar-proxmox.8 | install -D -m 0644 /dev/stdin "$tree/usr/share/man/man8/lunar-proxmox.8.gz"
 cp ../../appliance/docs/proxmox.md "$doc/"
 cat >"$doc/copyright" <<EOF
 Format: https://www.debian.org/doc/packaging-manuals/copyright-format/1.0/
@@ -33,7 +35,7 @@ EOF
 
 kib=$(($(find "$tree" -type f -exec cat {} + | wc -c) / 1024 + 1))
 sed "s/@VERSION@/$version/; s/@MAINTAINER@/$maintainer/; s/@SIZE@/$kib/" deb/control >"$tree/DEBIAN/control"
-cp deb/{postinst,triggers} "$tree/DEBIAN/"
+cp deb/{postinst,prerm,triggers} "$tree/DEBIAN/"
 echo $conffile >"$tree/DEBIAN/conffiles"
 (cd "$tree" && find usr -type f | sort | xargs md5sum >DEBIAN/md5sums)
 chmod -R u=rwX,go=rX "$tree"

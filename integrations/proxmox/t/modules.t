@@ -1,51 +1,20 @@
 # SPDX-License-Identifier: AGPL-3.0-or-later
 #
-# modules.t FOLDER SERVERS FINGERPRINT OPERATOR VIEWER: the modules that need no Proxmox, against a
-# lunard with Volume1 of less than 512 MiB. The last two arguments are tokens for that volume.
+# Disks, snapshots and streams, against a lunard with Volume1 of less than 512 MiB. After the
+# arguments of Fixture.pm comes a viewer's token.
 use v5.36;
 
-use IPC::Open2;
 use Test::More;
 
-use PVE::Storage::Custom::Lunar::Client;
-use PVE::Storage::Custom::Lunar::Disks;
-use PVE::Storage::Custom::Lunar::Host;
+use Fixture;
 
-use constant MiB => 1 << 20;
-
-%ENV = (PATH => '/usr/bin:/bin');
-my ($folder) = shift =~ /(.*)/;
-my ($servers, $fingerprint, $operator, $viewer) = @ARGV;
-
-sub disks(%options) {
-    %options = (servers => $servers, fingerprint => $fingerprint, token => $operator, %options);
-    my $client = PVE::Storage::Custom::Lunar::Client->new(%options);
-    return PVE::Storage::Custom::Lunar::Disks->new($client, $options{volume} // 'Volume1', 'My_pve.1');
-}
-
-my $disks = disks();
-my %online = (pve1 => 1, pve2 => 1);
-
-sub host($name, %fields) {
-    return PVE::Storage::Custom::Lunar::Host->new(
-        disks => $disks,
-        name => $name,
-        initiator => "iqn.2026-01.example:$name",
-        state_dir => "$folder/$name",
-        online => \%online,
-        %fields,
-    );
-}
-
-sub refused($code, $pattern) { like(eval { $code->(); 'accepted' } // $@, $pattern, "$pattern") }
-sub hosts_of($file) { join(' ', map { $_->{name} } $disks->attachment($file)->{hosts}->@*) }
+my ($disks, $viewer) = (disks(), @ARGV);
 
 sub fill($name, $letter) {
     my ($host, $file) = (host('pve1'), $disks->file($name));
     $host->activate($file);
-    my $write = 'write -q -P ' . ord($letter) . ' 0 4k';
-    system(qw(qemu-io -f raw -c), $write, $host->path($file)) == 0 or die "qemu-io failed\n";
-    $host->release($file, undef);
+    io($host, $file, 'write -q -P ' . ord($letter) . ' 0 4k');
+    $host->release($file);
 }
 
 sub exported($name, $snapshot = undef) {
@@ -92,7 +61,7 @@ subtest 'names' => sub {
         host('pve1')->activate($disks->file($name, 'S' x 40));
     }
     is_deeply([grep { /-102-/ } sort keys $disks->list->%*], [sort @names], 'listed as given');
-    host('pve1')->release_with_snapshots($disks->file($_), undef), $disks->free($_) for @names;
+    host('pve1')->release_with_snapshots($disks->file($_)), $disks->free($_) for @names;
     refused(sub { $disks->allocate(102, 'vm-102-' . 'x' x 170, MiB) }, qr/too long/);
     for my $name ('vm-103-a', 'vm-102-a b', "vm-102-a\n", '../vm-102-a') {
         refused(sub { $disks->allocate(102, $name, MiB) }, qr/illegal name/);
@@ -104,22 +73,21 @@ subtest 'names' => sub {
 
 subtest 'hosts' => sub {
     my $file = $disks->file($disks->allocate(103, undef, MiB));
-    host($_)->activate($file), host($_)->sweep for qw(pve1 pve2);
+    host($_)->activate($file), sweep(host($_)) for qw(pve1 pve2);
     is(hosts_of($file), 'pve1 pve2', 'two during a migration');
     my $twin = host('pve3', initiator => 'iqn.2026-01.example:pve1');
     refused(sub { $twin->activate($file) }, qr/pve1 and pve3 both have the initiator name/);
     $twin->deactivate($file);
-    host('pve2', state_dir => "$folder/rebooted")->sweep;
+    sweep(host('pve2', state_dir => "$folder/rebooted"));
     is(hosts_of($file), 'pve1', 'a reboot ends an activation');
 
-    my $pid = open2(my $out, my $in, qw(qemu-io -f raw), host('pve1')->path($file));
-    sysread($out, my $prompt, 1);
+    my $session = session(host('pve1'), $file);
     local $online{pve1} = 0;
     host('pve2')->activate($file);
     is(hosts_of($file), 'pve1 pve2', 'an offline node with a session stays');
-    host('pve2')->release($file, 'pve1');
+    host('pve2')->release($file);
     is(hosts_of($file), '', 'but does not prevent a release');
-    kill(KILL => $pid), waitpid($pid, 0);
+    undef $session;
     host($_)->activate($file) for qw(pve1 pve2);
     is(hosts_of($file), 'pve2', 'a dead node goes');
 };

@@ -16,11 +16,7 @@ func TestModules(t *testing.T) {
 	t.Parallel()
 	s := singleNode(t, 320<<20, false)
 	operator := s.token(api.TokenOperator)
-	out, err := lab.Run(s.ctx, "perl", "-T", "-I"+pluginDir+"/lib", pluginDir+"/t/modules.t",
-		s.lab.Dir, s.servers, operator.Fingerprint, operator.Secret, s.token(api.TokenViewer).Secret)
-	if err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
+	s.prove(pluginDir, "modules.t", operator, s.token(api.TokenViewer).Secret)
 
 	get := func(servers, fingerprint, path string) error {
 		const client = "PVE::Storage::Custom::Lunar::Client"

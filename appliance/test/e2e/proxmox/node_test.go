@@ -96,7 +96,7 @@ func (n pveNode) alloc(vmid int) string {
 func (n pveNode) io(disk, command string) {
 	n.t.Helper()
 	n.call("activate_volumes", []string{disk})
-	n.sh(fmt.Sprintf("qemu-io -f raw -c %q %q", command, n.call("path", disk)))
+	n.sh(fmt.Sprintf("qemu-io -f raw -c %q %s", command, n.asHost(n.call("path", disk))))
 	n.call("deactivate_volumes", []string{disk})
 }
 

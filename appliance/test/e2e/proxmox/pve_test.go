@@ -13,6 +13,18 @@ import (
 	"lunar/appliance/test/lab"
 )
 
+// asHost returns a shell's word with which Debian's QEMU opens a path as Proxmox's does: by the host's
+// initiator name.
+func (n pveNode) asHost(path string) string {
+	url, isISCSI := strings.CutPrefix(path, "iscsi://")
+	if !isISCSI {
+		return "'" + path + "'"
+	}
+	parts := strings.Split(url, "/")
+	return fmt.Sprintf(`'json:{"file":{"driver":"iscsi","transport":"tcp","portal":%q,"target":%q,"lun":%s,`+
+		`"initiator-name":%q}}'`, parts[0], parts[1], parts[2], iqnOf(n.name))
+}
+
 // TestPVECluster runs three Proxmox nodes with QEMU's initiator on three Lunar nodes.
 func TestPVECluster(t *testing.T) {
 	needCheckouts(t)
@@ -62,16 +74,21 @@ func testQm(t *testing.T, a, _, _ pveNode) {
 	const disk = "san:vm-100-disk-0"
 	a.follow("proxmox.md", "Make a machine with a snapshot")
 	equal(t, "size after the rollback", a.call("volume_size_info", disk), fmt.Sprint(1<<30))
+	a.follow("proxmox.md", "Clone a machine at once")
 	a.io(disk, "write -P 3 0 1M")
 	a.sh("qm snapshot 100 written")
 	a.io(disk, "write -P 4 0 1M")
 	a.sh("qm clone 100 101 --full --snapname written; qm template 101; qm clone 101 102 | grep 'linked clone'")
 	a.sh("qm destroy 100; qm destroy 101")
+	a.io("san:vm-103-disk-0", "read -P 0 0 1M")
+	a.sh("qm destroy 103")
 	// qemu-img opens the paths as vma and pbs-restore do.
-	a.sh(`vzdump-disks 102 | tail -1 | { read path size; test $size = 1073741824; qemu-img convert -f raw $path backup.raw; }`)
+	path, size, _ := strings.Cut(a.sh("vzdump-disks 102 | tail -1"), " ")
+	equal(t, "size for the backup", size, fmt.Sprint(1<<30))
+	a.sh("qemu-img convert -f raw " + a.asHost(path) + " backup.raw")
 	restored := a.call("vdisk_alloc", "san", 102, "raw", nil, 1<<20)
 	a.call("activate_volumes", []string{restored})
-	a.sh("qemu-img convert -n --target-is-zero -f raw backup.raw " + a.call("path", restored))
+	a.sh("qemu-img convert -n --target-is-zero -f raw backup.raw " + a.asHost(a.call("path", restored)))
 	a.io(restored, "read -P 3 0 1M")
 	a.sh("qm destroy 102 --destroy-unreferenced-disks")
 }
@@ -81,7 +98,7 @@ func testMigration(t *testing.T, a, b, c pveNode) {
 	list := []string{disk}
 	shutOut := func(n pveNode) {
 		t.Helper()
-		_, err := n.trySh("qemu-img info " + n.call("path", disk))
+		_, err := n.trySh("qemu-img info " + n.asHost(n.call("path", disk)))
 		wantError(t, err, "Authorization failure")
 	}
 	source := a.bootAndGrow(disk)
@@ -128,7 +145,7 @@ func lifeCycle(nodes []pveNode, seed int) (err error) {
 	access := func(disk, verb string, step int) {
 		call("activate_volumes", []string{disk})
 		if path := call("path", disk); err == nil {
-			_, err = n.trySh(fmt.Sprintf("qemu-io -f raw -c '%s -P %d 0 4k' %s", verb, 3*seed+step, path))
+			_, err = n.trySh(fmt.Sprintf("qemu-io -f raw -c '%s -P %d 0 4k' %s", verb, 3*seed+step, n.asHost(path)))
 		}
 	}
 	vmid := 200 + seed%5 // ten workers compete for each guest's names

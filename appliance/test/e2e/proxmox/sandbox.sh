@@ -5,7 +5,7 @@ set -euo pipefail
 [ "$1" = --inside ] || exec unshare --mount --uts "$0" --inside "$@"
 hostname "$2"
 mount -t tmpfs -o mode=755 none /run
-for folder in /etc /usr/share /var/lib /var/log /var/cache; do
+for folder in /etc /usr /var/lib /var/log /var/cache; do
 	layers=/run/sandbox$folder
 	mkdir -p "$layers"/{upper,work}
 	mount -t overlay -o "lowerdir=$folder,upperdir=$layers/upper,workdir=$layers/work" none $folder

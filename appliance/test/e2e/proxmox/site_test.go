@@ -38,15 +38,26 @@ type testSite struct {
 
 // singleNode starts a node with two portals on the loopback interface.
 func singleNode(t *testing.T, size int64, files bool) *testSite {
+	return openSite(t).startNode(size, files, "")
+}
+
+// openSite returns a site without a node.
+func openSite(t *testing.T) *testSite {
 	s := &testSite{t: t, servers: labtest.FreeAddress(t)}
 	s.ctx, s.lab = labtest.Open(t, 30*time.Minute, "perl", "qemu-io")
+	return s
+}
+
+// startNode is singleNode with the programs in bin, or with the lab's.
+func (s *testSite) startNode(size int64, files bool, bin string) *testSite {
+	t := s.t
 	disk, err := s.lab.Loop("disk", size)
 	check(t, err)
 	extra := fmt.Sprintf("[api]\naddress = %q\n[engine]\nrings = 1\nbuffer_pool_mib = 32\n", s.servers)
 	if files {
 		extra += fmt.Sprintf("[namespace]\nmount = %q\n", s.lab.Path("files"))
 	}
-	s.node, err = s.lab.Lunard(s.ctx, lab.Config{Portals: 2, Extra: extra})
+	s.node, err = s.lab.Lunard(s.ctx, lab.Config{Portals: 2, Bin: bin, Extra: extra})
 	check(t, err)
 	s.api = api.NewClient(s.node.Socket)
 	_, err = s.api.AddVolume(s.ctx, api.AddVolume{Device: disk.Path, Name: volume, Format: "xfs"})

@@ -6,23 +6,28 @@ package PVE::Storage::Custom::LunarPlugin;
 
 use v5.36;
 
-use File::Path qw(make_path);
 use List::Util qw(min);
 
 use PVE::Cluster;
 use PVE::INotify;
-use PVE::Tools;
+use PVE::RESTEnvironment;
 
 use PVE::Storage::Custom::Lunar::Client;
+use PVE::Storage::Custom::Lunar::CopyGuard;
 use PVE::Storage::Custom::Lunar::Disks;
 use PVE::Storage::Custom::Lunar::Host;
+use PVE::Storage::Custom::Lunar::Portals;
+use PVE::Storage::Custom::Lunar::Roster;
+use PVE::Storage::Custom::Lunar::Secrets;
+use PVE::Storage::Custom::Lunar::Sweep;
 
 use base qw(PVE::Storage::Plugin);
 
 use constant {
     NEWEST_API => 15,
     STATUS_SECONDS => 5, # pvestatd asks all storages in turn
-    TOKEN_DIR => '/etc/pve/priv/storage',
+    WARNING_SECONDS => 3600, # between a daemon's warnings of its token's expiry
+    SECRETS_DIR => '/etc/pve/priv/storage',
     STREAM_FORMAT => 'raw+size',
 };
 
@@ -33,9 +38,9 @@ sub type(@) { 'lunar' }
 
 sub plugindata(@) {
     return {
-        content => [{ images => 1, none => 1 }, { images => 1 }],
+        content => [{ images => 1, rootdir => 1, none => 1 }, { images => 1 }],
         format => [{ raw => 1 }, 'raw'],
-        'sensitive-properties' => { password => 1 },
+        'sensitive-properties' => { password => 1, 'lunar-chap-secret' => 1 },
     };
 }
 
@@ -61,6 +66,14 @@ sub properties(@) {
             enum => [qw(host qemu)],
             default => 'host',
         },
+        'lunar-subnets' => {
+            description => 'Use only the portals in these subnets: ADDRESS/LENGTH, separated by commas.',
+            type => 'string',
+        },
+        'lunar-chap-secret' => {
+            description => "The secret that the host's initiator proves, or 'autogen' for a random one.",
+            type => 'string',
+        },
     };
 }
 
@@ -70,16 +83,17 @@ sub options(@) {
         'lunar-volume' => {},
         'lunar-folder' => { optional => 1, fixed => 1 },
         map { $_ => { optional => 1 } }
-            qw(lunar-fingerprint lunar-initiator password nodes disable content format bwlimit),
+            qw(lunar-fingerprint lunar-initiator lunar-subnets lunar-chap-secret),
+        qw(password nodes disable content format bwlimit),
     };
 }
 
 my sub untainted_id($storeid) { $storeid =~ /^(\w[\w.-]*)\z/ ? "$1" : die "bad storage ID\n" }
-my sub token_file($storeid) { TOKEN_DIR . '/' . untainted_id($storeid) . '.pw' }
+my sub secrets($storeid) { PVE::Storage::Custom::Lunar::Secrets->new(SECRETS_DIR, untainted_id($storeid)) }
+my sub uses_multipath($scfg) { ($scfg->{'lunar-initiator'} // 'host') eq 'host' }
 
 my sub disks($storeid, $scfg, %options) {
-    $options{token} //= PVE::Tools::file_read_firstline(token_file($storeid))
-        // die "storage '$storeid' has no token; set it with 'pvesm set $storeid --password'\n";
+    $options{token} //= secrets($storeid)->token;
     @options{qw(servers fingerprint)} = ($scfg->{'lunar-servers'}, $scfg->{'lunar-fingerprint'});
     return PVE::Storage::Custom::Lunar::Disks->new(
         PVE::Storage::Custom::Lunar::Client->new(%options),
@@ -96,49 +110,63 @@ my sub host_and_disks($storeid, $scfg, %options) {
         disks => $disks,
         name => PVE::INotify::nodename(),
         state_dir => '/run/lunar-proxmox/' . untainted_id($storeid),
-        multipath => ($scfg->{'lunar-initiator'} // 'host') eq 'host',
+        multipath => uses_multipath($scfg),
+        in_task => PVE::RESTEnvironment->is_worker,
+        subnets => $scfg->{'lunar-subnets'},
+        secrets => secrets($storeid),
         online => PVE::Cluster::check_cfs_quorum(1) ? \%online : undef,
     );
     return ($host, $disks);
 }
 
-# Returns the node of the guest that owns a disk, if there is such a guest.
-my sub owner($volname) {
-    my (undef, $vmid) = PVE::Storage::Custom::Lunar::Disks::parse_name($volname);
-    my $guest = (PVE::Cluster::get_vmlist()->{ids} // {})->{$vmid};
-    return $guest && $guest->{node};
-}
-
 # Detaches all hosts from a disk and its snapshots, and returns the storage's Disks.
 my sub released($storeid, $scfg, $volname) {
+    my $incomplete = PVE::Storage::Custom::Lunar::CopyGuard::finish("$storeid:$volname");
+    die $incomplete if $incomplete;
     my ($host, $disks) = host_and_disks($storeid, $scfg);
-    $host->release_with_snapshots($disks->file($volname), owner($volname));
+    $host->release_with_snapshots($disks->file($volname));
     return $disks;
 }
 
-my sub store_token($storeid, $scfg, $password) {
-    my $token = PVE::Storage::Custom::Lunar::Client::parse_token($password);
+# Checks a storage's new settings, and then stores its secrets. One that is undef is deleted.
+my sub configure($storeid, $scfg, %sensitive) {
+    die "lunar-chap-secret needs Proxmox VE 8.4 or later, which keeps it out of storage.cfg\n"
+        if exists($scfg->{'lunar-chap-secret'});
+    my $secrets = secrets($storeid);
+    my $token = PVE::Storage::Custom::Lunar::Client::parse_token(
+        exists($sensitive{password}) ? $sensitive{password} : $secrets->token);
+    my $given = $sensitive{'lunar-chap-secret'};
+    my $secret = defined($given) ? PVE::Storage::Custom::Lunar::Secrets::parse_chap_secret($given) : undef;
+    die "CHAP needs lunar-initiator host: Proxmox gives QEMU no secret\n"
+        if !uses_multipath($scfg) && (exists($sensitive{'lunar-chap-secret'}) ? $secret : $secrets->chap);
+    PVE::Storage::Custom::Lunar::Portals->new($scfg->{'lunar-subnets'});
+
     my $disks = disks($storeid, $scfg, token => $token, timeout => STATUS_SECONDS);
-    my $used_here = !$scfg->{nodes} || $scfg->{nodes}{ PVE::INotify::nodename() };
-    $disks->check if $used_here && !$scfg->{disable};
-    make_path(TOKEN_DIR);
-    PVE::Tools::file_set_contents(token_file($storeid), "$token\n", 0600);
+    my $used_here = !$scfg->{disable} && (!$scfg->{nodes} || $scfg->{nodes}{ PVE::INotify::nodename() });
+    $disks->check($secret ? 'attachment-chap' : ()) if $used_here && ($secret || exists($sensitive{password}));
+    $secrets->set_token($token) if exists($sensitive{password});
+    $secrets->set_chap($secret) if exists($sensitive{'lunar-chap-secret'});
 }
 
 sub on_add_hook($class, $storeid, $scfg, %sensitive) {
-    store_token($storeid, $scfg, $sensitive{password});
+    configure($storeid, $scfg, password => undef, 'lunar-chap-secret' => undef, %sensitive);
     return;
 }
 
 sub on_update_hook($class, $storeid, $update, %sensitive) {
-    my $scfg = { PVE::Storage::config()->{ids}{$storeid}->%*, %$update };
-    store_token($storeid, $scfg, $sensitive{password}) if exists($sensitive{password});
-    disks($storeid, $scfg) if grep { /^lunar-/ } keys %$update; # checks their form
+    return $class->on_update_hook_full($storeid, PVE::Storage::config()->{ids}{$storeid}, $update, [], \%sensitive);
+}
+
+sub on_update_hook_full($class, $storeid, $old, $update, $deleted, $sensitive, @) {
+    my $scfg = { %$old, %$update };
+    delete $scfg->@{ @{ $deleted // [] } };
+    configure($storeid, $scfg, %$sensitive) if %$sensitive || grep { /^lunar-/ } keys %$update;
     return;
 }
 
 sub on_delete_hook($class, $storeid, @) {
-    unlink(token_file($storeid));
+    secrets($storeid)->remove;
+    PVE::Storage::Custom::Lunar::Roster->new->forget_storage(untainted_id($storeid));
     return;
 }
 
@@ -149,14 +177,28 @@ sub cluster_lock_storage($class, $storeid, $shared, $timeout, $code, @arguments)
     return scalar $code->(@arguments);
 }
 
-sub activate_storage(@) { 1 }
+# Proxmox calls this before it pauses a guest or begins a task, so an outage must show here, and soon.
+sub activate_storage($class, $storeid, $scfg, @) {
+    state %warned_at;
+    my $warning = disks($storeid, $scfg)->expiry_warning or return 1;
+    return 1 if time - ($warned_at{"$$ $storeid"} // 0) < WARNING_SECONDS;
+    $warned_at{"$$ $storeid"} = time;
+    warn "storage '$storeid': $warning; set a new one with 'pvesm set $storeid --password'\n";
+    return 1;
+}
+
 sub deactivate_storage(@) { 1 }
 
 sub status($class, $storeid, $scfg, @) {
     my ($host, $disks) = host_and_disks($storeid, $scfg, timeout => STATUS_SECONDS);
     my ($size, $free, $reason) = $disks->volume->@{qw(size free reason)};
     die "storage '$storeid' is not available: " . ($reason // 'no coordinator') . "\n" if !$size;
-    eval { $host->sweep; 1 } or warn "storage '$storeid': $@";
+    eval { PVE::Storage::Custom::Lunar::Sweep::run($host); 1 } or warn "storage '$storeid': $@";
+    eval { # /etc/pve is read-only without a quorum
+        my $roster = PVE::Storage::Custom::Lunar::Roster->new;
+        $roster->note_storage(untainted_id($storeid));
+        $roster->note_node(PVE::INotify::nodename() =~ /^([\w.-]+)\z/, $host->initiator);
+    };
     return ($size, $free, $size - $free, 1);
 }
 
@@ -195,7 +237,11 @@ sub volume_size_info($class, $scfg, $storeid, $volname, $timeout = undef, @) {
 
 sub alloc_image($class, $storeid, $scfg, $vmid, $format, $name, $kib, @) {
     die "unsupported format '$format': Lunar's disks are raw\n" if $format ne 'raw';
-    return disks($storeid, $scfg)->allocate($vmid, $name, $kib * 1024);
+    my ($host, $disks) = host_and_disks($storeid, $scfg);
+    # Proxmox names only the disks that are no copies: saved state, fleecing and cloud-init.
+    return $disks->allocate($vmid, $name, $kib * 1024) if length($name);
+    my $allocate = sub { "$storeid:" . $disks->allocate($vmid, undef, $kib * 1024) };
+    return PVE::Storage::Custom::Lunar::CopyGuard::expect($allocate, $host->%{qw(guests in_task)}) =~ s/^[^:]*://r;
 }
 
 sub clone_image($class, $scfg, $storeid, $volname, $vmid, $snapname = undef, @) {
@@ -207,6 +253,7 @@ sub create_base($class, $storeid, $scfg, $volname, @) {
 }
 
 sub free_image($class, $storeid, $scfg, $volname, @) {
+    PVE::Storage::Custom::Lunar::CopyGuard::forget("$storeid:$volname");
     released($storeid, $scfg, $volname)->free($volname);
     return undef;
 }
@@ -231,6 +278,9 @@ sub volume_snapshot($class, $scfg, $storeid, $volname, $snapname, @) {
     return undef;
 }
 
+# A container's file system has writes in the host's cache.
+sub volume_snapshot_needs_fsfreeze(@) { 1 }
+
 sub volume_rollback_is_possible($class, $scfg, $storeid, $volname, $snapname, @) {
     disks($storeid, $scfg)->check_snapshot($volname, $snapname);
     return 1;
@@ -238,14 +288,14 @@ sub volume_rollback_is_possible($class, $scfg, $storeid, $volname, $snapname, @)
 
 sub volume_snapshot_rollback($class, $scfg, $storeid, $volname, $snapname, @) {
     my ($host, $disks) = host_and_disks($storeid, $scfg);
-    $host->release($disks->file($volname), owner($volname));
+    $host->release($disks->file($volname));
     $disks->rollback($volname, $snapname);
     return undef;
 }
 
 sub volume_snapshot_delete($class, $scfg, $storeid, $volname, $snapname, @) {
     my ($host, $disks) = host_and_disks($storeid, $scfg);
-    $host->release($disks->file($volname, $snapname), owner($volname));
+    $host->release($disks->file($volname, $snapname));
     $disks->delete_snapshot($volname, $snapname);
     return undef;
 }
@@ -263,23 +313,36 @@ sub qemu_blockdev_options($class, $scfg, $storeid, $volname, $machine = undef, $
 
 sub activate_volume($class, $storeid, $scfg, $volname, $snapname = undef, @) {
     my ($host, $disks) = host_and_disks($storeid, $scfg);
-    $host->activate($disks->file($volname, $snapname));
+    my $file = $disks->file($volname, $snapname);
+    $host->activate($file);
+    PVE::Storage::Custom::Lunar::CopyGuard::watch("$storeid:$volname", $host->device($file))
+        if uses_multipath($scfg) && !$snapname;
     return 1;
 }
 
-# Proxmox does not count activations: a parallel clone or another guest may still use the disk.
+# Proxmox does not count activations: a parallel clone or another guest may still use the disk. And
+# it skips the rest of a stopped guest's cleanup if this fails, so Lunar's absence is only a warning.
 sub deactivate_volume($class, $storeid, $scfg, $volname, $snapname = undef, @) {
+    my $incomplete = !$snapname && PVE::Storage::Custom::Lunar::CopyGuard::finish("$storeid:$volname");
     my ($host, $disks) = host_and_disks($storeid, $scfg);
-    $host->deactivate($disks->file($volname, $snapname))
-        or warn "disk '$volname' is still in use on this node and stays active\n";
-    return 1;
+    my $unused = eval { $host->deactivate($disks->file($volname, $snapname)) ? 1 : 0 };
+    if (!defined($unused)) {
+        die $@ if $@ !~ /^Lunar: (.*)/;
+        warn "Lunar is told later that this node has deactivated disk '$volname': $1\n";
+    } elsif (!$unused) {
+        warn "disk '$volname' is still in use on this node and stays active\n";
+    }
+    return $incomplete ? die $incomplete : 1;
 }
 
-# swtpm needs a device, whichever initiator QEMU uses. deactivate_volume removes it.
+# Containers and swtpm need a device, whichever initiator QEMU uses. deactivate_volume removes it.
 sub map_volume($class, $storeid, $scfg, $volname, $snapname = undef, @) {
     my ($host, $disks) = host_and_disks($storeid, $scfg);
     my $file = $disks->file($volname, $snapname);
     $host->activate($file, 1);
+    my $multipath = $host->multipath_of($file);
+    my $counters = sub { $multipath->counters };
+    PVE::Storage::Custom::Lunar::CopyGuard::watch("$storeid:$volname", $host->device($file), $counters) if !$snapname;
     return $host->device($file);
 }
 

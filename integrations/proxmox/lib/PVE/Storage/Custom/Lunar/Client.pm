@@ -8,9 +8,10 @@ use v5.36;
 
 use JSON qw(decode_json encode_json);
 use List::Util qw(min);
-use Time::HiRes qw(CLOCK_MONOTONIC clock_gettime sleep);
+use Time::HiRes qw(sleep);
 
 use PVE::Storage::Custom::Lunar::Connection;
+use PVE::Storage::Custom::Lunar::System qw(now);
 
 use constant {
     Connection => 'PVE::Storage::Custom::Lunar::Connection',
@@ -18,6 +19,8 @@ use constant {
     ANSWER_SECONDS => 300,
     SLOW_ANSWER_SECONDS => 3600, # to finish a snapshot of a fragmented image, and then to clone it
     RETRY_SECONDS => 60, # outlasts a change of coordinator
+    BRIEF_SECONDS => 8, # outlasts an election in the database, or a restart of a single node
+    OUTAGE_SECONDS => 30, # for so long after a failed call, the next one continues its wait
     BUSY_SECONDS => 15,
     MAX_PAUSE_SECONDS => 2,
     MAX_ANSWER_BYTES => 64 << 20,
@@ -28,8 +31,7 @@ use constant {
 use constant IMPLIED_FEATURES => [qw(attachments grow-only image-snapshots image-streams volume-grow)];
 
 my %failed_at; # by server, so that a daemon does not begin each call at a dead node
-
-sub now() { clock_gettime(CLOCK_MONOTONIC) }
+my %outages; # by the list of servers: since when calls fail, and when the last one did
 
 sub parse_servers($text) {
     my @servers = map {
@@ -61,6 +63,7 @@ sub new($class, %options) {
     my $servers = parse_servers($options{servers});
     return bless {
         servers => [sort { ($failed_at{$a} // 0) <=> ($failed_at{$b} // 0) } @$servers],
+        cluster => "@$servers",
         pins => parse_pins($options{fingerprint}),
         token => parse_token($options{token}),
         timeout => $options{timeout},
@@ -131,6 +134,7 @@ sub _lacks($self, $connection, $feature) {
 my sub describe($refusal) {
     my $text = join('; ', grep { length } $refusal->@{qw(message hint)});
     $text .= "; the storage's password must be an operator's token for its volume"
+        . " (pvesm set STORAGE --password)"
         if $refusal->{code} =~ /^(unauthorized|forbidden)\z/;
     utf8::encode($text);
     return $text;
@@ -138,19 +142,33 @@ my sub describe($refusal) {
 
 # Tries each node until one gives an answer that another would give too.
 sub _any_node($self, $exchange) {
-    my (@reasons, $temporary);
+    my (@reasons, %codes);
     my $servers = $self->{servers};
     for (1 .. @$servers) {
         my $answer = $self->_connected($exchange);
         my $code = $answer->{code} // '';
         return $answer if $code !~ /^(unreachable|unavailable|unknown|untrusted|incompatible)\z/;
-        $temporary ||= $code !~ /^(untrusted|incompatible)\z/;
+        $codes{$code} = 1;
         push @reasons, "$servers->[0]: " . join('; ', grep { length } $answer->@{qw(message hint)});
         $failed_at{ $servers->[0] } = now();
         delete $self->{connection};
         push @$servers, shift @$servers;
     }
-    return { code => $temporary ? 'unavailable' : 'failed', message => join('; ', @reasons) };
+    my $code = $codes{unavailable} || $codes{unknown} ? 'unavailable' : $codes{unreachable} ? 'unreachable' : 'failed';
+    return { code => $code, message => join('; ', @reasons) };
+}
+
+# Whether this process has just found that no node serves it.
+sub in_outage($self) {
+    my $outage = $outages{ $self->{cluster} };
+    return $outage && now() - $outage->{seen} < OUTAGE_SECONDS;
+}
+
+# Returns since when no node serves. All calls of a task share that time, so it waits only once.
+sub _note_outage($self, $since) {
+    $since = $outages{ $self->{cluster} }{since} if $self->in_outage;
+    $outages{ $self->{cluster} } = { since => $since, seen => now() };
+    return $since;
 }
 
 my sub new_key() {
@@ -165,10 +183,12 @@ my sub new_key() {
 #   tolerate  an error code for which the result is undef
 #   busy      for how many seconds the call is repeated while its object is in use
 #   slow      the answer takes longer the more extents an image has
+#   brief     the answer takes no time, and the caller must not wait long
 sub call($self, $method, $path, %options) {
     my $body = $options{body} ? encode_json($options{body}) : '';
     my ($start, $key) = (now(), undef);
-    my $seconds = $self->{timeout} // ($options{slow} ? SLOW_ANSWER_SECONDS : ANSWER_SECONDS);
+    my $seconds = $self->{timeout}
+        // ($options{brief} ? BRIEF_SECONDS : $options{slow} ? SLOW_ANSWER_SECONDS : ANSWER_SECONDS);
     my $exchange = sub ($connection) {
         $connection->set_timeout($seconds);
         my $refusal = $self->_lacks($connection, $options{needs});
@@ -183,14 +203,22 @@ sub call($self, $method, $path, %options) {
         undef $key if ($answer->{code} // '') =~ /^(unavailable|unknown)\z/;
         return $answer;
     };
+    my $patience = $self->{timeout} ? 0 : $options{brief} ? BRIEF_SECONDS : RETRY_SECONDS;
     my %limits = (
         busy => $options{busy} // BUSY_SECONDS,
-        map { $_ => $self->{timeout} ? 0 : RETRY_SECONDS } qw(unavailable too-many),
+        unreachable => min($patience, BRIEF_SECONDS),
+        map { $_ => $patience } qw(unavailable too-many),
     );
     for (my $pause = 0.1;; $pause = min(2 * $pause, MAX_PAUSE_SECONDS)) {
         my $answer = $self->_any_node($exchange);
-        my $code = $answer->{code} or return $answer->{value};
-        if (now() - $start >= ($limits{$code} // 0)) {
+        my ($code, $since) = ($answer->{code} // '', $start);
+        if ($code =~ /^(unavailable|unreachable)\z/) {
+            $since = $self->_note_outage($options{brief} ? $start : now());
+        } else {
+            delete $outages{ $self->{cluster} };
+        }
+        return $answer->{value} if !$code;
+        if (now() - $since >= ($limits{$code} // 0)) {
             return undef if $code eq ($options{tolerate} // '');
             die 'Lunar: ' . describe($answer) . "\n";
         }

@@ -12,11 +12,13 @@ use v5.36;
 use Digest::SHA qw(sha256_hex);
 use JSON ();
 use POSIX qw(ceil);
+use Time::Local qw(timegm);
 use URI::Escape qw(uri_escape uri_unescape);
 
 use constant {
     MAX_FILE_BYTES => 180, # with a snapshot's name it must fit a file name on the host
     MAX_DISKS_PER_GUEST => 1024,
+    EXPIRY_WARNING_DAYS => 14,
     PROBE => '~', # the temporary snapshot of _unchanged_since
 };
 
@@ -46,6 +48,13 @@ sub file($self, $name, $snapshot = undef) {
     return length($snapshot) ? $file . '@' . $self->_snapshot_name($name, $snapshot) : $file;
 }
 
+# Returns the name of a file's disk, and whether guests write to the file.
+sub name_of($file) {
+    my ($stem, $snapshot) = $file =~ /^([^@]+)\.raw(\@.*)?\z/s or die "'$file' is no disk's file\n";
+    my ($name, undef, $is_base) = parse_name(uri_unescape($stem));
+    return ($name, !$is_base && !$snapshot);
+}
+
 # A snapshot's name is unique on a Lunar volume, but in Proxmox only for one disk.
 sub _snapshot_name($self, $name, $snapshot) {
     my $sum = sha256_hex($self->_path($self->file($name)), '@', bytes_of($snapshot));
@@ -61,9 +70,22 @@ sub _url($self, $file, $route = 'images') {
     return "/v1/$route/$self->{volume}/" . uri_escape($self->_path($file));
 }
 
+sub token($self) { $self->_call(GET => '/v1/token', brief => 1) }
+
+# Returns a warning if the token expires soon. Fails if it has, or the API is away.
+sub expiry_warning($self) {
+    my $token = $self->token;
+    my ($year, $month, @rest) = ($token->{expires} // '') =~ /^(\d+)-(\d+)-(\d+)T(\d+):(\d+):(\d+)/ or return undef;
+    return undef if timegm(reverse(@rest), $month - 1, $year) - time > EXPIRY_WARNING_DAYS * 86400;
+    return "token $token->{name} expires at " . ($token->{expires} =~ s/\.\d+//r) . ', and then no guest can start';
+}
+
+sub in_outage($self) { $self->{client}->in_outage }
+
 # Fails unless the token, the node and the volume can do what the plugin needs.
-sub check($self) {
-    my $token = $self->_call(GET => '/v1/token');
+sub check($self, @features) {
+    my $token = $self->token;
+    $self->_call(GET => '/v1/version', needs => $_) for @features;
     die "Lunar: token $token->{name} may only read; make one with --role operator\n"
         if $token->{role} eq 'viewer';
     $self->attachments;
@@ -195,7 +217,8 @@ sub _unchanged_since($self, $name, $snapshot) {
     return !$diff->{bytes} && $size{$from} == $size{$to};
 }
 
-# A snapshot of that name is never replaced: another guest that shares the disk may own it.
+# Returns at the instant of the snapshot, for Proxmox pauses the guest meanwhile. One of that name is
+# never replaced: another guest that shares the disk may own it.
 sub snapshot($self, $name, $snapshot) {
     $self->_take($name, $snapshot) || $self->_unchanged_since($name, $snapshot)
         or die "disk '$name' already has a snapshot '$snapshot' with other content\n";
@@ -265,22 +288,25 @@ my sub checked($attachment) {
     return $attachment;
 }
 
-sub _call_attachments($self, @request) { $self->_call(@request, needs => 'attachments') }
+sub _call_attachments($self, $method, $url, @options) {
+    return $self->_call($method, $url, needs => 'attachments', @options);
+}
 
 # Returns the attachments by file.
 sub attachments($self) {
     my $prefix = $self->_image('');
     my $all = $self->_call_attachments(GET => "/v1/volumes/$self->{volume}/attachments");
-    return { map { $_->{image} =~ m{^\Q$prefix\E((?:vm|base)-[^/]+)\z} ? ("$1" => $_) : () } @$all };
+    my %found = map { $_->{image} =~ m{^\Q$prefix\E([^/]+)\z} ? ("$1" => $_) : () } @$all;
+    return { %found{ grep { eval { checked($found{$_}); name_of($_); 1 } } keys %found } };
 }
 
-sub attachment($self, $file) {
-    return checked($self->_call_attachments(GET => $self->_url($file) . '/attachment'));
+sub attachment($self, $file, @options) {
+    return checked($self->_call_attachments(GET => $self->_url($file) . '/attachment', @options));
 }
 
 sub attach($self, $file, $host) {
-    my $url = $self->_url($file) . '/attachment';
-    return checked($self->_call_attachments(POST => $url, body => $host, busy => 0));
+    my @options = (body => $host, busy => 0, $host->{chap} ? (needs => 'attachment-chap') : ());
+    return checked($self->_call_attachments(POST => $self->_url($file) . '/attachment', @options));
 }
 
 sub _detach_url($self, $file, $initiator) {

@@ -1,110 +1,75 @@
 # SPDX-License-Identifier: AGPL-3.0-or-later
 #
-# Activates a storage's disks on this host. The state lies in a folder that a boot empties:
-#   active/FILE   made before the attach and removed after the detach. It holds "TARGET NAA" if the
-#                 kernel's initiator may have logged in
-#   devices/FILE  a link to the multipath device
-#   locks/XX      serializes the work on the files with that hash
+# Activates and deactivates a storage's disks on this host.
 package PVE::Storage::Custom::Lunar::Host;
 
 use v5.36;
 
-use Digest::SHA qw(sha256_hex);
-use Fcntl qw(LOCK_EX LOCK_NB);
-use File::Path qw(make_path);
-use IO::Socket::IP;
-use List::Util qw(first uniq);
-use Time::HiRes qw(sleep);
+use List::Util qw(any);
 
+use PVE::Storage::Custom::Lunar::Guests;
 use PVE::Storage::Custom::Lunar::Multipath;
+use PVE::Storage::Custom::Lunar::OtherHosts;
+use PVE::Storage::Custom::Lunar::Portals;
+use PVE::Storage::Custom::Lunar::Sessions;
+use PVE::Storage::Custom::Lunar::State;
 
 use constant {
-    Multipath => 'PVE::Storage::Custom::Lunar::Multipath',
-    # Proxmox names no initiator to vma, pbs-restore and qemu-img dd, so they use QEMU's default.
-    TOOLS_INITIATOR => 'iqn.2008-11.org.linux-kvm',
+    CLOSE_SECONDS => 2, # udev opens a device after its last writer
     LOGOUT_SECONDS => 5, # QEMU closes a saved state's disk after Proxmox has deactivated it
-    PROBE_SECONDS => 2,
-    LOCK_SECONDS => 300,
-    SWEEP_SECONDS => 2,
 };
 
 # Takes
 #   disks      a Disks object
 #   name       this node's name in Proxmox
-#   state_dir  see above
+#   state_dir  the folder of its State
 #   multipath  whether disks come by the host's initiator instead of QEMU's
 #   online     for each node of the cluster, whether it is online; undef without a quorum
-#   initiator  optional; the default is open-iscsi's name, which Proxmox also gives to QEMU
-sub new($class, %fields) { bless {%fields}, $class }
-
-my sub read_file($path) {
-    open(my $fh, '<', $path) or return '';
-    local $/;
-    return <$fh> // '';
+# and optionally
+#   in_task    whether this process is a task, which needs what it activates until it ends
+#   subnets    the option lunar-subnets
+#   secrets    a Secrets object, for CHAP
+#   guests     a Guests object
+#   initiator  the default is open-iscsi's name
+sub new($class, %fields) {
+    $fields{state} = PVE::Storage::Custom::Lunar::State->new($fields{state_dir});
+    $fields{portals} = PVE::Storage::Custom::Lunar::Portals->new($fields{subnets});
+    $fields{guests} //= PVE::Storage::Custom::Lunar::Guests->new;
+    $fields{others} = PVE::Storage::Custom::Lunar::OtherHosts->new(%fields);
+    return bless {%fields}, $class;
 }
 
-sub initiator($self) {
-    my $path = '/etc/iscsi/initiatorname.iscsi';
-    return $self->{initiator} //=
-        read_file($path) =~ /^\s*InitiatorName\s*=\s*([\w.:-]+)/am
-        ? lc($1)
-        : die "$path has no InitiatorName; 'systemctl start iscsid' makes one\n";
-}
+sub initiator($self) { $self->{initiator} //= PVE::Storage::Custom::Lunar::Sessions::initiator_name() }
+sub device($self, $file) { $self->{state}->device($file) }
 
-sub device($self, $file) { "$self->{state_dir}/devices/$file" }
-sub _marker($self, $file) { "$self->{state_dir}/active/$file" }
-
-sub _mark($self, $file, $text) {
-    open(my $fh, '>>', $self->_marker($file)) or die "cannot mark '$file' as active: $!\n";
-    print {$fh} $text;
-    close($fh) or die "cannot mark '$file' as active: $!\n";
-}
-
-sub _multipath($self, $file) {
-    my @identity = read_file($self->_marker($file)) =~ /^(\S+) (\w+)$/ or return undef;
-    return Multipath->new(@identity);
-}
-
-# Returns a handle that holds the lock, or undef.
-sub _try_lock($self, $file) {
-    make_path(map { "$self->{state_dir}/$_" } qw(active devices locks));
-    my $path = "$self->{state_dir}/locks/" . substr(sha256_hex($file), 0, 2);
-    open(my $fh, '>>', $path) or die "cannot open $path: $!\n";
-    return flock($fh, LOCK_EX | LOCK_NB) ? $fh : undef;
-}
-
-sub _lock($self, $file) {
-    for (1 .. 10 * LOCK_SECONDS) {
-        my $lock = $self->_try_lock($file);
-        return $lock if $lock;
-        sleep(0.1);
-    }
-    die "another task on this node still works on '$file'\n";
+# Returns a file's Multipath, if the kernel's initiator may have logged in.
+sub multipath_of($self, $file) {
+    my @identity = $self->{state}->identity($file) or return undef;
+    return PVE::Storage::Custom::Lunar::Multipath->new(@identity);
 }
 
 sub _is_me($self, $host) {
     return $host->{initiator} eq $self->initiator && ($host->{name} // $self->{name}) eq $self->{name};
 }
 
-sub _listed($self, $attachment) { scalar grep { $self->_is_me($_) } $attachment->{hosts}->@* }
+sub is_listed($self, $attachment) { any { $self->_is_me($_) } $attachment->{hosts}->@* }
 
-my sub answers($portal) { !!IO::Socket::IP->new(PeerAddr => $portal, Timeout => PROBE_SECONDS) }
-
-# Connecting a datagram socket chooses the route and sends nothing.
-my sub source_address($portal) {
-    my $socket = IO::Socket::IP->new(PeerAddr => $portal, Proto => 'udp');
-    return $socket ? $socket->sockhost : ();
+# Whether an attachment proves that a device's paths will not return. That of another target does
+# not, which is what a changed lunar-volume yields; nor does this host's having been renamed.
+sub proves_detach($self, $attachment, $target) {
+    return $attachment->{target} eq $target
+        && !any { $_->{initiator} eq $self->initiator || ($_->{name} // '') eq $self->{name} }
+        $attachment->{hosts}->@*;
 }
 
 # Returns QEMU's options for a file, which need not be active or exist yet.
 sub blockdev($self, $file) {
     return { driver => 'host_device', filename => $self->device($file) } if $self->{multipath};
     my $attachment = $self->{disks}->attachment($file);
-    my @portals = $attachment->{portals}->@*;
     return {
         driver => 'iscsi',
         transport => 'tcp',
-        portal => (first { answers($_) } @portals) // $portals[0],
+        portal => $self->{portals}->best($attachment),
         target => $attachment->{target},
         lun => int($attachment->{lun}),
         'initiator-name' => $self->initiator,
@@ -116,113 +81,89 @@ sub path($self, $file) {
     return $options->{filename} // 'iscsi://' . join('/', $options->@{qw(portal target lun)});
 }
 
+# Returns the CHAP credentials of a target, or those that it gets with its first host, or undef.
+sub credentials($self, $attachment) {
+    my $secrets = $self->{secrets} or return undef;
+    return $attachment->{hosts}->@* ? $secrets->chap_of($attachment->{chapUser}) : $secrets->chap;
+}
+
 sub activate($self, $file, $multipath = $self->{multipath}) {
-    my ($lock, $disks) = ($self->_lock($file), $self->{disks});
+    my ($disks, $state) = $self->@{qw(disks state)};
+    my $lock = $state->wait_for_lock($file);
     my $before = $disks->attachment($file);
+    $self->{portals}->selected($before);
     # The sessions of an earlier activation would reconnect to what may be another disk now.
-    $self->_listed($before) || $self->_disconnect($file, 1)
+    $self->is_listed($before) || $self->_disconnect($file, $before, LOGOUT_SECONDS)
         or die "'$file' was detached by another node, but a program on this one has it open\n";
-    $self->_forget_dead_hosts($file, $before);
+    $before = $disks->attachment($file)
+        if $self->{others}->dismiss($file, grep { $_->{initiator} ne $self->initiator } $before->{hosts}->@*);
 
     my %host = (initiator => $self->initiator, name => $self->{name});
-    my @addresses = $self->{multipath} ? () : uniq map { source_address($_) } $before->{portals}->@*;
-    @host{qw(alias addresses)} = (TOOLS_INITIATOR, \@addresses) if @addresses;
-    $self->_mark($file, '');
+    my $chap = $self->credentials($before);
+    $host{chap} = $chap if $chap;
+    $state->note_use($file, $self->{in_task});
+    $state->mark_active($file);
     my $attachment = $disks->attach($file, \%host);
     $self->_connect($file, $attachment) if $multipath;
 }
 
-# A node that is offline but has a session may only have lost its cluster network.
-sub _forget_dead_hosts($self, $file, $attachment) {
-    my $online = $self->{online} or return;
-    for my $host (grep { $_->{name} && !$self->_is_me($_) } $attachment->{hosts}->@*) {
-        $self->{disks}->detach_idle($file, $host->{initiator}, 0) if !$online->{ $host->{name} };
-    }
-}
-
 sub _connect($self, $file, $attachment) {
-    $self->_mark($file, "$attachment->{target} $attachment->{naa}\n") if !$self->_multipath($file);
-    my @portals = $attachment->{portals}->@*;
-    my @answering = grep { answers($_) } @portals or die "no portal answers: @portals\n";
-    my ($device, $link) = ($self->_multipath($file)->log_in(@answering), $self->device($file));
-    return if (readlink($link) // '') eq $device;
-    unlink($link);
-    symlink($device, $link) or die "cannot make $link: $!\n";
+    my ($state, @portals) = ($self->{state}, $self->{portals}->selected($attachment));
+    $state->mark_active($file, $attachment->@{qw(target naa)}) if !$self->multipath_of($file);
+    my @answering = grep { $self->{portals}->answers($_) } @portals or die "no portal answers: @portals\n";
+    $state->link_device($file, $self->multipath_of($file)->log_in($self->credentials($attachment), @answering));
 }
 
-# Returns false if the device is open.
-sub _disconnect($self, $file, $detached) {
-    my $multipath = $self->_multipath($file) or return 1;
-    $multipath->log_out($detached, LOGOUT_SECONDS) or return 0;
-    unlink($self->device($file));
-    truncate($self->_marker($file), 0) or die "cannot mark '$file' as logged out: $!\n";
+# Returns false if the device stays open. Queued I/O fails only if $attachment proves a detach.
+sub _disconnect($self, $file, $attachment, $seconds) {
+    my $multipath = $self->multipath_of($file) or return 1;
+    $multipath->log_out($attachment && $self->proves_detach($attachment, $multipath->target), $seconds) or return 0;
+    $self->{state}->mark_logged_out($file);
     return 1;
 }
 
 # Makes a file's device, if it has one here, show the image's size.
 sub resized($self, $file, $bytes) {
-    my $lock = $self->_lock($file);
-    my $multipath = $self->_multipath($file) or return;
-    $multipath->resize($bytes) if $self->_listed($self->{disks}->attachment($file));
+    my $lock = $self->{state}->wait_for_lock($file);
+    my $multipath = $self->multipath_of($file) or return;
+    $multipath->resize($bytes) if $self->is_listed($self->{disks}->attachment($file));
 }
 
-# Returns false, and leaves the file active, if a program on this host uses it.
+# Returns false if a program on this host uses the file. The sweep finishes what is left: then, while
+# another task needs the file, and if this dies for want of Lunar's API.
 sub deactivate($self, $file) {
-    my $lock = $self->_lock($file);
-    return $self->_deactivate($file, $self->_listed($self->{disks}->attachment($file)), LOGOUT_SECONDS);
+    my ($disks, $state) = $self->@{qw(disks state)};
+    my $lock = $state->wait_for_lock($file);
+    if ($state->is_active($file)) {
+        $state->give_up($file);
+        return 1 if $state->other_tasks($file);
+        $self->_disconnect($file, undef, CLOSE_SECONDS);
+    }
+    die "Lunar: its API does not answer\n" if $disks->in_outage;
+    return $self->end_activation($file, $disks->attachment($file, brief => 1), LOGOUT_SECONDS);
 }
 
-sub _deactivate($self, $file, $listed, $seconds) {
-    $self->_disconnect($file, !$listed) or return 0;
+# Returns false if the file is still in use after $seconds. The caller holds its lock.
+sub end_activation($self, $file, $attachment, $seconds) {
+    my $listed = $self->is_listed($attachment);
+    $self->_disconnect($file, $attachment, $seconds) or return 0;
     return 0 if $listed && !$self->{disks}->detach_idle($file, $self->initiator, $seconds);
-    unlink($self->_marker($file));
+    $self->{state}->forget($file);
     return 1;
 }
 
-# Detaches all hosts from a file, or dies if one may be using it. $owner is its guest's node.
-sub release($self, $file, $owner) {
-    $self->deactivate($file) or die "'$file' is in use on this node\n";
-    my ($disks, @stale) = ($self->{disks});
-    for my $host ($disks->attachment($file)->{hosts}->@*) {
-        my $name = $host->{name} // $host->{initiator};
-        my $online = ($self->{online} // {})->{$name};
-        # The kernel stays logged in to an unused disk, and Proxmox does not deactivate the disks of
-        # a stopped guest that migrates. So a session shows use only on the guest's own node.
-        if (defined($online) && (!$online || !$host->{alias} && $name ne ($owner // ''))) {
-            push @stale, $host->{initiator};
-        } elsif (!$disks->detach_idle($file, $host->{initiator}, LOGOUT_SECONDS)) {
-            die "'$file' is in use on node $name; stop its guest, and try again on that node\n";
-        }
-    }
-    $disks->detach($file, $_) for @stale;
+# Detaches all hosts from a file, or dies if one may be using it.
+sub release($self, $file) {
+    my $lock = $self->{state}->wait_for_lock($file);
+    $self->end_activation($file, $self->{disks}->attachment($file), LOGOUT_SECONDS)
+        or die "'$file' is in use on this node\n";
+    undef $lock;
+    $self->{others}->release($file);
 }
 
-sub release_with_snapshots($self, $file, $owner) {
-    $self->release($file, $owner);
-    $self->release($_, $owner) for grep { /^\Q$file\E\@/ } sort keys $self->{disks}->attachments->%*;
-}
-
-# Ends what is left of an activation after this host has rebooted, or another has detached it. It
-# also completes the multipath devices.
-sub sweep($self) {
-    my $all = $self->{disks}->attachments;
-    my %unmatched = map { $_ => 1 } grep { $self->_listed($all->{$_}) } keys %$all;
-    if (opendir(my $dir, $self->_marker(''))) {
-        delete($unmatched{$_}) or $unmatched{$_} = 1 for grep { !/^\./ } readdir($dir);
-    }
-    my $end = time + SWEEP_SECONDS;
-    for my $file (keys %unmatched) {
-        my $lock = $self->_try_lock($file) or next;
-        my $listed = $self->_listed($self->{disks}->attachment($file));
-        $self->_deactivate($file, $listed, 0) if !$listed || !-e $self->_marker($file);
-        last if time > $end; # the next call continues
-    }
-    my %incomplete = map { $_ => 1 } Multipath->incomplete_targets;
-    for my $file (grep { $incomplete{ $all->{$_}{target} } } keys %$all) {
-        my $lock = $self->_try_lock($file) or next;
-        my $multipath = $self->_multipath($file) or next;
-        $multipath->restore_paths;
-    }
+sub release_with_snapshots($self, $file) {
+    $self->release($file);
+    $self->release($_) for grep { /^\Q$file\E\@/ } sort keys $self->{disks}->attachments->%*;
 }
 
 1;

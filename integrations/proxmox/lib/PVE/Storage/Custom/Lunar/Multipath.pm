@@ -1,99 +1,61 @@
 # SPDX-License-Identifier: AGPL-3.0-or-later
 #
-# One target's LUN 0 as a multipath device, by open-iscsi and multipathd. Each method starts from
-# what sysfs shows, so it completes the work of a process that was killed.
+# One target's LUN 0 as a multipath device, by multipathd. Each method starts from what sysfs shows,
+# so it completes the work of a process that was killed.
 package PVE::Storage::Custom::Lunar::Multipath;
 
 use v5.36;
 
 use List::Util qw(all first max);
-use Time::HiRes qw(sleep);
+
+use PVE::Storage::Custom::Lunar::Sessions;
+use PVE::Storage::Custom::Lunar::System qw(attribute matching run within);
 
 use constant {
-    COMMAND_SECONDS => 120,
+    Sessions => 'PVE::Storage::Custom::Lunar::Sessions',
     DEVICE_SECONDS => 60,
-    ISCSI_SESSION_EXISTS => 15, # exit codes of iscsiadm
-    ISCSI_NOT_FOUND => 21,
+    ALL_PATHS_SECONDS => 10,
 };
 
-sub new($class, $target, $naa) { bless { target => $target, wwid => "3$naa" }, $class }
-
-# Returns the output. Dies unless the exit code is 0 or tolerated.
-my sub run($command, @tolerated) {
-    require PVE::Tools;
-    my @lines;
-    my $collect = sub ($line) { push @lines, $line };
-    my $code = PVE::Tools::run_command(
-        $command,
-        timeout => COMMAND_SECONDS,
-        noerr => 1,
-        outfunc => $collect,
-        errfunc => $collect,
-    );
-    die "'@$command' failed: @lines\n" if !grep { $_ == $code } 0, @tolerated;
-    return "@lines";
+sub new($class, $target, $naa) {
+    return bless { target => $target, wwid => "3$naa", sessions => Sessions->new($target) }, $class;
 }
 
-my sub attribute($path) {
-    open(my $fh, '<', $path) or return '';
-    return ((<$fh> // '') =~ /(.*)/)[0];
-}
+sub target($self) { $self->{target} }
+sub sessions($self) { $self->{sessions} }
 
 my sub trigger($path, $text) {
     open(my $fh, '>', $path) or return;
     syswrite($fh, $text);
 }
 
-my sub matching($pattern) { map { /(.*)/ } glob($pattern) }
-
-my sub within($seconds, $condition) {
-    for (my $end = time + $seconds;; sleep(0.2)) {
-        my $result = $condition->();
-        return $result if $result || time > $end;
-    }
-}
-
-# These three return folders in sysfs.
-sub _sessions($self) {
-    return grep { attribute("$_/targetname") eq $self->{target} && attribute("$_/state") eq 'LOGGED_IN' }
-        matching('/sys/class/iscsi_session/session*');
-}
-
-sub _paths($self) { map { matching("$_/device/target*/*:0/block/*") } $self->_sessions }
+# These two return folders in sysfs.
+sub _paths($self) { PVE::Storage::Custom::Lunar::Sessions::paths_of($self->{sessions}->working) }
 
 sub _map($self) {
     return first { attribute("$_/dm/uuid") eq "mpath-$self->{wwid}" } matching('/sys/block/dm-*');
 }
 
-sub _iscsiadm($self, @arguments) { ['iscsiadm', '-m', 'node', '-T', $self->{target}, @arguments] }
-
-sub _log_in_at($self, $portal) {
-    run($self->_iscsiadm('-p', $portal, '-o', 'new'), ISCSI_SESSION_EXISTS);
-    my %settings = (
-        'node.startup' => 'manual', # after a boot, the guest may run elsewhere
-        'node.conn[0].startup' => 'manual',
-        'node.session.scan' => 'auto',
-        'node.session.initial_login_retry_max' => 1,
-    );
-    my @settings = map { ('-n', $_, '-v', $settings{$_}) } sort keys %settings;
-    run($self->_iscsiadm('-p', $portal, '-o', 'update', @settings));
-    run($self->_iscsiadm('-p', $portal, '--login'), ISCSI_SESSION_EXISTS);
+# Whether the path of each of these sessions belongs to a multipath device.
+sub holds_all(@sessions) {
+    return all { scalar(() = matching("$_/device/target*/*:0/block/*/holders/*")) } @sessions;
 }
 
 # Returns the device. One portal that works is enough.
-sub log_in($self, @portals) {
+sub log_in($self, $chap, @portals) {
     eval { run([qw(multipathd show daemon)]) }
-        or die "multipathd does not answer; install multipath-tools, or set lunar-initiator to qemu\n";
+        or die "multipathd does not answer; run 'lunar-proxmox setup', or set lunar-initiator to qemu\n";
     my $known = $self->_map;
     run(['multipath', '-a', $self->{wwid}]); # find_multipaths may admit only listed disks
-    if ($self->_sessions < @portals) {
-        eval { $self->_log_in_at($_); 1 } or warn $@ for @portals;
-    }
-    die "cannot log in to $self->{target}\n" if !$self->_sessions;
+    $self->{sessions}->log_in($chap, @portals);
+    die "cannot log in to $self->{target}\n" if !$self->{sessions}->working;
     my $device = within(DEVICE_SECONDS, sub { $self->_ready_device })
-        or die "multipathd makes no device for $self->{wwid}; does a blacklist in "
-        . "/etc/multipath.conf exclude it?\n";
-    $self->resize if $known; # another host may have grown it
+        or die "multipathd makes no device for $self->{wwid}; 'lunar-proxmox check' may say why\n";
+    if ($known) {
+        $self->resize; # another host may have grown it
+    } else {
+        within(ALL_PATHS_SECONDS, sub { holds_all($self->{sessions}->working) });
+    }
     return $device;
 }
 
@@ -135,14 +97,17 @@ sub restore_paths($self) {
     }
 }
 
-# Returns the targets that have a path outside of any multipath device.
-sub incomplete_targets($class) {
-    return map { attribute("$_/targetname") }
-        grep { !matching("$_/device/target*/*:0/block/*/holders/*") }
-        matching('/sys/class/iscsi_session/session*');
+# Returns for each path the numbers of its writes, and of its commands of any kind that have failed.
+sub counters($self) {
+    my %counters;
+    for my $path (PVE::Storage::Custom::Lunar::Sessions::paths_of($self->{sessions}->all)) {
+        my $writes = (split(' ', attribute("$path/stat")))[4] // 0;
+        $counters{$path} = { writes => $writes, errors => hex(attribute("$path/device/ioerr_cnt")) };
+    }
+    return \%counters;
 }
 
-# Returns false if the device stays open for $seconds. $detached means that its paths will not
+# Returns false if the device stays open for $seconds. $detached means proof that its paths will not
 # return, so that queued I/O has to fail.
 sub log_out($self, $detached, $seconds) {
     if (my $map = $self->_map) {
@@ -156,8 +121,7 @@ sub log_out($self, $detached, $seconds) {
         within($seconds, $removed) or return 0;
     }
     run(['multipath', '-w', $self->{wwid}], 1);
-    run($self->_iscsiadm('--logout'), ISCSI_NOT_FOUND);
-    run($self->_iscsiadm('-o', 'delete'), ISCSI_NOT_FOUND);
+    $self->{sessions}->log_out;
     return 1;
 }
 

@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: AGPL-3.0-or-later
+#
+# Keeps a copy that has lost writes from counting as done.
+#
+# Proxmox fills a new disk through the page cache, by qemu-img or a mounted file system, and never
+# learns that a write has failed, as on a full volume. It asks the storage nothing more whose failure
+# would stop it from deleting the source. But the task that makes a disk always enters it in a guest's
+# configuration first, and undoes its work if that fails. So in such a task, and only there, the check
+# is put in front of Proxmox's write_config.
+package PVE::Storage::Custom::Lunar::CopyGuard;
+
+use v5.36;
+
+use Fcntl qw(O_EXCL O_RDONLY);
+use IO::Handle;
+use List::Util qw(any);
+
+my %copies; # the new disks of this process, by Proxmox's volume ID
+
+my sub copy_to($volid) {
+    my $copy = $copies{$volid};
+    return $copy && $copy->{pid} == $$ ? $copy : undef;
+}
+
+# The device does not hear of the errors in a file system's files, but its paths count them. They
+# count harmless errors too, so this may refuse a copy during which a path has failed.
+my sub paths_have_failed($before, $after) {
+    return 1 if any { !$after->{$_} } keys %$before;
+    my $has_changed = sub ($path, $counter) { $after->{$path}{$counter} != ($before->{$path}{$counter} // 0) };
+    my @written = grep { $has_changed->($_, 'writes') } keys %$after;
+    return any { $has_changed->($_, 'errors') } @written ? @written : keys %$after;
+}
+
+# Writes out the cache, and remembers a failure.
+my sub inspect($copy) {
+    my $handle = $copy->{handle} or return;
+    $copy->{failure} //= "writing has failed: $!" if !$handle->sync;
+    $copy->{failure} //= 'its paths have reported errors'
+        if $copy->{counters} && paths_have_failed($copy->{before}, $copy->{counters}->());
+}
+
+my sub refusal($volid, $copy) {
+    return "the copy to '$volid' is incomplete ($copy->{failure}); is the Lunar volume full?\n";
+}
+
+my sub is_mounted($device) { !sysopen(my $fh, $device, O_RDONLY | O_EXCL) && $!{EBUSY} }
+
+my sub names($config, $volid) {
+    return any { defined && /(?:^|[,=])\Q$volid\E(?:,|\z)/ } map { values %{ $_ // {} } } $config, $config->{pending};
+}
+
+my sub before_entry($vmid, $config) {
+    for my $volid (grep { copy_to($_) && !$copies{$_}{entered} && names($config, $_) } sort keys %copies) {
+        my $copy = delete $copies{$volid};
+        # A running machine has seen its own errors. It uses the new disk already, so it must keep it.
+        next if $copy->{handle} && $copy->{guests}->has_open($vmid, $copy->{device});
+        inspect($copy);
+        die refusal($volid, $copy) if $copy->{failure};
+        # A new container is entered before its files are written out, and deactivated afterwards.
+        $copies{$volid} = { %$copy, entered => 1 }
+            if $copy->{in_task} && $copy->{handle} && is_mounted($copy->{device});
+    }
+}
+
+my sub guard_configurations() {
+    state $guarded;
+    return if $guarded;
+    my $write = PVE::AbstractConfig->can('write_config');
+    if (!$write) {
+        return if !$INC{'PVE/QemuServer.pm'} && !$INC{'PVE/LXC.pm'}; # this program copies nothing
+        die "lunar-proxmox cannot check copies in this version of Proxmox VE; upgrade the plugin\n";
+    }
+    no warnings qw(once redefine);
+    *PVE::AbstractConfig::write_config = $guarded = sub {
+        before_entry(@_[1, 2]);
+        goto &$write;
+    };
+}
+
+# Calls $allocate, which returns the volume ID of a new disk. Takes guests and in_task, as Host does.
+sub expect($allocate, %fields) {
+    guard_configurations();
+    my $volid = $allocate->();
+    $copies{$volid} = { %fields, pid => $$ };
+    return $volid;
+}
+
+# Follows the device of an expected disk. A handle hears of each error after its opening, whoever
+# else does. For a file system, $counters returns what Multipath's method of that name does.
+sub watch($volid, $device, $counters = undef) {
+    my $copy = copy_to($volid) or return;
+    if (!$copy->{handle}) {
+        sysopen(my $handle, $device, O_RDONLY) or die "cannot open $device: $!\n";
+        $copy->@{qw(handle device)} = ($handle, $device);
+    }
+    $copy->@{qw(counters before)} = ($counters, $counters->()) if $counters && !$copy->{counters};
+}
+
+# Closes a disk's device, and returns why its copy is incomplete, if it is. Proxmox may ignore that,
+# so the configuration stays guarded.
+sub finish($volid) {
+    my $copy = copy_to($volid) or return undef;
+    inspect($copy);
+    delete $copy->@{qw(handle counters)};
+    return $copy->{failure} && refusal($volid, $copy);
+}
+
+sub forget($volid) { delete $copies{$volid}; return }
+
+1;
