@@ -18,7 +18,10 @@ var notRunHere = map[string][]string{
 		"Proxmox VE", "ESXi", "Windows", // not tested
 	},
 	// e2e/proxmox runs these three, but only unpacks the plugin's package.
-	"proxmox.md":  {"Install the plugin", "Add the storage", "Make a machine with a snapshot"},
+	"proxmox.md": {
+		"Install the plugin", "Add the storage", "Make a machine with a snapshot", "Clone a machine at once",
+		"Keep disks on the storage network", "Require a secret",
+	},
 	"libvirt.md":  {"Define the pool", "Start a machine", "A pool of files"},
 	"recovery.md": {"Everything is lost"}, // e2e/backup
 	"files.md":    {"Directory storage for Proxmox VE"},
