@@ -57,13 +57,13 @@ func (h *Host) RestorePortal(ctx context.Context, portal string) error {
 }
 
 func (h *Host) editPortalRule(ctx context.Context, how, portal string) error {
-	// The rule for the host's own addresses comes first, unless it is moved.
+	// The rule for the host's own addresses comes first, unless it is moved. "iif lo" spares other hosts.
 	const script = `family=-4; [[ $2 != *:* ]] || family=-6
 if [ -n "$(ip $family rule list priority 0)" ]; then
 	ip $family rule add priority 2 lookup local
 	ip $family rule del priority 0
 fi
-ip $family rule "$1" priority 1 to "$2" ipproto tcp dport "$3" blackhole`
+ip $family rule "$1" priority 1 iif lo to "$2" ipproto tcp dport "$3" blackhole`
 	address, port, err := net.SplitHostPort(portal)
 	if err == nil {
 		_, err = h.Shell(ctx, script, how, address, port)
