@@ -42,3 +42,29 @@ func TestDropForbidden(t *testing.T) {
 	dropped.expectClosed()
 	kept.read(0, 1)
 }
+
+// Only a target that is known to be gone is answered as removed.
+func TestMarkRemoved(t *testing.T) {
+	f := newTestServer(t)
+	expect := func(want pdu.LoginStatus) {
+		t.Helper()
+		i := f.dial()
+		answer := i.loginPDU(pdu.LoginFlags(false, false, pdu.StageSecurity, pdu.StageSecurity),
+			text("InitiatorName", i.name, "TargetName", testTarget, "AuthMethod", "None"))
+		if got := answer.loginStatus(); got != want {
+			t.Fatalf("status %#x, want %#x", got, want)
+		}
+	}
+	export := *f.server.export(testTarget)
+	f.server.MarkRemoved(testTarget)
+	expect(pdu.LoginSuccess)
+	for _, want := range []pdu.LoginStatus{pdu.LoginTargetRemoved, pdu.LoginNotFound} {
+		if err := f.server.RemoveTarget(t.Context(), testTarget); err != nil {
+			t.Fatal(err)
+		}
+		expect(want)
+		if err := f.server.AddTarget(export); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

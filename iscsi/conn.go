@@ -2,6 +2,7 @@ package iscsi
 
 import (
 	"container/list"
+	"context"
 	"errors"
 	"net"
 	"net/netip"
@@ -241,7 +242,7 @@ func (c *conn) logEnd(reason error) {
 		return
 	}
 	k := &c.session.key
-	c.opts().Log.Info("iscsi: session ended", "remote", c.remote, "reason", reason,
+	c.opts().Log.Log(context.Background(), c.session.logLevel(), "iscsi: session ended", "remote", c.remote, "reason", reason,
 		"initiator", k.initiator, "target", k.target, "tsih", c.session.tsih)
 }
 

@@ -1,7 +1,9 @@
 package iscsi
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"lunar/iscsi/pdu"
@@ -48,7 +50,7 @@ func (c *conn) beginLogin(h pdu.LoginRequest) {
 	o := &c.loginProgress
 	o.isid, o.tsih = *h.ISID(), h.TSIH()
 	o.login = newLogin(c.reactor.server, c.opts(), c.portal.group())
-	o.login.remote = c.remote
+	o.login.remote, o.login.removed = c.remote, &c.reactor.server.removed
 	c.cid = h.CID()
 	c.win = commandWindow{expCmdSN: h.CmdSN(), depth: c.opts().QueueDepth}
 	c.tx.statSN = h.ExpStatSN()
@@ -189,6 +191,14 @@ func (c *conn) reinstate(old *session, reply loginStep) {
 	}
 }
 
+// logLevel keeps discoveries out of the usual log, since hosts repeat them to learn of new portals.
+func (s *session) logLevel() slog.Level {
+	if s.discovery {
+		return slog.LevelDebug
+	}
+	return slog.LevelInfo
+}
+
 // enterFullFeature begins the full feature phase.
 func (c *conn) enterFullFeature(s *session, reply loginStep) {
 	l := c.loginProgress.login
@@ -208,7 +218,8 @@ func (c *conn) enterFullFeature(s *session, reply loginStep) {
 	c.lastSeen.at = time.Now()
 	c.reactor.server.pending.remove(c)
 	c.reactor.server.counters.logins.Add(1)
-	c.opts().Log.Info("iscsi: logged in", "remote", c.remote, "tsih", s.tsih, "lane", c.reactor.lane.Index(), "login", l)
+	c.opts().Log.Log(context.Background(), s.logLevel(), "iscsi: logged in",
+		"remote", c.remote, "tsih", s.tsih, "lane", c.reactor.lane.Index(), "login", l)
 	c.sendLogin(reply, s.tsih)
 	c.rx.headerDigest, c.rx.dataDigest = c.params.HeaderDigest, c.params.DataDigest
 	c.tx.headerDigest, c.tx.dataDigest = c.params.HeaderDigest, c.params.DataDigest

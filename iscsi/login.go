@@ -23,6 +23,7 @@ type loginExchange struct {
 	group   uint16
 	remote  string // host:port
 	random  func([]byte)
+	removed *removedTargets
 
 	begun     bool
 	stage     pdu.Stage
@@ -50,7 +51,7 @@ type loginStep struct {
 
 func newLogin(d exportLookup, o *Options, group uint16) *loginExchange {
 	return &loginExchange{
-		exports: d, options: o, group: group, neg: newNegotiation(o),
+		exports: d, options: o, group: group, neg: newNegotiation(o), removed: &removedTargets{},
 		random: func(p []byte) { _, _ = rand.Read(p) },
 	}
 }
@@ -149,6 +150,9 @@ func (l *loginExchange) chooseTarget(named map[string]string) pdu.LoginStatus {
 		return l.refuse(pdu.LoginMissingParameter, "no TargetName")
 	}
 	if l.exported = l.exports.export(l.target); l.exported == nil {
+		if l.removed.has(l.target) {
+			return l.refuse(pdu.LoginTargetRemoved, "the target was removed")
+		}
 		return l.refuse(pdu.LoginNotFound, "no such target")
 	}
 	if !l.exported.allowsFrom(l.initiator, l.remote) {

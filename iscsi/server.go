@@ -37,6 +37,7 @@ type Server struct {
 	openConns     atomic.Int64
 	zeroCopyBytes atomic.Int64 // bytes of connections' Pages
 	counters      serverCounters
+	removed       removedTargets
 	pieceSize     int // bytes per piece of a long transfer
 	overflowLimit int // maxOverflow, except in tests
 
@@ -120,6 +121,7 @@ func (s *Server) AddTarget(e Export) error {
 			return fmt.Errorf("%w: %s", ErrTargetExists, e.Name)
 		}
 		m[e.Name] = &e
+		s.removed.forget(e.Name)
 		return nil
 	})
 }

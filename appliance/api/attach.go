@@ -22,6 +22,17 @@ type AttachedHost struct {
 type AttachImage struct {
 	AttachedHost
 	Exclusive bool `json:"exclusive,omitempty"` // fail with Busy if another host is attached
+	// CHAP is for all hosts of the image, from the first until the last has gone. While one is attached, other
+	// credentials are refused, and nil leaves them as they are. It needs the feature attachment-chap.
+	CHAP *AttachmentCHAP `json:"chap,omitempty"`
+}
+
+// AttachmentCHAP holds what hosts prove at a login, and optionally what the target proves to them.
+type AttachmentCHAP struct {
+	User         string `json:"user"`
+	Secret       string `json:"secret"`
+	MutualUser   string `json:"mutualUser,omitempty"`
+	MutualSecret string `json:"mutualSecret,omitempty"`
 }
 
 // DetachImage closes an image to a host.
@@ -42,6 +53,8 @@ type Attachment struct {
 	Serial  string         `json:"serial,omitempty"`
 	Portals []string       `json:"portals"` // host:port on each node that is present, the best first
 	Hosts   []AttachedHost `json:"hosts"`
+
+	CHAPUser string `json:"chapUser,omitempty"` // empty if the target asks for no secret
 }
 
 // Attachments lists the images of a volume to which hosts are attached.

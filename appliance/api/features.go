@@ -36,6 +36,10 @@ const (
 	FeatureAllocationUnit = "allocation-unit"
 	// FeatureInstantSnapshots means that a node finishes the snapshots of its predecessor, and CreateSnapshot.Wait.
 	FeatureInstantSnapshots = "instant-snapshots"
+	// FeatureImageSnapshotStates means Unfinished and Stalled of ImageSnapshot.
+	FeatureImageSnapshotStates = "image-snapshot-states"
+	// FeatureAttachmentCHAP means AttachImage.CHAP and Attachment.CHAPUser.
+	FeatureAttachmentCHAP = "attachment-chap"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -70,6 +74,9 @@ var abilities = map[string]string{
 	FeatureImageSnapshots:     "list the snapshots of an image",
 	FeatureImageStreams:       "upload or download an image",
 	FeatureVolumeGrow:         "grow a volume",
+
+	FeatureImageSnapshotStates: "say which snapshots of one image are unfinished",
+	FeatureAttachmentCHAP:      "ask an attached host for a CHAP secret",
 }
 
 // ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first

@@ -46,6 +46,10 @@ type ImageSnapshot struct {
 	Name  string    `json:"name"`
 	Size  int64     `json:"size"` // bytes that a guest saw
 	Taken time.Time `json:"taken"`
+
+	// These are as in Snapshot. They need the feature image-snapshot-states.
+	Unfinished bool   `json:"unfinished,omitempty"`
+	Stalled    string `json:"stalled,omitempty"`
 }
 
 // Mapping names a LUN that exports an image.

@@ -152,6 +152,10 @@ func (d *Daemon) buildServing(p *nodeParts) {
 		Exports: p.exports, Sessions: p.sessions, Peers: p.peers, Advertised: d.config.ISCSI.Advertise,
 		Witness: d.config.Cluster.Role == config.RoleWitness,
 	})
+	p.membership.OnReturn(func(ctx context.Context) error {
+		defer p.reconciler.Kick()
+		return p.targets.ShutOutDetached(ctx)
+	})
 	p.failover = failover.NewManager(failover.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Counters: &d.counters,
 		SharesKernel:   d.config.Storage.SharedKernel,

@@ -97,6 +97,9 @@ func checkCHAP(r api.SetCHAP) error {
 	return nil
 }
 
+var errSameSecrets = api.Errorf(api.Invalid, "the initiator's and the target's secret are the same").
+	WithHint("give two different secrets")
+
 // checkSecretsDiffer refuses the same secret for both directions, as RFC 7143 §9.2.1 requires.
 func (svc *Service) checkSecretsDiffer(t *records.Target) error {
 	if t.CHAP == nil || t.CHAP.MutualUser == "" {
@@ -104,7 +107,7 @@ func (svc *Service) checkSecretsDiffer(t *records.Target) error {
 	}
 	c, err := svc.table.credentials(t)
 	if err == nil && bytes.Equal(c.Secret, c.MutualSecret) {
-		return api.Errorf(api.Invalid, "the initiator's and the target's secret are the same").WithHint("give two different secrets")
+		return errSameSecrets
 	}
 	return nil
 }

@@ -80,6 +80,9 @@ func (svc *Service) describeAttachment(ctx context.Context, v *volumes.Volume, i
 		Image: image, Target: t.Name, NAA: l.NAA, Serial: l.Serial,
 		Portals: svc.portalsFor(ctx, v.ID, t.Name), Hosts: []api.AttachedHost{},
 	}
+	if t.CHAP != nil {
+		out.CHAPUser = t.CHAP.User
+	}
 	for _, initiator := range t.Allow {
 		stored := t.Hosts[initiator]
 		h := api.AttachedHost{Initiator: initiator, Name: stored.Name, Alias: stored.Alias}
@@ -148,7 +151,7 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 	t records.Target, added bool, err error,
 ) {
 	host, err := parseHost(&r.AttachedHost)
-	if err != nil {
+	if err := cmp.Or(err, checkAttachmentCHAP(r.CHAP)); err != nil {
 		return t, false, err
 	}
 	name, image, disk := attachedTarget(v.ID, path), v.Name()+"/"+path, records.Disk{VolumeID: v.ID}
@@ -167,7 +170,8 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 		if len(t.LUNs) == 0 && svc.attachedCount() >= maxAttached {
 			return api.Errorf(api.Full, "hosts are attached to %d images, which is the limit", maxAttached)
 		}
-		if err := cmp.Or(checkOnlyLUN(t, v, path), checkOtherHosts(t, image, r)); err != nil {
+		err := cmp.Or(checkOnlyLUN(t, v, path), checkOtherHosts(t, image, r), svc.adoptCHAP(t, image, r.CHAP))
+		if err != nil {
 			return err
 		}
 		added = !slices.Contains(t.Allow, r.Initiator)

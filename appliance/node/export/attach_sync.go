@@ -45,7 +45,9 @@ func (svc *Service) syncTarget(ctx context.Context, name string) error {
 		return err
 	}
 	defer end()
-	if len(svc.front.Portals()) == 0 || svc.table.shutdown.Draining() {
+	// A starting node that has restored the target is about to admit the hosts that it had then.
+	t, missing := svc.table.target(name)
+	if missing != nil && len(svc.front.Portals()) == 0 || svc.table.shutdown.Draining() {
 		return nil // the node is starting or stopping, and has no sessions
 	}
 	var stored []records.Target
@@ -58,7 +60,7 @@ func (svc *Service) syncTarget(ctx context.Context, name string) error {
 	// A caller that goes away must not leave the LUN unavailable.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), syncLimit)
 	defer cancel()
-	if t, missing := svc.table.target(name); missing == nil {
+	if missing == nil {
 		err = svc.table.removeStale(ctx, t, stored)
 	}
 	return errors.Join(err, svc.table.Apply(ctx, stored), svc.table.dropForbidden(ctx, name))
@@ -119,16 +121,7 @@ func (tbl *Table) dropForbidden(ctx context.Context, name string) error {
 }
 
 // attachedCount returns the number of targets that AttachImage has made.
-func (svc *Service) attachedCount() (n int) {
-	svc.table.mu.RLock()
-	defer svc.table.mu.RUnlock()
-	for name := range svc.table.targets {
-		if isAttached(name) {
-			n++
-		}
-	}
-	return n
-}
+func (svc *Service) attachedCount() int { return len(svc.attachedRecords()) }
 
 // unavailableReason returns why LUN 0 of a target is not served here, or "" if it is.
 func (svc *Service) unavailableReason(name string) string {

@@ -83,7 +83,7 @@ func (l *loginReporter) refused(r iscsi.RefusedLogin) {
 		advice = fmt.Sprintf("; to let it in: lunarctl target allow %s %s", r.Target, who)
 	case pdu.LoginAuthFailure:
 		advice = fmt.Sprintf("; the host needs the user and the secret that `lunarctl target chap %s` has set", r.Target)
-	case pdu.LoginNotFound:
+	case pdu.LoginNotFound, pdu.LoginTargetRemoved:
 		advice = "; `lunarctl target list` shows the targets"
 	}
 	what := "discovery"
@@ -99,7 +99,7 @@ func (l *loginReporter) refused(r iscsi.RefusedLogin) {
 
 // knownTarget returns the name of the login's target, or "" if there is no such target.
 func knownTarget(r *iscsi.RefusedLogin) string {
-	if r.Status == pdu.LoginNotFound {
+	if r.Status == pdu.LoginNotFound || r.Status == pdu.LoginTargetRemoved {
 		return ""
 	}
 	return r.Target

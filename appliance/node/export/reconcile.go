@@ -26,6 +26,9 @@ func (tbl *Table) RemoveStale(ctx context.Context, stored []records.Target) erro
 
 func (tbl *Table) removeStale(ctx context.Context, t *exportedTarget, stored []records.Target) error {
 	i, found := slices.BinarySearchFunc(stored, t.name, func(r records.Target, name string) int { return cmp.Compare(r.Name, name) })
+	if !found && isAttached(t.name) {
+		tbl.front.MarkRemoved(t.name) // its last host may give up what it has queued
+	}
 	// If the target was made again, its old sessions must not reach the new image.
 	if !found || isAttached(t.name) && !stored[i].Created.Equal(t.record.Created) {
 		return tbl.removeTarget(ctx, t)
@@ -75,7 +78,7 @@ func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records
 		t.luns[record.Number] = l
 		tbl.mu.Unlock()
 	}
-	if t.reason == "" && reflect.DeepEqual(t.record, r) {
+	if !t.narrowed.Swap(false) && t.reason == "" && reflect.DeepEqual(t.record, r) {
 		return nil // SetAccess copies the table of all targets
 	}
 	policy, accessErr := tbl.accessPolicy(&r)

@@ -3,12 +3,14 @@ package export
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"log/slog"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -81,6 +83,8 @@ type exportedTarget struct {
 	record records.Target // its LUNs are in luns
 	luns   map[uint16]*mappedLUN
 	reason string // why nobody may log in; empty: nothing is wrong
+
+	narrowed atomic.Bool // its policy admits fewer hosts than record
 }
 
 // mappedLUN is a row of a target's LUN map.
@@ -269,10 +273,14 @@ func (tbl *Table) accessPolicy(t *records.Target) (*iscsi.Policy, error) {
 		return p, nil
 	}
 	var err error
-	if p.CHAP, err = tbl.credentials(t); err != nil {
-		return &iscsi.Policy{Initiators: []string{}}, err
+	switch p.CHAP, err = tbl.credentials(t); {
+	case err == nil:
+	case isAttached(t.Name): // a host that is not on the list would take itself for detached
+		p.CHAP = &iscsi.Credentials{User: rand.Text(), Secret: []byte(rand.Text())}
+	default:
+		p = &iscsi.Policy{Initiators: []string{}}
 	}
-	return p, nil
+	return p, err
 }
 
 // allowList returns a target's login policy without CHAP.

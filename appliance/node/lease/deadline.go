@@ -77,7 +77,7 @@ func (d *ioDeadline) step(ctx context.Context) time.Duration {
 			d.m.Go(func() { d.m.disarm(ctx) })
 		}
 		d.m.updateAccessStatesSoon(ctx)
-	case s.resume && !d.m.finishDrain(ctx, d.resumed):
+	case s.resume && !(d.m.catchUp(ctx) && d.m.finishDrain(ctx, d.resumed)):
 		return IdlePoll
 	case s.resume:
 		d.m.mgr.failover.ResumeIO(ctx)

@@ -31,6 +31,21 @@ func (m *Membership) setGuardIncarnation(incarnation uint64) {
 	}
 }
 
+// OnReturn sets what must succeed before I/O resumes after a lost session. It is called before Open.
+func (mgr *Manager) OnReturn(catchUp func(context.Context) error) { mgr.onReturn = catchUp }
+
+// catchUp reports whether the node has learned what others decided without it while it was absent.
+func (m *Membership) catchUp(ctx context.Context) bool {
+	if m.mgr.onReturn == nil || !m.Draining() {
+		return true
+	}
+	err := m.mgr.onReturn(ctx)
+	if err != nil {
+		m.mgr.log.Warn("I/O waits until this node knows what it has missed", "error", err)
+	}
+	return err == nil
+}
+
 // finishDrain moves the guard to the current session if all I/O is suspended and no mount of an
 // earlier incarnation remains. It then calls resumed, before any other call can reach the guard,
 // and returns true. The caller retries until it succeeds or the guard stops the node.

@@ -81,6 +81,8 @@ type Manager struct {
 	exports  Exports
 	failover Failover
 
+	onReturn func(context.Context) error // may be nil
+
 	current     atomic.Pointer[Membership]
 	incarnation atomic.Uint64
 }

@@ -102,3 +102,24 @@ func TestStepCarriesOutItsChoice(t *testing.T) {
 		t.Errorf("the drain is tried again after %v, want %v", wait, IdlePoll)
 	}
 }
+
+// After a lost session, nothing moves towards a resume until the node has caught up.
+func TestReturnWaitsForTheCatchUp(t *testing.T) {
+	io, failure := new(ioRecorder), context.DeadlineExceeded
+	m := &Membership{mgr: withoutVolumes(), Shared: true, TTL: 24 * time.Hour}
+	m.mgr.failover, m.deadline = io, newIODeadline(m)
+	t.Cleanup(m.tasks.Wait)
+	m.mgr.OnReturn(func(context.Context) error {
+		io.calls = append(io.calls, "catch up")
+		return failure
+	})
+	m.sessionLost(1, elections.ErrSessionLost)
+	m.deadline.renewed(elections.Boottime() + int64(m.TTL))
+	m.deadline.step(t.Context())
+	m.deadline.step(t.Context())
+	failure = nil
+	m.deadline.step(t.Context())
+	if want := []string{"stop", "catch up", "catch up", "suspend"}; !slices.Equal(io.calls, want) {
+		t.Errorf("%q, want %q", io.calls, want)
+	}
+}

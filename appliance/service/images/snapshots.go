@@ -15,7 +15,10 @@ func (svc *Service) ImageSnapshots(ctx context.Context, volume, path string) ([]
 		all, err := att.IO.SnapshotEntries(ctx)
 		for _, s := range all {
 			if s.Path == path {
-				out = append(out, api.ImageSnapshot{Name: s.Name, Size: s.Size, Taken: time.Unix(0, s.Taken).UTC()})
+				out = append(out, api.ImageSnapshot{
+					Name: s.Name, Size: s.Size, Taken: time.Unix(0, s.Taken).UTC(),
+					Unfinished: s.Unfinished, Stalled: s.Stalled,
+				})
 			}
 		}
 		return err

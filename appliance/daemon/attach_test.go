@@ -1,0 +1,102 @@
+package daemon
+
+import (
+	"context"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/internal/eventually"
+)
+
+const (
+	attachedImage = "Volume1/attached.img"
+	formerHost    = "iqn.2026-01.test:former"
+	presentHost   = "iqn.2026-01.test:present"
+)
+
+func newAttachNode(t *testing.T) *testNode {
+	b := newTestNode(t)
+	b.start()
+	b.exportImage(b.disk())
+	_, err := b.client.CreateImage(t.Context(), api.CreateImage{Image: attachedImage, Size: 1 << 20})
+	must(t, err)
+	return b
+}
+
+func (b *testNode) attachHost(initiator string, chap *api.AttachmentCHAP) (api.Attachment, error) {
+	r := api.AttachImage{AttachedHost: api.AttachedHost{Initiator: initiator}, CHAP: chap}
+	return b.client.AttachImage(b.t.Context(), attachedImage, r)
+}
+
+// A node that returns ends the sessions of detached hosts also while its reconciler cannot run.
+func TestReturningNodeShutsOutDetachedHosts(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	var target string
+	for _, host := range []string{formerHost, presentHost} {
+		a, err := b.attachHost(host, nil)
+		must(t, err)
+		target = a.Target
+		defer login(t, b.portal(), host, target).conn.Close()
+	}
+	end, err := b.daemon.parts.changes.Acquire(ctx)
+	must(t, err)
+	defer end()
+	_, err = b.daemon.db.Detach(ctx, target, func(r *records.Target) error { r.RemoveHost(formerHost); return nil })
+	must(t, err)
+	must(t, b.daemon.parts.targets.ShutOutDetached(ctx))
+	eventually.True(t, "only the attached host has a session", func() bool {
+		left := b.daemon.front.Sessions()
+		return len(left) == 1 && left[0].Initiator == presentHost
+	})
+}
+
+// A detach reaches a node that has restored its targets, but has not opened its portals yet.
+func TestDetachOnAStartingNode(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	_, err := b.attachHost(formerHost, nil)
+	must(t, err)
+	b.stop()
+	log := b.daemonLog()
+	d := &Daemon{config: b.config, log: log, notify: systemdNotifier{log}, shutdown: operation.NewShutdown()}
+	d.peerHandler = peers.NewHandler(b.config.Node.Name, log)
+	defer func() { must(t, d.Close(ctx)) }()
+	for _, open := range []func(context.Context) error{
+		d.openDatabase, d.openEngine, d.openFront, d.openSockets, d.openMembership,
+	} {
+		must(t, open(ctx))
+	}
+	must(t, d.parts.reconciler.Restore(ctx))
+	must(t, d.parts.targets.DetachImage(ctx, "Volume1", "attached.img", api.DetachImage{Initiator: formerHost}))
+	if targets := d.front.Targets(); len(targets) != 1 || targets[0] != iqn {
+		t.Errorf("the node is about to offer %q", targets)
+	}
+}
+
+func TestAttachmentKeepsItsCHAP(t *testing.T) {
+	b := newAttachNode(t)
+	const secret, other = "the-first-secret", "the-second-secret"
+	for text, bad := range map[string]api.AttachmentCHAP{
+		"user name": {Secret: secret},
+		"5 bytes":   {User: "a", Secret: "short"},
+		"0 bytes":   {User: "a", Secret: secret, MutualUser: "b"},
+		"the same":  {User: "a", Secret: secret, MutualUser: "b", MutualSecret: secret},
+	} {
+		_, err := b.attachHost(formerHost, &bad)
+		apitest.WantRefusal(t, err, api.Invalid, text)
+	}
+	first, second := &api.AttachmentCHAP{User: "a", Secret: secret}, &api.AttachmentCHAP{User: "a", Secret: other}
+	for _, chap := range []*api.AttachmentCHAP{first, first, nil} {
+		if a, err := b.attachHost(formerHost, chap); err != nil || a.CHAPUser != "a" {
+			t.Fatalf("with %+v: %+v, %v", chap, a, err)
+		}
+	}
+	_, err := b.attachHost(presentHost, second)
+	apitest.WantRefusal(t, err, api.Refused, "other CHAP credentials")
+	must(t, b.client.DetachImage(t.Context(), attachedImage, api.DetachImage{Initiator: formerHost}))
+	_, err = b.attachHost(presentHost, second)
+	must(t, err)
+}
