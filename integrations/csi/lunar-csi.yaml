@@ -1,4 +1,5 @@
 # Rendered from chart/ by `make suite NAME=chart UPDATE=1`. Replace the three placeholders in capitals: image, servers, fingerprint.
+# For CHAP, remove "#CHAP " from the lines that begin with it.
 ---
 # Only the controller's sidecars talk to Kubernetes.
 apiVersion: v1
@@ -33,7 +34,8 @@ rules:
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch]}
-  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots, volumesnapshotclasses], verbs: [get, list, watch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [get, list, watch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, update, patch]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch]}
 ---
@@ -83,6 +85,8 @@ spec:
       # iscsid and multipathd listen on abstract sockets, and udev signals by semaphores.
       hostNetwork: true
       hostIPC: true
+      # The driver finishes its calls, and lets no iscsiadm die with the lock of its database.
+      terminationGracePeriodSeconds: 180
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
       imagePullSecrets: []
@@ -96,6 +100,7 @@ spec:
             - "--node=$(NODE_NAME)"
             - "--host-root=/host"
             - "--multipath=true"
+#CHAP             - "--chap-keys-file=/etc/lunar-csi-chap/keys"
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -107,8 +112,9 @@ spec:
             - {name: root, mountPath: /host, mountPropagation: HostToContainer}
             - {name: dev, mountPath: /dev}
             - {name: sys, mountPath: /sys}
+#CHAP             - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
         - name: registrar
-          image: "registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.14.0"
+          image: "registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.17.0"
           args:
             - "--csi-address=/csi/csi.sock"
             - "--kubelet-registration-path=/var/lib/kubelet/plugins/csi.lunar/csi.sock"
@@ -131,6 +137,9 @@ spec:
           hostPath: {path: "/", type: Directory}
         - name: sys
           hostPath: {path: "/sys", type: Directory}
+#CHAP         - name: chap
+#CHAP           secret:
+#CHAP             secretName: "lunar-csi-chap"
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -166,34 +175,36 @@ spec:
             - "--fingerprint=FINGERPRINT"
             - "--folder=kubernetes"
             - "--portals="
+#CHAP             - "--chap-keys-file=/etc/lunar-csi-chap/keys"
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: token, mountPath: /etc/lunar-csi, readOnly: true}
+#CHAP             - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
         - name: attacher
-          image: "registry.k8s.io/sig-storage/csi-attacher:v4.9.0"
+          image: "registry.k8s.io/sig-storage/csi-attacher:v4.12.0"
           args: ["--csi-address=/csi/csi.sock","--leader-election","--timeout=150s"]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: provisioner
-          image: "registry.k8s.io/sig-storage/csi-provisioner:v5.3.0"
+          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.3.0"
           args: ["--csi-address=/csi/csi.sock","--leader-election","--timeout=150s"]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: resizer
-          image: "registry.k8s.io/sig-storage/csi-resizer:v1.14.0"
+          image: "registry.k8s.io/sig-storage/csi-resizer:v2.2.0"
           args: ["--csi-address=/csi/csi.sock","--leader-election","--timeout=150s","--handle-volume-inuse-error=false"]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: snapshotter
-          image: "registry.k8s.io/sig-storage/csi-snapshotter:v8.3.0"
+          image: "registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0"
           args: ["--csi-address=/csi/csi.sock","--leader-election","--timeout=150s"]
           resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
@@ -205,6 +216,9 @@ spec:
         - name: token
           secret:
             secretName: "lunar-csi"
+#CHAP         - name: chap
+#CHAP           secret:
+#CHAP             secretName: "lunar-csi-chap"
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver

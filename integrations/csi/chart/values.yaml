@@ -8,13 +8,16 @@ servers: []
 fingerprint: ""
 # A Secret in the release's namespace, with the key "token".
 tokenSecret: lunar-csi
+# Turns mutual CHAP on: a Secret there with the key "keys". Each line is a random word of at least 32
+# characters. New attachments use the first.
+chapSecret: ""
 
 # Neither may change once there are volumes. Each Lunar cluster needs its own driverName, and each
 # Kubernetes cluster its own folder.
 driverName: csi.lunar
 folder: kubernetes
 
-# HOST:PORT of the iSCSI portals. Empty means those of the Lunar nodes that are up at an attach.
+# HOST:PORT of the iSCSI portals. Empty means all that Lunar offers, also later.
 portals: []
 
 # volume names a Lunar volume. It may be empty if the token has only one.
@@ -51,8 +54,8 @@ resources:
   requests: {cpu: 10m, memory: 32Mi}
 
 sidecars:
-  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
-  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.9.0
-  resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
-  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.3.0
-  registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.14.0
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
+  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.12.0
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+  registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.17.0

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
@@ -23,6 +24,7 @@ type ControllerOptions struct {
 	TokenFile   string   // read at each call, so that a token can be replaced
 	Folder      string   // holds the driver's images in each pool
 	Portals     []string // if set, replaces those that the cluster reports
+	CHAPKeys    string   // file with the keys; empty: no CHAP
 }
 
 // Controller implements csi.ControllerServer.
@@ -47,6 +49,9 @@ func NewController(o ControllerOptions) (*Controller, error) {
 		return nil, err
 	}
 	c := &Controller{options: o}
+	if _, err := chapKeyFile(o.CHAPKeys).keys(); err != nil {
+		return nil, err
+	}
 	_, err := c.currentClient()
 	return c, err
 }
@@ -69,9 +74,30 @@ func (c *Controller) currentClient() (*api.Client, error) {
 	return c.client, nil
 }
 
-// change calls do with the lock of id.
-func (c *Controller) change(id string, do func(*api.Client) error) error {
+// answerLimit is how long a server may take to tell its version.
+const answerLimit = 8 * time.Second
+
+// connect returns the client once a server has answered it. A server that hangs would otherwise hold
+// a call and its volume's lock for controllerLimit, and could execute the request much later.
+func (c *Controller) connect(ctx context.Context) (*api.Client, error) {
 	client, err := c.currentClient()
+	if err != nil {
+		return nil, err
+	}
+	for range c.options.Servers { // after a failure the client turns to the next
+		limited, cancel := context.WithTimeout(ctx, answerLimit)
+		_, err = client.Version(limited)
+		cancel()
+		if api.CodeOf(err) != api.Unreachable {
+			break
+		}
+	}
+	return client, err
+}
+
+// change calls do with the lock of id.
+func (c *Controller) change(ctx context.Context, id string, do func(*api.Client) error) error {
+	client, err := c.connect(ctx)
 	if err != nil {
 		return err
 	}

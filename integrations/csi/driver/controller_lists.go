@@ -45,7 +45,7 @@ func page[T any](all []T, id func(*T) string, r pageRequest) (part []T, next str
 func collect[T any](ctx context.Context, c *Controller, only string, list func(*api.Client, context.Context, string) ([]T, error)) (
 	all []T, err error,
 ) {
-	client, err := c.currentClient()
+	client, err := c.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -96,8 +96,7 @@ func (c *Controller) ListSnapshots(ctx context.Context, r *csi.ListSnapshotsRequ
 	all, next, err := page(all, (*api.Snapshot).FullName, r)
 	out := &csi.ListSnapshotsResponse{NextToken: next}
 	for _, s := range all {
-		described := describeSnapshot(s.Volume+"/"+s.Path, api.ImageSnapshot{Name: s.Name, Size: s.Size, Taken: s.Taken})
-		out.Entries = append(out.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: described})
+		out.Entries = append(out.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: describeSnapshot(&s)})
 	}
 	return out, err
 }
@@ -109,13 +108,21 @@ func snapshotLister(image string) func(*api.Client, context.Context, string) ([]
 		return (*api.Client).Snapshots
 	}
 	return func(client *api.Client, ctx context.Context, pool string) (out []api.Snapshot, err error) {
-		if err := requireFeature(ctx, client, api.FeatureImageSnapshots); err != nil {
+		_, has, err := featuresOf(ctx, client)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.Contains(has, api.FeatureImageSnapshots) ||
+			slices.Contains(has, api.FeatureInstantSnapshots) && !slices.Contains(has, api.FeatureImageSnapshotStates) {
 			return client.Snapshots(ctx, pool)
 		}
 		all, err := client.ImageSnapshots(ctx, image)
 		for _, s := range all {
 			path := strings.TrimPrefix(image, pool+"/")
-			out = append(out, api.Snapshot{Volume: pool, Path: path, Name: s.Name, Size: s.Size, Taken: s.Taken})
+			out = append(out, api.Snapshot{
+				Volume: pool, Path: path, Name: s.Name, Size: s.Size, Taken: s.Taken,
+				Unfinished: s.Unfinished, Stalled: s.Stalled,
+			})
 		}
 		return out, err
 	}

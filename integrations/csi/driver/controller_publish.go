@@ -3,6 +3,8 @@ package driver
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -45,7 +47,7 @@ func (c *Controller) ControllerPublishVolume(ctx context.Context, r *csi.Control
 		return nil, status.Errorf(codes.NotFound, "there is no node %.200q: an ID has the form %sNAME", r.GetNodeId(), nodePrefix)
 	}
 	out := &csi.ControllerPublishVolumeResponse{}
-	return out, c.change(id, func(client *api.Client) error {
+	return out, c.change(ctx, id, func(client *api.Client) error {
 		if err := requireFeature(ctx, client, api.FeatureAttachments); err != nil {
 			return err
 		}
@@ -58,7 +60,7 @@ func (c *Controller) ControllerPublishVolume(ctx context.Context, r *csi.Control
 		}
 		h := api.AttachedHost{Initiator: c.initiatorsOf(a, node)[0], Name: c.hostName(node)}
 		shared := sharedModes[r.GetVolumeCapability().GetAccessMode().GetMode()]
-		if a, err = client.AttachImage(ctx, id, api.AttachImage{AttachedHost: h, Exclusive: !shared}); err != nil {
+		if a, err = c.attach(ctx, client, a, api.AttachImage{AttachedHost: h, Exclusive: !shared}); err != nil {
 			return err
 		}
 		if len(c.options.Portals) > 0 {
@@ -67,9 +69,34 @@ func (c *Controller) ControllerPublishVolume(ctx context.Context, r *csi.Control
 		if len(a.Portals) == 0 {
 			return status.Error(codes.Unavailable, "Lunar reports no portal: set iscsi.advertise, or the driver's portals")
 		}
-		out.PublishContext = publishContext(host.LUN{Initiator: h.Initiator, Target: a.Target, Number: a.LUN, NAA: a.NAA, Portals: a.Portals})
+		out.PublishContext = publishContext(host.LUN{
+			Initiator: h.Initiator, Target: a.Target, Number: a.LUN, NAA: a.NAA, Portals: a.Portals,
+			Discover: len(c.options.Portals) == 0, CHAPUser: a.CHAPUser,
+		})
 		return nil
 	})
+}
+
+// attach admits a host to the image whose attachment is a.
+func (c *Controller) attach(
+	ctx context.Context, client *api.Client, a api.Attachment, r api.AttachImage,
+) (_ api.Attachment, err error) {
+	if c.options.CHAPKeys != "" {
+		if err := requireFeature(ctx, client, api.FeatureAttachmentCHAP); err != nil {
+			return a, err
+		}
+	}
+	if r.CHAP, err = chapKeyFile(c.options.CHAPKeys).forAttachment(a); err != nil {
+		return a, err
+	}
+	// A detach that has failed leaves a host off the list, but perhaps with sessions, and Kubernetes can be
+	// told to go on without its success. Any detach ends them, also that of a name that was never attached.
+	if !slices.ContainsFunc(a.Hosts, func(h api.AttachedHost) bool { return h.Initiator == r.Initiator }) {
+		if err := client.DetachImage(ctx, a.Image, api.DetachImage{Initiator: newInitiator("none")}); err != nil {
+			return a, fmt.Errorf("end the sessions of earlier nodes: %w", err)
+		}
+	}
+	return client.AttachImage(ctx, a.Image, r)
 }
 
 // checkNoOtherTarget refuses an image that hosts could use without a publication.
@@ -92,7 +119,7 @@ func (c *Controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contr
 	if checkVolumeID(id) != nil || r.GetNodeId() == nodePrefix {
 		return out, required("volume ID", id)
 	}
-	return out, c.change(id, func(client *api.Client) error {
+	return out, c.change(ctx, id, func(client *api.Client) error {
 		if err := requireFeature(ctx, client, api.FeatureAttachments); err != nil {
 			return err
 		}

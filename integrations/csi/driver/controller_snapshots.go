@@ -3,6 +3,7 @@ package driver
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
@@ -12,10 +13,12 @@ import (
 	"lunar/appliance/api"
 )
 
-func describeSnapshot(source string, s api.ImageSnapshot) *csi.Snapshot {
+// describeSnapshot counts only a finished snapshot as ready. Until then it depends on its image and on
+// free space, and a repair may discard it. Kubernetes repeats CreateSnapshot until it is ready.
+func describeSnapshot(s *api.Snapshot) *csi.Snapshot {
 	return &csi.Snapshot{
-		SnapshotId: source + "@" + s.Name, SourceVolumeId: source,
-		SizeBytes: s.Size, CreationTime: timestamppb.New(s.Taken), ReadyToUse: true,
+		SnapshotId: s.FullName(), SourceVolumeId: s.Volume + "/" + s.Path,
+		SizeBytes: s.Size, CreationTime: timestamppb.New(s.Taken), ReadyToUse: !s.Unfinished,
 	}
 }
 
@@ -28,21 +31,36 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 		return nil, err
 	}
 	id, out := source+"@"+name, &csi.CreateSnapshotResponse{}
-	return out, c.change(id, func(client *api.Client) error {
+	return out, c.change(ctx, id, func(client *api.Client) error {
 		if err := requireFeature(ctx, client, api.FeatureImageSnapshots); err != nil {
 			return err
 		}
 		// An earlier call's snapshot counts, even if the source is gone or the pool is full now.
-		_, refusal := client.CreateSnapshot(ctx, api.CreateSnapshot{Images: []string{source}, Name: name})
-		all, err := client.ImageSnapshots(ctx, source)
-		for _, s := range all {
-			if s.Name == name {
-				out.Snapshot = describeSnapshot(source, s)
-				return nil
+		s, err := findSnapshot(ctx, client, source, name)
+		if s == nil && err == nil {
+			_, refusal := client.CreateSnapshot(ctx, api.CreateSnapshot{Images: []string{source}, Name: name})
+			if s, err = findSnapshot(ctx, client, source, name); s == nil {
+				return cmp.Or(err, refusal, status.Errorf(codes.Aborted, "snapshot %s was deleted at once", id))
 			}
 		}
-		return cmp.Or(err, refusal, status.Errorf(codes.Aborted, "snapshot %s was deleted just after it was taken", id))
+		switch {
+		case err != nil:
+			return err
+		case s.Stalled != "": // not ResourceExhausted, after which Kubernetes assumes that there is none
+			return status.Errorf(codes.Unavailable, "snapshot %s cannot be finished for now: %s", id, s.Stalled)
+		}
+		out.Snapshot = describeSnapshot(s)
+		return nil
 	})
+}
+
+// findSnapshot returns an image's snapshot, or nil.
+func findSnapshot(ctx context.Context, client *api.Client, image, name string) (*api.Snapshot, error) {
+	all, err := snapshotLister(image)(client, ctx, poolOf(image))
+	if i := slices.IndexFunc(all, func(s api.Snapshot) bool { return s.FullName() == image+"@"+name }); i >= 0 {
+		return &all[i], nil
+	}
+	return nil, err
 }
 
 // DeleteSnapshot implements csi.ControllerServer. Clones of the snapshot stay.
@@ -51,7 +69,7 @@ func (c *Controller) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotRe
 	if checkSnapshotID(id) != nil {
 		return out, required("snapshot ID", id)
 	}
-	return out, c.change(id, func(client *api.Client) error {
+	return out, c.change(ctx, id, func(client *api.Client) error {
 		return ignoreMissing(ctx, client, id, client.DeleteSnapshot(ctx, id, true))
 	})
 }

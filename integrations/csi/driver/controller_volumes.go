@@ -76,7 +76,7 @@ func (c *Controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	if err != nil {
 		return nil, err
 	}
-	client, err := c.currentClient()
+	client, err := c.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +139,9 @@ func (p *volumePlan) create(ctx context.Context) (api.Image, error) {
 	}
 	if err != nil && status.Code(toStatus(err)) != codes.Unavailable {
 		// After a refusal, Kubernetes assumes that there is no volume.
-		err = cmp.Or(p.client.DeleteImage(ctx, p.id, true), err)
+		if left := p.client.DeleteImage(ctx, p.id, true); left != nil {
+			err = status.Errorf(codes.Unavailable, "%v; the clone could not be deleted: %v", err, left)
+		}
 	}
 	return image, err
 }
@@ -158,7 +160,7 @@ func (c *Controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 	if checkVolumeID(id) != nil {
 		return out, required("volume ID", id)
 	}
-	return out, c.change(id, func(client *api.Client) error {
+	return out, c.change(ctx, id, func(client *api.Client) error {
 		if c.owns(id) {
 			return ignoreMissing(ctx, client, id, client.DeleteImage(ctx, id, true))
 		}
@@ -182,7 +184,7 @@ func (c *Controller) ControllerExpandVolume(ctx context.Context, r *csi.Controll
 		return nil, err
 	}
 	out := &csi.ControllerExpandVolumeResponse{NodeExpansionRequired: true} // a map must grow too
-	return out, c.change(id, func(client *api.Client) error {
+	return out, c.change(ctx, id, func(client *api.Client) error {
 		image, err := client.Image(ctx, id)
 		if out.CapacityBytes = image.Size; err != nil || image.Size >= size {
 			return err
@@ -205,8 +207,11 @@ func (c *Controller) ValidateVolumeCapabilities(ctx context.Context, r *csi.Vali
 	if len(wanted) == 0 {
 		return nil, checkCapabilities()
 	}
-	client, err := c.currentClient()
-	if err := cmp.Or(required("volume ID", id), checkVolumeID(id), err); err != nil {
+	if err := cmp.Or(required("volume ID", id), checkVolumeID(id)); err != nil {
+		return nil, err
+	}
+	client, err := c.connect(ctx)
+	if err != nil {
 		return nil, err
 	}
 	if _, err := client.Image(ctx, id); err != nil {
@@ -221,7 +226,7 @@ func (c *Controller) ValidateVolumeCapabilities(ctx context.Context, r *csi.Vali
 
 // GetCapacity implements csi.ControllerServer.
 func (c *Controller) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
-	client, err := c.currentClient()
+	client, err := c.connect(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -36,6 +36,8 @@ func toStatus(err error) error {
 	case errors.Is(err, host.ErrNotReady):
 		code = codes.Unavailable
 	case !errors.As(err, &e):
+	case e.Code == api.Unauthorized:
+		return status.Errorf(refusalCodes[e.Code], "%v; put a valid token into the driver's Secret", err)
 	case refusalCodes[e.Code] != codes.OK:
 		code = refusalCodes[e.Code]
 	default:

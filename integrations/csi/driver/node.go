@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sys/unix"
@@ -17,15 +16,13 @@ import (
 	"lunar/integrations/csi/host"
 )
 
-// restoreInterval is how often a node looks for portals that have come back.
-const restoreInterval = 30 * time.Second
-
 // NodeOptions holds the arguments of NewNode.
 type NodeOptions struct {
 	Name      string // in Kubernetes
 	StateDir  string // must outlive the driver's container
 	HostRoot  string // where the machine's root folder is mounted
 	Multipath bool
+	CHAPKeys  string // file with the keys; may be empty
 	Log       *slog.Logger
 }
 
@@ -40,7 +37,10 @@ type Node struct {
 
 // NewNode checks the kernel and creates the state folder.
 func NewNode(o NodeOptions) (*Node, error) {
-	n := &Node{options: o, initiator: host.Initiator{Root: o.HostRoot, Log: o.Log}, records: recordStore(o.StateDir)}
+	n := &Node{
+		options: o, records: recordStore(o.StateDir),
+		initiator: host.Initiator{Root: o.HostRoot, Log: o.Log, Credentials: chapKeyFile(o.CHAPKeys).forLogin},
+	}
 	return n, cmp.Or(host.CheckKernel(), os.MkdirAll(o.StateDir, 0o700))
 }
 
@@ -60,29 +60,6 @@ func checkPath(field, path string) error {
 		return invalid("the %s is missing or not absolute", field)
 	}
 	return nil
-}
-
-// restorePaths adds the paths that were down when a volume was staged, until ctx ends. iscsid
-// recovers only sessions that have logged in once.
-func (n *Node) restorePaths(ctx context.Context) {
-	connect := func(r *stageRecord) (err error) {
-		if r != nil {
-			_, err = n.initiator.Connect(ctx, &r.LUN)
-		}
-		return err
-	}
-	for {
-		for _, r := range n.records.all() {
-			if r.LUN.LacksPaths(ctx) {
-				n.options.Log.Info("tried to add a path", "volume", r.ID, "error", n.change(r.ID, connect))
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(restoreInterval):
-		}
-	}
 }
 
 // NodeGetInfo implements csi.NodeServer.
@@ -148,7 +125,11 @@ func (n *Node) NodeExpandVolume(ctx context.Context, r *csi.NodeExpandVolumeRequ
 	}
 	out := &csi.NodeExpandVolumeResponse{}
 	return out, n.change(r.GetVolumeId(), func(record *stageRecord) error {
-		d, err := record.deviceAt(r.GetVolumePath())
+		path := r.GetVolumePath()
+		if record != nil && record.Block {
+			path = record.Staging // kubelet names the path of the last pod that it mapped, which may be gone
+		}
+		d, err := record.deviceAt(path)
 		if err != nil {
 			return err
 		}

@@ -3,9 +3,6 @@ package driver
 import (
 	"cmp"
 	"context"
-	"errors"
-	"io/fs"
-	"os"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
@@ -82,12 +79,6 @@ func (n *Node) NodeUnpublishVolume(_ context.Context, r *csi.NodeUnpublishVolume
 		return nil, err
 	}
 	return &csi.NodeUnpublishVolumeResponse{}, n.locks.with(r.GetVolumeId(), func() error {
-		if err := host.Unmount(target); err != nil {
-			return err
-		}
-		if err := os.Remove(target); !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		return nil
+		return host.RemoveMountPoint(target)
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -54,6 +55,7 @@ func (n *Node) replaceRecord(ctx context.Context, old, r *stageRecord) error {
 		return status.Errorf(codes.AlreadyExists, "the volume is staged at %s, or with another capability", old.Staging)
 	default:
 		r.Targets, r.LUN.Multipath = old.Targets, old.LUN.Multipath
+		learnPortals(&r.LUN, old.LUN.Portals)
 	}
 	return n.records.save(r)
 }
@@ -64,6 +66,9 @@ func (n *Node) stage(ctx context.Context, r *stageRecord, flags []string) error 
 		return err
 	}
 	if !host.IsMountPoint(r.Staging) {
+		if err := os.MkdirAll(r.Staging, 0o750); err != nil { // an unstage has removed it
+			return err
+		}
 		if err := d.Mount(ctx, r.Staging, host.MountOptions{Type: r.FSType, Flags: flags, Scratch: n.options.StateDir}); err != nil {
 			return err
 		}
@@ -92,15 +97,17 @@ func (n *Node) NodeUnstageVolume(ctx context.Context, r *csi.NodeUnstageVolumeRe
 }
 
 func (n *Node) unstage(ctx context.Context, r *stageRecord) error {
-	// This comes first because a pod that waits for I/O cannot end.
 	if err := n.initiator.PrepareUnmount(ctx, &r.LUN); err != nil {
 		return err
 	}
 	if len(r.Targets) > 0 {
 		return status.Errorf(codes.FailedPrecondition, "the volume is still published at %v", slices.Sorted(maps.Keys(r.Targets)))
 	}
-	if err := host.Unmount(r.Staging); err != nil {
-		return err
+	// kubelet takes a block volume without its folder for unstaged. Files beneath a mount are not the driver's.
+	if !r.Block {
+		if err := host.RemoveMountPoint(r.Staging); err != nil && !errors.Is(err, unix.ENOTEMPTY) {
+			return err
+		}
 	}
 	if err := n.initiator.Disconnect(ctx, &r.LUN); err != nil {
 		return err

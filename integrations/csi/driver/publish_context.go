@@ -19,19 +19,28 @@ var (
 	portalForm = regexp.MustCompile(`^(\w[\w.-]{0,252}|\[[0-9a-f:.]{2,45}\]):\d{1,5}$`)
 )
 
-// publishContext encodes what a node needs to log in. Kubernetes stores it across upgrades.
+// publishContext encodes what a node needs to log in. Kubernetes stores it across upgrades, and
+// shows it to many, so it holds no secret.
 func publishContext(l host.LUN) map[string]string {
-	return map[string]string{
+	c := map[string]string{
 		"initiator": l.Initiator, "target": l.Target, "lun": fmt.Sprint(l.Number), "naa": l.NAA,
 		"portals": strings.Join(l.Portals[:min(len(l.Portals), maxPortals)], ","),
 	}
+	if l.Discover {
+		c["discover"] = "true"
+	}
+	if l.CHAPUser != "" {
+		c["chapUser"] = l.CHAPUser
+	}
+	return c
 }
 
 func parsePublishContext(c map[string]string) (host.LUN, error) {
 	number, err := strconv.ParseUint(c["lun"], 10, 16)
 	l := host.LUN{
 		Initiator: c["initiator"], Target: c["target"], Number: uint16(number), NAA: c["naa"],
-		Portals: strings.SplitN(c["portals"], ",", maxPortals),
+		Portals: strings.SplitN(c["portals"], ",", maxPortals), Discover: c["discover"] == "true",
+		CHAPUser: c["chapUser"],
 	}
 	if err != nil || !iqnForm.MatchString(l.Initiator) || !iqnForm.MatchString(l.Target) || !naaForm.MatchString(l.NAA) {
 		return l, invalid("the publish context lacks a valid initiator, target, lun or naa")

@@ -27,7 +27,8 @@ const DefaultName = "csi.lunar"
 const (
 	maxCalls        = 256 // in progress at once
 	controllerLimit = 2 * time.Minute
-	nodeLimit       = time.Hour // allows for a file system check
+	createLimit     = 30 * time.Minute // allows for the clone of a large image in many pieces
+	nodeLimit       = time.Hour        // allows for a file system check
 )
 
 // Server serves a Controller, a Node or both.
@@ -56,7 +57,7 @@ func (s *Server) Serve(ctx context.Context, endpoint string) error {
 	}
 	if s.Node != nil {
 		csi.RegisterNodeServer(server, s.Node)
-		group.Go(func() error { s.Node.restorePaths(ctx); return nil })
+		group.Go(func() error { s.Node.tendPaths(ctx); return nil })
 	}
 	group.Go(func() error { return server.Serve(listener) })
 	s.Log.Info("serving", "driver", s.Name, "socket", socket, "version", api.BuildVersion().Version)
@@ -79,6 +80,9 @@ func (s *Server) interceptor() grpc.UnaryServerInterceptor {
 			return handler(ctx, request)
 		case *Node:
 			limit = nodeLimit
+		}
+		if r, ok := request.(*csi.CreateVolumeRequest); ok && r.GetVolumeContentSource() != nil {
+			limit = createLimit
 		}
 		select {
 		case slots <- struct{}{}:

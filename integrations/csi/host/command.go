@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	clientLimit  = 2 * time.Minute // for one command to iscsid or multipathd
+	clientLimit  = 2 * time.Minute // for one command to multipathd
 	pollInterval = 250 * time.Millisecond
 	maxOutput    = 1000 // bytes of a program's output that an error quotes
 )
@@ -42,12 +42,23 @@ func runTool(ctx context.Context, argv []string, accepted ...int) error {
 	return run(argv[0], exec.CommandContext(ctx, argv[0], argv[1:]...), accepted...)
 }
 
-// runClient runs the machine's own iscsiadm or multipath tool, which must match its daemon.
+// runClient runs one of the machine's own multipath tools, which must match their daemon.
 func (in *Initiator) runClient(ctx context.Context, argv []string, accepted ...int) error {
-	ctx, cancel := context.WithTimeout(ctx, clientLimit)
+	return in.runClientWithin(ctx, clientLimit, argv, accepted...)
+}
+
+func (in *Initiator) runClientWithin(ctx context.Context, limit time.Duration, argv []string, accepted ...int) error {
+	program, err := in.findProgram(argv[0])
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "/usr/bin/env", argv...) // env searches PATH below Root
-	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Chroot: in.Root}
+	cmd := exec.CommandContext(ctx, program, argv[1:]...)
+	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Setpgid: true} // a signal to the driver's group spares it
+	if in.Root != "/" {
+		cmd.SysProcAttr.Chroot = in.Root
+	}
 	return run(strings.Join(argv, " "), cmd, accepted...)
 }
 

@@ -2,5 +2,6 @@
 // multipathd, a file system and its mounts.
 //
 // Each operation reads the present state from the kernel and does what is missing, so it can be
-// repeated after an interruption. The caller runs one operation at a time for each LUN.
+// repeated after an interruption. The caller runs one operation at a time for each LUN, except
+// for EndHopelessWait.
 package host

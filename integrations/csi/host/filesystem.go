@@ -16,6 +16,9 @@ const (
 	xfs  = "xfs"
 )
 
+// fsckGaveUp is set in e2fsck's exit status if errors are left.
+const fsckGaveUp = 4
+
 var fileSystems = map[string]struct {
 	magic        string
 	magicOffset  int
@@ -53,7 +56,9 @@ func (d Device) Mount(ctx context.Context, dir string, o MountOptions) error {
 	}
 	if fsType == ext4 {
 		// Exit statuses 1 to 3: errors were corrected.
-		if err := runTool(ctx, []string{"e2fsck", "-p", d.Path()}, 1, 2, 3); err != nil {
+		if err := runTool(ctx, []string{"e2fsck", "-p", d.Path()}, 1, 2, 3); exitStatus(err)&fsckGaveUp != 0 {
+			return fmt.Errorf("%w: the file system is damaged: repair it as a Block volume: %w", ErrRefused, err)
+		} else if err != nil {
 			return err
 		}
 	}

@@ -5,26 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
+	"os/exec"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-const (
-	probeLimit   = 3 * time.Second  // for a portal to accept a connection
-	settleLimit  = 45 * time.Second // for the kernel, udev and multipathd to follow a change
-	reloginLimit = 20 * time.Second // for iscsid to log in again at a portal that answers
-)
-
-// Exit statuses of iscsiadm.
-const (
-	exitSessionExists = 15
-	exitNoObjects     = 21
-)
+// settleLimit is for the kernel, udev and multipathd to follow a change.
+const settleLimit = 45 * time.Second
 
 // LUN says how to reach a disk. The driver stores it as JSON.
 type LUN struct {
@@ -34,41 +24,70 @@ type LUN struct {
 	NAA       string   `json:"naa"`
 	Portals   []string `json:"portals"`
 	Multipath bool     `json:"multipath"` // false: one session, and no map
+
+	Discover bool   `json:"discover,omitempty"` // further portals of the cluster may be used
+	CHAPUser string `json:"chapUser,omitempty"` // empty: no CHAP
 }
 
 // Initiator drives the machine's open-iscsi and multipathd.
 type Initiator struct {
 	Root string // where the machine's root folder is mounted
 	Log  *slog.Logger
+	// Credentials returns those of a LUN with a CHAP user.
+	Credentials func(*LUN) (MutualCHAP, error)
+
+	database recordDatabase
 }
 
-// reachable returns the portals that accept a connection. A login at another takes long to fail.
-func reachable(ctx context.Context, portals []string) []string {
-	out := make([]string, len(portals))
-	var probes sync.WaitGroup
-	for i, portal := range portals {
-		probes.Go(func() {
-			if conn, err := (&net.Dialer{Timeout: probeLimit}).DialContext(ctx, "tcp", portal); err == nil {
-				out[i] = portal
-				_ = conn.Close()
-			}
-		})
-	}
-	probes.Wait()
-	return slices.DeleteFunc(out, func(portal string) bool { return portal == "" })
-}
-
-// unusedPortals returns the reachable portals without a session.
-func (l *LUN) unusedPortals(ctx context.Context) []string {
+// unusedPortals returns the portals without a session.
+func (l *LUN) unusedPortals() []string {
 	sessions := l.sessions()
-	return reachable(ctx, slices.DeleteFunc(slices.Clone(l.Portals), func(portal string) bool {
-		return slices.ContainsFunc(sessions, func(s iscsiSession) bool { return s.portal == portal })
-	}))
+	return slices.DeleteFunc(slices.Clone(l.Portals), func(portal string) bool { return hasSession(sessions, portal) })
 }
 
-// LacksPaths reports whether the LUN is connected and Connect could add a path.
+// HasPath reports whether a session with the LUN's target is logged in.
+func (l *LUN) HasPath() bool { return anyLoggedIn(l.sessions()) }
+
+// hasMap is false after a restart of the machine, when the LUN must wait for Connect.
+func (l *LUN) hasMap() bool { return l.Multipath && l.multipathMap() != "" }
+
+// LacksPaths reports whether RestorePaths could add a path.
 func (l *LUN) LacksPaths(ctx context.Context) bool {
-	return l.Multipath && anyLoggedIn(l.sessions()) && len(l.unusedPortals(ctx)) > 0
+	if !l.hasMap() {
+		return false
+	}
+	for _, answer := range l.ask(ctx, l.unusedPortals()) {
+		if answer == nil {
+			return true
+		}
+	}
+	return l.HasPath() && l.checkAllPaths() != nil
+}
+
+// RestorePaths adds what paths it can to the LUN's map, and logs the failures.
+func (in *Initiator) RestorePaths(ctx context.Context, l *LUN) {
+	if !l.hasMap() {
+		return
+	}
+	before := len(l.sessions())
+	err := in.addSessions(ctx, l)
+	if len(l.sessions()) == before { // udev brings the disk of a new session
+		in.addPaths(ctx, l)
+	}
+	in.Log.Info("tried to add paths", "target", l.Target, "sessions", len(l.sessions()), "error", err)
+}
+
+// addSessions logs in where a session is missing. It asks the portals first, since a login at one that
+// is silent takes long to fail, and holds up those of all other LUNs.
+func (in *Initiator) addSessions(ctx context.Context, l *LUN) error {
+	portals := l.unusedPortals()
+	answers := l.ask(ctx, portals)
+	for _, portal := range portals {
+		if answers[portal] == nil && (l.Multipath || len(l.sessions()) == 0) {
+			answers[portal] = in.login(ctx, l, portal)
+		}
+	}
+	return answers.failures(portals)
 }
 
 // Connect logs in at the LUN's portals and returns its device. One working path is enough.
@@ -79,13 +98,8 @@ func (in *Initiator) Connect(ctx context.Context, l *LUN) (Device, error) {
 			return "", err
 		}
 	}
-	var failures error
-	for _, portal := range l.unusedPortals(ctx) {
-		if l.Multipath || len(l.sessions()) == 0 {
-			failures = errors.Join(failures, in.login(ctx, l, portal))
-		}
-	}
-	if !anyLoggedIn(l.sessions()) {
+	failures := in.addSessions(ctx, l)
+	if !l.HasPath() {
 		return "", errors.Join(fmt.Errorf("%w: no login to %s at any of %v", ErrNotReady, l.Target, l.Portals), failures)
 	}
 	err := poll(ctx, settleLimit, l.checkAllPaths)
@@ -161,38 +175,11 @@ func (in *Initiator) Resize(ctx context.Context, l *LUN, d Device, size int64) e
 	})
 }
 
-// PrepareUnmount makes sure that an unmount cannot wait forever. If the cluster answers but has
-// shut this machine out, queued I/O is failed. If the cluster is unreachable, that I/O is kept and
-// the result is ErrNotReady.
-func (in *Initiator) PrepareUnmount(ctx context.Context, l *LUN) error {
-	m := l.multipathMap()
-	if m == "" || anyLoggedIn(l.sessions()) {
-		return nil
-	}
-	if len(l.sessions()) > 0 {
-		down := fmt.Errorf("%w: all paths to %s are down", ErrNotReady, l.Target)
-		if len(reachable(ctx, l.Portals)) == 0 {
-			return down
-		}
-		recovered := poll(ctx, reloginLimit, func() error {
-			if anyLoggedIn(l.sessions()) {
-				return nil
-			}
-			return down
-		}) == nil
-		if recovered {
-			return nil
-		}
-	}
-	in.Log.Warn("this node has lost access to a volume; its queued I/O fails", "target", l.Target)
-	return in.runClient(ctx, []string{"multipathd", "disablequeueing", "map", m.mapName()})
-}
-
 // Disconnect removes the LUN's map, sessions and records. It fails while the device is in use.
 func (in *Initiator) Disconnect(ctx context.Context, l *LUN) error {
 	if l.Multipath {
-		// Exit status 1: it was not listed. 127: multipath is not installed.
-		if err := in.runClient(ctx, []string{"multipath", "-w", l.wwid()}, 1, 127); err != nil {
+		err := in.runClient(ctx, []string{"multipath", "-w", l.wwid()}, 1) // 1: it was not listed
+		if err != nil && !errors.Is(err, exec.ErrNotFound) {
 			return err
 		}
 	}
@@ -201,12 +188,13 @@ func (in *Initiator) Disconnect(ctx context.Context, l *LUN) error {
 		return err
 	}
 	for _, step := range []string{"--logout", "--op=delete"} {
-		if err := in.runClient(ctx, []string{"iscsiadm", "-m", "node", "-T", l.Target, step}, exitNoObjects); err != nil {
+		if err := in.iscsiadm(ctx, l.nodeCommand(step), exitNoObjects); err != nil {
 			return err
 		}
 	}
 	// A late event may have brought the map back, and a killed driver may have left an iface.
-	return errors.Join(poll(ctx, settleLimit, release), in.removeIfaces(ctx, l))
+	return errors.Join(poll(ctx, settleLimit, release),
+		in.database.with(ctx, func(context.Context) error { return in.removeIfaces(l) }))
 }
 
 // releaseDisks removes the LUN's map, and fails if anything else holds one of its disks.

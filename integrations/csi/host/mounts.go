@@ -91,3 +91,15 @@ func Unmount(path string) error {
 	}
 	return nil
 }
+
+// RemoveMountPoint unmounts path and removes it. That also drops the private copies of the mount that
+// containers have made since, which would keep its device busy.
+func RemoveMountPoint(path string) error {
+	if err := Unmount(path); err != nil {
+		return err
+	}
+	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}

@@ -77,6 +77,10 @@ func anyLoggedIn(sessions []iscsiSession) bool {
 	return slices.ContainsFunc(sessions, func(s iscsiSession) bool { return s.loggedIn })
 }
 
+func hasSession(sessions []iscsiSession, portal string) bool {
+	return slices.ContainsFunc(sessions, func(s iscsiSession) bool { return s.portal == portal })
+}
+
 // scan makes the kernel look for a LUN. The caller sees a failure by the missing disk.
 func (s *iscsiSession) scan(lun uint16) {
 	if device, err := filepath.EvalSymlinks(s.dir + "/device"); err == nil {

@@ -17,13 +17,15 @@ export PATH=$tools/bin:$PWD/build/bin:$PATH HOME=$work KUBECONFIG=$work/config
 
 placeholders=(--namespace lunar-csi --set 'image=IMAGE,servers={SERVERS},fingerprint=FINGERPRINT')
 helm lint --strict $csi/chart "${placeholders[@]}"
+render() { helm template lunar-csi $csi/chart "${placeholders[@]}" "$@" | grep -v -e '^# Source' -e '^$'; }
 {
 	echo '# Rendered from chart/ by `make suite NAME=chart UPDATE=1`. Replace the three placeholders in capitals: image, servers, fingerprint.'
-	helm template lunar-csi $csi/chart "${placeholders[@]}" | grep -v -e '^# Source' -e '^$'
+	echo '# For CHAP, remove "#CHAP " from the lines that begin with it.'
+	diff --new-line-format='#CHAP %L' <(render) <(render --set chapSecret=lunar-csi-chap) || [ $? = 1 ]
 } >"$work/manifest"
 [ -z "${UPDATE-}" ] || cp "$work/manifest" $csi/lunar-csi.yaml
 diff -u $csi/lunar-csi.yaml "$work/manifest"
-sed -n 's/^ *- "\(--.*\)"$/\1/p' "$work/manifest" | grep -v -e csi-address -e registration | xargs lunar-csi --version
+sed -n 's/^#CHAP //; s/^ *- "\(--.*\)"$/\1/p' "$work/manifest" | grep -v -e csi-address -e registration | xargs lunar-csi --version
 for missing in image servers; do
 	(! helm template $csi/chart "${placeholders[@]}" --set $missing=null 2>&1) | grep "set $missing"
 done
@@ -51,8 +53,10 @@ echo lunar_test >"$work/token"
 sed -n '/^## Install the driver/,/^## Volumes/s/^    //p' appliance/docs/kubernetes.md | grep -v -e '^podman' -e '^kubectl wait' |
 	(cd "$work" && bash -ex)
 kubectl apply --dry-run=server --validate=strict -f $csi/lunar-csi.yaml -f $csi/examples
+sed 's/^#CHAP //' $csi/lunar-csi.yaml | kubectl apply --dry-run=server --validate=strict -f -
 account=--as=system:serviceaccount:lunar-csi:lunar-csi-controller
 kubectl auth can-i $account -A patch volumeattachments
+kubectl auth can-i $account -A update volumesnapshots
 kubectl auth can-i $account -n lunar-csi update leases
 (! kubectl auth can-i $account -n lunar-csi get secrets)
 helm upgrade lunar-csi $csi/chart -n lunar-csi --reuse-values \

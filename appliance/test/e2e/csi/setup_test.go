@@ -41,12 +41,15 @@ type testSite struct {
 	api *api.Client // on the socket
 
 	program, servers, fingerprint string
+	flags                         []string // further ones for the driver
 	driver                        *lab.Process
+	conn                          *grpc.ClientConn // to the driver
+	lunard                        *lab.Lunard      // nil in a cluster
 }
 
 func openSite(t *testing.T, limit time.Duration) *testSite {
 	s := &testSite{t: t}
-	s.ctx, s.lab = labtest.Open(t, limit, "qemu-io", "mkfs.xfs")
+	s.ctx, s.lab = labtest.Open(t, limit, "qemu-io", "iscsi-inq", "mkfs.xfs")
 	s.program = filepath.Join(s.lab.Bin, "lunar-csi")
 	if _, err := os.Stat(s.program); err != nil {
 		s.ok(lab.Run(s.ctx, "go", "build", "-o", s.program, "lunar/integrations/csi/cmd/lunar-csi"))
@@ -57,16 +60,21 @@ func openSite(t *testing.T, limit time.Duration) *testSite {
 // newSite starts one lunard with a volume, and the driver.
 func newSite(t *testing.T) *testSite {
 	s := openSite(t, 10*time.Minute)
+	s.serve("")
+	return s
+}
+
+// serve is the work of newSite, with the lunard of a folder if bin is not empty.
+func (s *testSite) serve(bin string) {
 	disk, err := s.lab.Loop("disk", 320*mib)
 	s.must(err)
-	s.servers = labtest.FreeAddress(t)
-	n, err := s.lab.Lunard(s.ctx, lab.Config{Extra: fmt.Sprintf(
+	s.servers = labtest.FreeAddress(s.t)
+	s.lunard, err = s.lab.Lunard(s.ctx, lab.Config{Bin: bin, Extra: fmt.Sprintf(
 		"[api]\naddress = %q\nrate_limit = 100000\n[engine]\nrings = 1\nbuffer_pool_mib = 32\n", s.servers)})
 	s.must(err)
-	s.api = api.NewClient(n.Socket)
+	s.api = api.NewClient(s.lunard.Socket)
 	s.ok(s.api.AddVolume(s.ctx, api.AddVolume{Device: disk.Path, Name: pool, Format: "xfs"}))
 	s.connect()
-	return s
 }
 
 // connect starts the driver with a new token, and waits until it reaches Lunar.
@@ -91,10 +99,13 @@ func (s *testSite) restartDriver() {
 		s.driver.Kill()
 	}
 	var err error
-	s.driver, err = s.lab.Start(s.program, "--endpoint", s.endpoint(), "--servers", s.servers, "--fingerprint", s.fingerprint,
-		"--token-file", s.lab.Path("token"), "--node", "lab", "--state-dir", s.lab.Path("records"), "--host-root", s.lab.Dir)
+	s.driver, err = s.lab.Start(append([]string{
+		s.program, "--endpoint", s.endpoint(), "--servers", s.servers, "--fingerprint", s.fingerprint,
+		"--token-file", s.lab.Path("token"), "--node", "lab", "--state-dir", s.lab.Path("records"), "--host-root", s.lab.Dir,
+	}, s.flags...)...)
 	s.must(err)
-	s.ControllerClient = csi.NewControllerClient(s.dial(s.endpoint()))
+	s.conn = s.dial(s.endpoint())
+	s.ControllerClient = csi.NewControllerClient(s.conn)
 }
 
 // dial returns a connection whose calls wait for the driver to listen.
@@ -211,12 +222,16 @@ func (v *testVolume) checkSize(want int64) {
 	}
 }
 
-// qemuIO runs a command as the node that got a publish context.
-func (s *testSite) qemuIO(published map[string]string, command string) error {
+// qemuIO runs commands as the node that got a publish context.
+func (s *testSite) qemuIO(published map[string]string, commands ...string) error {
 	portal, _, _ := strings.Cut(published["portals"], ",")
-	return errorOf(lab.Run(s.ctx, "qemu-io", "-c", command, "--image-opts", fmt.Sprintf(
+	argv := []string{"qemu-io"}
+	for _, command := range commands {
+		argv = append(argv, "-c", command)
+	}
+	return errorOf(lab.Run(s.ctx, append(argv, "--image-opts", fmt.Sprintf(
 		"driver=iscsi,transport=tcp,portal=%s,target=%s,lun=%s,initiator-name=%s",
-		portal, published["target"], published["lun"], published["initiator"])))
+		portal, published["target"], published["lun"], published["initiator"]))...))
 }
 
 // checkEmpty fails if Lunar has an image, a snapshot or a target.

@@ -28,7 +28,8 @@ var notRunHere = map[string][]string{
 
 	"kubernetes.md": {
 		"Prepare the Kubernetes nodes",                 // not tested
-		"Install the driver", "A pod and its snapshot", // make suite NAME=chart
+		"Install the driver", "Turn CHAP on", "A pod and its snapshot", // make suite NAME=chart
+		"Replace the token", "Repair a file system", // e2e/csi does that without Kubernetes
 	},
 	"appliance.md": {"Build it", "Update it", "Add kernel arguments"}, // need the bootable image
 }

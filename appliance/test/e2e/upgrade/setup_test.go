@@ -58,18 +58,7 @@ func newMixedCluster(t *testing.T, commit string) *mixedCluster {
 // releaseDir returns the folder of a release's programs.
 func (m *mixedCluster) releaseDir(commit string) string {
 	m.t.Helper()
-	if dir := os.Getenv("LUNAR_RELEASE_BIN"); dir != "" {
-		return filepath.Join(dir, commit)
-	}
-	const notInClone = 3
-	dir, began := m.lab.Path("release"), time.Now()
-	_, err := lab.Run(m.ctx, "./release.sh", commit, dir)
-	if lab.ExitStatus(err) == notInClone {
-		m.t.Skip(err)
-	}
-	labtest.Check(m.t, err)
-	m.t.Logf("built %s within %v", commit, time.Since(began).Round(time.Second))
-	return dir
+	return labtest.ReleaseDir(m.ctx, m.t, m.lab, commit)
 }
 
 // expectProgram fails the test unless the node's daemon is the program of that folder.

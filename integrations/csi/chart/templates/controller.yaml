@@ -32,11 +32,17 @@ spec:
             - {{ print "--fingerprint=" .Values.fingerprint | quote }}
             - {{ print "--folder=" .Values.folder | quote }}
             - {{ join "," .Values.portals | print "--portals=" | quote }}
+            {{- if .Values.chapSecret }}
+            - "--chap-keys-file=/etc/lunar-csi-chap/keys"
+            {{- end }}
           resources: {{ toJson .Values.resources }}
           securityContext: {{ include "lunar.unprivileged" . }}
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: token, mountPath: /etc/lunar-csi, readOnly: true}
+            {{- if .Values.chapSecret }}
+            - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
+            {{- end }}
         {{- range $name, $flags := $sidecars }}
         - name: {{ $name }}
           image: {{ get $.Values.sidecars $name | quote }}
@@ -52,3 +58,8 @@ spec:
         - name: token
           secret:
             secretName: {{ .Values.tokenSecret | quote }}
+        {{- with .Values.chapSecret }}
+        - name: chap
+          secret:
+            secretName: {{ quote . }}
+        {{- end }}

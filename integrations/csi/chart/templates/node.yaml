@@ -19,6 +19,8 @@ spec:
       # iscsid and multipathd listen on abstract sockets, and udev signals by semaphores.
       hostNetwork: true
       hostIPC: true
+      # The driver finishes its calls, and lets no iscsiadm die with the lock of its database.
+      terminationGracePeriodSeconds: 180
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
@@ -32,6 +34,9 @@ spec:
             - "--node=$(NODE_NAME)"
             - "--host-root=/host"
             - {{ print "--multipath=" .Values.node.multipath | quote }}
+            {{- if .Values.chapSecret }}
+            - "--chap-keys-file=/etc/lunar-csi-chap/keys"
+            {{- end }}
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -43,6 +48,9 @@ spec:
             - {name: root, mountPath: /host, mountPropagation: HostToContainer}
             - {name: dev, mountPath: /dev}
             - {name: sys, mountPath: /sys}
+            {{- if .Values.chapSecret }}
+            - {name: chap, mountPath: /etc/lunar-csi-chap, readOnly: true}
+            {{- end }}
         - name: registrar
           image: {{ .Values.sidecars.registrar | quote }}
           args:
@@ -60,4 +68,9 @@ spec:
         {{- range $name, $path := dict "kubelet" $kubelet "registration" (print $kubelet "/plugins_registry") "root" "/" "dev" "/dev" "sys" "/sys" }}
         - name: {{ $name }}
           hostPath: {path: {{ quote $path }}, type: Directory}
+        {{- end }}
+        {{- with .Values.chapSecret }}
+        - name: chap
+          secret:
+            secretName: {{ quote . }}
         {{- end }}

@@ -46,7 +46,9 @@ func run() (err error) {
 	flag.StringVar(&node.StateDir, "state-dir", "/csi/volumes", "node: folder on the machine for records of staged volumes")
 	flag.StringVar(&node.HostRoot, "host-root", "/", "node: where the machine's root folder is mounted")
 	flag.BoolVar(&node.Multipath, "multipath", true, "node: use all portals, through multipathd")
+	flag.StringVar(&node.CHAPKeys, "chap-keys-file", "", "both: file with the keys for CHAP, the newest first")
 	flag.Parse()
+	controller.CHAPKeys = node.CHAPKeys
 	if *version {
 		fmt.Println("lunar-csi", api.BuildVersion().Version)
 		return nil
