@@ -159,12 +159,14 @@ func (rec *repairRecord) begin(r *records.Volume) {
 	r.PendingRepair, r.ChangedUnmounted = &rec.own, true
 }
 
-// end keeps the unfinished snapshots if the tool wrote nothing, unless a successor has resumed the repair.
+// end keeps the unfinished snapshots if the tool wrote nothing. It leaves a successor's run pending.
 func (rec *repairRecord) end(r *records.Volume, wrote bool) {
-	if p := r.PendingRepair; !wrote && p != nil && p.Epoch == rec.own.Epoch {
+	if p := r.PendingRepair; p == nil || p.Epoch != rec.own.Epoch {
+		return
+	}
+	if r.PendingRepair = nil; !wrote {
 		r.ChangedUnmounted = rec.changedBefore
 	}
-	r.PendingRepair = nil
 }
 
 func (c *fsChecker) updateRecord(ctx context.Context, change func(*records.Volume)) error {

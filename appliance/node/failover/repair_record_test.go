@@ -24,5 +24,8 @@ func TestOnlyRepairThatWroteDiscardsSnapshots(t *testing.T) {
 		if record.end(&r, c.wrote); r.ChangedUnmounted != c.want {
 			t.Errorf("%s: ChangedUnmounted is %t", name, r.ChangedUnmounted)
 		}
+		if pending := r.PendingRepair != nil; pending != c.overtaken {
+			t.Errorf("%s: a repair is pending: %t", name, pending)
+		}
 	}
 }
