@@ -46,6 +46,10 @@ type Mount struct {
 	flaggedMu sync.Mutex
 	flagged   map[protocol.ImageID]struct{} // see RecordReflinkFlag
 
+	reflinkMu    sync.Mutex // guards the answer of ProbeReflink
+	reflinkKnown bool
+	reflinkErr   error
+
 	reserveMu sync.RWMutex // exclusive while blocks of the reserve pool are free
 
 	trashFilled func()       // see UseTrash; may be nil

@@ -14,21 +14,25 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// CloneFile makes an empty file equal to another by sharing all its blocks.
-func (m *Mount) CloneFile(to, from *os.File) error {
-	if err := m.RecordReflinkFlag(from); err != nil {
+// ProbeReflink returns ErrUnsupported if the file system cannot share blocks. It tries that out until it
+// has an answer, which holds for the mount.
+func (m *Mount) ProbeReflink() error {
+	m.reflinkMu.Lock()
+	defer m.reflinkMu.Unlock()
+	if m.reflinkKnown {
+		return m.reflinkErr
+	}
+	err := m.cloneEmptyFile()
+	if errors.Is(err, unix.EOPNOTSUPP) {
+		err = fmt.Errorf("%w: %s cannot share blocks: use a volume with XFS, made with reflink", ErrUnsupported, m.fs)
+	} else if err != nil {
 		return err
 	}
-	_ = unix.Fadvise(int(from.Fd()), 0, 0, unix.FADV_DONTNEED)
-	err := unix.IoctlFileClone(int(to.Fd()), int(from.Fd()))
-	if errors.Is(err, unix.EOPNOTSUPP) {
-		return fmt.Errorf("%w: %s cannot share blocks: use a volume with XFS, made with reflink", ErrUnsupported, m.fs)
-	}
+	m.reflinkKnown, m.reflinkErr = true, err
 	return err
 }
 
-// ProbeReflink returns ErrUnsupported if the file system cannot share blocks.
-func (m *Mount) ProbeReflink() error {
+func (m *Mount) cloneEmptyFile() error {
 	from, err := m.Open(".", unix.O_TMPFILE|unix.O_RDWR, 0o600)
 	if err != nil {
 		return err
@@ -39,7 +43,7 @@ func (m *Mount) ProbeReflink() error {
 		return err
 	}
 	defer func() { _ = to.Close() }()
-	return m.CloneFile(to, from)
+	return unix.IoctlFileClone(int(to.Fd()), int(from.Fd()))
 }
 
 // CloneRange makes the file to share, at off, the blocks that the file from has in r.
