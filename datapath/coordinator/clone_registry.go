@@ -162,13 +162,13 @@ func (im *image) completeFront(r layout.Range) (front layout.Range, err error) {
 		return r, nil
 	}
 	pages, front := r.Align(im.c.fs.PageSize()), r
-	err = k.inSteps(func(budget int) (bool, error) {
-		_, err := k.stepApart(pages, budget)
-		if rest, more := k.left.First(pages); more {
-			front.Len = max(0, rest.Off-r.Off)
-		}
-		return false, errors.Join(err, k.err)
-	})
+	k.mu.Lock()
+	_, err = k.stepApart(pages, cloneStep)
+	if rest, more := k.left.First(pages); more {
+		front.Len = max(0, rest.Off-r.Off)
+	}
+	err = errors.Join(err, k.err)
+	k.mu.Unlock()
 	if front != r {
 		time.Sleep(clonePause)
 	}

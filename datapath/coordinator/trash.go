@@ -35,6 +35,11 @@ func (c *Coordinator) emptyTrash(ctx context.Context) error {
 	for {
 		open, err := c.fs.SweepTrash(ctx)
 		c.unshare.recheckPostponed(open)
+		if c.trashInherited.Swap(false) {
+			for _, im := range c.images.all() {
+				c.unshare.recheckImage(im)
+			}
+		}
 		if err != nil || len(open) == 0 {
 			return err
 		}
@@ -51,12 +56,6 @@ func (c *Coordinator) resumeTrash() {
 	if names, _ := c.fs.Names(filesystem.TrashFolder); len(names) == 0 {
 		return
 	}
+	c.trashInherited.Store(true)
 	c.emptyTrashSoon()
-	c.term.background.Go(func() {
-		if _, err := c.unshare.sweepTrash(); err == nil {
-			for _, im := range c.images.all() {
-				c.unshare.recheckImage(im)
-			}
-		}
-	})
 }
