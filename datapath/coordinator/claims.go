@@ -67,7 +67,7 @@ func (k *blockClaim) hasTwins() bool {
 // follows reports whether earlier gives up a block that k has as another owner.
 func (k *blockClaim) follows(earlier *blockClaim) bool {
 	for _, a := range k.blocks {
-		theirs := earlier.shared // may be millions, so they are searched
+		theirs := earlier.shared // may be thousands, so they are searched
 		for i := sort.Search(len(theirs), func(i int) bool { return theirs[i].End() > a.Off }); i < len(theirs); i++ {
 			b := theirs[i]
 			if !a.Overlaps(b.Range) {
@@ -221,19 +221,32 @@ func (c *Coordinator) setSize(id protocol.ImageID, f *os.File, from, to int64, k
 	return err
 }
 
-// punchHole frees r in steps, so that another owner of its blocks waits for one of them at most.
-func (im *image) punchHole(r layout.Range) (err error) {
-	for r.Len > 0 && err == nil {
+// giveUpStep is the number of extents that are freed or replaced in one call. XFS holds all I/O to the
+// file meanwhile, and the other owners of these blocks and the end of the term wait too.
+const giveUpStep = 256
+
+// giveUpInSteps is giveUp for any number of extents. It calls change for one part of r after the other.
+func (im *image) giveUpInSteps(r layout.Range, change func(part layout.Range) error) (err error) {
+	for {
 		front := r
-		if im.mayShare(r) {
-			if _, front, err = filesystem.FirstExtents(im.file, r, maxFrozenExtents); err != nil {
+		if r.Len > giveUpStep*im.c.fs.BlockSize() {
+			if _, front, err = filesystem.FirstExtents(im.file, r, giveUpStep); err != nil {
 				return err
 			}
 		}
-		err = im.giveUp(front, func() error { return im.c.fs.PunchHole(im.file, front) })
+		if err = im.giveUp(front, func() error { return change(front) }); err != nil || front == r {
+			return err
+		}
+		if im.c.fs.CrashPoint("part given up"); im.c.term.ctx.Err() != nil {
+			return errEnded
+		}
 		r = layout.Range{Off: front.End(), Len: r.Len - front.Len}
 	}
-	return err
+}
+
+// punchHole frees the whole blocks of r.
+func (im *image) punchHole(r layout.Range) error {
+	return im.giveUpInSteps(r, func(part layout.Range) error { return im.c.fs.PunchHole(im.file, part) })
 }
 
 // writeClaimed is writeFilling under a claim. Writes to several owners of one block are made one after

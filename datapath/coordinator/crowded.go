@@ -101,8 +101,11 @@ func (d *defragmentJob) rewriteCrowded(ctx context.Context, w layout.Range) erro
 			return err
 		}
 		if free-piece.Len < size/100*unshareHeadroom {
+			if err := d.recount(ctx); err != nil {
+				return err
+			}
 			return fmt.Errorf("stopped at %d extents of %d after taking %d MiB, to leave %d %% of the volume free: %w",
-				d.count(), d.Before, d.Taken>>20, unshareHeadroom, ErrNoSpace)
+				d.Now, d.Before, d.Taken>>20, unshareHeadroom, ErrNoSpace)
 		}
 		done, err := d.im.prepareSharing(ctx)
 		defer done()

@@ -23,7 +23,7 @@ const (
 
 // DefragmentProgress describes how far Defragment has come with an image.
 type DefragmentProgress struct {
-	Before, Now int   // extents
+	Before, Now int   // extents; Now is counted at the end
 	Looked      int64 // bytes examined
 	Moved       int64 // bytes relocated
 	Taken       int64 // bytes of the volume that rewriting crowded regions has cost
@@ -86,12 +86,21 @@ type defragmentJob struct {
 	unshare  bool // it rewrites crowded regions
 }
 
-// count returns the number of the image's extents.
-func (d *defragmentJob) count() int { return filesystem.CountExtents(d.im.file) }
+// recount sets Now. The kernel could count by itself, but XFS would lock the file until it is done.
+func (d *defragmentJob) recount(ctx context.Context) error {
+	n := 0
+	err := d.im.c.visitExtents(ctx, d.im.file, d.im.size(), func(layout.Extent) { n++ })
+	if err == nil {
+		d.Now = n
+	}
+	return err
+}
 
 func (d *defragmentJob) run(ctx context.Context) (err error) {
-	d.Before = d.count()
-	d.Now = d.Before
+	if err := d.recount(ctx); err != nil {
+		return err
+	}
+	d.Before = d.Now
 	d.buf = filesystem.AlignedBuffer(defragBuffer)
 	if d.donor, err = d.im.c.fs.Open(".", unix.O_TMPFILE|unix.O_RDWR|unix.O_DIRECT, 0o600); err != nil {
 		return err
@@ -103,7 +112,7 @@ func (d *defragmentJob) run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	return nil
+	return d.recount(ctx)
 }
 
 func (d *defragmentJob) improveWindow(ctx context.Context, w layout.Range) error {
@@ -127,10 +136,7 @@ func (d *defragmentJob) moveWindow(ctx context.Context, w layout.Range) error {
 	if err != nil {
 		return err
 	}
-	defer func() {
-		d.Now = d.count()
-		d.report(w.End())
-	}()
+	defer d.report(w.End())
 	if len(parts) <= len(runs(parts)) {
 		return nil
 	}
@@ -268,7 +274,9 @@ func (d *defragmentJob) remap(r layout.Range) error {
 		return err
 	}
 	_ = unix.Fadvise(d.im.fd(), r.Off, r.Len, unix.FADV_DONTNEED)
-	err := d.im.giveUp(r, func() error { return filesystem.CloneRange(d.im.fd(), r.Off, int(d.donor.Fd()), r) })
+	err := d.im.giveUpInSteps(r, func(part layout.Range) error {
+		return filesystem.CloneRange(d.im.fd(), part.Off, int(d.donor.Fd()), part)
+	})
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		return fmt.Errorf("%w: an XFS without reflink cannot be defragmented while it is in use", ErrUnsupported)
 	}

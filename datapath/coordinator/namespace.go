@@ -92,7 +92,7 @@ func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o p
 		}
 	}()
 	shape := func(f *os.File) error {
-		err := c.fs.Provision(ctx, f, o)
+		err := c.fs.Provision(f, o, func() error { return c.term.checkActive(ctx) })
 		c.namesMu.Lock()
 		locked = true
 		return err

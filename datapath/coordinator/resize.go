@@ -119,8 +119,12 @@ func (im *image) grow(ctx context.Context, size int64, key protocol.Key) error {
 	})
 }
 
-// shrink truncates an image that has been opened only for that, and that no holder can join. The cut
-// is one call, for which the end of the term waits: in steps, a shrink could fail with some of the data gone.
+// shrinkStep is the number of extents that a shrink cuts off in one call. The end of the term, a look at
+// the file and the other owners of these blocks wait for that.
+const shrinkStep = 1024
+
+// shrink truncates an image that has been opened only for that, and that no holder can join. It cuts
+// from the end, so one that is interrupted leaves a size in between, and all data before that.
 func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force bool) error {
 	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
 		protocol.ReportLongWork(ctx)
@@ -131,9 +135,42 @@ func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force
 		if err := im.preserveForUnmap(im.tailRange(size)); err != nil {
 			return effectNone, err
 		}
-		if im.c.term.ctx.Err() != nil {
-			return effectNone, errEnded
+		cuts, err := im.planCuts(size)
+		if err != nil {
+			return effectNone, err
 		}
-		return effectRemapped, im.c.setSize(im.id, im.file, im.size(), size, key)
+		return im.cutInSteps(cuts, key)
 	})
+}
+
+// planCuts returns size and the sizes on the way to it, in ascending order. Those are whole blocks.
+func (im *image) planCuts(size int64) (cuts []int64, err error) {
+	for end := im.size(); size < end; {
+		_, front, err := filesystem.FirstExtents(im.file, layout.Range{Off: size, Len: end - size}, shrinkStep)
+		if err = errors.Join(asReadError(err), im.c.term.checkActive(im.c.term.ctx)); err != nil {
+			return nil, err
+		}
+		cuts, size = append(cuts, size), front.End()
+	}
+	return cuts, nil
+}
+
+// cutInSteps gives the image each of these sizes, the last one first. Only the final size gets the key,
+// so a retry goes on from any other.
+func (im *image) cutInSteps(cuts []int64, key protocol.Key) (mappingEffect, error) {
+	for _, size := range slices.Backward(cuts[1:]) {
+		if err := im.c.setSize(im.id, im.file, im.size(), size, protocol.Key{}); err != nil {
+			return effectRemapped, err
+		}
+		im.mu.Lock()
+		err := im.replaceExtents(size, layout.Range{}, nil)
+		im.mu.Unlock()
+		if err != nil {
+			return effectRemapped, err
+		}
+		if im.c.term.ctx.Err() != nil {
+			return effectNone, errEnded // the layout is right, and reading it again would hold the successor up
+		}
+	}
+	return effectRemapped, im.c.setSize(im.id, im.file, im.size(), cuts[0], key)
 }

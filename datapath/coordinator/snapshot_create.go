@@ -38,6 +38,7 @@ func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string
 		}
 		protocol.ReportInstant(ctx)
 		protocol.ReportLongWork(ctx)
+		s.awaitResume()
 		return s.conclude(c.withoutNames)
 	})
 	if err != nil {
@@ -88,9 +89,11 @@ type snapshotBuilder struct {
 	name  string
 	early bool // see answersEarly
 
-	made   *unfinishedSnapshot
-	taken  time.Time
-	paused time.Duration
+	waited   bool // see awaitChanges
+	made     *unfinishedSnapshot
+	taken    time.Time
+	paused   time.Duration
+	resuming *quiesceGroup // set if images were still paused when quiesce returned
 }
 
 // snapshotSource opens the file of which a snapshot is to have a clone at p.
@@ -122,6 +125,9 @@ func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error 
 		return err
 	}
 	if err := s.c.awaitShrinks(ctx, paths); err != nil {
+		return err
+	}
+	if err := s.awaitChanges(ctx, paths); err != nil {
 		return err
 	}
 	return s.take(ctx, paths, s.c.fs.OpenImage)

@@ -17,10 +17,39 @@ import (
 // maxQuiesce bounds how long a snapshot pauses the I/O of its images before it gives up.
 const maxQuiesce = 10 * time.Second
 
+// maxResumeWait bounds how long a snapshot that has its instant keeps the namespace locked for the
+// layouts of its images, which take longer the more extents they have.
+const maxResumeWait = 10 * time.Millisecond
+
 // heldImage is an open image with its clones, one for each name that it has in the snapshot.
 type heldImage struct {
 	im     *image
 	clones []*liveClone
+}
+
+// awaitChanges returns nil if none of the images at paths is being changed, as by an UNMAP of all of it.
+// Else it waits for that as repeatAfter does, but only once, since changes may never cease.
+func (s *snapshotBuilder) awaitChanges(ctx context.Context, paths []string) error {
+	busy := slices.DeleteFunc(s.c.images.all(), func(im *image) bool {
+		im.mu.Lock()
+		defer im.mu.Unlock()
+		return !im.table.Changing() || !slices.Contains(paths, im.path)
+	})
+	if s.waited || len(busy) == 0 {
+		return nil
+	}
+	s.waited = true
+	return s.c.repeatAfter(func() error {
+		ctx, cancel := context.WithTimeout(ctx, maxQuiesce)
+		defer cancel()
+		for _, im := range busy {
+			err := im.withShared(ctx, protocol.Everywhere, func() error { return nil })
+			if err != nil && !errors.Is(err, ErrNotFound) { // closed meanwhile
+				return explain(im.name(), "hold", err)
+			}
+		}
+		return nil
+	})
 }
 
 // startClones starts all clones at one instant. Closed images stay closed, since the caller holds
@@ -66,9 +95,39 @@ func (s *snapshotBuilder) quiesce(ctx context.Context, open []*heldImage) error 
 	for _, m := range open {
 		all.Go(func() { h.abort(m.startClones(ctx, h)) })
 	}
-	all.Wait()
-	s.taken, s.paused = h.instant, time.Since(began)
-	return h.err
+	s.c.term.background.Go(func() {
+		all.Wait()
+		h.paused = time.Since(began)
+		close(h.resumed)
+	})
+	select {
+	case <-h.started.ended: // nothing can fail any more
+	case <-h.aborted:
+		<-h.resumed
+		return h.err
+	}
+	limit := time.NewTimer(maxResumeWait)
+	defer limit.Stop()
+	select {
+	case <-h.resumed:
+		s.taken, s.paused = h.instant, h.paused
+	case <-limit.C:
+		s.taken, s.paused, s.resuming = h.instant, time.Since(began), h
+	}
+	return nil
+}
+
+// awaitResume waits without namesMu for the images that quiesce has left paused, and corrects the
+// snapshot's record of the pause.
+func (s *snapshotBuilder) awaitResume() {
+	c, h := s.c, s.resuming
+	if h == nil {
+		return
+	}
+	_ = c.withoutNames(func() error { <-h.resumed; return nil })
+	if c.unfinished.named(s.name) == s.made && c.snapshots.CorrectHold(s.name, s.taken, h.paused) == nil {
+		s.paused = h.paused
+	}
 }
 
 // startClones pauses the image's I/O until the snapshot's instant.
@@ -81,6 +140,9 @@ func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 		for _, k := range m.clones {
 			err = errors.Join(err, k.start())
 		}
+		if err == nil {
+			h.started.pass()
+		}
 		return effectShared, err
 	})
 	return explain(m.im.name(), "hold", err)
@@ -88,8 +150,11 @@ func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 
 // quiesceGroup synchronizes the images of one snapshot.
 type quiesceGroup struct {
-	acquired, recalled syncPoint
-	instant            time.Time // when all images had been returned
+	acquired, recalled, started syncPoint
+	instant                     time.Time // when all images had been returned
+
+	resumed chan struct{} // closed when no image is held any more
+	paused  time.Duration // set before that
 
 	once    sync.Once
 	aborted chan struct{} // closed when an image has failed
@@ -97,9 +162,10 @@ type quiesceGroup struct {
 }
 
 func newQuiesceGroup(n int) *quiesceGroup {
-	h := &quiesceGroup{aborted: make(chan struct{})}
+	h := &quiesceGroup{aborted: make(chan struct{}), resumed: make(chan struct{})}
 	h.acquired.init(n, func() {})
 	h.recalled.init(n, func() { h.instant = time.Now() })
+	h.started.init(n, func() {})
 	return h
 }
 
@@ -122,12 +188,17 @@ func (m *syncPoint) init(n int, then func()) {
 	m.ended, m.then = make(chan struct{}), then
 }
 
-// arrive waits for the others.
-func (m *syncPoint) arrive(ctx context.Context, h *quiesceGroup) error {
+// pass arrives, and does not wait.
+func (m *syncPoint) pass() {
 	if m.missing.Add(-1) == 0 {
 		m.then()
 		close(m.ended)
 	}
+}
+
+// arrive waits for the others.
+func (m *syncPoint) arrive(ctx context.Context, h *quiesceGroup) error {
+	m.pass()
 	select {
 	case <-m.ended:
 		return nil

@@ -72,6 +72,7 @@ func (c *Coordinator) addBlocks(ctx context.Context, to *catalog.BlockSet, f *os
 func (c *Coordinator) visitExtents(ctx context.Context, f *os.File, size int64, visit func(layout.Extent)) error {
 	for rest := (layout.Range{Len: size}); rest.Len > 0; {
 		extents, front, err := filesystem.FirstExtents(f, rest, extentsPerCheck)
+		c.fs.CrashPoint("extents visited")
 		// A bad sector in one file's block map must not end the term at each look at the status.
 		if err = errors.Join(asReadError(err), c.term.checkActive(ctx)); err != nil {
 			return err

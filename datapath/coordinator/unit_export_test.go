@@ -9,7 +9,8 @@ import (
 
 // Extents returns the number of an open image's extents.
 func (c *Coordinator) Extents(call protocol.Call) int {
-	return filesystem.CountExtents(c.images.find(call.Image).file)
+	extents, _ := filesystem.Extents(c.images.find(call.Image).file, protocol.Everywhere)
+	return len(extents)
 }
 
 // ExhaustBut calls exhaust, and then frees the blocks of an open image behind its layout's back.

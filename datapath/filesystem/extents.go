@@ -89,15 +89,6 @@ func MappedExtents(f *os.File) (int, error) {
 	return int(x.nextents), err
 }
 
-// CountExtents returns the number of the file's extents, or 0 if it is unknown.
-func CountExtents(f *os.File) int {
-	page := fiemapHeader{length: layout.MaxSize} // with a count of 0 the kernel only counts
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), iocFiemap, uintptr(unsafe.Pointer(&page))); errno != 0 {
-		return 0
-	}
-	return int(page.mapped)
-}
-
 func extentOf(e fiemapExtent) layout.Extent {
 	out := layout.Extent{FileOff: int64(e.logical), DevOff: int64(e.physical), Len: int64(e.length), State: layout.Written}
 	switch {

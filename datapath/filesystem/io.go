@@ -1,7 +1,6 @@
 package filesystem
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -102,8 +101,9 @@ func WriteBuffered(f *os.File, p []byte, off int64) error {
 // zeroChunk is how many zeroes Provision writes between progress reports.
 const zeroChunk = 64 << 20
 
-// Provision gives a new file its size, and allocates or zeroes it as o asks.
-func (m *Mount) Provision(ctx context.Context, f *os.File, o protocol.CreateOptions) error {
+// Provision gives a new file its size, and allocates or zeroes it as o asks. It stops when active
+// returns an error.
+func (m *Mount) Provision(f *os.File, o protocol.CreateOptions, active func() error) error {
 	if err := f.Truncate(o.Size); err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (m *Mount) Provision(ctx context.Context, f *os.File, o protocol.CreateOpti
 		return nil
 	}
 	for off := int64(0); off < o.Size; off += zeroChunk {
-		if err := ctx.Err(); err != nil {
+		if err := active(); err != nil {
 			return err
 		}
 		n := min(zeroChunk, o.Size-off)

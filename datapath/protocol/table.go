@@ -82,6 +82,11 @@ func (t *RangeTable) Leave(h HolderID) (runnable []*Op) {
 // Holders returns the number of holders.
 func (t *RangeTable) Holders() int { return len(t.holders) }
 
+// Changing reports whether a Change has its range, or waits for it.
+func (t *RangeTable) Changing() bool {
+	return slices.ContainsFunc(t.ops, func(op *Op) bool { return op.Change })
+}
+
 // NextGeneration numbers a grant.
 func (t *RangeTable) NextGeneration() uint64 {
 	t.generation++

@@ -175,7 +175,12 @@ func (svc *Service) resizeImage(ctx context.Context, volume, path string, r api.
 		if err := att.CheckWholeSectors(volume+"/"+path, r.Size); err != nil {
 			return err
 		}
-		return ExplainTooLarge(volume+"/"+path, r.Size, att.IO.Resize(ctx, path, r.Size, r.Force))
+		err = att.IO.Resize(ctx, path, r.Size, r.Force)
+		if err != nil && r.Size < before {
+			now, statErr := att.IO.Stat(ctx, path)
+			return explainFailedShrink(err, before, now, statErr)
+		}
+		return ExplainTooLarge(volume+"/"+path, r.Size, err)
 	})
 	if err != nil {
 		return api.Image{}, err
@@ -184,6 +189,18 @@ func (svc *Service) resizeImage(ctx context.Context, volume, path string, r api.
 	svc.events.Record(ctx, records.Event{Kind: "image.resize", Volume: volume,
 		Text: fmt.Sprintf("image %s/%s was resized from %s to %s", volume, path, api.FormatSize(before), api.FormatSize(r.Size))})
 	return svc.Image(ctx, volume, path)
+}
+
+// explainFailedShrink adds to err what a shrink, which runs in steps, has left of an image of before bytes.
+// now and statErr are from a look at the image afterwards.
+func explainFailedShrink(err error, before int64, now protocol.Stat, statErr error) error {
+	switch {
+	case statErr != nil:
+		return fmt.Errorf("%w; a part of its end may be cut off: see `lunarctl image show`", err)
+	case now.Size < before:
+		return fmt.Errorf("%w; its end is cut off down to %s: repeat the command", err, api.FormatSize(now.Size))
+	}
+	return err
 }
 
 func (svc *Service) renameImage(ctx context.Context, volume, path, name string) (api.Image, error) {

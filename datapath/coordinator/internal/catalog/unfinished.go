@@ -6,6 +6,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -91,6 +92,16 @@ func IsComplete(f *os.File) (bool, error) {
 // Announce durably makes the staging folder the unfinished snapshot of that name.
 func (ss *SnapshotStore) Announce(staged, name string) error {
 	return ss.fs.RenameNew(staged, path.Join(unfinishedFolder, name))
+}
+
+// CorrectHold repeats SetTaken for an unfinished snapshot. It is durable with the next commit.
+func (ss *SnapshotStore) CorrectHold(name string, at time.Time, hold time.Duration) error {
+	folder, err := ss.fs.OpenDir(path.Join(unfinishedFolder, name))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = folder.Close() }()
+	return SetTaken(folder, at, hold)
 }
 
 // Publish durably makes an unfinished snapshot, all of whose files are complete, a finished one.

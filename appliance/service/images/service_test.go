@@ -1,0 +1,28 @@
+package images
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"lunar/datapath/protocol"
+)
+
+func TestFailedShrinkTellsWhatIsLeft(t *testing.T) {
+	const before = 2 << 30
+	cause := errors.New("failed")
+	for _, c := range []struct {
+		now     int64
+		statErr error
+		want    string
+	}{
+		{before, nil, "failed"},
+		{1 << 30, nil, "cut off down to 1GiB: repeat the command"},
+		{0, errors.New("no coordinator"), "may be cut off: see `lunarctl image show`"},
+	} {
+		err := explainFailedShrink(cause, before, protocol.Stat{Size: c.now}, c.statErr)
+		if !errors.Is(err, cause) || !strings.HasSuffix(err.Error(), c.want) {
+			t.Errorf("%q does not end with %q", err, c.want)
+		}
+	}
+}
