@@ -39,6 +39,7 @@ type conn struct {
 	remote       string       // constant
 	source       netip.Prefix // constant
 	local        net.Addr     // constant
+	sameMachine  bool         // as the initiator; constant
 	counters     connCounters // atomic
 	sock         Socket
 	pendingEntry *list.Element // guarded by pendingLogins.mu
@@ -120,6 +121,7 @@ func init() {
 
 func newConn(r *laneReactor, p *portalListener, remote, local net.Addr) *conn {
 	c := &conn{reactor: r, portal: p, remote: remote.String(), source: sourcePrefix(remote), local: local}
+	c.sameMachine = onOneMachine(remote, local)
 	c.rx.buf = make([]byte, loginBuffer)
 	c.rx.done, c.rx.direct = c.received, c.receivedDirect
 	c.tx.done = c.sent

@@ -211,6 +211,9 @@ func (c *conn) enterFullFeature(s *session, reply loginStep) {
 		if c.replaced {
 			s.nexus.Reinstated()
 		}
+		if c.sameMachine {
+			s.nexus.MarkLocal()
+		}
 		s.nexus.WhenLUNsChange(func() { c.lunsChanged.Store(true) })
 		c.rx.enlarge(c.opts().ReceiveBuffer)
 	}

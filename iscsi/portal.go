@@ -107,6 +107,14 @@ func (p *portalListener) address(local net.Addr) string {
 	return (&net.TCPAddr{IP: came.IP, Port: own.Port}).String()
 }
 
+// onOneMachine reports whether both ends of a connection are on this machine. The kernel gives a
+// connection to one of its own addresses that address as its source, unless it was bound to another.
+func onOneMachine(remote, local net.Addr) bool {
+	from, isTCP := remote.(*net.TCPAddr)
+	to, alsoTCP := local.(*net.TCPAddr)
+	return isTCP && alsoTCP && (from.IP.IsLoopback() || from.IP.Equal(to.IP))
+}
+
 func stripZone(addr string) string {
 	from, to := strings.IndexByte(addr, '%'), strings.LastIndexByte(addr, ']')
 	if from < 0 || to < from {

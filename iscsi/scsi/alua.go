@@ -26,6 +26,9 @@ type PortGroup struct {
 	State     AccessState
 	Preferred bool
 	Ports     []uint16 // relative target port identifiers, unique among the target's groups
+
+	// PreferredLocally is Preferred for initiators on the target's own machine; see Nexus.MarkLocal.
+	PreferredLocally bool
 }
 
 // defaultGroup is the group of every port that no PortGroup names.
@@ -125,7 +128,8 @@ func (lu *LogicalUnit) SetPortGroups(list []PortGroup) error {
 }
 
 func (g PortGroup) equal(o PortGroup) bool {
-	return g.ID == o.ID && g.State == o.State && g.Preferred == o.Preferred && slices.Equal(g.Ports, o.Ports)
+	return g.ID == o.ID && g.State == o.State && g.Preferred == o.Preferred &&
+		g.PreferredLocally == o.PreferredLocally && slices.Equal(g.Ports, o.Ports)
 }
 
 // checkALUA reports whether the access state of c's port allows c. If not, s is the reason.

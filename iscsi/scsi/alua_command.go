@@ -80,24 +80,24 @@ func reportTargetPortGroups(c *Command) {
 		c.reject(senseInvalidField.atBit(1, 7))
 		return
 	}
-	c.reply(encodePortGroups(c.portGroups(), format == extendedHeader))
+	c.reply(encodePortGroups(c.portGroups(), format == extendedHeader, c.Nexus.local))
 }
 
-func encodePortGroups(groups []PortGroup, extended bool) []byte {
+func encodePortGroups(groups []PortGroup, extended, local bool) []byte {
 	p := make([]byte, 4, 64)
 	if extended {
 		p = append(p, extendedHeader<<4, implicitTransitionSeconds, 0, 0)
 	}
 	for _, g := range groups {
-		p = g.encode(p)
+		p = g.encode(p, local)
 	}
 	binary.BigEndian.PutUint32(p, uint32(len(p)-4))
 	return p
 }
 
-func (g PortGroup) encode(p []byte) []byte {
+func (g PortGroup) encode(p []byte, local bool) []byte {
 	state := byte(g.State)
-	if g.Preferred {
+	if g.Preferred || local && g.PreferredLocally {
 		state |= 0x80
 	}
 	p = append(p, state, supportedAccessStates, byte(g.ID>>8), byte(g.ID), 0, statusImplicit, 0, byte(len(g.Ports)))

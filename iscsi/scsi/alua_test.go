@@ -41,6 +41,27 @@ func TestReportTargetPortGroups(t *testing.T) {
 	b.bad(report, nil, 256, illegalRequest, 0x2400)
 }
 
+func TestOnlyLocalInitiatorsSeeALocalPreference(t *testing.T) {
+	b := newTestbed(t, 64, nil)
+	report := cdb(opMaintenanceIn, actionReportTargetPortGroups, 0, 0, 0, 0, 0, 0, 1, 0)
+	for _, step := range []struct {
+		preferred, local bool
+		want             byte
+	}{{true, false, 0}, {false, true, 0}, {true, true, 0x80}} {
+		groups := []PortGroup{{ID: 1, Ports: []uint16{1}, PreferredLocally: step.preferred}}
+		if err := b.unit.SetPortGroups(groups); err != nil {
+			t.Fatal(err)
+		}
+		b.bad(cdb(0x00), nil, 0, unitAttention, 0x2A06)
+		if step.local {
+			b.nexus.MarkLocal()
+		}
+		if c := b.good(report, nil, 256); c.Data[4] != step.want {
+			t.Errorf("%+v: % X", step, c.Data[:c.Count])
+		}
+	}
+}
+
 // SPC-4 §5.15.2.4: what each state lets through, for the port's own group only.
 func TestAccessStates(t *testing.T) {
 	inquiry, reserveIn, read := cdb(0x12, 0, 0, 0, 36), cdb(opPersistentReserveIn, 0, 0, 0, 0, 0, 0, 0, 8), cdb10(0x28, 0, 0, 1)

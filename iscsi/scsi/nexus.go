@@ -14,6 +14,7 @@ type Nexus struct {
 	listed  *lunMap     // the LUNs at its start or its last REPORT LUNS; lane only
 	closed  bool
 	lost    bool // an older nexus of this initiator port was lost
+	local   bool // see MarkLocal
 
 	onLUNs func() // see WhenLUNsChange; Target.mu guards it
 }
@@ -35,6 +36,10 @@ func (n *Nexus) Target() *Target { return n.target }
 // Reinstated marks the nexus as the replacement of a lost one of the same initiator port, so that
 // the units report I_T NEXUS LOSS OCCURRED. Call it before the first command.
 func (n *Nexus) Reinstated() { n.lost = true }
+
+// MarkLocal declares that the initiator runs on the target's own machine. Call it before the first
+// command.
+func (n *Nexus) MarkLocal() { n.local = true }
 
 // WhenLUNsChange registers fn to be called after each change of the target's LUNs. The transport
 // needs this because no unit attention can announce an initiator's first LUN. fn may be called on

@@ -120,6 +120,8 @@ func (tbl *Table) groupsFor(volumeID string, own scsi.AccessState) []scsi.PortGr
 		return portGroups(iscsi.DefaultGroup, own)
 	}
 	groups := portGroups(tbl.db.Number(), own)
+	// multipath ranks a preferred path above all others whatever its state, so only a direct one is.
+	groups[0].PreferredLocally = own == scsi.ActiveOptimized
 	view := m.View()
 	for _, o := range m.Others() {
 		groups = append(groups, portGroups(o.Number, tbl.peerAccessState(view, volumeID, o.Name))...)
