@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"time"
 )
@@ -184,14 +185,23 @@ type Storage struct {
 	SharedKernel bool `toml:"shared_kernel"`
 }
 
-// Allows reports whether the device may be used.
-func (s *Storage) Allows(device string) bool {
-	if len(s.Devices) == 0 {
-		return true
+// Allowed returns those of the devices that may be used: a pattern matches the device's name or a link
+// to it, such as those in /dev/mapper and /dev/disk.
+func (s *Storage) Allowed(devices []string) []string {
+	linked := map[string]bool{}
+	for _, pattern := range s.Devices {
+		links, _ := filepath.Glob(pattern) // Validate refuses a bad pattern
+		for _, link := range links {
+			if device, err := filepath.EvalSymlinks(link); err == nil {
+				linked[device] = true
+			}
+		}
 	}
-	return slices.ContainsFunc(s.Devices, func(pattern string) bool {
-		ok, err := path.Match(pattern, device)
-		return ok && err == nil
+	return slices.DeleteFunc(slices.Clone(devices), func(device string) bool {
+		return len(s.Devices) > 0 && !linked[device] && !slices.ContainsFunc(s.Devices, func(pattern string) bool {
+			ok, err := path.Match(pattern, device)
+			return ok && err == nil
+		})
 	})
 }
 

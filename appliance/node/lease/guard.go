@@ -34,10 +34,8 @@ const maxLateWrite = 15 * time.Minute
 // all allowed devices.
 func (mgr *Manager) lateWriteLimit() time.Duration {
 	longest := mgr.inFlight
-	for _, path := range device.Paths() {
-		if mgr.storage.Allows(path) {
-			longest = max(longest, min(device.LateWritesOf(path).Limit, maxLateWrite))
-		}
+	for _, path := range mgr.storage.Allowed(device.Paths()) {
+		longest = max(longest, min(device.LateWritesOf(path).Limit, maxLateWrite))
 	}
 	return longest
 }

@@ -36,10 +36,6 @@ func (attacher *Attacher) finder(r records.Volume) *deviceFinder {
 	return &deviceFinder{volume: r, storage: &attacher.storage, standalone: attacher.db.InCluster() == ""}
 }
 
-func (f *deviceFinder) allowed(paths []string) []string {
-	return slices.DeleteFunc(slices.Clone(paths), func(path string) bool { return !f.storage.Allows(path) })
-}
-
 // open opens the best of the volume's devices.
 func (f *deviceFinder) open(ctx context.Context) (*device.Device, error) {
 	paths, err := f.paths(ctx)
@@ -76,7 +72,7 @@ func (f *deviceFinder) paths(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list block devices: %w", err)
 	}
-	paths := f.allowed(all)
+	paths := f.storage.Allowed(all)
 	ids := fileSystemIDs(ctx, withPathsBelow(paths...)...)
 	if err := checkMultipathMap(ids); err != nil {
 		return nil, err
@@ -110,7 +106,7 @@ func (f *deviceFinder) usedBefore(ctx context.Context) ([]string, error) {
 		renamed, _ := f.paths(ctx)
 		paths = append(paths, renamed...)
 	}
-	return f.allowed(paths), err
+	return f.storage.Allowed(paths), err
 }
 
 func trueFirst(a, b bool) int {
@@ -155,7 +151,11 @@ func checkMultipathMap(ids map[string]string) error {
 func (f *deviceFinder) byFileSystem(ctx context.Context, missing string) ([]string, error) {
 	var found []string
 	if f.volume.UUID != "" {
-		for path, id := range fileSystemIDs(ctx, f.allowed(device.Unused())...) {
+		// A guest decides what its disk holds, and a read of one may wait for this very node.
+		unused := slices.DeleteFunc(f.storage.Allowed(device.Unused()), func(path string) bool {
+			return device.LunarLUN(path) != ""
+		})
+		for path, id := range fileSystemIDs(ctx, unused...) {
 			if id == f.volume.UUID {
 				found = append(found, path)
 			}

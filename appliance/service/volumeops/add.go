@@ -44,7 +44,14 @@ func (svc *Service) AddVolume(ctx context.Context, r api.AddVolume) (api.Volume,
 }
 
 // openDisk opens a device to probe and format it. An attachment opens it again.
-func openDisk(ctx context.Context, path string) (*device.Device, error) {
+func (svc *Service) openDisk(ctx context.Context, path string) (*device.Device, error) {
+	exported, err := volumes.ExportedDisks(ctx, svc.db, []string{path})
+	if err != nil {
+		return nil, err
+	}
+	if lun, ok := exported[path]; ok {
+		return nil, api.Errorf(api.Refused, "%s is %s", path, lun).WithHint("a volume needs a LUN of the SAN")
+	}
 	dev, err := device.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, api.Errorf(api.NotFound, "there is no device %s", path).WithHint("`lsblk` lists the block devices")
@@ -68,7 +75,7 @@ func (svc *Service) requirePlaceholders(ctx context.Context, dev *device.Device)
 }
 
 func (svc *Service) addVolume(ctx context.Context, r api.AddVolume) (v *volumes.Volume, notes []string, err error) {
-	dev, err := openDisk(ctx, r.Device)
+	dev, err := svc.openDisk(ctx, r.Device)
 	if err != nil {
 		return nil, nil, err
 	}

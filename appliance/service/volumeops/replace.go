@@ -40,7 +40,7 @@ func (svc *Service) replaceDisk(
 	if err := errors.Join(svc.peers.Require(ctx, api.FeatureVolumeReplace), svc.holds.CheckNone(v)); err != nil {
 		return out, err
 	}
-	dev, err := openDisk(ctx, r.Device)
+	dev, err := svc.openDisk(ctx, r.Device)
 	if err != nil {
 		return out, err
 	}

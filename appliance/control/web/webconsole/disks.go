@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/node/volumes"
 	"lunar/datapath/device"
 )
 
@@ -25,16 +26,24 @@ func (w *Service) Disks(ctx context.Context) ([]api.Disk, error) {
 		return nil, err
 	}
 	defer end()
-	volumes, err := w.volumeDisks()
+	known, err := w.volumeDisks()
+	if err != nil {
+		return nil, err
+	}
+	paths := w.storage.Allowed(device.Paths())
+	exported, err := volumes.ExportedDisks(ctx, w.db, paths)
 	if err != nil {
 		return nil, err
 	}
 	disks := []api.Disk{}
-	for _, path := range device.Paths() {
-		if !w.storage.Allows(path) || device.MapAbove(path) != "" {
+	for _, path := range paths {
+		if device.MapAbove(path) != "" {
 			continue
 		}
-		d := volumes[path]
+		d := known[path]
+		if lun, ok := exported[path]; ok && d.State == "" {
+			d.State, d.Detail = api.DiskInUse, lun
+		}
 		sectors, _ := strconv.ParseInt(diskAttribute(path, "size"), 10, 64)
 		d.Path, d.Size = path, sectors*512
 		d.Model = cmp.Or(diskAttribute(path, "dm/name"), diskAttribute(path, "device/model"))
