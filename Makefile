@@ -69,11 +69,11 @@ bench: build ## the engine and the target beside their peers: a table of ratios 
 	@$(GO) build -o $(LAB)/ ./appliance/test/bench
 	@exec appliance/test/bench/network.sh $(LAB)/bench -bin $(BIN) $(if $(SPDK),-spdk $(SPDK))
 
-deb: needs-go ## Debian packages in build/deb: both programs, units, manual, completions; what makes a machine an appliance; the Proxmox plugin; VERSION=… for another version than the commit's
+deb: needs-go ## Debian packages in build/deb: both programs, units, manual, completions; what makes a machine an appliance or a hypervisor; the Proxmox plugin; VERSION=… for another version than the commit's
 	@$(PACKAGES) deb
 	systemd/deb/build.sh build/deb $(VERSION)
 	integrations/proxmox/deb/build.sh build/deb $$(dpkg-deb -f build/deb/lunar_*.deb Version)
-	lintian --allow-root --fail-on error,warning build/deb/lunar_*.deb build/deb/lunar-appliance_*.deb build/deb/lunar-proxmox_*.deb
+	lintian --allow-root --fail-on error,warning build/deb/lunar_*.deb build/deb/lunar-{appliance,hypervisor,proxmox}_*.deb
 
 image: needs-go ## the appliance's bootable image in build/image: disk, update bundle, kernel; VERSION=… for another version than the commit's
 	@$(PACKAGES) deb image

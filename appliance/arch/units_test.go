@@ -13,7 +13,7 @@ import (
 // Other versions of systemd count other things.
 const exposure, countedBy = "32", "systemd 252 "
 
-var programs = regexp.MustCompile(`=/usr/s?bin/lunar(d|ctl) `)
+var programs = regexp.MustCompile(`=-?/usr/(s?bin/lunar(d|ctl)|libexec/lunar/login) `)
 
 // TestUnits has systemd read the units: it ignores a key that it does not know, and says so.
 func TestUnits(t *testing.T) {
@@ -21,7 +21,7 @@ func TestUnits(t *testing.T) {
 		t.Skip(err)
 	}
 	files, err := filepath.Glob("../../systemd/*.*") // not the folders
-	more, _ := filepath.Glob("../../systemd/appliance/*.service")
+	more, _ := filepath.Glob("../../systemd/*/*.service")
 	files = append(files, more...)
 	if err != nil || len(files) == 0 {
 		t.Fatal(files, err)

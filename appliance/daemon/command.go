@@ -162,6 +162,7 @@ func run(c config.Config, log *slog.Logger) error {
 		defer close(ended)
 		awaitSignals(ctx, signals, stop, hurry, log)
 	}()
+	protectFromWriteback(log)
 	d, err := openUntil(ctx, c, log, stop)
 	if errors.Is(err, errStopped) {
 		return nil

@@ -1,5 +1,6 @@
 #!/bin/bash
-# build.sh OUT [VERSION]: makes OUT/lunar_VERSION_ARCH.deb and OUT/lunar-appliance_VERSION_all.deb of this tree, the same bytes each time of the same commit.
+# build.sh OUT [VERSION]: makes OUT/lunar_VERSION_ARCH.deb and OUT/lunar-{appliance,hypervisor}_VERSION_all.deb
+# of this tree, the same bytes each time of the same commit.
 set -euo pipefail
 out=$(realpath -m "$1")
 cd "$(dirname "$0")/../.."
@@ -9,7 +10,7 @@ export SOURCE_DATE_EPOCH LC_ALL=C.UTF-8 TZ=UTC CGO_ENABLED=0 GOFLAGS='-trimpath 
 version=${2:-0.7~$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M%S).g$commit}
 maintainer=$(git log -1 --format='%an <%ae>')
 work=$out/work
-rm -rf "$work" "$out"/lunar_* "$out"/lunar-appliance_*
+rm -rf "$work" "$out"/lunar_* "$out"/lunar-{appliance,hypervisor}_*
 mkdir -p "$work"/{bin,units,man,completions,docs,debian}
 
 go build -ldflags="-s -w -X lunar/appliance/api.release=$version" -o "$work/bin/" ./appliance/cmd/...
@@ -22,11 +23,11 @@ go version -m "$work/bin/lunard" "$work/bin/lunarctl" | awk '$1 == "dep" { print
 cp systemd/*.service systemd/*.socket systemd/*.target "$work/units/"
 cp -r README.md CONTRIBUTING.md SECURITY.md appliance/docs/* "$work/docs/"
 sed -i 's|appliance/docs/||g; s|](\.\./\.\./|](|g; s|](LICENSE)|](copyright)|' "$work"/docs/*.md
-cp -r systemd/appliance "$work/"
+cp -r systemd/appliance systemd/hypervisor "$work/"
 cp systemd/deb/lunard.toml "$work/"
 cp -r systemd/monitoring "$work/"
 
-cp systemd/deb/{copyright,rules,lunar.*,lunar-appliance.*} "$work/debian/"
+cp systemd/deb/{copyright,rules,lunar.*,lunar-appliance.*,lunar-hypervisor.*} "$work/debian/"
 rm "$work"/debian/*.md
 sed "s/@MAINTAINER@/$maintainer/" systemd/deb/control >"$work/debian/control"
 cat >"$work/debian/changelog" <<EOF
