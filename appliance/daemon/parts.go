@@ -250,6 +250,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		StateDir: d.config.StateDir, Lease: time.Duration(d.config.Cluster.Lease),
 		GuardOptions: d.guardOptions(), Membership: p.membership, Peers: p.peers,
 		Networks: p.networks, Volumes: p.volumes, Sessions: p.sessions,
+		Storage: d.config.Storage, HeartbeatPort: d.config.Network.Port,
 	})
 	p.profiler = stats.NewProfiler(stats.ProfilerDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Front: d.front, Tracing: d.tracing,

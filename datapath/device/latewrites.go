@@ -20,8 +20,10 @@ type LateWrites struct {
 	Advice string        // how to make it shorter; "" where there is no such setting
 }
 
-// NoPathAdvice explains how to keep a multipath map from queueing for ever.
-const NoPathAdvice = "set overrides { no_path_retry fail } in /etc/multipath.conf and run multipathd reconfigure"
+// NoPathAdvice explains how to keep a multipath map from queueing for ever. It names the WWID
+// because overrides would reach the guests' disks too, on a node that is a hypervisor.
+const NoPathAdvice = "set no_path_retry fail for the LUN's WWID, in the section multipaths of /etc/multipath.conf, " +
+	"and run multipathd reconfigure"
 
 // Describe returns the limit and its reason as text.
 func (l LateWrites) Describe() string {

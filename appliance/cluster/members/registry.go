@@ -25,6 +25,9 @@ const (
 	NodePort   = 3344 // node API: joins and forwarded commands
 )
 
+// DatabasePorts returns the TCP ports of the cluster's database.
+func DatabasePorts() []uint16 { return []uint16{clientPort, peerPort} }
+
 // clusterRecord describes the cluster. Every join and eviction rewrites it, which serialises them.
 type clusterRecord struct {
 	ID      string        `json:"id"`

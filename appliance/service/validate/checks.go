@@ -45,6 +45,7 @@ func (ck *clusterChecker) checks() []api.Check {
 		ck.nodes, ck.versions, ck.clocksAgree, ck.networkRedundancy, ck.heartbeats, ck.mtu,
 		ck.duplicateAddresses, ck.networkSettings, ck.openToClients, ck.dedicatedNetwork,
 		ck.ipv6, ck.diskPaths, ck.multipath, ck.xfsFeatures, ck.reservations, ck.watchdogs, ck.stateDisks,
+		ck.hypervisors,
 	} {
 		check()
 	}

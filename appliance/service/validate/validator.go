@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/config"
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/networks"
@@ -42,6 +43,9 @@ type Deps struct {
 	Networks     *networks.Service
 	Volumes      *volumes.Table
 	Sessions     Sessions
+
+	Storage       config.Storage
+	HeartbeatPort int
 }
 
 // Validator gathers facts from all nodes and judges them.
@@ -58,6 +62,7 @@ type Validator struct {
 	networks     *networks.Service
 	volumes      *volumes.Table
 	sessions     Sessions
+	host         *hostReader
 
 	echoes chan struct{} // one value per socket that answers probes
 }
@@ -68,6 +73,7 @@ func NewValidator(d Deps) *Validator {
 		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, stateDir: d.StateDir, lease: d.Lease,
 		guardOptions: d.GuardOptions, membership: d.Membership, peers: d.Peers,
 		networks: d.Networks, volumes: d.Volumes, sessions: d.Sessions,
+		host:   newHostReader(&d),
 		echoes: make(chan struct{}, maxEchoes),
 	}
 }
@@ -93,6 +99,7 @@ type nodeFacts struct {
 	Watchdog string                 `json:"watchdog,omitempty"` // the device, if it is unstoppable
 
 	StateDisk *stateDiskFacts `json:"stateDisk,omitempty"`
+	Host      *hostFacts      `json:"host,omitempty"` // nil unless it is a hypervisor
 }
 
 // silentPath is a path that carries no heartbeats although both interfaces are up.
@@ -193,6 +200,7 @@ func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
 	}
 	out.Kernel = filesystem.KernelRelease()
 	out.StateDisk = measureStateDisk(val.stateDir, val.lease)
+	out.Host = val.host.facts(ctx, val.usesOwnLUNs(ctx))
 	out.Probes = val.probeNetworks(ctx)
 	return out
 }

@@ -19,15 +19,22 @@ const wdiocSetTimeout = 0xc0045706
 // even after a clean exit of the guard.
 func Unstoppable(name string) bool { return unstoppable("/sys/class/watchdog", name) }
 
+// FirstWatchdog is the kernel's name of the device that is also /dev/watchdog.
+const FirstWatchdog = "watchdog0"
+
+// WatchdogName returns the kernel's name of a watchdog device.
+func WatchdogName(path string) string {
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		path = resolved
+	}
+	if base := filepath.Base(path); base != "watchdog" {
+		return base
+	}
+	return FirstWatchdog
+}
+
 func unstoppable(class, name string) bool {
-	if resolved, err := filepath.EvalSymlinks(name); err == nil {
-		name = resolved
-	}
-	base := filepath.Base(name)
-	if base == "watchdog" { // legacy name of the first watchdog
-		base = "watchdog0"
-	}
-	text, err := os.ReadFile(filepath.Join(class, base, "nowayout"))
+	text, err := os.ReadFile(filepath.Join(class, WatchdogName(name), "nowayout"))
 	return err == nil && strings.TrimSpace(string(text)) == "1"
 }
 

@@ -26,6 +26,10 @@ var notRunHere = map[string][]string{
 	"recovery.md": {"Everything is lost"}, // e2e/backup
 	"files.md":    {"Directory storage for Proxmox VE"},
 
+	"hypervisors.md": {
+		"Install", "Give the hosts a disk", // e2e/hypervisors has the package's files, e2e/systemd the package
+		"Start and migrate a guest", // not tested
+	},
 	"kubernetes.md": {
 		"Prepare the Kubernetes nodes",                 // not tested
 		"Install the driver", "Turn CHAP on", "A pod and its snapshot", // make suite NAME=chart
@@ -109,6 +113,9 @@ var scenarios = map[string]pageScenario{
 	"cluster.md": {nodes: 3, setup: (*exampleCluster).start, after: map[string]func(*exampleCluster){
 		"Create a cluster": func(s *exampleCluster) { s.join(s.nodes[2:]); s.addVolume() },
 		"Live migration":   (*exampleCluster).checkMigration,
+	}},
+	"hypervisors.md": {nodes: 3, setup: (*exampleCluster).start, after: map[string]func(*exampleCluster){
+		"Make the cluster": func(s *exampleCluster) { s.join(s.nodes[2:]) },
 	}},
 	"recovery.md": {nodes: 3, setup: (*exampleCluster).loseDisk, after: map[string]func(*exampleCluster){
 		"A disk is lost": func(s *exampleCluster) {
