@@ -1,6 +1,8 @@
 package proxmox
 
 import (
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -10,6 +12,9 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 )
+
+// firstRelease is the first with the plugin and the remote API.
+const firstRelease = "5f3984c"
 
 // runPerl runs a test of the plugin in the folder plugin. Its first argument is the lab's folder.
 func (s *testSite) runPerl(plugin, name string, args ...string) {
@@ -26,11 +31,23 @@ func (s *testSite) prove(plugin, name string, operator api.CreatedAPIToken, more
 	s.runPerl(plugin, name, slices.Concat([]string{s.servers, operator.Fingerprint, operator.Secret}, more)...)
 }
 
+// expiringToken returns the secret of an operator's token.
+func (s *testSite) expiringToken(name string, life time.Duration) string {
+	made, err := s.api.CreateAPIToken(s.ctx, api.CreateAPIToken{
+		Name: name, Role: api.TokenOperator, Volumes: []string{volume}, Seconds: int64(life.Seconds()),
+	})
+	check(s.t, err)
+	return made.Secret
+}
+
 func TestHosts(t *testing.T) {
 	t.Parallel()
+	const day = 24 * time.Hour
 	s := singleNode(t, 320<<20, false)
 	operator := s.token(api.TokenOperator)
 	s.prove(pluginDir, "hosts.t", operator, labtest.FreeAddress(t))
+	s.prove(pluginDir, "secrets.t", operator,
+		s.expiringToken("soon", 13*day), s.expiringToken("later", 15*day), s.expiringToken("expired", time.Second))
 }
 
 func TestUnfinishedSnapshot(t *testing.T) {
@@ -57,4 +74,40 @@ func TestCopyGuard(t *testing.T) {
 func TestSettings(t *testing.T) {
 	t.Parallel()
 	openSite(t).runPerl(pluginDir, "settings.t", pluginDir+"/deb/multipath.conf")
+}
+
+// releasedPlugin returns a folder with the plugin of firstRelease.
+func (s *testSite) releasedPlugin() string {
+	root := pluginDir + "/../.."
+	if _, err := lab.Run(s.ctx, "git", "-C", root, "cat-file", "-e", firstRelease); err != nil {
+		s.t.Skipf("this clone has no commit %s, a release: git fetch --unshallow gets it", firstRelease)
+	}
+	_, err := lab.Run(s.ctx, "bash", "-eo", "pipefail", "-c",
+		`git -C "$0" archive "$1" integrations/proxmox | tar -x -C "$2"`, root, firstRelease, s.lab.Dir)
+	check(s.t, err)
+	return s.lab.Path("integrations/proxmox")
+}
+
+// TestReleasedPlugin runs its own tests against this lunard, and then hands its disks to this plugin.
+func TestReleasedPlugin(t *testing.T) {
+	t.Parallel()
+	s := singleNode(t, 320<<20, false)
+	released, operator := s.releasedPlugin(), s.token(api.TokenOperator)
+	s.prove(pluginDir, "upgrade.t", operator, released+"/lib")
+	s.prove(released, "modules.t", operator, s.token(api.TokenViewer).Secret)
+}
+
+func TestReleasedLunar(t *testing.T) {
+	t.Parallel()
+	s := openSite(t)
+	s.releasedPlugin()
+	bin := s.lab.Path("release")
+	if dir := os.Getenv("LUNAR_RELEASE_BIN"); dir != "" {
+		bin = filepath.Join(dir, firstRelease)
+	}
+	_, err := lab.Run(s.ctx, "../upgrade/release.sh", firstRelease, bin)
+	check(t, err)
+	operator := s.startNode(320<<20, false, bin).token(api.TokenOperator)
+	s.prove(pluginDir, "hosts.t", operator, labtest.FreeAddress(t))
+	s.prove(pluginDir, "modules.t", operator, s.token(api.TokenViewer).Secret)
 }
