@@ -151,6 +151,7 @@ subtest 'missing paths' => sub {
     my $attachment = $disks->attachment($file);
     my ($first, $second) = $attachment->{portals}->@*;
     $host->{state}->mark_active($file, $attachment->@{qw(target naa)});
+    is(join(' ', $host->{portals}->answering($nowhere, $first, $second)), "$first $second", 'those that answer');
     $host->{state}->link_device($file, '/dev/null');
     my %connection = (address => $first =~ s/:\d+//r, port => $first =~ s/.*://r);
     put("session/device/connection1/iscsi_connection/connection1/persistent_$_", $connection{$_}) for keys %connection;

@@ -56,7 +56,7 @@ subtest 'subnets' => sub {
     my $all = $portals->(undef);
     my $own = $disks->attachment($file)->{portals}[0];
     no warnings qw(once redefine);
-    local *PVE::Storage::Custom::Lunar::Portals::answers = sub (@) { 1 };
+    local *PVE::Storage::Custom::Lunar::Portals::answering = sub (@) { 1 };
     is($all->best({ portals => [$own =~ s/127\.0\.0\.1/127.0.0.2/r, $own] }), $own, "this host's own portal");
 };
 

@@ -110,7 +110,7 @@ sub activate($self, $file, $multipath = $self->{multipath}) {
 sub _connect($self, $file, $attachment) {
     my ($state, @portals) = ($self->{state}, $self->{portals}->selected($attachment));
     $state->mark_active($file, $attachment->@{qw(target naa)}) if !$self->multipath_of($file);
-    my @answering = grep { $self->{portals}->answers($_) } @portals or die "no portal answers: @portals\n";
+    my @answering = $self->{portals}->answering(@portals) or die "no portal answers: @portals\n";
     $state->link_device($file, $self->multipath_of($file)->log_in($self->credentials($attachment), @answering));
 }
 

@@ -5,9 +5,12 @@ package PVE::Storage::Custom::Lunar::Portals;
 
 use v5.36;
 
+use IO::Select;
 use IO::Socket::IP;
-use List::Util qw(any first);
+use List::Util qw(any max);
 use Socket qw(AF_INET AF_INET6 SOCK_STREAM getaddrinfo inet_pton);
+
+use PVE::Storage::Custom::Lunar::System qw(now);
 
 use constant PROBE_SECONDS => 2;
 
@@ -54,9 +57,24 @@ sub selected($self, $attachment) {
         . "role cluster-and-client with 'lunarctl network set'\n";
 }
 
-# Each portal is asked once in the life of this object.
-sub answers($self, $portal) {
-    return $self->{answers}{$portal} //= !!IO::Socket::IP->new(PeerAddr => $portal, Timeout => PROBE_SECONDS);
+# Returns those that accept a connection. Each is asked once in the life of this object, and all at
+# the same time, so that silent ones cost one wait.
+sub answering($self, @portals) {
+    my ($answers, $end) = ($self->{answers}, now() + PROBE_SECONDS);
+    my %pending = map { $_ => scalar IO::Socket::IP->new(PeerAddr => $_, Blocking => 0) }
+        grep { !exists($answers->{$_}) } @portals;
+    $answers->{$_} = 0 for keys %pending;
+    delete @pending{ grep { !$pending{$_} } keys %pending };
+    while (%pending) {
+        my @ready = IO::Select->new(values %pending)->can_write(max(0, $end - now())) or last;
+        for my $portal (grep { my $socket = $pending{$_}; any { $_ == $socket } @ready } keys %pending) {
+            my $connected = $pending{$portal}->connect;
+            next if !$connected && $!{EINPROGRESS}; # it tries the name's next address
+            $answers->{$portal} = $connected && $pending{$portal}->connected;
+            delete $pending{$portal};
+        }
+    }
+    return grep { $answers->{$_} } @portals;
 }
 
 # Connecting a datagram socket chooses the route and sends nothing.
@@ -68,7 +86,10 @@ my sub is_own($portal) {
 # Returns the portal for an initiator that has one path: this host's own, if it is a Lunar node.
 sub best($self, $attachment) {
     my @portals = $self->selected($attachment);
-    return (first { $self->answers($_) } (grep { is_own($_) } @portals), @portals) // $portals[0];
+    for my $portal ((grep { is_own($_) } @portals), @portals) {
+        return $portal if $self->answering($portal);
+    }
+    return $portals[0];
 }
 
 1;

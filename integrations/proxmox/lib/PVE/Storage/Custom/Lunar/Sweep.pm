@@ -29,8 +29,8 @@ my sub end_unused($host, $file) {
 # Returns the portals that answer, and at which none of the sessions is.
 my sub missing_portals($host, $attachment, $sessions) {
     my $portals = $host->{portals};
-    return grep { $portals->answers($_) }
-        PVE::Storage::Custom::Lunar::Sessions::missing_portals($sessions, $portals->selected($attachment));
+    return $portals->answering(
+        PVE::Storage::Custom::Lunar::Sessions::missing_portals($sessions, $portals->selected($attachment)));
 }
 
 my sub lacks_paths($host, $file, $attachment, $sessions) {
