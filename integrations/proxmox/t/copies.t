@@ -17,7 +17,7 @@ sub PVE::AbstractConfig::write_config($class, $vmid, $config) { push @written, $
 @Machine::ISA = 'PVE::AbstractConfig';
 
 sub guard($function, @arguments) { PVE::Storage::Custom::Lunar::CopyGuard->can($function)->(@arguments) }
-sub enter() { Machine->write_config(100, { pending => { scsi0 => "$volid,size=16M" } }) }
+sub enter($options = '') { Machine->write_config(100, { pending => { scsi0 => "$volid$options,size=16M" } }) }
 
 sub begin(@counters) {
     guard(expect => sub { $volid }, guests => guests(), in_task => 1);
@@ -56,9 +56,16 @@ ok(eval { enter() }, 'the disk was freed');
     open(my $machine, '<', $device) or die "open: $!\n";
     put('pids/100.pid', "$$\n");
     ok(eval { enter() }, 'a running machine that has switched to the disk keeps it');
+    begin(), copy(16);
+    refused(sub { enter(',cache=unsafe') }, qr/incomplete.*stop machine 100/s); # it has seen no error
     unlink("$folder/pids/100.pid");
     run(['sync', $device], 1);
 }
+
+guard(expect => sub { $volid }, guests => guests(), in_task => 0), guard(watch => $volid, $device);
+ok(!(grep { (readlink($_) // '') eq $device } glob("/proc/$$/fd/*")), 'a daemon keeps no handle');
+copy(16);
+refused(\&enter, qr/incomplete/);
 
 my %before = (a => { writes => 5, errors => 1 }, b => { writes => 0, errors => 1 });
 for my $case (

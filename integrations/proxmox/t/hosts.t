@@ -63,8 +63,9 @@ subtest 'a detach that is not confirmed' => sub {
     local *PVE::Storage::Custom::Lunar::Disks::detach =
         sub { &$detach; die "may still have sessions\n" if ++$calls < 3 };
     refused(sub { host('pve2')->activate($file) }, qr/may still have sessions/) for 1, 2;
-    host('pve2')->activate($file) for 1, 2;
-    is($calls, 3, 'it is repeated until it is');
+    guest(210, 'pve3', '');
+    host('pve3')->activate($file) for 1, 2;
+    is($calls, 3, 'it is repeated until it is, also by another node');
 };
 
 subtest 'removal' => sub {

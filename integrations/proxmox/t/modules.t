@@ -67,6 +67,7 @@ subtest 'names' => sub {
         refused(sub { $disks->allocate(102, $name, MiB) }, qr/illegal name/);
     }
     $disks->allocate(102, 'vm-102-state-s', MiB) for 1, 2;
+    refused(sub { $disks->allocate(102, 'vm-102-state-s', MiB, 1) }, qr/already exists/); # it is thin
     fill('vm-102-state-s', 's');
     refused(sub { $disks->allocate(102, 'vm-102-state-s', MiB) }, qr/already exists/);
 };
@@ -117,6 +118,8 @@ subtest 'a full volume' => sub {
     my $filler = { image => 'Volume1/filler', size => $size, thick => JSON::true };
     $disks->{client}->call(POST => '/v1/images', body => $filler);
     refused(sub { $disks->snapshot('vm-104-disk-0', 'full') }, qr/lunarctl volume grow/);
+    refused(sub { $disks->allocate(105, 'vm-105-state-s', 64 * MiB, 1) }, qr/space|full/i);
+    ok(!$disks->find('vm-105-state-s'), 'no saved state without its space');
     my $stream = pack('Q<', 64 * MiB) . 'x' x (64 * MiB);
     refused(sub { imported('vm-105-disk-0', $stream) }, qr/space|full/i);
     ok(!$disks->find('vm-105-disk-0'), 'no half of a disk');

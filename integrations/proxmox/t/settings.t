@@ -17,6 +17,8 @@ sub device($vendor, $line) { qq(devices {\n device {\n vendor "$vendor"\n produc
 
 is(problems($packaged . $_), '', 'harmless')
     for '', device('OTHER', 'no_path_retry fail'), qq(blacklist {\n wwid ".*"\n devnode "!^(sd[a-z]|nvme[0-9])"\n}\n);
+like(problems($packaged . "overrides {\n fast_io_fail_tmo 4\n}\n"), qr/'fast_io_fail_tmo 4'/);
+is(problems($packaged . "overrides {\n fast_io_fail_tmo $_\n}\n"), '', 'longer') for qw(10 off);
 like(problems(''), qr/no settings for Lunar/);
 like(problems($packaged . "overrides {\n no_path_retry fail\n}\n"),
     qr/^[^\n]*overrides has 'no_path_retry fail'[^\n]*\z/);

@@ -39,7 +39,7 @@ func (n pveNode) fails(script, text string) {
 	}
 }
 
-func testBadOptions(_ *testing.T, a, _ pveNode) {
+func testBadOptions(t *testing.T, a, _ pveNode) {
 	a.fails("pvesm set san --lunar-subnets 192.0.2.1", "is no subnet")
 	a.fails("pvesm set san --lunar-chap-secret autogen", "CHAP needs lunar-initiator host")
 	a.fails("pvesm set san --lunar-initiator host --lunar-chap-secret short", "12 to 128")
@@ -47,6 +47,11 @@ func testBadOptions(_ *testing.T, a, _ pveNode) {
 	a.follow("proxmox.md", "Require a secret")
 	a.sh("grep -E '^pve-[0-9a-f]{16} [0-9a-f]{32}$' /etc/pve/priv/storage/san.chap; ! grep chap /etc/pve/storage.cfg")
 	a.fails("pvesm set san --lunar-initiator qemu", "CHAP needs lunar-initiator host")
+	state := a.call("vdisk_alloc", "san", 100, "raw", "vm-100-state-s", 8192)
+	image, err := a.api.Image(a.ctx, volume+"/san/vm-100-state-s.raw")
+	check(t, err)
+	equal(t, "saved state has its space", image.Allocated >= 8<<20, true)
+	a.call("vdisk_free", state)
 	a.sh("pvesm set san --lunar-initiator qemu --delete lunar-chap-secret")
 
 	disk := a.alloc(100)
@@ -109,6 +114,13 @@ func testSetupCommand(t *testing.T, a, _ pveNode) {
 	a.sh(`printf '#!/bin/sh\necho running\n' >/run/bin/multipathd; chmod +x /run/bin/multipathd`)
 	a.sh("cp /etc/lvm/lvm.conf /run")
 	defer a.sh("rm /run/bin/multipathd; cp /run/lvm.conf /etc/lvm")
+	// Nor does LVM scan this machine's disks. The group "old" lies on a LUN, and so goes with the rule.
+	a.sh(`printf '#!/bin/sh\n' >/run/bin/lvs; cp /run/bin/{lvs,vgs}; chmod +x /run/bin/{lvs,vgs}
+		echo "lvmconfig devices/global_filter 2>&1 | grep -q 6024c55 || echo \"LVM2_VG_NAME='old'\"" >>/run/bin/vgs
+		cp /etc/pve/storage.cfg /run; printf '\nlvm: old\n\tvgname old\n' >>/etc/pve/storage.cfg`)
+	a.fails("lunar-proxmox setup", "this host uses the volume groups 'old'")
+	a.sh("cp /run/storage.cfg /etc/pve; cmp /run/lvm.conf /etc/lvm/lvm.conf")
+
 	const ours = `"r|/dev/disk/by-id/.*6024c55|"`
 	for _, c := range []struct{ text, want string }{
 		{"", ours},

@@ -52,6 +52,7 @@ sub host($name, %fields) {
         name => $name,
         initiator => "iqn.2026-01.example:$name",
         state_dir => "$folder/$name",
+        shared_dir => "$folder/shared",
         online => \%online,
         guests => guests(),
         %fields,

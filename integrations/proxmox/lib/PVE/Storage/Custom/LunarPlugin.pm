@@ -6,6 +6,7 @@ package PVE::Storage::Custom::LunarPlugin;
 
 use v5.36;
 
+use File::Path qw(remove_tree);
 use List::Util qw(min);
 
 use PVE::Cluster;
@@ -24,6 +25,7 @@ use PVE::Storage::Custom::Lunar::Sweep;
 use base qw(PVE::Storage::Plugin);
 
 use constant {
+    FIRST_API_OF_9 => 12,
     NEWEST_API => 15,
     STATUS_SECONDS => 5, # pvestatd asks all storages in turn
     WARNING_SECONDS => 3600, # between a daemon's warnings of its token's expiry
@@ -90,6 +92,7 @@ sub options(@) {
 
 my sub untainted_id($storeid) { $storeid =~ /^(\w[\w.-]*)\z/ ? "$1" : die "bad storage ID\n" }
 my sub secrets($storeid) { PVE::Storage::Custom::Lunar::Secrets->new(SECRETS_DIR, untainted_id($storeid)) }
+my sub dismissals($storeid) { SECRETS_DIR . '/' . untainted_id($storeid) . '.dismissed' }
 my sub uses_multipath($scfg) { ($scfg->{'lunar-initiator'} // 'host') eq 'host' }
 
 my sub disks($storeid, $scfg, %options) {
@@ -110,6 +113,7 @@ my sub host_and_disks($storeid, $scfg, %options) {
         disks => $disks,
         name => PVE::INotify::nodename(),
         state_dir => '/run/lunar-proxmox/' . untainted_id($storeid),
+        shared_dir => dismissals($storeid),
         multipath => uses_multipath($scfg),
         in_task => PVE::RESTEnvironment->is_worker,
         subnets => $scfg->{'lunar-subnets'},
@@ -166,6 +170,7 @@ sub on_update_hook_full($class, $storeid, $old, $update, $deleted, $sensitive, @
 
 sub on_delete_hook($class, $storeid, @) {
     secrets($storeid)->remove;
+    remove_tree(dismissals($storeid));
     PVE::Storage::Custom::Lunar::Roster->new->forget_storage(untainted_id($storeid));
     return;
 }
@@ -238,8 +243,12 @@ sub volume_size_info($class, $scfg, $storeid, $volname, $timeout = undef, @) {
 sub alloc_image($class, $storeid, $scfg, $vmid, $format, $name, $kib, @) {
     die "unsupported format '$format': Lunar's disks are raw\n" if $format ne 'raw';
     my ($host, $disks) = host_and_disks($storeid, $scfg);
-    # Proxmox names only the disks that are no copies: saved state, fleecing and cloud-init.
-    return $disks->allocate($vmid, $name, $kib * 1024) if length($name);
+    if (length($name)) {
+        # QEMU writes saved state, and in Proxmox VE 8 fleecing, through the cache and never syncs it.
+        # No later check could undo what follows, so the space must be there.
+        my $cached = $name =~ /^vm-\d+-state-/ || $name =~ /^vm-\d+-fleece-/ && api() < FIRST_API_OF_9;
+        return $disks->allocate($vmid, $name, $kib * 1024, $cached && uses_multipath($scfg));
+    }
     my $allocate = sub { "$storeid:" . $disks->allocate($vmid, undef, $kib * 1024) };
     return PVE::Storage::Custom::Lunar::CopyGuard::expect($allocate, $host->%{qw(guests in_task)}) =~ s/^[^:]*://r;
 }

@@ -33,8 +33,10 @@ my sub paths_have_failed($before, $after) {
 
 # Writes out the cache, and remembers a failure.
 my sub inspect($copy) {
-    my $handle = $copy->{handle} or return;
-    $copy->{failure} //= "writing has failed: $!" if !$handle->sync;
+    my ($device, $handle) = $copy->@{qw(device handle)};
+    return if !$device;
+    $copy->{failure} //= "writing has failed: $!"
+        if !(($handle || sysopen($handle, $device, O_RDONLY)) && $handle->sync);
     $copy->{failure} //= 'its paths have reported errors'
         if $copy->{counters} && paths_have_failed($copy->{before}, $copy->{counters}->());
 }
@@ -45,20 +47,24 @@ my sub refusal($volid, $copy) {
 
 my sub is_mounted($device) { !sysopen(my $fh, $device, O_RDONLY | O_EXCL) && $!{EBUSY} }
 
-my sub names($config, $volid) {
-    return any { defined && /(?:^|[,=])\Q$volid\E(?:,|\z)/ } map { values %{ $_ // {} } } $config, $config->{pending};
+# Returns the lines of a configuration that name a disk.
+my sub entries($config, $volid) {
+    return grep { defined && /(?:^|[,=])\Q$volid\E(?:,|\z)/ } map { values %{ $_ // {} } } $config, $config->{pending};
 }
 
 my sub before_entry($vmid, $config) {
-    for my $volid (grep { copy_to($_) && !$copies{$_}{entered} && names($config, $_) } sort keys %copies) {
+    for my $volid (grep { copy_to($_) && !$copies{$_}{entered} && entries($config, $_) } sort keys %copies) {
         my $copy = delete $copies{$volid};
-        # A running machine has seen its own errors. It uses the new disk already, so it must keep it.
-        next if $copy->{handle} && $copy->{guests}->has_open($vmid, $copy->{device});
+        # A running machine uses the new disk already, so it must keep it. It has seen its own errors,
+        # unless its cache mode drops all flushes.
+        my $running = $copy->{device} && $copy->{guests}->has_open($vmid, $copy->{device});
+        next if $running && !any { /,cache=unsafe\b/ } entries($config, $volid);
         inspect($copy);
-        die refusal($volid, $copy) if $copy->{failure};
+        die refusal($volid, $copy), $running ? "stop machine $vmid now; it will start from its old disk\n" : ''
+            if $copy->{failure};
         # A new container is entered before its files are written out, and deactivated afterwards.
         $copies{$volid} = { %$copy, entered => 1 }
-            if $copy->{in_task} && $copy->{handle} && is_mounted($copy->{device});
+            if $copy->{handle} && is_mounted($copy->{device});
     }
 }
 
@@ -85,13 +91,17 @@ sub expect($allocate, %fields) {
     return $volid;
 }
 
-# Follows the device of an expected disk. A handle hears of each error after its opening, whoever
-# else does. For a file system, $counters returns what Multipath's method of that name does.
+# Follows the device of an expected disk. For a file system, $counters returns what Multipath's
+# method of that name does.
+#
+# A handle hears of each error after its opening, and of earlier ones unless another has. A daemon
+# might hold it for ever, so only a task opens it now; elsewhere qemu-img copies, which hears none.
 sub watch($volid, $device, $counters = undef) {
     my $copy = copy_to($volid) or return;
-    if (!$copy->{handle}) {
+    $copy->{device} = $device;
+    if ($copy->{in_task} && !$copy->{handle}) {
         sysopen(my $handle, $device, O_RDONLY) or die "cannot open $device: $!\n";
-        $copy->@{qw(handle device)} = ($handle, $device);
+        $copy->{handle} = $handle;
     }
     $copy->@{qw(counters before)} = ($counters, $counters->()) if $counters && !$copy->{counters};
 }
@@ -101,7 +111,7 @@ sub watch($volid, $device, $counters = undef) {
 sub finish($volid) {
     my $copy = copy_to($volid) or return undef;
     inspect($copy);
-    delete $copy->@{qw(handle counters)};
+    delete $copy->@{qw(device handle counters)};
     return $copy->{failure} && refusal($volid, $copy);
 }
 

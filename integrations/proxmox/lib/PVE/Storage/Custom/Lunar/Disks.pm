@@ -136,14 +136,16 @@ sub _round($self, $bytes) {
     return int(ceil($bytes / $sector)) * $sector;
 }
 
-sub allocate($self, $vmid, $name, $bytes) {
+# With $reserve, a named disk gets all its space now.
+sub allocate($self, $vmid, $name, $bytes, $reserve = 0) {
     my $size = $self->_round($bytes);
     return $self->with_free_name($vmid, sub ($free) { $self->_create($free, size => $size) })
         if !length($name);
     die "illegal name '$name': it should be vm-$vmid-*\n" if $name !~ /^vm-\Q$vmid\E-/;
-    return $name if $self->_create($name, size => $size);
-    # Proxmox asks for these names again if it died before it could record them.
-    my $old = $name =~ /^vm-\d+-(?:state-|fleece-|cloudinit)/ && $self->image($name);
+    return $name if $self->_create($name, size => $size, $reserve ? (thick => JSON::true) : ());
+    # Proxmox asks for these names again if it died before it could record them. Of a reserved disk
+    # one cannot tell whether it was written.
+    my $old = !$reserve && $name =~ /^vm-\d+-(?:state-|fleece-|cloudinit)/ && $self->image($name);
     return $name if $old && $old->{size} == $size && !$old->{allocated} && !$old->{mapped};
     die "disk '$name' already exists\n";
 }

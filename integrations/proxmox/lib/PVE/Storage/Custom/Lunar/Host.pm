@@ -22,7 +22,7 @@ use constant {
 # Takes
 #   disks      a Disks object
 #   name       this node's name in Proxmox
-#   state_dir  the folder of its State
+#   state_dir  the folder of its State, and shared_dir that which all nodes see
 #   multipath  whether disks come by the host's initiator instead of QEMU's
 #   online     for each node of the cluster, whether it is online; undef without a quorum
 # and optionally
@@ -32,7 +32,7 @@ use constant {
 #   guests     a Guests object
 #   initiator  the default is open-iscsi's name
 sub new($class, %fields) {
-    $fields{state} = PVE::Storage::Custom::Lunar::State->new($fields{state_dir});
+    $fields{state} = PVE::Storage::Custom::Lunar::State->new(@fields{qw(state_dir shared_dir)});
     $fields{portals} = PVE::Storage::Custom::Lunar::Portals->new($fields{subnets});
     $fields{guests} //= PVE::Storage::Custom::Lunar::Guests->new;
     $fields{others} = PVE::Storage::Custom::Lunar::OtherHosts->new(%fields);
@@ -95,8 +95,7 @@ sub activate($self, $file, $multipath = $self->{multipath}) {
     # The sessions of an earlier activation would reconnect to what may be another disk now.
     $self->is_listed($before) || $self->_disconnect($file, $before, LOGOUT_SECONDS)
         or die "'$file' was detached by another node, but a program on this one has it open\n";
-    $before = $disks->attachment($file)
-        if $self->{others}->dismiss($file, grep { $_->{initiator} ne $self->initiator } $before->{hosts}->@*);
+    $before = $disks->attachment($file) if $self->{others}->dismiss($file, $self->initiator, $before->{hosts}->@*);
 
     my %host = (initiator => $self->initiator, name => $self->{name});
     my $chap = $self->credentials($before);

@@ -6,7 +6,7 @@ package PVE::Storage::Custom::Lunar::LvmFilter;
 
 use v5.36;
 
-use List::Util qw(any first);
+use List::Util qw(any first uniq);
 
 use PVE::Storage::Custom::Lunar::System qw(read_file replace_file run);
 
@@ -50,7 +50,16 @@ sub problems() {
         . 'remove rules such as "a|.*|", which LVM does not need';
 }
 
-# Puts the rule first in the filter that is in force. The file is put back unless LVM confirms that.
+my sub groups(@command) { run([@command, qw(--noheadings --nameprefixes -o vg_name)]) =~ /LVM2_VG_NAME='(.*?)'/g }
+
+# Returns the visible volume groups that this host needs: those of storages, and those that are open.
+my sub needed_groups() {
+    my %stored = map { $_ => 1 } read_file('/etc/pve/storage.cfg') =~ /^\s+vgname\s+(\S+)/gm;
+    return uniq((grep { $stored{$_} } groups('vgs')), groups(qw(lvs --select lv_device_open=1)));
+}
+
+# Puts the rule first in the filter that is in force. The file is put back unless LVM confirms that,
+# and still sees what the host needs.
 sub set() {
     return () if !-e folder() . '/lvm.conf';
     my ($rule, @before) = (RULE, rules());
@@ -62,11 +71,18 @@ sub set() {
         or $text =~ s/$assignment\[/$1\["$rule", /
         or $text =~ s/$assignment("[^"\n]*")/$1\["$rule", $2]/
         or $text .= qq(\ndevices {\n\tglobal_filter = ["$rule"]\n}\n);
+    my @needed = needed_groups();
     my $mode = (stat($path))[2] & 0777;
     replace_file("$path.before-lunar", $old, $mode);
     replace_file($path, $text, $mode);
-    return "added \"$rule\" to global_filter in $path" if join("\n", eval { rules() }) eq join("\n", $rule, @before);
+    my $confirmed = join("\n", eval { rules() }) eq join("\n", $rule, @before);
+    my %visible = map { $_ => 1 } $confirmed && @needed ? eval { groups('vgs') } : ();
+    my @lost = grep { !$visible{$_} } @needed;
+    return "added \"$rule\" to global_filter in $path" if $confirmed && !@lost;
     replace_file($path, $old, $mode);
+    die "this host uses the volume groups '@lost' on Lunar's disks, so $path stays as it is; begin its global_filter "
+        . "with \"a|WWID|\" for each of their disks, and then \"$rule\"\n"
+        if $confirmed;
     die "cannot change global_filter in $path; add \"$rule\" to it by hand\n";
 }
 

@@ -9,9 +9,13 @@ use List::Util qw(any);
 
 use constant WWID => '36024c55' . '0' x 25;
 
+# By key: the package's value, what another one does, and a pattern of those that are safe anyway.
 my %needed = (
     no_path_retry => ['queue', 'guests would get I/O errors while no Lunar node answers'],
     skip_kpartx => ['yes', "the guests' partitions would keep their disks open"],
+    detect_prio => ['no', 'a host that is a Lunar node would not prefer its own portal'],
+    prio_args => ['exclusive_pref_bit', 'a host that is a Lunar node would not prefer its own portal'],
+    fast_io_fail_tmo => ['5', 'a write could land after its repetition on another path', qr/^(?![0-4]\z)/],
     prio => ['alua', 'I/O would take slow paths'],
     path_grouping_policy => ['group_by_prio', 'I/O would take slow paths'],
     failback => ['immediate', 'I/O would stay on slow paths'],
@@ -51,9 +55,9 @@ sub problems($text) {
         or return 'multipath has no settings for Lunar; is /etc/multipath/conf.d/lunar.conf in its config_dir?';
     my @problems;
     for my $key (sort keys %needed) {
-        my ($wanted, $effect) = $needed{$key}->@*;
+        my ($wanted, $effect, $safe) = $needed{$key}->@*;
         my ($value) = map { ($_->{$key} // [])->[-1] // () } $config->{overrides} // {}, reverse(@devices);
-        next if ($value // '') eq $wanted;
+        next if defined($value) && ($value eq $wanted || $safe && $value =~ $safe);
         my $section = $config->{overrides}{$key} ? 'overrides' : 'devices';
         push @problems, "multipath's section $section has '$key @{[ $value // 'unset' ]}' for Lunar's disks, "
             . "so $effect; they need '$wanted', so set it only for the other devices";

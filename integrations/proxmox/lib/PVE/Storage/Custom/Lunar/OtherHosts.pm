@@ -17,16 +17,16 @@ sub new($class, %fields) { bless {%fields}, $class }
 # Detaches those of @hosts that must not write once a file is activated here, and returns whether
 # it has tried any. A former host may have writes queued, and Lunar may not yet know that its
 # sessions are dead, so neither its being online nor a session keeps it.
-sub dismiss($self, $file, @hosts) {
+sub dismiss($self, $file, $own_initiator, @hosts) {
     my ($disks, $online, $state) = $self->@{qw(disks online state)};
     my ($name, $writable) = PVE::Storage::Custom::Lunar::Disks::name_of($file);
-    @hosts = $online ? grep { $_->{name} } @hosts : ();
+    my %listed = map { $_->{initiator} => 1 } @hosts;
+    @hosts = $online ? grep { $_->{name} && $_->{initiator} ne $own_initiator } @hosts : ();
     my $places = @hosts && $writable && $self->{guests}->places($name);
     my $mine = $places && $places->{homes}{ $self->{name} } && !$places->{migrating};
     my %former = map { $_->{initiator} => 1 } grep { $mine && !$places->{users}{ $_->{name} } } @hosts;
 
     # After a detach that failed, a host is no longer listed but may still have sessions.
-    my %listed = map { $_->{initiator} => 1 } @hosts;
     my @dismissed = uniq(sort(keys %former), grep { $online && !$listed{$_} } $state->dismissed($file));
     if (@dismissed) {
         $state->note_dismissed($file, @dismissed);

@@ -5,9 +5,10 @@
 #                   kernel's initiator may have logged in
 #   devices/FILE    a link to the multipath device
 #   used/FILE       lists the tasks that have activated it. Its time is that of the last known use
-#   dismissed/FILE  lists the initiators whose detach Lunar has not yet confirmed
 #   locks/XX        serializes the work on the files with that hash
-# An upgrade finds the first two as released versions have left them, and none of the next two.
+# An upgrade finds the first two as released versions have left them, and no used/FILE.
+#
+# In a folder that all nodes share, FILE lists the initiators whose detach Lunar has not confirmed.
 package PVE::Storage::Custom::Lunar::State;
 
 use v5.36;
@@ -23,13 +24,13 @@ use constant {
     IDLE_SECONDS => 300,
 };
 
-sub new($class, $folder) { bless { folder => $folder }, $class }
+sub new($class, $folder, $shared) { bless { folder => $folder, shared => $shared }, $class }
 
 sub _path($self, $kind, $file) { "$self->{folder}/$kind/$file" }
 
 # Returns a handle that holds the lock, or undef. All changes need it.
 sub try_lock($self, $file) {
-    make_path(map { "$self->{folder}/$_" } qw(active devices used dismissed locks));
+    make_path(map { "$self->{folder}/$_" } qw(active devices used locks));
     my $path = $self->_path(locks => substr(sha256_hex($file), 0, 2));
     open(my $fh, '>>', $path) or die "cannot open $path: $!\n";
     return flock($fh, LOCK_EX | LOCK_NB) ? $fh : undef;
@@ -101,10 +102,11 @@ sub is_idle($self, $file) {
     return time - $used >= IDLE_SECONDS && !$self->other_tasks($file);
 }
 
-sub dismissed($self, $file) { split(' ', read_file($self->_path(dismissed => $file))) }
+sub dismissed($self, $file) { split(' ', read_file("$self->{shared}/$file")) }
 
 sub note_dismissed($self, $file, @initiators) {
-    my $path = $self->_path(dismissed => $file);
+    make_path($self->{shared});
+    my $path = "$self->{shared}/$file";
     @initiators ? replace_file($path, "@initiators") : unlink($path);
 }
 
