@@ -51,7 +51,8 @@ func (l *Lab) KernelHost(ctx context.Context, name string, mib int, networks ...
 			return nil, err
 		}
 	}
-	return h, h.PowerOn(ctx)
+	err = h.PowerOn(ctx)
+	return h, err
 }
 
 // The methods below are for a host with a kernel of its own: a KernelHost, or that of a node with
