@@ -63,9 +63,9 @@ suite-conformance: test-programs ## libiscsi's whole iscsi-test-cu; PEER_TARGET=
 	@$(GO) build -o $(LAB)/ ./appliance/test/conformance
 	@exec $(LAB)/conformance -bin $(TEST_BIN) $(if $(PEER_TARGET),-peer $(PEER_TARGET))
 
-suite-csi: test-programs runner $(LAB)/beneath ## lunar-csi in a guest with open-iscsi and multipath: all of csi-sanity, cut paths, deaths; RUN=TestNode/paths for a part
-	@$(PACKAGES) client beneath initiator
-	@LUNAR_CSI_BENEATH=$(LAB)/beneath $(SUITE) -timeout 70m $(E2E)/csi
+suite-csi: test-programs runner ## lunar-csi in a user-mode Linux with open-iscsi and multipath: all of csi-sanity, cut paths, deaths; RUN=TestNode/paths for a part
+	@$(PACKAGES) client initiator
+	@LUNAR_LONG=1 $(SUITE) -timeout 70m $(E2E)/csi
 
 suite-daytwo: test-programs runner ## three nodes under checked I/O: growth, five weeks of hourly snapshots with kills (LUNAR_HOURS=840), backups; wants an idle machine
 	@$(PACKAGES) client

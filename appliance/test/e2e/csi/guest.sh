@@ -1,10 +1,4 @@
-#!/bin/bash
-# guest.sh DRIVER ADDRESS HOST PORT: makes a guest of beneath a node, and gives the test at HOST:PORT a shell.
-set -eu
-modprobe -a virtio_net xfs
-ip address add "$2/24" dev eth0
-ip link set eth0 up
-sh "$(dirname "$0")/../../guest/beneath/initiator.sh" # its udevd would rename a new interface
+# Makes a host of the lab a node. $1 is the driver, $2 its log.
 mkdir /run/kubelet /run/deadly
 mount --make-shared -t tmpfs kubelet /run/kubelet
 cp "$1" /run/lunar-csi
@@ -26,7 +20,4 @@ unshare --mount --propagation unchanged bash -c 'mount --rbind --make-rslave / /
 	/run/lunar-csi --endpoint /run/csi.sock --node guest --host-root /mnt --state-dir /var/tmp/records $(</run/flags) &
 	echo $! >/run/driver.pid
 	wait
-done' &
-socat TCP-LISTEN:10000,fork,nodelay UNIX-CONNECT:/run/csi.sock,retry=600,interval=0.2 &
-cd /run/kubelet
-exec bash <>"/dev/tcp/$3/$4" >&0 2>&0
+done' >>"$2" 2>&1 &

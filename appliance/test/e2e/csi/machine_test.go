@@ -1,10 +1,10 @@
 package csi
 
 import (
+	"context"
+	_ "embed" // guest.sh
 	"fmt"
-	"net"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -12,32 +12,36 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
 	"lunar/appliance/api"
-	"lunar/appliance/test/guest"
 	"lunar/appliance/test/lab"
 )
 
 const (
-	beneathEnv = "LUNAR_CSI_BENEATH" // the path of the program beneath
-	kubeletDir = "/run/kubelet"      // the working folder of the guest's shell
+	longEnv    = "LUNAR_LONG"
+	kubeletDir = "/run/kubelet" // the working folder of the guest's scripts
 	guestName  = "guest"
+	guestMiB   = 1024
 )
 
-// testMachine is a Kubernetes node in a guest. Two Lunar nodes and the controller run outside.
+//go:embed guest.sh
+var guestScript string
+
+// testMachine is a Kubernetes node in a guest, which is a user-mode Linux. Two Lunar nodes and the
+// controller run outside.
 type testMachine struct {
 	*testSite
 	cluster *lab.Cluster
+	host    *lab.Host // the latest guest
 	node    csi.NodeClient
 	address string // of the node service
-	beneath *lab.Process
-	shell   *guest.Shell
 	boots   byte
 }
 
 func newMachine(t *testing.T) *testMachine {
-	if os.Getenv(beneathEnv) == "" {
-		t.Skip("needs a virtual machine: make suite NAME=csi")
+	if os.Getenv(longEnv) == "" {
+		t.Skip("needs a kernel with open-iscsi and multipathd: make suite NAME=csi")
 	}
 	m := &testMachine{testSite: openSite(t, time.Hour)}
+	m.lab.PinKernels = true
 	var err error
 	m.cluster, err = m.lab.Cluster(m.ctx, lab.ClusterConfig{Nodes: 2, Front: true, Profile: "default", Lease: "20s",
 		Extra: "[api]\naddress = \"0.0.0.0:9443\"\n"})
@@ -50,49 +54,40 @@ func newMachine(t *testing.T) *testMachine {
 	return m
 }
 
-// boot starts a guest, which has nothing of an earlier one.
+// boot starts a guest, which has nothing of an earlier one. After its own PowerOff and PowerOn, a guest
+// still has the driver's records.
 func (m *testMachine) boot() {
 	m.boots++
-	front := m.cluster.Front
-	tap, own, host := fmt.Sprint(front.Bridge, "t", m.boots), front.Address(100+m.boots).String(), front.Address(254).String()
-	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.ParseIP(host)})
+	name := fmt.Sprint(guestName, m.boots)
+	multipath, err := os.ReadFile("../../../../integrations/csi/multipath.conf")
 	m.must(err)
-	defer listener.Close()
-	_, port, _ := net.SplitHostPort(listener.Addr().String())
-	script, err := filepath.Abs("guest.sh")
+	m.host, err = m.lab.KernelHost(m.ctx, name, guestMiB, m.cluster.Front)
 	m.must(err)
-	// The lab's folder may be one that the guest does not see.
-	m.beneath, err = m.lab.Start("env", "-C", "/", os.Getenv(beneathEnv), "-cpus", "1", "-mib", "1024", "-limit", "1h", "-tap", tap,
-		"bash", script, m.program, own, host, port)
+	m.must(m.host.StartInitiator(m.ctx, lab.InitiatorConfig{Multipath: string(multipath)}))
+	m.must(m.host.AtBoot(m.ctx, guestScript, m.program, m.lab.Path(name+"-driver.log")))
+	socket, err := m.host.Forward("/run/csi.sock")
 	m.must(err)
-	// Without an address of its own the bridge would take that of the new port.
-	m.ok(lab.Run(m.ctx, "sh", "-c", `ip link set "$0" address "$(cat "/sys/class/net/$0/address")"`, front.Bridge))
-	m.must(lab.Poll(3*waitLimit, func() error {
-		return errorOf(net.InterfaceByName(tap))
-	}))
-	m.ok(lab.Run(m.ctx, "ip", "link", "set", tap, "master", front.Bridge, "up"))
-	go func(exited <-chan struct{}) { <-exited; listener.Close() }(m.beneath.Exited())
-	conn, err := listener.Accept()
-	m.must(err)
-	m.shell, m.address = guest.NewShell(conn), own+":10000"
+	m.address = "unix://" + socket
 	m.node = csi.NewNodeClient(m.dial(m.address))
 	m.ok(m.node.NodeGetInfo(m.ctx, &csi.NodeGetInfoRequest{}))
 }
 
-// sh runs a script in the guest, which ends at its first failure.
+// sh runs a script in the guest, which ends at its first failure. It returns output and messages.
 func (m *testMachine) sh(format string, args ...any) string {
 	m.t.Helper()
+	ctx, cancel := context.WithTimeout(m.ctx, waitLimit)
+	defer cancel()
 	script := fmt.Sprintf(format, args...)
-	status, out, err := m.shell.Run(m.ctx, waitLimit, "set -e; "+script)
-	if status != 0 || err != nil {
-		m.t.Fatalf("%s: status %d, %v\n%s", script, status, err, out)
+	out, err := m.host.Shell(ctx, "exec 2>&1; cd "+kubeletDir+"; "+script)
+	if err != nil {
+		m.t.Fatalf("%s: %v\n%s", script, err, out)
 	}
 	return strings.TrimSpace(out)
 }
 
 func (m *testMachine) awaitPaths(n int) {
 	m.t.Helper()
-	m.sh(`until [ "$(dmsetup status | grep -oE ':[0-9]+ A ' | wc -l)" = %d ]; do sleep 3; done`, n)
+	m.sh(`until [ "$(dmsetup status | grep -oE ':[0-9]+ A ' | wc -l)" = %d ]; do sleep 0.5; done`, n)
 }
 
 // checkClean fails if the guest has a session, a map, a mount or a record.

@@ -13,7 +13,6 @@ import (
 // TestNode shares one guest. Each part leaves the guest and Lunar empty.
 func TestNode(t *testing.T) {
 	m := newMachine(t)
-	defer func() { m.beneath.Kill() }()
 	for _, part := range []struct {
 		name string
 		run  func()
@@ -28,7 +27,7 @@ func TestNode(t *testing.T) {
 			m.checkEmpty()
 		})
 		if m.t = t; !passed {
-			t.Fatal(m.sh("dmesg | tail -n 30; tail -n 30 /run/*.log; dmsetup status"))
+			t.Fatal(m.sh("dmesg | tail -n 30; tail -n 30 /run/*.log || true; dmsetup status"))
 		}
 	}
 }
@@ -171,7 +170,7 @@ func (m *testMachine) testSinglePath() {
 func (m *testMachine) testPowerCut() {
 	v := m.use(m.volume("power", "ext4", 64*mib))
 	m.sh("seq 100000 >power/data; sync power/data power; seq 100000 >power/unsynced")
-	m.beneath.Kill()
+	m.host.PowerOff()
 	m.must(v.detach(guestName))
 	m.boot()
 	m.use(v)

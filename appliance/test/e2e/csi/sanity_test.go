@@ -11,7 +11,7 @@ import (
 )
 
 func TestSanityOfController(t *testing.T) {
-	if os.Getenv(beneathEnv) != "" {
+	if os.Getenv(longEnv) != "" {
 		t.Skip("a part of TestNode, since ginkgo runs once in a process")
 	}
 	s := newSite(t)
