@@ -68,6 +68,13 @@ func TestNeighboursStayInPairs(t *testing.T) {
 		v.takeSnapshot(t, fmt.Sprint("s", round), "a")
 		// In odd rounds the first single unit makes it dense.
 		o.write(t, pattern(denseRun-int(round%2)*defaultUnit, 9), neighbourSize)
+		if round == 0 {
+			before := v.layoutOf(t, o.call).Bytes(layout.Written)
+			o.write(t, r.want[:fsBlock], 0)
+			if filled := v.layoutOf(t, o.call).Bytes(layout.Written) - before; filled != 2*defaultUnit {
+				t.Fatalf("%d bytes are filled, which is no pair", filled)
+			}
+		}
 		var workers sync.WaitGroup
 		for worker := range neighbourWorkers {
 			workers.Go(func() {
