@@ -225,9 +225,12 @@ func (c *Coordinator) setSize(id protocol.ImageID, f *os.File, from, to int64, k
 // file meanwhile, and the other owners of these blocks and the end of the term wait too.
 const giveUpStep = 256
 
+// stepsPerCommit bounds the claims that one change leaves in the table, where each new claim searches them.
+const stepsPerCommit = 64
+
 // giveUpInSteps is giveUp for any number of extents. It calls change for one part of r after the other.
 func (im *image) giveUpInSteps(r layout.Range, change func(part layout.Range) error) (err error) {
-	for {
+	for step := 1; ; step++ {
 		front := r
 		if r.Len > giveUpStep*im.c.fs.BlockSize() {
 			if _, front, err = filesystem.FirstExtents(im.file, r, giveUpStep); err != nil {
@@ -239,6 +242,11 @@ func (im *image) giveUpInSteps(r layout.Range, change func(part layout.Range) er
 		}
 		if im.c.fs.CrashPoint("part given up"); im.c.term.ctx.Err() != nil {
 			return errEnded
+		}
+		if step%stepsPerCommit == 0 {
+			if err = im.commit(); err != nil {
+				return err
+			}
 		}
 		r = layout.Range{Off: front.End(), Len: r.Len - front.Len}
 	}

@@ -56,7 +56,7 @@ type Mount struct {
 	trashMu     sync.RWMutex // shared from a link into the trash until the file's removal
 	sweepMu     sync.Mutex   // held by SweepTrash
 
-	hook func(step string) // see OnCrashPoint
+	hook atomic.Pointer[func(step string)] // see OnCrashPoint
 }
 
 // Open mounts the file system on dev. It refuses a device that is in use (device.ErrInUse), has

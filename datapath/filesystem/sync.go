@@ -105,10 +105,10 @@ func probeEnds(dev *device.Device, end int64) error {
 
 // CrashPoint marks a step of a change at which a test may cut the power.
 func (m *Mount) CrashPoint(name string) {
-	if m.hook != nil {
-		m.hook(name)
+	if fn := m.hook.Load(); fn != nil && *fn != nil {
+		(*fn)(name)
 	}
 }
 
 // OnCrashPoint sets the function that CrashPoint calls. Tests call it while no change is running.
-func (m *Mount) OnCrashPoint(fn func(step string)) { m.hook = fn }
+func (m *Mount) OnCrashPoint(fn func(step string)) { m.hook.Store(&fn) }
