@@ -244,7 +244,8 @@ func (c *conn) logEnd(reason error) {
 		return
 	}
 	k := &c.session.key
-	c.opts().Log.Log(context.Background(), c.session.logLevel(), "iscsi: session ended", "remote", c.remote, "reason", reason,
+	c.opts().Log.Log(context.Background(), c.session.logLevel(), "iscsi: session ended",
+		"remote", c.remote, "reason", reason,
 		"initiator", k.initiator, "target", k.target, "tsih", c.session.tsih)
 }
 

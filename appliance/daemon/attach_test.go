@@ -1,7 +1,11 @@
 package daemon
 
 import (
+	"bytes"
 	"context"
+	"net"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"lunar/appliance/api"
@@ -10,6 +14,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/internal/eventually"
+	"lunar/iscsi/pdu"
 )
 
 const (
@@ -45,6 +50,8 @@ func TestReturningNodeShutsOutDetachedHosts(t *testing.T) {
 	end, err := b.daemon.parts.changes.Acquire(ctx)
 	must(t, err)
 	defer end()
+	before, err := b.daemon.db.Targets(ctx)
+	must(t, err)
 	_, err = b.daemon.db.Detach(ctx, target, func(r *records.Target) error { r.RemoveHost(formerHost); return nil })
 	must(t, err)
 	must(t, b.daemon.parts.targets.ShutOutDetached(ctx))
@@ -52,6 +59,56 @@ func TestReturningNodeShutsOutDetachedHosts(t *testing.T) {
 		left := b.daemon.front.Sessions()
 		return len(left) == 1 && left[0].Initiator == presentHost
 	})
+	must(t, b.daemon.parts.exports.Apply(ctx, before)) // by a pass that has waited all that time
+	if status := loginStatus(t, b.portal(), formerHost, target); status != pdu.LoginForbidden {
+		t.Errorf("the former host's login has status %#x", status)
+	}
+}
+
+// loginStatus returns the answer to the first request of a login.
+func loginStatus(t *testing.T, portal, name, target string) pdu.LoginStatus {
+	conn, err := net.Dial("tcp", portal)
+	must(t, err)
+	defer conn.Close()
+	i, h := &initiator{t: t, conn: conn}, new(pdu.Header)
+	h.Reset(pdu.OpLoginRequest, 0)
+	h.SetImmediate()
+	i.send(h, pdu.AppendPair(pdu.AppendPair(nil, "InitiatorName", name), "TargetName", target))
+	answer, _ := i.receive()
+	return pdu.LoginResponse{Header: &answer}.Status()
+}
+
+// A host that is attached during a node's return gets in once the reconciler has run.
+func TestReturningNodeAdmitsNewHosts(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	must(t, b.daemon.parts.targets.ShutOutDetached(ctx))
+	a, err := b.attachHost(presentHost, nil)
+	must(t, err)
+	must(t, b.daemon.parts.reconciler.Reconcile(ctx))
+	login(t, b.portal(), presentHost, a.Target).conn.Close()
+}
+
+// A restored database neither admits the host that an image had at the save, nor tells a later one that it is detached.
+func TestRestoredDatabaseHasNoAttachments(t *testing.T) {
+	b, ctx := newAttachNode(t), t.Context()
+	a, err := b.attachHost(formerHost, nil)
+	must(t, err)
+	var saved, out bytes.Buffer
+	_, err = b.client.SaveCluster(ctx, &saved)
+	must(t, err)
+	file := filepath.Join(t.TempDir(), "saved")
+	must(t, os.WriteFile(file, saved.Bytes(), 0o600))
+	b.stop()
+	if code := restoreFile(ctx, b.config, &commandOptions{restore: file, force: true}, &out, &out); code != exitOK {
+		t.Fatalf("exit %d: %s", code, &out)
+	}
+	b.start()
+	for _, host := range []string{formerHost, presentHost} {
+		if status := loginStatus(t, b.portal(), host, a.Target); status != pdu.LoginNotFound {
+			t.Errorf("the login of %s has status %#x", host, status)
+		}
+	}
+	login(t, b.portal(), formerHost, iqn).conn.Close()
 }
 
 // A detach reaches a node that has restored its targets, but has not opened its portals yet.

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/etcdutl/v3/snapshot"
 
 	"lunar/appliance/cluster/etcd"
@@ -40,8 +41,8 @@ type RestoreOptions struct {
 
 // Restore replaces this node's database by a saved file after most voters are permanently lost. No
 // other node may run the old database; they leave with --force and join again. At its next start
-// this node is the only member, with volumes, targets, reservations and secrets as saved. The
-// replaced database is kept under another name.
+// this node is the only member, with volumes, targets, reservations and secrets as saved, but no
+// attached hosts. The replaced database is kept under another name.
 //
 // It returns ErrLocked if a lunard runs, ErrDamaged for a damaged file, and ErrExists if it would
 // replace another cluster's database without Force.
@@ -204,6 +205,11 @@ func (passiveNetwork) Down() error { return nil }
 
 func (mgr *Manager) adoptRecords(ctx context.Context, head *saveHeader) error {
 	if err := mgr.raiseCounters(ctx); err != nil {
+		return err
+	}
+	// An image may have gone to another host since the save. Its former one must not be admitted again.
+	attachments := clientv3.OpDelete(store.TargetKeys+store.AttachedPrefix, clientv3.WithPrefix())
+	if _, err := mgr.KV.Commit(ctx, nil, attachments); err != nil {
 		return err
 	}
 	if head.Cluster == "" {

@@ -70,3 +70,6 @@ const (
 	TargetOwnerKeys    = Root + "target-owner/"     // name → TargetOwner
 	AuditKeys          = Root + "audit/"            // section/ID-size → list of AuditEntry
 )
+
+// AttachedPrefix begins the names of the targets of attached images.
+const AttachedPrefix = "iqn.2026-01.lunar.image:"

@@ -128,8 +128,7 @@ func (svc *Service) changeAccess(ctx context.Context, name, kind, what string, c
 		return operation.APIError(err)
 	}
 	policy, accessErr := svc.table.accessPolicy(&record)
-	svc.table.directory.setPolicy(t.name, policy)
-	if err := svc.front.SetAccess(t.name, policy); err != nil {
+	if err := svc.table.Gate.set(t.name, policy); err != nil {
 		return operation.APIError(errors.Join(accessErr, err))
 	}
 	svc.table.mu.Lock()

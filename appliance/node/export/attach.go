@@ -22,7 +22,7 @@ import (
 
 // attachedPrefix begins the names of the targets that AttachImage makes. Only the name marks them,
 // since a node of an older release drops unknown fields of a record.
-const attachedPrefix = "iqn.2026-01.lunar.image:"
+const attachedPrefix = store.AttachedPrefix
 
 const (
 	maxAttached      = 2048 // images with hosts; they do not count towards maxTargets

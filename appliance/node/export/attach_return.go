@@ -1,13 +1,16 @@
 package export
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
+	"sync"
 	"time"
 
-	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
+	"lunar/iscsi"
 )
 
 // abortLimit bounds the wait for the sessions that ShutOutDetached ends. Their commands are aborted at
@@ -19,34 +22,17 @@ const abortLimit = 2 * time.Second
 // no change lock, whose holder may be waiting for that I/O, and admits no new host: the caller must have
 // the reconciler run afterwards.
 func (svc *Service) ShutOutDetached(ctx context.Context) error {
-	known := svc.attachedRecords()
-	if len(known) == 0 {
-		return nil
-	}
 	reading, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
 	stored, err := svc.db.Targets(reading)
 	if err != nil {
 		return err
 	}
-	current := map[string]records.Target{}
-	for _, r := range stored {
-		current[r.Name] = r
+	ceiling := map[string]*iscsi.Policy{}
+	for i := range stored {
+		ceiling[stored[i].Name] = allowList(&stored[i])
 	}
-	var narrowed []string
-	for t, r := range known {
-		now, before := current[r.Name], len(r.Allow)
-		r.Allow = slices.DeleteFunc(slices.Clone(r.Allow), func(name string) bool {
-			return !now.Created.Equal(r.Created) || !slices.Contains(now.Allow, name)
-		})
-		if len(r.Allow) == before {
-			continue
-		}
-		policy, _ := svc.table.accessPolicy(&r) // with an error it admits nobody
-		err = errors.Join(err, svc.front.SetAccess(t.name, policy))
-		t.narrowed.Store(true)
-		narrowed = append(narrowed, t.name)
-	}
+	narrowed, err := svc.table.Gate.lower(ceiling)
 	ending, cancel := context.WithTimeout(ctx, abortLimit)
 	defer cancel()
 	for _, name := range narrowed {
@@ -55,15 +41,97 @@ func (svc *Service) ShutOutDetached(ctx context.Context) error {
 	return err
 }
 
-// attachedRecords returns the targets that AttachImage has made, as this node serves them.
-func (svc *Service) attachedRecords() map[*exportedTarget]records.Target {
-	svc.table.mu.RLock()
-	defer svc.table.mu.RUnlock()
-	out := map[*exportedTarget]records.Target{}
-	for name, t := range svc.table.targets {
-		if isAttached(name) {
-			out[t] = t.record
+// AccessGate sets the login policies of all targets. From a node's return until the reconciler's next
+// pass, it keeps the targets of attached images to the hosts that they had at the return: the holder of
+// the change lock may still apply records that it has read before.
+type AccessGate struct {
+	front     *iscsi.Server
+	directory *unitDirectory
+
+	mu       sync.Mutex               // guards what follows, and orders the changes of policies
+	ceiling  map[string]*iscsi.Policy // by target; nil: none
+	policies map[string]*iscsi.Policy // in force
+	narrowed map[string]bool          // the policy in force admits fewer hosts than the target's record
+}
+
+func newAccessGate(front *iscsi.Server, directory *unitDirectory) *AccessGate {
+	return &AccessGate{
+		front: front, directory: directory, policies: map[string]*iscsi.Policy{}, narrowed: map[string]bool{},
+	}
+}
+
+// Lift ends the ceiling. The caller holds the change lock, and reads and applies all targets next.
+func (g *AccessGate) Lift() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.ceiling = nil
+}
+
+// add offers a new target under the policy p.
+func (g *AccessGate) add(e iscsi.Export, p *iscsi.Policy) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	e.Access = g.record(e.Name, p)
+	return g.front.AddTarget(e)
+}
+
+// set changes a target's policy.
+func (g *AccessGate) set(name string, p *iscsi.Policy) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.front.SetAccess(name, g.record(name, p))
+}
+
+// forget follows the removal of a target.
+func (g *AccessGate) forget(name string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.directory.setPolicy(name, nil)
+	delete(g.policies, name)
+	delete(g.narrowed, name)
+}
+
+func (g *AccessGate) isNarrowed(name string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.narrowed[name]
+}
+
+// lower sets the ceiling, and returns the targets that have lost a host by it.
+func (g *AccessGate) lower(ceiling map[string]*iscsi.Policy) (narrowed []string, err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.ceiling = ceiling
+	for name, p := range maps.Clone(g.policies) {
+		if g.limit(name, p) != p {
+			err = errors.Join(err, g.front.SetAccess(name, g.record(name, p)))
+			narrowed = append(narrowed, name)
 		}
 	}
-	return out
+	return narrowed, err
+}
+
+// record notes what is left of p under the ceiling, and returns it. The caller holds mu.
+func (g *AccessGate) record(name string, p *iscsi.Policy) *iscsi.Policy {
+	left := g.limit(name, p)
+	g.policies[name], g.narrowed[name] = left, left != p
+	g.directory.setPolicy(name, left)
+	return left
+}
+
+// limit returns p itself if the ceiling takes nothing from it. The caller holds mu.
+func (g *AccessGate) limit(name string, p *iscsi.Policy) *iscsi.Policy {
+	most := cmp.Or(g.ceiling[name], &iscsi.Policy{Initiators: []string{}})
+	if g.ceiling == nil || !isAttached(name) || p.Initiators == nil || most.Initiators == nil {
+		return p
+	}
+	left := *p
+	left.Initiators = slices.DeleteFunc(slices.Clone(p.Initiators), func(i string) bool { return !most.Allows(i) })
+	left.Bound = slices.DeleteFunc(slices.Clone(p.Bound), func(b iscsi.BoundInitiator) bool {
+		return !slices.Contains(most.Bound, b)
+	})
+	if len(left.Initiators) == len(p.Initiators) && len(left.Bound) == len(p.Bound) {
+		return p
+	}
+	return &left
 }

@@ -121,7 +121,16 @@ func (tbl *Table) dropForbidden(ctx context.Context, name string) error {
 }
 
 // attachedCount returns the number of targets that AttachImage has made.
-func (svc *Service) attachedCount() int { return len(svc.attachedRecords()) }
+func (svc *Service) attachedCount() (n int) {
+	svc.table.mu.RLock()
+	defer svc.table.mu.RUnlock()
+	for name := range svc.table.targets {
+		if isAttached(name) {
+			n++
+		}
+	}
+	return n
+}
 
 // unavailableReason returns why LUN 0 of a target is not served here, or "" if it is.
 func (svc *Service) unavailableReason(name string) string {

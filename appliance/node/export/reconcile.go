@@ -78,12 +78,11 @@ func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records
 		t.luns[record.Number] = l
 		tbl.mu.Unlock()
 	}
-	if !t.narrowed.Swap(false) && t.reason == "" && reflect.DeepEqual(t.record, r) {
+	if !tbl.Gate.isNarrowed(t.name) && t.reason == "" && reflect.DeepEqual(t.record, r) {
 		return nil // SetAccess copies the table of all targets
 	}
 	policy, accessErr := tbl.accessPolicy(&r)
-	tbl.directory.setPolicy(t.name, policy)
-	err := errors.Join(tbl.front.SetAccess(t.name, policy), tbl.dropForbidden(ctx, t.name))
+	err := errors.Join(tbl.Gate.set(t.name, policy), tbl.dropForbidden(ctx, t.name))
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
 	t.record = r

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -38,6 +37,8 @@ type TableDeps struct {
 // Table holds the targets, LUNs and units that this node serves. Callers that change it hold the
 // change lock.
 type Table struct {
+	Gate *AccessGate
+
 	log        *slog.Logger
 	db         *cluster.DB
 	engine     *uring.Engine
@@ -67,6 +68,7 @@ func NewTable(d TableDeps) *Table {
 		units:     map[unitKey]*Unit{},
 		withheld:  withheldImages{},
 	}
+	tbl.Gate = newAccessGate(d.Front, tbl.directory)
 	tbl.reservations = newReservationStore(tbl)
 	return tbl
 }
@@ -83,8 +85,6 @@ type exportedTarget struct {
 	record records.Target // its LUNs are in luns
 	luns   map[uint16]*mappedLUN
 	reason string // why nobody may log in; empty: nothing is wrong
-
-	narrowed atomic.Bool // its policy admits fewer hosts than record
 }
 
 // mappedLUN is a row of a target's LUN map.
@@ -144,9 +144,8 @@ func (tbl *Table) addTarget(ctx context.Context, record records.Target) (*export
 		t.reason = err.Error()
 		tbl.log.Error("a target lets nobody in", "target", t.name, "error", err)
 	}
-	tbl.directory.setPolicy(t.name, access)
-	if err := tbl.front.AddTarget(iscsi.Export{Name: t.name, Target: t.scsi, Access: access}); err != nil {
-		tbl.directory.setPolicy(t.name, nil)
+	if err := tbl.Gate.add(iscsi.Export{Name: t.name, Target: t.scsi}, access); err != nil {
+		tbl.Gate.forget(t.name)
 		return nil, errors.Join(err, tbl.detachAll(ctx, t))
 	}
 	tbl.mu.Lock()
@@ -254,10 +253,10 @@ func (tbl *Table) removeTarget(ctx context.Context, t *exportedTarget) error {
 	defer cancel()
 	var err error
 	if isAttached(t.name) { // a detached host gets no time to log out
-		err = errors.Join(tbl.front.SetAccess(t.name, &iscsi.Policy{Initiators: []string{}}), tbl.dropForbidden(wait, t.name))
+		err = errors.Join(tbl.Gate.set(t.name, &iscsi.Policy{Initiators: []string{}}), tbl.dropForbidden(wait, t.name))
 	}
 	err = errors.Join(err, tbl.front.RemoveTarget(wait, t.name))
-	tbl.directory.setPolicy(t.name, nil)
+	tbl.Gate.forget(t.name)
 	err = errors.Join(err, tbl.detachAll(ctx, t))
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()

@@ -92,6 +92,7 @@ func (rec *Reconciler) Reconcile(ctx context.Context) error {
 		return err
 	}
 	defer end()
+	rec.exports.Gate.Lift()
 	volumes, targets, err := rec.readRecords(ctx)
 	if err != nil {
 		return err
