@@ -56,13 +56,14 @@ func deriveCHAP(key, target string) host.MutualCHAP {
 // forAttachment returns the credentials with which to attach a host, or nil to leave them as they are.
 func (f chapKeyFile) forAttachment(a api.Attachment) (*api.AttachmentCHAP, error) {
 	keys, err := f.keys()
-	if len(keys) == 0 || len(a.Hosts) > 0 {
-		return nil, err
+	for _, key := range keys {
+		if c := deriveCHAP(key, a.Target); len(a.Hosts) == 0 || c.User == a.CHAPUser {
+			return &api.AttachmentCHAP{
+				User: c.User, Secret: c.Secret, MutualUser: c.TargetUser, MutualSecret: c.TargetSecret,
+			}, nil
+		}
 	}
-	c := deriveCHAP(keys[0], a.Target)
-	return &api.AttachmentCHAP{
-		User: c.User, Secret: c.Secret, MutualUser: c.TargetUser, MutualSecret: c.TargetSecret,
-	}, nil
+	return nil, err
 }
 
 // forLogin returns the credentials of the LUN's CHAP user.

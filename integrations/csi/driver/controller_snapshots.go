@@ -14,7 +14,7 @@ import (
 )
 
 // describeSnapshot counts only a finished snapshot as ready. Until then it depends on its image and on
-// free space, and a repair may discard it. Kubernetes repeats CreateSnapshot until it is ready.
+// free space, and a repair may discard it.
 func describeSnapshot(s *api.Snapshot) *csi.Snapshot {
 	return &csi.Snapshot{
 		SnapshotId: s.FullName(), SourceVolumeId: s.Volume + "/" + s.Path,
@@ -38,7 +38,9 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 		// An earlier call's snapshot counts, even if the source is gone or the pool is full now.
 		s, err := findSnapshot(ctx, client, source, name)
 		if s == nil && err == nil {
-			_, refusal := client.CreateSnapshot(ctx, api.CreateSnapshot{Images: []string{source}, Name: name})
+			wait := requireFeature(ctx, client, api.FeatureInstantSnapshots) == nil
+			_, refusal := client.CreateSnapshot(ctx,
+				api.CreateSnapshot{Images: []string{source}, Name: name, Wait: wait})
 			if s, err = findSnapshot(ctx, client, source, name); s == nil {
 				return cmp.Or(err, refusal, status.Errorf(codes.Aborted, "snapshot %s was deleted at once", id))
 			}
@@ -46,8 +48,10 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 		switch {
 		case err != nil:
 			return err
-		case s.Stalled != "": // not ResourceExhausted, after which Kubernetes assumes that there is none
-			return status.Errorf(codes.Unavailable, "snapshot %s cannot be finished for now: %s", id, s.Stalled)
+		case s.Unfinished:
+			// Its time is not reported yet: if it were discarded, a repeated call would take a later one.
+			// After ResourceExhausted, Kubernetes would assume that there is none.
+			return status.Errorf(codes.Unavailable, "snapshot %s is not finished: %s", id, cmp.Or(s.Stalled, "wait"))
 		}
 		out.Snapshot = describeSnapshot(s)
 		return nil

@@ -2,10 +2,14 @@ package driver
 
 import (
 	"sync"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
+
+// backgroundWait bounds the wait of a call for the work of ifFree.
+const backgroundWait = time.Minute
 
 // objectLocks admits one call at a time for each volume or snapshot.
 type objectLocks struct{ held sync.Map }
@@ -18,10 +22,14 @@ func (l *objectLocks) with(id string, do func() error) error {
 			break
 		}
 		done, background := holder.(chan struct{})
-		if !background {
-			return status.Errorf(codes.Aborted, "another call for %s is in progress", id)
+		if background {
+			select {
+			case <-done:
+				continue
+			case <-time.After(backgroundWait):
+			}
 		}
-		<-done
+		return status.Errorf(codes.Aborted, "another call for %s is in progress", id)
 	}
 	defer l.held.Delete(id)
 	return do()

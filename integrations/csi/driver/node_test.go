@@ -18,9 +18,9 @@ import (
 )
 
 // releasedRecord was written by release 5f3984c.
-const releasedRecord = `{"id":"V/k/a.img","lun":{"initiator":"iqn.2026-01.lunar.csi:a:b","target":"iqn.2026-01.test:t",` +
-	`"number":0,"naa":"3000000000000001","portals":["127.0.0.1:1"],"multipath":true},"staging":"STAGING","block":BLOCK,` +
-	`"fsType":"","targets":null}`
+const releasedRecord = `{"id":"V/k/a.img","lun":{"initiator":"iqn.2026-01.lunar.csi:a:b",` +
+	`"target":"iqn.2026-01.test:t","number":0,"naa":"3000000000000001","portals":["127.0.0.1:1"],"multipath":true},` +
+	`"staging":"STAGING","block":BLOCK,"fsType":"","targets":null}`
 
 // stagedByRelease returns a node without sessions that has releasedRecord. It has no tools.
 func stagedByRelease(t *testing.T, block string) (n *Node, staging string) {
@@ -28,7 +28,8 @@ func stagedByRelease(t *testing.T, block string) (n *Node, staging string) {
 	staging = filepath.Join(dir, "staging")
 	n, err := NewNode(NodeOptions{StateDir: dir, HostRoot: dir})
 	record := strings.NewReplacer("STAGING", staging, "BLOCK", block).Replace(releasedRecord)
-	if err := errors.Join(err, os.Mkdir(staging, 0o700), os.WriteFile(n.records.file("V/k/a.img"), []byte(record), 0o600)); err != nil {
+	err = errors.Join(err, os.Mkdir(staging, 0o700), os.WriteFile(n.records.file("V/k/a.img"), []byte(record), 0o600))
+	if err != nil {
 		t.Fatal(err)
 	}
 	return n, staging
@@ -59,7 +60,8 @@ func TestLearnPortals(t *testing.T) {
 		t.Errorf("a record that may have the administrator's portals: %+v, %v", r, err)
 	}
 	l := host.LUN{Multipath: true, Discover: true, Portals: []string{"c:1", "a:1"}}
-	if !learnPortals(&l, offered) || learnPortals(&l, offered) || !slices.Equal(l.Portals, []string{"c:1", "a:1", "b:1"}) {
+	if !learnPortals(&l, offered) || learnPortals(&l, offered) ||
+		!slices.Equal(l.Portals, []string{"c:1", "a:1", "b:1"}) {
 		t.Errorf("learned %q", l.Portals)
 	}
 }
@@ -93,7 +95,8 @@ func FuzzCHAPKeys(f *testing.F) {
 	f.Add("\ufeff" + strings.Repeat("k", minKeyLength) + "\r\nshort\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		keys, err := parseKeys(text)
-		if (err == nil) == (len(keys) == 0) || slices.ContainsFunc(keys, func(k string) bool { return len(k) < minKeyLength }) {
+		if (err == nil) == (len(keys) == 0) ||
+			slices.ContainsFunc(keys, func(k string) bool { return len(k) < minKeyLength }) {
 			t.Errorf("%q, %v", keys, err)
 		}
 	})

@@ -48,18 +48,27 @@ func (in *Initiator) runClient(ctx context.Context, argv []string, accepted ...i
 }
 
 func (in *Initiator) runClientWithin(ctx context.Context, limit time.Duration, argv []string, accepted ...int) error {
-	program, err := in.findProgram(argv[0])
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	cmd, err := in.clientCommand(ctx, argv)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
+	return run(strings.Join(argv, " "), cmd, accepted...)
+}
+
+// clientCommand prepares a program of the machine to run in its root.
+func (in *Initiator) clientCommand(ctx context.Context, argv []string) (*exec.Cmd, error) {
+	program, err := in.findProgram(argv[0])
+	if err != nil {
+		return nil, err
+	}
 	cmd := exec.CommandContext(ctx, program, argv[1:]...)
 	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Setpgid: true} // a signal to the driver's group spares it
 	if in.Root != "/" {
 		cmd.SysProcAttr.Chroot = in.Root
 	}
-	return run(strings.Join(argv, " "), cmd, accepted...)
+	return cmd, nil
 }
 
 // poll calls try until it succeeds, fails with ErrRefused, or limit has passed.

@@ -23,7 +23,9 @@ import (
 // TestAccess shares one lunard. Each part leaves its volume empty.
 func TestAccess(t *testing.T) {
 	s := newSite(t)
-	for _, part := range []func(){s.testCHAP, s.testUnconfirmedDetach, s.testExpiry, s.testSilentServer, s.testAnswers} {
+	for _, part := range []func(){
+		s.testCHAP, s.testUnconfirmedDetach, s.testExpiry, s.testSilentServer, s.testAnswers,
+	} {
 		part()
 		s.checkEmpty()
 	}
@@ -118,7 +120,8 @@ func (s *testSite) testExpiry() {
 	v := s.volume("pvc-expiry", "", mib)
 	s.must(v.create())
 	s.must(v.attach("a"))
-	token, err := s.api.CreateAPIToken(s.ctx, api.CreateAPIToken{Name: "csi", Role: api.TokenOperator, Seconds: 1, Replace: true})
+	token, err := s.api.CreateAPIToken(s.ctx,
+		api.CreateAPIToken{Name: "csi", Role: api.TokenOperator, Seconds: 1, Replace: true})
 	s.must(err)
 	s.must(os.WriteFile(s.lab.Path("token"), []byte(token.Secret), 0o600))
 	eventually.True(s.t, "the token expires", func() bool { return status.Code(v.create()) == codes.Unauthenticated })
@@ -145,7 +148,8 @@ func (s *testSite) testSilentServer() {
 // answer returns what the node service hears at the volume's portal. It has no iscsiadm to log in with.
 func (s *testSite) answer(v *testVolume) string {
 	return status.Convert(errorOf(csi.NewNodeClient(s.conn).NodeStageVolume(s.ctx, &csi.NodeStageVolumeRequest{
-		VolumeId: v.id, PublishContext: v.published, StagingTargetPath: s.lab.Path("staging"), VolumeCapability: v.capability,
+		VolumeId: v.id, PublishContext: v.published,
+		StagingTargetPath: s.lab.Path("staging"), VolumeCapability: v.capability,
 	}))).Message()
 }
 

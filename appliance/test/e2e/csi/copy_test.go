@@ -40,8 +40,10 @@ func TestUnfinishedCopies(t *testing.T) {
 	s.must(s.qemuIO(v.published, eachPiece("write")...))
 	s.must(v.detach("a"))
 	cloned := v.clone("pvc-cloned")
-	s.must(v.snapshot())
-	s.must(v.checkReady(false))
+	s.ok(s.api.CreateSnapshot(s.ctx, api.CreateSnapshot{Images: []string{v.id}, Name: v.name})) // by a killed call
+	s.refused(v.snapshot(), codes.Unavailable, "not finished")
+	v.snapshotID = v.id + "@" + v.name
+	v.checkReady(false)
 	restored := v.clone("pvc-restored")
 
 	for _, c := range []*testVolume{restored, cloned} {
@@ -53,22 +55,18 @@ func TestUnfinishedCopies(t *testing.T) {
 	}
 	s.lab.FinishDelay = 0
 	s.must(errors.Join(s.lunard.Stop(), s.lunard.Start(s.ctx)))
-	s.must(lab.Poll(waitLimit, func() error { return v.checkReady(true) }))
+	s.must(lab.Poll(waitLimit, v.snapshot))
+	v.checkReady(true)
 	s.must(errors.Join(v.deleteSnapshot(), v.delete()))
 	s.checkEmpty()
 }
 
-func (v *testVolume) checkReady(want bool) error {
-	again, err := v.s.CreateSnapshot(v.s.ctx, &csi.CreateSnapshotRequest{SourceVolumeId: v.id, Name: v.name})
-	if err != nil {
-		return err
-	}
+func (v *testVolume) checkReady(want bool) {
+	v.s.t.Helper()
 	listed, err := v.s.ListSnapshots(v.s.ctx, &csi.ListSnapshotsRequest{SnapshotId: v.snapshotID})
-	if err == nil && (again.GetSnapshot().GetReadyToUse() != want ||
-		listed.GetEntries()[0].GetSnapshot().GetReadyToUse() != want) {
-		return fmt.Errorf("%v and %v, want ready: %t", again, listed, want)
+	if v.s.must(err); listed.GetEntries()[0].GetSnapshot().GetReadyToUse() != want {
+		v.s.t.Errorf("%v, want ready: %t", listed, want)
 	}
-	return err
 }
 
 // copyWithoutRoom fills the pool after the driver has checked its space.

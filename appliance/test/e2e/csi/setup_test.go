@@ -101,7 +101,8 @@ func (s *testSite) restartDriver() {
 	var err error
 	s.driver, err = s.lab.Start(append([]string{
 		s.program, "--endpoint", s.endpoint(), "--servers", s.servers, "--fingerprint", s.fingerprint,
-		"--token-file", s.lab.Path("token"), "--node", "lab", "--state-dir", s.lab.Path("records"), "--host-root", s.lab.Dir,
+		"--token-file", s.lab.Path("token"), "--node", "lab",
+		"--state-dir", s.lab.Path("records"), "--host-root", s.lab.Dir,
 	}, s.flags...)...)
 	s.must(err)
 	s.conn = s.dial(s.endpoint())
@@ -115,7 +116,7 @@ func (s *testSite) dial(endpoint string) *grpc.ClientConn {
 		grpc.WithDefaultCallOptions(grpc.WaitForReady(true)),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: waitLimit}))
 	s.must(err)
-	s.t.Cleanup(func() { conn.Close() })
+	context.AfterFunc(s.ctx, func() { conn.Close() }) // s.t may be a part of the test
 	return conn
 }
 
