@@ -17,7 +17,7 @@ var notRunHere = map[string][]string{
 		"Linux", "Reuse its number", // e2e/operator, in a guest
 		"Proxmox VE", "ESXi", "Windows", // not tested
 	},
-	// e2e/proxmox runs these three, but only unpacks the plugin's package.
+	// e2e/proxmox runs these pages, but only unpacks the plugin's package.
 	"proxmox.md": {
 		"Install the plugin", "Add the storage", "Make a machine with a snapshot", "Clone a machine at once",
 		"Keep disks on the storage network", "Require a secret",
@@ -31,7 +31,7 @@ var notRunHere = map[string][]string{
 		"Start and migrate a guest", // not tested
 	},
 	"kubernetes.md": {
-		"Prepare the Kubernetes nodes",                 // not tested
+		"Prepare the Kubernetes nodes",                                 // not tested
 		"Install the driver", "Turn CHAP on", "A pod and its snapshot", // make suite NAME=chart
 		"Replace the token", "Repair a file system", // e2e/csi does that without Kubernetes
 	},
