@@ -67,6 +67,10 @@ suite-csi: test-programs runner ## lunar-csi in a user-mode Linux with open-iscs
 	@$(PACKAGES) client initiator
 	@LUNAR_LONG=1 $(SUITE) -timeout 70m $(E2E)/csi
 
+suite-csi-outages: test-programs runner releases ## lunar-csi's node in a user-mode Linux under restarts of Lunar, a forced detach, a drain, CHAP and an upgrade
+	@$(PACKAGES) client initiator
+	@LUNAR_LONG=1 LUNAR_CSI_OUTAGES=1 $(SUITE) -timeout 70m $(if $(RUN),,-run TestNodeUnderKubelet) $(E2E)/csi
+
 suite-daytwo: test-programs runner ## three nodes under checked I/O: growth, five weeks of hourly snapshots with kills (LUNAR_HOURS=840), backups; wants an idle machine
 	@$(PACKAGES) client
 	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -timeout 20m $(E2E)/daytwo
