@@ -1,6 +1,6 @@
 #!/bin/sh
 # packages.sh SET...: installs those Debian packages of the named sets that this machine lacks.
-# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, peers, proxmox, libvirt, deb, nspawn, image, vm, npm, web, xfstests.
+# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, peers, proxmox, libvirt, kubernetes, deb, nspawn, image, vm, npm, web, xfstests.
 set -eu
 
 packages_of() {
@@ -23,6 +23,7 @@ packages_of() {
 		libnet-ldap-perl libnet-subnet-perl libnetaddr-ip-perl libposix-strptime-perl librrds-perl libstring-shellquote-perl \
 		libtimedate-perl libuuid-perl libwww-perl libxml-libxml-perl libyaml-libyaml-perl ;;
 	libvirt) echo qemu-system-x86 libvirt-daemon libvirt-clients libvirt-daemon-driver-storage-iscsi-direct libxml2-utils ;;
+	kubernetes) echo buildah mmdebstrap openssl procps libseccomp2 ;;
 	peers) echo tgt ;;
 	deb) echo debhelper lintian git ;;
 	nspawn) echo systemd-container mmdebstrap ;;

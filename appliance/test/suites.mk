@@ -105,6 +105,11 @@ suite-image: runner ## virtual machines of the image in software emulation: one 
 suite-image-faults: ## the image without a network, with a wrong token, damaged or full state, wrong clocks, broken updates and power cuts: half an hour
 	@$(MAKE) --no-print-directory suite-image RUN='^Test(NoNetwork|WrongToken|DamagedState|Enlarged|Clock|PowerCut|Update|FallBack)'
 
+suite-kubernetes: test-programs runner ## lunar-csi's chart and image under a real Kubernetes with two nodes; needs micromamba; RUN=TestKubernetes/life for a part
+	@$(PACKAGES) client initiator kubernetes
+	$(E2E)/kubernetes/programs.sh build/kubernetes
+	@LUNAR_KUBERNETES=$(CURDIR)/build/kubernetes $(IN_MEMORY) $(SUITE) -exec $(SANDBOX) -timeout 2h $(E2E)/kubernetes
+
 suite-libvirt: test-programs runner ## the manual's pools and machine under a real libvirtd
 	@$(PACKAGES) client libvirt
 	@LUNAR_LONG=1 $(SUITE) -run TestLibvirt $(E2E)/proxmox
