@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"time"
@@ -42,13 +43,30 @@ const (
 // guestWWID stands for the WWID of any LUN that Lunar serves.
 const guestWWID = "36024c55" + "0123456789abcdef012345678"
 
-// guestDiskNames returns the names that a host has for the multipath map of such a LUN.
-func guestDiskNames() []string {
-	return []string{
-		"/dev/dm-9", "/dev/mapper/" + guestWWID, "/dev/disk/by-id/dm-name-" + guestWWID,
-		"/dev/disk/by-id/dm-uuid-mpath-" + guestWWID, "/dev/disk/by-id/scsi-" + guestWWID,
-		"/dev/disk/by-id/wwn-0x" + guestWWID[1:],
+// guestDiskNames returns the names that a host has for such a LUN: those of its multipath map, and those of a path.
+func guestDiskNames() [][]string {
+	const byID = "/dev/disk/by-id/"
+	scsi, wwn := byID+"scsi-"+guestWWID, byID+"wwn-0x"+guestWWID[1:]
+	return [][]string{
+		{"/dev/dm-9", "/dev/mapper/" + guestWWID, byID + "dm-name-" + guestWWID,
+			byID + "dm-uuid-mpath-" + guestWWID, scsi, wwn},
+		{"/dev/" + guestPath, "/dev/disk/by-path/ip-192.0.2.1:3260-iscsi-iqn.2026-01.lunar.image:0-lun-0", scsi, wwn},
 	}
+}
+
+// guestPath stands for the kernel's name of a path.
+const guestPath = "sdz"
+
+// allowsGuests looks at the patterns alone: a real device of those names may be the SAN's.
+func allowsGuests(storage *config.Storage) bool {
+	for _, pattern := range storage.Devices {
+		for _, name := range slices.Concat(guestDiskNames()...) {
+			if matched, _ := filepath.Match(pattern, name); matched {
+				return true
+			}
+		}
+	}
+	return len(storage.Devices) == 0
 }
 
 // hostReader gathers hostFacts.
@@ -111,12 +129,16 @@ func (r *hostReader) read(files *hostFiles) *hostFacts {
 		Multipath: readMultipath(files), Corosync: readCorosync(files), Firewall: readFirewall(files, r.heartbeatPort),
 		Flusher: r.isFlusher(), LVMScans: lvmScansGuests(files),
 		ProxmoxHA:    haResource.MatchString(files.text("etc/pve/ha/resources.cfg")),
-		AllowsGuests: len(r.storage.Allowed(guestDiskNames())) > 0,
+		AllowsGuests: allowsGuests(&r.storage),
 	}
-	if r.watchdog != "" && guard.WatchdogName(r.watchdog) == guard.FirstWatchdog && files.exists("usr/sbin/watchdog-mux") {
+	if r.watchdog != "" && guard.WatchdogName(r.watchdog) == guard.FirstWatchdog &&
+		files.exists("usr/sbin/watchdog-mux") {
 		out.SharedWatchdog = r.watchdog
 	}
 	out.Unread = files.failures
+	if files.exists("usr/bin/pvesh") && !files.exists("etc/pve/local") {
+		out.Unread = append(out.Unread, "/etc/pve is not mounted")
+	}
 	return out
 }
 

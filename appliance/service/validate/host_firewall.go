@@ -23,6 +23,7 @@ type firewallRule struct {
 	Protocol string          `json:"protocol,omitempty"`
 	Ports    string          `json:"ports,omitempty"` // such as 22,3343:3346
 	Sources  [][2]netip.Addr `json:"sources,omitempty"`
+	Except   [][2]netip.Addr `json:"except,omitempty"` // among the sources
 }
 
 // admits reports whether a packet from the address reaches the port.
@@ -30,7 +31,7 @@ func (f *firewallFacts) admits(from netip.Addr, protocol string, port uint16) bo
 	has := func(r [2]netip.Addr) bool { return r[0].Compare(from) <= 0 && from.Compare(r[1]) <= 0 }
 	for _, r := range f.Rules {
 		if cmp.Or(r.Protocol, protocol) == protocol && (r.Ports == "" || listsPort(r.Ports, port)) &&
-			(len(r.Sources) == 0 || slices.ContainsFunc(r.Sources, has)) {
+			(len(r.Sources) == 0 || slices.ContainsFunc(r.Sources, has)) && !slices.ContainsFunc(r.Except, has) {
 			return r.Accepts
 		}
 	}
@@ -115,7 +116,7 @@ func (f firewallFile) inboundRule(words []string) (rule firewallRule, ok bool) {
 		case "dport":
 			rule.Ports = value
 		case "source":
-			rule.Sources = f.sources(value)
+			rule.Sources, rule.Except = f.sources(value)
 			ok = ok && len(rule.Sources) > 0
 		case "i", "dest", "sport":
 			// Packets for a cluster address arrive at a real interface, never at the one that has the address.
@@ -126,20 +127,24 @@ func (f firewallFile) inboundRule(words []string) (rule firewallRule, ok bool) {
 }
 
 // sources resolves an IP set, an alias, or a list of addresses, subnets and ranges.
-func (f firewallFile) sources(text string) (ranges [][2]netip.Addr) {
+func (f firewallFile) sources(text string) (ranges, except [][2]netip.Addr) {
 	items := strings.Split(text, ",")
 	if set, isSet := strings.CutPrefix(text, "+"); isSet {
 		items = nil
 		for _, words := range f["ipset "+strings.TrimPrefix(set, "dc/")] {
-			items = append(items, words[0])
+			items = append(items, strings.Join(words, ""))
 		}
 	}
 	for _, item := range items {
-		if r, ok := parseRange(cmp.Or(f.lookUp("aliases", strings.TrimPrefix(item, "dc/")), item)); ok {
+		name, excepted := strings.CutPrefix(item, "!")
+		switch r, ok := parseRange(cmp.Or(f.lookUp("aliases", strings.TrimPrefix(name, "dc/")), name)); {
+		case ok && excepted:
+			except = append(except, r)
+		case ok:
 			ranges = append(ranges, r)
 		}
 	}
-	return ranges
+	return ranges, except
 }
 
 // parseRange returns the first and last address of an address, a subnet or a range.

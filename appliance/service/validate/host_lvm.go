@@ -2,6 +2,7 @@ package validate
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -28,14 +29,16 @@ func lvmScansGuests(files *hostFiles) bool {
 	for _, m := range lvmFilterList.FindAllStringSubmatch(conf, -1) {
 		lists[m[1]] = m[2]
 	}
-	return lvmAccepts(lists["global_filter"]) && lvmAccepts(lists["filter"])
+	return slices.ContainsFunc(guestDiskNames(), func(names []string) bool {
+		return lvmAccepts(lists["global_filter"], names) && lvmAccepts(lists["filter"], names)
+	})
 }
 
-// lvmAccepts applies a filter to a guest's disk. The first pattern that matches decides about each of its names.
+// lvmAccepts applies a filter to a disk. The first pattern that matches decides about each of its names.
 // One accepted name admits the disk; otherwise one rejected name excludes it.
-func lvmAccepts(list string) bool {
+func lvmAccepts(list string, names []string) bool {
 	rejected := false
-	for _, name := range guestDiskNames() {
+	for _, name := range names {
 		for _, m := range lvmPattern.FindAllStringSubmatch(list, -1) {
 			if matched, _ := regexp.MatchString(strings.ReplaceAll(m[2], `\\`, `\`), name); !matched {
 				continue

@@ -10,8 +10,8 @@ import (
 
 // multipathFacts tells what multipath's files make of a LUN that Lunar serves.
 type multipathFacts struct {
-	Known       bool                        `json:"known,omitempty"` // a device section matches it
-	Blacklisted bool                        `json:"blacklisted,omitempty"`
+	Known       bool                        `json:"known,omitempty"`       // a device section matches it
+	Blacklisted string                      `json:"blacklisted,omitempty"` // the kind of entry
 	Settings    map[string]multipathSetting `json:"settings,omitempty"`
 }
 
@@ -39,20 +39,25 @@ func readMultipath(files *hostFiles) multipathFacts {
 			out.Settings[setting[0]] = multipathSetting{setting[1], s.name}
 		}
 	}
-	byWWID, byDevice := listsLunar(all, "blacklist")
-	wwidExcepted, deviceExcepted := listsLunar(all, "blacklist_exceptions")
-	out.Blacklisted = byWWID && !wwidExcepted || byDevice && !deviceExcepted
+	for _, kind := range []string{"wwid", "devnode", "protocol", "device"} { // an exception lifts only its own kind
+		if listsLunar(all, "blacklist", kind) && !listsLunar(all, "blacklist_exceptions", kind) {
+			out.Blacklisted = kind
+		}
+	}
 	return out
 }
 
-// listsLunar looks at the two kinds of entries apart, since an exception lifts only an entry of its own kind.
-func listsLunar(all *configSection, list string) (byWWID, byDevice bool) {
-	for _, s := range all.find(list) {
-		byWWID = byWWID || slices.ContainsFunc(s.settings, func(setting [2]string) bool {
-			return setting[0] == "wwid" && matchesEntry(setting[1], guestWWID)
-		})
+// listsLunar reports whether a list has an entry of that kind that matches Lunar's LUNs.
+func listsLunar(all *configSection, list, kind string) bool {
+	if kind == "device" {
+		return slices.ContainsFunc(all.find(list, kind), matchesLunar)
 	}
-	return byWWID, slices.ContainsFunc(all.find(list, "device"), matchesLunar)
+	value := map[string]string{"wwid": guestWWID, "devnode": guestPath, "protocol": "scsi:iscsi"}[kind]
+	return slices.ContainsFunc(all.find(list), func(s *configSection) bool {
+		return slices.ContainsFunc(s.settings, func(setting [2]string) bool {
+			return setting[0] == kind && matchesEntry(setting[1], value)
+		})
+	})
 }
 
 func matchesLunar(device *configSection) bool {

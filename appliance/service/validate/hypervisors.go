@@ -71,9 +71,10 @@ func multipathFindings(node string, h *hostFacts) (bad []api.Check) {
 	if !m.Known {
 		return []api.Check{warning(installAdvice, "multipath on %s has no settings for Lunar's LUNs", node)}
 	}
-	if m.Blacklisted {
-		bad = append(bad, failure(installAdvice+", which has the exceptions",
-			"multipath on %s has Lunar's LUNs on its blacklist: guests get no second path", node))
+	if m.Blacklisted != "" {
+		bad = append(bad, failure("narrow that entry, or add one of its kind to blacklist_exceptions",
+			"multipath on %s has Lunar's LUNs on its blacklist, by %s: guests get no second path",
+			node, m.Blacklisted))
 	}
 	report := func(outcome api.Outcome, key, effect string) {
 		s, advice := m.Settings[key], installAdvice+", and take "+key+" out of other sections for the vendor LUNAR"
@@ -96,6 +97,9 @@ func multipathFindings(node string, h *hostFacts) (bad []api.Check) {
 		report(api.Failure, "fast_io_fail_tmo", "a write may be executed after its repetition")
 	} else if limit == "off" || limit == "0" {
 		report(api.Warning, "fast_io_fail_tmo", "guests wait for minutes when lunard stops")
+	}
+	if m.Settings["skip_kpartx"].Value != "yes" {
+		report(api.Warning, "skip_kpartx", "the host opens the guests' partitions")
 	}
 	for _, want := range [][2]string{
 		{"detect_prio", "no"}, {"prio", "alua"}, {"prio_args", "exclusive_pref_bit"},
@@ -120,8 +124,9 @@ func memoryFindings(node string, h *hostFacts) []api.Check {
 func guestDiskFindings(node string, h *hostFacts) (bad []api.Check) {
 	if h.LVMScans {
 		bad = append(bad, warning("put "+lvmFilter+" first in global_filter of /etc/lvm/lvm.conf, and let no pattern "+
-			"accept /dev/dm-* or /dev/mapper/*",
-			"LVM on %s scans Lunar's LUNs: it would activate the guests' volume groups and keep their disks open", node))
+			"accept /dev/sd*, /dev/dm-* or /dev/mapper/*",
+			"LVM on %s scans Lunar's LUNs: it would activate the guests' volume groups and keep their disks open",
+			node))
 	}
 	if h.AllowsGuests {
 		bad = append(bad, warning("name only the SAN's LUNs in [storage] devices there, and restart lunard",
@@ -135,7 +140,8 @@ func watchdogFindings(node string, h *hostFacts) []api.Check {
 		return nil
 	}
 	return []api.Check{failure("set [fence] watchdog to another device, such as /dev/watchdog1, or to none",
-		"%s of %s is also that of Proxmox's watchdog-mux: only the first to open it is protected", h.SharedWatchdog, node)}
+		"%s of %s is also that of Proxmox's watchdog-mux: only the first to open it is protected",
+		h.SharedWatchdog, node)}
 }
 
 func (ck *clusterChecker) corosyncFindings(_ string, h *hostFacts) (bad []api.Check) {
@@ -151,9 +157,9 @@ func (ck *clusterChecker) corosyncFindings(_ string, h *hostFacts) (bad []api.Ch
 		inside := func(address string) bool { return inSubnets(address, w.Subnets) }
 		if w.Role.Enabled() && slices.ContainsFunc(link.Addresses, inside) {
 			bad = append(bad, warning(
-				fmt.Sprintf("give corosync a network of its own, and that the role none: `lunarctl network set %s --role none`",
-					w.Name),
-				"network %s carries corosync's link %d: Lunar's I/O there can cost hosts their quorum", w.Name, link.Number))
+				"give corosync a network of its own, with the role none: `lunarctl network set "+w.Name+" --role none`",
+				"network %s carries corosync's link %d: Lunar's I/O there can cost hosts their quorum",
+				w.Name, link.Number))
 		}
 	}
 	return bad
@@ -165,7 +171,8 @@ func (ck *clusterChecker) haFindings(node string, h *hostFacts) []api.Check {
 		return nil
 	}
 	return []api.Check{warning("give corosync a second link",
-		"%s is a voter, and Proxmox's HA restarts it if corosync's only link fails: without a majority all I/O stops", node)}
+		"%s is a voter, and Proxmox's HA restarts it if corosync's only link fails: without a majority all I/O stops",
+		node)}
 }
 
 func (ck *clusterChecker) member(name string) records.Member {
@@ -182,8 +189,8 @@ func (ck *clusterChecker) firewallFindings(node string, h *hostFacts) (bad []api
 	if h.Firewall == nil {
 		return nil
 	}
-	const advice = "accept them in /etc/pve/firewall/cluster.fw, with the cluster addresses among the sources and without -i " +
-		network.ClusterInterface
+	const advice = "accept them in /etc/pve/firewall/cluster.fw, with the cluster addresses among the sources " +
+		"and without -i " + network.ClusterInterface
 	for i := range ck.members {
 		peer := &ck.members[i]
 		if peer.Name == node {

@@ -33,7 +33,8 @@ type testHost struct {
 func newTestHost(t *testing.T) *testHost {
 	t.Helper()
 	h := &testHost{t: t, files: fstest.MapFS{}}
-	h.hostReader = newHostReader(&Deps{Storage: config.Storage{Devices: []string{"/dev/mapper/san0"}}, HeartbeatPort: 3343})
+	storage := config.Storage{Devices: []string{"/dev/mapper/san0"}}
+	h.hostReader = newHostReader(&Deps{Storage: storage, HeartbeatPort: 3343})
 	h.root, h.isFlusher = h.files, func() bool { return true }
 	must(t, fs.WalkDir(os.DirFS("testdata/host"), ".", func(path string, d fs.DirEntry, err error) error {
 		if err == nil && !d.IsDir() {
@@ -116,7 +117,8 @@ func runHostCases(t *testing.T, cases map[string]hostCase) {
 			h := newTestHost(t)
 			c.change(h)
 			got := h.complaints(t.Context())
-			if c.want == "" && len(got) > 0 || c.want != "" && (len(got) != 1 || !regexp.MustCompile(c.want).MatchString(got[0])) {
+			if c.want == "" && len(got) > 0 ||
+				c.want != "" && (len(got) != 1 || !regexp.MustCompile(c.want).MatchString(got[0])) {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})
@@ -126,15 +128,18 @@ func runHostCases(t *testing.T, cases map[string]hostCase) {
 func TestHypervisorMultipath(t *testing.T) {
 	runHostCases(t, map[string]hostCase{
 		"as it should be": {func(*testHost) {}, ""},
-		"no package":      {func(h *testHost) { delete(h.files, packageConf) }, "multipath WARNING.*no settings.*install"},
+		"no package":      {func(h *testHost) { delete(h.files, packageConf) }, "WARNING.*no settings.*install"},
 		"another folder":  {editing(multipath, "polling_interval.*", `config_dir "/etc/mp.d"`), "no settings"},
-		"overrides fail":  {overriding("no_path_retry fail"), "multipath FAILURE.*no_path_retry fail.*move no_path_retry"},
+		"overrides fail":  {overriding("no_path_retry fail"), "FAILURE.*no_path_retry fail.*move no_path_retry"},
 		"overrides count": {overriding("no_path_retry 18"), "multipath WARNING.*no_path_retry 18"},
 		"overrides group": {overriding("path_grouping_policy multibus"), "WARNING.*multibus.*its own node"},
 		"overrides tmo":   {overriding("fast_io_fail_tmo 2"), "FAILURE.*fast_io_fail_tmo 2"},
 		"tmo off":         {overriding(`fast_io_fail_tmo "off"`), "WARNING.*fast_io_fail_tmo off"},
 		"a later file": {writing("etc/multipath/conf.d/site.conf",
 			"devices {\n device {\n vendor .*\n product .*\n detect_prio yes\n }\n}\n"), "detect_prio yes"},
+		"by devnode":      {editing(multipath, "devnode .*", `devnode "^sd[a-z]"`), "blacklist, by devnode"},
+		"by protocol":     {editing(multipath, "devnode .*", `protocol "!scsi:fcp"`), "blacklist, by protocol"},
+		"partitions":      {overriding("skip_kpartx no"), "skip_kpartx no"},
 		"no exceptions":   {editing(packageConf, "(?s)blacklist_exceptions.*", ""), "FAILURE.*blacklist"},
 		"settings of old": {editing(packageConf, "(detect_prio|prio_args) .*", ""), "WARNING.*detect_prio unset"},
 	})
@@ -146,6 +151,8 @@ func TestHypervisorNeighbours(t *testing.T) {
 
 		"any device":    {func(h *testHost) { h.storage.Devices = nil }, `disks WARNING.*\[storage\] devices`},
 		"any map":       {func(h *testHost) { h.storage.Devices = []string{"/dev/mapper/3*"} }, `\[storage\] devices`},
+		"any path":      {func(h *testHost) { h.storage.Devices = []string{"/dev/sd*"} }, `\[storage\] devices`},
+		"accepts paths": {filtering(`global_filter=["a|/dev/sd.*|", ` + lvmFilter + `]`), "LVM on n2"},
 		"stock filter":  {filtering(`global_filter=["r|/dev/zd.*|","r|/dev/rbd.*|"]`), "disks WARNING.*LVM on n2"},
 		"accepts maps":  {filtering(`global_filter=[` + lvmFilter + `, "a|.*|"]`), "LVM on n2"},
 		"only own disk": {filtering("filter = [ \"a|^/dev/sda[0-9]$$|\", # root\n \"r/.*/\" ]"), ""},
@@ -161,8 +168,8 @@ func TestHypervisorNeighbours(t *testing.T) {
 		"its other name": {func(h *testHost) { h.watchdog = "/dev/watchdog0" }, "watchdog FAILURE"},
 		"own watchdog":   {func(h *testHost) { h.watchdog = "/dev/watchdog1" }, ""},
 
-		"shared link":   {editing(corosyncConf, `10\.0\.9\.`, "10.0.1."), "corosync WARNING.*link 0.*set Client --role none"},
-		"link priority": {editing(corosyncConf, "linknumber: 1", "$0\nknet_link_priority: 20"), "Cluster carries.*link 1"},
+		"shared link":   {editing(corosyncConf, `10\.0\.9\.`, "10.0.1."), "WARNING.*link 0.*set Client --role none"},
+		"link priority": {editing(corosyncConf, "linknumber: 1", "$0\nknet_link_priority: 20"), "Cluster.*link 1"},
 		"unknown names": {editing(corosyncConf, `10\.0\.9\.`, "ring-"), "link 0 is not known"},
 		"one link":      {editing(corosyncConf, "ring1_addr.*", ""), "ha WARNING.*n2 is a voter"},
 		"one link, no HA": {func(h *testHost) {
@@ -173,7 +180,8 @@ func TestHypervisorNeighbours(t *testing.T) {
 }
 
 func TestHypervisorFirewall(t *testing.T) {
-	const all = "firewall FAILURE.*closes 3260/tcp, 3343/udp, 2379/tcp, 2380/tcp, 3344/tcp, 3345/tcp, 3346/tcp, 10809/tcp to n1"
+	const all = "firewall FAILURE.*closes 3260/tcp, 3343/udp, 2379/tcp, 2380/tcp, 3344/tcp, " +
+		"3345/tcp, 3346/tcp, 10809/tcp to n1"
 	without := func(path, pattern, text string) func(*testHost) {
 		return func(h *testHost) {
 			h.edit(clusterFw, "GROUP lunar", "|$0")
@@ -187,11 +195,14 @@ func TestHypervisorFirewall(t *testing.T) {
 		"accepts all":        {without(clusterFw, "log_ratelimit.*", "policy_in: ACCEPT"), ""},
 		"the host drops":     {editing(hostFw, `\z`, "IN DROP -log nolog\n"), all},
 		"on lunar0":          {editing(clusterFw, "GROUP lunar", "$0 -i lunar0"), all},
-		"no cluster address": {editing(clusterFw, "fd00::/8", ""), "closes 2379/tcp.*10809/tcp to n1, .* is fd12:3456::1"},
+		"no cluster address": {editing(clusterFw, "fd00::/8", ""), "closes 2379.*10809/tcp to n1.*fd12:3456::1"},
+		"excepted":           {editing(clusterFw, "fd00::/8", "$0\n! fd12:3456::1"), "closes 2379"},
+		"not mounted":        {func(h *testHost) { delete(h.files, hostFw) }, "n2 is not checked.*/etc/pve is not mounted"},
 		"one port":           {editing(clusterFw, "3344:3346", "3344:3345"), "closes 3346/tcp to"},
 		"wrong protocol":     {editing(clusterFw, "-p udp", "-p tcp"), "closes 3343/udp to"},
 		"page's rules": {func(h *testHost) {
-			h.write(clusterFw, "[OPTIONS]\nenable: 1\n"+strings.ReplaceAll(example(h.t, "firewall"), "192.0.2.0", "10.0.2.0"))
+			rules := strings.ReplaceAll(example(h.t, "firewall"), "192.0.2.0", "10.0.2.0")
+			h.write(clusterFw, "[OPTIONS]\nenable: 1\n"+rules)
 		}, ""},
 	})
 }
