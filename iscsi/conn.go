@@ -2,7 +2,6 @@ package iscsi
 
 import (
 	"container/list"
-	"context"
 	"errors"
 	"net"
 	"net/netip"
@@ -244,7 +243,7 @@ func (c *conn) logEnd(reason error) {
 		return
 	}
 	k := &c.session.key
-	c.opts().Log.Log(context.Background(), c.session.logLevel(), "iscsi: session ended",
+	c.session.logTo(c.opts().Log)("iscsi: session ended",
 		"remote", c.remote, "reason", reason,
 		"initiator", k.initiator, "target", k.target, "tsih", c.session.tsih)
 }

@@ -1,7 +1,6 @@
 package iscsi
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"time"
@@ -191,12 +190,13 @@ func (c *conn) reinstate(old *session, reply loginStep) {
 	}
 }
 
-// logLevel keeps discoveries out of the usual log, since hosts repeat them to learn of new portals.
-func (s *session) logLevel() slog.Level {
-	if s.discovery {
-		return slog.LevelDebug
+// logTo returns the function that logs the session's start and end. It keeps discoveries out of the
+// usual log, since hosts repeat them to learn of new portals.
+func (x *session) logTo(log *slog.Logger) func(msg string, args ...any) {
+	if x.discovery {
+		return log.Debug
 	}
-	return slog.LevelInfo
+	return log.Info
 }
 
 // enterFullFeature begins the full feature phase.
@@ -221,7 +221,7 @@ func (c *conn) enterFullFeature(s *session, reply loginStep) {
 	c.lastSeen.at = time.Now()
 	c.reactor.server.pending.remove(c)
 	c.reactor.server.counters.logins.Add(1)
-	c.opts().Log.Log(context.Background(), s.logLevel(), "iscsi: logged in",
+	s.logTo(c.opts().Log)("iscsi: logged in",
 		"remote", c.remote, "tsih", s.tsih, "lane", c.reactor.lane.Index(), "login", l)
 	c.sendLogin(reply, s.tsih)
 	c.rx.headerDigest, c.rx.dataDigest = c.params.HeaderDigest, c.params.DataDigest

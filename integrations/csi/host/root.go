@@ -50,7 +50,7 @@ func (in *Initiator) resolveAll(folders []string, name string) (found []string) 
 // findProgram returns the machine's own name for a program. Some have no shell and no env to search for it.
 func (in *Initiator) findProgram(name string) (string, error) {
 	for _, folder := range slices.Concat(filepath.SplitList(os.Getenv("PATH")), programFolders) {
-		path := filepath.Join("/", folder, name)
+		path := filepath.Clean("/" + folder + "/" + name)
 		if seen, err := in.resolve(path); err == nil && unix.Access(seen, unix.X_OK) == nil {
 			return path, nil
 		}
