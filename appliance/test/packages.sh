@@ -17,7 +17,7 @@ packages_of() {
 	san) echo dmsetup open-iscsi ;;
 	manual) echo qemu-system-x86 curl jq openssl socat zstd ;;
 	backup) echo restic rclone ;;
-	proxmox) echo qemu-system-x86 open-iscsi multipath-tools udev libanyevent-perl libauthen-pam-perl libclone-perl \
+	proxmox) echo qemu-system-x86 ovmf lvm2 rsync libanyevent-perl libauthen-pam-perl libclone-perl \
 		libcrypt-openssl-random-perl libcrypt-openssl-rsa-perl libdevel-cycle-perl libdigest-hmac-perl libfile-chdir-perl \
 		libfilesys-df-perl libio-multiplex-perl liblinux-inotify2-perl libmime-base32-perl libnet-dbus-perl libnet-ip-perl \
 		libnet-ldap-perl libnet-subnet-perl libnetaddr-ip-perl libposix-strptime-perl librrds-perl libstring-shellquote-perl \

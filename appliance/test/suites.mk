@@ -150,13 +150,12 @@ suite-pauses: build runner ## how long I/O stands still at moves, deaths and cut
 	@LUNAR_PAUSES=$${LUNAR_PAUSES:-10} LUNAR_BARS=1 $(SUITE) -timeout 90m -run '^$(or $(RUN),TestPauses)' $(E2E)/cluster
 
 suite-proxmox: export override LUNAR_PVE := $(abspath $(LUNAR_PVE))
-suite-proxmox: test-programs runner ## the plugin under Proxmox's own code, of which LUNAR_PVE=DIR has checkouts; multipath in a virtual machine
+suite-proxmox: test-programs runner ## the plugin under Proxmox's own code, of which LUNAR_PVE=DIR has checkouts; open-iscsi and multipath on own kernels; RUN=TestPVEMaintenance for a part
 	@for name in qemu-server pve-{storage,common,cluster,access-control,apiclient,guest-common,firewall,network,container,ha-manager,manager}; do \
 	  [ -d "$$LUNAR_PVE/$$name" ] || { echo "LUNAR_PVE=DIR needs DIR/$$name, a checkout of github.com/proxmox/$$name" >&2; exit 1; }; \
 	done
-	@$(PACKAGES) client proxmox
-	@$(SUITE) -timeout 40m -skip 'TestPVEMultipath|TestLibvirt' $(E2E)/proxmox
-	@$(MAKE) --no-print-directory beneath LUNAR_PVE="$$LUNAR_PVE" BENEATH='-v -run TestPVEMultipath $(E2E)/proxmox'
+	@$(PACKAGES) client initiator proxmox
+	@$(SUITE) -timeout 120m -skip TestLibvirt $(E2E)/proxmox
 
 suite-readme: test-programs runner ## the README's commands as they stand, also those of open-iscsi in a guest
 	@$(PACKAGES) client guest

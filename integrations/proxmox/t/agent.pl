@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: AGPL-3.0-or-later
 #
-# agent.pl SOCKET: runs functions of PVE::Storage as pvedaemon does, in taint mode and each in a
-# forked worker. A request is a line of JSON with Function and Args, without the configuration.
+# agent.pl SOCKET [preload]: runs functions of PVE::Storage as pvedaemon does, in taint mode and each
+# in a forked worker. A request is a line of JSON with Function and Args, without the configuration.
 # With DieAt, the worker is killed after it has sent (odd) or finished (even) a call to Lunar.
 use v5.36;
 
@@ -36,6 +36,10 @@ sub serve($client) {
 }
 
 %ENV = (PATH => '/run/bin:/usr/sbin:/usr/bin:/sbin:/bin');
+if ($ARGV[1]) {
+    require(__FILE__ =~ s/[^\/]+\z/preload.pl/r);
+    Preload::start_server();
+}
 PVE::RPCEnvironment->init('cli')->set_user('root@pam');
 my $listener = IO::Socket::UNIX->new(Local => $ARGV[0] =~ /(.*)/, Listen => 128) or die "listen: $!\n";
 $SIG{CHLD} = 'IGNORE';

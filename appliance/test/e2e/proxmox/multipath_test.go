@@ -2,36 +2,17 @@ package proxmox
 
 import (
 	"fmt"
-	"os"
 	"testing"
-
-	"lunar/datapath/device/loopdev"
 )
 
-// TestPVEMultipath uses the kernel's initiator, which only the first node has.
-func TestPVEMultipath(t *testing.T) {
-	needCheckouts(t)
-	if os.Getenv(loopdev.OwnKernelEnv) == "" {
-		t.Skip("needs a kernel of its own: make suite NAME=proxmox")
-	}
-	s := singleNode(t, 320<<20, false)
-	nodes := s.startPVE(2)
-	a, b := nodes[0], nodes[1]
-	a.sh("sh " + pluginDir + "/../../appliance/test/guest/beneath/initiator.sh")
-	a.sh("cp " + pluginDir + "/deb/multipath.conf /etc/multipath/conf.d/lunar.conf; multipathd reconfigure")
-	a.addStorage()
-	awaitPaths := func(n int) {
-		t.Helper()
-		a.await(fmt.Sprintf(`multipathd show paths raw format '%%t %%T' | tee /dev/stderr | grep -c 'active ready' | grep -x %d`, n))
-	}
-	const leftovers = `shopt -s nullglob; echo /sys/class/iscsi_session/* /sys/block/dm-* /run/lunar-proxmox/san/{active,devices}/* \
-		/{etc,var/lib}/iscsi/nodes/*lunar.image*; sed -n '/^\/36024/p' /etc/multipath/wwids` // multipath -w leaves a comment
-
+// testMultipath takes a disk through failed paths, a resize, and activations that others have ended.
+func testMultipath(t *testing.T, a, b pveNode) {
+	s := a.testSite
 	disk := a.alloc(100)
 	list := []string{disk}
 	a.sh("touch /etc/pve/local/qemu-server/100.conf")
 	m := a.bootAndGrow(disk)
-	awaitPaths(2)
+	a.await(pathsAre(2))
 	a.call("volume_snapshot", disk, "running")
 	a.refuses("stays active", "deactivate_volumes", list)
 	b.refuses("in use on node pve1", "vdisk_free", disk)
@@ -44,8 +25,7 @@ func TestPVEMultipath(t *testing.T) {
 	m.qmp("block_resize", `"node-name":"disk","size":12582912`)
 	m.write(9, "10M")
 	a.sh("echo running >" + state)
-	a.call("storage_info")
-	awaitPaths(2)
+	a.sweepUntil(pathsAre(2))
 	m.Kill()
 
 	t.Log("a deactivation has died after removing the device")
@@ -65,8 +45,5 @@ func TestPVEMultipath(t *testing.T) {
 	equal(t, "size", a.sh("qemu-io -f raw -c 'read -q -P 7 6M 4k' "+device+"; blockdev --getsize64 "+device), fmt.Sprint(8<<20))
 	a.sh("qemu-io -r -f raw -c 'read -P 7 6M 4k' " + a.call("map_volume", disk, "running"))
 	b.call("vdisk_free", disk)
-	a.call("storage_info")
-	a.call("storage_info") // one call may have time for one disk only
-	equal(t, "after a sweep", a.sh(leftovers), "")
-	s.wantEmpty()
+	a.sweepUntil(nothingLeft)
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,12 +23,19 @@ func needCheckouts(t *testing.T) {
 }
 
 // pveNode runs Proxmox's own code with the plugin's package; see node.sh and agent.pl.
-type pveNode struct{ *sandboxedHost }
+type pveNode struct {
+	*sandboxedHost
+	agent string // its socket
+}
+
+func (s *testSite) buildPackage() {
+	_, err := lab.Run(s.ctx, pluginDir+"/deb/build.sh", s.lab.Dir, "1")
+	check(s.t, err)
+}
 
 // startPVE starts Proxmox nodes. Beside a Lunar cluster, each has an address of its own.
 func (s *testSite) startPVE(count int) (nodes []pveNode) {
-	_, err := lab.Run(s.ctx, pluginDir+"/deb/build.sh", s.lab.Dir, "1")
-	check(s.t, err)
+	s.buildPackage()
 	for i := range count {
 		name := fmt.Sprint("pve", i+1)
 		var enter []string
@@ -38,7 +46,9 @@ func (s *testSite) startPVE(count int) (nodes []pveNode) {
 			_, err = netns.Join(s.ctx, s.cluster.Network, byte(101+i))
 			check(s.t, err)
 		}
-		nodes = append(nodes, pveNode{s.startHost(name, enter, "test -S "+name+".sock", pluginDir+"/t/node.sh", s.lab.Dir)})
+		agent := s.lab.Path(name + ".sock")
+		h := s.startHost(name, enter, "test -S "+agent, pluginDir+"/t/node.sh", s.lab.Dir, agent)
+		nodes = append(nodes, pveNode{h, agent})
 	}
 	return nodes
 }
@@ -57,7 +67,7 @@ type storageCall struct {
 
 // send returns the result as JSON, or a string without its quotes. A warning is an error too.
 func (n pveNode) send(c storageCall) (string, error) {
-	conn, err := net.Dial("unix", n.lab.Path(n.name+".sock"))
+	conn, err := net.Dial("unix", n.agent)
 	if err != nil {
 		return "", err
 	}
@@ -101,7 +111,7 @@ func (n pveNode) io(disk, command string) {
 }
 
 func (s *testSite) hostsOf(disk string) string {
-	a, err := s.api.Attachment(s.ctx, volume+"/"+strings.Replace(disk, ":", "/", 1)+".raw")
+	a, err := s.api.Attachment(s.ctx, imageOf(disk))
 	check(s.t, err)
 	var names []string
 	for _, h := range a.Hosts {
@@ -143,24 +153,29 @@ type qemuMachine struct {
 	answers *json.Decoder
 }
 
+var machineCounter atomic.Int32
+
 // startQEMU activates a disk and starts a machine from what the plugin returns, as qemu-server
 // does: the options of -blockdev below a raw node, or in Proxmox VE 8 the path of -drive.
 func (n pveNode) startQEMU(disk string, more ...string) qemuMachine {
 	n.call("activate_volumes", []string{disk})
 	file, err := n.send(storageCall{Function: "qemu_blockdev_options", Args: []any{disk, "10.0", struct{}{}}})
-	drive := []string{"-blockdev", `{"driver":"raw","node-name":"disk","file":` + file + "}"}
+	drive := []string{"-blockdev", `{"driver":"raw","node-name":"disk","cache":{"direct":true},"file":` + file + "}"}
 	if err != nil {
 		wantError(n.t, err, "no such function")
 		drive = []string{"-iscsi", "initiator-name=" + iqnOf(n.name), "-drive", "if=none,format=raw,node-name=disk,file=" + n.call("path", disk)}
 	}
 	n.t.Log(drive)
-	socket := n.lab.Path(n.name + ".qmp")
-	p, err := n.lab.Start(n.command(slices.Concat([]string{
+	inner, socket := n.socket(fmt.Sprint(machineCounter.Add(1), ".qmp"))
+	p, err := n.start(slices.Concat([]string{
 		"qemu-system-x86_64", "-nodefaults", "-display", "none", "-m", "16", "-device", "virtio-blk,id=vda,drive=disk,bootindex=0",
-		"-debugcon", "file:/run/console", "-qmp", "unix:" + socket + ",server=on,wait=off",
-	}, drive, more)...)...)
+		"-debugcon", "file:/run/console", "-qmp", "unix:" + inner + ",server=on,wait=off",
+	}, drive, more)...)
 	check(n.t, err)
-	n.t.Cleanup(p.Kill)
+	if n.kernel == nil { // else it ends with the kernel, even if it waits for its disk
+		n.t.Cleanup(p.Kill)
+	}
+	n.await("test -S " + inner)
 	m := qemuMachine{t: n.t, Process: p}
 	check(n.t, lab.Poll(5*time.Minute, func() (err error) {
 		m.conn, err = net.Dial("unix", socket)
@@ -175,22 +190,37 @@ func (n pveNode) startQEMU(disk string, more ...string) qemuMachine {
 // qmp runs a command and returns its result. arguments are the members of a JSON object.
 func (m qemuMachine) qmp(command, arguments string) string {
 	m.t.Helper()
+	result, err := m.tryQMP(command, arguments)
+	check(m.t, err)
+	return result
+}
+
+func (m qemuMachine) tryQMP(command, arguments string) (string, error) {
 	m.conn.SetDeadline(time.Now().Add(5 * time.Minute))
 	fmt.Fprintf(m.conn, `{"execute":%q,"arguments":{%s}}`, command, arguments)
 	var answer struct{ Return, Error json.RawMessage }
 	for answer.Return == nil {
 		if err := m.answers.Decode(&answer); err != nil || answer.Error != nil {
-			m.t.Fatalf("%s: %v %s\n%s", command, err, answer.Error, m.Log())
+			return "", fmt.Errorf("%s: %w\n%s", command, errors.Join(err, errors.New(string(answer.Error))), m.Log())
 		}
 	}
-	return string(answer.Return)
+	return string(answer.Return), nil
+}
+
+// diskIO runs a command of qemu-io on the machine's device. An I/O error shows only in the data.
+func (m qemuMachine) diskIO(command string) error {
+	line := fmt.Sprintf("qemu-io -d vda/virtio-backend %q", command)
+	out, err := m.tryQMP("human-monitor-command", fmt.Sprintf(`"command-line":%q`, line))
+	if err == nil && out != `""` {
+		err = fmt.Errorf("%s: %s", command, out)
+	}
+	return err
 }
 
 // write fills a block with a byte through the machine's device.
 func (m qemuMachine) write(pattern int, offset string) {
 	m.t.Helper()
-	command := fmt.Sprintf(`qemu-io -d vda/virtio-backend "write -f -P %d %s 4k"`, pattern, offset)
-	equal(m.t, command, m.qmp("human-monitor-command", fmt.Sprintf(`"command-line":%q`, command)), `""`)
+	check(m.t, m.diskIO(fmt.Sprintf("write -q -f -P %d %s 4k", pattern, offset)))
 }
 
 // bootAndGrow boots from a disk of 4 MiB, grows it to 8 under the machine, and writes 7s at 6 MiB.

@@ -66,12 +66,15 @@ func (s *testSite) startNode(size int64, files bool, bin string) *testSite {
 }
 
 func clusterOf(t *testing.T, nodes int) *testSite {
+	return clusterWith(t, lab.ClusterConfig{Nodes: nodes})
+}
+
+func clusterWith(t *testing.T, c lab.ClusterConfig) *testSite {
 	s := &testSite{t: t}
-	s.ctx, s.lab = labtest.Open(t, 30*time.Minute, "qemu-io")
+	s.ctx, s.lab = labtest.Open(t, 90*time.Minute, "qemu-io")
 	var err error
-	s.cluster, err = s.lab.Cluster(s.ctx, lab.ClusterConfig{
-		Nodes: nodes, Lease: "30s", Profile: "default", Extra: readme.Fenced(t, "proxmox.md", "toml")[0],
-	})
+	c.Lease, c.Profile, c.Extra = "30s", "default", readme.Fenced(t, "proxmox.md", "toml")[0]
+	s.cluster, err = s.lab.Cluster(s.ctx, c)
 	check(t, err)
 	check(t, s.cluster.Serve(s.ctx, 1<<20))
 	s.node, s.api = s.cluster.Nodes[0].Lunard, s.cluster.Nodes[0].API
@@ -107,11 +110,13 @@ func wantError(t *testing.T, err error, text string) {
 	}
 }
 
-// sandboxedHost is a hypervisor: the namespaces of a process that sandbox.sh has started.
+// sandboxedHost is a hypervisor: a kernel of its own, or the namespaces of a process that sandbox.sh
+// has started.
 type sandboxedHost struct {
 	*testSite
 	*lab.Process
-	name string
+	name   string
+	kernel *lab.Host // nil if it has none
 }
 
 // startHost runs a program in a sandbox, and waits until the script ready succeeds. enter is the
@@ -119,26 +124,59 @@ type sandboxedHost struct {
 func (s *testSite) startHost(name string, enter []string, ready string, argv ...string) *sandboxedHost {
 	p, err := s.lab.Start(slices.Concat(enter, []string{sandboxCmd, name}, argv)...)
 	check(s.t, err)
-	h, began := &sandboxedHost{s, p, name}, time.Now()
-	check(s.t, lab.Poll(10*time.Minute, func() error {
-		select {
-		case <-p.Exited():
-			s.t.Fatalf("%s has ended:\n%s", name, p.Log())
-		case <-time.After(time.Second + time.Since(began)/4): // in emulation, each try is costly
-		}
+	h := &sandboxedHost{testSite: s, Process: p, name: name}
+	h.awaitReady(func() error {
 		_, err := h.trySh("test -e /run/sandbox; " + ready)
 		return err
-	}))
+	})
 	return h
 }
 
+// awaitReady calls ready until it succeeds, while the host's process runs.
+func (h *sandboxedHost) awaitReady(ready func() error) {
+	check(h.t, lab.Poll(10*time.Minute, func() error {
+		select {
+		case <-h.Exited():
+			h.t.Fatalf("%s has ended:\n%s", h.name, h.Log())
+		case <-time.After(time.Second):
+		}
+		return ready()
+	}))
+}
+
+// command returns how to run a program on a host without a kernel.
 func (h *sandboxedHost) command(argv ...string) []string {
 	return slices.Concat([]string{"nsenter", "--mount", "--uts", "--net", "--target", fmt.Sprint(h.PID())}, argv)
 }
 
+func (h *sandboxedHost) start(argv ...string) (*lab.Process, error) {
+	if h.kernel != nil {
+		return h.kernel.Start(h.ctx, argv...)
+	}
+	return h.lab.Start(h.command(argv...)...)
+}
+
+func (h *sandboxedHost) run(argv ...string) (string, error) {
+	if h.kernel != nil {
+		return h.kernel.Run(h.ctx, argv...)
+	}
+	return lab.Run(h.ctx, h.command(argv...)...)
+}
+
+// socket returns the path of a new unix socket on the host, and the one by which the test reaches it.
+func (h *sandboxedHost) socket(name string) (inner, outer string) {
+	if h.kernel == nil {
+		path := h.lab.Path(h.name + "." + name)
+		return path, path
+	}
+	outer, err := h.kernel.Forward("/run/" + name)
+	check(h.t, err)
+	return "/run/" + name, outer
+}
+
 func (h *sandboxedHost) trySh(script string) (string, error) {
 	prelude := fmt.Sprintf("cd %q; PATH=/run/bin:$PATH; ", h.lab.Dir)
-	out, err := lab.Run(h.ctx, h.command("bash", "-eo", "pipefail", "-c", prelude+script)...)
+	out, err := h.run("bash", "-eo", "pipefail", "-c", prelude+script)
 	return strings.TrimSpace(out), err
 }
 
@@ -154,9 +192,12 @@ func (h *sandboxedHost) sh(script string) string {
 // await repeats a script until it succeeds.
 func (h *sandboxedHost) await(script string) {
 	h.t.Helper()
-	check(h.t, lab.Poll(2*time.Minute, func() error {
-		time.Sleep(500 * time.Millisecond)
+	check(h.t, lab.Poll(5*time.Minute, func() error {
+		began := time.Now()
 		_, err := h.trySh(script)
+		if err != nil { // a kernel has one processor, which the awaited work needs too
+			time.Sleep(500*time.Millisecond + time.Since(began))
+		}
 		return err
 	}))
 }

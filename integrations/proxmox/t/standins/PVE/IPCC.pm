@@ -15,8 +15,8 @@ my sub nodes() {
 }
 
 my sub guests() {
-    my @files = glob('/etc/pve/nodes/*/qemu-server/*.conf');
-    return { map { m{nodes/(.+)/qemu-server/(\d+)}; ("$2", { node => "$1", type => 'qemu' }) } @files };
+    my @files = glob('/etc/pve/nodes/*/{qemu-server,lxc}/*.conf');
+    return { map { m{nodes/(.+)/(qemu|lxc)[^/]*/(\d+)}; ("$3", { node => "$1", type => "$2" }) } @files };
 }
 
 # The answers carry no versions, so PVE::Cluster caches nothing.
