@@ -34,3 +34,20 @@ func testContainer(t *testing.T, a, _ pveNode) {
 	a.sh(mounted(201, intact))
 	a.sh("pct destroy 200; pct destroy 201")
 }
+
+// testContainerOnFullVolume moves a container's disk, which rsync fills through the page cache.
+func testContainerOnFullVolume(t *testing.T, a, _ pveNode) {
+	s := a.testSite
+	const move = "pct move-volume 200 rootfs san --delete"
+
+	undo := s.fill(24 << 20)
+	a.fails(createContainer+"san:0.125", incomplete)
+	a.sh(createContainer + "local:0.125")
+	a.fails(move, incomplete)
+	a.sh("grep local:200 /etc/pve/local/lxc/200.conf; " + nothingLeft)
+	undo()
+	s.wantEmpty()
+
+	a.sh(move + "; test ! -e /var/lib/vz/images/200/*")
+	a.sh(mounted(200, "sha256sum -c /run/sum") + "; pct destroy 200")
+}

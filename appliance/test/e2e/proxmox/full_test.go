@@ -89,3 +89,12 @@ func testFullVolume(t *testing.T, a, _ pveNode) {
 	}
 	a.sh("qm destroy 100")
 }
+
+// testOtherCopies has the same fault in the other commands that fill a new disk.
+func testOtherCopies(_ *testing.T, a, _ pveNode) {
+	a.localGuest()
+	defer a.fill(12 << 20)()
+	a.fails("qm clone 100 101 --full --storage san", incomplete)
+	a.fails("qm disk import 100 "+localFile+" san", incomplete)
+	a.sh("test ! -e /etc/pve/local/qemu-server/101.conf; ! grep san: /etc/pve/local/qemu-server/100.conf")
+}

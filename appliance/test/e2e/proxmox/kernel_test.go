@@ -19,6 +19,8 @@ const (
 		/run/lunar-proxmox/san/{active,devices}/* /{etc,var/lib}/iscsi/nodes/*lunar.image*
 		grep -s ^/36024 /etc/multipath/wwids || true`
 	nothingLeft = `left=$(` + leftovers + `); echo "$left" >&2; test -z "$left"`
+	// ageActivations makes the disks look long unused.
+	ageActivations = `touch -c -d '1 hour ago' /run/lunar-proxmox/san/used/*`
 )
 
 // pathsAre returns a script that succeeds if so many paths work.
@@ -35,7 +37,10 @@ func TestPVEHostInitiator(t *testing.T) {
 		run  func(t *testing.T, a, b pveNode)
 	}{
 		{"former-host", testFormerHost}, {"container", testContainer}, {"full", testFullVolume},
-		{"multipath", testMultipath},
+		{"container-full", testContainerOnFullVolume}, {"clones", testClones}, {"in-use", testDiskInUseElsewhere},
+		{"no-api", testGuestWithoutAPI}, {"chap", testCHAP}, {"token", testTokenExpiresUnderGuest},
+		{"copies", testOtherCopies}, {"multipath", testMultipath}, {"upgrade", testReleasedActivation},
+		{"setup", testSetup}, // it leaves its settings
 	} {
 		passed := t.Run(part.name, func(t *testing.T) {
 			s.t = t

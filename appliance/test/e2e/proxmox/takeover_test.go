@@ -46,3 +46,20 @@ func testFormerHost(t *testing.T, a, b pveNode) {
 	s.wantBlock(s.content(disk), 2, 4)
 	a.freeAll()
 }
+
+// testDiskInUseElsewhere tries to remove disks whose names do not tell which guest has them.
+func testDiskInUseElsewhere(t *testing.T, a, b pveNode) {
+	s := a.testSite
+	lent := b.newGuest(101)
+	ofNoGuest := b.call("vdisk_alloc", "san", 9999, "raw", "vm-9999-pvc-1", guestKiB)
+	for _, disk := range []string{lent, ofNoGuest} {
+		b.call("volume_snapshot", disk, "empty")
+		a.configure(100, disk)
+		writer := s.keepWriting(a.startGuest(100, disk), disk)
+		b.refuses("in use on node pve1", "volume_snapshot_rollback", disk, "empty")
+		b.refuses("in use on node pve1", "vdisk_free", disk)
+		writer.verify()
+		a.sh("qm stop 100; " + nothingLeft)
+		b.call("vdisk_free", disk)
+	}
+}
