@@ -5,14 +5,18 @@ package PVE::Storage::Custom::Lunar::Sessions;
 
 use v5.36;
 
+use Fcntl qw(LOCK_EX LOCK_NB O_CREAT O_WRONLY);
+
 use PVE::Storage::Custom::Lunar::Portals;
-use PVE::Storage::Custom::Lunar::System qw(attribute matching read_file replace_file run);
+use PVE::Storage::Custom::Lunar::System qw(attribute matching read_file replace_file run within);
 
 use constant {
     SESSION_EXISTS => 15, # exit codes of iscsiadm
     NOT_FOUND => 21,
     NAME_FILE => '/etc/iscsi/initiatorname.iscsi',
     RECORD_DIRS => [qw(/etc/iscsi/nodes /var/lib/iscsi/nodes)], # by the version of open-iscsi
+    LOCK_DIR => '/run/lunar-proxmox',
+    LOCK_SECONDS => 300,
     PLACEHOLDER => 'secret-not-yet-set',
 };
 
@@ -46,6 +50,16 @@ sub working($self) { grep { attribute("$_/state") eq 'LOGGED_IN' } $self->all }
 
 sub _iscsiadm($self, @arguments) { ['iscsiadm', '-m', 'node', '-T', $self->{target}, @arguments] }
 
+# iscsiadm walks the records of all targets, and fails if one vanishes meanwhile. So this node's tasks
+# take turns. Returns a handle that holds the lock.
+my sub lock_records() {
+    mkdir(LOCK_DIR);
+    my $path = LOCK_DIR . '/.iscsiadm';
+    sysopen(my $fh, $path, O_WRONLY | O_CREAT, 0600) or die "cannot open $path: $!\n";
+    within(LOCK_SECONDS, sub { flock($fh, LOCK_EX | LOCK_NB) }) or die "other tasks on this node keep iscsiadm busy\n";
+    return $fh;
+}
+
 # iscsiadm takes a secret only as an argument, which every user of the host could read.
 sub _store_secret($self, $secret) {
     my ($placeholder, $stored) = (PLACEHOLDER, 0);
@@ -60,6 +74,7 @@ sub _store_secret($self, $secret) {
 }
 
 sub _log_in_at($self, $portal, $chap) {
+    my $lock = lock_records();
     run($self->_iscsiadm('-p', $portal, '-o', 'new'), SESSION_EXISTS);
     my %settings = (
         'node.startup' => 'manual', # after a boot, the guest may run elsewhere
@@ -83,6 +98,7 @@ sub log_in($self, $chap, @portals) {
 }
 
 sub log_out($self) {
+    my $lock = lock_records();
     run($self->_iscsiadm('--logout'), NOT_FOUND);
     run($self->_iscsiadm('-o', 'delete'), NOT_FOUND);
 }
