@@ -63,7 +63,7 @@ suite-conformance: test-programs ## libiscsi's whole iscsi-test-cu; PEER_TARGET=
 	@$(GO) build -o $(LAB)/ ./appliance/test/conformance
 	@exec $(LAB)/conformance -bin $(TEST_BIN) $(if $(PEER_TARGET),-peer $(PEER_TARGET))
 
-suite-csi: test-programs runner ## lunar-csi in a user-mode Linux with open-iscsi and multipath: all of csi-sanity, cut paths, deaths; RUN=TestNode/paths for a part
+suite-csi: test-programs runner releases ## lunar-csi in a user-mode Linux with open-iscsi and multipath: all of csi-sanity, cut paths, deaths; RUN=TestNode/paths for a part
 	@$(PACKAGES) client initiator
 	@LUNAR_LONG=1 $(SUITE) -timeout 70m $(E2E)/csi
 
@@ -150,7 +150,7 @@ suite-pauses: build runner ## how long I/O stands still at moves, deaths and cut
 	@LUNAR_PAUSES=$${LUNAR_PAUSES:-10} LUNAR_BARS=1 $(SUITE) -timeout 90m -run '^$(or $(RUN),TestPauses)' $(E2E)/cluster
 
 suite-proxmox: export override LUNAR_PVE := $(abspath $(LUNAR_PVE))
-suite-proxmox: test-programs runner ## the plugin under Proxmox's own code, of which LUNAR_PVE=DIR has checkouts; open-iscsi and multipath on own kernels; RUN=TestPVEMaintenance for a part
+suite-proxmox: test-programs runner releases ## the plugin under Proxmox's own code, of which LUNAR_PVE=DIR has checkouts; open-iscsi and multipath on own kernels; RUN=TestPVEMaintenance for a part
 	@for name in qemu-server pve-{storage,common,cluster,access-control,apiclient,guest-common,firewall,network,container,ha-manager,manager}; do \
 	  [ -d "$$LUNAR_PVE/$$name" ] || { echo "LUNAR_PVE=DIR needs DIR/$$name, a checkout of github.com/proxmox/$$name" >&2; exit 1; }; \
 	done
