@@ -96,6 +96,12 @@ suite-guest: test-programs ## a Linux guest booted from a LUN, and its commands 
 	@$(PACKAGES) client peers
 	$(GO) run ./appliance/test/guest/run -bin $(TEST_BIN)
 
+HYPERVISORS_FROM := 9068dce
+suite-hypervisors: test-programs runner ## three hosts that are nodes, with open-iscsi and multipath: I/O keeps to its node through an upgrade, kills and a lost SAN path
+	@$(PACKAGES) client initiator
+	@appliance/test/e2e/upgrade/release.sh $(HYPERVISORS_FROM) build/releases/$(HYPERVISORS_FROM)
+	@LUNAR_UPGRADE_FROM=$(CURDIR)/build/releases/$(HYPERVISORS_FROM) $(SUITE) -timeout 60m $(E2E)/hypervisors
+
 suite-image: runner ## virtual machines of the image in software emulation: one managed as a service, and three on a SAN with a hypervisor; wants an idle machine; RUN=TestOne for a part
 	@$(PACKAGES) deb image vm
 	NO_COMPRESS=1 images/build build/image

@@ -91,6 +91,8 @@ type ClusterConfig struct {
 	Hidden []string
 	// FirstBin, if not empty, is the folder of another release's programs for the first node.
 	FirstBin string
+	// Bin is like FirstBin, for all nodes.
+	Bin string
 	// BeforeInit, if not nil, is called when all nodes run, each by itself.
 	BeforeInit func(context.Context, *Cluster) error
 	// Direct lets nodes write by layout, beneath the coordinator's mount. It is only for a virtual
@@ -275,12 +277,12 @@ func (c *Cluster) newNode(ctx context.Context, i int, path *Loop) (*ClusterNode,
 
 // start starts the daemon of the i-th node for the first time.
 func (n *ClusterNode) start(ctx context.Context, i int) (err error) {
-	c, own, bin := n.cluster, "", ""
+	c, own, bin := n.cluster, "", n.cluster.config.Bin
 	if c.Second == nil { // else the cluster assigns it
 		own = fmt.Sprintf("address = %q\n", c.Network.Address(byte(i+1)))
 	}
 	if i == 0 {
-		bin = c.config.FirstBin
+		bin = cmp.Or(c.config.FirstBin, bin)
 	}
 	n.Lunard, err = c.lab.Lunard(ctx, Config{
 		Name: n.Name, Host: n.Host, Address: cmp.Or(c.Front, c.Network).Address(byte(i + 1)).String(), Port: portalPort,
