@@ -37,37 +37,7 @@ func (im *image) unitsAround(r layout.Range) layout.Range {
 	if im.fork.spreading || im.layout.Is(r, layout.State.Writable) {
 		return r
 	}
-	unit := im.c.allocationUnit()
-	if pair, ok := pairAround(r, unit); ok && im.isWorthPairing(pair) {
-		return pair
-	}
-	return r.Align(unit)
-}
-
-// Where a host rewrites much of a snapshot's data, most units will be copied sooner or later. Copying
-// two at once costs little more there, and leaves a sequential read fewer requests to make.
-const (
-	denseWindow = 4 << 20         // the aligned surroundings that are looked at
-	denseBytes  = denseWindow / 8 // of them, that are the image's own
-)
-
-// pairAround returns the aligned pair of default units around r, if r is a part of one of them.
-func pairAround(r layout.Range, unit int64) (pair layout.Range, ok bool) {
-	return r.Align(2 * unit), unit == protocol.DefaultAllocationUnit && r.Len < unit && r.Align(unit).Len == unit
-}
-
-// isWorthPairing reports whether pair is all shared and lies among much that was rewritten. The caller holds mu.
-func (im *image) isWorthPairing(pair layout.Range) bool {
-	if pair.End() > im.length || !im.layout.Is(pair, func(s layout.State) bool { return s == layout.Shared }) {
-		return false
-	}
-	own := int64(0)
-	for e := range im.layout.In(pair.Align(denseWindow)) {
-		if e.State == layout.Written {
-			own += e.Len
-		}
-	}
-	return own >= denseBytes
+	return r.Align(im.c.allocationUnit())
 }
 
 // rangeToHold is unitsAround for a caller without mu.
@@ -144,11 +114,11 @@ func (im *image) claimUnits(writes []*mappingWrite, unit int64) (units, shared [
 		if len(w.p) == 0 {
 			continue
 		}
-		for _, u := range w.unitsToFill(unit) {
-			u = u.Intersect(blocks)
+		for _, edge := range [...]int64{w.off, w.data().End() - 1} {
+			u := layout.Range{Off: edge &^ (unit - 1), Len: unit}.Intersect(blocks)
 			covers := func(other *mappingWrite) bool { return other.data().Contains(u) }
-			if u.Len == 0 || !w.held.Contains(u) || slices.ContainsFunc(writes, covers) ||
-				slices.ContainsFunc(units, u.Overlaps) || !im.mayFill(u) {
+			if !w.held.Contains(u) || slices.ContainsFunc(writes, covers) ||
+				slices.Contains(units, u) || !im.mayFill(u) {
 				continue
 			}
 			if units = append(units, u); !im.layout.Is(u, layout.State.Zero) {
@@ -164,16 +134,6 @@ func (im *image) claimUnits(writes []*mappingWrite, unit int64) (units, shared [
 		im.unrecorded = append(im.unrecorded, r)
 	}
 	return units, shared
-}
-
-// unitsToFill returns what w should fill, if it may: the units at its edges, or else its pair and,
-// failing that, its unit. Those that do not overlap are two units at most.
-func (w *mappingWrite) unitsToFill(unit int64) [2]layout.Range {
-	first := layout.Range{Off: w.off &^ (unit - 1), Len: unit}
-	if pair, ok := pairAround(w.data(), unit); ok {
-		return [...]layout.Range{pair, first}
-	}
-	return [...]layout.Range{first, {Off: (w.data().End() - 1) &^ (unit - 1), Len: unit}}
 }
 
 // dropUnrecorded is called when the oldest n unrecorded writes are in the layout.

@@ -73,7 +73,7 @@ func parseAging(args []string) (o agingOptions, err error) {
 	flags := flag.NewFlagSet("bench aging", flag.ExitOnError)
 	flags.StringVar(&o.bin, "bin", "build/bin", "`folder` of lunard and lunarctl")
 	flags.StringVar(&o.source, "source", "appliance/test/bench", "`folder` of the C programs' sources")
-	flags.StringVar(&o.dir, "dir", os.TempDir(), "`folder` for the disks: 6 times -mib, 5 times each of -growth")
+	flags.StringVar(&o.dir, "dir", os.TempDir(), "`folder` for the disks: 5 times -mib, 4 times each of -growth")
 	parts := flags.String("parts", strings.Join(names, ","), "comma-separated `names`")
 	size := flags.String("mib", "2048", "`size` of the workload's image, a power of two")
 	growth := flags.String("growth", "1024,10240", "comma-separated `sizes` in MiB, for the part growth")

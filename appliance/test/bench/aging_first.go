@@ -28,11 +28,10 @@ type firstBurst struct {
 	first, count int64 // in the order of scatterStep
 }
 
-// firstBursts returns the bursts for an image. They have no cluster in common, and stay below the density at
-// which lunard fills pairs of units, so each write is a first one.
+// firstBursts returns the bursts for an image. They have no cluster in common.
 func firstBursts(size int64) []firstBurst {
 	clusters := size / clusterSize
-	return []firstBurst{{depth: 32, count: clusters / 16}, {depth: 1, first: clusters / 16, count: clusters / 32}}
+	return []firstBurst{{depth: 32, count: clusters / 8}, {depth: 1, first: clusters / 8, count: clusters / 32}}
 }
 
 // scatterStep returns a distance that visits each cluster once before it returns, if size is a power

@@ -41,9 +41,9 @@ const (
 	finishLimit  = 10 * time.Minute
 )
 
-// agedRoom returns the space that an aged image needs with its snapshots. A round copies up to 90 % of
+// agedRoom returns the space that an aged image needs with its snapshots. A round copies 70 % of
 // its units.
-func agedRoom(size int64) int64 { return size * 9 / 2 }
+func agedRoom(size int64) int64 { return size * 7 / 2 }
 
 // agingNode is a lunard with the volume lab.ClusterVolume.
 type agingNode struct {
