@@ -14,22 +14,22 @@ const (
 	guestPace   = 60 * time.Millisecond // between commands, to leave the machine to the kernels
 )
 
-// guest stands in for a virtual machine: it writes to its disk and verifies it, on one host at a time.
-type guest struct {
+// writingGuest stands in for a virtual machine: it writes to its disk and verifies it, on one host at a time.
+type writingGuest struct {
 	device string // on every host
 	writer *load.DeviceWriter
 
-	host    *host
+	host    *hypervisorHost
 	halt    func()
 	steps   atomic.Int64
 	longest atomic.Int64 // time of a command
 	failure atomic.Pointer[error]
 }
 
-func (g *guest) disk() hostDevice { return hostDevice{g.host.agent, g.device} }
+func (g *writingGuest) disk() hostDevice { return hostDevice{g.host.agent, g.device} }
 
 // runOn starts the guest. halt returns when its last command has.
-func (g *guest) runOn(ctx context.Context, h *host) {
+func (g *writingGuest) runOn(ctx context.Context, h *hypervisorHost) {
 	var running sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
 	g.host, g.halt = h, func() { cancel(); running.Wait() }

@@ -56,7 +56,7 @@ func TestHostsThatAreNodes(t *testing.T) {
 }
 
 // logInLate has all hosts log in while one does not reach a node, whose path a later round has to add.
-func (s *site) logInLate(h, away *host) {
+func (s *hypervisorSite) logInLate(h, away *hypervisorHost) {
 	labtest.Check(s.t, h.Host.CutPortal(s.ctx, away.Portal()))
 	s.onAll(s.logIn)
 	s.awaitPaths(h, "50 50")
@@ -64,7 +64,7 @@ func (s *site) logInLate(h, away *host) {
 	s.onAll(s.logIn)
 }
 
-func (s *site) coordinator() *host {
+func (s *hypervisorSite) coordinator() *hypervisorHost {
 	var n *lab.ClusterNode
 	s.await("a coordinator", func() (err error) {
 		n, err = s.Coordinator(s.ctx)
@@ -73,10 +73,12 @@ func (s *site) coordinator() *host {
 	return s.hosts[slices.Index(s.Nodes, n)]
 }
 
-func (s *site) otherThan(h *host) *host { return s.hosts[(slices.Index(s.hosts, h)+1)%len(s.hosts)] }
+func (s *hypervisorSite) otherThan(h *hypervisorHost) *hypervisorHost {
+	return s.hosts[(slices.Index(s.hosts, h)+1)%len(s.hosts)]
+}
 
 // measure tells the longest command that the guests have seen during an event on a host.
-func (s *site) measure(event string, h *host, do func()) {
+func (s *hypervisorSite) measure(event string, h *hypervisorHost, do func()) {
 	s.t.Helper()
 	for _, g := range s.guests {
 		g.longest.Store(0)
@@ -92,7 +94,7 @@ func (s *site) measure(event string, h *host, do func()) {
 }
 
 // upgrade replaces one lunard after the other. Each stays away until its host's guest has gone on without it.
-func (s *site) upgrade() {
+func (s *hypervisorSite) upgrade() {
 	programs, want := s.packagedPrograms(), []string{allEqual, allEqual, allEqual}
 	for i, h := range s.hosts {
 		s.measure("the upgrade of "+h.Name, h, func() {
@@ -107,7 +109,7 @@ func (s *site) upgrade() {
 	}
 }
 
-func (s *site) kill(event string, h *host) {
+func (s *hypervisorSite) kill(event string, h *hypervisorHost) {
 	s.measure(event, h, func() {
 		h.Kill()
 		s.awaitSteps(20)
@@ -117,7 +119,7 @@ func (s *site) kill(event string, h *host) {
 	s.expectLocalIO("after the " + event)
 }
 
-func (s *site) cutSAN(event string, h *host) {
+func (s *hypervisorSite) cutSAN(event string, h *hypervisorHost) {
 	s.measure(event, h, func() {
 		labtest.Check(s.t, h.CutPath())
 		s.awaitPaths(h, "10 50 50")
@@ -130,7 +132,7 @@ func (s *site) cutSAN(event string, h *host) {
 	s.expectLocalIO("after the " + event)
 }
 
-func (s *site) migrate(g *guest, to *host) {
+func (s *hypervisorSite) migrate(g *writingGuest, to *hypervisorHost) {
 	g.halt()
 	g.host = to
 	labtest.Check(s.t, g.writer.Verify(g.disk()))
@@ -138,14 +140,14 @@ func (s *site) migrate(g *guest, to *host) {
 	s.expectLocalIO("after a migration")
 }
 
-func (s *site) awaitAllPaths() {
+func (s *hypervisorSite) awaitAllPaths() {
 	s.t.Helper()
 	for _, h := range s.hosts {
 		s.awaitPaths(h, ownPreferred)
 	}
 }
 
-func (s *site) expectLocalIO(when string) {
+func (s *hypervisorSite) expectLocalIO(when string) {
 	s.t.Helper()
 	shares := s.localShares()
 	s.t.Logf("on the own node %s, in %%: %v", when, shares)
@@ -158,7 +160,7 @@ func (s *site) expectLocalIO(when string) {
 
 // expectDirectIO checks that the nodes do not pass their hosts' I/O on to the coordinator. First writes may go there,
 // and a restarted node has to get its layouts, so it waits for a stretch without any.
-func (s *site) expectDirectIO() {
+func (s *hypervisorSite) expectDirectIO() {
 	count := func() (direct, redirected uint64) {
 		for _, h := range s.hosts {
 			c, err := h.IOCounters(s.ctx)
@@ -179,7 +181,7 @@ func (s *site) expectDirectIO() {
 	})
 }
 
-func (s *site) expectGuestDisksAreLeftAlone(h *host) {
+func (s *hypervisorSite) expectGuestDisksAreLeftAlone(h *hypervisorHost) {
 	_, err := h.API.AddVolume(s.ctx, api.AddVolume{Device: s.guests[0].device, Format: "xfs", AllowUnfenced: true})
 	if err == nil || !strings.Contains(err.Error(), "is on LUN 0 of this cluster's target") {
 		s.t.Errorf("a guest's disk as a volume: %v", err)
@@ -187,7 +189,7 @@ func (s *site) expectGuestDisksAreLeftAlone(h *host) {
 }
 
 // expectFlushers looks for PF_MEMALLOC_NOIO on each thread of lunard, also those that io_uring has made.
-func (s *site) expectFlushers(h *host) {
+func (s *hypervisorSite) expectFlushers(h *hypervisorHost) {
 	const script = `cat /proc/$(pgrep -ox lunard)/task/*/stat | while read -r _ name _ _ _ _ _ _ flags _; do
 		echo "$name $((flags >> 19 & 1))"; done`
 	if out := s.shell(h, script); !strings.Contains(out, "(lunard) 1") || strings.Contains(out, " 0") {
@@ -196,7 +198,7 @@ func (s *site) expectFlushers(h *host) {
 }
 
 // expectValidation compares `cluster validate` with what multipathd makes of the same files.
-func (s *site) expectValidation(h *host) {
+func (s *hypervisorSite) expectValidation(h *hypervisorHost) {
 	complaints := func() (found []string) {
 		v, err := h.API.ValidateCluster(s.ctx)
 		labtest.Check(s.t, err)

@@ -37,23 +37,23 @@ func TestMain(m *testing.M) {
 	labtest.Main(m)
 }
 
-// host is a node with an initiator.
-type host struct {
+// hypervisorHost is a node with an initiator.
+type hypervisorHost struct {
 	*lab.ClusterNode
 	agent *rpc.Client
 }
 
-// site is three hosts of an earlier release, with a guest on each.
-type site struct {
+// hypervisorSite is three hosts of an earlier release, with a guest on each.
+type hypervisorSite struct {
 	*lab.Cluster
 	t      *testing.T
 	ctx    context.Context //nolint:containedctx // of the test, whose helpers all need it
 	lab    *lab.Lab
-	hosts  []*host
-	guests []*guest
+	hosts  []*hypervisorHost
+	guests []*writingGuest
 }
 
-func newSite(t *testing.T) *site {
+func newSite(t *testing.T) *hypervisorSite {
 	t.Helper()
 	release := os.Getenv("LUNAR_UPGRADE_FROM")
 	if release == "" {
@@ -63,7 +63,7 @@ func newSite(t *testing.T) *site {
 	l.PinKernels = true
 	c, err := l.Cluster(ctx, lab.ClusterConfig{OwnKernels: true, MiB: 1024, Size: 1 << 30, Bin: release, Lease: lease})
 	labtest.Check(t, err)
-	s := &site{Cluster: c, t: t, ctx: ctx, lab: l}
+	s := &hypervisorSite{Cluster: c, t: t, ctx: ctx, lab: l}
 	labtest.Check(t, c.Serve(ctx, imageSize))
 	s.makeDisks()
 	self, err := os.Executable()
@@ -72,9 +72,9 @@ func newSite(t *testing.T) *site {
 	s.run("cp", packaged+"login", l.Path("login"))
 	initiator := lab.InitiatorConfig{Multipath: s.packagedFile("multipath.conf")}
 	for _, n := range c.Nodes {
-		s.hosts = append(s.hosts, &host{ClusterNode: n})
+		s.hosts = append(s.hosts, &hypervisorHost{ClusterNode: n})
 	}
-	s.onAll(func(h *host) error { return h.Host.StartInitiator(ctx, initiator) })
+	s.onAll(func(h *hypervisorHost) error { return h.Host.StartInitiator(ctx, initiator) })
 	for _, h := range s.hosts {
 		s.startAgent(h)
 	}
@@ -82,7 +82,7 @@ func newSite(t *testing.T) *site {
 }
 
 // onAll calls do for all hosts at once.
-func (s *site) onAll(do func(*host) error) {
+func (s *hypervisorSite) onAll(do func(*hypervisorHost) error) {
 	s.t.Helper()
 	var all sync.WaitGroup
 	errs := make([]error, len(s.hosts))
@@ -93,20 +93,20 @@ func (s *site) onAll(do func(*host) error) {
 	labtest.Check(s.t, errors.Join(errs...))
 }
 
-func (s *site) run(argv ...string) {
+func (s *hypervisorSite) run(argv ...string) {
 	s.t.Helper()
 	_, err := lab.Run(s.ctx, argv...)
 	labtest.Check(s.t, err)
 }
 
-func (s *site) shell(h *host, script string, args ...string) string {
+func (s *hypervisorSite) shell(h *hypervisorHost, script string, args ...string) string {
 	s.t.Helper()
 	out, err := h.Host.Shell(s.ctx, script, args...)
 	labtest.Check(s.t, err)
 	return out
 }
 
-func (s *site) packagedFile(name string) string {
+func (s *hypervisorSite) packagedFile(name string) string {
 	s.t.Helper()
 	text, err := os.ReadFile(packaged + name)
 	labtest.Check(s.t, err)
@@ -114,7 +114,7 @@ func (s *site) packagedFile(name string) string {
 }
 
 // makeDisks gives the target a LUN for each guest.
-func (s *site) makeDisks() {
+func (s *hypervisorSite) makeDisks() {
 	first := s.Nodes[0].API
 	for i := 1; i < len(s.Nodes); i++ {
 		image := fmt.Sprintf("%s/guest%d.img", lab.ClusterVolume, i)
@@ -126,13 +126,13 @@ func (s *site) makeDisks() {
 	targets, err := first.Targets(s.ctx)
 	labtest.Check(s.t, err)
 	for i, l := range targets[0].LUNs {
-		s.guests = append(s.guests, &guest{
+		s.guests = append(s.guests, &writingGuest{
 			device: "/dev/disk/by-id/dm-uuid-mpath-3" + l.NAA, writer: load.NewDeviceWriter(uint32(i+1), guestBlocks),
 		})
 	}
 }
 
-func (s *site) startAgent(h *host) {
+func (s *hypervisorSite) startAgent(h *hypervisorHost) {
 	_, err := h.Host.Start(s.ctx, s.lab.Path("agent"), agentFlag)
 	labtest.Check(s.t, err)
 	s.await("the agent", func() (err error) {
@@ -143,14 +143,14 @@ func (s *site) startAgent(h *host) {
 }
 
 // logIn runs one round of lunar-login@.service.
-func (s *site) logIn(h *host) error {
+func (s *hypervisorSite) logIn(h *hypervisorHost) error {
 	_, err := h.Host.Shell(s.ctx, `LUNAR_PORTAL=$1 ./login "$2" >>"$3-login.log" 2>&1`, h.Portal(), target, h.Name)
 	return err
 }
 
 // packagedPrograms returns a folder with this tree's programs, whose lunard has the environment of the package's
 // drop-in.
-func (s *site) packagedPrograms() string {
+func (s *hypervisorSite) packagedPrograms() string {
 	_, environment, _ := strings.Cut(s.packagedFile("lunard.conf"), "\nEnvironment=")
 	environment, _, _ = strings.Cut(environment, "\n")
 	dir := s.lab.Path("packaged")
@@ -162,7 +162,7 @@ func (s *site) packagedPrograms() string {
 }
 
 // await ends the test unless check succeeds in time, and at once if a guest has failed.
-func (s *site) await(what string, check func() error) {
+func (s *hypervisorSite) await(what string, check func() error) {
 	s.t.Helper()
 	err := lab.Poll(stepLimit, func() error {
 		for i, g := range s.guests {
@@ -178,7 +178,7 @@ func (s *site) await(what string, check func() error) {
 }
 
 // awaitSteps waits until each guest has completed that many more commands.
-func (s *site) awaitSteps(n int64) {
+func (s *hypervisorSite) awaitSteps(n int64) {
 	s.t.Helper()
 	var goals []int64
 	for _, g := range s.guests {
@@ -195,7 +195,7 @@ func (s *site) awaitSteps(n int64) {
 }
 
 // awaitPaths waits until the host's working paths to each disk have these priorities, in rising order.
-func (s *site) awaitPaths(h *host, priorities string) {
+func (s *hypervisorSite) awaitPaths(h *hypervisorHost, priorities string) {
 	s.t.Helper()
 	const script = `sleep 1; multipathd show paths raw format '%w %p %t %T' |
 		awk '/^36024c55.* active ready/ { print $1, $2 }' | sort -k1,1 -k2,2n |
@@ -211,7 +211,7 @@ func (s *site) awaitPaths(h *host, priorities string) {
 }
 
 // traffic returns the bytes of each host's sessions, by lunard's counters: at its own node, and at all.
-func (s *site) traffic() (own, all map[string]uint64) {
+func (s *hypervisorSite) traffic() (own, all map[string]uint64) {
 	s.t.Helper()
 	var sessions api.Sessions
 	s.await("the sessions of all nodes", func() (err error) {
@@ -232,7 +232,7 @@ func (s *site) traffic() (own, all map[string]uint64) {
 }
 
 // localShares returns the percentage of each busy host's next commands that its own node serves.
-func (s *site) localShares() map[string]float64 {
+func (s *hypervisorSite) localShares() map[string]float64 {
 	s.t.Helper()
 	const commands = 200
 	ownBefore, allBefore := s.traffic()

@@ -15,16 +15,16 @@ import (
 	kubelet "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 )
 
-type registrar struct {
+type kubeletRegistration struct {
 	kubelet.UnimplementedRegistrationServer
 	info *kubelet.PluginInfo
 }
 
-func (r *registrar) GetInfo(context.Context, *kubelet.InfoRequest) (*kubelet.PluginInfo, error) {
+func (r *kubeletRegistration) GetInfo(context.Context, *kubelet.InfoRequest) (*kubelet.PluginInfo, error) {
 	return r.info, nil
 }
 
-func (*registrar) NotifyRegistrationStatus(_ context.Context, s *kubelet.RegistrationStatus) (
+func (*kubeletRegistration) NotifyRegistrationStatus(_ context.Context, s *kubelet.RegistrationStatus) (
 	*kubelet.RegistrationStatusResponse, error,
 ) {
 	if !s.GetPluginRegistered() {
@@ -55,7 +55,7 @@ func run() error {
 		return err
 	}
 	server := grpc.NewServer()
-	kubelet.RegisterRegistrationServer(server, &registrar{info: &kubelet.PluginInfo{
+	kubelet.RegisterRegistrationServer(server, &kubeletRegistration{info: &kubelet.PluginInfo{
 		Type: kubelet.CSIPlugin, Name: plugin.GetName(), Endpoint: *endpoint, SupportedVersions: []string{"1.0.0"},
 	}})
 	return server.Serve(listener)
