@@ -48,6 +48,8 @@ const (
 	FeatureAttachmentCHAP = "attachment-chap"
 	// FeatureReplication means the routes of sites and replicas, and a coordinator's part in them.
 	FeatureReplication = "replication"
+	// FeatureImageLimits means that a node keeps the limits of images and folders, and enforces them.
+	FeatureImageLimits = "image-limits"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -89,6 +91,7 @@ var abilities = map[string]string{
 	FeatureImageSnapshotStates: "say which snapshots of one image are unfinished",
 	FeatureAttachmentCHAP:      "ask an attached host for a CHAP secret",
 	FeatureReplication:         "replicate to another site",
+	FeatureImageLimits:         "limit an image's I/O",
 }
 
 // ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first

@@ -21,6 +21,8 @@ type ImageSettings struct {
 	Hook // embedded, because the released format has its fields at this level
 
 	BackupExempt bool `json:"backupExempt,omitzero"` // it needs no backup schedule
+
+	Limit IOLimit `json:"limit,omitzero"`
 }
 
 // Hook makes an image's application consistent around a snapshot. Package hook runs it.
