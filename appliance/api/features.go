@@ -50,6 +50,8 @@ const (
 	FeatureReplication = "replication"
 	// FeatureImageLimits means that a node keeps the limits of images and folders, and enforces them.
 	FeatureImageLimits = "image-limits"
+	// FeatureImageMove means the routes of moves, and a node's part in them.
+	FeatureImageMove = "image-move"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -92,6 +94,7 @@ var abilities = map[string]string{
 	FeatureAttachmentCHAP:      "ask an attached host for a CHAP secret",
 	FeatureReplication:         "replicate to another site",
 	FeatureImageLimits:         "limit an image's I/O",
+	FeatureImageMove:           "move an image to another volume",
 }
 
 // ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first

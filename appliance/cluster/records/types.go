@@ -35,6 +35,11 @@ type Volume struct {
 	// The settings of its images, by path. Use the methods with ImageSettings in their names.
 	Images map[string]ImageSettings `json:"hooks,omitempty"` // the key is released
 
+	// The paths that moves have taken and not yet swapped, and the files that they have swapped and not yet
+	// deleted. Neither is an image. They need the feature image-move.
+	Arriving []string `json:"arriving,omitempty"`
+	Departed []uint64 `json:"departed,omitempty"`
+
 	UnfinishedBackups []UnfinishedBackup `json:"unended,omitempty"`
 	// Where the backups go whose base snapshots it has, by the prefix of their names. It is only shown.
 	Destinations map[string]string `json:"destinations,omitempty"`

@@ -25,6 +25,7 @@ const (
 	SiteTokenKeys   = Root + "site-token/"   // hash → SiteToken
 	SiteIdentityKey = Root + "site-identity" // SiteIdentity
 	ReplicaKeys     = Root + "replica/"      // ID → Replica
+	MoveKeys        = Root + "move/"         // volume ID/hash of the path → Move
 
 	SiteListenerKeys = Root + "site-listener/" // node → SiteListener
 	AllSiteKeys      = Root + "site"           // begins all keys of records.SiteStore
