@@ -14,6 +14,7 @@
 //   - unit.go, fill_log.go: first writes fill their allocation units, which bounds the extents
 //   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
 //   - internal/catalog, change_turns.go, suspend.go: how namespace changes are made, retried and suspended
+//   - departure.go, snapshot_move.go: an image that moves to another volume
 //   - snapshot*.go, clone*.go, defragment.go, crowded.go, trim.go, trash.go: snapshots and maintenance
 //
 // These invariants make direct access safe next to a mounted file system:
@@ -34,6 +35,7 @@
 //     blocks stay unwritten and read as zeroes (image.preallocate).
 //   - EpochOrder: a call of another epoch or an ended term is refused (termState.enterEpoch).
 //   - Once: a file keeps the key of the call that made it, which a retry looks for (catalog).
+//   - SoleWriters: an image departs only if nobody has opened it since its holders were named (departure.go).
 //   - Atomic: the range of a COMPARE AND WRITE is withheld until it is idle (cas.go).
 //
 // A term ends with Handover, even with images open, or when the volume fails on this node. Every

@@ -38,7 +38,9 @@ func (c *Coordinator) File(_ context.Context, p string) (out protocol.File, err 
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		out, err = filesystem.DescribeAt(f, "", p)
+		if out, err = filesystem.DescribeAt(f, "", p); err == nil && c.inTransit(out.ID) {
+			return unix.ENOENT
+		}
 		return err
 	})
 	return out, err
@@ -60,7 +62,8 @@ func (c *Coordinator) Folder(_ context.Context, p string) (out []protocol.File, 
 		for _, name := range names {
 			at := path.Join(p, name)
 			// else gone or hidden
-			if f, err := filesystem.DescribeAt(folder, name, at); err == nil && filesystem.CheckPath(at) == nil {
+			f, err := filesystem.DescribeAt(folder, name, at)
+			if err == nil && filesystem.CheckPath(at) == nil && !c.inTransit(f.ID) {
 				out = append(out, f)
 			}
 		}

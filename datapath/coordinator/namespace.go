@@ -127,7 +127,10 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 		return err
 	}
 	return c.changeImage(ctx, m, from, "clone to "+to, func() error {
-		f, st, err := c.fs.OpenImage(from)
+		if err := c.awaitSeals(ctx, from); err != nil {
+			return err
+		}
+		f, st, err := c.openSettled(from)
 		if err != nil {
 			return err
 		}
@@ -151,6 +154,7 @@ func (c *Coordinator) List(_ context.Context) (_ []protocol.Stat, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("list images: %w", err)
 	}
+	found = slices.DeleteFunc(found, func(f protocol.Stat) bool { return c.inTransit(f.ID) })
 	slices.SortFunc(found, func(a, b protocol.Stat) int { return strings.Compare(a.Path, b.Path) })
 	for i := range found {
 		c.images.addOpenStats(&found[i])
@@ -161,7 +165,7 @@ func (c *Coordinator) List(_ context.Context) (_ []protocol.Stat, err error) {
 // Stat describes one image.
 func (c *Coordinator) Stat(_ context.Context, p string) (s protocol.Stat, err error) {
 	err = c.withNamesLocked(p, "show", func() error {
-		f, st, err := c.fs.OpenImage(p)
+		f, st, err := c.openSettled(p)
 		if err != nil {
 			return err
 		}

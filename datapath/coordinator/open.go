@@ -22,7 +22,7 @@ func (c *Coordinator) Attach(
 		return g, 0, err
 	}
 	defer c.exit(&err)
-	im, err := c.beginJoin(path)
+	im, err := c.beginJoin(ctx, path)
 	if err != nil {
 		return g, 0, explain(path, "open", err)
 	}
@@ -44,9 +44,16 @@ func (c *Coordinator) Attach(
 }
 
 // beginJoin opens an image and keeps it open for a holder, which may have to wait for a long change.
-func (c *Coordinator) beginJoin(path string) (*image, error) {
+func (c *Coordinator) beginJoin(ctx context.Context, path string) (*image, error) {
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
+	err := errRepeat
+	for errors.Is(err, errRepeat) {
+		err = c.awaitSeals(ctx, path)
+	}
+	if err != nil {
+		return nil, err
+	}
 	im, err := c.openImage(path)
 	if err != nil {
 		return nil, err
@@ -69,6 +76,9 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 	f, st, err := c.tree.OpenImageOrSnapshot(path)
 	if err != nil {
 		return nil, err
+	}
+	if err := c.departures.admit(st.ID); err != nil {
+		return nil, errors.Join(err, f.Close())
 	}
 	if im := c.images.find(st.ID); im != nil {
 		return im, f.Close()

@@ -34,11 +34,17 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		return explain(p, "resize", err)
 	}
 	return c.changeImage(ctx, m, p, "resize", func() error {
-		f, st, err := c.fs.OpenImage(p)
+		if err := c.awaitSeals(ctx, p); err != nil {
+			return err
+		}
+		f, st, err := c.openSettled(p)
 		if err != nil {
 			return err
 		}
 		defer func() { _ = f.Close() }()
+		if err := c.departures.admit(st.ID); err != nil {
+			return err
+		}
 		im := c.images.find(st.ID)
 		switch {
 		case m.Retry && catalog.HasKey(f, catalog.SizeAttribute, m.Key): // keep later changes

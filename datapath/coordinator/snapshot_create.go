@@ -130,7 +130,10 @@ func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error 
 	if err := s.awaitChanges(ctx, paths); err != nil {
 		return err
 	}
-	return s.take(ctx, paths, s.c.fs.OpenImage)
+	if err := s.c.awaitSeals(ctx, paths...); err != nil {
+		return err
+	}
+	return s.take(ctx, paths, s.c.openSettled)
 }
 
 // take sets the snapshot's instant and names it, durably. The caller concludes it unless that fails.

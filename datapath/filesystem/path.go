@@ -105,7 +105,7 @@ func (m *Mount) walk(dir string, found []protocol.Stat) ([]protocol.Stat, error)
 			switch damaged := errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG); {
 			case damaged && !strings.HasPrefix(at, HiddenFolder+"/"):
 				found = append(found, protocol.Stat{Path: at})
-			case errors.Is(err, fs.ErrNotExist) && strings.HasPrefix(at, protocol.ReplicaFolder): // they come and go
+			case errors.Is(err, fs.ErrNotExist) && protocol.IsWorkFile(at+"/"):
 			case err != nil && !errors.Is(err, unix.ENAMETOOLONG): // deeper than a path can name: no image
 				return found, err
 			}

@@ -80,6 +80,7 @@ type ControlPath interface {
 	CloneSnapshot(ctx context.Context, m Meta, name, path, to string) error
 	Revert(ctx context.Context, m Meta, name, path string) error
 	ReplaceImage(ctx context.Context, m Meta, from, path, snapshot string) error
+	AdoptSnapshot(ctx context.Context, m Meta, from, name, path string, taken int64) error
 	Diff(ctx context.Context, path, from, to string) ([]layout.Range, error)
 
 	// These calls serve programs that use the volume as files. The caller checks permissions.

@@ -46,6 +46,14 @@ func IsReplicaSnapshot(name string) bool { return replicaSnapshot.MatchString(na
 // there leaves its snapshots where they are.
 const ReplicaFolder = ".lunar-replicas/"
 
+// MoveFolder has the files of moves between volumes, in a folder for each.
+const MoveFolder = ".lunar-moves/"
+
+// IsWorkFile reports whether a path lies in ReplicaFolder or MoveFolder, whose folders come and go.
+func IsWorkFile(path string) bool {
+	return strings.HasPrefix(path, ReplicaFolder) || strings.HasPrefix(path, MoveFolder)
+}
+
 // snapshotRoot has the snapshots of a volume, NAME/PATH each.
 const snapshotRoot = ".lunar/snapshots/"
 

@@ -71,3 +71,17 @@ func (im *Image) inChunks(p []byte, off int64, step func(lane int, buf, part []b
 	}
 	return n, nil
 }
+
+// CopyTo copies up to a MiB to the same place in an image of any volume on the same engine. It shares no blocks.
+func (im *Image) CopyTo(to *Image, off int64, n int) error {
+	pool := im.v.opts.Engine.Pool()
+	buf := pool.Get(n)
+	if buf == nil {
+		return fmt.Errorf("image %s: no buffer: %w", im.path, unix.EAGAIN)
+	}
+	defer pool.Put(buf)
+	if err := im.runOnLane(func(lane int, done func(error)) { im.Read(lane, buf[:n], off, done) }); err != nil {
+		return err
+	}
+	return to.runOnLane(func(lane int, done func(error)) { to.Write(lane, buf[:n], off, false, done) })
+}

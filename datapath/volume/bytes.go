@@ -10,7 +10,8 @@ import (
 // WriteBytes stores p at off, neither of which need be aligned, and grows the image if necessary.
 // The coordinator executes it, and it is durable before done is called.
 func (im *Image) WriteBytes(lane int, p []byte, off int64, done func(error)) {
-	if err := im.checkRecallable(im.view.Load(), layout.Range{Off: off, Len: int64(len(p))}); err != nil {
+	r := layout.Range{Off: off, Len: int64(len(p))}
+	if err := im.checkRecallable(im.view.Load(), r); err != nil {
 		done(err)
 		return
 	}
@@ -22,7 +23,10 @@ func (im *Image) WriteBytes(lane int, p []byte, off int64, done func(error)) {
 		im.v.recordRedirected(err)
 		im.v.recordRedirectedWrite(err)
 		return err
-	}, done)
+	}, func(err error) {
+		im.logChange(r, err)
+		done(err)
+	})
 }
 
 // resizeRange is recalled before every change of an image's size.

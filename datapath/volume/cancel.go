@@ -31,8 +31,17 @@ func (u Unit) For(lane int, gone *atomic.Bool) { u.v.freeLists[lane].aborted = g
 func (u Unit) nextLimit(lane int, limit time.Duration) waitLimit {
 	d := &u.v.freeLists[lane]
 	p := waitLimit{maxWait: limit, aborted: d.aborted}
-	d.aborted = nil
+	if d.since != nil {
+		p.since = *d.since
+	}
+	d.aborted, d.since = nil, nil
 	return p
+}
+
+// continueWait is For for an operation that has waited already.
+func (u Unit) continueWait(lane int, waited waitLimit) {
+	d := &u.v.freeLists[lane]
+	d.aborted, d.since = waited.aborted, &waited.since
 }
 
 // Cancel ends the lane's operations whose flag is set. Those that wait on this node end at once.

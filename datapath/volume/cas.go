@@ -52,6 +52,7 @@ func (im *Image) compareAndWrite(
 		if err = s.result(err); err != nil {
 			err = fmt.Errorf("image %s: compare and write: %w", im.path, err)
 		}
+		im.logChange(layout.Range{Off: off, Len: int64(len(data))}, err)
 		done(miscompare, err)
 	})
 }

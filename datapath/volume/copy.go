@@ -54,6 +54,7 @@ func (im *Image) copyFrom(lane int, src any, srcOff, dstOff, n int64, limit wait
 		return err
 	}, func(err error) {
 		redirected.End(pending)
+		im.logChange(target, err)
 		done(err)
 	})
 }

@@ -18,6 +18,7 @@
 //   - image.go, request.go, local.go: reads and writes, on the device or through the image's file
 //   - flush.go, unmap.go, cas.go, copy.go, mapped.go, bytes.go, blocking.go: the other operations
 //   - unit.go, cancel.go, unanswered.go: wait limits and cancellation for initiators
+//   - movable.go, changelog.go, exclusive.go: what a move to another volume needs of each node
 //   - follow.go, term.go, attachment.go, remotecall.go, offline.go: takeovers, and retries across them
 //   - monitor.go, path.go, device.go, writer.go: the disk path
 //   - state.go, timer.go: status, counters and tracing

@@ -124,3 +124,14 @@ func (v *Volume) Diff(ctx context.Context, path, from, to string) (changed []lay
 	})
 	return changed, err
 }
+
+// AdoptSnapshot makes the image at from, which has that ID and is not open, the image path of a snapshot that
+// was taken at the given time, in nanoseconds since 1970.
+func (v *Volume) AdoptSnapshot(
+	ctx context.Context, from string, id protocol.ImageID, name, path string, taken int64,
+) error {
+	adopt := func(ctx context.Context, c protocol.Coordinator, m protocol.Meta) error {
+		return c.AdoptSnapshot(ctx, m, from, name, path, taken)
+	}
+	return v.changeOnce(ctx, protocol.Meta{Image: id}, adopt)
+}

@@ -106,6 +106,9 @@ func (im *Image) unmapNext(lane int) {
 		return nil
 	}
 	done := func(err error) {
+		for _, u := range all {
+			im.logChange(u.Range, err)
+		}
 		q.endBatch(left, err)
 		im.unmapNext(lane)
 	}

@@ -306,6 +306,10 @@ func (c *fakeCoordinator) ReplaceImage(ctx context.Context, m protocol.Meta, fro
 	return c.enter(ctx, fmt.Sprintf("replace %v %q %q %q", m.Key, from, path, snapshot))
 }
 
+func (c *fakeCoordinator) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, name, path string, at int64) error {
+	return c.enter(ctx, fmt.Sprintf("adopt %v %q %q %q %d", m.Key, from, name, path, at))
+}
+
 func (c *fakeCoordinator) Diff(ctx context.Context, path, from, to string) (changed []layout.Range, err error) {
 	for i := range int64(diffPageSize + 1) {
 		changed = append(changed, layout.Range{Off: 8192 * i, Len: 4096})

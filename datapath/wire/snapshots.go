@@ -100,6 +100,13 @@ func (sv *Server) ReplaceImage(ctx context.Context, m *wirepb.ReplaceImageReques
 	})
 }
 
+// AdoptSnapshot implements the service.
+func (sv *Server) AdoptSnapshot(ctx context.Context, m *wirepb.AdoptSnapshotRequest) (*wirepb.Done, error) {
+	return runChange(ctx, m.GetMeta(), func(s *nodeSession, meta protocol.Meta) error {
+		return s.coord.AdoptSnapshot(ctx, meta, string(m.GetFrom()), string(m.GetName()), string(m.GetPath()), m.GetTaken())
+	})
+}
+
 // Diff implements the service.
 func (sv *Server) Diff(m *wirepb.DiffRequest, stream wirepb.Layouts_DiffServer) error {
 	s, err := sessionOf(stream.Context())
@@ -213,6 +220,16 @@ func (c *Client) ReplaceImage(ctx context.Context, m protocol.Meta, from, path, 
 		Snapshot: []byte(snapshot)}
 	return c.do(ctx, "replace "+path, func(ctx context.Context, api wirepb.LayoutsClient) error {
 		_, err := api.ReplaceImage(ctx, req)
+		return err
+	})
+}
+
+// AdoptSnapshot makes an image a part of a snapshot.
+func (c *Client) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, name, path string, taken int64) error {
+	req := &wirepb.AdoptSnapshotRequest{Meta: metaOut(m), From: []byte(from), Name: []byte(name), Path: []byte(path),
+		Taken: taken}
+	return c.do(ctx, "adopt snapshot "+name, func(ctx context.Context, api wirepb.LayoutsClient) error {
+		_, err := api.AdoptSnapshot(ctx, req)
 		return err
 	})
 }

@@ -57,6 +57,7 @@ func TestCallsArriveWhole(t *testing.T) {
 		},
 		`delete snapshot 9 "s" ""`:                        func() error { return c.DeleteSnapshot(ctx, m, "s", "") },
 		`clone snapshot ` + key.String() + ` "s" "a" "b"`: func() error { return c.CloneSnapshot(ctx, m, "s", "a", "b") },
+		`adopt ` + key.String() + ` "b" "s" "a" 7`:        func() error { return c.AdoptSnapshot(ctx, m, "b", "s", "a", 7) },
 		`replace ` + key.String() + ` "b" "a" "s"`:        func() error { return c.ReplaceImage(ctx, m, "b", "a", "s") },
 		`revert ` + key.String() + ` "s" "a"`:             func() error { return c.Revert(ctx, m, "s", "a") },
 		`create ` + key.String() + ` true "a" 77 true false`: func() error {

@@ -3193,6 +3193,82 @@ func (x *ReplaceImageRequest) GetSnapshot() []byte {
 	return nil
 }
 
+type AdoptSnapshotRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	From          []byte                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Path          []byte                 `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	Taken         int64                  `protobuf:"varint,5,opt,name=taken,proto3" json:"taken,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdoptSnapshotRequest) Reset() {
+	*x = AdoptSnapshotRequest{}
+	mi := &file_layouts_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdoptSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdoptSnapshotRequest) ProtoMessage() {}
+
+func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdoptSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*AdoptSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *AdoptSnapshotRequest) GetMeta() *Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *AdoptSnapshotRequest) GetFrom() []byte {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *AdoptSnapshotRequest) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *AdoptSnapshotRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *AdoptSnapshotRequest) GetTaken() int64 {
+	if x != nil {
+		return x.Taken
+	}
+	return 0
+}
+
 type RevertRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
@@ -3204,7 +3280,7 @@ type RevertRequest struct {
 
 func (x *RevertRequest) Reset() {
 	*x = RevertRequest{}
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3216,7 +3292,7 @@ func (x *RevertRequest) String() string {
 func (*RevertRequest) ProtoMessage() {}
 
 func (x *RevertRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3229,7 +3305,7 @@ func (x *RevertRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertRequest.ProtoReflect.Descriptor instead.
 func (*RevertRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{49}
+	return file_layouts_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RevertRequest) GetMeta() *Meta {
@@ -3264,7 +3340,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3276,7 +3352,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3289,7 +3365,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{50}
+	return file_layouts_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DiffRequest) GetPath() []byte {
@@ -3322,7 +3398,7 @@ type DiffPage struct {
 
 func (x *DiffPage) Reset() {
 	*x = DiffPage{}
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3334,7 +3410,7 @@ func (x *DiffPage) String() string {
 func (*DiffPage) ProtoMessage() {}
 
 func (x *DiffPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3347,7 +3423,7 @@ func (x *DiffPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffPage.ProtoReflect.Descriptor instead.
 func (*DiffPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{51}
+	return file_layouts_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DiffPage) GetChanged() []*Range {
@@ -3366,7 +3442,7 @@ type FileRequest struct {
 
 func (x *FileRequest) Reset() {
 	*x = FileRequest{}
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3378,7 +3454,7 @@ func (x *FileRequest) String() string {
 func (*FileRequest) ProtoMessage() {}
 
 func (x *FileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3391,7 +3467,7 @@ func (x *FileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileRequest.ProtoReflect.Descriptor instead.
 func (*FileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{52}
+	return file_layouts_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *FileRequest) GetPath() []byte {
@@ -3421,7 +3497,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3433,7 +3509,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3446,7 +3522,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{53}
+	return file_layouts_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *File) GetPath() []byte {
@@ -3542,7 +3618,7 @@ type FilePage struct {
 
 func (x *FilePage) Reset() {
 	*x = FilePage{}
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3554,7 +3630,7 @@ func (x *FilePage) String() string {
 func (*FilePage) ProtoMessage() {}
 
 func (x *FilePage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3567,7 +3643,7 @@ func (x *FilePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePage.ProtoReflect.Descriptor instead.
 func (*FilePage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{54}
+	return file_layouts_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *FilePage) GetFiles() []*File {
@@ -3591,7 +3667,7 @@ type MakeFileRequest struct {
 
 func (x *MakeFileRequest) Reset() {
 	*x = MakeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3603,7 +3679,7 @@ func (x *MakeFileRequest) String() string {
 func (*MakeFileRequest) ProtoMessage() {}
 
 func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3616,7 +3692,7 @@ func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeFileRequest.ProtoReflect.Descriptor instead.
 func (*MakeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{55}
+	return file_layouts_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MakeFileRequest) GetMeta() *Meta {
@@ -3671,7 +3747,7 @@ type RemoveFileRequest struct {
 
 func (x *RemoveFileRequest) Reset() {
 	*x = RemoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3683,7 +3759,7 @@ func (x *RemoveFileRequest) String() string {
 func (*RemoveFileRequest) ProtoMessage() {}
 
 func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3696,7 +3772,7 @@ func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveFileRequest.ProtoReflect.Descriptor instead.
 func (*RemoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{56}
+	return file_layouts_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RemoveFileRequest) GetMeta() *Meta {
@@ -3725,7 +3801,7 @@ type MoveFileRequest struct {
 
 func (x *MoveFileRequest) Reset() {
 	*x = MoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3737,7 +3813,7 @@ func (x *MoveFileRequest) String() string {
 func (*MoveFileRequest) ProtoMessage() {}
 
 func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3750,7 +3826,7 @@ func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveFileRequest.ProtoReflect.Descriptor instead.
 func (*MoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{57}
+	return file_layouts_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MoveFileRequest) GetMeta() *Meta {
@@ -3797,7 +3873,7 @@ type ChangeFileRequest struct {
 
 func (x *ChangeFileRequest) Reset() {
 	*x = ChangeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3809,7 +3885,7 @@ func (x *ChangeFileRequest) String() string {
 func (*ChangeFileRequest) ProtoMessage() {}
 
 func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3822,7 +3898,7 @@ func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeFileRequest.ProtoReflect.Descriptor instead.
 func (*ChangeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{58}
+	return file_layouts_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ChangeFileRequest) GetMeta() *Meta {
@@ -3884,7 +3960,7 @@ type AttributeRequest struct {
 
 func (x *AttributeRequest) Reset() {
 	*x = AttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3896,7 +3972,7 @@ func (x *AttributeRequest) String() string {
 func (*AttributeRequest) ProtoMessage() {}
 
 func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3909,7 +3985,7 @@ func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeRequest.ProtoReflect.Descriptor instead.
 func (*AttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{59}
+	return file_layouts_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *AttributeRequest) GetPath() []byte {
@@ -3935,7 +4011,7 @@ type AttributeReply struct {
 
 func (x *AttributeReply) Reset() {
 	*x = AttributeReply{}
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3947,7 +4023,7 @@ func (x *AttributeReply) String() string {
 func (*AttributeReply) ProtoMessage() {}
 
 func (x *AttributeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3960,7 +4036,7 @@ func (x *AttributeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeReply.ProtoReflect.Descriptor instead.
 func (*AttributeReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{60}
+	return file_layouts_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AttributeReply) GetValue() []byte {
@@ -3979,7 +4055,7 @@ type AttributesReply struct {
 
 func (x *AttributesReply) Reset() {
 	*x = AttributesReply{}
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3991,7 +4067,7 @@ func (x *AttributesReply) String() string {
 func (*AttributesReply) ProtoMessage() {}
 
 func (x *AttributesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4004,7 +4080,7 @@ func (x *AttributesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributesReply.ProtoReflect.Descriptor instead.
 func (*AttributesReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{61}
+	return file_layouts_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AttributesReply) GetNames() [][]byte {
@@ -4029,7 +4105,7 @@ type ChangeAttributeRequest struct {
 
 func (x *ChangeAttributeRequest) Reset() {
 	*x = ChangeAttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4041,7 +4117,7 @@ func (x *ChangeAttributeRequest) String() string {
 func (*ChangeAttributeRequest) ProtoMessage() {}
 
 func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4054,7 +4130,7 @@ func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAttributeRequest.ProtoReflect.Descriptor instead.
 func (*ChangeAttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{62}
+	return file_layouts_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ChangeAttributeRequest) GetMeta() *Meta {
@@ -4338,7 +4414,13 @@ const file_layouts_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\fR\x04path\x12\x1a\n" +
-	"\bsnapshot\x18\x04 \x01(\fR\bsnapshot\"`\n" +
+	"\bsnapshot\x18\x04 \x01(\fR\bsnapshot\"\x91\x01\n" +
+	"\x14AdoptSnapshotRequest\x12'\n" +
+	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\fR\x04from\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\fR\x04path\x12\x14\n" +
+	"\x05taken\x18\x05 \x01(\x03R\x05taken\"`\n" +
 	"\rRevertRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -4414,7 +4496,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x16\n" +
 	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x16\n" +
 	"\x06create\x18\x06 \x01(\bR\x06create\x12\x16\n" +
-	"\x06exists\x18\a \x01(\bR\x06exists2\xd6\x12\n" +
+	"\x06exists\x18\a \x01(\bR\x06exists2\xa1\x13\n" +
 	"\aLayouts\x12=\n" +
 	"\aSession\x12\x17.lunar.wire.v1.FromNode\x1a\x15.lunar.wire.v1.ToNode(\x010\x01\x12B\n" +
 	"\x06Attach\x12\x1c.lunar.wire.v1.AttachRequest\x1a\x1a.lunar.wire.v1.AttachReply\x12;\n" +
@@ -4442,7 +4524,8 @@ const file_layouts_proto_rawDesc = "" +
 	"\x0eDeleteSnapshot\x12$.lunar.wire.v1.DeleteSnapshotRequest\x1a\x13.lunar.wire.v1.Done\x12I\n" +
 	"\rCloneSnapshot\x12#.lunar.wire.v1.CloneSnapshotRequest\x1a\x13.lunar.wire.v1.Done\x12;\n" +
 	"\x06Revert\x12\x1c.lunar.wire.v1.RevertRequest\x1a\x13.lunar.wire.v1.Done\x12G\n" +
-	"\fReplaceImage\x12\".lunar.wire.v1.ReplaceImageRequest\x1a\x13.lunar.wire.v1.Done\x12=\n" +
+	"\fReplaceImage\x12\".lunar.wire.v1.ReplaceImageRequest\x1a\x13.lunar.wire.v1.Done\x12I\n" +
+	"\rAdoptSnapshot\x12#.lunar.wire.v1.AdoptSnapshotRequest\x1a\x13.lunar.wire.v1.Done\x12=\n" +
 	"\x04Diff\x12\x1a.lunar.wire.v1.DiffRequest\x1a\x17.lunar.wire.v1.DiffPage0\x01\x12:\n" +
 	"\aGetFile\x12\x1a.lunar.wire.v1.FileRequest\x1a\x13.lunar.wire.v1.File\x12C\n" +
 	"\n" +
@@ -4469,7 +4552,7 @@ func file_layouts_proto_rawDescGZIP() []byte {
 	return file_layouts_proto_rawDescData
 }
 
-var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_layouts_proto_goTypes = []any{
 	(*Done)(nil),                   // 0: lunar.wire.v1.Done
 	(*FromNode)(nil),               // 1: lunar.wire.v1.FromNode
@@ -4520,20 +4603,21 @@ var file_layouts_proto_goTypes = []any{
 	(*DeleteSnapshotRequest)(nil),  // 46: lunar.wire.v1.DeleteSnapshotRequest
 	(*CloneSnapshotRequest)(nil),   // 47: lunar.wire.v1.CloneSnapshotRequest
 	(*ReplaceImageRequest)(nil),    // 48: lunar.wire.v1.ReplaceImageRequest
-	(*RevertRequest)(nil),          // 49: lunar.wire.v1.RevertRequest
-	(*DiffRequest)(nil),            // 50: lunar.wire.v1.DiffRequest
-	(*DiffPage)(nil),               // 51: lunar.wire.v1.DiffPage
-	(*FileRequest)(nil),            // 52: lunar.wire.v1.FileRequest
-	(*File)(nil),                   // 53: lunar.wire.v1.File
-	(*FilePage)(nil),               // 54: lunar.wire.v1.FilePage
-	(*MakeFileRequest)(nil),        // 55: lunar.wire.v1.MakeFileRequest
-	(*RemoveFileRequest)(nil),      // 56: lunar.wire.v1.RemoveFileRequest
-	(*MoveFileRequest)(nil),        // 57: lunar.wire.v1.MoveFileRequest
-	(*ChangeFileRequest)(nil),      // 58: lunar.wire.v1.ChangeFileRequest
-	(*AttributeRequest)(nil),       // 59: lunar.wire.v1.AttributeRequest
-	(*AttributeReply)(nil),         // 60: lunar.wire.v1.AttributeReply
-	(*AttributesReply)(nil),        // 61: lunar.wire.v1.AttributesReply
-	(*ChangeAttributeRequest)(nil), // 62: lunar.wire.v1.ChangeAttributeRequest
+	(*AdoptSnapshotRequest)(nil),   // 49: lunar.wire.v1.AdoptSnapshotRequest
+	(*RevertRequest)(nil),          // 50: lunar.wire.v1.RevertRequest
+	(*DiffRequest)(nil),            // 51: lunar.wire.v1.DiffRequest
+	(*DiffPage)(nil),               // 52: lunar.wire.v1.DiffPage
+	(*FileRequest)(nil),            // 53: lunar.wire.v1.FileRequest
+	(*File)(nil),                   // 54: lunar.wire.v1.File
+	(*FilePage)(nil),               // 55: lunar.wire.v1.FilePage
+	(*MakeFileRequest)(nil),        // 56: lunar.wire.v1.MakeFileRequest
+	(*RemoveFileRequest)(nil),      // 57: lunar.wire.v1.RemoveFileRequest
+	(*MoveFileRequest)(nil),        // 58: lunar.wire.v1.MoveFileRequest
+	(*ChangeFileRequest)(nil),      // 59: lunar.wire.v1.ChangeFileRequest
+	(*AttributeRequest)(nil),       // 60: lunar.wire.v1.AttributeRequest
+	(*AttributeReply)(nil),         // 61: lunar.wire.v1.AttributeReply
+	(*AttributesReply)(nil),        // 62: lunar.wire.v1.AttributesReply
+	(*ChangeAttributeRequest)(nil), // 63: lunar.wire.v1.ChangeAttributeRequest
 }
 var file_layouts_proto_depIdxs = []int32{
 	2,  // 0: lunar.wire.v1.FromNode.hello:type_name -> lunar.wire.v1.Hello
@@ -4567,89 +4651,92 @@ var file_layouts_proto_depIdxs = []int32{
 	12, // 28: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
 	12, // 29: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
 	12, // 30: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 31: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
-	7,  // 32: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
-	53, // 33: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
-	12, // 34: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 35: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 36: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 37: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 38: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
-	1,  // 39: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
-	13, // 40: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
-	15, // 41: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
-	16, // 42: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
-	18, // 43: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
-	18, // 44: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
-	21, // 45: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
-	23, // 46: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
-	24, // 47: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
-	26, // 48: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
-	27, // 49: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
-	29, // 50: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
-	31, // 51: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
-	32, // 52: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
-	33, // 53: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
-	34, // 54: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
-	35, // 55: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
-	37, // 56: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
-	39, // 57: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
-	41, // 58: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
-	43, // 59: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
-	46, // 60: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
-	47, // 61: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
-	49, // 62: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
-	48, // 63: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
-	50, // 64: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
-	52, // 65: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
-	52, // 66: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
-	55, // 67: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
-	56, // 68: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
-	57, // 69: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
-	58, // 70: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
-	59, // 71: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
-	52, // 72: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
-	62, // 73: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
-	5,  // 74: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
-	14, // 75: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
-	0,  // 76: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
-	0,  // 77: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
-	19, // 78: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
-	0,  // 79: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
-	22, // 80: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
-	0,  // 81: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
-	25, // 82: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
-	0,  // 83: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
-	28, // 84: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
-	30, // 85: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
-	0,  // 86: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
-	0,  // 87: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
-	0,  // 88: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
-	0,  // 89: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
-	36, // 90: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
-	38, // 91: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
-	40, // 92: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
-	42, // 93: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
-	44, // 94: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
-	0,  // 95: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 96: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 97: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
-	0,  // 98: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
-	51, // 99: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
-	53, // 100: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
-	54, // 101: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
-	0,  // 102: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
-	0,  // 103: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 104: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 105: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
-	60, // 106: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
-	61, // 107: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
-	0,  // 108: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
-	74, // [74:109] is the sub-list for method output_type
-	39, // [39:74] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	12, // 31: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 32: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
+	7,  // 33: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
+	54, // 34: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
+	12, // 35: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 36: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 37: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 38: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 39: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
+	1,  // 40: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
+	13, // 41: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
+	15, // 42: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
+	16, // 43: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
+	18, // 44: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
+	18, // 45: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
+	21, // 46: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
+	23, // 47: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
+	24, // 48: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
+	26, // 49: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
+	27, // 50: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
+	29, // 51: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
+	31, // 52: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
+	32, // 53: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
+	33, // 54: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
+	34, // 55: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
+	35, // 56: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
+	37, // 57: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
+	39, // 58: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
+	41, // 59: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
+	43, // 60: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
+	46, // 61: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
+	47, // 62: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
+	50, // 63: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
+	48, // 64: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
+	49, // 65: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
+	51, // 66: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
+	53, // 67: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
+	53, // 68: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
+	56, // 69: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
+	57, // 70: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
+	58, // 71: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
+	59, // 72: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
+	60, // 73: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
+	53, // 74: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
+	63, // 75: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
+	5,  // 76: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
+	14, // 77: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
+	0,  // 78: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
+	0,  // 79: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
+	19, // 80: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
+	0,  // 81: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
+	22, // 82: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
+	0,  // 83: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
+	25, // 84: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
+	0,  // 85: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
+	28, // 86: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
+	30, // 87: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
+	0,  // 88: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
+	0,  // 89: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
+	0,  // 90: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
+	0,  // 91: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
+	36, // 92: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
+	38, // 93: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
+	40, // 94: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
+	42, // 95: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
+	44, // 96: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
+	0,  // 97: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 98: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 99: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
+	0,  // 100: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
+	0,  // 101: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
+	52, // 102: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
+	54, // 103: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
+	55, // 104: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
+	0,  // 105: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
+	0,  // 106: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 107: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 108: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
+	61, // 109: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
+	62, // 110: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
+	0,  // 111: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
+	76, // [76:112] is the sub-list for method output_type
+	40, // [40:76] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_layouts_proto_init() }
@@ -4667,14 +4754,14 @@ func file_layouts_proto_init() {
 		(*ToNode_Recall)(nil),
 		(*ToNode_Grant)(nil),
 	}
-	file_layouts_proto_msgTypes[58].OneofWrappers = []any{}
+	file_layouts_proto_msgTypes[59].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_layouts_proto_rawDesc), len(file_layouts_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   63,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -49,6 +49,7 @@ const (
 	Layouts_CloneSnapshot_FullMethodName   = "/lunar.wire.v1.Layouts/CloneSnapshot"
 	Layouts_Revert_FullMethodName          = "/lunar.wire.v1.Layouts/Revert"
 	Layouts_ReplaceImage_FullMethodName    = "/lunar.wire.v1.Layouts/ReplaceImage"
+	Layouts_AdoptSnapshot_FullMethodName   = "/lunar.wire.v1.Layouts/AdoptSnapshot"
 	Layouts_Diff_FullMethodName            = "/lunar.wire.v1.Layouts/Diff"
 	Layouts_GetFile_FullMethodName         = "/lunar.wire.v1.Layouts/GetFile"
 	Layouts_ListFolder_FullMethodName      = "/lunar.wire.v1.Layouts/ListFolder"
@@ -97,6 +98,7 @@ type LayoutsClient interface {
 	CloneSnapshot(ctx context.Context, in *CloneSnapshotRequest, opts ...grpc.CallOption) (*Done, error)
 	Revert(ctx context.Context, in *RevertRequest, opts ...grpc.CallOption) (*Done, error)
 	ReplaceImage(ctx context.Context, in *ReplaceImageRequest, opts ...grpc.CallOption) (*Done, error)
+	AdoptSnapshot(ctx context.Context, in *AdoptSnapshotRequest, opts ...grpc.CallOption) (*Done, error)
 	Diff(ctx context.Context, in *DiffRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DiffPage], error)
 	// What a volume's folders hold, as programs see it: images, folders and symbolic links.
 	GetFile(ctx context.Context, in *FileRequest, opts ...grpc.CallOption) (*File, error)
@@ -407,6 +409,16 @@ func (c *layoutsClient) ReplaceImage(ctx context.Context, in *ReplaceImageReques
 	return out, nil
 }
 
+func (c *layoutsClient) AdoptSnapshot(ctx context.Context, in *AdoptSnapshotRequest, opts ...grpc.CallOption) (*Done, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Done)
+	err := c.cc.Invoke(ctx, Layouts_AdoptSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *layoutsClient) Diff(ctx context.Context, in *DiffRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DiffPage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[5], Layouts_Diff_FullMethodName, cOpts...)
@@ -561,6 +573,7 @@ type LayoutsServer interface {
 	CloneSnapshot(context.Context, *CloneSnapshotRequest) (*Done, error)
 	Revert(context.Context, *RevertRequest) (*Done, error)
 	ReplaceImage(context.Context, *ReplaceImageRequest) (*Done, error)
+	AdoptSnapshot(context.Context, *AdoptSnapshotRequest) (*Done, error)
 	Diff(*DiffRequest, grpc.ServerStreamingServer[DiffPage]) error
 	// What a volume's folders hold, as programs see it: images, folders and symbolic links.
 	GetFile(context.Context, *FileRequest) (*File, error)
@@ -656,6 +669,9 @@ func (UnimplementedLayoutsServer) Revert(context.Context, *RevertRequest) (*Done
 }
 func (UnimplementedLayoutsServer) ReplaceImage(context.Context, *ReplaceImageRequest) (*Done, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReplaceImage not implemented")
+}
+func (UnimplementedLayoutsServer) AdoptSnapshot(context.Context, *AdoptSnapshotRequest) (*Done, error) {
+	return nil, status.Error(codes.Unimplemented, "method AdoptSnapshot not implemented")
 }
 func (UnimplementedLayoutsServer) Diff(*DiffRequest, grpc.ServerStreamingServer[DiffPage]) error {
 	return status.Error(codes.Unimplemented, "method Diff not implemented")
@@ -1119,6 +1135,24 @@ func _Layouts_ReplaceImage_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Layouts_AdoptSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdoptSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayoutsServer).AdoptSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layouts_AdoptSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayoutsServer).AdoptSnapshot(ctx, req.(*AdoptSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Layouts_Diff_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(DiffRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -1371,6 +1405,10 @@ var Layouts_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReplaceImage",
 			Handler:    _Layouts_ReplaceImage_Handler,
+		},
+		{
+			MethodName: "AdoptSnapshot",
+			Handler:    _Layouts_AdoptSnapshot_Handler,
 		},
 		{
 			MethodName: "GetFile",

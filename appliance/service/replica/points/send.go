@@ -10,7 +10,6 @@ import (
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/replica/stream"
 	"lunar/datapath/coordinator"
-	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 )
@@ -154,9 +153,7 @@ func (g *groupVolume) mapImage(
 	}
 	if holds == holdsBase && base.Name != "" {
 		if m, err = c.MapSnapshot(ctx, f, base); !isAbsent(err) {
-			if f.Size != base.Size {
-				m.Changes = changesOfResized(m, min(f.Size, base.Size))
-			}
+			m.AllowForResize(f.Size, base.Size)
 			return stream.Base, m, err
 		}
 	}
@@ -165,23 +162,6 @@ func (g *groupVolume) mapImage(
 	}
 	m, err = c.MapSnapshot(ctx, f, protocol.Snapshot{})
 	return basis, m, err
-}
-
-// changesOfResized returns what differs from a base of another size. Both have the first common bytes. The
-// sector in which those end always counts, and after it the receiver has zeroes.
-func changesOfResized(m coordinator.SnapshotMap, common int64) (changes []coordinator.Change) {
-	add := func(all []coordinator.Change, from, to int64) {
-		for _, c := range all {
-			if c.Range = c.Intersect(layout.Range{Off: from, Len: to - from}); c.Len > 0 {
-				changes = append(changes, c)
-			}
-		}
-	}
-	before, after := common-common%layout.Sector, layout.Sectors(common)
-	add(m.Changes, 0, before)
-	add([]coordinator.Change{{Range: layout.Range{Len: after}}}, before, after)
-	add(m.Data, after, layout.MaxSize)
-	return changes
 }
 
 // snapshotSource reads an image of a snapshot.

@@ -1,0 +1,221 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"lunar/datapath/protocol"
+	"lunar/internal/clock"
+)
+
+// An image moves to another volume while its holders write. They log their own changes, so the coordinator only has
+// to prove that there is no other writer (SoleWriters): whoever opens or resizes the image disturbs its Departure,
+// and between Seal and the outcome nobody can. Once it has departed, its file is no image any more.
+
+// ErrDisturbed means that an image may have changes of which its holders have not told.
+var ErrDisturbed = errors.New("the image was opened or resized meanwhile")
+
+var errDeparted = fmt.Errorf("%w: it has moved to another volume", ErrNotFound)
+
+// Bounds of the waits for a sealed image, and of Seal for the namespace.
+const (
+	sealWait = 10 * time.Second
+	sealPoll = 200 * time.Microsecond
+)
+
+// Departure watches an image that is about to move.
+type Departure struct {
+	Holders []protocol.NodeID // sorted; a node is named once for each of its holders
+	Size    int64
+
+	c    *Coordinator
+	id   protocol.ImageID
+	path string
+
+	// Guarded by departureTable.mu.
+	disturbed bool
+	sealed    chan struct{} // closed with the outcome; nil: not sealed
+}
+
+// departureTable has the images that are about to move, and the files that have.
+type departureTable struct {
+	mu       sync.Mutex // guards what follows; taken after namesMu
+	watched  map[protocol.ImageID]*Departure
+	departed []protocol.ImageID
+}
+
+// BeginDeparture watches the image with that ID, which the caller has open, until EndDeparture. It waits for
+// the nodes that may still write by the layouts of an earlier term.
+func (c *Coordinator) BeginDeparture(ctx context.Context, id protocol.ImageID) (_ *Departure, err error) {
+	if err := c.term.enter(); err != nil {
+		return nil, err
+	}
+	defer c.exit(&err)
+	if err := c.term.awaitBarrier(ctx); err != nil {
+		return nil, err
+	}
+	c.namesMu.Lock()
+	defer c.namesMu.Unlock()
+	im := c.images.find(id)
+	if im == nil || im.joining.Load() > 0 {
+		return nil, ErrDisturbed
+	}
+	d := &Departure{c: c, id: id, path: im.name(), Size: im.size()}
+	im.mu.Lock()
+	for _, h := range im.holders {
+		d.Holders = append(d.Holders, h.node)
+	}
+	im.mu.Unlock()
+	slices.Sort(d.Holders)
+
+	t := &c.departures
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.watched[id] != nil || slices.Contains(t.departed, id) {
+		return nil, fmt.Errorf("image %s: %w: an earlier departure has not ended", d.path, ErrInUse)
+	}
+	t.watched[id] = d
+	return d, nil
+}
+
+// Check returns ErrDisturbed if the departure can no longer be sealed.
+func (d *Departure) Check() error {
+	d.c.departures.mu.Lock()
+	defer d.c.departures.mu.Unlock()
+	return d.checkLocked()
+}
+
+func (d *Departure) checkLocked() error {
+	if d.disturbed || d.c.departures.watched[d.id] != d {
+		return ErrDisturbed
+	}
+	return nil
+}
+
+// Seal is Check, and makes opens, resizes, clones and snapshots of the image wait for Unseal or EndDeparture.
+func (d *Departure) Seal(ctx context.Context) (err error) {
+	c := d.c
+	if err := c.term.enter(); err != nil {
+		return err
+	}
+	defer c.exit(&err)
+	for !c.namesMu.TryLock() { // the caller holds the image's I/O, and cannot wait for long
+		if err := clock.Sleep(ctx, sealPoll); err != nil {
+			return err
+		}
+	}
+	defer c.namesMu.Unlock()
+	c.departures.mu.Lock()
+	defer c.departures.mu.Unlock()
+	if err = d.checkLocked(); err == nil && d.sealed == nil {
+		d.sealed = make(chan struct{})
+	}
+	return err
+}
+
+// Unseal undoes Seal. The caller knows that the image has not moved.
+func (d *Departure) Unseal() {
+	d.c.departures.mu.Lock()
+	defer d.c.departures.mu.Unlock()
+	d.unsealLocked()
+}
+
+func (d *Departure) unsealLocked() {
+	if d.sealed != nil {
+		close(d.sealed)
+		d.sealed = nil
+	}
+}
+
+// EndDeparture ends the watch of an image, if there is one. The caller knows whether it has departed, and that
+// this can no longer change. From then on, a departed file can only be deleted.
+func (c *Coordinator) EndDeparture(id protocol.ImageID, departed bool) {
+	t := &c.departures
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if departed && !slices.Contains(t.departed, id) {
+		t.departed = append(t.departed, id)
+	}
+	if d := t.watched[id]; d != nil {
+		d.unsealLocked()
+		delete(t.watched, id)
+	}
+}
+
+// ForgetDeparted follows the deletion of a departed file.
+func (c *Coordinator) ForgetDeparted(id protocol.ImageID) {
+	t := &c.departures
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.departed = slices.DeleteFunc(t.departed, func(other protocol.ImageID) bool { return other == id })
+}
+
+// awaitSeals returns nil if none of the images at paths is sealed. Else it waits as repeatAfter does.
+func (c *Coordinator) awaitSeals(ctx context.Context, paths ...string) error {
+	sealed := c.departures.sealOf(paths)
+	if sealed == nil {
+		return nil
+	}
+	return c.repeatAfter(func() error {
+		ctx, cancel := context.WithTimeout(ctx, sealWait)
+		defer cancel()
+		select {
+		case <-sealed:
+			return nil
+		case <-c.term.ctx.Done():
+			return errEnded
+		case <-ctx.Done():
+			return fmt.Errorf("%w: it is being moved to another volume: try again", ErrInUse)
+		}
+	})
+}
+
+func (t *departureTable) sealOf(paths []string) <-chan struct{} {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, d := range t.watched {
+		if d.sealed != nil && slices.Contains(paths, d.path) {
+			return d.sealed
+		}
+	}
+	return nil
+}
+
+// admit lets a new writer at an image, which disturbs its departure. The caller holds namesMu.
+func (t *departureTable) admit(id protocol.ImageID) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	d := t.watched[id]
+	switch {
+	case slices.Contains(t.departed, id):
+		return errDeparted
+	case d == nil:
+		return nil
+	case d.sealed != nil: // by another of its names
+		return ErrInUse
+	}
+	d.disturbed = true
+	return nil
+}
+
+// inTransit reports whether a file is the image of a move no more, or not yet.
+func (c *Coordinator) inTransit(id protocol.ImageID) bool {
+	c.departures.mu.Lock()
+	departed := slices.Contains(c.departures.departed, id)
+	c.departures.mu.Unlock()
+	return departed || c.opts.Arriving != nil && c.opts.Arriving(id)
+}
+
+// openSettled opens an image, but no file in transit.
+func (c *Coordinator) openSettled(p string) (*os.File, protocol.Stat, error) {
+	f, st, err := c.fs.OpenImage(p)
+	if err == nil && c.inTransit(st.ID) {
+		return nil, protocol.Stat{}, errors.Join(fmt.Errorf("%w: it is on another volume", ErrNotFound), f.Close())
+	}
+	return f, st, err
+}

@@ -1,0 +1,116 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// OwnSnapshots describes the snapshots of the image at p, but none of an earlier image there, of a backup or
+// of a replica. It leaves Exclusive at 0, and fails if one cannot be read.
+func (c *Coordinator) OwnSnapshots(_ context.Context, p string) (all []protocol.Snapshot, err error) {
+	err = c.withNamesLocked(p, "list the snapshots", func() error {
+		all, err = c.snapshots.OwnedBy(p)
+		return err
+	})
+	return all, err
+}
+
+// AdoptSnapshot makes the image at from, which must be m.Image and not be open, the image p of the snapshot
+// name. It returns ErrExists if a snapshot of that name has an image p, or was not taken at that time.
+func (c *Coordinator) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, name, p string, taken int64) error {
+	if err := errors.Join(filesystem.CheckPath(from), filesystem.CheckPath(p)); err != nil {
+		return err
+	}
+	return c.changeSnapshot(ctx, m, name, "adopt "+p, func() error {
+		return c.tree.MoveIntoSnapshot(m, from, name, p, time.Unix(0, taken))
+	})
+}
+
+// FileRef names an image, or by its protocol.SnapshotPath an image of a snapshot.
+type FileRef struct {
+	Path string
+	ID   protocol.ImageID
+}
+
+// Compare is MapSnapshot for any two files, whose sizes may differ. Without a base, all data counts as changed.
+// file may be written meanwhile; the result then lacks at most what those writes change.
+func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (out SnapshotMap, err error) {
+	if err := c.term.enter(); err != nil {
+		return out, err
+	}
+	defer c.exit(&err)
+	var before *layout.Layout
+	var baseSize int64
+	if base.Path != "" {
+		if before, baseSize, err = c.layoutOf(ctx, base); err != nil {
+			return out, err
+		}
+	}
+	after, size, err := c.layoutOf(ctx, file)
+	if err != nil {
+		return out, err
+	}
+	empty, err := layout.New(after.Size(), nil)
+	if err != nil {
+		return out, err
+	}
+	out.Data = changesBetween(empty, after)
+	if out.Changes = out.Data; before != nil {
+		out.Changes = changesBetween(before, after)
+		out.AllowForResize(size, baseSize)
+	}
+	return out, nil
+}
+
+// layoutOf maps a file, and returns its size. Blocks that have no place on the disk yet are withheld.
+func (c *Coordinator) layoutOf(ctx context.Context, ref FileRef) (*layout.Layout, int64, error) {
+	f, st, err := c.tree.OpenImageOrSnapshot(ref.Path)
+	if err != nil {
+		return nil, 0, explain(ref.Path, "compare", err)
+	}
+	defer func() { _ = f.Close() }()
+	if st.ID != ref.ID {
+		return nil, 0, fmt.Errorf("image %s: %w: another file has that name now", ref.Path, ErrNotFound)
+	}
+	if _, _, snapshot := protocol.CutSnapshotPath(ref.Path); snapshot {
+		err = c.completeFile(ctx, f, st.ID)
+	}
+	var extents []layout.Extent
+	if err == nil {
+		err = c.visitExtents(ctx, f, st.Size, func(e layout.Extent) { extents = append(extents, e) })
+	}
+	if err != nil {
+		return nil, 0, explain(ref.Path, "compare", err)
+	}
+	l, err := layout.New(layout.Sectors(st.Size), extents)
+	return l, st.Size, err
+}
+
+// AllowForResize corrects Changes for a base of another size, which its reader cuts or fills with zeroes. The
+// sector in which the shorter file ends always counts.
+func (m *SnapshotMap) AllowForResize(size, baseSize int64) {
+	if size == baseSize {
+		return
+	}
+	var changes []Change
+	add := func(all []Change, from, to int64) {
+		for _, c := range all {
+			if c.Range = c.Intersect(layout.Range{Off: from, Len: to - from}); c.Len > 0 {
+				changes = append(changes, c)
+			}
+		}
+	}
+	common := min(size, baseSize)
+	before, after := common-common%layout.Sector, layout.Sectors(common)
+	add(m.Changes, 0, before)
+	add([]Change{{Range: layout.Range{Len: after}}}, before, after)
+	add(m.Data, after, layout.MaxSize)
+	m.Changes = slices.Clip(changes)
+}
