@@ -23,7 +23,7 @@ func IsWithin(path, at string) bool { return path == at || strings.HasPrefix(pat
 // IsReserved reports whether Lunar reserves a path on a volume. Listings omit such a path, and
 // users cannot put an image there.
 func IsReserved(path string) bool {
-	return IsTransfer(path+"/") || strings.HasPrefix(path+"/", protocol.ReplicaFolder)
+	return IsTransfer(path+"/") || protocol.IsWorkFile(path+"/")
 }
 
 // checkNotReserved refuses a reserved path for a new or renamed image.

@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/service/images"
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/replica/stream"
 	"lunar/datapath/volume"
@@ -22,7 +23,7 @@ type Session struct {
 	work     *workFolder
 	manifest *pointManifest
 	files    *openFiles
-	space    spaceAllowance
+	space    images.SpaceAllowance
 }
 
 // Receive checks the other site's manifest, and prepares the files that become p. Both sites have base, which
@@ -149,7 +150,7 @@ func (k *workSink) ReadAt(ctx context.Context, p []byte, off int64) error {
 
 // WriteAt implements stream.Sink.
 func (k *workSink) WriteAt(ctx context.Context, p []byte, off int64) error {
-	if err := k.session.space.spend(ctx, k.session.work.groupVolume, int64(len(p))); err != nil {
+	if err := k.session.spend(ctx, int64(len(p))); err != nil {
 		return operation.APIError(err)
 	}
 	return k.use(ctx, func(im *volume.Image) error { return only(im.WriteAt(p, off)) })

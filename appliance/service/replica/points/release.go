@@ -48,7 +48,7 @@ func (r *Replica) PlanRelease(ctx context.Context, p roles.Point, force bool) er
 // checkRoomForPoint refuses a release whose snapshots would be refused after the images have gone.
 func (g *groupVolume) checkRoomForPoint(ctx context.Context) error {
 	space, err := g.io.Space(ctx)
-	if needed := min(reserveOf(space), maxFinalSpare); err == nil && space.Free < needed {
+	if needed := min(images.Reserve(space.Size), maxFinalSpare); err == nil && space.Free < needed {
 		return api.Errorf(api.Full, "volume %s has %s free, and the last point needs %s", g.volume.Name(),
 			api.RoundSize(space.Free), api.RoundSize(needed)).WithHint("delete snapshots, or grow the volume")
 	}

@@ -2,25 +2,10 @@ package points
 
 import (
 	"context"
-	"sync"
 
 	"lunar/appliance/api"
-	"lunar/datapath/protocol"
+	"lunar/appliance/service/images"
 )
-
-// A standby leaves a share of its volume, within bounds, to the images that are in use there.
-const (
-	reserveShare = 20 // one in so many bytes
-	minReserve   = 32 << 20
-	maxReserve   = 32 << 30
-)
-
-// maxAllowance bounds the bytes that a session writes between two looks at the free space.
-const maxAllowance = 64 << 20
-
-func reserveOf(space protocol.Space) int64 {
-	return min(maxReserve, max(minReserve, space.Size/reserveShare))
-}
 
 // room returns the bytes that a transfer may take, and refuses if they are fewer than needed.
 func (g *groupVolume) room(ctx context.Context, needed int64) (int64, error) {
@@ -28,7 +13,7 @@ func (g *groupVolume) room(ctx context.Context, needed int64) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	reserve := reserveOf(space)
+	reserve := images.Reserve(space.Size)
 	if space.Free-reserve >= needed {
 		return space.Free - reserve, nil
 	}
@@ -44,24 +29,9 @@ func neededText(needed, reserve int64) string {
 	return api.RoundSize(needed)
 }
 
-// spaceAllowance counts what a session writes.
-type spaceAllowance struct {
-	mu   sync.Mutex
-	left int64
-}
-
 // spend refuses a write of n bytes that may cut into the reserve.
-func (a *spaceAllowance) spend(ctx context.Context, g *groupVolume, n int64) error {
-	n = max(n, g.volume.AllocationUnit())
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.left < n {
-		room, err := g.room(ctx, n)
-		if err != nil {
-			return err
-		}
-		a.left = min(room/2, maxAllowance) // others write too
-	}
-	a.left -= n
-	return nil
+func (s *Session) spend(ctx context.Context, n int64) error {
+	g := s.work.groupVolume
+	room := func(needed int64) (int64, error) { return g.room(ctx, needed) }
+	return s.space.Spend(max(n, g.volume.AllocationUnit()), room)
 }
