@@ -90,11 +90,11 @@ func (ms *MoveStore) swapVolumes(ctx context.Context, txn *moveTransaction, m *M
 	if err := errors.Join(fromErr, toErr); err != nil {
 		return err
 	}
-	if from.Value.Ejecting || to.Value.Ejecting || !slices.Contains(to.Value.Arriving, m.To.Path) {
+	if from.Value.Ejecting || to.Value.Ejecting || !slices.Contains(to.Value.Arriving, m.Arrival) {
 		return fmt.Errorf("a volume of the move is being ejected or replaced: %w", store.ErrConflict)
 	}
 	from.Value.Departed = append(from.Value.Departed, m.File)
-	to.Value.Arriving = slices.DeleteFunc(to.Value.Arriving, func(path string) bool { return path == m.To.Path })
+	to.Value.Arriving = withoutFile(to.Value.Arriving, m.Arrival)
 	if err := CarryImageSettings(&from.Value, m.From.Path, &to.Value, m.To.Path); err != nil {
 		return err
 	}

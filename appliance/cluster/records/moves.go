@@ -186,17 +186,12 @@ func (ms *MoveStore) Update(ctx context.Context, m *Move, change func(*Move) err
 		if err != nil {
 			return false, err
 		}
-		before := r.Value.State
+		before := r.Value
 		if err := change(&r.Value); err != nil {
 			return false, err
 		}
 		var txn moveTransaction
-		if r.Value.State != before {
-			if err := ms.markVolumes(ctx, &txn, &r.Value, before); err != nil {
-				return false, err
-			}
-		}
-		if err := putBack(&txn, &r); err != nil {
+		if err := errors.Join(ms.markVolumes(ctx, &txn, &before, &r.Value), putBack(&txn, &r)); err != nil {
 			return false, err
 		}
 		out = r.Value
@@ -206,28 +201,39 @@ func (ms *MoveStore) Update(ctx context.Context, m *Move, change func(*Move) err
 	return out, err
 }
 
-// markVolumes adds what a move's new state means for its volumes. One that is gone needs no cleaning.
-func (ms *MoveStore) markVolumes(ctx context.Context, txn *moveTransaction, m *Move, before MoveState) error {
-	place := m.To
-	if before == MoveFinishing {
-		place = m.From
+// markVolumes adds what the change of a move means for the marks of its volumes. One that is gone needs none.
+func (ms *MoveStore) markVolumes(ctx context.Context, txn *moveTransaction, before, after *Move) error {
+	volumeID, mark := after.To.VolumeID, func(v *Volume) {
+		if v.Arriving = withoutFile(v.Arriving, before.arriving()); after.arriving() != 0 {
+			v.Arriving = append(v.Arriving, after.Arrival)
+		}
 	}
-	v, err := ms.volume(ctx, place.VolumeID)
-	switch {
-	case m.State.Ended() && (before == MoveQueued || errors.Is(err, store.ErrNotFound)):
+	if before.State == MoveFinishing && after.State.Ended() {
+		volumeID, mark = after.From.VolumeID, func(v *Volume) { v.Departed = withoutFile(v.Departed, after.File) }
+	} else if before.arriving() == after.arriving() {
 		return nil
-	case err != nil:
-		return err
-	case before == MoveFinishing:
-		v.Value.Departed = slices.DeleteFunc(v.Value.Departed, func(file uint64) bool { return file == m.File })
-	case before == MoveCopying:
-		v.Value.Arriving = slices.DeleteFunc(v.Value.Arriving, func(path string) bool { return path == place.Path })
-	case slices.Contains(v.Value.Arriving, place.Path):
-		return fmt.Errorf("a move to that name %w", store.ErrExists)
-	default:
-		v.Value.Arriving = append(v.Value.Arriving, place.Path)
 	}
+	v, err := ms.volume(ctx, volumeID)
+	if errors.Is(err, store.ErrNotFound) && after.arriving() == 0 {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	mark(&v.Value)
 	return putBack(txn, &v)
+}
+
+// arriving returns the file that the move hides at its destination, or 0.
+func (m *Move) arriving() uint64 {
+	if m.State != MoveCopying {
+		return 0
+	}
+	return m.Arrival
+}
+
+func withoutFile(files []uint64, file uint64) []uint64 {
+	return slices.DeleteFunc(files, func(other uint64) bool { return other == file })
 }
 
 // Forget deletes the record of a move that has ended, unless it has changed since m was read.

@@ -35,9 +35,9 @@ type Volume struct {
 	// The settings of its images, by path. Use the methods with ImageSettings in their names.
 	Images map[string]ImageSettings `json:"hooks,omitempty"` // the key is released
 
-	// The paths that moves have taken and not yet swapped, and the files that they have swapped and not yet
+	// The files that moves have named and not yet swapped, and those that they have swapped and not yet
 	// deleted. Neither is an image. They need the feature image-move.
-	Arriving []string `json:"arriving,omitempty"`
+	Arriving []uint64 `json:"arriving,omitempty"`
 	Departed []uint64 `json:"departed,omitempty"`
 
 	UnfinishedBackups []UnfinishedBackup `json:"unended,omitempty"`

@@ -5,6 +5,7 @@
 //   - table.go, units.go, reconcile.go: what this node serves now, and following the database
 //   - alua.go: which paths initiators are to use, and when they are sent to other nodes
 //   - reservations.go: persistent reservations, shared by all nodes
+//   - move.go: a unit whose image moves to another volume
 //   - mappings.go: refusals to change an image that a LUN maps
 //   - directory.go: the units that EXTENDED COPY may reach
 //   - sessions.go, logins.go, stats.go: sessions, refused logins, and numbers for the metrics

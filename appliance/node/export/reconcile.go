@@ -35,7 +35,9 @@ func (tbl *Table) removeStale(ctx context.Context, t *exportedTarget, stored []r
 	}
 	var errs []error
 	for number, l := range tbl.lunsOf(t) {
-		if now, ok := stored[i].LUN(number); !ok || now != l.record {
+		if now, ok := stored[i].LUN(number); ok && hasMoved(l.record, now) {
+			errs = append(errs, relocate(ctx, tbl, l, now))
+		} else if !ok || now != l.record {
 			errs = append(errs, tbl.detach(ctx, t, l), tbl.dropLUN(t, number))
 		}
 	}
@@ -69,7 +71,11 @@ func (tbl *Table) Apply(ctx context.Context, records []records.Target) error {
 func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records.Target) error {
 	known := tbl.lunsOf(t)
 	for _, record := range r.LUNs {
-		if known[record.Number] != nil {
+		if l := known[record.Number]; l != nil {
+			if l.relocated && l.unit == nil {
+				tbl.attach(ctx, t, l)
+			}
+			l.relocated = false
 			continue
 		}
 		l := &mappedLUN{record: record}
@@ -183,7 +189,7 @@ func (tbl *Table) DetachVolume(ctx context.Context, v *volumes.Volume, reason st
 	var errs []error
 	for _, t := range tbl.sortedTargets() {
 		for _, l := range tbl.lunsOf(t) {
-			if l.record.VolumeID != v.ID {
+			if l.volumeID() != v.ID {
 				continue
 			}
 			errs = append(errs, tbl.makeUnavailable(ctx, t, l, reason))

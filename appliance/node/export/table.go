@@ -93,6 +93,7 @@ type mappedLUN struct {
 	unit        *Unit             // nil: not available now
 	placeholder *scsi.LogicalUnit // mapped while unit is nil; may be nil too
 	reason      string            // why it is not available
+	relocated   bool              // its image has moved, and Apply has not seen that yet
 }
 
 // target finds a target by name.

@@ -19,8 +19,9 @@ import (
 )
 
 var (
-	_ scsi.Canceller  = volume.Unit{}
-	_ scsi.MapQuerier = volume.Unit{}
+	_ scsi.Canceller  = (*volume.MovableUnit)(nil)
+	_ scsi.MapQuerier = (*volume.MovableUnit)(nil)
+	_ scsi.Copier     = (*volume.MovableUnit)(nil)
 )
 
 // unitKey names an image for as long as it keeps its path.
@@ -29,10 +30,13 @@ type unitKey struct{ volumeID, path string }
 // Unit is an exported image. It is one logical unit, however many LUNs map it.
 type Unit struct {
 	lu    *scsi.LogicalUnit
-	image *volume.Image
+	image *volume.MovableUnit
 	naa   string       // in hex
 	size  atomic.Int64 // as last reported to initiators
 	luns  int          // number of LUNs that map it; guarded by the change lock
+
+	place    atomic.Pointer[unitKey]       // where its image is; after a move, ahead of its key in the table
+	swapping atomic.Pointer[chan struct{}] // closed at the end of its last hold; nil: it has had none
 }
 
 // acquireUnit takes a reference to the unit of a LUN's image, and opens it for the first. The
@@ -40,6 +44,10 @@ type Unit struct {
 func (tbl *Table) acquireUnit(ctx context.Context, l records.LUN) (*Unit, error) {
 	key := unitKey{l.VolumeID, l.Path}
 	if u := tbl.unit(key); u != nil {
+		u.luns++
+		return u, nil
+	}
+	if u := tbl.unitByNAA(l.NAA); u != nil && followUnit(ctx, tbl, u, key) {
 		u.luns++
 		return u, nil
 	}
@@ -80,7 +88,8 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 	}
 	o := tbl.unitOptions(l, naa)
 	o.PhysicalBlock = physicalBlock(att.Device)
-	lu, err := scsi.NewLogicalUnit(volume.Unit{Image: image}, o)
+	movable := volume.NewMovableUnit(image)
+	lu, err := scsi.NewLogicalUnit(movable, o)
 	if err == nil {
 		state, _ := att.State()
 		// before any host sees it
@@ -90,7 +99,8 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 		_ = image.Close(ctx)
 		return nil, err
 	}
-	u := &Unit{lu: lu, image: image, naa: l.NAA, luns: 1}
+	u := &Unit{lu: lu, image: movable, naa: l.NAA, luns: 1}
+	u.place.Store(&unitKey{l.VolumeID, l.Path})
 	u.size.Store(image.Size())
 	return u, nil
 }
@@ -132,11 +142,7 @@ func (tbl *Table) releaseUnit(ctx context.Context, u *Unit) error {
 		return nil
 	}
 	tbl.mu.Lock()
-	for key, other := range tbl.units {
-		if other == u {
-			delete(tbl.units, key)
-		}
-	}
+	forgetUnit(tbl.units, u)
 	tbl.mu.Unlock()
 	tbl.reservations.forget(ctx, u.naa)
 	// Nothing refers to the image any more, so a cancelled ctx must not leave it open.
@@ -144,6 +150,10 @@ func (tbl *Table) releaseUnit(ctx context.Context, u *Unit) error {
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(closeGrace, cancel) })()
 	return u.image.Close(closing)
+}
+
+func forgetUnit(units map[unitKey]*Unit, u *Unit) {
+	maps.DeleteFunc(units, func(_ unitKey, other *Unit) bool { return other == u })
 }
 
 // closeGrace is how long an image may go on closing after the caller's context has ended.

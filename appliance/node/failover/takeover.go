@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -125,6 +126,14 @@ func (pt *Participant) disclaimMount(att *volumes.Attachment) error {
 	return err
 }
 
+// departedFiles returns the files that have moved away. A record that is read after the election has them all.
+func departedFiles(record *records.Volume) (ids []protocol.ImageID) {
+	for _, id := range record.Departed {
+		ids = append(ids, protocol.ImageID(id))
+	}
+	return ids
+}
+
 // mount opens the coordinator. After it succeeds, only closeStoppedTerm or handOver ends the term.
 func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *elections.Term) (*mountedTerm, error) {
 	own := &mountedTerm{term: t, absent: map[string]chan struct{}{}}
@@ -145,6 +154,8 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
 		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, DiscardUnfinished: record.ChangedUnmounted,
 		Inheritable: func() bool { return pt.mgr.snapshotsInheritable(own.ctx, pt.v) },
+		Departed:    departedFiles(&record),
+		Arriving:    func(id protocol.ImageID) bool { return slices.Contains(pt.v.Record().Arriving, uint64(id)) },
 		Fence: func(ctx context.Context, node protocol.NodeID) error {
 			return pt.fenceUnresponsive(ctx, att, string(node))
 		},

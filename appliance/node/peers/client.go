@@ -84,6 +84,12 @@ func Call[Out any](ctx context.Context, c *Client, peer records.Member, method, 
 	if err != nil {
 		return out, err
 	}
+	return callBy[Out](ctx, transport, peer, method, path, in)
+}
+
+func callBy[Out any](
+	ctx context.Context, transport *http.Transport, peer records.Member, method, path string, in any,
+) (out Out, err error) {
 	body, err := json.Marshal(in)
 	if err != nil {
 		return out, err

@@ -41,17 +41,22 @@ func (c *Client) transport(node, method string) (*http.Transport, error) {
 		p.membership, p.byNode = current, map[string]*http.Transport{}
 	}
 	if p.byNode[node] == nil {
-		p.byNode[node] = &http.Transport{
-			IdleConnTimeout: idleLimit, MaxIdleConnsPerHost: idleConnections,
-			DialTLSContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-				tlsConfig, err := c.db.ClientTLS(node)
-				if err != nil {
-					return nil, err
-				}
-				d := tls.Dialer{NetDialer: &net.Dialer{Timeout: connectLimit}, Config: tlsConfig}
-				return d.DialContext(ctx, network, address)
-			},
-		}
+		p.byNode[node] = c.keepingTransport(node)
 	}
 	return p.byNode[node], nil
+}
+
+// keepingTransport returns a way to a node that keeps its connections for idleLimit.
+func (c *Client) keepingTransport(node string) *http.Transport {
+	return &http.Transport{
+		IdleConnTimeout: idleLimit, MaxIdleConnsPerHost: idleConnections,
+		DialTLSContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			tlsConfig, err := c.db.ClientTLS(node)
+			if err != nil {
+				return nil, err
+			}
+			d := tls.Dialer{NetDialer: &net.Dialer{Timeout: connectLimit}, Config: tlsConfig}
+			return d.DialContext(ctx, network, address)
+		},
+	}
 }
