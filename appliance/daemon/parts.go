@@ -28,6 +28,7 @@ import (
 	"lunar/appliance/service/clusterfs/content"
 	"lunar/appliance/service/clusterops"
 	"lunar/appliance/service/images"
+	"lunar/appliance/service/move/mover"
 	"lunar/appliance/service/repair"
 	"lunar/appliance/service/replica"
 	"lunar/appliance/service/schedule"
@@ -90,6 +91,7 @@ type nodeParts struct {
 	remote     *remote.Listener
 	sites      *site.Service
 	replicas   *replica.Service
+	mover      *mover.Service
 }
 
 // newParts builds the parts from the bottom up. Database, engine, iSCSI server and sockets are
@@ -103,6 +105,7 @@ func (d *Daemon) newParts() *nodeParts {
 	d.buildSchedules(p)
 	d.buildSites(p)
 	d.buildReplicas(p)
+	d.buildMover(p)
 	d.buildRemote(p)
 	p.membership.Bind(p.networks, p.exports, p.failover)
 	return p
@@ -169,7 +172,9 @@ func (d *Daemon) buildServing(p *nodeParts) {
 		Membership: p.membership, Volumes: p.volumes, Holds: p.holds, Attacher: p.attacher,
 		Exports: p.exports, Require: p.peers.Require,
 		LeaveVolume: func(ctx context.Context, v *volumes.Volume) func() {
-			return p.replicas.LeaveVolume(ctx, v) // which are built later
+			resumeReplicas := p.replicas.LeaveVolume(ctx, v) // which are built later
+			resumeMoves := p.mover.LeaveVolume(ctx, v)
+			return func() { resumeReplicas(); resumeMoves() }
 		},
 	})
 	p.reconciler = reconcile.NewReconciler(reconcile.Deps{
@@ -301,6 +306,14 @@ func (d *Daemon) buildSchedules(p *nodeParts) {
 		Require: p.peers.Require, Databases: backup.DatabaseSaver{Backups: p.backups, Save: p.clusterOps.SaveCluster},
 	})
 	p.approver = &setup.Approver{Setups: p.setups, Hooks: p.hooks, Schedules: p.schedules}
+}
+
+func (d *Daemon) buildMover(p *nodeParts) {
+	p.mover = mover.NewService(mover.Deps{
+		Node: d.config.Node.Name, Log: d.log, DB: d.db, Events: p.events, Peers: p.peers, Volumes: p.volumes,
+		Identities: export.NewSetupAccess(p.targets), OpenMoving: export.OpenMoving(p.exports, d.config.Node.Name),
+		Coordinator: p.failover.LocalCoordinator, Reconcile: p.reconciler.Reconcile,
+	})
 }
 
 func (d *Daemon) agentOptions() fence.AgentOptions {

@@ -88,6 +88,7 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.snapshotSpace.RegisterPeerRoutes(mux)
 	p.schedules.RegisterPeerRoutes(mux)
 	p.replicas.RegisterPeerRoutes(mux)
+	p.mover.RegisterPeerRoutes(mux)
 	p.repairs.RegisterPeerRoutes(mux)
 	p.profiler.RegisterPeerRoutes(mux)
 	p.validator.RegisterPeerRoutes(mux)

@@ -1,0 +1,115 @@
+package mover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"sync"
+	"sync/atomic"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
+	"lunar/datapath/volume"
+	"lunar/internal/clock"
+	"lunar/internal/pace"
+)
+
+// moveAttempt is one attempt of a move. It assumes nothing of earlier ones but the record and the files.
+type moveAttempt struct {
+	*moveTask
+	record   records.Move // as this attempt has last written it
+	from, to volumeSide
+	work     string                      // its folder at the destination
+	copies   map[string]protocol.ImageID // the complete copies there, by their paths
+	thick    bool
+	hasClone atomic.Bool
+	pacer    *pace.Pacer
+}
+
+// volumeSide is one volume of a move. It is not borrowed: its calls fail once it is offline.
+type volumeSide struct {
+	volume *volumes.Volume
+	att    *volumes.Attachment
+	io     *volume.Volume
+}
+
+// errEjected is the failure of a move whose volume is gone.
+var errEjected = fatal("a volume of the move was ejected")
+
+func (svc *Service) sideOf(ctx context.Context, volumeID string) (volumeSide, error) {
+	v := svc.deps.Volumes.ByID(volumeID)
+	if v != nil {
+		att, release := v.TryBorrow()
+		if release(); att != nil {
+			return volumeSide{v, att, att.IO}, nil
+		}
+	}
+	switch {
+	case svc.isEjected(ctx, volumeID):
+		return volumeSide{}, errEjected
+	case v == nil:
+		return volumeSide{}, api.Errorf(api.Unavailable, "node %s does not know a volume of the move", svc.deps.Node)
+	}
+	return volumeSide{}, api.Errorf(api.Unavailable, "volume %s is offline on node %s", v.Name(), svc.deps.Node)
+}
+
+func (a *moveAttempt) findVolumes(ctx context.Context) error {
+	var fromErr, toErr error
+	a.from, fromErr = a.svc.sideOf(ctx, a.move.From.VolumeID)
+	a.to, toErr = a.svc.sideOf(ctx, a.move.To.VolumeID)
+	a.pacer = pace.New(a.move.Rate)
+	return cmp.Or(fromErr, toErr)
+}
+
+func isAbsent(err error) bool { return errors.Is(err, fs.ErrNotExist) }
+
+// store changes the record, and keeps the result.
+func (a *moveAttempt) store(ctx context.Context, change func(*records.Move)) error {
+	m, err := a.update(ctx, change)
+	if err == nil {
+		a.record = m
+	}
+	return err
+}
+
+// whileReporting runs work, and interrupts it when the move is canceled or the source fills up.
+func (a *moveAttempt) whileReporting(ctx context.Context, work func(context.Context) error) error {
+	ctx, interrupt := context.WithCancelCause(ctx)
+	var reporter sync.WaitGroup
+	reporter.Go(func() {
+		for clock.Sleep(ctx, reportInterval) == nil {
+			if err := cmp.Or(a.report(ctx), a.checkSourceRoom(ctx)); err != nil {
+				interrupt(err)
+			}
+		}
+	})
+	err := work(ctx)
+	if cause := context.Cause(ctx); err != nil && cause != nil {
+		err = cause
+	}
+	interrupt(nil)
+	reporter.Wait()
+	return err
+}
+
+// open opens the file at a path if it has that ID. The caller passes it to closeImages.
+func (s volumeSide) open(ctx context.Context, at string, id protocol.ImageID) (*volume.Image, error) {
+	im, err := s.io.OpenImage(ctx, at)
+	if err == nil && im.ID() != id {
+		return nil, errors.Join(&fs.PathError{Op: "open", Path: at, Err: fs.ErrNotExist}, closeImages(ctx, im))
+	}
+	return im, err
+}
+
+// closeImages does not give up with ctx, since nothing refers to the images afterwards. Their volumes bound the wait.
+func closeImages(ctx context.Context, all ...*volume.Image) (err error) {
+	for _, im := range all {
+		if im != nil {
+			err = errors.Join(err, im.Close(context.WithoutCancel(ctx)))
+		}
+	}
+	return err
+}

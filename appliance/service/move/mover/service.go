@@ -1,0 +1,245 @@
+package mover
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"sync"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/swap"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+)
+
+// MaxCopying bounds the moves from one volume that copy at the same time.
+const MaxCopying = 2
+
+// The peer routes of a swap's orders, and of the request to apply the database now.
+const (
+	pathOrder = "/node/v1/moves/order"
+	pathSync  = "/node/v1/moves/sync"
+)
+
+const (
+	reviewInterval = 250 * time.Millisecond // at which a node looks whether it has become a coordinator
+	leaveLimit     = 10 * time.Second       // of the wait for the moves of a volume that goes offline
+	syncLimit      = 5 * time.Second
+)
+
+// DiskIdentities reads and writes the identity that is stored with an image.
+type DiskIdentities interface {
+	StoredDiskID(ctx context.Context, volume, path string) (records.DiskID, error)
+	StoreDiskID(ctx context.Context, volume, path string, id records.DiskID) error
+}
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	Node       string // this node's name
+	Log        *slog.Logger
+	DB         *cluster.DB
+	Events     *events.Recorder
+	Peers      *peers.Client
+	Volumes    *volumes.Table
+	Identities DiskIdentities
+	OpenMoving swap.OpenFunc
+	// Coordinator returns nil unless this node coordinates the volume, which may be nil.
+	Coordinator func(*volumes.Volume) *coordinator.Coordinator
+	Reconcile   func(context.Context) error // applies the database to this node
+}
+
+// Service runs the moves from the volumes that this node coordinates, and takes part in the swaps of all.
+type Service struct {
+	deps        Deps
+	participant *swap.Participant
+	changed     chan struct{}
+	running     sync.WaitGroup
+
+	mu      sync.Mutex           // guards what follows
+	tasks   map[string]*moveTask // by the move's ID
+	leaving map[string]int       // the volumes that go offline, by ID
+}
+
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service {
+	svc := &Service{deps: d, changed: make(chan struct{}, 1), tasks: map[string]*moveTask{}, leaving: map[string]int{}}
+	svc.participant = swap.NewParticipant(d.OpenMoving, databaseArbiter{d.DB})
+	return svc
+}
+
+// databaseArbiter implements swap.Arbiter.
+type databaseArbiter struct{ db *cluster.DB }
+
+// Settle implements swap.Arbiter.
+func (a databaseArbiter) Settle(ctx context.Context, m swap.Move, ballot int64) (uint64, error) {
+	return a.db.MoveStore().Settle(ctx, m.ID, m.From, ballot)
+}
+
+// RegisterPeerRoutes serves pathOrder and pathSync.
+func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST "+pathOrder, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.deps.Peers, w, r, svc.obey)
+	})
+	mux.HandleFunc("POST "+pathSync, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.deps.Peers, w, r, func(ctx context.Context, none struct{}) (struct{}, error) {
+			return none, svc.reconcile(ctx)
+		})
+	})
+}
+
+func (svc *Service) obey(ctx context.Context, o swap.Order) (swap.Report, error) {
+	svc.mu.Lock()
+	leaves := svc.leaving[o.Move.From.VolumeID]+svc.leaving[o.Move.To.VolumeID] > 0
+	svc.mu.Unlock()
+	if leaves && o.Step == swap.StepTrack {
+		return swap.Report{}, api.Errorf(api.Unavailable, "a volume of the move goes offline on node %s", svc.deps.Node)
+	}
+	return svc.participant.Obey(ctx, o)
+}
+
+// reconcile outlasts a caller that goes away, which must not leave a LUN unavailable.
+func (svc *Service) reconcile(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
+	defer cancel()
+	return svc.deps.Reconcile(ctx)
+}
+
+// syncNodes has all nodes apply the database now. One that fails follows by its watch.
+func (svc *Service) syncNodes(ctx context.Context) {
+	var own sync.WaitGroup
+	own.Go(func() { _ = svc.reconcile(ctx) })
+	others := svc.deps.Peers
+	peers.CallAll[struct{}](ctx, others, others.Present(), syncLimit, http.MethodPost, pathSync, struct{}{})
+	own.Wait()
+}
+
+// Changed tells that the records of moves have changed. It does not block.
+func (svc *Service) Changed() {
+	select {
+	case svc.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Run starts and stops the moves until ctx ends, and returns when they have closed their images.
+func (svc *Service) Run(ctx context.Context) {
+	svc.running.Go(func() { svc.sweepPeriodically(ctx) })
+	var moves []records.Move
+	for stale := false; ctx.Err() == nil; {
+		var again <-chan time.Time
+		if stale || len(moves) > 0 {
+			again = time.After(reviewInterval)
+		}
+		select {
+		case <-svc.changed:
+			stale = true
+		case <-again:
+		case <-ctx.Done():
+		}
+		if stale {
+			all, err := svc.deps.DB.MoveStore().List(ctx)
+			if stale = err != nil; !stale {
+				moves = unended(all)
+			}
+		}
+		svc.review(ctx, moves)
+	}
+	svc.running.Wait()
+	svc.participant.Close(context.WithoutCancel(ctx))
+}
+
+func unended(all []records.Move) (moves []records.Move) {
+	for i := range all {
+		if !all[i].State.Ended() {
+			moves = append(moves, all[i])
+		}
+	}
+	return moves
+}
+
+// review starts the moves whose turn it is, and stops those whose term has ended.
+func (svc *Service) review(ctx context.Context, moves []records.Move) {
+	copying, taken := map[string]int{}, map[records.ImagePlace]bool{}
+	for i := range moves {
+		if moves[i].State == records.MoveCopying {
+			copying[moves[i].From.VolumeID]++
+		}
+	}
+	for i := range moves {
+		m := &moves[i]
+		waits := m.State == records.MoveQueued && !m.Cancel
+		if waits && copying[m.From.VolumeID] < MaxCopying && !taken[m.From] && !taken[m.To] {
+			copying[m.From.VolumeID]++
+			waits = false
+		}
+		taken[m.From], taken[m.To] = true, true
+		if v := svc.deps.Volumes.ByID(m.From.VolumeID); v == nil {
+			svc.endStranded(ctx, m)
+		} else if !waits {
+			svc.assign(ctx, m, svc.deps.Coordinator(v))
+		}
+	}
+}
+
+// assign has a move run under c, or not on this node if that is nil.
+func (svc *Service) assign(ctx context.Context, m *records.Move, c *coordinator.Coordinator) {
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	if t := svc.tasks[m.ID]; t != nil {
+		if t.coordinator != c {
+			t.stop()
+		}
+		return
+	}
+	if c == nil || ctx.Err() != nil || svc.leaving[m.From.VolumeID]+svc.leaving[m.To.VolumeID] > 0 {
+		return
+	}
+	ctx, stop := context.WithCancel(ctx)
+	t := &moveTask{svc: svc, move: *m, coordinator: c, stop: stop, ended: make(chan struct{})}
+	svc.tasks[m.ID] = t
+	svc.running.Go(func() {
+		defer close(t.ended)
+		defer stop()
+		t.run(ctx)
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+		delete(svc.tasks, t.move.ID)
+	})
+}
+
+// LeaveVolume ends this node's work on a volume, whose open images would keep that online. It returns when they
+// are closed or ctx ends. Nothing new begins until resume is called.
+func (svc *Service) LeaveVolume(ctx context.Context, v *volumes.Volume) (resume func()) {
+	var stopped []*moveTask
+	svc.mu.Lock()
+	svc.leaving[v.ID]++
+	for _, t := range svc.tasks {
+		if t.move.Involves(v.ID) {
+			t.stop()
+			stopped = append(stopped, t)
+		}
+	}
+	svc.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, leaveLimit)
+	defer cancel()
+	for _, t := range stopped {
+		select {
+		case <-t.ended:
+		case <-ctx.Done():
+		}
+	}
+	svc.participant.LeaveVolume(ctx, v.ID)
+	return func() {
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+		if svc.leaving[v.ID]--; svc.leaving[v.ID] == 0 {
+			delete(svc.leaving, v.ID)
+		}
+	}
+}
