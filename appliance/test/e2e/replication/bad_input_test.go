@@ -178,7 +178,7 @@ func TestBaseIsDeleted(t *testing.T) {
 	far.serves(d)
 }
 
-// TestOlderRelease has the last release at the far site: first on all nodes, then on one, which is then upgraded.
+// TestOlderRelease has a release without replication at the far site: on all nodes, then on one, which is upgraded.
 func TestOlderRelease(t *testing.T) {
 	skipUnlessLong(t)
 	near, far := newSite(t, "near").start(lab.ClusterConfig{}), newSite(t, "far")
