@@ -36,6 +36,8 @@ type Image struct {
 	Warnings []string `json:"warnings,omitempty"` // in the result of a restore or an upload
 
 	BackupExempt bool `json:"backupExempt,omitempty"` // the status does not ask for a backup schedule that covers it
+
+	Limit *ImageLimit `json:"limit,omitempty"` // its own or a folder's; absent if there is neither
 }
 
 // Name returns VOLUME/PATH.

@@ -26,13 +26,13 @@ var whoMayCall = map[string]string{
 		GET version, GET openapi.json, GET reasons, GET endpoint, GET token, GET cluster, GET nodes, GET networks,
 		GET volumes, GET volumes/*, GET volumes/*/follow, GET volumes/*/attachments, GET images, GET images/*/*,
 		GET images/*/*/attachment, GET images/*/*/snapshots, GET snapshots, GET snapshots/*/diff, GET backups,
-		GET targets, GET sessions, GET jobs, GET jobs/*, GET log, GET volumes/*/space`,
+		GET targets, GET sessions, GET jobs, GET jobs/*, GET log, GET volumes/*/space, GET limits, GET limits/*`,
 	"volume-operator volume-admin operator admin": `
 		POST images, PATCH images/*/*, DELETE images/*/*, POST images/*/*/attachment, DELETE images/*/*/attachment,
 		POST snapshots, DELETE snapshots/*/*, POST snapshots/*/*/revert, DELETE jobs/*,
 		POST transfers, GET transfers/*/nbd, POST transfers/*/finish, DELETE transfers/*, PUT uploads/*/*, GET downloads/*/*,
 		POST targets, DELETE targets/*, POST targets/*/luns, DELETE targets/*/luns/*,
-		PUT targets/*/allow/*, DELETE targets/*/allow/*`,
+		PUT targets/*/allow/*, DELETE targets/*/allow/*, PUT limits/*, DELETE limits/*`,
 	"viewer operator admin": `GET status, GET history, GET top, GET nodes/*, GET heartbeats, GET schedules, GET schedules/*,
 		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*`,
 	"operator admin": `GET trace/io, POST backups, DELETE backups/*,
@@ -117,10 +117,12 @@ func (b *testNode) addTwoVolumes() {
 	ok := func(_ any, err error) { t.Helper(); must(t, err) }
 	ok(b.client.CreateTarget(ctx, mixedTarget))
 	ok(b.client.CreateTarget(ctx, hiddenTarget))
+	limit := api.SetImageLimit{IOLimit: api.IOLimit{IOPS: api.MaxLimitIOPS}}
 	for i, name := range []string{"Own", "Hidden"} {
 		ok(b.client.AddVolume(ctx, api.AddVolume{Device: b.config.Storage.Devices[i], Name: name, Format: "xfs"}))
 		ok(b.client.CreateImage(ctx, api.CreateImage{Image: name + "/a", Size: 1 << 30}))
 		ok(b.client.CreateSnapshot(ctx, api.CreateSnapshot{Images: []string{name + "/a"}, Name: "s"}))
+		ok(b.client.SetImageLimit(ctx, name+"/folder/", limit))
 		ok(b.client.Map(ctx, mixedTarget, api.Map{Image: name + "/a"}))
 	}
 	ok(b.client.Map(ctx, hiddenTarget, api.Map{Image: "Hidden/a"}))
@@ -142,7 +144,7 @@ func TestRoles(t *testing.T) {
 	c := callers["volume-operator"]
 	_, err := b.client.Transfer(t.Context(), api.Transfer{Image: "Hidden/a", Export: true}, func(ctx context.Context, p api.TransferPoint) error {
 		callers["operator"].want("200", "POST /v1/backups", `{"volume":"Hidden"}`)
-		for _, list := range strings.Fields("sessions volumes images snapshots targets jobs backups log") {
+		for _, list := range strings.Fields("sessions volumes images snapshots targets jobs backups log limits") {
 			callers["viewer"].want("200 .*[Hh]idden", "GET /v1/"+list, "")
 		}
 		checkAllRoutes(t, callers)

@@ -42,6 +42,7 @@ func (p *nodeParts) backends() server.Options {
 		Networks:       networkBackend{p.networks, p.validator},
 		Targets:        p.targets,
 		ImageSnapshots: p.images,
+		ImageLimits:    p.images,
 		SnapshotSpace:  p.snapshotSpace,
 		Attachments:    p.targets,
 		Sessions:       p.sessions,

@@ -10,7 +10,7 @@ import (
 	"lunar/appliance/cluster/store"
 )
 
-// MaxImageSettings bounds the images of a volume that have settings, which are in one record.
+// MaxImageSettings bounds the images of a volume that have a hook or need no backup. All are in one record.
 const MaxImageSettings = 256
 
 // ImageSettings is what an administrator has set for one image. The zero value means nothing.
@@ -22,7 +22,9 @@ type ImageSettings struct {
 
 	BackupExempt bool `json:"backupExempt,omitzero"` // it needs no backup schedule
 
-	Limit IOLimit `json:"limit,omitzero"`
+	// These two are the image's own. Volume.IOLimit also knows what it inherits from a folder.
+	IOLimit     IOLimit `json:"ioLimit,omitzero"`
+	LimitExempt bool    `json:"limitExempt,omitzero"` // no folder's limit applies to it
 }
 
 // Hook makes an image's application consistent around a snapshot. Package hook runs it.
@@ -37,25 +39,50 @@ type Hook struct {
 // HasHook reports whether a hook is set.
 func (s ImageSettings) HasHook() bool { return s.Hook != Hook{} }
 
+func (s ImageSettings) hasIOLimit() bool { return s.IOLimit != IOLimit{} || s.LimitExempt }
+
+func (s ImageSettings) hasBackupSetting() bool { return s.HasHook() || s.BackupExempt }
+
 // ImageSettings returns the settings of the image at path.
 func (v *Volume) ImageSettings(path string) ImageSettings { return v.Images[path] }
 
 // ChangeImageSettings changes the settings of the image at path. It returns ErrFull if too many
 // images would have some.
 func (v *Volume) ChangeImageSettings(path string, change func(*ImageSettings)) error {
-	s, had := v.Images[path]
+	s := v.Images[path]
+	before := s
 	change(&s)
+	exceeds := func(most int, has func(ImageSettings) bool) bool {
+		return has(s) && !has(before) && len(v.Images) >= most && v.countImages(has) >= most
+	}
 	switch {
 	case reflect.ValueOf(s).IsZero():
 		delete(v.Images, path)
-	case !had && len(v.Images) >= MaxImageSettings:
+	case exceeds(MaxImageSettings, ImageSettings.hasBackupSetting):
 		return fmt.Errorf("%w: a volume has %d hooks at most, exempt images included", store.ErrFull, MaxImageSettings)
+	case exceeds(MaxImageLimits, ImageSettings.hasIOLimit):
+		return fmt.Errorf("%w: at most %d images of a volume have a limit of their own; a folder's covers any number",
+			store.ErrFull, MaxImageLimits)
 	case v.Images == nil:
 		v.Images = map[string]ImageSettings{path: s}
 	default:
 		v.Images[path] = s
 	}
 	return nil
+}
+
+func (v *Volume) countImages(has func(ImageSettings) bool) (n int) {
+	for _, s := range v.Images {
+		if has(s) {
+			n++
+		}
+	}
+	return n
+}
+
+// HasSettingsIn reports whether a rename or a deletion of the image or folder at path changes the record.
+func (v *Volume) HasSettingsIn(path string) bool {
+	return len(v.ImageSettingsIn(path))+len(v.folderLimitsIn(path)) > 0
 }
 
 // ImageSettingsIn returns, by path, the settings of the image at path or of the images in that folder.
@@ -70,7 +97,7 @@ func (v *Volume) ImageSettingsIn(path string) map[string]ImageSettings {
 }
 
 // RenameImageSettings follows the rename of an image or a folder. An image without settings takes
-// over those of the one that it replaces, and one without a hook its hook.
+// over those of the one that it replaces, and one without a hook or a limit its hook or limit.
 func (v *Volume) RenameImageSettings(from, to string) {
 	moved := map[string]ImageSettings{}
 	for image, s := range v.ImageSettingsIn(from) {
@@ -78,8 +105,19 @@ func (v *Volume) RenameImageSettings(from, to string) {
 		moved[to+strings.TrimPrefix(image, from)] = s
 	}
 	for image, s := range moved {
-		s.Hook = cmp.Or(s.Hook, v.Images[image].Hook)
+		replaced := v.Images[image]
+		s.Hook = cmp.Or(s.Hook, replaced.Hook)
+		if !s.hasIOLimit() {
+			s.IOLimit, s.LimitExempt = replaced.IOLimit, replaced.LimitExempt
+		}
 		v.Images[image] = s
+	}
+	folders := v.folderLimitsIn(from)
+	for folder := range folders {
+		delete(v.FolderLimits, folder)
+	}
+	for folder, limit := range folders {
+		v.FolderLimits[to+strings.TrimPrefix(folder, from)] = limit
 	}
 }
 
@@ -87,5 +125,8 @@ func (v *Volume) RenameImageSettings(from, to string) {
 func (v *Volume) DeleteImageSettings(path string) {
 	for image := range v.ImageSettingsIn(path) {
 		delete(v.Images, image)
+	}
+	for folder := range v.folderLimitsIn(path) {
+		delete(v.FolderLimits, folder)
 	}
 }

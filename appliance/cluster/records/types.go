@@ -34,6 +34,8 @@ type Volume struct {
 
 	// The settings of its images, by path. Use the methods with ImageSettings in their names.
 	Images map[string]ImageSettings `json:"hooks,omitempty"` // the key is released
+	// The limit of each image in a folder, by the folder's path. Use the methods with IOLimit in their names.
+	FolderLimits map[string]IOLimit `json:"folderLimits,omitempty"`
 
 	// The files that moves have named and not yet swapped, and those that they have swapped and not yet
 	// deleted. Neither is an image. They need the feature image-move.

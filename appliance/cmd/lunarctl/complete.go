@@ -41,6 +41,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"image list": {volume}, "image show": {image}, "image create": {c.volumePrefixes}, "image resize": {image}, "image delete": {image},
 		"image rename": {image, c.sameVolumePrefix}, "image clone": {c.mappableNames, c.sameVolumePrefix}, "image hook": {image},
 		"image import": {nil, c.volumePrefixes}, "image export": {c.mappableNames, nil},
+		"image limit": {image}, "image limits": {volume},
 		"snapshot list": {volume}, "snapshot create": {image}, "snapshot delete": {snapshot}, "snapshot revert": {snapshot},
 		"snapshot diff": {snapshot, c.snapshotsOfImage}, "backup delete": {image}, "backup prune": {volume},
 		"backup begin": {volume}, "backup end": {volume}, "backup run": {volume}, "backup points": {volume}, "backup restore": {image},

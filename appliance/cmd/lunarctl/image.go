@@ -10,6 +10,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/cmd/lunarctl/limit"
 )
 
 // imageCommands implements `lunarctl image`.
@@ -25,7 +26,8 @@ func (c imageCommands) command() *cobra.Command {
 	clone := c.verb("clone VOLUME/PATH[@SNAPSHOT] VOLUME/NEWPATH", "Make a copy that shares its blocks with the source", 2, c.clone)
 	resize, remove := c.resizeCommand(), c.deleteCommand()
 	return noun("image", "Raw files on volumes that back LUNs", c.createCommand(), list, show, resize, rename, clone, remove,
-		c.hookCommand(), c.importCommand(), c.exportCommand())
+		c.hookCommand(), limit.Command(c.shared()), limit.ListCommand(c.shared()),
+		c.importCommand(), c.exportCommand())
 }
 
 // sizeFlag adds a required --size flag and returns a function that parses it.
@@ -104,7 +106,8 @@ func (c imageCommands) show(ctx context.Context, args []string) error {
 	}
 	return c.printFields("Image", i.Name(), "Size", fmt.Sprintf("%s (%d bytes)", api.FormatSize(i.Size), i.Size),
 		"Allocated", api.RoundSize(i.Allocated), "Mapped", mappingsCell(i.Mapped), "Modified", timeCell(i.Modified),
-		"Extents", display.ExtentsCell(&i), "Needs no backup", display.YesOrEmpty(i.BackupExempt))
+		"Extents", display.ExtentsCell(&i), "Needs no backup", display.YesOrEmpty(i.BackupExempt),
+		"Limit", limit.Cell(i.Limit))
 }
 
 func (c imageCommands) resizeCommand() *cobra.Command {

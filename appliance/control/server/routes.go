@@ -55,7 +55,7 @@ func (s *Server) Routes() []Route {
 		scheduleRoutes(o.Schedules), replicaRoutes(o.Replicas),
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),
 		alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
-		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites),
+		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites), imageLimitRoutes(o.ImageLimits),
 		webRoutes(o.Web), remoteRoutes(o),
 	)
 }

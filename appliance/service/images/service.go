@@ -66,6 +66,7 @@ func (svc *Service) imageOf(v *volumes.Volume, s protocol.Stat) api.Image {
 		Volume: r.Name, Path: s.Path, Size: s.Size, Allocated: s.Used, Unreadable: s.Unreadable(),
 		Modified: time.Unix(s.ModTime, 0).UTC(), Mapped: svc.exports.Mappings(r.ID, s.Path),
 		BackupExempt: r.ImageSettings(s.Path).BackupExempt, Extents: s.Extents, Crowded: s.Crowded(),
+		Limit: limitInEffect(&r, s.Path),
 	}
 }
 

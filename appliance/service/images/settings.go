@@ -43,7 +43,7 @@ func (st *SettingsStore) Change(
 // Renamed moves the settings after the rename of an image or a folder. The rename stands, so a failure
 // is recorded as an event. If record has no settings to move, the database is not called.
 func (st *SettingsStore) Renamed(ctx context.Context, v *volumes.Volume, record records.Volume, from, to string) {
-	if len(record.ImageSettingsIn(from)) == 0 {
+	if !record.HasSettingsIn(from) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
@@ -52,7 +52,8 @@ func (st *SettingsStore) Renamed(ctx context.Context, v *volumes.Volume, record 
 	if err == nil {
 		return
 	}
-	text := fmt.Sprintf("%s/%s is now %s, but hooks may have stayed with the old name: %v", record.Name, from, to, err)
+	text := fmt.Sprintf("%s/%s is now %s, but hooks may have stayed with the old name, and limits too: %v",
+		record.Name, from, to, err)
 	st.events.RecordAsync(ctx, records.Event{Kind: "image.hook", Volume: record.Name, Text: text})
 }
 
@@ -70,7 +71,7 @@ func (st *SettingsStore) latestRecord(ctx context.Context, v *volumes.Volume) re
 // recorded as an event. Deleting files without settings does not call the database.
 func (st *SettingsStore) Deleted(ctx context.Context, v *volumes.Volume, path string) {
 	record := v.Record()
-	if len(record.ImageSettingsIn(path)) == 0 {
+	if !record.HasSettingsIn(path) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
@@ -78,7 +79,8 @@ func (st *SettingsStore) Deleted(ctx context.Context, v *volumes.Volume, path st
 	err := st.update(ctx, v, func(record *records.Volume) error { record.DeleteImageSettings(path); return nil })
 	if err != nil {
 		st.events.RecordAsync(ctx, records.Event{Kind: "image.hook", Volume: record.Name,
-			Text: fmt.Sprintf("image %s/%s was deleted, but its hook may have stayed: %v", record.Name, path, err)})
+			Text: fmt.Sprintf("image %s/%s was deleted, but its hook may have stayed, or its limit: %v",
+				record.Name, path, err)})
 	}
 }
 

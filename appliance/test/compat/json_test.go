@@ -27,6 +27,7 @@ var jsonArguments = map[string]string{
 	"volume replace": "x x", "volume set": "x --allow-unfenced on", "volume approve": "x --yes",
 	"image create": "x/x --size 1GiB", "image list": "", "image show": "x/x", "image resize": "x/x --size 1GiB",
 	"image rename": "x/x x/y", "image clone": "x/x x/y", "image delete": "x/x", "image hook": "x/x",
+	"image limit": "x/x --iops 100", "image limits": "",
 	"snapshot create": "x/x", "snapshot list": "", "snapshot delete": "x/x@x", "snapshot revert": "x/x@x",
 	"snapshot diff": "x/x@x x/x@y", "backup begin": "x", "backup end": "x", "backup list": "",
 	"backup run": "x --to /x", "backup points": "--from /x", "backup restore": "x/x --from /x",

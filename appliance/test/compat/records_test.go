@@ -46,6 +46,14 @@ var fieldFeatures = map[string]string{
 	"volume.hooks{}.backupExempt": api.FeatureBackupExempt,
 	"volume.allocationUnit":       api.FeatureAllocationUnit,
 	"schedule.awaitsRestore":      api.FeatureVolumeReplace,
+
+	"volume.hooks{}.ioLimit.iops":      api.FeatureImageLimits,
+	"volume.hooks{}.ioLimit.bandwidth": api.FeatureImageLimits,
+	"volume.hooks{}.ioLimit.burst":     api.FeatureImageLimits,
+	"volume.hooks{}.limitExempt":       api.FeatureImageLimits,
+	"volume.folderLimits{}.iops":       api.FeatureImageLimits,
+	"volume.folderLimits{}.bandwidth":  api.FeatureImageLimits,
+	"volume.folderLimits{}.burst":      api.FeatureImageLimits,
 }
 
 // restoredFields has the fields that release 5f3984c may drop, and why nothing is lost.

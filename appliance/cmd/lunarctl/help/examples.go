@@ -75,6 +75,11 @@ lunarctl image clone Volume1/vm1.img@monday Volume1/vm1-monday.img`,
 	"image delete": "lunarctl image delete Volume1/vm1.img --force",
 	"image hook": `lunarctl image hook Volume1/vm1.img --agent /run/qga-vm1.sock
 lunarctl image hook Volume1/db.img --before 'systemctl stop db' --after 'systemctl start db'`,
+	"image limit": `lunarctl image limit Volume1/vm1.img --iops 2000 --bandwidth 100MiB --burst 10s
+lunarctl image limit Volume1/test/ --iops 500
+lunarctl image limit Volume1/test/db.img --exempt
+lunarctl image limit Volume1/vm1.img --clear`,
+	"image limits": "lunarctl image limits Volume1",
 	"image import": `lunarctl image import vm1.vhdx Volume1/vm1.img
 lunarctl image import appliance.ova Volume1/data.img --disk 2
 ssh old-host cat /dev/vg/vm1 | lunarctl image import - Volume1/vm1.img --size 100GiB

@@ -86,6 +86,8 @@ var parameterTexts = map[string]string{
 	"{id}":        "its ID",
 	"{point}":     "the point's name",
 
+	"/v1/limits/{volume} ?path": "an image, or a folder with a slash at its end; default: the whole volume",
+
 	"?volume":   "only this volume; default: all",
 	"?target":   "only this target; default: all",
 	"?lun":      "only this LUN; default: all",
@@ -146,6 +148,7 @@ var tagOfNoun = map[string]string{
 	"openapi.json": "system", "version": "system", "settings": "system",
 	"status": "monitoring", "log": "monitoring", "top": "monitoring", "trace": "monitoring", "history": "monitoring",
 	"disks": "volumes", "reasons": "volumes", "uploads": "transfers", "downloads": "transfers",
+	"limits":   "images",
 	"sessions": "targets", "heartbeats": "networks", "backup-points": "backups", "nodes": "cluster",
 	"token": "access", "tokens": "access", "endpoint": "access", "audit": "access", "web": "access",
 }

@@ -38,6 +38,7 @@ type serverBackends interface {
 	server.VolumeDisks
 	server.Console
 	server.ImageSnapshots
+	server.ImageLimits
 	server.Attachments
 	server.Tokens
 	server.Audit
