@@ -47,9 +47,21 @@ func (v *Volume) FindIOLimit(path string) (limit IOLimit, setAt string, found bo
 		if path == "" || len(v.FolderLimits) == 0 {
 			return IOLimit{}, "", false
 		}
-		path = path[:strings.LastIndexByte(path[:len(path)-1], '/')+1]
+		path = folderAbove(path)
 	}
 }
+
+// FindIOLimitIn is FindIOLimit for limits such as OwnIOLimits returns.
+func FindIOLimitIn(limits map[string]IOLimit, path string) (limit IOLimit, setAt string, found bool) {
+	for ; ; path = folderAbove(path) {
+		if limit, found = limits[path]; found || path == "" {
+			return limit, path, found
+		}
+	}
+}
+
+// folderAbove returns the folder of an image or a folder, whose path is not empty.
+func folderAbove(path string) string { return path[:strings.LastIndexByte(path[:len(path)-1], '/')+1] }
 
 // OwnIOLimit returns the limit that is set at an image or a folder itself. If that is the zero value, the
 // path is exempt from the limits of the folders above it.

@@ -98,6 +98,7 @@ func (c *Catalog) resume(ctx context.Context, v *Volume, h *store.Record[VolumeH
 		v.Epoch = max(v.Epoch, last.Epoch+epochGap)
 		v.AutoGrow, v.Images, v.Redirected = last.AutoGrow, last.Images, last.Redirected
 		v.UnfinishedBackups, v.AllocationUnit = last.UnfinishedBackups, last.AllocationUnit
+		v.FolderLimits = last.FolderLimits
 		return nil
 	}
 	// An older release has ejected it. Each term since the history was written took a revision.

@@ -49,6 +49,9 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 	}
 	maps.DeleteFunc(r.setup.Hooks, func(path string, _ records.Hook) bool { return copies[path] == nil })
 	r.setup.BackupExempt = slices.DeleteFunc(r.setup.BackupExempt, func(p string) bool { return copies[p] == nil })
+	maps.DeleteFunc(r.setup.Limits, func(path string, _ records.IOLimit) bool {
+		return !records.IsFolderPath(path) && copies[path] == nil
+	})
 	return nil
 }
 
@@ -69,6 +72,9 @@ func (r *volumeRestore) matchImages(copies map[string]*archive.Copy) (map[string
 			described[path], renamed[path], renamed[im.Path] = im, true, true
 			if h, ok := r.setup.Hooks[im.Path]; ok && copies[im.Path] == nil {
 				r.setup.Hooks[path] = h
+			}
+			if l, ok := r.setup.Limits[im.Path]; ok && copies[im.Path] == nil {
+				r.setup.Limits[path] = l
 			}
 		case renamed[im.Path]: // another has taken its place
 		case copies[im.Path] != nil:

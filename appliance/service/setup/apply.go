@@ -20,6 +20,9 @@ func (svc *Service) Apply(ctx context.Context, p *Plan) error {
 	if err := svc.applySettings(ctx, p); err != nil {
 		return operation.APIError(err)
 	}
+	if err := svc.applyLimits(ctx, p); err != nil {
+		return operation.APIError(err)
+	}
 	for i := range p.targets {
 		if err := svc.applyTarget(ctx, &p.volume, &p.targets[i]); err != nil {
 			return operation.APIError(err)

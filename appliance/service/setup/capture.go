@@ -51,7 +51,7 @@ func (svc *Service) CaptureFor(
 	}
 	d := &Description{Version: formatVersion, AutoGrow: parts&Settings != 0 && record.AutoGrow}
 	if parts&Settings != 0 {
-		d.AllocationUnit = record.AllocationUnit
+		d.AllocationUnit, d.Limits = record.AllocationUnit, record.OwnIOLimits()
 	}
 	for _, path := range slices.Sorted(maps.Keys(record.Images)) {
 		if parts&Settings != 0 && record.ImageSettings(path).BackupExempt {

@@ -51,6 +51,9 @@ type Description struct {
 
 	BackupExempt []string `json:"backupExempt,omitempty"` // the paths of the images that need no backup, sorted
 
+	// Limits is as records.Volume.OwnIOLimits has them. Plan checks each, so that none can fail a restore.
+	Limits map[string]records.IOLimit `json:"limits,omitempty"`
+
 	Images    []Image                 `json:"images,omitempty"` // sorted by path
 	Targets   []Target                `json:"targets,omitempty"`
 	Hooks     map[string]records.Hook `json:"hooks,omitempty"`     // by the image's path
@@ -125,6 +128,9 @@ func Decode(data []byte) (*Description, error) {
 func (d *Description) check() error {
 	if d.Version < 1 || len(d.Hooks) > records.MaxImageSettings || len(d.Schedules) > records.MaxSchedules {
 		return errors.New("it has no version, or too many hooks or schedules")
+	}
+	if len(d.Limits) > maxLimits {
+		return errors.New("it has too many limits")
 	}
 	if d.AllocationUnit != 0 && !protocol.IsAllocationUnit(d.AllocationUnit) {
 		return fmt.Errorf("%d bytes are no allocation unit", d.AllocationUnit)

@@ -39,7 +39,7 @@ var (
 
 func (d *diskSetup) empty() bool {
 	return !d.AutoGrow && d.AllocationUnit == 0 &&
-		len(d.BackupExempt)+len(d.Hooks)+len(d.Schedules)+len(d.Tokens)+len(d.Revoked) == 0
+		len(d.BackupExempt)+len(d.Limits)+len(d.Hooks)+len(d.Schedules)+len(d.Tokens)+len(d.Revoked) == 0
 }
 
 func decodeDiskSetup(data []byte) (*diskSetup, error) {

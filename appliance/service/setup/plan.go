@@ -24,6 +24,7 @@ type Plan struct {
 	volume  records.Volume
 	images  []Image // that have an identity
 	exempt  []string
+	limits  map[string]records.IOLimit
 	unit    int64 // of allocation; 0: it stays
 	targets []records.Target
 	waiting records.WaitingSetup // what is added
@@ -69,6 +70,9 @@ func (svc *Service) planSettings(ctx context.Context, p *Plan, d *Description) {
 	}
 	if len(d.BackupExempt) > 0 && allHave(api.FeatureBackupExempt, "exemptions from backups are") {
 		p.exempt = d.BackupExempt
+	}
+	if limits := p.missingLimits(d); len(limits) > 0 && allHave(api.FeatureImageLimits, "the limits of images are") {
+		p.limits = limits
 	}
 }
 

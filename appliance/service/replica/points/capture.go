@@ -13,7 +13,7 @@ import (
 	"lunar/datapath/protocol"
 )
 
-const setupParts = setup.Disks | setup.Targets | setup.Secrets
+const setupParts = setup.Disks | setup.Targets | setup.Secrets | setup.Settings
 
 // errChanged means that a look at the images has to be repeated.
 var errChanged = api.Errorf(api.Busy, "images were renamed or replaced while their point was being taken")
@@ -140,6 +140,7 @@ func (g *Group) adoptSetup(s *storedPoint, d *setup.Description) {
 		keys[g.pathOf(s.Images[i].path())] = s.Images[i].Key
 	}
 	s.Setup = &setup.Description{Version: d.Version, SectorSize: d.SectorSize, Targets: d.Targets}
+	s.Setup.Limits = g.limitsOf(&s.pointManifest, d)
 	for _, im := range d.Images {
 		if im.NAA != "" {
 			s.Setup.Images = append(s.Setup.Images, setup.Image{Path: keys[im.Path], NAA: im.NAA, Serial: im.Serial})

@@ -227,6 +227,9 @@ func (g *groupVolume) planPromotion(
 	if err := c.guardTargets(ctx, d); err != nil {
 		return nil, nil, err
 	}
+	if d.Limits, err = c.promotedLimits(ctx); err != nil {
+		return nil, nil, err
+	}
 	plan, err := g.deps.Setups.Plan(ctx, g.VolumeID, d, setupParts)
 	if err != nil {
 		return nil, nil, err
