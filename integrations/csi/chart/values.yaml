@@ -21,6 +21,7 @@ folder: kubernetes
 portals: []
 
 # volume names a Lunar volume. It may be empty if the token has only one.
+# A class may also limit each of its claims, as with iops: 2000, bandwidth: 100Mi and burst: 10s.
 storageClasses:
   - name: lunar
     volume: ""

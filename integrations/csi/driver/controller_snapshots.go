@@ -26,7 +26,7 @@ func describeSnapshot(s *api.Snapshot) *csi.Snapshot {
 func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
 	source, name := r.GetSourceVolumeId(), storedName(r.GetName())
 	err := cmp.Or(required("name", r.GetName()), required("source volume ID", source),
-		checkParameters(r.GetParameters(), ""), checkVolumeID(source))
+		checkParameters(r.GetParameters()), checkVolumeID(source))
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package driver
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -20,9 +21,9 @@ const poolParameter = "volume"
 const minFree = 64 << 20
 
 // checkParameters refuses keys other than known and those that Kubernetes adds.
-func checkParameters(parameters map[string]string, known string) error {
+func checkParameters(parameters map[string]string, known ...string) error {
 	for key := range parameters {
-		if key != known && !strings.HasPrefix(key, "csi.storage.k8s.io/") {
+		if !slices.Contains(known, key) && !strings.HasPrefix(key, "csi.storage.k8s.io/") {
 			return invalid("the class has the unknown parameter %.64q", key)
 		}
 	}
@@ -71,8 +72,10 @@ func sourceID(s *csi.VolumeContentSource) (string, error) {
 func (c *Controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
 	size, sizeErr := chooseSize(r.GetCapacityRange(), r.GetVolumeCapabilities()...)
 	source, sourceErr := sourceID(r.GetVolumeContentSource())
+	limit, limitErr := classLimit(r.GetParameters())
 	err := cmp.Or(required("name", r.GetName()), checkCapabilities(r.GetVolumeCapabilities()...),
-		checkParameters(r.GetParameters(), poolParameter), checkParameters(r.GetMutableParameters(), ""), sizeErr, sourceErr)
+		checkParameters(r.GetParameters(), poolParameter, iopsParameter, bandwidthParameter, burstParameter),
+		checkParameters(r.GetMutableParameters()), sizeErr, sourceErr, limitErr)
 	if err != nil {
 		return nil, err
 	}
@@ -84,9 +87,13 @@ func (c *Controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	if err != nil {
 		return nil, err
 	}
+	folder := pool.Name + "/" + c.options.Folder + "/" + limitFolder(limit)
+	if err := ensureLimit(ctx, client, folder, limit); err != nil {
+		return nil, err
+	}
 	p := volumePlan{
 		client: client, pool: pool, source: source, size: size, capacity: r.GetCapacityRange(),
-		id: pool.Name + "/" + c.options.Folder + "/" + storedName(r.GetName()) + ".img",
+		id: folder + storedName(r.GetName()) + ".img",
 	}
 	out := &csi.Volume{VolumeId: p.id, ContentSource: r.GetVolumeContentSource()}
 	return &csi.CreateVolumeResponse{Volume: out}, c.locks.with(p.id, func() error {

@@ -30,6 +30,9 @@ for missing in image servers; do
 	(! helm template $csi/chart "${placeholders[@]}" --set $missing=null 2>&1) | grep "set $missing"
 done
 
+render --set-json 'storageClasses=[{"name":"slow","iops":2000000,"bandwidth":"100Mi"}]' |
+	grep -c -e '^  iops: "2000000"$' -e '^  bandwidth: "100Mi"$' | grep -x 2
+
 ip link set lo up
 openssl genrsa -out "$work/key" 2048
 echo test,admin,1,system:masters >"$work/users"

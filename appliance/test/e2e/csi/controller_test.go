@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"path"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -28,7 +29,7 @@ func TestController(t *testing.T) {
 	}{
 		{"access", s.testAccess}, {"clones", s.testClones}, {"names", s.testNames}, {"refusals", s.testRefusals},
 		{"foreign images", s.testForeignImages}, {"tokens", s.testTokens}, {"deaths", s.testDeaths},
-		{"another version", s.testOtherVersion}, {"full", s.testFull},
+		{"another version", s.testOtherVersion}, {"limits", s.testLimits}, {"full", s.testFull},
 	} {
 		t.Log(part.name)
 		part.run()
@@ -97,6 +98,43 @@ func (s *testSite) testClones() {
 		s.must(c.detach("a"))
 		s.must(c.delete())
 	}
+}
+
+func (s *testSite) testLimits() {
+	expect := func(v *testVolume, want string) {
+		s.t.Helper()
+		s.must(v.create())
+		if l, err := s.api.ImageLimit(s.ctx, v.id); err != nil || l.Text() != want {
+			s.t.Errorf("%s has %+v, %v; want %s", v.id, l, err, want)
+		}
+	}
+	setLimit := func(folder string, iops int64) {
+		s.ok(s.api.SetImageLimit(s.ctx, folder, api.SetImageLimit{IOLimit: api.IOLimit{IOPS: iops}}))
+	}
+	setLimit(pool, 9000)
+	v := s.volume("pvc-limited", "", mib)
+	v.parameters = map[string]string{"iops": "500", "bandwidth": "100Mi", "burst": "10s"}
+	expect(v, "500 IOPS, 100MiB/s, burst 10s")
+	cloned := v.clone("pvc-cloned")
+	expect(cloned, "9000 IOPS")
+	s.must(v.snapshot())
+	restored := v.clone("pvc-restored")
+	restored.parameters = map[string]string{"iops": "600"}
+	expect(restored, "600 IOPS")
+
+	setLimit(path.Dir(v.id)+"/", 700)
+	second := s.volume("pvc-second", "", mib)
+	second.parameters = v.parameters
+	expect(second, "700 IOPS")
+	bad := s.volume("pvc-bad", "", mib)
+	bad.parameters = map[string]string{"iops": "1"}
+	s.refused(bad.create(), codes.InvalidArgument, "from 10")
+
+	s.must(v.deleteSnapshot())
+	for _, made := range []*testVolume{v, cloned, restored, second} {
+		s.must(made.delete())
+	}
+	s.ok(s.api.ClearImageLimit(s.ctx, pool))
 }
 
 func (s *testSite) testNames() {

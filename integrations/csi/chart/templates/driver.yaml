@@ -23,6 +23,10 @@ parameters:
   {{- with .volume }}
   volume: {{ quote . }}
   {{- end }}
+  {{- range $key, $value := pick . "iops" "bandwidth" "burst" }}
+  {{- /* Helm reads numbers as floats, and would write a large one with an exponent. */}}
+  {{ $key }}: {{ kindIs "float64" $value | ternary (int64 $value) $value | quote }}
+  {{- end }}
 {{- end }}
 {{- if .Values.snapshots.enabled }}
 ---

@@ -1,0 +1,47 @@
+package driver
+
+import (
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"lunar/appliance/api"
+)
+
+func TestClassLimit(t *testing.T) {
+	for text, want := range map[string]string{ // "!": refused
+		"volume=V": "", "iops=0": "", "iops=500": "limit-500iops/", "bandwidth=1Gi": "limit-1024MiB/",
+		"iops=10 bandwidth=100MiB/s burst=1m": "limit-10iops-100MiB-60s/",
+		"bandwidth=1.5Mi burst=1.5s":          "limit-1572864B-1500000000ns/",
+
+		"iops=9": "!", "iops=-10": "!", "iops=1k": "!", "iops=": "!", "bandwidth=100MB": "!", "bandwidth=100": "!",
+		"burst=10s": "!", "iops=10 burst=10": "!", "iops=10 burst=1h": "!",
+	} {
+		parameters := map[string]string{}
+		for pair := range strings.FieldsSeq(text) {
+			key, value, _ := strings.Cut(pair, "=")
+			parameters[key] = value
+		}
+		limit, err := classLimit(parameters)
+		got := limitFolder(limit)
+		if status.Code(err) == codes.InvalidArgument {
+			got = "!"
+		}
+		if got != want {
+			t.Errorf("%s: %q, %v; want %q", text, got, err, want)
+		}
+	}
+}
+
+func TestLimitNeedsItsFeature(t *testing.T) {
+	c, calls := controllerOf(t, nil)
+	if err := ensureLimit(t.Context(), c.client, "V/k8s/", api.IOLimit{}); err != nil {
+		t.Errorf("without a limit: %v", err)
+	}
+	err := toStatus(ensureLimit(t.Context(), c.client, "V/k8s/limit-10iops/", api.IOLimit{IOPS: 10}))
+	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "node n2") || calls.Load() > 0 {
+		t.Errorf("%v, after %d calls", err, calls.Load())
+	}
+}
