@@ -30,6 +30,7 @@ type RunBackup struct {
 	TakeOver bool `json:"take_over,omitempty"` // although another cluster wrote the volume's folder last
 
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
+	Bandwidth int64 `json:"bandwidth,omitempty"`  // most bytes per second read from the volume; 0: no limit
 
 	Scheduled bool `json:"-"` // set within a node by a schedule, which raises its own alerts
 }
@@ -79,6 +80,7 @@ type RestoreBackup struct {
 	As      string `json:"as,omitempty"`    // VOLUME/PATH; default: Image with the point's name
 
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
+	Bandwidth int64 `json:"bandwidth,omitempty"`  // most bytes per second written to the volume; 0: no limit
 }
 
 // DeleteBackup requests that a destination lose copies of a volume's images: those that match Image, Points

@@ -20,6 +20,7 @@ type VerifyBackup struct {
 	Report      bool `json:"report,omitempty"`       // answer faults with the result, and not with an error
 
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
+	Bandwidth int64 `json:"bandwidth,omitempty"`  // most bytes per second read from the destination; 0: no limit
 
 	VolumeID string `json:"-"` // set within a node by a schedule, in place of Volume
 }

@@ -50,6 +50,8 @@ const (
 	FeatureReplication = "replication"
 	// FeatureImageLimits means that a node keeps the limits of images and folders, and enforces them.
 	FeatureImageLimits = "image-limits"
+	// FeatureTaskBandwidth means Bandwidth of backups, restores, verifications, repairs and schedules.
+	FeatureTaskBandwidth = "task-bandwidth"
 	// FeatureImageMove means the routes of moves, and a node's part in them.
 	FeatureImageMove = "image-move"
 
@@ -94,6 +96,7 @@ var abilities = map[string]string{
 	FeatureAttachmentCHAP:      "ask an attached host for a CHAP secret",
 	FeatureReplication:         "replicate to another site",
 	FeatureImageLimits:         "limit an image's I/O",
+	FeatureTaskBandwidth:       "limit the bandwidth of a backup or a repair",
 	FeatureImageMove:           "move an image to another volume",
 }
 

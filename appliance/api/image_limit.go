@@ -30,15 +30,21 @@ func (l IOLimit) Check() error {
 	switch {
 	case l.IOPS != 0 && (l.IOPS < MinLimitIOPS || l.IOPS > MaxLimitIOPS):
 		return Errorf(Invalid, "a limit is from %d to %d IOPS, not %d", MinLimitIOPS, MaxLimitIOPS, l.IOPS)
-	case l.Bandwidth != 0 && (l.Bandwidth < MinLimitBandwidth || l.Bandwidth > MaxLimitBandwidth):
-		return Errorf(Invalid, "a limit is from %s/s to %s/s, not %s/s",
-			FormatSize(MinLimitBandwidth), FormatSize(MaxLimitBandwidth), FormatSize(l.Bandwidth))
 	case l.BurstNS < 0 || l.BurstNS > int64(MaxLimitBurst):
 		return Errorf(Invalid, "a burst is from 0s to %v, not %v", MaxLimitBurst, time.Duration(l.BurstNS))
 	case l.BurstNS != 0 && l.IOPS == 0 && l.Bandwidth == 0:
 		return Errorf(Invalid, "a burst needs a limit of IOPS or bandwidth")
 	}
-	return nil
+	return CheckBandwidth(l.Bandwidth)
+}
+
+// CheckBandwidth refuses bytes per second that are out of range, for an image or a task. 0 is no limit.
+func CheckBandwidth(n int64) error {
+	if n == 0 || n >= MinLimitBandwidth && n <= MaxLimitBandwidth {
+		return nil
+	}
+	return Errorf(Invalid, "a limit is from %s/s to %s/s, not %d bytes a second",
+		FormatSize(MinLimitBandwidth), FormatSize(MaxLimitBandwidth), n)
 }
 
 // Text returns the limit in words, such as "500 IOPS, 100MiB/s, burst 10s".

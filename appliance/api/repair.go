@@ -21,6 +21,8 @@ type Repair struct {
 	Force      bool     `json:"force,omitempty"`      // discard a log that cannot be replayed
 
 	Unshare bool `json:"unshare,omitempty"` // Defragment also copies crowded regions that are shared, which takes space
+
+	Bandwidth int64 `json:"bandwidth,omitempty"` // most bytes per second that Defragment moves and Trim covers; 0: no limit
 }
 
 // RepairStep is a line of a repair's progress; the last one has Result or Error.

@@ -54,6 +54,8 @@ type ScheduleSpec struct {
 	ReadPercent int `json:"readPercent,omitempty"` // share of the files that a verify reads; 0: by the catalog only
 	// Unencrypted lets the database, with its secrets, go to a destination of rclone without a key.
 	Unencrypted bool `json:"unencrypted,omitempty"`
+
+	Bandwidth int64 `json:"bandwidth,omitempty"` // most bytes per second of a backup, verify or trim; 0: no limit
 }
 
 // ChangeSchedule changes the fields of a ScheduleSpec that are given.
@@ -74,6 +76,8 @@ type ChangeSchedule struct {
 
 	ReadPercent *int  `json:"readPercent,omitempty"`
 	Unencrypted *bool `json:"unencrypted,omitempty"`
+
+	Bandwidth *int64 `json:"bandwidth,omitempty"`
 }
 
 // Schedule is a task that the cluster repeats.

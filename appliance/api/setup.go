@@ -20,6 +20,7 @@ type RestoreVolume struct {
 	DryRun      bool `json:"dry_run,omitempty"`      // change nothing
 
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
+	Bandwidth int64 `json:"bandwidth,omitempty"`  // most bytes per second written to the volume; 0: no limit
 }
 
 // VolumeRestore says what RestoreVolume has done, or would do.

@@ -43,8 +43,11 @@ func TestCrowdedImageIsHealed(t *testing.T) {
 	told, err := b.repair(api.Repair{NoCheck: true, Defragment: []string{image}})
 	must(t, err)
 	wantCrowded(true)
-	done, err := b.repair(api.Repair{NoCheck: true, Defragment: []string{image}, Unshare: true})
-	must(t, err)
+	var done api.RepairResult
+	expectPaced(t, "the defragmentation", 4<<20, 4<<20, func(n int64) (err error) {
+		done, err = b.repair(api.Repair{NoCheck: true, Defragment: []string{image}, Unshare: true, Bandwidth: n})
+		return err
+	})
 	wantCrowded(false)
 	if cost := told.Defragmented[0].WouldTake; cost != 600*4096 || done.Defragmented[0].Taken != cost {
 		t.Errorf("told %+v, done %+v", told.Defragmented, done.Defragmented)

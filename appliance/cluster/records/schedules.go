@@ -39,6 +39,8 @@ type Schedule struct {
 	// CronRules means that When is read as in crontab(5). It is set only where release 5f3984c differs.
 	CronRules bool `json:"cronRules,omitempty"`
 
+	Bandwidth int64 `json:"bandwidth,omitempty"` // bytes per second, of a backup, verify or trim
+
 	ReadPercent int `json:"readPercent,omitempty"` // of a verify
 	// AwaitsRestore means that it is paused because its volume's disk was replaced.
 	AwaitsRestore bool `json:"awaitsRestore,omitempty"`

@@ -30,7 +30,8 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 		return usagef("--approve goes with neither --dry-run nor --images-only")
 	}
 	r := api.RestoreVolume{Volume: of.Image, From: of.From, EnvFile: of.EnvFile, Point: of.Point, As: of.As,
-		TimeoutNS: of.TimeoutNS, ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, DryRun: true}
+		TimeoutNS: of.TimeoutNS, Bandwidth: of.Bandwidth,
+		ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, DryRun: true}
 	plan, err := c.client.RestoreVolume(ctx, r)
 	if err == nil {
 		err = c.showPlan(&plan)

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/limit"
 )
 
 // destinationFlags holds the flags that name a destination of backups.
@@ -46,7 +47,7 @@ func (c backupCommands) runCommand() *cobra.Command {
 	var r api.RunBackup
 	var to destinationFlags
 	cmd := c.verb("run VOLUME --to DESTINATION [--image V/PATH]... [--keep RULES] [--series NAME] [--full] "+
-		"[--compress] [--encrypt] [--no-hooks] [--env-file FILE] [--timeout D]",
+		"[--compress] [--encrypt] [--no-hooks] [--bandwidth B] [--env-file FILE] [--timeout D]",
 		"Write a restore point: everything once, then what has changed", 1, func(ctx context.Context, args []string) (err error) {
 			r.Volume = args[0]
 			if r.To, r.EnvFile, err = to.resolve(); err != nil {
@@ -59,6 +60,9 @@ func (c backupCommands) runCommand() *cobra.Command {
 				return err
 			}
 			if err := requireFormats(ctx, c.client, r.Compress, r.Encrypt); err != nil {
+				return err
+			}
+			if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
 				return err
 			}
 			var done api.BackupRun
@@ -80,6 +84,7 @@ an interrupted one. The destination must exist.`
 	fl.StringVar(&r.Keep, "keep", "",
 		`points to keep, by count ("7 daily, 4 weekly") or by age ("2 weeks", "within 30d"); default: all`)
 	fl.StringVar(&r.Series, "series", "", "the points that --keep counts; default: those with the same --image")
+	limit.BandwidthFlag(fl, &r.Bandwidth, "read from the volume")
 	fl.BoolVar(&r.Full, "full", false, "copy all data, and start a new chain")
 	fl.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
 	return cmd
@@ -185,10 +190,13 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	var whole volumeRestoreFlags
 	cmd := c.verb("restore VOLUME[/PATH] --from DESTINATION [--point POINT] [--as VOLUME[/PATH]] "+
 		"[--in-place [--force]] [--dry-run] [--images-only] [--skip-damaged] [--approve] "+
-		"[--env-file FILE] [--timeout D]",
+		"[--bandwidth B] [--env-file FILE] [--timeout D]",
 		"Bring back a volume with its setup, or one image", 1, func(ctx context.Context, args []string) (err error) {
 			r.Image = args[0]
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
+				return err
+			}
+			if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
 				return err
 			}
 			switch isImage := strings.Contains(r.Image, "/"); {
@@ -217,6 +225,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 			return c.printDone("%s is restored as %s%s", r.Image, image.Name(), originOf(&image))
 		})
 	whole.add(cmd)
+	limit.BandwidthFlag(cmd.Flags(), &r.Bandwidth, "written to the volume")
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	cmd.Flags().StringVar(&r.Point, "point", "", "a point's name, its start, or a date in UTC; default: the newest")

@@ -12,6 +12,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/cmd/lunarctl/limit"
 )
 
 // readShare is the value of --read, in percent.
@@ -47,10 +48,14 @@ func addReadFlag(cmd *cobra.Command, percent *int) {
 func (c backupCommands) verifyCommand() *cobra.Command {
 	r := api.VerifyBackup{Report: true}
 	var from destinationFlags
-	cmd := c.verb("verify [VOLUME] --from DESTINATION [--read all|PERCENT%] [--env-file FILE] [--timeout D]",
+	cmd := c.verb("verify [VOLUME] --from DESTINATION [--read all|PERCENT%] [--bandwidth B] "+
+		"[--env-file FILE] [--timeout D]",
 		"Check that a destination's points can be restored", 0, func(ctx context.Context, args []string) (err error) {
 			r.Volume = strings.Join(args, "")
 			if r.From, r.EnvFile, err = from.resolve(); err != nil {
+				return err
+			}
+			if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
 				return err
 			}
 			var v api.BackupVerification
@@ -68,6 +73,7 @@ checked. It needs neither the volume nor the cluster that wrote the backups.`
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	addReadFlag(cmd, &r.ReadPercent)
+	limit.BandwidthFlag(cmd.Flags(), &r.Bandwidth, "read from the destination")
 	return cmd
 }
 

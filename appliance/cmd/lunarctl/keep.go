@@ -26,3 +26,11 @@ func requireFeature(ctx context.Context, client *api.Client, feature string) err
 	}
 	return api.RequireFeature(v.Node, v.Features, feature)
 }
+
+// requireBandwidth refuses a node that does not know --bandwidth, if that is given.
+func requireBandwidth(ctx context.Context, client *api.Client, bytesPerSecond int64) error {
+	if bytesPerSecond == 0 {
+		return nil
+	}
+	return requireFeature(ctx, client, api.FeatureTaskBandwidth)
+}

@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/cmd/lunarctl/limit"
 )
 
 // scheduleCommands implements `lunarctl schedule`.
@@ -38,6 +39,7 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
 	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
 	addReadFlag(cmd, &r.ReadPercent)
+	limit.BandwidthFlag(f, &r.Bandwidth, "of a backup, verify or trim")
 	f.BoolVar(&r.Unencrypted, "unencrypted", false, "let the database and its secrets go to rclone without --encrypt")
 	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
@@ -55,6 +57,9 @@ func (c scheduleCommands) createCommand() *cobra.Command {
 				return err
 			}
 			if err := requireFormats(ctx, c.client, r.Compress, r.Encrypt); err != nil {
+				return err
+			}
+			if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
 				return err
 			}
 			return c.printNext(c.client.CreateSchedule(ctx, r))
@@ -76,6 +81,7 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 			Node: ifFlagGiven(cmd, "node", r.Node), NoHooks: ifFlagGiven(cmd, "no-hooks", r.NoHooks)}
 		change.Unencrypted = ifFlagGiven(cmd, "unencrypted", r.Unencrypted)
 		change.ReadPercent = ifFlagGiven(cmd, "read", r.ReadPercent)
+		change.Bandwidth = ifFlagGiven(cmd, "bandwidth", r.Bandwidth)
 		if reflect.ValueOf(change).IsZero() {
 			return usagef("give a flag that says what to change")
 		}
@@ -83,6 +89,9 @@ func (c scheduleCommands) setCommand() *cobra.Command {
 			return err
 		}
 		if err := requireFormats(ctx, c.client, r.Compress, r.Encrypt); err != nil {
+			return err
+		}
+		if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
 			return err
 		}
 		change.Force = r.Force
@@ -162,7 +171,7 @@ func (c scheduleCommands) show(ctx context.Context, args []string) error {
 		"Keep", s.Keep, "It keeps", s.Keeps, "To", s.To, "Environment", s.EnvFile,
 		"Compressed", yesOrEmpty(s.Compress), "Encrypted", yesOrEmpty(s.Encrypt),
 		"Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,
-		"Reads", (*readShare)(&s.ReadPercent).String(),
+		"Reads", (*readShare)(&s.ReadPercent).String(), "Bandwidth", limit.BandwidthCell(s.Bandwidth),
 		"Unencrypted allowed", yesOrEmpty(s.Unencrypted),
 		"Run by", s.Owner, "State", s.State, "This run", scheduleRunText(s.Current), "Last run", scheduleRunText(s.Last),
 		"Last success", timeCell(s.LastOK), "Next run", timeCell(s.Next), "Problem", s.Problem)

@@ -10,12 +10,14 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/cmd/lunarctl/limit"
 	"lunar/appliance/internal/terminal"
 )
 
 func (c volumeCommands) repairCommand() *cobra.Command {
 	var r api.Repair
-	cmd := c.verb("repair VOLUME [--check-only|--no-check] [--defragment VOLUME/PATH]... [--unshare] [--trim] [--wait] [--force]",
+	cmd := c.verb("repair VOLUME [--check-only|--no-check] [--defragment VOLUME/PATH]... [--unshare] [--trim] "+
+		"[--bandwidth B] [--wait] [--force]",
 		"Check a volume, and repair it when needed; I/O waits and does not fail", 1,
 		func(ctx context.Context, args []string) error { return c.repair(ctx, args[0], r) })
 	cmd.Long = `Check a volume's file system, and repair it when that finds damage. The coordinator does it.
@@ -34,12 +36,16 @@ system does not use. None of them redirects I/O.`
 	f.StringArrayVar(&r.Defragment, "defragment", nil, "join the extents of this image, VOLUME/PATH")
 	f.BoolVar(&r.Unshare, "unshare", false, "defragment shared blocks too; it stops at 5 % of free space")
 	f.BoolVar(&r.Trim, "trim", false, "tell the device which blocks are not used")
+	limit.BandwidthFlag(f, &r.Bandwidth, "that --defragment moves and --trim covers")
 	f.BoolVar(&r.Wait, "wait", false, "let I/O wait for as long as it takes: after a minute it fails")
 	f.BoolVar(&r.Force, "force", false, "repair also when the log cannot be replayed: what it has of the last changes is lost")
 	return cmd
 }
 
 func (c volumeCommands) repair(ctx context.Context, volume string, r api.Repair) error {
+	if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
+		return err
+	}
 	line := repairProgress{c: c.cli, terminal: terminal.Is(c.err), began: time.Now()}
 	result, err := c.client.RepairVolume(ctx, volume, r, line.show)
 	line.end()

@@ -64,7 +64,7 @@ func (svc *Service) readImage(
 	svc.jobs.SetTotal(r.Job, c.Size)
 	r.Job.SetDone(0)
 	err = p.Read(ctx, c, func() error {
-		_, err := svc.importCopy(ctx, c, image, r.Job)
+		_, err := svc.importCopy(ctx, c, image, restoreMeter{job: r.Job})
 		return err
 	})
 	if err != nil {

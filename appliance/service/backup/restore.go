@@ -92,6 +92,10 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 	if err != nil {
 		return out, err
 	}
+	pacer, err := newPacer(r.Bandwidth)
+	if err != nil {
+		return out, err
+	}
 	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)
 	defer svc.jobs.End(job)
 	err = svc.withDestination(ctx, r.From, r.EnvFile, r.TimeoutNS, func(ctx context.Context, s destination.Store) error {
@@ -105,7 +109,7 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 			suffix := path.Ext(image)
 			name := cmp.Or(r.As, c.Volume+"/"+strings.TrimSuffix(image, suffix)+"-"+c.Point+suffix)
 			svc.jobs.SetTotal(job, c.Size)
-			if out, err = svc.importCopy(ctx, c, name, job); err == nil {
+			if out, err = svc.importCopy(ctx, c, name, restoreMeter{job, pacer}); err == nil {
 				out.RestoredFrom, out.Warnings = "point "+c.Point+" in "+c.Folder(), warnings
 				svc.recordRestore(ctx, c.Folder(), out.Volume,
 					fmt.Sprintf("image %s of point %s at %s was restored as %s", r.Image, c.Point, r.From, name),
@@ -168,18 +172,18 @@ func damagedCopyError(c *archive.Copy, from string, cause error) *api.Error {
 
 // importCopy makes an image, which gets its name only after all its files have been verified.
 func (svc *Service) importCopy(
-	ctx context.Context, c *archive.Copy, name string, job *operation.Job,
+	ctx context.Context, c *archive.Copy, name string, meter restoreMeter,
 ) (api.Image, error) {
-	return svc.importAs(ctx, c, api.Transfer{Image: name}, job, func(string) error { return nil })
+	return svc.importAs(ctx, c, api.Transfer{Image: name}, meter, func(string) error { return nil })
 }
 
 // importAs is importCopy with the options of t. It calls filled with the transfer's ID before the image gets its name.
 func (svc *Service) importAs(
-	ctx context.Context, c *archive.Copy, t api.Transfer, job *operation.Job, filled func(id string) error,
+	ctx context.Context, c *archive.Copy, t api.Transfer, meter restoreMeter, filled func(id string) error,
 ) (out api.Image, err error) {
 	t.Size = max(1, c.Size)
 	err = svc.transfers.Transfer(ctx, t, func(p api.TransferPoint) error {
-		err := svc.sendCopy(ctx, c, p, job)
+		err := svc.sendCopy(ctx, c, p, meter)
 		if err == nil {
 			err = filled(p.ID)
 		}
@@ -198,7 +202,7 @@ func (svc *Service) importAs(
 }
 
 // sendCopy writes a copy into the image of an import.
-func (svc *Service) sendCopy(ctx context.Context, c *archive.Copy, to api.TransferPoint, job *operation.Job) error {
+func (svc *Service) sendCopy(ctx context.Context, c *archive.Copy, to api.TransferPoint, meter restoreMeter) error {
 	image, err := svc.transfers.Export(to.ID)
 	if err != nil {
 		return err
@@ -212,7 +216,7 @@ func (svc *Service) sendCopy(ctx context.Context, c *archive.Copy, to api.Transf
 		if err := image.Write(ctx, p, off, false); err != nil {
 			return fmt.Errorf("write image %s: %w", to.Name, err)
 		}
-		job.Reached(done.Add(int64(len(p))))
-		return nil
+		meter.job.Reached(done.Add(int64(len(p))))
+		return meter.pacer.Wait(ctx, int64(len(p)))
 	})
 }

@@ -27,7 +27,8 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	if err != nil {
 		return out, err
 	}
-	if err := svc.peers.Require(ctx, api.FeatureRestoreInPlace); err != nil {
+	pacer, invalid := newPacer(r.Bandwidth)
+	if err := cmp.Or(invalid, svc.peers.Require(ctx, api.FeatureRestoreInPlace)); err != nil {
 		return out, err
 	}
 	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)
@@ -51,7 +52,7 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 		}
 		filled := false
 		out, err = svc.transfers.Replace(ctx, order, func(p api.TransferPoint) error {
-			err := svc.sendCopy(ctx, c, p, job)
+			err := svc.sendCopy(ctx, c, p, restoreMeter{job, pacer})
 			filled = err == nil
 			return err
 		})

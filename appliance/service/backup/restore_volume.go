@@ -20,6 +20,7 @@ import (
 	"lunar/appliance/service/setup"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
+	"lunar/internal/pace"
 )
 
 // volumeRestore is one restore of a volume.
@@ -30,6 +31,7 @@ type volumeRestore struct {
 	job   *operation.Job
 
 	v      *volumes.Volume
+	pacer  *pace.Pacer
 	parts  setup.Parts
 	setup  *setup.Description // with just the images that are restored
 	copies []*archive.Copy    // of setup.Images, and of result.Images
@@ -44,6 +46,10 @@ func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) 
 		return out, api.Errorf(api.Invalid, "a volume is restored from a volume's name, and as one").
 			WithHint("for one image, write VOLUME/PATH in both places")
 	}
+	pacer, err := newPacer(order.Bandwidth)
+	if err != nil {
+		return out, err
+	}
 	ctx, job := svc.jobs.Start(ctx, "backup.restore", order.Volume, 0)
 	defer svc.jobs.End(job)
 	var ownID string
@@ -57,7 +63,7 @@ func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) 
 				if refusal != nil {
 					return refusal
 				}
-				r := &volumeRestore{svc: svc, order: order, point: p, job: job}
+				r := &volumeRestore{svc: svc, order: order, point: p, job: job, pacer: pacer}
 				r.result.Warnings = warnings
 				err := r.plan(ctx)
 				if err == nil && !order.DryRun {
@@ -128,7 +134,8 @@ func (r *volumeRestore) restoreImage(ctx context.Context, i int) error {
 		return nil
 	}
 	r.svc.jobs.SetTotal(r.job, c.Size)
-	_, err := r.svc.importAs(ctx, c, api.Transfer{Image: im.Image, Thick: im.Thick}, r.job, func(id string) error {
+	meter := restoreMeter{r.job, r.pacer}
+	_, err := r.svc.importAs(ctx, c, api.Transfer{Image: im.Image, Thick: im.Thick}, meter, func(id string) error {
 		return r.mark(ctx, images.TransferPath(r.svc.name, id), r.point.Name+" "+c.File)
 	})
 	return err

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -185,7 +186,7 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol
 	}
 	source.Data, source.Changed = rangesOf(m.Data), rangesOf(m.Changes)
 	source.Read = func(p []byte, off int64) error {
-		if err := ctx.Err(); err != nil {
+		if err := cmp.Or(ctx.Err(), r.pacer.Wait(ctx, int64(len(p)))); err != nil {
 			return err
 		}
 		r.job.Reached(r.read.Add(int64(len(p))))

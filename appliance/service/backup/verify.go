@@ -18,6 +18,7 @@ import (
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/problemkind"
 	"lunar/datapath/protocol"
+	"lunar/internal/pace"
 )
 
 // maxFileAlerts bounds the alerts that one verification raises for a volume's files that it cannot mark.
@@ -37,6 +38,9 @@ func (svc *Service) VerifyBackup(ctx context.Context, order api.VerifyBackup) (a
 	if order.ReadPercent < 0 || order.ReadPercent > 100 {
 		return api.BackupVerification{}, api.Errorf(api.Invalid, "%d%% of the files cannot be read", order.ReadPercent).
 			WithHint("give 0 to 100")
+	}
+	if err := api.CheckBandwidth(order.Bandwidth); err != nil {
+		return api.BackupVerification{}, err
 	}
 	r := &verifyRun{svc: svc, order: order, options: destination.Options{Location: order.From, EnvFile: order.EnvFile}}
 	ctx, r.job = svc.jobs.Start(ctx, "backup.verify", cmp.Or(order.Volume, order.From), 0)
@@ -86,7 +90,8 @@ func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error)
 	}
 	// A volume that gets its first backup meanwhile must not count as lost.
 	expected := r.backedUpVolumes(ctx)
-	r.result, err = archive.Verify(ctx, r.svc.withAlertedMarks(ctx, s, r.options), o)
+	paced := pacedStore{s, pace.New(r.order.Bandwidth)}
+	r.result, err = archive.Verify(ctx, r.svc.withAlertedMarks(ctx, paced, r.options), o)
 	_, noPoints := errors.AsType[archive.NoPointsError](err)
 	if err != nil && !noPoints {
 		return err

@@ -21,6 +21,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
+	"lunar/internal/pace"
 )
 
 // VolumeStates reports how each node reaches a volume.
@@ -130,6 +131,9 @@ func (svc *Service) RepairVolume(
 	if err == nil && r.Unshare {
 		err = svc.peers.Require(ctx, api.FeatureAllocationUnit)
 	}
+	if err == nil && r.Bandwidth != 0 {
+		err = svc.peers.Require(ctx, api.FeatureTaskBandwidth)
+	}
 	if err != nil {
 		return api.RepairResult{}, err
 	}
@@ -155,6 +159,9 @@ func checkRepair(name string, r api.Repair) error {
 		return api.Errorf(api.Invalid, "nothing is left to do").WithHint("give --trim or --defragment, or leave --no-check out")
 	case r.Unshare && len(r.Defragment) == 0:
 		return api.Errorf(api.Invalid, "no image is named to unshare").WithHint("give --defragment, or leave --unshare out")
+	case r.Bandwidth != 0 && !r.Trim && len(r.Defragment) == 0:
+		return api.Errorf(api.Invalid, "a check has no bandwidth, since I/O waits for its end").
+			WithHint("give --trim or --defragment, or leave --bandwidth out")
 	case r.CheckOnly && r.Force:
 		return api.Errorf(api.Invalid, "a check alone changes nothing, and needs no force").WithHint("leave --check-only or --force out")
 	}
@@ -167,7 +174,7 @@ func checkRepair(name string, r api.Repair) error {
 			return api.Errorf(api.Invalid, "image %s is not on volume %s", image, name)
 		}
 	}
-	return nil
+	return api.CheckBandwidth(r.Bandwidth)
 }
 
 // repairRun is one running repair.
@@ -436,6 +443,7 @@ func (r *repairRun) localCoordinator() (*coordinator.Coordinator, error) {
 
 // defragment defragments the requested images one at a time.
 func (r *repairRun) defragment(ctx context.Context) error {
+	pacer := pace.New(r.request.Bandwidth)
 	for _, image := range r.request.Defragment {
 		c, err := r.localCoordinator()
 		if err != nil {
@@ -450,7 +458,10 @@ func (r *repairRun) defragment(ctx context.Context) error {
 		if r.request.Unshare {
 			defragment = c.DefragmentShared
 		}
+		var paid int64
 		m, err := defragment(ctx, protocol.NodeID(r.svc.name), path, func(m coordinator.DefragmentProgress) {
+			_ = pacer.Wait(ctx, m.Moved-paid) // between two pieces; the next one notices the end of ctx
+			paid = m.Moved
 			if time.Since(last) >= progressInterval {
 				last = time.Now()
 				r.report(api.RepairStep{Phase: failover.PhaseDefragment, Text: image, Done: m.Looked, Total: size})
@@ -481,11 +492,15 @@ func (r *repairRun) trim(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	last := time.Now()
+	last, pacer, paid := time.Now(), pace.New(r.request.Bandwidth), int64(0)
 	r.result.Trimmed, err = c.Trim(ctx, func(looked, all int64) {
 		if looked == all || time.Since(last) >= progressInterval {
 			last = time.Now()
 			r.report(api.RepairStep{Phase: failover.PhaseTrim, Done: looked, Total: all})
+		}
+		if looked < all { // XFS does not say what it has discarded, so all counts that a piece covers
+			_ = pacer.Wait(ctx, looked-paid)
+			paid = looked
 		}
 	})
 	return err

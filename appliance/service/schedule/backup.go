@@ -79,7 +79,7 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 // writePoint completes r from the schedule, and runs it for that many images.
 func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup, images int) error {
 	r.Volume, r.To, r.EnvFile, r.NoHooks, r.Zone = a.volume, a.s.To, a.s.EnvFile, a.s.NoHooks, a.s.Zone
-	r.Compress, r.Encrypt, r.Scheduled = a.s.Compress, a.s.Encrypt, true
+	r.Compress, r.Encrypt, r.Bandwidth, r.Scheduled = a.s.Compress, a.s.Encrypt, a.s.Bandwidth, true
 	run, err := a.deps.Backups.RunBackup(ctx, r)
 	if a.takeFailedHooks(&run); err != nil && run.Point.Name == "" && len(run.FailedHooks) == images {
 		return nil // leftOutError has all there is to say

@@ -118,7 +118,8 @@ func (svc *Service) Schedule(ctx context.Context, name string) (api.Schedule, er
 func SpecOf(s *records.Schedule, volume string) api.ScheduleSpec {
 	out := api.ScheduleSpec{Name: s.Name, Task: s.Task, Sources: fullNames(volume, s.Paths),
 		When: s.When, Zone: s.Zone, Keep: s.Keep, To: s.To, EnvFile: s.EnvFile, Node: s.Node, NoHooks: s.NoHooks,
-		ReadPercent: s.ReadPercent, Compress: s.Compress, Encrypt: s.Encrypt, Unencrypted: s.Unencrypted}
+		ReadPercent: s.ReadPercent, Compress: s.Compress, Encrypt: s.Encrypt, Unencrypted: s.Unencrypted,
+		Bandwidth: s.Bandwidth}
 	if s.Task == api.TaskDatabase {
 		out.Sources = []string{}
 	} else if len(s.Paths) == 0 {
@@ -169,7 +170,7 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	}
 	s := records.Schedule{Name: r.Name, Task: r.Task, When: r.When, Zone: zone, Keep: storedKeep(r.Keep),
 		To: r.To, EnvFile: r.EnvFile, Node: r.Node, NoHooks: r.NoHooks, Compress: r.Compress, Encrypt: r.Encrypt,
-		ReadPercent: r.ReadPercent, Unencrypted: r.Unencrypted, Cursor: svc.clock.now()}
+		ReadPercent: r.ReadPercent, Unencrypted: r.Unencrypted, Bandwidth: r.Bandwidth, Cursor: svc.clock.now()}
 	sourcesErr := svc.setSources(ctx, &s, r.Sources)
 	spec := svc.describe(&s).ScheduleSpec
 	equal := func() (api.Schedule, bool) {
@@ -183,7 +184,8 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 	}
 	whenErr := svc.setWhen(ctx, &s, r.When)
 	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), svc.requireAges(ctx, s.Keep),
-		svc.requireTask(ctx, s.Task), svc.requireFormats(ctx, &s, &records.Schedule{}))
+		svc.requireTask(ctx, s.Task), svc.requireFormats(ctx, &s, &records.Schedule{}),
+		svc.requireBandwidth(ctx, s.Bandwidth))
 	if err != nil {
 		return api.Schedule{}, operation.APIError(err)
 	}
@@ -256,6 +258,11 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 	setIfGiven(&s.NoHooks, r.NoHooks)
 	setIfGiven(&s.ReadPercent, r.ReadPercent)
 	setIfGiven(&s.Compress, r.Compress)
+	if setIfGiven(&s.Bandwidth, r.Bandwidth); s.Bandwidth != was.Bandwidth {
+		if err := svc.requireBandwidth(ctx, s.Bandwidth); err != nil {
+			return err
+		}
+	}
 	setIfGiven(&s.Encrypt, r.Encrypt)
 	s.Unencrypted = s.Unencrypted && s.To == was.To && !s.Encrypt // it was allowed for that destination
 	setIfGiven(&s.Unencrypted, r.Unencrypted)

@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"path"
@@ -96,7 +97,7 @@ func (svc *Service) checkSpec(s *records.Schedule) error {
 	if _, err := retention.Parse(s.Keep); err != nil {
 		return invalid("%v", err)
 	}
-	if err := checkDatabaseSpec(s); err != nil {
+	if err := cmp.Or(checkDatabaseSpec(s), checkBandwidth(s)); err != nil {
 		return err
 	}
 	switch {
@@ -122,6 +123,21 @@ func (svc *Service) checkSpec(s *records.Schedule) error {
 		return invalid("%q is not an absolute path", s.EnvFile)
 	}
 	return svc.deps.CheckDestination(s.To)
+}
+
+func checkBandwidth(s *records.Schedule) error {
+	if s.Bandwidth != 0 && !slices.Contains([]string{api.TaskBackup, api.TaskVerify, api.TaskTrim}, s.Task) {
+		return invalid("only a backup, a verify or a trim has a bandwidth")
+	}
+	return api.CheckBandwidth(s.Bandwidth)
+}
+
+// requireBandwidth refuses a limit while a node could run the schedule without it.
+func (svc *Service) requireBandwidth(ctx context.Context, bytesPerSecond int64) error {
+	if bytesPerSecond == 0 {
+		return nil
+	}
+	return svc.deps.Require(ctx, api.FeatureTaskBandwidth)
 }
 
 // checkNode refuses a node that can have no volumes. The empty name means any node.

@@ -265,7 +265,7 @@ func (a *taskAttempt) count(format string, n int) {
 
 func (a *taskAttempt) repair(ctx context.Context) error {
 	trim := a.s.Task == api.TaskTrim
-	r := api.Repair{CheckOnly: a.s.Task == api.TaskCheck, NoCheck: trim, Trim: trim}
+	r := api.Repair{CheckOnly: a.s.Task == api.TaskCheck, NoCheck: trim, Trim: trim, Bandwidth: a.s.Bandwidth}
 	result, err := a.deps.Repairs.RepairVolume(ctx, a.volume, r, func(api.RepairStep) error { return nil })
 	switch {
 	case trim:

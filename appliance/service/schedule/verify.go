@@ -12,7 +12,7 @@ import (
 // verify checks the volume's backups at the schedule's destination.
 func (a *taskAttempt) verify(ctx context.Context) error {
 	v, err := a.deps.Backups.VerifyBackup(ctx, api.VerifyBackup{Volume: a.volume, VolumeID: a.s.VolumeID,
-		From: a.s.To, EnvFile: a.s.EnvFile, ReadPercent: a.s.ReadPercent, Report: true})
+		From: a.s.To, EnvFile: a.s.EnvFile, ReadPercent: a.s.ReadPercent, Bandwidth: a.s.Bandwidth, Report: true})
 	if err != nil { // a destination that is gone or hangs needs a person, so the run is not merely postponed
 		return api.Errorf(api.Failed, "%v", err)
 	}

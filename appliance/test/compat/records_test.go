@@ -47,6 +47,7 @@ var fieldFeatures = map[string]string{
 	"volume.allocationUnit":       api.FeatureAllocationUnit,
 	"schedule.awaitsRestore":      api.FeatureVolumeReplace,
 
+	"schedule.bandwidth":               api.FeatureTaskBandwidth,
 	"volume.hooks{}.ioLimit.iops":      api.FeatureImageLimits,
 	"volume.hooks{}.ioLimit.bandwidth": api.FeatureImageLimits,
 	"volume.hooks{}.ioLimit.burst":     api.FeatureImageLimits,

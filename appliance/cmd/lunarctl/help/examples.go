@@ -126,10 +126,10 @@ lunarctl schedule create trim trim Volume1 --when 'sun 04:00'`,
 	"schedule delete": "lunarctl schedule delete nightly",
 
 	"replica create": `lunarctl replica create vms Volume1 --site north --to Volume1/south --every 5m
-lunarctl replica create shop Volume1/web Volume1/db.img --site north --to Volume2 --rate 10MiB --paused`,
+lunarctl replica create shop Volume1/web Volume1/db.img --site north --to Volume2 --bandwidth 10MiB --paused`,
 	"replica list":   "lunarctl replica list",
 	"replica show":   "lunarctl replica show vms",
-	"replica set":    "lunarctl replica set vms --keep '24 hourly, 14 daily'\nlunarctl replica set vms --rate 0",
+	"replica set":    "lunarctl replica set vms --keep '24 hourly, 14 daily'\nlunarctl replica set vms --bandwidth 0",
 	"replica run":    "lunarctl replica run vms",
 	"replica pause":  "lunarctl replica pause vms",
 	"replica resume": "lunarctl replica resume vms",

@@ -3,7 +3,6 @@ package replica
 import (
 	"context"
 	"reflect"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,19 +23,23 @@ type settingFlags struct {
 func (s *settingFlags) add(f *pflag.FlagSet) {
 	f.DurationVar(&s.every, "every", 0, "time between points, such as 5m or 2h; at least 1m; at first 15m")
 	f.StringVar(&s.keep, "keep", "", "retention of the points at this site, such as '24 hourly, 7 daily'")
-	f.StringVar(&s.rateText, "rate", "", "most bytes a second on the link, such as 10MiB; 0: no limit")
+	f.StringVar(&s.rateText, "bandwidth", "", "most bytes a second on the link, such as 10MiB; 0: no limit")
+	f.StringVar(&s.rateText, "rate", "", "the same as --bandwidth")
 	f.BoolVar(&s.noHooks, "no-hooks", false, "run no hooks of the images")
 	f.BoolVar(&s.noCompress, "no-compress", false, "send the data as it is")
 }
 
-// rate returns the bytes a second of --rate, or 0 if it is not given.
+// rate returns the bytes a second of --bandwidth or --rate, or 0 if neither is given.
 func (s *settingFlags) rate(f *pflag.FlagSet) (int64, error) {
-	if !f.Changed("rate") {
+	flag := "bandwidth"
+	if f.Changed("rate") {
+		flag = "rate"
+	} else if !f.Changed(flag) {
 		return 0, nil
 	}
-	rate, err := api.ParseSize(strings.TrimSuffix(s.rateText, "/s"))
+	rate, err := api.ParseBandwidth(s.rateText)
 	if err != nil {
-		return 0, help.Usagef("--rate: %v", err)
+		return 0, help.Usagef("--%s: %v", flag, err)
 	}
 	return rate, nil
 }
@@ -50,7 +53,7 @@ func (s *settingFlags) change(f *pflag.FlagSet) (change api.ChangeReplica, err e
 			change.EveryNS = new(int64(s.every))
 		case "keep":
 			change.Keep = &s.keep
-		case "rate":
+		case "bandwidth", "rate":
 			change.Rate = &rate
 		case "no-hooks":
 			change.NoHooks = &s.noHooks
@@ -66,7 +69,7 @@ func (c commandSet) createCommand() *cobra.Command {
 	var s settingFlags
 	var cmd *cobra.Command
 	cmd = c.Verb("create NAME VOLUME[/PATH]... --site SITE --to VOLUME[/FOLDER] [--every D] [--keep RETENTION] "+
-		"[--rate SIZE] [--paused]", "Replicate a volume, folders or images to a paired site", 2,
+		"[--bandwidth B] [--paused]", "Replicate a volume, folders or images to a paired site", 2,
 		func(ctx context.Context, args []string) (err error) {
 			r.Name, r.Sources = args[0], args[1:]
 			r.EveryNS, r.Keep, r.NoHooks, r.NoCompress = int64(s.every), s.keep, s.noHooks, s.noCompress
@@ -91,7 +94,7 @@ func (c commandSet) setCommand() *cobra.Command {
 	var s settingFlags
 	var sources []string
 	var cmd *cobra.Command
-	cmd = c.Verb("set NAME [--every D] [--keep RETENTION] [--rate SIZE] [--source VOLUME[/PATH]]...",
+	cmd = c.Verb("set NAME [--every D] [--keep RETENTION] [--bandwidth B] [--source VOLUME[/PATH]]...",
 		"Change a replica's settings at this site", 1, func(ctx context.Context, args []string) error {
 			change, err := s.change(cmd.Flags())
 			if err != nil {

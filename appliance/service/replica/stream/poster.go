@@ -11,10 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"lunar/appliance/api"
 	"lunar/internal/clock"
+	"lunar/internal/pace"
 )
 
 // Limits of a request. The sender cannot see how far its body has come, since the socket takes all of it at
@@ -29,22 +28,22 @@ const (
 
 // Constants of the rate limit.
 const (
-	burstsPerSecond = 4
+	burstsPerSecond = int64(time.Second / pace.Slack)
 	requestOverhead = 256 // about the bytes of HTTP's header
 )
 
 // batchPoster takes the batches of one transfer to the receiver.
 type batchPoster struct {
 	SendOptions
-	turn    chan struct{} // held while waiting for limiter, so that batches leave one by one
-	limiter *rate.Limiter
+	turn  chan struct{} // held while waiting for pacer, so that batches leave one by one
+	pacer *pace.Pacer
 }
 
 func newBatchPoster(opts SendOptions) *batchPoster {
 	if opts.Rate == nil {
 		opts.Rate = func() int64 { return 0 }
 	}
-	return &batchPoster{SendOptions: opts, turn: make(chan struct{}, 1), limiter: rate.NewLimiter(1, 0)}
+	return &batchPoster{SendOptions: opts, turn: make(chan struct{}, 1), pacer: pace.New(0)}
 }
 
 // burst returns how many bytes should leave at once.
@@ -66,10 +65,9 @@ func (p *batchPoster) awaitRate(ctx context.Context, n int64) error {
 		return context.Cause(ctx)
 	}
 	for limit := p.Rate(); limit > 0 && n > 0; limit = p.Rate() {
-		now, part := time.Now(), min(n, limit, burstAt(limit))
-		p.limiter.SetLimitAt(now, rate.Limit(limit))
-		p.limiter.SetBurstAt(now, int(burstAt(limit)))
-		if err := clock.Sleep(ctx, p.limiter.ReserveN(now, int(part)).DelayFrom(now)); err != nil {
+		part := min(n, limit, burstAt(limit))
+		p.pacer.SetRate(limit)
+		if err := p.pacer.Wait(ctx, part); err != nil {
 			return err
 		}
 		n -= part

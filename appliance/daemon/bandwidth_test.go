@@ -1,0 +1,101 @@
+package daemon
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+	"lunar/datapath/device/loopdev"
+	"lunar/internal/eventually"
+	"lunar/internal/pace"
+)
+
+// expectPaced fails unless work takes at least as long as bytes need at its bandwidth. A busy machine only
+// makes it longer.
+func expectPaced(t *testing.T, what string, bytes, bandwidth int64, work func(bandwidth int64) error) {
+	t.Helper()
+	apitest.WantRefusal(t, work(api.MinLimitBandwidth-1), api.Invalid, "1MiB/s")
+	began := time.Now()
+	must(t, work(bandwidth))
+	took, least := time.Since(began), time.Duration(bytes)*time.Second/time.Duration(bandwidth)-pace.Slack
+	if t.Logf("%s took %v", what, took); took < least {
+		t.Errorf("%s took %v, and needs %v", what, took, least)
+	}
+}
+
+func TestBackupsKeepToTheirBandwidth(t *testing.T) {
+	const size, bandwidth = 1 << 20, api.MinLimitBandwidth
+	b, _ := newBackupNode(t, "a.img")
+	ctx, to := t.Context(), t.TempDir()
+	errorOf := func(_ any, err error) error { return err }
+	must(t, errorOf(b.client.CreateTarget(ctx, iqn)))
+	must(t, errorOf(b.client.Map(ctx, iqn, api.Map{Image: "Volume1/a.img"})))
+	must(t, qemuIO(t, b.portal(), "", "write -P 7 0 1M"))
+	must(t, b.client.DeleteTarget(ctx, iqn, true))
+	must(t, errorOf(b.client.AddVolume(ctx, api.AddVolume{Device: b.disk(), Name: "New", Format: "xfs"})))
+
+	expectPaced(t, "a run", size, bandwidth, func(n int64) error {
+		return errorOf(b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to, Bandwidth: n}))
+	})
+	expectPaced(t, "a verification", size, bandwidth, func(n int64) error {
+		return errorOf(b.client.VerifyBackup(ctx, api.VerifyBackup{From: to, ReadPercent: 100, Bandwidth: n}))
+	})
+	restore := func(n int64) api.RestoreBackup {
+		return api.RestoreBackup{Image: "Volume1/a.img", From: to, Bandwidth: n}
+	}
+	expectPaced(t, "a restore", size, bandwidth, func(n int64) error {
+		return errorOf(b.client.RestoreBackup(ctx, restore(n)))
+	})
+	expectPaced(t, "a restore in place", size, bandwidth, func(n int64) error {
+		return errorOf(b.client.RestoreInPlace(ctx, api.RestoreInPlace{RestoreBackup: restore(n)}))
+	})
+	expectPaced(t, "a volume's restore", size, bandwidth, func(n int64) error {
+		r := api.RestoreVolume{Volume: "Volume1", From: to, As: "New", Bandwidth: n}
+		return errorOf(b.client.RestoreVolume(ctx, r))
+	})
+
+	for _, s := range []api.ScheduleSpec{{Task: api.TaskBackup, Keep: "1"}, {Task: api.TaskVerify, ReadPercent: 100}} {
+		s.Name, s.Sources, s.When, s.Zone = s.Task, []string{"New"}, "0 0 29 2 *", "UTC"
+		s.To, s.Bandwidth = to, 1<<30
+		must(t, errorOf(b.client.CreateSchedule(ctx, s)))
+		expectPaced(t, "a scheduled "+s.Task, size, bandwidth, func(n int64) error {
+			if _, err := b.client.ChangeSchedule(ctx, s.Name, api.ChangeSchedule{Bandwidth: &n}); err != nil {
+				return err
+			}
+			return errorOf(b.client.RunSchedule(ctx, s.Name))
+		})
+	}
+	check := api.ScheduleSpec{Name: "c", Task: api.TaskCheck, Sources: []string{"New"}, When: "daily", Zone: "UTC"}
+	check.Bandwidth = bandwidth
+	apitest.WantRefusal(t, errorOf(b.client.CreateSchedule(ctx, check)), api.Invalid, "only a backup")
+}
+
+func TestTrimKeepsToItsBandwidth(t *testing.T) {
+	const paid = 1 << 30 // at least so much lies before the last piece
+	device := loopdev.Scratch(t, 2<<30, loopdev.Options{}).Path
+	b := newTestNode(t)
+	b.start()
+	_, err := b.client.AddVolume(t.Context(), api.AddVolume{Device: device, Format: "xfs"})
+	must(t, err)
+	repair := func(ctx context.Context, r api.Repair, step func(api.RepairStep)) error {
+		_, err := b.client.RepairVolume(ctx, "Volume1", r, step)
+		return err
+	}
+	ignore := func(api.RepairStep) {}
+	apitest.WantRefusal(t, repair(t.Context(), api.Repair{Bandwidth: 1 << 20}, ignore), api.Invalid, "a check")
+	expectPaced(t, "a trim", paid, paid, func(n int64) error {
+		return repair(t.Context(), api.Repair{NoCheck: true, Trim: true, Bandwidth: n}, ignore)
+	})
+
+	// A wait of many minutes ends with its caller, and leaves the volume free.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if repair(ctx, api.Repair{NoCheck: true, Trim: true, Bandwidth: api.MinLimitBandwidth}, ignore) == nil {
+		t.Error("the slow trim has ended by itself")
+	}
+	eventually.NoError(t, "the volume is free", func() error {
+		return repair(t.Context(), api.Repair{NoCheck: true, Trim: true}, ignore)
+	})
+}
