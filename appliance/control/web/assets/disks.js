@@ -4,6 +4,7 @@ import {
   h, fill, refill, pill, bytes, nanos, facts, table, section, button, ask, dialog, problem,
 } from './ui.js';
 import { askBeforeForce } from './pages/force.js';
+import { bandwidthField, bandwidthOf } from './pages/limits.js';
 
 const states = {
   Free: ['good', 'Free'], HasData: ['warn', 'Holds data'], Volume: ['accent', 'Volume'],
@@ -86,10 +87,12 @@ export const repair = (v) => ask({
   fields: [
     { name: 'task', label: 'Task', type: 'select', options: [['check', 'Check, and change nothing'],
       ['repair', 'Check, and repair what is damaged'], ['trim', 'Trim: give unused blocks back to the disk']] },
+    { ...bandwidthField(), shown: (values) => values.task === 'trim' },
     { name: 'wait', label: 'Let I/O wait as long as it takes', type: 'check', hint: 'Hosts may time out.' }],
-  act: ({ task, wait }, form) => {
+  act: ({ task, wait, ...values }, form) => {
+    const request = { ...tasks[task], wait, bandwidth: (task === 'trim' && bandwidthOf(values)) || undefined };
     const run = async (force, { signal, progress }) => {
-      showRepair(await changeInSteps(`${volumePath(v.name)}/repair`, { ...tasks[task], wait, force }, signal,
+      showRepair(await changeInSteps(`${volumePath(v.name)}/repair`, { ...request, force }, signal,
         (step) => progress(step.text || step.phase, step.done, step.total)));
     };
     return task === 'repair' ? askBeforeForce({ title: `Repair ${v.name}`, verb: 'Repair anyway', form }, run) : run(false, form);

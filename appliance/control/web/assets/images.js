@@ -4,6 +4,7 @@ import { h, fill, refill, bytes, bar, when, facts, table, button, ask, dialog, p
 import { List, search, matches } from './list.js';
 import { withOvercommit } from './capacity.js';
 import { askBeforeForce } from './pages/force.js';
+import { editLimit, limitText, showLimits } from './pages/limits.js';
 import { gapsOfList } from './pages/partial.js';
 import { agesEvery, backupButtons, lastSaved, readAges } from './pages/saved.js';
 import { snapshotRow } from './pages/snapshot-actions.js';
@@ -58,6 +59,7 @@ export function show(main, signal) {
     wanted = '';
   };
   main.append(notes, gaps, h('div', { class: 'tools' }, search('images', (w) => { words = w; draw(); }), pick, tally, h('span', { class: 'space' }),
+    button('Limits …', () => showLimits(signal), { key: 'limits' }),
     admin() ? button('Upload …', () => uploadImage(volume).catch((e) => fill(notes, problem(e)))) : null,
     admin() ? button('New image …', () => create(volume, again).catch((e) => fill(notes, problem(e))), { kind: 'primary', key: 'new' }) : null), list.el);
   draw();
@@ -96,7 +98,8 @@ function details(image, signal, again) {
   signal.addEventListener('abort', () => end.abort());
   const box = dialog(name, (close, body) => {
     const head = h('div', {}), shots = h('div', {});
-    const tell = (i) => refill(head, facts('Size', bytes(i.size), 'Occupies', bytes(i.allocated), 'Changed', when(i.modified), 'Last saved', lastSaved(i, ages), 'Mapped as', i.mapped?.length ? i.mapped.map((m) => h('div', {}, `LUN ${m.lun} of ${m.target}`)) : 'not mapped'));
+    const tell = (i) => refill(head, facts('Size', bytes(i.size), 'Occupies', bytes(i.allocated), 'Changed', when(i.modified), 'Last saved', lastSaved(i, ages),
+      'Limit', limitText(i.limit), 'Mapped as', i.mapped?.length ? i.mapped.map((m) => h('div', {}, `LUN ${m.lun} of ${m.target}`)) : 'not mapped'));
     tell(image); // show the list's data first, so that the buttons do not move
     const look = async () => {
       const [i, snapshots] = await Promise.all([get(imagePath(name), { signal: end.signal }), get(`/snapshots?volume=${seg(image.volume)}`, { signal: end.signal })]);
@@ -112,6 +115,7 @@ function details(image, signal, again) {
       button('Snapshot …', () => snapshot(name, done), { kind: 'primary', key: 'snapshot' }), button('Resize …', () => resize(image, done), { key: 'resize' }),
       button('Clone …', () => clone(name, done), { key: 'clone' }), button('Map …', () => map(name, done), { key: 'map' }),
       button('Unmap …', () => unmap(image, done), { key: 'unmap' }), button('Rename …', () => rename(name, gone), { key: 'rename' }),
+      button('Limit …', () => editLimit(name, image.limit, done), { key: 'limit' }),
       backupButtons(image, ages),
       button('Download …', () => download(name), { key: 'download' }),
       button('Delete …', () => remove(image, gone), { kind: 'danger', key: 'delete' }));

@@ -57,6 +57,7 @@ func TestSingleNode(t *testing.T) {
 	s.screenshotVariants("overview-new")
 	s.makeVolumes()
 	file := s.makeImages()
+	s.limitImages()
 	s.admitHost(file)
 	s.checkWarnings()
 	s.users()
@@ -129,6 +130,42 @@ func (s *singleNode) upload() string {
 	s.clickButtons("Upload")
 	s.awaitText("Volume1/web.img is uploaded")
 	return file
+}
+
+// limitImages gives a volume a limit and an image its own, and takes both away again.
+func (s *singleNode) limitImages() {
+	s.clickButtons("Limits …", "New limit …")
+	s.typeInto("name", "Volume1")
+	s.typeInto("iops", "5")
+	s.clickButtons("Set")
+	s.awaitText("10000000 IOPS, not 5")
+	s.typeInto("iops", "500")
+	s.clickButtons("Set")
+	s.awaitText("each image in Volume1/")
+	s.press("Escape")
+
+	s.click(row("web.img"))
+	s.awaitText("500 IOPS, from Volume1/")
+	s.clickButtons("Limit …")
+	s.typeInto("bandwidth", "2.5")
+	s.typeInto("burst", "10")
+	s.clickButtons("Set")
+	s.awaitText("Limit of Volume1/web.img: 500 IOPS")
+	l, err := s.node.API.ImageLimit(s.ctx, "Volume1/web.img")
+	if err != nil || l.Summary() != "500 IOPS, 2560KiB/s, burst 10s" {
+		s.t.Errorf("the limit is %+v, %v", l, err)
+	}
+	s.clickButtons("Limit …")
+	s.choose("kind", "inherit")
+	s.clickButtons("Set")
+	s.awaitText("Limit of Volume1/web.img: 500 IOPS, from Volume1/")
+	s.press("Escape")
+
+	s.clickButtons("Limits …", "Change …")
+	s.choose("kind", "inherit")
+	s.clickButtons("Set")
+	s.awaitText("No image has a limit")
+	s.press("Escape")
 }
 
 // admitHost checks that the allow list and CHAP each refuse QEMU, and then admits it.

@@ -4,6 +4,7 @@ import { ask, h } from '../ui.js';
 import { rootCommand } from './command.js';
 import { destinationKey, howToOffer, mountNotice, orRootCommand, readOffer } from './destinations.js';
 import { askBeforeForce } from './force.js';
+import { bandwidthField, bandwidthOf } from './limits.js';
 
 /** @typedef {Schema<'ScheduleSpec'>} Spec */
 /** @typedef {import('./destinations.js').Offer} Offer */
@@ -20,6 +21,8 @@ export const taskNames = {
   repair: 'Repair the file system',
   database: 'Save the database',
 };
+
+const hasBandwidth = (/** @type {Values} */ v) => ['backup', 'verify', 'trim'].includes(v.task);
 
 const other = '*'; // the choice that opens a field for text
 const times = [
@@ -138,6 +141,7 @@ function runFields(s, nodes) {
   const shown = () => names.size > 1 || Boolean(s.node);
   return [
     { name: 'noHooks', label: "Do not run the images' hooks", type: 'check', value: s.noHooks, shown: hasImages },
+    { ...bandwidthField(s.bandwidth), shown: hasBandwidth },
     { name: 'node', label: 'Run on', type: 'select', options, value: s.node, shown },
   ];
 }
@@ -171,6 +175,7 @@ function specOf(v, offer, was) {
     compress: v.task === 'backup' && v.compress,
     encrypt: canEncrypt(v) && v.encrypt,
     readPercent: v.task === 'verify' ? Number(v.read) : 0,
+    bandwidth: hasBandwidth(v) ? bandwidthOf(v) : 0,
   };
 }
 
@@ -193,6 +198,7 @@ function flagsOf(settings) {
   return Object.entries(settings).flatMap(([key, value]) => {
     if (key === 'sources') return value.flatMap((/** @type {string} */ source) => ['--source', source]);
     if (key === 'readPercent') return ['--read', `${value}%`];
+    if (key === 'bandwidth') return ['--bandwidth', String(value)];
     const flag = `--${key.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)}`;
     if (typeof value === 'boolean') return [value ? flag : `${flag}=false`];
     return [flag, value];

@@ -1,7 +1,7 @@
 // The schedules, and the state and history of each.
 import { admin, change, get, lines, poll, seg } from '../api.js';
 import { prose, sentence } from '../prose.js';
-import { ask, button, dialog, facts, fill, h, orToast, parameter, problem, refill, table, toast } from '../ui.js';
+import { ask, button, dialog, facts, fill, h, orToast, parameter, problem, rate, refill, table, toast } from '../ui.js';
 import { editSchedule, taskNames } from './schedule-form.js';
 import { minute, moment } from './times.js';
 
@@ -138,6 +138,7 @@ function scheduleFacts(s) {
     ['Destination', s.to],
     ['Variables', s.envFile],
     ['Reads', s.readPercent ? `${s.readPercent} % of the files in each run` : null],
+    ['At most', s.bandwidth ? rate(s.bandwidth) : null],
     ['When', `${s.when} (${s.zone})`],
     ['Keeps', s.keeps],
     ['Only on', s.node],
