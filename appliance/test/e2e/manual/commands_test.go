@@ -77,6 +77,10 @@ var scenarios = map[string]pageScenario{
 		s.serve()
 		labtest.AvoidScheduledRuns()
 	}},
+	"noisy-neighbours.md": {setup: func(s *exampleCluster) {
+		s.serve()
+		labtest.AvoidScheduledRuns()
+	}},
 	"monitor.md": {setup: func(s *exampleCluster) { // e2e/alerts has receivers
 		s.serve()
 		s.nodes[0].Values["mail.example.org"] = "127.0.0.1"

@@ -98,6 +98,14 @@ var limitConstants = map[string]string{
 	"points that a node sends at once":               "appliance/service/replica.maxTransfers",
 	"last points of planned failovers, beyond those": "appliance/service/replica.maxFinals",
 
+	"images of a volume with a limit of their own": "appliance/cluster/records.MaxImageLimits",
+	"folders of a volume with a limit":             "appliance/cluster/records.MaxFolderLimits",
+	"IOPS of a limit, at least":                    "appliance/api.MinLimitIOPS",
+	"IOPS of a limit, at most":                     "appliance/api.MaxLimitIOPS",
+	"bandwidth of a limit, at least":               "appliance/api.MinLimitBandwidth",
+	"bandwidth of a limit, at most":                "appliance/api.MaxLimitBandwidth",
+	"burst of a limit":                             "appliance/api.MaxLimitBurst",
+
 	"files of one upload": "appliance/control/web/webconsole.maxUploadFiles",
 	"those of one caller": "appliance/service/transfer.maxTransfers",
 	"those of all tokens that are not administrators of the cluster": "appliance/service/transfer.maxTenants",
