@@ -22,7 +22,7 @@ type Repair struct {
 
 	Unshare bool `json:"unshare,omitempty"` // Defragment also copies crowded regions that are shared, which takes space
 
-	Bandwidth int64 `json:"bandwidth,omitempty"` // most bytes per second that Defragment moves and Trim covers; 0: no limit
+	Bandwidth int64 `json:"bandwidth,omitempty"` // most bytes per second of Defragment and Trim; 0: no limit
 }
 
 // RepairStep is a line of a repair's progress; the last one has Result or Error.

@@ -69,6 +69,7 @@ func TestScheduleConsidersOtherNodes(t *testing.T) {
 	_, err = one.ChangeSchedule(ctx, "n", api.ChangeSchedule{Node: new("")})
 	apitest.WantRefusal(t, err, api.Refused, "would fail on node n2")
 
+	c.all[0].limitIOPS("Volume1/later/", 100)
 	c.all[2].stop()
 	eventually.True(t, "n3 is down, and counts as a node of release 5f3984c", func() bool {
 		must(t, c.all[0].daemon.db.SetFeatures(ctx, "n3", nil))
@@ -95,6 +96,7 @@ func TestScheduleConsidersOtherNodes(t *testing.T) {
 	r.Name, r.Compress = "other", true
 	_, err = one.CreateSchedule(ctx, r)
 	apitest.WantRefusal(t, err, api.Refused, "node n3", api.FeatureBackupFormats)
+	c.all[0].checkLimitsBesideOlderNode("n3", "n")
 }
 
 // The hook of one image does not begin. Its copies stay, and the other gets new ones.

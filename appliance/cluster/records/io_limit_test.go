@@ -93,7 +93,8 @@ func TestLimitsAreBounded(t *testing.T) {
 			all[fmt.Sprintf(form, i)] = 10
 		}
 		must(t, v.SetIOLimits(limitsOf(all)))
-		if err := v.SetIOLimits(limitsOf(map[string]int64{fmt.Sprintf(form, most): 10})); !errors.Is(err, store.ErrFull) {
+		err := v.SetIOLimits(limitsOf(map[string]int64{fmt.Sprintf(form, most): 10}))
+		if !errors.Is(err, store.ErrFull) {
 			t.Errorf("one more than %d: %v", most, err)
 		}
 		must(t, v.SetIOLimits(limitsOf(map[string]int64{fmt.Sprintf(form, 0): 0})))

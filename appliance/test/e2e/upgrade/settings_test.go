@@ -79,7 +79,6 @@ func TestSettingsSurviveAnOldNode(t *testing.T) {
 	t.Run("5f3984c", func(t *testing.T) {
 		c := newSettingsCluster(t, "5f3984c")
 		c.checkHooks()
-		c.checkLimitsAreRefused()
 		c.checkTarget()
 		c.checkAttachment()
 		c.checkSchedule()
@@ -125,14 +124,6 @@ func (c *settingsCluster) checkHooks() {
 	if text, err := os.ReadFile(ran); !strings.HasPrefix(string(text), "before\nafter\n") {
 		c.t.Fatalf("the hook wrote %q, %v", text, err)
 	}
-}
-
-func (c *settingsCluster) checkLimitsAreRefused() {
-	_, err := c.recent.API.SetImageLimit(c.ctx, c.volume, api.SetImageLimit{IOLimit: api.IOLimit{IOPS: 100}})
-	apitest.WantRefusal(c.t, err, api.Refused, "node "+c.old.Name, api.FeatureImageLimits)
-	trim := api.Repair{NoCheck: true, Trim: true, Bandwidth: 1 << 30}
-	_, err = c.recent.API.RepairVolume(c.ctx, c.volume, trim, func(api.RepairStep) {})
-	apitest.WantRefusal(c.t, err, api.Refused, "node "+c.old.Name, api.FeatureTaskBandwidth)
 }
 
 func (c *settingsCluster) checkTarget() {

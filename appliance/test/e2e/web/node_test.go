@@ -142,6 +142,7 @@ func (s *singleNode) limitImages() {
 	s.typeInto("iops", "500")
 	s.clickButtons("Set")
 	s.awaitText("each image in Volume1/")
+	s.screenshotVariants("limits")
 	s.press("Escape")
 
 	s.click(row("web.img"))
@@ -151,7 +152,9 @@ func (s *singleNode) limitImages() {
 	s.typeInto("burst", "10")
 	s.clickButtons("Set")
 	s.awaitText("Limit of Volume1/web.img: 500 IOPS")
-	l, err := s.node.API.ImageLimit(s.ctx, "Volume1/web.img")
+	client := api.NewClient(s.node.Socket)
+	defer client.Close()
+	l, err := client.ImageLimit(s.ctx, "Volume1/web.img")
 	if err != nil || l.Summary() != "500 IOPS, 2560KiB/s, burst 10s" {
 		s.t.Errorf("the limit is %+v, %v", l, err)
 	}
