@@ -28,6 +28,7 @@ import (
 	"lunar/appliance/service/clusterfs/content"
 	"lunar/appliance/service/clusterops"
 	"lunar/appliance/service/images"
+	"lunar/appliance/service/move"
 	"lunar/appliance/service/move/mover"
 	"lunar/appliance/service/repair"
 	"lunar/appliance/service/replica"
@@ -92,6 +93,7 @@ type nodeParts struct {
 	sites      *site.Service
 	replicas   *replica.Service
 	mover      *mover.Service
+	moves      *move.Service
 }
 
 // newParts builds the parts from the bottom up. Database, engine, iSCSI server and sockets are
@@ -107,6 +109,10 @@ func (d *Daemon) newParts() *nodeParts {
 	d.buildReplicas(p)
 	d.buildMover(p)
 	d.buildRemote(p)
+	p.moves = move.NewService(move.Deps{
+		Catalog: d.db.Catalog, Events: p.events, Volumes: p.volumes, Require: p.peers.Require,
+		NodeStates: p.volumeOps.NodeStates,
+	})
 	p.membership.Bind(p.networks, p.exports, p.failover)
 	return p
 }
@@ -251,6 +257,9 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		Holds: p.holds, Attacher: p.attacher, Exports: p.exports, Failover: p.failover,
 		Log: d.log, Reconciler: p.reconciler, Alerts: p.alerts, GrowSocket: os.Getenv(growSocketEnv),
 		Carrier: p.carrier,
+		CheckNoMoves: func(ctx context.Context, volume string) error {
+			return p.moves.CheckNoMoves(ctx, volume) // which are built later
+		},
 		AwaitRestore: func(ctx context.Context, id string) ([]string, error) {
 			return p.schedules.AwaitRestore(ctx, id) // which are built later
 		},

@@ -62,6 +62,8 @@ func (p *nodeParts) backends() server.Options {
 		Schedules:        p.schedules,
 		Replicas:         p.replicas,
 		JudgeReplicas:    p.replicas.Judge,
+		Moves:            p.moves,
+		JudgeMoves:       p.moves.Problems,
 		Sites:            p.sites,
 		Traces:           p.profiler,
 		Web:              p.console,

@@ -52,7 +52,7 @@ func (s *Server) Routes() []Route {
 		imageRoutes(o.Images), snapshotRoutes(o.Images), transferRoutes(o.Transfers), backupRoutes(o.Backups),
 		s.backupPointRoutes(o.BackupPoints), approvalRoutes(o.Approvals),
 		targetRoutes(o), attachmentRoutes(o.Attachments), imageSnapshotRoutes(o.ImageSnapshots),
-		scheduleRoutes(o.Schedules), replicaRoutes(o.Replicas),
+		scheduleRoutes(o.Schedules), replicaRoutes(o.Replicas), moveRoutes(o.Moves),
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),
 		alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
 		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites), imageLimitRoutes(o.ImageLimits),

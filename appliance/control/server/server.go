@@ -45,6 +45,7 @@ type Options struct {
 	ClusterJobs    ClusterJobs          // nil: only this node's jobs are listed, and keys are ignored
 	Schedules      Schedules            // nil: no routes for them
 	Replicas       Replicas             // nil: no routes for them
+	Moves          Moves                // nil: no routes for them
 	Sites          Sites                // nil: no routes for them
 	Stats          func() metrics.Stats // for the metrics; called at each scrape
 	Description    string               // of the API: OpenAPI in JSON
@@ -56,6 +57,7 @@ type Options struct {
 
 	StalledSnapshots func() []api.Snapshot // see health.Checker
 	JudgeReplicas    health.ReplicaJudge   // may be nil
+	JudgeMoves       health.MoveJudge      // may be nil
 
 	CountSessions func(context.Context, []api.Target) // sets their sessions to those of all nodes; may be nil
 }
@@ -105,6 +107,7 @@ func newChecker(o *Options) *health.Checker {
 		Volumes: o.Volumes.Volumes, Volume: o.Volumes.Volume, Images: o.Images.Images,
 		Targets: o.Targets.Targets, Sessions: o.Sessions.Sessions, Jobs: o.Jobs.Jobs, Alerts: o.Alerts,
 		Backups: o.BackupProblems, StalledSnapshots: o.StalledSnapshots, Replicas: o.JudgeReplicas,
+		Moves: o.JudgeMoves,
 	}
 	if o.SnapshotSpace != nil {
 		c.SnapshotSpace = o.SnapshotSpace.SnapshotSpace

@@ -28,6 +28,7 @@ type Checker struct {
 
 	StalledSnapshots func() []api.Snapshot // on the volumes that this node coordinates; may be nil
 	Replicas         ReplicaJudge          // may be nil
+	Moves            MoveJudge             // may be nil
 }
 
 // BackupJudge returns the problems with the backups of those images. It asks no destination.

@@ -49,6 +49,7 @@ func (c *Checker) assess(ctx context.Context) *statusBuilder {
 	a.stalledSnapshots(c.StalledSnapshots)
 	a.waiting(ctx, c.Waiting)
 	a.replicas(ctx, c.Replicas)
+	a.moves(ctx, c.Moves)
 	a.alerts(ctx, c.Alerts)
 	return a
 }

@@ -41,7 +41,7 @@ func TestAssessment(t *testing.T) {
 	}{
 		{api.HealthCritical, "node n2 is down", "lunarctl node evict n2"},
 		{api.HealthCritical, "volume C is unavailable: the device is gone", "lunarctl log --volume C"},
-		{api.HealthCritical, "1% of volume D are free", "delete or move"},
+		{api.HealthCritical, "1% of volume D are free", "lunarctl image move D/PATH"},
 		{api.HealthCritical, "nobody can log in to target iqn.a", ""},
 		{api.HealthCritical, "LUN 3 of iqn.a, C/x, is unavailable: no volume", ""},
 		{api.HealthWarning, "Not one more voter", ""},

@@ -222,7 +222,7 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 	}
 	if toVolume != volume {
 		return api.Image{}, api.Errorf(api.Invalid, "an image cannot move from volume %s to %s by a new name", volume, toVolume).
-			WithHint("%s", svc.copyHint(ctx, volume, path, name))
+			WithHint("lunarctl image move %s %s", terminal.ShellWord(volume+"/"+path), terminal.ShellWord(name))
 	}
 	if err := svc.holds.AwaitBackupEnd(ctx, volume); err != nil {
 		return api.Image{}, operation.APIError(err)

@@ -25,10 +25,11 @@ const DefaultAdvice = "`lunarctl status` shows the present state, `lunarctl log`
 // Advice that several kinds share.
 const (
 	readVolumeLog = "`lunarctl log --volume {name}` tells what happened"
-	makeRoom      = "delete or move images or snapshots, or enlarge the LUN and run `lunarctl volume grow {name}`"
-	useRoom       = "`lunarctl volume grow {name}` uses the rest of its LUN"
-	writesFail    = ": writes fail when it is full"
-	runLessOften  = "run it less often: lunarctl schedule set {name} --when TIMES"
+	makeRoom      = "delete images or snapshots, or move some with `lunarctl image move {name}/PATH VOLUME`, " +
+		"or enlarge the LUN and run `lunarctl volume grow {name}`"
+	useRoom      = "`lunarctl volume grow {name}` uses the rest of its LUN"
+	writesFail   = ": writes fail when it is full"
+	runLessOften = "run it less often: lunarctl schedule set {name} --when TIMES"
 )
 
 // The cluster, its nodes and its networks.
@@ -81,6 +82,10 @@ var (
 		"images", "watch the free space: thin images fill a volume as guests write")
 	SnapshotStalled = define("snapshot-stalled", "volume/{name}/snapshot/{id}", critical, api.PageImages,
 		"{name}", "make room on the volume, or: lunarctl snapshot delete {name}@{id} --force")
+	MoveFailed = define("move-failed", "moves/{name}/failed", warning, api.PageImages,
+		"{name}", "`lunarctl image moves {name}` tells why; move it again, or: lunarctl image move {name}/PATH --cancel")
+	MoveWaiting = define("move-waiting", "moves/{name}/waiting", warning, api.PageImages,
+		"{name}", "remove the cause, and it goes on; or stop it: lunarctl image move {name}/PATH --cancel")
 	TargetClosed = define("target-closed", "targets/login", critical, api.PageTarget,
 		"{target}", "`lunarctl target show {target}` shows its settings")
 	TargetOpen = define("target-open", "targets/open", notice, api.PageTarget,

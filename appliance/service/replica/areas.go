@@ -42,6 +42,9 @@ func areasOf(r *records.Replica) (areas []string) {
 	return areas
 }
 
+// Covers reports whether the image at a path of r's volume belongs to r.
+func Covers(r *records.Replica, p string) bool { return covers(r, p) }
+
 func covers(r *records.Replica, p string) bool {
 	return slices.ContainsFunc(areasOf(r), func(area string) bool { return isWithin(p, area) })
 }

@@ -17,6 +17,11 @@ import (
 
 // ReplaceVolume implements server.VolumeDisks. The volume keeps its ID, and so all that refers to it.
 func (svc *Service) ReplaceVolume(ctx context.Context, name string, r api.ReplaceVolume) (api.ReplacedVolume, error) {
+	if !r.Force {
+		if err := svc.checkNoMoves(ctx, name); err != nil {
+			return api.ReplacedVolume{}, err
+		}
+	}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return api.ReplacedVolume{}, err

@@ -53,6 +53,7 @@ type Deps struct {
 
 	Carrier      SetupCarrier
 	AwaitRestore func(ctx context.Context, volumeID string) (paused []string, err error) // pauses its backups
+	CheckNoMoves func(ctx context.Context, volume string) error
 }
 
 // Service answers the API's calls about volumes.
@@ -77,6 +78,7 @@ type Service struct {
 
 	carrier      SetupCarrier
 	awaitRestore func(ctx context.Context, volumeID string) ([]string, error)
+	checkNoMoves func(ctx context.Context, volume string) error
 }
 
 // NewService returns a Service. It starts no goroutine.
@@ -86,7 +88,7 @@ func NewService(d Deps) *Service {
 		events: d.Events, membership: d.Membership, peers: d.Peers, volumes: d.Volumes,
 		holds: d.Holds, attacher: d.Attacher, exports: d.Exports, failover: d.Failover,
 		reconciler: d.Reconciler, alerts: d.Alerts, growSocket: d.GrowSocket,
-		carrier: d.Carrier, awaitRestore: d.AwaitRestore,
+		carrier: d.Carrier, awaitRestore: d.AwaitRestore, checkNoMoves: d.CheckNoMoves,
 	}
 }
 
@@ -177,6 +179,9 @@ func (svc *Service) RenameVolume(ctx context.Context, name, to string) error {
 // EjectVolume implements server.Volumes. It unmounts the volume and deletes its record, but keeps
 // its files. It refuses while a LUN maps one of its images.
 func (svc *Service) EjectVolume(ctx context.Context, name string) error {
+	if err := svc.checkNoMoves(ctx, name); err != nil {
+		return err
+	}
 	if err := svc.awaitSnapshotsAnywhere(ctx, name); err != nil {
 		return err
 	}

@@ -27,6 +27,7 @@ type serverBackends interface {
 	server.BackupPoints
 	server.Schedules
 	server.Replicas
+	server.Moves
 	server.Approvals
 	server.Traces
 	server.Lines

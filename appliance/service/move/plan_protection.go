@@ -1,0 +1,132 @@
+package move
+
+import (
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/terminal"
+	"lunar/appliance/service/images"
+	"lunar/appliance/service/replica"
+	"lunar/datapath/protocol"
+)
+
+// covering returns the schedules of a task that include the image at a place.
+func (s *clusterSurvey) covering(task string, place records.ImagePlace) (found []*records.Schedule) {
+	includes := func(at string) bool { return images.IsWithin(place.Path, at) }
+	for i := range s.schedules {
+		one := &s.schedules[i]
+		if one.Task == task && one.VolumeID == place.VolumeID &&
+			(len(one.Paths) == 0 || slices.ContainsFunc(one.Paths, includes)) {
+			found = append(found, one)
+		}
+	}
+	return found
+}
+
+func (p *imagePlan) planSchedules() {
+	for _, task := range []string{api.TaskSnapshot, api.TaskBackup} {
+		before, after := p.cluster.covering(task, p.fromPlace()), p.cluster.covering(task, p.toPlace())
+		takenOver := slices.ContainsFunc(after, func(s *records.Schedule) bool { return !s.Paused })
+		for _, s := range before {
+			p.leaveSchedule(s, takenOver)
+		}
+		for _, s := range after {
+			switch {
+			case s.Paused:
+				p.remark(api.NoteEntersSchedule, s.Name, "it enters %s schedule %s, which is paused", task, s.Name)
+			case task == api.TaskBackup:
+				p.remark(api.NoteEntersSchedule, s.Name, "it enters backup schedule %s, which first copies all of it", s.Name)
+			default:
+				p.remark(api.NoteEntersSchedule, s.Name, "it enters snapshot schedule %s", s.Name)
+			}
+		}
+	}
+	if len(p.cluster.covering(api.TaskBackup, p.fromPlace())) > 0 || p.hasBackupSnapshot() {
+		p.remark(api.NoteBackupsStay, "", "its restore points keep the name %s, and its next backup is a full one", p.From)
+	}
+}
+
+// leaveSchedule tells what s loses, and what the image does.
+func (p *imagePlan) leaveSchedule(s *records.Schedule, takenOver bool) {
+	emptied := func(at string) bool { return images.IsWithin(p.image.Path, at) && !p.source.keepsImageIn(at) }
+	at, to := slices.IndexFunc(s.Paths, emptied), p.destination.record.Name
+	needless := s.Task == api.TaskBackup && p.source.record.ImageSettings(p.image.Path).BackupExempt
+	switch {
+	case len(s.Paths) == 1 && at == 0 && !takenOver:
+		source := p.To
+		if s.Paths[0] != p.image.Path && images.IsWithin(p.toPath, s.Paths[0]) {
+			source = to + "/" + s.Paths[0]
+		}
+		p.note(api.MoveLoss, api.NoteScheduleSource, s.Name, "%s schedule %s has no other image, and fails from then on",
+			s.Task, s.Name).hint("let it follow after the move: lunarctl schedule set %s --source %s", s.Name,
+			terminal.ShellWord(source))
+		return
+	case at >= 0:
+		p.note(api.MoveLoss, api.NoteScheduleSource, s.Name, "%s schedule %s misses its source %s/%s from then on", s.Task,
+			s.Name, p.source.record.Name, s.Paths[at]).
+			hint("give it other sources with `lunarctl schedule set %s --source VOLUME/PATH`, or delete it", s.Name)
+	}
+	if takenOver || s.Paused || needless {
+		p.remark(api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s", s.Task, s.Name)
+		return
+	}
+	p.note(api.MoveLoss, api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s, and none takes it over on %s", s.Task,
+		s.Name, to).hint("first make one: lunarctl schedule create NAME %s %s --when TIMES", s.Task, to)
+}
+
+// keepsImageIn reports whether an image stays at or below a path.
+func (s *sourceSurvey) keepsImageIn(at string) bool {
+	for path := range s.stay {
+		if images.IsWithin(path, at) {
+			return true
+		}
+	}
+	return false
+}
+
+func (p *imagePlan) hasBackupSnapshot() bool {
+	for _, s := range p.source.snapshots[p.image.Path] {
+		if protocol.IsBackupSnapshot(s.Name) {
+			return true
+		}
+	}
+	return false
+}
+
+func (p *imagePlan) planReplicas() {
+	for i := range p.cluster.replicas {
+		switch r := &p.cluster.replicas[i]; {
+		case r.Deleting:
+		case r.VolumeID == p.source.record.ID:
+			p.leaveReplica(r)
+		case r.VolumeID == p.destination.record.ID && replica.Covers(r, p.toPath):
+			p.enterReplica(r)
+		}
+	}
+}
+
+func (p *imagePlan) leaveReplica(r *records.Replica) {
+	switch role := api.ReplicaRole(r.Role); {
+	case slices.Contains(r.Test.Paths, p.image.Path):
+		p.obstacle(api.NoteLeavesReplica, r.Name, "it belongs to a test of replica %s", r.Name).
+			hint("`lunarctl image clone` makes an image of it that can move")
+	case !replica.Covers(r, p.image.Path) || role == api.ReplicaStandby:
+	case role == api.ReplicaPrimary:
+		p.note(api.MoveLoss, api.NoteLeavesReplica, r.Name,
+			"it leaves replica %s: site %s takes it for deleted, and loses it as the points expire", r.Name, r.Site).
+			hint("make a replica of its new place with `lunarctl replica create`")
+	default:
+		p.obstacle(api.NoteLeavesReplica, r.Name, "it belongs to replica %s, which is %s", r.Name, r.Role).
+			hint("see: lunarctl replica show %s", r.Name)
+	}
+}
+
+func (p *imagePlan) enterReplica(r *records.Replica) {
+	if api.ReplicaRole(r.Role) == api.ReplicaPrimary {
+		p.remark(api.NoteEntersReplica, r.Name, "it enters replica %s, which sends all of it to site %s", r.Name, r.Site)
+		return
+	}
+	p.obstacle(api.NoteEntersReplica, r.Name, "replica %s keeps that place for the images of site %s", r.Name, r.Site).
+		hint("choose another folder")
+}
