@@ -48,6 +48,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"backup verify": {volume}, "backup exempt": {image},
 		"target show": {target}, "target delete": {target}, "target map": {target, c.mappableNames}, "target unmap": {target, c.lunNumbers},
 		"target allow": {target, c.initiatorNames}, "target chap": {target}, "target create": {none},
+		"image move": {image, c.volumePrefixes}, "image moves": {volume}, "volume drain": {volume},
 		"job show": {c.jobIDs}, "job wait": {c.jobIDs}, "job cancel": {c.jobIDs},
 		"schedule create": {none, fixedWords(api.TaskSnapshot, api.TaskBackup, api.TaskVerify,
 			api.TaskCheck, api.TaskRepair, api.TaskTrim, api.TaskDatabase), volume},
@@ -78,6 +79,7 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 		"volume": c.volumeNames, "image": c.imageNames, "defragment": c.imageNames, "target": c.targetNames, "node": c.nodeNames,
 		"volume approve node":        c.nodeNames,
 		"volume move to":             c.nodeNames,
+		"volume drain to":            c.volumeNames,
 		"network set live-migration": fixedWords("on", "auto"),
 
 		"replica create site": c.siteNames, "replica create to": fixedWords(), "replica test point": c.replicaPoints,

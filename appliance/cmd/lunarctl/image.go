@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
 	"lunar/appliance/cmd/lunarctl/limit"
+	"lunar/appliance/cmd/lunarctl/move"
 )
 
 // imageCommands implements `lunarctl image`.
@@ -27,7 +28,7 @@ func (c imageCommands) command() *cobra.Command {
 	resize, remove := c.resizeCommand(), c.deleteCommand()
 	return noun("image", "Raw files on volumes that back LUNs", c.createCommand(), list, show, resize, rename, clone, remove,
 		c.hookCommand(), limit.Command(c.shared()), limit.ListCommand(c.shared()),
-		c.importCommand(), c.exportCommand())
+		c.importCommand(), c.exportCommand(), move.Command(c.shared()), move.ListCommand(c.shared()))
 }
 
 // sizeFlag adds a required --size flag and returns a function that parses it.

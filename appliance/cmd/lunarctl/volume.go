@@ -7,6 +7,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/cmd/lunarctl/move"
 )
 
 // volumeCommands implements `lunarctl volume`.
@@ -16,14 +17,15 @@ func (c volumeCommands) command() *cobra.Command {
 	show := c.verb("show VOLUME", "Show a volume, its state on each node and its I/O", 1, c.show)
 	rename := c.verb("rename VOLUME NEW", "Give a volume another name; exports follow", 2, c.rename)
 	redirect := c.redirectCommand()
-	move := c.moveCommand()
+	drain := move.DrainCommand(c.shared())
 	repair := c.repairCommand()
 	grow := c.growCommand()
 	eject := c.verb("eject VOLUME", "Take a volume out of the cluster; its files stay", 1, c.eject)
 	online, offline := c.onlineCommand(), c.offlineCommand()
 	return noun("volume", "Back-end LUNs with their file systems",
 		c.addCommand(), c.verb("list", "List the volumes as this node has them", 0, c.list), c.approveCommand(),
-		show, rename, grow, move, redirect, online, offline, repair, c.setCommand(), c.replaceCommand(), eject)
+		show, rename, grow, c.moveCommand(), redirect, online, offline, repair, c.setCommand(), c.replaceCommand(),
+		drain, eject)
 }
 
 func (c volumeCommands) addCommand() *cobra.Command {

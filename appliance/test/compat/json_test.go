@@ -29,6 +29,7 @@ var jsonArguments = map[string]string{
 	"image rename": "x/x x/y", "image clone": "x/x x/y", "image delete": "x/x", "image hook": "x/x",
 	"image limit": "x/x --iops 100", "image limits": "",
 	"snapshot create": "x/x", "snapshot list": "", "snapshot delete": "x/x@x", "snapshot revert": "x/x@x",
+	"image move": "x/x y --no-wait", "image moves": "--all", "volume drain": "x --no-wait",
 	"snapshot diff": "x/x@x x/x@y", "backup begin": "x", "backup end": "x", "backup list": "",
 	"backup run": "x --to /x", "backup points": "--from /x", "backup restore": "x/x --from /x",
 	"backup verify": "--from /x", "backup exempt": "x/x",

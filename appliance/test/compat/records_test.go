@@ -42,6 +42,9 @@ var fieldFeatures = map[string]string{
 	"schedule.unencrypted": api.FeatureDatabaseSchedules,
 	"schedule.cronRules":   api.FeatureCronRules,
 
+	"volume.arriving[]": api.FeatureImageMove,
+	"volume.departed[]": api.FeatureImageMove,
+
 	"schedule.readPercent":        api.FeatureBackupVerify,
 	"volume.hooks{}.backupExempt": api.FeatureBackupExempt,
 	"volume.allocationUnit":       api.FeatureAllocationUnit,

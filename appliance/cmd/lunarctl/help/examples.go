@@ -72,6 +72,12 @@ lunarctl image resize Volume1/vm1.img --size +50G`,
 	"image rename": "lunarctl image rename Volume1/vm1.img Volume1/web/www.img",
 	"image clone": `lunarctl image clone Volume1/vm1.img Volume1/vm2.img
 lunarctl image clone Volume1/vm1.img@monday Volume1/vm1-monday.img`,
+	"image move": `lunarctl image move Volume1/vm1.img Volume2/ --dry-run
+lunarctl image move Volume1/vm1.img Volume2/vms/ --bandwidth 100MiB
+lunarctl image move Volume1/vm1.img --cancel`,
+	"image moves": "lunarctl image moves Volume1 --all",
+	"volume drain": `lunarctl volume drain Volume1 --dry-run
+lunarctl volume drain Volume1 --to Volume2 --to Volume3`,
 	"image delete": "lunarctl image delete Volume1/vm1.img --force",
 	"image hook": `lunarctl image hook Volume1/vm1.img --agent /run/qga-vm1.sock
 lunarctl image hook Volume1/db.img --before 'systemctl stop db' --after 'systemctl start db'`,

@@ -1,0 +1,183 @@
+package move
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/cmd/lunarctl/nouns"
+	"lunar/appliance/internal/words"
+)
+
+// DrainCommand returns `volume drain`.
+func DrainCommand(shared nouns.Shared) *cobra.Command {
+	c := &commandSet{Shared: shared}
+	var to []string
+	var cmd *cobra.Command
+	cmd = c.Verb("drain VOLUME [--to VOLUME]... [--dry-run] [--bandwidth B] [--no-wait] [--cancel]",
+		"Move all images off a volume while hosts use them", 1, func(ctx context.Context, args []string) error {
+			err := cmp.Or(c.parseBandwidth(), refuseBeside(cmd.Flags(), "cancel", "to", "dry-run", "bandwidth", "force"))
+			switch {
+			case err != nil:
+				return err
+			case c.cancel:
+				return c.cancelDrain(ctx, args[0])
+			}
+			return c.drain(ctx, args[0], to)
+		})
+	cmd.Long = `Move each image to the volume with the most room, under the same path, and list what cannot move. The moves
+go on if this command ends; repeat it to follow them. It fails unless the volume is empty in the end.`
+	c.addFlags(cmd.Flags(), "stop all moves off the volume; images that have moved stay where they are")
+	cmd.Flags().StringArrayVar(&to, "to", nil, "a volume to choose from; may be repeated (default: all others)")
+	return cmd
+}
+
+func (c *commandSet) drain(ctx context.Context, volume string, to []string) error {
+	plan, err := c.Client().DrainVolume(ctx, volume, api.DrainVolume{To: to, MoveOptions: c.options})
+	if ctx.Err() != nil && err != nil && !c.options.DryRun {
+		return api.Errorf(api.Failed, "interrupted; some moves may have begun").WithHint("%s", drainAdvice(volume))
+	}
+	if err != nil {
+		return err
+	}
+	moves, stay := plan.Moving, len(plan.Leftovers)
+	for i := range plan.Images {
+		if p := &plan.Images[i]; p.Blocked(c.options.Force) {
+			stay++
+		} else if p.Move != nil {
+			moves = append(moves, *p.Move)
+		}
+	}
+	c.printDrain(&plan)
+	switch {
+	case plan.Empty:
+		return c.PrintOne(plan, "volume %s is empty", volume)
+	case c.options.DryRun && stay == 0:
+		return c.PrintOne(plan, "nothing stands in the way; nothing was moved")
+	case c.options.DryRun || len(moves) == 0:
+		return c.notEmpty(&plan, "%s would stay on volume %s", words.Count(stay, "thing"), volume)
+	case c.noWait:
+		return c.PrintOne(plan, "%s under way; follow them: lunarctl volume drain %s", words.Count(len(moves), "move"), volume)
+	}
+	if err := c.followAll(ctx, volume, moves); err != nil {
+		return err
+	}
+	return c.concludeDrain(ctx, volume, to)
+}
+
+// concludeDrain looks at the volume anew: moves may have failed, and images may have come.
+func (c *commandSet) concludeDrain(ctx context.Context, volume string, to []string) error {
+	look := api.DrainVolume{To: to, MoveOptions: api.MoveOptions{DryRun: true, Force: c.options.Force}}
+	plan, err := c.Client().DrainVolume(ctx, volume, look)
+	if err != nil {
+		return api.Errorf(api.CodeOf(err), "the moves have ended, but what is left on volume %s is unknown: %v", volume, err).
+			WithHint("repeat the command")
+	}
+	if plan.Empty {
+		return c.PrintOne(plan, "volume %s is empty", volume)
+	}
+	return c.notEmpty(&plan, "volume %s is not empty: it has %s and %s", volume,
+		words.Count(len(plan.Images)+len(plan.Moving), "image"), words.Count(len(plan.Leftovers), "other thing"))
+}
+
+func (c *commandSet) notEmpty(plan *api.DrainPlan, format string, args ...any) error {
+	if c.JSON() {
+		if err := c.PrintOne(plan, ""); err != nil {
+			return err
+		}
+	}
+	refused := api.Errorf(api.Refused, format, args...)
+	needsForce := func(p api.MovePlan) bool { return p.Blocked(c.options.Force) && !p.Blocked(true) }
+	if slices.ContainsFunc(plan.Images, needsForce) {
+		return refused.WithHint("--force accepts the losses")
+	}
+	return refused.WithHint("`lunarctl volume drain %s --dry-run` tells what is left, and why", plan.Volume)
+}
+
+func (c *commandSet) printDrain(plan *api.DrainPlan) {
+	if c.JSON() {
+		return
+	}
+	for _, m := range plan.Moving {
+		_, _ = display.Fprintf(c.Out, "%s to %s: under way\n", m.From, m.To)
+	}
+	for i := range plan.Images {
+		c.printPlan(&plan.Images[i])
+	}
+	for i := range plan.Leftovers {
+		c.printNote("stays", &plan.Leftovers[i])
+	}
+}
+
+func drainAdvice(volume string) string {
+	return fmt.Sprintf("see: lunarctl image moves %s; stop it: lunarctl volume drain %s --cancel", volume, volume)
+}
+
+// followAll waits for the end of moves off a volume, and tells of each.
+func (c *commandSet) followAll(ctx context.Context, volume string, moves []api.ImageMove) error {
+	w := progressWatch{commandSet: c, subject: "the drain", advice: drainAdvice(volume)}
+	open := map[string]bool{} // by ID
+	for _, m := range moves {
+		open[m.ID] = true
+	}
+	var meter rateMeter
+	var finished int64 // bytes of the moves that have ended
+	return w.run(ctx, func(ctx context.Context) (bool, error) {
+		listed, err := c.Client().ImageMoves(ctx, volume)
+		if err != nil {
+			return false, err
+		}
+		before := open
+		open = map[string]bool{} // a move that is no longer listed has ended
+		var done, total int64
+		for _, m := range listed {
+			switch {
+			case !before[m.ID]:
+			case m.State.Ended():
+				finished += m.Done
+				w.tellEnd(&m)
+			default:
+				open[m.ID], done, total = true, done+m.Done, total+m.Total
+				w.tellHindrance(&m)
+			}
+		}
+		w.show(fmt.Sprintf("%s: %s left, %s", volume, words.Count(len(open), "image"),
+			meter.describe(finished+done, finished+total, time.Now())))
+		return len(open) == 0, nil
+	})
+}
+
+func (w *progressWatch) tellEnd(m *api.ImageMove) {
+	w.show("")
+	switch {
+	case m.State == api.MoveFailed:
+		w.notice("the move of %s has failed: %s", m.From, m.Failure)
+	case m.State == api.MoveCanceled && !w.cancel:
+		w.notice("the move of %s was canceled", m.From)
+	case m.State == api.MoveDone && !w.JSON():
+		w.warn(m)
+		_, _ = display.Fprintf(w.Out, "%s\n", doneLine(m))
+	}
+}
+
+func (c *commandSet) cancelDrain(ctx context.Context, volume string) error {
+	moves, err := c.Client().CancelDrain(ctx, volume)
+	switch {
+	case err != nil:
+		return err
+	case len(moves) == 0:
+		return c.PrintOne(moves, "no move off volume %s can be stopped: nothing to cancel", volume)
+	case c.noWait:
+		return c.PrintOne(moves, "asked to stop: %s off volume %s", words.Count(len(moves), "move"), volume)
+	}
+	if err := c.followAll(ctx, volume, moves); err != nil {
+		return err
+	}
+	return c.PrintOne(moves, "canceled: %s off volume %s", words.Count(len(moves), "move"), volume)
+}

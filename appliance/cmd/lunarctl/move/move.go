@@ -1,0 +1,292 @@
+// Package move implements `lunarctl image move`, `lunarctl image moves` and `lunarctl volume drain`.
+package move
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/cmd/lunarctl/help"
+	"lunar/appliance/cmd/lunarctl/nouns"
+	"lunar/appliance/internal/terminal"
+	"lunar/appliance/internal/words"
+)
+
+// commandSet has the methods of all three commands.
+type commandSet struct {
+	nouns.Shared
+	options        api.MoveOptions
+	bandwidth      string
+	noWait, cancel bool
+}
+
+func (c *commandSet) addFlags(f *pflag.FlagSet, cancelUsage string) {
+	f.StringVar(&c.bandwidth, "bandwidth", "", "most bytes a second that a move copies, such as 100MiB; 0: no limit")
+	f.BoolVar(&c.options.DryRun, "dry-run", false, "only say what would happen")
+	f.BoolVar(&c.options.Force, "force", false, "although an image loses a schedule, a replica or a token")
+	f.BoolVar(&c.noWait, "no-wait", false, "return at once")
+	f.BoolVar(&c.cancel, "cancel", false, cancelUsage)
+}
+
+func (c *commandSet) parseBandwidth() (err error) {
+	if c.bandwidth == "" {
+		return nil
+	}
+	if c.options.Bandwidth, err = api.ParseSize(strings.TrimSuffix(c.bandwidth, "/s")); err != nil {
+		return help.Usagef("--bandwidth: %v", err)
+	}
+	return nil
+}
+
+// refuseBeside refuses the other flags if one is given.
+func refuseBeside(f *pflag.FlagSet, flag string, others ...string) error {
+	if i := slices.IndexFunc(others, f.Changed); i >= 0 && f.Changed(flag) {
+		return help.Usagef("--%s does not go with --%s", others[i], flag)
+	}
+	return nil
+}
+
+// Command returns `image move`.
+func Command(shared nouns.Shared) *cobra.Command {
+	c := &commandSet{Shared: shared}
+	var watch bool
+	var cmd *cobra.Command
+	cmd = c.Verb("move VOLUME/PATH [VOLUME[/PATH]] [--dry-run] [--bandwidth B] [--no-wait] [--watch] [--cancel]",
+		"Move an image to another volume while hosts use it", 2, func(ctx context.Context, args []string) error {
+			f := cmd.Flags()
+			if err := cmp.Or(c.parseBandwidth(), refuseBeside(f, "cancel", "watch", "dry-run", "bandwidth"),
+				refuseBeside(f, "watch", "dry-run", "bandwidth", "force", "no-wait")); err != nil {
+				return err
+			}
+			switch {
+			case (watch || c.cancel) != (len(args) == 1):
+				return help.Usagef("give either a destination, or --watch, or --cancel")
+			case watch:
+				return c.watchMove(ctx, args[0])
+			case c.cancel:
+				return c.cancelMove(ctx, args[0])
+			}
+			return c.move(ctx, args[0], args[1])
+		})
+	cmd.Args = cobra.RangeArgs(1, 2)
+	cmd.Long = `Move an image and its snapshots to another volume. Hosts go on using it, and see the same disk afterwards.
+On VOLUME or VOLUME/ it keeps its path, and in VOLUME/FOLDER/ its name. The move goes on if this command ends.`
+	c.addFlags(cmd.Flags(), "stop the image's move, or give up one that has failed")
+	cmd.Flags().BoolVar(&watch, "watch", false, "follow the image's move to its end")
+	return cmd
+}
+
+func (c *commandSet) move(ctx context.Context, image, to string) error {
+	plan, err := c.Client().MoveImage(ctx, api.MoveImage{Image: image, To: to, MoveOptions: c.options})
+	if ctx.Err() != nil && err != nil && !c.options.DryRun {
+		return api.Errorf(api.Failed, "interrupted; the move may have begun").WithHint("see: lunarctl image moves")
+	}
+	if err != nil {
+		return err
+	}
+	if !c.JSON() {
+		c.printPlan(&plan)
+	}
+	switch {
+	case c.options.DryRun:
+		return c.concludeDryRun(&plan)
+	case c.noWait:
+		return c.PrintOne(plan, "the move is queued; follow it: lunarctl image move %s --watch", terminal.ShellWord(plan.From))
+	}
+	return c.conclude(ctx, plan.Move, &plan)
+}
+
+func (c *commandSet) concludeDryRun(plan *api.MovePlan) error {
+	if !plan.Blocked(c.options.Force) {
+		return c.PrintOne(plan, "nothing stands in the way; nothing was moved")
+	}
+	if c.JSON() {
+		if err := c.PrintOne(plan, ""); err != nil {
+			return err
+		}
+	}
+	refused := api.Errorf(api.Refused, "the move would be refused")
+	if !plan.Blocked(true) {
+		refused.Hint = "--force accepts the losses"
+	}
+	return refused
+}
+
+// conclude updates m until it has ended, and prints result if it is done.
+func (c *commandSet) conclude(ctx context.Context, m *api.ImageMove, result any) error {
+	if err := c.follow(ctx, m); err != nil {
+		return err
+	}
+	if err := failureOf(m); err != nil {
+		return err
+	}
+	c.warn(m)
+	return c.PrintOne(result, "%s", doneLine(m))
+}
+
+func (c *commandSet) warn(m *api.ImageMove) {
+	for _, text := range m.Warnings {
+		c.notice("%s: %s", m.To, text)
+	}
+}
+
+// notice prints to standard error, unless that is for JSON.
+func (c *commandSet) notice(format string, args ...any) {
+	if !c.JSON() {
+		_, _ = display.Fprintf(c.Err, "lunarctl: "+format+"\n", args...)
+	}
+}
+
+// failureOf returns nil for a move that is done.
+func failureOf(m *api.ImageMove) error {
+	switch m.State {
+	case api.MoveDone:
+		return nil
+	case api.MoveCanceled:
+		return api.Errorf(api.Canceled, "the move was canceled: %s is where it was", m.From)
+	}
+	return api.Errorf(api.Failed, "the move of %s has failed: %s", m.From, m.Failure).WithHint("the image is where it was")
+}
+
+func doneLine(m *api.ImageMove) display.Text {
+	line := display.Sprintf("%s is now %s: %s in %v, I/O held for %v", m.From, m.To, api.RoundSize(m.Done),
+		m.Ended.Sub(m.Since).Round(100*time.Millisecond), holdCell(m.HoldNS))
+	if m.LongestHoldNS > m.HoldNS {
+		line += display.Sprintf(", and for %v in an earlier try", holdCell(m.LongestHoldNS))
+	}
+	return line
+}
+
+func holdCell(ns int64) string { return time.Duration(ns).Round(100 * time.Microsecond).String() }
+
+// findMove returns the latest move from or to a name. One that has not ended comes first.
+func (c *commandSet) findMove(ctx context.Context, image string) (*api.ImageMove, error) {
+	if _, _, err := api.SplitImage(image); err != nil {
+		return nil, err
+	}
+	all, err := c.Client().ImageMoves(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(m api.ImageMove) bool { return m.From != image && m.To != image })
+	if len(all) == 0 {
+		return nil, api.Errorf(api.NotFound, "there is no move of %s", image).WithHint("see: lunarctl image moves --all")
+	}
+	if i := slices.IndexFunc(all, func(m api.ImageMove) bool { return !m.State.Ended() }); i >= 0 {
+		return &all[i], nil
+	}
+	return &all[len(all)-1], nil
+}
+
+func (c *commandSet) watchMove(ctx context.Context, image string) error {
+	m, err := c.findMove(ctx, image)
+	if err != nil {
+		return err
+	}
+	return c.conclude(ctx, m, m)
+}
+
+func (c *commandSet) cancelMove(ctx context.Context, image string) error {
+	m, err := c.findMove(ctx, image)
+	if err != nil {
+		return err
+	}
+	if *m, err = c.Client().CancelImageMove(ctx, m.ID, c.options.Force); err != nil {
+		return err
+	}
+	if c.noWait && !m.State.Ended() {
+		return c.PrintOne(m, "the move of %s was asked to stop", m.From)
+	}
+	if err := c.follow(ctx, m); err != nil {
+		return err
+	}
+	c.warn(m)
+	if m.State == api.MoveDone {
+		return c.PrintOne(m, "%s", doneLine(m))
+	}
+	return c.PrintOne(m, "the move is canceled: %s is where it was", m.From)
+}
+
+func (c *commandSet) printPlan(p *api.MovePlan) {
+	with := ""
+	if len(p.Snapshots) > 0 {
+		with = " with " + words.Count(len(p.Snapshots), "snapshot")
+	}
+	if p.To == "" {
+		_, _ = display.Fprintf(c.Out, "%s%s\n", p.From, with)
+	} else {
+		_, _ = display.Fprintf(c.Out, "%s to %s%s: about %s to copy, room for %s\n", p.From, p.To, with,
+			api.RoundSize(p.Bytes), api.RoundSize(p.Room))
+	}
+	for i := range p.Notes {
+		c.printNote("  "+string(p.Notes[i].Effect), &p.Notes[i])
+	}
+}
+
+func (c *commandSet) printNote(label string, n *api.MoveNote) {
+	_, _ = display.Fprintf(c.Out, "%s: %s\n", label, n.Text)
+	if n.Hint != "" {
+		_, _ = display.Fprintf(c.Out, "    %s\n", n.Hint)
+	}
+}
+
+// ListCommand returns `image moves`.
+func ListCommand(shared nouns.Shared) *cobra.Command {
+	c := &commandSet{Shared: shared}
+	var all bool
+	cmd := c.Verb("moves [VOLUME] [--all]", "List the moves of images", 1, func(ctx context.Context, args []string) error {
+		moves, err := c.Client().ImageMoves(ctx, strings.Join(args, ""))
+		if err != nil {
+			return err
+		}
+		moves = slices.DeleteFunc(append([]api.ImageMove{}, moves...), func(m api.ImageMove) bool {
+			return !all && m.State.Ended() && (m.State != api.MoveFailed || m.Canceled)
+		})
+		if c.JSON() || len(moves) == 0 && terminal.Is(c.Out) {
+			return c.PrintOne(moves, "No image is moving.")
+		}
+		return c.Table("IMAGE TO STATE DONE SIZE HOLD NODE SINCE NOTE", display.Rows(moves, moveRow))
+	})
+	cmd.Args = cobra.MaximumNArgs(1)
+	cmd.Flags().BoolVar(&all, "all", false, "also those that are done or canceled")
+	return cmd
+}
+
+func moveRow(m *api.ImageMove) []string {
+	done, hold := "", ""
+	if m.State == api.MoveCopying || m.State == api.MoveFinishing {
+		done = fmt.Sprintf("%d%%", percent(m.Done, m.Total))
+	}
+	if m.HoldNS > 0 {
+		hold = holdCell(m.HoldNS)
+	}
+	return []string{
+		m.From, m.To, string(m.State), done, api.RoundSize(m.Total), hold, m.Node, display.TimeCell(m.Since),
+		cmp.Or(m.Failure, hindranceOf(m), strings.Join(m.Warnings, "; ")),
+	}
+}
+
+func percent(done, total int64) int { return int(float64(done) * 100 / float64(max(total, 1))) }
+
+// hindranceOf says what keeps a move from running as it should, or returns "".
+func hindranceOf(m *api.ImageMove) string {
+	switch {
+	case m.State.Ended():
+		return ""
+	case m.Waiting != "":
+		return "waiting: " + m.Waiting
+	case m.Canceled:
+		return "it was asked to stop"
+	case m.Slowed:
+		return "hosts write faster than it copies, and are slowed down"
+	}
+	return ""
+}
