@@ -1,11 +1,12 @@
 // Images: any number of them, and the snapshots of each.
 import { get, change, poll, admin, imagePath, targetPath, seg } from './api.js';
-import { h, fill, refill, bytes, bar, when, facts, table, button, ask, dialog, problem, tallyOf, parameter } from './ui.js';
+import { h, fill, refill, bytes, bar, when, facts, table, button, ask, dialog, orToast, problem, tallyOf, parameter } from './ui.js';
 import { List, search, matches } from './list.js';
 import { withOvercommit } from './capacity.js';
 import { askBeforeForce } from './pages/force.js';
 import { editLimit, limitText, showLimits } from './pages/limits.js';
 import { gapsOfList } from './pages/partial.js';
+import { moveImage, movesPanel } from './pages/moves.js';
 import { agesEvery, backupButtons, lastSaved, readAges } from './pages/saved.js';
 import { snapshotRow } from './pages/snapshot-actions.js';
 import { download, uploadImage, volumeField } from './pages/transfer.js';
@@ -62,6 +63,7 @@ export function show(main, signal) {
     button('Limits …', () => showLimits(signal), { key: 'limits' }),
     admin() ? button('Upload …', () => uploadImage(volume).catch((e) => fill(notes, problem(e)))) : null,
     admin() ? button('New image …', () => create(volume, again).catch((e) => fill(notes, problem(e))), { kind: 'primary', key: 'new' }) : null), list.el);
+  gaps.after(movesPanel(signal, again));
   draw();
   poll(agesEvery, signal, async () => { ages = await readAges(signal); draw(); }, (e) => { if (e) ages = null; });
   poll(5000, signal, async () => { await load(); fill(notes); }, (e) => { if (e) fill(notes, problem(e)); });
@@ -118,6 +120,7 @@ function details(image, signal, again) {
       button('Limit …', () => editLimit(name, image.limit, done), { key: 'limit' }),
       backupButtons(image, ages),
       button('Download …', () => download(name), { key: 'download' }),
+      button('Move …', () => orToast(moveImage(image, gone)), { key: 'move' }),
       button('Delete …', () => remove(image, gone), { kind: 'danger', key: 'delete' }));
     return [head, actions, shots];
   }, { wide: true, onclose: () => end.abort() });

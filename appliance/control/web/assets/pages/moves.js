@@ -1,0 +1,156 @@
+// Moving an image to another volume: its plan, and the moves that are under way or have failed.
+import { admin, change, get, poll, seg } from '../api.js';
+import { sentence } from '../prose.js';
+import { ask, bar, button, bytes, fill, h, nanos, plural, problem, refill, section, table, toast } from '../ui.js';
+
+/** @typedef {Schema<'ImageMove'>} Move */
+/** @typedef {Schema<'MovePlan'>} Plan */
+/** @typedef {import('../ui.js').Values} Values */
+
+const mib = 2 ** 20;
+const maxRows = 50; // a drain may queue thousands
+
+const effectWords = new Map([
+  ['loss', 'Loss: '],
+  ['obstacle', 'Obstacle: '],
+]);
+
+/** @param {Plan} plan */
+function planView(plan) {
+  const snapshots = plan.snapshots.length ? `, with ${plural(plan.snapshots.length, 'snapshot')}` : '';
+  const notes = plan.notes.map((n) =>
+    h('li', {}, h('strong', {}, effectWords.get(n.effect)), sentence(n.text), ' ', n.hint ? sentence(n.hint) : ''),
+  );
+  const summary = `About ${bytes(plan.bytes)} go to ${plan.to}${snapshots}. There is room for ${bytes(plan.room)}.`;
+  return h('div', { class: 'about' }, h('p', {}, summary), notes.length ? h('ul', {}, notes) : null);
+}
+
+/**
+ * @param {Plan} plan
+ * @param {Schema<'MoveImage'>} request
+ * @param {() => unknown} started
+ */
+function confirmMove(plan, request, started) {
+  const force = plan.notes.some((n) => n.effect === 'loss');
+  ask({
+    title: `Move ${plan.from}`,
+    verb: force ? 'Move anyway' : 'Move',
+    danger: force,
+    preview: () => planView(plan),
+    act: async () => {
+      await change('POST', '/moves', { ...request, force });
+      started();
+      return `${plan.from} is moving to ${plan.to}`;
+    },
+  });
+}
+
+/**
+ * moveImage asks where an image is to go, and shows the plan before anything moves.
+ * @param {Schema<'Image'>} image
+ * @param {() => unknown} started
+ */
+export async function moveImage(image, started) {
+  const name = `${image.volume}/${image.path}`;
+  /** @type {Schema<'Volume'>[]} */
+  const volumes = await get('/volumes');
+  const others = volumes.filter((v) => v.name !== image.volume).sort((a, b) => b.free - a.free);
+  if (!others.length) throw new Error('There is no other volume to move it to.');
+  const options = others.map((v) => [v.name, `${v.name}, ${bytes(v.free)} free`]);
+  ask({
+    title: `Move ${name}`,
+    verb: 'Plan',
+    about: 'Hosts go on using the image, and see the same disk afterwards. Its snapshots go along.',
+    fields: [
+      { name: 'volume', label: 'To volume', type: 'select', options },
+      { name: 'path', label: 'Name there', value: image.path, required: true },
+      { name: 'bandwidth', label: 'At most (MiB/s)', pattern: '[0-9]+', hint: 'empty: no limit' },
+    ],
+    act: async (/** @type {Values} */ v) => {
+      const request = { image: name, to: `${v.volume}/${v.path}`, bandwidth: Number(v.bandwidth) * mib };
+      /** @type {Plan} */
+      const plan = await change('POST', '/moves', { ...request, dryRun: true });
+      if (plan.notes.some((n) => n.effect === 'obstacle')) {
+        throw Object.assign(new Error('the image cannot move there'), { detail: planView(plan) });
+      }
+      confirmMove(plan, request, started);
+    },
+  });
+}
+
+/** @param {Move} m */
+const hasEnded = (m) => ['done', 'failed', 'canceled'].includes(m.state);
+
+/** @param {Move} m */
+function noteOf(m) {
+  if (m.failure) return sentence(m.failure);
+  if (m.waiting) return sentence(`waiting: ${m.waiting}`);
+  if (m.canceled) return 'It was asked to stop.';
+  return m.slowed ? 'Hosts write faster than it copies, and are slowed down.' : '';
+}
+
+/**
+ * @param {Move} m
+ * @param {() => unknown} again
+ */
+function stopButton(m, again) {
+  if (!admin() || m.canceled || m.state === 'finishing') return '';
+  const verb = m.state === 'failed' ? 'Give up' : 'Stop';
+  const confirm = () =>
+    ask({
+      title: `${verb} the move of ${m.from}`,
+      verb: `${verb} the move`,
+      about: 'The image stays where it is, and what was copied is deleted.',
+      act: async () => {
+        await change('DELETE', `/moves/${seg(m.id)}`);
+        again();
+      },
+    });
+  return button(`${verb} …`, confirm, { key: `stop ${m.id}` });
+}
+
+/**
+ * @param {Move[]} moves
+ * @param {() => unknown} again
+ */
+function movesTable(moves, again) {
+  const queuedLast = moves.toSorted((a, b) => Number(a.state === 'queued') - Number(b.state === 'queued'));
+  const rows = queuedLast.slice(0, maxRows).map((m) => {
+    const copied = [bar(m.done, m.total, '', { neutral: true }), ` ${bytes(m.done)} of ${bytes(m.total)}`];
+    return [m.from, m.to, m.state, hasEnded(m) ? '' : copied, noteOf(m), stopButton(m, again)];
+  });
+  const more = moves.length > maxRows ? h('p', { class: 'dim' }, `and ${moves.length - maxRows} more`) : null;
+  return section('Moves', null, table('Moves', ['Image', 'To', 'State', 'Copied', 'Note', ''], rows, ''), more);
+}
+
+/** @param {Move} m */
+function tellEnd(m) {
+  if (m.state === 'canceled') toast(`The move is canceled: ${m.from} is where it was`);
+  if (m.state !== 'done') return;
+  toast([`${m.from} is now ${m.to}: I/O was held for ${nanos(m.holdNs ?? 0)}`, ...(m.warnings ?? [])].join('; '));
+}
+
+/**
+ * movesPanel lists the moves that are under way or have failed, and is empty without any.
+ * @param {AbortSignal} signal of the page
+ * @param {() => unknown} moved is called when one has ended
+ */
+export function movesPanel(signal, moved) {
+  const el = h('div', {});
+  /** @type {Set<string> | null} */
+  let endedBefore = null;
+  const load = async () => {
+    /** @type {Move[]} */
+    const all = await get('/moves', { signal });
+    const ended = all.filter(hasEnded);
+    const news = ended.filter((m) => endedBefore && !endedBefore.has(m.id));
+    endedBefore = new Set(ended.map((m) => m.id));
+    for (const m of news) tellEnd(m);
+    if (news.length) moved();
+    const shown = all.filter((m) => !hasEnded(m) || (m.state === 'failed' && !m.canceled));
+    refill(el, shown.length ? movesTable(shown, () => load().catch(fail)) : null);
+  };
+  const fail = (/** @type {unknown} */ e) => e && fill(el, problem(e));
+  poll(2000, signal, load, fail);
+  return el;
+}

@@ -1,0 +1,42 @@
+package web
+
+import (
+	"testing"
+
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
+)
+
+// TestMoveAnImage stops one move, and takes another past a loss to its end.
+func TestMoveAnImage(t *testing.T) {
+	s := newSingleNode(t)
+	file, err := s.lab.RandomFile("web.img", 64*mib, 4)
+	labtest.Check(t, err)
+	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs",
+		"volume add "+s.used.Path+" --format xfs --force", "image import "+file+" Volume1/web.img --format raw",
+		"image create Volume2/taken.img --size 1MiB", "target create "+target, "target map "+target+" Volume1/web.img"))
+	s.signIn("operator", password)
+	s.navigate("images?open=Volume1/web.img")
+	s.clickButtons("Move …")
+	s.typeInto("path", "taken.img")
+	s.clickButtons("Plan")
+	s.awaitText("Volume2/taken.img exists")
+	s.typeInto("path", "web.img")
+	s.typeInto("bandwidth", "1")
+	s.clickButtons("Plan", "Move")
+	s.awaitText("copying")
+	s.clickButtons("Stop …", "Stop the move")
+	s.awaitText("Volume1/web.img is where it was")
+
+	labtest.Check(t, s.node.Script(s.ctx, "schedule create yearly snapshot Volume1 --when monthly --keep 1"))
+	s.navigate("targets")
+	s.navigate("images?open=Volume1/web.img")
+	s.clickButtons("Move …", "Plan")
+	s.awaitText("leaves snapshot schedule yearly")
+	s.clickButtons("Move anyway")
+	s.awaitText("Volume1/web.img is now Volume2/web.img")
+	s.navigate("targets")
+	s.click(inRow(target, "Connect"))
+	labtest.Check(t, lab.Equal(s.ctx, file, "iscsi://"+s.copyables()[0]+"/"+target+"/0"))
+	s.checkNoErrors()
+}
