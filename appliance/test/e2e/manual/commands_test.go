@@ -116,6 +116,13 @@ var scenarios = map[string]pageScenario{
 			"Grow a volume": onFirst("test $(df -m --output=size files/Volume1 | tail -1) -gt 2500"),
 		},
 	},
+	"move.md": {setup: func(s *exampleCluster) {
+		s.serve()
+		s.addSpareVolume()
+		s.nodes[0].Run("qemu-io -f raw -c 'write -P 7 1M 4M' files/Volume1/db.img")
+	}, after: map[string]func(*exampleCluster){
+		"Drain a volume": onFirst("qemu-io -f raw -c 'read -P 7 1M 4M' files/Volume2/db.img"),
+	}},
 	"backup.md": {setup: (*exampleCluster).serve},
 	"restore.md": {setup: func(s *exampleCluster) {
 		s.serve()

@@ -105,6 +105,11 @@ var limitConstants = map[string]string{
 	"bandwidth of a limit, at least":               "appliance/api.MinLimitBandwidth",
 	"bandwidth of a limit, at most":                "appliance/api.MaxLimitBandwidth",
 	"burst of a limit":                             "appliance/api.MaxLimitBurst",
+	"moves that have not ended":                    "appliance/cluster/records.MaxMoves",
+	"moves from one volume that copy at once":      "appliance/service/move/mover.MaxCopying",
+	"ended moves that are remembered":              "appliance/cluster/records.MaxEndedMoves",
+	"targets that map a moving image":              "appliance/cluster/records.MaxMovedTargets",
+	"bandwidth of a move per second, at least":     "appliance/service/move.MinBandwidth",
 
 	"files of one upload": "appliance/control/web/webconsole.maxUploadFiles",
 	"those of one caller": "appliance/service/transfer.maxTransfers",
