@@ -101,6 +101,14 @@ func (s *clusterSurvey) addMove(m records.Move) {
 	s.moves, s.busy[m.From], s.busy[m.To] = append(s.moves, m), &m, &m
 }
 
+func (s *clusterSurvey) expectAll(d *destinationSurvey) {
+	for i := range s.moves {
+		if m := &s.moves[i]; m.To.VolumeID == d.record.ID && !m.Cancel {
+			s.expect(d, m)
+		}
+	}
+}
+
 // expect counts a move against its destination. One whose settings have no room fails by itself.
 func (s *clusterSurvey) expect(d *destinationSurvey, m *records.Move) {
 	d.room -= max(0, m.Total-m.Done)
@@ -192,11 +200,7 @@ func (svc *Service) surveyDestination(ctx context.Context, s *clusterSurvey, nam
 	if api.CodeOf(err) == api.Unavailable {
 		d.offline, err = err.Error(), nil
 	}
-	for i := range s.moves {
-		if m := &s.moves[i]; m.To.VolumeID == d.record.ID && !m.Cancel {
-			s.expect(d, m)
-		}
-	}
+	s.expectAll(d)
 	return d, err
 }
 
