@@ -47,7 +47,7 @@ const AllInitiators = "all"
 // Attachment describes the target that a cluster keeps for an image while hosts are attached to it.
 type Attachment struct {
 	Image   string         `json:"image"`  // VOLUME/PATH, or VOLUME/PATH@SNAPSHOT, which is read-only
-	Target  string         `json:"target"` // always the same for a volume and a path
+	Target  string         `json:"target"` // always the same for a volume and a path, unless it has a Forward
 	LUN     uint16         `json:"lun"`
 	NAA     string         `json:"naa,omitempty"` // empty while no host is attached
 	Serial  string         `json:"serial,omitempty"`

@@ -22,6 +22,10 @@ type MoveOptions struct {
 	Bandwidth int64 `json:"bandwidth,omitempty"` // most bytes per second that one move copies; 0: no limit
 	DryRun    bool  `json:"dryRun,omitempty"`    // only plan; obstacles are notes then, and no error
 	Force     bool  `json:"force,omitempty"`     // accept the notes whose effect is a loss
+
+	// Kubernetes lets the CSI driver's disks move. It vouches that the driver follows a Forward, which one of an
+	// older release does not. In MoveImage it also says that a PersistentVolume may name that image.
+	Kubernetes bool `json:"kubernetes,omitempty"`
 }
 
 // MoveEffect says whether a note stands in the way of a move.

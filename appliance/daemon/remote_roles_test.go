@@ -27,7 +27,7 @@ var whoMayCall = map[string]string{
 		GET volumes, GET volumes/*, GET volumes/*/follow, GET volumes/*/attachments, GET images, GET images/*/*,
 		GET images/*/*/attachment, GET images/*/*/snapshots, GET snapshots, GET snapshots/*/diff, GET backups,
 		GET targets, GET sessions, GET jobs, GET jobs/*, GET log, GET volumes/*/space, GET limits, GET limits/*,
-		GET moves, GET moves/*`,
+		GET moves, GET moves/*, GET forwards`,
 	"volume-operator volume-admin operator admin": `
 		POST images, PATCH images/*/*, DELETE images/*/*, POST images/*/*/attachment, DELETE images/*/*/attachment,
 		POST moves, DELETE moves/*,

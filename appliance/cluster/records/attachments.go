@@ -82,12 +82,18 @@ func (c *Catalog) ensureFirstLUN(ctx context.Context, t *Target, disk Disk) ([]c
 	if err != nil {
 		return nil, err
 	}
+	stays, err := c.guardNotForwarded(ctx, ImagePlace{disk.VolumeID, disk.Path})
+	if err != nil {
+		return nil, err
+	}
 	id, err := disk.identity(targets)
 	if err != nil {
 		return nil, err
 	}
 	_, err = t.insert(LUN{VolumeID: disk.VolumeID, Path: disk.Path, NAA: id.NAA, Serial: id.Serial}, 0)
-	return []clientv3.Cmp{store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys + disk.VolumeID)}, err
+	return []clientv3.Cmp{
+		store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys + disk.VolumeID), stays,
+	}, err
 }
 
 // Detach applies change to a target, and deletes the target if that empties its allow list. It

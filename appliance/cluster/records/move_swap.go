@@ -98,7 +98,7 @@ func (ms *MoveStore) swapVolumes(ctx context.Context, txn *moveTransaction, m *M
 	if err := CarryImageSettings(&from.Value, m.From.Path, &to.Value, m.To.Path); err != nil {
 		return err
 	}
-	return errors.Join(putBack(txn, &from), putBack(txn, &to))
+	return errors.Join(putBack(txn, &from), putBack(txn, &to), ms.swapForward(ctx, txn, m, &from.Value, &to.Value))
 }
 
 // CarryImageSettings moves the settings of an image from one volume's record to another's. It returns ErrFull if

@@ -52,6 +52,7 @@ type Move struct {
 	Rate    int64      `json:"rate,omitempty"` // bytes per second; 0: no limit
 	Created time.Time  `json:"created"`
 	By      string     `json:"by,omitempty"`
+	Forward bool       `json:"forward,omitempty"` // its swap leaves a Forward; both paths are equal
 	// Cancel undoes a move before its swap. Afterwards it leaves at From the snapshots that are not copied yet.
 	Cancel bool `json:"cancel,omitempty"`
 

@@ -26,6 +26,7 @@ const (
 	SiteIdentityKey = Root + "site-identity" // SiteIdentity
 	ReplicaKeys     = Root + "replica/"      // ID → Replica
 	MoveKeys        = Root + "move/"         // volume ID/hash of the path → Move
+	ForwardKeys     = Root + "forward/"      // hash of the path/ID of the first volume → Forward
 
 	SiteListenerKeys = Root + "site-listener/" // node → SiteListener
 	AllSiteKeys      = Root + "site"           // begins all keys of records.SiteStore

@@ -45,11 +45,11 @@ type Response struct {
 // Routes returns the table of all calls that the server offers. A row names a pattern, the
 // backend's method, the source of each of the method's arguments, and who may call it (roles.go).
 func (s *Server) Routes() []Route {
-	o := &s.o
+	o, images := &s.o, withForwards(s.o.Images, s.o.Moves)
 	return slices.Concat(
 		s.monitorRoutes(), s.jobRoutes(), traceRoutes(o.Traces),
 		volumeRoutes(o.Volumes), onlineRoutes(o.Lines),
-		imageRoutes(o.Images), snapshotRoutes(o.Images), transferRoutes(o.Transfers), backupRoutes(o.Backups),
+		imageRoutes(images), snapshotRoutes(images), transferRoutes(o.Transfers), backupRoutes(o.Backups),
 		s.backupPointRoutes(o.BackupPoints), approvalRoutes(o.Approvals),
 		targetRoutes(o), attachmentRoutes(o.Attachments), imageSnapshotRoutes(o.ImageSnapshots),
 		scheduleRoutes(o.Schedules), replicaRoutes(o.Replicas), moveRoutes(o.Moves),

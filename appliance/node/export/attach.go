@@ -65,7 +65,10 @@ func (svc *Service) Attachment(ctx context.Context, volume, path string) (api.At
 	if err != nil {
 		return api.Attachment{}, err
 	}
-	name := attachedTarget(v.ID, path)
+	name, err := svc.attachedName(ctx, v, path)
+	if err != nil {
+		return api.Attachment{}, err
+	}
 	t, err := svc.db.Target(ctx, name)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return api.Attachment{}, operation.APIError(err)
@@ -154,13 +157,17 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 	if err := cmp.Or(err, checkAttachmentCHAP(r.CHAP)); err != nil {
 		return t, false, err
 	}
-	name, image, disk := attachedTarget(v.ID, path), v.Name()+"/"+path, records.Disk{VolumeID: v.ID}
+	image, disk := v.Name()+"/"+path, records.Disk{VolumeID: v.ID}
 	end, err := svc.changes.Acquire(ctx)
 	if err != nil {
 		return t, false, err
 	}
 	defer end()
 	if disk.Path, err = svc.resolvePath(ctx, v.Name(), path); err != nil {
+		return t, false, err
+	}
+	name, err := svc.attachedName(ctx, v, path) // after the image was found, so after its swap
+	if err != nil {
 		return t, false, err
 	}
 	if disk.Stored, err = (diskIDStore{svc}).load(ctx, v.Name(), disk.Path); err != nil {
@@ -225,7 +232,10 @@ func (svc *Service) DetachImage(ctx context.Context, volume, path string, r api.
 	if err != nil {
 		return err
 	}
-	name := attachedTarget(v.ID, path)
+	name, err := svc.attachedName(ctx, v, path)
+	if err != nil {
+		return err
+	}
 	remaining := &iscsi.Policy{Initiators: []string{}}
 	removed, err := svc.db.Detach(ctx, name, func(t *records.Target) error {
 		if err := checkOnlyLUN(t, v, path); err != nil {

@@ -29,6 +29,7 @@ type imagePlan struct {
 	image       protocol.Stat
 	destination *destinationSurvey
 	toPath      string
+	forward     bool // Kubernetes knows the image by its name
 }
 
 func (p *imagePlan) fromPlace() records.ImagePlace {
@@ -91,7 +92,7 @@ func (s *clusterSurvey) plan(
 
 // admit counts a plan among the moves under way.
 func (s *clusterSurvey) admit(p *imagePlan) {
-	m := records.Move{From: p.fromPlace(), To: p.toPlace(), State: records.MoveQueued, Total: p.Bytes}
+	m := records.Move{From: p.fromPlace(), To: p.toPlace(), State: records.MoveQueued, Total: p.Bytes, Forward: p.forward}
 	s.addMove(m)
 	s.expect(p.destination, &m)
 }

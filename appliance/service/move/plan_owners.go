@@ -1,7 +1,6 @@
 package move
 
 import (
-	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -9,6 +8,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/appliance/internal/terminal"
 )
 
 // The names that the plugins give their disks. They keep no list, and find a disk by its volume and path.
@@ -17,9 +17,12 @@ var (
 	csiDisk     = regexp.MustCompile(`^[^/]+/(?:pvc-[a-z0-9-]{1,48}|csi-[a-z0-9-]{0,16}-[0-9a-f]{24})\.img$`)
 )
 
-// attachedTarget returns the target that a plugin has made for the image, or nil.
-func (p *imagePlan) attachedTarget() *records.Target {
-	for _, l := range p.cluster.luns[p.fromPlace()] {
+// csiInitiator begins the names under which the CSI driver attaches nodes.
+const csiInitiator = "iqn.2026-01.lunar.csi:"
+
+// attachedTarget returns the target that a plugin has made for an image, or nil.
+func (s *clusterSurvey) attachedTarget(place records.ImagePlace) *records.Target {
+	for _, l := range s.luns[place] {
 		if l.number == 0 && strings.HasPrefix(l.target.Name, store.AttachedPrefix) {
 			return l.target
 		}
@@ -28,19 +31,50 @@ func (p *imagePlan) attachedTarget() *records.Target {
 }
 
 func (p *imagePlan) checkPlugins() {
-	guest, attached := proxmoxDisk.FindStringSubmatch(p.image.Path), p.attachedTarget()
+	guest, attached := proxmoxDisk.FindStringSubmatch(p.image.Path), p.cluster.attachedTarget(p.fromPlace())
+	notCSI := func(initiator string) bool { return !strings.HasPrefix(initiator, csiInitiator) }
+	isOwn := func(f records.Forward) bool { return f.ImagePlace == p.fromPlace() }
+	movedBefore := slices.ContainsFunc(p.cluster.forwards[p.image.Path], isOwn)
 	switch {
 	case guest != nil:
 		p.obstacle(api.NoteProxmox, guest[1], "it is a disk of Proxmox's guest %s, which would not find it", guest[1]).
 			hint("in Proxmox, with a storage on the other volume: qm disk move %[1]s DISK STORAGE --delete 1, "+
 				"or: pct move-volume %[1]s DISK STORAGE --delete 1", guest[1])
-	case csiDisk.MatchString(p.image.Path):
-		name := strings.TrimSuffix(path.Base(p.image.Path), ".img")
-		p.obstacle(api.NoteKubernetes, name, "it is the Kubernetes volume %s, whose handle names this place for good", name).
-			hint("copy its files to a claim of a storage class on the other volume")
-	case attached != nil:
+	case attached != nil && slices.ContainsFunc(attached.Allow, notCSI):
 		p.obstacle(api.NoteAttached, attached.Name, "a plugin has attached hosts to it, and knows it by this name").
 			hint("move it with the program that owns it")
+	case attached != nil || movedBefore || p.cluster.anyHandle || csiDisk.MatchString(p.image.Path):
+		p.planForward(movedBefore)
+	}
+	p.checkNameNotForwarded(&p.destination.record, p.toPath)
+}
+
+// planForward lets the handle of a Kubernetes volume lead to the new place.
+func (p *imagePlan) planForward(movedBefore bool) {
+	p.forward = true
+	p.checkNameNotForwarded(&p.source.record, p.image.Path)
+	switch {
+	case p.toPath != p.image.Path:
+		p.obstacle(api.NoteKubernetes, "", "it is a Kubernetes volume, which has to keep its path").
+			hint("name only the volume %s", p.destination.record.Name)
+	case !movedBefore && !p.cluster.newDriver:
+		p.obstacle(api.NoteKubernetes, "", "it is a Kubernetes volume, which a CSI driver of an older release would not find").
+			hint("upgrade the driver to this release, and then give --kubernetes")
+	case !movedBefore && p.cluster.forwardCount >= records.MaxForwards:
+		p.obstacle(api.NoteLimit, "", "%d Kubernetes volumes have moved, which is the limit", records.MaxForwards).
+			hint("for those that are deleted: lunarctl image move VOLUME/PATH --forget")
+	default:
+		p.remark(api.NoteKubernetes, "", "Kubernetes keeps its handle, and the CSI driver follows it")
+	}
+}
+
+// checkNameNotForwarded refuses a name by which Kubernetes means another image.
+func (p *imagePlan) checkNameNotForwarded(v *records.Volume, path string) {
+	for _, f := range p.cluster.forwards[path] {
+		if name := v.Name + "/" + path; f.ImagePlace != p.fromPlace() && f.Concerns(v.ID, v.Name) {
+			p.obstacle(api.NoteNameTaken, name, "%s is a name of another Kubernetes volume, which has moved", name).
+				hint("if that one is deleted: lunarctl image move %s --forget", terminal.ShellWord(name))
+		}
 	}
 }
 
@@ -55,10 +89,15 @@ func (p *imagePlan) planTokens() {
 			subject, who = t.Name, "token "+t.Name
 		}
 		to := p.destination.record.Name
-		if target := p.targetOf(&t); target != "" {
+		const replace = "let it have both volumes: lunarctl token create NAME --role ROLE --volume %s --volume %s --replace"
+		switch target := p.targetOf(&t); {
+		case p.forward && t.Role != api.TokenViewer:
+			p.note(api.MoveLoss, api.NoteToken, subject, "%s is not for %s; a CSI driver with it could not attach or detach it",
+				who, to).hint(replace, p.source.record.Name, to)
+		case target != "":
 			p.note(api.MoveLoss, api.NoteToken, subject, "%s is not for %s, and could no longer change its target %s", who,
-				to, target).hint("replace it by one for both volumes: lunarctl token create --help")
-		} else if p.cluster.namesTokens {
+				to, target).hint(replace, p.source.record.Name, to)
+		case p.cluster.namesTokens:
 			p.remark(api.NoteToken, subject, "%s is not for %s, and no longer reaches it", who, to)
 		}
 	}

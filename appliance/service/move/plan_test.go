@@ -281,11 +281,30 @@ func TestPlanOfOwners(t *testing.T) {
 	owns := func(w *testWorld, created time.Time) {
 		w.cluster.owners = map[string]records.TargetOwner{"t": {Token: "k", Created: created}}
 	}
+	claim := func(w *testWorld) { w.rename("k8s/pvc-1.img"); w.cluster.newDriver = true }
+	attach := func(w *testWorld, initiator string) {
+		w.mapAs(store.AttachedPrefix+"a", "a", w.to)
+		w.targets[0].Allow = []string{initiator}
+	}
+	forward := func(w *testWorld, now string, former records.FormerVolume) {
+		place := records.ImagePlace{VolumeID: now, Path: w.to}
+		w.cluster.setForwards([]records.Forward{{ImagePlace: place, Former: []records.FormerVolume{former}}})
+	}
 	checkPlans(t, []planCase{
+		{"a claim and a new driver", "remark kubernetes", claim},
+		{"to another path", "obstacle kubernetes", func(w *testWorld) { claim(w); w.to = "pvc-1.img" }},
+		{"its token", "loss token, remark kubernetes", func(w *testWorld) { claim(w); token(w, "a") }},
+		{"a handle of any name", "obstacle kubernetes", func(w *testWorld) { attach(w, csiInitiator+"n") }},
+		{"back again", "remark kubernetes", func(w *testWorld) { forward(w, "a", records.FormerVolume{ID: "b"}) }},
+		{"to another's handle", "obstacle name-taken", func(w *testWorld) { forward(w, "c", records.FormerVolume{Name: "B"}) }},
+		{"a restored copy at a handle", "obstacle name-taken, remark kubernetes", func(w *testWorld) {
+			claim(w)
+			forward(w, "c", records.FormerVolume{ID: "a"})
+		}},
 		{"Proxmox's", "obstacle proxmox", func(w *testWorld) { w.rename("pve/base-100-disk-0.raw") }},
 		{"a claim", "obstacle kubernetes", func(w *testWorld) { w.rename("k8s/pvc-1a-2b.img") }},
 		{"a like name", "", func(w *testWorld) { w.rename("pve/vm-web-disk.raw") }},
-		{"attached", "obstacle attached", func(w *testWorld) { w.mapAs(store.AttachedPrefix+"a", "a", w.to) }},
+		{"attached", "obstacle attached", func(w *testWorld) { attach(w, "iqn.2026-01.example:host") }},
 		{"a token's target", "loss token", func(w *testWorld) { token(w, "a"); owns(w, time.Time{}) }},
 		{"its earlier target", "remark token", func(w *testWorld) { token(w, "a"); owns(w, time.Unix(1, 0)) }},
 		{"a token for both", "", func(w *testWorld) { token(w, "a", "b"); owns(w, time.Time{}) }},

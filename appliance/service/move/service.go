@@ -58,6 +58,7 @@ func (svc *Service) MoveImage(ctx context.Context, r api.MoveImage) (api.MovePla
 		return api.MovePlan{}, err
 	}
 	defer end()
+	survey.anyHandle = r.Kubernetes
 	p, err := svc.planOne(ctx, survey, volume, from, toVolume, to)
 	switch {
 	case err != nil:
@@ -115,6 +116,7 @@ func (svc *Service) begin(ctx context.Context, o api.MoveOptions) (_ *clusterSur
 		end()
 		return nil, nil, operation.APIError(err)
 	}
+	survey.newDriver = o.Kubernetes
 	return survey, end, nil
 }
 
@@ -143,7 +145,7 @@ func (svc *Service) planOne(
 // queue stores the move that p plans.
 func (svc *Service) queue(ctx context.Context, p *imagePlan, bandwidth int64) error {
 	m, err := svc.store.Add(ctx, records.Move{
-		From: p.fromPlace(), To: p.toPlace(), File: uint64(p.image.ID),
+		From: p.fromPlace(), To: p.toPlace(), File: uint64(p.image.ID), Forward: p.forward,
 		Rate: bandwidth, By: api.AuthorOf(ctx), Total: p.Bytes,
 	})
 	if err != nil {

@@ -27,7 +27,12 @@ type clusterSurvey struct {
 	moves []records.Move                       // that have not ended
 	busy  map[records.ImagePlace]*records.Move // both ends of each of those
 
+	forwards     map[string][]records.Forward // by path
+	forwardCount int                          // with those that moves will add
+
 	namesTokens bool // the caller may list tokens
+	newDriver   bool // the caller vouches that the CSI driver follows forwards
+	anyHandle   bool // and says that Kubernetes may know an image whatever its name
 }
 
 // mappedLUN is a LUN in its target.
@@ -76,11 +81,20 @@ func (svc *Service) surveyCluster(ctx context.Context) (*clusterSurvey, error) {
 	s.replicas, failures[1] = db.ReplicaStore().List(ctx)
 	s.tokens, failures[2] = db.TokenStore().All(ctx)
 	s.owners, failures[3] = db.TokenStore().TargetOwners(ctx)
+	forwards, forwardsErr := db.Forwards(ctx, "")
+	s.setForwards(forwards)
 	for _, v := range all {
 		s.volumes[v.ID] = v
 	}
 	s.index(targets, moves)
-	return s, cmp.Or(volumesErr, targetsErr, cmp.Or(failures[:]...))
+	return s, cmp.Or(volumesErr, targetsErr, forwardsErr, cmp.Or(failures[:]...))
+}
+
+func (s *clusterSurvey) setForwards(all []records.Forward) {
+	s.forwards, s.forwardCount = map[string][]records.Forward{}, len(all)
+	for _, f := range all {
+		s.forwards[f.Path] = append(s.forwards[f.Path], f)
+	}
 }
 
 func (s *clusterSurvey) index(targets []records.Target, moves []records.Move) {
@@ -99,6 +113,9 @@ func (s *clusterSurvey) index(targets []records.Target, moves []records.Move) {
 
 func (s *clusterSurvey) addMove(m records.Move) {
 	s.moves, s.busy[m.From], s.busy[m.To] = append(s.moves, m), &m, &m
+	if m.Forward && !m.Swapped() {
+		s.forwardCount++
+	}
 }
 
 func (s *clusterSurvey) expectAll(d *destinationSurvey) {

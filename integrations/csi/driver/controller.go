@@ -104,6 +104,20 @@ func (c *Controller) change(ctx context.Context, id string, do func(*api.Client)
 	return c.locks.with(id, func() error { return do(client) })
 }
 
+// changeAt is change for a volume or a snapshot that exists. do gets the name that find returns.
+func (c *Controller) changeAt(
+	ctx context.Context, id string, find func(context.Context, *api.Client, string) (string, error),
+	do func(client *api.Client, name string) error,
+) error {
+	return c.change(ctx, id, func(client *api.Client) error {
+		name, err := find(ctx, client, id)
+		if err != nil {
+			return err
+		}
+		return do(client, name)
+	})
+}
+
 // owns reports whether a volume or a snapshot lies in the driver's folder.
 func (c *Controller) owns(id string) bool {
 	return strings.HasPrefix(id, poolOf(id)+"/"+c.options.Folder+"/")

@@ -69,6 +69,13 @@ func (c *Controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest)
 	if err != nil {
 		return nil, err
 	}
+	pools, err := c.firstPools(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for i := range all {
+		all[i].Volume = cmp.Or(pools[all[i].Name()], all[i].Volume)
+	}
 	all = slices.DeleteFunc(all, func(i api.Image) bool { return !c.owns(i.Name()) })
 	all, next, err := page(all, (*api.Image).Name, r)
 	out := &csi.ListVolumesResponse{NextToken: next}
@@ -83,7 +90,7 @@ func (c *Controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest)
 func (c *Controller) ListSnapshots(ctx context.Context, r *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
 	id, source := r.GetSnapshotId(), r.GetSourceVolumeId()
 	image, _, _ := strings.Cut(cmp.Or(id, source), "@")
-	all, err := collect(ctx, c, poolOf(image), snapshotLister(image))
+	all, err := c.snapshotsByID(ctx, image)
 	if err != nil {
 		return nil, err
 	}
@@ -99,6 +106,27 @@ func (c *Controller) ListSnapshots(ctx context.Context, r *csi.ListSnapshotsRequ
 		out.Entries = append(out.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: describeSnapshot(&s)})
 	}
 	return out, err
+}
+
+// snapshotsByID lists at least the snapshots of a volume, or with "" all, each with the pool that its ID has.
+func (c *Controller) snapshotsByID(ctx context.Context, id string) ([]api.Snapshot, error) {
+	client, err := c.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	image, err := locateSettled(ctx, client, id)
+	if err != nil {
+		return nil, err
+	}
+	all, err := collect(ctx, c, poolOf(image), snapshotLister(image))
+	pools := map[string]string{image: poolOf(id)}
+	if err == nil && id == "" {
+		pools, err = c.firstPools(ctx)
+	}
+	for i := range all {
+		all[i].Volume = cmp.Or(pools[all[i].Volume+"/"+all[i].Path], all[i].Volume)
+	}
+	return all, err
 }
 
 // snapshotLister returns a function that lists at least the snapshots of an image, or with "" all of a

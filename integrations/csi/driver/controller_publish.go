@@ -47,7 +47,7 @@ func (c *Controller) ControllerPublishVolume(ctx context.Context, r *csi.Control
 		return nil, status.Errorf(codes.NotFound, "there is no node %.200q: an ID has the form %sNAME", r.GetNodeId(), nodePrefix)
 	}
 	out := &csi.ControllerPublishVolumeResponse{}
-	return out, c.change(ctx, id, func(client *api.Client) error {
+	return out, c.changeAt(ctx, id, locate, func(client *api.Client, id string) error {
 		if err := requireFeature(ctx, client, api.FeatureAttachments); err != nil {
 			return err
 		}
@@ -119,7 +119,7 @@ func (c *Controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contr
 	if checkVolumeID(id) != nil || r.GetNodeId() == nodePrefix {
 		return out, required("volume ID", id)
 	}
-	return out, c.change(ctx, id, func(client *api.Client) error {
+	return out, c.changeAt(ctx, id, locate, func(client *api.Client, id string) error {
 		if err := requireFeature(ctx, client, api.FeatureAttachments); err != nil {
 			return err
 		}

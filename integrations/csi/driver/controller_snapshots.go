@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
@@ -31,7 +32,8 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 		return nil, err
 	}
 	id, out := source+"@"+name, &csi.CreateSnapshotResponse{}
-	return out, c.change(ctx, id, func(client *api.Client) error {
+	return out, c.changeAt(ctx, id, locateSettled, func(client *api.Client, present string) error {
+		source := strings.TrimSuffix(present, "@"+name)
 		if err := requireFeature(ctx, client, api.FeatureImageSnapshots); err != nil {
 			return err
 		}
@@ -53,6 +55,7 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 			// After ResourceExhausted, Kubernetes would assume that there is none.
 			return status.Errorf(codes.Unavailable, "snapshot %s is not finished: %s", id, cmp.Or(s.Stalled, "wait"))
 		}
+		s.Volume = poolOf(id)
 		out.Snapshot = describeSnapshot(s)
 		return nil
 	})
@@ -73,7 +76,7 @@ func (c *Controller) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotRe
 	if checkSnapshotID(id) != nil {
 		return out, required("snapshot ID", id)
 	}
-	return out, c.change(ctx, id, func(client *api.Client) error {
+	return out, c.changeAt(ctx, id, locateSettled, func(client *api.Client, id string) error {
 		return ignoreMissing(ctx, client, id, client.DeleteSnapshot(ctx, id, true))
 	})
 }

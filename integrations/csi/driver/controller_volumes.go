@@ -83,7 +83,15 @@ func (c *Controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	if err != nil {
 		return nil, err
 	}
-	pool, err := findPool(ctx, client, cmp.Or(r.GetParameters()[poolParameter], poolOf(source)))
+	wanted := cmp.Or(r.GetParameters()[poolParameter], poolOf(source))
+	besideSource := wanted == poolOf(source)
+	if source, err = locateSettled(ctx, client, source); err != nil {
+		return nil, err
+	}
+	if besideSource { // a clone shares its blocks, so it follows a source that has moved
+		wanted = poolOf(source)
+	}
+	pool, err := findPool(ctx, client, wanted)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +104,10 @@ func (c *Controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 		id: folder + storedName(r.GetName()) + ".img",
 	}
 	out := &csi.Volume{VolumeId: p.id, ContentSource: r.GetVolumeContentSource()}
-	return &csi.CreateVolumeResponse{Volume: out}, c.locks.with(p.id, func() error {
+	return &csi.CreateVolumeResponse{Volume: out}, c.locks.with(p.id, func() (err error) {
+		if p.id, err = locate(ctx, client, p.id); err != nil {
+			return err
+		}
 		image, err := p.ensure(ctx)
 		out.CapacityBytes = image.Size
 		return err
@@ -167,7 +178,7 @@ func (c *Controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 	if checkVolumeID(id) != nil {
 		return out, required("volume ID", id)
 	}
-	return out, c.change(ctx, id, func(client *api.Client) error {
+	return out, c.changeAt(ctx, id, locateSettled, func(client *api.Client, id string) error {
 		if c.owns(id) {
 			return ignoreMissing(ctx, client, id, client.DeleteImage(ctx, id, true))
 		}
@@ -191,7 +202,7 @@ func (c *Controller) ControllerExpandVolume(ctx context.Context, r *csi.Controll
 		return nil, err
 	}
 	out := &csi.ControllerExpandVolumeResponse{NodeExpansionRequired: true} // a map must grow too
-	return out, c.change(ctx, id, func(client *api.Client) error {
+	return out, c.changeAt(ctx, id, locate, func(client *api.Client, id string) error {
 		image, err := client.Image(ctx, id)
 		if out.CapacityBytes = image.Size; err != nil || image.Size >= size {
 			return err
@@ -219,6 +230,9 @@ func (c *Controller) ValidateVolumeCapabilities(ctx context.Context, r *csi.Vali
 	}
 	client, err := c.connect(ctx)
 	if err != nil {
+		return nil, err
+	}
+	if id, err = locate(ctx, client, id); err != nil {
 		return nil, err
 	}
 	if _, err := client.Image(ctx, id); err != nil {

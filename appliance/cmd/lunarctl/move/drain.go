@@ -73,7 +73,8 @@ func (c *commandSet) drain(ctx context.Context, volume string, to []string) erro
 
 // concludeDrain looks at the volume anew: moves may have failed, and images may have come.
 func (c *commandSet) concludeDrain(ctx context.Context, volume string, to []string) error {
-	look := api.DrainVolume{To: to, MoveOptions: api.MoveOptions{DryRun: true, Force: c.options.Force}}
+	look := api.DrainVolume{To: to, MoveOptions: c.options}
+	look.DryRun = true
 	plan, err := c.Client().DrainVolume(ctx, volume, look)
 	if err != nil {
 		return api.Errorf(api.CodeOf(err), "the moves have ended, but what is left on volume %s is unknown: %v", volume, err).

@@ -32,6 +32,7 @@ func (c *commandSet) addFlags(f *pflag.FlagSet, cancelUsage string) {
 	f.StringVar(&c.bandwidth, "bandwidth", "", "most bytes a second that a move copies, such as 100MiB; 0: no limit")
 	f.BoolVar(&c.options.DryRun, "dry-run", false, "only say what would happen")
 	f.BoolVar(&c.options.Force, "force", false, "although an image loses a schedule, a replica or a token")
+	f.BoolVar(&c.options.Kubernetes, "kubernetes", false, "also a Kubernetes volume; the CSI driver must have this release")
 	f.BoolVar(&c.noWait, "no-wait", false, "return at once")
 	f.BoolVar(&c.cancel, "cancel", false, cancelUsage)
 }
@@ -57,18 +58,21 @@ func refuseBeside(f *pflag.FlagSet, flag string, others ...string) error {
 // Command returns `image move`.
 func Command(shared nouns.Shared) *cobra.Command {
 	c := &commandSet{Shared: shared}
-	var watch bool
+	var watch, forget bool
 	var cmd *cobra.Command
 	cmd = c.Verb("move VOLUME/PATH [VOLUME[/PATH]] [--dry-run] [--bandwidth B] [--no-wait] [--watch] [--cancel]",
 		"Move an image to another volume while hosts use it", 2, func(ctx context.Context, args []string) error {
 			f := cmd.Flags()
 			if err := cmp.Or(c.parseBandwidth(), refuseBeside(f, "cancel", "watch", "dry-run", "bandwidth"),
+				refuseBeside(f, "forget", "cancel", "watch", "dry-run", "bandwidth"),
 				refuseBeside(f, "watch", "dry-run", "bandwidth", "force", "no-wait")); err != nil {
 				return err
 			}
 			switch {
-			case (watch || c.cancel) != (len(args) == 1):
+			case (watch || forget || c.cancel) != (len(args) == 1):
 				return help.Usagef("give either a destination, or --watch, or --cancel")
+			case forget:
+				return c.forgetNames(ctx, args[0])
 			case watch:
 				return c.watchMove(ctx, args[0])
 			case c.cancel:
@@ -81,7 +85,15 @@ func Command(shared nouns.Shared) *cobra.Command {
 On VOLUME or VOLUME/ it keeps its path, and in VOLUME/FOLDER/ its name. The move goes on if this command ends.`
 	c.addFlags(cmd.Flags(), "stop the image's move, or give up one that has failed")
 	cmd.Flags().BoolVar(&watch, "watch", false, "follow the image's move to its end")
+	cmd.Flags().BoolVar(&forget, "forget", false, "let the handle of a Kubernetes volume no longer lead to where it has moved")
 	return cmd
+}
+
+func (c *commandSet) forgetNames(ctx context.Context, image string) error {
+	if err := c.Client().DeleteForward(ctx, image, c.options.Force); err != nil {
+		return err
+	}
+	return c.PrintOne(map[string]bool{"ok": true}, "the handle %s no longer leads elsewhere", image)
 }
 
 func (c *commandSet) move(ctx context.Context, image, to string) error {

@@ -150,6 +150,6 @@ var tagOfNoun = map[string]string{
 	"disks": "volumes", "reasons": "volumes", "uploads": "transfers", "downloads": "transfers",
 	"limits":   "images",
 	"sessions": "targets", "heartbeats": "networks", "backup-points": "backups", "nodes": "cluster",
-	"moves": "images",
+	"moves": "images", "forwards": "images",
 	"token": "access", "tokens": "access", "endpoint": "access", "audit": "access", "web": "access",
 }

@@ -111,6 +111,8 @@ var limitConstants = map[string]string{
 	"targets that map a moving image":              "appliance/cluster/records.MaxMovedTargets",
 	"bandwidth of a move per second, at least":     "appliance/service/move.MinBandwidth",
 
+	"Kubernetes volumes that have moved and are not forgotten": "appliance/cluster/records.MaxForwards",
+
 	"files of one upload": "appliance/control/web/webconsole.maxUploadFiles",
 	"those of one caller": "appliance/service/transfer.maxTransfers",
 	"those of all tokens that are not administrators of the cluster": "appliance/service/transfer.maxTenants",

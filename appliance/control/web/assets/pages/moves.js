@@ -56,18 +56,20 @@ export async function moveImage(image, started) {
   const volumes = await get('/volumes');
   const others = volumes.filter((v) => v.name !== image.volume).sort((a, b) => b.free - a.free);
   if (!others.length) throw new Error('There is no other volume to move it to.');
-  const options = others.map((v) => [v.name, `${v.name}, ${bytes(v.free)} free`]);
+  const choices = others.map((v) => [v.name, `${v.name}, ${bytes(v.free)} free`]);
   ask({
     title: `Move ${name}`,
     verb: 'Plan',
     about: 'Hosts go on using the image, and see the same disk afterwards. Its snapshots go along.',
     fields: [
-      { name: 'volume', label: 'To volume', type: 'select', options },
+      { name: 'volume', label: 'To volume', type: 'select', options: choices },
       { name: 'path', label: 'Name there', value: image.path, required: true },
       { name: 'bandwidth', label: 'At most (MiB/s)', pattern: '[0-9]+', hint: 'empty: no limit' },
+      { name: 'kubernetes', label: 'A Kubernetes volume', type: 'check', hint: 'Its driver must have this release.' },
     ],
     act: async (/** @type {Values} */ v) => {
-      const request = { image: name, to: `${v.volume}/${v.path}`, bandwidth: Number(v.bandwidth) * mib };
+      const options = { bandwidth: Number(v.bandwidth) * mib, kubernetes: v.kubernetes };
+      const request = { image: name, to: `${v.volume}/${v.path}`, ...options };
       /** @type {Plan} */
       const plan = await change('POST', '/moves', { ...request, dryRun: true });
       if (plan.notes.some((n) => n.effect === 'obstacle')) {
