@@ -51,12 +51,16 @@ func TestMoveIsPlannedListedAndCanceled(t *testing.T) {
 		t.Fatalf("%+v, %v", plan, err)
 	}
 
-	ok(b.client.CreateImage(ctx, api.CreateImage{Image: "Volume2/vms/big", Size: plan.Room>>20<<20 - 32<<20, Thick: true}))
+	ok(b.client.CreateImage(ctx,
+		api.CreateImage{Image: "Volume2/vms/big", Size: plan.Room>>20<<20 - 32<<20, Thick: true}))
 	refused("Volume2/vms", api.Exists, "write Volume2/vms/")
 	refused("Volume2/vms/big/", api.Exists, "no folder")
 	refused("Volume2/vms/", api.Full)
 	must(t, b.client.DeleteImage(ctx, "Volume2/vms/big", true))
-	eventually.True(t, "room", func() bool { p, _ := move("Volume2", api.MoveOptions{DryRun: true}); return p.Room > 99<<20 })
+	eventually.True(t, "room", func() bool {
+		p, _ := move("Volume2", api.MoveOptions{DryRun: true})
+		return p.Room > 99<<20
+	})
 	refused("Volume3", api.NotFound)
 	ok(b.client.CreateSchedule(ctx, api.ScheduleSpec{
 		Name: "leap", Task: api.TaskSnapshot, Sources: []string{"Volume1"}, When: "0 0 29 2 *", Keep: "all",
@@ -72,7 +76,8 @@ func TestMoveIsPlannedListedAndCanceled(t *testing.T) {
 
 	id := plan.Move.ID
 	one := b.newCaller(api.CreateAPIToken{Name: "one", Role: api.TokenOperator, Volumes: []string{"Volume1"}})
-	both := b.newCaller(api.CreateAPIToken{Name: "both", Role: api.TokenOperator, Volumes: []string{"Volume1", "Volume2"}})
+	both := b.newCaller(api.CreateAPIToken{Name: "both", Role: api.TokenOperator,
+		Volumes: []string{"Volume1", "Volume2"}})
 	for _, list := range []string{"GET /v1/moves", "GET /v1/jobs"} {
 		one.want(`200 \[\]`, list, "")
 		both.want("200 .*"+id, list, "")
@@ -152,7 +157,8 @@ func TestFailedMoveIsAProblemUntilItIsGivenUp(t *testing.T) {
 	}
 	all := b.daemon.parts.volumes.All()
 	m, err := b.daemon.db.MoveStore().Add(ctx, records.Move{ // as if the image was deleted in the queue
-		From: records.ImagePlace{VolumeID: all[0].ID, Path: "gone"}, To: records.ImagePlace{VolumeID: all[1].ID, Path: "gone"},
+		From: records.ImagePlace{VolumeID: all[0].ID, Path: "gone"},
+		To:   records.ImagePlace{VolumeID: all[1].ID, Path: "gone"},
 	})
 	must(t, err)
 	eventually.True(t, "the problem", shown)

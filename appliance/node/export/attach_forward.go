@@ -23,8 +23,9 @@ func FindForward(
 		case f.VolumeID == v.ID:
 			return f, nil
 		case f.Concerns(v.ID, v.Name()):
-			return nil, api.Errorf(api.Refused, "image %s/%s has moved to volume %s", v.Name(), path, names.NameOf(f.VolumeID)).
-				WithHint("a CSI driver follows it once it is upgraded")
+			return nil,
+				api.Errorf(api.Refused, "image %s/%s has moved to volume %s", v.Name(), path, names.NameOf(f.VolumeID)).
+					WithHint("a CSI driver follows it once it is upgraded")
 		}
 	}
 	return nil, operation.APIError(err)

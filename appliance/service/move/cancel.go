@@ -63,7 +63,8 @@ func (svc *Service) CancelImageMove(ctx context.Context, id string, force bool) 
 		return out, nil
 	case errors.Is(err, errSwapped) && m.State == records.MoveDone:
 		return out, api.Errorf(api.Refused, "image %s has moved to %s already", out.From, out.To).
-			WithHint("to move it back: lunarctl image move %s %s", terminal.ShellWord(out.To), terminal.ShellWord(out.From))
+			WithHint("to move it back: lunarctl image move %s %s", terminal.ShellWord(out.To),
+				terminal.ShellWord(out.From))
 	case errors.Is(err, errSwapped):
 		return out, api.Errorf(api.Refused, "image %s is at %s already, and the move is finishing", out.From, out.To).
 			WithHint("wait for its end; --force leaves the snapshots that are not copied yet on the old volume")

@@ -87,8 +87,8 @@ func (svc *Service) surveyDestinations(
 func (s *clusterSurvey) planDrain(
 	source *sourceSurvey, destinations []*destinationSurvey, force bool,
 ) (plans []*imagePlan, _ error) {
-	largestFirst := func(a, b protocol.Stat) int { return cmp.Or(cmp.Compare(b.Used, a.Used), cmp.Compare(a.Path, b.Path)) }
-	for _, image := range slices.SortedFunc(slices.Values(source.images), largestFirst) {
+	largestFirst := func(a, b protocol.Stat) int { return cmp.Compare(b.Used, a.Used) }
+	for _, image := range slices.SortedStableFunc(slices.Values(source.images), largestFirst) {
 		place := records.ImagePlace{VolumeID: source.record.ID, Path: image.Path}
 		if m := s.busy[place]; images.IsReserved(image.Path) || m != nil && (m.From == place || !m.Swapped()) {
 			continue
@@ -212,7 +212,8 @@ func (s *sourceSurvey) leftoverSnapshots(busy map[records.ImagePlace]*records.Mo
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.sets)) {
 		stays := slices.DeleteFunc(slices.Clone(s.sets[name]), func(one protocol.Snapshot) bool {
-			return goesAlong(&one) && (exists[one.Path] || busy[records.ImagePlace{VolumeID: s.record.ID, Path: one.Path}] != nil)
+			place := records.ImagePlace{VolumeID: s.record.ID, Path: one.Path}
+			return goesAlong(&one) && (exists[one.Path] || busy[place] != nil)
 		})
 		full, why := volume+"@"+name, "is of a deleted image"
 		switch {
@@ -244,8 +245,9 @@ func (svc *Service) specialFiles(ctx context.Context, volume string) (notes []ap
 				case kind == unix.S_IFDIR:
 					folders = append(folders, f.Path)
 				default:
-					notes = append(notes, leftover(api.NoteSpecialFile, name, name+" is a symbolic link, pipe or socket",
-						"move or delete it in /ClusterStorage"))
+					notes = append(notes,
+						leftover(api.NoteSpecialFile, name, name+" is a symbolic link, pipe or socket",
+							"move or delete it in /ClusterStorage"))
 				}
 			}
 		}

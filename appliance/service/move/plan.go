@@ -42,7 +42,8 @@ func (p *imagePlan) toPlace() records.ImagePlace {
 
 // note adds a note. The result is valid until the next.
 func (p *imagePlan) note(effect api.MoveEffect, kind api.MoveNoteKind, subject, format string, args ...any) noteRef {
-	p.Notes = append(p.Notes, api.MoveNote{Kind: kind, Effect: effect, Subject: subject, Text: fmt.Sprintf(format, args...)})
+	text := fmt.Sprintf(format, args...)
+	p.Notes = append(p.Notes, api.MoveNote{Kind: kind, Effect: effect, Subject: subject, Text: text})
 	return noteRef{&p.Notes[len(p.Notes)-1]}
 }
 
@@ -92,7 +93,7 @@ func (s *clusterSurvey) plan(
 
 // admit counts a plan among the moves under way.
 func (s *clusterSurvey) admit(p *imagePlan) {
-	m := records.Move{From: p.fromPlace(), To: p.toPlace(), State: records.MoveQueued, Total: p.Bytes, Forward: p.forward}
+	m := records.Move{From: p.fromPlace(), To: p.toPlace(), Total: p.Bytes, Forward: p.forward}
 	s.addMove(m)
 	s.expect(p.destination, &m)
 }
@@ -160,7 +161,8 @@ func (p *imagePlan) checkNameFree() error {
 		case at != p.toPath:
 			p.obstacle(api.NoteNameTaken, name, "%s is no folder", name).hint("choose another name")
 		case isFolder:
-			p.obstacle(api.NoteNameTaken, name, "%s is a folder", name).hint("to move the image into it, write %s/", name)
+			p.obstacle(api.NoteNameTaken, name, "%s is a folder", name).
+				hint("to move the image into it, write %s/", name)
 		default:
 			p.obstacle(api.NoteNameTaken, name, "%s exists", name).hint("choose another name")
 		}
@@ -191,7 +193,8 @@ func (p *imagePlan) checkImage() {
 			(p.Size/to.sectorSize+1)*to.sectorSize)
 	}
 	if to.record.FileSystem == "ext4" && p.Size > maxExt4File {
-		p.obstacle(api.NoteLimit, "", "%s has ext4, whose files end at 16TiB", to.record.Name).hint("choose one with XFS")
+		p.obstacle(api.NoteLimit, "", "%s has ext4, whose files end at 16TiB", to.record.Name).
+			hint("choose one with XFS")
 	}
 	if !mapped && p.image.Opens > 0 && p.cluster.busy[p.fromPlace()] == nil {
 		p.remark(api.NoteOpen, "", "it is open, and the move fails if that is through /ClusterStorage").

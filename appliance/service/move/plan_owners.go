@@ -58,7 +58,8 @@ func (p *imagePlan) planForward(movedBefore bool) {
 		p.obstacle(api.NoteKubernetes, "", "it is a Kubernetes volume, which has to keep its path").
 			hint("name only the volume %s", p.destination.record.Name)
 	case !movedBefore && !p.cluster.newDriver:
-		p.obstacle(api.NoteKubernetes, "", "it is a Kubernetes volume, which a CSI driver of an older release would not find").
+		p.obstacle(api.NoteKubernetes, "",
+			"it is a Kubernetes volume, which a CSI driver of an older release would not find").
 			hint("upgrade the driver to this release, and then give --kubernetes")
 	case !movedBefore && p.cluster.forwardCount >= records.MaxForwards:
 		p.obstacle(api.NoteLimit, "", "%d Kubernetes volumes have moved, which is the limit", records.MaxForwards).
@@ -89,13 +90,15 @@ func (p *imagePlan) planTokens() {
 			subject, who = t.Name, "token "+t.Name
 		}
 		to := p.destination.record.Name
-		const replace = "let it have both volumes: lunarctl token create NAME --role ROLE --volume %s --volume %s --replace"
+		const replace = "give it both: lunarctl token create NAME --role ROLE --volume %s --volume %s --replace"
 		switch target := p.targetOf(&t); {
 		case p.forward && t.Role != api.TokenViewer:
-			p.note(api.MoveLoss, api.NoteToken, subject, "%s is not for %s; a CSI driver with it could not attach or detach it",
+			p.note(api.MoveLoss, api.NoteToken, subject,
+				"%s is not for %s; a CSI driver with it could not attach or detach it",
 				who, to).hint(replace, p.source.record.Name, to)
 		case target != "":
-			p.note(api.MoveLoss, api.NoteToken, subject, "%s is not for %s, and could no longer change its target %s", who,
+			p.note(api.MoveLoss, api.NoteToken, subject, "%s is not for %s, and could no longer change its target %s",
+				who,
 				to, target).hint(replace, p.source.record.Name, to)
 		case p.cluster.namesTokens:
 			p.remark(api.NoteToken, subject, "%s is not for %s, and no longer reaches it", who, to)

@@ -36,14 +36,16 @@ func (p *imagePlan) planSchedules() {
 			case s.Paused:
 				p.remark(api.NoteEntersSchedule, s.Name, "it enters %s schedule %s, which is paused", task, s.Name)
 			case task == api.TaskBackup:
-				p.remark(api.NoteEntersSchedule, s.Name, "it enters backup schedule %s, which first copies all of it", s.Name)
+				p.remark(api.NoteEntersSchedule, s.Name, "it enters backup schedule %s, which first copies all of it",
+					s.Name)
 			default:
 				p.remark(api.NoteEntersSchedule, s.Name, "it enters snapshot schedule %s", s.Name)
 			}
 		}
 	}
 	if len(p.cluster.covering(api.TaskBackup, p.fromPlace())) > 0 || p.hasBackupSnapshot() {
-		p.remark(api.NoteBackupsStay, "", "its restore points keep the name %s, and its next backup is a full one", p.From)
+		p.remark(api.NoteBackupsStay, "", "its restore points keep the name %s, and its next backup is a full one",
+			p.From)
 	}
 }
 
@@ -58,12 +60,14 @@ func (p *imagePlan) leaveSchedule(s *records.Schedule, takenOver bool) {
 		if s.Paths[0] != p.image.Path && images.IsWithin(p.toPath, s.Paths[0]) {
 			source = to + "/" + s.Paths[0]
 		}
-		p.note(api.MoveLoss, api.NoteScheduleSource, s.Name, "%s schedule %s has no other image, and fails from then on",
+		p.note(api.MoveLoss, api.NoteScheduleSource, s.Name,
+			"%s schedule %s has no other image, and fails from then on",
 			s.Task, s.Name).hint("let it follow after the move: lunarctl schedule set %s --source %s", s.Name,
 			terminal.ShellWord(source))
 		return
 	case at >= 0:
-		p.note(api.MoveLoss, api.NoteScheduleSource, s.Name, "%s schedule %s misses its source %s/%s from then on", s.Task,
+		p.note(api.MoveLoss, api.NoteScheduleSource, s.Name, "%s schedule %s misses its source %s/%s from then on",
+			s.Task,
 			s.Name, p.source.record.Name, s.Paths[at]).
 			hint("give it other sources with `lunarctl schedule set %s --source VOLUME/PATH`, or delete it", s.Name)
 	}
@@ -71,7 +75,8 @@ func (p *imagePlan) leaveSchedule(s *records.Schedule, takenOver bool) {
 		p.remark(api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s", s.Task, s.Name)
 		return
 	}
-	p.note(api.MoveLoss, api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s, and none takes it over on %s", s.Task,
+	p.note(api.MoveLoss, api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s, and none takes it over on %s",
+		s.Task,
 		s.Name, to).hint("first make one: lunarctl schedule create NAME %s %s --when TIMES", s.Task, to)
 }
 
@@ -124,7 +129,8 @@ func (p *imagePlan) leaveReplica(r *records.Replica) {
 
 func (p *imagePlan) enterReplica(r *records.Replica) {
 	if api.ReplicaRole(r.Role) == api.ReplicaPrimary {
-		p.remark(api.NoteEntersReplica, r.Name, "it enters replica %s, which sends all of it to site %s", r.Name, r.Site)
+		p.remark(api.NoteEntersReplica, r.Name, "it enters replica %s, which sends all of it to site %s", r.Name,
+			r.Site)
 		return
 	}
 	p.obstacle(api.NoteEntersReplica, r.Name, "replica %s keeps that place for the images of site %s", r.Name, r.Site).

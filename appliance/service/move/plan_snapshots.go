@@ -60,11 +60,13 @@ func (p *imagePlan) planSnapshots() {
 			terminal.ShellWord(p.From+"@"+conflicts[0]))
 	}
 	if len(split) > 0 {
-		p.remark(api.NoteSnapshotSplit, split[0], "snapshots that also have images which stay on %s are split: %s", from,
+		p.remark(api.NoteSnapshotSplit, split[0], "snapshots that also have images which stay on %s are split: %s",
+			from,
 			someOf(split)).hint("they are whole again once those move to %s too", to)
 	}
 	if len(stay) > 0 {
-		p.remark(api.NoteSnapshotStays, stay[0], "snapshots that stay on %s, and keep space there: %s", from, someOf(stay))
+		p.remark(api.NoteSnapshotStays, stay[0], "snapshots that stay on %s, and keep space there: %s", from,
+			someOf(stay))
 	}
 	p.planExpiry()
 }
@@ -85,7 +87,8 @@ func (p *imagePlan) planExpiry() {
 		if s.Task != api.TaskSnapshot || s.VolumeID != p.source.record.ID {
 			continue
 		}
-		own := slices.DeleteFunc(slices.Clone(p.Snapshots), func(name string) bool { return !schedule.OwnsSnapshot(s, name) })
+		foreign := func(name string) bool { return !schedule.OwnsSnapshot(s, name) }
+		own := slices.DeleteFunc(slices.Clone(p.Snapshots), foreign)
 		if len(own) > 0 {
 			p.remark(api.NoteSnapshotExpiry, s.Name, "%s of schedule %s will no longer expire",
 				words.Count(len(own), "snapshot"), s.Name).

@@ -79,7 +79,8 @@ func (w *testWorld) replica(role api.ReplicaRole, volumeID, folder string) {
 
 func (w *testWorld) otherMove(fromVolume, from, toVolume, to string, state records.MoveState, bytes int64) {
 	w.moves = append(w.moves, records.Move{
-		From: records.ImagePlace{VolumeID: fromVolume, Path: from}, To: records.ImagePlace{VolumeID: toVolume, Path: to},
+		From:  records.ImagePlace{VolumeID: fromVolume, Path: from},
+		To:    records.ImagePlace{VolumeID: toVolume, Path: to},
 		State: state, Total: bytes,
 	})
 }
@@ -146,8 +147,12 @@ func TestPlanOfNames(t *testing.T) {
 		{"it is moving", other, func(w *testWorld) { w.otherMove("a", w.to, "c", "x", records.MoveQueued, 0) }},
 		{"it is arriving", other, func(w *testWorld) { w.otherMove("c", "x", "a", w.to, records.MoveFinishing, 0) }},
 		{"to the same name", other, func(w *testWorld) { w.otherMove("c", "x", "b", w.to, records.MoveCopying, 0) }},
-		{"to its folder's name", other, func(w *testWorld) { w.otherMove("c", "x", "b", "vms", records.MoveQueued, 0) }},
-		{"a move that has failed", "", func(w *testWorld) { w.otherMove("a", w.to, "b", w.to, records.MoveFailed, 99*mib) }},
+		{"to its folder's name", other, func(w *testWorld) {
+			w.otherMove("c", "x", "b", "vms", records.MoveQueued, 0)
+		}},
+		{"a move that has failed", "", func(w *testWorld) {
+			w.otherMove("a", w.to, "b", w.to, records.MoveFailed, 99*mib)
+		}},
 	})
 }
 
@@ -167,13 +172,17 @@ func TestPlanOfTheDestination(t *testing.T) {
 			w.otherMove("c", "x", "b", "x", records.MoveCopying, 91*mib)
 			w.moves[0].Done = mib
 		}},
-		{"offline", "obstacle unavailable", func(w *testWorld) { w.destination.offline, w.destination.room = "away", 0 }},
+		{"offline", "obstacle unavailable", func(w *testWorld) {
+			w.destination.offline, w.destination.room = "away", 0
+		}},
 		{"a path is lost", "obstacle unavailable", func(w *testWorld) { mapped(w); lacksDestination(w, api.Direct) }},
 		{"no host has a path", "remark unavailable", func(w *testWorld) { lacksDestination(w, api.Redirected) }},
 		{"a node is down", "", func(w *testWorld) { mapped(w); lacksDestination(w, api.StateAbsent) }},
 		{"larger sectors", "obstacle sector-size", func(w *testWorld) { mapped(w); oddSize(w) }},
 		{"larger sectors, no LUN", "remark sector-size", oddSize},
-		{"too large for ext4", limit, func(w *testWorld) { w.image.Size, w.destination.record.FileSystem = 16<<40, "ext4" }},
+		{"too large for ext4", limit, func(w *testWorld) {
+			w.image.Size, w.destination.record.FileSystem = 16<<40, "ext4"
+		}},
 		{"open as a file", "remark open", func(w *testWorld) { w.image.Opens = 1 }},
 		{"open as a LUN", "", func(w *testWorld) { mapped(w); w.image.Opens = 1 }},
 		{"too many moves", limit, func(w *testWorld) {
@@ -267,7 +276,9 @@ func TestPlanOfProtection(t *testing.T) {
 		{"a trim", "", func(w *testWorld) { w.schedule(api.TaskTrim, "a") }},
 		{"out of a replica", "loss leaves-replica", func(w *testWorld) { w.replica(api.ReplicaPrimary, "a", "vms") }},
 		{"beside a replica", "", func(w *testWorld) { w.replica(api.ReplicaPrimary, "a", "vm") }},
-		{"during a release", "obstacle leaves-replica", func(w *testWorld) { w.replica(api.ReplicaReleasing, "a", "") }},
+		{"during a release", "obstacle leaves-replica", func(w *testWorld) {
+			w.replica(api.ReplicaReleasing, "a", "")
+		}},
 		{"into a replica", "remark enters-replica", func(w *testWorld) { w.replica(api.ReplicaPrimary, "b", "") }},
 		{"into a standby", "obstacle enters-replica", func(w *testWorld) { w.replica(api.ReplicaStandby, "b", "vms") }},
 	})
@@ -296,7 +307,9 @@ func TestPlanOfOwners(t *testing.T) {
 		{"its token", "loss token, remark kubernetes", func(w *testWorld) { claim(w); token(w, "a") }},
 		{"a handle of any name", "obstacle kubernetes", func(w *testWorld) { attach(w, csiInitiator+"n") }},
 		{"back again", "remark kubernetes", func(w *testWorld) { forward(w, "a", records.FormerVolume{ID: "b"}) }},
-		{"to another's handle", "obstacle name-taken", func(w *testWorld) { forward(w, "c", records.FormerVolume{Name: "B"}) }},
+		{"to another's handle", "obstacle name-taken", func(w *testWorld) {
+			forward(w, "c", records.FormerVolume{Name: "B"})
+		}},
 		{"a restored copy at a handle", "obstacle name-taken, remark kubernetes", func(w *testWorld) {
 			claim(w)
 			forward(w, "c", records.FormerVolume{ID: "a"})
@@ -349,7 +362,8 @@ func TestDrainSpreadsByRoomAndAvoidsLosses(t *testing.T) {
 	for path, size := range map[string]int64{"huge": 200, "x": 90, "y": 80, "z": 25, "kept/k": 1, "moving": 5} {
 		w.source.images = append(w.source.images, protocol.Stat{Path: path, ID: 1, Size: size * mib, Used: size * mib})
 	}
-	plans, err := w.cluster.planDrain(&w.source, []*destinationSurvey{&w.destination, new(w.volume("C", 140*mib))}, true)
+	plans,
+		err := w.cluster.planDrain(&w.source, []*destinationSurvey{&w.destination, new(w.volume("C", 140*mib))}, true)
 	var got []string
 	for _, p := range plans {
 		got = append(got, fmt.Sprint(p.To, " ", p.Blocked(true)))

@@ -211,7 +211,8 @@ func (svc *Service) visible(ctx context.Context) ([]records.Move, error) {
 	all, err := svc.store.List(ctx)
 	if token := api.TokenOf(ctx); token.Limited() {
 		all = slices.DeleteFunc(all, func(m records.Move) bool {
-			return !slices.Contains(token.VolumeIDs, m.From.VolumeID) || !slices.Contains(token.VolumeIDs, m.To.VolumeID)
+			return !slices.Contains(token.VolumeIDs, m.From.VolumeID) || !slices.Contains(token.VolumeIDs,
+				m.To.VolumeID)
 		})
 	}
 	return all, operation.APIError(err)

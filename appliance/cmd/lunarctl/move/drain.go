@@ -22,7 +22,8 @@ func DrainCommand(shared nouns.Shared) *cobra.Command {
 	var cmd *cobra.Command
 	cmd = c.Verb("drain VOLUME [--to VOLUME]... [--dry-run] [--bandwidth B] [--no-wait] [--cancel]",
 		"Move all images off a volume while hosts use them", 1, func(ctx context.Context, args []string) error {
-			err := cmp.Or(c.parseBandwidth(), refuseBeside(cmd.Flags(), "cancel", "to", "dry-run", "bandwidth", "force"))
+			err := cmp.Or(c.parseBandwidth(),
+				refuseBeside(cmd.Flags(), "cancel", "to", "dry-run", "bandwidth", "force"))
 			switch {
 			case err != nil:
 				return err
@@ -31,8 +32,8 @@ func DrainCommand(shared nouns.Shared) *cobra.Command {
 			}
 			return c.drain(ctx, args[0], to)
 		})
-	cmd.Long = `Move each image to the volume with the most room, under the same path, and list what cannot move. The moves
-go on if this command ends; repeat it to follow them. It fails unless the volume is empty in the end.`
+	cmd.Long = `Move each image to the volume with the most room, under the same path, and list what cannot move.
+The moves go on if this command ends; repeat it to follow them. It fails unless the volume ends up empty.`
 	c.addFlags(cmd.Flags(), "stop all moves off the volume; images that have moved stay where they are")
 	cmd.Flags().StringArrayVar(&to, "to", nil, "a volume to choose from; may be repeated (default: all others)")
 	return cmd
@@ -63,7 +64,8 @@ func (c *commandSet) drain(ctx context.Context, volume string, to []string) erro
 	case c.options.DryRun || len(moves) == 0:
 		return c.notEmpty(&plan, "%s would stay on volume %s", words.Count(stay, "thing"), volume)
 	case c.noWait:
-		return c.PrintOne(plan, "%s under way; follow them: lunarctl volume drain %s", words.Count(len(moves), "move"), volume)
+		return c.PrintOne(plan, "%s under way; follow them: lunarctl volume drain %s", words.Count(len(moves), "move"),
+			volume)
 	}
 	if err := c.followAll(ctx, volume, moves); err != nil {
 		return err
@@ -77,7 +79,8 @@ func (c *commandSet) concludeDrain(ctx context.Context, volume string, to []stri
 	look.DryRun = true
 	plan, err := c.Client().DrainVolume(ctx, volume, look)
 	if err != nil {
-		return api.Errorf(api.CodeOf(err), "the moves have ended, but what is left on volume %s is unknown: %v", volume, err).
+		return api.Errorf(api.CodeOf(err), "the moves have ended, but what is left on volume %s is unknown: %v", volume,
+			err).
 			WithHint("repeat the command")
 	}
 	if plan.Empty {

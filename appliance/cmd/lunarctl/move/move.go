@@ -32,7 +32,8 @@ func (c *commandSet) addFlags(f *pflag.FlagSet, cancelUsage string) {
 	f.StringVar(&c.bandwidth, "bandwidth", "", "most bytes a second that a move copies, such as 100MiB; 0: no limit")
 	f.BoolVar(&c.options.DryRun, "dry-run", false, "only say what would happen")
 	f.BoolVar(&c.options.Force, "force", false, "although an image loses a schedule, a replica or a token")
-	f.BoolVar(&c.options.Kubernetes, "kubernetes", false, "also a Kubernetes volume; the CSI driver must have this release")
+	f.BoolVar(&c.options.Kubernetes, "kubernetes", false,
+		"also a Kubernetes volume; the CSI driver must have this release")
 	f.BoolVar(&c.noWait, "no-wait", false, "return at once")
 	f.BoolVar(&c.cancel, "cancel", false, cancelUsage)
 }
@@ -81,11 +82,12 @@ func Command(shared nouns.Shared) *cobra.Command {
 			return c.move(ctx, args[0], args[1])
 		})
 	cmd.Args = cobra.RangeArgs(1, 2)
-	cmd.Long = `Move an image and its snapshots to another volume. Hosts go on using it, and see the same disk afterwards.
+	cmd.Long = `Move an image and its snapshots to another volume. Hosts go on using it, and see the same disk.
 On VOLUME or VOLUME/ it keeps its path, and in VOLUME/FOLDER/ its name. The move goes on if this command ends.`
 	c.addFlags(cmd.Flags(), "stop the image's move, or give up one that has failed")
 	cmd.Flags().BoolVar(&watch, "watch", false, "follow the image's move to its end")
-	cmd.Flags().BoolVar(&forget, "forget", false, "let the handle of a Kubernetes volume no longer lead to where it has moved")
+	cmd.Flags().BoolVar(&forget, "forget", false,
+		"let the handle of a Kubernetes volume no longer lead to where it has moved")
 	return cmd
 }
 
@@ -111,7 +113,8 @@ func (c *commandSet) move(ctx context.Context, image, to string) error {
 	case c.options.DryRun:
 		return c.concludeDryRun(&plan)
 	case c.noWait:
-		return c.PrintOne(plan, "the move is queued; follow it: lunarctl image move %s --watch", terminal.ShellWord(plan.From))
+		return c.PrintOne(plan, "the move is queued; follow it: lunarctl image move %s --watch",
+			terminal.ShellWord(plan.From))
 	}
 	return c.conclude(ctx, plan.Move, &plan)
 }
@@ -165,7 +168,8 @@ func failureOf(m *api.ImageMove) error {
 	case api.MoveCanceled:
 		return api.Errorf(api.Canceled, "the move was canceled: %s is where it was", m.From)
 	}
-	return api.Errorf(api.Failed, "the move of %s has failed: %s", m.From, m.Failure).WithHint("the image is where it was")
+	return api.Errorf(api.Failed, "the move of %s has failed: %s", m.From, m.Failure).
+		WithHint("the image is where it was")
 }
 
 func doneLine(m *api.ImageMove) display.Text {
@@ -190,7 +194,8 @@ func (c *commandSet) findMove(ctx context.Context, image string) (*api.ImageMove
 	}
 	all = slices.DeleteFunc(all, func(m api.ImageMove) bool { return m.From != image && m.To != image })
 	if len(all) == 0 {
-		return nil, api.Errorf(api.NotFound, "there is no move of %s", image).WithHint("see: lunarctl image moves --all")
+		return nil, api.Errorf(api.NotFound, "there is no move of %s", image).
+			WithHint("see: lunarctl image moves --all")
 	}
 	if i := slices.IndexFunc(all, func(m api.ImageMove) bool { return !m.State.Ended() }); i >= 0 {
 		return &all[i], nil
@@ -254,19 +259,20 @@ func (c *commandSet) printNote(label string, n *api.MoveNote) {
 func ListCommand(shared nouns.Shared) *cobra.Command {
 	c := &commandSet{Shared: shared}
 	var all bool
-	cmd := c.Verb("moves [VOLUME] [--all]", "List the moves of images", 1, func(ctx context.Context, args []string) error {
-		moves, err := c.Client().ImageMoves(ctx, strings.Join(args, ""))
-		if err != nil {
-			return err
-		}
-		moves = slices.DeleteFunc(append([]api.ImageMove{}, moves...), func(m api.ImageMove) bool {
-			return !all && m.State.Ended() && (m.State != api.MoveFailed || m.Canceled)
+	cmd := c.Verb("moves [VOLUME] [--all]", "List the images' moves", 1,
+		func(ctx context.Context, args []string) error {
+			moves, err := c.Client().ImageMoves(ctx, strings.Join(args, ""))
+			if err != nil {
+				return err
+			}
+			moves = slices.DeleteFunc(append([]api.ImageMove{}, moves...), func(m api.ImageMove) bool {
+				return !all && m.State.Ended() && (m.State != api.MoveFailed || m.Canceled)
+			})
+			if c.JSON() || len(moves) == 0 && terminal.Is(c.Out) {
+				return c.PrintOne(moves, "No image is moving.")
+			}
+			return c.Table("IMAGE TO STATE DONE SIZE HOLD NODE SINCE NOTE", display.Rows(moves, moveRow))
 		})
-		if c.JSON() || len(moves) == 0 && terminal.Is(c.Out) {
-			return c.PrintOne(moves, "No image is moving.")
-		}
-		return c.Table("IMAGE TO STATE DONE SIZE HOLD NODE SINCE NOTE", display.Rows(moves, moveRow))
-	})
 	cmd.Args = cobra.MaximumNArgs(1)
 	cmd.Flags().BoolVar(&all, "all", false, "also those that are done or canceled")
 	return cmd

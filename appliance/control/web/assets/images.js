@@ -1,6 +1,8 @@
 // Images: any number of them, and the snapshots of each.
 import { get, change, poll, admin, imagePath, targetPath, seg } from './api.js';
-import { h, fill, refill, bytes, bar, when, facts, table, button, ask, dialog, orToast, problem, tallyOf, parameter } from './ui.js';
+import {
+  h, fill, refill, bytes, bar, when, facts, table, button, ask, dialog, orToast, problem, tallyOf, parameter,
+} from './ui.js';
 import { List, search, matches } from './list.js';
 import { withOvercommit } from './capacity.js';
 import { askBeforeForce } from './pages/force.js';

@@ -50,7 +50,8 @@ func TestMovedVolume(t *testing.T) {
 		_, snapshot, _ := strings.Cut(v.snapshotID, "@")
 		for _, err := range []error{
 			s.api.DeleteImage(s.ctx, old, true), s.api.DeleteSnapshot(s.ctx, old+"@"+snapshot, true),
-			errorOf(s.api.Attachment(s.ctx, old)), s.api.DetachImage(s.ctx, old, api.DetachImage{Initiator: first["initiator"]}),
+			errorOf(s.api.Attachment(s.ctx, old)),
+			s.api.DetachImage(s.ctx, old, api.DetachImage{Initiator: first["initiator"]}),
 		} {
 			apitest.WantRefusal(t, err, api.Refused, "has moved to volume Third")
 		}

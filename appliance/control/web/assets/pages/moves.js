@@ -17,8 +17,8 @@ const effectWords = new Map([
 
 /** @param {Plan} plan */
 function planView(plan) {
-  const snapshots = plan.snapshots.length ? `, with ${plural(plan.snapshots.length, 'snapshot')}` : '';
-  const notes = plan.notes.map((n) =>
+  const snapshots = plan.snapshots?.length ? `, with ${plural(plan.snapshots.length, 'snapshot')}` : '';
+  const notes = (plan.notes ?? []).map((n) =>
     h('li', {}, h('strong', {}, effectWords.get(n.effect)), sentence(n.text), ' ', n.hint ? sentence(n.hint) : ''),
   );
   const summary = `About ${bytes(plan.bytes)} go to ${plan.to}${snapshots}. There is room for ${bytes(plan.room)}.`;
@@ -31,7 +31,7 @@ function planView(plan) {
  * @param {() => unknown} started
  */
 function confirmMove(plan, request, started) {
-  const force = plan.notes.some((n) => n.effect === 'loss');
+  const force = plan.notes?.some((n) => n.effect === 'loss');
   ask({
     title: `Move ${plan.from}`,
     verb: force ? 'Move anyway' : 'Move',
@@ -72,7 +72,7 @@ export async function moveImage(image, started) {
       const request = { image: name, to: `${v.volume}/${v.path}`, ...options };
       /** @type {Plan} */
       const plan = await change('POST', '/moves', { ...request, dryRun: true });
-      if (plan.notes.some((n) => n.effect === 'obstacle')) {
+      if (plan.notes?.some((n) => n.effect === 'obstacle')) {
         throw Object.assign(new Error('the image cannot move there'), { detail: planView(plan) });
       }
       confirmMove(plan, request, started);
