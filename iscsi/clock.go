@@ -1,5 +1,7 @@
 package iscsi
 
+import "time"
+
 // Clock measures the latency of one lane's commands. It is called on the lane and must not block or
 // allocate. A mark identifies a timed command; mark 0 stands for an untimed one.
 type Clock interface {
@@ -24,6 +26,13 @@ type Clock interface {
 	Resumed()
 	// End is called when the command is over, with or without a response.
 	End(mark uint32)
+}
+
+// ThrottleClock is a Clock that also times the wait for a scsi.Throttle.
+type ThrottleClock interface {
+	Clock
+	// Throttled is called before Start, when a command has waited for its turn.
+	Throttled(mark uint32, waited time.Duration)
 }
 
 // noClock times nothing.

@@ -15,6 +15,7 @@ type task struct {
 	edtl          int
 	buf           []byte          // from Buffers, or the connection's Pages
 	overflow      []byte          // unsolicited data, until there is a buf
+	parked        *[]byte         // the memory of overflow, if park has set that
 	bufLen        int             // bytes of buf that the command uses
 	total         int             // bytes to transfer; if more than bufLen, in pieces through buf
 	moved         int             // bytes in the completed pieces
@@ -22,6 +23,7 @@ type task struct {
 	dataSN        uint32          // of the next Data-In
 	ordered       bool            // delivered in CmdSN order
 	inWindow      bool            // occupies a slot in the command window
+	admitted      bool            // need not wait for a Throttle, or has done so
 	running       bool            // in the device server
 	queued        bool            // in the reactor's queue
 	unconfirmed   bool            // queued until the initiator proves to be alive
@@ -34,6 +36,7 @@ type task struct {
 	abandoned     bool            // aborted; the receiver or the reactor frees it
 	fault         *transportFault // replaces the command's own result
 
+	hold  taskHold
 	out   dataOutState
 	sense [2 + 252]byte // SenseLength and sense data in wire format
 }
@@ -88,7 +91,7 @@ func (p *taskPool) get() *task {
 func (p *taskPool) put(t *task) {
 	t.conn, t.buf, t.fault, t.cmd.Nexus, t.cmd.Data = nil, nil, nil, nil, nil
 	t.ordered, t.inWindow, t.running, t.queued, t.cancelled, t.abandoned = false, false, false, false, false, false
-	t.zeroCopy, t.dataSent, t.unconfirmed, t.confirmed = false, false, false, false
+	t.zeroCopy, t.dataSent, t.unconfirmed, t.confirmed, t.admitted = false, false, false, false, false
 	t.total, t.moved, t.betweenPieces, t.dataSN = 0, 0, false, 0
 	p.free, t.next = t, p.free
 }
@@ -258,6 +261,7 @@ func (c *conn) startTask(t *task) {
 func (c *conn) advance(t *task) {
 	switch {
 	case !t.ordered || t.queued || t.abandoned || t.out.unsolicited:
+	case t.fault == nil && !t.admitted && c.holdBack(t):
 	case t.fault == nil && t.bufLen > 0 && !c.acquireBuffer(t):
 		t.queued = true
 		c.reactor.queue.push(t)
@@ -373,6 +377,9 @@ func (c *conn) dropSilently(t *task) {
 // unregisterTask removes a command from the task table and from the connection's counters.
 func (c *conn) unregisterTask(t *task) {
 	c.tasks.remove(t)
+	if t.hold.queue != nil {
+		c.unhold(t)
+	}
 	if t.ordered {
 		c.counters.inFlight.Add(-1)
 		t.ordered = false

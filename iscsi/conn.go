@@ -59,6 +59,7 @@ type conn struct {
 	zeroCopy      zeroCopyPages
 	lastSeen      lastSeen
 	paused        []pausedTask // oldest first
+	holds         connHolds
 	timing        connTiming
 
 	bufferBytes   int    // total size of the command buffers in use

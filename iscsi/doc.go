@@ -20,6 +20,7 @@
 //	window                    CmdSN order and the command window
 //	command, dataout, datain  a SCSI command, its data and its response
 //	overflow                  unsolicited data that waits for a buffer
+//	throttle, parked          commands that wait for their unit's limit, and their data
 //	pieces, zerocopy          long transfers; large reads sent without a copy
 //	latewrite                 protection from writes on a path that the initiator has left
 //	taskmgmt                  aborts and resets

@@ -18,6 +18,10 @@ func (c *conn) allocateOverflow(t *task, n int) bool {
 }
 
 func (c *conn) freeOverflow(t *task) {
+	if t.parked != nil {
+		t.freeParked()
+		return
+	}
 	c.reactor.overflowBytes -= len(t.overflow)
 	t.overflow = nil
 }

@@ -15,6 +15,7 @@ type laneReactor struct {
 	conns           []*conn
 	dirty           []*conn // have PDUs to send at the end of the batch
 	queue           taskQueue
+	holds           laneHolds
 	tasks           taskPool
 	pdus            pduPool
 	overflowBytes   int  // of all tasks
@@ -102,6 +103,9 @@ func (r *laneReactor) tick(now time.Time) {
 	r.each((*conn).closeIfHungUp)
 	if !r.skippedTimeouts {
 		r.each(func(c *conn) { c.tick(now) })
+	}
+	if len(r.holds.queues) > 0 {
+		r.releaseDue()
 	}
 	r.endBatch()
 }

@@ -40,6 +40,7 @@ type Server struct {
 	removed       removedTargets
 	pieceSize     int // bytes per piece of a long transfer
 	overflowLimit int // maxOverflow, except in tests
+	parkedLimit   int // maxParked, likewise
 
 	mu     sync.Mutex // guards closed and the replacing of exports and portals
 	closed bool
@@ -54,7 +55,7 @@ func New(opts Options) (*Server, error) {
 	opts.setDefaults()
 	s := &Server{
 		opts: opts, sessionTable: newSessionTable(), pending: newPendingLogins(opts.MaxPending),
-		stop: make(chan struct{}), pieceSize: scsi.MaxData, overflowLimit: maxOverflow,
+		stop: make(chan struct{}), pieceSize: scsi.MaxData, overflowLimit: maxOverflow, parkedLimit: maxParked,
 	}
 	s.exports.Store(&map[string]*Export{})
 	s.listeners.Store(&[]*portalListener{})

@@ -94,6 +94,7 @@ type simWorld struct {
 	ports   []*simPort
 	conns   []*simConn // those that the target may still know
 	tasks   []*simManagement
+	gate    *turnstile // nil: no LUN has a limit
 
 	clock    int // of commands' beginnings and ends
 	order    int // of requests
@@ -149,6 +150,9 @@ func newWorld(t *testing.T, seed uint64, tracing bool) *simWorld {
 	}
 	w.fillPools()
 	w.mutes = w.rnd.IntN(4) == 0
+	if seed%3 == 0 {
+		w.limit()
+	}
 	return w
 }
 
@@ -346,6 +350,9 @@ func (w *simWorld) changeEnvironment() {
 func (w *simWorld) tick() {
 	time.Sleep(simTick)
 	w.log("tick")
+	if w.gate != nil {
+		w.gate.allow(float64(w.rnd.IntN(8)))
+	}
 	for _, l := range w.lanes {
 		l.tick(time.Now())
 	}
@@ -369,9 +376,12 @@ func (w *simWorld) quiesce() {
 		if w.ticks++; w.ticks > 60 {
 			break
 		}
+		if w.gate != nil {
+			w.gate.allowed = w.gate.charged + 20
+		}
 		w.runUntilIdle()
 		w.checkWindows()
-		if quiet++; w.busy() {
+		if quiet++; w.busy() || w.holds() {
 			quiet = 0
 		}
 		w.tick()

@@ -171,8 +171,8 @@ func (m *managementRequest) dropInAllSessions(match func(*task) bool, then func(
 	step()
 }
 
-// dropTasks ends the matching commands that wait for data or for a buffer. It need not wait for
-// their remaining Data-Out, which finds no task and is dropped.
+// dropTasks ends the matching commands that wait for data, a buffer or their turn. It need not wait
+// for their remaining Data-Out, which finds no task and is dropped.
 func (c *conn) dropTasks(match func(*task) bool) {
 	c.eachWaitingTask(match, c.dropTask)
 }
@@ -180,17 +180,19 @@ func (c *conn) dropTasks(match func(*task) bool) {
 // clearTasks works like dropTasks for a request of another initiator. This connection's initiator
 // learns of it by TASK ABORTED or by a unit attention.
 func (c *conn) clearTasks(match func(*task) bool, notify bool) {
-	c.eachWaitingTask(match, func(t *task) {
-		target := c.session.export.Target
-		if target.TaskAbortedStatus(t.cmd.LUN) {
-			c.respondAborted(t)
-			return
-		}
-		if notify {
-			target.CommandsCleared(c.session.nexus, t.cmd.LUN)
-		}
-		c.dropSilently(t)
-	})
+	c.eachWaitingTask(match, func(t *task) { c.clearTask(t, notify) })
+}
+
+func (c *conn) clearTask(t *task, notify bool) {
+	target := c.session.export.Target
+	if target.TaskAbortedStatus(t.cmd.LUN) {
+		c.respondAborted(t)
+		return
+	}
+	if notify {
+		target.CommandsCleared(c.session.nexus, t.cmd.LUN)
+	}
+	c.dropSilently(t)
 }
 
 func (c *conn) eachWaitingTask(match func(*task) bool, end func(*task)) {

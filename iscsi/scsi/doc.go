@@ -31,6 +31,7 @@
 //	opcode, supported            the opcode table and its report
 //	execute, task, pieces        common checks, completion, long transfers
 //	confirm                      proof that the initiator is there, before each step
+//	throttle                     what a command costs, and its wait for a unit's limit
 //	taskmgmt                     aborts and resets
 //	sense, errno, attention      sense data, backend errors, unit attentions
 //	inquiry, vpd, log            INQUIRY, VPD pages, log pages

@@ -25,7 +25,7 @@ func (t *Target) Execute(c *Command) {
 func (t *Target) locate(c *Command) bool {
 	lun, ok := decodeLUN(c.LUN)
 	if ok {
-		if m := t.luns.Load().get(lun); m != nil {
+		if m := t.luns.Load().get(lun); m != nil && !c.waitedForOther(m) {
 			if c.itl = c.Nexus.itlFor(m, c.Lane); c.itl != nil {
 				c.lu = m.lu
 				return true

@@ -98,7 +98,8 @@ type itlNexus struct {
 	// The tasks, oldest first; lane only.
 	head, tail  *Command
 	count       int
-	ordered     int // ORDERED tasks among them
+	ordered     int    // ORDERED tasks among them
+	aborts      uint32 // how often all of them were aborted
 	dispatching bool
 	closed      bool // detached from the unit after its last task; lane only
 

@@ -31,6 +31,7 @@ type task struct {
 	abortFlag  atomic.Bool  // a copy of aborted for the Canceller
 	lastUnit   *LogicalUnit // the unit of the last backend call; a copy uses several
 	silent     bool
+	wait       throttleWait
 	waiters    []*taskWaitGroup // task management functions that wait for the task to end
 
 	// ioDone and comparedDone are the done callbacks for backend calls.
@@ -67,6 +68,9 @@ func (c *Command) begin(t *Target) {
 	c.stepping, c.stepped, c.stepErr = false, false, nil
 	c.offset, c.left, c.cursor, c.retries, c.chunk = 0, 0, 0, 0, 0
 	c.piece, c.moved = 0, 0
+	if c.wait.itl != nil {
+		c.wait = throttleWait{}
+	}
 	c.Count, c.Status, c.Sense = 0, Good, nil
 }
 

@@ -62,6 +62,7 @@ func (lu *LogicalUnit) cancel(lane int) {
 
 // abortTasks aborts every task of the I_T_L nexus. It runs on the nexus's lane.
 func (it *itlNexus) abortTasks(silent bool, w *taskWaitGroup) {
+	it.aborts++
 	tasks := make([]*Command, 0, it.count)
 	for c := it.head; c != nil; c = c.next {
 		tasks = append(tasks, c)

@@ -109,6 +109,7 @@ type LogicalUnit struct {
 	alua         unitALUA
 	reservations unitReservations
 	thresholds   unitThresholds
+	throttle     atomic.Pointer[Throttle] // nil: no limit
 }
 
 // NewLogicalUnit returns a disk backed by b. It uses b until the caller has unmapped it everywhere

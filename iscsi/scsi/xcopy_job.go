@@ -236,6 +236,7 @@ func (j *copyJob) done(c *Command, err error) bool {
 		j.failed(c, err)
 		return false
 	}
+	j.charge()
 	if j.phase == copyRead || j.phase == copyNext || j.phase == copyFlush {
 		return true
 	}
@@ -250,6 +251,18 @@ func (j *copyJob) done(c *Command, err error) bool {
 	j.sourceChanged = j.sourceChanged || j.changesSource
 	j.result.bytes += j.chunk
 	return true
+}
+
+// charge counts the backend call that has completed against its unit's Throttle.
+func (j *copyJob) charge() {
+	switch j.phase {
+	case copyRead:
+		j.source.charge(j.chunk)
+	case copyWrite:
+		j.target.charge(j.chunk)
+	case copyUnmap, copyOffload:
+		j.target.charge(0)
+	}
 }
 
 func notOffloaded(err error) bool {
