@@ -81,6 +81,16 @@ func (l *LaneTimer) Begin(number uint32, received int64, cdb *[16]byte, bytes in
 	return mark
 }
 
+// Throttled records that a command has waited for its turn until now.
+func (l *LaneTimer) Throttled(mark uint32, waited time.Duration) {
+	if mark == 0 {
+		return
+	}
+	c := &l.commands[mark]
+	c.admitted = l.readClock()
+	c.decoded = max(c.received, c.admitted-int64(waited))
+}
+
 // Start records that the device server begins a command. I/O that begins before Left belongs to it.
 func (l *LaneTimer) Start(mark uint32) {
 	if mark == 0 {
@@ -199,7 +209,7 @@ func (l *LaneTimer) count(c *timedCommand, now int64) {
 	var p stageTimes
 	c.split(&p, now)
 	for left := p.has; left != 0; left &= left - 1 {
-		i := bits.TrailingZeros8(left)
+		i := bits.TrailingZeros16(left)
 		s.counts.Stages[i].add(p.took[i])
 	}
 	took := p.at - c.received

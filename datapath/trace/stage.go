@@ -7,6 +7,7 @@ type Stage uint8
 // The stages, in their order.
 const (
 	Decode   Stage = iota // from the arrival of its last header bytes until it is decoded
+	Limit                 // until its turn under its image's limit
 	Data                  // until it has its Data-Out and a buffer, and may start
 	Layout                // until its I/O is mapped; includes recalls and pauses
 	Queue                 // until the kernel has its I/O
@@ -19,6 +20,7 @@ const (
 
 var stages = [NumStages]struct{ name, about string }{
 	Decode:   {"decode", "arrived until decoded"},
+	Limit:    {"limit", "waited for its turn under the limit of its image"},
 	Data:     {"data", "decoded until its data had come from the initiator"},
 	Layout:   {"layout", "until its I/O was made by the layout; waits for recalls and pauses"},
 	Queue:    {"queue", "until the kernel had its I/O"},
@@ -79,13 +81,13 @@ type timedCommand struct {
 	status uint8
 	cdb    [16]byte
 
-	received, decoded, started, queued, entered, completed, redirected, executed int64
+	received, decoded, admitted, started, queued, entered, completed, redirected, executed int64
 }
 
 // stageTimes holds the time that a command spent in each stage.
 type stageTimes struct {
 	took [NumStages]int64
-	has  uint8 // bit s is set if it passed stage s
+	has  uint16 // bit s is set if it passed stage s
 	at   int64
 }
 
@@ -106,6 +108,7 @@ func (c *timedCommand) split(p *stageTimes, now int64) {
 	if c.decoded == 0 {
 		p.endStage(Decode, c.started)
 	} else {
+		p.endStage(Limit, c.admitted)
 		p.endStage(Data, c.started)
 	}
 	switch {

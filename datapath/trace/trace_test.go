@@ -151,6 +151,25 @@ func testData(t *testing.T) {
 	}
 }
 
+func TestLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr := newOn(1)
+		l, w, c := tr.Lane(0), watch(t, tr), cdb(0x28)
+		mark := l.Begin(l.Open("i", "t", 0), l.Now(), &c, 512, false)
+		time.Sleep(5 * time.Millisecond)
+		l.Throttled(mark, 4*time.Millisecond)
+		l.Start(mark)
+		direct(l, 0)(mark)
+		l.Executed(mark, 0)
+		l.Sent()
+		l.End(mark)
+		stages := take(t, w).Counts[Key{"i", "t", 0}].Stages
+		if stages[Limit].Sum != int64(4*time.Millisecond) || stages[Decode].Sum != int64(time.Millisecond) {
+			t.Errorf("the limit took %d ns, decoding %d", stages[Limit].Sum, stages[Decode].Sum)
+		}
+	})
+}
+
 // TestOff checks that a disabled Tracer issues no marks and that earlier marks end cleanly.
 func TestOff(t *testing.T) {
 	tr := New(1, atOnce)
