@@ -105,6 +105,8 @@ type TopLUN struct {
 	Volume string   `json:"volume,omitempty"`
 	Nodes  []string `json:"nodes"` // the nodes that served it
 	Rates
+	// LimitWait is the mean time that its commands waited for the image's limit. The latencies include it.
+	LimitWait time.Duration `json:"limitWaitNs,omitempty"`
 }
 
 // TopInitiator is the I/O of one initiator, summed over all nodes.

@@ -21,6 +21,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/reconcile"
+	"lunar/appliance/node/throttle"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/alerts"
 	"lunar/appliance/service/backup"
@@ -61,6 +62,7 @@ type nodeParts struct {
 	attacher   *volumes.Attacher
 
 	exports    *export.Table
+	limiter    *throttle.Limiter
 	sessions   *export.SessionList
 	targets    *export.Service
 	failover   *failover.Manager
@@ -158,6 +160,9 @@ func (d *Daemon) buildServing(p *nodeParts) {
 		Log: d.log, DB: d.db, Engine: d.engine, Front: d.front, Shutdown: d.shutdown,
 		Membership: p.membership, Volumes: p.volumes,
 	})
+	p.limiter = throttle.NewLimiter(throttle.Deps{
+		Node: d.config.Node.Name, Log: d.log, Peers: p.peers, Volumes: p.volumes, Units: export.ServedUnits(p.exports),
+	})
 	p.sessions = export.NewSessionList(export.SessionDeps{
 		Node: d.config.Node.Name, Log: d.log, Front: d.front, Membership: p.membership,
 		Peers: p.peers,
@@ -186,11 +191,11 @@ func (d *Daemon) buildServing(p *nodeParts) {
 	p.reconciler = reconcile.NewReconciler(reconcile.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Shutdown: d.shutdown,
 		Witness: d.config.Cluster.Role == config.RoleWitness, Changes: p.changes, Events: p.events,
-		Volumes: p.volumes, Exports: p.exports, Failover: p.failover,
+		Volumes: p.volumes, Exports: p.exports, Failover: p.failover, Limits: p.limiter,
 	})
 	p.monitor = reconcile.NewMonitor(reconcile.MonitorDeps{
 		Node: d.config.Node.Name, Log: d.log, Events: p.events, Volumes: p.volumes, Holds: p.holds,
-		Exports: p.exports, Failover: p.failover, Kick: p.reconciler.Kick,
+		Exports: p.exports, Failover: p.failover, Limits: p.limiter, Kick: p.reconciler.Kick,
 	})
 }
 
@@ -301,7 +306,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		Counters: &d.counters, Jobs: p.jobs, PoolBytes: int64(d.config.Engine.PoolMiB()) << 20,
 		Membership: p.membership, Networks: p.networks, Volumes: p.volumes, Exports: p.exports,
 		Failover: p.failover, Backups: p.backups, Repairs: p.repairs, ClusterOps: p.clusterOps,
-		Database: p.database, Console: p.console,
+		Database: p.database, Console: p.console, LimitWaits: p.limiter.Waits,
 		Replicas: func(ctx context.Context) ([]api.Replica, error) { return p.replicas.Replicas(ctx) },
 	})
 }

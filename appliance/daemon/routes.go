@@ -83,6 +83,7 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	mux := http.NewServeMux()
 	p.sessions.RegisterPeerRoutes(mux)
 	p.targets.RegisterPeerRoutes(mux)
+	p.limiter.RegisterPeerRoutes(mux)
 	p.volumeOps.RegisterPeerRoutes(mux)
 	p.carrier.RegisterPeerRoutes(mux)
 	p.clusterOps.RegisterPeerRoutes(mux)

@@ -12,6 +12,7 @@ func (d *Daemon) startTasks(ctx context.Context) {
 	d.tasks.Go(func() { d.notify.feedWatchdog(ctx, d.checkAlive) })
 	d.tasks.Go(func() { d.parts.reconciler.RetryVolumes(ctx, d.reportStatus) })
 	d.tasks.Go(func() { d.parts.monitor.Run(ctx) })
+	d.tasks.Go(func() { d.parts.limiter.Run(ctx) })
 	d.tasks.Go(func() { d.parts.failover.WatchKeys(ctx) })
 	d.tasks.Go(func() { d.parts.database.Run(ctx, d.reportStatus) })
 	d.tasks.Go(func() { d.parts.reconciler.Run(ctx) })

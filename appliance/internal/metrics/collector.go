@@ -24,6 +24,8 @@ type Stats struct {
 
 	Heartbeats *HeartbeatStats // nil: the node is in no cluster
 
+	LimitWaits map[string]LimitWaits // by VOLUME/PATH
+
 	Commands       *CommandStats // nil: commands are not timed
 	EachLUN        []LUNStats    // by target and number
 	Initiators     []InitiatorStats

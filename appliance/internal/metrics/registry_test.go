@@ -22,6 +22,7 @@ func stats() Stats {
 			LUNs:       []LUNCommands{{Target: "iqn.t", LUN: 3, Operation: "write", Commands: 7, Bytes: 4096}},
 			Initiators: []InitiatorCommands{{Initiator: "iqn.i", Operation: "write"}},
 		},
+		LimitWaits: map[string]LimitWaits{"Volume1/a.img": {Commands: 2, Time: time.Second, Overdue: 1}},
 		EachLUN:    []LUNStats{{Target: "iqn.t", Number: 3, Image: "Volume1/a.img", Size: 4096, Available: true}},
 		Initiators: []InitiatorStats{{Initiator: "iqn.i", Target: "iqn.t", Sessions: 2}},
 		Cluster:    &ClusterStats{Nodes: []NodeStats{{Name: "n2", State: api.NodeDown}}, Voters: 3, Living: 2},

@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"strconv"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -18,6 +19,13 @@ type LUNStats struct {
 	Image     string // VOLUME/PATH
 	Size      int64
 	Available bool
+}
+
+// LimitWaits are the totals of the commands that have waited on this node for the limit of one image.
+type LimitWaits struct {
+	Commands uint64
+	Time     time.Duration
+	Overdue  uint64 // those that ran before their turn
 }
 
 // InitiatorStats count an initiator's sessions on this node.
@@ -89,10 +97,16 @@ var (
 	webFailures = desc("web_sign_in_failures_total", "Sign-ins that were refused.")
 	stateDescs  = []*prometheus.Desc{
 		volumeCoordinator, volumeEpoch, lunAvailable, lunSize, initiators, clusterNode, nodeCoordinates, clusterVoters, clusterLiving,
-		clusterLeads, clusterFull,
+		clusterLeads, clusterFull, limitWaits, limitWaitTime, limitOverdue,
 		networkState, networkMetric, networkLink, backupAge, backupRead, events, fencings, fencingTime, repairs, webSessions, webFailures,
 	}
 	networkStates = []api.NetworkState{api.NetworkUp, api.NetworkPartitioned, api.NetworkDown, api.NetworkUnavailable}
+)
+
+var (
+	limitWaits    = desc("image_limit_waits_total", "Commands that have waited for the image's limit.", "image")
+	limitWaitTime = desc("image_limit_wait_seconds_total", "Time that these commands have waited, in all.", "image")
+	limitOverdue  = desc("image_limit_overdue_total", "Of these, commands that ran before their turn.", "image")
 )
 
 // metricSink receives the metrics of one scrape.
@@ -115,6 +129,11 @@ func collectState(out chan<- prometheus.Metric, s *Stats) {
 		number := strconv.Itoa(int(l.Number))
 		ch.gauge(lunAvailable, boolValue(l.Available), l.Target, number, l.Image)
 		ch.gauge(lunSize, float64(l.Size), l.Target, number, l.Image)
+	}
+	for image, w := range s.LimitWaits {
+		ch.counter(limitWaits, float64(w.Commands), image)
+		ch.counter(limitWaitTime, w.Time.Seconds(), image)
+		ch.counter(limitOverdue, float64(w.Overdue), image)
 	}
 	for _, i := range s.Initiators {
 		ch.gauge(initiators, float64(i.Sessions), i.Initiator, i.Target)

@@ -40,6 +40,14 @@ func (c *Client) Require(ctx context.Context, feature string) (err error) {
 	return nil
 }
 
+// PresentWith returns the other nodes that have a session and the feature.
+func (c *Client) PresentWith(feature string) []records.Member {
+	current := c.membership.Current()
+	return slices.DeleteFunc(c.Present(), func(m records.Member) bool {
+		return current == nil || !slices.Contains(featuresOf(current, &m), feature)
+	})
+}
+
 // probeFeatures tells apart the two releases that name no features. Their records look alike.
 func (c *Client) probeFeatures(ctx context.Context, member records.Member) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
+	"lunar/appliance/node/throttle"
 	"lunar/appliance/node/volumes"
 )
 
@@ -25,6 +26,7 @@ type MonitorDeps struct {
 	Holds    *volumes.Holds
 	Exports  *export.Table
 	Failover *failover.Manager
+	Limits   *throttle.Limiter
 	Kick     func() // makes the Reconciler run
 }
 
@@ -37,6 +39,7 @@ type Monitor struct {
 	holds    *volumes.Holds
 	exports  *export.Table
 	failover *failover.Manager
+	limits   *throttle.Limiter
 	kick     func()
 
 	logged stateLogger
@@ -46,7 +49,7 @@ type Monitor struct {
 func NewMonitor(d MonitorDeps) *Monitor {
 	return &Monitor{
 		name: d.Node, log: d.Log, events: d.Events, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports, failover: d.Failover, kick: d.Kick,
+		exports: d.Exports, failover: d.Failover, limits: d.Limits, kick: d.Kick,
 	}
 }
 
@@ -81,6 +84,7 @@ func (mon *Monitor) Poll(ctx context.Context, space bool) {
 		mon.kick()
 	}
 	mon.exports.UpdateAccessStates()
+	mon.limits.Refresh() // for the units that have come without the Reconciler
 	mon.logStates(ctx)
 }
 

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/node/throttle"
 	"lunar/appliance/node/volumes"
 )
 
@@ -28,6 +29,7 @@ type Deps struct {
 	Volumes  *volumes.Table
 	Exports  *export.Table
 	Failover *failover.Manager
+	Limits   *throttle.Limiter
 }
 
 // Reconciler makes this node's volumes and targets match the database.
@@ -42,6 +44,7 @@ type Reconciler struct {
 	volumes  *volumes.Table
 	exports  *export.Table
 	failover *failover.Manager
+	limits   *throttle.Limiter
 
 	wake chan struct{}
 }
@@ -51,8 +54,8 @@ func NewReconciler(d Deps) *Reconciler {
 	return &Reconciler{
 		name: d.Node, log: d.Log, db: d.DB, shutdown: d.Shutdown, witness: d.Witness,
 		changes: d.Changes, events: d.Events, volumes: d.Volumes, exports: d.Exports,
-		failover: d.Failover,
-		wake:     make(chan struct{}, 1),
+		failover: d.Failover, limits: d.Limits,
+		wake: make(chan struct{}, 1),
 	}
 }
 
@@ -100,6 +103,7 @@ func (rec *Reconciler) Reconcile(ctx context.Context) error {
 	err = errors.Join(rec.exports.RemoveStale(ctx, targets), rec.exports.ReopenGoneImages(ctx),
 		rec.reconcileVolumes(ctx, volumes), rec.exports.Apply(ctx, targets))
 	rec.exports.UpdateAccessStates()
+	rec.limits.Refresh()
 	return err
 }
 

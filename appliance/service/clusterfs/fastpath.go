@@ -12,7 +12,7 @@ import (
 )
 
 // fastPath serves on the lane those reads and writes that need not block: whole sectors inside an
-// open image, while the pool has a buffer.
+// open image without a limit, while the pool has a buffer.
 type fastPath struct {
 	ns   *Namespace
 	lane int
@@ -43,7 +43,7 @@ func (x *fastPath) Begin(t *fusedev.Transfer) bool {
 
 // start issues t's I/O if it qualifies. The caller holds f.ioMu for reading.
 func (x *fastPath) start(t *fusedev.Transfer, f *openImage) bool {
-	if f.image == nil {
+	if f.image == nil || f.limit.Limited() {
 		return false
 	}
 	n, size := int64(t.Length), f.image.Size()

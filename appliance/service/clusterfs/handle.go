@@ -30,8 +30,13 @@ func (ns *Namespace) open(ctx context.Context, p volumePath) (fs.FileHandle, uin
 	return h, fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES, 0
 }
 
+// awaitTurn waits for the image's limit. No signal ends that, since programs do not expect EINTR from a
+// file. The handle's locks are checked afterwards.
+func (h *fileHandle) awaitTurn(n int) { h.file.limit.Wait(h.ns.waitCtx, int64(n)) }
+
 // Read implements fs.FileReader.
 func (h *fileHandle) Read(_ context.Context, dest []byte, off int64) (res fuse.ReadResult, bad syscall.Errno) {
+	h.awaitTurn(len(dest))
 	err := h.withImage(func(im Image) (err error) {
 		n := int64(len(dest))
 		if off+n > im.Size() { // another node may have resized it
@@ -92,6 +97,7 @@ func (r *pooledResult) Done() { r.bridge.buffers.Put(r.p) }
 
 // Write implements fs.FileWriter.
 func (h *fileHandle) Write(_ context.Context, data []byte, off int64) (uint32, syscall.Errno) {
+	h.awaitTurn(len(data))
 	err := h.withImage(func(im Image) error {
 		if n := int64(len(data)); (off|n)%sector != 0 || off+n > im.Size() {
 			return h.ns.bridge.writeBytes(im, data, off)
@@ -132,6 +138,7 @@ func (h *fileHandle) Allocate(_ context.Context, off, n uint64, mode uint32) sys
 	default:
 		return syscall.EOPNOTSUPP
 	}
+	h.awaitTurn(0)
 	return h.ns.loggedErrno("discard", h.file.volumePath, h.withImage(func(im Image) error {
 		size, err := h.ns.bridge.size(im)
 		if err != nil || off >= uint64(size) {

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"lunar/appliance/node/throttle"
 )
 
 // volumePath is the location of a file. The coordinator refuses to move an open image.
@@ -15,6 +17,7 @@ type volumePath struct{ volume, path string }
 // imageTable holds the images that are open on this node. All handles of an image share one entry.
 type imageTable struct {
 	tree      Tree
+	limits    *throttle.Limiter
 	waitLimit time.Duration // for a busy image
 
 	mu     sync.Mutex // guards what follows; held briefly
@@ -27,6 +30,7 @@ type openImage struct {
 	volumePath
 	refs  int // guarded by imageTable.mu
 	locks fileLocks
+	limit *throttle.FileLimit // set with the first image
 
 	ioMu    sync.RWMutex // read-locked during I/O, write-locked to open or close
 	image   Image        // nil if not open
@@ -43,6 +47,7 @@ func (fs *imageTable) acquire(ctx context.Context, p volumePath) (*openImage, er
 		return nil, err
 	}
 	if first {
+		f.limit = fs.limits.OpenFile(p.volume, p.path)
 		f.image, f.openErr = fs.tree.Open(ctx, p.volume, p.path)
 		f.ioMu.Unlock()
 	}
@@ -94,6 +99,7 @@ func (fs *imageTable) release(ctx context.Context, f *openImage) error {
 	if !last {
 		return nil
 	}
+	f.limit.Close()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
 	defer cancel()
 	return f.close(ctx)

@@ -38,7 +38,7 @@ type Namespace struct {
 	fastPath *fastPath       // nil: go-fuse reads the requests itself
 	served   <-chan struct{} // closed when the kernel's requests have ended
 
-	waitCtx     context.Context // of lock waits; cancelled by Close
+	waitCtx     context.Context // of waits for locks and limits; cancelled by Close
 	cancelWaits context.CancelFunc
 	waits       chan struct{} // a slot per wait for a lock
 	flushOwners sync.Map      // see flushOwnerFS
@@ -58,7 +58,10 @@ func Mount(o Options) (*Namespace, error) {
 	o.Tree = uninterruptibleTree{o.Tree}
 	ns := &Namespace{
 		mount: filepath.Clean(o.Mount), log: o.Log, tree: o.Tree, bridge: newLaneBridge(&o),
-		images: &imageTable{tree: o.Tree, waitLimit: cmp.Or(o.waitLimit, busyWaitLimit), open: map[volumePath]*openImage{}},
+		images: &imageTable{
+			tree: o.Tree, limits: o.Limits, waitLimit: cmp.Or(o.waitLimit, busyWaitLimit),
+			open: map[volumePath]*openImage{},
+		},
 	}
 	ns.waitCtx, ns.cancelWaits = context.WithCancel(context.Background())
 	if err := clearMount(ns.mount); err != nil {

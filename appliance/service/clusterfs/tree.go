@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"path/filepath"
 	"time"
+
+	"lunar/appliance/node/throttle"
 )
 
 // Bounds of the I/O.
@@ -122,6 +124,7 @@ type Options struct {
 	Lanes   int
 	Post    func(lane int, fn func()) error // runs fn on a lane
 	Buffers Buffers
+	Limits  *throttle.Limiter // nil: no image has a limit
 	// Watch arranges for ready to be called whenever fd may have become readable, until stop is
 	// called; stopped confirms that. All these calls happen on the given lane. If Watch is nil,
 	// go-fuse's server reads the requests and runs each on a goroutine.

@@ -71,6 +71,7 @@ type CollectorDeps struct {
 	ClusterOps NodeSource
 	Database   DatabaseSource
 	Console    ConsoleSource
+	LimitWaits func() map[string]metrics.LimitWaits
 	Replicas   func(context.Context) ([]api.Replica, error)
 }
 
@@ -94,6 +95,7 @@ type Collector struct {
 	clusterOps NodeSource
 	database   DatabaseSource
 	console    ConsoleSource
+	limitWaits func() map[string]metrics.LimitWaits
 	replicas   func(context.Context) ([]api.Replica, error)
 
 	commands commandCounters
@@ -106,7 +108,7 @@ func NewCollector(d CollectorDeps) *Collector {
 		counters: d.Counters, jobs: d.Jobs, poolBytes: d.PoolBytes, membership: d.Membership,
 		networks: d.Networks, volumes: d.Volumes, exports: d.Exports, failover: d.Failover,
 		backups: d.Backups, repairs: d.Repairs, clusterOps: d.ClusterOps, database: d.Database,
-		console: d.Console, replicas: d.Replicas,
+		console: d.Console, replicas: d.Replicas, limitWaits: d.LimitWaits,
 	}
 }
 
@@ -165,6 +167,7 @@ func (col *Collector) addServiceStats(s *metrics.Stats) {
 	s.Backups = col.backups.Stats()
 	s.Initiators = col.initiatorStats()
 	s.EachLUN = col.exports.LUNStats()
+	s.LimitWaits = col.limitWaits()
 	s.Web = col.console.Stats()
 	s.Replicas = col.replicaStats()
 	ctx, cancel := context.WithTimeout(context.Background(), statsLimit)

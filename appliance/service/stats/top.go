@@ -94,6 +94,8 @@ type topPair struct {
 	Image     string    `json:"image"`
 	Volume    string    `json:"volume"`
 	Ops       timesByOp `json:"ops"`
+
+	LimitWait time.Duration `json:"limitWaitNs,omitempty"` // of all its commands together
 }
 
 // nodeLoad is one node's contribution to an api.Top.
@@ -197,6 +199,7 @@ func (s *nodeLoad) fill(seen *trace.Report, exports export.LUNImages, q api.TopQ
 		for i := range p.Ops {
 			p.Ops[i] = opTimes{Bytes: counts.Ops[i].Bytes, Times: histogram(&counts.Ops[i].Times)}
 		}
+		p.LimitWait = time.Duration(counts.Stages[trace.Limit].Sum)
 		s.Ops.add(&p.Ops)
 		if v := s.Volumes[e.Volume]; v != nil {
 			v.Ops.add(&p.Ops)
@@ -339,6 +342,8 @@ type topAggregate struct {
 	ops   timesByOp
 	nodes []string
 	pair  topPair
+
+	limitWait time.Duration
 }
 
 // mergeLoads fills out from the loads of the nodes.
@@ -371,7 +376,8 @@ func (prof *Profiler) mergeLoads(ctx context.Context, out *api.Top, loads []node
 	out.LUNs, out.Initiators = []api.TopLUN{}, []api.TopInitiator{}
 	for _, j := range busiest(luns, q) {
 		out.LUNs = append(out.LUNs, api.TopLUN{Target: j.pair.Target, LUN: j.pair.LUN,
-			Image: j.pair.Image, Volume: j.pair.Volume, Nodes: j.nodes, Rates: j.ops.rates(out.Window)})
+			Image: j.pair.Image, Volume: j.pair.Volume, Nodes: j.nodes, Rates: j.ops.rates(out.Window),
+			LimitWait: j.limitWait / time.Duration(max(1, j.ops.count()))})
 	}
 	for _, j := range busiest(initiators, q) {
 		row := api.TopInitiator{Initiator: j.pair.Initiator, Nodes: j.nodes, Rates: j.ops.rates(out.Window)}
@@ -406,6 +412,7 @@ func entryOf[K comparable, V any](m map[K]*V, key K) *V {
 func (j *topAggregate) add(p *topPair, node string) {
 	j.ops.add(&p.Ops)
 	j.pair = *p
+	j.limitWait += p.LimitWait
 	if !slices.Contains(j.nodes, node) {
 		j.nodes = append(j.nodes, node)
 	}

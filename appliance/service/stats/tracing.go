@@ -34,6 +34,8 @@ func NewTracing(c config.Trace, lanes int, post func(lane int, fn func()) error)
 // RingClock returns the engine's clock for lane i.
 func (t *Tracing) RingClock(i int) uring.Clock { return t.commands.Lane(i) }
 
+var _ iscsi.ThrottleClock = (*trace.LaneTimer)(nil)
+
 // FrontClock returns the iSCSI server's clock for lane i.
 func (t *Tracing) FrontClock(i int) iscsi.Clock { return t.commands.Lane(i) }
 

@@ -2,6 +2,7 @@ package display
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -28,11 +29,7 @@ func (screen Screen) Top(t *api.Top, once bool) error {
 		})
 	}
 	if err == nil {
-		err = screen.printSection(len(t.LUNs) > 0, func() error {
-			return printRows(screen, t.LUNs, "TARGET LUN IMAGE NODES"+rates, func(l *api.TopLUN) []string {
-				return append([]string{l.Target, strconv.Itoa(int(l.LUN)), l.Image, strings.Join(l.Nodes, ",")}, rateCells(&l.Rates)...)
-			})
-		})
+		err = screen.printSection(len(t.LUNs) > 0, func() error { return screen.printTopLUNs(t.LUNs, rates) })
 	}
 	if err == nil {
 		err = screen.printSection(len(t.Initiators) > 0, func() error {
@@ -43,6 +40,22 @@ func (screen Screen) Top(t *api.Top, once bool) error {
 	}
 	screen.printNotes(t)
 	return err
+}
+
+// printTopLUNs adds a column if a LUN has waited for its image's limit.
+func (screen Screen) printTopLUNs(luns []api.TopLUN, rates string) error {
+	header := "TARGET LUN IMAGE NODES" + rates
+	limited := slices.ContainsFunc(luns, func(l api.TopLUN) bool { return l.LimitWait > 0 })
+	if limited {
+		header += " LIMIT-WAIT"
+	}
+	return printRows(screen, luns, header, func(l *api.TopLUN) []string {
+		cells := []string{l.Target, strconv.Itoa(int(l.LUN)), l.Image, strings.Join(l.Nodes, ",")}
+		if cells = append(cells, rateCells(&l.Rates)...); limited {
+			cells = append(cells, latencyCell(l.LimitWait))
+		}
+		return cells
+	})
 }
 
 // printNotes prints what the tables leave out.
