@@ -12,7 +12,7 @@ import (
 
 const (
 	// reportInterval is the time between a node's reports of a busy image.
-	reportInterval = 200 * time.Millisecond
+	reportInterval = 125 * time.Millisecond
 	// reportLimit bounds the wait for the answer.
 	reportLimit = 500 * time.Millisecond
 	// silentAfter is the age of a report from which its node is taken to use an even share.
@@ -21,11 +21,12 @@ const (
 	silentLimit = 30 * time.Second
 
 	// settleTime is the time within which the shares would spend a balance, or pay a debt.
-	settleTime = time.Second
+	settleTime = 750 * time.Millisecond
 	// idleCredit is what an image saves up beyond its burst.
 	idleCredit = 50 * time.Millisecond
-	// waitingCredit replaces that while commands wait: what a node lacked after the load had moved is made up for.
-	waitingCredit = 500 * time.Millisecond
+	// waitingCredit replaces that for settleTime after commands have waited. What a node lacked after the
+	// load had moved to it is so made up for.
+	waitingCredit = 250 * time.Millisecond
 	// maxDebt leaves the nodes a quarter of the limit, whatever one of them has used.
 	maxDebt = settleTime * 3 / 4
 
@@ -60,6 +61,7 @@ type nodeDemand struct {
 type account struct {
 	balance amounts // the limit's worth that was not used; negative if more was
 	at      time.Time
+	wanted  time.Time // when a node last wanted more than it had
 	burst   time.Duration
 	nodes   map[string]nodeDemand // those that are not idle
 }
@@ -91,7 +93,7 @@ func (l *ledger) settle(now time.Time, node string, u *usage, present []string) 
 	for i := range share {
 		used := max(0, u.Used[i])
 		others, reserved := a.demands(now, node, i, even)
-		a.book(i, now.Sub(a.at).Seconds()*(1-reserved)-used)
+		a.book(now, i, now.Sub(a.at).Seconds()*(1-reserved)-used)
 		total := 1 + a.balance[i]/settleTime.Seconds()
 		share[i] = fairLevel(total*max(1-reserved, even), others)
 		if demand.rate[i] = used / max(u.Span, reportInterval).Seconds(); u.Wants[i] {
@@ -99,6 +101,9 @@ func (l *ledger) settle(now time.Time, node string, u *usage, present []string) 
 		}
 	}
 	a.at, a.nodes[node] = now, demand
+	if u.Wants != [2]bool{} {
+		a.wanted = now
+	}
 	if u.idle() {
 		delete(a.nodes, node)
 	}
@@ -120,12 +125,10 @@ func (a *account) demands(now time.Time, except string, i int, even float64) (ot
 }
 
 // book changes the balance within its bounds.
-func (a *account) book(i int, change float64) {
+func (a *account) book(now time.Time, i int, change float64) {
 	credit := idleCredit
-	for _, d := range a.nodes {
-		if math.IsInf(d.rate[i], 1) {
-			credit = waitingCredit
-		}
+	if now.Sub(a.wanted) < settleTime {
+		credit = waitingCredit
 	}
 	a.balance[i] = max(min(a.balance[i]+change, a.burst.Seconds()+credit.Seconds()), -maxDebt.Seconds())
 }

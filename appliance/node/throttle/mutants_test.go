@@ -10,7 +10,8 @@ import (
 var shareMutants = []mutants.Mutant{
 	mutants.New("the balance corrects the shares", "ledger.go", "share[i] = fairLevel(", "if BROKEN { total = 1 }\n$0"),
 	mutants.New("the others' demand counts", "ledger.go", "slices.Sort(others)", "if BROKEN { others = nil }\n$0"),
-	mutants.New("a modest node leaves the rest", "ledger.go", "for len(others) > 0 &&", "for !BROKEN && len(others) > 0 &&"),
+	mutants.New("a modest node leaves the rest", "ledger.go", "for len(others) > 0 &&",
+		"for !BROKEN && len(others) > 0 &&"),
 	mutants.New("a silent node keeps a share", "ledger.go", "reserved += even", "if !BROKEN { $0 }"),
 	mutants.New("an absent node loses it", "ledger.go", "!slices.Contains(present, name)", "!BROKEN && $0"),
 	mutants.New("a move is made up for", "ledger.go", "credit = waitingCredit", "if !BROKEN { $0 }"),

@@ -138,8 +138,11 @@ func (c *simCluster) setDemands(demand float64) {
 	}
 }
 
-func eachSeed(t *testing.T, burst time.Duration, run func(c *simCluster, within func(string, float64, float64, float64))) {
-	for _, seed := range seeds.List(t, 100) {
+// boundsCheck ends the test unless got is from low to high.
+type boundsCheck func(what string, got, low, high float64)
+
+func eachSeed(t *testing.T, burst time.Duration, run func(c *simCluster, within boundsCheck)) {
+	for _, seed := range seeds.List(t, 50) {
 		run(newSimCluster(seed, burst), func(what string, got, low, high float64) {
 			if got < low || got > high || math.IsNaN(got) {
 				t.Fatalf("%s: %.3f of the limit, want %.3f to %.3f\nreplay with LUNAR_SEED=%d", what, got, low, high, seed)
@@ -149,7 +152,7 @@ func eachSeed(t *testing.T, burst time.Duration, run func(c *simCluster, within 
 }
 
 func TestSimulatedLoadMoves(t *testing.T) {
-	eachSeed(t, 0, func(c *simCluster, within func(string, float64, float64, float64)) {
+	eachSeed(t, 0, func(c *simCluster, within boundsCheck) {
 		for range 3 {
 			var sum float64
 			moves := []int{1, 2, 5, 10}[c.rnd.IntN(4)]
@@ -163,8 +166,22 @@ func TestSimulatedLoadMoves(t *testing.T) {
 	})
 }
 
+// A load that leaves one node for another loses the most, since both have to report it.
+func TestSimulatedLoadJumps(t *testing.T) {
+	eachSeed(t, 0, func(c *simCluster, within boundsCheck) {
+		var sum float64
+		for second := range int(simWindow / time.Second) {
+			c.setDemands(0)
+			c.nodes[second%len(c.nodes)].demand = 5
+			_, part := c.run(time.Second)
+			sum += part / simWindow.Seconds()
+		}
+		within("the sum", sum, 0.95, 1.05)
+	})
+}
+
 func TestSimulatedFairness(t *testing.T) {
-	eachSeed(t, 0, func(c *simCluster, within func(string, float64, float64, float64)) {
+	eachSeed(t, 0, func(c *simCluster, within boundsCheck) {
 		c.moveLoad()
 		c.run(simSettled)
 		each, _ := c.run(simWindow)
@@ -182,8 +199,8 @@ func TestSimulatedFairness(t *testing.T) {
 
 func TestSimulatedBurst(t *testing.T) {
 	const burst = 20 * time.Second
-	eachSeed(t, burst, func(c *simCluster, within func(string, float64, float64, float64)) {
-		for _, idle := range []time.Duration{burst, burst / 2, 3 * burst} {
+	eachSeed(t, burst, func(c *simCluster, within boundsCheck) {
+		for _, idle := range []time.Duration{burst, burst / 2, 2 * burst, 3 * burst} {
 			c.setDemands(0)
 			c.run(idle)
 			c.moveLoad()
@@ -197,7 +214,7 @@ func TestSimulatedBurst(t *testing.T) {
 }
 
 func TestSimulatedFaults(t *testing.T) {
-	eachSeed(t, 0, func(c *simCluster, within func(string, float64, float64, float64)) {
+	eachSeed(t, 0, func(c *simCluster, within boundsCheck) {
 		check := func(what string, low float64) {
 			c.run(simSettled)
 			_, sum := c.run(simWindow)
