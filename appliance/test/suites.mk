@@ -126,6 +126,11 @@ suite-libvirt: test-programs runner ## the manual's pools and machine under a re
 	@$(PACKAGES) client libvirt
 	@LUNAR_LONG=1 $(SUITE) -run TestLibvirt $(E2E)/proxmox
 
+suite-limits: test-programs runner ## three nodes' sum under an image's limit, its neighbour's latency, the smallest limit; the shares' simulation and mutants; wants an idle machine
+	@$(PACKAGES) client
+	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) $(E2E)/limits
+	@LUNAR_LONG=1 LUNAR_SEEDS=$${LUNAR_SEEDS:-2000} $(SUITE) ./appliance/node/throttle
+
 suite-manual: test-programs runner ## the manual's commands as they stand
 	@$(PACKAGES) client manual initiator
 	@LUNAR_LONG=1 $(SUITE) -timeout 30m $(E2E)/manual

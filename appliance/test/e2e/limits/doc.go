@@ -1,0 +1,3 @@
+// Package limits tests that three nodes together hold an image to its limit, by iSCSI and as a file, and
+// measures what that gains its neighbour.
+package limits
