@@ -41,6 +41,7 @@ var limitConstants = map[string]string{
 	"bytes of an IQN":                                        "iscsi.MaxNameLen",
 	"bytes of a CHAP secret, at least":                       "iscsi.MinSecret",
 	"bytes of a CHAP secret, at most":                        "appliance/node/export.maxCHAPLength",
+	"wait of a command for its image's limit":                "iscsi/scsi.MaxThrottleWait",
 	"one read or write":                                      "iscsi/scsi.MaxTransfer",
 	"registrations for a LUN's reservation":                  "iscsi/scsi.maxRegistrants",
 	"images in one snapshot":                                 "datapath/protocol.MaxSnapshotImages",
