@@ -101,10 +101,13 @@ func (ms *MoveStore) swapVolumes(ctx context.Context, txn *moveTransaction, m *M
 	return errors.Join(putBack(txn, &from), putBack(txn, &to), ms.swapForward(ctx, txn, m, &from.Value, &to.Value))
 }
 
-// CarryImageSettings moves the settings of an image from one volume's record to another's. It returns ErrFull if
-// that has no room for them.
+// CarryImageSettings moves the settings of an image from one volume's record to another's. A limit that it
+// had from a folder becomes its own, unless the new folder has the same. It returns ErrFull if there is no room.
 func CarryImageSettings(from *Volume, fromPath string, to *Volume, toPath string) error {
 	settings := from.ImageSettings(fromPath)
+	if limit := from.IOLimit(fromPath); limit != (IOLimit{}) && limit != to.IOLimit(toPath) {
+		settings.IOLimit = limit
+	}
 	from.DeleteImageSettings(fromPath)
 	return to.ChangeImageSettings(toPath, func(s *ImageSettings) { *s = settings })
 }
