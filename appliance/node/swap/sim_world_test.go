@@ -217,7 +217,8 @@ func (w *simWorld) disturb(label string) {
 		case 0: // the coordinator dies
 			w.locked(func() { t.dead = true })
 			t.stop()
-			t.node.kill()
+			w.running.Go(t.node.kill)
+			w.delay(label+" election", 50*time.Millisecond)
 			w.elect(n)
 		case 1: // it is deposed, and does not know
 			w.elect(n)
