@@ -17,6 +17,7 @@ type simNode struct {
 	participant *Participant
 	unit        *simUnit // nil: the image is not open
 	opening     bool
+	received    []Order
 }
 
 // simUnit is a node's logical unit with its open file.
@@ -124,6 +125,21 @@ func (n *simNode) leaveVolume() { n.current().LeaveVolume(n.w.ctx, "") }
 func (n *simNode) current() (p *Participant) {
 	n.w.locked(func() { p = n.participant })
 	return p
+}
+
+// receive obeys an order, and by a fault an earlier one again.
+func (n *simNode) receive(o Order) (Report, error) {
+	r, err := n.current().Obey(n.w.ctx, o)
+	var earlier []Order
+	n.w.locked(func() {
+		if earlier = n.received; o.Step != StepCollect {
+			n.received = append(earlier, o)
+		}
+	})
+	if len(earlier) > 0 && n.w.fault(n.name+" repeat") {
+		_, _ = n.current().Obey(n.w.ctx, earlier[n.w.draw(n.name+" which", int64(len(earlier)))])
+	}
+	return r, err
 }
 
 // runHost sends commands, less often as time goes by.

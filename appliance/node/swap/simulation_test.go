@@ -137,7 +137,7 @@ func (a *simAttempt) call(ctx context.Context, node string, o Order) (Report, er
 		return Report{}, errInjected
 	}
 	n := a.w.nodes[slices.IndexFunc(a.w.nodes, func(n *simNode) bool { return n.name == node })]
-	return remotely(ctx, a.w, a.label+node+string(o.Step), func() (Report, error) { return n.current().Obey(a.w.ctx, o) })
+	return remotely(ctx, a.w, a.label+node+string(o.Step), func() (Report, error) { return n.receive(o) })
 }
 
 func (a *simAttempt) Copy(ctx context.Context, ranges []layout.Range, _ bool) error {
