@@ -357,6 +357,7 @@ func TestDrainSpreadsByRoomAndAvoidsLosses(t *testing.T) {
 	w := newWorld()
 	w.schedule(api.TaskSnapshot, "a", "kept")
 	w.schedule(api.TaskSnapshot, "b")
+	w.others = []string{"kept/other"}
 	w.otherMove("a", "moving", "d", "moving", records.MoveCopying, 0)
 	w.survey()
 	for path, size := range map[string]int64{"huge": 200, "x": 90, "y": 80, "z": 25, "kept/k": 1, "moving": 5} {

@@ -83,7 +83,7 @@ var (
 	SnapshotStalled = define("snapshot-stalled", "volume/{name}/snapshot/{id}", critical, api.PageImages,
 		"{name}", "make room on the volume, or: lunarctl snapshot delete {name}@{id} --force")
 	MoveFailed = define("move-failed", "moves/{name}/failed", warning, api.PageImages,
-		"{name}", "`lunarctl image moves {name}` tells why; move it again, or: lunarctl image move {name}/PATH --cancel")
+		"{name}", "`lunarctl image moves {name}` tells why; repeat it, or: lunarctl image move {name}/PATH --cancel")
 	MoveWaiting = define("move-waiting", "moves/{name}/waiting", warning, api.PageImages,
 		"{name}", "remove the cause, and it goes on; or stop it: lunarctl image move {name}/PATH --cancel")
 	TargetClosed = define("target-closed", "targets/login", critical, api.PageTarget,
