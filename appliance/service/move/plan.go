@@ -87,6 +87,7 @@ func (s *clusterSurvey) plan(
 	p.planSchedules()
 	p.planReplicas()
 	p.planTokens()
+	p.planFolderLimit()
 	slices.SortStableFunc(p.Notes, func(a, b api.MoveNote) int { return gravity[b.Effect] - gravity[a.Effect] })
 	return p, nil
 }

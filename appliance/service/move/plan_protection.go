@@ -136,3 +136,22 @@ func (p *imagePlan) enterReplica(r *records.Replica) {
 	p.obstacle(api.NoteEntersReplica, r.Name, "replica %s keeps that place for the images of site %s", r.Name, r.Site).
 		hint("choose another folder")
 }
+
+// planFolderLimit tells of a limit that the image has from a folder, and that therefore stays behind.
+func (p *imagePlan) planFolderLimit() {
+	from, to := &p.source.record, &p.destination.record
+	before, folder, _ := from.FindIOLimit(p.image.Path)
+	after, newFolder, _ := to.FindIOLimit(p.toPath)
+	if _, own := from.OwnIOLimit(p.image.Path); own || before == after {
+		return
+	}
+	if after != (records.IOLimit{}) {
+		name := to.Name + "/" + newFolder
+		p.remark(api.NoteFolderLimit, name, "it gets the limit of %s, which is not its present one", name).
+			hint("see: lunarctl image limits")
+		return
+	}
+	name := from.Name + "/" + folder
+	p.remark(api.NoteFolderLimit, name, "it has its limit from %s, and has none on %s", name, to.Name).
+		hint("a limit of its own goes along: lunarctl image limit %s --iops N", terminal.ShellWord(p.From))
+}

@@ -245,6 +245,11 @@ func TestPlanOfSnapshots(t *testing.T) {
 
 func TestPlanOfProtection(t *testing.T) {
 	const snapshot, backup = api.TaskSnapshot, api.TaskBackup
+	limit := func(v *records.Volume, path string, iops int64) {
+		if err := v.SetIOLimits(map[string]records.IOLimit{path: {IOPS: iops}}); err != nil {
+			t.Fatal(err)
+		}
+	}
 	checkPlans(t, []planCase{
 		{"backups end", "loss leaves-schedule, remark backups-stay", func(w *testWorld) { w.schedule(backup, "a") }},
 		{"it needs none", "remark leaves-schedule, remark backups-stay", func(w *testWorld) {
@@ -272,6 +277,16 @@ func TestPlanOfProtection(t *testing.T) {
 		}},
 		{"it is one source", "loss schedule-source, loss leaves-schedule", func(w *testWorld) {
 			w.schedule(snapshot, "a", "b", w.to)
+		}},
+		{"a folder's limit", "remark folder-limit", func(w *testWorld) { limit(&w.source.record, "vms/", 10) }},
+		{"the destination's", "remark folder-limit", func(w *testWorld) { limit(&w.destination.record, "", 10) }},
+		{"the same on both", "", func(w *testWorld) {
+			limit(&w.source.record, "vms/", 10)
+			limit(&w.destination.record, "", 10)
+		}},
+		{"its own limit", "", func(w *testWorld) {
+			limit(&w.source.record, w.to, 10)
+			limit(&w.destination.record, "", 20)
 		}},
 		{"a trim", "", func(w *testWorld) { w.schedule(api.TaskTrim, "a") }},
 		{"out of a replica", "loss leaves-replica", func(w *testWorld) { w.replica(api.ReplicaPrimary, "a", "vms") }},

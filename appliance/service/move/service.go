@@ -17,9 +17,6 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// MinBandwidth is the lowest limit of a move, in bytes per second.
-const MinBandwidth = 1 << 20
-
 // Deps holds the arguments of NewService.
 type Deps struct {
 	Catalog *records.Catalog
@@ -101,9 +98,8 @@ func parseDestination(volume, from, text string) (toVolume, to string, _ error) 
 
 // begin checks what all moves need, and reads the cluster. The caller calls end.
 func (svc *Service) begin(ctx context.Context, o api.MoveOptions) (_ *clusterSurvey, end func(), err error) {
-	if o.Bandwidth != 0 && o.Bandwidth < MinBandwidth {
-		return nil, nil, api.Errorf(api.Invalid, "a move's bandwidth is at least %s a second, not %d bytes",
-			api.FormatSize(MinBandwidth), o.Bandwidth)
+	if err := api.CheckBandwidth(o.Bandwidth); err != nil {
+		return nil, nil, err
 	}
 	if err := svc.deps.Require(ctx, api.FeatureImageMove); err != nil {
 		return nil, nil, err

@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -211,7 +212,8 @@ func (svc *Service) surveyDestination(ctx context.Context, s *clusterSurvey, nam
 		space, spaceErr := att.IO.Space(ctx)
 		all, err := listSnapshots(ctx, v, att)
 		d.setSnapshots(all)
-		d.room, d.sectorSize = space.Free-reserve(space.Size), int64(max(layout.Sector, att.Device.LogicalBlock))
+		d.room = space.Free - images.Reserve(space.Size)
+		d.sectorSize = int64(max(layout.Sector, att.Device.LogicalBlock))
 		return errors.Join(spaceErr, err)
 	})
 	if api.CodeOf(err) == api.Unavailable {
@@ -220,8 +222,6 @@ func (svc *Service) surveyDestination(ctx context.Context, s *clusterSurvey, nam
 	s.expectAll(d)
 	return d, err
 }
-
-func reserve(volumeSize int64) int64 { return min(max(volumeSize/20, 32<<20), 32<<30) }
 
 // fileFinder returns a function that asks a volume once for each path.
 func (svc *Service) fileFinder(ctx context.Context, volume string) func(string) (*protocol.File, error) {

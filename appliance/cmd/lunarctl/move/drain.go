@@ -1,7 +1,6 @@
 package move
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -22,8 +21,7 @@ func DrainCommand(shared nouns.Shared) *cobra.Command {
 	var cmd *cobra.Command
 	cmd = c.Verb("drain VOLUME [--to VOLUME]... [--dry-run] [--bandwidth B] [--no-wait] [--cancel]",
 		"Move all images off a volume while hosts use them", 1, func(ctx context.Context, args []string) error {
-			err := cmp.Or(c.parseBandwidth(),
-				refuseBeside(cmd.Flags(), "cancel", "to", "dry-run", "bandwidth", "force"))
+			err := refuseBeside(cmd.Flags(), "cancel", "to", "dry-run", "bandwidth", "force")
 			switch {
 			case err != nil:
 				return err

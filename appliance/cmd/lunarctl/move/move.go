@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
 	"lunar/appliance/cmd/lunarctl/help"
+	"lunar/appliance/cmd/lunarctl/limit"
 	"lunar/appliance/cmd/lunarctl/nouns"
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/internal/words"
@@ -24,28 +25,17 @@ import (
 type commandSet struct {
 	nouns.Shared
 	options        api.MoveOptions
-	bandwidth      string
 	noWait, cancel bool
 }
 
 func (c *commandSet) addFlags(f *pflag.FlagSet, cancelUsage string) {
-	f.StringVar(&c.bandwidth, "bandwidth", "", "most bytes a second that a move copies, such as 100MiB; 0: no limit")
+	limit.BandwidthFlag(f, &c.options.Bandwidth, "that a move copies")
 	f.BoolVar(&c.options.DryRun, "dry-run", false, "only say what would happen")
 	f.BoolVar(&c.options.Force, "force", false, "although an image loses a schedule, a replica or a token")
 	f.BoolVar(&c.options.Kubernetes, "kubernetes", false,
 		"also a Kubernetes volume; the CSI driver must have this release")
 	f.BoolVar(&c.noWait, "no-wait", false, "return at once")
 	f.BoolVar(&c.cancel, "cancel", false, cancelUsage)
-}
-
-func (c *commandSet) parseBandwidth() (err error) {
-	if c.bandwidth == "" {
-		return nil
-	}
-	if c.options.Bandwidth, err = api.ParseSize(strings.TrimSuffix(c.bandwidth, "/s")); err != nil {
-		return help.Usagef("--bandwidth: %v", err)
-	}
-	return nil
 }
 
 // refuseBeside refuses the other flags if one is given.
@@ -64,7 +54,7 @@ func Command(shared nouns.Shared) *cobra.Command {
 	cmd = c.Verb("move VOLUME/PATH [VOLUME[/PATH]] [--dry-run] [--bandwidth B] [--no-wait] [--watch] [--cancel]",
 		"Move an image to another volume while hosts use it", 2, func(ctx context.Context, args []string) error {
 			f := cmd.Flags()
-			if err := cmp.Or(c.parseBandwidth(), refuseBeside(f, "cancel", "watch", "dry-run", "bandwidth"),
+			if err := cmp.Or(refuseBeside(f, "cancel", "watch", "dry-run", "bandwidth"),
 				refuseBeside(f, "forget", "cancel", "watch", "dry-run", "bandwidth"),
 				refuseBeside(f, "watch", "dry-run", "bandwidth", "force", "no-wait")); err != nil {
 				return err

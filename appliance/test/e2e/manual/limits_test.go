@@ -110,7 +110,7 @@ var limitConstants = map[string]string{
 	"moves from one volume that copy at once":      "appliance/service/move/mover.MaxCopying",
 	"ended moves that are remembered":              "appliance/cluster/records.MaxEndedMoves",
 	"targets that map a moving image":              "appliance/cluster/records.MaxMovedTargets",
-	"bandwidth of a move per second, at least":     "appliance/service/move.MinBandwidth",
+	"bandwidth of a move per second, at least":     "appliance/api.MinLimitBandwidth",
 
 	"Kubernetes volumes that have moved and are not forgotten": "appliance/cluster/records.MaxForwards",
 
