@@ -221,6 +221,13 @@ func TestHeldWriteIsEnded(t *testing.T) {
 				s.expectSilence()
 				end(s, h)
 				synctest.Wait()
+				for _, r := range s.f.server.reactors {
+					_ = r.lane.Post(func() {
+						if r.holds.parkedBytes != 0 {
+							t.Errorf("%d bytes stay parked", r.holds.parkedBytes)
+						}
+					})
+				}
 				s.expectNothingWritten()
 			})
 		})

@@ -15,7 +15,8 @@ var shareMutants = []mutants.Mutant{
 	mutants.New("a silent node keeps a share", "ledger.go", "reserved += even", "if !BROKEN { $0 }"),
 	mutants.New("an absent node loses it", "ledger.go", "!slices.Contains(present, name)", "!BROKEN && $0"),
 	mutants.New("a move is made up for", "ledger.go", "credit = waitingCredit", "if !BROKEN { $0 }"),
-	mutants.New("savings end at the burst", "ledger.go", "credit := idleCredit", "$0\nif BROKEN { credit = time.Hour }"),
+	mutants.New("savings end at the burst", "ledger.go", "credit := idleCredit",
+		"$0\nif BROKEN { credit = time.Hour }"),
 }
 
 func TestMutantsFit(t *testing.T) { mutants.Apply(t, shareMutants) }

@@ -145,7 +145,8 @@ func eachSeed(t *testing.T, burst time.Duration, run func(c *simCluster, within 
 	for _, seed := range seeds.List(t, 50) {
 		run(newSimCluster(seed, burst), func(what string, got, low, high float64) {
 			if got < low || got > high || math.IsNaN(got) {
-				t.Fatalf("%s: %.3f of the limit, want %.3f to %.3f\nreplay with LUNAR_SEED=%d", what, got, low, high, seed)
+				t.Fatalf("%s: %.3f of the limit, want %.3f to %.3f\nreplay with LUNAR_SEED=%d",
+					what, got, low, high, seed)
 			}
 		})
 	}
