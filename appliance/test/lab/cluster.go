@@ -32,9 +32,12 @@ type Cluster struct {
 	// Device is an additional path that no node uses, for fsck and checksums. It may be mounted only
 	// while no node has the volume, and after DropCache.
 	Device *Loop
+	// OtherDevice is the same for the other LUN, and nil without one.
+	OtherDevice *Loop
 
 	lab    *Lab
 	lun    *os.File
+	other  otherLUN
 	mu     sync.Mutex // guards Nodes against the fence agent while it grows
 	format string     // of the volume
 	config ClusterConfig
@@ -47,6 +50,8 @@ type ClusterNode struct {
 	Path *Loop // with OwnKernels, only Path.Path is set, and names the disk in that kernel
 	API  *api.Client
 	Name string
+
+	OtherPath *Loop // like Path, to the other LUN; nil without one
 
 	cluster *Cluster
 	disk    *vdisk.Disk // its path to the LUN, with OwnKernels
@@ -65,6 +70,8 @@ type ClusterConfig struct {
 	Nodes int
 	Size  int64 // of the LUN, bytes
 	Disk  bool  // the LUN lies in a file of the lab's folder, not in memory
+	// OtherSize, if not 0, adds another LUN of that many bytes, for OtherVolume. Faults of paths spare it.
+	OtherSize int64
 	// Format is the volume's file system; the default is xfs.
 	Format string
 	Extra  string // added to each node's configuration file
@@ -130,11 +137,10 @@ func (l *Lab) Cluster(ctx context.Context, c ClusterConfig) (*Cluster, error) {
 		return nil, err
 	}
 	out := &Cluster{Network: network, lab: l, config: c, format: cmp.Or(c.Format, "xfs")}
-	loops, err := out.attachPaths()
+	loops, err := out.attachLUNs()
 	if err != nil {
 		return nil, err
 	}
-	out.Device = loops[c.Nodes]
 	if c.Second {
 		if out.Second, err = l.NetworkOf(ctx, c.Family); err != nil {
 			return nil, err
@@ -145,7 +151,7 @@ func (l *Lab) Cluster(ctx context.Context, c ClusterConfig) (*Cluster, error) {
 			return nil, err
 		}
 	}
-	if err := out.startNodes(ctx, loops[:c.Nodes]); err != nil {
+	if err := out.startNodes(ctx, loops); err != nil {
 		return nil, err
 	}
 	if c.BeforeInit != nil {
@@ -180,34 +186,6 @@ func (c *Cluster) startNodes(ctx context.Context, paths []*Loop) error {
 	return errors.Join(errs...)
 }
 
-// attachPaths creates paths to one file: one for each node and a spare.
-func (c *Cluster) attachPaths() ([]*Loop, error) {
-	l, open := c.lab, memoryFile
-	if c.config.Disk {
-		open = l.diskFile
-	}
-	file, err := open(c.config.Size)
-	if err != nil {
-		return nil, fmt.Errorf("LUN: %w", err)
-	}
-	c.lun = file
-	l.onClose(file.Close)
-	loops := make([]*Loop, c.config.Nodes+1)
-	for i := range loops {
-		if c.config.OwnKernels && i < c.config.Nodes {
-			loops[i] = &Loop{Path: lunDisk}
-			continue
-		}
-		dev, err := attach(file, 512)
-		if err != nil {
-			return nil, fmt.Errorf("path to the LUN: %w", err)
-		}
-		loops[i] = &Loop{Path: dev.Name(), File: file.Name(), dev: dev}
-		l.onClose(loops[i].Close)
-	}
-	return loops, nil
-}
-
 // memoryFile returns a memfd of fixed size. A cut path points past its end, where writes fail.
 func memoryFile(size int64) (*os.File, error) {
 	if have := availableMemory(); have < 2*size {
@@ -234,8 +212,8 @@ func newMemoryFile(size int64) (*os.File, error) {
 }
 
 // diskFile returns a fully allocated file in the lab's folder.
-func (l *Lab) diskFile(size int64) (*os.File, error) {
-	file, err := os.OpenFile(l.Path("lun"), os.O_RDWR|os.O_CREATE, 0o600)
+func (l *Lab) diskFile(name string, size int64) (*os.File, error) {
+	file, err := os.OpenFile(l.Path(name), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -256,6 +234,9 @@ func (c *Cluster) newNode(ctx context.Context, i int, path *Loop) (*ClusterNode,
 		return nil, err
 	}
 	n := &ClusterNode{Host: host, Path: path, Name: name, cluster: c}
+	if i < len(c.other.paths) {
+		n.OtherPath = c.other.paths[i]
+	}
 	host.Sys = c.config.Sys
 	if i == c.config.Nodes-1 {
 		host.Hidden = c.config.Hidden
@@ -290,7 +271,7 @@ func (n *ClusterNode) start(ctx context.Context, i int) (err error) {
 	}
 	n.Lunard, err = c.lab.Lunard(ctx, Config{
 		Name: n.Name, Host: n.Host, Address: cmp.Or(c.Front, c.Network).Address(byte(i + 1)).String(), Port: portalPort,
-		Bin: bin, Extra: c.config.sections(own, n.Path.Path),
+		Bin: bin, Extra: c.config.sections(own, n.deviceList()),
 	})
 	if err == nil {
 		n.API = api.NewClient(n.Socket)
@@ -299,7 +280,7 @@ func (n *ClusterNode) start(ctx context.Context, i int) (err error) {
 }
 
 // sections returns a node's configuration beyond what every lunard of a lab has.
-func (c *ClusterConfig) sections(address, device string) string {
+func (c *ClusterConfig) sections(address, devices string) string {
 	agent := ""
 	switch {
 	case c.Agent != "" && c.OwnKernels:
@@ -307,9 +288,9 @@ func (c *ClusterConfig) sections(address, device string) string {
 	case c.Agent != "":
 		agent = fmt.Sprintf("agent = [%q]\n", c.Agent)
 	}
-	return fmt.Sprintf("\n[cluster]\n%sprofile = %q\nlease = %q\n\n[storage]\ndevices = [%q]\nshared_kernel = %t\n\n"+
+	return fmt.Sprintf("\n[cluster]\n%sprofile = %q\nlease = %q\n\n[storage]\ndevices = [%s]\nshared_kernel = %t\n\n"+
 		"[fence]\n%sin_flight = \"300ms\"\n\n[engine]\nrings = 1\nbuffer_pool_mib = 32\n",
-		address, cmp.Or(c.Profile, "fast"), cmp.Or(c.Lease, DefaultLease), device, !c.Direct && !c.OwnKernels, agent) + c.Extra
+		address, cmp.Or(c.Profile, "fast"), cmp.Or(c.Lease, DefaultLease), devices, !c.Direct && !c.OwnKernels, agent) + c.Extra
 }
 
 // StartNonMember starts the i-th node beyond Nodes on the cluster's networks. It is no member, and
@@ -442,9 +423,14 @@ func (n *ClusterNode) URL(target string) string {
 
 // Coordinator returns the volume's coordinator, according to the first node that names one.
 func (c *Cluster) Coordinator(ctx context.Context) (*ClusterNode, error) {
+	return c.CoordinatorOf(ctx, ClusterVolume)
+}
+
+// CoordinatorOf is Coordinator for any volume.
+func (c *Cluster) CoordinatorOf(ctx context.Context, volumeName string) (*ClusterNode, error) {
 	errs := []error{errors.New("no node names the volume's coordinator")}
 	for _, n := range c.Nodes {
-		name, err := n.coordinator(ctx)
+		name, err := n.coordinator(ctx, volumeName)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -487,22 +473,22 @@ func (c *Cluster) MoveToLeader(ctx context.Context) (*ClusterNode, error) {
 const queryLimit = 2 * time.Second // bounds a status query to a node
 
 // coordinator returns the coordinator's name from the node's local state.
-func (n *ClusterNode) coordinator(ctx context.Context) (string, error) {
+func (n *ClusterNode) coordinator(ctx context.Context, volumeName string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryLimit)
 	defer cancel()
 	all, err := n.API.Volumes(ctx)
 	for i := range all {
-		if all[i].Name == ClusterVolume {
+		if all[i].Name == volumeName {
 			return all[i].Coordinator, err
 		}
 	}
 	return "", err
 }
 
-func (n *ClusterNode) volumeDetail(ctx context.Context) (api.VolumeDetail, error) {
+func (n *ClusterNode) volumeDetail(ctx context.Context, name string) (api.VolumeDetail, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryLimit)
 	defer cancel()
-	return n.API.Volume(ctx, ClusterVolume)
+	return n.API.Volume(ctx, name)
 }
 
 // Others returns all nodes except n.
@@ -524,7 +510,12 @@ func (c *Cluster) Move(ctx context.Context, to *ClusterNode) error {
 
 // State returns the volume's state on the node and the reason for it.
 func (n *ClusterNode) State(ctx context.Context) (api.State, string, error) {
-	v, err := n.volumeDetail(ctx)
+	return n.StateOf(ctx, ClusterVolume)
+}
+
+// StateOf is State for any volume.
+func (n *ClusterNode) StateOf(ctx context.Context, volumeName string) (api.State, string, error) {
+	v, err := n.volumeDetail(ctx, volumeName)
 	if err != nil {
 		return "", "", err
 	}
@@ -598,14 +589,19 @@ func (c *Cluster) Eject(ctx context.Context) error {
 // CheckFileSystem runs a read-only fsck and fails on any finding. The volume must be ejected, or
 // all nodes stopped.
 func (c *Cluster) CheckFileSystem(ctx context.Context) error {
+	return c.Device.CheckFileSystem(ctx, c.format)
+}
+
+// CheckFileSystem runs a read-only fsck of that format, and fails on any finding.
+func (d *Loop) CheckFileSystem(ctx context.Context, format string) error {
 	check := []string{"xfs_repair", "-n"}
-	if c.format == "ext4" {
+	if format == "ext4" {
 		check = []string{"e2fsck", "-f", "-n"}
 	}
-	if err := c.Device.DropCache(); err != nil { // it misses writes by other paths
+	if err := d.DropCache(); err != nil { // it misses writes by other paths
 		return err
 	}
-	out, err := Run(ctx, append(check, c.Device.Path)...)
+	out, err := Run(ctx, append(check, d.Path)...)
 	if err != nil {
 		return fmt.Errorf("%v: %w\n%s", check, err, out)
 	}

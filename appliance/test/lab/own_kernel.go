@@ -21,6 +21,7 @@ import (
 const (
 	stateDisk    = "/dev/vda"
 	lunDisk      = "/dev/vdb"
+	otherDisk    = "/dev/vdc"
 	stateDir     = "/var/lib/lunar-lab"
 	daemonSocket = "/run/lunard.sock"
 )

@@ -19,6 +19,7 @@ const PowerSwitch = "power switch"
 
 const (
 	lunSerial        = "LUNAR-LAB-0001"
+	otherSerial      = "LUNAR-LAB-0002"
 	defaultStateSize = 1 << 30
 	nodeMiB          = 768
 
@@ -48,6 +49,13 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 			return err
 		}
 		k.disks = append(k.disks, n.disk)
+	}
+	if n.OtherPath != nil {
+		other, err := c.lab.serveDisk(n.Name+"-other-lun", c.other.file, otherSerial)
+		if err != nil {
+			return err
+		}
+		k.disks = append(k.disks, other)
 	}
 	if c.config.Agent != "" {
 		k.serve = c.serveFenceAgent

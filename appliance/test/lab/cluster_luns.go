@@ -1,0 +1,70 @@
+package lab
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+)
+
+// OtherVolume is the name that tests give the volume on the other LUN.
+const OtherVolume = "Volume2"
+
+// otherLUN is the LUN that ClusterConfig.OtherSize adds.
+type otherLUN struct {
+	file  *os.File
+	paths []*Loop // of the nodes
+}
+
+// attachLUNs makes the LUNs, and returns the nodes' paths to the first.
+func (c *Cluster) attachLUNs() (paths []*Loop, err error) {
+	if c.lun, err = c.newLUN("lun", c.config.Size); err != nil {
+		return nil, err
+	}
+	if paths, c.Device, err = c.attachPaths(c.lun, lunDisk); err != nil || c.config.OtherSize == 0 {
+		return paths, err
+	}
+	if c.other.file, err = c.newLUN("other-lun", c.config.OtherSize); err != nil {
+		return nil, err
+	}
+	c.other.paths, c.OtherDevice, err = c.attachPaths(c.other.file, otherDisk)
+	return paths, err
+}
+
+func (c *Cluster) newLUN(name string, size int64) (file *os.File, err error) {
+	if c.config.Disk {
+		file, err = c.lab.diskFile(name, size)
+	} else {
+		file, err = memoryFile(size)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("LUN: %w", err)
+	}
+	c.lab.onClose(file.Close)
+	return file, nil
+}
+
+// attachPaths creates paths to one file: one for each node and a spare. A kernel of its own knows it as disk.
+func (c *Cluster) attachPaths(file *os.File, disk string) (paths []*Loop, spare *Loop, err error) {
+	loops := make([]*Loop, c.config.Nodes+1)
+	for i := range loops {
+		if c.config.OwnKernels && i < c.config.Nodes {
+			loops[i] = &Loop{Path: disk}
+			continue
+		}
+		dev, err := attach(file, 512)
+		if err != nil {
+			return nil, nil, fmt.Errorf("path to the LUN: %w", err)
+		}
+		loops[i] = &Loop{Path: dev.Name(), File: file.Name(), dev: dev}
+		c.lab.onClose(loops[i].Close)
+	}
+	return loops[:c.config.Nodes], loops[c.config.Nodes], nil
+}
+
+// deviceList returns the items of the node's storage.devices.
+func (n *ClusterNode) deviceList() string {
+	if n.OtherPath == nil {
+		return strconv.Quote(n.Path.Path)
+	}
+	return fmt.Sprintf("%q, %q", n.Path.Path, n.OtherPath.Path)
+}
