@@ -17,6 +17,8 @@
 // TestReplication runs the same workers at one of two sites, and compares what the other has with the model: see
 // standbyOracle. TestReplicationOnOwnKernels does so with direct I/O.
 //
+// TestImageMoves runs the hosts on two volumes, between which all images move to and fro: see movingRun.
+//
 // # Adding an operation
 //
 // Write a method of worker, and add a row to operations. The method changes sectors through

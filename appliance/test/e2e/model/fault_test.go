@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/test/lab"
 )
 
 // fault is something that happens to one node for a while.
@@ -131,10 +130,15 @@ func (w *worker) inject(f fault, onCoordinator bool) error {
 		n = w.nodes[(slices.Index(w.nodes, coordinator)+other)%len(w.nodes)]
 	}
 	w.logf("%s of %s for %v; %s coordinates", f.name, n.Name, lasts.Round(time.Millisecond), coordinator.Name)
+	return inTurn(func() error { return w.strike(f, n, lasts) }, w.countWrites, func() error { return w.pass(calm) })
+}
+
+// strike runs a fault on a node, and returns when the cluster is whole again.
+func (w *worker) strike(f fault, n *node, lasts time.Duration) error {
 	w.injected[f.name]++
 	n.harmed = !f.harmless
 	n.out.Store(!f.serves)
-	err = inTurn(
+	err := inTurn(
 		func() error { return f.begin(w, n) },
 		func() error { return w.pass(lasts) })
 	if f.end != nil { // also after a failure, or the lab could not end the node
@@ -155,7 +159,7 @@ func (w *worker) inject(f fault, onCoordinator bool) error {
 			return fmt.Errorf("after %s of %s: %w", f.name, n.Name, err)
 		}
 	}
-	return inTurn(w.countWrites, func() error { return w.pass(calm) })
+	return nil
 }
 
 func kill(_ *worker, n *node) error        { n.Kill(); return nil }
@@ -182,7 +186,7 @@ func plugIn(w *worker, n *node) error {
 
 func moveTo(w *worker, n *node) error {
 	return w.demand("move the volume", func(ctx context.Context, c *api.Client) error {
-		_, err := c.MoveVolume(ctx, lab.ClusterVolume, n.Name)
+		_, err := c.MoveVolume(ctx, w.volume, n.Name)
 		return err
 	})
 }

@@ -79,6 +79,10 @@ type modelRun struct {
 
 	sharedKernel bool // the nodes have this machine's, so all but the coordinator redirect
 
+	volumes []string // that each node must serve
+	// judge sees the result of each command that was answered, and returns it or a worse one.
+	judge func(lun uint16, began time.Time, result error) error
+
 	ctx         context.Context // ends at the first failure, which is its cause
 	cancel      context.CancelCauseFunc
 	failOnce    sync.Once
@@ -109,7 +113,8 @@ func newRun(t *testing.T, seed uint64, limit time.Duration) *modelRun {
 	l.FinishDelay = finishDelay
 	r := &modelRun{
 		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(),
-		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{},
+		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{}, volumes: []string{lab.ClusterVolume},
+		judge: func(_ uint16, _ time.Time, result error) error { return result },
 	}
 	r.ctx, r.cancel = context.WithCancelCause(ctx)
 	t.Cleanup(func() { r.cancel(nil) })
@@ -156,7 +161,9 @@ func (w *worker) workUnderFaults(duration time.Duration) error {
 }
 
 // startWorkers starts the workers of all roles. The caller must call stop, which waits until they have logged out.
-func (r *modelRun) startWorkers() (stop func()) {
+func (r *modelRun) startWorkers() (stop func()) { return r.startRoles(roles...) }
+
+func (r *modelRun) startRoles(roles ...*role) (stop func()) {
 	stopping := make(chan struct{})
 	var working sync.WaitGroup
 	for _, as := range roles {

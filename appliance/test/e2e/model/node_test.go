@@ -120,12 +120,17 @@ func (r *modelRun) serves(n *node) error {
 	if c.Voters < len(r.nodes) || c.Living < c.Voters || slices.ContainsFunc(c.Nodes, absent) {
 		return fmt.Errorf("%+v", c)
 	}
-	state, reason, err := n.State(ctx)
-	shares := r.sharedKernel && reason == volume.IncompatibleVolumeFilter.String() // a kernel with the coordinator
-	if err == nil && state != api.Direct && !shares {
-		err = fmt.Errorf("the volume is %s: %s", state, reason)
+	for _, name := range r.volumes {
+		state, reason, err := n.StateOf(ctx, name)
+		if err != nil {
+			return err
+		}
+		shares := r.sharedKernel && reason == volume.IncompatibleVolumeFilter.String() // a kernel with the coordinator
+		if state != api.Direct && !shares {
+			return fmt.Errorf("%s is %s: %s", name, state, reason)
+		}
 	}
-	return err
+	return nil
 }
 
 // checkNodes waits until the cluster is whole, and fails if a node that no fault has harmed was
@@ -177,9 +182,11 @@ func (r *modelRun) fencings() (text string) {
 	return text
 }
 
-func (r *modelRun) coordinator() (found *node, err error) {
+func (r *modelRun) coordinator() (*node, error) { return r.coordinatorOf(lab.ClusterVolume) }
+
+func (r *modelRun) coordinatorOf(volumeName string) (found *node, err error) {
 	err = r.query("find the coordinator", func(ctx context.Context) error {
-		n, err := r.cluster.Coordinator(ctx)
+		n, err := r.cluster.CoordinatorOf(ctx, volumeName)
 		if err == nil {
 			found = r.nodes[slices.Index(r.cluster.Nodes, n)]
 		}

@@ -74,7 +74,7 @@ func (r *modelRun) newLUN() uint16 { return <-r.freeLUNs }
 func (w *worker) mapLUN(name string, lun uint16) ([]byte, error) {
 	var naa string
 	err := w.demand("map "+name, func(ctx context.Context, c *api.Client) error {
-		mapped, err := c.Map(ctx, lab.ClusterTarget, api.Map{Image: fullName(name), LUN: &lun})
+		mapped, err := c.Map(ctx, lab.ClusterTarget, api.Map{Image: w.volume + "/" + name, LUN: &lun})
 		if naa = mapped.NAA; err == nil {
 			return nil
 		}

@@ -44,6 +44,7 @@ type session struct {
 	cmdSN, expStatSN uint32
 	lun              uint64 // of the current command
 	out              []byte // its data
+	rescans          int    // how often the target has said that its LUNs have changed
 	release          func() bool
 }
 
@@ -144,6 +145,7 @@ func (s *session) next() (h pdu.Header, data []byte, err error) {
 			err = s.nop(pdu.NoTag, h.TTT(), h.LUN())
 		case h.Opcode() == pdu.OpNopIn:
 		case h.Opcode() == pdu.OpAsync && (pdu.Async{Header: &h}).Event() == pdu.AsyncSCSI:
+			s.rescans++
 		default:
 			return h, data, nil
 		}

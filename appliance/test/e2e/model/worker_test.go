@@ -18,7 +18,8 @@ type worker struct {
 	random *rand.Rand
 	id     uint32
 	target string
-	home   *node // where its operations begin; nil: at any node
+	volume string // where it maps and resizes images
+	home   *node  // where its operations begin; nil: at any node
 	paths  map[*node]loggedInPath
 }
 
@@ -32,7 +33,8 @@ func (r *modelRun) newWorker(home *node) *worker {
 	id := r.workers.Add(1)
 	random := rand.New(rand.NewPCG(r.seed, uint64(id)))
 	return &worker{
-		modelRun: r, random: random, id: id, target: lab.ClusterTarget, home: home, paths: map[*node]loggedInPath{},
+		modelRun: r, random: random, id: id, target: lab.ClusterTarget, volume: lab.ClusterVolume, home: home,
+		paths: map[*node]loggedInPath{},
 	}
 }
 
@@ -132,7 +134,9 @@ func (w *worker) exchange(n *node, talk func(*session) error) error {
 // send runs a command through a node, and repeats it only after a unit attention.
 func (w *worker) send(n *node, lun uint16, c command) ([]byte, error) {
 	var a load.CommandResult
+	var began time.Time
 	err := w.exchange(n, func(s *session) (err error) {
+		began = time.Now()
 		for range maxAttentions {
 			if err = s.start(lun, c); err == nil {
 				a, err = s.await()
@@ -144,7 +148,7 @@ func (w *worker) send(n *node, lun uint16, c command) ([]byte, error) {
 		return err
 	})
 	if err == nil {
-		err = resultOf(a)
+		err = w.judge(lun, began, resultOf(a))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("command %#02x to LUN %d through %s: %w", c.cdb[0], lun, n.Name, err)
