@@ -139,9 +139,13 @@ suite-members: test-programs runner ## members in full: state disks that are ful
 	@$(PACKAGES) client
 	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -timeout 30m $(E2E)/members
 
-suite-model: test-programs runner ## LUNAR_MINUTES=10 of all that changes data or extents, under faults, against a model of each sector; takes LUNAR_SEED
+suite-model: test-programs runner ## LUNAR_MINUTES=10 of all that changes data or extents, under faults, against a model of each sector, and as long of images that move between two volumes; takes LUNAR_SEED; RUN=TestImageMoves for a part
 	@$(PACKAGES) client
-	@LUNAR_MINUTES=$${LUNAR_MINUTES:-10} $(SUITE) -timeout 0 -run '^TestModel$$' $(E2E)/model
+	@LUNAR_MINUTES=$${LUNAR_MINUTES:-10} $(SUITE) -timeout 0 -run '^$(or $(RUN),Test(Model|ImageMoves))$$' $(E2E)/model
+
+suite-move: test-programs runner releases ## moves of images in full: a slow destination, a node of an older release, the speed beside qemu-img; wants an idle machine and 8 GiB
+	@$(PACKAGES) client
+	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -exec $(SANDBOX) -timeout 60m $(E2E)/move
 
 suite-namespace: test-programs runner ## /ClusterStorage in full: pjdfstest and xfstests (checkouts in LUNAR_PJDFSTEST and LUNAR_XFSTESTS, else cloned), and a guest migrated live between nodes
 	@$(PACKAGES) build client guest xfstests
@@ -186,7 +190,7 @@ suite-repair: test-programs runner ## repair, defragmentation and TRIM under loa
 ROLES := ./appliance/service/replica/roles
 suite-replication: test-programs runner releases ## two clusters with 50 ms and 1 % loss between them: failovers, bad input, and LUNAR_MINUTES=20 of the model's writers under kills and cuts, 4 more minutes on own kernels, 100,000 seeds, the speed (needs 34 GiB); RUN=TestReplication for a part
 	@$(PACKAGES) client initiator link
-	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -exec $(SANDBOX) -timeout 0 -skip '^TestModel$$' $(E2E)/{replication,model} $(ROLES)
+	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -exec $(SANDBOX) -timeout 0 -skip '^Test(Model|ImageMoves)$$' $(E2E)/{replication,model} $(ROLES)
 	@[ -n '$(RUN)' ] || GOGC=800 LUNAR_SEEDS=$(REPLICA_SEEDS) $(SUITE) -timeout 60m -run '^TestSimulation$$' $(ROLES)
 
 # NVMe's target has reservations since Linux 6.13.

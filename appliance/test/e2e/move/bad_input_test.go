@@ -1,0 +1,203 @@
+package move
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/bars"
+)
+
+// slowSize is an image whose move by beginSlowly outlasts what a test does meanwhile, also on a busy machine.
+const slowSize = 64 * mib
+
+const holdBar = 200 * time.Millisecond
+
+// The move gives up before the destination's own hosts run out of space, and takes its files back.
+func TestDestinationFillsUp(t *testing.T) {
+	c := newLab(t).start(lab.ClusterConfig{})
+	d := c.createDisk(first+"/a.img", slowSize, slowSize, "")
+	neighbour := c.createDisk(other+"/neighbour.img", 16*mib, 0, "")
+	w, beside := c.startWriters(d, calmWork), c.startWriters(neighbour, workload{span: 4 * mib, pause: calmWork.pause})
+	empty := c.free(other)
+	m := c.beginSlowly(d.image, other)
+	c.fill(other, reserve+mib)
+	if m = c.ends(m, api.MoveFailed); !strings.Contains(m.Failure, other) {
+		t.Errorf("the failure does not name the volume: %s", m.Failure)
+	}
+	c.awaitProblem(d.image)
+	c.refuses("free", "image move %s %s", d.image, other)
+	c.ctl("image delete %s/filler.img --force", other)
+	c.regains(other, empty-4*mib)
+
+	c.move(d, other)
+	w.stop()
+	beside.stop()
+	c.serves(d)
+	c.serves(neighbour)
+	c.finish(d.image, neighbour.image)
+}
+
+func (c *twoVolumes) awaitProblem(about string) {
+	c.t.Helper()
+	c.await("a problem of "+about, func() error {
+		status, err := c.api.Status(c.ctx)
+		for _, p := range status.Problems {
+			if strings.Contains(p.Kind, "move") && strings.Contains(p.About+p.Text, about) {
+				c.t.Logf("%s: %s: %s (%s)", p.Health, p.About, p.Text, p.Advice)
+				return nil
+			}
+		}
+		return fmt.Errorf("the problems are %+v, %v", status.Problems, err)
+	})
+}
+
+// Hosts change all of the image again before the move, at its bandwidth, has copied it once.
+func TestWritersOutrunBandwidth(t *testing.T) {
+	c := newLab(t).start(lab.ClusterConfig{})
+	d := c.createDisk(first+"/a.img", 4*mib, 4*mib, "")
+	w := c.startWriters(d, workload{span: 4 * mib})
+	m := c.ends(c.begin(d.image, other, 2*mib), api.MoveDone)
+	w.stop()
+	bars.AtMost(t, "the longest hold", time.Duration(m.LongestHoldNS), holdBar)
+	c.serves(d)
+	c.finish(m.To)
+}
+
+// The destination's disk is so slow that only slower hosts let the move end.
+func TestWritersOutrunDiskOnOwnKernels(t *testing.T) {
+	skipUnlessLong(t)
+	const size, hostsPerNode = 128 * mib, 4
+	c := newLab(t).start(lab.ClusterConfig{OwnKernels: true})
+	d := c.createDisk(other+"/a.img", size, size, "")
+	var hosts []*host
+	for _, n := range c.Nodes {
+		c.check(n.SlowPath(10 * time.Millisecond))
+		for range hostsPerNode {
+			hosts = append(hosts, c.logIn(d, n))
+		}
+	}
+	w := c.startWriters(d, workload{span: size}, hosts...)
+	m := c.awaitMove(c.begin(d.image, first, 0), func(m api.ImageMove) bool { return m.Slowed })
+	if !m.Slowed {
+		t.Errorf("the hosts have not been slowed: %+v", m)
+	}
+	m = c.ends(m, api.MoveDone)
+	w.stop()
+	bars.AtMost(t, "the longest hold", time.Duration(m.LongestHoldNS), holdBar)
+	c.serves(d)
+	c.finish(m.To)
+}
+
+// While an image moves, nothing else may take it or its new name.
+func TestSecondMove(t *testing.T) {
+	c := newLab(t).start(lab.ClusterConfig{})
+	d := c.createDisk(first+"/a.img", slowSize, slowSize, "")
+	c.ctl("target unmap %s 0 --force", d.target)
+	c.ctl("image create %s/b.img --size 1M", first)
+	m := c.beginSlowly(d.image, other)
+	c.refuses("mov", "image move %s %s", d.image, other)
+	c.refuses("mov", "image move %s %s/elsewhere.img --force", d.image, other)
+	c.refuses("mov", "image move %s/b.img %s --force", first, m.To)
+	c.refuses("", "image create %s --size 1M", m.To)
+	c.refuses("", "image delete %s --force", d.image)
+	c.refuses("", "image rename %s %s/c.img", d.image, first)
+	c.cancel(m)
+
+	results := make(chan error)
+	for _, n := range c.Nodes {
+		go func() {
+			r := api.MoveImage{Image: d.image, To: other + "/" + n.Name + ".img"}
+			plan, err := n.API.MoveImage(c.ctx, r)
+			if err == nil {
+				m = *plan.Move
+			}
+			results <- err
+		}()
+	}
+	if one, another := <-results, <-results; (one == nil) == (another == nil) {
+		t.Fatalf("two moves at once: %v, %v", one, another)
+	}
+	d.image = c.ends(m, api.MoveDone).To
+	c.export(d)
+	c.serves(d)
+	c.finish(d.image, first+"/b.img")
+}
+
+// Neither volume can be ejected during a move. One that is taken away nevertheless costs the move, and nothing else.
+func TestVolumeIsEjected(t *testing.T) {
+	c := newLab(t).start(lab.ClusterConfig{})
+	d := c.createDisk(first+"/a.img", slowSize, slowSize, "")
+	c.ctl("target unmap %s 0 --force", d.target) // or that would be in the way
+	freeFirst, freeOther := c.free(first), c.free(other)
+	m := c.beginSlowly(d.image, other)
+	c.refuses("mov", "volume eject %s", first)
+	c.refuses("mov", "volume eject %s", other)
+
+	source := c.Nodes[0].API
+	c.check(source.OfflineVolume(c.ctx, other, true))
+	if m = c.awaitMove(m, func(m api.ImageMove) bool { return strings.Contains(m.Waiting, other) }); m.State.Ended() {
+		t.Fatalf("the move has not waited for its destination: %+v", m)
+	}
+	c.cancel(m)
+	c.ctl("volume eject %s", other)
+	c.addVolume(other, "")
+	c.regains(first, freeFirst)
+	c.regains(other, freeOther)
+
+	m = c.beginSlowly(d.image, other)
+	_, err := c.api.ReplaceVolume(c.ctx, other, api.ReplaceVolume{Device: c.last().OtherPath.Path, Erase: true, Force: true})
+	c.check(err)
+	c.ends(m, api.MoveFailed)
+	c.awaitVolume(other)
+
+	c.move(d, other)
+	c.export(d)
+	c.serves(d)
+	c.finish(d.image)
+}
+
+// A node of an older release would go on writing to the old file. So no move begins beside it, and none swaps.
+func TestOlderRelease(t *testing.T) {
+	skipUnlessLong(t)
+	const before = "78cc2cf" // the last release without moves
+	c := newLab(t)
+	older := labtest.ReleaseDir(c.ctx, t, c.lab, before)
+	c.start(lab.ClusterConfig{Nodes: 3})
+	n := c.Nodes[1] // it coordinates neither volume
+	d := c.createDisk(first+"/a.img", 16*mib, 16*mib, "")
+	change := func(bin string) {
+		c.check(n.Stop())
+		n.Bin = bin
+		c.check(n.StartServing(c.ctx, d.target))
+	}
+	change(older)
+	c.refuses("upgrade", "image move %s %s --force", d.image, other)
+	c.refuses("upgrade", "volume drain %s --force", first)
+	if moves, err := c.api.ImageMoves(c.ctx, ""); err != nil || len(moves) > 0 {
+		t.Fatalf("the moves are %+v, %v", moves, err)
+	}
+
+	change(c.lab.Bin)
+	m := c.beginSlowly(d.image, other)
+	change(older) // the upgrade is taken back
+	w := c.startWriters(d, workload{span: mib, pause: 20 * time.Millisecond})
+	m = c.awaitMove(m, func(m api.ImageMove) bool { return strings.Contains(m.Waiting, n.Name) })
+	if t.Logf("beside the older node: %+v", m); m.State != api.MoveCopying {
+		t.Fatal("the move does not wait")
+	}
+	w.stop()
+	c.serves(d)
+	change(c.lab.Bin)
+	d.image = c.ends(m, api.MoveDone).To
+	c.serves(d)
+
+	change(older) // it finds the image at its new place
+	c.startWriters(d, calmWork).stop()
+	c.serves(d)
+	c.finish(d.image)
+}
