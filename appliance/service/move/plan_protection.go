@@ -137,21 +137,19 @@ func (p *imagePlan) enterReplica(r *records.Replica) {
 		hint("choose another folder")
 }
 
-// planFolderLimit tells of a limit that the image has from a folder, and that therefore stays behind.
+// planFolderLimit tells if the folders' limits differ for an image that has none of its own.
 func (p *imagePlan) planFolderLimit() {
 	from, to := &p.source.record, &p.destination.record
 	before, folder, _ := from.FindIOLimit(p.image.Path)
 	after, newFolder, _ := to.FindIOLimit(p.toPath)
-	if _, own := from.OwnIOLimit(p.image.Path); own || before == after {
-		return
-	}
-	if after != (records.IOLimit{}) {
+	switch _, own := from.OwnIOLimit(p.image.Path); {
+	case own || before == after:
+	case before == records.IOLimit{}:
 		name := to.Name + "/" + newFolder
-		p.remark(api.NoteFolderLimit, name, "it gets the limit of %s, which is not its present one", name).
-			hint("see: lunarctl image limits")
-		return
+		p.remark(api.NoteFolderLimit, name, "it has no limit, and gets that of %s", name).
+			hint("to prevent that: lunarctl image limit %s --exempt", terminal.ShellWord(p.From))
+	default:
+		name := from.Name + "/" + folder
+		p.remark(api.NoteFolderLimit, name, "the limit that it has from %s becomes its own", name)
 	}
-	name := from.Name + "/" + folder
-	p.remark(api.NoteFolderLimit, name, "it has its limit from %s, and has none on %s", name, to.Name).
-		hint("a limit of its own goes along: lunarctl image limit %s --iops N", terminal.ShellWord(p.From))
 }
