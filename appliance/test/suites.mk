@@ -10,6 +10,7 @@ FUZZTIME ?= 10s
 FENCE_SEEDS ?= 100000
 BACKUP_SEEDS ?= 10000
 IMPORT_SEEDS ?= 100
+MOVE_SEEDS ?= 100000
 REPLICA_SEEDS ?= 100000
 # The version of github.com/pjd/pjdfstest.
 PJDFSTEST ?= 85a8aea
@@ -143,9 +144,11 @@ suite-model: test-programs runner ## LUNAR_MINUTES=10 of all that changes data o
 	@$(PACKAGES) client
 	@LUNAR_MINUTES=$${LUNAR_MINUTES:-10} $(SUITE) -timeout 0 -run '^$(or $(RUN),Test(Model|ImageMoves))$$' $(E2E)/model
 
-suite-move: test-programs runner releases ## moves of images in full: a slow destination, a node of an older release, the speed beside qemu-img; wants an idle machine and 8 GiB
+suite-move: test-programs runner releases ## moves of images in full: a slow destination, a node of an older release, the speed beside qemu-img, the swap's 100,000 seeds and mutants; wants an idle machine and 8 GiB
 	@$(PACKAGES) client
 	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -exec $(SANDBOX) -timeout 60m $(E2E)/move
+	@LUNAR_SEEDS=$(MOVE_SEEDS) $(SUITE) -timeout 60m -run '^TestSimulation$$' ./appliance/node/swap
+	@LUNAR_LONG=1 $(SUITE) -timeout 30m -run '^TestMutants$$' ./appliance/node/swap
 
 suite-namespace: test-programs runner ## /ClusterStorage in full: pjdfstest and xfstests (checkouts in LUNAR_PJDFSTEST and LUNAR_XFSTESTS, else cloned), and a guest migrated live between nodes
 	@$(PACKAGES) build client guest xfstests

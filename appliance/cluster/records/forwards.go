@@ -44,20 +44,20 @@ func forwardPrefix(path string) string {
 func (f *Forward) key() string { return forwardPrefix(f.Path) + f.Former[0].ID }
 
 // Forwards returns those of the images with that path, or all if it is empty.
-func (c *Catalog) Forwards(ctx context.Context, path string) ([]Forward, error) {
-	stored, _, err := store.List[Forward](ctx, c.kv, forwardPrefix(path))
+func (ms *MoveStore) Forwards(ctx context.Context, path string) ([]Forward, error) {
+	stored, _, err := store.List[Forward](ctx, ms.kv, forwardPrefix(path))
 	return store.Values(stored), err
 }
 
 // DeleteForward deletes a forward. It returns ErrConflict if its image has moved on.
-func (c *Catalog) DeleteForward(ctx context.Context, f *Forward) error {
-	r, err := store.Get[Forward](ctx, c.kv, f.key())
+func (ms *MoveStore) DeleteForward(ctx context.Context, f *Forward) error {
+	r, err := store.Get[Forward](ctx, ms.kv, f.key())
 	if err != nil {
 		return err
 	}
 	deleted := false
 	if r.Value.VolumeID == f.VolumeID {
-		deleted, err = c.kv.Commit(ctx, []clientv3.Cmp{r.Unchanged()}, clientv3.OpDelete(r.Key))
+		deleted, err = ms.kv.Commit(ctx, []clientv3.Cmp{r.Unchanged()}, clientv3.OpDelete(r.Key))
 	}
 	if !deleted {
 		return cmp.Or(err, store.ErrConflict)

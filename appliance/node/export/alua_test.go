@@ -56,7 +56,7 @@ func BenchmarkPoll(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		u := &Unit{lu: lu, image: &volume.Image{}}
+		u := &Unit{lu: lu, image: volume.NewMovableUnit(&volume.Image{})}
 		tbl.units[unitKey{path: name}] = u
 		tbl.targets[name] = &exportedTarget{name: name, scsi: scsi.NewTarget(name, scsi.TargetOptions{}), luns: map[uint16]*mappedLUN{0: {unit: u}}}
 	}

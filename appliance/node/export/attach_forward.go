@@ -17,7 +17,7 @@ func FindForward(
 	if path == "" {
 		return nil, nil
 	}
-	all, err := db.Forwards(ctx, path)
+	all, err := db.MoveStore().Forwards(ctx, path)
 	for i := range all {
 		switch f := &all[i]; {
 		case f.VolumeID == v.ID:

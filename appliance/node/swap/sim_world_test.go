@@ -48,6 +48,7 @@ type simWorld struct {
 	place       uint64 // the file that the database names
 	reservation int    // the host that may write; -1: all
 	longestHold time.Duration
+	cutUntil    map[string]time.Time // by the node's name
 	tally       map[string]int
 }
 
@@ -122,6 +123,12 @@ func remotely[T any](ctx context.Context, w *simWorld, label string, work func()
 	}
 }
 
+// isCutOff reports whether a node reaches neither the database nor a Leader.
+func (w *simWorld) isCutOff(node string) (cut bool) {
+	w.locked(func() { cut = time.Now().Before(w.cutUntil[node]) })
+	return cut
+}
+
 // simArbiter is the database as one node reaches it.
 type simArbiter struct {
 	w    *simWorld
@@ -129,6 +136,9 @@ type simArbiter struct {
 }
 
 func (a simArbiter) Settle(ctx context.Context, _ Move, ballot int64) (uint64, error) {
+	if a.w.isCutOff(a.node) {
+		return 0, errInjected
+	}
 	return remotely(ctx, a.w, a.node+" settle", func() (arrival uint64, _ error) {
 		a.w.locked(func() {
 			if a.w.tally["settled"]++; a.w.place != sourceFile {
@@ -210,7 +220,7 @@ func (w *simWorld) disturb(label string) {
 	if !w.fault(label) {
 		return
 	}
-	n, kind := w.nodes[w.draw(label+" node", int64(len(w.nodes)))], w.draw(label+" kind", 6)
+	n, kind := w.nodes[w.draw(label+" node", int64(len(w.nodes)))], w.draw(label+" kind", 7)
 	w.running.Go(func() {
 		w.delay(label+" fault", 4*time.Millisecond)
 		switch t := w.current(); kind {
@@ -228,6 +238,10 @@ func (w *simWorld) disturb(label string) {
 			n.expel()
 		case 4:
 			n.leaveVolume()
+		case 5: // it is cut off, and so expelled
+			until := time.Now().Add(time.Duration(w.draw(label+" cut", int64(time.Second))))
+			w.locked(func() { w.cutUntil[n.name] = until })
+			n.expel()
 		default:
 			n.mapImage()
 		}

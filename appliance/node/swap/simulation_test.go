@@ -39,7 +39,7 @@ func simulate(ctx context.Context, seed uint64, tally map[string]int) error {
 	w := &simWorld{
 		ctx: ctx, seed: seed, began: time.Now(), faulty: []int{0, 6, 12, 12, 24, 24, 48, 96}[seed%8],
 		draws: map[string]uint64{}, files: map[uint64]*simFile{sourceFile: {}}, place: sourceFile, reservation: -1,
-		tally: tally,
+		cutUntil: map[string]time.Time{}, tally: tally,
 	}
 	for i := range 3 {
 		n := &simNode{w: w, number: i, name: fmt.Sprint("n", i+1)}
@@ -133,7 +133,7 @@ func (a *simAttempt) isDead() (dead bool) {
 }
 
 func (a *simAttempt) call(ctx context.Context, node string, o Order) (Report, error) {
-	if a.isDead() {
+	if a.isDead() || a.w.isCutOff(node) {
 		return Report{}, errInjected
 	}
 	n := a.w.nodes[slices.IndexFunc(a.w.nodes, func(n *simNode) bool { return n.name == node })]

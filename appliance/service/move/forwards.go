@@ -15,7 +15,7 @@ import (
 // Forwards implements server.Moves. A token that has only an earlier volume of an image is told too, so that it
 // does not take the image for deleted.
 func (svc *Service) Forwards(ctx context.Context, path string) ([]api.Forward, error) {
-	all, err := svc.deps.Catalog.Forwards(ctx, path)
+	all, err := svc.deps.Catalog.MoveStore().Forwards(ctx, path)
 	var moves []records.Move
 	if err == nil && len(all) > 0 { // afterwards, since a swap writes both
 		moves, err = svc.store.List(ctx)
@@ -71,7 +71,7 @@ func (svc *Service) DeleteForward(ctx context.Context, volume, path string, forc
 		return api.Errorf(api.Refused, "image %s or a snapshot of it may still exist", name).
 			WithHint("with --force, Kubernetes no longer finds them by an earlier name")
 	}
-	if err := svc.deps.Catalog.DeleteForward(ctx, f); err != nil {
+	if err := svc.deps.Catalog.MoveStore().DeleteForward(ctx, f); err != nil {
 		return operation.APIError(err)
 	}
 	svc.deps.Events.Record(ctx, records.Event{Kind: "image.move", Volume: svc.deps.Volumes.NameOf(f.VolumeID),

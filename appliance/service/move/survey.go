@@ -82,7 +82,7 @@ func (svc *Service) surveyCluster(ctx context.Context) (*clusterSurvey, error) {
 	s.replicas, failures[1] = db.ReplicaStore().List(ctx)
 	s.tokens, failures[2] = db.TokenStore().All(ctx)
 	s.owners, failures[3] = db.TokenStore().TargetOwners(ctx)
-	forwards, forwardsErr := db.Forwards(ctx, "")
+	forwards, forwardsErr := db.MoveStore().Forwards(ctx, "")
 	s.setForwards(forwards)
 	for _, v := range all {
 		s.volumes[v.ID] = v
