@@ -6,19 +6,24 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
 )
 
 // An image moves to another volume while its holders write. They log their own changes, so the coordinator only has
-// to prove that there is no other writer (SoleWriters): whoever opens or resizes the image disturbs its Departure,
-// and between Seal and the outcome nobody can. Once it has departed, its file is no image any more.
+// to prove that there is no other writer (SoleWriters): whoever opens the image, or changes its size or inode,
+// disturbs its Departure, and between Seal and the outcome nobody can. Once it has departed, its file is no image
+// any more.
 
 // ErrDisturbed means that an image may have changes of which its holders have not told.
-var ErrDisturbed = errors.New("the image was opened or resized meanwhile")
+var ErrDisturbed = errors.New("the image was opened, resized or given other attributes meanwhile")
 
 var errDeparted = fmt.Errorf("%w: it has moved to another volume", ErrNotFound)
 
@@ -34,7 +39,7 @@ type Departure struct {
 	Size    int64
 
 	c    *Coordinator
-	id   protocol.ImageID
+	im   *image
 	path string
 
 	// Guarded by departureTable.mu.
@@ -65,7 +70,7 @@ func (c *Coordinator) BeginDeparture(ctx context.Context, id protocol.ImageID) (
 	if im == nil || im.joining.Load() > 0 {
 		return nil, ErrDisturbed
 	}
-	d := &Departure{c: c, id: id, path: im.name(), Size: im.size()}
+	d := &Departure{c: c, im: im, path: im.name(), Size: im.size()}
 	im.mu.Lock()
 	for _, h := range im.holders {
 		d.Holders = append(d.Holders, h.node)
@@ -85,13 +90,16 @@ func (c *Coordinator) BeginDeparture(ctx context.Context, id protocol.ImageID) (
 
 // Check returns ErrDisturbed if the departure can no longer be sealed.
 func (d *Departure) Check() error {
+	if d.im.size() != d.Size {
+		return ErrDisturbed
+	}
 	d.c.departures.mu.Lock()
 	defer d.c.departures.mu.Unlock()
 	return d.checkLocked()
 }
 
 func (d *Departure) checkLocked() error {
-	if d.disturbed || d.c.departures.watched[d.id] != d {
+	if d.disturbed || d.c.departures.watched[d.im.id] != d {
 		return ErrDisturbed
 	}
 	return nil
@@ -110,6 +118,9 @@ func (d *Departure) Seal(ctx context.Context) (err error) {
 		}
 	}
 	defer c.namesMu.Unlock()
+	if d.im.size() != d.Size { // by a holder's write beyond the end
+		return ErrDisturbed
+	}
 	c.departures.mu.Lock()
 	defer c.departures.mu.Unlock()
 	if err = d.checkLocked(); err == nil && d.sealed == nil {
@@ -203,12 +214,50 @@ func (t *departureTable) admit(id protocol.ImageID) error {
 	return nil
 }
 
-// inTransit reports whether a file is the image of a move no more, or not yet.
-func (c *Coordinator) inTransit(id protocol.ImageID) bool {
+// admitChange is admit for a change of the inode at p, which first waits as awaitSeals does.
+func (c *Coordinator) admitChange(ctx context.Context, p string, id protocol.ImageID) error {
+	if err := c.awaitSeals(ctx, p); err != nil {
+		return err
+	}
+	return c.departures.admit(id)
+}
+
+// filesInTransit returns those that are the image of a move no more, or not yet.
+func (c *Coordinator) filesInTransit() []protocol.ImageID {
+	var arriving []protocol.ImageID
+	if c.opts.Arriving != nil {
+		arriving = c.opts.Arriving()
+	}
 	c.departures.mu.Lock()
-	departed := slices.Contains(c.departures.departed, id)
-	c.departures.mu.Unlock()
-	return departed || c.opts.Arriving != nil && c.opts.Arriving(id)
+	defer c.departures.mu.Unlock()
+	return slices.Concat(c.departures.departed, arriving)
+}
+
+func (c *Coordinator) inTransit(id protocol.ImageID) bool {
+	return slices.Contains(c.filesInTransit(), id)
+}
+
+// checkNoTransit refuses to rename or replace the entry at p if it is a file in transit, or a folder with one:
+// the move would not find that file to delete it. The caller holds namesMu.
+func (c *Coordinator) checkNoTransit(p string) error {
+	files := c.filesInTransit()
+	if len(files) == 0 || strings.HasPrefix(p, protocol.MoveFolder) {
+		return nil
+	}
+	f, there, _ := catalog.LookUp(c.fs, protocol.Meta{}, p) // the change itself meets any error
+	found := []protocol.Stat{{ID: f.ID, Path: p}}
+	if there && f.Mode&unix.S_IFMT == unix.S_IFDIR {
+		var err error
+		if found, err = c.fs.Walk(p); err != nil {
+			return err
+		}
+	}
+	for _, st := range found {
+		if slices.Contains(files, st.ID) {
+			return fmt.Errorf("image %s: %w: its move has not ended", st.Path, ErrInUse)
+		}
+	}
+	return nil
 }
 
 // openSettled opens an image, but no file in transit.

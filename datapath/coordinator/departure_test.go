@@ -32,7 +32,11 @@ func (v *volume) usesOf() map[string]func(context.Context) error {
 			return err
 		},
 		"resize": func(ctx context.Context) error { return v.Resize(ctx, v.meta(), "a", 8*mib, false) },
-		"clone":  func(ctx context.Context) error { return v.Clone(ctx, v.meta(), "a", "b") },
+		"chmod": func(ctx context.Context) error {
+			mode := uint32(0o640)
+			return v.ChangeFile(ctx, v.meta(), "a", protocol.FileChange{Mode: &mode})
+		},
+		"clone": func(ctx context.Context) error { return v.Clone(ctx, v.meta(), "a", "b") },
 		"snapshot": func(ctx context.Context) error {
 			_, err := v.Snapshot(ctx, v.meta(), "late", []string{"a"})
 			return err
@@ -48,6 +52,8 @@ func TestOnlyAnUndisturbedImageDeparts(t *testing.T) {
 	for name, disturb := range map[string]func(){
 		"open":   func() { other := v.attach(t, "a"); succeed(t, v.Detach(ctx, other.call, other.id)) },
 		"resize": func() { succeed(t, v.Resize(ctx, v.meta(), "a", 2*mib, false)) },
+		"chmod":  func() { succeed(t, v.usesOf()["chmod"](ctx)) },
+		"append": func() { succeed(t, v.WriteBytes(ctx, o.call, []byte{1}, 3*mib)) },
 	} {
 		d := v.beginDeparture(t, id)
 		v.takeSnapshot(t, name, "a")
@@ -95,7 +101,7 @@ func TestArrivingImageIsOnlyOpened(t *testing.T) {
 	id := first.closedImage(t, "a", mib, 1)
 	succeed(t, first.Handover(ctx))
 	v := mountWith(t, first.dev, coordinator.Options{
-		Epoch: first.Epoch() + 1, Arriving: func(file protocol.ImageID) bool { return file == id },
+		Epoch: first.Epoch() + 1, Arriving: func() []protocol.ImageID { return []protocol.ImageID{id} },
 	})
 	_, fileErr := v.File(ctx, "a")
 	listed, _ := v.List(ctx)
@@ -103,6 +109,25 @@ func TestArrivingImageIsOnlyOpened(t *testing.T) {
 	if fileErr == nil || len(listed)+len(entries) > 0 || v.usesOf()["snapshot"](ctx) == nil || !v.holds(t, "a", mib, 1) {
 		t.Fatalf("it is shown, or not served: %v, %v, %v", fileErr, listed, entries)
 	}
+}
+
+// The move deletes its old file by name. Under another name, that would come back as a stale image.
+func TestDepartedFileKeepsItsName(t *testing.T) {
+	t.Parallel()
+	v := scratch(t, filesystem.XFS)
+	id := v.closedImage(t, "vms/d/a", mib, 1)
+	v.closedImage(t, "other/b", mib, 2)
+	v.EndDeparture(id, true)
+	for name, err := range map[string]error{
+		"rename":      v.Rename(ctx, v.meta(), "vms/d/a", "c"),
+		"its folder":  v.MoveFile(ctx, v.meta(), "vms", "old", false),
+		"replacement": v.MoveFile(ctx, v.meta(), "other/b", "vms/d/a", true),
+	} {
+		if !errors.Is(err, coordinator.ErrInUse) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	succeed(t, v.MoveFile(ctx, v.meta(), "other", "another", false))
 }
 
 // TestAdoptSnapshot cuts the power half way, and then joins images to a snapshot of their time only.

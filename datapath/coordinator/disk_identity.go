@@ -31,6 +31,9 @@ func (c *Coordinator) setDiskIdentity(ctx context.Context, m protocol.Meta, p st
 		if m.Image != 0 && m.Image != st.ID {
 			return ErrNotFound
 		}
+		if err := c.admitChange(ctx, p, st.ID); err != nil {
+			return err
+		}
 		return errors.Join(unix.Fsetxattr(int(f.Fd()), DiskAttribute, value, 0), filesystem.SyncFile(f))
 	})
 }

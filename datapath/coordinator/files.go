@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -146,14 +147,14 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 		if !there {
 			return c.tree.ConfirmMoved(m, from, to)
 		}
-		if err := c.images.checkUnused(&f); err != nil {
+		if err := cmp.Or(c.images.checkUnused(&f), c.checkNoTransit(from)); err != nil {
 			return err
 		}
 		if !replace {
 			return c.snapshots.FollowRename(from, to, func() error { return c.fs.Rename(from, to, unix.RENAME_NOREPLACE) })
 		}
 		if g, there, err := catalog.LookUp(c.fs, protocol.Meta{}, to); there {
-			if err := c.images.checkUnused(&g); err != nil {
+			if err := cmp.Or(c.images.checkUnused(&g), c.checkNoTransit(to)); err != nil {
 				return err
 			}
 		} else if !errors.Is(err, unix.ENOENT) {
@@ -209,6 +210,9 @@ func (c *Coordinator) changeInode(ctx context.Context, m protocol.Meta, p, opera
 		first := m
 		first.Retry = false // a missing file is an error for a retry too
 		st, _, err := catalog.LookUp(c.fs, first, p)
+		if err == nil {
+			err = c.admitChange(ctx, p, st.ID)
+		}
 		if err != nil {
 			return err
 		}

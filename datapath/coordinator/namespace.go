@@ -117,7 +117,12 @@ func (c *Coordinator) Rename(ctx context.Context, m protocol.Meta, from, to stri
 	if err := filesystem.CheckPath(to); err != nil {
 		return err
 	}
-	return c.changeImage(ctx, m, from, "rename to "+to, func() error { return c.tree.Rename(m, from, to) })
+	return c.changeImage(ctx, m, from, "rename to "+to, func() error {
+		if err := c.checkNoTransit(from); err != nil {
+			return err
+		}
+		return c.tree.Rename(m, from, to)
+	})
 }
 
 // Clone makes a new image that shares the blocks of another, as they are at this moment; the other
@@ -154,7 +159,8 @@ func (c *Coordinator) List(_ context.Context) (_ []protocol.Stat, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("list images: %w", err)
 	}
-	found = slices.DeleteFunc(found, func(f protocol.Stat) bool { return c.inTransit(f.ID) })
+	hidden := c.filesInTransit()
+	found = slices.DeleteFunc(found, func(f protocol.Stat) bool { return slices.Contains(hidden, f.ID) })
 	slices.SortFunc(found, func(a, b protocol.Stat) int { return strings.Compare(a.Path, b.Path) })
 	for i := range found {
 		c.images.addOpenStats(&found[i])

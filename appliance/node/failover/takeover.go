@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -126,9 +125,8 @@ func (pt *Participant) disclaimMount(att *volumes.Attachment) error {
 	return err
 }
 
-// departedFiles returns the files that have moved away. A record that is read after the election has them all.
-func departedFiles(record *records.Volume) (ids []protocol.ImageID) {
-	for _, id := range record.Departed {
+func imageIDs(files []uint64) (ids []protocol.ImageID) {
+	for _, id := range files {
 		ids = append(ids, protocol.ImageID(id))
 	}
 	return ids
@@ -154,8 +152,8 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
 		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, DiscardUnfinished: record.ChangedUnmounted,
 		Inheritable: func() bool { return pt.mgr.snapshotsInheritable(own.ctx, pt.v) },
-		Departed:    departedFiles(&record),
-		Arriving:    func(id protocol.ImageID) bool { return slices.Contains(pt.v.Record().Arriving, uint64(id)) },
+		Departed:    imageIDs(record.Departed), // a record that is read after the election has them all
+		Arriving:    func() []protocol.ImageID { return imageIDs(pt.v.Record().Arriving) },
 		Fence: func(ctx context.Context, node protocol.NodeID) error {
 			return pt.fenceUnresponsive(ctx, att, string(node))
 		},
