@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -81,7 +82,7 @@ func (ms *MoveStore) Propose(ctx context.Context, m *Move, epoch uint64) (*SwapP
 	if err := errors.Join(putBack(&p.txn, &r), ms.swapVolumes(ctx, &p.txn, m), ms.swapLUNs(ctx, &p.txn, m)); err != nil {
 		return nil, err
 	}
-	return p, nil
+	return p, ms.kv.CheckSpace(p.txn.ops)
 }
 
 func (ms *MoveStore) swapVolumes(ctx context.Context, txn *moveTransaction, m *Move) error {
@@ -90,7 +91,8 @@ func (ms *MoveStore) swapVolumes(ctx context.Context, txn *moveTransaction, m *M
 	if err := errors.Join(fromErr, toErr); err != nil {
 		return err
 	}
-	if from.Value.Ejecting || to.Value.Ejecting || !slices.Contains(to.Value.Arriving, m.Arrival) {
+	if from.Value.Ejecting || to.Value.Ejecting || !to.Value.Created.Equal(m.ToCreated) ||
+		!slices.Contains(to.Value.Arriving, m.Arrival) {
 		return fmt.Errorf("a volume of the move is being ejected or replaced: %w", store.ErrConflict)
 	}
 	from.Value.Departed = append(from.Value.Departed, m.File)
@@ -131,6 +133,9 @@ func (ms *MoveStore) swapLUNs(ctx context.Context, txn *moveTransaction, m *Move
 		}
 		if !mapsIt {
 			continue
+		}
+		if strings.HasPrefix(targets[i].Value.Name, store.AttachedPrefix) && !m.Forward {
+			return fmt.Errorf("the image is %w: a plugin has attached it by its name", store.ErrInUse)
 		}
 		if count++; count > MaxMovedTargets {
 			return fmt.Errorf("%w: more than %d targets map the image", store.ErrFull, MaxMovedTargets)

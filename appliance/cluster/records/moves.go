@@ -17,7 +17,7 @@ import (
 // Bounds of the records of moves.
 const (
 	MaxMoves      = 4096 // that have not ended
-	MaxEndedMoves = 256  // that are remembered
+	MaxEndedMoves = 256  // that are remembered, and as many again that have failed
 )
 
 // ImagePlace is a path on a volume.
@@ -29,7 +29,8 @@ type ImagePlace struct {
 // MoveState says how far a move has come.
 type MoveState string
 
-// A move is queued, then copying. Its swap makes it finishing, and from then on it can only be done.
+// A move is queued, then copying. Its swap makes it finishing, and from then on only the loss of
+// its destination can fail it.
 const (
 	MoveQueued    MoveState = "queued"
 	MoveCopying   MoveState = "copying"
@@ -53,6 +54,8 @@ type Move struct {
 	Created time.Time  `json:"created"`
 	By      string     `json:"by,omitempty"`
 	Forward bool       `json:"forward,omitempty"` // its swap leaves a Forward; both paths are equal
+	// ToCreated is the destination's Volume.Created, which a replacement of its disk changes.
+	ToCreated time.Time `json:"toCreated"`
 	// Cancel undoes a move before its swap. Afterwards it leaves at From the snapshots that are not copied yet.
 	Cancel bool `json:"cancel,omitempty"`
 
@@ -95,7 +98,8 @@ type MoveStep struct {
 type MovedSnapshot struct {
 	Name  string `json:"name"`
 	File  uint64 `json:"file"`
-	Taken int64  `json:"taken"` // nanoseconds since 1970
+	Taken int64  `json:"taken"`          // nanoseconds since 1970
+	Copy  uint64 `json:"copy,omitempty"` // the ID of the file that is, or is about to be, the snapshot at To
 }
 
 // Swapped reports whether the image is at To.
@@ -154,9 +158,11 @@ func (ms *MoveStore) Add(ctx context.Context, m Move) (Move, error) {
 		last.Key = moveKey(m.From)
 		guards := []clientv3.Cmp{last.Unchanged()}
 		for _, id := range []string{m.From.VolumeID, m.To.VolumeID} {
-			if _, err := ms.volume(ctx, id); err != nil {
+			v, err := ms.volume(ctx, id)
+			if err != nil {
 				return false, err
 			}
+			m.ToCreated = v.Value.Created // the destination is the last
 			guards = append(guards, store.Present(store.VolumeKeys+id))
 		}
 		op, err := store.PutOp(last.Key, &m)

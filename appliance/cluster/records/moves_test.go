@@ -3,6 +3,9 @@ package records
 import (
 	"slices"
 	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/store"
@@ -64,6 +67,36 @@ func (r *swapRig) volumes() (from, to Volume) {
 	all, err := r.Volumes(r.t.Context())
 	must(r.t, err)
 	return all[0], all[1]
+}
+
+func TestSwapIsRefused(t *testing.T) {
+	t.Parallel()
+	r, ctx := newSwapRig(t), t.Context()
+	refusal := func() error {
+		r.change(func(m *Move) { m.State, m.Arrival = MoveCopying, 9 })
+		_, err := r.MoveStore().Propose(ctx, &r.move, 1)
+		return err
+	}
+	r.change(func(m *Move) { m.ToCreated = m.ToCreated.Add(time.Hour) }) // as after a replacement
+	wantErr(t, refusal(), store.ErrConflict)
+	r.change(func(m *Move) { m.ToCreated = m.ToCreated.Add(-time.Hour) })
+
+	r.kv.SpaceCheck = func(ops []clientv3.Op) error {
+		if slices.ContainsFunc(ops, func(op clientv3.Op) bool { return string(op.KeyBytes()) == store.TargetKeys+swapTarget }) {
+			return store.ErrFull
+		}
+		return nil
+	}
+	wantErr(t, refusal(), store.ErrFull)
+	r.kv.SpaceCheck = nil
+
+	const attached = store.AttachedPrefix + "a"
+	op, err := store.PutOp(store.TargetKeys+attached,
+		Target{Name: attached, LUNs: []LUN{{VolumeID: r.move.From.VolumeID, Path: "a"}}})
+	must(t, err)
+	_, err = r.kv.Commit(ctx, nil, op)
+	must(t, err)
+	wantErr(t, refusal(), store.ErrInUse)
 }
 
 func TestSwapIsOneTransaction(t *testing.T) {

@@ -107,7 +107,7 @@ func (l *Leader) decide(ctx context.Context, p Proposal, failure error) (held ti
 			return 0, fmt.Errorf("the database does not tell whether the image has moved: %w", err)
 		}
 		if !committed {
-			failure = errors.New("the database has changed meanwhile")
+			failure = errors.New("the database has changed meanwhile, or has not answered")
 		}
 	}
 	ctx = context.WithoutCancel(ctx) // a node that is not told has to ask the database

@@ -1,6 +1,7 @@
 package mover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -12,6 +13,7 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/swap"
 	"lunar/appliance/service/images"
+	"lunar/appliance/service/replica"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
@@ -26,10 +28,8 @@ const (
 
 // copyAndSwap returns nil once the destination has the image.
 func (a *moveAttempt) copyAndSwap(ctx context.Context) (err error) {
-	if err := a.svc.deps.Peers.Require(ctx, api.FeatureImageMove); err != nil {
-		return fatalError{err}
-	}
-	if err := a.findVolumes(ctx); err != nil {
+	err = a.findVolumes(ctx)
+	if err := cmp.Or(a.watchClones(ctx), err, a.svc.deps.Peers.Require(ctx, api.FeatureImageMove)); err != nil {
 		return err
 	}
 	source, err := a.from.open(ctx, a.move.From.Path, protocol.ImageID(a.move.File))
@@ -95,7 +95,7 @@ func (a *moveAttempt) removeArrival(ctx context.Context) error {
 		return nil
 	}
 	err := untilClosed(ctx, func() error {
-		return unlessAbsent(a.to.io.RemoveFile(ctx, a.move.To.Path, protocol.ImageID(a.record.Arrival)))
+		return unlessUnreachable(a.to.io.RemoveFile(ctx, a.move.To.Path, protocol.ImageID(a.record.Arrival)))
 	})
 	if err != nil {
 		return err
@@ -218,9 +218,25 @@ func (a *moveAttempt) restartForSnapshots(ctx context.Context) error {
 	return errAgain
 }
 
+// checkReplicas ends the move if one of its places has come to belong to another site since it was planned.
+func (a *moveAttempt) checkReplicas(ctx context.Context) error {
+	all, err := a.svc.deps.DB.ReplicaStore().List(ctx)
+	for i := range all {
+		r, role := &all[i], api.ReplicaRole(all[i].Role)
+		has := func(p records.ImagePlace) bool { return r.VolumeID == p.VolumeID && replica.Covers(r, p.Path) }
+		if !r.Deleting && role != api.ReplicaPrimary && (has(a.move.To) || has(a.move.From) && role != api.ReplicaStandby) {
+			return fatal("a place of the move belongs to replica %s, which is %s", r.Name, r.Role)
+		}
+	}
+	return err
+}
+
 // publish gives the closed copy all that the image has besides its data, and its name. The nodes open it by that,
 // and its coordinator shows it to nobody else until the swap.
 func (a *moveAttempt) publish(ctx context.Context, at string, id protocol.ImageID, size int64) error {
+	if err := a.checkReplicas(ctx); err != nil {
+		return err
+	}
 	if err := a.cutToSize(ctx, at, size); err != nil {
 		return err
 	}

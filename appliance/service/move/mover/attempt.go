@@ -8,9 +8,12 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sys/unix"
+
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
@@ -25,6 +28,7 @@ type moveAttempt struct {
 	work     string                      // its folder at the destination
 	copies   map[string]protocol.ImageID // the complete copies there, by their paths
 	thick    bool
+	lost     bool // the destination has gone after the swap
 	hasClone atomic.Bool
 	pacer    *pace.Pacer
 }
@@ -37,7 +41,7 @@ type volumeSide struct {
 }
 
 // errEjected is the failure of a move whose volume is gone.
-var errEjected = fatal("a volume of the move was ejected")
+var errEjected = fatal("a volume of the move was ejected or replaced")
 
 func (svc *Service) sideOf(ctx context.Context, volumeID string) (volumeSide, error) {
 	v := svc.deps.Volumes.ByID(volumeID)
@@ -61,10 +65,25 @@ func (a *moveAttempt) findVolumes(ctx context.Context) error {
 	a.from, fromErr = a.svc.sideOf(ctx, a.move.From.VolumeID)
 	a.to, toErr = a.svc.sideOf(ctx, a.move.To.VolumeID)
 	a.pacer = pace.New(a.move.Rate)
+	stored, err := a.svc.deps.DB.Volume(ctx, a.move.To.VolumeID)
+	switch {
+	case err == nil && !stored.Created.Equal(a.move.ToCreated):
+		a.to, toErr = volumeSide{}, errEjected
+	case toErr == nil:
+		toErr = err
+	}
 	return cmp.Or(fromErr, toErr)
 }
 
 func isAbsent(err error) bool { return errors.Is(err, fs.ErrNotExist) }
+
+// unlessUnreachable is unlessAbsent for a path whose folders a user may have replaced by other files.
+func unlessUnreachable(err error) error {
+	if errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) || errors.Is(err, coordinator.ErrPath) {
+		return nil
+	}
+	return unlessAbsent(err)
+}
 
 // store changes the record, and keeps the result.
 func (a *moveAttempt) store(ctx context.Context, change func(*records.Move)) error {

@@ -1,6 +1,7 @@
 package mover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,11 +12,15 @@ import (
 
 	"lunar/appliance/cluster/records"
 	"lunar/datapath/protocol"
+	"lunar/datapath/volume"
 )
 
 // cleanTries is how often the end of a move waits for a volume from which only its work files have to go.
 // The sweeper removes them later.
 const cleanTries = 4
+
+const lostDestination = "the destination was ejected or replaced after the swap: " +
+	"the source has the image as it was then, and its LUNs name the new place"
 
 // undo removes all that a move has made before its swap, and ends it.
 func (a *moveAttempt) undo(ctx context.Context) error {
@@ -57,7 +62,9 @@ func (a *moveAttempt) conclude(ctx context.Context, warnings ...string) error {
 		if m.Attempt != a.record.Attempt {
 			return records.ErrMoveSuperseded
 		}
-		a.addProgress(m)
+		if a.addProgress(m); a.lost {
+			m.State, m.Failure = records.MoveFailed, lostDestination
+		}
 		for _, text := range warnings {
 			if text != "" {
 				warn(m, text)
@@ -76,8 +83,8 @@ func (a *moveAttempt) finish(ctx context.Context) error {
 	a.hasClone.Store(false) // no host writes to the source any more
 	a.svc.syncNodes(ctx)
 	err := a.findVolumes(ctx)
-	if errors.Is(err, errEjected) || err == nil && a.to.volume.Record().Created.After(a.move.Created) {
-		return a.conclude(ctx, "the destination was ejected or replaced: the source keeps the image as it was at the swap")
+	if a.lost = errors.Is(err, errEjected) && a.from.io != nil; a.lost {
+		return a.conclude(ctx)
 	}
 	if err == nil {
 		err = a.listSnapshots(ctx)
@@ -87,7 +94,7 @@ func (a *moveAttempt) finish(ctx context.Context) error {
 	}
 	warnings, moveErr := a.moveSnapshots(ctx)
 	err = untilClosed(ctx, func() error {
-		return unlessAbsent(a.from.io.RemoveFile(ctx, a.move.From.Path, protocol.ImageID(a.move.File)))
+		return unlessUnreachable(a.from.io.RemoveFile(ctx, a.move.From.Path, protocol.ImageID(a.move.File)))
 	})
 	if err = errors.Join(moveErr, err); err != nil {
 		return err
@@ -124,32 +131,32 @@ func (a *moveAttempt) moveSnapshots(ctx context.Context) (warnings []string, err
 	left = slices.DeleteFunc(left, func(s protocol.Snapshot) bool {
 		return !slices.ContainsFunc(a.record.Snapshots, func(m records.MovedSnapshot) bool { return m.File == uint64(s.ID) })
 	})
-	at, err := a.presentPath(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if err := a.adoptSnapshots(ctx, left, at); err != nil {
+	if err := a.adoptSnapshots(ctx, left); err != nil {
 		return nil, err
 	}
 	arrived, err := a.to.io.SnapshotEntries(ctx)
 	for i := 0; i < len(left) && err == nil; i++ {
 		var warning string
-		warning, err = a.dropSnapshot(ctx, left[i], a.arrivedAs(left[i], at, arrived))
+		if warning, err = a.dropSnapshot(ctx, left[i], a.arrivedAs(left[i], arrived)); warning != "" && a.move.Forward {
+			warning += "; Kubernetes no longer finds it"
+		}
 		warnings = append(warnings, warning)
 	}
 	return warnings, err
 }
 
-// presentPath returns where the image is, which a user may have renamed since the swap.
-func (a *moveAttempt) presentPath(ctx context.Context) (string, error) {
-	if f, err := a.to.io.File(ctx, a.move.To.Path); err == nil && uint64(f.ID) == a.record.Arrival {
-		return f.Path, nil
+// openArrival opens the image, which a user may have renamed since the swap. It returns nil if it has been deleted
+// or replaced.
+func (a *moveAttempt) openArrival(ctx context.Context) (*volume.Image, error) {
+	id := protocol.ImageID(a.record.Arrival)
+	if image, err := a.to.open(ctx, a.move.To.Path, id); err == nil || unlessUnreachable(err) != nil {
+		return image, err
 	}
 	all, err := a.to.io.List(ctx)
-	if i := slices.IndexFunc(all, func(s protocol.Stat) bool { return uint64(s.ID) == a.record.Arrival }); i >= 0 {
-		return all[i].Path, nil
+	if i := slices.IndexFunc(all, func(s protocol.Stat) bool { return s.ID == id }); i >= 0 {
+		return a.to.open(ctx, all[i].Path, id)
 	}
-	return a.move.To.Path, err
+	return nil, err
 }
 
 // spareName is for a snapshot whose name another has taken at the destination.
@@ -158,11 +165,11 @@ func (a *moveAttempt) spareName(name string) string {
 	return name[:min(len(name), protocol.MaxSnapshotName-len(suffix))] + suffix
 }
 
-// arrivedAs returns the name under which the destination has a snapshot for the image at a path, or "".
-func (a *moveAttempt) arrivedAs(s protocol.Snapshot, at string, arrived []protocol.Snapshot) string {
+// arrivedAs returns the name of the destination's snapshot that is the copy of s, or "".
+func (a *moveAttempt) arrivedAs(s protocol.Snapshot, arrived []protocol.Snapshot) string {
+	i := slices.IndexFunc(a.record.Snapshots, func(m records.MovedSnapshot) bool { return m.File == uint64(s.ID) })
 	for _, other := range arrived {
-		if other.Path == at && other.Taken == s.Taken && other.Size == s.Size &&
-			(other.Name == s.Name || other.Name == a.spareName(s.Name)) {
+		if uint64(other.ID) == a.record.Snapshots[i].Copy && other.Taken == s.Taken && other.Size == s.Size {
 			return other.Name
 		}
 	}
@@ -170,7 +177,7 @@ func (a *moveAttempt) arrivedAs(s protocol.Snapshot, at string, arrived []protoc
 }
 
 // adoptSnapshots copies those that were taken last, unless the move is given up, and makes snapshots of all copies.
-func (a *moveAttempt) adoptSnapshots(ctx context.Context, all []protocol.Snapshot, at string) error {
+func (a *moveAttempt) adoptSnapshots(ctx context.Context, all []protocol.Snapshot) error {
 	arrived, err := a.to.io.SnapshotEntries(ctx)
 	if err == nil {
 		err = a.takeWork(ctx)
@@ -178,22 +185,38 @@ func (a *moveAttempt) adoptSnapshots(ctx context.Context, all []protocol.Snapsho
 	if err != nil {
 		return err
 	}
-	all = slices.DeleteFunc(slices.Clone(all), func(s protocol.Snapshot) bool { return a.arrivedAs(s, at, arrived) != "" })
+	all = slices.DeleteFunc(slices.Clone(all), func(s protocol.Snapshot) bool { return a.arrivedAs(s, arrived) != "" })
 	if !a.record.Cancel && a.record.Failure == "" {
 		if err := a.whileReporting(ctx, func(ctx context.Context) error { return a.copyLate(ctx, all) }); err != nil {
 			return err
 		}
 	}
-	for _, s := range all {
-		from := a.copyPath(s.ID)
-		if a.copies[from] == 0 {
-			continue
+	err = a.store(ctx, func(m *records.Move) {
+		for i, s := range m.Snapshots {
+			m.Snapshots[i].Copy = cmp.Or(uint64(a.copies[a.copyPath(protocol.ImageID(s.File))]), s.Copy)
 		}
-		err := a.to.io.AdoptSnapshot(ctx, from, a.copies[from], s.Name, at, s.Taken)
-		if errors.Is(err, fs.ErrExist) {
-			err = a.to.io.AdoptSnapshot(ctx, from, a.copies[from], a.spareName(s.Name), at, s.Taken)
-		}
-		if err != nil && !errors.Is(err, fs.ErrExist) {
+	})
+	if err != nil {
+		return err
+	}
+	image, err := a.openArrival(ctx) // which keeps its name while it is open
+	if image == nil {
+		return err
+	}
+	for i := 0; i < len(all) && err == nil; i++ {
+		err = a.adopt(ctx, all[i], image.Path())
+	}
+	return errors.Join(err, closeImages(ctx, image))
+}
+
+// adopt makes the copy of s, if there is one, a snapshot of the image at a path.
+func (a *moveAttempt) adopt(ctx context.Context, s protocol.Snapshot, at string) error {
+	from := a.copyPath(s.ID)
+	if a.copies[from] == 0 {
+		return nil
+	}
+	for _, name := range []string{s.Name, a.spareName(s.Name)} {
+		if err := a.to.io.AdoptSnapshot(ctx, from, a.copies[from], name, at, s.Taken); !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}

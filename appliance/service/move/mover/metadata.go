@@ -58,10 +58,13 @@ func (a *moveAttempt) makeFolders(ctx context.Context) error {
 	parts := strings.Split(a.move.To.Path, "/")
 	for n := 1; n < len(parts); n++ {
 		folder := path.Join(parts[:n]...)
-		if _, err := a.to.io.File(ctx, folder); !isAbsent(err) {
-			if err != nil {
-				return err
-			}
+		switch f, err := a.to.io.File(ctx, folder); {
+		case isAbsent(err):
+		case err != nil:
+			return err
+		case !isFolder(&f):
+			return unix.ENOTDIR
+		default:
 			continue
 		}
 		like, err := a.from.io.File(ctx, folder)
@@ -81,7 +84,7 @@ func (a *moveAttempt) makeFolders(ctx context.Context) error {
 
 // explainTaken ends the move if err, which is nil for a file that was found, says that the new name is not free.
 func (a *moveAttempt) explainTaken(err error) error {
-	if err == nil || errors.Is(err, fs.ErrExist) || errors.Is(err, unix.ENOTDIR) || errors.Is(err, coordinator.ErrPath) {
+	if err == nil || errors.Is(err, fs.ErrExist) || !isAbsent(err) && unlessUnreachable(err) == nil {
 		return fatal("%s/%s is taken, or lies in no folder", a.to.volume.Name(), a.move.To.Path)
 	}
 	return err

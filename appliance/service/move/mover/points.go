@@ -158,6 +158,20 @@ func (a *moveAttempt) mayClone(ctx context.Context) bool {
 		a.coordinator.FS() == filesystem.XFS && a.to.volume.Record().FileSystem == string(filesystem.XFS)
 }
 
+// watchClones takes over the clones of earlier attempts, and deletes them if the source has no room for them.
+func (a *moveAttempt) watchClones(ctx context.Context) error {
+	if a.from.io == nil {
+		return nil
+	}
+	clones, err := a.from.entries(ctx, folderOf(&a.move))
+	a.hasClone.Store(len(clones) > 0)
+	if _ = a.checkSourceRoom(ctx); err != nil || !a.noClones.Load() {
+		return err
+	}
+	a.hasClone.Store(false)
+	return a.from.removeAt(ctx, folderOf(&a.move))
+}
+
 // checkSourceRoom ends an attempt whose clone could make the hosts' writes fail. The next does without.
 func (a *moveAttempt) checkSourceRoom(ctx context.Context) error {
 	if !a.hasClone.Load() {

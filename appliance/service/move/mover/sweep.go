@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"regexp"
 	"slices"
 	"time"
 
@@ -19,6 +20,9 @@ import (
 
 // sweepInterval is how often a coordinator looks for the files of moves that have ended.
 const sweepInterval = 30 * time.Second
+
+// moveID tells a move's folder from what a user may have put there under an older release.
+var moveID = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
 func (svc *Service) sweepPeriodically(ctx context.Context) {
 	for clock.Sleep(ctx, sweepInterval) == nil {
@@ -47,7 +51,7 @@ func (svc *Service) sweep(ctx context.Context, v *volumes.Volume) error {
 	side, err := svc.sideOf(ctx, v.ID)
 	for _, f := range folders {
 		inUse := func(m records.Move) bool { return !m.State.Ended() && folderOf(&m) == f.Path }
-		if err == nil && !slices.ContainsFunc(moves, inUse) {
+		if err == nil && moveID.MatchString(path.Base(f.Path)) && isFolder(&f) && !slices.ContainsFunc(moves, inUse) {
 			err = side.remove(ctx, f)
 		}
 	}
@@ -105,6 +109,7 @@ func (svc *Service) end(ctx context.Context, m *records.Move, change func(*recor
 			return err
 		}
 		switch {
+		case m.State.Ended(): // by change
 		case m.Swapped():
 			m.State, m.Total, m.Failure = records.MoveDone, m.Done, ""
 		case m.Cancel:
@@ -120,12 +125,26 @@ func (svc *Service) end(ctx context.Context, m *records.Move, change func(*recor
 	}
 	svc.deps.Events.Record(ctx, svc.endEvent(&ended))
 	all, _ := moves.List(ctx)
-	all = slices.DeleteFunc(all, func(m records.Move) bool { return !m.State.Ended() })
-	slices.SortFunc(all, func(a, b records.Move) int { return b.Ended.Compare(a.Ended) })
-	for i := records.MaxEndedMoves; i < len(all); i++ {
-		_ = moves.Forget(ctx, &all[i]) // or the next end does
+	surplus := surplusOf(all)
+	for i := range surplus {
+		_ = moves.Forget(ctx, &surplus[i]) // or the next end does
 	}
 	return nil
+}
+
+// surplusOf returns the ended moves that are too old to be remembered. Failed ones are counted by themselves, so
+// that a long drain does not push its early failures out.
+func surplusOf(all []records.Move) (surplus []records.Move) {
+	slices.SortFunc(all, func(a, b records.Move) int { return b.Ended.Compare(a.Ended) })
+	counts := map[bool]int{}
+	for i := range all {
+		if failed := all[i].State == records.MoveFailed; all[i].State.Ended() {
+			if counts[failed]++; counts[failed] > records.MaxEndedMoves {
+				surplus = append(surplus, all[i])
+			}
+		}
+	}
+	return surplus
 }
 
 func (svc *Service) endEvent(m *records.Move) records.Event {
