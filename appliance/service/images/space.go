@@ -1,6 +1,9 @@
 package images
 
-import "sync"
+import (
+	"sync"
+	"time"
+)
 
 // Work in the background leaves a share of a volume, within bounds, to the images that are in use there.
 const (
@@ -14,13 +17,17 @@ func Reserve(volumeSize int64) int64 {
 	return min(maxReserve, max(minReserve, volumeSize/reserveShare))
 }
 
-// maxAllowance bounds the bytes that are written between two looks at the free space.
-const maxAllowance = 64 << 20
+// Bounds of the bytes that are written, and of the time that passes, between two looks at the free space.
+const (
+	maxAllowance  = 64 << 20
+	allowanceLife = time.Second
+)
 
 // SpaceAllowance counts what a copy writes, so that it seldom has to ask for the free space.
 type SpaceAllowance struct {
 	mu   sync.Mutex
 	left int64
+	seen time.Time
 }
 
 // Spend refuses a write of n bytes that may cut into the reserve. room returns the bytes that are free beyond
@@ -28,12 +35,12 @@ type SpaceAllowance struct {
 func (a *SpaceAllowance) Spend(n int64, room func(needed int64) (int64, error)) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.left < n {
+	if a.left < n || time.Since(a.seen) > allowanceLife {
 		free, err := room(n)
 		if err != nil {
 			return err
 		}
-		a.left = min(free/2, maxAllowance) // others write too
+		a.left, a.seen = min(free/2, maxAllowance), time.Now() // others write too
 	}
 	a.left -= n
 	return nil
