@@ -26,11 +26,11 @@ func TestDestinationFillsUp(t *testing.T) {
 	empty := c.free(other)
 	m := c.beginSlowly(d.image, other)
 	c.fill(other, reserve+mib)
-	if m = c.ends(m, api.MoveFailed); !strings.Contains(m.Failure, other) {
-		t.Errorf("the failure does not name the volume: %s", m.Failure)
+	if m = c.ends(m, api.MoveFailed); !strings.Contains(m.Failure, other+" is full: it has") {
+		t.Errorf("the move has not failed at the reserve: %s", m.Failure)
 	}
 	c.awaitProblem(d.image)
-	c.refuses("free", "image move %s %s", d.image, other)
+	c.refuses("room", "image move %s %s", d.image, other)
 	c.ctl("image delete %s/filler.img --force", other)
 	c.regains(other, empty-4*mib)
 
@@ -93,7 +93,7 @@ func TestWritersOutrunDiskOnOwnKernels(t *testing.T) {
 	c.finish(m.To)
 }
 
-// While an image moves, nothing else may take it or its new name.
+// While an image moves, no other move may take it or its new name.
 func TestSecondMove(t *testing.T) {
 	c := newLab(t).start(lab.ClusterConfig{})
 	d := c.createDisk(first+"/a.img", slowSize, slowSize, "")
@@ -103,7 +103,6 @@ func TestSecondMove(t *testing.T) {
 	c.refuses("mov", "image move %s %s", d.image, other)
 	c.refuses("mov", "image move %s %s/elsewhere.img --force", d.image, other)
 	c.refuses("mov", "image move %s/b.img %s --force", first, m.To)
-	c.refuses("", "image create %s --size 1M", m.To)
 	c.refuses("", "image delete %s --force", d.image)
 	c.refuses("", "image rename %s %s/c.img", d.image, first)
 	c.cancel(m)
@@ -126,6 +125,22 @@ func TestSecondMove(t *testing.T) {
 	c.export(d)
 	c.serves(d)
 	c.finish(d.image, first+"/b.img")
+}
+
+// Somebody takes the new name, or that of its folder, while the image is copied. Both files stay as they are.
+func TestNewNameIsTaken(t *testing.T) {
+	c := newLab(t).start(lab.ClusterConfig{})
+	d := c.createDisk(first+"/vms/a.img", 12*mib, 12*mib, "")
+	for _, name := range []string{"vms", "vms/a.img"} {
+		m := c.awaitMove(c.begin(d.image, other, 2*mib), func(m api.ImageMove) bool { return m.Done > 0 })
+		c.ctl("image create %s/%s --size 1M", other, name)
+		if m = c.ends(m, api.MoveFailed); !strings.Contains(m.Failure, "is taken") || c.image(other+"/"+name).Size != mib {
+			t.Errorf("beside %s: %+v", name, m)
+		}
+		c.ctl("image delete %s/%s --force", other, name)
+	}
+	c.serves(d)
+	c.finish(d.image)
 }
 
 // Neither volume can be ejected during a move. One that is taken away nevertheless costs the move, and nothing else.

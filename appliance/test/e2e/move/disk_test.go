@@ -7,6 +7,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"path"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -76,11 +78,20 @@ func (c *twoVolumes) snapshot(d *disk, name string) lab.TwinFile {
 	return twin
 }
 
-// host is an initiator that takes every answer but GOOD for a failure, also a unit attention or a lost session.
+// host is an initiator that takes every answer but GOOD for a failure, also a lost session or a unit attention that
+// is not expected.
 type host struct {
 	*load.Session
-	node string
+	node     string
+	expected []string // sense key, code and qualifier, in hex
 }
+
+// Unit attentions that a test may expect.
+const (
+	// On a shared kernel only a volume's coordinator has the direct path, so the best path changes with the volume.
+	pathsChanged = "062a06"
+	spaceIsLow   = "063807"
+)
 
 var hostCount atomic.Uint32
 
@@ -90,13 +101,17 @@ func (c *twoVolumes) logIn(d *disk, n *lab.ClusterNode) *host {
 	s, err := load.Login(c.ctx, n.Portal(), d.target, fmt.Sprint(lab.InitiatorPrefix, "host-", id), id, eventually.Limit)
 	c.check(err)
 	c.t.Cleanup(s.Close)
-	h := &host{s, n.Name}
+	h := &host{s, n.Name, c.attentions}
 	c.await("the unit attentions of a new session", func() error { _, err := h.do(load.Capacity(), nil, 32); return err })
 	return h
 }
 
 func (h *host) do(cdb, out []byte, want int) ([]byte, error) {
 	a, err := h.Do(cdb, out, want)
+	isExpected := func(sense string) bool { return strings.HasSuffix(fmt.Sprint(a.Err()), sense) }
+	for tries := 0; err == nil && tries < 4 && slices.ContainsFunc(h.expected, isExpected); tries++ {
+		a, err = h.Do(cdb, out, want)
+	}
 	if err == nil {
 		err = a.Err()
 	}

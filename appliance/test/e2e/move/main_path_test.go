@@ -248,6 +248,7 @@ func TestFromFullVolume(t *testing.T) {
 	c := newLab(t).start(lab.ClusterConfig{})
 	d := c.createDisk(first+"/a.img", 24*mib, 24*mib, "")
 	c.fill(first, 2*mib)
+	c.attentions = append(c.attentions, spaceIsLow)
 	w := c.startWriters(d, workload{span: 24 * mib, pause: calmWork.pause})
 	d.image = c.ends(c.begin(d.image, other, 16*mib), api.MoveDone).To
 	w.stop()

@@ -50,6 +50,8 @@ type twoVolumes struct {
 	lab    *lab.Lab
 	api    *api.Client // of the last node
 	format string      // of the first volume; the other has XFS
+
+	attentions []string // that hosts expect
 }
 
 func newLab(t *testing.T) *twoVolumes {
@@ -65,6 +67,9 @@ func (c *twoVolumes) start(config lab.ClusterConfig) *twoVolumes {
 	var err error
 	c.Cluster, err = c.lab.Cluster(c.ctx, config)
 	c.check(err)
+	if !config.OwnKernels {
+		c.attentions = []string{pathsChanged}
+	}
 	c.api, c.format = c.last().API, cmp.Or(config.Format, "xfs")
 	c.addVolume(first, c.format)
 	c.addVolume(other, "xfs")
