@@ -101,7 +101,38 @@ func (s *clusterSurvey) planDrain(
 			s.admit(p)
 		}
 	}
+	s.noteSplitSnapshots(source, plans, force)
 	return plans, nil
+}
+
+// noteSplitSnapshots tells of the snapshots whose images end up on several volumes. The plans have been admitted.
+func (s *clusterSurvey) noteSplitSnapshots(source *sourceSurvey, plans []*imagePlan, force bool) {
+	endsOn := map[string]string{} // a volume's ID by the image's path
+	for _, image := range source.images {
+		endsOn[image.Path] = source.record.ID
+	}
+	for i := range s.moves {
+		if m := &s.moves[i]; m.From.VolumeID == source.record.ID && !m.Cancel {
+			endsOn[m.From.Path] = m.To.VolumeID
+		}
+	}
+	isSplit := map[string]bool{}
+	for name, set := range source.sets {
+		ends := map[string]bool{}
+		for _, one := range set {
+			if id, ok := endsOn[one.Path]; ok {
+				ends[id] = true
+			}
+		}
+		isSplit[name] = len(ends) > 1
+	}
+	for _, p := range plans {
+		split := slices.DeleteFunc(slices.Clone(p.Snapshots), func(name string) bool { return !isSplit[name] })
+		if len(split) > 0 && !p.Blocked(force) {
+			p.remark(api.NoteSnapshotSplit, split[0], "snapshots with images that do not go to %s are split: %s",
+				p.destination.record.Name, someOf(split)).hint("they are whole again once all are on one volume")
+		}
+	}
 }
 
 // bestPlan chooses the destination with the mildest notes, and among those the one with the most room.

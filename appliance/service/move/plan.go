@@ -193,6 +193,11 @@ func (p *imagePlan) checkImage() {
 			to.sectorSize).hint("lunarctl image resize %s --size %d", terminal.ShellWord(p.From),
 			(p.Size/to.sectorSize+1)*to.sectorSize)
 	}
+	if mapped && to.offline == "" && to.largeBlocks != p.source.largeBlocks {
+		p.remark(api.NoteSectorSize, "",
+			"%s has another physical block size, which its LUN reports once a node opens it anew", to.record.Name).
+			hint("if its hosts depend on that size, stop them, and unmap it for the move")
+	}
 	if to.record.FileSystem == "ext4" && p.Size > maxExt4File {
 		p.obstacle(api.NoteLimit, "", "%s has ext4, whose files end at 16TiB", to.record.Name).
 			hint("choose one with XFS")

@@ -14,7 +14,8 @@ import (
 // The names that the plugins give their disks. They keep no list, and find a disk by its volume and path.
 var (
 	proxmoxDisk = regexp.MustCompile(`^.+/(?:vm|base)-([1-9]\d*)-[^/]+\.raw$`)
-	csiDisk     = regexp.MustCompile(`^[^/]+/(?:pvc-[a-z0-9-]{1,48}|csi-[a-z0-9-]{0,16}-[0-9a-f]{24})\.img$`)
+	csiDisk     = regexp.MustCompile(`^[^/]+/(?:limit-[^/]+/)?` + // a storage class with a limit has a folder
+		`(?:(?:pvc|snapshot)-[a-z0-9-]{1,48}|csi-[a-z0-9-]{0,16}-[0-9a-f]{24})\.img$`)
 )
 
 // csiInitiator begins the names under which the CSI driver attaches nodes.

@@ -1,6 +1,7 @@
 package move
 
 import (
+	"fmt"
 	"slices"
 
 	"lunar/appliance/api"
@@ -27,9 +28,12 @@ func (s *clusterSurvey) covering(task string, place records.ImagePlace) (found [
 func (p *imagePlan) planSchedules() {
 	for _, task := range []string{api.TaskSnapshot, api.TaskBackup} {
 		before, after := p.cluster.covering(task, p.fromPlace()), p.cluster.covering(task, p.toPlace())
-		takenOver := slices.ContainsFunc(after, func(s *records.Schedule) bool { return !s.Paused })
+		var successor *records.Schedule
+		if i := slices.IndexFunc(after, func(s *records.Schedule) bool { return !s.Paused }); i >= 0 {
+			successor = after[i]
+		}
 		for _, s := range before {
-			p.leaveSchedule(s, takenOver)
+			p.leaveSchedule(s, successor)
 		}
 		for _, s := range after {
 			switch {
@@ -49,13 +53,13 @@ func (p *imagePlan) planSchedules() {
 	}
 }
 
-// leaveSchedule tells what s loses, and what the image does.
-func (p *imagePlan) leaveSchedule(s *records.Schedule, takenOver bool) {
+// leaveSchedule tells what s loses, and what the image does. Without a successor that is a loss also if s is paused,
+// since it may be resumed, and if the image is exempt from backups, since s copies it all the same.
+func (p *imagePlan) leaveSchedule(s, successor *records.Schedule) {
 	emptied := func(at string) bool { return images.IsWithin(p.image.Path, at) && !p.source.keepsImageIn(at) }
 	at, to := slices.IndexFunc(s.Paths, emptied), p.destination.record.Name
-	needless := s.Task == api.TaskBackup && p.source.record.ImageSettings(p.image.Path).BackupExempt
 	switch {
-	case len(s.Paths) == 1 && at == 0 && !takenOver:
+	case len(s.Paths) == 1 && at == 0 && successor == nil:
 		source := p.To
 		if s.Paths[0] != p.image.Path && images.IsWithin(p.toPath, s.Paths[0]) {
 			source = to + "/" + s.Paths[0]
@@ -71,13 +75,45 @@ func (p *imagePlan) leaveSchedule(s *records.Schedule, takenOver bool) {
 			s.Name, p.source.record.Name, s.Paths[at]).
 			hint("give it other sources with `lunarctl schedule set %s --source VOLUME/PATH`, or delete it", s.Name)
 	}
-	if takenOver || s.Paused || needless {
-		p.remark(api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s", s.Task, s.Name)
+	if successor != nil {
+		p.remark(api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s for %s", s.Task, describeSchedule(s),
+			describeSchedule(successor))
 		return
 	}
 	p.note(api.MoveLoss, api.NoteLeavesSchedule, s.Name, "it leaves %s schedule %s, and none takes it over on %s",
 		s.Task,
 		s.Name, to).hint("first make one: lunarctl schedule create NAME %s %s --when TIMES", s.Task, to)
+}
+
+// describeSchedule returns a schedule's name, with when it runs and where it copies to.
+func describeSchedule(s *records.Schedule) string {
+	if s.To == "" {
+		return fmt.Sprintf("%s (%s)", s.Name, s.When)
+	}
+	return fmt.Sprintf("%s (%s, to %s)", s.Name, s.When, s.To)
+}
+
+// namelessTexts has a text for each kind of note that names a schedule, a replica or a site.
+var namelessTexts = map[api.MoveNoteKind]string{
+	api.NoteLeavesSchedule: "it leaves a snapshot or backup schedule",
+	api.NoteScheduleSource: "a schedule loses a source",
+	api.NoteEntersSchedule: "it enters a snapshot or backup schedule",
+	api.NoteSnapshotExpiry: "the snapshots of a schedule will no longer expire",
+	api.NoteLeavesReplica:  "it belongs to a replica",
+	api.NoteEntersReplica:  "its new place belongs to a replica",
+}
+
+// shownTo returns the plan as a caller may see it. A token for some volumes may list neither schedules nor replicas.
+func (p *imagePlan) shownTo(token *api.AccessToken) api.MovePlan {
+	shown := p.MovePlan
+	shown.Notes = slices.Clone(p.Notes)
+	for i, n := range shown.Notes {
+		if text, ok := namelessTexts[n.Kind]; ok && token.Limited() {
+			shown.Notes[i] = api.MoveNote{Kind: n.Kind, Effect: n.Effect, Text: text,
+				Hint: "an administrator's --dry-run tells more"}
+		}
+	}
+	return shown
 }
 
 // keepsImageIn reports whether an image stays at or below a path.

@@ -180,6 +180,8 @@ func TestPlanOfTheDestination(t *testing.T) {
 		{"a node is down", "", func(w *testWorld) { mapped(w); lacksDestination(w, api.StateAbsent) }},
 		{"larger sectors", "obstacle sector-size", func(w *testWorld) { mapped(w); oddSize(w) }},
 		{"larger sectors, no LUN", "remark sector-size", oddSize},
+		{"other physical blocks", "remark sector-size", func(w *testWorld) { mapped(w); w.source.largeBlocks = true }},
+		{"other physical blocks, no LUN", "", func(w *testWorld) { w.source.largeBlocks = true }},
 		{"too large for ext4", limit, func(w *testWorld) {
 			w.image.Size, w.destination.record.FileSystem = 16<<40, "ext4"
 		}},
@@ -252,7 +254,10 @@ func TestPlanOfProtection(t *testing.T) {
 	}
 	checkPlans(t, []planCase{
 		{"backups end", "loss leaves-schedule, remark backups-stay", func(w *testWorld) { w.schedule(backup, "a") }},
-		{"it needs none", "remark leaves-schedule, remark backups-stay", func(w *testWorld) {
+		{"its schedule is paused", "loss leaves-schedule", func(w *testWorld) {
+			w.schedule(snapshot, "a").Paused = true
+		}},
+		{"it is exempt, but backed up", "loss leaves-schedule, remark backups-stay", func(w *testWorld) {
 			w.schedule(backup, "a")
 			w.source.record.Images = map[string]records.ImageSettings{w.to: {BackupExempt: true}}
 		}},
@@ -331,6 +336,7 @@ func TestPlanOfOwners(t *testing.T) {
 		}},
 		{"Proxmox's", "obstacle proxmox", func(w *testWorld) { w.rename("pve/base-100-disk-0.raw") }},
 		{"a claim", "obstacle kubernetes", func(w *testWorld) { w.rename("k8s/pvc-1a-2b.img") }},
+		{"a claim with a limit", "obstacle kubernetes", func(w *testWorld) { w.rename("k8s/limit-500iops/pvc-1.img") }},
 		{"a like name", "", func(w *testWorld) { w.rename("pve/vm-web-disk.raw") }},
 		{"attached", "obstacle attached", func(w *testWorld) { attach(w, "iqn.2026-01.example:host") }},
 		{"a token's target", "loss token", func(w *testWorld) { token(w, "a"); owns(w, time.Time{}) }},
@@ -353,6 +359,52 @@ func TestRefusalOffersForceOnlyForLosses(t *testing.T) {
 	if text := err.Error(); api.CodeOf(err) != api.Full || strings.Contains(text, "--force") ||
 		!strings.Contains(text, "1 more reason") {
 		t.Errorf("a loss and an obstacle: %v", err)
+	}
+}
+
+func TestOnlyWhoMayListSchedulesAndReplicasIsToldOfThem(t *testing.T) {
+	w := newWorld()
+	w.schedule(api.TaskBackup, "a", "b", w.to)
+	successor := w.schedule(api.TaskBackup, "b")
+	successor.When, successor.To = "monthly", "/mnt/far"
+	w.replica(api.ReplicaPrimary, "a", "")
+	w.replica(api.ReplicaPrimary, "b", "")
+	w.cluster.replicas[0].Site, w.cluster.replicas[1].Site = "paris", "paris"
+	p := w.plan(t)
+	limited, full := p.shownTo(&api.AccessToken{Volumes: []string{"A", "B"}}), p.shownTo(nil)
+	for _, name := range []string{"on-a", "on-b (monthly, to /mnt/far)", "on-b", "paris", "replica r,"} {
+		if strings.Contains(fmt.Sprint(limited), name) || !strings.Contains(fmt.Sprint(full), name) {
+			t.Errorf("%q: a volume's token sees %v, and others see %v", name, limited.Notes, full.Notes)
+		}
+	}
+	if kindsOf(limited.Notes) != kindsOf(full.Notes) {
+		t.Errorf("a volume's token sees %v", limited.Notes)
+	}
+}
+
+func TestDrainTellsOfSplitSnapshots(t *testing.T) {
+	w := newWorld()
+	for name, paths := range map[string]string{"spread": "x y", "whole": "x z deleted", "stuck": "z huge"} {
+		for path := range strings.FieldsSeq(paths) {
+			w.snapshot(name, path)
+		}
+	}
+	w.survey()
+	for path, size := range map[string]int64{"huge": 200, "x": 90, "y": 80, "z": 25} {
+		w.source.images = append(w.source.images, protocol.Stat{Path: path, ID: 1, Size: size * mib, Used: size * mib})
+	}
+	both := []*destinationSurvey{&w.destination, new(w.volume("C", 140*mib))}
+	plans, err := w.cluster.planDrain(&w.source, both, false)
+	var got []string
+	for _, p := range plans {
+		for _, n := range p.Notes {
+			if n.Kind == api.NoteSnapshotSplit {
+				got = append(got, p.To+n.Text[strings.LastIndex(n.Text, ":"):])
+			}
+		}
+	}
+	if want := []string{"C/x: spread", "B/y: spread", "C/z: stuck"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %q, %v; want %q", got, err, want)
 	}
 }
 

@@ -57,20 +57,20 @@ func (svc *Service) MoveImage(ctx context.Context, r api.MoveImage) (api.MovePla
 	defer end()
 	survey.anyHandle = r.Kubernetes
 	p, err := svc.planOne(ctx, survey, volume, from, toVolume, to)
-	switch {
+	switch token := api.TokenOf(ctx); {
 	case err != nil:
 		return api.MovePlan{}, err
 	case r.DryRun:
-		return p.MovePlan, nil
+		return p.shownTo(token), nil
 	case p.Blocked(r.Force):
-		return api.MovePlan{}, refusal(&p.MovePlan, r.Force)
+		return api.MovePlan{}, refusal(new(p.shownTo(token)), r.Force)
 	}
 	if err := svc.queue(ctx, p, r.Bandwidth); err != nil {
 		return api.MovePlan{}, err
 	}
 	text := fmt.Sprintf("image %s is to move to %s: %s", p.From, p.To, api.RoundSize(p.Bytes))
 	svc.deps.Events.Record(ctx, records.Event{Kind: "image.move", Volume: volume, Text: text + acceptedLosses(p.Notes)})
-	return p.MovePlan, nil
+	return p.shownTo(api.TokenOf(ctx)), nil
 }
 
 // parseDestination returns the place that MoveImage.To names for the image volume/from.

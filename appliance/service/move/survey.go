@@ -48,6 +48,8 @@ type volumeSurvey struct {
 	nodes     []api.VolumeNode
 	snapshots map[string][]protocol.Snapshot // by the image's path, the oldest first
 	sets      map[string][]protocol.Snapshot // by name
+
+	largeBlocks bool // its LUNs report physical blocks of 4096 bytes, not 512
 }
 
 // sourceSurvey is a volume that images leave.
@@ -192,6 +194,7 @@ func (svc *Service) surveySource(ctx context.Context, s *clusterSurvey, name, on
 			return err
 		}
 		source.setSnapshots(all)
+		source.largeBlocks = att.Device.PhysicalBlock > layout.Sector
 		source.images, err = att.IO.List(ctx)
 		for _, image := range source.images {
 			if only != "" && s.busy[records.ImagePlace{VolumeID: v.ID, Path: image.Path}] == nil && image.Path != only {
@@ -214,6 +217,7 @@ func (svc *Service) surveyDestination(ctx context.Context, s *clusterSurvey, nam
 		d.setSnapshots(all)
 		d.room = space.Free - images.Reserve(space.Size)
 		d.sectorSize = int64(max(layout.Sector, att.Device.LogicalBlock))
+		d.largeBlocks = att.Device.PhysicalBlock > layout.Sector
 		return errors.Join(spaceErr, err)
 	})
 	if api.CodeOf(err) == api.Unavailable {
