@@ -61,6 +61,9 @@ func (c *commandSet) drain(ctx context.Context, volume string, to []string) erro
 		return c.PrintOne(plan, "nothing stands in the way; nothing was moved")
 	case c.options.DryRun || len(moves) == 0:
 		return c.notEmpty(&plan, "%s would stay on volume %s", words.Count(stay, "thing"), volume)
+	case c.noWait && stay > 0:
+		return c.notEmpty(&plan, "%s under way, but %s will stay on volume %s", words.Count(len(moves), "move"),
+			words.Count(stay, "thing"), volume)
 	case c.noWait:
 		return c.PrintOne(plan, "%s under way; follow them: lunarctl volume drain %s", words.Count(len(moves), "move"),
 			volume)
