@@ -130,10 +130,13 @@ func ignoreMissing(ctx context.Context, client *api.Client, id string, err error
 		return err
 	}
 	pools, err := client.Volumes(ctx)
-	if err == nil && !slices.ContainsFunc(pools, func(v api.Volume) bool { return v.Name == poolOf(id) }) {
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(pools, func(v api.Volume) bool { return v.Name == poolOf(id) }) {
 		return status.Errorf(codes.FailedPrecondition, "Lunar has no volume %q: if it was renamed or ejected, undo that", poolOf(id))
 	}
-	return err
+	return checkNotMoved(ctx, client, id, pools)
 }
 
 // ControllerGetCapabilities implements csi.ControllerServer.

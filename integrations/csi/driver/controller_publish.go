@@ -119,7 +119,7 @@ func (c *Controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contr
 	if checkVolumeID(id) != nil || r.GetNodeId() == nodePrefix {
 		return out, required("volume ID", id)
 	}
-	return out, c.changeAt(ctx, id, locate, func(client *api.Client, id string) error {
+	return out, c.changeAt(ctx, id, locateAttached, func(client *api.Client, id string) error {
 		if err := requireFeature(ctx, client, api.FeatureAttachments); err != nil {
 			return err
 		}

@@ -21,14 +21,25 @@ import (
 func controllerOf(t *testing.T, features []string) (c *Controller, otherCalls *atomic.Int32) {
 	t.Helper()
 	otherCalls = new(atomic.Int32)
+	return controllerAt(t, features, func(*http.Request) any {
+		otherCalls.Add(1)
+		return api.Errorf(api.Busy, "busy")
+	}), otherCalls
+}
+
+// controllerAt returns a Controller for a node with those features. answer returns a value or an *api.Error.
+func controllerAt(t *testing.T, features []string, answer func(*http.Request) any) *Controller {
+	t.Helper()
 	node := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/version" {
 			json.NewEncoder(w).Encode(api.Version{Node: "n2", Features: features})
 			return
 		}
-		otherCalls.Add(1)
-		w.WriteHeader(api.Busy.Status())
-		json.NewEncoder(w).Encode(api.Errorf(api.Busy, "busy"))
+		value := answer(r)
+		if refusal, ok := value.(*api.Error); ok {
+			w.WriteHeader(refusal.Code.Status())
+		}
+		json.NewEncoder(w).Encode(value)
 	}))
 	t.Cleanup(node.Close)
 	token := filepath.Join(t.TempDir(), "token")
@@ -41,7 +52,7 @@ func controllerOf(t *testing.T, features []string) (c *Controller, otherCalls *a
 	if err != nil {
 		t.Fatal(err)
 	}
-	return c, otherCalls
+	return c
 }
 
 func TestMissingFeatureIsRefusedByName(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 // An ID names the pool on which a volume was made, also after `lunarctl image move`. So each call asks where the
 // image is. If it moves after the answer, lunard refuses the old name, and Kubernetes repeats the call.
 
-// listForwards returns the forwards of a path, or with "" all. A node that cannot move images has none.
+// listForwards returns the forwards of a path, or with "" all. A node that cannot move images tells of none.
 func listForwards(ctx context.Context, client *api.Client, path string) ([]api.Forward, error) {
 	_, has, err := featuresOf(ctx, client)
 	if err != nil || !slices.Contains(has, api.FeatureImageMove) {
@@ -39,19 +39,80 @@ func findForward(ctx context.Context, client *api.Client, id string) (name strin
 	return id, false, err
 }
 
-// locate returns the present name of a volume.
-func locate(ctx context.Context, client *api.Client, id string) (string, error) {
+// checkNameVacant refuses an ID that leads to name, if another image has taken its place: the ID may mean either.
+// It cannot mean one in a pool to which the token has no rights.
+func checkNameVacant(ctx context.Context, client *api.Client, id, name string) error {
+	if name == id {
+		return nil
+	}
+	left, _, _ := strings.Cut(id, "@")
+	switch _, err := client.Image(ctx, left); {
+	case err == nil:
+		return status.Errorf(codes.FailedPrecondition, "%[1]s has moved to Lunar volume %[2]s, and another image has "+
+			"that name now: rename that image, or if the handle is to mean it: lunarctl image move %[1]s --forget",
+			left, poolOf(name))
+	case isNotFound(err), api.CodeOf(err) == api.Forbidden:
+		return nil
+	default:
+		return status.Errorf(codes.Unavailable, "%s has moved, but another image may have that name now: %v; "+
+			"if Lunar volume %s is gone for good, eject it", left, err, poolOf(id))
+	}
+}
+
+// checkNotMoved refuses to take an object for deleted if the node cannot tell of forwards, and another pool has an
+// image of its path. It may have moved there before the node went back to an older release.
+func checkNotMoved(ctx context.Context, client *api.Client, id string, pools []api.Volume) error {
+	node, has, err := featuresOf(ctx, client)
+	if err != nil || slices.Contains(has, api.FeatureImageMove) {
+		return err
+	}
+	image, _, _ := strings.Cut(id, "@")
+	for _, pool := range pools {
+		other := pool.Name + strings.TrimPrefix(image, poolOf(id))
+		if other == image {
+			continue
+		}
+		if _, err := client.Image(ctx, other); err == nil {
+			return status.Errorf(codes.FailedPrecondition, "%s may have moved to %s, and node %s lacks the feature "+
+				"%s: upgrade it, or rename that image if it is another", id, other, node, api.FeatureImageMove)
+		}
+	}
+	return nil
+}
+
+// locateAttached returns the present name of a volume for a detach. lunard attaches no image under a name that
+// one has left, so there is no doubt which is meant.
+func locateAttached(ctx context.Context, client *api.Client, id string) (string, error) {
 	name, _, err := findForward(ctx, client, id)
 	return name, err
+}
+
+// locate returns the present name of a volume.
+func locate(ctx context.Context, client *api.Client, id string) (string, error) {
+	name, finishing, err := findForward(ctx, client, id)
+	if err != nil {
+		return "", err
+	}
+	if err = checkNameVacant(ctx, client, id, name); err != nil && finishing { // the move has yet to delete its source
+		return "", stillMoving(id, name)
+	}
+	return name, err
+}
+
+func stillMoving(id, name string) error {
+	return status.Errorf(codes.Unavailable, "%s is moving to Lunar volume %s: wait", id, poolOf(name))
 }
 
 // locateSettled is locate for a call that concerns snapshots, which arrive after their image.
 func locateSettled(ctx context.Context, client *api.Client, id string) (string, error) {
 	name, finishing, err := findForward(ctx, client, id)
 	if finishing {
-		return "", status.Errorf(codes.Unavailable, "%s is moving to Lunar volume %s: wait", id, poolOf(name))
+		return "", stillMoving(id, name)
 	}
-	return name, err
+	if err != nil {
+		return "", err
+	}
+	return name, checkNameVacant(ctx, client, id, name)
 }
 
 // firstPools returns, by its present name, the pool in the ID of each volume that has moved.

@@ -58,6 +58,17 @@ func TestMovedVolume(t *testing.T) {
 	}
 	apitest.WantRefusal(t, s.api.DeleteForward(s.ctx, v.id, true), api.Busy)
 	s.must(v.create()) // a late repeat makes no second image
+
+	// While another image has the handle's name, the handle is good only for a detach.
+	ctl("image", "create", v.id, "--size", "1MiB")
+	s.must(v.detach("a"))
+	for _, err := range []error{v.attach("a"), v.delete(), v.deleteSnapshot()} {
+		s.refused(err, codes.FailedPrecondition, "another image has that name")
+	}
+	s.must(s.api.DeleteImage(s.ctx, v.id, true))
+	s.must(v.attach("a"))
+	first = v.published
+
 	ctl("volume", "drain", pool)
 	ctl("volume", "eject", pool)
 
