@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"math"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,6 +27,34 @@ func waitAll(b *bucket, requests int, n int64) time.Duration {
 	}
 	all.Wait()
 	return time.Since(began).Round(100 * time.Millisecond)
+}
+
+func (b *bucket) wait(ctx context.Context, n int64) { b.await(ctx, b.Charge(n)) }
+
+func TestFewRequestsForFilesWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := NewLimiter(Deps{})
+		for range 2 { // the places become free again
+			var running atomic.Int32
+			var all sync.WaitGroup
+			for range 2 {
+				f := &FileLimit{limiter: l}
+				f.bucket.Store(wholeBucket(records.IOLimit{Bandwidth: mib}))
+				for range 64 {
+					running.Add(1)
+					all.Go(func() { f.Wait(t.Context(), mib); running.Add(-1) })
+					synctest.Wait()
+				}
+				if b := f.bucket.Load(); b.Delay(b.Charge(0)) < scsi.MaxThrottleWait/2 {
+					t.Error("the requests that ran at once were not charged")
+				}
+			}
+			if n := running.Load(); n != maxFileSleepers {
+				t.Errorf("%d requests wait, want %d", n, maxFileSleepers)
+			}
+			all.Wait()
+		}
+	})
 }
 
 func TestLargeCommandDelaysTheNext(t *testing.T) {

@@ -41,6 +41,8 @@ type Limiter struct {
 	buckets map[imageKey]*bucket
 	files   map[*FileLimit]struct{}
 
+	sleepers atomic.Int32 // requests for files that wait for their turn
+
 	ledgerMu sync.Mutex
 	ledger   ledger
 }
@@ -159,18 +161,32 @@ func (f *FileLimit) Limited() bool { return f != nil && f.bucket.Load() != nil }
 // maxFileSleep bounds the time until a request that waits notices another rate.
 const maxFileSleep = 50 * time.Millisecond
 
+// maxFileSleepers bounds the requests that wait at once. Each keeps one of the mount's 96 slots, and perhaps one
+// of the kernel's 64 for asynchronous requests, which all files share.
+const maxFileSleepers = 32
+
 // Wait charges a request of n bytes and waits for its turn, for scsi.MaxThrottleWait at most, or until ctx ends.
+// While maxFileSleepers wait, it only charges.
 func (f *FileLimit) Wait(ctx context.Context, n int64) {
 	if f == nil {
 		return
 	}
-	if b := f.bucket.Load(); b != nil {
-		b.wait(ctx, n)
+	b := f.bucket.Load()
+	if b == nil {
+		return
 	}
+	turn := b.Charge(n)
+	if b.Delay(turn) <= 0 {
+		return
+	}
+	if f.limiter.sleepers.Add(1) <= maxFileSleepers {
+		b.await(ctx, turn)
+	}
+	f.limiter.sleepers.Add(-1)
 }
 
-func (b *bucket) wait(ctx context.Context, n int64) {
-	turn, began := b.Charge(n), time.Now()
+func (b *bucket) await(ctx context.Context, turn scsi.Turn) {
+	began := time.Now()
 	var waited time.Duration
 	for delay := b.Delay(turn); delay > 0 && waited < scsi.MaxThrottleWait; delay = b.Delay(turn) {
 		if clock.Sleep(ctx, min(delay, maxFileSleep)) != nil {
