@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"os"
 	"testing"
 	"time"
 
@@ -98,4 +99,34 @@ func TestTrimKeepsToItsBandwidth(t *testing.T) {
 	eventually.NoError(t, "the volume is free", func() error {
 		return repair(t.Context(), api.Repair{NoCheck: true, Trim: true}, ignore)
 	})
+}
+
+func TestSlowTrimLetsTheVolumeGrowAndMove(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	c := newTestCluster(t, 2)
+	ctx, one, n := t.Context(), c.all[0].client, c.all[0].daemon.parts
+	c.exportImage(t)
+	_, err := one.MoveVolume(ctx, "Volume1", "n1")
+	must(t, err)
+	grow := func(before, after int64) {
+		must(t, os.Truncate(c.file, after))
+		must(t, c.loops[0].Grow())
+		must(t, c.loops[1].Grow())
+		c.all[0].expectGrowth(before, after)
+	}
+	grow(1<<30, 2<<30) // a trim does not sleep after its last piece
+	ended := make(chan error, 1)
+	go func() {
+		slow := api.Repair{NoCheck: true, Trim: true, Bandwidth: api.MinLimitBandwidth}
+		_, err := one.RepairVolume(ctx, "Volume1", slow, func(api.RepairStep) {})
+		ended <- err
+	}()
+	eventually.True(t, "the trim holds the volume", func() bool { return n.holds.CheckNone(ctx, n.volumes.All()[0]) != nil })
+	grow(2<<30, 3<<30)
+	_, err = one.MoveVolume(ctx, "Volume1", "n2")
+	must(t, err)
+	eventually.True(t, "the trim ends with the term", func() bool { return len(ended) > 0 })
+	apitest.WantRefusal(t, <-ended, api.Unavailable, "", "")
 }

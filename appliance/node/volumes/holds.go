@@ -45,17 +45,28 @@ func (hs *Holds) Of(volumeID string) map[string]elections.VolumeHold {
 const Growing = "growing"
 
 // CheckNone returns a Busy error if any operation holds the volume.
-func (hs *Holds) CheckNone(ctx context.Context, v *Volume) error { return hs.check(ctx, v, false) }
+func (hs *Holds) CheckNone(ctx context.Context, v *Volume) error {
+	return hs.check(ctx, v, func(elections.VolumeHold) bool { return false })
+}
 
-// CheckOnlyBackups returns a Busy error if anything but a backup holds the volume.
-func (hs *Holds) CheckOnlyBackups(ctx context.Context, v *Volume) error {
-	return hs.check(ctx, v, true)
+// GrowHold returns the name of the hold under which v may grow now, or a Busy error. A grow passes
+// backups, and a trim or defragmentation, which may be paced to take hours. That has the usual name.
+func (hs *Holds) GrowHold(ctx context.Context, v *Volume) (string, error) {
+	name := volume.Maintenance.String()
+	err := hs.check(ctx, v, func(h elections.VolumeHold) bool {
+		if h.Reason == volume.Maintenance.String() && !h.Redirect && h.Operation != Growing {
+			name += "." + Growing
+			return true
+		}
+		return h.Backup != nil
+	})
+	return name, err
 }
 
 // check asks the database, since the last known view may show a hold whose command has returned.
-func (hs *Holds) check(ctx context.Context, v *Volume, allowBackups bool) error {
+func (hs *Holds) check(ctx context.Context, v *Volume, passes func(elections.VolumeHold) bool) error {
 	for _, h := range hs.membership.LastView(ctx).Holds[v.ID] {
-		if h.Backup == nil || !allowBackups {
+		if !passes(h) {
 			return api.Errorf(api.Busy, "volume %s is held: %s, on node %s since %s",
 				v.Name(), h.Operation, h.Node, h.Since.Format(time.TimeOnly)).
 				WithHint("wait for its end, or end it; lunarctl log --volume %s tells of it", v.Name())

@@ -75,6 +75,7 @@ const (
 	electionRetry    = time.Second      // between requests for the term
 	maxSteps         = 256              // queued for a slow client; further steps are dropped
 	progressInterval = 300 * time.Millisecond
+	termPoll         = 20 * time.Millisecond // between looks at whether the term is ending
 )
 
 // repairRegistry tracks the repairs running on this node. The zero value is ready to use.
@@ -247,7 +248,9 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 		return nil
 	}
 	return r.whileHeld(ctx, false, func(ctx context.Context, _ *failover.Hold) error {
-		return errors.Join(r.defragment(ctx), r.trim(ctx))
+		return r.whileCoordinating(ctx, func(ctx context.Context, c *coordinator.Coordinator) error {
+			return errors.Join(r.defragment(ctx, c), r.trim(ctx, c))
+		})
 	})
 }
 
@@ -437,18 +440,43 @@ func (r *repairRun) localCoordinator() (*coordinator.Coordinator, error) {
 			return c, nil
 		}
 	}
-	return nil, api.Errorf(api.Unavailable, "this node does not coordinate volume %s any more", r.v.Name()).
+	return nil, r.termEnded()
+}
+
+func (r *repairRun) termEnded() error {
+	return api.Errorf(api.Unavailable, "this node does not coordinate volume %s any more", r.v.Name()).
 		WithHint("give the command again")
 }
 
+// whileCoordinating calls do, and cancels it when the term begins to end. Paced work sleeps within a
+// call of the coordinator, for which a handover waits.
+func (r *repairRun) whileCoordinating(
+	ctx context.Context, do func(context.Context, *coordinator.Coordinator) error,
+) error {
+	c, err := r.localCoordinator()
+	if err != nil {
+		return err
+	}
+	ending := func() bool { now, _ := r.localCoordinator(); return now != c }
+	ctx, cancel := context.WithCancel(ctx)
+	var watch sync.WaitGroup
+	defer watch.Wait()
+	defer cancel()
+	watch.Go(func() {
+		defer cancel()
+		for clock.Sleep(ctx, termPoll) == nil && !ending() {
+		}
+	})
+	if err = do(ctx, c); errors.Is(err, context.Canceled) && ending() {
+		return r.termEnded()
+	}
+	return err
+}
+
 // defragment defragments the requested images one at a time.
-func (r *repairRun) defragment(ctx context.Context) error {
+func (r *repairRun) defragment(ctx context.Context, c *coordinator.Coordinator) error {
 	pacer := pace.New(r.request.Bandwidth)
 	for _, image := range r.request.Defragment {
-		c, err := r.localCoordinator()
-		if err != nil {
-			return err
-		}
 		_, path, _ := api.SplitImage(image) // validated by checkRepair
 		size, err := r.sizeOf(ctx, c, path)
 		if err != nil {
@@ -484,13 +512,9 @@ func (r *repairRun) sizeOf(ctx context.Context, c *coordinator.Coordinator, path
 }
 
 // trim discards the file system's free space on the device, if requested.
-func (r *repairRun) trim(ctx context.Context) (err error) {
+func (r *repairRun) trim(ctx context.Context, c *coordinator.Coordinator) (err error) {
 	if !r.request.Trim {
 		return nil
-	}
-	c, err := r.localCoordinator()
-	if err != nil {
-		return err
 	}
 	last, pacer, paid := time.Now(), pace.New(r.request.Bandwidth), int64(0)
 	r.result.Trimmed, err = c.Trim(ctx, func(looked, all int64) {

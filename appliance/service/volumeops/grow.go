@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
-	"lunar/datapath/volume"
 )
 
 // Peer routes whose request is a volume's ID.
@@ -72,17 +72,18 @@ func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Coordinato
 		WithHint("see `lunarctl volume show VOLUME`, then give the command again")
 }
 
-// growLocal grows a volume that this node coordinates. Its hold excludes repairs and other grows.
+// growLocal grows a volume that this node coordinates. Its hold excludes new repairs and other grows.
 func (svc *Service) growLocal(ctx context.Context, id string) (out api.GrownVolume, err error) {
 	v := svc.volumes.ByID(id)
 	c, err := svc.localCoordinator(v)
 	if err != nil {
 		return out, err
 	}
-	if err := svc.holds.CheckOnlyBackups(ctx, v); err != nil {
+	name, err := svc.holds.GrowHold(ctx, v)
+	if err != nil {
 		return out, err
 	}
-	hold, err := svc.failover.Hold(ctx, v, volume.Maintenance, false, volumes.Growing)
+	hold, err := svc.failover.HoldWith(ctx, v, name, elections.VolumeHold{Operation: volumes.Growing})
 	if err != nil {
 		return out, err
 	}
