@@ -123,7 +123,9 @@ func TestSlowTrimLetsTheVolumeGrowAndMove(t *testing.T) {
 		_, err := one.RepairVolume(ctx, "Volume1", slow, func(api.RepairStep) {})
 		ended <- err
 	}()
-	eventually.True(t, "the trim holds the volume", func() bool { return n.holds.CheckNone(ctx, n.volumes.All()[0]) != nil })
+	eventually.True(t, "the trim holds the volume", func() bool {
+		return n.holds.CheckNone(ctx, n.volumes.All()[0]) != nil
+	})
 	grow(2<<30, 3<<30)
 	_, err = one.MoveVolume(ctx, "Volume1", "n2")
 	must(t, err)
