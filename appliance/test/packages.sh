@@ -5,7 +5,7 @@ set -eu
 
 packages_of() {
 	case $1 in
-	build) echo gcc libc6-dev git clang-14 llvm-14 prometheus ;;
+	build) echo gcc libc6-dev git clang-14 llvm-14 prometheus cpio ;;
 	client) echo curl jq xfsprogs e2fsprogs mount util-linux qemu-utils qemu-block-extra qemu-system-common fdisk \
 		libnbd-bin libiscsi-bin fio fuse3 iproute2 qemu-guest-agent ntfs-3g user-mode-linux kmod xz-utils zstd bzip2 \
 		libnet-http-perl libio-socket-ssl-perl libjson-perl liburi-perl ;;
