@@ -92,6 +92,22 @@ func (mgr *Manager) Participant(v *volumes.Volume) *Participant {
 	return mgr.participants[v]
 }
 
+// CoordinatorUntil returns v's local coordinator, and a context that ends as soon as its term begins
+// to end. A handover waits for the coordinator's calls, so one that sleeps must end with that context.
+// Both are nil if there is no local coordinator.
+func (mgr *Manager) CoordinatorUntil(v *volumes.Volume) (*coordinator.Coordinator, context.Context) {
+	pt := mgr.Participant(v)
+	if pt == nil {
+		return nil, nil
+	}
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if pt.own == nil || pt.own.stopReason != "" {
+		return nil, nil
+	}
+	return pt.own.coord, pt.own.ctx
+}
+
 // setParticipant is called before a volume is attached, and with nil after it is detached.
 func (mgr *Manager) setParticipant(v *volumes.Volume, pt *Participant) {
 	mgr.mu.Lock()

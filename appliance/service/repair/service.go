@@ -75,7 +75,6 @@ const (
 	electionRetry    = time.Second      // between requests for the term
 	maxSteps         = 256              // queued for a slow client; further steps are dropped
 	progressInterval = 300 * time.Millisecond
-	termPoll         = 20 * time.Millisecond // between looks at whether the term is ending
 )
 
 // repairRegistry tracks the repairs running on this node. The zero value is ready to use.
@@ -433,16 +432,6 @@ func (r *repairRun) awaitFollowers(ctx context.Context, pt *failover.Participant
 	return c.Followed(limited)
 }
 
-// localCoordinator returns the volume's coordinator, or an error if it is not on this node.
-func (r *repairRun) localCoordinator() (*coordinator.Coordinator, error) {
-	if pt := r.svc.failover.Participant(r.v); pt != nil {
-		if c := pt.Coordinator(0); c != nil {
-			return c, nil
-		}
-	}
-	return nil, r.termEnded()
-}
-
 func (r *repairRun) termEnded() error {
 	return api.Errorf(api.Unavailable, "this node does not coordinate volume %s any more", r.v.Name()).
 		WithHint("give the command again")
@@ -453,21 +442,15 @@ func (r *repairRun) termEnded() error {
 func (r *repairRun) whileCoordinating(
 	ctx context.Context, do func(context.Context, *coordinator.Coordinator) error,
 ) error {
-	c, err := r.localCoordinator()
-	if err != nil {
-		return err
+	c, term := r.svc.failover.CoordinatorUntil(r.v)
+	if c == nil {
+		return r.termEnded()
 	}
-	ending := func() bool { now, _ := r.localCoordinator(); return now != c }
 	ctx, cancel := context.WithCancel(ctx)
-	var watch sync.WaitGroup
-	defer watch.Wait()
 	defer cancel()
-	watch.Go(func() {
-		defer cancel()
-		for clock.Sleep(ctx, termPoll) == nil && !ending() {
-		}
-	})
-	if err = do(ctx, c); errors.Is(err, context.Canceled) && ending() {
+	defer context.AfterFunc(term, cancel)() //nolint:contextcheck // a second cause for the end of ctx
+	err := do(ctx, c)
+	if err != nil && term.Err() != nil {
 		return r.termEnded()
 	}
 	return err
