@@ -117,8 +117,14 @@ func TestDepartedFileKeepsItsName(t *testing.T) {
 	v := scratch(t, filesystem.XFS)
 	id := v.closedImage(t, "vms/d/a", mib, 1)
 	v.closedImage(t, "other/b", mib, 2)
+	_, err := v.Snapshot(ctx, v.meta(), "s", []string{"vms/d/a"})
+	succeed(t, err)
 	v.EndDeparture(id, true)
+	replacing := v.meta()
+	replacing.Image = id
 	for name, err := range map[string]error{
+		"revert":      v.Revert(ctx, v.meta(), "s", "vms/d/a"),
+		"restore":     v.ReplaceImage(ctx, replacing, "other/b", "vms/d/a", "replaced"),
 		"rename":      v.Rename(ctx, v.meta(), "vms/d/a", "c"),
 		"its folder":  v.MoveFile(ctx, v.meta(), "vms", "old", false),
 		"replacement": v.MoveFile(ctx, v.meta(), "other/b", "vms/d/a", true),

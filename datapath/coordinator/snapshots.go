@@ -126,6 +126,9 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 		if done, err := c.tree.AlreadyReverted(m, p); done || err != nil {
 			return err
 		}
+		if err := c.checkNoTransit(p); err != nil {
+			return err
+		}
 		if !c.snapshots.Owns(p, name, st.ID) {
 			return fmt.Errorf("the snapshot %w for this image: it is of an earlier image of that name, which was deleted or replaced; "+
 				"clone the snapshot to get at its content", ErrNotFound)
@@ -167,7 +170,12 @@ func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p
 	}
 	s := &snapshotBuilder{c: c, m: protocol.Meta{Key: m.Key}, name: snapshot, early: c.answersEarly()}
 	keep := func() error { return s.takeAnew(ctx, p) }
-	return c.changeImage(ctx, m, p, "replace", func() error { return c.tree.MoveOver(m, from, p, keep) })
+	return c.changeImage(ctx, m, p, "replace", func() error {
+		if err := cmp.Or(c.checkNoTransit(from), c.checkNoTransit(p)); err != nil {
+			return err
+		}
+		return c.tree.MoveOver(m, from, p, keep)
+	})
 }
 
 // takeAnew discards what an earlier try has taken, since the image may have been written since.
