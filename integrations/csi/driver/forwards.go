@@ -26,7 +26,7 @@ func listForwards(ctx context.Context, client *api.Client, path string) ([]api.F
 // findForward returns the present name of a volume or a snapshot, and whether its move is still finishing.
 func findForward(ctx context.Context, client *api.Client, id string) (name string, finishing bool, _ error) {
 	image, _, _ := strings.Cut(id, "@")
-	if checkVolumeID(image) != nil {
+	if wellFormed := checkVolumeID(image) == nil; !wellFormed { // the caller refuses it
 		return id, false, nil
 	}
 	_, path, _ := strings.Cut(image, "/")
@@ -72,9 +72,13 @@ func checkNotMoved(ctx context.Context, client *api.Client, id string, pools []a
 		if other == image {
 			continue
 		}
-		if _, err := client.Image(ctx, other); err == nil {
+		switch _, err := client.Image(ctx, other); {
+		case err == nil:
 			return status.Errorf(codes.FailedPrecondition, "%s may have moved to %s, and node %s lacks the feature "+
 				"%s: upgrade it, or rename that image if it is another", id, other, node, api.FeatureImageMove)
+		case !isNotFound(err) && api.CodeOf(err) != api.Forbidden:
+			return status.Errorf(codes.Unavailable, "%s may have moved to Lunar volume %s, which does not tell: %v; "+
+				"bring that online, or upgrade node %s", id, pool.Name, err, node)
 		}
 	}
 	return nil

@@ -27,6 +27,7 @@ func TestDeleteOfAMovedVolume(t *testing.T) {
 		{"another has its old name", api.FeatureImageMove, api.Image{}, codes.FailedPrecondition},
 		{"A does not tell", api.FeatureImageMove, api.Errorf(api.Failed, "I/O error"), codes.Unavailable},
 		{"the node has gone back", "another", missing, codes.FailedPrecondition},
+		{"the node has gone back, and B does not tell", "silent", missing, codes.Unavailable},
 	} {
 		var deleted atomic.Bool
 		controller := controllerAt(t, []string{c.feature}, func(r *http.Request) any {
@@ -37,6 +38,8 @@ func TestDeleteOfAMovedVolume(t *testing.T) {
 				return []api.Volume{{Name: "A"}, {Name: "B"}}
 			case strings.Contains(r.URL.Path, "/A/"):
 				return c.atOldName
+			case c.feature == "silent" && strings.Contains(r.URL.Path, "/B/"):
+				return api.Errorf(api.Failed, "I/O error")
 			case r.Method == http.MethodDelete:
 				deleted.Store(true)
 			}
