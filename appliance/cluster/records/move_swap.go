@@ -166,7 +166,7 @@ func (ms *MoveStore) Settle(ctx context.Context, id string, from ImagePlace, bal
 			return true, nil
 		case err != nil:
 			return false, err
-		case r.Value.ID == id && r.Value.Swapped():
+		case r.Value.ID == id && (r.Value.Swapped() || r.Value.Lost):
 			arrival = r.Value.Arrival
 			return true, nil
 		case r.Revision != ballot:

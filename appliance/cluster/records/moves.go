@@ -66,6 +66,7 @@ type Move struct {
 	Slowed  bool      `json:"slowed,omitempty"`
 	Waiting string    `json:"waiting,omitempty"` // why it does not get on
 	Failure string    `json:"failure,omitempty"` // set before its files are removed
+	Lost    bool      `json:"lost,omitempty"`    // it has failed after its swap: the destination is gone
 
 	Hold        time.Duration `json:"holdNs,omitempty"`        // of its swap
 	LongestHold time.Duration `json:"longestHoldNs,omitempty"` // also of the tries that were given up

@@ -148,3 +148,17 @@ func TestSwapIsOneTransaction(t *testing.T) {
 		t.Fatalf("departed: %v", from.Departed)
 	}
 }
+
+// A node that has missed the swap must not go back to the source, whatever has become of the destination.
+func TestSwapStaysMadeWithoutItsDestination(t *testing.T) {
+	t.Parallel()
+	r := newSwapRig(t)
+	p := r.propose(1)
+	if made, err := p.Commit(t.Context()); !made {
+		t.Fatalf("the swap is not made: %v", err)
+	}
+	r.change(func(m *Move) { m.State, m.Lost = MoveFailed, true })
+	if got := r.settle(p); got != 9 {
+		t.Errorf("the image is file %d of the destination", got)
+	}
+}

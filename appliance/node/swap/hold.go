@@ -21,8 +21,8 @@ const (
 	maxTryPause  = 2 * time.Second
 )
 
-// errGivenUp wraps the reason of a try that has changed nothing, and may be repeated.
-var errGivenUp = errors.New("the hold was given up")
+// ErrGivenUp wraps the reason of a try that has changed nothing, and may be repeated. Swap returns it after maxTries.
+var ErrGivenUp = errors.New("the hold was given up")
 
 // Swap makes the copy, which has its final name and is that file, the image. It returns how long the commands were
 // held for that. After an error the swap may have been made all the same, and the source may still be sealed:
@@ -38,7 +38,7 @@ func (l *Leader) Swap(ctx context.Context, arrival uint64, c Copier) (held time.
 			l.slow()
 		}
 		limit := min(holdLimit<<(max(0, tries-patientTries+4)/4), maxHoldLimit)
-		if held, err = l.try(ctx, c, limit); !errors.Is(err, errGivenUp) || tries == maxTries {
+		if held, err = l.try(ctx, c, limit); !errors.Is(err, ErrGivenUp) || tries == maxTries {
 			break
 		}
 		l.slowing.Store(false)
@@ -114,7 +114,7 @@ func (l *Leader) decide(ctx context.Context, p Proposal, failure error) (held ti
 	if failure != nil {
 		l.deps.Source.Unseal()
 		held, _ = l.order(ctx, callLimit, Order{Step: StepResume, Ballot: p.Ballot})
-		return held, fmt.Errorf("%w: %w", errGivenUp, failure)
+		return held, fmt.Errorf("%w: %w", ErrGivenUp, failure)
 	}
 	l.deps.Source.Depart()
 	held, _ = l.order(ctx, callLimit, Order{Step: StepSwitch, Ballot: p.Ballot})

@@ -244,7 +244,7 @@ func (n *simNode) open(context.Context, Move, bool) (ImageAccess, error) {
 }
 
 func (a *simAccess) Changes() (all []layout.Range, err error) {
-	doubt := a.n.w.fault(a.n.name+" doubt") && a.n.w.fault(a.n.name+" doubt")
+	doubt := a.n.w.fault(a.n.name+" doubt") && a.n.w.fault(a.n.name+" doubt indeed") // rarer than other faults
 	a.n.w.locked(func() {
 		if all, a.changed = a.changed, nil; doubt && a.u.log == a {
 			a.u.log = nil

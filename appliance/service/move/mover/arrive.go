@@ -33,7 +33,7 @@ func (a *moveAttempt) copyAndSwap(ctx context.Context) (err error) {
 		return err
 	}
 	source, err := a.from.open(ctx, a.move.From.Path, protocol.ImageID(a.move.File))
-	if isAbsent(err) {
+	if isUnreachable(err) {
 		return fatal("the image was deleted, renamed or replaced")
 	}
 	if err != nil {

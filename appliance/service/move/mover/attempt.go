@@ -77,12 +77,17 @@ func (a *moveAttempt) findVolumes(ctx context.Context) error {
 
 func isAbsent(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 
-// unlessUnreachable is unlessAbsent for a path whose folders a user may have replaced by other files.
+// isUnreachable is isAbsent for a path whose folders a user may have replaced by other files.
+func isUnreachable(err error) bool {
+	return isAbsent(err) || errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) ||
+		errors.Is(err, coordinator.ErrPath)
+}
+
 func unlessUnreachable(err error) error {
-	if errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) || errors.Is(err, coordinator.ErrPath) {
+	if isUnreachable(err) {
 		return nil
 	}
-	return unlessAbsent(err)
+	return err
 }
 
 // store changes the record, and keeps the result.

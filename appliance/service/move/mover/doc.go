@@ -16,7 +16,7 @@
 // So no late write of an earlier attempt reaches a later one.
 //
 //   - service.go, sweep.go: which moves run here; what is left of others
-//   - task.go: one move's attempts, and its record
+//   - task.go, stall.go: one move's attempts, its record, and when it is given up
 //   - attempt.go, work_folder.go: the volumes and files of an attempt
 //   - points.go, copier.go: copying
 //   - arrive.go, metadata.go: from the last point to the swap

@@ -20,7 +20,7 @@ import (
 const cleanTries = 4
 
 const lostDestination = "the destination was ejected or replaced after the swap: " +
-	"the source has the image as it was then, and its LUNs name the new place"
+	"its LUNs name the new place, and the source may still have the image as it was then"
 
 // undo removes all that a move has made before its swap, and ends it.
 func (a *moveAttempt) undo(ctx context.Context) error {
@@ -32,7 +32,7 @@ func (a *moveAttempt) undo(ctx context.Context) error {
 	if err == nil && a.record.Arrival != 0 {
 		// A database that was put back may not know of the swap, and the copy may be all that there is.
 		var f protocol.File
-		if f, err = a.from.io.File(ctx, a.move.From.Path); isAbsent(err) || err == nil && uint64(f.ID) != a.move.File {
+		if f, err = a.from.io.File(ctx, a.move.From.Path); isUnreachable(err) || err == nil && uint64(f.ID) != a.move.File {
 			warning, err = leftCopy, nil
 		} else if err == nil {
 			err = a.removeArrival(ctx)
@@ -63,7 +63,7 @@ func (a *moveAttempt) conclude(ctx context.Context, warnings ...string) error {
 			return records.ErrMoveSuperseded
 		}
 		if a.addProgress(m); a.lost {
-			m.State, m.Failure = records.MoveFailed, lostDestination
+			m.State, m.Failure, m.Lost = records.MoveFailed, lostDestination, true
 		}
 		for _, text := range warnings {
 			if text != "" {
@@ -92,14 +92,27 @@ func (a *moveAttempt) finish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	warnings, moveErr := a.moveSnapshots(ctx)
-	err = untilClosed(ctx, func() error {
-		return unlessUnreachable(a.from.io.RemoveFile(ctx, a.move.From.Path, protocol.ImageID(a.move.File)))
-	})
-	if err = errors.Join(moveErr, err); err != nil {
+	warnings, err := a.moveSnapshots(ctx)
+	if err == nil {
+		err = a.removeSource(ctx)
+	}
+	if err != nil {
 		return err
 	}
 	return a.conclude(ctx, warnings...)
+}
+
+// removeSource deletes the old file, if the destination is still there and answers. Else it is all that is left.
+func (a *moveAttempt) removeSource(ctx context.Context) error {
+	if err := a.findVolumes(ctx); err != nil {
+		return err
+	}
+	if _, err := a.to.io.Space(ctx); err != nil {
+		return err
+	}
+	return untilClosed(ctx, func() error {
+		return unlessUnreachable(a.from.io.RemoveFile(ctx, a.move.From.Path, protocol.ImageID(a.move.File)))
+	})
 }
 
 // listSnapshots notes which snapshots are the image's, while no other can have its path.

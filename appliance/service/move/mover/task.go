@@ -17,15 +17,6 @@ import (
 	"lunar/internal/clock"
 )
 
-// StallLimit is how long a move is tried again while no attempt copies as much as realProgress, or for as long as
-// realWork. No move has more than maxAttempts.
-const (
-	StallLimit   = 30 * time.Minute
-	realProgress = 1 << 30
-	realWork     = time.Minute
-	maxAttempts  = 10000
-)
-
 const (
 	firstRetry     = 50 * time.Millisecond
 	lastRetry      = 5 * time.Second
@@ -69,7 +60,7 @@ type moveTask struct {
 
 // run makes attempts until the move has ended or ctx does.
 func (t *moveTask) run(ctx context.Context) {
-	for since := time.Now(); ; t.failures++ {
+	for stall := (stallClock{since: time.Now()}); ; t.failures++ {
 		began := time.Now()
 		m, err := t.begin(ctx)
 		if errors.Is(err, errEnded) || errors.Is(err, store.ErrNotFound) {
@@ -81,11 +72,10 @@ func (t *moveTask) run(ctx context.Context) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		copied := t.done.Load() - m.Done
-		if m.Attempt != 0 && (copied >= realProgress || copied > 0 && time.Since(began) >= realWork) {
-			since, t.failures = time.Now(), 0
+		if m.Attempt != 0 && stall.note(began, time.Now(), t.done.Load()-m.Done, err) {
+			t.failures = 0
 		}
-		if t.noteFailure(ctx, err, time.Since(since) > StallLimit || m.Attempt >= maxAttempts) {
+		if t.noteFailure(ctx, err, time.Since(stall.since) > StallLimit || m.Attempt >= maxAttempts) {
 			t.failures = 0
 		}
 		if clock.Sleep(ctx, min(firstRetry<<min(t.failures, 8), lastRetry)) != nil {
