@@ -42,17 +42,44 @@ func TestDestinationFillsUp(t *testing.T) {
 	c.finish(d.image, neighbour.image)
 }
 
+// A move's clone keeps the blocks that hosts have overwritten. It gives way to them, also while the move waits.
+func TestSourceFillsUp(t *testing.T) {
+	skipUnlessLong(t)
+	const size, overwritten, left = 24 * mib, 12 * mib, reserve / 2
+	c := newLab(t).start(lab.ClusterConfig{})
+	d := c.createDisk(first+"/a.img", size, size, "")
+	before, source := c.free(first), c.Nodes[0].API
+	m := c.beginSlowly(d.image, other)
+	c.check(source.OfflineVolume(c.ctx, other, true))
+	c.awaitMove(m, func(m api.ImageMove) bool { return strings.Contains(m.Waiting, other) })
+	c.write(d, 0, overwritten)
+	if taken := before - c.free(first); taken < overwritten {
+		t.Fatalf("the move has no clone: overwrites have taken %d bytes", taken)
+	}
+	c.fill(first, left)
+	c.regains(first, left+overwritten)
+
+	_, err := source.OnlineVolume(c.ctx, other)
+	c.check(err)
+	d.image = c.ends(m, api.MoveDone).To
+	c.serves(d)
+	c.finish(d.image, first+"/filler.img")
+}
+
 func (c *twoVolumes) awaitProblem(about string) {
 	c.t.Helper()
 	c.await("a problem of "+about, func() error {
 		status, err := c.api.Status(c.ctx)
+		if err != nil {
+			return err
+		}
 		for _, p := range status.Problems {
 			if strings.Contains(p.Kind, "move") && strings.Contains(p.About+p.Text, about) {
 				c.t.Logf("%s: %s: %s (%s)", p.Health, p.About, p.Text, p.Advice)
 				return nil
 			}
 		}
-		return fmt.Errorf("the problems are %+v, %v", status.Problems, err)
+		return fmt.Errorf("the problems are %+v", status.Problems)
 	})
 }
 
