@@ -64,7 +64,7 @@ const (
 	NoteBackupsStay      MoveNoteKind = "backups-stay"     // under the old name
 	NoteLeavesReplica    MoveNoteKind = "leaves-replica"   // the other site takes it for deleted
 	NoteEntersReplica    MoveNoteKind = "enters-replica"   // at the destination
-	NoteFolderLimit      MoveNoteKind = "folder-limit"     // it keeps that of its folder, or gets ones I/O
+	NoteFolderLimit      MoveNoteKind = "folder-limit"     // it keeps its folder's I/O limit, or gets the new folder's
 	NoteToken            MoveNoteKind = "token"            // a volume's token no longer reaches the image
 	NoteProxmox          MoveNoteKind = "proxmox"          // the disk is that plugin's
 	NoteKubernetes       MoveNoteKind = "kubernetes"       // the disk is the CSI driver's
