@@ -315,6 +315,7 @@ func (m *MovableUnit) Leave() {
 
 // Close fails all further operations, and closes the image.
 func (m *MovableUnit) Close(ctx context.Context) error {
+	//nolint:contextcheck // the timer of waiting operations outlives the call
 	m.change(func(now *movableState) *movableState { return &movableState{image: now.image, mode: modeClosed} })
 	return m.Image().Close(ctx)
 }

@@ -126,7 +126,7 @@ func (mi *movingImage) Hold(ctx context.Context) error {
 	}
 	if mi.unit != nil {
 		mi.unit.swapping.Store(&outcome)
-		mi.unit.image.Hold()
+		mi.unit.image.Hold() //nolint:contextcheck // its timer outlives the call
 	}
 	return mi.source.AwaitIdle(ctx)
 }
@@ -160,7 +160,7 @@ func (mi *movingImage) Leave() {
 // Close implements swap.ImageAccess.
 func (mi *movingImage) Close(ctx context.Context) {
 	mi.changes.Stop()
-	mi.Slow(0, 0)
+	mi.Slow(0, 0) //nolint:contextcheck // its timer outlives the call
 	for _, im := range []*volume.Image{mi.spare, mi.source} {
 		if im == nil {
 			continue
