@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/config"
 	"lunar/appliance/control/jobs"
 	"lunar/appliance/control/remote"
@@ -205,6 +206,9 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	p.images = images.NewService(images.Deps{
 		Jobs: p.jobs, Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
 		Exports: p.exports, Settings: settings, Require: p.peers.Require,
+		LatestMove: func(ctx context.Context, from records.ImagePlace) (records.Move, error) {
+			return d.db.MoveStore().Get(ctx, from)
+		},
 		Renamed: func(ctx context.Context, v *volumes.Volume, from, to string) {
 			p.replicas.Renames().Renamed(ctx, v, from, to) // which are built later
 		},

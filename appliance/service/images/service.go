@@ -33,6 +33,8 @@ type Deps struct {
 	Settings *SettingsStore
 	Require  func(ctx context.Context, feature string) error // refuses unless all nodes have it
 	Renamed  RenameFunc
+
+	LatestMove MoveFunc
 }
 
 // RenameFunc tells what else knows an image or a folder by its path that it was renamed.
@@ -50,13 +52,15 @@ type Service struct {
 	settings *SettingsStore
 	require  func(ctx context.Context, feature string) error
 	renamed  RenameFunc
+
+	latestMove MoveFunc
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
 		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports, settings: d.Settings, require: d.Require, renamed: d.Renamed,
+		exports: d.Exports, settings: d.Settings, require: d.Require, renamed: d.Renamed, latestMove: d.LatestMove,
 	}
 }
 
@@ -174,7 +178,7 @@ func ExplainTooLarge(image string, size int64, err error) error {
 
 func (svc *Service) resizeImage(ctx context.Context, volume, path string, r api.ChangeImage) (api.Image, error) {
 	var before int64
-	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.WithImage(ctx, volume, path, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		s, err := att.IO.Stat(ctx, path)
 		if err != nil {
 			return err
@@ -232,7 +236,7 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 		return api.Image{}, err
 	}
 	defer end()
-	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.WithImage(ctx, volume, path, func(v *volumes.Volume, att *volumes.Attachment) error {
 		if err := cmp.Or(svc.exports.CheckNotMapped(v, path), svc.exports.CheckNoSnapshotMapped(v, path)); err != nil {
 			return err
 		}
@@ -273,7 +277,7 @@ func (svc *Service) DeleteImage(ctx context.Context, volume, path string, force 
 		return err
 	}
 	defer end()
-	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err = svc.WithImage(ctx, volume, path, func(v *volumes.Volume, att *volumes.Attachment) error {
 		s, err := att.IO.Stat(ctx, path)
 		if err != nil {
 			return err

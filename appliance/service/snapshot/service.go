@@ -172,7 +172,7 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 	}
 	// It takes no change lock, which would be held for as long as the image has extents. If the image
 	// is mapped meanwhile, on any node, the coordinator refuses to replace it.
-	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+	err := svc.images.WithImage(ctx, volume, path, func(v *volumes.Volume, att *volumes.Attachment) error {
 		if err := svc.exports.CheckNotMapped(v, path); err != nil {
 			return err
 		}

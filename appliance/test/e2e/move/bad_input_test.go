@@ -130,8 +130,9 @@ func TestSecondMove(t *testing.T) {
 	c.refuses("mov", "image move %s %s", d.image, other)
 	c.refuses("mov", "image move %s %s/elsewhere.img --force", d.image, other)
 	c.refuses("mov", "image move %s/b.img %s --force", first, m.To)
-	c.refuses("", "image delete %s --force", d.image)
-	c.refuses("", "image rename %s %s/c.img", d.image, first)
+	c.refuses("being moved", "image delete %s --force", d.image)
+	c.refuses("being moved", "image rename %s %s/c.img", d.image, first)
+	c.refuses("being moved", "image resize %s --size 1M --force", d.image)
 	c.cancel(m)
 
 	results := make(chan error)

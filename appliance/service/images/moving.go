@@ -1,0 +1,34 @@
+package images
+
+import (
+	"context"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/terminal"
+	"lunar/appliance/node/volumes"
+)
+
+// MoveFunc returns the latest move from a place.
+type MoveFunc func(ctx context.Context, from records.ImagePlace) (records.Move, error)
+
+// WithImage runs a change of an image. If that finds the image busy during a move, the error names the move,
+// since no unmapping would help.
+func (svc *Service) WithImage(
+	ctx context.Context, volume, path string, change func(*volumes.Volume, *volumes.Attachment) error,
+) error {
+	from := records.ImagePlace{Path: path}
+	err := svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+		from.VolumeID = v.ID
+		return change(v, att)
+	})
+	if err == nil || api.CodeOf(err) != api.Busy {
+		return err
+	}
+	if m, unknown := svc.latestMove(ctx, from); unknown == nil && !m.State.Ended() {
+		name := volume + "/" + path
+		return api.Errorf(api.Busy, "image %s is being moved to another volume", name).
+			WithHint("wait for that, or end it: lunarctl image move %s --cancel", terminal.ShellWord(name))
+	}
+	return err
+}
