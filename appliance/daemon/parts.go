@@ -331,6 +331,7 @@ func (d *Daemon) buildMover(p *nodeParts) {
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Events: p.events, Peers: p.peers, Volumes: p.volumes,
 		Identities: export.NewSetupAccess(p.targets), OpenMoving: export.OpenMoving(p.exports, d.config.Node.Name),
 		Coordinator: p.failover.LocalCoordinator, Reconcile: p.reconciler.Reconcile,
+		PoolBytes: int64(d.config.Engine.PoolMiB()) << 20,
 	})
 }
 

@@ -72,6 +72,8 @@ type ClusterConfig struct {
 	Disk  bool  // the LUN lies in a file of the lab's folder, not in memory
 	// OtherSize, if not 0, adds another LUN of that many bytes, for OtherVolume. Faults of paths spare it.
 	OtherSize int64
+	// PoolMiB is the size of each node's buffer pool, if it is not to be 32.
+	PoolMiB int
 	// Format is the volume's file system; the default is xfs.
 	Format string
 	Extra  string // added to each node's configuration file
@@ -289,8 +291,9 @@ func (c *ClusterConfig) sections(address, devices string) string {
 		agent = fmt.Sprintf("agent = [%q]\n", c.Agent)
 	}
 	return fmt.Sprintf("\n[cluster]\n%sprofile = %q\nlease = %q\n\n[storage]\ndevices = [%s]\nshared_kernel = %t\n\n"+
-		"[fence]\n%sin_flight = \"300ms\"\n\n[engine]\nrings = 1\nbuffer_pool_mib = 32\n",
-		address, cmp.Or(c.Profile, "fast"), cmp.Or(c.Lease, DefaultLease), devices, !c.Direct && !c.OwnKernels, agent) + c.Extra
+		"[fence]\n%sin_flight = \"300ms\"\n\n[engine]\nrings = 1\nbuffer_pool_mib = %d\n",
+		address, cmp.Or(c.Profile, "fast"), cmp.Or(c.Lease, DefaultLease), devices, !c.Direct && !c.OwnKernels, agent,
+		cmp.Or(c.PoolMiB, 32)) + c.Extra
 }
 
 // StartNonMember starts the i-th node beyond Nodes on the cluster's networks. It is no member, and

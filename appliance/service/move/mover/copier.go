@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
@@ -16,13 +15,6 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
-)
-
-// A copy has pieces of up to maxPiece in flight, each of which counts at least as minPiece.
-const (
-	maxPiece    = 1 << 20
-	minPiece    = 512 << 10
-	maxInFlight = 8 << 20
 )
 
 const (
@@ -46,6 +38,7 @@ type rangeCopier struct {
 	checkpoint func(ctx context.Context, position int64) error
 
 	space     images.SpaceAllowance
+	unwritten atomic.Int64 // bytes that have been allowed, and take no space yet
 	unflushed atomic.Bool
 }
 
@@ -90,7 +83,10 @@ func (c *rangeCopier) mappedAt(off int64) (mapped bool, n int64) {
 func (c *rangeCopier) Copy(ctx context.Context, ranges []layout.Range, paced bool) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	slots, saved := semaphore.NewWeighted(maxInFlight), time.Now()
+	window, saved := newCopyWindow(), time.Now()
+	if paced {
+		window.spare = c.attempt.svc.spareWindow
+	}
 	var running sync.WaitGroup
 	for p := range c.pieces(ranges) {
 		if c.checkpoint != nil && time.Since(saved) >= checkpointInterval {
@@ -100,12 +96,15 @@ func (c *rangeCopier) Copy(ctx context.Context, ranges []layout.Range, paced boo
 			}
 			saved = time.Now()
 		}
-		weight := min(maxPiece, max(minPiece, p.Len))
-		if paced && !p.hole && c.attempt.pacer.Wait(ctx, p.Len) != nil || slots.Acquire(ctx, weight) != nil {
+		if paced && !p.hole && c.attempt.pacer.Wait(ctx, p.Len) != nil {
+			break
+		}
+		leave, err := window.enter(ctx, p)
+		if err != nil {
 			break
 		}
 		running.Go(func() {
-			defer slots.Release(weight)
+			defer leave()
 			if err := c.copyPiece(ctx, p); err != nil {
 				fail(err)
 			}
@@ -127,10 +126,12 @@ func (c *rangeCopier) copyPiece(ctx context.Context, p copyPiece) (err error) {
 	write, bytes := func() error { return c.to.Discard(p.Off, p.Len) }, int64(0)
 	if !p.hole {
 		write, bytes = func() error { return c.from.CopyTo(c.to, p.Off, int(p.Len)) }, p.Len
-		room := func(needed int64) (int64, error) { return c.attempt.room(ctx, needed) }
+		room := func(needed int64) (int64, error) { return c.room(ctx, needed) }
 		if err := c.space.Spend(max(bytes, c.attempt.to.volume.AllocationUnit()), room); err != nil {
 			return err
 		}
+		c.unwritten.Add(bytes)
+		defer c.unwritten.Add(-bytes)
 	}
 	err = write()
 	for i := 0; i < busyTries && errors.Is(err, unix.EAGAIN) && clock.Sleep(ctx, busyPause) == nil; i++ {
@@ -160,14 +161,16 @@ func (c *rangeCopier) Flush() error {
 }
 
 // room returns the bytes that the destination has free beyond its reserve, and ends the move if that is too little.
-func (a *moveAttempt) room(ctx context.Context, needed int64) (int64, error) {
+func (c *rangeCopier) room(ctx context.Context, needed int64) (int64, error) {
+	a := c.attempt
 	for tries := 1; ; tries++ {
+		underWay := max(maxInFlight, c.unwritten.Load())
 		space, err := a.to.io.Space(ctx)
 		if err != nil {
 			return 0, err
 		}
 		reserve := images.Reserve(space.Size)
-		if free := space.Free - reserve - maxInFlight; free >= needed {
+		if free := space.Free - reserve - underWay; free >= needed {
 			return free, nil
 		}
 		if tries == fullTries {

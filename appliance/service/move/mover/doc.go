@@ -18,7 +18,7 @@
 //   - service.go, sweep.go: which moves run here; what is left of others
 //   - task.go, stall.go: one move's attempts, its record, and when it is given up
 //   - attempt.go, work_folder.go: the volumes and files of an attempt
-//   - points.go, copier.go: copying
+//   - points.go, copier.go, window.go: copying
 //   - arrive.go, metadata.go: from the last point to the swap
 //   - finish.go: after the swap, or instead of it
 package mover

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
@@ -47,6 +49,7 @@ type Deps struct {
 	Events     *events.Recorder
 	Peers      *peers.Client
 	Volumes    *volumes.Table
+	PoolBytes  int64 // of the engine's buffers
 	Identities DiskIdentities
 	OpenMoving swap.OpenFunc
 	// Coordinator returns nil unless this node coordinates the volume, which may be nil.
@@ -60,6 +63,7 @@ type Service struct {
 	participant *swap.Participant
 	changed     chan struct{}
 	running     sync.WaitGroup
+	spareWindow *semaphore.Weighted
 
 	mu      sync.Mutex           // guards what follows
 	tasks   map[string]*moveTask // by the move's ID
@@ -69,6 +73,7 @@ type Service struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	svc := &Service{deps: d, changed: make(chan struct{}, 1), tasks: map[string]*moveTask{}, leaving: map[string]int{}}
+	svc.spareWindow = newSpareWindow(d.PoolBytes)
 	svc.participant = swap.NewParticipant(d.OpenMoving, databaseArbiter{d.DB})
 	return svc
 }

@@ -14,19 +14,22 @@ import (
 	"lunar/internal/bars"
 )
 
-const speedBar = 1.3
+const (
+	speedBar       = 1.3
+	defaultPoolMiB = 256 // of a node with 2 GiB of memory or more
+)
 
 // TestSpeed compares the move of an idle image with each way in which qemu-img copies it between the same volumes.
-// The image has 2 GiB of random data, or LUNAR_MIB, and as much in holes; the test needs 4 times that in TMPDIR.
+// The image has 1 GiB of random data, or LUNAR_MIB, and as much in holes; the test needs 4 times that in TMPDIR.
 func TestSpeed(t *testing.T) {
 	if !bars.Enforced() {
 		t.Skip("make suite NAME=move runs it")
 	}
-	data := int64(2 << 30)
+	data := int64(1 << 30)
 	if n, err := strconv.ParseInt(os.Getenv("LUNAR_MIB"), 10, 64); err == nil {
 		data = n * mib
 	}
-	c := newLab(t).start(lab.ClusterConfig{Size: data + data/4 + volumeSize, Disk: true})
+	c := newLab(t).start(lab.ClusterConfig{Size: data + data/4 + volumeSize, Disk: true, PoolMiB: defaultPoolMiB})
 	r := &speedRig{twoVolumes: c, size: 2 * data, empty: c.free(other)}
 	r.source = c.createDisk(first+"/source.img", r.size, 0, "")
 	file, err := c.lab.RandomFile("random.raw", r.size, int(data/(4*mib)))
