@@ -432,8 +432,8 @@ func (r *repairRun) awaitFollowers(ctx context.Context, pt *failover.Participant
 	return c.Followed(limited)
 }
 
-func (r *repairRun) termEnded() error {
-	return api.Errorf(api.Unavailable, "this node does not coordinate volume %s any more", r.v.Name()).
+func (r *repairRun) termEnded(detail string) error {
+	return api.Errorf(api.Unavailable, "this node does not coordinate volume %s any more%s", r.v.Name(), detail).
 		WithHint("give the command again")
 }
 
@@ -444,16 +444,19 @@ func (r *repairRun) whileCoordinating(
 ) error {
 	c, term := r.svc.failover.CoordinatorUntil(r.v)
 	if c == nil {
-		return r.termEnded()
+		return r.termEnded("")
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(term, cancel)() //nolint:contextcheck // a second cause for the end of ctx
 	err := do(ctx, c)
-	if err != nil && term.Err() != nil {
-		return r.termEnded()
+	switch {
+	case err == nil || term.Err() == nil:
+		return err
+	case errors.Is(err, context.Canceled):
+		return r.termEnded("")
 	}
-	return err
+	return r.termEnded(": " + err.Error()) // it may be what has ended the term
 }
 
 // defragment defragments the requested images one at a time.
