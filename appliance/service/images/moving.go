@@ -25,10 +25,13 @@ func (svc *Service) WithImage(
 	if err == nil || api.CodeOf(err) != api.Busy {
 		return err
 	}
-	if m, unknown := svc.latestMove(ctx, from); unknown == nil && !m.State.Ended() {
-		name := volume + "/" + path
-		return api.Errorf(api.Busy, "image %s is being moved to another volume", name).
-			WithHint("wait for that, or end it: lunarctl image move %s --cancel", terminal.ShellWord(name))
+	name := volume + "/" + path
+	busy := api.Errorf(api.Busy, "image %s is being moved to another volume", name)
+	switch m, unknown := svc.latestMove(ctx, from); {
+	case unknown == nil && m.State == records.MoveCopying:
+		return busy.WithHint("wait for that, or end it: lunarctl image move %s --cancel", terminal.ShellWord(name))
+	case unknown == nil && m.State == records.MoveFinishing:
+		return busy.WithHint("hosts use it there already: lunarctl image moves")
 	}
 	return err
 }
