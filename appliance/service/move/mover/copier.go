@@ -127,11 +127,12 @@ func (c *rangeCopier) copyPiece(ctx context.Context, p copyPiece) (err error) {
 	if !p.hole {
 		write, bytes = func() error { return c.from.CopyTo(c.to, p.Off, int(p.Len)) }, p.Len
 		room := func(needed int64) (int64, error) { return c.room(ctx, needed) }
-		if err := c.space.Spend(max(bytes, c.attempt.to.volume.AllocationUnit()), room); err != nil {
+		takes := max(bytes, c.attempt.to.volume.AllocationUnit())
+		if err := c.space.Spend(takes, room); err != nil {
 			return err
 		}
-		c.unwritten.Add(bytes)
-		defer c.unwritten.Add(-bytes)
+		c.unwritten.Add(takes)
+		defer c.unwritten.Add(-takes)
 	}
 	err = write()
 	for i := 0; i < busyTries && errors.Is(err, unix.EAGAIN) && clock.Sleep(ctx, busyPause) == nil; i++ {

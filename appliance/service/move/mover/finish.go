@@ -102,12 +102,17 @@ func (a *moveAttempt) finish(ctx context.Context) error {
 	return a.conclude(ctx, warnings...)
 }
 
-// removeSource deletes the old file, if the destination is still there and answers. Else it is all that is left.
+// removeSource deletes the old file once the destination's disk has taken a change. Without that disk, the file is
+// all that is left.
 func (a *moveAttempt) removeSource(ctx context.Context) error {
 	if err := a.findVolumes(ctx); err != nil {
 		return err
 	}
-	if _, err := a.to.io.Space(ctx); err != nil {
+	if err := a.takeWork(ctx); err != nil {
+		return err
+	}
+	err := a.to.io.Create(ctx, a.work+"/"+probeFile, protocol.CreateOptions{})
+	if err != nil && !errors.Is(err, unix.ENOSPC) { // a full destination must not keep the source full too
 		return err
 	}
 	return untilClosed(ctx, func() error {
@@ -189,6 +194,9 @@ func (a *moveAttempt) arrivedAs(s protocol.Snapshot, arrived []protocol.Snapshot
 	return ""
 }
 
+// isGivenUp reports whether a move that has swapped is to end without the snapshots that cannot follow at once.
+func (a *moveAttempt) isGivenUp() bool { return a.record.Cancel || a.record.Failure != "" }
+
 // adoptSnapshots copies those that were taken last, unless the move is given up, and makes snapshots of all copies.
 func (a *moveAttempt) adoptSnapshots(ctx context.Context, all []protocol.Snapshot) error {
 	arrived, err := a.to.io.SnapshotEntries(ctx)
@@ -199,7 +207,7 @@ func (a *moveAttempt) adoptSnapshots(ctx context.Context, all []protocol.Snapsho
 		return err
 	}
 	all = slices.DeleteFunc(slices.Clone(all), func(s protocol.Snapshot) bool { return a.arrivedAs(s, arrived) != "" })
-	if !a.record.Cancel && a.record.Failure == "" {
+	if !a.isGivenUp() {
 		if err := a.whileReporting(ctx, func(ctx context.Context) error { return a.copyLate(ctx, all) }); err != nil {
 			return err
 		}
@@ -229,7 +237,11 @@ func (a *moveAttempt) adopt(ctx context.Context, s protocol.Snapshot, at string)
 		return nil
 	}
 	for _, name := range []string{s.Name, a.spareName(s.Name)} {
-		if err := a.to.io.AdoptSnapshot(ctx, from, a.copies[from], name, at, s.Taken); !errors.Is(err, fs.ErrExist) {
+		err := a.to.io.AdoptSnapshot(ctx, from, a.copies[from], name, at, s.Taken)
+		if errors.Is(err, unix.ENOSPC) && a.isGivenUp() {
+			return nil // it stays on the source
+		}
+		if !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}

@@ -48,6 +48,7 @@ type moveTask struct {
 	noClones    atomic.Bool // the source has had no room for one
 
 	// Only run uses these.
+	stall     stallClock
 	failures  int // of attempts in a row
 	restarts  int // for snapshots that came late
 	openTries int // that have found the image open for a program
@@ -60,10 +61,14 @@ type moveTask struct {
 
 // run makes attempts until the move has ended or ctx does.
 func (t *moveTask) run(ctx context.Context) {
-	for stall := (stallClock{since: time.Now()}); ; t.failures++ {
+	for t.stall.since = time.Now(); ; t.failures++ {
 		began := time.Now()
 		m, err := t.begin(ctx)
-		if errors.Is(err, errEnded) || errors.Is(err, store.ErrNotFound) {
+		if errors.Is(err, errEnded) { // perhaps by a write of this task whose answer was lost
+			t.coordinator.ForgetDeparted(protocol.ImageID(t.move.File))
+			return
+		}
+		if errors.Is(err, store.ErrNotFound) {
 			return
 		}
 		if err == nil {
@@ -72,10 +77,10 @@ func (t *moveTask) run(ctx context.Context) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		if m.Attempt != 0 && stall.note(began, time.Now(), t.done.Load()-m.Done, err) {
+		if m.Attempt != 0 && t.stall.note(began, time.Now(), t.done.Load()-m.Done, err) {
 			t.failures = 0
 		}
-		if t.noteFailure(ctx, err, time.Since(stall.since) > StallLimit || m.Attempt >= maxAttempts) {
+		if t.noteFailure(ctx, err, time.Since(t.stall.since) > StallLimit || m.Attempt >= maxAttempts) {
 			t.failures = 0
 		}
 		if clock.Sleep(ctx, min(firstRetry<<min(t.failures, 8), lastRetry)) != nil {
@@ -118,6 +123,7 @@ func (t *moveTask) advance(ctx context.Context, m *records.Move) error {
 		if err := a.whileReporting(ctx, a.copyAndSwap); err != nil {
 			return err
 		}
+		t.stall.since = time.Now()
 	}
 	return a.finish(ctx)
 }
