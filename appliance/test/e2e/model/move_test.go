@@ -221,6 +221,11 @@ func (m *movingRun) moveUnderKills(duration time.Duration) error {
 			m.fail(err)
 		}
 	}
+	// A slow machine needs longer than a short run for the moves that checkCoverage demands.
+	for until := time.Now().Add(time.Minute); m.ctx.Err() == nil && time.Now().Before(until) &&
+		m.figures.count(moveDone) < m.leastMoves(duration); {
+		time.Sleep(100 * time.Millisecond)
+	}
 	moving.stop()
 	watching.stop()
 	stopHosts()
@@ -362,8 +367,12 @@ func (m *movingRun) checkFiles(disk *lab.Loop, files fileChecks) error {
 	return errors.Join(append(errs, err)...)
 }
 
+func (m *movingRun) leastMoves(duration time.Duration) int {
+	return max(len(m.convoys), int(movesPerMinute*duration.Minutes()))
+}
+
 func (m *movingRun) checkCoverage(duration time.Duration) {
-	if least := max(len(m.convoys), int(movesPerMinute*duration.Minutes())); m.figures.underLoad < least {
+	if least := m.leastMoves(duration); m.figures.underLoad < least {
 		m.t.Errorf("LUNAR_SEED=%d: %d moves have completed under the hosts, not %d", m.seed, m.figures.underLoad, least)
 	}
 	if duration < 5*time.Minute {
