@@ -3,7 +3,7 @@
 // of bpf/heartbeat.
 //
 // One thread does the work: every eighth of the interval it reads the sockets, sends the beats that
-// are due, and calls Options.Judge. It requests real-time priority, so that a busy machine keeps
+// are due, and calls Options.Judge. It raises its priority, so that a busy machine keeps
 // sending. With a KernelStamper, the sockets see only the datagrams that the kernel does not
 // handle. Without one, socket timestamps give each arrival time however late the datagram is read,
 // and the thread answers the peers' beats.

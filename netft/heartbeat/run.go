@@ -3,7 +3,6 @@ package heartbeat
 import (
 	"errors"
 	"net/netip"
-	"os"
 	"runtime"
 	"time"
 
@@ -15,11 +14,11 @@ import (
 )
 
 // run is the heartbeat thread. It sleeps in the kernel, because Go's timers depend on threads
-// without real-time priority.
+// of ordinary priority.
 func (h *Service) run() {
 	defer close(h.done)
 	runtime.LockOSThread() // never unlocked, so the prioritized thread ends with the goroutine
-	h.raisePriority()
+	raisePriority(h.o.Log)
 	tick := h.o.Interval / ticksPerInterval
 	next := Now()
 	for !h.closing.Load() {
@@ -54,24 +53,6 @@ func sleepUntil(t time.Duration) {
 	for unix.ClockNanosleep(unix.CLOCK_MONOTONIC, unix.TIMER_ABSTIME, &ts, nil) == unix.EINTR {
 		continue
 	}
-}
-
-// raisePriority requests the lowest real-time priority, which is above every ordinary thread, or
-// failing that a better nice value.
-func (h *Service) raisePriority() {
-	err := unix.SchedSetAttr(0, &unix.SchedAttr{
-		Size: unix.SizeofSchedAttr, Policy: unix.SCHED_FIFO, Priority: 1, Flags: unix.SCHED_FLAG_RESET_ON_FORK,
-	}, 0)
-	if err == nil {
-		return
-	}
-	if nice := unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), -15); nice == nil {
-		h.o.Log.Info("heartbeats go out at a better nice value, not at a real-time priority",
-			"error", os.NewSyscallError("sched_setattr", err))
-		return
-	}
-	h.o.Log.Warn("heartbeats go out at an ordinary priority: on a busy machine some may be late",
-		"error", os.NewSyscallError("sched_setattr", err))
 }
 
 // tick reads the sockets, sends the beats that are due, and returns the detector's Tick.
