@@ -62,7 +62,7 @@ func (pt *Participant) expelAbsent(view *elections.View) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
 	own := pt.own
-	if own == nil || own.stopReason != "" || own.tasksStopped {
+	if !own.isServing() || own.tasksStopped {
 		return
 	}
 	for _, o := range pt.mgr.membership.Current().Others() {

@@ -155,7 +155,7 @@ func (pt *Participant) ApplyHolds(holds map[string]elections.VolumeHold) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
 	own := pt.own
-	if own == nil || own.stopReason != "" || own.tasksStopped {
+	if !own.isServing() || own.tasksStopped {
 		return
 	}
 	own.coord.Suspend(volumes.SuspensionOf(holds))

@@ -102,7 +102,7 @@ func (mgr *Manager) CoordinatorUntil(v *volumes.Volume) (*coordinator.Coordinato
 	}
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	if pt.own == nil || pt.own.stopReason != "" {
+	if !pt.own.isServing() {
 		return nil, nil
 	}
 	return pt.own.coord, pt.own.ctx

@@ -77,6 +77,9 @@ type mountedTerm struct {
 	regranting    bool // regrant is running
 }
 
+// isServing reports whether there is a term that need not end at once. The caller holds Participant.mu.
+func (own *mountedTerm) isServing() bool { return own != nil && own.stopReason == "" }
+
 // unrecordedEnd is the end of a term that has not been written to the database yet.
 type unrecordedEnd struct {
 	term  *elections.Term
@@ -260,7 +263,7 @@ func (pt *Participant) markStopped(reason string) *mountedTerm {
 	if pt.abort != nil {
 		pt.abort()
 	}
-	if pt.own != nil && pt.own.stopReason == "" {
+	if pt.own.isServing() {
 		pt.own.stopReason = reason
 	}
 	return pt.own
@@ -277,7 +280,7 @@ func (pt *Participant) stopFileSystem(t *mountedTerm) {
 func (pt *Participant) Coordinator(epoch uint64) *coordinator.Coordinator {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	if pt.own == nil || pt.own.stopReason != "" || epoch != 0 && pt.own.coord.Epoch() != epoch {
+	if !pt.own.isServing() || epoch != 0 && pt.own.coord.Epoch() != epoch {
 		return nil
 	}
 	return pt.own.coord

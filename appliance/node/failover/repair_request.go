@@ -47,7 +47,7 @@ func (pt *Participant) RequestRepair(req *RepairRequest) error {
 		return api.Errorf(api.Busy, "volume %s is being checked already", pt.v.Name())
 	}
 	pt.repair = req
-	if pt.own != nil && pt.own.stopReason == "" {
+	if pt.own.isServing() {
 		pt.handOverDue = &handOverRequest{pt.own.term, pt.mgr.name, "for its check"}
 	}
 	pt.kick()
