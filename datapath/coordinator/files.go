@@ -8,6 +8,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -151,7 +152,7 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 			return err
 		}
 		if !replace {
-			return c.snapshots.FollowRename(from, to, func() error { return c.fs.Rename(from, to, unix.RENAME_NOREPLACE) })
+			return c.snapshots.FollowRename(from, to, func() error { return c.renameToNew(from, to) })
 		}
 		if g, there, err := catalog.LookUp(c.fs, protocol.Meta{}, to); there {
 			if err := cmp.Or(c.images.checkUnused(&g), c.checkNoTransit(to)); err != nil {
@@ -162,6 +163,16 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 		}
 		return c.snapshots.FollowRename(from, to, func() error { return c.fs.Rename(from, to, 0) })
 	})
+}
+
+// renameToNew renames to a name that is free. A move's work is renamed also on a full volume, since the move could
+// otherwise neither end nor free its space.
+func (c *Coordinator) renameToNew(from, to string) error {
+	rename := func() error { return c.fs.Rename(from, to, unix.RENAME_NOREPLACE) }
+	if strings.HasPrefix(to, protocol.MoveFolder) {
+		return c.fs.WithReserve(rename)
+	}
+	return rename()
 }
 
 // ChangeFile changes permissions, owners and times, durably.

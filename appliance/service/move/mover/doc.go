@@ -11,7 +11,6 @@
 //	at the destination  ATTEMPT/copy-FILE   the complete copy of a point
 //	                    ATTEMPT/step        the copy that is being made; the move's record tells how far
 //	                    ATTEMPT/image       the copy of the image, until it gets its name
-//	                    ATTEMPT/probe       empty; shows that the disk works before the source's file is deleted
 //
 // Each attempt renames the folder of the last, which the coordinator refuses while a node has a file in it open.
 // So no late write of an earlier attempt reaches a later one.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -105,14 +106,13 @@ func (a *moveAttempt) finish(ctx context.Context) error {
 // removeSource deletes the old file once the destination's disk has taken a change. Without that disk, the file is
 // all that is left.
 func (a *moveAttempt) removeSource(ctx context.Context) error {
-	if err := a.findVolumes(ctx); err != nil {
+	if err := a.findVolumes(ctx); err != nil { // snapshots may have taken hours
 		return err
 	}
-	if err := a.takeWork(ctx); err != nil {
-		return err
-	}
-	err := a.to.io.Create(ctx, a.work+"/"+probeFile, protocol.CreateOptions{})
-	if err != nil && !errors.Is(err, unix.ENOSPC) { // a full destination must not keep the source full too
+	// This change needs no free space. The folder is absent only if an earlier attempt has deleted the file.
+	now := time.Now().UnixNano()
+	err := a.to.io.ChangeFile(ctx, folderOf(&a.move), 0, protocol.FileChange{Modified: &now})
+	if unlessAbsent(err) != nil {
 		return err
 	}
 	return untilClosed(ctx, func() error {

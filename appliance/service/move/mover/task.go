@@ -64,11 +64,7 @@ func (t *moveTask) run(ctx context.Context) {
 	for t.stall.since = time.Now(); ; t.failures++ {
 		began := time.Now()
 		m, err := t.begin(ctx)
-		if errors.Is(err, errEnded) { // perhaps by a write of this task whose answer was lost
-			t.coordinator.ForgetDeparted(protocol.ImageID(t.move.File))
-			return
-		}
-		if errors.Is(err, store.ErrNotFound) {
+		if errors.Is(err, errEnded) || errors.Is(err, store.ErrNotFound) {
 			return
 		}
 		if err == nil {
@@ -94,7 +90,10 @@ func (t *moveTask) begin(ctx context.Context) (records.Move, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m, err := t.svc.deps.DB.MoveStore().Update(ctx, &t.move, func(m *records.Move) error {
-		if m.State.Ended() {
+		if m.State.Ended() { // perhaps by a write of this task whose answer was lost
+			if m.Swapped() || m.Lost { // or the file may have departed by a later move
+				t.coordinator.ForgetDeparted(protocol.ImageID(m.File))
+			}
 			return errEnded
 		}
 		if m.Attempt++; m.State == records.MoveQueued && !m.Cancel {

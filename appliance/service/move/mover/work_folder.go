@@ -20,7 +20,6 @@ const (
 	copyPrefix = "copy-"
 	stepFile   = "step"
 	imageFile  = "image"
-	probeFile  = "probe"
 )
 
 func folderOf(m *records.Move) string { return protocol.MoveFolder + m.ID }
