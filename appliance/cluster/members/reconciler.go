@@ -66,6 +66,10 @@ func (w *memberReconciler) run(ctx context.Context) {
 	defer tick.Stop()
 	for {
 		err := w.reconcile(ctx)
+		// The voters end a handshake with a revoked certificate, so a member may never hear of its removal.
+		if errors.Is(err, store.ErrUnavailable) && w.mgr.revokedElsewhere(ctx, w.s) {
+			w.mgr.markEvicted()
+		}
 		if ctx.Err() != nil {
 			return
 		}

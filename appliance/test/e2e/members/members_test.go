@@ -42,6 +42,18 @@ func TestEvictedNodeStarts(t *testing.T) {
 	}
 }
 
+// A voter that has missed its eviction gets no answer from the others, not even a refusal. It has to ask them.
+func TestNodeMissesItsEviction(t *testing.T) {
+	b := newTestCluster(t)
+	b.start(lab.ClusterConfig{})
+	n := b.Nodes[2]
+	b.check(n.Isolate(b.ctx))
+	b.await(b.Nodes[0], "node evict n3 --force --json", `"fenced"`)
+	b.await(n, "cluster status", `does not answer`)
+	b.check(n.Reconnect(b.ctx))
+	b.await(n, "cluster status", `was evicted`)
+}
+
 // prepareJoin gets a token, and returns the call by which n joins through the member with that
 // index.
 func (b *testCluster) prepareJoin(n *lab.ClusterNode, through byte) func() error {
