@@ -40,6 +40,7 @@ type Departure struct {
 
 	c    *Coordinator
 	im   *image
+	move string
 	path string
 
 	// Guarded by departureTable.mu.
@@ -54,9 +55,9 @@ type departureTable struct {
 	departed []protocol.ImageID
 }
 
-// BeginDeparture watches the image with that ID, which the caller has open, until EndDeparture. It waits for
-// the nodes that may still write by the layouts of an earlier term.
-func (c *Coordinator) BeginDeparture(ctx context.Context, id protocol.ImageID) (_ *Departure, err error) {
+// BeginDeparture watches the image with that ID, which the caller has open, until EndDeparture of that move. It waits
+// for the nodes that may still write by the layouts of an earlier term.
+func (c *Coordinator) BeginDeparture(ctx context.Context, move string, id protocol.ImageID) (_ *Departure, err error) {
 	if err := c.term.enter(); err != nil {
 		return nil, err
 	}
@@ -70,7 +71,7 @@ func (c *Coordinator) BeginDeparture(ctx context.Context, id protocol.ImageID) (
 	if im == nil || im.joining.Load() > 0 {
 		return nil, ErrDisturbed
 	}
-	d := &Departure{c: c, im: im, path: im.name(), Size: im.size()}
+	d := &Departure{c: c, im: im, move: move, path: im.name(), Size: im.size()}
 	im.mu.Lock()
 	for _, h := range im.holders {
 		d.Holders = append(d.Holders, h.node)
@@ -143,16 +144,17 @@ func (d *Departure) unsealLocked() {
 	}
 }
 
-// EndDeparture ends the watch of an image, if there is one. The caller knows whether it has departed, and that
-// this can no longer change. From then on, a departed file can only be deleted.
-func (c *Coordinator) EndDeparture(id protocol.ImageID, departed bool) {
+// EndDeparture ends a move's watch of an image, if there is one. The caller knows whether it has departed, and that
+// this can no longer change. From then on, a departed file can only be deleted. Another move's watch stays: a file
+// that was renamed while a move waited can have a second one.
+func (c *Coordinator) EndDeparture(move string, id protocol.ImageID, departed bool) {
 	t := &c.departures
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if departed && !slices.Contains(t.departed, id) {
 		t.departed = append(t.departed, id)
 	}
-	if d := t.watched[id]; d != nil {
+	if d := t.watched[id]; d != nil && d.move == move {
 		d.unsealLocked()
 		delete(t.watched, id)
 	}

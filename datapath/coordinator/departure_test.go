@@ -16,8 +16,8 @@ import (
 
 func (v *volume) beginDeparture(t *testing.T, id protocol.ImageID) *coordinator.Departure {
 	t.Helper()
-	v.EndDeparture(id, false)
-	d, err := v.BeginDeparture(ctx, id)
+	v.EndDeparture("move", id, false)
+	d, err := v.BeginDeparture(ctx, "move", id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,6 +65,7 @@ func TestOnlyAnUndisturbedImageDeparts(t *testing.T) {
 		}
 	}
 	succeed(t, v.beginDeparture(t, id).Seal(ctx))
+	v.EndDeparture("another move of the file", id, false)
 	for name, use := range v.usesOf() {
 		brief, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 		if err := use(brief); err == nil {
@@ -72,7 +73,7 @@ func TestOnlyAnUndisturbedImageDeparts(t *testing.T) {
 		}
 		cancel()
 	}
-	v.EndDeparture(id, true)
+	v.EndDeparture("move", id, true)
 	succeed(t, v.Detach(ctx, o.call, o.id))
 	v.expectDeparted(t)
 	succeed(t, v.Handover(ctx))
@@ -119,7 +120,7 @@ func TestDepartedFileKeepsItsName(t *testing.T) {
 	v.closedImage(t, "other/b", mib, 2)
 	_, err := v.Snapshot(ctx, v.meta(), "s", []string{"vms/d/a"})
 	succeed(t, err)
-	v.EndDeparture(id, true)
+	v.EndDeparture("move", id, true)
 	replacing := v.meta()
 	replacing.Image = id
 	for name, err := range map[string]error{

@@ -117,7 +117,7 @@ func (d departingImage) Depart() { d.depart() }
 func (a *moveAttempt) whileTracked(
 	ctx context.Context, source *volume.Image, work func(l *swap.Leader, size int64) error,
 ) error {
-	d, err := a.coordinator.BeginDeparture(ctx, source.ID())
+	d, err := a.coordinator.BeginDeparture(ctx, a.move.ID, source.ID())
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (a *moveAttempt) whileTracked(
 	defer line.Close()
 	l, err := swap.Track(ctx, swap.LeaderDeps{
 		Move: swap.Move{ID: a.move.ID, From: a.move.From, To: a.move.To, File: a.move.File}, Node: a.svc.deps.Node,
-		Source:  departingImage{d, func() { a.coordinator.EndDeparture(source.ID(), true) }},
+		Source:  departingImage{d, func() { a.coordinator.EndDeparture(a.move.ID, source.ID(), true) }},
 		Arbiter: databaseArbiter{a.svc.deps.DB}, Propose: a.propose,
 		Call: func(ctx context.Context, node string, o swap.Order) (swap.Report, error) {
 			return a.svc.call(ctx, line, node, o)
@@ -141,7 +141,7 @@ func (a *moveAttempt) whileTracked(
 	a.leader.Store(l)
 	err = work(l, d.Size)
 	if l.Close(ctx); err == nil {
-		a.coordinator.EndDeparture(source.ID(), false) // a departure that has been made stays
+		a.coordinator.EndDeparture(a.move.ID, source.ID(), false) // a departure that has been made stays
 	}
 	return err
 }

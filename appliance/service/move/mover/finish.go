@@ -59,10 +59,12 @@ func (a *moveAttempt) conclude(ctx context.Context, warnings ...string) error {
 			return err
 		}
 	}
+	var swapped bool
 	err := a.svc.end(ctx, &a.move, func(m *records.Move) error {
 		if m.Attempt != a.record.Attempt {
 			return records.ErrMoveSuperseded
 		}
+		swapped = m.Swapped()
 		if a.addProgress(m); a.lost {
 			m.State, m.Failure, m.Lost = records.MoveFailed, lostDestination, true
 		}
@@ -73,7 +75,7 @@ func (a *moveAttempt) conclude(ctx context.Context, warnings ...string) error {
 		}
 		return nil
 	})
-	if err == nil {
+	if err == nil && swapped { // or the file may have departed by another move
 		a.coordinator.ForgetDeparted(protocol.ImageID(a.move.File))
 	}
 	return err

@@ -91,7 +91,7 @@ func (t *moveTask) begin(ctx context.Context) (records.Move, error) {
 	defer t.mu.Unlock()
 	m, err := t.svc.deps.DB.MoveStore().Update(ctx, &t.move, func(m *records.Move) error {
 		if m.State.Ended() { // perhaps by a write of this task whose answer was lost
-			if m.Swapped() || m.Lost { // or the file may have departed by a later move
+			if m.Swapped() || m.Lost { // or the file may have departed by another move
 				t.coordinator.ForgetDeparted(protocol.ImageID(m.File))
 			}
 			return errEnded
@@ -108,7 +108,7 @@ func (t *moveTask) begin(ctx context.Context) (records.Move, error) {
 	t.attempt, t.proposed, t.reported = m.Attempt, time.Time{}, m.Done
 	t.done.Store(m.Done)
 	t.total.Store(m.Total)
-	t.coordinator.EndDeparture(protocol.ImageID(m.File), m.Swapped())
+	t.coordinator.EndDeparture(m.ID, protocol.ImageID(m.File), m.Swapped())
 	return m, nil
 }
 
