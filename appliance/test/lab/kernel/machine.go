@@ -85,6 +85,7 @@ func Boot(ctx context.Context, c Config) (*Machine, error) {
 		text, _ := os.ReadFile(c.Console)
 		return nil, fmt.Errorf("boot a kernel: %s\n%s", err.Error(), text) // no ErrOff: it has never been on
 	}
+	go m.repeatTimer()
 	return m, nil
 }
 
