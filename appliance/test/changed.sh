@@ -6,7 +6,7 @@ while read -r suite paths; do
 done <<EOF
 conformance iscsi appliance/test/conformance
 manual README.md appliance/docs appliance/test/e2e/manual
-web appliance/control/web/assets appliance/test/e2e/web
 systemd systemd appliance/test/e2e/systemd
+web appliance/control/web/assets appliance/test/e2e/web
 csi integrations/csi appliance/test/e2e/csi
 EOF

@@ -17,10 +17,11 @@ PJDFSTEST ?= 85a8aea
 # The version of github.com/kdave/xfstests, a mirror.
 XFSTESTS ?= 63a29724
 
-# The suites whose files differ from the commit BASE, by default the last release.
-changed-suites: needs-go
-	@mapfile -t suites < <(appliance/test/changed.sh $(or $(BASE),$(lastword $(RELEASES))) | sed 's/^/suite-/'); \
-	appliance/test/stages.sh "$${suites[@]}"
+# The suites whose files differ from the commit BASE, by default the last release. web and csi need less than a
+# processor each, so they run side by side, with programs that are built already.
+changed-suites: test-programs runner
+	@suites=$$(appliance/test/changed.sh $(or $(BASE),$(lastword $(RELEASES))) | sed 's/^/suite-/' | xargs); \
+	appliance/test/stages.sh $${suites/web suite-csi/web+suite-csi}
 
 # Other names of the suites.
 .PHONY: $(addsuffix -test,$(SUITES)) conformance fuzz image-faults cluster-torture cluster-pauses
