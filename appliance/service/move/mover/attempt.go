@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -32,6 +33,25 @@ type moveAttempt struct {
 	hasClone atomic.Bool
 	pacer    *pace.Pacer
 }
+
+// run returns nil if it has ended the move.
+func (a *moveAttempt) run(ctx context.Context) error {
+	switch {
+	case a.record.Swapped():
+	case a.isGivenUp():
+		return a.undo(ctx)
+	default:
+		if err := a.whileReporting(ctx, a.copyAndSwap); err != nil {
+			return err
+		}
+		a.stall.since = time.Now()
+	}
+	return a.finish(ctx)
+}
+
+// isGivenUp reports whether the move is to be undone. After its swap, it is to end without the snapshots that cannot
+// follow at once.
+func (a *moveAttempt) isGivenUp() bool { return a.record.Cancel || a.record.Failure != "" }
 
 // volumeSide is one volume of a move. It is not borrowed: its calls fail once it is offline.
 type volumeSide struct {

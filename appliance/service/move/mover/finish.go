@@ -59,12 +59,10 @@ func (a *moveAttempt) conclude(ctx context.Context, warnings ...string) error {
 			return err
 		}
 	}
-	var swapped bool
-	err := a.svc.end(ctx, &a.move, func(m *records.Move) error {
+	ended, err := a.svc.end(ctx, &a.move, func(m *records.Move) error {
 		if m.Attempt != a.record.Attempt {
 			return records.ErrMoveSuperseded
 		}
-		swapped = m.Swapped()
 		if a.addProgress(m); a.lost {
 			m.State, m.Failure, m.Lost = records.MoveFailed, lostDestination, true
 		}
@@ -75,8 +73,8 @@ func (a *moveAttempt) conclude(ctx context.Context, warnings ...string) error {
 		}
 		return nil
 	})
-	if err == nil && swapped { // or the file may have departed by another move
-		a.coordinator.ForgetDeparted(protocol.ImageID(a.move.File))
+	if err == nil {
+		a.record = ended
 	}
 	return err
 }
@@ -195,9 +193,6 @@ func (a *moveAttempt) arrivedAs(s protocol.Snapshot, arrived []protocol.Snapshot
 	}
 	return ""
 }
-
-// isGivenUp reports whether a move that has swapped is to end without the snapshots that cannot follow at once.
-func (a *moveAttempt) isGivenUp() bool { return a.record.Cancel || a.record.Failure != "" }
 
 // adoptSnapshots copies those that were taken last, unless the move is given up, and makes snapshots of all copies.
 func (a *moveAttempt) adoptSnapshots(ctx context.Context, all []protocol.Snapshot) error {

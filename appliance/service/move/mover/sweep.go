@@ -64,7 +64,7 @@ func (svc *Service) endStranded(ctx context.Context, m *records.Move) {
 		!svc.isEjected(ctx, m.From.VolumeID) {
 		return
 	}
-	_ = svc.end(ctx, m, func(m *records.Move) error {
+	_, _ = svc.end(ctx, m, func(m *records.Move) error {
 		switch {
 		case m.Swapped():
 			warn(m, "the source was ejected: it may still have the old file and snapshots of the image")
@@ -99,7 +99,7 @@ func warn(m *records.Move, text string) {
 var errEnded = errors.New("the move has ended")
 
 // end gives a move its final state, after a last change, and logs that.
-func (svc *Service) end(ctx context.Context, m *records.Move, change func(*records.Move) error) error {
+func (svc *Service) end(ctx context.Context, m *records.Move, change func(*records.Move) error) (records.Move, error) {
 	moves := svc.deps.DB.MoveStore()
 	ended, err := moves.Update(ctx, m, func(m *records.Move) error {
 		if m.State.Ended() {
@@ -121,7 +121,7 @@ func (svc *Service) end(ctx context.Context, m *records.Move, change func(*recor
 		return nil
 	})
 	if err != nil {
-		return err
+		return records.Move{}, err
 	}
 	svc.deps.Events.Record(ctx, svc.endEvent(&ended))
 	all, _ := moves.List(ctx)
@@ -129,7 +129,7 @@ func (svc *Service) end(ctx context.Context, m *records.Move, change func(*recor
 	for i := range surplus {
 		_ = moves.Forget(ctx, &surplus[i]) // or the next end does
 	}
-	return nil
+	return ended, nil
 }
 
 // surplusOf returns the ended moves that are too old to be remembered. Failed ones are counted by themselves, so

@@ -64,13 +64,16 @@ func (t *moveTask) run(ctx context.Context) {
 	for t.stall.since = time.Now(); ; t.failures++ {
 		began := time.Now()
 		m, err := t.begin(ctx)
-		if errors.Is(err, errEnded) || errors.Is(err, store.ErrNotFound) {
-			return
-		}
 		if err == nil {
 			err = t.advance(ctx, &m)
+		} else if errors.Is(err, errEnded) || errors.Is(err, store.ErrNotFound) {
+			err = nil // by another, or by a write of this task whose answer was lost
 		}
-		if err == nil || ctx.Err() != nil {
+		if err == nil {
+			t.release(&m)
+			return
+		}
+		if ctx.Err() != nil {
 			return
 		}
 		if m.Attempt != 0 && t.stall.note(began, time.Now(), t.done.Load()-m.Done, err) {
@@ -85,15 +88,25 @@ func (t *moveTask) run(ctx context.Context) {
 	}
 }
 
-// begin takes the record over. That voids every ballot, so the source's coordinator can be told the truth.
+// release takes from the source's coordinator what a move has left there. ended is its last record, or the zero value
+// if that is gone.
+func (t *moveTask) release(ended *records.Move) {
+	file := protocol.ImageID(t.move.File)
+	t.coordinator.EndDeparture(t.move.ID, file, false)
+	if ended.Swapped() || ended.Lost { // or the file may have departed by another move
+		t.coordinator.ForgetDeparted(file)
+	}
+}
+
+// begin takes the record over. That voids every ballot, so the source's coordinator can be told the truth. With
+// errEnded it returns the record as it is.
 func (t *moveTask) begin(ctx context.Context) (records.Move, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	var ended records.Move
 	m, err := t.svc.deps.DB.MoveStore().Update(ctx, &t.move, func(m *records.Move) error {
-		if m.State.Ended() { // perhaps by a write of this task whose answer was lost
-			if m.Swapped() || m.Lost { // or the file may have departed by another move
-				t.coordinator.ForgetDeparted(protocol.ImageID(m.File))
-			}
+		if m.State.Ended() {
+			ended = *m
 			return errEnded
 		}
 		if m.Attempt++; m.State == records.MoveQueued && !m.Cancel {
@@ -103,7 +116,7 @@ func (t *moveTask) begin(ctx context.Context) (records.Move, error) {
 		return nil
 	})
 	if err != nil {
-		return records.Move{}, err
+		return ended, err
 	}
 	t.attempt, t.proposed, t.reported = m.Attempt, time.Time{}, m.Done
 	t.done.Store(m.Done)
@@ -112,19 +125,14 @@ func (t *moveTask) begin(ctx context.Context) (records.Move, error) {
 	return m, nil
 }
 
-// advance makes one attempt, and returns nil if the move has ended.
+// advance makes one attempt. If that ends the move, it returns nil and leaves the last record in m.
 func (t *moveTask) advance(ctx context.Context, m *records.Move) error {
 	a := &moveAttempt{moveTask: t, record: *m}
-	if !m.Swapped() && (m.Cancel || m.Failure != "") {
-		return a.undo(ctx)
+	err := a.run(ctx)
+	if err == nil {
+		*m = a.record
 	}
-	if !m.Swapped() {
-		if err := a.whileReporting(ctx, a.copyAndSwap); err != nil {
-			return err
-		}
-		t.stall.since = time.Now()
-	}
-	return a.finish(ctx)
+	return err
 }
 
 // noteFailure stores why an attempt has ended, and reports whether that is the move's new fate.
