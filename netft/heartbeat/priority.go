@@ -26,13 +26,13 @@ func raisePriority(log *slog.Logger) {
 			return
 		}
 	}
-	nice := schedule(unix.SchedAttr{Nice: wantedNice})
-	if nice != nil {
-		nice = schedule(unix.SchedAttr{Nice: allowedNice})
+	niceErr := schedule(unix.SchedAttr{Nice: wantedNice})
+	if niceErr != nil {
+		niceErr = schedule(unix.SchedAttr{Nice: allowedNice})
 	}
 	switch {
-	case nice != nil:
-		log.Warn("heartbeats go out at an ordinary priority: on a busy machine some may be late", "error", nice)
+	case niceErr != nil:
+		log.Warn("heartbeats go out at an ordinary priority: on a busy machine some may be late", "error", niceErr)
 	case err != nil:
 		log.Info("heartbeats go out at a better nice value, not at a real-time priority", "error", err)
 	}
