@@ -99,7 +99,7 @@ func TestNewRecordFieldsHaveAFeature(t *testing.T) {
 // they do not know, but do not act on them, so a feature that they have cannot guard one.
 func TestRecordsOfLaterReleases(t *testing.T) {
 	fields := recordFields(t, repository)
-	for _, release := range []string{"029bb26", "9068dce", "b53759b", "78cc2cf"} {
+	for _, release := range []string{"029bb26", "9068dce", "b53759b", "78cc2cf", "80b28c2"} {
 		gone, added := compareList(t, "testdata/records-"+release+".txt", fields, false)
 		for _, field := range gone {
 			t.Errorf("release %s stores a field that is gone or changed: %s", release, field)
