@@ -115,8 +115,8 @@ const (
 	MoveCopying   MoveState = "copying"
 	MoveFinishing MoveState = "finishing" // hosts use the destination; snapshots follow, and the source goes
 	MoveDone      MoveState = "done"
-	MoveFailed    MoveState = "failed"   // the image is where it was
-	MoveCanceled  MoveState = "canceled" // likewise
+	MoveFailed    MoveState = "failed"   // the image is where it was, unless the move has lost it
+	MoveCanceled  MoveState = "canceled" // the image is where it was
 )
 
 // Ended reports whether nothing more happens.
@@ -140,6 +140,8 @@ type ImageMove struct {
 	Slowed   bool   `json:"slowed,omitempty"`   // hosts write faster than it copies, and are slowed down
 	Waiting  string `json:"waiting,omitempty"`  // why it does not get on
 	Failure  string `json:"failure,omitempty"`
+	// Lost means that the destination has gone after the swap. A file at From lacks what hosts have written since.
+	Lost bool `json:"lost,omitempty"`
 
 	HoldNS        int64    `json:"holdNs,omitempty"`        // how long the swap has paused the image's I/O
 	LongestHoldNS int64    `json:"longestHoldNs,omitempty"` // also of the tries that were given up

@@ -198,7 +198,7 @@ func (svc *Service) describe(m *records.Move) api.ImageMove {
 		Node: m.Node, By: m.By, Since: m.Created, Ended: m.Ended, Bandwidth: m.Rate,
 		Done: m.Done, Total: max(m.Total, m.Done), Canceled: m.Cancel, Slowed: m.Slowed,
 		Waiting: m.Waiting, Failure: m.Failure, HoldNS: int64(m.Hold), LongestHoldNS: int64(m.LongestHold),
-		Warnings: m.Warnings,
+		Lost: m.Lost, Warnings: m.Warnings,
 	}
 }
 

@@ -158,9 +158,15 @@ func failureOf(m *api.ImageMove) error {
 	case api.MoveCanceled:
 		return api.Errorf(api.Canceled, "the move was canceled: %s is where it was", m.From)
 	}
-	return api.Errorf(api.Failed, "the move of %s has failed: %s", m.From, m.Failure).
-		WithHint("the image is where it was")
+	failure := api.Errorf(api.Failed, "the move of %s has failed: %s", m.From, m.Failure)
+	if m.Lost {
+		return failure.WithHint("%s %s", m.From, staleSource)
+	}
+	return failure.WithHint("the image is where it was")
 }
+
+// staleSource follows the old name of an image that its move has lost.
+const staleSource = "lacks what hosts have written since the swap"
 
 func doneLine(m *api.ImageMove) display.Text {
 	line := display.Sprintf("%s is now %s: %s in %v, I/O held for %v", m.From, m.To, api.RoundSize(m.Done),
@@ -216,8 +222,11 @@ func (c *commandSet) cancelMove(ctx context.Context, image string) error {
 		return err
 	}
 	c.warn(m)
-	if m.State == api.MoveDone {
+	switch {
+	case m.State == api.MoveDone:
 		return c.PrintOne(m, "%s", doneLine(m))
+	case m.Lost:
+		return c.PrintOne(m, "the move is given up: %s %s", m.From, staleSource)
 	}
 	return c.PrintOne(m, "the move is canceled: %s is where it was", m.From)
 }

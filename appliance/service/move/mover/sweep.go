@@ -86,12 +86,19 @@ func (svc *Service) isEjected(ctx context.Context, volumeID string) bool {
 	return errors.Is(err, store.ErrNotFound)
 }
 
-// maxWarnings bounds the warnings of a move.
-const maxWarnings = 16
+// A move keeps maxWarnings warnings. If it has more, moreWarnings follows them.
+const (
+	maxWarnings  = 16
+	moreWarnings = "further warnings are left out: `lunarctl snapshot list` shows where the snapshots are"
+)
 
 func warn(m *records.Move, text string) {
-	if len(m.Warnings) < maxWarnings && !slices.Contains(m.Warnings, text) {
+	switch {
+	case slices.Contains(m.Warnings, text):
+	case len(m.Warnings) < maxWarnings:
 		m.Warnings = append(m.Warnings, text)
+	case len(m.Warnings) == maxWarnings:
+		m.Warnings = append(m.Warnings, moreWarnings)
 	}
 }
 
@@ -152,10 +159,12 @@ func (svc *Service) endEvent(m *records.Move) records.Event {
 	from := cmp.Or(names[m.From.VolumeID], "?") + "/" + m.From.Path
 	to := cmp.Or(names[m.To.VolumeID], "?") + "/" + m.To.Path
 	e := records.Event{Kind: "image.move", Volume: names[m.From.VolumeID], By: m.By}
-	switch m.State {
-	case records.MoveDone:
+	switch {
+	case m.Lost:
+		e.Text = fmt.Sprintf("the move of image %s to %s has failed: %s", from, to, m.Failure)
+	case m.State == records.MoveDone:
 		e.Volume, e.Text = names[m.To.VolumeID], fmt.Sprintf("image %s is now %s", from, to)
-	case records.MoveCanceled:
+	case m.State == records.MoveCanceled:
 		e.Text = fmt.Sprintf("image %s stays: its move to %s was canceled", from, to)
 	default:
 		e.Text = fmt.Sprintf("image %s stays: its move to %s has failed: %s", from, to, m.Failure)

@@ -102,7 +102,9 @@ function stopButton(m, again) {
     ask({
       title: `${verb} the move of ${m.from}`,
       verb: `${verb} the move`,
-      about: 'The image stays where it is, and what was copied is deleted.',
+      about: m.lost
+        ? `This ends the warning. ${m.from} lacks what hosts have written since the swap.`
+        : 'The image stays where it is, and what was copied is deleted.',
       act: async () => {
         await change('DELETE', `/moves/${seg(m.id)}`);
         again();
