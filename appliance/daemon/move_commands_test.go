@@ -1,7 +1,9 @@
 package daemon
 
 import (
+	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -166,4 +168,29 @@ func TestFailedMoveIsAProblemUntilItIsGivenUp(t *testing.T) {
 	if must(t, err); shown() {
 		t.Error("the problem has stayed")
 	}
+}
+
+// Another site begins to replicate to the new place while the image is copied. Its next point would delete the image.
+func TestMoveKeepsOutOfANewReplica(t *testing.T) {
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("make suite NAME=move runs it")
+	}
+	if !inOwnProcess(t) {
+		return
+	}
+	near, far := newSites(t)
+	ctx, ok := t.Context(), func(_ any, err error) { t.Helper(); must(t, err) }
+	ok(far.client.AddVolume(ctx, api.AddVolume{Device: far.disk(), Format: "xfs"}))
+	ok(far.client.CreateImage(ctx, api.CreateImage{Image: "Volume2/a.img", Size: 10 << 20, Thick: true}))
+	slowly := api.MoveOptions{Bandwidth: api.MinLimitBandwidth}
+	order := api.MoveImage{Image: "Volume2/a.img", To: "Volume1/dr/vm/", MoveOptions: slowly}
+	plan, err := far.client.MoveImage(ctx, order)
+	must(t, err)
+	near.createReplica(pausedReplica())
+	far.awaitMovesEnded()
+	m, err := far.client.ImageMove(ctx, plan.Move.ID)
+	if err != nil || m.State != api.MoveFailed || !strings.Contains(m.Failure, "replica vm") {
+		t.Errorf("%+v, %v", m, err)
+	}
+	ok(far.client.Image(ctx, "Volume2/a.img"))
 }

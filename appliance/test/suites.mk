@@ -148,6 +148,7 @@ suite-model: test-programs runner ## LUNAR_MINUTES=10 of all that changes data o
 suite-move: test-programs runner releases ## moves of images in full: a slow destination, a node of an older release, the speed beside qemu-img, the swap's 100,000 seeds and mutants; wants an idle machine and 4 GiB
 	@$(PACKAGES) client
 	@LUNAR_LONG=1 LUNAR_BARS=1 $(SUITE) -exec $(SANDBOX) -timeout 60m $(E2E)/move
+	@LUNAR_LONG=1 $(SUITE) -exec $(SANDBOX) -run '^TestMoveKeepsOutOfANewReplica$$' ./appliance/daemon
 	@LUNAR_SEEDS=$(MOVE_SEEDS) $(SUITE) -timeout 60m -run '^TestSimulation$$' ./appliance/node/swap
 	@LUNAR_LONG=1 $(SUITE) -timeout 30m -run '^TestMutants$$' ./appliance/node/swap
 

@@ -1,0 +1,121 @@
+package move
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/test/lab"
+	"lunar/datapath/device/loopdev"
+)
+
+// lateSnapshots is a move that has swapped, and needs several seconds for the snapshots that were taken last.
+type lateSnapshots struct {
+	*twoVolumes
+	disk  *disk
+	moved api.ImageMove
+	twins map[string]lab.TwinFile // by the snapshots' names
+}
+
+// newLateSnapshots takes snapshots as fast as the move can copy them, until that swaps without the last ones.
+func newLateSnapshots(t *testing.T) *lateSnapshots {
+	skipUnlessLong(t)
+	const size = 4 * mib
+	c := newLab(t).start(lab.ClusterConfig{})
+	d := c.createDisk(first+"/a.img", size, size, "")
+	l := &lateSnapshots{twoVolumes: c, disk: d, moved: c.beginSlowly(d.image, other), twins: map[string]lab.TwinFile{}}
+	for i := int64(0); l.moved.State == api.MoveCopying; i++ {
+		c.write(d, i*mib%size, mib)
+		name := fmt.Sprint("s", i)
+		if _, err := c.try("snapshot create %s --name %s", d.image, name); err == nil { // or it has just swapped
+			l.twins[name], err = d.twin.Copy(c.ctx, name)
+			c.check(err)
+		}
+		next := time.Now().Add(time.Second)
+		l.moved = c.awaitMove(l.moved, func(m api.ImageMove) bool {
+			return m.State != api.MoveCopying || time.Now().After(next)
+		})
+	}
+	if l.moved.State != api.MoveFinishing {
+		t.Fatalf("the move is %+v", l.moved)
+	}
+	return l
+}
+
+func (l *lateSnapshots) awaitEnd() api.ImageMove {
+	l.t.Helper()
+	return l.awaitMove(l.moved, func(api.ImageMove) bool { return false })
+}
+
+// compareSnapshots fails unless each snapshot is whole on one volume. It returns their names.
+func (l *lateSnapshots) compareSnapshots() (names []string) {
+	l.t.Helper()
+	for _, volume := range []string{first, other} {
+		all, err := l.api.Snapshots(l.ctx, volume)
+		l.check(err)
+		for _, s := range all {
+			names = append(names, volume+"/"+s.Path+"@"+s.Name)
+			l.check(l.twins[s.Name].CompareExport(l.ctx, l.last().Lunard, names[len(names)-1]))
+		}
+	}
+	if len(names) != len(l.twins) {
+		l.t.Errorf("of %d snapshots there are %q", len(l.twins), names)
+	}
+	return names
+}
+
+// The image stays at the destination. The snapshots that do not fit stay at the source, and the move says so.
+func TestLateSnapshotsFindNoRoom(t *testing.T) {
+	l := newLateSnapshots(t)
+	l.fill(other, reserve/2)
+	l.attentions = append(l.attentions, spaceIsLow)
+	m := l.awaitEnd()
+	stayed, told := len(l.snapshotsOn(first)), strings.Join(m.Warnings, "\n")
+	named := strings.Count(told, "has stayed on volume "+first+": volume "+other+" is full")
+	if m.State != api.MoveDone || named == 0 || (named < stayed) != strings.Contains(told, "further warnings") {
+		t.Errorf("the source has %d snapshots after %+v", stayed, m)
+	}
+	l.serves(l.disk)
+	l.finish(append(l.compareSnapshots(), m.To, other+"/filler.img")...)
+}
+
+// While the destination's disk is away, the source keeps all that it has. The move goes on when the disk is back.
+func TestDestinationDiesAfterSwap(t *testing.T) {
+	l := newLateSnapshots(t)
+	free := l.free(first)
+	for _, n := range l.Nodes {
+		l.check(loopdev.Cut(n.OtherPath.Path))
+	}
+	m := l.awaitMove(l.moved, func(m api.ImageMove) bool { return m.Waiting != "" })
+	if m.State != api.MoveFinishing || len(l.snapshotsOn(first)) != len(l.twins) || l.free(first) > free+slack {
+		t.Fatalf("the source has %q, and the move is %+v", l.snapshotsOn(first), m)
+	}
+	for _, n := range l.Nodes {
+		l.check(loopdev.Restore(n.OtherPath.Path))
+	}
+	l.disk.image = l.ends(m, api.MoveDone).To
+	for _, n := range l.Nodes {
+		l.check(n.AwaitLUN(l.ctx, l.disk.target))
+	}
+	l.serves(l.disk)
+	l.finish(append(l.compareSnapshots(), m.To)...)
+}
+
+// The source's file is all that is left then. It is an image again, as it was at the swap, and can move anew.
+func TestDestinationIsReplacedAfterSwap(t *testing.T) {
+	l := newLateSnapshots(t)
+	l.ctl("target unmap %s 0 --force", l.disk.target)
+	r := api.ReplaceVolume{Device: l.last().OtherPath.Path, Erase: true, Force: true}
+	_, err := l.api.ReplaceVolume(l.ctx, other, r)
+	l.check(err)
+	if m := l.ends(l.moved, api.MoveFailed); !m.Lost || !strings.Contains(m.Failure, "after the swap") {
+		t.Errorf("the move is %+v", m)
+	}
+	l.awaitVolume(other)
+	l.await("the source's file", func() error { _, err := l.api.Image(l.ctx, l.disk.image); return err })
+	l.compareSnapshots()
+	l.move(l.disk, other)
+	l.finish(append(l.compareSnapshots(), l.disk.image)...)
+}
