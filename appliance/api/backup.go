@@ -31,6 +31,8 @@ type BeginBackup struct {
 
 	LimitNS int64  `json:"limit_ns,omitempty"` // default BackupLimit
 	WaitNS  *int64 `json:"wait_ns,omitempty"`  // used by nodes of older releases only
+
+	Bandwidth int64 `json:"bandwidth,omitempty"` // bytes per second that all NBD clients together read; 0: no limit
 }
 
 // Backup describes a running backup.
@@ -55,6 +57,8 @@ type Backup struct {
 	Images   []BackupImage `json:"images"`
 	Keys     *BackupKeys   `json:"keys,omitempty"`   // only in the response to BeginBackup
 	Silent   string        `json:"silent,omitempty"` // why the serving node gave no details
+
+	Bandwidth int64 `json:"bandwidth,omitempty"` // bytes per second, as requested
 }
 
 // BackupImage is one image of a backup, read-only by NBD.

@@ -52,6 +52,8 @@ const (
 	FeatureImageLimits = "image-limits"
 	// FeatureTaskBandwidth means Bandwidth of backups, restores, verifications, repairs and schedules.
 	FeatureTaskBandwidth = "task-bandwidth"
+	// FeatureNBDBandwidth means BeginBackup.Bandwidth.
+	FeatureNBDBandwidth = "nbd-bandwidth"
 	// FeatureImageMove means the routes of moves, and a node's part in them.
 	FeatureImageMove = "image-move"
 
@@ -97,6 +99,7 @@ var abilities = map[string]string{
 	FeatureReplication:         "replicate to another site",
 	FeatureImageLimits:         "limit an image's I/O",
 	FeatureTaskBandwidth:       "limit the bandwidth of a backup or a repair",
+	FeatureNBDBandwidth:        "limit the bandwidth of a backup by NBD",
 	FeatureImageMove:           "move an image to another volume",
 }
 

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"os"
 	"testing"
 	"time"
@@ -40,6 +41,9 @@ func TestBackupsKeepToTheirBandwidth(t *testing.T) {
 	expectPaced(t, "a run", size, bandwidth, func(n int64) error {
 		return errorOf(b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to, Bandwidth: n}))
 	})
+	expectPaced(t, "a backup by NBD", size, bandwidth, func(n int64) error {
+		return b.readByNBD(api.BeginBackup{Bandwidth: n}, "nbdcopy", "null:")
+	})
 	expectPaced(t, "a verification", size, bandwidth, func(n int64) error {
 		return errorOf(b.client.VerifyBackup(ctx, api.VerifyBackup{From: to, ReadPercent: 100, Bandwidth: n}))
 	})
@@ -71,6 +75,30 @@ func TestBackupsKeepToTheirBandwidth(t *testing.T) {
 	check := api.ScheduleSpec{Name: "c", Task: api.TaskCheck, Sources: []string{"New"}, When: "daily", Zone: "UTC"}
 	check.Bandwidth = bandwidth
 	apitest.WantRefusal(t, errorOf(b.client.CreateSchedule(ctx, check)), api.Invalid, "only a backup")
+}
+
+// readByNBD backs up Volume1's only image with a tool, whose first argument is the URI.
+func (b *testNode) readByNBD(r api.BeginBackup, tool string, args ...string) error {
+	r.Volume = "Volume1"
+	began, err := b.client.BeginBackup(b.t.Context(), r)
+	if err != nil {
+		return err
+	}
+	if began.Bandwidth != r.Bandwidth {
+		b.t.Errorf("the backup is %+v", began)
+	}
+	_, err = runTool(b.t, append([]string{tool, began.Images[0].URI}, args...)...)
+	return errors.Join(err, b.client.EndBackup(b.t.Context(), began.ID))
+}
+
+// To tell what has changed, a backup reads the blocks that are new.
+func TestListOfChangesKeepsToTheBandwidth(t *testing.T) {
+	b := newMovingNode(t)
+	must(t, b.readByNBD(api.BeginBackup{Snapshot: "base"}, "nbdinfo"))
+	must(t, qemuIO(t, b.portal(), "", "write -P 7 40M 1M"))
+	expectPaced(t, "the list", 1<<20, api.MinLimitBandwidth, func(n int64) error {
+		return b.readByNBD(api.BeginBackup{Since: "base", Bandwidth: n}, "nbdinfo", "--map=qemu:dirty-bitmap:base")
+	})
 }
 
 func TestTrimKeepsToItsBandwidth(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/limit"
 )
 
 // backupCommands implements `lunarctl backup`.
@@ -39,13 +40,19 @@ type backupFlags struct {
 func (c backupCommands) beginCommand() *cobra.Command {
 	var r api.BeginBackup
 	var f backupFlags
-	cmd := c.verb("begin VOLUME [--image V/PATH]... [--node N] [--since SNAPSHOT] [--snapshot S] [--attached] [--limit D] [--wait D] [--redirect] [--no-hooks] [--listen ADDRESS:PORT --keys DIR]",
+	cmd := c.verb("begin VOLUME [--image V/PATH]... [--node N] [--since SNAPSHOT] [--snapshot S] [--attached] "+
+		"[--limit D] [--bandwidth B] [--wait D] [--redirect] [--no-hooks] [--listen ADDRESS:PORT --keys DIR]",
 		"Serve a volume's images as they are at one instant", 1, func(ctx context.Context, args []string) error {
 			if (r.Listen == "") != (f.keys == "") {
 				return usagef("--listen and --keys go together")
 			}
 			if err := rejectPipe(f.keys, "--keys"); err != nil {
 				return err
+			}
+			if r.Bandwidth != 0 {
+				if err := requireFeature(ctx, c.client, api.FeatureNBDBandwidth); err != nil {
+					return err
+				}
 			}
 			wait := f.wait.Nanoseconds()
 			r.Volume, r.LimitNS, r.WaitNS = args[0], f.limit.Nanoseconds(), &wait
@@ -66,6 +73,7 @@ be taken --since it: the metadata context qemu:dirty-bitmap:SNAPSHOT tells what 
 	fl.StringVar(&r.Snapshot, "snapshot", "", "keep the snapshot under this name")
 	fl.BoolVar(&r.Attached, "attached", false, "stay in the foreground: the backup ends with this command")
 	fl.DurationVar(&f.limit, "limit", api.BackupLimit, "end the backup then, whatever happens")
+	limit.BandwidthFlag(fl, &r.Bandwidth, "read by NBD, of all clients together")
 	fl.DurationVar(&f.wait, "wait", api.BackupWait, "has no effect: changes of images do not wait for a backup")
 	fl.BoolVar(&r.Redirect, "redirect", false, "send all nodes' I/O through the coordinator meanwhile")
 	fl.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images: applications are not stopped for the snapshot")
@@ -127,7 +135,8 @@ func (c backupCommands) showBackup(b api.Backup, keys string) error {
 		return c.printJSON(b)
 	}
 	err := c.printFields("Backup", b.ID, "Volume", b.Volume, "Node", b.Node, "Snapshot", b.Snapshot, "Since", b.Since,
-		"Until", timeCell(b.Until), "I/O held", pauseDuration(b.HoldNS).String())
+		"Until", timeCell(b.Until), "Bandwidth", limit.BandwidthCell(b.Bandwidth),
+		"I/O held", pauseDuration(b.HoldNS).String())
 	if err != nil {
 		return err
 	}

@@ -24,20 +24,25 @@ const probeLimit = 10 * time.Second
 
 // Require refuses a command unless every other node has the feature. A node that is down counts with
 // what it could do last, since it may return. Witnesses do not count.
-func (c *Client) Require(ctx context.Context, feature string) (err error) {
+func (c *Client) Require(ctx context.Context, feature string) error {
 	for _, member := range c.All() {
-		has := featuresOf(c.membership.Current(), &member)
-		if len(has) == 0 && slices.Contains(api.ImpliedFeatures(), feature) {
-			if has, err = c.probeFeatures(ctx, member); err != nil {
-				return api.Errorf(api.Unavailable, "node %s does not say whether it has the feature %s: %v",
-					member.Name, feature, err).WithHint("start it, or upgrade it")
-			}
-		}
-		if err := api.RequireFeature(member.Name, has, feature); err != nil {
+		if err := c.RequireOf(ctx, member, feature); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// RequireOf is Require for a command that concerns one node.
+func (c *Client) RequireOf(ctx context.Context, member records.Member, feature string) (err error) {
+	has := featuresOf(c.membership.Current(), &member)
+	if len(has) == 0 && slices.Contains(api.ImpliedFeatures(), feature) {
+		if has, err = c.probeFeatures(ctx, member); err != nil {
+			return api.Errorf(api.Unavailable, "node %s does not say whether it has the feature %s: %v",
+				member.Name, feature, err).WithHint("start it, or upgrade it")
+		}
+	}
+	return api.RequireFeature(member.Name, has, feature)
 }
 
 // PresentWith returns the other nodes that have a session and the feature.

@@ -25,6 +25,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire/nbd"
+	"lunar/internal/pace"
 )
 
 // activeBackup is a backup that this node serves. Once it has begun, only the goroutine in run ends
@@ -39,6 +40,7 @@ type activeBackup struct {
 	hold    *failover.Hold
 	taken   takenSnapshot
 	images  []*backupImage
+	pacer   *pace.Pacer // of the reads from the volume
 	socket  string
 	address string // of the TLS listener, or ""
 	keys    *api.BackupKeys
@@ -102,12 +104,16 @@ func (svc *Service) newBackup(r api.BeginBackup) (*activeBackup, error) {
 	case r.Since != "" && r.Since == r.Snapshot:
 		return nil, api.Errorf(api.Invalid, "snapshot %s cannot be compared with itself", r.Since)
 	}
+	pacer, err := newPacer(r.Bandwidth)
+	if err != nil {
+		return nil, err
+	}
 	var id [4]byte
 	_, _ = rand.Read(id[:]) // never fails
 	b := &activeBackup{svc: svc, v: v, request: r, begun: time.Now().UTC(), endRequests: make(chan endReason, 1), done: make(chan struct{})}
 	b.record = elections.Backup{ID: hex.EncodeToString(id[:]), Snapshot: r.Snapshot, Since: r.Since,
 		Wait: time.Duration(wait), Ends: b.begun.Add(time.Duration(limit))}
-	b.socket = svc.socket + "." + b.record.ID
+	b.socket, b.pacer = svc.socket+"."+b.record.ID, pacer
 	if b.record.Snapshot == "" {
 		b.record.Snapshot = b.record.Served()
 	}
@@ -480,7 +486,7 @@ func (b *activeBackup) describe() api.Backup {
 		Since: b.record.Since, Keep: b.request.Snapshot != "",
 		Redirect: b.request.Redirect, Attached: b.request.Attached, Begun: b.begun, Until: b.record.Ends,
 		WaitNS: int64(b.record.Wait), HoldNS: b.taken.holdNS, Hooks: b.taken.hooks, Warnings: b.taken.warnings,
-		To: b.record.To, Socket: b.socket, Address: b.address, Images: []api.BackupImage{}}
+		To: b.record.To, Socket: b.socket, Address: b.address, Images: []api.BackupImage{}, Bandwidth: b.request.Bandwidth}
 	for _, im := range b.images {
 		out.Images = append(out.Images, im.describe())
 	}

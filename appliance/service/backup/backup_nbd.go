@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/url"
@@ -29,6 +30,7 @@ type backupImage struct {
 	layout  *layout.Layout // data and holes
 	changes changedRanges  // relative to the base snapshot
 	read    atomic.Int64   // bytes that were served
+	scanned atomic.Int64   // bytes that changes has read, and for which no request has waited yet
 }
 
 // open opens all images of the snapshot, and compares them with the base snapshot.
@@ -88,7 +90,7 @@ func (im *backupImage) prepareExport(ctx context.Context, s, base protocol.Snaps
 	if base.Name == "" {
 		m.Changes = []coordinator.Change{{Range: layout.Range{Len: size}}}
 	}
-	im.changes.read, im.changes.all = im.readAt, m.Changes
+	im.changes.read, im.changes.all = im.scanAt, m.Changes
 	im.changes.clip(size)
 	extents := make([]layout.Extent, len(m.Data))
 	for i, r := range m.Data {
@@ -104,6 +106,13 @@ func (im *backupImage) readAt(ctx context.Context, p []byte, off int64) error {
 		_, err := im.image.ReadAt(p, off)
 		return err
 	})
+}
+
+// scanAt is readAt for changes. It leaves the wait for the bandwidth to Marks, since its caller holds a lock that
+// describe needs.
+func (im *backupImage) scanAt(ctx context.Context, p []byte, off int64) error {
+	im.scanned.Add(int64(len(p)))
+	return im.readAt(ctx, p, off)
 }
 
 // close closes the image if it was opened.
@@ -172,6 +181,9 @@ func (x *backupExport) Info() nbd.Info {
 
 // Read implements nbd.Export.
 func (x *backupExport) Read(ctx context.Context, p []byte, off int64) error {
+	if err := x.b.pacer.Wait(ctx, int64(len(p))); err != nil {
+		return err
+	}
 	err := x.readAt(ctx, p, off)
 	if err == nil {
 		x.read.Add(int64(len(p)))
@@ -219,7 +231,8 @@ func (x *backupExport) Marks(ctx context.Context, bitmap string, off, n int64, e
 	if bitmap != x.b.request.Since {
 		return fmt.Errorf("bitmap %q: %w", bitmap, unix.ENOENT)
 	}
-	return x.changes.marks(ctx, off, n, each)
+	err := x.changes.marks(ctx, off, n, each)
+	return cmp.Or(err, x.b.pacer.Wait(ctx, x.scanned.Swap(0)))
 }
 
 // Close implements nbd.Export.

@@ -24,7 +24,6 @@ import (
 	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/snapshot"
 	"lunar/datapath/protocol"
-	"lunar/internal/pace"
 )
 
 // Limits of a run.
@@ -44,7 +43,6 @@ type backupRun struct {
 	zone    *time.Location
 	job     *operation.Job
 	writer  *archive.Writer
-	pacer   *pace.Pacer // of the reads from the volume
 
 	raised   []string        // the keys of all alerts when the run began
 	instant  *takenSnapshot  // nil until the run has its snapshot
@@ -92,9 +90,6 @@ func parseKeep(keep, zoneName string) (policy retention.Policy, zone *time.Locat
 // newRun validates a request.
 func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 	r = &backupRun{order: order}
-	if r.pacer, err = newPacer(order.Bandwidth); err != nil {
-		return nil, err
-	}
 	if r.options, err = svc.destinationOptions(order.To, order.EnvFile, order.TimeoutNS); err != nil {
 		return nil, err
 	}
@@ -111,6 +106,7 @@ func (svc *Service) newRun(order api.RunBackup) (r *backupRun, err error) {
 	}
 	r.activeBackup, err = svc.newBackup(api.BeginBackup{
 		Volume: order.Volume, Images: order.Images, NoHooks: order.NoHooks, LimitNS: int64(api.MaxBackupLimit),
+		Bandwidth: order.Bandwidth,
 	})
 	if err != nil {
 		return nil, err

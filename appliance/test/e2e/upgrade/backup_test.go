@@ -15,6 +15,7 @@ import (
 
 // backUp checks the backups that the old node's release has.
 func (m *mixedCluster) backUp(commit string, old, recent *lab.ClusterNode) {
+	m.refuseUnpacedBackup(old, recent)
 	switch commit {
 	case "23fff06":
 		m.backUpAcrossReleases(old, recent)
@@ -96,5 +97,15 @@ func (m *mixedCluster) keepOldReleaseOut(old, recent *lab.ClusterNode) {
 		if after, _ := filepath.Glob(run.To + "/*/*"); !slices.Equal(before, after) {
 			t.Errorf("%q has become %q", before, after)
 		}
+	}
+}
+
+// refuseUnpacedBackup fails if a node may serve a backup with a bandwidth that it would ignore.
+func (m *mixedCluster) refuseUnpacedBackup(old, recent *lab.ClusterNode) {
+	v, err := old.API.Version(m.ctx)
+	labtest.Check(m.t, err)
+	if !slices.Contains(v.Features, api.FeatureNBDBandwidth) {
+		_, err = recent.API.BeginBackup(m.ctx, api.BeginBackup{Volume: lab.ClusterVolume, Node: old.Name, Bandwidth: mib})
+		apitest.WantRefusal(m.t, err, api.Refused, "node "+old.Name, api.FeatureNBDBandwidth)
 	}
 }
