@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -30,7 +31,9 @@ type backupImage struct {
 	layout  *layout.Layout // data and holes
 	changes changedRanges  // relative to the base snapshot
 	read    atomic.Int64   // bytes that were served
-	scanned atomic.Int64   // bytes that changes has read, and for which no request has waited yet
+
+	scanMu  sync.Mutex // guards scanned; held until a scan is paid for, so that the next cannot run ahead
+	scanned int64      // bytes
 }
 
 // open opens all images of the snapshot, and compares them with the base snapshot.
@@ -111,7 +114,7 @@ func (im *backupImage) readAt(ctx context.Context, p []byte, off int64) error {
 // scanAt is readAt for changes. It leaves the wait for the bandwidth to Marks, since its caller holds a lock that
 // describe needs.
 func (im *backupImage) scanAt(ctx context.Context, p []byte, off int64) error {
-	im.scanned.Add(int64(len(p)))
+	im.scanned += int64(len(p))
 	return im.readAt(ctx, p, off)
 }
 
@@ -231,8 +234,11 @@ func (x *backupExport) Marks(ctx context.Context, bitmap string, off, n int64, e
 	if bitmap != x.b.request.Since {
 		return fmt.Errorf("bitmap %q: %w", bitmap, unix.ENOENT)
 	}
+	x.scanMu.Lock()
+	defer x.scanMu.Unlock()
+	x.scanned = 0
 	err := x.changes.marks(ctx, off, n, each)
-	return cmp.Or(err, x.b.pacer.Wait(ctx, x.scanned.Swap(0)))
+	return cmp.Or(err, x.b.pacer.Wait(ctx, x.scanned))
 }
 
 // Close implements nbd.Export.
