@@ -160,13 +160,15 @@ func failureOf(m *api.ImageMove) error {
 	}
 	failure := api.Errorf(api.Failed, "the move of %s has failed: %s", m.From, m.Failure)
 	if m.Lost {
-		return failure.WithHint("%s %s", m.From, staleSource)
+		return failure.WithHint("%s", staleSource(m))
 	}
 	return failure.WithHint("the image is where it was")
 }
 
-// staleSource follows the old name of an image that its move has lost.
-const staleSource = "lacks what hosts have written since the swap"
+// staleSource warns of the old file of an image that its move has lost.
+func staleSource(m *api.ImageMove) string {
+	return m.From + ", if it is still there, lacks what hosts have written since the swap"
+}
 
 func doneLine(m *api.ImageMove) display.Text {
 	line := display.Sprintf("%s is now %s: %s in %v, I/O held for %v", m.From, m.To, api.RoundSize(m.Done),
@@ -226,7 +228,7 @@ func (c *commandSet) cancelMove(ctx context.Context, image string) error {
 	case m.State == api.MoveDone:
 		return c.PrintOne(m, "%s", doneLine(m))
 	case m.Lost:
-		return c.PrintOne(m, "the move is given up: %s %s", m.From, staleSource)
+		return c.PrintOne(m, "the move is given up: %s", staleSource(m))
 	}
 	return c.PrintOne(m, "the move is canceled: %s is where it was", m.From)
 }

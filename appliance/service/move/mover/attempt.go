@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
@@ -58,6 +59,11 @@ type volumeSide struct {
 	volume *volumes.Volume
 	att    *volumes.Attachment
 	io     *volume.Volume
+}
+
+// sharesBlocks reports whether the volume can have clones and snapshots.
+func (s volumeSide) sharesBlocks() bool {
+	return s.volume.Record().FileSystem == string(filesystem.XFS)
 }
 
 // errEjected is the failure of a move whose volume is gone.

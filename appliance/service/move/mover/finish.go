@@ -196,6 +196,9 @@ func (a *moveAttempt) arrivedAs(s protocol.Snapshot, arrived []protocol.Snapshot
 
 // adoptSnapshots copies those that were taken last, unless the move is given up, and makes snapshots of all copies.
 func (a *moveAttempt) adoptSnapshots(ctx context.Context, all []protocol.Snapshot) error {
+	if !a.to.sharesBlocks() {
+		return nil // they were taken just before the swap, and stay
+	}
 	arrived, err := a.to.io.SnapshotEntries(ctx)
 	if err == nil {
 		err = a.takeWork(ctx)

@@ -67,7 +67,7 @@ func (a *moveAttempt) copyPoints(ctx context.Context) ([]sourcePoint, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(snapshots) > 0 && a.to.volume.Record().FileSystem != string(filesystem.XFS) {
+	if len(snapshots) > 0 && !a.to.sharesBlocks() {
 		return nil, fatal("the image has snapshots, which volume %s cannot have", a.to.volume.Name())
 	}
 	if err := a.checkUnmapped(ctx, snapshots); err != nil {
@@ -155,7 +155,7 @@ func (a *moveAttempt) copyHistory(ctx context.Context, image sourcePoint) ([]sou
 func (a *moveAttempt) mayClone(ctx context.Context) bool {
 	space, err := a.coordinator.Space(ctx)
 	return err == nil && space.Free >= 2*images.Reserve(space.Size) && !a.noClones.Load() &&
-		a.coordinator.FS() == filesystem.XFS && a.to.volume.Record().FileSystem == string(filesystem.XFS)
+		a.coordinator.FS() == filesystem.XFS && a.to.sharesBlocks()
 }
 
 // watchClones takes over the clones of earlier attempts, and deletes them if the source has no room for them.

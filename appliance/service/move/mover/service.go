@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -67,13 +68,14 @@ type Service struct {
 
 	mu      sync.Mutex           // guards what follows
 	tasks   map[string]*moveTask // by the move's ID
+	stopped map[string]*moveTask // likewise: the last tasks of moves that have none, until those have ended
 	leaving map[string]int       // the volumes that go offline, by ID
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	svc := &Service{deps: d, changed: make(chan struct{}, 1), tasks: map[string]*moveTask{}, leaving: map[string]int{}}
-	svc.spareWindow = newSpareWindow(d.PoolBytes)
+	svc.stopped, svc.spareWindow = map[string]*moveTask{}, newSpareWindow(d.PoolBytes)
 	svc.participant = swap.NewParticipant(d.OpenMoving, databaseArbiter{d.DB})
 	return svc
 }
@@ -151,12 +153,30 @@ func (svc *Service) Run(ctx context.Context) {
 			all, err := svc.deps.DB.MoveStore().List(ctx)
 			if stale = err != nil; !stale {
 				moves = unended(all)
+				svc.releaseStopped(all)
 			}
 		}
 		svc.review(ctx, moves)
 	}
 	svc.running.Wait()
 	svc.participant.Close(context.WithoutCancel(ctx))
+}
+
+// releaseStopped releases the tasks that were stopped before they learned that they had ended their moves. Their
+// coordinators may still serve.
+func (svc *Service) releaseStopped(all []records.Move) {
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	for id, t := range svc.stopped {
+		var last records.Move
+		if i := slices.IndexFunc(all, func(m records.Move) bool { return m.ID == id }); i >= 0 {
+			if last = all[i]; !last.State.Ended() {
+				continue
+			}
+		}
+		t.release(&last)
+		delete(svc.stopped, id)
+	}
 }
 
 func unended(all []records.Move) (moves []records.Move) {
@@ -208,13 +228,17 @@ func (svc *Service) assign(ctx context.Context, m *records.Move, c *coordinator.
 	ctx, stop := context.WithCancel(ctx)
 	t := &moveTask{svc: svc, move: *m, coordinator: c, stop: stop, ended: make(chan struct{})}
 	svc.tasks[m.ID] = t
+	delete(svc.stopped, m.ID)
 	svc.running.Go(func() {
 		defer close(t.ended)
 		defer stop()
-		t.run(ctx)
+		released := t.run(ctx)
 		svc.mu.Lock()
 		defer svc.mu.Unlock()
-		delete(svc.tasks, t.move.ID)
+		if delete(svc.tasks, t.move.ID); !released {
+			svc.stopped[t.move.ID] = t
+			svc.Changed()
+		}
 	})
 }
 

@@ -59,8 +59,8 @@ type moveTask struct {
 	reported int64 // bytes
 }
 
-// run makes attempts until the move has ended or ctx does.
-func (t *moveTask) run(ctx context.Context) {
+// run makes attempts until the move has ended or ctx does. It reports whether it has seen the end.
+func (t *moveTask) run(ctx context.Context) bool {
 	for t.stall.since = time.Now(); ; t.failures++ {
 		began := time.Now()
 		m, err := t.begin(ctx)
@@ -71,10 +71,10 @@ func (t *moveTask) run(ctx context.Context) {
 		}
 		if err == nil {
 			t.release(&m)
-			return
+			return true
 		}
 		if ctx.Err() != nil {
-			return
+			return false
 		}
 		if m.Attempt != 0 && t.stall.note(began, time.Now(), t.done.Load()-m.Done, err) {
 			t.failures = 0
@@ -83,7 +83,7 @@ func (t *moveTask) run(ctx context.Context) {
 			t.failures = 0
 		}
 		if clock.Sleep(ctx, min(firstRetry<<min(t.failures, 8), lastRetry)) != nil {
-			return
+			return false
 		}
 	}
 }

@@ -17,6 +17,8 @@ type lateSnapshots struct {
 	disk  *disk
 	moved api.ImageMove
 	twins map[string]lab.TwinFile // by the snapshots' names
+
+	lastWrite int64 // the offset of the one MiB that may have been written after the swap
 }
 
 // newLateSnapshots takes snapshots as fast as the move can copy them, until that swaps without the last ones.
@@ -27,7 +29,8 @@ func newLateSnapshots(t *testing.T) *lateSnapshots {
 	d := c.createDisk(first+"/a.img", size, size, "")
 	l := &lateSnapshots{twoVolumes: c, disk: d, moved: c.beginSlowly(d.image, other), twins: map[string]lab.TwinFile{}}
 	for i := int64(0); l.moved.State == api.MoveCopying; i++ {
-		c.write(d, i*mib%size, mib)
+		l.lastWrite = i * mib % size
+		c.write(d, l.lastWrite, mib)
 		name := fmt.Sprint("s", i)
 		if _, err := c.try("snapshot create %s --name %s", d.image, name); err == nil { // or it has just swapped
 			l.twins[name], err = d.twin.Copy(c.ctx, name)
@@ -116,6 +119,9 @@ func TestDestinationIsReplacedAfterSwap(t *testing.T) {
 	l.awaitVolume(other)
 	l.await("the source's file", func() error { _, err := l.api.Image(l.ctx, l.disk.image); return err })
 	l.compareSnapshots()
+	l.export(l.disk)
+	l.write(l.disk, l.lastWrite, mib)
+	l.serves(l.disk)
 	l.move(l.disk, other)
 	l.finish(append(l.compareSnapshots(), l.disk.image)...)
 }

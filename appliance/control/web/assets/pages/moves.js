@@ -103,7 +103,7 @@ function stopButton(m, again) {
       title: `${verb} the move of ${m.from}`,
       verb: `${verb} the move`,
       about: m.lost
-        ? `This ends the warning. ${m.from} lacks what hosts have written since the swap.`
+        ? `This ends the warning. ${m.from}, if it is still there, lacks what hosts have written since the swap.`
         : 'The image stays where it is, and what was copied is deleted.',
       act: async () => {
         await change('DELETE', `/moves/${seg(m.id)}`);
