@@ -114,6 +114,9 @@ func (im *backupImage) readAt(ctx context.Context, p []byte, off int64) error {
 // scanAt is readAt for changes. It leaves the wait for the bandwidth to Marks, since its caller holds a lock that
 // describe needs.
 func (im *backupImage) scanAt(ctx context.Context, p []byte, off int64) error {
+	if err := ctx.Err(); err != nil { // or the queued scans of an ended backup would all run
+		return err
+	}
 	im.scanned += int64(len(p))
 	return im.readAt(ctx, p, off)
 }
