@@ -37,8 +37,9 @@ func moveRoutes(b Moves) []Route {
 		value1("GET /v1/moves/{id}", b.ImageMove, pathValue("id")).token(viewer).volumeToken(unchecked, unfiltered),
 		value2("DELETE /v1/moves/{id}", b.CancelImageMove, pathValue("id"), forceArg).
 			token(operator).volumeToken(unchecked, unfiltered).console(api.WebAdmin),
-		value2("POST /v1/volumes/{volume}/drain", b.DrainVolume, volumeArg, body[api.DrainVolume]()).token(admin),
-		value1("DELETE /v1/volumes/{volume}/drain", b.CancelDrain, volumeArg).token(admin),
+		value2("POST /v1/volumes/{volume}/drain", b.DrainVolume, volumeArg, body[api.DrainVolume]()).
+			token(admin).console(api.WebAdmin),
+		value1("DELETE /v1/volumes/{volume}/drain", b.CancelDrain, volumeArg).token(admin).console(api.WebAdmin),
 		value1("GET /v1/forwards", b.Forwards, queryValue("path")).token(viewer).volumeToken(unchecked, unfiltered),
 		action3("DELETE /v1/forwards/{volume}/{path}", b.DeleteForward, volumeArg, pathArg, forceArg).token(admin),
 	}

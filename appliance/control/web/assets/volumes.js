@@ -4,6 +4,7 @@ import { h, fill, refill, pill, bytes, bar, when, count, facts, table, section, 
 import { reason } from './prose.js';
 import { diskPanel, eject, repair } from './disks.js';
 import { grow, promised } from './capacity.js';
+import { drainVolume } from './pages/drain.js';
 import { backUpNow } from './pages/restore.js';
 
 export function show(main, signal) {
@@ -37,7 +38,8 @@ function card(v, nodes, signal) {
     h('div', { class: 'buttons small' }, button('Details', () => details(v.name, signal), { key: `details ${v.name}` }),
       h('a', { class: 'button', href: `#/images?volume=${seg(v.name)}`, 'data-key': `images ${v.name}` }, 'Images'),
       admin() && [nodes.length > 1 && action('Move', move), (nodes.length > 1 || v.state === 'Redirected') && action('Redirect', redirect),
-        action('Grow', grow, v.growable ? 'primary' : ''), action('Back up', () => orToast(backUpNow(v.name))), action('Repair', repair), action('Rename', rename), action('Eject', eject, 'danger')]));
+        action('Grow', grow, v.growable ? 'primary' : ''), action('Back up', () => orToast(backUpNow(v.name))), action('Repair', repair), action('Rename', rename),
+        action('Drain', () => orToast(drainVolume(v.name))), action('Eject', eject, 'danger')]));
 }
 
 function details(name, signal) {

@@ -40,3 +40,44 @@ func TestMoveAnImage(t *testing.T) {
 	labtest.Check(t, lab.Equal(s.ctx, file, "iscsi://"+s.copyables()[0]+"/"+target+"/0"))
 	s.checkNoErrors()
 }
+
+// TestDrainAVolume stops one drain, and takes another past a loss until the volume is empty.
+func TestDrainAVolume(t *testing.T) {
+	s := newSingleNode(t)
+	file, err := s.lab.RandomFile("web.img", 256*mib, 4)
+	labtest.Check(t, err)
+	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs",
+		"volume add "+s.used.Path+" --format xfs --force", "image import "+file+" Volume1/web.img --format raw",
+		"image import "+file+" Volume1/mail.img --format raw", "image create Volume1/db.img --size 1MiB",
+		"schedule create monthly snapshot Volume1/db.img --when monthly --keep 1",
+		"target create "+target, "target map "+target+" Volume1/web.img"))
+	s.signIn("operator", password)
+	openForm := func() {
+		s.navigate("volumes")
+		s.click(`document.querySelector('[data-key="Drain Volume1"]')`)
+	}
+	openForm()
+	s.typeInto("bandwidth", "1")
+	s.clickButtons("Plan")
+	s.awaitText("Volume1/mail.img to Volume2/mail.img")
+	s.awaitText("Will stay on Volume1")
+	s.screenshotVariants("drain")
+	s.clickButtons("Move 2 images")
+	s.awaitText("2 moves off Volume1 begun; 1 thing will stay")
+	s.clickButtons("Stop all off Volume1 …", "Stop the moves")
+	s.awaitText("Volume1/web.img is where it was")
+	s.waitFor("no move under way", "![...document.querySelectorAll('caption')].some((c) => c.textContent === 'Moves')")
+
+	openForm()
+	s.click(field("force"))
+	s.clickButtons("Plan", "Move 3 images, 1 with a loss")
+	s.awaitText("3 moves off Volume1 begun")
+	labtest.Check(t, s.node.Script(s.ctx, "volume drain Volume1"))
+	openForm()
+	s.clickButtons("Plan")
+	s.awaitText("Volume1 is empty")
+	s.navigate("targets")
+	s.click(inRow(target, "Connect"))
+	labtest.Check(t, lab.Equal(s.ctx, file, "iscsi://"+s.copyables()[0]+"/"+target+"/0"))
+	s.checkNoErrors()
+}

@@ -1,5 +1,5 @@
 // Moving an image to another volume: its plan, and the moves that are under way or have failed.
-import { admin, change, get, poll, seg } from '../api.js';
+import { admin, change, get, poll, seg, volumePath } from '../api.js';
 import { sentence } from '../prose.js';
 import { ask, bar, button, bytes, fill, h, nanos, plural, problem, refill, section, table, toast } from '../ui.js';
 
@@ -8,19 +8,51 @@ import { ask, bar, button, bytes, fill, h, nanos, plural, problem, refill, secti
 /** @typedef {import('../ui.js').Values} Values */
 
 const mib = 2 ** 20;
-const maxRows = 50; // a drain may queue thousands
+export const maxRows = 50; // a drain may queue thousands
 
 const effectWords = new Map([
   ['loss', 'Loss: '],
   ['obstacle', 'Obstacle: '],
 ]);
 
+export const bandwidthField = {
+  name: 'bandwidth',
+  label: 'At most (MiB/s)',
+  pattern: '[0-9]+',
+  hint: 'empty: no limit',
+};
+export const kubernetesField = {
+  name: 'kubernetes',
+  label: 'A Kubernetes volume',
+  type: 'check',
+  hint: 'Its driver must have this release.',
+};
+
+/**
+ * moveOptions turns the values of bandwidthField and kubernetesField into those of a request.
+ * @param {Values} v
+ */
+export const moveOptions = (v) => ({ bandwidth: Number(v.bandwidth) * mib, kubernetes: v.kubernetes });
+
+/**
+ * volumeChoices lists the destinations for a select, the emptiest first. It throws if there is none.
+ * @param {Schema<'Volume'>[]} volumes
+ * @param {string} source
+ */
+export function volumeChoices(volumes, source) {
+  const others = volumes.filter((v) => v.name !== source).sort((a, b) => b.free - a.free);
+  if (!others.length) throw new Error('There is no other volume to move to.');
+  return others.map((v) => [v.name, `${v.name}, ${bytes(v.free)} free`]);
+}
+
+/** @param {Schema<'MoveNote'>} n */
+export const noteItem = (n) =>
+  h('li', {}, h('strong', {}, effectWords.get(n.effect)), sentence(n.text), ' ', n.hint ? sentence(n.hint) : '');
+
 /** @param {Plan} plan */
 function planView(plan) {
   const snapshots = plan.snapshots?.length ? `, with ${plural(plan.snapshots.length, 'snapshot')}` : '';
-  const notes = (plan.notes ?? []).map((n) =>
-    h('li', {}, h('strong', {}, effectWords.get(n.effect)), sentence(n.text), ' ', n.hint ? sentence(n.hint) : ''),
-  );
+  const notes = (plan.notes ?? []).map(noteItem);
   const summary = `About ${bytes(plan.bytes)} go to ${plan.to}${snapshots}. There is room for ${bytes(plan.room)}.`;
   return h('div', { class: 'about' }, h('p', {}, summary), notes.length ? h('ul', {}, notes) : null);
 }
@@ -52,11 +84,7 @@ function confirmMove(plan, request, started) {
  */
 export async function moveImage(image, started) {
   const name = `${image.volume}/${image.path}`;
-  /** @type {Schema<'Volume'>[]} */
-  const volumes = await get('/volumes');
-  const others = volumes.filter((v) => v.name !== image.volume).sort((a, b) => b.free - a.free);
-  if (!others.length) throw new Error('There is no other volume to move it to.');
-  const choices = others.map((v) => [v.name, `${v.name}, ${bytes(v.free)} free`]);
+  const choices = volumeChoices(await get('/volumes'), image.volume);
   ask({
     title: `Move ${name}`,
     verb: 'Plan',
@@ -64,12 +92,11 @@ export async function moveImage(image, started) {
     fields: [
       { name: 'volume', label: 'To volume', type: 'select', options: choices },
       { name: 'path', label: 'Name there', value: image.path, required: true },
-      { name: 'bandwidth', label: 'At most (MiB/s)', pattern: '[0-9]+', hint: 'empty: no limit' },
-      { name: 'kubernetes', label: 'A Kubernetes volume', type: 'check', hint: 'Its driver must have this release.' },
+      bandwidthField,
+      kubernetesField,
     ],
     act: async (/** @type {Values} */ v) => {
-      const options = { bandwidth: Number(v.bandwidth) * mib, kubernetes: v.kubernetes };
-      const request = { image: name, to: `${v.volume}/${v.path}`, ...options };
+      const request = { image: name, to: `${v.volume}/${v.path}`, ...moveOptions(v) };
       /** @type {Plan} */
       const plan = await change('POST', '/moves', { ...request, dryRun: true });
       if (plan.notes?.some((n) => n.effect === 'obstacle')) {
@@ -117,6 +144,28 @@ function stopButton(m, again) {
  * @param {Move[]} moves
  * @param {() => unknown} again
  */
+function stopAllButtons(moves, again) {
+  const stoppable = moves.filter((m) => admin() && !m.canceled && ['queued', 'copying'].includes(m.state));
+  const bySource = [...Map.groupBy(stoppable, (m) => m.from.split('/')[0])];
+  const confirm = (/** @type {string} */ volume) =>
+    ask({
+      title: `Stop all moves off ${volume}`,
+      verb: 'Stop the moves',
+      about: 'Images that have moved stay where they are. Of the others, what was copied is deleted.',
+      act: async () => {
+        await change('DELETE', `${volumePath(volume)}/drain`);
+        again();
+      },
+    });
+  return bySource
+    .filter(([, off]) => off.length > 1)
+    .map(([volume]) => button(`Stop all off ${volume} …`, () => confirm(volume), { key: `stop all ${volume}` }));
+}
+
+/**
+ * @param {Move[]} moves
+ * @param {() => unknown} again
+ */
 function movesTable(moves, again) {
   const queuedLast = moves.toSorted((a, b) => Number(a.state === 'queued') - Number(b.state === 'queued'));
   const rows = queuedLast.slice(0, maxRows).map((m) => {
@@ -124,7 +173,12 @@ function movesTable(moves, again) {
     return [m.from, m.to, m.state, hasEnded(m) ? '' : copied, noteOf(m), stopButton(m, again)];
   });
   const more = moves.length > maxRows ? h('p', { class: 'dim' }, `and ${moves.length - maxRows} more`) : null;
-  return section('Moves', null, table('Moves', ['Image', 'To', 'State', 'Copied', 'Note', ''], rows, ''), more);
+  return section(
+    'Moves',
+    stopAllButtons(moves, again),
+    table('Moves', ['Image', 'To', 'State', 'Copied', 'Note', ''], rows, ''),
+    more,
+  );
 }
 
 /** @param {Move} m */

@@ -1,0 +1,118 @@
+// Draining a volume: the plan for all that it has, and the start of the moves.
+import { change, get, volumePath } from '../api.js';
+import { ask, bytes, h, plural } from '../ui.js';
+import { bandwidthField, kubernetesField, maxRows, moveOptions, noteItem, volumeChoices } from './moves.js';
+
+/** @typedef {Schema<'DrainPlan'>} Drain */
+/** @typedef {Schema<'MovePlan'>} Plan */
+
+/**
+ * @param {Plan} plan
+ * @param {string} effect
+ */
+const hasNote = (plan, effect) => Boolean(plan.notes?.some((n) => n.effect === effect));
+
+/**
+ * sortOut divides the images of a plan into those that go and those that a note keeps.
+ * @param {Drain} drain
+ * @param {boolean} [force]
+ */
+function sortOut(drain, force) {
+  const stays = (/** @type {Plan} */ p) => hasNote(p, 'obstacle') || (hasNote(p, 'loss') && !force);
+  const images = drain.images ?? [];
+  return { go: images.filter((p) => !stays(p)), stay: images.filter(stays) };
+}
+
+/**
+ * @param {string} heading
+ * @param {Node[]} items
+ */
+function listOf(heading, items) {
+  if (!items.length) return null;
+  const more = items.length > maxRows ? h('li', {}, `and ${items.length - maxRows} more`) : null;
+  return [h('p', {}, heading), h('ul', {}, items.slice(0, maxRows), more)];
+}
+
+/**
+ * @param {Plan} plan
+ * @param {string} label
+ */
+const imageItem = (plan, label) =>
+  h('li', {}, label, plan.notes?.length ? h('ul', {}, plan.notes.map(noteItem)) : null);
+
+/**
+ * @param {Drain} drain
+ * @param {boolean} [force]
+ */
+function drainView(drain, force) {
+  const { go, stay } = sortOut(drain, force);
+  const staying = [...stay.map((p) => imageItem(p, p.from)), ...(drain.leftovers ?? []).map(noteItem)];
+  const lossesFirst = go.toSorted((a, b) => Number(hasNote(b, 'loss')) - Number(hasNote(a, 'loss')));
+  const going = lossesFirst.map((p) => imageItem(p, `${p.from} to ${p.to}`));
+  const size = bytes(go.reduce((sum, p) => sum + p.bytes, 0));
+  return h(
+    'div',
+    { class: 'about' },
+    drain.moving?.length ? h('p', {}, `Under way already: ${plural(drain.moving.length, 'move')}.`) : null,
+    listOf(`Will stay on ${drain.volume}:`, staying),
+    listOf(`Will move, about ${size}:`, going),
+  );
+}
+
+/**
+ * @param {Drain} planned
+ * @param {Schema<'DrainVolume'>} request
+ */
+function confirmDrain(planned, request) {
+  const { go } = sortOut(planned, request.force);
+  const losses = go.filter((p) => hasNote(p, 'loss')).length;
+  ask({
+    title: `Drain ${planned.volume}`,
+    verb: `Move ${plural(go.length, 'image')}${losses ? `, ${losses} with a loss` : ''}`,
+    danger: losses > 0,
+    wide: true,
+    preview: () => drainView(planned, request.force),
+    act: async () => {
+      /** @type {Drain} */
+      const begun = await change('POST', `${volumePath(planned.volume)}/drain`, request);
+      const moves = begun.images?.filter((p) => p.move).length ?? 0;
+      const staying = sortOut(begun, request.force).stay.length + (begun.leftovers?.length ?? 0);
+      location.hash = '#/images';
+      return `${plural(moves, 'move')} off ${begun.volume} begun${staying ? `; ${plural(staying, 'thing')} will stay` : ''}`;
+    },
+  });
+}
+
+/**
+ * drainVolume asks where a volume's images are to go, and shows the plan before anything moves.
+ * @param {string} name
+ */
+export async function drainVolume(name) {
+  const choices = volumeChoices(await get('/volumes'), name);
+  ask({
+    title: `Drain ${name}`,
+    verb: 'Plan',
+    about: 'All its images move to other volumes while hosts use them. Each keeps its path and its snapshots.',
+    fields: [
+      { name: 'volume', label: 'To volume', type: 'select', options: [['', 'any that has room'], ...choices] },
+      { ...bandwidthField, hint: 'for each move; empty: no limit' },
+      { ...kubernetesField, label: 'Also Kubernetes volumes' },
+      {
+        name: 'force',
+        label: 'Accept losses',
+        type: 'check',
+        hint: 'Otherwise an image stays if it would lose something.',
+      },
+    ],
+    act: async (/** @type {import('../ui.js').Values} */ v) => {
+      const request = { to: v.volume ? [v.volume] : [], force: v.force, ...moveOptions(v) };
+      /** @type {Drain} */
+      const planned = await change('POST', `${volumePath(name)}/drain`, { ...request, dryRun: true });
+      if (planned.empty) return `${name} is empty`;
+      if (!sortOut(planned, v.force).go.length) {
+        throw Object.assign(new Error('there is no move to begin'), { detail: drainView(planned, v.force) });
+      }
+      return confirmDrain(planned, request);
+    },
+  });
+}
