@@ -81,6 +81,7 @@ func (svc *Service) CancelImageMove(ctx context.Context, id string, force bool) 
 }
 
 // CancelDrain implements server.Moves. It begins with the newest, so that none starts in the place of a canceled one.
+// It gives up failed moves too, but not a lost one: only its warning tells that the source's file is stale.
 func (svc *Service) CancelDrain(ctx context.Context, volume string) ([]api.ImageMove, error) {
 	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
@@ -92,7 +93,7 @@ func (svc *Service) CancelDrain(ctx context.Context, volume string) ([]api.Image
 	}
 	out := []api.ImageMove{}
 	for _, m := range slices.Backward(all) {
-		if m.From.VolumeID != v.ID || m.Swapped() || m.State == records.MoveCanceled {
+		if m.From.VolumeID != v.ID || m.Swapped() || m.State == records.MoveCanceled || m.Lost {
 			continue
 		}
 		switch err := svc.cancel(ctx, &m, false); {

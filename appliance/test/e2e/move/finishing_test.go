@@ -116,6 +116,11 @@ func TestDestinationIsReplacedAfterSwap(t *testing.T) {
 	if m := l.ends(l.moved, api.MoveFailed); !m.Lost || !strings.Contains(m.Failure, "after the swap") {
 		t.Errorf("the move is %+v", m)
 	}
+	_, err = l.api.CancelDrain(l.ctx, first)
+	l.check(err)
+	if m := l.ends(l.moved, api.MoveFailed); m.Canceled {
+		t.Error("stopping a drain has ended the warning of a stale file")
+	}
 	l.awaitVolume(other)
 	l.await("the source's file", func() error { _, err := l.api.Image(l.ctx, l.disk.image); return err })
 	l.compareSnapshots()
