@@ -149,7 +149,7 @@ async function postOnce(path, body) {
  * change sends a request on the user's behalf. It may take long.
  * @type {(method: string, path: string, body?: unknown) => Promise<any>}
  */
-export const change = (method, path, body) => attended(async () => (method === 'POST' && !keyless.test(path)
+export const change = (method, path, body) => attended(async () => (method === 'POST' && !keyless.test(path) && !body?.dryRun
   ? postOnce(path, body) : read(await ask(method, '/api/v1' + path, body))));
 
 // changeInSteps is change for a call that answers with a line per step; the last has the result.

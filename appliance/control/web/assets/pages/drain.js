@@ -12,6 +12,12 @@ import { bandwidthField, kubernetesField, maxRows, moveOptions, noteItem, volume
  */
 const hasNote = (plan, effect) => Boolean(plan.notes?.some((n) => n.effect === effect));
 
+/** @param {Plan[]} plans */
+const lossesOf = (plans) => plans.filter((p) => hasNote(p, 'loss')).length;
+
+/** @param {Plan[]} plans */
+const imagesOf = (plans) => plural(plans.length, 'image') + (lossesOf(plans) ? `, ${lossesOf(plans)} with a loss` : '');
+
 /**
  * sortOut divides the images of a plan into those that go and those that a note keeps.
  * @param {Drain} drain
@@ -26,11 +32,12 @@ function sortOut(drain, force) {
 /**
  * @param {string} heading
  * @param {Node[]} items
+ * @param {number} [shown] how many at most
  */
-function listOf(heading, items) {
+function listOf(heading, items, shown = maxRows) {
   if (!items.length) return null;
-  const more = items.length > maxRows ? h('li', {}, `and ${items.length - maxRows} more`) : null;
-  return [h('p', {}, heading), h('ul', {}, items.slice(0, maxRows), more)];
+  const more = items.length > shown ? h('li', {}, `and ${items.length - shown} more`) : null;
+  return [h('p', {}, heading), h('ul', {}, items.slice(0, shown), more)];
 }
 
 /**
@@ -55,8 +62,19 @@ function drainView(drain, force) {
     { class: 'about' },
     drain.moving?.length ? h('p', {}, `Under way already: ${plural(drain.moving.length, 'move')}.`) : null,
     listOf(`Will stay on ${drain.volume}:`, staying),
-    listOf(`Will move, about ${size}:`, going),
+    listOf(`Will move, about ${size}:`, going, Math.max(maxRows, lossesOf(go))), // no loss is hidden
   );
+}
+
+/**
+ * goingOf returns the images that go, and throws the reasons if there is none.
+ * @param {Drain} drain
+ * @param {boolean} [force]
+ */
+function goingOf(drain, force) {
+  const { go } = sortOut(drain, force);
+  if (!go.length) throw Object.assign(new Error('there is no move to begin'), { detail: drainView(drain, force) });
+  return go;
 }
 
 /**
@@ -64,21 +82,21 @@ function drainView(drain, force) {
  * @param {Schema<'DrainVolume'>} request
  */
 function confirmDrain(planned, request) {
-  const { go } = sortOut(planned, request.force);
-  const losses = go.filter((p) => hasNote(p, 'loss')).length;
+  const go = goingOf(planned, request.force);
+  const force = lossesOf(go) > 0; // the node plans anew
   ask({
     title: `Drain ${planned.volume}`,
-    verb: `Move ${plural(go.length, 'image')}${losses ? `, ${losses} with a loss` : ''}`,
-    danger: losses > 0,
+    verb: `Move ${imagesOf(go)}`,
+    danger: force,
     wide: true,
-    preview: () => drainView(planned, request.force),
+    preview: () => drainView(planned, force),
     act: async () => {
       /** @type {Drain} */
-      const begun = await change('POST', `${volumePath(planned.volume)}/drain`, request);
-      const moves = begun.images?.filter((p) => p.move).length ?? 0;
-      const staying = sortOut(begun, request.force).stay.length + (begun.leftovers?.length ?? 0);
+      const begun = await change('POST', `${volumePath(planned.volume)}/drain`, { ...request, force });
+      const moving = `Moving off ${begun.volume}: ${imagesOf(goingOf(begun, force))}`;
+      const staying = sortOut(begun, force).stay.length + (begun.leftovers?.length ?? 0);
       location.hash = '#/images';
-      return `${plural(moves, 'move')} off ${begun.volume} begun${staying ? `; ${plural(staying, 'thing')} will stay` : ''}`;
+      return staying ? `${moving}; ${plural(staying, 'thing')} will stay` : moving;
     },
   });
 }
@@ -108,11 +126,7 @@ export async function drainVolume(name) {
       const request = { to: v.volume ? [v.volume] : [], force: v.force, ...moveOptions(v) };
       /** @type {Drain} */
       const planned = await change('POST', `${volumePath(name)}/drain`, { ...request, dryRun: true });
-      if (planned.empty) return `${name} is empty`;
-      if (!sortOut(planned, v.force).go.length) {
-        throw Object.assign(new Error('there is no move to begin'), { detail: drainView(planned, v.force) });
-      }
-      return confirmDrain(planned, request);
+      return planned.empty ? `${name} is empty` : confirmDrain(planned, request);
     },
   });
 }

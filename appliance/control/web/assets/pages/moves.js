@@ -151,7 +151,8 @@ function stopAllButtons(moves, again) {
     ask({
       title: `Stop all moves off ${volume}`,
       verb: 'Stop the moves',
-      about: 'Images that have moved stay where they are. Of the others, what was copied is deleted.',
+      about:
+        'Images that have moved stay where they are. The copies of the others are deleted. Failed moves are given up, unless they have lost their destination.',
       act: async () => {
         await change('DELETE', `${volumePath(volume)}/drain`);
         again();
