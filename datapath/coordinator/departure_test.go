@@ -49,19 +49,22 @@ func TestOnlyAnUndisturbedImageDeparts(t *testing.T) {
 	v := scratch(t, filesystem.XFS)
 	o := v.image(t, "a", mib)
 	id := v.idOf(t, "a")
-	for name, disturb := range map[string]func(){
-		"open":   func() { other := v.attach(t, "a"); succeed(t, v.Detach(ctx, other.call, other.id)) },
-		"resize": func() { succeed(t, v.Resize(ctx, v.meta(), "a", 2*mib, false)) },
-		"chmod":  func() { succeed(t, v.usesOf()["chmod"](ctx)) },
-		"append": func() { succeed(t, v.WriteBytes(ctx, o.call, []byte{1}, 3*mib)) },
+	for _, row := range []struct { // in this order, each size is larger than the last
+		name    string
+		disturb func()
+	}{
+		{"open", func() { other := v.attach(t, "a"); succeed(t, v.Detach(ctx, other.call, other.id)) }},
+		{"resize", func() { succeed(t, v.Resize(ctx, v.meta(), "a", 2*mib, false)) }},
+		{"chmod", func() { succeed(t, v.usesOf()["chmod"](ctx)) }},
+		{"append", func() { succeed(t, v.WriteBytes(ctx, o.call, []byte{1}, 3*mib)) }},
 	} {
 		d := v.beginDeparture(t, id)
-		v.takeSnapshot(t, name, "a")
+		v.takeSnapshot(t, row.name, "a")
 		if succeed(t, d.Check()); len(d.Holders) != 1 {
 			t.Fatalf("holders %v", d.Holders)
 		}
-		if disturb(); !errors.Is(d.Seal(ctx), coordinator.ErrDisturbed) {
-			t.Errorf("SoleWriters: it is sealed after this: %s", name)
+		if row.disturb(); !errors.Is(d.Seal(ctx), coordinator.ErrDisturbed) {
+			t.Errorf("SoleWriters: it is sealed after this: %s", row.name)
 		}
 	}
 	succeed(t, v.beginDeparture(t, id).Seal(ctx))
