@@ -298,12 +298,18 @@ func TestLanes(t *testing.T) {
 	tr := New(lanes, func(i int, fn func()) error { posts[i] <- fn; return nil })
 	tr.SetEnabled(true)
 	var all, working sync.WaitGroup
-	over := make(chan struct{})
+	watched, over := make(chan struct{}), make(chan struct{})
 	for i := range lanes {
 		working.Add(1)
-		all.Go(func() { runLane(tr.Lane(i), posts[i], commands, over, working.Done) })
+		all.Go(func() {
+			runPosts(posts[i], watched) // a watch does not count earlier commands
+			runLane(tr.Lane(i), posts[i], commands)
+			working.Done()
+			runPosts(posts[i], over)
+		})
 	}
 	w := watch(t, tr)
+	close(watched)
 	var sum uint64
 	count := func() {
 		for _, c := range take(t, w).Counts {
@@ -323,13 +329,13 @@ func TestLanes(t *testing.T) {
 	count()
 	close(over)
 	all.Wait()
-	if sum > lanes*commands || sum == 0 {
+	if sum != lanes*commands {
 		t.Errorf("%d commands were seen of %d", sum, lanes*commands)
 	}
 }
 
-// runLane does reads, each on another LUN, and runs posted functions until over is closed.
-func runLane(l *LaneTimer, posts <-chan func(), commands int, over <-chan struct{}, worked func()) {
+// runLane does reads, each on another LUN, and runs posted functions between them.
+func runLane(l *LaneTimer, posts <-chan func(), commands int) {
 	for i := range commands {
 		n := l.Open("i", "t", uint64(i%100)<<48)
 		run(l, n, 0x28, direct(l, 0))
@@ -340,7 +346,10 @@ func runLane(l *LaneTimer, posts <-chan func(), commands int, over <-chan struct
 		default:
 		}
 	}
-	worked()
+}
+
+// runPosts runs posted functions until over is closed.
+func runPosts(posts <-chan func(), over <-chan struct{}) {
 	for {
 		select {
 		case fn := <-posts:
