@@ -7,14 +7,30 @@ import (
 	"lunar/appliance/test/lab/labtest"
 )
 
-// TestMoveAnImage stops one move, and takes another past a loss to its end.
-func TestMoveAnImage(t *testing.T) {
+// newNodeWithTwoVolumes serves Volume1/web.img, and returns a file with its content.
+func newNodeWithTwoVolumes(t *testing.T, size int64) (*singleNode, string) {
+	t.Helper()
 	s := newSingleNode(t)
-	file, err := s.lab.RandomFile("web.img", 64*mib, 4)
+	file, err := s.lab.RandomFile("web.img", size, 4)
 	labtest.Check(t, err)
 	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs",
 		"volume add "+s.used.Path+" --format xfs --force", "image import "+file+" Volume1/web.img --format raw",
-		"image create Volume2/taken.img --size 1MiB", "target create "+target, "target map "+target+" Volume1/web.img"))
+		"target create "+target, "target map "+target+" Volume1/web.img"))
+	return s, file
+}
+
+// expectDiskAtPortal compares the target's LUN, at the portal that the console names, with a file.
+func (s *singleNode) expectDiskAtPortal(file string) {
+	s.t.Helper()
+	s.navigate("targets")
+	s.click(inRow(target, "Connect"))
+	labtest.Check(s.t, lab.Equal(s.ctx, file, "iscsi://"+s.copyables()[0]+"/"+target+"/0"))
+}
+
+// TestMoveAnImage stops one move, and takes another past a loss to its end.
+func TestMoveAnImage(t *testing.T) {
+	s, file := newNodeWithTwoVolumes(t, 64*mib)
+	labtest.Check(t, s.node.Script(s.ctx, "image create Volume2/taken.img --size 1MiB"))
 	s.signIn("operator", password)
 	s.navigate("images?open=Volume1/web.img")
 	s.clickButtons("Move …")
@@ -35,22 +51,15 @@ func TestMoveAnImage(t *testing.T) {
 	s.awaitText("leaves snapshot schedule yearly")
 	s.clickButtons("Move anyway")
 	s.awaitText("Volume1/web.img is now Volume2/web.img")
-	s.navigate("targets")
-	s.click(inRow(target, "Connect"))
-	labtest.Check(t, lab.Equal(s.ctx, file, "iscsi://"+s.copyables()[0]+"/"+target+"/0"))
+	s.expectDiskAtPortal(file)
 	s.checkNoErrors()
 }
 
 // TestDrainAVolume stops one drain, and takes another past a loss until the volume is empty.
 func TestDrainAVolume(t *testing.T) {
-	s := newSingleNode(t)
-	file, err := s.lab.RandomFile("web.img", 256*mib, 4)
-	labtest.Check(t, err)
-	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.empty.Path+" --format xfs",
-		"volume add "+s.used.Path+" --format xfs --force", "image import "+file+" Volume1/web.img --format raw",
-		"image import "+file+" Volume1/mail.img --format raw", "image create Volume1/db.img --size 1MiB",
-		"schedule create monthly snapshot Volume1/db.img --when monthly --keep 1",
-		"target create "+target, "target map "+target+" Volume1/web.img"))
+	s, file := newNodeWithTwoVolumes(t, 256*mib)
+	labtest.Check(t, s.node.Script(s.ctx, "image import "+file+" Volume1/mail.img --format raw",
+		"image create Volume1/db.img --size 1MiB", "schedule create monthly snapshot Volume1/db.img --when monthly --keep 1"))
 	s.signIn("operator", password)
 	openForm := func() {
 		s.navigate("volumes")
@@ -76,8 +85,6 @@ func TestDrainAVolume(t *testing.T) {
 	openForm()
 	s.clickButtons("Plan")
 	s.awaitText("Volume1 is empty")
-	s.navigate("targets")
-	s.click(inRow(target, "Connect"))
-	labtest.Check(t, lab.Equal(s.ctx, file, "iscsi://"+s.copyables()[0]+"/"+target+"/0"))
+	s.expectDiskAtPortal(file)
 	s.checkNoErrors()
 }

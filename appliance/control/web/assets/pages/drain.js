@@ -1,16 +1,10 @@
 // Draining a volume: the plan for all that it has, and the start of the moves.
 import { change, get, volumePath } from '../api.js';
 import { ask, bytes, h, plural } from '../ui.js';
-import { bandwidthField, kubernetesField, maxRows, moveOptions, noteItem, volumeChoices } from './moves.js';
+import { bandwidthField, hasNote, kubernetesField, maxRows, moveOptions, noteItem, volumeChoices } from './moves.js';
 
 /** @typedef {Schema<'DrainPlan'>} Drain */
 /** @typedef {Schema<'MovePlan'>} Plan */
-
-/**
- * @param {Plan} plan
- * @param {string} effect
- */
-const hasNote = (plan, effect) => Boolean(plan.notes?.some((n) => n.effect === effect));
 
 /** @param {Plan[]} plans */
 const lossesOf = (plans) => plans.filter((p) => hasNote(p, 'loss')).length;

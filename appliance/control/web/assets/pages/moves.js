@@ -45,6 +45,12 @@ export function volumeChoices(volumes, source) {
   return others.map((v) => [v.name, `${v.name}, ${bytes(v.free)} free`]);
 }
 
+/**
+ * @param {Plan} plan
+ * @param {string} effect
+ */
+export const hasNote = (plan, effect) => Boolean(plan.notes?.some((n) => n.effect === effect));
+
 /** @param {Schema<'MoveNote'>} n */
 export const noteItem = (n) =>
   h('li', {}, h('strong', {}, effectWords.get(n.effect)), sentence(n.text), ' ', n.hint ? sentence(n.hint) : '');
@@ -63,7 +69,7 @@ function planView(plan) {
  * @param {() => unknown} started
  */
 function confirmMove(plan, request, started) {
-  const force = plan.notes?.some((n) => n.effect === 'loss');
+  const force = hasNote(plan, 'loss');
   ask({
     title: `Move ${plan.from}`,
     verb: force ? 'Move anyway' : 'Move',
@@ -99,7 +105,7 @@ export async function moveImage(image, started) {
       const request = { image: name, to: `${v.volume}/${v.path}`, ...moveOptions(v) };
       /** @type {Plan} */
       const plan = await change('POST', '/moves', { ...request, dryRun: true });
-      if (plan.notes?.some((n) => n.effect === 'obstacle')) {
+      if (hasNote(plan, 'obstacle')) {
         throw Object.assign(new Error('the image cannot move there'), { detail: planView(plan) });
       }
       confirmMove(plan, request, started);
