@@ -18,12 +18,13 @@ import (
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
-
-	"lunar/internal/bars"
-	"lunar/internal/eventually"
 )
 
-const childMark = "LUNAR_GUARD_TEST_CHILD"
+// The environment of a child that acts as a daemon.
+const (
+	childMark   = "LUNAR_GUARD_TEST_CHILD"         // the time until its deadline
+	noKillTimer = "LUNAR_GUARD_TEST_NO_KILL_TIMER" // if set, only the guard can kill it
+)
 
 func TestMain(m *testing.M) {
 	Main()
@@ -45,19 +46,24 @@ func daemon() {
 	if err != nil {
 		panic(err)
 	}
+	if os.Getenv(noKillTimer) != "" {
+		if err := g.timer.close(); err != nil {
+			panic(err)
+		}
+	}
 	if err := g.Renew(Now() + ahead); err != nil {
 		panic(err)
 	}
-	println("ready")
+	fmt.Fprintln(os.Stderr, "ready", int64(g.Deadline()))
 	time.Sleep(time.Hour)
 }
 
 // startDaemon starts a daemon with a deadline that far ahead. It returns the standard error of
-// daemon and guard.
-func startDaemon(t *testing.T, ahead string) (*exec.Cmd, *bufio.Reader) {
+// daemon and guard, and the deadline.
+func startDaemon(t *testing.T, ahead time.Duration, env ...string) (*exec.Cmd, *bufio.Reader, time.Duration) {
 	t.Helper()
 	cmd := exec.Command("/proc/self/exe")
-	cmd.Env = append(os.Environ(), childMark+"="+ahead)
+	cmd.Env = slices.Concat(os.Environ(), env, []string{childMark + "=" + ahead.String()})
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -74,8 +80,11 @@ func startDaemon(t *testing.T, ahead string) (*exec.Cmd, *bufio.Reader) {
 		r.Close()
 	})
 	lines := bufio.NewReader(r)
-	readUntil(t, lines, "ready")
-	return cmd, lines
+	var deadline time.Duration
+	if _, err := fmt.Sscanf(readUntil(t, lines, "ready"), "ready %d", &deadline); err != nil {
+		t.Fatal(err)
+	}
+	return cmd, lines, deadline
 }
 
 func readUntil(t *testing.T, lines *bufio.Reader, words ...string) string {
@@ -94,59 +103,47 @@ func readUntil(t *testing.T, lines *bufio.Reader, words ...string) string {
 // shortLease is a deadline that a test waits for. A busy machine does the steps before it in time.
 const shortLease = 2 * time.Second
 
+// killMargin is how long after its deadline a daemon must be gone.
+const killMargin = time.Second
+
+// The daemon has no kill timer here, because that timer would hide a late guard.
 func TestKillsAStoppedDaemonAtItsDeadline(t *testing.T) {
 	t.Parallel()
-	// The kernel's timer comes first if the guard gets no CPU for killTimerDelay.
-	eventually.True(t, "a kill by the guard", func() bool {
-		line := stopUntilKilled(t)
-		byGuard := strings.Contains(line, string(reasonDeadline))
-		if !byGuard {
-			bars.Missed(t, "the guard was later than the kernel's timer: %s", line)
-		}
-		return byGuard
-	})
-}
-
-// stopUntilKilled stops a daemon, and returns the line of the guard's log that has the reason of its end.
-func stopUntilKilled(t *testing.T) string {
-	began := Now()
-	cmd, lines := startDaemon(t, shortLease.String())
+	cmd, lines, deadline := startDaemon(t, shortLease, noKillTimer+"=1")
 	if err := cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	line := readUntil(t, lines, string(reasonDeadline), string(reasonDied))
-	err := cmd.Wait()
-	var exit *exec.ExitError
-	if !errors.As(err, &exit) {
-		t.Fatal(err)
-	}
-	if s, ok := exit.Sys().(syscall.WaitStatus); !ok || s.Signal() != syscall.SIGKILL {
-		t.Fatalf("ended by %v", err)
-	}
-	if took := Now() - began; took < shortLease {
-		t.Fatal("killed before its deadline, after", took)
-	}
+	expectKilledAt(t, cmd, deadline)
+	readUntil(t, lines, string(reasonDeadline))
 	readUntil(t, lines, "the daemon is gone")
-	return line
 }
 
 // The kernel's timer kills a stopped daemon whose guard has died.
 func TestStoppedWithoutAGuard(t *testing.T) {
 	t.Parallel()
-	const ahead, limit = shortLease, eventually.Limit
-	began := Now()
-	cmd, _ := startDaemon(t, ahead.String())
+	cmd, _, deadline := startDaemon(t, shortLease)
 	if err := cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	killGuards(t, cmd.Process.Pid)
-	late := time.AfterFunc(limit, func() { _ = cmd.Process.Kill() })
-	defer late.Stop()
-	_ = cmd.Wait()
-	if took := Now() - began; took < ahead || took >= limit {
-		t.Fatal("killed after", took)
+	expectKilledAt(t, cmd, deadline)
+}
+
+// expectKilledAt fails unless SIGKILL ends the daemon within killMargin after its deadline.
+func expectKilledAt(t *testing.T, cmd *exec.Cmd, deadline time.Duration) {
+	t.Helper()
+	giveUp := time.AfterFunc(deadline+killMargin-Now(), func() { _ = cmd.Process.Kill() })
+	defer giveUp.Stop()
+	err := cmd.Wait()
+	switch late := Now() - deadline; {
+	case late < 0:
+		t.Fatalf("the daemon ended %v before its deadline: %v", -late, err)
+	case late >= killMargin:
+		t.Fatalf("the daemon was still alive %v after its deadline", killMargin)
 	}
-	bars.AtMost(t, "the kill", Now()-began, 10*time.Second)
+	if s, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || s.Signal() != syscall.SIGKILL {
+		t.Fatalf("ended by %v", err)
+	}
 }
 
 // killGuards ends the children of a process.
@@ -168,7 +165,7 @@ func killGuards(t *testing.T, pid int) {
 }
 
 func TestNoticesDeath(t *testing.T) {
-	cmd, lines := startDaemon(t, "1h")
+	cmd, lines, _ := startDaemon(t, time.Hour)
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
