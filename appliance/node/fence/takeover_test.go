@@ -22,7 +22,6 @@ import (
 
 	"lunar/appliance/node/fence/guard"
 	"lunar/datapath/device/loopdev"
-	"lunar/internal/bars"
 	"lunar/internal/eventually"
 )
 
@@ -205,6 +204,7 @@ func sectorsWritten(t *testing.T, dev string) int64 {
 const (
 	takeoverFiles = 50
 	leaseTime     = 3 * time.Second // which a child renews in time even on a busy machine
+	leaseMargin   = time.Second     // in which the guard must kill the daemon and shut its volume down
 )
 
 // takeover stops a coordinator, waits as the lease method does, mounts through the other path and
@@ -222,17 +222,14 @@ func takeover(t *testing.T, guarded bool) (late int64, whole int) {
 		t.Fatal(err)
 	}
 	o := baseOptions()
-	o.AllowUnfenced, o.Lease = true, LeaseOptions{TTL: leaseTime, InFlight: 200 * time.Millisecond, Margin: 100 * time.Millisecond}
+	o.AllowUnfenced = true
+	o.Lease = LeaseOptions{TTL: leaseTime, InFlight: 200 * time.Millisecond, Margin: leaseMargin}
 	f, err := Open(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := f.Fence(t.Context(), Victim{Node: testNode(2)}); err != nil {
 		t.Fatal(err)
-	}
-	if guarded && !bars.Enforced() { // that the guard needs no more than the lease's margin is a bar
-		z.shutDownAt(t)
-		_ = z.cmd.Wait() // its own writes in flight are over
 	}
 	before := sectorsWritten(t, a.Path)
 	root, err := loopdev.Mount(b.Path)
@@ -288,7 +285,12 @@ func countIntactFiles(dev string) (whole int) {
 // A coordinator resumes after being stopped past its deadline. With a guard it writes no sector.
 // Without one, process and kernel destroy the new coordinator's files, which shows that the test
 // can fail.
+//
+// The successor waits only for the lease, as it does when it cannot reach the guard. The test must
+// never wait for the guard: a late guard leaves the old mount alive, whose log and dirty pages then
+// overwrite what the successor has written.
 func TestStoppedCoordinator(t *testing.T) {
+	loopdev.NeedsDirect(t)
 	late, whole := takeover(t, true)
 	t.Logf("with the guard: %d late sectors, %d of %d files whole", late, whole, takeoverFiles)
 	if late != 0 || whole != takeoverFiles {
@@ -312,6 +314,7 @@ func fenceRuns() int {
 // TestDeathToShutdown measures the time from SIGKILL to the volume's shutdown, and checks that no
 // write follows.
 func TestDeathToShutdown(t *testing.T) {
+	loopdev.NeedsDirect(t)
 	a, _ := twoPathDisk(t)
 	var took []time.Duration
 	for range fenceRuns() {
@@ -333,7 +336,9 @@ func TestDeathToShutdown(t *testing.T) {
 	}
 	slices.Sort(took)
 	t.Logf("from kill -9 to the end of the shutdown, %d runs: p50 %v, p99 %v, worst %v", len(took), took[len(took)/2], took[len(took)*99/100], took[len(took)-1])
-	bars.AtMost(t, "the slowest shutdown", took[len(took)-1], 2*time.Second)
+	if slowest := took[len(took)-1]; slowest > leaseMargin { // a daemon may die just before its deadline
+		t.Errorf("the slowest shutdown took %v, but a successor allows only %v", slowest, leaseMargin)
+	}
 }
 
 var shutDownLine = regexp.MustCompile(`msg="volume shut down".* at=(\d+) error=none`)

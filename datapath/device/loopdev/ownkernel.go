@@ -14,8 +14,9 @@ const OwnKernelEnv = "LUNAR_OWN_KERNEL"
 // would refuse.
 func OwnKernel() bool { return os.Getenv(OwnKernelEnv) != "" }
 
-// NeedsDirect skips a test in which a node writes beneath another node's mount, unless OwnKernel is
-// true, as under `make direct`.
+// NeedsDirect skips a test unless OwnKernel is true, as under `make direct`. It is for tests that
+// mount one disk twice or write beneath a mount, or would do so if the fencing under test failed.
+// Call it as a top-level statement of the test function, where the test runner looks for it.
 func NeedsDirect(t testing.TB) {
 	t.Helper()
 	if !OwnKernel() {
