@@ -106,7 +106,7 @@ func TestCancelledIsNotMade(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 			bars.AtMost(t, name, time.Since(canceled), time.Second)
-		case <-time.After(v.opts.Redirected / 2): // none of these waits ends by itself before Redirected
+		case <-time.After(MaxWriteWait): // an abort must be answered before the initiator gives up the path
 			t.Errorf("%s: it waits on", name)
 		}
 		end()

@@ -11,6 +11,7 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
+	"lunar/internal/eventually"
 )
 
 // movableRig has a MovableUnit whose changes all go to a coordinator that counts them.
@@ -38,10 +39,29 @@ func (r *movableRig) onLane(fn func()) {
 	<-returned
 }
 
+// write begins a write whose MaxWriteWait counts from an hour ahead, so that a busy machine cannot make it late.
 func (r *movableRig) write(aborted *atomic.Bool) <-chan error {
 	result := make(chan error, 1)
-	r.onLane(func() { r.For(0, aborted); r.Write(0, r.buf, 0, false, func(err error) { result <- err }) })
+	r.onLane(func() {
+		u, lane := Unit{r.Image()}, &r.lanes[0]
+		position := len(lane.waiting)
+		u.continueWait(0, waitLimit{since: time.Now().Add(time.Hour)})
+		r.For(0, aborted)
+		r.Write(0, r.buf, 0, false, func(err error) { result <- err })
+		if len(lane.waiting) > position { // a delayed write has its own limit, and has not taken the lane's
+			u.nextLimit(0, 0)
+			limit := &lane.waiting[position].limit
+			limit.since = limit.since.Add(time.Hour)
+		}
+	})
 	return result
+}
+
+// await returns the result of a write.
+func (r *movableRig) await(result <-chan error) error {
+	r.t.Helper()
+	eventually.True(r.t, "the end of a write", func() bool { return len(result) > 0 })
+	return <-result
 }
 
 func (r *movableRig) waiting() (n int) {
@@ -49,12 +69,12 @@ func (r *movableRig) waiting() (n int) {
 	return n
 }
 
-// unlessLate accepts the result of a change that a starved machine has kept waiting.
-func unlessLate(err error) error {
-	if errors.Is(err, ErrLate) {
-		return nil
+// expectWaiting checks the number of delayed writes, after the lane has acted on all earlier calls.
+func (r *movableRig) expectWaiting(when string, want int) {
+	r.t.Helper()
+	if got := r.waiting(); got != want {
+		r.t.Fatalf("%s %d writes wait, want %d", when, got, want)
 	}
-	return err
 }
 
 func TestHeldWriteEndsByItsOutcome(t *testing.T) {
@@ -80,7 +100,7 @@ func TestHeldWriteEndsByItsOutcome(t *testing.T) {
 			t.Fatalf("%s: the write is not held", name)
 		}
 		c.end(r, aborted)
-		err := <-result
+		err := r.await(result)
 		if changed, _ := log.Take(); !errors.Is(err, c.want) || (len(changed) == 1) != (c.want == nil) {
 			t.Errorf("%s: %v, and %v is changed", name, err, changed)
 		}
@@ -101,7 +121,7 @@ func TestHeldWriteFollowsTheSwitch(t *testing.T) {
 	if r.Switch(copied) != source {
 		t.Fatal("the old image is not handed back")
 	}
-	err := <-result
+	err := r.await(result)
 	before, _ := oldLog.Take()
 	if after, _ := newLog.Take(); err != nil || len(before) != 0 || len(after) != 1 {
 		t.Fatalf("%v; the old image has %v, the new one %v", err, before, after)
@@ -111,14 +131,30 @@ func TestHeldWriteFollowsTheSwitch(t *testing.T) {
 func TestSlowedWritesWaitForCredit(t *testing.T) {
 	r := newMovableRig(t)
 	r.Slow(1, time.Hour)
-	first, second := r.write(nil), r.write(nil)
-	if err := <-first; err != nil || r.waiting() != 1 {
-		t.Fatalf("one write is to pass, and one to wait: %v", err)
+	results := []<-chan error{r.write(nil), r.write(nil), r.write(nil)}
+	r.expectWaiting("with credit for one of three writes", 2)
+	r.Slow(CopyCost(4096), time.Hour)
+	r.expectWaiting("with credit for a second write", 1)
+	r.Slow(0, -time.Second)
+	r.expectWaiting("after the slowing has expired", 0)
+	for i, result := range results {
+		if err := r.await(result); err != nil {
+			t.Errorf("write %d: %v", i, err)
+		}
 	}
-	r.Slow(2*CopyCost(4096), time.Hour)
-	err := unlessLate(<-second)
-	r.Slow(-CopyCost(4096), time.Millisecond) // from a Leader that then falls silent
-	if err := errors.Join(err, unlessLate(<-r.write(nil))); err != nil {
+	if n := int(r.coordinator.written.Load()); n != len(results) {
+		t.Errorf("%d of %d writes were executed", n, len(results))
+	}
+}
+
+// If the leader of a move falls silent, only the unit's own timer can release a slowed write.
+func TestSlowedWriteOutlastsASilentLeader(t *testing.T) {
+	r := newMovableRig(t)
+	r.Slow(0, time.Hour)
+	result := r.write(nil)
+	r.expectWaiting("without credit", 1)
+	r.Slow(0, 2*delayCheck)
+	if err := r.await(result); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -158,7 +194,7 @@ func TestImageWithAnUnansweredWriteIsNotIdle(t *testing.T) {
 	if r.Image().AwaitIdle(brief) == nil {
 		t.Error("it is idle")
 	}
-	if err := errors.Join(v.Follow(t.Context(), r.coordinator), unlessLate(<-result)); err != nil {
+	if err := errors.Join(v.Follow(t.Context(), r.coordinator), r.await(result)); err != nil {
 		t.Fatal(err)
 	}
 }
