@@ -7,6 +7,7 @@ import (
 	"hash/crc64"
 	"log/slog"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,6 +23,10 @@ import (
 	"lunar/internal/eventually"
 	"lunar/internal/seeds"
 )
+
+// fencingLimit is how long fencing may take even on a busy machine. A slow proof delays a takeover but endangers no
+// data, because the successor waits for it.
+const fencingLimit = 20 * time.Second
 
 // checksum hashes the backing file with direct I/O, bypassing the victim's path.
 func (l *testLUN) checksum(b []byte) uint64 {
@@ -66,8 +71,8 @@ func (l *testLUN) expectNoWrites(b []byte) {
 	}
 }
 
-func (l *testLUN) requestProof(c *tls.Config, incarnation uint64, limit time.Duration) (string, error) {
-	ctx, cancel := context.WithTimeout(l.t.Context(), limit)
+func (l *testLUN) requestProof(c *tls.Config, incarnation uint64) (string, error) {
+	ctx, cancel := context.WithTimeout(l.t.Context(), fencingLimit)
 	defer cancel()
 	return guard.Ask(ctx, l.address, c, incarnation, "a test")
 }
@@ -102,7 +107,7 @@ func TestNothingAfterTheProof(t *testing.T) {
 					_ = v.cmd.Wait()
 					under <- l.counter(inFlight)
 				}()
-				words, err := l.requestProof(c, uint64(i+1), eventually.Limit)
+				words, err := l.requestProof(c, uint64(i+1))
 				proven := l.counter(sectorsWritten)
 				took = append(took, time.Since(began))
 				l.must(err)
@@ -164,7 +169,9 @@ func TestLeaseAsks(t *testing.T) {
 	if proof.Took < 2100*time.Millisecond || !strings.Contains(proof.Detail, "waited 2.1s") {
 		t.Error("the wait did not decide")
 	}
-	bars.AtMost(t, "fencing by a wait of 2.1 s", proof.Took, 20*time.Second)
+	if proof.Took > fencingLimit {
+		t.Errorf("fencing by a wait of 2.1 s took %v", proof.Took)
+	}
 }
 
 type admitAll struct{}
@@ -180,7 +187,7 @@ func TestGuardRefuses(t *testing.T) {
 	defer v.end()
 	member := l.ca.client("other")
 	for _, incarnation := range []uint64{8, 10} {
-		if _, err := l.requestProof(member, incarnation, eventually.Limit); !errors.Is(err, guard.ErrRefused) {
+		if _, err := l.requestProof(member, incarnation); !errors.Is(err, guard.ErrRefused) {
 			t.Errorf("incarnation %d: %v", incarnation, err)
 		}
 	}
@@ -193,17 +200,19 @@ func TestGuardRefuses(t *testing.T) {
 	none := member.Clone()
 	none.Certificates = nil
 	for name, c := range map[string]*tls.Config{"foreign": foreign, "revoked": revoked, "none": none} {
-		if words, err := l.requestProof(c, 9, 300*time.Millisecond); err == nil || errors.Is(err, guard.ErrRefused) {
-			t.Errorf("certificate %s: %s %v", name, words, err)
+		answer, err := l.sendRaw(c, "end 9 a test\n")
+		if answer != "" || err == nil || !strings.Contains(err.Error(), "remote error: tls:") {
+			t.Errorf("certificate %s: got %q and %v, want a TLS alert", name, answer, err)
 		}
 	}
 	for _, line := range []string{"yield\n", "end 9\n", strings.Repeat("x", 1000), "end 9 \x01\n"} {
-		if answer := l.sendRaw(member, line); strings.HasPrefix(answer, "ended") {
-			t.Errorf("%.20q: %s", line, answer)
+		answer, err := l.sendRaw(member, line)
+		if strings.HasPrefix(answer, "ended") || errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("%.20q: got %q and %v", line, answer, err)
 		}
 	}
 	l.awaitSectors()
-	if _, err := l.requestProof(member, 9, eventually.Limit); err != nil {
+	if _, err := l.requestProof(member, 9); err != nil {
 		t.Error(err)
 	}
 }
@@ -216,17 +225,16 @@ func (l *testLUN) awaitSectors() {
 }
 
 // sendRaw sends raw bytes, and returns what comes back.
-func (l *testLUN) sendRaw(c *tls.Config, line string) string {
+func (l *testLUN) sendRaw(c *tls.Config, line string) (string, error) {
 	l.t.Helper()
 	conn, err := tls.Dial("tcp", l.address, c)
 	l.must(err)
 	defer conn.Close()
-	_, err = conn.Write([]byte(line))
-	l.must(err)
+	_, writeErr := conn.Write([]byte(line)) // the guard's alert can be read even if this fails
 	l.must(conn.SetReadDeadline(time.Now().Add(eventually.Limit)))
 	answer := make([]byte, 1000)
-	n, _ := conn.Read(answer)
-	return string(answer[:n])
+	n, err := conn.Read(answer)
+	return string(answer[:n]), errors.Join(writeErr, err)
 }
 
 // The daemon restarts while its old guard is still alive. The new guard must take over the port and
@@ -241,19 +249,15 @@ func TestRestartTakesThePort(t *testing.T) {
 	l.expectNoWrites(b)
 	second := l.start("victim", 2)
 	defer second.end()
-	var words string
-	var err error
-	eventually.NoError(t, "a proof for the first daemon", func() error {
-		words, err = l.requestProof(c, 1, eventually.Limit)
-		return err
-	})
+	words, err := l.requestProof(c, 1)
+	l.must(err)
 	t.Log(words)
 	eventually.True(t, "the first guard's end", func() bool { return unix.Kill(first.guard, 0) != nil })
-	if words, err = l.requestProof(c, 1, eventually.Limit); err != nil || !strings.Contains(words, "earlier guard") {
+	if words, err = l.requestProof(c, 1); err != nil || !strings.Contains(words, "earlier guard") {
 		t.Fatal("the second guard does not know of the first:", words, err)
 	}
 	l.awaitSectors()
-	words, err = l.requestProof(c, 2, eventually.Limit)
+	words, err = l.requestProof(c, 2)
 	l.must(err)
 	t.Log(words)
 	l.expectNoWrites(b)
@@ -273,7 +277,7 @@ func TestNumberGivenAgain(t *testing.T) {
 	second := l.start("victim", 5)
 	defer second.end()
 	eventually.True(t, "the first guard's end", func() bool { return unix.Kill(first.guard, 0) != nil })
-	words, err := l.requestProof(c, 5, eventually.Limit)
+	words, err := l.requestProof(c, 5)
 	l.must(err)
 	t.Log(words)
 	if strings.Contains(words, "earlier guard") {
