@@ -15,7 +15,6 @@ linters:
     - errcheck
     - errorlint
     - fatcontext
-    - funlen
     - gocognit
     - gocritic
     - govet
@@ -36,10 +35,6 @@ linters:
       exclude-functions: [fmt.Fprint, fmt.Fprintf, fmt.Fprintln]
     errorlint:
       errorf-multi: true
-    funlen:
-      lines: 60
-      statements: 45
-      ignore-comments: true
     gocognit:
       min-complexity: 25
     gocritic:
@@ -82,7 +77,7 @@ linters:
     rules:
       # Tests: long tables are fine, and a Close whose error nobody can act on.
       - path: _test\.go$
-        linters: [funlen, gocognit, errcheck, contextcheck, bodyclose, misspell, gocritic]
+        linters: [gocognit, errcheck, contextcheck, bodyclose, misspell, gocritic]
       - path: _test\.go$
         linters: [revive]
         text: "exported|unused-parameter"

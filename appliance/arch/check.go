@@ -67,8 +67,6 @@ type importEdge struct{ from, to string }
 type packageFacts struct {
 	name, layer     string
 	hasCode, hasDoc bool
-	lines           int            // hand-written, without tests
-	methods         map[string]int // by receiver type
 }
 
 func (c *ruleChecker) report(where, format string, args ...any) {
@@ -92,7 +90,6 @@ func (c *ruleChecker) file(fsys fs.FS, name string) error {
 	p.name, p.hasCode, p.hasDoc = parsed.Name.Name, true, p.hasDoc || parsed.Doc != nil
 	if !ast.IsGenerated(parsed) {
 		c.lengths(name, parsed)
-		c.addSize(p, parsed)
 	}
 	return nil
 }
@@ -100,7 +97,7 @@ func (c *ruleChecker) file(fsys fs.FS, name string) error {
 func (c *ruleChecker) packageAt(folder string) *packageFacts {
 	p, ok := c.packages[folder]
 	if !ok {
-		p = &packageFacts{layer: c.layerOf(folder), methods: map[string]int{}}
+		p = &packageFacts{layer: c.layerOf(folder)}
 		c.packages[folder] = p
 	}
 	return p
@@ -204,7 +201,6 @@ func (c *ruleChecker) folders() {
 	slices.Sort(names)
 	for _, folder := range names {
 		p := c.packages[folder]
-		c.checkSize(folder, p)
 		if p.layer == "" && !strings.Contains(folder, "/internal/") {
 			c.report(folder, "not in the layer table: give it a row that says what it may import")
 		}

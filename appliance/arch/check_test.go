@@ -82,8 +82,7 @@ func TestCheckUnparsable(t *testing.T) {
 func TestWholeTreeRules(t *testing.T) {
 	const head = "// Package p is documented.\npackage p\n"
 	tree := fstest.MapFS{
-		"low/a.go": {Data: []byte(head + "func (T[E]) a() {}")},
-		"low/b.go": {Data: []byte(head + "func (*T[F]) b() {}")},
+		"low/a.go": {Data: []byte(head)},
 		"top/a.go": {Data: []byte(head + `import (_ "m/low"; _ "example.com/db")`)},
 	}
 	for want, change := range map[string]func(*Rules){
@@ -91,12 +90,10 @@ func TestWholeTreeRules(t *testing.T) {
 		"gone: a row without a folder":   func(r *Rules) { r.Layers = append(r.Layers, Layer{"gone", nil}) },
 		"low: may import top":            func(r *Rules) { r.Layers[0].Imports = []string{"top"} },
 		"low: may import example.com/db": func(r *Rules) { r.LibraryUsers["example.com/db"] = []string{"top", "low"} },
-		"6 lines, at most 5":             func(r *Rules) { r.MaxPackageLines-- },
-		"T has 2 methods":                func(r *Rules) { r.MaxMethods-- },
 	} {
 		rules := fixtureRules()
 		rules.Layers, rules.LibraryUsers["example.com/db"] = rules.Layers[:2], []string{"top"}
-		rules.Exact, rules.SizesUnder, rules.MaxPackageLines, rules.MaxMethods = true, "low", 6, 2
+		rules.Exact = true
 		change(&rules)
 		found, err := Check(tree, rules)
 		if err != nil {

@@ -17,9 +17,6 @@ type Rules struct {
 	// MaxMainLines bounds each main.go below MainsUnder.
 	MaxMainLines int
 	MainsUnder   string
-	// MaxPackageLines and MaxMethods bound each package and each type below SizesUnder.
-	MaxPackageLines, MaxMethods int
-	SizesUnder                  string
 	// Exact makes a row without a folder, and an allowance that nobody uses, a violation.
 	Exact bool
 }
@@ -39,18 +36,15 @@ const sharedLayer = "internal"
 // Lunar returns the rules of this repository.
 func Lunar() Rules {
 	return Rules{
-		Module:          "lunar",
-		Layers:          slices.Concat(dataLayers, applianceLayers, standaloneLayers),
-		LibraryUsers:    libraryUsers,
-		BannedNames:     []string{"util", "utils", "common", "types", "helper", "helpers", "misc", "base", "lib"},
-		MaxFileLines:    700,
-		MaxFuncLines:    70,
-		MaxMainLines:    50,
-		MainsUnder:      "appliance/cmd",
-		MaxPackageLines: 6000,
-		MaxMethods:      60,
-		SizesUnder:      "appliance",
-		Exact:           true,
+		Module:       "lunar",
+		Layers:       slices.Concat(dataLayers, applianceLayers, standaloneLayers),
+		LibraryUsers: libraryUsers,
+		BannedNames:  []string{"util", "utils", "common", "types", "helper", "helpers", "misc", "base", "lib"},
+		MaxFileLines: 700,
+		MaxFuncLines: 70,
+		MaxMainLines: 50,
+		MainsUnder:   "appliance/cmd",
+		Exact:        true,
 	}
 }
 
