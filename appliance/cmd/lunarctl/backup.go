@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cmd/lunarctl/limit"
 )
 
 // backupCommands implements `lunarctl backup`.
@@ -73,7 +72,7 @@ be taken --since it: the metadata context qemu:dirty-bitmap:SNAPSHOT tells what 
 	fl.StringVar(&r.Snapshot, "snapshot", "", "keep the snapshot under this name")
 	fl.BoolVar(&r.Attached, "attached", false, "stay in the foreground: the backup ends with this command")
 	fl.DurationVar(&f.limit, "limit", api.BackupLimit, "end the backup then, whatever happens")
-	limit.BandwidthFlag(fl, &r.Bandwidth, "read by NBD, of all clients together")
+	addBandwidthFlag(fl, &r.Bandwidth, "read by NBD, of all clients together")
 	fl.DurationVar(&f.wait, "wait", api.BackupWait, "has no effect: changes of images do not wait for a backup")
 	fl.BoolVar(&r.Redirect, "redirect", false, "send all nodes' I/O through the coordinator meanwhile")
 	fl.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images: applications are not stopped for the snapshot")
@@ -135,7 +134,7 @@ func (c backupCommands) showBackup(b api.Backup, keys string) error {
 		return c.printJSON(b)
 	}
 	err := c.printFields("Backup", b.ID, "Volume", b.Volume, "Node", b.Node, "Snapshot", b.Snapshot, "Since", b.Since,
-		"Until", timeCell(b.Until), "Bandwidth", limit.BandwidthCell(b.Bandwidth),
+		"Until", timeCell(b.Until), "Bandwidth", bandwidthCell(b.Bandwidth),
 		"I/O held", pauseDuration(b.HoldNS).String())
 	if err != nil {
 		return err

@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cmd/lunarctl/limit"
 )
 
 // destinationFlags holds the flags that name a destination of backups.
@@ -84,7 +83,7 @@ an interrupted one. The destination must exist.`
 	fl.StringVar(&r.Keep, "keep", "",
 		`points to keep, by count ("7 daily, 4 weekly") or by age ("2 weeks", "within 30d"); default: all`)
 	fl.StringVar(&r.Series, "series", "", "the points that --keep counts; default: those with the same --image")
-	limit.BandwidthFlag(fl, &r.Bandwidth, "read from the volume")
+	addBandwidthFlag(fl, &r.Bandwidth, "read from the volume")
 	fl.BoolVar(&r.Full, "full", false, "copy all data, and start a new chain")
 	fl.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
 	return cmd
@@ -225,7 +224,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 			return c.printDone("%s is restored as %s%s", r.Image, image.Name(), originOf(&image))
 		})
 	whole.add(cmd)
-	limit.BandwidthFlag(cmd.Flags(), &r.Bandwidth, "written to the volume")
+	addBandwidthFlag(cmd.Flags(), &r.Bandwidth, "written to the volume")
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	cmd.Flags().StringVar(&r.Point, "point", "", "a point's name, its start, or a date in UTC; default: the newest")

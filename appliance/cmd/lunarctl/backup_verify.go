@@ -12,7 +12,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/limit"
 )
 
 // readShare is the value of --read, in percent.
@@ -73,7 +72,7 @@ checked. It needs neither the volume nor the cluster that wrote the backups.`
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)
 	addReadFlag(cmd, &r.ReadPercent)
-	limit.BandwidthFlag(cmd.Flags(), &r.Bandwidth, "read from the destination")
+	addBandwidthFlag(cmd.Flags(), &r.Bandwidth, "read from the destination")
 	return cmd
 }
 

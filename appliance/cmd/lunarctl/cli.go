@@ -12,8 +12,6 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
 	"lunar/appliance/cmd/lunarctl/help"
-	"lunar/appliance/cmd/lunarctl/nouns"
-	"lunar/appliance/cmd/lunarctl/system"
 	"lunar/appliance/internal/profile"
 )
 
@@ -128,13 +126,13 @@ func (c *cli) root() *cobra.Command {
 		snapshotCommands{c}.command(),
 		backupCommands{c}.command(),
 		scheduleCommands{c}.command(),
-		c.replicaCommand(),
+		replicaCommands{c}.command(),
 		siteCommands{c}.command(),
 		targetCommands{c}.command(),
 		sessionCommands{c}.command(),
 		jobCommands{c}.command(),
 		traceCommands{c}.command(),
-		c.systemCommand(),
+		systemCommands{c}.command(),
 		webCommands{c}.command(),
 		tokenCommands{c}.command(),
 		profileCommands{c}.command(),
@@ -144,17 +142,6 @@ func (c *cli) root() *cobra.Command {
 	)
 	c.addUsageAids(root)
 	return root
-}
-
-func (c *cli) systemCommand() *cobra.Command {
-	return system.Command(system.CLI{Shared: c.shared(), In: c.in})
-}
-
-func (c *cli) shared() nouns.Shared {
-	return nouns.Shared{
-		Screen: c.screen(), Verb: c.verb, PrintOne: c.printOne,
-		Client: func() *api.Client { return c.client }, JSON: func() bool { return c.json },
-	}
 }
 
 // verb returns a command that takes exactly args arguments, which use must name.

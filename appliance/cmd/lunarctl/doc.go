@@ -7,7 +7,7 @@
 //
 // `lunarctl NOUN VERB` is a method of the type NOUNCommands in NOUN.go or NOUN_*.go. The method is
 // called VERB, or VERBCommand if it also declares flags. The type's method command lists the verbs,
-// and cli.root lists the nouns. Only `lunarctl system` has a package of its own. All nouns share:
+// and cli.root lists the nouns. All nouns share:
 //
 //	cli.go                global flags, the API client, errors and exit codes
 //	print.go, display/    tables, "Key: value" lines and JSON, with users' text escaped

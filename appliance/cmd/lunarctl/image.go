@@ -10,8 +10,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/limit"
-	"lunar/appliance/cmd/lunarctl/move"
 )
 
 // imageCommands implements `lunarctl image`.
@@ -27,8 +25,8 @@ func (c imageCommands) command() *cobra.Command {
 	clone := c.verb("clone VOLUME/PATH[@SNAPSHOT] VOLUME/NEWPATH", "Make a copy that shares its blocks with the source", 2, c.clone)
 	resize, remove := c.resizeCommand(), c.deleteCommand()
 	return noun("image", "Raw files on volumes that back LUNs", c.createCommand(), list, show, resize, rename, clone, remove,
-		c.hookCommand(), limit.Command(c.shared()), limit.ListCommand(c.shared()),
-		c.importCommand(), c.exportCommand(), move.Command(c.shared()), move.ListCommand(c.shared()))
+		c.hookCommand(), c.limitCommand(), c.limitsCommand(),
+		c.importCommand(), c.exportCommand(), c.moveCommand(), c.movesCommand())
 }
 
 // sizeFlag adds a required --size flag and returns a function that parses it.
@@ -108,7 +106,7 @@ func (c imageCommands) show(ctx context.Context, args []string) error {
 	return c.printFields("Image", i.Name(), "Size", fmt.Sprintf("%s (%d bytes)", api.FormatSize(i.Size), i.Size),
 		"Allocated", api.RoundSize(i.Allocated), "Mapped", mappingsCell(i.Mapped), "Modified", timeCell(i.Modified),
 		"Extents", display.ExtentsCell(&i), "Needs no backup", display.YesOrEmpty(i.BackupExempt),
-		"Limit", limit.Cell(i.Limit))
+		"Limit", limitCell(i.Limit))
 }
 
 func (c imageCommands) resizeCommand() *cobra.Command {

@@ -6,21 +6,144 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cmd/lunarctl/replica"
+	"lunar/appliance/cmd/lunarctl/display"
+	"lunar/appliance/internal/words"
 )
 
-func (c *cli) replicaCommand() *cobra.Command {
-	return replica.Command(replica.CLI{
-		Shared: c.shared(), PrintDone: c.printDone, Notice: c.notice, Agrees: c.agrees, WithProgress: c.withProgress,
-		PrintList: func(all []api.Replica, header string, row func(*api.Replica) []string) error {
-			return printList(c, all, header, row)
-		},
-		BackupFlags: func(cmd *cobra.Command) func() (string, string, error) {
-			var from destinationFlags
-			from.add(cmd, "from")
-			return from.resolve
-		},
+// replicaCommands implements `lunarctl replica`.
+type replicaCommands struct{ *cli }
+
+func (c replicaCommands) command() *cobra.Command {
+	cmd := noun("replica", "Keep copies of images at a second site, and fail over to them",
+		c.createCommand(), c.setCommand(), c.seedCommand(), c.deleteCommand(),
+		c.testCommand(), c.failoverCommand(), c.releaseCommand(),
+		c.verb("list", "List the replicas, and how far each is behind", 0, c.list),
+		c.verb("show NAME", "Show a replica and its points at this site", 1, c.show),
+		c.verb("run NAME", "Take a point now, and wait until the other site has it", 1, c.runNow),
+		c.verb("pause NAME", "Stop replicating until further notice", 1, c.setPaused(true)),
+		c.verb("resume NAME", "Continue a paused replica", 1, c.setPaused(false)))
+	cmd.Long = `A replica is a group of images that two paired sites have. The primary serves them to its hosts, and
+sends their changes. The standby keeps points: each has all the images as they were at one instant.`
+	return cmd
+}
+
+func (c replicaCommands) list(ctx context.Context, _ []string) error {
+	all, err := c.client.Replicas(ctx)
+	if err != nil {
+		return err
+	}
+	err = printList(c.cli, all, display.ReplicaHeader, display.ReplicaRow)
+	for i := range all {
+		if all[i].Problem != "" {
+			c.warn(all[i].Name, all[i].Problem)
+		}
+		c.warn(all[i].Name, all[i].Warnings...)
+	}
+	return err
+}
+
+func (c replicaCommands) show(ctx context.Context, args []string) error {
+	r, err := c.client.Replica(ctx, args[0])
+	switch {
+	case err != nil:
+		return err
+	case c.json:
+		return c.printJSON(r)
+	}
+	c.warn(r.Name, r.Warnings...)
+	return c.screen().Replica(&r)
+}
+
+func (c replicaCommands) runNow(ctx context.Context, args []string) error {
+	p, err := awaitReplica(ctx, c, args[0], func() (api.ReplicaPoint, error) {
+		return c.client.RunReplica(ctx, args[0])
 	})
+	if err != nil {
+		return err
+	}
+	return c.printOne(p, "replica %s: point %s has arrived: %s changed, %s on the link", args[0], p.Name,
+		api.RoundSize(p.Changed), api.RoundSize(p.Wire))
+}
+
+func (c replicaCommands) seedCommand() *cobra.Command {
+	var r api.SeedReplica
+	var from destinationFlags
+	cmd := c.verb("seed NAME --from DESTINATION [--env-file FILE] [--volume VOLUME] [--point POINT]",
+		"Read a standby's first copy from a backup", 1, func(ctx context.Context, args []string) (err error) {
+			if r.From, r.EnvFile, err = from.resolve(); err != nil {
+				return err
+			}
+			seeded, err := awaitReplica(ctx, c, args[0], func() (api.SeededReplica, error) {
+				return c.client.SeedReplica(ctx, args[0], r)
+			})
+			if err != nil {
+				return err
+			}
+			c.warn(args[0], seeded.Warnings...)
+			return c.printOne(seeded, "replica %s is seeded with %s; at the primary: lunarctl replica resume %s",
+				args[0], words.Count(len(seeded.Images), "image"), args[0])
+		})
+	cmd.Long = `Read the images from a backup, such as one on a carried disk, so that the first point sends only what
+differs. Create the replica with --paused, run this at the standby, and then resume it.`
+	from.add(cmd, "from")
+	cmd.Flags().StringVar(&r.Volume, "volume", "", "its name in the backup (default: that at the primary)")
+	cmd.Flags().StringVar(&r.Point, "point", "", "the backup's restore point (default: the newest)")
+	return cmd
+}
+
+func (c replicaCommands) deleteCommand() *cobra.Command {
+	var point string
+	var force bool
+	var cmd *cobra.Command
+	cmd = c.verb("delete NAME [--point POINT] [--force]", "Delete a replica or one point, at this site only", 1,
+		func(ctx context.Context, args []string) error {
+			if !cmd.Flags().Changed("point") {
+				return c.remove(ctx, args[0], force)
+			}
+			if point == "" { // an unset variable of a script must not delete all points
+				return usagef("--point is empty")
+			}
+			if err := c.client.DeleteReplicaPoint(ctx, args[0], point, force); err != nil {
+				return err
+			}
+			return c.printDone("point %s of replica %s is deleted at this site", point, args[0])
+		})
+	cmd.Long = "Delete a replica with its points at this site. Images stay, and so does all that the other site has."
+	cmd.Flags().StringVar(&point, "point", "", "delete only this point")
+	cmd.Flags().BoolVar(&force, "force", false, "although a point may have data that this site has nowhere else")
+	return cmd
+}
+
+func (c replicaCommands) remove(ctx context.Context, name string, force bool) error {
+	err := c.client.DeleteReplica(ctx, name, force)
+	if api.CodeOf(err) == api.NotFound {
+		return c.printDone("there is no replica %s: nothing to delete", name)
+	}
+	if err != nil {
+		return err
+	}
+	return c.printDone("replica %s and its points are deleted at this site; the other site keeps its own", name)
+}
+
+// warn prints texts about a replica to standard error. With --json they are part of the result instead.
+func (c replicaCommands) warn(name string, texts ...string) {
+	if c.json {
+		return
+	}
+	for _, text := range texts {
+		c.notice("replica %s: %s", name, text)
+	}
+}
+
+// awaitReplica makes a call that may take long, and shows the replica's progress meanwhile.
+func awaitReplica[T any](
+	ctx context.Context, c replicaCommands, name string, call func() (T, error),
+) (result T, err error) {
+	err = c.withProgress(ctx, "replica "+name, func() (err error) {
+		result, err = call()
+		return err
+	})
+	return result, err
 }
 
 func (c shellCompleter) replicaNames(ctx context.Context, _ []string) ([]string, error) {

@@ -11,7 +11,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/limit"
 )
 
 // scheduleCommands implements `lunarctl schedule`.
@@ -39,7 +38,7 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
 	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
 	addReadFlag(cmd, &r.ReadPercent)
-	limit.BandwidthFlag(f, &r.Bandwidth, "of a backup, verify or trim")
+	addBandwidthFlag(f, &r.Bandwidth, "of a backup, verify or trim")
 	f.BoolVar(&r.Unencrypted, "unencrypted", false, "let the database and its secrets go to rclone without --encrypt")
 	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
@@ -171,7 +170,7 @@ func (c scheduleCommands) show(ctx context.Context, args []string) error {
 		"Keep", s.Keep, "It keeps", s.Keeps, "To", s.To, "Environment", s.EnvFile,
 		"Compressed", yesOrEmpty(s.Compress), "Encrypted", yesOrEmpty(s.Encrypt),
 		"Without hooks", yesOrEmpty(s.NoHooks), "Only on", s.Node,
-		"Reads", (*readShare)(&s.ReadPercent).String(), "Bandwidth", limit.BandwidthCell(s.Bandwidth),
+		"Reads", (*readShare)(&s.ReadPercent).String(), "Bandwidth", bandwidthCell(s.Bandwidth),
 		"Unencrypted allowed", yesOrEmpty(s.Unencrypted),
 		"Run by", s.Owner, "State", s.State, "This run", scheduleRunText(s.Current), "Last run", scheduleRunText(s.Last),
 		"Last success", timeCell(s.LastOK), "Next run", timeCell(s.Next), "Problem", s.Problem)

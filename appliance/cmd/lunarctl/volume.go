@@ -7,7 +7,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/move"
 )
 
 // volumeCommands implements `lunarctl volume`.
@@ -17,7 +16,7 @@ func (c volumeCommands) command() *cobra.Command {
 	show := c.verb("show VOLUME", "Show a volume, its state on each node and its I/O", 1, c.show)
 	rename := c.verb("rename VOLUME NEW", "Give a volume another name; exports follow", 2, c.rename)
 	redirect := c.redirectCommand()
-	drain := move.DrainCommand(c.shared())
+	drain := c.drainCommand()
 	repair := c.repairCommand()
 	grow := c.growCommand()
 	eject := c.verb("eject VOLUME", "Take a volume out of the cluster; its files stay", 1, c.eject)

@@ -10,7 +10,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/limit"
 	"lunar/appliance/internal/terminal"
 )
 
@@ -36,7 +35,7 @@ system does not use. None of them redirects I/O.`
 	f.StringArrayVar(&r.Defragment, "defragment", nil, "join the extents of this image, VOLUME/PATH")
 	f.BoolVar(&r.Unshare, "unshare", false, "defragment shared blocks too; it stops at 5 % of free space")
 	f.BoolVar(&r.Trim, "trim", false, "tell the device which blocks are not used")
-	limit.BandwidthFlag(f, &r.Bandwidth, "that --defragment moves and --trim covers")
+	addBandwidthFlag(f, &r.Bandwidth, "that --defragment moves and --trim covers")
 	f.BoolVar(&r.Wait, "wait", false, "let I/O wait for as long as it takes: after a minute it fails")
 	f.BoolVar(&r.Force, "force", false, "repair also when the log cannot be replayed: what it has of the last changes is lost")
 	return cmd

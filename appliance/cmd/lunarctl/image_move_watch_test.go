@@ -1,4 +1,4 @@
-package move
+package main
 
 import (
 	"context"
@@ -14,8 +14,7 @@ import (
 // watchSilence watches a node that does not answer for a while, and then reports the end.
 func watchSilence(ctx context.Context, silence time.Duration, refusal api.Code) (told string, _ error) {
 	var out strings.Builder
-	w := progressWatch{commandSet: &commandSet{}, subject: "the move", advice: "stop it with --cancel"}
-	w.Err, w.JSON = &out, func() bool { return false }
+	w := moveWatch{moveRun: &moveRun{cli: &cli{err: &out}}, subject: "the move", advice: "stop it with --cancel"}
 	back := time.Now().Add(silence)
 	err := w.run(ctx, func(context.Context) (bool, error) {
 		if time.Now().Before(back) {
@@ -28,11 +27,11 @@ func watchSilence(ctx context.Context, silence time.Duration, refusal api.Code) 
 
 func TestWatchOutlastsASilentNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		told, err := watchSilence(t.Context(), silenceLimit-time.Second, api.Unreachable)
+		told, err := watchSilence(t.Context(), moveSilenceLimit-time.Second, api.Unreachable)
 		if err != nil || strings.Count(told, "still trying") != 1 {
 			t.Errorf("%v, after %q", err, told)
 		}
-		_, err = watchSilence(t.Context(), 2*silenceLimit, api.Unavailable)
+		_, err = watchSilence(t.Context(), 2*moveSilenceLimit, api.Unavailable)
 		apitest.WantRefusal(t, err, api.Unreachable, "the move goes on", "--cancel")
 		_, err = watchSilence(t.Context(), time.Minute, api.Unauthorized)
 		apitest.WantRefusal(t, err, api.Unauthorized)

@@ -1,4 +1,4 @@
-package system
+package main
 
 import (
 	"context"
@@ -15,7 +15,6 @@ import (
 	"testing"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cmd/lunarctl/display"
 )
 
 // TestHandOverCutShort cancels the hand-over before a reboot during the drain. The node must be
@@ -44,9 +43,7 @@ func TestHandOverCutShort(t *testing.T) {
 					w.WriteHeader(http.StatusServiceUnavailable)
 				}
 			})
-			client := serve(t, mux)
-			var c commandSet
-			c.Screen, c.Client = display.Screen{Err: io.Discard}, func() *api.Client { return client }
+			c := systemCommands{&cli{err: io.Discard, client: serveFakeNode(t, mux)}}
 			mark := filepath.Join(t.TempDir(), "resume")
 			if err := c.handOver(ctx, mark); err == nil {
 				t.Error("no error")
@@ -63,8 +60,8 @@ func TestHandOverCutShort(t *testing.T) {
 	}
 }
 
-// serve starts a fake node with handler h and returns a client for it.
-func serve(t *testing.T, h http.Handler) *api.Client {
+// serveFakeNode starts a fake node with handler h and returns a client for it.
+func serveFakeNode(t *testing.T, h http.Handler) *api.Client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", socket)

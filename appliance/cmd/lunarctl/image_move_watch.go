@@ -1,4 +1,4 @@
-package move
+package main
 
 import (
 	"context"
@@ -11,29 +11,27 @@ import (
 	"lunar/internal/clock"
 )
 
-// A watch asks often at first, so that a short move ends promptly, and then every maxPoll.
+// A watch asks often at first, so that a short move ends promptly, and then every maxMovePoll.
 const (
-	minPoll = 20 * time.Millisecond
-	maxPoll = 500 * time.Millisecond
+	minMovePoll = 20 * time.Millisecond
+	maxMovePoll = 500 * time.Millisecond
 
-	callLimit = 15 * time.Second
-	// silenceLimit is how long a watch outlasts a node that does not answer, as during its restart.
-	silenceLimit = 5 * time.Minute
-
-	clearLine = "\r\x1b[K" // moves to the start of the line and clears it
+	moveCallLimit = 15 * time.Second
+	// moveSilenceLimit is how long a watch outlasts a node that does not answer, as during its restart.
+	moveSilenceLimit = 5 * time.Minute
 )
 
-// progressWatch polls a node, and keeps a line of progress on a terminal.
-type progressWatch struct {
-	*commandSet
+// moveWatch polls a node, and keeps a line of progress on a terminal.
+type moveWatch struct {
+	*moveRun
 	subject string // such as "the move"
 	advice  string // how to follow and to cancel it
 
 	told map[string]string // the last hindrance that was printed, by a move's ID
 }
 
-// passes reports whether another call may succeed.
-func passes(err error) bool {
+// isTransient reports whether another call may succeed.
+func isTransient(err error) bool {
 	switch api.CodeOf(err) {
 	case api.Unreachable, api.Unavailable, api.TooMany, api.Failed:
 		return true
@@ -42,12 +40,12 @@ func passes(err error) bool {
 }
 
 // run calls poll until it reports the end.
-func (w *progressWatch) run(ctx context.Context, poll func(context.Context) (ended bool, err error)) error {
+func (w *moveWatch) run(ctx context.Context, poll func(context.Context) (ended bool, err error)) error {
 	defer w.show("")
 	start := time.Now()
 	answered, warned := start, false
 	for {
-		limited, cancel := context.WithTimeout(ctx, callLimit)
+		limited, cancel := context.WithTimeout(ctx, moveCallLimit)
 		ended, err := poll(limited)
 		cancel()
 		switch {
@@ -56,41 +54,41 @@ func (w *progressWatch) run(ctx context.Context, poll func(context.Context) (end
 		case err == nil:
 			answered, warned = time.Now(), false
 		case ctx.Err() != nil:
-		case !passes(err):
+		case !isTransient(err):
 			return err
-		case time.Since(answered) > silenceLimit:
-			return api.Errorf(api.Unreachable, "no answer for %v, but %s goes on: %v", silenceLimit, w.subject, err).
-				WithHint("%s", w.advice)
+		case time.Since(answered) > moveSilenceLimit:
+			return api.Errorf(api.Unreachable, "no answer for %v, but %s goes on: %v",
+				moveSilenceLimit, w.subject, err).WithHint("%s", w.advice)
 		case !warned:
 			w.tell("still trying, since %s goes on: %v", w.subject, err)
 			warned = true
 		}
-		if clock.Sleep(ctx, min(max(time.Since(start)/50, minPoll), maxPoll)) != nil {
+		if clock.Sleep(ctx, min(max(time.Since(start)/50, minMovePoll), maxMovePoll)) != nil {
 			return api.Errorf(api.Failed, "interrupted, but %s goes on", w.subject).WithHint("%s", w.advice)
 		}
 	}
 }
 
 // show replaces the line of progress.
-func (w *progressWatch) show(line string) {
-	if !terminal.Is(w.Err) {
+func (w *moveWatch) show(line string) {
+	if !terminal.Is(w.err) {
 		return
 	}
-	if width := display.Width(w.Err); width > 1 {
+	if width := display.Width(w.err); width > 1 {
 		line = fmt.Sprintf("%.*s", width-1, line)
 	}
-	_, _ = display.Fprintf(w.Err, clearLine+"%s", line)
+	_, _ = display.Fprintf(w.err, clearLine+"%s", line)
 }
 
 // tell prints a line that stays.
-func (w *progressWatch) tell(format string, args ...any) {
+func (w *moveWatch) tell(format string, args ...any) {
 	w.show("")
-	w.notice(format, args...)
+	w.noticeUnlessJSON(format, args...)
 }
 
 // tellHindrance prints what hinders a move that has begun, once.
-func (w *progressWatch) tellHindrance(m *api.ImageMove) {
-	text := hindranceOf(m)
+func (w *moveWatch) tellHindrance(m *api.ImageMove) {
+	text := moveHindrance(m)
 	if text == "" || text == w.told[m.ID] || m.State == api.MoveQueued || w.cancel {
 		return
 	}
@@ -123,16 +121,16 @@ func (r *rateMeter) describe(done, total int64, now time.Time) string {
 }
 
 // follow updates m until it has ended.
-func (c *commandSet) follow(ctx context.Context, m *api.ImageMove) error {
+func (c *moveRun) follow(ctx context.Context, m *api.ImageMove) error {
 	if m.State.Ended() {
 		return nil
 	}
 	name := terminal.ShellWord(m.From)
-	w := progressWatch{commandSet: c, subject: "the move", advice: fmt.Sprintf(
+	w := moveWatch{moveRun: c, subject: "the move", advice: fmt.Sprintf(
 		"follow it: lunarctl image move %s --watch; stop it: lunarctl image move %s --cancel", name, name)}
 	var meter rateMeter
 	err := w.run(ctx, func(ctx context.Context) (bool, error) {
-		now, err := c.Client().ImageMove(ctx, m.ID)
+		now, err := c.client.ImageMove(ctx, m.ID)
 		if err != nil {
 			return false, err
 		}

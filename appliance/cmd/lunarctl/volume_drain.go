@@ -1,4 +1,4 @@
-package move
+package main
 
 import (
 	"context"
@@ -10,35 +10,33 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/nouns"
 	"lunar/appliance/internal/words"
 )
 
-// DrainCommand returns `volume drain`.
-func DrainCommand(shared nouns.Shared) *cobra.Command {
-	c := &commandSet{Shared: shared}
+func (c volumeCommands) drainCommand() *cobra.Command {
+	run := &moveRun{cli: c.cli}
 	var to []string
 	var cmd *cobra.Command
-	cmd = c.Verb("drain VOLUME [--to VOLUME]... [--dry-run] [--bandwidth B] [--no-wait] [--cancel]",
+	cmd = c.verb("drain VOLUME [--to VOLUME]... [--dry-run] [--bandwidth B] [--no-wait] [--cancel]",
 		"Move all images off a volume while hosts use them", 1, func(ctx context.Context, args []string) error {
 			err := refuseBeside(cmd.Flags(), "cancel", "to", "dry-run", "bandwidth", "force")
 			switch {
 			case err != nil:
 				return err
-			case c.cancel:
-				return c.cancelDrain(ctx, args[0])
+			case run.cancel:
+				return run.cancelDrain(ctx, args[0])
 			}
-			return c.drain(ctx, args[0], to)
+			return run.drain(ctx, args[0], to)
 		})
 	cmd.Long = `Move each image to the volume with the most room, under the same path, and list what cannot move.
 The moves go on if this command ends; repeat it to follow them. It fails unless the volume ends up empty.`
-	c.addFlags(cmd.Flags(), "stop all moves off the volume; images that have moved stay where they are")
+	run.addFlags(cmd.Flags(), "stop all moves off the volume; images that have moved stay where they are")
 	cmd.Flags().StringArrayVar(&to, "to", nil, "a volume to choose from; may be repeated (default: all others)")
 	return cmd
 }
 
-func (c *commandSet) drain(ctx context.Context, volume string, to []string) error {
-	plan, err := c.Client().DrainVolume(ctx, volume, api.DrainVolume{To: to, MoveOptions: c.options})
+func (c *moveRun) drain(ctx context.Context, volume string, to []string) error {
+	plan, err := c.client.DrainVolume(ctx, volume, api.DrainVolume{To: to, MoveOptions: c.options})
 	if ctx.Err() != nil && err != nil && !c.options.DryRun {
 		return api.Errorf(api.Failed, "interrupted; some moves may have begun").WithHint("%s", drainAdvice(volume))
 	}
@@ -56,16 +54,16 @@ func (c *commandSet) drain(ctx context.Context, volume string, to []string) erro
 	c.printDrain(&plan)
 	switch {
 	case plan.Empty:
-		return c.PrintOne(plan, "volume %s is empty", volume)
+		return c.printOne(plan, "volume %s is empty", volume)
 	case c.options.DryRun && stay == 0:
-		return c.PrintOne(plan, "nothing stands in the way; nothing was moved")
+		return c.printOne(plan, "nothing stands in the way; nothing was moved")
 	case c.options.DryRun || len(moves) == 0:
 		return c.notEmpty(&plan, "%s would stay on volume %s", words.Count(stay, "thing"), volume)
 	case c.noWait && stay > 0:
 		return c.notEmpty(&plan, "%s under way, but %s will stay on volume %s", words.Count(len(moves), "move"),
 			words.Count(stay, "thing"), volume)
 	case c.noWait:
-		return c.PrintOne(plan, "%s under way; follow them: lunarctl volume drain %s", words.Count(len(moves), "move"),
+		return c.printOne(plan, "%s under way; follow them: lunarctl volume drain %s", words.Count(len(moves), "move"),
 			volume)
 	}
 	if err := c.followAll(ctx, volume, moves); err != nil {
@@ -75,25 +73,25 @@ func (c *commandSet) drain(ctx context.Context, volume string, to []string) erro
 }
 
 // concludeDrain looks at the volume anew: moves may have failed, and images may have come.
-func (c *commandSet) concludeDrain(ctx context.Context, volume string, to []string) error {
+func (c *moveRun) concludeDrain(ctx context.Context, volume string, to []string) error {
 	look := api.DrainVolume{To: to, MoveOptions: c.options}
 	look.DryRun = true
-	plan, err := c.Client().DrainVolume(ctx, volume, look)
+	plan, err := c.client.DrainVolume(ctx, volume, look)
 	if err != nil {
 		return api.Errorf(api.CodeOf(err), "the moves have ended, but what is left on volume %s is unknown: %v", volume,
 			err).
 			WithHint("repeat the command")
 	}
 	if plan.Empty {
-		return c.PrintOne(plan, "volume %s is empty", volume)
+		return c.printOne(plan, "volume %s is empty", volume)
 	}
 	return c.notEmpty(&plan, "volume %s is not empty: it has %s and %s", volume,
 		words.Count(len(plan.Images)+len(plan.Moving), "image"), words.Count(len(plan.Leftovers), "other thing"))
 }
 
-func (c *commandSet) notEmpty(plan *api.DrainPlan, format string, args ...any) error {
-	if c.JSON() {
-		if err := c.PrintOne(plan, ""); err != nil {
+func (c *moveRun) notEmpty(plan *api.DrainPlan, format string, args ...any) error {
+	if c.json {
+		if err := c.printJSON(plan); err != nil {
 			return err
 		}
 	}
@@ -105,12 +103,12 @@ func (c *commandSet) notEmpty(plan *api.DrainPlan, format string, args ...any) e
 	return refused.WithHint("`lunarctl volume drain %s --dry-run` tells what is left, and why", plan.Volume)
 }
 
-func (c *commandSet) printDrain(plan *api.DrainPlan) {
-	if c.JSON() {
+func (c *moveRun) printDrain(plan *api.DrainPlan) {
+	if c.json {
 		return
 	}
 	for _, m := range plan.Moving {
-		_, _ = display.Fprintf(c.Out, "%s to %s: under way\n", m.From, m.To)
+		_, _ = display.Fprintf(c.out, "%s to %s: under way\n", m.From, m.To)
 	}
 	for i := range plan.Images {
 		c.printPlan(&plan.Images[i])
@@ -125,8 +123,8 @@ func drainAdvice(volume string) string {
 }
 
 // followAll waits for the end of moves off a volume, and tells of each.
-func (c *commandSet) followAll(ctx context.Context, volume string, moves []api.ImageMove) error {
-	w := progressWatch{commandSet: c, subject: "the drain", advice: drainAdvice(volume)}
+func (c *moveRun) followAll(ctx context.Context, volume string, moves []api.ImageMove) error {
+	w := moveWatch{moveRun: c, subject: "the drain", advice: drainAdvice(volume)}
 	open := map[string]bool{} // by ID
 	for _, m := range moves {
 		open[m.ID] = true
@@ -134,7 +132,7 @@ func (c *commandSet) followAll(ctx context.Context, volume string, moves []api.I
 	var meter rateMeter
 	var finished int64 // bytes of the moves that have ended
 	return w.run(ctx, func(ctx context.Context) (bool, error) {
-		listed, err := c.Client().ImageMoves(ctx, volume)
+		listed, err := c.client.ImageMoves(ctx, volume)
 		if err != nil {
 			return false, err
 		}
@@ -158,31 +156,31 @@ func (c *commandSet) followAll(ctx context.Context, volume string, moves []api.I
 	})
 }
 
-func (w *progressWatch) tellEnd(m *api.ImageMove) {
+func (w *moveWatch) tellEnd(m *api.ImageMove) {
 	w.show("")
 	switch {
 	case m.State == api.MoveFailed:
-		w.notice("the move of %s has failed: %s", m.From, m.Failure)
+		w.noticeUnlessJSON("the move of %s has failed: %s", m.From, m.Failure)
 	case m.State == api.MoveCanceled && !w.cancel:
-		w.notice("the move of %s was canceled", m.From)
-	case m.State == api.MoveDone && !w.JSON():
+		w.noticeUnlessJSON("the move of %s was canceled", m.From)
+	case m.State == api.MoveDone && !w.json:
 		w.warn(m)
-		_, _ = display.Fprintf(w.Out, "%s\n", doneLine(m))
+		_, _ = display.Fprintf(w.out, "%s\n", movedLine(m))
 	}
 }
 
-func (c *commandSet) cancelDrain(ctx context.Context, volume string) error {
-	moves, err := c.Client().CancelDrain(ctx, volume)
+func (c *moveRun) cancelDrain(ctx context.Context, volume string) error {
+	moves, err := c.client.CancelDrain(ctx, volume)
 	switch {
 	case err != nil:
 		return err
 	case len(moves) == 0:
-		return c.PrintOne(moves, "no move off volume %s can be stopped: nothing to cancel", volume)
+		return c.printOne(moves, "no move off volume %s can be stopped: nothing to cancel", volume)
 	case c.noWait:
-		return c.PrintOne(moves, "asked to stop: %s off volume %s", words.Count(len(moves), "move"), volume)
+		return c.printOne(moves, "asked to stop: %s off volume %s", words.Count(len(moves), "move"), volume)
 	}
 	if err := c.followAll(ctx, volume, moves); err != nil {
 		return err
 	}
-	return c.PrintOne(moves, "canceled: %s off volume %s", words.Count(len(moves), "move"), volume)
+	return c.printOne(moves, "canceled: %s off volume %s", words.Count(len(moves), "move"), volume)
 }

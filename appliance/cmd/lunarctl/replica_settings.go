@@ -1,4 +1,4 @@
-package replica
+package main
 
 import (
 	"context"
@@ -10,17 +10,16 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/help"
 )
 
-// settingFlags holds the flags that create and set share.
-type settingFlags struct {
+// replicaFlags holds the flags that create and set share.
+type replicaFlags struct {
 	every               time.Duration
 	keep, rateText      string
 	noHooks, noCompress bool
 }
 
-func (s *settingFlags) add(f *pflag.FlagSet) {
+func (s *replicaFlags) add(f *pflag.FlagSet) {
 	f.DurationVar(&s.every, "every", 0, "time between points, such as 5m or 2h; at least 1m; at first 15m")
 	f.StringVar(&s.keep, "keep", "", "retention of the points at this site, such as '24 hourly, 7 daily'")
 	f.StringVar(&s.rateText, "bandwidth", "", "most bytes a second on the link, such as 10MiB; 0: no limit")
@@ -30,7 +29,7 @@ func (s *settingFlags) add(f *pflag.FlagSet) {
 }
 
 // rate returns the bytes a second of --bandwidth or --rate, or 0 if neither is given.
-func (s *settingFlags) rate(f *pflag.FlagSet) (int64, error) {
+func (s *replicaFlags) rate(f *pflag.FlagSet) (int64, error) {
 	flag := "bandwidth"
 	if f.Changed("rate") {
 		flag = "rate"
@@ -39,13 +38,13 @@ func (s *settingFlags) rate(f *pflag.FlagSet) (int64, error) {
 	}
 	rate, err := api.ParseBandwidth(s.rateText)
 	if err != nil {
-		return 0, help.Usagef("--%s: %v", flag, err)
+		return 0, usagef("--%s: %v", flag, err)
 	}
 	return rate, nil
 }
 
 // change returns the settings whose flags are given.
-func (s *settingFlags) change(f *pflag.FlagSet) (change api.ChangeReplica, err error) {
+func (s *replicaFlags) change(f *pflag.FlagSet) (change api.ChangeReplica, err error) {
 	rate, err := s.rate(f)
 	f.Visit(func(given *pflag.Flag) {
 		switch given.Name {
@@ -64,11 +63,11 @@ func (s *settingFlags) change(f *pflag.FlagSet) (change api.ChangeReplica, err e
 	return change, err
 }
 
-func (c commandSet) createCommand() *cobra.Command {
+func (c replicaCommands) createCommand() *cobra.Command {
 	var r api.CreateReplica
-	var s settingFlags
+	var s replicaFlags
 	var cmd *cobra.Command
-	cmd = c.Verb("create NAME VOLUME[/PATH]... --site SITE --to VOLUME[/FOLDER] [--every D] [--keep RETENTION] "+
+	cmd = c.verb("create NAME VOLUME[/PATH]... --site SITE --to VOLUME[/FOLDER] [--every D] [--keep RETENTION] "+
 		"[--bandwidth B] [--paused]", "Replicate a volume, folders or images to a paired site", 2,
 		func(ctx context.Context, args []string) (err error) {
 			r.Name, r.Sources = args[0], args[1:]
@@ -76,7 +75,7 @@ func (c commandSet) createCommand() *cobra.Command {
 			if r.Rate, err = s.rate(cmd.Flags()); err != nil {
 				return err
 			}
-			return c.printSettings(c.Client().CreateReplica(ctx, r))
+			return c.printSettings(c.client.CreateReplica(ctx, r))
 		})
 	cmd.Args = cobra.MinimumNArgs(2)
 	cmd.Long = `Replicate images of one volume to a paired site, with their identities, targets and access rules. A
@@ -90,20 +89,20 @@ volume or folder includes the images that are made in it later. The first copy g
 	return cmd
 }
 
-func (c commandSet) setCommand() *cobra.Command {
-	var s settingFlags
+func (c replicaCommands) setCommand() *cobra.Command {
+	var s replicaFlags
 	var sources []string
 	var cmd *cobra.Command
-	cmd = c.Verb("set NAME [--every D] [--keep RETENTION] [--bandwidth B] [--source VOLUME[/PATH]]...",
+	cmd = c.verb("set NAME [--every D] [--keep RETENTION] [--bandwidth B] [--source VOLUME[/PATH]]...",
 		"Change a replica's settings at this site", 1, func(ctx context.Context, args []string) error {
 			change, err := s.change(cmd.Flags())
 			if err != nil {
 				return err
 			}
 			if change.Sources = sources; reflect.ValueOf(change).IsZero() {
-				return help.Usagef("give a flag that says what to change")
+				return usagef("give a flag that says what to change")
 			}
-			return c.printSettings(c.Client().ChangeReplica(ctx, args[0], change))
+			return c.printSettings(c.client.ChangeReplica(ctx, args[0], change))
 		})
 	s.add(cmd.Flags())
 	cmd.Flags().StringArrayVar(&sources, "source", nil,
@@ -111,13 +110,13 @@ func (c commandSet) setCommand() *cobra.Command {
 	return cmd
 }
 
-func (c commandSet) setPaused(paused bool) func(context.Context, []string) error {
+func (c replicaCommands) setPaused(paused bool) func(context.Context, []string) error {
 	return func(ctx context.Context, args []string) error {
-		return c.printSettings(c.Client().ChangeReplica(ctx, args[0], api.ChangeReplica{Paused: &paused}))
+		return c.printSettings(c.client.ChangeReplica(ctx, args[0], api.ChangeReplica{Paused: &paused}))
 	}
 }
 
-func (c commandSet) printSettings(r api.Replica, err error) error {
+func (c replicaCommands) printSettings(r api.Replica, err error) error {
 	if err != nil {
 		return err
 	}
@@ -133,5 +132,5 @@ func (c commandSet) printSettings(r api.Replica, err error) error {
 	default:
 		does = "is " + string(r.Role)
 	}
-	return c.PrintOne(r, "replica %s %s\nthis site keeps: %s", r.Name, does, r.Keep)
+	return c.printOne(r, "replica %s %s\nthis site keeps: %s", r.Name, does, r.Keep)
 }

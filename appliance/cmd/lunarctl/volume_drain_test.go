@@ -1,4 +1,4 @@
-package move
+package main
 
 import (
 	"encoding/json"
@@ -23,10 +23,7 @@ func drainWithoutWaiting(t *testing.T, plan api.DrainPlan) error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &commandSet{noWait: true}
-	c.Out, c.Err, c.JSON = io.Discard, io.Discard, func() bool { return false }
-	c.Client = func() *api.Client { return client }
-	c.PrintOne = func(any, string, ...any) error { return nil }
+	c := &moveRun{cli: &cli{out: io.Discard, err: io.Discard, client: client}, noWait: true}
 	return c.drain(t.Context(), "A", nil)
 }
 

@@ -1,4 +1,4 @@
-package system
+package main
 
 import (
 	"context"
@@ -11,8 +11,8 @@ import (
 )
 
 // convertCommand returns the hidden command that lunar-convert@.service runs.
-func (c commandSet) convertCommand() *cobra.Command {
-	cmd := c.Verb("convert", "Run qemu-img as lunard asks on standard input", 0,
+func (c systemCommands) convertCommand() *cobra.Command {
+	cmd := c.verb("convert", "Run qemu-img as lunard asks on standard input", 0,
 		func(ctx context.Context, _ []string) error {
 			conn, err := net.FileConn(os.Stdin)
 			if err != nil {

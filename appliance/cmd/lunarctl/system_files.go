@@ -1,4 +1,4 @@
-package system
+package main
 
 import (
 	"context"
@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/help"
 	"lunar/appliance/service/clusterfs/publish"
 	"lunar/datapath/filesystem/ext4grow"
 )
@@ -18,30 +17,30 @@ const filesRecord = "/run/lunar/files"
 
 // filesCommand returns the hidden commands that make the mount in lunard.service's private mount
 // namespace visible to the host.
-func (c commandSet) filesCommand() *cobra.Command {
-	cmd := help.Noun("files", "The volumes as files, for the machine",
-		c.Verb("show PID", "Show the machine what lunard has mounted in its sandbox", 1, c.showFiles),
-		c.Verb("hide", "Take it away", 0, func(context.Context, []string) error { return publish.Hide(filesRecord) }))
+func (c systemCommands) filesCommand() *cobra.Command {
+	cmd := noun("files", "The volumes as files, for the machine",
+		c.verb("show PID", "Show the machine what lunard has mounted in its sandbox", 1, c.showFiles),
+		c.verb("hide", "Take it away", 0, func(context.Context, []string) error { return publish.Hide(filesRecord) }))
 	cmd.Hidden = true
 	return cmd
 }
 
-func (c commandSet) showFiles(_ context.Context, args []string) error {
+func (c systemCommands) showFiles(_ context.Context, args []string) error {
 	pid, err := strconv.Atoi(args[0])
 	if err != nil || pid <= 0 {
-		return help.Usagef("%q is no process", args[0])
+		return usagef("%q is no process", args[0])
 	}
 	path, err := publish.Show(pid, filesRecord)
 	if err != nil || path == "" {
 		return err
 	}
-	_, err = display.Fprintf(c.Out, "the volumes are files below %s\n", path)
+	_, err = display.Fprintf(c.out, "the volumes are files below %s\n", path)
 	return err
 }
 
 // growExt4Command returns the hidden command that lunar-grow@.service runs.
-func (c commandSet) growExt4Command() *cobra.Command {
-	cmd := c.Verb("grow-ext4", "Grow the file system that lunard passes on standard input", 0,
+func (c systemCommands) growExt4Command() *cobra.Command {
+	cmd := c.verb("grow-ext4", "Grow the file system that lunard passes on standard input", 0,
 		func(context.Context, []string) error { return ext4grow.Serve(os.Stdin) })
 	cmd.Hidden = true
 	return cmd

@@ -1,5 +1,4 @@
-// Package move implements `lunarctl image move`, `lunarctl image moves` and `lunarctl volume drain`.
-package move
+package main
 
 import (
 	"cmp"
@@ -14,22 +13,19 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/help"
-	"lunar/appliance/cmd/lunarctl/limit"
-	"lunar/appliance/cmd/lunarctl/nouns"
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/internal/words"
 )
 
-// commandSet has the methods of all three commands.
-type commandSet struct {
-	nouns.Shared
+// moveRun is one run of `image move` or `volume drain`, with the flags that they share.
+type moveRun struct {
+	*cli
 	options        api.MoveOptions
 	noWait, cancel bool
 }
 
-func (c *commandSet) addFlags(f *pflag.FlagSet, cancelUsage string) {
-	limit.BandwidthFlag(f, &c.options.Bandwidth, "that a move copies")
+func (c *moveRun) addFlags(f *pflag.FlagSet, cancelUsage string) {
+	addBandwidthFlag(f, &c.options.Bandwidth, "that a move copies")
 	f.BoolVar(&c.options.DryRun, "dry-run", false, "only say what would happen")
 	f.BoolVar(&c.options.Force, "force", false, "although an image loses a schedule, a replica or a token")
 	f.BoolVar(&c.options.Kubernetes, "kubernetes", false,
@@ -41,17 +37,16 @@ func (c *commandSet) addFlags(f *pflag.FlagSet, cancelUsage string) {
 // refuseBeside refuses the other flags if one is given.
 func refuseBeside(f *pflag.FlagSet, flag string, others ...string) error {
 	if i := slices.IndexFunc(others, f.Changed); i >= 0 && f.Changed(flag) {
-		return help.Usagef("--%s does not go with --%s", others[i], flag)
+		return usagef("--%s does not go with --%s", others[i], flag)
 	}
 	return nil
 }
 
-// Command returns `image move`.
-func Command(shared nouns.Shared) *cobra.Command {
-	c := &commandSet{Shared: shared}
+func (c imageCommands) moveCommand() *cobra.Command {
+	run := &moveRun{cli: c.cli}
 	var watch, forget bool
 	var cmd *cobra.Command
-	cmd = c.Verb("move VOLUME/PATH [VOLUME[/PATH]] [--dry-run] [--bandwidth B] [--no-wait] [--watch] [--cancel]",
+	cmd = c.verb("move VOLUME/PATH [VOLUME[/PATH]] [--dry-run] [--bandwidth B] [--no-wait] [--watch] [--cancel]",
 		"Move an image to another volume while hosts use it", 2, func(ctx context.Context, args []string) error {
 			f := cmd.Flags()
 			if err := cmp.Or(refuseBeside(f, "cancel", "watch", "dry-run", "bandwidth"),
@@ -60,61 +55,61 @@ func Command(shared nouns.Shared) *cobra.Command {
 				return err
 			}
 			switch {
-			case (watch || forget || c.cancel) != (len(args) == 1):
-				return help.Usagef("give either a destination, or --watch, or --cancel")
+			case (watch || forget || run.cancel) != (len(args) == 1):
+				return usagef("give either a destination, or --watch, or --cancel")
 			case forget:
-				return c.forgetNames(ctx, args[0])
+				return run.forgetNames(ctx, args[0])
 			case watch:
-				return c.watchMove(ctx, args[0])
-			case c.cancel:
-				return c.cancelMove(ctx, args[0])
+				return run.watchMove(ctx, args[0])
+			case run.cancel:
+				return run.cancelMove(ctx, args[0])
 			}
-			return c.move(ctx, args[0], args[1])
+			return run.move(ctx, args[0], args[1])
 		})
 	cmd.Args = cobra.RangeArgs(1, 2)
 	cmd.Long = `Move an image and its snapshots to another volume. Hosts go on using it, and see the same disk.
 On VOLUME or VOLUME/ it keeps its path, and in VOLUME/FOLDER/ its name. The move goes on if this command ends.`
-	c.addFlags(cmd.Flags(), "stop the image's move, or give up one that has failed")
+	run.addFlags(cmd.Flags(), "stop the image's move, or give up one that has failed")
 	cmd.Flags().BoolVar(&watch, "watch", false, "follow the image's move to its end")
 	cmd.Flags().BoolVar(&forget, "forget", false,
 		"let the handle of a Kubernetes volume no longer lead to where it has moved")
 	return cmd
 }
 
-func (c *commandSet) forgetNames(ctx context.Context, image string) error {
-	if err := c.Client().DeleteForward(ctx, image, c.options.Force); err != nil {
+func (c *moveRun) forgetNames(ctx context.Context, image string) error {
+	if err := c.client.DeleteForward(ctx, image, c.options.Force); err != nil {
 		return err
 	}
-	return c.PrintOne(map[string]bool{"ok": true}, "the handle %s no longer leads elsewhere", image)
+	return c.printOne(map[string]bool{"ok": true}, "the handle %s no longer leads elsewhere", image)
 }
 
-func (c *commandSet) move(ctx context.Context, image, to string) error {
-	plan, err := c.Client().MoveImage(ctx, api.MoveImage{Image: image, To: to, MoveOptions: c.options})
+func (c *moveRun) move(ctx context.Context, image, to string) error {
+	plan, err := c.client.MoveImage(ctx, api.MoveImage{Image: image, To: to, MoveOptions: c.options})
 	if ctx.Err() != nil && err != nil && !c.options.DryRun {
 		return api.Errorf(api.Failed, "interrupted; the move may have begun").WithHint("see: lunarctl image moves")
 	}
 	if err != nil {
 		return err
 	}
-	if !c.JSON() {
+	if !c.json {
 		c.printPlan(&plan)
 	}
 	switch {
 	case c.options.DryRun:
 		return c.concludeDryRun(&plan)
 	case c.noWait:
-		return c.PrintOne(plan, "the move is queued; follow it: lunarctl image move %s --watch",
+		return c.printOne(plan, "the move is queued; follow it: lunarctl image move %s --watch",
 			terminal.ShellWord(plan.From))
 	}
 	return c.conclude(ctx, plan.Move, &plan)
 }
 
-func (c *commandSet) concludeDryRun(plan *api.MovePlan) error {
+func (c *moveRun) concludeDryRun(plan *api.MovePlan) error {
 	if !plan.Blocked(c.options.Force) {
-		return c.PrintOne(plan, "nothing stands in the way; nothing was moved")
+		return c.printOne(plan, "nothing stands in the way; nothing was moved")
 	}
-	if c.JSON() {
-		if err := c.PrintOne(plan, ""); err != nil {
+	if c.json {
+		if err := c.printJSON(plan); err != nil {
 			return err
 		}
 	}
@@ -126,32 +121,32 @@ func (c *commandSet) concludeDryRun(plan *api.MovePlan) error {
 }
 
 // conclude updates m until it has ended, and prints result if it is done.
-func (c *commandSet) conclude(ctx context.Context, m *api.ImageMove, result any) error {
+func (c *moveRun) conclude(ctx context.Context, m *api.ImageMove, result any) error {
 	if err := c.follow(ctx, m); err != nil {
 		return err
 	}
-	if err := failureOf(m); err != nil {
+	if err := moveFailure(m); err != nil {
 		return err
 	}
 	c.warn(m)
-	return c.PrintOne(result, "%s", doneLine(m))
+	return c.printOne(result, "%s", movedLine(m))
 }
 
-func (c *commandSet) warn(m *api.ImageMove) {
+func (c *moveRun) warn(m *api.ImageMove) {
 	for _, text := range m.Warnings {
-		c.notice("%s: %s", m.To, text)
+		c.noticeUnlessJSON("%s: %s", m.To, text)
 	}
 }
 
-// notice prints to standard error, unless that is for JSON.
-func (c *commandSet) notice(format string, args ...any) {
-	if !c.JSON() {
-		_, _ = display.Fprintf(c.Err, "lunarctl: "+format+"\n", args...)
+// noticeUnlessJSON prints to standard error, unless that is for JSON.
+func (c *moveRun) noticeUnlessJSON(format string, args ...any) {
+	if !c.json {
+		c.notice(format, args...)
 	}
 }
 
-// failureOf returns nil for a move that is done.
-func failureOf(m *api.ImageMove) error {
+// moveFailure returns nil for a move that is done.
+func moveFailure(m *api.ImageMove) error {
 	switch m.State {
 	case api.MoveDone:
 		return nil
@@ -170,7 +165,7 @@ func staleSource(m *api.ImageMove) string {
 	return m.From + ", if it is still there, lacks what hosts have written since the swap"
 }
 
-func doneLine(m *api.ImageMove) display.Text {
+func movedLine(m *api.ImageMove) display.Text {
 	line := display.Sprintf("%s is now %s: %s in %v, I/O held for %v", m.From, m.To, api.RoundSize(m.Done),
 		m.Ended.Sub(m.Since).Round(100*time.Millisecond), holdCell(m.HoldNS))
 	if m.LongestHoldNS > m.HoldNS {
@@ -182,11 +177,11 @@ func doneLine(m *api.ImageMove) display.Text {
 func holdCell(ns int64) string { return time.Duration(ns).Round(100 * time.Microsecond).String() }
 
 // findMove returns the latest move from or to a name. One that has not ended comes first.
-func (c *commandSet) findMove(ctx context.Context, image string) (*api.ImageMove, error) {
+func (c *moveRun) findMove(ctx context.Context, image string) (*api.ImageMove, error) {
 	if _, _, err := api.SplitImage(image); err != nil {
 		return nil, err
 	}
-	all, err := c.Client().ImageMoves(ctx, "")
+	all, err := c.client.ImageMoves(ctx, "")
 	if err != nil {
 		return nil, err
 	}
@@ -201,7 +196,7 @@ func (c *commandSet) findMove(ctx context.Context, image string) (*api.ImageMove
 	return &all[len(all)-1], nil
 }
 
-func (c *commandSet) watchMove(ctx context.Context, image string) error {
+func (c *moveRun) watchMove(ctx context.Context, image string) error {
 	m, err := c.findMove(ctx, image)
 	if err != nil {
 		return err
@@ -209,16 +204,16 @@ func (c *commandSet) watchMove(ctx context.Context, image string) error {
 	return c.conclude(ctx, m, m)
 }
 
-func (c *commandSet) cancelMove(ctx context.Context, image string) error {
+func (c *moveRun) cancelMove(ctx context.Context, image string) error {
 	m, err := c.findMove(ctx, image)
 	if err != nil {
 		return err
 	}
-	if *m, err = c.Client().CancelImageMove(ctx, m.ID, c.options.Force); err != nil {
+	if *m, err = c.client.CancelImageMove(ctx, m.ID, c.options.Force); err != nil {
 		return err
 	}
 	if c.noWait && !m.State.Ended() {
-		return c.PrintOne(m, "the move of %s was asked to stop", m.From)
+		return c.printOne(m, "the move of %s was asked to stop", m.From)
 	}
 	if err := c.follow(ctx, m); err != nil {
 		return err
@@ -226,22 +221,22 @@ func (c *commandSet) cancelMove(ctx context.Context, image string) error {
 	c.warn(m)
 	switch {
 	case m.State == api.MoveDone:
-		return c.PrintOne(m, "%s", doneLine(m))
+		return c.printOne(m, "%s", movedLine(m))
 	case m.Lost:
-		return c.PrintOne(m, "the move is given up: %s", staleSource(m))
+		return c.printOne(m, "the move is given up: %s", staleSource(m))
 	}
-	return c.PrintOne(m, "the move is canceled: %s is where it was", m.From)
+	return c.printOne(m, "the move is canceled: %s is where it was", m.From)
 }
 
-func (c *commandSet) printPlan(p *api.MovePlan) {
+func (c *moveRun) printPlan(p *api.MovePlan) {
 	with := ""
 	if len(p.Snapshots) > 0 {
 		with = " with " + words.Count(len(p.Snapshots), "snapshot")
 	}
 	if p.To == "" {
-		_, _ = display.Fprintf(c.Out, "%s%s\n", p.From, with)
+		_, _ = display.Fprintf(c.out, "%s%s\n", p.From, with)
 	} else {
-		_, _ = display.Fprintf(c.Out, "%s to %s%s: about %s to copy, room for %s\n", p.From, p.To, with,
+		_, _ = display.Fprintf(c.out, "%s to %s%s: about %s to copy, room for %s\n", p.From, p.To, with,
 			api.RoundSize(p.Bytes), api.RoundSize(p.Room))
 	}
 	for i := range p.Notes {
@@ -249,30 +244,28 @@ func (c *commandSet) printPlan(p *api.MovePlan) {
 	}
 }
 
-func (c *commandSet) printNote(label string, n *api.MoveNote) {
-	_, _ = display.Fprintf(c.Out, "%s: %s\n", label, n.Text)
+func (c *moveRun) printNote(label string, n *api.MoveNote) {
+	_, _ = display.Fprintf(c.out, "%s: %s\n", label, n.Text)
 	if n.Hint != "" {
-		_, _ = display.Fprintf(c.Out, "    %s\n", n.Hint)
+		_, _ = display.Fprintf(c.out, "    %s\n", n.Hint)
 	}
 }
 
-// ListCommand returns `image moves`.
-func ListCommand(shared nouns.Shared) *cobra.Command {
-	c := &commandSet{Shared: shared}
+func (c imageCommands) movesCommand() *cobra.Command {
 	var all bool
-	cmd := c.Verb("moves [VOLUME] [--all]", "List the images' moves", 1,
+	cmd := c.verb("moves [VOLUME] [--all]", "List the images' moves", 1,
 		func(ctx context.Context, args []string) error {
-			moves, err := c.Client().ImageMoves(ctx, strings.Join(args, ""))
+			moves, err := c.client.ImageMoves(ctx, strings.Join(args, ""))
 			if err != nil {
 				return err
 			}
 			moves = slices.DeleteFunc(append([]api.ImageMove{}, moves...), func(m api.ImageMove) bool {
 				return !all && m.State.Ended() && (m.State != api.MoveFailed || m.Canceled)
 			})
-			if c.JSON() || len(moves) == 0 && terminal.Is(c.Out) {
-				return c.PrintOne(moves, "No image is moving.")
+			if c.json || len(moves) == 0 && terminal.Is(c.out) {
+				return c.printOne(moves, "No image is moving.")
 			}
-			return c.Table("IMAGE TO STATE DONE SIZE HOLD NODE SINCE NOTE", display.Rows(moves, moveRow))
+			return c.printTable("IMAGE TO STATE DONE SIZE HOLD NODE SINCE NOTE", display.Rows(moves, moveRow))
 		})
 	cmd.Args = cobra.MaximumNArgs(1)
 	cmd.Flags().BoolVar(&all, "all", false, "also those that are done or canceled")
@@ -289,14 +282,14 @@ func moveRow(m *api.ImageMove) []string {
 	}
 	return []string{
 		m.From, m.To, string(m.State), done, api.RoundSize(m.Total), hold, m.Node, display.TimeCell(m.Since),
-		cmp.Or(m.Failure, hindranceOf(m), strings.Join(m.Warnings, "; ")),
+		cmp.Or(m.Failure, moveHindrance(m), strings.Join(m.Warnings, "; ")),
 	}
 }
 
 func percent(done, total int64) int { return int(float64(done) * 100 / float64(max(total, 1))) }
 
-// hindranceOf says what keeps a move from running as it should, or returns "".
-func hindranceOf(m *api.ImageMove) string {
+// moveHindrance says what keeps a move from running as it should, or returns "".
+func moveHindrance(m *api.ImageMove) string {
 	switch {
 	case m.State.Ended():
 		return ""

@@ -1,4 +1,4 @@
-package replica
+package main
 
 import (
 	"context"
@@ -10,26 +10,25 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/help"
 )
 
-func (c commandSet) testCommand() *cobra.Command {
+func (c replicaCommands) testCommand() *cobra.Command {
 	var r api.TestReplica
 	var end, force bool
-	cmd := c.Verb("test NAME [--point POINT] [--allow INITIATOR]... [--end [--force]]",
+	cmd := c.verb("test NAME [--point POINT] [--allow INITIATOR]... [--end [--force]]",
 		"Try a failover: map clones of a point to a test target", 1, func(ctx context.Context, args []string) error {
 			switch {
 			case end && (r.Point != "" || len(r.Allow) > 0):
-				return help.Usagef("--end goes with neither --point nor --allow")
+				return usagef("--end goes with neither --point nor --allow")
 			case force && !end:
-				return help.Usagef("--force goes only with --end")
+				return usagef("--force goes only with --end")
 			case !end:
 				return c.beginTest(ctx, args[0], r)
 			}
-			if err := c.Client().EndReplicaTest(ctx, args[0], force); err != nil {
+			if err := c.client.EndReplicaTest(ctx, args[0], force); err != nil {
 				return err
 			}
-			return c.PrintDone("the test of replica %s has ended: its target and its clones are deleted", args[0])
+			return c.printDone("the test of replica %s has ended: its target and its clones are deleted", args[0])
 		})
 	cmd.Long = `Clone the images of a point, and map the clones to a target of their own. Hosts may write to them;
 replication goes on, and no point changes. --end deletes the target and the clones.`
@@ -41,12 +40,12 @@ replication goes on, and no point changes. --end deletes the target and the clon
 	return cmd
 }
 
-func (c commandSet) beginTest(ctx context.Context, name string, r api.TestReplica) error {
-	test, err := c.Client().TestReplica(ctx, name, r)
+func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestReplica) error {
+	test, err := c.client.TestReplica(ctx, name, r)
 	if err != nil {
 		return err
 	}
-	if tested, err := c.Client().Replica(ctx, name); err == nil { // it tells what would refuse a failover
+	if tested, err := c.client.Replica(ctx, name); err == nil { // it tells what would refuse a failover
 		c.warn(name, tested.Warnings...)
 	}
 	text := display.Sprintf("target %s has clones of point %s:", test.Target, test.Point)
@@ -56,23 +55,23 @@ func (c commandSet) beginTest(ctx context.Context, name string, r api.TestReplic
 	if len(r.Allow) == 0 {
 		text += display.Sprintf("\nit admits nobody yet: lunarctl target allow %s INITIATOR", test.Target)
 	}
-	return c.PrintOne(test, "%s\nafterwards: lunarctl replica test %s --end", text, name)
+	return c.printOne(test, "%s\nafterwards: lunarctl replica test %s --end", text, name)
 }
 
-func (c commandSet) failoverCommand() *cobra.Command {
+func (c replicaCommands) failoverCommand() *cobra.Command {
 	var r api.FailoverReplica
 	var yes bool
-	cmd := c.Verb("failover NAME [--unplanned [--point POINT]] [--yes]", "Make this site the primary", 1,
+	cmd := c.verb("failover NAME [--unplanned [--point POINT]] [--yes]", "Make this site the primary", 1,
 		func(ctx context.Context, args []string) error {
 			if r.Point != "" && !r.Unplanned {
-				return help.Usagef("--point needs --unplanned: a planned failover takes the primary's last write")
+				return usagef("--point needs --unplanned: a planned failover takes the primary's last write")
 			}
 			effects := func(now *api.Replica) ([]string, error) { return failoverEffects(now, r) }
 			if err := c.confirm(ctx, args[0], yes, "Fail over?", effects); err != nil {
 				return err
 			}
-			done, err := await(ctx, c, args[0], func() (api.Replica, error) {
-				return c.Client().FailoverReplica(ctx, args[0], r)
+			done, err := awaitReplica(ctx, c, args[0], func() (api.Replica, error) {
+				return c.client.FailoverReplica(ctx, args[0], r)
 			})
 			return c.printRole(&done, err)
 		})
@@ -110,12 +109,12 @@ func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error
 			fmt.Sprintf("What site %s has written since it took over will be missing here.", r.Site), splitBrain,
 		}, nil
 	}
-	loss, err := lossOf(r, order.Point)
+	loss, err := failoverLoss(r, order.Point)
 	return []string{loss, fmt.Sprintf("This site then serves the images as %s.", images), splitBrain}, err
 }
 
-// lossOf says what a standby lacks after an unplanned failover to a point; "" is the newest.
-func lossOf(r *api.Replica, point string) (string, error) {
+// failoverLoss says what a standby lacks after an unplanned failover to a point; "" is the newest.
+func failoverLoss(r *api.Replica, point string) (string, error) {
 	const missing = "What site %s has written since point %s (%s) will be missing here."
 	if point == "" || point == r.Newest {
 		if r.Newest == "" {
@@ -131,17 +130,17 @@ func lossOf(r *api.Replica, point string) (string, error) {
 	return fmt.Sprintf(missing, r.Site, point, "taken "+display.TimeCell(r.Points[i].Taken)), nil
 }
 
-func (c commandSet) releaseCommand() *cobra.Command {
+func (c replicaCommands) releaseCommand() *cobra.Command {
 	var r api.ReleaseReplica
 	var yes bool
-	cmd := c.Verb("release NAME [--force] [--yes]", "Give the images up, and make this site a standby", 1,
+	cmd := c.verb("release NAME [--force] [--yes]", "Give the images up, and make this site a standby", 1,
 		func(ctx context.Context, args []string) error {
 			effects := func(now *api.Replica) ([]string, error) { return releaseEffects(now, r), nil }
 			if err := c.confirm(ctx, args[0], yes, "Release?", effects); err != nil {
 				return err
 			}
-			done, err := await(ctx, c, args[0], func() (api.Replica, error) {
-				return c.Client().ReleaseReplica(ctx, args[0], r)
+			done, err := awaitReplica(ctx, c, args[0], func() (api.Replica, error) {
+				return c.client.ReleaseReplica(ctx, args[0], r)
 			})
 			return c.printRole(&done, err)
 		})
@@ -172,13 +171,13 @@ func releaseEffects(r *api.Replica, order api.ReleaseReplica) []string {
 }
 
 // confirm prints the effects of an order on the replica as it is now. It fails unless the user agrees.
-func (c commandSet) confirm(
+func (c replicaCommands) confirm(
 	ctx context.Context, name string, yes bool, question string, effects func(*api.Replica) ([]string, error),
 ) error {
-	if yes && c.JSON() {
+	if yes && c.json {
 		return nil
 	}
-	r, err := c.Client().Replica(ctx, name)
+	r, err := c.client.Replica(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -187,23 +186,23 @@ func (c commandSet) confirm(
 		return err
 	}
 	refusal := api.Errorf(api.Refused, "nothing was changed").WithHint("--yes answers without being asked")
-	if c.JSON() {
+	if c.json {
 		refusal.Message += ": " + strings.Join(sentences, " ")
 		return refusal
 	}
 	for _, sentence := range sentences {
-		_, _ = display.Fprintf(c.Err, "%s\n", sentence)
+		_, _ = display.Fprintf(c.err, "%s\n", sentence)
 	}
-	if !yes && !c.Agrees(question) {
+	if !yes && !c.agrees(question) {
 		return refusal
 	}
 	return nil
 }
 
-func (c commandSet) printRole(r *api.Replica, err error) error {
+func (c replicaCommands) printRole(r *api.Replica, err error) error {
 	if err != nil {
 		return err
 	}
 	c.warn(r.Name, r.Warnings...)
-	return c.PrintOne(r, "replica %s: this site is the %s", r.Name, r.Role)
+	return c.printOne(r, "replica %s: this site is the %s", r.Name, r.Role)
 }

@@ -1,4 +1,4 @@
-package system
+package main
 
 import (
 	"cmp"
@@ -16,12 +16,11 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/cmd/lunarctl/help"
 	"lunar/appliance/machine/slot"
 	"lunar/appliance/service/transfer/diskfile"
 )
 
-func (c commandSet) status(context.Context, []string) error {
+func (c systemCommands) status(context.Context, []string) error {
 	s, err := slot.Local()
 	if err != nil {
 		return err
@@ -33,11 +32,11 @@ func (c commandSet) status(context.Context, []string) error {
 	return c.printSlots(&st)
 }
 
-func (c commandSet) printSlots(st *slot.Status) error {
-	if c.JSON() {
-		return c.PrintOne(st, "")
+func (c systemCommands) printSlots(st *slot.Status) error {
+	if c.json {
+		return c.printJSON(st)
 	}
-	err := c.Table("SLOT VERSION BOOTED DEFAULT TRIES-LEFT FAILED", display.Rows(st.Slots, func(s *slot.Slot) []string {
+	err := c.printTable("SLOT VERSION BOOTED DEFAULT TRIES-LEFT FAILED", display.Rows(st.Slots, func(s *slot.Slot) []string {
 		left := ""
 		if s.Left > 0 {
 			left = fmt.Sprint(s.Left)
@@ -46,7 +45,7 @@ func (c commandSet) printSlots(st *slot.Status) error {
 		return []string{s.Name, s.Version, yes(s.Booted), yes(s.Default), left, yes(s.Failed)}
 	}))
 	if err == nil {
-		_, err = display.Fprintf(c.Out, "\n%s\n", st.Text)
+		_, err = display.Fprintf(c.out, "\n%s\n", st.Text)
 	}
 	return err
 }
@@ -72,9 +71,9 @@ func systemError(err error) error {
 	return err
 }
 
-func (c commandSet) updateCommand() *cobra.Command {
+func (c systemCommands) updateCommand() *cobra.Command {
 	var reboot, force bool
-	cmd := c.Verb("update FILE|URL|- [--reboot] [--force]", "Write an update to the slot that is not booted, for the next boot", 1,
+	cmd := c.verb("update FILE|URL|- [--reboot] [--force]", "Write an update to the slot that is not booted, for the next boot", 1,
 		func(ctx context.Context, args []string) error {
 			s, err := slot.Local()
 			if err != nil {
@@ -85,10 +84,10 @@ func (c commandSet) updateCommand() *cobra.Command {
 				return systemError(err)
 			}
 			if !reboot {
-				return c.PrintOne(m, "%s is written; the next boot tries it: `lunarctl node drain NODE` and "+
+				return c.printOne(m, "%s is written; the next boot tries it: `lunarctl node drain NODE` and "+
 					"`systemctl reboot`, or --reboot here", m.Version)
 			}
-			if err := c.PrintOne(m, "%s is written; the machine restarts to try it", m.Version); err != nil {
+			if err := c.printOne(m, "%s is written; the machine restarts to try it", m.Version); err != nil {
 				return err
 			}
 			return c.handOverAndReboot(ctx)
@@ -102,9 +101,9 @@ func (c commandSet) updateCommand() *cobra.Command {
 }
 
 // slotProgress returns a callback that shows an update's progress, or nil without a terminal.
-func (c commandSet) slotProgress() func(done, size int64) {
-	file, ok := c.Err.(*os.File)
-	if !ok || c.JSON() {
+func (c systemCommands) slotProgress() func(done, size int64) {
+	file, ok := c.err.(*os.File)
+	if !ok || c.json {
 		return nil
 	}
 	if info, err := file.Stat(); err != nil || info.Mode()&os.ModeCharDevice == 0 {
@@ -115,14 +114,14 @@ func (c commandSet) slotProgress() func(done, size int64) {
 		if done == size {
 			end = "\n"
 		}
-		_, _ = display.Fprintf(c.Err, "\r%3d%% of %s%s", done*100/size, api.FormatSize(size), end)
+		_, _ = display.Fprintf(c.err, "\r%3d%% of %s%s", done*100/size, api.FormatSize(size), end)
 	}
 }
 
 // updateSource returns the source for a file name, a URL or "-".
-func (c commandSet) updateSource(name string) slot.Source {
+func (c systemCommands) updateSource(name string) slot.Source {
 	if name == diskfile.Pipe {
-		return slot.Source{Open: func(context.Context) (io.ReadCloser, error) { return io.NopCloser(c.In), nil }}
+		return slot.Source{Open: func(context.Context) (io.ReadCloser, error) { return io.NopCloser(c.in), nil }}
 	}
 	if !strings.HasPrefix(name, "http://") && !strings.HasPrefix(name, "https://") {
 		return slot.File(name)
@@ -144,9 +143,9 @@ func (c commandSet) updateSource(name string) slot.Source {
 	}}
 }
 
-func (c commandSet) rollbackCommand() *cobra.Command {
+func (c systemCommands) rollbackCommand() *cobra.Command {
 	var reboot, force bool
-	cmd := c.Verb("rollback [--reboot] [--force]", "Have the next boot try the other slot, which ran before the update", 0,
+	cmd := c.verb("rollback [--reboot] [--force]", "Have the next boot try the other slot, which ran before the update", 0,
 		func(ctx context.Context, _ []string) error {
 			s, err := slot.Local()
 			if err != nil {
@@ -166,11 +165,11 @@ func (c commandSet) rollbackCommand() *cobra.Command {
 	return cmd
 }
 
-func (c commandSet) bundleCommand() *cobra.Command {
+func (c systemCommands) bundleCommand() *cobra.Command {
 	var version, key string
-	cmd := c.Verb("bundle IMAGE FILE --version V [--key SECRET]", "Make an update of a slot's image", 2,
+	cmd := c.verb("bundle IMAGE FILE --version V [--key SECRET]", "Make an update of a slot's image", 2,
 		func(_ context.Context, args []string) error {
-			if err := help.RejectPipe(args[1], "the update"); err != nil {
+			if err := rejectPipe(args[1], "the update"); err != nil {
 				return err
 			}
 			return c.writeBundle(args[0], args[1], version, key)
@@ -182,7 +181,7 @@ func (c commandSet) bundleCommand() *cobra.Command {
 }
 
 // writeBundle writes an update to a file, which appears only when it is complete.
-func (c commandSet) writeBundle(image, file, version, keyFile string) error {
+func (c systemCommands) writeBundle(image, file, version, keyFile string) error {
 	in, err := os.Open(image)
 	if err != nil {
 		return err
@@ -209,5 +208,5 @@ func (c commandSet) writeBundle(image, file, version, keyFile string) error {
 	if err := os.Rename(out.Name(), file); err != nil {
 		return err
 	}
-	return c.PrintOne(m, "%s: %s, %s of image", file, m.Version, api.FormatSize(m.Size))
+	return c.printOne(m, "%s: %s, %s of image", file, m.Version, api.FormatSize(m.Size))
 }

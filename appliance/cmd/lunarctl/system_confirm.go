@@ -1,4 +1,4 @@
-package system
+package main
 
 import (
 	"context"
@@ -22,22 +22,22 @@ import (
 // resumeMark is a file that exists while this node is drained for an update's or rollback's reboot.
 const resumeMark = firstboot.DefaultState + "/resume"
 
-// drainTimeout bounds the hand-over before a restart. lunard hands over what is left when it stops.
-const drainTimeout = 2 * time.Minute
+// handOverTimeout bounds the hand-over before a restart. lunard hands over what is left when it stops.
+const handOverTimeout = 2 * time.Minute
 
 // handOverAndReboot moves this node's volumes to others, if there are others, and restarts the
 // machine.
-func (c commandSet) handOverAndReboot(ctx context.Context) error {
+func (c systemCommands) handOverAndReboot(ctx context.Context) error {
 	if err := c.handOver(ctx, resumeMark); err != nil {
 		return fmt.Errorf("the machine is not restarted: %w", err)
 	}
 	return systemctl(ctx, "reboot")
 }
 
-func (c commandSet) handOver(ctx context.Context, mark string) error {
-	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+func (c systemCommands) handOver(ctx context.Context, mark string) error {
+	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
 	defer cancel()
-	s, err := c.Client().Cluster(ctx)
+	s, err := c.client.Cluster(ctx)
 	if api.CodeOf(err) == api.Unreachable {
 		return nil // lunard does not run: there is nothing to hand over
 	}
@@ -55,12 +55,12 @@ func (c commandSet) handOver(ctx context.Context, mark string) error {
 	if err := os.WriteFile(mark, []byte(s.Node+"\n"), 0o600); err != nil {
 		return err
 	}
-	d, err := c.Client().DrainNode(ctx, s.Node)
+	d, err := c.client.DrainNode(ctx, s.Node)
 	if err != nil {
 		return errors.Join(err, c.cancelDrain(context.WithoutCancel(ctx), s.Node, mark))
 	}
 	if len(d.Stay) > 0 {
-		_, _ = display.Fprintf(c.Err, "lunarctl: %s stay until lunard stops: no other node can take them\n", strings.Join(d.Stay, ", "))
+		_, _ = display.Fprintf(c.err, "lunarctl: %s stay until lunard stops: no other node can take them\n", strings.Join(d.Stay, ", "))
 	}
 	return nil
 }
@@ -70,43 +70,43 @@ const cancelDrainTimeout = 10 * time.Second
 
 // cancelDrain resumes a node whose hand-over failed. If lunard refuses, the mark stays, so that the
 // next boot resumes the node.
-func (c commandSet) cancelDrain(ctx context.Context, node, mark string) error {
+func (c systemCommands) cancelDrain(ctx context.Context, node, mark string) error {
 	ctx, cancel := context.WithTimeout(ctx, cancelDrainTimeout)
 	defer cancel()
-	if err := c.Client().ResumeNode(ctx, node); err != nil {
+	if err := c.client.ResumeNode(ctx, node); err != nil {
 		return fmt.Errorf("this node stays drained until its next start, or `lunarctl node resume %s`: %w", node, err)
 	}
 	return os.Remove(mark)
 }
 
 // confirmCommand returns the hidden command that lunar-slot-good.service runs.
-func (c commandSet) confirmCommand() *cobra.Command {
-	cmd := c.Verb("confirm", "Keep the slot that runs once lunard is ready; restart the machine if it does not become so on trial", 0, c.confirm)
+func (c systemCommands) confirmCommand() *cobra.Command {
+	cmd := c.verb("confirm", "Keep the slot that runs once lunard is ready; restart the machine if it does not become so on trial", 0, c.confirm)
 	cmd.Hidden = true
 	return cmd
 }
 
-func (c commandSet) confirm(ctx context.Context, _ []string) error {
+func (c systemCommands) confirm(ctx context.Context, _ []string) error {
 	s, err := slot.Local()
 	if err != nil {
 		return err
 	}
 	err = s.Confirm(ctx, imageVersion(), awaitLunard)
 	if errors.Is(err, context.DeadlineExceeded) {
-		_, _ = display.Fprintf(c.Err, "lunarctl: this boot was a trial, and lunard was not ready within %v: the machine restarts\n", s.Timeout())
+		_, _ = display.Fprintf(c.err, "lunarctl: this boot was a trial, and lunard was not ready within %v: the machine restarts\n", s.Timeout())
 		return errors.Join(err, systemctl(context.WithoutCancel(ctx), "reboot"))
 	}
 	if err != nil {
 		return systemError(err)
 	}
 	if st, err := s.Status(); err == nil {
-		_, _ = display.Fprintf(c.Out, "%s\n", st.Text)
+		_, _ = display.Fprintf(c.out, "%s\n", st.Text)
 	}
 	return c.resume(ctx)
 }
 
 // resume lets this node coordinate again after the restart for which it was drained.
-func (c commandSet) resume(ctx context.Context) error {
+func (c systemCommands) resume(ctx context.Context) error {
 	node, err := os.ReadFile(resumeMark)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -115,11 +115,11 @@ func (c commandSet) resume(ctx context.Context) error {
 		return err
 	}
 	for {
-		err = c.Client().ResumeNode(ctx, strings.TrimSpace(string(node)))
+		err = c.client.ResumeNode(ctx, strings.TrimSpace(string(node)))
 		if err == nil {
 			return os.Remove(resumeMark)
 		}
-		_, _ = display.Fprintf(c.Err, "lunarctl: this node stays drained for now: %v\n", err)
+		_, _ = display.Fprintf(c.err, "lunarctl: this node stays drained for now: %v\n", err)
 		select {
 		case <-ctx.Done():
 			return err

@@ -1,0 +1,91 @@
+package main
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
+)
+
+// limitCell returns an image's limit for people, or "" if it has none.
+func limitCell(l *api.ImageLimit) string {
+	if l == nil {
+		return ""
+	}
+	return l.Summary()
+}
+
+func (c imageCommands) limitCommand() *cobra.Command {
+	var r api.SetImageLimit
+	var burst time.Duration
+	var remove bool
+	var cmd *cobra.Command
+	cmd = c.verb("limit VOLUME[/PATH] [--iops N] [--bandwidth B] [--burst D] | --exempt | --clear",
+		"Show, set or clear the limit of an image, or of each image in a folder", 1,
+		func(ctx context.Context, args []string) (err error) {
+			var l api.ImageLimit
+			given := cmd.Flags().Changed
+			sets := given("iops") || given("bandwidth") || given("burst")
+			switch r.BurstNS = int64(burst); {
+			case sets && (remove || r.Exempt) || remove && r.Exempt:
+				return usagef("--clear and --exempt go with no other flag")
+			case sets && r.IOPS == 0 && r.Bandwidth == 0:
+				return usagef("give --iops, --bandwidth or both; --clear takes a limit away")
+			case remove:
+				l, err = c.client.ClearImageLimit(ctx, args[0])
+			case sets || r.Exempt:
+				l, err = c.client.SetImageLimit(ctx, args[0], r)
+			default:
+				l, err = c.client.ImageLimit(ctx, args[0])
+			}
+			if err != nil {
+				return err
+			}
+			return c.printLimit(&l)
+		})
+	cmd.Long = `Show, set or clear the limit of an image's reads and writes, on all nodes together. The flags replace
+the whole limit: a rate that is not given is not limited.
+
+VOLUME/FOLDER/, with a slash at its end, or VOLUME gives that limit to each image in it, also to later
+ones. An image's own limit comes first, then that of the nearest folder.`
+	f := cmd.Flags()
+	f.Int64Var(&r.IOPS, "iops", 0, "most commands a second; at least "+strconv.Itoa(api.MinLimitIOPS))
+	addBandwidthFlag(f, &r.Bandwidth, "read and written")
+	f.DurationVar(&burst, "burst", 0, "for how long an image saves up what it does not use, such as 10s")
+	f.BoolVar(&r.Exempt, "exempt", false, "have no limit, whatever the folders above have")
+	f.BoolVar(&remove, "clear", false, "take the limit or the exemption away; that of a folder above applies again")
+	return cmd
+}
+
+func (c imageCommands) printLimit(l *api.ImageLimit) error {
+	for _, warning := range l.Warnings {
+		_, _ = display.Fprintf(c.err, "lunarctl: warning: %s\n", warning)
+	}
+	if strings.HasSuffix(l.Name(), "/") {
+		return c.printOne(l, "each image in %s: %s", l.Name(), l.Summary())
+	}
+	return c.printOne(l, "%s: %s", l.Name(), l.Summary())
+}
+
+func (c imageCommands) limitsCommand() *cobra.Command {
+	cmd := c.verb("limits [VOLUME]", "List the limits of images and folders", 0,
+		func(ctx context.Context, args []string) error {
+			all, err := c.client.ImageLimits(ctx, strings.Join(args, ""))
+			switch {
+			case err != nil:
+				return err
+			case c.json:
+				return c.printJSON(append([]api.ImageLimit{}, all...))
+			}
+			return c.printTable("PATH LIMIT", display.Rows(all, func(l *api.ImageLimit) []string {
+				return []string{l.Name(), l.Summary()}
+			}))
+		})
+	cmd.Args = cobra.MaximumNArgs(1)
+	return cmd
+}
