@@ -162,7 +162,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 		Membership: p.membership, Volumes: p.volumes,
 	})
 	p.limiter = throttle.NewLimiter(throttle.Deps{
-		Node: d.config.Node.Name, Log: d.log, Peers: p.peers, Volumes: p.volumes, Units: export.ServedUnits(p.exports),
+		Node: d.config.Node.Name, Log: d.log, Peers: p.peers, Volumes: p.volumes, Units: p.exports.ServedUnits(),
 	})
 	p.sessions = export.NewSessionList(export.SessionDeps{
 		Node: d.config.Node.Name, Log: d.log, Front: d.front, Membership: p.membership,
@@ -329,7 +329,7 @@ func (d *Daemon) buildSchedules(p *nodeParts) {
 func (d *Daemon) buildMover(p *nodeParts) {
 	p.mover = mover.NewService(mover.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Events: p.events, Peers: p.peers, Volumes: p.volumes,
-		Identities: export.NewSetupAccess(p.targets), OpenMoving: export.OpenMoving(p.exports, d.config.Node.Name),
+		Identities: export.NewSetupAccess(p.targets), OpenMoving: p.exports.OpenMoving(d.config.Node.Name),
 		Coordinator: p.failover.LocalCoordinator, Reconcile: p.reconciler.Reconcile,
 		PoolBytes: int64(d.config.Engine.PoolMiB()) << 20,
 	})

@@ -28,8 +28,8 @@ type movingImage struct {
 	outcome chan struct{} // closed at the end of the present hold
 }
 
-// OpenMoving returns the swap.OpenFunc of a table.
-func OpenMoving(tbl *Table, node string) swap.OpenFunc {
+// OpenMoving returns the table's swap.OpenFunc.
+func (tbl *Table) OpenMoving(node string) swap.OpenFunc {
 	return func(ctx context.Context, m swap.Move, leads bool) (swap.ImageAccess, error) {
 		mi := &movingImage{tbl: tbl, node: node, move: m, opens: 1}
 		_ = mi.withVolume(m.From.VolumeID, func(v *volume.Volume) error {
@@ -181,7 +181,7 @@ const swapWait = 5 * time.Second
 
 // followUnit reports whether a unit's image is at key, and files the unit there if so. The caller holds the
 // change lock.
-func followUnit(ctx context.Context, tbl *Table, u *Unit, key unitKey) bool {
+func (tbl *Table) followUnit(ctx context.Context, u *Unit, key unitKey) bool {
 	if outcome := u.swapping.Load(); outcome != nil {
 		ctx, cancel := context.WithTimeout(ctx, swapWait)
 		defer cancel()
@@ -207,9 +207,9 @@ func hasMoved(before, now records.LUN) bool {
 
 // relocate gives a LUN the record of its image's new place. Where this node has missed the swap, the LUN stays
 // mapped and is not ready until Apply opens it. The caller holds the change lock.
-func relocate(ctx context.Context, tbl *Table, l *mappedLUN, now records.LUN) error {
+func (tbl *Table) relocate(ctx context.Context, l *mappedLUN, now records.LUN) error {
 	var errs []error
-	if u := l.unit; u != nil && !followUnit(ctx, tbl, u, keyOf(now.Place())) {
+	if u := l.unit; u != nil && !tbl.followUnit(ctx, u, keyOf(now.Place())) {
 		for _, t := range tbl.sortedTargets() { // there must not be two units of one identity
 			for _, other := range tbl.lunsOf(t) {
 				if other.unit == u {

@@ -36,7 +36,7 @@ func (tbl *Table) removeStale(ctx context.Context, t *exportedTarget, stored []r
 	var errs []error
 	for number, l := range tbl.lunsOf(t) {
 		if now, ok := stored[i].LUN(number); ok && hasMoved(l.record, now) {
-			errs = append(errs, relocate(ctx, tbl, l, now))
+			errs = append(errs, tbl.relocate(ctx, l, now))
 		} else if !ok || now != l.record {
 			errs = append(errs, tbl.detach(ctx, t, l), tbl.dropLUN(t, number))
 		}

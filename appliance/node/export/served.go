@@ -13,7 +13,7 @@ type ServedUnit struct {
 }
 
 // ServedUnits returns a sequence that yields the table's units as they are each time it is used.
-func ServedUnits(tbl *Table) iter.Seq[ServedUnit] {
+func (tbl *Table) ServedUnits() iter.Seq[ServedUnit] {
 	return func(yield func(ServedUnit) bool) {
 		for key, u := range tbl.unitsByKey() {
 			if !yield(ServedUnit{key.volumeID, key.path, u.lu}) {

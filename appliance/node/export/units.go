@@ -47,7 +47,7 @@ func (tbl *Table) acquireUnit(ctx context.Context, l records.LUN) (*Unit, error)
 		u.luns++
 		return u, nil
 	}
-	if u := tbl.unitByNAA(l.NAA); u != nil && followUnit(ctx, tbl, u, key) {
+	if u := tbl.unitByNAA(l.NAA); u != nil && tbl.followUnit(ctx, u, key) {
 		u.luns++
 		return u, nil
 	}

@@ -104,7 +104,7 @@ func (svc *Service) withholdHere(ctx context.Context, order withholdOrder) (none
 	defer cancel()
 	key := unitKey{order.VolumeID, string(order.Path)}
 	if !order.End {
-		return none, svc.closeUnit(ctx, key)
+		return none, svc.table.closeUnit(ctx, key)
 	}
 	delete(svc.table.withheld, key)
 	if svc.table.RetryLUNs(ctx) {
@@ -114,8 +114,7 @@ func (svc *Service) withholdHere(ctx context.Context, order withholdOrder) (none
 }
 
 // closeUnit closes an image's unit, and keeps it closed for withholdLease. The caller holds the change lock.
-func (svc *Service) closeUnit(ctx context.Context, key unitKey) error {
-	tbl := svc.table
+func (tbl *Table) closeUnit(ctx context.Context, key unitKey) error {
 	maps.DeleteFunc(tbl.withheld, func(other unitKey, _ time.Time) bool { return !tbl.withheld.has(other) })
 	tbl.withheld[key] = time.Now().Add(withholdLease)
 	var errs []error
