@@ -1,5 +1,6 @@
 // Package seeds chooses the seeds of tests. They are the same in every run unless a variable says
-// otherwise: LUNAR_SEED replays one, and LUNAR_SEEDS sets how many a simulation runs.
+// otherwise: LUNAR_SEED replays one, LUNAR_SEEDS sets how many a simulation runs, and
+// LUNAR_FIRST_SEED sets where they begin.
 package seeds
 
 import (
@@ -19,12 +20,17 @@ func List(t testing.TB, n int) []uint64 {
 		if count == 0 {
 			t.Fatal("LUNAR_SEEDS: a simulation needs at least one seed")
 		}
-		return Fixed(int(count))
-	}
-	if raceDetector {
+		n = int(count)
+	} else if raceDetector {
 		n = min(n, max(n/10, 2))
 	}
-	return Fixed(n)
+	list := Fixed(n)
+	if first, ok := variable(t, "LUNAR_FIRST_SEED"); ok {
+		for i := range list {
+			list[i] = first + uint64(i)
+		}
+	}
+	return list
 }
 
 // Fixed returns 1 to n, whatever the variables and the build. It is for a test whose verdict needs

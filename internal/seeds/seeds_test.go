@@ -33,3 +33,12 @@ func TestVariablesChooseTheSeeds(t *testing.T) {
 		}
 	}
 }
+
+func TestFirstSeedShiftsTheList(t *testing.T) {
+	t.Setenv("LUNAR_SEED", "")
+	t.Setenv("LUNAR_SEEDS", "3")
+	t.Setenv("LUNAR_FIRST_SEED", "70")
+	if list := List(t, 9); !slices.Equal(list, []uint64{70, 71, 72}) {
+		t.Errorf("the list is %v", list)
+	}
+}
