@@ -1,0 +1,120 @@
+package tiers
+
+import (
+	"cmp"
+	"time"
+)
+
+const (
+	guestEnv = "LUNAR_GUEST_CACHE=$CACHE/guest"
+	// soakTimeout is for tests whose duration LUNAR_MINUTES sets. They have deadlines of their own.
+	soakTimeout = 7 * 24 * time.Hour
+)
+
+// longParts holds the parts that only suites have. About names the code that a part examines in depth. Code that the
+// part merely runs through is covered by the other tiers.
+var longParts = inSuites([]Part{
+	{Name: "aging", Make: "bench-aging", About: "datapath/coordinator test/bench/aging.go"},
+	{Name: "alert", Tests: "e2e/alerts", Env: longWithBars, About: "service/alerts"},
+	{Name: "api", Make: "generated-client", About: "control/openapi test/run"},
+
+	{Name: "backup", Tests: "service/backup service/backup/archive service/backup/destination e2e/backup",
+		Debian: "backup guest", Env: longWithBars + " " + guestEnv, HostNetwork: true, OnDisk: true, About: "service/backup"},
+	{Name: "backup-full-disk", Suite: "backup", Tests: "daemon:FreeFullDestination", Debian: "backup", Env: long,
+		About: "service/backup"},
+	{Name: "backup-seeds", Suite: "backup", Tests: "service/backup:MisbehavingDestination", Env: "LUNAR_SEEDS=10000",
+		About: "service/backup"},
+
+	{Name: "bars", Tests: "unit e2e e2e/datapath e2e/hostile e2e/snapshot e2e/terms", Uses: "bars", PerPackage: true,
+		Debian: "build", Env: "LUNAR_BARS=1"},
+	{Name: "chart", Make: "chart", About: "integrations/csi/chart integrations/csi/examples e2e/csi/chart.sh"},
+	{Name: "cluster", Tests: "e2e/cluster e2e/terms -e2e/cluster:Pauses.*|" + ownKernels,
+		Env: longWithBars + " LUNAR_RUNS=10", About: "node/failover node/lease cluster/elections"},
+	{Name: "csi-outages", Tests: "e2e/csi:NodeUnderKubelet", Debian: "initiator", Needs: "releases",
+		Env: long + " LUNAR_CSI_OUTAGES=1", About: "integrations/csi/driver integrations/csi/host"},
+	{Name: "daytwo", Tests: "e2e/daytwo", Env: longWithBars, OnDisk: true, About: "service/schedule e2e/daytwo"},
+
+	{Name: "fence-deaths", Suite: "fence", Tests: "node/fence e2e/fencing", UserMode: true,
+		Env: "LUNAR_BARS=1 LUNAR_RUNS=50", About: "node/fence"},
+	{Name: "fence-seeds", Suite: "fence", Tests: "node/fence:Simulation", Env: "LUNAR_SEEDS=100000", About: "node/fence"},
+	{Name: "fence-mutants", Suite: "fence", Tests: "node/fence/...:Mutants", Env: long, About: "node/fence"},
+	{Name: "fence-lio", Suite: "fence", Make: "fence-lio", About: "node/fence test/guest/fencetest test/guest/fenceprobe"},
+
+	{Name: "fuzz", Make: "fuzz-targets", Tests: "unit:Fuzz.*", PerPackage: true},
+	{Name: "guest-commands", Suite: "guest", Make: "guest-commands", About: "iscsi/scsi test/guest/run test/guest/scripts"},
+	{Name: "guest-tools", Suite: "guest", Tests: "test/guest test/guest/beneath", Debian: "guest beneath peers",
+		Env: "LUNAR_GUEST=$CACHE/guest", HostNetwork: true, OnDisk: true, About: "test/guest/image"},
+	{Name: "hypervisors", Tests: "e2e/hypervisors", Debian: "initiator", Needs: "last-release",
+		Env: "LUNAR_UPGRADE_FROM=$CACHE/releases/$LAST_RELEASE", About: "systemd/hypervisor e2e/hypervisors"},
+
+	{Name: "image-machines", Suite: "image", Tests: "e2e/image:One|Firmware|SAN", Debian: "deb image vm",
+		Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true, About: "images systemd/appliance"},
+	{Name: "image-faults", Tests: "e2e/image:NoNetwork|WrongToken|DamagedState|Enlarged|ClockAhead|PowerCut|Update|FallBack",
+		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true,
+		About: "machine images/initrd images/grub.cfg"},
+
+	{Name: "imports", Tests: "service/transfer/diskfile:CutAnywhere", Env: "LUNAR_SEEDS=100",
+		About: "service/transfer/diskfile"},
+	{Name: "kubernetes", Tests: "e2e/kubernetes", Debian: "initiator kubernetes", Needs: "kubernetes-programs",
+		Env: "LUNAR_KUBERNETES=$ROOT/build/kubernetes", About: "integrations/csi/chart/templates e2e/kubernetes " +
+			"integrations/csi/driver integrations/csi/host"},
+	{Name: "libvirt", Tests: "e2e/proxmox:Libvirt", Debian: "libvirt", Env: long, HostNetwork: true, OnDisk: true,
+		About: "docs/libvirt.md"},
+	{Name: "limits", Tests: "e2e/limits node/throttle", Env: longWithBars + " LUNAR_SEEDS=2000", OnDisk: true,
+		About: "node/throttle"},
+	{Name: "members", Tests: "e2e/members", Env: longWithBars, OnDisk: true, About: "cluster/members cluster/etcd"},
+
+	{Name: "model-sectors", Suite: "model", Tests: "e2e/model:Model", Env: "LUNAR_MINUTES=10", OnDisk: true,
+		Timeout: soakTimeout, About: aboutDataPath + " service/snapshot service/repair"},
+	{Name: "model-moves", Suite: "model", Tests: "e2e/model:ImageMoves", Env: "LUNAR_MINUTES=10", OnDisk: true,
+		Timeout: soakTimeout, About: aboutMoves},
+
+	{Name: "move", Tests: "e2e/move daemon:MoveKeepsOutOfANewReplica", Needs: "releases", Env: longWithBars,
+		OnDisk: true, About: aboutMoves},
+	{Name: "move-seeds", Suite: "move", Tests: "node/swap:Simulation", Env: "LUNAR_SEEDS=100000", About: "node/swap"},
+	{Name: "move-mutants", Suite: "move", Tests: "node/swap:Mutants datapath/volume:Mutants", Env: long, PerPackage: true},
+
+	{Name: "namespace", Tests: "e2e/namespace:POSIX|XFSTests|LiveMigration", Debian: "build guest xfstests",
+		Needs: "posix-tests", Env: long + " LUNAR_PJDFSTEST=$ROOT/build/_pjdfstest LUNAR_XFSTESTS=$ROOT/build/_xfstests",
+		HostNetwork: true, OnDisk: true, About: "service/clusterfs"},
+	{Name: "namespace-speed", Suite: "namespace", Tests: "e2e/namespace:Speed", Env: "LUNAR_RUNS=1", OnDisk: true,
+		About: "service/clusterfs"},
+	{Name: "networks", Tests: "e2e/networks", Env: longWithBars, About: "netft node/networks bpf/heartbeat"},
+	{Name: "own-kernels", Tests: "e2e/cluster:" + ownKernels + " -e2e/cluster:Torture.* e2e/upgrade:" + ownKernels,
+		Debian: "initiator", Needs: "releases", Env: long, About: "datapath/coordinator datapath/device node/volumes"},
+	{Name: "pauses", Tests: "e2e/cluster:Pauses.*", Build: Production, Needs: "build", OnDisk: true,
+		Env: "LUNAR_BARS=1 LUNAR_PAUSES=10 LUNAR_BIN=$ROOT/build/bin", About: "node/failover node/lease"},
+	{Name: "proxmox", Tests: "e2e/proxmox -e2e/proxmox:Libvirt", Debian: "initiator proxmox",
+		Needs: "proxmox-checkouts releases", HostNetwork: true, OnDisk: true, About: "integrations/proxmox"},
+	{Name: "readme", Tests: "e2e/operator:Readme.*", Debian: "guest", Env: guestEnv, HostNetwork: true, OnDisk: true,
+		About: "docs/connect.md"},
+	{Name: "repair", Tests: "e2e/repair daemon:VolumeThatDoesNotMountFencesNobody", Env: longWithBars + " LUNAR_RUNS=10",
+		OnDisk: true, About: "service/repair"},
+
+	{Name: "replication", Tests: "e2e/replication service/replica/roles", Debian: "initiator link", Needs: "releases",
+		Env: longWithBars, OnDisk: true, About: "service/replica service/site"},
+	{Name: "replication-model", Suite: "replication", Tests: "e2e/model:Replication.*", Debian: "initiator link",
+		Env: longWithBars, OnDisk: true, Timeout: soakTimeout, About: "service/replica"},
+	{Name: "replication-seeds", Suite: "replication", Tests: "service/replica/roles:Simulation",
+		Env: "LUNAR_SEEDS=100000 GOGC=800", About: "service/replica/roles"},
+
+	{Name: "san-paths", Suite: "san", Make: "san-paths", Tests: "e2e/san datapath/device/loopdev:ProtectedMounts",
+		About: "datapath/device node/fence e2e/san"},
+	{Name: "san-ext4", Suite: "san", Make: "san-ext4", Tests: "daemon:GrowExt4.* datapath/filesystem/ext4grow:GrowExt4.*",
+		About: "datapath/filesystem/ext4grow"},
+	{Name: "torture", Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=10", OnDisk: true,
+		Timeout: soakTimeout, About: aboutFailover},
+	{Name: "trace", Tests: "e2e/trace", Debian: "bench", Env: longWithBars, OnDisk: true,
+		About: "bpf/iotrace datapath/trace"},
+})
+
+// inSuites puts parts into the tier Long. By default a part's suite has the part's name.
+func inSuites(parts []Part) []Part {
+	for i := range parts {
+		p := &parts[i]
+		p.Tier = Long
+		p.Suite = cmp.Or(p.Suite, p.Name)
+		p.Timeout = cmp.Or(p.Timeout, 2*time.Hour)
+	}
+	return parts
+}

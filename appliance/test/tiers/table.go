@@ -1,0 +1,144 @@
+package tiers
+
+import (
+	"slices"
+	"time"
+)
+
+// CI may take 25 minutes with warm caches and 35 with empty caches. These budgets are what the fixed tiers leave to
+// the tier Selected, less a margin for slower machines.
+const (
+	selectionSeconds     = 420
+	coldSelectionSeconds = 540 // includes setupCosts
+	maxPartSeconds       = 300
+)
+
+// setupCosts gives the seconds that a build, a make target or a set of Debian packages takes once per machine. It
+// omits what the fixed tiers need anyway.
+var setupCosts = map[string]int{
+	string(Race): 180, "releases": 100, "test-image": 150, "test-debs": 90, "openid-provider": 10,
+	"deb": 30, "image": 20, "vm": 20, "nspawn": 10, "web": 40, "manual": 20, "initiator": 15,
+}
+
+// Table returns all parts.
+func Table() []Part { return slices.Concat(fixedParts, endToEndParts, raceParts, fullParts, longParts) }
+
+const (
+	long         = "LUNAR_LONG=1"
+	longWithBars = "LUNAR_LONG=1 LUNAR_BARS=1"
+	ownKernels   = ".*OnOwnKernels"
+	slowDaemon   = "daemon:PointsFollow.*|PointsStay.*|PointWithout.*|PointIsRefused.*|PointOfSeveral.*|" +
+		"PointSessions.*|PointGives.*"
+	longManual = "e2e/manual:Commands|LibraryInAnotherModule|FirstHour"
+	imageEnv   = "LUNAR_IMAGE=$ROOT/build/image/lunar-*.img"
+	webEnv     = long + " LUNAR_OIDC_PROVIDER=$ROOT/build/oidc/provider.mjs LUNAR_SHOTS=$ROOT/build/web"
+
+	aboutDataPath = "datapath/coordinator datapath/volume datapath/layout datapath/protocol datapath/wire " +
+		"datapath/filesystem datapath/device"
+	aboutFailover = "node/failover node/fence node/lease cluster/elections"
+	aboutMoves    = "service/move node/swap"
+	aboutManual   = "README.md docs cmd config"
+	aboutCSI      = "integrations/csi node/export"
+)
+
+// Each system call of a user-mode Linux waits twice for a processor, so parts with such kernels set no Jobs.
+var fixedParts = []Part{
+	{Name: "format", Tier: Static, Seconds: 5, Make: "format"},
+	{Name: "console", Tier: Static, Seconds: 20, Make: "console", About: "control/web control/openapi"},
+	{Name: "rules", Tier: Static, Seconds: 60, Tests: "arch test/compat test/tiers", Repeats: true, Jobs: 2},
+	{Name: "lint", Tier: Static, Seconds: 180, Make: "golangci-lint"},
+	{Name: "generated", Tier: Static, Seconds: 30, Make: "generated", About: "bpf datapath/wire/wirepb go.mod"},
+
+	{Name: "quick", Tier: Quick, Seconds: 420, Jobs: 8, Debian: "build bench link",
+		Tests: "unit -" + slowDaemon + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports|KillDuringWrites " +
+			"e2e/cluster:CoordinatorDies e2e/fencing e2e/manual -" + longManual},
+
+	{Name: "direct-fencing", Tier: Core, Seconds: 60, UserMode: true, Tests: "unit e2e/fencing"},
+	{Name: "core-model", Tier: Core, Seconds: 100, Tests: "e2e/model -e2e/model:ImageMoves"},
+	{Name: "core-upgrade", Tier: Core, Seconds: 60, Needs: "last-release", Repeats: true,
+		Tests: "e2e/upgrade:RollingUpgrade", Subtests: "$LAST_RELEASE"},
+}
+
+var endToEndParts = []Part{
+	{Name: "direct-datapath", Tier: Selected, Seconds: 120, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
+	{Name: "kernels-moves", Tier: Selected, Seconds: 90, Tests: "e2e/model", About: aboutMoves + " node/export"},
+	{Name: "kernels-torture", Tier: Selected, Seconds: 90, Tests: "e2e/cluster:TortureOnOwnKernels",
+		About: aboutFailover + " " + aboutDataPath},
+	{Name: "kernels-cluster", Tier: Selected, Seconds: 150, Tests: "e2e/cluster:" + ownKernels,
+		About: aboutFailover + " " + aboutDataPath + " node/volumes"},
+
+	{Name: "e2e-datapath", Tier: Selected, Seconds: 60, Jobs: 4, Tests: "e2e e2e/datapath e2e/terms e2e/hostile e2e/trace",
+		About: "datapath iscsi node/export bpf/iotrace service/stats"},
+	{Name: "e2e-cluster", Tier: Selected, Seconds: 90, Jobs: 4, Tests: "e2e/cluster e2e/members e2e/networks",
+		About: aboutFailover + " cluster netft bpf/heartbeat node/networks node/peers node/reconcile service/clusterops " +
+			"service/validate daemon internal"},
+	{Name: "e2e-backup", Tier: Selected, Seconds: 120, Jobs: 4, Tests: "e2e/backup " + slowDaemon,
+		About: "service/backup service/schedule service/setup"},
+	{Name: "e2e-images", Tier: Selected, Seconds: 90, Jobs: 4, Tests: "e2e/repair e2e/snapshot e2e/transfer e2e/namespace",
+		About: "service/repair service/snapshot service/snapshotspace service/transfer service/clusterfs service/images " +
+			"datapath/coordinator datapath/filesystem"},
+	{Name: "e2e-move", Tier: Selected, Seconds: 90, Jobs: 4, Tests: "e2e/move e2e/limits e2e/replication", Debian: "link",
+		About: aboutMoves + " node/export node/throttle datapath/volume service/replica service/site"},
+	{Name: "e2e-operator", Tier: Selected, Seconds: 60, Jobs: 4, Tests: "e2e/operator e2e/remote e2e/alerts e2e/conventions",
+		About: "api cmd control appliance/internal node/events node/operation service/alerts service/health " +
+			"service/problemkind service/volumeops"},
+	{Name: "e2e-upgrade", Tier: Selected, Seconds: 120, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
+		About: "api cluster/records cluster/store node/peers datapath/wire"},
+	{Name: "e2e-proxmox", Tier: Selected, Seconds: 60, Jobs: 4, Tests: "e2e/proxmox", Needs: "releases",
+		About: "integrations/proxmox api"},
+	// Most of these tests skip. The runner checks that the suite which each skip names includes the test.
+	{Name: "e2e-other", Tier: Selected, Seconds: 20, Jobs: 4, About: "images integrations/csi/chart",
+		Tests: "e2e/daytwo e2e/hypervisors e2e/image e2e/kubernetes e2e/san e2e/csi:NodeUnderKubelet"},
+
+	{Name: "peer", Tier: Selected, Seconds: 20, Build: Peer, Tests: "datapath/uring", About: "datapath/uring"},
+	{Name: "conformance", Tier: Selected, Suite: "conformance", Seconds: 120, Make: "conformance",
+		About: "iscsi node/export test/conformance"},
+	{Name: "image-boot", Tier: Selected, Seconds: 200, Tests: "e2e/image:One", Repeats: true, Short: true,
+		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, About: "images systemd machine"},
+	{Name: "systemd", Tier: Selected, Suite: "systemd", Seconds: 200, Tests: "e2e/systemd", About: "systemd cmd/lunard",
+		Debian: "deb nspawn", Needs: "test-debs", HostNetwork: true, OnDisk: true,
+		Env: "LUNAR_ROOT=$CACHE/systemd/root LUNAR_DEB=$ROOT/build/deb/first/lunar_*.deb " +
+			"LUNAR_DEB_NEXT=$ROOT/build/deb/first/next.deb"},
+
+	{Name: "manual-commands", Tier: Selected, Suite: "manual", Seconds: 200, Tests: "e2e/manual:Commands",
+		Debian: "manual initiator", Env: long, About: aboutManual},
+	{Name: "manual-first-hour", Tier: Selected, Suite: "manual", Seconds: 200, Tests: "e2e/manual:FirstHour",
+		Debian: "manual initiator", Env: long, About: "docs/first-hour.md cmd"},
+	{Name: "manual-library", Tier: Selected, Suite: "manual", Seconds: 20, Tests: "e2e/manual", HostNetwork: true,
+		Env: long, About: "docs/library.md api iscsi datapath/uring"},
+
+	{Name: "web-cluster", Tier: Selected, Suite: "web", Seconds: 250, Jobs: 2,
+		Tests:  "e2e/web:Console|DayTwo|Members|Replication|ManyImagesAndPoints",
+		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web"},
+	{Name: "web-pages", Tier: Selected, Suite: "web", Seconds: 250, Jobs: 2, Tests: "e2e/web",
+		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web e2e/web/provider"},
+
+	{Name: "csi-node", Tier: Selected, Suite: "csi", Seconds: 250, Tests: "e2e/csi:Node", SkipSubtests: csiFaults,
+		Debian: "initiator", Env: long, About: aboutCSI},
+	{Name: "csi-faults", Tier: Selected, Suite: "csi", Seconds: 250, Tests: "e2e/csi:Node", Subtests: csiFaults,
+		Repeats: true, Debian: "initiator", Env: long, About: aboutCSI},
+	{Name: "csi-controller", Tier: Selected, Suite: "csi", Seconds: 60, Jobs: 2, Tests: "e2e/csi",
+		Debian: "initiator", Needs: "releases", Env: long, About: aboutCSI + " api"},
+}
+
+const csiFaults = "paths|deaths|fenced|power"
+
+var raceParts = []Part{
+	{Name: "race-datapath", Tier: Selected, Seconds: 100, Build: Race, Jobs: 4, Debian: "build",
+		Tests: "datapath/... iscsi/..."},
+	{Name: "race-cluster", Tier: Selected, Seconds: 120, Build: Race, Jobs: 4, Debian: "build link",
+		Tests: "cluster/... node/... netft/..."},
+	{Name: "race-service", Tier: Selected, Seconds: 120, Build: Race, Jobs: 4, Debian: "build", Tests: "service/..."},
+	{Name: "race-daemon", Tier: Selected, Seconds: 280, Build: Race, Jobs: 4, Debian: "build", Tests: "daemon"},
+	{Name: "race-other", Tier: Selected, Seconds: 100, Build: Race, Jobs: 4, Debian: "build",
+		Tests: "unit -datapath/... -iscsi/... -cluster/... -node/... -netft/... -service/... -daemon -test/..."},
+}
+
+// With LUNAR_MINUTES, the model and the torture use the product's default lease.
+var fullParts = []Part{
+	{Name: "defaults-model", Tier: Full, Seconds: 150, Tests: "e2e/model:Model", Env: "LUNAR_MINUTES=1",
+		Timeout: 30 * time.Minute},
+	{Name: "defaults-torture", Tier: Full, Seconds: 120, Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=1"},
+	{Name: "new-seeds", Tier: Full, Seconds: 60, Jobs: 2, Tests: "unit -internal/seeds", Uses: "seeds.List",
+		Env: "LUNAR_FIRST_SEED=$COMMIT_SEED"},
+}
