@@ -17,7 +17,9 @@ export CGO_ENABLED := 0
 FAST     := GOGC=400
 # Tests, and the programs that they run, check invariants in the code. What users run and what is measured does not.
 CHECKED  := -tags invariants
-TOOLS    := $(CURDIR)/build/tools
+# Build results that all clones of this user share. No test result is kept there.
+LUNAR_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/lunar
+TOOLS    := $(LUNAR_CACHE)/tools
 BIN      := $(CURDIR)/build/bin
 TEST_BIN := $(CURDIR)/build/test-bin
 LAB      := $(CURDIR)/build/lab
@@ -25,7 +27,10 @@ PACKAGES := appliance/test/packages.sh
 # giouring reaches into package syscall, which the linker refuses without this.
 PEER     := -tags giouring -ldflags=-checklinkname=0
 
-.PHONY: help run build test check suite demo bench lint deb image clean go needs-go test-programs openapi
+# appliance/test/tiers says which tests run when.
+RUNNER    = exec $(LAB)/runner -cache $(LUNAR_CACHE) -base "$${BASE-}" -run "$${RUN-}" $(if $(PLAN),-plan)
+
+.PHONY: help run build test check full stress part suite demo bench lint deb image clean go needs-go test-programs openapi
 
 run: build ## serve a volume in a file to a real initiator and check it; ONCE=1 stops there
 	@$(PACKAGES) client
@@ -35,31 +40,31 @@ run: build ## serve a volume in a file to a real initiator and check it; ONCE=1 
 build: needs-go ## build lunard, lunarctl and lunar-csi into build/bin
 	$(FAST) $(GO) build -o $(BIN)/ ./appliance/cmd/... ./integrations/csi/cmd/...
 
-test: needs-go ## all unit tests, and the main paths with real clients
-	@appliance/test/stages.sh test-packages+test-build quick
+test: runner ## all unit tests, and the main paths with real clients
+	@$(RUNNER) test
 
-check: test ## that, the linter, the race detector, the other end-to-end tests and one boot of the image
-	@$(MAKE) --no-print-directory check-rest
+check: runner ## what CI runs: static checks, make test, the safety tests, and the tests that the change selects; PLAN=1 only lists the parts
+	@$(RUNNER) check
 
-suite: ## one of the long tests: NAME=web; without a name, their list
-	@$(if $(filter $(NAME),$(SUITES)),$(MAKE) --no-print-directory suite-$(NAME), \
-	awk -f appliance/test/help.awk appliance/test/suites.mk$(if $(NAME),; echo 'there is no suite $(NAME)' >&2; exit 2))
+full: runner ## all parts that CI can select, and the suites that the change touches; resumes an unfinished run unless RESTART=1; ALL=1 for every suite
+	@$(RUNNER) $(if $(ALL),-all) $(if $(RESTART),-restart) full
+
+stress: runner ## repeat the new and changed tests beside busy loops; takes BASE=COMMIT, RUN=PATTERN and COUNT=N
+	@$(RUNNER) -count $(or $(COUNT),0) stress
+
+part: runner ## one part of the tests, or a group: NAME=race-daemon or NAME=race; without a name, their list
+	@$(RUNNER) part $(NAME)
+
+suite: runner ## one of the long tests: NAME=web; without a name, their list
+	@$(RUNNER) suite $(NAME)
 
 demo: build ## three nodes with a kernel each write to one LUN: a move, deaths and cuts under checked I/O, and what each costs; LEASE=6s on a busy machine; GROWTH=1: many images at rest
 	@$(PACKAGES) client
 	@$(GO) build -o $(LAB)/ ./appliance/test/demo
 	@exec $(LAB)/demo -bin $(BIN) -dir $(CURDIR)/build/demo $(if $(GROWTH),-growth) $(if $(LEASE),-lease $(LEASE))
 
-LINT_VERSION := v2.12.2
-LINT     := $(TOOLS)/golangci-lint-$(LINT_VERSION)
-
-# The cache names files by their full paths, so that of another checkout gives false findings.
-lint: needs-go $(LINT) ## golangci-lint with go vet's checks, and the table of layers
+lint: golangci-lint ## golangci-lint with go vet's checks, and the table of layers
 	$(GO) test $(CHECKED) -vet=off -count=1 ./appliance/arch
-	GOLANGCI_LINT_CACHE=$(CURDIR)/build/_lint $(FAST) $(LINT) run --allow-parallel-runners --build-tags giouring,invariants ./...
-
-$(LINT): | needs-go
-	$(FAST) appliance/test/linter.sh $(LINT_VERSION) $@
 
 bench: build ## the engine and the target beside their peers: a table of ratios and bars; SPDK=PROGRAM: beside that iscsi_tgt too
 	@$(PACKAGES) client bench peers

@@ -7,6 +7,7 @@
 //	guest         boots Debian in QEMU or user-mode Linux, and tests from there
 //	compat        released commands, flags, routes, keys, metrics and Go names stay
 //	e2e           real clients against real nodes, with a folder for each subject
+//	tiers         the table of all tests, and which of them a change selects
 //
 // Programs:
 //
@@ -19,15 +20,13 @@
 //
 // Parts of the Makefile, and its scripts:
 //
-//	stages.mk     the stages of make test and make check
-//	suites.mk     the long tests
+//	stages.mk     the static checks, and what tests need
+//	suites.mk     the parts of suites that are no Go tests
 //	bench.mk      the benchmarks
 //	help.awk      lists targets
 //	packages.sh   installs Debian packages
 //	go.sh         installs Go
 //	linter.sh     installs the linter
-//	stages.sh     runs stages and times them
-//	changed.sh    names the suites whose files changed
 //	sandbox.sh    keeps one test process from the others
 //	scratch.sh    chooses the folder for its files
 //	leftovers.sh  finds what it left behind

@@ -8,4 +8,5 @@ if ! command -v micromamba >/dev/null ||
 	! timeout 120 micromamba create -q -y -p "$work/tool" --override-channels -c conda-forge "golangci-lint=${1#v}"; then
 	GOBIN=$work/tool/bin go install "github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$1"
 fi
-install -D "$work/tool/bin/golangci-lint" "$2"
+install -D "$work/tool/bin/golangci-lint" "$2.$$"
+mv "$2.$$" "$2" # another clone may look for it meanwhile

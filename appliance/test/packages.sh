@@ -39,14 +39,14 @@ packages_of() {
 	esac
 }
 
-installed() {
-	dpkg-query -W -f '${db:Status-Status}\n' "$1" 2>/dev/null | grep -qx installed
-}
-
+installed=" $(dpkg-query -W -f '${db:Status-Status} ${Package}\n' | sed -n 's/^installed //p' | tr '\n' ' ')"
 missing=
 for set in "$@"; do
 	for package in $(packages_of "$set"); do
-		installed "$package" || missing="$missing $package"
+		case $installed in
+		*" $package "*) ;;
+		*) missing="$missing $package" ;;
+		esac
 	done
 done
 [ -n "$missing" ] || exit 0

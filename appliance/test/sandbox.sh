@@ -10,18 +10,22 @@ case $1 in
 esac
 if [ "$1" = -inside ]; then
 	mkdir -p /run/netns && mount -t tmpfs none /run/netns && ip link set lo up || exit
+else
+	# An interrupted run may have left some, which is not this program's fault.
+	LUNAR_KNOWN_NETWORKS=$("${0%/*}/leftovers.sh" -networks)
+	export LUNAR_KNOWN_NETWORKS
 fi
 shift
 # Tests share the CPUs, so no lunard may raise its I/O threads unasked.
 prlimit --pid $$ --nice=0: || exit
 dir=$(mktemp -d "${LUNAR_SCRATCH:-/tmp}/lunar.XXXXXX") || exit
-trap 'rm -rf --one-file-system "$dir"' EXIT
+trap '"${0%/*}/leftovers.sh" -remove "$dir"' EXIT
 trap 'exit 130' INT TERM HUP
 TMPDIR=$dir "$@"
 status=$?
 # The kernel releases loop devices, and guards end, a moment after their test.
 for _ in $(seq 100); do
-	left=$("${0%/*}/leftovers.sh" "$dir" 2>&1) && exit $status
+	left=$("${0%/*}/leftovers.sh" "$dir" 2>&1) && rmdir "$dir" && trap - EXIT && exit $status
 	sleep 0.2
 done
 echo "$left" >&2

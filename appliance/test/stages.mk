@@ -1,45 +1,55 @@
-# The stages of `make test` and `make check`. Each is a target, and can run by itself.
-.PHONY: runner test-packages test-build quick check-rest packages check-build releases format console vet generated
-.PHONY: race race-build race-netft race-disk race-rest e2e peer direct own-kernels image-short beneath
+# The static checks, and what the parts in appliance/test/tiers need before they run.
+.PHONY: runner debian-packages releases last-release usermode test-image test-debs openid-provider
+.PHONY: format golangci-lint console vet generated direct beneath
 
 SOURCES  := appliance bpf datapath integrations internal iscsi netft
-# The commits that count as released, the last one last. appliance/test/e2e/upgrade runs a node of each.
-RELEASES := $(shell cat appliance/test/e2e/upgrade/releases.txt)
-SANDBOX  := $(CURDIR)/appliance/test/sandbox.sh
-# runner/tiers.go says which test is in which tier.
-RUNNER    = LUNAR_BIN=$(TEST_BIN) LUNAR_RELEASE_BIN=$(CURDIR)/build/releases $(LAB)/runner -build-flags '$(CHECKED)'
-STAGE     = $(RUNNER) -exec $(SANDBOX) -list build/test/$@.tests
-IN_MEMORY = LUNAR_SCRATCH=$$(appliance/test/scratch.sh)
-PARALLEL := -test-flags -test.parallel=4
-UNIT      = $$($(GO) list ./... | grep -v /appliance/test)
-RACE     := -build-flags '$(CHECKED) -race' -programs build/tests/race -tier all
+# The commits of the releases, oldest first. appliance/test/e2e/upgrade runs a node of each.
+RELEASES := $(shell awk '{ print $$1 }' appliance/test/e2e/upgrade/releases.txt)
+export LAST_RELEASE := $(lastword $(RELEASES))
 # TMPDIR is ours alone, so that what is left behind can be told from what others do here.
 SCRATCH   = scratch=$$(mktemp -d /tmp/lunar.XXXXXX) && trap 'rm -rf $$scratch' EXIT && export TMPDIR=$$scratch
 
 runner: needs-go
-	@mkdir -p build/test
-	@$(GO) build $(CHECKED) -o $(LAB)/ ./appliance/test/runner
+	@$(FAST) $(GO) build $(CHECKED) -o $(LAB)/ ./appliance/test/runner
 
-test-packages:
-	@$(PACKAGES) build client bench link
+debian-packages:
+	@$(PACKAGES) $(SETS)
 
-test-build: test-programs runner
-	@$(RUNNER) -tier quick -build-only ./...
+last-release: RELEASES := $(LAST_RELEASE)
+releases last-release: needs-go
+	@for commit in $(RELEASES); do $(FAST) appliance/test/e2e/upgrade/release.sh $$commit $(LUNAR_CACHE)/releases/$$commit; done
 
-quick: test-programs runner test-packages
-	@$(IN_MEMORY) $(STAGE) $(PARALLEL) -jobs $$((4 * $$(nproc))) -tier quick ./...
+usermode: needs-go
+	@$(GO) build $(CHECKED) -o $(LAB)/ ./appliance/test/guest/usermode
 
-# What `make check` adds to `make test`.
-check-rest: needs-go
-	@appliance/test/stages.sh format packages+check-build console lint+generated race peer e2e direct own-kernels image-short
+test-image: needs-go
+	$(FAST) CACHE=$(LUNAR_CACHE)/image NO_COMPRESS=1 images/build build/image
 
-packages:
-	@$(PACKAGES) build client bench link beneath deb image vm
+# The second version is the first one under another number: what is tested is the way from one to the other.
+test-debs: needs-go
+	$(FAST) systemd/deb/build.sh build/deb/first 0.7~1
+	@rm -rf build/deb/second && mkdir -p build/deb/second && cd build/deb/second && dpkg-deb -R ../first/lunar_*.deb tree && \
+	sed -i 's/^Version: .*/Version: 0.7~2/' tree/DEBIAN/control && dpkg-deb --root-owner-group -Zgzip -b tree ../first/next.deb
+	@mkdir -p $(LUNAR_CACHE)/systemd
+	flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/root
 
-check-build: race-build releases
+openid-provider:
+	@command -v npm >/dev/null || $(PACKAGES) npm
+	@mkdir -p build/oidc && cp appliance/test/e2e/web/provider/* build/oidc/
+	cd build/oidc && npm ci --ignore-scripts --no-audit --no-fund
 
-releases: needs-go
-	@for commit in $(RELEASES); do appliance/test/e2e/upgrade/release.sh $$commit build/releases/$$commit; done
+LINT_VERSION := v2.12.2
+LINT     := $(TOOLS)/golangci-lint-$(LINT_VERSION)
+
+$(LINT): | needs-go
+	$(FAST) appliance/test/linter.sh $(LINT_VERSION) $@
+
+# The linter analyzes only changed packages and their importers. Its cache names files by their full paths, so each
+# clone appears at the same path, in a mount namespace of its own.
+golangci-lint: needs-go $(LINT)
+	@mkdir -p $(LUNAR_CACHE)/lint/tree
+	GOLANGCI_LINT_CACHE=$(LUNAR_CACHE)/lint/cache $(FAST) unshare --mount sh -c 'mount --bind . "$$0" && cd "$$0" && exec "$$@"' \
+		$(LUNAR_CACHE)/lint/tree $(LINT) run --allow-parallel-runners --build-tags giouring,invariants ./...
 
 # Check gofmt.
 format: needs-go
@@ -53,49 +63,18 @@ console:
 	@command -v npm >/dev/null || $(PACKAGES) npm
 	@appliance/control/web/lint/check.sh build/console $(if $(FIX),--write)
 
-# It works on a copy, since the linter reads this tree at the same time.
+# It works on a copy, so a check never changes the tree.
 generated: needs-go
 	@$(PACKAGES) build
 	@$(SCRATCH); mkdir $$scratch/tree; cp -r go.mod go.sum $(SOURCES) $$scratch/tree; $(FAST) $(GO) -C $$scratch/tree generate ./...; \
 	for folder in $(SOURCES); do diff -rq $$folder $$scratch/tree/$$folder || { echo 'generated code is stale: run go generate ./...'; exit 1; }; done
 
-race-build: runner test-packages
-	@$(RUNNER) $(RACE) -build-only $(UNIT)
-
-# The unit tests under the race detector: all, or a part.
-race: PICK = .
-race-netft: PICK = -x lunar/netft
-race-disk: PICK = -E 'datapath/(uring|device|coordinator)'
-race-rest: PICK = -vE '/netft$$|datapath/(uring|device|coordinator)'
-race race-netft race-disk race-rest: runner test-packages
-	@$(IN_MEMORY) $(STAGE) $(PARALLEL) $(RACE) $$(grep $(PICK) <<<"$(UNIT)")
-
-# The engine against giouring.
-peer: runner
-	@$(STAGE) -build-flags '$(PEER) -tags giouring,invariants' -programs build/tests/peer -run Differential ./datapath/uring/...
-
-# Real clients against a real lunard.
-e2e: test-programs runner releases test-packages
-	@$(IN_MEMORY) $(STAGE) -tier e2e ./appliance/test/...
-
-# Packages with tests of direct I/O by nodes that share a kernel, which is a user-mode Linux.
-DIRECT := appliance/test/e2e/datapath appliance/test/e2e/terms
-direct: runner test-packages
-	@$(GO) build -o $(LAB)/ ./appliance/test/guest/usermode
-	@$(STAGE) -exec '$(SANDBOX) $(LAB)/usermode' -jobs 1 \
-		-run "$$(appliance/test/guest/beneath/direct.sh $(DIRECT))" $(addprefix ./,$(DIRECT))
-
-# Short runs of the model, the torture and the other tests whose nodes have kernels of their own. Each system call of
-# a user-mode Linux waits twice for a processor, so one cluster runs at a time.
-own-kernels: test-programs runner test-packages
-	@$(STAGE) -tier own-kernels -jobs 1 ./appliance/test/...
-
-# One machine of the image: READY, verbs of systemctl, a hung lunard, the journal's fields.
-image-short:
-	@$(MAKE) --no-print-directory suite-image RUN='^TestOne$$$$' IMAGE_FLAGS='-test-flags -test.short'
+# The tests whose nodes share a kernel and write beneath a mount. That kernel is a user-mode Linux.
+direct: runner
+	@$(RUNNER) part direct
 
 # What `make beneath` runs: packages, and flags of go test.
-BENEATH ?= $(addprefix ./,$(DIRECT)) ./appliance/daemon
+BENEATH ?= ./appliance/test/e2e/datapath ./appliance/test/e2e/terms ./appliance/daemon
 # And its kernel, by flags of appliance/test/guest/beneath; by default that of this machine's Debian.
 KERNEL ?=
 

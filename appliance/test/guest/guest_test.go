@@ -91,7 +91,7 @@ func TestJudgeTellsGoodFromBad(t *testing.T) {
 func scenario(t *testing.T) (context.Context, guest.Scenario) {
 	t.Helper()
 	if os.Getenv("LUNAR_GUEST") == "" {
-		t.Skip("by hand: it boots machines for minutes; set LUNAR_GUEST to a folder for the guest's image")
+		t.Skip("it boots machines for minutes: make suite NAME=guest")
 	}
 	if os.Geteuid() != 0 {
 		t.Skip("building a guest and serving disks need root")

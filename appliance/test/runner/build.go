@@ -1,81 +1,89 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"os"
-	"os/exec"
 	"path"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
+
+	"lunar/appliance/test/tiers"
 )
 
-const modulePrefix = "lunar/"
-
-// testPackage is a package that has tests.
-type testPackage struct {
-	folder  string // below the module's root
-	program string // absolute
-	batch   int    // go test names a program by the last part of its folder, so namesakes are built apart
+// buildFlags has the flags of each build. -s saves link time; stack traces do not need the symbol table.
+var buildFlags = map[tiers.Build][]string{
+	"":               {"-ldflags=-s", "-tags=invariants"},
+	tiers.Race:       {"-ldflags=-s", "-tags=invariants", "-race"},
+	tiers.Peer:       {"-ldflags=-s -checklinkname=0", "-tags=invariants,giouring"},
+	tiers.Production: {"-ldflags=-s"},
 }
 
-// listPackages returns the packages of the command line that may have tests of its tier.
-func listPackages(ctx context.Context, o *runOptions) ([]testPackage, error) {
-	const withTests = "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}"
-	out, err := goCommand(ctx, o, []string{"list", "-f", withTests}, o.packages).Output()
-	if err != nil {
-		return nil, fmt.Errorf("go list: %w", err)
-	}
-	programs, err := filepath.Abs(o.programs)
-	if err != nil {
-		return nil, err
-	}
-	var packages []testPackage
-	namesakes := map[string]int{}
-	for importPath := range strings.FieldsSeq(string(out)) {
-		folder := strings.TrimPrefix(importPath, modulePrefix)
-		if o.tier != "" && o.tier != tierAll && !mayHaveTier(folder, o.tier) {
-			continue
+// buildPrograms returns the test program of each package. A package that does not compile has no program, so that its
+// tests fail and the other tests still run.
+//
+// Clones share programs through hard links in the cache. The go command compares a program's build ID with the
+// sources, and replaces a stale file without writing into it. So a program of another clone is never wrong, and never
+// changes while it runs.
+func (e *testEnvironment) buildPrograms(
+	ctx context.Context, build tiers.Build, folders []string, log io.Writer,
+) (map[string]string, error) {
+	buildName := cmp.Or(string(build), "plain")
+	cached := func(folder string) string { return filepath.Join(e.cacheFolder, "tests", buildName, folder+".test") }
+	programs := map[string]string{}
+	for i, batch := range separateNamesakes(folders) {
+		dir := filepath.Join(e.root, "build/tests", buildName, strconv.Itoa(i))
+		program := func(folder string) string { return filepath.Join(dir, path.Base(folder)+".test") }
+		for _, folder := range batch {
+			shareFile(cached(folder), program(folder))
 		}
-		name := path.Base(folder)
-		batch := namesakes[name]
-		namesakes[name]++
-		packages = append(packages, testPackage{folder, filepath.Join(programs, strconv.Itoa(batch), name+".test"), batch})
-	}
-	return packages, nil
-}
-
-// buildPrograms builds each package's test program, unless it is current.
-func buildPrograms(ctx context.Context, o *runOptions, packages []testPackage) error {
-	for batch := 0; ; batch++ {
-		var folders []string
-		var dir string
-		for _, p := range packages {
-			if p.batch == batch {
-				folders, dir = append(folders, "./"+p.folder), filepath.Dir(p.program)
+		failed := compileTests(ctx, build, dir, batch, io.Discard) != nil
+		for _, folder := range batch {
+			if !failed || compileTests(ctx, build, dir, []string{folder}, io.MultiWriter(log, os.Stderr)) == nil {
+				programs[folder] = program(folder)
+				shareFile(program(folder), cached(folder))
 			}
 		}
-		if folders == nil {
-			return nil
-		}
-		// go vet's checks are part of `make lint`.
-		cmd := goCommand(ctx, o, []string{"test", "-c", "-vet=off", "-o", dir + "/"}, folders)
-		cmd.Stdout = os.Stdout
-		if err := cmd.Run(); err != nil {
-			return fmt.Errorf("build the tests: %w", err)
-		}
 	}
+	return programs, ctx.Err()
 }
 
-func goCommand(ctx context.Context, o *runOptions, verb, packages []string) *exec.Cmd {
-	flags := strings.Fields(o.buildFlags)
-	cmd := exec.CommandContext(ctx, "go", slices.Concat(verb, flags, packages)...)
+// separateNamesakes divides packages into batches, since go test names a program by the last element of its folder.
+func separateNamesakes(folders []string) (batches [][]string) {
+	namesakes := map[string]int{}
+	for _, folder := range folders {
+		i := namesakes[path.Base(folder)]
+		namesakes[path.Base(folder)]++
+		if i == len(batches) {
+			batches = append(batches, nil)
+		}
+		batches[i] = append(batches[i], folder)
+	}
+	return batches
+}
+
+func compileTests(ctx context.Context, build tiers.Build, dir string, folders []string, log io.Writer) error {
+	// go vet's checks are part of `make lint`.
+	argv := slices.Concat([]string{"go", "test", "-c", "-vet=off", "-o", dir + "/"}, buildFlags[build])
+	for _, folder := range folders {
+		argv = append(argv, "./"+folder)
+	}
+	cmd := groupCommand(ctx, log, argv)
 	cmd.Env = append(os.Environ(), "GOGC=400") // trades memory for a quarter of the time
-	if slices.Contains(flags, "-race") {
+	if build == tiers.Race {
 		cmd.Env = append(cmd.Env, "CGO_ENABLED=1")
 	}
-	cmd.Stderr = os.Stderr
-	return cmd
+	return cmd.Run()
+}
+
+// shareFile atomically replaces to by a hard link of from. A failure, as between file systems, only costs a build.
+func shareFile(from, to string) {
+	temporary := fmt.Sprintf("%s.%d", to, os.Getpid())
+	if os.MkdirAll(filepath.Dir(to), 0o755) == nil && os.Link(from, temporary) == nil {
+		_ = os.Rename(temporary, to)
+		_ = os.Remove(temporary) // rename does nothing if both names are the same file
+	}
 }

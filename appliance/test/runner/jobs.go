@@ -4,51 +4,46 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
+	"errors"
 	"io"
-	"os"
-	"os/exec"
-	"regexp"
+	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
+
+	"lunar/appliance/test/tiers"
 )
 
-// outputGrace is how long a test's output may stay open after its process has ended.
-const outputGrace = 10 * time.Second
+// defaultTimeout limits a process whose part names no timeout.
+const defaultTimeout = 15 * time.Minute
 
-// testJob is one process of a test program.
-type testJob struct {
-	testPackage
-	tests []string // nil: whatever the command line selects
+// testJob lists the tests of one process. They belong to one package.
+type testJob []*tiers.Test
+
+func testNames(tests []*tiers.Test) (names []string) {
+	for _, t := range tests {
+		names = append(names, t.Name)
+	}
+	return names
 }
 
 // planJobs returns the processes to run, the slow ones first.
-func planJobs(ctx context.Context, o *runOptions, packages []testPackage) ([]testJob, error) {
+func planJobs(s tiers.Step) []testJob {
 	var spread, whole []testJob
-	for _, p := range packages {
-		if o.tier == "" {
-			whole = append(whole, testJob{testPackage: p})
+	for _, folder := range s.Folders() {
+		tests := s.Only(func(t *tiers.Test) bool { return t.Folder == folder }).Run
+		if s.UserMode || tests[0].SpreadOrder() < 0 && !tests[0].Alone() {
+			whole = append(whole, tests)
 			continue
 		}
-		tests, err := listTests(ctx, o, p)
-		switch {
-		case err != nil:
-			return nil, err
-		case rank(spreadFolders, p.folder) >= 0:
-			for _, test := range tests {
-				spread = append(spread, testJob{p, []string{test}})
-			}
-		case len(tests) > 0:
-			whole = append(whole, testJob{p, tests})
+		for _, t := range tests {
+			spread = append(spread, testJob{t})
 		}
 	}
-	slices.SortStableFunc(spread, func(a, b testJob) int {
-		return cmp.Compare(rank(spreadFolders, a.folder), rank(spreadFolders, b.folder))
-	})
-	return interleave(spread, whole), nil
+	slices.SortStableFunc(spread, func(a, b testJob) int { return a[0].SpreadOrder() - b[0].SpreadOrder() })
+	return interleave(spread, whole)
 }
 
 // interleave takes turns between two lists, so that jobs which wait run beside jobs which compute.
@@ -64,71 +59,93 @@ func interleave(a, b []testJob) (jobs []testJob) {
 	return jobs
 }
 
-var testName = regexp.MustCompile(`(?m)^(?:Test|Fuzz|Example)\w*$`)
-
-// listTests returns a package's tests in the tier.
-func listTests(ctx context.Context, o *runOptions, p testPackage) ([]string, error) {
-	cmd := exec.CommandContext(ctx, p.program, "-test.list", cmp.Or(o.run, "."))
-	cmd.Dir, cmd.Stderr = p.folder, os.Stderr
-	out, err := cmd.Output()
-	if err != nil {
-		return nil, fmt.Errorf("list the tests of %s: %w", p.folder, err)
-	}
-	return slices.DeleteFunc(testName.FindAllString(string(out), -1), func(test string) bool {
-		return o.tier != tierAll && tierOf(p.folder, test) != o.tier
-	}), nil
+// jobRunner runs the processes of one part.
+type jobRunner struct {
+	*testEnvironment
+	part     *tiers.Part
+	programs map[string]string // by package
+	subtests string            // a pattern that replaces the part's choice of subtests
+	log      io.Writer
+	report   *testReport
 }
 
-// runJobs runs the jobs, o.jobs at a time, until ctx ends.
-func runJobs(ctx context.Context, o *runOptions, jobs []testJob, report *testReport) {
+// runAll runs the jobs until ctx ends. atOnce is the number of processes on two cores.
+func (r *jobRunner) runAll(ctx context.Context, jobs []testJob, atOnce int) {
+	if atOnce > 1 {
+		atOnce = atOnce * runtime.NumCPU() / 2
+	}
 	var running sync.WaitGroup
-	slots := make(chan struct{}, max(o.jobs, 1))
+	slots := make(chan struct{}, max(atOnce, 1))
 	for _, j := range jobs {
 		slots <- struct{}{}
 		if ctx.Err() != nil {
 			break
 		}
 		running.Go(func() {
-			report.add(j.run(ctx, o))
+			if result := r.run(ctx, j, cap(slots) == 1); ctx.Err() == nil {
+				r.report.add(result)
+			}
 			<-slots
 		})
 	}
 	running.Wait()
 }
 
-func (j testJob) command(o *runOptions) []string {
-	selected := o.run
-	if j.tests != nil {
-		selected = "^(" + strings.Join(j.tests, "|") + ")$"
+func (r *jobRunner) command(j testJob) []string {
+	argv := []string{filepath.Join(r.root, "appliance/test/sandbox.sh")}
+	if r.part.HostNetwork {
+		argv = append(argv, "-host")
 	}
-	return slices.Concat(strings.Fields(o.wrapper), []string{
-		j.program, "-test.v=test2json", "-test.paniconexit0", "-test.timeout=" + o.timeout.String(),
-		"-test.run=" + selected, "-test.skip=" + o.skip,
-	}, strings.Fields(o.testFlags))
+	if r.part.UserMode {
+		argv = append(argv, filepath.Join(r.root, "build/lab/usermode"))
+	}
+	argv = append(argv, r.programs[j[0].Folder], "-test.v=test2json", "-test.paniconexit0",
+		"-test.timeout="+cmp.Or(r.part.Timeout, defaultTimeout).String())
+	if r.part.Tier == tiers.Quick || r.part.Build == tiers.Race {
+		argv = append(argv, "-test.parallel=4") // most unit tests wait more than they compute
+	}
+	if r.part.Short {
+		argv = append(argv, "-test.short")
+	}
+	selected := "^(" + strings.Join(testNames(j), "|") + ")$"
+	switch {
+	case r.subtests != "":
+		selected += "/" + r.subtests
+	case r.part.Subtests != "":
+		selected += "/^(" + r.expand(r.part.Subtests) + ")$"
+	case r.part.SkipSubtests != "":
+		argv = append(argv, "-test.skip=./^("+r.part.SkipSubtests+")$")
+	}
+	return append(argv, "-test.run="+selected)
 }
 
-func (j testJob) run(ctx context.Context, o *runOptions) jobResult {
-	argv := j.command(o)
-	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Dir, cmd.WaitDelay = j.folder, outputGrace
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
-	// The race detector would sleep for a second at the exit of each child process.
-	cmd.Env = append(cmd.Environ(), "GORACE=atexit_sleep_ms=0")
-	if rank(diskFolders, j.folder) >= 0 {
-		cmd.Env = append(cmd.Env, "LUNAR_SCRATCH=/tmp")
+// run runs one process. Its output goes to the log as it comes if live is set, and otherwise at its end.
+func (r *jobRunner) run(ctx context.Context, j testJob, live bool) jobResult {
+	result := jobResult{folder: j[0].Folder, tests: testNames(j), needsSubtest: r.subtests+r.part.Subtests != ""}
+	if r.programs[result.folder] == "" {
+		return jobResult{folder: result.folder, err: errors.New("the tests do not compile")}
 	}
 	var output bytes.Buffer
-	cmd.Stdout = &output
-	if o.verbose {
-		cmd.Stdout = io.MultiWriter(&output, unframedWriter{os.Stdout})
+	var to io.Writer = &output
+	if live {
+		to = io.MultiWriter(&output, unframedWriter{r.log})
 	}
-	cmd.Stderr = cmd.Stdout
+	scratch := r.scratch
+	if r.part.OnDisk || j[0].NeedsDisk() {
+		scratch = "/tmp"
+	}
+	cmd := groupCommand(ctx, to, r.command(j))
+	cmd.Dir = filepath.Join(r.root, result.folder)
+	cmd.Env = append(r.environ(r.part), "LUNAR_SCRATCH="+scratch, "PWD="+cmd.Dir)
 	began := time.Now()
-	r := jobResult{testJob: j, err: cmd.Run(), shown: o.verbose}
-	r.took, r.output = time.Since(began), output.String()
+	result.err = cmd.Run()
+	result.took = time.Since(began)
+	result.output = output.String()
 	if s := cmd.ProcessState; s != nil {
-		r.cpu = s.UserTime() + s.SystemTime()
+		result.cpu = s.UserTime() + s.SystemTime()
 	}
-	return r
+	if !live {
+		_, _ = output.WriteTo(unframedWriter{r.log})
+	}
+	return result
 }

@@ -1,86 +1,54 @@
-// Command runner builds test programs and then runs them, so that no test runs beside a compiler.
+// Command runner executes the plans of package tiers. The Makefile calls it in the module's root:
 //
-//	runner [FLAG]... PACKAGE...
+//	runner [FLAG]... test | check | full | stress | suite [NAME] | part [NAME]...
 //
-// It differs from go test in three ways. It takes one tier's tests from each package (tiers.go). It spreads the
-// tests of slow packages over processes. And it fails a test that skips without saying where it runs (skips.go).
-// It ends with the skips, the slowest tests and the totals. It runs in the module's root.
+// It runs one part at a time and continues after a failure. It differs from go test in three ways. It builds a part's
+// programs first, so no test runs beside a compiler. It spreads the tests of slow packages over processes. And it fails
+// a test that skips without naming a suite that runs the test (skips.go).
 package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/signal"
-	"runtime"
 	"syscall"
-	"time"
 )
 
-// runOptions holds the command line.
+// runOptions holds the flags.
 type runOptions struct {
-	tier       string // "" takes every test, and runs each package in one process
-	run, skip  string
-	buildFlags string
-	programs   string // the folder for the test programs
-	wrapper    string
-	testFlags  string
-	list       string
-	jobs       int
-	timeout    time.Duration
-	buildOnly  bool
-	verbose    bool
-	packages   []string
-}
-
-func parseFlags() *runOptions {
-	o := &runOptions{}
-	flag.StringVar(&o.tier, "tier", "", "take the tests of this tier only")
-	flag.StringVar(&o.run, "run", "", "as for go test")
-	flag.StringVar(&o.skip, "skip", "", "as for go test")
-	flag.StringVar(&o.buildFlags, "build-flags", "", "flags of go build")
-	flag.StringVar(&o.programs, "programs", "build/tests/plain", "the folder for the test programs")
-	flag.StringVar(&o.wrapper, "exec", "", "the command that runs each test program")
-	flag.StringVar(&o.testFlags, "test-flags", "", "further flags of each test program")
-	flag.StringVar(&o.list, "list", "", "write each test and its result to this file")
-	flag.IntVar(&o.jobs, "jobs", 2*runtime.NumCPU(), "processes at a time; most tests wait more than they compute")
-	flag.DurationVar(&o.timeout, "timeout", 15*time.Minute, "of each process; 0 for none")
-	flag.BoolVar(&o.buildOnly, "build-only", false, "build the test programs, and stop")
-	flag.BoolVar(&o.verbose, "v", false, "show all output as it comes")
-	flag.Parse()
-	o.packages = flag.Args()
-	return o
+	cache    string
+	base     string
+	run      string
+	count    int
+	all      bool
+	restart  bool
+	planOnly bool
 }
 
 func main() {
+	var o runOptions
+	flag.StringVar(&o.cache, "cache", "build/cache", "the folder for build results that clones share")
+	flag.StringVar(&o.base, "base", "", "compare with this commit, not with the commit in "+baseFile)
+	flag.StringVar(&o.run, "run", "", "suite, part, stress: as for go test")
+	flag.IntVar(&o.count, "count", 0, "stress: run each test this often")
+	flag.BoolVar(&o.all, "all", false, "full: run every suite")
+	flag.BoolVar(&o.restart, "restart", false, "full: discard the results of an unfinished run")
+	flag.BoolVar(&o.planOnly, "plan", false, "print the plan, and stop")
+	flag.Parse()
+	if flag.NArg() == 0 {
+		flag.Usage()
+		os.Exit(2)
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	err := run(ctx, parseFlags())
+	r, err := newPlanRunner(ctx, o)
+	if err == nil {
+		err = r.command(ctx, flag.Arg(0), flag.Args()[1:])
+	}
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "runner:", err)
 		os.Exit(1)
 	}
-}
-
-func run(ctx context.Context, o *runOptions) error {
-	packages, err := listPackages(ctx, o)
-	if err != nil {
-		return err
-	}
-	if err := buildPrograms(ctx, o, packages); err != nil || o.buildOnly {
-		return err
-	}
-	jobs, err := planJobs(ctx, o, packages)
-	if err != nil {
-		return err
-	}
-	report := &testReport{out: os.Stdout}
-	runJobs(ctx, o, jobs, report)
-	err = report.finish()
-	if o.list != "" {
-		err = errors.Join(err, os.WriteFile(o.list, []byte(report.listing()), 0o600))
-	}
-	return errors.Join(err, ctx.Err())
 }

@@ -26,7 +26,10 @@ type testResult struct {
 	log          string
 }
 
+func (r *testResult) isSubtest() bool { return strings.Contains(r.name, "/") }
+
 var (
+	missedBar   = regexp.MustCompile(`missed a bar.*`) // from package bars
 	turnLine    = regexp.MustCompile(`^=== (?:RUN|CONT|NAME|PAUSE) *(\S*)`)
 	verdictLine = regexp.MustCompile(`^ *--- (PASS|FAIL|SKIP): (\S+) \((\S+)\)`)
 	logEntry    = regexp.MustCompile(`(?m)^ +\w+\.go:\d+: (.*)$`)

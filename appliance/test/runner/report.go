@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"lunar/appliance/test/tiers"
 )
 
 // slowestShown is the length of the list of slow tests.
@@ -17,16 +19,18 @@ const slowestShown = 10
 
 // jobResult is the outcome of one process.
 type jobResult struct {
-	testJob
-	err       error
-	output    string
-	shown     bool // its output was printed as it came
-	took, cpu time.Duration
+	folder       string
+	tests        []string
+	needsSubtest bool // a pattern chose subtests, so at least one must run
+	err          error
+	output       string
+	took, cpu    time.Duration
 }
 
-// testReport prints each failure at once, and the rest at the end.
+// testReport prints each failure and each missed bar at once, and the rest at the end.
 type testReport struct {
-	out io.Writer
+	out       io.Writer
+	judgeSkip func(*testResult) error
 
 	mu       sync.Mutex // guards what follows, and out
 	results  []*testResult
@@ -47,8 +51,14 @@ func (r *testReport) add(j jobResult) {
 	r.results = append(r.results, results...)
 	failed := len(r.failures)
 	for _, t := range results {
-		if t.verdict == verdictSkip && !excusedSkip.MatchString(t.lastEntry()) {
-			t.verdict, t.log = verdictFail, t.log+"    it skipped, and names no target of make that runs it\n"
+		if t.verdict == verdictSkip {
+			if err := r.judgeSkip(t); err != nil {
+				t.verdict = verdictFail
+				t.log += "    " + err.Error() + "\n"
+			}
+		}
+		for _, miss := range missedBar.FindAllString(t.log, -1) {
+			r.printf("%s %s: %s\n", t.folder, t.name, miss)
 		}
 		if t.verdict = cmp.Or(t.verdict, verdictFail); t.verdict == verdictFail {
 			r.failures = append(r.failures, t.folder+" "+t.name)
@@ -60,25 +70,22 @@ func (r *testReport) add(j jobResult) {
 			j.err = errors.Join(j.err, fmt.Errorf("%s did not run", name))
 		}
 	}
+	if j.needsSubtest && !slices.ContainsFunc(results, (*testResult).isSubtest) {
+		j.err = errors.Join(j.err, errors.New("no subtest matches the pattern"))
+	}
 	if j.err == nil && len(r.failures) == failed {
 		return
 	}
 	if len(r.failures) == failed {
 		r.failures = append(r.failures, j.folder+" "+strings.Join(j.tests[:min(len(j.tests), 1)], ""))
 	}
-	if !j.shown {
-		r.printf("%s", rest)
-	}
-	r.printf("FAIL\t%s%s\t%.1fs\t%v\n", modulePrefix, j.folder, j.took.Seconds(), j.err)
+	r.printf("%s", rest)
+	r.printf("FAIL\t%s%s\t%.1fs\t%v\n", tiers.ModulePrefix, j.folder, j.took.Seconds(), j.err)
 }
 
-// finish prints the summary. It returns an error if a test failed, or if none passed.
+// finish prints the summary. It returns an error if a test failed, or if none ran.
 func (r *testReport) finish() error {
-	tests := slices.DeleteFunc(slices.Clone(r.results), func(t *testResult) bool { return strings.Contains(t.name, "/") })
-	counts := map[string]int{}
-	for _, t := range tests {
-		counts[t.verdict]++
-	}
+	tests := slices.DeleteFunc(slices.Clone(r.results), (*testResult).isSubtest)
 	r.printSkips()
 	slices.SortStableFunc(tests, func(a, b *testResult) int { return cmp.Compare(b.took, a.took) })
 	r.printf("slowest tests:\n")
@@ -90,14 +97,24 @@ func (r *testReport) finish() error {
 	for _, folder := range folders[:min(len(folders), slowestShown)] {
 		r.printf("  %6.1f s  %s\n", r.cpu[folder].Seconds(), folder)
 	}
-	r.printf("%d passed, %d failed, %d skipped\n", counts[verdictPass], counts[verdictFail], counts[verdictSkip])
 	switch {
 	case len(r.failures) > 0:
 		return fmt.Errorf("failed:\n  %s", strings.Join(r.failures, "\n  "))
-	case counts[verdictPass] == 0:
+	case len(tests) == 0:
 		return errors.New("no test ran")
 	}
 	return nil
+}
+
+// totals returns the closing line of a run.
+func totals(results []*testResult) string {
+	counts := map[string]int{}
+	for _, t := range results {
+		if !t.isSubtest() {
+			counts[t.verdict]++
+		}
+	}
+	return fmt.Sprintf("%d passed, %d failed, %d skipped", counts[verdictPass], counts[verdictFail], counts[verdictSkip])
 }
 
 // printSkips prints one line for each package and reason.

@@ -1,44 +1,79 @@
 package main
 
 import (
-	"errors"
+	"context"
+	"io"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
-	"time"
+
+	"lunar/appliance/test/tiers"
+	"lunar/internal/eventually"
 )
 
-const moduleRoot = "../../.."
+const sampleFolder = "appliance/test/runner/testdata/sample"
 
-func TestVerdicts(t *testing.T) {
-	t.Chdir(moduleRoot)
-	o := &runOptions{programs: t.TempDir(), timeout: time.Minute, packages: []string{"./appliance/test/runner/testdata/sample"}}
-	packages, err := listPackages(t.Context(), o)
-	if err = errors.Join(err, buildPrograms(t.Context(), o, packages)); err != nil {
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+func sampleJob(name string) testJob { return testJob{{Folder: sampleFolder, Name: name}} }
+
+// sampleJobRunner builds the sample package.
+func sampleJobRunner(t *testing.T) *jobRunner {
+	if os.Geteuid() != 0 {
+		t.Skip("the sandbox needs root")
+	}
+	t.Chdir("../../..")
+	t.Setenv("LUNAR_BARS", "")
+	root, err := os.Getwd()
+	check(t, err)
+	dir := t.TempDir()
+	check(t, compileTests(t.Context(), "", dir, []string{sampleFolder}, t.Output()))
+	return &jobRunner{
+		testEnvironment: &testEnvironment{root: root, scratch: t.TempDir()}, part: &tiers.Part{}, log: io.Discard,
+		programs: map[string]string{sampleFolder: filepath.Join(dir, "sample.test")},
+	}
+}
+
+func TestVerdicts(t *testing.T) {
+	r := sampleJobRunner(t)
+	sample := r.programs[sampleFolder]
+	tree := &tiers.Tree{Steps: tiers.Plan{{Part: &tiers.Part{Suite: "web"}, Run: sampleJob("TestSkipsForASuite")}}}
 	for _, c := range []struct {
-		test, wrapper string
+		test, program string
+		part          tiers.Part
 		fails         bool
 		prints        string
 	}{
-		{"TestPasses", "", false, "2 passed, 0 failed, 0 skipped"},
-		{"TestSkipsForASuite", "", false, "skipped TestSkipsForASuite in .*: make suite NAME=web runs it"},
-		{"TestFails", "", true, `--- FAIL: TestFails/part .*\n.*a wrong block`},
-		{"TestSkipsForATool", "", true, `(?s)--- FAIL: TestSkipsForATool/tool .*skipped TestSkipsForATool/kernel`},
-		{"TestIsKilled", "", true, "--- FAIL: TestIsKilled"},
-		{"TestPasses", "true", true, "TestPasses did not run"},
-		{"TestPasses", "false", true, "exit status 1"},
+		{"TestPasses", sample, tiers.Part{}, false, "1 passed, 0 failed, 0 skipped"},
+		{"TestMissesABar", sample, tiers.Part{}, false, "TestMissesABar: missed a bar.*a move took 2s"},
+		{"TestSkipsForASuite", sample, tiers.Part{}, false, "skipped TestSkipsForASuite in .*: make suite NAME=web runs it"},
+		{"TestSkipsForASuite", sample, tiers.Part{Suite: "web"}, true, "skipped in the suite that should run it"},
+		{"TestSkipsForAnotherSuite", sample, tiers.Part{}, true, "the suite csi does not include it"},
+		{"TestFails", sample, tiers.Part{}, true, `--- FAIL: TestFails/part .*\n.*a wrong block`},
+		{"TestFails", sample, tiers.Part{SkipSubtests: "part"}, false, "1 passed"},
+		{"TestFails", sample, tiers.Part{Subtests: "part"}, true, "a wrong block"},
+		{"TestFails", sample, tiers.Part{Subtests: "renamed"}, true, "no subtest matches"},
+		{"TestSkipsForATool", sample, tiers.Part{}, true, `(?s)FAIL: TestSkipsForATool/tool .*skipped TestSkipsForATool/kernel`},
+		{"TestSkipsForATool", sample, tiers.Part{Tier: tiers.Core}, true, "FAIL: TestSkipsForATool/kernel"},
+		{"TestIsKilled", sample, tiers.Part{}, true, "--- FAIL: TestIsKilled"},
+		{"TestPasses", "true", tiers.Part{}, true, "TestPasses did not run"},
+		{"TestPasses", "false", tiers.Part{}, true, "exit status 1"},
+		{"TestPasses", "", tiers.Part{}, true, "do not compile"},
 	} {
 		var out strings.Builder
-		report := &testReport{out: &out}
-		o.wrapper = ""
-		runJobs(t.Context(), o, []testJob{{packages[0], []string{"TestPasses"}}}, report)
-		o.wrapper = c.wrapper
-		runJobs(t.Context(), o, []testJob{{packages[0], []string{c.test}}}, report)
-		if err := report.finish(); (err != nil) != c.fails || !regexp.MustCompile(c.prints).MatchString(out.String()) {
+		r.part = &c.part
+		r.programs[sampleFolder] = c.program
+		r.report = &testReport{out: &out, judgeSkip: func(result *testResult) error { return judgeSkip(tree, r.part, result) }}
+		r.runAll(t.Context(), []testJob{sampleJob(c.test)}, 1)
+		err := r.report.finish()
+		if (err != nil) != c.fails || !regexp.MustCompile(c.prints).MatchString(out.String()+totals(r.report.results)) {
 			t.Errorf("%+v: %v\n%s", c, err, &out)
 		}
 	}
@@ -50,52 +85,45 @@ func TestNoTestIsAFailure(t *testing.T) {
 	}
 }
 
-// A rule that a renamed test or a moved package has left behind would move tests to another tier in silence.
-func TestEachRuleNamesTests(t *testing.T) {
-	for _, r := range tierRules {
-		folder := strings.Replace(r.folder, "/...", "/*", 1)
-		names := testNames(t, folder)
-		wanted := 1 + strings.Count(r.tests, "|")
-		for _, name := range names {
-			if regexp.MustCompile(r.tests).MatchString(name) {
-				wanted--
+// writerFunc lets a test react to output.
+type writerFunc func(text string)
+
+func (f writerFunc) Write(p []byte) (int, error) {
+	f(string(p))
+	return len(p), nil
+}
+
+func TestInterruptLeavesNothingBehind(t *testing.T) {
+	r := sampleJobRunner(t)
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	var pid string
+	r.log = writerFunc(func(text string) {
+		if match := regexp.MustCompile(`started process (\d+);`).FindStringSubmatch(text); match != nil {
+			pid = match[1]
+			interrupt()
+		}
+	})
+	if result := r.run(ctx, sampleJob("TestLeavesAProcess"), true); result.err == nil || pid == "" {
+		t.Fatalf("%+v", result)
+	}
+	eventually.True(t, "the test's process has ended", func() bool {
+		command, _ := os.ReadFile("/proc/" + pid + "/cmdline")
+		return len(command) == 0
+	})
+	if left, err := os.ReadDir(r.scratch); err != nil || len(left) > 0 {
+		t.Errorf("left behind: %v, %v", left, err)
+	}
+}
+
+func FuzzParseOutput(f *testing.F) {
+	f.Add(frame + "=== RUN   TestA\n    a_test.go:1: text\n" + frame + "--- PASS: TestA (0.01s)\n")
+	f.Fuzz(func(t *testing.T, output string) {
+		results, _ := parseOutput("folder", output)
+		for _, r := range results {
+			if r.verdict == verdictPass && !strings.Contains(output, "--- PASS: "+r.name) {
+				t.Errorf("%s passed without a verdict", r.name)
 			}
 		}
-		if wanted > 0 {
-			t.Errorf("%+v names tests that do not exist", r)
-		}
-	}
-}
-
-func TestEachTestsPackageIsBuiltForItsTier(t *testing.T) {
-	for _, c := range []struct{ folder, test, tier string }{
-		{"datapath/volume", "TestAny", tierQuick},
-		{"appliance/test/e2e", "TestAny", tierQuick},
-		{"appliance/test/e2e/cluster", "TestMove", tierQuick},
-		{"appliance/test/e2e/cluster", "TestMoveAgain", tierClients},
-		{"appliance/test/e2e/cluster", "TestTortureOnOwnKernels", tierOwnKernels},
-		{"appliance/test/e2e/new", "TestAny", tierClients},
-	} {
-		if got := tierOf(c.folder, c.test); got != c.tier || !mayHaveTier(c.folder, c.tier) {
-			t.Errorf("%+v: tier %s, built: %v", c, got, mayHaveTier(c.folder, c.tier))
-		}
-	}
-	if mayHaveTier("appliance/test/e2e/model", tierQuick) || mayHaveTier("iscsi", tierClients) {
-		t.Error("a package is built for a tier in which it has no test")
-	}
-}
-
-func testNames(t *testing.T, folder string) (names []string) {
-	t.Helper()
-	files, _ := filepath.Glob(filepath.Join(moduleRoot, folder, "*_test.go"))
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, m := range regexp.MustCompile(`(?m)^func (Test\w+)\(\w+ \*testing\.T\)`).FindAllSubmatch(text, -1) {
-			names = append(names, string(m[1]))
-		}
-	}
-	return names
+	})
 }

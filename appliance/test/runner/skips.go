@@ -1,9 +1,45 @@
 package main
 
-import "regexp"
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
 
-// excusedSkip matches the reasons for which a test may skip under make. The reason names the make target that does
-// run the test, or what the machine's kernel or processor lacks, or says that the test is another one's part or is
-// run by hand. Make installs the tools and runs as root, so any other skip would hide a test that did not run.
-var excusedSkip = regexp.MustCompile(
-	`\bmake (suite NAME=[a-z-]+|check|direct|beneath|openapi)\b|^this (kernel|machine) |^a part of |^by hand: `)
+	"lunar/appliance/test/tiers"
+)
+
+var (
+	// suiteSkip matches a reason that names a suite, and perhaps a variable that the test needs there.
+	suiteSkip = regexp.MustCompile(`\bmake suite NAME=([a-z-]+)( [A-Z_]+=)?`)
+	// excusedSkip matches what the machine's kernel or processor lacks, a test that is another test's child process,
+	// and a tool that is run by hand.
+	excusedSkip = regexp.MustCompile(`^this (kernel|machine) |^a part of |^by hand: `)
+)
+
+// judgeSkip returns an error if a skip would hide a test that never runs. Make installs the tools and runs as root,
+// so a missing tool is no excuse. The safety tests may skip only in favor of a suite.
+func judgeSkip(tree *tiers.Tree, part *tiers.Part, t *testResult) error {
+	match := suiteSkip.FindStringSubmatch(t.lastEntry())
+	switch {
+	case match == nil && part.Tier != tiers.Core && excusedSkip.MatchString(t.lastEntry()):
+		return nil
+	case match == nil:
+		return errors.New("the test skipped, and names no suite that runs it")
+	case match[1] == part.Suite && match[2] == "":
+		return errors.New("the test skipped in the suite that should run it")
+	case len(deferredSteps(tree, t)) == 0:
+		return fmt.Errorf("the test skipped, but the suite %s does not include it", match[1])
+	}
+	return nil
+}
+
+// deferredSteps returns the steps that run a skipped test in the suite that its reason names.
+func deferredSteps(tree *tiers.Tree, result *testResult) tiers.Plan {
+	match := suiteSkip.FindStringSubmatch(result.lastEntry())
+	if result.verdict != verdictSkip || match == nil {
+		return nil
+	}
+	name, _, _ := strings.Cut(result.name, "/")
+	return tree.Suite(match[1]).Only(func(t *tiers.Test) bool { return t.Folder == result.folder && t.Name == name })
+}

@@ -22,7 +22,7 @@ import (
 func TestProtectedMounts(t *testing.T) {
 	parameters, err := os.ReadFile("/proc/cmdline")
 	if err != nil || !strings.Contains(string(parameters), "bdev_allow_write_mounted=0") {
-		t.Skip("needs a kernel that runs with bdev_allow_write_mounted=0: make beneath can boot one")
+		t.Skip("needs a kernel that runs with bdev_allow_write_mounted=0: make suite NAME=san")
 	}
 	for _, kind := range []string{"xfs", "ext4"} {
 		t.Run(kind, func(t *testing.T) { protected(t, kind) })

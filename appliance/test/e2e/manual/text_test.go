@@ -18,6 +18,7 @@ import (
 	"lunar/appliance/config"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/appliance/test/tiers"
 	"lunar/appliance/test/lab/readme"
 )
 
@@ -76,7 +77,11 @@ func TestMakeTargets(t *testing.T) {
 	}
 	for _, page := range pages(t) {
 		for _, target := range matches(t, page, "(?:`|    )make ((?:suite NAME=)?[a-z0-9-]+)") {
-			if !bytes.Contains(rules, []byte("\n"+strings.Replace(target, " NAME=", "-", 1)+":")) {
+			suite, isSuite := strings.CutPrefix(target, "suite NAME=")
+			if isSuite && tiers.SuiteSummaries[suite] != "" {
+				continue
+			}
+			if !bytes.Contains(rules, []byte("\n"+target+":")) {
 				t.Errorf("%s: the Makefile has no target %s", page, target)
 			}
 		}
@@ -85,7 +90,7 @@ func TestMakeTargets(t *testing.T) {
 
 func TestEachSuiteIsDescribed(t *testing.T) {
 	described := matches(t, "testing.md", "(?m)^\\| `([a-z-]+)` \\|")
-	for _, suite := range matches(t, "../test/suites.mk", `(?m)^suite-([a-z-]+):.*## `) {
+	for suite := range tiers.SuiteSummaries {
 		if !slices.Contains(described, suite) {
 			t.Errorf("testing.md lacks the suite %s", suite)
 		}

@@ -22,7 +22,7 @@ const speedBar = 0.8
 func TestSpeed(t *testing.T) {
 	var rounds int
 	if _, err := fmt.Sscan(os.Getenv("LUNAR_RUNS"), &rounds); err != nil {
-		t.Skip("by hand: it measures; set LUNAR_RUNS to the number of rounds")
+		t.Skip("it measures for LUNAR_RUNS rounds: make suite NAME=namespace")
 	}
 	b := newTestClusterOn(t, os.Getenv("LUNAR_DISK") != "")
 	_, others := b.roles()

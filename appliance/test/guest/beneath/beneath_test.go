@@ -43,7 +43,7 @@ func scriptCommand(t *testing.T, script string, flags ...string) *exec.Cmd {
 	t.Helper()
 	cache := os.Getenv("LUNAR_GUEST")
 	if cache == "" {
-		t.Skip("by hand: it boots machines in software emulation; set LUNAR_GUEST to a folder for the kernel")
+		t.Skip("it boots machines in software emulation: make suite NAME=guest")
 	}
 	program := filepath.Join(t.TempDir(), "beneath")
 	build := exec.Command("go", "build", "-o", program, ".")

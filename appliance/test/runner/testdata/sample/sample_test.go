@@ -3,8 +3,12 @@ package sample
 
 import (
 	"os"
+	"os/exec"
 	"syscall"
 	"testing"
+	"time"
+
+	"lunar/internal/bars"
 )
 
 func TestPasses(t *testing.T) { t.Log("--- FAIL: TestQuoted (0.00s)") }
@@ -28,4 +32,18 @@ func TestSkipsForATool(t *testing.T) {
 func TestIsKilled(*testing.T) {
 	_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
 	select {}
+}
+
+func TestMissesABar(t *testing.T) { bars.AtMost(t, "a move", 2*time.Second, time.Second) }
+
+func TestSkipsForAnotherSuite(t *testing.T) { t.Skip("make suite NAME=csi runs it") }
+
+func TestLeavesAProcess(t *testing.T) {
+	cmd := exec.Command("sleep", "600")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("started process %d;", cmd.Process.Pid)
+	_ = cmd.Wait()
 }

@@ -1,0 +1,142 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"lunar/appliance/test/tiers"
+)
+
+// logFolder gets each part's output as NAME.log, and its results as NAME.tests.
+const logFolder = "build/test"
+
+// planRunner runs parts one after the other, and collects their results.
+type planRunner struct {
+	runOptions
+	*testEnvironment
+	tree      *tiers.Tree
+	out       io.Writer
+	verbose   bool // print all output as it comes
+	summaries bool // print each part's skips and slowest tests
+	stressed  bool // repeat the tests beside busy loops
+
+	began    time.Time
+	results  []*testResult
+	failures []error
+}
+
+func newPlanRunner(ctx context.Context, o runOptions) (*planRunner, error) {
+	tree, err := tiers.Load(".", tiers.Table())
+	if err != nil {
+		return nil, err
+	}
+	env, err := newTestEnvironment(ctx, tree, o.cache)
+	return &planRunner{runOptions: o, testEnvironment: env, tree: tree, out: os.Stdout, began: time.Now()}, err
+}
+
+func (r *planRunner) printf(format string, args ...any) { _, _ = fmt.Fprintf(r.out, format, args...) }
+
+func (r *planRunner) runPlan(ctx context.Context, plan tiers.Plan) error {
+	r.runSteps(ctx, plan, nil)
+	return r.finish(ctx)
+}
+
+// runSteps prints the plan and runs every step, also after a failure. passed may be nil.
+func (r *planRunner) runSteps(ctx context.Context, plan tiers.Plan, passed func(tiers.Step) error) {
+	r.printPlan(plan)
+	if r.planOnly {
+		return
+	}
+	r.printf("each part writes to %s/PART.log\n", logFolder)
+	for _, s := range plan {
+		began := time.Now()
+		err := r.runStep(ctx, s)
+		if ctx.Err() != nil {
+			return
+		}
+		if err == nil && passed != nil {
+			err = passed(s)
+		}
+		verdict, remark := "ok", ""
+		if err != nil {
+			verdict = verdictFail
+			r.failures = append(r.failures, fmt.Errorf("part %s: %w", s.Name, err))
+		}
+		seconds := int(time.Since(began).Seconds())
+		if s.Seconds > 0 && seconds > s.Seconds*3/2+10 && !r.stressed {
+			remark = fmt.Sprintf("; the table says %d s with warm caches", s.Seconds)
+		}
+		r.printf("%-4s  %-20s %4d s%s\n", verdict, s.Name, seconds, remark)
+	}
+}
+
+// finish prints the totals, and returns all failures.
+func (r *planRunner) finish(ctx context.Context) error {
+	if r.planOnly {
+		return nil
+	}
+	r.printf("total time: %v\n", time.Since(r.began).Round(time.Second))
+	if len(r.results) > 0 {
+		r.printf("%s\n", totals(r.results))
+	}
+	return errors.Join(append(r.failures, context.Cause(ctx))...)
+}
+
+func (r *planRunner) runStep(ctx context.Context, s tiers.Step) (err error) {
+	if err := os.MkdirAll(logFolder, 0o750); err != nil {
+		return err
+	}
+	file, err := os.Create(filepath.Join(logFolder, s.Name+".log"))
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, file.Close()) }()
+	var log io.Writer = file
+	if r.verbose {
+		log = io.MultiWriter(file, r.out)
+	}
+	if s.Make != "" {
+		err = runMake(ctx, log, s.Make,
+			"TEST_PACKAGES="+strings.Join(s.Folders(), " "), "TEST_NAMES="+strings.Join(testNames(s.Run), "|"))
+	} else {
+		var programs map[string]string
+		if programs, err = r.prepare(ctx, s, log); err == nil {
+			return r.runTests(ctx, s, programs, log)
+		}
+	}
+	if err != nil && !r.verbose {
+		text, _ := os.ReadFile(file.Name())
+		r.printf("%s", text)
+	}
+	return err
+}
+
+func (r *planRunner) runTests(ctx context.Context, s tiers.Step, programs map[string]string, log io.Writer) error {
+	report := &testReport{out: r.out, judgeSkip: func(t *testResult) error { return judgeSkip(r.tree, s.Part, t) }}
+	jobs := &jobRunner{testEnvironment: r.testEnvironment, part: s.Part, programs: programs, log: log, report: report}
+	_, jobs.subtests, _ = strings.Cut(r.run, "/")
+	// A suite's tests have bars or the default lease, so they too need the machine to themselves.
+	isAlone := func(t *tiers.Test) bool { return t.Alone() || s.Tier == tiers.Long }
+	together := planJobs(s.Only(func(t *tiers.Test) bool { return !isAlone(t) }))
+	alone := planJobs(s.Only(isAlone))
+	if r.stressed {
+		besideBusyLoops(func() { jobs.runAll(ctx, repeatJobs(together, s.Part, r.count), min(s.Jobs, 2)) })
+		alone = repeatJobs(alone, s.Part, r.count)
+	} else {
+		jobs.runAll(ctx, together, s.Jobs)
+	}
+	jobs.runAll(ctx, alone, 1)
+	r.results = append(r.results, report.results...)
+	report.out = log
+	if r.summaries {
+		report.out = io.MultiWriter(log, r.out)
+	}
+	listing := filepath.Join(logFolder, s.Name+".tests")
+	return errors.Join(report.finish(), os.WriteFile(listing, []byte(report.listing()), 0o600))
+}

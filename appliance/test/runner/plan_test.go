@@ -1,0 +1,128 @@
+package main
+
+import (
+	"context"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"lunar/appliance/test/tiers"
+)
+
+func shell(t *testing.T, script string) string {
+	t.Helper()
+	out, err := exec.Command("sh", "-ec", script).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// enterRepository makes a repository with the parts a, b and c. A part fails if the file NAME.broken exists.
+func enterRepository(t *testing.T) {
+	t.Chdir(t.TempDir())
+	shell(t, `git init; git config user.name test; git config user.email test@example.org
+		printf 'a b c:\n\t@printf $@ >>build/ran; test ! -e $@.broken\n' >Makefile
+		mkdir .ci build; echo none >.ci/base; echo build >.gitignore; git add .; git commit -m first`)
+}
+
+// runCommand returns the parts that ran. It interrupts the run when the output contains interruptAt.
+func runCommand(t *testing.T, verb string, o runOptions, interruptAt string) (string, error) {
+	t.Helper()
+	tree, err := tiers.Load(".", []tiers.Part{
+		{Name: "c", Tier: tiers.Core, Make: "c"}, {Name: "b", Tier: tiers.Quick, Make: "b"},
+		{Name: "a", Tier: tiers.Static, Make: "a"},
+	})
+	check(t, err)
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	r := &planRunner{runOptions: o, tree: tree, testEnvironment: &testEnvironment{variables: map[string]string{}}}
+	r.out = writerFunc(func(text string) {
+		if interruptAt != "" && strings.Contains(text, interruptAt) {
+			interrupt()
+		}
+	})
+	shell(t, ": >build/ran")
+	err = r.command(ctx, verb, nil)
+	return shell(t, "cat build/ran"), err
+}
+
+func TestCheckReportsAllFailures(t *testing.T) {
+	enterRepository(t)
+	shell(t, "touch a.broken c.broken")
+	ran, err := runCommand(t, "check", runOptions{}, "")
+	if ran != "abc" || err == nil || err.Error() != "part a: make a: exit status 2\npart c: make c: exit status 2" {
+		t.Errorf("ran %q: %v", ran, err)
+	}
+}
+
+func TestFullResumes(t *testing.T) {
+	enterRepository(t)
+	const commit = "; git add .; git commit -m next"
+	for i, step := range []struct {
+		before, interruptAt string
+		restart             bool
+		ran, err, base      string
+	}{
+		{before: "touch b.broken", err: "commit or remove"},
+		{before: ":" + commit, interruptAt: "ok    a", ran: "a", err: "canceled"},
+		{ran: "bc", err: "part b"},
+		{before: "git commit --amend -m other", err: "not in this branch"},
+		{before: "echo '{' >" + progressFile, err: "cannot be read"},
+		{restart: true, ran: "abc", err: "part b"},
+		{before: "rm b.broken" + commit, ran: "b", base: "HEAD~"},
+		{ran: "abc", base: "HEAD"},
+	} {
+		shell(t, step.before)
+		ran, err := runCommand(t, "full", runOptions{restart: step.restart}, step.interruptAt)
+		if ran != step.ran || (err == nil) != (step.err == "") || err != nil && !strings.Contains(err.Error(), step.err) {
+			t.Fatalf("step %d ran %q: %v", i, ran, err)
+		}
+		want := "none"
+		if step.base != "" {
+			want = shell(t, "git rev-parse "+step.base)
+		}
+		if base := shell(t, "cat "+baseFile); base != want {
+			t.Fatalf("step %d: the base is %s, want %s", i, base, want)
+		}
+	}
+}
+
+func TestClonesSharePrograms(t *testing.T) {
+	cache := t.TempDir()
+	buildClone := func(body string) (string, os.FileInfo) {
+		root := t.TempDir()
+		t.Chdir(root)
+		t.Setenv("GOFLAGS", os.Getenv("GOFLAGS")+" -trimpath")
+		shell(t, `mkdir a; echo 'module lunar' >go.mod
+			echo 'package a; import "testing"; func TestA(t *testing.T) { `+body+` }' >a/a_test.go`)
+		env := &testEnvironment{root: root, cacheFolder: cache}
+		programs, err := env.buildPrograms(t.Context(), "", []string{"a"}, io.Discard)
+		check(t, err)
+		info, _ := os.Stat(programs["a"])
+		return programs["a"], info
+	}
+	passing, first := buildClone("")
+	if _, second := buildClone(""); !os.SameFile(first, second) {
+		t.Error("an equal clone linked its program again")
+	}
+	failing, _ := buildClone("t.Fail()")
+	shell(t, passing+" && "+failing+" | grep FAIL")
+	if program, _ := buildClone("undefinedName()"); program != "" {
+		t.Error("a package that does not compile got the program of another clone")
+	}
+}
+
+func TestStressRepeats(t *testing.T) {
+	unit, endToEnd := testJob{{Folder: "iscsi"}}, testJob{{Folder: "appliance/test/e2e/move"}}
+	for _, c := range []struct {
+		job         testJob
+		count, want int
+	}{{unit, 0, 100}, {endToEnd, 0, 3}, {endToEnd, 7, 7}} {
+		if got := len(repeatJobs([]testJob{c.job}, &tiers.Part{}, c.count)); got != c.want {
+			t.Errorf("%s with COUNT=%d runs %d times", c.job[0].Folder, c.count, got)
+		}
+	}
+}

@@ -1,0 +1,77 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"lunar/appliance/test/tiers"
+)
+
+// How often `make stress` runs a test, and beside how many busy loops.
+const (
+	unitRepeats  = 100
+	otherRepeats = 3
+	busyLoops    = 2
+)
+
+// stress repeats the new and changed tests. A test that skips in favor of a suite is then repeated in that suite.
+func (r *planRunner) stress(ctx context.Context) error {
+	change, err := r.change(ctx)
+	if err != nil {
+		return err
+	}
+	if r.run != "" { // a test that fails by chance need not have changed
+		for _, t := range r.tree.Tests {
+			change.Tests[t] = true
+		}
+	}
+	plan, err := narrowPlan(r.tree.PlanStress(change), r.run)
+	if err != nil {
+		return err
+	}
+	r.stressed = true
+	r.runSteps(ctx, plan, nil)
+	var deferred tiers.Plan
+	for _, result := range r.results {
+		for _, s := range deferredSteps(r.tree, result) {
+			if !slices.ContainsFunc(deferred, func(d tiers.Step) bool { return d.Run[0] == s.Run[0] }) {
+				deferred = append(deferred, s)
+			}
+		}
+	}
+	if len(deferred) > 0 {
+		r.runSteps(ctx, deferred, nil)
+	}
+	return r.finish(ctx)
+}
+
+// repeatJobs returns each job count times, or by default as often as suits its tests.
+func repeatJobs(jobs []testJob, part *tiers.Part, count int) (repeated []testJob) {
+	for _, j := range jobs {
+		usual := otherRepeats
+		if j[0].IsUnit() && !j[0].Alone() && !part.UserMode && part.Tier != tiers.Long {
+			usual = unitRepeats
+		}
+		for range cmp.Or(count, usual) {
+			repeated = append(repeated, j)
+		}
+	}
+	return repeated
+}
+
+func besideBusyLoops(work func()) {
+	var done atomic.Bool
+	var loops sync.WaitGroup
+	for range busyLoops {
+		loops.Go(func() {
+			for !done.Load() {
+			}
+		})
+	}
+	work()
+	done.Store(true)
+	loops.Wait()
+}
