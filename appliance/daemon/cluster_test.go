@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/config"
+	"lunar/datapath/device/loopdev"
 	"lunar/internal/eventually"
 )
 
@@ -285,6 +286,7 @@ func TestEvictANodeThatIsOff(t *testing.T) {
 // TestEvictedNodeLivesOn does not use the evict command, which would kill the node and so this test
 // process.
 func TestEvictedNodeLivesOn(t *testing.T) {
+	loopdev.NeedsDirect(t)
 	if !inOwnProcess(t) {
 		return
 	}

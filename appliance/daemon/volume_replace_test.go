@@ -178,6 +178,7 @@ func TestReplaceByCopyOfAnotherCluster(t *testing.T) {
 }
 
 func TestReplaceInCluster(t *testing.T) {
+	loopdev.NeedsDirect(t)
 	if !inOwnProcess(t) {
 		return
 	}

@@ -39,6 +39,7 @@ func TestAcknowledgedAfterTheLogFailed(t *testing.T) {
 			renamed := v.Rename(ctx, v.meta(), "a", "b")
 			root.Close()
 			v.Close(ctx)
+			v.awaitUnmounted(t)
 			next := mountWith(t, openDevice(t, b.Path), coordinator.Options{Epoch: 2, Twin: true})
 			if _, err := next.Stat(ctx, "b"); err != nil && !errors.Is(renamed, protocol.ErrStale) {
 				t.Errorf("%v, but: %v", renamed, err)

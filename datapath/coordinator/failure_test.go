@@ -52,6 +52,13 @@ func twoPaths(t testing.TB, fs filesystem.Type) (a, b *loopdev.Loop) {
 	return a, b
 }
 
+// awaitUnmounted waits until the kernel has released the volume's device, so that a mount through another path is
+// the only mount of the disk.
+func (v *volume) awaitUnmounted(t testing.TB) {
+	t.Helper()
+	eventually.NoError(t, "the end of the old mount", v.dev.InUse)
+}
+
 func backingFile(t testing.TB, l *loopdev.Loop) string {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join("/sys/block", filepath.Base(l.Path), "loop/backing_file"))
@@ -72,15 +79,23 @@ func shutDown(t testing.TB, f *os.File) {
 
 // TestFailedTerm breaks the file system under every kind of call. The term must end once, and every
 // call must report a stale epoch.
-func TestFailedTerm(t *testing.T) {
+func TestFailedTerm(t *testing.T) { testFailedTerms(t, false) }
+
+// TestNextTermBesideFailedMount checks that the next term has the data before the failed term has unmounted.
+func TestNextTermBesideFailedMount(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	testFailedTerms(t, true)
+}
+
+func testFailedTerms(t *testing.T, staysMounted bool) {
 	for _, fs := range fileSystems {
 		for _, cut := range []string{"shutdown", "path"} {
-			t.Run(string(fs)+"/"+cut, func(t *testing.T) { testFailedTerm(t, fs, cut) })
+			t.Run(string(fs)+"/"+cut, func(t *testing.T) { testFailedTerm(t, fs, cut, staysMounted) })
 		}
 	}
 }
 
-func testFailedTerm(t *testing.T, fs filesystem.Type, cut string) {
+func testFailedTerm(t *testing.T, fs filesystem.Type, cut string, staysMounted bool) {
 	calls := map[string]func(v *volume, o *attachedImage) error{
 		"read":      func(v *volume, o *attachedImage) error { return v.Read(ctx, o.call, make([]byte, 4096), 0) },
 		"overwrite": func(v *volume, o *attachedImage) error { return v.Write(ctx, o.call, make([]byte, 4096), 0, false) },
@@ -104,6 +119,9 @@ func testFailedTerm(t *testing.T, fs filesystem.Type, cut string) {
 	for name, call := range calls {
 		if cut == "path" && (name == "delete" || name == "resize" || fs == filesystem.Ext4 && name != "overwrite" && name != "allocate") {
 			continue // the same way
+		}
+		if staysMounted && name != "allocate" {
+			continue // TestFailedTerm covers the other calls
 		}
 		var f failureLog
 		a, b := twoPaths(t, fs)
@@ -140,15 +158,24 @@ func testFailedTerm(t *testing.T, fs filesystem.Type, cut string) {
 		if n := f.n.Load(); n != 1 {
 			t.Errorf("%s: failed %d times", name, n)
 		}
-		next := mountWith(t, openDevice(t, b.Path), coordinator.Options{Epoch: 2, Twin: true}) // beside the dead mount
+		unmount := func() {
+			if err := v.Close(ctx); err != nil {
+				t.Errorf("%s: close: %v", name, err)
+			}
+			v.awaitUnmounted(t)
+		}
+		if !staysMounted {
+			unmount()
+		}
+		next := mountWith(t, openDevice(t, b.Path), coordinator.Options{Epoch: 2, Twin: true})
 		if got := next.attach(t, "a").read(t, 0, 4096); !bytes.Equal(got, pattern(4096, 1)) {
 			t.Errorf("%s: the next term does not see what was written", name)
 		}
 		if err := next.Handover(ctx); err != nil {
 			t.Error(err)
 		}
-		if err := v.Close(ctx); err != nil {
-			t.Errorf("%s: close: %v", name, err)
+		if staysMounted {
+			unmount()
 		}
 	}
 }
@@ -156,6 +183,7 @@ func testFailedTerm(t *testing.T, fs filesystem.Type, cut string) {
 // TestTwinsNeedLeave checks that a second mount of one XFS, through another device, needs
 // Options.Twin.
 func TestTwinsNeedLeave(t *testing.T) {
+	loopdev.NeedsDirect(t)
 	a, b := twoPaths(t, filesystem.XFS)
 	v := mountAt(t, openDevice(t, a.Path), 1)
 	if err := v.Shutdown(); err != nil {
@@ -237,6 +265,7 @@ func testHandover(t *testing.T, fs filesystem.Type) {
 	if err := v.Close(ctx); !errors.Is(err, coordinator.ErrClosed) {
 		t.Error(err)
 	}
+	v.awaitUnmounted(t)
 	began = time.Now()
 	next := mountWith(t, openDevice(t, b.Path), coordinator.Options{Epoch: 2})
 	t.Logf("%s: handed over in %v, mounted in %v, %v chunks", fs, took, time.Since(began), written)

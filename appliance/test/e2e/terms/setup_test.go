@@ -177,6 +177,9 @@ func (s *testSAN) members() (all []protocol.NodeID) {
 // elect starts the next term with the given node as coordinator. No node follows it yet.
 func (s *testSAN) elect(on int) *electedCoordinator {
 	s.t.Helper()
+	for _, n := range s.nodes { // the disk is never mounted twice, even if the last term failed to unmount it
+		eventually.NoError(s.t, "the end of the old mount", n.dev.InUse)
+	}
 	s.epoch++
 	n, l := s.nodes[on], &electedCoordinator{on: on, failed: make(chan error, 1)}
 	s.must(n.vol.ReleaseDevice(ctx))
