@@ -57,8 +57,13 @@ func (c *Catalog) AddVolume(ctx context.Context, v Volume) (Volume, error) {
 		if added || err != nil {
 			return added, err
 		}
-		return false, cmp.Or(c.checkNameFree(ctx, v.Name), c.checkAbsent(ctx, wwid, "a volume on LUN "+v.WWID),
-			c.checkAbsent(ctx, key, "a volume with this file system"))
+		if err := c.checkNameFree(ctx, v.Name); err != nil {
+			return false, err
+		}
+		if err := c.checkAbsent(ctx, wwid, "a volume on LUN "+v.WWID); err != nil {
+			return false, err
+		}
+		return false, c.checkAbsent(ctx, key, "a volume with this file system")
 	})
 	if err != nil {
 		return v, fmt.Errorf("cluster: add volume: %w", err)

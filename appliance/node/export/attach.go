@@ -177,8 +177,10 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 		if len(t.LUNs) == 0 && svc.attachedCount() >= maxAttached {
 			return api.Errorf(api.Full, "hosts are attached to %d images, which is the limit", maxAttached)
 		}
-		err := cmp.Or(checkOnlyLUN(t, v, path), checkOtherHosts(t, image, r), svc.adoptCHAP(t, image, r.CHAP))
-		if err != nil {
+		if err := cmp.Or(checkOnlyLUN(t, v, path), checkOtherHosts(t, image, r)); err != nil {
+			return err
+		}
+		if err := svc.adoptCHAP(t, image, r.CHAP); err != nil {
 			return err
 		}
 		added = !slices.Contains(t.Allow, r.Initiator)

@@ -23,9 +23,15 @@ const replacedSnapshot = "before-restore-20060102-150405.000"
 
 // RestoreInPlace implements server.BackupPoints.
 func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (out api.ReplacedImage, err error) {
-	volume, image, badName := api.SplitImage(r.Image)
-	pacer, badRate := newPacer(r.Bandwidth)
-	if err := cmp.Or(badName, badRate, svc.peers.Require(ctx, api.FeatureRestoreInPlace)); err != nil {
+	volume, image, err := api.SplitImage(r.Image)
+	if err != nil {
+		return out, err
+	}
+	pacer, err := newPacer(r.Bandwidth)
+	if err != nil {
+		return out, err
+	}
+	if err := svc.peers.Require(ctx, api.FeatureRestoreInPlace); err != nil {
 		return out, err
 	}
 	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)

@@ -96,7 +96,10 @@ func (svc *Service) newPrimary(ctx context.Context, order *api.CreateReplica) (*
 	if err != nil {
 		return nil, err
 	}
-	return r, cmp.Or(svc.points(r).CheckVolume(ctx, 0), svc.deps.Peers.Require(ctx, api.FeatureReplication))
+	if err := svc.points(r).CheckVolume(ctx, 0); err != nil {
+		return nil, err
+	}
+	return r, svc.deps.Peers.Require(ctx, api.FeatureReplication)
 }
 
 func standbyKeep(of site.Peer) string { return cmp.Or(of.Keep, roles.DefaultStandbyKeep) }
@@ -201,6 +204,8 @@ func (svc *Service) newStandby(ctx context.Context, from site.Peer, request *rep
 		return nil, err
 	}
 	r.VolumeID = v.ID
-	err = svc.deps.Peers.Require(ctx, api.FeatureReplication)
-	return r, cmp.Or(err, svc.points(r).CheckVolume(ctx, request.SectorSize))
+	if err := svc.deps.Peers.Require(ctx, api.FeatureReplication); err != nil {
+		return nil, err
+	}
+	return r, svc.points(r).CheckVolume(ctx, request.SectorSize)
 }

@@ -1,7 +1,6 @@
 package schedule
 
 import (
-	"cmp"
 	"context"
 	"errors"
 
@@ -22,8 +21,16 @@ func (svc *Service) Adopt(ctx context.Context, s records.Schedule, force bool) e
 	}
 	s.Cursor = svc.clock.now()
 	out := svc.describe(&s)
-	err := cmp.Or(svc.checkSpec(&s), svc.setSources(ctx, &s, out.Sources), svc.checkNode(s.Node),
-		svc.requireAges(ctx, s.Keep), svc.requireTask(ctx, s.Task), svc.requireFormats(ctx, &s, &records.Schedule{}))
+	err := svc.checkSpec(&s)
+	if err == nil {
+		err = svc.setSources(ctx, &s, out.Sources)
+	}
+	if err == nil {
+		err = svc.checkNode(s.Node)
+	}
+	if err == nil {
+		err = svc.requireFeatures(ctx, &s)
+	}
 	if err == nil && s.CronRules {
 		err = svc.deps.Require(ctx, api.FeatureCronRules)
 	}

@@ -183,9 +183,13 @@ func (svc *Service) CreateSchedule(ctx context.Context, r api.ScheduleSpec) (api
 		return old, nil
 	}
 	whenErr := svc.setWhen(ctx, &s, r.When)
-	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node), svc.requireAges(ctx, s.Keep),
-		svc.requireTask(ctx, s.Task), svc.requireFormats(ctx, &s, &records.Schedule{}),
-		svc.requireBandwidth(ctx, s.Bandwidth))
+	err = cmp.Or(whenErr, svc.checkSpec(&s), sourcesErr, svc.checkNode(s.Node))
+	if err == nil {
+		err = svc.requireFeatures(ctx, &s)
+	}
+	if err == nil {
+		err = svc.requireBandwidth(ctx, s.Bandwidth)
+	}
 	if err != nil {
 		return api.Schedule{}, operation.APIError(err)
 	}
@@ -288,16 +292,22 @@ func (svc *Service) applyChange(ctx context.Context, s *records.Schedule, r *api
 		s.AwaitsRestore = false
 	}
 	if r.Sources != nil {
-		err = svc.setSources(ctx, s, r.Sources)
+		if err := svc.setSources(ctx, s, r.Sources); err != nil {
+			return err
+		}
 	}
 	if r.Keep != nil {
 		s.Keep = storedKeep(*r.Keep)
-		err = cmp.Or(err, svc.requireAges(ctx, s.Keep))
+		if err := svc.requireAges(ctx, s.Keep); err != nil {
+			return err
+		}
 	}
 	if r.Node != nil {
-		err = cmp.Or(err, svc.checkNode(s.Node))
+		if err := svc.checkNode(s.Node); err != nil {
+			return err
+		}
 	}
-	return cmp.Or(err, svc.checkSpec(s))
+	return svc.checkSpec(s)
 }
 
 func setIfGiven[T any](field, value *T) {

@@ -197,3 +197,14 @@ func (svc *Service) setWhen(ctx context.Context, s *records.Schedule, when strin
 	}
 	return nil
 }
+
+// requireFeatures refuses a new schedule unless all nodes support its retention, its task and its formats.
+func (svc *Service) requireFeatures(ctx context.Context, s *records.Schedule) error {
+	if err := svc.requireAges(ctx, s.Keep); err != nil {
+		return err
+	}
+	if err := svc.requireTask(ctx, s.Task); err != nil {
+		return err
+	}
+	return svc.requireFormats(ctx, s, &records.Schedule{})
+}

@@ -29,7 +29,11 @@ const (
 // copyAndSwap returns nil once the destination has the image.
 func (a *moveAttempt) copyAndSwap(ctx context.Context) (err error) {
 	err = a.findVolumes(ctx)
-	if err := cmp.Or(a.watchClones(ctx), err, a.svc.deps.Peers.Require(ctx, api.FeatureImageMove)); err != nil {
+	// Clones can fill the source volume even while the destination is unavailable.
+	if err := cmp.Or(a.watchClones(ctx), err); err != nil {
+		return err
+	}
+	if err := a.svc.deps.Peers.Require(ctx, api.FeatureImageMove); err != nil {
 		return err
 	}
 	source, err := a.from.open(ctx, a.move.From.Path, protocol.ImageID(a.move.File))

@@ -1,7 +1,6 @@
 package points
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -58,7 +57,13 @@ func (g *groupVolume) captureSources(ctx context.Context) (*storedPoint, error) 
 	if err := g.describeImages(ctx, s, d.Images); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(g.checkNoneMissed(s, before), g.describeFolders(ctx, s), g.assignKeys(ctx, s)); err != nil {
+	if err := g.checkNoneMissed(s, before); err != nil {
+		return nil, err
+	}
+	if err := g.describeFolders(ctx, s); err != nil {
+		return nil, err
+	}
+	if err := g.assignKeys(ctx, s); err != nil {
 		return nil, err
 	}
 	g.adoptSetup(s, d)
