@@ -1,19 +1,26 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	_ "embed" // for VERSION
 	"net/http"
 	"runtime"
 	"runtime/debug"
+	"strings"
 )
 
-// release is the version of a plain build. Packages set theirs by the linker:
-// -X lunar/appliance/api.release=1.2.3.
-var release = "0.7~dev"
+// treeVersion is the version of this source tree. It ends in "~dev" between releases.
+//
+//go:embed VERSION
+var treeVersion string
+
+// release overrides treeVersion. Packages set it by the linker: -X lunar/appliance/api.release=1.2.3.
+var release string
 
 // BuildVersion returns the version of the running binary.
 func BuildVersion() Version {
-	v := Version{Version: release, Go: runtime.Version()}
+	v := Version{Version: cmp.Or(release, strings.TrimSpace(treeVersion)), Go: runtime.Version()}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return v

@@ -221,7 +221,7 @@ func TestCommandLine(t *testing.T) {
 		code int
 		says string
 	}{
-		{[]string{"--version"}, exitOK, "lunard 0.7~dev"},
+		{[]string{"--version"}, exitOK, "lunard " + api.BuildVersion().Version},
 		{[]string{"--help"}, exitOK, "-state-dir"},
 		{[]string{"--colour"}, exitUsage, "not defined"},
 		{[]string{"extra"}, exitUsage, "unexpected argument"},

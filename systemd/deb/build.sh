@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 commit=$(git log -1 --format=%h --abbrev=10)
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH LC_ALL=C.UTF-8 TZ=UTC CGO_ENABLED=0 GOFLAGS='-trimpath -gcflags=all=-dwarf=false' DH_VERBOSE=
-version=${2:-0.7~$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M%S).g$commit}
+version=${2:-$(systemd/deb/version.sh)}
 maintainer=$(git log -1 --format='%an <%ae>')
 work=$out/work
 rm -rf "$work" "$out"/lunar_* "$out"/lunar-{appliance,hypervisor}_*

@@ -48,6 +48,7 @@ func startNode(env *testscript.Env) error {
 	}
 	socket := filepath.Join(dir, "s")
 	env.Setenv("LUNAR_SOCKET", socket)
+	env.Setenv("VERSION", api.BuildVersion().Version)
 	// By default a program built with -race sleeps for a second before each successful exit.
 	env.Setenv("GORACE", "atexit_sleep_ms=0 "+env.Getenv("GORACE"))
 	env.Setenv("TZ", "UTC")

@@ -2,5 +2,7 @@ apiVersion: v2
 name: lunar-csi
 description: Block and file system volumes on a Lunar cluster, over iSCSI
 type: application
-version: 0.2.0
+# Helm cannot read appliance/api/VERSION, so a test in appliance/test/compat compares these two with it.
+version: 0.8.0-dev
+appVersion: "0.8~dev"
 kubeVersion: ">=1.25.0-0"
