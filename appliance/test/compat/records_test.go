@@ -7,6 +7,7 @@ import (
 	"go/types"
 	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/test/e2e/upgrade"
 )
 
 // rewrittenRecords has the types of the records that a node reads, changes and writes back, also if
@@ -99,7 +101,12 @@ func TestNewRecordFieldsHaveAFeature(t *testing.T) {
 // they do not know, but do not act on them, so a feature that they have cannot guard one.
 func TestRecordsOfLaterReleases(t *testing.T) {
 	fields := recordFields(t, repository)
-	for _, release := range []string{"029bb26", "9068dce", "b53759b", "78cc2cf", "80b28c2"} {
+	for _, later := range upgrade.Releases()[2:] { // the first two name no features
+		release := later.Commit
+		for _, list := range []string{"records", "features"} { // compareList takes a missing list for an empty one
+			_, err := os.Stat("testdata/" + list + "-" + release + ".txt")
+			must(t, err)
+		}
 		gone, added := compareList(t, "testdata/records-"+release+".txt", fields, false)
 		for _, field := range gone {
 			t.Errorf("release %s stores a field that is gone or changed: %s", release, field)

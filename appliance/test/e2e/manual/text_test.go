@@ -3,6 +3,7 @@ package manual
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"lunar/appliance/config"
+	"lunar/appliance/test/e2e/upgrade"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/tiers"
@@ -148,11 +150,13 @@ func TestConfiguration(t *testing.T) {
 // TestReleasesStandOnOnePage keeps the remarks on older releases in upgrade.md. The pages on
 // tests may name the release that those run.
 func TestReleasesStandOnOnePage(t *testing.T) {
-	releases := matches(t, "../test/e2e/upgrade/releases.txt", `(\w+)`)
-	for _, release := range releases {
-		if !strings.Contains(readme.Text(t, "upgrade.md"), "| "+release+" |") {
-			t.Errorf("upgrade.md lacks the version of release %s", release)
+	var releases []string
+	for _, r := range upgrade.Releases() {
+		row := fmt.Sprintf("| %s | %s | %d |", r.Version, r.Commit, r.DataFormat)
+		if !strings.Contains(readme.Text(t, "upgrade.md"), row) {
+			t.Errorf("the table of releases in upgrade.md lacks the row %s", row)
 		}
+		releases = append(releases, r.Commit, `(?:release|Lunar)\s+`+regexp.QuoteMeta(r.Version)+`\b`)
 	}
 	for _, page := range pages(t) {
 		found := matches(t, page, `(?i)((?:older|earlier)\s+release|`+strings.Join(releases, "|")+`)`)

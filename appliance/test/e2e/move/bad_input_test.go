@@ -207,7 +207,7 @@ func TestVolumeIsEjected(t *testing.T) {
 // A node of an older release would go on writing to the old file. So no move begins beside it, and none swaps.
 func TestOlderRelease(t *testing.T) {
 	skipUnlessLong(t)
-	const before = "78cc2cf" // the last release without moves
+	const before = "5f3984c" // the last release without moves
 	c := newLab(t)
 	older := labtest.ReleaseDir(c.ctx, t, c.lab, before)
 	c.start(lab.ClusterConfig{Nodes: 3})

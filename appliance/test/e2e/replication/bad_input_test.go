@@ -182,7 +182,7 @@ func TestBaseIsDeleted(t *testing.T) {
 func TestOlderRelease(t *testing.T) {
 	skipUnlessLong(t)
 	near, far := newSite(t, "near").start(lab.ClusterConfig{}), newSite(t, "far")
-	const before = "b53759b" // the last release without replication
+	const before = "5f3984c" // the last release without replication
 	older := labtest.ReleaseDir(far.ctx, t, far.lab, before)
 	far.start(lab.ClusterConfig{Nodes: 3, Bin: older})
 	near.link(far)

@@ -1,7 +1,6 @@
 package upgrade
 
 import (
-	_ "embed"
 	"fmt"
 	"strings"
 	"testing"
@@ -12,17 +11,12 @@ import (
 	"lunar/appliance/test/lab/labtest"
 )
 
-// releases has the commits whose nodes have to work beside those of this tree, the last one last.
-//
-//go:embed releases.txt
-var releases string
-
 // TestRollingUpgrade moves the volume between a node of an earlier release and new nodes, under
 // verified I/O through all of them. The old node is killed as coordinator, and finally upgraded as
 // coordinator.
 func TestRollingUpgrade(t *testing.T) {
-	for commit := range strings.FieldsSeq(releases) {
-		t.Run(commit, func(t *testing.T) { testRollingUpgrade(t, commit) })
+	for _, release := range Releases() {
+		t.Run(release.Commit, func(t *testing.T) { testRollingUpgrade(t, release.Commit) })
 	}
 }
 
