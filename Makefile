@@ -47,7 +47,7 @@ check: runner ## what CI runs: static checks, make test, the safety tests, and t
 	@$(RUNNER) check
 
 full: runner ## all parts that CI can select, and the suites that the change touches; resumes an unfinished run unless RESTART=1; ALL=1 for every suite
-	@$(RUNNER) $(if $(ALL),-all) $(if $(RESTART),-restart) full
+	@$(RUNNER) $(if $(ALL),-all) $(if $(RESTART),-restart) full $(FIRST)
 
 stress: runner ## repeat the new and changed tests beside busy loops; takes BASE=COMMIT, RUN=PATTERN and COUNT=N
 	@$(RUNNER) -count $(or $(COUNT),0) stress

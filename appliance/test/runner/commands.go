@@ -23,7 +23,7 @@ func (r *planRunner) command(ctx context.Context, verb string, names []string) e
 	case verb == "check":
 		return r.check(ctx)
 	case verb == "full":
-		return r.full(ctx)
+		return r.full(ctx, names)
 	case verb == "stress":
 		return r.stress(ctx)
 	case verb == "suite" && len(names) == 0:
@@ -54,17 +54,23 @@ func (r *planRunner) check(ctx context.Context) error {
 	return r.runPlan(ctx, plan)
 }
 
-func (r *planRunner) runNamed(ctx context.Context, kind string, names []string, find func(string) tiers.Plan) error {
-	var plan tiers.Plan
+func findSteps(kind string, names []string, find func(string) tiers.Plan) (plan tiers.Plan, err error) {
 	for _, name := range names {
 		steps := find(name)
 		if len(steps) == 0 {
-			return fmt.Errorf("there is no %s %q; `make %[1]s` lists the names", kind, name)
+			return nil, fmt.Errorf("there is no %s %q; `make %[1]s` lists the names", kind, name)
 		}
 		plan = append(plan, steps...)
 	}
-	plan, err := narrowPlan(plan, r.run)
+	return plan, nil
+}
+
+func (r *planRunner) runNamed(ctx context.Context, kind string, names []string, find func(string) tiers.Plan) error {
+	plan, err := findSteps(kind, names, find)
 	if err != nil {
+		return err
+	}
+	if plan, err = narrowPlan(plan, r.run); err != nil {
 		return err
 	}
 	return r.runPlan(ctx, plan)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,45 +14,38 @@ import (
 	"lunar/internal/durable"
 )
 
-// progressFile exists while a run of `make full` is unfinished.
-const progressFile = logFolder + "/full.json"
+// progressFile exists while a run of `make full` is unfinished. Committing the file lets another clone resume.
+const progressFile = ".ci/full.json"
 
 // fullProgress lets `make full` resume after an interrupt or a correction.
 type fullProgress struct {
 	// Commit is where the run began. It becomes the base, so corrections made during the run still count as changes.
 	Commit string
-	// Passed lists the tests of each part that has passed.
-	Passed map[string][]string
+	// Passed has the testsDigest of each part that has passed. A part runs again if its list of tests has changed.
+	Passed map[string]string
 }
 
-func qualifiedName(t *tiers.Test) string { return t.Folder + " " + t.Name }
-
-// remaining returns the parts that have not passed, and the tests that a passed part has gained since.
-func (p *fullProgress) remaining(plan tiers.Plan) (rest tiers.Plan) {
-	for _, s := range plan {
-		passed, ok := p.Passed[s.Name]
-		s = s.Only(func(t *tiers.Test) bool { return !slices.Contains(passed, qualifiedName(t)) })
-		if !ok || len(s.Run) > 0 {
-			rest = append(rest, s)
-		}
+func testsDigest(s tiers.Step) string {
+	digest := sha256.New()
+	for _, t := range s.Run {
+		fmt.Fprintln(digest, t.Folder, t.Name)
 	}
-	return rest
+	return fmt.Sprintf("%.6x", digest.Sum(nil))
 }
+
+func (p *fullProgress) isPending(s tiers.Step) bool { return p.Passed[s.Name] != testsDigest(s) }
 
 func (p *fullProgress) record(s tiers.Step) error {
-	passed := p.Passed[s.Name]
-	for _, t := range s.Run {
-		passed = append(passed, qualifiedName(t))
-	}
-	p.Passed[s.Name] = passed
-	text, err := json.Marshal(p)
+	p.Passed[s.Name] = testsDigest(s)
+	text, err := json.MarshalIndent(p, "", "\t")
 	if err != nil {
 		return err
 	}
-	return durable.ReplaceFile(progressFile, text, 0o600)
+	return durable.ReplaceFile(progressFile, append(text, '\n'), 0o644)
 }
 
-func (r *planRunner) full(ctx context.Context) error {
+// full runs the parts that have not passed, beginning with the parts named in first.
+func (r *planRunner) full(ctx context.Context, first []string) error {
 	progress, err := r.loadProgress(ctx)
 	if err != nil {
 		return err
@@ -66,7 +60,15 @@ func (r *planRunner) full(ctx context.Context) error {
 	}
 	// A seed that failed must run again after the correction.
 	r.variables["COMMIT_SEED"] = commitSeed(progress.Commit)
-	r.runSteps(ctx, progress.remaining(plan), progress.record)
+	if len(first) > 0 {
+		named, err := findSteps("part", first, r.tree.Named)
+		if err != nil {
+			return err
+		}
+		isFirst := func(s tiers.Step) bool { return slices.Contains(named.Names(), s.Name) }
+		plan = append(plan.Where(isFirst), plan.Where(func(s tiers.Step) bool { return !isFirst(s) })...)
+	}
+	r.runSteps(ctx, plan.Where(progress.isPending), progress.record)
 	if err := r.finish(ctx); err != nil {
 		return fmt.Errorf("%w\n`make full` resumes with the parts that have not passed", err)
 	}
@@ -82,7 +84,7 @@ func (r *planRunner) full(ctx context.Context) error {
 
 // loadProgress returns the unfinished run, or begins a run on the current commit.
 func (r *planRunner) loadProgress(ctx context.Context) (*fullProgress, error) {
-	modified, statusErr := r.tree.Git(ctx, "status", "--porcelain", "--", ":!"+baseFile)
+	modified, statusErr := r.tree.Git(ctx, "status", "--porcelain", "--", ":!"+baseFile, ":!"+progressFile)
 	head, headErr := r.tree.Git(ctx, "rev-parse", "HEAD")
 	if err := errors.Join(statusErr, headErr); err != nil {
 		return nil, err
@@ -92,7 +94,7 @@ func (r *planRunner) loadProgress(ctx context.Context) (*fullProgress, error) {
 	}
 	text, err := os.ReadFile(progressFile)
 	if r.restart || errors.Is(err, fs.ErrNotExist) {
-		return &fullProgress{Commit: head, Passed: map[string][]string{}}, nil
+		return &fullProgress{Commit: head, Passed: map[string]string{}}, nil
 	}
 	var p fullProgress
 	if err != nil || json.Unmarshal(text, &p) != nil || p.Passed == nil {

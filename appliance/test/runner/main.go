@@ -1,6 +1,6 @@
 // Command runner executes the plans of package tiers. The Makefile calls it in the module's root:
 //
-//	runner [FLAG]... test | check | full | stress | suite [NAME] | part [NAME]...
+//	runner [FLAG]... test | check | full [NAME]... | stress | suite [NAME] | part [NAME]...
 //
 // It runs one part at a time and continues after a failure. It differs from go test in three ways. It builds a part's
 // programs first, so no test runs beside a compiler. It spreads the tests of slow packages over processes. And it fails

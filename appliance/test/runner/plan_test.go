@@ -29,7 +29,7 @@ func enterRepository(t *testing.T) {
 }
 
 // runCommand returns the parts that ran. It interrupts the run when the output contains interruptAt.
-func runCommand(t *testing.T, verb string, o runOptions, interruptAt string) (string, error) {
+func runCommand(t *testing.T, command string, o runOptions, interruptAt string) (string, error) {
 	t.Helper()
 	tree, err := tiers.Load(".", []tiers.Part{
 		{Name: "c", Tier: tiers.Core, Make: "c"}, {Name: "b", Tier: tiers.Quick, Make: "b"},
@@ -45,7 +45,8 @@ func runCommand(t *testing.T, verb string, o runOptions, interruptAt string) (st
 		}
 	})
 	shell(t, ": >build/ran")
-	err = r.command(ctx, verb, nil)
+	words := strings.Fields(command)
+	err = r.command(ctx, words[0], words[1:])
 	return shell(t, "cat build/ran"), err
 }
 
@@ -62,9 +63,9 @@ func TestFullResumes(t *testing.T) {
 	enterRepository(t)
 	const commit = "; git add .; git commit -m next"
 	for i, step := range []struct {
-		before, interruptAt string
-		restart             bool
-		ran, err, base      string
+		before, first, interruptAt string
+		restart                    bool
+		ran, err, base             string
 	}{
 		{before: "touch b.broken", err: "commit or remove"},
 		{before: ":" + commit, interruptAt: "ok    a", ran: "a", err: "canceled"},
@@ -73,10 +74,10 @@ func TestFullResumes(t *testing.T) {
 		{before: "echo '{' >" + progressFile, err: "cannot be read"},
 		{restart: true, ran: "abc", err: "part b"},
 		{before: "rm b.broken" + commit, ran: "b", base: "HEAD~"},
-		{ran: "abc", base: "HEAD"},
+		{first: "c", ran: "cab", base: "HEAD"},
 	} {
 		shell(t, step.before)
-		ran, err := runCommand(t, "full", runOptions{restart: step.restart}, step.interruptAt)
+		ran, err := runCommand(t, "full "+step.first, runOptions{restart: step.restart}, step.interruptAt)
 		if ran != step.ran || (err == nil) != (step.err == "") || err != nil && !strings.Contains(err.Error(), step.err) {
 			t.Fatalf("step %d ran %q: %v", i, ran, err)
 		}
