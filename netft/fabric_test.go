@@ -69,7 +69,7 @@ func TestDefaults(t *testing.T) {
 	s.awaitTraffic()
 	_, stall := s.progress()
 	t.Logf("moved after %v, connection waited %v", moved, stall)
-	bars.AtMost(t, "the connection's wait", stall, 10*time.Second) // under 0.5 s on an idle machine
+	bars.Promise(t, "the connection's wait", stall, 10*time.Second) // under 0.5 s on an idle machine
 	if got := a.count(detector.PathLost); got != 0 && time.Since(cut) < detector.Default().Threshold()*9/10 {
 		t.Errorf("%d paths given up before the threshold", got)
 	}

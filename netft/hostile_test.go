@@ -231,7 +231,7 @@ func TestHostileNetwork(t *testing.T) {
 		eventually.True(t, "node lost", func() bool { x.replayAll(); return a.count(detector.NodeLost) == 1 })
 		took, limit := time.Since(died), o.Profile.Threshold()+o.Profile.Period
 		t.Logf("lost after %v, threshold %v", took, o.Profile.Threshold())
-		bars.AtMost(t, "the verdict", took, limit+5*time.Second)
+		bars.Promise(t, "the verdict", took, limit+5*time.Second)
 		x.replayAll()
 		eventually.True(t, "recordings counted", func() bool {
 			now := totals(a)

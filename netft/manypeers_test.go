@@ -212,7 +212,7 @@ func (c *simulatedPeers) verdictsInTime(
 		longest = max(longest, at-when)
 	}
 	t.Logf("%d nodes lost, the last after %v; threshold %v", len(last.Lost), longest, p.Threshold())
-	bars.AtMost(t, "the last verdict", longest, p.Threshold()+p.Period+5*time.Second)
+	bars.Promise(t, "the last verdict", longest, p.Threshold()+p.Period+5*time.Second)
 }
 
 // describePeers returns the peers for node 2's SetPeers, and the networks' numbers in heartbeats.

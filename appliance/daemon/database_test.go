@@ -40,7 +40,7 @@ func TestDatabaseDies(t *testing.T) {
 	began := time.Now()
 	_, err := c.CreateTarget(t.Context(), iqn+"-late")
 	apitest.WantRefusal(t, err, api.Unavailable, "cluster database")
-	bars.AtMost(t, "the refusal", time.Since(began), 15*time.Second)
+	bars.Promise(t, "the refusal", time.Since(began), 15*time.Second)
 	eventually.True(t, "the alarm", func() bool { return strings.Contains(p.log.String(), "ALARM: nothing can be changed") })
 	if up := scrape(t, metrics, "lunar_cluster_database_up"); up != "0" {
 		t.Errorf("lunar_cluster_database_up is %q", up)

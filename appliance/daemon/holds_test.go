@@ -36,7 +36,7 @@ func (c *testCluster) awaitRedirectReason(t *testing.T, reason string) {
 			return row.State == state && row.Reason == why
 		})
 	}
-	bars.AtMost(t, "following the reason "+reason, time.Since(began), heldLimit)
+	bars.PromiseWithMargin(t, "following the reason "+reason, time.Since(began), heldLimit, 8*time.Second)
 }
 
 // A hold redirects the I/O of every node under its reason, and ends with its operation or its node.

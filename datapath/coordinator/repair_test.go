@@ -78,7 +78,7 @@ func TestCheckIsEndedAndLogsAreKept(t *testing.T) {
 	if !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
-	bars.AtMost(t, "the end of the check", time.Since(began), 10*time.Second)
+	bars.Promise(t, "the end of the check", time.Since(began), 10*time.Second)
 	v := mountAt(t, d, 1)
 	v.image(t, "a", mib).write(t, pattern(mib, 1), 0)
 	if err := v.Shutdown(); err != nil {

@@ -77,7 +77,7 @@ func TestSnapshotKeepsWhatWasThere(t *testing.T) {
 	if hold <= 0 || hold > time.Since(began) {
 		t.Fatal("hold", hold)
 	}
-	bars.AtMost(t, "the hold", hold, 10*time.Second)
+	bars.Promise(t, "the hold", hold, 10*time.Second)
 	if got := v.snapshots(t); !slices.Equal(got, []string{"a@s1", "closed@s1", "dir/b@s1"}) {
 		t.Fatal(got)
 	}

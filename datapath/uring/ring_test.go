@@ -189,7 +189,7 @@ func TestHooks(t *testing.T) {
 		if now.Before(start.Add(-5*time.Second)) || time.Until(now) > 5*time.Second {
 			t.Fatalf("tick says %v", now)
 		}
-		bars.AtMost(t, "the way of a tick", time.Since(now), 5*time.Second)
+		bars.Promise(t, "the way of a tick", time.Since(now), 5*time.Second)
 	}
 	if d := time.Since(start); d < 200*time.Millisecond {
 		t.Errorf("three ticks in %v", d)

@@ -470,14 +470,14 @@ func TestDeadPeerIsFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("the node found it after %v", time.Since(at))
-	bars.AtMost(t, "the node's detection", time.Since(at), 10*time.Second)
+	bars.Promise(t, "the node's detection", time.Since(at), 10*time.Second)
 	eventually.True(t, "the server to end the call", func() bool {
 		p.coord.mu.Lock()
 		defer p.coord.mu.Unlock()
 		return p.coord.running == 0
 	})
 	t.Logf("the coordinator found it after %v", time.Since(at))
-	bars.AtMost(t, "the coordinator's detection", time.Since(at), 10*time.Second)
+	bars.Promise(t, "the coordinator's detection", time.Since(at), 10*time.Second)
 }
 
 func TestForeignNodes(t *testing.T) {

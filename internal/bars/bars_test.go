@@ -33,3 +33,25 @@ func TestOnlyAnEnforcedBarFails(t *testing.T) {
 		}
 	}
 }
+
+func TestBrokenPromiseAlwaysFails(t *testing.T) {
+	for _, c := range []struct {
+		setting      string
+		took         time.Duration
+		errors, logs int
+	}{
+		{"", time.Second, 0, 0},
+		{"", 3 * time.Second, 0, 1},
+		{"", 3*time.Second + 1, 1, 0},
+		{"1", time.Second, 0, 0},
+		{"1", time.Second + 1, 1, 0},
+		{"1", time.Hour, 1, 0},
+	} {
+		t.Setenv("LUNAR_BARS", c.setting)
+		r := &verdictRecorder{TB: t}
+		PromiseWithMargin(r, "a refusal", c.took, time.Second, 2*time.Second)
+		if r.errors != c.errors || r.logs != c.logs {
+			t.Errorf("%+v: %d errors, %d logs", c, r.errors, r.logs)
+		}
+	}
+}

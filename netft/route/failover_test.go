@@ -105,7 +105,7 @@ func TestConnectionsOutliveTheirNetwork(t *testing.T) {
 					t.Errorf("no stall before the routes moved: the network was not cut")
 				}
 				t.Logf("stall %v and %v, of which %v until the routes moved", stallThere, stallBack, cut.detect)
-				bars.AtMost(t, "the longest stall", max(stallThere, stallBack), 3*cut.detect+10*time.Second)
+				bars.Promise(t, "the longest stall", max(stallThere, stallBack), 3*cut.detect+10*time.Second)
 			})
 		}
 	}

@@ -204,7 +204,7 @@ func TestNoGuestAgent(t *testing.T) {
 	if !errors.Is(err, ErrBefore) {
 		t.Error(err)
 	}
-	bars.AtMost(t, "the refusal", time.Since(began), 30*time.Second)
+	bars.Promise(t, "the refusal", time.Since(began), 30*time.Second)
 	p.expectNoRecords()
 	g := newGuestAgent(t)
 	g.set(func() { g.ignored["guest-sync-delimited"] = true })

@@ -126,7 +126,7 @@ func TestSlowBefore(t *testing.T) {
 	if !errors.Is(err, ErrBefore) || !strings.Contains(err.Error(), "limit of 4s") {
 		t.Error(err)
 	}
-	bars.AtMost(t, "the refusal", time.Since(began), 30*time.Second)
+	bars.Promise(t, "the refusal", time.Since(began), 30*time.Second)
 	p.expectLines("after")
 	p.expectNoRecords()
 	text, _ := os.ReadFile(p.file + ".pid")

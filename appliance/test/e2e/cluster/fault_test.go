@@ -227,7 +227,7 @@ func (b *testCluster) restorePath(n *lab.ClusterNode) {
 	took := time.Since(w.from)
 	late := b.ioLoad.Record.Longest(load.TimerLag, w.from, time.Now(), nil).Took
 	b.t.Logf("path of %s back: direct after %v; bar %v", n.Name, took.Round(time.Millisecond), restoreBar)
-	bars.AtMost(b.t, "the return to direct I/O", took, restoreBar+late)
+	bars.PromiseWithMargin(b.t, "the return to direct I/O", took, restoreBar+late, busyMargin)
 }
 
 // TestFollowerLosesNetwork isolates a node other than the coordinator until its lease expires.
@@ -252,7 +252,7 @@ func TestFollowerLosesNetwork(t *testing.T) {
 	labtest.Check(t, err)
 	took := time.Since(w.from)
 	t.Logf("%s: direct, and did as it was told, %v after its network was back", victim.Name, took.Round(time.Millisecond))
-	bars.AtMost(t, "the node's return", took, 8*time.Second)
+	bars.PromiseWithMargin(t, "the node's return", took, 8*time.Second, b.lease+busyMargin)
 	b.ioLoad.FailBack()
 	time.Sleep(time.Second)
 	b.finish()

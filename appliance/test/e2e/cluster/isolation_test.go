@@ -19,9 +19,12 @@ import (
 const (
 	unavailableBar = time.Second     // from the cut until it reports that it cannot serve
 	answerBar      = time.Second     // for task management and logins
-	refuseBar      = 3 * time.Second // from the cut until waiting commands end; the lease is 2 s
+	refuseBar      = time.Second     // from the end of its lease until waiting commands end
 	serveBar       = 2 * time.Second // from the cut's end until it serves again
 )
+
+// promptLimit applies in every tier to answers that must not wait for the lease, which lasts 6 s in a short run.
+const promptLimit = 4 * time.Second
 
 // TestApart cuts a node off the others, but not off its initiators.
 func TestApart(t *testing.T) {
@@ -33,7 +36,7 @@ func TestApart(t *testing.T) {
 	// After 7 s, TCP's next retransmission is not due until 12.6 s.
 	said, served := b.checkIsolated(b.Others(b.coordinator())[0], 7*time.Second)
 	t.Logf("unavailable %v after the cut, serving %v after its end", said, served)
-	bars.AtMost(t, "serving again", served, serveBar)
+	bars.PromiseWithMargin(t, "serving again", served, serveBar, b.lease+busyMargin)
 	b.ejectAndCheck()
 }
 
@@ -133,14 +136,14 @@ func (b *testCluster) checkIsolated(n *lab.ClusterNode, lasts time.Duration) (sa
 			t.Fatalf("WRONG ANSWER: TEST UNIT READY: %v, %v after the cut", a.Err(), time.Since(cut))
 		}
 	}
-	bars.AtMost(t, "saying that it is unavailable", said, 2*unavailableBar)
+	bars.PromiseWithMargin(t, "saying that it is unavailable", said, 2*unavailableBar, promptLimit-2*unavailableBar)
 	if state := b.groups(prober)[i+1]; state != unavailable {
 		t.Errorf("WRONG ANSWER: its own port group is in state %d", state)
 	}
 	if a, err := stays.Await(); err != nil || a.Status == scsi.Good {
 		t.Errorf("a write that waited: %v, %v, after %v", a.Err(), err, time.Since(cut))
 	}
-	bars.AtMost(t, "refusing a write that waited", time.Since(cut), refuseBar)
+	bars.PromiseWithMargin(t, "refusing a write that waited", time.Since(cut), b.lease+refuseBar, busyMargin)
 	time.Sleep(time.Until(cut.Add(lasts)))
 	b.manage(aborts, pdu.LUNReset)
 	end()
@@ -160,5 +163,5 @@ func (b *testCluster) manage(s *load.Session, f pdu.TaskFunction) {
 func (b *testCluster) expectPrompt(what string, do func()) {
 	from := time.Now()
 	do()
-	bars.AtMost(b.t, what, time.Since(from), answerBar)
+	bars.PromiseWithMargin(b.t, what, time.Since(from), answerBar, promptLimit-answerBar)
 }

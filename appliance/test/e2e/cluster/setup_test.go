@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,9 @@ const (
 	testLimit = 6 * time.Minute // catches hangs; generous for a busy machine
 	imageSize = 256 * mib
 )
+
+// busyMargin is how far a busy machine may miss a bar before the test fails in every tier.
+const busyMargin = 5 * time.Second
 
 // Offsets for additional initiators, beyond the range of the cluster load.
 const (
@@ -44,6 +48,7 @@ type testCluster struct {
 	t       *testing.T
 	ctx     context.Context //nolint:containedctx // of the test, whose helpers all need it
 	lab     *lab.Lab
+	lease   time.Duration
 	ioLoad  *load.ClusterLoad
 	lockers []*load.LockRenewer // entry i belongs to node i modulo the node count
 	exports []*lab.Process
@@ -69,6 +74,8 @@ func newTestClusterOf(t *testing.T, config lab.ClusterConfig, limit time.Duratio
 		}
 	})
 	var err error
+	b.lease, err = time.ParseDuration(cmp.Or(config.Lease, lab.DefaultLease))
+	labtest.Check(t, err)
 	b.Cluster, err = l.Cluster(ctx, config)
 	labtest.Check(t, err)
 	labtest.Check(t, b.Serve(ctx, imageSize))
@@ -228,7 +235,8 @@ func skipInCI(t *testing.T) {
 	}
 }
 
-// checkBar holds the longest operation of a kind against limit plus timer lag.
+// checkBar holds the longest operation of a kind against limit plus timer lag. The margin includes the lease,
+// because a takeover may have to wait for it.
 func (w measuredInterval) checkBar(kind load.OperationKind, limit time.Duration, keep func(string) bool) {
 	w.b.t.Helper()
 	now := time.Now()
@@ -237,5 +245,6 @@ func (w measuredInterval) checkBar(kind load.OperationKind, limit time.Duration,
 	w.b.t.Logf("%s: longest %v (through %s, %v after the event); bar %v; this machine late by up to %v",
 		kind, o.Took.Round(time.Millisecond),
 		o.Path, o.Start.Sub(w.from).Round(time.Millisecond), limit, late.Round(time.Millisecond))
-	bars.AtMost(w.b.t, fmt.Sprint(kind, " operation"), o.Took, limit+schedulingHops*late)
+	bar := limit + schedulingHops*late
+	bars.PromiseWithMargin(w.b.t, fmt.Sprint(kind, " operation"), o.Took, bar, w.b.lease+busyMargin)
 }

@@ -130,7 +130,7 @@ func (t *tortureRun) leaveDuringStop(n *lab.ClusterNode) {
 func (t *tortureRun) keepIsolated(n *lab.ClusterNode) {
 	said, served := t.checkIsolated(n, t.between(3*time.Second, 11*time.Second))
 	t.t.Logf("unavailable %v after the cut, serving %v after its end", said, served)
-	bars.AtMost(t.t, "serving again", served, serveBar)
+	bars.PromiseWithMargin(t.t, "serving again", served, serveBar, t.lease+busyMargin)
 }
 
 // fillStateDisk expects that no node loses its session, and that lunard starts on the full disk.

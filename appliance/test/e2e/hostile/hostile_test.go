@@ -28,8 +28,8 @@ const (
 	// To cancel out other load, rounds with and without hostile clients alternate, and the median
 	// of their ratios counts.
 	round           = 400 * time.Millisecond
-	minRounds       = 5
-	maxRounds       = 15
+	shortRounds     = 5
+	measuredRounds  = 15
 	maxMemoryGrowth = 64 << 20 // bytes that hostile connections may leave allocated
 )
 
@@ -42,7 +42,11 @@ func TestOthersKeepTheirIOPS(t *testing.T) {
 	busy := usage(t, node)
 	var calm, besieged, kept []float64
 	var worst resourceUsage
-	for len(kept) < minRounds || len(kept) < maxRounds && labtest.Median(kept) < share {
+	rounds := shortRounds
+	if bars.Enforced() {
+		rounds = measuredRounds
+	}
+	for range rounds {
 		alone := readers.measureIOPS(t)
 		end := startHostileClients(hostiles, portal, iqn)
 		time.Sleep(round / 2) // until all have connected

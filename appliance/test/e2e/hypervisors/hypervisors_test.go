@@ -22,6 +22,9 @@ const (
 // pauseBar is multipath's fast_io_fail_tmo and time for the takeover.
 const pauseBar = 10 * time.Second
 
+// pauseMargin extends pauseBar to the 30 s after which a Linux guest times its disk out.
+const pauseMargin = 20 * time.Second
+
 func TestHostsThatAreNodes(t *testing.T) {
 	s := newSite(t)
 	s.logInLate(s.hosts[0], s.hosts[2])
@@ -90,7 +93,7 @@ func (s *hypervisorSite) measure(event string, h *hypervisorHost, do func()) {
 		longest[g.host == h] = max(longest[g.host == h], time.Duration(g.longest.Load()).Round(time.Millisecond))
 	}
 	s.t.Logf("pause at %s: %v on that host, %v on the others", event, longest[true], longest[false])
-	bars.AtMost(s.t, "a command at "+event, max(longest[true], longest[false]), pauseBar)
+	bars.PromiseWithMargin(s.t, "a command at "+event, max(longest[true], longest[false]), pauseBar, pauseMargin)
 }
 
 // upgrade replaces one lunard after the other. Each stays away until its host's guest has gone on without it.

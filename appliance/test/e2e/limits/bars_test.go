@@ -28,7 +28,11 @@ func (b *testCluster) expectRate(r *readers, what string, perSecond float64, thr
 		time.Sleep(window / time.Duration(len(through)))
 	}
 	ratio := float64(r.done.Load()-before) / time.Since(began).Seconds() / perSecond
-	if b.t.Logf("%s: %.3f of the limit", what, ratio); math.Abs(ratio-1) > 0.05 {
+	b.t.Logf("%s: %.3f of the limit", what, ratio)
+	switch {
+	case ratio > 1.25: // a busy machine can only lower the rate
+		b.t.Errorf("%s: the sum is %.2f times the limit", what, ratio)
+	case math.Abs(ratio-1) > 0.05:
 		bars.Missed(b.t, "%s: the sum is not within 5 %% of the limit", what)
 	}
 }
@@ -110,7 +114,7 @@ func TestSmallestLimit(t *testing.T) {
 	if t.Logf("the longest command took %v", longest); longest < scsi.MaxThrottleWait {
 		t.Error("no command has met the bound")
 	}
-	bars.AtMost(t, "a command", longest, scsi.MaxThrottleWait+2*time.Second)
+	bars.PromiseWithMargin(t, "a command", longest, scsi.MaxThrottleWait+2*time.Second, 5*time.Second)
 }
 
 // p99 returns the 99th percentile of small reads, one each millisecond.

@@ -57,7 +57,8 @@ func TestImageMoves(t *testing.T) {
 		t.Fatalf("LUNAR_SEED=%d, after %v: %v", seed, m.failedAfter.Round(time.Millisecond), err)
 	}
 	m.checkCoverage(duration)
-	bars.AtMost(t, "the longest hold without a fault", slices.Max(append(m.figures.holds, 0)), holdBar)
+	longestHold := slices.Max(append(m.figures.holds, 0))
+	bars.PromiseWithMargin(t, "the longest hold without a fault", longestHold, holdBar, 10*time.Second)
 }
 
 // movingRun is a run of TestImageMoves. The hosts of TestModel work on, and know nothing of volumes. Movers take

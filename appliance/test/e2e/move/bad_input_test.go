@@ -90,7 +90,7 @@ func TestWritersOutrunBandwidth(t *testing.T) {
 	w := c.startWriters(d, workload{span: 4 * mib})
 	m := c.ends(c.begin(d.image, other, 2*mib), api.MoveDone)
 	w.stop()
-	bars.AtMost(t, "the longest hold", time.Duration(m.LongestHoldNS), holdBar)
+	bars.PromiseWithMargin(t, "the longest hold", time.Duration(m.LongestHoldNS), holdBar, 10*time.Second)
 	c.serves(d)
 	c.finish(m.To)
 }
@@ -115,7 +115,7 @@ func TestWritersOutrunDiskOnOwnKernels(t *testing.T) {
 	}
 	m = c.ends(m, api.MoveDone)
 	w.stop()
-	bars.AtMost(t, "the longest hold", time.Duration(m.LongestHoldNS), holdBar)
+	bars.PromiseWithMargin(t, "the longest hold", time.Duration(m.LongestHoldNS), holdBar, 10*time.Second)
 	c.serves(d)
 	c.finish(m.To)
 }

@@ -154,7 +154,7 @@ func (b *lockCluster) interruptedWait(one, two *lab.ClusterNode) {
 	if err := cmd.Run(); err == nil {
 		b.t.Errorf("flock ended with %v after %v", err, time.Since(began))
 	}
-	bars.AtMost(b.t, "an interrupted wait for a lock", time.Since(began), 3*time.Second)
+	bars.PromiseWithMargin(b.t, "an interrupted wait for a lock", time.Since(began), 3*time.Second, 7*time.Second)
 	labtest.Check(b.t, holder.Close())
 	b.run("flock", "--timeout", "60", b.pathOn(two, lockedImage), "true")
 }

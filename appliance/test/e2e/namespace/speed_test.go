@@ -11,6 +11,7 @@ import (
 
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/bars"
 )
 
 // speedBar is the share of a local XFS file's IOPS that a file in the namespace must reach.
@@ -42,7 +43,7 @@ func TestSpeed(t *testing.T) {
 		t.Logf("%s: namespace %.0f, xfs %.0f I/Os a second, %.2f; rounds %v", rw,
 			labtest.Median(got["namespace"]), labtest.Median(got["xfs"]), ratio, got)
 		if ratio < speedBar {
-			t.Logf("%s: below the bar of %.1f", rw, speedBar)
+			bars.Missed(t, "%s: below the bar of %.1f", rw, speedBar)
 		}
 	}
 	text, err := others[0].Ctl(b.ctx, "volume", "show", lab.ClusterVolume)

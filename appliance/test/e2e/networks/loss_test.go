@@ -82,8 +82,9 @@ func (w *loadRun) checkStalls(what string, began time.Time, bar time.Duration) {
 	for _, kind := range []load.OperationKind{load.Direct, load.Redirected, load.PathLost} {
 		o := w.ioLoad.Record.Longest(kind, began, time.Now(), nil)
 		texts = append(texts, fmt.Sprintf("%s %v", kind, o.Took.Round(time.Millisecond)))
-		if bar > 0 && o.Took > bar+schedulingHops*late {
-			bars.Missed(w.t, "%s: %s operation took %v through %s; bar %v", what, kind, o.Took, o.Path, bar)
+		if bar > 0 {
+			operation := fmt.Sprintf("%s: %s operation through %s", what, kind, o.Path)
+			bars.PromiseWithMargin(w.t, operation, o.Took, bar+schedulingHops*late, 5*time.Second)
 		}
 	}
 	w.t.Logf("%s: longest %s; bar %v; this machine late by up to %v", what, strings.Join(texts, ", "), bar, late.Round(time.Millisecond))

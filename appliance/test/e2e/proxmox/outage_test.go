@@ -67,7 +67,7 @@ func testGuestWithoutAPI(t *testing.T, a, _ pveNode) {
 	timed := func(what string, do func()) {
 		began := time.Now()
 		do()
-		bars.AtMost(t, what, time.Since(began), 30*time.Second)
+		bars.PromiseWithMargin(t, what, time.Since(began), 30*time.Second, 30*time.Second)
 	}
 	timed("a refused snapshot", func() {
 		if out := a.sh("! qm snapshot 100 one 2>&1"); !strings.Contains(out, "Lunar: ") || strings.Contains(out, paused) {

@@ -49,7 +49,10 @@ func (b *testCluster) underLoad() {
 	}
 	b.awaitDirect(ended)
 	b.awaitProgress()
-	b.checkReportedStall(began, r.Waited())
+	if r.Waited() <= 0 || r.Waited() > ended.Sub(began) {
+		t.Errorf("a repair of %v reports a stall of %v", ended.Sub(began), r.Waited())
+	}
+	b.checkReportedStall(began, r.Waited(), 2*r.Waited()+time.Second/2)
 	for _, n := range b.Nodes {
 		if log, err := os.ReadFile(n.LogPath); err != nil || !bytes.Contains(log, []byte("reasons=Maintenance")) {
 			t.Errorf("node %s was not redirected: %v", n.Name, err)
@@ -73,7 +76,7 @@ func (b *testCluster) underLoad() {
 		t.Errorf("nothing was trimmed: %+v", r)
 	}
 	b.awaitProgress()
-	b.checkReportedStall(began, time.Second)
+	b.checkReportedStall(began, time.Second, 10*time.Second)
 	b.finish()
 	for _, n := range b.Nodes {
 		b.verifyFragments(n)
@@ -89,12 +92,13 @@ func (b *testCluster) awaitDirect(since time.Time) {
 	for _, n := range b.Nodes {
 		labtest.Check(b.t, n.AwaitState(b.ctx, api.Direct, eventually.Limit))
 	}
-	bars.AtMost(b.t, "the return to direct I/O", time.Since(since), 3*time.Second)
+	bars.PromiseWithMargin(b.t, "the return to direct I/O", time.Since(since), 3*time.Second, 10*time.Second)
 	b.t.Logf("all nodes are direct %v after the end", time.Since(since).Round(time.Millisecond))
 }
 
-// checkReportedStall compares the initiators' longest wait with the reported one.
-func (b *testCluster) checkReportedStall(began time.Time, printed time.Duration) {
+// checkReportedStall compares the initiators' longest wait with the reported one. A wait beyond limit fails in
+// every tier.
+func (b *testCluster) checkReportedStall(began time.Time, printed, limit time.Duration) {
 	b.t.Helper()
 	now := time.Now()
 	late := b.ioLoad.Record.Longest(load.TimerLag, began, now, nil).Took
@@ -103,6 +107,7 @@ func (b *testCluster) checkReportedStall(began time.Time, printed time.Duration)
 		b.t.Logf("%s: longest %v, through %s; bar %v; this machine late by up to %v", kind, o.Took.Round(time.Millisecond), o.Path,
 			printed.Round(time.Millisecond), late.Round(time.Millisecond))
 		bars.AtMost(b.t, fmt.Sprint(kind, " I/O"), o.Took, printed+4*late+time.Second)
+		bars.Promise(b.t, fmt.Sprint(kind, " I/O"), o.Took, limit+4*late)
 	}
 	if n := b.ioLoad.Record.Count(load.PathLost); n > 0 {
 		b.t.Errorf("%d times an initiator lost its path", n)

@@ -77,7 +77,7 @@ func TestSnapshotsUnderLoad(t *testing.T) {
 	labtest.Check(t, w.Finish())
 	slices.Sort(holds)
 	t.Logf("%d images, %d writers on %d nodes: I/O was held for %v (bar %v)", imageCount(), writers, nodes, holds, stallBar)
-	bars.AtMost(t, "the longest hold", holds[len(holds)-1], stallBar)
+	bars.PromiseWithMargin(t, "the longest hold", holds[len(holds)-1], stallBar, 5*time.Second)
 	t.Log(w)
 	for s := range taken {
 		verifySnapshot(ctx, t, c, w, s)

@@ -100,9 +100,10 @@ func TestWaitForACoordinatorEnds(t *testing.T) {
 	began := time.Now()
 	err := s.nodes[0].vol.Create(ctx, "b", protocol.CreateOptions{Size: mib})
 	werr := s.nodes[1].write(ims[1], make([]byte, 512), mib-512)
-	if took := time.Since(began); !errors.Is(err, volume.ErrWaited) || werr != nil && !errors.Is(werr, volume.ErrWaited) || took > eventually.Limit {
-		t.Fatalf("%v, %v after %v", err, werr, took)
+	if !errors.Is(err, volume.ErrWaited) || werr != nil && !errors.Is(werr, volume.ErrWaited) {
+		t.Fatalf("%v, %v", err, werr)
 	}
+	bars.Promise(t, "two waits of 4 s", time.Since(began), 20*time.Second)
 	s.beginTerm(0)
 }
 

@@ -254,5 +254,5 @@ func TestFailoverDoesNotStallDirectIO(t *testing.T) {
 		terms, (elections / terms).Round(time.Millisecond), gap, stall, calm, stallMixed, calmMixed, d.count.Load(), m.count.Load())
 	d.stop()
 	m.stop()
-	bars.AtMost(t, "the longest direct I/O", stall, 100*time.Millisecond+calm+gap)
+	bars.PromiseWithMargin(t, "the longest direct I/O", stall, 100*time.Millisecond+calm+gap, 5*time.Second)
 }
