@@ -25,15 +25,12 @@ import (
 )
 
 // In the environment, childEnv makes TestClusterNode a node of a cluster, in a process that can be
-// killed; measureEnv is the number of rounds of TestKillCoordinator, which then prints medians.
-const (
-	childEnv   = "LUNAR_TEST_CLUSTER_NODE" // dir|name|peer URL|client URL|members
-	measureEnv = "LUNAR_MEASURE_ELECTION"
-)
+// killed.
+const childEnv = "LUNAR_TEST_CLUSTER_NODE" // dir|name|peer URL|client URL|members
 
 // childTTL returns the shortest TTL for a measurement, and otherwise one that a busy machine keeps.
 func childTTL() time.Duration {
-	if os.Getenv(measureEnv) != "" {
+	if bars.Enforced() {
 		return MinTTL
 	}
 	return 4 * time.Second
@@ -274,14 +271,17 @@ func (p *processCluster) endpointOf(ctx context.Context, member uint64) string {
 }
 
 // TestKillCoordinator kills the coordinator's process, as etcd's follower and as its leader. The
-// others wait for the lease or suspect it at once. The time from the kill to the next win is judged
-// strictly only if measureEnv is set.
+// others wait for the lease or suspect it at once. If bars are enforced, the median time from the
+// kill to the next win must meet its bound, and no epoch may be skipped. Five times the bound fails
+// in every tier. LUNAR_RUNS sets the number of rounds.
 func TestKillCoordinator(t *testing.T) {
-	t.Parallel()
-	rounds, err := strconv.Atoi(os.Getenv(measureEnv))
-	slack := time.Duration(1)
-	if err != nil {
-		rounds, slack = 1, 5
+	rounds := 3
+	if !bars.Enforced() {
+		t.Parallel()
+		rounds = 1
+	}
+	if n, err := strconv.Atoi(os.Getenv("LUNAR_RUNS")); err == nil && n > 0 {
+		rounds = n
 	}
 	p := startProcesses(t)
 	observer := clientOf("observer", p.client)
@@ -320,7 +320,7 @@ func TestKillCoordinator(t *testing.T) {
 			at, err := strconv.ParseInt(won, 10, 64)
 			must(t, err)
 			// On a busy machine the first winner may lose its session, above all while a leader is elected.
-			mayLapse := slack > 1 && (tt.leader || !maps.Equal(survivors, p.incarnations(c, holder)))
+			mayLapse := !bars.Enforced() && (tt.leader || !maps.Equal(survivors, p.incarnations(c, holder)))
 			if winner == holder || next.Epoch != assigned.Epoch+1 && !mayLapse {
 				t.Fatalf("%+v follows %+v", next.Coordinator, assigned.Coordinator)
 			}
@@ -331,10 +331,6 @@ func TestKillCoordinator(t *testing.T) {
 		}
 		slices.Sort(took)
 		t.Logf("%s: median %v, from %v to %v, %d rounds", tt.name, took[len(took)/2].Round(time.Millisecond), took[0].Round(time.Millisecond), took[len(took)-1].Round(time.Millisecond), len(took))
-		if median := took[len(took)/2]; slack > 1 {
-			bars.AtMost(t, tt.name, median, slack*tt.bound)
-		} else if median > tt.bound {
-			t.Errorf("%s: it took %v", tt.name, took)
-		}
+		bars.PromiseWithMargin(t, tt.name, took[len(took)/2], tt.bound, 4*tt.bound)
 	}
 }
