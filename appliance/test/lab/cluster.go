@@ -87,6 +87,8 @@ type ClusterConfig struct {
 	Family Family
 	// Lease sets cluster.lease; the default is DefaultLease.
 	Lease string
+	// InFlight sets fence.in_flight; the default is DefaultInFlight.
+	InFlight time.Duration
 	// Profile sets cluster.profile; the default is fast, and with OwnKernels the product's.
 	Profile string
 	// Agent, if not empty, is the program for fence.agent. With OwnKernels it runs outside of them,
@@ -114,6 +116,9 @@ type ClusterConfig struct {
 // DefaultLease is so long that a healthy node keeps its session on a busy machine. Only a test in which a lease
 // has to expire sets a shorter one.
 const DefaultLease = "15s"
+
+// DefaultInFlight is far below the product's default, so that fencing by lease takes a test little time.
+const DefaultInFlight = 300 * time.Millisecond
 
 // The names of the volume, image and target that Serve creates.
 const (
@@ -291,9 +296,9 @@ func (c *ClusterConfig) sections(address, devices string) string {
 		agent = fmt.Sprintf("agent = [%q]\n", c.Agent)
 	}
 	return fmt.Sprintf("\n[cluster]\n%sprofile = %q\nlease = %q\n\n[storage]\ndevices = [%s]\nshared_kernel = %t\n\n"+
-		"[fence]\n%sin_flight = \"300ms\"\n\n[engine]\nrings = 1\nbuffer_pool_mib = %d\n",
+		"[fence]\n%sin_flight = %q\n\n[engine]\nrings = 1\nbuffer_pool_mib = %d\n",
 		address, cmp.Or(c.Profile, "fast"), cmp.Or(c.Lease, DefaultLease), devices, !c.Direct && !c.OwnKernels, agent,
-		cmp.Or(c.PoolMiB, 32)) + c.Extra
+		cmp.Or(c.InFlight, DefaultInFlight), cmp.Or(c.PoolMiB, 32)) + c.Extra
 }
 
 // StartNonMember starts the i-th node beyond Nodes on the cluster's networks. It is no member, and

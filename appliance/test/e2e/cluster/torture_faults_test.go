@@ -23,7 +23,7 @@ func (t *tortureRun) faults() map[string]nodeFault {
 	lasting := func(begin outageFunc) nodeFault {
 		return nodeFault{run: func(n *lab.ClusterNode) {
 			end := begin(n)
-			time.Sleep(t.between(0, 2*t.options.lease))
+			time.Sleep(t.outageLength())
 			end()
 		}}
 	}
@@ -53,6 +53,16 @@ func (t *tortureRun) faults() map[string]nodeFault {
 	return faults
 }
 
+// outageLength returns how long a fault lasts. Most faults end near the lease's expiry. Without a power switch, one
+// in four also lasts through fence.in_flight, so that the others can take over while the node is still away.
+func (t *tortureRun) outageLength() time.Duration {
+	length := t.between(0, 2*t.lease)
+	if !t.options.hasPowerSwitch() && t.random.IntN(4) == 0 {
+		length += t.lease + t.options.timings.InFlight
+	}
+	return length
+}
+
 func (b *testCluster) suspend(n *lab.ClusterNode) func() {
 	n.Suspend()
 	return n.Resume
@@ -60,7 +70,7 @@ func (b *testCluster) suspend(n *lab.ClusterNode) func() {
 
 func (t *tortureRun) suspendBriefly(n *lab.ClusterNode) {
 	defer t.suspend(n)()
-	time.Sleep(t.between(0, t.options.lease/2))
+	time.Sleep(t.between(0, t.lease/2))
 }
 
 func (t *tortureRun) slowDisk(n *lab.ClusterNode) {

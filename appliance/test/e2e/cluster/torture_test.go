@@ -30,23 +30,23 @@ type tortureOptions struct {
 	seed     uint64        // LUNAR_SEED: the sequence of faults. An even one gives the nodes a power switch.
 	faults   string        // LUNAR_FAULTS: those to choose from; "" is all
 	pace     time.Duration // LUNAR_PACE: the pause before each command
-	lease    time.Duration // LUNAR_LEASE
+	timings  labtest.Timings
 }
 
 func readTortureOptions(t *testing.T) (o tortureOptions) {
-	lease := patientLease
 	o.faults = shortFaults
 	if minutes, err := strconv.ParseFloat(os.Getenv("LUNAR_MINUTES"), 64); err == nil {
 		o.duration, o.faults = time.Duration(minutes*float64(time.Minute)), ""
-		lease = "2s"
 	}
 	o.faults = cmp.Or(os.Getenv("LUNAR_FAULTS"), o.faults)
 	var errs [3]error
 	o.seed, errs[0] = strconv.ParseUint(cmp.Or(os.Getenv("LUNAR_SEED"), defaultSeed), 10, 64)
 	o.pace, errs[1] = time.ParseDuration(cmp.Or(os.Getenv("LUNAR_PACE"), "100ms"))
-	o.lease, errs[2] = time.ParseDuration(cmp.Or(os.Getenv("LUNAR_LEASE"), lease))
+	var lease time.Duration
+	lease, errs[2] = time.ParseDuration(patientLease)
 	labtest.Check(t, errors.Join(errs[:]...))
-	t.Logf("%v, LUNAR_SEED=%d LUNAR_PACE=%v LUNAR_LEASE=%v", o.duration, o.seed, o.pace, o.lease)
+	t.Logf("%v, LUNAR_SEED=%d LUNAR_PACE=%v", o.duration, o.seed, o.pace)
+	o.timings = labtest.FaultTimings(t, lease)
 	return o
 }
 
@@ -57,7 +57,8 @@ func (o *tortureOptions) hasPowerSwitch() bool { return o.seed%2 == 0 }
 // healthy node may be fenced, and most writes of the nodes without the mount must be direct.
 func TestTortureOnOwnKernels(t *testing.T) {
 	o := readTortureOptions(t)
-	config := lab.ClusterConfig{OwnKernels: true, Front: true, StateSize: 256 * mib, Lease: o.lease.String()}
+	config := lab.ClusterConfig{OwnKernels: true, Front: true, StateSize: 256 * mib}
+	o.timings.Apply(&config)
 	if o.hasPowerSwitch() {
 		config.Agent = lab.PowerSwitch
 	}
@@ -153,7 +154,7 @@ func (t *tortureRun) inject(name string, f nodeFault) {
 	if f.harmless {
 		t.health.expectOnly()
 	} else {
-		time.Sleep(t.options.lease) // its session may still run out
+		time.Sleep(t.lease) // its session may still run out
 		t.health.expectOnly(n)
 	}
 	faultCounts.Add(1)

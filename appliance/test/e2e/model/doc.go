@@ -12,7 +12,8 @@
 //   - A snapshot, clone or restore point shows all its images at one instant, and never changes.
 //
 // LUNAR_SEED chooses the operations and faults, but not their timing. LUNAR_MINUTES sets the
-// duration, and LUNAR_FAULTS the faults to choose from, as in "kill,power".
+// duration, and LUNAR_FAULTS the faults to choose from, as in "kill,power". With LUNAR_MINUTES,
+// TestModel and TestImageMoves use the product's default timings; LUNAR_LEASE sets another lease.
 //
 // TestReplication runs the same workers at one of two sites, and compares what the other has with the model: see
 // standbyOracle. TestReplicationOnOwnKernels does so with direct I/O.

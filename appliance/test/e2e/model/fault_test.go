@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/test/lab/labtest"
 )
 
 // fault is something that happens to one node for a while.
@@ -32,23 +33,28 @@ var (
 	unfinishedFault = duringSnapshot("unfinished-kill", kill)
 )
 
-var faults = []fault{
-	powerFault,
-	recallFault,
-	unfinishedFault,
-	duringSnapshot("unfinished-power", powerOff),
-	{name: "kill", most: 3 * time.Second, begin: kill},
-	{name: "stop", most: 3 * lease / 2, begin: freeze, end: thaw},
-	{name: "cut", most: 3 * lease / 2, begin: isolate, end: reconnect},
-	{name: "unplug", most: 3 * lease / 2, begin: unplug, end: plugIn},
-	{name: "path", least: time.Second, most: 5 * time.Second, serves: true, begin: cutPath, end: restorePath},
-	{name: "slow", most: 4 * time.Second, harmless: true, serves: true, begin: slowDown, end: speedUp},
-	stall("stall", 3*time.Second),
-	stall("long-stall", 10*time.Second),
-	stall("hang", 40*time.Second),
-	// Fencing by lease is not safe if a whole machine sleeps through its lease (cluster.md).
-	{name: "suspend", most: 2 * time.Second, harmless: true, serves: true, begin: suspend, end: resume},
-	{name: "move", harmless: true, serves: true, spares: true, begin: moveTo},
+// faults returns all faults, with durations that suit the timings.
+func faults(t labtest.Timings) []fault {
+	return []fault{
+		powerFault,
+		recallFault,
+		unfinishedFault,
+		duringSnapshot("unfinished-power", powerOff),
+		{name: "kill", most: 3 * time.Second, begin: kill},
+		{name: "stop", most: 3 * t.Lease / 2, begin: freeze, end: thaw},
+		{name: "cut", most: 3 * t.Lease / 2, begin: isolate, end: reconnect},
+		// This fault can outlast fencing by lease, so that the others take over from a node that still runs.
+		{name: "unplug", most: 3 * (t.Lease + t.InFlight) / 2, begin: unplug, end: plugIn},
+		{name: "path", least: time.Second, most: 5 * time.Second, serves: true, begin: cutPath, end: restorePath},
+		{name: "slow", most: 4 * time.Second, harmless: true, serves: true, begin: slowDown, end: speedUp},
+		stall("stall", 3*time.Second),
+		stall("long-stall", 10*time.Second),
+		stall("hang", 40*time.Second),
+		// Fencing by lease is not safe if a whole machine sleeps through its lease (cluster.md).
+		{name: "suspend", most: min(2*time.Second, t.Lease/4), harmless: true, serves: true,
+			begin: suspend, end: resume},
+		{name: "move", harmless: true, serves: true, spares: true, begin: moveTo},
+	}
 }
 
 // stall returns the fault of a disk that answers one I/O after d.
@@ -60,24 +66,24 @@ func stall(name string, d time.Duration) fault {
 	return fault{name: name, least: d, most: d, harmless: true, serves: true, begin: begin}
 }
 
-func faultNamed(name string) (fault, error) {
-	i := slices.IndexFunc(faults, func(f fault) bool { return f.name == name })
+func faultNamed(all []fault, name string) (fault, error) {
+	i := slices.IndexFunc(all, func(f fault) bool { return f.name == name })
 	if i < 0 {
 		return fault{}, fmt.Errorf("LUNAR_FAULTS: there is no fault %q", name)
 	}
-	return faults[i], nil
+	return all[i], nil
 }
 
-func chosenFaults() (chosen []fault, err error) {
+func chosenFaults(all []fault) (chosen []fault, err error) {
 	for name := range strings.FieldsFuncSeq(os.Getenv("LUNAR_FAULTS"), func(c rune) bool { return c == ',' }) {
-		f, err := faultNamed(name)
+		f, err := faultNamed(all, name)
 		if err != nil {
 			return nil, err
 		}
 		chosen = append(chosen, f)
 	}
 	if chosen == nil {
-		return faults, nil
+		return all, nil
 	}
 	return chosen, nil
 }
@@ -91,7 +97,7 @@ const (
 // injectFaults injects one fault after the other, shuffled in each round. Every run opens with the
 // same three, and calls startWorkers during the first. It calls between after each later one.
 func (w *worker) injectFaults(until time.Time, startWorkers func(), between func() error) error {
-	round, err := chosenFaults()
+	round, err := chosenFaults(faults(w.timings))
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func TestMain(m *testing.M) { labtest.Main(m) }
 
 func TestModel(t *testing.T) {
 	seed, duration := settings(t, shortRun)
-	r := newRun(t, seed, duration+extraLimit)
+	r := newRun(t, seed, duration+extraLimit, labtest.FaultTimings(t, patientLease))
 	r.logf("%v, LUNAR_SEED=%d", duration, seed)
 	w := r.newWorker(nil)
 	defer w.logOut()
@@ -70,6 +70,7 @@ type modelRun struct {
 	site    string   // "" unless there are two
 	omitted []string // operations
 	seed    uint64
+	timings labtest.Timings
 	lab     *lab.Lab
 	cluster *lab.Cluster
 	nodes   []*node
@@ -108,11 +109,11 @@ type modelRun struct {
 	writes   writeCounts
 }
 
-func newRun(t *testing.T, seed uint64, limit time.Duration) *modelRun {
+func newRun(t *testing.T, seed uint64, limit time.Duration, timings labtest.Timings) *modelRun {
 	ctx, l := labtest.Open(t, limit, "qemu-img", "mkfs.xfs", "xfs_repair", "fallocate", "ip")
 	l.FinishDelay = finishDelay
 	r := &modelRun{
-		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(),
+		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(), timings: timings,
 		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{}, volumes: []string{lab.ClusterVolume},
 		judge: func(_ uint16, _ time.Time, result error) error { return result },
 	}

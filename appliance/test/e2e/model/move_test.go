@@ -18,6 +18,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
 	"lunar/internal/bars"
 )
@@ -32,7 +33,8 @@ const (
 // TestImageMoves moves all images to and fro between two volumes under the hosts, and kills the coordinators of both.
 func TestImageMoves(t *testing.T) {
 	seed, duration := settings(t, shortMovingRun)
-	m := &movingRun{modelRun: newRun(t, seed, duration+extraLimit), commands: load.NewLatencyLog()}
+	timings := labtest.FaultTimings(t, patientLease)
+	m := &movingRun{modelRun: newRun(t, seed, duration+extraLimit, timings), commands: load.NewLatencyLog()}
 	m.volumes, m.judge = []string{lab.ClusterVolume, lab.OtherVolume}, m.judgeCommand
 	m.logf("%v, LUNAR_SEED=%d", duration, seed)
 	m.admin = m.newWorker(nil)

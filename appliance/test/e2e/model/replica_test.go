@@ -14,6 +14,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
 )
 
 const (
@@ -107,7 +108,7 @@ type keptPoint struct {
 }
 
 func newTwoSites(t *testing.T, seed uint64, limit time.Duration) *twoSites {
-	near, far := newRun(t, seed, limit), newRun(t, ^seed, limit)
+	near, far := newRun(t, seed, limit, siteTimings), newRun(t, ^seed, limit, siteTimings)
 	far.ctx, far.cancel, far.model, far.tally, far.freeLUNs = near.ctx, near.cancel, near.model, near.tally, near.freeLUNs
 	near.site, far.site, near.omitted, far.omitted = "near", "far", notReplicated, notReplicated
 	return &twoSites{
@@ -168,14 +169,17 @@ func newLength(im *image) *disk {
 	return im.newDisk("the length of "+im.name, 1, []byte(lengthSector(im.all().count)))
 }
 
+// siteTimings apply to runs of any length, because the six nodes of two sites keep a small machine busy.
+var siteTimings = labtest.Timings{Lease: patientLease, InFlight: lab.DefaultInFlight}
+
 // siteFaults has the faults of the nodes of both sites. None needs a kernel of its own.
 var siteFaults = func() []fault {
 	power := powerFault
-	power.least, power.most = time.Second, 3*lease/2
+	power.least, power.most = time.Second, 3*siteTimings.Lease/2
 	power.end = func(w *worker, n *node) error { return errors.Join(n.RestorePath(), reconnect(w, n)) }
 	all := []fault{power}
 	for _, name := range []string{"kill", "kill", "kill", "kill", "stop", "move"} {
-		f, _ := faultNamed(name)
+		f, _ := faultNamed(faults(siteTimings), name)
 		all = append(all, f)
 	}
 	return all

@@ -20,8 +20,8 @@ const (
 	// block that was freed soon belongs to another image.
 	freeSpace = 128 * mib
 
-	// lease is long enough for a busy machine, and short enough for many takeovers.
-	lease = 15 * time.Second
+	// patientLease is long enough for a busy machine, and short enough for many takeovers.
+	patientLease = 15 * time.Second
 
 	namespace = "ClusterStorage" // in the lab's folder
 )
@@ -70,7 +70,8 @@ func (w *worker) setUp() error {
 type volumeFiller func(ctx context.Context, folder string) error
 
 func (r *modelRun) startCluster(c lab.ClusterConfig, fillers ...volumeFiller) (err error) {
-	c.Front, c.Lease, c.Profile = true, lease.String(), "default"
+	c.Front = true
+	r.timings.Apply(&c)
 	c.BeforeInit = func(ctx context.Context, c *lab.Cluster) error { return r.addVolume(ctx, c, fillers) }
 	if r.cluster, err = r.lab.Cluster(r.ctx, c); err != nil {
 		return err
