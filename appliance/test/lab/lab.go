@@ -29,6 +29,7 @@ type Lab struct {
 
 	mu       sync.Mutex
 	closers  []func() error // guarded by mu; ended in reverse order
+	daemons  []*Process     // guarded by mu; every lunard that was started
 	launched int            // guarded by mu; numbers the log files
 }
 

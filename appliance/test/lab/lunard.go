@@ -109,6 +109,7 @@ func (n *Lunard) Start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	n.lab.addDaemon(n.Process)
 	if err := awaitReady(ctx, ready, n.Process); err != nil {
 		return fmt.Errorf("lunard: %w\n%s", err, n.Log())
 	}

@@ -154,6 +154,7 @@ func (h *Host) startDaemon(ctx context.Context, argv []string) (*Process, error)
 		return nil, err
 	}
 	h.own.daemon.Store(&daemon{p, program.PID})
+	h.lab.addDaemon(p)
 	h.lab.onClose(p.Stop)
 	select {
 	case <-program.Ready:

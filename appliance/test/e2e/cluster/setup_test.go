@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -67,7 +66,7 @@ func newTestClusterOf(t *testing.T, config lab.ClusterConfig, limit time.Duratio
 	b := &testCluster{t: t, ctx: ctx, lab: l}
 	t.Cleanup(func() {
 		if t.Failed() && b.Cluster != nil && os.Getenv("LUNAR_KEEP") != "" {
-			b.dumpStacks()
+			l.QuitDaemons() // the kept logs then have their stacks
 		}
 		if b.ioLoad != nil {
 			b.ioLoad.Abandon()
@@ -80,14 +79,6 @@ func newTestClusterOf(t *testing.T, config lab.ClusterConfig, limit time.Duratio
 	labtest.Check(t, err)
 	labtest.Check(t, b.Serve(ctx, imageSize))
 	return b
-}
-
-// dumpStacks makes each daemon log its stacks and exit.
-func (b *testCluster) dumpStacks() {
-	for _, n := range b.Nodes {
-		n.Signal(syscall.SIGQUIT)
-	}
-	time.Sleep(time.Second)
 }
 
 // startLoad starts writers through all nodes.

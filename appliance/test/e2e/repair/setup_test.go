@@ -16,7 +16,7 @@ import (
 
 const (
 	mib       = int64(1) << 20
-	limit     = 8 * time.Minute // catches hangs; generous for a busy machine
+	limit     = 4 * time.Minute // catches hangs; generous for a busy machine
 	imageSize = 256 * mib
 	pieces    = 64        // of the fragmented part
 	partBegin = 128 * mib // its offset; the writers stay below it

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime/pprof"
 	"strings"
 	"testing"
 	"time"
@@ -61,7 +62,8 @@ func skipReason() string {
 
 // Open returns a lab and a context that ends after limit. It skips the test without root, with
 // -short, or if one of the tools is missing. Cleanup cancels the context, closes the lab, checks
-// its calls of the API and, if the test failed, prints the end of each log.
+// its calls of the API and, if the test failed, prints the end of each log. A test that reaches
+// the limit fails, and prints the stacks of its own process and of every lunard.
 func Open(t *testing.T, limit time.Duration, tools ...string) (context.Context, *lab.Lab) {
 	t.Helper()
 	if text := skipReason(); text != "" {
@@ -81,7 +83,7 @@ func Open(t *testing.T, limit time.Duration, tools ...string) (context.Context, 
 		t.Fatal(err)
 	}
 	l.Recording = l.Path("api.jsonl")
-	ctx, cancel := context.WithTimeout(t.Context(), limit)
+	ctx, cancel := withLimit(t, l, limit)
 	t.Cleanup(func() {
 		cancel()
 		if err := l.Close(); err != nil {
@@ -92,6 +94,29 @@ func Open(t *testing.T, limit time.Duration, tools ...string) (context.Context, 
 		_ = os.RemoveAll(dir)
 	})
 	return ctx, l
+}
+
+// withLimit returns a context that is canceled after limit. The stacks are taken first, because the cancellation
+// unwinds the calls that hang. stop cancels the context, and waits for a dump that has begun.
+func withLimit(t *testing.T, l *lab.Lab, limit time.Duration) (ctx context.Context, stop func()) {
+	t.Helper()
+	const dumpTime = time.Minute
+	ctx, cancel := context.WithTimeout(t.Context(), limit+dumpTime)
+	dumped := make(chan struct{})
+	timer := time.AfterFunc(limit, func() {
+		defer close(dumped)
+		defer cancel()
+		var own strings.Builder
+		_ = pprof.Lookup("goroutine").WriteTo(&own, 2) // 2 selects the format of a panic
+		t.Errorf("the test has reached its limit of %v; its stacks:\n%s", limit, own.String())
+		t.Log(l.QuitDaemons())
+	})
+	return ctx, func() {
+		if !timer.Stop() {
+			<-dumped
+		}
+		cancel()
+	}
 }
 
 // CheckRecording fails the test if a call of the API in the lab differs from the description.
