@@ -35,15 +35,14 @@ type observerRequest struct {
 }
 
 type observerReport struct {
-	Method  string
-	Peer    Peer
-	Up      int // paths
-	Suspect int // verdicts: paths suspected or lost, nodes lost, daemons stalled
-	Nodes   int // of these, nodes lost and daemons stalled
-	Plain   int // suspicions of a plain detector in user space
-	Late    uint64
-	CPU     time.Duration            // of the process
-	Lost    map[uint16]time.Duration // nodes that were lost last, and when
+	Method     string
+	Peer       Peer
+	Up         int // paths
+	Suspicions []suspicion
+	Stalls     []detector.TimeSpan
+	Plain      int                      // suspicions of a plain detector in user space
+	CPU        time.Duration            // of the process
+	Lost       map[uint16]time.Duration // nodes that were lost last, and when
 }
 
 func helperMain(mode string) int {
@@ -119,7 +118,8 @@ func niceOf(thread int) int {
 }
 
 func (n *labNode) report(plain *atomic.Int64) observerReport {
-	r := observerReport{Method: n.fabric.Method(), Peer: n.peer(), Plain: int(plain.Load()), Late: n.fabric.Counters().LateTicks, CPU: cpuTime(), Lost: map[uint16]time.Duration{}}
+	r := observerReport{Method: n.fabric.Method(), Peer: n.peer(), Plain: int(plain.Load()),
+		CPU: cpuTime(), Lost: map[uint16]time.Duration{}}
 	for _, p := range n.fabric.Paths() {
 		if p.State == detector.Up {
 			r.Up++
@@ -132,8 +132,8 @@ func (n *labNode) report(plain *atomic.Int64) observerReport {
 		}
 	}
 	n.mu.Unlock()
-	r.Suspect = n.count(detector.PathSuspect, detector.PathLost, detector.NodeLost, detector.DaemonStalled)
-	r.Nodes = n.count(detector.NodeLost, detector.DaemonStalled)
+	r.Suspicions = n.suspicions()
+	r.Stalls = n.stalls.all()
 	return r
 }
 

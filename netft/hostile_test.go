@@ -3,6 +3,7 @@ package netft
 import (
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"lunar/internal/bars"
 	"lunar/internal/eventually"
 	"lunar/netft/detector"
+	"lunar/netft/heartbeat"
 )
 
 // packetInjector runs in the switch. It captures node 2's frames on netA and sends frames to node
@@ -21,13 +23,12 @@ type packetInjector struct {
 	in, out int // packet sockets on the ports of node 2 and of node 1
 	done    chan struct{}
 	wg      sync.WaitGroup
+	stalls  *stallLog
 
 	mu       sync.Mutex // guards all below
 	treat    func(frame []byte)
 	recorded [][]byte
 	paused   map[detector.Family][]byte // beats that wait for the next one
-	ran      time.Time                  // when it last looked for a frame
-	gap      time.Duration              // the longest between two looks
 }
 
 // lookInterval is how long the injector waits for a frame.
@@ -35,7 +36,7 @@ const lookInterval = 50 * time.Millisecond
 
 func newPacketInjector(t *testing.T, l *networkLab) *packetInjector {
 	t.Helper()
-	x := &packetInjector{t: t, done: make(chan struct{}), ran: time.Now(), paused: map[detector.Family][]byte{}}
+	x := &packetInjector{t: t, done: make(chan struct{}), stalls: &l.forwarder, paused: map[detector.Family][]byte{}}
 	x.in, x.out = x.tap(l, port(2, 0)), x.tap(l, port(1, 0))
 	if err := unix.SetsockoptTimeval(x.in, unix.SOL_SOCKET, unix.SO_RCVTIMEO, new(unix.NsecToTimeval(int64(lookInterval)))); err != nil {
 		t.Fatal(err)
@@ -72,7 +73,8 @@ func (x *packetInjector) run() {
 			return
 		default:
 		}
-		x.recordLook()
+		now := heartbeat.Now()
+		x.stalls.pass(now, now+lookInterval)
 		n, from, err := unix.Recvfrom(x.in, b, 0)
 		link, ok := from.(*unix.SockaddrLinklayer)
 		if err != nil || !ok || link.Pkttype == unix.PACKET_OUTGOING {
@@ -80,21 +82,6 @@ func (x *packetInjector) run() {
 		}
 		x.handleFrame(bytes.Clone(b[:n]))
 	}
-}
-
-func (x *packetInjector) recordLook() {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.ran, x.gap = time.Now(), max(x.gap, time.Since(x.ran))
-}
-
-// takeDelay returns how long at most the machine has held the injector up since the last call.
-func (x *packetInjector) takeDelay() time.Duration {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	gap := max(x.gap, time.Since(x.ran))
-	x.gap = 0
-	return gap - lookInterval
 }
 
 // handleFrame processes a captured frame if it is a heartbeat.
@@ -211,13 +198,9 @@ func TestHostileNetwork(t *testing.T) {
 				x.paused[f] = nil
 			}
 		})
-		x.takeDelay()
 		l.dropInbound(a, 0, true)
 		eventually.True(t, "reordered ones counted", func() bool { return totals(a).Reordered > 3 })
 		l.dropInbound(a, 0, false)
-		if x.takeDelay() > o.Profile.Interval/2 {
-			l.lateFrames++
-		}
 		x.set(nil)
 		if got := a.count(detector.NodeRestarted); got != 0 {
 			t.Errorf("%d restarts of a node that goes on", got)
@@ -255,7 +238,10 @@ func TestFlapping(t *testing.T) {
 	s.awaitTraffic()
 	s.progress()
 	moves, last := 0, "netA"
+	detour := false // of the traffic to the third node
+	var longestRound time.Duration
 	for range 5 {
+		began := time.Now()
 		for _, cut := range []bool{true, false} {
 			l.dropInbound(l.nodes[1], 0, cut)
 			for end := time.Now().Add(300 * time.Millisecond); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
@@ -264,15 +250,38 @@ func TestFlapping(t *testing.T) {
 				}
 			}
 		}
-		if via := a.via(3); via != "netA" {
-			errorUnlessLate(t, l.lateTicks(), "traffic to the third node goes over %s", via)
-		}
+		detour = detour || a.via(3) != "netA"
+		longestRound = max(longestRound, time.Since(began))
 	}
 	_, stall := s.progress()
 	t.Logf("5 cuts of 300 ms: %d moves of the route, the connection waited %v at most", moves, stall)
-	if moves > 8 { // 10 if each cut moved it both ways
-		errorUnlessLate(t, l.lateTicks(), "the route moved %d times", moves)
-	}
 	eventually.True(t, "back on netA", func() bool { return a.via(2) == "netA" })
 	l.expectNoSuspicion()
+	if detour && !a.suspectedInStall(3, 0) {
+		t.Error("traffic to the third node has left netA")
+	}
+	// There are 10 moves if each cut moves the route both ways. After the fourth cut, it may return only if netB
+	// fails too, or if the test itself pauses for the hold-down time of 8 periods.
+	if moves > 8 && !a.suspectedInStall(2, 1) && longestRound < 8*a.profile.Period {
+		t.Errorf("the route moved %d times", moves)
+	}
+}
+
+// suspectedInStall reports whether a stall has made the node suspect its path to a peer over network i.
+// Such a verdict misses a bar.
+func (n *labNode) suspectedInStall(peer uint16, i int) bool {
+	n.lab.t.Helper()
+	name := ""
+	for _, p := range n.fabric.Paths() {
+		if p.Remote.String() == fmt.Sprintf("10.%d.0.%d", i+1, peer) {
+			name = p.Network
+		}
+	}
+	for _, s := range n.suspicions() {
+		if s.Peer == peer && s.Network == name && n.evidence(peer).explains(s) {
+			n.evidence(peer).reject(n.lab.t, s)
+			return true
+		}
+	}
+	return false
 }

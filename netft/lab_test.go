@@ -17,7 +17,6 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
-	"lunar/internal/bars"
 	"lunar/internal/eventually"
 	"lunar/netft/detector"
 	"lunar/netft/internal/netnstest"
@@ -36,15 +35,17 @@ type networkLab struct {
 	t     *testing.T
 	nodes []*labNode
 	hub   *netnstest.Namespace
-	// lateFrames counts how often the machine has delayed heartbeats that the test forwards.
-	lateFrames uint64
+	// forwarder has the stalls of a test that forwards heartbeats itself.
+	forwarder stallLog
 }
 
 type labNode struct {
 	*netnstest.Namespace
-	lab    *networkLab
-	number uint16
-	fabric *Fabric
+	lab     *networkLab
+	number  uint16
+	fabric  *Fabric
+	profile detector.Profile
+	stalls  stallLog // of the heartbeat thread and the kernel
 	// published are the interfaces that the other nodes know.
 	published []network.Interface
 
@@ -118,6 +119,12 @@ func (n *labNode) options(o Options) Options {
 	o.Log = slog.New(slog.NewTextHandler(io.Discard, nil))
 	if os.Getenv("LUNAR_NETFT_LOG") != "" {
 		o.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("on", o.Name)
+	}
+	profile := o.Profile.WithDefaults()
+	n.profile = profile
+	o.onTick = func(t detector.Tick) {
+		n.stalls.pass(t.Now, t.Now+profile.Tick())
+		n.stalls.add(t.Blind.From, t.Blind.To)
 	}
 	o.Verdict = func(v Verdict) {
 		n.mu.Lock()
@@ -226,38 +233,22 @@ func (n *labNode) count(kinds ...detector.Kind) (count int) {
 	return count
 }
 
-// expectNoSuspicion fails the test if a live node was suspected, unless the machine delayed the
-// heartbeat thread.
+// expectNoSuspicion rejects all verdicts against nodes and daemons.
 func (l *networkLab) expectNoSuspicion() {
 	l.t.Helper()
-	late := l.lateTicks() + l.lateFrames
 	for _, n := range l.nodes {
-		got := n.count(detector.NodeLost, detector.DaemonStalled)
-		switch {
-		case got != 0 && late == 0:
-			l.t.Errorf("node %d: %d verdicts on nodes that live", n.number, got)
-		case got != 0:
-			l.t.Logf("node %d: %d verdicts on nodes that live, after %d late ticks", n.number, got, late)
+		for _, s := range n.suspicions() {
+			if !s.onPath() {
+				n.evidence(s.Peer).reject(l.t, s)
+			}
 		}
 	}
 }
 
-// errorUnlessLate reports what only heartbeats in time rule out: as an error, or as a missed bar if
-// the machine delayed a heartbeat thread.
-func errorUnlessLate(t *testing.T, lateTicks uint64, format string, args ...any) {
-	t.Helper()
-	if lateTicks == 0 {
-		t.Errorf(format, args...)
-		return
-	}
-	bars.Missed(t, "after %d late ticks: %s", lateTicks, fmt.Sprintf(format, args...))
-}
-
-func (l *networkLab) lateTicks() (late uint64) {
-	for _, n := range l.nodes {
-		late += n.fabric.Counters().LateTicks
-	}
-	return late
+// evidence returns the stalls that bear on the node's verdicts against a peer in this process.
+func (n *labNode) evidence(peer uint16) stallEvidence {
+	sender := slices.Concat(n.lab.nodes[peer-1].stalls.all(), n.lab.forwarder.all())
+	return stallEvidence{profile: n.profile, sender: sender, observer: n.stalls.all()}
 }
 
 func (n *labNode) clearVerdicts() {

@@ -28,8 +28,8 @@ type simulatedPeers struct {
 	wg      sync.WaitGroup
 	// interval is the time between two beats of a peer.
 	interval time.Duration
-	// late counts the beats and answers that the machine has delayed.
-	late atomic.Uint64
+	// stalls has the delays of beats and answers.
+	stalls stallLog
 }
 
 type simulatedPeer struct {
@@ -87,26 +87,20 @@ func newSimulatedPeers(t *testing.T, host *labNode, n int, ids []uint16, interva
 func (c *simulatedPeers) beats() {
 	defer c.wg.Done()
 	// A ticker would drop what is late, and stretch the interval of every peer.
-	due := time.Now()
+	due := heartbeat.Now()
 	for share := 0; ; share = (share + 1) % 8 {
-		due = due.Add(c.interval / 8)
+		due += c.interval / 8
+		c.stalls.pass(heartbeat.Now(), due)
 		select {
 		case <-c.end:
 			return
-		case <-time.After(time.Until(due)):
+		case <-time.After(due - heartbeat.Now()):
 		}
 		for i := share; i < len(c.ports); i += 8 {
 			p := c.ports[i]
 			p.sequence++
 			p.send(&beat.Message{Kind: beat.Beat, Sequence: p.sequence, Sent: uint64(heartbeat.Now())})
 		}
-		c.countIfLate(time.Since(due))
-	}
-}
-
-func (c *simulatedPeers) countIfLate(by time.Duration) {
-	if by > c.interval/2 {
-		c.late.Add(1)
 	}
 }
 
@@ -131,7 +125,7 @@ func (p *simulatedPort) answers() {
 		var m beat.Message
 		if p.crowd.key.Open(b[:n], &m) == nil && m.Kind == beat.Beat {
 			p.send(&beat.Message{Kind: beat.Answer, Sequence: m.Sequence, Echo: m.Sent, Sent: uint64(heartbeat.Now())})
-			p.crowd.countIfLate(heartbeat.Now() - time.Duration(m.Sent))
+			p.crowd.stalls.add(time.Duration(m.Sent), heartbeat.Now())
 		}
 	}
 }
@@ -165,12 +159,9 @@ func TestManyPeers(t *testing.T) {
 		before, start := ob.request(nil), time.Now()
 		time.Sleep(time.Duration(rounds()) * time.Second)
 		after := ob.request(nil)
+		suspicions := after.Suspicions[len(before.Suspicions):]
 		t.Logf("%d peers × 3 networks, %v: %.2f %% of a CPU, %d suspicions", n, o.Profile.Interval,
-			100*float64(after.CPU-before.CPU)/float64(time.Since(start)), after.Suspect-before.Suspect)
-		if after.Suspect != before.Suspect {
-			errorUnlessLate(t, c.late.Load()+after.Late-before.Late, "%d suspicions of healthy peers",
-				after.Suspect-before.Suspect)
-		}
+			100*float64(after.CPU-before.CPU)/float64(time.Since(start)), len(suspicions))
 		died := map[uint16]time.Duration{}
 		for i, m := range c.members {
 			switch i % 4 {
@@ -183,6 +174,17 @@ func TestManyPeers(t *testing.T) {
 			}
 		}
 		c.verdictsInTime(t, ob, died, o.Profile)
+		// A late answer is logged only when it is sent, so the verdicts are checked last.
+		last := ob.request(nil)
+		evidence := stallEvidence{profile: o.Profile, sender: c.stalls.all(), observer: last.Stalls}
+		for _, s := range suspicions {
+			evidence.reject(t, s)
+		}
+		for _, s := range last.Suspicions {
+			if _, dead := died[s.Peer]; !dead && s.Kind == detector.NodeLost {
+				evidence.reject(t, s)
+			}
+		}
 	})
 }
 
@@ -203,13 +205,8 @@ func (c *simulatedPeers) verdictsInTime(
 	time.Sleep(p.Period)
 	last = ob.request(nil)
 	longest := time.Duration(0)
-	for number, at := range last.Lost {
-		when, dead := died[number]
-		if !dead {
-			errorUnlessLate(t, c.late.Load(), "node %d is lost, and lives on one network", number)
-			continue
-		}
-		longest = max(longest, at-when)
+	for number, when := range died {
+		longest = max(longest, last.Lost[number]-when)
 	}
 	t.Logf("%d nodes lost, the last after %v; threshold %v", len(last.Lost), longest, p.Threshold())
 	bars.Promise(t, "the last verdict", longest, p.Threshold()+p.Period+5*time.Second)

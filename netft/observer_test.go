@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -101,7 +102,7 @@ func TestObserverStopped(t *testing.T) {
 		a.clearVerdicts()
 		for round := range rounds() {
 			ob.signal(syscall.SIGSTOP)
-			time.Sleep(3 * time.Second)
+			time.Sleep(stopTime)
 			eventually.True(t, "a verdict", func() bool {
 				return a.count(detector.NodeLost, detector.DaemonStalled) > round
 			})
@@ -110,9 +111,10 @@ func TestObserverStopped(t *testing.T) {
 		}
 		after := ob.request(nil)
 		plain := after.Plain - before.Plain
-		t.Logf("%d stops of 3 s, 2 networks: %d suspicions, %d by a plain detector", rounds(), after.Suspect-before.Suspect, plain)
-		if got := after.Suspect - before.Suspect; got != 0 {
-			errorUnlessLate(t, a.fabric.Counters().LateTicks, "%d suspicions of a healthy peer", got)
+		suspicions := after.Suspicions[len(before.Suspicions):]
+		t.Logf("%d stops of 3 s, 2 networks: %d suspicions, %d by a plain detector", rounds(), len(suspicions), plain)
+		for _, s := range suspicions {
+			stallEvidence{profile: o.Profile, sender: a.stalls.all(), observer: after.Stalls}.reject(t, s)
 		}
 		if plain == 0 && rounds() > 1 {
 			t.Error("the plain detector suspects nobody: the test proves nothing")
@@ -125,12 +127,31 @@ func TestObserverStopped(t *testing.T) {
 		if !o.BPF && lost < rounds() {
 			t.Errorf("without the kernel's answers the node was lost %d times, want %d", lost, rounds())
 		}
-		if o.BPF && stalled > rounds() || !o.BPF && lost > rounds() {
-			// Each stop is a late tick of the thread, and the machine has caused the others.
-			late := after.Late - before.Late
-			errorUnlessLate(t, late-min(late, uint64(rounds())), "more verdicts than the %d stops", rounds())
+		kind := detector.NodeLost
+		if o.BPF {
+			kind = detector.DaemonStalled
 		}
+		expectOneVerdictPerStop(t, a, ob, kind)
 	})
+}
+
+// stopTime is how long TestObserverStopped stops the process.
+const stopTime = 3 * time.Second
+
+// expectOneVerdictPerStop allows further verdicts against the stopped process only if other stalls explain them.
+func expectOneVerdictPerStop(t *testing.T, a *labNode, ob *observerProcess, kind detector.Kind) {
+	t.Helper()
+	verdicts := a.suspicions()
+	isStop := func(s detector.TimeSpan) bool { return s.To-s.From > stopTime*9/10 }
+	others := stallEvidence{profile: a.profile, sender: slices.DeleteFunc(ob.request(nil).Stalls, isStop)}
+	verdicts = slices.DeleteFunc(verdicts, func(s suspicion) bool { return s.Kind != kind })
+	if len(verdicts) <= rounds() {
+		return
+	}
+	bars.Missed(t, "%d verdicts for %d stops", len(verdicts), rounds())
+	if unexplained := slices.DeleteFunc(verdicts, others.explains); len(unexplained) > rounds() {
+		t.Errorf("more verdicts than the %d stops: %+v", rounds(), unexplained)
+	}
 }
 
 // TestBusy keeps the CPUs busy with 8 threads and more: nobody is suspected.
@@ -142,19 +163,12 @@ func TestBusy(t *testing.T) {
 		defer ob.starve()()
 		defer spin(t, 8)()
 		time.Sleep(time.Duration(rounds()) * 2 * time.Second)
+		onStarved := a.suspicions() // before the report, which then has all stalls that precede them
 		after := ob.request(nil)
-		nodes := after.Nodes - before.Nodes
-		t.Logf("%d s: %d suspicions of a node, %d of a path; %d late ticks; %d suspicions by a plain detector", 2*rounds(), nodes,
-			after.Suspect-before.Suspect-nodes, after.Late-before.Late, after.Plain-before.Plain)
-		if after.Late != before.Late || a.fabric.Counters().LateTicks != 0 {
-			return
-		}
-		if nodes != 0 {
-			t.Errorf("%d suspicions of the healthy peer", nodes)
-		}
-		// How long the starved process stands still depends on what else the machine does.
-		if got := a.count(detector.NodeLost, detector.DaemonStalled); got != 0 {
-			bars.Missed(t, "%d verdicts on the starved process", got)
-		}
+		byStarved := after.Suspicions[len(before.Suspicions):]
+		nodes := stallEvidence{profile: o.Profile, sender: a.stalls.all()}.rejectOnNodes(t, byStarved)
+		stallEvidence{profile: o.Profile, sender: after.Stalls}.rejectOnNodes(t, onStarved)
+		t.Logf("%d s: %d suspicions of a node, %d of a path, %d by a plain detector", 2*rounds(), nodes,
+			len(byStarved)-nodes, after.Plain-before.Plain)
 	})
 }

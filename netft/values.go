@@ -59,6 +59,9 @@ type Options struct {
 	// must not block.
 	Changed func()
 	Log     *slog.Logger // nil is slog.Default()
+
+	// onTick, if not nil, tells a test when the heartbeat thread ran.
+	onTick func(detector.Tick)
 }
 
 // Validate checks the required fields and the profile.

@@ -123,6 +123,9 @@ func (f *Fabric) watch(peers []Peer, p heartbeatPlan) {
 
 // judge runs the detector on the heartbeat thread and queues its verdicts for the worker.
 func (f *Fabric) judge(t detector.Tick, stamps []kernel.Stamp) {
+	if f.o.onTick != nil {
+		f.o.onTick(t)
+	}
 	f.detectorMu.Lock()
 	defer f.detectorMu.Unlock()
 	f.stamps = f.stamps[:0]
