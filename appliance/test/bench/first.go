@@ -111,7 +111,7 @@ func (b *firstWriteBench) round(ctx context.Context) (err error) {
 			return err
 		}
 		labs = append(labs, l)
-		started, err := startFirstWriteTargets(ctx, l, b.client, name)
+		started, err := startFirstWriteTargets(ctx, l, b.client, name, b.unit)
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}

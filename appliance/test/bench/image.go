@@ -21,7 +21,9 @@ const fioPlain = "fio"
 
 // startFirstWriteTargets starts lunard, or makes the file system that fio writes to, on a new loop
 // device.
-func startFirstWriteTargets(ctx context.Context, l *lab.Lab, client, name string) (firstWriteTargets, error) {
+func startFirstWriteTargets(
+	ctx context.Context, l *lab.Lab, client, name string, unit int,
+) (firstWriteTargets, error) {
 	device, err := l.Loop("disk", deviceSize)
 	if err != nil {
 		return nil, err
@@ -38,7 +40,7 @@ func startFirstWriteTargets(ctx context.Context, l *lab.Lab, client, name string
 		return nil, err
 	}
 	export, err := node.ServeImage(ctx, device.Path, strconv.Itoa(imageSize), iqn)
-	return firstWriteTargets{{name: name, benchImage: &lunImage{client, node, export}}}, err
+	return firstWriteTargets{{name: name, benchImage: &lunImage{client, node, export, unit}}}, err
 }
 
 // lunImage is an image of lunard.
@@ -46,6 +48,7 @@ type lunImage struct {
 	client string
 	node   *lab.Lunard
 	export *lab.Export
+	unit   int // see benchOptions
 }
 
 func (l *lunImage) fill(ctx context.Context) error {
@@ -53,9 +56,13 @@ func (l *lunImage) fill(ctx context.Context) error {
 	return err
 }
 
-// copyAsFioDoes makes first writes copy single blocks, so that lunard and fio do the same work. The
-// suite aging measures the default unit, beside QEMU, which copies as much.
-const copyAsFioDoes = "volume set Volume1 --allocation-unit 4096"
+// overrideUnit sets the volume's allocation unit, unless unit is 0.
+func overrideUnit(ctx context.Context, node *lab.Lunard, unit int) error {
+	if unit == 0 {
+		return nil
+	}
+	return node.Script(ctx, "volume set Volume1 --allocation-unit "+strconv.Itoa(unit))
+}
 
 func (l *lunImage) snapshot(ctx context.Context) error {
 	const take = "snapshot create Volume1/disk.img --name first"
@@ -66,7 +73,10 @@ func (l *lunImage) snapshot(ctx context.Context) error {
 	if !slices.Contains(version.Features, api.FeatureAllocationUnit) { // such a release copies blocks, and waits
 		return l.node.Script(ctx, take)
 	}
-	return l.node.Script(ctx, copyAsFioDoes, take+" --wait")
+	if err := overrideUnit(ctx, l.node, l.unit); err != nil {
+		return err
+	}
+	return l.node.Script(ctx, take+" --wait")
 }
 
 func (l *lunImage) write(ctx context.Context, load Workload, seconds float64) (Sample, error) {

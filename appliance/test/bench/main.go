@@ -30,6 +30,7 @@ type benchOptions struct {
 	growth           bool
 	snapshot         string // "writes", "holds" or ""
 	size             int64  // of the images of -snapshot
+	unit             int    // allocation unit of first writes after a snapshot; 0 is the default
 }
 
 func main() {
@@ -67,6 +68,8 @@ func parse(args []string) (benchOptions, error) {
 	flags.Float64Var(&o.seconds, "seconds", 0.5, "`length` of each run")
 	flags.BoolVar(&o.growth, "growth", false, "measure lunard alone, with up to 1,000 LUNs and sessions")
 	flags.StringVar(&o.snapshot, "snapshot", "", "measure two nodes: `writes` after a snapshot, or holds of I/O by snapshots")
+	flags.IntVar(&o.unit, "unit", 0, "allocation unit in `bytes` for first writes after a snapshot; "+
+		"with 4096 lunard copies as much as fio, but the bar is for the default")
 	mib := flags.Int64("mib", imageSize>>20, "`size` of the images of -snapshot")
 	_ = flags.Parse(args) // exits by itself
 	if o.size = *mib << 20; o.size <= 0 || !slices.Contains([]string{"", "writes", "holds"}, o.snapshot) {

@@ -47,7 +47,11 @@ func startSnapshotBench(ctx context.Context, o benchOptions, l *lab.Lab, client 
 	if err != nil {
 		return nil, err
 	}
-	if err := coordinator.Script(ctx, copyAsFioDoes); err != nil {
+	unit := o.unit
+	if o.snapshot == "holds" {
+		unit = 4096 // only single blocks give the image enough extents
+	}
+	if err := overrideUnit(ctx, coordinator.Lunard, unit); err != nil {
 		return nil, err
 	}
 	b.cluster, b.nodes = c, map[string]*lab.ClusterNode{coordinatorNode: coordinator, otherNode: c.Others(coordinator)[0]}
@@ -138,7 +142,7 @@ func (b *snapshotBench) withImage(ctx context.Context, fn func() error) error {
 
 func (b *snapshotBench) lun(node string) *lunImage {
 	n := b.nodes[node]
-	return &lunImage{b.client, n.Lunard, n.Export(iqn, 0)}
+	return &lunImage{b.client, n.Lunard, n.Export(iqn, 0), b.unit}
 }
 
 func (b *snapshotBench) deleteSnapshot(ctx context.Context, name string) error {
