@@ -5,7 +5,7 @@ set -eu
 
 packages_of() {
 	case $1 in
-	build) echo gcc libc6-dev git clang-14 llvm-14 prometheus cpio ;;
+	build) echo gcc libc6-dev git clang-14 llvm-14 prometheus cpio systemd strace ;;
 	client) echo curl jq xfsprogs e2fsprogs mount util-linux qemu-utils qemu-block-extra qemu-system-common fdisk \
 		libnbd-bin libiscsi-bin fio fuse3 iproute2 qemu-guest-agent ntfs-3g user-mode-linux kmod xz-utils zstd bzip2 \
 		libnet-http-perl libio-socket-ssl-perl libjson-perl liburi-perl ;;
@@ -27,7 +27,7 @@ packages_of() {
 	kubernetes) echo buildah mmdebstrap openssl procps libseccomp2 ;;
 	peers) echo tgt ;;
 	deb) echo debhelper lintian git ;;
-	nspawn) echo systemd-container mmdebstrap ;;
+	nspawn) echo systemd-container mmdebstrap openssh-client ;;
 	image) echo mmdebstrap apt-utils curl squashfs-tools grub-pc-bin grub-efi-amd64-bin grub-common mtools dosfstools fdisk \
 		cpio kmod zstd bc ;;
 	vm) echo qemu-system-x86 qemu-utils ovmf ;;

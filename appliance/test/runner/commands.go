@@ -17,6 +17,8 @@ const baseFile = ".ci/base"
 
 func (r *planRunner) command(ctx context.Context, verb string, names []string) error {
 	switch {
+	case r.run != "" && (verb == "test" || verb == "check"):
+		return fmt.Errorf("`make %s` takes no RUN; use `make part NAME=quick RUN=…`", verb)
 	case verb == "test":
 		r.summaries = true
 		return r.runPlan(ctx, r.tree.Steps.Where(func(s tiers.Step) bool { return s.Tier == tiers.Quick }))

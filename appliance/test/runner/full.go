@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"strings"
 
 	"lunar/appliance/test/tiers"
 	"lunar/internal/durable"
@@ -17,10 +18,16 @@ import (
 // progressFile exists while a run of `make full` is unfinished. Committing the file lets another clone resume.
 const progressFile = ".ci/full.json"
 
+// narrowingVariables could make a run pass with fewer or easier tests, which must not advance the base.
+var narrowingVariables = strings.Fields("BASE RUN FUZZTIME LUNAR_BARS LUNAR_FAULTS LUNAR_FIRST_SEED LUNAR_HOURS " +
+	"LUNAR_LEASE LUNAR_LONG LUNAR_MIB LUNAR_MINUTES LUNAR_PACE LUNAR_PAUSES LUNAR_RUNS LUNAR_SEED LUNAR_SEEDS LUNAR_UPDATE")
+
 // fullProgress lets `make full` resume after an interrupt or a correction.
 type fullProgress struct {
 	// Commit is where the run began. It becomes the base, so corrections made during the run still count as changes.
 	Commit string
+	// All means that the run includes every suite.
+	All bool
 	// Passed has the testsDigest of each part that has passed. A part runs again if its list of tests has changed.
 	Passed map[string]string
 }
@@ -46,12 +53,18 @@ func (p *fullProgress) record(s tiers.Step) error {
 
 // full runs the parts that have not passed, beginning with the parts named in first.
 func (r *planRunner) full(ctx context.Context, first []string) error {
+	for _, name := range narrowingVariables {
+		if _, set := os.LookupEnv(name); set && !r.planOnly {
+			return fmt.Errorf("`make full` runs with the table's settings; unset %s, or use `make part`", name)
+		}
+	}
 	progress, err := r.loadProgress(ctx)
 	if err != nil {
 		return err
 	}
 	plan := r.tree.Steps
-	if !r.all {
+	progress.All = progress.All || r.all
+	if !progress.All {
 		change, err := r.change(ctx)
 		if err != nil {
 			return err

@@ -110,8 +110,11 @@ func (r *planRunner) runStep(ctx context.Context, s tiers.Step) (err error) {
 			return r.runTests(ctx, s, programs, log)
 		}
 	}
+	text, _ := os.ReadFile(file.Name())
+	if err == nil {
+		err = requirePasses(s.Run, string(text))
+	}
 	if err != nil && !r.verbose {
-		text, _ := os.ReadFile(file.Name())
 		r.printf("%s", text)
 	}
 	return err

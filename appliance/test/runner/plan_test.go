@@ -20,11 +20,15 @@ func shell(t *testing.T, script string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// enterRepository makes a repository with the parts a, b and c. A part fails if the file NAME.broken exists.
+// enterRepository makes a repository with the parts a to d. A part fails if the file NAME.broken exists.
 func enterRepository(t *testing.T) {
 	t.Chdir(t.TempDir())
+	for _, name := range narrowingVariables {
+		t.Setenv(name, "")
+		check(t, os.Unsetenv(name))
+	}
 	shell(t, `git init; git config user.name test; git config user.email test@example.org
-		printf 'a b c:\n\t@printf $@ >>build/ran; test ! -e $@.broken\n' >Makefile
+		printf 'a b c d:\n\t@printf $@ >>build/ran; test ! -e $@.broken\n' >Makefile
 		mkdir .ci build; echo none >.ci/base; echo build >.gitignore; git add .; git commit -m first`)
 }
 
@@ -33,7 +37,7 @@ func runCommand(t *testing.T, command string, o runOptions, interruptAt string) 
 	t.Helper()
 	tree, err := tiers.Load(".", []tiers.Part{
 		{Name: "c", Tier: tiers.Core, Make: "c"}, {Name: "b", Tier: tiers.Quick, Make: "b"},
-		{Name: "a", Tier: tiers.Static, Make: "a"},
+		{Name: "a", Tier: tiers.Static, Make: "a"}, {Name: "d", Tier: tiers.Long, Make: "d", About: "untouched"},
 	})
 	check(t, err)
 	ctx, interrupt := context.WithCancel(t.Context())
@@ -88,6 +92,21 @@ func TestFullResumes(t *testing.T) {
 		if base := shell(t, "cat "+baseFile); base != want {
 			t.Fatalf("step %d: the base is %s, want %s", i, base, want)
 		}
+	}
+}
+
+func TestFullCannotBeNarrowed(t *testing.T) {
+	enterRepository(t)
+	shell(t, "touch d.broken; git add .; git commit -m next")
+	if ran, err := runCommand(t, "full", runOptions{all: true}, ""); ran != "abcd" || err == nil {
+		t.Fatalf("ran %q: %v", ran, err)
+	}
+	if ran, err := runCommand(t, "full", runOptions{}, ""); ran != "d" || err == nil {
+		t.Errorf("the resumed run forgot ALL=1, and ran %q: %v", ran, err)
+	}
+	t.Setenv("LUNAR_BARS", "")
+	if ran, err := runCommand(t, "full", runOptions{}, ""); ran != "" || err == nil {
+		t.Errorf("without bars it ran %q: %v", ran, err)
 	}
 }
 

@@ -44,7 +44,7 @@ func sampleJobRunner(t *testing.T) *jobRunner {
 func TestVerdicts(t *testing.T) {
 	r := sampleJobRunner(t)
 	sample := r.programs[sampleFolder]
-	tree := &tiers.Tree{Steps: tiers.Plan{{Part: &tiers.Part{Suite: "web"}, Run: sampleJob("TestSkipsForASuite")}}}
+	tree := &tiers.Tree{Steps: tiers.Plan{{Part: &tiers.Part{Name: "web", Suite: "web"}, Run: sampleJob("TestSkipsForASuite")}}}
 	for _, c := range []struct {
 		test, program string
 		part          tiers.Part
@@ -54,7 +54,7 @@ func TestVerdicts(t *testing.T) {
 		{"TestPasses", sample, tiers.Part{}, false, "1 passed, 0 failed, 0 skipped"},
 		{"TestMissesABar", sample, tiers.Part{}, false, "TestMissesABar: missed a bar.*a move took 2s"},
 		{"TestSkipsForASuite", sample, tiers.Part{}, false, "skipped TestSkipsForASuite in .*: make suite NAME=web runs it"},
-		{"TestSkipsForASuite", sample, tiers.Part{Suite: "web"}, true, "skipped in the suite that should run it"},
+		{"TestSkipsForASuite", sample, tiers.Part{Name: "web"}, true, "skipped in the suite that should run it"},
 		{"TestSkipsForAnotherSuite", sample, tiers.Part{}, true, "the suite csi does not include it"},
 		{"TestFails", sample, tiers.Part{}, true, `--- FAIL: TestFails/part .*\n.*a wrong block`},
 		{"TestFails", sample, tiers.Part{SkipSubtests: "part"}, false, "1 passed"},
@@ -82,6 +82,14 @@ func TestVerdicts(t *testing.T) {
 func TestNoTestIsAFailure(t *testing.T) {
 	if err := (&testReport{out: &strings.Builder{}}).finish(); err == nil {
 		t.Error("a run without a test passed")
+	}
+}
+
+func TestMakeTargetMustPassItsTests(t *testing.T) {
+	const output = "--- SKIP: TestA (0.00s)\n--- PASS: TestAB (0.00s)\n"
+	check(t, requirePasses(sampleJob("TestAB"), output))
+	if requirePasses(sampleJob("TestA"), output) == nil {
+		t.Error("a skipped test counts as passed")
 	}
 }
 

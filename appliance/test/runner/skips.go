@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"lunar/appliance/test/tiers"
@@ -26,7 +27,7 @@ func judgeSkip(tree *tiers.Tree, part *tiers.Part, t *testResult) error {
 		return nil
 	case match == nil:
 		return errors.New("the test skipped, and names no suite that runs it")
-	case match[1] == part.Suite && match[2] == "":
+	case match[2] == "" && slices.Contains(deferredSteps(tree, t).Names(), part.Name):
 		return errors.New("the test skipped in the suite that should run it")
 	case len(deferredSteps(tree, t)) == 0:
 		return fmt.Errorf("the test skipped, but the suite %s does not include it", match[1])
@@ -34,12 +35,26 @@ func judgeSkip(tree *tiers.Tree, part *tiers.Part, t *testResult) error {
 	return nil
 }
 
-// deferredSteps returns the steps that run a skipped test in the suite that its reason names.
+// deferredSteps returns the steps that run a skipped test in the suite that its reason names. If tests of several
+// suites share a reason, the reason names them all.
 func deferredSteps(tree *tiers.Tree, result *testResult) tiers.Plan {
-	match := suiteSkip.FindStringSubmatch(result.lastEntry())
-	if result.verdict != verdictSkip || match == nil {
+	if result.verdict != verdictSkip {
 		return nil
 	}
+	var suites tiers.Plan
+	for _, match := range suiteSkip.FindAllStringSubmatch(result.lastEntry(), -1) {
+		suites = append(suites, tree.Suite(match[1])...)
+	}
 	name, _, _ := strings.Cut(result.name, "/")
-	return tree.Suite(match[1]).Only(func(t *tiers.Test) bool { return t.Folder == result.folder && t.Name == name })
+	return suites.Only(func(t *tiers.Test) bool { return t.Folder == result.folder && t.Name == name })
+}
+
+// requirePasses returns an error unless the output of go test -v shows a pass of each test. Fuzz targets print none.
+func requirePasses(tests []*tiers.Test, output string) (err error) {
+	for _, t := range tests {
+		if !strings.HasPrefix(t.Name, "Fuzz") && !strings.Contains(output, "--- PASS: "+t.Name+" ") {
+			err = errors.Join(err, fmt.Errorf("%s %s skipped or did not run", t.Folder, t.Name))
+		}
+	}
+	return err
 }

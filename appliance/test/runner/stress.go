@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -34,13 +33,15 @@ func (r *planRunner) stress(ctx context.Context) error {
 	}
 	r.stressed = true
 	r.runSteps(ctx, plan, nil)
-	var deferred tiers.Plan
+	partOf := map[*tiers.Test]*tiers.Part{}
 	for _, result := range r.results {
-		for _, s := range deferredSteps(r.tree, result) {
-			if !slices.ContainsFunc(deferred, func(d tiers.Step) bool { return d.Run[0] == s.Run[0] }) {
-				deferred = append(deferred, s)
-			}
+		if steps := deferredSteps(r.tree, result); len(steps) > 0 {
+			partOf[steps[0].Run[0]] = steps[0].Part
 		}
+	}
+	var deferred tiers.Plan
+	for _, s := range r.tree.Steps {
+		deferred = append(deferred, tiers.Plan{s}.Only(func(t *tiers.Test) bool { return partOf[t] == s.Part })...)
 	}
 	if len(deferred) > 0 {
 		r.runSteps(ctx, deferred, nil)

@@ -128,7 +128,7 @@ func (tree *Tree) PlanFull(c *Change) (plan Plan) {
 			continue
 		}
 		plan = append(plan, Plan{s}.Only(func(t *Test) bool {
-			return c.Tests[t] || s.PerPackage && t.IsUnit() && c.linesOfPackages(t.Folder) > 0
+			return c.Tests[t] || s.PerPackage && c.linesOfPackages(t.Folder) > 0
 		})...)
 	}
 	return plan

@@ -45,7 +45,8 @@ const (
 var fixedParts = []Part{
 	{Name: "format", Tier: Static, Seconds: 5, Make: "format"},
 	{Name: "console", Tier: Static, Seconds: 20, Make: "console", About: "control/web control/openapi"},
-	{Name: "rules", Tier: Static, Seconds: 60, Tests: "arch test/compat test/tiers", Repeats: true, Jobs: 2},
+	{Name: "rules", Tier: Static, Seconds: 60, Tests: "arch test/compat test/tiers", Repeats: true, Jobs: 2,
+		Debian: "build"},
 	{Name: "lint", Tier: Static, Seconds: 180, Make: "golangci-lint"},
 	{Name: "generated", Tier: Static, Seconds: 30, Make: "generated", About: "bpf datapath/wire/wirepb go.mod"},
 
@@ -88,13 +89,14 @@ var endToEndParts = []Part{
 		About: "integrations/proxmox api"},
 	// Most of these tests skip. The runner checks that the suite which each skip names includes the test.
 	{Name: "e2e-other", Tier: Selected, Seconds: 20, Jobs: 4, About: "images integrations/csi/chart",
-		Tests: "e2e/daytwo e2e/hypervisors e2e/image e2e/kubernetes e2e/san e2e/csi:NodeUnderKubelet"},
+		Tests: "e2e/daytwo e2e/hypervisors e2e/image e2e/kubernetes e2e/san e2e/csi:NodeUnderKubelet|SanityOfController"},
 
 	{Name: "peer", Tier: Selected, Seconds: 20, Build: Peer, Tests: "datapath/uring", About: "datapath/uring"},
 	{Name: "conformance", Tier: Selected, Suite: "conformance", Seconds: 120, Make: "conformance",
 		About: "iscsi node/export test/conformance"},
 	{Name: "image-boot", Tier: Selected, Seconds: 200, Tests: "e2e/image:One", Repeats: true, Short: true,
-		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, About: "images systemd machine"},
+		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true,
+		About: "images systemd machine"},
 	{Name: "systemd", Tier: Selected, Suite: "systemd", Seconds: 200, Tests: "e2e/systemd", About: "systemd cmd/lunard",
 		Debian: "deb nspawn", Needs: "test-debs", HostNetwork: true, OnDisk: true,
 		Env: "LUNAR_ROOT=$CACHE/systemd/root LUNAR_DEB=$ROOT/build/deb/first/lunar_*.deb " +

@@ -83,8 +83,10 @@ func TestTableHasNoStaleEntry(t *testing.T) {
 	lists := []string{aloneTests, spreadTests, diskTests}
 	for _, s := range tree.Steps {
 		lists = append(lists, s.Tests)
-		if len(s.Run) == 0 && s.Make == "" {
-			t.Errorf("%s has no test", s.Name)
+		for entry := range strings.FieldsSeq(s.Tests) {
+			if entry[0] != '-' && !slices.ContainsFunc(s.Run, matcher(entry)) {
+				t.Errorf("%s runs no test of %s", s.Name, entry)
+			}
 		}
 		for about := range strings.FieldsSeq(s.About) {
 			if _, err := os.Stat(path.Join(moduleRoot, fullPath(about))); err != nil {

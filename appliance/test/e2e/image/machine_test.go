@@ -41,7 +41,7 @@ func requireImage(t *testing.T) string {
 	t.Helper()
 	image := os.Getenv("LUNAR_IMAGE")
 	if image == "" {
-		t.Skip("needs LUNAR_IMAGE: make suite NAME=image")
+		t.Skip("needs LUNAR_IMAGE: make suite NAME=image, or make suite NAME=image-faults")
 	}
 	return image
 }
