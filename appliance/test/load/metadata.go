@@ -23,6 +23,9 @@ type APIEndpoint struct {
 // MetadataLoad creates, clones, resizes and deletes images through all nodes, and tracks which must
 // exist.
 type MetadataLoad struct {
+	// FenceWait extends each request's limit by the time for which fencing by lease holds up a takeover.
+	FenceWait time.Duration
+
 	Done, Unknown int
 	Pace          time.Duration // added to the pause between requests; set before Run
 
@@ -138,7 +141,7 @@ func (c *MetadataLoad) remove(ctx context.Context, name string) error {
 
 // request calls a random node. If it returns false and no error, the outcome is unknown.
 func (c *MetadataLoad) request(ctx context.Context, what string, do func(context.Context, *api.Client) error) (done bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestLimit+c.FenceWait)
 	defer cancel()
 	o := c.nodes[c.random.IntN(len(c.nodes))]
 	faultCounts := o.FaultCount.Load()

@@ -72,6 +72,9 @@ func TestTortureOnOwnKernels(t *testing.T) {
 	}
 	metadataLoad := load.NewMetadataLoad(b.ioLoad.Record, lab.ClusterVolume, o.seed, endpoints...)
 	metadataLoad.Pace = 5 * o.pace
+	if !o.hasPowerSwitch() {
+		metadataLoad.FenceWait = o.timings.InFlight
+	}
 	b.ioLoad.Go(b.ctx, metadataLoad.Run)
 	torture := &tortureRun{
 		testCluster: b, options: o, random: rand.New(rand.NewPCG(o.seed, 3)), faultCounts: faultCounts,
