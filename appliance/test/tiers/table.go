@@ -54,7 +54,7 @@ var fixedParts = []Part{
 		Tests: "unit -" + slowDaemon + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports|KillDuringWrites " +
 			"e2e/cluster:CoordinatorDies e2e/fencing e2e/manual -" + longManual},
 
-	{Name: "direct-fencing", Tier: Core, Seconds: 60, UserMode: true, Tests: "unit e2e/fencing"},
+	{Name: "direct-fencing", Tier: Core, Seconds: 60, UserMode: true, Tests: "unit"},
 	{Name: "core-model", Tier: Core, Seconds: 100, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 60, Needs: "last-release", Repeats: true,
 		Tests: "e2e/upgrade:RollingUpgrade", Subtests: "$LAST_RELEASE"},
