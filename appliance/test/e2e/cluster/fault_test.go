@@ -42,10 +42,19 @@ const (
 	failoverBar = 3 * time.Second
 )
 
-// TestCoordinatorDies ends the coordinator in three ways and brings it back each time.
-func TestCoordinatorDies(t *testing.T) {
-	b := newTestClusterOf(t, lab.ClusterConfig{Lease: labtest.ExpiringLease().String()}, testLimit)
-	b.startLoad()
+// newFencingCluster returns a cluster under load for a test in which only fencing keeps two nodes from mounting the
+// volume at once. That must not happen on the host's kernel, so each node has its own.
+func newFencingCluster(t *testing.T, lease string) *testCluster {
+	t.Helper()
+	b := newTestClusterOf(t, lab.ClusterConfig{OwnKernels: true, Lease: lease}, testLimit)
+	b.awaitOwnMembers()
+	b.loadWithLocks(50 * time.Millisecond)
+	return b
+}
+
+// TestCoordinatorDiesOnOwnKernels ends the coordinator in three ways and brings it back each time.
+func TestCoordinatorDiesOnOwnKernels(t *testing.T) {
+	b := newFencingCluster(t, labtest.ExpiringLease().String())
 	for _, death := range []struct {
 		name string
 		end  func(*lab.ClusterNode) error
@@ -102,13 +111,11 @@ func TestMachineOff(t *testing.T) {
 	b.ejectAndCheck()
 }
 
-// TestGuardDies kills the coordinator's guard. The daemon must start a new one and hand it its
-// mounts and devices. When the daemon is then frozen, the new guard must kill it and give the
-// proof.
-func TestGuardDies(t *testing.T) {
-	skipInCI(t)
-	b := newTestCluster(t, 3)
-	b.startLoad()
+// TestGuardDiesOnOwnKernels kills the coordinator's guard. The daemon must start a new one and hand
+// it its mounts and devices. When the daemon is then killed, the new guard must give the proof.
+func TestGuardDiesOnOwnKernels(t *testing.T) {
+	skipUnlessLong(t)
+	b := newFencingCluster(t, lab.DefaultLease)
 	time.Sleep(time.Second)
 	coordinator, err := b.Coordinator(b.ctx)
 	labtest.Check(t, err)
@@ -166,7 +173,7 @@ func (b *testCluster) thaw(n *lab.ClusterNode) error {
 	return n.RestartIfExited(b.ctx, 2*time.Second)
 }
 
-// TestPathCut cuts and restores a node's path to the LUN, and then the coordinator's.
+// TestPathCut cuts and restores the path to the LUN of a node other than the coordinator.
 func TestPathCut(t *testing.T) {
 	b := newTestCluster(t, 3)
 	b.startLoad()
@@ -178,6 +185,15 @@ func TestPathCut(t *testing.T) {
 	if now, err := b.Coordinator(b.ctx); err != nil || now != coordinator {
 		t.Errorf("the coordinator was %s and is %v (%v): its path was not the one cut", coordinator.Name, now, err)
 	}
+	b.finish()
+	b.ejectAndCheck()
+}
+
+// TestCoordinatorLosesPathOnOwnKernels cuts the coordinator's path to the LUN, and restores it after another node has
+// mounted the volume.
+func TestCoordinatorLosesPathOnOwnKernels(t *testing.T) {
+	b := newFencingCluster(t, lab.DefaultLease)
+	coordinator := b.coordinator()
 	time.Sleep(time.Second)
 	w := b.beginInterval()
 	labtest.Check(t, coordinator.CutPath())

@@ -172,7 +172,7 @@ func newLength(im *image) *disk {
 // siteTimings apply to runs of any length, because the six nodes of two sites keep a small machine busy.
 var siteTimings = labtest.Timings{Lease: patientLease, InFlight: lab.DefaultInFlight}
 
-// siteFaults has the faults of the nodes of both sites. None needs a kernel of its own.
+// siteFaults has the faults of the nodes of both sites.
 var siteFaults = func() []fault {
 	power := powerFault
 	power.least, power.most = time.Second, 3*siteTimings.Lease/2
@@ -219,6 +219,9 @@ func (s *twoSites) workUnderFaults(duration time.Duration) error {
 // injectSiteFault aims most faults at the coordinator, which sends and as a rule receives.
 func (w *worker) injectSiteFault() error {
 	f := oneOf(w.random, siteFaults)
+	if w.sharedKernel && f.name == "stop" { // a stopped coordinator keeps its mount unless fencing works
+		f, _ = faultNamed(siteFaults, "kill")
+	}
 	return inTurn(
 		func() error { return w.pass(w.between(0, 2*mostCalm)) },
 		func() error { return w.inject(f, !w.oneIn(4) && !f.spares) })

@@ -4,11 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
@@ -29,16 +25,15 @@ var faults = []coordinatorFault{
 
 func restart(ctx context.Context, n *lab.ClusterNode) error { return n.Restart(ctx) }
 
+// stopToolScript stops the repair tools in a node's own kernel. They may have ended already.
+const stopToolScript = `cd /proc
+for comm in $(grep -lsE 'xfs_repair|^e2fsck' [0-9]*/comm); do kill -STOP ${comm%/*} || test ! -e $comm; done`
+
 // cutWithTool isolates a node that keeps running and keeps its path to the LUN. It stops the repair
 // tool there, so that the tool still exists when the node loses the volume.
 func cutWithTool(ctx context.Context, n *lab.ClusterNode) error {
-	for _, pid := range n.PIDs() {
-		name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid))
-		if strings.Contains(string(name), "xfs_repair") || strings.HasPrefix(string(name), "e2fsck") {
-			_ = unix.Kill(pid, unix.SIGSTOP) // it may have ended
-		}
-	}
-	return n.CutNetwork(ctx)
+	_, err := n.Host.Shell(ctx, stopToolScript)
+	return errors.Join(err, n.CutNetwork(ctx))
 }
 
 func reconnect(ctx context.Context, n *lab.ClusterNode) error {

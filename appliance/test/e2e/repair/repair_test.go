@@ -24,7 +24,7 @@ import (
 // or stall longer than reported, and every node must be redirected during the repair.
 func TestRepairUnderLoad(t *testing.T) {
 	for _, fs := range fileSystems {
-		t.Run(fs.name, func(t *testing.T) { newTestCluster(t, fs, fs.nodes, lab.DefaultLease).underLoad() })
+		t.Run(fs.name, func(t *testing.T) { newTestCluster(t, fs, lab.ClusterConfig{Nodes: fs.nodes}).underLoad() })
 	}
 }
 
@@ -114,16 +114,17 @@ func (b *testCluster) checkReportedStall(began time.Time, printed, limit time.Du
 	}
 }
 
-// TestRepairIsCutOff fails the coordinator at a random moment of a repair. Its successor must
+// TestRepairIsCutOffOnOwnKernels fails the coordinator at a random moment of a repair. Its successor must
 // finish the repair before mounting. Nothing acknowledged may be lost, and the file system must be
 // clean.
-func TestRepairIsCutOff(t *testing.T) {
+func TestRepairIsCutOffOnOwnKernels(t *testing.T) {
 	for _, fs := range fileSystems {
 		t.Run(fs.name, func(t *testing.T) {
 			if fs.name != "xfs" && os.Getenv("LUNAR_LONG") == "" {
 				t.Skip("make suite NAME=repair runs it")
 			}
-			newTestCluster(t, fs, survivors+1, labtest.ExpiringLease().String()).interruptRepairs()
+			config := lab.ClusterConfig{OwnKernels: true, Nodes: survivors + 1, Lease: labtest.ExpiringLease().String()}
+			newTestCluster(t, fs, config).interruptRepairs()
 		})
 	}
 }
@@ -139,7 +140,7 @@ func (b *testCluster) interruptRepairs() {
 	random := rand.New(rand.NewPCG(seed, 1))
 	ended := 0
 	for i := range labtest.Runs(1) {
-		at := b.fs.before + random.IntN(b.fs.writes) // progress reports lag slightly
+		at := b.fs.before + 1 + random.IntN(b.fs.writes) // a step in which the repair writes
 		if i%4 == 3 {
 			at = 1 + random.IntN(b.fs.all)
 		}
@@ -162,8 +163,9 @@ func (b *testCluster) interruptRepair(at int, f coordinatorFault) (ended bool) {
 	coordinator, err := b.Coordinator(b.ctx)
 	labtest.Check(b.t, err)
 	other := b.Others(coordinator)[0]
+	request := api.Repair{Wait: true} // on a slow kernel the estimated stall may exceed the default limit
 	seen := 0
-	_, err = b.repair(coordinator, api.Repair{}, func(api.RepairStep) {
+	_, err = b.repair(coordinator, request, func(api.RepairStep) {
 		if seen++; seen == at {
 			labtest.Check(b.t, f.begin(b.ctx, coordinator))
 		}
@@ -175,7 +177,7 @@ func (b *testCluster) interruptRepair(at int, f coordinatorFault) (ended bool) {
 	b.awaitProgress()
 	labtest.Check(b.t, f.end(b.ctx, coordinator))
 	ended = b.hasNewEvent("was cut off, was ended by node")
-	r, err := b.repair(other, api.Repair{}, func(api.RepairStep) {})
+	r, err := b.repair(other, request, func(api.RepairStep) {})
 	labtest.Check(b.t, err)
 	if ended && r.Damaged {
 		b.t.Errorf("a repair that another node ended has left damage: %+v", r)

@@ -54,7 +54,7 @@ type testCluster struct {
 	eventsReadAt time.Time // last call of hasNewEvent
 }
 
-func newTestCluster(t *testing.T, fs fileSystem, nodes int, lease string) *testCluster {
+func newTestCluster(t *testing.T, fs fileSystem, config lab.ClusterConfig) *testCluster {
 	t.Helper()
 	ctx, l := labtest.Open(t, time.Duration(labtest.Runs(1))*limit, "qemu-io", "mkfs.xfs", "xfs_repair",
 		"xfs_db", "mkfs.ext4", "e2fsck", "debugfs", "ip")
@@ -65,7 +65,8 @@ func newTestCluster(t *testing.T, fs fileSystem, nodes int, lease string) *testC
 		}
 	})
 	var err error
-	b.Cluster, err = l.Cluster(ctx, lab.ClusterConfig{Nodes: nodes, Format: fs.name, Lease: lease})
+	config.Format = fs.name
+	b.Cluster, err = l.Cluster(ctx, config)
 	labtest.Check(t, err)
 	labtest.Check(t, b.Serve(ctx, imageSize))
 	return b
@@ -75,7 +76,7 @@ func newTestCluster(t *testing.T, fs fileSystem, nodes int, lease string) *testC
 func (b *testCluster) startLoad() {
 	b.t.Helper()
 	var err error
-	b.ioLoad, err = load.StartClusterLoad(b.ctx, b.Cluster)
+	b.ioLoad, err = load.StartPacedClusterLoad(b.ctx, b.Cluster, 50*time.Millisecond)
 	labtest.Check(b.t, err)
 }
 
