@@ -35,7 +35,7 @@ func (e *testEnvironment) buildPrograms(
 	cached := func(folder string) string { return filepath.Join(e.cacheFolder, "tests", buildName, folder+".test") }
 	programs := map[string]string{}
 	for i, batch := range separateNamesakes(folders) {
-		dir := filepath.Join(e.root, "build/tests", buildName, strconv.Itoa(i))
+		dir := filepath.Join(e.root, "build", "tests", buildName, strconv.Itoa(i))
 		program := func(folder string) string { return filepath.Join(dir, path.Base(folder)+".test") }
 		for _, folder := range batch {
 			shareFile(cached(folder), program(folder))

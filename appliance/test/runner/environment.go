@@ -84,7 +84,7 @@ func (e *testEnvironment) expand(text string) string {
 // wildcard stands for the first file that matches.
 func (e *testEnvironment) environ(p *tiers.Part) []string {
 	env := slices.Concat(os.Environ(), []string{
-		"LUNAR_BIN=" + filepath.Join(e.root, "build/test-bin"),
+		"LUNAR_BIN=" + filepath.Join(e.root, "build", "test-bin"),
 		"LUNAR_RELEASE_BIN=" + filepath.Join(e.cacheFolder, "releases"),
 		"GORACE=atexit_sleep_ms=0", // the race detector would sleep for a second at the exit of each child process
 	})

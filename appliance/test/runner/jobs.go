@@ -92,16 +92,16 @@ func (r *jobRunner) runAll(ctx context.Context, jobs []testJob, atOnce int) {
 }
 
 func (r *jobRunner) command(j testJob) []string {
-	argv := []string{filepath.Join(r.root, "appliance/test/sandbox.sh")}
+	argv := []string{filepath.Join(r.root, "appliance", "test", "sandbox.sh")}
 	if r.part.HostNetwork {
 		argv = append(argv, "-host")
 	}
 	if r.part.UserMode {
-		argv = append(argv, filepath.Join(r.root, "build/lab/usermode"))
+		argv = append(argv, filepath.Join(r.root, "build", "lab", "usermode"))
 	}
 	argv = append(argv, r.programs[j[0].Folder], "-test.v=test2json", "-test.paniconexit0",
 		"-test.timeout="+cmp.Or(r.part.Timeout, defaultTimeout).String())
-	if r.part.Tier == tiers.Quick || r.part.Build == tiers.Race {
+	if r.part.Jobs > 1 && j[0].IsUnit() {
 		argv = append(argv, "-test.parallel=4") // most unit tests wait more than they compute
 	}
 	if r.part.Short {

@@ -8,7 +8,8 @@ import (
 // These lists have the syntax of Part.Tests, and apply in every part.
 const (
 	// aloneTests judge real time, so nothing runs beside them.
-	aloneTests = "e2e/cluster:Apart e2e/repair:RepairUnderLoad"
+	aloneTests = "e2e/cluster:Apart e2e/repair:RepairUnderLoad " +
+		"node/fence/guard:KillsAStoppedDaemonAtItsDeadline|StoppedWithoutAGuard"
 	// spreadTests get a process each, since their packages would take minutes otherwise. They start in this order.
 	spreadTests = "e2e/cluster e2e/namespace cluster/members daemon e2e/... cluster/elections"
 	// diskTests need files that can be zeroed in place, which files in memory cannot.

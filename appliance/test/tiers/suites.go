@@ -31,6 +31,8 @@ var longParts = inSuites([]Part{
 	{Name: "chart", Make: "chart", About: "integrations/csi/chart integrations/csi/examples e2e/csi/chart.sh"},
 	{Name: "cluster", Tests: "e2e/cluster e2e/terms -e2e/cluster:Pauses.*|" + ownKernels,
 		Env: longWithBars + " LUNAR_RUNS=10", OnDisk: true, About: "node/failover node/lease cluster/elections"},
+	{Name: "cluster-failover", Suite: "cluster", Tests: "e2e/cluster:CoordinatorDies.*|CoordinatorLosesPath.*|GuardDies.*",
+		Env: longWithBars + " LUNAR_RUNS=10", About: "node/failover node/lease cluster/elections"},
 	{Name: "csi-outages", Tests: "e2e/csi:NodeUnderKubelet", Debian: "initiator", Needs: "releases",
 		Env: long + " LUNAR_CSI_OUTAGES=1", About: "integrations/csi/driver integrations/csi/host"},
 	{Name: "daytwo", Tests: "e2e/daytwo", Env: longWithBars, OnDisk: true, About: "service/schedule e2e/daytwo"},

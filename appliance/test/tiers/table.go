@@ -52,9 +52,9 @@ var fixedParts = []Part{
 
 	{Name: "quick", Tier: Quick, Seconds: 420, Jobs: 8, Debian: "build bench link",
 		Tests: "unit -" + slowDaemon + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports|KillDuringWrites " +
-			"e2e/cluster:CoordinatorDies e2e/fencing e2e/manual -" + longManual},
+			"e2e/cluster:Move e2e/fencing e2e/manual -" + longManual},
+	{Name: "direct-unit", Tier: Quick, Seconds: 60, UserMode: true, Tests: "unit"},
 
-	{Name: "direct-fencing", Tier: Core, Seconds: 60, UserMode: true, Tests: "unit"},
 	{Name: "core-model", Tier: Core, Seconds: 100, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 60, Needs: "last-release", Repeats: true,
 		Tests: "e2e/upgrade:RollingUpgrade", Subtests: "$LAST_RELEASE"},
@@ -65,6 +65,9 @@ var endToEndParts = []Part{
 	{Name: "kernels-moves", Tier: Selected, Seconds: 90, Tests: "e2e/model", About: aboutMoves + " node/export"},
 	{Name: "kernels-torture", Tier: Selected, Seconds: 90, Tests: "e2e/cluster:TortureOnOwnKernels",
 		About: aboutFailover + " " + aboutDataPath},
+	{Name: "kernels-failover", Tier: Selected, Seconds: 150, Tests: "e2e/cluster:Coordinator" + ownKernels,
+		About: aboutFailover},
+	{Name: "kernels-repair", Tier: Selected, Seconds: 90, Tests: "e2e/repair:" + ownKernels, About: "service/repair"},
 	{Name: "kernels-cluster", Tier: Selected, Seconds: 150, Tests: "e2e/cluster:" + ownKernels,
 		About: aboutFailover + " " + aboutDataPath + " node/volumes"},
 

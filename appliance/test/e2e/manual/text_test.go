@@ -20,8 +20,8 @@ import (
 	"lunar/appliance/test/e2e/upgrade"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
-	"lunar/appliance/test/tiers"
 	"lunar/appliance/test/lab/readme"
+	"lunar/appliance/test/tiers"
 )
 
 func TestMain(m *testing.M) { labtest.Main(m) }
