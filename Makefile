@@ -16,7 +16,9 @@ export CGO_ENABLED := 0
 # Compilers and the linter trade memory for a quarter of their time.
 FAST     := GOGC=400
 # Tests, and the programs that they run, check invariants in the code. What users run and what is measured does not.
-CHECKED  := -tags invariants
+# They also do without inlining in appliance/, which saves a third of its compile time.
+export TEST_GCFLAGS := -gcflags=lunar/appliance/...=-dwarf=false -l
+CHECKED  := -tags invariants '$(TEST_GCFLAGS)'
 # Build results that all clones of this user share. No test result is kept there.
 LUNAR_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/lunar
 TOOLS    := $(LUNAR_CACHE)/tools

@@ -48,6 +48,7 @@ $(LINT): | needs-go
 # clone appears at the same path, in a mount namespace of its own.
 golangci-lint: needs-go $(LINT)
 	@mkdir -p $(LUNAR_CACHE)/lint/tree
+	GOFLAGS="$(GOFLAGS) '$(TEST_GCFLAGS)'" \
 	GOLANGCI_LINT_CACHE=$(LUNAR_CACHE)/lint/cache $(FAST) unshare --mount sh -c 'mount --bind . "$$0" && cd "$$0" && exec "$$@"' \
 		$(LUNAR_CACHE)/lint/tree $(LINT) run --allow-parallel-runners --build-tags giouring,invariants ./...
 

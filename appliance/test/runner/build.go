@@ -8,6 +8,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 
@@ -68,6 +69,13 @@ func separateNamesakes(folders []string) (batches [][]string) {
 func compileTests(ctx context.Context, build tiers.Build, dir string, folders []string, log io.Writer) error {
 	// go vet's checks are part of `make lint`.
 	argv := slices.Concat([]string{"go", "test", "-c", "-vet=off", "-o", dir + "/"}, buildFlags[build])
+	if flag := os.Getenv("TEST_GCFLAGS"); flag != "" && build != tiers.Production {
+		argv = append(argv, flag)
+	}
+	// Many packages keep all cores busy, and a compiler or linker with one thread needs less processor time.
+	if len(folders) >= 2*runtime.NumCPU() {
+		argv = append(argv, "-toolexec=env GOMAXPROCS=1 GOGC=off GOMEMLIMIT=1GiB")
+	}
 	for _, folder := range folders {
 		argv = append(argv, "./"+folder)
 	}

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -49,13 +50,16 @@ func commitSeed(commit string) string { return fmt.Sprint(crc32.ChecksumIEEE([]b
 
 // prepare installs and builds what a step needs, and returns the test program of each package.
 func (e *testEnvironment) prepare(ctx context.Context, s tiers.Step, log io.Writer) (map[string]string, error) {
-	installed := make(chan error, 1)
-	go func() { installed <- runMake(ctx, log, "debian-packages", "SETS=client "+s.Debian) }()
-	err := e.makeOnce(ctx, log, "test-programs")
-	if err = errors.Join(err, <-installed); err != nil {
+	install := sync.OnceValue(func() error { return runMake(ctx, log, "debian-packages", "SETS=client "+s.Debian) })
+	go func() { _ = install() }()
+	if s.Build == tiers.Race { // needs gcc
+		_ = install()
+	}
+	programs, err := e.buildPrograms(ctx, s.Build, s.Folders(), log)
+	if err = errors.Join(err, install()); err != nil {
 		return nil, err
 	}
-	needs := strings.Fields(s.Needs)
+	needs := strings.Fields("test-programs " + s.Needs)
 	if s.UserMode {
 		needs = append(needs, "usermode")
 	}
@@ -64,7 +68,7 @@ func (e *testEnvironment) prepare(ctx context.Context, s tiers.Step, log io.Writ
 			return nil, err
 		}
 	}
-	return e.buildPrograms(ctx, s.Build, s.Folders(), log)
+	return programs, nil
 }
 
 func (e *testEnvironment) makeOnce(ctx context.Context, log io.Writer, target string) error {

@@ -47,14 +47,15 @@ var fixedParts = []Part{
 	{Name: "console", Tier: Static, Seconds: 20, Make: "console", About: "control/web control/openapi"},
 	{Name: "rules", Tier: Static, Seconds: 60, Tests: "arch test/compat test/tiers", Repeats: true, Jobs: 2,
 		Debian: "build"},
+	{Name: "docs", Tier: Static, Seconds: 15, Jobs: 4, Tests: "e2e/manual -" + longManual},
 	{Name: "lint", Tier: Static, Seconds: 180, Make: "golangci-lint"},
 	{Name: "generated", Tier: Static, Seconds: 30, Make: "generated", About: "bpf datapath/wire/wirepb go.mod"},
 
-	{Name: "quick", Tier: Quick, Seconds: 420, Jobs: 8, Debian: "build bench link",
-		Tests: "unit -" + slowDaemon + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports|KillDuringWrites " +
-			"e2e/cluster:Move e2e/fencing e2e/manual -" + longManual},
-	{Name: "direct-unit", Tier: Quick, Seconds: 60, UserMode: true, Tests: "unit"},
+	{Name: "quick", Tier: Quick, Seconds: 420, Jobs: 8, Debian: "build bench link", Env: "GOGC=400",
+		Tests: "unit -" + slowDaemon + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
+	{Name: "direct-fencing", Tier: Core, Seconds: 45, UserMode: true, Tests: "unit -daemon"},
+	{Name: "core-proofs", Tier: Core, Seconds: 20, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
 	{Name: "core-model", Tier: Core, Seconds: 100, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 60, Needs: "last-release", Repeats: true,
 		Tests: "e2e/upgrade:RollingUpgrade", Subtests: "$LAST_RELEASE"},
@@ -62,6 +63,8 @@ var fixedParts = []Part{
 
 var endToEndParts = []Part{
 	{Name: "direct-datapath", Tier: Selected, Seconds: 120, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
+	{Name: "direct-daemon", Tier: Selected, Seconds: 70, UserMode: true, Tests: "daemon",
+		About: aboutFailover + " cluster/members service/volumeops"},
 	{Name: "kernels-moves", Tier: Selected, Seconds: 90, Tests: "e2e/model", About: aboutMoves + " node/export"},
 	{Name: "kernels-torture", Tier: Selected, Seconds: 90, Tests: "e2e/cluster:TortureOnOwnKernels",
 		About: aboutFailover + " " + aboutDataPath},
