@@ -47,7 +47,7 @@ func (mgr *Manager) startBackground(ctx context.Context, s *nodeIdentity) {
 	if api != nil {
 		w.done.Go(func() { api.run(ctx) })
 	}
-	w.done.Go(func() { mgr.Engine.resetStalledPeers(ctx) })
+	w.done.Go(func() { mgr.Engine.watchLeader(ctx) })
 	w.done.Go(func() { mgr.followRevocations(ctx, s) })
 	w.done.Go(func() { newMemberReconciler(mgr, s, w.trigger).run(ctx) })
 }

@@ -11,8 +11,8 @@
 //   - Manager: manager.go, background.go, status.go; init.go, join.go, admit.go, token.go, leave.go
 //     and evicted.go for entering and leaving; nodeapi.go for calls between nodes; restore.go.
 //   - Which nodes vote: voter_plan.go decides and reconciler.go acts.
-//   - Engine: engine.go, etcd_config.go, dial.go, leader.go, stopping.go, save.go; disk_*.go for a
-//     full or failing state disk; external_*.go for an external etcd that was rolled back.
+//   - Engine: engine.go, etcd_config.go, dial.go, stopping.go, save.go; leader.go and candidacy.go for a lost leader;
+//     disk_*.go for a full or failing state disk; external_*.go for an external etcd that was rolled back.
 //   - Registry: registry.go, and network.go for addresses and interfaces.
 //   - Keyring: keyring.go, identity.go, tls.go, vault.go.
 package members

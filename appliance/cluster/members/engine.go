@@ -35,6 +35,9 @@ type Engine struct {
 	diskLow   atomic.Bool // the state disk is nearly full
 	suspended atomic.Bool // the member is stopped until its disk is usable
 
+	recentLeader atomic.Uint64 // the leader's member ID; outlasts the start of an election
+	replacedTerm atomic.Uint64 // the last term whose leader ReplaceLeader has campaigned against
+
 	mu     sync.Mutex       // guards member and remote
 	member *etcd.Member     // nil if none runs here
 	remote *clientv3.Client // to the voters or an external etcd; nil if there are none

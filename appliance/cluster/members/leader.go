@@ -1,20 +1,19 @@
 package members
 
 import (
+	"cmp"
 	"context"
 	"time"
 
-	"go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/etcd/client/pkg/v3/types"
 
 	"lunar/appliance/cluster/etcd"
 	"lunar/internal/clock"
 )
 
-// Timing of an election that ReplaceLeader starts.
 const (
-	candidateStagger = 60 * time.Millisecond // between voters, so that their votes do not split
-	electionWait     = 300 * time.Millisecond
-	electionPoll     = 2 * time.Millisecond
+	electionWait = 300 * time.Millisecond // after the voter's first turn
+	electionPoll = 2 * time.Millisecond
 )
 
 // ReplaceLeader begins an election now if the lost node leads the database, instead of after the
@@ -28,26 +27,46 @@ func (eng *Engine) ReplaceLeader(ctx context.Context, lost string) {
 		return
 	}
 	server := m.Embed.Server
-	was := server.Leader()
-	if leader := server.Cluster().Member(was); leader == nil || leader.Name != lost {
+	term := server.Term()
+	// Another voter's campaign may have ended the leader's term already.
+	was := cmp.Or(server.Leader(), types.ID(eng.recentLeader.Load()))
+	if leader := server.Cluster().Member(was); leader == nil || leader.Name != lost || was == server.MemberID() {
 		return
 	}
-	var turn time.Duration
+	c := candidacy{self: m.ID(), lost: uint64(was), lostTerm: term, voters: 1}
 	for _, o := range server.Cluster().Members() {
-		if !o.IsLearner && o.ID != was && o.ID < server.MemberID() {
-			turn += candidateStagger
+		if !o.IsLearner && o.ID != was && o.ID != server.MemberID() {
+			c.voters++
+			if o.ID < server.MemberID() {
+				c.rank++
+			}
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, turn+electionWait)
+	if eng.replacedTerm.Swap(term) != term {
+		server.GoAttach(func() { eng.standForElection(context.WithoutCancel(ctx), m, c, lost) })
+	}
+	waiting, cancel := context.WithTimeout(ctx, c.firstTurn()+electionWait)
 	defer cancel()
-	stood := false
-	for began := time.Now(); server.Leader() == was || server.Leader() == 0; {
-		if !stood && time.Since(began) >= turn {
-			stood = true
-			err := server.Process(ctx, &raftpb.Message{Type: raftpb.MsgTimeoutNow.Enum(), From: new(uint64(was)), To: new(m.ID())})
+	for server.Leader() == was || server.Leader() == 0 {
+		if clock.Sleep(waiting, electionPoll) != nil {
+			return
+		}
+	}
+}
+
+// standForElection takes the member's turns in both rounds.
+func (eng *Engine) standForElection(ctx context.Context, m *etcd.Member, c candidacy, lost string) {
+	ctx, cancel := context.WithTimeout(ctx, c.duration())
+	defer cancel()
+	server := m.Embed.Server
+	for began := time.Now(); ctx.Err() == nil; {
+		if message := c.campaign(time.Since(began), server.Lead()); message != nil {
+			err := server.Process(ctx, message)
 			eng.log.Info("the leader of the database is lost: this node stands for election", "leader", lost, "err", err)
 		}
-		if clock.Sleep(ctx, electionPoll) != nil {
+		select {
+		case <-time.After(electionPoll):
+		case <-server.StoppingNotify():
 			return
 		}
 	}
@@ -63,8 +82,12 @@ const (
 	peerSilent    = 2 * time.Second // longer than etcd's link heartbeat of 1.7 s
 )
 
-// resetStalledPeers closes stalled peer connections whenever there is no leader, until ctx ends.
-func (eng *Engine) resetStalledPeers(ctx context.Context) {
+// pollsToForget is the number of polls without a leader after which recentLeader is cleared. A member that was cut off
+// for longer must not force an election on its return.
+const pollsToForget = 5
+
+// watchLeader maintains recentLeader, and closes stalled peer connections whenever there is no leader, until ctx ends.
+func (eng *Engine) watchLeader(ctx context.Context) {
 	tick := time.NewTicker(leaderPoll)
 	defer tick.Stop()
 	for silent := 0; ; {
@@ -74,8 +97,15 @@ func (eng *Engine) resetStalledPeers(ctx context.Context) {
 			return
 		}
 		m, _ := eng.running()
-		if silent++; m == nil || m.Embed.Server.Leader() != 0 {
+		var leader types.ID
+		if m != nil {
+			leader = m.Embed.Server.Leader()
+		}
+		if silent++; m == nil || leader != 0 {
 			silent = 0
+		}
+		if silent == 0 || silent == pollsToForget {
+			eng.recentLeader.Store(uint64(leader))
 		}
 		if silent == 0 || silent%pollsPerClose != 0 {
 			continue
