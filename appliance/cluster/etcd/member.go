@@ -40,6 +40,8 @@ type Member struct {
 	calls   *CallFilter      // nil without listeners
 	died    <-chan struct{}  // closed when etcd has hit a fatal error
 	Stalled atomic.Bool      // set by the owner while the member's disk hangs
+	// Campaigning is set while the member takes its turns to replace a lost leader.
+	Campaigning atomic.Bool
 }
 
 // StartMember runs an etcd member from dir until Stop. Use WaitReady to wait until it serves.

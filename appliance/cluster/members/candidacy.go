@@ -20,13 +20,14 @@ const (
 //     turn supersedes an earlier turn.
 //   - The candidate lacks the lost leader's last entries. Each voter therefore has another turn in a second round.
 //
-// After the second round, only Raft's election timeout applies.
+// A campaign needs two syncs within campaignTime. After the second round, only Raft's election timeout applies.
 type candidacy struct {
 	self, lost uint64 // member IDs
-	lostTerm   uint64 // the term of the lost leader
+	lostTerm   uint64 // of the last applied entry, which is nearly always the lost leader's term
 	voters     int    // not counting the lost leader
 	rank       int    // of this voter, from 0
 	turns      int    // that this voter has had
+	ignored    bool   // the first turn had no effect, so lostTerm is out of date
 }
 
 // duration returns the time that both rounds take.
@@ -45,25 +46,27 @@ func (c *candidacy) secondTurn(rank int) time.Duration {
 func (c *candidacy) campaign(elapsed time.Duration, leader uint64) *raftpb.Message {
 	// The first voter comes last in the second round, since its campaign is the most likely to have failed.
 	secondRank := (c.rank + c.voters - 1) % c.voters
+	if c.turns == 1 && leader == c.lost && elapsed >= c.firstTurn()+campaignTime/2 {
+		c.ignored = true
+	}
+	var turn int
 	switch {
 	case c.turns == 0 && elapsed >= c.firstTurn():
-		c.turns++
-		if leader == c.lost { // otherwise another voter is campaigning, or has won
-			return c.timeoutNow(c.rank)
-		}
+		turn = c.rank
 	case c.turns == 1 && elapsed >= c.secondTurn(secondRank):
-		c.turns++
-		if leader == c.lost || leader == 0 {
-			return c.timeoutNow(c.voters + secondRank)
-		}
+		turn = c.voters + secondRank
+	default:
+		return nil
 	}
-	return nil
-}
-
-// timeoutNow returns the message of a leadership transfer. A turn uses two terms: the message's term makes a candidate
-// of an earlier turn a follower, and the follower campaigns in the next term.
-func (c *candidacy) timeoutNow(turn int) *raftpb.Message {
-	return &raftpb.Message{
-		Type: raftpb.MsgTimeoutNow.Enum(), From: new(c.lost), To: new(c.self), Term: new(c.lostTerm + 2*uint64(turn)),
+	c.turns++
+	if leader != c.lost && leader != 0 {
+		return nil
 	}
+	// A turn uses two terms: the message's term makes a candidate of an earlier turn a follower, and the follower
+	// campaigns in the next term. Raft ignores the message if a later turn has begun.
+	term := c.lostTerm + 2*uint64(turn)
+	if c.ignored {
+		term = 0 // the current term
+	}
+	return &raftpb.Message{Type: raftpb.MsgTimeoutNow.Enum(), From: new(c.lost), To: new(c.self), Term: new(term)}
 }

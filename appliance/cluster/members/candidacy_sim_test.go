@@ -4,6 +4,7 @@ import (
 	"io"
 	"log"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -15,7 +16,7 @@ import (
 
 const (
 	simLeader   uint64 = 1
-	simLostTerm uint64 = 7
+	simLostTerm uint64 = 70
 )
 
 // simVoter is a real Raft node on a simulated disk. Its election timer never fires.
@@ -99,26 +100,54 @@ func (v *simVoter) advance(t *testing.T, now time.Duration) []*raftpb.Message {
 	return ready.Messages
 }
 
-// TestCandidacySimulation checks that the voters agree on a new leader without Raft's election timeout, whichever
-// voter notices the loss first and whichever has the longest log.
-func TestCandidacySimulation(t *testing.T) {
-	for _, seed := range seeds.List(t, 200) {
-		random := rand.New(rand.NewPCG(seed, 0))
-		voters := newSimVoters(t, random, 2+2*random.IntN(2))
-		for now := time.Duration(0); now < voters[0].duration(); now += electionPoll {
-			for _, v := range voters {
-				for _, m := range v.advance(t, now) {
-					if m.GetTo() != simLeader {
-						mustSimulate(t, voters[m.GetTo()-simLeader-1].Step(m))
-					}
+// simulateElection returns when the running voters agreed on a new leader for good. ok is false if they did not.
+func simulateElection(t *testing.T, running []*simVoter) (took time.Duration, ok bool) {
+	for now := time.Duration(0); now < 2*running[0].duration(); now += electionPoll {
+		for _, from := range running {
+			for _, m := range from.advance(t, now) {
+				if to := slices.IndexFunc(running, func(v *simVoter) bool { return v.self == m.GetTo() }); to >= 0 {
+					mustSimulate(t, running[to].Step(m))
 				}
 			}
 		}
-		for _, v := range voters {
-			if v.leader == raft.None || v.leader == simLeader || v.leader != voters[0].leader {
-				t.Errorf("LUNAR_SEED=%d: %d voters elected no leader: %v", seed, len(voters), v.Status())
-				break
+		ok = !slices.ContainsFunc(running, func(v *simVoter) bool {
+			return v.leader == raft.None || v.leader == simLeader || v.leader != running[0].leader
+		})
+		if !ok {
+			took = now
+		}
+	}
+	return took, ok
+}
+
+// TestCandidacySimulation checks that the voters agree on a new leader without Raft's election timeout, whichever
+// voter notices the loss first and whichever has the longest log.
+func TestCandidacySimulation(t *testing.T) {
+	for _, c := range []struct {
+		followers, running int
+		limit              time.Duration
+	}{
+		{2, 2, 750 * time.Millisecond}, // the least that the default lease has left before I/O stops
+		{4, 4, 1300 * time.Millisecond},
+		{4, 3, 1300 * time.Millisecond},
+	} {
+		for _, seed := range seeds.List(t, 100) {
+			random := rand.New(rand.NewPCG(seed, 0))
+			voters := newSimVoters(t, random, c.followers)
+			random.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
+			if took, ok := simulateElection(t, voters[:c.running]); !ok || took > c.limit {
+				t.Errorf("LUNAR_SEED=%d: %d of %d voters had no leader after %v", seed, c.running, c.followers+1, took)
 			}
 		}
+	}
+}
+
+func TestCandidacyWithOutdatedTerm(t *testing.T) {
+	voters := newSimVoters(t, rand.New(rand.NewPCG(1, 0)), 2)
+	for _, v := range voters {
+		v.lostTerm = 1
+	}
+	if _, ok := simulateElection(t, voters); !ok {
+		t.Error("no leader was elected")
 	}
 }

@@ -36,7 +36,6 @@ type Engine struct {
 	suspended atomic.Bool // the member is stopped until its disk is usable
 
 	recentLeader atomic.Uint64 // the leader's member ID; outlasts the start of an election
-	replacedTerm atomic.Uint64 // the last term whose leader ReplaceLeader has campaigned against
 
 	mu     sync.Mutex       // guards member and remote
 	member *etcd.Member     // nil if none runs here

@@ -42,7 +42,7 @@ func (eng *Engine) ReplaceLeader(ctx context.Context, lost string) {
 			}
 		}
 	}
-	if eng.replacedTerm.Swap(term) != term {
+	if !m.Campaigning.Swap(true) {
 		server.GoAttach(func() { eng.standForElection(context.WithoutCancel(ctx), m, c, lost) })
 	}
 	waiting, cancel := context.WithTimeout(ctx, c.firstTurn()+electionWait)
@@ -56,6 +56,7 @@ func (eng *Engine) ReplaceLeader(ctx context.Context, lost string) {
 
 // standForElection takes the member's turns in both rounds.
 func (eng *Engine) standForElection(ctx context.Context, m *etcd.Member, c candidacy, lost string) {
+	defer m.Campaigning.Store(false)
 	ctx, cancel := context.WithTimeout(ctx, c.duration())
 	defer cancel()
 	server := m.Embed.Server
