@@ -20,6 +20,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/config"
 	"lunar/appliance/node/fence/guard"
+	"lunar/appliance/service/backup/encryption"
 	"lunar/appliance/service/snapshot/hook"
 	"lunar/datapath/device/loopdev"
 )
@@ -30,6 +31,7 @@ const asLunard = "LUNAR_TEST_LUNARD"
 func TestMain(m *testing.M) {
 	guard.Main()
 	hook.Main()
+	encryption.UseWeakKeysInTests()
 	if os.Getenv(asLunard) != "" {
 		os.Exit(Command(os.Args[1:], os.Stdout, os.Stderr))
 	}

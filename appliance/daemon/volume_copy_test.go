@@ -18,7 +18,7 @@ func TestCopyBesideTheOriginal(t *testing.T) {
 	must(t, err)
 	must(t, c.OfflineVolume(ctx, "Volume1", true))
 	copied := b.disk()
-	if out, err := exec.Command("dd", "if="+device, "of="+copied, "bs=1M", "conv=fsync").CombinedOutput(); err != nil {
+	if out, err := exec.Command("dd", "if="+device, "of="+copied, "bs=1M", "conv=fsync,sparse").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	_, err = c.OnlineVolume(ctx, "Volume1")

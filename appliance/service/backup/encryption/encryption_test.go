@@ -17,6 +17,16 @@ func quickKey(tb testing.TB) *Key {
 	return k
 }
 
+func TestNewKeysAreStrong(t *testing.T) {
+	k, err := NewKey("right")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := k.parameters.Iterations; got < 600_000 {
+		t.Errorf("a new key has %d iterations, want at least 600,000", got)
+	}
+}
+
 func TestEnvelopeTellsDamageFromAWrongPassword(t *testing.T) {
 	k := quickKey(t)
 	envelope := k.Seal("name", []byte("text"))

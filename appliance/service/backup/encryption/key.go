@@ -16,6 +16,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"testing"
 )
 
 // Why a file cannot be decrypted.
@@ -30,6 +31,17 @@ const (
 	newIterations = 600_000
 	maxIterations = 20_000_000
 )
+
+// newKeyIterations differs from newIterations only in unit tests.
+var newKeyIterations uint32 = newIterations
+
+// UseWeakKeysInTests makes NewKey fast. Call it before the first test. It panics in a program that is not a test.
+func UseWeakKeysInTests() {
+	if !testing.Testing() {
+		panic("weak keys are only for tests")
+	}
+	newKeyIterations = 1000
+}
 
 const keySize = 32
 
@@ -58,7 +70,7 @@ type Key struct {
 
 // NewKey returns a key with a new salt.
 func NewKey(password string) (*Key, error) {
-	return deriveKey(password, keyParameters{Iterations: newIterations, Salt: NewSalt()})
+	return deriveKey(password, keyParameters{Iterations: newKeyIterations, Salt: NewSalt()})
 }
 
 // CheckValue returns a text that is equal for equal passwords, and tells no more about one than an envelope does.

@@ -1,0 +1,12 @@
+package destination
+
+import (
+	"testing"
+
+	"lunar/appliance/service/backup/encryption"
+)
+
+func TestMain(m *testing.M) {
+	encryption.UseWeakKeysInTests()
+	m.Run()
+}
