@@ -31,7 +31,10 @@ case $dir in
 -remove)
 	dir=${2:?}
 	processes | cut -d' ' -f1 | xargs -r kill -KILL
-	findmnt --list --noheadings --output TARGET | grep -F "$dir/" | tac | xargs -r umount --lazy
+	findmnt --list --noheadings --output TARGET | grep -F "$dir/" | tac | while read -r target; do
+		fsfreeze --unfreeze "$target" 2>/dev/null # a frozen file system would keep its loop device
+		umount --lazy "$target"
+	done
 	losetup --list --noheadings --output NAME,BACK-FILE | grep -F "$dir/" | cut -d' ' -f1 | xargs -r losetup --detach
 	exec rm -rf --one-file-system "$dir"
 	;;

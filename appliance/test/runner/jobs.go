@@ -31,19 +31,22 @@ func testNames(tests []*tiers.Test) (names []string) {
 
 // planJobs returns the processes to run, the slow ones first.
 func planJobs(s tiers.Step) []testJob {
-	var spread, whole []testJob
+	var onDisk, spread, whole []testJob
 	for _, folder := range s.Folders() {
 		tests := s.Only(func(t *tiers.Test) bool { return t.Folder == folder }).Run
-		if s.UserMode || tests[0].SpreadOrder() < 0 && !tests[0].Alone() {
+		switch {
+		case !s.UserMode && (tests[0].SpreadOrder() >= 0 || tests[0].Alone()):
+			for _, t := range tests {
+				spread = append(spread, testJob{t})
+			}
+		case tests[0].NeedsDisk():
+			onDisk = append(onDisk, tests)
+		default:
 			whole = append(whole, tests)
-			continue
-		}
-		for _, t := range tests {
-			spread = append(spread, testJob{t})
 		}
 	}
 	slices.SortStableFunc(spread, func(a, b testJob) int { return a[0].SpreadOrder() - b[0].SpreadOrder() })
-	return interleave(spread, whole)
+	return interleave(spread, append(onDisk, whole...))
 }
 
 // interleave takes turns between two lists, so that jobs which wait run beside jobs which compute.
