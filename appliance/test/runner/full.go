@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"slices"
 	"strings"
 
 	"lunar/appliance/test/tiers"
@@ -78,8 +77,7 @@ func (r *planRunner) full(ctx context.Context, first []string) error {
 		if err != nil {
 			return err
 		}
-		isFirst := func(s tiers.Step) bool { return slices.Contains(named.Names(), s.Name) }
-		plan = append(plan.Where(isFirst), plan.Where(func(s tiers.Step) bool { return !isFirst(s) })...)
+		plan = plan.BeginningWith(named.Names())
 	}
 	r.runSteps(ctx, plan.Where(progress.isPending), progress.record)
 	if err := r.finish(ctx); err != nil {

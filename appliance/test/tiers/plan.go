@@ -23,6 +23,14 @@ func (p Plan) Only(wanted func(*Test) bool) (narrowed Plan) {
 	return narrowed
 }
 
+// BeginningWith returns the plan with the named parts moved to the front, in the order of the names.
+func (p Plan) BeginningWith(names []string) Plan {
+	order := slices.Concat(names, p.Names())
+	return slices.SortedFunc(slices.Values(p), func(a, b Step) int {
+		return slices.Index(order, a.Name) - slices.Index(order, b.Name)
+	})
+}
+
 // Names returns the names of the plan's parts.
 func (p Plan) Names() (names []string) {
 	for _, s := range p {

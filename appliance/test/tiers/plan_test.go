@@ -118,13 +118,23 @@ func TestEverythingHasChangedWithoutTheBase(t *testing.T) {
 	}
 }
 
+func TestBeginningWith(t *testing.T) {
+	var plan Plan
+	for name := range strings.FieldsSeq("a b c d") {
+		plan = append(plan, Step{Part: &Part{Name: name}})
+	}
+	if got := strings.Join(plan.BeginningWith(strings.Fields("d absent b d")).Names(), " "); got != "d b a c" {
+		t.Errorf("the plan is %s", got)
+	}
+}
+
 func TestSetupCountsOnceAgainstTheColdBudget(t *testing.T) {
 	tree := &Tree{}
 	for _, p := range []Part{
 		{Name: "first", Seconds: 1, Build: Race},
 		{Name: "second", Seconds: 2, Build: Race},
-		{Name: "third", Seconds: coldSelectionSeconds - setupCosts[string(Race)] - 3, Needs: "releases"},
-		{Name: "fourth", Seconds: coldSelectionSeconds - setupCosts[string(Race)] - 3},
+		{Name: "third", Seconds: selectionSeconds - 3, Needs: "releases"},
+		{Name: "fourth", Seconds: selectionSeconds - 3},
 	} {
 		p.Tier = Selected
 		p.About = "disk"

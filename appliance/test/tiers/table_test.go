@@ -124,8 +124,8 @@ func TestPartsAreConsistent(t *testing.T) {
 		switch {
 		case slices.IndexFunc(table, func(q Part) bool { return q.Name == p.Name }) != i:
 			t.Errorf("two parts are named %s", p.Name)
-		case p.Tier == Selected && (p.Seconds <= 0 || p.Seconds > maxPartSeconds):
-			t.Errorf("%s takes %d s; divide a part that takes more than %d s", p.Name, p.Seconds, maxPartSeconds)
+		case p.Tier == Selected && (p.Seconds <= 0 || p.Seconds > selectionSeconds):
+			t.Errorf("%s takes %d s; divide a part that takes more than %d s", p.Name, p.Seconds, selectionSeconds)
 		case p.Tier == Selected && p.Seconds+(Plan{{Part: &p}}).setupSeconds() > coldSelectionSeconds:
 			t.Errorf("%s never fits the budget of CI", p.Name)
 		case p.Tier == Long && p.About == "" && !p.PerPackage:
