@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 
 	"lunar/appliance/test/tiers"
@@ -29,6 +30,8 @@ type fullProgress struct {
 	All bool
 	// Passed has the testsDigest of each part that has passed. A part runs again if its list of tests has changed.
 	Passed map[string]string
+	// PassedTests has the tests that have passed in each unfinished part of the tier Long, which can take an hour.
+	PassedTests map[string][]string `json:",omitempty"`
 }
 
 func testsDigest(s tiers.Step) string {
@@ -43,6 +46,25 @@ func (p *fullProgress) isPending(s tiers.Step) bool { return p.Passed[s.Name] !=
 
 func (p *fullProgress) record(s tiers.Step) error {
 	p.Passed[s.Name] = testsDigest(s)
+	delete(p.PassedTests, s.Name)
+	return p.save()
+}
+
+func (p *fullProgress) pendingTests(s tiers.Step) tiers.Step {
+	return s.Only(func(t *tiers.Test) bool { return !slices.Contains(p.PassedTests[s.Name], t.Folder+" "+t.Name) })
+}
+
+func (p *fullProgress) recordTests(part string, j jobResult) error {
+	if p.PassedTests == nil {
+		p.PassedTests = map[string][]string{}
+	}
+	for _, name := range j.tests {
+		p.PassedTests[part] = append(p.PassedTests[part], j.folder+" "+name)
+	}
+	return p.save()
+}
+
+func (p *fullProgress) save() error {
 	text, err := json.MarshalIndent(p, "", "\t")
 	if err != nil {
 		return err
@@ -79,7 +101,8 @@ func (r *planRunner) full(ctx context.Context, first []string) error {
 		}
 		plan = plan.BeginningWith(named.Names())
 	}
-	r.runSteps(ctx, plan.Where(progress.isPending), progress.record)
+	r.progress = progress
+	r.runSteps(ctx, plan.Where(progress.isPending))
 	if err := r.finish(ctx); err != nil {
 		return fmt.Errorf("%w\n`make full` resumes with the parts that have not passed", err)
 	}

@@ -22,9 +22,10 @@ type planRunner struct {
 	*testEnvironment
 	tree      *tiers.Tree
 	out       io.Writer
-	verbose   bool // print all output as it comes
-	summaries bool // print each part's skips and slowest tests
-	stressed  bool // repeat the tests beside busy loops
+	verbose   bool          // print all output as it comes
+	summaries bool          // print each part's skips and slowest tests
+	stressed  bool          // repeat the tests beside busy loops
+	progress  *fullProgress // nil except in `make full`
 
 	began    time.Time
 	results  []*testResult
@@ -43,12 +44,12 @@ func newPlanRunner(ctx context.Context, o runOptions) (*planRunner, error) {
 func (r *planRunner) printf(format string, args ...any) { _, _ = fmt.Fprintf(r.out, format, args...) }
 
 func (r *planRunner) runPlan(ctx context.Context, plan tiers.Plan) error {
-	r.runSteps(ctx, plan, nil)
+	r.runSteps(ctx, plan)
 	return r.finish(ctx)
 }
 
-// runSteps prints the plan and runs every step, also after a failure. passed may be nil.
-func (r *planRunner) runSteps(ctx context.Context, plan tiers.Plan, passed func(tiers.Step) error) {
+// runSteps prints the plan and runs every step, also after a failure.
+func (r *planRunner) runSteps(ctx context.Context, plan tiers.Plan) {
 	r.printPlan(plan)
 	if r.planOnly {
 		return
@@ -60,8 +61,8 @@ func (r *planRunner) runSteps(ctx context.Context, plan tiers.Plan, passed func(
 		if ctx.Err() != nil {
 			return
 		}
-		if err == nil && passed != nil {
-			err = passed(s)
+		if err == nil && r.progress != nil {
+			err = r.progress.record(s)
 		}
 		verdict, remark := "ok", ""
 		if err != nil {
@@ -122,6 +123,12 @@ func (r *planRunner) runStep(ctx context.Context, s tiers.Step) (err error) {
 
 func (r *planRunner) runTests(ctx context.Context, s tiers.Step, programs map[string]string, log io.Writer) error {
 	report := &testReport{out: r.out, judgeSkip: func(t *testResult) error { return judgeSkip(r.tree, s.Part, t) }}
+	if r.progress != nil && s.Tier == tiers.Long {
+		report.passed = func(j jobResult) error { return r.progress.recordTests(s.Name, j) }
+		if s = r.progress.pendingTests(s); len(s.Run) == 0 {
+			return nil
+		}
+	}
 	jobs := &jobRunner{testEnvironment: r.testEnvironment, part: s.Part, programs: programs, log: log, report: report}
 	_, jobs.subtests, _ = strings.Cut(r.run, "/")
 	// A suite's tests have bars or the default lease, so they too need the machine to themselves.

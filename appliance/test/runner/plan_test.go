@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"io"
 	"os"
 	"os/exec"
@@ -92,6 +93,40 @@ func TestFullResumes(t *testing.T) {
 		if base := shell(t, "cat "+baseFile); base != want {
 			t.Fatalf("step %d: the base is %s, want %s", i, base, want)
 		}
+	}
+}
+
+func TestFullResumesWithinALongPart(t *testing.T) {
+	enterRepository(t)
+	const folder = "appliance/test/e2e/move"
+	shell(t, `mkdir -p appliance/test/e2e/move build/test; cd appliance/test; touch e2e/move/TestB.leaks
+		cat >sandbox.sh <<-'END'
+		#!/bin/sh
+		name=$(echo "$*" | grep -o 'Test[A-C]')
+		printf '\026=== RUN   %s\n\026--- PASS: %s (0.00s)\n' $name $name
+		[ ! -e $name.leaks ]
+		END
+		chmod +x sandbox.sh`)
+	s := tiers.Step{Part: &tiers.Part{Name: "long", Tier: tiers.Long}}
+	for name := range strings.FieldsSeq("TestA TestB TestC") {
+		s.Run = append(s.Run, &tiers.Test{Folder: folder, Name: name})
+	}
+	resume := func() (ran string, err error) {
+		r := &planRunner{testEnvironment: &testEnvironment{root: shell(t, "pwd")}, out: io.Discard}
+		check(t, json.Unmarshal([]byte(shell(t, "cat "+progressFile)), &r.progress))
+		err = r.runTests(t.Context(), s, map[string]string{folder: "program"}, io.Discard)
+		for _, result := range r.results {
+			ran += result.name
+		}
+		return ran, err
+	}
+	check(t, new(fullProgress).save())
+	if ran, err := resume(); ran != "TestATestBTestC" || err == nil {
+		t.Fatalf("the first run ran %q: %v", ran, err)
+	}
+	shell(t, "rm "+folder+"/TestB.leaks")
+	if ran, err := resume(); ran != "TestB" || err != nil {
+		t.Errorf("the second run ran %q: %v", ran, err)
 	}
 }
 

@@ -31,6 +31,7 @@ type jobResult struct {
 type testReport struct {
 	out       io.Writer
 	judgeSkip func(*testResult) error
+	passed    func(jobResult) error // called for each process without a failure; may be nil
 
 	mu       sync.Mutex // guards what follows, and out
 	results  []*testResult
@@ -72,6 +73,9 @@ func (r *testReport) add(j jobResult) {
 	}
 	if j.needsSubtest && !slices.ContainsFunc(results, (*testResult).isSubtest) {
 		j.err = errors.Join(j.err, errors.New("no subtest matches the pattern"))
+	}
+	if j.err == nil && len(r.failures) == failed && r.passed != nil {
+		j.err = r.passed(j)
 	}
 	if j.err == nil && len(r.failures) == failed {
 		return

@@ -32,7 +32,7 @@ func (r *planRunner) stress(ctx context.Context) error {
 		return err
 	}
 	r.stressed = true
-	r.runSteps(ctx, plan, nil)
+	r.runSteps(ctx, plan)
 	partOf := map[*tiers.Test]*tiers.Part{}
 	for _, result := range r.results {
 		if steps := deferredSteps(r.tree, result); len(steps) > 0 {
@@ -44,7 +44,7 @@ func (r *planRunner) stress(ctx context.Context) error {
 		deferred = append(deferred, tiers.Plan{s}.Only(func(t *tiers.Test) bool { return partOf[t] == s.Part })...)
 	}
 	if len(deferred) > 0 {
-		r.runSteps(ctx, deferred, nil)
+		r.runSteps(ctx, deferred)
 	}
 	return r.finish(ctx)
 }
