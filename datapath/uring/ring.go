@@ -33,6 +33,9 @@ type Ring struct {
 	pages      []*Pages // the sockets' pools
 	bufIndexes []uint16 // free entries of the buffer table, for pages
 	registered bool     // the kernel accepted the buffer table
+	// releasesFilesLate means that the kernel may keep a file open after it has left the table. That ended
+	// with Linux 6.4, but setup can only recognize 6.6.
+	releasesFilesLate bool
 
 	slots       []requestSlot
 	free        []uint32
@@ -116,6 +119,7 @@ func (r *Ring) setup() (err error) {
 	if err != nil {
 		return fmt.Errorf("%w (needs a kernel with io_uring, sysctl kernel.io_uring_disabled=0)", err)
 	}
+	r.releasesFilesLate = c.Flags&sys.SetupNoSQArray == 0
 	if _, cq := r.sys.Entries(); cq < len(r.slots)+cqReserve {
 		return fmt.Errorf("a completion queue of %d is too small; lower Options.InFlight or Sockets: %w", cq, ErrInvalid)
 	}

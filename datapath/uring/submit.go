@@ -118,6 +118,9 @@ func (r *Ring) start(op *Op) {
 	}
 	e := r.sqe()
 	codes[op.Code].prep(r, op, e)
+	if op.File != nil && op.File.unfixed {
+		e.UseDescriptor(int32(op.File.fd))
+	}
 	if op.fault != nil {
 		op.fault.alter(r, op, e)
 	}

@@ -15,7 +15,8 @@ const OwnKernelEnv = "LUNAR_OWN_KERNEL"
 func OwnKernel() bool { return os.Getenv(OwnKernelEnv) != "" }
 
 // NeedsDirect skips a test unless OwnKernel is true, as under `make direct`. It is for tests that
-// mount one disk twice or write beneath a mount, or would do so if the fencing under test failed.
+// mount one disk twice or write beneath a mount, or would do so if the fencing under test failed,
+// and for tests that need the oldest supported kernel.
 // Call it as a top-level statement of the test function, where the test runner looks for it.
 func NeedsDirect(t testing.TB) {
 	t.Helper()

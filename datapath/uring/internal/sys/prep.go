@@ -63,6 +63,12 @@ func (e *SQE) Discard(file int32, off, length int64) {
 		addr: uint64(off), addr3: uint64(length)}
 }
 
+// UseDescriptor makes a prepared operation on a fixed file use a plain descriptor instead.
+func (e *SQE) UseDescriptor(fd int32) {
+	e.flags &^= sqeFixedFile
+	e.fd = fd
+}
+
 // PollMultishot posts a CQE each time fd signals that it is readable: io_uring_enter(2),
 // IORING_OP_POLL_ADD with IORING_POLL_ADD_MULTI.
 func (e *SQE) PollMultishot(fd int32) {
