@@ -31,7 +31,6 @@ const (
 
 	flagSync = 1 // FIEMAP_FLAG_SYNC
 
-	extentLast      = 0x1
 	extentUnwritten = 0x800
 	extentShared    = 0x2000
 	// Unknown, delalloc, encoded, encrypted, not aligned, inline, tail: no plain blocks behind
@@ -53,6 +52,11 @@ func Extents(f *os.File, r layout.Range) ([]layout.Extent, error) {
 
 // FirstExtents is like Extents, but stops after limit extents, which bounds its time. front is the
 // part of r that they describe.
+//
+// Only a call that lists nothing proves that the rest of r is a hole. If a metadata read fails after the first extent,
+// Linux 6.1 and other kernels since 5.15 drop the error and set FIEMAP_EXTENT_LAST on the previous extent. A caller
+// that trusted the flag would copy, clone or grant the remaining data as zeroes. A call that starts at the unreadable
+// extent does report the error. TestDiskErrors in package coordinator fails each read in turn.
 func FirstExtents(f *os.File, r layout.Range, limit int) (out []layout.Extent, front layout.Range, err error) {
 	page := new(fiemapPage)
 	for at := r.Off; at < r.End(); {
@@ -65,6 +69,9 @@ func FirstExtents(f *os.File, r layout.Range, limit int) (out []layout.Extent, f
 		if errno == unix.EINTR {
 			continue
 		}
+		if (errno == unix.EFBIG || errno == unix.EINVAL) && len(out) > 0 && endsBy(f, at) {
+			break // the last extent ends at the file system's size limit, where FIEMAP refuses to start
+		}
 		if errno != 0 {
 			return nil, front, fmt.Errorf("read extents: %w", errno)
 		}
@@ -75,12 +82,15 @@ func FirstExtents(f *os.File, r layout.Range, limit int) (out []layout.Extent, f
 			out = append(out, extentOf(e))
 		}
 		last := page.extents[page.mapped-1]
-		if last.flags&extentLast != 0 {
-			break
-		}
 		at = int64(last.logical + last.length)
 	}
 	return out, r, nil
+}
+
+// endsBy reports whether the file is known to have no byte at or after off.
+func endsBy(f *os.File, off int64) bool {
+	info, err := f.Stat()
+	return err == nil && info.Size() <= off
 }
 
 // MappedExtents returns the number of entries in the block map of a file on XFS, in constant time.
