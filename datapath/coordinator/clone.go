@@ -37,6 +37,7 @@ type liveClone struct {
 
 	mu     *sourceLock // the source's, set by cloneRegistry.add; guards the fields below
 	left   protocol.Uncloned
+	noData layout.Range // SEEK_DATA has found none there, which stays true for what is in left
 	pledge *clonePledge // nil unless a successor could finish the clone
 	ended  bool
 	err    error // why it has ended early, unless it was stopped
@@ -197,14 +198,38 @@ func (k *liveClone) cloneFront(run layout.Range, limit int) (int, error) {
 		return 0, err
 	}
 	data := slices.DeleteFunc(slices.Clone(extents), func(e layout.Extent) bool { return e.State.Zero() })
+	var shared layout.Range
 	if n := len(data); n > 0 { // the source may have been cut off in the hole that follows
-		if err := k.share(front.Intersect(layout.Range{Len: data[n-1].End()})); err != nil {
+		shared = front.Intersect(layout.Range{Len: data[n-1].End()})
+		if err := k.share(shared); err != nil {
 			return 0, err
 		}
+	}
+	// The kernel finds the holes within a shared range by itself. Only the rest is skipped on FIEMAP's word.
+	skipped := max(front.Off, shared.End())
+	if err := k.confirmZeroes(layout.Range{Off: skipped, Len: front.End() - skipped}); err != nil {
+		return 0, err
 	}
 	k.left.Remove(front)
 	k.pledge.recordCloned(front, data)
 	return len(extents), nil
+}
+
+// confirmZeroes checks a range of left that is not going to be cloned. SEEK_DATA takes no end, and walks all
+// unwritten extents up to the next data, so its answer is kept for the following steps.
+func (k *liveClone) confirmZeroes(r layout.Range) error {
+	if r.Len == 0 || k.noData.Contains(r) {
+		return nil
+	}
+	next, err := filesystem.SeekData(k.source, r.Off)
+	if err != nil {
+		return err
+	}
+	if next < r.End() {
+		return k.c.fs.ConfirmZeroes(k.source, r)
+	}
+	k.noData = layout.Range{Off: r.Off, Len: next - r.Off}
+	return nil
 }
 
 // share clones r. The kernel reports a failure after a part of it as EINVAL, so the rest is tried for

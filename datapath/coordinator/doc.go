@@ -31,6 +31,8 @@
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
 //   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).
 //   - TargetTells: a successor sees in a snapshot's file what it still lacks (clone_pledge.go).
+//   - NoFalseHole: before content is dropped for being a hole, SEEK_DATA confirms what FIEMAP has said (clone.go,
+//     resize.go, confirmHoles, FindData).
 //   - ExclusiveWrite, NoLeak: only written, unshared extents are granted for writing. Preallocated
 //     blocks stay unwritten and read as zeroes (image.preallocate).
 //   - EpochOrder: a call of another epoch or an ended term is refused (termState.enterEpoch).

@@ -110,7 +110,10 @@ func (c *Coordinator) checkCut(f *os.File, from, to int64, force bool) error {
 	if force {
 		return nil
 	}
-	return catalog.CheckNoData(f, from, to, func() error { return c.term.checkActive(c.term.ctx) })
+	if err := catalog.CheckNoData(f, from, to, func() error { return c.term.checkActive(c.term.ctx) }); err != nil {
+		return err
+	}
+	return asReadError(c.fs.ConfirmZeroes(f, layout.Range{Off: to, Len: from - to}))
 }
 
 // besideNamespace keeps an image open and runs fn without namesMu, which the caller holds.

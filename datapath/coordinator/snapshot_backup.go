@@ -25,7 +25,7 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 		if original := c.unfinished.named(from); original != nil {
 			return c.repeatAfter(func() error { return c.finishSnapshot(ctx, original) })
 		}
-		all, err := c.snapshots.List(from)
+		all, err := c.snapshots.ListWhole(from)
 		if err != nil {
 			return err
 		}
@@ -95,5 +95,26 @@ func (c *Coordinator) snapshotLayout(ctx context.Context, s protocol.Snapshot) (
 	if err := c.completeFile(ctx, f, st.ID); err != nil {
 		return nil, explain(s.Path, "compare", err)
 	}
-	return c.comparableLayout(ctx, f, s.Path, st.Size)
+	l, err := c.comparableLayout(ctx, f, s.Path, st.Size)
+	if err != nil {
+		return nil, err
+	}
+	return l, explain(s.Path, "compare", c.confirmHoles(ctx, f, l))
+}
+
+// confirmHoles checks all that the layout of an unchanging file shows as zeroes. Backups and replicas skip or discard
+// those ranges, and later delete the older copies that still have the data.
+func (c *Coordinator) confirmHoles(ctx context.Context, f *os.File, l *layout.Layout) error {
+	var holes []layout.Range
+	for e := range l.All() {
+		if e.State.Zero() {
+			holes = appendRun(holes, e.Range())
+		}
+	}
+	for _, hole := range holes {
+		if err := errors.Join(asReadError(c.fs.ConfirmZeroes(f, hole)), c.term.checkActive(ctx)); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -40,7 +41,7 @@ type FileRef struct {
 }
 
 // Compare is MapSnapshot for any two files, whose sizes may differ. Without a base, all data counts as changed.
-// file may be written meanwhile; the result then lacks at most what those writes change.
+// file may be written meanwhile; the result then lacks at most what those writes change. base must not change.
 func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (out SnapshotMap, err error) {
 	if err := c.term.enter(); err != nil {
 		return out, err
@@ -49,11 +50,11 @@ func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (out Snap
 	var before *layout.Layout
 	var baseSize int64
 	if base.Path != "" {
-		if before, baseSize, err = c.layoutOf(ctx, base); err != nil {
+		if before, baseSize, err = c.layoutOf(ctx, base, true); err != nil {
 			return out, err
 		}
 	}
-	after, size, err := c.layoutOf(ctx, file)
+	after, size, err := c.layoutOf(ctx, file, false)
 	if err != nil {
 		return out, err
 	}
@@ -69,28 +70,72 @@ func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (out Snap
 	return out, nil
 }
 
-// layoutOf maps a file, and returns its size. Blocks that have no place on the disk yet are withheld.
-func (c *Coordinator) layoutOf(ctx context.Context, ref FileRef) (*layout.Layout, int64, error) {
+// FindData returns the parts of ranges in which a file may have bytes other than zero, in order. Each part begins with
+// such a byte. Unlike Compare, it uses neither FIEMAP nor a layout, so it can check a copy that was made by them.
+func (c *Coordinator) FindData(
+	ctx context.Context, file FileRef, ranges []layout.Range,
+) (found []layout.Range, err error) {
+	if err := c.term.enter(); err != nil {
+		return nil, err
+	}
+	defer c.exit(&err)
+	f, _, err := c.openComplete(ctx, file)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = f.Close() }()
+	active := func() error { return c.term.checkActive(ctx) }
+	for _, r := range ranges {
+		for r.Len > 0 {
+			data, err := c.fs.FindData(f, r, active)
+			if err != nil {
+				return nil, explain(file.Path, "compare", errors.Join(asReadError(err), active()))
+			}
+			if data.Len == 0 {
+				break
+			}
+			found = append(found, data)
+			r = layout.Range{Off: data.End(), Len: r.End() - data.End()}
+		}
+	}
+	return found, nil
+}
+
+// openComplete opens a file and returns its size. It first finishes an image of a snapshot.
+func (c *Coordinator) openComplete(ctx context.Context, ref FileRef) (*os.File, int64, error) {
 	f, st, err := c.tree.OpenImageOrSnapshot(ref.Path)
 	if err != nil {
 		return nil, 0, explain(ref.Path, "compare", err)
 	}
-	defer func() { _ = f.Close() }()
 	if st.ID != ref.ID {
-		return nil, 0, fmt.Errorf("image %s: %w: another file has that name now", ref.Path, ErrNotFound)
-	}
-	if _, _, snapshot := protocol.CutSnapshotPath(ref.Path); snapshot {
-		err = c.completeFile(ctx, f, st.ID)
-	}
-	var extents []layout.Extent
-	if err == nil {
-		err = c.visitExtents(ctx, f, st.Size, func(e layout.Extent) { extents = append(extents, e) })
+		err = fmt.Errorf("image %s: %w: another file has that name now", ref.Path, ErrNotFound)
+	} else if _, _, snapshot := protocol.CutSnapshotPath(ref.Path); snapshot {
+		err = explain(ref.Path, "compare", c.completeFile(ctx, f, st.ID))
 	}
 	if err != nil {
+		_ = f.Close()
+		return nil, 0, err
+	}
+	return f, st.Size, nil
+}
+
+// layoutOf maps a file, and returns its size. Blocks that have no place on the disk yet are withheld. If the file
+// is unchanging, its holes are confirmed.
+func (c *Coordinator) layoutOf(ctx context.Context, ref FileRef, unchanging bool) (*layout.Layout, int64, error) {
+	f, size, err := c.openComplete(ctx, ref)
+	if err != nil {
+		return nil, 0, err
+	}
+	defer func() { _ = f.Close() }()
+	var extents []layout.Extent
+	if err := c.visitExtents(ctx, f, size, func(e layout.Extent) { extents = append(extents, e) }); err != nil {
 		return nil, 0, explain(ref.Path, "compare", err)
 	}
-	l, err := layout.New(layout.Sectors(st.Size), extents)
-	return l, st.Size, err
+	l, err := layout.New(layout.Sectors(size), extents)
+	if err == nil && unchanging {
+		err = explain(ref.Path, "compare", c.confirmHoles(ctx, f, l))
+	}
+	return l, size, err
 }
 
 // AllowForResize corrects Changes for a base of another size, which its reader cuts or fills with zeroes. The

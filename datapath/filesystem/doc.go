@@ -12,6 +12,7 @@
 //   - identity.go, attributes.go: a file's permanent ID; which files can be images
 //   - io.go, sync.go: reads and writes; syncs that notice a failed log
 //   - extents.go, reflink.go, trim.go: FIEMAP, shared blocks, FITRIM
+//   - find_data.go: a second way to tell data from holes, without FIEMAP
 //
 // The caller ensures that no other node has the device mounted, orders conflicting changes, closes
 // all files before Unmount, and keeps the Device open until then.

@@ -126,6 +126,15 @@ func (ss *SnapshotStore) List(name string) ([]protocol.Snapshot, error) {
 	return slices.DeleteFunc(all, isUnreadable), err
 }
 
+// ListWhole is like List, but fails if an image cannot be read.
+func (ss *SnapshotStore) ListWhole(name string) ([]protocol.Snapshot, error) {
+	all, err := ss.listAll(name)
+	if i := slices.IndexFunc(all, isUnreadable); i >= 0 && err == nil {
+		err = fmt.Errorf("snapshot %s of image %s cannot be read", name, all[i].Path)
+	}
+	return all, err
+}
+
 // listAll is List with the images that cannot be read, which have no ID.
 func (ss *SnapshotStore) listAll(name string) (all []protocol.Snapshot, err error) {
 	all, removals := ss.listed.get(name)
