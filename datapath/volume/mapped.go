@@ -2,6 +2,7 @@ package volume
 
 import (
 	"context"
+	"fmt"
 
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -42,6 +43,20 @@ func (im *Image) queryMapped(lane int, off int64, limit waitLimit, done func(map
 // QueryMapped implements scsi.MapQuerier. It can be cancelled.
 func (u Unit) QueryMapped(lane int, off int64, done func(mapped bool, n int64)) {
 	u.queryMapped(lane, off, u.nextLimit(lane, 0), done)
+}
+
+// AskMapped is like MappedAt, but always asks the coordinator, and fails if it gets no answer.
+func (im *Image) AskMapped(off int64) (mapped bool, n int64, err error) {
+	err = im.runOnLane(func(lane int, done func(error)) {
+		im.send(lane, waitLimit{}, func(ctx context.Context, c protocol.Coordinator, call protocol.Call) (err error) {
+			mapped, n, err = c.Mapped(ctx, call, off)
+			return err
+		}, done)
+	})
+	if err == nil && n <= 0 {
+		err = fmt.Errorf("image %s: the coordinator describes %d bytes at offset %d", im.path, n, off)
+	}
+	return mapped, n, err
 }
 
 // MappedAt is a blocking QueryMapped, for callers off the lanes.

@@ -182,7 +182,7 @@ func (a *moveAttempt) arrive(
 		if c.solid = false; err != nil {
 			return err
 		}
-		return errors.Join(c.leader.CatchUp(ctx, c), c.Flush())
+		return errors.Join(c.verify(ctx, image), c.Flush()) // verify also catches up with the hosts
 	})
 	if err == nil {
 		err = a.restartForSnapshots(ctx)

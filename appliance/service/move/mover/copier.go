@@ -134,10 +134,7 @@ func (c *rangeCopier) copyPiece(ctx context.Context, p copyPiece) (err error) {
 		c.unwritten.Add(takes)
 		defer c.unwritten.Add(-takes)
 	}
-	err = write()
-	for i := 0; i < busyTries && errors.Is(err, unix.EAGAIN) && clock.Sleep(ctx, busyPause) == nil; i++ {
-		err = write()
-	}
+	err = whileBusy(ctx, write)
 	c.unflushed.Store(true)
 	if errors.Is(err, unix.ENOSPC) {
 		return fatal("volume %s is full", c.attempt.to.volume.Name())
@@ -149,6 +146,15 @@ func (c *rangeCopier) copyPiece(ctx context.Context, p copyPiece) (err error) {
 		c.leader.Copied(volume.CopyCost(bytes))
 	}
 	return nil
+}
+
+// whileBusy repeats an operation for which the node has no buffer or no room in a queue.
+func whileBusy(ctx context.Context, operation func() error) error {
+	err := operation()
+	for i := 0; i < busyTries && errors.Is(err, unix.EAGAIN) && clock.Sleep(ctx, busyPause) == nil; i++ {
+		err = operation()
+	}
+	return err
 }
 
 // Flush implements swap.Copier.

@@ -19,6 +19,7 @@
 //   - task.go, stall.go: one move's attempts, its record, and when it is given up
 //   - attempt.go, work_folder.go: the volumes and files of an attempt
 //   - points.go, copier.go, window.go: copying
+//   - verify.go: a second measure of each copy, before the source is given up
 //   - arrive.go, metadata.go: from the last point to the swap
 //   - finish.go: after the swap, or instead of it
 package mover

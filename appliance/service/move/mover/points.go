@@ -254,6 +254,9 @@ func (a *moveAttempt) copyPoint(ctx context.Context, p sourcePoint, all []source
 	if err == nil {
 		err = c.Flush()
 	}
+	if err == nil {
+		err = c.verify(ctx, p)
+	}
 	if err = errors.Join(err, closeImages(ctx, c.from, c.to)); err == nil {
 		err = a.cutToSize(ctx, at, p.size)
 	}
