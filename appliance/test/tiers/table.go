@@ -28,6 +28,7 @@ const (
 	ownKernels   = ".*OnOwnKernels"
 	slowDaemon   = "daemon:PointsFollow.*|PointsStay.*|PointWithout.*|PointIsRefused.*|PointOfSeveral.*|" +
 		"PointSessions.*|PointGives.*"
+	diskFaults = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
 	longManual = "e2e/manual:Commands|LibraryInAnotherModule|FirstHour"
 	imageEnv   = "LUNAR_IMAGE=$ROOT/build/image/lunar-*.img"
 	webEnv     = long + " LUNAR_OIDC_PROVIDER=$ROOT/build/oidc/provider.mjs LUNAR_SHOTS=$ROOT/build/web"
@@ -54,7 +55,7 @@ var fixedParts = []Part{
 	{Name: "quick", Tier: Quick, Seconds: 600, Jobs: 8, Debian: "build bench link", Env: "GOGC=400",
 		Tests: "unit -" + slowDaemon + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
-	{Name: "direct-fencing", Tier: Core, Seconds: 40, UserMode: true, Tests: "unit -daemon"},
+	{Name: "direct-fencing", Tier: Core, Seconds: 40, UserMode: true, Tests: "unit -daemon -" + diskFaults},
 	{Name: "core-proofs", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
 	{Name: "core-model", Tier: Core, Seconds: 195, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 50, Needs: "last-release", Repeats: true,
@@ -63,6 +64,7 @@ var fixedParts = []Part{
 
 var endToEndParts = []Part{
 	{Name: "direct-datapath", Tier: Selected, Seconds: 130, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
+	{Name: "direct-disk-faults", Tier: Selected, Seconds: 100, UserMode: true, Tests: diskFaults, About: aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
 	{Name: "kernels-moves", Tier: Selected, Seconds: 120, Tests: "e2e/model", About: aboutMoves + " node/export"},

@@ -1,0 +1,130 @@
+// Package faultdisk gives tests a disk that can fail one request, lose its volatile cache, and return to an earlier
+// state. It is a loop device over a FUSE file in memory.
+//
+// A child process serves the file, so that a test that dies leaves no mount that waits for it. The child is the test's
+// own program, whose TestMain must call Main first.
+package faultdisk
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"lunar/datapath/device/loopdev"
+)
+
+// Size is the size of every Disk, and enough for an XFS.
+const Size = 400 << 20
+
+// Request is a kind of I/O.
+type Request string
+
+// The kinds of I/O. The loop driver turns a write with FUA into a write and a flush.
+const (
+	Read  Request = "read"
+	Write Request = "write"
+	Flush Request = "flush"
+)
+
+// Faults says what the disk does from now on. The zero value is a healthy disk.
+type Faults struct {
+	// The FailAt-th request of the kind Fail fails. The first request has the number 1. With BadSector, later requests
+	// of that kind at the same offset fail too.
+	Fail      Request
+	FailAt    int
+	BadSector bool
+	// The power fails at the CutAt-th write or flush. Each sector then has any content that it has had since the last
+	// flush or Set, chosen by Seed, and all requests fail.
+	CutAt int
+	Seed  uint64
+}
+
+// Outcome says what the previous Faults have caused.
+type Outcome struct {
+	Failed      bool // the request of FailAt has come
+	LostSectors int
+}
+
+// command is a message to the child, which answers with an Outcome.
+type command struct {
+	Faults                   Faults
+	Save, RollBack, CutPower bool
+}
+
+// Disk is a faulty disk. Only one goroutine may call its methods.
+type Disk struct {
+	// Path names the block device.
+	Path string
+	// File names the same disk without the block layer, as another machine would reach it.
+	File string
+
+	commands *json.Encoder
+	outcomes *json.Decoder
+}
+
+// New returns a healthy disk of zeroes, which lasts until the test ends.
+func New(t testing.TB) *Disk {
+	t.Helper()
+	dir := t.TempDir()
+	child := exec.Command("/proc/self/exe")
+	child.Env = append(os.Environ(), folderEnv+"="+dir)
+	child.Stderr = os.Stderr
+	in, inErr := child.StdinPipe()
+	out, outErr := child.StdoutPipe()
+	if err := errors.Join(inErr, outErr, child.Start()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := errors.Join(in.Close(), child.Wait()); err != nil {
+			t.Error(err)
+		}
+	})
+	d := &Disk{File: filepath.Join(dir, fileName), commands: json.NewEncoder(in), outcomes: json.NewDecoder(out)}
+	d.Set(t, Faults{}) // waits for the mount
+	loop, err := loopdev.Attach(d.File, loopdev.Options{BlockSize: sectorSize})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := loop.Detach(); err != nil {
+			t.Error(err)
+		}
+	})
+	d.Path = loop.Path
+	return d
+}
+
+// Set replaces the faults, and turns the power on.
+func (d *Disk) Set(t testing.TB, f Faults) Outcome {
+	t.Helper()
+	return d.send(t, command{Faults: f})
+}
+
+// CutPower cuts the power now, as CutAt would. It lasts until the next Set.
+func (d *Disk) CutPower(t testing.TB) {
+	t.Helper()
+	d.send(t, command{CutPower: true})
+}
+
+// Save notes the disk's content for RollBack.
+func (d *Disk) Save(t testing.TB) {
+	t.Helper()
+	d.send(t, command{Save: true})
+}
+
+// RollBack restores the content at the last Save. The disk must not be mounted.
+func (d *Disk) RollBack(t testing.TB) {
+	t.Helper()
+	d.send(t, command{RollBack: true})
+}
+
+func (d *Disk) send(t testing.TB, c command) (o Outcome) {
+	t.Helper()
+	if err := errors.Join(d.commands.Encode(c), d.outcomes.Decode(&o)); err != nil {
+		t.Fatalf("the faulty disk's process: %v", err)
+	}
+	return o
+}

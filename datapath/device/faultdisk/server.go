@@ -1,0 +1,101 @@
+package faultdisk
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"syscall"
+
+	"github.com/hanwen/go-fuse/v2/fs"
+	"github.com/hanwen/go-fuse/v2/fuse"
+)
+
+const (
+	// folderEnv makes a process the child of New, and names its mount point.
+	folderEnv = "LUNAR_FAULTY_DISK"
+	fileName  = "disk"
+)
+
+// Main serves a disk and exits if New has started this process. Otherwise it returns at once.
+func Main() {
+	dir := os.Getenv(folderEnv)
+	if dir == "" {
+		return
+	}
+	if err := serve(dir); err != nil {
+		fmt.Fprintln(os.Stderr, "faulty disk:", err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
+
+// serve obeys the commands on the standard input until it ends.
+func serve(dir string) (err error) {
+	data, err := syscall.Mmap(-1, 0, Size, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
+	if err != nil {
+		return err
+	}
+	file := &diskFile{medium: &medium{data: data}}
+	root := &fs.Inode{}
+	_, err = fs.Mount(dir, root, &fs.Options{
+		MountOptions: fuse.MountOptions{
+			DirectMountStrict: true, MaxWrite: 1 << 20, MaxBackground: 256, DisableXAttrs: true, DisableSplice: true,
+			ExtraCapabilities: fuse.CAP_ASYNC_DIO,
+		},
+		OnAdd: func(ctx context.Context) {
+			root.AddChild(fileName, root.NewPersistentInode(ctx, file, fs.StableAttr{}), false)
+		},
+	})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, syscall.Unmount(dir, syscall.MNT_DETACH)) }()
+	commands, outcomes := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	for err == nil {
+		var c command
+		if err = commands.Decode(&c); err == nil {
+			err = outcomes.Encode(file.medium.obey(c))
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+// diskFile shows a medium through FUSE.
+type diskFile struct {
+	fs.Inode
+	medium *medium
+}
+
+// Getattr implements fs.NodeGetattrer.
+func (*diskFile) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
+	out.Mode = 0o600
+	out.Size = Size
+	return 0
+}
+
+// Open implements fs.NodeOpener.
+func (*diskFile) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
+	return nil, fuse.FOPEN_DIRECT_IO, 0
+}
+
+// Read implements fs.NodeReader.
+func (f *diskFile) Read(_ context.Context, _ fs.FileHandle, p []byte, off int64) (fuse.ReadResult, syscall.Errno) {
+	n, errno := f.medium.read(p, off)
+	return fuse.ReadResultData(p[:n]), errno
+}
+
+// Write implements fs.NodeWriter.
+func (f *diskFile) Write(_ context.Context, _ fs.FileHandle, p []byte, off int64) (uint32, syscall.Errno) {
+	return uint32(len(p)), f.medium.write(p, off)
+}
+
+// Fsync implements fs.NodeFsyncer.
+func (f *diskFile) Fsync(context.Context, fs.FileHandle, uint32) syscall.Errno {
+	return f.medium.flush()
+}
