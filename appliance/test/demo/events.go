@@ -165,7 +165,7 @@ func (s *clusterDemo) kill(ctx context.Context) (*lab.ClusterNode, string, error
 }
 
 func (s *clusterDemo) freeze(ctx context.Context) (*lab.ClusterNode, string, error) {
-	return s.failCoordinator(ctx, func(n *lab.ClusterNode) error { n.Freeze(); return nil })
+	return s.failCoordinator(ctx, func(n *lab.ClusterNode) error { return n.Freeze(ctx) })
 }
 
 func (s *clusterDemo) thaw(ctx context.Context, n *lab.ClusterNode) error {

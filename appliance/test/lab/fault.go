@@ -20,7 +20,33 @@ import (
 // This file injects faults into a node. Each fault has a method that undoes it.
 
 // Freeze stops the daemon with SIGSTOP.
-func (n *ClusterNode) Freeze() { n.Signal(syscall.SIGSTOP) }
+func (n *ClusterNode) Freeze(ctx context.Context) error {
+	if err := n.refuseLiveMountOnHost(ctx); err != nil {
+		return err
+	}
+	n.Signal(syscall.SIGSTOP)
+	return nil
+}
+
+// ErrHostKernel refuses a fault that needs ClusterConfig.OwnKernels.
+var ErrHostKernel = errors.New("a coordinator on the host's kernel must not be stopped or isolated")
+
+// refuseLiveMountOnHost guards the faults that leave a node's mounts alive while the other nodes take them over. Only
+// the guard's deadline then keeps two mounts of one disk apart, and a late guard could crash the host's kernel.
+func (n *ClusterNode) refuseLiveMountOnHost(ctx context.Context) error {
+	if n.Host.hasKernel() || loopdev.OwnKernel() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, startLimit)
+	defer cancel()
+	volumes, err := n.API.Volumes(ctx)
+	for i := range volumes {
+		if volumes[i].Coordinator == n.Name {
+			return fmt.Errorf("node %s coordinates %s: %w", n.Name, volumes[i].Name, ErrHostKernel)
+		}
+	}
+	return err
+}
 
 // Thaw resumes the daemon after Freeze.
 func (n *ClusterNode) Thaw() { n.Signal(syscall.SIGCONT) }
@@ -79,6 +105,9 @@ func (n *ClusterNode) Resume() {
 
 // CutNetwork takes down the node's link to Cluster.Network.
 func (n *ClusterNode) CutNetwork(ctx context.Context) error {
+	if n.cluster.Second == nil {
+		return n.Isolate(ctx)
+	}
 	return n.Host.Cut(ctx, n.cluster.Network)
 }
 
@@ -89,6 +118,9 @@ func (n *ClusterNode) RestoreNetwork(ctx context.Context) error {
 
 // Isolate takes down the node's links to all networks except Cluster.Front.
 func (n *ClusterNode) Isolate(ctx context.Context) error {
+	if err := n.refuseLiveMountOnHost(ctx); err != nil {
+		return err
+	}
 	return n.eachClusterNetwork(ctx, n.Host.Cut)
 }
 
@@ -163,7 +195,7 @@ func (n *ClusterNode) PowerOff(ctx context.Context) error {
 		n.Host.PowerOff()
 		return nil
 	}
-	err := errors.Join(n.Isolate(ctx), n.CutPath())
+	err := errors.Join(n.eachClusterNetwork(ctx, n.Host.Cut), n.CutPath())
 	guards := n.guardPIDs()
 	for _, pid := range guards {
 		_ = unix.Kill(pid, unix.SIGKILL)
@@ -210,14 +242,9 @@ func (n *ClusterNode) StartServing(ctx context.Context, target string) error {
 // maxStarts bounds the starts of one Restart.
 const maxStarts = 4
 
-// mayStartAgain reports whether the lab is to blame for a failed start. A PowerSwitch that is meant for
-// the node's last life may hit this one. And on a busy machine, user-mode Linux may need longer to lock
-// the guard's program in memory than lunard waits for it.
+// mayStartAgain reports whether a PowerSwitch that was meant for the node's previous boot has hit this boot.
 func (n *ClusterNode) mayStartAgain(err error) bool {
-	if errors.Is(err, kernel.ErrOff) {
-		return n.cluster.config.Agent == PowerSwitch
-	}
-	return n.Host.hasKernel() && strings.Contains(err.Error(), "start the guard: the guard process is lost")
+	return errors.Is(err, kernel.ErrOff) && n.cluster.config.Agent == PowerSwitch
 }
 
 // RestartIfExited restarts the daemon if it exits within waitLimit, and in either case waits for

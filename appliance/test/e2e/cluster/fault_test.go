@@ -65,7 +65,7 @@ func TestCoordinatorDiesOnOwnKernels(t *testing.T) {
 			func(n *lab.ClusterNode) error { return n.Restart(b.ctx) }, failoverBar},
 		{"machine off", func(n *lab.ClusterNode) error { return n.PowerOff(b.ctx) },
 			func(n *lab.ClusterNode) error { return n.PowerOn(b.ctx) }, failoverBar + 2*time.Second},
-		{"SIGSTOP", func(n *lab.ClusterNode) error { n.Freeze(); return nil }, b.thaw, failoverBar},
+		{"SIGSTOP", func(n *lab.ClusterNode) error { return n.Freeze(b.ctx) }, b.thaw, failoverBar},
 	} {
 		b.ioLoad.FailBack()
 		time.Sleep(time.Second)

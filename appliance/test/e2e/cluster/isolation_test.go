@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -29,6 +31,11 @@ const promptLimit = 4 * time.Second
 // TestApart cuts a node off the others, but not off its initiators.
 func TestApart(t *testing.T) {
 	b := newTestClusterOf(t, lab.ClusterConfig{Front: true, Lease: labtest.ExpiringLease().String()}, testLimit)
+	for _, fault := range []func(context.Context) error{b.coordinator().Freeze, b.coordinator().Isolate} {
+		if err := fault(b.ctx); !errors.Is(err, lab.ErrHostKernel) {
+			t.Fatalf("the lab has not protected the host's kernel: %v", err)
+		}
+	}
 	victim := b.Others(b.coordinator())[0]
 	b.abandonCommands(victim, b.isolate, 400*time.Millisecond, 100*time.Millisecond)
 	b.abandonCommands(victim, b.freeze, 300*time.Millisecond, 0)
@@ -49,7 +56,7 @@ func (b *testCluster) isolate(n *lab.ClusterNode) func() {
 }
 
 func (b *testCluster) freeze(n *lab.ClusterNode) func() {
-	n.Freeze()
+	labtest.Check(b.t, n.Freeze(b.ctx))
 	time.Sleep(100 * time.Millisecond) // a signal takes a moment to stop all threads
 	return n.Thaw
 }

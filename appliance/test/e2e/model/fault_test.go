@@ -169,7 +169,7 @@ func (w *worker) strike(f fault, n *node, lasts time.Duration) error {
 }
 
 func kill(_ *worker, n *node) error        { n.Kill(); return nil }
-func freeze(_ *worker, n *node) error      { n.Freeze(); return nil }
+func freeze(w *worker, n *node) error      { return n.Freeze(w.ctx) }
 func thaw(_ *worker, n *node) error        { n.Thaw(); return nil }
 func suspend(_ *worker, n *node) error     { n.Suspend(); return nil }
 func resume(_ *worker, n *node) error      { n.Resume(); return nil }

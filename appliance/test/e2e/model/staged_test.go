@@ -64,7 +64,9 @@ func claimIfFree(im *image, s sectorRange) error {
 func (w *worker) writeAcrossCut(coordinator, n *node, im *image, s sectorRange) error {
 	const recallTime = 300 * time.Millisecond // for n to answer
 	third := w.nodes[slices.IndexFunc(w.nodes, func(o *node) bool { return o != n && o != coordinator })]
-	third.Freeze()
+	if err := third.Freeze(w.ctx); err != nil {
+		return err
+	}
 	cut := make(chan error)
 	go func() {
 		time.Sleep(recallTime)

@@ -244,10 +244,10 @@ func routeChanges(n *lab.ClusterNode) int {
 	return strings.Count(n.Log(), "cluster traffic goes over another network")
 }
 
-// TestWithoutRoutes is the baseline: the nodes have fixed addresses on one network, which is cut.
-func TestWithoutRoutes(t *testing.T) {
+// TestWithoutRoutesOnOwnKernels is the baseline: the nodes have fixed addresses on one network, which is cut.
+func TestWithoutRoutesOnOwnKernels(t *testing.T) {
 	onlyLong(t)
-	b := newTestClusterOf(t, lab.ClusterConfig{Nodes: 3, Lease: labtest.ExpiringLease().String()})
+	b := newTestClusterOf(t, lab.ClusterConfig{OwnKernels: true, Lease: labtest.ExpiringLease().String()})
 	labtest.Check(t, b.Serve(b.ctx, imageSize))
 	ioLoad := b.startLoad()
 	time.Sleep(time.Second)

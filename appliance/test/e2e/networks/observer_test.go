@@ -50,7 +50,7 @@ func TestObserver(t *testing.T) {
 	before, from := p.suspicions(), len(observer.Log())
 	const stops = 3
 	for range stops {
-		observer.Freeze()
+		labtest.Check(t, observer.Freeze(b.ctx))
 		p.signal(syscall.SIGSTOP)
 		time.Sleep(3 * time.Second)
 		observer.Thaw()

@@ -20,7 +20,7 @@ var faults = []coordinatorFault{
 	{"killed", func(_ context.Context, n *lab.ClusterNode) error { n.Kill(); return nil }, restart},
 	{"cut off from the others", cutWithTool, reconnect},
 	// The guard kills a stopped daemon.
-	{"stopped", func(_ context.Context, n *lab.ClusterNode) error { n.Freeze(); return nil }, restart},
+	{"stopped", func(ctx context.Context, n *lab.ClusterNode) error { return n.Freeze(ctx) }, restart},
 }
 
 func restart(ctx context.Context, n *lab.ClusterNode) error { return n.Restart(ctx) }
