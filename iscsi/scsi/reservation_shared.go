@@ -1,9 +1,6 @@
 package scsi
 
-import (
-	"fmt"
-	"slices"
-)
+import "fmt"
 
 // ReservationsChanged applies a record that another server of this unit has saved. done is called
 // once, on any goroutine, when the new state applies to every command here and the tasks that it
@@ -31,8 +28,7 @@ func (lu *LogicalUnit) ReservationsChanged(saved Saved, done func()) error {
 		done()
 		return nil
 	}
-	victim := func(it *itlNexus) bool { return slices.Contains(fx.aborts, it.id()) }
-	lu.abortTasks(nil, offLane, true, victim, func(int) { done() })
+	lu.abortTasks(nil, offLane, true, lu.preempted(fx.aborts), func(int) { done() })
 	return nil
 }
 

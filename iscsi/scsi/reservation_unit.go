@@ -237,9 +237,8 @@ func (lu *LogicalUnit) finishChange(c *Command, next *reservationState, fx reser
 		c.completeWith(v)
 		return
 	}
-	victim := func(it *itlNexus) bool { return slices.Contains(fx.aborts, it.id()) }
 	target, lane := c.target, c.Lane
-	lu.abortTasks(c.Nexus, lane, true, victim, func(here int) {
+	lu.abortTasks(c.Nexus, lane, true, lu.preempted(fx.aborts), func(here int) {
 		target.onLane(here, lane, c.good)
 	})
 }

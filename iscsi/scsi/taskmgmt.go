@@ -87,7 +87,7 @@ func (t *Target) onLane(here, lane int, fn func()) {
 // abortTasks aborts the tasks of the unit's matching I_T_L nexuses on every lane, and calls finish
 // when all have left the backend. Tasks of the requesting nexus, by, get no response. If TAS is 0,
 // neither do the others, whose nexuses then get COMMANDS CLEARED BY ANOTHER INITIATOR if notify is
-// set (SAM-5 §5.6).
+// set (SAM-5 §5.6). Matching copies that other units make into this unit are stopped and awaited too.
 func (lu *LogicalUnit) abortTasks(by *Nexus, here int, notify bool, match func(*itlNexus) bool, finish func(lane int)) {
 	silent := !lu.modes().taskAbortedStatus
 	wait := newTaskWaitGroup(finish)
@@ -102,6 +102,7 @@ func (lu *LogicalUnit) abortTasks(by *Nexus, here int, notify bool, match func(*
 			wait.done(it.lane)
 		})
 	}
+	lu.stopIncomingCopies(here, match, wait)
 	wait.done(here)
 }
 

@@ -102,8 +102,9 @@ type LogicalUnit struct {
 	initialModes *modeState    // the default mode parameters; constant
 	power        atomic.Uint32 // powerActive or powerEjected
 
-	mu         sync.Mutex // guards itls and preventing
+	mu         sync.Mutex // guards itls, incoming and preventing
 	itls       []*itlNexus
+	incoming   []*copyJob             // copies of other units that write this unit
 	preventing map[*itlNexus]struct{} // those which prevent medium removal
 
 	alua         unitALUA

@@ -109,6 +109,7 @@ func (c *Command) startCopy(list *copyList) {
 		return
 	}
 	job := &copyJob{list: list, units: c.target.resolveCopyUnits(list, c.Nexus.initiator), result: result}
+	job.command, job.itl = c, c.itl
 	c.onIODone = job.run
 	c.itl.copies.running++
 	if job.buffer = c.getBuffer(0, copyChunk); job.buffer == nil {
@@ -116,6 +117,7 @@ func (c *Command) startCopy(list *copyList) {
 		job.end(c)
 		return
 	}
+	job.enterDestinations()
 	job.run(c, nil)
 }
 

@@ -29,6 +29,11 @@ type copyJob struct {
 	result *copyResult
 	buffer []byte
 
+	command *Command
+	itl     *itlNexus      // through which the command came; constant
+	entered []*LogicalUnit // see xcopy_destination.go
+	stopped bool           // by an abort at one of them
+
 	segment  int // index of the current segment
 	started  bool
 	source   *LogicalUnit
@@ -103,7 +108,7 @@ func (j *copyJob) unit(index int) *LogicalUnit {
 }
 
 // admit applies the checks of a READ of the source and a WRITE of the destination by the same
-// initiator.
+// initiator. It runs before each step, since a reservation can change during a segment.
 func (j *copyJob) admit(c *Command, s *copySegment) commandResult {
 	initiator := c.Nexus.initiator
 	switch {
@@ -162,7 +167,14 @@ func (j *copyJob) step(c *Command) bool {
 			return true
 		}
 	}
-	return c.awaitInitiator() || j.move(c)
+	if c.awaitInitiator() {
+		return true
+	}
+	if v := j.admit(c, &j.list.segments[j.segment]); v.status != Good {
+		c.fail(v.sense.withInfo(uint64(j.segment)))
+		return false
+	}
+	return j.move(c)
 }
 
 func (j *copyJob) offload(c *Command) bool {
@@ -293,7 +305,7 @@ func (j *copyJob) failed(c *Command, err error) {
 func (j *copyJob) run(c *Command, err error) {
 	for j.done(c, err) {
 		c.stepping, c.stepped = true, false
-		more := !c.aborted && j.step(c)
+		more := !c.aborted && !j.stopped && j.step(c)
 		c.stepping = false
 		if !more {
 			break
@@ -307,6 +319,10 @@ func (j *copyJob) run(c *Command, err error) {
 }
 
 func (j *copyJob) end(c *Command) {
+	if j.stopped {
+		c.fail(senseCopyThirdParty.withInfo(uint64(j.segment)))
+	}
+	j.leaveDestinations()
 	j.result.end(c)
 	c.itl.copies.running--
 	c.complete()
