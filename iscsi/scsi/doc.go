@@ -32,7 +32,7 @@
 //	execute, task, pieces        common checks, completion, long transfers
 //	confirm                      proof that the initiator is there, before each step
 //	throttle                     what a command costs, and its wait for a unit's limit
-//	taskmgmt                     aborts and resets
+//	taskmgmt*                    aborts and resets, also across servers
 //	sense, errno, attention      sense data, backend errors, unit attentions
 //	inquiry, vpd, log            INQUIRY, VPD pages, log pages
 //	mode, modepages              MODE SENSE and MODE SELECT; the table of mode pages

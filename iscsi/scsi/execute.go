@@ -10,6 +10,9 @@ func (t *Target) Execute(c *Command) {
 		return
 	}
 	if c.itl != nil {
+		if c.abortIfCleared() {
+			return
+		}
 		c.itl.insert(c)
 		c.state = taskEnabled
 		if !c.itl.mayStart(c) {
@@ -127,6 +130,10 @@ func (c *Command) checkUnitState() bool {
 	}
 	if c.lu.reservations.conflicts(c) {
 		c.rejectStatus(ReservationConflict)
+		return false
+	}
+	if c.lu.mayHaveMissedReset(c) && c.Changes() {
+		c.rejectStatus(Busy)
 		return false
 	}
 	if !r.has(passUnready) {

@@ -77,6 +77,8 @@ type reservationState struct {
 	holder6     nexusID
 
 	modes *modeState // the mode parameters, saved in the same record; nil if never changed
+
+	marks clearingMarks // of a shared unit, saved in the same record
 }
 
 func (r *reservationState) clone() *reservationState {

@@ -70,6 +70,7 @@ func FuzzReservationRecord(f *testing.F) {
 		r, _, _ = r.apply(&o)
 		f.Add(r.record())
 	}
+	f.Add([]byte(`{"version":2,"marks":{"reset":{"server":1,"serial":2},"clear":{"server":3,"serial":4}}}`))
 	f.Fuzz(func(t *testing.T, record []byte) {
 		r, err := restoreReservations(Saved{Record: record})
 		if err != nil {
@@ -79,7 +80,7 @@ func FuzzReservationRecord(f *testing.F) {
 			t.Fatal(err)
 		}
 		again, err := restoreReservations(Saved{Record: r.sharedRecord(&reservationEffects{})})
-		if err != nil || !again.equal(r) {
+		if err != nil || !again.equal(r) || again.marks != r.marks {
 			t.Fatalf("%+v comes back as %+v, %v", r, again, err)
 		}
 	})

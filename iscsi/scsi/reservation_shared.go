@@ -4,11 +4,12 @@ import "fmt"
 
 // ReservationsChanged applies a record that another server of this unit has saved. done is called
 // once, on any goroutine, when the new state applies to every command here and the tasks that it
-// aborts have left the backend, so that PREEMPT AND ABORT may be answered. A record older than the
-// current one changes nothing.
+// aborts have left the backend, so that PREEMPT AND ABORT or a reset may be answered. A record older
+// than the current one changes nothing.
 //
-// Any goroutine may call it. The host passes a unit's records one at a time, each after the
-// previous done, and omits those that this unit saved itself.
+// Any goroutine may call it. The host passes a unit's records one at a time, and omits those that
+// this unit saved by ReservationStore.Save. done covers only the tasks that its own record aborts: a
+// host that passes a record before the previous done must wait for both.
 func (lu *LogicalUnit) ReservationsChanged(saved Saved, done func()) error {
 	next, rec, err := readReservations(saved)
 	if err != nil {
@@ -24,11 +25,17 @@ func (lu *LogicalUnit) ReservationsChanged(saved Saved, done func()) error {
 		fx = before.effectsTowards(next)
 	}
 	lu.notify(fx.attentions)
-	if len(fx.aborts) == 0 {
+	finish := func(int) { done() }
+	switch {
+	case next.marks.Reset.isNews(before.marks.Reset, lu):
+		lu.reset(nil, offLane, finish)
+	case next.marks.Clear.isNews(before.marks.Clear, lu):
+		lu.clearTaskSet(nil, offLane, finish)
+	case len(fx.aborts) > 0:
+		lu.abortTasks(nil, offLane, true, lu.preempted(fx.aborts), finish)
+	default:
 		done()
-		return nil
 	}
-	lu.abortTasks(nil, offLane, true, lu.preempted(fx.aborts), func(int) { done() })
 	return nil
 }
 

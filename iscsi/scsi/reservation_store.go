@@ -59,6 +59,8 @@ type reservationRecord struct {
 	Aborts  []nexusRecord     `json:"aborts,omitempty"`
 
 	Modes *modeRecord `json:"modes,omitempty"` // nil if never changed, or saved by an older release
+
+	Marks clearingMarks `json:"marks,omitzero"` // an older release drops them
 }
 
 type nexusRecord struct {
@@ -98,6 +100,7 @@ func (r *reservationState) record() []byte {
 func (r *reservationState) sharedRecord(fx *reservationEffects) []byte {
 	rec := r.wholeRecord()
 	rec.After = r.revision
+	rec.Marks = r.marks
 	for _, n := range fx.attentions {
 		rec.Notices = append(rec.Notices, attentionRecord{n.nexus.record(), n.kind})
 	}
@@ -142,6 +145,7 @@ func readReservations(saved Saved) (*reservationState, *reservationRecord, error
 		return nil, nil, fmt.Errorf("%w: version %d, %d registrations", ErrReservationRecord, rec.Version, len(rec.Registrations))
 	}
 	r.persist, r.generation, r.modes = rec.Persist, rec.Generation, rec.Modes.state()
+	r.marks = rec.Marks
 	for _, g := range rec.Registrations {
 		r.restore(g, rec.Type)
 	}

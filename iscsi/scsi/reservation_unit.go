@@ -104,6 +104,7 @@ func (lu *LogicalUnit) restoreReservations(o ReservationOptions) error {
 	}
 	u.state.Store(s)
 	u.restored = true
+	lu.followedSince.Store(arrivalClock.Add(1))
 	return nil
 }
 
@@ -187,7 +188,11 @@ func (lu *LogicalUnit) tryChange(c *Command, change stateChange, tries int) {
 		return
 	}
 	target, lane := c.target, c.Lane
-	store.Save(lane, lu.storeName(), lu.recordOf(next, &fx), next.revision, func(revision int64, err error) {
+	save := store.Save
+	if resets, ok := store.(ResetStore); ok && lu.opts.Shared && len(fx.aborts) > 0 {
+		save = resets.SaveAborting
+	}
+	save(lane, lu.storeName(), lu.recordOf(next, &fx), next.revision, func(revision int64, err error) {
 		target.onLane(offLane, lane, func() {
 			next.revision = revision // next is not published yet
 			lu.saveDone(c, change, saveResult{next, fx, err}, tries-1)
@@ -209,6 +214,9 @@ func (lu *LogicalUnit) saveDone(c *Command, change stateChange, out saveResult, 
 	case !errors.Is(out.err, ErrRecordChanged):
 		lu.endExclusive(c.Lane)
 		c.rejectError(out.err)
+	case c.aborted: // another save would wait for servers that wait for their own aborted commands
+		lu.endExclusive(c.Lane)
+		c.complete()
 	case tries > 0:
 		lu.tryChange(c, change, tries)
 	default:

@@ -26,6 +26,7 @@ type task struct {
 
 	next, prev *Command // link the tasks of an itlNexus
 	state      taskState
+	arrived    uint64 // on arrivalClock
 	oversize   bool
 	aborted    bool
 	abortFlag  atomic.Bool  // a copy of aborted for the Canceller
@@ -64,6 +65,7 @@ func (c *Command) begin(t *Target) {
 	c.spec, _ = commands.find(&c.CDB)
 	c.state, c.oversize, c.aborted, c.silent = taskIdle, false, false, false
 	c.abortFlag.Store(false)
+	c.arrived = arrivalClock.Load()
 	c.waiters, c.onIODone, c.step = nil, nil, nil
 	c.stepping, c.stepped, c.stepErr = false, false, nil
 	c.offset, c.left, c.cursor, c.retries, c.chunk = 0, 0, 0, 0, 0

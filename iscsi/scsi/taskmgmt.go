@@ -11,6 +11,9 @@ const (
 	FunctionComplete ManagementResponse = 0
 	TaskDoesNotExist ManagementResponse = 1
 	LUNDoesNotExist  ManagementResponse = 2
+	// FunctionRejected means that a reset or CLEAR TASK SET has taken effect on this server, but that
+	// another server of a shared unit may still execute older commands.
+	FunctionRejected ManagementResponse = 255
 )
 
 // taskWaitGroup waits for tasks on any lane to leave the backend.
@@ -167,7 +170,9 @@ func (t *Target) CommandsCleared(n *Nexus, lun uint64) {
 
 // The task management functions are called on the nexus's lane; done is called there too, when
 // every affected task has left the backend and its Command.Done was called. They concern the tasks
-// that were handed to Execute: the transport deals with those that still gather data.
+// that were handed to Execute: the transport deals with those that still gather data. A reset or
+// CLEAR TASK SET also aborts, at its Execute, every command that was decoded before. On a shared
+// unit these functions reach all servers: see ResetStore.
 
 // AbortTask aborts the task with the initiator task tag.
 func (t *Target) AbortTask(n *Nexus, lane int, lun uint64, tag uint32, done func(ManagementResponse)) {
@@ -203,7 +208,9 @@ func (t *Target) ClearTaskSet(n *Nexus, lane int, lun uint64, done func(Manageme
 		done(LUNDoesNotExist)
 		return
 	}
-	lu.abortTasks(n, lane, true, nil, t.completeOnLane(lane, done))
+	x := t.beginClearing(n, lane, done)
+	x.add(lu, false)
+	x.wait.done(lane)
 }
 
 // LUNReset aborts the tasks of all nexuses on the logical unit and resets it (SAM-5 §6.3.3).
@@ -213,22 +220,27 @@ func (t *Target) LUNReset(n *Nexus, lane int, lun uint64, done func(ManagementRe
 		done(LUNDoesNotExist)
 		return
 	}
-	lu.reset(n, lane, t.completeOnLane(lane, done))
+	x := t.beginClearing(n, lane, done)
+	x.add(lu, true)
+	x.wait.done(lane)
 }
 
 // TargetReset resets every logical unit of the target. TARGET COLD RESET is the same here; ending
 // the connections is the transport's part of it.
 func (t *Target) TargetReset(n *Nexus, lane int, done func(ManagementResponse)) {
-	wait := newTaskWaitGroup(t.completeOnLane(lane, done))
+	x := t.beginClearing(n, lane, done)
+	added := map[*LogicalUnit]bool{} // a unit may have several LUNs
 	for _, m := range t.luns.Load().mappings() {
-		wait.pending.Add(1)
-		m.lu.reset(n, lane, wait.done)
+		if !added[m.lu] {
+			added[m.lu] = true
+			x.add(m.lu, true)
+		}
 	}
 	for _, lu := range t.unmappedUnits() {
-		wait.pending.Add(1)
-		lu.abortTasks(n, lane, false, t.uses, wait.done)
+		x.wait.pending.Add(1)
+		lu.abortTasks(n, lane, false, t.uses, x.wait.done)
 	}
-	wait.done(lane)
+	x.wait.done(lane)
 }
 
 // AbortNexus aborts all tasks of the nexus, whose connection was lost; done is called when the
@@ -250,5 +262,12 @@ func (lu *LogicalUnit) reset(by *Nexus, lane int, finish func(lane int)) {
 	lu.loadMedium()
 	lu.reservationReset()
 	lu.raiseAttention(attnReset, nil)
+	lu.noteClearing(by, true)
 	lu.abortTasks(by, lane, false, nil, finish)
+}
+
+// clearTaskSet performs CLEAR TASK SET on this server.
+func (lu *LogicalUnit) clearTaskSet(by *Nexus, lane int, finish func(lane int)) {
+	lu.noteClearing(by, false)
+	lu.abortTasks(by, lane, true, nil, finish)
 }

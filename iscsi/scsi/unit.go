@@ -2,6 +2,7 @@ package scsi
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -32,7 +33,7 @@ type UnitOptions struct {
 	PhysicalBlock int
 	// Shared means that other servers present the unit too, with the same ReservationStore. Every
 	// change of its persistent reservations is then saved, and RESERVE(6) and RELEASE(6) are not
-	// supported.
+	// supported. Resets reach those servers if the store is a ResetStore.
 	Shared bool
 	// Removable announces a removable medium, which START STOP UNIT loads and ejects.
 	Removable bool
@@ -107,6 +108,10 @@ type LogicalUnit struct {
 	incoming   []*copyJob             // copies of other units that write this unit
 	preventing map[*itlNexus]struct{} // those which prevent medium removal
 
+	server        uint64                          // random; tells this server's marks from those of others
+	cleared       atomic.Pointer[taskSetClearing] // the latest; stored under mu
+	followedSince atomic.Uint64                   // when the record was loaded, on arrivalClock
+
 	alua         unitALUA
 	reservations unitReservations
 	thresholds   unitThresholds
@@ -122,6 +127,7 @@ func NewLogicalUnit(b Backend, opts UnitOptions) (*LogicalUnit, error) {
 	opts.setDefaults()
 	lu := &LogicalUnit{backend: b, opts: opts, initialModes: defaultModes(&opts), preventing: map[*itlNexus]struct{}{}}
 	lu.canceller, _ = b.(Canceller)
+	lu.server = rand.Uint64()
 	return lu, nil
 }
 

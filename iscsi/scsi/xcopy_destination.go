@@ -22,6 +22,9 @@ func (j *copyJob) enterDestinations() {
 		lu.mu.Lock()
 		lu.incoming = append(lu.incoming, j)
 		lu.mu.Unlock()
+		if lu.clearingSince(j.command) != nil || lu.mayHaveMissedReset(j.command) {
+			j.stopped = true // the copy was waiting in the transport, or behind an ordered task
+		}
 	}
 }
 
