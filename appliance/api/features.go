@@ -56,6 +56,8 @@ const (
 	FeatureNBDBandwidth = "nbd-bandwidth"
 	// FeatureImageMove means the routes of moves, and a node's part in them.
 	FeatureImageMove = "image-move"
+	// FeatureClusterResets means that a node aborts its commands when a LUN is reset through another node.
+	FeatureClusterResets = "cluster-resets"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -101,6 +103,7 @@ var abilities = map[string]string{
 	FeatureTaskBandwidth:       "limit the bandwidth of a backup or a repair",
 	FeatureNBDBandwidth:        "limit the bandwidth of a backup by NBD",
 	FeatureImageMove:           "move an image to another volume",
+	FeatureClusterResets:       "abort its commands when a LUN is reset through another node",
 }
 
 // ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first

@@ -159,7 +159,7 @@ func (d *Daemon) buildCore(p *nodeParts) {
 func (d *Daemon) buildServing(p *nodeParts) {
 	p.exports = export.NewTable(export.TableDeps{
 		Log: d.log, DB: d.db, Engine: d.engine, Front: d.front, Shutdown: d.shutdown,
-		Membership: p.membership, Volumes: p.volumes,
+		Membership: p.membership, Volumes: p.volumes, Require: p.peers.Require,
 	})
 	p.limiter = throttle.NewLimiter(throttle.Deps{
 		Node: d.config.Node.Name, Log: d.log, Peers: p.peers, Volumes: p.volumes, Units: p.exports.ServedUnits(),
@@ -175,7 +175,10 @@ func (d *Daemon) buildServing(p *nodeParts) {
 	})
 	p.membership.OnReturn(func(ctx context.Context) error {
 		defer p.reconciler.Kick()
-		return p.targets.ShutOutDetached(ctx)
+		if err := p.targets.ShutOutDetached(ctx); err != nil {
+			return err
+		}
+		return p.exports.RenewReservations(ctx) // the other nodes have reset LUNs without waiting for this node
 	})
 	p.failover = failover.NewManager(failover.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Counters: &d.counters,

@@ -4,12 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
+	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 	"lunar/iscsi/scsi"
 )
 
@@ -25,15 +29,31 @@ type reservationStore struct {
 	saves   chan saveRequest
 	workers sync.WaitGroup
 
+	resets     chan resetRequest
+	stopResets context.CancelFunc
+
 	mu        sync.Mutex              // guards what follows
 	applied   map[string]int64        // by NAA: the revision in effect on this node
 	unitLocks map[string]*recordLocks // by NAA
+	renewedIn sessionIncarnation      // in which renew last succeeded
 }
 
-// recordLocks orders what happens to one unit's record on this node. Nobody holds both.
+// sessionIncarnation identifies an incarnation also across a change of the cluster.
+type sessionIncarnation struct {
+	session *elections.Session
+	number  uint64
+}
+
+// recordLocks orders what happens to one unit's record on this node. Nobody holds both applying and
+// writing; acknowledging is taken last.
 type recordLocks struct {
 	applying sync.Mutex // serializes apply
 	writing  sync.Mutex // held from the write of a record until it is known as this node's own
+
+	acknowledging sync.Mutex // keeps the acknowledgements in order
+	// aborting has, for each record whose aborted tasks have not all ended, the revision that was in
+	// effect before the record. reservationStore.mu guards it.
+	aborting []int64
 }
 
 type saveRequest struct {
@@ -41,31 +61,43 @@ type saveRequest struct {
 	record []byte
 	after  int64
 	done   func(int64, error)
+	aborts bool // see SaveAborting
 }
 
 // saveWorkers is the number of saves that run concurrently.
 const saveWorkers = 4
 
 func newReservationStore(tbl *Table) *reservationStore {
+	ctx, stop := context.WithCancel(context.Background())
 	s := &reservationStore{
 		tbl: tbl, saves: make(chan saveRequest, maxQueuedSaves),
+		resets: make(chan resetRequest, maxQueuedResets), stopResets: stop,
 		applied: map[string]int64{}, unitLocks: map[string]*recordLocks{},
 	}
 	for range saveWorkers {
 		s.workers.Go(s.run)
 	}
+	for range resetWorkers {
+		s.workers.Go(func() { s.runResets(ctx) })
+	}
 	return s
 }
 
-// close waits for the queued saves. No lane may call Save any more.
+// close waits for the queued saves. No lane may call Save or SaveReset any more.
 func (s *reservationStore) close() {
+	s.stopResets()
+	close(s.resets)
 	close(s.saves)
 	s.workers.Wait()
 }
 
 func (s *reservationStore) run() {
 	for job := range s.saves {
-		ctx, cancel := context.WithTimeout(context.Background(), operation.DatabaseTimeout)
+		limit := operation.DatabaseTimeout
+		if job.aborts {
+			limit = resetLimit
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		revision, err := s.save(ctx, job)
 		cancel()
 		job.done(revision, err)
@@ -103,6 +135,9 @@ func (s *reservationStore) save(ctx context.Context, job saveRequest) (int64, er
 		return revision, err
 	}
 	if m := s.tbl.membership.Current(); m != nil && m.Shared {
+		if job.aborts {
+			return revision, awaitAllNodes(ctx, m, job.naa, revision)
+		}
 		err = m.Session.AwaitReservations(ctx, job.naa, revision)
 	}
 	return revision, err
@@ -121,21 +156,62 @@ func (s *reservationStore) write(ctx context.Context, job saveRequest) (int64, e
 	return revision, err
 }
 
-// markApplied records that a revision is in effect here, and returns the latest that is.
-func (s *reservationStore) markApplied(naa string, revision int64) int64 {
+// markApplied records that a revision is in effect here.
+func (s *reservationStore) markApplied(naa string, revision int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.applied[naa] = max(s.applied[naa], revision)
-	return s.applied[naa]
 }
 
 // acknowledge is markApplied, and publishes that to the other nodes.
 func (s *reservationStore) acknowledge(ctx context.Context, naa string, revision int64) error {
-	revision = s.markApplied(naa, revision)
-	if m := s.tbl.membership.Current(); m != nil && m.Shared {
+	s.markApplied(naa, revision)
+	return s.publishApplied(ctx, naa, s.locksOf(naa))
+}
+
+// publishApplied tells the other nodes which revision they may rely on here.
+func (s *reservationStore) publishApplied(ctx context.Context, naa string, locks *recordLocks) error {
+	locks.acknowledging.Lock()
+	defer locks.acknowledging.Unlock()
+	revision, served := s.settledRevision(naa, locks)
+	if m := s.tbl.membership.Current(); served && m != nil && m.Shared {
 		return m.Session.AckReservations(ctx, naa, revision)
 	}
 	return nil
+}
+
+// settledRevision returns the latest revision up to which all aborted tasks have ended. An
+// acknowledgement covers all earlier revisions. If it were simply the applied revision, an unrelated
+// later record would complete a reset or a PREEMPT AND ABORT while an aborted write is still with the
+// disk. A record may also bring the aborts of records that this node has missed, so those are held
+// back too. TestAcknowledgementWaitsForAbortedTasks shows both cases.
+func (s *reservationStore) settledRevision(naa string, locks *recordLocks) (revision int64, served bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	revision, served = s.applied[naa]
+	for _, before := range locks.aborting {
+		revision = min(revision, before)
+	}
+	return revision, served
+}
+
+// holdAcknowledgements keeps the revisions after the applied revision from being acknowledged until
+// release is called. released ends then.
+func (s *reservationStore) holdAcknowledgements(
+	naa string, locks *recordLocks,
+) (released context.Context, release func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	before := s.applied[naa]
+	locks.aborting = append(locks.aborting, before)
+	released, cancel := context.WithCancel(context.Background())
+	return released, func() {
+		defer cancel()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		i := slices.Index(locks.aborting, before)
+		locks.aborting = slices.Delete(locks.aborting, i, i+1)
+	}
 }
 
 // refresh loads and applies a unit's newest record.
@@ -147,8 +223,8 @@ func (s *reservationStore) refresh(ctx context.Context, naa string) error {
 	return s.apply(ctx, naa, scsi.Saved{Record: r.Blob, Revision: r.Revision})
 }
 
-// apply passes a record to its unit, if this node serves it, and acknowledges the record once it is
-// in effect.
+// apply passes a record to its unit, if this node serves it, and acknowledges the record once the
+// tasks that it aborts have ended. It does not wait for them, so that a slow disk delays no other unit.
 func (s *reservationStore) apply(ctx context.Context, naa string, saved scsi.Saved) error {
 	locks := s.locksOf(naa)
 	locks.writing.Lock()
@@ -163,16 +239,23 @@ func (s *reservationStore) apply(ctx context.Context, naa string, saved scsi.Sav
 	if u == nil || s.isApplied(naa, saved.Revision) {
 		return nil
 	}
-	inEffect := make(chan struct{})
-	if err := u.lu.ReservationsChanged(saved, func() { close(inEffect) }); err != nil {
+	aborted, release := s.holdAcknowledgements(naa, locks)
+	if err := u.lu.ReservationsChanged(saved, release); err != nil {
+		release()
 		return err
 	}
-	select {
-	case <-inEffect:
-	case <-ctx.Done():
-		return fmt.Errorf("reservations of %s: tasks that a preempt ended are still at work: %w", naa, ctx.Err())
+	s.markApplied(naa, saved.Revision)
+	if aborted.Err() != nil {
+		return s.publishApplied(ctx, naa, locks)
 	}
-	return s.acknowledge(ctx, naa, saved.Revision)
+	context.AfterFunc(aborted, func() { //nolint:contextcheck // aborted is only a signal
+		limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
+		defer cancel()
+		if err := s.publishApplied(limited, naa, locks); err != nil {
+			s.tbl.log.Warn("the other nodes were not told that aborted commands have ended", "unit", naa, "error", err)
+		}
+	})
+	return nil
 }
 
 func (s *reservationStore) locksOf(naa string) *recordLocks {
@@ -221,15 +304,29 @@ func (s *reservationStore) Load(unit string) (scsi.Saved, error) {
 
 // Save implements scsi.ReservationStore.
 func (s *reservationStore) Save(_ int, unit string, record []byte, after int64, done func(int64, error)) {
+	s.enqueue(saveRequest{naa: naaOf(unit), record: record, after: after, done: done})
+}
+
+// SaveAborting implements scsi.ResetStore.
+func (s *reservationStore) SaveAborting(_ int, unit string, record []byte, after int64, done func(int64, error)) {
+	s.enqueue(saveRequest{naa: naaOf(unit), record: record, after: after, done: done, aborts: true})
+}
+
+func (s *reservationStore) enqueue(job saveRequest) {
 	select {
-	case s.saves <- saveRequest{naaOf(unit), record, after, done}:
+	case s.saves <- job:
 	default:
-		done(0, fmt.Errorf("reservations of %s: %d saves wait already: %w", unit, maxQueuedSaves, syscall.EAGAIN))
+		job.done(0, fmt.Errorf("reservations of %s: %d saves wait already: %w", job.naa, maxQueuedSaves, syscall.EAGAIN))
 	}
 }
 
 // forget records that this node no longer serves a unit, so that saves stop waiting for it.
 func (s *reservationStore) forget(ctx context.Context, naa string) {
+	locks := s.locksOf(naa) // no acknowledgement may follow, or saves would wait for this node forever
+	locks.applying.Lock()
+	defer locks.applying.Unlock()
+	locks.acknowledging.Lock()
+	defer locks.acknowledging.Unlock()
 	s.mu.Lock()
 	delete(s.applied, naa)
 	delete(s.unitLocks, naa)
@@ -244,19 +341,64 @@ func (s *reservationStore) forget(ctx context.Context, naa string) {
 	}
 }
 
-// renew reloads and acknowledges all records after a lost session.
+// renew reloads and acknowledges all records after a lost session, and so aborts the commands of the units
+// that were reset meanwhile. Like Load it acknowledges before it loads: a record that is saved in between
+// would otherwise neither be loaded nor wait for this node.
 func (s *reservationStore) renew(ctx context.Context) error {
+	var now sessionIncarnation
+	if m := s.tbl.membership.Current(); m != nil {
+		now = sessionIncarnation{m.Session, m.Session.Incarnation()}
+	}
 	s.mu.Lock()
+	renewed := now.number != 0 && s.renewedIn == now
 	units := make([]string, 0, len(s.applied))
 	for naa := range s.applied {
 		units = append(units, naa)
 	}
 	s.mu.Unlock()
-	var errs []error
-	for _, naa := range units {
-		errs = append(errs, s.refresh(ctx, naa), s.acknowledge(ctx, naa, 0))
+	if renewed {
+		return nil
 	}
-	return errors.Join(errs...)
+	for _, naa := range units {
+		if err := s.publishApplied(ctx, naa, s.locksOf(naa)); err != nil {
+			return err
+		}
+		if err := s.refresh(ctx, naa); errors.Is(err, scsi.ErrReservationRecord) {
+			// A retry would not help, and would keep the node from serving its other units.
+			s.tbl.log.Error("another node's reservations were not taken over", "unit", naa, "error", err)
+		} else if err != nil {
+			return err
+		}
+	}
+	s.awaitAborts(ctx)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.renewedIn = now
+	return nil
+}
+
+// awaitAborts waits for the tasks that records have aborted, for abortLimit at most: some of them may
+// end only when I/O has resumed.
+func (s *reservationStore) awaitAborts(ctx context.Context) {
+	const poll = 10 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, abortLimit)
+	defer cancel()
+	for s.isAborting() {
+		if clock.Sleep(ctx, poll) != nil {
+			return
+		}
+	}
+}
+
+func (s *reservationStore) isAborting() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, locks := range s.unitLocks {
+		if len(locks.aborting) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // naaOf returns the database key of a unit that the device server names "naa.HEX".

@@ -32,6 +32,8 @@ type TableDeps struct {
 	Shutdown   *operation.Shutdown
 	Membership *lease.Manager
 	Volumes    *volumes.Table
+	// Require fails unless every other node has the feature.
+	Require func(ctx context.Context, feature string) error
 }
 
 // Table holds the targets, LUNs and units that this node serves. Callers that change it hold the
@@ -46,6 +48,7 @@ type Table struct {
 	shutdown   *operation.Shutdown
 	membership *lease.Manager
 	volumes    *volumes.Table
+	require    func(ctx context.Context, feature string) error
 
 	directory    *unitDirectory
 	reservations *reservationStore
@@ -62,7 +65,7 @@ type Table struct {
 func NewTable(d TableDeps) *Table {
 	tbl := &Table{
 		log: d.Log, db: d.DB, engine: d.Engine, front: d.Front, shutdown: d.Shutdown,
-		membership: d.Membership, volumes: d.Volumes,
+		membership: d.Membership, volumes: d.Volumes, require: d.Require,
 		directory: newUnitDirectory(),
 		targets:   map[string]*exportedTarget{},
 		units:     map[unitKey]*Unit{},

@@ -144,12 +144,25 @@ func (tbl *Table) releaseUnit(ctx context.Context, u *Unit) error {
 	tbl.mu.Lock()
 	forgetUnit(tbl.units, u)
 	tbl.mu.Unlock()
-	tbl.reservations.forget(ctx, u.naa)
 	// Nothing refers to the image any more, so a cancelled ctx must not leave it open.
-	closing, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(closeGrace, cancel) })()
-	return u.image.Close(closing)
+	closing, stop := withCloseGrace(ctx)
+	defer stop()
+	err := u.image.Close(closing)
+	// Resets on other nodes have to wait for this node until the image's last I/O has ended.
+	leaving, stop := withCloseGrace(ctx)
+	defer stop()
+	tbl.reservations.forget(leaving, u.naa)
+	return err
+}
+
+// withCloseGrace returns a context that ends closeGrace after ctx, or after the call if ctx has ended.
+func withCloseGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+	extended, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	unregister := context.AfterFunc(ctx, func() { time.AfterFunc(closeGrace, cancel) })
+	return extended, func() {
+		unregister()
+		cancel()
+	}
 }
 
 func forgetUnit(units map[unitKey]*Unit, u *Unit) {

@@ -84,6 +84,7 @@ const (
 	PRRelease        = 2
 	PRClear          = 3
 	PRPreempt        = 4
+	PRPreemptAbort   = 5
 	WriteExclusiveRO = 5 // registrants only
 )
 

@@ -152,7 +152,11 @@ func (b *testCluster) checkIsolated(n *lab.ClusterNode, lasts time.Duration) (sa
 	}
 	bars.PromiseWithMargin(t, "refusing a write that waited", time.Since(cut), b.lease+refuseBar, busyMargin)
 	time.Sleep(time.Until(cut.Add(lasts)))
-	b.manage(aborts, pdu.LUNReset)
+	b.expectPrompt("a reset", func() { // it cannot reach the other nodes
+		if result, err := aborts.Manage(pdu.LUNReset); err != nil || result != pdu.TaskRejected {
+			t.Fatalf("WRONG ANSWER: LOGICAL UNIT RESET: result %d, %v", result, err)
+		}
+	})
 	end()
 	restoredAt := time.Now()
 	b.awaitServing(n)

@@ -43,6 +43,7 @@ var limitConstants = map[string]string{
 	"bytes of a CHAP secret, at most":                        "appliance/node/export.maxCHAPLength",
 	"wait of a command for its image's limit":                "iscsi/scsi.MaxThrottleWait",
 	"one read or write":                                      "iscsi/scsi.MaxTransfer",
+	"wait of a reset for the other nodes":                    "appliance/node/export.resetLimit",
 	"registrations for a LUN's reservation":                  "iscsi/scsi.maxRegistrants",
 	"images in one snapshot":                                 "datapath/protocol.MaxSnapshotImages",
 	"characters of a snapshot's name":                        "datapath/protocol.MaxSnapshotName",
