@@ -382,7 +382,7 @@ func (m *movingRun) checkCoverage(duration time.Duration) {
 		return
 	}
 	for _, o := range operations {
-		if m.tally.successes(o.name) == 0 && o.role != operator && o.role != administrator {
+		if m.tally.successes(o.name) == 0 && o.role != operator && o.role != administrator && o.role != resetter {
 			m.t.Errorf("LUNAR_SEED=%d: %s has never succeeded", m.seed, o.name)
 		}
 	}

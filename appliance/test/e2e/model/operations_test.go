@@ -18,11 +18,12 @@ var (
 	guest    = &role{perNode: true, pause: 50 * time.Millisecond} // sends all kinds of commands
 	chainer  = &role{count: 1}
 	operator = &role{count: 2, pause: 700 * time.Millisecond}
+	resetter = &role{count: 1, pause: time.Second} // a role of its own, since a reset waits for a lost node
 
 	// administrator has no worker of its own. The one that injects the faults does its operations, alone.
 	administrator = &role{}
 
-	roles = []*role{database, guest, chainer, operator}
+	roles = []*role{database, guest, chainer, operator, resetter}
 )
 
 // operation is something that workers of one role do, weight times in each round.
@@ -52,6 +53,7 @@ var operations = []operation{
 	{"EXTENDED COPY", guest, 4, (*worker).copyBetween},
 	{"overlapping EXTENDED COPY", guest, 2, (*worker).copyWithin},
 	{"ABORT TASK", guest, 4, (*worker).abortAndOverwrite},
+	{resetName, resetter, 1, (*worker).resetAndOverwrite},
 
 	{"write bytes to the file", operator, 4, (*worker).writeBytes},
 	{"snapshot", operator, 3, (*worker).snapshotSome},
@@ -89,7 +91,7 @@ func (w *worker) work(as *role, stop <-chan struct{}) {
 			round = append(round, slices.Repeat([]operation{o}, o.weight)...)
 		}
 	}
-	for {
+	for len(round) > 0 {
 		for _, o := range shuffled(w.random, round) {
 			select {
 			case <-stop:

@@ -30,10 +30,10 @@ const (
 )
 
 // notReplicated has the operations that TestReplication leaves out: its oracle knows a fixed set of images, and its
-// nodes have no /ClusterStorage.
+// nodes have no /ClusterStorage. Resets do not concern the other site.
 var notReplicated = []string{
 	"write bytes to the file", "write beside shared blocks", "clone image", "clone snapshot",
-	"backup", "restore", "restore in place", "delete backups", "fill the volume",
+	"backup", "restore", "restore in place", "delete backups", "fill the volume", resetName,
 }
 
 // TestReplication replicates a volume under the workers, while nodes of both sites die and the link is cut. Between

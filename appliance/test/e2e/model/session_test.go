@@ -157,7 +157,10 @@ func (s *session) next() (h pdu.Header, data []byte, err error) {
 }
 
 // start sends a command. await or abort must follow.
-func (s *session) start(lun uint16, c command) error {
+func (s *session) start(lun uint16, c command) error { return s.startWith(lun, c, maxImmediate) }
+
+// startWith is start with at most so many bytes of immediate data.
+func (s *session) startWith(lun uint16, c command, immediate int) error {
 	var h pdu.Header
 	h.Reset(pdu.OpSCSICommand, pdu.FlagFinal)
 	switch {
@@ -174,7 +177,7 @@ func (s *session) start(lun uint16, c command) error {
 	request := pdu.SCSICommand{Header: &h}
 	request.SetEDTL(uint32(max(c.in, len(c.out))))
 	copy(request.CDB(), c.cdb)
-	return s.send(&h, c.out[:min(len(c.out), maxImmediate)])
+	return s.send(&h, c.out[:min(len(c.out), immediate)])
 }
 
 func (s *session) await() (a load.CommandResult, err error) {

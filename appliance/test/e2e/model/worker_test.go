@@ -69,6 +69,7 @@ const (
 	errNoSpace     setback = "SPACE ALLOCATION FAILED"
 	errUnavailable setback = "port unavailable"
 	errAborted     setback = "aborted"
+	errCleared     setback = "TASK ABORTED"
 	errTooLate     setback = "answered before the abort"
 	errFileAccess  setback = "no access to the file"
 )
@@ -103,6 +104,8 @@ func resultOf(a load.CommandResult) error {
 	switch s, known := senseSetbacks[a.Sense]; {
 	case a.Status == scsi.Busy, a.Status == scsi.TaskSetFull, a.Key() == keyUnitAttention:
 		return errBusy
+	case a.Status == scsi.TaskAborted: // by another worker's reset
+		return errCleared
 	case a.Sense == senseMiscompare:
 		return errMiscompare
 	case known:
