@@ -89,7 +89,9 @@ func (x *outage) during(attention uint32, abort func()) {
 	labtest.Check(t, x.lost.Isolate(x.ctx))
 	abort()
 	// The node's last renewal was less than a third of its lease before the cut.
-	if took, least := time.Since(cut), labtest.ExpiringLease()*2/3+volume.MaxWriteWait; took < least {
+	took, least := time.Since(cut), labtest.ExpiringLease()*2/3+volume.MaxWriteWait
+	t.Logf("the response came %v after the cut", took.Round(time.Millisecond))
+	if took < least {
 		t.Errorf("the response came %v after the cut, but the node's writes may begin for %v", took, least)
 	}
 	labtest.Check(t, x.lost.Reconnect(x.ctx))
