@@ -3,12 +3,10 @@ package uring_test
 import (
 	"errors"
 	"os"
-	"path/filepath"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
-	"lunar/datapath/device/loopdev"
 	"lunar/datapath/uring"
 	"lunar/datapath/uring/uringtest"
 )
@@ -56,33 +54,5 @@ func TestFewDescriptors(t *testing.T) {
 	f, err := e.Register(int(os.Stdin.Fd()))
 	if !errors.Is(err, uring.ErrQueueFull) || !errors.Is(err, unix.ENFILE) {
 		t.Errorf("file %d of %d: %v, %v", few+1, few, f, err)
-	}
-}
-
-// A file that the kernel still has open keeps its lock, and would keep its file system mounted. Linux 6.1 releases a
-// fixed file only after a second.
-func TestCloseReleasesTheFileAtOnce(t *testing.T) {
-	loopdev.NeedsDirect(t)
-	e := uringtest.Open(t, uring.Options{})
-	path := filepath.Join(t.TempDir(), "file")
-	for i := range 2 {
-		file, err := os.Create(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-			t.Fatalf("lock %d: %v", i+1, err)
-		}
-		registered, err := e.Register(int(file.Fd()))
-		if err != nil {
-			t.Fatal(err)
-		}
-		do(t, e, &uring.Op{Code: uring.Write, File: registered, Buf: []byte("written")})
-		if got, err := os.ReadFile(path); err != nil || string(got) != "written" {
-			t.Errorf("the file has %q, %v", got, err)
-		}
-		if err := errors.Join(registered.Close(), file.Close()); err != nil {
-			t.Fatal(err)
-		}
 	}
 }
