@@ -53,6 +53,8 @@ type moveTask struct {
 	restarts  int // for snapshots that came late
 	openTries int // that have found the image open for a program
 
+	missedData bool // the check of the image's copy has failed in an earlier attempt
+
 	mu       sync.Mutex // orders the writes of the record; guards what follows
 	attempt  uint64
 	proposed time.Time

@@ -3,6 +3,7 @@ package mover
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -11,9 +12,9 @@ import (
 )
 
 // A move deletes its source, and it chooses what to copy by the source's extent map. If that map is incomplete, as
-// after a failed metadata read, data is lost in one of two ways. The copier skips the range, and the copy has a hole.
-// Or the copier reads the range, as for a thick image, and the source's layout answers with zeroes. So every hole of
-// the copy and every hole of that layout is looked up in the source's file once more, without its extent map.
+// after a failed metadata read, the copier skips or discards data and nothing else notices. So each hole of a copy is
+// looked up in the source's file once more, without its extent map. Blocks that the destination has preallocated
+// around a write are no hole, so a loss that lies wholly within them escapes this check.
 
 const (
 	// holesPerQuery bounds the holes that are held in memory at a time.
@@ -24,39 +25,42 @@ const (
 	settlePause  = 50 * time.Millisecond
 )
 
-// holeCheck compares the holes of a map with the source's file.
+var errIncompleteCopy = errors.New("the copy is incomplete")
+
+// holeCheck compares the holes of a copy with its source.
 type holeCheck struct {
 	name string // of the source, for messages
 	size int64
-	// mapped is the map. It tells whether off is allocated, and for how many bytes that stays so.
+	// mapped describes the copy, like volume.Image.AskMapped.
 	mapped func(ctx context.Context, off int64) (mapped bool, n int64, err error)
 	// findData describes the source, like coordinator.Coordinator.FindData.
 	findData func(ctx context.Context, ranges []layout.Range) ([]layout.Range, error)
 }
 
-// verify checks the copy of source that the copier has made.
-func (c *rangeCopier) verify(ctx context.Context, source sourcePoint) error {
-	check := holeCheck{name: "the image", size: source.size}
+// verify checks the copy of source that the copier has made. For the image itself it also catches up with the hosts.
+func (c *rangeCopier) verify(ctx context.Context, source sourcePoint) (err error) {
+	a := c.attempt
+	check := holeCheck{name: "the image", size: source.size, mapped: c.mappedInCopy}
 	if source.snapshot != "" {
 		check.name = "snapshot " + source.snapshot
 	}
 	check.findData = func(ctx context.Context, ranges []layout.Range) ([]layout.Range, error) {
-		return c.attempt.coordinator.FindData(ctx, source.FileRef, ranges)
+		return a.coordinator.FindData(ctx, source.FileRef, ranges)
 	}
-	// The quick check comes last, and so catches up with what hosts have written during the slow check.
-	for _, mapped := range []func(context.Context, int64) (bool, int64, error){c.mappedInCopy, c.readsFromDisk} {
-		var err error
-		check.mapped = mapped
-		if c.leader == nil {
-			err = check.verifyStatic(ctx)
-		} else {
-			err = check.verifyLive(ctx, func() error { return c.leader.CatchUp(ctx, c) })
-		}
-		if err != nil {
-			return err
-		}
+	if c.leader == nil {
+		err = check.verifyStatic(ctx)
+	} else {
+		err = check.verifyLive(ctx, func() error { return c.leader.CatchUp(ctx, c) })
 	}
-	return nil
+	if !errors.Is(err, errIncompleteCopy) {
+		return err
+	}
+	// A write that has timed out can land late, in no log. The next attempt compares the image anew, and finds it.
+	if c.leader != nil && !a.missedData {
+		a.missedData = true
+		return err
+	}
+	return fatal("%v; check the file systems of both volumes", err)
 }
 
 func (c *rangeCopier) mappedInCopy(ctx context.Context, off int64) (mapped bool, n int64, err error) {
@@ -65,26 +69,6 @@ func (c *rangeCopier) mappedInCopy(ctx context.Context, off int64) (mapped bool,
 		return err
 	})
 	return mapped, n, cmp.Or(err, ctx.Err())
-}
-
-// readsFromDisk is false where the source's layout answers reads with zeroes.
-func (c *rangeCopier) readsFromDisk(ctx context.Context, off int64) (reads bool, n int64, err error) {
-	l := c.from.Layout()
-	if l == nil {
-		return false, 0, fmt.Errorf("image %s has no layout any more", c.from.Path())
-	}
-	e, ok := l.At(off)
-	if !ok {
-		return false, layout.MaxSize - off, nil
-	}
-	reads, end := !e.State.Zero(), off
-	for e := range l.In(layout.Range{Off: off, Len: l.Size() - off}) {
-		if e.State.Zero() == reads {
-			break
-		}
-		end = e.End()
-	}
-	return reads, end - off, ctx.Err()
 }
 
 // verifyStatic checks the copy of a source that does not change.
@@ -104,8 +88,11 @@ func (c holeCheck) verifyLive(ctx context.Context, catchUp func() error) (err er
 		if err := catchUp(); err != nil {
 			return err
 		}
-		if missing, err = c.missingIn(ctx, missing); err != nil || len(missing) == 0 {
+		if missing, err = c.missingIn(ctx, missing); err != nil {
 			return err
+		}
+		if len(missing) == 0 {
+			return catchUp() // the check may have taken long
 		}
 		if err := clock.Sleep(ctx, time.Duration(round)*settlePause); err != nil {
 			return err
@@ -114,7 +101,7 @@ func (c holeCheck) verifyLive(ctx context.Context, catchUp func() error) (err er
 	return c.incomplete(missing)
 }
 
-// missingIn returns the parts of ranges in which the map has a hole and the source has data.
+// missingIn returns the parts of ranges in which the copy has a hole and the source has data.
 func (c holeCheck) missingIn(ctx context.Context, ranges []layout.Range) (missing []layout.Range, err error) {
 	var holes []layout.Range
 	query := func() error {
@@ -149,6 +136,5 @@ func (c holeCheck) missingIn(ctx context.Context, ranges []layout.Range) (missin
 }
 
 func (c holeCheck) incomplete(missing []layout.Range) error {
-	return fatal("the copy of %s lacks the data at offset %d; check the file systems of both volumes",
-		c.name, missing[0].Off)
+	return fmt.Errorf("%w: %s has data at offset %d that has not arrived", errIncompleteCopy, c.name, missing[0].Off)
 }

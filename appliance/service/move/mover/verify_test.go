@@ -47,7 +47,7 @@ func TestVerifyFindsAMissingSector(t *testing.T) {
 	for _, sector := range []int{0, 2*holesPerQuery - 2, 3*holesPerQuery - 2} {
 		m := newSectorMaps()
 		m.copied[sector] = false
-		if err := m.check().verifyStatic(t.Context()); !errors.As(err, &fatalError{}) {
+		if err := m.check().verifyStatic(t.Context()); !errors.Is(err, errIncompleteCopy) {
 			t.Errorf("a copy without sector %d: %v", sector, err)
 		}
 	}
@@ -88,7 +88,7 @@ func TestVerifyGivesUpOnDataThatNeverArrives(t *testing.T) {
 		m := newSectorMaps()
 		m.copied[2] = false
 		err := m.check().verifyLive(t.Context(), func() error { return nil })
-		if !errors.As(err, &fatalError{}) || !strings.Contains(err.Error(), "offset 1024") {
+		if !errors.Is(err, errIncompleteCopy) || !strings.Contains(err.Error(), "offset 1024") {
 			t.Errorf("got %v", err)
 		}
 	})
