@@ -18,13 +18,14 @@ func encryptsTo(s *records.Schedule, o destination.Options) bool {
 
 // checkPlain judges a folder that is about to be read. Anybody who can write to the destination can make a
 // plain one. It is refused if a schedule encrypts that very folder, and warned of if a password is set.
+// An encrypted folder gets a warning if its password is ambiguous.
 func (svc *Service) checkPlain(
 	ctx context.Context, s destination.Store, from, envFile, folder string,
 ) (warnings []string, refusal *api.Error) {
-	if s.Encrypts(folder) {
-		return nil, nil
-	}
 	o := destination.Options{Location: from, EnvFile: envFile}
+	if s.Encrypts(folder) {
+		return o.PasswordWarnings(), nil
+	}
 	if o.HasPassword() {
 		warnings = []string{fmt.Sprintf("folder %s is not encrypted, although a password is set; "+
 			"if it should be, somebody has replaced it", folder)}

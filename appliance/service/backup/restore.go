@@ -70,6 +70,7 @@ func (svc *Service) BackupListing(ctx context.Context, from, envFile, volume str
 				l.Warnings = append(l.Warnings, refusal.Message)
 			}
 		}
+		l.Warnings = slices.Compact(l.Warnings) // all folders have one password
 		return nil
 	})
 	return l, err

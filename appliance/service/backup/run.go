@@ -446,6 +446,9 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 	if len(r.writer.Points) == 0 && !r.writer.Encrypted() && r.options.HasPassword() {
 		r.warn("these backups are not encrypted", errors.New("a password is set, but --encrypt was not given"))
 	}
+	if r.writer.Encrypted() {
+		r.result.Warnings = append(r.result.Warnings, r.options.PasswordWarnings()...)
+	}
 	r.writer.Abandon(func(p *archive.Point) bool {
 		switch {
 		case !slices.ContainsFunc(kept, func(s protocol.Snapshot) bool { return s.Name == p.Snapshot }):

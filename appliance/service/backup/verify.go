@@ -129,7 +129,7 @@ func (r *verifyRun) reportPlain(ctx context.Context, s destination.Store) {
 		if refusal != nil {
 			r.result.Faults = append(r.result.Faults, api.BackupFault{File: v.Folder, Reason: refusal.Message})
 		} else if r.order.VolumeID == "" {
-			r.result.Warnings = append(r.result.Warnings, warnings...)
+			r.result.Warnings = slices.Compact(append(r.result.Warnings, warnings...))
 		}
 	}
 }

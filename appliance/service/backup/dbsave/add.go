@@ -57,6 +57,7 @@ func (dest Destination) Add(ctx context.Context, series Series, data []byte, tak
 		if err := dest.checkPassword(ctx, earlier); err != nil {
 			return r, err
 		}
+		r.Warnings = dest.Options.PasswordWarnings()
 		if data, err = destination.SealFile(dest.Options, r.File, data); err != nil {
 			return r, err
 		}

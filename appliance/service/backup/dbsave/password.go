@@ -9,7 +9,7 @@ import (
 )
 
 // checkPassword refuses another password than that of the newest envelope that is whole. Files with it would
-// make those expire that the administrator can open.
+// make those expire that the administrator can open. Without such an envelope, the password must suit a new series.
 func (dest Destination) checkPassword(ctx context.Context, earlier []savedFile) error {
 	isPlain := func(f savedFile) bool { return !strings.HasSuffix(f.Name, sealedSuffix) }
 	sealed := slices.DeleteFunc(slices.Clone(earlier), isPlain)
@@ -18,5 +18,5 @@ func (dest Destination) checkPassword(ctx context.Context, earlier []savedFile) 
 			return err
 		}
 	}
-	return nil
+	return dest.Options.CheckNewPassword()
 }

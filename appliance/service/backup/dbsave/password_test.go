@@ -21,3 +21,18 @@ func TestAnotherPasswordIsRefused(t *testing.T) {
 		t.Error(all)
 	}
 }
+
+func TestDoubtfulPasswordOnlyContinuesASeries(t *testing.T) {
+	const value = "northgate-7712-river # in the safe"
+	f := newTestFolder(t)
+	f.options.Encrypt = true
+	f.setPassword(value)
+	_, err := f.try(1)
+	apitest.WantRefusal(t, err, api.Refused, "line 1 has a comment")
+	f.setPassword("'" + value + "'")
+	f.add(1, 0)
+	f.setPassword(value)
+	if r, err := f.try(2); err != nil || len(r.Warnings) != 1 {
+		t.Errorf("%+v, %v", r, err)
+	}
+}

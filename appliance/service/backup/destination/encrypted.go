@@ -171,7 +171,8 @@ func (s *encryptingStore) explain(name string, err error) error {
 		return fmt.Errorf("%s %w: %w", path.Base(name), qcow2.ErrDamaged, err)
 	case errors.Is(err, encryption.ErrWrongKey):
 		return api.Errorf(api.Refused, "the password does not open %s at destination %s", name, s.options.Location).
-			WithHint("check %s in %s on this node%s", passwordVariable, s.options.envFile(), s.options.literalNote())
+			WithHint("check %s in %s on this node; if its line had a comment when the backups were made, the comment "+
+				"may be part of the password%s", passwordVariable, s.options.envFile(), s.options.literalNote())
 	case errors.Is(err, encryption.ErrNewer):
 		return api.Errorf(api.Refused, "%s at destination %s was written by a later release of Lunar",
 			name, s.options.Location).WithHint("upgrade this node")

@@ -34,12 +34,15 @@ func passwordOf(o Options) (password string, err error) {
 	return password, err
 }
 
-// checkNewPassword refuses, for a new folder, a password that has an invisible character or fails checkStrength.
+// checkNewPassword refuses, for a new folder, a password that has an invisible character, is ambiguous or is weak.
 func checkNewPassword(password string, o Options) error {
 	if strings.ContainsFunc(password, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return api.Errorf(api.Refused, "%s in %s %s", passwordVariable, o.envFile(), secret.Unseen(password)).
 			WithHint("nobody would type it again from a copy on paper: take it out; but if earlier backups have " +
 				"this password, they need it as it is: name another file with --env-file")
+	}
+	if err := checkUnambiguous(o); err != nil {
+		return err
 	}
 	return checkStrength(password, o)
 }

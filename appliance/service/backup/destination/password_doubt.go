@@ -1,0 +1,104 @@
+package destination
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/internal/secret"
+)
+
+// What a reader does not take for a part of an unquoted value.
+var (
+	trailingComment   = regexp.MustCompile(`\s(#|//|;|--\s)`)
+	typographicQuotes = regexp.MustCompile(`^[\p{Pi}\p{Pf}„‚´]|[\p{Pi}\p{Pf}´]$`)
+)
+
+// passwordDoubt says why a reader of the variables may see another password than Lunar uses, or returns "".
+// The result is a clause that begins with "line". It never quotes the password.
+//
+// Such a password encrypts and verifies without an error. The mistake shows only when the nodes are lost, and the
+// password is typed from its copy on paper.
+func passwordDoubt(text string) (doubt string) {
+	var previous, conflict string
+	var previousLine int
+	for i, line := range strings.Split(text, "\n") {
+		m := assignment.FindStringSubmatch(strings.TrimSpace(line))
+		if m == nil || m[1] != passwordVariable {
+			continue
+		}
+		value := m[2] + m[3] + m[4]
+		if previous != "" && value != previous {
+			conflict = fmt.Sprintf("line %d replaces the different password of line %d", i+1, previousLine)
+		}
+		previous, previousLine = value, i+1
+		doubt = conflict
+		if reason := valueDoubt(m); reason != "" {
+			doubt = fmt.Sprintf("line %d %s", i+1, reason)
+		}
+	}
+	return doubt
+}
+
+// valueDoubt is passwordDoubt for one line. m is the line's match of assignment.
+func valueDoubt(m []string) string {
+	value, unquoted := m[2]+m[3]+m[4], m[4]
+	switch {
+	case strings.Contains(value, "openssl rand"):
+		return "has the text of a command as the password, not the command's output"
+	case trailingComment.MatchString(unquoted):
+		return "has a comment, which becomes part of the password"
+	case typographicQuotes.MatchString(unquoted):
+		return "has typographic quotes, which become part of the password"
+	case secret.Unseen(value) != "":
+		return "has a password that " + secret.Unseen(value)
+	case shellDiffers(m):
+		return "has quotes or special characters that Lunar takes literally, unlike a shell"
+	}
+	return ""
+}
+
+// doubtAboutPassword is passwordDoubt for the destination's file with variables, and names that file.
+func (o Options) doubtAboutPassword() string {
+	text, _ := readVariables(o) // passwordOf reports the error
+	if doubt := passwordDoubt(text); doubt != "" {
+		return fmt.Sprintf("%s in %s may not be the password that you have noted: %s",
+			passwordVariable, o.envFile(), doubt)
+	}
+	return ""
+}
+
+// CheckNewPassword refuses a password with which no new folder or series of files may be encrypted.
+func (o Options) CheckNewPassword() error {
+	password, err := passwordOf(o)
+	if err != nil {
+		return err
+	}
+	return checkNewPassword(password, o)
+}
+
+// checkUnambiguous refuses a password that a reader of its file may note differently.
+func checkUnambiguous(o Options) error {
+	doubt := o.doubtAboutPassword()
+	if doubt == "" {
+		return nil
+	}
+	return api.Errorf(api.Refused, "%s", doubt).
+		WithHint("write one line, %s='PASSWORD', on every node; if earlier backups were made with this file, they "+
+			"need its present value, so name another file with --env-file", passwordVariable)
+}
+
+// PasswordWarnings returns a warning if existing encrypted backups depend on a password that a reader of its
+// file may note differently.
+func (o Options) PasswordWarnings() []string {
+	if strings.HasPrefix(o.Location, "restic:") {
+		return nil
+	}
+	doubt := o.doubtAboutPassword()
+	if doubt == "" {
+		return nil
+	}
+	return []string{doubt + "; the existing backups need exactly this value: keep it on one line in single quotes " +
+		"and correct your copy of the password, or back up to a new destination with a new password"}
+}
