@@ -61,6 +61,21 @@ func TestVerifyAtDestinationThatTakesNoMark(t *testing.T) {
 		t.Errorf("%+v, %v", points, err)
 	}
 	mount("umount", "-l", order.To)
+
+	// The alert that stands for the mark ends when the file is intact again.
+	rotten, err := os.ReadFile(file)
+	must(t, err)
+	rotten[len(rotten)-1]--
+	must(t, os.WriteFile(file, rotten, 0o600))
+	_, err = b.client.VerifyBackup(ctx, check)
+	must(t, err)
+	b.wantProblem("backup-damaged", "")
+	rotFile(t, file)
+	mount("mount", "--bind", "-o", "ro", order.To, order.To)
+	_, err = b.client.VerifyBackup(ctx, api.VerifyBackup{From: order.To, ReadPercent: 100})
+	apitest.WantRefusal(t, err, api.Failed, "Volume1/db.img cannot be restored")
+	mount("umount", "-l", order.To)
+
 	if run, err = b.client.RunBackup(ctx, order); err != nil || !run.Point.Images[0].Full || run.Point.Images[1].Full {
 		t.Errorf("%+v, %v", run, err)
 	}

@@ -51,7 +51,7 @@ func (s *savedVolume) wantRefusal(images int, code api.Code, words ...string) {
 	}
 }
 
-// flip changes the last byte of a file at the destination, and returns what undoes that and its mark.
+// flip changes the last byte of a file at the destination, and returns what undoes that. A mark of damage stays.
 func (s *savedVolume) flip(file string) (undo func()) {
 	file = filepath.Join(s.restore.From, file)
 	data, err := os.ReadFile(file)
@@ -59,10 +59,7 @@ func (s *savedVolume) flip(file string) (undo func()) {
 	changed := slices.Clone(data)
 	changed[len(data)-1]++
 	must(s.t, os.WriteFile(file, changed, 0o600))
-	return func() {
-		must(s.t, os.WriteFile(file, data, 0o600))
-		must(s.t, os.Remove(file+".damaged"))
-	}
+	return func() { must(s.t, os.WriteFile(file, data, 0o600)) }
 }
 
 func TestRestoreVolumeRefusesAndContinues(t *testing.T) {

@@ -66,8 +66,9 @@ func (c backupCommands) verifyCommand() *cobra.Command {
 		})
 	cmd.Long = `Check that every file of every point is at the destination, with its length. --read also reads the
 files and compares their checksums: all of them, or a share, with which each run goes on where the last one ended.
-Damage is remembered, so the next backup copies in full. The command exits with 1 if anything is damaged or could not be
-checked. It needs neither the volume nor the cluster that wrote the backups.`
+Damage is remembered, so the next backup copies in full. Any --read also reads the files that are marked as damaged, and
+clears the marks of the intact ones. The command exits with 1 if anything is damaged or could not be checked. It needs
+neither the volume nor the cluster that wrote the backups.`
 	cmd.Args = cobra.MaximumNArgs(1)
 	from.add(cmd, "from")
 	addDestinationTimeout(cmd, &r.TimeoutNS)

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -28,7 +29,7 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 	for _, path := range slices.Sorted(maps.Keys(copies)) {
 		im := described[path]
 		im.Path = path
-		c, err := r.avoidDamage(path, copies[path], inUse)
+		c, err := r.avoidDamage(ctx, path, copies[path], inUse)
 		if c != nil {
 			c, err = r.identify(ctx, &im, c)
 		}
@@ -92,13 +93,20 @@ func (r *volumeRestore) matchImages(copies map[string]*archive.Copy) (map[string
 	return described, inUse
 }
 
-// avoidDamage refuses a copy that is known to be damaged, or on request returns an earlier one or nil.
-func (r *volumeRestore) avoidDamage(path string, c *archive.Copy, inUse map[uint64]bool) (*archive.Copy, error) {
-	if !r.point.Damaged(c) {
+// avoidDamage reads a copy that is marked as damaged. Unless it proves intact, avoidDamage refuses it, or on
+// request returns an earlier copy or nil.
+func (r *volumeRestore) avoidDamage(
+	ctx context.Context, path string, c *archive.Copy, inUse map[uint64]bool,
+) (*archive.Copy, error) {
+	cause := r.point.Recheck(ctx, c)
+	if cause == nil {
 		return c, nil
 	}
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
 	if !r.order.SkipDamaged {
-		e := damagedCopyError(c, r.order.From, errors.New("it is known to be damaged, or to lack a file"))
+		e := damagedCopyError(c, r.order.From, fmt.Errorf("it is known to be damaged, or to lack a file: %w", cause))
 		return nil, api.Errorf(e.Code, "%s", e.Message).
 			WithHint("%s; --skip-damaged takes the newest good copy of each such image, if it has one", e.Hint)
 	}

@@ -301,8 +301,12 @@ func (m *backupSimulation) verify() {
 	} else {
 		v, err := archive.Verify(m.ctx, s, archive.VerifyOptions{ReadPercent: 100})
 		m.logf("verify, odds %d, dies %d: ok %t, %v", f.odds, f.dies, v.OK, err)
-		if err == nil && v.OK && m.view.has(func(c seenCopy) bool { return !c.good() }) {
+		if err == nil && v.OK && m.view.has(func(c seenCopy) bool { return c.failure != nil }) {
 			m.failf("the verification has passed over damage")
+		}
+		isMarked := func(c seenCopy) bool { return c.Damaged }
+		if err == nil && v.OK && f.none() && !m.disk.appendOnly && m.look().has(isMarked) {
+			m.failf("the verification has passed, but a copy is still listed as damaged")
 		}
 		m.unreadRot = m.unreadRot && !f.none()
 	}

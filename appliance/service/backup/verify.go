@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 
@@ -217,36 +216,4 @@ func (r *verifyRun) reportFolder(ctx context.Context, f archive.VerifiedFolder) 
 	mayExist := func(path string) bool { return exists[path] || offline != nil }
 	r.svc.alertUnprotected(ctx, v, r.options, f.Catalog, mayExist)
 	r.svc.pointsSeen(ctx, v.ID, r.options, f.DescribePoints())
-}
-
-// alertedMarks is a destination, for reading, that also lists the marks of damage which it has refused.
-type alertedMarks struct {
-	destination.Store
-	alerted func(volumeID, file string) bool
-}
-
-// withAlertedMarks returns s with the marks for which alerts stand. A reader does without the database.
-func (svc *Service) withAlertedMarks(
-	ctx context.Context, s destination.Store, o destination.Options,
-) destination.Store {
-	keys, _ := svc.alerts.Keys(ctx)
-	keys = slices.DeleteFunc(keys, func(key string) bool { return !strings.Contains(key, fileInfix) })
-	if len(keys) == 0 {
-		return s
-	}
-	return alertedMarks{s, func(volumeID, file string) bool {
-		v := svc.volumes.ByID(volumeID)
-		return v != nil && slices.Contains(keys, problemkind.BackupDamaged.Key(fileSubject(problemSubject(v, o), file)))
-	}}
-}
-
-// List implements destination.Store.
-func (m alertedMarks) List(ctx context.Context) ([]destination.Entry, error) {
-	all, err := m.Store.List(ctx)
-	for _, e := range all {
-		if folder := path.Dir(e.Name); m.alerted(folder[strings.LastIndex(folder, "-")+1:], path.Base(e.Name)) {
-			all = append(all, archive.MarkOf(e))
-		}
-	}
-	return all, err
 }

@@ -47,6 +47,9 @@ type Catalog struct {
 	folder string
 	suffix string                         // that the stored name of an image's file has in addition
 	byName map[string][]destination.Entry // what the folder has, except partial files
+
+	generation int64           // as which it was read
+	flagged    map[string]bool // the files that this generation calls damaged, and that have no clearance
 }
 
 func (c *Catalog) pathOf(file string) string { return path.Join(c.folder, file) }
@@ -243,6 +246,9 @@ func catalogsIn(entries []destination.Entry, folder string) (all []destination.E
 func loadCatalog(ctx context.Context, s destination.Store, entries []destination.Entry, folder string) (*Catalog, string, error) {
 	for _, e := range catalogsIn(entries, folder) {
 		c, err := readCatalog(ctx, s, e)
+		if err == nil {
+			c.applyClearances(entries, generation(e))
+		}
 		if !errors.Is(err, errBadCatalog) {
 			return c, e.Name, err
 		}

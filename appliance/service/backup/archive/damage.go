@@ -129,9 +129,13 @@ func (c *Copy) remember(ctx context.Context, err error) error {
 }
 
 func (c *Catalog) putMark(ctx context.Context, s destination.Store, file string) error {
-	text := destination.BytesContent([]byte("A restore could not read this file, or found it changed.\n"))
+	return putNote(ctx, s, c.pathOf(file+markSuffix), "A restore could not read this file, or found it changed.\n")
+}
+
+// putNote writes a file of which only the name counts.
+func putNote(ctx context.Context, s destination.Store, name, text string) error {
 	discard := func(r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
-	_, err := s.Put(ctx, c.pathOf(file+markSuffix), text, discard)
+	_, err := s.Put(ctx, name, destination.BytesContent([]byte(text)), discard)
 	return err
 }
 

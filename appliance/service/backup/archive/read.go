@@ -191,9 +191,21 @@ func WithCopy(ctx context.Context, s destination.Store, volume, image, point str
 
 // Restore passes the image's data to write, each part once; the rest is zeroes. Parts are whole
 // clusters, so the last may reach beyond the image. The data is verified only when it returns nil.
-// The calls of write run concurrently, and have ended when it returns.
+// The calls of write run concurrently, and have ended when it returns. A file that counts as damaged is tried too,
+// and loses its mark if it is intact.
 func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) error) error {
-	return c.walkChain(ctx, func(f *fileReader, ranges qcow2.Ranges) error { return f.copyOut(ctx, ranges, write) })
+	var intact []string
+	err := c.walkChain(ctx, func(f *fileReader, ranges qcow2.Ranges) error {
+		err := f.copyOut(ctx, ranges, write)
+		if err == nil && f.record.Damaged && f.Backing == f.record.Backing {
+			intact = append(intact, f.name)
+		}
+		return err
+	})
+	for _, name := range intact {
+		_ = c.catalog.clearDamage(ctx, c.store, name) // a verification reports a mark that stays
+	}
+	return err
 }
 
 // DataBytes returns how much Restore passes on at most. It reads only the files' tables.

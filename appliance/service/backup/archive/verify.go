@@ -61,6 +61,7 @@ type VerifiedFolder struct {
 type fileVerdict struct {
 	wanted   bool // it is to be read
 	read     bool // and was found whole
+	marked   bool // it counted as damaged before it was read
 	state    string
 	failures int // in that state
 	err      error
@@ -82,14 +83,16 @@ type pointVerifier struct {
 }
 
 // Verify checks that the points of a destination can be restored, and leaves a mark beside each file that
-// it finds damaged. What it cannot check is a fault too, but no damage. An error means that there is no
-// result, as at a destination without points.
+// it finds damaged. What it cannot check is a fault too, but no damage. If it reads any data, it also reads the
+// marked files, and clears the marks of the intact ones. An error means that there is no result, as at a
+// destination without points.
 func Verify(ctx context.Context, s destination.Store, o VerifyOptions) (out Verification, err error) {
 	v := &pointVerifier{VerifyOptions: o, store: s, files: map[string]*fileVerdict{}}
 	if err := v.load(ctx); err != nil {
 		return Verification{Begun: v.begun}, err
 	}
 	out.NextSlot = v.chooseShare()
+	v.chooseMarked()
 	v.pass(ctx)
 	unsettled := errors.New("the destination keeps changing")
 	for range maxVerifyPasses {
@@ -110,6 +113,9 @@ func Verify(ctx context.Context, s destination.Store, o VerifyOptions) (out Veri
 		out.Faults = append(out.Faults, api.BackupFault{File: ".", Reason: messageOf(unsettled)})
 	}
 	for _, c := range v.catalogs {
+		if unsettled == nil {
+			out.Warnings = append(out.Warnings, v.clearIntact(ctx, c)...)
+		}
 		v.report(ctx, c, unsettled == nil, &out)
 		out.Faults = append(out.Faults, v.setupFaults(ctx, c, out.NextSlot)...)
 	}
@@ -216,12 +222,32 @@ func (v *pointVerifier) chooseShare() (next int) {
 	return next
 }
 
+// chooseMarked adds the files that count as damaged to those that are read, unless no data is read.
+func (v *pointVerifier) chooseMarked() {
+	if v.ReadPercent == 0 {
+		return
+	}
+	for _, c := range v.catalogs {
+		_, order := c.references()
+		for _, name := range order {
+			if !c.Files[name].Damaged {
+				continue
+			}
+			if v.files[c.pathOf(name)] == nil {
+				v.total += c.Files[name].Length
+			}
+			v.files[c.pathOf(name)] = &fileVerdict{wanted: true, marked: true}
+		}
+	}
+}
+
 // pass checks the files that have no verdict yet, and reports whether another pass is needed.
 func (v *pointVerifier) pass(ctx context.Context) (again bool) {
 	for _, c := range v.catalogs {
 		_, order := c.references()
 		for _, name := range order {
-			if !c.Files[name].Damaged && ctx.Err() == nil && v.check(ctx, c, name) {
+			f := v.files[c.pathOf(name)]
+			if (!c.Files[name].Damaged || f != nil && f.marked) && ctx.Err() == nil && v.check(ctx, c, name) {
 				again = true
 			}
 		}
@@ -244,7 +270,7 @@ func (v *pointVerifier) check(ctx context.Context, c *Catalog, name string) bool
 	resized := func(e destination.Entry) bool { return e.Size >= 0 && e.Size != record.Length }
 	toRead := f.wanted || merging && slices.ContainsFunc(c.byName[name], resized)
 	switch {
-	case f.failures > 1, f.failures == 1 && destination.Inconclusive(f.err):
+	case f.failures > 1, f.failures == 1 && (f.marked || destination.Inconclusive(f.err)):
 		return false
 	case !c.present(name):
 		f.err = c.absence(name)
@@ -294,12 +320,12 @@ func (v *pointVerifier) readAfter(ctx context.Context, c *Catalog, name string, 
 			return err
 		}
 	}
-	return v.read(ctx, c, name)
+	return c.checkFile(ctx, countingStore{v.store, v.advance}, name)
 }
 
-// read verifies a file's checksum and its place in the chain.
-func (v *pointVerifier) read(ctx context.Context, c *Catalog, name string) error {
-	f, err := c.openFile(ctx, countingStore{v.store, v.advance}, name)
+// checkFile verifies a file's checksum and its place in the chain.
+func (c *Catalog) checkFile(ctx context.Context, s destination.Store, name string) error {
+	f, err := c.openFile(ctx, s, name)
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func (v *pointVerifier) report(ctx context.Context, c *Catalog, settled bool, ou
 				found = append(found, name)
 			}
 		case record.Damaged:
-			own = &api.BackupFault{File: file, Reason: name + " was found damaged earlier", Damaged: true}
+			own = &api.BackupFault{File: file, Reason: earlierDamage(name, f), Damaged: true}
 		case f != nil && f.read:
 			sum.FilesRead, sum.Read = sum.FilesRead+1, sum.Read+record.Length
 		}
@@ -42,6 +42,18 @@ func (v *pointVerifier) report(ctx context.Context, c *Catalog, settled bool, ou
 		reader := Copy{catalog: c}
 		out.Folders = append(out.Folders, VerifiedFolder{c, reader.VolumeID(), v.mark(ctx, c, found)})
 	}
+}
+
+// earlierDamage returns the reason for the fault of a file that is marked as damaged. f may be nil.
+func earlierDamage(name string, f *fileVerdict) string {
+	text := name + " was found damaged earlier"
+	switch {
+	case f == nil || !f.marked:
+		return text + "; a verification with --read checks it again"
+	case f.err != nil:
+		return text + "; now: " + messageOf(f.err)
+	}
+	return text + "; it is intact, but " + errStillFlagged.Error()
 }
 
 // faultsOfCopies returns a fault for each image and each file at fault, with the points that it affects.

@@ -207,7 +207,7 @@ func (w *Writer) garbage() (catalogs, images []destination.Entry) {
 			if e.Partial() || e.Name != w.current && generation(e) < w.newest {
 				catalogs = append(catalogs, e)
 			}
-		case w.isStaleSetup(e):
+		case w.isStaleSetup(e), w.isStaleClearance(e):
 			images = append(images, e)
 		case strings.HasSuffix(name, markSuffix):
 			if marked := strings.TrimSuffix(name, markSuffix); imageName.MatchString(marked) && w.Files[marked] == nil {

@@ -25,6 +25,7 @@ type folderStore struct {
 	path    string
 	timeout time.Duration
 	root    *os.Root
+	remote  bool              // its file system is one of remoteFileSystems
 	files   map[*os.File]bool // the open ones
 	claimed string            // the folder that it has locked
 	started sync.WaitGroup    // the calls of start
@@ -46,10 +47,28 @@ func openFolder(ctx context.Context, at string, timeout time.Duration) (Store, e
 		return nil, err
 	}
 	s := &folderStore{path: at, timeout: timeout, files: map[*os.File]bool{}}
-	if err := s.do(ctx, func() (err error) { s.root, err = os.OpenRoot(at); return err }); err != nil {
+	var remote bool
+	err := s.do(ctx, func() (err error) {
+		remote = isRemote(at)
+		s.root, err = os.OpenRoot(at)
+		return err
+	})
+	if err != nil {
 		return nil, err
 	}
+	s.remote = remote
 	return s, nil
+}
+
+// remoteFileSystems answer EIO also when their server fails or does not answer, as a soft mount of NFS does.
+var remoteFileSystems = []uint32{
+	unix.NFS_SUPER_MAGIC, unix.CIFS_SUPER_MAGIC, unix.SMB2_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, unix.V9FS_MAGIC,
+	unix.FUSE_SUPER_MAGIC,
+}
+
+func isRemote(path string) bool {
+	var stat unix.Statfs_t
+	return unix.Statfs(path, &stat) == nil && slices.Contains(remoteFileSystems, uint32(stat.Type))
 }
 
 var privateMount = regexp.MustCompile(`/systemd-private-\S+ (\S+)`)
@@ -132,13 +151,13 @@ func (s *folderStore) explain(err error) error {
 	}
 	failure := api.Errorf(api.Unavailable, "destination %s: %v", s.path, err).
 		WithHint("check that the folder exists and is mounted on this node")
-	if errno, _ := errors.AsType[unix.Errno](err); slices.Contains(lossErrors, errno) {
+	if errno, _ := errors.AsType[unix.Errno](err); slices.Contains(lossErrors, errno) && !s.remote {
 		return failure
 	}
 	return accessError{failure}
 }
 
-// lossErrors are what a file system answers for a file that is rotten or gone.
+// lossErrors are what a local file system answers for a file that is rotten or gone.
 var lossErrors = []unix.Errno{unix.EIO, unix.EUCLEAN, unix.EBADMSG, unix.ENODATA, unix.EILSEQ, unix.ENOENT}
 
 func (s *folderStore) release() {

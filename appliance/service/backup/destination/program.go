@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
@@ -117,10 +118,26 @@ func (p *helperProgram) explain(verb string, err error, output string) error {
 	failure := api.Errorf(api.Unavailable, "destination %s: %s %s: %v: %s",
 		p.options.Location, p.name, verb, err, p.hideSecrets(output)).
 		WithHint("check that it exists, and %s", settingsOf(p.name, p.options))
-	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || !exit.Exited() || accessMessage.MatchString(output) {
-		return accessError{failure}
+	exit, ok := errors.AsType[*exec.ExitError](err)
+	if ok && exit.Exited() && p.reportsLoss(output) && !accessMessage.MatchString(output) {
+		return failure
 	}
-	return failure
+	return accessError{failure}
+}
+
+// lossMessage matches what restic and rclone print when stored bytes are wrong or missing. They notice that before
+// our checksum can. Every other failure says nothing about the file: a server has countless ways to fail, and a
+// message that is not listed here must not condemn a backup.
+var lossMessage = regexp.MustCompile(`(?i)ciphertext verification failed|invalid hash|hash does not match|` +
+	`(invalid|wrong) data returned|not found in (repository|index)|file is too short|failed to authenticate decrypted|` +
+	`<data/\w+>.*does not exist|/data/\w+/\w+: no such file|input/output error`)
+
+// shortPackMessage matches what restic prints for a pack that ends early. From a server, that may be a lost connection.
+var shortPackMessage = regexp.MustCompile(`<data/\w+>.*\bEOF\b`)
+
+func (p *helperProgram) reportsLoss(output string) bool {
+	return lossMessage.MatchString(output) || filepath.IsAbs(strings.TrimPrefix(p.options.Location, "restic:")) &&
+		shortPackMessage.MatchString(output)
 }
 
 // secretVariable matches the assignment of a credential. A very short value would hide common words.
@@ -187,7 +204,7 @@ func (p *helperProcess) transfer(ctx context.Context, pipe *os.File, move func([
 func (p *helperProgram) stream(ctx context.Context, args ...string) (io.ReadCloser, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
-		return nil, err
+		return nil, accessError{err}
 	}
 	process := p.start(ctx, nil, w, w, args)
 	read := func(buf []byte) (int, error) { return process.transfer(ctx, r, r.Read, buf) }

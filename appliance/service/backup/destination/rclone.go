@@ -114,11 +114,12 @@ func (s *rcloneStore) Open(ctx context.Context, name, version string) (io.ReadCl
 	if err != nil {
 		return nil, err
 	}
-	empty := s.sizes[name+version] > 0
+	listed, got := s.sizes[name+version], int64(0)
 	read := func(p []byte) (int, error) {
 		n, err := r.Read(p)
-		if empty = empty && n == 0; empty && errors.Is(err, io.EOF) {
-			err = s.notDoneError("it read nothing of %s", name)
+		got += int64(n)
+		if got < listed && errors.Is(err, io.EOF) { // a file that is really cut short is listed so
+			err = accessError{s.notDoneError("it read %d of the %d bytes of %s", got, listed, name)}
 		}
 		return n, err
 	}
