@@ -6,6 +6,8 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"maps"
+	"slices"
 	"sync"
 
 	"lunar/appliance/api"
@@ -103,6 +105,13 @@ func (a *StagingArea) Open(name string) (diskfile.File, error) {
 		return file, nil
 	}
 	return diskfile.File{}, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
+}
+
+// Names implements diskfile.Folder.
+func (a *StagingArea) Names() ([]string, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Collect(maps.Keys(a.files)), nil
 }
 
 // Store implements diskfile.Folder. Zeroes take no space.

@@ -172,19 +172,3 @@ func checkFlatExtent(c *fileContent, open siblingOpener) error {
 	}
 	return nil
 }
-
-// warnOfSnapshots warns if the VMDK is the base of a snapshot beside it, which has the newer data.
-func (s *sourceDisk) warnOfSnapshots(open siblingOpener) {
-	const firstNumbers = 9 // VMware takes the lowest that is free
-	own := stem(s.content.base)
-	if parts := extentPattern.FindStringSubmatch(s.content.base); parts != nil {
-		own = parts[1]
-	}
-	for i := range firstNumbers {
-		if c, _ := open(fmt.Sprintf("%s-%06d.vmdk", own, i+1)); c != nil {
-			s.warn("has the snapshot %s beside it: the image lacks all that was written since; "+
-				"delete the machine's snapshots in VMware, and copy the disk again", c.base)
-			return
-		}
-	}
-}

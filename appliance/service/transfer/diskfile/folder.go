@@ -28,6 +28,8 @@ type File struct {
 type Folder interface {
 	// Open returns the file with that name, which has no slash, or an error that wraps fs.ErrNotExist.
 	Open(name string) (File, error)
+	// Names returns the names of the files, in any order.
+	Names() ([]string, error)
 	// Store keeps what r gives until the import has ended. name is for messages.
 	Store(ctx context.Context, name string, r io.Reader) (File, error)
 }
@@ -54,6 +56,7 @@ type localFolder struct {
 	scratch string // where Store writes
 	opened  []openedFile
 	stored  []*os.File
+	loops   map[string][]string // the writable loop devices that are not claimed yet, by their files
 }
 
 type openedFile struct {
@@ -75,11 +78,17 @@ func openLocal(path string) (*localFolder, *fileContent, error) {
 		resolved = target
 	}
 	l := &localFolder{dir: filepath.Dir(resolved), scratch: cmp.Or(os.Getenv("TMPDIR"), "/var/tmp")}
-	f, err := l.open(path, 0)
-	if err != nil {
+	l.loops = writableLoopDevices()
+	f, err := l.open(path, claimFlags(path))
+	if errors.Is(err, unix.EBUSY) {
+		return nil, nil, deviceInUseError(path)
+	} else if err != nil {
 		return nil, nil, readError(path, err)
 	}
 	c, err := f.content(path)
+	if err == nil {
+		err = l.claimLoopDevices(resolved)
+	}
 	if err != nil {
 		l.close()
 		return nil, nil, err
@@ -147,7 +156,38 @@ func (l *localFolder) Open(name string) (File, error) {
 	case f.isBeingWritten():
 		return File{}, inUseError(path)
 	}
-	return File{f.File, f.info.Size()}, nil
+	return File{f.File, f.info.Size()}, l.claimLoopDevices(path)
+}
+
+// maxNames bounds the listing of a folder.
+const maxNames = 1 << 18
+
+// Names implements Folder. It includes the snapshots of VirtualBox, with their folder.
+func (l *localFolder) Names() ([]string, error) {
+	names, err := listNames(l.dir)
+	if slices.Contains(names, virtualBoxFolder) {
+		snapshots, _ := listNames(filepath.Join(l.dir, virtualBoxFolder)) // it may be a file, or somebody else's
+		for _, name := range snapshots {
+			names = append(names, virtualBoxFolder+"/"+name)
+		}
+	}
+	return names, err
+}
+
+func listNames(dir string) ([]string, error) {
+	f, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = f.Close() }()
+	names, err := f.Readdirnames(maxNames + 1)
+	switch {
+	case errors.Is(err, io.EOF):
+		return nil, nil
+	case len(names) > maxNames:
+		return nil, errors.New("it has too many files")
+	}
+	return names, err
 }
 
 // isBeingWritten reports whether QEMU holds the lock by which it claims to write to a file.

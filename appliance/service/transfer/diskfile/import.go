@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -45,6 +46,17 @@ type importJob struct {
 	ImportRequest
 	local *localFolder // nil if the caller gave the Folder
 	tried bool         // the node would make the first image
+
+	members []string // of the archive that is imported, as its main member names them; nil for any other file
+}
+
+// neighbors returns the sorted names of the files beside the file that is read, in its folder or its archive.
+func (j *importJob) neighbors() (names []string, err error) {
+	if names = j.members; names == nil {
+		names, err = j.Folder.Names()
+	}
+	slices.Sort(names)
+	return names, err
 }
 
 // Import makes an image of each disk in a file. It checks all of them first. An image appears, or replaces
@@ -160,6 +172,7 @@ func (j *importJob) unwrapTar(ctx context.Context, c *fileContent) ([]*sourceDis
 	if err != nil {
 		return nil, err
 	}
+	j.members = archive.namesFrom(main)
 	return j.unwrap(ctx, main, open, true)
 }
 
@@ -184,7 +197,7 @@ func (j *importJob) openDisk(c *fileContent, open siblingOpener) (disk *sourceDi
 	case c.size == 0:
 		err = api.Errorf(api.Invalid, "%s is empty: it is no image", c.name)
 	case j.Format == Raw:
-		return inspect(c, Raw)
+		disk, err = inspect(c, Raw)
 	case isDescriptor(text):
 		if disk, err = openDescriptor(c, text, exact, open); err == nil {
 			err = disk.checkFormat(j.Format)
@@ -194,8 +207,8 @@ func (j *importJob) openDisk(c *fileContent, open siblingOpener) (disk *sourceDi
 			disk, err = inspect(c, j.Format)
 		}
 	}
-	if err == nil && ByName(c.base) == VMDK {
-		disk.warnOfSnapshots(open)
+	if err == nil {
+		j.warnOfSnapshots(disk, c)
 	}
 	return disk, err
 }

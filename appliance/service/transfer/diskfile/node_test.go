@@ -47,6 +47,8 @@ func (s fileSet) Open(name string) (File, error) {
 	return File{bytes.NewReader(p), int64(len(p))}, nil
 }
 
+func (s fileSet) Names() ([]string, error) { return s.names(), nil }
+
 func (s fileSet) Store(_ context.Context, _ string, r io.Reader) (File, error) {
 	p, err := io.ReadAll(r)
 	return File{bytes.NewReader(p), int64(len(p))}, err

@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -117,6 +118,22 @@ func (a *tarArchive) mainMember() (*fileContent, siblingOpener, error) {
 		}
 		return member, nil
 	}, nil
+}
+
+// namesFrom returns the paths of all members, relative to the folder of one of them.
+func (a *tarArchive) namesFrom(main *fileContent) (names []string) {
+	var dir string
+	for name, member := range a.members {
+		if member == main {
+			dir = path.Dir(name)
+		}
+	}
+	for name := range a.members {
+		if relative, err := filepath.Rel(dir, name); err == nil {
+			names = append(names, relative)
+		}
+	}
+	return names
 }
 
 // MainFile returns the one among the files of a disk that leads to the others: the OVF, the descriptor of a VMDK,
