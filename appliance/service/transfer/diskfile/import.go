@@ -141,7 +141,9 @@ func (j *importJob) unwrap(
 	if text, _, err := c.readText(); err != nil {
 		return nil, err
 	} else if isOVF(text) && j.mayBe(c, ".ovf") {
-		return (&ovfPackage{job: j, ovf: c, open: open, closed: isMember || j.local == nil}).disks(ctx, text)
+		p := &ovfPackage{job: j, ovf: c, open: open, closed: isMember || j.local == nil}
+		disks, err := p.disks(ctx, text)
+		return disks, p.nameManifest(err)
 	}
 	if err := j.checkChoice(c.name, 1); err != nil {
 		return nil, err
@@ -267,6 +269,7 @@ func (j *importJob) plan(ctx context.Context, tool Tool, disks []*sourceDisk) ([
 		if err != nil {
 			return nil, err
 		}
+		disk.warnOfCapacity(size.Virtual)
 		targets[i] = j.Target
 		targets[i].Size, targets[i].Data = size.Virtual, size.Data
 		if i > 0 {

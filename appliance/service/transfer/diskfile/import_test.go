@@ -50,7 +50,7 @@ func TestSeveralDisks(t *testing.T) {
 
 // TestDiskInFolder checks that an OVF may name a file in a folder only within an archive.
 func TestDiskInFolder(t *testing.T) {
-	disk := sampleDisk(1)
+	disk := wholeDisk()
 	files := chunked("disks/d.img", disk).with("vm.ovf", ovfText("disks/d.img")).withManifest()
 	if said := expectDisk(t, saved(t, "vm.ova", fileSet{"vm.ova": files.archive(t)}), disk); said != "" {
 		t.Error(said)

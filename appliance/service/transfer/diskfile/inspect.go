@@ -16,6 +16,7 @@ type sourceDisk struct {
 	decoded    bool   // content is the raw disk that the file holds
 	sectorSize int    // bytes; 0 if the file does not say
 	number     int    // among the disks of an OVF, from 1
+	capacity   int64  // bytes that its OVF gives; 0 if unknown
 	warnings   []string
 }
 

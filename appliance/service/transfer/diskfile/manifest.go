@@ -56,9 +56,9 @@ func parseSumLine(line string) (file string, sum []byte) {
 	return "", nil
 }
 
-// readManifest returns the manifest beside an OVF, or nil.
-func readManifest(ovf *fileContent, open siblingOpener) (ovfManifest, error) {
-	c, err := open(stem(ovf.base) + ".mf")
+// readManifest returns the manifest of that name beside an OVF, or nil.
+func readManifest(name string, open siblingOpener) (ovfManifest, error) {
+	c, err := open(name)
 	if err != nil || c == nil {
 		return nil, err
 	}
@@ -82,6 +82,8 @@ func (m ovfManifest) matches(ctx context.Context, c *fileContent) (bool, error) 
 	return false, ctx.Err()
 }
 
+const wrongChecksum = "does not have the checksum that the manifest lists"
+
 // verify refuses a file whose checksum differs. It reports whether m has one for it.
 func (m ovfManifest) verify(ctx context.Context, c *fileContent) (listed bool, err error) {
 	if m[c.base] == nil {
@@ -94,6 +96,6 @@ func (m ovfManifest) verify(ctx context.Context, c *fileContent) (listed bool, e
 	if hasEnding(c.base, ".ovf") {
 		hint = "copy it again; if you have edited it, take its line out of the .mf file"
 	}
-	return true, api.Errorf(api.Failed, "%s does not have the checksum that the manifest lists", c.name).
+	return true, api.Errorf(api.Failed, "%s %s", c.name, wrongChecksum).
 		WithHint("%s", hint)
 }

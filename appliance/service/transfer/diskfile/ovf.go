@@ -88,6 +88,8 @@ type ovfPackage struct {
 	open     siblingOpener
 	closed   bool // open reaches only files that came with the OVF
 	manifest ovfManifest
+
+	otherManifest string // the manifest's name, unless that is the OVF's
 }
 
 // disks returns the disks that the job asks for.
@@ -96,8 +98,9 @@ func (p *ovfPackage) disks(ctx context.Context, text string) ([]*sourceDisk, err
 	if err == nil {
 		err = p.job.checkChoice(p.ovf.name, len(listed))
 	}
+	var warnings []string
 	if err == nil {
-		p.manifest, err = readManifest(p.ovf, p.open)
+		warnings, err = p.findManifest(listed)
 	}
 	if err == nil {
 		_, err = p.manifest.verify(ctx, p.ovf)
@@ -106,7 +109,6 @@ func (p *ovfPackage) disks(ctx context.Context, text string) ([]*sourceDisk, err
 		return nil, err
 	}
 	var disks []*sourceDisk
-	var blank []string
 	for i, d := range listed {
 		switch {
 		case p.job.Disk != 0 && p.job.Disk != i+1:
@@ -114,7 +116,7 @@ func (p *ovfPackage) disks(ctx context.Context, text string) ([]*sourceDisk, err
 			return nil, api.Errorf(api.Refused, "%s: disk %d holds only the changes to another disk", p.ovf.name, i+1).
 				WithHint("deploy it where it is from, and export that machine")
 		case d.href == "":
-			blank = append(blank, fmt.Sprintf("%s: disk %d is blank and gets no image; its capacity is %q",
+			warnings = append(warnings, fmt.Sprintf("%s: disk %d is blank and gets no image; its capacity is %q",
 				p.ovf.name, i+1, d.capacity))
 		default:
 			disk, err := p.disk(ctx, d)
@@ -122,13 +124,14 @@ func (p *ovfPackage) disks(ctx context.Context, text string) ([]*sourceDisk, err
 				return nil, err
 			}
 			disk.number = i + 1
+			disk.capacity = parseCapacity(d.capacity)
 			disks = append(disks, disk)
 		}
 	}
 	if len(disks) == 0 {
 		return nil, api.Errorf(api.Invalid, "%s has no disk with data to import", p.ovf.name)
 	}
-	disks[0].warnings = append(disks[0].warnings, blank...)
+	disks[0].warnings = append(disks[0].warnings, warnings...)
 	return disks, nil
 }
 
@@ -154,21 +157,29 @@ func (p *ovfPackage) disk(ctx context.Context, d ovfDisk) (*sourceDisk, error) {
 	if c, err = p.job.unpack(ctx, c); err != nil {
 		return nil, err
 	}
-	disk, err := p.job.openDisk(c, p.verifyingOpener(ctx))
-	if err == nil && p.manifest != nil && !verified {
+	var unlisted []string
+	disk, err := p.job.openDisk(c, p.verifyingOpener(ctx, func(name string) { unlisted = append(unlisted, name) }))
+	switch {
+	case err != nil || p.manifest == nil:
+	case !verified:
 		disk.warn("has no checksum in the manifest")
+	case disk.decoded && len(unlisted) > 0:
+		disk.warn("has data in %s, which has no checksum in the manifest", unlisted[0])
 	}
 	return disk, err
 }
 
 // verifyingOpener returns an opener that compares each file once with the manifest. It is for the extents of
-// a descriptor, which hold the data.
-func (p *ovfPackage) verifyingOpener(ctx context.Context) siblingOpener {
+// a descriptor, which hold the data. It calls unlisted for each file that has no checksum.
+func (p *ovfPackage) verifyingOpener(ctx context.Context, unlisted func(name string)) siblingOpener {
 	passed := map[string]bool{}
 	return func(name string) (*fileContent, error) {
 		c, err := p.open(name)
 		if c != nil && !passed[name] {
-			_, err = p.manifest.verify(ctx, c)
+			var listed bool
+			if listed, err = p.manifest.verify(ctx, c); !listed {
+				unlisted(name)
+			}
 			passed[name] = err == nil
 		}
 		return c, err
@@ -196,12 +207,14 @@ func (p *ovfPackage) openFile(href string) (*fileContent, []*fileContent, error)
 		WithHint("copy all files of the export again; nothing was imported")
 }
 
-// mayRead reports whether a file belongs to the OVF. Who lists its checksum knows its content already.
+// mayRead reports whether a file belongs to the OVF. Who lists its checksum knows its content already. A manifest
+// of another name may be another export's, so it counts only if it lists the OVF too.
 func (p *ovfPackage) mayRead(name string, chunks []*fileContent) bool {
 	rest, named := strings.CutPrefix(name, stem(p.ovf.base))
 	unlisted := func(c *fileContent) bool { return p.manifest[c.base] == nil }
+	listed := p.manifest[name] != nil || chunks != nil && !slices.ContainsFunc(chunks, unlisted)
 	return p.closed || named && strings.IndexAny(rest, "-_.") == 0 ||
-		p.manifest[name] != nil || chunks != nil && !slices.ContainsFunc(chunks, unlisted)
+		listed && (p.otherManifest == "" || p.manifest[p.ovf.base] != nil)
 }
 
 // verify checks the checksums of a file and its chunks, and reports whether they cover all that is there.
