@@ -25,8 +25,10 @@ func TestScheduleTriesItsDestination(t *testing.T) {
 	must(t, unix.Mount("none", readOnly, "tmpfs", unix.MS_RDONLY, ""))
 	t.Cleanup(func() { must(t, unix.Unmount(readOnly, 0)) })
 	good := t.TempDir()
-	_, err := b.client.CreateSchedule(ctx, nightlyBackup("good", good))
-	must(t, err)
+	s, err := b.client.CreateSchedule(ctx, nightlyBackup("good", good))
+	if err != nil || !strings.Contains(strings.Join(s.Warnings, ""), "state disk") {
+		t.Fatalf("%+v, %v", s, err)
+	}
 	t.Setenv("PATH", good)
 	for to, text := range map[string]string{
 		good + "/typo": "no such file", readOnly: "read-only", "restic:": "restic is not installed",
@@ -39,7 +41,7 @@ func TestScheduleTriesItsDestination(t *testing.T) {
 	if all, err := b.client.Schedules(ctx); err != nil || len(all) != 1 || all[0].To != good {
 		t.Fatalf("%+v, %v", all, err)
 	}
-	s, err := b.client.ChangeSchedule(ctx, "good", api.ChangeSchedule{To: new(good + "/later"), Force: true})
+	s, err = b.client.ChangeSchedule(ctx, "good", api.ChangeSchedule{To: new(good + "/later"), Force: true})
 	if err != nil || len(s.Warnings) != 1 {
 		t.Fatalf("%+v, %v", s, err)
 	}
@@ -54,12 +56,17 @@ func TestScheduleConsidersOtherNodes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	ctx, one := t.Context(), c.all[0].client
 	c.exportImage(t)
+	shared, err := one.CreateSchedule(ctx, nightlyBackup("shared", t.TempDir()))
+	if left, _ := os.ReadDir(shared.To); err != nil || len(shared.Warnings) != 0 || len(left) != 0 {
+		t.Fatalf("a folder that all nodes see: %+v, %v; it has %v", shared, err, left)
+	}
+	must(t, one.DeleteSchedule(ctx, "shared"))
 	bin := t.TempDir() // its rclone lacks the remote on n2, which it knows by its home
 	script := "#!/bin/sh\ncase $HOME in " + c.all[1].config.StateDir + "*) echo no section >&2; exit 1; esac; echo []\n"
 	must(t, os.WriteFile(filepath.Join(bin, "rclone"), []byte(script), 0o700))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	r := nightlyBackup("n", "rclone:remote:")
-	_, err := one.CreateSchedule(ctx, r)
+	_, err = one.CreateSchedule(ctx, r)
 	apitest.WantRefusal(t, err, api.Refused, "would fail on node n2", "no section", "/etc/lunar/rclone.conf")
 	r.Node = "n3"
 	s, err := one.CreateSchedule(ctx, r)

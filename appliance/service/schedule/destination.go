@@ -41,14 +41,21 @@ type destinationTrial struct {
 type trialResult struct {
 	Failure       string `json:"failure,omitempty"`
 	PasswordCheck string `json:"passwordCheck,omitempty"`
+
+	Probes    bool     `json:"probes,omitempty"`    // the node serves pathProbes, which older releases do not
+	OnOwnDisk bool     `json:"onOwnDisk,omitempty"` // the destination is a folder on the node's system or state disk
+	Warnings  []string `json:"warnings,omitempty"`
 }
 
-// RegisterPeerRoutes serves pathTrials.
+// RegisterPeerRoutes serves pathTrials and pathProbes.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST "+pathTrials, func(w http.ResponseWriter, r *http.Request) {
 		peers.Handle(svc.deps.Peers, w, r, func(ctx context.Context, trial destinationTrial) (trialResult, error) {
 			return svc.tryHere(ctx, trial), nil
 		})
+	})
+	mux.HandleFunc("POST "+pathProbes, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.deps.Peers, w, r, probeHere)
 	})
 }
 
@@ -62,11 +69,17 @@ func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (r tria
 	} else {
 		err = svc.deps.Backups.TryDestination(ctx, trial.To, trial.EnvFile, trial.VolumeID, trial.Encrypt)
 	}
+	o := destination.Options{Location: trial.To, EnvFile: trial.EnvFile, Timeout: trialLimit}
 	if err == nil && trial.Salt != (encryption.Salt{}) {
-		r.PasswordCheck, err = destination.Options{Location: trial.To, EnvFile: trial.EnvFile}.PasswordCheck(trial.Salt)
+		r.PasswordCheck, err = o.PasswordCheck(trial.Salt)
 	}
 	if err != nil {
-		r.Failure = err.Error()
+		return trialResult{Failure: err.Error()}
+	}
+	r.Probes = true
+	r.OnOwnDisk = o.LocalFolder() != "" && o.SharesFileSystem(ctx, svc.deps.StateDir, "/")
+	if trial.Encrypt {
+		r.Warnings = o.PasswordWarnings()
 	}
 	return r
 }
@@ -99,7 +112,8 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 	}
 	self := peers.Result[trialResult]{Peer: records.Member{Name: svc.deps.Node}}
 	var here sync.WaitGroup
-	if !svc.deps.Witness && !excluded(self.Peer) {
+	triesHere := !svc.deps.Witness && !excluded(self.Peer)
+	if triesHere {
 		here.Go(func() { self.Value = svc.tryHere(ctx, trial) })
 	}
 	var warnings, failures []string
@@ -109,9 +123,17 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 	results := peers.CallAll[trialResult](ctx, svc.deps.Peers, present, trialCallLimit,
 		http.MethodPost, pathTrials, trial)
 	here.Wait()
-	results = slices.Insert(results, 0, self)
+	if triesHere {
+		results = slices.Insert(results, 0, self)
+	}
 	failOtherPasswords(results)
+	if s.Task != api.TaskVerify { // it may have no right to write, and fails by itself in a folder without points
+		warnings = append(warnings, checkSharedFolder(ctx, s.To, results, svc.probeOn)...)
+	}
 	for _, r := range results {
+		for _, text := range r.Value.Warnings {
+			warnings = append(warnings, fmt.Sprintf("on node %s: %s", r.Peer.Name, text))
+		}
 		switch {
 		case r.Err != nil:
 			warnings = append(warnings,

@@ -58,6 +58,7 @@ type Alerts interface {
 // Deps holds the arguments of NewService.
 type Deps struct {
 	Node      string // this node's name
+	StateDir  string
 	Witness   bool
 	Log       *slog.Logger
 	Store     *records.ScheduleStore

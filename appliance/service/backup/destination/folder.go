@@ -39,7 +39,7 @@ var hungFolders sync.Map
 // cancelGrace is how long a system call may go on after its context has ended.
 const cancelGrace = 2 * time.Second
 
-func openFolder(ctx context.Context, at string, timeout time.Duration) (Store, error) {
+func openFolder(ctx context.Context, at string, timeout time.Duration) (*folderStore, error) {
 	if _, hung := hungFolders.Load(at); hung {
 		return nil, api.Errorf(api.Unavailable, "destination %s still has not answered an earlier call", at).WithHint("check its disk or server")
 	}
