@@ -207,7 +207,8 @@ func TestTextAsSaved(t *testing.T) {
 		"UTF-16 BE": func(s string) []byte {
 			return utf16Of("\ufeff"+strings.Replace(s, "UTF-8", "UTF-16", 1), binary.BigEndian)
 		},
-		"Latin-1": func(s string) []byte { return []byte(strings.ReplaceAll(s, "ü", "\xfc")) },
+		"Latin-1":           func(s string) []byte { return []byte(strings.ReplaceAll(s, "ü", "\xfc")) },
+		"rewritten by QEMU": func(s string) []byte { return []byte(s + "\x00\"\n\x00\x00") },
 		"spaces, padding": func(s string) []byte {
 			return []byte("\n" + strings.ReplaceAll(s, "\n",
 				" \t\n  ") + "\x00\x00")

@@ -27,11 +27,22 @@ func (c *fileContent) readText() (text string, exact bool, err error) {
 
 func decodeText(data []byte) (text string, exact bool) {
 	if decoded, err := textfile.Decode(data); err == nil {
-		return strings.TrimRight(string(decoded), "\x00\x1a"), true // padding, and the end mark of DOS
+		return trimPadding(string(decoded)), true
 	}
 	var latin1 strings.Builder
 	for _, b := range data {
 		latin1.WriteRune(rune(b))
 	}
-	return strings.TrimRight(latin1.String(), "\x00\x1a"), false
+	return trimPadding(latin1.String()), false
+}
+
+// trimPadding removes what follows a text: zeroes, the end mark of DOS, and the rest of a longer version. QEMU
+// leaves such a rest behind a zero when it rewrites a descriptor whose CID has become shorter.
+func trimPadding(text string) string {
+	const maxRest = 8 // the digits of a CID
+	text = strings.TrimRight(text, "\x00\x1a")
+	if lines, rest, found := strings.Cut(text, "\n\x00"); found && len(rest) <= maxRest {
+		return lines + "\n"
+	}
+	return text
 }
