@@ -95,8 +95,7 @@ func (r *verifyRun) verify(ctx context.Context, s destination.Store) (err error)
 	if err != nil && !noPoints {
 		return err
 	}
-	unread := func(f api.BackupFault) bool { return f.Image != "" && !f.Damaged }
-	if inTurns && len(r.result.Folders) > 0 && !slices.ContainsFunc(r.result.Faults, unread) {
+	if inTurns && len(r.result.Folders) > 0 && !r.result.RepeatShare {
 		if err := turns.SetVerifyTurn(ctx, turn, r.result.NextSlot); err != nil {
 			r.warnf("the next verification reads the same share again: %v", err)
 		}

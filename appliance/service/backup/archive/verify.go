@@ -42,6 +42,8 @@ type Verification struct {
 	Folders  []VerifiedFolder
 	Begun    []string // folders whose only points are not complete yet
 	NextSlot int
+	// RepeatShare is set if the destination, and not just single files, has kept the share from being read.
+	RepeatShare bool
 }
 
 // NoPointsError says that a destination can be read, and has none of the wanted points.
@@ -120,6 +122,7 @@ func Verify(ctx context.Context, s destination.Store, o VerifyOptions) (out Veri
 		out.Faults = append(out.Faults, v.setupFaults(ctx, c, out.NextSlot)...)
 	}
 	out.OK = len(out.Faults) == 0
+	out.RepeatShare = unsettled != nil || v.ReadPercent%Slots != 0 && v.missedShare(ctx)
 	return out, nil
 }
 
@@ -277,7 +280,7 @@ func (v *pointVerifier) check(ctx context.Context, c *Catalog, name string) bool
 	case f.read || !toRead:
 		return false
 	case v.failedReads >= maxFailedReads:
-		f.failures, f.err = 1, api.Errorf(api.Busy, "it was not read, since too many other reads had failed")
+		f.failures, f.err = 1, errNotTried
 		return false
 	default:
 		f.err = v.readAfter(ctx, c, name, f.err)

@@ -163,6 +163,10 @@ func (v *VolumePoint) indexOf(point string) int {
 func (v *VolumePoint) Setup(ctx context.Context, point string) ([]byte, error) {
 	p := v.points[v.indexOf(point)]
 	setup, err := v.catalog.readSetup(ctx, v.store, p)
+	if destination.Inconclusive(err) && ctx.Err() == nil {
+		file := v.store.StoredName(v.catalog.pathOf(setupFileOf(p.Name)))
+		return nil, adviseMoving(file, err, hintOf(err), moveAwayToRestore)
+	}
 	return setup, v.catalog.rememberSetup(ctx, v.store, p, err)
 }
 
@@ -270,8 +274,13 @@ func (v *VolumePoint) Damaged(c *Copy) bool { return v.dead[c.File] }
 
 // Read calls use, which reads a copy of Copies. Damage is qcow2.ErrDamaged, and is noted at the destination.
 func (v *VolumePoint) Read(ctx context.Context, c *Copy, use func() error) error {
-	if err := use(); err != nil {
-		return c.remember(ctx, err)
+	err := use()
+	if err == nil {
+		return nil
 	}
-	return nil
+	err = c.remember(ctx, err)
+	if file := v.catalog.unreadPath(ctx, err); file != "" {
+		return adviseMoving(file, err, hintOf(err), moveAwayToRestore)
+	}
+	return err
 }

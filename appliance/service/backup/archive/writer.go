@@ -104,10 +104,13 @@ func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, fold
 	c.suffix = imageSuffix(w.store, folder) // Claim decides it for a new folder
 	w.Catalog, w.current, w.saves, w.settled = c, current, 0, c.Merging != ""
 	w.Volume, w.newest = w.volume, w.setEntries(entries)
-	if err := w.resolveVersions(ctx, w.store); err != nil {
-		return err
+	if err = w.resolveVersions(ctx, w.store); err == nil {
+		err = w.settleMerges(ctx)
 	}
-	return w.settleMerges(ctx)
+	if file := w.unreadPath(ctx, err); file != "" { // the catalog was just read, so the cause's hint would mislead
+		return adviseMoving(file, err, "check the destination and try again", moveAwayToWrite)
+	}
+	return err
 }
 
 // Encrypted reports whether all that is written into the folder is encrypted, and so may hold secrets.
