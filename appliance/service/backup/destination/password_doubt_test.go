@@ -23,7 +23,9 @@ var doubtfulPasswords = map[string]string{
 	"'northgate-7712-river '":                       "line 2 has a password that ends with a space",
 	`"northgate-7712-river`:                         "line 2 has quotes or special characters",
 	`"northgate-$RIVER-7712"`:                       "line 2 has quotes or special characters",
-	"'northgate-7712-river'# safe":                  "line 2 has quotes or special characters",
+	"'northgate-7712-river'# safe":                  "line 2 has a comment",
+	"northgate-7712-river# in the safe":             "line 2 has a comment",
+	"northgate-7712&river":                          "line 2 has quotes or special characters",
 	"x\n" + passwordVariable + "=northgate-7712-ri": "line 3 replaces the different password of line 2",
 }
 
@@ -94,12 +96,44 @@ func TestExistingFolderOpensWithDoubtfulPassword(t *testing.T) {
 	apitest.WantRefusal(t, Try(t.Context(), openListed(t, o), "0123456789abcdef"), api.Refused, "comment")
 }
 
+// The edit that a warning advises keeps the password, and ends the warning.
+func TestRemedyKeepsThePassword(t *testing.T) {
+	const earlier = "x\n" + passwordVariable + "="
+	for _, c := range []struct{ value, remedy, edited string }{
+		{`north # safe`, "add single quotes", `'north # safe'`},
+		{`north&gate;(x)`, "add single quotes", `'north&gate;(x)'`},
+		{`“north”`, "add single quotes", `'“north”'`},
+		{`"north`, "add single quotes", `'"north'`},
+		{`"north$gate" # safe`, "replace the outer quotes by single", `'north$gate' # safe`},
+		{`north's`, "add double quotes", `"north's"`},
+		{`'north's'`, "replace the outer quotes by double", `"north's"`},
+		{earlier + "north", "keep line 3 and delete the earlier lines", "north"},
+		{`north's$gate`, "no quotes end this warning", ""},
+		{`'north '`, "no quotes end this warning", ""},
+		{"north\u200bgate", "no quotes end this warning", ""},
+		{`$(openssl rand -hex 20)`, "no quotes end this warning", ""},
+	} {
+		o := encryptingOptions(t, c.value)
+		if w := o.PasswordWarnings(); len(w) != 1 || !strings.Contains(w[0], c.remedy) {
+			t.Errorf("%s: %q", c.value, w)
+		}
+		if c.edited == "" {
+			continue
+		}
+		edited := encryptingOptions(t, c.edited)
+		before, _ := passwordOf(o)
+		if after, _ := passwordOf(edited); after != before || edited.PasswordWarnings() != nil {
+			t.Errorf("%s: %q becomes %q, %q", c.value, before, after, edited.PasswordWarnings())
+		}
+	}
+}
+
 func FuzzPasswordDoubt(f *testing.F) {
 	for value := range doubtfulPasswords {
 		f.Add(passwordVariable + "=" + value)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		if doubt := passwordDoubt(text); doubt != "" && !strings.HasPrefix(doubt, "line ") {
+		if doubt, _ := passwordDoubt(text); doubt != "" && !strings.HasPrefix(doubt, "line ") {
 			t.Error(doubt)
 		}
 	})
