@@ -78,7 +78,7 @@ func TestSnapshotBesideTheSourceIsNamed(t *testing.T) {
 		{"web.vhdx", "web_" + guid + ".avhdx", "Hyper-V"},
 		{"web.vhd", "web_" + guid + ".avhd", "Hyper-V"},
 		{"web.vdi", "Snapshots/{" + guid + "}.vdi", "VirtualBox"},
-		{"web.img", "web.before-update", "qemu-img commit"},
+		{"web.img", "web.before-update", "qemu-img convert"},
 		{"web-flat.vmdk", "web_1-000001.vmdk", ""},
 		{"web-flat.vmdk", "web-ctk.vmdk", ""},
 		{"web.vhdx", "web_2_" + guid + ".avhdx", ""},
@@ -96,6 +96,9 @@ func TestSnapshotBesideTheSourceIsNamed(t *testing.T) {
 			said := strings.Join(s.warnings, "\n")
 			if strings.Contains(said, c.neighbor) != (c.advice != "") || !strings.Contains(said, c.advice) {
 				t.Errorf("%s beside %s: %q", path, c.neighbor, said)
+			}
+			if strings.Contains(said, "commit") || strings.Contains(said, "delete") {
+				t.Errorf("the advice changes a base that linked clones may share: %q", said)
 			}
 		}
 	}

@@ -26,14 +26,15 @@ type snapshotNaming struct {
 
 var snapshotNamings = []snapshotNaming{
 	{[]Format{VMDK}, regexp.MustCompile(`(?i)^-\d{6}(-(delta|sesparse|s\d{3,}))?\.vmdk$`),
-		"delete the machine's snapshots in VMware"},
+		"make a full clone of the machine in VMware"},
 	{[]Format{VHD, VHDX}, regexp.MustCompile(`(?i)^(_` + guidPattern + `|-AutoRecovery)*\.avhdx?$`),
-		"delete the machine's checkpoints in Hyper-V"},
+		"merge the newest checkpoint into a new disk with Edit Disk in Hyper-V"},
 }
 
 var virtualBoxSnapshot = regexp.MustCompile(`^` + virtualBoxFolder + `/\{` + guidPattern + `\}\.\w+$`)
 
-// findSnapshot returns a file among names that belongs to a snapshot of the disk's file, and how to merge it.
+// findSnapshot returns a file among names that belongs to a snapshot of the disk's file, and how to get a disk
+// with its data. No advice may change the base: it can be a template, whose other linked clones that would corrupt.
 func findSnapshot(disk string, names []string) (snapshot, advice string) {
 	own := stem(disk)
 	if parts := extentPattern.FindStringSubmatch(disk); parts != nil {
@@ -41,7 +42,7 @@ func findSnapshot(disk string, names []string) (snapshot, advice string) {
 	}
 	for _, name := range names {
 		if virtualBoxSnapshot.MatchString(name) && hasEnding(disk, filepath.Ext(name)) {
-			return name, "delete the machine's snapshots in VirtualBox"
+			return name, "make a full clone of the machine's current state in VirtualBox"
 		}
 		suffix, ok := strings.CutPrefix(strings.ToLower(name), strings.ToLower(own))
 		for _, naming := range snapshotNamings {
@@ -69,11 +70,12 @@ func (j *importJob) warnOfSnapshots(disk *sourceDisk, c *fileContent) {
 	}
 	snapshot, advice := findSnapshot(own, names)
 	if snapshot == "" && c.path != "" {
-		snapshot, advice = findOverlay(c.path, names), "merge it with `virsh blockcommit` or `qemu-img commit`"
+		snapshot = findOverlay(c.path, names)
+		advice = "flatten the newest overlay into a new file with `qemu-img convert`"
 	}
 	if snapshot != "" {
-		disk.warn("has the snapshot %s beside it: the image lacks all that was written since; %s, and copy the "+
-			"disk again", snapshot, advice)
+		disk.warn("has the snapshot %s beside it: the image lacks all that was written since; to include "+
+			"that, %s, and import the result", snapshot, advice)
 	}
 }
 
