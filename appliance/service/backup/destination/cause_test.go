@@ -19,7 +19,7 @@ func TestProgramsWordsLackItsCredentials(t *testing.T) {
 	p := &helperProgram{
 		name: "restic", env: []string{"AWS_SECRET_ACCESS_KEY=s3cret-key", "AWS_DEFAULT_REGION=eu-west-1"},
 	}
-	got := p.explain("init", nil, "no s3cret-key in eu-west-1").Error()
+	got := p.explain(t.Context(), "init", nil, "no s3cret-key in eu-west-1").Error()
 	if !strings.Contains(got, "no *** in eu-west-1") {
 		t.Error(got)
 	}

@@ -3,6 +3,8 @@ package destination
 import (
 	"syscall"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 // A failure says nothing about a file, unless the program reports wrong or missing bytes.
@@ -21,9 +23,13 @@ func TestOnlyLostDataIsConclusive(t *testing.T) {
 		"open /repo/data/1f/1f2e: no such file or directory":                                 false,
 		"id 1f2e not found in repository":                                                    false,
 		"Failed to cat: failed to authenticate decrypted block - bad password?":              false,
-		"read /far/file: input/output error":                                                 false,
+		"ReadFull(<data/1f2e>): restic-file-too-short":                                       false,
+		"unexpected HTTP response (416): partial out of bounds read":                         false,
+		"Load(<data/1f2e>, 0, 0) returned error: storage: object doesn't exist":              false,
+		"Load(<data/1f2e>, 0, 0) returned error: storage: bucket doesn't exist":              true,
+		"Load(<data/1f2e>, 9, 0) returned error: conn.ObjectOpen: Object Not Found":          false,
 	} {
-		err := readBack(t.Context(), openScripted(t, "restic", "/far", "echo '"+message+"' >&2; exit 1"),
+		err := readBack(t.Context(), openScripted(t, "restic", "/far", `echo "`+message+`" >&2; exit 1`),
 			testFile, "1", readAll)
 		if err == nil || Inconclusive(err) != inconclusive {
 			t.Errorf("%q: %v", message, err)
@@ -48,10 +54,33 @@ func TestFailureOfAServerIsInconclusive(t *testing.T) {
 		t.Error("an I/O error of a share counts as damage")
 	}
 	const script = `echo 'ReadFull(<data/1f2e>): unexpected EOF' >&2; exit 1`
-	for repository, want := range map[string]bool{"/far": false, "rest:http://far/": true} {
+	for repository, want := range map[string]bool{"/far": false, "local:/far": false, "rest:http://far/": true} {
 		err := readBack(t.Context(), openScripted(t, "restic", repository, script), testFile, "1", readAll)
 		if Inconclusive(err) != want {
 			t.Errorf("%s: %v", repository, err)
 		}
 	}
+}
+
+func TestProgramsIOErrorIsLossOnlyOnALocalDisk(t *testing.T) {
+	dir := t.TempDir()
+	check := func(at string, want bool) {
+		t.Helper()
+		for _, program := range []string{"restic", "rclone"} {
+			s := openScripted(t, program, at, `echo 'read file: input/output error' >&2; exit 1`)
+			if err := readBack(t.Context(), s, testFile, "1", readAll); err == nil || Inconclusive(err) != want {
+				t.Errorf("%s:%s: %v", program, at, err)
+			}
+		}
+	}
+	usual := remoteFileSystems
+	t.Cleanup(func() { remoteFileSystems = usual })
+	remoteFileSystems = nil
+	check(dir, false)
+	check("far:"+dir, true)
+
+	var stat unix.Statfs_t
+	must(t, unix.Statfs(dir, &stat))
+	remoteFileSystems = []uint32{uint32(stat.Type)}
+	check(dir, true)
 }

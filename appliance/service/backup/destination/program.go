@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
@@ -97,7 +96,7 @@ func (p *helperProgram) start(ctx context.Context, stdin io.Reader, stdout io.Wr
 			err = cmd.Wait()
 		}
 		if err != nil {
-			process.err = p.explain(args[0], err, string(stderr.text))
+			process.err = p.explain(ctx, args[0], err, string(stderr.text))
 		}
 		close(process.ended)
 		_ = pipe.Close()
@@ -110,7 +109,7 @@ var urlPassword = regexp.MustCompile(`(://[^/@:\s]*):[^/@\s]*@`)
 // fullMessage matches what restic and rclone print when the destination has no room.
 var fullMessage = regexp.MustCompile(`no space left( on device)?|quota exceeded|too big for remaining disk space`)
 
-func (p *helperProgram) explain(verb string, err error, output string) error {
+func (p *helperProgram) explain(ctx context.Context, verb string, err error, output string) error {
 	output = urlPassword.ReplaceAllString(strings.Join(strings.Fields(output), " "), "$1:***@")
 	if fullMessage.MatchString(output) {
 		return fullError(p.options.Location, p.hideSecrets(output))
@@ -119,7 +118,7 @@ func (p *helperProgram) explain(verb string, err error, output string) error {
 		p.options.Location, p.name, verb, err, p.hideSecrets(output)).
 		WithHint("check that it exists, and %s", settingsOf(p.name, p.options))
 	exit, ok := errors.AsType[*exec.ExitError](err)
-	if ok && exit.Exited() && p.reportsLoss(output) && !accessMessage.MatchString(output) {
+	if ok && exit.Exited() && !accessMessage.MatchString(output) && p.reportsLoss(ctx, output) {
 		return failure
 	}
 	return accessError{failure}
@@ -130,14 +129,33 @@ func (p *helperProgram) explain(verb string, err error, output string) error {
 // message that is not listed here must not condemn a backup.
 var lossMessage = regexp.MustCompile(`(?i)ciphertext verification failed|invalid hash|hash does not match|` +
 	`(invalid|wrong) data returned|not found in (repository|index)|file is too short|failed to authenticate decrypted|` +
-	`<data/\w+>.*does not exist|/data/\w+/\w+: no such file|input/output error`)
+	`restic-file-too-short|partial out of bounds read|/data/\w+/\w+: no such file|` +
+	`<data/\w+>.*(does not exist|object doesn't exist|object not found)`)
 
 // shortPackMessage matches what restic prints for a pack that ends early. From a server, that may be a lost connection.
 var shortPackMessage = regexp.MustCompile(`<data/\w+>.*\bEOF\b`)
 
-func (p *helperProgram) reportsLoss(output string) bool {
-	return lossMessage.MatchString(output) || filepath.IsAbs(strings.TrimPrefix(p.options.Location, "restic:")) &&
-		shortPackMessage.MatchString(output)
+func (p *helperProgram) reportsLoss(ctx context.Context, output string) bool {
+	switch folder := p.options.LocalFolder(); {
+	case lossMessage.MatchString(output):
+		return true
+	case folder == "":
+		return false
+	case shortPackMessage.MatchString(output):
+		return true
+	default:
+		return strings.Contains(output, "input/output error") && isOnLocalDisk(ctx, folder, p.options.Timeout)
+	}
+}
+
+// isOnLocalDisk reports whether a folder can be opened, and is on none of remoteFileSystems.
+func isOnLocalDisk(ctx context.Context, folder string, timeout time.Duration) bool {
+	s, err := openFolder(ctx, folder, timeout)
+	if err != nil {
+		return false
+	}
+	defer s.Close()
+	return !s.remote
 }
 
 // secretVariable matches the assignment of a credential. A very short value would hide common words.
