@@ -94,6 +94,12 @@ func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
 		t.Errorf("%+v, %v", plan, err)
 	}
 	undo()
+	if plan, err := s.client.RestoreVolume(ctx, skipping); err != nil || len(plan.Images) != 2 {
+		t.Errorf("%+v, %v", plan, err)
+	}
+	if _, err := os.Stat(filepath.Join(s.restore.From, second+".damaged")); err != nil {
+		t.Error("a dry run has deleted the mark:", err)
+	}
 	done, err := s.client.RestoreVolume(ctx, s.restore)
 	if err != nil || !done.Images[0].Kept || done.Images[1].Kept || !done.Targets[0].Closed {
 		t.Fatalf("%+v, %v", done, err)

@@ -110,7 +110,10 @@ func (r *volumeRestore) avoidDamage(
 		return nil, api.Errorf(e.Code, "%s", e.Message).
 			WithHint("%s; --skip-damaged takes the newest good copy of each such image, if it has one", e.Hint)
 	}
-	earlier := r.point.EarlierGood(c, inUse)
+	earlier := r.point.EarlierGood(ctx, c, inUse)
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
 	if earlier != nil {
 		r.warn("%s is damaged in point %s, and comes from point %s", path, c.Point, earlier.Point)
 	}

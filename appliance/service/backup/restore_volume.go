@@ -63,6 +63,7 @@ func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) 
 				if refusal != nil {
 					return refusal
 				}
+				p.KeepMarks = order.DryRun
 				r := &volumeRestore{svc: svc, order: order, point: p, job: job, pacer: pacer}
 				r.result.Warnings = warnings
 				err := r.plan(ctx)

@@ -60,15 +60,23 @@ var errStillFlagged = errors.New("a file that builds on it does not match the ca
 // clearDamage records that a file which counts as damaged was read to its end, and is intact. After any error but
 // errStillFlagged the file counts as intact in c, although the destination may still mark it.
 func (c *Catalog) clearDamage(ctx context.Context, s destination.Store, name string) error {
-	if c.flagged[name] && !c.upperFilesMatch(ctx, s, name) {
-		return errStillFlagged
+	if err := c.countAsIntact(ctx, s, name); err != nil {
+		return err
 	}
-	c.Files[name].Damaged = false
 	if err := c.deleteMarks(ctx, s, name); err != nil || !c.flagged[name] {
 		return err
 	}
 	delete(c.flagged, name)
 	return putNote(ctx, s, c.pathOf(clearanceOf(name, c.generation)), "This file was read again, and is intact.\n")
+}
+
+// countAsIntact is clearDamage without a change at the destination.
+func (c *Catalog) countAsIntact(ctx context.Context, s destination.Store, name string) error {
+	if c.flagged[name] && !c.upperFilesMatch(ctx, s, name) {
+		return errStillFlagged
+	}
+	c.Files[name].Damaged = false
+	return nil
 }
 
 // deleteMarks deletes the marks of damage beside an image's file or a setup.
@@ -109,30 +117,44 @@ func (c *Catalog) upperFilesMatch(ctx context.Context, s destination.Store, name
 }
 
 // Recheck reads those files of a copy that count as damaged, and clears the marks of the intact ones. It returns
-// nil if the copy no longer counts as damaged, and otherwise the reason.
+// nil if the copy no longer counts as damaged, and otherwise the reason. It starts at the bottom of the chain, so
+// that the earlier copies below a damaged file are cleared.
 func (v *VolumePoint) Recheck(ctx context.Context, c *Copy) error {
 	if !v.Damaged(c) {
 		return nil
 	}
-	var marked []string
+	var chain []string
 	for name := c.File; name != ""; name = v.catalog.Files[name].Backing {
+		chain = append(chain, name)
+	}
+	for _, name := range slices.Backward(chain) {
 		if !v.catalog.present(name) {
 			return v.catalog.absence(name)
 		}
-		if v.catalog.Files[name].Damaged {
-			marked = append(marked, name)
+		if v.catalog.Files[name].Damaged && v.failedRechecks[name] == nil {
+			v.failedRechecks[name] = v.recheckFile(ctx, name)
 		}
-	}
-	defer func() { v.dead = v.catalog.deadFiles() }()
-	for _, name := range marked {
-		if err := v.catalog.checkFile(ctx, v.store, name); err != nil {
+		if err := v.failedRechecks[name]; err != nil {
 			return err
 		}
-		// A destination that is read-only keeps its marks, which must not prevent the restore.
-		if err := v.catalog.clearDamage(ctx, v.store, name); errors.Is(err, errStillFlagged) {
-			return fmt.Errorf("%s is intact, but %w", name, err)
-		}
 	}
+	return nil
+}
+
+// recheckFile reads a file that counts as damaged. It returns nil if the file no longer does.
+func (v *VolumePoint) recheckFile(ctx context.Context, name string) error {
+	if err := v.catalog.checkFile(ctx, v.store, name); err != nil {
+		return err
+	}
+	takeBack := v.catalog.clearDamage
+	if v.KeepMarks {
+		takeBack = v.catalog.countAsIntact
+	}
+	// A destination that is read-only keeps its marks, which must not prevent the restore.
+	if err := takeBack(ctx, v.store, name); errors.Is(err, errStillFlagged) {
+		return fmt.Errorf("%s is intact, but %w", name, err)
+	}
+	v.dead = v.catalog.deadFiles()
 	return nil
 }
 

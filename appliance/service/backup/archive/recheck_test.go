@@ -112,8 +112,19 @@ func TestShieldedFileStaysFlagged(t *testing.T) {
 		w.Files[filepath.Base(files[1])] = &shielded
 		w.Files[upper].Backing = filepath.Base(files[1])
 	})
-	_, err = m.tryVerify(readAll, nil)
-	must(t, err)
+	read := false
+	_, err = m.tryVerify(readAll, tap(func(name string) error {
+		read = read || strings.HasSuffix(files[1], name)
+		return nil
+	}))
+	if err != nil || !read {
+		t.Fatalf("read %t: %v", read, err)
+	}
+	m.withVolumePoint(func(p *VolumePoint, c *Copy) {
+		if err := p.Recheck(t.Context(), c); !errors.Is(err, errStillFlagged) {
+			t.Errorf("the file is not both intact and flagged: %v", err)
+		}
+	})
 	if cleared := m.files("*.intact-*"); len(cleared) > 0 {
 		t.Errorf("%q", cleared)
 	}
@@ -158,4 +169,39 @@ func TestVerifyClearsMarkOfIntactSetup(t *testing.T) {
 	if m.verify()[0].SetupDamaged {
 		t.Error("the setup still counts as damaged")
 	}
+}
+
+func TestRestoreFindsWronglyMarkedEarlierCopy(t *testing.T) {
+	for _, newChain := range []bool{false, true} {
+		m, files := newVerifyModel(t, 2)
+		m.markWrongly(files[0])
+		if newChain {
+			must(t, m.run(keepAll, noCrash))
+		}
+		points := m.verify()
+		newest := filepath.Join(m.dir, points[len(points)-1].Images[0].File)
+		m.damage(newest)
+		must(t, os.WriteFile(newest+markSuffix, nil, 0o600))
+		m.withVolumePoint(func(p *VolumePoint, c *Copy) {
+			if err := p.Recheck(t.Context(), c); !errors.Is(err, qcow2.ErrDamaged) {
+				t.Fatal(err)
+			}
+			if !newChain {
+				m.wantPoints("Fx")
+			}
+			if got := p.EarlierGood(t.Context(), c, nil); got == nil || got.Point != points[len(points)-2].Name {
+				t.Errorf("new chain %t: %+v", newChain, got)
+			}
+		})
+	}
+}
+
+func TestRecheckCanKeepMarks(t *testing.T) {
+	m, files := newVerifyModel(t, 2)
+	m.markWrongly(files[0])
+	m.withVolumePoint(func(p *VolumePoint, c *Copy) {
+		p.KeepMarks = true
+		must(t, p.Recheck(t.Context(), c))
+	})
+	m.wantPoints("xx")
 }

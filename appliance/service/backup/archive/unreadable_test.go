@@ -59,7 +59,7 @@ func TestVolumeRestoreNamesUnreadableFile(t *testing.T) {
 	})
 	must(t, os.Remove(files[1]))
 	m.withVolumePoint(func(p *VolumePoint, c *Copy) {
-		if p.Recheck(t.Context(), c) == nil || p.EarlierGood(c, nil) == nil {
+		if p.Recheck(t.Context(), c) == nil || p.EarlierGood(t.Context(), c, nil) == nil {
 			t.Error("the earlier copy does not stand in")
 		}
 	})

@@ -76,11 +76,14 @@ type VolumePoint struct {
 	Volume, Folder, Name string
 	Taken                time.Time
 	OtherFolders         []string // with points of a volume of that name
+	KeepMarks            bool     // Recheck changes nothing at the destination; set by the caller
 
 	catalog *Catalog
 	store   destination.Store
 	points  []*Point // this one, and then the earlier ones
 	dead    map[string]bool
+
+	failedRechecks map[string]error // by file, so that one which many copies share is read once
 }
 
 // choosePoint returns the newest point of one folder whose name or date starts with given. A folder of the
@@ -126,7 +129,7 @@ func WithVolumePoint(
 		}
 		point = p.Name
 		v := &VolumePoint{Volume: c.Volume, Folder: c.folder, Name: p.Name, Taken: p.Taken,
-			catalog: c, store: s, dead: c.deadFiles()}
+			catalog: c, store: s, dead: c.deadFiles(), failedRechecks: map[string]error{}}
 		for _, earlier := range slices.Backward(c.Points[:slices.Index(c.Points, p)+1]) {
 			if !earlier.Pending {
 				v.points = append(v.points, earlier)
@@ -248,9 +251,14 @@ func (w wantedImages) add(images []Image) {
 	}
 }
 
-// EarlierGood returns the newest copy of c's image before c that is not known to be damaged, or nil. inUse has
+// EarlierGood returns the newest copy of c's image before c that passes Recheck, or nil. inUse has
 // the IDs of the volume's images, so that the copy of one that had c's path is not taken.
-func (v *VolumePoint) EarlierGood(c *Copy, inUse map[uint64]bool) *Copy {
+func (v *VolumePoint) EarlierGood(ctx context.Context, c *Copy, inUse map[uint64]bool) *Copy {
+	return v.earlierCopy(c, inUse, func(earlier *Copy) bool { return v.Recheck(ctx, earlier) == nil })
+}
+
+// earlierCopy is EarlierGood with another test of a copy.
+func (v *VolumePoint) earlierCopy(c *Copy, inUse map[uint64]bool, isGood func(*Copy) bool) *Copy {
 	sameFile := func(im Image) bool { return c.LiveID != 0 && im.LiveID == c.LiveID }
 	samePath := func(im Image) bool {
 		return im.Path == c.Path && !im.Displaced && (im.LiveID == 0 || !inUse[im.LiveID])
@@ -261,7 +269,7 @@ func (v *VolumePoint) EarlierGood(c *Copy, inUse map[uint64]bool) *Copy {
 			if i < 0 {
 				continue
 			}
-			if earlier := v.catalog.copyOf(v.store, p, i); !v.Damaged(earlier) && !earlier.ambiguous {
+			if earlier := v.catalog.copyOf(v.store, p, i); !earlier.ambiguous && isGood(earlier) {
 				return earlier
 			}
 		}

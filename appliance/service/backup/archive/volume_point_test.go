@@ -146,16 +146,18 @@ func TestEarlierGoodCopy(t *testing.T) {
 		p := &Point{Name: fmt.Sprint(i), Images: imagesOf(images)}
 		p.Images[0].File, v.points = p.Name, append(v.points, p)
 	}
-	if c := v.EarlierGood(v.catalog.copyOf(nil, v.points[0], 0), nil); c == nil || c.Point != "3" || c.Path != "old" {
+	good := func(c *Copy) bool { return !v.Damaged(c) }
+	c := v.earlierCopy(v.catalog.copyOf(nil, v.points[0], 0), nil, good)
+	if c == nil || c.Point != "3" || c.Path != "old" {
 		t.Errorf("%+v", c)
 	}
 
 	v.points = []*Point{{Name: "0", Images: imagesOf("a:4 b:1")}, {Name: "1", Images: imagesOf("a:1")}}
 	damaged := v.catalog.copyOf(nil, v.points[0], 0)
-	if c := v.EarlierGood(damaged, map[uint64]bool{1: true, 4: true}); c != nil {
+	if c := v.earlierCopy(damaged, map[uint64]bool{1: true, 4: true}, good); c != nil {
 		t.Errorf("a gets the data of b: %+v", c)
 	}
-	if v.EarlierGood(damaged, map[uint64]bool{4: true}) == nil {
+	if v.earlierCopy(damaged, map[uint64]bool{4: true}, good) == nil {
 		t.Error("the copy from before a revert is not taken")
 	}
 }
