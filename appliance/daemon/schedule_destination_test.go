@@ -150,3 +150,25 @@ func TestScheduleSavesImagesBesideAFailedHook(t *testing.T) {
 		t.Fatal(got)
 	}
 }
+
+func TestTrialJudgesPasswordBySavedDatabases(t *testing.T) {
+	b, ctx, to, key := newScheduleNode(t), t.Context(), t.TempDir(), filepath.Join(t.TempDir(), "key")
+	setPassword := func(value string) { must(t, os.WriteFile(key, []byte("LUNAR_BACKUP_PASSWORD="+value), 0o600)) }
+	setPassword("'northgate-7712 # in the safe'")
+	_, err := b.client.CreateSchedule(ctx, api.ScheduleSpec{Name: "d", Task: api.TaskDatabase, Keep: "2",
+		When: "0 0 29 2 *", Zone: "UTC", To: to, EnvFile: key, Encrypt: true})
+	must(t, err)
+	_, err = b.client.RunSchedule(ctx, "d")
+	must(t, err)
+
+	setPassword("northgate-7712 # in the safe")
+	s, err := b.client.ChangeSchedule(ctx, "d", api.ChangeSchedule{To: &to})
+	if err != nil || !strings.Contains(strings.Join(s.Warnings, ""), "has a comment") {
+		t.Errorf("%+v, %v", s, err)
+	}
+	_, err = b.client.ChangeSchedule(ctx, "d", api.ChangeSchedule{To: new(t.TempDir())})
+	apitest.WantRefusal(t, err, api.Refused, "has a comment")
+	setPassword("quite another password")
+	_, err = b.client.ChangeSchedule(ctx, "d", api.ChangeSchedule{To: &to})
+	apitest.WantRefusal(t, err, api.Refused, "the password does not open")
+}

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 
+	"lunar/appliance/service/backup/dbsave"
 	"lunar/appliance/service/backup/destination"
 )
 
@@ -15,5 +16,17 @@ func (svc *Service) TryDestination(ctx context.Context, to, envFile, volumeID st
 	o.Encrypt = encrypt
 	return svc.withStore(ctx, o, func(ctx context.Context, s destination.Store) error {
 		return destination.Try(ctx, s, volumeID)
+	})
+}
+
+// TryDatabaseDestination is TryDestination for a series of saved databases.
+func (svc *Service) TryDatabaseDestination(ctx context.Context, to, envFile, seriesID string, encrypt bool) error {
+	o, err := svc.destinationOptions(to, envFile, 0)
+	if err != nil {
+		return err
+	}
+	return svc.withStore(ctx, o, func(ctx context.Context, s destination.Store) error {
+		o.Encrypt = encrypt // of each file; the folder is a plain one
+		return dbsave.Destination{Store: s, Options: o}.Try(ctx, seriesID)
 	})
 }

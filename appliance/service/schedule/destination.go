@@ -33,6 +33,7 @@ type destinationTrial struct {
 	Encrypt  bool   `json:"encrypt,omitempty"`
 
 	ReadOf string `json:"readOf,omitempty"` // a volume's ID: its points are only read, so nothing need be writable
+	Series string `json:"series,omitempty"` // the ID of a schedule that saves the database
 
 	Salt encryption.Salt `json:"salt,omitzero"` // asks for a PasswordCheck
 }
@@ -64,9 +65,12 @@ func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (r tria
 		fmt.Errorf("destination %s has not answered within %v", trial.To, trialLimit))
 	defer cancel()
 	var err error
-	if trial.ReadOf != "" {
+	switch {
+	case trial.ReadOf != "":
 		_, err = svc.deps.Backups.VolumePoints(ctx, trial.To, trial.EnvFile, trial.ReadOf)
-	} else {
+	case trial.Series != "":
+		err = svc.deps.Backups.TryDatabaseDestination(ctx, trial.To, trial.EnvFile, trial.Series, trial.Encrypt)
+	default:
 		err = svc.deps.Backups.TryDestination(ctx, trial.To, trial.EnvFile, trial.VolumeID, trial.Encrypt)
 	}
 	o := destination.Options{Location: trial.To, EnvFile: trial.EnvFile, Timeout: trialLimit}
@@ -105,6 +109,9 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 	trial := destinationTrial{To: s.To, EnvFile: s.EnvFile, VolumeID: s.VolumeID, Encrypt: s.Encrypt}
 	if s.Task == api.TaskVerify {
 		trial.ReadOf = s.VolumeID
+	}
+	if s.Task == api.TaskDatabase {
+		trial.Series = s.ID
 	}
 	present := slices.DeleteFunc(slices.Clone(svc.deps.Peers.Present()), excluded)
 	if s.Encrypt && s.Node == "" && len(present) > 0 {

@@ -42,6 +42,7 @@ type Backups interface {
 	VolumePoints(ctx context.Context, from, envFile, volumeID string) ([]api.BackupPoint, error)
 	VerifyBackup(ctx context.Context, r api.VerifyBackup) (api.BackupVerification, error)
 	TryDestination(ctx context.Context, to, envFile, volumeID string, encrypt bool) error
+	TryDatabaseDestination(ctx context.Context, to, envFile, seriesID string, encrypt bool) error
 }
 
 // Repairs checks, repairs and trims volumes.

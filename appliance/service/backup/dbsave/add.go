@@ -33,12 +33,29 @@ type Result struct {
 	Warnings []string
 }
 
+func folderOf(seriesID string) string {
+	return fmt.Sprintf("%s%.8x", folderPrefix, sha256.Sum256([]byte(seriesID)))
+}
+
+// Try checks, without changing anything, that Add could write to the destination with this password.
+func (dest Destination) Try(ctx context.Context, seriesID string) error {
+	folder := folderOf(seriesID)
+	if err := destination.Try(ctx, dest.Store, ""); err != nil || !dest.Options.Encrypt || dest.Store.Encrypts(folder) {
+		return err
+	}
+	earlier, _, err := dest.list(ctx, folder)
+	if err != nil {
+		return err
+	}
+	return dest.checkPassword(ctx, earlier)
+}
+
 // Add stores a saved database and verifies it. Only then it deletes those that have expired.
 func (dest Destination) Add(ctx context.Context, series Series, data []byte, taken time.Time) (r Result, err error) {
 	if err := members.CheckSave(bytes.NewReader(data)); err != nil {
 		return r, err
 	}
-	folder := fmt.Sprintf("%s%.8x", folderPrefix, sha256.Sum256([]byte(series.ID)))
+	folder := folderOf(series.ID)
 	earlier, _, err := dest.list(ctx, folder)
 	if err != nil {
 		return r, err
