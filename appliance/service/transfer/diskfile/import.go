@@ -48,15 +48,23 @@ type importJob struct {
 	tried bool         // the node would make the first image
 
 	members []string // of the archive that is imported, as its main member names them; nil for any other file
+	listed  []string // the Folder's names, once neighbors has read them
 }
 
 // neighbors returns the sorted names of the files beside the file that is read, in its folder or its archive.
-func (j *importJob) neighbors() (names []string, err error) {
-	if names = j.members; names == nil {
-		names, err = j.Folder.Names()
+func (j *importJob) neighbors() ([]string, error) {
+	if j.members != nil {
+		slices.Sort(j.members)
+		return j.members, nil
 	}
-	slices.Sort(names)
-	return names, err
+	if j.listed == nil {
+		names, err := j.Folder.Names()
+		if err != nil {
+			return nil, err
+		}
+		j.listed = slices.Sorted(slices.Values(names))
+	}
+	return j.listed, nil
 }
 
 // Import makes an image of each disk in a file. It checks all of them first. An image appears, or replaces

@@ -104,6 +104,27 @@ func TestSnapshotBesideTheSourceIsNamed(t *testing.T) {
 	}
 }
 
+// countingFolder counts its listings.
+type countingFolder struct {
+	fileSet
+	listings int
+}
+
+func (f *countingFolder) Names() ([]string, error) {
+	f.listings++
+	return f.fileSet.Names()
+}
+
+func TestFolderIsListedOnce(t *testing.T) {
+	folder := &countingFolder{fileSet: fileSet{"b": nil, "a": nil}}
+	j := &importJob{ImportRequest: ImportRequest{Folder: folder}}
+	for range 2 {
+		if names, err := j.neighbors(); err != nil || strings.Join(names, "") != "ab" || folder.listings != 1 {
+			t.Errorf("%q, %v, %d listings", names, err, folder.listings)
+		}
+	}
+}
+
 func FuzzBackingFileOf(f *testing.F) {
 	f.Add(overlayOf("web.img"))
 	f.Fuzz(func(t *testing.T, head []byte) {
