@@ -64,7 +64,7 @@ var fixedParts = []Part{
 
 var endToEndParts = []Part{
 	{Name: "direct-datapath", Tier: Selected, Seconds: 130, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
-	{Name: "direct-disk-faults", Tier: Selected, Seconds: 100, UserMode: true, Tests: diskFaults, About: aboutDataPath},
+	{Name: "direct-disk-faults", Tier: Selected, Seconds: 130, UserMode: true, Tests: diskFaults, About: aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
 	{Name: "kernels-moves", Tier: Selected, Seconds: 120, Tests: "e2e/model", About: aboutMoves + " node/export"},
