@@ -183,7 +183,7 @@ func (f *testServer) secondInitiator(pairs ...string) *rawInitiator {
 	return c
 }
 
-// §11.5.1, SAM-5 §5.6: resets end the tasks of all sessions; the others get a unit attention.
+// §11.5.1, SAM-5 §5.6: resets end the tasks of all sessions. With TAS 0 the others only get a unit attention.
 func TestResets(t *testing.T) {
 	for _, x := range []struct {
 		name string
@@ -191,7 +191,9 @@ func TestResets(t *testing.T) {
 	}{{"CLEAR TASK SET", pdu.ClearTaskSet}, {"LUN RESET", pdu.LUNReset}, {"TARGET WARM RESET", pdu.TargetWarmReset}} {
 		t.Run(x.name, func(t *testing.T) {
 			f := newTestServer(t)
-			a, b := f.readyInitiator(), f.secondInitiator("ImmediateData", "No")
+			a := f.readyInitiator()
+			a.clearTAS()
+			b := f.secondInitiator("ImmediateData", "No")
 			f.blockedReads(b, 2)
 			w := b.command(write10(0, 2), pdu.FlagWrite, 1024)
 			b.send(w, nil)
@@ -266,7 +268,9 @@ func TestResetDuringData(t *testing.T) {
 // §4.2.2.1: an initiator whose last command is silently cleared learns that its window is open.
 func TestClearedCommandsReopenTheWindow(t *testing.T) {
 	f := newTestServer(t, func(o *Options) { o.QueueDepth = 1 })
-	a, b := f.readyInitiator(), f.secondInitiator("ImmediateData", "No")
+	a := f.readyInitiator()
+	a.clearTAS()
+	b := f.secondInitiator("ImmediateData", "No")
 	w := b.command(write10(0, 2), pdu.FlagWrite, 1024)
 	b.send(w, nil)
 	b.r2t(w.ITT(), 0, 0, 1024)
@@ -289,15 +293,15 @@ func TestResetDuringDataThatStops(t *testing.T) {
 	})
 }
 
-// setTAS sets the control mode page's TAS bit.
-func (c *rawInitiator) setTAS() {
+// clearTAS clears the control mode page's TAS bit.
+func (c *rawInitiator) clearTAS() {
 	c.t.Helper()
 	page := []byte{0, 0, 0, 0, 0x0a, 10, 0, 0, 0, 0x40, 0, 0, 0, 0, 0, 0}
 	h := c.command([]byte{0x1a, 0x08, 0x0a, 0, 16, 0}, pdu.FlagRead, 16)
 	c.send(h, nil)
 	copy(page[4:], c.collect(h.ITT(), 16)[4:])
 	page[4] &= 0x3f
-	page[9] |= 0x40
+	page[9] &^= 0x40
 	c.send(c.command([]byte{0x15, 0x10, 0, 0, 16, 0}, pdu.FlagWrite, 16), page)
 	if a := c.expect(pdu.OpSCSIResponse); a.scsiStatus() != scsi.Good {
 		c.t.Fatalf("MODE SELECT: %v %x", a.scsiStatus(), a.senseCode())
@@ -319,8 +323,8 @@ func TestOthersLearnOfAbortedGathering(t *testing.T) {
 		t.Run(x.name, func(t *testing.T) {
 			f := newTestServer(t)
 			a := f.readyInitiator()
-			if x.tas {
-				a.setTAS()
+			if !x.tas {
+				a.clearTAS()
 			}
 			b := f.secondInitiator("ImmediateData", "No")
 			w := b.command(write10(0, 2), pdu.FlagWrite, 1024)

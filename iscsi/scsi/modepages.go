@@ -14,7 +14,11 @@ type modeState struct {
 	thresholds    [thresholdCount]spaceThreshold
 }
 
-func defaultModes(o *UnitOptions) *modeState { return &modeState{writeCache: !o.NoWriteCache} }
+// defaultModes sets TAS. Linux repeats a command that ends with TASK ABORTED. If a command gets no
+// response, Linux answers the timeout with a reset of its own, which drops the commands of the next host.
+func defaultModes(o *UnitOptions) *modeState {
+	return &modeState{writeCache: !o.NoWriteCache, taskAbortedStatus: true}
+}
 
 // Mode page codes (SPC-4 §7.5, SBC-3 §6.5).
 const (

@@ -2,10 +2,13 @@ package scsi
 
 // modeRecord is the stored form of modeState. It is part of the unit's reservationRecord.
 type modeRecord struct {
-	WriteCache        bool `json:"writeCache"`
-	DescriptorSense   bool `json:"descriptorSense,omitempty"`
-	SoftwareProtect   bool `json:"softwareProtect,omitempty"`
+	WriteCache      bool `json:"writeCache"`
+	DescriptorSense bool `json:"descriptorSense,omitempty"`
+	SoftwareProtect bool `json:"softwareProtect,omitempty"`
+	// TaskAbortedStatus is written for older releases only. Their default is TAS 0, so its absence does
+	// not show that a host has chosen that value. SilentAborts does, and those releases drop it.
 	TaskAbortedStatus bool `json:"taskAbortedStatus,omitempty"`
+	SilentAborts      bool `json:"silentAborts,omitempty"`
 	// in page order; empty: defaults
 	Thresholds []thresholdRecord `json:"thresholds,omitempty"`
 }
@@ -21,7 +24,7 @@ func (m *modeState) record() *modeRecord {
 	}
 	rec := &modeRecord{
 		WriteCache: m.writeCache, DescriptorSense: m.descriptorSense,
-		SoftwareProtect: m.softwareProtect, TaskAbortedStatus: m.taskAbortedStatus,
+		SoftwareProtect: m.softwareProtect, TaskAbortedStatus: m.taskAbortedStatus, SilentAborts: !m.taskAbortedStatus,
 	}
 	if m.ownThresholds {
 		for _, t := range m.thresholds {
@@ -37,7 +40,7 @@ func (rec *modeRecord) state() *modeState {
 	}
 	m := &modeState{
 		writeCache: rec.WriteCache, descriptorSense: rec.DescriptorSense,
-		softwareProtect: rec.SoftwareProtect, taskAbortedStatus: rec.TaskAbortedStatus,
+		softwareProtect: rec.SoftwareProtect, taskAbortedStatus: !rec.SilentAborts,
 	}
 	if len(rec.Thresholds) == thresholdCount {
 		m.ownThresholds, m.thresholds = true, thresholdKinds

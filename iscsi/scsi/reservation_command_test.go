@@ -312,6 +312,7 @@ func TestRegisterAndMoveOnTheWire(t *testing.T) {
 // PREEMPT AND ABORT ends with GOOD only when the victim's tasks are out of the backend.
 func TestPreemptAndAbortWaits(t *testing.T) {
 	b := newTestbed(t, 64, nil)
+	b.modeSelect(b.nexus, controlPage(0, 0, 0)) // TAS 0
 	victim := b.login(hostTwo)
 	b.registerKey(b.nexus, keyA)
 	b.registerKey(victim, keyB)

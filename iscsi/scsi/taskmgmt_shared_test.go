@@ -117,19 +117,24 @@ func (b *testbed) decodeWrite(n *Nexus, lba uint32) *Command {
 	return c
 }
 
-// clearings has the functions that clear the task set, and the unit attention of another host that loses a task.
+// clearings has the functions that clear the task set, and the unit attentions of the other hosts.
 var clearings = []struct {
 	name      string
 	run       func(b *testbed, done func(ManagementResponse))
-	attention uint16
+	attention []uint16
 }{
-	{"LUN reset", func(b *testbed, done func(ManagementResponse)) { b.target.LUNReset(b.nexus, 0, 0, done) }, 0x2903},
-	{"target reset", func(b *testbed, done func(ManagementResponse)) { b.target.TargetReset(b.nexus, 0, done) }, 0x2903},
+	{"LUN reset", func(b *testbed, done func(ManagementResponse)) {
+		b.target.LUNReset(b.nexus, 0, 0, done)
+	}, []uint16{0x2903}},
+	{"target reset", func(b *testbed, done func(ManagementResponse)) {
+		b.target.TargetReset(b.nexus, 0, done)
+	}, []uint16{0x2903}},
 	{"CLEAR TASK SET", func(b *testbed, done func(ManagementResponse)) {
 		b.target.ClearTaskSet(b.nexus, 0, 0, done)
-	}, 0x2F00},
+	}, nil},
 }
 
+// With the default modes, a host on another server gets a response to each command that is aborted.
 func TestClearingReachesAllServers(t *testing.T) {
 	for _, f := range clearings {
 		t.Run(f.name, func(t *testing.T) {
@@ -146,14 +151,14 @@ func TestClearingReachesAllServers(t *testing.T) {
 			far.store.blocked = false
 			far.store.release()
 			x.answer()
-			if r.count != 1 || r.last != FunctionComplete || running.Status != TaskAborted {
+			if r.count != 1 || r.last != FunctionComplete || running.Status != TaskAborted || running.Silent() {
 				t.Errorf("%d responses, the last is %d; the write ended with %v", r.count, r.last, running.Status)
 			}
-			if got := far.pending(far.nexus); !slices.Equal(got, []uint16{f.attention}) {
+			if got := far.pending(far.nexus); !slices.Equal(got, f.attention) {
 				t.Errorf("unit attentions %04X", got)
 			}
 			far.target.Execute(waiting)
-			if !waiting.Silent() || !allZero(far.store.data[8*blockSize:]) {
+			if waiting.Status != TaskAborted || waiting.Silent() || !allZero(far.store.data[8*blockSize:]) {
 				t.Errorf("the write that waited in the transport ended with %v", waiting.Status)
 			}
 			far.pending(far.nexus)

@@ -197,8 +197,8 @@ func TestClearTaskSet(t *testing.T) {
 	for _, tas := range []bool{false, true} {
 		b := newTestbed(t, 64, nil)
 		other := b.login("other")
-		if tas {
-			b.modeSelect(b.nexus, controlPage(0, 0, 0x40))
+		if !tas {
+			b.modeSelect(b.nexus, controlPage(0, 0, 0))
 			b.pending(other)
 		}
 		mine, _ := b.blockedWrite(b.nexus, Simple, 1)
@@ -230,13 +230,13 @@ func TestClearTaskSet(t *testing.T) {
 func TestLUNResetHonoursTAS(t *testing.T) {
 	b := newTestbed(t, 64, nil)
 	other := b.login("other")
-	b.modeSelect(b.nexus, controlPage(0, 0, 0x40))
+	b.modeSelect(b.nexus, controlPage(0, 0, 0))
 	b.pending(other)
 	theirs, _ := b.blockedWrite(other, Simple, 2)
 	var r managementResponses
 	b.target.LUNReset(b.nexus, 0, 0, r.done)
 	b.store.release()
-	if r.count != 1 || theirs.Status != TaskAborted || theirs.Silent() || !b.unit.modes().taskAbortedStatus {
+	if r.count != 1 || theirs.Status != TaskAborted || !theirs.Silent() || b.unit.modes().taskAbortedStatus {
 		t.Errorf("%d answers, %v, silent %v", r.count, theirs.Status, theirs.Silent())
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"lunar/datapath/volume"
 	"lunar/internal/eventually"
 	"lunar/iscsi/pdu"
+	"lunar/iscsi/scsi"
 )
 
 const (
@@ -45,6 +46,31 @@ func TestResetEndsCommandsOnEveryNode(t *testing.T) {
 		if !bytes.Equal(b.run(other, load.Read(at, load.Block), nil, load.Block), newer) {
 			t.Errorf("after function %d through %s, an older write through %s has replaced an acknowledged write",
 				x.function, x.through.Name, holder.Name)
+		}
+	}
+}
+
+// With the default modes, a host on another node gets a response to each command that a reset ends. Linux would
+// answer a timeout with a reset of its own.
+func TestResetAnswersBystanders(t *testing.T) {
+	const writes = 60
+	b := newTestCluster(t, lab.ClusterConfig{Nodes: 2})
+	bystander, other := b.login(b.Nodes[0], lab.ClusterTarget), b.login(b.Nodes[1], lab.ClusterTarget)
+	b.setLimit(api.IOLimit{IOPS: 20})
+	for aborted, deadline := 0, time.Now().Add(eventually.Limit); aborted == 0; { // the limit applies with a delay
+		if time.Now().After(deadline) {
+			t.Fatal("no write has ended with TASK ABORTED")
+		}
+		for range writes {
+			labtest.Check(t, bystander.Begin(load.Write(0, load.Block, false), make([]byte, load.Block), 0))
+		}
+		b.manage(other, pdu.LUNReset, pdu.TaskComplete)
+		for range writes {
+			a, err := bystander.Await()
+			labtest.Check(t, err)
+			if a.Status == scsi.TaskAborted {
+				aborted++
+			}
 		}
 	}
 }

@@ -24,10 +24,6 @@ func (w *worker) resetAndOverwrite() error {
 	other, s := w.otherThan(n), w.span(im)
 	s.count = min(s.count, maxImmediate/sectorSize)
 	return claimed(im, s, func() error {
-		// Without TASK ABORTED, the other workers would wait forever for the commands that the reset ends.
-		if _, err := w.send(other, im.lun, taskAbortedStatusCommand()); err != nil {
-			return err
-		}
 		if _, err := w.send(n, im.lun, capacityCommand()); err != nil { // takes the unit attentions
 			return err
 		}
@@ -90,12 +86,6 @@ func (w *worker) resetLUN(n *node, im *image) error {
 	}
 	im.note(resetName+" through "+n.Name, began)
 	return nil
-}
-
-// taskAbortedStatusCommand returns a MODE SELECT (6) of the control page that sets TAS.
-func taskAbortedStatusCommand() command {
-	list := []byte{4: 0x0A, 0x0A, 0x02, 0x10, 0, 0x40, 0, 0, 0xFF, 0xFF, 0, 0}
-	return command{cdb: []byte{0x15, 0x10, 4: byte(len(list))}, out: list}
 }
 
 func (s *session) resetLUN(lun uint16) (pdu.TaskResult, error) {
