@@ -11,13 +11,21 @@ import "fmt"
 // this unit saved by ReservationStore.Save. done covers only the tasks that its own record aborts: a
 // host that passes a record before the previous done must wait for both.
 func (lu *LogicalUnit) ReservationsChanged(saved Saved, done func()) error {
+	return lu.ApplyRecord(saved, func() {}, done)
+}
+
+// ApplyRecord is ReservationsChanged in two stages. applied is called when the new state applies to every
+// command here and the tasks that PREEMPT AND ABORT ends have left the backend. settled is called after it,
+// when those of a reset or CLEAR TASK SET have left it too. After an error neither is called.
+func (lu *LogicalUnit) ApplyRecord(saved Saved, applied, settled func()) error {
 	next, rec, err := readReservations(saved)
 	if err != nil {
 		return fmt.Errorf("take over reservations of %s: %w", lu.storeName(), err)
 	}
 	before := lu.reservations.load()
 	if !lu.publish(next, nil) || before.revision == next.revision {
-		done()
+		applied()
+		settled()
 		return nil
 	}
 	fx := rec.effects()
@@ -25,16 +33,24 @@ func (lu *LogicalUnit) ReservationsChanged(saved Saved, done func()) error {
 		fx = before.effectsTowards(next)
 	}
 	lu.notify(fx.attentions)
-	finish := func(int) { done() }
+	wait := newTaskWaitGroup(func(int) { settled() })
+	reset := next.marks.Reset.isNews(before.marks.Reset, lu)
 	switch {
-	case next.marks.Reset.isNews(before.marks.Reset, lu):
-		lu.reset(nil, offLane, finish)
+	case reset:
+		wait.pending.Add(1)
+		lu.reset(nil, offLane, wait.done)
 	case next.marks.Clear.isNews(before.marks.Clear, lu):
-		lu.clearTaskSet(nil, offLane, finish)
-	case len(fx.aborts) > 0:
-		lu.abortTasks(nil, offLane, true, lu.preempted(fx.aborts), finish)
-	default:
-		done()
+		wait.pending.Add(1)
+		lu.clearTaskSet(nil, offLane, wait.done)
+	}
+	finish := func(lane int) {
+		applied()
+		wait.done(lane)
+	}
+	if len(fx.aborts) > 0 {
+		lu.abortTasks(nil, offLane, !reset, lu.preempted(fx.aborts), finish)
+	} else {
+		finish(offLane)
 	}
 	return nil
 }

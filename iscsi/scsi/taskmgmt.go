@@ -271,3 +271,19 @@ func (lu *LogicalUnit) clearTaskSet(by *Nexus, lane int, finish func(lane int)) 
 	lu.noteClearing(by, false)
 	lu.abortTasks(by, lane, true, nil, finish)
 }
+
+// AbortAll aborts the tasks of a unit that is mapped nowhere any more, and stops the copies into it. Since no
+// host has asked for that, the tasks end with TASK ABORTED whatever TAS is. Any goroutine may call it. done is
+// called once, on any goroutine, when all have left the backend.
+func (lu *LogicalUnit) AbortAll(done func()) {
+	wait := newTaskWaitGroup(func(int) { done() })
+	for _, it := range lu.nexuses(nil) {
+		wait.pending.Add(1)
+		it.nexus.target.onLane(offLane, it.lane, func() {
+			it.abortTasks(false, wait)
+			wait.done(it.lane)
+		})
+	}
+	lu.stopIncomingCopies(offLane, nil, wait)
+	wait.done(offLane)
+}

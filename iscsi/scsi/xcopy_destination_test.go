@@ -175,3 +175,17 @@ func TestAbortTaskSetLeavesTheCopiesOfOthers(t *testing.T) {
 		t.Errorf("the copy ended with %v", c.Status)
 	}
 }
+
+func TestAbortAllAwaitsAnIncomingCopy(t *testing.T) {
+	x := newIncomingCopy(t)
+	c, ended := x.begin(x.store), false
+	x.unit.AbortAll(func() { ended = true })
+	if ended {
+		t.Error("done while the copy's write is in the backend")
+	}
+	x.store.release()
+	if !ended {
+		t.Error("not done after that write")
+	}
+	x.wantCopyAborted(c)
+}
