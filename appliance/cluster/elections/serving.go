@@ -14,30 +14,56 @@ import (
 // node.
 func (db *Client) servingKey(naa string) string { return store.ServingKeys + naa + "/" + db.kv.Node }
 
-// AckReservations records that this node serves a unit under the given revision of its reservations
-// (0: none). The record expires with the session.
-func (s *Session) AckReservations(ctx context.Context, naa string, revision int64) error {
+func (db *Client) settledKey(naa string) string { return store.SettledKeys + naa + "/" + db.kv.Node }
+
+// Acknowledgement states how far a node has followed the record of a unit that it serves. Each
+// revision covers all earlier ones; 0 means none.
+type Acknowledgement struct {
+	NAA string
+	// Applied is in force, and the commands that PREEMPT AND ABORT has aborted up to it have ended.
+	Applied int64
+	// Settled is at most Applied. The commands that resets have aborted up to it have ended too.
+	Settled int64
+}
+
+// MaxAcknowledgements is how many acknowledgements fit into one transaction of 128 operations, etcd's default.
+const MaxAcknowledgements = 60
+
+// AckReservations publishes up to MaxAcknowledgements at once. They expire with the session.
+func (s *Session) AckReservations(ctx context.Context, acks ...Acknowledgement) error {
 	l := s.current()
 	if l == nil {
-		return fmt.Errorf("cluster: serve %s: %w", naa, ErrSessionLost)
+		return fmt.Errorf("cluster: acknowledge reservations: %w", ErrSessionLost)
 	}
-	op, err := store.PutOpWith(s.db.servingKey(naa), revision, clientv3.WithLease(l.lease))
-	if err != nil {
-		return err
+	var ops []clientv3.Op
+	for _, ack := range acks {
+		applied, err := store.PutOpWith(s.db.servingKey(ack.NAA), ack.Applied, clientv3.WithLease(l.lease))
+		if err != nil {
+			return err
+		}
+		settled, err := store.PutOpWith(s.db.settledKey(ack.NAA), ack.Settled, clientv3.WithLease(l.lease))
+		if err != nil {
+			return err
+		}
+		ops = append(ops, applied, settled)
 	}
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
-	if _, err := s.db.kv.Etcd.Txn(ctx).Then(op).Commit(); err != nil {
-		return fmt.Errorf("cluster: serve %s: %w", naa, store.Unavailable(err))
+	if _, err := s.db.kv.Etcd.Txn(ctx).Then(ops...).Commit(); err != nil {
+		return fmt.Errorf("cluster: acknowledge reservations: %w", store.Unavailable(err))
 	}
 	return nil
 }
 
 // LeaveReservations records that this node no longer serves the unit.
 func (s *Session) LeaveReservations(ctx context.Context, naa string) error {
+	if s.current() == nil {
+		return fmt.Errorf("cluster: serve %s no more: %w", naa, ErrSessionLost)
+	}
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
-	if _, err := s.db.kv.Etcd.Delete(ctx, s.db.servingKey(naa)); err != nil {
+	ops := []clientv3.Op{clientv3.OpDelete(s.db.servingKey(naa)), clientv3.OpDelete(s.db.settledKey(naa))}
+	if _, err := s.db.kv.Etcd.Txn(ctx).Then(ops...).Commit(); err != nil {
 		return fmt.Errorf("cluster: serve %s no more: %w", naa, store.Unavailable(err))
 	}
 	return nil

@@ -4,90 +4,139 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
 	"lunar/internal/clock"
 )
 
-// The pause between two looks of AwaitReset doubles from the first of these to the second.
+// The pause between two looks of AwaitAbort doubles from the first of these to the second.
 const (
 	minResetPoll = 2 * time.Millisecond
 	maxResetPoll = 100 * time.Millisecond
 )
 
-// AwaitReset waits until no node can execute a command that it had before the given revision of a
-// unit's record was stored. nodes names the other members; grace is how long a change may still
-// begin after its node has stopped.
+// Abort describes a stored record that aborts commands.
+type Abort struct {
+	NAA      string
+	Revision int64
+	Reset    bool          // a reset or CLEAR TASK SET; else PREEMPT AND ABORT
+	Nodes    []string      // the other members
+	Grace    time.Duration // how long a change may still begin after its node has stopped
+}
+
+// AwaitAbort waits until no node can execute a command that the record aborts.
 //
 // A node that serves the unit, this node included, has to acknowledge the revision. A missing
 // acknowledgement is not enough for the others: it vanishes with the node's session, and Suspect
 // ends a session while its node may still write. So their last session must have run out by their
 // own deadline.
-func (c *Coordinators) AwaitReset(
-	ctx context.Context, naa string, revision int64, nodes []string, grace time.Duration,
-) error {
+func (c *Coordinators) AwaitAbort(ctx context.Context, a Abort) error {
 	for pause := minResetPoll; ; pause = min(2*pause, maxResetPoll) {
-		err := c.checkReset(ctx, naa, revision, nodes, grace)
+		err := c.checkAbort(ctx, a)
 		if err == nil {
 			return nil
 		}
 		if clock.Sleep(ctx, pause) != nil {
-			return fmt.Errorf("cluster: reset of %s: %w: %w", naa, err, ctx.Err())
+			return fmt.Errorf("cluster: abort the commands of %s: %w: %w", a.NAA, err, ctx.Err())
 		}
 	}
 }
 
-// checkReset returns the reason why AwaitReset has to go on waiting, or nil.
-func (c *Coordinators) checkReset(
-	ctx context.Context, naa string, revision int64, nodes []string, grace time.Duration,
-) error {
+// checkAbort returns the reason why AwaitAbort has to go on waiting, or nil.
+func (c *Coordinators) checkAbort(ctx context.Context, a Abort) error {
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
-	prefix := store.ServingKeys + naa + "/"
-	acks, _, err := store.List[int64](ctx, c.db.kv, prefix)
+	acks, err := c.db.acknowledged(ctx, a)
 	if err != nil {
 		return err
 	}
-	var serving []string
-	for _, ack := range acks {
-		node := strings.TrimPrefix(ack.Key, prefix)
-		if ack.Value < revision {
+	for node, revision := range acks {
+		if revision < a.Revision {
 			return fmt.Errorf("node %s has not acknowledged it", node)
 		}
-		serving = append(serving, node)
 	}
-	for _, node := range nodes {
-		if slices.Contains(serving, node) {
+	for _, node := range a.Nodes {
+		if _, serving := acks[node]; serving {
 			continue
 		}
 		left, err := c.remainingOfEnded(ctx, node)
 		if err != nil {
 			return err
 		}
-		if left > -grace {
+		if left > -a.Grace {
 			return fmt.Errorf("node %s has lost its session, but may still write", node)
 		}
 	}
 	return nil
 }
 
-// remainingOfEnded is remainingTime for the latest of the node's incarnations that has ended.
-func (c *Coordinators) remainingOfEnded(ctx context.Context, node string) (time.Duration, error) {
-	s, err := c.db.readSession(ctx, node)
-	switch {
-	case err == nil && s.Value.Incarnation <= 1:
-		return HasLeft, nil
-	case err == nil:
-		return c.remainingTime(ctx, node, s.Value.Incarnation-1)
-	case !errors.Is(err, store.ErrNotFound):
-		return 0, err
+// acknowledged returns, for each node that serves the unit, the revision that counts for the abort. For a
+// reset that is the settled revision, unless the node is of a release that publishes none. Both keys are read
+// at one revision of the database, or a node whose session ends in between would pass for such a node.
+func (db *Client) acknowledged(ctx context.Context, a Abort) (map[string]int64, error) {
+	prefixes := []string{store.ServingKeys + a.NAA + "/"}
+	if a.Reset {
+		prefixes = append(prefixes, store.SettledKeys+a.NAA+"/")
 	}
-	last, err := c.db.lastRenewal(ctx, node)
+	byNode, at := map[string]int64{}, int64(0) // revision 0 is the newest
+	for _, prefix := range prefixes {
+		acks, revision, err := store.List[int64](ctx, db.kv, prefix, clientv3.WithRev(at))
+		if err != nil {
+			return nil, err
+		}
+		at = revision
+		for _, ack := range acks {
+			byNode[strings.TrimPrefix(ack.Key, prefix)] = ack.Value
+		}
+	}
+	return byNode, nil
+}
+
+// remainingOfEnded returns how long the latest of the node's incarnations that has ended may still act.
+func (c *Coordinators) remainingOfEnded(ctx context.Context, node string) (time.Duration, error) {
+	// The counter is read first, so that a missing session proves the end of that incarnation.
+	ended, err := c.db.LastIncarnation(ctx, node)
 	if err != nil {
 		return 0, err
 	}
-	return c.remainingTime(ctx, node, last.Value.Incarnation)
+	s, err := c.db.readSession(ctx, node)
+	present := err == nil
+	if present {
+		ended = s.Value.Incarnation - 1
+	} else if !errors.Is(err, store.ErrNotFound) {
+		return 0, err
+	}
+	if ended == 0 {
+		return HasLeft, nil
+	}
+	last, err := c.db.lastRenewal(ctx, node)
+	switch {
+	case err != nil:
+		return 0, err
+	case last.Revision == 0:
+		return c.seen.remainingWithoutRecord(node, ended, Boottime()), nil
+	case !present:
+		ended = min(ended, last.Value.Incarnation) // a restored database has raised the counter
+	}
+	return c.remainingTime(ctx, node, ended)
+}
+
+// noteEndedWithoutRecord starts the count for each node that has no renewal record, so that it does not
+// begin only with the first reset.
+func (c *Coordinators) noteEndedWithoutRecord(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, store.LongestTry)
+	defer cancel()
+	counters, _, err := store.List[uint64](ctx, c.db.kv, store.IncarnationKeys)
+	for i := 0; i < len(counters) && err == nil; i++ {
+		if node := strings.TrimPrefix(counters[i].Key, store.IncarnationKeys); c.seen.last(node).revision == 0 {
+			_, err = c.remainingOfEnded(ctx, node)
+		}
+	}
+	if err != nil {
+		c.log.Debug("coordinators: the nodes without a renewal record", "reason", err)
+	}
 }

@@ -19,8 +19,12 @@ const expiryRetry = 100 * time.Millisecond
 // not renewed within its TTL. etcd would be slower: it checks leases twice a second, and a new
 // leader extends each by a whole TTL.
 func (c *Coordinators) watchRenewals(ctx context.Context) {
-	for ctx.Err() == nil {
+	for first := true; ctx.Err() == nil; {
 		revision, err := c.readRenewals(ctx)
+		if err == nil && first {
+			first = false
+			c.noteEndedWithoutRecord(ctx)
+		}
 		if err == nil {
 			err = c.followRenewals(ctx, revision)
 		}

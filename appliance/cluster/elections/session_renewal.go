@@ -215,8 +215,17 @@ func (db *Client) lastRenewal(ctx context.Context, node string) (store.Record[re
 // renewalTracker records when this node saw the other nodes' renewals, by its own clock.
 // renewalRecord explains what follows from that.
 type renewalTracker struct {
-	mu    sync.Mutex // guards nodes
+	mu    sync.Mutex // guards what follows
 	nodes map[string]lastSeen
+	// A full database deletes the renewal records. These two bound a node without one.
+	deleted map[string]lastSeen // the last renewal seen before the deletion
+	ends    map[string]seenEnd
+}
+
+// seenEnd is when an incarnation was first known to have ended, as a Boottime value.
+type seenEnd struct {
+	incarnation uint64
+	at          int64
 }
 
 // lastSeen describes the last renewal seen of one node. Times are Boottime values.
@@ -233,7 +242,9 @@ type lastSeen struct {
 
 func (s *lastSeen) until() int64 { return s.at + int64(s.ttl) }
 
-func newRenewalTracker() *renewalTracker { return &renewalTracker{nodes: map[string]lastSeen{}} }
+func newRenewalTracker() *renewalTracker {
+	return &renewalTracker{nodes: map[string]lastSeen{}, deleted: map[string]lastSeen{}, ends: map[string]seenEnd{}}
+}
 
 // record notes a renewal that was seen at now.
 func (s *renewalTracker) record(node string, r renewalRecord, revision, now int64) {
@@ -303,6 +314,30 @@ func (s *renewalTracker) remainingTime(node string, incarnation uint64, revision
 	return MaxTTL // unreachable: an incarnation's first renewal is written with its key
 }
 
+// remainingWithoutRecord is remainingTime for a node without a renewal record. The incarnation has ended by
+// now. All its renewals were sent before that was first known, so it stops one TTL later at most.
+func (s *renewalTracker) remainingWithoutRecord(node string, incarnation uint64, now int64) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	end := s.ends[node]
+	if end.incarnation != incarnation {
+		end = seenEnd{incarnation, now}
+		s.ends[node] = end
+	}
+	is, known := s.nodes[node]
+	if !known {
+		is = s.deleted[node]
+	}
+	until := end.at + int64(MaxTTL)
+	switch is.incarnation {
+	case incarnation:
+		until = end.at + int64(is.ttl)
+	case incarnation + 1:
+		until = min(until, is.previousUntil)
+	}
+	return time.Duration(until - now)
+}
+
 // expired returns the nodes other than self whose sessions have run out but are not known to have
 // ended, and the time at which the next one runs out (0: none).
 func (s *renewalTracker) expired(self string, now int64) (nodes []string, next int64) {
@@ -339,5 +374,8 @@ func (s *renewalTracker) markEnded(node string, revision int64) {
 func (s *renewalTracker) forget(node string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if is, known := s.nodes[node]; known {
+		s.deleted[node] = is
+	}
 	delete(s.nodes, node)
 }

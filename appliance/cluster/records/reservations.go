@@ -33,6 +33,19 @@ func (c *Catalog) LoadReservations(ctx context.Context, naa string) (Reservation
 	return Reservations{r.Value, r.Revision}, nil
 }
 
+// AllReservations returns the records of all logical units, by NAA designator.
+func (c *Catalog) AllReservations(ctx context.Context) (map[string]Reservations, error) {
+	list, _, err := store.List[[]byte](ctx, c.kv, store.ReservationKeys)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: reservations: %w", err)
+	}
+	all := make(map[string]Reservations, len(list))
+	for _, r := range list {
+		all[strings.TrimPrefix(r.Key, store.ReservationKeys)] = Reservations{r.Value, r.Revision}
+	}
+	return all, nil
+}
+
 // SwapReservations durably stores a unit's record if its revision still equals old, and returns the
 // new revision. ErrConflict means that another node has changed it; after ErrUnavailable the
 // outcome is unknown. In both cases the caller must load it again.

@@ -56,13 +56,14 @@ const (
 	HoldKeys        = ElectionKeys + "hold/"        // volume ID/reason → VolumeHold
 )
 
-// Other keys of package elections. Only ServingKeys have a lease: the rest is needed after a
-// session has ended.
+// Other keys of package elections. Only ServingKeys and SettledKeys have a lease: the rest is
+// needed after a session has ended.
 const (
 	EndingKeys      = Root + "ending/"      // node → endRecord
 	IncarnationKeys = Root + "incarnation/" // node → number of its last session
 	RenewalKeys     = Root + "renewal/"     // node → renewalRecord
 	ServingKeys     = Root + "serving/"     // NAA/node → acknowledged revision of reservations
+	SettledKeys     = Root + "settled/"     // NAA/node → revision up to which resets have ended their commands
 )
 
 // Keys of records.AlertStore.

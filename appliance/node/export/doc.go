@@ -5,6 +5,7 @@
 //   - table.go, units.go, reconcile.go: what this node serves now, and following the database
 //   - alua.go: which paths initiators are to use, and when they are sent to other nodes
 //   - reservations.go: persistent reservations, shared by all nodes
+//   - acknowledge.go, other_nodes.go: how far this node has followed a record, and the wait for the others
 //   - resets.go: resets and CLEAR TASK SET, which reach all nodes in the record of the reservations
 //   - move.go: a unit whose image moves to another volume
 //   - mappings.go: refusals to change an image that a LUN maps

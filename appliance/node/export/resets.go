@@ -6,10 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/node/lease"
-	"lunar/datapath/volume"
 	"lunar/iscsi/scsi"
 )
 
@@ -20,14 +17,12 @@ const (
 	resetLimit = 20 * time.Second
 	// maxQueuedResets bounds the units whose resets wait for a worker; a target reset adds all its LUNs.
 	maxQueuedResets = 1024
-	// resetWorkers is the number of resets that run concurrently. Saves have workers of their own, so
+	// resetWorkers is the number of resets that run concurrently. Saves do not use these workers, so
 	// a reset that waits for a lost node does not delay a reservation.
 	resetWorkers = 16
 	// maxResetTries bounds how often a reset begins again because another record was saved first.
 	maxResetTries = 16
 )
-
-var errNotInContact = errors.New("this node has no contact with the cluster")
 
 // resetRequest is a reset or CLEAR TASK SET of one unit.
 type resetRequest struct {
@@ -39,10 +34,22 @@ type resetRequest struct {
 
 // SaveReset implements scsi.ResetStore.
 func (s *reservationStore) SaveReset(unit string, mark func(scsi.Saved) ([]byte, error), done func(error)) {
+	if err := s.queueReset(resetRequest{naaOf(unit), mark, time.Now().Add(resetLimit), done}); err != nil {
+		done(fmt.Errorf("reset of %s: %w", unit, err))
+	}
+}
+
+func (s *reservationStore) queueReset(job resetRequest) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return errStopping
+	}
 	select {
-	case s.resets <- resetRequest{naaOf(unit), mark, time.Now().Add(resetLimit), done}:
+	case s.resets <- job:
+		return nil
 	default:
-		done(fmt.Errorf("reset of %s: %d resets wait already", unit, maxQueuedResets))
+		return fmt.Errorf("%d resets wait already", maxQueuedResets)
 	}
 }
 
@@ -62,54 +69,40 @@ func (s *reservationStore) runResets(ctx context.Context) {
 
 // reset returns nil once no node can execute a command that it had before.
 func (s *reservationStore) reset(ctx context.Context, job resetRequest) error {
-	m := s.tbl.membership.Current()
-	if m == nil || s.tbl.membership.CheckReady() != nil || m.Isolated() || m.Session.Incarnation() == 0 {
+	if !s.nodes.inContact() {
 		return errNotInContact
 	}
 	revision, err := s.storeReset(ctx, job)
 	if err != nil {
 		return err
 	}
-	if err := awaitAllNodes(ctx, m, job.naa, revision); err != nil {
-		return err
-	}
-	// An older node acknowledges the record, but aborts nothing.
-	return s.tbl.require(ctx, api.FeatureClusterResets)
-}
-
-// awaitAllNodes waits until each node has ended the commands that a record aborts, or can no longer write.
-func awaitAllNodes(ctx context.Context, m *lease.Membership, naa string, revision int64) error {
-	var others []string
-	for _, member := range m.Others() {
-		others = append(others, member.Name)
-	}
-	return m.Elections.AwaitReset(ctx, naa, revision, others, volume.MaxWriteWait)
+	return s.nodes.awaitReset(ctx, job.naa, revision)
 }
 
 // storeReset stores the marked record, applies it here, and returns its revision.
 func (s *reservationStore) storeReset(ctx context.Context, job resetRequest) (int64, error) {
 	for range maxResetTries {
-		stored, err := s.tbl.db.LoadReservations(ctx, job.naa)
+		stored, err := s.db.LoadReservations(ctx, job.naa)
 		if err != nil {
 			return 0, err
 		}
 		// The new mark replaces that of another node's reset, so this node has to perform that reset first.
 		newest := scsi.Saved{Record: stored.Blob, Revision: stored.Revision}
-		if err := s.apply(ctx, job.naa, newest); err != nil {
+		if err := s.apply(job.naa, newest); err != nil {
 			return 0, err
 		}
 		record, err := job.mark(newest)
 		if err != nil {
 			return 0, err
 		}
-		revision, err := s.tbl.db.SwapReservations(ctx, job.naa, newest.Revision, record)
+		revision, err := s.db.SwapReservations(ctx, job.naa, newest.Revision, record)
 		if errors.Is(err, store.ErrConflict) {
 			continue
 		}
 		if err != nil {
 			return 0, err
 		}
-		return revision, s.apply(ctx, job.naa, scsi.Saved{Record: record, Revision: revision})
+		return revision, s.apply(job.naa, scsi.Saved{Record: record, Revision: revision})
 	}
 	return 0, scsi.ErrRecordChanged
 }

@@ -1,60 +1,137 @@
 package export
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"testing"
 
-	"lunar/appliance/node/lease"
-	"lunar/appliance/node/volumes"
+	"lunar/appliance/cluster/elections"
+	"lunar/internal/eventually"
 	"lunar/iscsi/scsi"
 )
 
-// stalledBackend keeps the completion of a write.
-type stalledBackend struct {
-	sizeOnlyBackend
-	done func(error)
+const (
+	resetMark  = `"marks":{"reset":{"server":1,"serial":1}}`
+	preemption = `"aborts":[{"initiator":"host","target":"` + rigTarget + `","port":1}]`
+)
+
+// A reset or PREEMPT AND ABORT is not acknowledged while an aborted write is with the disk, whichever records
+// arrive. A reset holds back only the settled revision, for which reservations do not wait.
+func TestAcknowledgementWaitsForAbortedTasks(t *testing.T) {
+	const before, later = rigRevision, rigRevision + 2
+	for name, x := range map[string]struct {
+		first, second string
+		applied       int64
+	}{
+		"reset":                    {resetMark, resetMark, later},
+		"missed reset":             {"", resetMark, later},
+		"preemption":               {preemption, `"generation":1`, before},
+		"both at once":             {resetMark + "," + preemption, resetMark, before},
+		"preemption after a reset": {resetMark, resetMark + "," + preemption, before + 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newStoreRig(t)
+			u := r.serve(1)
+			r.write(u)
+			if x.first != "" {
+				must(t, r.apply(u.naa, recordAt(before+1, x.first)))
+			}
+			must(t, r.apply(u.naa, recordAt(later, x.second)))
+			r.expect(u, x.applied, before)
+			u.disk.done(nil)
+			r.expect(u, later, later)
+		})
+	}
 }
 
-func (b *stalledBackend) Write(_ int, _ []byte, _ int64, _ bool, done func(error)) { b.done = done }
+func TestFailedAcknowledgementIsRepeated(t *testing.T) {
+	r := newStoreRig(t)
+	u := r.serve(1)
+	r.cluster.failures.Store(3)
+	must(t, r.apply(u.naa, recordAt(rigRevision+1, resetMark)))
+	r.expect(u, rigRevision+1, rigRevision+1)
+	r.cluster.failures.Store(3)
+	r.withdraw(u)
+	r.expectLeft(u)
+}
 
-// A reset is not acknowledged while an aborted write is with the disk, whichever records arrive.
-func TestAcknowledgementWaitsForAbortedTasks(t *testing.T) {
-	const naa, before, reset, later = "306c756e61723031", 5, 6, 7
-	const format = `{"version":2,"after":%d,"marks":{"reset":{"server":1,"serial":1}}}`
-	for name, revisions := range map[string][]int64{"in order": {reset, later}, "a record is missed": {later}} {
-		t.Run(name, func(t *testing.T) {
-			tbl := NewTable(TableDeps{Membership: &lease.Manager{}, Volumes: &volumes.Table{}})
-			defer tbl.Close()
-			disk, target := &stalledBackend{}, scsi.NewTarget("iqn.2026-01.io.lunar:t", scsi.TargetOptions{})
-			lu, err := scsi.NewLogicalUnit(disk, scsi.UnitOptions{NAA: []byte("\x30lunar01"), Serial: "1"})
-			if err == nil {
-				err = target.Map(0, lu)
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			tbl.units[unitKey{}] = &Unit{lu: lu, naa: naa}
-			s, nexus := tbl.reservations, target.NewNexus("host", 1)
-			s.markApplied(naa, before)
-			for range 2 { // the first gets a unit attention
-				c := &scsi.Command{CDB: [16]byte{0x2A, 8: 1}, Nexus: nexus, Expected: 512, Data: make([]byte, 512)}
-				c.Done = func(*scsi.Command) {}
-				target.Decode(c)
-				target.Execute(c)
-			}
-			for _, revision := range revisions {
-				record := fmt.Appendf(nil, format, revision-1)
-				if err := s.apply(t.Context(), naa, scsi.Saved{Record: record, Revision: revision}); err != nil {
-					t.Fatal(err)
-				}
-			}
-			if got, _ := s.settledRevision(naa, s.locksOf(naa)); got != before {
-				t.Errorf("revision %d is acknowledged while the write runs", got)
-			}
-			disk.done(nil)
-			if got, _ := s.settledRevision(naa, s.locksOf(naa)); got != later {
-				t.Errorf("revision %d is acknowledged after the write", got)
-			}
-		})
+// The other nodes wait for the writes of a unit that is no longer served, also if its image is served again.
+func TestRetiredUnitIsAwaited(t *testing.T) {
+	for _, again := range []bool{false, true} {
+		r := newStoreRig(t)
+		u := r.serve(1)
+		write := r.write(u)
+		r.withdraw(u)
+		if again {
+			r.serve(1)
+			must(t, r.apply(u.naa, recordAt(rigRevision+1, resetMark)))
+		}
+		r.expect(u, rigRevision, rigRevision)
+		u.disk.done(nil)
+		if write.Status != scsi.TaskAborted || write.Silent() {
+			t.Errorf("the write has ended with %v, silent %v", write.Status, write.Silent())
+		}
+		if again {
+			r.expect(u, rigRevision+1, rigRevision+1)
+		} else {
+			r.expectLeft(u)
+		}
+	}
+}
+
+func TestFencingDelaysNoOtherSave(t *testing.T) {
+	const fenced = 4 * maxRecordWrites
+	r := newStoreRig(t)
+	for i := range fenced {
+		r.SaveAborting(0, fmt.Sprint(i), nil, 0, func(int64, error) {})
+	}
+	eventually.True(t, "all wait for the lost node", func() bool { return r.cluster.waiting.Load() == fenced })
+	saved := make(chan error, 1)
+	r.Save(0, "other", nil, 0, func(_ int64, err error) { saved <- err })
+	must(t, <-saved)
+	if n := r.cluster.waiting.Load(); n != fenced {
+		t.Errorf("the save has outlasted %d preemptions", fenced-n)
+	}
+}
+
+// The table is closed while the lanes still run, so that they get the responses.
+func TestCloseAnswersWhatIsPending(t *testing.T) {
+	r := newStoreRig(t)
+	answers := make(chan error, 4)
+	begin := func() {
+		r.SaveReset("a", func(scsi.Saved) ([]byte, error) { return nil, nil }, func(err error) { answers <- err })
+		r.SaveAborting(0, "b", nil, 0, func(_ int64, err error) { answers <- err })
+	}
+	begin()
+	eventually.True(t, "both wait for the lost node", func() bool { return r.cluster.waiting.Load() == 2 })
+	r.tbl.Close()
+	begin()
+	if len(answers) != cap(answers) {
+		t.Fatalf("%d of %d are answered", len(answers), cap(answers))
+	}
+	for range cap(answers) {
+		if err := <-answers; err == nil || errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("the answer is %v", err)
+		}
+	}
+}
+
+// The guard kills a node whose return takes longer than the rest of its lease.
+func TestRenewalOfManyUnitsNeedsFewCalls(t *testing.T) {
+	const units, batches = 4 * elections.MaxAcknowledgements, 4
+	r := newStoreRig(t)
+	var last *rigUnit
+	for i := range units {
+		last = r.serve(i)
+	}
+	clear(r.cluster.acks)
+	r.cluster.stored[last.naa] = recordAt(rigRevision+1, resetMark)
+	r.cluster.calls.Store(0)
+	must(t, r.renew(t.Context()))
+	r.expect(last, rigRevision+1, rigRevision+1)
+	const ofTheReset = 3 // publications at most
+	if calls := r.cluster.calls.Load(); calls > batches+1+ofTheReset || len(r.cluster.acks) != units {
+		t.Errorf("%d calls have acknowledged %d of %d units", calls, len(r.cluster.acks), units)
 	}
 }

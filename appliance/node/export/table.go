@@ -32,7 +32,7 @@ type TableDeps struct {
 	Shutdown   *operation.Shutdown
 	Membership *lease.Manager
 	Volumes    *volumes.Table
-	// Require fails unless every other node has the feature.
+	// Require fails unless every other node that has ever had a session has the feature.
 	Require func(ctx context.Context, feature string) error
 }
 
@@ -48,7 +48,6 @@ type Table struct {
 	shutdown   *operation.Shutdown
 	membership *lease.Manager
 	volumes    *volumes.Table
-	require    func(ctx context.Context, feature string) error
 
 	directory    *unitDirectory
 	reservations *reservationStore
@@ -65,14 +64,14 @@ type Table struct {
 func NewTable(d TableDeps) *Table {
 	tbl := &Table{
 		log: d.Log, db: d.DB, engine: d.Engine, front: d.Front, shutdown: d.Shutdown,
-		membership: d.Membership, volumes: d.Volumes, require: d.Require,
+		membership: d.Membership, volumes: d.Volumes,
 		directory: newUnitDirectory(),
 		targets:   map[string]*exportedTarget{},
 		units:     map[unitKey]*Unit{},
 		withheld:  withheldImages{},
 	}
 	tbl.Gate = newAccessGate(d.Front, tbl.directory)
-	tbl.reservations = newReservationStore(tbl)
+	tbl.reservations = newReservationStore(tbl, d.DB, clusterNodes{d.Membership, d.Require})
 	return tbl
 }
 

@@ -148,10 +148,7 @@ func (tbl *Table) releaseUnit(ctx context.Context, u *Unit) error {
 	closing, stop := withCloseGrace(ctx)
 	defer stop()
 	err := u.image.Close(closing)
-	// Resets on other nodes have to wait for this node until the image's last I/O has ended.
-	leaving, stop := withCloseGrace(ctx)
-	defer stop()
-	tbl.reservations.forget(leaving, u.naa)
+	tbl.reservations.retire(u)
 	return err
 }
 

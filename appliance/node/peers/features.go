@@ -33,6 +33,21 @@ func (c *Client) Require(ctx context.Context, feature string) error {
 	return nil
 }
 
+// RequireOfStarted is Require for a feature that concerns only what nodes have done so far. A member that has
+// never had a session does not count.
+func (c *Client) RequireOfStarted(ctx context.Context, feature string) error {
+	for _, member := range c.All() {
+		refusal := c.RequireOf(ctx, member, feature)
+		if refusal == nil {
+			continue
+		}
+		if last, err := c.db.LastIncarnation(ctx, member.Name); err != nil || last != 0 {
+			return errors.Join(refusal, err)
+		}
+	}
+	return nil
+}
+
 // RequireOf is Require for a command that concerns one node.
 func (c *Client) RequireOf(ctx context.Context, member records.Member, feature string) (err error) {
 	has := featuresOf(c.membership.Current(), &member)

@@ -1,0 +1,233 @@
+package export
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"lunar/appliance/cluster/elections"
+	"lunar/internal/clock"
+	"lunar/iscsi/scsi"
+)
+
+const (
+	// publishTry bounds one attempt to publish an acknowledgement, which may have gone to a dead leader.
+	publishTry = 3 * time.Second
+	// The pause between two attempts doubles from the first of these to the second.
+	minPublishPause = 20 * time.Millisecond
+	maxPublishPause = time.Second
+)
+
+// ackHold keeps the revisions after before from being acknowledged while aborted tasks have not ended.
+//
+// An acknowledgement covers all earlier revisions. Without holds, an unrelated later record would complete a
+// reset or a PREEMPT AND ABORT while an aborted write is still with the disk. A record may also bring the aborts
+// of records that this node has missed, so before is the revision that was in effect here.
+type ackHold struct {
+	before int64
+	// onlySettled is set once only the tasks of a reset are left, for which no reservation has to wait.
+	onlySettled bool
+}
+
+// hold begins an ackHold. applied narrows it to the settled revision, and settled ends it. Neither blocks.
+func (s *reservationStore) hold(naa string) (applied, settled func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	h := &ackHold{before: s.applied[naa]}
+	s.holds[naa] = append(s.holds[naa], h)
+	applied = func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		h.onlySettled = true
+		s.publishSoon(naa)
+	}
+	settled = func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.holds[naa] = slices.DeleteFunc(s.holds[naa], func(other *ackHold) bool { return other == h })
+		if len(s.holds[naa]) == 0 {
+			delete(s.holds, naa)
+		}
+		s.publishSoon(naa)
+	}
+	return applied, settled
+}
+
+// acknowledgement returns what the other nodes may rely on here. needed is false if they need not wait for
+// this node at all.
+func (s *reservationStore) acknowledgement(naa string) (ack elections.Acknowledgement, needed bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	revision, served := s.applied[naa]
+	if !served {
+		revision = math.MaxInt64 // only the holds count
+	}
+	ack = elections.Acknowledgement{NAA: naa, Applied: revision, Settled: revision}
+	for _, h := range s.holds[naa] {
+		ack.Settled = min(ack.Settled, h.before)
+		if !h.onlySettled {
+			ack.Applied = min(ack.Applied, h.before)
+		}
+	}
+	return ack, served || len(s.holds[naa]) > 0
+}
+
+// publish makes one attempt to tell the other nodes a unit's acknowledgement, or that there is none any more.
+func (s *reservationStore) publish(ctx context.Context, naa string) error {
+	locks, put := s.locksOf(naa)
+	defer put()
+	locks.acknowledging.Lock()
+	defer locks.acknowledging.Unlock()
+	if ack, needed := s.acknowledgement(naa); needed {
+		return s.nodes.acknowledge(ctx, ack)
+	}
+	if s.tbl.shutdown.Draining() {
+		return nil // the end of this node's session has the same effect
+	}
+	return s.nodes.leave(ctx, naa)
+}
+
+// publishSoon publishes in the background, with at most one goroutine for a unit. The caller holds mu.
+func (s *reservationStore) publishSoon(naa string) {
+	if s.closed {
+		return
+	}
+	_, running := s.unpublished[naa]
+	s.unpublished[naa] = true
+	if !running {
+		s.workers.Go(func() {
+			for s.takeUnpublished(naa) {
+				s.publishPatiently(s.lifetime, naa)
+			}
+		})
+	}
+}
+
+// takeUnpublished reports whether there is a change to publish. If not, the unit's goroutine has to end.
+func (s *reservationStore) takeUnpublished(naa string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.unpublished[naa] {
+		delete(s.unpublished, naa)
+		return false
+	}
+	s.unpublished[naa] = false
+	return true
+}
+
+// publishPatiently repeats publish until it succeeds, or until ctx or the session ends. renew publishes for the
+// next session.
+func (s *reservationStore) publishPatiently(ctx context.Context, naa string) {
+	for pause := minPublishPause; ; pause = min(2*pause, maxPublishPause) {
+		try, cancel := context.WithTimeout(ctx, publishTry)
+		err := s.publish(try, naa)
+		cancel()
+		if err == nil || errors.Is(err, elections.ErrSessionLost) || clock.Sleep(ctx, pause) != nil {
+			return
+		}
+		if pause == minPublishPause {
+			s.tbl.log.Warn("an acknowledgement of reservations is sent again", "unit", naa, "error", err)
+		}
+	}
+}
+
+// retire withdraws this node from a unit whose image takes no new I/O. Closing an image does not always wait for
+// the I/O under way, so the unit's tasks are aborted, and the other nodes go on waiting for this node until they
+// have ended. That holds also if this node serves the unit again meanwhile.
+func (s *reservationStore) retire(u *Unit) {
+	locks, put := s.locksOf(u.naa)
+	defer put()
+	locks.applying.Lock()
+	defer locks.applying.Unlock()
+	_, ended := s.hold(u.naa)
+	s.mu.Lock()
+	delete(s.applied, u.naa)
+	s.mu.Unlock()
+	u.lu.AbortAll(ended)
+}
+
+// renew reloads and acknowledges all records after a lost session, and so aborts the commands of the units
+// that were reset meanwhile. Like Load it acknowledges before it loads: a record that is saved in between
+// would otherwise neither be loaded nor wait for this node.
+//
+// The guard's deadline may be frozen meanwhile, so renew waits for the database only twice, however many units
+// there are.
+func (s *reservationStore) renew(ctx context.Context) error {
+	now := s.nodes.incarnation()
+	s.mu.Lock()
+	renewed := now.number != 0 && s.renewedIn == now
+	units := slices.AppendSeq(slices.Collect(maps.Keys(s.applied)), maps.Keys(s.holds))
+	s.mu.Unlock()
+	if renewed {
+		return nil
+	}
+	slices.Sort(units)
+	units = slices.Compact(units)
+	if err := s.publishAll(ctx, units); err != nil {
+		return err
+	}
+	stored, err := s.db.AllReservations(ctx)
+	if err != nil {
+		return err
+	}
+	for _, naa := range units {
+		if err := s.apply(naa, scsi.Saved{Record: stored[naa].Blob, Revision: stored[naa].Revision}); err != nil {
+			// The record is unreadable. A retry would not help, and would keep the node from serving other units.
+			s.tbl.log.Error("another node's reservations were not taken over", "unit", naa, "error", err)
+		}
+	}
+	s.awaitAborts(ctx)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.renewedIn = now
+	return nil
+}
+
+// publishAll publishes the acknowledgements of units, which are sorted, in concurrent transactions.
+func (s *reservationStore) publishAll(ctx context.Context, units []string) error {
+	batches := slices.Collect(slices.Chunk(units, elections.MaxAcknowledgements))
+	errs := make([]error, len(batches))
+	var calls sync.WaitGroup
+	for i, batch := range batches {
+		calls.Go(func() { errs[i] = s.publishBatch(ctx, batch) })
+	}
+	calls.Wait()
+	return errors.Join(errs...)
+}
+
+func (s *reservationStore) publishBatch(ctx context.Context, units []string) error {
+	var acks []elections.Acknowledgement
+	for _, naa := range units {
+		locks, put := s.locksOf(naa)
+		defer put()
+		locks.acknowledging.Lock()
+		defer locks.acknowledging.Unlock()
+		if ack, needed := s.acknowledgement(naa); needed {
+			acks = append(acks, ack)
+		}
+	}
+	return s.nodes.acknowledge(ctx, acks...)
+}
+
+// awaitAborts waits for the tasks that records have aborted, for abortLimit at most: some of them may
+// end only when I/O has resumed.
+func (s *reservationStore) awaitAborts(ctx context.Context) {
+	const poll = 10 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, abortLimit)
+	defer cancel()
+	for s.isAborting() {
+		if clock.Sleep(ctx, poll) != nil {
+			return
+		}
+	}
+}
+
+func (s *reservationStore) isAborting() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.holds) > 0
+}
