@@ -247,11 +247,12 @@ func (d *Daemon) Close(ctx context.Context) error {
 	}
 	errs := []error{d.closeFront(ctx), d.closeNamespace(ctx), d.closeAPI(ctx), d.closeVolumes(ctx)}
 	flushed := d.flushEvents(ctx) // other stopping nodes keep the quorum only for a member
-	errs = append(errs, d.closeMembership(ctx), d.closeEngine(ctx), d.tracing.Close())
-	d.tasks.Wait()
+	errs = append(errs, d.closeMembership(ctx))
 	if d.parts != nil {
-		d.parts.exports.Close()
+		d.parts.exports.Close() // pending resets and saves respond on the engine's lanes
 	}
+	errs = append(errs, d.closeEngine(ctx), d.tracing.Close())
+	d.tasks.Wait()
 	if flushed {
 		d.flushEvents(ctx)
 	}
