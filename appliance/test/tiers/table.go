@@ -86,12 +86,13 @@ var endToEndParts = []Part{
 	{Name: "e2e-images", Tier: Selected, Seconds: 130, Jobs: 4, Tests: "e2e/repair e2e/snapshot e2e/transfer e2e/namespace",
 		About: "service/repair service/snapshot service/snapshotspace service/transfer service/clusterfs service/images " +
 			"datapath/coordinator datapath/filesystem"},
-	{Name: "e2e-move", Tier: Selected, Seconds: 60, Jobs: 4, Tests: "e2e/move e2e/limits e2e/replication", Debian: "link",
-		About: aboutMoves + " node/export node/throttle datapath/volume service/replica service/site"},
+	{Name: "e2e-move", Tier: Selected, Seconds: 90, Jobs: 4, Tests: "e2e/move e2e/limits e2e/replication",
+		Debian: "link",
+		About:  aboutMoves + " node/export node/throttle datapath/volume service/replica service/site"},
 	{Name: "e2e-operator", Tier: Selected, Seconds: 45, Jobs: 4, Tests: "e2e/operator e2e/remote e2e/alerts e2e/conventions",
 		About: "api cmd control appliance/internal node/events node/operation service/alerts service/health " +
 			"service/problemkind service/volumeops"},
-	{Name: "e2e-upgrade", Tier: Selected, Seconds: 85, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
+	{Name: "e2e-upgrade", Tier: Selected, Seconds: 110, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
 		About: "api cluster/records cluster/store node/peers datapath/wire"},
 	{Name: "e2e-proxmox", Tier: Selected, Seconds: 35, Jobs: 4, Tests: "e2e/proxmox", Needs: "releases",
 		About: "integrations/proxmox api"},
