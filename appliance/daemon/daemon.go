@@ -191,7 +191,7 @@ func (d *Daemon) serve(l net.Listener, h http.Handler) *http.Server {
 
 // openMembership builds the parts and opens the node's membership, which a standalone node has too.
 func (d *Daemon) openMembership(ctx context.Context) error {
-	d.parts = d.newParts()
+	d.parts = d.newParts() //nolint:contextcheck // the parts live until the daemon stops
 	p := d.parts
 	d.peerHandler.Serve(p.peerRoutes(), p.membership)
 	limited, cancel := context.WithTimeout(ctx, lease.JoinLimit)

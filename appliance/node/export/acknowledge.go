@@ -203,9 +203,9 @@ func (s *reservationStore) publishBatch(ctx context.Context, units []string) err
 	var acks []elections.Acknowledgement
 	for _, naa := range units {
 		locks, put := s.locksOf(naa)
-		defer put()
+		defer put() //nolint:gocritic // all locks of the batch are held until it is stored
 		locks.acknowledging.Lock()
-		defer locks.acknowledging.Unlock()
+		defer locks.acknowledging.Unlock() //nolint:gocritic // likewise
 		if ack, needed := s.acknowledgement(naa); needed {
 			acks = append(acks, ack)
 		}

@@ -47,7 +47,7 @@ func (c *Catalog) applyClearances(entries []destination.Entry, generation int64)
 // isStaleClearance reports whether an entry is a clearance that the stored catalog no longer needs.
 func (w *Writer) isStaleClearance(e destination.Entry) bool {
 	m := clearanceName.FindStringSubmatch(path.Base(e.Name))
-	if m == nil || !imageName.MatchString(m[1]) {
+	if len(m) == 0 || !imageName.MatchString(m[1]) {
 		return false
 	}
 	number, _ := strconv.ParseInt(m[2], 10, 64) // ten digits

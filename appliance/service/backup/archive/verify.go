@@ -110,6 +110,12 @@ func Verify(ctx context.Context, s destination.Store, o VerifyOptions) (out Veri
 	if ctx.Err() != nil {
 		return out, context.Cause(ctx)
 	}
+	v.conclude(ctx, unsettled, &out)
+	return out, nil
+}
+
+// conclude fills in the result. unsettled says why the last pass was not final, or is nil.
+func (v *pointVerifier) conclude(ctx context.Context, unsettled error, out *Verification) {
 	out.Faults, out.Begun = v.broken, v.begun
 	if unsettled != nil {
 		out.Faults = append(out.Faults, api.BackupFault{File: ".", Reason: messageOf(unsettled)})
@@ -118,12 +124,11 @@ func Verify(ctx context.Context, s destination.Store, o VerifyOptions) (out Veri
 		if unsettled == nil {
 			out.Warnings = append(out.Warnings, v.clearIntact(ctx, c)...)
 		}
-		v.report(ctx, c, unsettled == nil, &out)
+		v.report(ctx, c, unsettled == nil, out)
 		out.Faults = append(out.Faults, v.setupFaults(ctx, c, out.NextSlot)...)
 	}
 	out.OK = len(out.Faults) == 0
 	out.RepeatShare = unsettled != nil || v.ReadPercent%Slots != 0 && v.missedShare(ctx)
-	return out, nil
 }
 
 // messageOf returns an error's text without its hint.

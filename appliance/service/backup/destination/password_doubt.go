@@ -26,7 +26,7 @@ func passwordDoubt(text string) (doubt, remedy string) {
 	var previousLine int
 	for i, line := range strings.Split(text, "\n") {
 		m := assignment.FindStringSubmatch(strings.TrimSpace(line))
-		if m == nil || m[1] != passwordVariable {
+		if len(m) == 0 || m[1] != passwordVariable {
 			continue
 		}
 		value := m[2] + m[3] + m[4]
@@ -50,7 +50,7 @@ func requoting(m []string) string {
 	for _, quote := range []struct{ mark, name string }{{`'`, "single"}, {`"`, "double"}} {
 		again := assignment.FindStringSubmatch(passwordVariable + "=" + quote.mark + value + quote.mark)
 		switch {
-		case again == nil || again[2]+again[3] != value || valueDoubt(again) != "":
+		case len(again) == 0 || again[2]+again[3] != value || valueDoubt(again) != "":
 		case m[4] != "":
 			return "add " + quote.name + " quotes around all the text after ="
 		default:

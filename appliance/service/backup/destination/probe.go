@@ -52,7 +52,7 @@ func (o Options) inLocalFolder(ctx context.Context, call func(*os.Root) error) e
 	if err != nil {
 		return err
 	}
-	defer s.Close()
+	defer s.Close() //nolint:contextcheck // it has its own timeout, and must run after ctx has ended
 	return s.do(ctx, func() error { return call(s.root) })
 }
 

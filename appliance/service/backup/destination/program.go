@@ -154,7 +154,7 @@ func isOnLocalDisk(ctx context.Context, folder string, timeout time.Duration) bo
 	if err != nil {
 		return false
 	}
-	defer s.Close()
+	defer s.Close() //nolint:contextcheck // it has its own timeout, and must run after ctx has ended
 	return !s.remote
 }
 
