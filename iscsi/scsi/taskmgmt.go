@@ -65,6 +65,11 @@ func (lu *LogicalUnit) cancel(lane int) {
 
 // abortTasks aborts every task of the I_T_L nexus. It runs on the nexus's lane.
 func (it *itlNexus) abortTasks(silent bool, w *taskWaitGroup) {
+	it.endTasks(func(c *Command) { c.abort(silent, w) })
+}
+
+// endTasks calls end for every task of the I_T_L nexus, and then cancels those that end has aborted.
+func (it *itlNexus) endTasks(end func(*Command)) {
 	it.aborts++
 	tasks := make([]*Command, 0, it.count)
 	for c := it.head; c != nil; c = c.next {
@@ -72,7 +77,7 @@ func (it *itlNexus) abortTasks(silent bool, w *taskWaitGroup) {
 	}
 	it.dispatching = true
 	for _, c := range tasks {
-		c.abort(silent, w)
+		end(c)
 	}
 	it.dispatching = false
 	it.dispatch()
@@ -273,14 +278,22 @@ func (lu *LogicalUnit) clearTaskSet(by *Nexus, lane int, finish func(lane int)) 
 }
 
 // AbortAll aborts the tasks of a unit that is mapped nowhere any more, and stops the copies into it. Since no
-// host has asked for that, the tasks end with TASK ABORTED whatever TAS is. Any goroutine may call it. done is
-// called once, on any goroutine, when all have left the backend.
+// host has asked for that, the tasks end with TASK ABORTED whatever TAS is. A host repeats such a task, so a
+// COMPARE AND WRITE or PERSISTENT RESERVE OUT that has begun keeps its result. Any goroutine may call AbortAll.
+// done is called once, on any goroutine, when all tasks have left the backend.
 func (lu *LogicalUnit) AbortAll(done func()) {
 	wait := newTaskWaitGroup(func(int) { done() })
 	for _, it := range lu.nexuses(nil) {
 		wait.pending.Add(1)
 		it.nexus.target.onLane(offLane, it.lane, func() {
-			it.abortTasks(false, wait)
+			it.endTasks(func(c *Command) {
+				if c.state == taskEnabled && c.spec.has(notIdempotent) {
+					wait.pending.Add(1)
+					c.waiters = append(c.waiters, wait)
+				} else {
+					c.abort(false, wait)
+				}
+			})
 			wait.done(it.lane)
 		})
 	}

@@ -336,3 +336,23 @@ func simulateClearings(t *testing.T, seed uint64) (err error) {
 	}
 	return err
 }
+
+// A host that repeated the COMPARE AND WRITE would miscompare against its own write, and take its lock for lost.
+func TestAbortAllKeepsTheResultOfCompareAndWrite(t *testing.T) {
+	b := newTestbed(t, 64, nil)
+	compare := cdb16(0x89, 0, 0, 0)
+	compare[13] = 1
+	b.store.blocked = true
+	swap, _ := b.start(b.nexus, 0, Simple, 1, compare, append(fill(1, 0), fill(1, 8)...), 0)
+	write, _ := b.start(b.nexus, 0, Simple, 2, write10(8, 1), fill(1, 1), 0)
+	b.store.blocked = false
+	ended := false
+	b.unit.AbortAll(func() { ended = true })
+	if ended {
+		t.Error("done while the tasks are in the backend")
+	}
+	b.store.release()
+	if !ended || swap.Status != Good || write.Status != TaskAborted {
+		t.Errorf("done: %t, COMPARE AND WRITE: %v, WRITE: %v", ended, swap.Status, write.Status)
+	}
+}
