@@ -175,11 +175,9 @@ func (d *Daemon) buildServing(p *nodeParts) {
 	})
 	p.membership.OnReturn(func(ctx context.Context) error {
 		defer p.reconciler.Kick()
-		if err := p.targets.ShutOutDetached(ctx); err != nil {
-			return err
-		}
-		return p.exports.RenewReservations(ctx) // the other nodes have reset LUNs without waiting for this node
+		return p.targets.ShutOutDetached(ctx)
 	})
+	p.membership.AfterDrain(p.exports.RenewReservations) // the other nodes have reset LUNs without waiting for this node
 	p.failover = failover.NewManager(failover.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Counters: &d.counters,
 		SharesKernel:   d.config.Storage.SharedKernel,

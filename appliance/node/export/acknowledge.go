@@ -154,8 +154,7 @@ func (s *reservationStore) retire(u *Unit) {
 // that were reset meanwhile. Like Load it acknowledges before it loads: a record that is saved in between
 // would otherwise neither be loaded nor wait for this node.
 //
-// The guard's deadline may be frozen meanwhile, so renew waits for the database only twice, however many units
-// there are.
+// All I/O waits meanwhile, so renew waits for the database only twice, however many units there are.
 func (s *reservationStore) renew(ctx context.Context) error {
 	now := s.nodes.incarnation()
 	s.mu.Lock()

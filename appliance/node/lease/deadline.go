@@ -79,6 +79,12 @@ func (d *ioDeadline) step(ctx context.Context) time.Duration {
 		d.m.updateAccessStatesSoon(ctx)
 	case s.resume && !(d.m.catchUp(ctx) && d.m.finishDrain(ctx, d.resumed)):
 		return IdlePoll
+	case s.resume && d.m.mustRejoin.Load():
+		d.postponeResume() // the session may end while the node rejoins, so the next step decides anew
+		if !d.m.rejoin(ctx) {
+			return d.margin()
+		}
+		return 0
 	case s.resume:
 		d.m.mgr.failover.ResumeIO(ctx)
 		d.m.updateAccessStatesSoon(ctx)
@@ -105,6 +111,13 @@ func (d *ioDeadline) resumed() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stopped, d.resuming = false, false
+}
+
+// postponeResume undoes resumed.
+func (d *ioDeadline) postponeResume() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.stopped, d.resuming = true, true
 }
 
 // expired reports whether I/O is stopped and there is no session under which it could resume.

@@ -15,6 +15,7 @@ func (m *Membership) beginDrain() {
 	m.guardMu.Lock()
 	defer m.guardMu.Unlock()
 	m.draining = m.Shared
+	m.mustRejoin.Store(m.Shared && m.mgr.afterDrain != nil)
 }
 
 // setGuardIncarnation passes a new incarnation to the guard. During a drain it leaves that to
@@ -42,6 +43,21 @@ func (m *Membership) catchUp(ctx context.Context) bool {
 	err := m.mgr.onReturn(ctx)
 	if err != nil {
 		m.mgr.log.Warn("I/O waits until this node knows what it has missed", "error", err)
+	}
+	return err == nil
+}
+
+// AfterDrain is like OnReturn, for work that may take longer than a lease. It runs when the guard follows the new
+// session again; before that, the guard would kill the node meanwhile.
+func (mgr *Manager) AfterDrain(rejoin func(context.Context) error) { mgr.afterDrain = rejoin }
+
+// rejoin runs the function of AfterDrain, and reports whether it has succeeded.
+func (m *Membership) rejoin(ctx context.Context) bool {
+	m.mustRejoin.Store(false) // first, so that a loss meanwhile counts
+	err := m.mgr.afterDrain(ctx)
+	if err != nil {
+		m.mustRejoin.Store(true)
+		m.mgr.log.Warn("I/O waits until this node has applied what it has missed", "error", err)
 	}
 	return err == nil
 }

@@ -81,7 +81,7 @@ type Manager struct {
 	exports  Exports
 	failover Failover
 
-	onReturn func(context.Context) error // may be nil
+	onReturn, afterDrain func(context.Context) error // may be nil
 
 	current     atomic.Pointer[Membership]
 	incarnation atomic.Uint64

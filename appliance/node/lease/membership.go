@@ -38,6 +38,7 @@ type Membership struct {
 	guardMu            sync.Mutex                  // held to renew, disarm, replace or release it
 	guardedIncarnation uint64                      // last passed to the guard; under guardMu
 	draining           bool                        // see Draining; under guardMu
+	mustRejoin         atomic.Bool                 // a session was lost since the last rejoin began
 	layoutServer       *wire.Server
 	nbdServer          *nbd.Server
 

@@ -123,3 +123,27 @@ func TestReturnWaitsForTheCatchUp(t *testing.T) {
 		t.Errorf("%q, want %q", io.calls, want)
 	}
 }
+
+// The slow part of a return runs after the drain, and I/O resumes only when that part has succeeded.
+func TestResumeWaitsForTheRejoin(t *testing.T) {
+	io, failure := new(ioRecorder), context.DeadlineExceeded
+	m := &Membership{mgr: withoutVolumes(), Shared: true, TTL: 24 * time.Hour}
+	m.mgr.failover, m.deadline = io, newIODeadline(m)
+	t.Cleanup(m.tasks.Wait)
+	m.mgr.AfterDrain(func(context.Context) error {
+		io.calls = append(io.calls, "rejoin")
+		return failure
+	})
+	m.sessionLost(1, elections.ErrSessionLost)
+	m.deadline.renewed(elections.Boottime() + int64(m.TTL))
+	m.deadline.step(t.Context())
+	m.draining = false // as finishDrain does, which needs a real session
+	m.deadline.step(t.Context())
+	failure = nil
+	for range 3 {
+		m.deadline.step(t.Context())
+	}
+	if want := []string{"stop", "rejoin", "rejoin", "resume"}; !slices.Equal(io.calls, want) {
+		t.Errorf("%q, want %q", io.calls, want)
+	}
+}
