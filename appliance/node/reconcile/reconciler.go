@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"slices"
 	"time"
 
@@ -96,12 +97,13 @@ func (rec *Reconciler) Reconcile(ctx context.Context) error {
 	}
 	defer end()
 	rec.exports.Gate.Lift()
+	version := rec.volumes.RecordVersion()
 	volumes, targets, err := rec.readRecords(ctx)
 	if err != nil {
 		return err
 	}
 	err = errors.Join(rec.exports.RemoveStale(ctx, targets), rec.exports.ReopenGoneImages(ctx),
-		rec.reconcileVolumes(ctx, volumes), rec.exports.Apply(ctx, targets))
+		rec.reconcileVolumes(ctx, volumes, version), rec.exports.Apply(ctx, targets))
 	rec.exports.UpdateAccessStates()
 	rec.limits.Refresh()
 	return err
@@ -115,7 +117,7 @@ func (rec *Reconciler) readRecords(ctx context.Context) (volumes []records.Volum
 	return volumes, targets, err
 }
 
-func (rec *Reconciler) reconcileVolumes(ctx context.Context, stored []records.Volume) error {
+func (rec *Reconciler) reconcileVolumes(ctx context.Context, stored []records.Volume, version uint64) error {
 	var errs []error
 	for _, v := range rec.volumes.All() {
 		if !slices.ContainsFunc(stored, func(r records.Volume) bool { return r.ID == v.ID }) {
@@ -129,7 +131,7 @@ func (rec *Reconciler) reconcileVolumes(ctx context.Context, stored []records.Vo
 		if v := rec.volumes.ByID(r.ID); v == nil {
 			rec.addVolume(ctx, r)
 		} else {
-			errs = append(errs, rec.UpdateVolume(ctx, v, r))
+			errs = append(errs, rec.updateVolume(ctx, v, r, version))
 		}
 	}
 	histories, err := rec.db.VolumeHistories(ctx)
@@ -162,6 +164,11 @@ func (rec *Reconciler) addVolume(ctx context.Context, r records.Volume) {
 
 // UpdateVolume applies a volume's new record. The caller holds the change lock.
 func (rec *Reconciler) UpdateVolume(ctx context.Context, v *volumes.Volume, r records.Volume) error {
+	return rec.updateVolume(ctx, v, r, math.MaxUint64)
+}
+
+// updateVolume is UpdateVolume for a record that was read at that RecordVersion of the table.
+func (rec *Reconciler) updateVolume(ctx context.Context, v *volumes.Volume, r records.Volume, version uint64) error {
 	att, release := v.Borrow()
 	outdated := att != nil && att.Outdated(&r)
 	release()
@@ -175,7 +182,9 @@ func (rec *Reconciler) UpdateVolume(ctx context.Context, v *volumes.Volume, r re
 		}
 	}
 	was := v.Record()
-	v.SetRecord(r)
+	if err := rec.storeRecord(ctx, v, r, version); err != nil {
+		return err
+	}
 	mayOpenNow := outdated || !was.Created.Equal(r.Created) || was.AllowUnfenced != r.AllowUnfenced
 	// A failure becomes the volume's reason, and RetryVolumes tries again.
 	if mayOpenNow && rec.failover.Participant(v) == nil && rec.failover.BringOnline(ctx, v) == nil {
@@ -188,4 +197,21 @@ func (rec *Reconciler) UpdateVolume(ctx context.Context, v *volumes.Volume, r re
 	}
 	defer release()
 	return errors.Join(att.Fencer.Follow(ctx, &r), att.Redirect(ctx, r.RedirectedOn(rec.name)))
+}
+
+// storeRecord replaces this node's copy of a record, but never by an older record. Settings of images are stored
+// without the change lock, so the copy may have changed since r was read.
+func (rec *Reconciler) storeRecord(ctx context.Context, v *volumes.Volume, r records.Volume, version uint64) (err error) {
+	const maxReads = 8
+	for range maxReads {
+		if v.SetRecordReadAt(r, version) {
+			return nil
+		}
+		version = rec.volumes.RecordVersion()
+		if r, err = rec.db.Volume(ctx, v.ID); err != nil {
+			return err
+		}
+	}
+	rec.Kick() // this node keeps storing newer records
+	return nil
 }

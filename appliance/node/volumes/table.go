@@ -27,9 +27,10 @@ type Table struct {
 	log *slog.Logger
 	db  *cluster.DB
 
-	mu          sync.RWMutex // guards the maps and each volume's record; no other lock is taken under it
-	byID        map[string]*Volume
-	formerNames map[string]string // by ID; nil until the table has been compared with the database
+	mu            sync.RWMutex // guards the maps and each volume's record; no other lock is taken under it
+	byID          map[string]*Volume
+	formerNames   map[string]string // by ID; nil until the table has been compared with the database
+	recordVersion uint64
 }
 
 // NewTable returns an empty table.
@@ -38,6 +39,13 @@ func NewTable(d TableDeps) *Table {
 		log: d.Log, db: d.DB,
 		byID: map[string]*Volume{},
 	}
+}
+
+// RecordVersion grows whenever the record of a volume is replaced.
+func (tbl *Table) RecordVersion() uint64 {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	return tbl.recordVersion
 }
 
 // Add adds a volume to the table. It starts off line.

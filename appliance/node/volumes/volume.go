@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,7 @@ type Volume struct {
 	tbl          *Table
 	ID           string         // never changes
 	record       records.Volume // guarded by Table.mu
+	recordSetAt  uint64         // Table.RecordVersion after the last change of record; guarded by Table.mu
 	unit         atomic.Int64   // the AllocationUnit of record
 	Adding       atomic.Bool    // it is given up again if it does not come online
 	AllowForeign atomic.Bool    // accept it even if another cluster owns it
@@ -141,11 +143,21 @@ func (v *Volume) Record() records.Volume {
 }
 
 // SetRecord replaces this node's copy of the record.
-func (v *Volume) SetRecord(r records.Volume) {
+func (v *Volume) SetRecord(r records.Volume) { v.SetRecordReadAt(r, math.MaxUint64) }
+
+// SetRecordReadAt is SetRecord for a record that was read after Table.RecordVersion had returned version. It refuses
+// if this node's copy has been replaced since, because that copy may be newer.
+func (v *Volume) SetRecordReadAt(r records.Volume, version uint64) bool {
 	v.tbl.mu.Lock()
 	defer v.tbl.mu.Unlock()
+	if v.recordSetAt > version {
+		return false
+	}
+	v.tbl.recordVersion++
+	v.recordSetAt = v.tbl.recordVersion
 	v.record = r
 	v.unit.Store(r.AllocationUnit)
+	return true
 }
 
 // AllocationUnit returns the bytes that a first write fills. It takes no lock.
