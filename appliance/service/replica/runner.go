@@ -32,6 +32,7 @@ type nodeRunner struct {
 	loops    map[string]*replicaLoop // by ID, until they have ended
 	sessions sessionTable
 	jobs     map[*transferJob]bool
+	answers  map[*pendingAnswer]bool
 	paces    map[string]sitePace // by ID
 }
 
@@ -39,7 +40,7 @@ func newNodeRunner(svc *Service) *nodeRunner {
 	n := &nodeRunner{
 		svc: svc, slots: newSendSlots(),
 		leaving: map[string]int{}, loops: map[string]*replicaLoop{}, jobs: map[*transferJob]bool{},
-		paces: map[string]sitePace{},
+		paces: map[string]sitePace{}, answers: map[*pendingAnswer]bool{},
 	}
 	n.sessions = sessionTable{n, map[string]*receiveSession{}}
 	return n
@@ -177,6 +178,12 @@ func (svc *Service) LeaveVolume(ctx context.Context, v *volumes.Volume) (resume 
 		if l.volumeID == v.ID {
 			l.cancel()
 			ending = append(ending, l.done)
+		}
+	}
+	for a := range n.answers {
+		if a.volumeID == v.ID {
+			a.cancel()
+			ending = append(ending, a.done)
 		}
 	}
 	for _, s := range n.sessions.all() {

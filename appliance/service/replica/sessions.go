@@ -24,7 +24,10 @@ const (
 	closingLimit    = 30 * time.Second
 )
 
-var errNoSession = api.Errorf(api.Unavailable, "the transfer was broken off, and will be continued")
+var (
+	errNoSession         = api.Errorf(api.Unavailable, "the transfer was broken off, and will be continued")
+	errVolumeUnavailable = api.Errorf(api.Unavailable, "the volume is not available on that node")
+)
 
 // sessionTable has the points that this node receives, at most one for each replica.
 type sessionTable struct {
@@ -81,7 +84,7 @@ func (t *sessionTable) enter(s *receiveSession) (old *receiveSession, err error)
 	t.runner.mu.Lock()
 	defer t.runner.mu.Unlock()
 	if !t.runner.mayUse(s.replica.VolumeID) {
-		return nil, api.Errorf(api.Unavailable, "the volume is not available on that node")
+		return nil, errVolumeUnavailable
 	}
 	ofSite, spare := 0, 0
 	if engineRecord(s.replica).AwaitsFinal() {
