@@ -81,6 +81,8 @@ func (w *worker) resetLUN(n *node, im *image) error {
 		return err
 	case result == pdu.TaskRejected:
 		return errResetRejected
+	case result == pdu.TaskNoLUN: // the node has yet to learn of a mapping, as for a command
+		return errNoUnit
 	case result != pdu.TaskComplete:
 		return fmt.Errorf("reset of LUN %d through %s: response %d", im.lun, n.Name, result)
 	}

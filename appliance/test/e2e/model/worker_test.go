@@ -68,6 +68,7 @@ const (
 	errBusy        setback = "BUSY"
 	errNoSpace     setback = "SPACE ALLOCATION FAILED"
 	errUnavailable setback = "port unavailable"
+	errNoUnit      setback = "no such unit"
 	errAborted     setback = "aborted"
 	errCleared     setback = "TASK ABORTED"
 	errTooLate     setback = "answered before the abort"
@@ -80,7 +81,7 @@ var senseSetbacks = map[uint32]setback{
 	0x020412: "unit offline",
 	0x044400: "outcome unknown",
 	0x052100: "beyond the end", // the node has yet to learn of a resize
-	0x052500: "no such unit",   // or of a mapping
+	0x052500: errNoUnit,        // or of a mapping
 	0x072707: errNoSpace,
 	0x0A0000: "copy beyond the end",
 	0x0A0D01: "copy failed",
