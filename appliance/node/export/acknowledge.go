@@ -146,6 +146,11 @@ func (s *reservationStore) retire(u *Unit) {
 	_, ended := s.hold(u.naa)
 	s.mu.Lock()
 	delete(s.applied, u.naa)
+	for job := range s.saves {
+		if job.naa == u.naa {
+			s.saves[job] = true
+		}
+	}
 	s.mu.Unlock()
 	u.lu.AbortAll(ended)
 }

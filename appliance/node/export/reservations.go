@@ -49,7 +49,7 @@ type reservationStore struct {
 
 	mu          sync.Mutex // guards what follows
 	closed      bool
-	saves       int                     // in progress
+	saves       map[*saveRequest]bool   // in progress: whether the unit has been retired since the save began
 	applied     map[string]int64        // by NAA of each unit that is served: the revision in effect
 	holds       map[string][]*ackHold   // by NAA; no entry is empty
 	unpublished map[string]bool         // by NAA, while a goroutine publishes: whether there is a further change
@@ -79,7 +79,7 @@ func newReservationStore(tbl *Table, db recordDatabase, nodes otherNodes) *reser
 	s := &reservationStore{
 		tbl: tbl, db: db, nodes: nodes, lifetime: ctx, stop: stop,
 		writes: make(chan struct{}, maxRecordWrites), resets: make(chan resetRequest, maxQueuedResets),
-		applied: map[string]int64{}, holds: map[string][]*ackHold{},
+		saves: map[*saveRequest]bool{}, applied: map[string]int64{}, holds: map[string][]*ackHold{},
 		unpublished: map[string]bool{}, unitLocks: map[string]*recordLocks{},
 	}
 	for range resetWorkers {
@@ -101,7 +101,7 @@ func (s *reservationStore) close() {
 }
 
 // startSave gives the save a goroutine, so that its wait for the other nodes delays no other unit.
-func (s *reservationStore) startSave(job saveRequest) error {
+func (s *reservationStore) startSave(job *saveRequest) error {
 	limit := operation.DatabaseTimeout
 	if job.aborts {
 		limit = resetLimit
@@ -112,16 +112,16 @@ func (s *reservationStore) startSave(job saveRequest) error {
 	switch {
 	case s.closed:
 		return errStopping
-	case s.saves >= maxPendingSaves:
+	case len(s.saves) >= maxPendingSaves:
 		return fmt.Errorf("%d saves wait already: %w", maxPendingSaves, syscall.EAGAIN)
 	}
-	s.saves++
+	s.saves[job] = false
 	s.workers.Go(func() {
 		ctx, cancel := context.WithDeadline(s.lifetime, deadline)
 		defer cancel()
 		revision, err := s.save(ctx, job)
 		s.mu.Lock()
-		s.saves--
+		delete(s.saves, job)
 		s.mu.Unlock()
 		job.done(revision, err)
 		if err != nil && revision != 0 {
@@ -133,7 +133,7 @@ func (s *reservationStore) startSave(job saveRequest) error {
 
 // applyStored applies a record whose command has failed after it was stored. The unit does not
 // publish it then, but the other nodes follow it.
-func (s *reservationStore) applyStored(job saveRequest, revision int64) {
+func (s *reservationStore) applyStored(job *saveRequest, revision int64) {
 	s.mu.Lock()
 	if s.applied[job.naa] == revision {
 		s.applied[job.naa] = job.after
@@ -145,7 +145,7 @@ func (s *reservationStore) applyStored(job saveRequest, revision int64) {
 }
 
 // save returns the record's revision once it is stored, also with an error.
-func (s *reservationStore) save(ctx context.Context, job saveRequest) (int64, error) {
+func (s *reservationStore) save(ctx context.Context, job *saveRequest) (int64, error) {
 	revision, err := s.write(ctx, job)
 	switch {
 	case errors.Is(err, store.ErrConflict):
@@ -160,7 +160,7 @@ func (s *reservationStore) save(ctx context.Context, job saveRequest) (int64, er
 
 // write stores a record. The watch may bring it back before the database answers, and must not take
 // it for another node's: the command's sender would get the unit attention that is for the others.
-func (s *reservationStore) write(ctx context.Context, job saveRequest) (int64, error) {
+func (s *reservationStore) write(ctx context.Context, job *saveRequest) (int64, error) {
 	select {
 	case s.writes <- struct{}{}:
 		defer func() { <-s.writes }()
@@ -177,7 +177,9 @@ func (s *reservationStore) write(ctx context.Context, job saveRequest) (int64, e
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if before, served := s.applied[job.naa]; served { // else saves would wait for this node forever
+	// A unit that is served again may have loaded the previous record, so the watch must bring it this record.
+	// A unit that is not served gets no acknowledgement, or saves would wait for this node forever.
+	if before, served := s.applied[job.naa]; served && !s.saves[job] {
 		s.applied[job.naa] = max(before, revision)
 		s.publishSoon(job.naa)
 	}
@@ -283,15 +285,15 @@ func (s *reservationStore) Load(unit string) (scsi.Saved, error) {
 
 // Save implements scsi.ReservationStore.
 func (s *reservationStore) Save(_ int, unit string, record []byte, after int64, done func(int64, error)) {
-	s.enqueue(saveRequest{naa: naaOf(unit), record: record, after: after, done: done})
+	s.enqueue(&saveRequest{naa: naaOf(unit), record: record, after: after, done: done})
 }
 
 // SaveAborting implements scsi.ResetStore.
 func (s *reservationStore) SaveAborting(_ int, unit string, record []byte, after int64, done func(int64, error)) {
-	s.enqueue(saveRequest{naa: naaOf(unit), record: record, after: after, done: done, aborts: true})
+	s.enqueue(&saveRequest{naa: naaOf(unit), record: record, after: after, done: done, aborts: true})
 }
 
-func (s *reservationStore) enqueue(job saveRequest) {
+func (s *reservationStore) enqueue(job *saveRequest) {
 	if err := s.startSave(job); err != nil {
 		job.done(0, fmt.Errorf("reservations of %s: %w", job.naa, err))
 	}

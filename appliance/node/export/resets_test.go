@@ -80,6 +80,30 @@ func TestRetiredUnitIsAwaited(t *testing.T) {
 	}
 }
 
+// A save that ends after its unit was served again must not hide its record from the new unit.
+func TestLateSaveReachesTheNextUnit(t *testing.T) {
+	r := newStoreRig(t)
+	u := r.serve(1)
+	for range maxRecordWrites { // the save waits for its turn
+		r.writes <- struct{}{}
+	}
+	record, saved := recordAt(rigRevision+1, resetMark), make(chan error, 1)
+	r.Save(0, u.naa, record.Record, rigRevision, func(_ int64, err error) { saved <- err })
+	r.withdraw(u)
+	next := r.serve(1)
+	write := r.write(next)
+	<-r.writes
+	must(t, <-saved)
+	r.expect(next, rigRevision, rigRevision)
+
+	must(t, r.apply(next.naa, record))
+	next.disk.done(nil)
+	if write.Status != scsi.TaskAborted {
+		t.Errorf("the record has not aborted the write, which ended with %v", write.Status)
+	}
+	r.expect(next, rigRevision+1, rigRevision+1)
+}
+
 func TestFencingDelaysNoOtherSave(t *testing.T) {
 	const fenced = 4 * maxRecordWrites
 	r := newStoreRig(t)
