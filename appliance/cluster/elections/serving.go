@@ -62,9 +62,27 @@ func (s *Session) LeaveReservations(ctx context.Context, naa string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
-	ops := []clientv3.Op{clientv3.OpDelete(s.db.servingKey(naa)), clientv3.OpDelete(s.db.settledKey(naa))}
-	if _, err := s.db.kv.Etcd.Txn(ctx).Then(ops...).Commit(); err != nil {
+	found, err := s.db.kv.Etcd.Get(ctx, s.db.servingKey(naa), clientv3.WithKeysOnly())
+	if err != nil {
 		return fmt.Errorf("cluster: serve %s no more: %w", naa, store.Unavailable(err))
+	}
+	if len(found.Kvs) == 0 {
+		return nil
+	}
+	return s.withdrawAcknowledgement(ctx, naa, found.Kvs[0].ModRevision)
+}
+
+// withdrawAcknowledgement deletes the acknowledgement that was stored at a revision. A request that has timed out
+// may still commit, and must then not delete the acknowledgement of a unit that is served again.
+func (s *Session) withdrawAcknowledgement(ctx context.Context, naa string, storedAt int64) error {
+	key := s.db.servingKey(naa)
+	result, err := s.db.kv.Etcd.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", storedAt)).
+		Then(clientv3.OpDelete(key), clientv3.OpDelete(s.db.settledKey(naa))).Commit()
+	switch {
+	case err != nil:
+		return fmt.Errorf("cluster: serve %s no more: %w", naa, store.Unavailable(err))
+	case !result.Succeeded:
+		return fmt.Errorf("cluster: serve %s no more: %w", naa, store.ErrConflict)
 	}
 	return nil
 }

@@ -85,3 +85,36 @@ func TestResetWaitsForNodes(t *testing.T) {
 	time.Sleep(elapsed)
 	expect("n1's own lease has passed", elapsed-safeTTL, "")
 }
+
+// A withdrawal that commits after its timeout leaves a later acknowledgement in place.
+func TestLateWithdrawalKeepsTheNextAcknowledgement(t *testing.T) {
+	t.Parallel()
+	const naa = "60"
+	ctx, db := t.Context(), startDatabase(t)
+	s, _ := startSession(t, db, MaxTTL)
+	expectKeys := func(want int64) (storedAt int64) {
+		t.Helper()
+		for _, key := range []string{db.settledKey(naa), db.servingKey(naa)} {
+			found, err := db.kv.Etcd.Get(ctx, key)
+			must(t, err)
+			if found.Count != want {
+				t.Fatalf("%s exists %d times, want %d", key, found.Count, want)
+			}
+			if want > 0 {
+				storedAt = found.Kvs[0].ModRevision
+			}
+		}
+		return storedAt
+	}
+	must(t, s.AckReservations(ctx, Acknowledgement{naa, 1, 1}))
+	first := expectKeys(1)
+	must(t, s.AckReservations(ctx, Acknowledgement{naa, 1, 1}))
+	if err := s.withdrawAcknowledgement(ctx, naa, first); !errors.Is(err, store.ErrConflict) {
+		t.Errorf("the late withdrawal ends with %v", err)
+	}
+	expectKeys(1)
+	for range 2 {
+		must(t, s.LeaveReservations(ctx, naa))
+		expectKeys(0)
+	}
+}
