@@ -48,8 +48,8 @@ type Outcome struct {
 	LostSectors int
 }
 
-// command is a message to the child, which answers with an Outcome.
-type command struct {
+// controlMessage is a message to the child, which answers with an Outcome.
+type controlMessage struct {
 	Faults                   Faults
 	Save, RollBack, CutPower bool
 }
@@ -61,7 +61,7 @@ type Disk struct {
 	// File names the same disk without the block layer, as another machine would reach it.
 	File string
 
-	commands *json.Encoder
+	messages *json.Encoder
 	outcomes *json.Decoder
 }
 
@@ -82,7 +82,7 @@ func New(t testing.TB) *Disk {
 			t.Error(err)
 		}
 	})
-	d := &Disk{File: filepath.Join(dir, fileName), commands: json.NewEncoder(in), outcomes: json.NewDecoder(out)}
+	d := &Disk{File: filepath.Join(dir, fileName), messages: json.NewEncoder(in), outcomes: json.NewDecoder(out)}
 	d.Set(t, Faults{}) // waits for the mount
 	loop, err := loopdev.Attach(d.File, loopdev.Options{BlockSize: sectorSize})
 	if err != nil {
@@ -100,30 +100,30 @@ func New(t testing.TB) *Disk {
 // Set replaces the faults, and turns the power on.
 func (d *Disk) Set(t testing.TB, f Faults) Outcome {
 	t.Helper()
-	return d.send(t, command{Faults: f})
+	return d.send(t, controlMessage{Faults: f})
 }
 
 // CutPower cuts the power now, as CutAt would. It lasts until the next Set.
 func (d *Disk) CutPower(t testing.TB) {
 	t.Helper()
-	d.send(t, command{CutPower: true})
+	d.send(t, controlMessage{CutPower: true})
 }
 
 // Save notes the disk's content for RollBack.
 func (d *Disk) Save(t testing.TB) {
 	t.Helper()
-	d.send(t, command{Save: true})
+	d.send(t, controlMessage{Save: true})
 }
 
 // RollBack restores the content at the last Save. The disk must not be mounted.
 func (d *Disk) RollBack(t testing.TB) {
 	t.Helper()
-	d.send(t, command{RollBack: true})
+	d.send(t, controlMessage{RollBack: true})
 }
 
-func (d *Disk) send(t testing.TB, c command) (o Outcome) {
+func (d *Disk) send(t testing.TB, c controlMessage) (o Outcome) {
 	t.Helper()
-	if err := errors.Join(d.commands.Encode(c), d.outcomes.Decode(&o)); err != nil {
+	if err := errors.Join(d.messages.Encode(c), d.outcomes.Decode(&o)); err != nil {
 		t.Fatalf("the faulty disk's process: %v", err)
 	}
 	return o

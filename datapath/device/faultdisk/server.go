@@ -32,13 +32,13 @@ func Main() {
 	os.Exit(0)
 }
 
-// serve obeys the commands on the standard input until it ends.
+// serve obeys the messages on the standard input until it ends.
 func serve(dir string) (err error) {
 	data, err := syscall.Mmap(-1, 0, Size, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
 	if err != nil {
 		return err
 	}
-	file := &diskFile{medium: &medium{data: data}}
+	file := &diskFile{state: &diskState{data: data}}
 	root := &fs.Inode{}
 	_, err = fs.Mount(dir, root, &fs.Options{
 		MountOptions: fuse.MountOptions{
@@ -53,11 +53,11 @@ func serve(dir string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, syscall.Unmount(dir, syscall.MNT_DETACH)) }()
-	commands, outcomes := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	messages, outcomes := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
 	for err == nil {
-		var c command
-		if err = commands.Decode(&c); err == nil {
-			err = outcomes.Encode(file.medium.obey(c))
+		var c controlMessage
+		if err = messages.Decode(&c); err == nil {
+			err = outcomes.Encode(file.state.obey(c))
 		}
 	}
 	if errors.Is(err, io.EOF) {
@@ -66,10 +66,10 @@ func serve(dir string) (err error) {
 	return err
 }
 
-// diskFile shows a medium through FUSE.
+// diskFile shows a diskState through FUSE.
 type diskFile struct {
 	fs.Inode
-	medium *medium
+	state *diskState
 }
 
 // Getattr implements fs.NodeGetattrer.
@@ -86,16 +86,16 @@ func (*diskFile) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.E
 
 // Read implements fs.NodeReader.
 func (f *diskFile) Read(_ context.Context, _ fs.FileHandle, p []byte, off int64) (fuse.ReadResult, syscall.Errno) {
-	n, errno := f.medium.read(p, off)
+	n, errno := f.state.read(p, off)
 	return fuse.ReadResultData(p[:n]), errno
 }
 
 // Write implements fs.NodeWriter.
 func (f *diskFile) Write(_ context.Context, _ fs.FileHandle, p []byte, off int64) (uint32, syscall.Errno) {
-	return uint32(len(p)), f.medium.write(p, off)
+	return uint32(len(p)), f.state.write(p, off)
 }
 
 // Fsync implements fs.NodeFsyncer.
 func (f *diskFile) Fsync(context.Context, fs.FileHandle, uint32) syscall.Errno {
-	return f.medium.flush()
+	return f.state.flush()
 }

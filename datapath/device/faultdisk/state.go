@@ -1,0 +1,129 @@
+package faultdisk
+
+import (
+	"bytes"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"syscall"
+)
+
+const (
+	sectorSize = 512
+	undoUnit   = 64 << 10
+)
+
+// diskState holds the disk's content and applies the faults.
+type diskState struct {
+	mu      sync.Mutex
+	data    []byte
+	cached  map[int64][][]byte // by offset: a sector's earlier contents since the last flush
+	undo    map[int64][]byte   // by offset: what a unit had at the last save; nil before the first
+	faults  Faults
+	outcome Outcome
+	failed  int64 // the offset of the request that has failed
+	off     bool
+}
+
+func (s *diskState) obey(c controlMessage) Outcome {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.CutPower {
+		s.cutPower()
+		return s.outcome
+	}
+	if c.RollBack {
+		for at, old := range s.undo {
+			copy(s.data[at:], old)
+		}
+	}
+	if c.Save || c.RollBack {
+		s.undo = map[int64][]byte{}
+	}
+	previous := s.outcome
+	s.faults = c.Faults
+	s.outcome = Outcome{}
+	s.off = false
+	s.cached = map[int64][][]byte{}
+	return previous
+}
+
+// admit counts a request, and returns its error. The caller holds mu.
+func (s *diskState) admit(r Request, off int64) syscall.Errno {
+	if r != Read {
+		s.faults.CutAt--
+		if s.faults.CutAt == 0 {
+			s.cutPower()
+		}
+	}
+	if r == s.faults.Fail {
+		s.faults.FailAt--
+		if s.faults.FailAt == 0 {
+			s.outcome.Failed = true
+			s.failed = off
+			return syscall.EIO
+		}
+		if s.faults.BadSector && s.outcome.Failed && off == s.failed {
+			return syscall.EIO
+		}
+	}
+	if s.off {
+		return syscall.EIO
+	}
+	return 0
+}
+
+// cutPower drops a part of the cache. Sectors are lost in groups of a random size, as the pages or segments of a real
+// cache are.
+func (s *diskState) cutPower() {
+	rng := rand.New(rand.NewPCG(s.faults.Seed, 0))
+	group := []int64{sectorSize, 4 << 10, 64 << 10, 16 << 20}[rng.IntN(4)]
+	share := []float64{0.1, 0.5, 0.5, 0.9}[rng.IntN(4)]
+	for _, at := range slices.Sorted(maps.Keys(s.cached)) {
+		if rand.New(rand.NewPCG(s.faults.Seed, uint64(at/group))).Float64() < share {
+			earlier := s.cached[at]
+			copy(s.data[at:], earlier[rng.IntN(len(earlier))])
+			s.outcome.LostSectors++
+		}
+	}
+	s.off = true
+}
+
+func (s *diskState) read(p []byte, off int64) (int, syscall.Errno) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if errno := s.admit(Read, off); errno != 0 {
+		return 0, errno
+	}
+	return copy(p, s.data[min(off, Size):]), 0
+}
+
+func (s *diskState) write(p []byte, off int64) syscall.Errno {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if errno := s.admit(Write, off); errno != 0 {
+		return errno
+	}
+	end := off + int64(len(p))
+	for at := off - off%undoUnit; s.undo != nil && at < end; at += undoUnit {
+		if s.undo[at] == nil {
+			s.undo[at] = bytes.Clone(s.data[at : at+undoUnit])
+		}
+	}
+	for at := off; s.faults != (Faults{}) && at < end; at += sectorSize {
+		s.cached[at] = append(s.cached[at], bytes.Clone(s.data[at:at+sectorSize]))
+	}
+	copy(s.data[off:], p)
+	return 0
+}
+
+func (s *diskState) flush() syscall.Errno {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	errno := s.admit(Flush, 0)
+	if errno == 0 {
+		clear(s.cached)
+	}
+	return errno
+}
