@@ -50,8 +50,8 @@ type Outcome struct {
 
 // controlMessage is a message to the child, which answers with an Outcome.
 type controlMessage struct {
-	Faults                   Faults
-	Save, RollBack, CutPower bool
+	Faults                          Faults
+	Save, RollBack, CutPower, Query bool
 }
 
 // Disk is a faulty disk. Only one goroutine may call its methods.
@@ -101,6 +101,12 @@ func New(t testing.TB) *Disk {
 func (d *Disk) Set(t testing.TB, f Faults) Outcome {
 	t.Helper()
 	return d.send(t, controlMessage{Faults: f})
+}
+
+// Outcome returns what the present faults have caused so far.
+func (d *Disk) Outcome(t testing.TB) Outcome {
+	t.Helper()
+	return d.send(t, controlMessage{Query: true})
 }
 
 // CutPower cuts the power now, as CutAt would. It lasts until the next Set.

@@ -31,6 +31,8 @@ func (s *diskState) obey(c controlMessage) Outcome {
 	defer s.mu.Unlock()
 	if c.CutPower {
 		s.cutPower()
+	}
+	if c.CutPower || c.Query {
 		return s.outcome
 	}
 	if c.RollBack {
