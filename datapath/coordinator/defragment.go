@@ -69,6 +69,13 @@ func (idleHolder) Recall(context.Context, protocol.Recall) error { return nil }
 // Publish implements protocol.Holder.
 func (idleHolder) Publish(protocol.Grant) {}
 
+// Defragmentation replaces its source, but needs no second check of the extent map, because no content is derived from
+// that map. The map only chooses ranges. A mover reads all of its range through the file, with holes as zeroes, writes
+// that to the same range of the donor, and remaps only that range. A direct read looks its blocks up by itself, and
+// fails if that fails. So both files have the same bytes there, and remapping any part of the range keeps the content.
+// A map that omits extents leaves them where they are; a map that invents extents allocates zeroes.
+// TestDefragmentByAWrongMap gives the movers a range that disregards the map.
+
 // movers move a range of the image, with its content, to the donor file's blocks. The caller has
 // the range exclusively.
 var movers = map[filesystem.Type]func(d *defragmentJob, r layout.Range) error{

@@ -86,6 +86,17 @@ func TestDefragmentWhileTheImageIsWritten(t *testing.T) {
 	})
 }
 
+// The range begins in data, crosses a hole, and ends in the middle of an extent, with more data behind it.
+func TestDefragmentByAWrongMap(t *testing.T) {
+	eachFileSystem(t, func(t *testing.T, v *volume) {
+		o, want := fragmented(t, v, "a", 8*mib)
+		must(t, v.DefragmentBlindly(ctx, o.call, layout.Range{Off: mib / 2, Len: 5 * mib}))
+		if !bytes.Equal(o.read(t, 0, len(want)), want) {
+			t.Error("the content has changed")
+		}
+	})
+}
+
 func alignedFor(n int) []byte { return aligned(make([]byte, n)) }
 
 // What a snapshot shares is not moved: that would copy it.

@@ -1,8 +1,11 @@
 package coordinator
 
 import (
+	"context"
 	"errors"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -85,3 +88,32 @@ func (c *Coordinator) RecheckAll() (done func() bool) {
 
 // RenameUnlocked renames a file without the namespace lock.
 func (c *Coordinator) RenameUnlocked(from, to string) error { return c.fs.Rename(from, to, 0) }
+
+// EvictAttributes gives a snapshot's file so large an attribute that all its attributes move to a block of their own.
+func (c *Coordinator) EvictAttributes(name, p string) error {
+	f, _, err := c.snapshots.OpenImage(name, p)
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.Fsetxattr(int(f.Fd()), "user.large", make([]byte, 1024), 0), f.Close())
+}
+
+// DefragmentBlindly moves r of an image, as defragmentation would if the extent map showed all of r as written.
+func (c *Coordinator) DefragmentBlindly(ctx context.Context, call protocol.Call, r layout.Range) (err error) {
+	im, err := c.enterImage(call)
+	if err != nil {
+		return err
+	}
+	defer c.exit(&err)
+	d := &defragmentJob{im: im, move: movers[c.fs.Type()], buf: filesystem.AlignedBuffer(defragBuffer)}
+	if d.donor, err = c.fs.Open(".", unix.O_TMPFILE|unix.O_RDWR|unix.O_DIRECT, 0o600); err != nil {
+		return err
+	}
+	defer d.donor.Close()
+	done, err := im.prepareSharing(ctx)
+	defer done()
+	if err != nil {
+		return err
+	}
+	return im.change(ctx, r, func() (mappingEffect, error) { return effectRemapped, d.move(d, r) })
+}
