@@ -246,10 +246,12 @@ func (c *Coordinator) checkNoTransit(p string) error {
 	if len(files) == 0 || strings.HasPrefix(p, protocol.MoveFolder) {
 		return nil
 	}
-	f, there, _ := catalog.LookUp(c.fs, protocol.Meta{}, p) // the change itself meets any error
+	f, there, err := catalog.Find(c.fs, protocol.Meta{}, p)
+	if err != nil {
+		return err
+	}
 	found := []protocol.Stat{{ID: f.ID, Path: p}}
 	if there && f.Mode&unix.S_IFMT == unix.S_IFDIR {
-		var err error
 		if found, err = c.fs.Walk(p); err != nil {
 			return err
 		}

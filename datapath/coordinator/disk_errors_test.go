@@ -33,10 +33,6 @@ const (
 	scatteredSize = 1 << 20
 )
 
-var sweptFaults = []faultdisk.Faults{
-	{Fail: faultdisk.Read}, {Fail: faultdisk.Read, BadSector: true}, {Fail: faultdisk.Write}, {Fail: faultdisk.Flush},
-}
-
 // volumeContents has the content of images and snapshots by path. nil stands for a file that does not exist.
 type volumeContents map[string][]byte
 
@@ -95,6 +91,7 @@ func newErrorSweep(t *testing.T, fs filesystem.Type) *errorSweep {
 	paths := []string{"scattered", "thick"}
 	if fs == filesystem.XFS {
 		paths = append(paths, addSamples(t, v, sieve)...)
+		paths = append(paths, addOrphans(t, v)...)
 	}
 	must(t, v.Detach(ctx, sieve.call, sieve.id), v.Detach(ctx, scattered.call, scattered.id))
 	for _, path := range paths {
@@ -128,6 +125,20 @@ func addSamples(t *testing.T, v *volume, sieve *attachedImage) (paths []string) 
 	return []string{"inherited", "image", protocol.SnapshotPath("old", "image")}
 }
 
+// addOrphans makes the image "reborn", and two snapshots of its path: "orphan" of an earlier image, and "own".
+func addOrphans(t *testing.T, v *volume) (paths []string) {
+	for i, name := range []string{"orphan", "own"} {
+		o := v.image(t, "reborn", sweepBlock)
+		o.write(t, pattern(sweepBlock, byte(i)), 0)
+		v.takeSnapshot(t, name, "reborn")
+		must(t, v.AwaitSnapshots(ctx), v.Detach(ctx, o.call, o.id))
+		if name == "orphan" {
+			must(t, v.EvictAttributes(name, "reborn"), v.Delete(ctx, v.meta(), "reborn"))
+		}
+	}
+	return []string{"reborn", protocol.SnapshotPath("orphan", "reborn"), protocol.SnapshotPath("own", "reborn")}
+}
+
 // mount begins a new term, whose caches are as cold as after a failover.
 func (s *errorSweep) mount(t *testing.T) *volume {
 	o := coordinator.Options{Epoch: s.last.Epoch() + 1, Engine: s.last.engine}
@@ -135,33 +146,21 @@ func (s *errorSweep) mount(t *testing.T) *volume {
 	return s.last
 }
 
-// sweep runs the operation once for each of its requests of one kind, and fails that request.
-func (s *errorSweep) sweep(t *testing.T, op sweptOperation, fault faultdisk.Faults) (requests, refused int) {
-	for ; ; requests++ {
-		fault.FailAt = requests + 1
-		fault.Seed = uint64(requests)
-		s.disk.RollBack(t)
-		v := s.mount(t)
-		s.disk.Set(t, fault)
-		err := op.run(t, v)
-		s.disk.CutPower(t) // which a success must survive
-		v.endOnDeadDisk(t)
-		injected := s.disk.Set(t, faultdisk.Faults{}).Failed
-		if t.Failed() || err != nil && !injected {
-			t.Fatalf("%+v, injected: %t; the operation returns %v", fault, injected, err)
-		}
-		v = s.mount(t)
-		if wrong := s.compare(t, v, op.result, err == nil); wrong != nil {
-			t.Fatalf("%+v: the operation returns %v, and %v", fault, err, wrong)
-		}
-		must(t, v.Handover(ctx))
-		if !injected {
-			return requests, refused
-		}
-		if err != nil {
-			refused++
-		}
+// trial runs the operation under one fault. See faultdisk.Trial.
+func (s *errorSweep) trial(t *testing.T, op sweptOperation, fault faultdisk.Faults) (injected bool, err error) {
+	s.disk.RollBack(t)
+	v := s.mount(t)
+	s.disk.Set(t, fault)
+	err = op.run(t, v)
+	s.disk.CutPower(t) // which a success must survive
+	v.endOnDeadDisk(t)
+	injected = s.disk.Set(t, faultdisk.Faults{}).Failed
+	v = s.mount(t)
+	if wrong := s.compare(t, v, op.result, err == nil); wrong != nil {
+		t.Error(wrong)
 	}
+	must(t, v.Handover(ctx))
+	return injected, err
 }
 
 // endOnDeadDisk ends the term after a power cut.
@@ -177,6 +176,9 @@ func (s *errorSweep) compare(t *testing.T, v *volume, result volumeContents, suc
 		if _, changes := result[path]; !changes && !bytes.Equal(v.readIfPresent(t, path), want) {
 			return fmt.Errorf("%s has changed", path)
 		}
+	}
+	if _, renames := result["renamed"]; renames {
+		succeeded = v.readIfPresent(t, "renamed") != nil || succeeded // the snapshots must then have followed
 	}
 	for path, want := range result {
 		got := v.readIfPresent(t, path)
@@ -281,6 +283,22 @@ func (s *errorSweep) snapshotOperations() []sweptOperation {
 		{name: "revert", run: func(_ *testing.T, v *volume) error {
 			return v.Revert(ctx, v.meta(), "old", "image")
 		}, result: volumeContents{"image": old}},
+		{name: "revert-orphan", run: func(t *testing.T, v *volume) error {
+			err := v.Revert(ctx, v.meta(), "orphan", "reborn")
+			if err == nil {
+				t.Error("an image was reverted to the snapshot of another image")
+			}
+			if errors.Is(err, coordinator.ErrNotFound) {
+				return nil
+			}
+			return err
+		}},
+		{name: "rename", run: func(_ *testing.T, v *volume) error {
+			return v.Rename(ctx, v.meta(), "reborn", "renamed")
+		}, result: volumeContents{
+			"reborn": nil, "renamed": s.baseline["reborn"], protocol.SnapshotPath("orphan", "renamed"): nil,
+			protocol.SnapshotPath("own", "reborn"): nil, protocol.SnapshotPath("own", "renamed"): s.baseline["reborn"],
+		}},
 		{name: "clone", run: func(_ *testing.T, v *volume) error {
 			return v.Clone(ctx, v.meta(), "image", "clone")
 		}, result: volumeContents{"clone": image}},
@@ -311,14 +329,10 @@ func TestDiskErrors(t *testing.T) {
 			}
 			for _, op := range operations {
 				t.Run(op.name, func(t *testing.T) {
-					total := 0
-					for _, fault := range sweptFaults {
-						requests, refused := s.sweep(t, op, fault)
-						t.Logf("%s (bad sector: %t): %d requests, of which %d made the operation fail",
-							fault.Fail, fault.BadSector, requests, refused)
-						total += refused
-					}
-					if total == 0 && (op.name != "shrink" || fs == filesystem.XFS) { // ext4 has that map in the inode
+					_, refused := faultdisk.Sweep(t, faultdisk.EveryRequest, func(f faultdisk.Faults) (bool, error) {
+						return s.trial(t, op, f)
+					})
+					if refused == 0 && (op.name != "shrink" || fs == filesystem.XFS) { // ext4 has that map in the inode
 						t.Error("no fault has reached the operation")
 					}
 				})

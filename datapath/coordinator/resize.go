@@ -45,9 +45,12 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		if err := c.departures.admit(st.ID); err != nil {
 			return err
 		}
+		done, err := catalog.HasKey(f, catalog.SizeAttribute, m.Key)
 		im := c.images.find(st.ID)
 		switch {
-		case m.Retry && catalog.HasKey(f, catalog.SizeAttribute, m.Key): // keep later changes
+		case err != nil:
+			return err
+		case m.Retry && done: // keep later changes
 			return filesystem.SyncFile(f)
 		case im != nil && im.shrunk != nil:
 			return c.awaitShrinks(ctx, []string{im.name()})

@@ -97,8 +97,8 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 			if err := c.cloneSnapshotFile(ctx, f, st.ID, target); err != nil {
 				return err
 			}
-			if c.snapshots.Owns(to, name, st.ID) { // a restored image keeps its snapshots
-				return nil
+			if owns, err := c.snapshots.Owns(to, name, st.ID); owns || err != nil {
+				return err // a restored image keeps its snapshots
 			}
 			return c.snapshots.OrphanAt(to)
 		})
@@ -129,7 +129,11 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 		if err := c.checkNoTransit(p); err != nil {
 			return err
 		}
-		if !c.snapshots.Owns(p, name, st.ID) {
+		owns, err := c.snapshots.Owns(p, name, st.ID)
+		if err != nil {
+			return err
+		}
+		if !owns {
 			return fmt.Errorf("the snapshot %w for this image: it is of an earlier image of that name, which was deleted or replaced; "+
 				"clone the snapshot to get at its content", ErrNotFound)
 		}

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -174,7 +173,7 @@ func (m *Mount) Names(dir string) ([]string, error) {
 	return folder.Readdirnames(-1)
 }
 
-// FilesAt lists the file at p, or those below the folder at p that can be read. It returns ENOTDIR if a
+// FilesAt lists the file at p, or those below the folder at p that are not damaged. It returns ENOTDIR if a
 // parent of p is a file.
 func (m *Mount) FilesAt(p string) ([]protocol.Stat, error) {
 	f, err := m.Open(p, unix.O_PATH|unix.O_NOFOLLOW, 0)
@@ -187,10 +186,29 @@ func (m *Mount) FilesAt(p string) ([]protocol.Stat, error) {
 	defer func() { _ = f.Close() }()
 	st, id, err := statx(int(f.Fd()), "")
 	if err == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR {
-		found, err := m.Walk(p)
-		return slices.DeleteFunc(found, func(f protocol.Stat) bool { return f.ID == 0 }), err
+		return m.undamagedFilesBelow(p)
 	}
 	return []protocol.Stat{{Path: p, ID: id}}, err
+}
+
+// undamagedFilesBelow is Walk without the damaged entries. Walk lists a file without an ID after any error, so this
+// looks at such a file again: a failed read must not hide it.
+func (m *Mount) undamagedFilesBelow(dir string) (files []protocol.Stat, err error) {
+	found, err := m.Walk(dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, f := range found {
+		if f.ID == 0 {
+			if f, err = m.statImage(f.Path); errors.Is(err, unix.EIO) {
+				return nil, err
+			}
+		}
+		if f.ID != 0 {
+			files = append(files, f)
+		}
+	}
+	return files, nil
 }
 
 // DescribeAt describes the entry name in folder, or folder itself if name is empty. p is its path

@@ -20,10 +20,11 @@ func (ss *SnapshotStore) OwnedBy(p string) (own []protocol.Snapshot, err error) 
 	if err != nil {
 		return nil, err
 	}
+	files = slices.DeleteFunc(files, func(f snapshotFile) bool { return f.Path != p || protocol.IsBackupSnapshot(f.Name) })
+	if files, err = ss.withoutOrphans(files); err != nil {
+		return nil, err
+	}
 	for _, f := range files {
-		if f.Path != p || protocol.IsBackupSnapshot(f.Name) || ss.hasOrphanMark(f) {
-			continue
-		}
 		all, err := ss.List(f.Name)
 		if err != nil {
 			return nil, err
@@ -45,7 +46,11 @@ func (tr *Tree) MoveIntoSnapshot(m protocol.Meta, from, name, p string, taken ti
 		return err
 	}
 	to := path.Join(folder, p)
-	if done, _ := tr.fs.IsAt(m.Image, to); done {
+	done, err := tr.fs.IsAt(m.Image, to)
+	if unlessAbsent(err) != nil {
+		return err
+	}
+	if done {
 		return errors.Join(tr.fs.SyncParent(to), tr.fs.SyncParent(folder))
 	}
 	source, err := tr.sourceFolder(protocol.Meta{Image: m.Image}, from)

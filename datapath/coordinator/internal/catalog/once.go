@@ -30,13 +30,13 @@ func SetKey(f *os.File, attribute string, key protocol.Key) error {
 }
 
 // madeBy reports whether the call with this key made the file.
-func madeBy(f *os.File, key protocol.Key) bool { return HasKey(f, KeyAttribute, key) }
+func madeBy(f *os.File, key protocol.Key) (bool, error) { return HasKey(f, KeyAttribute, key) }
 
 // HasKey reports whether an attribute of the file holds key, which must not be zero.
-func HasKey(f *os.File, attribute string, key protocol.Key) bool {
+func HasKey(f *os.File, attribute string, key protocol.Key) (bool, error) {
 	var has protocol.Key
 	n, err := unix.Fgetxattr(int(f.Fd()), attribute, has[:])
-	return err == nil && n == len(has) && has == key && key != (protocol.Key{})
+	return err == nil && n == len(has) && has == key && key != (protocol.Key{}), unlessUnset(err)
 }
 
 // The key that a change leaves on its file goes when somebody deletes, renames or resizes that
@@ -59,13 +59,16 @@ type DoneChanges struct {
 }
 
 // Load reads what earlier terms recorded.
-func (d *DoneChanges) Load(fs *filesystem.Mount) {
+func (d *DoneChanges) Load(fs *filesystem.Mount) error {
 	d.memory.Limit, d.disk.Limit = doneInMemory, doneOnDisk
 	buf := make([]byte, doneBytes)
-	if n, err := unix.Fgetxattr(int(fs.Root().Fd()), doneAttribute, buf); err == nil {
-		d.memory.Load(buf[:n])
-		d.disk.Load(buf[:n])
+	n, err := unix.Fgetxattr(int(fs.Root().Fd()), doneAttribute, buf)
+	if err != nil {
+		return unlessUnset(err)
 	}
+	d.memory.Load(buf[:n])
+	d.disk.Load(buf[:n])
+	return nil
 }
 
 // Once runs a change, unless m is the retry of one that has succeeded, or may have

@@ -60,24 +60,46 @@ func (ss *SnapshotStore) filesAt(p string) (all []snapshotFile, err error) {
 
 // Owns reports whether the named snapshot has the file id for the image at p, and not for an earlier
 // image of that path.
-func (ss *SnapshotStore) Owns(p, name string, id protocol.ImageID) bool {
-	there, _ := ss.fs.IsAt(id, ss.pathOf(name, p))
-	return there && !protocol.IsReplicaSnapshot(name) && !ss.hasOrphanMark(snapshotFile{Name: name, Path: p})
+func (ss *SnapshotStore) Owns(p, name string, id protocol.ImageID) (bool, error) {
+	there, err := ss.fs.IsAt(id, ss.pathOf(name, p))
+	if !there || protocol.IsReplicaSnapshot(name) {
+		return false, unlessAbsent(err)
+	}
+	orphan, err := ss.hasOrphanMark(snapshotFile{Name: name, Path: p})
+	return err == nil && !orphan, err
 }
 
-func (ss *SnapshotStore) hasOrphanMark(s snapshotFile) bool {
+func (ss *SnapshotStore) hasOrphanMark(s snapshotFile) (bool, error) {
 	f, err := ss.fs.Open(ss.pathOf(s.Name, s.Path), unix.O_PATH|unix.O_NOFOLLOW, 0)
 	if err != nil {
-		return false
+		return false, unlessAbsent(err)
 	}
 	defer func() { _ = f.Close() }()
 	_, err = unix.Getxattr(filesystem.ProcPath(f), OrphanAttribute, nil)
-	return err == nil
+	return err == nil, unlessUnset(err)
+}
+
+// withoutOrphans returns the files that have no orphan mark.
+func (ss *SnapshotStore) withoutOrphans(files []snapshotFile) (owned []snapshotFile, err error) {
+	for _, s := range files {
+		orphan, err := ss.hasOrphanMark(s)
+		if err != nil {
+			return nil, fmt.Errorf("snapshot %s@%s: %w", s.Path, s.Name, err)
+		}
+		if !orphan {
+			owned = append(owned, s)
+		}
+	}
+	return owned, nil
 }
 
 // markOrphans marks those of the files that are still there, durably.
 func (ss *SnapshotStore) markOrphans(files []snapshotFile) error {
-	for _, s := range slices.DeleteFunc(files, ss.hasOrphanMark) {
+	files, err := ss.withoutOrphans(files)
+	if err != nil {
+		return err
+	}
+	for _, s := range files {
 		f, st, err := ss.fs.OpenFile(ss.pathOf(s.Name, s.Path), unix.O_RDONLY)
 		if errors.Is(err, unix.ENOENT) {
 			continue
@@ -105,8 +127,8 @@ func (ss *SnapshotStore) OrphanAt(p string) error {
 	if err != nil || len(files) == 0 {
 		return err
 	}
-	if _, taken, _ := LookUp(ss.fs, protocol.Meta{}, p); taken {
-		return nil // the new image will be refused
+	if _, taken, err := Find(ss.fs, protocol.Meta{}, p); taken || err != nil {
+		return err // if the path is taken, the new image will be refused
 	}
 	return ss.markOrphans(files)
 }
@@ -156,7 +178,10 @@ func (ss *SnapshotStore) planRename(from, to string) (*renameIntent, error) {
 	if r.Move, err = ss.filesAt(from); err != nil {
 		return nil, err
 	}
-	r.Move = slices.DeleteFunc(r.Move, func(s snapshotFile) bool { return staysBehind(s, to) || ss.hasOrphanMark(s) })
+	r.Move = slices.DeleteFunc(r.Move, func(s snapshotFile) bool { return staysBehind(s, to) })
+	if r.Move, err = ss.withoutOrphans(r.Move); err != nil {
+		return nil, err
+	}
 	for _, s := range r.Move {
 		if ss.isOpen(s.ID) {
 			return nil, fmt.Errorf("snapshot %s@%s: %w: unmap it from its targets first", s.Path, s.Name, filesystem.ErrInUse)
@@ -190,7 +215,11 @@ func (ss *SnapshotStore) finishRename() error {
 	}
 	defer func() { _ = f.Close() }()
 	var r renameIntent
-	if gob.NewDecoder(f).Decode(&r) == nil { // else it is torn, and the rename never began
+	err = gob.NewDecoder(f).Decode(&r)
+	if unreadable := (*os.PathError)(nil); errors.As(err, &unreadable) && !errors.Is(err, unix.EISDIR) {
+		return err
+	}
+	if err == nil { // else it is torn, and the rename never began
 		if err := ss.moveSnapshots(&r); err != nil {
 			return fmt.Errorf("move the snapshots of %s to %s: %w", r.From, r.To, err)
 		}
@@ -200,8 +229,8 @@ func (ss *SnapshotStore) finishRename() error {
 
 // moveSnapshots can be repeated. It does nothing if the rename has not taken place.
 func (ss *SnapshotStore) moveSnapshots(r *renameIntent) error {
-	if _, renamed, _ := LookUp(ss.fs, protocol.Meta{Image: r.ID}, r.To); !renamed {
-		return nil
+	if _, renamed, err := Find(ss.fs, protocol.Meta{Image: r.ID}, r.To); !renamed {
+		return err
 	}
 	if err := ss.markOrphans(r.Orphan); err != nil {
 		return err

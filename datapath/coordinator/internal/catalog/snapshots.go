@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -97,8 +98,8 @@ func (ss *SnapshotStore) AlreadyTaken(m protocol.Meta, name string) (made bool, 
 		return false, 0, err
 	}
 	defer func() { _ = folder.Close() }()
-	if !madeBy(folder, m.Key) {
-		return false, 0, filesystem.ErrExists
+	if made, err := madeBy(folder, m.Key); !made {
+		return false, 0, cmp.Or(err, filesystem.ErrExists)
 	}
 	_, hold, err = takenAt(folder)
 	return true, hold, errors.Join(err, filesystem.SyncFile(folder), ss.fs.SyncParent(at))

@@ -117,8 +117,8 @@ func (tr *Tree) AlreadyMade(m protocol.Meta, p string) (bool, error) {
 		return false, err
 	}
 	defer func() { _ = f.Close() }()
-	if !madeBy(f, m.Key) {
-		return false, filesystem.ErrExists
+	if made, err := madeBy(f, m.Key); !made {
+		return false, cmp.Or(err, filesystem.ErrExists)
 	}
 	return true, errors.Join(filesystem.SyncFile(f), tr.fs.SyncParent(p))
 }
@@ -181,7 +181,7 @@ func (tr *Tree) alreadyMadeSpecial(m protocol.Meta, folder *os.File, p string) (
 	defer func() { _ = f.Close() }()
 	var has protocol.Key
 	if n, err := unix.Getxattr(filesystem.ProcPath(f), KeyAttribute, has[:]); err != nil || n != len(has) || has != m.Key {
-		return false, filesystem.ErrExists
+		return false, cmp.Or(unlessUnset(err), filesystem.ErrExists)
 	}
 	return true, filesystem.SyncFile(folder)
 }
@@ -313,7 +313,11 @@ func (tr *Tree) AlreadyReverted(m protocol.Meta, p string) (bool, error) {
 		return false, err
 	}
 	defer func() { _ = f.Close() }()
-	if madeBy(f, m.Key) {
+	made, err := madeBy(f, m.Key)
+	if err != nil {
+		return false, err
+	}
+	if made {
 		return true, errors.Join(filesystem.SyncFile(f), tr.fs.SyncParent(p))
 	}
 	if tr.isOpen(st.ID) {
