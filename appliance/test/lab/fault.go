@@ -81,6 +81,11 @@ func (n *ClusterNode) Stall(s vdisk.Stall) error {
 	return n.onDisk(func(d *vdisk.Disk) { d.Stall(s) })
 }
 
+// FailOneIO makes one I/O on the node's path to the LUN fail; nil withdraws that. It needs OwnKernels.
+func (n *ClusterNode) FailOneIO(f *vdisk.Failure) error {
+	return n.onDisk(func(d *vdisk.Disk) { d.FailOne(f) })
+}
+
 func (n *ClusterNode) onDisk(do func(*vdisk.Disk)) error {
 	if n.disk == nil {
 		return fmt.Errorf("node %s has no kernel of its own with a path to the LUN", n.Name)

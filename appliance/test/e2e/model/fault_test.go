@@ -39,6 +39,7 @@ func faults(t labtest.Timings) []fault {
 		powerFault,
 		recallFault,
 		unfinishedFault,
+		diskErrorsFault,
 		duringSnapshot("unfinished-power", powerOff),
 		{name: "kill", most: 3 * time.Second, begin: kill},
 		{name: "stop", most: 3 * t.Lease / 2, begin: freeze, end: thaw},
@@ -95,7 +96,8 @@ const (
 )
 
 // injectFaults injects one fault after the other, shuffled in each round. Every run opens with the
-// same three, and calls startWorkers during the first. It calls between after each later one.
+// same three, and calls startWorkers during the first. A long run adds disk errors.
+// It calls between after each later fault.
 func (w *worker) injectFaults(until time.Time, startWorkers func(), between func() error) error {
 	round, err := chosenFaults(faults(w.timings))
 	if err != nil {
@@ -110,6 +112,9 @@ func (w *worker) injectFaults(until time.Time, startWorkers func(), between func
 		func() error { return w.inject(first, true) },
 		func() error { return w.inject(recallFault, false) },
 		func() error { return w.inject(unfinishedFault, true) })
+	if err == nil && isLongRun() {
+		err = w.inject(diskErrorsFault, true)
+	}
 	for err == nil && time.Now().Before(until) {
 		for _, f := range shuffled(w.random, round) {
 			if err == nil && time.Now().Add(f.least).Before(until) {

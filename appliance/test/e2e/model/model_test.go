@@ -40,7 +40,7 @@ func TestModel(t *testing.T) {
 	if err != nil {
 		r.fail(err)
 	}
-	t.Logf("faults: %v\n%v\n%v", r.injected, r.tally, &r.writes)
+	t.Logf("faults: %v\ndisk errors that hit: %v\n%v\n%v", r.injected, r.diskErrors, r.tally, &r.writes)
 	if err := context.Cause(r.ctx); err != nil {
 		t.Fatalf("LUNAR_SEED=%d, after %v: %v", seed, r.failedAfter.Round(time.Millisecond), err)
 	}
@@ -49,10 +49,15 @@ func TestModel(t *testing.T) {
 			t.Errorf("LUNAR_SEED=%d: %s has never succeeded", seed, o.name)
 		}
 	}
+	if isLongRun() && len(r.diskErrors) == 0 {
+		t.Errorf("LUNAR_SEED=%d: no disk error has hit a request", seed)
+	}
 	if r.writes.direct <= r.writes.redirected {
 		t.Errorf("LUNAR_SEED=%d: no more than half of the other nodes' writes were direct", seed)
 	}
 }
+
+func isLongRun() bool { return os.Getenv("LUNAR_MINUTES") != "" }
 
 func settings(t *testing.T, usual time.Duration) (seed uint64, duration time.Duration) {
 	seed, duration = seeds.One(t), usual
@@ -103,10 +108,12 @@ type modelRun struct {
 	versions, links atomic.Int64
 	copying         atomic.Int64 // copies that want a dense chain
 	stalledUntil    atomic.Int64 // the end of the last stall of a disk, in Unix nanoseconds
+	lastDiskError   atomic.Int64 // when a disk last failed a single request, in Unix nanoseconds
 
 	// The rest belongs to the goroutine that injects the faults.
-	injected map[string]int
-	writes   writeCounts
+	injected   map[string]int
+	diskErrors map[string]int // that have hit a request
+	writes     writeCounts
 }
 
 func newRun(t *testing.T, seed uint64, limit time.Duration, timings labtest.Timings) *modelRun {
@@ -115,8 +122,9 @@ func newRun(t *testing.T, seed uint64, limit time.Duration, timings labtest.Timi
 	r := &modelRun{
 		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(), timings: timings,
 		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{}, volumes: []string{lab.ClusterVolume},
-		judge: func(_ uint16, _ time.Time, result error) error { return result },
+		diskErrors: map[string]int{},
 	}
+	r.judge = r.judgeMediumError
 	r.ctx, r.cancel = context.WithCancelCause(ctx)
 	t.Cleanup(func() { r.cancel(nil) })
 	return r

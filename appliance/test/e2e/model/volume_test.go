@@ -40,7 +40,7 @@ func (w *worker) administer(duration time.Duration) error {
 }
 
 // takesPart reports whether the run has a role. The short one has no time for the administrator.
-func takesPart(as *role) bool { return as != administrator || os.Getenv("LUNAR_MINUTES") != "" }
+func takesPart(as *role) bool { return as != administrator || isLongRun() }
 
 // alone makes an operation of the administrator. Its writes, which are first writes, do not count for the
 // share of direct ones.

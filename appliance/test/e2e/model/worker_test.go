@@ -75,7 +75,7 @@ const (
 	errFileAccess  setback = "no access to the file"
 )
 
-// senseSetbacks has the sense data that a host may get. An I/O error is not among them.
+// senseSetbacks has the sense data that a host may get. An I/O error is not among them: see judgeMediumError.
 var senseSetbacks = map[uint32]setback{
 	0x02040C: errUnavailable,
 	0x020412: "unit offline",
@@ -89,6 +89,8 @@ var senseSetbacks = map[uint32]setback{
 }
 
 const (
+	senseWriteError  = 0x030C00
+	senseReadError   = 0x031100
 	senseMiscompare  = 0x0E1D00
 	keyUnitAttention = 6
 	maxAttentions    = 16 // that one command gets in a row
@@ -109,6 +111,8 @@ func resultOf(a load.CommandResult) error {
 		return errCleared
 	case a.Sense == senseMiscompare:
 		return errMiscompare
+	case a.Sense == senseReadError, a.Sense == senseWriteError:
+		return fmt.Errorf("%w: %w", errMediumError, a.Err())
 	case known:
 		return s
 	}

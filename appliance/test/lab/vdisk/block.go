@@ -45,6 +45,7 @@ type request struct {
 func parseRequest(head uint16, buffers [][]byte) *request {
 	header, last := buffers[0], len(buffers)-1
 	r := &request{head: head, op: le.Uint32(header), data: buffers[1:last], status: &buffers[last][0]}
+	r.Flush = r.op == opFlush
 	if r.op == opRead || r.op == opWrite {
 		r.Write, r.Offset = r.op == opWrite, int64(le.Uint64(header[8:]))*sectorSize
 		for _, b := range r.data {
@@ -109,7 +110,7 @@ func (s *session) finish(r *request) {
 func (d *Disk) carryOut(r *request) error {
 	d.access.RLock()
 	defer d.access.RUnlock()
-	if d.failing {
+	if d.failing || d.takeFailure(r.IO) {
 		return unix.EIO
 	}
 	fd, transfer := int(d.file.Fd()), unix.Preadv

@@ -29,6 +29,7 @@ type Disk struct {
 	mu      sync.Mutex    // guards the fields below
 	delay   time.Duration // of each I/O
 	stall   *Stall        // awaits its I/O
+	failure *Failure      // awaits its I/O
 	session *session      // nil while no kernel is connected
 }
 
@@ -42,9 +43,18 @@ type Stall struct {
 	Began chan struct{}
 }
 
-// IO describes a request to Stall.Match.
+// Failure makes one I/O fail without any effect.
+type Failure struct {
+	// Match chooses the I/O. It is called for one I/O at a time.
+	Match func(IO) bool
+	// Happened is called before the kernel learns of the error. It must not call the Disk.
+	Happened func()
+}
+
+// IO describes a request to Stall.Match and Failure.Match.
 type IO struct {
-	Write          bool  // of data; else a read, a flush or a discard
+	Write          bool // of data; else a read, a flush or a discard
+	Flush          bool
 	Offset, Length int64 // bytes; Length is 0 unless it reads or writes
 }
 
@@ -110,6 +120,25 @@ func (d *Disk) Fail(failing bool) {
 	d.access.Lock()
 	defer d.access.Unlock()
 	d.failing = failing
+}
+
+// FailOne replaces the Failure that awaits its I/O; nil removes it.
+func (d *Disk) FailOne(f *Failure) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.failure = f
+}
+
+// takeFailure reports whether an I/O that is about to happen must fail.
+func (d *Disk) takeFailure(io IO) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.failure == nil || !d.failure.Match(io) {
+		return false
+	}
+	d.failure.Happened()
+	d.failure = nil
+	return true
 }
 
 // Slow holds each I/O back for delay before it happens; 0 ends that.
