@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io/fs"
 
+	"golang.org/x/sys/unix"
+
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/members"
@@ -16,6 +18,9 @@ import (
 	"lunar/datapath/volume"
 	"lunar/iscsi"
 )
+
+// repairHint is for the errors by which XFS and ext4 report corrupt metadata.
+const repairHint = "the file system is damaged; for a volume, run: lunarctl volume repair VOLUME"
 
 // checkDisk is for a volume whose disk shows no file system. Only `volume add` may advise a format.
 const checkDisk = "check the LUN's size and mapping on the SAN, and rescan it on this node; nothing was changed on it"
@@ -49,7 +54,8 @@ var errorCodes = []struct {
 	{coordinator.ErrUnsupported, api.Invalid, ""},
 	{volume.ErrClosed, api.Unavailable, ""},
 	{volume.ErrInUse, api.Busy, ""},
-	{volume.ErrStalled, api.Busy, "make room on the volume, or: lunarctl snapshot delete VOLUME@NAME --force"},
+	{volume.ErrStalled, api.Busy, "make room on a full volume, run `lunarctl volume repair VOLUME` for a damaged " +
+		"volume, or: lunarctl snapshot delete VOLUME@NAME --force"},
 	{volume.ErrBusy, api.Busy, "try again"},
 	{members.ErrToken, api.Invalid, ""},
 	{members.ErrAddress, api.Invalid, ""},
@@ -70,6 +76,8 @@ var errorCodes = []struct {
 	{iscsi.ErrNoTarget, api.NotFound, ""},
 	{iscsi.ErrBadName, api.Invalid, "write it as iqn.YYYY-MM.REVERSED.DOMAIN:NAME"},
 	{iscsi.ErrBadCredential, api.Invalid, ""},
+	{unix.EUCLEAN, api.Failed, repairHint},
+	{unix.EBADMSG, api.Failed, repairHint},
 	{fs.ErrNotExist, api.NotFound, ""},
 	{fs.ErrPermission, api.Refused, ""},
 }

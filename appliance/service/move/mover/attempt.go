@@ -42,7 +42,11 @@ func (a *moveAttempt) run(ctx context.Context) error {
 	case a.isGivenUp():
 		return a.undo(ctx)
 	default:
-		if err := a.whileReporting(ctx, a.copyAndSwap); err != nil {
+		err := a.whileReporting(ctx, a.copyAndSwap)
+		if errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) { // no further attempt mends corrupt metadata
+			return fatalError{err}
+		}
+		if err != nil {
 			return err
 		}
 		a.stall.since = time.Now()
