@@ -40,6 +40,9 @@ type Faults struct {
 	// flush or Set, chosen by Seed, and all requests fail.
 	CutAt int
 	Seed  uint64
+	// WholePages makes a power cut tear no write of an aligned 4 KiB. XFS cannot replay its log over a torn metadata
+	// block, so a test needs this if the cut may follow a writeback of metadata.
+	WholePages bool
 }
 
 // Outcome says what the previous Faults have caused.

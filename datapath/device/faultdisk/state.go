@@ -11,6 +11,7 @@ import (
 
 const (
 	sectorSize = 512
+	pageSize   = 4 << 10
 	undoUnit   = 64 << 10
 )
 
@@ -80,11 +81,17 @@ func (s *diskState) admit(r Request, off int64) syscall.Errno {
 // cache are.
 func (s *diskState) cutPower() {
 	rng := rand.New(rand.NewPCG(s.faults.Seed, 0))
-	group := []int64{sectorSize, 4 << 10, 64 << 10, 16 << 20}[rng.IntN(4)]
+	group := []int64{sectorSize, pageSize, 64 << 10, 16 << 20}[rng.IntN(4)]
+	if s.faults.WholePages {
+		group = max(group, pageSize)
+	}
 	share := []float64{0.1, 0.5, 0.5, 0.9}[rng.IntN(4)]
 	for _, at := range slices.Sorted(maps.Keys(s.cached)) {
 		if rand.New(rand.NewPCG(s.faults.Seed, uint64(at/group))).Float64() < share {
 			earlier := s.cached[at]
+			if s.faults.WholePages { // the sectors of a page choose alike
+				rng = rand.New(rand.NewPCG(^s.faults.Seed, uint64(at/pageSize)))
+			}
 			copy(s.data[at:], earlier[rng.IntN(len(earlier))])
 			s.outcome.LostSectors++
 		}
