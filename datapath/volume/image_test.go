@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"bytes"
 	"context"
 	"testing"
 	"time"
@@ -13,6 +14,16 @@ import (
 func TestImageWithoutLayoutIsNoHole(t *testing.T) {
 	if mapped, n := new(Image).Mapped(0); !mapped || n < 512 {
 		t.Errorf("mapped %v for %d bytes", mapped, n)
+	}
+}
+
+// A read may fail because the node stops. Its buffer is then unmapped with the engine, and copying it would crash.
+func TestFailedReadCopiesNothing(t *testing.T) {
+	im, _ := openGranted(t, func(r *uring.Ring) Lane { return r })
+	want := bytes.Repeat([]byte{0x5A}, 4096)
+	p := bytes.Clone(want)
+	if _, err := im.ReadAt(p, im.Size()+4096); err == nil || !bytes.Equal(p, want) {
+		t.Errorf("the read returns %v, and leaves %x", err, p[:8])
 	}
 }
 
