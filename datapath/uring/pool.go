@@ -47,8 +47,9 @@ type Pool struct {
 
 // poolClass tracks the free buffers of one size.
 type poolClass struct {
-	mu      sync.Mutex // guards partial, and the slabs of this class
+	mu      sync.Mutex // guards partial, closed, and the slabs of this class
 	partial []int32    // slabs with a free chunk; Get uses the last
+	closed  bool
 	_       [64]byte
 }
 
@@ -85,6 +86,7 @@ func (p *Pool) close() error {
 	for c := range p.class {
 		p.class[c].mu.Lock()
 		p.class[c].partial = nil
+		p.class[c].closed = true
 		p.class[c].mu.Unlock()
 	}
 	p.mu.Lock()
@@ -248,7 +250,9 @@ func (p *Pool) freeChunk(off uintptr) {
 	}
 	s.free[chunk/64] |= bit
 	s.nfree++
-	p.relinkSlab(k, i, int(c))
+	if !k.closed { // a blocking call may end after the engine
+		p.relinkSlab(k, i, int(c))
+	}
 	k.mu.Unlock()
 	p.inUse.Add(-1)
 }
