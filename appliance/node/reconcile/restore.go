@@ -10,6 +10,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/volume"
 )
 
 // Restore brings the recorded volumes and targets on line at the daemon's start. An unavailable
@@ -100,11 +101,26 @@ func (rec *Reconciler) StopAll(ctx context.Context) error {
 	defer end()
 	errs := []error{rec.exports.DetachTargets(ctx)}
 	for _, v := range rec.volumes.All() {
-		if err := rec.failover.TakeOffline(ctx, v, "the node stops"); err != nil {
+		if err := rec.stopVolume(ctx, v); err != nil {
 			errs = append(errs, fmt.Errorf("volume %s: %w", v.Name(), err))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// stopVolume takes a volume offline for good. Background work keeps an image open while its read waits for a
+// coordinator, as after a disk has failed. Such calls must fail now, or they would outlast the engine.
+func (rec *Reconciler) stopVolume(ctx context.Context, v *volumes.Volume) error {
+	const reason = "the node stops"
+	err := rec.failover.TakeOffline(ctx, v, reason)
+	if !errors.Is(err, volume.ErrInUse) || rec.failover.Coordinates(v) {
+		return err
+	}
+	if att, release := v.Borrow(); att != nil {
+		att.IO.GoOffline()
+		release()
+	}
+	return rec.failover.TakeOffline(ctx, v, reason)
 }
 
 // TakeVolumesOffline takes all volumes off line before an init, join or leave. It fails only if a
