@@ -22,6 +22,7 @@ import (
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/service/backup/encryption"
 	"lunar/appliance/service/snapshot/hook"
+	"lunar/datapath/device/faultdisk"
 	"lunar/datapath/device/loopdev"
 )
 
@@ -29,6 +30,7 @@ import (
 const asLunard = "LUNAR_TEST_LUNARD"
 
 func TestMain(m *testing.M) {
+	faultdisk.Main()
 	guard.Main()
 	hook.Main()
 	encryption.UseWeakKeysInTests()

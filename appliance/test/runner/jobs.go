@@ -35,7 +35,7 @@ func planJobs(s tiers.Step) []testJob {
 	for _, folder := range s.Folders() {
 		tests := s.Only(func(t *tiers.Test) bool { return t.Folder == folder }).Run
 		switch {
-		case !s.UserMode && (tests[0].SpreadOrder() >= 0 || tests[0].Alone()):
+		case (!s.UserMode || s.Jobs > 1) && (tests[0].SpreadOrder() >= 0 || tests[0].Alone()):
 			for _, t := range tests {
 				spread = append(spread, testJob{t})
 			}

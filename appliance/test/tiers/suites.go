@@ -36,6 +36,9 @@ var longParts = inSuites([]Part{
 	{Name: "csi-outages", Tests: "e2e/csi:NodeUnderKubelet", Debian: "initiator", Needs: "releases",
 		Env: long + " LUNAR_CSI_OUTAGES=1", About: "integrations/csi/driver integrations/csi/host"},
 	{Name: "daytwo", Tests: "e2e/daytwo", Env: longWithBars, OnDisk: true, About: "service/schedule e2e/daytwo"},
+	{Name: "disk-errors", Tests: serviceFaults, UserMode: true, Jobs: 3, Env: long,
+		About: "service/move/mover service/transfer/service.go service/transfer/replace.go service/backup/destination " +
+			"service/replica/points datapath/device/faultdisk datapath/filesystem/extents.go"},
 
 	{Name: "fence-deaths", Suite: "fence", Tests: "node/fence", UserMode: true,
 		Env: "LUNAR_BARS=1 LUNAR_RUNS=50", About: "node/fence"},

@@ -21,6 +21,8 @@ var SuiteSummaries = map[string]string{
 		"and an upgrade",
 	"daytwo": "three nodes under checked I/O: growth, five weeks of hourly snapshots with kills " +
 		"(LUNAR_HOURS=840), backups; wants an idle machine",
+	"disk-errors": "each read, write and flush fails in turn under moves, imports, exports, backups, restores and " +
+		"replication, on Linux 6.1; RUN=TestMoveUnderDiskErrors for a part",
 	"fence": "fencing: the guard over 50 deaths, 100,000 seeds, a LUN of LIO in a guest under hostile writes, " +
 		"and the mutants",
 	"fuzz":  "each fuzz target for FUZZTIME",

@@ -28,15 +28,17 @@ const (
 	ownKernels   = ".*OnOwnKernels"
 	slowDaemon   = "daemon:PointsFollow.*|PointsStay.*|PointWithout.*|PointIsRefused.*|PointOfSeveral.*|" +
 		"PointSessions.*|PointGives.*"
-	diskFaults = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
-	longManual = "e2e/manual:Commands|LibraryInAnotherModule|FirstHour"
-	imageEnv   = "LUNAR_IMAGE=$ROOT/build/image/lunar-*.img"
-	webEnv     = long + " LUNAR_OIDC_PROVIDER=$ROOT/build/oidc/provider.mjs LUNAR_SHOTS=$ROOT/build/web"
+	diskFaults    = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
+	serviceFaults = "daemon:.*UnderDiskErrors"
+	longManual    = "e2e/manual:Commands|LibraryInAnotherModule|FirstHour"
+	imageEnv      = "LUNAR_IMAGE=$ROOT/build/image/lunar-*.img"
+	webEnv        = long + " LUNAR_OIDC_PROVIDER=$ROOT/build/oidc/provider.mjs LUNAR_SHOTS=$ROOT/build/web"
 
 	aboutDataPath = "datapath/coordinator datapath/volume datapath/layout datapath/protocol datapath/wire " +
 		"datapath/filesystem datapath/device"
 	aboutFailover = "node/failover node/fence node/lease cluster/elections"
 	aboutMoves    = "service/move node/swap"
+	aboutCopies   = "service/move service/transfer service/backup service/replica"
 	aboutManual   = "README.md docs cmd config"
 	aboutCSI      = "integrations/csi node/export"
 )
@@ -64,7 +66,10 @@ var fixedParts = []Part{
 
 var endToEndParts = []Part{
 	{Name: "direct-datapath", Tier: Selected, Seconds: 130, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
-	{Name: "direct-disk-faults", Tier: Selected, Seconds: 130, UserMode: true, Tests: diskFaults, About: aboutDataPath},
+	{Name: "direct-disk-faults", Tier: Selected, Seconds: 140, UserMode: true, Tests: diskFaults, About: aboutDataPath},
+	// These tests mostly wait for elections and remounts, so they do set Jobs.
+	{Name: "direct-service-faults", Tier: Selected, Seconds: 90, UserMode: true, Jobs: 3,
+		Tests: serviceFaults + " daemon:CorruptMetadataBlock", About: aboutCopies + " " + aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
 	{Name: "kernels-moves", Tier: Selected, Seconds: 120, Tests: "e2e/model", About: aboutMoves + " node/export"},
