@@ -6,7 +6,7 @@ import (
 )
 
 // RestoreInPlace requests that an image get the content of a restore point, and stay the same disk to
-// its hosts. As names that image if it has another name than in the point.
+// its hosts. The image is found by its identity, also after a rename or a move. As names another image to replace.
 type RestoreInPlace struct {
 	RestoreBackup
 	Force bool `json:"force,omitempty"` // although hosts are logged in to a target that maps it

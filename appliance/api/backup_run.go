@@ -69,11 +69,16 @@ type BackupFile struct {
 	Full   bool   `json:"full"`   // File has no backing file
 
 	Damaged bool `json:"damaged,omitempty"` // File, or one that it depends on, is known to be damaged or missing
+
+	// These are set in a BackupListing.
+	NAA       string `json:"naa,omitempty"`        // the disk's identity, if the backup holds it
+	Now       string `json:"now,omitempty"`        // VOLUME/PATH of the cluster's image that is this disk
+	NameTaken bool   `json:"name_taken,omitempty"` // the disk is gone, and another one is named Image
 }
 
 // RestoreBackup requests a new image with the content of a restore point. It replaces nothing.
 type RestoreBackup struct {
-	Image   string `json:"image"` // VOLUME/PATH in the point
+	Image   string `json:"image"` // VOLUME/PATH, in a point or now
 	From    string `json:"from"`  // like RunBackup.To
 	EnvFile string `json:"env_file,omitempty"`
 	Point   string `json:"point,omitempty"` // the newest point whose name starts so
@@ -136,7 +141,8 @@ func (c *backupClient) RunBackup(ctx context.Context, r RunBackup) (BackupRun, e
 	return call[BackupRun](ctx, &c.requestSender, http.MethodPost, "/v1/backup-points", r)
 }
 
-// BackupPoints lists a destination's restore points, oldest first. envFile and volume may be empty.
+// BackupPoints lists a destination's restore points, oldest first. envFile and volume may be empty. With
+// FeatureBackupIdentity, volume may be VOLUME/PATH, for the copies of that disk under all its names.
 func (c *backupClient) BackupPoints(ctx context.Context, from, envFile, volume string) ([]BackupPoint, error) {
 	q := url.Values{"from": {from}, "env_file": {envFile}, "volume": {volume}}
 	return call[[]BackupPoint](ctx, &c.requestSender, http.MethodGet, "/v1/backup-points?"+q.Encode(), nil)

@@ -28,6 +28,8 @@ const (
 	FeatureBackupVerify = "backup-verify"
 	// FeatureBackupListing means the route of BackupListing.
 	FeatureBackupListing = "backup-listing"
+	// FeatureBackupIdentity means that restores and lists of points follow a disk through renames and moves.
+	FeatureBackupIdentity = "backup-identity"
 	// FeatureBackupExempt means ChangeImage.BackupExempt.
 	FeatureBackupExempt = "backup-exempt"
 	// FeatureRestoreInPlace means the route of RestoreInPlace, and a node's part in such a restore.
@@ -82,6 +84,7 @@ var abilities = map[string]string{
 	FeatureCronRules:          "read these times as cron does",
 	FeatureBackupVerify:       "verify backups",
 	FeatureBackupListing:      "list restore points beside a folder that it cannot read",
+	FeatureBackupIdentity:     "list the restore points of one image",
 	FeatureBackupExempt:       "note that an image needs no backup",
 	FeatureRestoreInPlace:     "restore an image in place",
 	FeatureDatabaseSchedules:  "save the database by a schedule",

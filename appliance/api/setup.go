@@ -19,6 +19,10 @@ type RestoreVolume struct {
 	SkipDamaged bool `json:"skip_damaged,omitempty"` // of a damaged copy, take an earlier good one or none
 	DryRun      bool `json:"dry_run,omitempty"`      // change nothing
 
+	// AsOfPoint restores the copies of Point, although a disk has a newer one in another volume's folder. That is
+	// implied unless Point is its folder's newest.
+	AsOfPoint bool `json:"as_of_point,omitempty"`
+
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
 	Bandwidth int64 `json:"bandwidth,omitempty"`  // most bytes per second written to the volume; 0: no limit
 }
@@ -39,6 +43,15 @@ type VolumeRestore struct {
 
 	LeftOut  []string `json:"left_out,omitempty"` // images that the volume had, and that have no good copy
 	Warnings []string `json:"warnings,omitempty"`
+
+	Elsewhere []ImageElsewhere `json:"elsewhere,omitempty"` // Warnings has them too
+}
+
+// ImageElsewhere is an image that is not restored with its volume, since its disk belongs to another one.
+type ImageElsewhere struct {
+	Image    string `json:"image"` // VOLUME/PATH
+	Reason   string `json:"reason"`
+	Conflict bool   `json:"conflict,omitempty"` // the copy may be newer than what the cluster has or will get
 }
 
 // RestoredImage is one image of a VolumeRestore.
@@ -50,6 +63,8 @@ type RestoredImage struct {
 	NAA    string `json:"naa,omitempty"` // empty: it gets one when it is mapped
 	Serial string `json:"serial,omitempty"`
 	Kept   bool   `json:"kept,omitempty"` // an interrupted restore has completed it
+
+	Folder string `json:"folder,omitempty"` // of Point, if that is another volume's
 }
 
 // RestoredTarget is one target of a VolumeRestore, with the volume's LUNs.

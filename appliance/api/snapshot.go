@@ -42,6 +42,10 @@ type Snapshot struct {
 
 	Unfinished bool   `json:"unfinished,omitempty"` // it does not share all of the image's blocks yet
 	Stalled    string `json:"stalled,omitempty"`    // why it cannot be finished for now
+
+	// ImageNow is the VOLUME/PATH of an image that was renamed or moved, and has left a backup's snapshot behind.
+	// Only the list of all volumes has it, and not for a token that is limited to some.
+	ImageNow string `json:"image_now,omitempty"`
 }
 
 // FullName returns VOLUME/PATH@NAME.

@@ -48,6 +48,8 @@ func TestRestoreInPlaceRefusals(t *testing.T) {
 	run, err := b.client.RunBackup(ctx, api.RunBackup{Volume: "Volume1", To: to})
 	must(t, err)
 	must(t, os.Rename(filepath.Join(to, filepath.Dir(run.Point.Images[0].File)), to+"/Volume1-0123456789abcdef"))
+	must(t, b.client.DeleteImage(ctx, "Volume1/db.img", true))
+	b.createImages("db.img")
 	order := api.RestoreInPlace{RestoreBackup: api.RestoreBackup{Image: "Volume1/db.img", From: to}}
 	_, err = b.client.RestoreInPlace(ctx, order)
 	apitest.WantRefusal(t, err, api.Refused, "another volume named Volume1")

@@ -31,7 +31,7 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 	}
 	r := api.RestoreVolume{Volume: of.Image, From: of.From, EnvFile: of.EnvFile, Point: of.Point, As: of.As,
 		TimeoutNS: of.TimeoutNS, Bandwidth: of.Bandwidth,
-		ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, DryRun: true}
+		ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, AsOfPoint: of.Point != "", DryRun: true}
 	plan, err := c.client.RestoreVolume(ctx, r)
 	if err == nil {
 		err = c.showPlan(&plan)
@@ -58,6 +58,11 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 	}
 	if err == nil && len(done.LeftOut) > 0 {
 		return api.Errorf(api.Failed, "folder %s has no good copy of %s", done.Folder, strings.Join(done.LeftOut, ", "))
+	}
+	for _, im := range done.Elsewhere {
+		if err == nil && im.Conflict {
+			return api.Errorf(api.Failed, "%s is not restored: %s", im.Image, im.Reason)
+		}
 	}
 	return err
 }

@@ -124,14 +124,15 @@ func backupFileRow(f *api.BackupFile) []string {
 
 func (c backupCommands) pointsCommand() *cobra.Command {
 	var from destinationFlags
-	cmd := c.verb("points [VOLUME] --from DESTINATION [--env-file FILE]", "List the restore points at a destination", 0,
+	cmd := c.verb("points [VOLUME[/PATH]] --from DESTINATION [--env-file FILE]",
+		"List the restore points at a destination", 0,
 		func(ctx context.Context, args []string) error {
 			location, envFile, err := from.resolve()
 			if err != nil {
 				return err
 			}
 			l, err := c.listPoints(ctx, location, envFile, strings.Join(args, ""))
-			if err == nil && len(l.Points) == 0 {
+			if err == nil && len(l.Points) == 0 && !strings.Contains(strings.Join(args, ""), "/") {
 				c.notice("found no points: Lunar looks directly below %s, in folders named VOLUME-ID with an ID of 16 "+
 					"characters; give a renamed folder its name back, or on a node name that folder itself", location)
 			}
@@ -144,6 +145,11 @@ func (c backupCommands) pointsCommand() *cobra.Command {
 
 // listPoints takes the list of an older node, which is whole or fails.
 func (c backupCommands) listPoints(ctx context.Context, from, envFile, volume string) (l api.BackupListing, err error) {
+	if strings.Contains(volume, "/") {
+		if err := requireFeature(ctx, c.client, api.FeatureBackupIdentity); err != nil {
+			return l, err
+		}
+	}
 	if err = requireFeature(ctx, c.client, api.FeatureBackupListing); err == nil {
 		return c.client.BackupListing(ctx, from, envFile, volume)
 	}
@@ -154,6 +160,15 @@ func (c backupCommands) listPoints(ctx context.Context, from, envFile, volume st
 func (c backupCommands) showListing(l api.BackupListing) error {
 	for _, w := range l.Warnings {
 		c.notice("%s", w)
+	}
+	told := map[[2]string]bool{}
+	for _, p := range l.Points {
+		for _, f := range p.Images {
+			if names := [2]string{f.Image, f.Now}; f.Now != "" && f.Now != f.Image && !told[names] && !c.json {
+				told[names] = true
+				c.notice("%s is now %s", f.Image, f.Now)
+			}
+		}
 	}
 	if err := c.showPoints(l.Points); err != nil || len(l.Unread) == 0 {
 		return err
@@ -174,6 +189,9 @@ func (c backupCommands) showPoints(all []api.BackupPoint) error {
 	for _, p := range all {
 		for i := range p.Images {
 			rows = append(rows, append([]string{p.Name, p.Series}, backupFileRow(&p.Images[i])...))
+		}
+		if len(p.Images) == 0 {
+			rows = append(rows, []string{p.Name, p.Series, "(no images on " + p.Volume + ")", "", "", "", ""})
 		}
 		if p.SetupDamaged {
 			rows = append(rows, []string{p.Name, p.Series, "(setup)", "", "", "DAMAGED", ""})

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -47,45 +46,6 @@ func (svc *Service) withStore(
 	return withShellNote(operation.APIError(use(ctx, store)), o)
 }
 
-// BackupPoints implements server.BackupPoints.
-func (svc *Service) BackupPoints(ctx context.Context, from, envFile, volume string) (all []api.BackupPoint, err error) {
-	err = svc.withDestination(ctx, from, envFile, 0, func(ctx context.Context, s destination.Store) (err error) {
-		s = svc.withAlertedMarks(ctx, s, destination.Options{Location: from, EnvFile: envFile})
-		all, err = archive.Points(ctx, s, volume)
-		return err
-	})
-	return all, err
-}
-
-// BackupListing implements server.BackupPoints.
-func (svc *Service) BackupListing(ctx context.Context, from, envFile, volume string) (l api.BackupListing, err error) {
-	err = svc.withDestination(ctx, from, envFile, 0, func(ctx context.Context, s destination.Store) (err error) {
-		s = svc.withAlertedMarks(ctx, s, destination.Options{Location: from, EnvFile: envFile})
-		if l, err = archive.Listing(ctx, s, volume); err != nil {
-			return err
-		}
-		for _, folder := range foldersOf(l.Points) {
-			warnings, refusal := svc.checkPlain(ctx, s, from, envFile, folder)
-			if l.Warnings = append(l.Warnings, warnings...); refusal != nil {
-				l.Warnings = append(l.Warnings, refusal.Message)
-			}
-		}
-		l.Warnings = slices.Compact(l.Warnings) // all folders have one password
-		return nil
-	})
-	return l, err
-}
-
-// foldersOf returns the folders of points that are listed folder by folder.
-func foldersOf(points []api.BackupPoint) (folders []string) {
-	for _, p := range points {
-		if len(p.Images) > 0 {
-			folders = append(folders, path.Dir(p.Images[0].File))
-		}
-	}
-	return slices.Compact(folders)
-}
-
 // RestoreBackup implements server.BackupPoints. It needs only the destination, not the volume or
 // the cluster that wrote it.
 func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out api.Image, err error) {
@@ -101,17 +61,20 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 	defer svc.jobs.End(job)
 	err = svc.withDestination(ctx, r.From, r.EnvFile, r.TimeoutNS, func(ctx context.Context, s destination.Store) error {
 		var tried *archive.Copy
-		err := archive.WithCopy(ctx, s, volume, image, r.Point, func(c *archive.Copy) (err error) {
+		search := &imageSearch{volume: volume, path: image, point: r.Point}
+		search.store = s
+		search.live, _ = svc.readLiveDisks(ctx) // the destination alone tells the newest copy under an old name
+		err := archive.WithCopy(ctx, s, volume, search.chooser(ctx), func(c *archive.Copy) (err error) {
 			tried = c
 			warnings, refusal := svc.checkPlain(ctx, s, r.From, r.EnvFile, c.Folder())
 			if refusal != nil {
 				return refusal
 			}
 			suffix := path.Ext(image)
-			name := cmp.Or(r.As, c.Volume+"/"+strings.TrimSuffix(image, suffix)+"-"+c.Point+suffix)
+			name := cmp.Or(r.As, strings.TrimSuffix(search.name, suffix)+"-"+c.Point+suffix)
 			svc.jobs.SetTotal(job, c.Size)
 			if out, err = svc.importCopy(ctx, c, name, restoreMeter{job, pacer}); err == nil {
-				out.RestoredFrom, out.Warnings = "point "+c.Point+" in "+c.Folder(), warnings
+				out.RestoredFrom, out.Warnings = originOf(c), append(warnings, search.warnings...)
 				svc.recordRestore(ctx, c.Folder(), out.Volume,
 					fmt.Sprintf("image %s of point %s at %s was restored as %s", r.Image, c.Point, r.From, name),
 					fmt.Sprintf("image %s was restored from a backup", name))

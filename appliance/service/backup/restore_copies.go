@@ -25,7 +25,11 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 		return err
 	}
 	described, inUse := r.matchImages(copies)
-	r.setup.Images, r.earlier = nil, map[string]map[string]setup.Image{}
+	r.earlier = map[string]map[string]setup.Image{}
+	if err := r.followMoves(ctx, copies, described); err != nil {
+		return err
+	}
+	r.setup.Images = nil
 	for _, path := range slices.Sorted(maps.Keys(copies)) {
 		im := described[path]
 		im.Path = path
@@ -47,12 +51,42 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 		r.copies, r.setup.Images = append(r.copies, c), append(r.setup.Images, im)
 		r.result.Images = append(r.result.Images, api.RestoredImage{Image: r.volumeName() + "/" + path,
 			Point: c.Point, Size: c.Size, Thick: im.Thick, NAA: im.NAA, Serial: im.Serial})
+		if c.Folder() != r.point.Folder {
+			r.result.Images[len(r.result.Images)-1].Folder = c.Folder()
+		}
 	}
 	maps.DeleteFunc(r.setup.Hooks, func(path string, _ records.Hook) bool { return copies[path] == nil })
 	r.setup.BackupExempt = slices.DeleteFunc(r.setup.BackupExempt, func(p string) bool { return copies[p] == nil })
 	maps.DeleteFunc(r.setup.Limits, func(path string, _ records.IOLimit) bool {
 		return !records.IsFolderPath(path) && copies[path] == nil
 	})
+	return nil
+}
+
+// followMoves changes the copies for the disks that have moved from or to the volume. Images that become new
+// disks are restored as the point has them.
+func (r *volumeRestore) followMoves(
+	ctx context.Context, copies map[string]*archive.Copy, described map[string]setup.Image,
+) error {
+	if last := r.point.LastWithImages(); len(copies) == 0 && last != "" {
+		r.warn("the volume had no images at point %s; for those that it had before, give --point %s",
+			r.point.Name, last)
+	}
+	if r.order.ImagesOnly {
+		return nil
+	}
+	m, err := r.newMovedDisks(ctx)
+	if err != nil {
+		return err
+	}
+	if err := m.followOwn(ctx, slices.Sorted(maps.Keys(copies)), copies, described); err != nil {
+		return err
+	}
+	m.addDeparted(ctx, copies, described)
+	r.result.Warnings = append(r.result.Warnings, m.warnings...)
+	for _, im := range r.result.Elsewhere {
+		r.warn("%s is not restored: %s", im.Image, im.Reason)
+	}
 	return nil
 }
 

@@ -6,16 +6,18 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/node/volumes"
+	"lunar/appliance/internal/terminal"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/setup"
 	"lunar/appliance/service/transfer"
+	"lunar/datapath/protocol"
 )
 
 // replacedSnapshot is the time layout that names the snapshot of what a restore in place replaces.
@@ -36,6 +38,10 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	}
 	ctx, job := svc.jobs.Start(ctx, "backup.restore", r.Image, 0)
 	defer svc.jobs.End(job)
+	search := &imageSearch{volume: volume, path: image, point: r.Point}
+	if search.live, err = svc.readLiveDisks(ctx); err != nil {
+		return out, err
+	}
 	var tried *archive.Copy
 	var swapErr error
 	restore := func(ctx context.Context, c *archive.Copy) error {
@@ -49,7 +55,7 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 		}
 		tried = c
 		svc.jobs.SetTotal(job, c.Size)
-		order, warnings, err := svc.planReplacement(ctx, c, &r)
+		order, warnings, err := svc.planReplacement(ctx, c, &r, search)
 		if err != nil {
 			return err
 		}
@@ -65,13 +71,14 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 		return err
 	}
 	err = svc.withDestination(ctx, r.From, r.EnvFile, r.TimeoutNS, func(ctx context.Context, s destination.Store) error {
-		err := archive.WithCopy(ctx, s, volume, image, r.Point, func(c *archive.Copy) error {
+		search.store = s
+		err := archive.WithCopy(ctx, s, volume, search.chooser(ctx), func(c *archive.Copy) error {
 			warnings, refusal := svc.checkPlain(ctx, s, r.From, r.EnvFile, c.Folder())
 			if refusal != nil {
 				return refusal
 			}
 			err := restore(ctx, c)
-			out.Warnings = append(warnings, out.Warnings...)
+			out.Warnings = slices.Concat(warnings, search.warnings, out.Warnings)
 			return err
 		})
 		if tried != nil && errors.Is(err, qcow2.ErrDamaged) {
@@ -87,44 +94,44 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	if out.Snapshot != "" {
 		kept = "; snapshot " + out.Snapshot + " has what it held before"
 	}
-	source := fmt.Sprintf("%s of point %s at %s", r.Image, out.Point, r.From)
+	source := fmt.Sprintf("%s of point %s at %s", nameOf(tried), out.Point, r.From)
 	svc.recordRestore(ctx, tried.Folder(), out.Image.Volume, done+source+kept, done+"a backup"+kept)
 	return out, nil
 }
 
 // planReplacement says how a copy is to replace an image. A deleted one is made as the point describes it.
 func (svc *Service) planReplacement(
-	ctx context.Context, c *archive.Copy, r *api.RestoreInPlace,
+	ctx context.Context, c *archive.Copy, r *api.RestoreInPlace, search *imageSearch,
 ) (order transfer.ImageReplacement, warnings []string, err error) {
-	order = transfer.ImageReplacement{Image: cmp.Or(r.As, c.Volume+"/"+c.Path), Size: c.Size, Force: r.Force,
+	order = transfer.ImageReplacement{Image: r.As, Size: c.Size, Force: r.Force,
 		Snapshot: time.Now().UTC().Format(replacedSnapshot)}
+	if r.As == "" {
+		if err := svc.locate(ctx, c, search, &order); err != nil {
+			return order, nil, err
+		}
+	}
 	volume, path, err := api.SplitImage(order.Image)
 	if err != nil {
 		return order, nil, err
 	}
 	v, err := svc.volumes.ByName(volume)
+	if err == nil {
+		err = svc.checkNotMoving(ctx, order.Image, records.ImagePlace{VolumeID: v.ID, Path: path})
+	}
 	if err != nil {
 		return order, nil, err
 	}
 	if order.Data, err = c.DataBytes(ctx); err != nil {
 		return order, nil, err
 	}
-	_, err = svc.images.Image(ctx, volume, path)
-	if err == nil && r.As == "" && c.VolumeID() != v.ID {
-		return order, nil, api.Errorf(api.Refused, "point %s in folder %s is of another volume named %s",
-			c.Point, c.Folder(), volume).WithHint("choose one of this volume with --point; or confirm it with --as %s",
-			order.Image)
-	}
-	if api.CodeOf(err) != api.NotFound {
+	if _, err = svc.images.Image(ctx, volume, path); api.CodeOf(err) != api.NotFound {
 		return order, nil, err
 	}
 	saved, unknown := savedImageOf(ctx, c)
 	if order.Thick = saved.Thick; r.As != "" { // the saved image may well exist
 		return order, nil, nil
 	}
-	if err := svc.checkNotRenamed(ctx, v, c, saved.NAA); err != nil {
-		return order, nil, err
-	}
+	saved.Path = path
 	if unknown == nil {
 		_, unknown = svc.setups.Plan(ctx, v.ID, &setup.Description{Images: []setup.Image{saved}}, setup.Disks)
 	}
@@ -153,17 +160,61 @@ func savedImageOf(ctx context.Context, c *archive.Copy) (setup.Image, error) {
 	return d.Images[i], nil
 }
 
-// checkNotRenamed refuses to make an image again that the volume has under another name.
-func (svc *Service) checkNotRenamed(ctx context.Context, v *volumes.Volume, c *archive.Copy, naa string) error {
-	now, err := svc.setups.Capture(ctx, v.ID, setup.Disks)
-	if err != nil {
-		return err
-	}
-	for _, im := range now.Images {
-		if im.Path != c.Path && (naa != "" && im.NAA == naa || im.ID != 0 && im.ID == c.LiveID) {
-			return api.Errorf(api.Refused, "image %s/%s is now named %s", v.Name(), c.Path, im.Path).
-				WithHint("to replace that one, give --as %s/%s", v.Name(), im.Path)
+// locate sets the image that a copy replaces: its disk, wherever that is now, or else a new image of the name that
+// was asked for. It refuses a name that another disk has taken.
+func (svc *Service) locate(
+	ctx context.Context, c *archive.Copy, s *imageSearch, order *transfer.ImageReplacement,
+) error {
+	now, present := s.live.find(c, s.disk.NAA, s.name), s.live.byName[s.name]
+	confirm := terminal.ShellWord(s.name)
+	order.Image = s.name
+	switch {
+	case len(now) > 1:
+		for _, d := range now { // a move has both of its files for a moment
+			at := records.ImagePlace{VolumeID: d.VolumeID, Path: d.Path}
+			if err := svc.checkNotMoving(ctx, d.Name(), at); err != nil {
+				return err
+			}
 		}
+		return api.Errorf(api.Refused, "both %s and %s have the identity of %s", now[0].Name(), now[1].Name(), s.name).
+			WithHint("name the image to replace with --as")
+	case len(now) == 1:
+		present, order.Image = now[0], now[0].Name()
+		if archive.StoredPath(order.Image) != s.name && !s.inFolder {
+			s.warn("%s is now %s, which is the image that is restored", s.name, order.Image)
+		}
+	case present == nil:
+		if len(s.live.unread) > 0 {
+			s.warn("%s is made again, but may have moved to a volume that cannot be read now: %s",
+				s.name, strings.Join(s.live.unread, ", "))
+		}
+		order.Expected = new(protocol.ImageID(0))
+		return nil
+	case present.VolumeID != c.VolumeID() && present.Volume == c.Volume:
+		return api.Errorf(api.Refused, "point %s in folder %s is of another volume named %s",
+			c.Point, c.Folder(), c.Volume).
+			WithHint("choose one of this volume with --point; or confirm it with --as %s", confirm)
+	case s.disk.NAA != "":
+		return api.Errorf(api.Refused, "image %s is another disk than its namesake in %s, which is not in the cluster",
+			s.name, originOf(c)).
+			WithHint("to overwrite it anyway, give --as %s; or restore without --in-place", confirm)
+	default:
+		s.warn("point %s holds no identity of %s, so only its name says that it is the same disk", c.Point, s.name)
+	}
+	if present.ID != 0 {
+		order.Expected = new(protocol.ImageID(present.ID))
 	}
 	return nil
+}
+
+// checkNotMoving refuses an image that a move is taking from or to its place.
+func (svc *Service) checkNotMoving(ctx context.Context, image string, at records.ImagePlace) error {
+	moves, err := svc.db.MoveStore().List(ctx)
+	for i := range moves {
+		if m := &moves[i]; !m.State.Ended() && (m.From == at || m.To == at) {
+			return api.Errorf(api.Busy, "image %s was not replaced: it is being moved to another volume", image).
+				WithHint("wait for the end of the move, or cancel it; `lunarctl job list` shows it")
+		}
+	}
+	return err
 }

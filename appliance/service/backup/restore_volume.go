@@ -28,6 +28,7 @@ type volumeRestore struct {
 	svc   *Service
 	order api.RestoreVolume
 	point *archive.VolumePoint
+	store destination.Store
 	job   *operation.Job
 
 	v      *volumes.Volume
@@ -64,7 +65,7 @@ func (svc *Service) RestoreVolume(ctx context.Context, order api.RestoreVolume) 
 					return refusal
 				}
 				p.KeepMarks = order.DryRun
-				r := &volumeRestore{svc: svc, order: order, point: p, job: job, pacer: pacer}
+				r := &volumeRestore{svc: svc, order: order, point: p, store: s, job: job, pacer: pacer}
 				r.result.Warnings = warnings
 				err := r.plan(ctx)
 				if err == nil && !order.DryRun {

@@ -141,6 +141,9 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	ctx, r.job = svc.jobs.Start(ctx, "backup.run", order.Volume, 0)
 	defer svc.jobs.End(r.job)
 	err = operation.APIError(r.whileHeld(ctx, r.write))
+	if order.Scheduled && api.CodeOf(err) == api.NotFound && r.writer == nil {
+		return r.result, err // a volume that has never had an image is no news
+	}
 	r.result.Read = r.read.Load()
 	if r.result.Point.Name != "" && !order.Scheduled {
 		svc.pointsSeen(ctx, r.v.ID, r.options, r.writer.DescribePoints())
@@ -281,7 +284,9 @@ func (r *backupRun) whileHeld(ctx context.Context, work func(context.Context) er
 
 // write is the work of a run.
 func (r *backupRun) write(ctx context.Context) error {
-	if _, err := r.source.imagePaths(ctx); err != nil {
+	if _, err := r.source.imagePaths(ctx); api.CodeOf(err) == api.NotFound {
+		return r.writeEmpty(ctx, err)
+	} else if err != nil {
 		return err
 	}
 	store, err := destination.Open(ctx, r.options)

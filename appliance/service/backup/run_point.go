@@ -67,7 +67,7 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 	if err != nil {
 		return err
 	}
-	setupErr := r.writeSetup(ctx, p, l) // first, while it is as it was at the snapshot
+	described, setupErr := r.writeSetup(ctx, p, l) // first, while it is as it was at the snapshot
 	var taken int64
 	found := map[string]bool{}
 	var failure error
@@ -99,6 +99,9 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 	}
 	r.noteLeftOut(leftOut, p)
 	r.noteLostSetup(p, setupErr)
+	if described != nil && setupErr == nil {
+		p.Identify(identitiesIn(described))
+	}
 	return r.writer.Commit(ctx, p, time.Unix(0, taken).UTC())
 }
 

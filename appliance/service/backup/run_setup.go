@@ -2,7 +2,9 @@ package backup
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -16,17 +18,50 @@ func (b *activeBackup) captureSetup(
 	return b.svc.setups.CaptureFor(ctx, b.v.ID, parts, chosen)
 }
 
+// addDeparted adds the disks with copies in the run's folder that have moved to other volumes. Without that a
+// restore would take them for deleted.
+func (b *activeBackup) addDeparted(
+	ctx context.Context, d *setup.Description, parts setup.Parts, w *archive.Writer, prefix string,
+) error {
+	schedules, err := b.svc.db.ScheduleStore().List(ctx)
+	if err != nil {
+		return err
+	}
+	elsewhere := func(volumeID string) string {
+		used := map[string]string{}
+		if v := b.svc.volumes.ByID(volumeID); v != nil {
+			maps.Copy(used, v.Record().Destinations)
+		}
+		for i := range schedules {
+			if s := &schedules[i]; s.Task == api.TaskBackup && s.VolumeID == volumeID && !s.Paused {
+				used[SnapshotPrefix(s.To, s.EnvFile)] = s.To
+			}
+		}
+		if used[prefix] != "" {
+			return ""
+		}
+		return strings.Join(slices.Sorted(maps.Values(used)), " and ")
+	}
+	return b.svc.setups.AddDeparted(ctx, d, b.v.ID, w.Disks(ctx, readIdentities).Identities(), parts, elsewhere)
+}
+
 // writeSetup adds the volume's setup to a pending point, with secrets only if nobody can read them there.
-func (r *backupRun) writeSetup(ctx context.Context, p *archive.Point, l volumeListing) error {
-	parts, inPoint := setup.AllButSecrets, map[string]bool{}
+// It returns the setup, or nil if an interrupted run has written it.
+func (r *backupRun) writeSetup(
+	ctx context.Context, p *archive.Point, l volumeListing,
+) (d *setup.Description, err error) {
+	parts, inPoint := setup.AllButSecrets|setup.NewIdentities, map[string]bool{}
 	if r.writer.Encrypted() {
 		parts |= setup.Secrets
 	}
 	for _, s := range l.imagesOf(p.Snapshot) {
 		inPoint[s.Path] = true
 	}
-	return r.writer.AddSetup(ctx, p, func() ([]byte, error) {
-		d, err := r.source.captureSetup(ctx, parts, func(path string) bool { return inPoint[path] })
+	err = r.writer.AddSetup(ctx, p, func() (_ []byte, err error) {
+		d, err = r.source.captureSetup(ctx, parts, func(path string) bool { return inPoint[path] })
+		if err == nil {
+			err = r.source.addDeparted(ctx, d, parts, r.writer, r.snapshotPrefix())
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -36,6 +71,7 @@ func (r *backupRun) writeSetup(ctx context.Context, p *archive.Point, l volumeLi
 		r.markEncrypted(d.Schedules)
 		return d.Encode()
 	})
+	return d, err
 }
 
 // markEncrypted sets Encrypt in the schedules that encrypt only because the run's folder does. After a restore

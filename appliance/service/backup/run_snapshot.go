@@ -124,6 +124,9 @@ func (s *pointSnapshots) takePart(ctx context.Context, att *volumes.Attachment, 
 	}
 	s.next, s.paths, s.warnings = nextPart(s.next), append(s.paths, paths...), append(s.warnings, part.warnings...)
 	s.holdNS = max(s.holdNS, part.holdNS)
+	for _, path := range paths {
+		_ = snapshot.NoteBackupPlace(ctx, att, s.v.ID, path) // only a label in the list of snapshots depends on it
+	}
 	return nil
 }
 

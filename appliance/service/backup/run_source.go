@@ -19,6 +19,7 @@ type runSource interface {
 	deleteListed(ctx context.Context, s protocol.Snapshot, whole bool) error
 	newReader(path string) snapshotReader
 	captureSetup(ctx context.Context, parts setup.Parts, chosen func(path string) bool) (*setup.Description, error)
+	addDeparted(ctx context.Context, d *setup.Description, parts setup.Parts, w *archive.Writer, prefix string) error
 }
 
 // snapshotReader reads one image of a snapshot.

@@ -141,7 +141,7 @@ func (m *backupSimulation) restoreIfChanged(s *simStore, c seenCopy) error {
 
 func (m *backupSimulation) restore(s destination.Store, c seenCopy) error {
 	got := make([]byte, c.Size)
-	err := archive.WithCopy(m.ctx, s, "V", path.Base(c.Image), c.point, func(from *archive.Copy) error {
+	err := archive.WithCopy(m.ctx, s, "V", archive.ByName(path.Base(c.Image), c.point), func(from *archive.Copy) error {
 		return from.Restore(m.ctx, func(p []byte, off int64) error { copy(got[off:], p); return nil })
 	})
 	if err == nil && !bytes.Equal(got, m.contents[c.copyID]) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/setup"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/layout"
@@ -136,6 +137,10 @@ func (c *simCluster) deleteListed(_ context.Context, gone protocol.Snapshot, who
 	}
 	isIt := func(s simImage) bool { return s.Name == gone.Name && (whole || s.Path == gone.Path) }
 	c.kept = slices.DeleteFunc(c.kept, isIt)
+	return nil
+}
+
+func (c *simCluster) addDeparted(context.Context, *setup.Description, setup.Parts, *archive.Writer, string) error {
 	return nil
 }
 

@@ -76,12 +76,24 @@ func (a *taskAttempt) backup(ctx context.Context, paths []string) error {
 	return cmp.Or(failure, a.written.doubt, ctx.Err())
 }
 
+// backupEmpty writes a point without images, unless the volume has no points that it would supersede.
+func (a *taskAttempt) backupEmpty(ctx context.Context) error {
+	switch err := a.writePoint(ctx, api.RunBackup{Series: backupSeries(a.s)}, 0); api.CodeOf(err) {
+	case api.NotFound:
+		return nil
+	case api.Unavailable:
+		return api.Errorf(api.Failed, "%v", err)
+	default:
+		return err
+	}
+}
+
 // writePoint completes r from the schedule, and runs it for that many images.
 func (a *taskAttempt) writePoint(ctx context.Context, r api.RunBackup, images int) error {
 	r.Volume, r.To, r.EnvFile, r.NoHooks, r.Zone = a.volume, a.s.To, a.s.EnvFile, a.s.NoHooks, a.s.Zone
 	r.Compress, r.Encrypt, r.Bandwidth, r.Scheduled = a.s.Compress, a.s.Encrypt, a.s.Bandwidth, true
 	run, err := a.deps.Backups.RunBackup(ctx, r)
-	if a.takeFailedHooks(&run); err != nil && run.Point.Name == "" && len(run.FailedHooks) == images {
+	if a.takeFailedHooks(&run); err != nil && run.Point.Name == "" && images > 0 && len(run.FailedHooks) == images {
 		return nil // leftOutError has all there is to say
 	}
 	if run.Point.Name != "" { // also that of a run which has then found damage

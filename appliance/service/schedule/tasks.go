@@ -134,6 +134,9 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 			return gone
 		case len(paths) == 0:
 			a.done = append(a.done, "the volume has no images")
+			if a.s.Task == api.TaskBackup {
+				return a.backupEmpty(ctx)
+			}
 			return nil
 		case slices.Equal(paths, tried):
 			return failure

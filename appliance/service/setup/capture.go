@@ -123,35 +123,53 @@ func (svc *Service) captureDisks(
 	if err != nil {
 		return err
 	}
-	mapped := map[string]records.DiskID{}
 	for i := range targets {
 		t := &targets[i]
 		var luns []LUN
 		for _, l := range t.LUNs {
 			if l.VolumeID == v.ID {
-				mapped[l.Path], luns = l.DiskID(), append(luns, LUN{l.Number, l.Path})
+				luns = append(luns, LUN{l.Number, l.Path})
 			}
 		}
 		if parts&Targets != 0 && len(luns) > 0 && !export.IsAttachment(t.Name) {
 			d.Targets = append(d.Targets, svc.describeTarget(t, luns, parts))
 		}
 	}
-	d.Images, err = svc.describeImages(ctx, v.Name, files, mapped, chosen)
+	choice := imageChoice{chosen: chosen, identify: parts&NewIdentities != 0}
+	d.Images, err = svc.describeImages(ctx, v.Name, files, mappedOn(targets, v.ID), choice)
 	for i := range d.Images {
 		d.Images[i].Thick = thick[d.Images[i].Path]
 	}
 	return err
 }
 
+// imageChoice says which identities are read from the images that are not mapped.
+type imageChoice struct {
+	chosen   func(path string) bool // nil: all
+	identify bool                   // an image without an identity gets one
+}
+
+// storedIdentity returns an image's identity. An image that cannot store a new one, as on a full volume, has none.
+func (svc *Service) storedIdentity(ctx context.Context, volume, path string, identify bool) (records.DiskID, error) {
+	id, err := svc.deps.Targets.StoredDiskID(ctx, volume, path)
+	if err == nil && id.NAA == "" && identify {
+		if fresh := records.NewDiskID(); svc.deps.Targets.StoreDiskID(ctx, volume, path, fresh) == nil {
+			id = fresh
+		}
+	}
+	return id, err
+}
+
 // describeImages also lists a mapped image that the volume lacks, as in the middle of its restore.
 func (svc *Service) describeImages(
-	ctx context.Context, volume string, files []protocol.Stat, mapped map[string]records.DiskID, chosen func(string) bool,
+	ctx context.Context, volume string, files []protocol.Stat, mapped map[string]records.DiskID, choice imageChoice,
 ) (all []Image, err error) {
+	mapped = maps.Clone(mapped)
 	for _, f := range slices.DeleteFunc(files, func(f protocol.Stat) bool { return images.IsReserved(f.Path) }) {
 		id, known := mapped[f.Path]
 		delete(mapped, f.Path)
-		if !known && !f.Unreadable() && chosen(f.Path) {
-			id, err = svc.deps.Targets.StoredDiskID(ctx, volume, f.Path)
+		if !known && !f.Unreadable() && (choice.chosen == nil || choice.chosen(f.Path)) {
+			id, err = svc.storedIdentity(ctx, volume, f.Path, choice.identify)
 			if api.CodeOf(err) == api.NotFound {
 				continue // it was deleted meanwhile
 			}

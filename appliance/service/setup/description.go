@@ -38,6 +38,8 @@ const (
 	Schedules                   // they wait for approval
 	Settings                    // of the volume, and of its images but for hooks
 
+	NewIdentities // a capture gives one to each chosen image that has none; needs Disks
+
 	AllButSecrets = Disks | Targets | Hooks | Schedules | Settings
 )
 
@@ -58,6 +60,20 @@ type Description struct {
 	Targets   []Target                `json:"targets,omitempty"`
 	Hooks     map[string]records.Hook `json:"hooks,omitempty"`     // by the image's path
 	Schedules []records.Schedule      `json:"schedules,omitempty"` // without their volume and their runs
+
+	// Departed has the disks that are on other volumes now, and have copies among this volume's backups. In their
+	// targets, a LUN has the disk's NAA as its Path.
+	Departed        []DepartedDisk `json:"departed,omitempty"`
+	DepartedTargets []Target       `json:"departedTargets,omitempty"`
+}
+
+// DepartedDisk is a disk that has moved to another volume.
+type DepartedDisk struct {
+	NAA    string `json:"naa"`
+	Serial string `json:"serial"`
+	Now    string `json:"now"` // VOLUME/PATH
+
+	BackedUpTo string `json:"backedUpTo,omitempty"` // a destination of that volume, unless it uses this backup's
 }
 
 // Image is one of the volume's images.
@@ -65,7 +81,7 @@ type Image struct {
 	Path   string `json:"path"`
 	ID     uint64 `json:"id,string"`       // of its file, which a rename keeps; 0: unknown
 	Thick  bool   `json:"thick,omitempty"` // see images.IsThick
-	NAA    string `json:"naa,omitempty"`   // empty if it was never mapped
+	NAA    string `json:"naa,omitempty"`   // empty until it is mapped or backed up
 	Serial string `json:"serial,omitempty"`
 
 	IdentityUnread bool `json:"identityUnread,omitempty"` // it may have one that CaptureFor was not asked for
@@ -146,9 +162,14 @@ func (d *Description) check() error {
 			return fmt.Errorf("the hook of %q: %w", path, err)
 		}
 	}
-	for i := range d.Targets {
-		if err := d.Targets[i].check(); err != nil {
-			return fmt.Errorf("target %q: %w", d.Targets[i].Name, err)
+	for _, disk := range d.Departed {
+		if !export.ValidDiskID(records.DiskID{NAA: disk.NAA, Serial: disk.Serial}) {
+			return fmt.Errorf("image %q has a bad identity", disk.Now)
+		}
+	}
+	for _, t := range slices.Concat(d.Targets, d.DepartedTargets) {
+		if err := t.check(); err != nil {
+			return fmt.Errorf("target %q: %w", t.Name, err)
 		}
 	}
 	return nil

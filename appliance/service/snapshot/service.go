@@ -48,7 +48,11 @@ func NewService(d Deps) *Service {
 
 // Snapshots implements server.Snapshots. The list for all volumes skips those that are offline.
 func (svc *Service) Snapshots(ctx context.Context, volume string) ([]api.Snapshot, error) {
-	return volumes.Collect(ctx, svc.volumes, volume, svc.snapshotsOn)
+	all, err := volumes.Collect(ctx, svc.volumes, volume, svc.snapshotsOn)
+	if err == nil && volume == "" && !api.TokenOf(ctx).Limited() {
+		svc.findMovedImages(ctx, all)
+	}
+	return all, err
 }
 
 func (svc *Service) snapshotsOn(ctx context.Context, volume string) ([]api.Snapshot, error) {

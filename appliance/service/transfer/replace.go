@@ -27,6 +27,8 @@ type ImageReplacement struct {
 	Snapshot string // the name under which the present content is kept
 	Force    bool   // although hosts are logged in
 
+	Expected *protocol.ImageID // the file that must have the name, or 0 for none; nil: any
+
 	// These are for a deleted image. Another one stays what it is.
 	Thick    bool
 	Identity records.DiskID // may be zero
@@ -97,6 +99,9 @@ func (t *imageTransfer) checkReplaceable(ctx context.Context, att *volumes.Attac
 	old, err := t.presentImage(ctx, att)
 	if err != nil {
 		return err
+	}
+	if want := t.replacing.Expected; want != nil && *want != old.ID {
+		return t.replacing.explain(coordinator.ErrExists)
 	}
 	if old.Opens > 0 && len(t.svc.exports.Mappings(t.v.ID, t.path)) == 0 {
 		return api.Errorf(api.Busy, "a program has image %s open", t.request.Image).WithHint("stop it first")

@@ -66,7 +66,11 @@ func (screen Screen) RestorePlan(r *api.VolumeRestore) error {
 		if im.Kept {
 			kind += ", restored already"
 		}
-		return []string{im.Image, api.RoundSize(im.Size), kind, im.NAA, im.Point}
+		point := im.Point
+		if im.Folder != "" {
+			point += " in " + im.Folder
+		}
+		return []string{im.Image, api.RoundSize(im.Size), kind, im.NAA, point}
 	}))
 	var luns [][]string
 	for i := range r.Targets {

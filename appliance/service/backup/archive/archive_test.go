@@ -155,7 +155,7 @@ func TestPruneDuringRestore(t *testing.T) {
 	must(t, m.run(keepOne, noCrash))
 	s, calls := m.open(), 0
 	defer s.Close()
-	must(t, WithCopy(t.Context(), s, "V", imagePath, "", func(c *Copy) error {
+	must(t, WithCopy(t.Context(), s, "V", ByName(imagePath, ""), func(c *Copy) error {
 		if calls++; calls == 1 {
 			must(t, m.run(keepOne, noCrash))
 		}

@@ -54,6 +54,8 @@ type Catalog struct {
 
 func (c *Catalog) pathOf(file string) string { return path.Join(c.folder, file) }
 
+func (c *Catalog) volumeID() string { return c.folder[strings.LastIndex(c.folder, "-")+1:] }
+
 // Point is a restore point.
 type Point struct {
 	Name     string    `json:"name"`
@@ -65,6 +67,9 @@ type Point struct {
 	Images   []Image   `json:"images"`
 
 	HasSetup bool `json:"setup,omitempty"` // tells a lost setup from none; older releases drop it
+
+	// Identified says that the images have the NAAs of the setup. Older releases drop both; the setup still has them.
+	Identified bool `json:"identified,omitempty"`
 }
 
 // Image is one image of a Point.
@@ -74,6 +79,8 @@ type Image struct {
 	File       string `json:"file"`
 	LiveID     uint64 `json:"live_id,string"`     // of the image, which a rename keeps; 0: unknown
 	SnapshotID uint64 `json:"snapshot_id,string"` // of its file in the snapshot
+
+	NAA string `json:"naa,omitempty"` // see Point.Identified
 
 	Displaced bool `json:"displaced,omitempty"` // another image of its series was later renamed to its path
 }
@@ -312,7 +319,7 @@ func pointOf(e destination.Entry) string {
 func (c *Catalog) Describe(p *Point) api.BackupPoint { return c.describe(p, c.deadFiles()) }
 
 func (c *Catalog) describe(p *Point, dead map[string]bool) api.BackupPoint {
-	out := api.BackupPoint{Name: p.Name, Volume: c.Volume, Series: p.Series, Taken: p.Taken}
+	out := api.BackupPoint{Name: p.Name, Volume: c.Volume, Series: p.Series, Taken: p.Taken, Images: []api.BackupFile{}}
 	out.SetupDamaged = c.knownSetupDamage(p) != nil
 	for _, im := range p.Images {
 		f := c.Files[im.File]

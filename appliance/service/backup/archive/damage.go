@@ -164,9 +164,7 @@ func (c *Copy) NewestIsDamaged() bool {
 }
 
 // VolumeID returns the ID of the volume that the copy was made of.
-func (c *Copy) VolumeID() string {
-	return c.catalog.folder[strings.LastIndex(c.catalog.folder, "-")+1:]
-}
+func (c *Copy) VolumeID() string { return c.catalog.volumeID() }
 
 // Unprotected returns the newest copy of each path, where that is known to be damaged.
 func (c *Catalog) Unprotected() (copies []Image) {

@@ -65,7 +65,7 @@ func (m *modelImage) listCopies() string {
 			if paths = append(paths, strings.TrimPrefix(f.Image, "V/")); f.Damaged {
 				m.t.Errorf("%s is damaged", f.File)
 			}
-			must(m.t, WithCopy(ctx, s, "V", paths[len(paths)-1], p.Name, func(c *Copy) error {
+			must(m.t, WithCopy(ctx, s, "V", ByName(paths[len(paths)-1], p.Name), func(c *Copy) error {
 				return c.Restore(ctx, func([]byte, int64) error { return nil })
 			}))
 		}

@@ -23,9 +23,15 @@ func foldersIn(entries []destination.Entry) (folders []string) {
 
 // Listing is Points, but without a volume it names the folders that cannot be read, and lists the others.
 // It fails if that leaves no point, or if the destination stops answering.
-func Listing(ctx context.Context, s destination.Store, volume string) (out api.BackupListing, err error) {
+func Listing(
+	ctx context.Context, s destination.Store, volume string, read IdentityReader, annotate Annotator,
+) (out api.BackupListing, err error) {
+	add := func(all ...*Catalog) {
+		out.Points = append(out.Points, indexDisks(ctx, s, all, read).Describe(annotate)...)
+	}
 	if volume != "" {
-		out.Points, err = Points(ctx, s, volume)
+		out.Points = []api.BackupPoint{}
+		err = withCatalogs(ctx, s, volume, func(all []*Catalog) error { add(all...); return nil })
 		return out, err
 	}
 	partial := false
@@ -38,7 +44,7 @@ func Listing(ctx context.Context, s destination.Store, volume string) (out api.B
 			case err == nil:
 				c.setListing(entries)
 				_ = c.resolveVersions(ctx, s) // one file must not hide the others
-				out.Points = append(out.Points, c.DescribePoints()...)
+				add(c)
 			case api.CodeOf(err) == api.Unavailable || ctx.Err() != nil:
 				return err
 			default:

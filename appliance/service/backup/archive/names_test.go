@@ -29,7 +29,7 @@ func TestAmbiguousNameIsNotRestored(t *testing.T) {
 	must(t, err)
 	w.Points[0].Images[0].Path, w.Points[0].Images[1].Path = "\xfc", "\xf6"
 	must(t, w.save(t.Context()))
-	err = WithCopy(t.Context(), s, "V", "\ufffd", "", func(*Copy) error { return nil })
+	err = WithCopy(t.Context(), s, "V", ByName("\ufffd", ""), func(*Copy) error { return nil })
 	apitest.WantRefusal(t, err, api.Invalid, "qemu-img")
 }
 

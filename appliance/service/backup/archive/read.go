@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -80,12 +80,11 @@ func (f *fileReader) readInto(p qcow2.Piece, ranges qcow2.Ranges) error {
 
 // withCatalogs calls use with the catalogs of the named volume, or of all volumes.
 func withCatalogs(ctx context.Context, s destination.Store, volume string, use func([]*Catalog) error) error {
-	return withListing(ctx, s, func(entries []destination.Entry) error {
-		all, err := loadCatalogs(ctx, s, entries, volume)
-		if err != nil {
+	return WithSurvey(ctx, s, volume, func(sv *Survey) error {
+		if err := sv.missing(); err != nil {
 			return err
 		}
-		return use(all)
+		return use(sv.named)
 	})
 }
 
@@ -115,29 +114,6 @@ func anyDeleted(before, now []destination.Entry) bool {
 	return slices.ContainsFunc(before, func(e destination.Entry) bool { return !e.Partial() && !listed[e] })
 }
 
-// loadCatalogs lets no damaged folder of another volume prevent a restore.
-func loadCatalogs(ctx context.Context, s destination.Store, entries []destination.Entry, volume string) (all []*Catalog, err error) {
-	var skipped error
-	for _, folder := range foldersIn(entries) {
-		switch c, _, err := loadCatalog(ctx, s, entries, folder); {
-		case err != nil && volume == "":
-			return nil, withOtherFolders(err, entries, folder)
-		case err != nil && isFolderOf(folder, volume):
-			return nil, err
-		case err != nil:
-			skipped = err
-		case volume == "" || volume == c.Volume || volume == folder:
-			c.setListing(entries)
-			_ = c.resolveVersions(ctx, s) // one file must not hide the others
-			all = append(all, c)
-		}
-	}
-	if len(all) == 0 {
-		return nil, skipped
-	}
-	return all, nil
-}
-
 // Points lists the restore points of a volume, given by its name or its folder, or of all volumes.
 // The points of each folder are in the order of their making.
 func Points(ctx context.Context, s destination.Store, volume string) ([]api.BackupPoint, error) {
@@ -155,6 +131,7 @@ func Points(ctx context.Context, s destination.Store, volume string) ([]api.Back
 type Copy struct {
 	Image
 	Volume, Point string
+	Taken         time.Time
 	Unmarked      string // a damaged file of which the destination has taken no note
 
 	catalog   *Catalog
@@ -162,22 +139,14 @@ type Copy struct {
 	ambiguous bool // its point has another image of that path
 }
 
-// WithCopy calls use with an image of the newest point whose name or date starts with point. It repeats a
-// call that a concurrent Prune has made fail. Damage is qcow2.ErrDamaged, and is noted at the destination.
-func WithCopy(ctx context.Context, s destination.Store, volume, image, point string, use func(*Copy) error) error {
+// WithCopy calls use with the chosen copy. It repeats a call that a concurrent Prune has made fail.
+// Damage is qcow2.ErrDamaged, and is noted at the destination.
+func WithCopy(ctx context.Context, s destination.Store, volume string, choose Chooser, use func(*Copy) error) error {
 	var found *Copy
-	isNamed := func(im Image) bool { return im.Path == image }
-	err := withCatalogs(ctx, s, volume, func(all []*Catalog) error {
-		found = nil
-		if len(all) == 0 {
-			return errNoVolume(volume)
+	err := WithSurvey(ctx, s, volume, func(sv *Survey) (err error) {
+		if found, err = choose(sv); err != nil {
+			return err
 		}
-		c, p := newestPoint(all, point, func(p *Point) bool { return slices.ContainsFunc(p.Images, isNamed) })
-		if p == nil {
-			return api.Errorf(api.NotFound, "the destination has no %s with image %s/%s", strings.TrimSpace("restore point "+point), volume, image).
-				WithHint("`lunarctl backup points --from DESTINATION` shows what it has")
-		}
-		found = c.copyOf(s, p, slices.IndexFunc(p.Images, isNamed))
 		if err := found.checkUnambiguous(); err != nil {
 			return err
 		}

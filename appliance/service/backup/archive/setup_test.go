@@ -179,7 +179,7 @@ func (m *modelImage) source(w *Writer, content []byte) Source {
 }
 
 func (m *modelImage) restore(s destination.Store, point string) (content []byte, err error) {
-	err = WithCopy(m.t.Context(), s, "V", imagePath, point, func(c *Copy) error {
+	err = WithCopy(m.t.Context(), s, "V", ByName(imagePath, point), func(c *Copy) error {
 		content = make([]byte, c.Size)
 		return c.Restore(m.t.Context(), func(p []byte, off int64) error { copy(content[off:], p); return nil })
 	})

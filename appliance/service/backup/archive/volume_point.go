@@ -49,7 +49,8 @@ func errNoVolume(volume string) error {
 func (c *Catalog) copyOf(s destination.Store, p *Point, i int) *Copy {
 	im := p.Images[i]
 	ambiguous := slices.ContainsFunc(p.Images[i+1:], func(other Image) bool { return other.Path == im.Path })
-	return &Copy{Image: im, Volume: c.Volume, Point: p.Name, catalog: c, store: s, ambiguous: ambiguous}
+	return &Copy{Image: im, Volume: c.Volume, Point: p.Name, Taken: p.Taken,
+		catalog: c, store: s, ambiguous: ambiguous}
 }
 
 func (c *Copy) checkUnambiguous() error {
@@ -77,10 +78,13 @@ type VolumePoint struct {
 	Taken                time.Time
 	OtherFolders         []string // with points of a volume of that name
 	KeepMarks            bool     // Recheck changes nothing at the destination; set by the caller
+	Newest               bool     // its folder has no later point
+	Survey               *Survey  // of its destination
 
 	catalog *Catalog
 	store   destination.Store
-	points  []*Point // this one, and then the earlier ones
+	points  []*Point        // this one, and then the earlier ones
+	reached map[string]bool // the names of those
 	dead    map[string]bool
 
 	failedRechecks map[string]error // by file, so that one which many copies share is read once
@@ -122,7 +126,11 @@ func choosePoint(all []*Catalog, volume, ownID, given string) (*Catalog, *Point,
 func WithVolumePoint(
 	ctx context.Context, s destination.Store, volume, ownID, point string, use func(*VolumePoint) error,
 ) error {
-	return withCatalogs(ctx, s, volume, func(all []*Catalog) error {
+	return WithSurvey(ctx, s, volume, func(sv *Survey) error {
+		if err := sv.missing(); err != nil {
+			return err
+		}
+		all := sv.named
 		c, p, err := choosePoint(all, volume, ownID, point)
 		if err != nil {
 			return err
@@ -130,9 +138,12 @@ func WithVolumePoint(
 		point = p.Name
 		v := &VolumePoint{Volume: c.Volume, Folder: c.folder, Name: p.Name, Taken: p.Taken,
 			catalog: c, store: s, dead: c.deadFiles(), failedRechecks: map[string]error{}}
+		v.Survey, v.reached = sv, map[string]bool{}
+		later := c.Points[slices.Index(c.Points, p)+1:]
+		v.Newest = !slices.ContainsFunc(later, func(p *Point) bool { return !p.Pending })
 		for _, earlier := range slices.Backward(c.Points[:slices.Index(c.Points, p)+1]) {
 			if !earlier.Pending {
-				v.points = append(v.points, earlier)
+				v.points, v.reached[earlier.Name] = append(v.points, earlier), true
 			}
 		}
 		for _, other := range all {
@@ -147,11 +158,22 @@ func WithVolumePoint(
 // SetupPoints returns the points up to this one that were written with a setup, the newest first.
 func (v *VolumePoint) SetupPoints() (names []string) {
 	for _, p := range v.points {
-		if p.HasSetup || len(v.catalog.byName[setupFileOf(p.Name)]) > 0 {
+		if v.catalog.hasSetup(p) {
 			names = append(names, p.Name)
 		}
 	}
 	return names
+}
+
+// Reaches reports whether a copy is in this point, or in an earlier one of its folder.
+func (v *VolumePoint) Reaches(c *Copy) bool { return c.catalog == v.catalog && v.reached[c.Point] }
+
+// LastWithImages returns the newest point up to this one that has an image, or "".
+func (v *VolumePoint) LastWithImages() string {
+	if i := slices.IndexFunc(v.points, func(p *Point) bool { return len(p.Images) > 0 }); i >= 0 {
+		return v.points[i].Name
+	}
+	return ""
 }
 
 // indexOf returns the place of a point in v.points, or their number.
@@ -287,7 +309,7 @@ func (v *VolumePoint) Read(ctx context.Context, c *Copy, use func() error) error
 		return nil
 	}
 	err = c.remember(ctx, err)
-	if file := v.catalog.unreadPath(ctx, err); file != "" {
+	if file := c.catalog.unreadPath(ctx, err); file != "" {
 		return adviseMoving(file, err, hintOf(err), moveAwayToRestore)
 	}
 	return err

@@ -195,6 +195,13 @@ func (w *Writer) Commit(ctx context.Context, p *Point, taken time.Time) error {
 	return w.save(ctx)
 }
 
+// DropEmptyBefore forgets the written points of p's series that have no images. The next change stores that.
+func (w *Writer) DropEmptyBefore(p *Point) {
+	w.Points = slices.DeleteFunc(w.Points, func(o *Point) bool {
+		return !o.Pending && o.Series == p.Series && len(o.Images) == 0
+	})
+}
+
 // Abandon forgets the pending points that drop selects. Sweep deletes their files.
 func (w *Writer) Abandon(drop func(*Point) bool) {
 	w.Points = slices.DeleteFunc(w.Points, func(p *Point) bool { return p.Pending && drop(p) })

@@ -134,7 +134,9 @@ func TestRestoreInPlaceOfLostImage(t *testing.T) {
 	n.compare(saved, n.url)
 
 	n.script("target unmap --force "+diskTarget+" 0", "image rename V/disk.img V/other.img")
-	n.refused(strings.Join(restore, " "), "--as V/other.img")
+	if r := ctlJSON[api.ReplacedImage](n, restore...); r.Image.Path != "other.img" {
+		t.Errorf("%+v", r)
+	}
 	n.script("image delete --force V/other.img", strings.Join(restore, " "), "target map "+diskTarget+" V/disk.img")
 	if n.compare(saved, n.url); identity() != was {
 		t.Error("a deleted image has come back as another disk:", identity())

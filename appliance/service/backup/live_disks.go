@@ -1,0 +1,81 @@
+package backup
+
+import (
+	"context"
+	"slices"
+
+	"lunar/appliance/service/backup/archive"
+	"lunar/appliance/service/setup"
+)
+
+// liveDisks finds the cluster's images by name, identity and file. The zero value has none.
+type liveDisks struct {
+	byName map[string]*setup.LiveDisk // with the path in a catalog's form
+	byNAA  map[string][]*setup.LiveDisk
+	byFile map[liveFile]*setup.LiveDisk
+	unread []string // the volumes of which only the mapped images are known
+}
+
+type liveFile struct {
+	volumeID string
+	id       uint64
+}
+
+// readLiveDisks returns an empty liveDisks with its error.
+func (svc *Service) readLiveDisks(ctx context.Context) (*liveDisks, error) {
+	all, unread, err := svc.setups.LiveDisks(ctx)
+	if err != nil {
+		return &liveDisks{}, err
+	}
+	l := &liveDisks{byName: map[string]*setup.LiveDisk{}, byNAA: map[string][]*setup.LiveDisk{},
+		byFile: map[liveFile]*setup.LiveDisk{}, unread: unread}
+	for i := range all {
+		d := &all[i]
+		l.byName[archive.StoredPath(d.Name())] = d
+		if d.NAA != "" {
+			l.byNAA[d.NAA] = append(l.byNAA[d.NAA], d)
+		}
+		if d.ID != 0 {
+			l.byFile[liveFile{d.VolumeID, d.ID}] = d
+		}
+	}
+	return l, nil
+}
+
+// find returns the images that a copy with that identity may be of. If several have the identity, it prefers the
+// image with the given name, then the mapped one, and then the copy's own file.
+func (l *liveDisks) find(c *archive.Copy, naa, name string) []*setup.LiveDisk {
+	same := l.byNAA[naa]
+	if d := l.byName[name]; slices.Contains(same, d) {
+		return []*setup.LiveDisk{d}
+	}
+	if i := slices.IndexFunc(same, func(d *setup.LiveDisk) bool { return d.Mapped }); i >= 0 {
+		return same[i : i+1]
+	}
+	if d := l.byFile[liveFile{c.VolumeID(), c.LiveID}]; d != nil {
+		return []*setup.LiveDisk{d}
+	}
+	return same
+}
+
+// readIdentities is an archive.IdentityReader.
+func readIdentities(data []byte) ([]archive.Image, error) {
+	d, err := setup.Decode(data)
+	if err != nil {
+		return nil, err
+	}
+	return identitiesIn(d), nil
+}
+
+func identitiesIn(d *setup.Description) (all []archive.Image) {
+	for _, im := range d.Images {
+		all = append(all, archive.Image{Path: im.Path, LiveID: im.ID, NAA: im.NAA})
+	}
+	return all
+}
+
+// nameOf returns the VOLUME/PATH that a copy has in its point.
+func nameOf(c *archive.Copy) string { return c.Volume + "/" + c.Path }
+
+// originOf names a copy's point and folder.
+func originOf(c *archive.Copy) string { return "point " + c.Point + " in " + c.Folder() }

@@ -1,0 +1,134 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
+)
+
+// LiveDisk is an image of the cluster. Its ID is 0 if only a LUN tells of it.
+type LiveDisk struct {
+	Image
+	VolumeID, Volume string
+	Mapped           bool
+}
+
+// Name returns VOLUME/PATH.
+func (d *LiveDisk) Name() string { return d.Volume + "/" + d.Path }
+
+// LiveDisks lists the images of all volumes with their identities. Of the volumes in unread, such as those that
+// are offline, it has only the mapped images. It asks the coordinator once for each image that is not mapped.
+func (svc *Service) LiveDisks(ctx context.Context) (all []LiveDisk, unread []string, _ error) {
+	targets, err := svc.deps.DB.Targets(ctx)
+	if err != nil {
+		return nil, nil, operation.APIError(err)
+	}
+	for _, v := range svc.deps.Volumes.All() {
+		var files []protocol.Stat
+		err := svc.deps.Volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
+			files, err = att.IO.List(ctx)
+			return err
+		})
+		mapped := mappedOn(targets, v.ID)
+		found, readErr := svc.describeImages(ctx, v.Name(), files, mapped, imageChoice{})
+		if cmp.Or(err, readErr) != nil {
+			unread = append(unread, v.Name())
+			found, _ = svc.describeImages(ctx, v.Name(), nil, mapped, imageChoice{}) // it asks no coordinator
+		}
+		for _, im := range found {
+			all = append(all, LiveDisk{Image: im, VolumeID: v.ID, Volume: v.Name(), Mapped: mapped[im.Path].NAA != ""})
+		}
+	}
+	return all, unread, ctx.Err()
+}
+
+// mappedOn returns the identities of a volume's mapped images, by their paths.
+func mappedOn(targets []records.Target, volumeID string) map[string]records.DiskID {
+	mapped := map[string]records.DiskID{}
+	for i := range targets {
+		for _, l := range targets[i].LUNs {
+			if l.VolumeID == volumeID {
+				mapped[l.Path] = l.DiskID()
+			}
+		}
+	}
+	return mapped
+}
+
+// AddDeparted adds to a volume's description those of the disks with these NAAs that are on another volume now.
+// elsewhere returns the value of DepartedDisk.BackedUpTo for a volume.
+func (svc *Service) AddDeparted(
+	ctx context.Context, d *Description, volumeID string, naas []string, parts Parts, elsewhere func(id string) string,
+) error {
+	wanted := map[string]bool{}
+	for _, naa := range naas {
+		wanted[naa] = true
+	}
+	for _, im := range d.Images {
+		delete(wanted, im.NAA)
+	}
+	if len(wanted) == 0 {
+		return nil
+	}
+	live, _, err := svc.LiveDisks(ctx)
+	if err != nil {
+		return err
+	}
+	for _, disk := range live {
+		if disk.VolumeID == volumeID {
+			delete(wanted, disk.NAA)
+		}
+	}
+	departed := map[string]bool{}
+	for _, disk := range live {
+		if wanted[disk.NAA] && !departed[disk.NAA] {
+			departed[disk.NAA] = true
+			d.Departed = append(d.Departed, DepartedDisk{NAA: disk.NAA, Serial: disk.Serial, Now: disk.Name(),
+				BackedUpTo: elsewhere(disk.VolumeID)})
+		}
+	}
+	targets, err := svc.deps.DB.Targets(ctx)
+	for i := range targets {
+		var luns []LUN
+		for _, l := range targets[i].LUNs {
+			if departed[l.NAA] {
+				luns = append(luns, LUN{l.Number, l.NAA})
+			}
+		}
+		if len(luns) > 0 && !export.IsAttachment(targets[i].Name) {
+			d.DepartedTargets = append(d.DepartedTargets, svc.describeTarget(&targets[i], luns, parts))
+		}
+	}
+	return operation.APIError(err)
+}
+
+// MapDeparted gives the image at path the LUNs of a departed disk.
+func (d *Description) MapDeparted(naa, path string) {
+	for _, t := range d.DepartedTargets {
+		for _, l := range t.LUNs {
+			if l.Path != naa {
+				continue
+			}
+			at := slices.IndexFunc(d.Targets, func(own Target) bool { return own.Name == t.Name })
+			if at < 0 {
+				at, d.Targets = len(d.Targets), append(d.Targets, t)
+				d.Targets[at].LUNs = nil
+			}
+			d.Targets[at].LUNs = append(d.Targets[at].LUNs, LUN{l.Number, path})
+		}
+	}
+}
+
+// Unmap takes the LUNs of an image out of the description.
+func (d *Description) Unmap(path string) {
+	for i := range d.Targets {
+		t := &d.Targets[i]
+		t.LUNs = slices.DeleteFunc(t.LUNs, func(l LUN) bool { return l.Path == path })
+	}
+}
