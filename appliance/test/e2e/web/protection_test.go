@@ -91,6 +91,35 @@ func TestRestoreAndVerify(t *testing.T) {
 	s.checkNoErrors()
 }
 
+// TestRestoreMovedImage finds a moved image's snapshot and restore points, and restores the live disk in place.
+func TestRestoreMovedImage(t *testing.T) {
+	s, file := newSavedNode(t)
+	second, err := s.lab.Loop("second", 1024*mib)
+	labtest.Check(t, err)
+	labtest.Check(t, s.node.Script(s.ctx, "volume add "+second.Path+" --name Volume2 --format xfs",
+		"image move Volume1/db.img Volume2/sql.img --force"))
+	url := s.node.Export(target, 0).URLs[0]
+	_, err = lab.Run(s.ctx, "qemu-io", "-f", "raw", "-c", "write -P 1 0 1M", url)
+	labtest.Check(t, err)
+
+	s.clickButtons("Snapshots")
+	s.waitFor("a moved image", row("now Volume2/sql.img")+" && !document.querySelector('.pill.warn')")
+	s.screenshotVariants("snapshots-moved")
+	s.clickButtons("Images")
+	s.click(row("sql.img") + ".firstChild")
+	s.clickButtons("Restore points")
+	s.click(row("Volume1 · backup"))
+	s.awaitText("now Volume2/sql.img")
+	s.clickButtons("Restore …")
+	s.choose("how", "in-place")
+	s.awaitText("This disk is now Volume2/sql.img")
+	s.screenshotVariants("restore-moved")
+	s.clickButtons("Restore")
+	s.awaitText("Volume2/sql.img is restored; snapshot")
+	labtest.Check(t, lab.Equal(s.ctx, file, url))
+	s.checkNoErrors()
+}
+
 func TestManageSchedule(t *testing.T) {
 	s, _ := newSavedNode(t)
 	labtest.Check(t, s.node.Script(s.ctx, "image create Volume1/web.img --size 1MiB"))

@@ -37,6 +37,10 @@ import { day } from './times.js';
  * @property {string} lower what a search looks in
  */
 
+/** movedTo returns the present name of a copy's disk, if that is another one than in its point. */
+const movedTo = (/** @type {Copy} */ c) => (c.now && c.now !== c.image ? c.now : '');
+const namesOf = (/** @type {Copy} */ c) => `${c.image} ${movedTo(c)}`.toLowerCase();
+
 /**
  * @param {Schema<'BackupPoint'>} point
  * @returns {Point}
@@ -46,13 +50,19 @@ function describe(point) {
   const byHand = /^(volume|images-[0-9a-f]{8})$/.test(point.series);
   const series = byHand ? 'by hand' : point.series.replace(/-[0-9a-f]{8}$/, '');
   const damaged = Boolean(point.setup_damaged) || copies.some((c) => c.damaged);
-  const words = [when(point.taken), point.name, series, damaged ? 'damaged' : '', ...copies.map((c) => c.image)];
+  const words = [when(point.taken), point.name, series, damaged ? 'damaged' : '', ...copies.map(namesOf)];
   const lower = words.join(' ').toLowerCase();
   return { point, copies, at: Date.parse(point.taken), series, lane: `${point.volume} · ${series}`, damaged, lower };
 }
 
 const storedBy = (/** @type {Point} */ p) => bytes(p.copies.reduce((sum, c) => sum + c.stored, 0));
 const damagedPill = () => h('span', { class: 'pill bad' }, 'Damaged');
+const copyCell = (/** @type {Copy} */ c) => [
+  h('strong', {}, c.image),
+  ' ',
+  Boolean(movedTo(c)) && h('small', {}, `now ${movedTo(c)} `),
+  c.damaged && damagedPill(),
+];
 
 /** @type {import('../list.js').Column<Point>[]} */
 const pointColumns = [
@@ -209,7 +219,7 @@ class PointsView {
 
   /** @param {Point} p */
   open(p) {
-    const sought = this.words.filter((word) => p.copies.some((c) => c.image.toLowerCase().includes(word)));
+    const sought = this.words.filter((word) => p.copies.some((c) => namesOf(c).includes(word)));
     pointDetails(p, this.destination, sought.join(' '));
   }
 }
@@ -228,15 +238,14 @@ function pointDetails(p, d, sought) {
     open,
     empty: () => 'No image matches.',
     columns: [
-      { name: 'Image', class: 'grow', cell: (c) => [h('strong', {}, c.image), ' ', c.damaged && damagedPill()] },
+      { name: 'Image', class: 'grow', cell: copyCell },
       { name: 'Size', class: 'num', cell: (c) => bytes(c.size) },
       { name: 'Stored', class: 'used', cell: (c) => `${bytes(c.stored)}, ${c.full ? 'in full' : 'changes'}` },
       { name: '', class: 'act', cell: (c) => button('Restore …', () => open(c)) },
     ],
   });
   list.el.style.setProperty('--rows', String(Math.min(p.copies.length, 7)));
-  const filter = (/** @type {string[]} */ words) =>
-    list.show(p.copies.filter((c) => matches(c.image.toLowerCase(), words)));
+  const filter = (/** @type {string[]} */ words) => list.show(p.copies.filter((c) => matches(namesOf(c), words)));
   const content = () => [
     p.point.setup_damaged && h('p', { class: 'notice' }, "The point's record of targets and identities is damaged."),
     facts('Point', p.point.name, 'Series', p.series, 'Destination', d.to),

@@ -43,16 +43,19 @@ async function exists(image) {
  */
 export async function restore(d, point, copy) {
   const title = `Restore ${copy.image}`;
-  const present = await exists(copy.image).catch(() => true);
+  const present = Boolean(copy.now) || (await exists(copy.image).catch(() => true));
+  const moved = copy.now && copy.now !== copy.image ? copy.now : '';
   const image = folderOf(copy) + copy.image.slice(copy.image.indexOf('/'));
   const request = { image, from: d.to, env_file: d.envFile, point: point.name };
   const inPlace = present
     ? 'Hosts keep the same disk, which loses what was written since. A snapshot keeps that, so you can undo it.'
     : 'The image is made again, and is the same disk to its hosts. Map it again if it was unmapped.';
-  const options = [
-    ['new', 'As a new image'],
-    ['in-place', present ? 'In place of the image' : 'As the deleted image'],
-  ];
+  const options = [['new', 'As a new image']];
+  if (!copy.name_taken) {
+    options.push(['in-place', present ? `In place of ${moved || 'the image'}` : 'As the deleted image']);
+  }
+  const fate = copy.name_taken ? 'This disk is deleted, and another disk has its name. ' : '';
+  const whereabouts = moved ? `This disk is now ${moved}. ` : fate;
   const asNew = async (/** @type {string} */ as) => {
     /** @type {Schema<'Image'>} */
     const made = await change('POST', '/backup-points/restore', { ...request, as });
@@ -64,11 +67,11 @@ export async function restore(d, point, copy) {
     const undo = done.snapshot ? `; snapshot ${done.snapshot} has what it replaced` : '';
     return report(`${done.image.volume}/${done.image.path} is restored${undo}`, done.warnings);
   };
-  const suggested = copy.image.replace(/(\.[^./]*)?$/, '-restored$1');
+  const suggested = (moved || copy.image).replace(/(\.[^./]*)?$/, '-restored$1');
   ask({
     title,
     verb: 'Restore',
-    about: `As it was at ${when(point.taken)}. ${goesOn}`,
+    about: `${whereabouts}As it was at ${when(point.taken)}. ${goesOn}`,
     fields: [
       { name: 'how', label: 'How', type: 'select', options, value: present ? 'new' : 'in-place' },
       { name: 'as', label: 'New image', value: suggested, required: true, shown: (v) => v.how === 'new' },

@@ -15,7 +15,11 @@ export const fullNameOf = (/** @type {Snapshot} */ s) => `${imageOf(s)}@${s.name
  * @param {Snapshot} s
  * @param {Schema<'SnapshotOwner'>} [owner]
  */
-export function originOf({ name }, owner) {
+export function originOf({ name, image_now: now }, owner) {
+  if (now) {
+    const why = `The image is now ${now}. A backup has left this snapshot under the old name.`;
+    return { word: 'left by a backup', why };
+  }
   if (/^backup-to-[0-9a-f]{8}-[0-9a-f]{8}$/.test(name)) {
     const to = owner?.destination ? `to ${owner.destination}` : 'to its destination';
     const why = `The next backup ${to} compares the image with this snapshot, copies only the changes, and replaces it.`;
@@ -114,7 +118,7 @@ export function snapshotButtons(s, deleted, done) {
     action('Clone', () => clone(fullNameOf(s), done)),
     action('Download', () => download(fullNameOf(s))),
     action('Map', () => map(fullNameOf(s), done)),
-    !deleted && action('Revert', () => revert(s, done)),
+    !deleted && !s.image_now && action('Revert', () => revert(s, done)),
     action('Delete', () => remove(s, done), 'danger'),
   ];
 }

@@ -8,10 +8,15 @@ import { bringBack, fullNameOf, imageOf, occupiedBy, originOf, snapshotButtons }
 /** @typedef {{s: Schema<'Snapshot'>, deleted: boolean, origin: {word: string, why: string}, lower: string}} Row */
 
 const deletedPill = () => h('span', { class: 'pill warn' }, 'Deleted');
+const imageCell = (/** @type {Row} */ { s, deleted }) => [
+  h('strong', {}, imageOf(s)),
+  ' ',
+  s.image_now ? h('small', {}, `now ${s.image_now}`) : deleted && deletedPill(),
+];
 
 /** @type {import('../list.js').Column<Row>[]} */
 const columns = [
-  { name: 'Image', class: 'grow', cell: (r) => [h('strong', {}, imageOf(r.s)), ' ', r.deleted && deletedPill()] },
+  { name: 'Image', class: 'grow', cell: imageCell },
   { name: 'Snapshot', class: 'mapped', cell: (r) => [r.s.name, ' ', h('small', {}, r.origin.word)] },
   { name: 'Taken', class: 'time', cell: (r) => when(r.s.taken) },
   { name: 'Own data', class: 'num', cell: (r) => (r.s.stalled ? 'stalled' : occupiedBy(r.s)) },
@@ -114,8 +119,8 @@ class SnapshotsView {
     this.rows = (this.snapshots ?? []).map((s) => {
       const origin = originOf(s, this.owners.get(`${s.volume}@${s.name}`));
       if (fullNameOf(s) === this.opened.name) fill(this.opened.about, origin.why);
-      const lower = `${fullNameOf(s)} ${origin.word} ${when(s.taken)}`.toLowerCase();
-      return { s, deleted: !this.images.has(imageOf(s)), origin, lower };
+      const lower = `${fullNameOf(s)} ${s.image_now ?? ''} ${origin.word} ${when(s.taken)}`.toLowerCase();
+      return { s, deleted: !s.image_now && !this.images.has(imageOf(s)), origin, lower };
     });
     this.draw();
   }
@@ -138,7 +143,8 @@ class SnapshotsView {
  * @param {HTMLElement} about
  */
 function details({ s, deleted }, about) {
-  const link = h('a', { href: `#/images?open=${seg(imageOf(s))}` }, imageOf(s));
+  const image = s.image_now ?? imageOf(s);
+  const link = h('a', { href: `#/images?open=${seg(image)}` }, image);
   const pairs = [
     ['Image', deleted ? [imageOf(s), ' ', deletedPill()] : link],
     ['Taken', when(s.taken)],
