@@ -90,13 +90,17 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 		return api.ReplacedImage{}, err
 	}
 	out.Point = tried.Point
+	svc.recordReplacement(ctx, tried, r.From, &out)
+	return out, nil
+}
+
+func (svc *Service) recordReplacement(ctx context.Context, c *archive.Copy, from string, out *api.ReplacedImage) {
 	done, kept := "image "+out.Image.Name()+" was restored in place from ", ""
 	if out.Snapshot != "" {
 		kept = "; snapshot " + out.Snapshot + " has what it held before"
 	}
-	source := fmt.Sprintf("%s of point %s at %s", nameOf(tried), out.Point, r.From)
-	svc.recordRestore(ctx, tried.Folder(), out.Image.Volume, done+source+kept, done+"a backup"+kept)
-	return out, nil
+	source := fmt.Sprintf("%s of point %s at %s", nameOf(c), out.Point, from)
+	svc.recordRestore(ctx, c.Folder(), out.Image.Volume, done+source+kept, done+"a backup"+kept)
 }
 
 // planReplacement says how a copy is to replace an image. A deleted one is made as the point describes it.
