@@ -94,12 +94,10 @@ func TestRestoreAndVerify(t *testing.T) {
 // TestRestoreMovedImage finds a moved image's snapshot and restore points, and restores the live disk in place.
 func TestRestoreMovedImage(t *testing.T) {
 	s, file := newSavedNode(t)
-	second, err := s.lab.Loop("second", 1024*mib)
-	labtest.Check(t, err)
-	labtest.Check(t, s.node.Script(s.ctx, "volume add "+second.Path+" --name Volume2 --format xfs",
+	labtest.Check(t, s.node.Script(s.ctx, "volume add "+s.used.Path+" --name Volume2 --format xfs --force",
 		"image move Volume1/db.img Volume2/sql.img --force"))
 	url := s.node.Export(target, 0).URLs[0]
-	_, err = lab.Run(s.ctx, "qemu-io", "-f", "raw", "-c", "write -P 1 0 1M", url)
+	_, err := lab.Run(s.ctx, "qemu-io", "-f", "raw", "-c", "write -P 1 0 1M", url)
 	labtest.Check(t, err)
 
 	s.clickButtons("Snapshots")
