@@ -19,9 +19,9 @@ type RestoreVolume struct {
 	SkipDamaged bool `json:"skip_damaged,omitempty"` // of a damaged copy, take an earlier good one or none
 	DryRun      bool `json:"dry_run,omitempty"`      // change nothing
 
-	// AsOfPoint restores the copies of Point, although a disk has a newer one in another volume's folder. That is
-	// implied unless Point is its folder's newest.
-	AsOfPoint bool `json:"as_of_point,omitempty"`
+	// AsOfPoint restores the copies of Point, although a disk has a newer one in another volume's folder. The
+	// default is true unless Point is its folder's newest.
+	AsOfPoint *bool `json:"as_of_point,omitempty"`
 
 	TimeoutNS int64 `json:"timeout_ns,omitempty"` // default BackupTimeout
 	Bandwidth int64 `json:"bandwidth,omitempty"`  // most bytes per second written to the volume; 0: no limit

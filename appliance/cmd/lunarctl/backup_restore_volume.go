@@ -31,7 +31,10 @@ func (c backupCommands) restoreVolume(ctx context.Context, of *api.RestoreBackup
 	}
 	r := api.RestoreVolume{Volume: of.Image, From: of.From, EnvFile: of.EnvFile, Point: of.Point, As: of.As,
 		TimeoutNS: of.TimeoutNS, Bandwidth: of.Bandwidth,
-		ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, AsOfPoint: of.Point != "", DryRun: true}
+		ImagesOnly: f.imagesOnly, SkipDamaged: f.skipDamaged, DryRun: true}
+	if requireFeature(ctx, c.client, api.FeatureBackupIdentity) == nil { // an older node refuses the field
+		r.AsOfPoint = new(of.Point != "") // a backup between the plan and the restore must not change it
+	}
 	plan, err := c.client.RestoreVolume(ctx, r)
 	if err == nil {
 		err = c.showPlan(&plan)

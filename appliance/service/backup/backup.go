@@ -63,6 +63,8 @@ type takenSnapshot struct {
 	leftOut  []string // paths of the images that it lacks; warnings has the reasons
 
 	failedHooks map[string]string // the causes for those of them whose hook has failed
+
+	earlierVolumes map[string][]string // by path, as setup.Image has them
 }
 
 // endReason says why a backup ends. Completed means that the user ended it, so that a named

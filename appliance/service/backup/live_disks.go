@@ -27,6 +27,10 @@ func (svc *Service) readLiveDisks(ctx context.Context) (*liveDisks, error) {
 	if err != nil {
 		return &liveDisks{}, err
 	}
+	return indexLiveDisks(all, unread), nil
+}
+
+func indexLiveDisks(all []setup.LiveDisk, unread []string) *liveDisks {
 	l := &liveDisks{byName: map[string]*setup.LiveDisk{}, byNAA: map[string][]*setup.LiveDisk{},
 		byFile: map[liveFile]*setup.LiveDisk{}, unread: unread}
 	for i := range all {
@@ -39,7 +43,7 @@ func (svc *Service) readLiveDisks(ctx context.Context) (*liveDisks, error) {
 			l.byFile[liveFile{d.VolumeID, d.ID}] = d
 		}
 	}
-	return l, nil
+	return l
 }
 
 // find returns the images that a copy with that identity may be of. If several have the identity, it prefers the
@@ -52,10 +56,37 @@ func (l *liveDisks) find(c *archive.Copy, naa, name string) []*setup.LiveDisk {
 	if i := slices.IndexFunc(same, func(d *setup.LiveDisk) bool { return d.Mapped }); i >= 0 {
 		return same[i : i+1]
 	}
-	if d := l.byFile[liveFile{c.VolumeID(), c.LiveID}]; d != nil {
+	if d := l.fileOf(c); d != nil {
 		return []*setup.LiveDisk{d}
 	}
 	return same
+}
+
+// fileOf returns the image whose file was copied, or nil.
+func (l *liveDisks) fileOf(c *archive.Copy) *setup.LiveDisk {
+	return l.byFile[liveFile{c.VolumeID(), c.LiveID}]
+}
+
+// decodeOrEmpty returns an empty setup for one that is missing or not valid.
+func decodeOrEmpty(data []byte) *setup.Description {
+	d, err := setup.Decode(data)
+	if err != nil {
+		return &setup.Description{}
+	}
+	return d
+}
+
+// disksIn returns the NAAs of the disks that a volume's setup lists, as its images or as absent.
+func disksIn(d *setup.Description, index *archive.DiskIndex, volumeID string) map[string]bool {
+	naas := d.Absent()
+	for _, im := range d.Images {
+		naas[im.NAA] = true
+		if im.IdentityUnread {
+			disk, _ := index.DiskOfLive(volumeID, im.ID, "")
+			naas[disk.NAA] = true
+		}
+	}
+	return naas
 }
 
 // readIdentities is an archive.IdentityReader.

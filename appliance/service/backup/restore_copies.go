@@ -29,6 +29,14 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 	if err := r.followMoves(ctx, copies, described); err != nil {
 		return err
 	}
+	if last := r.point.LastWithImages(); len(copies) == 0 && last != "" {
+		if len(r.result.Elsewhere)+len(r.result.LeftOut) == 0 {
+			return api.Errorf(api.NotFound, "volume %s had no images at point %s", r.point.Volume, r.point.Name).
+				WithHint("for those that it had before, give --point %s", last)
+		}
+		r.warn("the volume had no images at point %s; for those that it had before, give --point %s",
+			r.point.Name, last)
+	}
 	r.setup.Images = nil
 	for _, path := range slices.Sorted(maps.Keys(copies)) {
 		im := described[path]
@@ -68,10 +76,6 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 func (r *volumeRestore) followMoves(
 	ctx context.Context, copies map[string]*archive.Copy, described map[string]setup.Image,
 ) error {
-	if last := r.point.LastWithImages(); len(copies) == 0 && last != "" {
-		r.warn("the volume had no images at point %s; for those that it had before, give --point %s",
-			r.point.Name, last)
-	}
 	if r.order.ImagesOnly {
 		return nil
 	}

@@ -165,7 +165,7 @@ func savedImageOf(ctx context.Context, c *archive.Copy) (setup.Image, error) {
 }
 
 // locate sets the image that a copy replaces: its disk, wherever that is now, or else a new image of the name that
-// was asked for. It refuses a name that another disk has taken.
+// was asked for. It refuses a name that another disk has taken, wherever the copy's disk is.
 func (svc *Service) locate(
 	ctx context.Context, c *archive.Copy, s *imageSearch, order *transfer.ImageReplacement,
 ) error {
@@ -182,6 +182,14 @@ func (svc *Service) locate(
 		}
 		return api.Errorf(api.Refused, "both %s and %s have the identity of %s", now[0].Name(), now[1].Name(), s.name).
 			WithHint("name the image to replace with --as")
+	case len(now) == 1 && present != nil && present != now[0]:
+		return api.Errorf(api.Refused, "the disk that was %s is now %s, and another disk has its name",
+			s.name, now[0].Name()).
+			WithHint("name the image to replace: --as %s or --as %s", terminal.ShellWord(now[0].Name()), confirm)
+	case len(now) == 1 && present == nil && s.isTwin(c, now[0]):
+		return api.Errorf(api.Refused, "%s has the identity of %s, but is another image", now[0].Name(), s.name).
+			WithHint("name the image to replace or to make: --as %s or --as %s",
+				terminal.ShellWord(now[0].Name()), confirm)
 	case len(now) == 1:
 		present, order.Image = now[0], now[0].Name()
 		if archive.StoredPath(order.Image) != s.name && !s.inFolder {
@@ -209,6 +217,16 @@ func (svc *Service) locate(
 		order.Expected = new(protocol.ImageID(present.ID))
 	}
 	return nil
+}
+
+// isTwin reports whether an image with the identity of a copy has existed beside the file that was copied.
+func (s *imageSearch) isTwin(c *archive.Copy, image *setup.LiveDisk) bool {
+	if file := s.live.fileOf(c); file != nil {
+		return file != image
+	}
+	return len(s.index.Newest(s.disk, "", func(other *archive.Copy) bool {
+		return s.live.fileOf(other) == image && s.index.Coexisted(c, other)
+	})) > 0
 }
 
 // checkNotMoving refuses an image that a move is taking from or to its place.

@@ -17,8 +17,7 @@ import (
 // restored with the folder that has its newest copy, so the order of the volumes does not matter.
 type movedDisks struct {
 	diskSearch
-	r      *volumeRestore
-	claims map[string]map[string]bool // by folder, the NAAs of the disks that its restore brings
+	r *volumeRestore
 }
 
 func (r *volumeRestore) newMovedDisks(ctx context.Context) (*movedDisks, error) {
@@ -26,14 +25,19 @@ func (r *volumeRestore) newMovedDisks(ctx context.Context) (*movedDisks, error) 
 	if err != nil {
 		return nil, err
 	}
-	m := &movedDisks{r: r, claims: map[string]map[string]bool{}}
+	m := &movedDisks{r: r}
 	m.store, m.live, m.index = r.store, live, r.point.Survey.Disks(ctx, readIdentities)
 	m.warnOfGaps(r.point.Survey.Unread)
 	return m, nil
 }
 
 // follows reports whether the restore is to bring the newest data, and not that of a chosen time.
-func (m *movedDisks) follows() bool { return m.r.point.Newest && !m.r.order.AsOfPoint }
+func (m *movedDisks) follows() bool {
+	if asOfPoint := m.r.order.AsOfPoint; asOfPoint != nil {
+		return !*asOfPoint
+	}
+	return m.r.point.Newest
+}
 
 // addDeparted adds the disks that had left the volume before the point, and have a copy in its folder.
 func (m *movedDisks) addDeparted(
@@ -43,7 +47,11 @@ func (m *movedDisks) addDeparted(
 	for _, c := range copies {
 		returned[m.index.DiskOf(c).NAA] = true
 	}
-	for _, d := range m.r.setup.Departed {
+	absent := slices.Clone(m.r.setup.Departed)
+	for _, naa := range m.r.setup.Unlocated {
+		absent = append(absent, setup.DepartedDisk{NAA: naa})
+	}
+	for _, d := range absent {
 		own := m.index.Newest(archive.Disk{NAA: d.NAA}, "", m.r.point.Reaches)
 		if len(own) == 0 || returned[d.NAA] {
 			continue
@@ -57,6 +65,12 @@ func (m *movedDisks) addDeparted(
 			continue
 		}
 		then, _ := m.r.imageAt(ctx, own[0]) // without its setup the image comes back thin
+		if d.Now == "" {
+			copies[at], described[at] = c, setup.Image{NAA: then.NAA, Serial: then.Serial, Thick: then.Thick}
+			m.warn("%s was deleted, or had moved to a volume that the backup could not read; it is restored from %s",
+				m.r.volumeName()+"/"+at, originOf(c))
+			continue
+		}
 		copies[at], described[at] = c, setup.Image{NAA: d.NAA, Serial: d.Serial, Thick: then.Thick}
 		m.r.setup.MapDeparted(d.NAA, at)
 		m.warn("%s had moved to %s, and is restored here from %s: no later copy that its new volume would restore "+
@@ -98,30 +112,36 @@ func (m *movedDisks) followOwn(
 // choose returns the copy from which the image at a path is restored, or nil if it is left to another place.
 func (m *movedDisks) choose(ctx context.Context, at string, own *archive.Copy, left *setup.DepartedDisk) *archive.Copy {
 	disk := m.index.DiskOf(own)
-	newest := m.successor(own, m.index.Newest(disk, "", func(c *archive.Copy) bool {
-		// Folders of one name are for the user to choose from.
-		return c.Volume != own.Volume && (!m.r.order.SkipDamaged || !m.index.Damaged(c))
-	}))
+	newest, doubtful := m.successor(ctx, own, m.otherCopies(own))
 	holder := m.holderOf(disk.NAA, own, left != nil)
 	skip := func(conflict bool, format string, args ...any) *archive.Copy {
 		m.r.result.Elsewhere = append(m.r.result.Elsewhere, api.ImageElsewhere{
 			Image: m.r.volumeName() + "/" + at, Reason: fmt.Sprintf(format, args...), Conflict: conflict})
 		return nil
 	}
-	switch {
+	switch wantsNewest := m.follows() || left != nil; {
 	case holder != nil && holder.ID != 0 && (left != nil || newest != own && m.follows()):
 		return skip(false, "the disk has moved, and is in the cluster as %s", holder.Name())
-	case newest != own && (m.follows() || left != nil) && m.isClaimed(ctx, newest, disk.NAA):
+	case doubtful != nil && wantsNewest && holder == nil:
+		return skip(true, "%s has a later copy with its identity as %s, but the backups show no move: restore volume "+
+			"%s if the disk has moved; if that is a trial restore, give --point %s",
+			originOf(doubtful), nameOf(doubtful), doubtful.Volume, own.Point)
+	case newest != own && wantsNewest && m.index.Damaged(newest):
+		return skip(true, "its newest copy, %s of %s, is known to be damaged; for the older copy here: %s",
+			nameOf(newest), originOf(newest), restoreCommand(own))
+	case newest != own && wantsNewest && disksIn(m.folderSetup(ctx, newest), m.index, newest.VolumeID())[disk.NAA]:
 		return skip(false, "the disk has moved, and %s has a newer copy as %s; restore volume %s for it",
 			originOf(newest), nameOf(newest), newest.Volume)
 	case holder != nil:
-		return skip(true, "the disk is in the cluster as %s; to give that image this copy: lunarctl backup restore %s "+
-			"--point %s --in-place --from DESTINATION", holder.Name(),
-			terminal.ShellWord(own.Folder()+"/"+own.Path), own.Point)
+		return skip(true, "the disk is in the cluster as %s; to give that image this copy: %s --as %s",
+			holder.Name(), restoreCommand(own), terminal.ShellWord(holder.Name()))
 	case newest == own && left != nil && left.BackedUpTo != "":
-		return skip(false, "the disk has moved to %s, which is backed up to %s; restore it from there, or for the "+
-			"older copy here: lunarctl backup restore %s --point %s --in-place --from DESTINATION",
-			left.Now, left.BackedUpTo, terminal.ShellWord(own.Folder()+"/"+own.Path), own.Point)
+		return skip(true, "the disk has moved to %s, which may have a newer copy at %s; restore it from there, or "+
+			"for the copy here: %s", left.Now, left.BackedUpTo, restoreCommand(own))
+	case doubtful != nil:
+		m.warn("%s is restored as of %s, although %s has a later copy with its identity",
+			at, originOf(own), originOf(doubtful))
+		return own
 	case newest == own:
 		return own
 	case !m.follows():
@@ -133,6 +153,23 @@ func (m *movedDisks) choose(ctx context.Context, at string, own *archive.Copy, l
 		return skip(true, "%s has a newer copy of the disk, but %s", originOf(newest), refusal.Message)
 	}
 	return newest
+}
+
+// otherCopies returns the newest copy of own's disk in the folder of each other volume. Folders of one name are for
+// the user to choose from.
+func (m *movedDisks) otherCopies(own *archive.Copy) []*archive.Copy {
+	return m.index.Newest(m.index.DiskOf(own), "", func(c *archive.Copy) bool {
+		skipped := c.Volume != own.Volume && m.r.order.SkipDamaged && m.index.Damaged(c)
+		if skipped && c.Taken.After(own.Taken) {
+			m.warn("%s has a later copy of %s, which is not used: it is damaged", originOf(c), nameOf(own))
+		}
+		return c.Volume != own.Volume && !skipped
+	})
+}
+
+// restoreCommand returns the command that restores just that copy, with its identity.
+func restoreCommand(c *archive.Copy) string {
+	return "lunarctl backup restore " + inFolder(c) + " --point " + c.Point + " --in-place --from DESTINATION"
 }
 
 // holderOf returns the image on a third volume that is the disk now, or nil. An image that is not mapped may be
@@ -152,27 +189,4 @@ func (m *movedDisks) holderOf(naa string, own *archive.Copy, moved bool) *setup.
 		}
 	}
 	return nil
-}
-
-// isClaimed reports whether the restore of a copy's folder brings the disk.
-func (m *movedDisks) isClaimed(ctx context.Context, c *archive.Copy, naa string) bool {
-	claims, known := m.claims[c.Folder()]
-	if !known {
-		claims = map[string]bool{}
-		m.claims[c.Folder()] = claims
-		data, _ := c.FolderSetup(ctx) // without it, this restore brings the disk
-		if d, err := setup.Decode(data); err == nil {
-			for _, im := range d.Images {
-				claims[im.NAA] = true
-				if im.IdentityUnread {
-					disk, _ := m.index.DiskOfLive(c.VolumeID(), im.ID, "")
-					claims[disk.NAA] = true
-				}
-			}
-			for _, left := range d.Departed {
-				claims[left.NAA] = true
-			}
-		}
-	}
-	return claims[naa]
 }

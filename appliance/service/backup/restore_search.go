@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/terminal"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/setup"
 )
 
 // clockDoubt is how far the clocks that have dated two points may differ before a restore says nothing of them.
@@ -20,6 +23,8 @@ type diskSearch struct {
 	index    *archive.DiskIndex
 	live     *liveDisks
 	warnings []string
+
+	setups map[string]*setup.Description // by folder and point; a folder alone stands for its newest setup
 }
 
 func (s *diskSearch) warn(format string, args ...any) {
@@ -34,9 +39,50 @@ func (s *diskSearch) warnOfGaps(unread []api.UnreadFolder) {
 	s.warnings = append(s.warnings, s.index.Warnings...)
 }
 
+// cachedSetup returns an empty setup for one that cannot be read, so that it proves no move and claims no disk.
+func (s *diskSearch) cachedSetup(
+	ctx context.Context, key string, read func(context.Context) ([]byte, error),
+) *setup.Description {
+	if s.setups == nil {
+		s.setups = map[string]*setup.Description{}
+	}
+	if s.setups[key] == nil {
+		data, _ := read(ctx)
+		s.setups[key] = decodeOrEmpty(data)
+	}
+	return s.setups[key]
+}
+
+func (s *diskSearch) folderSetup(ctx context.Context, c *archive.Copy) *setup.Description {
+	return s.cachedSetup(ctx, c.Folder(), c.FolderSetup)
+}
+
+// cameFrom reports whether the image of the later copy remembered a backup on the volume of the earlier copy.
+func (s *diskSearch) cameFrom(ctx context.Context, earlier, later *archive.Copy) bool {
+	d := s.cachedSetup(ctx, later.Folder()+"/"+later.Point, later.Setup)
+	return slices.ContainsFunc(d.Images, func(im setup.Image) bool {
+		return im.Path == later.Path && slices.Contains(im.EarlierVolumes, earlier.VolumeID())
+	})
+}
+
+// wentTo reports whether the folder of the earlier copy has recorded a move to the volume of the later copy.
+func (s *diskSearch) wentTo(ctx context.Context, earlier, later *archive.Copy) bool {
+	return slices.ContainsFunc(s.folderSetup(ctx, earlier).Departed, func(d setup.DepartedDisk) bool {
+		return d.NAA == s.index.DiskOf(earlier).NAA && strings.HasPrefix(d.Now, later.Volume+"/")
+	})
+}
+
+// mayReplace reports whether other is as trustworthy as own. Anybody can have written a plain folder.
+func (s *diskSearch) mayReplace(own, other *archive.Copy) bool {
+	return s.store.Encrypts(other.Folder()) || !s.store.Encrypts(own.Folder())
+}
+
 // successor returns the copy that supersedes own, or own. all has the disk's newest copy of each folder, the newest
-// first. It warns of each later copy that it does not take.
-func (s *diskSearch) successor(own *archive.Copy, all []*archive.Copy) *archive.Copy {
+// first. doubtful is a still later copy that may be of the moved disk or of a trial restore, or nil. successor warns
+// of the later copies that it rules out.
+func (s *diskSearch) successor(
+	ctx context.Context, own *archive.Copy, all []*archive.Copy,
+) (newest, doubtful *archive.Copy) {
 	for _, other := range all {
 		if other.Folder() == own.Folder() {
 			continue
@@ -47,18 +93,20 @@ func (s *diskSearch) successor(own *archive.Copy, all []*archive.Copy) *archive.
 		}
 		switch {
 		case !other.Taken.After(own.Taken):
-			return own
-		case s.store.Encrypts(own.Folder()) && !s.store.Encrypts(other.Folder()):
+			return own, doubtful
+		case !s.mayReplace(own, other):
 			s.warn("%s has a later copy of %s, which is not used: anybody can have written a folder that is "+
 				"not encrypted", originOf(other), nameOf(own))
 		case s.index.Coexisted(own, other):
 			s.warn("%s has a later copy with the identity of %s, which is not used: both images existed at once",
 				originOf(other), nameOf(own))
-		default:
-			return other
+		case other.Volume == own.Volume || s.cameFrom(ctx, own, other) || s.wentTo(ctx, own, other):
+			return other, doubtful
+		case doubtful == nil:
+			doubtful = other
 		}
 	}
-	return own
+	return own, doubtful
 }
 
 func anyCopy(*archive.Copy) bool { return true }
@@ -77,7 +125,7 @@ type imageSearch struct {
 // only the copies of that name there.
 func (s *imageSearch) chooser(ctx context.Context) archive.Chooser {
 	return func(survey *archive.Survey) (*archive.Copy, error) {
-		s.warnings, s.name = nil, s.volume+"/"+s.path
+		s.warnings, s.setups, s.name = nil, nil, s.volume+"/"+s.path
 		named, err := archive.ByName(s.path, s.point)(survey)
 		s.index = survey.Disks(ctx, readIdentities)
 		if s.inFolder = survey.IsOfFolder(); s.inFolder {
@@ -94,9 +142,12 @@ func (s *imageSearch) chooser(ctx context.Context) archive.Chooser {
 			return nil, err
 		}
 		s.disk = s.index.DiskOf(first)
-		c, certain := s.newest(first)
-		if !certain {
+		c := s.ofLiveFile(ctx, first)
+		if c == nil {
 			s.warnOfGaps(survey.Unread)
+			if c, err = s.newest(ctx, first, first == named); err != nil {
+				return nil, err
+			}
 		}
 		if nameOf(c) != s.name {
 			s.warn("the copy of %s is that of %s, the same disk, from %s", s.name, nameOf(c), originOf(c))
@@ -139,33 +190,71 @@ func (s *imageSearch) underAnotherName(survey *archive.Survey) *archive.Copy {
 	if named == nil {
 		return nil
 	}
-	copies := s.index.Newest(s.index.DiskOf(named), s.point, func(c *archive.Copy) bool {
-		return s.store.Encrypts(c.Folder()) || !s.store.Encrypts(named.Folder())
-	})
+	isTrusted := func(c *archive.Copy) bool { return s.mayReplace(named, c) }
+	copies := s.index.Newest(s.index.DiskOf(named), s.point, isTrusted)
 	if len(copies) == 0 {
 		return nil
 	}
 	return copies[0]
 }
 
-// newest returns the newest copy of first's disk. That is certain, whatever the clocks and other folders say, if the
-// file that was copied is still in use.
-func (s *imageSearch) newest(first *archive.Copy) (c *archive.Copy, certain bool) {
-	// Of two images of one point that share an identity, only the one that was asked for counts.
-	all := s.index.Newest(s.disk, s.point, func(c *archive.Copy) bool {
-		return c.Point != first.Point || c.File == first.File
+// ofLiveFile returns the newest copy of the file that is first's disk now, or nil. No clock has a say in that.
+func (s *imageSearch) ofLiveFile(ctx context.Context, first *archive.Copy) *archive.Copy {
+	now := s.live.find(first, s.disk.NAA, s.name)
+	if len(now) != 1 {
+		return nil
+	}
+	copies := s.index.Newest(s.disk, s.point, func(c *archive.Copy) bool {
+		return s.live.fileOf(c) == now[0] && s.mayReplace(first, c)
 	})
-	if now := s.live.find(first, s.disk.NAA, s.name); len(now) == 1 && now[0].ID != 0 {
-		isOfFile := func(c *archive.Copy) bool { return c.VolumeID() == now[0].VolumeID && c.LiveID == now[0].ID }
-		if i := slices.IndexFunc(all, isOfFile); i >= 0 {
-			if isOfFile(first) && all[i].Point == first.Point {
-				return first, true
-			}
-			return all[i], true
+	if len(copies) == 0 {
+		return nil
+	}
+	c := copies[0]
+	if now[0] != s.live.byName[s.name] && now[0] != s.live.fileOf(first) && !s.cameFrom(ctx, first, c) {
+		return nil
+	}
+	for _, other := range s.index.Newest(s.disk, s.point, anyCopy) {
+		if other.Folder() != c.Folder() && other.Taken.After(c.Taken) {
+			s.warn("%s has a later copy with the identity of %s, which is not used: it is of another file; to "+
+				"choose it, name %s", originOf(other), s.name, inFolder(other))
 		}
 	}
-	if i := slices.IndexFunc(all, func(c *archive.Copy) bool { return c.Folder() == first.Folder() }); i >= 0 {
-		first = all[i]
-	}
-	return s.successor(first, all), false
+	return c
 }
+
+// newest returns the newest copy of first's disk, as far as the destination tells. Unless first has the name that
+// was asked for, it is only one of the copies with the identity.
+func (s *imageSearch) newest(ctx context.Context, first *archive.Copy, isNamed bool) (*archive.Copy, error) {
+	isRival := func(c *archive.Copy) bool { return s.index.Coexisted(first, c) }
+	if rivals := s.index.Newest(s.disk, s.point, isRival); !isNamed && len(rivals) > 0 {
+		return nil, s.errTwoCopies(first, rivals[0])
+	}
+	present := s.live.byName[s.name]
+	all := s.index.Newest(s.disk, s.point, func(c *archive.Copy) bool {
+		if c.Folder() != first.Folder() || c.File == first.File {
+			return true
+		}
+		file := s.live.fileOf(c)
+		isOtherImage := present != nil && file != nil && file != present && c.LiveID != first.LiveID
+		return !isOtherImage && !isRival(c)
+	})
+	own := first
+	if i := slices.IndexFunc(all, func(c *archive.Copy) bool { return c.Folder() == first.Folder() }); i >= 0 {
+		own = all[i]
+	}
+	c, doubtful := s.successor(ctx, own, all)
+	if doubtful != nil {
+		return nil, s.errTwoCopies(c, doubtful)
+	}
+	return c, nil
+}
+
+func (s *imageSearch) errTwoCopies(a, b *archive.Copy) error {
+	return api.Errorf(api.Refused, "both %s of %s and %s of %s have the identity of %s, and the backups show no move",
+		nameOf(a), originOf(a), nameOf(b), originOf(b), s.name).
+		WithHint("choose a copy: write %s or %s in place of the image", inFolder(a), inFolder(b))
+}
+
+// inFolder returns the argument by which a restore takes a copy from its folder, without a search.
+func inFolder(c *archive.Copy) string { return terminal.ShellWord(c.Folder() + "/" + c.Path) }

@@ -142,7 +142,7 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	defer svc.jobs.End(r.job)
 	err = operation.APIError(r.whileHeld(ctx, r.write))
 	if order.Scheduled && api.CodeOf(err) == api.NotFound && r.writer == nil {
-		return r.result, err // a volume that has never had an image is no news
+		return r.result, err // a volume without images is no news
 	}
 	r.result.Read = r.read.Load()
 	if r.result.Point.Name != "" && !order.Scheduled {

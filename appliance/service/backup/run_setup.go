@@ -10,6 +10,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/setup"
+	"lunar/datapath/protocol"
 )
 
 func (b *activeBackup) captureSetup(
@@ -42,36 +43,64 @@ func (b *activeBackup) addDeparted(
 		}
 		return strings.Join(slices.Sorted(maps.Values(used)), " and ")
 	}
-	return b.svc.setups.AddDeparted(ctx, d, b.v.ID, w.Disks(ctx, readIdentities).Identities(), parts, elsewhere)
+	return b.svc.setups.AddDeparted(ctx, d, b.v.ID, missingDisks(ctx, w, b.v.ID, d), parts, elsewhere)
 }
 
-// writeSetup adds the volume's setup to a pending point, with secrets only if nobody can read them there.
-// It returns the setup, or nil if an interrupted run has written it.
+// missingDisks returns the NAAs of the disks that have copies in a volume's folder, and that its description lacks.
+// A disk that an earlier run has found deleted is not among them, so it is searched for only once.
+func missingDisks(ctx context.Context, w *archive.Writer, volumeID string, d *setup.Description) map[string]bool {
+	index, missing := w.Disks(ctx, readIdentities), map[string]bool{}
+	data, _ := w.NewestSetup(ctx) // without it, all disks are searched for
+	previous := decodeOrEmpty(data)
+	present, known := disksIn(d, index, volumeID), disksIn(previous, index, volumeID)
+	for _, naa := range index.Identities() {
+		if !present[naa] && (known[naa] || !previous.Searched) {
+			missing[naa] = true
+		}
+	}
+	return missing
+}
+
+// writeSetup adds the volume's setup to a pending point. It returns the setup, or nil if an interrupted run has
+// written it.
 func (r *backupRun) writeSetup(
 	ctx context.Context, p *archive.Point, l volumeListing,
 ) (d *setup.Description, err error) {
+	err = r.writer.AddSetup(ctx, p, func() (_ []byte, err error) {
+		if d, err = r.describeSetup(ctx, l.imagesOf(p.Snapshot)); err != nil {
+			return nil, err
+		}
+		return d.Encode()
+	})
+	return d, err
+}
+
+// describeSetup returns the setup for a point of those images, with secrets only if nobody can read them there.
+func (r *backupRun) describeSetup(ctx context.Context, saved []protocol.Snapshot) (*setup.Description, error) {
 	parts, inPoint := setup.AllButSecrets|setup.NewIdentities, map[string]bool{}
 	if r.writer.Encrypted() {
 		parts |= setup.Secrets
 	}
-	for _, s := range l.imagesOf(p.Snapshot) {
+	for _, s := range saved {
 		inPoint[s.Path] = true
 	}
-	err = r.writer.AddSetup(ctx, p, func() (_ []byte, err error) {
-		d, err = r.source.captureSetup(ctx, parts, func(path string) bool { return inPoint[path] })
-		if err == nil {
-			err = r.source.addDeparted(ctx, d, parts, r.writer, r.snapshotPrefix())
+	d, err := r.source.captureSetup(ctx, parts, func(path string) bool { return inPoint[path] })
+	if err == nil {
+		err = r.source.addDeparted(ctx, d, parts, r.writer, r.snapshotPrefix())
+	}
+	if err != nil {
+		return nil, err
+	}
+	r.writer.NoteDeparted(d.Absent())
+	for i := range d.Images {
+		im := &d.Images[i]
+		if r.instant != nil {
+			im.EarlierVolumes = r.instant.earlierVolumes[im.Path]
 		}
-		if err != nil {
-			return nil, err
-		}
-		for i := range d.Images {
-			d.Images[i].Path = archive.StoredPath(d.Images[i].Path)
-		}
-		r.markEncrypted(d.Schedules)
-		return d.Encode()
-	})
-	return d, err
+		im.Path = archive.StoredPath(im.Path)
+	}
+	r.markEncrypted(d.Schedules)
+	return d, nil
 }
 
 // markEncrypted sets Encrypt in the schedules that encrypt only because the run's folder does. After a restore

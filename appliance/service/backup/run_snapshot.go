@@ -45,7 +45,7 @@ type pointSnapshots struct {
 // hook does not keep the others from being saved. It fails if there is none, and then leaves nothing.
 func (b *activeBackup) takeSnapshot(ctx context.Context) (takenSnapshot, error) {
 	s := &pointSnapshots{activeBackup: b, next: b.record.Snapshot}
-	s.failedHooks = map[string]string{}
+	s.failedHooks, s.earlierVolumes = map[string]string{}, map[string][]string{}
 	var err error
 	for range maxAttempts {
 		err = b.withAttachment(func(att *volumes.Attachment) error { return s.takeRest(ctx, att) })
@@ -119,13 +119,15 @@ func (s *pointSnapshots) leaveOut(paths []string, cause error) string {
 
 func (s *pointSnapshots) takePart(ctx context.Context, att *volumes.Attachment, paths []string) error {
 	var part takenSnapshot
-	if err := s.takeWithHooks(ctx, att, s.next, paths, &part); err != nil {
+	name := s.next
+	if err := s.takeWithHooks(ctx, att, name, paths, &part); err != nil {
 		return err
 	}
 	s.next, s.paths, s.warnings = nextPart(s.next), append(s.paths, paths...), append(s.warnings, part.warnings...)
 	s.holdNS = max(s.holdNS, part.holdNS)
 	for _, path := range paths {
-		_ = snapshot.NoteBackupPlace(ctx, att, s.v.ID, path) // only a label in the list of snapshots depends on it
+		// Without the note, a restore after a move asks which copy is meant.
+		s.earlierVolumes[path], _ = snapshot.NoteBackupPlace(ctx, att, s.v.ID, path, name)
 	}
 	return nil
 }

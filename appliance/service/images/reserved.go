@@ -39,3 +39,6 @@ func checkNotReserved(volume, path string) error {
 // tells it from a stranger of its name. The image has it before it has its name. The value is
 // "FILE POINT COPY": the image's own file, the restore's point, and the file at the destination.
 const RestoredAttribute = "user.lunar.restored"
+
+// PlacesAttribute tells where an image was backed up; see snapshot.NoteBackupPlace.
+const PlacesAttribute = "user.lunar.backed-up"

@@ -3,8 +3,12 @@ package setup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
@@ -14,6 +18,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/images"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 )
 
@@ -152,12 +157,27 @@ type imageChoice struct {
 // storedIdentity returns an image's identity. An image that cannot store a new one, as on a full volume, has none.
 func (svc *Service) storedIdentity(ctx context.Context, volume, path string, identify bool) (records.DiskID, error) {
 	id, err := svc.deps.Targets.StoredDiskID(ctx, volume, path)
-	if err == nil && id.NAA == "" && identify {
-		if fresh := records.NewDiskID(); svc.deps.Targets.StoreDiskID(ctx, volume, path, fresh) == nil {
-			id = fresh
-		}
+	if err != nil || id.NAA != "" || !identify || !svc.lacksIdentity(ctx, volume, path) {
+		return id, err
 	}
-	return id, err
+	_ = svc.deps.Targets.StoreDiskID(ctx, volume, path, records.NewDiskID())
+	return svc.deps.Targets.StoredDiskID(ctx, volume, path) // a concurrent backup or map may have stored another
+}
+
+// lacksIdentity reports whether a new identity would overwrite none. An image on a copy of a volume has an identity
+// that is hidden while the original is attached.
+func (svc *Service) lacksIdentity(ctx context.Context, volume, path string) (lacks bool) {
+	_ = svc.deps.Volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		f, err := att.IO.File(ctx, path)
+		if err != nil {
+			return err
+		}
+		value, err := att.IO.Attribute(ctx, path, coordinator.DiskAttribute)
+		lacks = errors.Is(err, unix.ENODATA) ||
+			err == nil && !strings.HasPrefix(string(value), coordinator.DiskPrefix(f.ID))
+		return err
+	})
+	return lacks
 }
 
 // describeImages also lists a mapped image that the volume lacks, as in the middle of its restore.

@@ -65,6 +65,11 @@ type Description struct {
 	// targets, a LUN has the disk's NAA as its Path.
 	Departed        []DepartedDisk `json:"departed,omitempty"`
 	DepartedTargets []Target       `json:"departedTargets,omitempty"`
+
+	// Unlocated has the NAAs of the disks that are deleted, or else on a volume that could not be read.
+	Unlocated []string `json:"unlocated,omitempty"`
+	// Searched says that a disk with copies which is in none of these lists is deleted.
+	Searched bool `json:"searched,omitempty"`
 }
 
 // DepartedDisk is a disk that has moved to another volume.
@@ -85,6 +90,8 @@ type Image struct {
 	Serial string `json:"serial,omitempty"`
 
 	IdentityUnread bool `json:"identityUnread,omitempty"` // it may have one that CaptureFor was not asked for
+
+	EarlierVolumes []string `json:"earlierVolumes,omitempty"` // the IDs of those on which it was backed up before a move
 }
 
 func (im *Image) diskID() records.DiskID { return records.DiskID{NAA: im.NAA, Serial: im.Serial} }
@@ -165,6 +172,11 @@ func (d *Description) check() error {
 	for _, disk := range d.Departed {
 		if !export.ValidDiskID(records.DiskID{NAA: disk.NAA, Serial: disk.Serial}) {
 			return fmt.Errorf("image %q has a bad identity", disk.Now)
+		}
+	}
+	for _, naa := range d.Unlocated {
+		if !export.ValidDiskID(records.DiskID{NAA: naa, Serial: "unknown"}) {
+			return fmt.Errorf("%q is a bad identity", naa)
 		}
 	}
 	for _, t := range slices.Concat(d.Targets, d.DepartedTargets) {

@@ -3,7 +3,9 @@ package setup
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
+	"time"
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/export"
@@ -11,6 +13,9 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/protocol"
 )
+
+// volumeScanLimit bounds the time for which a slow volume delays the backups and restores of the others.
+const volumeScanLimit = 30 * time.Second
 
 // LiveDisk is an image of the cluster. Its ID is 0 if only a LUN tells of it.
 type LiveDisk struct {
@@ -31,12 +36,14 @@ func (svc *Service) LiveDisks(ctx context.Context) (all []LiveDisk, unread []str
 	}
 	for _, v := range svc.deps.Volumes.All() {
 		var files []protocol.Stat
+		limited, cancel := context.WithTimeout(ctx, volumeScanLimit)
 		err := svc.deps.Volumes.With(v.Name(), func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
-			files, err = att.IO.List(ctx)
+			files, err = att.IO.List(limited)
 			return err
 		})
 		mapped := mappedOn(targets, v.ID)
-		found, readErr := svc.describeImages(ctx, v.Name(), files, mapped, imageChoice{})
+		found, readErr := svc.describeImages(limited, v.Name(), files, mapped, imageChoice{})
+		cancel()
 		if cmp.Or(err, readErr) != nil {
 			unread = append(unread, v.Name())
 			found, _ = svc.describeImages(ctx, v.Name(), nil, mapped, imageChoice{}) // it asks no coordinator
@@ -61,22 +68,17 @@ func mappedOn(targets []records.Target, volumeID string) map[string]records.Disk
 	return mapped
 }
 
-// AddDeparted adds to a volume's description those of the disks with these NAAs that are on another volume now.
-// elsewhere returns the value of DepartedDisk.BackedUpTo for a volume.
+// AddDeparted adds to a volume's description those of the missing disks, given by their NAAs, that are or may be on
+// another volume now. elsewhere returns the value of DepartedDisk.BackedUpTo for a volume.
 func (svc *Service) AddDeparted(
-	ctx context.Context, d *Description, volumeID string, naas []string, parts Parts, elsewhere func(id string) string,
+	ctx context.Context, d *Description, volumeID string, missing map[string]bool, parts Parts,
+	elsewhere func(id string) string,
 ) error {
-	wanted := map[string]bool{}
-	for _, naa := range naas {
-		wanted[naa] = true
-	}
-	for _, im := range d.Images {
-		delete(wanted, im.NAA)
-	}
-	if len(wanted) == 0 {
+	if d.Searched = true; len(missing) == 0 {
 		return nil
 	}
-	live, _, err := svc.LiveDisks(ctx)
+	wanted := maps.Clone(missing)
+	live, unread, err := svc.LiveDisks(ctx)
 	if err != nil {
 		return err
 	}
@@ -87,11 +89,15 @@ func (svc *Service) AddDeparted(
 	}
 	departed := map[string]bool{}
 	for _, disk := range live {
-		if wanted[disk.NAA] && !departed[disk.NAA] {
+		if wanted[disk.NAA] {
+			delete(wanted, disk.NAA)
 			departed[disk.NAA] = true
 			d.Departed = append(d.Departed, DepartedDisk{NAA: disk.NAA, Serial: disk.Serial, Now: disk.Name(),
 				BackedUpTo: elsewhere(disk.VolumeID)})
 		}
+	}
+	if len(unread) > 0 {
+		d.Unlocated = slices.Sorted(maps.Keys(wanted))
 	}
 	targets, err := svc.deps.DB.Targets(ctx)
 	for i := range targets {
@@ -106,6 +112,18 @@ func (svc *Service) AddDeparted(
 		}
 	}
 	return operation.APIError(err)
+}
+
+// Absent returns the NAAs of the departed and the unlocated disks.
+func (d *Description) Absent() map[string]bool {
+	naas := map[string]bool{}
+	for _, disk := range d.Departed {
+		naas[disk.NAA] = true
+	}
+	for _, naa := range d.Unlocated {
+		naas[naa] = true
+	}
+	return naas
 }
 
 // MapDeparted gives the image at path the LUNs of a departed disk.

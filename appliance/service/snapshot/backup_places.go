@@ -12,43 +12,53 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
 	"lunar/datapath/protocol"
 )
 
 // A backup's snapshot keeps its path when the image is renamed or moved, and does not hold the image's identity.
-// So the image remembers, in placesAttribute, checksums of the last maxPlaces places at which it was backed up.
-// Renames, reverts and moves keep that attribute.
-const (
-	placesAttribute = "user.lunar.backed-up"
-	maxPlaces       = 4
-)
+// So the image remembers, in images.PlacesAttribute, its last snapshot at each of maxPlaces places. A place is a
+// volume, a path and a destination. Renames, reverts and moves keep that attribute, and restored copies lack it.
+const maxPlaces = 8
 
-func placeChecksum(volumeID, path string) string {
-	return fmt.Sprintf("%.6x", sha256.Sum256([]byte(volumeID+"/"+path)))
+// placeEntry returns VOLUMEID:CHECKSUM:RUN for a snapshot of an image, and the part that stands for its place.
+func placeEntry(volumeID, path, snapshot string) (entry, place string) {
+	run := strings.LastIndex(snapshot, "-") + 1
+	place = fmt.Sprintf("%s:%.6x:", volumeID, sha256.Sum256([]byte(snapshot[:run]+"/"+path)))
+	return place + snapshot[run:], place
 }
 
 func readPlaces(ctx context.Context, att *volumes.Attachment, path string) ([]string, error) {
-	value, err := att.IO.Attribute(ctx, path, placesAttribute)
+	value, err := att.IO.Attribute(ctx, path, images.PlacesAttribute)
 	if errors.Is(err, unix.ENODATA) {
 		err = nil
 	}
 	return strings.Fields(string(value)), err
 }
 
-// NoteBackupPlace lets an image remember that a backup's snapshot has it under its present path.
-func NoteBackupPlace(ctx context.Context, att *volumes.Attachment, volumeID, path string) error {
-	place := placeChecksum(volumeID, path)
-	places, err := readPlaces(ctx, att, path)
-	if err != nil || slices.Contains(places, place) {
-		return err
+// NoteBackupPlace lets an image remember that a backup's snapshot has it under its present path. It returns the IDs
+// of the other volumes on which the image was backed up, also with an error.
+func NoteBackupPlace(
+	ctx context.Context, att *volumes.Attachment, volumeID, path, snapshot string,
+) (earlierVolumes []string, _ error) {
+	entries, err := readPlaces(ctx, att, path)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range entries {
+		if id, _, _ := strings.Cut(e, ":"); id != volumeID && !slices.Contains(earlierVolumes, id) {
+			earlierVolumes = append(earlierVolumes, id)
+		}
 	}
 	f, err := att.IO.File(ctx, path)
 	if err != nil {
-		return err
+		return earlierVolumes, err
 	}
-	value := strings.Join(append(places[max(0, len(places)-maxPlaces+1):], place), " ")
-	change := protocol.AttributeChange{Name: placesAttribute, Value: []byte(value)}
-	return att.IO.ChangeAttribute(ctx, path, f.ID, change)
+	entry, place := placeEntry(volumeID, path, snapshot)
+	entries = slices.DeleteFunc(entries, func(e string) bool { return strings.HasPrefix(e, place) })
+	value := strings.Join(append(entries[max(0, len(entries)-maxPlaces+1):], entry), " ")
+	change := protocol.AttributeChange{Name: images.PlacesAttribute, Value: []byte(value)}
+	return earlierVolumes, att.IO.ChangeAttribute(ctx, path, f.ID, change)
 }
 
 // findMovedImages sets ImageNow in the backups' snapshots whose path has no image. It reads the images' attributes
@@ -62,22 +72,22 @@ func (svc *Service) findMovedImages(ctx context.Context, all []api.Snapshot) {
 	for i := range live {
 		exists[live[i].Name()] = true
 	}
-	orphans := map[string][]*api.Snapshot{} // by placeChecksum
+	orphans := map[string]*api.Snapshot{} // by placeEntry
 	for i := range all {
 		s := &all[i]
 		if !protocol.IsBackupSnapshot(s.Name) || exists[s.Volume+"/"+s.Path] {
 			continue
 		}
 		if v, err := svc.volumes.ByName(s.Volume); err == nil {
-			place := placeChecksum(v.ID, s.Path)
-			orphans[place] = append(orphans[place], s)
+			entry, _ := placeEntry(v.ID, s.Path, s.Name)
+			orphans[entry] = s
 		}
 	}
 	for i := 0; i < len(live) && len(orphans) > 0; i++ {
 		_ = svc.volumes.With(live[i].Volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 			places, err := readPlaces(ctx, att, live[i].Path)
 			for _, place := range places {
-				for _, s := range orphans[place] {
+				if s := orphans[place]; s != nil {
 					s.ImageNow = live[i].Name()
 				}
 				delete(orphans, place)

@@ -82,6 +82,10 @@ type Image struct {
 
 	NAA string `json:"naa,omitempty"` // see Point.Identified
 
+	// FirstSaved is the time of the file's first copy in the folder, which may have expired, in Unix nanoseconds.
+	FirstSaved int64 `json:"first_saved,omitempty,string"`
+	Departed   bool  `json:"departed,omitempty"` // the disk has moved to another volume
+
 	Displaced bool `json:"displaced,omitempty"` // another image of its series was later renamed to its path
 }
 

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -30,6 +31,23 @@ func (p *Point) Identify(described []Image) {
 	}
 	p.Identified = true
 }
+
+// carryFirstSaved sets Image.FirstSaved in a pending point, for the files with an identity and an earlier copy.
+func (c *Catalog) carryFirstSaved(pending *Point) {
+	first := map[uint64]int64{}
+	for _, p := range slices.Backward(c.Points) {
+		for i := 0; !p.Pending && i < len(p.Images); i++ {
+			first[p.Images[i].LiveID] = pointCopy{p, &p.Images[i]}.firstSaved()
+		}
+	}
+	for i := range pending.Images {
+		if im := &pending.Images[i]; im.LiveID != 0 && im.NAA != "" {
+			im.FirstSaved = first[im.LiveID]
+		}
+	}
+}
+
+func (c pointCopy) firstSaved() int64 { return cmp.Or(c.image.FirstSaved, c.point.Taken.UnixNano()) }
 
 // fileKey stands for an image's file on the volume of a folder. Only a file without an ID is known by its path.
 type fileKey struct {
@@ -63,11 +81,12 @@ type diskHistory struct {
 type DiskIndex struct {
 	Warnings []string // of folders in which some identities are unknown
 
-	store     destination.Store
-	catalogs  []*Catalog
-	naaOf     map[fileKey]string // the newest that is known
-	histories map[Disk][]*diskHistory
-	dead      map[*Catalog]map[string]bool
+	store      destination.Store
+	catalogs   []*Catalog
+	naaOf      map[fileKey]string // the newest that is known
+	firstSaved map[fileKey]int64  // as Image.FirstSaved
+	histories  map[Disk][]*diskHistory
+	dead       map[*Catalog]map[string]bool
 }
 
 // Disks indexes the copies in the Writer's folder. The next change stores the identities that it has looked up.
@@ -75,9 +94,19 @@ func (w *Writer) Disks(ctx context.Context, read IdentityReader) *DiskIndex {
 	return indexDisks(ctx, w.store, []*Catalog{w.Catalog}, read)
 }
 
+// NoteDeparted marks the copies of the disks with these NAAs, and no others, so that a new image with the path of
+// such a disk does not make them expire. The next change stores the marks.
+func (w *Writer) NoteDeparted(naas map[string]bool) {
+	for _, p := range w.Points {
+		for i := range p.Images {
+			p.Images[i].Departed = naas[p.Images[i].NAA]
+		}
+	}
+}
+
 func indexDisks(ctx context.Context, s destination.Store, all []*Catalog, read IdentityReader) *DiskIndex {
 	x := &DiskIndex{store: s, catalogs: all, naaOf: map[fileKey]string{}, histories: map[Disk][]*diskHistory{},
-		dead: map[*Catalog]map[string]bool{}}
+		firstSaved: map[fileKey]int64{}, dead: map[*Catalog]map[string]bool{}}
 	for _, c := range all {
 		x.identifyFiles(ctx, c, read)
 		for _, p := range slices.Backward(c.Points) {
@@ -135,6 +164,7 @@ func (c *Catalog) identifyBySetup(ctx context.Context, s destination.Store, p *P
 
 func (x *DiskIndex) add(c *Catalog, one pointCopy) {
 	disk := x.diskOf(c, one.image)
+	x.firstSaved[c.fileKeyOf(one.image)] = one.firstSaved() // the oldest copy comes last
 	all := x.histories[disk]
 	if len(all) == 0 || all[len(all)-1].catalog != c {
 		all = append(all, &diskHistory{catalog: c})
@@ -208,17 +238,11 @@ func (x *DiskIndex) copyOf(c *Catalog, one pointCopy) *Copy {
 		catalog: c, store: x.store}
 }
 
-// Coexisted reports whether the file of the later copy was backed up already before the earlier copy was made.
-// The two files then share an identity, as after a trial restore, and neither has succeeded the other.
-func (x *DiskIndex) Coexisted(earlier, later *Copy) bool {
-	for _, h := range x.histories[x.DiskOf(later)] {
-		if h.catalog == later.catalog && h.catalog != earlier.catalog {
-			return slices.ContainsFunc(h.copies, func(one pointCopy) bool {
-				return one.image.LiveID == later.LiveID && one.point.Taken.Before(earlier.Taken)
-			})
-		}
-	}
-	return false
+// Coexisted reports whether two copies are of different files that were backed up side by side. If such files
+// share an identity, as after a trial restore, neither has succeeded the other.
+func (x *DiskIndex) Coexisted(a, b *Copy) bool {
+	fileA, fileB := a.catalog.fileKeyOf(&a.Image), b.catalog.fileKeyOf(&b.Image)
+	return fileA != fileB && x.firstSaved[fileA] <= b.Taken.UnixNano() && x.firstSaved[fileB] <= a.Taken.UnixNano()
 }
 
 // Damaged reports whether a copy is known to be damaged, or to lack a file.
@@ -263,9 +287,16 @@ func (x *DiskIndex) Describe(annotate Annotator) []api.BackupPoint {
 
 // FolderSetup returns the newest setup in the copy's folder, or nil.
 func (c *Copy) FolderSetup(ctx context.Context) ([]byte, error) {
-	for _, p := range slices.Backward(c.catalog.Points) {
-		if !p.Pending && c.catalog.hasSetup(p) {
-			return c.catalog.readSetup(ctx, c.store, p)
+	return c.catalog.newestSetup(ctx, c.store)
+}
+
+// NewestSetup returns the newest setup of a written point, or nil.
+func (w *Writer) NewestSetup(ctx context.Context) ([]byte, error) { return w.newestSetup(ctx, w.store) }
+
+func (c *Catalog) newestSetup(ctx context.Context, s destination.Store) ([]byte, error) {
+	for _, p := range slices.Backward(c.Points) {
+		if !p.Pending && c.hasSetup(p) {
+			return c.readSetup(ctx, s, p)
 		}
 	}
 	return nil, nil

@@ -20,8 +20,8 @@ type imageHistory struct {
 }
 
 // historiesOf groups the copies in written points by image. As for a base, an image is the same file, which may
-// have been renamed, or else the same path, as after a revert, unless the earlier file lives on. It sets
-// Image.Displaced, since the copies that show it may expire.
+// have been renamed, or else the same path, as after a revert, unless the earlier disk lives on, here or on
+// another volume. It sets Image.Displaced, since the copies that show it may expire.
 func (w *Writer) historiesOf(points []*Point) (all []*imageHistory) {
 	byID, byPath := map[uint64]*imageHistory{}, map[string]*imageHistory{}
 	for _, p := range slices.Backward(points) {
@@ -45,7 +45,7 @@ func (w *Writer) historiesOf(points []*Point) (all []*imageHistory) {
 		}
 		for _, im := range rest {
 			h := byPath[im.Path]
-			if !free(h) || im.Displaced && !h.displaced {
+			if !free(h) || im.Displaced && !h.displaced || im.Departed && im.NAA != h.copies[0].image.NAA {
 				h = &imageHistory{displaced: h != nil || im.Displaced}
 				all = append(all, h)
 			} else if im.LiveID != 0 && h.copies[0].image.LiveID != 0 && w.MayLive != nil && w.MayLive(im.LiveID) {

@@ -231,7 +231,8 @@ func nanoseconds(t *time.Time) *int64 {
 
 // isOwnAttribute reports whether programs can neither see nor set an attribute.
 func isOwnAttribute(name string) bool {
-	return name == coordinator.DiskAttribute || name == images.ThinAttribute || name == images.RestoredAttribute
+	return name == coordinator.DiskAttribute || name == images.ThinAttribute || name == images.RestoredAttribute ||
+		name == images.PlacesAttribute
 }
 
 // Attribute implements clusterfs.Tree.

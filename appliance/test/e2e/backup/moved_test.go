@@ -58,14 +58,19 @@ func (n *singleNode) backUp(to string, volumes ...string) {
 // dropIdentities rewrites the catalogs as release 0.7 does, which keeps identities only in the setups.
 func dropIdentities(t *testing.T, destination string) {
 	catalogs, _ := filepath.Glob(destination + "/*/catalog-*.json")
+	newFields, dropped := regexp.MustCompile(`,"(naa|first_saved)":"\w+"|,"(identified|departed)":true`), false
 	for _, name := range catalogs {
 		var stored struct{ Catalog json.RawMessage }
 		data, err := os.ReadFile(name)
 		labtest.Check(t, err)
 		labtest.Check(t, json.Unmarshal(data, &stored))
-		body := regexp.MustCompile(`,"naa":"\w+"|,"identified":true`).ReplaceAll(stored.Catalog, nil)
+		body := newFields.ReplaceAll(stored.Catalog, nil)
+		dropped = dropped || len(body) < len(stored.Catalog)
 		data = fmt.Appendf(nil, `{"format":1,"crc32":%d,"catalog":%s}`, crc32.ChecksumIEEE(body), body)
 		labtest.Check(t, os.WriteFile(name, data, 0o600))
+	}
+	if !dropped {
+		t.Fatal("no catalog has identities")
 	}
 }
 
@@ -119,7 +124,34 @@ func TestRestoreVolumesAfterMoves(t *testing.T) {
 			}
 		})
 	}
+	t.Run("gone", func(t *testing.T) { checkDisksGone(&singleNode{Lunard: n.Lunard, t: t, ctx: n.ctx}) })
 	t.Run("choices", func(t *testing.T) { checkRestoreChoices(newVolumesNode(t, "V", "W"), stale) })
+}
+
+// checkDisksGone lets the images of the empty volume E go in ways that must lose no copy.
+func checkDisksGone(n *singleNode) {
+	to := n.t.TempDir()
+	wantPlan := func(images int, warning string) {
+		n.t.Helper()
+		r := ctlJSON[api.VolumeRestore](n, "backup", "restore", "E", "--dry-run", "--from", to)
+		if len(r.Images) != images || !strings.Contains(strings.Join(r.Warnings, "\n"), warning) {
+			n.t.Errorf("%+v, want %d images and %q", r, images, warning)
+		}
+	}
+	n.script("image create E/a.img --size 1MiB", "image create E/hidden.img --size 1MiB")
+	n.backUp(to, "E")
+	n.script("image move E/a.img W/", "image move E/hidden.img X/", "volume offline X --force",
+		"image create E/a.img --size 1MiB")
+	n.backUp(to, "E", "E")
+	n.script("image delete --force E/a.img") // by mistake
+	n.refused("backup run E --to "+to, "no images")
+	wantPlan(2, "a volume that the backup could not read")
+	wantPlan(2, "is in the cluster as W/a.img") // so its only copy has not expired
+	for _, s := range ctlJSON[[]api.Snapshot](n, "snapshot", "list") {
+		if s.Volume == "E" && s.Path == "a.img" && s.ImageNow != "" {
+			n.t.Errorf("the snapshot of a deleted image: %+v", s)
+		}
+	}
 }
 
 // checkRestoreChoices plans V's restore from a point that is older than W's copies.
@@ -183,9 +215,11 @@ func TestRestoreImageFollowsDisk(t *testing.T) {
 		}
 	}
 	n.script("image create V/db.img --size 1MiB") // another disk takes the old name
-	inPlace("V/db.img", "W/sql.img")
+	n.refused("backup restore V/db.img --in-place --force --from "+to, "--as W/sql.img or --as V/db.img")
+	n.onLUN("read", 0, 99)
+	inPlace("V/db.img", "W/sql.img", "--as", "W/sql.img")
 	n.onLUN("read", 0, 20)
-	inPlace("V/db.img", "W/sql.img", "--point", second)
+	inPlace("V/db.img", "W/sql.img", "--as", "W/sql.img", "--point", second)
 	inPlace("W/sql.img", "W/sql.img", "--point", first)
 	n.onLUN("read", 0, 10)
 
@@ -195,7 +229,8 @@ func TestRestoreImageFollowsDisk(t *testing.T) {
 	}
 	n.script("image rename V/a.img V/t.img", "image rename V/b.img V/a.img", "image rename V/t.img V/b.img",
 		"image delete --force V/gone.img", "image create V/gone.img --size 1MiB")
-	inPlace("V/a.img", "V/b.img")
+	n.refused("backup restore V/a.img --in-place --from "+to, "is now V/b.img")
+	inPlace("V/a.img", "V/b.img", "--as", "V/b.img")
 	n.script("target map "+movedTarget+" V/b.img --lun 1", "target map "+movedTarget+" V/a.img --lun 2")
 	n.onLUN("read", 1, 11)
 	n.onLUN("read", 2, 52)

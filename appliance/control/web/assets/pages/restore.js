@@ -63,7 +63,7 @@ export async function restore(d, point, copy) {
   };
   const replace = async (/** @type {boolean} */ force) => {
     /** @type {Schema<'ReplacedImage'>} */
-    const done = await change('POST', '/backup-points/restore-in-place', { ...request, force });
+    const done = await change('POST', '/backup-points/restore-in-place', { ...request, as: moved, force });
     const undo = done.snapshot ? `; snapshot ${done.snapshot} has what it replaced` : '';
     return report(`${done.image.volume}/${done.image.path} is restored${undo}`, done.warnings);
   };
