@@ -214,6 +214,9 @@ func (s *imageSearch) ofLiveFile(ctx context.Context, first *archive.Copy) *arch
 	if now[0] != s.live.byName[s.name] && now[0] != s.live.fileOf(first) && !s.cameFrom(ctx, first, c) {
 		return nil
 	}
+	if s.supersedes(first, c) { // the volume has gone back in time, as to an older replica of its LUN
+		return nil
+	}
 	for _, other := range s.index.Newest(s.disk, s.point, anyCopy) {
 		if other.Folder() != c.Folder() && other.Taken.After(c.Taken) {
 			s.warn("%s has a later copy with the identity of %s, which is not used: it is of another file; to "+
@@ -221,6 +224,15 @@ func (s *imageSearch) ofLiveFile(ctx context.Context, first *archive.Copy) *arch
 		}
 	}
 	return c
+}
+
+// supersedes reports whether a is in a later point of b's folder, and is not the copy of a twin.
+func (s *imageSearch) supersedes(a, b *archive.Copy) bool {
+	if a.Folder() != b.Folder() || a.Point == b.Point || s.index.Coexisted(a, b) {
+		return false
+	}
+	isEither := func(c *archive.Copy) bool { return c.Folder() == a.Folder() && (c.File == a.File || c.File == b.File) }
+	return s.index.Newest(s.disk, "", isEither)[0].File == a.File
 }
 
 // newest returns the newest copy of first's disk, as far as the destination tells. Unless first has the name that

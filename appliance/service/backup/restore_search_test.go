@@ -26,6 +26,7 @@ type diskFolders struct {
 	dir   string
 	store destination.Store
 	clock time.Time
+	keep  int
 }
 
 func (f *diskFolders) check(err error) {
@@ -45,7 +46,7 @@ func imageOf(text string) setup.Image {
 // newDiskFolders writes points with --keep 1. "V:a1,b2" has two images, "W:a1<V" an image that has come from V, and
 // "V:>W" none, since the disk has gone to W.
 func newDiskFolders(t *testing.T, points string) *diskFolders {
-	f := &diskFolders{t: t, dir: t.TempDir(), clock: time.Unix(1e9, 0)}
+	f := &diskFolders{t: t, dir: t.TempDir(), clock: time.Unix(1e9, 0), keep: 1}
 	for point := range strings.FieldsSeq(points) {
 		volume, images, _ := strings.Cut(point, ":")
 		d := &setup.Description{Version: 1, Searched: true}
@@ -89,7 +90,7 @@ func (f *diskFolders) write(volume string, d *setup.Description) {
 	w.NoteDeparted(d.Absent())
 	p.Identify(identitiesIn(d))
 	f.check(w.Commit(ctx, p, p.Taken))
-	_, err = w.Prune(ctx, "", retention.Policy{Last: 1}, time.UTC)
+	_, err = w.Prune(ctx, "", retention.Policy{Last: f.keep}, time.UTC)
 	f.check(err)
 }
 
@@ -136,6 +137,15 @@ func TestSearchAmongCopiesWithOneIdentity(t *testing.T) {
 				t.Errorf("%+v, %v, %q", found, err, s.warnings)
 			}
 		})
+	}
+}
+
+func TestRolledBackVolumeGetsNewestCopy(t *testing.T) {
+	f := newDiskFolders(t, "V:a1")
+	f.keep = 2
+	f.write("V", &setup.Description{Version: 1, Images: []setup.Image{imageOf("a2")}})
+	if _, found, err := f.search("V/a", "V/a1*"); err != nil || found.LiveID != 2 {
+		t.Errorf("%+v, %v", found, err)
 	}
 }
 
