@@ -236,3 +236,21 @@ func TestMovedDiskOutlivesReuseOfItsPath(t *testing.T) {
 		}
 	}
 }
+
+func TestContinuedPointKeepsFilesOfItsSetup(t *testing.T) {
+	f, ctx := newDiskFolders(t, ""), t.Context()
+	w, err := archive.OpenWriter(ctx, f.store, idOfVolume("V"), "V", false)
+	f.check(err)
+	p, d := &archive.Point{Taken: f.clock}, &setup.Description{Version: 1}
+	d.Images = []setup.Image{imageOf("a1"), imageOf("b2")}
+	f.check(w.Begin(ctx, p))
+	f.check(w.AddSetup(ctx, p, d.Encode))
+
+	w, err = archive.OpenWriter(ctx, f.store, idOfVolume("V"), "V", false)
+	f.check(err)
+	swapped := volumeListing{liveIDs: map[string]uint64{"a": 2, "b": 1}}
+	_, err = (&backupRun{writer: w}).writeSetup(ctx, w.Points[0], swapped)
+	if err != nil || swapped.liveIDs["a"] != 1 || swapped.liveIDs["b"] != 2 {
+		t.Errorf("%v, %v", swapped.liveIDs, err)
+	}
+}

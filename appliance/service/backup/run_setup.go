@@ -62,10 +62,20 @@ func missingDisks(ctx context.Context, w *archive.Writer, volumeID string, d *se
 }
 
 // writeSetup adds the volume's setup to a pending point. It returns the setup, or nil if an interrupted run has
-// written it.
+// written one that cannot be read. For a continued point it gives l the files that had the paths at that time.
 func (r *backupRun) writeSetup(
 	ctx context.Context, p *archive.Point, l volumeListing,
 ) (d *setup.Description, err error) {
+	data, _ := r.writer.SetupOf(ctx, p) // AddSetup replaces a damaged setup
+	if stored, invalid := setup.Decode(data); invalid == nil {
+		for _, im := range stored.Images {
+			if im.ID != 0 {
+				l.liveIDs[im.Path] = im.ID
+			}
+		}
+		p.HasSetup = true
+		return stored, nil
+	}
 	err = r.writer.AddSetup(ctx, p, func() (_ []byte, err error) {
 		if d, err = r.describeSetup(ctx, l.imagesOf(p.Snapshot)); err != nil {
 			return nil, err

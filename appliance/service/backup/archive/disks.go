@@ -290,6 +290,11 @@ func (c *Copy) FolderSetup(ctx context.Context) ([]byte, error) {
 	return c.catalog.newestSetup(ctx, c.store)
 }
 
+// SetupOf returns the setup of a point, which may be pending, or nil.
+func (w *Writer) SetupOf(ctx context.Context, p *Point) ([]byte, error) {
+	return w.readSetup(ctx, w.store, p)
+}
+
 // NewestSetup returns the newest setup of a written point, or nil.
 func (w *Writer) NewestSetup(ctx context.Context) ([]byte, error) { return w.newestSetup(ctx, w.store) }
 
