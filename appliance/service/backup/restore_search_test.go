@@ -87,7 +87,7 @@ func (f *diskFolders) write(volume string, d *setup.Description) {
 		image := archive.Image{Path: im.Path, Size: 4096, LiveID: im.ID, SnapshotID: uint64(i)}
 		f.check(w.Add(ctx, p, archive.Source{Image: image}))
 	}
-	w.NoteDeparted(d.Absent())
+	w.NoteAbsent(d.Absent(), d.Unlocated)
 	p.Identify(identitiesIn(d))
 	f.check(w.Commit(ctx, p, p.Taken))
 	_, err = w.Prune(ctx, "", retention.Policy{Last: f.keep}, time.UTC)
@@ -215,9 +215,12 @@ func TestDeletedDiskIsSearchedForOnce(t *testing.T) {
 		f := newDiskFolders(t, points)
 		w, err := archive.OpenWriter(t.Context(), f.store, idOfVolume("V"), "V", false)
 		f.check(err)
-		if got := missingDisks(t.Context(), w, idOfVolume("V"), &setup.Description{}); got[sharedNAA] != want {
-			t.Errorf("after %s: %v", points, got)
-		}
+		f.check(searchMissing(t.Context(), w, idOfVolume("V"), &setup.Description{}, func(got map[string]bool) error {
+			if got[sharedNAA] != want {
+				t.Errorf("after %s: %v", points, got)
+			}
+			return nil
+		}))
 	}
 }
 

@@ -43,12 +43,20 @@ func (b *activeBackup) addDeparted(
 		}
 		return strings.Join(slices.Sorted(maps.Values(used)), " and ")
 	}
-	return b.svc.setups.AddDeparted(ctx, d, b.v.ID, missingDisks(ctx, w, b.v.ID, d), parts, elsewhere)
+	return searchMissing(ctx, w, b.v.ID, d, func(missing map[string]bool) error {
+		return b.svc.setups.AddDeparted(ctx, d, b.v.ID, missing, parts, elsewhere)
+	})
 }
 
-// missingDisks returns the NAAs of the disks that have copies in a volume's folder, and that its description lacks.
-// A disk that an earlier run has found deleted is not among them, so it is searched for only once.
-func missingDisks(ctx context.Context, w *archive.Writer, volumeID string, d *setup.Description) map[string]bool {
+// searchMissing calls search with the NAAs of the disks that have copies in a volume's folder, and that its
+// description lacks. A disk that an earlier run has found deleted is not among them, so it is searched for only once.
+//
+// Of the disks that search leaves in d.Unlocated, it keeps those that were absent before, and those that have vanished
+// while a volume became unreadable. A move needs its destination online, so the others count as deleted. Otherwise an
+// image that is made anew each night would keep a copy for each night that any volume is offline.
+func searchMissing(
+	ctx context.Context, w *archive.Writer, volumeID string, d *setup.Description, search func(map[string]bool) error,
+) error {
 	index, missing := w.Disks(ctx, readIdentities), map[string]bool{}
 	data, _ := w.NewestSetup(ctx) // without it, all disks are searched for
 	previous := decodeOrEmpty(data)
@@ -58,7 +66,16 @@ func missingDisks(ctx context.Context, w *archive.Writer, volumeID string, d *se
 			missing[naa] = true
 		}
 	}
-	return missing
+	if err := search(missing); err != nil {
+		return err
+	}
+	wasAbsent := previous.Absent()
+	newlyUnread := slices.ContainsFunc(d.Unread, func(v string) bool { return !slices.Contains(previous.Unread, v) })
+	d.Unlocated = slices.DeleteFunc(d.Unlocated, func(naa string) bool {
+		mayHaveMoved := newlyUnread && (known[naa] || previous.Version == 0)
+		return !wasAbsent[naa] && !mayHaveMoved
+	})
+	return nil
 }
 
 // writeSetup adds the volume's setup to a pending point. It returns the setup, or nil if an interrupted run has
@@ -101,7 +118,7 @@ func (r *backupRun) describeSetup(ctx context.Context, saved []protocol.Snapshot
 	if err != nil {
 		return nil, err
 	}
-	r.writer.NoteDeparted(d.Absent())
+	r.writer.NoteAbsent(d.Absent(), d.Unlocated)
 	for i := range d.Images {
 		im := &d.Images[i]
 		if r.instant != nil {

@@ -68,6 +68,8 @@ type Description struct {
 
 	// Unlocated has the NAAs of the disks that are deleted, or else on a volume that could not be read.
 	Unlocated []string `json:"unlocated,omitempty"`
+	// Unread has the names of the volumes that could not be read in the search for those disks.
+	Unread []string `json:"unread,omitempty"`
 	// Searched says that a disk with copies which is in none of these lists is deleted.
 	Searched bool `json:"searched,omitempty"`
 }

@@ -98,6 +98,7 @@ func (svc *Service) AddDeparted(
 	}
 	if len(unread) > 0 {
 		d.Unlocated = slices.Sorted(maps.Keys(wanted))
+		d.Unread = unread
 	}
 	targets, err := svc.deps.DB.Targets(ctx)
 	for i := range targets {

@@ -84,7 +84,8 @@ type Image struct {
 
 	// FirstSaved is the time of the file's first copy in the folder, which may have expired, in Unix nanoseconds.
 	FirstSaved int64 `json:"first_saved,omitempty,string"`
-	Departed   bool  `json:"departed,omitempty"` // the disk has moved to another volume
+	Departed   bool  `json:"departed,omitempty"`  // the disk has moved to another volume
+	Unlocated  bool  `json:"unlocated,omitempty"` // it is deleted, or on a volume that could not be read
 
 	Displaced bool `json:"displaced,omitempty"` // another image of its series was later renamed to its path
 }

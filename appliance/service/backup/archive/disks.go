@@ -94,12 +94,14 @@ func (w *Writer) Disks(ctx context.Context, read IdentityReader) *DiskIndex {
 	return indexDisks(ctx, w.store, []*Catalog{w.Catalog}, read)
 }
 
-// NoteDeparted marks the copies of the disks with these NAAs, and no others, so that a new image with the path of
-// such a disk does not make them expire. The next change stores the marks.
-func (w *Writer) NoteDeparted(naas map[string]bool) {
+// NoteAbsent marks the copies of the disks with these NAAs, and no others, so that a new image with the path of
+// such a disk does not make them expire. Those in unlocated may be deleted. The next change stores the marks.
+func (w *Writer) NoteAbsent(naas map[string]bool, unlocated []string) {
 	for _, p := range w.Points {
 		for i := range p.Images {
-			p.Images[i].Departed = naas[p.Images[i].NAA]
+			im := &p.Images[i]
+			im.Unlocated = slices.Contains(unlocated, im.NAA)
+			im.Departed = naas[im.NAA] && !im.Unlocated
 		}
 	}
 }

@@ -48,7 +48,8 @@ func (w *Writer) historiesOf(points []*Point) (all []*imageHistory) {
 			if !free(h) || im.Displaced && !h.displaced || im.Departed && im.NAA != h.copies[0].image.NAA {
 				h = &imageHistory{displaced: h != nil || im.Displaced}
 				all = append(all, h)
-			} else if im.LiveID != 0 && h.copies[0].image.LiveID != 0 && w.MayLive != nil && w.MayLive(im.LiveID) {
+			} else if im.Unlocated && im.NAA != h.copies[0].image.NAA ||
+				im.LiveID != 0 && h.copies[0].image.LiveID != 0 && w.MayLive != nil && w.MayLive(im.LiveID) {
 				h = &imageHistory{displaced: im.Displaced}
 				all = append(all, h)
 			}

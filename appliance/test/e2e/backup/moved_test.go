@@ -143,6 +143,7 @@ func checkDisksGone(n *singleNode) {
 	n.script("image move E/a.img W/", "image move E/hidden.img X/", "volume offline X --force",
 		"image create E/a.img --size 1MiB")
 	n.backUp(to, "E", "E")
+	checkReplacedImagesExpire(n)
 	n.script("image delete --force E/a.img") // by mistake
 	n.refused("backup run E --to "+to, "no images")
 	wantPlan(2, "a volume that the backup could not read")
@@ -152,6 +153,27 @@ func checkDisksGone(n *singleNode) {
 			n.t.Errorf("the snapshot of a deleted image: %+v", s)
 		}
 	}
+}
+
+// checkReplacedImagesExpire makes an image anew for each backup while X is offline, and leaves X offline.
+func checkReplacedImagesExpire(n *singleNode) {
+	to := n.t.TempDir()
+	wantPoints := func(want int) {
+		n.t.Helper()
+		if points := ctlJSON[[]api.BackupPoint](n, "backup", "points", "E", "--from", to); len(points) != want {
+			n.t.Errorf("%+v, want %d points", points, want)
+		}
+	}
+	for range 4 {
+		n.script("image create E/dump.img --size 1MiB")
+		n.backUp(to, "E")
+		n.script("image delete --force E/dump.img")
+	}
+	wantPoints(2) // only the first dump.img may have moved to X
+	n.script("volume online X", "image create E/dump.img --size 1MiB")
+	n.backUp(to, "E")
+	wantPoints(1)
+	n.script("image delete --force E/dump.img", "volume offline X --force")
 }
 
 // checkRestoreChoices plans V's restore from a point that is older than W's copies.
