@@ -13,7 +13,7 @@ type liveDisks struct {
 	byName map[string]*setup.LiveDisk // with the path in a catalog's form
 	byNAA  map[string][]*setup.LiveDisk
 	byFile map[liveFile]*setup.LiveDisk
-	unread []string // the volumes of which only the mapped images are known
+	unread []string // the volumes of which some unmapped images, or their identities, may be unknown
 }
 
 type liveFile struct {

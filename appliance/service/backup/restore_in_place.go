@@ -171,6 +171,7 @@ func (svc *Service) locate(
 ) error {
 	now, present := s.live.find(c, s.disk.NAA, s.name), s.live.byName[s.name]
 	confirm := terminal.ShellWord(s.name)
+	volume, _, _ := strings.Cut(s.name, "/")
 	order.Image = s.name
 	switch {
 	case len(now) > 1:
@@ -195,6 +196,9 @@ func (svc *Service) locate(
 		if archive.StoredPath(order.Image) != s.name && !s.inFolder {
 			s.warn("%s is now %s, which is the image that is restored", s.name, order.Image)
 		}
+	case present == nil && slices.Contains(s.live.unread, volume):
+		s.warn("volume %s could not be searched for the disk, so %s is restored by its name", volume, s.name)
+		return nil
 	case present == nil:
 		if len(s.live.unread) > 0 {
 			s.warn("%s is made again, but may have moved to a volume that cannot be read now: %s",

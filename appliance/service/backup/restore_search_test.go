@@ -159,6 +159,18 @@ func TestInPlaceSparesTwin(t *testing.T) {
 	}
 }
 
+func TestInPlaceOnUnreadVolume(t *testing.T) {
+	f := newDiskFolders(t, "V:a1")
+	s, found, err := f.search("V/a", "")
+	f.check(err)
+	s.live.unread = []string{"V"}
+	var order transfer.ImageReplacement
+	f.check(new(Service).locate(t.Context(), found, s, &order))
+	if order.Image != "V/a" || order.Expected != nil || !strings.Contains(fmt.Sprint(s.warnings), "by its name") {
+		t.Errorf("%+v, %q", order, s.warnings)
+	}
+}
+
 // choose returns the decision about image a in the restore of volume V: "here", "elsewhere" or "conflict".
 func (f *diskFolders) choose(ctx context.Context, order api.RestoreVolume, left *setup.DepartedDisk) (outcome string) {
 	f.check(archive.WithVolumePoint(ctx, f.store, "V", "", order.Point, func(p *archive.VolumePoint) error {

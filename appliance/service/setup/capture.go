@@ -152,6 +152,7 @@ func (svc *Service) captureDisks(
 type imageChoice struct {
 	chosen   func(path string) bool // nil: all
 	identify bool                   // an image without an identity gets one
+	partial  bool                   // an identity that cannot be read stays unread, and the list comes with the error
 }
 
 // storedIdentity returns an image's identity. An image that cannot store a new one, as on a full volume, has none.
@@ -183,17 +184,20 @@ func (svc *Service) lacksIdentity(ctx context.Context, volume, path string) (lac
 // describeImages also lists a mapped image that the volume lacks, as in the middle of its restore.
 func (svc *Service) describeImages(
 	ctx context.Context, volume string, files []protocol.Stat, mapped map[string]records.DiskID, choice imageChoice,
-) (all []Image, err error) {
+) (all []Image, failure error) {
 	mapped = maps.Clone(mapped)
 	for _, f := range slices.DeleteFunc(files, func(f protocol.Stat) bool { return images.IsReserved(f.Path) }) {
 		id, known := mapped[f.Path]
 		delete(mapped, f.Path)
 		if !known && !f.Unreadable() && (choice.chosen == nil || choice.chosen(f.Path)) {
-			id, err = svc.storedIdentity(ctx, volume, f.Path, choice.identify)
-			if api.CodeOf(err) == api.NotFound {
+			switch stored, err := svc.storedIdentity(ctx, volume, f.Path, choice.identify); {
+			case err == nil:
+				id, known = stored, true
+			case api.CodeOf(err) == api.NotFound:
 				continue // it was deleted meanwhile
-			}
-			if known = true; err != nil {
+			case choice.partial:
+				failure = err
+			default:
 				return nil, err
 			}
 		}
@@ -205,7 +209,7 @@ func (svc *Service) describeImages(
 		}
 	}
 	slices.SortFunc(all, func(a, b Image) int { return cmp.Compare(a.Path, b.Path) })
-	return all, nil
+	return all, failure
 }
 
 func sectorSize(att *volumes.Attachment) int { return max(512, att.Device.LogicalBlock) }

@@ -27,8 +27,8 @@ type LiveDisk struct {
 // Name returns VOLUME/PATH.
 func (d *LiveDisk) Name() string { return d.Volume + "/" + d.Path }
 
-// LiveDisks lists the images of all volumes with their identities. Of the volumes in unread, such as those that
-// are offline, it has only the mapped images. It asks the coordinator once for each image that is not mapped.
+// LiveDisks lists the images of all volumes with their identities. Of the volumes in unread, it may lack images that
+// are not mapped, or their identities. It asks the coordinator once for each image that is not mapped.
 func (svc *Service) LiveDisks(ctx context.Context) (all []LiveDisk, unread []string, _ error) {
 	targets, err := svc.deps.DB.Targets(ctx)
 	if err != nil {
@@ -42,11 +42,10 @@ func (svc *Service) LiveDisks(ctx context.Context) (all []LiveDisk, unread []str
 			return err
 		})
 		mapped := mappedOn(targets, v.ID)
-		found, readErr := svc.describeImages(limited, v.Name(), files, mapped, imageChoice{})
+		found, readErr := svc.describeImages(limited, v.Name(), files, mapped, imageChoice{partial: true})
 		cancel()
 		if cmp.Or(err, readErr) != nil {
 			unread = append(unread, v.Name())
-			found, _ = svc.describeImages(ctx, v.Name(), nil, mapped, imageChoice{}) // it asks no coordinator
 		}
 		for _, im := range found {
 			all = append(all, LiveDisk{Image: im, VolumeID: v.ID, Volume: v.Name(), Mapped: mapped[im.Path].NAA != ""})
