@@ -9,6 +9,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/setup"
 )
 
 // BackupPoints implements server.BackupPoints.
@@ -78,11 +79,12 @@ func (svc *Service) listPoints(ctx context.Context, s destination.Store, of stri
 
 // annotate is an archive.Annotator.
 func (l *liveDisks) annotate(c *archive.Copy, disk archive.Disk, out *api.BackupFile) bool {
-	switch now := l.find(c, disk.NAA, out.Image); {
-	case len(now) > 0:
-		out.Now = now[0].Name()
-	case disk.NAA != "":
-		out.NameTaken = l.byName[out.Image] != nil
+	now := l.find(c, disk.NAA, out.Image)
+	isDisk := func(d *setup.LiveDisk) bool { return d == l.byName[out.Image] || !l.mayBeTwin(c, d) }
+	if i := slices.IndexFunc(now, isDisk); i >= 0 {
+		out.Now = now[i].Name()
+	} else if file := l.fileOf(c); file != nil {
+		out.Now = file.Name()
 	}
 	return true
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"slices"
 
+	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/setup"
+	"lunar/appliance/service/snapshot"
 )
 
 // liveDisks finds the cluster's images by name, identity and file. The zero value has none.
@@ -14,6 +16,8 @@ type liveDisks struct {
 	byNAA  map[string][]*setup.LiveDisk
 	byFile map[liveFile]*setup.LiveDisk
 	unread []string // the volumes of which some unmapped images, or their identities, may be unknown
+
+	cameFrom func(d *setup.LiveDisk, volumeID string) bool // whether the image remembers a backup on that volume
 }
 
 type liveFile struct {
@@ -27,7 +31,19 @@ func (svc *Service) readLiveDisks(ctx context.Context) (*liveDisks, error) {
 	if err != nil {
 		return &liveDisks{}, err
 	}
-	return indexLiveDisks(all, unread), nil
+	l, answers := indexLiveDisks(all, unread), map[[2]string]bool{}
+	l.cameFrom = func(d *setup.LiveDisk, volumeID string) bool {
+		key := [2]string{d.Name(), volumeID}
+		if _, asked := answers[key]; !asked {
+			answers[key] = false
+			_ = svc.volumes.With(d.Volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+				answers[key] = snapshot.WasBackedUpOn(ctx, att, d.Path, volumeID)
+				return nil
+			})
+		}
+		return answers[key]
+	}
+	return l, nil
 }
 
 func indexLiveDisks(all []setup.LiveDisk, unread []string) *liveDisks {
@@ -60,6 +76,19 @@ func (l *liveDisks) find(c *archive.Copy, naa, name string) []*setup.LiveDisk {
 		return []*setup.LiveDisk{d}
 	}
 	return same
+}
+
+// mayBeTwin reports whether an image with the identity of a copy may be another image, as from a trial restore: the
+// copied file is still there beside it, or it is on another volume and shows no sign of a move.
+func (l *liveDisks) mayBeTwin(c *archive.Copy, image *setup.LiveDisk) bool {
+	if file := l.fileOf(c); file != nil {
+		return file != image
+	}
+	lacksFile := image.ID == 0 && !slices.Contains(l.unread, image.Volume) // only its LUN is left
+	if lacksFile || image.VolumeID == c.VolumeID() || image.Volume == c.Volume {
+		return false
+	}
+	return !l.cameFrom(image, c.VolumeID())
 }
 
 // fileOf returns the image whose file was copied, or nil.

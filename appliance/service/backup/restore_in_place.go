@@ -183,14 +183,15 @@ func (svc *Service) locate(
 		}
 		return api.Errorf(api.Refused, "both %s and %s have the identity of %s", now[0].Name(), now[1].Name(), s.name).
 			WithHint("name the image to replace with --as")
+	case len(now) == 1 && present != now[0] && s.isTwin(c, now[0]):
+		return api.Errorf(api.Refused, "%s has the identity of %s, but may be another image, as from a trial restore",
+			now[0].Name(), s.name).
+			WithHint("name the image to replace or to make: --as %s or --as %s",
+				terminal.ShellWord(now[0].Name()), confirm)
 	case len(now) == 1 && present != nil && present != now[0]:
 		return api.Errorf(api.Refused, "the disk that was %s is now %s, and another disk has its name",
 			s.name, now[0].Name()).
 			WithHint("name the image to replace: --as %s or --as %s", terminal.ShellWord(now[0].Name()), confirm)
-	case len(now) == 1 && present == nil && s.isTwin(c, now[0]):
-		return api.Errorf(api.Refused, "%s has the identity of %s, but is another image", now[0].Name(), s.name).
-			WithHint("name the image to replace or to make: --as %s or --as %s",
-				terminal.ShellWord(now[0].Name()), confirm)
 	case len(now) == 1:
 		present, order.Image = now[0], now[0].Name()
 		if archive.StoredPath(order.Image) != s.name && !s.inFolder {
@@ -223,10 +224,10 @@ func (svc *Service) locate(
 	return nil
 }
 
-// isTwin reports whether an image with the identity of a copy has existed beside the file that was copied.
+// isTwin is mayBeTwin, and also reports an image that was backed up beside the file that was copied.
 func (s *imageSearch) isTwin(c *archive.Copy, image *setup.LiveDisk) bool {
-	if file := s.live.fileOf(c); file != nil {
-		return file != image
+	if twin := s.live.mayBeTwin(c, image); twin || s.live.fileOf(c) != nil {
+		return twin
 	}
 	return len(s.index.Newest(s.disk, "", func(other *archive.Copy) bool {
 		return s.live.fileOf(other) == image && s.index.Coexisted(c, other)

@@ -155,7 +155,7 @@ func TestInPlaceSparesTwin(t *testing.T) {
 		s, found, err := f.search("V/a", live)
 		f.check(err)
 		err = new(Service).locate(t.Context(), found, s, &transfer.ImageReplacement{})
-		apitest.WantRefusal(t, err, api.Refused, "is another image")
+		apitest.WantRefusal(t, err, api.Refused, "may be another image")
 	}
 }
 

@@ -125,7 +125,11 @@ func TestRestoreVolumesAfterMoves(t *testing.T) {
 		})
 	}
 	t.Run("gone", func(t *testing.T) { checkDisksGone(&singleNode{Lunard: n.Lunard, t: t, ctx: n.ctx}) })
-	t.Run("choices", func(t *testing.T) { checkRestoreChoices(newVolumesNode(t, "V", "W"), stale) })
+	t.Run("choices", func(t *testing.T) {
+		n := newVolumesNode(t, "V", "W")
+		checkRestoreChoices(n, stale)
+		checkTrialIsSpared(n)
+	})
 }
 
 // checkDisksGone lets the images of the empty volume E go in ways that must lose no copy.
@@ -269,4 +273,18 @@ func TestRestoreImageFollowsDisk(t *testing.T) {
 	_, err := client.MoveImage(n.ctx, slow)
 	labtest.Check(t, err)
 	n.refused("backup restore V/slow.img --in-place --force --from "+to, "is being moved")
+}
+
+// checkTrialIsSpared deletes an image of the empty volume V whose identity a trial restore on W has too.
+func checkTrialIsSpared(n *singleNode) {
+	to := n.t.TempDir()
+	n.script("image create V/db.img --size 1MiB")
+	n.backUp(to, "V")
+	n.script("backup restore V --as W --from "+to, "image delete --force V/db.img")
+	n.refused("backup restore V/db.img --in-place --force --from "+to, "--as W/db.img or --as V/db.img")
+	if points := ctlJSON[[]api.BackupPoint](n, "backup", "points", "V", "--from", to); points[0].Images[0].Now != "" {
+		n.t.Errorf("the trial restore counts as the deleted disk: %+v", points)
+	}
+	n.script("backup restore V/db.img --in-place --as V/db.img --from "+to,
+		"image delete --force V/db.img", "image delete --force W/db.img")
 }
