@@ -140,8 +140,10 @@ func (svc *Service) captureDisks(
 			d.Targets = append(d.Targets, svc.describeTarget(t, luns, parts))
 		}
 	}
-	choice := imageChoice{chosen: chosen, identify: parts&NewIdentities != 0}
-	d.Images, err = svc.describeImages(ctx, v.Name, files, mappedOn(targets, v.ID), choice)
+	read := func(path string) (records.DiskID, error) {
+		return svc.storedIdentity(ctx, v.Name, path, parts&NewIdentities != 0)
+	}
+	d.Images, err = describeImages(files, mappedOn(targets, v.ID), imageChoice{read: read, chosen: chosen})
 	for i := range d.Images {
 		d.Images[i].Thick = thick[d.Images[i].Path]
 	}
@@ -150,12 +152,13 @@ func (svc *Service) captureDisks(
 
 // imageChoice says which identities are read from the images that are not mapped.
 type imageChoice struct {
-	chosen   func(path string) bool // nil: all
-	identify bool                   // an image without an identity gets one
-	partial  bool                   // an identity that cannot be read stays unread, and the list comes with the error
+	read    func(path string) (records.DiskID, error)
+	chosen  func(path string) bool // nil: all
+	partial bool                   // an identity that cannot be read stays unread, and the list comes with the error
 }
 
-// storedIdentity returns an image's identity. An image that cannot store a new one, as on a full volume, has none.
+// storedIdentity returns an image's identity. With identify, an image without an identity gets one, unless it cannot
+// store it, as on a full volume.
 func (svc *Service) storedIdentity(ctx context.Context, volume, path string, identify bool) (records.DiskID, error) {
 	id, err := svc.deps.Targets.StoredDiskID(ctx, volume, path)
 	if err != nil || id.NAA != "" || !identify || !svc.lacksIdentity(ctx, volume, path) {
@@ -182,15 +185,15 @@ func (svc *Service) lacksIdentity(ctx context.Context, volume, path string) (lac
 }
 
 // describeImages also lists a mapped image that the volume lacks, as in the middle of its restore.
-func (svc *Service) describeImages(
-	ctx context.Context, volume string, files []protocol.Stat, mapped map[string]records.DiskID, choice imageChoice,
+func describeImages(
+	files []protocol.Stat, mapped map[string]records.DiskID, choice imageChoice,
 ) (all []Image, failure error) {
 	mapped = maps.Clone(mapped)
 	for _, f := range slices.DeleteFunc(files, func(f protocol.Stat) bool { return images.IsReserved(f.Path) }) {
 		id, known := mapped[f.Path]
 		delete(mapped, f.Path)
 		if !known && !f.Unreadable() && (choice.chosen == nil || choice.chosen(f.Path)) {
-			switch stored, err := svc.storedIdentity(ctx, volume, f.Path, choice.identify); {
+			switch stored, err := choice.read(f.Path); {
 			case err == nil:
 				id, known = stored, true
 			case api.CodeOf(err) == api.NotFound:

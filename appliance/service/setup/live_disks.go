@@ -42,7 +42,8 @@ func (svc *Service) LiveDisks(ctx context.Context) (all []LiveDisk, unread []str
 			return err
 		})
 		mapped := mappedOn(targets, v.ID)
-		found, readErr := svc.describeImages(limited, v.Name(), files, mapped, imageChoice{partial: true})
+		read := func(path string) (records.DiskID, error) { return svc.storedIdentity(limited, v.Name(), path, false) }
+		found, readErr := describeImages(files, mapped, imageChoice{read: read, partial: true})
 		cancel()
 		if cmp.Or(err, readErr) != nil {
 			unread = append(unread, v.Name())
