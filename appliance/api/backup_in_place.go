@@ -7,6 +7,7 @@ import (
 
 // RestoreInPlace requests that an image get the content of a restore point, and stay the same disk to
 // its hosts. The image is found by its identity, also after a rename or a move. As names another image to replace.
+// If the disk has another name on its volume and another disk has taken Image, Point and Force together confirm Image.
 type RestoreInPlace struct {
 	RestoreBackup
 	Force bool `json:"force,omitempty"` // although hosts are logged in to a target that maps it

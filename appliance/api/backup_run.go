@@ -71,9 +71,8 @@ type BackupFile struct {
 	Damaged bool `json:"damaged,omitempty"` // File, or one that it depends on, is known to be damaged or missing
 
 	// These are set in a BackupListing.
-	NAA       string `json:"naa,omitempty"`        // the disk's identity, if the backup holds it
-	Now       string `json:"now,omitempty"`        // VOLUME/PATH of the cluster's image that is this disk
-	NameTaken bool   `json:"name_taken,omitempty"` // the disk is gone, and another one is named Image
+	NAA string `json:"naa,omitempty"` // the disk's identity, if the backup holds it
+	Now string `json:"now,omitempty"` // VOLUME/PATH of the cluster's image that is this disk
 }
 
 // RestoreBackup requests a new image with the content of a restore point. It replaces nothing.

@@ -249,6 +249,7 @@ func (c backupCommands) restoreCommand() *cobra.Command {
 	cmd.Flags().StringVar(&r.As, "as", "",
 		"the volume to fill, or the new image; default: the same volume, or the image's name with the point's")
 	cmd.Flags().BoolVar(&inPlace, "in-place", false, "replace the image, or --as; it stays the same disk to its hosts")
-	cmd.Flags().BoolVar(&force, "force", false, "replace it although hosts are logged in")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"replace it although hosts are logged in or, with --point, names were swapped")
 	return cmd
 }

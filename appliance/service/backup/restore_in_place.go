@@ -164,14 +164,16 @@ func savedImageOf(ctx context.Context, c *archive.Copy) (setup.Image, error) {
 	return d.Images[i], nil
 }
 
-// locate sets the image that a copy replaces: its disk, wherever that is now, or else a new image of the name that
-// was asked for. It refuses a name that another disk has taken, wherever the copy's disk is.
+// locate sets the image that a copy replaces: its disk, wherever that is now, or else the image of the name that
+// was asked for. If the name and the disk are two images, it refuses to choose. Within a volume, a point and Force
+// together confirm the name, as scripts for 0.7 expect.
 func (svc *Service) locate(
 	ctx context.Context, c *archive.Copy, s *imageSearch, order *transfer.ImageReplacement,
 ) error {
 	now, present := s.live.find(c, s.disk.NAA, s.name), s.live.byName[s.name]
 	confirm := terminal.ShellWord(s.name)
 	volume, _, _ := strings.Cut(s.name, "/")
+	nameTaken := len(now) == 1 && present != nil && present != now[0]
 	order.Image = s.name
 	switch {
 	case len(now) > 1:
@@ -183,12 +185,15 @@ func (svc *Service) locate(
 		}
 		return api.Errorf(api.Refused, "both %s and %s have the identity of %s", now[0].Name(), now[1].Name(), s.name).
 			WithHint("name the image to replace with --as")
+	case nameTaken && s.point != "" && order.Force && isOnVolumeOf(c, present) && isOnVolumeOf(c, now[0]):
+		s.warn("%s is replaced, although it is another disk: the disk that point %s has saved is now %s",
+			s.name, c.Point, now[0].Name())
 	case len(now) == 1 && present != now[0] && s.isTwin(c, now[0]):
 		return api.Errorf(api.Refused, "%s has the identity of %s, but may be another image, as from a trial restore",
 			now[0].Name(), s.name).
 			WithHint("name the image to replace or to make: --as %s or --as %s",
 				terminal.ShellWord(now[0].Name()), confirm)
-	case len(now) == 1 && present != nil && present != now[0]:
+	case nameTaken:
 		return api.Errorf(api.Refused, "the disk that was %s is now %s, and another disk has its name",
 			s.name, now[0].Name()).
 			WithHint("name the image to replace: --as %s or --as %s", terminal.ShellWord(now[0].Name()), confirm)
@@ -211,10 +216,11 @@ func (svc *Service) locate(
 		return api.Errorf(api.Refused, "point %s in folder %s is of another volume named %s",
 			c.Point, c.Folder(), c.Volume).
 			WithHint("choose one of this volume with --point; or confirm it with --as %s", confirm)
+	case present.IdentityUnread:
+		s.warn("the identity of %s cannot be read, so only its name says that it is the same disk", s.name)
 	case s.disk.NAA != "":
-		return api.Errorf(api.Refused, "image %s is another disk than its namesake in %s, which is not in the cluster",
-			s.name, originOf(c)).
-			WithHint("to overwrite it anyway, give --as %s; or restore without --in-place", confirm)
+		s.warn("%s is replaced, although it is another disk: the disk that point %s has saved was not found in the "+
+			"cluster", s.name, c.Point)
 	default:
 		s.warn("point %s holds no identity of %s, so only its name says that it is the same disk", c.Point, s.name)
 	}
@@ -223,6 +229,8 @@ func (svc *Service) locate(
 	}
 	return nil
 }
+
+func isOnVolumeOf(c *archive.Copy, image *setup.LiveDisk) bool { return image.VolumeID == c.VolumeID() }
 
 // isTwin is mayBeTwin, and also reports an image that was backed up beside the file that was copied.
 func (s *imageSearch) isTwin(c *archive.Copy, image *setup.LiveDisk) bool {

@@ -209,12 +209,14 @@ func TestRestoreImageFollowsDisk(t *testing.T) {
 	n.createDisks("V/db.img", "V/a.img", "V/b.img", "V/gone.img")
 	n.script("image create V/plain.img --size 1MiB") // it is never mapped
 	first := n.run(to).Point.Name
-	inPlace := func(name, wantImage string, flags ...string) {
+	inPlace := func(name, wantImage string, flags ...string) (warnings string) {
 		t.Helper()
 		args := append([]string{"backup", "restore", name, "--in-place", "--force", "--from", to}, flags...)
-		if r := ctlJSON[api.ReplacedImage](n, args...); r.Image.Name() != wantImage || r.Snapshot == "" {
+		r := ctlJSON[api.ReplacedImage](n, args...)
+		if r.Image.Name() != wantImage || r.Snapshot == "" {
 			t.Fatalf("%s: %+v, want %s", name, r, wantImage)
 		}
+		return strings.Join(r.Warnings, "\n")
 	}
 	n.script("image move V/db.img W/sql.img", "image move V/plain.img W/", "image rename W/plain.img W/d/p.img")
 	for _, s := range ctlJSON[[]api.Snapshot](n, "snapshot", "list") {
@@ -242,6 +244,7 @@ func TestRestoreImageFollowsDisk(t *testing.T) {
 	}
 	n.script("image create V/db.img --size 1MiB") // another disk takes the old name
 	n.refused("backup restore V/db.img --in-place --force --from "+to, "--as W/sql.img or --as V/db.img")
+	n.refused("backup restore V/db.img --in-place --force --point "+first+" --from "+to, "--as W/sql.img or")
 	n.onLUN("read", 0, 99)
 	inPlace("V/db.img", "W/sql.img", "--as", "W/sql.img")
 	n.onLUN("read", 0, 20)
@@ -260,8 +263,19 @@ func TestRestoreImageFollowsDisk(t *testing.T) {
 	n.script("target map "+movedTarget+" V/b.img --lun 1", "target map "+movedTarget+" V/a.img --lun 2")
 	n.onLUN("read", 1, 11)
 	n.onLUN("read", 2, 52)
-	n.refused("backup restore V/gone.img --in-place --from "+to, "is another disk")
-	inPlace("V/gone.img", "V/gone.img", "--as", "V/gone.img")
+	n.refused("backup restore V/a.img --in-place --force --from "+to, "--as V/b.img or --as V/a.img")
+	n.refused("backup restore V/a.img --in-place --point "+first+" --from "+to, "--as V/b.img or --as V/a.img")
+	n.onLUN("write", 1, 61)
+	if said := inPlace("V/a.img", "V/a.img", "--point", first); !strings.Contains(said, "is now V/b.img") {
+		t.Errorf("a confirmed name warns %q", said)
+	}
+	n.onLUN("read", 1, 61)
+	n.onLUN("read", 2, 11)
+	if said := inPlace("V/gone.img", "V/gone.img"); !strings.Contains(said, "it is another disk") {
+		t.Errorf("the namesake of a deleted disk warns %q", said)
+	}
+	n.script("target map " + movedTarget + " V/gone.img --lun 3")
+	n.onLUN("read", 3, 13)
 
 	n.script("image create V/slow.img --size 64MiB", "target map "+movedTarget+" V/slow.img --lun 4")
 	n.url = n.Export(movedTarget, 4).URLs[0]

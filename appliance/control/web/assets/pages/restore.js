@@ -50,11 +50,13 @@ export async function restore(d, point, copy) {
   const inPlace = present
     ? 'Hosts keep the same disk, which loses what was written since. A snapshot keeps that, so you can undo it.'
     : 'The image is made again, and is the same disk to its hosts. Map it again if it was unmapped.';
-  const options = [['new', 'As a new image']];
-  if (!copy.name_taken) {
-    options.push(['in-place', present ? `In place of ${moved || 'the image'}` : 'As the deleted image']);
-  }
-  const fate = copy.name_taken ? 'This disk is deleted, and another disk has its name. ' : '';
+  const nameTaken = Boolean(copy.naa) && !copy.now && present;
+  const target = moved || (nameTaken ? copy.image : 'the image');
+  const options = [
+    ['new', 'As a new image'],
+    ['in-place', present ? `In place of ${target}` : 'As the deleted image'],
+  ];
+  const fate = nameTaken ? `This disk was not found in the cluster, so ${copy.image} may be another disk. ` : '';
   const whereabouts = moved ? `This disk is now ${moved}. ` : fate;
   const asNew = async (/** @type {string} */ as) => {
     /** @type {Schema<'Image'>} */
