@@ -148,6 +148,13 @@ func (c *Command) checkALUA() (s senseData, ok bool) {
 	return group.State.check(c.spec)
 }
 
+// acceptsIO reports whether the access state of a port allows reads and writes. A copy that another unit has
+// received must not reach a unit that refuses the initiator's own commands.
+func (lu *LogicalUnit) acceptsIO(port uint16) bool {
+	group := lu.alua.load().byPort[port]
+	return group == nil || group.State <= ActiveNonOptimized || lu.alua.advisory.Load()
+}
+
 // check reports whether SPC-4 §5.15.2.4 allows the command in this state. Standby still serves
 // reservation commands; the unavailable and transitioning states do not.
 func (a AccessState) check(r *commandSpec) (senseData, bool) {

@@ -294,6 +294,12 @@ func TestExtendedCopyObeysUnits(t *testing.T) {
 	b.wantSense(b.copy(b.nexus, out), copyAborted, 0x2700)
 	b.wantStatus(b.copy(b.nexus, in), Good)
 	lu.opts.ReadOnly = false
+	if err := lu.SetPortGroups([]PortGroup{{ID: 1, State: Unavailable, Ports: []uint16{b.nexus.port}}}); err != nil {
+		t.Fatal(err)
+	}
+	b.wantSense(b.copy(b.nexus, out), copyAborted, 0x0D01)
+	lu.SetAdvisory(true)
+	b.wantStatus(b.copy(b.nexus, out), Good)
 	b.fill()
 	b.store.fail, b.store.failOps = syscall.ENOSPC, "wu"
 	b.wantSense(b.copy(b.nexus, in), dataProtect, 0x2707)
