@@ -60,6 +60,9 @@ const (
 	FeatureImageMove = "image-move"
 	// FeatureClusterResets means that a node aborts its commands when a LUN is reset through another node.
 	FeatureClusterResets = "cluster-resets"
+	// FeatureReplicaGuard means that a node keeps hosts from writing to both sites of a replica, and a replica's
+	// Strict, Confirm and NewIdentity.
+	FeatureReplicaGuard = "replica-guard"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -107,6 +110,7 @@ var abilities = map[string]string{
 	FeatureNBDBandwidth:        "limit the bandwidth of a backup by NBD",
 	FeatureImageMove:           "move an image to another volume",
 	FeatureClusterResets:       "abort its commands when a LUN is reset through another node",
+	FeatureReplicaGuard:        "keep hosts from writing to both sites of a replica",
 }
 
 // ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first

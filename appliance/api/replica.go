@@ -19,6 +19,20 @@ const (
 	ReplicaPromoting ReplicaRole = "promoting" // is making the images from a point
 )
 
+// ReplicaAccess is what a site offers to the hosts of a replica's LUNs.
+type ReplicaAccess string
+
+// The kinds of access. A standby has none.
+const (
+	ReplicaServing     ReplicaAccess = "serving"     // the other site has confirmed that it does not serve the disks
+	ReplicaUnconfirmed ReplicaAccess = "unconfirmed" // it has not, so all paths are non-optimized
+	ReplicaPreferred   ReplicaAccess = "preferred"   // this site has taken over without it, so all paths are optimized
+	ReplicaAsking      ReplicaAccess = "asking"      // unavailable while a node that starts asks the other site
+	ReplicaWaiting     ReplicaAccess = "waiting"     // unavailable under the strict policy, until an answer or Confirm
+	ReplicaTakingOver  ReplicaAccess = "taking-over" // unavailable until the old primary has given way
+	ReplicaClosed      ReplicaAccess = "closed"      // unavailable, since this site is stale or releasing
+)
+
 // CreateReplica starts to replicate images of one volume to a paired site.
 type CreateReplica struct {
 	Name    string   `json:"name"`    // at both sites
@@ -32,6 +46,7 @@ type CreateReplica struct {
 	NoHooks    bool   `json:"noHooks,omitempty"`
 	NoCompress bool   `json:"noCompress,omitempty"`
 	Paused     bool   `json:"paused,omitempty"` // send nothing yet, as for a first copy from a backup
+	Strict     bool   `json:"strict,omitempty"` // see Replica
 }
 
 // ChangeReplica changes the settings that are given, at this site only.
@@ -43,6 +58,11 @@ type ChangeReplica struct {
 	NoHooks    *bool    `json:"noHooks,omitempty"`
 	NoCompress *bool    `json:"noCompress,omitempty"`
 	Paused     *bool    `json:"paused,omitempty"`
+	Strict     *bool    `json:"strict,omitempty"`
+
+	// Confirm states that this site is the only primary. Nodes that wait under the strict policy serve the LUNs,
+	// and a displaced primary sends again.
+	Confirm bool `json:"confirm,omitempty"`
 }
 
 // Replica is a group of images that two sites have, as this site knows it.
@@ -63,6 +83,15 @@ type Replica struct {
 	NoHooks    bool   `json:"noHooks,omitempty"`
 	NoCompress bool   `json:"noCompress,omitempty"`
 	Paused     bool   `json:"paused,omitempty"`
+
+	// Strict makes a primary that starts, or regains its disk, keep the LUNs from hosts until the other site
+	// answers or an administrator confirms.
+	Strict     bool          `json:"strict,omitempty"`
+	Access     ReplicaAccess `json:"access,omitempty"`
+	AccessNote string        `json:"accessNote,omitempty"` // explains an Access other than serving
+	// Displaced means that the primary is on another LUN or machine than before. It may be a copy, so it sends
+	// nothing until an administrator confirms.
+	Displaced bool `json:"displaced,omitempty"`
 
 	// Newest is the newest point that the standby is known to have whole. It is empty before the first copy.
 	Newest string `json:"newest,omitempty"`
@@ -122,6 +151,9 @@ type FailoverReplica struct {
 	// Unplanned does without the other site, and loses what that has written since the point.
 	Unplanned bool   `json:"unplanned,omitempty"`
 	Point     string `json:"point,omitempty"` // only if Unplanned; default: the newest
+	// NewIdentity gives the disks new NAAs and serial numbers, so that no host can take the other site's disks for
+	// paths to them. It needs Unplanned, and a standby.
+	NewIdentity bool `json:"newIdentity,omitempty"`
 }
 
 // ReleaseReplica makes a primary or stale site a standby. What its images hold stays as a point.

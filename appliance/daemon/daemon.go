@@ -209,18 +209,23 @@ func (d *Daemon) openMembership(ctx context.Context) error {
 
 // openExports restores volumes and targets, and then lets initiators in: they never see a target
 // without its LUNs because of a restart. A LUN whose volume is not up yet is there, and not ready.
+// Logins also wait until the other sites of replicas have been asked whether they have taken over.
 func (d *Daemon) openExports(ctx context.Context) error {
 	if err := d.parts.reconciler.Restore(ctx); err != nil {
 		return err
 	}
+	if err := d.parts.replicas.RefreshAccess(ctx); err != nil {
+		return err
+	}
 	d.parts.exports.UpdateAccessStates()
 	d.openNamespace()
+	d.startTasks(ctx)
+	d.parts.replicas.AwaitStandbys(ctx)
 	for i, l := range d.listeners.portals {
 		if err := d.front.AddPortal(iscsi.Portal{Listener: l, Advertise: d.config.ISCSI.Advertised(i)}); err != nil {
 			return err
 		}
 	}
-	d.startTasks(ctx)
 	return nil
 }
 

@@ -18,7 +18,7 @@ func (d *Daemon) openNamespace() {
 	}
 	ns, err := clusterfs.Mount(clusterfs.Options{
 		Mount: mount, Tree: d.parts.files, Lanes: d.engine.Rings(), Post: d.post, Buffers: d.engine.Pool(), Log: d.log,
-		Watch: d.watchOnLane, Limits: d.parts.limiter,
+		Watch: d.watchOnLane, Limits: d.parts.limiter, ReadOnly: d.parts.exports.SiteCloses,
 	})
 	if err != nil {
 		d.log.Warn("the volumes are not shown as files", "error", err)

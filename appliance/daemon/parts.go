@@ -160,6 +160,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 	p.exports = export.NewTable(export.TableDeps{
 		Log: d.log, DB: d.db, Engine: d.engine, Front: d.front, Shutdown: d.shutdown,
 		Membership: p.membership, Volumes: p.volumes, Require: p.peers.RequireOfStarted,
+		RefreshSiteRules: func(ctx context.Context) error { return p.replicas.RefreshAccess(ctx) }, // built later
 	})
 	p.limiter = throttle.NewLimiter(throttle.Deps{
 		Node: d.config.Node.Name, Log: d.log, Peers: p.peers, Volumes: p.volumes, Units: p.exports.ServedUnits(),

@@ -25,6 +25,7 @@ func (d *Daemon) buildReplicas(p *nodeParts) {
 		Witness: d.config.Cluster.Role == config.RoleWitness, Log: d.log, Store: d.db.ReplicaStore(),
 		Shutdown: d.shutdown, Jobs: p.jobs, Events: p.events, Peers: p.peers, Volumes: p.volumes,
 		Failover: p.failover, Images: p.images, Backups: p.backups, Sites: p.sites, Points: store,
-		Alerts: p.alerts,
+		Alerts: p.alerts, Exports: p.exports, Node: d.config.Node.Name, Number: d.db.Number,
+		MachineID: replica.MachineID(),
 	})
 }

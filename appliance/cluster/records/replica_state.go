@@ -46,6 +46,15 @@ type ReplicaPoint struct {
 type ReplicaPromotion struct {
 	From string `json:"from"` // a point's Stored
 	Term string `json:"term"` // that it will begin
+
+	Unplanned   bool `json:"unplanned,omitempty"`   // the other site may still serve disks of the same identities
+	NewIdentity bool `json:"newIdentity,omitempty"` // the disks get new identities
+}
+
+// ReplicaTakeover is an unplanned failover of which the other site is not known to have heard.
+type ReplicaTakeover struct {
+	Term string    `json:"term"` // that it has begun
+	At   time.Time `json:"at"`
 }
 
 // ReplicaState is the part of a replica's record that only package roles changes.
@@ -62,6 +71,7 @@ type ReplicaState struct {
 	Serial    int64            `json:"serial,omitempty"`   // the last one that was given out
 	Wanted    int64            `json:"wanted,omitempty"`   // a point of at least this Serial is due, even in a pause
 	Promotion ReplicaPromotion `json:"promotion,omitzero"` // while the role is promoting
+	Takeover  ReplicaTakeover  `json:"takeover,omitzero"`  // counts only while Head has its term
 
 	Offered ReplicaMark `json:"offered,omitzero"`  // the last point that the other site may have got from here
 	Sending string      `json:"sending,omitempty"` // Stored of the point whose transfer is to be continued

@@ -34,6 +34,13 @@ type Replica struct {
 	StandbyKeep string   `json:"standbyKeep,omitempty"` // replaces a default Keep when this site becomes a standby
 	Deleting    bool     `json:"deleting,omitempty"`    // its points are being removed
 
+	Home ReplicaHome `json:"home,omitzero"` // of a primary
+	// Confirmations counts how often an administrator has said that this site is the only primary.
+	Confirmations int64 `json:"confirmations,omitempty"`
+	// OwnPortGroups gives the LUNs other target port group IDs than at the other site. It is set before a failover
+	// maps them, since hosts do not expect the IDs of a LUN to change.
+	OwnPortGroups bool `json:"ownPortGroups,omitempty"`
+
 	ReplicaState
 	Revision int64 `json:"-"` // changes with every update
 }
@@ -46,6 +53,21 @@ type ReplicaSettings struct {
 	NoHooks    bool          `json:"noHooks,omitempty"`
 	NoCompress bool          `json:"noCompress,omitempty"`
 	Paused     bool          `json:"paused,omitempty"`
+	Strict     bool          `json:"strict,omitempty"` // needs the feature replica-guard
+}
+
+// ReplicaHome says where a primary runs, so that a copy of it notices that it is one.
+type ReplicaHome struct {
+	WWID string `json:"wwid"` // of its volume's LUN
+	// Machines has the nodes by their numbers as members, which are never reused. A single node has the number 0.
+	Machines map[uint16]ReplicaMachine `json:"machines,omitempty"`
+}
+
+// ReplicaMachine is the machine of a node. An empty field is unknown.
+type ReplicaMachine struct {
+	ID string `json:"id,omitempty"`
+	// File identifies the backing file of a loop device, whose WWID the volume's record does not follow.
+	File string `json:"file,omitempty"`
 }
 
 // ReplicaNotice is what a site tells the other of its settings.

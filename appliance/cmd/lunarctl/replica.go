@@ -16,7 +16,7 @@ type replicaCommands struct{ *cli }
 func (c replicaCommands) command() *cobra.Command {
 	cmd := noun("replica", "Keep copies of images at a second site, and fail over to them",
 		c.createCommand(), c.setCommand(), c.seedCommand(), c.deleteCommand(),
-		c.testCommand(), c.failoverCommand(), c.releaseCommand(),
+		c.testCommand(), c.failoverCommand(), c.releaseCommand(), c.confirmCommand(),
 		c.verb("list", "List the replicas, and how far each is behind", 0, c.list),
 		c.verb("show NAME", "Show a replica and its points at this site", 1, c.show),
 		c.verb("run NAME", "Take a point now, and wait until the other site has it", 1, c.runNow),

@@ -61,10 +61,13 @@ func (c replicaCommands) beginTest(ctx context.Context, name string, r api.TestR
 func (c replicaCommands) failoverCommand() *cobra.Command {
 	var r api.FailoverReplica
 	var yes bool
-	cmd := c.verb("failover NAME [--unplanned [--point POINT]] [--yes]", "Make this site the primary", 1,
-		func(ctx context.Context, args []string) error {
+	cmd := c.verb("failover NAME [--unplanned [--point POINT] [--new-identity]] [--yes]",
+		"Make this site the primary", 1, func(ctx context.Context, args []string) error {
 			if r.Point != "" && !r.Unplanned {
 				return usagef("--point needs --unplanned: a planned failover takes the primary's last write")
+			}
+			if r.NewIdentity && !r.Unplanned {
+				return usagef("--new-identity needs --unplanned: after a planned failover only one site has the disks")
 			}
 			effects := func(now *api.Replica) ([]string, error) { return failoverEffects(now, r) }
 			if err := c.confirm(ctx, args[0], yes, "Fail over?", effects); err != nil {
@@ -81,10 +84,12 @@ A planned failover loses nothing: the primary gives the images up, sends their l
 standby. Its hosts have to be logged out.
 
 An unplanned one does without the other site, and lacks what that has written since the point. When the other site
-is back, it is told that it is stale, and keeps those writes.`
+is back, it is told that it is stale, stops serving, and keeps those writes. Until then both sites may serve disks of
+the same identity, so remove the other site's portals from the hosts, or give --new-identity.`
 	f := cmd.Flags()
 	f.BoolVar(&r.Unplanned, "unplanned", false, "do without the other site")
 	f.StringVar(&r.Point, "point", "", "with --unplanned: the point to use (default: the newest)")
+	f.BoolVar(&r.NewIdentity, "new-identity", false, "with --unplanned: give the disks new NAAs and serial numbers")
 	f.BoolVar(&yes, "yes", false, "do not ask")
 	return cmd
 }
@@ -93,6 +98,11 @@ is back, it is told that it is stale, and keeps those writes.`
 func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error) {
 	images := strings.Join(r.Sources, ", ")
 	splitBrain := fmt.Sprintf("If site %s still runs, its hosts go on writing there: stop them.", r.Site)
+	merging := fmt.Sprintf("A host that reaches both sites takes their disks for one: "+
+		"remove site %s's portals from it.", r.Site)
+	if order.NewIdentity {
+		merging = "The disks get new identities, so hosts find them under new names."
+	}
 	switch {
 	case r.Role == api.ReplicaPrimary:
 		return []string{"This site is the primary already."}, nil
@@ -106,11 +116,12 @@ func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error
 	case r.Role != api.ReplicaStandby:
 		return []string{
 			fmt.Sprintf("This site keeps %s, and becomes the primary again.", images),
-			fmt.Sprintf("What site %s has written since it took over will be missing here.", r.Site), splitBrain,
+			fmt.Sprintf("What site %s has written since it took over will be missing here.", r.Site),
+			splitBrain, merging,
 		}, nil
 	}
 	loss, err := failoverLoss(r, order.Point)
-	return []string{loss, fmt.Sprintf("This site then serves the images as %s.", images), splitBrain}, err
+	return []string{loss, fmt.Sprintf("This site then serves the images as %s.", images), splitBrain, merging}, err
 }
 
 // failoverLoss says what a standby lacks after an unplanned failover to a point; "" is the newest.
@@ -168,6 +179,31 @@ func releaseEffects(r *api.Replica, order api.ReleaseReplica) []string {
 		effects = append(effects, "No site serves them until one of the two fails over.")
 	}
 	return effects
+}
+
+func (c replicaCommands) confirmCommand() *cobra.Command {
+	var yes bool
+	cmd := c.verb("confirm NAME [--yes]", "State that this site is the only primary", 1,
+		func(ctx context.Context, args []string) error {
+			if err := c.confirm(ctx, args[0], yes, "Confirm?", confirmEffects); err != nil {
+				return err
+			}
+			done, err := c.client.ChangeReplica(ctx, args[0], api.ChangeReplica{Confirm: true})
+			return c.printRole(&done, err)
+		})
+	cmd.Long = `Let a primary go on that waits for an administrator: it has --strict and the other site does not answer,
+or it is on another LUN or machine than before.`
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	return cmd
+}
+
+// confirmEffects says in sentences what a confirmation risks.
+func confirmEffects(r *api.Replica) ([]string, error) {
+	return []string{
+		fmt.Sprintf("This site serves %s, and sends its points to site %s.", strings.Join(r.Sources, ", "), r.Site),
+		fmt.Sprintf("Make sure that site %s has not taken over, and that this site is not a copy of the primary.",
+			r.Site),
+	}, nil
 }
 
 // confirm prints the effects of an order on the replica as it is now. It fails unless the user agrees.

@@ -17,6 +17,7 @@ type replicaFlags struct {
 	every               time.Duration
 	keep, rateText      string
 	noHooks, noCompress bool
+	strict              bool
 }
 
 func (s *replicaFlags) add(f *pflag.FlagSet) {
@@ -26,6 +27,7 @@ func (s *replicaFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&s.rateText, "rate", "", "the same as --bandwidth")
 	f.BoolVar(&s.noHooks, "no-hooks", false, "run no hooks of the images")
 	f.BoolVar(&s.noCompress, "no-compress", false, "send the data as it is")
+	f.BoolVar(&s.strict, "strict", false, "after a start, serve no host until the other site answers or you confirm")
 }
 
 // rate returns the bytes a second of --bandwidth or --rate, or 0 if neither is given.
@@ -58,6 +60,8 @@ func (s *replicaFlags) change(f *pflag.FlagSet) (change api.ChangeReplica, err e
 			change.NoHooks = &s.noHooks
 		case "no-compress":
 			change.NoCompress = &s.noCompress
+		case "strict":
+			change.Strict = &s.strict
 		}
 	})
 	return change, err
@@ -72,6 +76,7 @@ func (c replicaCommands) createCommand() *cobra.Command {
 		func(ctx context.Context, args []string) (err error) {
 			r.Name, r.Sources = args[0], args[1:]
 			r.EveryNS, r.Keep, r.NoHooks, r.NoCompress = int64(s.every), s.keep, s.noHooks, s.noCompress
+			r.Strict = s.strict
 			if r.Rate, err = s.rate(cmd.Flags()); err != nil {
 				return err
 			}

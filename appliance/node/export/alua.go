@@ -53,36 +53,37 @@ func (tbl *Table) UpdateAccessStates() {
 	// after TurnAway, so that notified hosts find no hung I/O
 	for key, u := range tbl.unitsByKey() {
 		state, known := states[key.volumeID]
-		if !known {
+		if !known && !tbl.siteRule(key).closes(u) {
 			continue
 		}
-		u.lu.SetAdvisory(state != scsi.Unavailable) // I/O waits out a brief isolation
+		advisory := state != scsi.Unavailable // I/O waits out a brief isolation
 		if isolated {
 			state = scsi.Unavailable
 		}
-		if err := u.lu.SetPortGroups(tbl.groupsFor(key.volumeID, state)); err != nil {
+		if err := tbl.setUnitState(key, u, state, advisory); err != nil {
 			tbl.log.Error("the access state was not set", "image", key.path, "error", err)
 		}
 	}
-	for volumeID, absent := range tbl.placeholderUnits() {
-		groups := tbl.groupsFor(volumeID, scsi.Unavailable)
+	for key, absent := range tbl.placeholderUnits() {
+		groups := tbl.placeholderGroups(key)
 		for _, lu := range absent {
 			if err := lu.SetPortGroups(groups); err != nil {
-				tbl.log.Error("the access state was not set", "volume", volumeID, "error", err)
+				tbl.log.Error("the access state was not set", "image", key.path, "error", err)
 			}
 		}
 	}
 }
 
-// placeholderUnits returns the placeholders of the unavailable LUNs, by volume ID.
-func (tbl *Table) placeholderUnits() map[string][]*scsi.LogicalUnit {
+// placeholderUnits returns the placeholders of the unavailable LUNs, by image.
+func (tbl *Table) placeholderUnits() map[unitKey][]*scsi.LogicalUnit {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
-	out := map[string][]*scsi.LogicalUnit{}
+	out := map[unitKey][]*scsi.LogicalUnit{}
 	for _, t := range tbl.targets {
 		for _, l := range t.luns {
 			if l.placeholder != nil {
-				out[l.record.VolumeID] = append(out[l.record.VolumeID], l.placeholder)
+				key := unitKey{l.record.VolumeID, l.record.Path}
+				out[key] = append(out[key], l.placeholder)
 			}
 		}
 	}

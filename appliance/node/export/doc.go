@@ -4,6 +4,7 @@
 //   - attach.go, attach_sync.go, portals.go: a target per image, for plugins and drivers
 //   - table.go, units.go, reconcile.go: what this node serves now, and following the database
 //   - alua.go: which paths initiators are to use, and when they are sent to other nodes
+//   - site_rules.go: how the paths to a replicated disk rank against those of the other site
 //   - reservations.go: persistent reservations, shared by all nodes
 //   - acknowledge.go, other_nodes.go: how far this node has followed a record, and the wait for the others
 //   - resets.go: resets and CLEAR TASK SET, which reach all nodes in the record of the reservations

@@ -53,6 +53,11 @@ func (tbl *Table) dropLUN(t *exportedTarget, number uint16) error {
 
 // Apply adds the new targets, and gives the existing ones their new LUNs and access rules.
 func (tbl *Table) Apply(ctx context.Context, records []records.Target) error {
+	if tbl.refreshSiteRules != nil && slices.ContainsFunc(records, tbl.hasNewLUN) { // a failover may have mapped it
+		if err := tbl.refreshSiteRules(ctx); err != nil {
+			return err
+		}
+	}
 	var errs []error
 	for _, r := range records {
 		t, err := tbl.target(r.Name)
@@ -66,6 +71,14 @@ func (tbl *Table) Apply(ctx context.Context, records []records.Target) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// hasNewLUN reports whether a record has a LUN that this node has not mapped.
+func (tbl *Table) hasNewLUN(r records.Target) bool {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	t := tbl.targets[r.Name]
+	return slices.ContainsFunc(r.LUNs, func(l records.LUN) bool { return t == nil || t.luns[l.Number] == nil })
 }
 
 func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records.Target) error {

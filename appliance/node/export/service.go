@@ -106,6 +106,9 @@ func describeLUN(l *mappedLUN, names map[string]string) api.LUN {
 		out.State, out.Reason = api.LUNUnavailable, l.reason
 		return out
 	}
+	if rule := l.unit.closedBy.Load(); rule != nil {
+		out.State, out.Reason = api.LUNUnavailable, rule.Reason
+	}
 	out.Size = l.unit.image.Size()
 	return out
 }

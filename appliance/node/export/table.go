@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -34,6 +35,8 @@ type TableDeps struct {
 	Volumes    *volumes.Table
 	// Require fails unless every other node that has ever had a session has the feature.
 	Require func(ctx context.Context, feature string) error
+	// RefreshSiteRules calls SetSiteRules with what the database has now. It may be nil.
+	RefreshSiteRules func(ctx context.Context) error
 }
 
 // Table holds the targets, LUNs and units that this node serves. Callers that change it hold the
@@ -53,6 +56,9 @@ type Table struct {
 	reservations *reservationStore
 	statesMu     sync.Mutex // orders the changes of access states; taken before mu
 
+	siteRules        atomic.Pointer[[]SiteRule]
+	refreshSiteRules func(ctx context.Context) error
+
 	withheld withheldImages // guarded by the change lock
 
 	mu      sync.RWMutex // guards the maps, and the fields of their values that say so
@@ -64,7 +70,7 @@ type Table struct {
 func NewTable(d TableDeps) *Table {
 	tbl := &Table{
 		log: d.Log, db: d.DB, engine: d.Engine, front: d.Front, shutdown: d.Shutdown,
-		membership: d.Membership, volumes: d.Volumes,
+		membership: d.Membership, volumes: d.Volumes, refreshSiteRules: d.RefreshSiteRules,
 		directory: newUnitDirectory(),
 		targets:   map[string]*exportedTarget{},
 		units:     map[unitKey]*Unit{},

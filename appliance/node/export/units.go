@@ -35,6 +35,8 @@ type Unit struct {
 	size  atomic.Int64 // as last reported to initiators
 	luns  int          // number of LUNs that map it; guarded by the change lock
 
+	closedBy atomic.Pointer[SiteRule] // that keeps it unavailable; nil: none
+
 	place    atomic.Pointer[unitKey]       // where its image is; after a move, ahead of its key in the table
 	swapping atomic.Pointer[chan struct{}] // closed at the end of its last hold; nil: it has had none
 }
@@ -90,17 +92,19 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 	o.PhysicalBlock = physicalBlock(att.Device)
 	movable := volume.NewMovableUnit(image)
 	lu, err := scsi.NewLogicalUnit(movable, o)
-	if err == nil {
+	u, key := &Unit{lu: lu, image: movable, naa: l.NAA, luns: 1}, unitKey{l.VolumeID, l.Path}
+	if err == nil { // before any host sees it
 		state, _ := att.State()
-		// before any host sees it
-		err = lu.SetPortGroups(tbl.groupsFor(l.VolumeID, accessStates[state]))
+		if rule := tbl.siteRule(key); rule.Paths == PathsDelayed {
+			u.closedBy.Store(rule)
+		}
+		err = tbl.setUnitState(key, u, accessStates[state], false)
 	}
 	if err != nil {
 		_ = image.Close(ctx)
 		return nil, err
 	}
-	u := &Unit{lu: lu, image: movable, naa: l.NAA, luns: 1}
-	u.place.Store(&unitKey{l.VolumeID, l.Path})
+	u.place.Store(&key)
 	u.size.Store(image.Size())
 	return u, nil
 }
@@ -121,7 +125,7 @@ func (tbl *Table) placeholderUnit(l records.LUN) (*scsi.LogicalUnit, error) {
 	o.Absent = true
 	lu, err := scsi.NewLogicalUnit(nil, o)
 	if err == nil {
-		err = lu.SetPortGroups(tbl.groupsFor(l.VolumeID, scsi.Unavailable))
+		err = lu.SetPortGroups(tbl.placeholderGroups(unitKey{l.VolumeID, l.Path}))
 	}
 	return lu, err
 }

@@ -33,6 +33,7 @@ type Namespace struct {
 	mount    string
 	log      *slog.Logger
 	tree     Tree
+	readOnly func(volume, path string) bool // may be nil
 	images   *imageTable
 	bridge   *laneBridge
 	fastPath *fastPath       // nil: go-fuse reads the requests itself
@@ -57,7 +58,7 @@ func Mount(o Options) (*Namespace, error) {
 	}
 	o.Tree = uninterruptibleTree{o.Tree}
 	ns := &Namespace{
-		mount: filepath.Clean(o.Mount), log: o.Log, tree: o.Tree, bridge: newLaneBridge(&o),
+		mount: filepath.Clean(o.Mount), log: o.Log, tree: o.Tree, readOnly: o.ReadOnly, bridge: newLaneBridge(&o),
 		images: &imageTable{
 			tree: o.Tree, limits: o.Limits, waitLimit: cmp.Or(o.waitLimit, busyWaitLimit),
 			open: map[volumePath]*openImage{},

@@ -229,10 +229,13 @@ type imageNode struct{ entryNode }
 
 // Open implements fs.NodeOpener. It verifies that it opened the image whose permissions the kernel
 // checked. An open image cannot be replaced.
-func (n *imageNode) Open(ctx context.Context, _ uint32) (fs.FileHandle, uint32, syscall.Errno) {
+func (n *imageNode) Open(ctx context.Context, mode uint32) (fs.FileHandle, uint32, syscall.Errno) {
 	p, bad := n.location()
 	if bad != 0 {
 		return nil, 0, bad
+	}
+	if mode&syscall.O_ACCMODE != syscall.O_RDONLY && n.ns.readOnly != nil && n.ns.readOnly(p.volume, p.path) {
+		return nil, 0, syscall.EROFS
 	}
 	h, flags, bad := n.ns.open(ctx, p)
 	if bad != 0 {

@@ -125,6 +125,8 @@ type Options struct {
 	Post    func(lane int, fn func()) error // runs fn on a lane
 	Buffers Buffers
 	Limits  *throttle.Limiter // nil: no image has a limit
+	// ReadOnly reports whether an image must not be opened for writing now. It may be nil.
+	ReadOnly func(volume, path string) bool
 	// Watch arranges for ready to be called whenever fd may have become readable, until stop is
 	// called; stopped confirms that. All these calls happen on the given lane. If Watch is nil,
 	// go-fuse's server reads the requests and runs each on a goroutine.

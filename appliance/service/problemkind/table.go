@@ -135,6 +135,10 @@ var (
 var (
 	ReplicaStale = define("replica-stale", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}", "`lunarctl replica show {name}` tells how to follow the other site, or to go on from here")
+	ReplicaWaiting = define("replica-waiting", "replica/{name}", critical, api.PageReplicas,
+		"replica {name}", "restore the link; or, if the other site has not taken over: lunarctl replica confirm {name}")
+	ReplicaDisplaced = define("replica-displaced", "replica/{name}", warning, api.PageReplicas,
+		"replica {name}", "if this site is the only primary, and not a copy: lunarctl replica confirm {name}")
 	ReplicaHalfway = define("replica-halfway", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}", "remove the cause, and it goes on; `lunarctl replica show {name}` tells more")
 	ReplicaNoPrimary = define("replica-no-primary", "replica/{name}", warning, api.PageReplicas,

@@ -37,6 +37,7 @@ type replicaLocation struct {
 
 func (svc *Service) mountAnswers() {
 	site.HandleCall(svc.deps.Sites, pathCreate, svc.answerCreate)
+	site.HandleCall(svc.deps.Sites, pathStandings, svc.answerStandings)
 	answer(svc, pathLocate, svc.answerLocate)
 	answer(svc, pathHello, byEngine(svc, (*roles.Engine).Hello))
 	answer(svc, pathOffer, byEngine(svc, (*roles.Engine).Offer))

@@ -20,6 +20,9 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 	if err != nil {
 		return api.Replica{}, err
 	}
+	if err := svc.requireGuard(ctx, order.Strict != nil && *order.Strict); err != nil {
+		return api.Replica{}, err
+	}
 	var sources []string
 	if len(order.Sources) > 0 {
 		if sources, err = svc.parseSources(ctx, old, order.Sources); err != nil {
@@ -27,6 +30,11 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 		}
 	}
 	r, err := svc.deps.Store.UpdateAmong(ctx, old.ID, func(r *records.Replica, others []records.Replica) error {
+		if order.Confirm {
+			if err := svc.confirm(r); err != nil {
+				return err
+			}
+		}
 		if err := applySettings(r, &order); err != nil || sources == nil {
 			return err
 		}
@@ -41,7 +49,12 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 	if err != nil {
 		return api.Replica{}, explain(name, err)
 	}
-	svc.recordEvent(ctx, &r, "change", " was changed: every %v, keeping %q%s", r.Every, r.Keep, pauseNote(r.Paused))
+	if order.Confirm {
+		svc.recordEvent(ctx, &r, "change", ": this site was confirmed as the only primary")
+		_ = svc.RefreshAccess(ctx) // or the watch does
+	} else {
+		svc.recordEvent(ctx, &r, "change", " was changed: every %v, keeping %q%s", r.Every, r.Keep, pauseNote(r.Paused))
+	}
 	return svc.describe(ctx, &r), nil
 }
 
@@ -56,6 +69,7 @@ func applySettings(r *records.Replica, order *api.ChangeReplica) error {
 	setIfGiven(&r.Rate, order.Rate)
 	setIfGiven(&r.NoHooks, order.NoHooks)
 	setIfGiven(&r.NoCompress, order.NoCompress)
+	setIfGiven(&r.Strict, order.Strict)
 	if order.Paused != nil {
 		setPaused(r, *order.Paused)
 	}

@@ -72,8 +72,14 @@ func (svc *Service) RunReplica(ctx context.Context, name string) (point api.Repl
 
 // FailoverReplica implements server.Replicas.
 func (svc *Service) FailoverReplica(ctx context.Context, name string, order api.FailoverReplica) (api.Replica, error) {
-	err := svc.command(ctx, name, func(ctx context.Context, _ *records.Replica, e *roles.Engine) error {
-		return e.Failover(ctx, order)
+	err := svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
+		if err := svc.requireGuard(ctx, order.NewIdentity); err != nil {
+			return err
+		}
+		if err := e.Failover(ctx, order); err != nil {
+			return err
+		}
+		return svc.guard.awaitTakeover(ctx, r.ID)
 	})
 	if err != nil {
 		return api.Replica{}, err
@@ -84,7 +90,18 @@ func (svc *Service) FailoverReplica(ctx context.Context, name string, order api.
 	}
 	out := svc.describe(ctx, r)
 	out.Warnings = append(out.Warnings, svc.points(r).PromotionWarnings(ctx, r.Head.Term)...)
+	if err := svc.requireGuard(ctx, order.Unplanned); err != nil {
+		out.Warnings = append(out.Warnings, "remove the old site's portals from the hosts: "+err.Error())
+	}
 	return out, nil
+}
+
+// requireGuard fails if the feature is needed and a node lacks it.
+func (svc *Service) requireGuard(ctx context.Context, needed bool) error {
+	if !needed {
+		return nil
+	}
+	return svc.deps.Peers.Require(ctx, api.FeatureReplicaGuard)
 }
 
 // ReleaseReplica implements server.Replicas.

@@ -67,6 +67,7 @@ func (svc *Service) newPrimary(ctx context.Context, order *api.CreateReplica) (*
 		ReplicaSettings: records.ReplicaSettings{
 			Every: cmp.Or(time.Duration(order.EveryNS), defaultEvery), Keep: cmp.Or(order.Keep, roles.DefaultPrimaryKeep),
 			Rate: order.Rate, NoHooks: order.NoHooks, NoCompress: order.NoCompress, Paused: order.Paused,
+			Strict: order.Strict,
 		},
 	}
 	r.Far = records.ReplicaNotice{Place: strings.TrimRight(order.To, "/"), Every: r.Every}
@@ -99,7 +100,11 @@ func (svc *Service) newPrimary(ctx context.Context, order *api.CreateReplica) (*
 	if err := svc.points(r).CheckVolume(ctx, 0); err != nil {
 		return nil, err
 	}
-	return r, svc.deps.Peers.Require(ctx, api.FeatureReplication)
+	if err := svc.deps.Peers.Require(ctx, api.FeatureReplication); err != nil {
+		return nil, err
+	}
+	svc.recordHome(r)
+	return r, svc.requireGuard(ctx, r.Strict)
 }
 
 func standbyKeep(of site.Peer) string { return cmp.Or(of.Keep, roles.DefaultStandbyKeep) }

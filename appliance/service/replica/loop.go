@@ -122,7 +122,7 @@ func (l *replicaLoop) step(ctx context.Context, far *farSite) (wait time.Duratio
 		return retryPause, svc.finishDeletion(ctx, &r)
 	}
 	e := svc.engine(&r, far)
-	e.Store = &stepRecord{l.record, engineRecord(&r), l.checkTerm}
+	e.Store = &stepRecord{l.record, svc.placedRecord(&r), l.checkTerm}
 	return e.Step(ctx)
 }
 

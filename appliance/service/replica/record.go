@@ -18,7 +18,7 @@ type replicaRecord struct {
 func engineRecord(r *records.Replica) *roles.Record {
 	return &roles.Record{
 		State: r.ReplicaState, Revision: r.Revision, Name: r.Name, Site: r.Site,
-		Every: r.Every, Keep: r.Keep, Paused: r.Paused,
+		Every: r.Every, Keep: r.Keep, Paused: r.Paused, Strict: r.Strict, Confirmations: r.Confirmations,
 	}
 }
 
@@ -33,7 +33,7 @@ func (rr replicaRecord) read(ctx context.Context) (*records.Replica, error) {
 // Load implements roles.Store.
 func (rr replicaRecord) Load(ctx context.Context) (roles.Record, error) {
 	r, err := rr.read(ctx)
-	return *engineRecord(r), err
+	return *rr.svc.placedRecord(r), err
 }
 
 // Save implements roles.Store. It logs the changes that a user wants to find later.
@@ -44,6 +44,10 @@ func (rr replicaRecord) Save(ctx context.Context, revision int64, s roles.State)
 			return store.ErrConflict
 		}
 		was, r.ReplicaState = r.ReplicaState, s
+		if was.Role != s.Role { // only an administrator makes a site the primary again, wherever it is by then
+			r.Home = records.ReplicaHome{}
+			rr.svc.recordHome(r)
+		}
 		if s.Role != string(api.ReplicaStandby) {
 			r.Obstacle = ""
 		} else if r.StandbyKeep != "" { // for good: no promotion may make its points expire

@@ -58,6 +58,7 @@ func (svc *Service) Run(ctx context.Context) {
 	defer n.setRunning(ctx, false)
 	n.tasks.Go(func() { n.watch(ctx, changed) })
 	n.tasks.Go(func() { svc.watchLeftovers(ctx) })
+	n.tasks.Go(func() { svc.guard.run(ctx) })
 	tick := time.NewTicker(superviseEvery)
 	defer tick.Stop()
 	var all []records.Replica
@@ -85,7 +86,9 @@ func (svc *Service) Run(ctx context.Context) {
 func (n *nodeRunner) list(ctx context.Context) ([]records.Replica, error) {
 	ctx, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
 	defer cancel()
-	return n.svc.deps.Store.List(ctx)
+	all, err := n.svc.guard.refresh(ctx)
+	n.svc.recordHomes(ctx, all)
+	return all, err
 }
 
 func (n *nodeRunner) watch(ctx context.Context, changed chan struct{}) {

@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
@@ -25,32 +26,38 @@ import (
 
 // Deps holds the arguments of NewService.
 type Deps struct {
-	Witness  bool
-	Log      *slog.Logger
-	Store    *records.ReplicaStore
-	Shutdown *operation.Shutdown
-	Jobs     *operation.JobList
-	Events   *events.Recorder
-	Alerts   *alerts.Registry
-	Peers    *peers.Client
-	Volumes  *volumes.Table
-	Failover *failover.Manager
-	Images   *images.Service
-	Backups  *backup.Service
-	Sites    *site.Service
-	Points   *points.Store
+	Node      string        // this node's name
+	Number    func() uint16 // and its number as a member
+	MachineID string        // see the function
+	Witness   bool
+	Log       *slog.Logger
+	Store     *records.ReplicaStore
+	Shutdown  *operation.Shutdown
+	Jobs      *operation.JobList
+	Events    *events.Recorder
+	Alerts    *alerts.Registry
+	Peers     *peers.Client
+	Volumes   *volumes.Table
+	Exports   *export.Table
+	Failover  *failover.Manager
+	Images    *images.Service
+	Backups   *backup.Service
+	Sites     *site.Service
+	Points    *points.Store
 }
 
 // Service implements server.Replicas.
 type Service struct {
 	deps   Deps
 	runner *nodeRunner
+	guard  *hostGuard
 }
 
 // NewService returns a Service, and gives d.Sites the routes for other sites. It starts no goroutine.
 func NewService(d Deps) *Service {
 	svc := &Service{deps: d}
 	svc.runner = newNodeRunner(svc)
+	svc.guard = newHostGuard(svc)
 	d.Sites.BindReplicas(svc.namesBySite)
 	d.Sites.BindKeepCheck(roles.CheckKeep)
 	svc.mountAnswers()
@@ -157,6 +164,7 @@ func (svc *Service) points(r *records.Replica) *points.Replica {
 func groupOf(r *records.Replica) points.Group {
 	return points.Group{
 		ID: r.ID, Name: r.Name, VolumeID: r.VolumeID, Folder: r.Folder, Sources: r.Sources, NoHooks: r.NoHooks,
+		NewIdentity: r.Promotion.NewIdentity,
 	}
 }
 

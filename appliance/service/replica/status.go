@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -24,10 +25,13 @@ const lateAfter = 5 * time.Minute
 
 const obstacleText = "a failover would be refused: "
 
-// RegisterPeerRoutes serves pathWaiting.
+// RegisterPeerRoutes serves pathWaiting and pathHeld.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("GET "+pathWaiting, func(w http.ResponseWriter, _ *http.Request) {
 		svc.deps.Peers.Reply(w, svc.runner.waiting(), nil)
+	})
+	mux.HandleFunc("GET "+pathHeld, func(w http.ResponseWriter, _ *http.Request) {
+		svc.deps.Peers.Reply(w, svc.guard.held(), nil)
 	})
 }
 
@@ -74,6 +78,7 @@ func (svc *Service) describe(ctx context.Context, r *records.Replica) api.Replic
 	if r.Far.Paused {
 		out.Warnings = append(out.Warnings, "it is paused at site "+r.Site)
 	}
+	svc.describeAccess(r, &out)
 	switch err := svc.checkCoordinator(ctx, r); {
 	case err != nil:
 		out.Problem = err.Error()
@@ -97,6 +102,7 @@ func (svc *Service) Replica(ctx context.Context, name string) (api.Replica, erro
 	waiting := svc.waiting(ctx, []records.Replica{*r})
 	out := svc.describe(ctx, r)
 	out.Waiting = waiting[r.ID]
+	noteHeld(r, &out, svc.heldElsewhere(ctx, []records.Replica{*r})[r.ID])
 	return out, nil
 }
 
@@ -110,9 +116,11 @@ func (svc *Service) Replicas(ctx context.Context) ([]api.Replica, error) {
 func (svc *Service) Judge(ctx context.Context) (out []api.Replica, problems []api.Problem, _ error) {
 	all, err := svc.deps.Store.List(ctx)
 	waiting := svc.waiting(ctx, all)
+	held := svc.heldElsewhere(ctx, all)
 	out = make([]api.Replica, len(all))
 	for i := range all {
 		out[i] = svc.describe(ctx, &all[i])
+		noteHeld(&all[i], &out[i], held[all[i].ID])
 		problems = append(problems, problemsOf(&all[i], &out[i])...)
 		out[i].Points, out[i].Waiting = nil, waiting[all[i].ID]
 	}
@@ -152,11 +160,17 @@ func troubleOf(r *records.Replica, d *api.Replica) (*problemkind.Kind, string) {
 	}
 	switch {
 	case d.Role == api.ReplicaStale:
-		return problemkind.ReplicaStale, "this site is stale: what hosts write here no longer goes to site " + r.Site
+		return problemkind.ReplicaStale, "this site is stale: its LUNs are unavailable; nothing goes to site " + r.Site
+	case d.Access == api.ReplicaWaiting:
+		return problemkind.ReplicaWaiting, d.AccessNote
+	case d.Displaced:
+		return problemkind.ReplicaDisplaced, "this site is on another LUN or machine than before, and sends nothing"
 	case d.Problem != "" && (d.Role == api.ReplicaReleasing || d.Role == api.ReplicaPromoting):
 		return problemkind.ReplicaHalfway, "it is still " + string(d.Role) + ": " + d.Problem
 	case d.Role == api.ReplicaStandby && r.PeerRole == r.Role && !r.Deleting:
 		return problemkind.ReplicaNoPrimary, "both sites are standbys, so neither has the images"
+	case d.Access == api.ReplicaUnconfirmed || d.Access == api.ReplicaPreferred:
+		return problemkind.ReplicaFailing, strings.TrimSuffix(d.AccessNote+"; "+d.Problem, "; ")
 	case d.Problem != "":
 		return problemkind.ReplicaFailing, d.Problem
 	case r.Paused:

@@ -31,6 +31,9 @@ func TestProblemsOf(t *testing.T) {
 		{func(_ *record, d *shown) { d.Role, d.Problem = api.ReplicaReleasing, "x" }, "replica-halfway"},
 		{func(_ *record, d *shown) { d.Points[0].Diverged = true }, "replica-diverged"},
 		{func(_ *record, d *shown) { d.Role, d.Points[0].Diverged = api.ReplicaStale, true }, "replica-stale"},
+		{func(_ *record, d *shown) { d.Access, d.Problem = api.ReplicaWaiting, "x" }, "replica-waiting"},
+		{func(_ *record, d *shown) { d.Displaced, d.Problem = true, "x" }, "replica-displaced"},
+		{func(_ *record, d *shown) { d.Access = api.ReplicaUnconfirmed }, "replica-failing"},
 		// A standby goes by the primary's interval.
 		{func(r *record, d *shown) { standby(r, d); d.BehindNS = hour }, ""},
 		{func(r *record, d *shown) { standby(r, d); d.BehindNS = 3 * hour }, "replica-behind"},

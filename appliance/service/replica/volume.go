@@ -197,8 +197,10 @@ func (v *replicaVolume) Promote(ctx context.Context, p roles.Point, term string)
 	if err != nil {
 		return err
 	}
+	allGuard := svc.deps.Peers.Require(ctx, api.FeatureReplicaGuard) == nil
 	r, err := svc.deps.Store.UpdateAmong(ctx, v.record.id, func(r *records.Replica, others []records.Replica) error {
 		r.Warnings = nil
+		r.OwnPortGroups = r.Guest && allGuard // the nodes of a site must agree on the IDs
 		if r.Promotion.Term != term {
 			return api.Errorf(api.Busy, "the failover of replica %s has ended", r.Name)
 		}

@@ -151,6 +151,8 @@ func Call[Out any](ctx context.Context, l *Link, path string, in any) (out Out, 
 type linkError struct {
 	public *api.Error
 	cause  error // nil: the site has refused
+
+	unknownCall bool
 }
 
 func (e *linkError) Error() string { return e.public.Error() }
@@ -168,11 +170,17 @@ func IsRefusal(err error) bool {
 	return ok && failure.cause == nil
 }
 
+// IsUnknownCall reports whether err is the answer of a site whose release lacks the route.
+func IsUnknownCall(err error) bool {
+	failure, ok := errors.AsType[*linkError](err)
+	return ok && failure.unknownCall
+}
+
 func (l *Link) broken(err error) error {
 	if wrapped, ok := errors.AsType[*url.Error](err); ok {
 		err = wrapped.Err
 	}
-	return &linkError{api.Errorf(api.Unavailable, "site %s: %s", l.site, farText(err.Error())), err}
+	return &linkError{public: api.Errorf(api.Unavailable, "site %s: %s", l.site, farText(err.Error())), cause: err}
 }
 
 // Refusal returns nil for a response that reports success. Otherwise it reads the body and returns the site's error.
@@ -184,7 +192,8 @@ func (l *Link) Refusal(resp *http.Response) error {
 	if err != nil {
 		return l.broken(err)
 	}
-	return &linkError{public: parseRefusal(l.site, resp.StatusCode, data)}
+	unknownCall := resp.StatusCode == http.StatusNotFound && !json.Valid(data)
+	return &linkError{public: parseRefusal(l.site, resp.StatusCode, data), unknownCall: unknownCall}
 }
 
 // parseRefusal makes a site's error fit to be shown here.

@@ -83,7 +83,8 @@ func (screen Screen) Replica(r *api.Replica) error {
 	}
 	err := screen.Fields("Replica", r.Name, "Role", string(r.Role), "Images", strings.Join(r.Sources, ", "),
 		"Other site", r.Site, "There", r.Remote, "Every", every, "Keep", r.Keep, "Rate", rate,
-		"Without hooks", YesOrEmpty(r.NoHooks), "Uncompressed", YesOrEmpty(r.NoCompress), "State", replicaState(r),
+		"Without hooks", YesOrEmpty(r.NoHooks), "Uncompressed", YesOrEmpty(r.NoCompress),
+		"Strict", YesOrEmpty(r.Strict), "State", replicaState(r), "Hosts", r.AccessNote,
 		"Newest copy", cmp.Or(r.Newest, "none yet"), "Behind", behindCell(r), "Last success", TimeCell(r.LastSuccess),
 		"Under way", r.Sending, "Waiting", SizeCell(r.Waiting), "Test", test, "Problem", r.Problem)
 	if err != nil || len(r.Points) == 0 {

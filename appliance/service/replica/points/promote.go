@@ -163,6 +163,10 @@ func (c *pointClones) promotedSetup() (d *setup.Description, warnings []string) 
 	}
 	for _, im := range saved.Images {
 		if mapped[im.Path] || !inUse["naa "+im.NAA] && !inUse["serial "+im.Serial] {
+			if c.NewIdentity && im.NAA != "" { // derived, so that a promotion that is repeated chooses the same
+				id := records.DeriveDiskID(c.purpose + " " + im.NAA)
+				im.NAA, im.Serial = id.NAA, id.Serial
+			}
 			im.Path = c.placeOf(&imageOf(im.Path).pointEntry)
 			d.Images = append(d.Images, im)
 		}

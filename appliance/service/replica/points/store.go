@@ -58,6 +58,8 @@ type Group struct {
 	Folder   string   // comes before each path at this site; may be empty
 	Sources  []string // folders and images below Folder; none, or "", means all
 	NoHooks  bool
+
+	NewIdentity bool // a promotion gives the disks new identities
 }
 
 // Covers reports whether an image at that path below Folder belongs to the group.

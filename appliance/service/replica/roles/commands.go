@@ -131,6 +131,9 @@ func (e *Engine) beginRelease(ctx context.Context, force bool, allowed func(*Rec
 		if err := allowed(r); err != nil {
 			return err
 		}
+		if err := r.CheckHome(); err != nil { // the final point would be sent
+			return err
+		}
 		r.beginOwn(true, e.Clock)
 		return nil
 	})

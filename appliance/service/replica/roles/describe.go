@@ -94,7 +94,7 @@ func (r *Record) problem() string {
 		if r.PeerRole == standby && r.PeerNumber <= r.Head.Number {
 			why = fmt.Sprintf("site %s may have later writes than this one, as after a volume was put back", r.Site)
 		}
-		return fmt.Sprintf("%s, so nothing is replicated; "+
+		return fmt.Sprintf("%s, so nothing is served or replicated; "+
 			"to keep the images as a point and follow that site: lunarctl replica release %s; "+
 			"to go on with them: lunarctl replica failover %[2]s --unplanned", why, r.Name)
 	case r.Role == promoting && r.Problem != "":

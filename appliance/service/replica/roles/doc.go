@@ -8,7 +8,9 @@
 //   - Hello, Offer, Commit and Yield answer the other site (answers.go, messages.go).
 //   - Run, Failover, Release and DeletePoint are an administrator's commands (commands.go).
 //
-// They meet only in the record, by compare-and-swap. Whatever changes the volume is named in the record
+// access.go decides what the nodes of a site offer to hosts, so that no host writes to both sites.
+//
+// The entries meet only in the record, by compare-and-swap. Whatever changes the volume is named in the record
 // first, by a name that is never used again. So a step that is repeated, or runs late, does no harm.
 //
 // No write is lost, because

@@ -21,6 +21,8 @@ type (
 	Point = records.ReplicaPoint
 	// Mark is a place in the history of the images.
 	Mark = records.ReplicaMark
+	// Takeover is an unplanned failover of which the other site has not heard.
+	Takeover = records.ReplicaTakeover
 	// Traffic is what a transfer took.
 	Traffic = records.ReplicaTraffic
 )
@@ -41,6 +43,10 @@ type Record struct {
 	Every      time.Duration
 	Keep       string // a retention; if it does not parse, nothing expires
 	Paused     bool   // a primary takes and sends no point by the clock; a standby accepts none
+
+	Strict        bool // see Contact
+	Confirmations int64
+	Displaced     string // why a primary may be a copy of the real primary; empty: it is where it was
 }
 
 // Store has the replica's record.

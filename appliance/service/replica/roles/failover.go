@@ -23,6 +23,10 @@ func (e *Engine) Failover(ctx context.Context, req api.FailoverReplica) error {
 		return api.Errorf(api.Invalid, "a planned failover goes to the primary's last write").
 			WithHint("to choose a point, add --unplanned")
 	}
+	if req.NewIdentity && !req.Unplanned {
+		return api.Errorf(api.Invalid, "a planned failover keeps the identities of the disks").
+			WithHint("--new-identity needs --unplanned")
+	}
 	r, _, err := e.survey(ctx, func(r *Record) error { return r.failOverInPlace(req, e.Clock) })
 	if err == nil && r.Role == standby {
 		r, err = e.beginPromotion(ctx, r, req)
@@ -51,8 +55,11 @@ func (r *Record) failOverInPlace(req api.FailoverReplica, c Clock) error {
 	from := r.stored(r.Promotion.From)
 	switch {
 	case r.Role == standby:
+	case req.NewIdentity && !r.Promotion.NewIdentity && r.Role != primary:
+		return r.wrongRole("for new identities, first make it a standby: lunarctl replica release %s")
 	case r.Role == stale && req.Unplanned && req.Point == "":
 		r.lead(c.Random(), r.Head, r.Past)
+		r.Takeover = Takeover{Term: r.Head.Term, At: c.Now()}
 	case r.Role == promoting && (req.Point == "" || from != nil && req.Point == from.Name()):
 		r.ring()
 	case r.Role == releasing:
@@ -94,6 +101,8 @@ func (e *Engine) beginPromotion(ctx context.Context, r *Record, req api.Failover
 		}
 		r.become(promoting)
 		r.Promotion.From, r.Promotion.Term = from.Stored, term
+		r.Promotion.Unplanned = req.Unplanned && !req.NewIdentity
+		r.Promotion.NewIdentity = req.NewIdentity
 		return nil
 	})
 }

@@ -3,6 +3,8 @@ package roles
 import (
 	"slices"
 	"time"
+
+	"lunar/appliance/cluster/records"
 )
 
 // maxPast bounds the earlier terms that a point names. Beyond them it is not known to descend from anything.
@@ -68,7 +70,7 @@ func (r *Record) final() *Point {
 // become changes the role or confirms it. A point that was begun under the old one is given up.
 func (r *Record) become(role string) {
 	r.abandon()
-	r.Role, r.Promotion.From, r.Promotion.Term, r.Wanted = role, "", "", 0
+	r.Role, r.Promotion, r.Wanted = role, records.ReplicaPromotion{}, 0
 	if role == stale {
 		r.Wanted = r.Serial + 1
 	}
@@ -120,7 +122,7 @@ func (r *Record) believed(past []Mark) []Mark {
 func (r *Record) meet(g Greeting, c Clock) {
 	r.PeerNumber, r.PeerRole, r.PeerProblem = max(r.PeerNumber, g.Head.Number), g.Role, oneLine(g.Problem)
 	switch same := sameTerm(g.Head, r.Head); {
-	case r.Role == primary && !same && g.Head.Number >= r.Head.Number:
+	case r.supersededBy(g.Head):
 		r.become(stale)
 	case r.Role == standby && g.Head.Number > r.Head.Number:
 		r.enter(standby, g.Head.Number, g.Head.Term, r.believed(g.Past))

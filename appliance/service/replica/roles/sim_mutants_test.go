@@ -29,9 +29,9 @@ var safetyMutants = []mutants.Mutant{
 	breaks("nobody adds to this site's term", "answers.go", "|| r.leads():", "|| r.leads() && !BROKEN:"),
 
 	// Roles.
-	breaks("a later term makes a primary stale", "lineage.go", "case r.Role == primary &&", "$0 !BROKEN &&"),
-	breaks("so does an equal one", "lineage.go", "g.Head.Number >= r.Head.Number",
-		"$0 && !(BROKEN && g.Head.Number == r.Head.Number)"),
+	breaks("a later term makes a primary stale", "lineage.go", "case r.supersededBy(g.Head)", "$0 && !BROKEN"),
+	breaks("so does an equal one", "access.go", "head.Number >= r.Head.Number",
+		"$0 && !(BROKEN && head.Number == r.Head.Number)"),
 	breaks("a new term is later than the other site's", "lineage.go", "past = append(slices.Clone(past), from)",
 		"$0; if BROKEN { r.PeerNumber = 0 }"),
 	breaks("only a standby follows", "lineage.go", "case r.Role == standby && g.Head",
@@ -67,6 +67,20 @@ var safetyMutants = []mutants.Mutant{
 	breaks("a begun release is found", "survey.go", "r.Role, r.Making = releasing, p", "if !BROKEN { $0 }"),
 	breaks("another volume is noticed", "survey.go", "found[p.Stored] < Broken", "$0 && !BROKEN"),
 	breaks("damage is noticed", "survey.go", "found[r.Points[i].Stored] != Whole", "$0 && !BROKEN"),
+}
+
+// accessMutants let a host write to both sites, or keep a primary from serving. Its simulation must find each.
+var accessMutants = []mutants.Mutant{
+	breaks("a stale site serves nobody", "access.go", "case r.Role == stale ||", "case r.Role == stale && !BROKEN ||"),
+	breaks("a node that starts asks first", "access.go", "!starting && r.Offered", "BROKEN || $0"),
+	breaks("a strict primary waits", "access.go", "!asker.Strict", "($0 || BROKEN)"),
+	breaks("another primary does not", "access.go", "c.admitted || c.timedOut", "$0 && !BROKEN"),
+	breaks("a primary without contact steps back", "access.go", "< contactLease }", "< contactLease || BROKEN }"),
+	breaks("a takeover waits for that", "access.go", "< takeoverWait:", "< takeoverWait && !BROKEN:"),
+	breaks("so does its promotion", "access.go", "case r.Role == promoting && r.Promotion.Unplanned", "$0 && !BROKEN"),
+	breaks("a takeover is preferred", "access.go", `case r.tookOver() && r.Displaced == ""`, "$0 && !BROKEN"),
+	breaks("a stale site's failover is a takeover", "failover.go",
+		"r.Takeover = Takeover{Term: r.Head.Term, At: c.Now()}", "if !BROKEN { $0 }"),
 }
 
 // serviceMutants make a replica worse in other ways, or matter only in rare cases. A scenario must find each.
@@ -115,6 +129,7 @@ var serviceMutants = []mutants.Mutant{
 // TestMutantsApply tells whoever changes a line that a mutant stands on, without waiting for the suite.
 func TestMutantsApply(t *testing.T) {
 	mutants.Apply(t, safetyMutants)
+	mutants.Apply(t, accessMutants)
 	mutants.Apply(t, serviceMutants)
 }
 
@@ -125,5 +140,13 @@ func TestMutants(t *testing.T) {
 	}
 	count := fmt.Sprint("LUNAR_SEEDS=", len(seeds.List(t, 3000)))
 	mutants.Hunt(t, safetyMutants, `LUNAR_SEED=.*`, count, "-test.run=^TestSimulation$")
-	mutants.Hunt(t, serviceMutants, `--- FAIL.*`, count, "-test.skip=^TestSimulation$|^TestMutants")
+	mutants.Hunt(t, serviceMutants, `--- FAIL.*`, count, "-test.skip=Simulation$|^TestMutants")
+}
+
+// TestMutantsOfAccess is TestMutants for what hosts are offered.
+func TestMutantsOfAccess(t *testing.T) {
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("it builds a program: make suite NAME=replication")
+	}
+	mutants.Hunt(t, accessMutants, `LUNAR_SEED=.*`, "LUNAR_SEEDS=1000", "-test.run=^TestAccessSimulation$")
 }

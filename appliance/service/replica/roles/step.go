@@ -63,6 +63,9 @@ func (e *Engine) step(ctx context.Context) (time.Duration, error) {
 	if err != nil {
 		return retryAfter, err
 	}
+	if err := r.CheckHome(); err != nil {
+		return retrySlowly, err
+	}
 	// Garbage goes first, since the rest may need its space.
 	dropErr := e.dropGarbage(ctx, r, found)
 	switch r.Role {
@@ -165,6 +168,9 @@ func (e *Engine) finishPromotion(ctx context.Context, r *Record) error {
 	_, err := e.update(ctx, func(r *Record) error {
 		if r.Promotion == promotion {
 			r.lead(promotion.Term, from.ReplicaMark, from.Past)
+			if promotion.Unplanned {
+				r.Takeover = Takeover{Term: promotion.Term, At: e.Clock.Now()}
+			}
 		}
 		return nil
 	})

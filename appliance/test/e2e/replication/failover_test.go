@@ -8,6 +8,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/load"
+	"lunar/iscsi/scsi"
 )
 
 // diverged returns the names of a replica's points that have diverged.
@@ -58,8 +59,11 @@ func TestSiteIsLost(t *testing.T) {
 	near.awaitRole("vm", api.ReplicaStale)
 	near.awaitProblem("vm", api.HealthCritical)
 	near.refuses("stale", "replica run vm")
-	near.write(d, mib, 40*mib) // its hosts go on
-	near.serves(d)
+	paths := near.login(d)
+	expectPaths(paths, scsi.Unavailable)
+	for _, p := range paths {
+		p.Close()
+	}
 	far.serves(atFar)
 
 	near.awaitNoSession()
@@ -85,14 +89,16 @@ func TestSiteIsLost(t *testing.T) {
 // TestOldSiteIsChosen takes an unplanned failover back: the site that had taken over keeps its writes as a point.
 func TestOldSiteIsChosen(t *testing.T) {
 	skipUnlessLong(t)
-	near, far, _ := pairedSites(t, lab.ClusterConfig{}, lab.ClusterConfig{})
+	near, far, link := pairedSites(t, lab.ClusterConfig{}, lab.ClusterConfig{})
 	d := near.createDisk("vm/disk.img", 16*mib)
 	near.write(d, 4*mib, 0)
 	near.replicate("vm", far)
 	atFar := near.copyOf(d)
+	near.check(link.Cut(near.ctx))
 	far.ctl("replica failover vm --unplanned --yes")
 	far.write(atFar, mib, 0)
 	near.write(d, mib, 8*mib)
+	near.check(link.Restore(near.ctx))
 	near.awaitRole("vm", api.ReplicaStale)
 
 	far.awaitNoSession()
@@ -135,9 +141,6 @@ func TestBothMadeFirst(t *testing.T) {
 		return err
 	})
 	loser.awaitProblem("vm", api.HealthCritical)
-	for s, d := range disks {
-		s.serves(d)
-	}
 	loser.awaitNoSession()
 	loser.ctl("replica release vm --yes")
 	if winner.replica("vm").Role == api.ReplicaStale {

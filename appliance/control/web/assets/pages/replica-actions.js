@@ -18,6 +18,7 @@ const forceQuery = (/** @type {boolean} */ force) => (force ? '?force=true' : ''
 export function roleButton(r) {
   const key = `role ${r.name}`;
   if (r.role === 'stale' || r.role === 'releasing') return button('Release …', () => release(r), { key });
+  if (r.displaced || r.access === 'waiting') return button('Confirm …', () => confirmPrimary(r), { key });
   if (r.role === 'primary') return button('Run now …', () => run(r), { key });
   return button('Fail over …', () => orToast(failOver(r)), { key });
 }
@@ -76,6 +77,18 @@ async function setPaused(r, paused) {
   await change('PATCH', replicaPath(r), { paused });
   return `${r.name} is ${paused ? 'paused' : 'resumed'}`;
 }
+
+/** @param {Replica} r */
+const confirmPrimary = (r) =>
+  ask({
+    title: `Confirm this site as the only primary of ${r.name}`,
+    verb: 'Confirm',
+    danger: true,
+    about:
+      `This site then serves ${imagesOf(r)}, and sends its points. ` +
+      `Make sure that site ${r.site} has not taken over, and that this site is not a copy of the primary.`,
+    act: async () => roleNow(await change('PATCH', replicaPath(r), { confirm: true })),
+  });
 
 /** @param {Replica} r */
 const pause = (r) =>
@@ -180,7 +193,10 @@ function failoverEffects(r, v) {
   let since = chosen ? `since ${when(chosen.taken)}` : 'so far';
   if (r.role === 'stale') since = 'since it took over';
   const loss = `What ${other} has written ${since} will be missing here.`;
-  return h('p', { class: 'notice' }, `${loss} If it still runs, its hosts go on writing there: stop them.`);
+  const merging = v.newIdentity
+    ? 'The disks get new identities, so hosts find them under new names.'
+    : `A host that reaches both sites takes their disks for one: remove ${other}'s portals from it.`;
+  return h('p', { class: 'notice' }, `${loss} If it still runs, its hosts go on writing there: stop them. ${merging}`);
 }
 
 /** @param {Replica} listed */
@@ -199,12 +215,18 @@ async function failOver(listed) {
     fields: [
       { name: 'kind', label: 'Kind', type: 'select', options: stale ? [unplanned] : [planned, unplanned] },
       r.role === 'standby' && { ...pointField(r, ''), shown: isUnplanned },
+      r.role === 'standby' && {
+        name: 'newIdentity',
+        label: 'Give the disks new identities',
+        type: 'check',
+        shown: isUnplanned,
+      },
       { name: 'confirm', label: `Type ${r.name} to confirm`, required: true, shown: isUnplanned },
     ],
     preview: (v) => failoverEffects(r, v),
     act: async (v) => {
       if (isUnplanned(v) && v.confirm !== r.name) throw new Error(`that is not ${r.name}; nothing was done`);
-      const order = isUnplanned(v) ? { unplanned: true, point: v.point } : {};
+      const order = isUnplanned(v) ? { unplanned: true, point: v.point, newIdentity: v.newIdentity } : {};
       return roleNow(await change('POST', `${replicaPath(r)}/failover`, order));
     },
   });

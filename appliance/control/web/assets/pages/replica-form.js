@@ -36,6 +36,7 @@ const settingFields = (r) => [
   { name: 'keep', label: 'Keep at this site', value: r.keep, hint: 'such as 24 hourly, 7 daily' },
   { name: 'hooks', label: 'Run the hooks of the images', type: 'check', value: !r.noHooks },
   { name: 'compress', label: 'Compress on the link', type: 'check', value: !r.noCompress },
+  { name: 'strict', label: 'After a start, serve only when the other site answers', type: 'check', value: !!r.strict },
 ];
 
 /** @param {Values} v */
@@ -45,6 +46,7 @@ const settingsOf = (v) => ({
   keep: v.keep,
   noHooks: !v.hooks,
   noCompress: !v.compress,
+  strict: Boolean(v.strict),
 });
 
 /**

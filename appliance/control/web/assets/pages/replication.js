@@ -91,11 +91,13 @@ function intervalOf(r) {
 function replicaFacts(r) {
   const later = intervalOf(r) !== r.everyNs && `after a failover ${span(r.everyNs)}`;
   const options = [r.rate && `at most ${rate(r.rate)}`, r.noHooks && 'without hooks', r.noCompress && 'uncompressed'];
+  const hosts = [r.accessNote, r.strict && 'strict policy'].filter(Boolean).join('; ');
   const pairs = [
     ['This site', [rolePill(r), ' ', statePill(r)]],
     [r.role === 'standby' ? 'After a failover' : 'Images', imagesOf(r)],
     ['Other site', `${r.site}, at ${r.remote}`],
     ['Every', [span(intervalOf(r)), later, ...options].filter(Boolean).join(', ')],
+    ['Hosts', hosts],
     ['Keeps here', r.keep],
     ['Behind', r.newest ? `${span(r.behindNs)}, at point ${r.newest}` : 'no copy yet'],
     ['Under way', r.sending && `point ${r.sending}, ${bytes(r.waiting)} waiting`],

@@ -1,0 +1,86 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/peers"
+)
+
+// pathHeld is the peer route by which a node tells the IDs of the replicas whose LUNs it holds under the strict policy.
+const pathHeld = "/node/v1/replicas/held"
+
+// accessNote explains an access that is not the usual one.
+func accessNote(r *records.Replica, access api.ReplicaAccess) string {
+	switch access {
+	case api.ReplicaClosed:
+		return "the LUNs are unavailable, so that no host writes to both sites"
+	case api.ReplicaAsking:
+		return fmt.Sprintf("the LUNs are unavailable while site %s is asked whether it has taken over", r.Site)
+	case api.ReplicaWaiting:
+		return fmt.Sprintf("the LUNs are unavailable until site %s confirms that it has not taken over", r.Site)
+	case api.ReplicaTakingOver:
+		return fmt.Sprintf("the LUNs are unavailable for a few seconds, until site %s has given way", r.Site)
+	case api.ReplicaPreferred:
+		return fmt.Sprintf("site %s may still serve the same disks: remove its portals from the hosts", r.Site)
+	case api.ReplicaUnconfirmed:
+		return fmt.Sprintf("the LUNs are served on non-optimized paths, without confirmation from site %s", r.Site)
+	default:
+		return ""
+	}
+}
+
+// describeAccess adds what this node offers to hosts, and which protection an older release lacks.
+func (svc *Service) describeAccess(r *records.Replica, out *api.Replica) {
+	access, oldSite := svc.guard.accessOf(r)
+	out.Strict, out.Access, out.AccessNote = r.Strict, access, accessNote(r, access)
+	if err := svc.placedRecord(r).CheckHome(); err != nil {
+		out.Displaced, out.Problem = true, err.Error()
+	}
+	if oldSite && out.Role == api.ReplicaPrimary {
+		out.Warnings = append(out.Warnings, fmt.Sprintf("site %s has an older release, which goes on serving when it "+
+			"is stale: after an unplanned failover, remove the old site's portals from the hosts", r.Site))
+	}
+}
+
+// held returns the IDs of the replicas whose LUNs this node holds under the strict policy.
+func (g *hostGuard) held() (ids []string) {
+	g.mu.Lock()
+	var all []*records.Replica
+	for _, guarded := range g.replicas {
+		all = append(all, guarded.record)
+	}
+	g.mu.Unlock()
+	for _, r := range all {
+		if access, _ := g.accessOf(r); access == api.ReplicaWaiting {
+			ids = append(ids, r.ID)
+		}
+	}
+	return ids
+}
+
+// heldElsewhere returns, by the IDs of replicas, another node that holds their LUNs. It asks only if one is strict.
+func (svc *Service) heldElsewhere(ctx context.Context, all []records.Replica) map[string]string {
+	if !slices.ContainsFunc(all, func(r records.Replica) bool { return r.Strict }) {
+		return nil
+	}
+	p, nodes := svc.deps.Peers, map[string]string{}
+	asked := p.PresentWith(api.FeatureReplicaGuard)
+	for _, reply := range peers.CallAll[[]string](ctx, p, asked, peers.Timeout, http.MethodGet, pathHeld, nil) {
+		for _, id := range reply.Value {
+			nodes[id] = reply.Peer.Name
+		}
+	}
+	return nodes
+}
+
+// noteHeld shows that another node, which may be "", holds a replica's LUNs.
+func noteHeld(r *records.Replica, out *api.Replica, node string) {
+	if node != "" && out.Role == api.ReplicaPrimary && out.Access != api.ReplicaWaiting {
+		out.Access, out.AccessNote = api.ReplicaWaiting, "on node "+node+", "+accessNote(r, api.ReplicaWaiting)
+	}
+}

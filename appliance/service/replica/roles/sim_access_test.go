@@ -1,0 +1,210 @@
+package roles
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/internal/seeds"
+)
+
+// accessWorld adds a node with a Contact to each site, and a host that reaches both sites.
+type accessWorld struct {
+	*simWorld
+	nodes  map[*simSite]*simNode
+	latest *simSite // at which the last failover has begun
+	order  *simTask // the administrator's last command
+}
+
+type simNode struct {
+	contact Contact
+	asker   *simTask
+	role    string // as last seen
+	mustAsk bool   // it has started after the other site's takeover, and is strict or has a working link
+}
+
+// pathRanks orders the paths as a multipath host does. It uses none of a site that is missing here.
+var pathRanks = map[api.ReplicaAccess]int{api.ReplicaUnconfirmed: 1, api.ReplicaServing: 2, api.ReplicaPreferred: 2}
+
+// TestAccessSimulation checks that a host which reaches both sites writes only to the site that has taken over last,
+// through failovers, partitions, restarts, and calls that are lost or late.
+func TestAccessSimulation(t *testing.T) {
+	list, seen := seeds.List(t, 40), map[string]int{}
+	for _, seed := range list {
+		w := &accessWorld{simWorld: newWorld(seed), nodes: map[*simSite]*simNode{}}
+		if w.seen = seen; len(list) == 1 {
+			w.trace = t.Logf
+		}
+		w.simulateAccess()
+		w.killAll(nil)
+		if w.failure != "" {
+			t.Fatalf("LUNAR_SEED=%d: %s", seed, w.failure)
+		}
+	}
+	for _, what := range []string{"both serve", "must ask", "closed", "waiting", "taking-over", "planned failover"} {
+		if len(list) >= 40 && seen[what] == 0 {
+			t.Errorf("%q has never happened", what)
+		}
+	}
+}
+
+func (w *accessWorld) simulateAccess() {
+	w.latest, w.faults = w.sites[0], []int{0, 0, 4, 15}[w.rand.IntN(4)]
+	for _, s := range w.sites {
+		s.record.Strict = w.chance(300)
+		w.restart(s)
+	}
+	events := []func(*simSite){w.takeOver, w.takeOver, w.takeOver, w.follow, w.restart, w.toggleLink}
+	for i := 0; i < 1500 && w.failure == ""; i++ {
+		if i > 60 && w.chance(25) {
+			events[w.rand.IntN(len(events))](w.sites[w.rand.IntN(2)])
+		}
+		w.tick()
+		w.checkAccess()
+	}
+	// A primary that is not strict serves again after a restart, although the other site is down.
+	w.faults, w.cut = 0, true
+	w.killAll(nil)
+	s := w.latest
+	w.restart(s)
+	w.pass(takeoverWait + AskLimit + AskEvery)
+	if s.record.Role == primary && !s.record.Strict && pathRanks[w.access(s)] == 0 {
+		w.fail("%s does not serve without the other site: %s", s.name, w.access(s))
+	}
+}
+
+func (w *accessWorld) toggleLink(*simSite) {
+	w.cut = !w.cut
+	for s, n := range w.nodes {
+		n.mustAsk = n.mustAsk && s.record.Strict
+	}
+}
+
+// takeOver fails over, unless the other site has done so without this site's knowledge. Nothing protects a host
+// from two administrators who each declare the other site dead.
+func (w *accessWorld) takeOver(s *simSite) {
+	if far := &s.other.record; w.order != nil && !w.order.done || far.Role == promoting || far.tookOver() {
+		return
+	}
+	req := api.FailoverReplica{Unplanned: w.chance(700)}
+	w.order = w.command(s, "failover", func(ctx context.Context, e *Engine) error { return e.Failover(ctx, req) })
+	w.order.planned = !req.Unplanned
+}
+
+func (w *accessWorld) follow(s *simSite) {
+	if s.record.Role == stale && (w.order == nil || w.order.done) {
+		w.order = w.command(s, "release", release)
+	}
+}
+
+// restart makes a site's node forget its contact.
+func (w *accessWorld) restart(s *simSite) {
+	if old := w.nodes[s]; old != nil {
+		old.asker.kill()
+	}
+	n := &simNode{contact: NewContact(&s.record, true, w.now.Add(s.skew)), role: s.record.Role}
+	superseded := s.other.record.tookOver() && s.record.supersededBy(s.other.record.Head) && s != w.latest
+	if n.mustAsk = superseded && (s.record.Strict || !w.cut && w.faults == 0); n.mustAsk {
+		w.seen["must ask"]++
+	}
+	w.log("%s restarts", s.name)
+	w.nodes[s] = n
+	n.asker = w.start(s, "asker", func(t *simTask, e *Engine) {
+		for {
+			if asker := s.record; asker.Role == primary {
+				n.ask(t, e, &asker)
+			}
+			t.wait(t.now.Add(AskEvery), nil)
+		}
+	})
+}
+
+func (n *simNode) ask(t *simTask, e *Engine, asker *Record) {
+	answer := func(e *Engine, ctx context.Context, theirs Standing) (Standing, error) {
+		r, err := e.Heed(ctx, theirs)
+		if err != nil {
+			return Standing{}, err
+		}
+		return r.Standing(), nil
+	}
+	asked := t.Now()
+	far, err := remote(t, "standing", asker.Standing(), answer)
+	if err != nil {
+		n.contact.Unanswered(asker, t.Now())
+		return
+	}
+	n.contact.Answered(asker, far, asked, t.Now())
+	_ = e.HeedAnswer(context.Background(), asker, far)
+}
+
+func (w *accessWorld) access(s *simSite) api.ReplicaAccess {
+	n, now := w.nodes[s], w.now.Add(s.skew)
+	n.contact.Observe(&s.record, false, now)
+	return n.contact.Access(&s.record, now)
+}
+
+func (w *accessWorld) checkAccess() {
+	for _, s := range w.sites {
+		n, role := w.nodes[s], s.record.Role
+		if role != n.role && (role == promoting || role == primary && n.role == stale) {
+			w.latest, n.mustAsk = s, false
+			w.nodes[s.other].mustAsk = false
+		}
+		n.role = role
+		n.mustAsk = n.mustAsk && s.other.record.Role == primary
+	}
+	newer, older := w.access(w.latest), w.access(w.latest.other)
+	w.seen[string(newer)]++
+	w.seen[string(older)]++
+	switch old := w.latest.other; {
+	case pathRanks[older] == 0:
+	case old.record.Role == stale:
+		w.fail("%s serves although it is stale", old.name)
+	case w.nodes[old].mustAsk:
+		w.fail("%s serves after a restart, without an answer", old.name)
+	case pathRanks[newer] > pathRanks[older]:
+		w.seen["both serve"]++
+	case pathRanks[newer] > 0:
+		w.fail("a host writes to both sites: %s is %s, and %s is %s", w.latest.name, newer, old.name, older)
+	}
+}
+
+// A strict primary waits after it has lost its disk, until an administrator confirms.
+func TestStrictPrimaryRegainsItsDisk(t *testing.T) {
+	s := newScenario(t)
+	r, now := &s.a.record, s.now
+	r.Strict = true
+	c := NewContact(r, true, now)
+	expect := func(want api.ReplicaAccess, diskLost bool) {
+		t.Helper()
+		if c.Observe(r, diskLost, now); c.Access(r, now) != want {
+			t.Fatalf("the access is %s, not %s", c.Access(r, now), want)
+		}
+	}
+	c.Answered(r, s.b.record.Standing(), now, now)
+	expect(api.ReplicaServing, true)
+	now = now.Add(time.Minute)
+	c.Unanswered(r, now)
+	expect(api.ReplicaUnconfirmed, false)
+	expect(api.ReplicaWaiting, true)
+	expect(api.ReplicaWaiting, false)
+	r.Confirmations++
+	expect(api.ReplicaUnconfirmed, false)
+}
+
+// A primary that may be a copy sends no point: not by the clock, on request, or as the last of a failover.
+func TestDisplacedPrimarySendsNothing(t *testing.T) {
+	s := newScenario(t)
+	newest := s.show(s.b).Newest
+	s.a.record.Displaced = "it is elsewhere"
+	s.write(s.a)
+	s.refused(s.a, runNow, "replica confirm")
+	s.refused(s.a, release, "replica confirm")
+	s.refused(s.b, planned, "replica confirm")
+	s.pass(2 * time.Hour)
+	s.roles(primary, standby)
+	s.expect(s.show(s.b).Newest == newest, "no point has arrived")
+	s.a.record.Displaced = ""
+	s.expect(s.replicate(s.a) != newest, "a point has arrived")
+}

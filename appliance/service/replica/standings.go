@@ -1,0 +1,192 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/replica/roles"
+	"lunar/appliance/service/site"
+	"lunar/internal/clock"
+)
+
+// pathStandings is the route by which each node of a primary asks the other site whether that has taken over. One
+// call covers all replicas, and needs no volume at either site.
+const pathStandings = "/replica/standings"
+
+// maxGreetings bounds the calls at once to a site that has no pathStandings.
+const maxGreetings = 8
+
+// standings is the body of a call to pathStandings, and its answer. The keys are the IDs of replicas.
+type standings map[string]roles.Standing
+
+// answerStandings closes this node's LUNs before it answers that this site is stale.
+func (svc *Service) answerStandings(ctx context.Context, from site.Peer, theirs standings) (standings, error) {
+	all, err := svc.deps.Store.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ours, changed := standings{}, false
+	for i := range all {
+		r := &all[i]
+		if r.Site != from.Name || r.Deleting {
+			continue
+		}
+		record := engineRecord(r)
+		if far, ok := theirs[r.ID]; ok && far.Check() == nil && record.NeedsHeeding(far) {
+			if record, err = svc.engine(r, nil).Heed(ctx, far); err != nil {
+				return nil, err
+			}
+			changed = true
+		}
+		ours[r.ID] = record.Standing()
+	}
+	if changed {
+		err = svc.RefreshAccess(ctx)
+	}
+	return ours, err
+}
+
+// siteAsker asks one site about the replicas whose primary is this site.
+type siteAsker struct {
+	guard *hostGuard
+	site  string
+	link  *site.Link // nil: none
+}
+
+// standingQuestion is one replica's part of a question.
+type standingQuestion struct {
+	record    *records.Replica
+	asker     *roles.Record
+	inContact bool
+	answer    roles.Standing // zero: none
+}
+
+func (a *siteAsker) run(ctx context.Context) {
+	defer a.closeLink()
+	for ctx.Err() == nil {
+		hadLink := a.link != nil
+		a.ask(ctx)
+		if !hadLink || a.link != nil { // if the link has just broken, another node may answer at once
+			_ = clock.Sleep(ctx, roles.AskEvery)
+		}
+	}
+}
+
+func (a *siteAsker) closeLink() {
+	if a.link != nil {
+		a.link.Close()
+	}
+	a.link = nil
+}
+
+// ask sends one question, and heeds the answers.
+func (a *siteAsker) ask(ctx context.Context) {
+	svc, asked := a.guard.svc, time.Now()
+	questions := a.questions()
+	limited, cancel := context.WithTimeout(ctx, roles.AskLimit)
+	defer cancel()
+	answers, err := a.call(limited, questions)
+	old := site.IsUnknownCall(err)
+	switch {
+	case old:
+		a.greet(limited, questions)
+	case err != nil:
+		a.closeLink()
+		svc.deps.Log.Debug("a site does not tell its roles", "site", a.site, "error", err)
+	default:
+		for _, q := range questions {
+			q.answer = answers[q.record.ID]
+		}
+	}
+	a.note(questions, asked, err)
+	var heeding errgroup.Group
+	for _, q := range questions {
+		// A stale site of an older release goes on serving, so its answer ends no takeover.
+		if q.answer.Check() == nil && (!old || q.answer.Role != string(api.ReplicaStale)) {
+			heeding.Go(func() error {
+				ctx, cancel := context.WithTimeout(ctx, roles.AskLimit)
+				defer cancel()
+				return svc.engine(q.record, nil).HeedAnswer(ctx, q.asker, q.answer)
+			})
+		}
+	}
+	if err := heeding.Wait(); err != nil && !errors.Is(err, context.Canceled) {
+		svc.deps.Log.Debug("a site's role is not stored yet", "site", a.site, "error", err)
+	}
+}
+
+func (a *siteAsker) questions() (questions []*standingQuestion) {
+	g := a.guard
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, guarded := range g.replicas {
+		if r := guarded.record; r.Site == a.site && r.Role == string(api.ReplicaPrimary) {
+			questions = append(questions, &standingQuestion{
+				record: r, asker: g.svc.placedRecord(r), inContact: guarded.contact.InContact(time.Now()),
+			})
+		}
+	}
+	return questions
+}
+
+func (a *siteAsker) call(ctx context.Context, questions []*standingQuestion) (_ standings, err error) {
+	if a.link == nil {
+		if a.link, err = a.guard.svc.deps.Sites.Connect(ctx, a.site, ""); err != nil {
+			return nil, err
+		}
+	}
+	ours := standings{}
+	for _, q := range questions {
+		if q.asker.Displaced == "" { // what may be a copy only listens
+			ours[q.record.ID] = q.asker.Standing()
+		}
+	}
+	return site.Call[standings](ctx, a.link, pathStandings, ours)
+}
+
+// greet asks a site of release 0.7. A greeting makes that list its volume, so it is sent only to make contact.
+// While the site stays within reach, its own loop tells of a failover.
+func (a *siteAsker) greet(ctx context.Context, questions []*standingQuestion) {
+	var calls errgroup.Group
+	calls.SetLimit(maxGreetings)
+	for _, q := range questions {
+		if q.inContact && q.record.Takeover.Term != q.record.Head.Term {
+			q.answer = roles.Standing{Role: string(api.ReplicaStandby), Head: q.record.Head}
+			continue
+		}
+		calls.Go(func() (err error) {
+			far := &farSite{record: replicaRecord{a.guard.svc, q.record.ID}}
+			defer far.close()
+			q.answer, err = a.guard.svc.engine(q.record, far).Greet(ctx)
+			return err
+		})
+	}
+	_ = calls.Wait() // a question that has failed has no answer
+}
+
+// note tells the replicas' contacts of the answers. err is the result of the call to pathStandings.
+func (a *siteAsker) note(questions []*standingQuestion, asked time.Time, err error) {
+	g := a.guard
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if err == nil {
+		delete(g.oldSites, a.site)
+	} else if site.IsUnknownCall(err) {
+		g.oldSites[a.site] = true
+	}
+	for _, q := range questions {
+		switch guarded := g.replicas[q.record.ID]; {
+		case guarded == nil:
+		case q.answer.Check() == nil:
+			guarded.contact.Answered(q.asker, q.answer, asked, time.Now())
+		default:
+			guarded.contact.Unanswered(q.asker, time.Now())
+		}
+	}
+	g.publish()
+}
