@@ -29,6 +29,9 @@ type PortGroup struct {
 
 	// PreferredLocally is Preferred for initiators on the target's own machine; see Nexus.MarkLocal.
 	PreferredLocally bool
+	// NonOptimizedLocally makes those initiators see a group that is PreferredLocally as active/non-optimized.
+	// multipath then ranks it above all other groups but an optimized one that is Preferred.
+	NonOptimizedLocally bool
 }
 
 // defaultGroup is the group of every port that no PortGroup names.
@@ -58,8 +61,9 @@ var noGroups = &portGroups{active: true}
 // unitALUA is the asymmetric access state of a LogicalUnit. It reflects which nodes have a direct
 // path to the disk.
 type unitALUA struct {
-	groups   atomic.Pointer[portGroups]
-	advisory atomic.Bool
+	groups    atomic.Pointer[portGroups]
+	advisory  atomic.Bool
+	admission atomic.Pointer[Admission]
 }
 
 // SetAdvisory turns advisory mode on or off. In that mode the access states refuse only TEST UNIT
@@ -129,12 +133,13 @@ func (lu *LogicalUnit) SetPortGroups(list []PortGroup) error {
 
 func (g PortGroup) equal(o PortGroup) bool {
 	return g.ID == o.ID && g.State == o.State && g.Preferred == o.Preferred &&
-		g.PreferredLocally == o.PreferredLocally && slices.Equal(g.Ports, o.Ports)
+		g.PreferredLocally == o.PreferredLocally && g.NonOptimizedLocally == o.NonOptimizedLocally &&
+		slices.Equal(g.Ports, o.Ports)
 }
 
 // checkALUA reports whether the access state of c's port allows c. If not, s is the reason.
 func (c *Command) checkALUA() (s senseData, ok bool) {
-	if c.lu.opts.Absent {
+	if c.lu.opts.Absent || !c.lu.admits(c.Nexus) {
 		return Unavailable.check(c.spec)
 	}
 	groups := c.lu.alua.load()
@@ -148,11 +153,11 @@ func (c *Command) checkALUA() (s senseData, ok bool) {
 	return group.State.check(c.spec)
 }
 
-// acceptsIO reports whether the access state of a port allows reads and writes. A copy that another unit has
+// acceptsIO reports whether the access state of a nexus allows reads and writes. A copy that another unit has
 // received must not reach a unit that refuses the initiator's own commands.
-func (lu *LogicalUnit) acceptsIO(port uint16) bool {
-	group := lu.alua.load().byPort[port]
-	return group == nil || group.State <= ActiveNonOptimized || lu.alua.advisory.Load()
+func (lu *LogicalUnit) acceptsIO(n *Nexus) bool {
+	group := lu.alua.load().byPort[n.port]
+	return lu.admits(n) && (group == nil || group.State <= ActiveNonOptimized || lu.alua.advisory.Load())
 }
 
 // check reports whether SPC-4 §5.15.2.4 allows the command in this state. Standby still serves

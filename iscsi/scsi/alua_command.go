@@ -80,7 +80,7 @@ func reportTargetPortGroups(c *Command) {
 		c.reject(senseInvalidField.atBit(1, 7))
 		return
 	}
-	c.reply(encodePortGroups(c.portGroups(), format == extendedHeader, c.Nexus.local))
+	c.reply(encodePortGroups(c.reportedGroups(), format == extendedHeader, c.Nexus.local))
 }
 
 func encodePortGroups(groups []PortGroup, extended, local bool) []byte {
@@ -97,6 +97,9 @@ func encodePortGroups(groups []PortGroup, extended, local bool) []byte {
 
 func (g PortGroup) encode(p []byte, local bool) []byte {
 	state := byte(g.State)
+	if local && g.PreferredLocally && g.NonOptimizedLocally {
+		state = byte(ActiveNonOptimized)
+	}
 	if g.Preferred || local && g.PreferredLocally {
 		state |= 0x80
 	}

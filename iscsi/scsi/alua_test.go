@@ -45,10 +45,12 @@ func TestOnlyLocalInitiatorsSeeALocalPreference(t *testing.T) {
 	b := newTestbed(t, 64, nil)
 	report := cdb(opMaintenanceIn, actionReportTargetPortGroups, 0, 0, 0, 0, 0, 0, 1, 0)
 	for _, step := range []struct {
-		preferred, local bool
-		want             byte
-	}{{true, false, 0}, {false, true, 0}, {true, true, 0x80}} {
-		groups := []PortGroup{{ID: 1, Ports: []uint16{1}, PreferredLocally: step.preferred}}
+		preferred, lower, local bool
+		want                    byte
+	}{{true, true, false, 0}, {false, true, true, 0}, {true, false, true, 0x80}, {true, true, true, 0x81}} {
+		groups := []PortGroup{
+			{ID: 1, Ports: []uint16{1}, PreferredLocally: step.preferred, NonOptimizedLocally: step.lower},
+		}
 		if err := b.unit.SetPortGroups(groups); err != nil {
 			t.Fatal(err)
 		}

@@ -1,6 +1,9 @@
 package scsi
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 // Nexus is an I_T nexus: one initiator port logged in to one port of the target. It lives on the
 // lane of its connection.
@@ -8,6 +11,7 @@ type Nexus struct {
 	target    *Target
 	initiator string // TransportID name: iSCSI name,i,0xISID
 	port      uint16 // relative target port
+	started   time.Time
 
 	itls    []*itlNexus // by LUN; made at the first command; lane only
 	retired []*itlNexus // of mappings that are gone, with tasks still under way; lane only
@@ -23,7 +27,7 @@ type Nexus struct {
 // (iSCSI name,i,0xISID), and port the relative target port identifier. Every logical unit first
 // reports the unit attention POWER ON to it.
 func (t *Target) NewNexus(initiatorPort string, port uint16) *Nexus {
-	n := &Nexus{target: t, initiator: initiatorPort, port: port, listed: t.luns.Load()}
+	n := &Nexus{target: t, initiator: initiatorPort, port: port, started: time.Now(), listed: t.luns.Load()}
 	t.mu.Lock()
 	t.nexuses[n] = struct{}{}
 	t.mu.Unlock()

@@ -125,7 +125,7 @@ func (j *copyJob) admit(c *Command, s *copySegment) commandResult {
 // allowsCopy reports whether the copy manager may use the unit for the initiator port. The unit
 // that received the command is checked against the I_T nexus that sent it.
 func (lu *LogicalUnit) allowsCopy(c *Command, initiator string, class reservationClass) bool {
-	if _, ready := lu.ready(); !ready || !lu.acceptsIO(c.Nexus.port) {
+	if _, ready := lu.ready(); !ready || !lu.acceptsIO(c.Nexus) {
 		return false
 	}
 	if lu == c.lu {

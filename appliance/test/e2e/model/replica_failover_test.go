@@ -99,8 +99,8 @@ func (s *twoSites) changeRoles() {
 	s.stopWorkers = s.primary.startWorkers()
 }
 
-// takeBack mends the link, and makes the old site a standby. When it has received a point of the new primary, it
-// must have what its hosts had left as a point that has diverged. While it is stale, it serves no host.
+// takeBack mends the link, and makes the old site a standby. It must keep what its hosts had left: first in its
+// images, and then, when it has received a point of the new primary, as a point that has diverged.
 func (s *twoSites) takeBack(old *worker, left copyWindows, underKill bool) error {
 	release := func(ctx context.Context, c *api.Client) error {
 		_, err := c.ReleaseReplica(ctx, replicaName, api.ReleaseReplica{})
@@ -112,6 +112,8 @@ func (s *twoSites) takeBack(old *worker, left copyWindows, underKill bool) error
 	return inTurn(
 		func() error { return s.link.Restore(old.ctx) },
 		func() error { return old.awaitRole(api.ReplicaStale) },
+		func() (err error) { state, err = s.download(old); return err },
+		check,
 		func() error {
 			return old.besideKill(underKill, func() error { return s.become(old, api.ReplicaStandby, release) })
 		},
