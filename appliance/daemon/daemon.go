@@ -209,7 +209,7 @@ func (d *Daemon) openMembership(ctx context.Context) error {
 
 // openExports restores volumes and targets, and then lets initiators in: they never see a target
 // without its LUNs because of a restart. A LUN whose volume is not up yet is there, and not ready.
-// Logins also wait until the other sites of replicas have been asked whether they have taken over.
+// Logins and the file view also wait until the other sites of replicas have been asked about a takeover.
 func (d *Daemon) openExports(ctx context.Context) error {
 	if err := d.parts.reconciler.Restore(ctx); err != nil {
 		return err
@@ -218,9 +218,9 @@ func (d *Daemon) openExports(ctx context.Context) error {
 		return err
 	}
 	d.parts.exports.UpdateAccessStates()
-	d.openNamespace()
 	d.startTasks(ctx)
 	d.parts.replicas.AwaitStandbys(ctx)
+	d.openNamespace()
 	for i, l := range d.listeners.portals {
 		if err := d.front.AddPortal(iscsi.Portal{Listener: l, Advertise: d.config.ISCSI.Advertised(i)}); err != nil {
 			return err

@@ -51,10 +51,11 @@ type ReplicaPromotion struct {
 	NewIdentity bool `json:"newIdentity,omitempty"` // the disks get new identities
 }
 
-// ReplicaTakeover is an unplanned failover of which the other site is not known to have heard.
+// ReplicaTakeover is an unplanned failover since which the other site is not known to have released its images.
 type ReplicaTakeover struct {
-	Term string    `json:"term"` // that it has begun
-	At   time.Time `json:"at"`
+	Term  string    `json:"term"` // that it has begun
+	At    time.Time `json:"at"`
+	Heard bool      `json:"heard,omitempty"` // the other site is stale, and none of its nodes serves new sessions
 }
 
 // ReplicaState is the part of a replica's record that only package roles changes.
@@ -72,6 +73,8 @@ type ReplicaState struct {
 	Wanted    int64            `json:"wanted,omitempty"`   // a point of at least this Serial is due, even in a pause
 	Promotion ReplicaPromotion `json:"promotion,omitzero"` // while the role is promoting
 	Takeover  ReplicaTakeover  `json:"takeover,omitzero"`  // counts only while Head has its term
+	// Disowned is Head's term at a site that is stale although the other site is not known to have taken over.
+	Disowned string `json:"disowned,omitempty"`
 
 	Offered ReplicaMark `json:"offered,omitzero"`  // the last point that the other site may have got from here
 	Sending string      `json:"sending,omitempty"` // Stored of the point whose transfer is to be continued

@@ -65,7 +65,8 @@ type ReplicaHome struct {
 
 // ReplicaMachine is the machine of a node. An empty field is unknown.
 type ReplicaMachine struct {
-	ID string `json:"id,omitempty"`
+	Firmware string `json:"firmware,omitempty"` // a digest of the firmware's UUID
+	System   string `json:"system,omitempty"`   // a digest of /etc/machine-id
 	// File identifies the backing file of a loop device, whose WWID the volume's record does not follow.
 	File string `json:"file,omitempty"`
 }

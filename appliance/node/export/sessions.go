@@ -48,9 +48,14 @@ func (sl *SessionList) Sessions(ctx context.Context) (api.Sessions, error) {
 	return sl.collect(ctx, sl.peers.All()), nil
 }
 
+// OnPresentNodes is Sessions, but does not wait for nodes that are known to be absent.
+func (sl *SessionList) OnPresentNodes(ctx context.Context) api.Sessions {
+	return sl.collect(ctx, sl.peers.Present())
+}
+
 // Count sets the sessions of targets to those of all nodes. It does not wait for nodes that are known to be absent.
 func (sl *SessionList) Count(ctx context.Context, targets []api.Target) {
-	all, counts := sl.collect(ctx, sl.peers.Present()), map[string]int{}
+	all, counts := sl.OnPresentNodes(ctx), map[string]int{}
 	for i := range all.Sessions {
 		counts[all.Sessions[i].Target]++
 	}

@@ -35,7 +35,7 @@ type Unit struct {
 	size  atomic.Int64 // as last reported to initiators
 	luns  int          // number of LUNs that map it; guarded by the change lock
 
-	closedBy atomic.Pointer[SiteRule] // that keeps it unavailable; nil: none
+	closedBy atomic.Pointer[SiteRule] // that keeps it unavailable, at least to new sessions; nil: none
 
 	place    atomic.Pointer[unitKey]       // where its image is; after a move, ahead of its key in the table
 	swapping atomic.Pointer[chan struct{}] // closed at the end of its last hold; nil: it has had none

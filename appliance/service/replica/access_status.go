@@ -19,6 +19,8 @@ func accessNote(r *records.Replica, access api.ReplicaAccess) string {
 	switch access {
 	case api.ReplicaClosed:
 		return "the LUNs are unavailable, so that no host writes to both sites"
+	case api.ReplicaUnbroken:
+		return fmt.Sprintf("the LUNs are unavailable to new sessions, and to hosts that log in at site %s", r.Site)
 	case api.ReplicaAsking:
 		return fmt.Sprintf("the LUNs are unavailable while site %s is asked whether it has taken over", r.Site)
 	case api.ReplicaWaiting:
@@ -35,15 +37,20 @@ func accessNote(r *records.Replica, access api.ReplicaAccess) string {
 }
 
 // describeAccess adds what this node offers to hosts, and which protection an older release lacks.
-func (svc *Service) describeAccess(r *records.Replica, out *api.Replica) {
+func (svc *Service) describeAccess(ctx context.Context, r *records.Replica, out *api.Replica) {
 	access, oldSite := svc.guard.accessOf(r)
 	out.Strict, out.Access, out.AccessNote = r.Strict, access, accessNote(r, access)
 	if err := svc.placedRecord(r).CheckHome(); err != nil {
 		out.Displaced, out.Problem = true, err.Error()
 	}
 	if oldSite && out.Role == api.ReplicaPrimary {
-		out.Warnings = append(out.Warnings, fmt.Sprintf("site %s has an older release, which goes on serving when it "+
-			"is stale: after an unplanned failover, remove the old site's portals from the hosts", r.Site))
+		out.Warnings = append(out.Warnings, fmt.Sprintf("site %s has a node of an older release, which serves all "+
+			"hosts when it is stale: after an unplanned failover, remove the old site's portals from them", r.Site))
+	}
+	if access == api.ReplicaUnbroken || access == api.ReplicaClosed {
+		if err := svc.deps.Peers.RequireOfStarted(ctx, api.FeatureReplicaGuard); err != nil {
+			out.AccessNote += "; but a node of an older release serves all hosts: " + err.Error()
+		}
 	}
 }
 
@@ -80,7 +87,7 @@ func (svc *Service) heldElsewhere(ctx context.Context, all []records.Replica) ma
 
 // noteHeld shows that another node, which may be "", holds a replica's LUNs.
 func noteHeld(r *records.Replica, out *api.Replica, node string) {
-	if node != "" && out.Role == api.ReplicaPrimary && out.Access != api.ReplicaWaiting {
+	if node != "" && engineRecord(r).InCharge() && out.Access != api.ReplicaWaiting {
 		out.Access, out.AccessNote = api.ReplicaWaiting, "on node "+node+", "+accessNote(r, api.ReplicaWaiting)
 	}
 }

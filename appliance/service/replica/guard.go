@@ -31,13 +31,20 @@ type hostGuard struct {
 
 	mu       sync.Mutex                 // guards the rest; it is taken before the locks of the exports
 	replicas map[string]*guardedReplica // by ID; nil before the first read
-	oldSites map[string]bool            // by name: the sites that have no pathStandings
+	oldSites map[string]bool            // by name: the sites that have a node of an older release
 	rules    []export.SiteRule          // as last published
 }
 
 type guardedReplica struct {
-	record  *records.Replica // is replaced, never changed
-	contact roles.Contact
+	record   *records.Replica // is replaced, never changed
+	contact  roles.Contact
+	departed []string // sorted: initiators of unbroken sessions that have logged in at the new primary; is replaced
+}
+
+// asks reports whether this node needs the other site's answers.
+func (guarded *guardedReplica) asks() bool {
+	r := engineRecord(guarded.record)
+	return r.InCharge() || guarded.contact.Access(r, time.Now()) == api.ReplicaUnbroken
 }
 
 func newHostGuard(svc *Service) *hostGuard {
@@ -92,8 +99,17 @@ func (g *hostGuard) publish() {
 		guarded, now := g.replicas[id], time.Now()
 		r, record := guarded.record, g.svc.placedRecord(guarded.record)
 		guarded.contact.Observe(record, r.Strict && g.svc.hasLostDisk(r), now)
-		rule := siteRule(r, guarded.contact.Access(record, now))
-		if rule.Paths != export.PathsNormal || r.OwnPortGroups {
+		access := guarded.contact.Access(record, now)
+		rule := siteRule(r, access)
+		if access == api.ReplicaUnbroken {
+			rule.Unbroken.Before, rule.Unbroken.Except = guarded.contact.OvertakenAt(), guarded.departed
+		} else {
+			guarded.departed = nil
+		}
+		if access == api.ReplicaPreferred && !guarded.contact.Outranks(record, now) {
+			rule.Paths = export.PathsOptimized
+		}
+		if access != "" || r.OwnPortGroups {
 			rules = append(rules, rule)
 		}
 	}
@@ -106,6 +122,7 @@ func (g *hostGuard) publish() {
 var pathsByAccess = map[api.ReplicaAccess]export.SitePaths{
 	api.ReplicaUnconfirmed: export.PathsDemoted,
 	api.ReplicaPreferred:   export.PathsPreferred,
+	api.ReplicaUnbroken:    export.PathsUnbroken,
 	api.ReplicaTakingOver:  export.PathsDelayed,
 	api.ReplicaAsking:      export.PathsClosed,
 	api.ReplicaWaiting:     export.PathsClosed,
@@ -126,7 +143,7 @@ func siteRule(r *records.Replica, access api.ReplicaAccess) export.SiteRule {
 }
 
 // hasLostDisk reports whether no node coordinates the replica's volume, and this node could not do so either.
-// That is not so during a change of the coordinator.
+// On a node without a path, that is also so for a moment during a change of the coordinator.
 func (svc *Service) hasLostDisk(r *records.Replica) bool {
 	v := svc.deps.Volumes.ByID(r.VolumeID)
 	if v == nil {
@@ -174,14 +191,14 @@ func (g *hostGuard) run(ctx context.Context) {
 	}
 }
 
-// tick lets time take effect, and returns the sites of the replicas whose primary is this site.
+// tick lets time take effect, and returns the sites of the replicas that this node asks about.
 func (g *hostGuard) tick() (sites map[string]bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.publish()
 	sites = map[string]bool{}
 	for _, guarded := range g.replicas {
-		if guarded.record.Role == string(api.ReplicaPrimary) {
+		if guarded.asks() {
 			sites[guarded.record.Site] = true
 		}
 	}

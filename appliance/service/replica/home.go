@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -18,21 +19,32 @@ import (
 // A copy of a primary's state and disk has the primary's key and term, so the standby cannot tell the two apart.
 // The copy can: the record says on which LUN and machines the primary has been.
 
-// machineIDFiles name a machine. The firmware's UUID comes first, since a clone of a virtual machine gets a new one.
-var machineIDFiles = []string{"/sys/class/dmi/id/product_uuid", "/etc/machine-id"}
-
 // loopFilePrefix begins the WWID of a loop device.
 const loopFilePrefix = "file."
 
-// MachineID returns a digest of this machine's identity, or "" if it has none.
-func MachineID() string {
-	for _, file := range machineIDFiles {
-		if id, err := os.ReadFile(file); err == nil && strings.TrimSpace(string(id)) != "" {
-			sum := sha256.Sum256(append([]byte("lunar replica "), id...))
-			return hex.EncodeToString(sum[:8])
-		}
+// ThisMachine returns the identities of the machine on which the node runs.
+func ThisMachine() records.ReplicaMachine {
+	return records.ReplicaMachine{
+		Firmware: digestOfID("/sys/class/dmi/id/product_uuid"), System: digestOfID("/etc/machine-id"),
 	}
-	return ""
+}
+
+// digestOfID returns "" for a file that is empty or cannot be read.
+func digestOfID(file string) string {
+	id, err := os.ReadFile(file)
+	if err != nil || strings.TrimSpace(string(id)) == "" {
+		return ""
+	}
+	sum := sha256.Sum256(append([]byte("lunar replica "), id...))
+	return hex.EncodeToString(sum[:8])
+}
+
+// otherMachine goes by the firmware's UUID if both have one, since a clone of a virtual machine gets a new one.
+func otherMachine(was, is records.ReplicaMachine) bool {
+	if was.Firmware != "" && is.Firmware != "" {
+		return was.Firmware != is.Firmware
+	}
+	return differ(was.System, is.System)
 }
 
 // placedRecord is engineRecord with Displaced.
@@ -45,7 +57,7 @@ func (svc *Service) placedRecord(r *records.Replica) *roles.Record {
 	switch {
 	case differ(r.Home.WWID, svc.wwidOf(r)) || differ(was.File, is.File):
 		record.Displaced = fmt.Sprintf("volume %s is on another LUN than before", svc.volumeName(r))
-	case differ(was.ID, is.ID):
+	case otherMachine(was, svc.deps.Machine):
 		record.Displaced = fmt.Sprintf("node %s runs on another machine than before", svc.deps.Node)
 	}
 	return record
@@ -54,9 +66,11 @@ func (svc *Service) placedRecord(r *records.Replica) *roles.Record {
 // differ reports whether two identities are both known, and are not the same.
 func differ(was, is string) bool { return was != "" && is != "" && was != is }
 
-// machine describes this node. While the volume is offline, it takes the backing file from the record.
+// machine describes this node. What it cannot read now, it takes from the record.
 func (svc *Service) machine(r *records.Replica) records.ReplicaMachine {
-	m := records.ReplicaMachine{ID: svc.deps.MachineID, File: r.Home.Machines[svc.deps.Number()].File}
+	m := r.Home.Machines[svc.deps.Number()]
+	m.System = cmp.Or(svc.deps.Machine.System, m.System)
+	m.Firmware = cmp.Or(svc.deps.Machine.Firmware, m.Firmware)
 	if v := svc.deps.Volumes.ByID(r.VolumeID); v != nil {
 		att, release := v.TryBorrow()
 		defer release()
@@ -118,7 +132,7 @@ func (svc *Service) recordHomes(ctx context.Context, all []records.Replica) {
 
 // confirm stores an administrator's word that this site is the only primary.
 func (svc *Service) confirm(r *records.Replica) error {
-	if r.Role != string(api.ReplicaPrimary) {
+	if !engineRecord(r).InCharge() {
 		return api.Errorf(api.Invalid, "replica %s is %s here, and only a primary can be confirmed", r.Name, r.Role).
 			WithHint("see `lunarctl replica show %s`", r.Name)
 	}

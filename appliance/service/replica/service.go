@@ -26,24 +26,25 @@ import (
 
 // Deps holds the arguments of NewService.
 type Deps struct {
-	Node      string        // this node's name
-	Number    func() uint16 // and its number as a member
-	MachineID string        // see the function
-	Witness   bool
-	Log       *slog.Logger
-	Store     *records.ReplicaStore
-	Shutdown  *operation.Shutdown
-	Jobs      *operation.JobList
-	Events    *events.Recorder
-	Alerts    *alerts.Registry
-	Peers     *peers.Client
-	Volumes   *volumes.Table
-	Exports   *export.Table
-	Failover  *failover.Manager
-	Images    *images.Service
-	Backups   *backup.Service
-	Sites     *site.Service
-	Points    *points.Store
+	Node     string                 // this node's name
+	Number   func() uint16          // and its number as a member
+	Machine  records.ReplicaMachine // see ThisMachine
+	Witness  bool
+	Log      *slog.Logger
+	Store    *records.ReplicaStore
+	Shutdown *operation.Shutdown
+	Jobs     *operation.JobList
+	Events   *events.Recorder
+	Alerts   *alerts.Registry
+	Peers    *peers.Client
+	Volumes  *volumes.Table
+	Exports  *export.Table
+	Sessions *export.SessionList
+	Failover *failover.Manager
+	Images   *images.Service
+	Backups  *backup.Service
+	Sites    *site.Service
+	Points   *points.Store
 }
 
 // Service implements server.Replicas.

@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -22,36 +23,51 @@ const pathStandings = "/replica/standings"
 const maxGreetings = 8
 
 // standings is the body of a call to pathStandings, and its answer. The keys are the IDs of replicas.
-type standings map[string]roles.Standing
+type standings map[string]standing
 
-// answerStandings closes this node's LUNs before it answers that this site is stale.
+type standing struct {
+	roles.Standing
+	// Hosts are the initiators that are logged in at the replica's targets, if the site Contests. It may lack some.
+	Hosts []string `json:"hosts,omitempty"`
+}
+
+// answerStandings puts this node's rules in force before it answers that this site is stale.
 func (svc *Service) answerStandings(ctx context.Context, from site.Peer, theirs standings) (standings, error) {
 	all, err := svc.deps.Store.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	ours, changed := standings{}, false
+	unguarded := svc.deps.Peers.RequireOfStarted(ctx, api.FeatureReplicaGuard) != nil
+	var contested []*records.Replica // whose images both sites have
 	for i := range all {
 		r := &all[i]
 		if r.Site != from.Name || r.Deleting {
 			continue
 		}
 		record := engineRecord(r)
-		if far, ok := theirs[r.ID]; ok && far.Check() == nil && record.NeedsHeeding(far) {
-			if record, err = svc.engine(r, nil).Heed(ctx, far); err != nil {
+		far, asked := theirs[r.ID]
+		if asked && far.Check() == nil && record.NeedsHeeding(far.Standing) {
+			if record, err = svc.engine(r, nil).Heed(ctx, far.Standing); err != nil {
 				return nil, err
 			}
 			changed = true
 		}
-		ours[r.ID] = record.Standing()
+		answer := standing{Standing: record.Standing()}
+		answer.Unguarded = unguarded
+		ours[r.ID] = answer
+		if asked && record.Contests(far.Standing) {
+			contested = append(contested, r)
+		}
 	}
 	if changed {
 		err = svc.RefreshAccess(ctx)
 	}
+	svc.nameHosts(ctx, contested, ours)
 	return ours, err
 }
 
-// siteAsker asks one site about the replicas whose primary is this site.
+// siteAsker asks one site about the replicas that this node serves.
 type siteAsker struct {
 	guard *hostGuard
 	site  string
@@ -63,7 +79,7 @@ type standingQuestion struct {
 	record    *records.Replica
 	asker     *roles.Record
 	inContact bool
-	answer    roles.Standing // zero: none
+	answer    standing // zero: none
 }
 
 func (a *siteAsker) run(ctx context.Context) {
@@ -91,9 +107,8 @@ func (a *siteAsker) ask(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, roles.AskLimit)
 	defer cancel()
 	answers, err := a.call(limited, questions)
-	old := site.IsUnknownCall(err)
 	switch {
-	case old:
+	case site.IsUnknownCall(err):
 		a.greet(limited, questions)
 	case err != nil:
 		a.closeLink()
@@ -106,12 +121,11 @@ func (a *siteAsker) ask(ctx context.Context) {
 	a.note(questions, asked, err)
 	var heeding errgroup.Group
 	for _, q := range questions {
-		// A stale site of an older release goes on serving, so its answer ends no takeover.
-		if q.answer.Check() == nil && (!old || q.answer.Role != string(api.ReplicaStale)) {
+		if q.answer.Check() == nil {
 			heeding.Go(func() error {
 				ctx, cancel := context.WithTimeout(ctx, roles.AskLimit)
 				defer cancel()
-				return svc.engine(q.record, nil).HeedAnswer(ctx, q.asker, q.answer)
+				return svc.engine(q.record, nil).HeedAnswer(ctx, q.asker, q.answer.Standing)
 			})
 		}
 	}
@@ -125,7 +139,7 @@ func (a *siteAsker) questions() (questions []*standingQuestion) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, guarded := range g.replicas {
-		if r := guarded.record; r.Site == a.site && r.Role == string(api.ReplicaPrimary) {
+		if r := guarded.record; r.Site == a.site && guarded.asks() {
 			questions = append(questions, &standingQuestion{
 				record: r, asker: g.svc.placedRecord(r), inContact: guarded.contact.InContact(time.Now()),
 			})
@@ -143,26 +157,31 @@ func (a *siteAsker) call(ctx context.Context, questions []*standingQuestion) (_ 
 	ours := standings{}
 	for _, q := range questions {
 		if q.asker.Displaced == "" { // what may be a copy only listens
-			ours[q.record.ID] = q.asker.Standing()
+			ours[q.record.ID] = standing{Standing: q.asker.Standing()}
 		}
 	}
 	return site.Call[standings](ctx, a.link, pathStandings, ours)
 }
 
 // greet asks a site of release 0.7. A greeting makes that list its volume, so it is sent only to make contact.
-// While the site stays within reach, its own loop tells of a failover.
+// While the site stays within reach, its own loop tells of a failover, provided that this site has its volume.
 func (a *siteAsker) greet(ctx context.Context, questions []*standingQuestion) {
 	var calls errgroup.Group
 	calls.SetLimit(maxGreetings)
+	svc := a.guard.svc
 	for _, q := range questions {
-		if q.inContact && q.record.Takeover.Term != q.record.Head.Term {
-			q.answer = roles.Standing{Role: string(api.ReplicaStandby), Head: q.record.Head}
+		if !q.asker.InCharge() { // such a site names no hosts
+			continue
+		}
+		hears := svc.coordinator(q.record) != "" && !svc.hasLostDisk(q.record)
+		if hears && q.inContact && q.record.Takeover.Term != q.record.Head.Term {
+			q.answer.Standing = roles.Standing{Role: string(api.ReplicaStandby), Head: q.record.Head}
 			continue
 		}
 		calls.Go(func() (err error) {
-			far := &farSite{record: replicaRecord{a.guard.svc, q.record.ID}}
+			far := &farSite{record: replicaRecord{svc, q.record.ID}}
 			defer far.close()
-			q.answer, err = a.guard.svc.engine(q.record, far).Greet(ctx)
+			q.answer.Standing, err = svc.engine(q.record, far).Greet(ctx)
 			return err
 		})
 	}
@@ -174,16 +193,18 @@ func (a *siteAsker) note(questions []*standingQuestion, asked time.Time, err err
 	g := a.guard
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if err == nil {
-		delete(g.oldSites, a.site)
-	} else if site.IsUnknownCall(err) {
+	unguarded := slices.ContainsFunc(questions, func(q *standingQuestion) bool { return q.answer.Unguarded })
+	if unguarded || site.IsUnknownCall(err) {
 		g.oldSites[a.site] = true
+	} else if err == nil {
+		delete(g.oldSites, a.site)
 	}
 	for _, q := range questions {
 		switch guarded := g.replicas[q.record.ID]; {
 		case guarded == nil:
 		case q.answer.Check() == nil:
-			guarded.contact.Answered(q.asker, q.answer, asked, time.Now())
+			guarded.contact.Answered(q.asker, q.answer.Standing, asked, time.Now())
+			g.noteDeparted(guarded, q.answer.Hosts)
 		default:
 			guarded.contact.Unanswered(q.asker, time.Now())
 		}

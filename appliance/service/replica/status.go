@@ -78,7 +78,7 @@ func (svc *Service) describe(ctx context.Context, r *records.Replica) api.Replic
 	if r.Far.Paused {
 		out.Warnings = append(out.Warnings, "it is paused at site "+r.Site)
 	}
-	svc.describeAccess(r, &out)
+	svc.describeAccess(ctx, r, &out)
 	switch err := svc.checkCoordinator(ctx, r); {
 	case err != nil:
 		out.Problem = err.Error()
@@ -160,7 +160,8 @@ func troubleOf(r *records.Replica, d *api.Replica) (*problemkind.Kind, string) {
 	}
 	switch {
 	case d.Role == api.ReplicaStale:
-		return problemkind.ReplicaStale, "this site is stale: its LUNs are unavailable; nothing goes to site " + r.Site
+		text := "this site is stale: what hosts write here no longer goes to site " + r.Site
+		return problemkind.ReplicaStale, strings.TrimSuffix(text+"; "+d.AccessNote, "; ")
 	case d.Access == api.ReplicaWaiting:
 		return problemkind.ReplicaWaiting, d.AccessNote
 	case d.Displaced:

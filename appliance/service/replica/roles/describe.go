@@ -94,7 +94,7 @@ func (r *Record) problem() string {
 		if r.PeerRole == standby && r.PeerNumber <= r.Head.Number {
 			why = fmt.Sprintf("site %s may have later writes than this one, as after a volume was put back", r.Site)
 		}
-		return fmt.Sprintf("%s, so nothing is served or replicated; "+
+		return fmt.Sprintf("%s, so nothing is replicated; "+
 			"to keep the images as a point and follow that site: lunarctl replica release %s; "+
 			"to go on with them: lunarctl replica failover %[2]s --unplanned", why, r.Name)
 	case r.Role == promoting && r.Problem != "":
@@ -123,6 +123,11 @@ func (r *Record) CheckDelete(force bool) error {
 			unique = append(unique, p.Name())
 		}
 	}
+	hint := "use --force to delete it"
+	if r.tookOver() {
+		hint = fmt.Sprintf("site %s may still serve the same disks: remove its portals from all hosts, and then %s",
+			r.Site, hint)
+	}
 	switch {
 	case force:
 	case r.Role == releasing || r.Role == promoting:
@@ -130,7 +135,10 @@ func (r *Record) CheckDelete(force bool) error {
 			WithHint("let that end, or use --force")
 	case len(unique) > 0:
 		return api.Errorf(api.Refused, "replica %s has data that is nowhere else at this site, in point %s",
-			r.Name, strings.Join(unique[max(0, len(unique)-maxNamed):], ", ")).WithHint("use --force to delete it")
+			r.Name, strings.Join(unique[max(0, len(unique)-maxNamed):], ", ")).WithHint("%s", hint)
+	case r.tookOver():
+		return api.Errorf(api.Refused, "replica %s keeps hosts from writing to both sites until it is released "+
+			"at site %s", r.Name, r.Site).WithHint("%s", hint)
 	}
 	return nil
 }

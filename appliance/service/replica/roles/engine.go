@@ -21,7 +21,7 @@ type (
 	Point = records.ReplicaPoint
 	// Mark is a place in the history of the images.
 	Mark = records.ReplicaMark
-	// Takeover is an unplanned failover of which the other site has not heard.
+	// Takeover is an unplanned failover since which the other site has not released its images.
 	Takeover = records.ReplicaTakeover
 	// Traffic is what a transfer took.
 	Traffic = records.ReplicaTraffic

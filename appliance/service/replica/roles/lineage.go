@@ -97,7 +97,14 @@ func (r *Record) disown(c Clock) {
 	if r.Role == standby {
 		role = standby
 	}
+	inCharge, tookOver := r.InCharge(), r.tookOver()
 	r.enter(role, r.Head.Number, c.Random(), nil)
+	if inCharge {
+		r.Disowned = r.Head.Term
+	}
+	if tookOver {
+		r.Takeover.Term = r.Head.Term
+	}
 }
 
 // believed cuts from the other site's history the points that have never left this site, and those that
@@ -121,9 +128,13 @@ func (r *Record) believed(past []Mark) []Mark {
 // meet draws the conclusions from what the other site says. It may have said so long ago.
 func (r *Record) meet(g Greeting, c Clock) {
 	r.PeerNumber, r.PeerRole, r.PeerProblem = max(r.PeerNumber, g.Head.Number), g.Role, oneLine(g.Problem)
-	switch same := sameTerm(g.Head, r.Head); {
-	case r.supersededBy(g.Head):
-		r.become(stale)
+	same := sameTerm(g.Head, r.Head)
+	if same && g.Role == standby {
+		r.Takeover = Takeover{} // it has released its images, and follows this site
+	}
+	switch {
+	case r.supersededBy(Standing{Role: g.Role, Head: g.Head}):
+		r.giveWay()
 	case r.Role == standby && g.Head.Number > r.Head.Number:
 		r.enter(standby, g.Head.Number, g.Head.Term, r.believed(g.Past))
 	case r.Role == releasing || r.Role == promoting:

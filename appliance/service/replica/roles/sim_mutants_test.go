@@ -29,9 +29,9 @@ var safetyMutants = []mutants.Mutant{
 	breaks("nobody adds to this site's term", "answers.go", "|| r.leads():", "|| r.leads() && !BROKEN:"),
 
 	// Roles.
-	breaks("a later term makes a primary stale", "lineage.go", "case r.supersededBy(g.Head)", "$0 && !BROKEN"),
-	breaks("so does an equal one", "access.go", "head.Number >= r.Head.Number",
-		"$0 && !(BROKEN && head.Number == r.Head.Number)"),
+	breaks("a later term makes a primary stale", "lineage.go", "case r.supersededBy(", "case !BROKEN && r.supersededBy("),
+	breaks("so does an equal one", "access.go", "far.Head.Number >= r.Head.Number",
+		"$0 && !(BROKEN && far.Head.Number == r.Head.Number)"),
 	breaks("a new term is later than the other site's", "lineage.go", "past = append(slices.Clone(past), from)",
 		"$0; if BROKEN { r.PeerNumber = 0 }"),
 	breaks("only a standby follows", "lineage.go", "case r.Role == standby && g.Head",
@@ -71,8 +71,14 @@ var safetyMutants = []mutants.Mutant{
 
 // accessMutants let a host write to both sites, or keep a primary from serving. Its simulation must find each.
 var accessMutants = []mutants.Mutant{
-	breaks("a stale site serves nobody", "access.go", "case r.Role == stale ||", "case r.Role == stale && !BROKEN ||"),
-	breaks("a node that starts asks first", "access.go", "!starting && r.Offered", "BROKEN || $0"),
+	breaks("a stale site serves no new session", "access.go", "return r.hasImages() &&", "$0 !BROKEN &&"),
+	breaks("a node that starts has no old one", "access.go", "c.overtaken(r) && c.served",
+		"c.overtaken(r) && (c.served || BROKEN)"),
+	breaks("one that runs keeps them", "access.go", "c.served = slices", "c.served = !BROKEN && slices"),
+	breaks("a node that starts asks first", "access.go", "admitted: !starting", "$0 || BROKEN"),
+	breaks("a takeover lasts until the release", "access.go", "case far.Role == standby:",
+		"case far.Role == standby || BROKEN:"),
+	breaks("its PREF bit needs contact", "access.go", "!r.Takeover.Heard || c.InContact(now)", "$0 || BROKEN"),
 	breaks("a strict primary waits", "access.go", "!asker.Strict", "($0 || BROKEN)"),
 	breaks("another primary does not", "access.go", "c.admitted || c.timedOut", "$0 && !BROKEN"),
 	breaks("a primary without contact steps back", "access.go", "< contactLease }", "< contactLease || BROKEN }"),

@@ -22,7 +22,9 @@ devices {
 	device {
 		vendor "LUNAR"
 		product ".*"
+		detect_prio no
 		prio alua
+		prio_args exclusive_pref_bit
 		path_grouping_policy group_by_prio
 		failback immediate
 		no_path_retry queue

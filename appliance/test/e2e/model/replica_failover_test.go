@@ -110,6 +110,7 @@ func (s *twoSites) takeBack(old *worker, left copyWindows, underKill bool) error
 	var name string
 	check := func() error { _, _, err := instantOf(left, state); return err }
 	return inTurn(
+		func() error { return s.logInEverywhere(old) }, // a stale site serves only unbroken sessions
 		func() error { return s.link.Restore(old.ctx) },
 		func() error { return old.awaitRole(api.ReplicaStale) },
 		func() (err error) { state, err = s.download(old); return err },
@@ -121,6 +122,17 @@ func (s *twoSites) takeBack(old *worker, left copyWindows, underKill bool) error
 		func() (err error) { name, err = s.newlyDiverged(old); return err },
 		func() (err error) { _, state, err = s.readPoint(old.newWorker(nil), name); return err },
 		check)
+}
+
+// logInEverywhere gives a worker a session with each node of its site.
+func (s *twoSites) logInEverywhere(w *worker) (err error) {
+	for _, n := range w.nodes {
+		err = errors.Join(err, w.insist("log in", func() error {
+			_, err := w.send(n, s.images[0].lun, capacityCommand())
+			return err
+		}))
+	}
+	return err
 }
 
 // newlyDiverged returns the last point that a site calls diverged, and notes that it has to stay.

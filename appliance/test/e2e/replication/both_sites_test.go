@@ -27,15 +27,20 @@ type hostPath struct {
 }
 
 // login logs the host in at each node that runs.
-func (s *site) login(d *disk) (paths []hostPath) {
+func (s *site) login(d *disk) []hostPath {
 	s.t.Helper()
-	for _, n := range s.Nodes {
+	return s.loginAs("host", d, s.Nodes...)
+}
+
+func (s *site) loginAs(host string, d *disk, nodes ...*lab.Node) (paths []hostPath) {
+	s.t.Helper()
+	for _, n := range nodes {
 		if hasExited(n) {
 			continue
 		}
 		var session *load.Session
 		s.await(func() (err error) { // the node may not have the target yet
-			session, err = load.Login(s.ctx, n.Portal(), d.target, lab.InitiatorPrefix+"host", 1, time.Minute)
+			session, err = load.Login(s.ctx, n.Portal(), d.target, lab.InitiatorPrefix+host, 1, time.Minute)
 			return err
 		})
 		s.t.Cleanup(session.Close)
@@ -102,6 +107,15 @@ func awaitPaths(paths []hostPath, want scsi.AccessState) {
 	})
 }
 
+// awaitCutOff waits until each path is unavailable.
+func awaitCutOff(paths []hostPath) {
+	paths[0].site.t.Helper()
+	for i := range paths {
+		awaitPaths(paths[i:i+1], scsi.Unavailable)
+	}
+	expectPaths(paths, scsi.Unavailable)
+}
+
 const guardedSize = 8 * mib
 
 var active = []scsi.AccessState{scsi.ActiveOptimized, scsi.ActiveNonOptimized}
@@ -136,20 +150,24 @@ func (s *site) awaitKind(kind, text string) {
 
 var oneNode = lab.ClusterConfig{Nodes: 1}
 
-// TestOldSiteServesNoHost fails over beside a primary that runs, whose host has unbroken sessions.
-func TestOldSiteServesNoHost(t *testing.T) {
+// TestOldSiteKeepsUnbrokenSessions fails over beside a primary that runs. One of its two hosts moves to the new site.
+func TestOldSiteKeepsUnbrokenSessions(t *testing.T) {
 	skipUnlessLong(t)
 	near, far := newSite(t, "near"), newSite(t, "far").start(oneNode)
 	mount := near.lab.Path("ClusterStorage")
 	link := near.start(lab.ClusterConfig{Extra: fmt.Sprintf("\n[namespace]\nmount = %q\n", mount)}).pair(far)
 	d := near.guardedDisk(far)
-	unbroken := near.login(d)
+	unbroken, staying := near.login(d), near.loginAs("other", d, near.Nodes...)
 	expectPaths(unbroken, active...)
 
 	far.ctl("replica failover vm --unplanned --yes")
-	expectPaths(unbroken, scsi.Unavailable)
-	expectPaths(far.login(d), scsi.ActiveOptimized)
+	expectPaths(unbroken, scsi.ActiveNonOptimized)
 	expectPaths(near.login(d), scsi.Unavailable)
+	moved := far.login(d)
+	expectPaths(moved, scsi.ActiveOptimized)
+	awaitCutOff(unbroken)
+	moved[0].Close()
+	far.refuses("portals", "replica delete vm")
 	near.awaitKind("replica-stale", "unavailable")
 	for _, n := range near.Nodes {
 		file := filepath.Join(fmt.Sprintf("/proc/%d/root", n.PID()), mount, volume, d.path)
@@ -160,6 +178,9 @@ func TestOldSiteServesNoHost(t *testing.T) {
 			t.Errorf("a write to %s on %s: %v", file, n.Name, err)
 		}
 	}
+
+	expectPaths(staying, scsi.ActiveNonOptimized)
+	expectPaths(unbroken, scsi.Unavailable)
 
 	// It remembers, also without the other site.
 	near.check(link.Cut(near.ctx))
@@ -172,7 +193,7 @@ func TestOldSiteServesNoHost(t *testing.T) {
 	near.refuses("standby", "replica failover vm --unplanned --new-identity --yes")
 	atFar := far.login(d)
 	near.ctl("replica failover vm --unplanned --yes")
-	expectPaths(atFar, scsi.Unavailable)
+	awaitCutOff(atFar)
 	awaitPaths(paths, scsi.ActiveOptimized)
 	near.serves(d)
 }
@@ -232,7 +253,11 @@ func TestPartition(t *testing.T) {
 	near, far, link := pairedSites(t, lab.ClusterConfig{}, lab.ClusterConfig{})
 	d := near.guardedDisk(far)
 	near.ctl("replica set vm --strict")
-	old := near.login(d)
+	old, staying := near.login(d), near.loginAs("other", d, near.Nodes...)
+	var moving []hostPath // each of these hosts will log in at only one node of the new primary
+	for _, n := range far.Nodes {
+		moving = append(moving, near.loginAs(n.Name, d, near.Nodes...)...)
+	}
 	awaitPaths(old, scsi.ActiveOptimized)
 
 	near.check(link.Cut(near.ctx))
@@ -240,6 +265,7 @@ func TestPartition(t *testing.T) {
 	expectPaths(old, scsi.ActiveNonOptimized)
 	for _, n := range far.Nodes {
 		far.check(n.AwaitLUN(far.ctx, d.target))
+		far.loginAs(n.Name, d, n)
 	}
 	paths := far.login(d)
 	expectPaths(paths, scsi.ActiveOptimized) // also that of the node which redirects its I/O
@@ -258,9 +284,9 @@ func TestPartition(t *testing.T) {
 	expectPaths(old, scsi.ActiveNonOptimized)
 
 	near.check(link.Restore(near.ctx))
-	far.awaitReplica("vm", func(r api.Replica) bool { return r.Access == api.ReplicaServing })
-	expectPaths(old, scsi.Unavailable)
-	expectPaths(paths, active...)
+	awaitCutOff(slices.Concat(old, moving))
+	expectPaths(staying, scsi.ActiveNonOptimized)
+	expectPaths(paths, scsi.ActiveOptimized)
 }
 
 // TestCopyOfThePrimary runs a primary on a copy of its LUN, which is also what a migration to another array does.
@@ -289,14 +315,30 @@ func TestCopyOfThePrimary(t *testing.T) {
 	far.holds("vm", "", d)
 }
 
-// joinScript logs in to target $1 at the portal $2, and waits until the multipath device has $3 paths.
-const joinScript = `await() { until eval "$1"; do ((SECONDS < 240)); sleep 0.5; done; }
-iscsiadm -m node -T $1 -p $2 --op new
+// hostFunctions begins the host's scripts. path waits until a path has the given states and priority.
+const hostFunctions = `await() { until eval "$1"; do ((SECONDS < 120)); sleep 0.5; done; }
+path() { await "multipathd show paths raw format '%t %T %p' | grep -x '$1'"; }
+`
+
+// joinScript logs in to target $1 at the portal $2, and waits for a path of the priority $3.
+const joinScript = hostFunctions + `iscsiadm -m node -T $1 -p $2 --op new
 iscsiadm -m node -T $1 -p $2 --login
-await "test -b /dev/disk/by-path/ip-$2-iscsi-$1-lun-0"
-if [ $3 = 1 ]; then multipath -a $(realpath /dev/disk/by-path/*-iscsi-*) || true; multipathd reconfigure; fi
-await "[ \$(multipathd show paths raw format '%t %T' | grep -cx 'active ready') = $3 ]"
+disk=/dev/disk/by-path/ip-$2-iscsi-$1-lun-0
+await "test -b $disk"
+if ! test -b /dev/disk/by-id/dm-uuid-mpath-*; then multipath -a $(realpath $disk) || true; multipathd reconfigure; fi
+path "active ready $3"
 await 'test -b /dev/disk/by-id/dm-uuid-mpath-*'
+multipathd show topology`
+
+// writeScript writes without a pause, until the old site's path has been back for a while.
+const writeScript = hostFunctions + `head -c 819200 /dev/zero | tr '\0' x >/run/data
+until test -e /run/stop; do
+	dd if=/run/data of=$(echo /dev/disk/by-id/dm-uuid-mpath-*) bs=4k oflag=direct conv=nocreat,fsync status=none
+done &
+path 'active ready 10'
+sleep 3
+touch /run/stop
+wait $!
 multipathd show topology`
 
 // multipathConfig is that of connect.md.
@@ -304,14 +346,17 @@ const multipathConfig = `devices {
 	device {
 		vendor "LUNAR"
 		product ".*"
+		detect_prio no
 		prio alua
+		prio_args exclusive_pref_bit
 		path_grouping_policy group_by_prio
 		failback immediate
 		no_path_retry queue
 	}
 }`
 
-// TestMultipathHostInPartition has multipathd merge the paths to both sites. All writes must go to the new primary.
+// TestMultipathHostInPartition has multipathd merge the paths to both sites. All writes must go to the new primary,
+// although multipathd remembers the old site's path as optimized when that site returns.
 func TestMultipathHostInPartition(t *testing.T) {
 	skipUnlessLong(t)
 	near, far, link := pairedSites(t, oneNode, oneNode)
@@ -319,24 +364,31 @@ func TestMultipathHostInPartition(t *testing.T) {
 	far.check(err)
 	far.check(host.StartInitiator(far.ctx, lab.InitiatorConfig{Multipath: multipathConfig}))
 	d := near.guardedDisk(far)
-	join := func(s *site, paths string) {
-		seen, err := host.Shell(s.ctx, joinScript, d.target, s.node().Portal(), paths)
-		s.check(err)
+	run := func(script string, args ...string) error {
+		seen, err := host.Shell(far.ctx, script, args...)
 		t.Log(seen)
+		return err
 	}
-	join(near, "1")
-	near.check(link.Cut(near.ctx))
+	const failedPath = hostFunctions + "path 'failed faulty .*'"
+	far.check(run(joinScript, d.target, near.node().Portal(), "50"))
+	near.kill()
 	far.ctl("replica failover vm --unplanned --yes")
-	join(far, "2")
+	far.check(run(failedPath))
+	far.check(run(joinScript, d.target, far.node().Portal(), "130"))
 
-	_, err = host.Shell(far.ctx, `head -c 819200 /dev/zero | tr '\0' x |
-		dd of=$(echo /dev/disk/by-id/dm-uuid-mpath-*) bs=4k iflag=fullblock oflag=direct conv=nocreat,fsync`)
-	far.check(err)
+	near.check(link.Cut(near.ctx))
+	wrote := make(chan error, 1)
+	go func() { wrote <- run(writeScript) }()
+	near.restart()
+	far.check(<-wrote)
 	written := far.copyOf(d)
 	_, err = lab.QemuIO(far.ctx, written.file, "write -P 0x78 0 819200")
 	far.check(err)
 	far.serves(written)
 	near.serves(d)
+
+	near.check(link.Restore(near.ctx))
+	far.check(run(failedPath))
 }
 
 // TestSiteOfRelease07 replicates between this release and 0.7, in both directions.
@@ -354,6 +406,13 @@ func TestSiteOfRelease07(t *testing.T) {
 	if r.Access != api.ReplicaServing || !strings.Contains(strings.Join(r.Warnings, " "), "older release") {
 		t.Errorf("beside a site of 0.7: %+v", r)
 	}
+	// Without its disk this site would not hear of a failover, so the other site's presence confirms nothing.
+	near.awaitNoSession()
+	near.check(near.Nodes[0].API.OfflineVolume(near.ctx, volume, true))
+	near.awaitKind("replica-waiting", "until site far confirms")
+	near.ctl("volume online %s", volume)
+	near.serves(d)
+
 	far.failOver("vm", near)
 	far.write(d, mib, mib)
 	near.failOver("vm", far)
@@ -381,6 +440,9 @@ func TestNodeOfRelease07(t *testing.T) {
 	far.start(lab.ClusterConfig{FirstBin: labtest.ReleaseDir(far.ctx, t, far.lab, "612151b")})
 	near.pair(far)
 	d := near.guardedDisk(far)
+	near.awaitReplica("vm", func(r api.Replica) bool {
+		return strings.Contains(strings.Join(r.Warnings, " "), "older release")
+	})
 	far.refuses(api.FeatureReplicaGuard, "replica set vm --strict")
 	far.refuses(api.FeatureReplicaGuard, "replica failover vm --unplanned --new-identity --yes")
 	r := ask[api.Replica](far, "replica failover vm --unplanned --yes")
@@ -393,4 +455,10 @@ func TestNodeOfRelease07(t *testing.T) {
 	far.runAgain("vm")
 	near.failOver("vm", far)
 	near.serves(d)
+
+	// As the old site, it names the node that goes on serving.
+	far.failOver("vm", near)
+	near.ctl("replica failover vm --unplanned --yes")
+	far.awaitKind("replica-stale", api.FeatureReplicaGuard)
+	near.awaitKind("replica-failing", "remove its portals")
 }
