@@ -84,7 +84,7 @@ A planned failover loses nothing: the primary gives the images up, sends their l
 standby. Its hosts have to be logged out.
 
 An unplanned one does without the other site, and lacks what that has written since the point. When the other site
-is back, it is told that it is stale, stops serving, and keeps those writes. Until then both sites may serve disks of
+is back, it is told that it is stale, serves no new session, and keeps those writes. Both sites may serve disks of
 the same identity, so remove the other site's portals from the hosts, or give --new-identity.`
 	f := cmd.Flags()
 	f.BoolVar(&r.Unplanned, "unplanned", false, "do without the other site")

@@ -6,7 +6,7 @@
 //   - The coordinator of a replica's volume runs its loop (runner.go, loop.go), and calls the other site (far.go).
 //   - Any node answers the other site (answers.go), and receives a point in a session (sessions.go).
 //   - record.go and volume.go give the engine of package roles its record and its volume.
-//   - Every node keeps hosts from writing to both sites (guard.go, standings.go, access_status.go).
+//   - Every node keeps hosts from writing to both sites (guard.go, standings.go, departed.go, access_status.go).
 //   - home.go lets a copy of a primary notice that it is one.
 //   - renames.go keeps renamed images in the replicas that name them.
 //   - readiness.go and leftovers.go look for trouble that no step meets.
