@@ -4,12 +4,14 @@ import (
 	"encoding/binary"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
@@ -32,7 +34,7 @@ func (s *site) login(d *disk) []hostPath {
 	return s.loginAs("host", d, s.Nodes...)
 }
 
-func (s *site) loginAs(host string, d *disk, nodes ...*lab.Node) (paths []hostPath) {
+func (s *site) loginAs(host string, d *disk, nodes ...*lab.ClusterNode) (paths []hostPath) {
 	s.t.Helper()
 	for _, n := range nodes {
 		if hasExited(n) {
@@ -162,7 +164,7 @@ func TestOldSiteKeepsUnbrokenSessions(t *testing.T) {
 
 	far.ctl("replica failover vm --unplanned --yes")
 	expectPaths(unbroken, scsi.ActiveNonOptimized)
-	expectPaths(near.login(d), scsi.Unavailable)
+	expectPaths(near.loginAs("late", d, near.Nodes...), scsi.Unavailable)
 	moved := far.login(d)
 	expectPaths(moved, scsi.ActiveOptimized)
 	awaitCutOff(unbroken)
@@ -198,10 +200,14 @@ func TestOldSiteKeepsUnbrokenSessions(t *testing.T) {
 	near.serves(d)
 }
 
+var mountLine = regexp.MustCompile(`time=(\S+) level=INFO msg="the volumes are shown as files"`)
+
 // TestPrimaryStarts restarts a primary while its standby is down, under both policies, and after a takeover.
 func TestPrimaryStarts(t *testing.T) {
 	skipUnlessLong(t)
-	near, far, _ := pairedSites(t, oneNode, oneNode)
+	near, far := newSite(t, "near"), newSite(t, "far").start(oneNode)
+	namespace := fmt.Sprintf("\n[namespace]\nmount = %q\n", near.lab.Path("ClusterStorage"))
+	near.start(lab.ClusterConfig{Nodes: 1, Extra: namespace}).pair(far)
 	d := near.guardedDisk(far)
 	restart := func() []hostPath {
 		near.kill()
@@ -209,7 +215,13 @@ func TestPrimaryStarts(t *testing.T) {
 		return near.login(d)
 	}
 	far.kill()
+	began := time.Now()
 	expectPaths(restart(), scsi.ActiveNonOptimized)
+	mounts := mountLine.FindAllStringSubmatch(near.Nodes[0].Log(), -1)
+	mounted, err := time.Parse(time.RFC3339, mounts[len(mounts)-1][1])
+	if near.check(err); mounted.Sub(began) < roles.AskLimit {
+		t.Errorf("the files appear after %v, while they are still read-only", mounted.Sub(began))
+	}
 	near.awaitKind("replica-failing", "without confirmation from site far")
 
 	near.ctl("replica set vm --strict")
@@ -406,13 +418,6 @@ func TestSiteOfRelease07(t *testing.T) {
 	if r.Access != api.ReplicaServing || !strings.Contains(strings.Join(r.Warnings, " "), "older release") {
 		t.Errorf("beside a site of 0.7: %+v", r)
 	}
-	// Without its disk this site would not hear of a failover, so the other site's presence confirms nothing.
-	near.awaitNoSession()
-	near.check(near.Nodes[0].API.OfflineVolume(near.ctx, volume, true))
-	near.awaitKind("replica-waiting", "until site far confirms")
-	near.ctl("volume online %s", volume)
-	near.serves(d)
-
 	far.failOver("vm", near)
 	far.write(d, mib, mib)
 	near.failOver("vm", far)
@@ -431,6 +436,11 @@ func TestSiteOfRelease07(t *testing.T) {
 	near.awaitReplica("vm", func(r api.Replica) bool { return r.Access == api.ReplicaServing })
 	near.runAgain("vm")
 	far.holds("vm", "", d)
+
+	// Without its disk this site cannot accept a greeting, so it has to ask.
+	near.check(near.Nodes[0].API.OfflineVolume(near.ctx, volume, true))
+	far.ctl("replica failover vm --unplanned --yes")
+	near.awaitRole("vm", api.ReplicaStale)
 }
 
 // TestNodeOfRelease07 fails over to a site with a node of each release, and back.
