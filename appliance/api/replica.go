@@ -26,7 +26,7 @@ type ReplicaAccess string
 const (
 	ReplicaServing     ReplicaAccess = "serving"     // the other site has confirmed that it does not serve the disks
 	ReplicaUnconfirmed ReplicaAccess = "unconfirmed" // it has not, so all paths are non-optimized
-	ReplicaPreferred   ReplicaAccess = "preferred"   // it has not released since this site took over; paths are optimized
+	ReplicaPreferred   ReplicaAccess = "preferred"   // it has yet to release after a takeover, so paths are optimized
 	ReplicaAsking      ReplicaAccess = "asking"      // unavailable while a node that starts asks the other site
 	ReplicaWaiting     ReplicaAccess = "waiting"     // unavailable under the strict policy, until an answer or Confirm
 	ReplicaTakingOver  ReplicaAccess = "taking-over" // unavailable until the old primary has given way

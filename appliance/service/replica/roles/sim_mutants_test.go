@@ -29,7 +29,8 @@ var safetyMutants = []mutants.Mutant{
 	breaks("nobody adds to this site's term", "answers.go", "|| r.leads():", "|| r.leads() && !BROKEN:"),
 
 	// Roles.
-	breaks("a later term makes a primary stale", "lineage.go", "case r.supersededBy(", "case !BROKEN && r.supersededBy("),
+	breaks("a later term makes a primary stale", "lineage.go", "case r.supersededBy(",
+		"case !BROKEN && r.supersededBy("),
 	breaks("so does an equal one", "access.go", "far.Head.Number >= r.Head.Number",
 		"$0 && !(BROKEN && far.Head.Number == r.Head.Number)"),
 	breaks("a new term is later than the other site's", "lineage.go", "past = append(slices.Clone(past), from)",
