@@ -43,6 +43,8 @@ type Pool struct {
 	idle []int32    // slabs of no class
 
 	held heldSet
+
+	closed, unmapped atomic.Bool // closed is set after all classes are closed
 }
 
 // poolClass tracks the free buffers of one size.
@@ -81,7 +83,7 @@ func newPool(size int64) (*Pool, error) {
 	return p, nil
 }
 
-// close makes Get return nil and unmaps the pool, unless the kernel may still write into it.
+// close makes Get return nil and unmaps the pool. If buffers are handed out, the last Put unmaps it.
 func (p *Pool) close() error {
 	for c := range p.class {
 		p.class[c].mu.Lock()
@@ -89,10 +91,13 @@ func (p *Pool) close() error {
 		p.class[c].closed = true
 		p.class[c].mu.Unlock()
 	}
-	p.mu.Lock()
-	p.idle = nil
-	p.mu.Unlock()
-	if p.held.count.Load() != 0 {
+	p.closed.Store(true)
+	return p.unmapIfUnused()
+}
+
+// unmapIfUnused unmaps a closed pool once, unless a caller or the kernel may still use a buffer.
+func (p *Pool) unmapIfUnused() error {
+	if p.inUse.Load() != 0 || p.held.count.Load() != 0 || !p.unmapped.CompareAndSwap(false, true) {
 		return nil
 	}
 	return unix.Munmap(p.mem)
@@ -142,7 +147,6 @@ func (p *Pool) Get(n int) []byte {
 	if !ok {
 		return nil
 	}
-	p.inUse.Add(1)
 	m := p.usable()
 	return m[off : off+n : off+PageSize<<c]
 }
@@ -152,9 +156,10 @@ func (p *Pool) take(c int) (off int, ok bool) {
 	k := &p.class[c]
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if len(k.partial) == 0 && !p.assignSlab(c) {
+	if k.closed || len(k.partial) == 0 && !p.assignSlab(c) {
 		return 0, false
 	}
+	p.inUse.Add(1) // under the lock, so that close sees it
 	i := k.partial[len(k.partial)-1]
 	s := &p.slabs[i]
 	for w := range s.free {
@@ -254,7 +259,9 @@ func (p *Pool) freeChunk(off uintptr) {
 		p.relinkSlab(k, i, int(c))
 	}
 	k.mu.Unlock()
-	p.inUse.Add(-1)
+	if p.inUse.Add(-1) == 0 && p.closed.Load() {
+		_ = p.unmapIfUnused() // a failure only leaks the mapping
+	}
 }
 
 // relinkSlab moves slab i of class c, after one of its chunks was freed, to the partial list, or to

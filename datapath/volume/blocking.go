@@ -16,7 +16,7 @@ const maxBlocking = 1 << 20
 func (im *Image) ReadAt(p []byte, off int64) (int, error) {
 	return im.inChunks(p, off, func(lane int, buf, part []byte, off int64, done func(error)) {
 		im.Read(lane, buf, off, func(err error) {
-			if err == nil { // a read may fail because the node stops, and buf is unmapped with the engine then
+			if err == nil { // else buf has undefined content
 				copy(part, buf)
 			}
 			done(err)
