@@ -47,14 +47,14 @@ type Faults struct {
 
 // Outcome says what the previous Faults have caused.
 type Outcome struct {
-	Failed      bool // the request of FailAt has come
+	Failed      bool // the request of FailAt has come while the power was on
 	LostSectors int
 }
 
 // controlMessage is a message to the child, which answers with an Outcome.
 type controlMessage struct {
-	Faults                          Faults
-	Save, RollBack, CutPower, Query bool
+	Faults                                Faults
+	Save, RollBack, CutPower, Query, Heal bool
 }
 
 // Disk is a faulty disk. Only one goroutine may call its methods.
@@ -100,7 +100,7 @@ func New(t testing.TB) *Disk {
 	return d
 }
 
-// Set replaces the faults, and turns the power on.
+// Set replaces the faults, flushes the cache, and turns the power on.
 func (d *Disk) Set(t testing.TB, f Faults) Outcome {
 	t.Helper()
 	return d.send(t, controlMessage{Faults: f})
@@ -110,6 +110,12 @@ func (d *Disk) Set(t testing.TB, f Faults) Outcome {
 func (d *Disk) Outcome(t testing.TB) Outcome {
 	t.Helper()
 	return d.send(t, controlMessage{Query: true})
+}
+
+// Heal ends the failure of requests, and returns the outcome so far. Unlike Set, it does not flush the cache.
+func (d *Disk) Heal(t testing.TB) Outcome {
+	t.Helper()
+	return d.send(t, controlMessage{Heal: true})
 }
 
 // CutPower cuts the power now, as CutAt would. It lasts until the next Set.

@@ -33,7 +33,10 @@ func (s *diskState) obey(c controlMessage) Outcome {
 	if c.CutPower {
 		s.cutPower()
 	}
-	if c.CutPower || c.Query {
+	if c.Heal {
+		s.faults.Fail = ""
+	}
+	if c.CutPower || c.Query || c.Heal {
 		return s.outcome
 	}
 	if c.RollBack {
@@ -60,6 +63,9 @@ func (s *diskState) admit(r Request, off int64) syscall.Errno {
 			s.cutPower()
 		}
 	}
+	if s.off {
+		return syscall.EIO
+	}
 	if r == s.faults.Fail {
 		s.faults.FailAt--
 		if s.faults.FailAt == 0 {
@@ -70,9 +76,6 @@ func (s *diskState) admit(r Request, off int64) syscall.Errno {
 		if s.faults.BadSector && s.outcome.Failed && off == s.failed {
 			return syscall.EIO
 		}
-	}
-	if s.off {
-		return syscall.EIO
 	}
 	return 0
 }
