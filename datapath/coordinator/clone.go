@@ -176,7 +176,7 @@ func (k *liveClone) step(r layout.Range, budget int) (more bool, err error) {
 		}
 		n, err := k.cloneFront(run, budget)
 		if err != nil {
-			return false, asReadError(err) // it may concern this file alone
+			return false, filesystem.AsReadError(err) // it may concern this file alone
 		}
 		budget -= max(1, n)
 	}

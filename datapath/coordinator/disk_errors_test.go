@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"lunar/datapath/coordinator"
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/device"
 	"lunar/datapath/device/faultdisk"
 	"lunar/datapath/device/loopdev"
@@ -150,6 +151,7 @@ func (s *errorSweep) mount(t *testing.T) *volume {
 func (s *errorSweep) trial(t *testing.T, op sweptOperation, fault faultdisk.Faults) (injected bool, err error) {
 	s.disk.RollBack(t)
 	v := s.mount(t)
+	fault.WholePages = true
 	s.disk.Set(t, fault)
 	err = op.run(t, v)
 	s.disk.CutPower(t) // which a success must survive
@@ -339,4 +341,84 @@ func TestDiskErrors(t *testing.T) {
 			}
 		})
 	}
+	t.Run("interrupted-rename", sweepInterruptedRename)
+}
+
+const (
+	renameRecord = filesystem.HiddenFolder + "/renaming"
+	savedRecord  = filesystem.HiddenFolder + "/saved"
+)
+
+// newInterruptedRename renames "reborn" to "renamed", a path at which a deleted image has left the snapshot "stranger".
+// The snapshots have not followed, and the rename's record is at savedRecord, where no mount finds it.
+func newInterruptedRename(t *testing.T) *errorSweep {
+	s := &errorSweep{}
+	s.disk, s.dev = newFaultyDisk(t, filesystem.XFS)
+	v := mountWith(t, s.dev, coordinator.Options{Epoch: 1}.FinishingOnDemand())
+	s.last = v
+	addOrphans(t, v)
+	o := v.image(t, "renamed", sweepBlock)
+	v.takeSnapshot(t, "stranger", "renamed")
+	must(t, v.AwaitSnapshots(ctx), v.Detach(ctx, o.call, o.id), v.Delete(ctx, v.meta(), "renamed"))
+	v.OnStep(func(step string) {
+		if step == "rename recorded" {
+			must(t, v.RenameUnlocked(renameRecord, savedRecord))
+		}
+	})
+	must(t, v.Rename(ctx, v.meta(), "reborn", "renamed"), v.Handover(ctx))
+	s.disk.Save(t)
+	return s
+}
+
+// sweepInterruptedRename fails each request of a revert that finds a rename which the mount could not complete.
+func sweepInterruptedRename(t *testing.T) {
+	s := newInterruptedRename(t)
+	revert := func(v *volume) error {
+		err := v.Revert(ctx, v.meta(), "stranger", "renamed")
+		if err == nil {
+			t.Error("an image was reverted to the snapshot of another image")
+		}
+		if errors.Is(err, coordinator.ErrNotFound) {
+			return nil
+		}
+		return err
+	}
+	discards := 0
+	faultdisk.Sweep(t, faultdisk.EveryRequest, func(fault faultdisk.Faults) (injected bool, err error) {
+		s.disk.RollBack(t)
+		v := s.mount(t)
+		must(t, v.RenameUnlocked(savedRecord, renameRecord))
+		fault.WholePages = true
+		s.disk.Set(t, fault)
+		err = revert(v)
+		if fault.BadSector && errors.Is(err, catalog.ErrRenameRecord) {
+			discards++
+			s.wantRecordDiscarded(t, err)
+			return true, err
+		}
+		s.disk.CutPower(t)
+		v.endOnDeadDisk(t)
+		injected = s.disk.Set(t, faultdisk.Faults{}).Failed
+		v = s.mount(t)
+		if v.readIfPresent(t, protocol.SnapshotPath("own", "renamed")) == nil {
+			t.Error("the snapshot has not followed its image")
+		}
+		must(t, revert(v), v.Handover(ctx))
+		return injected, err
+	})
+	if discards == 0 {
+		t.Error("no bad sector has hit the record")
+	}
+}
+
+// wantRecordDiscarded checks that a bad sector under the rename record ends no term, and that the operator can get rid
+// of the record.
+func (s *errorSweep) wantRecordDiscarded(t *testing.T, cause error) {
+	if !filesystem.IsReadError(cause) {
+		t.Errorf("this error would end every term: %v", cause)
+	}
+	must(t, s.last.Handover(ctx))
+	v := mountWith(t, s.dev, coordinator.Options{Epoch: s.last.Epoch() + 1, Engine: s.last.engine, DiscardUnfinished: true})
+	s.last = v
+	must(t, v.Rename(ctx, v.meta(), "renamed", "again"), v.Handover(ctx))
 }

@@ -6,24 +6,13 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
 )
 
 // pathErrnos mean that the device or the file system has failed, not just one call.
 var pathErrnos = []error{unix.EIO, unix.EROFS, unix.ENXIO, unix.ENODEV, unix.ENOLINK,
 	unix.EREMOTEIO, unix.EBADE, unix.ETIMEDOUT, unix.ESHUTDOWN}
-
-// readError marks a failed read of an image's data or extents, which may concern a single sector.
-type readError struct{ error }
-
-// Unwrap returns the cause.
-func (e readError) Unwrap() error { return e.error }
-
-func asReadError(err error) error {
-	if err == nil {
-		return nil
-	}
-	return readError{err}
-}
 
 // exit ends a call and fails the term if its error is fatal. Once the term has failed, it turns any
 // error into ErrStaleEpoch, so that the call is repeated in the next term.
@@ -48,7 +37,7 @@ func (c *Coordinator) isFatal(err error) bool {
 	}
 	for _, errno := range pathErrnos {
 		if errors.Is(err, errno) {
-			return !errors.As(err, new(readError)) || c.probe() != nil
+			return !filesystem.IsReadError(err) || c.probe() != nil
 		}
 	}
 	return false

@@ -84,7 +84,7 @@ func (c *Coordinator) ReadSetup() (data []byte, err error) {
 			return err
 		}
 		data, err = io.ReadAll(io.LimitReader(f, MaxSetup))
-		return asReadError(err) // or one bad sector would end every term
+		return filesystem.AsReadError(err) // or one bad sector would end every term
 	})
 	return data, err
 }

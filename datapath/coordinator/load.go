@@ -177,7 +177,7 @@ func (im *image) loadFront(ctx context.Context, window layout.Range) (front layo
 		}
 		var extents []layout.Extent
 		if extents, front, err = im.readFront(run); err != nil {
-			return asReadError(err)
+			return filesystem.AsReadError(err)
 		}
 		shared := slices.ContainsFunc(extents, isShared)
 		if shared && !im.readOnly {

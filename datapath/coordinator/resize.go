@@ -116,7 +116,7 @@ func (c *Coordinator) checkCut(f *os.File, from, to int64, force bool) error {
 	if err := catalog.CheckNoData(f, from, to, func() error { return c.term.checkActive(c.term.ctx) }); err != nil {
 		return err
 	}
-	return asReadError(c.fs.ConfirmZeroes(f, layout.Range{Off: to, Len: from - to}))
+	return filesystem.AsReadError(c.fs.ConfirmZeroes(f, layout.Range{Off: to, Len: from - to}))
 }
 
 // besideNamespace keeps an image open and runs fn without namesMu, which the caller holds.
@@ -171,7 +171,7 @@ func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force
 func (im *image) planCuts(size int64) (cuts []int64, err error) {
 	for end := im.size(); size < end; {
 		_, front, err := filesystem.FirstExtents(im.file, layout.Range{Off: size, Len: end - size}, shrinkStep)
-		if err = errors.Join(asReadError(err), im.c.term.checkActive(im.c.term.ctx)); err != nil {
+		if err = errors.Join(filesystem.AsReadError(err), im.c.term.checkActive(im.c.term.ctx)); err != nil {
 			return nil, err
 		}
 		cuts, size = append(cuts, size), front.End()

@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -112,7 +113,7 @@ func (c *Coordinator) confirmHoles(ctx context.Context, f *os.File, l *layout.La
 		}
 	}
 	for _, hole := range holes {
-		if err := errors.Join(asReadError(c.fs.ConfirmZeroes(f, hole)), c.term.checkActive(ctx)); err != nil {
+		if err := errors.Join(filesystem.AsReadError(c.fs.ConfirmZeroes(f, hole)), c.term.checkActive(ctx)); err != nil {
 			return err
 		}
 	}

@@ -89,7 +89,7 @@ func (c *Coordinator) FindData(
 		for r.Len > 0 {
 			data, err := c.fs.FindData(f, r, active)
 			if err != nil {
-				return nil, explain(file.Path, "compare", errors.Join(asReadError(err), active()))
+				return nil, explain(file.Path, "compare", errors.Join(filesystem.AsReadError(err), active()))
 			}
 			if data.Len == 0 {
 				break

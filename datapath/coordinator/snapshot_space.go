@@ -74,7 +74,7 @@ func (c *Coordinator) visitExtents(ctx context.Context, f *os.File, size int64, 
 		extents, front, err := filesystem.FirstExtents(f, rest, extentsPerCheck)
 		c.fs.CrashPoint("extents visited")
 		// A bad sector in one file's block map must not end the term at each look at the status.
-		if err = errors.Join(asReadError(err), c.term.checkActive(ctx)); err != nil {
+		if err = errors.Join(filesystem.AsReadError(err), c.term.checkActive(ctx)); err != nil {
 			return err
 		}
 		for _, e := range extents {

@@ -118,6 +118,9 @@ func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, id prot
 // image is open at any time until the end, since its users rely on the present content.
 func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p string) error {
 	return c.changeImage(ctx, m, p, "revert to "+name, func() error {
+		if err := c.snapshots.FinishRename(); err != nil { // it may still have to mark this snapshot as an orphan
+			return err
+		}
 		f, st, err := c.snapshots.OpenImage(name, p)
 		if err != nil {
 			return err

@@ -63,16 +63,18 @@ func (c *Coordinator) ChangeAttribute(ctx context.Context, m protocol.Meta, p st
 			flags = unix.XATTR_REPLACE
 		}
 		err := unix.Setxattr(filesystem.ProcPath(f), a.Name, a.Value, flags)
-		if m.Retry && errors.Is(err, unix.EEXIST) && hasAttribute(f, a) {
-			return nil
+		if m.Retry && errors.Is(err, unix.EEXIST) {
+			if same, readErr := hasAttribute(f, a); same || readErr != nil {
+				return readErr
+			}
 		}
 		return err
 	})
 }
 
 // hasAttribute reports whether an attribute has its new value already.
-func hasAttribute(f *os.File, a protocol.AttributeChange) bool {
+func hasAttribute(f *os.File, a protocol.AttributeChange) (bool, error) {
 	buf := make([]byte, filesystem.MaxXattr)
 	n, err := unix.Getxattr(filesystem.ProcPath(f), a.Name, buf)
-	return err == nil && bytes.Equal(buf[:n], a.Value)
+	return err == nil && bytes.Equal(buf[:n], a.Value), err
 }

@@ -1,6 +1,8 @@
 package filesystem
 
 import (
+	"errors"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -35,3 +37,21 @@ func (s *errnoSentinel) Error() string { return s.text }
 
 // Unwrap returns the errno.
 func (s *errnoSentinel) Unwrap() error { return s.errno }
+
+// readError is the mark of AsReadError.
+type readError struct{ error }
+
+// Unwrap returns the cause.
+func (e readError) Unwrap() error { return e.error }
+
+// AsReadError marks a failed read that may concern a single sector, and so does not prove that the volume has failed.
+// It returns nil for nil.
+func AsReadError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return readError{err}
+}
+
+// IsReadError reports whether err has the mark of AsReadError.
+func IsReadError(err error) bool { return errors.As(err, new(readError)) }

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -200,8 +201,8 @@ func (m *Mount) undamagedFilesBelow(dir string) (files []protocol.Stat, err erro
 	}
 	for _, f := range found {
 		if f.ID == 0 {
-			if f, err = m.statImage(f.Path); errors.Is(err, unix.EIO) {
-				return nil, err
+			if f, err = m.statImage(f.Path); err != nil && !isDamagedOrNoImage(err) {
+				return nil, AsReadError(err)
 			}
 		}
 		if f.ID != 0 {
@@ -209,6 +210,13 @@ func (m *Mount) undamagedFilesBelow(dir string) (files []protocol.Stat, err erro
 		}
 	}
 	return files, nil
+}
+
+// isDamagedOrNoImage reports whether an error of statImage is a lasting property of the file. Any other error may be a
+// failed read, which has many errnos.
+func isDamagedOrNoImage(err error) bool {
+	lasting := []error{unix.EUCLEAN, unix.EBADMSG, unix.ENOENT, ErrPath, ErrUnsupported}
+	return slices.ContainsFunc(lasting, func(e error) bool { return errors.Is(err, e) })
 }
 
 // DescribeAt describes the entry name in folder, or folder itself if name is empty. p is its path

@@ -10,7 +10,8 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// A failed read does not prove that a file or a mark is absent. Only these errors do.
+// A failed read does not prove that a file or a mark is absent. Only these errors do. ENODATA is also the block
+// layer's medium error, which XFS passes on for an attribute block in kernels without the fix of September 2025.
 var (
 	absentErrors = []error{
 		unix.ENOENT, unix.ENOTDIR, unix.ELOOP, unix.ENAMETOOLONG, filesystem.ErrPath, filesystem.ErrUnsupported,
@@ -22,8 +23,8 @@ var (
 // unlessAbsent drops an error which says that a path names nothing that Lunar could use.
 func unlessAbsent(err error) error { return unlessAmong(err, absentErrors) }
 
-// unlessUnset drops an error which says that a file lacks an attribute.
-func unlessUnset(err error) error { return unlessAmong(err, unsetErrors) }
+// unlessUnset drops an error which says that a file lacks an attribute. Other errors may concern only that file.
+func unlessUnset(err error) error { return filesystem.AsReadError(unlessAmong(err, unsetErrors)) }
 
 func unlessAmong(err error, expected []error) error {
 	if slices.ContainsFunc(expected, func(e error) bool { return errors.Is(err, e) }) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path"
 	"slices"
 	"strings"
 
@@ -24,19 +23,22 @@ const (
 	renameRecord    = filesystem.HiddenFolder + "/renaming" // the renameIntent in progress
 )
 
+// ErrRenameRecord means that the record of an interrupted rename cannot be read.
+var ErrRenameRecord = errors.New("the record of an interrupted rename cannot be read")
+
 // snapshotFile is one image of one snapshot.
 type snapshotFile struct {
 	Name, Path string
 	ID         protocol.ImageID
 }
 
-// pathOf returns where a snapshot has the image p. If that cannot be told, its use fails too.
-func (ss *SnapshotStore) pathOf(name, p string) string {
+// pathOf returns where a snapshot has the image p.
+func (ss *SnapshotStore) pathOf(name, p string) (string, error) {
 	folder, err := ss.folderOf(name)
 	if err != nil {
-		folder = path.Join(unfinishedFolder, name)
+		return "", err
 	}
-	return folder + "/" + p
+	return folder + "/" + p, nil
 }
 
 // filesAt lists the files of all snapshots at or below p. Those of replicas, which are many, belong to no image.
@@ -46,7 +48,10 @@ func (ss *SnapshotStore) filesAt(p string) (all []snapshotFile, err error) {
 		return nil, err
 	}
 	for _, name := range slices.DeleteFunc(names, protocol.IsReplicaSnapshot) {
-		folder := ss.pathOf(name, "")
+		folder, err := ss.pathOf(name, "")
+		if err != nil {
+			return nil, err
+		}
 		files, err := ss.fs.FilesAt(folder + p)
 		if err != nil && !errors.Is(err, unix.ENOTDIR) {
 			return nil, err
@@ -61,7 +66,11 @@ func (ss *SnapshotStore) filesAt(p string) (all []snapshotFile, err error) {
 // Owns reports whether the named snapshot has the file id for the image at p, and not for an earlier
 // image of that path.
 func (ss *SnapshotStore) Owns(p, name string, id protocol.ImageID) (bool, error) {
-	there, err := ss.fs.IsAt(id, ss.pathOf(name, p))
+	at, err := ss.pathOf(name, p)
+	if err != nil {
+		return false, err
+	}
+	there, err := ss.fs.IsAt(id, at)
 	if !there || protocol.IsReplicaSnapshot(name) {
 		return false, unlessAbsent(err)
 	}
@@ -70,7 +79,11 @@ func (ss *SnapshotStore) Owns(p, name string, id protocol.ImageID) (bool, error)
 }
 
 func (ss *SnapshotStore) hasOrphanMark(s snapshotFile) (bool, error) {
-	f, err := ss.fs.Open(ss.pathOf(s.Name, s.Path), unix.O_PATH|unix.O_NOFOLLOW, 0)
+	at, err := ss.pathOf(s.Name, s.Path)
+	if err != nil {
+		return false, err
+	}
+	f, err := ss.fs.Open(at, unix.O_PATH|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return false, unlessAbsent(err)
 	}
@@ -100,7 +113,11 @@ func (ss *SnapshotStore) markOrphans(files []snapshotFile) error {
 		return err
 	}
 	for _, s := range files {
-		f, st, err := ss.fs.OpenFile(ss.pathOf(s.Name, s.Path), unix.O_RDONLY)
+		at, err := ss.pathOf(s.Name, s.Path)
+		if err != nil {
+			return err
+		}
+		f, st, err := ss.fs.OpenFile(at, unix.O_RDONLY)
 		if errors.Is(err, unix.ENOENT) {
 			continue
 		}
@@ -120,7 +137,7 @@ func (ss *SnapshotStore) markOrphans(files []snapshotFile) error {
 // OrphanAt marks the snapshots that a deleted image has left at p, before a new image gets that
 // path.
 func (ss *SnapshotStore) OrphanAt(p string) error {
-	if err := ss.finishRename(); err != nil {
+	if err := ss.FinishRename(); err != nil {
 		return err
 	}
 	files, err := ss.filesAt(p)
@@ -141,13 +158,13 @@ type renameIntent struct {
 	Move, Orphan []snapshotFile
 }
 
-func (ss *SnapshotStore) destination(r *renameIntent, s snapshotFile) string {
+func (ss *SnapshotStore) destination(r *renameIntent, s snapshotFile) (string, error) {
 	return ss.pathOf(s.Name, r.To+strings.TrimPrefix(s.Path, r.From))
 }
 
 // FollowRename runs rename, which moves an image or a folder, and moves the snapshots along.
 func (ss *SnapshotStore) FollowRename(from, to string, rename func() error) error {
-	if err := ss.finishRename(); err != nil {
+	if err := ss.FinishRename(); err != nil {
 		return err
 	}
 	r, err := ss.planRename(from, to)
@@ -165,7 +182,7 @@ func (ss *SnapshotStore) FollowRename(from, to string, rename func() error) erro
 		ss.fs.CrashPoint("rename recorded")
 		err = rename()
 	}
-	return errors.Join(err, ss.finishRename())
+	return errors.Join(err, ss.FinishRename())
 }
 
 // planRename refuses a rename whose snapshots cannot follow.
@@ -186,7 +203,11 @@ func (ss *SnapshotStore) planRename(from, to string) (*renameIntent, error) {
 		if ss.isOpen(s.ID) {
 			return nil, fmt.Errorf("snapshot %s@%s: %w: unmap it from its targets first", s.Path, s.Name, filesystem.ErrInUse)
 		}
-		others, err := ss.fs.FilesAt(ss.destination(r, s))
+		at, err := ss.destination(r, s)
+		if err != nil {
+			return nil, err
+		}
+		others, err := ss.fs.FilesAt(at)
 		if len(others) > 0 || errors.Is(err, unix.ENOTDIR) {
 			return nil, fmt.Errorf("another image of that name %w in snapshot %s: choose another name, "+
 				"or delete that image from the snapshot", filesystem.ErrExists, s.Name)
@@ -204,8 +225,8 @@ func staysBehind(s snapshotFile, to string) bool {
 	return protocol.IsBackupSnapshot(s.Name) || strings.HasPrefix(to, protocol.ReplicaFolder)
 }
 
-// finishRename carries out the recorded renameIntent, if there is one, and removes it.
-func (ss *SnapshotStore) finishRename() error {
+// FinishRename carries out the recorded renameIntent, if there is one, and removes it.
+func (ss *SnapshotStore) FinishRename() error {
 	f, err := ss.fs.Open(renameRecord, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
 		return nil
@@ -217,7 +238,8 @@ func (ss *SnapshotStore) finishRename() error {
 	var r renameIntent
 	err = gob.NewDecoder(f).Decode(&r)
 	if unreadable := (*os.PathError)(nil); errors.As(err, &unreadable) && !errors.Is(err, unix.EISDIR) {
-		return err
+		return filesystem.AsReadError(fmt.Errorf("%w (if that lasts, eject the volume and add it again): %w",
+			ErrRenameRecord, err))
 	}
 	if err == nil { // else it is torn, and the rename never began
 		if err := ss.moveSnapshots(&r); err != nil {
@@ -225,6 +247,14 @@ func (ss *SnapshotStore) finishRename() error {
 		}
 	}
 	return ss.fs.Remove(renameRecord, 0)
+}
+
+// DiscardUnreadableRename is FinishRename, but removes a record that cannot be read. The snapshots then keep their paths.
+func (ss *SnapshotStore) DiscardUnreadableRename() (discarded bool, err error) {
+	if err := ss.FinishRename(); !errors.Is(err, ErrRenameRecord) {
+		return false, err
+	}
+	return true, ss.fs.Remove(renameRecord, 0)
 }
 
 // moveSnapshots can be repeated. It does nothing if the rename has not taken place.
@@ -236,15 +266,24 @@ func (ss *SnapshotStore) moveSnapshots(r *renameIntent) error {
 		return err
 	}
 	for _, s := range r.Move {
-		there, err := ss.fs.IsAt(s.ID, ss.pathOf(s.Name, s.Path))
-		if err == nil && there {
-			err = ss.moveSnapshotFile(ss.pathOf(s.Name, s.Path), ss.destination(r, s))
-		}
-		if err != nil {
+		if err := ss.followImage(r, s); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// followImage moves one file of a renameIntent, unless it has moved.
+func (ss *SnapshotStore) followImage(r *renameIntent, s snapshotFile) error {
+	from, fromErr := ss.pathOf(s.Name, s.Path)
+	to, toErr := ss.destination(r, s)
+	if err := errors.Join(fromErr, toErr); err != nil {
+		return err
+	}
+	if there, err := ss.fs.IsAt(s.ID, from); !there {
+		return err
+	}
+	return ss.moveSnapshotFile(from, to)
 }
 
 // moveSnapshotFile moves a file within its snapshot. Empty folders at the new path give way.

@@ -108,10 +108,9 @@ func (ss *SnapshotStore) AlreadyTaken(m protocol.Meta, name string) (made bool, 
 // CleanUp removes snapshots that a crash left without a name or half removed, and completes an
 // interrupted rename.
 func (ss *SnapshotStore) CleanUp() error {
-	if err := ss.finishRename(); err != nil {
-		return err
-	}
+	renameErr := ss.FinishRename()
 	names, err := ss.fs.Names(StagingFolder)
+	err = errors.Join(renameErr, err)
 	for _, name := range names {
 		if at := path.Join(StagingFolder, name); at != filesystem.TrashFolder && at != unfinishedFolder {
 			err = errors.Join(err, ss.fs.RemoveAll(at))
