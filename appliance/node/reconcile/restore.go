@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/volume"
+	"lunar/internal/clock"
 )
 
 // Restore brings the recorded volumes and targets on line at the daemon's start. An unavailable
@@ -113,14 +114,35 @@ func (rec *Reconciler) StopAll(ctx context.Context) error {
 func (rec *Reconciler) stopVolume(ctx context.Context, v *volumes.Volume) error {
 	const reason = "the node stops"
 	err := rec.failover.TakeOffline(ctx, v, reason)
-	if !errors.Is(err, volume.ErrInUse) || rec.failover.Coordinates(v) {
+	if !errors.Is(err, volume.ErrInUse) {
 		return err
 	}
 	if att, release := v.Borrow(); att != nil {
-		att.IO.GoOffline()
+		rec.awaitClosedImages(ctx, v, att.IO)
 		release()
 	}
 	return rec.failover.TakeOffline(ctx, v, reason)
+}
+
+// How long a stopping node waits for background work to close its images, and how often it checks.
+const (
+	imageCloseLimit = 2 * time.Second
+	imageClosePoll  = 10 * time.Millisecond
+)
+
+// awaitClosedImages waits briefly until no image is open. It fails the waiting calls once this node does not coordinate.
+func (rec *Reconciler) awaitClosedImages(ctx context.Context, v *volumes.Volume, io *volume.Volume) {
+	ctx, cancel := context.WithTimeout(ctx, imageCloseLimit)
+	defer cancel()
+	for offline := false; io.Status().Images > 0; {
+		if !offline && !rec.failover.Coordinates(v) {
+			io.GoOffline()
+			offline = true
+		}
+		if clock.Sleep(ctx, imageClosePoll) != nil {
+			return
+		}
+	}
 }
 
 // TakeVolumesOffline takes all volumes off line before an init, join or leave. It fails only if a
