@@ -534,7 +534,11 @@ func (t *imageTransfer) rename(ctx context.Context) error {
 		if err := t.checkNameFree(ctx, att); err != nil {
 			return err
 		}
-		if _, err := att.IO.Stat(ctx, t.path); err != nil || !t.request.Force {
+		_, err := att.IO.Stat(ctx, t.path)
+		if t.request.Force && err != nil && !errors.Is(err, coordinator.ErrNotFound) {
+			return err // a failed read does not prove that there is no image to replace
+		}
+		if err != nil || !t.request.Force {
 			return att.IO.Rename(ctx, t.workPath, t.path) // creates missing folders
 		}
 		work, err := att.IO.Stat(ctx, t.workPath)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"sync"
 	"sync/atomic"
@@ -44,7 +45,7 @@ func (a *moveAttempt) run(ctx context.Context) error {
 	default:
 		err := a.whileReporting(ctx, a.copyAndSwap)
 		if errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) { // no further attempt mends corrupt metadata
-			return fatalError{err}
+			return fatalError{fmt.Errorf("volume %s or %s: %w", a.from.volume.Name(), a.to.volume.Name(), err)}
 		}
 		if err != nil {
 			return err
