@@ -2,28 +2,39 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/api"
 	"lunar/datapath/device/loopdev"
 )
 
-// flipBitIn changes a bit in the unused end of a metadata block of the first disk, so that only its checksum is wrong.
-// The xfs_db commands go to that block.
-func (r *diskErrorRig) flipBitIn(commands []string) (flipBack func()) {
+var referenceCountLeaf = []string{"path /pool", "dblock 0", "agf", "addr refcntroot", "addr ptrs[2]"}
+
+// sectorOf returns the first sector of the first disk's metadata block to which the xfs_db commands go.
+func (r *diskErrorRig) sectorOf(commands []string) (sector int64) {
 	args := []string{"-r"}
 	for _, c := range commands {
 		args = append(args, "-c", c)
 	}
 	out, err := exec.Command("xfs_db", append(args, "-c", "daddr", r.disks[0].Path)...).CombinedOutput()
 	must(r.t, err)
-	var sector int64
 	if _, err := fmt.Sscanf(string(out), "current daddr is %d", &sector); err != nil {
 		r.t.Fatalf("xfs_db: %s", out)
 	}
+	return sector
+}
+
+// flipBitIn changes a bit in the unused end of a metadata block of the first disk, so that only its checksum is wrong.
+// The xfs_db commands go to that block.
+func (r *diskErrorRig) flipBitIn(commands []string) (flipBack func()) {
+	sector := r.sectorOf(commands)
 	flip := func() {
 		f, err := os.OpenFile(r.disks[0].File, os.O_RDWR, 0)
 		must(r.t, err)
@@ -53,7 +64,7 @@ func TestCorruptMetadataBlock(t *testing.T) {
 	}
 	for block, commands := range map[string][]string{
 		"extent tree":      {"path /" + sweptPath, "addr u3.bmbt.ptrs[1]"},
-		"reference counts": {"path /pool", "dblock 0", "agf", "addr refcntroot", "addr ptrs[2]"},
+		"reference counts": referenceCountLeaf,
 	} {
 		for name, run := range operations {
 			r.rollBack()
@@ -71,4 +82,43 @@ func TestCorruptMetadataBlock(t *testing.T) {
 			r.verify(&sweptService{verify: r.wantSourceIntact})
 		}
 	}
+}
+
+// tearMetadataBlock leaves the first disk as a power cut would in the middle of the writeback of a block: the log has a
+// change, and only the first sector of a changed block is new.
+func (r *diskErrorRig) tearMetadataBlock() {
+	d := r.disks[0]
+	d.mount(r.t)
+	r.fillImage(5, 1, 0)
+	image := r.openFile(sweptPath)
+	must(r.t, errors.Join(image.Sync(), image.Close()))
+	d.Save(r.t)
+	d.unmount(r.t)
+	first, at := make([]byte, 512), r.sectorOf(referenceCountLeaf)*512
+	f, err := os.OpenFile(d.File, os.O_RDWR, 0)
+	must(r.t, err)
+	defer f.Close()
+	_, err = f.ReadAt(first, at)
+	must(r.t, err)
+	d.RollBack(r.t)
+	_, err = f.WriteAt(first, at)
+	must(r.t, err)
+}
+
+// XFS cannot replay its log over a torn metadata block. A forced repair brings the volume back without the log's changes.
+func TestTornMetadataBlock(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	r := newDiskErrorRig(t, func(*diskErrorRig) {})
+	r.tearMetadataBlock()
+	err := unix.Mount(r.disks[0].Path, r.disks[0].folder, "xfs", 0, "")
+	r.disks[0].mounted = err == nil
+	if !errors.Is(err, unix.EUCLEAN) && !errors.Is(err, unix.EBADMSG) {
+		t.Fatalf("the mount returns %v", err)
+	}
+	repair := api.Repair{Force: true, Wait: true}
+	_, err = r.nodes[0].start().RepairVolume(t.Context(), "Volume1", repair, func(api.RepairStep) {})
+	must(t, err)
+	r.awaitVolumes()
+	r.stop()
+	r.verify(&sweptService{verify: r.wantSourceIntact})
 }

@@ -24,6 +24,7 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/datapath/volume"
 	"lunar/internal/eventually"
 )
 
@@ -105,7 +106,8 @@ type diskErrorRig struct {
 	nodes []*testNode // the first has Volume1 on the first disk
 	disks [2]*faultyDisk
 	// hasFolder means that the second disk is no volume, but mounted as a destination of backups.
-	hasFolder bool
+	hasFolder   bool
+	firstBackup string // the image's file in the first point there
 	// before is what the image held at its last snapshot, backup or replica point, and now is what it holds.
 	before, now []byte
 	state       []savedFile
@@ -117,14 +119,14 @@ func newDiskErrorRig(t *testing.T, protect func(*diskErrorRig)) *diskErrorRig {
 	r := &diskErrorRig{t: t, disks: [2]*faultyDisk{newFaultyDisk(t), newFaultyDisk(t)}}
 	r.disks[0].mount(t)
 	r.createPool()
-	r.before = r.fillImage(0, 1)
+	r.before = r.fillImage(0, 1, 5)
 	r.disks[0].unmount(t)
 	r.addVolume(r.addNode(), r.disks[0])
 	protect(r)
 	r.awaitSnapshots()
 	r.stop()
 	r.disks[0].mount(t)
-	r.now = r.fillImage(2, 3)
+	r.now = r.fillImage(2, 3, 1) // fills the hole, too
 	r.disks[0].unmount(t)
 	r.save()
 	return r
@@ -167,14 +169,16 @@ func (r *diskErrorRig) createPool() {
 	must(r.t, errors.Join(pool.Close(), sharer.Close()))
 }
 
-// fillImage gives every step-th extent of the image a block of the pool, and returns the image's content.
-func (r *diskErrorRig) fillImage(shift, step int64) []byte {
+// fillImage gives every step-th extent of the image a block of the pool, and makes a hole of one extent. It returns
+// the image's content.
+func (r *diskErrorRig) fillImage(shift, step, hole int64) []byte {
 	pool, image := r.openFile("pool"), r.openFile(sweptPath)
 	must(r.t, image.Truncate(sweptSize))
 	for i := step - 1; i < sweptExtents; i += step {
 		from := layout.Range{Off: (i*poolBlocks/sweptExtents + shift) * sweptBlock, Len: sweptBlock}
 		must(r.t, filesystem.CloneRange(int(image.Fd()), i*sweptStride, int(pool.Fd()), from))
 	}
+	must(r.t, unix.Fallocate(int(image.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, hole*sweptStride, sweptBlock))
 	content, err := os.ReadFile(image.Name())
 	must(r.t, errors.Join(err, pool.Close(), image.Close()))
 	return content
@@ -256,16 +260,16 @@ func (r *diskErrorRig) stop() {
 		err := b.daemon.Close(ctx)
 		cancel()
 		b.daemon = nil
-		if err != nil && !errors.Is(err, coordinator.ErrUnclean) {
+		if err != nil && !errors.Is(err, coordinator.ErrUnclean) || errors.Is(err, volume.ErrInUse) {
 			r.t.Errorf("stop: %v", err)
 		}
 	}
 	r.disks[1].unmount(r.t)
 }
 
-// readThroughVolume returns an image of the first node's Volume1, or nil if there is none.
-func (r *diskErrorRig) readThroughVolume(path string) (content []byte) {
-	must(r.t, r.nodes[0].withAttachment(func(att *volumes.Attachment) error {
+// readThroughVolume returns an image of a node's Volume1, or nil if there is none.
+func (r *diskErrorRig) readThroughVolume(b *testNode, path string) (content []byte) {
+	must(r.t, b.withAttachment(func(att *volumes.Attachment) error {
 		im, err := att.IO.OpenImage(r.t.Context(), path)
 		if errors.Is(err, coordinator.ErrNotFound) {
 			return nil
@@ -307,7 +311,6 @@ func (r *diskErrorRig) trial(op *sweptService, fault faultdisk.Faults) (injected
 	r.start()
 	fault.WholePages = true
 	healthy := faultdisk.Faults{Seed: fault.Seed, WholePages: true} // with a volatile cache
-	heal := func() { injected = r.disks[op.faulty].Set(t, healthy).Failed || injected }
 	r.disks[1-op.faulty].Set(t, healthy)
 	r.disks[op.faulty].Set(t, fault)
 	result := make(chan error, 1)
@@ -318,22 +321,23 @@ func (r *diskErrorRig) trial(op *sweptService, fault faultdisk.Faults) (injected
 			ended = true
 		case <-time.After(badSectorTime):
 			if fault.BadSector && r.disks[op.faulty].Outcome(t).Failed {
-				heal()
+				r.disks[op.faulty].Heal(t)
 			}
 		}
 	}
+	injected = r.disks[op.faulty].Heal(t).Failed // what the operation has not flushed stays in the cache
 	must(t, ctx.Err())
 	if err != nil {
 		t.Logf("%s %d: %v", fault.Fail, fault.FailAt, err)
-		heal()
 		r.repeat(ctx, op, err)
 	}
 	for _, d := range r.disks {
 		d.CutPower(t)
 	}
 	r.stop()
-	heal()
-	r.disks[1-op.faulty].Set(t, healthy)
+	for _, d := range r.disks {
+		d.Set(t, healthy)
+	}
 	r.verify(op)
 	return injected, err
 }
@@ -366,8 +370,8 @@ func (r *diskErrorRig) verify(op *sweptService) {
 	}
 }
 
-// sweep runs the operation's trials as the subtest t.
-func (r *diskErrorRig) sweep(t *testing.T, op *sweptService, selection faultdisk.Selection) {
+// sweep runs the operation's trials as the subtest t. With mustHit, each selected request must come.
+func (r *diskErrorRig) sweep(t *testing.T, op *sweptService, selection faultdisk.Selection, mustHit bool) {
 	defer debug.SetGCPercent(debug.SetGCPercent(50)) // user-mode Linux cannot map a heap of a gigabyte
 	defer r.reportTo(r.t)
 	r.reportTo(t)
@@ -381,7 +385,13 @@ func (r *diskErrorRig) sweep(t *testing.T, op *sweptService, selection faultdisk
 			b.log.Reset()
 		}
 	}()
-	injected, _ := faultdisk.Sweep(t, selection, func(f faultdisk.Faults) (bool, error) { return r.trial(op, f) })
+	injected, _ := faultdisk.Sweep(t, selection, func(f faultdisk.Faults) (bool, error) {
+		hit, err := r.trial(op, f)
+		if mustHit && !hit {
+			t.Errorf("the operation makes fewer than %d requests of the kind %s", f.FailAt, f.Fail)
+		}
+		return hit, err
+	})
 	if injected == 0 {
 		t.Error("no fault has reached the operation")
 	}

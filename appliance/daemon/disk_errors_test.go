@@ -15,11 +15,14 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/transfer/diskfile"
 	"lunar/datapath/device/faultdisk"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
+	"lunar/datapath/volume"
 	"lunar/internal/clock"
+	"lunar/internal/eventually"
 )
 
 const snapshotFolder = filesystem.HiddenFolder + "/snapshots/"
@@ -97,7 +100,7 @@ func (r *diskErrorRig) moves() []sweptService {
 // have that content or the old content, and nothing in between.
 func (r *diskErrorRig) replacing(path string, old []byte, run func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
-		got := r.readThroughVolume(path)
+		got := r.readThroughVolume(r.nodes[0], path)
 		if bytes.Equal(got, r.before) {
 			return nil
 		}
@@ -156,7 +159,8 @@ func (r *diskErrorRig) wantAndRemove(file string, want []byte) {
 func (r *diskErrorRig) prepareBackup() {
 	r.hasFolder = true
 	r.disks[1].mount(r.t)
-	_, err := r.backUpTo(r.t.Context(), r.disks[1].folder)
+	var err error
+	r.firstBackup, err = r.backUpTo(r.t.Context(), r.disks[1].folder)
 	must(r.t, err)
 }
 
@@ -172,14 +176,31 @@ func (r *diskErrorRig) backUpTo(ctx context.Context, folder string) (file string
 	return filepath.Join(folder, run.Point.Images[0].File), nil
 }
 
+// wantEitherPoint judges the newest point after a failed backup or replication, before a repeat covers it.
+func (r *diskErrorRig) wantEitherPoint(got []byte) {
+	if !bytes.Equal(got, r.now) {
+		wantBytes(r.t, "the newest point after an error", got, r.before)
+	}
+}
+
 func (r *diskErrorRig) backups() []sweptService {
 	var file string
 	raw := filepath.Join(r.t.TempDir(), "backup")
+	run := func(ctx context.Context) (err error) {
+		file, err = r.backUpTo(ctx, r.disks[1].folder)
+		return err
+	}
 	return onBothDisks(sweptService{
 		name: "backup",
-		run: func(ctx context.Context) (err error) {
-			file, err = r.backUpTo(ctx, r.disks[1].folder)
-			return err
+		run:  run,
+		repeat: func(ctx context.Context) error {
+			must(r.t, convertToRaw(ctx, "qcow2", r.firstBackup, raw))
+			r.wantAndRemove(raw, r.before)
+			order := api.RestoreBackup{Image: sweptImage, From: r.disks[1].folder, As: "Volume1/newest"}
+			_, err := r.client().RestoreBackup(ctx, order)
+			must(r.t, err)
+			r.wantEitherPoint(r.readThroughVolume(r.nodes[0], "newest"))
+			return run(ctx)
 		},
 		verify: func() {
 			r.wantSourceIntact()
@@ -253,16 +274,26 @@ func (r *diskErrorRig) prepareReplica() {
 func (r *diskErrorRig) replications() []sweptService {
 	var clone string
 	far := r.nodes[1]
+	run := func(ctx context.Context) error {
+		_, err := r.client().RunReplica(ctx, "vm")
+		return err
+	}
+	cloneNewest := func(ctx context.Context) string {
+		test, err := far.client.TestReplica(ctx, "vm", api.TestReplica{})
+		must(r.t, err)
+		return strings.TrimPrefix(test.Images[0], "Volume1/")
+	}
 	return onBothDisks(sweptService{
 		name: "replication",
-		run: func(ctx context.Context) error {
-			_, err := r.client().RunReplica(ctx, "vm")
-			return err
+		run:  run,
+		repeat: func(ctx context.Context) error {
+			r.wantEitherPoint(r.readThroughVolume(far, cloneNewest(ctx)))
+			must(r.t, far.client.EndReplicaTest(ctx, "vm", false))
+			return run(ctx)
 		},
 		afterPowerCut: func() {
-			test, err := far.start().TestReplica(r.t.Context(), "vm", api.TestReplica{})
-			must(r.t, err)
-			clone = strings.TrimPrefix(test.Images[0], "Volume1/")
+			far.start()
+			clone = cloneNewest(r.t.Context())
 			far.stop()
 		},
 		verify: func() {
@@ -292,7 +323,7 @@ var requestSamples = map[string]requestSample{
 	"restore-folder":      {faultdisk.Read: 2},
 	"restore-in-place":    {faultdisk.Read: 12},
 	"replication-primary": {faultdisk.Read: 4},
-	"replication-standby": {faultdisk.Write: 3, faultdisk.Flush: 2},
+	"replication-standby": {faultdisk.Read: 2, faultdisk.Write: 3, faultdisk.Flush: 2},
 }
 
 // sweepServices fails single reads, writes and flushes under services that copy images. An operation must give the
@@ -302,10 +333,11 @@ func sweepServices(t *testing.T, prepare func(*diskErrorRig), operations func(*d
 	r := newDiskErrorRig(t, prepare)
 	for _, op := range operations(r) {
 		selection := requestSamples[op.name].selection
-		if os.Getenv("LUNAR_LONG") != "" {
+		complete := os.Getenv("LUNAR_LONG") != ""
+		if complete {
 			selection = faultdisk.EveryRequest
 		}
-		t.Run(op.name, func(t *testing.T) { r.sweep(t, &op, selection) })
+		t.Run(op.name, func(t *testing.T) { r.sweep(t, &op, selection, !complete) })
 	}
 }
 
@@ -332,4 +364,32 @@ func TestRestoreUnderDiskErrors(t *testing.T) {
 func TestReplicationUnderDiskErrors(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	sweepServices(t, (*diskErrorRig).prepareReplica, (*diskErrorRig).replications)
+}
+
+// Background work has an image open, and its read waits for a coordinator, when the node stops.
+func TestStopUnderDiskErrors(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	r := newDiskErrorRig(t, func(*diskErrorRig) {})
+	r.start()
+	b := r.nodes[0]
+	var im *volume.Image
+	must(t, b.withAttachment(func(att *volumes.Attachment) (err error) {
+		im, err = att.IO.OpenImage(t.Context(), sweptPath)
+		return err
+	}))
+	r.disks[0].CutPower(t)
+	read := make(chan error, 1)
+	go func() {
+		_, err := im.ReadAt(make([]byte, sweptBlock), 0)
+		time.Sleep(100 * time.Millisecond) // a holder takes a while to close its image
+		_ = im.Close(t.Context())          // no coordinator answers
+		read <- err
+	}()
+	eventually.True(t, "the end of the term", func() bool {
+		return !b.daemon.parts.failover.Coordinates(b.daemon.parts.volumes.All()[0])
+	})
+	r.stop()
+	if err := <-read; !errors.Is(err, volume.ErrClosed) {
+		t.Errorf("the waiting read returns %v", err)
+	}
 }

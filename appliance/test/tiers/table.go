@@ -66,10 +66,10 @@ var fixedParts = []Part{
 
 var endToEndParts = []Part{
 	{Name: "direct-datapath", Tier: Selected, Seconds: 130, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
-	{Name: "direct-disk-faults", Tier: Selected, Seconds: 140, UserMode: true, Tests: diskFaults, About: aboutDataPath},
+	{Name: "direct-disk-faults", Tier: Selected, Seconds: 150, UserMode: true, Tests: diskFaults, About: aboutDataPath},
 	// These tests mostly wait for elections and remounts, so they do set Jobs.
-	{Name: "direct-service-faults", Tier: Selected, Seconds: 90, UserMode: true, Jobs: 3,
-		Tests: serviceFaults + " daemon:CorruptMetadataBlock", About: aboutCopies + " " + aboutDataPath},
+	{Name: "direct-service-faults", Tier: Selected, Seconds: 120, UserMode: true, Jobs: 3,
+		Tests: serviceFaults + " daemon:CorruptMetadataBlock|TornMetadataBlock", About: aboutCopies + " " + aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
 	{Name: "kernels-moves", Tier: Selected, Seconds: 120, Tests: "e2e/model", About: aboutMoves + " node/export"},
