@@ -2,6 +2,7 @@ package model
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -20,26 +21,29 @@ var errMediumError = errors.New("MEDIUM ERROR")
 
 const errDiskError setback = "MEDIUM ERROR during a disk error"
 
-// diskError is a kind of request that fails once on a kind of node.
-type diskError struct {
+// diskErrorKind is a kind of request that fails once on a kind of node.
+type diskErrorKind struct {
 	request       string
-	matches       func(vdisk.IO) bool
 	onCoordinator bool
 }
 
-func (e diskError) String() string {
+// diskRequests tells the kinds of request apart.
+var diskRequests = map[string]func(vdisk.IO) bool{
+	"read":  func(io vdisk.IO) bool { return !io.Write && io.Length > 0 },
+	"write": func(io vdisk.IO) bool { return io.Write },
+	"flush": func(io vdisk.IO) bool { return io.Flush },
+}
+
+func (e diskErrorKind) String() string {
 	if e.onCoordinator {
 		return e.request + " on the coordinator"
 	}
 	return e.request + " on another node"
 }
 
-func allDiskErrors() (all []diskError) {
-	for _, onCoordinator := range []bool{true, false} {
-		all = append(all,
-			diskError{"read", func(io vdisk.IO) bool { return !io.Write && io.Length > 0 }, onCoordinator},
-			diskError{"write", func(io vdisk.IO) bool { return io.Write }, onCoordinator},
-			diskError{"flush", func(io vdisk.IO) bool { return io.Flush }, onCoordinator})
+func allDiskErrors() (all []diskErrorKind) {
+	for _, request := range slices.Sorted(maps.Keys(diskRequests)) {
+		all = append(all, diskErrorKind{request, true}, diskErrorKind{request, false})
 	}
 	return all
 }
@@ -62,17 +66,21 @@ func failSingleRequests(w *worker, _ *node) error {
 }
 
 // failOneRequest fails one of the node's next requests of a kind, and counts it if it comes in time.
-func (w *worker) failOneRequest(n *node, e diskError) error {
+func (w *worker) failOneRequest(n *node, e diskErrorKind) error {
 	left, hit := 1+w.random.IntN(maxDiskErrorAt), make(chan struct{}, 1)
 	err := n.FailOneIO(&vdisk.Failure{
 		Match: func(io vdisk.IO) bool {
-			if e.matches(io) {
+			if diskRequests[e.request](io) {
 				left--
 			}
 			return left == 0
 		},
 		Happened: func() {
-			w.lastDiskError.Store(time.Now().UnixNano())
+			for _, affected := range w.nodes {
+				if affected == n || e.onCoordinator { // all nodes redirect to the coordinator
+					affected.lastDiskError.Store(time.Now().UnixNano())
+				}
+			}
 			hit <- struct{}{}
 		},
 	})
@@ -81,15 +89,26 @@ func (w *worker) failOneRequest(n *node, e diskError) error {
 	}
 	err = errors.Join(err, n.FailOneIO(nil))
 	if len(hit) > 0 {
-		w.diskErrors[e.String()]++
+		w.diskErrors[e]++
 		w.logf("a %v, %s, has failed", e, n.Name)
 	}
 	return err
 }
 
-// judgeMediumError tolerates a medium error only if a disk has failed a request since the command began.
-func (r *modelRun) judgeMediumError(_ uint16, began time.Time, result error) error {
-	if errors.Is(result, errMediumError) && r.lastDiskError.Load() >= began.UnixNano() {
+// requestsNeverFailed lists the kinds of request that no disk error has hit on any node.
+func (r *modelRun) requestsNeverFailed() (missed []string) {
+	for request := range diskRequests {
+		if r.diskErrors[diskErrorKind{request, true}]+r.diskErrors[diskErrorKind{request, false}] == 0 {
+			missed = append(missed, request)
+		}
+	}
+	return missed
+}
+
+// excuseMediumError tolerates a medium error from this node only if its disk or the coordinator's disk has failed a
+// request since the command began.
+func (n *node) excuseMediumError(began time.Time, result error) error {
+	if errors.Is(result, errMediumError) && n.lastDiskError.Load() >= began.UnixNano() {
 		return errDiskError
 	}
 	return result

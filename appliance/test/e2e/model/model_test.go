@@ -49,8 +49,8 @@ func TestModel(t *testing.T) {
 			t.Errorf("LUNAR_SEED=%d: %s has never succeeded", seed, o.name)
 		}
 	}
-	if isLongRun() && len(r.diskErrors) == 0 {
-		t.Errorf("LUNAR_SEED=%d: no disk error has hit a request", seed)
+	if missed := r.requestsNeverFailed(); isLongRun() && len(missed) > 0 {
+		t.Errorf("LUNAR_SEED=%d: no disk error has hit these kinds of request: %v", seed, missed)
 	}
 	if r.writes.direct <= r.writes.redirected {
 		t.Errorf("LUNAR_SEED=%d: no more than half of the other nodes' writes were direct", seed)
@@ -108,11 +108,10 @@ type modelRun struct {
 	versions, links atomic.Int64
 	copying         atomic.Int64 // copies that want a dense chain
 	stalledUntil    atomic.Int64 // the end of the last stall of a disk, in Unix nanoseconds
-	lastDiskError   atomic.Int64 // when a disk last failed a single request, in Unix nanoseconds
 
 	// The rest belongs to the goroutine that injects the faults.
 	injected   map[string]int
-	diskErrors map[string]int // that have hit a request
+	diskErrors map[diskErrorKind]int // that have hit a request
 	writes     writeCounts
 }
 
@@ -122,9 +121,9 @@ func newRun(t *testing.T, seed uint64, limit time.Duration, timings labtest.Timi
 	r := &modelRun{
 		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(), timings: timings,
 		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{}, volumes: []string{lab.ClusterVolume},
-		diskErrors: map[string]int{},
+		diskErrors: map[diskErrorKind]int{},
+		judge:      func(_ uint16, _ time.Time, result error) error { return result },
 	}
-	r.judge = r.judgeMediumError
 	r.ctx, r.cancel = context.WithCancelCause(ctx)
 	t.Cleanup(func() { r.cancel(nil) })
 	return r

@@ -20,6 +20,8 @@ type node struct {
 	portal  string
 	out     atomic.Bool  // a fault keeps it from serving
 	outages atomic.Int64 // faults that may have ended its sessions
+	// lastDiskError is when a single request last failed on this node or on the coordinator, in Unix nanoseconds.
+	lastDiskError atomic.Int64
 
 	// The rest belongs to the goroutine that injects the faults.
 	harmed      bool   // since incarnation was noted: it may be fenced, and its daemon may be killed

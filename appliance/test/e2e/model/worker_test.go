@@ -75,7 +75,7 @@ const (
 	errFileAccess  setback = "no access to the file"
 )
 
-// senseSetbacks has the sense data that a host may get. An I/O error is not among them: see judgeMediumError.
+// senseSetbacks has the sense data that a host may get. An I/O error is not among them: see excuseMediumError.
 var senseSetbacks = map[uint32]setback{
 	0x02040C: errUnavailable,
 	0x020412: "unit offline",
@@ -156,7 +156,7 @@ func (w *worker) send(n *node, lun uint16, c command) ([]byte, error) {
 		return err
 	})
 	if err == nil {
-		err = w.judge(lun, began, resultOf(a))
+		err = w.judge(lun, began, n.excuseMediumError(began, resultOf(a)))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("command %#02x to LUN %d through %s: %w", c.cdb[0], lun, n.Name, err)
