@@ -105,7 +105,7 @@ func (r *diskErrorRig) tearMetadataBlock() {
 	must(r.t, err)
 }
 
-// XFS cannot replay its log over a torn metadata block. A forced repair brings the volume back without the log's changes.
+// XFS cannot replay its log over a torn metadata block. A forced repair discards the log, and the volume mounts.
 func TestTornMetadataBlock(t *testing.T) {
 	loopdev.NeedsDirect(t)
 	r := newDiskErrorRig(t, func(*diskErrorRig) {})

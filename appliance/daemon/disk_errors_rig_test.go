@@ -178,7 +178,8 @@ func (r *diskErrorRig) fillImage(shift, step, hole int64) []byte {
 		from := layout.Range{Off: (i*poolBlocks/sweptExtents + shift) * sweptBlock, Len: sweptBlock}
 		must(r.t, filesystem.CloneRange(int(image.Fd()), i*sweptStride, int(pool.Fd()), from))
 	}
-	must(r.t, unix.Fallocate(int(image.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, hole*sweptStride, sweptBlock))
+	const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
+	must(r.t, unix.Fallocate(int(image.Fd()), punch, hole*sweptStride, sweptBlock))
 	content, err := os.ReadFile(image.Name())
 	must(r.t, errors.Join(err, pool.Close(), image.Close()))
 	return content

@@ -130,7 +130,7 @@ const (
 	imageClosePoll  = 10 * time.Millisecond
 )
 
-// awaitClosedImages waits briefly until no image is open. It fails the waiting calls once this node does not coordinate.
+// awaitClosedImages waits briefly until no image is open. Unless this node coordinates, waiting calls fail.
 func (rec *Reconciler) awaitClosedImages(ctx context.Context, v *volumes.Volume, io *volume.Volume) {
 	ctx, cancel := context.WithTimeout(ctx, imageCloseLimit)
 	defer cancel()

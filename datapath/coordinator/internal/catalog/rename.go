@@ -249,7 +249,7 @@ func (ss *SnapshotStore) FinishRename() error {
 	return ss.fs.Remove(renameRecord, 0)
 }
 
-// DiscardUnreadableRename is FinishRename, but removes a record that cannot be read. The snapshots then keep their paths.
+// DiscardUnreadableRename is FinishRename, but removes a record that cannot be read. Snapshots then keep their paths.
 func (ss *SnapshotStore) DiscardUnreadableRename() (discarded bool, err error) {
 	if err := ss.FinishRename(); !errors.Is(err, ErrRenameRecord) {
 		return false, err
