@@ -53,12 +53,12 @@ func (tbl *Table) dropLUN(t *exportedTarget, number uint16) error {
 
 // Apply adds the new targets, and gives the existing ones their new LUNs and access rules.
 func (tbl *Table) Apply(ctx context.Context, records []records.Target) error {
+	var errs []error
 	if tbl.refreshSiteRules != nil && slices.ContainsFunc(records, tbl.hasNewLUN) { // a failover may have mapped it
 		if err := tbl.refreshSiteRules(ctx); err != nil {
-			return err
+			errs, records = append(errs, err), slices.DeleteFunc(slices.Clone(records), tbl.hasNewLUN)
 		}
 	}
-	var errs []error
 	for _, r := range records {
 		t, err := tbl.target(r.Name)
 		if err != nil {

@@ -104,16 +104,17 @@ func (r *SiteRule) closes(u *Unit) bool {
 //
 // multipath remembers the priority of a failed path, and uses that path again before it asks anew. So no path of a
 // replica has the highest priority, optimized and preferred, unless its site has taken over.
+//
+// With closed, the caller has made this node's group unavailable. The other nodes may still serve the unit, and Linux
+// applies one path's report to all paths, so their groups stay usable.
 func (r *SiteRule) apply(groups []scsi.PortGroup, closed bool) []scsi.PortGroup {
 	for i := range groups {
 		g := &groups[i]
 		g.ID += r.GroupBase
 		g.NonOptimizedLocally = r != noSiteRule
 		switch {
-		case closed:
-			g.State, g.PreferredLocally = scsi.Unavailable, false
 		case g.State == scsi.Unavailable:
-		case r.Paths == PathsDemoted || r.Paths == PathsUnbroken:
+		case closed || r.Paths == PathsDemoted || r.Paths == PathsUnbroken:
 			g.State, g.PreferredLocally = scsi.ActiveNonOptimized, false
 		case r.Paths == PathsOptimized:
 			g.State = scsi.ActiveOptimized
@@ -135,6 +136,9 @@ func (tbl *Table) setUnitState(key unitKey, u *Unit, own scsi.AccessState, advis
 	closed := limited && rule.Paths != PathsUnbroken
 	if rule.Paths == PathsUnbroken { // before the groups open it
 		u.lu.SetAdmission(&rule.Unbroken)
+	}
+	if closed {
+		own = scsi.Unavailable
 	}
 	u.lu.SetAdvisory(advisory && !closed)
 	err := u.lu.SetPortGroups(rule.apply(tbl.groupsFor(key.volumeID, own), closed))
