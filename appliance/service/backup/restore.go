@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -74,7 +75,7 @@ func (svc *Service) RestoreBackup(ctx context.Context, r api.RestoreBackup) (out
 			name := cmp.Or(r.As, strings.TrimSuffix(search.name, suffix)+"-"+c.Point+suffix)
 			svc.jobs.SetTotal(job, c.Size)
 			if out, err = svc.importCopy(ctx, c, name, restoreMeter{job, pacer}); err == nil {
-				out.RestoredFrom, out.Warnings = originOf(c), append(warnings, search.warnings...)
+				out.RestoredFrom, out.Warnings = originOf(c), slices.Concat(warnings, search.warnings)
 				svc.recordRestore(ctx, c.Folder(), out.Volume,
 					fmt.Sprintf("image %s of point %s at %s was restored as %s", r.Image, c.Point, r.From, name),
 					fmt.Sprintf("image %s was restored from a backup", name))

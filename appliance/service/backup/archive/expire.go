@@ -48,8 +48,7 @@ func (w *Writer) historiesOf(points []*Point) (all []*imageHistory) {
 			if !free(h) || im.Displaced && !h.displaced || im.Departed && im.NAA != h.copies[0].image.NAA {
 				h = &imageHistory{displaced: h != nil || im.Displaced}
 				all = append(all, h)
-			} else if im.Unlocated && im.NAA != h.copies[0].image.NAA ||
-				im.LiveID != 0 && h.copies[0].image.LiveID != 0 && w.MayLive != nil && w.MayLive(im.LiveID) {
+			} else if w.mayLiveBeside(im, h.copies[0].image) {
 				h = &imageHistory{displaced: im.Displaced}
 				all = append(all, h)
 			}
@@ -57,6 +56,12 @@ func (w *Writer) historiesOf(points []*Point) (all []*imageHistory) {
 		}
 	}
 	return all
+}
+
+// mayLiveBeside reports whether the disk of an older copy may still exist beside the disk that has taken its path.
+func (w *Writer) mayLiveBeside(older, newer *Image) bool {
+	return older.Unlocated && older.NAA != newer.NAA ||
+		older.LiveID != 0 && newer.LiveID != 0 && w.MayLive != nil && w.MayLive(older.LiveID)
 }
 
 // seriesExpiry is a retention, which counts within each of some series, or a deletion.
