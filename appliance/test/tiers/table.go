@@ -68,7 +68,7 @@ var endToEndParts = []Part{
 	{Name: "direct-datapath", Tier: Selected, Seconds: 130, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
 	{Name: "direct-disk-faults", Tier: Selected, Seconds: 150, UserMode: true, Tests: diskFaults, About: aboutDataPath},
 	// These tests mostly wait for elections and remounts, so they do set Jobs.
-	{Name: "direct-service-faults", Tier: Selected, Seconds: 120, UserMode: true, Jobs: 3,
+	{Name: "direct-service-faults", Tier: Selected, Seconds: 180, UserMode: true, Jobs: 3,
 		Tests: serviceFaults + " daemon:CorruptMetadataBlock|TornMetadataBlock", About: aboutCopies + " " + aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},

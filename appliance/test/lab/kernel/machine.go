@@ -64,7 +64,7 @@ type Machine struct {
 
 // Boot starts a kernel and waits until it runs programs. The caller must call PowerOff.
 func Boot(ctx context.Context, c Config) (*Machine, error) {
-	if err := errors.Join(c.writeInit(), c.makeAgentTap(ctx)); err != nil {
+	if err := errors.Join(c.raiseMappingLimit(), c.writeInit(), c.makeAgentTap(ctx)); err != nil {
 		return nil, fmt.Errorf("boot a kernel: %w", err)
 	}
 	console, err := os.Create(c.Console)
