@@ -13,11 +13,8 @@ import (
 	"lunar/internal/bars"
 )
 
-// The priorities of a host's three paths to a disk.
-const (
-	allEqual     = "50 50 50"
-	ownPreferred = "50 50 130"
-)
+// ownPreferred has the priorities of a host's three paths to a disk.
+const ownPreferred = "50 50 130"
 
 // pauseBar is multipath's fast_io_fail_tmo and time for the takeover.
 const pauseBar = 10 * time.Second
@@ -29,10 +26,10 @@ func TestHostsThatAreNodes(t *testing.T) {
 	s := newSite(t)
 	s.logInLate(s.hosts[0], s.hosts[2])
 	for i, h := range s.hosts {
-		s.awaitPaths(h, allEqual)
+		s.awaitPaths(h, ownPreferred)
 		s.guests[i].runOn(s.ctx, h)
 	}
-	t.Logf("on the own node with the earlier release, in %%: %v", s.localShares())
+	s.expectLocalIO("with the last release")
 
 	s.upgrade()
 	t.Logf("multipath -ll:\n%s", s.shell(s.hosts[0], "multipath -ll"))
@@ -62,7 +59,7 @@ func TestHostsThatAreNodes(t *testing.T) {
 func (s *hypervisorSite) logInLate(h, away *hypervisorHost) {
 	labtest.Check(s.t, h.Host.CutPortal(s.ctx, away.Portal()))
 	s.onAll(s.logIn)
-	s.awaitPaths(h, "50 50")
+	s.awaitPaths(h, "50 130")
 	labtest.Check(s.t, h.Host.RestorePortal(s.ctx, away.Portal()))
 	s.onAll(s.logIn)
 }
@@ -98,16 +95,14 @@ func (s *hypervisorSite) measure(event string, h *hypervisorHost, do func()) {
 
 // upgrade replaces one lunard after the other. Each stays away until its host's guest has gone on without it.
 func (s *hypervisorSite) upgrade() {
-	programs, want := s.packagedPrograms(), []string{allEqual, allEqual, allEqual}
-	for i, h := range s.hosts {
+	programs := s.packagedPrograms()
+	for _, h := range s.hosts {
 		s.measure("the upgrade of "+h.Name, h, func() {
 			labtest.Check(s.t, h.Stop())
 			s.awaitSteps(20)
-			h.Bin, want[i] = programs, ownPreferred
+			h.Bin = programs
 			labtest.Check(s.t, h.Restart(s.ctx))
-			for k, each := range s.hosts { // also: an upgraded node is nothing special to the other hosts
-				s.awaitPaths(each, want[k])
-			}
+			s.awaitAllPaths() // also: an upgraded node is nothing special to the other hosts
 		})
 	}
 }

@@ -43,7 +43,7 @@ type hypervisorHost struct {
 	agent *rpc.Client
 }
 
-// hypervisorSite is three hosts of an earlier release, with a guest on each.
+// hypervisorSite is three hosts of the last release, with a guest on each.
 type hypervisorSite struct {
 	*lab.Cluster
 	t      *testing.T
