@@ -11,7 +11,7 @@ import (
 )
 
 // A failed read does not prove that a file or a mark is absent. Only these errors do. ENODATA is also the block
-// layer's medium error, which XFS passes on for an attribute block in kernels without the fix of September 2025.
+// layer's medium error, which XFS passes on for an attribute block in kernels without the fix that install.md names.
 var (
 	absentErrors = []error{
 		unix.ENOENT, unix.ENOTDIR, unix.ELOOP, unix.ENAMETOOLONG, filesystem.ErrPath, filesystem.ErrUnsupported,
