@@ -20,7 +20,7 @@ const (
 )
 
 // nameHosts adds to the answers for these replicas which hosts use them, on any node of this site.
-func (svc *Service) nameHosts(ctx context.Context, replicas []*records.Replica, answers standings) {
+func (svc *Service) nameHosts(ctx context.Context, replicas []*records.Replica, answers siteRoleAnswers) {
 	if len(replicas) == 0 {
 		return
 	}

@@ -22,22 +22,22 @@ const pathStandings = "/replica/standings"
 // maxGreetings bounds the calls at once to a site that has no pathStandings.
 const maxGreetings = 8
 
-// standings is the body of a call to pathStandings, and its answer. The keys are the IDs of replicas.
-type standings map[string]standing
+// siteRoleAnswers is the body of a call to pathStandings, and its answer. The keys are the IDs of replicas.
+type siteRoleAnswers map[string]siteRoleAnswer
 
-type standing struct {
+type siteRoleAnswer struct {
 	roles.Standing
 	// Hosts are the initiators that are logged in at the replica's targets, if the site Contests. It may lack some.
 	Hosts []string `json:"hosts,omitempty"`
 }
 
 // answerStandings puts this node's rules in force before it answers that this site is stale.
-func (svc *Service) answerStandings(ctx context.Context, from site.Peer, theirs standings) (standings, error) {
+func (svc *Service) answerStandings(ctx context.Context, from site.Peer, theirs siteRoleAnswers) (siteRoleAnswers, error) {
 	all, err := svc.deps.Store.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	ours, changed := standings{}, false
+	ours, changed := siteRoleAnswers{}, false
 	unguarded := svc.deps.Peers.RequireOfStarted(ctx, api.FeatureReplicaGuard) != nil
 	var contested []*records.Replica // whose images both sites have
 	for i := range all {
@@ -53,7 +53,7 @@ func (svc *Service) answerStandings(ctx context.Context, from site.Peer, theirs 
 			}
 			changed = true
 		}
-		answer := standing{Standing: record.Standing()}
+		answer := siteRoleAnswer{Standing: record.Standing()}
 		answer.Unguarded = unguarded
 		ours[r.ID] = answer
 		if asked && record.Contests(far.Standing) {
@@ -79,7 +79,7 @@ type standingQuestion struct {
 	record    *records.Replica
 	asker     *roles.Record
 	inContact bool
-	answer    standing // zero: none
+	answer    siteRoleAnswer // zero: none
 }
 
 func (a *siteAsker) run(ctx context.Context) {
@@ -148,19 +148,19 @@ func (a *siteAsker) questions() (questions []*standingQuestion) {
 	return questions
 }
 
-func (a *siteAsker) call(ctx context.Context, questions []*standingQuestion) (_ standings, err error) {
+func (a *siteAsker) call(ctx context.Context, questions []*standingQuestion) (_ siteRoleAnswers, err error) {
 	if a.link == nil {
 		if a.link, err = a.guard.svc.deps.Sites.Connect(ctx, a.site, ""); err != nil {
 			return nil, err
 		}
 	}
-	ours := standings{}
+	ours := siteRoleAnswers{}
 	for _, q := range questions {
 		if q.asker.Displaced == "" { // what may be a copy only listens
-			ours[q.record.ID] = standing{Standing: q.asker.Standing()}
+			ours[q.record.ID] = siteRoleAnswer{Standing: q.asker.Standing()}
 		}
 	}
-	return site.Call[standings](ctx, a.link, pathStandings, ours)
+	return site.Call[siteRoleAnswers](ctx, a.link, pathStandings, ours)
 }
 
 // greet asks a site of release 0.7. A greeting makes that list its volume, so it is sent only to make contact.
