@@ -15,8 +15,7 @@ import (
 // BackupPoints implements server.BackupPoints.
 func (svc *Service) BackupPoints(ctx context.Context, from, envFile, volume string) ([]api.BackupPoint, error) {
 	var l api.BackupListing
-	err := svc.withDestination(ctx, from, envFile, 0, func(ctx context.Context, s destination.Store) (err error) {
-		s = svc.withAlertedMarks(ctx, s, destination.Options{Location: from, EnvFile: envFile})
+	err := svc.listDestination(ctx, from, envFile, func(ctx context.Context, s destination.Store) (err error) {
 		if strings.Contains(volume, "/") {
 			l, err = svc.listPoints(ctx, s, volume)
 		} else {
@@ -29,8 +28,7 @@ func (svc *Service) BackupPoints(ctx context.Context, from, envFile, volume stri
 
 // BackupListing implements server.BackupPoints.
 func (svc *Service) BackupListing(ctx context.Context, from, envFile, volume string) (l api.BackupListing, err error) {
-	err = svc.withDestination(ctx, from, envFile, 0, func(ctx context.Context, s destination.Store) (err error) {
-		s = svc.withAlertedMarks(ctx, s, destination.Options{Location: from, EnvFile: envFile})
+	err = svc.listDestination(ctx, from, envFile, func(ctx context.Context, s destination.Store) (err error) {
 		if l, err = svc.listPoints(ctx, s, volume); err != nil {
 			return err
 		}
@@ -44,6 +42,15 @@ func (svc *Service) BackupListing(ctx context.Context, from, envFile, volume str
 		return nil
 	})
 	return l, err
+}
+
+// listDestination opens a destination for a listing.
+func (svc *Service) listDestination(
+	ctx context.Context, from, envFile string, list func(context.Context, destination.Store) error,
+) error {
+	return svc.withDestination(ctx, from, envFile, 0, func(ctx context.Context, s destination.Store) error {
+		return list(ctx, svc.withAlertedMarks(ctx, s, destination.Options{Location: from, EnvFile: envFile}))
+	})
 }
 
 // listPoints lists the points of all volumes, of one, or of an image, and says where each copy's disk is now.

@@ -34,6 +34,10 @@ func (svc *Service) LiveDisks(ctx context.Context) (all []LiveDisk, unread []str
 	if err != nil {
 		return nil, nil, operation.APIError(err)
 	}
+	return svc.scanVolumes(ctx, targets)
+}
+
+func (svc *Service) scanVolumes(ctx context.Context, targets []records.Target) (all []LiveDisk, unread []string, _ error) {
 	for _, v := range svc.deps.Volumes.All() {
 		var files []protocol.Stat
 		limited, cancel := context.WithTimeout(ctx, volumeScanLimit)
@@ -78,7 +82,11 @@ func (svc *Service) AddDeparted(
 		return nil
 	}
 	wanted := maps.Clone(missing)
-	live, unread, err := svc.LiveDisks(ctx)
+	targets, err := svc.deps.DB.Targets(ctx)
+	if err != nil {
+		return operation.APIError(err)
+	}
+	live, unread, err := svc.scanVolumes(ctx, targets)
 	if err != nil {
 		return err
 	}
@@ -100,7 +108,6 @@ func (svc *Service) AddDeparted(
 		d.Unlocated = slices.Sorted(maps.Keys(wanted))
 		d.Unread = unread
 	}
-	targets, err := svc.deps.DB.Targets(ctx)
 	for i := range targets {
 		var luns []LUN
 		for _, l := range targets[i].LUNs {
@@ -112,7 +119,7 @@ func (svc *Service) AddDeparted(
 			d.DepartedTargets = append(d.DepartedTargets, svc.describeTarget(&targets[i], luns, parts))
 		}
 	}
-	return operation.APIError(err)
+	return nil
 }
 
 // Absent returns the NAAs of the departed and the unlocated disks.
