@@ -37,8 +37,10 @@ type farSite struct {
 	transferred bool // in this step
 }
 
-// endStep gives back what other replicas need: the slot, and the many connections of a transfer.
+// endStep gives back what other replicas need: the slot, and the many connections of a transfer. The next step
+// locates the coordinator again, because the link's node may stop in between.
 func (f *farSite) endStep() {
+	f.located = time.Time{}
 	if f.transferred && f.link != nil {
 		f.link.CloseIdle()
 	}

@@ -159,6 +159,22 @@ func TestBreaks(t *testing.T) {
 	far.holds("vm", "", d)
 }
 
+// The primary keeps its link between points. If the link's node has stopped, the next point must use another node.
+func TestStandbyCoordinatorStops(t *testing.T) {
+	skipUnlessLong(t)
+	near, far, _ := pairedSites(t, lab.ClusterConfig{}, lab.ClusterConfig{Nodes: 3})
+	d := near.createDisk("vm/disk.img", 8*mib)
+	near.write(d, mib, 0)
+	near.replicate("vm", far)
+	near.write(d, mib, mib)
+	stopped, err := far.Coordinator(far.ctx)
+	far.check(err)
+	far.check(stopped.Stop())
+	far.check(far.node().AwaitState(far.ctx, api.Direct, patience))
+	near.run("vm")
+	far.holds("vm", "", d)
+}
+
 // TestByItself waits for the interval, and then for a failure and its end to show.
 func TestByItself(t *testing.T) {
 	skipUnlessLong(t)
