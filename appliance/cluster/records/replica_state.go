@@ -49,6 +49,7 @@ type ReplicaPromotion struct {
 
 	Unplanned   bool `json:"unplanned,omitempty"`   // the other site may still serve disks of the same identities
 	NewIdentity bool `json:"newIdentity,omitempty"` // the disks get new identities
+	Aborted     bool `json:"aborted,omitempty"`     // the site becomes a standby once the LUNs are unmapped
 }
 
 // ReplicaTakeover is an unplanned failover since which the other site is not known to have released its images.

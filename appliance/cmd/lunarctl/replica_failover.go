@@ -168,7 +168,7 @@ func releaseEffects(r *api.Replica, order api.ReleaseReplica) []string {
 		return []string{"This site is a standby already."}
 	}
 	if r.Role == api.ReplicaPromoting {
-		return []string{"This ends the failover. The images that it has made so far stay."}
+		return []string{"This ends the failover. The images that it has made so far stay, unmapped and with new identities."}
 	}
 	effects := []string{fmt.Sprintf("This site stops serving %s. What the images hold stays as a point.",
 		strings.Join(r.Sources, ", "))}

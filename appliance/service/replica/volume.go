@@ -201,7 +201,7 @@ func (v *replicaVolume) Promote(ctx context.Context, p roles.Point, term string)
 	r, err := svc.deps.Store.UpdateAmong(ctx, v.record.id, func(r *records.Replica, others []records.Replica) error {
 		r.Warnings = nil
 		r.OwnPortGroups = r.Guest && allGuard // the nodes of a site must agree on the IDs
-		if r.Promotion.Term != term {
+		if r.Promotion.Term != term || r.Promotion.Aborted {
 			return api.Errorf(api.Busy, "the failover of replica %s has ended", r.Name)
 		}
 		if err := setSources(r, info.Sources); err != nil {

@@ -85,7 +85,8 @@ func (r *Record) tookOver() bool { return r.InCharge() && r.Takeover.Term == r.H
 // Contests reports whether hosts that are logged in here must be cut off at the site that asks. If both sites have
 // failed over to the same term number, both are stale, and their paths rank the same.
 func (r *Record) Contests(far Standing) bool {
-	return r.Role == primary || r.Role == stale && !far.Disowned && far.Head.Number == r.Head.Number
+	return r.Role == primary || r.tookOver() && far.Head.Number < r.Head.Number ||
+		r.Role == stale && !far.Disowned && far.Head.Number == r.Head.Number
 }
 
 // NeedsHeeding reports whether Heed would change the record.

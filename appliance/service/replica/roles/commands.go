@@ -90,18 +90,18 @@ func (r *Record) lacks(what string) error {
 		WithHint("lunarctl replica show %s lists the points", r.Name)
 }
 
-// Release makes this site a standby, and its images a point. It also ends a promotion that does not get on;
-// the images that this has made stay.
+// Release makes this site a standby, and its images a point. It also aborts a promotion, whose images stay
+// without their LUNs.
 func (e *Engine) Release(ctx context.Context, force bool) error {
 	r, _, err := e.survey(ctx, func(r *Record) error {
-		switch r.Role {
-		case promoting:
-			r.become(standby)
-		case releasing:
+		if r.Role == releasing {
 			r.ring()
 		}
 		return nil
 	})
+	if err == nil && r.Role == promoting {
+		r, err = e.abortPromotion(ctx, r.Promotion, force)
+	}
 	for try := 1; err == nil && r.hasImages(); try++ {
 		r, err = e.beginRelease(ctx, force, func(r *Record) error {
 			if !r.hasImages() {
@@ -117,7 +117,7 @@ func (e *Engine) Release(ctx context.Context, force bool) error {
 		return err
 	}
 	return e.await(ctx, func(r *Record) (bool, error) {
-		if r.Role != standby && r.Role != releasing {
+		if r.Role != standby && r.Role != releasing && !r.Promotion.Aborted {
 			return false, errOvertaken
 		}
 		return r.Role == standby, nil

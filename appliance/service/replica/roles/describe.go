@@ -97,10 +97,10 @@ func (r *Record) problem() string {
 		return fmt.Sprintf("%s, so nothing is replicated; "+
 			"to keep the images as a point and follow that site: lunarctl replica release %s; "+
 			"to go on with them: lunarctl replica failover %[2]s --unplanned", why, r.Name)
-	case r.Role == promoting && r.Problem != "":
+	case r.Role == promoting && r.Problem != "" && !r.Promotion.Aborted:
 		return fmt.Sprintf("%s; the failover is tried again, unless you end it: lunarctl replica release %s",
 			r.Problem, r.Name)
-	case r.Role == releasing && r.Problem != "":
+	case (r.Role == releasing || r.Role == promoting) && r.Problem != "":
 		return r.Problem + "; the release is tried again"
 	case r.Role != standby || r.Problem != "":
 		return r.Problem

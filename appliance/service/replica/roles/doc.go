@@ -6,7 +6,7 @@
 //
 //   - Step is one turn of the replica's loop (step.go, send.go).
 //   - Hello, Offer, Commit and Yield answer the other site (answers.go, messages.go).
-//   - Run, Failover, Release and DeletePoint are an administrator's commands (commands.go).
+//   - Run, Failover, Release and DeletePoint are an administrator's commands (commands.go, failover.go, abort.go).
 //
 // access.go decides what the nodes of a site offer to hosts, so that no host writes to both sites.
 //

@@ -107,6 +107,11 @@ type Volume interface {
 	// Promote makes the live images from p, then their targets. It never replaces or deletes an image. It
 	// keeps those that an earlier call with this term has made, which hosts may have written to.
 	Promote(ctx context.Context, p Point, term string) error
+	// CheckUnmapPromoted refuses while a host is logged in to a LUN that UnmapPromoted would remove.
+	CheckUnmapPromoted(ctx context.Context, term string) error
+	// UnmapPromoted unmaps the images that Promote has made with this term, logged in or not, and gives them new
+	// identities. Their data stays.
+	UnmapPromoted(ctx context.Context, term string) error
 }
 
 // Peer is the other site. But for Transfer, each call reaches the Engine's method of that name there. Calls

@@ -55,6 +55,8 @@ func (r *Record) failOverInPlace(req api.FailoverReplica, c Clock) error {
 	from := r.stored(r.Promotion.From)
 	switch {
 	case r.Role == standby:
+	case r.Role == releasing || r.Promotion.Aborted:
+		return r.wrongRole("wait until it is a standby; see lunarctl replica show %s")
 	case req.NewIdentity && !r.Promotion.NewIdentity && r.Role != primary:
 		return r.wrongRole("for new identities, first make it a standby: lunarctl replica release %s")
 	case r.Role == stale && req.Unplanned && req.Point == "":
@@ -62,8 +64,6 @@ func (r *Record) failOverInPlace(req api.FailoverReplica, c Clock) error {
 		r.Takeover = Takeover{Term: r.Head.Term, At: c.Now()}
 	case r.Role == promoting && (req.Point == "" || from != nil && req.Point == from.Name()):
 		r.ring()
-	case r.Role == releasing:
-		return r.wrongRole("wait until it is a standby; see lunarctl replica show %s")
 	case req.Point != "":
 		return r.wrongRole("to go to a point, first make it a standby: lunarctl replica release %s")
 	case r.Role == stale:

@@ -112,6 +112,13 @@ var serviceMutants = []mutants.Mutant{
 	breaks("a refusal is not tried at once again", "step.go", "!mayPass(sendErr)", "$0 && !BROKEN"),
 	breaks("a lie about terms is forgotten", "send.go", "r.PeerNumber = 0", "if !BROKEN { $0 }"),
 
+	// A promotion that is aborted.
+	breaks("an abort unmaps the LUNs", "abort.go", "if err := e.Volume.UnmapPromoted(ctx, p.Term)",
+		"if BROKEN { _, err := e.update(ctx, func(r *Record) error { r.become(standby); return nil }); "+
+			"return err }; $0"),
+	breaks("an abort spares hosts", "abort.go", "served && !force", "$0 && !BROKEN"),
+	breaks("a late promotion unmaps its LUNs", "abort.go", "if err == nil &&", "$0 !BROKEN &&"),
+
 	// Calls that come late, or from the wrong site.
 	breaks("a standby receives only of its term", "answers.go", "var why string",
 		"$0; if BROKEN { p.Number, p.Term = r.Head.Number, r.Head.Term }"),

@@ -21,6 +21,7 @@ type simVolume struct {
 type simImage struct {
 	content writes
 	term    string // of the promotion that has made it
+	mapped  bool   // by that promotion
 }
 
 type simPoint struct {
@@ -257,5 +258,33 @@ func (t *simTask) Promote(_ context.Context, p Point, term string) error {
 			t.site.live[i] = &simImage{content: t.site.whole(p.Stored).content & ofImage[i], term: term}
 		}
 	}
+	t.site.setMapped(term, true)
+	return t.result()
+}
+
+func (v *simVolume) setMapped(term string, mapped bool) {
+	for _, im := range v.live {
+		if im != nil && im.term == term {
+			im.mapped = mapped
+		}
+	}
+}
+
+func (v *simVolume) hasMapped() bool {
+	return slices.ContainsFunc(v.live[:], func(im *simImage) bool { return im != nil && im.mapped })
+}
+
+func (t *simTask) CheckUnmapPromoted(context.Context, string) error {
+	if t.site.inUse && t.site.hasMapped() {
+		return api.Errorf(api.Refused, "a host is logged in")
+	}
+	return nil
+}
+
+func (t *simTask) UnmapPromoted(_ context.Context, term string) error {
+	if err := t.io("unmap " + term); err != nil {
+		return err
+	}
+	t.site.setMapped(term, false)
 	return t.result()
 }

@@ -1,6 +1,7 @@
 package roles
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -159,13 +160,17 @@ func (e *Engine) finishRelease(ctx context.Context, r *Record) error {
 
 func (e *Engine) finishPromotion(ctx context.Context, r *Record) error {
 	promotion, from := r.Promotion, r.stored(r.Promotion.From)
+	if promotion.Aborted {
+		return e.finishAbort(ctx, promotion)
+	}
 	if from == nil {
 		return api.Errorf(api.Failed, "the point that was to be promoted is gone")
 	}
-	if err := e.Volume.Promote(ctx, *from, promotion.Term); err != nil {
-		return err
+	err := e.Volume.Promote(ctx, *from, promotion.Term)
+	if lateErr := e.unmapIfLate(ctx, promotion); err != nil || lateErr != nil {
+		return cmp.Or(err, lateErr)
 	}
-	_, err := e.update(ctx, func(r *Record) error {
+	_, err = e.update(ctx, func(r *Record) error {
 		if r.Promotion == promotion {
 			r.lead(promotion.Term, from.ReplicaMark, from.Past)
 			if promotion.Unplanned {

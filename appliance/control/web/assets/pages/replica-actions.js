@@ -243,11 +243,12 @@ function release(r) {
   const title = `Release ${r.name}`;
   const after = r.role === 'primary' ? ' No site serves them until one of the two fails over.' : '';
   const stops = `This site stops serving ${imagesOf(r)}. What the images hold stays as a point.${after}`;
+  const aborts = 'This ends the failover. The images that it has made so far stay, unmapped and with new identities.';
   ask({
     title,
     verb: 'Release',
     danger: true,
-    about: r.role === 'promoting' ? 'This ends the failover. The images that it has made so far stay.' : stops,
+    about: r.role === 'promoting' ? aborts : stops,
     act: (_, form) =>
       askBeforeForce({ title, verb: 'Release anyway', form }, async (force) =>
         roleNow(await change('POST', `${replicaPath(r)}/release`, { force })),
