@@ -217,7 +217,7 @@ func (d *Daemon) openExports(ctx context.Context) error {
 	if err := d.parts.replicas.RefreshAccess(ctx); err != nil {
 		return err
 	}
-	d.parts.exports.UpdateAccessStates()
+	d.parts.exports.ApplySiteRulesAtStart()
 	d.startTasks(ctx)
 	d.parts.replicas.AwaitStandbys(ctx)
 	d.openNamespace()

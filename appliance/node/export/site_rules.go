@@ -42,6 +42,23 @@ func (tbl *Table) SetSiteRules(rules []SiteRule) {
 	tbl.UpdateAccessStates()
 }
 
+// ApplySiteRulesAtStart is for a node that has opened its units before it knew the rules, and has not served them.
+func (tbl *Table) ApplySiteRulesAtStart() {
+	tbl.mu.RLock()
+	for key, u := range tbl.units {
+		tbl.delayUnit(key, u)
+	}
+	tbl.mu.RUnlock()
+	tbl.UpdateAccessStates()
+}
+
+// delayUnit makes PathsDelayed close a unit that has not served yet.
+func (tbl *Table) delayUnit(key unitKey, u *Unit) {
+	if rule := tbl.siteRule(key); rule.Paths == PathsDelayed {
+		u.closedBy.Store(rule)
+	}
+}
+
 // SiteCloses reports whether a rule keeps new users from an image.
 func (tbl *Table) SiteCloses(volumeID, path string) bool {
 	paths := tbl.siteRule(unitKey{volumeID, path}).Paths

@@ -95,9 +95,7 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 	u, key := &Unit{lu: lu, image: movable, naa: l.NAA, luns: 1}, unitKey{l.VolumeID, l.Path}
 	if err == nil { // before any host sees it
 		state, _ := att.State()
-		if rule := tbl.siteRule(key); rule.Paths == PathsDelayed {
-			u.closedBy.Store(rule)
-		}
+		tbl.delayUnit(key, u)
 		err = tbl.setUnitState(key, u, accessStates[state], false)
 	}
 	if err != nil {
