@@ -73,8 +73,12 @@ func (m *movedDisks) addDeparted(
 		}
 		copies[at], described[at] = c, setup.Image{NAA: d.NAA, Serial: d.Serial, Thick: then.Thick}
 		m.r.setup.MapDeparted(d.NAA, at)
-		m.warn("%s had moved to %s, and is restored here from %s: no later copy that its new volume would restore "+
-			"was found", m.r.volumeName()+"/"+at, d.Now, originOf(c))
+		fate := "had moved"
+		if d.Unproven {
+			fate = "was deleted, or had moved"
+		}
+		m.warn("%s %s to %s, and is restored here from %s: no later copy that its new volume would restore "+
+			"was found", m.r.volumeName()+"/"+at, fate, d.Now, originOf(c))
 	}
 }
 
@@ -113,7 +117,7 @@ func (m *movedDisks) followOwn(
 func (m *movedDisks) choose(ctx context.Context, at string, own *archive.Copy, left *setup.DepartedDisk) *archive.Copy {
 	disk := m.index.DiskOf(own)
 	newest, doubtful := m.successor(ctx, own, m.otherCopies(own))
-	holder := m.holderOf(disk.NAA, own, left != nil)
+	holder := m.holderOf(disk.NAA, own, left != nil && !left.Unproven)
 	skip := func(conflict bool, format string, args ...any) *archive.Copy {
 		m.r.result.Elsewhere = append(m.r.result.Elsewhere, api.ImageElsewhere{
 			Image: m.r.volumeName() + "/" + at, Reason: fmt.Sprintf(format, args...), Conflict: conflict})

@@ -68,7 +68,7 @@ func (s *diskSearch) cameFrom(ctx context.Context, earlier, later *archive.Copy)
 // wentTo reports whether the folder of the earlier copy has recorded a move to the volume of the later copy.
 func (s *diskSearch) wentTo(ctx context.Context, earlier, later *archive.Copy) bool {
 	return slices.ContainsFunc(s.folderSetup(ctx, earlier).Departed, func(d setup.DepartedDisk) bool {
-		return d.NAA == s.index.DiskOf(earlier).NAA && strings.HasPrefix(d.Now, later.Volume+"/")
+		return !d.Unproven && d.NAA == s.index.DiskOf(earlier).NAA && strings.HasPrefix(d.Now, later.Volume+"/")
 	})
 }
 

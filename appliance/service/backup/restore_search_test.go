@@ -44,7 +44,7 @@ func imageOf(text string) setup.Image {
 }
 
 // newDiskFolders writes points with --keep 1. "V:a1,b2" has two images, "W:a1<V" an image that has come from V, and
-// "V:>W" none, since the disk has gone to W.
+// "V:>W" none, since the disk has gone to W. With "V:>W?" that move is unproven.
 func newDiskFolders(t *testing.T, points string) *diskFolders {
 	f := &diskFolders{t: t, dir: t.TempDir(), clock: time.Unix(1e9, 0), keep: 1}
 	for point := range strings.FieldsSeq(points) {
@@ -52,7 +52,8 @@ func newDiskFolders(t *testing.T, points string) *diskFolders {
 		d := &setup.Description{Version: 1, Searched: true}
 		for text := range strings.SplitSeq(images, ",") {
 			if to, left := strings.CutPrefix(text, ">"); left {
-				d.Departed = []setup.DepartedDisk{{NAA: sharedNAA, Serial: "1", Now: to + "/a"}}
+				to, unproven := strings.CutSuffix(to, "?")
+				d.Departed = []setup.DepartedDisk{{NAA: sharedNAA, Serial: "1", Now: to + "/a", Unproven: unproven}}
 			} else if text != "" {
 				im := imageOf(text)
 				if _, from, moved := strings.Cut(text, "<"); moved {
@@ -126,6 +127,7 @@ func TestSearchAmongCopiesWithOneIdentity(t *testing.T) {
 		"a live trial":                {"V:a1 T:a1 V:a1 T:a1", "T/a1", "V/a", "V/a", "existed at once"},
 		"a later trial":               {"V:a1 T:a1", "", "V/a", "", "show no move"},
 		"a trial beside the image":    {"V:a1 T:a1", "V/a1*", "V/a", "V/a", "has a later copy"},
+		"a trial outlives the image":  {"V:a1 V:>T? T:a1", "T/a1", "V/a", "", "show no move"},
 		"the image tells of a move":   {"V:a1 W:b1<V", "", "V/a", "W/b", "the same disk"},
 		"the volume tells of a move":  {"V:a1 V:>W W:b1", "", "V/a", "W/b", "the same disk"},
 	} {

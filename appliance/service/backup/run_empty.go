@@ -62,7 +62,7 @@ func (r *backupRun) writeEmpty(ctx context.Context, noImages error) error {
 func allDeparted(written []*archive.Point, d *setup.Description) bool {
 	departed, seenSeries := map[string]bool{}, map[string]bool{}
 	for _, disk := range d.Departed {
-		departed[disk.NAA] = true
+		departed[disk.NAA] = !disk.Unproven
 	}
 	isLost := func(im archive.Image) bool { return !departed[im.NAA] }
 	for _, p := range slices.Backward(written) {

@@ -43,8 +43,12 @@ func (b *activeBackup) addDeparted(
 		}
 		return strings.Join(slices.Sorted(maps.Values(used)), " and ")
 	}
+	describe := func(disk *setup.LiveDisk) setup.DepartedDisk {
+		return setup.DepartedDisk{NAA: disk.NAA, Serial: disk.Serial, Now: disk.Name(),
+			BackedUpTo: elsewhere(disk.VolumeID), Unproven: !b.svc.wasBackedUpOn(ctx, disk, b.v.ID)}
+	}
 	return searchMissing(ctx, w, b.v.ID, d, func(missing map[string]bool) error {
-		return b.svc.setups.AddDeparted(ctx, d, b.v.ID, missing, parts, elsewhere)
+		return b.svc.setups.AddDeparted(ctx, d, b.v.ID, missing, parts, describe)
 	})
 }
 

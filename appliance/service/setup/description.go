@@ -81,6 +81,9 @@ type DepartedDisk struct {
 	Now    string `json:"now"` // VOLUME/PATH
 
 	BackedUpTo string `json:"backedUpTo,omitempty"` // a destination of that volume, unless it uses this backup's
+	// Unproven says that the image there does not remember a backup on this volume. The disk may have been deleted,
+	// and the image may be from a trial restore.
+	Unproven bool `json:"unproven,omitempty"`
 }
 
 // Image is one of the volume's images.

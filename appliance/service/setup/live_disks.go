@@ -73,40 +73,27 @@ func mappedOn(targets []records.Target, volumeID string) map[string]records.Disk
 }
 
 // AddDeparted adds to a volume's description those of the missing disks, given by their NAAs, that are or may be on
-// another volume now. elsewhere returns the value of DepartedDisk.BackedUpTo for a volume.
+// another volume now. describe returns the entry for an image with the identity of such a disk.
 func (svc *Service) AddDeparted(
 	ctx context.Context, d *Description, volumeID string, missing map[string]bool, parts Parts,
-	elsewhere func(id string) string,
+	describe func(*LiveDisk) DepartedDisk,
 ) error {
 	if d.Searched = true; len(missing) == 0 {
 		return nil
 	}
-	wanted := maps.Clone(missing)
-	targets, err := svc.deps.DB.Targets(ctx)
-	if err != nil {
-		return operation.APIError(err)
-	}
-	live, unread, err := svc.scanVolumes(ctx, targets)
+	var targets []records.Target
+	err := d.locate(volumeID, missing, describe, func() (_ []LiveDisk, _ []string, err error) {
+		if targets, err = svc.deps.DB.Targets(ctx); err != nil {
+			return nil, nil, operation.APIError(err)
+		}
+		return svc.scanVolumes(ctx, targets)
+	})
 	if err != nil {
 		return err
 	}
-	for _, disk := range live {
-		if disk.VolumeID == volumeID {
-			delete(wanted, disk.NAA)
-		}
-	}
 	departed := map[string]bool{}
-	for _, disk := range live {
-		if wanted[disk.NAA] {
-			delete(wanted, disk.NAA)
-			departed[disk.NAA] = true
-			d.Departed = append(d.Departed, DepartedDisk{NAA: disk.NAA, Serial: disk.Serial, Now: disk.Name(),
-				BackedUpTo: elsewhere(disk.VolumeID)})
-		}
-	}
-	if len(unread) > 0 {
-		d.Unlocated = slices.Sorted(maps.Keys(wanted))
-		d.Unread = unread
+	for _, disk := range d.Departed {
+		departed[disk.NAA] = true
 	}
 	for i := range targets {
 		var luns []LUN
@@ -120,6 +107,54 @@ func (svc *Service) AddDeparted(
 		}
 	}
 	return nil
+}
+
+// locate sets Departed, Unlocated and Unread. A scan misses an image that is renamed or moved meanwhile, and a disk
+// that counts as deleted is never searched for again. So a disk counts as deleted only if two scans miss it.
+func (d *Description) locate(
+	volumeID string, missing map[string]bool, describe func(*LiveDisk) DepartedDisk,
+	scan func() (live []LiveDisk, unread []string, _ error),
+) error {
+	const scans = 2
+	wanted := maps.Clone(missing)
+	for i := 0; i < scans && len(wanted) > 0; i++ {
+		live, unread, err := scan()
+		if err != nil {
+			return err
+		}
+		d.Departed = append(d.Departed, takeFound(live, volumeID, wanted, describe)...)
+		d.Unread = slices.Compact(slices.Sorted(slices.Values(append(d.Unread, unread...))))
+	}
+	if len(d.Unread) > 0 {
+		d.Unlocated = slices.Sorted(maps.Keys(wanted))
+	}
+	return nil
+}
+
+// takeFound removes the live disks from wanted, and returns those that are on other volumes. Of several images with
+// one identity it prefers one whose move is proven.
+func takeFound(
+	live []LiveDisk, volumeID string, wanted map[string]bool, describe func(*LiveDisk) DepartedDisk,
+) (found []DepartedDisk) {
+	for i := range live {
+		if live[i].VolumeID == volumeID {
+			delete(wanted, live[i].NAA)
+		}
+	}
+	index := map[string]int{}
+	for i := range live {
+		disk := &live[i]
+		if at, seen := index[disk.NAA]; seen && found[at].Unproven {
+			if other := describe(disk); !other.Unproven || disk.Mapped {
+				found[at] = other
+			}
+		} else if wanted[disk.NAA] {
+			delete(wanted, disk.NAA)
+			index[disk.NAA] = len(found)
+			found = append(found, describe(disk))
+		}
+	}
+	return found
 }
 
 // Absent returns the NAAs of the departed and the unlocated disks.

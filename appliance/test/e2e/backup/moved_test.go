@@ -299,6 +299,13 @@ func checkTrialIsSpared(n *singleNode) {
 	if points := ctlJSON[[]api.BackupPoint](n, "backup", "points", "V", "--from", to); points[0].Images[0].Now != "" {
 		n.t.Errorf("the trial restore counts as the deleted disk: %+v", points)
 	}
-	n.script("backup restore V/db.img --in-place --as V/db.img --from "+to,
-		"image delete --force V/db.img", "image delete --force W/db.img")
+	// Later backups of both volumes must not turn the deletion into a move.
+	n.backUp(to, "W")
+	n.refused("backup run V --to "+to, "no image")
+	n.script("image create V/other.img --size 1MiB")
+	n.backUp(to, "V")
+	n.refused("backup restore V/db.img --in-place --force --from "+to, "show no move")
+	folders, _ := filepath.Glob(to + "/V-*")
+	n.script("backup restore "+filepath.Base(folders[0])+"/db.img --in-place --as V/db.img --from "+to,
+		"image delete --force V/db.img", "image delete --force V/other.img", "image delete --force W/db.img")
 }
