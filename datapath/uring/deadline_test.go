@@ -3,6 +3,7 @@ package uring_test
 import (
 	"context"
 	"errors"
+	"os"
 	"testing"
 	"time"
 
@@ -177,14 +178,26 @@ func TestCloseGivesUp(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	file, faulty := openPipe(t, e), newFaulty(t, e, uring.FaultLose)
+	reader, writer, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = reader.Close(), writer.Close() })
+	file, err := e.Register(int(reader.Fd()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	faulty := newFaulty(t, e, uring.FaultLose)
 	waiting := submit(t, e, e.Ring(0), &uring.Op{Code: uring.Read, File: file, Buf: make([]byte, 1)})
 	lost := submit(t, e, faulty, &uring.Op{Code: uring.Read, File: file, Buf: make([]byte, 1)})
+	closed := make(chan error, 1)
+	go func() { closed <- file.Close() }()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
 	defer cancel()
 	if err := e.Close(ctx); !errors.Is(err, uring.ErrDeadline) {
 		t.Fatalf("close over a lost operation: %v", err)
 	}
+	_ = wait(t, closed) // the file's Close must not wait for the abandoned operation
 	wantError(t, wait(t, waiting).Err, uring.ErrCanceled, unix.ECANCELED)
 	if op := wait(t, lost); !op.Held {
 		t.Fatalf("the lost operation: %v", op.Err)
