@@ -44,11 +44,11 @@ func (tbl *Table) SetSiteRules(rules []SiteRule) {
 
 // ApplySiteRulesAtStart is for a node that has opened its units before it knew the rules, and has not served them.
 func (tbl *Table) ApplySiteRulesAtStart() {
-	tbl.mu.RLock()
-	for key, u := range tbl.units {
+	tbl.statesMu.Lock()
+	for key, u := range tbl.unitsByKey() {
 		tbl.delayUnit(key, u)
 	}
-	tbl.mu.RUnlock()
+	tbl.statesMu.Unlock()
 	tbl.UpdateAccessStates()
 }
 
