@@ -55,6 +55,13 @@ func (lu *LogicalUnit) ApplyRecord(saved Saved, applied, settled func()) error {
 	return nil
 }
 
+// FollowsWithoutAborts reports whether the record directly follows that revision, and does not come from a PREEMPT
+// AND ABORT that ends tasks. It is false for a record that is not readable.
+func (s Saved) FollowsWithoutAborts(revision int64) bool {
+	_, rec, err := readReservations(s)
+	return err == nil && s.Revision > revision && rec.After == revision && len(rec.Aborts) == 0
+}
+
 // effects returns the effects of the request that produced the record.
 func (rec *reservationRecord) effects() (fx reservationEffects) {
 	for _, n := range rec.Notices {

@@ -29,15 +29,19 @@ const (
 // of records that this node has missed, so before is the revision that was in effect here.
 type ackHold struct {
 	before int64
+	// applied is the last revision that may be acknowledged as applied. It exceeds before only for a retired unit.
+	applied int64
+	// retired is set if the hold waits for all tasks of a unit that is no longer served.
+	retired bool
 	// onlySettled is set once only the tasks of a reset are left, for which no reservation has to wait.
 	onlySettled bool
 }
 
 // hold begins an ackHold. applied narrows it to the settled revision, and settled ends it. Neither blocks.
-func (s *reservationStore) hold(naa string) (applied, settled func()) {
+func (s *reservationStore) hold(naa string, retired bool) (applied, settled func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	h := &ackHold{before: s.applied[naa]}
+	h := &ackHold{before: s.applied[naa], applied: s.applied[naa], retired: retired}
 	s.holds[naa] = append(s.holds[naa], h)
 	applied = func() {
 		s.mu.Lock()
@@ -70,7 +74,7 @@ func (s *reservationStore) acknowledgement(naa string) (ack elections.Acknowledg
 	for _, h := range s.holds[naa] {
 		ack.Settled = min(ack.Settled, h.before)
 		if !h.onlySettled {
-			ack.Applied = min(ack.Applied, h.before)
+			ack.Applied = min(ack.Applied, h.applied)
 		}
 	}
 	return ack, served || len(s.holds[naa]) > 0
@@ -83,7 +87,7 @@ func (s *reservationStore) publish(ctx context.Context, naa string) error {
 	locks.acknowledging.Lock()
 	defer locks.acknowledging.Unlock()
 	if ack, needed := s.acknowledgement(naa); needed {
-		return s.nodes.acknowledge(ctx, ack)
+		return s.acknowledge(ctx, ack)
 	}
 	if s.tbl.shutdown.Draining() {
 		return nil // the end of this node's session has the same effect
@@ -143,7 +147,7 @@ func (s *reservationStore) retire(u *Unit) {
 	defer put()
 	locks.applying.Lock()
 	defer locks.applying.Unlock()
-	_, ended := s.hold(u.naa)
+	_, ended := s.hold(u.naa, true)
 	s.mu.Lock()
 	delete(s.applied, u.naa)
 	for job := range s.saves {
@@ -155,6 +159,42 @@ func (s *reservationStore) retire(u *Unit) {
 	u.lu.AbortAll(ended)
 }
 
+// isRetiring reports whether a retired unit still has tasks, which may begin saves. The caller holds mu.
+func (s *reservationStore) isRetiring(naa string) bool {
+	return slices.ContainsFunc(s.holds[naa], func(h *ackHold) bool { return h.retired })
+}
+
+// followRetired keeps a unit that is no longer served from delaying the other nodes' reservations without need.
+//
+// Only a record that aborts tasks has to wait for the tasks of a retired unit, and so have all records after it.
+// And an acknowledgement that has timed out may commit after the withdrawal, so the withdrawal is repeated.
+func (s *reservationStore) followRetired(naa string, saved scsi.Saved) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, h := range s.holds[naa] {
+		if h.retired && saved.FollowsWithoutAborts(h.applied) {
+			h.applied = saved.Revision
+			s.publishSoon(naa)
+		}
+	}
+	if _, served := s.applied[naa]; !served && s.failedAcks[naa] {
+		s.publishSoon(naa)
+	}
+}
+
+// acknowledge publishes acknowledgements, and remembers those whose outcome is unknown.
+func (s *reservationStore) acknowledge(ctx context.Context, acks ...elections.Acknowledgement) error {
+	err := s.nodes.acknowledge(ctx, acks...)
+	if err != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for _, ack := range acks {
+			s.failedAcks[ack.NAA] = true
+		}
+	}
+	return err
+}
+
 // renew reloads and acknowledges all records after a lost session, and so aborts the commands of the units
 // that were reset meanwhile. Like Load it acknowledges before it loads: a record that is saved in between
 // would otherwise neither be loaded nor wait for this node.
@@ -164,6 +204,9 @@ func (s *reservationStore) renew(ctx context.Context) error {
 	now := s.nodes.incarnation()
 	s.mu.Lock()
 	renewed := now.number != 0 && s.renewedIn == now
+	if !renewed {
+		clear(s.failedAcks) // they belong to a session that has ended
+	}
 	units := slices.AppendSeq(slices.Collect(maps.Keys(s.applied)), maps.Keys(s.holds))
 	s.mu.Unlock()
 	if renewed {
@@ -214,7 +257,7 @@ func (s *reservationStore) publishBatch(ctx context.Context, units []string) err
 			acks = append(acks, ack)
 		}
 	}
-	return s.nodes.acknowledge(ctx, acks...)
+	return s.acknowledge(ctx, acks...)
 }
 
 // awaitAborts waits for the tasks that records have aborted, for abortLimit at most: some of them may

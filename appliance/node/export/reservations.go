@@ -49,10 +49,11 @@ type reservationStore struct {
 
 	mu          sync.Mutex // guards what follows
 	closed      bool
-	saves       map[*saveRequest]bool   // in progress: whether the unit has been retired since the save began
+	saves       map[*saveRequest]bool   // in progress: whether the save may be that of a retired unit
 	applied     map[string]int64        // by NAA of each unit that is served: the revision in effect
 	holds       map[string][]*ackHold   // by NAA; no entry is empty
 	unpublished map[string]bool         // by NAA, while a goroutine publishes: whether there is a further change
+	failedAcks  map[string]bool         // by NAA: an acknowledgement of this session may still commit
 	unitLocks   map[string]*recordLocks // by NAA, while they are in use
 	renewedIn   sessionIncarnation      // in which renew last succeeded
 }
@@ -80,7 +81,7 @@ func newReservationStore(tbl *Table, db recordDatabase, nodes otherNodes) *reser
 		tbl: tbl, db: db, nodes: nodes, lifetime: ctx, stop: stop,
 		writes: make(chan struct{}, maxRecordWrites), resets: make(chan resetRequest, maxQueuedResets),
 		saves: map[*saveRequest]bool{}, applied: map[string]int64{}, holds: map[string][]*ackHold{},
-		unpublished: map[string]bool{}, unitLocks: map[string]*recordLocks{},
+		unpublished: map[string]bool{}, failedAcks: map[string]bool{}, unitLocks: map[string]*recordLocks{},
 	}
 	for range resetWorkers {
 		s.workers.Go(func() { s.runResets(ctx) })
@@ -115,7 +116,7 @@ func (s *reservationStore) startSave(job *saveRequest) error {
 	case len(s.saves) >= maxPendingSaves:
 		return fmt.Errorf("%d saves wait already: %w", maxPendingSaves, syscall.EAGAIN)
 	}
-	s.saves[job] = false
+	s.saves[job] = s.isRetiring(job.naa)
 	s.workers.Go(func() {
 		ctx, cancel := context.WithDeadline(s.lifetime, deadline)
 		defer cancel()
@@ -206,6 +207,7 @@ func (s *reservationStore) refresh(ctx context.Context, naa string) error {
 // aborts end. It does not wait for them, so that a slow disk delays no other unit. It fails only if the record
 // is unreadable.
 func (s *reservationStore) apply(naa string, saved scsi.Saved) error {
+	s.followRetired(naa, saved)
 	locks, put := s.locksOf(naa)
 	defer put()
 	locks.writing.Lock()
@@ -220,7 +222,7 @@ func (s *reservationStore) apply(naa string, saved scsi.Saved) error {
 	if u == nil || s.isApplied(naa, saved.Revision) {
 		return nil
 	}
-	applied, settled := s.hold(naa)
+	applied, settled := s.hold(naa, false)
 	if err := u.lu.ApplyRecord(saved, applied, settled); err != nil {
 		settled()
 		return err

@@ -66,8 +66,10 @@ func TestRetiredUnitIsAwaited(t *testing.T) {
 		if again {
 			r.serve(1)
 			must(t, r.apply(u.naa, recordAt(rigRevision+1, resetMark)))
+			r.expect(u, rigRevision+1, rigRevision) // the reset waits for the settled revision
+		} else {
+			r.expect(u, rigRevision, rigRevision)
 		}
-		r.expect(u, rigRevision, rigRevision)
 		u.disk.done(nil)
 		if write.Status != scsi.TaskAborted || write.Silent() {
 			t.Errorf("the write has ended with %v, silent %v", write.Status, write.Silent())
@@ -80,28 +82,66 @@ func TestRetiredUnitIsAwaited(t *testing.T) {
 	}
 }
 
-// A save that ends after its unit was served again must not hide its record from the new unit.
-func TestLateSaveReachesTheNextUnit(t *testing.T) {
+// Only a record that aborts tasks, and those after it, wait for a write that hangs on a retired unit.
+func TestRetiredUnitDelaysNoPlainReservation(t *testing.T) {
 	r := newStoreRig(t)
 	u := r.serve(1)
-	for range maxRecordWrites { // the save waits for its turn
-		r.writes <- struct{}{}
-	}
-	record, saved := recordAt(rigRevision+1, resetMark), make(chan error, 1)
-	r.Save(0, u.naa, record.Record, rigRevision, func(_ int64, err error) { saved <- err })
+	r.write(u)
 	r.withdraw(u)
-	next := r.serve(1)
-	write := r.write(next)
-	<-r.writes
-	must(t, <-saved)
-	r.expect(next, rigRevision, rigRevision)
-
-	must(t, r.apply(next.naa, record))
-	next.disk.done(nil)
-	if write.Status != scsi.TaskAborted {
-		t.Errorf("the record has not aborted the write, which ended with %v", write.Status)
+	for i, fields := range []string{`"generation":1`, preemption, `"generation":3`} {
+		must(t, r.apply(u.naa, recordAt(rigRevision+1+int64(i), fields)))
+		r.expect(u, rigRevision+1, rigRevision)
 	}
-	r.expect(next, rigRevision+1, rigRevision+1)
+	u.disk.done(nil)
+	r.expectLeft(u)
+}
+
+func TestLateAcknowledgementIsWithdrawn(t *testing.T) {
+	r := newStoreRig(t)
+	u := r.serve(1)
+	r.cluster.failures.Store(1)
+	must(t, r.apply(u.naa, recordAt(rigRevision+1, `"generation":1`)))
+	late, _ := r.published(u)
+	r.withdraw(u)
+	r.expectLeft(u)
+	must(t, r.cluster.acknowledge(t.Context(), late)) // the attempt that had timed out
+	must(t, r.apply(u.naa, recordAt(rigRevision+2, `"generation":2`)))
+	r.expectLeft(u)
+}
+
+// A save that ends after its unit was served again must not hide its record from the new unit. It may also begin
+// after that, for a command that was waiting for an earlier save.
+func TestLateSaveReachesTheNextUnit(t *testing.T) {
+	for _, beginsLate := range []bool{false, true} {
+		r := newStoreRig(t)
+		u := r.serve(1)
+		for range maxRecordWrites { // the save waits for its turn
+			r.writes <- struct{}{}
+		}
+		record, saved := recordAt(rigRevision+1, resetMark), make(chan error, 1)
+		save := func() { r.Save(0, u.naa, record.Record, rigRevision, func(_ int64, err error) { saved <- err }) }
+		r.write(u) // stands for the command, by keeping the unit's retirement from ending
+		if !beginsLate {
+			save()
+		}
+		r.withdraw(u)
+		next := r.serve(1)
+		write := r.write(next)
+		if beginsLate {
+			save()
+		}
+		<-r.writes
+		must(t, <-saved)
+		u.disk.done(nil)
+		r.expect(next, rigRevision, rigRevision)
+
+		must(t, r.apply(next.naa, record))
+		next.disk.done(nil)
+		if write.Status != scsi.TaskAborted {
+			t.Errorf("the record has not aborted the write, which ended with %v", write.Status)
+		}
+		r.expect(next, rigRevision+1, rigRevision+1)
+	}
 }
 
 func TestFencingDelaysNoOtherSave(t *testing.T) {
