@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -12,6 +13,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/cluster/records"
 	"lunar/datapath/protocol"
 )
 
@@ -61,7 +63,7 @@ func TestUnfinishedFailoverServesNoHost(t *testing.T) {
 	if err == nil {
 		t.Fatal("the failover has finished")
 	}
-	made := far.onlyLUN()
+	made, promoting := far.onlyLUN(), far.replicaRecord()
 	wantClosed := func(when string) {
 		t.Helper()
 		if qemuIO(t, far.portal(), "", "write -P 2 0 1M") == nil {
@@ -76,6 +78,15 @@ func TestUnfinishedFailoverServesNoHost(t *testing.T) {
 	must(t, err)
 	wantClosed("after the release")
 	must(t, qemuIO(t, near.portal(), "", "write -P 3 0 1M"))
+
+	// A former coordinator that is still promoting maps nothing.
+	late := records.WithPromotion(ctx, promoting.ID, promoting.Promotion.Term)
+	err = far.daemon.db.MergeTarget(late, iqn, promoting.VolumeID, func([]records.Target) (records.Target, error) {
+		return records.Target{Name: iqn}, nil
+	})
+	if !errors.Is(err, records.ErrPromotionEnded) {
+		t.Errorf("a late promotion: %v", err)
+	}
 
 	_, err = far.client.CreateTarget(ctx, iqn)
 	must(t, err)
@@ -101,7 +112,17 @@ func TestAbortedFailoverSparesHosts(t *testing.T) {
 	login(t, far.portal(), "iqn.2026-01.io.lunar:host", iqn)
 	_, err := far.client.ReleaseReplica(ctx, "vm", api.ReleaseReplica{})
 	apitest.WantRefusal(t, err, api.Refused, "is logged in", "--force")
-	r, err := far.client.ReleaseReplica(ctx, "vm", api.ReleaseReplica{Force: true})
+
+	// This stands for a node that is slow to drop the LUN.
+	att, release := far.daemon.parts.volumes.All()[0].Borrow()
+	image, err := att.IO.OpenImage(ctx, "dr/vm/disk.img")
+	must(t, err)
+	_, err = far.client.ReleaseReplica(ctx, "vm", api.ReleaseReplica{Force: true})
+	must(t, image.Close(ctx))
+	release()
+	apitest.WantRefusal(t, err, api.Busy, "has image Volume1/dr/vm/disk.img open")
+
+	r, err := far.client.ReleaseReplica(ctx, "vm", api.ReleaseReplica{})
 	must(t, err)
 	if targets, err := far.client.Targets(ctx); err != nil || len(targets) != 0 || r.Role != api.ReplicaStandby {
 		t.Errorf("%s, with the targets %+v: %v", r.Role, targets, err)

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"lunar/appliance/cluster/store"
 )
 
@@ -39,9 +37,13 @@ func (c *Catalog) MergeTarget(
 		if err != nil {
 			return false, err
 		}
-		return c.kv.Commit(ctx, []clientv3.Cmp{
-			r.Unchanged(), store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys + volumeID),
-		}, op)
+		guards, err := c.promotionGuards(ctx)
+		if err != nil {
+			return false, err
+		}
+		return c.kv.Commit(ctx, append(guards,
+			r.Unchanged(), store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys+volumeID),
+		), op)
 	})
 	if err != nil {
 		return fmt.Errorf("cluster: target %s: %w", name, err)

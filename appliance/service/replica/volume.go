@@ -201,7 +201,7 @@ func (v *replicaVolume) Promote(ctx context.Context, p roles.Point, term string)
 	r, err := svc.deps.Store.UpdateAmong(ctx, v.record.id, func(r *records.Replica, others []records.Replica) error {
 		r.Warnings = nil
 		r.OwnPortGroups = r.Guest && allGuard // the nodes of a site must agree on the IDs
-		if r.Promotion.Term != term || r.Promotion.Aborted {
+		if !r.Promotion.UnderWay(term) {
 			return api.Errorf(api.Busy, "the failover of replica %s has ended", r.Name)
 		}
 		if err := setSources(r, info.Sources); err != nil {
@@ -212,7 +212,7 @@ func (v *replicaVolume) Promote(ctx context.Context, p roles.Point, term string)
 	if err != nil {
 		return err
 	}
-	return svc.points(&r).Promote(ctx, p, term)
+	return svc.points(&r).Promote(records.WithPromotion(ctx, r.ID, term), p, term)
 }
 
 // whileBusy repeats a call that finds files open, for busyPatience.

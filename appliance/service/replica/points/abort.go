@@ -8,6 +8,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/export"
 	"lunar/appliance/service/images"
+	"lunar/datapath/coordinator"
 )
 
 // CheckUnmapPromoted implements roles.Volume.
@@ -37,12 +38,27 @@ func (r *Replica) UnmapPromoted(ctx context.Context, term string) error {
 			return err
 		}
 		for at := range paths {
+			if err := g.awaitClosed(ctx, at); err != nil {
+				return err
+			}
 			err := export.NewSetupAccess(g.deps.Targets).StoreDiskID(ctx, g.volume.Name(), at, records.NewDiskID())
 			if ignoreAbsent(err) != nil {
 				return fmt.Errorf("give %s a new identity: %w", g.imageName(at), err)
 			}
 		}
 		return nil
+	})
+}
+
+// awaitClosed returns when no node has the image open. A node that is slow to drop a LUN would serve it as soon as
+// the site is a standby.
+func (g *groupVolume) awaitClosed(ctx context.Context, at string) error {
+	return g.onceClosed(ctx, at, func() error {
+		f, err := g.io.Stat(ctx, at)
+		if err == nil && f.Opens > 0 {
+			return coordinator.ErrInUse
+		}
+		return ignoreAbsent(err)
 	})
 }
 

@@ -8,7 +8,7 @@ import (
 
 // A promotion that is aborted may have mapped LUNs with the identities of the other site's disks. The other site
 // is confirmed as the primary as soon as this site is a standby, and a standby has no rule that closes LUNs. So the
-// role stays promoting until the loop has unmapped them, which is after its own call of Promote has returned.
+// role stays promoting until the loop has unmapped them, and a Promote that is still running maps no more.
 
 // abortPromotion asks the loop to end a promotion.
 func (e *Engine) abortPromotion(ctx context.Context, p records.ReplicaPromotion, force bool) (*Record, error) {
@@ -36,15 +36,5 @@ func (e *Engine) finishAbort(ctx context.Context, p records.ReplicaPromotion) er
 		}
 		return nil
 	})
-	return err
-}
-
-// unmapIfLate follows each call of Promote. The loop of a former coordinator can map LUNs after the loop of the
-// present coordinator has finished the abort. A site that has images may have finished this promotion instead.
-func (e *Engine) unmapIfLate(ctx context.Context, p records.ReplicaPromotion) error {
-	r, err := e.Store.Load(ctx)
-	if err == nil && (r.Role == standby || r.Role == promoting && r.Promotion != p) {
-		return e.Volume.UnmapPromoted(ctx, p.Term)
-	}
 	return err
 }

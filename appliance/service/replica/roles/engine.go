@@ -105,12 +105,13 @@ type Volume interface {
 	// CheckPromote tells why Promote would fail, and changes nothing.
 	CheckPromote(ctx context.Context, p Point) error
 	// Promote makes the live images from p, then their targets. It never replaces or deletes an image. It
-	// keeps those that an earlier call with this term has made, which hosts may have written to.
+	// keeps those that an earlier call with this term has made, which hosts may have written to. It maps no LUN unless
+	// the record has a promotion of this term that is not aborted.
 	Promote(ctx context.Context, p Point, term string) error
 	// CheckUnmapPromoted refuses while a host is logged in to a LUN that UnmapPromoted would remove.
 	CheckUnmapPromoted(ctx context.Context, term string) error
 	// UnmapPromoted unmaps the images that Promote has made with this term, logged in or not, and gives them new
-	// identities. Their data stays.
+	// identities. Their data stays. It fails while a node has one of them open.
 	UnmapPromoted(ctx context.Context, term string) error
 }
 

@@ -117,7 +117,6 @@ var serviceMutants = []mutants.Mutant{
 		"if BROKEN { _, err := e.update(ctx, func(r *Record) error { r.become(standby); return nil }); "+
 			"return err }; $0"),
 	breaks("an abort spares hosts", "abort.go", "served && !force", "$0 && !BROKEN"),
-	breaks("a late promotion unmaps its LUNs", "abort.go", "if err == nil &&", "$0 !BROKEN &&"),
 
 	// Calls that come late, or from the wrong site.
 	breaks("a standby receives only of its term", "answers.go", "var why string",

@@ -258,7 +258,9 @@ func (t *simTask) Promote(_ context.Context, p Point, term string) error {
 			t.site.live[i] = &simImage{content: t.site.whole(p.Stored).content & ofImage[i], term: term}
 		}
 	}
-	t.site.setMapped(term, true)
+	if t.site.record.Promotion.UnderWay(term) {
+		t.site.setMapped(term, true)
+	}
 	return t.result()
 }
 

@@ -1,7 +1,6 @@
 package roles
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -166,11 +165,10 @@ func (e *Engine) finishPromotion(ctx context.Context, r *Record) error {
 	if from == nil {
 		return api.Errorf(api.Failed, "the point that was to be promoted is gone")
 	}
-	err := e.Volume.Promote(ctx, *from, promotion.Term)
-	if lateErr := e.unmapIfLate(ctx, promotion); err != nil || lateErr != nil {
-		return cmp.Or(err, lateErr)
+	if err := e.Volume.Promote(ctx, *from, promotion.Term); err != nil {
+		return err
 	}
-	_, err = e.update(ctx, func(r *Record) error {
+	_, err := e.update(ctx, func(r *Record) error {
 		if r.Promotion == promotion {
 			r.lead(promotion.Term, from.ReplicaMark, from.Past)
 			if promotion.Unplanned {
