@@ -117,14 +117,15 @@ func (m *movedDisks) followOwn(
 func (m *movedDisks) choose(ctx context.Context, at string, own *archive.Copy, left *setup.DepartedDisk) *archive.Copy {
 	disk := m.index.DiskOf(own)
 	newest, doubtful := m.successor(ctx, own, m.otherCopies(own))
-	holder := m.holderOf(disk.NAA, own, left != nil && !left.Unproven)
+	moved := left != nil && !left.Unproven
+	holder := m.holderOf(disk.NAA, own, moved)
 	skip := func(conflict bool, format string, args ...any) *archive.Copy {
 		m.r.result.Elsewhere = append(m.r.result.Elsewhere, api.ImageElsewhere{
 			Image: m.r.volumeName() + "/" + at, Reason: fmt.Sprintf(format, args...), Conflict: conflict})
 		return nil
 	}
 	switch wantsNewest := m.follows() || left != nil; {
-	case holder != nil && holder.ID != 0 && (left != nil || newest != own && m.follows()):
+	case holder != nil && holder.ID != 0 && (moved || newest != own && m.follows()):
 		return skip(false, "the disk has moved, and is in the cluster as %s", holder.Name())
 	case doubtful != nil && wantsNewest && holder == nil:
 		return skip(true, "%s has a later copy with its identity as %s, but the backups show no move: restore volume "+

@@ -271,3 +271,16 @@ func TestContinuedPointKeepsFilesOfItsSetup(t *testing.T) {
 		t.Errorf("%v, %v", swapped.liveIDs, err)
 	}
 }
+
+func TestMoveStaysProven(t *testing.T) {
+	for points, want := range map[string]bool{"V:a1 V:>W": false, "V:a1 V:>W?": true, "V:a1 V:>X": true} {
+		f := newDiskFolders(t, points)
+		w, err := archive.OpenWriter(t.Context(), f.store, idOfVolume("V"), "V", false)
+		f.check(err)
+		d := &setup.Description{Departed: []setup.DepartedDisk{{NAA: sharedNAA, Now: "W/a", Unproven: true}}}
+		f.check(searchMissing(t.Context(), w, idOfVolume("V"), d, func(map[string]bool) error { return nil }))
+		if d.Departed[0].Unproven != want {
+			t.Errorf("after %s: %+v", points, d.Departed)
+		}
+	}
+}

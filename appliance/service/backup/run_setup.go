@@ -44,8 +44,9 @@ func (b *activeBackup) addDeparted(
 		return strings.Join(slices.Sorted(maps.Values(used)), " and ")
 	}
 	describe := func(disk *setup.LiveDisk) setup.DepartedDisk {
+		proven := disk.ID != 0 && b.svc.wasBackedUpOn(ctx, disk, b.v.ID) // without an ID, its volume did not answer
 		return setup.DepartedDisk{NAA: disk.NAA, Serial: disk.Serial, Now: disk.Name(),
-			BackedUpTo: elsewhere(disk.VolumeID), Unproven: !b.svc.wasBackedUpOn(ctx, disk, b.v.ID)}
+			BackedUpTo: elsewhere(disk.VolumeID), Unproven: !proven}
 	}
 	return searchMissing(ctx, w, b.v.ID, d, func(missing map[string]bool) error {
 		return b.svc.setups.AddDeparted(ctx, d, b.v.ID, missing, parts, describe)
@@ -73,6 +74,7 @@ func searchMissing(
 	if err := search(missing); err != nil {
 		return err
 	}
+	keepProofs(d.Departed, previous.Departed)
 	wasAbsent := previous.Absent()
 	newlyUnread := slices.ContainsFunc(d.Unread, func(v string) bool { return !slices.Contains(previous.Unread, v) })
 	d.Unlocated = slices.DeleteFunc(d.Unlocated, func(naa string) bool {
@@ -80,6 +82,18 @@ func searchMissing(
 		return !wasAbsent[naa] && !mayHaveMoved
 	})
 	return nil
+}
+
+// keepProofs lets a move stay proven while the disk's new volume cannot be read.
+func keepProofs(departed, before []setup.DepartedDisk) {
+	proven := map[[2]string]bool{}
+	for _, disk := range before {
+		proven[[2]string{disk.NAA, disk.Now}] = !disk.Unproven
+	}
+	for i := range departed {
+		disk := &departed[i]
+		disk.Unproven = disk.Unproven && !proven[[2]string{disk.NAA, disk.Now}]
+	}
 }
 
 // writeSetup adds the volume's setup to a pending point. It returns the setup, or nil if an interrupted run has

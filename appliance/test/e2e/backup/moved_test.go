@@ -291,6 +291,7 @@ func TestRestoreImageFollowsDisk(t *testing.T) {
 
 // checkTrialIsSpared deletes an image of the empty volume V whose identity a trial restore on W has too.
 func checkTrialIsSpared(n *singleNode) {
+	const trialTarget = "iqn.2026-01.io.lunar:trial"
 	to := n.t.TempDir()
 	n.script("image create V/db.img --size 1MiB")
 	n.backUp(to, "V")
@@ -305,6 +306,9 @@ func checkTrialIsSpared(n *singleNode) {
 	n.script("image create V/other.img --size 1MiB")
 	n.backUp(to, "V")
 	n.refused("backup restore V/db.img --in-place --force --from "+to, "show no move")
+	n.script("target create "+trialTarget, "target map "+trialTarget+" W/db.img", "image delete --force V/other.img")
+	n.refused("backup restore V --from "+to, "W/db.img")
+	n.script("target delete --force " + trialTarget)
 	folders, _ := filepath.Glob(to + "/V-*")
 	n.script("backup restore "+filepath.Base(folders[0])+"/db.img --in-place --as V/db.img --from "+to,
 		"image delete --force V/db.img", "image delete --force V/other.img", "image delete --force W/db.img")
