@@ -47,6 +47,11 @@ func (h *discardWorker) enqueue(j discardJob) bool {
 func (h *discardWorker) run() {
 	defer close(h.ended)
 	for j := range h.jobs {
+		select {
+		case <-j.ring.stopped: // the file may be closed, and its descriptor reused
+			continue
+		default:
+		}
 		res := -int32(blkdiscard(j.fd, j.off, j.length))
 		_ = j.ring.mail.post(func() { j.ring.complete(sys.CQE{UserData: j.tag, Res: res}) }, true)
 	}
