@@ -188,16 +188,21 @@ func (lu *LogicalUnit) tryChange(c *Command, change stateChange, tries int) {
 		return
 	}
 	target, lane := c.target, c.Lane
-	save := store.Save
-	if resets, ok := store.(ResetStore); ok && lu.opts.Shared && len(fx.aborts) > 0 {
-		save = resets.SaveAborting
+	save := RecordChange{
+		Unit: lu.storeName(), Record: lu.recordOf(next, &fx), After: next.revision,
+		Source: lu, Aborts: lu.opts.Shared && len(fx.aborts) > 0,
 	}
-	save(lane, lu.storeName(), lu.recordOf(next, &fx), next.revision, func(revision int64, err error) {
+	done := func(revision int64, err error) {
 		target.onLane(offLane, lane, func() {
 			next.revision = revision // next is not published yet
 			lu.saveDone(c, change, saveResult{next, fx, err}, tries-1)
 		})
-	})
+	}
+	if resets, ok := store.(ResetStore); ok {
+		resets.SaveChange(lane, save, done)
+	} else {
+		store.Save(lane, save.Unit, save.Record, save.After, done)
+	}
 }
 
 // saveResult is the result of one ReservationStore.Save.

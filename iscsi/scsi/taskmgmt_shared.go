@@ -20,9 +20,19 @@ type ResetStore interface {
 	// done is called once, as that of Save is. A nil error means that every server has either
 	// reported the record as applied, or can no longer execute the commands that it had.
 	SaveReset(unit string, mark func(newest Saved) ([]byte, error), done func(error))
-	// SaveAborting replaces Save for a record that aborts tasks, that of PREEMPT AND ABORT. It succeeds
-	// only when the servers that have not applied the record can no longer execute their commands.
-	SaveAborting(lane int, unit string, record []byte, after int64, done func(revision int64, err error))
+	// SaveChange replaces Save. If the record aborts tasks, it succeeds only when the servers that have
+	// not applied the record can no longer execute their commands.
+	SaveChange(lane int, change RecordChange, done func(revision int64, err error))
+}
+
+// RecordChange has the arguments of ReservationStore.Save, and says where the record comes from.
+type RecordChange struct {
+	Unit   string
+	Record []byte
+	After  int64
+	// Source applies the record by itself. It may have been replaced by another unit of the same name.
+	Source *LogicalUnit
+	Aborts bool // the record is that of a PREEMPT AND ABORT
 }
 
 // clearingMark identifies one reset or CLEAR TASK SET. The zero value stands for none.

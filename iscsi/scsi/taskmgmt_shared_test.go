@@ -68,8 +68,8 @@ func (s *resetServer) SaveReset(_ string, mark func(Saved) ([]byte, error), done
 	s.follow()
 }
 
-func (s *resetServer) SaveAborting(lane int, unit string, record []byte, after int64, done func(int64, error)) {
-	s.Save(lane, unit, record, after, done)
+func (s *resetServer) SaveChange(lane int, c RecordChange, done func(int64, error)) {
+	s.Save(lane, c.Unit, c.Record, c.After, done)
 }
 
 // follow applies the newest record.

@@ -139,29 +139,25 @@ func (s *reservationStore) publishPatiently(ctx context.Context, naa string) {
 	}
 }
 
-// retire withdraws this node from a unit whose image takes no new I/O. Closing an image does not always wait for
-// the I/O under way, so the unit's tasks are aborted, and the other nodes go on waiting for this node until they
-// have ended. That holds also if this node serves the unit again meanwhile.
-func (s *reservationStore) retire(u *Unit) {
+// retire withdraws this node from a unit that is mapped nowhere any more. closeImage must make its image take no
+// new I/O. That does not always wait for the I/O under way, so the unit's tasks are aborted, and the other nodes'
+// aborts go on waiting for this node until the tasks have ended. That holds also if this node serves the unit again
+// meanwhile. The hold begins first, so that it sees every record that the unit no longer gets.
+func (s *reservationStore) retire(u *Unit, closeImage func() error) error {
 	locks, put := s.locksOf(u.naa)
 	defer put()
 	locks.applying.Lock()
-	defer locks.applying.Unlock()
 	_, ended := s.hold(u.naa, true)
 	s.mu.Lock()
 	delete(s.applied, u.naa)
-	for job := range s.saves {
-		if job.naa == u.naa {
-			s.saves[job] = true
-		}
-	}
 	s.mu.Unlock()
+	s.tbl.mu.Lock()
+	forgetUnit(s.tbl.units, u)
+	s.tbl.mu.Unlock()
+	locks.applying.Unlock()
+	err := closeImage()
 	u.lu.AbortAll(ended)
-}
-
-// isRetiring reports whether a retired unit still has tasks, which may begin saves. The caller holds mu.
-func (s *reservationStore) isRetiring(naa string) bool {
-	return slices.ContainsFunc(s.holds[naa], func(h *ackHold) bool { return h.retired })
+	return err
 }
 
 // followRetired keeps a unit that is no longer served from delaying the other nodes' reservations without need.

@@ -49,7 +49,7 @@ type reservationStore struct {
 
 	mu          sync.Mutex // guards what follows
 	closed      bool
-	saves       map[*saveRequest]bool   // in progress: whether the save may be that of a retired unit
+	saves       int                     // in progress
 	applied     map[string]int64        // by NAA of each unit that is served: the revision in effect
 	holds       map[string][]*ackHold   // by NAA; no entry is empty
 	unpublished map[string]bool         // by NAA, while a goroutine publishes: whether there is a further change
@@ -72,7 +72,8 @@ type saveRequest struct {
 	record []byte
 	after  int64
 	done   func(int64, error)
-	aborts bool // see SaveAborting
+	source *scsi.LogicalUnit // applies the record by itself; nil: no unit does
+	aborts bool
 }
 
 func newReservationStore(tbl *Table, db recordDatabase, nodes otherNodes) *reservationStore {
@@ -80,7 +81,7 @@ func newReservationStore(tbl *Table, db recordDatabase, nodes otherNodes) *reser
 	s := &reservationStore{
 		tbl: tbl, db: db, nodes: nodes, lifetime: ctx, stop: stop,
 		writes: make(chan struct{}, maxRecordWrites), resets: make(chan resetRequest, maxQueuedResets),
-		saves: map[*saveRequest]bool{}, applied: map[string]int64{}, holds: map[string][]*ackHold{},
+		applied: map[string]int64{}, holds: map[string][]*ackHold{},
 		unpublished: map[string]bool{}, failedAcks: map[string]bool{}, unitLocks: map[string]*recordLocks{},
 	}
 	for range resetWorkers {
@@ -113,16 +114,16 @@ func (s *reservationStore) startSave(job *saveRequest) error {
 	switch {
 	case s.closed:
 		return errStopping
-	case len(s.saves) >= maxPendingSaves:
+	case s.saves >= maxPendingSaves:
 		return fmt.Errorf("%d saves wait already: %w", maxPendingSaves, syscall.EAGAIN)
 	}
-	s.saves[job] = s.isRetiring(job.naa)
+	s.saves++
 	s.workers.Go(func() {
 		ctx, cancel := context.WithDeadline(s.lifetime, deadline)
 		defer cancel()
 		revision, err := s.save(ctx, job)
 		s.mu.Lock()
-		delete(s.saves, job)
+		s.saves--
 		s.mu.Unlock()
 		job.done(revision, err)
 		if err != nil && revision != 0 {
@@ -176,11 +177,13 @@ func (s *reservationStore) write(ctx context.Context, job *saveRequest) (int64, 
 	if err != nil {
 		return 0, err
 	}
+	// The source may have been retired. A unit that serves the image again may then have loaded the previous
+	// record, so the watch must bring it this record. A unit that is opened after this check loads this record.
+	own := s.tbl.serves(job.source)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// A unit that is served again may have loaded the previous record, so the watch must bring it this record.
 	// A unit that is not served gets no acknowledgement, or saves would wait for this node forever.
-	if before, served := s.applied[job.naa]; served && !s.saves[job] {
+	if before, served := s.applied[job.naa]; served && own {
 		s.applied[job.naa] = max(before, revision)
 		s.publishSoon(job.naa)
 	}
@@ -207,9 +210,9 @@ func (s *reservationStore) refresh(ctx context.Context, naa string) error {
 // aborts end. It does not wait for them, so that a slow disk delays no other unit. It fails only if the record
 // is unreadable.
 func (s *reservationStore) apply(naa string, saved scsi.Saved) error {
-	s.followRetired(naa, saved)
 	locks, put := s.locksOf(naa)
 	defer put()
+	defer s.followRetired(naa, saved) // last, since the unit may be retired meanwhile
 	locks.writing.Lock()
 	known := s.isApplied(naa, saved.Revision)
 	locks.writing.Unlock()
@@ -286,16 +289,13 @@ func (s *reservationStore) Load(unit string) (scsi.Saved, error) {
 }
 
 // Save implements scsi.ReservationStore.
-func (s *reservationStore) Save(_ int, unit string, record []byte, after int64, done func(int64, error)) {
-	s.enqueue(&saveRequest{naa: naaOf(unit), record: record, after: after, done: done})
+func (s *reservationStore) Save(lane int, unit string, record []byte, after int64, done func(int64, error)) {
+	s.SaveChange(lane, scsi.RecordChange{Unit: unit, Record: record, After: after}, done)
 }
 
-// SaveAborting implements scsi.ResetStore.
-func (s *reservationStore) SaveAborting(_ int, unit string, record []byte, after int64, done func(int64, error)) {
-	s.enqueue(&saveRequest{naa: naaOf(unit), record: record, after: after, done: done, aborts: true})
-}
-
-func (s *reservationStore) enqueue(job *saveRequest) {
+// SaveChange implements scsi.ResetStore.
+func (s *reservationStore) SaveChange(_ int, c scsi.RecordChange, done func(int64, error)) {
+	job := &saveRequest{naa: naaOf(c.Unit), record: c.Record, after: c.After, done: done, source: c.Source, aborts: c.Aborts}
 	if err := s.startSave(job); err != nil {
 		job.done(0, fmt.Errorf("reservations of %s: %w", job.naa, err))
 	}

@@ -142,10 +142,11 @@ func (r *storeRig) serve(number int) *rigUnit {
 	return u
 }
 
-func (r *storeRig) withdraw(u *rigUnit) {
+func (r *storeRig) withdraw(u *rigUnit) { r.withdrawClosing(u, func() error { return nil }) }
+
+func (r *storeRig) withdrawClosing(u *rigUnit, closeImage func() error) {
 	must(r.t, u.target.Unmap(0))
-	forgetUnit(r.tbl.units, u.Unit)
-	r.retire(u.Unit)
+	must(r.t, r.retire(u.Unit, closeImage))
 }
 
 // write returns a write that stays with the unit's disk.

@@ -87,10 +87,10 @@ func TestRetiredUnitDelaysNoPlainReservation(t *testing.T) {
 	r := newStoreRig(t)
 	u := r.serve(1)
 	r.write(u)
-	r.withdraw(u)
-	for i, fields := range []string{`"generation":1`, preemption, `"generation":3`} {
-		must(t, r.apply(u.naa, recordAt(rigRevision+1+int64(i), fields)))
-		r.expect(u, rigRevision+1, rigRevision)
+	r.withdrawClosing(u, func() error { return r.apply(u.naa, recordAt(rigRevision+1, `"generation":1`)) })
+	for i, fields := range []string{`"generation":2`, preemption, `"generation":4`} {
+		must(t, r.apply(u.naa, recordAt(rigRevision+2+int64(i), fields)))
+		r.expect(u, rigRevision+2, rigRevision)
 	}
 	u.disk.done(nil)
 	r.expectLeft(u)
@@ -119,8 +119,8 @@ func TestLateSaveReachesTheNextUnit(t *testing.T) {
 			r.writes <- struct{}{}
 		}
 		record, saved := recordAt(rigRevision+1, resetMark), make(chan error, 1)
-		save := func() { r.Save(0, u.naa, record.Record, rigRevision, func(_ int64, err error) { saved <- err }) }
-		r.write(u) // stands for the command, by keeping the unit's retirement from ending
+		change := scsi.RecordChange{Unit: u.naa, Record: record.Record, After: rigRevision, Source: u.lu}
+		save := func() { r.SaveChange(0, change, func(_ int64, err error) { saved <- err }) }
 		if !beginsLate {
 			save()
 		}
@@ -132,7 +132,6 @@ func TestLateSaveReachesTheNextUnit(t *testing.T) {
 		}
 		<-r.writes
 		must(t, <-saved)
-		u.disk.done(nil)
 		r.expect(next, rigRevision, rigRevision)
 
 		must(t, r.apply(next.naa, record))
@@ -144,11 +143,30 @@ func TestLateSaveReachesTheNextUnit(t *testing.T) {
 	}
 }
 
+// The watch must not give a unit its own record, also while an earlier unit of the image is retiring.
+func TestOwnSaveIsNotAppliedAgain(t *testing.T) {
+	r := newStoreRig(t)
+	u := r.serve(1)
+	r.write(u)
+	r.withdraw(u)
+	next := r.serve(1)
+	write := r.write(next)
+	record, saved := recordAt(rigRevision+1, resetMark), make(chan error, 1)
+	change := scsi.RecordChange{Unit: u.naa, Record: record.Record, After: rigRevision, Source: next.lu}
+	r.SaveChange(0, change, func(_ int64, err error) { saved <- err })
+	must(t, <-saved)
+	must(t, r.apply(next.naa, record))
+	next.disk.done(nil)
+	if write.Status != scsi.Good {
+		t.Errorf("the unit's own record has ended its write with %v", write.Status)
+	}
+}
+
 func TestFencingDelaysNoOtherSave(t *testing.T) {
 	const fenced = 4 * maxRecordWrites
 	r := newStoreRig(t)
 	for i := range fenced {
-		r.SaveAborting(0, fmt.Sprint(i), nil, 0, func(int64, error) {})
+		r.SaveChange(0, scsi.RecordChange{Unit: fmt.Sprint(i), Aborts: true}, func(int64, error) {})
 	}
 	eventually.True(t, "all wait for the lost node", func() bool { return r.cluster.waiting.Load() == fenced })
 	saved := make(chan error, 1)
@@ -165,7 +183,7 @@ func TestCloseAnswersWhatIsPending(t *testing.T) {
 	answers := make(chan error, 4)
 	begin := func() {
 		r.SaveReset("a", func(scsi.Saved) ([]byte, error) { return nil, nil }, func(err error) { answers <- err })
-		r.SaveAborting(0, "b", nil, 0, func(_ int64, err error) { answers <- err })
+		r.SaveChange(0, scsi.RecordChange{Unit: "b", Aborts: true}, func(_ int64, err error) { answers <- err })
 	}
 	begin()
 	eventually.True(t, "both wait for the lost node", func() bool { return r.cluster.waiting.Load() == 2 })

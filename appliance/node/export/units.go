@@ -143,15 +143,12 @@ func (tbl *Table) releaseUnit(ctx context.Context, u *Unit) error {
 	if u.luns--; u.luns > 0 {
 		return nil
 	}
-	tbl.mu.Lock()
-	forgetUnit(tbl.units, u)
-	tbl.mu.Unlock()
-	// Nothing refers to the image any more, so a cancelled ctx must not leave it open.
-	closing, stop := withCloseGrace(ctx)
-	defer stop()
-	err := u.image.Close(closing)
-	tbl.reservations.retire(u)
-	return err
+	return tbl.reservations.retire(u, func() error {
+		// Nothing refers to the image any more, so a cancelled ctx must not leave it open.
+		closing, stop := withCloseGrace(ctx)
+		defer stop()
+		return u.image.Close(closing)
+	})
 }
 
 // withCloseGrace returns a context that ends closeGrace after ctx, or after the call if ctx has ended.
@@ -170,6 +167,18 @@ func forgetUnit(units map[unitKey]*Unit, u *Unit) {
 
 // closeGrace is how long an image may go on closing after the caller's context has ended.
 const closeGrace = time.Second
+
+// serves reports whether a logical unit is that of an image which this node serves.
+func (tbl *Table) serves(lu *scsi.LogicalUnit) bool {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	for _, u := range tbl.units {
+		if u.lu == lu {
+			return true
+		}
+	}
+	return false
+}
 
 // unitByNAA returns the unit with that NAA, or nil if this node does not serve it.
 func (tbl *Table) unitByNAA(naa string) *Unit {
