@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -212,7 +213,14 @@ func (v *replicaVolume) Promote(ctx context.Context, p roles.Point, term string)
 	if err != nil {
 		return err
 	}
-	return svc.points(&r).Promote(records.WithPromotion(ctx, r.ID, term), p, term)
+	part := svc.points(&r)
+	if err = part.Promote(records.WithPromotion(ctx, r.ID, term), p, term); err != nil {
+		// A call that has outlived an abort has mapped nothing, but may have given the images their identities again.
+		if now, readErr := v.record.read(ctx); readErr == nil && now.Role == string(api.ReplicaStandby) {
+			return errors.Join(err, part.UnmapPromoted(ctx, term))
+		}
+	}
+	return err
 }
 
 // whileBusy repeats a call that finds files open, for busyPatience.
