@@ -241,6 +241,9 @@ func (a *moveAttempt) adopt(ctx context.Context, s protocol.Snapshot, at string)
 		if errors.Is(err, unix.ENOSPC) && a.isGivenUp() {
 			return nil // it stays on the source
 		}
+		if errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("the destination volume has lost the copy, as after a disk error: %w", err)
+		}
 		if !errors.Is(err, fs.ErrExist) {
 			return err
 		}
