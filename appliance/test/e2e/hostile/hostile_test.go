@@ -29,7 +29,7 @@ const (
 	// of their ratios counts.
 	round           = 400 * time.Millisecond
 	shortRounds     = 5
-	measuredRounds  = 15
+	measuredRounds  = 61       // a round's ratio varies by more than the distance to the bar
 	maxMemoryGrowth = 64 << 20 // bytes that hostile connections may leave allocated
 )
 
