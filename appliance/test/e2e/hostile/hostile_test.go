@@ -31,22 +31,27 @@ const (
 	shortRounds     = 5
 	measuredRounds  = 61       // a round's ratio varies by more than the distance to the bar
 	maxMemoryGrowth = 64 << 20 // bytes that hostile connections may leave allocated
+	// Resident memory includes garbage, which a long attack lets grow to the size of the live heap. So it is
+	// checked after memoryRounds, and the further rounds must not add to the live heap.
+	memoryRounds  = 15
+	maxHeapGrowth = 8 << 20
 )
 
 // TestOthersKeepTheirIOPS opens 1,000 connections, of which 200 are hostile.
 func TestOthersKeepTheirIOPS(t *testing.T) {
+	t.Setenv("GODEBUG", "gctrace=1") // for the live heap
 	node, portal := serve(t)
 	idle := usage(t, node)
 	readers := openSessions(t, portal)
 	readers.measureIOPS(t) // so that the baseline includes their own I/O
 	busy := usage(t, node)
 	var calm, besieged, kept []float64
-	var worst resourceUsage
+	var worst, early resourceUsage
 	rounds := shortRounds
 	if bars.Enforced() {
 		rounds = measuredRounds
 	}
-	for range rounds {
+	for i := range rounds {
 		alone := readers.measureIOPS(t)
 		end := startHostileClients(hostiles, portal, iqn)
 		time.Sleep(round / 2) // until all have connected
@@ -55,6 +60,9 @@ func TestOthersKeepTheirIOPS(t *testing.T) {
 			worst = now
 		}
 		end()
+		if i < memoryRounds {
+			early = usage(t, node)
+		}
 		calm, besieged, kept = append(calm, alone), append(besieged, beside), append(kept, beside/alone)
 	}
 	t.Logf("%d rounds: IOPS alone %.0f, besieged %.0f, kept %.2f", len(kept), labtest.Median(calm),
@@ -75,8 +83,11 @@ func TestOthersKeepTheirIOPS(t *testing.T) {
 		}
 		return nil
 	}))
-	if after.memory > busy.memory+maxMemoryGrowth {
-		t.Errorf("%d MiB of memory, %d before the attack", after.memory>>20, busy.memory>>20)
+	if early.memory > busy.memory+maxMemoryGrowth {
+		t.Errorf("%d MiB of memory, %d before the attack", early.memory>>20, busy.memory>>20)
+	}
+	if rounds > memoryRounds && (early.liveHeap == 0 || after.liveHeap > early.liveHeap+maxHeapGrowth) {
+		t.Errorf("a live heap of %d MiB, %d after %d rounds", after.liveHeap>>20, early.liveHeap>>20, memoryRounds)
 	}
 	t.Logf("idle %v; 800 sessions %v; besieged %v; afterwards %v", idle, busy, worst, after)
 }
@@ -227,14 +238,18 @@ func (c sessionGroup) measureIOPS(t *testing.T) float64 {
 // resourceUsage is the daemon's use of memory and other resources.
 type resourceUsage struct {
 	memory      int64 // resident, bytes
+	liveHeap    int64 // after the last garbage collection, bytes; 0 without GODEBUG=gctrace=1
 	descriptors int
 }
 
 func (u resourceUsage) String() string {
-	return fmt.Sprintf("%d MiB, %d descriptors", u.memory>>20, u.descriptors)
+	return fmt.Sprintf("%d MiB, %d MiB of live heap, %d descriptors", u.memory>>20, u.liveHeap>>20, u.descriptors)
 }
 
-var residentLine = regexp.MustCompile(`(?m)^VmRSS:\s+(\d+) kB$`)
+var (
+	residentLine   = regexp.MustCompile(`(?m)^VmRSS:\s+(\d+) kB$`)
+	collectionLine = regexp.MustCompile(`\d+->\d+->(\d+) MB`)
+)
 
 func usage(t *testing.T, node *lab.Lunard) resourceUsage {
 	t.Helper()
@@ -245,5 +260,11 @@ func usage(t *testing.T, node *lab.Lunard) resourceUsage {
 	labtest.Check(t, err)
 	kb, err := strconv.ParseInt(string(residentLine.FindSubmatch(status)[1]), 10, 64)
 	labtest.Check(t, err)
-	return resourceUsage{memory: kb << 10, descriptors: len(fds)}
+	u := resourceUsage{memory: kb << 10, descriptors: len(fds)}
+	if all := collectionLine.FindAllStringSubmatch(node.Log(), -1); len(all) > 0 {
+		mib, err := strconv.ParseInt(all[len(all)-1][1], 10, 64)
+		labtest.Check(t, err)
+		u.liveHeap = mib << 20
+	}
+	return u
 }
