@@ -321,7 +321,7 @@ func (t *simTask) forgiveDeletion(before *Record) {
 func (t *simTask) checkRole(before *Record) {
 	s, r := t.site, &t.site.record
 	t.seen[before.Role+" to "+r.Role]++
-	if before.Role == standby && r.Role == primary && r.Serial == before.Serial {
+	if (before.Role == standby || before.Promotion.Aborted) && r.Role == primary && r.Serial == before.Serial {
 		t.fail("%s becomes the primary unasked", s.name)
 	}
 	if r.Role == primary {
