@@ -313,9 +313,13 @@ func (m *MovableUnit) Leave() {
 	m.change(func(now *movableState) *movableState { return &movableState{image: now.image, mode: modeLeft} })
 }
 
-// Close fails all further operations, and closes the image.
-func (m *MovableUnit) Close(ctx context.Context) error {
-	//nolint:contextcheck // the timer of waiting operations outlives the call
+// Stop fails all further operations.
+func (m *MovableUnit) Stop() {
 	m.change(func(now *movableState) *movableState { return &movableState{image: now.image, mode: modeClosed} })
+}
+
+// Close calls Stop, and closes the image.
+func (m *MovableUnit) Close(ctx context.Context) error {
+	m.Stop() //nolint:contextcheck // the timer of waiting operations outlives the call
 	return m.Image().Close(ctx)
 }

@@ -20,13 +20,13 @@ var modeCommands = []commandSpec{
 		opcode: 0x15, action: noServiceAction, name: "MODE SELECT(6)",
 		usage: []byte{0x15, 0x11, 0, 0, 0xFF, 0x00},
 		dir:   DataOut, length: func(cdb *[16]byte) int { return int(cdb[4]) },
-		class: classWrite, flags: passUnready, run: modeSelect,
+		class: classWrite, flags: passUnready | savesRecord, run: modeSelect,
 	},
 	{
 		opcode: 0x55, action: noServiceAction, name: "MODE SELECT(10)",
 		usage: []byte{0x55, 0x11, 0, 0, 0, 0, 0, 0xFF, 0xFF, 0x00},
 		dir:   DataOut, length: func(cdb *[16]byte) int { return be16(cdb[7:]) },
-		class: classWrite, flags: passUnready, run: modeSelect,
+		class: classWrite, flags: passUnready | savesRecord, run: modeSelect,
 	},
 }
 

@@ -28,7 +28,7 @@ const (
 )
 
 // commandFlag is a set of properties of a command.
-type commandFlag uint8
+type commandFlag uint16
 
 const (
 	// passAttention: a pending unit attention does not stop the command (SAM-5 §5.14).
@@ -47,6 +47,8 @@ const (
 	notIdempotent
 	// piecewise: the handler supports long transfers in pieces, see pieces.go.
 	piecewise
+	// savesRecord: the command changes no block, but saves the unit's record and so may wait for other servers.
+	savesRecord
 )
 
 // commandSpec is one supported command. usage is the CDB usage data of REPORT SUPPORTED OPERATION

@@ -65,7 +65,8 @@ func reserveInSpec(action byte, name string, read func(*reservationState) []byte
 func reserveOutSpec(action reservationAction, name string) commandSpec {
 	usage := []byte{opPersistentReserveOut, byte(action), 0xFF, 0, 0, 0xFF, 0xFF, 0xFF, 0xFF, 0x00}
 	return commandSpec{opcode: opPersistentReserveOut, action: int(action), name: "PERSISTENT RESERVE OUT, " + name, usage: usage,
-		dir: DataOut, length: reserveOutLength, class: classOwn, flags: reserveFlags | notIdempotent, run: persistentReserveOut}
+		dir: DataOut, length: reserveOutLength, class: classOwn, flags: reserveFlags | notIdempotent | savesRecord,
+		run: persistentReserveOut}
 }
 
 func reportReserveCapabilities(c *Command) {

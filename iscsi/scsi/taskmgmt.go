@@ -96,9 +96,21 @@ func (t *Target) onLane(here, lane int, fn func()) {
 // when all have left the backend. Tasks of the requesting nexus, by, get no response. If TAS is 0,
 // neither do the others, whose nexuses then get COMMANDS CLEARED BY ANOTHER INITIATOR if notify is
 // set (SAM-5 §5.6). Matching copies that other units make into this unit are stopped and awaited too.
+// If there is a requesting nexus, the same goes for the unit's predecessors.
 func (lu *LogicalUnit) abortTasks(by *Nexus, here int, notify bool, match func(*itlNexus) bool, finish func(lane int)) {
-	silent := !lu.modes().taskAbortedStatus
 	wait := newTaskWaitGroup(finish)
+	if by != nil && lu.opts.Predecessors != nil {
+		for _, former := range lu.opts.Predecessors(lu) {
+			former.abortOwnTasks(by, here, notify, match, wait)
+		}
+	}
+	lu.abortOwnTasks(by, here, notify, match, wait)
+	wait.done(here)
+}
+
+// abortOwnTasks is the part of abortTasks for one unit. It adds the tasks to wait.
+func (lu *LogicalUnit) abortOwnTasks(by *Nexus, here int, notify bool, match func(*itlNexus) bool, wait *taskWaitGroup) {
+	silent := !lu.modes().taskAbortedStatus
 	for _, it := range lu.nexuses(match) {
 		wait.pending.Add(1)
 		own := it.nexus == by
@@ -111,7 +123,6 @@ func (lu *LogicalUnit) abortTasks(by *Nexus, here int, notify bool, match func(*
 		})
 	}
 	lu.stopIncomingCopies(here, match, wait)
-	wait.done(here)
 }
 
 // completeOnLane makes the finish function that reports FUNCTION COMPLETE on the requester's lane.
@@ -280,18 +291,23 @@ func (lu *LogicalUnit) clearTaskSet(by *Nexus, lane int, finish func(lane int)) 
 // AbortAll aborts the tasks of a unit that is mapped nowhere any more, and stops the copies into it. Since no
 // host has asked for that, the tasks end with TASK ABORTED whatever TAS is. A host repeats such a task, so a
 // COMPARE AND WRITE or PERSISTENT RESERVE OUT that has begun keeps its result. Any goroutine may call AbortAll.
-// done is called once, on any goroutine, when all tasks have left the backend.
+// done is called once, on any goroutine, when all tasks have left the backend. It does not wait for a task that
+// saves the unit's record, because the store may hold that save back until done is called.
 func (lu *LogicalUnit) AbortAll(done func()) {
 	wait := newTaskWaitGroup(func(int) { done() })
 	for _, it := range lu.nexuses(nil) {
 		wait.pending.Add(1)
 		it.nexus.target.onLane(offLane, it.lane, func() {
 			it.endTasks(func(c *Command) {
+				w := wait
+				if c.spec != nil && c.spec.has(savesRecord) {
+					w = newTaskWaitGroup(func(int) {}) // nobody waits for it
+				}
 				if c.state == taskEnabled && c.spec.has(notIdempotent) {
-					wait.pending.Add(1)
-					c.waiters = append(c.waiters, wait)
+					w.pending.Add(1)
+					c.waiters = append(c.waiters, w)
 				} else {
-					c.abort(false, wait)
+					c.abort(false, w)
 				}
 			})
 			wait.done(it.lane)

@@ -356,3 +356,28 @@ func TestAbortAllKeepsTheResultOfCompareAndWrite(t *testing.T) {
 		t.Errorf("done: %t, COMPARE AND WRITE: %v, WRITE: %v", ended, swap.Status, write.Status)
 	}
 }
+
+// A store that withholds its acknowledgement until AbortAll is done would otherwise wait for its own save.
+func TestAbortAllDoesNotAwaitASave(t *testing.T) {
+	x := newResetCluster(t, 1)
+	s := x.servers[0]
+	c, _ := s.start(s.nexus, 0, Simple, 1, outCDB(actionRegister, 0, 24), outList(0, keyA, 0), 0)
+	ended := false
+	s.unit.AbortAll(func() { ended = true })
+	if !ended || c.state == taskIdle {
+		t.Errorf("done: %t, with the command in state %v", ended, c.state)
+	}
+	x.settle()
+	if c.state != taskIdle || c.Status != Good {
+		t.Errorf("PERSISTENT RESERVE OUT has lost its result: %v", c.Status)
+	}
+}
+
+func TestAbortAllWithAQueuedUnknownCommand(t *testing.T) {
+	b := newTestbed(t, 64, nil)
+	b.blockedWrite(b.nexus, Simple, 1)
+	unknown, _ := b.start(b.nexus, 0, Ordered, 2, cdb(0xC7), nil, 0)
+	b.unit.AbortAll(func() {})
+	b.store.release()
+	b.wantStatus(unknown, TaskAborted)
+}

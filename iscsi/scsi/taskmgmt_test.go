@@ -180,6 +180,66 @@ func TestTasksOfOldMappings(t *testing.T) {
 	}
 }
 
+func TestTasksOfAPredecessor(t *testing.T) {
+	functions := map[string]func(b *testbed, done func(ManagementResponse)){
+		"abort task set": func(b *testbed, done func(ManagementResponse)) { b.target.AbortTaskSet(b.nexus, 0, 0, done) },
+		"clear task set": func(b *testbed, done func(ManagementResponse)) { b.target.ClearTaskSet(b.nexus, 0, 0, done) },
+		"LUN reset":      func(b *testbed, done func(ManagementResponse)) { b.target.LUNReset(b.nexus, 0, 0, done) },
+	}
+	for name, abort := range functions {
+		for _, absent := range []bool{false, true} {
+			b := newTestbed(t, 64, nil)
+			c, _ := b.blockedWrite(b.nexus, Simple, 7)
+			b.replaceUnit(absent)
+			var r managementResponses
+			abort(b, r.done)
+			if r.count != 0 {
+				t.Errorf("%s, absent %v: complete with the task in the backend", name, absent)
+			}
+			b.store.release()
+			if r.count != 1 || r.last != FunctionComplete || c.Status != TaskAborted {
+				t.Errorf("%s, absent %v: %d answers, %v, task %v", name, absent, r.count, r.last, c.Status)
+			}
+		}
+	}
+}
+
+func TestPreemptionAwaitsAPredecessor(t *testing.T) {
+	b := newTestbed(t, 64, nil)
+	victim := b.login("victim")
+	write, _ := b.blockedWrite(victim, Simple, 7)
+	otherPath := b.target.NewNexus(victim.initiator, victim.port+1)
+	b.pending(otherPath)
+	spared, _ := b.blockedWrite(otherPath, Simple, 7)
+	b.replaceUnit(false)
+	for n, key := range map[*Nexus]uint64{b.nexus: keyA, victim: keyB} {
+		b.pending(n)
+		b.registerKey(n, key)
+	}
+	list := outList(keyA, keyB, 0)
+	preempt, done := b.start(b.nexus, 0, Simple, 8, outCDB(actionPreemptAbort, writeExclusive, len(list)), list, 0)
+	if *done != 0 {
+		t.Errorf("complete with the victim's write in the backend: %v", preempt.Status)
+	}
+	b.store.release()
+	if *done != 1 || preempt.Status != Good || write.Status != TaskAborted || spared.Status != Good {
+		t.Errorf("%d answers, %v, write %v, on the other path %v", *done, preempt.Status, write.Status, spared.Status)
+	}
+}
+
+// replaceUnit maps a successor of the testbed's unit.
+func (b *testbed) replaceUnit(absent bool) {
+	o := b.unit.opts
+	o.Absent, o.Predecessors = absent, func(*LogicalUnit) []*LogicalUnit { return []*LogicalUnit{b.unit} }
+	next, err := NewLogicalUnit(b.store, o)
+	if err == nil {
+		err = b.target.Replace(0, next)
+	}
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
 func TestAbortTaskSetLeavesOthers(t *testing.T) {
 	b := newTestbed(t, 64, nil)
 	other := b.login("other")

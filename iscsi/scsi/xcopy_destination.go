@@ -1,6 +1,9 @@
 package scsi
 
-import "slices"
+import (
+	"bytes"
+	"slices"
+)
 
 // An EXTENDED COPY is a task of the unit that received it, but it may write other units. A host that
 // fences or resets such a destination writes newer data as soon as it has the response. So the copy
@@ -72,13 +75,13 @@ func (j *copyJob) stop(w *taskWaitGroup) {
 	c.lastUnit.cancel(c.Lane)
 }
 
-// preempted returns the filter for the tasks that PREEMPT AND ABORT ends. A copy from another unit
+// preempted returns the filter for the tasks that PREEMPT AND ABORT ends. A copy from another disk
 // is admitted by any registration of its initiator port, so it matches through any target port.
 func (lu *LogicalUnit) preempted(victims []nexusID) func(*itlNexus) bool {
 	return func(it *itlNexus) bool {
 		id := it.id()
 		return slices.ContainsFunc(victims, func(v nexusID) bool {
-			return v == id || it.lu != lu && v.initiator == id.initiator
+			return v == id || !bytes.Equal(it.lu.opts.NAA, lu.opts.NAA) && v.initiator == id.initiator
 		})
 	}
 }

@@ -139,8 +139,8 @@ func (s *reservationStore) publishPatiently(ctx context.Context, naa string) {
 	}
 }
 
-// retire withdraws this node from a unit that is mapped nowhere any more. closeImage must make its image take no
-// new I/O. That does not always wait for the I/O under way, so the unit's tasks are aborted, and the other nodes'
+// retire withdraws this node from a unit that is mapped nowhere any more. Its image must take no new I/O by now.
+// closeImage does not always wait for the I/O under way, so the unit's tasks are aborted, and the other nodes'
 // aborts go on waiting for this node until the tasks have ended. That holds also if this node serves the unit again
 // meanwhile. The hold begins first, so that it sees every record that the unit no longer gets.
 func (s *reservationStore) retire(u *Unit, closeImage func() error) error {
@@ -156,7 +156,10 @@ func (s *reservationStore) retire(u *Unit, closeImage func() error) error {
 	s.tbl.mu.Unlock()
 	locks.applying.Unlock()
 	err := closeImage()
-	u.lu.AbortAll(ended)
+	u.lu.AbortAll(func() {
+		s.tbl.lineage.remove(u)
+		ended()
+	})
 	return err
 }
 
@@ -257,7 +260,7 @@ func (s *reservationStore) publishBatch(ctx context.Context, units []string) err
 }
 
 // awaitAborts waits for the tasks that records have aborted, for abortLimit at most: some of them may
-// end only when I/O has resumed.
+// end only when I/O has resumed. A retired unit does not count, since it starts no I/O when the others resume.
 func (s *reservationStore) awaitAborts(ctx context.Context) {
 	const poll = 10 * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, abortLimit)
@@ -272,5 +275,10 @@ func (s *reservationStore) awaitAborts(ctx context.Context) {
 func (s *reservationStore) isAborting() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.holds) > 0
+	for _, holds := range s.holds {
+		if slices.ContainsFunc(holds, func(h *ackHold) bool { return !h.retired }) {
+			return true
+		}
+	}
+	return false
 }

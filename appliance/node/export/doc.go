@@ -3,6 +3,7 @@
 //   - service.go, access.go, disk_id.go: `lunarctl target`, CHAP, and the identity of a disk
 //   - attach.go, attach_sync.go, portals.go: a target per image, for plugins and drivers
 //   - table.go, units.go, reconcile.go: what this node serves now, and following the database
+//   - lineage.go: the former units of a disk, whose stalled writes a reset has to await
 //   - alua.go: which paths initiators are to use, and when they are sent to other nodes
 //   - site_rules.go: how the paths to a replicated disk rank against those of the other site
 //   - reservations.go: persistent reservations, shared by all nodes

@@ -132,11 +132,12 @@ func newStoreRig(t *testing.T) *storeRig {
 // serve maps the unit with that number.
 func (r *storeRig) serve(number int) *rigUnit {
 	naa, disk := fmt.Appendf(nil, "\x30%07d", number), &stalledBackend{}
-	lu, err := scsi.NewLogicalUnit(disk, scsi.UnitOptions{NAA: naa, Serial: "1"})
+	name := hex.EncodeToString(naa)
+	lu, err := scsi.NewLogicalUnit(disk, scsi.UnitOptions{NAA: naa, Serial: "1", Predecessors: r.tbl.lineage.predecessors(name)})
 	must(r.t, err)
-	u := &rigUnit{Unit: &Unit{lu: lu, naa: hex.EncodeToString(naa)}, disk: disk}
+	u := &rigUnit{Unit: &Unit{lu: lu, naa: name}, disk: disk}
 	u.target = scsi.NewTarget(rigTarget, scsi.TargetOptions{Reservations: scsi.ReservationOptions{Store: r}})
-	r.tbl.units[unitKey{path: u.naa}] = u.Unit
+	r.tbl.addUnit(unitKey{path: u.naa}, u.Unit)
 	r.cluster.stored[u.naa] = recordAt(rigRevision, `"generation":0`)
 	must(r.t, u.target.Map(0, lu))
 	return u

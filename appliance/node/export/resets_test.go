@@ -82,6 +82,29 @@ func TestRetiredUnitIsAwaited(t *testing.T) {
 	}
 }
 
+// Without a cluster no acknowledgement is awaited, so the reset itself has to find the former unit.
+func TestResetOnASingleNodeAwaitsTheFormerUnit(t *testing.T) {
+	r := newStoreRig(t)
+	former := r.serve(1)
+	r.write(former)
+	r.withdraw(former)
+	if r.isAborting() {
+		t.Error("a new session would wait for the retired unit")
+	}
+	next, answered := r.serve(1), false // through another target
+	next.target.LUNReset(next.target.NewNexus("other", 1), 0, 0, func(scsi.ManagementResponse) { answered = true })
+	if answered {
+		t.Error("the reset is complete while an older write is with the disk")
+	}
+	former.disk.done(nil)
+	if got := r.tbl.lineage.predecessors(next.naa)(former.lu); len(got) > 0 {
+		t.Error("a late PREEMPT AND ABORT of the former unit would abort its successor's tasks")
+	}
+	if left := r.tbl.lineage.of(next.naa); !answered || len(left) != 1 {
+		t.Errorf("after the write: answered %t, with %d units listed", answered, len(left))
+	}
+}
+
 // Only a record that aborts tasks, and those after it, wait for a write that hangs on a retired unit.
 func TestRetiredUnitDelaysNoPlainReservation(t *testing.T) {
 	r := newStoreRig(t)

@@ -54,6 +54,7 @@ type Table struct {
 
 	directory    *unitDirectory
 	reservations *reservationStore
+	lineage      unitLineage
 	statesMu     sync.Mutex // orders the changes of access states; taken before mu
 
 	siteRules        atomic.Pointer[[]SiteRule]

@@ -69,10 +69,15 @@ func (tbl *Table) acquireUnit(ctx context.Context, l records.LUN) (*Unit, error)
 	if err != nil {
 		return nil, err
 	}
+	tbl.addUnit(key, u)
+	return u, nil
+}
+
+func (tbl *Table) addUnit(key unitKey, u *Unit) {
+	tbl.lineage.add(u)
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
 	tbl.units[key] = u
-	return u, nil
 }
 
 // OpenUnit opens a LUN's image as a logical unit, without adding it to the table.
@@ -109,7 +114,10 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 
 func (tbl *Table) unitOptions(l records.LUN, naa []byte) scsi.UnitOptions {
 	_, readOnly := imageName("", l.Path)
-	return scsi.UnitOptions{NAA: naa, Serial: l.Serial, Thin: true, ReadOnly: readOnly, Shared: tbl.membership.Current().Shared}
+	return scsi.UnitOptions{
+		NAA: naa, Serial: l.Serial, Thin: true, ReadOnly: readOnly, Shared: tbl.membership.Current().Shared,
+		Predecessors: tbl.lineage.predecessors(l.NAA),
+	}
 }
 
 // placeholderUnit returns the unit that initiators see while a LUN's image cannot be opened here.
@@ -121,6 +129,7 @@ func (tbl *Table) placeholderUnit(l records.LUN) (*scsi.LogicalUnit, error) {
 	}
 	o := tbl.unitOptions(l, naa)
 	o.Absent = true
+	o.Predecessors = func(*scsi.LogicalUnit) []*scsi.LogicalUnit { return tbl.lineage.of(l.NAA) }
 	lu, err := scsi.NewLogicalUnit(nil, o)
 	if err == nil {
 		err = lu.SetPortGroups(tbl.placeholderGroups(unitKey{l.VolumeID, l.Path}))
@@ -143,6 +152,7 @@ func (tbl *Table) releaseUnit(ctx context.Context, u *Unit) error {
 	if u.luns--; u.luns > 0 {
 		return nil
 	}
+	u.image.Stop() //nolint:contextcheck // the timer of waiting operations outlives the call
 	return tbl.reservations.retire(u, func() error {
 		// Nothing refers to the image any more, so a cancelled ctx must not leave it open.
 		closing, stop := withCloseGrace(ctx)
@@ -170,22 +180,19 @@ const closeGrace = time.Second
 
 // serves reports whether a logical unit is that of an image which this node serves.
 func (tbl *Table) serves(lu *scsi.LogicalUnit) bool {
-	tbl.mu.RLock()
-	defer tbl.mu.RUnlock()
-	for _, u := range tbl.units {
-		if u.lu == lu {
-			return true
-		}
-	}
-	return false
+	return tbl.findUnit(func(u *Unit) bool { return u.lu == lu }) != nil
 }
 
 // unitByNAA returns the unit with that NAA, or nil if this node does not serve it.
 func (tbl *Table) unitByNAA(naa string) *Unit {
+	return tbl.findUnit(func(u *Unit) bool { return u.naa == naa })
+}
+
+func (tbl *Table) findUnit(match func(*Unit) bool) *Unit {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
 	for _, u := range tbl.units {
-		if u.naa == naa {
+		if match(u) {
 			return u
 		}
 	}
