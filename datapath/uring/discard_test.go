@@ -2,14 +2,19 @@ package uring_test
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/uring"
 	"lunar/datapath/uring/uringtest"
+	"lunar/internal/eventually"
 )
 
 func TestDiscardFile(t *testing.T) {
@@ -28,6 +33,44 @@ func TestDiscardByIoctl(t *testing.T) {
 	e := uringtest.Open(t, uring.Options{})
 	defer uring.DenyDiscardCommand()()
 	checkDiscard(t, e, register(t, e, int(openLoop(t).Fd())))
+}
+
+// TestCloseWithAHungDiscard closes the engine and the device while one ioctl hangs and another waits.
+func TestCloseWithAHungDiscard(t *testing.T) {
+	e, err := uring.Open(uring.Options{PoolBytes: 1 << 20, Grace: 10 * time.Millisecond, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer uring.DenyDiscardCommand()()
+	began, resume := make(chan int, 2), make(chan struct{})
+	defer uring.ReplaceDiscardIoctl(func(fd int) { began <- fd; <-resume })()
+	loop := openLoop(t)
+	f, err := e.Register(int(loop.Fd()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	onRing(t, e, func(r *uring.Ring) {
+		for range 2 {
+			r.Submit(&uring.Op{Code: uring.Discard, File: f, Length: 4096, Done: func(*uring.Op) {}})
+		}
+	})
+	fd := wait(t, began)
+	eventually.True(t, "the second discard waits", func() bool { return uring.QueuedDiscards(e) == 1 })
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	closed := make(chan error, 1)
+	go func() { closed <- errors.Join(e.Close(ended), f.Close(), loop.Close()) }()
+	_ = wait(t, closed) // reports the abandoned operations
+
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
+		t.Errorf("the ioctl's descriptor is no longer the device's: %v", err)
+	}
+	close(resume)
+	uring.AwaitDiscardWorker(e)
+	if len(began) > 0 {
+		t.Error("a discard has begun after the engine was closed")
+	}
 }
 
 // checkDiscard fills 1 MiB, discards one part, zeroes another and verifies the whole.

@@ -95,7 +95,7 @@ func (e *Engine) stopRings(ctx context.Context) error {
 			<-r.stopped
 		}
 	}
-	e.discards.stop()
+	e.discards.stop(ctx)
 	var all error
 	for _, r := range e.rings {
 		all = errors.Join(all, r.closeErr)

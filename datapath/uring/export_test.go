@@ -16,6 +16,23 @@ func DenyDiscardCommand() (undo func()) {
 	return func() { codes[Discard].prep = old }
 }
 
+// ReplaceDiscardIoctl makes the discard worker call fn in place of the ioctl.
+func ReplaceDiscardIoctl(fn func(fd int)) (undo func()) {
+	old := blkdiscard
+	blkdiscard = func(fd int, _, _ int64) unix.Errno { fn(fd); return 0 }
+	return func() { blkdiscard = old }
+}
+
+// QueuedDiscards returns the number of discards that wait for the worker.
+func QueuedDiscards(e *Engine) int {
+	e.discards.mu.Lock()
+	defer e.discards.mu.Unlock()
+	return len(e.discards.jobs)
+}
+
+// AwaitDiscardWorker waits until the worker of a closed engine has ended.
+func AwaitDiscardWorker(e *Engine) { <-e.discards.ended }
+
 // Unsubmitted returns the number of requests that are built and not yet handed to the kernel.
 func Unsubmitted(r *Ring) int { return r.sys.Pending() }
 
