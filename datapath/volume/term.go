@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"lunar/datapath/protocol"
 )
 
@@ -111,6 +113,26 @@ func (v *Volume) call(ctx context.Context, do func(ctx context.Context, t *term,
 		}
 		t = v.term.Load()
 	}
+}
+
+// ErrEpochOver refuses a change that was meant for an earlier coordinator: see Volume.InEpoch.
+var ErrEpochOver = fmt.Errorf("the volume has another coordinator by now: %w", unix.ECANCELED)
+
+type epochKey struct{ v *Volume }
+
+// InEpoch returns a context with which changes to the volume's files and attributes fail with ErrEpochOver once a
+// later coordinator has taken over. Otherwise such a change is retried there, and may undo what that coordinator's
+// node has done meanwhile.
+func (v *Volume) InEpoch(ctx context.Context, epoch uint64) context.Context {
+	return context.WithValue(ctx, epochKey{v}, epoch)
+}
+
+// checkEpoch enforces InEpoch.
+func (v *Volume) checkEpoch(ctx context.Context, t *term) error {
+	if last, limited := ctx.Value(epochKey{v}).(uint64); limited && t.epoch > last {
+		return fmt.Errorf("volume %s: %w", v.opts.Name, ErrEpochOver)
+	}
+	return nil
 }
 
 // waitBudget is how long a call may still wait for a coordinator.

@@ -2,7 +2,6 @@ package replica
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"lunar/appliance/api"
@@ -108,8 +107,10 @@ func (svc *Service) requireGuard(ctx context.Context, needed bool) error {
 // ReleaseReplica implements server.Replicas.
 func (svc *Service) ReleaseReplica(ctx context.Context, name string, order api.ReleaseReplica) (api.Replica, error) {
 	err := svc.command(ctx, name, func(ctx context.Context, r *records.Replica, e *roles.Engine) error {
-		if err := svc.checkAbort(ctx, r); err != nil {
-			return err
+		if r.Role == string(api.ReplicaPromoting) { // a coordinator of release 0.7 would go on promoting
+			if err := svc.requireOfCoordinator(ctx, r, api.FeatureReplicaGuard, "unmap the LUNs of a failover"); err != nil {
+				return err
+			}
 		}
 		return e.Release(ctx, order.Force)
 	})
@@ -117,17 +118,6 @@ func (svc *Service) ReleaseReplica(ctx context.Context, name string, order api.R
 		return api.Replica{}, err
 	}
 	return svc.Replica(ctx, name)
-}
-
-// checkAbort refuses to abort a promotion that a node of release 0.7 would go on with.
-func (svc *Service) checkAbort(ctx context.Context, r *records.Replica) error {
-	node, absent := svc.deps.Peers.Find(svc.coordinator(r))
-	if absent == nil && r.Role == string(api.ReplicaPromoting) && !slices.Contains(node.Features, api.FeatureReplicaGuard) &&
-		svc.requireGuard(ctx, true) != nil { // the record lags behind an upgrade
-		return api.Errorf(api.Unavailable, "node %s coordinates volume %s, and cannot unmap the LUNs of a failover",
-			node.Name, svc.volumeName(r)).WithHint("upgrade it, or: lunarctl volume move %s", svc.volumeName(r))
-	}
-	return nil
 }
 
 // DeleteReplicaPoint implements server.Replicas.

@@ -9,8 +9,10 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/replica/roles"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/volume"
 )
 
 // retryPause is the wait after a failure that the engine has not seen.
@@ -123,7 +125,36 @@ func (l *replicaLoop) step(ctx context.Context, far *farSite) (wait time.Duratio
 	}
 	e := svc.engine(&r, far)
 	e.Store = &stepRecord{l.record, svc.placedRecord(&r), l.checkTerm}
+	e.Volume = &stepVolume{e.Volume, l}
 	return e.Step(ctx)
+}
+
+// stepVolume confines a promotion and its abort to the loop's term. Both store disk identities, and a former
+// coordinator's loop must not overwrite what the present coordinator's loop has stored.
+type stepVolume struct {
+	roles.Volume
+	loop *replicaLoop
+}
+
+func (v *stepVolume) Promote(ctx context.Context, p roles.Point, term string) error {
+	return v.inTerm(ctx, func(ctx context.Context) error { return v.Volume.Promote(ctx, p, term) })
+}
+
+func (v *stepVolume) UnmapPromoted(ctx context.Context, term string) error {
+	return v.inTerm(ctx, func(ctx context.Context) error { return v.Volume.UnmapPromoted(ctx, term) })
+}
+
+func (v *stepVolume) inTerm(ctx context.Context, call func(context.Context) error) error {
+	var io *volume.Volume
+	all := v.loop.record.svc.deps.Volumes
+	err := all.With(all.NameOf(v.loop.volumeID), func(_ *volumes.Volume, att *volumes.Attachment) error {
+		io = att.IO
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return call(io.InEpoch(ctx, v.loop.term.Epoch()))
 }
 
 // checkTerm ends the loop if its term is over, which supervise would notice later.

@@ -143,11 +143,16 @@ func (svc *Service) coordinator(r *records.Replica) string {
 
 // checkCoordinator refuses a replica whose volume is coordinated by a node that runs no loop.
 func (svc *Service) checkCoordinator(ctx context.Context, r *records.Replica) error {
+	return svc.requireOfCoordinator(ctx, r, api.FeatureReplication, "replicate")
+}
+
+// requireOfCoordinator fails if the coordinator of a replica's volume lacks the feature that it needs for action.
+func (svc *Service) requireOfCoordinator(ctx context.Context, r *records.Replica, feature, action string) error {
 	node, absent := svc.deps.Peers.Find(svc.coordinator(r))
-	if absent == nil && !slices.Contains(node.Features, api.FeatureReplication) &&
-		svc.deps.Peers.Require(ctx, api.FeatureReplication) != nil { // the record lags behind an upgrade
-		return api.Errorf(api.Unavailable, "node %s coordinates volume %s, and cannot replicate",
-			node.Name, svc.volumeName(r)).WithHint("upgrade it, or: lunarctl volume move %s", svc.volumeName(r))
+	if absent == nil && !slices.Contains(node.Features, feature) &&
+		svc.deps.Peers.Require(ctx, feature) != nil { // the record lags behind an upgrade
+		return api.Errorf(api.Unavailable, "node %s coordinates volume %s, and cannot %s",
+			node.Name, svc.volumeName(r), action).WithHint("upgrade it, or: lunarctl volume move %s", svc.volumeName(r))
 	}
 	return nil
 }

@@ -214,13 +214,16 @@ func (v *replicaVolume) Promote(ctx context.Context, p roles.Point, term string)
 		return err
 	}
 	part := svc.points(&r)
-	if err = part.Promote(records.WithPromotion(ctx, r.ID, term), p, term); err != nil {
-		// A call that has outlived an abort has mapped nothing, but may have given the images their identities again.
-		if now, readErr := v.record.read(ctx); readErr == nil && now.Role == string(api.ReplicaStandby) {
-			return errors.Join(err, part.UnmapPromoted(ctx, term))
-		}
+	err = part.Promote(records.WithPromotion(ctx, r.ID, term), p, term)
+	if allGuard {
+		return err
 	}
-	return err
+	// A node of release 0.7 ends a promotion by making the site a standby at once, and unmaps nothing.
+	now, readErr := v.record.read(ctx)
+	if readErr == nil && now.Role == string(api.ReplicaStandby) {
+		return errors.Join(err, part.UnmapPromoted(ctx, term))
+	}
+	return errors.Join(err, readErr)
 }
 
 // whileBusy repeats a call that finds files open, for busyPatience.

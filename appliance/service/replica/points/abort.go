@@ -3,7 +3,6 @@ package points
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/export"
@@ -78,12 +77,10 @@ func (g *groupVolume) findPromoted(ctx context.Context, term string) (imagePaths
 		if images.IsReserved(f.Path) {
 			continue
 		}
-		isIt := g.mapsOneOf(imagePaths{f.Path: true})
-		mapsIt := func(t records.Target) bool { return slices.ContainsFunc(t.LUNs, isIt) }
 		switch mark, err := readMark(ctx, g.io, f.Path, f.ID); {
 		case err == nil && mark.replica == g.ID && mark.purpose == term:
 			paths[f.Path] = true
-		case ignoreAbsent(err) != nil && (ctx.Err() != nil || slices.ContainsFunc(targets, mapsIt)):
+		case ignoreAbsent(err) != nil && (ctx.Err() != nil || g.isMapped(targets, f.Path)):
 			return nil, fmt.Errorf("cannot tell whether the failover has made %s: %w", g.imageName(f.Path), err)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"lunar/appliance/api"
-	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/replica/roles"
 	"lunar/datapath/protocol"
@@ -69,9 +68,7 @@ func (g *groupVolume) checkUnused(ctx context.Context, plan *storedPoint, force 
 		return err
 	}
 	for _, f := range live {
-		isIt := g.mapsOneOf(imagePaths{f.Path: true})
-		mapsIt := func(t records.Target) bool { return slices.ContainsFunc(t.LUNs, isIt) }
-		if f.Opens > 0 && !slices.ContainsFunc(targets, mapsIt) {
+		if f.Opens > 0 && !g.isMapped(targets, f.Path) {
 			return g.errOpen(f.Path)
 		}
 	}

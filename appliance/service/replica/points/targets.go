@@ -22,6 +22,12 @@ func (g *Group) mapsOneOf(paths imagePaths) func(records.LUN) bool {
 	return func(l records.LUN) bool { return l.VolumeID == g.VolumeID && paths[l.Path] }
 }
 
+// isMapped reports whether one of the targets maps the image.
+func (g *Group) isMapped(targets []records.Target, path string) bool {
+	isIt := g.mapsOneOf(imagePaths{path: true})
+	return slices.ContainsFunc(targets, func(t records.Target) bool { return slices.ContainsFunc(t.LUNs, isIt) })
+}
+
 // targetsOf returns the targets that map one of the images, also those of attachments.
 func (g *groupVolume) targetsOf(ctx context.Context, paths imagePaths) ([]records.Target, error) {
 	all, err := g.deps.DB.Targets(ctx)
