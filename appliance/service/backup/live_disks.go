@@ -35,20 +35,20 @@ func (svc *Service) readLiveDisks(ctx context.Context) (*liveDisks, error) {
 	l.cameFrom = func(d *setup.LiveDisk, volumeID string) bool {
 		key := [2]string{d.Name(), volumeID}
 		if _, asked := answers[key]; !asked {
-			answers[key] = svc.wasBackedUpOn(ctx, d, volumeID)
+			answers[key], _ = svc.wasBackedUpOn(ctx, d, volumeID) // an error counts as no
 		}
 		return answers[key]
 	}
 	return l, nil
 }
 
-// wasBackedUpOn reports whether an image remembers a backup on that volume. An error counts as no.
-func (svc *Service) wasBackedUpOn(ctx context.Context, d *setup.LiveDisk, volumeID string) (was bool) {
-	_ = svc.volumes.With(d.Volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
-		was = snapshot.WasBackedUpOn(ctx, att, d.Path, volumeID)
-		return nil
+// wasBackedUpOn reports whether an image remembers a backup on that volume.
+func (svc *Service) wasBackedUpOn(ctx context.Context, d *setup.LiveDisk, volumeID string) (was bool, err error) {
+	err = svc.volumes.With(d.Volume, func(_ *volumes.Volume, att *volumes.Attachment) (err error) {
+		was, err = snapshot.WasBackedUpOn(ctx, att, d.Path, volumeID)
+		return err
 	})
-	return was
+	return was, err
 }
 
 func indexLiveDisks(all []setup.LiveDisk, unread []string) *liveDisks {

@@ -277,10 +277,14 @@ func TestMoveStaysProven(t *testing.T) {
 		f := newDiskFolders(t, points)
 		w, err := archive.OpenWriter(t.Context(), f.store, idOfVolume("V"), "V", false)
 		f.check(err)
-		d := &setup.Description{Departed: []setup.DepartedDisk{{NAA: sharedNAA, Now: "W/a", Unproven: true}}}
-		f.check(searchMissing(t.Context(), w, idOfVolume("V"), d, func(map[string]bool) error { return nil }))
-		if d.Departed[0].Unproven != want {
-			t.Errorf("after %s: %+v", points, d.Departed)
+		// If W can be read, the image at W/a has no proof because it is another image, such as a trial restore.
+		for _, unread := range []string{"W", "X"} {
+			d := &setup.Description{Unread: []string{unread}}
+			d.Departed = []setup.DepartedDisk{{NAA: sharedNAA, Now: "W/a", Unproven: true}}
+			f.check(searchMissing(t.Context(), w, idOfVolume("V"), d, func(map[string]bool) error { return nil }))
+			if d.Departed[0].Unproven != (want || unread != "W") {
+				t.Errorf("after %s, with %s unread: %+v", points, unread, d.Departed)
+			}
 		}
 	}
 }

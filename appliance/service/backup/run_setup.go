@@ -44,7 +44,13 @@ func (b *activeBackup) addDeparted(
 		return strings.Join(slices.Sorted(maps.Values(used)), " and ")
 	}
 	describe := func(disk *setup.LiveDisk) setup.DepartedDisk {
-		proven := disk.ID != 0 && b.svc.wasBackedUpOn(ctx, disk, b.v.ID) // without an ID, its volume did not answer
+		var proven bool
+		if disk.ID != 0 { // without an ID, its volume did not answer
+			var err error
+			if proven, err = b.svc.wasBackedUpOn(ctx, disk, b.v.ID); err != nil {
+				d.Unread = append(d.Unread, disk.Volume) // so that keepProofs applies
+			}
+		}
 		return setup.DepartedDisk{NAA: disk.NAA, Serial: disk.Serial, Now: disk.Name(),
 			BackedUpTo: elsewhere(disk.VolumeID), Unproven: !proven}
 	}
@@ -74,7 +80,7 @@ func searchMissing(
 	if err := search(missing); err != nil {
 		return err
 	}
-	keepProofs(d.Departed, previous.Departed)
+	keepProofs(d, previous.Departed)
 	wasAbsent := previous.Absent()
 	newlyUnread := slices.ContainsFunc(d.Unread, func(v string) bool { return !slices.Contains(previous.Unread, v) })
 	d.Unlocated = slices.DeleteFunc(d.Unlocated, func(naa string) bool {
@@ -85,14 +91,16 @@ func searchMissing(
 }
 
 // keepProofs lets a move stay proven while the disk's new volume cannot be read.
-func keepProofs(departed, before []setup.DepartedDisk) {
+func keepProofs(d *setup.Description, before []setup.DepartedDisk) {
 	proven := map[[2]string]bool{}
 	for _, disk := range before {
 		proven[[2]string{disk.NAA, disk.Now}] = !disk.Unproven
 	}
-	for i := range departed {
-		disk := &departed[i]
-		disk.Unproven = disk.Unproven && !proven[[2]string{disk.NAA, disk.Now}]
+	for i := range d.Departed {
+		disk := &d.Departed[i]
+		if volume, _, _ := strings.Cut(disk.Now, "/"); slices.Contains(d.Unread, volume) {
+			disk.Unproven = disk.Unproven && !proven[[2]string{disk.NAA, disk.Now}]
+		}
 	}
 }
 

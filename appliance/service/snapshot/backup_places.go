@@ -36,10 +36,10 @@ func readPlaces(ctx context.Context, att *volumes.Attachment, path string) ([]st
 	return strings.Fields(string(value)), err
 }
 
-// WasBackedUpOn reports whether an image remembers a backup on that volume. An error counts as no.
-func WasBackedUpOn(ctx context.Context, att *volumes.Attachment, path, volumeID string) bool {
-	entries, _ := readPlaces(ctx, att, path)
-	return slices.ContainsFunc(entries, func(e string) bool { return strings.HasPrefix(e, volumeID+":") })
+// WasBackedUpOn reports whether an image remembers a backup on that volume.
+func WasBackedUpOn(ctx context.Context, att *volumes.Attachment, path, volumeID string) (bool, error) {
+	entries, err := readPlaces(ctx, att, path)
+	return slices.ContainsFunc(entries, func(e string) bool { return strings.HasPrefix(e, volumeID+":") }), err
 }
 
 // NoteBackupPlace lets an image remember that a backup's snapshot has it under its present path. It returns the IDs
