@@ -2,12 +2,16 @@ package etcd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
+	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 )
 
 // ClientSwitch routes calls to the current etcd client: the local member, or the voters over the
@@ -102,6 +106,23 @@ func withClient[T any](ctx context.Context, x *ClientSwitch, call func(*clientv3
 	return call(c)
 }
 
+// These are the limits of etcd's network client.
+const (
+	maxReadTries = 100
+	readPause    = 25 * time.Millisecond
+)
+
+// readWithClient is withClient for a call that changes nothing. A member fails the reads in progress when it learns
+// of a new leader, and expects the client to repeat them. The network client does so, but the in-process client does not.
+func readWithClient[T any](ctx context.Context, x *ClientSwitch, read func(*clientv3.Client) (T, error)) (T, error) {
+	for tries := 1; ; tries++ {
+		out, err := withClient(ctx, x, read)
+		if !errors.Is(err, rpctypes.ErrLeaderChanged) || tries == maxReadTries || clock.Sleep(ctx, readPause) != nil {
+			return out, err
+		}
+	}
+}
+
 type switchedKV struct{ x *ClientSwitch }
 
 // Put implements clientv3.KV.
@@ -111,7 +132,7 @@ func (s switchedKV) Put(ctx context.Context, key, val string, opts ...clientv3.O
 
 // Get implements clientv3.KV.
 func (s switchedKV) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	return withClient(ctx, s.x, func(c *clientv3.Client) (*clientv3.GetResponse, error) { return c.Get(ctx, key, opts...) })
+	return readWithClient(ctx, s.x, func(c *clientv3.Client) (*clientv3.GetResponse, error) { return c.Get(ctx, key, opts...) })
 }
 
 // GetStream implements clientv3.KV.
@@ -172,7 +193,7 @@ func (s switchedLease) Revoke(ctx context.Context, id clientv3.LeaseID) (*client
 
 // TimeToLive implements clientv3.Lease.
 func (s switchedLease) TimeToLive(ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
-	return withClient(ctx, s.x, func(c *clientv3.Client) (*clientv3.LeaseTimeToLiveResponse, error) {
+	return readWithClient(ctx, s.x, func(c *clientv3.Client) (*clientv3.LeaseTimeToLiveResponse, error) {
 		return c.TimeToLive(ctx, id, opts...)
 	})
 }

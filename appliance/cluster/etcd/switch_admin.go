@@ -11,7 +11,9 @@ type switchedCluster struct{ x *ClientSwitch }
 
 // MemberList implements clientv3.Cluster.
 func (s switchedCluster) MemberList(ctx context.Context, opts ...clientv3.OpOption) (*clientv3.MemberListResponse, error) {
-	return withClient(ctx, s.x, func(c *clientv3.Client) (*clientv3.MemberListResponse, error) { return c.MemberList(ctx, opts...) })
+	return readWithClient(ctx, s.x, func(c *clientv3.Client) (*clientv3.MemberListResponse, error) {
+		return c.MemberList(ctx, opts...)
+	})
 }
 
 // MemberAdd implements clientv3.Cluster.

@@ -2,10 +2,14 @@ package etcd
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"lunar/appliance/cluster/etcdtest"
 )
@@ -85,5 +89,41 @@ func TestWatchEndsThoughTheMemberIsDead(t *testing.T) {
 		}
 	case <-time.After(etcdtest.WaitLimit):
 		t.Fatal("the watch did not end")
+	}
+}
+
+// electingMember answers the first call as a member does that has just learned of a new leader.
+type electingMember struct {
+	pb.KVClient
+	calls int
+}
+
+func (m *electingMember) answer() error {
+	if m.calls++; m.calls == 1 {
+		return rpctypes.ErrGRPCLeaderChanged
+	}
+	return nil
+}
+
+func (m *electingMember) Range(context.Context, *pb.RangeRequest, ...grpc.CallOption) (*pb.RangeResponse, error) {
+	return &pb.RangeResponse{}, m.answer()
+}
+
+func (m *electingMember) Put(context.Context, *pb.PutRequest, ...grpc.CallOption) (*pb.PutResponse, error) {
+	return &pb.PutResponse{}, m.answer()
+}
+
+func TestOnlyReadsAreRepeatedAfterAnElection(t *testing.T) {
+	member, client := &electingMember{}, clientv3.NewCtxClient(t.Context())
+	client.KV = clientv3.NewKVFromKVClient(member, client)
+	x := NewClientSwitch()
+	x.Set(client, false)
+	switched := NewSwitchedClient(t.Context(), x)
+	if _, err := switched.Get(t.Context(), "/k"); err != nil || member.calls != 2 {
+		t.Errorf("a read: %d calls, %v", member.calls, err)
+	}
+	member.calls = 0
+	if _, err := switched.Put(t.Context(), "/k", "v"); !errors.Is(err, rpctypes.ErrLeaderChanged) || member.calls != 1 {
+		t.Errorf("a write: %d calls, %v", member.calls, err)
 	}
 }

@@ -156,8 +156,7 @@ func (mgr *Manager) open(ctx context.Context) error {
 	defer cancel()
 	for { // a read that was lost in an election, or before the leader has dialled again, says nothing about this node
 		err := mgr.Engine.Ping(starting)
-		lost := errors.Is(err, rpctypes.ErrLeaderChanged) || errors.Is(err, rpctypes.ErrTimeout)
-		if !lost || starting.Err() != nil {
+		if !errors.Is(err, rpctypes.ErrTimeout) || starting.Err() != nil {
 			return err
 		}
 	}
