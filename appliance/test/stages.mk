@@ -86,6 +86,7 @@ $(LAB)/beneath: $(wildcard appliance/test/guest/*.go appliance/test/guest/beneat
 # KERNEL='-suite trixie -append bdev_allow_write_mounted=0' gives a kernel that protects mounts.
 beneath: test-programs $(LAB)/beneath
 	@$(PACKAGES) build client beneath
-	@$(SCRATCH); LUNAR_BIN=$(TEST_BIN) $(LAB)/beneath $(KERNEL) -limit 2h -share \
+	@$(SCRATCH); export LUNAR_KNOWN_NETWORKS="$$(appliance/test/leftovers.sh -networks)"; \
+	LUNAR_BIN=$(TEST_BIN) $(LAB)/beneath $(KERNEL) -limit 2h -share \
 	$(GO) test $(CHECKED) -vet=off -exec $(LAB)/beneath -p 1 -count=1 -timeout 110m $(BENEATH); \
 	TMPDIR= appliance/test/leftovers.sh $$scratch
