@@ -38,22 +38,24 @@ type pauseRow struct {
 	begin       func(*testCluster, *lab.ClusterNode) (end func())
 	coordinator bool // the event hits the coordinator
 	fatal       bool // the node loses its membership
+	ownKernels  bool // the node keeps its mount while another takes over, which the host's kernel must not risk
 }
 
 var pauseRows = []pauseRow{
-	{"volume move", 300 * time.Millisecond, (*testCluster).moveTo, false, false},
-	{"kill -9 of the coordinator", time.Second, (*testCluster).kill, true, true},
-	{"kill -9 of another node", 300 * time.Millisecond, (*testCluster).kill, false, true},
-	{"one network cut", 300 * time.Millisecond, (*testCluster).cutBusyNetwork, false, false},
-	{"both networks of the coordinator cut", 2500 * time.Millisecond, (*testCluster).isolate, true, true},
-	{"both networks of another node cut", time.Second, (*testCluster).isolate, false, true},
+	{name: "volume move", aim: 300 * time.Millisecond, begin: (*testCluster).moveTo},
+	{name: "kill -9 of the coordinator", aim: time.Second, begin: (*testCluster).kill, coordinator: true, fatal: true},
+	{name: "kill -9 of another node", aim: 300 * time.Millisecond, begin: (*testCluster).kill, fatal: true},
+	{name: "one network cut", aim: 300 * time.Millisecond, begin: (*testCluster).cutBusyNetwork},
+	{name: "both networks of the coordinator cut", aim: 2500 * time.Millisecond, begin: (*testCluster).isolate,
+		coordinator: true, fatal: true, ownKernels: true},
+	{name: "both networks of another node cut", aim: time.Second, begin: (*testCluster).isolate, fatal: true},
 }
 
 // TestPauses prints how long I/O stalls, over LUNAR_PAUSES runs of each event. The median must meet
 // the aim, and the worst run twice the aim. The nodes have a fence agent; LUNAR_PROFILE sets
 // cluster.profile and network.profile. In every second run the lost node leads the database.
 //
-// The nodes share a kernel, so they are granted no extents. The wait for a recall from the lost
+// In most rows the nodes share a kernel, so they are granted no extents. The wait for a recall from the lost
 // node is therefore measured separately, with a resize, which involves all nodes. TestPausesWithGrants
 // has the figures of nodes that hold grants.
 func TestPauses(t *testing.T) {
@@ -76,7 +78,7 @@ func TestPauses(t *testing.T) {
 	}
 	for _, row := range pauseRows {
 		t.Run(row.name, func(t *testing.T) {
-			b, io, recall := newPauseCluster(t, true), make([]time.Duration, runs), make([]time.Duration, runs)
+			b, io, recall := newPauseCluster(t, true, row.ownKernels), make([]time.Duration, runs), make([]time.Duration, runs)
 			for run := range runs {
 				io[run], recall[run] = b.measurePause(row, run)
 			}
@@ -89,7 +91,7 @@ func TestPauses(t *testing.T) {
 		})
 	}
 	t.Run("apart", func(t *testing.T) {
-		b, said, served := newPauseCluster(t, false), make([]time.Duration, runs), make([]time.Duration, runs)
+		b, said, served := newPauseCluster(t, false, false), make([]time.Duration, runs), make([]time.Duration, runs)
 		for run := range runs {
 			said[run], served[run] = b.checkIsolated(b.Others(b.coordinator())[run%2],
 				3*time.Second+time.Duration(run)*170*time.Millisecond)
@@ -103,21 +105,25 @@ func TestPauses(t *testing.T) {
 	fmt.Print(table)
 }
 
-func newPauseCluster(t *testing.T, agent bool) *testCluster {
+func newPauseCluster(t *testing.T, agent, ownKernels bool) *testCluster {
 	paths, profile := t.TempDir(), cmp.Or(os.Getenv("LUNAR_PROFILE"), "default")
 	t.Setenv(pathsEnv, paths)
 	config := lab.ClusterConfig{
-		Second: true, Front: true, Profile: profile, Lease: "2s",
+		Second: true, Front: true, Profile: profile, Lease: "2s", OwnKernels: ownKernels,
 		Extra: fmt.Sprintf("\n[network]\nprofile = %q\n", profile),
 	}
-	if agent {
+	if ownKernels {
+		config.Agent = lab.PowerSwitch
+	} else if agent {
 		var err error
 		config.Agent, err = os.Executable()
 		labtest.Check(t, err)
 	}
 	b := newTestClusterOf(t, config, testLimit)
 	for _, n := range b.Nodes {
-		labtest.Check(t, os.Symlink(n.Path.Path, filepath.Join(paths, n.Name)))
+		if !ownKernels {
+			labtest.Check(t, os.Symlink(n.Path.Path, filepath.Join(paths, n.Name)))
+		}
 	}
 	b.awaitOwnMembers()
 	b.loadWithLocks(10 * time.Millisecond)
