@@ -1,6 +1,9 @@
 package scsi
 
-import "sync/atomic"
+import (
+	"slices"
+	"sync/atomic"
+)
 
 // ManagementResponse is the service response of a task management function, numbered as in the
 // iSCSI response PDU (RFC 7143 §11.6.1).
@@ -99,13 +102,19 @@ func (t *Target) onLane(here, lane int, fn func()) {
 // If there is a requesting nexus, the same goes for the unit's predecessors.
 func (lu *LogicalUnit) abortTasks(by *Nexus, here int, notify bool, match func(*itlNexus) bool, finish func(lane int)) {
 	wait := newTaskWaitGroup(finish)
-	if by != nil && lu.opts.Predecessors != nil {
-		for _, former := range lu.opts.Predecessors(lu) {
-			former.abortOwnTasks(by, here, notify, match, wait)
-		}
+	for _, unit := range lu.affectedUnits(by) {
+		unit.abortOwnTasks(by, here, notify, match, wait)
 	}
-	lu.abortOwnTasks(by, here, notify, match, wait)
 	wait.done(here)
+}
+
+// affectedUnits returns the units that task management reaches: the unit and, if a nexus has requested the function,
+// the unit's predecessors.
+func (lu *LogicalUnit) affectedUnits(by *Nexus) []*LogicalUnit {
+	if by == nil || lu.opts.Predecessors == nil {
+		return []*LogicalUnit{lu}
+	}
+	return append(slices.Clip(lu.opts.Predecessors(lu)), lu)
 }
 
 // abortOwnTasks is the part of abortTasks for one unit. It adds the tasks to wait.
@@ -275,17 +284,25 @@ func (t *Target) AbortNexus(n *Nexus, lane int, done func()) {
 // allows its removal, releases RESERVE(6) and raises a unit attention for all I_T nexuses. The mode
 // parameters stay, because the current values are the saved ones.
 func (lu *LogicalUnit) reset(by *Nexus, lane int, finish func(lane int)) {
-	lu.loadMedium()
-	lu.reservationReset()
-	lu.raiseAttention(attnReset, nil)
-	lu.noteClearing(by, true)
-	lu.abortTasks(by, lane, false, nil, finish)
+	wait := newTaskWaitGroup(finish)
+	for _, unit := range lu.affectedUnits(by) { // another target may still map a predecessor
+		unit.loadMedium()
+		unit.reservationReset()
+		unit.raiseAttention(attnReset, nil)
+		unit.noteClearing(by, true)
+		unit.abortOwnTasks(by, lane, false, nil, wait)
+	}
+	wait.done(lane)
 }
 
 // clearTaskSet performs CLEAR TASK SET on this server.
 func (lu *LogicalUnit) clearTaskSet(by *Nexus, lane int, finish func(lane int)) {
-	lu.noteClearing(by, false)
-	lu.abortTasks(by, lane, true, nil, finish)
+	wait := newTaskWaitGroup(finish)
+	for _, unit := range lu.affectedUnits(by) {
+		unit.noteClearing(by, false)
+		unit.abortOwnTasks(by, lane, true, nil, wait)
+	}
+	wait.done(lane)
 }
 
 // AbortAll aborts the tasks of a unit that is mapped nowhere any more, and stops the copies into it. Since no

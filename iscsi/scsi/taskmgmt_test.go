@@ -240,6 +240,29 @@ func (b *testbed) replaceUnit(absent bool) {
 	}
 }
 
+// Targets replace an absent unit one at a time, so another target may already serve hosts with the working unit.
+func TestResetOfAnAbsentUnitResetsTheWorkingUnit(t *testing.T) {
+	b := newTestbed(t, 64, nil)
+	b.modeSelect(b.nexus, controlPage(0, 0, 0))
+	b.good(cdb(0x16), nil, 0) // RESERVE(6)
+	write, _ := b.blockedWrite(b.nexus, Simple, 1)
+	late := *b
+	late.target = NewTarget("iqn.2026-01.org.example:late", TargetOptions{Buffers: b.buffers})
+	if err := late.target.Map(0, b.unit); err != nil {
+		t.Fatal(err)
+	}
+	late.replaceUnit(true)
+	var r managementResponses
+	late.target.LUNReset(late.target.NewNexus("other", 1), 0, 0, r.done)
+	b.store.release()
+	if r.count != 1 || write.Status != TaskAborted || b.unit.reservations.load().reserved6 {
+		t.Errorf("%d answers, write %v, reserved %t", r.count, write.Status, b.unit.reservations.load().reserved6)
+	}
+	if got := b.pending(b.nexus); !slices.Equal(got, []uint16{attentionCodes[attnReset]}) {
+		t.Errorf("the host whose write was aborted has the unit attentions %04X", got)
+	}
+}
+
 func TestAbortTaskSetLeavesOthers(t *testing.T) {
 	b := newTestbed(t, 64, nil)
 	other := b.login("other")

@@ -42,8 +42,8 @@ type UnitOptions struct {
 	// and the ReservationStore is not read. Target.Replace swaps in the working unit.
 	Absent bool
 	// Predecessors returns the units that served the same blocks on this server before the given unit, and may
-	// still have tasks. An initiator that aborts the unit's tasks also aborts and awaits the tasks of those units.
-	// It is called on the lanes and must not block. nil: there are none.
+	// still have tasks. An initiator that aborts the unit's tasks also aborts and awaits the tasks of those units,
+	// and a reset resets them too. It is called on the lanes and must not block. nil: there are none.
 	Predecessors func(*LogicalUnit) []*LogicalUnit
 }
 
