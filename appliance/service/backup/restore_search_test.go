@@ -278,11 +278,14 @@ func TestMoveStaysProven(t *testing.T) {
 		w, err := archive.OpenWriter(t.Context(), f.store, idOfVolume("V"), "V", false)
 		f.check(err)
 		// If W can be read, the image at W/a has no proof because it is another image, such as a trial restore.
-		for _, unread := range []string{"W", "X"} {
-			d := &setup.Description{Unread: []string{unread}}
-			d.Departed = []setup.DepartedDisk{{NAA: sharedNAA, Now: "W/a", Unproven: true}}
+		for _, unread := range []string{"W", "X", "W/a"} {
+			d := &setup.Description{}
+			d.Departed = []setup.DepartedDisk{{NAA: sharedNAA, Now: "W/a", Unproven: true, ProofUnread: unread == "W/a"}}
+			if !d.Departed[0].ProofUnread {
+				d.Unread = []string{unread}
+			}
 			f.check(searchMissing(t.Context(), w, idOfVolume("V"), d, func(map[string]bool) error { return nil }))
-			if d.Departed[0].Unproven != (want || unread != "W") {
+			if d.Departed[0].Unproven != (want || unread == "X") {
 				t.Errorf("after %s, with %s unread: %+v", points, unread, d.Departed)
 			}
 		}

@@ -45,14 +45,12 @@ func (b *activeBackup) addDeparted(
 	}
 	describe := func(disk *setup.LiveDisk) setup.DepartedDisk {
 		var proven bool
+		var err error
 		if disk.ID != 0 { // without an ID, its volume did not answer
-			var err error
-			if proven, err = b.svc.wasBackedUpOn(ctx, disk, b.v.ID); err != nil {
-				d.Unread = append(d.Unread, disk.Volume) // so that keepProofs applies
-			}
+			proven, err = b.svc.wasBackedUpOn(ctx, disk, b.v.ID)
 		}
 		return setup.DepartedDisk{NAA: disk.NAA, Serial: disk.Serial, Now: disk.Name(),
-			BackedUpTo: elsewhere(disk.VolumeID), Unproven: !proven}
+			BackedUpTo: elsewhere(disk.VolumeID), Unproven: !proven, ProofUnread: err != nil}
 	}
 	return searchMissing(ctx, w, b.v.ID, d, func(missing map[string]bool) error {
 		return b.svc.setups.AddDeparted(ctx, d, b.v.ID, missing, parts, describe)
@@ -90,7 +88,7 @@ func searchMissing(
 	return nil
 }
 
-// keepProofs lets a move stay proven while the disk's new volume cannot be read.
+// keepProofs lets a move stay proven while the disk's new volume, or the proof on it, cannot be read.
 func keepProofs(d *setup.Description, before []setup.DepartedDisk) {
 	proven := map[[2]string]bool{}
 	for _, disk := range before {
@@ -98,7 +96,7 @@ func keepProofs(d *setup.Description, before []setup.DepartedDisk) {
 	}
 	for i := range d.Departed {
 		disk := &d.Departed[i]
-		if volume, _, _ := strings.Cut(disk.Now, "/"); slices.Contains(d.Unread, volume) {
+		if volume, _, _ := strings.Cut(disk.Now, "/"); disk.ProofUnread || slices.Contains(d.Unread, volume) {
 			disk.Unproven = disk.Unproven && !proven[[2]string{disk.NAA, disk.Now}]
 		}
 	}

@@ -84,6 +84,8 @@ type DepartedDisk struct {
 	// Unproven says that the image there does not remember a backup on this volume. The disk may have been deleted,
 	// and the image may be from a trial restore.
 	Unproven bool `json:"unproven,omitempty"`
+	// ProofUnread says that this run could not read what the image remembers. Its volume does not count as Unread.
+	ProofUnread bool `json:"-"`
 }
 
 // Image is one of the volume's images.

@@ -122,7 +122,7 @@ func (d *Description) locate(
 		if err != nil {
 			return err
 		}
-		d.Departed = append(d.Departed, takeFound(live, volumeID, wanted, describe)...) // describe may add to Unread
+		d.Departed = append(d.Departed, takeFound(live, volumeID, wanted, describe)...)
 		d.Unread = slices.Compact(slices.Sorted(slices.Values(append(d.Unread, unread...))))
 	}
 	if len(d.Unread) > 0 {
