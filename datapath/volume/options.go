@@ -22,6 +22,7 @@ type Lane interface {
 
 // Options configures a Volume.
 type Options struct {
+	ID          string // unique among the volumes, for InEpoch
 	Name        string
 	Node        protocol.NodeID // this node
 	Device      *device.Device

@@ -115,21 +115,21 @@ func (v *Volume) call(ctx context.Context, do func(ctx context.Context, t *term,
 	}
 }
 
-// ErrEpochOver refuses a change that was meant for an earlier coordinator: see Volume.InEpoch.
+// ErrEpochOver refuses a change that was meant for an earlier coordinator: see InEpoch.
 var ErrEpochOver = fmt.Errorf("the volume has another coordinator by now: %w", unix.ECANCELED)
 
-type epochKey struct{ v *Volume }
+type epochKey struct{ volumeID string }
 
-// InEpoch returns a context with which changes to the volume's files and attributes fail with ErrEpochOver once a
+// InEpoch returns a context with which changes to a volume's files and attributes fail with ErrEpochOver once a
 // later coordinator has taken over. Otherwise such a change is retried there, and may undo what that coordinator's
-// node has done meanwhile.
-func (v *Volume) InEpoch(ctx context.Context, epoch uint64) context.Context {
-	return context.WithValue(ctx, epochKey{v}, epoch)
+// node has done meanwhile. The limit holds for each Volume with that Options.ID, also if it is opened later.
+func InEpoch(ctx context.Context, volumeID string, epoch uint64) context.Context {
+	return context.WithValue(ctx, epochKey{volumeID}, epoch)
 }
 
 // checkEpoch enforces InEpoch.
 func (v *Volume) checkEpoch(ctx context.Context, t *term) error {
-	if last, limited := ctx.Value(epochKey{v}).(uint64); limited && t.epoch > last {
+	if last, limited := ctx.Value(epochKey{v.opts.ID}).(uint64); limited && t.epoch > last {
 		return fmt.Errorf("volume %s: %w", v.opts.Name, ErrEpochOver)
 	}
 	return nil

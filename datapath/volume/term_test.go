@@ -24,6 +24,7 @@ func TestChangeInAnEpochIsNotRetriedInTheNext(t *testing.T) {
 	for _, limited := range []bool{false, true} {
 		v := testVolume(0)
 		v.opts.Redirected, v.keys, v.counters = time.Minute, protocol.NewKeySource(), make([]laneCounters, 1)
+		v.opts.ID = "v"
 		var seen []uint64
 		var c attributeCoordinator
 		c.change = func(epoch uint64) error {
@@ -34,9 +35,9 @@ func TestChangeInAnEpochIsNotRetriedInTheNext(t *testing.T) {
 			return protocol.ErrStale
 		}
 		v.term.Store(newTerm(c, 1))
-		ctx, want, wantErr := testVolume(0).InEpoch(t.Context(), 1), []uint64{1, 2}, error(nil) // another volume's
+		ctx, want, wantErr := InEpoch(t.Context(), "another", 1), []uint64{1, 2}, error(nil)
 		if limited {
-			ctx, want, wantErr = v.InEpoch(ctx, 1), []uint64{1}, ErrEpochOver
+			ctx, want, wantErr = InEpoch(ctx, "v", 1), []uint64{1}, ErrEpochOver
 		}
 		if err := v.ChangeAttribute(ctx, "a", 1, protocol.AttributeChange{}); !errors.Is(err, wantErr) || !slices.Equal(seen, want) {
 			t.Errorf("limited %t: tried in the epochs %v: %v", limited, seen, err)

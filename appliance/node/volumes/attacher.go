@@ -101,7 +101,8 @@ func (attacher *Attacher) attachDevice(ctx context.Context, r records.Volume, de
 	}
 	att.unguard = func() { attacher.membership.UnguardDevice(r.ID) }
 	att.IO, err = volume.Open(ctx, volume.Options{
-		Name: r.Name, Node: protocol.NodeID(attacher.name), Device: dev, Engine: attacher.engine, Log: attacher.log, Verify: att.lun.verify,
+		ID: r.ID, Name: r.Name, Node: protocol.NodeID(attacher.name), Device: dev, Engine: attacher.engine,
+		Log: attacher.log, Verify: att.lun.verify,
 		Fenced: func(err error) { attacher.membership.ReportFenced(r.ID, err) }, Clock: attacher.volumeClock,
 	})
 	if err != nil {

@@ -9,7 +9,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/replica/roles"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/volume"
@@ -137,24 +136,15 @@ type stepVolume struct {
 }
 
 func (v *stepVolume) Promote(ctx context.Context, p roles.Point, term string) error {
-	return v.inTerm(ctx, func(ctx context.Context) error { return v.Volume.Promote(ctx, p, term) })
+	return v.Volume.Promote(v.inTerm(ctx), p, term)
 }
 
 func (v *stepVolume) UnmapPromoted(ctx context.Context, term string) error {
-	return v.inTerm(ctx, func(ctx context.Context) error { return v.Volume.UnmapPromoted(ctx, term) })
+	return v.Volume.UnmapPromoted(v.inTerm(ctx), term)
 }
 
-func (v *stepVolume) inTerm(ctx context.Context, call func(context.Context) error) error {
-	var io *volume.Volume
-	all := v.loop.record.svc.deps.Volumes
-	err := all.With(all.NameOf(v.loop.volumeID), func(_ *volumes.Volume, att *volumes.Attachment) error {
-		io = att.IO
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	return call(io.InEpoch(ctx, v.loop.term.Epoch()))
+func (v *stepVolume) inTerm(ctx context.Context) context.Context {
+	return volume.InEpoch(ctx, v.loop.volumeID, v.loop.term.Epoch())
 }
 
 // checkTerm ends the loop if its term is over, which supervise would notice later.
