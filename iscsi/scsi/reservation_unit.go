@@ -115,8 +115,13 @@ func (lu *LogicalUnit) nexusLost(it *itlNexus) {
 	lu.reservations.update(func(r *reservationState) *reservationState { return r.nexusLost(it.id()) })
 }
 
-// reservationReset is called at a logical unit reset: a RESERVE(6) reservation is released.
-func (lu *LogicalUnit) reservationReset() { lu.reservations.update((*reservationState).reset) }
+// reservationReset is called at a logical unit reset: a RESERVE(6) reservation is released. It runs on a
+// lane, so it must not wait for the mutex of a unit that is loading its record, and that has no reservation yet.
+func (lu *LogicalUnit) reservationReset() {
+	if lu.reservations.load().reserved6 {
+		lu.reservations.update((*reservationState).reset)
+	}
+}
 
 // runExclusive runs a command that changes the reservation state as soon as no other one does. The
 // command has to call endExclusive.

@@ -3,6 +3,7 @@ package scsi
 import (
 	"slices"
 	"testing"
+	"time"
 )
 
 func (b *testbed) pending(n *Nexus) (codes []uint16) {
@@ -260,6 +261,23 @@ func TestResetOfAnAbsentUnitResetsTheWorkingUnit(t *testing.T) {
 	}
 	if got := b.pending(b.nexus); !slices.Equal(got, []uint16{attentionCodes[attnReset]}) {
 		t.Errorf("the host whose write was aborted has the unit attentions %04X", got)
+	}
+}
+
+func TestResetDoesNotWaitForALoadingUnit(t *testing.T) {
+	b := newTestbed(t, 64, nil)
+	b.replaceUnit(true)
+	b.unit.reservations.mu.Lock() // as restoreReservations does while the store reads the record
+	defer b.unit.reservations.mu.Unlock()
+	answered := make(chan ManagementResponse, 1)
+	go b.target.LUNReset(b.nexus, 0, 0, func(r ManagementResponse) { answered <- r })
+	select {
+	case r := <-answered:
+		if r != FunctionComplete {
+			t.Errorf("response %d", r)
+		}
+	case <-time.After(10 * time.Second):
+		t.Error("the reset blocks its lane")
 	}
 }
 
