@@ -80,7 +80,7 @@ func searchMissing(
 	}
 	keepProofs(d, previous.Departed)
 	wasAbsent := previous.Absent()
-	newlyUnread := slices.ContainsFunc(d.Unread, func(v string) bool { return !slices.Contains(previous.Unread, v) })
+	newlyUnread := slices.ContainsFunc(d.Unread, func(v string) bool { return !previous.WasOffline(v) })
 	d.Unlocated = slices.DeleteFunc(d.Unlocated, func(naa string) bool {
 		mayHaveMoved := newlyUnread && (known[naa] || previous.Version == 0)
 		return !wasAbsent[naa] && !mayHaveMoved

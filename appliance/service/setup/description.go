@@ -70,6 +70,8 @@ type Description struct {
 	Unlocated []string `json:"unlocated,omitempty"`
 	// Unread has the names of the volumes that could not be read in the search for those disks.
 	Unread []string `json:"unread,omitempty"`
+	// PartlyRead has those of Unread that were online, so that a disk could have moved there afterwards.
+	PartlyRead []string `json:"partlyRead,omitempty"`
 	// Searched says that a disk with copies which is in none of these lists is deleted.
 	Searched bool `json:"searched,omitempty"`
 }

@@ -109,14 +109,14 @@ func (svc *Service) AddDeparted(
 	return nil
 }
 
-// locate sets Departed, Unlocated and Unread. A scan misses an image that is renamed or moved meanwhile, and a disk
-// that counts as deleted is never searched for again. So a disk counts as deleted only if two scans miss it.
+// locate sets Departed, Unlocated, Unread and PartlyRead. A scan misses an image that is renamed or moved meanwhile,
+// and a disk that counts as deleted is never searched for again. So a disk counts as deleted only if two scans miss it.
 func (d *Description) locate(
 	volumeID string, missing map[string]bool, describe func(*LiveDisk) DepartedDisk,
 	scan func() (live []LiveDisk, unread []string, _ error),
 ) error {
 	const scans = 2
-	wanted := maps.Clone(missing)
+	wanted, listed := maps.Clone(missing), map[string]bool{}
 	for i := 0; i < scans && len(wanted) > 0; i++ {
 		live, unread, err := scan()
 		if err != nil {
@@ -124,9 +124,15 @@ func (d *Description) locate(
 		}
 		d.Departed = append(d.Departed, takeFound(live, volumeID, wanted, describe)...)
 		d.Unread = slices.Compact(slices.Sorted(slices.Values(append(d.Unread, unread...))))
+		for at := range live {
+			if live[at].ID != 0 {
+				listed[live[at].Volume] = true
+			}
+		}
 	}
 	if len(d.Unread) > 0 {
 		d.Unlocated = slices.Sorted(maps.Keys(wanted))
+		d.PartlyRead = slices.DeleteFunc(slices.Clone(d.Unread), func(volume string) bool { return !listed[volume] })
 	}
 	return nil
 }
@@ -167,6 +173,11 @@ func (d *Description) Absent() map[string]bool {
 		naas[naa] = true
 	}
 	return naas
+}
+
+// WasOffline reports whether the search for absent disks got no answer from a volume.
+func (d *Description) WasOffline(volume string) bool {
+	return slices.Contains(d.Unread, volume) && !slices.Contains(d.PartlyRead, volume)
 }
 
 // MapDeparted gives the image at path the LUNs of a departed disk.

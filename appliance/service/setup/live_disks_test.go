@@ -52,3 +52,17 @@ func TestLocateDepartedDisks(t *testing.T) {
 		}
 	}
 }
+
+func TestPartlyReadVolumeWasNotOffline(t *testing.T) {
+	var d Description
+	err := d.locate("V", map[string]bool{"1": true}, nil, func() ([]LiveDisk, []string, error) {
+		return []LiveDisk{
+			{Image: Image{ID: 1, IdentityUnread: true}, Volume: "partly"},
+			{Image: Image{NAA: "2"}, Volume: "offline", Mapped: true}, // known from its LUN alone
+			{Image: Image{ID: 1, NAA: "3"}, Volume: "read"},
+		}, []string{"offline", "partly"}, nil
+	})
+	if err != nil || !d.WasOffline("offline") || d.WasOffline("partly") || d.WasOffline("read") {
+		t.Errorf("%+v, %v", d, err)
+	}
+}
