@@ -62,7 +62,8 @@ func (b *activeBackup) addDeparted(
 //
 // Of the disks that search leaves in d.Unlocated, it keeps those that were absent before, and those that have vanished
 // while a volume became unreadable. A move needs its destination online, so the others count as deleted. Otherwise an
-// image that is made anew each night would keep a copy for each night that any volume is offline.
+// image that is made anew each night would keep a copy for each night that any volume is offline. A partly read volume
+// does cause that growth, because a disk can move there at any time.
 func searchMissing(
 	ctx context.Context, w *archive.Writer, volumeID string, d *setup.Description, search func(map[string]bool) error,
 ) error {
