@@ -128,10 +128,10 @@ func (pt *Participant) followRemote(ctx context.Context, att *volumes.Attachment
 	if was != nil && was.epoch == c.Epoch {
 		// A Hello from a new incarnation makes the coordinator drop this node's grants, so no I/O
 		// may be in flight under them.
+		defer vol.Resume(volume.InitialisingLayout) // a Suspend that fails leaves the volume paused too
 		if err := vol.Suspend(limited, volume.InitialisingLayout); err != nil {
 			return err
 		}
-		defer vol.Resume(volume.InitialisingLayout)
 	}
 	next, err := pt.mgr.dial(pt.v.ID, c, address)
 	if err != nil {
