@@ -11,6 +11,7 @@
 //   - watch.go builds a View from the database, and run.go is the loop that acts on it.
 //   - session.go and session_renewal.go keep this node's session. session_end.go and
 //     session_expiry.go end those of other nodes and bound how long they may still act.
+//   - retirement.go, fencings.go and outage.go tell whether an ended incarnation still has to be fenced.
 //   - holds.go and serving.go keep the records that expire with a session: holds on volumes and
 //     acknowledgements of SCSI reservations.
 //

@@ -32,7 +32,7 @@ const (
 // ErrSessionLost means that this node's session has ended, and with it all its terms and holds.
 var ErrSessionLost = errors.New("the node's session with the cluster is lost")
 
-// Presence is the record that a node publishes during its session. Readers must not modify Paths.
+// Presence is the record that a node publishes during its session. Readers must not modify its maps.
 type Presence struct {
 	Node        string        `json:"node"`
 	Address     string        `json:"address"`
@@ -41,11 +41,13 @@ type Presence struct {
 	TTL         time.Duration `json:"ttl"`
 	Features    []string      `json:"features,omitempty"` // what the node can do
 	// Paths reports by volume ID whether the node reaches the LUN; unknown volumes are missing.
-	Paths       map[string]bool `json:"paths,omitempty"`
-	Stopping    bool            `json:"stopping,omitempty"` // it is shutting down
-	Draining    bool            `json:"-"`                  // see Coordinators.Drain
-	Coordinates int             `json:"-"`                  // volumes coordinated, counted by View
-	Session     int64           `json:"-"`                  // CreateRevision of the session's key
+	Paths map[string]bool `json:"paths,omitempty"`
+	// Detached has the volumes that are offline on the node, by ID. The node holds no layout of an epoch before the value.
+	Detached    map[string]uint64 `json:"detached,omitempty"`
+	Stopping    bool              `json:"stopping,omitempty"` // it is shutting down
+	Draining    bool              `json:"-"`                  // see Coordinators.Drain
+	Coordinates int               `json:"-"`                  // volumes coordinated, counted by View
+	Session     int64             `json:"-"`                  // CreateRevision of the session's key
 }
 
 // SessionOptions configure StartSession. The callbacks are called one at a time, from the session's
@@ -59,6 +61,8 @@ type SessionOptions struct {
 	// Unshared declares that no other node can take over from this one. The session then does not
 	// expire while the database is unavailable.
 	Unshared bool
+	// EarlierRetired declares that all incarnations before this session are retired; see retirement.go.
+	EarlierRetired bool
 
 	Established func(incarnation uint64)
 	Renewed     func(deadline int64) // see Deadline; 0 when the session is lost or closed
@@ -93,17 +97,22 @@ type Session struct {
 	options  SessionOptions
 	deadline atomic.Int64
 	wake     chan struct{} // the Presence has changed
+	renewNow chan struct{} // the renewal record has changed
 	cancel   context.CancelFunc
 	ended    chan struct{}
 
 	closeLimit time.Duration // of the requests that Close makes
 
-	mu       sync.Mutex      // guards what follows
-	paths    map[string]bool // copied on change
+	mu       sync.Mutex        // guards what follows
+	paths    map[string]bool   // copied on change
+	detached map[string]uint64 // replaced on change
 	stopping bool
 	dirty    bool
 	idle     bool // nothing of this node can reach a LUN any more
 	active   *incarnationState
+
+	firstIncarnation uint64 // of this session
+	outages          [outageKinds]outageEnd
 }
 
 // incarnationState is the state of one incarnation of a session.
@@ -116,6 +125,8 @@ type incarnationState struct {
 	lost        chan struct{}               // closed when it is lost
 	endRequest  chan string                 // carries the reason; capacity 1
 	until       int64                       // its last deadline, set when it is lost
+
+	retired atomic.Pointer[incarnationRange]
 }
 
 func (l *incarnationState) requestEnd(reason string) {
@@ -142,7 +153,7 @@ func (db *Client) StartSession(ctx context.Context, o SessionOptions) (*Session,
 	}
 	s := &Session{
 		db: db, options: o, wake: make(chan struct{}, 1), ended: make(chan struct{}), paths: map[string]bool{},
-		closeLimit: closeTimeout,
+		closeLimit: closeTimeout, renewNow: make(chan struct{}, 1),
 	}
 	if err := s.establish(ctx, nil); err != nil {
 		return nil, fmt.Errorf("cluster: start session: %w", err)
@@ -310,6 +321,8 @@ func (s *Session) renewUntilLost(ctx context.Context, l *incarnationState) error
 		case a := <-r.results:
 			pause, err = r.handleResult(ctx, a)
 			s.wakeIfDirty()
+		case <-s.renewNow:
+			pause, err = r.send(ctx)
 		case <-timer.C:
 			pause, err = r.send(ctx)
 		}
@@ -375,6 +388,7 @@ func (s *Session) presence(l *incarnationState) Presence {
 	return Presence{
 		Node: s.db.kv.Node, Address: s.options.Address, Portals: s.options.Portals,
 		Incarnation: l.incarnation, TTL: l.ttl, Paths: s.paths, Stopping: s.stopping, Features: s.options.Features,
+		Detached: s.detached,
 	}
 }
 
@@ -396,6 +410,7 @@ func (s *Session) establish(ctx context.Context, old *incarnationState) error {
 		}
 		s.mu.Lock()
 		s.active = l
+		s.noteStart(l, old)
 		s.mu.Unlock()
 		s.confirm(sent, l.ttl)
 		s.options.Log.Info("cluster session established", "incarnation", l.incarnation, "ttl", l.ttl)
@@ -447,6 +462,7 @@ func (s *Session) newIncarnation(ctx context.Context, old *incarnationState) (*i
 	if l.previous, err = s.db.lastRenewal(ctx, s.db.kv.Node); err != nil {
 		return nil, 0, err
 	}
+	l.retired.Store(new(s.inheritRetired(l, old)))
 	l.revision, err = s.writeKeys(ctx, l, counter)
 	return l, sent, err
 }
@@ -531,6 +547,20 @@ func (s *Session) SetStopping() {
 		return
 	}
 	s.stopping, s.dirty = true, true
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+// SetDetached publishes, asynchronously, Presence.Detached. It takes ownership of the map.
+func (s *Session) SetDetached(epochs map[string]uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if maps.Equal(s.detached, epochs) {
+		return
+	}
+	s.detached, s.dirty = epochs, true
 	select {
 	case s.wake <- struct{}{}:
 	default:

@@ -51,6 +51,8 @@ type renewalRecord struct {
 	// Left marks the last record of a node that has left all volumes; it is not a renewal. A
 	// delayed renewal may overwrite it, and other nodes then wait as usual.
 	Left bool `json:"left,omitempty"`
+	// Retired has the earlier incarnations that do no I/O any more; see retirement.go.
+	Retired incarnationRange `json:"retired,omitzero"`
 }
 
 // New renewals are sent while older ones are in flight, since those may have gone to a dead leader
@@ -200,7 +202,11 @@ func (db *Client) recordLeft(ctx context.Context, l *incarnationState) error {
 }
 
 func (l *incarnationState) renewal() *renewalRecord {
-	return &renewalRecord{Incarnation: l.incarnation, TTL: l.ttl, Previous: l.previous.Revision, PreviousTTL: l.previous.Value.TTL}
+	r := &renewalRecord{Incarnation: l.incarnation, TTL: l.ttl, Previous: l.previous.Revision, PreviousTTL: l.previous.Value.TTL}
+	if retired := l.retired.Load(); retired != nil {
+		r.Retired = *retired
+	}
+	return r
 }
 
 // lastRenewal returns a node's renewal record, with revision 0 if there is none.

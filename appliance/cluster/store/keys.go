@@ -60,6 +60,7 @@ const (
 // needed after a session has ended.
 const (
 	EndingKeys      = Root + "ending/"      // node → endRecord
+	FencingKeys     = Root + "fencing/"     // node → fencingRecord
 	IncarnationKeys = Root + "incarnation/" // node → number of its last session
 	RenewalKeys     = Root + "renewal/"     // node → renewalRecord
 	ServingKeys     = Root + "serving/"     // NAA/node → acknowledged revision of reservations
