@@ -217,6 +217,8 @@ type Fence struct {
 	// run as AGENT… off NODE DEVICE; exit 0: fenced
 	Agent        []string `toml:"agent"`
 	AgentTimeout Duration `toml:"agent_timeout"` // of one run
+	// after a loss of quorum, the agent spares absent nodes this long
+	BootGrace Duration `toml:"boot_grace"`
 	// lease fencing waits this long, or for the device
 	InFlight Duration `toml:"in_flight"`
 	// device that the guard feeds; opening arms it
@@ -253,7 +255,7 @@ func Default() Config {
 		ISCSI:    ISCSI{Portals: []string{"[::]:3260"}, MaxConnections: 2048, MaxPending: 256},
 		Engine:   Engine{Deadline: Duration(30 * time.Second), Priority: PriorityAuto},
 		Fence: Fence{AgentTimeout: Duration(time.Minute), InFlight: Duration(30 * time.Second),
-			WatchdogTimeout: Duration(10 * time.Second)},
+			WatchdogTimeout: Duration(10 * time.Second), BootGrace: Duration(5 * time.Minute)},
 		Cluster: Cluster{Profile: ProfileDefault, Lease: Duration(2 * time.Second), Role: RoleNode,
 			RebalanceAfter: Duration(15 * time.Second)},
 		Network: Network{Profile: ProfileDefault, Port: 3343, BPF: BPFAuto},

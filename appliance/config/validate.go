@@ -81,6 +81,7 @@ var keyRules = []keyRule{
 	}},
 	{"storage.devices", checkDevices},
 	{"fence.agent_timeout", func(c *Config) (string, string) { return durationRange(c.Fence.AgentTimeout, time.Second, maxDeadline) }},
+	{"fence.boot_grace", func(c *Config) (string, string) { return durationRange(c.Fence.BootGrace, 0, time.Hour) }},
 	{"fence.in_flight", func(c *Config) (string, string) { return durationRange(c.Fence.InFlight, minInFlight, maxDeadline) }},
 	{"fence.watchdog", func(c *Config) (string, string) { return optionalPath(c.Fence.Watchdog) }},
 	{"fence.watchdog_timeout", func(c *Config) (string, string) {

@@ -196,8 +196,12 @@ func (d *Daemon) openMembership(ctx context.Context) error {
 	d.peerHandler.Serve(p.peerRoutes(), p.membership)
 	limited, cancel := context.WithTimeout(ctx, lease.JoinLimit)
 	defer cancel()
-	if err := p.attacher.AwaitPreviousProcess(limited); err != nil {
+	retired, err := p.attacher.AwaitPreviousProcess(limited)
+	if err != nil {
 		return err
+	}
+	if retired {
+		p.membership.RetireEarlier()
 	}
 	m, err := p.membership.Open(ctx)
 	if err != nil {

@@ -184,7 +184,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 		SharesKernel:   d.config.Storage.SharedKernel,
 		RebalanceAfter: time.Duration(d.config.Cluster.RebalanceAfter), Events: p.events,
 		Membership: p.membership, Volumes: p.volumes, Holds: p.holds, Attacher: p.attacher,
-		Exports: p.exports, Require: p.peers.Require,
+		Exports: p.exports, Require: p.peers.Require, BootGrace: time.Duration(d.config.Fence.BootGrace),
 		LeaveVolume: func(ctx context.Context, v *volumes.Volume) func() {
 			resumeReplicas := p.replicas.LeaveVolume(ctx, v) // which are built later
 			resumeMoves := p.mover.LeaveVolume(ctx, v)

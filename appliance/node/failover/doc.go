@@ -25,6 +25,8 @@
 //   - confirm.go: making sure that a term belongs to the disk that is open
 //   - unused_terms.go: releasing terms that were won and not used
 //   - fencing.go, fence_request.go, keys.go: fencing others, and keeping this node's keys
+//   - proof.go, proof_choice.go, awaited.go: sparing a node that returns, boots or was fenced before
+//   - detached.go: acknowledging terms for a node on which the volume is offline
 //   - session_loss.go: stopping and resuming all I/O for package lease
 //   - holds.go: recalling layouts for a backup or a repair
 //   - repair_request.go, fs_checker.go: the check between unmount and mount

@@ -38,8 +38,10 @@ func (mgr *Manager) viewChanged(m *lease.Membership, v *elections.View) {
 			mgr.noteSharing(pt.v, v)
 			pt.observe(seen)
 			pt.expelAbsent(v)
+			pt.acknowledgeDetached(v)
 		}
 	}
+	mgr.publishDetached()
 	mgr.applyHolds(m, v)
 	mgr.exports.UpdatePeerPortals()
 	mgr.exports.UpdateAccessStates()

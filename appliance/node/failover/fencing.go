@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -34,26 +35,38 @@ func (pt *Participant) fenceIncarnation(ctx context.Context, att *volumes.Attach
 		pt.log.Info("a node has left, and need not be fenced", "node", owner.Node, "incarnation", owner.Incarnation)
 		return nil
 	}
-	evicted := time.Now()
-	victim := fence.Victim{
-		Node:   fence.Node{Name: owner.Node, Number: pt.mgr.membership.NumberOf(owner.Node), Incarnation: uint32(owner.Incarnation)},
-		Silent: m.TTL - left,
+	proof, err := pt.prove(ctx, att, owner, left)
+	if errors.Is(err, errNotNeeded) {
+		pt.log.Info(err.Error(), "node", owner.Node, "incarnation", owner.Incarnation)
+		return nil
 	}
-	proof, err := att.Fencer.Fence(ctx, victim)
 	pt.mgr.counters.CountFencing(proof.Took, err)
 	if err != nil {
 		return fmt.Errorf("fence node %s: %w", owner.Node, err)
 	}
-	if proof.Method == fence.Reservations {
-		// The LUN refuses the victim's writes, but until its deadline the victim may still serve
-		// reads from stale layouts.
-		if err := pt.mgr.membership.AwaitSessionEnd(ctx, victim.Node, left-time.Since(evicted)); err != nil {
-			return err
-		}
-	}
 	pt.recordEvent(ctx, "node.fenced", 0, fmt.Sprintf("node %s was fenced from volume %s: %s; by %s, within %v (%s)",
 		owner.Node, pt.v.Name(), reason, proof.Method, proof.Took.Round(time.Millisecond), strings.ReplaceAll(proof.Detail, "\n", "; ")))
 	return nil
+}
+
+// prove gets the proof against an evicted incarnation that may still act for the time left.
+func (pt *Participant) prove(
+	ctx context.Context, att *volumes.Attachment, owner elections.MountOwner, left time.Duration,
+) (fence.Proof, error) {
+	evicted, membership := time.Now(), pt.mgr.membership
+	victim := fence.Victim{
+		Node:   fence.Node{Name: owner.Node, Number: membership.NumberOf(owner.Node), Incarnation: uint32(owner.Incarnation)},
+		Silent: membership.Current().TTL - left,
+	}
+	if att.Fencer.Method() != string(fence.Reservations) {
+		return pt.searchProof(ctx, att, owner, victim)
+	}
+	// Removing the key harms no later incarnation, and aborts commands that the array still holds. So it is never skipped.
+	proof, err := att.Fencer.Fence(ctx, victim)
+	if err == nil {
+		err = pt.awaitReadsEnd(ctx, owner, victim.Node, left-time.Since(evicted))
+	}
+	return proof, err
 }
 
 // expelAbsent starts the fencing of the members that are absent from view, if this node is the
@@ -85,7 +98,7 @@ func (pt *Participant) expelAbsent(view *elections.View) {
 const expelRetry = time.Second
 
 // expelWhenAbsent expels a member each time that it is reported absent, until the term ends. It
-// fences each incarnation only once, or a fence agent would power off a machine that is booting.
+// fences each incarnation only once, even if the fencing could not be recorded.
 func (pt *Participant) expelWhenAbsent(own *mountedTerm, node string, missed <-chan struct{}) {
 	var fenced uint64
 	if previous := fencedPredecessor(own.term, pt.mgr.name); previous != nil && previous.Node == node {
@@ -107,7 +120,7 @@ func (pt *Participant) expelWhenAbsent(own *mountedTerm, node string, missed <-c
 }
 
 // expel fences a member's last incarnation, unless *fenced names it already, and drops its grants.
-// It stops if the member has returned, which then reports its grants itself.
+// It does nothing if the member has returned already, which then reports its grants itself.
 func (pt *Participant) expel(own *mountedTerm, node string, fenced *uint64) error {
 	att, release := pt.v.Borrow()
 	if att == nil {
@@ -128,13 +141,14 @@ func (pt *Participant) expel(own *mountedTerm, node string, fenced *uint64) erro
 		}
 		*fenced = last
 	}
-	if present, err := m.IsPresent(ctx, node); err != nil || present {
+	present, err := m.IsPresent(ctx, node)
+	if err == nil && !present {
+		err = m.EndRedirected(ctx, pt.v.ID, node) // before Expel unblocks other writes
+	}
+	if err != nil {
 		return err
 	}
-	// before Expel unblocks other writes
-	if err := m.EndRedirected(ctx, pt.v.ID, node); err != nil {
-		return err
-	}
+	// An incarnation that has begun meanwhile holds no layout of an earlier term. It may never call Hello, if it lacks the disk.
 	own.coord.Expel(protocol.NodeID(node), last)
 	return nil
 }

@@ -35,6 +35,7 @@ type Deps struct {
 	Counters       *events.Counters
 	SharesKernel   bool          // several nodes run on one machine
 	RebalanceAfter time.Duration // 0 turns rebalancing off
+	BootGrace      time.Duration // how long a fence agent spares an absent node after a long outage
 	Events         *events.Recorder
 	Membership     *lease.Manager
 	Volumes        *volumes.Table
@@ -56,6 +57,7 @@ type Manager struct {
 	counters       *events.Counters
 	sharesKernel   bool
 	rebalanceAfter time.Duration
+	bootGrace      time.Duration
 	events         *events.Recorder
 	membership     *lease.Manager
 	volumes        *volumes.Table
@@ -67,6 +69,7 @@ type Manager struct {
 
 	ownHolds ownHolds
 	ends     *endQueue
+	awaited  awaitedNodes
 
 	mu           sync.RWMutex // guards participants; no other lock is taken under it
 	participants map[*volumes.Volume]*Participant
@@ -78,7 +81,7 @@ func NewManager(d Deps) *Manager {
 		name: d.Node, log: d.Log, db: d.DB, engine: d.Engine, counters: d.Counters,
 		sharesKernel: d.SharesKernel, rebalanceAfter: d.RebalanceAfter, events: d.Events,
 		membership: d.Membership, volumes: d.Volumes, holds: d.Holds, attacher: d.Attacher,
-		exports: d.Exports,
+		exports: d.Exports, bootGrace: d.BootGrace,
 		require: d.Require, leaveVolume: d.LeaveVolume,
 		ends:         newEndQueue(),
 		participants: map[*volumes.Volume]*Participant{},
@@ -134,6 +137,7 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 	if mgr.Participant(v) != nil {
 		return nil // a second attachment would hide the first one's mount and I/O from fencing
 	}
+	defer mgr.publishDetached()
 	if err := mgr.membership.CheckReady(); err != nil {
 		v.SetAttachment(nil, err.Error())
 		return err
@@ -175,6 +179,7 @@ func (mgr *Manager) TakeOffline(ctx context.Context, v *volumes.Volume, reason s
 		return nil
 	}
 	release()
+	defer mgr.publishDetached()
 	if mgr.leaveVolume != nil {
 		defer mgr.leaveVolume(ctx, v)()
 	}
@@ -250,7 +255,12 @@ func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) err
 			return api.Errorf(api.Unavailable, "volume %s: %s", v.Name(), v.OfflineReason())
 		}
 		s, pt := att.IO.Status(), mgr.Participant(v)
+		fencing := v.CheckFirstTerm(att)
 		release()
+		if fencing != nil {
+			tick.Stop()
+			return fencing
+		}
 		if pt == nil { // it is going offline
 			tick.Stop()
 			return api.Errorf(api.Unavailable, "volume %s is offline", v.Name())

@@ -45,6 +45,7 @@ type Participant struct {
 	repairing bool           // a check or repair tool may be using the device
 
 	abort         context.CancelFunc // cancels the running takeover; may be nil
+	fencing       atomic.Bool        // the running takeover waits for a proof, which may take minutes
 	unmounting    atomic.Bool        // the guard has released a mount that may still exist
 	guardReplaced atomic.Bool        // hand the mount to the new guard process
 
@@ -162,6 +163,8 @@ func (pt *Participant) requestHandOver(t *elections.Term, next, reason string) {
 }
 
 func (pt *Participant) observe(assignment elections.Assignment) {
+	c := assignment.Coordinator
+	pt.v.SetFencing(c != nil && c.State == elections.StateElected && assignment.Previous != nil)
 	pt.mu.Lock()
 	was := pt.seen
 	pt.seen = assignment
@@ -202,7 +205,7 @@ func (pt *Participant) HandOverAndWait(ctx context.Context, reason string) error
 		}
 		pt.mgr.ends.release(pt.won)
 		pt.won = nil
-		if pt.repairing && pt.abort != nil {
+		if (pt.repairing || pt.fencing.Load()) && pt.abort != nil {
 			pt.abort()
 		}
 		idle := own == nil && !pt.busy

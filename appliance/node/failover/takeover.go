@@ -78,6 +78,8 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 func (pt *Participant) prepare(ctx context.Context, s takeoverStage, att *volumes.Attachment, t *elections.Term) error {
 	switch s {
 	case stageFence:
+		pt.fencing.Store(true)
+		defer pt.fencing.Store(false)
 		reason := fmt.Sprintf("node %s did not hand volume %s over", t.Previous.Node, pt.v.Name())
 		return pt.fenceIncarnation(ctx, att, *t.Previous, reason)
 	case stageRecord:
@@ -188,6 +190,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	}
 	view := pt.mgr.membership.Current().View()
 	pt.expelAbsent(view)
+	pt.acknowledgeDetached(view)
 	pt.ApplyHolds(view.Holds[pt.v.ID])
 	return own, nil
 }

@@ -10,6 +10,7 @@
 //   - guard.go: starting, renewing and replacing the guard process
 //   - incarnations.go: the next session waits for the I/O of the lost one
 //   - isolation.go: whether this node or another one is cut off
+//   - liveness.go: signs of life of a node that has lost its session
 //   - eviction.go: this node is evicted, or evicts one whose lunard has ended
 //   - servers.go: the ports on which other nodes reach this node's coordinators
 package lease

@@ -63,13 +63,15 @@ func (m *Membership) rejoin(ctx context.Context) bool {
 }
 
 // finishDrain moves the guard to the current session if all I/O is suspended and no mount of an
-// earlier incarnation remains. It then calls resumed, before any other call can reach the guard,
-// and returns true. The caller retries until it succeeds or the guard stops the node.
+// earlier incarnation remains, and tells the other nodes that they need not fence the earlier incarnations. It then
+// calls resumed, before any other call can reach the guard, and returns true.
+// The caller retries until it succeeds or the guard stops the node.
 func (m *Membership) finishDrain(ctx context.Context, resumed func()) bool {
 	if !m.Draining() {
 		resumed()
 		return true
 	}
+	drainedFor := m.Session.Incarnation() // a volume may come online under this one after SuspendIO has passed it
 	if err := m.mgr.failover.SuspendIO(ctx, m.deadline.margin()); err != nil {
 		m.mgr.log.Debug("the next session waits for what the one before has under way", "error", err)
 		return false
@@ -77,12 +79,13 @@ func (m *Membership) finishDrain(ctx context.Context, resumed func()) bool {
 	m.guardMu.Lock()
 	defer m.guardMu.Unlock()
 	incarnation, at := m.Session.Incarnation(), m.Session.Deadline()
-	if incarnation == 0 || at == 0 || m.mgr.failover.MountedByAnother(incarnation) != nil {
+	if incarnation == 0 || incarnation != drainedFor || at == 0 || m.mgr.failover.MountedByAnother(incarnation) != nil {
 		return false
 	}
 	m.draining, m.guardedIncarnation = false, truncateIncarnation(incarnation)
 	// The session gives its first deadline before it calls established, and the LUNs need the new key.
 	m.mgr.incarnation.Store(incarnation)
+	m.Session.RetireBefore(drainedFor)
 	if g := m.guard.Load(); g != nil && !m.unguarded.Load() {
 		g.SetIncarnation(m.guardedIncarnation)
 		if err := g.Renew(time.Duration(at)); err != nil {

@@ -30,6 +30,9 @@ func (m *Membership) watchIsolation(ctx context.Context) {
 				m.replaceLeader(ctx, node)
 			}
 		}
+		if !isolated && m.isolated.Load() {
+			m.Session.EndShortOutage(ctx)
+		}
 		if m.isolated.Swap(isolated) != isolated {
 			m.mgr.log.Warn("this node's contact with the cluster has changed", "isolated", isolated)
 			m.mgr.exports.UpdateAccessStates()

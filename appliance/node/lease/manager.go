@@ -85,6 +85,8 @@ type Manager struct {
 
 	current     atomic.Pointer[Membership]
 	incarnation atomic.Uint64
+
+	earlierRetired atomic.Bool // see RetireEarlier
 }
 
 // NewManager returns a Manager without a membership. Call Bind, then Open.
@@ -106,6 +108,9 @@ func (mgr *Manager) Current() *Membership { return mgr.current.Load() }
 
 // Incarnation returns the incarnation of the session, or of the last session while there is none.
 func (mgr *Manager) Incarnation() uint64 { return mgr.incarnation.Load() }
+
+// RetireEarlier makes the next Open declare that no earlier incarnation of this node has a mount or I/O in flight.
+func (mgr *Manager) RetireEarlier() { mgr.earlierRetired.Store(true) }
 
 // Open creates a Membership, starts its session and makes it the current one. Volumes can be
 // brought on line afterwards.
@@ -133,7 +138,7 @@ func (mgr *Manager) Open(ctx context.Context) (_ *Membership, err error) {
 	mgr.current.Store(m) // the session's callbacks need it
 	m.Session, err = mgr.db.StartSession(ctx, elections.SessionOptions{
 		Address: mgr.db.Address(), Portals: mgr.networks.PortalAddresses(), TTL: m.TTL, Log: mgr.log,
-		Features:    api.Features(),
+		Features: api.Features(), EarlierRetired: mgr.earlierRetired.Swap(false),
 		Unshared:    !m.Shared && !mgr.db.External(),
 		Established: m.established, Renewed: m.deadline.renewed, Lost: m.sessionLost,
 	})

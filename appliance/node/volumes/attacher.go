@@ -3,9 +3,7 @@ package volumes
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
-	"os"
 	"time"
 
 	"lunar/appliance/cluster"
@@ -13,7 +11,6 @@ import (
 	"lunar/appliance/config"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/fence"
-	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
 	"lunar/datapath/device"
@@ -133,37 +130,4 @@ func (attacher *Attacher) WhileIdle(ctx context.Context, v *Volume, att *Attachm
 	case idleStay:
 	}
 	return err
-}
-
-// AwaitPreviousProcess waits until no I/O of the previous lunard process is in flight. Other nodes
-// take this process's Hello, or its leaving, as proof of that.
-func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) error {
-	if attacher.db.InCluster() == "" {
-		return nil
-	}
-	volumes, err := attacher.db.Volumes(ctx)
-	if err != nil {
-		return err
-	}
-	for _, r := range volumes {
-		paths, err := attacher.finder(r).usedBefore(ctx) // may differ from this process's device
-		if err != nil {
-			return err
-		}
-		for _, path := range paths {
-			_, _ = device.StopQueueing(path) // a failure shows in the wait below
-			if err := awaitUnmarked(ctx, path); err != nil {
-				return fmt.Errorf("what lunard had under way on %s when it ended: %w", path, err)
-			}
-		}
-	}
-	return nil
-}
-
-func awaitUnmarked(ctx context.Context, path string) error {
-	f, err := os.Open(path) // read-only: a mounted device may refuse to open for writing
-	if err != nil {
-		return nil //nolint:nilerr // the path is gone, and its I/O with it
-	}
-	return errors.Join(guard.AwaitUnmarked(ctx, int(f.Fd())), f.Close())
 }

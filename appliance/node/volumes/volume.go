@@ -32,6 +32,8 @@ type Volume struct {
 
 	AbsentSince atomic.Pointer[time.Time] // since when it has been unreachable, or nil
 
+	fencingSince atomic.Pointer[time.Time] // see SetFencing
+
 	unmounters atomic.Int32 // see ExpectUnmount
 
 	mountMu sync.Mutex // while it is held, no mount begins on this node
@@ -172,6 +174,9 @@ func (v *Volume) SetName(name string) {
 
 // SuspendIO pauses the volume's I/O for a lost session, and waits until none is under way. It fails
 // while the volume is being attached or detached.
+//
+// It also leaves the coordinator. Otherwise resumed I/O could get new grants in the name of the lost incarnation, which
+// the coordinator drops without a recall once that incarnation is retired.
 func (v *Volume) SuspendIO(ctx context.Context) error {
 	if !v.attachMu.TryRLock() {
 		return fmt.Errorf("volume %s comes or goes", v.Name())
@@ -180,6 +185,7 @@ func (v *Volume) SuspendIO(ctx context.Context) error {
 	if v.attachment == nil {
 		return nil
 	}
+	v.attachment.IO.Orphan()
 	return v.attachment.IO.Suspend(ctx, volume.LeaseLost)
 }
 

@@ -1,0 +1,213 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/store"
+	"lunar/appliance/node/fence"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/volumes"
+	"lunar/internal/clock"
+)
+
+// standingPoll is how often a fencing checks whether it is still needed.
+const standingPoll = 100 * time.Millisecond
+
+// errNotNeeded ends a fencing because the database has a proof already.
+var errNotNeeded = errors.New("no fencing is needed")
+
+// proofSearch gets the proof that one incarnation cannot write to a volume without reservations.
+type proofSearch struct {
+	pt     *Participant
+	m      *lease.Membership
+	fencer *volumes.Fencer
+	owner  elections.MountOwner
+	victim fence.Victim
+
+	byGuard  chan proofResult   // has room for the one result
+	byMethod chan proofResult   // likewise; nil unless the method is at work
+	cancel   context.CancelFunc // of the method
+	refused  atomic.Bool        // the victim's machine has refused a connection to lunard
+	workers  sync.WaitGroup
+
+	life      lifeWatch
+	announced bool // the wait for a booting node is in the cluster's log
+}
+
+type proofResult struct {
+	proof      fence.Proof
+	everywhere bool // the proof holds for all volumes
+	err        error
+}
+
+// searchProof returns the first proof that the victim cannot write, and records it for other terms. It returns
+// errNotNeeded if the victim has retired the incarnation, or if the incarnation was fenced before.
+func (pt *Participant) searchProof(
+	ctx context.Context, att *volumes.Attachment, owner elections.MountOwner, victim fence.Victim,
+) (fence.Proof, error) {
+	s := &proofSearch{
+		pt: pt, m: pt.mgr.membership.Current(), fencer: att.Fencer, owner: owner, victim: victim,
+		byGuard: make(chan proofResult, 1),
+	}
+	began := time.Now()
+	r := s.run(ctx)
+	if r.err == nil {
+		r.proof.Took = time.Since(began)
+		s.m.Go(func() { s.record(context.WithoutCancel(ctx), r) }) // the takeover need not wait for it
+	}
+	return r.proof, r.err
+}
+
+func (s *proofSearch) byAgent() bool { return s.fencer.Method() == string(fence.Agent) }
+
+func (s *proofSearch) run(ctx context.Context) proofResult {
+	ctx, cancel := context.WithCancel(ctx)
+	defer s.workers.Wait()
+	defer cancel() // kills a running agent
+	defer s.pt.mgr.awaited.remove(s)
+	if s.byAgent() {
+		s.workers.Go(func() { s.askGuard(ctx) })
+	}
+	tick := time.NewTicker(standingPoll)
+	defer tick.Stop()
+	for {
+		// Without an answer nothing is started: this node may be the one that is cut off.
+		standing, err := s.m.Elections.Standing(ctx, s.owner.Node, s.owner.Incarnation, s.pt.v.ID)
+		if err == nil {
+			if r, done := s.step(ctx, standing); done {
+				return r
+			}
+		} else if !errors.Is(err, store.ErrUnavailable) && ctx.Err() == nil {
+			return proofResult{err: err}
+		}
+		select {
+		case r := <-s.byGuard:
+			return r
+		case r := <-s.byMethod:
+			return r
+		case <-ctx.Done():
+			return s.stopMethod(fmt.Errorf("wait for the node's return: %w", ctx.Err()))
+		case <-tick.C:
+		}
+	}
+}
+
+// step acts on the victim's standing, and reports whether the search has its result.
+func (s *proofSearch) step(ctx context.Context, standing elections.Standing) (_ proofResult, done bool) {
+	mgr := s.pt.mgr
+	signs := lifeSigns{heard: mgr.membership.Hears(s.owner.Node), refuses: s.refused.Load(), returned: standing.Returned}
+	step := chooseProofStep(proofFacts{
+		Standing: standing, byAgent: s.byAgent(), isolated: s.m.Isolated(), aliveFor: s.life.observe(signs, time.Now()),
+		bootGrace: mgr.bootGrace,
+	})
+	if step == proofBooting {
+		s.announce(ctx, mgr.bootGrace-standing.Missing[elections.LongOutage])
+	} else {
+		mgr.awaited.remove(s)
+	}
+	switch step {
+	case proofRetired:
+		return proofResult{err: fmt.Errorf("%w: the node has returned, and its old I/O has ended", errNotNeeded)}, true
+	case proofRecorded:
+		return proofResult{err: fmt.Errorf("%w: the node was fenced before, %s", errNotNeeded, standing.Recorded)}, true
+	case proofByMethod:
+		s.startMethod(ctx)
+	case proofBooting, proofAlive:
+		r := s.stopMethod(context.Canceled)
+		return r, r.err == nil
+	}
+	return proofResult{}, false
+}
+
+func (s *proofSearch) startMethod(ctx context.Context) {
+	if s.byMethod != nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	result := make(chan proofResult, 1)
+	s.byMethod, s.cancel = result, cancel
+	s.workers.Go(func() {
+		proof, err := s.fencer.Fence(ctx, s.victim)
+		result <- proofResult{proof: proof, err: err}
+	})
+}
+
+// stopMethod interrupts the method and returns its result, which may be a proof. If the method is not at work, the
+// result is the given error.
+func (s *proofSearch) stopMethod(otherwise error) proofResult {
+	result := s.byMethod
+	if result == nil {
+		return proofResult{err: otherwise}
+	}
+	s.byMethod = nil
+	s.cancel()
+	return <-result
+}
+
+// askGuard gets the proof from the victim's guard if only lunard has ended there. The guard is not called while lunard
+// listens, since it would kill a process that is about to give the proof itself.
+func (s *proofSearch) askGuard(ctx context.Context) {
+	membership := s.pt.mgr.membership
+	if membership.AwaitRefusal(ctx, s.owner.Node) != nil {
+		return
+	}
+	s.refused.Store(true)
+	if words, err := membership.FenceByGuard(ctx, s.victim.Node); err == nil {
+		s.byGuard <- proofResult{proof: fence.Proof{Method: guardMethod, Detail: words}, everywhere: true}
+	}
+}
+
+// guardMethod takes the place of the method in a proof from the victim's guard.
+const guardMethod fence.Method = "its guard"
+
+// announce tells users that the volume waits for a booting node, for at most left.
+func (s *proofSearch) announce(ctx context.Context, left time.Duration) {
+	if !s.announced {
+		s.announced = true
+		s.pt.mgr.awaited.set(s, time.Now().Add(left))
+		s.pt.recordEvent(ctx, "node.awaited", 0, fmt.Sprintf(
+			"volume %s waits up to %v for node %s, which may still be booting; the fence agent is called after that",
+			s.pt.v.Name(), left.Round(time.Second), s.owner.Node))
+	}
+}
+
+func (s *proofSearch) record(ctx context.Context, r proofResult) {
+	f := elections.Fencing{
+		Node: s.owner.Node, Incarnation: s.owner.Incarnation, Proof: "by " + string(r.proof.Method),
+		Urgent: r.proof.Method == fence.Agent,
+	}
+	if !r.everywhere {
+		f.Volume = s.pt.v.ID // an agent may have cut only the path to this disk
+	}
+	err := recordStep(ctx, store.CallTimeout, func(ctx context.Context) error { return s.pt.mgr.db.RecordFencing(ctx, f) })
+	if err != nil {
+		s.pt.log.Warn("a fencing was not recorded, and may be repeated", "node", f.Node, "error", err)
+	}
+}
+
+// awaitReadsEnd waits until a victim whose reservation key is gone serves no more reads from stale layouts: until its
+// session has run out, or it has retired the incarnation.
+func (pt *Participant) awaitReadsEnd(
+	ctx context.Context, owner elections.MountOwner, victim fence.Node, left time.Duration,
+) error {
+	waiting, stop := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		e := pt.mgr.membership.Current().Elections
+		for clock.Sleep(waiting, standingPoll) == nil {
+			if standing, err := e.Standing(waiting, owner.Node, owner.Incarnation, pt.v.ID); err == nil && standing.Retired {
+				stop()
+			}
+		}
+	})
+	_ = pt.mgr.membership.AwaitSessionEnd(waiting, victim, left) // fails only if waiting has ended
+	stop()
+	watcher.Wait()
+	return ctx.Err()
+}

@@ -1,0 +1,107 @@
+package volumes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"lunar/appliance/node/fence/guard"
+	"lunar/datapath/device"
+	"lunar/internal/clock"
+)
+
+// How long a starting node waits for the mounts of its previous process to end, and how often it checks.
+const (
+	previousMountLimit = 2 * time.Second
+	previousMountPoll  = 20 * time.Millisecond
+)
+
+// AwaitPreviousProcess waits until no I/O of the previous lunard process is in flight. Other nodes
+// take this process's Hello, or its leaving, as proof of that.
+//
+// retired reports that no mount or repair tool of that process is left either. If one is, the node starts all the same,
+// and other nodes fence the old incarnation before they take its volumes over.
+func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired bool, err error) {
+	if attacher.db.InCluster() == "" {
+		return false, nil
+	}
+	paths, unknown, err := attacher.pathsUsedBefore(ctx)
+	if err != nil {
+		return false, err
+	}
+	for _, path := range paths {
+		_, _ = device.StopQueueing(path) // a failure shows in the wait below
+		if err := awaitUnmarked(ctx, path); err != nil {
+			return false, fmt.Errorf("what lunard had under way on %s when it ended: %w", path, err)
+		}
+	}
+	if err := awaitUnused(ctx, append(paths, unknown...)); err != nil {
+		attacher.log.Warn("this node cannot prove that its earlier mounts have ended", "error", err)
+		return false, nil
+	}
+	return true, nil
+}
+
+// pathsUsedBefore lists the devices through which the previous process may have reached a volume. They may differ from
+// the devices of this process. A volume whose disk has no identity may also be on one of the unknown devices, whose
+// file systems cannot be read.
+func (attacher *Attacher) pathsUsedBefore(ctx context.Context) (known, unknown []string, err error) {
+	volumes, err := attacher.db.Volumes(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	nameless := false
+	for _, r := range volumes {
+		paths, err := attacher.finder(r).usedBefore(ctx)
+		if err != nil {
+			return nil, nil, err
+		}
+		known, nameless = append(known, paths...), nameless || device.NamedByKernel(r.WWID)
+	}
+	if nameless {
+		unknown = attacher.storage.Allowed(device.Paths())
+		ids := fileSystemIDs(ctx, unknown...)
+		unknown = slices.DeleteFunc(unknown, func(path string) bool { _, read := ids[path]; return read })
+	}
+	return known, unknown, nil
+}
+
+func awaitUnmarked(ctx context.Context, path string) error {
+	f, err := os.Open(path) // read-only: a mounted device may refuse to open for writing
+	if err != nil {
+		return nil //nolint:nilerr // the path is gone, and its I/O with it
+	}
+	return errors.Join(guard.AwaitUnmarked(ctx, int(f.Fd())), f.Close())
+}
+
+// awaitUnused waits briefly until none of the devices is mounted or written. It skips the paths of a multipath map:
+// the map holds them exclusively, so they have no mount, and the map itself is in the list.
+func awaitUnused(ctx context.Context, paths []string) error {
+	ctx, cancel := context.WithTimeout(ctx, previousMountLimit)
+	defer cancel()
+	for _, path := range paths {
+		for device.MapAbove(wholeDisk(path)) == "" {
+			err := errors.Join(awaitUnmarked(ctx, path), guard.CheckUnused(path))
+			if err == nil {
+				break
+			}
+			if clock.Sleep(ctx, previousMountPoll) != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// wholeDisk returns the disk of a partition. It returns the path of any other device unchanged.
+func wholeDisk(path string) string {
+	marker, err := filepath.EvalSymlinks("/sys/class/block/" + filepath.Base(path) + "/partition")
+	if err != nil {
+		return path
+	}
+	return "/dev/" + filepath.Base(filepath.Dir(filepath.Dir(marker)))
+}
