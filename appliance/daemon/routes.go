@@ -58,6 +58,7 @@ func (p *nodeParts) backends() server.Options {
 		BackupProblems: p.schedules.BackupProblems,
 
 		StalledSnapshots: p.failover.StalledSnapshots,
+		AwaitedNodes:     p.failover.AwaitedNodes,
 		Approvals:        p.approver,
 		Schedules:        p.schedules,
 		Replicas:         p.replicas,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/metrics"
@@ -55,9 +56,10 @@ type Options struct {
 	BackupProblems health.BackupJudge // may be nil
 	BackupRoot     string             // browsers may use the folders in it as destinations; empty: none
 
-	StalledSnapshots func() []api.Snapshot // see health.Checker
-	JudgeReplicas    health.ReplicaJudge   // may be nil
-	JudgeMoves       health.MoveJudge      // may be nil
+	StalledSnapshots func() []api.Snapshot       // see health.Checker
+	AwaitedNodes     func() map[string]time.Time // see health.Checker
+	JudgeReplicas    health.ReplicaJudge         // may be nil
+	JudgeMoves       health.MoveJudge            // may be nil
 
 	CountSessions func(context.Context, []api.Target) // sets their sessions to those of all nodes; may be nil
 }
@@ -106,7 +108,8 @@ func newChecker(o *Options) *health.Checker {
 		Node: o.Version.Node, Cluster: o.Cluster.Cluster, Nodes: o.Nodes.Nodes, Networks: o.Networks.Networks,
 		Volumes: o.Volumes.Volumes, Volume: o.Volumes.Volume, Images: o.Images.Images,
 		Targets: o.Targets.Targets, Sessions: o.Sessions.Sessions, Jobs: o.Jobs.Jobs, Alerts: o.Alerts,
-		Backups: o.BackupProblems, StalledSnapshots: o.StalledSnapshots, Replicas: o.JudgeReplicas,
+		AwaitedNodes: o.AwaitedNodes,
+		Backups:      o.BackupProblems, StalledSnapshots: o.StalledSnapshots, Replicas: o.JudgeReplicas,
 		Moves: o.JudgeMoves,
 	}
 	if o.SnapshotSpace != nil {

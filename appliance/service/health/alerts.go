@@ -72,5 +72,6 @@ func (p *ProblemSource) LocalProblems(ctx context.Context) []api.Problem {
 	var a statusBuilder
 	a.targets(p.checker.Targets(ctx))
 	a.stalledSnapshots(p.checker.StalledSnapshots)
+	a.awaitedNodes(p.checker.AwaitedNodes)
 	return a.Problems
 }

@@ -26,9 +26,10 @@ type Checker struct {
 	SnapshotSpace func(ctx context.Context, volume string, limit time.Duration) (api.SnapshotSpace, error) // may be nil
 	Backups       BackupJudge                                                                              // may be nil
 
-	StalledSnapshots func() []api.Snapshot // on the volumes that this node coordinates; may be nil
-	Replicas         ReplicaJudge          // may be nil
-	Moves            MoveJudge             // may be nil
+	StalledSnapshots func() []api.Snapshot       // on the volumes that this node coordinates; may be nil
+	AwaitedNodes     func() map[string]time.Time // until when this node waits for each to boot; may be nil
+	Replicas         ReplicaJudge                // may be nil
+	Moves            MoveJudge                   // may be nil
 }
 
 // BackupJudge returns the problems with the backups of those images. It asks no destination.

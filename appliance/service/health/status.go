@@ -15,7 +15,7 @@ import (
 // the call, because the status is needed most when something is wrong.
 func (c *Checker) Status(ctx context.Context) (api.Status, error) {
 	a := c.assess(ctx)
-	images, err := c.Images(ctx, "")
+	images, err := c.listImages(ctx, a)
 	a.images(images, err)
 	a.backups(ctx, c, images, err == nil)
 	if jobs, err := c.Jobs(ctx); err == nil {
@@ -27,6 +27,17 @@ func (c *Checker) Status(ctx context.Context) (api.Status, error) {
 	a.Snapshots = c.snapshotSpace(ctx, a.usable)
 	a.finish()
 	return a.Status, ctx.Err()
+}
+
+// listImages lists all images. Beside a critical problem it gives up early: a listing waits a minute for each volume
+// without a coordinator, and the status has to tell why there is none.
+func (c *Checker) listImages(ctx context.Context, a *statusBuilder) ([]api.Image, error) {
+	if slices.ContainsFunc(a.Problems, func(p api.Problem) bool { return p.Health == api.HealthCritical }) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, problemQueryLimit)
+		defer cancel()
+	}
+	return c.Images(ctx, "")
 }
 
 // assess collects what is cheap enough to be checked all the time.
@@ -47,6 +58,7 @@ func (c *Checker) assess(ctx context.Context) *statusBuilder {
 	a.targets(c.Targets(ctx))
 	a.sessions(c.Sessions(ctx))
 	a.stalledSnapshots(c.StalledSnapshots)
+	a.awaitedNodes(c.AwaitedNodes)
 	a.waiting(ctx, c.Waiting)
 	a.replicas(ctx, c.Replicas)
 	a.moves(ctx, c.Moves)

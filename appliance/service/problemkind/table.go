@@ -40,6 +40,8 @@ var (
 		"cluster", "")
 	NodeDown = define("node-down", "node/{name}/down", critical, api.PageCluster,
 		"{name}", "start its lunard, or `lunarctl node evict {name}` when it is gone for good")
+	NodeAwaited = define("node-awaited", "node/{name}/awaited", critical, api.PageCluster,
+		"{name}", "start it, or end the wait now: lunarctl node fence {name}")
 	NodeDrained = define("node-drained", "node/{name}/drained", notice, api.PageCluster,
 		"{name}", "`lunarctl node resume {name}` lets it coordinate volumes again")
 	NodeLeaving = define("node-leaving", "node/{name}/leaving", notice, api.PageCluster,
