@@ -80,6 +80,24 @@ func (c *clusterClient) LeaveCluster(ctx context.Context, r Leave) error {
 	return c.do(ctx, http.MethodPost, "/v1/cluster/leave", r, nil)
 }
 
+// ShutDown asks for an orderly stop of all nodes.
+type ShutDown struct {
+	Force    bool `json:"force,omitempty"`    // disconnect the hosts that are logged in
+	PowerOff bool `json:"powerOff,omitempty"` // power the machines off too
+}
+
+// Stopped is the result of a shutdown of the cluster.
+type Stopped struct {
+	Node   string   `json:"node"`            // the responding node, which stops after its response
+	Others []string `json:"others"`          // the nodes that have unmounted their volumes and left in order
+	Notes  []string `json:"notes,omitempty"` // about the nodes that have not, in sentences
+}
+
+// ShutDownCluster stops all nodes in order. It needs FeatureClusterShutdown.
+func (c *clusterClient) ShutDownCluster(ctx context.Context, r ShutDown) (Stopped, error) {
+	return call[Stopped](ctx, &c.requestSender, http.MethodPost, "/v1/cluster/shutdown", r)
+}
+
 // NewToken creates a single-use join token.
 func (c *clusterClient) NewToken(ctx context.Context, r NewToken) (Token, error) {
 	return call[Token](ctx, &c.requestSender, http.MethodPost, "/v1/cluster/token", r)
@@ -181,6 +199,18 @@ func (c *clusterClient) DrainNode(ctx context.Context, name string) (Drained, er
 // ResumeNode lets a node coordinate again.
 func (c *clusterClient) ResumeNode(ctx context.Context, name string) error {
 	return c.do(ctx, http.MethodPost, nodePath(name)+"/resume", nil, nil)
+}
+
+// Fenced is the result of fencing a node.
+type Fenced struct {
+	Node    string   `json:"node"`
+	Volumes []string `json:"volumes"` // each with the proof
+}
+
+// FenceNode fences a node from all volumes at once. The node stays a member. force is needed while it is alive.
+func (c *clusterClient) FenceNode(ctx context.Context, name string, force bool) (Fenced, error) {
+	path := nodePath(name) + "/fence?force=" + strconv.FormatBool(force)
+	return call[Fenced](ctx, &c.requestSender, http.MethodPost, path, nil)
 }
 
 // EvictNode fences a node and takes it out of the cluster; force is needed while it lives, or while

@@ -10,6 +10,8 @@ const (
 	// FeaturePlaceholderSerials means that a disk whose serial number is a placeholder, such as
 	// (null), is known by its file system.
 	FeaturePlaceholderSerials = "placeholder-serials"
+	// FeatureClusterShutdown means that a node stops when another one shuts the cluster down.
+	FeatureClusterShutdown = "cluster-shutdown"
 	// FeatureAlertEditing means KeepSecret and RemoteOnly of SetAlertChannel.
 	FeatureAlertEditing = "alert-editing"
 	// FeatureKeepAges means that a retention such as "2 weeks" or "within 30d" is an age.
@@ -79,6 +81,7 @@ const (
 // abilities has the features of this build. Each text completes "the node cannot".
 var abilities = map[string]string{
 	FeaturePlaceholderSerials: "find a volume on a disk whose serial number is a placeholder",
+	FeatureClusterShutdown:    "stop together with the whole cluster",
 	FeatureAlertEditing:       "keep a webhook from local addresses",
 	FeatureKeepAges:           "keep copies by their age",
 	FeatureBackupFormats:      "compress or encrypt a backup",

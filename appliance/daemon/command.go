@@ -153,7 +153,7 @@ func newLogger(l config.Log, node string, w io.Writer) *slog.Logger {
 	return slog.New(slog.NewTextHandler(w, o))
 }
 
-// run serves until the first signal and then stops the daemon. A second signal shortens the stop.
+// run serves until the first signal, or a shutdown of the cluster, and then stops the daemon. A second signal shortens the stop.
 func run(c config.Config, log *slog.Logger) error {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, unix.SIGTERM, unix.SIGINT)
@@ -176,7 +176,10 @@ func run(c config.Config, log *slog.Logger) error {
 		return err
 	}
 	d.Ready()
-	<-stop
+	select {
+	case <-stop:
+	case <-d.stopper.requested:
+	}
 	return d.Close(ctx)
 }
 

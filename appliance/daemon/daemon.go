@@ -41,6 +41,8 @@ const (
 	drainLimit     = 10 * time.Second // for the engine to drain
 	apiLimit       = 5 * time.Second  // for running API calls to finish
 	peerStopLimit  = 30 * time.Second // for other stopping nodes that need this one's vote
+	// clusterStopLimit bounds a stop together with that wait when the whole cluster stops. It is below TimeoutStopSec.
+	clusterStopLimit = 110 * time.Second
 )
 
 // Daemon is a running lunard.
@@ -57,6 +59,7 @@ type Daemon struct {
 	counters     events.Counters
 	events       *events.Recorder
 	shutdown     *operation.Shutdown
+	stopper      *selfStopper
 	peerHandler  *peers.Handler
 	parts        *nodeParts           // nil until the sockets are open
 	namespace    *clusterfs.Namespace // nil if not mounted
@@ -78,7 +81,7 @@ func openUntil(ctx context.Context, c config.Config, log *slog.Logger, stop <-ch
 	if bad := c.Validate(); bad != nil {
 		return nil, bad
 	}
-	d := &Daemon{config: c, log: log, notify: systemdNotifier{log}, shutdown: operation.NewShutdown()}
+	d := &Daemon{config: c, log: log, notify: systemdNotifier{log}, shutdown: operation.NewShutdown(), stopper: newSelfStopper()}
 	d.peerHandler = peers.NewHandler(c.Node.Name, log)
 	start := &databaseWait{d: d, stop: stop, done: make(chan struct{})}
 	defer func() {
@@ -245,6 +248,7 @@ func (d *Daemon) Ready() {
 // Close stops everything in order: initiators first, then volumes, then the engine and the
 // database. Each phase has a time limit, which is shortened once ctx has ended.
 func (d *Daemon) Close(ctx context.Context) error {
+	began := time.Now()
 	d.notify.send(systemd.SdNotifyStopping)
 	d.notify.status("Stopping: initiators log out, then the volumes are handed over")
 	d.shutdown.Begin()
@@ -265,7 +269,7 @@ func (d *Daemon) Close(ctx context.Context) error {
 	if flushed {
 		d.flushEvents(ctx)
 	}
-	d.awaitOthers(ctx)
+	d.awaitOthers(ctx, began)
 	if d.db != nil {
 		errs = append(errs, d.db.Close())
 	}
@@ -344,11 +348,15 @@ func (d *Daemon) closeEngine(ctx context.Context) error {
 
 // awaitOthers keeps the database running for other nodes that stop at the same time, unless ctx has
 // ended.
-func (d *Daemon) awaitOthers(ctx context.Context) {
+func (d *Daemon) awaitOthers(ctx context.Context, stopBegan time.Time) {
 	if d.db == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, peerStopLimit)
+	limit := peerStopLimit
+	if d.stopper.ordered.Load() { // the node that gave the order stops only after all others
+		limit = max(limit, clusterStopLimit-time.Since(stopBegan))
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	d.db.AwaitOthers(ctx)
 }

@@ -285,7 +285,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		StateDir: d.config.StateDir, StartTasks: d.startMembershipTasks, Changes: p.changes,
 		Events: p.events, Membership: p.membership, Peers: p.peers, Volumes: p.volumes,
 		Exports: p.exports, Sessions: p.sessions, Failover: p.failover, Reconciler: p.reconciler,
-		Attacher: p.attacher,
+		Attacher: p.attacher, Stopper: d.stopper,
 	})
 	p.database = clusterops.NewDatabaseMonitor(clusterops.MonitorDeps{Log: d.log, DB: d.db})
 	p.validator = validate.NewValidator(validate.Deps{

@@ -42,7 +42,7 @@ var whoMayCall = map[string]string{
 	"admin": `
 		GET disks, POST volumes, DELETE volumes/*, POST volumes/*/rename, POST volumes/*/redirect, POST volumes/*/move,
 		POST volumes/*/grow, POST volumes/*/repair, POST volumes/*/online, POST volumes/*/offline,
-		POST cluster/validate, POST nodes/*/drain, POST nodes/*/resume, PATCH networks/*,
+		POST cluster/validate, POST cluster/shutdown, POST nodes/*/drain, POST nodes/*/resume, PATCH networks/*,
 		GET settings, GET web, GET web/users, DELETE web/users/*, GET tokens, DELETE tokens/*, GET audit,
 		POST schedules, PATCH schedules/*, DELETE schedules/*, POST schedules/*/run, PUT volumes/*/auto-grow,
 		PUT volumes/*/allocation-unit, POST volumes/*/drain, DELETE volumes/*/drain, DELETE forwards/*/*,
@@ -56,6 +56,7 @@ var whoMayCall = map[string]string{
 		POST backup-points/restore-volume, GET volumes/*/waiting, POST volumes/*/approve, POST volumes/*/replace,
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
+		POST nodes/*/fence,
 		PUT web, POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete,
 		POST backup-points/prune, POST sites, POST site-tokens`,
 }

@@ -23,7 +23,7 @@ func (c clusterCommands) command() *cobra.Command {
 	return noun("cluster", "This node's part in a cluster",
 		c.initCommand(),
 		c.verb("status", "Show the members, their votes, and what to do", 0, c.status),
-		c.tokenCommand(), c.joinCommand(), c.leaveCommand(),
+		c.tokenCommand(), c.joinCommand(), c.leaveCommand(), c.shutdownCommand(),
 		c.verb("validate", "Check networks, clocks, versions, disk paths and reservations, and say what to do", 0, c.validate),
 		c.verb("save FILE|-", "Write the cluster's database, secrets included, to a new file or a pipe", 1, c.save), c.restoreCommand())
 }

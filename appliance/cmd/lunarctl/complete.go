@@ -59,6 +59,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"replica failover": {replica}, "replica release": {replica}, "replica delete": {replica},
 		"replica confirm": {replica},
 		"node show":       {node}, "node drain": {node}, "node resume": {node}, "node evict": {node},
+		"node fence":      {node},
 		"network set":     {c.networkNames},
 		"web user passwd": {c.webUserNames}, "web user remove": {c.webUserNames}, "web user add": {none},
 		"token create": {none}, "token revoke": {c.tokenNames}, "profile set": {profileNames}, "profile remove": {profileNames},

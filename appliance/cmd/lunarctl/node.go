@@ -19,8 +19,8 @@ func (c nodeCommands) command() *cobra.Command {
 	show := c.verb("show NODE", "Show a node and how it reaches the volumes", 1, c.show)
 	drain := c.verb("drain NODE", "Move a node's volumes to others, and let it coordinate none until it is resumed", 1, c.drain)
 	resume := c.verb("resume NODE", "Let a node coordinate volumes again", 1, c.resume)
-	evict := c.evictCommand()
-	return noun("node", "The nodes of the cluster", c.verb("list", "List the nodes", 0, c.list), show, drain, resume, evict)
+	return noun("node", "The nodes of the cluster", c.verb("list", "List the nodes", 0, c.list), show, drain, resume,
+		c.fenceCommand(), c.evictCommand())
 }
 
 func (c nodeCommands) list(ctx context.Context, _ []string) error {
@@ -86,6 +86,33 @@ func (c nodeCommands) resume(ctx context.Context, args []string) error {
 		return err
 	}
 	return c.printDone("%s may coordinate volumes again", args[0])
+}
+
+func (c nodeCommands) fenceCommand() *cobra.Command {
+	var force bool
+	cmd := c.verb("fence NODE [--force]", "Fence a node now: end the wait for its return, or test the fence agent", 1,
+		func(ctx context.Context, args []string) error { return c.fence(ctx, args[0], force) })
+	cmd.Flags().BoolVar(&force, "force", false, "even if it is alive: a fence agent may power it off")
+	return cmd
+}
+
+func (c nodeCommands) fence(ctx context.Context, name string, force bool) error {
+	var fenced api.Fenced
+	err := c.withProgress(ctx, name, func() (err error) {
+		fenced, err = c.client.FenceNode(ctx, name, force)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if c.json {
+		return c.printJSON(fenced)
+	}
+	_, _ = display.Fprintf(c.out, "%s is fenced from %s\n", fenced.Node, plural(len(fenced.Volumes), "volume"))
+	for _, line := range fenced.Volumes {
+		_, _ = display.Fprintf(c.out, "  %s\n", line)
+	}
+	return nil
 }
 
 func (c nodeCommands) evictCommand() *cobra.Command {

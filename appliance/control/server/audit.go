@@ -19,7 +19,7 @@ import (
 var auditedArguments = []string{
 	"force", "name", "volume", "image", "path", "from", "to", "device", "format", "size", "lun", "export", "snapshot", "node",
 	"initiator", "role", "seconds", "replace", "on", "remove", "volumes", "images",
-	"allow", "addresses", "iops", "bandwidth", "exempt",
+	"allow", "addresses", "iops", "bandwidth", "exempt", "powerOff",
 }
 
 // auditDetail lists a request's audited arguments.

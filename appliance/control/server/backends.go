@@ -110,6 +110,7 @@ type Cluster interface {
 	InitCluster(ctx context.Context) (api.Cluster, error)
 	JoinCluster(ctx context.Context, r api.Join) (api.Cluster, error)
 	LeaveCluster(ctx context.Context, r api.Leave) error
+	ShutDownCluster(ctx context.Context, r api.ShutDown) (api.Stopped, error)
 	NewToken(ctx context.Context, r api.NewToken) (api.Token, error)
 	// SaveCluster returns a file of Saved.Bytes bytes, which the caller closes.
 	SaveCluster(ctx context.Context) (api.Saved, io.ReadCloser, error)
@@ -121,6 +122,7 @@ type Nodes interface {
 	Node(ctx context.Context, name string) (api.NodeDetail, error)
 	DrainNode(ctx context.Context, name string) (api.Drained, error)
 	ResumeNode(ctx context.Context, name string) error
+	FenceNode(ctx context.Context, name string, force bool) (api.Fenced, error)
 	EvictNode(ctx context.Context, name string, force bool) (api.Evicted, error)
 }
 

@@ -222,6 +222,7 @@ func clusterRoutes(b Cluster) []Route {
 		value0("POST /v1/cluster/init", b.InitCluster).socketOnly(),
 		value1("POST /v1/cluster/join", b.JoinCluster, body[api.Join]()).socketOnly(),
 		action1("POST /v1/cluster/leave", b.LeaveCluster, body[api.Leave]()).socketOnly(),
+		value1("POST /v1/cluster/shutdown", b.ShutDownCluster, body[api.ShutDown]()).token(admin),
 		value1("POST /v1/cluster/token", b.NewToken, body[api.NewToken]()).socketOnly(),
 		saveCluster("GET /v1/cluster/save", b).socketOnly().audited(),
 	}
@@ -233,6 +234,7 @@ func nodeRoutes(b Nodes) []Route {
 		value1("GET /v1/nodes/{node}", b.Node, nodeArg).token(viewer).console(api.WebReadOnly),
 		value1("POST /v1/nodes/{node}/drain", b.DrainNode, nodeArg).token(admin).console(api.WebAdmin),
 		action1("POST /v1/nodes/{node}/resume", b.ResumeNode, nodeArg).token(admin).console(api.WebAdmin),
+		value2("POST /v1/nodes/{node}/fence", b.FenceNode, nodeArg, forceArg).socketOnly().console(api.WebAdmin),
 		value2("DELETE /v1/nodes/{node}", b.EvictNode, nodeArg, forceArg).socketOnly().console(api.WebAdmin),
 	}
 }

@@ -85,6 +85,12 @@ func (f *fakeBackend) DrainNode(_ context.Context, name string) (api.Drained, er
 func (f *fakeBackend) ResumeNode(_ context.Context, name string) error {
 	return f.record("resume %s", name)
 }
+func (f *fakeBackend) FenceNode(_ context.Context, name string, force bool) (api.Fenced, error) {
+	return api.Fenced{}, f.record("fence %s %t", name, force)
+}
+func (f *fakeBackend) ShutDownCluster(_ context.Context, r api.ShutDown) (api.Stopped, error) {
+	return api.Stopped{}, f.record("shutdown %+v", r)
+}
 func (f *fakeBackend) EvictNode(_ context.Context, name string, force bool) (api.Evicted, error) {
 	return api.Evicted{}, f.record("evict %s %t", name, force)
 }
@@ -262,6 +268,9 @@ func TestEveryCall(t *testing.T) {
 		{func() error { _, err := c.Node(ctx, "n 1"); return err }, "node n 1"},
 		{func() error { _, err := c.DrainNode(ctx, "n1"); return err }, "drain n1"},
 		{func() error { return c.ResumeNode(ctx, "n1") }, "resume n1"},
+		{func() error { _, err := c.FenceNode(ctx, "n1", true); return err }, "fence n1 true"},
+		{func() error { _, err := c.ShutDownCluster(ctx, api.ShutDown{PowerOff: true}); return err },
+			"shutdown {Force:false PowerOff:true}"},
 		{func() error { _, err := c.EvictNode(ctx, "n1", true); return err }, "evict n1 true"},
 		{func() error { _, err := c.Networks(ctx); return err }, "networks"},
 		{func() error { _, err := c.SetNetwork(ctx, "N 1", api.SetNetwork{}); return err }, "set-network N 1 true"},

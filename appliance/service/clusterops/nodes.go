@@ -294,11 +294,16 @@ func (svc *Service) fenceNode(ctx context.Context, o failover.FenceRequest) (pro
 	if err != nil {
 		return nil, nil, err
 	}
-	remaining, err := e.Suspect(ctx, o.Node, o.Incarnation, "it is evicted by order")
+	remaining, err := e.Suspect(ctx, o.Node, o.Incarnation, "an administrator has ordered its fencing")
 	if err != nil {
 		return nil, nil, err
 	}
 	evicted := time.Now()
+	// No takeover should go on waiting for the node's return.
+	err = svc.db.RecordFencing(ctx, elections.Fencing{Node: o.Node, Incarnation: o.Incarnation, Urgent: true})
+	if err != nil {
+		return nil, nil, err
+	}
 	if err := svc.awaitTakeovers(ctx, e, o.Node); err != nil {
 		unproven = append(unproven, err.Error())
 	}
@@ -362,8 +367,9 @@ func (svc *Service) fenceEverywhere(ctx context.Context, o failover.FenceRequest
 	return all, notes
 }
 
-// RegisterPeerRoutes answers other nodes' requests to fence a node.
+// RegisterPeerRoutes answers other nodes' requests to fence a node, and to stop.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST "+pathStop, svc.serveStop)
 	mux.HandleFunc("POST "+pathFence, func(w http.ResponseWriter, r *http.Request) {
 		var o failover.FenceRequest
 		if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&o); err != nil ||

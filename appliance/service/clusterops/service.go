@@ -51,6 +51,7 @@ type Deps struct {
 	Failover   *failover.Manager
 	Reconciler *reconcile.Reconciler
 	Attacher   *volumes.Attacher
+	Stopper    Stopper
 }
 
 // Service implements server.Cluster and server.Nodes.
@@ -72,6 +73,7 @@ type Service struct {
 	failover   *failover.Manager
 	reconciler *reconcile.Reconciler
 	attacher   *volumes.Attacher
+	stopper    Stopper
 
 	joining atomic.Pointer[JoinStatus] // nil: no join by credentials
 }
@@ -82,7 +84,7 @@ func NewService(d Deps) *Service {
 		name: d.Node, log: d.Log, db: d.DB, front: d.Front, jobs: d.Jobs, stateDir: d.StateDir,
 		startTasks: d.StartTasks, changes: d.Changes, events: d.Events, membership: d.Membership,
 		peers: d.Peers, volumes: d.Volumes, exports: d.Exports, sessions: d.Sessions,
-		failover: d.Failover, reconciler: d.Reconciler, attacher: d.Attacher,
+		failover: d.Failover, reconciler: d.Reconciler, attacher: d.Attacher, stopper: d.Stopper,
 	}
 }
 

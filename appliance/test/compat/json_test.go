@@ -39,6 +39,7 @@ var jsonArguments = map[string]string{
 	"cluster init": "", "cluster status": "", "cluster token": "", "cluster join": "x --token x", "cluster leave": "",
 	"cluster validate": "", "cluster save": "saved",
 	"node list": "", "node show": "x", "node drain": "x", "node resume": "x", "node evict": "x",
+	"node fence": "x", "cluster shutdown": "",
 	"job list": "", "job show": "x", "job wait": "x", "job cancel": "x",
 	"network list": "", "network set": "x --role none",
 	"web enable": "", "web disable": "",
@@ -100,6 +101,10 @@ func sampleNode(t *testing.T) http.Handler {
 			value := sampleOf(r.Response.Type).Interface()
 			if step, ok := value.(api.RepairStep); ok {
 				value = api.RepairStep{Result: step.Result}
+			}
+			if stopped, ok := value.(api.Stopped); ok {
+				stopped.Notes = nil // a note fails the command
+				value = stopped
 			}
 			if version, ok := value.(api.Version); ok {
 				version.Features = api.Features()

@@ -78,6 +78,33 @@ func TestCluster(t *testing.T) {
 	labtest.Check(t, all[2].initiator("192.0.2.3", "read 0 4k"))
 	all[2].sh("lunarctl target unmap " + iqn + " 0 && lunarctl volume eject Volume1")
 	all[2].awaitProperty(unit, "ActiveState", "inactive")
+	testClusterShutdown(t, all[0], all[2])
+}
+
+// testClusterShutdown stops two nodes whose third is off. The sockets must stop too, or a host would start lunard again.
+func testClusterShutdown(t *testing.T, first, other *nspawnMachine) {
+	if out := first.sh("lunarctl cluster shutdown --force"); !strings.Contains(out, "node3; node1 has stopped") {
+		t.Errorf("the shutdown printed %q", out)
+	}
+	for _, m := range []*nspawnMachine{first, other} {
+		m.awaitProperty("lunard.service", "ActiveState", "inactive")
+		m.awaitProperty("lunard-iscsi.socket", "ActiveState", "inactive")
+	}
+	other.sh("systemctl start --no-block lunar.target")
+	first.sh("systemctl start lunar.target")
+	other.awaitProperty("lunard.service", "ActiveState", "active")
+	first.wait("node3 is up", func() bool { return strings.Contains(first.sh("lunarctl node show node3"), " Up") })
+	_, _ = first.try("lunarctl cluster shutdown --force --power-off") // the poweroff may end it
+	for _, m := range []*nspawnMachine{first, other} {
+		m.wait("the machine is off", func() bool {
+			select {
+			case <-m.ended:
+				return true
+			default:
+				return false
+			}
+		})
+	}
 }
 
 func run(t *testing.T, command ...string) {

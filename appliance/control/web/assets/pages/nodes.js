@@ -1,4 +1,4 @@
-// The members of the cluster: their table, and adding, draining and evicting one.
+// The members of the cluster: their table, and adding, draining, fencing and evicting one.
 import { admin, change, get, nodePath, poll } from '../api.js';
 import { sentence } from '../prose.js';
 import { ask, button, dialog, facts, fill, h, pill, plural, section, table } from '../ui.js';
@@ -56,6 +56,7 @@ function nodeButtons(n, cluster) {
     'span',
     { class: 'row-buttons' },
     n.name !== cluster.node && action('Evict', evict, 'danger'),
+    n.role !== 'witness' && n.state === 'Down' && action('Fence', fence, 'danger'),
     n.role !== 'witness' && (n.draining ? action('Resume', resume) : action('Drain', drain)),
   );
 }
@@ -118,6 +119,21 @@ function resume({ name }) {
     act: async () => {
       await change('POST', `${nodePath(name)}/resume`);
       return `${name} is resumed`;
+    },
+  });
+}
+
+/** @param {Member} node */
+function fence({ name }) {
+  ask({
+    title: `Fence ${name}`,
+    verb: 'Fence',
+    danger: true,
+    about: `Volumes stop waiting for ${name} to return. A fence agent may power it off. It stays a member.`,
+    act: async () => {
+      /** @type {Schema<'Fenced'>} */
+      const { volumes } = await change('POST', `${nodePath(name)}/fence`);
+      return `${name} is fenced from ${plural(volumes?.length ?? 0, 'volume')}`;
     },
   });
 }

@@ -16,12 +16,15 @@ const errors = new Set([
 ]);
 
 const warnings = new Set([
+  'cluster.shutdown',
   'login.refused',
   'login.twins',
   'network.daemon-stalled',
   'network.path-lost',
   'network.path-suspect',
+  'node.awaited',
   'node.evict',
+  'node.fence',
   'replica.warning',
   'schedule.clock',
   'schedule.interrupted',

@@ -1,0 +1,111 @@
+package clusterops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/words"
+	"lunar/appliance/node/lease"
+	"lunar/appliance/node/peers"
+)
+
+// pathStop is the peer route that stops the callee.
+const pathStop = "/node/v1/stop"
+
+// Time limits of a shutdown of the cluster.
+const (
+	stopCallLimit = 5 * time.Second  // for a node to accept the order
+	nodeStopLimit = 70 * time.Second // for the other nodes to log their hosts out and unmount
+)
+
+// Stopper stops this node.
+type Stopper interface {
+	// CheckStop returns an error if Stop would refuse.
+	CheckStop(powerOff bool) error
+	// Stop begins an orderly stop of lunard, or of the machine, and does not wait for it.
+	Stop(ctx context.Context, powerOff bool) error
+}
+
+// ShutDownCluster implements server.Cluster. The other nodes stop first, so that this node can report how they ended.
+// They keep their votes until this node has left too: see members.Engine.AwaitOthers.
+//
+// A node that does not answer, or a lost quorum, does not prevent the shutdown, since the power may be about to fail.
+func (svc *Service) ShutDownCluster(ctx context.Context, r api.ShutDown) (api.Stopped, error) {
+	out, m := api.Stopped{Node: svc.name, Others: []string{}}, svc.membership.Current()
+	if err := svc.checkCanShutDown(ctx, r); err != nil {
+		return out, err
+	}
+	ctx = context.WithoutCancel(ctx) // half a shutdown would leave the remaining nodes without quorum
+	svc.events.RecordAsync(ctx, records.Event{Kind: "cluster.shutdown", Text: "an administrator shuts all nodes down"})
+	svc.membership.AnnounceStop()
+	before := m.View().Nodes
+	others := slices.DeleteFunc(slices.Clone(m.Members()), func(o records.Member) bool { return o.Name == svc.name })
+	var stopping []string
+	for _, answer := range peers.CallAll[struct{}](ctx, svc.peers, others, stopCallLimit, http.MethodPost, pathStop, r) {
+		if _, present := before[answer.Peer.Name]; answer.Err == nil {
+			stopping = append(stopping, answer.Peer.Name)
+		} else if present || errors.As(answer.Err, new(*api.Error)) { // the latter has answered, and is starting
+			out.Notes = append(out.Notes, fmt.Sprintf("node %s may still be running: %v", answer.Peer.Name, answer.Err))
+		}
+	}
+	svc.awaitStopped(ctx, m, stopping, &out)
+	return out, svc.stopper.Stop(ctx, r.PowerOff)
+}
+
+func (svc *Service) checkCanShutDown(ctx context.Context, r api.ShutDown) error {
+	if err := svc.membership.CheckReady(); err != nil {
+		return err
+	}
+	if err := svc.stopper.CheckStop(r.PowerOff); err != nil {
+		return err
+	}
+	for _, member := range svc.peers.Present() {
+		if err := svc.peers.RequireOf(ctx, member, api.FeatureClusterShutdown); err != nil {
+			return err
+		}
+	}
+	if r.Force {
+		return nil
+	}
+	all, err := svc.sessions.Sessions(ctx)
+	if err == nil && len(all.Sessions) > 0 {
+		return api.Errorf(api.Busy, "hosts are logged in with %s", words.Count(len(all.Sessions), "session")).
+			WithHint("stop the guests first; --force disconnects the hosts")
+	}
+	return err
+}
+
+// awaitStopped waits until the named nodes have ended their sessions or the quorum is lost, and adds the outcome to out.
+func (svc *Service) awaitStopped(ctx context.Context, m *lease.Membership, names []string, out *api.Stopped) {
+	end := time.Now().Add(nodeStopLimit)
+	for slices.ContainsFunc(names, svc.membership.HasSession) && m.Session.Incarnation() != 0 && time.Now().Before(end) {
+		time.Sleep(lease.NodePoll)
+	}
+	ctx, cancel := context.WithTimeout(ctx, stopCallLimit)
+	defer cancel()
+	for _, name := range names {
+		if last, err := svc.db.LastIncarnation(ctx, name); err == nil && m.Elections.LeftInOrder(ctx, name, last) {
+			out.Others = append(out.Others, name)
+		} else {
+			out.Notes = append(out.Notes, fmt.Sprintf("node %s is stopping, but has not confirmed a clean unmount", name))
+		}
+	}
+}
+
+// serveStop answers pathStop.
+func (svc *Service) serveStop(w http.ResponseWriter, r *http.Request) {
+	peers.Handle(svc.peers, w, r, func(ctx context.Context, order api.ShutDown) (struct{}, error) {
+		svc.log.Warn("the whole cluster is shut down", "power_off", order.PowerOff)
+		err := svc.stopper.Stop(ctx, order.PowerOff)
+		if err == nil {
+			svc.membership.AnnounceStop()
+		}
+		return struct{}{}, err
+	})
+}
