@@ -41,6 +41,9 @@ type Cluster struct {
 	mu     sync.Mutex // guards Nodes against the fence agent while it grows
 	format string     // of the volume
 	config ClusterConfig
+
+	moreLUNs  []*os.File
+	powerOffs []string // see PowerOffs; guarded by mu
 }
 
 // ClusterNode is a node of a Cluster. Kill kills only the daemon; the guard exits by itself.
@@ -55,6 +58,7 @@ type ClusterNode struct {
 
 	cluster *Cluster
 	disk    *vdisk.Disk // its path to the LUN, with OwnKernels
+	state   *vdisk.Disk // its state disk, with OwnKernels
 }
 
 // ClusterConfig describes a cluster. The zero value gives three nodes and a LUN of 2 GiB.
@@ -72,6 +76,10 @@ type ClusterConfig struct {
 	Disk  bool  // the LUN lies in a file of the lab's folder, not in memory
 	// OtherSize, if not 0, adds another LUN of that many bytes, for OtherVolume. Faults of paths spare it.
 	OtherSize int64
+	// MoreLUNs, with OwnKernels, adds that many LUNs of Size bytes as the kernels' next disks. They need Devices.
+	MoreLUNs int
+	// Devices, if not empty, is the pattern for storage.devices.
+	Devices string
 	// PoolMiB is the size of each node's buffer pool, if it is not to be 32.
 	PoolMiB int
 	// Format is the volume's file system; the default is xfs.

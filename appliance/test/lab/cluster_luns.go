@@ -20,6 +20,13 @@ func (c *Cluster) attachLUNs() (paths []*Loop, err error) {
 	if c.lun, err = c.newLUN("lun", c.config.Size); err != nil {
 		return nil, err
 	}
+	for i := range c.config.MoreLUNs {
+		file, err := c.newLUN(fmt.Sprint("lun-", i), c.config.Size)
+		if err != nil {
+			return nil, err
+		}
+		c.moreLUNs = append(c.moreLUNs, file)
+	}
 	if paths, c.Device, err = c.attachPaths(c.lun, lunDisk); err != nil || c.config.OtherSize == 0 {
 		return paths, err
 	}
@@ -63,6 +70,9 @@ func (c *Cluster) attachPaths(file *os.File, disk string) (paths []*Loop, spare 
 
 // deviceList returns the items of the node's storage.devices.
 func (n *ClusterNode) deviceList() string {
+	if pattern := n.cluster.config.Devices; pattern != "" {
+		return strconv.Quote(pattern)
+	}
 	if n.OtherPath == nil {
 		return strconv.Quote(n.Path.Path)
 	}

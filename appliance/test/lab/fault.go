@@ -183,6 +183,14 @@ func (n *ClusterNode) FillState() error {
 	return errors.Join(err, f.Close())
 }
 
+// StallState holds all I/O of the node's state disk for that long, and returns afterwards. It needs OwnKernels.
+func (n *ClusterNode) StallState(length time.Duration) {
+	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+		n.state.Slow(time.Until(end))
+	}
+	n.state.Slow(0)
+}
+
 // FreeState undoes FillState.
 func (n *ClusterNode) FreeState() error {
 	if n.Host.hasKernel() {
@@ -233,23 +241,10 @@ func (n *ClusterNode) Restart(ctx context.Context) error {
 
 // StartServing starts the daemon, and waits until it has the first LUN of a target.
 func (n *ClusterNode) StartServing(ctx context.Context, target string) error {
-	for starts := 1; ; starts++ {
-		err := n.Start(ctx)
-		if err == nil {
-			err = n.AwaitLUN(ctx, target)
-		}
-		if err == nil || starts == maxStarts || !n.mayStartAgain(err) {
-			return err
-		}
+	if err := n.Start(ctx); err != nil {
+		return err
 	}
-}
-
-// maxStarts bounds the starts of one Restart.
-const maxStarts = 4
-
-// mayStartAgain reports whether a PowerSwitch that was meant for the node's previous boot has hit this boot.
-func (n *ClusterNode) mayStartAgain(err error) bool {
-	return errors.Is(err, kernel.ErrOff) && n.cluster.config.Agent == PowerSwitch
+	return n.AwaitLUN(ctx, target)
 }
 
 // RestartIfExited restarts the daemon if it exits within waitLimit, and in either case waits for

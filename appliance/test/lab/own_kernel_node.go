@@ -37,6 +37,7 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	n.state = state
 	k := &ownKernel{
 		name: n.Name, mib: cmp.Or(c.config.MiB, nodeMiB), disks: []*vdisk.Disk{state}, setUp: n.setUpScript(),
 	}
@@ -56,6 +57,13 @@ func (n *ClusterNode) equipKernel(ctx context.Context) error {
 			return err
 		}
 		k.disks = append(k.disks, other)
+	}
+	for i, file := range c.moreLUNs {
+		disk, err := c.lab.serveDisk(fmt.Sprintf("%s-lun-%d", n.Name, i), file, fmt.Sprintf("LUNAR-LAB-%04d", 100+i))
+		if err != nil {
+			return err
+		}
+		k.disks = append(k.disks, disk)
 	}
 	if c.config.Agent != "" {
 		k.serve = c.serveFenceAgent
@@ -139,9 +147,18 @@ func (c *Cluster) fence(ctx context.Context, args []string) error {
 	defer c.mu.Unlock()
 	for _, n := range c.Nodes {
 		if len(args) > 1 && args[0] == "off" && args[1] == n.Name {
+			c.powerOffs = append(c.powerOffs, n.Name)
 			n.Host.PowerOff()
 			return nil
 		}
 	}
 	return fmt.Errorf("the power switch does not understand %q", args)
+}
+
+// PowerOffs returns the victim of each call of the PowerSwitch since PowerOffs last returned.
+func (c *Cluster) PowerOffs() (victims []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	victims, c.powerOffs = c.powerOffs, nil
+	return victims
 }

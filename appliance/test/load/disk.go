@@ -40,6 +40,7 @@ type Disk struct {
 	retries        int           // commands resent after BUSY and the like
 	pace           time.Duration // pause before each command
 	limit          time.Duration // replaces commandLimit if set
+	outage         time.Duration // replaces noPathLimit if it is longer
 	failBackWanted atomic.Bool
 }
 
@@ -50,6 +51,9 @@ var isids atomic.Uint32
 func NewDisk(r *LatencyLog, target, name string, paths ...Path) *Disk {
 	return &Disk{target: target, name: name, isid: isids.Add(1), paths: paths, record: r}
 }
+
+// Outlast makes commands wait through an outage of that length, and sets the pause before each command.
+func (d *Disk) Outlast(outage, pace time.Duration) { d.outage, d.pace = outage, pace }
 
 // Close ends the session.
 func (d *Disk) Close() {
@@ -122,8 +126,8 @@ func (d *Disk) do(ctx context.Context, start time.Time, cdb, out []byte, want in
 			return nil, lost, fmt.Errorf("I/O error through %s, command %02x, after %v: %w",
 				d.CurrentNode(), cdb[0], time.Since(start).Round(time.Millisecond), a.Err())
 		}
-		if time.Since(start) > noPathLimit {
-			return nil, lost, fmt.Errorf("command %02x has not ended within %v", cdb[0], noPathLimit)
+		if time.Since(start) > max(noPathLimit, d.outage) {
+			return nil, lost, fmt.Errorf("command %02x has not ended within %v", cdb[0], max(noPathLimit, d.outage))
 		}
 	}
 }
@@ -155,8 +159,8 @@ func (d *Disk) connect(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if time.Since(start) > noPathLimit {
-			return fmt.Errorf("no path within %v: %w", noPathLimit, err)
+		if time.Since(start) > max(noPathLimit, d.outage) {
+			return fmt.Errorf("no path within %v: %w", max(noPathLimit, d.outage), err)
 		}
 		d.nextPath()
 		time.Sleep(loginPause / time.Duration(len(d.paths)))

@@ -89,6 +89,8 @@ var longParts = inSuites([]Part{
 	{Name: "namespace-speed", Suite: "namespace", Tests: "e2e/namespace:Speed", Env: "LUNAR_RUNS=3",
 		OnDisk: true, About: "service/clusterfs"},
 	{Name: "networks", Tests: "e2e/networks", Env: longWithBars, About: "netft node/networks bpf/heartbeat"},
+	{Name: "outages", Tests: "e2e/outages", Debian: "initiator", Env: longWithBars,
+		About: "node/failover node/lease node/volumes cluster/elections e2e/outages"},
 	{Name: "own-kernels", Tests: "e2e/cluster:" + ownKernels + " -e2e/cluster:Torture.* e2e/upgrade:" + ownKernels,
 		Debian: "initiator", Needs: "releases", Env: long, About: "datapath/coordinator datapath/device node/volumes"},
 	{Name: "pauses", Tests: "e2e/cluster:Pauses.*", Build: Production, Needs: "build", OnDisk: true,

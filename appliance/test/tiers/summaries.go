@@ -51,6 +51,8 @@ var SuiteSummaries = map[string]string{
 		"LUNAR_XFSTESTS, else cloned), and a guest migrated live between nodes",
 	"networks": "networks between nodes in full: silent loss, a flapping cable, one IP version, a killed daemon, " +
 		"and what a reconnect costs",
+	"outages": "faults that hit all nodes at once, with default settings: power cuts, network outages, stalled state " +
+		"disks, and an array that pauses, loses a path or starts late",
 	"own-kernels": "nodes with kernels of their own in full: a disk that answers after 40 s, disks without a serial " +
 		"number, open-iscsi and multipath",
 	"pauses": "how long I/O stands still at moves, deaths and cuts: medians of 10 and the worst beside their " +

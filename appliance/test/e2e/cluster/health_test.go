@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -35,6 +36,44 @@ func (b *testCluster) fencings() map[nodeIncarnation]string {
 	}
 	return lines
 }
+
+// awaitPowerSwitch waits, as an administrator must, until the fence agent has dealt with a machine that is off. Otherwise
+// the agent would power the machine off again while it boots. A call after this one fails the test's next start.
+func (b *testCluster) awaitPowerSwitch(n *lab.ClusterNode) {
+	b.t.Helper()
+	if !b.powerSwitch || !n.Host.Kernel().Off() {
+		return
+	}
+	labtest.Check(b.t, lab.Poll(time.Minute, func() error {
+		time.Sleep(50 * time.Millisecond)
+		state, err := b.Others(n)[0].API.Node(b.ctx, n.Name)
+		if err != nil {
+			return err
+		}
+		var last uint64
+		for _, session := range presentLine.FindAllStringSubmatch(b.logsOf(n), -1) {
+			incarnation, _ := strconv.ParseUint(session[1], 10, 64)
+			last = max(last, incarnation)
+		}
+		if state.Present || b.fencings()[nodeIncarnation{n.Name, last}] == "" {
+			return fmt.Errorf("incarnation %d of %s is not fenced yet", last, n.Name)
+		}
+		return nil
+	}))
+}
+
+// logsOf returns the output of all daemons that a node has had.
+func (b *testCluster) logsOf(n *lab.ClusterNode) (all string) {
+	logs, _ := filepath.Glob(b.lab.Path("*-" + n.Name + ".log"))
+	for _, path := range logs {
+		text, err := os.ReadFile(path)
+		labtest.Check(b.t, err)
+		all += string(text)
+	}
+	return all
+}
+
+var presentLine = regexp.MustCompile(`msg="this node is present in the cluster" .*\bincarnation=(\d+)`)
 
 // healthWatch fails the test if a node that no fault has hit is fenced or loses its session.
 type healthWatch struct {

@@ -115,6 +115,5 @@ func (b *testCluster) checkPowerSwitch() {
 	case <-time.After(time.Minute):
 		b.t.Fatal("the suspended coordinator was not powered off")
 	}
-	labtest.Check(b.t, n.PowerOn(b.ctx))
 	b.awaitHealth()
 }

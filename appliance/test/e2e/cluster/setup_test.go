@@ -52,7 +52,8 @@ type testCluster struct {
 	lockers []*load.LockRenewer // entry i belongs to node i modulo the node count
 	exports []*lab.Process
 
-	isolations int64 // calls of checkIsolated
+	powerSwitch bool  // it is the nodes' fence agent
+	isolations  int64 // calls of checkIsolated
 }
 
 func newTestCluster(t *testing.T, nodes int) *testCluster {
@@ -63,7 +64,7 @@ func newTestCluster(t *testing.T, nodes int) *testCluster {
 func newTestClusterOf(t *testing.T, config lab.ClusterConfig, limit time.Duration) *testCluster {
 	t.Helper()
 	ctx, l := labtest.Open(t, limit, "qemu-io", "qemu-storage-daemon", "fio", "mkfs.xfs", "xfs_repair", "ip")
-	b := &testCluster{t: t, ctx: ctx, lab: l}
+	b := &testCluster{t: t, ctx: ctx, lab: l, powerSwitch: config.Agent == lab.PowerSwitch}
 	t.Cleanup(func() {
 		if t.Failed() && b.Cluster != nil && os.Getenv("LUNAR_KEEP") != "" {
 			l.QuitDaemons() // the kept logs then have their stacks
@@ -120,6 +121,7 @@ func (b *testCluster) awaitServing(n *lab.ClusterNode) {
 			if log := n.Log(); strings.Contains(log, "\npanic: ") || strings.Contains(log, "\nfatal error: ") {
 				b.t.Fatalf("lunard of %s has crashed", n.Name)
 			}
+			b.awaitPowerSwitch(n)
 			labtest.Check(b.t, n.Restart(b.ctx))
 		default:
 		}

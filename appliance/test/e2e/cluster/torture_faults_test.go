@@ -16,6 +16,7 @@ import (
 type nodeFault struct {
 	run               func(*lab.ClusterNode)
 	sparesCoordinator bool
+	hitsAll           bool // every node may lose its session, but none may be powered off
 	harmless          bool // no node may lose its cluster session
 }
 
@@ -41,6 +42,10 @@ func (t *tortureRun) faults() map[string]nodeFault {
 		"late":    {run: t.answerOneLate, harmless: true},
 		"full":    {run: t.fillStateDisk},
 		"joins":   {run: t.joinConcurrently, harmless: true},
+
+		"switch":   {run: t.rebootSwitch, hitsAll: true},
+		"blackout": {run: t.cutAllPower, hitsAll: true},
+		"state":    {run: t.stallStateDisks, hitsAll: true},
 	}
 	if t.options.hasPowerSwitch() {
 		faults["suspend"] = lasting(t.suspend)
@@ -99,7 +104,10 @@ func (t *tortureRun) unplug(n *lab.ClusterNode) func() {
 
 func (b *testCluster) powerOff(n *lab.ClusterNode) func() {
 	labtest.Check(b.t, n.PowerOff(b.ctx))
-	return func() { labtest.Check(b.t, n.PowerOn(b.ctx)) }
+	return func() {
+		b.awaitPowerSwitch(n)
+		labtest.Check(b.t, n.PowerOn(b.ctx))
+	}
 }
 
 // underLocks runs do while the node's lockers always have a command under way.

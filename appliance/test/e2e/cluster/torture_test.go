@@ -150,6 +150,10 @@ func (t *tortureRun) inject(name string, f nodeFault) {
 	}
 	t.t.Logf("%s: %s of %s; %s coordinates", time.Now().Format("15:04:05.000"), name, n.Name, coordinator.Name)
 	t.counts[name]++
+	if f.hitsAll {
+		t.injectEverywhere(f, n)
+		return
+	}
 	faultCounts := &t.faultCounts[slices.Index(t.Nodes, n)]
 	faultCounts.Add(1)
 	f.run(n)

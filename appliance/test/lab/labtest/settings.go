@@ -2,7 +2,9 @@ package labtest
 
 import (
 	"os"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,6 +19,12 @@ func Runs(usual int) int {
 		return n
 	}
 	return usual
+}
+
+// FaultSelected reports whether LUNAR_FAULTS is empty or names the fault.
+func FaultSelected(name string) bool {
+	names := os.Getenv("LUNAR_FAULTS")
+	return names == "" || slices.Contains(strings.Split(names, ","), name)
 }
 
 // ExpiringLease returns the lease for a test that waits for one to expire. The bars are for the product's default,

@@ -1,0 +1,3 @@
+// Package outages tests faults that hit a whole server room at once, on nodes with kernels of their own and the
+// product's default timings.
+package outages

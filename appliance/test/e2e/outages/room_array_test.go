@@ -1,0 +1,92 @@
+package outages
+
+import (
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
+)
+
+const roomArrayTarget = "iqn.2026-01.lunar.test:array"
+
+// roomArray is an iSCSI array with two portals and SCSI-3 reservations: a standalone lunard on the hosts' network.
+type roomArray struct{ *lab.Lunard }
+
+// roomLogIn logs in to each portal, as soon as the array answers.
+const roomLogIn = `for portal in "$2" "$3"; do
+	iscsiadm -m node -T "$1" -p "$portal" -o new
+	setsid -f sh -c "until iscsiadm -m node -T $1 -p $portal --login; do sleep 1; done" >/dev/null 2>&1
+done`
+
+func (r *room) startArray() {
+	host, err := r.lab.Host(r.ctx, "array")
+	labtest.Check(r.t, err)
+	address, err := host.Join(r.ctx, r.Front, 100)
+	labtest.Check(r.t, err)
+	disk, err := r.lab.Loop("array", 4<<30)
+	labtest.Check(r.t, err)
+	array, err := r.lab.Lunard(r.ctx, lab.Config{Name: "array", Host: host, Address: address.String(), Portals: 2})
+	labtest.Check(r.t, err)
+	r.array = &roomArray{array}
+	lines := []string{"volume add " + disk.Path + " --name Pool --format xfs", "target create " + roomArrayTarget}
+	for i := range roomVolumes {
+		lines = append(lines, fmt.Sprintf("image create Pool/%d.img --size 320MiB", i),
+			fmt.Sprintf("target map %s Pool/%d.img --lun %[2]d", roomArrayTarget, i))
+	}
+	labtest.Check(r.t, array.Script(r.ctx, lines...))
+	portal := func(i int) string { return net.JoinHostPort(array.Address, strconv.Itoa(array.Ports[i])) }
+	for _, n := range r.Nodes { // one after the other, so that the nodes keep their sessions
+		labtest.Check(r.t, n.Host.StartInitiator(r.ctx, lab.InitiatorConfig{
+			Multipath: "defaults {\n\tfind_multipaths greedy\n\tno_path_retry fail\n}\nblacklist {\n\tdevnode \"^vd\"\n}",
+			Iscsid:    "node.session.initial_login_retry_max = 1\nnode.conn[0].timeo.login_timeout = 2",
+		}))
+		labtest.Check(r.t, n.Host.AtBoot(r.ctx, roomLogIn, roomArrayTarget, portal(0), portal(1)))
+		r.awaitPaths(n)
+	}
+}
+
+func (a *roomArray) running() bool {
+	select {
+	case <-a.Exited():
+		return false
+	default:
+		return true
+	}
+}
+
+// restartArray returns when the running nodes have their paths, as any host of the bare array would need them.
+func (r *room) restartArray() {
+	labtest.Check(r.t, r.array.Start(r.ctx))
+	for _, n := range r.Nodes {
+		if !n.Host.Kernel().Off() {
+			r.awaitPaths(n)
+		}
+	}
+}
+
+func (r *room) awaitPaths(n *lab.ClusterNode) {
+	for i := range roomVolumes {
+		r.arrayDisk(n, i)
+	}
+	_, err := n.Run(r.ctx, "udevadm", "settle")
+	labtest.Check(r.t, err)
+}
+
+// arrayDisk returns a node's multipath map of a LUN, once it has both paths.
+func (r *room) arrayDisk(n *lab.ClusterNode, lun int) (path string) {
+	labtest.Check(r.t, lab.Poll(time.Minute, func() error {
+		out, err := n.Host.Shell(r.ctx, `ls /sys/class/scsi_device/*:"$1"/device/block/*/holders | grep ^dm-`, strconv.Itoa(lun))
+		maps := strings.Fields(out)
+		if err != nil || len(maps) != 2 {
+			time.Sleep(500 * time.Millisecond)
+			return fmt.Errorf("LUN %d on %s has the maps %q: %w", lun, n.Name, maps, err)
+		}
+		path = "/dev/" + maps[0]
+		return nil
+	}))
+	return path
+}
