@@ -34,8 +34,9 @@ type Fabric struct {
 	saveMu sync.Mutex // serializes writes of the StateFile
 
 	// These belong to the worker, and to Start before the worker runs.
-	planIncomplete bool              // the heartbeat service did not accept the whole plan
-	loggedErrors   map[string]string // the last logged error, by message
+	planIncomplete bool                   // the heartbeat service did not accept the whole plan
+	loggedErrors   map[string]string      // the last logged error, by message
+	blocked        map[detector.Path]bool // the black holes that were logged
 
 	detectorMu sync.Mutex // guards the fields of this group; held for microseconds only
 	detector   *detector.Detector
@@ -50,7 +51,7 @@ type Fabric struct {
 	changed  bool // own, peers or settings are newer than view and plan
 	view     network.View
 	plan     heartbeatPlan
-	chosen   map[uint16]network.PathChoice
+	chosen   map[uint16]routeChoice
 	closed   bool
 }
 
@@ -73,7 +74,7 @@ func Start(ctx context.Context, o Options) (*Fabric, error) {
 	}
 	f := &Fabric{
 		o: o, log: o.Log, detector: d, wakeup: make(chan struct{}, 1), done: make(chan struct{}),
-		chosen: map[uint16]network.PathChoice{}, changed: true, loggedErrors: map[string]string{},
+		chosen: map[uint16]routeChoice{}, changed: true, loggedErrors: map[string]string{},
 	}
 	f.loadState()
 	if err := f.startParts(ctx); err != nil {
@@ -102,7 +103,7 @@ func (f *Fabric) startParts(ctx context.Context) error {
 	f.loadKernel()
 	o := heartbeat.Options{
 		Number: f.o.Number, Incarnation: f.o.Incarnation, Key: f.o.Key, Port: f.o.Port, Interval: f.o.Profile.Interval,
-		Log: f.log, Judge: f.judge,
+		Log: f.log, Judge: f.judge, Changed: f.wake,
 	}
 	if f.kernel != nil {
 		o.Kernel = f.kernel
@@ -289,20 +290,6 @@ func (f *Fabric) View() network.View {
 
 // Method returns MethodKernel, or MethodSocket followed by why the kernel does not stamp.
 func (f *Fabric) Method() string { return f.method }
-
-// ProbeMTU sends unfragmentable packets of size bytes to a peer over the named network, and waits
-// for an answer of the same size from its daemon. It returns heartbeat.ErrTooBig if none arrives.
-func (f *Fabric) ProbeMTU(ctx context.Context, peer uint16, name string, size int) error {
-	f.mu.Lock()
-	p := f.plan
-	f.mu.Unlock()
-	for _, t := range p.targets {
-		if t.Peer == peer && p.names[t.Network] == name {
-			return f.heartbeats.ProbeMTU(ctx, t.Path, size)
-		}
-	}
-	return fmt.Errorf("netft: no path to node %d over network %q", peer, name)
-}
 
 // remote returns the destination of a path's heartbeats, which is also its route's next hop.
 func (f *Fabric) remote(p detector.Path) netip.Addr { return f.heartbeats.Remote(p) }

@@ -16,14 +16,19 @@ type heartbeatPlan struct {
 	targets    []heartbeat.PathTarget
 	watched    []detector.WatchedPath
 	locals     map[detector.Path]netip.Addr
-	names      map[uint16]string // of networks, by their number in heartbeats
-	numbers    map[string]uint16
-	warnings   []string
+	// carriers has the paths that can carry cluster traffic, with the smaller MTU of their two ends.
+	carriers map[detector.Path]int
+	names    map[uint16]string // of networks, by their number in heartbeats
+	numbers  map[string]uint16
+	warnings []string
 }
 
 // makePlan returns the plan of one node. Networks not enabled for the cluster carry no heartbeats.
 func makePlan(number uint16, networks []network.Network, peers []Peer) heartbeatPlan {
-	p := heartbeatPlan{locals: map[detector.Path]netip.Addr{}, names: map[uint16]string{}, numbers: map[string]uint16{}}
+	p := heartbeatPlan{
+		locals: map[detector.Path]netip.Addr{}, carriers: map[detector.Path]int{},
+		names: map[uint16]string{}, numbers: map[string]uint16{},
+	}
 	for _, n := range networks {
 		own, here := n.Member(number)
 		if !n.Role.Enabled() || !here {
@@ -66,7 +71,13 @@ func (p *heartbeatPlan) addNetwork(own network.Interface, id uint16, n network.N
 			}
 			path := detector.Path{Peer: peer.Number, Network: id, Family: family}
 			p.locals[path] = local
-			p.targets = append(p.targets, heartbeat.PathTarget{Path: path, Interface: own.Index, Remote: remote})
+			// An IPv4 route can have an IPv6 next hop, but not the other way round.
+			if family == detector.IPv6 || !peer.Cluster.Is6() {
+				p.carriers[path] = min(own.MTU, member.Interface.MTU)
+			}
+			p.targets = append(p.targets, heartbeat.PathTarget{
+				Path: path, Interface: own.Index, Remote: remote, MTU: p.carriers[path],
+			})
 			p.watched = append(p.watched, detector.WatchedPath{Path: path, Down: down})
 		}
 	}

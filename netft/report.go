@@ -11,6 +11,7 @@ import (
 	kernel "lunar/bpf/heartbeat"
 	"lunar/netft/detector"
 	"lunar/netft/heartbeat"
+	"lunar/netft/pathmtu"
 )
 
 // reportVerdicts logs the verdicts and passes them to Options.Verdict.
@@ -59,6 +60,28 @@ func (f *Fabric) logVerdict(ctx context.Context, v *Verdict) {
 	f.log.Log(ctx, level, v.Kind.String(), args...)
 }
 
+// logBlackHoles logs each path that has begun or ceased to drop full-size packets.
+func (f *Fabric) logBlackHoles() {
+	f.mu.Lock()
+	p := f.plan
+	f.mu.Unlock()
+	blocked := map[detector.Path]bool{}
+	for path := range p.carriers {
+		r := f.heartbeats.PathMTU(path)
+		blocked[path] = r.State == pathmtu.Blocked
+		if blocked[path] == f.blocked[path] {
+			continue
+		}
+		args := []any{"address", f.remote(path), "network", p.names[path.Network], "mtu", r.Size}
+		if blocked[path] {
+			f.log.Warn("heartbeats reach a peer, but packets of the full MTU do not", args...)
+		} else {
+			f.log.Info("a path no longer counts as an MTU black hole", args...)
+		}
+	}
+	f.blocked = blocked
+}
+
 // Paths returns the statistics of every path, sorted by peer, network and family.
 func (f *Fabric) Paths() []PathStats {
 	f.mu.Lock()
@@ -78,7 +101,10 @@ func (f *Fabric) Paths() []PathStats {
 		stats := statsOf(&s, now)
 		stats.Peer, stats.Network = names[s.Peer], p.names[s.Network]
 		stats.Local, stats.Remote = p.locals[path], f.remote(path)
-		stats.Route = chosen[s.Peer].Cluster.Network == stats.Network
+		stats.Route = chosen[s.Peer].via.Network == stats.Network
+		_, carries := p.carriers[path]
+		stats.HeartbeatsOnly = !carries
+		stats.MTU = f.heartbeats.PathMTU(path)
 		out = append(out, stats)
 	}
 	f.addStates(out, p)

@@ -13,7 +13,6 @@ import (
 
 	"lunar/internal/eventually"
 	"lunar/netft/detector"
-	"lunar/netft/heartbeat"
 )
 
 // TestColdStart starts again without the cluster's database: the routes come from the file.
@@ -105,31 +104,6 @@ func (n *labNode) flushARP(name string) {
 func (n *labNode) reaches(f detector.Family, address string) bool {
 	return slices.ContainsFunc(n.fabric.Paths(), func(p PathStats) bool {
 		return p.Family == f && p.Remote.String() == address && p.State == detector.Up
-	})
-}
-
-// TestProbeMTU finds what a network carries.
-func TestProbeMTU(t *testing.T) {
-	forBothMethods(t, func(t *testing.T, o Options) {
-		l := newLab(t, 2, 1)
-		a := l.nodes[0]
-		l.start(o)
-		l.awaitHealthy(1)
-		ctx, cancel := context.WithTimeout(context.Background(), eventually.Limit)
-		defer cancel()
-		if err := a.fabric.ProbeMTU(ctx, 2, "netA", 1500); err != nil {
-			t.Error(err)
-		}
-		if err := a.fabric.ProbeMTU(ctx, 2, "netA", 1501); !errors.Is(err, heartbeat.ErrTooBig) {
-			t.Errorf("more than the own MTU: %v", err)
-		}
-		l.nodes[1].MTU("netA", 1400)
-		if err := a.fabric.ProbeMTU(ctx, 2, "netA", 1450); !errors.Is(err, heartbeat.ErrTooBig) {
-			t.Errorf("more than the peer's MTU: %v", err)
-		}
-		if err := a.fabric.ProbeMTU(ctx, 2, "nowhere", 1400); err == nil || errors.Is(err, heartbeat.ErrTooBig) {
-			t.Errorf("a network that is not there: %v", err)
-		}
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"lunar/netft/detector"
 	"lunar/netft/network"
+	"lunar/netft/pathmtu"
 )
 
 // Port is the UDP port of heartbeats.
@@ -110,6 +111,10 @@ type PathStats struct {
 	Health        detector.Health
 	// Route is set if the cluster traffic to the peer uses this network.
 	Route bool
+	// HeartbeatsOnly is set on an IPv4 path if the cluster addresses are IPv6, which it cannot carry.
+	HeartbeatsOnly bool
+	// MTU says whether full-size packets pass. It is not probed if HeartbeatsOnly is set.
+	MTU pathmtu.Result
 	// Last is the time since the last sign of life, and Daemon that since the last beat of the
 	// peer's daemon. A negative value means never.
 	Last, Daemon time.Duration
@@ -121,6 +126,11 @@ type PathStats struct {
 	Jitter, LastRTT, MinRTT time.Duration
 	// RTT counts round trips: element i those of 2^i ns to 2^(i+1) ns.
 	RTT [32]uint32
+}
+
+// Usable reports whether the path can carry the cluster's traffic without restriction.
+func (p *PathStats) Usable() bool {
+	return p.State == detector.Up && !p.HeartbeatsOnly && p.MTU.State != pathmtu.Blocked
 }
 
 // Counters count, since Start, the datagrams that belong to no path.

@@ -2,14 +2,12 @@ package netft
 
 import (
 	"context"
-	"net/netip"
 	"time"
 
 	kernel "lunar/bpf/heartbeat"
 	"lunar/netft/detector"
 	"lunar/netft/heartbeat"
 	"lunar/netft/network"
-	"lunar/netft/route"
 )
 
 // maxWaiting bounds the verdicts queued for the worker. The oldest are dropped first.
@@ -47,6 +45,7 @@ func (f *Fabric) step(ctx context.Context, again bool) bool {
 		ok = false
 	}
 	f.reportVerdicts(ctx, verdicts)
+	f.logBlackHoles()
 	return ok
 }
 
@@ -153,108 +152,4 @@ func (f *Fabric) takeVerdicts() []detector.Verdict {
 		f.log.Error("verdicts came faster than they were taken; the oldest are lost", "count", lost)
 	}
 	return verdicts
-}
-
-// reroute chooses the network for each peer, and sets the routes.
-func (f *Fabric) reroute() bool {
-	f.mu.Lock()
-	view, p, peers, before := f.view, f.plan, f.peers, f.chosen
-	f.mu.Unlock()
-	chosen := make(map[uint16]network.PathChoice, len(peers))
-	var routes []route.Route
-	for _, peer := range peers {
-		c, ok := f.choose(view.Networks, p, peer)
-		if !ok {
-			if c, ok = before[peer.Number], before[peer.Number].Cluster.Network != ""; !ok {
-				continue
-			}
-		}
-		chosen[peer.Number] = c
-		if r, ok := f.routeTo(peer, c.Cluster, p); ok {
-			routes = append(routes, r)
-		}
-		if was := before[peer.Number].Cluster.Network; was != c.Cluster.Network {
-			f.log.Info("cluster traffic goes over another network", "node", peer.Name, "network", c.Cluster.Network, "before", was)
-		}
-	}
-	f.mu.Lock()
-	f.chosen = chosen
-	f.mu.Unlock()
-	return f.setRoutes(routes, p)
-}
-
-func (f *Fabric) setRoutes(routes []route.Route, p heartbeatPlan) bool {
-	if f.routes == nil {
-		return true
-	}
-	var names []string
-	for _, i := range p.interfaces {
-		names = append(names, i.Name)
-	}
-	err := f.routes.Set(routes, names)
-	f.warnOnce("a route to a peer could not be set", err)
-	return err == nil
-}
-
-// choose picks the best network that is Up, or failing that the best that is not Lost.
-func (f *Fabric) choose(networks []network.Network, p heartbeatPlan, peer Peer) (network.PathChoice, bool) {
-	for _, least := range []detector.State{detector.Up, detector.Unproven} {
-		c, ok := network.Choose(networks, f.o.Number, peer.Number, func(name string) bool {
-			return f.routeState(networks, name, p, peer) >= least
-		})
-		if ok {
-			return c, true
-		}
-	}
-	return network.PathChoice{}, false
-}
-
-// routeState returns the state of the path that a route over the named network would use. An
-// interface without carrier counts as Lost at once, ahead of the detector.
-func (f *Fabric) routeState(networks []network.Network, name string, p heartbeatPlan, peer Peer) detector.State {
-	for _, via := range network.Paths(networks, f.o.Number, peer.Number) {
-		if via.Network != name {
-			continue
-		}
-		if !via.Local.Interface.Running() {
-			return detector.Lost
-		}
-		return f.detectedState(peer, via, p.numbers[name])
-	}
-	return detector.None
-}
-
-func (f *Fabric) detectedState(peer Peer, via network.Path, number uint16) detector.State {
-	f.detectorMu.Lock()
-	defer f.detectorMu.Unlock()
-	if !peer.Cluster.IsValid() {
-		return f.detector.Network(peer.Number, number)
-	}
-	hop, ok := via.NextHop(peer.Cluster)
-	if !ok {
-		return detector.Lost
-	}
-	return f.detector.Path(detector.Path{Peer: peer.Number, Network: number, Family: familyOf(hop)})
-}
-
-func familyOf(a netip.Addr) detector.Family {
-	if a.Is4() {
-		return detector.IPv4
-	}
-	return detector.IPv6
-}
-
-func (f *Fabric) routeTo(peer Peer, via network.Path, p heartbeatPlan) (route.Route, bool) {
-	if f.routes == nil || !peer.Cluster.IsValid() {
-		return route.Route{}, false
-	}
-	hop, ok := via.NextHop(peer.Cluster)
-	if !ok {
-		return route.Route{}, false
-	}
-	path := detector.Path{Peer: peer.Number, Network: p.numbers[via.Network], Family: familyOf(hop)}
-	if learnt := f.remote(path); learnt.IsValid() {
-		hop = learnt
-	}
-	return route.Route{Peer: peer.Cluster, Via: hop, Index: via.Local.Interface.Index, Metric: uint32(via.Metric / 2)}, true
 }

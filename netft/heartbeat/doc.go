@@ -8,6 +8,9 @@
 // handle. Without one, socket timestamps give each arrival time however late the datagram is read,
 // and the thread answers the peers' beats.
 //
+// The thread also sends and answers the probes of package pathmtu. A probe is a heartbeat's message,
+// signed with a separate key and padded with zeroes.
+//
 // A replayed or wrongly signed datagram is counted and otherwise ignored.
 //
 // # The caller's duties

@@ -36,9 +36,7 @@ func (h *Service) AnnounceCarrierLoss(network uint16) {
 			Kind: beat.Beat, From: h.o.Number, To: p.stamp.Peer, Network: network, Family: beat.Family(family),
 			Incarnation: h.o.Incarnation, Sequence: h.nonce, Sent: uint64(Now()), Echo: incarnations[p.stamp.Peer],
 		}
-		if h.sendProbe(s, &m, p.remote, noticeSize) != nil {
-			h.counters.Unsent++
-		}
+		h.sendProbe(s, &m, p.remote, noticeSize)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	kernel "lunar/bpf/heartbeat"
 	"lunar/netft/beat"
 	"lunar/netft/detector"
+	"lunar/netft/pathmtu"
 )
 
 const (
@@ -33,6 +34,9 @@ type pathState struct {
 	echo       uint64 // the peer's latest Sent
 	echoAt     time.Duration
 	transit    time.Duration // of the latest beat, as defined by RFC 3550
+
+	mtu    int             // as given to Set
+	prober *pathmtu.Prober // nil if mtu is 0
 }
 
 type sentBeat struct {

@@ -1,85 +1,70 @@
 package heartbeat
 
 import (
-	"context"
 	"crypto/sha256"
-	"errors"
-	"fmt"
 	"net/netip"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	kernel "lunar/bpf/heartbeat"
 	"lunar/netft/beat"
 	"lunar/netft/detector"
+	"lunar/netft/pathmtu"
 )
 
+// ip4Headers and ip6Headers are the sizes of the IP and UDP headers together.
 const (
-	// A probe is sent up to probeTries times, probeWait apart.
-	probeTries = 3
-	probeWait  = 300 * time.Millisecond
-	// ip4Headers and ip6Headers are the sizes of the IP and UDP headers together.
 	ip4Headers = 20 + 8
 	ip6Headers = 40 + 8
-	// MinProbe is the smallest packet that ProbeMTU sends.
-	MinProbe = ip6Headers + beat.Size + 1
-	// MaxProbe is the largest packet that ProbeMTU sends.
-	MaxProbe = 65535
 )
 
-// ErrTooBig means that packets of this size do not pass in both directions.
-var ErrTooBig = errors.New("heartbeat: packets of this size are not answered")
-
-// ProbeMTU sends unfragmentable packets of size bytes, IP header included, and waits until the
-// peer's daemon answers with one of the same size. It returns ErrTooBig if none is answered, and
-// another error if the path is unknown or has no address. A probe is a padded message signed with a
-// separate key.
-func (h *Service) ProbeMTU(ctx context.Context, p detector.Path, size int) error {
-	if size < MinProbe || size > MaxProbe {
-		return fmt.Errorf("heartbeat: a probe of %d bytes: give %d to %d", size, MinProbe, MaxProbe)
-	}
-	answered := make(chan struct{}, 1)
-	h.mu.Lock()
-	h.nonce++
-	nonce := h.nonce
-	h.probes[nonce] = answered
-	h.mu.Unlock()
-	defer func() {
-		h.mu.Lock()
-		delete(h.probes, nonce)
-		h.mu.Unlock()
-	}()
-	for range probeTries {
-		if err := h.probe(p, nonce, size); err != nil {
-			return err
-		}
-		select {
-		case <-answered:
-			return nil
-		case <-ctx.Done():
-			return fmt.Errorf("heartbeat: probe of %d bytes: %w", size, ctx.Err())
-		case <-time.After(probeWait):
-		}
-	}
-	return fmt.Errorf("%w: %d bytes", ErrTooBig, size)
-}
-
-func (h *Service) probe(at detector.Path, nonce uint64, size int) error {
+// PathMTU returns what the probes have shown of a path. It is the zero Result for a path that is not
+// probed.
+func (h *Service) PathMTU(at detector.Path) pathmtu.Result {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	p := h.byPath[at]
-	if p == nil {
-		return fmt.Errorf("heartbeat: no path to node %d over network %d by %v", at.Peer, at.Network, at.Family)
+	if p := h.byPath[at]; p != nil && p.prober != nil {
+		return p.prober.Result()
 	}
-	s := h.sockets[socketKey{p.index, at.Family}]
-	if s == nil || !p.remote.IsValid() {
-		return fmt.Errorf("heartbeat: no address for node %d over network %d by %v", at.Peer, at.Network, at.Family)
+	return pathmtu.Result{}
+}
+
+// setMTU sets the size of the path's probes, 0 for none. A new size discards the verdict.
+func (p *pathState) setMTU(mtu int, interval time.Duration) {
+	switch {
+	case mtu == 0:
+		p.prober = nil
+	case mtu != p.mtu:
+		p.prober = pathmtu.New(mtu, interval, Now())
 	}
-	m := beat.Message{
-		Kind: beat.Beat, From: h.o.Number, To: at.Peer, Network: at.Network, Family: beat.Family(at.Family),
-		Incarnation: h.o.Incarnation, Sequence: nonce, Sent: uint64(Now()),
+	p.mtu = mtu
+}
+
+// sendProbes sends the MTU probes that are due. It skips a path unless heartbeats pass on it and the
+// peer's daemon runs. Probes to a dead node would wait for its neighbour entry and fill the socket's
+// send buffer, which the heartbeats to all other nodes share.
+func (h *Service) sendProbes(stamps []kernel.Stamp) {
+	now, recent := Now(), 3*h.o.Interval
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for i := range stamps {
+		stamp := &stamps[i]
+		at := detectorPath(stamp.Path)
+		p := h.byPath[at]
+		if p == nil || p.prober == nil || now-stamp.LastAnswer > recent || now-stamp.Daemon > recent {
+			continue
+		}
+		s := h.sockets[socketKey{p.index, at.Family}]
+		if s == nil {
+			continue
+		}
+		for _, probe := range p.prober.Next(now, nil) {
+			m := beat.Message{
+				Kind: beat.Beat, From: h.o.Number, To: at.Peer, Network: at.Network, Family: beat.Family(at.Family),
+				Incarnation: h.o.Incarnation, Sequence: probe.ID, Sent: uint64(now),
+			}
+			h.sendProbe(s, &m, p.remote, probe.Size-headerSize(at.Family))
+		}
 	}
-	return h.sendProbe(s, &m, p.remote, size-headerSize(at.Family))
 }
 
 func headerSize(f detector.Family) int {
@@ -89,15 +74,11 @@ func headerSize(f detector.Family) int {
 	return ip6Headers
 }
 
-func (h *Service) sendProbe(s *udpSocket, m *beat.Message, to netip.Addr, length int) error {
-	err := s.send(h.sealProbe(m, length), sockaddr(to, s.index, h.o.Port))
-	if errors.Is(err, unix.EMSGSIZE) {
-		return fmt.Errorf("%w: %d bytes are more than the MTU of %s", ErrTooBig, length+headerSize(s.family), s.name)
+// sendProbe sends m in a datagram of length bytes.
+func (h *Service) sendProbe(s *udpSocket, m *beat.Message, to netip.Addr, length int) {
+	if s.send(h.sealProbe(m, length), sockaddr(to, s.index, h.o.Port)) != nil {
+		h.counters.Unsent++
 	}
-	if err != nil {
-		return fmt.Errorf("heartbeat: probe over %s: %w", s.name, err)
-	}
-	return nil
 }
 
 // probeKey derives the key of probes and notices, so that a truncated one is no valid heartbeat.
@@ -106,15 +87,18 @@ func probeKey(key [beat.KeySize]byte) beat.Key {
 	return beat.NewKey([beat.KeySize]byte(sum[:]))
 }
 
-// sealProbe returns m signed and padded to length bytes, which must exceed beat.Size.
+// sealProbe returns m signed and padded to length bytes, which must exceed beat.Size. The result
+// is valid until the next call. The caller holds mu.
 func (h *Service) sealProbe(m *beat.Message, length int) []byte {
-	b := make([]byte, length)
+	if len(h.padded) < length {
+		h.padded = make([]byte, length)
+	}
+	b := h.padded[:length]
 	h.probeKey.Seal((*[beat.Size]byte)(b), m)
 	return b
 }
 
-// handleProbe answers a probe with the same size, completes a waiting ProbeMTU, or handles a
-// notice.
+// handleProbe answers a probe with the same size, records an answer, or handles a notice.
 func (h *Service) handleProbe(s *udpSocket, b []byte, from netip.Addr) {
 	var m beat.Message
 	if err := h.probeKey.Open(b[:beat.Size], &m); err != nil {
@@ -129,24 +113,29 @@ func (h *Service) handleProbe(s *udpSocket, b []byte, from netip.Addr) {
 		h.handleNotice(&m)
 		return
 	}
-	if m.Kind == beat.Answer {
-		if wait := h.probes[m.Sequence]; wait != nil && m.Echo == h.o.Incarnation {
-			select {
-			case wait <- struct{}{}:
-			default:
-			}
-		}
+	p := h.byPath[detector.Path{Peer: m.From, Network: m.Network, Family: s.family}]
+	if p == nil {
+		h.counters.Unknown++
 		return
 	}
-	if h.byPath[detector.Path{Peer: m.From, Network: m.Network, Family: s.family}] == nil {
-		h.counters.Unknown++
+	if m.Kind == beat.Answer {
+		h.recordProbeAnswer(p, &m, len(b)+headerSize(s.family))
 		return
 	}
 	reply := beat.Message{
 		Kind: beat.Answer, From: h.o.Number, To: m.From, Network: m.Network, Family: m.Family, Age: beat.AgeUnknown,
 		Incarnation: h.o.Incarnation, Sequence: m.Sequence, Sent: uint64(Now()), Echo: m.Incarnation,
 	}
-	if h.sendProbe(s, &reply, from, len(b)) != nil {
-		h.counters.Unsent++
+	h.sendProbe(s, &reply, from, len(b))
+}
+
+func (h *Service) recordProbeAnswer(p *pathState, m *beat.Message, size int) {
+	if p.prober == nil || m.Echo != h.o.Incarnation {
+		return
+	}
+	before := p.prober.Result()
+	p.prober.Answer(m.Sequence, size)
+	if p.prober.Result() != before {
+		h.o.Changed()
 	}
 }

@@ -10,6 +10,7 @@ import (
 	kernel "lunar/bpf/heartbeat"
 	"lunar/netft/beat"
 	"lunar/netft/detector"
+	"lunar/netft/pathmtu"
 )
 
 // TestCutProbe replays a notice and a probe, truncated to a heartbeat's length. If one were
@@ -39,4 +40,33 @@ func TestCutProbe(t *testing.T) {
 	if got := h.byPath[at].stamp; got.Sequence != 1 || got.Beats != 1 {
 		t.Fatalf("the true one: sequence %d, %d beats", got.Sequence, got.Beats)
 	}
+}
+
+// FuzzProbe hands signed messages of any content and length to a service with one probed path. Only
+// the true answer may prove that the path carries full-size packets.
+func FuzzProbe(f *testing.F) {
+	const size, incarnation = 1500, 9
+	at := detector.Path{Peer: 1, Network: 7, Family: detector.IPv4}
+	sent := pathmtu.New(size, time.Second, time.Hour).Next(time.Hour, nil)[0]
+	f.Add(uint8(beat.Answer), at.Peer, at.Network, sent.ID, uint64(incarnation), uint16(size-ip4Headers))
+	f.Add(uint8(beat.Answer), at.Peer, at.Network, sent.ID, uint64(incarnation-1), uint16(size-ip4Headers))
+	f.Add(uint8(beat.Beat), at.Peer, uint16(0), sent.ID, uint64(0), uint16(beat.Size+2))
+	f.Fuzz(func(t *testing.T, kind uint8, from, network uint16, id, echo uint64, length uint16) {
+		p := &pathState{prober: pathmtu.New(size, time.Second, time.Hour)}
+		p.prober.Next(time.Hour, nil)
+		h := &Service{
+			o: Options{Number: 2, Incarnation: incarnation, Changed: func() {}}, probeKey: probeKey([beat.KeySize]byte{1}),
+			byPath: map[detector.Path]*pathState{at: p}, notices: map[uint16]uint64{},
+		}
+		m := beat.Message{
+			Kind: beat.Kind(kind), From: from, To: 2, Network: network, Family: beat.IPv4, Incarnation: 5, Sequence: id, Echo: echo,
+		}
+		s := &udpSocket{socketKey: socketKey{1, detector.IPv4}, network: at.Network, fd: -1}
+		h.handleDatagram(s, h.sealProbe(&m, max(int(length), beat.Size+1)), netip.MustParseAddr("192.0.2.1"), Now())
+		genuine := m.Kind == beat.Answer && from == at.Peer && network == at.Network && id == sent.ID &&
+			echo == incarnation && length == size-ip4Headers
+		if got := h.PathMTU(at); (got.State == pathmtu.Passes) != genuine {
+			t.Fatalf("%+v after %+v of %d bytes", got, m, length)
+		}
+	})
 }

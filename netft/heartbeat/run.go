@@ -34,6 +34,7 @@ func (h *Service) run() {
 		t := h.tick()
 		h.stamps = h.Stamps(h.stamps[:0])
 		h.learnKernelAddresses(h.stamps)
+		h.sendProbes(h.stamps)
 		h.o.Judge(t, h.stamps)
 	}
 }

@@ -45,6 +45,9 @@ type Options struct {
 	// Judge is called by the thread at each tick, after the sockets were read, with the stamps of
 	// all paths. It must not block or retain the stamps.
 	Judge func(detector.Tick, []kernel.Stamp)
+	// Changed is called by the thread when the result of PathMTU has changed. It must not block or
+	// call the Service.
+	Changed func()
 }
 
 // Validate checks the options.
@@ -56,8 +59,8 @@ func (o *Options) Validate() error {
 		return errors.New("heartbeat: no port")
 	case o.Interval < detector.MinInterval:
 		return fmt.Errorf("heartbeat: an interval of %v: give %v or more", o.Interval, detector.MinInterval)
-	case o.Judge == nil || o.Log == nil:
-		return errors.New("heartbeat: no judge, or no log")
+	case o.Judge == nil || o.Changed == nil || o.Log == nil:
+		return errors.New("heartbeat: Judge, Changed and Log are required")
 	}
 	return nil
 }
@@ -77,6 +80,8 @@ type PathTarget struct {
 	Interface int // index of the local interface
 	// Remote is the peer's address, without a zone.
 	Remote netip.Addr
+	// MTU is the size of the probes that check the path for a black hole, or 0 for none.
+	MTU int
 }
 
 // Counters count the datagrams that belong to no path.
@@ -110,11 +115,11 @@ type Service struct {
 	lateTick      time.Duration // the kernel's last known late tick
 	kernelTick    time.Duration // the kernel's last known tick
 	tickIndex     int
-	probes        map[uint64]chan struct{} // unanswered probes, by nonce
-	nonce         uint64                   // last used by a probe or notice
-	notices       map[uint16]uint64        // the last notice's sequence, by peer
-	carrierLosses []detector.CarrierLoss   // for the next tick
+	nonce         uint64                 // last used by a notice
+	notices       map[uint16]uint64      // the last notice's sequence, by peer
+	carrierLosses []detector.CarrierLoss // for the next tick
 	buffer        []byte
+	padded        []byte // for sealProbe; all zeroes after the message
 	oob           []byte
 	scratch       []kernel.Stamp
 	stamps        []kernel.Stamp // the thread's buffer for Judge
@@ -139,7 +144,7 @@ func Start(o Options) (*Service, error) {
 		o: o, key: beat.NewKey(o.Key), probeKey: probeKey(o.Key), ns: ns, done: make(chan struct{}), attached: map[int]uint16{},
 		sockets: map[socketKey]*udpSocket{}, byPath: map[detector.Path]*pathState{},
 		retired: map[detector.Path]uint64{}, inKernel: map[kernel.Path]bool{},
-		probes: map[uint64]chan struct{}{}, notices: map[uint16]uint64{}, buffer: make([]byte, maxDatagram), oob: make([]byte, 128),
+		notices: map[uint16]uint64{}, buffer: make([]byte, maxDatagram), oob: make([]byte, 128),
 	}
 	go h.run()
 	return h, nil

@@ -112,6 +112,7 @@ func (h *Service) setPaths(interfaces []Interface, targets []PathTarget) {
 			delete(h.retired, t.Path)
 		}
 		p.setTarget(t, names[t.Interface].Index)
+		p.setMTU(t.MTU, h.o.Interval)
 		h.paths = append(h.paths, p)
 		h.byPath[t.Path] = p
 	}

@@ -17,6 +17,9 @@ const (
 	// receiveBuffer queues datagrams while this process does not run. The kernel charges about 1.5
 	// KiB per heartbeat, so 5,000 fit.
 	receiveBuffer = 8 << 20
+	// sendBuffer holds the heartbeats and probes that wait for the neighbour entries of dead peers, so
+	// that those to the other peers are still sent.
+	sendBuffer = 8 << 20
 	// maxDatagram is the size of the read buffer, enough for the largest probe.
 	maxDatagram = 64 << 10
 	// maxDrain bounds the datagrams read from one socket per tick. It exceeds the socket's
@@ -61,6 +64,9 @@ func (s *udpSocket) prepare(port uint16) error {
 	if unix.SetsockoptInt(s.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBuffer) != nil {
 		// capped by rmem_max
 		_ = unix.SetsockoptInt(s.fd, unix.SOL_SOCKET, unix.SO_RCVBUF, receiveBuffer)
+	}
+	if unix.SetsockoptInt(s.fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, sendBuffer) != nil {
+		_ = unix.SetsockoptInt(s.fd, unix.SOL_SOCKET, unix.SO_SNDBUF, sendBuffer) // capped by wmem_max
 	}
 	if s.family == detector.IPv4 {
 		_ = unix.SetsockoptInt(s.fd, unix.IPPROTO_IP, unix.IP_TOS, trafficClass) // best effort

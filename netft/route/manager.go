@@ -39,9 +39,10 @@ var ErrClosed = errors.New("route: closed")
 // Route is a host route to one peer.
 type Route struct {
 	Peer   netip.Addr // its cluster address, of the family of our own
-	Via    netip.Addr // its address on the network, see network.Path.NextHop
+	Via    netip.Addr // its address on the network
 	Index  int        // of our interface on the network
 	Metric uint32     // of the network; at least 1
+	MTU    int        // bytes; 0 is that of the interface
 }
 
 // Manager maintains the cluster address and the routes. It is safe for concurrent use.

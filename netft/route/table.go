@@ -149,7 +149,7 @@ func (m *Manager) remove(routes []netlink.Route) error {
 func (m *Manager) kernelRoute(r Route, metric int) netlink.Route {
 	out := netlink.Route{
 		Dst: hostNet(r.Peer), LinkIndex: r.Index, Src: m.cluster.AsSlice(), Protocol: Protocol, Priority: metric,
-		Table: unix.RT_TABLE_MAIN, Type: unix.RTN_UNICAST, RtoMin: rtoMinMillis, RtoMinLock: true,
+		Table: unix.RT_TABLE_MAIN, Type: unix.RTN_UNICAST, RtoMin: rtoMinMillis, RtoMinLock: true, MTU: r.MTU,
 	}
 	if r.Via.Is4() == r.Peer.Is4() {
 		out.Gw = r.Via.AsSlice()
@@ -165,7 +165,8 @@ func (m *Manager) kernelRoute(r Route, metric int) netlink.Route {
 // sameRoute reports whether the kernel's route is the wanted one.
 func sameRoute(got, want netlink.Route) bool {
 	return got.LinkIndex == want.LinkIndex && got.Priority == want.Priority && got.Gw.Equal(want.Gw) &&
-		got.Src.Equal(want.Src) && sameVia(got.Via, want.Via) && got.RtoMin == want.RtoMin && len(got.MultiPath) == 0
+		got.Src.Equal(want.Src) && sameVia(got.Via, want.Via) && got.RtoMin == want.RtoMin && len(got.MultiPath) == 0 &&
+		got.MTU == want.MTU
 }
 
 func sameVia(a, b netlink.Destination) bool {
