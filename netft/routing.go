@@ -9,9 +9,6 @@ import (
 	"lunar/netft/route"
 )
 
-// safeMTU is the smallest MTU that IPv6 allows.
-const safeMTU = 1280
-
 // pathGrade ranks the paths to a peer. Metrics decide only among paths of the same grade.
 type pathGrade uint8
 
@@ -136,7 +133,7 @@ func (f *Fabric) grade(p heartbeatPlan, via network.Path, path detector.Path) pa
 // moves here from another network learns of a smaller MTU only from the route.
 func routeMTU(local, shared int, probed pathmtu.Result) int {
 	if probed.State == pathmtu.Blocked {
-		shared = min(shared, max(probed.Largest, safeMTU))
+		shared = min(shared, max(probed.Largest, network.MinIPv6MTU))
 	}
 	if shared >= local {
 		return 0

@@ -26,9 +26,9 @@ type NetworkState string
 
 // The states of a network.
 const (
-	NetworkUp          NetworkState = "Up"          // heartbeats of all its nodes arrive
-	NetworkPartitioned NetworkState = "Partitioned" // heartbeats of only some nodes arrive
-	NetworkDown        NetworkState = "Down"        // no heartbeats arrive
+	NetworkUp          NetworkState = "Up"          // it can carry cluster traffic to all its nodes
+	NetworkPartitioned NetworkState = "Partitioned" // it can carry cluster traffic to only some nodes
+	NetworkDown        NetworkState = "Down"        // it can carry cluster traffic to no node
 	NetworkUnavailable NetworkState = "Unavailable" // the responding node is absent or alone on it
 )
 
@@ -48,6 +48,21 @@ type Network struct {
 	// it is offered to live migration now
 	LiveMigration       bool `json:"liveMigration"`
 	LiveMigrationChosen bool `json:"liveMigrationChosen,omitempty"` // the user prefers it for that
+
+	// why it cannot carry cluster traffic although heartbeats pass
+	Faults []NetworkFault `json:"faults,omitempty"`
+}
+
+// The kinds of a NetworkFault.
+const (
+	FaultMTU  = "mtu"  // full-size packets are dropped
+	FaultIPv6 = "ipv6" // IPv6 does not work, and the cluster addresses need it
+)
+
+// NetworkFault is a reason why a network cannot carry cluster traffic.
+type NetworkFault struct {
+	Kind string `json:"kind"` // mtu or ipv6
+	Text string `json:"text"` // names the nodes, interfaces and settings
 }
 
 // NetworkMember is a node's interface on a network.
@@ -104,6 +119,9 @@ type HeartbeatPath struct {
 	Route   bool          `json:"route"`          // it carries cluster traffic to the peer
 	Last    time.Duration `json:"lastNs"`         // since the last sign of life
 	Daemon  time.Duration `json:"daemonNs"`       // since the peer's lunard last beat
+
+	// DroppedSize is the MTU in bytes if packets of that size are dropped, and otherwise 0.
+	DroppedSize int `json:"droppedSize,omitempty"`
 
 	Sent       uint64 `json:"sent"`
 	Beats      uint64 `json:"beats"`

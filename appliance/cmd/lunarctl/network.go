@@ -36,6 +36,11 @@ func (c networkCommands) list(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
+	for i := range all.Networks {
+		for _, fault := range all.Networks[i].Faults {
+			_, _ = display.Fprintf(c.out, "\n%s: %s\n", all.Networks[i].Name, fault.Text)
+		}
+	}
 	if all.Fallback != "" {
 		_, _ = display.Fprintf(c.out, "\nHeartbeats of %s are stamped by their sockets, not by the kernel: %s\n", all.Node, all.Fallback)
 	}

@@ -2,5 +2,6 @@
 //   - fabric.go: starts and stops netft for the database
 //   - follow.go: publishes this node's interfaces and portals, and applies those of the others
 //   - verdicts.go: turns netft's verdicts into events and evictions
+//   - state.go: derives a network's state and faults from its paths
 //   - service.go: `lunarctl network`, `lunarctl trace heartbeat`, and the metrics
 package networks

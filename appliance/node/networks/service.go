@@ -23,7 +23,6 @@ import (
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
 	"lunar/netft"
-	"lunar/netft/detector"
 	"lunar/netft/network"
 )
 
@@ -86,7 +85,7 @@ func (svc *Service) Networks(ctx context.Context) (api.Networks, error) {
 }
 
 func describeNetworks(view network.View, self uint16, paths []netft.PathStats) []api.Network {
-	offered := view.MigrationNetwork(func(w *network.Network) bool { return reachesAllLiving(w, self, paths) })
+	offered := view.MigrationNetwork(func(w *network.Network) bool { return suitsMigration(w, self, paths) })
 	out := make([]api.Network, len(view.Networks))
 	for i := range view.Networks {
 		w := &view.Networks[i]
@@ -94,16 +93,6 @@ func describeNetworks(view network.View, self uint16, paths []netft.PathStats) [
 		out[i].LiveMigration, out[i].LiveMigrationChosen = w.Name == offered, view.ChosenForMigration(w.Name)
 	}
 	return out
-}
-
-// reachesAllLiving reports whether the network is up, leaving aside nodes that no network reaches.
-func reachesAllLiving(w *network.Network, self uint16, paths []netft.PathStats) bool {
-	living := map[string]bool{}
-	for i := range paths {
-		living[paths[i].Peer] = living[paths[i].Peer] || paths[i].State == detector.Up
-	}
-	paths = slices.DeleteFunc(slices.Clone(paths), func(p netft.PathStats) bool { return !living[p.Peer] })
-	return networkState(w, self, paths) == api.NetworkUp
 }
 
 // View returns the networks and this node's number. If the database does not answer, it returns the
@@ -149,6 +138,7 @@ func describeNetwork(w *network.Network, self uint16, paths []netft.PathStats) a
 	out := api.Network{
 		Name: w.Name, Metric: w.Metric, AutoMetric: !w.Manual, Role: w.Role.String(), Gateway: w.Gateway, Speed: w.Speed, MTU: w.MTU,
 		Subnets: toStrings(w.Subnets), State: networkState(w, self, paths), Members: []api.NetworkMember{},
+		Faults: networkFaults(w, self, paths),
 	}
 	for _, m := range w.Members {
 		i := &m.Interface
@@ -165,31 +155,6 @@ func toStrings[T fmt.Stringer](values []T) []string {
 		out[i] = v.String()
 	}
 	return out
-}
-
-// networkState returns a network's state as seen from this node: by the heartbeats, or by the
-// carrier if none are sent.
-func networkState(w *network.Network, self uint16, paths []netft.PathStats) api.NetworkState {
-	own, ok := w.Member(self)
-	if !ok {
-		return api.NetworkUnavailable
-	}
-	up, peers := map[string]bool{}, map[string]bool{}
-	for i := range paths {
-		if p := &paths[i]; p.Network == w.Name {
-			peers[p.Peer] = true
-			if p.State == detector.Up {
-				up[p.Peer] = true
-			}
-		}
-	}
-	switch {
-	case !own.Interface.Running(), len(peers) > 0 && len(up) == 0:
-		return api.NetworkDown
-	case len(up) < len(peers):
-		return api.NetworkPartitioned
-	}
-	return api.NetworkUp
 }
 
 // setNetworkAttempts bounds the attempts of SetNetwork when concurrent changes conflict.
@@ -313,6 +278,9 @@ func heartbeatPaths(paths []netft.PathStats) []api.HeartbeatPath {
 			Sent: p.Sent, Beats: p.Beats, Answers: p.Answers, Gaps: p.Gaps, Reordered: p.Reordered, Duplicates: p.Duplicates,
 			Replayed: p.Replayed, Forged: p.Forged, Restarts: p.Restarts,
 			Jitter: p.Jitter, LastRTT: p.LastRTT, MinRTT: p.MinRTT, RTT: p.RTT,
+		}
+		if isBlackHole(p) {
+			out[i].DroppedSize = p.MTU.Size
 		}
 		if p.Local.IsValid() {
 			out[i].Local = p.Local.String()

@@ -49,8 +49,18 @@ func (a *statusBuilder) networks(all api.Networks, err error) {
 	}
 	for i := range all.Networks {
 		w := &all.Networks[i]
-		if w.Role != api.RoleNone && (w.State == api.NetworkDown || w.State == api.NetworkPartitioned) {
+		if w.Role == api.RoleNone || w.State != api.NetworkDown && w.State != api.NetworkPartitioned {
+			continue
+		}
+		if len(w.Faults) == 0 {
 			a.addf(problemkind.NetworkDown, named(w.Name), "network %s is %s", w.Name, w.State)
+		}
+		for _, fault := range w.Faults {
+			kind := problemkind.NetworkMTU
+			if fault.Kind == api.FaultIPv6 {
+				kind = problemkind.NetworkNoIPv6
+			}
+			a.addf(kind, named(w.Name), "network %s is %s: %s", w.Name, w.State, fault.Text)
 		}
 	}
 }

@@ -28,6 +28,10 @@ func everyProblem() []api.Problem {
 	}, nil)
 	a.networks(api.Networks{Networks: []api.Network{
 		{Name: "Back", Role: api.RoleCluster, State: api.NetworkDown},
+		{Name: "Jumbo", Role: api.RoleCluster, State: api.NetworkDown,
+			Faults: []api.NetworkFault{{Kind: api.FaultMTU, Text: "packets of the MTU are dropped"}}},
+		{Name: "Spare", Role: api.RoleCluster, State: api.NetworkPartitioned,
+			Faults: []api.NetworkFault{{Kind: api.FaultIPv6, Text: "eth1 of n2 has no IPv6"}}},
 	}}, nil)
 	a.volumes(nil, nil)
 	const allCauses = "UserRequest,NoDiskConnectivity,Backup,Maintenance,InitialisingLayout,Fenced,LeaseLost," +

@@ -48,6 +48,10 @@ var (
 		"{name}", "")
 	NetworkDown = define("network-down", "network/{name}", warning, api.PageCluster,
 		"{name}", "check its cables and its switch; `lunarctl trace heartbeat` shows who is not heard")
+	NetworkMTU = define("network-mtu", "network/{name}", warning, api.PageCluster,
+		"{name}", "raise the MTU of the switch ports between the nodes, or lower that of the nodes' interfaces")
+	NetworkNoIPv6 = define("network-no-ipv6", "network/{name}", warning, api.PageCluster,
+		"{name}", "enable IPv6 there (link-local addresses are enough), or run `lunarctl network set {name} --role none`")
 )
 
 // Volumes. The two kinds for a cause take their advice from the api.Cause.

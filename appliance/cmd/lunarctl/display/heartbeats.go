@@ -40,6 +40,9 @@ func heartbeatRow(p *api.HeartbeatPath) []string {
 	if p.Down != "" {
 		state += " (" + p.Down + ")"
 	}
+	if p.DroppedSize > 0 {
+		state += fmt.Sprintf(" (drops %d bytes)", p.DroppedSize)
+	}
 	return []string{
 		p.Peer, p.Network, p.Family, state, YesOrEmpty(p.Route), DurationCell(p.Last), DurationCell(p.Daemon),
 		strconv.FormatUint(p.Beats, 10),

@@ -23,8 +23,9 @@ export function show(main, signal) {
   narrow.addEventListener('change', () => redraw(), { signal });
   const load = async () => {
     const { cluster, networks, volumes, beats } = await readCluster(signal);
-    refill(notes, notices([cluster.reason, ...(cluster.advice ?? []), ...(networks.warnings ?? [])]));
     const known = networks.networks ?? [];
+    const faults = known.flatMap((n) => (n.faults ?? []).map((fault) => `${n.name}: ${fault.text}`));
+    refill(notes, notices([cluster.reason, ...(cluster.advice ?? []), ...faults, ...(networks.warnings ?? [])]));
     picture.hidden = (cluster.nodes?.length ?? 0) < 2;
     redraw = () => fill(picture, drawCluster(cluster, known, volumes));
     redraw();

@@ -77,7 +77,7 @@ export function heartbeatsSection({ node, paths }) {
     h('strong', {}, p.peer),
     p.network,
     p.family,
-    pill(p.state, p.down),
+    [pill(p.state, p.down), p.droppedSize ? ` drops ${p.droppedSize} bytes` : null],
     p.route ? 'traffic' : 'stand-by',
     p.lastNs < 0 ? 'never' : nanos(p.lastNs),
     h('span', { title }, `${nanos(quantile(p.rtt, 0.5))} / ${nanos(quantile(p.rtt, 0.99))}`),
