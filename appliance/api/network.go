@@ -49,6 +49,8 @@ type Network struct {
 	LiveMigration       bool `json:"liveMigration"`
 	LiveMigrationChosen bool `json:"liveMigrationChosen,omitempty"` // the user prefers it for that
 
+	// it exists only inside each node, like a bridge for containers, and has the role none
+	Local bool `json:"local,omitempty"`
 	// why it cannot carry cluster traffic although heartbeats pass
 	Faults []NetworkFault `json:"faults,omitempty"`
 }

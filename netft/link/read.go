@@ -76,16 +76,19 @@ func (r *netlinkReader) list() ([]network.Interface, error) {
 		return nil, err
 	}
 	speeds := ethtoolSpeeds(r.family)
+	stack := newDeviceStack(links)
 	var out []network.Interface
 	for _, l := range links {
 		if a := l.Attrs(); a.Flags&net.FlagLoopback == 0 && a.Name != network.ClusterInterface {
 			i := describe(a)
 			i.Speed = speeds[a.Index]
+			i.HostOnly = stack.hostOnly(l)
+			i.Device = stack.device(l)
 			out = append(out, withRoutes(withAddresses(i, addresses, routes), routes))
 		}
 	}
 	slices.SortFunc(out, func(a, b network.Interface) int { return cmp.Compare(a.Index, b.Index) })
-	return out, nil
+	return stack.withoutLowerDevices(out), nil
 }
 
 // routes returns the main routing tables of both families.

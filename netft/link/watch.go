@@ -42,10 +42,10 @@ type Watcher struct {
 	overruns func()
 }
 
-// Watch calls changed with all interfaces except loopback and network.ClusterInterface, sorted by
-// index: once before it returns, and after each change. It works in the network namespace of the
-// calling thread until Close or the end of ctx. changed may keep the list. An error means that the
-// first read failed.
+// Watch calls changed with all interfaces except loopback, network.ClusterInterface and those that
+// only carry others, sorted by index: once before it returns, and after each change. It works in the
+// network namespace of the calling thread until Close or the end of ctx. changed may keep the list.
+// An error means that the first read failed.
 func Watch(ctx context.Context, log *slog.Logger, changed func([]network.Interface)) (*Watcher, error) {
 	w := &Watcher{log: log, changed: changed, buffer: receiveBuffer, overruns: func() {}}
 	if err := w.start(ctx); err != nil {

@@ -14,6 +14,9 @@
 // name, or else forms a network with the link-local interfaces of that name on other nodes. A wrong
 // guess is harmless, since a network that carries no heartbeats is not used.
 //
+// A network that exists only inside each node, such as that of docker0, gets the role none unless an
+// administrator chooses another. Addresses and MTUs on a network with that role are not checked.
+//
 // # Names
 //
 // A network is named after its interfaces if they share a custom name ("Cluster", "LM"), otherwise

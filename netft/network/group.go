@@ -16,13 +16,18 @@ func Group(nodes []Node, settings []Setting) View {
 	g.byLinkLocal()
 	names := g.assignSettings(g.usableSettings(settings))
 	v := View{Networks: make([]Network, 0, len(g.segments)), Settings: names.settings}
+	var unused []nodeInterface
 	for i, s := range g.segments {
 		v.Networks = append(v.Networks, s.network(names.bySegment[i]))
+		if !v.Networks[i].Role.Enabled() {
+			unused = append(unused, s.interfaces...)
+			continue
+		}
 		g.warnOfExtraInterfaces(names.bySegment[i].Name, s)
 	}
 	slices.SortFunc(v.Networks, func(a, b Network) int { return compareNames(a.Name, b.Name) })
 	assignMetrics(v.Networks)
-	g.warnOfAddresses()
+	g.warnOfAddresses(unused)
 	g.warnOfNetworks(v.Networks)
 	slices.SortFunc(g.warnings, func(a, b Warning) int {
 		return cmp.Or(cmp.Compare(a.Problem, b.Problem), cmp.Compare(a.Message, b.Message))
@@ -66,11 +71,14 @@ func (g *viewBuilder) collect(nodes []Node) {
 }
 
 // warnOfAddresses names addresses that two nodes have, or that the kernel found on another machine.
-func (g *viewBuilder) warnOfAddresses() {
+// It skips the unused interfaces, whose networks have the role none.
+func (g *viewBuilder) warnOfAddresses(unused []nodeInterface) {
 	owner := map[string]string{}
 	for _, n := range g.nodes {
 		for _, i := range n.Interfaces {
-			g.warnOfDuplicates(owner, n, i)
+			if !slices.ContainsFunc(unused, nodeInterface{n.Number, n.Name, i}.same) {
+				g.warnOfDuplicates(owner, n, i)
+			}
 		}
 	}
 }
@@ -95,7 +103,7 @@ func (g *viewBuilder) warnOfDuplicates(owner map[string]string, n Node, i Interf
 // warnOfNetworks warns of differing MTUs, equal metrics and the lack of a cluster network.
 func (g *viewBuilder) warnOfNetworks(networks []Network) {
 	for _, n := range networks {
-		if low, high := mtuRange(n); low != high {
+		if low, high := mtuRange(n); low != high && n.Role.Enabled() {
 			g.warn(ProblemMTU, []string{n.Name}, "the MTUs on network %s go from %d to %d: give all its interfaces one MTU",
 				n.Name, low, high)
 		}

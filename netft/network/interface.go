@@ -22,6 +22,10 @@ type Interface struct {
 	Gateway6 bool `json:"gateway6,omitempty"` // an IPv6 default route leaves by it
 	// IPv6Disabled reflects the interface's disable_ipv6 setting.
 	IPv6Disabled bool `json:"ipv6Disabled,omitempty"`
+	// HostOnly is set if no network card lies beneath the interface, as with docker0 and virbr0.
+	HostOnly bool `json:"hostOnly,omitempty"`
+	// Device names the card or bond beneath a VLAN or bridge. It is empty for other interfaces.
+	Device string `json:"device,omitempty"`
 
 	// Addresses are those in use, each with the length of its subnet, sorted; link-local ones too,
 	// without a zone.
@@ -76,7 +80,7 @@ func (i Interface) Equal(o Interface) bool {
 	}
 	return i.Index == o.Index && i.Name == o.Name && i.MAC == o.MAC && i.MTU == o.MTU && i.Speed == o.Speed &&
 		i.Up == o.Up && i.Carrier == o.Carrier && i.Gateway4 == o.Gateway4 && i.Gateway6 == o.Gateway6 &&
-		i.IPv6Disabled == o.IPv6Disabled
+		i.IPv6Disabled == o.IPv6Disabled && i.HostOnly == o.HostOnly && i.Device == o.Device
 }
 
 // subnets returns the subnets that identify the interface's network. It omits link-local, loopback

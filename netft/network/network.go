@@ -19,6 +19,8 @@ type Network struct {
 	Speed   uint32         `json:"speed"`   // lowest known link speed in Mbit/s; 0 is unknown
 	MTU     int            `json:"mtu"`     // bytes, the smallest
 	Members []Member       `json:"members"` // by number, one for each node
+	// Local is set if the network has the role none and exists only inside each of its nodes.
+	Local bool `json:"local,omitempty"`
 }
 
 // Member is a node's interface on a network.

@@ -11,7 +11,7 @@ type Role uint8
 // The roles, as Windows' cluster networks have them.
 const (
 	// RoleAuto is a Setting without a role: cluster-and-client for a network with a default
-	// gateway, cluster for one without. A Network never has it.
+	// gateway, cluster for one without, and none for a local one. A Network never has it.
 	RoleAuto Role = iota
 	// RoleNone keeps the cluster off the network.
 	RoleNone

@@ -250,6 +250,10 @@ func (s *networkSegment) network(set Setting) Network {
 			n.Speed = v
 		}
 	}
+	if (n.Role == RoleAuto || n.Role == RoleNone) && isLocal(n) {
+		n.Role = RoleNone
+		n.Local = true
+	}
 	if n.Role == RoleAuto {
 		n.Role = autoRole(n.Gateway)
 	}

@@ -31,7 +31,7 @@ func (c networkCommands) list(ctx context.Context, _ []string) error {
 	}
 	err = printList(c.cli, all.Networks, "NAME METRIC AUTOMETRIC ROLE SUBNET STATE LIVE-MIGRATION", func(n *api.Network) []string {
 		return []string{n.Name, strconv.FormatUint(uint64(n.Metric), 10), trueOrFalse(n.AutoMetric), n.Role,
-			strings.Join(n.Subnets, ","), string(n.State), migrationCell(n)}
+			strings.Join(n.Subnets, ","), stateCell(n), migrationCell(n)}
 	})
 	if err != nil {
 		return err
@@ -48,6 +48,13 @@ func (c networkCommands) list(ctx context.Context, _ []string) error {
 		_, _ = display.Fprintf(c.out, "\n%s\n", w)
 	}
 	return nil
+}
+
+func stateCell(n *api.Network) string {
+	if n.Local {
+		return "Local"
+	}
+	return string(n.State)
 }
 
 func migrationCell(n *api.Network) string {

@@ -138,7 +138,7 @@ func describeNetwork(w *network.Network, self uint16, paths []netft.PathStats) a
 	out := api.Network{
 		Name: w.Name, Metric: w.Metric, AutoMetric: !w.Manual, Role: w.Role.String(), Gateway: w.Gateway, Speed: w.Speed, MTU: w.MTU,
 		Subnets: toStrings(w.Subnets), State: networkState(w, self, paths), Members: []api.NetworkMember{},
-		Faults: networkFaults(w, self, paths),
+		Local: w.Local, Faults: networkFaults(w, self, paths),
 	}
 	for _, m := range w.Members {
 		i := &m.Interface

@@ -34,7 +34,7 @@ func isBlackHole(p *netft.PathStats) bool { return isUp(p) && p.MTU.State == pat
 // traffic, or by the carrier if no heartbeats are sent.
 func networkState(w *network.Network, self uint16, paths []netft.PathStats) api.NetworkState {
 	own, ok := w.Member(self)
-	if !ok {
+	if !ok || w.Local {
 		return api.NetworkUnavailable
 	}
 	peers, up := pathsByPeer(w, paths), 0
@@ -60,7 +60,7 @@ func networkState(w *network.Network, self uint16, paths []netft.PathStats) api.
 // suitsMigration reports whether the network reaches all its nodes with full-size packets, leaving
 // aside nodes that no network reaches. Either IP version will do.
 func suitsMigration(w *network.Network, self uint16, paths []netft.PathStats) bool {
-	if own, ok := w.Member(self); !ok || !own.Interface.Running() {
+	if own, ok := w.Member(self); !ok || w.Local || !own.Interface.Running() {
 		return false
 	}
 	for peer, toPeer := range pathsByPeer(w, paths) {

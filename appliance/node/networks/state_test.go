@@ -61,3 +61,21 @@ func TestNetworksThatCarryOnlyHeartbeats(t *testing.T) {
 		}
 	}
 }
+
+// An idle docker0 has no carrier, which is no failure. Nor is it offered to hosts.
+func TestLocalBridgeIsNotDown(t *testing.T) {
+	nodes := twoNets()
+	for i := range nodes {
+		nodes[i].Interfaces[0] = network.Interface{
+			Index: 2, Name: "Docker", Up: true, HostOnly: true, Addresses: []netip.Prefix{netip.MustParsePrefix("172.17.0.1/16")},
+		}
+	}
+	view := network.Group(nodes, nil)
+	w, _ := view.Find("Docker")
+	if got := describeNetwork(&w, 1, nil); got.State != api.NetworkUnavailable || !got.Local || got.Role != api.RoleNone {
+		t.Errorf("%+v", got)
+	}
+	if got := clientAddresses(view.Networks, 1); len(got) != 1 {
+		t.Errorf("portals at %v", got)
+	}
+}

@@ -205,6 +205,9 @@ func (ck *clusterChecker) duplicateAddresses() {
 		}
 	}
 	for _, w := range ck.view.Networks {
+		if !w.Role.Enabled() {
+			continue
+		}
 		for _, m := range w.Members {
 			for _, d := range m.Interface.Duplicates {
 				bad = append(bad, failure("give one of the two another address",

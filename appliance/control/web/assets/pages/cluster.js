@@ -26,8 +26,9 @@ export function show(main, signal) {
     const known = networks.networks ?? [];
     const faults = known.flatMap((n) => (n.faults ?? []).map((fault) => `${n.name}: ${fault.text}`));
     refill(notes, notices([cluster.reason, ...(cluster.advice ?? []), ...faults, ...(networks.warnings ?? [])]));
+    const shared = known.filter((n) => !n.local);
     picture.hidden = (cluster.nodes?.length ?? 0) < 2;
-    redraw = () => fill(picture, drawCluster(cluster, known, volumes));
+    redraw = () => fill(picture, drawCluster(cluster, shared, volumes));
     redraw();
     refill(
       rest,

@@ -21,11 +21,11 @@ export function networksSection({ node, method, networks }) {
 function networkRow(n) {
   return [
     h('strong', {}, n.name),
-    pill(n.state),
+    n.local ? h('span', { class: 'dim', title: 'It leads to no other node.' }, 'Local') : pill(n.state),
     `${n.metric}${n.autoMetric ? '' : ' (by hand)'}`,
     n.role,
     n.subnets?.join(', '),
-    n.members?.map((m) => h('span', { class: `member ${m.up ? '' : 'bad'}` }, `${m.node} ${m.interface}`)),
+    n.members?.map((m) => h('span', { class: `member ${m.up || n.local ? '' : 'bad'}` }, `${m.node} ${m.interface}`)),
     admin() && button('Change …', () => changeNetwork(n), { key: `network ${n.name}` }),
   ];
 }
