@@ -121,22 +121,6 @@ func (ck *clusterChecker) clocksAgree() {
 	ck.add("clocks", fmt.Sprintf("the clocks differ by less than %v", max(networks.RoundDuration(worst), time.Millisecond)), bad)
 }
 
-// networkRedundancy finds pairs of nodes that share fewer than two working networks.
-func (ck *clusterChecker) networkRedundancy() {
-	var bad []api.Check
-	ck.eachPair(func(a, b *records.Member) {
-		switch shared := sharedNetworks(ck.view.Networks, a.Number, b.Number); len(shared) {
-		case 0:
-			bad = append(bad, failure("bring an interface up on both, in one subnet, on a network with role cluster or cluster-and-client",
-				"%s and %s have no network in common that works", a.Name, b.Name))
-		case 1:
-			bad = append(bad, warning("give both an interface on a second network, on another switch",
-				"%s is the only network between %s and %s: its loss cuts them off each other", shared[0].Name, a.Name, b.Name))
-		}
-	})
-	ck.add("networks:single-point-of-failure", "any two nodes have at least two networks", bad)
-}
-
 func (ck *clusterChecker) eachPair(do func(a, b *records.Member)) {
 	for i := range ck.members {
 		for j := i + 1; j < len(ck.members); j++ {
@@ -171,30 +155,6 @@ func (ck *clusterChecker) heartbeats() {
 		}
 	}
 	ck.add("networks:heartbeats", "heartbeats pass on every network, stamped by the kernels", bad)
-}
-
-func (ck *clusterChecker) mtu() {
-	var bad []api.Check
-	for _, w := range ck.view.Warnings {
-		if w.Problem == network.ProblemMTU {
-			bad = append(bad, api.Check{Outcome: api.Failure, Found: w.Message})
-		}
-	}
-	probes := 0
-	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
-		for _, p := range ck.facts[name].Probes {
-			probes++
-			switch {
-			case p.Err != "":
-				bad = append(bad, warning("look for a firewall between them, if the network is to be used",
-					"%s over %s to %s could not be probed: %s", name, p.Network, p.Peer, p.Err))
-			case !p.Large:
-				bad = append(bad, failure("set one MTU on both interfaces and on every switch port between them",
-					"datagrams of %d bytes, the MTU of %s there, do not reach %s over %s", p.Size, name, p.Peer, p.Network))
-			}
-		}
-	}
-	ck.add("networks:mtu", fmt.Sprintf("datagrams of full size passed on %d of %d ways", probes, probes), bad)
 }
 
 func (ck *clusterChecker) duplicateAddresses() {
@@ -268,21 +228,6 @@ func (ck *clusterChecker) dedicatedNetwork() {
 			"no network is for the cluster alone: redirected I/O shares its way with clients"))
 	}
 	ck.add("networks:dedicated", "there is a network for the cluster alone", bad)
-}
-
-func (ck *clusterChecker) ipv6() {
-	var bad []api.Check
-	for _, name := range slices.Sorted(maps.Keys(ck.facts)) {
-		const advice = "sysctl net.ipv6.conf.all.disable_ipv6=0, and take it out of /etc/sysctl.d; link-local addresses are enough"
-		switch {
-		case ck.facts[name].IPv6:
-		case ck.family == members.FamilyIPv6:
-			bad = append(bad, failure(advice, "IPv6 is off on %s, and the cluster's addresses are IPv6", name))
-		default:
-			bad = append(bad, warning(advice, "IPv6 is off on %s: a network whose IPv4 addresses are wrong is lost to it", name))
-		}
-	}
-	ck.add("networks:ipv6", "IPv6 is on everywhere", bad)
 }
 
 // diskPaths checks that all storage nodes reach the same LUN for each volume.

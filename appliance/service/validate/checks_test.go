@@ -28,6 +28,9 @@ func findingsAfter(change func(*clusterChecker)) []api.Check {
 			Volumes: map[string]volumeFacts{"id": {State: api.Direct, WWID: "w", Method: "reservations"}},
 		}
 	}
+	first := ck.facts["n1"]
+	first.Probes = []probeResult{{Peer: "n2", Network: "Client", Large: true}, {Peer: "n2", Network: "Cluster", Large: true}}
+	ck.facts["n1"] = first
 	change(&ck)
 	return ck.checks()
 }

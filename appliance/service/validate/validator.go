@@ -63,8 +63,6 @@ type Validator struct {
 	volumes      *volumes.Table
 	sessions     Sessions
 	host         *hostReader
-
-	echoes chan struct{} // one value per socket that answers probes
 }
 
 // NewValidator returns a Validator. It starts no goroutine.
@@ -73,15 +71,14 @@ func NewValidator(d Deps) *Validator {
 		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, stateDir: d.StateDir, lease: d.Lease,
 		guardOptions: d.GuardOptions, membership: d.Membership, peers: d.Peers,
 		networks: d.Networks, volumes: d.Volumes, sessions: d.Sessions,
-		host:   newHostReader(&d),
-		echoes: make(chan struct{}, maxEchoes),
+		host: newHostReader(&d),
 	}
 }
 
-// factsLimit bounds a call to pathFacts, including the callee's network probes.
+// factsLimit bounds a call to pathFacts, including the callee's wait for network probes.
 const factsLimit = 15 * time.Second
 
-// pathFacts is the peer route that probes the networks and returns nodeFacts.
+// pathFacts is the peer route that returns nodeFacts.
 const pathFacts = "/node/v1/facts"
 
 // nodeFacts is a node's report about itself.
@@ -181,7 +178,9 @@ func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
 	out := nodeFacts{Node: val.name, Version: api.BuildVersion().Version, IPv6: val.fabric.IPv6(), Volumes: map[string]volumeFacts{}}
 	if running := val.fabric.Running(); running != nil {
 		out.Method, out.Fallback = networks.StampMethod(running)
-		for _, p := range running.Paths() {
+		paths := settledPaths(ctx, running)
+		out.Probes = probeResults(paths)
+		for _, p := range paths {
 			if (p.State == detector.Lost || p.State == detector.Suspect) && p.Down == "" {
 				out.Silent = append(out.Silent, silentPath{p.Peer, p.Network, p.Family.String()})
 			}
@@ -201,7 +200,6 @@ func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
 	out.Kernel = filesystem.KernelRelease()
 	out.StateDisk = measureStateDisk(val.stateDir, val.lease)
 	out.Host = val.host.facts(ctx, val.usesOwnLUNs(ctx))
-	out.Probes = val.probeNetworks(ctx)
 	return out
 }
 
@@ -262,18 +260,10 @@ func (val *Validator) gatherClocks(ctx context.Context, ck *clusterChecker) {
 	}
 }
 
-// RegisterPeerRoutes serves pathFacts, pathTime and pathEcho.
+// RegisterPeerRoutes serves pathFacts and pathTime.
 func (val *Validator) RegisterPeerRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("GET "+pathFacts, func(w http.ResponseWriter, r *http.Request) { val.peers.Reply(w, val.ownFacts(r.Context()), nil) })
 	mux.HandleFunc("GET "+pathTime, func(w http.ResponseWriter, _ *http.Request) { val.peers.Reply(w, time.Now(), nil) })
-	mux.HandleFunc("POST "+pathEcho, func(w http.ResponseWriter, r *http.Request) {
-		port, err := val.startEcho(r.Context())
-		if err != nil {
-			val.peers.Reply(w, nil, api.Errorf(api.Unavailable, "node %s cannot answer probes: %v", val.name, err))
-			return
-		}
-		val.peers.Reply(w, port, nil)
-	})
 }
 
 // sharedNetworks returns the networks that carry cluster traffic and on which both nodes have a
