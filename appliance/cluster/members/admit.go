@@ -127,6 +127,9 @@ func (mgr *Manager) admit(ctx context.Context, req *joinRequest) (*joinResponse,
 		if err := req.checkFamily(r.Value.Family); err != nil {
 			return false, err
 		}
+		if err := mgr.checkRoutable(ctx, &r.Value, req); err != nil {
+			return false, err
+		}
 		req := *req
 		if req.Address, err = mgr.options.addressFor(&r.Value, r.Value.Next, req.Address); err != nil {
 			return false, err

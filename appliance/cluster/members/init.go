@@ -154,7 +154,11 @@ func (mgr *Manager) createCluster(ctx context.Context) (*identityFiles, error) {
 
 func (mgr *Manager) writeCluster(ctx context.Context) (store.Record[clusterRecord], error) {
 	now := time.Now()
-	c := clusterRecord{ID: store.NewID(), Next: 1, Family: mgr.options.family(), Created: now.UTC()}
+	family, err := mgr.options.family(ctx)
+	if err != nil {
+		return store.Record[clusterRecord]{}, err
+	}
+	c := clusterRecord{ID: store.NewID(), Next: 1, Family: family, Created: now.UTC()}
 	ca, err := pki.NewAuthority(c.ID, now)
 	if err != nil {
 		return store.Record[clusterRecord]{}, err

@@ -35,6 +35,11 @@ type Network interface {
 	Address(cluster string, number uint16, family AddressFamily) netip.Addr
 	// IPv6 reports whether this machine can have an IPv6 address.
 	IPv6() bool
+	// Family returns the kind of address that all networks of this machine can carry.
+	Family(ctx context.Context) (AddressFamily, error)
+	// CheckIPv6 returns an error if IPv6 is missing on all networks between a joining node and a
+	// member. Unlike the other methods it may be called at any time.
+	CheckIPv6(joining NetworkPeer, members []NetworkPeer, settings json.RawMessage) error
 	// Interfaces describes this machine's interfaces in JSON, for the Network of other nodes.
 	Interfaces(ctx context.Context) (json.RawMessage, error)
 	// Up configures the address and starts looking for the peers. If s names none, it uses those
@@ -182,14 +187,32 @@ func heartbeatKey(id string, secret []byte) (key [HeartbeatKeyBytes]byte, err er
 func (o *Options) needsAddress() bool { return o.Config.Address == "" }
 
 // family returns the address family for a cluster that this node creates.
-func (o *Options) family() AddressFamily {
-	switch {
-	case !o.needsAddress():
-		return FamilyManual
-	case o.Network.IPv6():
-		return FamilyIPv6
+func (o *Options) family(ctx context.Context) (AddressFamily, error) {
+	if !o.needsAddress() {
+		return FamilyManual, nil
 	}
-	return FamilyIPv4
+	return o.Network.Family(ctx)
+}
+
+// checkRoutable refuses a joining node that could not reach the members' IPv6 addresses. Once admitted,
+// it would be a member that never starts.
+func (mgr *Manager) checkRoutable(ctx context.Context, c *clusterRecord, req *joinRequest) error {
+	if c.Family != FamilyIPv6 || mgr.options.Network == nil {
+		return nil
+	}
+	peers, err := mgr.Registry.networkPeers(ctx)
+	if err != nil {
+		return err
+	}
+	networks, err := mgr.Registry.Networks(ctx)
+	if err != nil {
+		return err
+	}
+	joining := NetworkPeer{Name: req.Node, Number: c.Next, Interfaces: req.Interfaces}
+	if err := mgr.options.Network.CheckIPv6(joining, peers, networks.Settings); err != nil {
+		return fmt.Errorf("%w: %w", ErrAddress, err)
+	}
+	return nil
 }
 
 // addressFor returns the cluster address of a node number: the manual one, or one that is assigned.

@@ -50,6 +50,15 @@ func (w *loopbackNetwork) Address(cluster string, number uint16, family AddressF
 
 func (w *loopbackNetwork) IPv6() bool { return !w.noIPv6 }
 
+func (w *loopbackNetwork) Family(context.Context) (AddressFamily, error) {
+	if w.noIPv6 {
+		return FamilyIPv4, nil
+	}
+	return FamilyIPv6, nil
+}
+
+func (*loopbackNetwork) CheckIPv6(NetworkPeer, []NetworkPeer, json.RawMessage) error { return nil }
+
 func (w *loopbackNetwork) Interfaces(context.Context) (json.RawMessage, error) {
 	return json.RawMessage(`["` + w.node + `"]`), nil
 }

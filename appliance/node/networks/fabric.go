@@ -84,12 +84,6 @@ func (*Fabric) Address(id string, number uint16, family members.AddressFamily) n
 	return network.ClusterAddress(id, number)
 }
 
-// IPv6 implements members.Network.
-func (*Fabric) IPv6() bool {
-	text, err := os.ReadFile("/proc/sys/net/ipv6/conf/all/disable_ipv6")
-	return err == nil && strings.TrimSpace(string(text)) == "0"
-}
-
 // isLoopback reports whether cluster.address is a loopback address. No other machine reaches it, so
 // there is no network to monitor.
 func (f *Fabric) isLoopback() bool {
@@ -105,15 +99,25 @@ const (
 	settlePause = 50 * time.Millisecond
 )
 
-// Interfaces implements members.Network. It waits up to settleLimit for link-local addresses.
+// Interfaces implements members.Network.
 func (f *Fabric) Interfaces(ctx context.Context) (json.RawMessage, error) {
+	all, err := f.settledInterfaces(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(all)
+}
+
+// settledInterfaces returns the interfaces to publish. It waits up to settleLimit for link-local
+// addresses.
+func (f *Fabric) settledInterfaces(ctx context.Context) ([]network.Interface, error) {
 	for end := time.Now().Add(settleLimit); ; {
 		all, err := f.listInterfaces(ctx)
 		if err != nil {
 			return nil, err
 		}
 		if haveLinkLocal(all) || time.Now().After(end) {
-			return json.Marshal(publishable(all))
+			return publishable(all), nil
 		}
 		if err := clock.Sleep(ctx, settlePause); err != nil {
 			return nil, err
