@@ -6,7 +6,7 @@
 // Fabric joins the packages below it: link reports the interfaces, network groups them and assigns
 // metrics, heartbeat sends and timestamps the messages of package beat (in the kernel through
 // bpf/heartbeat where possible), detector decides what has failed, pathmtu finds paths that drop
-// full-size packets, and route maintains the routes.
+// full-size packets, locate finds peers whose addresses have changed, and route maintains the routes.
 //
 // fabric.go starts and stops them, plan.go derives the heartbeat paths, worker.go reacts to changes
 // and verdicts, routing.go chooses the routes, report.go delivers verdicts and statistics, and

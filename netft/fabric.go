@@ -44,15 +44,16 @@ type Fabric struct {
 	waiting    []detector.Verdict // for the worker
 	lost       int                // verdicts that did not fit
 
-	mu       sync.Mutex // guards all below
-	own      []network.Interface
-	peers    []Peer
-	settings []network.Setting
-	changed  bool // own, peers or settings are newer than view and plan
-	view     network.View
-	plan     heartbeatPlan
-	chosen   map[uint16]routeChoice
-	closed   bool
+	mu        sync.Mutex // guards all below
+	own       []network.Interface
+	peers     []Peer
+	settings  []network.Setting
+	changed   bool // own, peers or settings are newer than view and plan
+	view      network.View
+	plan      heartbeatPlan
+	chosen    map[uint16]routeChoice
+	fallbacks []FallbackRoute
+	closed    bool
 }
 
 // Start begins to watch interfaces, send heartbeats and maintain routes in the network namespace of
@@ -228,7 +229,7 @@ func (f *Fabric) saveState() error {
 	f.saveMu.Lock()
 	defer f.saveMu.Unlock()
 	f.mu.Lock()
-	s := savedState{Peers: f.peers, Settings: f.settings}
+	s := savedState{Peers: f.peers, Settings: f.settings, Own: ownAddresses(f.view, f.o.Number)}
 	f.mu.Unlock()
 	return writeState(f.o.StateFile, s)
 }

@@ -2,8 +2,10 @@ package netft
 
 import (
 	"net/netip"
+	"slices"
 
 	"lunar/netft/detector"
+	"lunar/netft/heartbeat"
 	"lunar/netft/network"
 	"lunar/netft/pathmtu"
 	"lunar/netft/route"
@@ -21,45 +23,78 @@ const (
 	gradeFull
 )
 
-// routeChoice is the path that carries the cluster's traffic to a peer.
+// routeChoice is the path that carries the cluster's traffic to a peer. The zero value is none.
 type routeChoice struct {
 	via network.Path
 	hop netip.Addr // the peer's address on the path
 	mtu int        // of the route; 0 is that of the interface
 }
 
-// reroute chooses the path for each peer, and sets the routes. A peer without a usable path keeps its
-// route.
+// reroute chooses the path for each peer, and sets the routes. A peer that no heartbeats reach is
+// searched for, and is routed to where it answers. If it does not, it keeps its route.
 func (f *Fabric) reroute() bool {
 	f.mu.Lock()
-	view, p, peers, before := f.view, f.plan, f.peers, f.chosen
+	view, p, peers, before, fallbacksBefore := f.view, f.plan, f.peers, f.chosen, f.fallbacks
 	f.mu.Unlock()
 	chosen := make(map[uint16]routeChoice, len(peers))
 	var routes []route.Route
+	var missing []uint16
+	var fallbacks []FallbackRoute
 	for _, peer := range peers {
-		was, had := before[peer.Number]
 		c, grade := f.choose(view.Networks, p, peer.Number)
 		if grade == gradeUnusable {
-			c = was
-		}
-		if grade == gradeUnusable && !had {
-			continue
+			c = before[peer.Number]
 		}
 		chosen[peer.Number] = c
-		if peer.Cluster.IsValid() {
-			routes = append(routes, route.Route{
-				Peer: peer.Cluster, Via: c.hop, Index: c.via.Local.Interface.Index, Metric: uint32(c.via.Metric / 2), MTU: c.mtu,
-			})
+		if was := before[peer.Number].via.Network; was != c.via.Network {
+			f.log.Info("cluster traffic goes over another network", "node", peer.Name, "network", c.via.Network, "before", was)
 		}
-		if was.via.Network != c.via.Network {
-			f.log.Info("cluster traffic goes over another network",
-				"node", peer.Name, "network", c.via.Network, "before", was.via.Network)
+		if f.routes == nil || !peer.Cluster.IsValid() {
+			continue
+		}
+		r := route.Route{Peer: peer.Cluster, Via: c.hop, Index: c.via.Local.Interface.Index, Metric: uint32(c.via.Metric / 2), MTU: c.mtu}
+		if grade <= gradeUnproven {
+			missing = append(missing, peer.Number)
+			if found, name, ok := f.fallbackRoute(peer, p); ok {
+				r = found
+				fallbacks = append(fallbacks, FallbackRoute{Peer: peer.Name, Interface: name, Address: r.Via})
+			}
+		}
+		if r.Via.IsValid() {
+			routes = append(routes, r)
 		}
 	}
+	for _, r := range fallbacks {
+		if !slices.Contains(fallbacksBefore, r) {
+			f.log.Warn("a peer was found at an address that is not on record", "node", r.Peer, "interface", r.Interface, "address", r.Address)
+		}
+	}
+	f.heartbeats.Locate(missing, f.o.Cluster.Is4())
 	f.mu.Lock()
 	f.chosen = chosen
+	f.fallbacks = fallbacks
 	f.mu.Unlock()
 	return f.setRoutes(routes, p)
+}
+
+// fallbackRoute returns a route to where a missing peer answers, and the name of its interface. Nothing
+// probes that path, so it gets the smallest MTU.
+func (f *Fabric) fallbackRoute(peer Peer, p heartbeatPlan) (r route.Route, name string, ok bool) {
+	at, found := f.heartbeats.Located(peer.Number)
+	i := slices.IndexFunc(p.interfaces, func(i heartbeat.Interface) bool { return i.Index == at.Interface })
+	if !found || i < 0 {
+		return r, "", false
+	}
+	r = route.Route{Peer: peer.Cluster, Via: at.Address, Index: at.Interface, Metric: network.MaxMetric, MTU: network.MinIPv6MTU}
+	return r, p.interfaces[i].Name, true
+}
+
+// FallbackRoutes lists the peers that are reached although no heartbeats pass. The caller must not
+// modify the result.
+func (f *Fabric) FallbackRoutes() []FallbackRoute {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.fallbacks
 }
 
 func (f *Fabric) setRoutes(routes []route.Route, p heartbeatPlan) bool {

@@ -23,6 +23,8 @@ var ErrState = errors.New("netft: the state file is damaged")
 type savedState struct {
 	Peers    []Peer            `json:"peers"`
 	Settings []network.Setting `json:"settings"`
+	// Own has this node's addresses at the time, for AddressChange. Release 0.7 does not save them.
+	Own []InterfaceAddress `json:"own"`
 }
 
 // stateEnvelope is the file's format: the state with a version and its SHA-256.

@@ -133,6 +133,13 @@ func (p *PathStats) Usable() bool {
 	return p.State == detector.Up && !p.HeartbeatsOnly && p.MTU.State != pathmtu.Blocked
 }
 
+// FallbackRoute leads to a peer that no heartbeats reach, but that answers a search on a local link.
+type FallbackRoute struct {
+	Peer      string
+	Interface string     // the local one
+	Address   netip.Addr // the peer's
+}
+
 // Counters count, since Start, the datagrams that belong to no path.
 type Counters struct {
 	Forged    uint64 // wrong signature

@@ -8,8 +8,8 @@
 // handle. Without one, socket timestamps give each arrival time however late the datagram is read,
 // and the thread answers the peers' beats.
 //
-// The thread also sends and answers the probes of package pathmtu. A probe is a heartbeat's message,
-// signed with a separate key and padded with zeroes.
+// The thread also sends and answers the probes of package pathmtu and the queries of package locate.
+// Each is a heartbeat's message, signed with a separate key and padded with zeroes.
 //
 // A replayed or wrongly signed datagram is counted and otherwise ignored.
 //

@@ -43,14 +43,16 @@ func TestCutProbe(t *testing.T) {
 }
 
 // FuzzProbe hands signed messages of any content and length to a service with one probed path. Only
-// the true answer may prove that the path carries full-size packets.
+// the true answer may prove that the path carries full-size packets, or locate the peer.
 func FuzzProbe(f *testing.F) {
 	const size, incarnation = 1500, 9
 	at := detector.Path{Peer: 1, Network: 7, Family: detector.IPv4}
 	sent := pathmtu.New(size, time.Second, time.Hour).Next(time.Hour, nil)[0]
 	f.Add(uint8(beat.Answer), at.Peer, at.Network, sent.ID, uint64(incarnation), uint16(size-ip4Headers))
 	f.Add(uint8(beat.Answer), at.Peer, at.Network, sent.ID, uint64(incarnation-1), uint16(size-ip4Headers))
-	f.Add(uint8(beat.Beat), at.Peer, uint16(0), sent.ID, uint64(0), uint16(beat.Size+2))
+	f.Add(uint8(beat.Beat), at.Peer, uint16(0), sent.ID, uint64(0), uint16(querySize))
+	f.Add(uint8(beat.Answer), at.Peer, uint16(0), uint64(1), uint64(incarnation), uint16(querySize))
+	f.Add(uint8(beat.Answer), at.Peer, uint16(0), uint64(1), uint64(incarnation-1), uint16(querySize))
 	f.Fuzz(func(t *testing.T, kind uint8, from, network uint16, id, echo uint64, length uint16) {
 		p := &pathState{prober: pathmtu.New(size, time.Second, time.Hour)}
 		p.prober.Next(time.Hour, nil)
@@ -58,6 +60,8 @@ func FuzzProbe(f *testing.F) {
 			o: Options{Number: 2, Incarnation: incarnation, Changed: func() {}}, probeKey: probeKey([beat.KeySize]byte{1}),
 			byPath: map[detector.Path]*pathState{at: p}, notices: map[uint16]uint64{},
 		}
+		h.finder.Want(0, []uint16{at.Peer})
+		queries, _ := h.finder.Next(time.Hour)
 		m := beat.Message{
 			Kind: beat.Kind(kind), From: from, To: 2, Network: network, Family: beat.IPv4, Incarnation: 5, Sequence: id, Echo: echo,
 		}
@@ -67,6 +71,11 @@ func FuzzProbe(f *testing.F) {
 			echo == incarnation && length == size-ip4Headers
 		if got := h.PathMTU(at); (got.State == pathmtu.Passes) != genuine {
 			t.Fatalf("%+v after %+v of %d bytes", got, m, length)
+		}
+		genuine = m.Kind == beat.Answer && from == at.Peer && network == 0 && id == queries[0].ID &&
+			echo == incarnation && length == querySize
+		if _, found := h.Located(at.Peer); found != genuine {
+			t.Fatalf("located: %t after %+v of %d bytes", found, m, length)
 		}
 	})
 }

@@ -62,6 +62,7 @@ func (h *Service) tick() detector.Tick {
 	defer h.mu.Unlock()
 	h.drain()
 	h.sendBeats()
+	h.sendQueries()
 	t := detector.Tick{Now: Now(), Kernel: h.o.Kernel != nil && len(h.inKernel) == len(h.paths)}
 	if t.Kernel {
 		t.Blind = h.kernelStall()
@@ -126,6 +127,10 @@ func (h *Service) drain() {
 
 // handleDatagram verifies and dispatches one received datagram.
 func (h *Service) handleDatagram(s *udpSocket, b []byte, from netip.Addr, at time.Duration) {
+	if len(b) == querySize {
+		h.handleQuery(s, b, from)
+		return
+	}
 	if len(b) > beat.Size {
 		h.handleProbe(s, b, from)
 		return

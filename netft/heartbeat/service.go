@@ -13,6 +13,7 @@ import (
 	"lunar/netft/beat"
 	"lunar/netft/detector"
 	"lunar/netft/internal/netns"
+	"lunar/netft/locate"
 )
 
 // MaxPaths bounds the paths of a Service.
@@ -45,8 +46,8 @@ type Options struct {
 	// Judge is called by the thread at each tick, after the sockets were read, with the stamps of
 	// all paths. It must not block or retain the stamps.
 	Judge func(detector.Tick, []kernel.Stamp)
-	// Changed is called by the thread when the result of PathMTU has changed. It must not block or
-	// call the Service.
+	// Changed is called by the thread when the result of PathMTU or Located has changed. It must not
+	// block or call the Service.
 	Changed func()
 }
 
@@ -118,6 +119,8 @@ type Service struct {
 	nonce         uint64                 // last used by a notice
 	notices       map[uint16]uint64      // the last notice's sequence, by peer
 	carrierLosses []detector.CarrierLoss // for the next tick
+	finder        locate.Finder
+	locateByIPv4  bool
 	buffer        []byte
 	padded        []byte // for sealProbe; all zeroes after the message
 	oob           []byte

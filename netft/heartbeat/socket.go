@@ -71,6 +71,7 @@ func (s *udpSocket) prepare(port uint16) error {
 	if s.family == detector.IPv4 {
 		_ = unix.SetsockoptInt(s.fd, unix.IPPROTO_IP, unix.IP_TOS, trafficClass) // best effort
 		_ = unix.SetsockoptInt(s.fd, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
+		_ = unix.SetsockoptInt(s.fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 1)
 		return os.NewSyscallError("bind", unix.Bind(s.fd, &unix.SockaddrInet4{Port: int(port)}))
 	}
 	if err := unix.SetsockoptInt(s.fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 1); err != nil {
