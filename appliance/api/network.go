@@ -84,6 +84,16 @@ type Networks struct {
 	Fallback string    `json:"fallback,omitempty"` // why Method is not kernel
 	Networks []Network `json:"networks"`
 	Warnings []string  `json:"warnings,omitempty"` // configuration mistakes that were tolerated
+
+	FallbackRoutes []FallbackRoute `json:"fallbackRoutes,omitempty"`
+}
+
+// FallbackRoute leads to a node that shares no working network with the responding one, but answers on
+// one of its links.
+type FallbackRoute struct {
+	Peer      string `json:"peer"`
+	Interface string `json:"interface"` // of the responding node
+	Address   string `json:"address"`   // of the peer
 }
 
 // SetNetwork changes a network. Nil fields stay as they are.

@@ -111,6 +111,11 @@ func (d *Daemon) openDatabase(ctx context.Context) (err error) {
 		Dir: d.config.StateDir, Node: d.config.Node.Name, Config: d.config.Cluster, Log: d.log, NodeAPI: d.peerHandler, Network: d.fabric,
 		PeerAddresses: d.fabric.PeerAddresses,
 	})
+	if errors.Is(err, store.ErrUnavailable) || errors.Is(err, members.ErrAddress) {
+		if change := d.fabric.AddressChange(ctx); change != "" {
+			return fmt.Errorf("%w; %s", err, change)
+		}
+	}
 	if errors.Is(err, store.ErrUnavailable) {
 		return fmt.Errorf("%w; if the cluster has evicted this node, `lunarctl cluster leave --force` makes it a node of its own", err)
 	}

@@ -16,6 +16,7 @@ import (
 	"lunar/appliance/control/server"
 	"lunar/appliance/internal/listen"
 	"lunar/appliance/node/lease"
+	"lunar/appliance/node/networks"
 	"lunar/appliance/node/operation"
 )
 
@@ -105,8 +106,11 @@ func (s *databaseWait) refusal() error {
 		return api.Errorf(api.Unreachable, "node %s was evicted from its cluster and serves nothing", name).
 			WithHint(lease.EvictedAdvice)
 	}
-	return api.Errorf(api.Unreachable, "node %s is starting: it waits for the cluster database", name).
-		WithHint("most of the nodes that vote must be up and reach each other")
+	hint := "most of the nodes that vote must be up and reach each other"
+	if change := networks.NewFabric(&s.d.config, s.d.log).AddressChange(context.Background()); change != "" {
+		hint += "; " + change
+	}
+	return api.Errorf(api.Unreachable, "node %s is starting: it waits for the cluster database", name).WithHint("%s", hint)
 }
 
 // stayEvicted waits until ctx ends. It reports the start as done, or the machine's boot would wait.

@@ -41,6 +41,10 @@ func (c networkCommands) list(ctx context.Context, _ []string) error {
 			_, _ = display.Fprintf(c.out, "\n%s: %s\n", all.Networks[i].Name, fault.Text)
 		}
 	}
+	for _, r := range all.FallbackRoutes {
+		_, _ = display.Fprintf(c.out, "\n%s shares no working network with %s, and is reached at %s on %s\n",
+			r.Peer, all.Node, r.Address, r.Interface)
+	}
 	if all.Fallback != "" {
 		_, _ = display.Fprintf(c.out, "\nHeartbeats of %s are stamped by their sockets, not by the kernel: %s\n", all.Node, all.Fallback)
 	}

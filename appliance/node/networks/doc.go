@@ -3,6 +3,7 @@
 //   - family.go: chooses the IP version of the cluster addresses, and checks it at a join
 //   - follow.go: publishes this node's interfaces and portals, and applies those of the others
 //   - verdicts.go: turns netft's verdicts into events and evictions
+//   - renumber.go: explains a start with other addresses
 //   - state.go: derives a network's state and faults from its paths
 //   - service.go: `lunarctl network`, `lunarctl trace heartbeat`, and the metrics
 package networks

@@ -196,6 +196,9 @@ func (f *Fabric) Up(ctx context.Context, s members.NetworkStart) error {
 	if f.isLoopback() {
 		return nil
 	}
+	if change := f.AddressChange(ctx); change != "" && s.Peers == nil {
+		f.log.Warn(change)
+	}
 	incarnation, err := nextIncarnation(filepath.Join(f.dir, incarnationFile), time.Now())
 	if err != nil {
 		f.log.Warn("the number of this start was not stored: do not set the clock back before the next", "error", err)

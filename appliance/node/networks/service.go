@@ -76,6 +76,7 @@ func (svc *Service) Networks(ctx context.Context) (api.Networks, error) {
 	if running := svc.fabric.Running(); running != nil {
 		out.Method, out.Fallback = StampMethod(running)
 		paths = running.Paths()
+		out.FallbackRoutes = fallbackRoutes(running)
 	}
 	for _, w := range view.Warnings {
 		out.Warnings = append(out.Warnings, w.Message)

@@ -47,6 +47,10 @@ func (a *statusBuilder) networks(all api.Networks, err error) {
 		a.unknown = append(a.unknown, problemkind.NetworkDown.KeyPrefix())
 		return
 	}
+	for _, r := range all.FallbackRoutes {
+		a.addf(problemkind.NodeNoNetwork, named(r.Peer), "node %s shares no working network with %s, and is reached at %s on %s",
+			r.Peer, all.Node, r.Address, r.Interface)
+	}
 	for i := range all.Networks {
 		w := &all.Networks[i]
 		if w.Role == api.RoleNone || w.State != api.NetworkDown && w.State != api.NetworkPartitioned {

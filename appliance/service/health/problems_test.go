@@ -33,6 +33,7 @@ func everyProblem() []api.Problem {
 		{Name: "Spare", Role: api.RoleCluster, State: api.NetworkPartitioned,
 			Faults: []api.NetworkFault{{Kind: api.FaultIPv6, Text: "eth1 of n2 has no IPv6"}}},
 	}}, nil)
+	a.networks(api.Networks{Node: "n1", FallbackRoutes: []api.FallbackRoute{{Peer: "n5", Interface: "eth0", Address: "fe80::5"}}}, nil)
 	a.volumes(nil, nil)
 	const allCauses = "UserRequest,NoDiskConnectivity,Backup,Maintenance,InitialisingLayout,Fenced,LeaseLost," +
 		"IncompatibleVolumeFilter"

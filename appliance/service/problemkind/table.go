@@ -52,6 +52,8 @@ var (
 		"{name}", "raise the MTU of the switch ports between the nodes, or lower that of the nodes' interfaces")
 	NetworkNoIPv6 = define("network-no-ipv6", "network/{name}", warning, api.PageCluster,
 		"{name}", "enable IPv6 there (link-local addresses are enough), or run `lunarctl network set {name} --role none`")
+	NodeNoNetwork = define("node-no-network", "node/{name}/network", warning, api.PageCluster,
+		"{name}", "give the nodes addresses in one subnet; `lunarctl network list` shows them")
 )
 
 // Volumes. The two kinds for a cause take their advice from the api.Cause.

@@ -25,6 +25,7 @@ export function show(main, signal) {
     const { cluster, networks, volumes, beats } = await readCluster(signal);
     const known = networks.networks ?? [];
     const faults = known.flatMap((n) => (n.faults ?? []).map((fault) => `${n.name}: ${fault.text}`));
+    for (const r of networks.fallbackRoutes ?? []) faults.push(`${r.peer} shares no working network with this node`);
     refill(notes, notices([cluster.reason, ...(cluster.advice ?? []), ...faults, ...(networks.warnings ?? [])]));
     const shared = known.filter((n) => !n.local);
     picture.hidden = (cluster.nodes?.length ?? 0) < 2;
