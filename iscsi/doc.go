@@ -13,6 +13,7 @@
 //	server, options, target   the Server, its configuration, targets and access control
 //	lane, clock, notices      interfaces and callbacks that the caller provides
 //	portal, pending           accepting connections; limits on those not yet logged in
+//	discovery                 the portals that SendTargets lists
 //	reactor, conn             the state of a lane and of a connection; the opcode tables
 //	receive, send             from the byte stream to PDUs and back
 //	establish, session        login PDUs, the session table, reinstatement

@@ -33,7 +33,8 @@ type Server struct {
 	exports       atomic.Pointer[map[string]*Export] // by lower-case name; replaced, never changed
 	listeners     atomic.Pointer[[]*portalListener]  // replaced, never changed
 	peers         atomic.Pointer[[]Peer]             // replaced, never changed
-	group         atomic.Uint32                      // of the portals that name none
+	chooser       atomic.Pointer[PortalChooser]
+	group         atomic.Uint32 // of the portals that name none
 	openConns     atomic.Int64
 	zeroCopyBytes atomic.Int64 // bytes of connections' Pages
 	counters      serverCounters

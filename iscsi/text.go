@@ -115,35 +115,33 @@ func (c *conn) sendTargets(out []byte, value string) []byte {
 	if s.export != nil {
 		own = s.export.Name
 	}
+	portals := c.reactor.server.discoveredPortals(c.local)
 	switch {
 	case value == "All" && s.discovery:
-		return c.allTargets(out)
+		return c.allTargets(out, portals)
 	case value == "" && !s.discovery, !s.discovery && value == own:
-		return c.targetRecord(out, s.export)
+		return c.targetRecord(out, s.export, portals)
 	case value == "All", value == "", !s.discovery:
 		return pdu.AppendPair(out, "SendTargets", pdu.Rejected)
 	}
-	return c.targetRecord(out, c.reactor.server.export(value))
+	return c.targetRecord(out, c.reactor.server.export(value), portals)
 }
 
-func (c *conn) allTargets(out []byte) []byte {
+func (c *conn) allTargets(out []byte, portals []Peer) []byte {
 	exports := *c.reactor.server.exports.Load()
 	for _, name := range slices.Sorted(maps.Keys(exports)) {
-		out = c.targetRecord(out, exports[name])
+		out = c.targetRecord(out, exports[name], portals)
 	}
 	return out
 }
 
 // targetRecord adds a target and its addresses, if the initiator may know of it.
-func (c *conn) targetRecord(out []byte, e *Export) []byte {
+func (c *conn) targetRecord(out []byte, e *Export, portals []Peer) []byte {
 	if e == nil || !e.allows(c.session.key.initiator) {
 		return out
 	}
 	out = pdu.AppendPair(out, "TargetName", e.Name)
-	for _, p := range *c.reactor.server.listeners.Load() {
-		out = pdu.AppendPair(out, "TargetAddress", fmt.Sprintf("%s,%d", p.address(c.local), p.group()))
-	}
-	for _, p := range *c.reactor.server.peers.Load() {
+	for _, p := range portals {
 		out = pdu.AppendPair(out, "TargetAddress", fmt.Sprintf("%s,%d", p.Address, p.Group))
 	}
 	return out
