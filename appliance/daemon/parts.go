@@ -139,6 +139,7 @@ func (d *Daemon) buildCore(p *nodeParts) {
 		Portals: d.listeners.portalAddresses(), Advertised: d.config.ISCSI.Advertise,
 		Events: p.events, Membership: p.membership,
 	})
+	d.front.SetPortalChooser(p.networks.ChoosePortals)
 	p.notifier = alerts.NewService(alerts.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, StateDir: d.config.StateDir,
 		Delay: time.Duration(d.config.Alerts.Delay), Witness: d.config.Cluster.Role == config.RoleWitness,

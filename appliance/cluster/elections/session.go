@@ -48,6 +48,9 @@ type Presence struct {
 	Draining    bool              `json:"-"`                  // see Coordinators.Drain
 	Coordinates int               `json:"-"`                  // volumes coordinated, counted by View
 	Session     int64             `json:"-"`                  // CreateRevision of the session's key
+
+	// WildcardPorts are the iSCSI ports that listen on all addresses. Release 0.7 names none.
+	WildcardPorts []uint16 `json:"wildcardPorts,omitempty"`
 }
 
 // SessionOptions configure StartSession. The callbacks are called one at a time, from the session's
@@ -63,6 +66,8 @@ type SessionOptions struct {
 	Unshared bool
 	// EarlierRetired declares that all incarnations before this session are retired; see retirement.go.
 	EarlierRetired bool
+
+	WildcardPorts []uint16 // see Presence
 
 	Established func(incarnation uint64)
 	Renewed     func(deadline int64) // see Deadline; 0 when the session is lost or closed
@@ -386,7 +391,7 @@ func (s *Session) publish(ctx context.Context, l *incarnationState) error {
 // presence returns the record to publish. The caller holds s.mu.
 func (s *Session) presence(l *incarnationState) Presence {
 	return Presence{
-		Node: s.db.kv.Node, Address: s.options.Address, Portals: s.options.Portals,
+		Node: s.db.kv.Node, Address: s.options.Address, Portals: s.options.Portals, WildcardPorts: s.options.WildcardPorts,
 		Incarnation: l.incarnation, TTL: l.ttl, Paths: s.paths, Stopping: s.stopping, Features: s.options.Features,
 		Detached: s.detached,
 	}

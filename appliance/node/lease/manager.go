@@ -21,6 +21,7 @@ import (
 // Networks follows the members, and knows this node's portals and heartbeats.
 type Networks interface {
 	PortalAddresses() []string
+	WildcardPorts() []uint16
 	Refresh(ctx context.Context, m *Membership)
 	Running() *netft.Fabric
 }
@@ -141,6 +142,7 @@ func (mgr *Manager) Open(ctx context.Context) (_ *Membership, err error) {
 		Features: api.Features(), EarlierRetired: mgr.earlierRetired.Swap(false),
 		Unshared:    !m.Shared && !mgr.db.External(),
 		Established: m.established, Renewed: m.deadline.renewed, Lost: m.sessionLost,
+		WildcardPorts: mgr.networks.WildcardPorts(),
 	})
 	if err != nil {
 		return m, err

@@ -234,17 +234,12 @@ func (svc *Service) addressesForClients() []string {
 	return out
 }
 
-// clientAddresses returns a node's addresses on the networks of role cluster-and-client or, if
-// there are none, on all enabled networks.
+// clientAddresses returns a node's addresses on the client networks.
 func clientAddresses(networks []network.Network, number uint16) []netip.Addr {
-	open := func(n network.Network) bool { return n.Role == network.RoleClusterAndClient }
-	if !slices.ContainsFunc(networks, open) {
-		open = func(n network.Network) bool { return n.Role.Enabled() }
-	}
 	var out []netip.Addr
 	for _, n := range networks {
 		m, ok := n.Member(number)
-		if !ok || !open(n) {
+		if !ok || !isForClients(networks, &n) {
 			continue
 		}
 		for _, p := range m.Interface.Addresses {

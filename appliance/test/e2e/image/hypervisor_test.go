@@ -80,7 +80,7 @@ func (s *sanSite) logIn() {
 	h.wait("what a node tells of itself and the others", func() bool {
 		out, _ := h.try(fmt.Sprintf("iscsiadm -m discovery -t sendtargets -o nonpersistent -p 10.1.0.%d | grep -c '^10[.][12][.]'",
 			firstNode))
-		return out == strconv.Itoa(paths-1) // the node lists only its queried address
+		return out == strconv.Itoa(paths)
 	})
 	h.wait(fmt.Sprintf("%d paths to the image", paths), func() bool {
 		_, _ = h.try("for net in 1 2; do iscsiadm -m discovery -t sendtargets -p 10.$net.0." + strconv.Itoa(firstNode) + " --login; done")

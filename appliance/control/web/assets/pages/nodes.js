@@ -16,6 +16,7 @@ import { askBeforeForce } from './force.js';
  */
 export function addressesOf(node, networks) {
   const all = networks
+    .filter((network) => !network.local)
     .flatMap((network) => (network.members ?? []).filter((m) => m.node === node))
     .flatMap((m) => (m.addresses ?? []).map((address) => address.split('/')[0]))
     .filter((address) => !address.startsWith('fe80:'));

@@ -7,6 +7,12 @@ import { addressesOf } from './nodes.js';
 /** @typedef {Schema<'Node'>} Member */
 
 const none = 'No node has a portal on a network for hosts. The Cluster page shows the networks and their roles.';
+const discoveryHint =
+  "Give the host's iSCSI initiator one portal for discovery. It learns the others there. " +
+  "To use a storage network that is not listed here, give it a node's address on that network.";
+const multipathHint =
+  'The host sees each disk once for each portal. Set up multipath before it logs in, ' +
+  'as "Connect hosts" in the manual shows, and use only the multipath device.';
 
 /**
  * readPortals returns the nodes with their portals. A node in no cluster that listens on all addresses names none, so
@@ -62,7 +68,8 @@ function addresses(nodes, target) {
   return h(
     'div',
     { class: 'connection' },
-    h('p', { class: 'about' }, "Give the host's iSCSI initiator one portal for discovery. It learns the others there."),
+    h('p', { class: 'about' }, discoveryHint),
+    serving(nodes).length > 1 && h('p', { class: 'about' }, multipathHint),
     facts(...portals, 'Target', target && copyable(target.name), 'CHAP user', target?.chap?.user),
   );
 }
