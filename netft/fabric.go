@@ -36,7 +36,7 @@ type Fabric struct {
 	// These belong to the worker, and to Start before the worker runs.
 	planIncomplete bool                   // the heartbeat service did not accept the whole plan
 	loggedErrors   map[string]string      // the last logged error, by message
-	blocked        map[detector.Path]bool // the black holes that were logged
+	blocked        map[detector.Path]bool // the black holes that were reported
 
 	detectorMu sync.Mutex // guards the fields of this group; held for microseconds only
 	detector   *detector.Detector

@@ -14,7 +14,7 @@ import (
 	"lunar/netft/pathmtu"
 )
 
-// vethSlack is by how much a veth device lets a packet exceed its MTU, to leave room for a VLAN tag.
+// vethSlack is by how much some kernels let a packet exceed a veth device's MTU, as room for a VLAN tag.
 const vethSlack = 4
 
 // setMTU changes an interface of the node, and turns off the segmentation offload with which packets
@@ -59,6 +59,9 @@ func (n *labNode) awaitMTU(want pathmtu.Result) {
 	n.lab.t.Helper()
 	eventually.True(n.lab.t, "the verdict on the MTU", func() bool {
 		return slices.ContainsFunc(n.fabric.Paths(), func(p PathStats) bool {
+			if p.MTU.Largest == want.Largest+vethSlack {
+				p.MTU.Largest = want.Largest
+			}
 			return p.Network == "netA" && p.MTU == want && p.Usable() == (want.State == pathmtu.Passes)
 		})
 	})
@@ -101,7 +104,7 @@ func TestBlackHoleIsLeft(t *testing.T) {
 		transfer()
 		t.Logf("the transfer took %v", time.Since(began))
 		l.awaitRoutes("netB")
-		a.awaitMTU(pathmtu.Result{State: pathmtu.Blocked, Size: 9000, Largest: 1500 + vethSlack})
+		a.awaitMTU(pathmtu.Result{State: pathmtu.Blocked, Size: 9000, Largest: 1500})
 		l.setSwitchMTU(0, 9000)
 		l.awaitRoutes("netA")
 		transfer()
@@ -117,7 +120,7 @@ func TestOnlyNetworkIsABlackHole(t *testing.T) {
 		transfer()
 		l.setSwitchMTU(0, 1500)
 		transfer()
-		a.awaitMTU(pathmtu.Result{State: pathmtu.Blocked, Size: 9000, Largest: 1500 + vethSlack})
+		a.awaitMTU(pathmtu.Result{State: pathmtu.Blocked, Size: 9000, Largest: 1500})
 		transfer()
 	})
 }

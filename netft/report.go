@@ -3,6 +3,7 @@ package netft
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
@@ -60,26 +61,28 @@ func (f *Fabric) logVerdict(ctx context.Context, v *Verdict) {
 	f.log.Log(ctx, level, v.Kind.String(), args...)
 }
 
-// logBlackHoles logs each path that has begun or ceased to drop full-size packets.
-func (f *Fabric) logBlackHoles() {
+// blackHoleVerdicts returns a verdict for each path that has begun or ceased to drop full-size packets.
+func (f *Fabric) blackHoleVerdicts() (verdicts []detector.Verdict) {
 	f.mu.Lock()
 	p := f.plan
 	f.mu.Unlock()
 	blocked := map[detector.Path]bool{}
 	for path := range p.carriers {
 		r := f.heartbeats.PathMTU(path)
-		blocked[path] = r.State == pathmtu.Blocked
+		blocked[path] = r.State == pathmtu.Blocked || r.State == pathmtu.Unknown && f.blocked[path]
 		if blocked[path] == f.blocked[path] {
 			continue
 		}
-		args := []any{"address", f.remote(path), "network", p.names[path.Network], "mtu", r.Size}
+		v := detector.Verdict{Kind: detector.NetworkUp, At: heartbeat.Now(), Path: path}
+		v.Reason = fmt.Sprintf("packets of the MTU, %d bytes, pass", r.Size)
 		if blocked[path] {
-			f.log.Warn("heartbeats reach a peer, but packets of the full MTU do not", args...)
-		} else {
-			f.log.Info("a path no longer counts as an MTU black hole", args...)
+			v.Kind = detector.NetworkDown
+			v.Reason = fmt.Sprintf("packets of the MTU, %d bytes, are dropped", r.Size)
 		}
+		verdicts = append(verdicts, v)
 	}
 	f.blocked = blocked
+	return verdicts
 }
 
 // Paths returns the statistics of every path, sorted by peer, network and family.

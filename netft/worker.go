@@ -44,8 +44,7 @@ func (f *Fabric) step(ctx context.Context, again bool) bool {
 	if !f.reroute() {
 		ok = false
 	}
-	f.reportVerdicts(ctx, verdicts)
-	f.logBlackHoles()
+	f.reportVerdicts(ctx, append(verdicts, f.blackHoleVerdicts()...))
 	return ok
 }
 
