@@ -50,7 +50,7 @@ var SuiteSummaries = map[string]string{
 	"namespace": "/ClusterStorage in full: pjdfstest and xfstests (checkouts in LUNAR_PJDFSTEST and " +
 		"LUNAR_XFSTESTS, else cloned), and a guest migrated live between nodes",
 	"networks": "networks between nodes in full: silent loss, a flapping cable, one IP version, a killed daemon, " +
-		"and what a reconnect costs",
+		"what a reconnect costs, MTU black holes, new addresses, local bridges, a bond with a VLAN",
 	"outages": "faults that hit all nodes at once, with default settings: power cuts, network outages, stalled state " +
 		"disks, and an array that pauses, loses a path or starts late",
 	"own-kernels": "nodes with kernels of their own in full: a disk that answers after 40 s, disks without a serial " +

@@ -83,7 +83,7 @@ var endToEndParts = []Part{
 
 	{Name: "e2e-datapath", Tier: Selected, Seconds: 80, Jobs: 4, Tests: "e2e e2e/datapath e2e/terms e2e/hostile e2e/trace",
 		About: "datapath iscsi node/export bpf/iotrace service/stats"},
-	{Name: "e2e-cluster", Tier: Selected, Seconds: 120, Jobs: 4, Tests: "e2e/cluster e2e/members e2e/networks",
+	{Name: "e2e-cluster", Tier: Selected, Seconds: 135, Jobs: 4, Tests: "e2e/cluster e2e/members e2e/networks",
 		About: aboutFailover + " cluster netft bpf/heartbeat node/networks node/peers node/reconcile service/clusterops " +
 			"service/validate daemon internal"},
 	{Name: "e2e-backup", Tier: Selected, Seconds: 80, Jobs: 4, Tests: "e2e/backup " + slowDaemon,

@@ -69,13 +69,7 @@ func TestColdStart(t *testing.T) {
 	labtest.Check(t, b.Nodes[2].Host.Restore(b.ctx, b.Second))
 
 	labtest.Check(t, b.Stop())
-	started := make(chan error, len(b.Nodes))
-	for _, n := range b.Nodes {
-		go func() { started <- n.Start(b.ctx) }()
-	}
-	for range b.Nodes {
-		labtest.Check(t, <-started)
-	}
+	b.startAll()
 	labtest.Check(t, lab.Poll(settleLimit, func() error {
 		st, err := b.Nodes[2].API.Cluster(b.ctx)
 		if err == nil && st.Living < len(b.Nodes) {
