@@ -93,7 +93,12 @@ func (s *rangeCopy) run(ctx context.Context) error {
 		first, second = second, first
 	}
 	return first.im.changeInTime(ctx, s.remote, first.r, func() (mappingEffect, error) {
-		return effectRemapped, second.im.changeInTime(ctx, s.remote, second.r, s.clone)
+		did := effectNone // so that a late try returns without a commit, while its lock is still kept
+		err := second.im.changeInTime(ctx, s.remote, second.r, func() (mappingEffect, error) {
+			did = effectRemapped
+			return s.clone()
+		})
+		return did, err
 	})
 }
 

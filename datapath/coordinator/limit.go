@@ -65,16 +65,17 @@ func (im *image) changeInTime(
 func (im *image) runInTime(
 	ctx context.Context, wait changeWait, op *protocol.Op, fn func() (mappingEffect, error),
 ) error {
-	granted := false
-	return im.changeAfter(ctx, op, func() error {
-		if wait.over() {
-			return errWriteWaited
-		}
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		granted = im.table.Granted(op.Range)
-		return nil
-	}, func() (mappingEffect, error) {
+	if err := im.prepareChange(ctx, op); err != nil {
+		return err
+	}
+	op, err := im.acquireInTime(ctx, wait, op)
+	if err != nil {
+		return err
+	}
+	im.mu.Lock()
+	granted := im.table.Granted(op.Range)
+	im.mu.Unlock()
+	return im.runChange(ctx, op, func() (mappingEffect, error) {
 		if wait.abandoned() || granted && wait.over() {
 			im.recordAllocation(op.Range) // so that the next try needs no recall
 			return effectNone, errWriteWaited

@@ -59,10 +59,16 @@ func (im *image) chooseMode(r layout.Range) writeMode {
 }
 
 func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remote bool) error {
+	partial := (r.Off|r.Len)&(im.c.fs.BlockSize()-1) != 0
 	for wait := waitOf(ctx).shortenedFor(remote); ; {
 		var mode writeMode
 		made := false
 		held := im.rangeToHold(r)
+		if pages := im.pageRange(held); partial && im.places.has(pages) { // sharing would wait for that lock
+			return im.runInTime(ctx, wait, &protocol.Op{Range: pages}, func() (mappingEffect, error) {
+				return im.writePartialBlocks(p, r, pages, fua)
+			})
+		}
 		err := im.withShared(ctx, held, func() error {
 			im.mu.Lock()
 			mode = im.chooseMode(r)

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"lunar/datapath/device/loopdev"
 )
@@ -43,6 +44,8 @@ type Faults struct {
 	// WholePages makes a power cut tear no write of an aligned 4 KiB. XFS cannot replay its log over a torn metadata
 	// block, so a test needs this if the cut may follow a writeback of metadata.
 	WholePages bool
+	// ReadLatency delays each read. Reads wait side by side.
+	ReadLatency time.Duration
 }
 
 // Outcome says what the previous Faults have caused.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"syscall"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -86,6 +87,7 @@ func (*diskFile) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.E
 
 // Read implements fs.NodeReader.
 func (f *diskFile) Read(_ context.Context, _ fs.FileHandle, p []byte, off int64) (fuse.ReadResult, syscall.Errno) {
+	time.Sleep(f.state.readLatency())
 	n, errno := f.state.read(p, off)
 	return fuse.ReadResultData(p[:n]), errno
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 )
 
 const (
@@ -25,6 +26,12 @@ type diskState struct {
 	outcome Outcome
 	failed  int64 // the offset of the request that has failed
 	off     bool
+}
+
+func (s *diskState) readLatency() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.faults.ReadLatency
 }
 
 func (s *diskState) obey(c controlMessage) Outcome {

@@ -1,0 +1,90 @@
+package coordinator
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// A change waits for the I/O under way in its range. On a slow disk that wait alone can exceed the change's limit, so
+// the change is returned just when it gets the range. If the range were released then, the I/O behind it would start,
+// and the next try would wait just as long. The range therefore stays locked for a moment, and the next try takes the
+// lock over.
+//
+// No limit is extended by this. The late try does nothing, and the try that takes its place is checked against its
+// own limit like any other. It may belong to another command, for which the lock is just as valid.
+
+// keepPlaceFor is how long a range stays locked for the next try. It covers a node's pause before a retry, and a round
+// trip.
+const keepPlaceFor = 250 * time.Millisecond
+
+// keptPlaces holds the locks of an image's returned changes. Each is exclusive, and nothing was recalled for it yet.
+type keptPlaces struct {
+	mu  sync.Mutex // guards ops
+	ops []*keptPlace
+}
+
+// keptPlace is one period for which a lock is kept.
+type keptPlace struct{ *protocol.Op }
+
+// take removes and returns the first lock that matches, or nil.
+func (k *keptPlaces) take(match func(*keptPlace) bool) *protocol.Op {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	i := slices.IndexFunc(k.ops, match)
+	if i < 0 {
+		return nil
+	}
+	op := k.ops[i].Op
+	k.ops = slices.Delete(k.ops, i, i+1)
+	return op
+}
+
+// has reports whether a lock of exactly r is kept.
+func (k *keptPlaces) has(r layout.Range) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.ContainsFunc(k.ops, func(p *keptPlace) bool { return p.Range == r })
+}
+
+// keepPlace keeps op's range locked for keepPlaceFor, unless acquireInTime takes the lock over.
+func (im *image) keepPlace(op *protocol.Op) {
+	place := &keptPlace{op}
+	im.places.mu.Lock()
+	defer im.places.mu.Unlock()
+	im.places.ops = append(im.places.ops, place)
+	time.AfterFunc(keepPlaceFor, func() {
+		if im.places.take(func(p *keptPlace) bool { return p == place }) != nil {
+			im.release(op)
+		}
+	})
+}
+
+// acquireInTime locks the range of a change, and returns the operation that holds the lock: op, or that of an earlier
+// try. It fails with errWriteWaited if wait is over by then.
+func (im *image) acquireInTime(ctx context.Context, wait changeWait, op *protocol.Op) (*protocol.Op, error) {
+	if wait.over() {
+		return nil, errWriteWaited
+	}
+	kept := im.places.take(func(p *keptPlace) bool {
+		return p.Range == op.Range && p.Resizes == op.Resizes && p.Recalls == op.Recalls
+	})
+	if kept != nil {
+		op = kept
+	} else if err := im.acquire(ctx, op); err != nil {
+		return nil, err
+	}
+	switch {
+	case !wait.over():
+		return op, nil
+	case wait.abandoned():
+		im.release(op)
+	default:
+		im.keepPlace(op)
+	}
+	return nil, errWriteWaited
+}
