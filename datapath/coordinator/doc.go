@@ -4,12 +4,13 @@
 // mount, and package protocol the state machines.
 //
 //   - coordinator.go, term.go, termstate.go: start, barrier and end of a term
-//   - owner.go, fence.go, failure.go: the owning cluster; silent nodes; a failed volume
+//   - owner.go, fence.go, failure.go, outage.go: the owning cluster; silent nodes; a failed volume; a paused array
 //   - open.go, load.go, imageset.go, image.go: open images, their range locks and layouts
 //   - local.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
 //   - cowfork.go, claims.go: blocks that XFS may move when they are overwritten, or may not
 //   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
 //   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O
+//   - limit.go, places.go: changes that are late, and the locks that are kept for their retries
 //   - carrier.go, batch.go, aio.go: I/O on lanes; batches of allocating writes
 //   - unit.go, fill_log.go: first writes fill their allocation units, which bounds the extents
 //   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files

@@ -59,7 +59,11 @@ func (f *nodeFencer) overdue(now time.Time) (late []protocol.NodeID) {
 		switch {
 		case !known:
 			f.waits[node] = barrierWait{began: now, heard: now}
-		case now.Sub(w.heard) >= f.opts.RecallTimeout || now.Sub(w.began) >= f.opts.SlowDiskTimeout:
+		case now.Sub(w.heard) >= f.opts.RecallTimeout:
+			late = append(late, node)
+		case f.opts.arrayDown():
+			f.waits[node] = barrierWait{began: now, heard: w.heard}
+		case now.Sub(w.began) >= f.opts.SlowDiskTimeout:
 			late = append(late, node)
 		}
 	}
