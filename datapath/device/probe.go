@@ -71,6 +71,9 @@ func readFull(r io.ReaderAt, p []byte, off int64) error {
 	return nil
 }
 
+// AlignedBuffer returns a zeroed buffer on the heap that is aligned for direct I/O.
+func AlignedBuffer(n int) []byte { return aligned(int64(n)) }
+
 // aligned returns a zeroed buffer that is aligned for direct I/O.
 func aligned(n int64) []byte {
 	const unit = 4096

@@ -20,7 +20,8 @@
 //   - unit.go, cancel.go, unanswered.go: wait limits and cancellation for initiators
 //   - movable.go, changelog.go, exclusive.go: what a move to another volume needs of each node
 //   - follow.go, term.go, attachment.go, remotecall.go, offline.go: takeovers, and retries across them
-//   - monitor.go, path.go, device.go, writer.go: the disk path
+//   - monitor.go, path.go, disk_state.go, device.go, writer.go: the disk path
+//   - outage.go: how I/O waits while the coordinator, or every node, has lost the disk
 //   - state.go, timer.go: status, counters and tracing
 //
 // # Concurrency

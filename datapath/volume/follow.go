@@ -175,10 +175,8 @@ func (v *Volume) knowsLaterThan(epoch uint64) bool { return v.term.Load().epoch 
 // complete. Operations at the coordinator continue, since it decides whether to accept them.
 func (v *Volume) Suspend(ctx context.Context, reason Reason) error {
 	v.pause(reason)
-	for _, im := range v.openImages() {
-		if err := im.drain(ctx, protocol.Everywhere, directIO); err != nil {
-			return fmt.Errorf("volume %s: suspend: %w", v.opts.Name, err)
-		}
+	if err := v.AwaitDirectIO(ctx); err != nil {
+		return fmt.Errorf("volume %s: suspend: %w", v.opts.Name, err)
 	}
 	return nil
 }

@@ -99,6 +99,12 @@ func (l *slowToFail) Submit(op *uring.Op) {
 // openGranted opens the image of a fakeCoordinator for the duration of a test.
 func openGranted(t *testing.T, lane func(*uring.Ring) Lane) (*Image, *fakeCoordinator) {
 	t.Helper()
+	return openGrantedWith(t, lane, Options{})
+}
+
+// openGrantedWith is openGranted with further options.
+func openGrantedWith(t *testing.T, lane func(*uring.Ring) Lane, o Options) (*Image, *fakeCoordinator) {
+	t.Helper()
 	loop := loopdev.Scratch(t, 1<<20, loopdev.Options{})
 	e, c := uringtest.Open(t, uring.Options{}), &fakeCoordinator{}
 	dev, err := device.Open(loop.Path)
@@ -106,7 +112,8 @@ func openGranted(t *testing.T, lane func(*uring.Ring) Lane) (*Image, *fakeCoordi
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { dev.Close() })
-	v, err := Open(t.Context(), Options{Device: dev, Engine: e, Coordinator: c, Lanes: []Lane{lane(e.Ring(0))}})
+	o.Device, o.Engine, o.Coordinator, o.Lanes = dev, e, c, []Lane{lane(e.Ring(0))}
+	v, err := Open(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -46,11 +46,14 @@ func (req *ioRequest) issueLocal(view *imageView) {
 	if r.Len == 0 {
 		return
 	}
-	if req.isPlain(view, r) {
+	switch {
+	case req.isPlain(view, r):
 		req.submit(view.file.File, view.file, req.buf, r.Off, r)
-		return
+	case req.im.v.outage.is(ArrayOutage): // it must wait where it can be cancelled, not in the kernel
+		req.redirect(r.Off, r.End())
+	default:
+		req.startTransfer(view)
 	}
-	req.startTransfer(view)
 }
 
 // isPlain reports whether a request needs no coordinator: it is a read, or an aligned overwrite of

@@ -2,9 +2,11 @@ package volume
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
+	"lunar/datapath/device"
 	"lunar/datapath/uring"
 )
 
@@ -26,6 +28,12 @@ type volumeMonitor struct {
 	retries      chan struct{} // something waits for a coordinator
 	quit         chan struct{}
 	ended        chan struct{}
+
+	probed        DiskState     // by the last probe alone
+	disk          atomic.Uint32 // a DiskState; see Volume.Disk
+	reprobes      atomic.Uint64 // counts the calls of Volume.Reprobe
+	reprobesDone  atomic.Uint64 // that count when the last finished probe began
+	probeRequests chan struct{}
 }
 
 // ioFailure is a failed I/O and its device offset. missed means that it missed its deadline.
@@ -41,7 +49,9 @@ const noOffset = -1
 // probeResult says whether the device's ends, and the offset that failed last, could be read.
 type probeResult struct {
 	endsOK, offsetOK bool
+	answered         bool // the device returned data, although the probe failed
 	err              error
+	reprobes         uint64 // see volumeMonitor.reprobes
 }
 
 // expiryInterval is how often the monitor looks for I/O that has waited too long.
@@ -52,6 +62,12 @@ func startMonitor(ctx context.Context, v *Volume, size int64) *volumeMonitor {
 	m := &volumeMonitor{v: v, began: time.Now(), failures: make(chan ioFailure, 1), probes: make(chan probeResult, 1),
 		fences: make(chan error, 1), retries: make(chan struct{}, 1), quit: make(chan struct{}), ended: make(chan struct{})}
 	m.size.Store(size)
+	m.probeRequests = make(chan struct{}, 1)
+	if v.opts.Unreadable {
+		m.probed, m.path.down = DiskStalled, true
+		m.publishPathState(nil)
+	}
+	m.probe()
 	go m.run(ctx)
 	return m
 }
@@ -95,6 +111,8 @@ func (m *volumeMonitor) run(ctx context.Context) {
 			m.handleFailure(f)
 		case p := <-m.probes:
 			m.handleProbe(p)
+		case <-m.probeRequests:
+			m.probe()
 		case <-probe.C:
 			if m.path.down || m.now()-m.lastProbe >= idleProbe {
 				m.probe()
@@ -158,7 +176,9 @@ func (m *volumeMonitor) handleProbe(p probeResult) {
 	if was && !m.path.writesFail {
 		m.v.writesFail.Store(false)
 	}
+	m.probed = p.diskState()
 	m.publishPathState(p.err)
+	m.reprobesDone.Store(p.reprobes)
 	if m.probeAgain {
 		m.probeAgain = false
 		m.probe()
@@ -170,6 +190,7 @@ func (m *volumeMonitor) publishPathState(cause error) {
 	if m.v.setReason(NoDiskConnectivity, m.path.down) {
 		m.v.opts.Log.Warn("disk path", "volume", m.v.opts.Name, "up", !m.path.down, "probe", cause)
 	}
+	m.publishDiskState()
 }
 
 // probeSize is the length of each read of a probe.
@@ -188,29 +209,27 @@ func (m *volumeMonitor) probe() {
 		m.probeAgain = true
 		return
 	}
-	pool := m.v.opts.Engine.Pool()
-	buf := pool.Get(probeSize)
-	if buf == nil {
-		return // a busy pool says nothing about the path
-	}
-	size := m.size.Load()
+	buf, free := m.probeBuffer()
+	size, reprobes := m.size.Load(), m.reprobes.Load()
 	places := []int64{0, max(0, (size-probeSize)&^(probeSize-1)), min(m.failedOffset&^(probeSize-1), max(0, size-probeSize))}
 	lane := m.v.opts.Lanes[0]
 	op := &uring.Op{Code: uring.Read, File: m.v.file.Load(), Buf: buf, Deadline: probeDeadline}
 	next := 0
 	end := func(p probeResult) {
-		pool.Put(buf)
+		free()
+		p.reprobes = reprobes
 		m.probes <- p
 	}
 	op.Done = func(op *uring.Op) {
 		next++
+		answered := op.Err == nil || next > 1 && errors.Is(op.Err, uring.ErrShort)
 		if verify := m.v.opts.Verify; next == 1 && op.Err == nil && verify != nil {
 			op.Err = verify(buf)
 		}
 		switch {
 		case op.Err != nil:
 			// a medium error proves the path
-			end(probeResult{endsOK: next == len(places) || faultOf(op.Err) == faultMedium, err: op.Err})
+			end(probeResult{endsOK: next == len(places) || faultOf(op.Err) == faultMedium, answered: answered, err: op.Err})
 		case next == len(places):
 			end(probeResult{endsOK: true, offsetOK: true})
 		default:
@@ -224,9 +243,19 @@ func (m *volumeMonitor) probe() {
 	}
 }
 
+// probeBuffer returns a buffer for one probe. It does not depend on the pool, which commands that wait for the disk
+// can use up.
+func (m *volumeMonitor) probeBuffer() (buf []byte, free func()) {
+	pool := m.v.opts.Engine.Pool()
+	if buf = pool.Get(probeSize); buf != nil {
+		return buf, func() { pool.Put(buf) }
+	}
+	return device.AlignedBuffer(probeSize), func() {}
+}
+
 // expire fails parked I/O that has waited longer than Options.Redirected.
 func (m *volumeMonitor) expire(now time.Time) {
-	if m.v.parked.Load() == 0 {
+	if m.v.parked.Load() == 0 || m.v.waitDeadline(now).After(now) {
 		return
 	}
 	for _, im := range m.v.openImages() {

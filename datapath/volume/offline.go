@@ -14,6 +14,9 @@ func (v *Volume) GoOffline() {
 	v.retryIf(func(*remoteCall) bool { return true })
 }
 
+// GoingOffline reports whether GoOffline is in force.
+func (v *Volume) GoingOffline() bool { return v.term.Load().offline }
+
 // StayOnline undoes GoOffline: calls wait for the next Follow again.
 func (v *Volume) StayOnline() {
 	v.mu.Lock()

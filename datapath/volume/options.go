@@ -34,6 +34,7 @@ type Options struct {
 	Deadline    time.Duration // of a direct I/O; default: the engine's
 	Redirected  time.Duration // limit of a redirected operation and of any wait; default 60 s
 	Probe       time.Duration // between tries of a failed disk path; default 500 ms
+	Unreadable  bool          // the caller could not read the device: its path is down until a probe succeeds
 	// Fenced is called when a reservation refuses this node's writes (EBADE): its key is gone, or a
 	// path came back without it. All I/O then waits until Resume(Fenced). It is called from a
 	// goroutine of the volume, once per pause. If it is nil, the refusal counts as a lost path.

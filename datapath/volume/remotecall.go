@@ -89,7 +89,7 @@ func (rc *remoteCall) runQueued() {
 
 // run tries once. It runs on a worker.
 func (rc *remoteCall) run() {
-	t, a, err := rc.im.route()
+	t, a, err := rc.route()
 	switch {
 	case err != nil:
 		rc.end(err)
@@ -97,7 +97,7 @@ func (rc *remoteCall) run() {
 	case rc.im.lockLosses.Load() != rc.lockLosses:
 		rc.end(fmt.Errorf("image %s: %w", rc.im.path, ErrLockLost))
 		return
-	case !time.Now().Before(rc.deadline):
+	case rc.overdue(time.Now()):
 		rc.end(rc.timeoutError(nil))
 		return
 	case rc.im.refusal(rc.limit) != nil:
@@ -116,9 +116,11 @@ func (rc *remoteCall) run() {
 	switch {
 	case refused != nil && err != nil:
 		rc.end(errors.Join(refused, err))
+	case errors.Is(err, context.DeadlineExceeded) && rc.im.v.outage.is(ArrayOutage):
+		rc.im.v.retryLater(rc)
 	case !t.shouldRetry(err):
 		rc.end(err)
-	case !time.Now().Before(rc.deadline):
+	case rc.overdue(time.Now()):
 		rc.end(rc.timeoutError(err))
 	case time.Since(began) >= retryInterval: // the try took long enough to need no delay
 		rc.enqueue()
@@ -204,7 +206,7 @@ func (v *Volume) retryLater(rc *remoteCall) {
 		return
 	}
 	// changed since the caller looked
-	if t, a, err := im.route(); err != nil || a != nil && t != tried || im.refusal(rc.limit) != nil {
+	if t, a, err := rc.route(); err != nil || a != nil && t != tried || im.refusal(rc.limit) != nil {
 		v.retryImage(im)
 	}
 }
@@ -235,8 +237,8 @@ func (v *Volume) retryIf(match func(*remoteCall) bool) (left int) {
 // retryDue retries the waiting calls that can reach a coordinator now, have timed out or are draining.
 func (v *Volume) retryDue(now time.Time) (left int) {
 	return v.retryIf(func(rc *remoteCall) bool {
-		_, a, err := rc.im.route()
-		return a != nil || err != nil || now.After(rc.deadline) || rc.draining()
+		_, a, err := rc.route()
+		return a != nil || err != nil || rc.overdue(now) || rc.draining()
 	})
 }
 

@@ -30,10 +30,11 @@ const (
 	LeaseLost // I/O waits: this node cannot renew its lease
 	// IncompatibleVolumeFilter: the coordinator's kernel lets nobody write to a mounted device.
 	IncompatibleVolumeFilter
+	ArrayPause // I/O waits: no node reaches the disk; see SetOutage
 )
 
 var reasonNames = []string{"UserRequest", "NoDiskConnectivity", "Backup", "Maintenance",
-	"InitialisingLayout", "Fenced", "LeaseLost", "IncompatibleVolumeFilter"}
+	"InitialisingLayout", "Fenced", "LeaseLost", "IncompatibleVolumeFilter", "ArrayPause"}
 
 // String lists the reasons' names, "" when there is none.
 func (r Reason) String() string { return strings.Join(r.Names(), ",") }
@@ -128,13 +129,16 @@ func (v *Volume) Status() Status {
 		DirectRead: v.count(directRead), DirectWrite: v.count(directWrite),
 		RedirectedRead: v.count(redirectedRead), RedirectedWrite: v.count(redirectedWrite),
 		Metadata: v.count(metadata)}
-	s.State = stateOf(s, reasons, v.pauseReasons.Load() != 0, v.remotePathDown.Load() || v.writesFail.Load())
+	noPath := v.remotePathDown.Load() || v.writesFail.Load() || v.outage.is(ArrayLost)
+	s.State = stateOf(s, reasons, v.pauseReasons.Load() != 0, noPath)
 	return s
 }
 
 // stateOf derives the State. noPath means that the coordinator cannot reach the disk either.
 func stateOf(s Status, redirected Reason, paused, noPath bool) State {
 	switch {
+	case redirected&ArrayPause != 0:
+		return Paused
 	case redirected&NoDiskConnectivity != 0 && (noPath || s.Orphan):
 		return Unavailable
 	case paused:

@@ -84,7 +84,7 @@ func (rc *remoteCall) drained() bool {
 	t := v.term.Load()
 	alone := t.c == nil || v.isolated.Load() || v.rejecting.Load() || v.pauseReasons.Load() != 0
 	if t.epoch > rc.unanswered.epoch || alone && now.After(rc.unanswered.deadline) ||
-		now.After(rc.deadline) || rc.im.gone.Load() != nil {
+		rc.overdue(now) || rc.im.gone.Load() != nil {
 		return true
 	}
 	coordinator, ok := t.c.(protocol.Drainer)
