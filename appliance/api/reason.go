@@ -18,6 +18,7 @@ const (
 	CauseFenced             CauseName = "Fenced"
 	CauseLeaseLost          CauseName = "LeaseLost"
 	CauseSharedKernel       CauseName = "IncompatibleVolumeFilter"
+	CauseArrayPause         CauseName = "ArrayPause"
 )
 
 // Cause explains why I/O is redirected or paused.
@@ -43,6 +44,8 @@ var causes = []Cause{
 		"that is correct, and slower",
 		"give each node a machine of its own, without storage.shared_kernel; update a coordinator of an older release",
 		CauseSharedKernel},
+	{"no node reaches the LUN, so I/O is queued",
+		"check the array and the SAN; I/O resumes by itself, or fails after storage.array_pause", CauseArrayPause},
 }
 
 // Causes returns the explanation of each reason of a volume's state, by the reason's name.

@@ -190,6 +190,8 @@ type Storage struct {
 	// SharedKernel lets several nodes run on one machine, each with its own path to a LUN. An XFS
 	// may then be mounted while another node's stale mount of it still exists.
 	SharedKernel bool `toml:"shared_kernel"`
+	// ArrayPause is how long I/O is queued while no node reaches a volume's disk.
+	ArrayPause Duration `toml:"array_pause"`
 }
 
 // Allowed returns those of the devices that may be used: a pattern matches the device's name or a link
@@ -254,6 +256,7 @@ func Default() Config {
 		Metrics:  Metrics{Listen: "127.0.0.1:9469"},
 		ISCSI:    ISCSI{Portals: []string{"[::]:3260"}, MaxConnections: 2048, MaxPending: 256},
 		Engine:   Engine{Deadline: Duration(30 * time.Second), Priority: PriorityAuto},
+		Storage:  Storage{ArrayPause: Duration(2 * time.Minute)},
 		Fence: Fence{AgentTimeout: Duration(time.Minute), InFlight: Duration(30 * time.Second),
 			WatchdogTimeout: Duration(10 * time.Second), BootGrace: Duration(5 * time.Minute)},
 		Cluster: Cluster{Profile: ProfileDefault, Lease: Duration(2 * time.Second), Role: RoleNode,

@@ -80,6 +80,7 @@ var keyRules = []keyRule{
 		return oneOf(c.Engine.Priority, PriorityAuto, PriorityRaised, PriorityNormal)
 	}},
 	{"storage.devices", checkDevices},
+	{"storage.array_pause", func(c *Config) (string, string) { return durationRange(c.Storage.ArrayPause, 0, time.Hour) }},
 	{"fence.agent_timeout", func(c *Config) (string, string) { return durationRange(c.Fence.AgentTimeout, time.Second, maxDeadline) }},
 	{"fence.boot_grace", func(c *Config) (string, string) { return durationRange(c.Fence.BootGrace, 0, time.Hour) }},
 	{"fence.in_flight", func(c *Config) (string, string) { return durationRange(c.Fence.InFlight, minInFlight, maxDeadline) }},

@@ -89,6 +89,9 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 	if err != nil {
 		return nil, fmt.Errorf("NAA %q: %w", l.NAA, err)
 	}
+	if err := att.CheckReachable(); err != nil {
+		return nil, err
+	}
 	image, err := att.IO.OpenImage(ctx, l.Path)
 	if err != nil {
 		return nil, err

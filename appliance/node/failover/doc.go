@@ -28,6 +28,7 @@
 //   - proof.go, proof_choice.go, awaited.go: sparing a node that returns, boots or was fenced before
 //   - detached.go: acknowledging terms for a node on which the volume is offline
 //   - session_loss.go: stopping and resuming all I/O for package lease
+//   - outage.go: handing over after the loss of the disk, and waiting for a paused array
 //   - holds.go: recalling layouts for a backup or a repair
 //   - repair_request.go, fs_checker.go: the check between unmount and mount
 //   - serve.go: finding the coordinator that another node calls

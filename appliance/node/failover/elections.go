@@ -4,7 +4,6 @@ import (
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/volumes"
-	"lunar/datapath/volume"
 )
 
 // ElectionCallbacks returns the callbacks that pass election results to the volumes' participants.
@@ -18,7 +17,8 @@ func (mgr *Manager) ElectionCallbacks(m *lease.Membership) elections.Callbacks {
 			mgr.ends.release(t) // the volume has gone offline
 		},
 		Leave: func(t *elections.Term, next, reason string) {
-			if pt := mgr.participantByID(t.Volume); pt != nil {
+			// PublishPath decides about a lost path, since the other nodes may be about to lose theirs.
+			if pt := mgr.participantByID(t.Volume); pt != nil && reason != elections.LeaveNoPath {
 				pt.requestHandOver(t, next, reason)
 			}
 		},
@@ -59,22 +59,26 @@ func (mgr *Manager) noteSharing(v *volumes.Volume, view *elections.View) {
 // reportPathLost tells the cluster that this node cannot coordinate v. PublishPath reports when it
 // can again.
 func (mgr *Manager) reportPathLost(v *volumes.Volume) {
+	if att, release := v.Borrow(); att != nil {
+		att.IO.Reprobe()
+		release()
+	}
 	v.PathLost.Store(true)
 	if m := mgr.membership.Current(); m != nil && m.Session != nil {
 		m.Session.SetPath(v.ID, false)
 	}
 }
 
-// PublishPath tells the cluster whether this node reaches the volume's LUN. A lost path counts as
-// restored once both ends of the device can be read.
+// PublishPath tells the cluster whether this node reaches the volume's LUN, and hands the volume over if it
+// has lost the LUN for long enough. It does not wait for the disk.
 func (mgr *Manager) PublishPath(v *volumes.Volume, att *volumes.Attachment) {
-	lost := att.IO.Status().Reason&volume.NoDiskConnectivity != 0
-	if !lost && v.PathLost.Load() && !att.Readable() {
-		lost = true
-	}
+	lost := !att.Reaches()
 	v.PathLost.Store(lost)
 	pt := mgr.Participant(v)
 	if m := mgr.membership.Current(); m != nil && m.Session != nil && pt != nil && !pt.leaving.Load() {
 		m.Session.SetPath(v.ID, !lost)
+		if lost && att.MustHandOver() {
+			pt.handOverForLostPath()
+		}
 	}
 }

@@ -9,13 +9,12 @@ import (
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/fence/guard"
-	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
 )
 
-// handOver unmounts the volume cleanly and releases the term. If the unmount fails, it abandons the
+// handOver unmounts the volume cleanly and releases the term. If the mount may remain, it abandons the
 // term.
 func (pt *Participant) handOver(ctx context.Context, own *mountedTerm, req *handOverRequest) error {
 	began := time.Now()
@@ -31,7 +30,7 @@ func (pt *Participant) handOver(ctx context.Context, own *mountedTerm, req *hand
 	if req.reason == volumes.ReasonEjected {
 		disowned = own.coord.Disown()
 	}
-	limited, cancel := context.WithTimeout(ctx, lease.HandOverLimit)
+	limited, cancel := pt.unmountContext(ctx)
 	defer cancel()
 	err := pt.unmount(limited, own.coord.Handover)
 	pt.mu.Lock()
@@ -40,7 +39,9 @@ func (pt *Participant) handOver(ctx context.Context, own *mountedTerm, req *hand
 	pt.mgr.membership.EndServing(pt.v.ID, own.term.Epoch)
 	closing := <-recorded
 	if err != nil {
-		return errors.Join(closing, err, pt.closeMount(context.WithoutCancel(ctx), own), pt.abandon(ctx, own.term, err))
+		closed := pt.closeMount(context.WithoutCancel(ctx), own)
+		pt.unrecorded = chooseEnd(own.term, pt.v.MountedBy.Load(), err)
+		return errors.Join(closing, err, closed, pt.recordEnd(context.WithoutCancel(ctx)))
 	}
 	err = errors.Join(closing, disowned, pt.release(ctx, own.term, req.next))
 	pt.recordEvent(ctx, "coordinator.moved", own.term.Epoch, fmt.Sprintf("node %s handed volume %s over (epoch %d), %s, within %v",
@@ -80,7 +81,7 @@ func (pt *Participant) stopTasks(t *mountedTerm) {
 
 func (pt *Participant) closeMount(ctx context.Context, own *mountedTerm) error {
 	pt.stopTasks(own)
-	ctx, cancel := context.WithTimeout(ctx, lease.HandOverLimit)
+	ctx, cancel := pt.unmountContext(ctx)
 	defer cancel()
 	err := pt.unmount(ctx, own.coord.Close)
 	if errors.Is(err, coordinator.ErrInUse) {

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -158,7 +159,7 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 	}
 	pt := mgr.newParticipant(v)
 	mgr.setParticipant(v, pt)
-	mgr.attacher.WatchDevice(ctx, v, att, func(reason string) { mgr.stopTermOf(v, reason) })
+	mgr.attacher.WatchDevice(ctx, v, att, mgr.watchHooks(v))
 	v.SetAttachment(att, "")
 	err = att.Redirect(ctx, record.RedirectedOn(mgr.name)) // v stays attached even if this fails
 	pt.start()                                             //nolint:contextcheck // it lives until the volume goes offline
@@ -167,7 +168,7 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 		pt.observe(seen)
 	}
 	pt.ApplyHolds(mgr.holds.Of(v.ID)) // those that arrived before SetAttachment had no effect
-	m.Session.SetPath(v.ID, true)
+	mgr.PublishPath(v, att)
 	return err
 }
 
@@ -244,7 +245,7 @@ func (mgr *Manager) StepError(v *volumes.Volume) error {
 const CoordinatorLimit = 30 * time.Second
 
 // AwaitCoordinator waits until the volume follows a local or remote coordinator. It fails if this
-// node's takeover does, or after CoordinatorLimit.
+// node's takeover does, if no node reaches the disk, if a fencing is slow, or after CoordinatorLimit.
 func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) error {
 	ctx, cancel := context.WithTimeout(ctx, CoordinatorLimit)
 	defer cancel()
@@ -255,17 +256,13 @@ func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) err
 			return api.Errorf(api.Unavailable, "volume %s: %s", v.Name(), v.OfflineReason())
 		}
 		s, pt := att.IO.Status(), mgr.Participant(v)
-		fencing := v.CheckFirstTerm(att)
+		unreachable := cmp.Or(att.CheckReachable(), v.CheckFirstTerm(att))
 		release()
-		if fencing != nil {
-			tick.Stop()
-			return fencing
-		}
 		if pt == nil { // it is going offline
 			tick.Stop()
 			return api.Errorf(api.Unavailable, "volume %s is offline", v.Name())
 		}
-		if err := pt.TakeoverError(); err != nil || s.Epoch > 0 && !s.Orphan {
+		if err := cmp.Or(unreachable, pt.TakeoverError()); err != nil || s.Epoch > 0 && !s.Orphan {
 			tick.Stop()
 			return err
 		}

@@ -76,7 +76,7 @@ func fencedPredecessor(t *elections.Term, self string) *elections.MountOwner {
 	return t.Previous
 }
 
-// chooseEnd returns the end of a term whose takeover has failed. It abandons the term only if a mount
+// chooseEnd returns the end of a term whose takeover or handover has failed. It abandons the term only if a mount
 // may remain. Otherwise a volume that nobody can mount would make the nodes fence each other, which
 // stops the I/O of all their volumes.
 func chooseEnd(t *elections.Term, mountedBy uint64, cause error) *unrecordedEnd {

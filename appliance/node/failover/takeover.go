@@ -57,7 +57,7 @@ func (pt *Participant) takeOver(ctx context.Context, t *elections.Term) (err err
 	}
 	own, err := pt.mount(step, att, t)
 	if err != nil {
-		return pt.explainMountError(err)
+		return pt.explainMountError(att, err)
 	}
 	pt.recordEvent(ctx, "coordinator.chosen", t.Epoch, fmt.Sprintf("node %s coordinates volume %s (epoch %d), %v after it was chosen",
 		pt.mgr.name, pt.v.Name(), t.Epoch, time.Since(began).Round(time.Millisecond)))
@@ -154,6 +154,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		Twin: pt.mgr.sharesKernel, SharedKernel: pt.mgr.sharesKernel, Engine: pt.mgr.engine,
 		Withheld: own.withheld, AllocationUnit: pt.v.AllocationUnit, DiscardUnfinished: record.ChangedUnmounted,
 		Inheritable: func() bool { return pt.mgr.snapshotsInheritable(own.ctx, pt.v) },
+		ArrayDown:   att.ArrayDown,
 		Departed:    imageIDs(record.Departed), // a record that is read after the election has them all
 		Arriving:    func() []protocol.ImageID { return imageIDs(pt.v.Record().Arriving) },
 		Fence: func(ctx context.Context, node protocol.NodeID) error {
@@ -218,11 +219,13 @@ func (mgr *Manager) recordMount(
 }
 
 // explainMountError adds advice to a mount error that suggests damage.
-func (pt *Participant) explainMountError(err error) error {
+func (pt *Participant) explainMountError(att *volumes.Attachment, err error) error {
 	switch {
 	case pt.v.Adding.Load(): // no volume will be left to repair
 	case errors.Is(err, unix.EUCLEAN), errors.Is(err, unix.EBADMSG):
 		return fmt.Errorf("%w: the file system is damaged: `lunarctl volume repair %s`", err, pt.v.Name())
+	case errors.Is(err, unix.EIO) && !att.Readable():
+		return fmt.Errorf("%w: this node cannot read the disk", err)
 	case errors.Is(err, unix.EIO):
 		return fmt.Errorf("%w: if the path to the LUN is sound, its file system is damaged: `lunarctl volume repair %s`", err, pt.v.Name())
 	}

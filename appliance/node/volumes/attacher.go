@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"lunar/appliance/cluster"
@@ -68,19 +69,29 @@ func NewAttacher(d AttacherDeps) *Attacher {
 // Attach opens the best device of a volume. The caller passes the result to WatchDevice and then to
 // Volume.SetAttachment.
 func (attacher *Attacher) Attach(ctx context.Context, r records.Volume) (*Attachment, error) {
-	dev, err := attacher.finder(r).open(ctx)
+	finder := attacher.finder(r)
+	dev, err := finder.open(ctx)
 	if err != nil {
 		return nil, err
 	}
-	att, err := attacher.attachDevice(ctx, r, dev)
+	unreadable := slices.Contains(finder.unread, dev.Path)
+	if unreadable { // its reservation commands may hang too
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, probeLimit)
+		defer cancel()
+	}
+	att, err := attacher.attachDevice(ctx, r, dev, unreadable)
 	if err != nil {
 		return nil, errors.Join(err, dev.Close())
 	}
+	att.awaitFirstProbe(ctx)
 	return att, nil
 }
 
 // attachDevice builds an attachment on dev. On success the attachment owns dev.
-func (attacher *Attacher) attachDevice(ctx context.Context, r records.Volume, dev *device.Device) (*Attachment, error) {
+func (attacher *Attacher) attachDevice(
+	ctx context.Context, r records.Volume, dev *device.Device, unreadable bool,
+) (*Attachment, error) {
 	size, err := dev.Size()
 	if err != nil {
 		return nil, err
@@ -99,7 +110,7 @@ func (attacher *Attacher) attachDevice(ctx context.Context, r records.Volume, de
 	att.unguard = func() { attacher.membership.UnguardDevice(r.ID) }
 	att.IO, err = volume.Open(ctx, volume.Options{
 		ID: r.ID, Name: r.Name, Node: protocol.NodeID(attacher.name), Device: dev, Engine: attacher.engine,
-		Log: attacher.log, Verify: att.lun.verify,
+		Log: attacher.log, Verify: att.lun.verify, Unreadable: unreadable,
 		Fenced: func(err error) { attacher.membership.ReportFenced(r.ID, err) }, Clock: attacher.volumeClock,
 	})
 	if err != nil {

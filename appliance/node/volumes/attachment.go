@@ -26,6 +26,7 @@ type Attachment struct {
 
 	lun          *lunCheck
 	stopWatching func() // ends the deviceWatcher
+	outage       atomic.Pointer[outageVerdict]
 
 	space           atomic.Pointer[protocol.Space] // the coordinator's last answer
 	sizeAlarm       atomic.Pointer[string]         // set while the device is too small

@@ -30,6 +30,8 @@ type deviceFinder struct {
 	volume     records.Volume
 	storage    *config.Storage
 	standalone bool // the node is in no cluster
+
+	unread []string // those results of paths that failed or did not answer
 }
 
 func (attacher *Attacher) finder(r records.Volume) *deviceFinder {
@@ -89,6 +91,7 @@ func (f *deviceFinder) paths(ctx context.Context) ([]string, error) {
 	if len(paths) == 0 {
 		return f.byFileSystem(ctx, missing)
 	}
+	f.unread = slices.DeleteFunc(slices.Clone(paths), func(path string) bool { _, read := ids[path]; return read })
 	slices.SortStableFunc(paths, func(a, b string) int {
 		return cmp.Or(
 			// a map's path can't be mounted

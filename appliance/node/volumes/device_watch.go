@@ -18,9 +18,6 @@ import (
 const (
 	// deviceInterval is how often a volume's device is checked.
 	deviceInterval = time.Second
-	// aloneQueueLimit is how long multipath may queue I/O while no other node serves: no other node
-	// could do the I/O, and the path may return. It is less than an I/O's deadline.
-	aloneQueueLimit = 20 * time.Second
 	// swapLimit bounds the wait for a moment at which the attachment has no borrower.
 	swapLimit = time.Second
 )
@@ -78,27 +75,41 @@ func (c *lunCheck) alarm() *string {
 	return c.identityAlarm.Load()
 }
 
-// deviceWatcher monitors the device of a volume that is on line. It ends multipath's queueing,
-// stops the use of a device that has become another LUN, and replaces one that the kernel has
-// deleted. Only its goroutine changes the attachment's Device and Fencer.
+// deviceWatcher monitors the device of a volume that is on line. It stops the use of a device that has
+// become another LUN, and replaces one that the kernel has deleted. Only its goroutine
+// changes the attachment's Device and Fencer.
 type deviceWatcher struct {
 	attacher *Attacher
-	stopTerm func(reason string) // shuts the file system down, if this node has it mounted
+	hooks    WatchHooks
 	v        *Volume
 	att      *Attachment
 
-	notFound    string // why the last search found no device
-	alarmed     bool
-	lastReached time.Time // when the path last worked
-	lastSearch  time.Time // when another device was last looked for
+	devicePath atomic.Pointer[string] // of att.Device, for other goroutines
+
+	notFound   string // why the last search found no device
+	alarmed    bool
+	lastSearch time.Time // when another device was last looked for
 }
 
-// WatchDevice watches the device until the volume is detached. It calls stopTerm when the device
-// leads to another LUN.
-func (attacher *Attacher) WatchDevice(ctx context.Context, v *Volume, att *Attachment, stopTerm func(reason string)) {
+// WatchHooks are the calls that WatchDevice makes.
+type WatchHooks struct {
+	// StopTerm shuts the file system down, if this node has it mounted. The device leads to another LUN.
+	StopTerm func(reason string)
+	// PathChanged reports a change of Attachment.Reaches or Attachment.MustHandOver. It must not block.
+	PathChanged func()
+	// AwaitCoordinatorIO waits for the I/O that a coordinator on this node has begun.
+	AwaitCoordinatorIO func(context.Context) error
+}
+
+// WatchDevice watches the device until the volume is detached.
+func (attacher *Attacher) WatchDevice(ctx context.Context, v *Volume, att *Attachment, hooks WatchHooks) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	w := &deviceWatcher{attacher: attacher, v: v, att: att, stopTerm: stopTerm}
+	w := &deviceWatcher{attacher: attacher, v: v, att: att, hooks: hooks}
+	w.devicePath.Store(&att.Device.Path)
+	outages := w.newOutageWatcher()
+	outages.step(ctx)
 	var running sync.WaitGroup
+	running.Go(func() { outages.run(ctx) })
 	running.Go(func() { w.watchSize(ctx) })
 	running.Go(func() {
 		tick := time.NewTicker(deviceInterval)
@@ -117,11 +128,10 @@ func (attacher *Attacher) WatchDevice(ctx context.Context, v *Volume, att *Attac
 }
 
 func (w *deviceWatcher) check(ctx context.Context) {
-	w.stopQueueing(ctx)
 	w.checkIdentity()
 	alarm := w.att.lun.alarm()
 	if alarm != nil {
-		w.stopTerm(*alarm) // a clean unmount would write to the other LUN
+		w.hooks.StopTerm(*alarm) // a clean unmount would write to the other LUN
 		if !w.alarmed {
 			w.recordEvent(ctx, *alarm)
 		}
@@ -147,24 +157,6 @@ func (w *deviceWatcher) recordEvent(ctx context.Context, text string) {
 		Kind: "volume.device", Volume: name,
 		Text: fmt.Sprintf("volume %s on node %s: %s", name, attacher.name, text),
 	})
-}
-
-// stopQueueing makes multipath fail the I/O that it queues while it has no path. Queued I/O would
-// block a recall, and the node would be fenced from all its volumes.
-func (w *deviceWatcher) stopQueueing(ctx context.Context) {
-	if !w.v.PathLost.Load() {
-		w.lastReached = time.Now()
-	}
-	facts := queueFacts{
-		othersServe: w.attacher.membership.OthersServe(), shuttingDown: w.attacher.shutdown.Draining(),
-		sinceReached: time.Since(w.lastReached),
-	}
-	if facts.mayQueue() {
-		return
-	}
-	if stopped, _ := device.StopQueueing(w.att.Device.Path); stopped { // validate logs the error
-		w.recordEvent(ctx, w.att.Device.Path+" has no path, and was told not to queue I/O: "+device.NoPathAdvice)
-	}
 }
 
 func (w *deviceWatcher) checkIdentity() {
@@ -234,6 +226,7 @@ func (w *deviceWatcher) swap(ctx context.Context, r records.Volume, dev *device.
 	}
 	err = errors.Join(err, att.Fencer.close(ctx), att.Device.Close())
 	att.Device, att.Fencer = dev, fencer
+	w.devicePath.Store(&dev.Path)
 	att.lun.identityAlarm.Store(nil)
 	att.lun.contentAlarm.Store(nil)
 	return err

@@ -23,18 +23,6 @@ func (f deviceFacts) searchDue() bool {
 	return unusable && !f.mounted && f.sinceSearch >= RetryInterval
 }
 
-// queueFacts tells who would wait for the I/O that multipath queues while it has no path.
-type queueFacts struct {
-	othersServe  bool
-	shuttingDown bool
-	sinceReached time.Duration // since the path last worked
-}
-
-// mayQueue reports whether multipath may go on queueing.
-func (f queueFacts) mayQueue() bool {
-	return !f.othersServe && !f.shuttingDown && f.sinceReached < aloneQueueLimit
-}
-
 // sizeFacts is what a deviceWatcher knows of the size of a volume's LUN.
 type sizeFacts struct {
 	device, fileSystem int64 // bytes

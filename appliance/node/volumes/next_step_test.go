@@ -31,23 +31,6 @@ func TestSearchDue(t *testing.T) {
 	}
 }
 
-func TestMayQueue(t *testing.T) {
-	for _, c := range []struct {
-		name  string
-		facts queueFacts
-		want  bool
-	}{
-		{"alone", queueFacts{sinceReached: aloneQueueLimit - 1}, true},
-		{"alone for too long", queueFacts{sinceReached: aloneQueueLimit}, false},
-		{"another node could do the I/O", queueFacts{othersServe: true}, false},
-		{"shutting down", queueFacts{shuttingDown: true}, false},
-	} {
-		if got := c.facts.mayQueue(); got != c.want {
-			t.Errorf("%s: %v, want %v", c.name, got, c.want)
-		}
-	}
-}
-
 func TestRescanDue(t *testing.T) {
 	for _, c := range []struct {
 		name  string

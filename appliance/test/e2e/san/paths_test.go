@@ -91,10 +91,6 @@ func clearReservations(ctx context.Context, r *device.Reservations, keys []devic
 // queueForEver removes the only path of a queueing map on the coordinator of both volumes.
 func (s *sanSite) queueForEver(m *multipathMap) {
 	n1, p := s.nodes[0], m.paths[0]
-	found, err := n1.api.ValidateCluster(s.ctx)
-	if text := fmt.Sprint(found); err != nil || !strings.Contains(text, m.dev+" on n1 has I/O to two wait") {
-		s.t.Errorf("cluster validate: %s, %v", text, err)
-	}
 	s.move("one", n1)
 	s.move("two", n1)
 	before := s.volume(n1, "one")
@@ -141,7 +137,7 @@ func TestOneNode(t *testing.T) {
 	s.finish()
 	s.step("the disk is deleted, and found again", func() {
 		bare.delete()
-		s.awaitState(n, "one", api.StateAbsent, "was removed")
+		s.awaitState(n, "one", api.Paused, "was removed")
 		bare.scan()
 		s.awaitState(n, "one", api.Direct, "")
 		one.verify()
