@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/cluster/records"
@@ -33,8 +35,9 @@ func (rec *Reconciler) Restore(ctx context.Context) error {
 		return err
 	}
 	for _, r := range volumes {
-		rec.restoreVolume(ctx, r)
+		rec.volumes.Add(r)
 	}
+	rec.bringAllOnline(ctx, rec.logUnavailable)
 	rec.failover.AwaitCoordinators(ctx)
 	targets, err := rec.db.Targets(ctx)
 	if err != nil {
@@ -48,9 +51,30 @@ func (rec *Reconciler) Restore(ctx context.Context) error {
 	return nil
 }
 
-func (rec *Reconciler) restoreVolume(ctx context.Context, r records.Volume) {
-	if err := rec.failover.BringOnline(ctx, rec.volumes.Add(r)); err != nil {
-		rec.log.Error("a volume is not available", "volume", r.Name, "wwid", r.WWID, "error", err)
+// maxParallelAttach bounds the volumes that are brought online at the same time.
+const maxParallelAttach = 32
+
+// bringAllOnline tries the offline volumes in parallel, so that a disk that does not answer delays no other. It calls
+// done with each result, concurrently. The caller holds the change lock.
+func (rec *Reconciler) bringAllOnline(ctx context.Context, done func(*volumes.Volume, error)) {
+	var all sync.WaitGroup
+	slots := make(chan struct{}, maxParallelAttach)
+	for _, v := range rec.volumes.All() {
+		if rec.failover.Participant(v) != nil {
+			continue
+		}
+		slots <- struct{}{}
+		all.Go(func() {
+			defer func() { <-slots }()
+			done(v, rec.failover.BringOnline(ctx, v))
+		})
+	}
+	all.Wait()
+}
+
+func (rec *Reconciler) logUnavailable(v *volumes.Volume, err error) {
+	if err != nil {
+		rec.log.Error("a volume is not available", "volume", v.Name(), "wwid", v.Record().WWID, "error", err)
 	}
 }
 
@@ -72,24 +96,21 @@ func (rec *Reconciler) RetryVolumes(ctx context.Context, changed func()) {
 }
 
 // retry tries each unavailable volume and LUN once, and reports whether any has recovered.
-func (rec *Reconciler) retry(ctx context.Context) (recovered bool) {
+func (rec *Reconciler) retry(ctx context.Context) bool {
 	end, err := rec.changes.Acquire(ctx)
 	if err != nil {
 		return false
 	}
 	defer end()
-	for _, v := range rec.volumes.All() {
-		if att, release := v.Borrow(); att != nil {
-			release()
-			continue
-		}
-		if err := rec.failover.BringOnline(ctx, v); err == nil {
-			recovered = true
+	var recovered atomic.Bool
+	rec.bringAllOnline(ctx, func(v *volumes.Volume, err error) {
+		if err == nil {
+			recovered.Store(true)
 			rec.events.Record(ctx, records.Event{Kind: "volume.online", Volume: v.Name(),
 				Text: fmt.Sprintf("volume %s is back, on %s", v.Name(), v.Record().Device)})
 		}
-	}
-	return rec.exports.RetryLUNs(ctx) || recovered
+	})
+	return rec.exports.RetryLUNs(ctx) || recovered.Load()
 }
 
 // StopAll takes every LUN and volume off line. The caller has ended all iSCSI sessions.
@@ -168,15 +189,7 @@ func (rec *Reconciler) Resume(ctx context.Context) {
 	if err := rec.dropUnknown(ctx); err != nil {
 		rec.log.Warn("the database does not tell its volumes and targets yet", "error", err)
 	}
-	for _, v := range rec.volumes.All() {
-		if att, release := v.Borrow(); att != nil {
-			release()
-			continue
-		}
-		if err := rec.failover.BringOnline(ctx, v); err != nil {
-			rec.log.Error("a volume is not available", "volume", v.Name(), "error", err)
-		}
-	}
+	rec.bringAllOnline(ctx, rec.logUnavailable)
 	rec.failover.AwaitCoordinators(ctx)
 	rec.exports.RetryLUNs(ctx)
 	rec.exports.UpdateAccessStates()
