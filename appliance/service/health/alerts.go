@@ -56,7 +56,7 @@ func (p *ProblemSource) Problems(ctx context.Context) (problems []api.Problem, u
 	if time.Since(p.listed) >= listingInterval || !slices.Equal(a.online, p.online) {
 		limited, cancel := context.WithTimeout(ctx, problemQueryLimit)
 		defer cancel()
-		images, err := p.checker.Images(limited, "")
+		images, err := p.checker.listImages(limited, a)
 		p.images, p.known, p.online = images, err == nil, a.online
 		if limited.Err() != nil || !a.addError(problemkind.ImagesUnknown, err) {
 			p.listed = time.Now()

@@ -29,15 +29,26 @@ func (c *Checker) Status(ctx context.Context) (api.Status, error) {
 	return a.Status, ctx.Err()
 }
 
-// listImages lists all images. Beside a critical problem it gives up early: a listing waits a minute for each volume
-// without a coordinator, and the status has to tell why there is none.
+// listImages lists the images of all volumes whose array is not paused. Listing those would wait for the disk.
+// Beside a critical problem it gives up early: a listing waits a minute for each volume without a coordinator, and the
+// status has to tell why there is none.
 func (c *Checker) listImages(ctx context.Context, a *statusBuilder) ([]api.Image, error) {
 	if slices.ContainsFunc(a.Problems, func(p api.Problem) bool { return p.Health == api.HealthCritical }) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, problemQueryLimit)
 		defer cancel()
 	}
-	return c.Images(ctx, "")
+	if !a.arrayPaused {
+		return c.Images(ctx, "")
+	}
+	for _, name := range a.online {
+		images, err := c.Images(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, images...)
+	}
+	return all, nil
 }
 
 // assess collects what is cheap enough to be checked all the time.
@@ -103,6 +114,7 @@ type statusBuilder struct {
 
 	volumeNames []string
 	online      []string // those of them that this node can use
+	arrayPaused bool     // no node reaches the disk of some volume
 }
 
 // allKeys is the prefix of every problem's key.
@@ -185,7 +197,9 @@ func (a *statusBuilder) volumes(all []api.Volume, err error) {
 		if v.State == api.Direct || v.State == api.Redirected {
 			a.usable = append(a.usable, v.Name)
 		}
-		if a.volumeNames = append(a.volumeNames, v.Name); v.Size > 0 {
+		paused := v.HasCause(api.CauseArrayPause)
+		a.arrayPaused = a.arrayPaused || paused
+		if a.volumeNames = append(a.volumeNames, v.Name); v.Size > 0 && !paused {
 			a.online = append(a.online, v.Name)
 		} else {
 			a.Uncounted = append(a.Uncounted, v.Name)
@@ -216,7 +230,7 @@ func (a *statusBuilder) volumeSpace(v *api.Volume) {
 // volumeAccess adds the problems with this node's access to a volume.
 func (a *statusBuilder) volumeAccess(v *api.Volume) {
 	kind := problemkind.VolumeAlarm
-	if v.State == api.StateAbsent {
+	if v.State == api.StateAbsent || v.HasCause(api.CauseArrayPause) {
 		kind = problemkind.VolumeUnavailable
 	}
 	a.explain(kind, v.Name, "volume "+v.Name, v.State, v.StateReason)
