@@ -20,10 +20,13 @@ type LateWrites struct {
 	Advice string        // how to make it shorter; "" where there is no such setting
 }
 
-// NoPathAdvice explains how to keep a multipath map from queueing for ever. It names the WWID
+// noPathAdvice explains how to keep a multipath map from queueing for ever. It names the WWID
 // because overrides would reach the guests' disks too, on a node that is a hypervisor.
-const NoPathAdvice = "set no_path_retry fail for the LUN's WWID, in the section multipaths of /etc/multipath.conf, " +
+const noPathAdvice = "set no_path_retry fail for the LUN's WWID, in the section multipaths of /etc/multipath.conf, " +
 	"and run multipathd reconfigure"
+
+// multipathParameters is the folder of dm-multipath's settings. Tests replace it.
+var multipathParameters = "/sys/module/dm_multipath/parameters"
 
 // Describe returns the limit and its reason as text.
 func (l LateWrites) Describe() string {
@@ -56,9 +59,31 @@ func lateWritesAt(sys string) LateWrites {
 	if readAttr(sys, "partition") != "" {
 		sys = filepath.Dir(sys)
 	}
+	paths := lateWritesBelow(sys)
 	if queues, _ := queuesForEverAt(sys); queues { // on an error, the paths decide
-		return LateWrites{Limit: Endless, Reason: "multipath queues while there is no path", Advice: NoPathAdvice}
+		return paths.withQueueing()
 	}
+	return paths
+}
+
+// withQueueing adds the time for which a multipath map queues without a path. Only the kernel's timer counts:
+// no_path_retry depends on multipathd, which may stop together with lunard.
+func (l LateWrites) withQueueing() LateWrites {
+	queued, _ := secondsOf(multipathParameters, "queue_if_no_path_timeout_secs")
+	switch {
+	case queued == 0 || queued == Endless:
+		return LateWrites{Limit: Endless, Reason: "multipath queues while there is no path", Advice: noPathAdvice}
+	case l.Limit >= Endless:
+		return l
+	}
+	l.Limit += queued
+	l.Reason = strings.TrimSuffix(fmt.Sprintf("%v in multipath's queue, %s", queued, l.Reason), ", ")
+	l.Advice = noPathAdvice
+	return l
+}
+
+// lateWritesBelow is lateWritesAt without the queue of a multipath map at sys.
+func lateWritesBelow(sys string) LateWrites {
 	below, _ := filepath.Glob(sys + "/slaves/*")
 	if len(below) == 0 {
 		return lateWritesOfDisk(sys)

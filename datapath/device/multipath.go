@@ -63,12 +63,8 @@ func mapAboveAt(sys string) string {
 // MapAbove returns the multipath map that has claimed the device at path, or "".
 func MapAbove(path string) string { return mapAboveAt("/sys/class/block/" + sysName(resolve(path))) }
 
-// QueuesForEver reports whether a multipath map queues I/O while it has no path, which makes
-// callers hang. It fails if device-mapper cannot be queried.
-func QueuesForEver(path string) (bool, error) {
-	return queuesForEverAt("/sys/class/block/" + sysName(resolve(path)))
-}
-
+// queuesForEverAt reports whether a multipath map queues I/O while it has no path. It fails if device-mapper cannot be
+// queried.
 func queuesForEverAt(sys string) (bool, error) {
 	if !strings.HasPrefix(readAttr(sys, "dm/uuid"), mapPrefix) {
 		return false, nil

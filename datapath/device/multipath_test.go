@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestSameLUN(t *testing.T) {
@@ -52,12 +53,17 @@ func TestQueuesForEver(t *testing.T) {
 		return table, nil
 	}
 	root := sysTree(t, map[string]string{"dm/dm/uuid": "mpath-3600", "dm/dev": "253:0", "lv/dm/uuid": "LVM-1", "lv/dev": "253:0",
-		"gone/dm/uuid": "mpath-3600", "gone/dev": "253:9", "sda/holders/dm-0": "→dm", "sdb/holders/lv": "→lv"})
+		"gone/dm/uuid": "mpath-3600", "gone/dev": "253:9", "sda/holders/dm-0": "→dm", "sdb/holders/lv": "→lv",
+		"dm/slaves/sda": "→sda", "sda/device/timeout": "30"})
 	if queues, err := queuesForEverAt(root + "/dm"); !queues || err != nil {
 		t.Error(queues, err)
 	}
-	if late := lateWritesAt(root + "/dm"); late.Limit != Endless || !strings.Contains(late.Advice, "no_path_retry fail") {
-		t.Errorf("%+v", late)
+	defer func(was string) { multipathParameters = was }(multipathParameters)
+	for timer, want := range map[string]time.Duration{"": Endless, "0": Endless, "150": (150 + 6*30) * time.Second} {
+		multipathParameters = sysTree(t, map[string]string{"queue_if_no_path_timeout_secs": timer})
+		if late := lateWritesAt(root + "/dm"); late.Limit != want || !strings.Contains(late.Advice, "no_path_retry fail") {
+			t.Errorf("the kernel's timer is %q: %+v", timer, late)
+		}
 	}
 	if queues, err := queuesForEverAt(root + "/lv"); queues || err != nil {
 		t.Error(queues, err)

@@ -285,11 +285,6 @@ func (ck *clusterChecker) multipath() {
 			if len(ck.members) > 1 {
 				bad = append(bad, v.outageFindings(node, name)...)
 			}
-			if v.Queues {
-				bad = append(bad, failure(device.NoPathAdvice+" there",
-					"%s on %s has I/O to %s wait when it has no path (queue_if_no_path), until lunard switches that off",
-					v.Device, node, name))
-			}
 			if v.Map != "" {
 				bad = append(bad, failure("allow the map in [storage] devices there: lunard changes to it by itself",
 					"%s uses %s for %s, which multipath has claimed for %s since: it cannot take the volume over",

@@ -111,9 +111,6 @@ func TestValidation(t *testing.T) {
 			ck.facts["n1"].Volumes["id"] = volumeFacts{State: api.Direct, WWID: "w", Method: "lease"}
 			volume(ck, ck.facts["n1"].Volumes["id"])
 		}, api.Warning, "reservations", "fenced by lease"},
-		"queue_if_no_path": {func(ck *clusterChecker) {
-			volume(ck, volumeFacts{State: api.Direct, WWID: "w", Method: "reservations", Device: "/dev/dm-0", Queues: true})
-		}, api.Failure, "multipath", "/dev/dm-0 on n2 has I/O"},
 		"claimed by multipath": {func(ck *clusterChecker) {
 			volume(ck, volumeFacts{State: api.Direct, WWID: "w", Method: "reservations", Device: "/dev/sda", Map: "/dev/dm-0"})
 		}, api.Failure, "multipath", "n2 uses /dev/sda for"},

@@ -120,10 +120,8 @@ type volumeFacts struct {
 	LateAdvice string `json:"lateAdvice,omitempty"`
 	// Outage is how long I/O waits while the connection to the LUN is lost.
 	Outage time.Duration `json:"outage,omitempty"`
-	// Queues is set if multipath queues I/O to Device forever when it has no path. Map names the
-	// multipath map that has claimed Device.
+	// Map names the multipath map that has claimed Device.
 	Device string `json:"device,omitempty"`
-	Queues bool   `json:"queues,omitempty"`
 	Map    string `json:"map,omitempty"`
 
 	XFSFeatures uint32 `json:"xfsFeatures,omitempty"` // see filesystem.Superblock
@@ -214,10 +212,6 @@ func (val *Validator) volumeFacts(v *volumes.Volume) volumeFacts {
 	if device.NamedByPath(out.WWID) || device.HasPlaceholder(out.Device, v.Record().WWID) {
 		// such a LUN is identified by its file system
 		out.WWID = v.Record().WWID
-	}
-	queues, err := device.QueuesForEver(att.Device.Path)
-	if out.Queues = queues; err != nil {
-		val.log.Warn("multipath's settings were not read", "volume", v.Name(), "error", err)
 	}
 	out.XFSFeatures = att.XFSFeatures()
 	out.MaxStall = att.Fencer.MaxStall()
