@@ -78,7 +78,7 @@ type ClusterConfig struct {
 	OtherSize int64
 	// MoreLUNs, with OwnKernels, adds that many LUNs of Size bytes as the kernels' next disks. They need Devices.
 	MoreLUNs int
-	// Devices, if not empty, is the pattern for storage.devices.
+	// Devices, if not empty, is the pattern for storage.devices, in place of the lab's LUNs.
 	Devices string
 	// PoolMiB is the size of each node's buffer pool, if it is not to be 32.
 	PoolMiB int

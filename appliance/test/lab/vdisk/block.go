@@ -80,12 +80,19 @@ func (s *session) begin(r *request) (answered bool) {
 		s.queue.answer(r.head, len(r.data[0])+1)
 		return true
 	}
-	hold := s.disk.holdFor(r.IO)
-	if hold == 0 {
+	hold, resumed := s.disk.holdFor(r.IO), s.disk.pause()
+	if hold == 0 && resumed == nil {
 		s.finish(r)
 		return true
 	}
 	s.workers.Go(func() {
+		if resumed != nil {
+			select {
+			case <-resumed:
+			case <-s.ending:
+				return
+			}
+		}
 		select {
 		case <-time.After(hold):
 			s.finish(r)

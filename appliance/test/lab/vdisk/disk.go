@@ -30,6 +30,7 @@ type Disk struct {
 	delay   time.Duration // of each I/O
 	stall   *Stall        // awaits its I/O
 	failure *Failure      // awaits its I/O
+	resumed chan struct{} // closed at the end of a pause; nil without one
 	session *session      // nil while no kernel is connected
 }
 
@@ -154,6 +155,26 @@ func (d *Disk) Stall(s Stall) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stall = &s
+}
+
+// Pause holds all I/O back until it is called with false.
+func (d *Disk) Pause(on bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case on && d.resumed == nil:
+		d.resumed = make(chan struct{})
+	case !on && d.resumed != nil:
+		close(d.resumed)
+		d.resumed = nil
+	}
+}
+
+// pause returns a channel that is closed at the end of the current pause, or nil if there is none.
+func (d *Disk) pause() <-chan struct{} {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.resumed
 }
 
 // holdFor returns how long an I/O that has just arrived is held back.
