@@ -18,6 +18,7 @@ type nodeFault struct {
 	sparesCoordinator bool
 	hitsAll           bool // every node may lose its session, but none may be powered off
 	harmless          bool // no node may lose its cluster session
+	hitsAll           bool // requests to any node may time out
 }
 
 func (t *tortureRun) faults() map[string]nodeFault {
@@ -40,6 +41,7 @@ func (t *tortureRun) faults() map[string]nodeFault {
 		"stall":   {run: t.leaveDuringStop, sparesCoordinator: true},
 		"slow":    {run: t.slowDisk, harmless: true},
 		"late":    {run: t.answerOneLate, harmless: true},
+		"array":   {run: t.pauseArray, harmless: true, hitsAll: true},
 		"full":    {run: t.fillStateDisk},
 		"joins":   {run: t.joinConcurrently, harmless: true},
 
@@ -89,6 +91,13 @@ func (t *tortureRun) answerOneLate(n *lab.ClusterNode) {
 	stall := t.between(time.Second, 5*time.Second)
 	labtest.Check(t.t, n.StallPath(stall))
 	time.Sleep(stall + time.Second)
+}
+
+// pauseArray stops the LUN for all nodes. Most pauses make the initiators give their paths up.
+func (t *tortureRun) pauseArray(*lab.ClusterNode) {
+	labtest.Check(t.t, t.PauseArray())
+	time.Sleep(t.between(2*time.Second, 25*time.Second))
+	labtest.Check(t.t, t.ResumeArray())
 }
 
 func (t *tortureRun) losePath(n *lab.ClusterNode) func() {

@@ -154,8 +154,7 @@ func (t *tortureRun) inject(name string, f nodeFault) {
 		t.injectEverywhere(f, n)
 		return
 	}
-	faultCounts := &t.faultCounts[slices.Index(t.Nodes, n)]
-	faultCounts.Add(1)
+	t.countFault(f, n)
 	f.run(n)
 	t.awaitServing(n)
 	if f.harmless {
@@ -164,6 +163,15 @@ func (t *tortureRun) inject(name string, f nodeFault) {
 		time.Sleep(t.lease) // its session may still run out
 		t.health.expectOnly(n)
 	}
-	faultCounts.Add(1)
+	t.countFault(f, n)
 	t.ioLoad.FailBack()
+}
+
+// countFault marks the start or the end of a fault on the nodes that it hits.
+func (t *tortureRun) countFault(f nodeFault, victim *lab.ClusterNode) {
+	for i, n := range t.Nodes {
+		if n == victim || f.hitsAll {
+			t.faultCounts[i].Add(1)
+		}
+	}
 }

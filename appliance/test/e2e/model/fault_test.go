@@ -51,6 +51,8 @@ func faults(t labtest.Timings) []fault {
 		stall("stall", 3*time.Second),
 		stall("long-stall", 10*time.Second),
 		stall("hang", 40*time.Second),
+		{name: "array", least: 10 * time.Second, most: 40 * time.Second, harmless: true, serves: true,
+			begin: pauseArray, end: resumeArray},
 		// Fencing by lease is not safe if a whole machine sleeps through its lease (cluster.md).
 		{name: "suspend", most: min(2*time.Second, t.Lease/4), harmless: true, serves: true,
 			begin: suspend, end: resume},
@@ -185,6 +187,10 @@ func restorePath(_ *worker, n *node) error { return n.RestorePath() }
 func powerOff(w *worker, n *node) error    { return n.PowerOff(w.ctx) }
 func isolate(w *worker, n *node) error     { return n.Isolate(w.ctx) }
 func reconnect(w *worker, n *node) error   { return n.Reconnect(w.ctx) }
+
+// pauseArray stops the LUN for all nodes.
+func pauseArray(w *worker, _ *node) error  { return w.cluster.PauseArray() }
+func resumeArray(w *worker, _ *node) error { return w.cluster.ResumeArray() }
 
 // unplug cuts the hosts' network too.
 func unplug(w *worker, n *node) error {

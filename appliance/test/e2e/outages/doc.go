@@ -1,3 +1,3 @@
-// Package outages tests faults that hit a whole server room at once, on nodes with kernels of their own and the
-// product's default timings.
+// Package outages tests faults that hit all nodes at once. Each node has a kernel of its own and the product's default
+// settings. LUNAR_LEASE sets a longer lease for a machine that does other work.
 package outages

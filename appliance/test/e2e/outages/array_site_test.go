@@ -1,0 +1,213 @@
+package outages
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/config"
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/labtest"
+	"lunar/internal/bars"
+	"lunar/internal/eventually"
+)
+
+const (
+	arrayImageSize = 64 << 20
+	// resumeLimit is the promised time from the array's return until I/O works again.
+	resumeLimit = 15 * time.Second
+)
+
+// arraySite is a cluster with one exported image, and the hosts that write to it.
+type arraySite struct {
+	*lab.Cluster
+	t   *testing.T
+	ctx context.Context //nolint:containedctx // of the test, whose helpers all need it
+	lab *lab.Lab
+
+	writers     []*hostWriter
+	stopWriters chan struct{}
+}
+
+func openArraySite(t *testing.T) *arraySite {
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("make suite NAME=outages runs it")
+	}
+	ctx, l := labtest.Open(t, 20*time.Minute, "qemu-io", "mkfs.xfs", "xfs_repair", "ip")
+	return &arraySite{t: t, ctx: ctx, lab: l, stopWriters: make(chan struct{})}
+}
+
+// startCluster starts three nodes with the product's timings.
+func (s *arraySite) startCluster(c lab.ClusterConfig) {
+	product := config.Default()
+	c.OwnKernels = true
+	c.Size = 512 << 20
+	c.Lease = cmp.Or(os.Getenv("LUNAR_LEASE"), time.Duration(product.Cluster.Lease).String())
+	c.InFlight = time.Duration(product.Fence.InFlight)
+	var err error
+	s.Cluster, err = s.lab.Cluster(s.ctx, c)
+	labtest.Check(s.t, err)
+}
+
+// serve starts a cluster on the lab's LUN, whose fence agent powers nodes off.
+func (s *arraySite) serve(c lab.ClusterConfig) {
+	c.Agent = lab.PowerSwitch
+	s.startCluster(c)
+	labtest.Check(s.t, s.Serve(s.ctx, arrayImageSize))
+}
+
+// startQEMUWriters starts two writers through each of the nodes: one overwrites, the other allocates.
+func (s *arraySite) startQEMUWriters(nodes ...*lab.ClusterNode) {
+	const pace = 400 * time.Millisecond
+	for _, n := range nodes {
+		s.startWriter("QEMU's overwrites through "+n.Name, s.openQEMU(n), pace)
+		s.startWriter("QEMU's first writes through "+n.Name, unmappingDisk{s.openQEMU(n)}, pace)
+	}
+}
+
+func (s *arraySite) startWriter(name string, d hostDisk, pace time.Duration) {
+	const stride = 4 << 20 / blockSize
+	w := &hostWriter{name: name, disk: d, first: int64(len(s.writers)) * stride, pace: pace, ended: make(chan struct{})}
+	s.writers = append(s.writers, w)
+	go w.run(s.stopWriters)
+}
+
+// awaitWrites waits until each writer has completed n more writes, and returns the name of the last.
+func (s *arraySite) awaitWrites(n int64) (slowest string) {
+	s.t.Helper()
+	var want []int64
+	for _, w := range s.writers {
+		want = append(want, w.written.Load()+n)
+	}
+	for i, w := range s.writers {
+		eventually.True(s.t, w.name+" continue", func() bool {
+			select {
+			case <-w.ended:
+				s.t.Fatalf("%s: %v", w.name, w.err)
+			default:
+			}
+			if w.written.Load() < want[i] {
+				slowest = w.name
+				return false
+			}
+			return true
+		})
+	}
+	return slowest
+}
+
+// finish stops the writers, and verifies their blocks through every node.
+func (s *arraySite) finish() {
+	close(s.stopWriters)
+	for _, w := range s.writers {
+		<-w.ended
+		labtest.Check(s.t, w.err)
+	}
+	for _, n := range s.Nodes {
+		d := s.openQEMU(n)
+		for _, w := range s.writers {
+			labtest.Check(s.t, w.verify(d))
+		}
+	}
+}
+
+// arrayFault is an outage of the array or of paths to it.
+type arrayFault struct {
+	name       string
+	lasts      time.Duration
+	begin, end func() error
+	remounts   bool // the coordinator may lose its mount
+	reported   bool // the status must show a paused array
+}
+
+// survive injects a fault while the writers run. LUNAR_FAULTS selects faults by their names.
+func (s *arraySite) survive(f arrayFault) {
+	s.t.Helper()
+	if only := os.Getenv("LUNAR_FAULTS"); only != "" && !slices.Contains(strings.Split(only, ","), f.name) {
+		return
+	}
+	s.awaitWhole()
+	s.awaitWrites(2 * blocksPerWriter)
+	epoch, incarnations := s.volumeOn(s.Nodes[0]).Epoch, s.incarnations()
+	s.t.Logf("%s: %s begins", time.Now().Format(time.TimeOnly), f.name)
+	labtest.Check(s.t, f.begin())
+	over := time.After(f.lasts)
+	if f.reported {
+		time.Sleep(f.lasts - 2*time.Second)
+		s.expectPauseInStatus()
+	}
+	<-over
+	labtest.Check(s.t, f.end())
+	back := time.Now()
+	slowest := s.awaitWrites(2) // the first may have been acknowledged before the outage
+	s.t.Logf("%s: all writers continue after %v; last: %s", f.name, time.Since(back).Round(100*time.Millisecond), slowest)
+	bars.Promise(s.t, "resuming after "+f.name, time.Since(back), resumeLimit)
+	s.awaitWhole()
+	if now := s.volumeOn(s.Nodes[0]).Epoch; now != epoch && !f.remounts {
+		s.t.Errorf("%s: the volume was unmounted: epoch %d, then %d", f.name, epoch, now)
+	}
+	s.expectNobodyFenced(incarnations)
+}
+
+func (s *arraySite) expectPauseInStatus() {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.ctx, 10*time.Second)
+	defer cancel()
+	status, err := s.Nodes[len(s.Nodes)-1].API.Status(ctx)
+	paused := slices.ContainsFunc(status.Problems, func(p api.Problem) bool {
+		return p.Health == api.HealthCritical && strings.Contains(p.Text, "no node reaches the LUN")
+	})
+	if err != nil || !paused {
+		s.t.Errorf("the status during the pause: %+v, %v", status.Problems, err)
+	}
+}
+
+func (s *arraySite) expectNobodyFenced(before map[string]uint64) {
+	s.t.Helper()
+	if now := s.incarnations(); !maps.Equal(before, now) {
+		s.t.Fatalf("a node has lost its session: incarnations %v, then %v", before, now)
+	}
+}
+
+func (s *arraySite) incarnations() map[string]uint64 {
+	nodes, err := s.Nodes[0].API.Nodes(s.ctx)
+	labtest.Check(s.t, err)
+	all := map[string]uint64{}
+	for i := range nodes {
+		all[nodes[i].Name] = nodes[i].Incarnation
+	}
+	return all
+}
+
+func (s *arraySite) volumeOn(n *lab.ClusterNode) api.Volume {
+	s.t.Helper()
+	v, err := n.API.Volume(s.ctx, lab.ClusterVolume)
+	labtest.Check(s.t, err)
+	return v.Volume
+}
+
+// awaitWhole waits until all nodes use the disk directly.
+func (s *arraySite) awaitWhole() {
+	s.t.Helper()
+	for _, n := range s.Nodes {
+		labtest.Check(s.t, n.AwaitState(s.ctx, api.Direct, eventually.Limit))
+	}
+}
+
+func (s *arraySite) coordinator() *lab.ClusterNode {
+	s.t.Helper()
+	n, err := s.Coordinator(s.ctx)
+	labtest.Check(s.t, err)
+	return n
+}
+
+func faultOfLength(prefix string, n int) (name string, lasts time.Duration) {
+	return fmt.Sprint(prefix, "-", n), time.Duration(n) * time.Second
+}
