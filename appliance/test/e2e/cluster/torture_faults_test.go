@@ -16,7 +16,6 @@ import (
 type nodeFault struct {
 	run               func(*lab.ClusterNode)
 	sparesCoordinator bool
-	hitsAll           bool // every node may lose its session, but none may be powered off
 	harmless          bool // no node may lose its cluster session
 	hitsAll           bool // requests to any node may time out
 }

@@ -50,18 +50,13 @@ func (t *tortureRun) cutAllPower(last *lab.ClusterNode) {
 	})
 }
 
-// injectEverywhere runs a fault that hits all nodes.
+// injectEverywhere runs a fault through which every node may lose its session, but none may be powered off.
 func (t *tortureRun) injectEverywhere(f nodeFault, n *lab.ClusterNode) {
-	countFault := func() {
-		for i := range t.faultCounts {
-			t.faultCounts[i].Add(1)
-		}
-	}
 	t.PowerOffs()
-	countFault()
+	t.countFault(f, n)
 	f.run(n)
 	t.health.expectOnly(t.Nodes...)
-	countFault()
+	t.countFault(f, n)
 	if off := t.PowerOffs(); len(off) > 0 {
 		t.t.Errorf("healthy nodes were powered off: %v", off)
 	}

@@ -150,7 +150,7 @@ func (t *tortureRun) inject(name string, f nodeFault) {
 	}
 	t.t.Logf("%s: %s of %s; %s coordinates", time.Now().Format("15:04:05.000"), name, n.Name, coordinator.Name)
 	t.counts[name]++
-	if f.hitsAll {
+	if f.hitsAll && !f.harmless {
 		t.injectEverywhere(f, n)
 		return
 	}
