@@ -32,7 +32,7 @@ func (c *Checker) Status(ctx context.Context) (api.Status, error) {
 // listImages lists the images of all volumes whose array is not paused. Listing those would wait for the disk.
 // Beside a critical problem it gives up early: a listing waits a minute for each volume without a coordinator, and the
 // status has to tell why there is none.
-func (c *Checker) listImages(ctx context.Context, a *statusBuilder) ([]api.Image, error) {
+func (c *Checker) listImages(ctx context.Context, a *statusBuilder) (all []api.Image, _ error) {
 	if slices.ContainsFunc(a.Problems, func(p api.Problem) bool { return p.Health == api.HealthCritical }) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, problemQueryLimit)
