@@ -29,5 +29,6 @@
 //	linter.sh     installs the linter
 //	sandbox.sh    keeps one test process from the others
 //	scratch.sh    chooses the folder for its files
+//	fuzz-overlay.sh corrects a race in Go's fuzzing
 //	leftovers.sh  finds what it left behind
 package test

@@ -191,7 +191,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	}
 	view := pt.mgr.membership.Current().View()
 	pt.expelAbsent(view)
-	pt.acknowledgeDetached(view)
+	pt.acknowledgeDetached(view) //nolint:contextcheck // it does not wait
 	pt.ApplyHolds(view.Holds[pt.v.ID])
 	return own, nil
 }
