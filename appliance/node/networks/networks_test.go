@@ -116,7 +116,7 @@ func TestStaleNetworksAreNotApplied(t *testing.T) {
 // This node loses its session during a leader election, and still evicts the silent node.
 func TestEvictionOutlivesOwnSession(t *testing.T) {
 	silent, calls := true, 0
-	lostTwice := func() error {
+	lostTwice := func(context.Context) error {
 		if calls++; calls <= 2 {
 			return fmt.Errorf("suspect: %w", elections.ErrSessionLost)
 		}

@@ -16,10 +16,12 @@ import (
 	"lunar/netft/detector"
 )
 
-// The time limit of evicting a silent node, and the pause between attempts.
+// The time limit of evicting a silent node, the pause between attempts, and that between two checks of
+// the verdict during an attempt.
 const (
 	suspectLimit = 10 * time.Second // covers a leader election of the database
 	suspectPause = 100 * time.Millisecond
+	recheckPause = 20 * time.Millisecond
 )
 
 // verdictHandler holds the state of ActOnVerdicts.
@@ -111,6 +113,10 @@ func (svc *Service) suspectSilent(node, reason string) {
 	if !ok {
 		return
 	}
+	verdict := &silenceVerdict{node: node}
+	if !svc.isSilent(verdict) {
+		return
+	}
 	m.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), suspectLimit)
 		defer cancel()
@@ -119,7 +125,7 @@ func (svc *Service) suspectSilent(node, reason string) {
 		case <-ctx.Done():
 			return
 		}
-		err := evictWhileSilent(ctx, func() bool { return svc.isSilent(node) }, func() error {
+		err := evictWhileSilent(ctx, func() bool { return svc.isSilent(verdict) }, func(ctx context.Context) error {
 			_, err := m.Elections.Suspect(ctx, node, present.Incarnation, reason)
 			return err
 		})
@@ -132,9 +138,9 @@ func (svc *Service) suspectSilent(node, reason string) {
 // evictWhileSilent calls suspect, and retries while the node stays silent and this node has no
 // session. The session may be lost while the database replaces a silent leader; a new one follows
 // soon.
-func evictWhileSilent(ctx context.Context, silent func() bool, suspect func() error) error {
+func evictWhileSilent(ctx context.Context, silent func() bool, suspect func(context.Context) error) error {
 	for silent() {
-		err := suspect()
+		err := attemptWhileSilent(ctx, silent, suspect)
 		if !errors.Is(err, elections.ErrSessionLost) || clock.Sleep(ctx, suspectPause) != nil {
 			return err
 		}
@@ -142,12 +148,57 @@ func evictWhileSilent(ctx context.Context, silent func() bool, suspect func() er
 	return nil
 }
 
-// isSilent reports whether netft still considers the node dead.
-func (svc *Service) isSilent(node string) bool {
+// attemptWhileSilent calls suspect once, and cancels it when the silence ends. Without a quorum the call
+// waits for the database, which returns together with the node that it would evict.
+func attemptWhileSilent(ctx context.Context, silent func() bool, suspect func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- suspect(ctx) }()
+	for {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(recheckPause):
+		}
+		if !silent() {
+			cancel()
+			<-done
+			return nil
+		}
+	}
+}
+
+// isSilent reports whether the verdict still justifies an eviction.
+func (svc *Service) isSilent(v *silenceVerdict) bool {
 	running := svc.fabric.Running()
-	return running != nil && slices.ContainsFunc(running.Paths(), func(p netft.PathStats) bool {
-		return p.Peer == node && p.Health == detector.Dead
-	})
+	return running != nil && v.holds(running.Paths(), running.FallbackRoutes())
+}
+
+// silenceVerdict is netft's verdict that a node is dead, followed until the node is evicted.
+type silenceVerdict struct {
+	node string
+	dead []string // the peers that were dead at any call of holds
+}
+
+// holds reports whether the node is still dead, and nothing suggests that this node was the one cut off.
+// A fallback route does, since it restores the database without heartbeats. So does the return of any
+// dead peer: after an outage of all networks, the others may be only a moment behind it. A node that is
+// spared in error loses its session when its lease expires.
+func (v *silenceVerdict) holds(paths []netft.PathStats, fallbacks []netft.FallbackRoute) bool {
+	silent := false
+	for i := range paths {
+		p := &paths[i]
+		isDead, wasDead := p.Health == detector.Dead, slices.Contains(v.dead, p.Peer)
+		if wasDead && !isDead {
+			return false
+		}
+		if isDead && !wasDead {
+			v.dead = append(v.dead, p.Peer)
+		}
+		silent = silent || isDead && p.Peer == v.node
+	}
+	return silent && len(fallbacks) == 0
 }
 
 // verdictText formats a verdict and its evidence for the log.
