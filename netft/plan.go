@@ -71,8 +71,7 @@ func (p *heartbeatPlan) addNetwork(own network.Interface, id uint16, n network.N
 			}
 			path := detector.Path{Peer: peer.Number, Network: id, Family: family}
 			p.locals[path] = local
-			// An IPv4 route can have an IPv6 next hop, but not the other way round.
-			if family == detector.IPv6 || !peer.Cluster.Is6() {
+			if canCarry(own, member.Interface, family, peer.Cluster) {
 				p.carriers[path] = min(own.MTU, member.Interface.MTU)
 			}
 			p.targets = append(p.targets, heartbeat.PathTarget{
@@ -81,6 +80,16 @@ func (p *heartbeatPlan) addNetwork(own network.Interface, id uint16, n network.N
 			p.watched = append(p.watched, detector.WatchedPath{Path: path, Down: down})
 		}
 	}
+}
+
+// canCarry reports whether the path of a family stands for the traffic to a cluster address. An IPv4
+// route can have an IPv6 next hop, but its packets remain IPv4, of which IPv6 heartbeats prove nothing.
+// So that hop serves only where there is no IPv4 path.
+func canCarry(own, peer network.Interface, family detector.Family, cluster netip.Addr) bool {
+	if family == detector.IPv4 {
+		return !cluster.Is6()
+	}
+	return !cluster.Is4() || !own.Address4().IsValid() || !peer.Address4().IsValid()
 }
 
 // pathAddresses returns the two addresses of a path. For IPv6 it prefers link-local ones, which

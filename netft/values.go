@@ -111,7 +111,8 @@ type PathStats struct {
 	Health        detector.Health
 	// Route is set if the cluster traffic to the peer uses this network.
 	Route bool
-	// HeartbeatsOnly is set on an IPv4 path if the cluster addresses are IPv6, which it cannot carry.
+	// HeartbeatsOnly is set on an IPv4 path if the cluster addresses are IPv6, and on an IPv6 path if
+	// they are IPv4 and the network has an IPv4 path to the peer.
 	HeartbeatsOnly bool
 	// MTU says whether full-size packets pass. It is not probed if HeartbeatsOnly is set.
 	MTU pathmtu.Result
