@@ -88,7 +88,7 @@ func (r *netlinkReader) list() ([]network.Interface, error) {
 		}
 	}
 	slices.SortFunc(out, func(a, b network.Interface) int { return cmp.Compare(a.Index, b.Index) })
-	return stack.withoutLowerDevices(out), nil
+	return stack.withoutPorts(out), nil
 }
 
 // routes returns the main routing tables of both families.

@@ -61,20 +61,14 @@ func (s deviceStack) device(l netlink.Link) (name string) {
 	return name
 }
 
-// withoutLowerDevices removes the interfaces that only carry others: the ports of bridges and bonds,
-// and the parents of VLANs that have addresses. The kernel gives them link-local addresses, by which
-// they would form networks that never work or are no redundancy. One with another address stays.
-func (s deviceStack) withoutLowerDevices(all []network.Interface) []network.Interface {
-	trunks := map[int]bool{}
-	for _, i := range all {
-		if l := s.byIndex[i.Index]; hasType(l, "vlan") && isConfigured(i) && s.lower(l) != nil {
-			trunks[l.Attrs().ParentIndex] = true
-		}
-	}
+// withoutPorts removes the ports of bridges and bonds. The kernel gives them link-local addresses, by
+// which they would form networks that never work. One with another address stays. So does the parent of
+// a VLAN, whose untagged network may carry the cluster.
+func (s deviceStack) withoutPorts(all []network.Interface) []network.Interface {
 	return slices.DeleteFunc(all, func(i network.Interface) bool {
 		master := s.byIndex[s.byIndex[i.Index].Attrs().MasterIndex]
 		isPort := master != nil && !hasType(master, "vrf")
-		return (isPort || trunks[i.Index]) && !isConfigured(i)
+		return isPort && !isConfigured(i)
 	})
 }
 

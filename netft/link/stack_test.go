@@ -6,6 +6,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"lunar/netft/internal/netnstest"
 	"lunar/netft/network"
 )
 
@@ -25,4 +26,19 @@ func TestBridges(t *testing.T) {
 	s.until("a bridge with a guest", "virbr0", func(i network.Interface) bool { return i.HostOnly && i.Device == "" })
 	a.Must(func() error { return netlink.LinkSetMaster(uplink, bridge) })
 	s.until("a bridge with an uplink", "virbr0", func(i network.Interface) bool { return !i.HostOnly && i.Device == "eth0" })
+}
+
+// A card with only a link-local address is a network of its own, whatever VLANs it carries.
+func TestParentOfAVLANIsListed(t *testing.T) {
+	stack := newDeviceStack([]netlink.Link{
+		&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 2, Name: "eth1"}},
+		&netlink.Vlan{LinkAttrs: netlink.LinkAttrs{Index: 3, Name: "eth1.20", ParentIndex: 2, NetNsID: -1}},
+	})
+	got := stack.withoutPorts([]network.Interface{
+		{Index: 2, Name: "eth1", Addresses: netnstest.Prefixes("fe80::1/64")},
+		{Index: 3, Name: "eth1.20", Addresses: netnstest.Prefixes("10.20.0.1/24")},
+	})
+	if len(got) != 2 {
+		t.Fatalf("listed: %+v", got)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -85,13 +86,16 @@ func TestBondAndVLANOnOwnKernels(t *testing.T) {
 		t.Error(err)
 	}
 
-	// A bond without an address of its own is only the VLAN's trunk, and no network.
+	// A bond without an address of its own remains a network by its link-local addresses.
 	for _, n := range b.Nodes {
 		b.shell(n, "ip -4 address flush dev bond0")
 	}
 	labtest.Check(t, lab.Poll(settleLimit, func() error {
 		all, err := n.API.Networks(b.ctx)
-		if err == nil && (len(all.Networks) != 1 || all.Networks[0].State != api.NetworkUp) {
+		down := func(w api.Network) bool { return w.State != api.NetworkUp }
+		up := slices.DeleteFunc(slices.Clone(all.Networks), down)
+		linkLocal := func(w api.Network) bool { return slices.Equal(w.Subnets, []string{"fe80::/64"}) }
+		if err == nil && (len(all.Networks) != 2 || len(up) != 2 || !slices.ContainsFunc(up, linkLocal)) {
 			err = fmt.Errorf("networks: %+v", all.Networks)
 		}
 		return err
