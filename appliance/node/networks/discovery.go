@@ -43,7 +43,7 @@ func (svc *Service) ChoosePortals(called netip.Addr, listed []iscsi.Peer) []iscs
 	if own.number == 0 {
 		return listed // evicted
 	}
-	return choosePortals(topo.View.Networks, called, listed, own, others)
+	return choosePortals(topo.View, called, listed, own, others)
 }
 
 // nodePortals says where a node listens for initiators.
@@ -55,7 +55,7 @@ type nodePortals struct {
 
 // choosePortals returns the portals for a host that has called an address of the node own, whose portals
 // come first. A host that calls a loopback address runs on that node, and needs no second path to it.
-func choosePortals(networks []network.Network, called netip.Addr, listed []iscsi.Peer, own nodePortals,
+func choosePortals(view network.View, called netip.Addr, listed []iscsi.Peer, own nodePortals,
 	others []nodePortals,
 ) (out []iscsi.Peer) {
 	var listening []string
@@ -70,7 +70,7 @@ func choosePortals(networks []network.Network, called netip.Addr, listed []iscsi
 	own.published = append(listening, own.published...)
 	for _, n := range append([]nodePortals{own}, others...) {
 		first := len(out)
-		for _, address := range n.portalsFor(networks, called) {
+		for _, address := range n.portalsFor(view, called) {
 			if p := (iscsi.Peer{Address: address, Group: n.number}); len(out) < maxPortals && !slices.Contains(out[first:], p) {
 				out = append(out, p)
 			}
@@ -85,17 +85,21 @@ const maxPortals = 2 * iscsi.MaxPeers
 // portalsFor returns the node's portals for a host that has called an address of any node.
 //
 // The host reaches the network that it has called, so it gets the node's portals there besides the
-// published ones. If that network has no gateway and is no client network, it is a storage network whose
-// role nobody has set. The host then gets no portals on networks with a gateway, which would put its disks
-// on the management network. A network that has a gateway and is no client network was closed to clients
-// on purpose, and adds nothing.
-func (n *nodePortals) portalsFor(networks []network.Network, called netip.Addr) []string {
+// published ones, if the node's interface runs. If that network has no gateway, is no client network and
+// has a role that nobody has set, it is taken for a storage network. The host then gets no portals on
+// networks with a gateway, which would put its disks on the management network. A network that has a
+// gateway and is no client network was closed to clients on purpose, and adds nothing.
+func (n *nodePortals) portalsFor(view network.View, called netip.Addr) []string {
+	networks := view.Networks
 	asked := networkOf(networks, called)
 	if asked == nil || asked.Local || asked.Gateway && !isForClients(networks, asked) {
 		return n.published
 	}
-	portals := slices.Clone(n.published)
 	member, _ := asked.Member(n.number)
+	if !member.Interface.Running() {
+		return n.published
+	}
+	portals := slices.Clone(n.published)
 	for _, p := range member.Interface.Addresses {
 		if a := p.Addr(); a.Is4() == called.Is4() && !a.IsLinkLocalUnicast() {
 			for _, port := range n.wildcardPorts {
@@ -108,7 +112,10 @@ func (n *nodePortals) portalsFor(networks []network.Network, called netip.Addr) 
 		return networkOf(networks, at.Addr())
 	}
 	onAsked := slices.ContainsFunc(portals, func(portal string) bool { return networkOfPortal(portal) == asked })
-	if !onAsked || isForClients(networks, asked) {
+	roleSet := slices.ContainsFunc(view.Settings, func(s network.Setting) bool {
+		return s.Name == asked.Name && s.Role != network.RoleAuto
+	})
+	if !onAsked || roleSet || isForClients(networks, asked) {
 		return portals
 	}
 	return slices.DeleteFunc(portals, func(portal string) bool {

@@ -16,13 +16,16 @@ func TestDiscoveryFollowsTheAskedNetwork(t *testing.T) {
 	for name, tt := range map[string]struct {
 		called              string
 		management, storage network.Role
+		unplugged           bool // the other node's storage card
 		change              func(own, other *nodePortals)
 		want                string
 	}{
 		"on the management network":  {called: "10.0.1.1", want: "10.0.1.1,1 10.0.1.2,2"},
 		"on the storage network":     {called: "10.0.2.1", want: "10.0.2.1,1 10.0.2.2,2"},
 		"at a floating address":      {called: "10.0.2.99", want: "10.0.2.99,1 10.0.2.1,1 10.0.2.2,2"},
-		"storage with the role none": {called: "10.0.2.1", storage: network.RoleNone, want: "10.0.2.1,1 10.0.2.2,2"},
+		"storage with the role none": {called: "10.0.2.1", storage: network.RoleNone, want: both},
+		"storage with a role set":    {called: "10.0.2.1", storage: network.RoleCluster, want: both},
+		"a card without carrier":     {called: "10.0.2.1", unplugged: true, want: "10.0.2.1,1 10.0.1.2,2"},
 		"two client networks":        {called: "10.0.2.1", storage: network.RoleClusterAndClient, want: both},
 		"management closed to clients": {called: "10.0.1.1", management: network.RoleCluster,
 			storage: network.RoleClusterAndClient, want: "10.0.1.1,1 10.0.2.1,1 10.0.2.2,2"},
@@ -43,10 +46,12 @@ func TestDiscoveryFollowsTheAskedNetwork(t *testing.T) {
 		settings := network.Group(dualStack(), nil).Settings
 		settings[0].Role = tt.management
 		settings[1].Role = tt.storage
-		networks := network.Group(dualStack(), settings).Networks
+		members := dualStack()
+		members[1].Interfaces[1].Carrier = !tt.unplugged
+		view := network.Group(members, settings)
 		nodes := []nodePortals{{number: 1, wildcardPorts: []uint16{3260}}, {number: 2, wildcardPorts: []uint16{3260}}}
 		for i := range nodes {
-			for _, a := range clientAddresses(networks, nodes[i].number) {
+			for _, a := range clientAddresses(view.Networks, nodes[i].number) {
 				nodes[i].published = append(nodes[i].published, a.String()+":3260")
 			}
 		}
@@ -55,7 +60,7 @@ func TestDiscoveryFollowsTheAskedNetwork(t *testing.T) {
 		}
 		listed := []iscsi.Peer{{Address: tt.called + ":3260", Group: 1}, {Address: "192.0.2.9:3260", Group: 9}}
 		var got []string
-		for _, p := range choosePortals(networks, netip.MustParseAddr(tt.called), listed, nodes[0], nodes[1:]) {
+		for _, p := range choosePortals(view, netip.MustParseAddr(tt.called), listed, nodes[0], nodes[1:]) {
 			got = append(got, fmt.Sprintf("%s,%d", strings.TrimSuffix(p.Address, ":3260"), p.Group))
 		}
 		if strings.Join(got, " ") != tt.want {
