@@ -7,7 +7,7 @@
 // because the path may be down or the daemon stalled. The Prober then sends four times as often,
 // and follows each full-size probe with a small control probe. The path is Blocked when four control
 // probes are answered and no full-size one is. It passes again after five full-size answers in a
-// row.
+// row. Each relapse doubles that number, up to 160, and 1500 answers without a relapse reset it.
 //
 // While a path is Blocked, a binary search finds the largest size that passes. The search repeats,
 // since that size can change.

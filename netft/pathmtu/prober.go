@@ -13,6 +13,10 @@ const (
 	blockAfter = 4
 	// passAfter is the number of consecutive full-size answers that end Blocked.
 	passAfter = 5
+	// maxDoublings bounds how often relapses double passAfter.
+	maxDoublings = 5
+	// forgiveAfter is the number of full-size answers after the end of Blocked that cancel the doubling.
+	forgiveAfter = 1500
 	// trialControls is the number of control answers after which the search gives up on a size.
 	trialControls = 2
 )
@@ -50,7 +54,7 @@ const (
 )
 
 // rule is a set of rules. The simulation disables each in turn to prove that it notices.
-type rule uint8
+type rule uint16
 
 const (
 	ruleControl  rule = 1 << iota // only answered control probes count against a path
@@ -59,6 +63,9 @@ const (
 	ruleSameSize                  // an answer counts only with the size of its probe
 	ruleNewer                     // a repeated or replayed answer does not count
 	ruleResearch                  // the search repeats
+	ruleBackOff                   // each relapse doubles the answers that unblock a path
+	ruleBounded                   // the doubling ends
+	ruleForgive                   // a long time without a relapse cancels the doubling
 )
 
 // Prober judges one path.
@@ -75,6 +82,8 @@ type Prober struct {
 	lastControl uint64
 	misses      int // control answers since the last full-size answer
 	streak      int // consecutive rounds with a full-size answer
+	doublings   int // of passAfter, for the present or next time that the path is Blocked
+	passed      int // full-size answers since the path was last Blocked, up to forgiveAfter
 	search      sizeSearch
 }
 
@@ -158,8 +167,25 @@ func (p *Prober) fullAnswered(round uint64) {
 	p.lastFull = round
 	p.misses = 0
 	p.waiting = false
-	if p.result.State != Blocked || p.streak >= passAfter || !p.enabled(ruleHoldDown) {
-		p.result = Result{State: Passes, Size: p.result.Size}
+	if p.result.State == Blocked {
+		if p.streak < passAfter<<p.doublings && p.enabled(ruleHoldDown) {
+			return
+		}
+		p.backOff()
+	}
+	p.result = Result{State: Passes, Size: p.result.Size}
+	p.passed = min(p.passed+1, forgiveAfter)
+	if p.passed == forgiveAfter && p.enabled(ruleForgive) {
+		p.doublings = 0
+	}
+}
+
+// backOff raises the streak that will end a relapse. A path that loses only some full-size packets
+// produces short streaks by chance.
+func (p *Prober) backOff() {
+	p.passed = 0
+	if p.enabled(ruleBackOff) && (p.doublings < maxDoublings || !p.enabled(ruleBounded)) {
+		p.doublings++
 	}
 }
 

@@ -2,6 +2,7 @@ package pathmtu
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -20,6 +21,11 @@ const (
 	blockWithin  = 6 * simInterval
 	passWithin   = 20 * simInterval
 	searchWithin = 25 * time.Second // the rest of one search, and a whole one
+
+	relapseSeeds   = 30
+	maxReturns     = 3 // to a path that loses half of the large packets
+	longestBackOff = 35 * time.Second
+	forgivenWithin = 6 * time.Minute
 )
 
 // phase is the behaviour of the simulated path for a while.
@@ -29,6 +35,7 @@ type phase struct {
 	truncates bool // a packet above the limit is cut instead of dropped
 	oddOneOut int  // if not 0, full-size probes in bursts of two get the opposite treatment this often
 	replays   bool // old answers arrive again
+	partial   bool // half of the packets above the limit pass
 }
 
 type answer struct {
@@ -44,6 +51,7 @@ type simPath struct {
 	inFlight []answer
 	recorded []Probe
 	fulls    int // full-size probes sent
+	returns  int // from Blocked to Passes
 }
 
 func (s *simPath) drawPhase() phase {
@@ -59,7 +67,7 @@ func (s *simPath) drawPhase() phase {
 
 // carry sends a probe and schedules its answer. odd says whether the exceptions of the phase apply.
 func (s *simPath) carry(ph phase, probe Probe, odd bool) {
-	passes := probe.Size <= ph.limit
+	passes := probe.Size <= ph.limit || ph.partial && s.r.IntN(2) == 0
 	if probe.Size == s.size {
 		s.fulls++
 		if odd && ph.oddOneOut != 0 && s.fulls%ph.oddOneOut < 2 {
@@ -81,6 +89,7 @@ func (s *simPath) carry(ph phase, probe Probe, odd bool) {
 
 func (s *simPath) tick(ph phase, odd bool) {
 	s.now += simTick
+	before := s.p.Result().State
 	slices.SortStableFunc(s.inFlight, func(a, b answer) int { return cmp.Compare(a.at, b.at) })
 	for len(s.inFlight) > 0 && s.inFlight[0].at <= s.now {
 		s.p.Answer(s.inFlight[0].ID, s.inFlight[0].Size)
@@ -90,13 +99,16 @@ func (s *simPath) tick(ph phase, odd bool) {
 		probe := s.recorded[s.r.IntN(old)]
 		s.p.Answer(probe.ID, probe.Size)
 	}
+	if before == Blocked && s.p.Result().State == Passes {
+		s.returns++
+	}
 	for _, probe := range s.p.Next(s.now, nil) {
 		s.carry(ph, probe, odd)
 	}
 }
 
 // check compares the verdict with the path, which has been in the phase for elapsed.
-func (s *simPath) check(ph phase, before Result, elapsed time.Duration) error {
+func (s *simPath) check(ph phase, before Result, elapsed, holdDown time.Duration) error {
 	got := s.p.Result()
 	switch {
 	case ph.silent:
@@ -104,7 +116,7 @@ func (s *simPath) check(ph phase, before Result, elapsed time.Duration) error {
 			return fmt.Errorf("silence has changed the verdict from %+v to %+v", before, got)
 		}
 	case ph.limit == s.size:
-		if got.State != Passes && (before.State == Passes || elapsed > passWithin) {
+		if got.State != Passes && (before.State == Passes || elapsed > holdDown) {
 			return fmt.Errorf("a sound path is %+v", got)
 		}
 	case got.State != Blocked && (before.State == Blocked || elapsed > blockWithin):
@@ -115,16 +127,22 @@ func (s *simPath) check(ph phase, before Result, elapsed time.Duration) error {
 	return nil
 }
 
-func simulate(seed uint64, disabled rule) error {
+func newSimPath(seed uint64, disabled rule) *simPath {
 	s := &simPath{r: rand.New(rand.NewPCG(seed, 1)), now: time.Hour}
 	s.size = []int{1500, 4000, 9000}[s.r.IntN(3)]
 	s.p = New(s.size, simInterval, s.now)
 	s.p.disabled = disabled
+	return s
+}
+
+func simulate(seed uint64, disabled rule) error {
+	s := newSimPath(seed, disabled)
 	for range 5 {
 		ph, before, fulls := s.drawPhase(), s.p.Result(), s.fulls
+		holdDown := passWithin << s.returns
 		for elapsed := simTick; elapsed <= phaseLength; elapsed += simTick {
-			s.tick(ph, elapsed > passWithin && elapsed < phaseLength-passWithin)
-			if err := s.check(ph, before, elapsed); err != nil {
+			s.tick(ph, elapsed > holdDown && elapsed < phaseLength-passWithin)
+			if err := s.check(ph, before, elapsed, holdDown); err != nil {
 				return fmt.Errorf("%v into %+v: %w", elapsed, ph, err)
 			}
 		}
@@ -134,6 +152,55 @@ func simulate(seed uint64, disabled rule) error {
 		}
 	}
 	return nil
+}
+
+// run keeps the path in a phase for a while, and returns the verdict.
+func (s *simPath) run(ph phase, length time.Duration) State {
+	for end := s.now + length; s.now < end; {
+		s.tick(ph, false)
+	}
+	return s.p.Result().State
+}
+
+// simulateRelapses takes a path through a partial black hole, a series of whole ones, and a last one
+// after a long time.
+func simulateRelapses(seed uint64, disabled rule) error {
+	s := newSimPath(seed, disabled)
+	sound, hole := phase{limit: s.size}, phase{limit: 1280}
+	s.run(phase{limit: 1280, partial: true}, 5*time.Minute)
+	if s.returns > maxReturns {
+		return fmt.Errorf("a partial black hole has passed %d times", s.returns)
+	}
+	for i := range 8 {
+		if s.run(hole, time.Second) != Blocked || s.run(sound, longestBackOff) != Passes {
+			return fmt.Errorf("after relapse %d, a sound path is %+v", i, s.p.Result())
+		}
+	}
+	if s.run(hole, time.Second) != Blocked || s.run(sound, longestBackOff/2) != Blocked {
+		return errors.New("short clean periods have ended the back-off")
+	}
+	s.run(sound, forgivenWithin)
+	if s.run(hole, time.Second) != Blocked || s.run(sound, passWithin) != Passes {
+		return errors.New("old relapses still delay the path")
+	}
+	return nil
+}
+
+func TestRelapses(t *testing.T) {
+	for _, seed := range seeds.List(t, relapseSeeds) {
+		if err := simulateRelapses(seed, 0); err != nil {
+			t.Fatalf("LUNAR_SEED=%d: %v", seed, err)
+		}
+	}
+}
+
+func TestRelapseMutants(t *testing.T) {
+	for name, disabled := range map[string]rule{"back-off": ruleBackOff, "bound": ruleBounded, "reset": ruleForgive} {
+		fails := func(seed uint64) bool { return simulateRelapses(seed, disabled) != nil }
+		if !slices.ContainsFunc(seeds.Fixed(relapseSeeds), fails) {
+			t.Errorf("no seed fails without the rule %q", name)
+		}
+	}
 }
 
 // TestSimulation takes a path through black holes, outages, loss, reordering and replays.
