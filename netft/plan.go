@@ -49,7 +49,7 @@ func makePlan(number uint16, networks []network.Network, peers []Peer) heartbeat
 // addNetwork adds the paths over one network.
 func (p *heartbeatPlan) addNetwork(own network.Interface, id uint16, n network.Network, peers []Peer) {
 	p.interfaces = append(p.interfaces, heartbeat.Interface{
-		Index: own.Index, Name: own.Name, Network: id,
+		Index: own.Index, Name: own.Name, Network: id, Addresses: own.Addresses,
 		IPv4: own.Address4().IsValid(), IPv6: !own.IPv6Disabled && own.Address6().IsValid(),
 	})
 	down := ""

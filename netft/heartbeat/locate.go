@@ -1,6 +1,7 @@
 package heartbeat
 
 import (
+	"encoding/binary"
 	"errors"
 	"net/netip"
 
@@ -11,7 +12,8 @@ import (
 
 // querySize is the length of a query of package locate, and of its answer. Both are signed like a
 // probe and name the network 0, since the two nodes may not agree on the networks. The answer echoes
-// the query's sequence and incarnation. Release 0.7 counts a query as misplaced and ignores it.
+// the query's sequence and incarnation, and has its own source address in the fields Sent and Hold, so
+// that a copy from another address is no next hop. Release 0.7 counts a query as misplaced and ignores it.
 const querySize = beat.Size + 2
 
 // allMachines are the addresses that reach every machine on a link.
@@ -67,14 +69,50 @@ func (h *Service) handleQuery(s *udpSocket, b []byte, from netip.Addr) {
 	case m.Network != 0 || detector.Family(m.Family) != s.family:
 		h.counters.Misplaced++
 	case m.Kind == beat.Beat:
-		answer := beat.Message{
-			Kind: beat.Answer, From: h.o.Number, To: m.From, Family: m.Family, Age: beat.AgeUnknown,
-			Incarnation: h.o.Incarnation, Sequence: m.Sequence, Echo: m.Incarnation,
-		}
-		h.sendProbe(s, &answer, from, querySize)
+		h.answerQuery(s, &m, from)
+	case signedSource(&m) != from:
+		h.counters.Misplaced++
 	case m.Echo == h.o.Incarnation:
 		if h.finder.Answer(locate.Query{Peer: m.From, ID: m.Sequence}, locate.Location{Interface: s.index, Address: from}) {
 			h.o.Changed()
 		}
 	}
+}
+
+func (h *Service) answerQuery(s *udpSocket, query *beat.Message, to netip.Addr) {
+	source := sourceFor(s.addresses, to)
+	answer := beat.Message{
+		Kind: beat.Answer, From: h.o.Number, To: query.From, Family: query.Family, Age: beat.AgeUnknown,
+		Incarnation: h.o.Incarnation, Sequence: query.Sequence, Echo: query.Incarnation,
+	}
+	setSource(&answer, source)
+	b := h.sealProbe(&answer, querySize)
+	if !source.IsValid() || s.sendFrom(b, source, sockaddr(to, s.index, h.o.Port)) != nil {
+		h.counters.Unsent++
+	}
+}
+
+// sourceFor returns the address in the subnet of to, or else the first of its family, or the zero Addr.
+func sourceFor(own []netip.Prefix, to netip.Addr) (source netip.Addr) {
+	for _, p := range own {
+		if p.Contains(to) {
+			return p.Addr()
+		}
+		if !source.IsValid() && p.Addr().Is4() == to.Is4() {
+			source = p.Addr()
+		}
+	}
+	return source
+}
+
+func setSource(answer *beat.Message, source netip.Addr) {
+	b := source.As16()
+	answer.Sent, answer.Hold = binary.BigEndian.Uint64(b[:8]), binary.BigEndian.Uint64(b[8:])
+}
+
+func signedSource(answer *beat.Message) netip.Addr {
+	var b [16]byte
+	binary.BigEndian.PutUint64(b[:8], answer.Sent)
+	binary.BigEndian.PutUint64(b[8:], answer.Hold)
+	return netip.AddrFrom16(b).Unmap()
 }

@@ -65,6 +65,7 @@ func FuzzProbe(f *testing.F) {
 		m := beat.Message{
 			Kind: beat.Kind(kind), From: from, To: 2, Network: network, Family: beat.IPv4, Incarnation: 5, Sequence: id, Echo: echo,
 		}
+		setSource(&m, netip.MustParseAddr("192.0.2.1"))
 		s := &udpSocket{socketKey: socketKey{1, detector.IPv4}, network: at.Network, fd: -1}
 		h.handleDatagram(s, h.sealProbe(&m, max(int(length), beat.Size+1)), netip.MustParseAddr("192.0.2.1"), Now())
 		genuine := m.Kind == beat.Answer && from == at.Peer && network == at.Network && id == sent.ID &&

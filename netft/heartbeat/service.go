@@ -73,6 +73,8 @@ type Interface struct {
 	Network uint16
 	// IPv4 and IPv6 are set if it has an address of that family.
 	IPv4, IPv6 bool
+	// Addresses are those from which it may answer a search.
+	Addresses []netip.Prefix
 }
 
 // PathTarget is the destination of a path's heartbeats.

@@ -50,7 +50,7 @@ func (h *Service) openSockets(interfaces []Interface) error {
 	var errs []error
 	for at, i := range wanted {
 		if s := h.sockets[at]; s != nil {
-			s.network = i.Network
+			s.network, s.addresses = i.Network, i.Addresses
 			continue
 		}
 		s, err := openSocket(at, i.Name, h.o.Port)
@@ -58,7 +58,7 @@ func (h *Service) openSockets(interfaces []Interface) error {
 			errs = append(errs, err)
 			continue
 		}
-		s.network = i.Network
+		s.network, s.addresses = i.Network, i.Addresses
 		h.sockets[at] = s
 	}
 	return errors.Join(errs...)

@@ -32,9 +32,10 @@ const (
 // udpSocket is bound to one interface, family and port.
 type udpSocket struct {
 	socketKey
-	name    string
-	network uint16
-	fd      int
+	name      string
+	network   uint16
+	addresses []netip.Prefix // of the interface
+	fd        int
 }
 
 // openSocket works in the network namespace of the calling thread.
@@ -87,6 +88,17 @@ func (s *udpSocket) close() error { return os.NewSyscallError("close", unix.Clos
 
 func (s *udpSocket) send(b []byte, to unix.Sockaddr) error {
 	return unix.Sendto(s.fd, b, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, to)
+}
+
+// sendFrom is send with a given source, which must be an address of this machine.
+func (s *udpSocket) sendFrom(b []byte, source netip.Addr, to unix.Sockaddr) error {
+	var info []byte
+	if source.Is4() {
+		info = unix.PktInfo4(&unix.Inet4Pktinfo{Ifindex: int32(s.index), Spec_dst: source.As4()})
+	} else {
+		info = unix.PktInfo6(&unix.Inet6Pktinfo{Ifindex: uint32(s.index), Addr: source.As16()})
+	}
+	return unix.Sendmsg(s.fd, b, info, to, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
 // receive reads a datagram and returns its length, its source and its arrival time in
