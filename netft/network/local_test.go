@@ -27,6 +27,8 @@ func TestLocalNetworks(t *testing.T) {
 		"bridges for guests only": {[]Interface{hostOnly("vmbr1", "fe80::1/64"), hostOnly("vmbr1", "fe80::2/64")}, true},
 		"bridges with a virtual uplink": {
 			[]Interface{hostOnly("br0", "10.1.0.1/24"), hostOnly("br0", "10.1.0.2/24")}, false},
+		"an anycast gateway": {[]Interface{
+			hostOnly("br0", "10.1.0.1/24", "10.1.0.11/24"), hostOnly("br0", "10.1.0.1/24", "10.1.0.12/24")}, false},
 		"a node that is a guest of another": {[]Interface{hostOnly("virbr0", libvirt), iface("eth1", "192.168.122.9/24")}, false},
 		"a duplicate address on cards":      {[]Interface{iface("eth1", libvirt), iface("eth1", libvirt)}, false},
 		"a default route":                   {[]Interface{routed}, false},
