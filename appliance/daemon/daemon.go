@@ -111,13 +111,26 @@ func (d *Daemon) openDatabase(ctx context.Context) (err error) {
 		Dir: d.config.StateDir, Node: d.config.Node.Name, Config: d.config.Cluster, Log: d.log, NodeAPI: d.peerHandler, Network: d.fabric,
 		PeerAddresses: d.fabric.PeerAddresses,
 	})
-	if errors.Is(err, store.ErrUnavailable) || errors.Is(err, members.ErrAddress) {
-		if change := d.fabric.AddressChange(ctx); change != "" {
-			return fmt.Errorf("%w; %s", err, change)
-		}
+	return explainFailedOpen(err, func() string { return d.fabric.AddressChange(ctx) })
+}
+
+// explainFailedOpen adds advice to an error of cluster.Open. The usual cause comes first, and the
+// command that cannot be undone last.
+func explainFailedOpen(err error, addressChange func() string) error {
+	unavailable := errors.Is(err, store.ErrUnavailable)
+	if !unavailable && !errors.Is(err, members.ErrAddress) {
+		return err
 	}
-	if errors.Is(err, store.ErrUnavailable) {
-		return fmt.Errorf("%w; if the cluster has evicted this node, `lunarctl cluster leave --force` makes it a node of its own", err)
+	if unavailable {
+		err = fmt.Errorf("%w; this node waits for the other nodes and retries by itself, since systemd starts "+
+			"lunard again: it needs no command once most of the nodes that vote are up and reach each other", err)
+	}
+	if change := addressChange(); change != "" {
+		err = fmt.Errorf("%w; %s", err, change)
+	}
+	if unavailable {
+		err = fmt.Errorf("%w; only if the cluster has evicted this node, `lunarctl cluster leave --force` makes "+
+			"it a node of its own", err)
 	}
 	return err
 }
