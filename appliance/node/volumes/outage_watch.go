@@ -48,7 +48,9 @@ func (w *outageWatcher) step(ctx context.Context) {
 	disk := io.Disk()
 	w.drained = was.arrayDown() && disk == volume.DiskWorking && (w.drained || w.awaitIO(ctx))
 	facts := outageFacts{disk: disk, drained: w.drained, stopping: w.attacher.shutdown.Draining() || io.GoingOffline()}
-	facts.addCluster(w.attacher.membership.Current().View(), w.attacher.name, w.v.ID)
+	if m := w.attacher.membership.Current(); m != nil {
+		facts.addCluster(m.View(), w.attacher.name, w.v.ID)
+	}
 	now := w.tracker.step(time.Since(w.began), facts)
 	// First, so that no queued write follows one that is resumed. A node without a session must end its I/O.
 	if now.stopQueue || disk != volume.DiskWorking && io.Status().Reason&volume.LeaseLost != 0 {
