@@ -1,10 +1,12 @@
 package outages
 
 import (
+	"regexp"
 	"testing"
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/node/lease"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/internal/bars"
@@ -55,19 +57,9 @@ func TestArrayPathLostByOneNode(t *testing.T) {
 	s := openArraySite(t)
 	s.serve(lab.ClusterConfig{})
 	incarnations := s.incarnations()
-
-	// The unmount reports the failed write of the log. No mount remains, so there is nobody to fence.
 	first := s.coordinator()
-	d := s.openQEMU(first)
-	labtest.Check(t, d.write(0, 1))
-	labtest.Check(t, d.write(0, 2))
-	labtest.Check(t, first.CutPath())
-	labtest.Check(t, s.Move(s.ctx, s.Others(first)[0]))
-	labtest.Check(t, first.RestorePath())
-	s.expectNobodyFenced(incarnations)
-
 	s.startQEMUWriters(s.Nodes...)
-	for _, n := range []*lab.ClusterNode{first, s.coordinator()} {
+	for _, n := range []*lab.ClusterNode{s.Others(first)[0], first} {
 		s.awaitWhole()
 		s.awaitWrites(2 * blocksPerWriter)
 		labtest.Check(t, n.CutPath())
@@ -80,4 +72,24 @@ func TestArrayPathLostByOneNode(t *testing.T) {
 	}
 	s.finish()
 	s.expectNobodyFenced(incarnations)
+}
+
+// TestArrayStallsInAHandover stalls the coordinator's disk until its unmount has timed out. The second try leaves no
+// mount behind, so there is nobody to fence.
+func TestArrayStallsInAHandover(t *testing.T) {
+	s := openArraySite(t)
+	s.serve(lab.ClusterConfig{})
+	incarnations, n := s.incarnations(), s.coordinator()
+	s.startQEMUWriters(n)
+	s.awaitWrites(2 * blocksPerWriter)
+	labtest.Check(t, n.PausePath())
+	time.Sleep(time.Second) // until the writers' I/O is in the kernel
+	time.AfterFunc(lease.HandOverLimit+2*time.Second, func() { _ = n.ResumePath() })
+	labtest.Check(t, s.Move(s.ctx, s.Others(n)[0]))
+	s.expectNobodyFenced(incarnations)
+	if !regexp.MustCompile(`volume handed over.* err="`).MatchString(n.Log()) {
+		t.Error("the unmount has not timed out")
+	}
+	s.awaitWrites(2)
+	s.finish()
 }

@@ -54,6 +54,11 @@ func (s *arraySite) startCluster(c lab.ClusterConfig) {
 	var err error
 	s.Cluster, err = s.lab.Cluster(s.ctx, c)
 	labtest.Check(s.t, err)
+	s.t.Cleanup(func() { // all together, or the last node would wait for a majority
+		if err := s.Stop(); err != nil {
+			s.t.Error(err)
+		}
+	})
 }
 
 // serve starts a cluster on the lab's LUN, whose fence agent powers nodes off.
