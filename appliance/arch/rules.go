@@ -104,7 +104,7 @@ var applianceLayers = []Layer{
 
 // standaloneLayers lists what runs outside lunard's main process, and must not depend on it.
 var standaloneLayers = []Layer{
-	{"appliance/node/fence/guard", nil},
+	{"appliance/node/fence/guard", []string{"datapath/device"}},
 	{"appliance/service/clusterfs/publish", nil},
 	{"appliance/service/transfer/diskfile", []string{"appliance/api", "appliance/internal", "datapath/wire/nbd"}},
 	{"appliance/cmd/lunarctl", []string{

@@ -27,6 +27,7 @@ const (
 )
 
 func TestMain(m *testing.M) {
+	stopQueueing = reportStopQueueing
 	Main()
 	os.Setenv("GORACE", "atexit_sleep_ms=0") // the race detector delays each exit by a second
 	if os.Getenv(childMark) != "" {
@@ -38,7 +39,7 @@ func TestMain(m *testing.M) {
 
 // daemon is a child of the test that has a guard and a deadline, which it does not renew.
 func daemon() {
-	g, err := Start(context.Background(), Options{})
+	g, err := Start(context.Background(), Options{Linger: time.Minute})
 	if err != nil {
 		panic(err)
 	}
@@ -53,6 +54,9 @@ func daemon() {
 	}
 	if err := g.Renew(Now() + ahead); err != nil {
 		panic(err)
+	}
+	if path := os.Getenv(childDevice); path != "" {
+		watchInChild(g, path)
 	}
 	fmt.Fprintln(os.Stderr, "ready", int64(g.Deadline()))
 	time.Sleep(time.Hour)

@@ -66,6 +66,8 @@ type server struct {
 	peers       *peerServer // nil until credentials arrive
 	killRequest wakeEvent   // raised when a peer asks to end the daemon
 	exitProof
+
+	idle <-chan struct{} // set by terminate; see failQueues
 }
 
 func newServer(log *slog.Logger) (*server, error) {

@@ -173,16 +173,17 @@ func (n *peerServer) serveConn(plain net.Conn) {
 // lingerForPeers keeps serving other nodes after the daemon's end, until a later guard of this node
 // takes over, Options.Linger has passed, or SIGTERM arrives.
 func (s *server) lingerForPeers() {
-	if _, latest := s.shared.incarnations(); s.peers == nil || latest == 0 {
-		return
-	}
-	go s.proveEarly()
 	sigterm := make(chan os.Signal, 1)
 	signal.Notify(sigterm, syscall.SIGTERM)
-	s.log.Info("the guard remains to answer other nodes", "for", s.linger)
+	done := s.idle // even if no peer can ask
+	if _, latest := s.shared.incarnations(); s.peers != nil && latest != 0 {
+		done = s.yielded
+		go s.proveEarly()
+		s.log.Info("the guard remains to answer other nodes", "for", s.linger)
+	}
 	select {
 	case <-sigterm:
-	case <-s.yielded:
+	case <-done:
 	case <-time.After(s.linger):
 	}
 }

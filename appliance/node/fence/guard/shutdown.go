@@ -69,6 +69,7 @@ type shutdownResult struct {
 func (s *server) terminate(reason shutdownReason) error {
 	began := Now()
 	killed := kill()
+	s.idle = s.failQueues()
 	results := make(chan shutdownResult, len(s.mounts))
 	for volume, f := range s.mounts {
 		go func() {
