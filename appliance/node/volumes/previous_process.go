@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"lunar/appliance/node/fence/guard"
@@ -33,8 +34,8 @@ func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired boo
 	if err != nil {
 		return false, err
 	}
+	defer keepFailingQueues(ctx, paths, device.StopQueueing)()
 	for _, path := range paths {
-		_, _ = device.StopQueueing(path) // a failure shows in the wait below
 		if err := awaitUnmarked(ctx, path); err != nil {
 			return false, fmt.Errorf("what lunard had under way on %s when it ended: %w", path, err)
 		}
@@ -44,6 +45,21 @@ func (attacher *Attacher) AwaitPreviousProcess(ctx context.Context) (retired boo
 		return false, nil
 	}
 	return true, nil
+}
+
+// keepFailingQueues calls stopQueueing for all paths, at once and then repeatedly until end is called. One call has no
+// effect while a lost path still counts as active.
+func keepFailingQueues(ctx context.Context, paths []string, stopQueueing func(string) (bool, error)) (end func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		for again := true; again; again = clock.Sleep(ctx, outageInterval) == nil {
+			for _, path := range paths {
+				_, _ = stopQueueing(path) // a failure shows in the caller's wait
+			}
+		}
+	})
+	return func() { cancel(); running.Wait() }
 }
 
 // pathsUsedBefore lists the devices through which the previous process may have reached a volume. They may differ from
