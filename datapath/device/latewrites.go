@@ -60,25 +60,31 @@ func lateWritesAt(sys string) LateWrites {
 		sys = filepath.Dir(sys)
 	}
 	paths := lateWritesBelow(sys)
-	if queues, _ := queuesForEverAt(sys); queues { // on an error, the paths decide
-		return paths.withQueueing()
+	if strings.HasPrefix(readAttr(sys, "dm/uuid"), mapPrefix) {
+		return paths.withQueueing(sys)
 	}
 	return paths
 }
 
-// withQueueing adds the time for which a multipath map queues without a path. Only the kernel's timer counts:
-// no_path_retry depends on multipathd, which may stop together with lunard.
-func (l LateWrites) withQueueing() LateWrites {
+// withQueueing adds the time for which the multipath map at sys may queue without a path. Only the kernel's timer
+// counts: no_path_retry depends on multipathd, which may stop together with lunard.
+//
+// The timer counts even if the map does not queue now. The result stands for the maps of other nodes too, and
+// StopQueueing or multipathd may have turned queueing off on this node alone.
+func (l LateWrites) withQueueing(sys string) LateWrites {
 	queued, _ := secondsOf(multipathParameters, "queue_if_no_path_timeout_secs")
 	switch {
 	case queued == 0 || queued == Endless:
+		if queues, _ := queuesForEverAt(sys); !queues { // on an error, the paths decide
+			return l
+		}
 		return LateWrites{Limit: Endless, Reason: "multipath queues while there is no path", Advice: noPathAdvice}
 	case l.Limit >= Endless:
 		return l
 	}
 	l.Limit += queued
 	l.Reason = strings.TrimSuffix(fmt.Sprintf("%v in multipath's queue, %s", queued, l.Reason), ", ")
-	l.Advice = noPathAdvice
+	l.Advice = noPathAdvice + ", and then set dm_multipath's queue_if_no_path_timeout_secs to 0"
 	return l
 }
 

@@ -84,6 +84,25 @@ func TestQueuesForEver(t *testing.T) {
 	}
 }
 
+// A survivor's map may have stopped queueing while that of the lost node has not.
+func TestQueueTimerCountsForAMapThatDoesNotQueueNow(t *testing.T) {
+	table, parameters := mapTable, multipathParameters
+	defer func() { mapTable, multipathParameters = table, parameters }()
+	mapTable = func(string) (string, error) { return "0 1 alua 1 1 service-time 0 1 1 8:16 1", nil }
+	root := sysTree(t, map[string]string{
+		"dm/dm/uuid": "mpath-3600", "dm/dev": "253:0", "dm/slaves/sda": "→sda", "sda/device/timeout": "30",
+	})
+	for _, c := range []struct {
+		device, timer string
+		seconds       time.Duration
+	}{{"dm", "150", 150 + 6*30}, {"dm", "0", 6 * 30}, {"sda", "150", 6 * 30}} {
+		multipathParameters = sysTree(t, map[string]string{"queue_if_no_path_timeout_secs": c.timer})
+		if late := lateWritesAt(root + "/" + c.device); late.Limit != c.seconds*time.Second {
+			t.Errorf("%s with the timer %s: %+v", c.device, c.timer, late)
+		}
+	}
+}
+
 func FuzzFirstTarget(f *testing.F) {
 	answer := make([]byte, dmHeader+dmSpec, dmHeader+dmSpec+32)
 	binary.NativeEndian.PutUint32(answer[16:], dmHeader)
