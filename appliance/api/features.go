@@ -12,6 +12,8 @@ const (
 	FeaturePlaceholderSerials = "placeholder-serials"
 	// FeatureClusterShutdown means that a node stops when another one shuts the cluster down.
 	FeatureClusterShutdown = "cluster-shutdown"
+	// FeatureQueueWait means that a node which fences by lease also waits for the other node's multipath queue.
+	FeatureQueueWait = "queue-wait"
 	// FeatureAlertEditing means KeepSecret and RemoteOnly of SetAlertChannel.
 	FeatureAlertEditing = "alert-editing"
 	// FeatureKeepAges means that a retention such as "2 weeks" or "within 30d" is an age.
@@ -82,6 +84,7 @@ const (
 var abilities = map[string]string{
 	FeaturePlaceholderSerials: "find a volume on a disk whose serial number is a placeholder",
 	FeatureClusterShutdown:    "stop together with the whole cluster",
+	FeatureQueueWait:          "wait for another node's multipath queue",
 	FeatureAlertEditing:       "keep a webhook from local addresses",
 	FeatureKeepAges:           "keep copies by their age",
 	FeatureBackupFormats:      "compress or encrypt a backup",

@@ -85,6 +85,7 @@ type deviceWatcher struct {
 	att      *Attachment
 
 	devicePath atomic.Pointer[string] // of att.Device, for other goroutines
+	fencer     atomic.Pointer[Fencer] // att.Fencer, likewise
 
 	notFound   string // why the last search found no device
 	alarmed    bool
@@ -106,6 +107,7 @@ func (attacher *Attacher) WatchDevice(ctx context.Context, v *Volume, att *Attac
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	w := &deviceWatcher{attacher: attacher, v: v, att: att, hooks: hooks}
 	w.devicePath.Store(&att.Device.Path)
+	w.fencer.Store(att.Fencer)
 	outages := w.newOutageWatcher()
 	outages.step(ctx)
 	var running sync.WaitGroup
@@ -227,6 +229,7 @@ func (w *deviceWatcher) swap(ctx context.Context, r records.Volume, dev *device.
 	err = errors.Join(err, att.Fencer.close(ctx), att.Device.Close())
 	att.Device, att.Fencer = dev, fencer
 	w.devicePath.Store(&dev.Path)
+	w.fencer.Store(fencer)
 	att.lun.identityAlarm.Store(nil)
 	att.lun.contentAlarm.Store(nil)
 	return err

@@ -43,6 +43,7 @@ type outageFacts struct {
 	othersLost      bool // another node publishes that it has none
 	coordinatorLost bool // the coordinator does, on whichever node
 	stopping        bool // the daemon stops, or the volume goes offline
+	shortLeaseWait  bool // a node could fence this one by lease without waiting for its multipath queue
 }
 
 // outageVerdict is what a node does about the facts.
@@ -116,7 +117,7 @@ func (t *outageTracker) step(now time.Duration, f outageFacts) outageVerdict {
 	case f.coordinatorLost:
 		v.outage = volume.CoordinatorOutage
 	}
-	v.stopQueue = t.gaveUp || f.stopping
+	v.stopQueue = t.gaveUp || f.stopping || f.shortLeaseWait
 	return v
 }
 

@@ -3,10 +3,12 @@ package volumes
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
 	"lunar/datapath/device"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
@@ -49,9 +51,12 @@ func (w *outageWatcher) step(ctx context.Context) {
 	w.drained = was.arrayDown() && disk == volume.DiskWorking && (w.drained || w.awaitIO(ctx))
 	facts := outageFacts{disk: disk, drained: w.drained, stopping: w.attacher.shutdown.Draining() || io.GoingOffline()}
 	if m := w.attacher.membership.Current(); m != nil {
-		facts.addCluster(m.View(), w.attacher.name, w.v.ID)
+		view := m.View()
+		facts.addCluster(view, w.attacher.name, w.v.ID)
+		facts.shortLeaseWait = w.fencer.Load().byLease() && anyIgnoresQueues(m.Others(), view)
 	}
-	now := w.tracker.step(time.Since(w.began), facts)
+	at := time.Since(w.began)
+	now := w.tracker.step(at, facts)
 	// First, so that no queued write follows one that is resumed. A node without a session must end its I/O.
 	if now.stopQueue || disk != volume.DiskWorking && io.Status().Reason&volume.LeaseLost != 0 {
 		w.stopQueueing(ctx)
@@ -81,6 +86,17 @@ func (f *outageFacts) addCluster(view *elections.View, self, volumeID string) {
 		f.othersLost = f.othersLost || name != self && lost
 		f.coordinatorLost = f.coordinatorLost || lost && coordinator != nil && coordinator.Node == name
 	}
+}
+
+// anyIgnoresQueues reports whether one of the members lacks api.FeatureQueueWait. One that is down counts with what it
+// could do last.
+func anyIgnoresQueues(members []records.Member, view *elections.View) bool {
+	return slices.ContainsFunc(members, func(m records.Member) bool {
+		if session, present := view.Nodes[m.Name]; present {
+			m.Features = session.Features
+		}
+		return !slices.Contains(m.Features, api.FeatureQueueWait)
+	})
 }
 
 // awaitIO reports whether the I/O that this node has in flight ends within drainLimit.
