@@ -40,7 +40,7 @@ type outageFacts struct {
 	disk            volume.DiskState
 	drained         bool // the I/O that this node had in flight during the pause has ended
 	othersReach     bool // another node publishes a path
-	othersLost      bool // another node publishes that it has none
+	othersLost      bool // another node publishes that it has none, or is among the absentees
 	coordinatorLost bool // the coordinator does, on whichever node
 	stopping        bool // the daemon stops, or the volume goes offline
 	shortLeaseWait  bool // a node could fence this one by lease without waiting for its multipath queue

@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
@@ -30,6 +31,39 @@ func TestNoQueueingBesideANodeThatWouldNotWaitForIt(t *testing.T) {
 		tracker := outageTracker{timing: newOutageTiming(simLimit)}
 		if v := tracker.step(0, f); v.stopQueue != c.stop {
 			t.Errorf("%s: %+v", name, v)
+		}
+	}
+}
+
+// A node without a session publishes nothing, but its kernel may still have writes.
+func TestPauseEndsLateIfANodeHasLostItsSession(t *testing.T) {
+	const pauseFrom, arrayBack = time.Minute, 150 * time.Second
+	wait := newOutageTiming(simLimit).resumeWait
+	for name, c := range map[string]struct{ leaves, wait time.Duration }{
+		"during the pause": {pauseFrom + time.Second, wait},
+		"as it begins":     {pauseFrom - 5*time.Second, wait},
+		"long before":      {time.Second, 0},
+		"never":            {simNever, 0},
+	} {
+		tracker, absent := outageTracker{timing: newOutageTiming(simLimit)}, absentees{}
+		var v outageVerdict
+		now := time.Duration(0)
+		for ; now <= arrayBack || v.arrayDown() && now < time.Hour; now += outageInterval {
+			f := outageFacts{disk: volume.DiskWorking, drained: true}
+			if now >= pauseFrom && now < arrayBack {
+				f.disk = volume.DiskStalled
+			}
+			node := elections.Presence{Paths: map[string]bool{"v": f.disk == volume.DiskWorking}}
+			view := &elections.View{Nodes: map[string]elections.Presence{"n1": node, "n2": node}}
+			if now >= c.leaves {
+				delete(view.Nodes, "n2")
+			}
+			f.addCluster(view, "n1", "v")
+			f.othersLost = absent.update(now, view, "n1", "v", v.arrayDown()) || f.othersLost
+			v = tracker.step(now, f)
+		}
+		if waited := now - outageInterval - arrayBack; waited != c.wait {
+			t.Errorf("n2 leaves %s: n1 resumes after %v, want %v", name, waited, c.wait)
 		}
 	}
 }

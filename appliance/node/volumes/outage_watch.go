@@ -28,6 +28,7 @@ const (
 type outageWatcher struct {
 	*deviceWatcher
 	tracker outageTracker
+	absent  absentees
 	began   time.Time
 	drained bool // see outageFacts
 	reached bool // the last value of Attachment.Reaches
@@ -50,12 +51,13 @@ func (w *outageWatcher) step(ctx context.Context) {
 	disk := io.Disk()
 	w.drained = was.arrayDown() && disk == volume.DiskWorking && (w.drained || w.awaitIO(ctx))
 	facts := outageFacts{disk: disk, drained: w.drained, stopping: w.attacher.shutdown.Draining() || io.GoingOffline()}
+	at := time.Since(w.began)
 	if m := w.attacher.membership.Current(); m != nil {
 		view := m.View()
 		facts.addCluster(view, w.attacher.name, w.v.ID)
+		facts.othersLost = w.absent.update(at, view, w.attacher.name, w.v.ID, was.arrayDown()) || facts.othersLost
 		facts.shortLeaseWait = w.fencer.Load().byLease() && anyIgnoresQueues(m.Others(), view)
 	}
-	at := time.Since(w.began)
 	now := w.tracker.step(at, facts)
 	// First, so that no queued write follows one that is resumed. A node without a session must end its I/O.
 	if now.stopQueue || disk != volume.DiskWorking && io.Status().Reason&volume.LeaseLost != 0 {
