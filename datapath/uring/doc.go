@@ -29,7 +29,8 @@
 // Each ring has at most Options.InFlight operations in the kernel and Options.Queue waiting; more
 // fail with ErrQueueFull. For a block device and all files on it, the rings together have as many
 // operations in the kernel as its queue takes (nr_requests). Options.Sockets bounds the sockets per
-// ring, Options.Files the registered files, and MaxPosts the functions waiting in Post.
+// ring, Options.Files the registered files, and MaxPosts the functions waiting in Post. Op.Urgent is exempt
+// from the limits on operations, within a reserve of its own.
 //
 // # Files
 //

@@ -55,6 +55,9 @@ type Op struct {
 	Offset int64
 	Length int64 // Discard, WriteZeroes
 	FUA    bool  // Write: durable before Done (RWF_DSYNC)
+	// Urgent starts the operation at once, beyond Options.InFlight and the depth of its device's queue, so that its
+	// result depends on that device alone. A ring has 1,024 further slots for this; without one it waits as usual.
+	Urgent bool
 	// Mark identifies the operation to Options.Clock. With 0 it is not timed.
 	Mark uint32
 	// Deadline counts from Submit; 0 means Options.Deadline. When it passes, the operation is

@@ -87,7 +87,7 @@ func startRing(e *Engine, index int) (*Ring, error) {
 		sockets: make(map[*Socket]struct{}), due: never, stopped: make(chan struct{}),
 		period: sys.NewTimespec(tickPeriod), clock: clockOf(&e.opts, index), spinPolicy: newSpinPolicy(&e.opts),
 	}
-	r.makeSlots(r.opts.InFlight + 2*r.opts.Sockets + MaxWatches)
+	r.makeSlots(r.opts.InFlight + urgentSlots + 2*r.opts.Sockets + MaxWatches)
 	if err := r.mail.open(); err != nil {
 		return nil, err
 	}

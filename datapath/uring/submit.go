@@ -81,12 +81,23 @@ func (r *Ring) Submit(op *Op) {
 	if op.Mark != 0 {
 		r.clock.Queued(op.Mark)
 	}
+	if r.startsUrgently(op) {
+		r.start(op)
+		return
+	}
 	if r.queue.empty() && r.inKernel < r.opts.InFlight {
 		r.startOrQueue(op)
 		return
 	}
 	op.state = queued
 	r.queue.push(op)
+}
+
+// urgentSlots is how many operations a ring may have in the kernel beyond Options.InFlight; see Op.Urgent.
+const urgentSlots = 1024
+
+func (r *Ring) startsUrgently(op *Op) bool {
+	return op.Urgent && r.inKernel < r.opts.InFlight+urgentSlots
 }
 
 // checkSubmit returns the sentinel with which op must be refused, or nil.
@@ -96,7 +107,7 @@ func (r *Ring) checkSubmit(op *Op) error {
 		return ErrInvalid
 	case r.closing || op.File != nil && op.File.closing.Load():
 		return ErrClosed
-	case r.waiting() >= r.opts.Queue:
+	case r.waiting() >= r.opts.Queue && !r.startsUrgently(op):
 		return ErrQueueFull
 	}
 	return nil

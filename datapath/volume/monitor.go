@@ -34,6 +34,7 @@ type volumeMonitor struct {
 	reprobes      atomic.Uint64 // counts the calls of Volume.Reprobe
 	reprobesDone  atomic.Uint64 // that count when the last finished probe began
 	probeRequests chan struct{}
+	heldProbes    atomic.Int32 // have ended, but the kernel still has their reads
 }
 
 // ioFailure is a failed I/O and its device offset. missed means that it missed its deadline.
@@ -202,6 +203,10 @@ const idleProbe = 2 * time.Second
 // probeDeadline bounds each read of a probe.
 const probeDeadline = 5 * time.Second
 
+// maxHeldProbes bounds the probes that the kernel holds, each of which takes a slot of the lane from all volumes. The
+// second one tells a single late read from a stalled disk.
+const maxHeldProbes = 2
+
 // probe reads the device's start, its end (to detect that it has shrunk) and the offset that failed
 // last, as direct I/O would. One probe runs at a time.
 func (m *volumeMonitor) probe() {
@@ -209,11 +214,15 @@ func (m *volumeMonitor) probe() {
 		m.probeAgain = true
 		return
 	}
+	if m.heldProbes.Load() >= maxHeldProbes { // the disk counts as stalled until probeReleased
+		return
+	}
 	buf, free := m.probeBuffer()
 	size, reprobes := m.size.Load(), m.reprobes.Load()
 	places := []int64{0, max(0, (size-probeSize)&^(probeSize-1)), min(m.failedOffset&^(probeSize-1), max(0, size-probeSize))}
 	lane := m.v.opts.Lanes[0]
 	op := &uring.Op{Code: uring.Read, File: m.v.file.Load(), Buf: buf, Deadline: probeDeadline}
+	op.Urgent, op.Released = true, m.probeReleased // another volume's I/O may fill the lane
 	next := 0
 	end := func(p probeResult) {
 		free()
@@ -221,6 +230,9 @@ func (m *volumeMonitor) probe() {
 		m.probes <- p
 	}
 	op.Done = func(op *uring.Op) {
+		if op.Held {
+			m.heldProbes.Add(1)
+		}
 		next++
 		answered := op.Err == nil || next > 1 && errors.Is(op.Err, uring.ErrShort)
 		if verify := m.v.opts.Verify; next == 1 && op.Err == nil && verify != nil {
@@ -241,6 +253,12 @@ func (m *volumeMonitor) probe() {
 	if err := lane.Post(func() { lane.Submit(op) }); err != nil {
 		end(probeResult{err: err})
 	}
+}
+
+// probeReleased is called on the lane when the kernel releases a held probe.
+func (m *volumeMonitor) probeReleased() {
+	m.heldProbes.Add(-1)
+	trySend(m.probeRequests, struct{}{})
 }
 
 // probeBuffer returns a buffer for one probe. It does not depend on the pool, which commands that wait for the disk
