@@ -276,7 +276,9 @@ func (d *Daemon) Close(ctx context.Context) error {
 	if d.parts != nil {
 		d.parts.membership.AnnounceStop()
 	}
-	errs := []error{d.closeFront(ctx), d.closeNamespace(ctx), d.closeAPI(ctx), d.closeVolumes(ctx)}
+	errs := []error{d.closeFront(ctx)}
+	d.shutdown.CloseIO() // the namespace waits for its I/O, which an array pause would hold
+	errs = append(errs, d.closeNamespace(ctx), d.closeAPI(ctx), d.closeVolumes(ctx))
 	flushed := d.flushEvents(ctx) // other stopping nodes keep the quorum only for a member
 	errs = append(errs, d.closeMembership(ctx))
 	if d.parts != nil {

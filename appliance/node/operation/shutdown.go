@@ -9,6 +9,7 @@ import (
 type Shutdown struct {
 	once     sync.Once
 	begun    chan struct{}
+	closing  atomic.Bool
 	draining atomic.Bool
 }
 
@@ -20,6 +21,12 @@ func (s *Shutdown) Begin() { s.once.Do(func() { close(s.begun) }) }
 
 // Begun returns a channel that Begin closes. Calls that stream or watch end then.
 func (s *Shutdown) Begun() <-chan struct{} { return s.begun }
+
+// CloseIO marks that the initiators are gone, and that no I/O may wait for a disk that is lost.
+func (s *Shutdown) CloseIO() { s.closing.Store(true) }
+
+// ClosingIO reports whether CloseIO or Drain was called.
+func (s *Shutdown) ClosingIO() bool { return s.closing.Load() || s.Draining() }
 
 // Drain marks that the initiators are gone, and that LUNs and volumes go off line for good.
 func (s *Shutdown) Drain() { s.draining.Store(true) }

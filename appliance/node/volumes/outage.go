@@ -43,6 +43,8 @@ type outageFacts struct {
 	othersLost      bool // another node publishes that it has none, or is among the absentees
 	coordinatorLost bool // the coordinator does, on whichever node
 	stopping        bool // the daemon stops, or the volume goes offline
+	exiting         bool // the daemon stops
+	coordinates     bool // this node's calls go to a coordinator on this node
 	shortLeaseWait  bool // a node could fence this one by lease without waiting for its multipath queue
 }
 
@@ -52,6 +54,7 @@ type outageVerdict struct {
 	unreachable bool // no node can use the disk at this moment
 	draining    bool // the disk works again, but the node must not publish its path yet
 	stopQueue   bool // multipath must fail the I/O that it queues for lack of a path
+	failCalls   bool // calls must not wait for a coordinator, which is missing or has no disk
 	handOver    bool // a coordinator must give the volume up
 }
 
@@ -108,6 +111,7 @@ func (t *outageTracker) step(now time.Duration, f outageFacts) outageVerdict {
 		unreachable: lost && !f.othersReach,
 		handOver:    t.failing.lasted(grace) || t.alone.lasted(t.timing.stallGrace),
 	}
+	v.failCalls = f.exiting && !f.coordinates && (t.paused || v.unreachable)
 	v.draining = t.resume(now, f)
 	switch {
 	case t.paused && v.unreachable && now-t.pausedAt >= t.timing.limit:

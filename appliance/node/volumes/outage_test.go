@@ -67,3 +67,24 @@ func TestPauseEndsLateIfANodeHasLostItsSession(t *testing.T) {
 		}
 	}
 }
+
+func TestCallsFailWhenTheDaemonStopsInAPause(t *testing.T) {
+	for name, c := range map[string]struct {
+		facts outageFacts
+		fail  bool
+	}{
+		"in a pause":       {outageFacts{disk: volume.DiskStalled, exiting: true}, true},
+		"own coordinator":  {outageFacts{disk: volume.DiskStalled, exiting: true, coordinates: true}, false},
+		"redirected":       {outageFacts{disk: volume.DiskStalled, exiting: true, othersReach: true}, false},
+		"with a good disk": {outageFacts{disk: volume.DiskWorking, exiting: true}, false},
+		"running":          {outageFacts{disk: volume.DiskStalled}, false},
+	} {
+		tracker := outageTracker{timing: newOutageTiming(simLimit)}
+		c.facts.stopping = c.facts.exiting
+		for now := range 2 * time.Nanosecond { // a coordinator may go missing after the first step
+			if v := tracker.step(now, c.facts); v.failCalls != c.fail {
+				t.Errorf("%s: %+v", name, v)
+			}
+		}
+	}
+}

@@ -50,7 +50,11 @@ func (w *outageWatcher) step(ctx context.Context) {
 	io, was := w.att.IO, w.att.verdict()
 	disk := io.Disk()
 	w.drained = was.arrayDown() && disk == volume.DiskWorking && (w.drained || w.awaitIO(ctx))
-	facts := outageFacts{disk: disk, drained: w.drained, stopping: w.attacher.shutdown.Draining() || io.GoingOffline()}
+	status, closing := io.Status(), w.attacher.shutdown.ClosingIO()
+	facts := outageFacts{
+		disk: disk, drained: w.drained, stopping: closing || io.GoingOffline(),
+		exiting: closing, coordinates: w.v.MountedBy.Load() != 0 && !status.Orphan,
+	}
 	at := time.Since(w.began)
 	if m := w.attacher.membership.Current(); m != nil {
 		view := m.View()
@@ -60,8 +64,11 @@ func (w *outageWatcher) step(ctx context.Context) {
 	}
 	now := w.tracker.step(at, facts)
 	// First, so that no queued write follows one that is resumed. A node without a session must end its I/O.
-	if now.stopQueue || disk != volume.DiskWorking && io.Status().Reason&volume.LeaseLost != 0 {
+	if now.stopQueue || disk != volume.DiskWorking && status.Reason&volume.LeaseLost != 0 {
 		w.stopQueueing(ctx)
+	}
+	if now.failCalls && !io.GoingOffline() { // before the pause ends, which would send them
+		io.GoOffline()
 	}
 	io.SetOutage(now.outage)
 	w.att.outage.Store(&now)
