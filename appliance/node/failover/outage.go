@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"lunar/appliance/cluster/elections"
@@ -24,10 +25,16 @@ func (mgr *Manager) watchHooks(v *volumes.Volume) volumes.WatchHooks {
 			if c := mgr.LocalCoordinator(v); c != nil {
 				return c.AwaitIO(ctx)
 			}
+			if v.MountedBy.Load() != 0 {
+				return errMountRemains
+			}
 			return nil
 		},
 	}
 }
+
+// errMountRemains means that a term which does not serve, or not yet, may have I/O in flight.
+var errMountRemains = errors.New("the volume is mounted here without a serving coordinator")
 
 // handOverForLostPath requests the end of this node's term, if it has one.
 func (pt *Participant) handOverForLostPath() {

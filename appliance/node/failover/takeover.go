@@ -16,6 +16,7 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
+	"lunar/datapath/volume"
 	"lunar/internal/clock"
 )
 
@@ -224,7 +225,7 @@ func (pt *Participant) explainMountError(att *volumes.Attachment, err error) err
 	case pt.v.Adding.Load(): // no volume will be left to repair
 	case errors.Is(err, unix.EUCLEAN), errors.Is(err, unix.EBADMSG):
 		return fmt.Errorf("%w: the file system is damaged: `lunarctl volume repair %s`", err, pt.v.Name())
-	case errors.Is(err, unix.EIO) && !att.Readable():
+	case errors.Is(err, unix.EIO) && att.IO.Disk() != volume.DiskWorking: // a read could hang, and keep the term
 		return fmt.Errorf("%w: this node cannot read the disk", err)
 	case errors.Is(err, unix.EIO):
 		return fmt.Errorf("%w: if the path to the LUN is sound, its file system is damaged: `lunarctl volume repair %s`", err, pt.v.Name())

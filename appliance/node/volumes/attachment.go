@@ -69,9 +69,6 @@ func (att *Attachment) State() (api.State, api.StateReason) {
 	return api.State(s.State), reason
 }
 
-// Readable reports whether both ends of the device can be read.
-func (att *Attachment) Readable() bool { return att.Device.ReadEnds(att.IO.RequiredSize()) == nil }
-
 // CheckSize sets an alarm while the device is smaller than when it was attached or than its grown
 // file system, and reports whether the alarm has changed. The kernel only fails I/O past the end,
 // with misleading errors.
