@@ -170,3 +170,37 @@ func TestProgramsReadOutlastsAnArrayOutage(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A refusal would use up one of the initiator's few retries.
+func TestChangeOverHeldIOWaitsInAnArrayOutage(t *testing.T) {
+	lane := &heldRead{held: make(chan *uring.Op, 1)}
+	im, c := openGranted(t, func(r *uring.Ring) Lane { lane.Ring = r; return lane })
+	buf := poolBuffer(t, im)
+	lane.buf.Store(&buf[0])
+	read := start(t, im, func(done func(error)) { im.Read(0, buf, 0, done) })
+	op := <-lane.held
+	im.v.SetOutage(ArrayOutage)
+	<-start(t, im, func(done func(error)) {
+		op.Held, op.Err = true, &uring.OpError{Errno: unix.ETIMEDOUT, Kind: uring.ErrDeadline}
+		op.Done(op)
+		done(nil)
+	})
+	late := waitLimit{since: time.Now().Add(-2 * MaxWriteWait)}
+	unmap := start(t, im, func(done func(error)) { Unit{im}.continueWait(0, late); Unit{im}.Unmap(0, 0, 4096, done) })
+	compare := start(t, im, func(done func(error)) {
+		Unit{im}.continueWait(0, late)
+		Unit{im}.CompareAndWrite(0, buf[:512], buf[:512], 0, false, func(_ int, err error) { done(err) })
+	})
+	eventually.True(t, "both wait or end", func() bool { return im.v.Status().Stranded+len(unmap)+len(compare) == 2 })
+	if n := len(unmap) + len(compare); n > 0 {
+		t.Errorf("%d changes did not wait", n)
+	}
+	<-start(t, im, func(done func(error)) { op.Released(); done(nil) })
+	im.v.SetOutage(NoOutage)
+	if a, b := <-unmap, <-compare; !errors.Is(a, ErrLate) || !errors.Is(b, ErrLate) {
+		t.Errorf("after the outage: %v; %v", a, b)
+	}
+	if err := <-read; err != nil || c.unmapped.Load()+c.written.Load() != 0 {
+		t.Errorf("%d late changes were executed: %v", c.unmapped.Load()+c.written.Load(), err)
+	}
+}
