@@ -92,14 +92,41 @@ func (s *rangeCopy) run(ctx context.Context) error {
 	if first.im.id > second.im.id {
 		first, second = second, first
 	}
-	return first.im.changeInTime(ctx, s.remote, first.r, func() (mappingEffect, error) {
-		did := effectNone // so that a late try returns without a commit, while its lock is still kept
-		err := second.im.changeInTime(ctx, s.remote, second.r, func() (mappingEffect, error) {
+	return s.runBetween(ctx, first, second)
+}
+
+// runBetween copies between two images. It locks both ranges before it recalls either, so that the next try can take
+// both locks over if the second comes late.
+func (s *rangeCopy) runBetween(ctx context.Context, first, second imageRange) error {
+	firstWait := waitOf(ctx).shortenedFor(s.remote)
+	firstOp, err := first.im.lockInTime(ctx, firstWait, &protocol.Op{Range: first.r})
+	if err != nil {
+		return err
+	}
+	secondWait := waitOf(ctx).shortenedFor(s.remote)
+	secondOp, err := second.im.lockInTime(ctx, secondWait, &protocol.Op{Range: second.r})
+	if errors.Is(err, errWriteWaited) && !secondWait.abandoned() {
+		first.im.keepPlace(firstOp)
+		return err
+	}
+	if err != nil {
+		first.im.release(firstOp)
+		return err
+	}
+	reached := false
+	err = first.im.runLockedInTime(ctx, firstWait, firstOp, func() (mappingEffect, error) {
+		reached = true
+		did := effectNone // a late try needs no commit
+		err := second.im.runLockedInTime(ctx, secondWait, secondOp, func() (mappingEffect, error) {
 			did = effectRemapped
 			return s.clone()
 		})
 		return did, err
 	})
+	if !reached {
+		second.im.release(secondOp)
+	}
+	return err
 }
 
 // imageRange is a range of an image.

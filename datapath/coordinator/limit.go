@@ -65,13 +65,25 @@ func (im *image) changeInTime(
 func (im *image) runInTime(
 	ctx context.Context, wait changeWait, op *protocol.Op, fn func() (mappingEffect, error),
 ) error {
-	if err := im.prepareChange(ctx, op); err != nil {
-		return err
-	}
-	op, err := im.acquireInTime(ctx, wait, op)
+	op, err := im.lockInTime(ctx, wait, op)
 	if err != nil {
 		return err
 	}
+	return im.runLockedInTime(ctx, wait, op, fn)
+}
+
+// lockInTime is the first half of runInTime. It returns the operation that holds the range.
+func (im *image) lockInTime(ctx context.Context, wait changeWait, op *protocol.Op) (*protocol.Op, error) {
+	if err := im.prepareChange(ctx, op); err != nil {
+		return nil, err
+	}
+	return im.acquireInTime(ctx, wait, op)
+}
+
+// runLockedInTime is the second half of runInTime. It releases the range.
+func (im *image) runLockedInTime(
+	ctx context.Context, wait changeWait, op *protocol.Op, fn func() (mappingEffect, error),
+) error {
 	im.mu.Lock()
 	granted := im.table.Granted(op.Range)
 	im.mu.Unlock()

@@ -90,3 +90,31 @@ func TestKeptLockIsReleasedWithoutARetry(t *testing.T) {
 		t.Error("the late change was executed")
 	}
 }
+
+// Both ranges are being read, and a read takes longer than a lock is kept.
+func TestCopyBetweenBusyImagesGetsThrough(t *testing.T) {
+	const maxTries = 10
+	disk, dev := newFaultyDisk(t, filesystem.XFS)
+	v := mountWith(t, dev, coordinator.Options{Epoch: 1, SharedKernel: true})
+	source, target := v.image(t, "source", mib), v.image(t, "target", mib)
+	source.write(t, pattern(mib, 1), 0)
+	target.write(t, pattern(mib, 2), 0)
+	must(t, v.Copy(ctx, target.call, 8192, source.call, layout.Range{Off: 8192, Len: 4096}))
+	disk.Set(t, faultdisk.Faults{ReadLatency: 450 * time.Millisecond})
+	defer disk.Set(t, faultdisk.Faults{})
+	defer source.keepReading(t, 0)()
+	defer target.keepReading(t, 0)()
+	time.Sleep(50 * time.Millisecond) // for the reads to begin
+	remote, tries, err := target.call, uint64(0), protocol.ErrUnsent
+	for ; errors.Is(err, protocol.ErrUnsent) && tries < maxTries; tries++ {
+		time.Sleep(5 * time.Millisecond) // the network
+		remote.Once = protocol.Once{Node: "n2", Serial: tries + 1}
+		err = v.Copy(ctx, remote, 0, source.call, layout.Range{Len: 4096})
+	}
+	if t.Logf("%d tries", tries); err != nil {
+		t.Fatal(err)
+	}
+	if !bytes.Equal(target.read(t, 0, 4096), pattern(mib, 1)[:4096]) {
+		t.Error("the target does not have the source's data")
+	}
+}
