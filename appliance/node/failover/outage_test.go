@@ -47,13 +47,14 @@ func TestMountOfAStoppedTermIsNotDrained(t *testing.T) {
 
 // The attachment has no Device here, so the explanation cannot read it.
 func TestMountErrorIsExplainedByTheProbes(t *testing.T) {
+	engine := uringtest.Open(t, uring.Options{})
 	dev, err := device.Open(loopdev.Scratch(t, 1<<20, loopdev.Options{}).Path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer dev.Close()
 	io, err := volume.Open(t.Context(), volume.Options{
-		Device: dev, Engine: uringtest.Open(t, uring.Options{}), Verify: func([]byte) error { return unix.EIO },
+		Device: dev, Engine: engine, Verify: func([]byte) error { return unix.EIO },
 	})
 	if err != nil {
 		t.Fatal(err)
