@@ -52,18 +52,6 @@ func (d *Device) Probe() ([]Content, error) {
 	return identifyContent(head, tail), nil
 }
 
-// ReadEnds tests the path to the LUN by reading its first and last block. size is an earlier result
-// of Size. The error wraps the device's errno, or io.EOF if the device has shrunk.
-func (d *Device) ReadEnds(size int64) error {
-	block := aligned(int64(max(d.LogicalBlock, 4096)))
-	for _, off := range []int64{0, size - int64(len(block))} {
-		if _, err := d.ReadAt(block, off); err != nil {
-			return fmt.Errorf("read %s at byte %d: %w", d.Path, off, err)
-		}
-	}
-	return nil
-}
-
 func readFull(r io.ReaderAt, p []byte, off int64) error {
 	if _, err := r.ReadAt(p, off); err != nil && !errors.Is(err, io.EOF) {
 		return err
