@@ -41,7 +41,8 @@ func (m *Membership) awaitEviction(ctx context.Context) {
 }
 
 // Suspect evicts an incarnation of a node whose process is gone for certain: its machine refuses
-// connections.
+// connections. It spares a node that is stopping, which closes its ports before it records that it has left. Evicting it
+// in between would get it fenced. If it dies instead, its session expires.
 func (mgr *Manager) Suspect(node string, incarnation uint64) {
 	m := mgr.Current()
 	if m == nil || m.Elections == nil || m.View().Nodes[node].Incarnation != incarnation {
@@ -51,6 +52,9 @@ func (mgr *Manager) Suspect(node string, incarnation uint64) {
 		ctx, cancel := context.WithTimeout(context.Background(), operation.RecordTimeout)
 		defer cancel()
 		m.replaceLeader(ctx, node)
+		if view, err := m.Elections.View(ctx); err == nil && view.Nodes[node].Stopping {
+			return
+		}
 		if _, err := m.Elections.Suspect(ctx, node, incarnation, "its machine refuses connections: lunard has ended"); err != nil {
 			mgr.log.Warn("a node was not evicted", "node", node, "error", err)
 		}

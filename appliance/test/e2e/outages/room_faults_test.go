@@ -38,7 +38,8 @@ func TestRoomWithLeases(t *testing.T) {
 
 func TestRoomWithAgent(t *testing.T) {
 	runRoom(t, "agent", append(slices.Clip(roomOutages),
-		roomStep{"crash", (*room).crashDaemon}, roomStep{"offline", (*room).moveBesideOfflineNode},
+		roomStep{"crash", (*room).crashDaemon}, roomStep{"stops", (*room).stopEachNode},
+		roomStep{"offline", (*room).moveBesideOfflineNode},
 		roomStep{"no-return", (*room).loseNodeInPowerCut}, roomStep{"shutdown", (*room).shutDown}))
 }
 
@@ -132,6 +133,18 @@ func (r *room) crashDaemon() {
 	r.expectService(time.Now(), n)
 	r.startService(n)
 	r.expectService(time.Now())
+}
+
+// stopEachNode stops one daemon after the other in order, for longer than any grace of a node that answers.
+func (r *room) stopEachNode() {
+	for _, n := range r.Nodes {
+		r.services[n]()
+		labtest.Check(r.t, n.Lunard.Stop())
+		time.Sleep(8 * time.Second)
+		r.expectService(time.Now(), n)
+		r.startService(n)
+		r.expectService(time.Now())
+	}
 }
 
 func (r *room) coordinator(volume int) *lab.ClusterNode {
