@@ -99,12 +99,12 @@ func (s *rangeCopy) run(ctx context.Context) error {
 // both locks over if the second comes late.
 func (s *rangeCopy) runBetween(ctx context.Context, first, second imageRange) error {
 	firstWait := waitOf(ctx).shortenedFor(s.remote)
-	firstOp, err := first.im.lockInTime(ctx, firstWait, &protocol.Op{Range: first.r})
+	firstOp, err := first.im.lockInTime(ctx, &firstWait, &protocol.Op{Range: first.r})
 	if err != nil {
 		return err
 	}
 	secondWait := waitOf(ctx).shortenedFor(s.remote)
-	secondOp, err := second.im.lockInTime(ctx, secondWait, &protocol.Op{Range: second.r})
+	secondOp, err := second.im.lockInTime(ctx, &secondWait, &protocol.Op{Range: second.r})
 	if errors.Is(err, errWriteWaited) && !secondWait.abandoned() {
 		first.im.keepPlace(firstOp)
 		return err

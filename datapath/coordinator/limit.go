@@ -24,6 +24,8 @@ var errWriteWaited = fmt.Errorf("the write had to wait: %w", protocol.ErrUnsent)
 type changeWait struct {
 	limit protocol.Limit
 	ended <-chan struct{} // closed when the call has ended; may be nil
+
+	granted bool // another node was granted a part of the range when the change got its lock
 }
 
 // waitOf returns the wait of the change that ctx belongs to.
@@ -65,30 +67,35 @@ func (im *image) changeInTime(
 func (im *image) runInTime(
 	ctx context.Context, wait changeWait, op *protocol.Op, fn func() (mappingEffect, error),
 ) error {
-	op, err := im.lockInTime(ctx, wait, op)
+	op, err := im.lockInTime(ctx, &wait, op)
 	if err != nil {
 		return err
 	}
 	return im.runLockedInTime(ctx, wait, op, fn)
 }
 
-// lockInTime is the first half of runInTime. It returns the operation that holds the range.
-func (im *image) lockInTime(ctx context.Context, wait changeWait, op *protocol.Op) (*protocol.Op, error) {
+// lockInTime is the first half of runInTime. It returns the operation that holds the range, and sets wait.granted.
+// That cannot be read later: a node may write newer data and then lose its grant to a recall for the same region.
+func (im *image) lockInTime(ctx context.Context, wait *changeWait, op *protocol.Op) (*protocol.Op, error) {
 	if err := im.prepareChange(ctx, op); err != nil {
 		return nil, err
 	}
-	return im.acquireInTime(ctx, wait, op)
+	op, err := im.acquireInTime(ctx, *wait, op)
+	if err != nil {
+		return nil, err
+	}
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	wait.granted = im.table.Granted(op.Range)
+	return op, nil
 }
 
 // runLockedInTime is the second half of runInTime. It releases the range.
 func (im *image) runLockedInTime(
 	ctx context.Context, wait changeWait, op *protocol.Op, fn func() (mappingEffect, error),
 ) error {
-	im.mu.Lock()
-	granted := im.table.Granted(op.Range)
-	im.mu.Unlock()
 	return im.runChange(ctx, op, func() (mappingEffect, error) {
-		if wait.abandoned() || granted && wait.over() {
+		if wait.abandoned() || wait.granted && wait.over() {
 			im.recordAllocation(op.Range) // so that the next try needs no recall
 			return effectNone, errWriteWaited
 		}
