@@ -85,6 +85,7 @@ type outageTracker struct {
 	paused   bool // from the moment that no node reaches the disk until I/O resumes
 	pausedAt time.Duration
 	gaveUp   bool // this node has stopped queueing, and its disk has not worked since
+	cutShort bool // a stop has ended the pause, and this node's earlier I/O may still be in flight
 
 	alone   streak // this node has lost the disk, and another has not
 	failing streak // alone, and the disk does not merely stall
@@ -135,8 +136,9 @@ func (t *outageTracker) resume(now time.Duration, f outageFacts) (draining bool)
 	publishes := t.working.holds && (f.drained || t.working.lasted(t.timing.resumeWait))
 	t.reached.update(now, t.paused && (publishes || f.othersReach))
 	allBack := t.reached.holds && (publishes || t.gaveUp) && !f.othersLost
+	t.cutShort = !publishes && (t.cutShort || t.paused && f.stopping)
 	if allBack || t.reached.lasted(t.timing.resumeWait) || f.stopping {
 		t.paused = false
 	}
-	return t.paused && !publishes
+	return t.paused && !publishes || t.cutShort
 }

@@ -274,4 +274,7 @@ func TestStopEndsAnArrayPause(t *testing.T) {
 	if v := tracker.step(time.Second, outageFacts{disk: volume.DiskStalled, stopping: true}); v.arrayDown() || !v.stopQueue {
 		t.Errorf("stopping: %+v", v)
 	}
+	if v := tracker.step(2*time.Second, outageFacts{disk: volume.DiskWorking, stopping: true}); !v.draining {
+		t.Errorf("the path is published while earlier I/O may be in flight: %+v", v)
+	}
 }
