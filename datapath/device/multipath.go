@@ -63,6 +63,9 @@ func mapAboveAt(sys string) string {
 // MapAbove returns the multipath map that has claimed the device at path, or "".
 func MapAbove(path string) string { return mapAboveAt("/sys/class/block/" + sysName(resolve(path))) }
 
+// Queues reports whether the device is a multipath map that queues I/O while it has no path.
+func Queues(path string) (bool, error) { return queuesForEverAt(sysOf(path)) }
+
 // queuesForEverAt reports whether a multipath map queues I/O while it has no path. It fails if device-mapper cannot be
 // queried.
 func queuesForEverAt(sys string) (bool, error) {

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/device"
 	"lunar/datapath/volume"
 )
 
@@ -125,6 +127,19 @@ func (mgr *Manager) AllDetached() bool {
 		}
 	}
 	return mgr.MountedByAnother(0) == nil
+}
+
+// MayQueueIO reports whether a volume is still attached through a multipath map that queues I/O without a path.
+func (mgr *Manager) MayQueueIO() bool {
+	return slices.ContainsFunc(mgr.volumes.All(), func(v *volumes.Volume) bool {
+		att, release := v.Borrow()
+		defer release()
+		if att == nil {
+			return false
+		}
+		queues, err := device.Queues(att.Device.Path)
+		return queues || err != nil
+	})
 }
 
 // RegisterWithGuard hands all devices and mounts to a new guard process.

@@ -37,6 +37,7 @@ type Failover interface {
 	AllDetached() bool
 	HandOverAll(ctx context.Context, reason string)
 	Lookup(volumeID string, epoch uint64) (wire.Backend, error)
+	MayQueueIO() bool
 	MountedByAnother(incarnation uint64) error
 	OpenNBDExport(ctx context.Context, name string, peer nbd.Peer) (nbd.Export, error)
 	RegisterWithGuard(g *guard.Guard) error

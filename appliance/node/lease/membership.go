@@ -130,13 +130,17 @@ func (m *Membership) sessionLost(incarnation uint64, reason error) {
 func (m *Membership) Close(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, ServeLimit)
 	defer cancel()
-	_ = m.releaseGuard() // refused while mounts remain; the last call returns the error
+	release := m.releaseGuard
+	if m.Shared && m.mgr.failover.MayQueueIO() { // the guard fails the queue once lunard has ended
+		release = func() error { return errors.New("multipath may still queue I/O of a volume, so the guard stays") }
+	}
+	_ = release() // refused while mounts remain; the last call returns the error
 	if m.stop != nil {
 		m.stop()
 	}
 	errs := []error{m.stopServing(ctx)}
 	m.tasks.Wait()
-	refused := m.releaseGuard() // before the session ends, or other nodes would have it kill lunard
+	refused := release() // before the session ends, or other nodes would have it kill lunard
 	switch {
 	case m.Session == nil:
 	case refused == nil && m.mgr.failover.AllDetached():
@@ -144,7 +148,7 @@ func (m *Membership) Close(ctx context.Context) error {
 	default:
 		m.Session.Close()
 	}
-	return errors.Join(append(errs, m.releaseGuard())...)
+	return errors.Join(append(errs, release())...)
 }
 
 // Others returns the other members, except witnesses.
