@@ -148,6 +148,7 @@ func TestDetachOnAStartingNode(t *testing.T) {
 	b.stop()
 	log := b.daemonLog()
 	d := &Daemon{config: b.config, log: log, notify: systemdNotifier{log}, shutdown: operation.NewShutdown()}
+	d.stopper = newSelfStopper()
 	d.peerHandler = peers.NewHandler(b.config.Node.Name, log)
 	defer func() { must(t, d.Close(ctx)) }()
 	for _, open := range []func(context.Context) error{

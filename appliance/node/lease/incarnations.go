@@ -71,7 +71,7 @@ func (m *Membership) finishDrain(ctx context.Context, resumed func()) bool {
 		resumed()
 		return true
 	}
-	drainedFor := m.Session.Incarnation() // a volume may come online under this one after SuspendIO has passed it
+	drainedFor := m.sessionIncarnation() // a volume may come online under this one after SuspendIO has passed it
 	if err := m.mgr.failover.SuspendIO(ctx, m.deadline.margin()); err != nil {
 		m.mgr.log.Debug("the next session waits for what the one before has under way", "error", err)
 		return false
@@ -101,4 +101,12 @@ func (m *Membership) Draining() bool {
 	m.guardMu.Lock()
 	defer m.guardMu.Unlock()
 	return m.draining
+}
+
+// sessionIncarnation returns the incarnation of the session, or 0 if there is none.
+func (m *Membership) sessionIncarnation() uint64 {
+	if m.Session == nil {
+		return 0
+	}
+	return m.Session.Incarnation()
 }
