@@ -99,6 +99,7 @@ func testClusterShutdown(t *testing.T, first, other *nspawnMachine) {
 		m.wait("the machine is off", func() bool {
 			select {
 			case <-m.ended:
+				m.cmd = nil
 				return true
 			default:
 				return false
