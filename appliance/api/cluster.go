@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -149,7 +150,8 @@ type Node struct {
 	Present     bool      `json:"present"`               // it has a session with the cluster
 	Incarnation uint64    `json:"incarnation,omitempty"` // of that session
 	Draining    bool      `json:"draining,omitempty"`
-	Coordinates int       `json:"coordinates"` // number of volumes
+	Maintenance bool      `json:"maintenance,omitempty"` // drained within the last day, so its absence raises no alert
+	Coordinates int       `json:"coordinates"`           // number of volumes
 	Joined      time.Time `json:"joined,omitzero"`
 	Features    []string  `json:"features,omitempty"` // in a cluster: what it could do in its last session
 }
@@ -165,6 +167,13 @@ type NodePath struct {
 type NodeDetail struct {
 	Node
 	Volumes []NodePath `json:"volumes"`
+	Outages []string   `json:"outages,omitempty"` // what would fail if the node stopped now
+}
+
+// NotSpare returns the refusal to stop a node that has such NodeDetail.Outages.
+func NotSpare(node string, outages []string) *Error {
+	return Errorf(Refused, "node %s cannot be spared: %s", node, strings.Join(outages, "; ")).
+		WithHint("restore the redundancy first, or give --force to accept an outage")
 }
 
 // Drained is the result of draining a node.
@@ -191,9 +200,15 @@ func (c *clusterClient) Node(ctx context.Context, name string) (NodeDetail, erro
 	return call[NodeDetail](ctx, &c.requestSender, http.MethodGet, nodePath(name), nil)
 }
 
-// DrainNode moves a node's volumes to others and keeps it from coordinating.
+// DrainNode moves a node's volumes to others and keeps it from coordinating. It refuses if a stop of the node
+// would cause an outage.
 func (c *clusterClient) DrainNode(ctx context.Context, name string) (Drained, error) {
 	return call[Drained](ctx, &c.requestSender, http.MethodPost, nodePath(name)+"/drain", nil)
+}
+
+// ForceDrainNode is DrainNode without the check for an outage.
+func (c *clusterClient) ForceDrainNode(ctx context.Context, name string) (Drained, error) {
+	return call[Drained](ctx, &c.requestSender, http.MethodPost, nodePath(name)+"/drain?force=true", nil)
 }
 
 // ResumeNode lets a node coordinate again.

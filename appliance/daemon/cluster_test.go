@@ -215,7 +215,9 @@ func TestNodesAskEachOther(t *testing.T) {
 	if err != nil || m.Node != "n2" {
 		t.Fatalf("moved %+v, %v", m, err)
 	}
-	d, err := one.DrainNode(ctx, "n2")
+	_, err = one.DrainNode(ctx, "n2")
+	apitest.WantRefusal(t, err, api.Refused, "1 host would lose the last path", initiatorName, "--force")
+	d, err := one.ForceDrainNode(ctx, "n2")
 	if err != nil || len(d.Moved) != 1 || len(d.Stay) != 0 {
 		t.Fatalf("drained %+v, %v", d, err)
 	}

@@ -37,4 +37,10 @@ func TestWitness(t *testing.T) {
 	if all, err := w.client.Targets(t.Context()); err != nil || len(all) != 0 {
 		t.Fatalf("targets %+v, %v", all, err)
 	}
+	_, err = w.client.ForceDrainNode(t.Context(), "w")
+	must(t, err)
+	if n, err := first.client.Node(t.Context(), "w"); err != nil || n.State != api.NodeDrained || !n.Maintenance {
+		t.Errorf("a drained witness: %+v, %v", n, err)
+	}
+	must(t, w.client.ResumeNode(t.Context(), "w"))
 }

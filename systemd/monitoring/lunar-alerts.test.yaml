@@ -53,6 +53,37 @@ tests:
             exp_annotations:
               summary: 'n3 gives no metrics'
               action: 'See systemctl status lunard there, and lunarctl node list on another node.'
+  - name: planned maintenance raises no alert until its time has run out
+    interval: 1m
+    input_series:
+      - series: 'lunar_build_info{instance="n3:9469", job="lunar", node="n3"}'
+        values: '1x5 stale'
+      - series: 'up{instance="n3:9469", job="lunar"}'
+        values: '1x5 0x40'
+      - series: 'lunar_cluster_node_up{instance="n1", job="lunar", member="n3", state="Drained"}'
+        values: '0x5 stale'
+      - series: 'lunar_cluster_node_up{instance="n1", job="lunar", member="n3", state="Down"}'
+        values: '_x6 0x40'
+      - series: 'lunar_cluster_node_maintenance{instance="n1", job="lunar", member="n3"}'
+        values: '1x30 0x15'
+      - series: 'lunar_cluster_voters{instance="n1", job="lunar"}'
+        values: '3x46'
+      - series: 'lunar_cluster_voters_living{instance="n1", job="lunar"}'
+        values: '3x5 2x40'
+      - series: 'lunar_network_state{instance="n1", job="lunar", network="Network1", state="Partitioned"}'
+        values: '0x5 1x40'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 4m
+      - expr: ALERTS
+        eval_time: 25m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="LunarNodeDown"}', value: 1}
+          - {labels: '{alertname="LunarNodeNotScraped"}', value: 1}
+          - {labels: '{alertname="LunarVotersLost"}', value: 1}
+          - {labels: '{alertname="LunarNetworkDegraded"}', value: 1}
   - name: a volume fills, and one whose size is not known does not
     interval: 1m
     input_series:

@@ -5,22 +5,36 @@
 groups:
   - name: lunar
     rules:
+      # Exists while nodes are down, and all of them are in planned maintenance.
+      - record: lunar:only_maintenance
+        expr: >-
+          count by (job) (lunar_cluster_node_up{state=~"Down|Silent"})
+          unless on (job) (
+            lunar_cluster_node_up{state=~"Down|Silent"} unless on (job, member) lunar_cluster_node_maintenance == 1)
       - alert: LunarNodeNotScraped
-        expr: up{job="lunar"} == 0
+        expr: >-
+          up{job="lunar"} == 0 unless on (instance) (
+            label_replace(last_over_time(lunar_build_info[1d]), "member", "$1", "node", "(.*)")
+            and on (member) lunar_cluster_node_maintenance == 1)
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} gives no metrics'
           action: 'See systemctl status lunard there, and lunarctl node list on another node.'
       - alert: LunarNodeDown
-        expr: max by (member) (lunar_cluster_node_up) == 0
+        expr: >-
+          max by (member) (lunar_cluster_node_up) == 0
+          unless on (member) (lunar_cluster_node_maintenance == 1 or lunar_cluster_node_up{state=~"Draining|Drained"})
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: 'Node {{ $labels.member }} is down: no other node sees it up'
           action: 'Its volumes have other coordinators; lunarctl log tells why. Start it, or lunarctl node evict.'
       - alert: LunarVotersLost
-        expr: min by (job) (lunar_cluster_voters_living - floor(lunar_cluster_voters / 2) - 1) <= 0 and max by (job) (lunar_cluster_voters) > 2
+        expr: >-
+          min by (job) (lunar_cluster_voters_living - floor(lunar_cluster_voters / 2) - 1) <= 0
+          and max by (job) (lunar_cluster_voters) > 2
+          unless on (job) lunar:only_maintenance
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -101,7 +115,9 @@ groups:
           summary: '{{ $labels.instance }} fenced a node'
           action: 'lunarctl log tells which, and why.'
       - alert: LunarNetworkDegraded
-        expr: sum by (instance, network) (lunar_network_state{state=~"Partitioned|Down"}) == 1
+        expr: >-
+          sum by (instance, network) (
+            lunar_network_state{state=~"Partitioned|Down"} unless on (job) lunar:only_maintenance) == 1
         for: 1m
         labels: {severity: warning}
         annotations:

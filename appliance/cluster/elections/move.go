@@ -13,7 +13,7 @@ import (
 
 // DrainRecord marks a node that should coordinate nothing until Resume. It survives restarts.
 type DrainRecord struct {
-	Since time.Time `json:"since"`
+	Since time.Time `json:"since"` // the latest order
 	By    string    `json:"by"`
 }
 
@@ -151,19 +151,31 @@ func (c *Coordinators) await(ctx context.Context, volume string, after uint64, c
 	return assigned, fmt.Errorf("cluster: await a coordinator of volume %s: %w", volume, err)
 }
 
-// Drain moves a node's volumes to other nodes and keeps it from coordinating until Resume.
-func (c *Coordinators) Drain(ctx context.Context, node string) error {
-	op, err := store.PutOp(store.DrainKeys+node, &DrainRecord{Since: time.Now().UTC(), By: c.db.kv.Node})
-	if err == nil {
-		err = c.db.kv.Retry(ctx, func(ctx context.Context) error {
-			_, err := c.db.kv.Commit(ctx, []clientv3.Cmp{store.Absent(store.DrainKeys + node)}, op)
-			return err
-		})
-	}
-	if err != nil {
-		return fmt.Errorf("cluster: drain node %s: %w", node, err)
-	}
-	return nil
+// Drain moves a node's volumes to other nodes and keeps it from coordinating until Resume. It first passes the
+// present view to check, and returns check's error. If another node is drained in between, check is called again,
+// so two nodes cannot each be drained on the assumption that the other node stays.
+func (c *Coordinators) Drain(ctx context.Context, node string, check func(*View) error) error {
+	return store.RetryOnConflict(func() (committed bool, _ error) {
+		view, err := c.View(ctx)
+		if err == nil {
+			err = check(view)
+		}
+		if err != nil {
+			return false, err
+		}
+		op, err := store.PutOp(store.DrainKeys+node, &DrainRecord{Since: time.Now().UTC(), By: c.db.kv.Node})
+		if err == nil {
+			noNewDrain := clientv3.Compare(clientv3.ModRevision(store.DrainKeys).WithPrefix(), "<", view.Revision+1)
+			err = c.db.kv.Retry(ctx, func(ctx context.Context) (err error) {
+				committed, err = c.db.kv.Commit(ctx, []clientv3.Cmp{noNewDrain}, op)
+				return err
+			})
+		}
+		if err != nil {
+			return false, fmt.Errorf("cluster: drain node %s: %w", node, err)
+		}
+		return committed, nil
+	})
 }
 
 // Resume lets a node coordinate again. Its Balance takes volumes back.

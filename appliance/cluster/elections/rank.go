@@ -24,6 +24,8 @@ type View struct {
 	Assignments map[string]Assignment
 
 	Holds map[string]map[string]VolumeHold // by volume ID and reason
+
+	Drains map[string]DrainRecord // by node, with or without a session
 }
 
 // eligible reports whether the node has a session and a path to the volume's LUN.

@@ -258,7 +258,7 @@ func TestRunBalances(t *testing.T) {
 		wantErr(t, err, store.ErrNotFound)
 	})
 	t.Run("drain", func(t *testing.T) {
-		must(t, c.Drain(t.Context(), "n2"))
+		must(t, c.Drain(t.Context(), "n2", func(*View) error { return nil }))
 		eventually.True(t, "n2 has none", func() bool { return count()["n2"] == 0 })
 		_, err := c.Move(t.Context(), volumes[0], "n2")
 		wantErr(t, err, ErrNotEligible)
@@ -266,6 +266,23 @@ func TestRunBalances(t *testing.T) {
 		_, err = c.Move(t.Context(), volumes[0], "n2")
 		must(t, err)
 		eventually.True(t, "n2 has one again", func() bool { return count()["n2"] == 1 })
+	})
+	t.Run("two drains at once", func(t *testing.T) {
+		errTaken := errors.New("another node is drained")
+		onlyOne := func(v *View) error {
+			if len(v.Drains) > 0 {
+				return errTaken
+			}
+			return nil
+		}
+		err := c.Drain(t.Context(), "n1", func(v *View) error {
+			if len(v.Drains) == 0 {
+				must(t, c.Drain(t.Context(), "absent", onlyOne)) // between the check and the commit
+			}
+			return onlyOne(v)
+		})
+		wantErr(t, err, errTaken)
+		must(t, c.Resume(t.Context(), "absent"))
 	})
 	t.Run("path lost", func(t *testing.T) {
 		assigned := await(t, c, volumes[0], 0)

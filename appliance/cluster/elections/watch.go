@@ -3,6 +3,7 @@ package elections
 import (
 	"context"
 	"fmt"
+	"maps"
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -72,6 +73,7 @@ func applyTo[T, V any](into map[string]V, name string, kv *mvccpb.KeyValue, dele
 // view returns an immutable copy of the state.
 func (p *electionState) view() *View {
 	v := &View{Revision: p.revision, Nodes: make(map[string]Presence, len(p.sessions)), Assignments: map[string]Assignment{}}
+	v.Drains = maps.Clone(p.drains)
 	count := map[string]int{}
 	for _, assigned := range p.terms {
 		count[assigned.Node]++

@@ -124,12 +124,8 @@ func (st *Status) summarize(external bool) {
 			st.Advice = append(st.Advice, "The disk of the state directory of node "+m.Name+" is nearly full or fails: free some space there, or replace it.")
 		}
 	}
-	switch {
-	case external:
-	case nodes == 2 && witnesses == 0:
+	if !external && nodes == 2 && witnesses == 0 {
 		st.Advice = append(st.Advice, "Two nodes survive the loss of one only by chance: add a witness on any third machine, or a third node.")
-	case st.LiveVoters < st.Voters && st.LiveVoters == majority(st.Voters):
-		st.Advice = append(st.Advice, "Not one more voter may fail: bring the silent one back, or evict it.")
 	}
 	if st.Full {
 		st.Advice = append(st.Advice, "The disk of the state directory is nearly full: free some space there.")

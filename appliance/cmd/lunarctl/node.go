@@ -17,10 +17,9 @@ type nodeCommands struct{ *cli }
 
 func (c nodeCommands) command() *cobra.Command {
 	show := c.verb("show NODE", "Show a node and how it reaches the volumes", 1, c.show)
-	drain := c.verb("drain NODE", "Move a node's volumes to others, and let it coordinate none until it is resumed", 1, c.drain)
 	resume := c.verb("resume NODE", "Let a node coordinate volumes again", 1, c.resume)
-	return noun("node", "The nodes of the cluster", c.verb("list", "List the nodes", 0, c.list), show, drain, resume,
-		c.fenceCommand(), c.evictCommand())
+	return noun("node", "The nodes of the cluster", c.verb("list", "List the nodes", 0, c.list), show, c.drainCommand(),
+		resume, c.fenceCommand(), c.evictCommand())
 }
 
 func (c nodeCommands) list(ctx context.Context, _ []string) error {
@@ -59,16 +58,31 @@ func (c nodeCommands) show(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	if len(n.Outages) > 0 {
+		_, _ = display.Fprintf(c.out, "\n%s cannot be spared: %s\n", n.Name, strings.Join(n.Outages, "; "))
+	}
 	_, _ = fmt.Fprintln(c.out)
 	return printList(c.cli, n.Volumes, "VOLUME PATH COORDINATES", func(v *api.NodePath) []string {
 		return []string{v.Volume, yesOrNo(v.Path), yesOrNo(v.Coordinates)}
 	})
 }
 
-func (c nodeCommands) drain(ctx context.Context, args []string) error {
+func (c nodeCommands) drainCommand() *cobra.Command {
+	var force bool
+	cmd := c.verb("drain NODE [--force]", "Move a node's volumes to others, and let it coordinate none until it is resumed", 1,
+		func(ctx context.Context, args []string) error { return c.drain(ctx, args[0], force) })
+	cmd.Flags().BoolVar(&force, "force", false, "even if a stop of the node would cause an outage")
+	return cmd
+}
+
+func (c nodeCommands) drain(ctx context.Context, name string, force bool) error {
+	drain := c.client.DrainNode
+	if force {
+		drain = c.client.ForceDrainNode
+	}
 	var d api.Drained
-	err := c.withProgress(ctx, args[0], func() (err error) {
-		d, err = c.client.DrainNode(ctx, args[0])
+	err := c.withProgress(ctx, name, func() (err error) {
+		d, err = drain(ctx, name)
 		return err
 	})
 	if err != nil {

@@ -120,7 +120,7 @@ type Cluster interface {
 type Nodes interface {
 	Nodes(ctx context.Context) ([]api.Node, error)
 	Node(ctx context.Context, name string) (api.NodeDetail, error)
-	DrainNode(ctx context.Context, name string) (api.Drained, error)
+	DrainNode(ctx context.Context, name string, force bool) (api.Drained, error)
 	ResumeNode(ctx context.Context, name string) error
 	FenceNode(ctx context.Context, name string, force bool) (api.Fenced, error)
 	EvictNode(ctx context.Context, name string, force bool) (api.Evicted, error)

@@ -232,7 +232,7 @@ func nodeRoutes(b Nodes) []Route {
 	return []Route{
 		value0("GET /v1/nodes", b.Nodes).token(viewer).volumeToken(unchecked, unfiltered).console(api.WebReadOnly),
 		value1("GET /v1/nodes/{node}", b.Node, nodeArg).token(viewer).console(api.WebReadOnly),
-		value1("POST /v1/nodes/{node}/drain", b.DrainNode, nodeArg).token(admin).console(api.WebAdmin),
+		value2("POST /v1/nodes/{node}/drain", b.DrainNode, nodeArg, forceArg).token(admin).console(api.WebAdmin),
 		action1("POST /v1/nodes/{node}/resume", b.ResumeNode, nodeArg).token(admin).console(api.WebAdmin),
 		value2("POST /v1/nodes/{node}/fence", b.FenceNode, nodeArg, forceArg).socketOnly().console(api.WebAdmin),
 		value2("DELETE /v1/nodes/{node}", b.EvictNode, nodeArg, forceArg).socketOnly().console(api.WebAdmin),

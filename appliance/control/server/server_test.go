@@ -79,7 +79,7 @@ func (f *fakeBackend) Nodes(context.Context) ([]api.Node, error) { return nil, f
 func (f *fakeBackend) Node(_ context.Context, name string) (api.NodeDetail, error) {
 	return api.NodeDetail{}, f.record("node %s", name)
 }
-func (f *fakeBackend) DrainNode(_ context.Context, name string) (api.Drained, error) {
+func (f *fakeBackend) DrainNode(_ context.Context, name string, _ bool) (api.Drained, error) {
 	return api.Drained{}, f.record("drain %s", name)
 }
 func (f *fakeBackend) ResumeNode(_ context.Context, name string) error {

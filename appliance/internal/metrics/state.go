@@ -47,6 +47,7 @@ type NodeStats struct {
 	Name        string
 	State       api.NodeState
 	Coordinates int
+	Maintenance bool
 }
 
 // NetworkStats describes one network.
@@ -78,6 +79,7 @@ var (
 	initiators        = desc("iscsi_initiator_sessions", "Sessions of an initiator; without a target: discovery.", "initiator", "target")
 	clusterNode       = desc("cluster_node_up", "1 while the member is up, as this node sees it.", "member", "state")
 	nodeCoordinates   = desc("cluster_node_coordinates", "Volumes that the member coordinates.", "member")
+	nodeMaintenance   = desc("cluster_node_maintenance", "1 for a day after the member was drained, unless it is resumed.", "member")
 	clusterVoters     = desc("cluster_voters", "Members that vote in the cluster's database.")
 	clusterLiving     = desc("cluster_voters_living", "Of these, members that answer.")
 	clusterLeads      = desc("cluster_leader", "1 while this node leads the cluster's database.")
@@ -97,7 +99,7 @@ var (
 	webFailures = desc("web_sign_in_failures_total", "Sign-ins that were refused.")
 	stateDescs  = []*prometheus.Desc{
 		volumeCoordinator, volumeEpoch, lunAvailable, lunSize, initiators, clusterNode, nodeCoordinates, clusterVoters, clusterLiving,
-		clusterLeads, clusterFull, limitWaits, limitWaitTime, limitOverdue,
+		nodeMaintenance, clusterLeads, clusterFull, limitWaits, limitWaitTime, limitOverdue,
 		networkState, networkMetric, networkLink, backupAge, backupRead, events, fencings, fencingTime, repairs, webSessions, webFailures,
 	}
 	networkStates = []api.NetworkState{api.NetworkUp, api.NetworkPartitioned, api.NetworkDown, api.NetworkUnavailable}
@@ -165,6 +167,7 @@ func collectCluster(ch metricSink, c *ClusterStats) {
 	for _, n := range c.Nodes {
 		ch.gauge(clusterNode, boolValue(n.State == api.NodeUp), n.Name, string(n.State))
 		ch.gauge(nodeCoordinates, float64(n.Coordinates), n.Name)
+		ch.gauge(nodeMaintenance, boolValue(n.Maintenance), n.Name)
 	}
 	ch.gauge(clusterVoters, float64(c.Voters))
 	ch.gauge(clusterLiving, float64(c.Living))

@@ -53,10 +53,11 @@ func (svc *Service) DescribeNodes(st *members.Status, view *elections.View) []ap
 	for i := range nodes {
 		m := &nodes[i]
 		p, present := view.Nodes[m.Name]
+		drain, drained := view.Drains[m.Name]
 		out[i] = api.Node{
 			Name: m.Name, Number: m.Number, Role: m.Role, Vote: string(m.RaftRole), Leader: m.Name == st.Leader, Address: m.Address,
-			Portals: p.Portals, Answers: m.Alive, Present: present, Incarnation: p.Incarnation, Draining: p.Draining,
-			Coordinates: p.Coordinates, Joined: m.Joined, Features: m.Features,
+			Portals: p.Portals, Answers: m.Alive, Present: present, Incarnation: p.Incarnation, Draining: drained,
+			Maintenance: drained && inMaintenance(drain.Since), Coordinates: p.Coordinates, Joined: m.Joined, Features: m.Features,
 		}
 		out[i].State = nodeState(m, &out[i])
 	}
@@ -67,9 +68,7 @@ func nodeState(m *members.MemberStatus, n *api.Node) api.NodeState {
 	switch {
 	case m.Leaving:
 		return api.NodeLeaving
-	case !n.Present && m.Witness() && n.Answers:
-		return api.NodeUp
-	case !n.Present:
+	case !n.Present && !(m.Witness() && n.Answers): // a witness has no session
 		return api.NodeDown
 	case n.Draining && n.Coordinates > 0:
 		return api.NodeDraining
@@ -99,6 +98,7 @@ func (svc *Service) Node(ctx context.Context, name string) (api.NodeDetail, erro
 			Volume: r.Name, Path: view.Nodes[name].Paths[r.ID], Coordinates: c != nil && c.Node == name,
 		})
 	}
+	out.Outages = svc.readRedundancy(ctx, all, view).outagesWithout(name)
 	return out, nil
 }
 
@@ -120,7 +120,8 @@ func (svc *Service) member(ctx context.Context, name string) (records.Member, er
 
 // DrainNode implements server.Nodes. It waits until the node's volumes have moved, except those
 // that no other node can take. If the wait times out, the drain continues in the background.
-func (svc *Service) DrainNode(ctx context.Context, name string) (api.Drained, error) {
+// A drain announces a stop, so without force it refuses a node that cannot be spared.
+func (svc *Service) DrainNode(ctx context.Context, name string, force bool) (api.Drained, error) {
 	out := api.Drained{Node: name, Moved: []string{}}
 	if _, err := svc.member(ctx, name); err != nil {
 		return out, err
@@ -129,10 +130,14 @@ func (svc *Service) DrainNode(ctx context.Context, name string) (api.Drained, er
 	if err != nil {
 		return out, err
 	}
-	before, err := e.View(ctx)
-	if err == nil {
-		err = e.Drain(ctx, name)
-	}
+	var before *elections.View
+	err = e.Drain(ctx, name, func(view *elections.View) error {
+		before = view
+		if force {
+			return nil
+		}
+		return svc.checkSpare(ctx, view, name)
+	})
 	if err != nil {
 		return out, operation.APIError(err)
 	}

@@ -99,6 +99,7 @@ func (svc *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 		ID: st.ID, Node: st.Node, Address: st.Address, Leader: st.Leader, Voters: st.Voters, Living: st.LiveVoters,
 		Full: st.Full, Advice: st.Advice, Nodes: svc.DescribeNodes(&st, svc.membership.LastView(ctx)),
 	}
+	out.Advice = append(out.Advice, quorumAdvice(&out)...)
 	if err != nil {
 		out.Reason = err.Error()
 		out.Advice = append(out.Advice, "Start the other nodes: the database needs most of its voters. "+

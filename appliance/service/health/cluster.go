@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"lunar/appliance/api"
@@ -66,5 +67,18 @@ func (a *statusBuilder) networks(all api.Networks, err error) {
 			}
 			a.addf(kind, named(w.Name), "network %s is %s: %s", w.Name, w.State, fault.Text)
 		}
+	}
+}
+
+// nodeDown adds the problem of a node that is down or silent. Planned maintenance is only a notice.
+func (a *statusBuilder) nodeDown(n *api.Node) {
+	state := strings.ToLower(string(n.State))
+	switch {
+	case n.Maintenance:
+		a.addf(problemkind.NodeMaintenance, named(n.Name), "node %s is %s for maintenance", n.Name, state)
+	case n.Draining:
+		a.addf(problemkind.NodeDown, named(n.Name), "node %s is %s, and was drained more than a day ago", n.Name, state)
+	default:
+		a.addf(problemkind.NodeDown, named(n.Name), "node %s is %s", n.Name, state)
 	}
 }

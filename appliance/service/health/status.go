@@ -171,7 +171,7 @@ func (a *statusBuilder) nodes(all []api.Node, err error) {
 			a.addf(problemkind.NodeLeaving, named(n.Name), "it is leaving the cluster")
 		default:
 			a.down = append(a.down, n.Name)
-			a.addf(problemkind.NodeDown, named(n.Name), "node %s is %s", n.Name, strings.ToLower(string(n.State)))
+			a.nodeDown(n)
 		}
 	}
 }

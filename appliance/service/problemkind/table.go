@@ -44,6 +44,8 @@ var (
 		"{name}", "start it, or end the wait now: lunarctl node fence {name}")
 	NodeDrained = define("node-drained", "node/{name}/drained", notice, api.PageCluster,
 		"{name}", "`lunarctl node resume {name}` lets it coordinate volumes again")
+	NodeMaintenance = define("node-maintenance", "node/{name}/drained", notice, api.PageCluster,
+		"{name}", "start it and run `lunarctl node resume {name}`; this becomes an alert a day after the last drain")
 	NodeLeaving = define("node-leaving", "node/{name}/leaving", notice, api.PageCluster,
 		"{name}", "")
 	NetworkDown = define("network-down", "network/{name}", warning, api.PageCluster,

@@ -217,7 +217,9 @@ func (col *Collector) clusterStats(ctx context.Context) *metrics.ClusterStats {
 	}
 	out := &metrics.ClusterStats{Voters: st.Voters, Living: st.LiveVoters, Leads: st.Leader == col.name, Full: st.Full}
 	for _, one := range col.clusterOps.DescribeNodes(&st, view) {
-		out.Nodes = append(out.Nodes, metrics.NodeStats{Name: one.Name, State: one.State, Coordinates: one.Coordinates})
+		out.Nodes = append(out.Nodes, metrics.NodeStats{
+			Name: one.Name, State: one.State, Coordinates: one.Coordinates, Maintenance: one.Maintenance,
+		})
 	}
 	return out
 }

@@ -145,7 +145,7 @@ func TestNodeReturns(t *testing.T) {
 	b.check(second.Restart(b.ctx))
 	b.await(first, "node list --json", even)
 	b.await(first, "log", "to node n2 to balance")
-	b.ctl(first, "node drain n1")
+	b.ctl(first, "node drain n1 --force") // the only voter
 	time.Sleep(time.Second)
 	b.ctl(first, "node resume n1")
 	b.await(first, "node list --json", even)

@@ -58,7 +58,7 @@ function nodeButtons(n, cluster) {
     { class: 'row-buttons' },
     n.name !== cluster.node && action('Evict', evict, 'danger'),
     n.role !== 'witness' && n.state === 'Down' && action('Fence', fence, 'danger'),
-    n.role !== 'witness' && (n.draining ? action('Resume', resume) : action('Drain', drain)),
+    n.draining ? action('Resume', resume) : action('Drain', drain),
   );
 }
 
@@ -96,18 +96,21 @@ function showJoin(cluster, networks) {
 
 /** @param {Member} node */
 function drain({ name }) {
+  const title = `Drain ${name}`;
+  /** @param {boolean} force */
+  const attempt = async (force) => {
+    /** @type {Schema<'Drained'>} */
+    const { moved, stay } = await change('POST', `${nodePath(name)}/drain?force=${force}`);
+    const kept = stay?.length ? `; it keeps ${stay.join(', ')}, which no other node can take` : '';
+    return `${name} is drained: ${plural(moved?.length ?? 0, 'volume')} moved${kept}`;
+  };
   ask({
-    title: `Drain ${name}`,
+    title,
     verb: 'Drain',
     about:
       `The volumes that ${name} coordinates move to other nodes, and it takes none until it is resumed. ` +
-      'Initiators stay connected.',
-    act: async () => {
-      /** @type {Schema<'Drained'>} */
-      const { moved, stay } = await change('POST', `${nodePath(name)}/drain`);
-      const kept = stay?.length ? `; it keeps ${stay.join(', ')}, which no other node can take` : '';
-      return `${name} is drained: ${plural(moved?.length ?? 0, 'volume')} moved${kept}`;
-    },
+      `Initiators stay connected. For one day, a stop of ${name} raises no alert.`,
+    act: (_, form) => askBeforeForce({ title, verb: 'Drain anyway', form }, attempt),
   });
 }
 

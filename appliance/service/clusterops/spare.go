@@ -1,0 +1,135 @@
+package clusterops
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/internal/words"
+)
+
+// maxNamed bounds the volumes or hosts that one sentence lists.
+const maxNamed = 5
+
+// redundancy is what decides whether a node can stop without an outage. A drained node is about to stop,
+// so it is no substitute for another node.
+type redundancy struct {
+	nodes    []api.Node
+	paths    map[string][]string // by a volume's name: the nodes that reach its disk
+	sessions api.Sessions
+}
+
+// readRedundancy takes the disk paths from view, and asks the nodes for their sessions.
+func (svc *Service) readRedundancy(ctx context.Context, nodes []api.Node, view *elections.View) *redundancy {
+	r := &redundancy{nodes: nodes, paths: map[string][]string{}, sessions: svc.sessions.OnPresentNodes(ctx)}
+	for id := range view.Assignments {
+		r.paths[svc.volumes.NameOf(id)] = view.Rank(id)
+	}
+	return r
+}
+
+// outagesWithout returns what would fail if the named node stopped, in sentences.
+// A single node has no substitute, so nothing is gained by postponing its stop.
+func (r *redundancy) outagesWithout(name string) []string {
+	if len(r.nodes) < 2 {
+		return nil
+	}
+	staying := map[string]bool{}
+	for i := range r.nodes {
+		n := &r.nodes[i]
+		staying[n.Name] = n.Name != name && n.State == api.NodeUp
+	}
+	all := []string{r.quorumOutage(name, staying), r.volumeOutage(name, staying), r.hostOutage(name, staying)}
+	return slices.DeleteFunc(all, func(text string) bool { return text == "" })
+}
+
+func (r *redundancy) quorumOutage(name string, staying map[string]bool) string {
+	voters, left, votes := 0, 0, false
+	var missing []string
+	for i := range r.nodes {
+		n := &r.nodes[i]
+		if n.Vote != string(members.RaftVoter) {
+			continue
+		}
+		voters++
+		switch {
+		case n.Name == name:
+			votes = n.Answers
+		case staying[n.Name]:
+			left++
+		default:
+			missing = append(missing, n.Name+" is "+strings.ToLower(string(n.State)))
+		}
+	}
+	switch {
+	case !votes || left > voters/2:
+		return ""
+	case len(missing) == 0:
+		return "the cluster would lose its quorum, since it has only " + words.Count(voters, "voter")
+	}
+	return "the cluster would lose its quorum, since " + strings.Join(missing, " and ")
+}
+
+func (r *redundancy) volumeOutage(name string, staying map[string]bool) string {
+	var lost []string
+	for volume, nodes := range r.paths {
+		if slices.Contains(nodes, name) && !slices.ContainsFunc(nodes, func(n string) bool { return staying[n] }) {
+			lost = append(lost, volume)
+		}
+	}
+	if len(lost) == 0 {
+		return ""
+	}
+	return "no node would reach the disk of " + listSome(lost)
+}
+
+func (r *redundancy) hostOutage(name string, staying map[string]bool) string {
+	if slices.Contains(r.sessions.Silent, name) {
+		return "its hosts are unknown, since it does not answer"
+	}
+	type login struct{ initiator, target string }
+	elsewhere := map[login]bool{}
+	for i := range r.sessions.Sessions {
+		if s := &r.sessions.Sessions[i]; staying[s.Node] {
+			elsewhere[login{s.Initiator, s.Target}] = true
+		}
+	}
+	lost := map[string]bool{}
+	for i := range r.sessions.Sessions {
+		if s := &r.sessions.Sessions[i]; s.Node == name && s.Target != "" && !elsewhere[login{s.Initiator, s.Target}] {
+			lost[s.Initiator] = true
+		}
+	}
+	if len(lost) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s would lose the last path to a target: %s",
+		words.Count(len(lost), "host"), listSome(slices.Collect(maps.Keys(lost))))
+}
+
+// listSome sorts names, and joins the first maxNamed.
+func listSome(names []string) string {
+	slices.Sort(names)
+	if more := len(names) - maxNamed; more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), more)
+	}
+	return strings.Join(names, ", ")
+}
+
+// checkSpare refuses if the named node cannot stop without an outage.
+func (svc *Service) checkSpare(ctx context.Context, view *elections.View, name string) error {
+	st, err := svc.db.Status(ctx)
+	if err != nil {
+		return err
+	}
+	r := svc.readRedundancy(ctx, svc.DescribeNodes(&st, view), view)
+	if outages := r.outagesWithout(name); len(outages) > 0 {
+		return api.NotSpare(name, outages)
+	}
+	return nil
+}
