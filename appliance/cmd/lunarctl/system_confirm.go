@@ -3,81 +3,16 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
-	"lunar/appliance/machine/firstboot"
 	"lunar/appliance/machine/slot"
 )
-
-// resumeMark is a file that exists while this node is drained for an update's or rollback's reboot.
-const resumeMark = firstboot.DefaultState + "/resume"
-
-// handOverTimeout bounds the hand-over before a restart. lunard hands over what is left when it stops.
-const handOverTimeout = 2 * time.Minute
-
-// handOverAndReboot moves this node's volumes to others, if there are others, and restarts the
-// machine.
-func (c systemCommands) handOverAndReboot(ctx context.Context) error {
-	if err := c.handOver(ctx, resumeMark); err != nil {
-		return fmt.Errorf("the machine is not restarted: %w", err)
-	}
-	return systemctl(ctx, "reboot")
-}
-
-func (c systemCommands) handOver(ctx context.Context, mark string) error {
-	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
-	defer cancel()
-	s, err := c.client.Cluster(ctx)
-	if api.CodeOf(err) == api.Unreachable {
-		return nil // lunard does not run: there is nothing to hand over
-	}
-	if err != nil || s.ID == "" || len(s.Nodes) < 2 {
-		return err
-	}
-	for i := range s.Nodes {
-		if n := &s.Nodes[i]; n.Name == s.Node && n.Draining {
-			return nil // an administrator drained it, so the reboot must not resume it
-		}
-	}
-	if err := os.MkdirAll(filepath.Dir(mark), 0o700); err != nil {
-		return err
-	}
-	if err := os.WriteFile(mark, []byte(s.Node+"\n"), 0o600); err != nil {
-		return err
-	}
-	d, err := c.client.DrainNode(ctx, s.Node)
-	if err != nil {
-		return errors.Join(err, c.cancelDrain(context.WithoutCancel(ctx), s.Node, mark))
-	}
-	if len(d.Stay) > 0 {
-		_, _ = display.Fprintf(c.err, "lunarctl: %s stay until lunard stops: no other node can take them\n", strings.Join(d.Stay, ", "))
-	}
-	return nil
-}
-
-// cancelDrainTimeout bounds the call that cancels a drain.
-const cancelDrainTimeout = 10 * time.Second
-
-// cancelDrain resumes a node whose hand-over failed. If lunard refuses, the mark stays, so that the
-// next boot resumes the node.
-func (c systemCommands) cancelDrain(ctx context.Context, node, mark string) error {
-	ctx, cancel := context.WithTimeout(ctx, cancelDrainTimeout)
-	defer cancel()
-	if err := c.client.ResumeNode(ctx, node); err != nil {
-		return fmt.Errorf("this node stays drained until its next start, or `lunarctl node resume %s`: %w", node, err)
-	}
-	return os.Remove(mark)
-}
 
 // confirmCommand returns the hidden command that lunar-slot-good.service runs.
 func (c systemCommands) confirmCommand() *cobra.Command {
@@ -91,7 +26,21 @@ func (c systemCommands) confirm(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
-	err = s.Confirm(ctx, imageVersion(), awaitLunard)
+	trial, _ := s.Trial() // Confirm reports the error
+	var missing error
+	err = s.Confirm(ctx, imageVersion(), func(ctx context.Context) error {
+		return awaitLunard(ctx, func() bool {
+			if trial {
+				if err := c.localNode().CheckTrial(ctx, imageVersion()); ctx.Err() == nil {
+					missing = err
+				}
+			}
+			return missing == nil && ctx.Err() == nil
+		})
+	})
+	if err != nil && missing != nil {
+		_, _ = display.Fprintf(c.err, "lunarctl: this image is not kept: %v\n", missing)
+	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		_, _ = display.Fprintf(c.err, "lunarctl: this boot was a trial, and lunard was not ready within %v: the machine restarts\n", s.Timeout())
 		return errors.Join(err, systemctl(context.WithoutCancel(ctx), "reboot"))
@@ -107,17 +56,10 @@ func (c systemCommands) confirm(ctx context.Context, _ []string) error {
 
 // resume lets this node coordinate again after the restart for which it was drained.
 func (c systemCommands) resume(ctx context.Context) error {
-	node, err := os.ReadFile(resumeMark)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
 	for {
-		err = c.client.ResumeNode(ctx, strings.TrimSpace(string(node)))
+		err := c.localNode().Resume(ctx)
 		if err == nil {
-			return os.Remove(resumeMark)
+			return nil
 		}
 		_, _ = display.Fprintf(c.err, "lunarctl: this node stays drained for now: %v\n", err)
 		select {
@@ -134,8 +76,8 @@ const (
 	readyFor  = 5 * time.Second
 )
 
-// awaitLunard waits until one lunard process has been ready for readyFor.
-func awaitLunard(ctx context.Context) error {
+// awaitLunard waits until one lunard process has been ready for readyFor, and works reports true.
+func awaitLunard(ctx context.Context, works func() bool) error {
 	var since time.Time
 	var seen string
 	for {
@@ -148,7 +90,7 @@ func awaitLunard(ctx context.Context) error {
 			seen = ""
 		case state != seen:
 			seen, since = state, time.Now()
-		case time.Since(since) >= readyFor:
+		case time.Since(since) >= readyFor && works():
 			return nil
 		}
 		select {
@@ -171,11 +113,4 @@ func imageVersion() string {
 		}
 	}
 	return ""
-}
-
-func systemctl(ctx context.Context, args ...string) error {
-	if out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(string(out)))
-	}
-	return nil
 }

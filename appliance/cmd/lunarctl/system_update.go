@@ -72,8 +72,8 @@ func systemError(err error) error {
 }
 
 func (c systemCommands) updateCommand() *cobra.Command {
-	var reboot, force bool
-	cmd := c.verb("update FILE|URL|- [--reboot] [--force]", "Write an update to the slot that is not booted, for the next boot", 1,
+	var reboot, forceReboot, force bool
+	cmd := c.verb("update FILE|URL|- [--reboot | --force-reboot] [--force]", "Write an update to the slot that is not booted, for the next boot", 1,
 		func(ctx context.Context, args []string) error {
 			s, err := slot.Local()
 			if err != nil {
@@ -83,21 +83,29 @@ func (c systemCommands) updateCommand() *cobra.Command {
 			if err != nil {
 				return systemError(err)
 			}
-			if !reboot {
-				return c.printOne(m, "%s is written; the next boot tries it: `lunarctl node drain NODE` and "+
-					"`systemctl reboot`, or --reboot here", m.Version)
+			c.beginTrial(ctx, m.Version)
+			if !reboot && !forceReboot {
+				return c.printOne(m, "%s is written; the next boot tries it: `lunarctl system reboot`", m.Version)
 			}
-			if err := c.printOne(m, "%s is written; the machine restarts to try it", m.Version); err != nil {
+			if err := c.printOne(m, "%s is written; the next boot tries it", m.Version); err != nil {
 				return err
 			}
-			return c.handOverAndReboot(ctx)
+			return c.handOverAndReboot(ctx, forceReboot)
 		})
 	cmd.Long = "Write an update to the slot that is not booted, and have the next boot try it. A file is verified whole before anything is\n" +
 		"written. Where /etc/lunar/update.pem is, the update must be signed by that ed25519 key. A power cut at any moment leaves a\n" +
 		"machine that boots."
-	cmd.Flags().BoolVar(&reboot, "reboot", false, "then move the volumes that this node coordinates to others, and restart the machine")
+	cmd.Flags().BoolVar(&reboot, "reboot", false, rebootUsage)
+	cmd.Flags().BoolVar(&forceReboot, "force-reboot", false, forceRebootUsage)
 	cmd.Flags().BoolVar(&force, "force", false, "also a version older than the one that runs")
 	return cmd
+}
+
+// beginTrial records what the image on trial must achieve. A full state partition must not prevent an update.
+func (c systemCommands) beginTrial(ctx context.Context, version string) {
+	if err := c.localNode().BeginTrial(ctx, version); err != nil {
+		_, _ = display.Fprintf(c.err, "lunarctl: %s will be kept without a check of the volumes: %v\n", version, err)
+	}
 }
 
 // slotProgress returns a callback that shows an update's progress, or nil without a terminal.
@@ -144,8 +152,8 @@ func (c systemCommands) updateSource(name string) slot.Source {
 }
 
 func (c systemCommands) rollbackCommand() *cobra.Command {
-	var reboot, force bool
-	cmd := c.verb("rollback [--reboot] [--force]", "Have the next boot try the other slot, which ran before the update", 0,
+	var reboot, forceReboot, force bool
+	cmd := c.verb("rollback [--reboot | --force-reboot] [--force]", "Have the next boot try the other slot, which ran before the update", 0,
 		func(ctx context.Context, _ []string) error {
 			s, err := slot.Local()
 			if err != nil {
@@ -155,12 +163,14 @@ func (c systemCommands) rollbackCommand() *cobra.Command {
 			if err != nil {
 				return systemError(err)
 			}
-			if err := c.printSlots(&st); err != nil || !reboot {
+			c.beginTrial(ctx, st.Other().Version)
+			if err := c.printSlots(&st); err != nil || !reboot && !forceReboot {
 				return err
 			}
-			return c.handOverAndReboot(ctx)
+			return c.handOverAndReboot(ctx, forceReboot)
 		})
-	cmd.Flags().BoolVar(&reboot, "reboot", false, "then move the volumes that this node coordinates to others, and restart the machine")
+	cmd.Flags().BoolVar(&reboot, "reboot", false, rebootUsage)
+	cmd.Flags().BoolVar(&forceReboot, "force-reboot", false, forceRebootUsage)
 	cmd.Flags().BoolVar(&force, "force", false, "also a slot that was tried and given up")
 	return cmd
 }

@@ -35,14 +35,15 @@ func menuItems() []menuItem {
 		{'4', "ssh key of root; empty turns ssh off", nil, editSetting(firstboot.SSHKey)},
 		{'5', "time servers", nil, editSetting(firstboot.NTP)},
 		{'6', "set the clock", nil, (*console).setClock},
-		{'7', "restart lunard", nil, command("systemctl", "--no-block", "restart", "lunard.service", "lunard-iscsi.socket")},
+		{'7', "restart lunard", nil, (*console).restartDaemon},
 		{'8', "free space: forget old journals", nil, command("journalctl", "--rotate", "--vacuum-size=16M")},
 		{'9', "iSCSI SAN: addresses of its portals, apart by commas", nil, editSetting(firstboot.SAN)},
 		{'c', "check and repair the state partition, then restart", damaged, (*console).repairState},
 		{'x', "erase the state partition, then restart: this node's settings and its place in the cluster are lost", damaged, (*console).resetState},
-		{'b', "go back to the other image, and restart", func(_ *console, s *machineStatus) bool { return s.otherVersion != "" }, (*console).rollback},
-		{'r', "restart the machine", nil, withConfirmation(command("systemctl", "reboot"))},
-		{'p', "power off", nil, withConfirmation(command("systemctl", "poweroff"))},
+		{'b', "go back to the other image, and restart", func(_ *console, s *machineStatus) bool { return s.otherVersion != "" },
+			withConfirmation((*console).rollback)},
+		{'r', "restart the machine", nil, withConfirmation(stopMachine("reboot"))},
+		{'p', "power off", nil, withConfirmation(stopMachine("poweroff"))},
 		{'l', "log in", func(*console, *machineStatus) bool { return rootHasPassword("/etc/shadow") }, (*console).logIn},
 		{'s', "a shell: this is the recovery entry", func(c *console, _ *machineStatus) bool { return c.m.inRecovery() }, (*console).shell},
 	}
@@ -205,15 +206,6 @@ func withConfirmation(do func(*console, context.Context) (string, error)) func(*
 		}
 		return do(c, ctx)
 	}
-}
-
-func (c *console) rollback(ctx context.Context) (string, error) {
-	return withConfirmation(func(c *console, ctx context.Context) (string, error) {
-		if _, err := c.m.Slots.Rollback(false); err != nil {
-			return "", err
-		}
-		return command("systemctl", "reboot")(c, ctx)
-	})(c, ctx)
 }
 
 func (c *console) repairState(ctx context.Context) (string, error) {

@@ -304,7 +304,7 @@ func (m *Machine) collectCluster(ctx context.Context, s *machineStatus) {
 		s.alarm("cluster: %s", c.Reason)
 	}
 	for i := range c.Nodes {
-		if n := &c.Nodes[i]; n.State == api.NodeDown || n.State == api.NodeSilent {
+		if n := &c.Nodes[i]; !n.Maintenance && (n.State == api.NodeDown || n.State == api.NodeSilent) {
 			s.alarm("node %s is %s", n.Name, n.State)
 		}
 	}

@@ -24,6 +24,14 @@ type Status struct {
 	Text  string `json:"text"`
 }
 
+// Other returns the slot that is not booted.
+func (st *Status) Other() Slot {
+	if st.Slots[0].Booted {
+		return st.Slots[1]
+	}
+	return st.Slots[0]
+}
+
 // Status reads the loader's variables. It returns ErrEnvironment if they are damaged.
 func (s *System) Status() (Status, error) {
 	booted, err := s.Booted()
@@ -51,7 +59,7 @@ func describe(e *grubEnv, booted string) string {
 	try, failed := e.get(varTry), e.get(varFailed)
 	switch {
 	case try == booted:
-		return fmt.Sprintf("slot %s, %s, is on trial: it becomes the default when lunard is ready, else slot %s comes back",
+		return fmt.Sprintf("slot %s, %s, is on trial: it becomes the default when lunard serves its volumes, else slot %s comes back",
 			booted, e.version(booted), e.get(varDefault))
 	case try != "" && e.triesLeft() > 0:
 		return fmt.Sprintf("the next boot tries slot %s, %s", try, e.version(try))

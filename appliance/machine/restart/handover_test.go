@@ -1,4 +1,4 @@
-package main
+package restart
 
 import (
 	"context"
@@ -43,9 +43,9 @@ func TestHandOverCutShort(t *testing.T) {
 					w.WriteHeader(http.StatusServiceUnavailable)
 				}
 			})
-			c := systemCommands{&cli{err: io.Discard, client: serveFakeNode(t, mux)}}
-			mark := filepath.Join(t.TempDir(), "resume")
-			if err := c.handOver(ctx, mark); err == nil {
+			node := Node{Client: serveFakeNode(t, mux), Dir: t.TempDir()}
+			mark := filepath.Join(node.Dir, "resume")
+			if _, err := node.HandOver(ctx, false); err == nil {
 				t.Error("no error")
 			}
 			mu.Lock()
