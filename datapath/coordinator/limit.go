@@ -75,19 +75,11 @@ func (im *image) runInTime(
 }
 
 // lockInTime is the first half of runInTime. It returns the operation that holds the range, and sets wait.granted.
-// That cannot be read later: a node may write newer data and then lose its grant to a recall for the same region.
 func (im *image) lockInTime(ctx context.Context, wait *changeWait, op *protocol.Op) (*protocol.Op, error) {
 	if err := im.prepareChange(ctx, op); err != nil {
 		return nil, err
 	}
-	op, err := im.acquireInTime(ctx, *wait, op)
-	if err != nil {
-		return nil, err
-	}
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	wait.granted = im.table.Granted(op.Range)
-	return op, nil
+	return im.acquireInTime(ctx, wait, op)
 }
 
 // runLockedInTime is the second half of runInTime. It releases the range.

@@ -66,7 +66,10 @@ func (im *image) keepPlace(op *protocol.Op) {
 
 // acquireInTime locks the range of a change, and returns the operation that holds the lock: op, or that of an earlier
 // try. It fails with errWriteWaited if wait is over by then.
-func (im *image) acquireInTime(ctx context.Context, wait changeWait, op *protocol.Op) (*protocol.Op, error) {
+//
+// It sets wait.granted before its last look at the deadline. Once the deadline has passed, a node may write newer data and
+// then lose its grant to a recall for the same region, so a later reading would let the late change run.
+func (im *image) acquireInTime(ctx context.Context, wait *changeWait, op *protocol.Op) (*protocol.Op, error) {
 	if wait.over() {
 		return nil, errWriteWaited
 	}
@@ -78,6 +81,9 @@ func (im *image) acquireInTime(ctx context.Context, wait changeWait, op *protoco
 	} else if err := im.acquire(ctx, op); err != nil {
 		return nil, err
 	}
+	im.mu.Lock()
+	wait.granted = im.table.Granted(op.Range)
+	im.mu.Unlock()
 	switch {
 	case !wait.over():
 		return op, nil
