@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"unsafe"
@@ -63,8 +64,13 @@ func mapAboveAt(sys string) string {
 // MapAbove returns the multipath map that has claimed the device at path, or "".
 func MapAbove(path string) string { return mapAboveAt("/sys/class/block/" + sysName(resolve(path))) }
 
-// Queues reports whether the device is a multipath map that queues I/O while it has no path.
-func Queues(path string) (bool, error) { return queuesForEverAt(sysOf(path)) }
+// UsesMultipath reports whether a multipath map lies at or below the device.
+func UsesMultipath(path string) bool { return usesMultipathAt(sysOf(path)) }
+
+func usesMultipathAt(sys string) bool {
+	below, _ := filepath.Glob(sys + "/slaves/*")
+	return strings.HasPrefix(readAttr(sys, "dm/uuid"), mapPrefix) || slices.ContainsFunc(below, usesMultipathAt)
+}
 
 // queuesForEverAt reports whether a multipath map queues I/O while it has no path. It fails if device-mapper cannot be
 // queried.

@@ -35,6 +35,19 @@ func TestSameLUN(t *testing.T) {
 }
 
 // TestQueuesForEver checks the parsing of the features in a multipath table.
+func TestMultipathBelowAPartitionOrLogicalVolume(t *testing.T) {
+	root := sysTree(t, map[string]string{
+		"sda/dev": "8:0", "map/dm/uuid": "mpath-3600", "map/slaves/sda": "→sda",
+		"part/dm/uuid": "part1-mpath-3600", "part/slaves/map": "→map", "lv/dm/uuid": "LVM-1", "lv/slaves/part": "→part",
+		"plain/dm/uuid": "LVM-2", "plain/slaves/sda": "→sda",
+	})
+	for name, want := range map[string]bool{"sda": false, "plain": false, "map": true, "part": true, "lv": true} {
+		if got := usesMultipathAt(root + "/" + name); got != want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
 func TestQueuesForEver(t *testing.T) {
 	tables := map[string]string{
 		"253:0": "1 queue_if_no_path 1 alua 1 1 service-time 0 1 1 8:16 1",

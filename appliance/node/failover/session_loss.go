@@ -129,16 +129,13 @@ func (mgr *Manager) AllDetached() bool {
 	return mgr.MountedByAnother(0) == nil
 }
 
-// MayQueueIO reports whether a volume is still attached through a multipath map that queues I/O without a path.
+// MayQueueIO reports whether a volume is still attached through a multipath map. Whether the map queues at this
+// moment does not matter, since multipathd may turn that on again.
 func (mgr *Manager) MayQueueIO() bool {
 	return slices.ContainsFunc(mgr.volumes.All(), func(v *volumes.Volume) bool {
 		att, release := v.Borrow()
 		defer release()
-		if att == nil {
-			return false
-		}
-		queues, err := device.Queues(att.Device.Path)
-		return queues || err != nil
+		return att != nil && device.UsesMultipath(att.Device.Path)
 	})
 }
 
