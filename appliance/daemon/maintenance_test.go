@@ -76,6 +76,12 @@ func TestMaintenanceNeedsASpareNode(t *testing.T) {
 	if !draining() {
 		t.Error("a restart has ended an administrator's drain")
 	}
+
+	_, err = one.EvictNode(ctx, "n3", true)
+	must(t, err)
+	if _, kept := c.all[0].daemon.parts.membership.LastView(ctx).Drains["n3"]; kept {
+		t.Error("a new node with the name of an evicted node would be drained")
+	}
 }
 
 func TestTrialDemandsTheVolumes(t *testing.T) {
@@ -94,6 +100,8 @@ func TestTrialDemandsTheVolumes(t *testing.T) {
 		t.Errorf("a trial without the disk: %v", err)
 	}
 	must(t, machine.CheckTrial(ctx, "3")) // the record is for another image
+	must(t, machine.WaiveTrial())
+	must(t, machine.CheckTrial(ctx, "2"))
 	must(t, machine.BeginTrial(ctx, "3"))
 	must(t, machine.CheckTrial(ctx, "3")) // the disk was lost before this update
 }

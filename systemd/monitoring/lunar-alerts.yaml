@@ -14,7 +14,7 @@ groups:
       - alert: LunarNodeNotScraped
         expr: >-
           up{job="lunar"} == 0 unless on (instance) (
-            label_replace(last_over_time(lunar_build_info[1d]), "member", "$1", "node", "(.*)")
+            label_replace(last_over_time(lunar_build_info[14d]), "member", "$1", "node", "(.*)")
             and on (member) lunar_cluster_node_maintenance == 1)
         for: 1m
         labels: {severity: warning}
@@ -117,7 +117,8 @@ groups:
       - alert: LunarNetworkDegraded
         expr: >-
           sum by (instance, network) (
-            lunar_network_state{state=~"Partitioned|Down"} unless on (job) lunar:only_maintenance) == 1
+            lunar_network_state{state="Down"}
+            or (lunar_network_state{state="Partitioned"} unless on (job) lunar:only_maintenance)) == 1
         for: 1m
         labels: {severity: warning}
         annotations:

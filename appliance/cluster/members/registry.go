@@ -152,7 +152,9 @@ func (reg *Registry) removeMember(ctx context.Context, name string) error {
 		if err != nil {
 			return false, fmt.Errorf("node %q: %w", name, err)
 		}
-		ops := []clientv3.Op{clientv3.OpDelete(m.Key), clientv3.OpDelete(store.InterfaceKeys + name)}
+		ops := []clientv3.Op{
+			clientv3.OpDelete(m.Key), clientv3.OpDelete(store.InterfaceKeys + name), clientv3.OpDelete(store.DrainKeys + name),
+		}
 		for _, serial := range m.Value.Serials {
 			op, err := store.PutOp(store.RevokedKeys+serial, &revocationRecord{name, time.Now().UTC()})
 			if err != nil {

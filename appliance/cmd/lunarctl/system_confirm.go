@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cmd/lunarctl/display"
 	"lunar/appliance/machine/slot"
 )
@@ -26,24 +28,20 @@ func (c systemCommands) confirm(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
-	trial, _ := s.Trial() // Confirm reports the error
+	before, _ := s.Status() // Confirm reports the error
 	var missing error
 	err = s.Confirm(ctx, imageVersion(), func(ctx context.Context) error {
 		return awaitLunard(ctx, func() bool {
-			if trial {
-				if err := c.localNode().CheckTrial(ctx, imageVersion()); ctx.Err() == nil {
+			if before.Trial {
+				if err := c.localNode().CheckTrial(ctx, before.Running().Version); ctx.Err() == nil {
 					missing = err
 				}
 			}
 			return missing == nil && ctx.Err() == nil
 		})
 	})
-	if err != nil && missing != nil {
-		_, _ = display.Fprintf(c.err, "lunarctl: this image is not kept: %v\n", missing)
-	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		_, _ = display.Fprintf(c.err, "lunarctl: this boot was a trial, and lunard was not ready within %v: the machine restarts\n", s.Timeout())
-		return errors.Join(err, systemctl(context.WithoutCancel(ctx), "reboot"))
+		return errors.Join(err, c.endTrial(context.WithoutCancel(ctx), s.Timeout(), missing))
 	}
 	if err != nil {
 		return systemError(err)
@@ -52,6 +50,36 @@ func (c systemCommands) confirm(ctx context.Context, _ []string) error {
 		_, _ = display.Fprintf(c.out, "%s\n", st.Text)
 	}
 	return c.resume(ctx)
+}
+
+// endTrial restarts the machine after a trial has timed out. missing is nil if lunard has not become ready.
+//
+// A node that is ready may serve hosts, and the missing disk may be the array's fault. So it restarts only if it can be
+// spared. Otherwise systemd starts this command again, and the trial continues.
+func (c systemCommands) endTrial(ctx context.Context, timeout time.Duration, missing error) error {
+	if missing == nil {
+		_, _ = display.Fprintf(c.err, "lunarctl: this boot was a trial, and lunard was not ready within %v: the machine restarts\n", timeout)
+		return systemctl(ctx, "reboot")
+	}
+	_, _ = display.Fprintf(c.err, "lunarctl: this image is on trial, and %v; `lunarctl system keep` accepts that\n", missing)
+	if _, err := c.localNode().HandOver(ctx, false); api.CodeOf(err) == api.Refused {
+		return fmt.Errorf("the trial continues: %w", err)
+	}
+	return systemctl(ctx, "reboot")
+}
+
+func (c systemCommands) keep(context.Context, []string) error {
+	s, err := slot.Local()
+	if err != nil {
+		return err
+	}
+	if _, err := s.Booted(); err != nil {
+		return systemError(err)
+	}
+	if err := c.localNode().WaiveTrial(); err != nil {
+		return err
+	}
+	return c.printDone("an image on trial is kept as soon as lunard is ready, whichever volumes it serves")
 }
 
 // resume lets this node coordinate again after the restart for which it was drained.

@@ -59,7 +59,7 @@ func (c systemCommands) handOverAndReboot(ctx context.Context, force bool) error
 		return api.Errorf(api.Refused, "the machine is not restarted: %s", refusal.Message).
 			WithHint("restore the redundancy and run `lunarctl system reboot`, or accept the outage with `lunarctl system reboot --force`")
 	default:
-		return fmt.Errorf("the machine is not restarted: %w", err)
+		return fmt.Errorf("the machine is not restarted: %w; `lunarctl system reboot --force` restarts it", err)
 	}
 	if len(kept) > 0 {
 		_, _ = display.Fprintf(c.err, "lunarctl: %s stay until lunard stops: no other node can take them\n", strings.Join(kept, ", "))

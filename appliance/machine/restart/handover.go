@@ -30,12 +30,15 @@ type Node struct {
 	Dir    string // a folder that both slots keep
 }
 
-// member returns this node, or nil if lunard does not run, has no quorum, or is the only node.
-// A restart then takes nothing away that another node could have taken over.
+// member returns this node, or nil if lunard does not run or is the only node. It fails if the cluster's state is
+// unknown: the database may be in an election that needs this node's vote.
 func (n Node) member(ctx context.Context) (*api.Node, error) {
 	c, err := n.Client.Cluster(ctx)
-	if api.CodeOf(err) == api.Unreachable {
+	if api.CodeOf(err) == api.Unreachable && ctx.Err() == nil {
 		return nil, nil //nolint:nilnil // see above
+	}
+	if err == nil && c.ID != "" && c.Reason != "" {
+		return nil, api.Errorf(api.Unavailable, "it is unknown whether the cluster needs node %s: %s", c.Node, c.Reason)
 	}
 	i := slices.IndexFunc(c.Nodes, func(m api.Node) bool { return m.Name == c.Node })
 	if err != nil || c.ID == "" || len(c.Nodes) < 2 || i < 0 {

@@ -60,6 +60,20 @@ func TestHandOverCutShort(t *testing.T) {
 	}
 }
 
+func TestNoRestartWhileTheClusterIsUnknown(t *testing.T) {
+	node := Node{Dir: t.TempDir(), Client: serveFakeNode(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(api.Cluster{ID: "c", Node: "n1", Reason: "no leader"})
+	}))}
+	if _, err := node.HandOver(t.Context(), false); api.CodeOf(err) != api.Unavailable {
+		t.Errorf("without a database: %v", err)
+	}
+	node.Client = api.NewClient(filepath.Join(node.Dir, "none"))
+	defer node.Client.Close()
+	if _, err := node.HandOver(t.Context(), false); err != nil {
+		t.Errorf("without lunard: %v", err)
+	}
+}
+
 // serveFakeNode starts a fake node with handler h and returns a client for it.
 func serveFakeNode(t *testing.T, h http.Handler) *api.Client {
 	t.Helper()

@@ -53,14 +53,15 @@ func (n Node) observe(ctx context.Context) (b baseline, _ error) {
 	return b, err
 }
 
-// BeginTrial records what this node can do, for the trial of the image with the given version. If lunard
-// cannot tell, nothing is demanded of that image: the update may be meant to repair lunard.
+// BeginTrial records what this node can do, for the trial of the image with the given version. After an error, nothing
+// is demanded of that image: the update may be meant to repair lunard.
 func (n Node) BeginTrial(ctx context.Context, version string) error {
+	if err := n.WaiveTrial(); err != nil {
+		return err
+	}
 	b, err := n.observe(ctx)
-	if ctx.Err() != nil {
-		return ctx.Err()
-	} else if err != nil {
-		b = baseline{}
+	if err != nil {
+		return err
 	}
 	b.Version = version
 	text, err := json.Marshal(b)
@@ -70,13 +71,21 @@ func (n Node) BeginTrial(ctx context.Context, version string) error {
 	return n.write(baselineFile, text)
 }
 
+// WaiveTrial deletes the record of BeginTrial, so that CheckTrial succeeds.
+func (n Node) WaiveTrial() error {
+	if err := os.Remove(filepath.Join(n.Dir, baselineFile)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
 // CheckTrial returns an error unless this node can do all that BeginTrial has recorded for the given version.
 // A volume that was removed or renamed in the meantime is not demanded.
 func (n Node) CheckTrial(ctx context.Context, version string) error {
 	var before baseline
 	text, err := os.ReadFile(filepath.Join(n.Dir, baselineFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // an older release has begun the trial
+		return nil // it was waived, or an older release has begun the trial
 	}
 	if err == nil {
 		err = json.Unmarshal(text, &before)

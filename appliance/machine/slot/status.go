@@ -24,12 +24,19 @@ type Status struct {
 	Text  string `json:"text"`
 }
 
+// Running returns the slot that is booted.
+func (st *Status) Running() Slot { return st.slot(true) }
+
 // Other returns the slot that is not booted.
-func (st *Status) Other() Slot {
-	if st.Slots[0].Booted {
-		return st.Slots[1]
+func (st *Status) Other() Slot { return st.slot(false) }
+
+func (st *Status) slot(booted bool) Slot {
+	for _, s := range st.Slots {
+		if s.Booted == booted {
+			return s
+		}
 	}
-	return st.Slots[0]
+	return Slot{}
 }
 
 // Status reads the loader's variables. It returns ErrEnvironment if they are damaged.

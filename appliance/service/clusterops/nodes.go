@@ -98,7 +98,11 @@ func (svc *Service) Node(ctx context.Context, name string) (api.NodeDetail, erro
 			Volume: r.Name, Path: view.Nodes[name].Paths[r.ID], Coordinates: c != nil && c.Node == name,
 		})
 	}
-	out.Outages = svc.readRedundancy(ctx, all, view).outagesWithout(name)
+	r, err := svc.readRedundancy(ctx, all, view)
+	if err != nil {
+		return out, operation.APIError(err)
+	}
+	out.Outages = r.outagesWithout(name)
 	return out, nil
 }
 

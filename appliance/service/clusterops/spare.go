@@ -16,21 +16,45 @@ import (
 // maxNamed bounds the volumes or hosts that one sentence lists.
 const maxNamed = 5
 
-// redundancy is what decides whether a node can stop without an outage. A drained node is about to stop,
-// so it is no substitute for another node.
+// redundancy is what decides whether a node can stop without an outage. A node that is drained or stopping
+// is no substitute for another node.
 type redundancy struct {
 	nodes    []api.Node
+	presence map[string]elections.Presence
 	paths    map[string][]string // by a volume's name: the nodes that reach its disk
+	targets  map[string][]string // by a target's name: the IDs of its volumes
 	sessions api.Sessions
 }
 
 // readRedundancy takes the disk paths from view, and asks the nodes for their sessions.
-func (svc *Service) readRedundancy(ctx context.Context, nodes []api.Node, view *elections.View) *redundancy {
-	r := &redundancy{nodes: nodes, paths: map[string][]string{}, sessions: svc.sessions.OnPresentNodes(ctx)}
+func (svc *Service) readRedundancy(ctx context.Context, nodes []api.Node, view *elections.View) (*redundancy, error) {
+	r := &redundancy{nodes: nodes, presence: view.Nodes, paths: map[string][]string{}, targets: map[string][]string{}}
 	for id := range view.Assignments {
 		r.paths[svc.volumes.NameOf(id)] = view.Rank(id)
 	}
-	return r
+	targets, err := svc.db.Targets(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for i := range targets {
+		for _, lun := range targets[i].LUNs {
+			r.targets[targets[i].Name] = append(r.targets[targets[i].Name], lun.VolumeID)
+		}
+	}
+	r.sessions = svc.sessions.OnPresentNodes(ctx)
+	return r, nil
+}
+
+// serves reports whether a volume is online on a node, with or without a path to its disk.
+func (r *redundancy) serves(node, volumeID string) bool {
+	_, known := r.presence[node].Paths[volumeID]
+	_, offline := r.presence[node].Detached[volumeID]
+	return known && !offline
+}
+
+// replaces reports whether the session's node serves each LUN of its target that the named node serves.
+func (r *redundancy) replaces(s *api.Session, name string) bool {
+	return !slices.ContainsFunc(r.targets[s.Target], func(id string) bool { return r.serves(name, id) && !r.serves(s.Node, id) })
 }
 
 // outagesWithout returns what would fail if the named node stopped, in sentences.
@@ -42,7 +66,7 @@ func (r *redundancy) outagesWithout(name string) []string {
 	staying := map[string]bool{}
 	for i := range r.nodes {
 		n := &r.nodes[i]
-		staying[n.Name] = n.Name != name && n.State == api.NodeUp
+		staying[n.Name] = n.Name != name && n.State == api.NodeUp && !r.presence[n.Name].Stopping
 	}
 	all := []string{r.quorumOutage(name, staying), r.volumeOutage(name, staying), r.hostOutage(name, staying)}
 	return slices.DeleteFunc(all, func(text string) bool { return text == "" })
@@ -62,6 +86,8 @@ func (r *redundancy) quorumOutage(name string, staying map[string]bool) string {
 			votes = n.Answers
 		case staying[n.Name]:
 			left++
+		case r.presence[n.Name].Stopping:
+			missing = append(missing, n.Name+" is stopping")
 		default:
 			missing = append(missing, n.Name+" is "+strings.ToLower(string(n.State)))
 		}
@@ -95,7 +121,7 @@ func (r *redundancy) hostOutage(name string, staying map[string]bool) string {
 	type login struct{ initiator, target string }
 	elsewhere := map[login]bool{}
 	for i := range r.sessions.Sessions {
-		if s := &r.sessions.Sessions[i]; staying[s.Node] {
+		if s := &r.sessions.Sessions[i]; staying[s.Node] && r.replaces(s, name) {
 			elsewhere[login{s.Initiator, s.Target}] = true
 		}
 	}
@@ -127,7 +153,10 @@ func (svc *Service) checkSpare(ctx context.Context, view *elections.View, name s
 	if err != nil {
 		return err
 	}
-	r := svc.readRedundancy(ctx, svc.DescribeNodes(&st, view), view)
+	r, err := svc.readRedundancy(ctx, svc.DescribeNodes(&st, view), view)
+	if err != nil {
+		return err
+	}
 	if outages := r.outagesWithout(name); len(outages) > 0 {
 		return api.NotSpare(name, outages)
 	}

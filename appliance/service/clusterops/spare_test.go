@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/elections"
 )
 
 // nodesIn returns n1, n2 and so on in the given states. The first nodes vote.
@@ -54,6 +55,17 @@ func TestOutagesWithoutANode(t *testing.T) {
 			"multipath t n1", "multipath t n2", "twice t n1", "twice t n1", "target t n1", "target u n2",
 			"drained t n1", "drained t n4", "discovery  n1", "foreign t n4",
 		)}, "3 hosts" + hosts + "drained, target, twice"},
+		"voter stopping": {redundancy{nodes: three, presence: map[string]elections.Presence{"n2": {Stopping: true}}},
+			quorum + "n2 is stopping"},
+		"volume offline": {redundancy{
+			nodes: three, targets: map[string][]string{"t": {"v", "nowhere"}},
+			presence: map[string]elections.Presence{
+				"n1": {Paths: map[string]bool{"v": true}},
+				"n2": {Paths: map[string]bool{"v": false}, Detached: map[string]uint64{"v": 1}},
+				"n3": {Paths: map[string]bool{"v": false}},
+			},
+			sessions: sessionsOf("offline t n1", "offline t n2", "redirected t n1", "redirected t n3"),
+		}, "1 host" + hosts + "offline"},
 		"many hosts": {redundancy{nodes: three, sessions: sessionsOf(
 			"a t n1", "b t n1", "c t n1", "d t n1", "e t n1", "f t n1", "g t n1",
 		)}, "7 hosts" + hosts + "a, b, c, d, e and 2 more"},

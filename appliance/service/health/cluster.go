@@ -70,6 +70,15 @@ func (a *statusBuilder) networks(all api.Networks, err error) {
 	}
 }
 
+// networksOfRemainingNodes adds the networks that fail even between nodes that are up. Without it, a node in
+// maintenance would hide such a failure for a day.
+func (a *statusBuilder) networksOfRemainingNodes(all api.Networks) {
+	remains := func(m api.NetworkMember) bool { return m.Node != all.Node && !slices.Contains(a.down, m.Node) }
+	a.networks(api.Networks{Networks: slices.DeleteFunc(all.Networks, func(w api.Network) bool {
+		return w.State != api.NetworkDown || !slices.ContainsFunc(w.Members, remains)
+	})}, nil)
+}
+
 // nodeDown adds the problem of a node that is down or silent. Planned maintenance is only a notice.
 func (a *statusBuilder) nodeDown(n *api.Node) {
 	state := strings.ToLower(string(n.State))

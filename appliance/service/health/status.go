@@ -63,6 +63,10 @@ func (c *Checker) assess(ctx context.Context) *statusBuilder {
 	}
 	if a.NodesUp < a.Nodes { // a node that is down would show in every network
 		a.unknown = append(a.unknown, problemkind.NetworkDown.KeyPrefix())
+		if a.NodesUp > 1 {
+			all, _ := c.Networks(ctx) // no answer is unknown too
+			a.networksOfRemainingNodes(all)
+		}
 	} else if a.Nodes > 1 {
 		a.networks(c.Networks(ctx))
 	}

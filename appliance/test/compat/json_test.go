@@ -71,7 +71,7 @@ var jsonResults = map[string]any{
 }
 
 // withoutJSON matches the commands that print no JSON, or only the confirmation that others share.
-var withoutJSON = regexp.MustCompile(`^(help|completion|profile (set|remove)|system (confirm|console|convert|files|reboot|san))\b`)
+var withoutJSON = regexp.MustCompile(`^(help|completion|profile (set|remove)|system (confirm|console|convert|files|keep|reboot|san))\b`)
 
 func TestEveryCommandHasJSONFields(t *testing.T) {
 	list, err := os.ReadFile("testdata/lunarctl.txt")
