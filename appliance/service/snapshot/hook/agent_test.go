@@ -233,9 +233,9 @@ func TestGuestIsThawedAtLast(t *testing.T) {
 // TestStepsEndAtTheLimit runs the supervisor's steps against an agent that does not do its part.
 func TestStepsEndAtTheLimit(t *testing.T) {
 	before := (*hookRecord).quiesce
-	after := func(r *hookRecord) (int, error) { return r.resume(resultTaken) }
+	after := func(r *hookRecord) Step { return r.resume(resultTaken) }
 	for name, c := range map[string]struct {
-		step             func(*hookRecord) (int, error)
+		step             func(*hookRecord) Step
 		ignored, refused string
 	}{
 		"no agent runs":    {before, syncCommand, ""},
@@ -248,9 +248,9 @@ func TestStepsEndAtTheLimit(t *testing.T) {
 				g := newGuestAgentOn(t, memnet.Listen())
 				g.set(func() { g.ignored[c.ignored], g.refuse[c.refused] = true, true })
 				began := time.Now()
-				_, err := c.step(&hookRecord{Spec: Spec{Agent: g.socket, Limit: DefaultLimit}})
-				if took := time.Since(began); err == nil || took != DefaultLimit {
-					t.Errorf("after %v: %v", took, err)
+				s := c.step(&hookRecord{Spec: Spec{Agent: g.socket, Limit: DefaultLimit}})
+				if took := time.Since(began); s.Failure == "" || took != DefaultLimit {
+					t.Errorf("after %v: %+v", took, s)
 				}
 			})
 		})
@@ -263,8 +263,8 @@ func TestThawIsTriedUntilTheLimit(t *testing.T) {
 		g.set(func() { g.frozen, g.refuse["guest-fsfreeze-thaw"] = g.systems, true })
 		time.AfterFunc(DefaultLimit-3*thawRetry/2, func() { g.set(func() { clear(g.refuse) }) })
 		r := &hookRecord{Spec: Spec{Agent: g.socket, Limit: DefaultLimit}}
-		if n, err := r.resume(resultTaken); err != nil || n != g.systems {
-			t.Error(n, err)
+		if s := r.resume(resultTaken); s.Failure != "" || s.FileSystems != g.systems {
+			t.Error(s)
 		}
 		g.expectThawed()
 	})

@@ -31,17 +31,9 @@ type Keeper struct {
 // Start runs the before step. If that fails (ErrBefore) or the supervisor does, the after step has
 // run too. dir is private to the daemon, and the same as for Recover. The end of ctx cancels Start.
 func Start(ctx context.Context, dir string, s Spec, j Job) (*Keeper, error) {
-	if err := s.Validate(); err != nil {
-		return nil, fmt.Errorf("hook of %s: %w", j.Image, err)
-	}
-	r := &hookRecord{Spec: s, Job: j, Since: time.Now().UTC()}
-	path, err := r.write(dir)
+	k, err := launch(dir, s, j)
 	if err != nil {
-		return nil, fmt.Errorf("hook of %s: %w", j.Image, err)
-	}
-	k, err := spawn(path, modeRun, s)
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("hook of %s: %w", j.Image, err), removeRecord(path))
+		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = k.in.Close() }) // looks like the daemon's death
 	defer stop()
@@ -55,6 +47,23 @@ func Start(ctx context.Context, dir string, s Spec, j Job) (*Keeper, error) {
 		err = ctx.Err()
 	}
 	return nil, fmt.Errorf("hook of %s: %w", j.Image, errors.Join(err, k.wait(context.WithoutCancel(ctx), s.Limit)))
+}
+
+// launch records a hook and starts its supervisor.
+func launch(dir string, s Spec, j Job) (*Keeper, error) {
+	if err := s.Validate(); err != nil {
+		return nil, fmt.Errorf("hook of %s: %w", j.Image, err)
+	}
+	r := &hookRecord{Spec: s, Job: j, Since: time.Now().UTC()}
+	path, err := r.write(dir)
+	if err != nil {
+		return nil, fmt.Errorf("hook of %s: %w", j.Image, err)
+	}
+	k, err := spawn(path, modeRun, s)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("hook of %s: %w", j.Image, err), removeRecord(path))
+	}
+	return k, nil
 }
 
 // afterSuffix formats the after step's error, if any, to follow that of the before step.

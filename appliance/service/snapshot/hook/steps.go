@@ -1,17 +1,13 @@
 package hook
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"strings"
-	"syscall"
-	"time"
 
-	"lunar/appliance/internal/textfile"
+	"lunar/appliance/internal/rootcmd"
 )
 
 // The values of LUNAR_RESULT, which passes the snapshot's outcome to a command.
@@ -21,68 +17,65 @@ const (
 	resultUnknown = "unknown" // the daemon was gone, or too late
 )
 
-// quiesce runs the before step. frozen is the number of guest file systems that it froze.
-func (r *hookRecord) quiesce() (frozen int, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), r.Spec.Limit)
-	defer cancel()
-	if r.Spec.Agent != "" {
-		frozen, err = freeze(ctx, r.Spec.Agent)
-	} else {
-		err = runShell(ctx, r.Spec.Before, r.Job.environment("before", ""))
-	}
-	return frozen, r.explainTimeout(ctx, err)
+// socketVariable is the environment variable in which lunard.service names lunar-hook.socket.
+const socketVariable = "LUNAR_HOOK_SOCKET"
+
+// Step is the outcome of a hook's before or after step.
+type Step struct {
+	Status      *int   `json:"status,omitempty"`      // a command's exit status, if it has exited
+	Output      string `json:"output,omitempty"`      // the end of a command's output
+	FileSystems int    `json:"fileSystems,omitempty"` // that a guest agent has frozen or thawed
+	Failure     string `json:"failure,omitempty"`     // empty on success
 }
 
-// resume runs the after step. thawed is the number of guest file systems that were still frozen.
-func (r *hookRecord) resume(result string) (thawed int, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), r.Spec.Limit)
-	defer cancel()
-	if r.Spec.Agent != "" {
-		thawed, err = thaw(ctx, r.Spec.Agent)
-	} else {
-		err = runShell(ctx, r.Spec.After, r.Job.environment("after", result))
-	}
-	return thawed, r.explainTimeout(ctx, err)
+// quiesce runs the before step.
+func (r *hookRecord) quiesce() Step {
+	return r.runStep(freeze, r.Spec.Before, r.Job.environment("before", ""))
 }
 
-// explainTimeout adds the hook's limit to err if ctx has timed out.
-func (r *hookRecord) explainTimeout(ctx context.Context, err error) error {
+// resume runs the after step.
+func (r *hookRecord) resume(result string) Step {
+	return r.runStep(thaw, r.Spec.After, r.Job.environment("after", result))
+}
+
+// runStep calls the guest agent or runs the command line, within the hook's limit.
+func (r *hookRecord) runStep(call func(context.Context, string) (int, error), line string, env []string) (s Step) {
+	ctx, cancel := context.WithTimeout(context.Background(), r.Spec.Limit)
+	defer cancel()
+	var err error
+	switch {
+	case r.Spec.Agent != "":
+		s.FileSystems, err = call(ctx, r.Spec.Agent)
+	case line != "":
+		s, err = runShell(ctx, line, env)
+	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("not within the hook's limit of %v: %w", r.Spec.Limit, err)
+		err = fmt.Errorf("not within the hook's limit of %v: %w", r.Spec.Limit, err)
 	}
-	return err
+	if err != nil {
+		s.Failure = err.Error()
+	}
+	return s
 }
 
-// runShell runs a command line with extra environment. Its process group is killed when ctx ends.
-func runShell(ctx context.Context, line string, environment []string) error {
-	if line == "" {
-		return nil
+// runShell runs a command line with extra environment. Its processes are killed when ctx ends.
+func runShell(ctx context.Context, line string, env []string) (Step, error) {
+	result, err := rootcmd.Runner{Socket: os.Getenv(socketVariable)}.Run(ctx,
+		rootcmd.Command{Args: []string{"/bin/sh", "-c", line}, Env: env, AllowBackground: true})
+	s := Step{Output: result.Output}
+	if result.Status != rootcmd.NoStatus {
+		s.Status = &result.Status
 	}
-	out := &tailBuffer{}
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", line)
-	cmd.Env = append(os.Environ(), environment...)
-	cmd.Stdout, cmd.Stderr = out, out
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = time.Second
-	err := cmd.Run()
-	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
-		return nil // ErrWaitDelay: a background child still has the output open
+	if err != nil {
+		return s, fmt.Errorf("command %q: %w", line, err)
 	}
-	if output := strings.TrimSpace(strings.ToValidUTF8(string(out.last), "?")); output != "" {
-		return fmt.Errorf("command %q: %w: %s%s", line, err, output, textfile.ScriptNote(line))
-	}
-	return fmt.Errorf("command %q: %w", line, err)
+	return s, nil
 }
 
-// tailBuffer keeps the last maxOutput bytes written to it.
-type tailBuffer struct{ last []byte }
-
-// Write implements io.Writer.
-func (t *tailBuffer) Write(p []byte) (int, error) {
-	t.last = append(t.last, p...)
-	if n := len(t.last) - maxOutput; n > 0 {
-		t.last = bytes.Clone(t.last[n:])
+// errorText returns the failure together with the end of the output, or "" on success.
+func (s Step) errorText() string {
+	if s.Failure == "" || s.Output == "" {
+		return s.Failure
 	}
-	return len(p), nil
+	return s.Failure + ": " + strings.ToValidUTF8(s.Output[max(0, len(s.Output)-maxOutput):], "?")
 }

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"os/signal"
-	"runtime"
 	"syscall"
 	"time"
 
@@ -26,10 +25,11 @@ const (
 
 // supervisorReport is a line from the supervisor to the daemon. Its strings are error messages.
 type supervisorReport struct {
-	Ready  bool   `json:"ready,omitempty"` // the before step succeeded
-	Before string `json:"before,omitempty"`
-	Late   string `json:"late,omitempty"`
-	After  string `json:"after,omitempty"`
+	Ready  bool    `json:"ready,omitempty"` // the before step succeeded
+	Before string  `json:"before,omitempty"`
+	Late   string  `json:"late,omitempty"`
+	After  string  `json:"after,omitempty"`
+	Steps  [2]Step `json:"steps,omitzero"` // before and after
 }
 
 // Main runs the supervisor and exits if this process was started as one. Otherwise it returns.
@@ -38,7 +38,6 @@ func Main() {
 	if len(os.Args) != 3 || os.Args[1] != Argument || mode == "" {
 		return
 	}
-	runtime.LockOSThread() // Pdeathsig kills commands when the thread that started them ends
 	_ = os.Unsetenv(modeVariable)
 	// These signals are meant for the daemon. They are caught rather than ignored, because the
 	// commands would inherit ignoring them.
@@ -79,27 +78,28 @@ func finishAbandoned(path string) error {
 		return err
 	}
 	if !r.Done {
-		_, err := r.resume(resultUnknown)
-		r.AfterError = errorText(err)
+		r.AfterError = r.resume(resultUnknown).errorText()
 	}
 	return errors.Join(sendReport(supervisorReport{After: r.AfterError}), removeRecord(path))
 }
 
 // run runs the before step, waits for the snapshot, and runs the after step.
 func (r *hookRecord) run(path string) error {
-	frozen, err := r.quiesce()
-	out := supervisorReport{Before: errorText(err)}
+	before := r.quiesce()
+	out := supervisorReport{Before: before.errorText()}
 	result := resultFailed
-	if err == nil {
+	if out.Before == "" {
 		_ = sendReport(supervisorReport{Ready: true})
 		if result = awaitResult(r.Spec.Limit); result == "" {
 			result = resultUnknown
 			out.Late = fmt.Sprintf("what was stopped went on after %v", r.Spec.Limit)
 		}
 	}
-	thawed, err := r.resume(result)
-	out.After = errorText(err)
-	if out.Before == "" && err == nil && thawed != frozen && r.Spec.Agent != "" {
+	after := r.resume(result)
+	out.After = after.errorText()
+	out.Steps = [2]Step{before, after}
+	frozen, thawed := before.FileSystems, after.FileSystems
+	if out.Before == "" && out.After == "" && thawed != frozen && r.Spec.Agent != "" {
 		out.Late = fmt.Sprintf("of %d file systems that the guest had frozen, %d still were", frozen, thawed)
 	}
 	if sendReport(out) != nil || result == resultUnknown && out.Late == "" { // the daemon is gone
@@ -107,13 +107,6 @@ func (r *hookRecord) run(path string) error {
 		return r.replace(path)
 	}
 	return removeRecord(path)
-}
-
-func errorText(err error) string {
-	if err == nil {
-		return ""
-	}
-	return err.Error()
 }
 
 func sendReport(t supervisorReport) error { return json.NewEncoder(os.Stdout).Encode(t) }
