@@ -217,8 +217,10 @@ func (s *Storage) Allowed(devices []string) []string {
 // Fence configures how a node is fenced from a LUN without persistent reservations.
 type Fence struct {
 	// run as AGENT… off NODE DEVICE; exit 0: fenced
-	Agent        []string `toml:"agent"`
-	AgentTimeout Duration `toml:"agent_timeout"` // of one run
+	Agent []string `toml:"agent"`
+	// standard agents; a node that has a device is not fenced by Agent
+	Devices      []FenceDevice `toml:"devices"`
+	AgentTimeout Duration      `toml:"agent_timeout"` // of one run
 	// after a loss of quorum, the agent spares absent nodes this long
 	BootGrace Duration `toml:"boot_grace"`
 	// lease fencing waits this long, or for the device

@@ -37,7 +37,7 @@ func TestParseAllKeys(t *testing.T) {
 		ISCSI:   ISCSI{[]string{"192.0.2.1:3260", "[fe80::1%eth0]:3260"}, 10, 5, []string{"203.0.113.7:3260"}},
 		Engine:  Engine{2, 64, 128, 64, Duration(5 * time.Second), "normal"},
 		Storage: Storage{[]string{"/dev/mapper/lun*"}, true, Duration(5 * time.Minute)},
-		Fence:   Fence{[]string{"/usr/sbin/fence", "-x"}, Duration(9 * time.Second), Duration(90 * time.Second), Duration(2 * time.Second), "/dev/watchdog", Duration(20 * time.Second)},
+		Fence:   Fence{[]string{"/usr/sbin/fence", "-x"}, nil, Duration(9 * time.Second), Duration(90 * time.Second), Duration(2 * time.Second), "/dev/watchdog", Duration(20 * time.Second)},
 		Cluster: Cluster{"192.0.2.1", "fast", Duration(5 * time.Second), "witness", []string{"https://192.0.2.2:2379"}, "/ca", "/cert", "/key", Default().Cluster.RebalanceAfter},
 		Network: Network{"fast", Duration(50 * time.Millisecond), 4, 3344, "off"},
 		Trace:   Trace{false, "off"},

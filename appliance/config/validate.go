@@ -81,6 +81,7 @@ var keyRules = []keyRule{
 	}},
 	{"storage.devices", checkDevices},
 	{"storage.array_pause", func(c *Config) (string, string) { return durationRange(c.Storage.ArrayPause, 0, time.Hour) }},
+	{"fence.devices", checkFenceDevices},
 	{"fence.agent_timeout", func(c *Config) (string, string) { return durationRange(c.Fence.AgentTimeout, time.Second, maxDeadline) }},
 	{"fence.boot_grace", func(c *Config) (string, string) { return durationRange(c.Fence.BootGrace, 0, time.Hour) }},
 	{"fence.in_flight", func(c *Config) (string, string) { return durationRange(c.Fence.InFlight, minInFlight, maxDeadline) }},

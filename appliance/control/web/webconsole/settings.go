@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 
 	"lunar/appliance/api"
@@ -15,11 +16,15 @@ func (w *Service) Settings() []api.Setting { return w.settings }
 
 var urlCredentials = regexp.MustCompile(`://[^/"]*@`)
 
-// SettingsOf lists every key of c, without what may be a password: the fence agent's arguments and
-// credentials in URLs.
+// SettingsOf lists every key of c, without what may be a password: the arguments and options of fence
+// agents, and credentials in URLs.
 func SettingsOf(c config.Config) []api.Setting {
 	if len(c.Fence.Agent) > 1 {
 		c.Fence.Agent = []string{c.Fence.Agent[0], "…"}
+	}
+	c.Fence.Devices = slices.Clone(c.Fence.Devices)
+	for i := range c.Fence.Devices {
+		c.Fence.Devices[i].Options = nil
 	}
 	return flattenSettings("", reflect.ValueOf(c), reflect.ValueOf(config.Default()))
 }

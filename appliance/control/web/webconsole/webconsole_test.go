@@ -38,6 +38,7 @@ func TestWebDiskThatHangsIsProbedOnce(t *testing.T) {
 func TestWebSettingsHaveNoSecrets(t *testing.T) {
 	c := config.Default()
 	c.Fence.Agent = []string{"/usr/sbin/fence_ipmilan", "--password=hunter2"}
+	c.Fence.Devices = []config.FenceDevice{{Node: "n1", Options: map[string]any{"community": "hunter2"}}}
 	c.Cluster.Endpoints = []string{"https://root:hunter2@etcd.example:2379"}
 	text := fmt.Sprint(SettingsOf(c))
 	if strings.Contains(text, "hunter2") || !strings.Contains(text, `fence.agent ["/usr/sbin/fence_ipmilan"`) {
