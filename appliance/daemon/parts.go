@@ -254,10 +254,11 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	})
 }
 
-// The environment variables in which lunard.service names lunar-grow.socket and lunar-convert.socket.
+// The environment variables in which lunard.service names the sockets of its helper services.
 const (
 	growSocketEnv    = "LUNAR_GROW_SOCKET"
 	convertSocketEnv = "LUNAR_CONVERT_SOCKET"
+	fenceSocketEnv   = "LUNAR_FENCE_SOCKET"
 )
 
 // buildAdmin builds the parts that administer and observe the cluster.
@@ -341,7 +342,9 @@ func (d *Daemon) buildMover(p *nodeParts) {
 
 func (d *Daemon) agentOptions() fence.AgentOptions {
 	f := &d.config.Fence
-	return fence.AgentOptions{Command: f.Agent, Timeout: time.Duration(f.AgentTimeout)}
+	return fence.AgentOptions{
+		Command: f.Agent, Devices: f.Devices, Timeout: time.Duration(f.AgentTimeout), Socket: os.Getenv(fenceSocketEnv),
+	}
 }
 
 func (d *Daemon) guardOptions() guard.Options {

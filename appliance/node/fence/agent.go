@@ -1,65 +1,127 @@
 package fence
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
-	"syscall"
 	"time"
 
-	"lunar/appliance/internal/textfile"
+	"lunar/appliance/config"
+	"lunar/appliance/internal/rootcmd"
+	"lunar/appliance/internal/secret"
 )
 
-// AgentOptions configures a fence agent like those of Pacemaker and oVirt. It is run as `COMMAND…
-// off NODE DEVICE` and must exit 0 only when the node can no longer write to the device.
+// AgentOptions configures the fence agents. An agent must exit 0 only when the node can no longer write to the device.
 type AgentOptions struct {
-	Command []string      // program and arguments before "off"
+	// Devices configures a standard agent for each of these nodes.
+	Devices []config.FenceDevice
+	// Command is a custom agent for all other nodes, which is run as `COMMAND… off NODE DEVICE`. It may ignore its
+	// arguments, so it is never run for any other purpose.
+	Command []string
 	Timeout time.Duration // of one run; 0 is DefaultAgentTimeout
+	Socket  string        // of the service that runs agents; "" runs them as child processes
 }
 
 // DefaultAgentTimeout is that of Pacemaker's stonith-timeout.
 const DefaultAgentTimeout = time.Minute
 
-// Bounds of an agent.
-const (
-	maxAgentOutput = 4 << 10         // bytes of output kept
-	agentWaitDelay = 2 * time.Second // wait for the output pipes after a kill
-)
+// agentLogInterval is the shortest time between two log records about the failures of one fencing.
+const agentLogInterval = time.Minute
+
+// Configured reports whether there is an agent for any node.
+func (o AgentOptions) Configured() bool { return len(o.Command)+len(o.Devices) > 0 }
+
+// programs returns the distinct programs of all agents.
+func (o AgentOptions) programs() (all []string) {
+	if len(o.Command) > 0 {
+		all = append(all, o.Command[0])
+	}
+	for _, d := range o.Devices {
+		if !slices.Contains(all, d.Agent) {
+			all = append(all, d.Agent)
+		}
+	}
+	return all
+}
+
+func (o AgentOptions) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, cmp.Or(o.Timeout, DefaultAgentTimeout))
+}
+
+// find checks that a program can be started where agents run.
+func (o AgentOptions) find(ctx context.Context, program string) error {
+	ctx, cancel := o.withTimeout(ctx)
+	defer cancel()
+	return rootcmd.Runner{Socket: o.Socket}.Find(ctx, program)
+}
+
+// agentCall is one invocation of an agent.
+type agentCall struct {
+	command  rootcmd.Command
+	name     string // describes the call without the configured arguments, which may hold secrets
+	password string // is removed from the output
+}
+
+// run runs an agent once. The agent and its children are killed at the timeout or when ctx ends.
+func (o AgentOptions) run(ctx context.Context, call agentCall) (rootcmd.Result, error) {
+	ctx, cancel := o.withTimeout(ctx)
+	defer cancel()
+	result, err := rootcmd.Runner{Socket: o.Socket}.Run(ctx, call.command)
+	result.Output = secret.Hide(result.Output, call.password)
+	if err != nil {
+		return result, fmt.Errorf("%s: %w", call.name, errors.Join(ctx.Err(), err))
+	}
+	return result, nil
+}
+
+func noAgentError(node string) error {
+	return fmt.Errorf("no fence agent is configured for node %s: add it to fence.devices and restart lunard", node)
+}
 
 type agentDriver struct {
 	noRegistration
 	opts   AgentOptions
 	device string
+	log    *slog.Logger
 }
 
-func openAgent(o Options) (*agentDriver, error) {
-	a := &agentDriver{opts: o.Agent, device: o.Device}
-	if len(a.opts.Command) == 0 {
+func openAgent(ctx context.Context, o Options) (*agentDriver, error) {
+	a := &agentDriver{opts: o.Agent, device: o.Device, log: o.Log.With("volume", o.Volume)}
+	if !a.opts.Configured() {
 		return nil, errors.New("fencing by agent: no command is configured")
 	}
 	if a.opts.Timeout < 0 {
 		return nil, fmt.Errorf("fencing by agent: the time-out is %v: give 0 or more", a.opts.Timeout)
 	}
-	if a.opts.Timeout == 0 {
-		a.opts.Timeout = DefaultAgentTimeout
-	}
-	if _, err := exec.LookPath(a.opts.Command[0]); err != nil {
-		return nil, fmt.Errorf("fencing by agent: %w", err)
+	for _, program := range a.opts.programs() {
+		if _, err := exec.LookPath(program); err == nil {
+			continue
+		}
+		if err := a.opts.find(ctx, program); err != nil { // the service also sees /root and /home
+			return nil, fmt.Errorf("fencing by agent: %w", err)
+		}
 	}
 	return a, nil
 }
 
-// fence runs the command until it succeeds or ctx ends.
+// fence runs the victim's agent until it succeeds or ctx ends.
 func (a *agentDriver) fence(ctx context.Context, v Victim) (Proof, error) {
 	var wait time.Duration
+	var logged time.Time
 	for {
-		err := a.run(ctx, v)
+		proof, err := a.run(ctx, v)
 		if err == nil {
-			return Proof{Detail: fmt.Sprintf("%s off %s %s: exit 0", a.name(), v.Name, a.device)}, nil
+			return proof, nil
+		}
+		if ctx.Err() == nil && time.Since(logged) >= agentLogInterval {
+			logged = time.Now()
+			a.log.Warn("the fence agent has failed, and is retried", "node", v.Name, "error", err)
 		}
 		if backOff(ctx, &wait) != nil {
 			return Proof{}, errors.Join(ctx.Err(), err)
@@ -67,45 +129,32 @@ func (a *agentDriver) fence(ctx context.Context, v Victim) (Proof, error) {
 	}
 }
 
-func (a *agentDriver) name() string { return filepath.Base(a.opts.Command[0]) }
-
-// run runs the command once; it and its children are killed at its time-out or when ctx ends.
-func (a *agentDriver) run(ctx context.Context, v Victim) error {
-	ctx, cancel := context.WithTimeout(ctx, a.opts.Timeout)
-	defer cancel()
-	arguments := append(append([]string{}, a.opts.Command[1:]...), "off", v.Name, a.device)
-	cmd := exec.CommandContext(ctx, a.opts.Command[0], arguments...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = agentWaitDelay
-	var output tailBuffer
-	cmd.Stdout, cmd.Stderr = &output, &output
-	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("%s: %w: %s%s", strings.Join(cmd.Args, " "), errors.Join(ctx.Err(), err), output.text(),
-			textfile.ScriptNote(a.opts.Command[0]))
+// run runs the victim's agent once.
+func (a *agentDriver) run(ctx context.Context, v Victim) (Proof, error) {
+	call, err := a.offCall(v.Name)
+	if err != nil {
+		return Proof{}, err
 	}
-	return nil
+	if result, err := a.opts.run(ctx, call); err != nil {
+		return Proof{}, fmt.Errorf("%w: %s", err, cmp.Or(result.Output, "it printed nothing"))
+	}
+	return Proof{Detail: call.name + ": exit 0"}, nil
+}
+
+func (a *agentDriver) offCall(node string) (agentCall, error) {
+	if d := a.opts.deviceOf(node); d != nil {
+		return standardCall(d, actionOff)
+	}
+	if len(a.opts.Command) == 0 {
+		return agentCall{}, noAgentError(node)
+	}
+	return agentCall{
+		command: rootcmd.Command{Args: slices.Concat(a.opts.Command, []string{actionOff, node, a.device})},
+		name:    fmt.Sprintf("%s off %s %s", filepath.Base(a.opts.Command[0]), node, a.device),
+	}, nil
 }
 
 func (a *agentDriver) describe() string {
-	return fmt.Sprintf("agent: `%s off NODE %s` switches a node that is out off, or its path; it is trusted to tell the truth",
-		strings.Join(a.opts.Command, " "), a.device)
-}
-
-// tailBuffer keeps the last maxAgentOutput bytes written to it.
-type tailBuffer struct{ kept bytes.Buffer }
-
-func (t *tailBuffer) Write(p []byte) (int, error) {
-	t.kept.Write(p)
-	if over := t.kept.Len() - maxAgentOutput; over > 0 {
-		t.kept.Next(over)
-	}
-	return len(p), nil
-}
-
-func (t *tailBuffer) text() string {
-	if s := strings.TrimSpace(t.kept.String()); s != "" {
-		return s
-	}
-	return "it printed nothing"
+	return fmt.Sprintf("agent: %s powers a failed node off or cuts its path; the agent's result is trusted",
+		strings.Join(a.opts.programs(), " or "))
 }

@@ -92,8 +92,8 @@ func (o Options) choose(ctx context.Context) (Method, methodDriver, error) {
 		}
 		refused = err
 	}
-	if o.Method == Agent || o.Method == "" && len(o.Agent.Command) > 0 {
-		m, err := openAgent(o)
+	if o.Method == Agent || o.Method == "" && o.Agent.Configured() {
+		m, err := openAgent(ctx, o)
 		return Agent, m, err
 	}
 	if o.Method != Lease && o.Method != "" {

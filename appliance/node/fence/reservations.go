@@ -45,7 +45,7 @@ func openReservations(ctx context.Context, o Options) (*reservationDriver, error
 	if err != nil {
 		return nil, err
 	}
-	if can.NVMe && o.Method == "" && (o.AllowUnfenced || len(o.Agent.Command) > 0) {
+	if can.NVMe && o.Method == "" && (o.AllowUnfenced || o.Agent.Configured()) {
 		if err := alreadyReserved(ctx, o.LUN); err != nil {
 			return nil, err
 		}

@@ -13,7 +13,7 @@ func TestAgentInSavedForms(t *testing.T) {
 	for form, content := range textfiletest.Forms("#!/bin/sh\nexit 0\n") {
 		command := []string{textfiletest.Write(t, "agent", content)}
 		a := agentDriver{opts: AgentOptions{Command: command, Timeout: time.Hour}}
-		if err := a.run(t.Context(), Victim{}); err != nil && !strings.Contains(err.Error(), "dos2unix") {
+		if _, err := a.run(t.Context(), Victim{}); err != nil && !strings.Contains(err.Error(), "dos2unix") {
 			t.Errorf("%s: %v", form, err)
 		}
 	}

@@ -57,6 +57,9 @@ func (attacher *Attacher) CheckFenceable(ctx context.Context, r api.AddVolume, p
 	return err
 }
 
+// FenceAgents returns the configuration of this node's fence agents.
+func (attacher *Attacher) FenceAgents() fence.AgentOptions { return attacher.fenceAgent }
+
 // tryFencer chooses a method, and registers nothing.
 func (attacher *Attacher) tryFencer(ctx context.Context, r records.Volume, path string) error {
 	f, err := attacher.newFencer(r, path)
