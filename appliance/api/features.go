@@ -14,6 +14,8 @@ const (
 	FeatureClusterShutdown = "cluster-shutdown"
 	// FeatureQueueWait means that a node which fences by lease also waits for the other node's multipath queue.
 	FeatureQueueWait = "queue-wait"
+	// FeatureCommandTests means the routes of TestHook and TestFenceAgent, and a node's part in testing a hook.
+	FeatureCommandTests = "command-tests"
 	// FeatureAlertEditing means KeepSecret and RemoteOnly of SetAlertChannel.
 	FeatureAlertEditing = "alert-editing"
 	// FeatureKeepAges means that a retention such as "2 weeks" or "within 30d" is an age.
@@ -85,6 +87,7 @@ var abilities = map[string]string{
 	FeaturePlaceholderSerials: "find a volume on a disk whose serial number is a placeholder",
 	FeatureClusterShutdown:    "stop together with the whole cluster",
 	FeatureQueueWait:          "wait for another node's multipath queue",
+	FeatureCommandTests:       "test a hook or a fence agent",
 	FeatureAlertEditing:       "keep a webhook from local addresses",
 	FeatureKeepAges:           "keep copies by their age",
 	FeatureBackupFormats:      "compress or encrypt a backup",

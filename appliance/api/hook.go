@@ -43,6 +43,32 @@ func (c *imageClient) ClearHook(ctx context.Context, image string) error {
 	return c.do(ctx, http.MethodDelete, p, nil, nil)
 }
 
+// HookTest is the result of running a hook without a snapshot.
+type HookTest struct {
+	Image string     `json:"image"`
+	Node  string     `json:"node"` // where the hook ran
+	Steps []HookStep `json:"steps"`
+}
+
+// HookStep is the result of one command of a hook, or of a guest agent's freeze or thaw.
+type HookStep struct {
+	Phase       string `json:"phase"`                 // before or after
+	ExitStatus  *int   `json:"exitStatus,omitempty"`  // absent unless a command has exited by itself
+	Output      string `json:"output,omitempty"`      // the end of the command's output
+	FileSystems int    `json:"fileSystems,omitempty"` // that the guest agent has frozen or thawed
+	Failure     string `json:"failure,omitempty"`     // empty if the step has succeeded
+}
+
+// TestHook runs both steps of an image's hook, and takes no snapshot. A failed step is not an error.
+// It needs FeatureCommandTests.
+func (c *imageClient) TestHook(ctx context.Context, image string) (HookTest, error) {
+	p, err := hookPath(image)
+	if err != nil {
+		return HookTest{}, err
+	}
+	return call[HookTest](ctx, &c.requestSender, http.MethodPost, p+"/test", nil)
+}
+
 func hookPath(image string) (string, error) {
 	p, err := imagePath(image)
 	return p + "/hook", err

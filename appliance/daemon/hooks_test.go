@@ -263,4 +263,12 @@ func TestHookOfAnotherNode(t *testing.T) {
 	apitest.WantRefusal(t, err, api.Refused, "it does not stop", "node n2")
 	h.expect("after s2 failed")
 	first.checkNoSnapshot("s2")
+
+	tested, err := first.client.TestHook(ctx, there.Image)
+	must(t, err)
+	if tested.Node != "n2" || len(tested.Steps) != 2 || tested.Steps[0].Output != "it does not stop" ||
+		tested.Steps[0].Failure == "" || tested.Steps[1].Failure != "" {
+		t.Errorf("%+v", tested)
+	}
+	h.expect("after hook-test failed")
 }

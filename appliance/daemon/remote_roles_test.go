@@ -56,7 +56,7 @@ var whoMayCall = map[string]string{
 		POST backup-points/restore-volume, GET volumes/*/waiting, POST volumes/*/approve, POST volumes/*/replace,
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
-		POST nodes/*/fence,
+		POST nodes/*/fence, POST nodes/*/fence/test, POST images/*/*/hook/test,
 		PUT web, POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete,
 		POST backup-points/prune, POST sites, POST site-tokens`,
 }

@@ -12,15 +12,19 @@ import (
 func (c imageCommands) hookCommand() *cobra.Command {
 	var h api.Hook
 	var limit time.Duration
-	var remove bool
-	cmd := c.verb("hook VOLUME/PATH [--before COMMAND] [--after COMMAND] [--agent SOCKET] [--node N] [--limit D] | --clear",
-		"Show, set or clear what runs around an image's snapshots", 1, nil)
+	var remove, test bool
+	cmd := c.verb("hook VOLUME/PATH [--before COMMAND] [--after COMMAND] [--agent SOCKET] [--node N] [--limit D] | --test | --clear",
+		"Show, set, test or clear what runs around an image's snapshots", 1, nil)
 	cmd.RunE = c.withClient(func(ctx context.Context, args []string) error {
 		h.Image, h.LimitNS = args[0], int64(limit)
 		sets := h.Before+h.After+h.Agent != ""
 		switch {
 		case remove && cmd.Flags().NFlag() > countSetFlags(cmd, "clear", "json", "socket"):
 			return usagef("--clear goes with no other flag")
+		case test && cmd.Flags().NFlag() > countSetFlags(cmd, "test", "json", "socket"):
+			return usagef("--test goes with no other flag: set the hook first")
+		case test:
+			return c.testHook(ctx, args[0])
 		case remove:
 			err := c.client.ClearHook(ctx, args[0])
 			if api.CodeOf(err) == api.NotFound {
@@ -47,6 +51,7 @@ func (c imageCommands) hookCommand() *cobra.Command {
 	f.StringVar(&h.Agent, "agent", "", "unix socket of a QEMU guest agent, on the node")
 	f.StringVar(&h.Node, "node", "", "node where it runs (default: the one that is asked)")
 	f.DurationVar(&limit, "limit", 0, "of what runs before, of the time until the snapshot is taken, and of what runs after (default 15s)")
+	f.BoolVar(&test, "test", false, "run the hook without a snapshot, and show its output; this pauses the application")
 	f.BoolVar(&remove, "clear", false, "take the hook away")
 	return cmd
 }

@@ -103,9 +103,18 @@ func (c nodeCommands) resume(ctx context.Context, args []string) error {
 }
 
 func (c nodeCommands) fenceCommand() *cobra.Command {
-	var force bool
-	cmd := c.verb("fence NODE [--force]", "Fence a node now: end the wait for its return, or test the fence agent", 1,
-		func(ctx context.Context, args []string) error { return c.fence(ctx, args[0], force) })
+	var force, test bool
+	cmd := c.verb("fence NODE [--force | --test]", "Fence a node now, or test its fence agent", 1,
+		func(ctx context.Context, args []string) error {
+			switch {
+			case test && force:
+				return usagef("give --force or --test, not both")
+			case test:
+				return c.testFenceAgent(ctx, args[0])
+			}
+			return c.fence(ctx, args[0], force)
+		})
+	cmd.Flags().BoolVar(&test, "test", false, "only test this node's agent for NODE; nothing is powered off")
 	cmd.Flags().BoolVar(&force, "force", false, "even if it is alive: a fence agent may power it off")
 	return cmd
 }

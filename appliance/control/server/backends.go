@@ -63,6 +63,7 @@ type Hooks interface {
 	Hook(ctx context.Context, volume, path string) (api.Hook, error)
 	SetHook(ctx context.Context, volume, path string, h api.Hook) (api.Hook, error)
 	ClearHook(ctx context.Context, volume, path string) error
+	TestHook(ctx context.Context, volume, path string) (api.HookTest, error)
 }
 
 // Transfers imports and exports the content of images.
@@ -123,6 +124,7 @@ type Nodes interface {
 	DrainNode(ctx context.Context, name string, force bool) (api.Drained, error)
 	ResumeNode(ctx context.Context, name string) error
 	FenceNode(ctx context.Context, name string, force bool) (api.Fenced, error)
+	TestFenceAgent(ctx context.Context, name string) (api.FenceTest, error)
 	EvictNode(ctx context.Context, name string, force bool) (api.Evicted, error)
 }
 

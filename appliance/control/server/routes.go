@@ -157,6 +157,7 @@ func snapshotRoutes(b Snapshots) []Route {
 		value2("GET /v1/images/{volume}/{path}/hook", b.Hook, volumeArg, pathArg).socketOnly(),
 		value3("PUT /v1/images/{volume}/{path}/hook", b.SetHook, volumeArg, pathArg, body[api.Hook]()).socketOnly(),
 		action2("DELETE /v1/images/{volume}/{path}/hook", b.ClearHook, volumeArg, pathArg).socketOnly(),
+		value2("POST /v1/images/{volume}/{path}/hook/test", b.TestHook, volumeArg, pathArg).socketOnly(),
 	}
 }
 
@@ -235,6 +236,7 @@ func nodeRoutes(b Nodes) []Route {
 		value2("POST /v1/nodes/{node}/drain", b.DrainNode, nodeArg, forceArg).token(admin).console(api.WebAdmin),
 		action1("POST /v1/nodes/{node}/resume", b.ResumeNode, nodeArg).token(admin).console(api.WebAdmin),
 		value2("POST /v1/nodes/{node}/fence", b.FenceNode, nodeArg, forceArg).socketOnly().console(api.WebAdmin),
+		value1("POST /v1/nodes/{node}/fence/test", b.TestFenceAgent, nodeArg).socketOnly(),
 		value2("DELETE /v1/nodes/{node}", b.EvictNode, nodeArg, forceArg).socketOnly().console(api.WebAdmin),
 	}
 }

@@ -269,6 +269,7 @@ func TestEveryCall(t *testing.T) {
 		{func() error { _, err := c.DrainNode(ctx, "n1"); return err }, "drain n1"},
 		{func() error { return c.ResumeNode(ctx, "n1") }, "resume n1"},
 		{func() error { _, err := c.FenceNode(ctx, "n1", true); return err }, "fence n1 true"},
+		{func() error { _, err := c.TestFenceAgent(ctx, "n1"); return err }, "test fence agent n1"},
 		{func() error { _, err := c.ShutDownCluster(ctx, api.ShutDown{PowerOff: true}); return err },
 			"shutdown {Force:false PowerOff:true}"},
 		{func() error { _, err := c.EvictNode(ctx, "n1", true); return err }, "evict n1 true"},

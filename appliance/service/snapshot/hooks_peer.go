@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/snapshot/hook"
 )
 
@@ -159,18 +160,28 @@ func (h *remoteHooks) stop() {
 	h.running.Wait()
 }
 
-func (svc *HookService) beginForPeer(ctx context.Context, o hookRequest) (hookHandle, error) {
+// ownHook returns the hook that a request names, if that hook runs on this node.
+func (svc *HookService) ownHook(ctx context.Context, o hookRequest) (*volumes.Volume, records.Hook, error) {
 	v := svc.volumes.ByID(o.VolumeID)
 	if v == nil {
-		return hookHandle{}, api.Errorf(api.NotFound, "node %s does not know the volume yet", svc.name)
+		return nil, records.Hook{}, api.Errorf(api.NotFound, "node %s does not know the volume yet", svc.name)
 	}
 	record, err := svc.db.Volume(ctx, v.ID)
 	if err != nil {
-		return hookHandle{}, err
+		return nil, records.Hook{}, err
 	}
 	h := record.ImageSettings(o.Path).Hook
 	if h.Node != svc.name {
-		return hookHandle{}, api.Errorf(api.NotFound, "node %s has no hook of image %s/%s", svc.name, record.Name, o.Path)
+		return nil, records.Hook{},
+			api.Errorf(api.NotFound, "node %s has no hook of image %s/%s", svc.name, record.Name, o.Path)
+	}
+	return v, h, nil
+}
+
+func (svc *HookService) beginForPeer(ctx context.Context, o hookRequest) (hookHandle, error) {
+	v, h, err := svc.ownHook(ctx, o)
+	if err != nil {
+		return hookHandle{}, err
 	}
 	k, err := svc.startHook(ctx, v, o.Path, &h, o.Snapshot)
 	if err != nil {

@@ -80,7 +80,8 @@ lunarctl image move Volume1/vm1.img --cancel`,
 lunarctl volume drain Volume1 --to Volume2 --to Volume3`,
 	"image delete": "lunarctl image delete Volume1/vm1.img --force",
 	"image hook": `lunarctl image hook Volume1/vm1.img --agent /run/qga-vm1.sock
-lunarctl image hook Volume1/db.img --before 'systemctl stop db' --after 'systemctl start db'`,
+lunarctl image hook Volume1/db.img --before 'systemctl stop db' --after 'systemctl start db'
+lunarctl image hook Volume1/db.img --test`,
 	"image limit": `lunarctl image limit Volume1/vm1.img --iops 2000 --bandwidth 100MiB --burst 10s
 lunarctl image limit Volume1/test/ --iops 500
 lunarctl image limit Volume1/test/db.img --exempt
@@ -176,7 +177,7 @@ lunarctl cluster restore newest --from /mnt/backup`,
 	"node show":    "lunarctl node show node2",
 	"node drain":   "lunarctl node drain node2",
 	"node resume":  "lunarctl node resume node2",
-	"node fence":   "lunarctl node fence node2",
+	"node fence":   "lunarctl node fence node2 --test\nlunarctl node fence node2",
 	"node evict":   "lunarctl node evict node2",
 	"network list": "lunarctl network list",
 	"network set":  "lunarctl network set Network1 --role cluster-and-client --metric 1000",

@@ -134,6 +134,7 @@ function fence({ name }) {
     verb: 'Fence',
     danger: true,
     about: `Volumes stop waiting for ${name} to return. A fence agent may power it off. It stays a member.`,
+    preview: () => rootCommand(['lunarctl', 'node', 'fence', name, '--test'], 'To only test the fence agent, as root:'),
     act: async () => {
       /** @type {Schema<'Fenced'>} */
       const { volumes } = await change('POST', `${nodePath(name)}/fence`);

@@ -1,0 +1,88 @@
+package snapshot
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"path/filepath"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/service/snapshot/hook"
+)
+
+// trialSnapshot is the value of LUNAR_SNAPSHOT during a test.
+const trialSnapshot = "hook-test"
+
+// pathHookTest is the peer route that tests a hook.
+const pathHookTest = pathHooks + "/test"
+
+// TestHook implements server.Hooks. It runs both steps on the hook's node, and takes no snapshot.
+func (svc *HookService) TestHook(ctx context.Context, volume, path string) (api.HookTest, error) {
+	h, err := svc.Hook(ctx, volume, path)
+	if err != nil {
+		return api.HookTest{}, err
+	}
+	v, err := svc.volumes.ByName(volume)
+	if err != nil {
+		return api.HookTest{}, err
+	}
+	limited, cancel := context.WithTimeout(ctx, hookQueueLimit)
+	defer cancel()
+	unlock, err := svc.db.LockHooks(limited, v.ID) // or the test would resume an application during a snapshot
+	if err != nil {
+		return api.HookTest{}, err
+	}
+	defer unlock()
+	svc.events.Record(ctx, records.Event{Kind: "image.hook", Volume: volume,
+		Text: fmt.Sprintf("an administrator tests the hook of image %s on node %s", h.Image, h.Node)})
+	request := hookRequest{VolumeID: v.ID, Path: path}
+	if h.Node == svc.name {
+		return svc.testLocal(ctx, request)
+	}
+	return svc.testRemote(ctx, h.Node, request)
+}
+
+func (svc *HookService) testRemote(ctx context.Context, node string, request hookRequest) (api.HookTest, error) {
+	peer, err := svc.peers.Find(node)
+	if err == nil {
+		err = svc.peers.RequireOf(ctx, peer, api.FeatureCommandTests)
+	}
+	if err != nil {
+		return api.HookTest{}, err
+	}
+	// The lock must be held until the after step has run, even if the caller gives up.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*hook.MaxLimit+hookCallMargin)
+	defer cancel()
+	return peers.Call[api.HookTest](ctx, svc.peers, peer, http.MethodPost, pathHookTest, request)
+}
+
+func (svc *HookService) testLocal(ctx context.Context, request hookRequest) (api.HookTest, error) {
+	v, h, err := svc.ownHook(ctx, request)
+	if err != nil {
+		return api.HookTest{}, err
+	}
+	job := hook.Job{Volume: v.Name(), Image: v.Name() + "/" + request.Path, Snapshot: trialSnapshot}
+	trial, err := hook.Try(ctx, filepath.Join(svc.stateDir, hookFolder), specOf(&h), job)
+	if err != nil {
+		return api.HookTest{}, api.Errorf(api.Failed, "%v", err)
+	}
+	if trial.After.Failure == "" {
+		trial.After.Failure = trial.Late
+	}
+	out := api.HookTest{Image: job.Image, Node: svc.name}
+	if h.Agent != "" || h.Before != "" {
+		out.Steps = append(out.Steps, describeStep("before", trial.Before))
+	}
+	if h.Agent != "" || h.After != "" {
+		out.Steps = append(out.Steps, describeStep("after", trial.After))
+	}
+	return out, nil
+}
+
+func describeStep(phase string, s hook.Step) api.HookStep {
+	return api.HookStep{
+		Phase: phase, ExitStatus: s.Status, Output: s.Output, FileSystems: s.FileSystems, Failure: s.Failure,
+	}
+}
