@@ -1,6 +1,6 @@
 #!/bin/sh
 # packages.sh SET...: installs those Debian packages of the named sets that this machine lacks.
-# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, link, peers, proxmox, libvirt, kubernetes, deb, nspawn, image, vm, npm, web, xfstests.
+# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, link, peers, proxmox, libvirt, kubernetes, deb, nspawn, bmc, image, vm, npm, web, xfstests.
 set -eu
 
 packages_of() {
@@ -28,6 +28,7 @@ packages_of() {
 	peers) echo tgt ;;
 	deb) echo debhelper lintian git ;;
 	nspawn) echo systemd-container mmdebstrap openssh-client ;;
+	bmc) echo openipmi ;;
 	image) echo mmdebstrap apt-utils curl squashfs-tools grub-pc-bin grub-efi-amd64-bin grub-common mtools dosfstools fdisk \
 		cpio kmod zstd bc ;;
 	vm) echo qemu-system-x86 qemu-utils ovmf ;;

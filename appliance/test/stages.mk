@@ -1,5 +1,5 @@
 # The static checks, and what the parts in appliance/test/tiers need before they run.
-.PHONY: runner debian-packages releases last-release usermode test-image test-debs openid-provider
+.PHONY: runner debian-packages releases last-release usermode test-image test-debs fencing-root openid-provider
 .PHONY: format golangci-lint console vet generated direct beneath
 
 SOURCES  := appliance bpf datapath integrations internal iscsi netft
@@ -32,6 +32,10 @@ test-debs: needs-go
 	sed -i 's/^Version: .*/Version: 0.7~2/' tree/DEBIAN/control && dpkg-deb --root-owner-group -Zgzip -b tree ../first/next.deb
 	@mkdir -p $(LUNAR_CACHE)/systemd
 	flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/root
+
+fencing-root:
+	@mkdir -p $(LUNAR_CACHE)/systemd
+	flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/fencing-root fence-agents,ipmitool
 
 openid-provider:
 	@command -v npm >/dev/null || $(PACKAGES) npm

@@ -1,8 +1,9 @@
 #!/bin/bash
-# root.sh DIR: makes DIR a minimal Debian with systemd and what the package depends on, unless one of this list is there.
+# root.sh DIR [PACKAGE,...]: makes DIR a minimal Debian with systemd, what the package depends on and the given packages,
+# unless one of this list is there.
 set -euo pipefail
 dir=$1
-packages=apt,systemd,systemd-sysv,dbus,xfsprogs,e2fsprogs,iproute2,mount,util-linux,procps,init-system-helpers,qemu-utils
+packages=apt,systemd,systemd-sysv,dbus,xfsprogs,e2fsprogs,iproute2,mount,util-linux,procps,init-system-helpers,qemu-utils${2:+,$2}
 mark=$dir.of-$(echo "$packages $(cat "$0")" | sha256sum | cut -c1-12)
 [ ! -e "$mark" ] || exit 0
 rm -rf "$dir" "$dir".of-*

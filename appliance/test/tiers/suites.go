@@ -46,6 +46,9 @@ var longParts = inSuites([]Part{
 		About: "node/fence"},
 	{Name: "fence-seeds", Suite: "fence", Tests: "node/fence:Simulation", Env: "LUNAR_SEEDS=100000", About: "node/fence"},
 	{Name: "fence-mutants", Suite: "fence", Tests: "node/fence/...:Mutants", Env: long, About: "node/fence"},
+	{Name: "fence-bmc", Suite: "fence", Tests: "e2e/systemd:FenceByBMC", Debian: "deb nspawn bmc",
+		Needs: "test-debs fencing-root", HostNetwork: true, OnDisk: true, About: "node/fence appliance/internal/rootcmd",
+		Env: "LUNAR_BMC=1 LUNAR_ROOT=$CACHE/systemd/fencing-root LUNAR_DEB=$ROOT/build/deb/first/lunar_*.deb"},
 	{Name: "fence-lio", Suite: "fence", Make: "fence-lio", About: "node/fence test/guest/fencetest test/guest/fenceprobe"},
 
 	{Name: "fuzz", Make: "fuzz-targets", Tests: "unit:Fuzz.*", PerPackage: true},

@@ -24,7 +24,7 @@ var SuiteSummaries = map[string]string{
 	"disk-errors": "each read, write and flush fails in turn under moves, imports, exports, backups, restores and " +
 		"replication, on Linux 6.1; RUN=TestMoveUnderDiskErrors for a part",
 	"fence": "fencing: the guard over 50 deaths, 100,000 seeds, a LUN of LIO in a guest under hostile writes, " +
-		"and the mutants",
+		"fence_ipmilan with a simulated BMC, and the mutants",
 	"fuzz":  "each fuzz target for FUZZTIME",
 	"guest": "a Linux guest booted from a LUN, and its commands against LIO and Lunar",
 	"hypervisors": "three hosts that are nodes, with open-iscsi and multipath: I/O keeps to its node through an " +

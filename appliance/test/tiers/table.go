@@ -112,7 +112,8 @@ var endToEndParts = []Part{
 	{Name: "image-boot", Tier: Selected, Seconds: 260, Tests: "e2e/image:One", Repeats: true, Short: true,
 		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true,
 		About: "images systemd machine"},
-	{Name: "systemd", Tier: Selected, Suite: "systemd", Seconds: 190, Tests: "e2e/systemd", About: "systemd cmd/lunard",
+	{Name: "systemd", Tier: Selected, Suite: "systemd", Seconds: 210, Tests: "e2e/systemd",
+		About:  "systemd cmd/lunard appliance/internal/rootcmd",
 		Debian: "deb nspawn", Needs: "test-debs", HostNetwork: true, OnDisk: true,
 		Env: "LUNAR_ROOT=$CACHE/systemd/root LUNAR_DEB=$ROOT/build/deb/first/lunar_*.deb " +
 			"LUNAR_DEB_NEXT=$ROOT/build/deb/first/next.deb"},

@@ -12,9 +12,9 @@ import (
 	"lunar/appliance/test/lab/labtest"
 )
 
-// TestCluster runs three machines on one LUN. Two join by credentials; one is upgraded and one shut
-// down while initiators write through the others.
-func TestCluster(t *testing.T) {
+// bootCluster boots three machines that serve an image from one LUN. Two join by credentials. prepare is called for
+// each machine before the package is installed.
+func bootCluster(t *testing.T, prepare func(*nspawnMachine)) []*nspawnMachine {
 	requireArtifacts(t)
 	l, err := lab.Open(t.TempDir(), "/nonexistent")
 	labtest.Check(t, err)
@@ -37,6 +37,7 @@ func TestCluster(t *testing.T) {
 		m := boot(t, name, args...)
 		m.sh("ip link set lo up; ip link set host0 up; ip address add " + address + "/24 dev host0")
 		m.sh("mkdir -p /etc/lunar && printf '[cluster]\\naddress = \"" + address + "\"\\n[storage]\\nshared_kernel = true\\ndevices = [\"" + loop.Path + "\"]\\n' >/etc/lunar/lunard.toml")
+		prepare(m)
 		_, deb := requireArtifacts(t)
 		m.sh("dpkg --force-confold -i /deb/" + filepath.Base(deb))
 		m.awaitProperty("lunard.service", "ActiveState", "active")
@@ -48,6 +49,13 @@ func TestCluster(t *testing.T) {
 		m.awaitProperty(unit, "ActiveState", "active")
 		m.wait("the LUN is served", func() bool { return m.initiator(address, "read 0 4k") == nil })
 	}
+	return all
+}
+
+// TestCluster runs three machines on one LUN. One is upgraded and one shut down while
+// initiators write through the others.
+func TestCluster(t *testing.T) {
+	all := bootCluster(t, func(*nspawnMachine) {})
 	all[0].sh("lunarctl volume move Volume1 --to node2")
 	all[2].awaitProperty(unit, "StatusText", "coordinated by node2")
 	all[2].show("systemctl status --no-pager -n 3 lunard lunar-volume@Volume1; lunarctl cluster status")
@@ -96,16 +104,21 @@ func testClusterShutdown(t *testing.T, first, other *nspawnMachine) {
 	first.wait("node3 is up", func() bool { return strings.Contains(first.sh("lunarctl node show node3"), " Up") })
 	_, _ = first.try("lunarctl cluster shutdown --force --power-off") // the poweroff may end it
 	for _, m := range []*nspawnMachine{first, other} {
-		m.wait("the machine is off", func() bool {
-			select {
-			case <-m.ended:
-				m.cmd = nil
-				return true
-			default:
-				return false
-			}
-		})
+		m.awaitPowerOff()
 	}
+}
+
+// awaitPowerOff waits until the machine has ended.
+func (m *nspawnMachine) awaitPowerOff() {
+	m.wait("the machine is off", func() bool {
+		select {
+		case <-m.ended:
+			m.cmd = nil
+			return true
+		default:
+			return false
+		}
+	})
 }
 
 func run(t *testing.T, command ...string) {

@@ -318,6 +318,7 @@ func checkPurge(m *nspawnMachine, dev string) {
 	m.show("find /var/lib/lunar | head -20")
 	m.sh("dpkg -r lunar")
 	m.sh("test -e /var/lib/lunar && test -e /etc/lunar/lunard.toml && ! test -e /usr/sbin/lunard")
+	m.sh("test ! -e /run/lunar-hook.sock && test ! -e /run/lunar-fence.sock")
 	m.sh("cp --sparse=always " + dev + " /var/lib/lunar/copy-of-a-lun")
 	m.show("dpkg -P lunar")
 	m.show("find /etc/lunar /var/lib/lunar /ClusterStorage /etc/systemd/system -iname '*lun*'")
