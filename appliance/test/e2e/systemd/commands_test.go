@@ -98,8 +98,10 @@ devices = [{ node = "node2", agent = "/root/hanging" }]`)
 
 	configure("5m")
 	for _, unit := range []string{"'lunar-fence@*'", "lunard"} {
-		m.expect(false, test+" & until pgrep -fx 'sleep 1004'; do sleep 0.05; done; "+
-			"systemctl kill --kill-who=main --signal=KILL "+unit+"; wait $!")
+		m.sh("rm -f /root/status; (" + test + "; echo $? >/root/status) >/dev/null 2>&1 &")
+		m.awaitSuccess("pgrep -fx 'sleep 1004'")
+		m.sh("systemctl kill --kill-who=main --signal=KILL " + unit)
+		m.awaitSuccess("grep '^[1-9]' /root/status")
 		m.awaitSuccess(noneLeft)
 	}
 	m.awaitSuccess("lunarctl volume list")
