@@ -49,6 +49,7 @@ var limitConstants = map[string]string{
 	"characters of a snapshot's name":                        "datapath/protocol.MaxSnapshotName",
 	"unfinished snapshots of a volume; a further one waits":  "datapath/coordinator.maxUnfinished",
 	"time of a hook":                                         "appliance/service/snapshot/hook.MaxLimit",
+	"options of a fence device":                              "appliance/config.maxFenceOptions",
 	"bytes of a hook's command":                              "appliance/service/snapshot/hook.MaxCommand",
 	"backups of a volume at once":                            "appliance/service/backup.maxBackups",
 	"time of a backup by NBD":                                "appliance/api.MaxBackupLimit",
