@@ -68,10 +68,13 @@ var jsonResults = map[string]any{
 	"system update":    sample[slot.Manifest](),
 	"system bundle":    sample[slot.Manifest](),
 	"system configure": sample[firstboot.Report](),
+
+	"image hook --test": sample[api.HookTest](),
+	"node fence --test": sample[api.FenceTest](),
 }
 
 // withoutJSON matches the commands that print no JSON, or only the confirmation that others share.
-var withoutJSON = regexp.MustCompile(`^(help|completion|profile (set|remove)|system (confirm|console|convert|files|keep|reboot|san))\b`)
+var withoutJSON = regexp.MustCompile(`^(help|completion|profile (set|remove)|system (confirm|console|convert|files|keep|reboot|run|san))\b`)
 
 func TestEveryCommandHasJSONFields(t *testing.T) {
 	list, err := os.ReadFile("testdata/lunarctl.txt")
