@@ -162,37 +162,3 @@ func TestNoChangeBeginsAfterItsLimit(t *testing.T) {
 		}
 	}
 }
-
-// A copy that has waited for its source's recall is late, although the target's grant is gone by then: the holder
-// may have written newer data before another change recalled the region.
-func TestLateCopyIntoARegionThatWasRecalledMeanwhile(t *testing.T) {
-	v := scratch(t, filesystem.XFS)
-	source, target := v.image(t, "a", mib), v.image(t, "b", mib)
-	source.write(t, pattern(64<<10, 1), 0)
-	target.write(t, pattern(64<<10, 2), 0)
-	if source.call.Image > target.call.Image {
-		source, target = target, source // the lower ID is recalled first
-	}
-	source.granted(t, 0)
-	target.granted(t, 0)
-	before := target.read(t, 0, 4096)
-	deadline := time.Now().Add(time.Second)
-	copied := make(chan error, 1)
-	source.mu.Lock() // stalls the recall
-	go func() {
-		limited := protocol.WithLimit(ctx, protocol.Limit{Deadline: deadline})
-		copied <- v.Copy(limited, target.call, 0, source.call, layout.Range{Len: 4096})
-	}()
-	time.Sleep(time.Until(deadline))
-	err := v.Unmap(ctx, target.call, ranges(32768, 4096))
-	source.mu.Unlock()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := <-copied; !errors.Is(err, protocol.ErrUnsent) {
-		t.Errorf("the late copy: %v", err)
-	}
-	if !bytes.Equal(target.read(t, 0, 4096), before) {
-		t.Error("the late copy was made")
-	}
-}
