@@ -31,11 +31,12 @@ func (d *FenceDevice) Parameters() (lines []string) {
 
 var fenceOptionName = regexp.MustCompile(`^[a-z][a-z0-9_-]*$`)
 
-// reservedFenceOptions gives the remedy for each option that is refused. With any of the first four, an agent could
+// reservedFenceOptions gives the remedy for each option that is refused. With any but the passwords, an agent could
 // exit with status 0 and leave the node running, or power the node off during a test.
 var reservedFenceOptions = map[string]string{
 	"action":   "remove it: Lunar sets the action",
 	"option":   "remove it: Lunar sets the action",
+	"nodename": "remove it, and name the machine with the option plug",
 	"help":     "remove it",
 	"version":  "remove it",
 	"password": "put the password into a file that only root can read, and set password_file",
@@ -44,6 +45,7 @@ var reservedFenceOptions = map[string]string{
 
 func checkFenceDevices(c *Config) (problem, remedy string) {
 	seen := map[string]bool{}
+	addressed := map[string]string{} // the node, by its agent and options
 	for i, d := range c.Fence.Devices {
 		if d.Node == "" || d.Agent == "" || strings.ContainsFunc(d.Node+d.Agent, unicode.IsControl) {
 			return fmt.Sprintf("device %d lacks a valid node or agent", i+1),
@@ -57,6 +59,13 @@ func checkFenceDevices(c *Config) (problem, remedy string) {
 		if problem, remedy = d.check(); problem != "" {
 			return fmt.Sprintf("node %q: %s", d.Node, problem), remedy
 		}
+		// The agent would power one machine off, and that would count as the fencing of the other.
+		machine := strings.Join(append(d.Parameters(), d.Agent), "\n")
+		if twin := addressed[machine]; twin != "" && len(d.Options) > 0 {
+			return fmt.Sprintf("the nodes %q and %q have the same options", twin, d.Node),
+				"give each node the address of its own BMC, or its own plug"
+		}
+		addressed[machine] = d.Node
 	}
 	return "", ""
 }

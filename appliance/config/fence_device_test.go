@@ -19,11 +19,13 @@ func TestFenceDevice(t *testing.T) {
 }
 
 var badFenceDevices = map[string]string{
-	fenceDevice:                           "two devices",
-	"[[fence.devices]]\nnode = \"n2\"":    "device 2 lacks",
-	`password_file = "relative"`:          "password_file",
-	`ip = "192.0.2.1"`:                    "unknown key",
-	`options = { action = "reboot" }`:     "action is not allowed",
+	fenceDevice:                        "two devices",
+	"[[fence.devices]]\nnode = \"n2\"": "device 2 lacks",
+	`password_file = "relative"`:       "password_file",
+	`ip = "192.0.2.1"`:                 "unknown key",
+	`options = { action = "reboot" }`:  "action is not allowed",
+	`options = { nodename = "n2" }`:    "nodename is not allowed",
+	"options = { ip = \"a\" }\n" + strings.Replace(fenceDevice, "n1", "n2", 1) + `options = { ip = "a" }`: "same options",
 	`options = { version = true }`:        "version is not allowed",
 	`options = { password = "hunter2" }`:  "set password_file",
 	`options = { "action=off #" = "" }`:   "not the name",

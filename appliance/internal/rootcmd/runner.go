@@ -16,6 +16,9 @@ import (
 // killDelay bounds the wait for the service to confirm that it has killed a command.
 const killDelay = pipeDelay + 2*time.Second
 
+// ErrNoResult means that the service has not answered, so the command may or may not have started.
+var ErrNoResult = errors.New("no result from the service")
+
 // Command is a program and its input.
 type Command struct {
 	Args  []string `json:"args"`          // the program and its arguments
@@ -66,7 +69,7 @@ func (r Runner) submit(ctx context.Context, q request) (Result, error) {
 	}
 	answer, err := r.call(ctx, &q)
 	if err != nil {
-		return Result{Status: NoStatus}, fmt.Errorf("no result from the service at %s: %w", r.Socket, err)
+		return Result{Status: NoStatus}, fmt.Errorf("%w at %s: %w", ErrNoResult, r.Socket, err)
 	}
 	return answer.result()
 }

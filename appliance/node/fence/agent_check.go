@@ -2,6 +2,7 @@ package fence
 
 import (
 	"context"
+	"strings"
 
 	"lunar/appliance/api"
 )
@@ -36,7 +37,7 @@ func (o AgentOptions) queryPower(ctx context.Context, call agentCall, out *api.F
 	switch {
 	case err == nil:
 		out.Power = api.PowerOn
-	case result.Status == statusOff:
+	case result.Status == statusOff && strings.Contains(result.Output, outputOff): // a usage error may exit with 2 too
 		out.Power = api.PowerOff
 	default:
 		return err

@@ -11,11 +11,12 @@ import (
 	"lunar/appliance/internal/secret"
 )
 
-// The actions of a standard agent that Lunar uses, and the exit status by which the action status reports "off".
+// The actions of a standard agent that Lunar uses, and the exit status and output by which status reports "off".
 const (
 	actionOff    = "off"
 	actionStatus = "status"
 	statusOff    = 2
+	outputOff    = "Status: OFF"
 )
 
 // deviceOf returns a node's fence device, or nil.

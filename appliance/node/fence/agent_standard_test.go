@@ -54,9 +54,11 @@ func TestAgentErrorsHaveNoSecrets(t *testing.T) {
 }
 
 func TestCheckAsksAStandardAgent(t *testing.T) {
-	for status, power := range map[string]string{"0": api.PowerOn, "1": "", "2": api.PowerOff} {
-		got := standardAgent(t, "grep action; exit "+status).Check(t.Context(), "node2")
-		if got.Power != power || got.Output != "action=status" || (got.Failure != "") != (power == "") {
+	for status, power := range map[string]string{
+		"exit 0": api.PowerOn, "exit 1": "", "echo Status: OFF; exit 2": api.PowerOff, "exit 2": "",
+	} {
+		got := standardAgent(t, "grep action; "+status).Check(t.Context(), "node2")
+		if got.Power != power || !strings.HasPrefix(got.Output, "action=status") || (got.Failure != "") != (power == "") {
 			t.Errorf("status %s: %+v", status, got)
 		}
 	}

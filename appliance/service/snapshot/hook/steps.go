@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"lunar/appliance/internal/rootcmd"
 )
@@ -20,12 +21,17 @@ const (
 // socketVariable is the environment variable in which lunard.service names lunar-hook.socket.
 const socketVariable = "LUNAR_HOOK_SOCKET"
 
+// servicePause is the time for the socket to return before a second attempt.
+const servicePause = 2 * time.Second
+
 // Step is the outcome of a hook's before or after step.
 type Step struct {
 	Status      *int   `json:"status,omitempty"`      // a command's exit status, if it has exited
 	Output      string `json:"output,omitempty"`      // the end of a command's output
 	FileSystems int    `json:"fileSystems,omitempty"` // that a guest agent has frozen or thawed
 	Failure     string `json:"failure,omitempty"`     // empty on success
+
+	noResult bool // the command may not have started
 }
 
 // quiesce runs the before step.
@@ -33,9 +39,16 @@ func (r *hookRecord) quiesce() Step {
 	return r.runStep(freeze, r.Spec.Before, r.Job.environment("before", ""))
 }
 
-// resume runs the after step.
+// resume runs the after step. If the service has given no result, for example during an upgrade, it runs the step once
+// more: an application would otherwise stay paused. A third attempt would outlast the daemon's wait.
 func (r *hookRecord) resume(result string) Step {
-	return r.runStep(thaw, r.Spec.After, r.Job.environment("after", result))
+	env := r.Job.environment("after", result)
+	s := r.runStep(thaw, r.Spec.After, env)
+	if s.noResult {
+		time.Sleep(servicePause)
+		s = r.runStep(thaw, r.Spec.After, env)
+	}
+	return s
 }
 
 // runStep calls the guest agent or runs the command line, within the hook's limit.
@@ -62,7 +75,7 @@ func (r *hookRecord) runStep(call func(context.Context, string) (int, error), li
 func runShell(ctx context.Context, line string, env []string) (Step, error) {
 	result, err := rootcmd.Runner{Socket: os.Getenv(socketVariable)}.Run(ctx,
 		rootcmd.Command{Args: []string{"/bin/sh", "-c", line}, Env: env, AllowBackground: true})
-	s := Step{Output: result.Output}
+	s := Step{Output: result.Output, noResult: errors.Is(err, rootcmd.ErrNoResult)}
 	if result.Status != rootcmd.NoStatus {
 		s.Status = &result.Status
 	}

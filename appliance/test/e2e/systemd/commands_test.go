@@ -19,10 +19,12 @@ func TestAdministratorCommands(t *testing.T) {
 	m.step("privileges", func() { checkHookPrivileges(m) })
 	m.step("background", func() { checkHookProcesses(m) })
 	m.step("agents", func() { checkAgentUnit(m) })
-	m.step("upgrade", func() { // from a release without these units
-		m.sh("systemctl stop lunar-hook.socket lunar-fence.socket")
+	m.step("upgrade", func() { // after a downgrade, which takes the units away but leaves them active
+		m.sh("rm /lib/systemd/system/lunar-hook.socket /lib/systemd/system/lunar-fence.socket; systemctl daemon-reload")
 		m.sh("dpkg --force-confold -i /deb/" + filepath.Base(os.Getenv("LUNAR_DEB_NEXT")))
 		m.sh("test -S /run/lunar-hook.sock && test -S /run/lunar-fence.sock")
+		m.sh(setHook + "--before true --after true")
+		m.expect(true, setHook+"--test")
 		m.checkReadable()
 	})
 	m.step("shutdown", func() { checkThawAtShutdown(m, kept) })
