@@ -17,15 +17,14 @@ func (s *arraySite) pause(length int) arrayFault {
 	return arrayFault{name: name, lasts: lasts, begin: s.PauseArray, end: s.ResumeArray, reported: true}
 }
 
-// TestArrayPauses stops the LUN beneath QEMU's initiator on every node, and beneath a Linux host with multipath.
+// TestArrayPauses stops a LUN that has no multipath map, beneath QEMU's initiator on every node, and beneath a Linux host with multipath.
 func TestArrayPauses(t *testing.T) {
 	s := openArraySite(t)
 	s.serve(lab.ClusterConfig{})
-	s.startWriter("Linux multipath", s.openMultipath(), time.Second)
+	host := s.hosts.bootMultipathHost(s.Network)
+	s.hosts.start("Linux multipath", s.hosts.openMultipath(host, lab.ClusterTarget, s.Nodes), time.Second)
 	s.startQEMUWriters(s.Nodes...)
-	for _, length := range []int{15, 30, 100} {
-		s.survive(s.pause(length))
-	}
+	s.survive(s.pause(30))
 	// No file system survives failed writes, but the hosts must not notice.
 	s.survive(arrayFault{
 		name: "errors-30", lasts: 30 * time.Second, begin: s.CutArray, end: s.RestoreArray, remounts: true, reported: true,
@@ -61,10 +60,10 @@ func TestArrayPathLostByOneNode(t *testing.T) {
 	s.startQEMUWriters(s.Nodes...)
 	for _, n := range []*lab.ClusterNode{s.Others(first)[0], first} {
 		s.awaitWhole()
-		s.awaitWrites(2 * blocksPerWriter)
+		s.hosts.awaitWrites(2 * blocksPerWriter)
 		labtest.Check(t, n.CutPath())
 		cut := time.Now()
-		s.awaitWrites(2)
+		s.hosts.awaitWrites(2)
 		t.Logf("%s: all writers continue after %v", n.Name, time.Since(cut).Round(100*time.Millisecond))
 		bars.Promise(t, "redirecting on "+n.Name, time.Since(cut), redirectLimit)
 		labtest.Check(t, n.AwaitState(s.ctx, api.Redirected, resumeLimit))
@@ -81,7 +80,7 @@ func TestArrayStallsInAHandover(t *testing.T) {
 	s.serve(lab.ClusterConfig{})
 	incarnations, n := s.incarnations(), s.coordinator()
 	s.startQEMUWriters(n)
-	s.awaitWrites(2 * blocksPerWriter)
+	s.hosts.awaitWrites(2 * blocksPerWriter)
 	labtest.Check(t, n.PausePath())
 	time.Sleep(time.Second) // until the writers' I/O is in the kernel
 	time.AfterFunc(lease.HandOverLimit+2*time.Second, func() { _ = n.ResumePath() })
@@ -90,6 +89,6 @@ func TestArrayStallsInAHandover(t *testing.T) {
 	if !regexp.MustCompile(`volume handed over.* err="`).MatchString(n.Log()) {
 		t.Error("the unmount has not timed out")
 	}
-	s.awaitWrites(2)
+	s.hosts.awaitWrites(2)
 	s.finish()
 }

@@ -32,8 +32,7 @@ type arraySite struct {
 	ctx context.Context //nolint:containedctx // of the test, whose helpers all need it
 	lab *lab.Lab
 
-	writers     []*hostWriter
-	stopWriters chan struct{}
+	hosts *hosts
 }
 
 func openArraySite(t *testing.T) *arraySite {
@@ -41,7 +40,7 @@ func openArraySite(t *testing.T) *arraySite {
 		t.Skip("make suite NAME=outages runs it")
 	}
 	ctx, l := labtest.Open(t, 20*time.Minute, "qemu-io", "mkfs.xfs", "xfs_repair", "ip")
-	return &arraySite{t: t, ctx: ctx, lab: l, stopWriters: make(chan struct{})}
+	return &arraySite{t: t, ctx: ctx, lab: l, hosts: newHosts(ctx, t, l, 0)}
 }
 
 // startCluster starts three nodes with the product's timings.
@@ -72,52 +71,17 @@ func (s *arraySite) serve(c lab.ClusterConfig) {
 func (s *arraySite) startQEMUWriters(nodes ...*lab.ClusterNode) {
 	const pace = 400 * time.Millisecond
 	for _, n := range nodes {
-		s.startWriter("QEMU's overwrites through "+n.Name, s.openQEMU(n), pace)
-		s.startWriter("QEMU's first writes through "+n.Name, unmappingDisk{s.openQEMU(n)}, pace)
+		s.hosts.start("QEMU's overwrites through "+n.Name, s.hosts.openQEMU(n, lab.ClusterTarget), pace)
+		s.hosts.start("QEMU's first writes through "+n.Name, unmappingDisk{s.hosts.openQEMU(n, lab.ClusterTarget)}, pace)
 	}
-}
-
-func (s *arraySite) startWriter(name string, d hostDisk, pace time.Duration) {
-	const stride = 4 << 20 / blockSize
-	w := &hostWriter{name: name, disk: d, first: int64(len(s.writers)) * stride, pace: pace, ended: make(chan struct{})}
-	s.writers = append(s.writers, w)
-	go w.run(s.stopWriters)
-}
-
-// awaitWrites waits until each writer has completed n more writes, and returns the name of the last.
-func (s *arraySite) awaitWrites(n int64) (slowest string) {
-	s.t.Helper()
-	var want []int64
-	for _, w := range s.writers {
-		want = append(want, w.written.Load()+n)
-	}
-	for i, w := range s.writers {
-		eventually.True(s.t, w.name+" continue", func() bool {
-			select {
-			case <-w.ended:
-				s.t.Fatalf("%s: %v", w.name, w.err)
-			default:
-			}
-			if w.written.Load() < want[i] {
-				slowest = w.name
-				return false
-			}
-			return true
-		})
-	}
-	return slowest
 }
 
 // finish stops the writers, and verifies their blocks through every node.
 func (s *arraySite) finish() {
-	close(s.stopWriters)
-	for _, w := range s.writers {
-		<-w.ended
-		labtest.Check(s.t, w.err)
-	}
+	s.hosts.stop()
 	for _, n := range s.Nodes {
-		d := s.openQEMU(n)
-		for _, w := range s.writers {
+		d := s.hosts.openQEMU(n, lab.ClusterTarget)
+		for _, w := range s.hosts.writers {
 			labtest.Check(s.t, w.verify(d))
 		}
 	}
@@ -139,7 +103,7 @@ func (s *arraySite) survive(f arrayFault) {
 		return
 	}
 	s.awaitWhole()
-	s.awaitWrites(2 * blocksPerWriter)
+	s.hosts.awaitWrites(2 * blocksPerWriter)
 	epoch, incarnations := s.volumeOn(s.Nodes[0]).Epoch, s.incarnations()
 	s.t.Logf("%s: %s begins", time.Now().Format(time.TimeOnly), f.name)
 	labtest.Check(s.t, f.begin())
@@ -151,7 +115,7 @@ func (s *arraySite) survive(f arrayFault) {
 	<-over
 	labtest.Check(s.t, f.end())
 	back := time.Now()
-	slowest := s.awaitWrites(2) // the first may have been acknowledged before the outage
+	slowest := s.hosts.awaitWrites(2) // the first may have been acknowledged before the outage
 	s.t.Logf("%s: all writers continue after %v; last: %s", f.name, time.Since(back).Round(100*time.Millisecond), slowest)
 	bars.Promise(s.t, "resuming after "+f.name, time.Since(back), resumeLimit)
 	s.awaitWhole()

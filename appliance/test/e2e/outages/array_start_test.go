@@ -89,7 +89,7 @@ func TestArrayPauseHasALimit(t *testing.T) {
 	}
 	s.startAll()
 	incarnations, n := s.incarnations(), s.Nodes[0]
-	d := s.openQEMU(n)
+	d := s.hosts.openQEMU(n, lab.ClusterTarget)
 	labtest.Check(t, d.write(0, 1))
 	labtest.Check(t, s.CutArray())
 	cut := time.Now()

@@ -3,13 +3,15 @@ package outages
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"strings"
-	"sync/atomic"
+	"testing"
 	"time"
 
 	"lunar/appliance/test/lab"
@@ -18,7 +20,12 @@ import (
 
 const blockSize = 4096
 
-// hostDisk is a LUN as a real initiator sees it. The test repeats no command: each error is one that a guest would get.
+var (
+	errWrongData = errors.New("wrong data")
+	errQEMUEnded = errors.New("qemu-io has ended")
+)
+
+// hostDisk is a LUN as a real initiator sees it. Each error is one that a guest would get.
 type hostDisk interface {
 	// write fills a block with a byte, and check compares it with one.
 	write(block int64, pattern byte) error
@@ -32,21 +39,36 @@ type qemuDisk struct {
 	log io.Writer // for the commands that QEMU has retried
 }
 
-func (s *arraySite) openQEMU(n *lab.ClusterNode) *qemuDisk {
-	cmd := exec.CommandContext(s.ctx, "qemu-io", "-f", "raw", "-t", "none", n.URL(lab.ClusterTarget))
+// startQEMU opens a LUN. The process ends with ctx. log may be nil.
+func startQEMU(ctx context.Context, url string, log io.Writer) (*qemuDisk, error) {
+	cmd := exec.CommandContext(ctx, "qemu-io", "-f", "raw", "-t", "none", url)
 	in, err := cmd.StdinPipe()
-	labtest.Check(s.t, err)
+	if err != nil {
+		return nil, err
+	}
 	out, err := cmd.StdoutPipe()
-	labtest.Check(s.t, err)
+	if err != nil {
+		return nil, err
+	}
 	cmd.Stderr = cmd.Stdout
-	labtest.Check(s.t, cmd.Start())
-	s.t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	log, err := os.OpenFile(s.lab.Path("qemu-"+n.Name+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	labtest.Check(s.t, err)
-	s.t.Cleanup(func() { _ = log.Close() })
-	d := &qemuDisk{in: in, out: bufio.NewReader(out), log: log}
-	_, err = d.untilPrompt()
-	labtest.Check(s.t, err)
+	if err := cmd.Start(); err != nil {
+		return nil, fmt.Errorf("%w: %w", errQEMUEnded, err)
+	}
+	context.AfterFunc(ctx, func() { _ = cmd.Wait() })
+	d := &qemuDisk{in: in, out: bufio.NewReader(out), log: cmp.Or(log, io.Discard)}
+	if _, err := d.untilPrompt(); err != nil {
+		return nil, err
+	}
+	return d, nil
+}
+
+func (h *hosts) openQEMU(n *lab.ClusterNode, target string) *qemuDisk {
+	log, err := os.OpenFile(h.lab.Path("qemu-"+n.Name+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	labtest.Check(h.t, err)
+	ctx, cancel := context.WithCancel(h.ctx)
+	h.t.Cleanup(func() { cancel(); _ = log.Close() })
+	d, err := startQEMU(ctx, n.URL(target), log)
+	labtest.Check(h.t, err)
 	return d
 }
 
@@ -57,20 +79,22 @@ func (d *qemuDisk) untilPrompt() (text string, err error) {
 		text += part
 	}
 	if err != nil {
-		err = fmt.Errorf("qemu-io has ended: %w: %s", err, text)
+		err = fmt.Errorf("%w: %w: %s", errQEMUEnded, err, text)
 	}
 	return text, err
 }
 
 func (d *qemuDisk) run(command string, block int64) error {
 	if _, err := fmt.Fprintln(d.in, command, block*blockSize, blockSize); err != nil {
-		return err
+		return fmt.Errorf("%w: %w", errQEMUEnded, err)
 	}
 	text, err := d.untilPrompt()
 	if strings.Contains(text, "retry") {
 		fmt.Fprintln(d.log, time.Now().Format(time.TimeOnly), command, text)
 	}
-	if err == nil && (!strings.Contains(text, "4096/4096 bytes") || strings.Contains(text, "verification failed")) {
+	if strings.Contains(text, "verification failed") {
+		err = fmt.Errorf("%w: %s of block %d: %s", errWrongData, command, block, text)
+	} else if err == nil && !strings.Contains(text, "4096/4096 bytes") {
 		err = fmt.Errorf("%s of block %d: %s", command, block, text)
 	}
 	return err
@@ -93,121 +117,57 @@ func (d unmappingDisk) write(block int64, p byte) error {
 type multipathDisk struct {
 	ctx  context.Context //nolint:containedctx // of the test
 	host *lab.Host
+	path string
 }
 
-// mapLink is udev's link to the only multipath map of a kernel, as a pattern of the shell.
-const mapLink = "/dev/disk/by-id/dm-uuid-mpath-*"
-
-func (s *arraySite) openMultipath() multipathDisk {
-	host, err := s.lab.KernelHost(s.ctx, "host", 512, s.Network)
-	labtest.Check(s.t, err)
-	s.startInitiator(host, "integrations/csi/multipath.conf")
-	var portals []string
-	for _, n := range s.Nodes {
-		portals = append(portals, n.Portal())
-	}
-	s.logIn(host, lab.ClusterTarget, portals)
+// bootMultipathHost runs open-iscsi with its defaults, and multipathd with the product's settings for hosts.
+func (h *hosts) bootMultipathHost(network *lab.Network) *lab.Host {
+	host, err := h.lab.KernelHost(h.ctx, "host", 512, network)
+	labtest.Check(h.t, err)
+	settings := productFile(h.t, "integrations/csi/multipath.conf") + "defaults {\n\tfind_multipaths greedy\n}\n" +
+		"blacklist {\n\tdevnode \"^vd\"\n}\n"
+	labtest.Check(h.t, host.StartInitiator(h.ctx, lab.InitiatorConfig{Multipath: settings}))
 	var patterns []byte
 	for p := range 256 {
 		patterns = append(patterns, bytes.Repeat([]byte{byte(p)}, blockSize)...)
 	}
-	labtest.Check(s.t, os.WriteFile(s.lab.Path("patterns"), patterns, 0o600))
-	return multipathDisk{s.ctx, host}
+	labtest.Check(h.t, os.WriteFile(h.lab.Path("patterns"), patterns, 0o600))
+	return host
+}
+
+func productFile(t *testing.T, path string) string {
+	text, err := os.ReadFile("../../../../" + path)
+	labtest.Check(t, err)
+	return string(text)
+}
+
+// openMultipath logs in to a target at each node, and returns when the map has all paths.
+func (h *hosts) openMultipath(host *lab.Host, target string, nodes []*lab.ClusterNode) multipathDisk {
+	const script = `target=$1; shift
+for portal; do
+	for step in --op=new --login; do iscsiadm -m node -T $target -p $portal $step >/dev/null; done
+done
+until disk=$(readlink -e /dev/disk/by-path/ip-$1-iscsi-$target-lun-0) && map=$(ls /sys/block/${disk##*/}/holders) &&
+	[ "$(ls /sys/block/$map/slaves 2>/dev/null | wc -l)" = $# ]; do ((SECONDS < 120)); sleep 0.5; done
+echo /dev/$map`
+	args := []string{target}
+	for _, n := range nodes {
+		args = append(args, n.Portal())
+	}
+	path, err := host.Shell(h.ctx, script, args...)
+	labtest.Check(h.t, err)
+	return multipathDisk{h.ctx, host, strings.TrimSpace(path)}
 }
 
 func (d multipathDisk) write(block int64, p byte) error {
-	return d.run(`dd if=patterns skip=$2 of=$(echo `+mapLink+`) seek=$1 bs=4k count=1 oflag=direct conv=nocreat`, block, p)
+	return d.run(`exec dd if=patterns skip=$2 of=$3 seek=$1 bs=4k count=1 oflag=direct conv=nocreat`, block, p)
 }
 
 func (d multipathDisk) check(block int64, p byte) error {
-	return d.run(`dd if=$(echo `+mapLink+`) skip=$1 bs=4k count=1 iflag=direct | cmp -n 4k - patterns 0 $(($2 * 4096))`, block, p)
+	return d.run(`dd if=$3 skip=$1 bs=4k count=1 iflag=direct | cmp -n 4k - patterns 0 $(($2 * 4096))`, block, p)
 }
 
 func (d multipathDisk) run(script string, block int64, p byte) error {
-	_, err := d.host.Shell(d.ctx, script, fmt.Sprint(block), fmt.Sprint(p))
+	_, err := d.host.Shell(d.ctx, script, fmt.Sprint(block), fmt.Sprint(p), d.path)
 	return err
-}
-
-// startInitiator runs open-iscsi with its defaults, and multipathd with a configuration file of the product.
-func (s *arraySite) startInitiator(h *lab.Host, configFile string) {
-	settings, err := os.ReadFile("../../../../" + configFile)
-	labtest.Check(s.t, err)
-	labtest.Check(s.t, h.StartInitiator(s.ctx, lab.InitiatorConfig{Multipath: string(settings)}))
-}
-
-// logIn returns when the host has a map with a path through each portal.
-func (s *arraySite) logIn(h *lab.Host, target string, portals []string) {
-	for _, portal := range portals {
-		s.shell(h, "for step in --op=new --login; do iscsiadm -m node -T %s -p %s $step; done", target, portal)
-		s.awaitShell(h, "test -b /dev/disk/by-path/ip-%s-iscsi-%s-lun-0", portal, target)
-	}
-	s.shell(h, "multipath -a /dev/sda; multipathd reconfigure")
-	s.awaitShell(h, "test -b "+mapLink)
-	s.awaitPaths(h, len(portals))
-}
-
-func (s *arraySite) awaitPaths(h *lab.Host, n int) {
-	s.t.Helper()
-	s.awaitShell(h, `[ "$(multipathd show paths raw format '%%t %%T' | grep -cx 'active ready')" = %d ]`, n)
-}
-
-func (s *arraySite) shell(h *lab.Host, format string, args ...any) {
-	s.t.Helper()
-	_, err := h.Shell(s.ctx, fmt.Sprintf(format, args...))
-	labtest.Check(s.t, err)
-}
-
-func (s *arraySite) awaitShell(h *lab.Host, format string, args ...any) {
-	s.t.Helper()
-	s.shell(h, "until "+format+"; do ((SECONDS < 120)); sleep 0.5; done", args...)
-}
-
-// hostWriter writes numbered patterns to a few blocks in turn. It checks each block before it overwrites it, so that a
-// lost or late write is noticed.
-type hostWriter struct {
-	name  string
-	disk  hostDisk
-	first int64 // block
-	pace  time.Duration
-
-	written atomic.Int64
-	err     error // valid after ended is closed
-	ended   chan struct{}
-}
-
-const blocksPerWriter = 2
-
-func (w *hostWriter) place(n int64) (block int64, pattern byte) {
-	return w.first + n%blocksPerWriter, byte(n%255 + 1)
-}
-
-func (w *hostWriter) run(stop <-chan struct{}) {
-	defer close(w.ended)
-	for n := int64(0); ; n++ {
-		if n >= blocksPerWriter {
-			if w.err = w.disk.check(w.place(n - blocksPerWriter)); w.err != nil {
-				return
-			}
-		}
-		time.Sleep(w.pace / 2) // so that an outage may meet either command first
-		if w.err = w.disk.write(w.place(n)); w.err != nil {
-			return
-		}
-		w.written.Add(1)
-		select {
-		case <-stop:
-			return
-		case <-time.After(w.pace / 2):
-		}
-	}
-}
-
-// verify checks the last acknowledged content of each block through another disk.
-func (w *hostWriter) verify(d hostDisk) error {
-	for n := w.written.Load() - blocksPerWriter; n < w.written.Load(); n++ {
-		if err := d.check(w.place(n)); err != nil {
-			return fmt.Errorf("%s: %w", w.name, err)
-		}
-	}
-	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"lunar/appliance/test/lab"
@@ -13,8 +14,11 @@ import (
 
 const roomArrayTarget = "iqn.2026-01.lunar.test:array"
 
-// roomArray is an iSCSI array with two portals and SCSI-3 reservations: a standalone lunard on the hosts' network.
-type roomArray struct{ *lab.Lunard }
+// roomArray is an iSCSI array with two portals: a standalone lunard on the hosts' network.
+type roomArray struct {
+	*lab.Lunard
+	portals []string // where the nodes log in
+}
 
 // roomLogIn logs in to each portal, as soon as the array answers.
 const roomLogIn = `for portal in "$2" "$3"; do
@@ -22,7 +26,7 @@ const roomLogIn = `for portal in "$2" "$3"; do
 	setsid -f sh -c "until iscsiadm -m node -T $1 -p $portal --login; do sleep 1; done" >/dev/null 2>&1
 done`
 
-func (r *room) startArray() {
+func (r *room) startArray(reservations bool) {
 	host, err := r.lab.Host(r.ctx, "array")
 	labtest.Check(r.t, err)
 	address, err := host.Join(r.ctx, r.Front, 100)
@@ -31,20 +35,27 @@ func (r *room) startArray() {
 	labtest.Check(r.t, err)
 	array, err := r.lab.Lunard(r.ctx, lab.Config{Name: "array", Host: host, Address: address.String(), Portals: 2})
 	labtest.Check(r.t, err)
-	r.array = &roomArray{array}
+	r.array = &roomArray{Lunard: array}
+	r.t.Cleanup(func() { array.Signal(syscall.SIGCONT) })
 	lines := []string{"volume add " + disk.Path + " --name Pool --format xfs", "target create " + roomArrayTarget}
 	for i := range roomVolumes {
 		lines = append(lines, fmt.Sprintf("image create Pool/%d.img --size 320MiB", i),
 			fmt.Sprintf("target map %s Pool/%d.img --lun %[2]d", roomArrayTarget, i))
 	}
 	labtest.Check(r.t, array.Script(r.ctx, lines...))
-	portal := func(i int) string { return net.JoinHostPort(array.Address, strconv.Itoa(array.Ports[i])) }
+	for _, port := range array.Ports {
+		portal := net.JoinHostPort(array.Address, strconv.Itoa(port))
+		if !reservations {
+			portal = r.withoutReservations(portal)
+		}
+		r.array.portals = append(r.array.portals, portal)
+	}
 	for _, n := range r.Nodes { // one after the other, so that the nodes keep their sessions
 		labtest.Check(r.t, n.Host.StartInitiator(r.ctx, lab.InitiatorConfig{
-			Multipath: "defaults {\n\tfind_multipaths greedy\n\tno_path_retry fail\n}\nblacklist {\n\tdevnode \"^vd\"\n}",
+			Multipath: productFile(r.t, "images/root/etc/multipath.conf"),
 			Iscsid:    "node.session.initial_login_retry_max = 1\nnode.conn[0].timeo.login_timeout = 2",
 		}))
-		labtest.Check(r.t, n.Host.AtBoot(r.ctx, roomLogIn, roomArrayTarget, portal(0), portal(1)))
+		labtest.Check(r.t, n.Host.AtBoot(r.ctx, roomLogIn, roomArrayTarget, r.array.portals[0], r.array.portals[1]))
 		r.awaitPaths(n)
 	}
 }

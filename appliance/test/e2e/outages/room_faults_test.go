@@ -16,12 +16,18 @@ import (
 )
 
 // roomStep is one fault and its checks. LUNAR_FAULTS selects steps by name.
+// In a step whose name begins with "array-", no guest may get an error.
 type roomStep struct {
 	name string
 	run  func(*room)
 }
 
 var roomOutages = []roomStep{
+	{"array-pause-15s", arrayPaused(15 * time.Second)},
+	{"array-pause-30s", arrayPaused(30 * time.Second)},
+	{"array-pause-100s", arrayPaused(100 * time.Second)},
+	{"array-path", (*room).loseEachPath},
+	{"array-alone", (*room).loseAllPathsAlone},
 	{"networks-1s", networksDown(time.Second)},
 	{"networks-4s", networksDown(4 * time.Second)},
 	{"networks-12s", networksDown(12 * time.Second)},
@@ -30,7 +36,9 @@ var roomOutages = []roomStep{
 	{"power-cut", (*room).cutPower},
 }
 
-func TestRoomWithReservations(t *testing.T) { runRoom(t, "reservations", roomOutages) }
+func TestRoomWithReservations(t *testing.T) {
+	runRoom(t, "reservations", append(slices.Clip(roomOutages), roomStep{"renamed", (*room).startBeforeTheArray}))
+}
 
 func TestRoomWithLeases(t *testing.T) {
 	runRoom(t, "lease", append(slices.Clip(roomOutages), roomStep{"clocks", (*room).bootWithWrongClocks}))
@@ -48,6 +56,7 @@ func runRoom(t *testing.T, method string, steps []roomStep) {
 	for _, step := range steps {
 		if labtest.FaultSelected(step.name) {
 			t.Logf("%s: %s", time.Now().Format("15:04:05.000"), step.name)
+			r.nodesFail.Store(!strings.HasPrefix(step.name, "array-"))
 			step.run(r)
 		}
 	}
@@ -79,11 +88,12 @@ func (r *room) stallStateDisks() {
 func (r *room) powerOffAll() {
 	r.stopServices()
 	r.onAll(func(n *lab.ClusterNode) error { return n.PowerOff(r.ctx) })
+	r.restartGuests()
 }
 
 func (r *room) boot(n *lab.ClusterNode) {
 	labtest.Check(r.t, n.Host.PowerOn(r.ctx))
-	if r.array != nil && r.array.running() {
+	if r.array.running() {
 		r.awaitPaths(n) // lunard.service starts after open-iscsi and multipathd
 	}
 	r.startService(n)
@@ -97,10 +107,8 @@ func (r *room) cutPower() {
 		parts = append(parts, func() { r.boot(n) })
 	}
 	r.powerOffAll()
-	if r.array != nil {
-		r.array.Kill()
-		parts = append(parts, r.restartArray)
-	}
+	r.array.Kill()
+	parts = append(parts, r.restartArray)
 	began, delays := time.Now(), []time.Duration{0, spread}
 	for len(delays) < len(parts) {
 		delays = append(delays, time.Duration(r.random.Int64N(int64(spread))))
@@ -195,7 +203,7 @@ func (r *room) loseNodeInPowerCut() {
 		}
 		return err
 	}))
-	bars.Promise(r.t, "the status after the boot", time.Since(booted), 2*roomResumeLimit)
+	bars.Promise(r.t, "the status after the boot", time.Since(booted), 2*resumeLimit)
 	if off := r.PowerOffs(); len(off) > 0 {
 		r.t.Fatalf("the fence agent was called for %v during the boot grace", off)
 	}

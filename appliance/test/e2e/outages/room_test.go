@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,26 +27,31 @@ import (
 const (
 	roomVolumes     = 6
 	roomImageSize   = 200 << 20
-	roomBlocks      = 512              // of each writer, at the start of its image
-	roomProbeStep   = 1 << 20          // between two probes, so that each is a first write
-	roomResumeLimit = 15 * time.Second // after the last part is back
-	roomRestartWait = time.Second      // RestartSec of lunard.service
+	roomBlocks      = 512         // of each writer, at the start of its image
+	roomProbeStep   = 1 << 20     // between two probes, so that each is a first write
+	roomRestartWait = time.Second // RestartSec of lunard.service
 )
 
-// room is three nodes with six volumes, and a verifying writer on each volume.
+// room is three nodes with six volumes, an iSCSI array with two paths, and verifying writers on each volume.
 type room struct {
 	*lab.Cluster
 	t      *testing.T
 	ctx    context.Context //nolint:containedctx // of the test, whose helpers all need it
 	lab    *lab.Lab
 	random *rand.Rand
-	array  *roomArray // nil if the lab serves the disks
+	array  *roomArray
 
 	services map[*lab.ClusterNode]func() // ends the service manager of a node
 	record   *load.LatencyLog
 	writers  []*load.BlockWriter
 	stopLoad func()
 	probes   int64
+
+	hosts       *hosts
+	nodesFail   atomic.Bool // the present fault may take a guest's only node away
+	guestErrors atomic.Int64
+	guestPower  atomic.Pointer[context.Context] // QEMU processes end with it
+	stopGuests  func()
 }
 
 func roomVolume(i int) string { return fmt.Sprintf("Volume%d", i+1) }
@@ -58,21 +64,16 @@ func newRoom(t *testing.T, method string) *room {
 	if os.Getenv("LUNAR_LONG") == "" {
 		t.Skip("make suite NAME=outages runs it")
 	}
-	ctx, l := labtest.Open(t, 30*time.Minute, "mkfs.xfs", "ip")
+	ctx, l := labtest.Open(t, 40*time.Minute, "mkfs.xfs", "ip", "qemu-io")
 	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("LUNAR_SEED"), "1"), 10, 64)
 	labtest.Check(t, err)
 	r := &room{t: t, ctx: ctx, lab: l, random: rand.New(rand.NewPCG(seed, 47)), services: map[*lab.ClusterNode]func(){}}
 	c := lab.ClusterConfig{OwnKernels: true, Second: true, Front: true, Size: 320 << 20, StateSize: 512 << 20}
 	product := config.Default()
 	labtest.Timings{Lease: time.Duration(product.Cluster.Lease), InFlight: time.Duration(product.Fence.InFlight)}.Apply(&c)
-	switch method {
-	case "reservations":
-		c.Devices = "/dev/dm-*"
-	case "agent":
+	c.Lease, c.Devices = cmp.Or(os.Getenv("LUNAR_LEASE"), c.Lease), "/dev/dm-*"
+	if method == "agent" {
 		c.Agent = lab.PowerSwitch
-		fallthrough
-	default:
-		c.MoreLUNs, c.Devices = roomVolumes-1, "/dev/vd[b-z]"
 	}
 	r.Cluster, err = l.Cluster(ctx, c)
 	labtest.Check(t, err)
@@ -80,22 +81,19 @@ func newRoom(t *testing.T, method string) *room {
 	for _, n := range r.Nodes {
 		r.startService(n)
 	}
-	if method == "reservations" {
-		r.startArray()
-	}
+	r.startArray(method == "reservations")
 	for i := range roomVolumes {
 		r.addVolume(i, method)
 	}
 	r.startLoad()
+	r.startHosts()
 	r.expectService(time.Now())
 	return r
 }
 
 func (r *room) addVolume(i int, method string) {
-	n, disk := r.Nodes[i%len(r.Nodes)], fmt.Sprintf("/dev/vd%c", 'b'+i)
-	if r.array != nil {
-		disk = r.arrayDisk(n, i)
-	}
+	n := r.Nodes[i%len(r.Nodes)]
+	disk := r.arrayDisk(n, i)
 	_, err := n.API.AddVolume(r.ctx,
 		api.AddVolume{Device: disk, Name: roomVolume(i), Format: "xfs", AllowUnfenced: method == "lease"})
 	labtest.Check(r.t, err)
@@ -191,7 +189,8 @@ func (r *room) expectService(back time.Time, absent ...*lab.ClusterNode) {
 	}
 	labtest.Check(r.t, errors.Join(errs...))
 	r.t.Logf("all volumes take first writes through all nodes after %v", took.Round(100*time.Millisecond))
-	bars.Promise(r.t, "I/O resumes", took, roomResumeLimit)
+	bars.Promise(r.t, "I/O resumes", took, resumeLimit)
+	r.expectHostsContinue(back, absent)
 	for _, w := range r.writers {
 		before := w.Acknowledged.Load()
 		labtest.Check(r.t, lab.Poll(time.Minute, func() error {
@@ -231,6 +230,7 @@ func (r *room) write(n *lab.ClusterNode, volume int, at int64) error {
 
 // finish verifies every acknowledged write through every node.
 func (r *room) finish() {
+	r.verifyHosts()
 	r.stopLoad()
 	labtest.Check(r.t, errors.Join(r.record.Errors()...))
 	for i := range r.Nodes {
