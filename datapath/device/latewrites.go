@@ -18,6 +18,8 @@ type LateWrites struct {
 	Outage time.Duration // the part of it for which I/O waits while the connection is lost
 	Reason string        // the settings that make it up
 	Advice string        // how to make it shorter; "" where there is no such setting
+
+	EndlessQueue bool // a multipath map queues, and the kernel has no time limit for that
 }
 
 // noPathAdvice explains how to keep a multipath map from queueing for ever. It names the WWID
@@ -78,7 +80,9 @@ func (l LateWrites) withQueueing(sys string) LateWrites {
 		if queues, _ := queuesForEverAt(sys); !queues { // on an error, the paths decide
 			return l
 		}
-		return LateWrites{Limit: Endless, Reason: "multipath queues while there is no path", Advice: noPathAdvice}
+		return LateWrites{
+			Limit: Endless, Reason: "multipath queues while there is no path", Advice: noPathAdvice, EndlessQueue: true,
+		}
 	case l.Limit >= Endless:
 		return l
 	}
