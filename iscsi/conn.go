@@ -75,6 +75,7 @@ type conn struct {
 	receivedAt     time.Time // when bytes last arrived
 	dataAt         time.Time // when Data-Out last arrived or was requested
 	logoutDeadline time.Time // set once the initiator was asked to log out
+	loggedOut      bool      // the initiator has logged out; it may close before the response is sent
 
 	lunsChanged atomic.Bool // a change of the LUNs has yet to be announced
 
@@ -234,6 +235,7 @@ func (c *conn) close(reason error) {
 	}
 	c.closing = true
 	c.logEnd(reason)
+	c.opts().Notices.notifyEnded(c, reason)
 	c.sock.Close(c.socketClosed)
 }
 

@@ -1,6 +1,11 @@
 package iscsi
 
-import "lunar/iscsi/pdu"
+import (
+	"errors"
+	"time"
+
+	"lunar/iscsi/pdu"
+)
 
 // RefusedLogin describes a refused login. The names come from the initiator and are untrusted.
 type RefusedLogin struct {
@@ -16,11 +21,21 @@ type ReplacedSession struct {
 	Old, New          string // host:port
 }
 
-// Notices are callbacks for login events that operators should know of. They run on a lane's thread
+// EndedSession describes a session whose connection is being closed.
+type EndedSession struct {
+	SessionInfo
+	Heard time.Time // when the initiator logged out or hung up, or else about when it last sent data
+	// Orderly means that the initiator has logged out, or that the server's caller has dropped the session or removed
+	// its target. It is false for the sessions that Server.Close ends, since their initiators are expected to return.
+	Orderly bool
+}
+
+// Notices are callbacks for session events that operators should know of. They run on a lane's thread
 // and must not block. Each may be nil.
 type Notices struct {
 	Refused  func(RefusedLogin)
 	Replaced func(ReplacedSession)
+	Ended    func(EndedSession)
 }
 
 func (n *Notices) notifyRefused(c *conn, status pdu.LoginStatus) {
@@ -41,4 +56,20 @@ func (n *Notices) notifyReplaced(old *session, by *conn) {
 	if n.Replaced != nil {
 		n.Replaced(ReplacedSession{Initiator: old.key.initiator, Target: old.key.target, Old: old.conn.remote, New: by.remote})
 	}
+}
+
+func (n *Notices) notifyEnded(c *conn, reason error) {
+	if n.Ended == nil || c.session == nil {
+		return
+	}
+	e := EndedSession{SessionInfo: c.session.info(), Heard: c.receivedAt}
+	if c.loggedOut || errors.Is(reason, errPeerClosed) {
+		e.Heard = time.Now()
+	}
+	select {
+	case <-c.reactor.server.stop:
+	default:
+		e.Orderly = c.loggedOut || c.session.logoutRequested.Load() || errors.Is(reason, errDropped)
+	}
+	n.Ended(e)
 }
