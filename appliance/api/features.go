@@ -16,6 +16,8 @@ const (
 	FeatureQueueWait = "queue-wait"
 	// FeatureCommandTests means the routes of TestHook and TestFenceAgent, and a node's part in testing a hook.
 	FeatureCommandTests = "command-tests"
+	// FeaturePathHealth means that a node counts its SAN paths and remembers the lost paths of hosts.
+	FeaturePathHealth = "path-health"
 	// FeatureAlertEditing means KeepSecret and RemoteOnly of SetAlertChannel.
 	FeatureAlertEditing = "alert-editing"
 	// FeatureKeepAges means that a retention such as "2 weeks" or "within 30d" is an age.
@@ -88,6 +90,7 @@ var abilities = map[string]string{
 	FeatureClusterShutdown:    "stop together with the whole cluster",
 	FeatureQueueWait:          "wait for another node's multipath queue",
 	FeatureCommandTests:       "test a hook or a fence agent",
+	FeaturePathHealth:         "report lost paths",
 	FeatureAlertEditing:       "keep a webhook from local addresses",
 	FeatureKeepAges:           "keep copies by their age",
 	FeatureBackupFormats:      "compress or encrypt a backup",

@@ -43,6 +43,7 @@ const (
 	PageEvents   ConsolePage = "events"
 	PageSettings ConsolePage = "settings"
 	PageAlerts   ConsolePage = "alerts"      // the alert channels
+	PageTokens   ConsolePage = "tokens"      // the API tokens
 	PageReplicas ConsolePage = "replication" // sites and replicas
 )
 

@@ -61,6 +61,8 @@ type Volume struct {
 
 	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes that a first write copies or allocates at least
 
+	Paths DiskPaths `json:"paths,omitzero"` // of the responding node; absent if unknown
+
 	AllowUnfenced bool     `json:"allowUnfenced,omitempty"` // it may be fenced by lease
 	Notes         []string `json:"notes,omitempty"`         // only from AddVolume: which volume the disk is
 	StateReason
@@ -90,6 +92,8 @@ type VolumeNode struct {
 	State      State  `json:"state"`
 	Reason     string `json:"reason,omitempty"`
 	DeviceSize int64  `json:"deviceSize,omitempty"` // bytes of the LUN that this node sees
+
+	Paths DiskPaths `json:"paths,omitzero"` // absent if unknown
 
 	FencingMethod string `json:"fencingMethod,omitempty"` // reservations, agent or lease; empty: none
 	Counters

@@ -6,13 +6,15 @@ import (
 
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/service/alerts"
+	"lunar/appliance/service/health"
 )
 
-// startAlerts sends alerts until the shutdown begins, whose own steps are no problems.
-func (d *Daemon) startAlerts(ctx context.Context, source alerts.Source) {
+// startAlerts looks for problems and sends alerts until the shutdown begins, whose own steps are no problems.
+func (d *Daemon) startAlerts(ctx context.Context, checker *health.Checker) {
 	ctx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	d.tasks.Go(func() { <-d.shutdown.Begun(); stop() })
-	d.tasks.Go(func() { d.parts.notifier.Run(ctx, source) })
+	d.tasks.Go(func() { d.parts.notifier.Run(ctx, checker.ProblemSource()) })
+	d.startMonitors(ctx, checker)
 }
 
 // reportFailedStart sends an alert about a database that did not open, unless the start was

@@ -27,6 +27,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/service/clusterfs"
+	"lunar/appliance/service/hostpaths"
 	"lunar/appliance/service/stats"
 	"lunar/datapath/uring"
 	"lunar/iscsi"
@@ -54,6 +55,7 @@ type Daemon struct {
 	db           *cluster.DB
 	engine       *uring.Engine
 	front        *iscsi.Server
+	hostHistory  *hostpaths.History
 	fabric       *networks.Fabric
 	tracing      *stats.Tracing // nil until the engine is opened
 	counters     events.Counters
@@ -156,10 +158,13 @@ func (d *Daemon) openEngine(context.Context) (err error) {
 
 func (d *Daemon) openFront(context.Context) (err error) {
 	d.events = events.NewRecorder(events.Deps{Log: d.log, DB: d.db, Counters: &d.counters})
+	d.hostHistory = hostpaths.NewHistory(d.log, d.config.StateDir, hostPathGrace)
+	notices := export.LoginNotices(d.log, d.events.RecordAsync) //nolint:contextcheck // its events come when initiators do
+	notices.Ended = d.hostHistory.SessionEnded
 	d.front, err = iscsi.New(iscsi.Options{
 		Lanes: lanes(d.engine), Buffers: d.engine.Pool(), MaxConnections: d.config.ISCSI.MaxConnections,
 		MaxPending: d.config.ISCSI.MaxPending, Log: d.log, Clock: d.tracing.FrontClock,
-		Notices: export.LoginNotices(d.log, d.events.RecordAsync), //nolint:contextcheck // its events come when initiators do
+		Notices: notices,
 	})
 	return err
 }
@@ -179,6 +184,7 @@ func (d *Daemon) openAPI(ctx context.Context) error {
 	o := d.parts.backends()
 	o.Version, o.Log = api.BuildVersion(), d.log
 	o.Version.Node, o.Version.Features = d.config.Node.Name, api.Features()
+	o.Problems = d.problemSources()
 	o.BackupRoot = d.config.Web.BackupRoot
 	s, err := server.New(o) //nolint:contextcheck // handlers use the context of their request
 	if err != nil {
@@ -190,7 +196,7 @@ func (d *Daemon) openAPI(ctx context.Context) error {
 	}
 	d.parts.console.SetRoutes(s.Routes()) //nolint:contextcheck // as for server.New
 	d.parts.remote.Start(ctx, s.Handler())
-	d.startAlerts(ctx, s.Health().ProblemSource())
+	d.startAlerts(ctx, s.Health())
 	ctx, d.stopWeb = context.WithCancel(context.WithoutCancel(ctx))
 	d.tasks.Go(func() { d.parts.console.Serve(ctx, s.Handler()) })
 	return nil

@@ -26,6 +26,7 @@ var (
 // conditionalMetrics are missing on an idle single node.
 var conditionalMetrics = []string{
 	"lunar_backup_age_seconds", "lunar_backup_read_bytes", // of a backup
+	"lunar_problem",                                                 // of a problem
 	"lunar_iscsi_initiator_sessions",                                // of an initiator
 	"lunar_heartbeat_rtt_seconds_bucket", "lunar_heartbeat_path_up", // of another node
 	"lunar_heartbeat_kernel", "lunar_heartbeat_late_ticks_total", "lunar_heartbeats_refused_total",

@@ -29,11 +29,15 @@ import (
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/clusterfs/content"
 	"lunar/appliance/service/clusterops"
+	"lunar/appliance/service/expiry"
+	"lunar/appliance/service/health"
+	"lunar/appliance/service/hostpaths"
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/move"
 	"lunar/appliance/service/move/mover"
 	"lunar/appliance/service/repair"
 	"lunar/appliance/service/replica"
+	"lunar/appliance/service/sanpaths"
 	"lunar/appliance/service/schedule"
 	"lunar/appliance/service/setup"
 	"lunar/appliance/service/site"
@@ -97,6 +101,11 @@ type nodeParts struct {
 	replicas   *replica.Service
 	mover      *mover.Service
 	moves      *move.Service
+
+	sanPaths *sanpaths.Monitor
+	hosts    *hostpaths.Service
+	expiry   *expiry.Monitor
+	sampler  *health.Sampler
 }
 
 // newParts builds the parts from the bottom up. Database, engine, iSCSI server and sockets are
@@ -106,6 +115,7 @@ func (d *Daemon) newParts() *nodeParts {
 	d.buildCore(p)
 	d.buildServing(p)
 	d.buildImages(p)
+	d.buildMonitors(p)
 	d.buildAdmin(p)
 	d.buildSchedules(p)
 	d.buildSites(p)
@@ -295,7 +305,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		StateDir: d.config.StateDir, Lease: time.Duration(d.config.Cluster.Lease),
 		GuardOptions: d.guardOptions(), Membership: p.membership, Peers: p.peers,
 		Networks: p.networks, Volumes: p.volumes, Sessions: p.sessions,
-		Storage: d.config.Storage, HeartbeatPort: d.config.Network.Port,
+		Storage: d.config.Storage, HeartbeatPort: d.config.Network.Port, SANPaths: p.sanPaths, Expiry: p.expiry,
 	})
 	p.profiler = stats.NewProfiler(stats.ProfilerDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Front: d.front, Tracing: d.tracing,
@@ -315,6 +325,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		Membership: p.membership, Networks: p.networks, Volumes: p.volumes, Exports: p.exports,
 		Failover: p.failover, Backups: p.backups, Repairs: p.repairs, ClusterOps: p.clusterOps,
 		Database: p.database, Console: p.console, LimitWaits: p.limiter.Waits,
+		Health: p.sampler.Stats, Expiry: p.expiry.Stats,
 		Replicas: func(ctx context.Context) ([]api.Replica, error) { return p.replicas.Replicas(ctx) },
 	})
 }

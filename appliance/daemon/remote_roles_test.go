@@ -36,7 +36,7 @@ var whoMayCall = map[string]string{
 		POST targets, DELETE targets/*, POST targets/*/luns, DELETE targets/*/luns/*,
 		PUT targets/*/allow/*, DELETE targets/*/allow/*, PUT limits/*, DELETE limits/*`,
 	"viewer operator admin": `GET status, GET history, GET top, GET nodes/*, GET heartbeats, GET schedules, GET schedules/*,
-		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*`,
+		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*, GET hosts`,
 	"operator admin": `GET trace/io, POST backups, DELETE backups/*,
 		POST replicas/*/run, POST replicas/*/test, DELETE replicas/*/test`,
 	"admin": `
@@ -49,6 +49,7 @@ var whoMayCall = map[string]string{
 		PUT volumes/*/fencing, PATCH sites/*, DELETE sites/*,
 		POST replicas, PATCH replicas/*, DELETE replicas/*, DELETE replicas/*/points/*, POST replicas/*/failover,
 		POST replicas/*/release, POST replicas/*/seed,
+		DELETE hosts/*/lost-paths, DELETE nodes/*/lost-paths,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
 		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place,
 		POST backup-points/verify, GET backup-points/listing, GET backup-folders`,

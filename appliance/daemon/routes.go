@@ -65,6 +65,8 @@ func (p *nodeParts) backends() server.Options {
 		JudgeReplicas:    p.replicas.Judge,
 		Moves:            p.moves,
 		JudgeMoves:       p.moves.Problems,
+		Hosts:            p.hosts,
+		SANPaths:         p.sanPaths,
 		Sites:            p.sites,
 		Traces:           p.profiler,
 		Web:              p.console,
@@ -83,6 +85,8 @@ func (p *nodeParts) backends() server.Options {
 func (p *nodeParts) peerRoutes() http.Handler {
 	mux := http.NewServeMux()
 	p.sessions.RegisterPeerRoutes(mux)
+	p.hosts.RegisterPeerRoutes(mux)
+	p.sanPaths.RegisterPeerRoutes(mux)
 	p.targets.RegisterPeerRoutes(mux)
 	p.limiter.RegisterPeerRoutes(mux)
 	p.volumeOps.RegisterPeerRoutes(mux)

@@ -109,6 +109,14 @@ func (k *Keyring) Hash() uint16 {
 	return uint16(h[0])<<8 | uint16(h[1])
 }
 
+// NodeCertificate returns this node's certificate, or nil outside a cluster.
+func (k *Keyring) NodeCertificate() *x509.Certificate {
+	if s := k.identity.Load(); s != nil {
+		return s.certificate().Leaf
+	}
+	return nil
+}
+
 // CA returns the cluster's CA certificate, or nil outside a cluster.
 func (k *Keyring) CA() *x509.Certificate {
 	if s := k.identity.Load(); s != nil {

@@ -129,6 +129,7 @@ func (c *cli) root() *cobra.Command {
 		replicaCommands{c}.command(),
 		siteCommands{c}.command(),
 		targetCommands{c}.command(),
+		hostCommands{c}.command(),
 		sessionCommands{c}.command(),
 		jobCommands{c}.command(),
 		traceCommands{c}.command(),

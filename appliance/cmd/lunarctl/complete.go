@@ -49,6 +49,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"target show": {target}, "target delete": {target}, "target map": {target, c.mappableNames}, "target unmap": {target, c.lunNumbers},
 		"target allow": {target, c.initiatorNames}, "target chap": {target}, "target create": {none},
 		"image move": {image, c.volumePrefixes}, "image moves": {volume}, "volume drain": {volume},
+		"host show": {c.hostNames}, "host forget-paths": {c.hostNames}, "node forget-paths": {node},
 		"job show": {c.jobIDs}, "job wait": {c.jobIDs}, "job cancel": {c.jobIDs},
 		"schedule create": {none, fixedWords(api.TaskSnapshot, api.TaskBackup, api.TaskVerify,
 			api.TaskCheck, api.TaskRepair, api.TaskTrim, api.TaskDatabase), volume},
@@ -250,4 +251,9 @@ func namesOf[T any](values []T, err error) func(func(*T) string) ([]string, erro
 		}
 		return names, err
 	}
+}
+
+func (c shellCompleter) hostNames(ctx context.Context, _ []string) ([]string, error) {
+	all, err := c.client.Hosts(ctx)
+	return namesOf(all.Hosts, err)(func(h *api.Host) string { return h.Initiator })
 }

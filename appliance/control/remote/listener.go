@@ -46,6 +46,7 @@ type Listener struct {
 	authority *nodeAuthority
 	addr      net.Addr // nil while not listening
 	reason    string   // why it is not listening
+	failed    bool     // the last attempt to listen or serve
 }
 
 // Settings of the listener. The files are in the state directory.
@@ -132,6 +133,7 @@ func (l *Listener) open(ctx context.Context, calls http.Handler) (net.Listener, 
 func (l *Listener) setState(listener net.Listener, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.failed = err != nil
 	switch {
 	case err == nil:
 		l.addr, l.reason = listener.Addr(), ""
@@ -140,6 +142,29 @@ func (l *Listener) setState(listener net.Listener, err error) {
 		l.addr, l.reason = nil, err.Error()
 		l.d.Log.Error("the remote API does not serve", "address", l.d.Config.Address, "error", err)
 	}
+}
+
+// Fault returns why the port does not listen although it is configured, or "".
+func (l *Listener) Fault() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.failed {
+		return ""
+	}
+	return l.reason
+}
+
+// OwnAuthority returns the CA that signs the port's certificates outside a cluster, or nil if it is not in use.
+func (l *Listener) OwnAuthority() *x509.Certificate {
+	if l.d.Config.Address == "" || l.d.Config.CertFile != "" || l.d.Cluster.CA() != nil {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.authority == nil {
+		return nil
+	}
+	return l.authority.own.Cert
 }
 
 func (l *Listener) loadAuthority() (*nodeAuthority, error) {

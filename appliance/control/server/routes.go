@@ -56,7 +56,7 @@ func (s *Server) Routes() []Route {
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),
 		alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
 		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites), imageLimitRoutes(o.ImageLimits),
-		webRoutes(o.Web), remoteRoutes(o),
+		webRoutes(o.Web), remoteRoutes(o), pathRoutes(o.Hosts, o.SANPaths),
 	)
 }
 

@@ -48,6 +48,8 @@ type Options struct {
 	Replicas       Replicas             // nil: no routes for them
 	Moves          Moves                // nil: no routes for them
 	Sites          Sites                // nil: no routes for them
+	Hosts          Hosts                // nil: no routes for paths
+	SANPaths       SANPaths             // needed with Hosts
 	Stats          func() metrics.Stats // for the metrics; called at each scrape
 	Description    string               // of the API: OpenAPI in JSON
 	Version        api.Version
@@ -60,6 +62,8 @@ type Options struct {
 	AwaitedNodes     func() map[string]time.Time // see health.Checker
 	JudgeReplicas    health.ReplicaJudge         // may be nil
 	JudgeMoves       health.MoveJudge            // may be nil
+
+	Problems health.Sources
 
 	CountSessions func(context.Context, []api.Target) // sets their sessions to those of all nodes; may be nil
 }
@@ -110,7 +114,7 @@ func newChecker(o *Options) *health.Checker {
 		Targets: o.Targets.Targets, Sessions: o.Sessions.Sessions, Jobs: o.Jobs.Jobs, Alerts: o.Alerts,
 		AwaitedNodes: o.AwaitedNodes,
 		Backups:      o.BackupProblems, StalledSnapshots: o.StalledSnapshots, Replicas: o.JudgeReplicas,
-		Moves: o.JudgeMoves,
+		Moves: o.JudgeMoves, Sources: o.Problems,
 	}
 	if o.SnapshotSpace != nil {
 		c.SnapshotSpace = o.SnapshotSpace.SnapshotSpace

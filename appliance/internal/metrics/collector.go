@@ -38,6 +38,9 @@ type Stats struct {
 	Fencings       map[string]uint64 // by outcome: proven, failed
 	FencingSeconds float64           // total time of the proven fencings
 	Web            *WebStats         // nil: there is no console
+
+	Health *HealthStats // nil: not assessed yet
+	Expiry ExpiryStats
 }
 
 // VolumeStats are one volume's numbers on this node.
@@ -47,6 +50,7 @@ type VolumeStats struct {
 	Size, Free int64 // bytes, 0 while unavailable
 	Images     int   // open
 	Waiting    int64 // I/Os that wait for a change of the file system
+	Paths      api.DiskPaths
 
 	Coordinates bool   // this node coordinates it
 	Epoch       uint64 // of the coordinator's term that this node knows
@@ -131,6 +135,9 @@ func (c *statsCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range replicaDescs {
 		ch <- d
 	}
+	for _, d := range healthDescs {
+		ch <- d
+	}
 	for _, d := range commandDescs {
 		ch <- d
 	}
@@ -149,6 +156,7 @@ func (c *statsCollector) Collect(ch chan<- prometheus.Metric) {
 	collectHeartbeats(ch, s.Heartbeats)
 	collectState(ch, &s)
 	collectReplicas(ch, s.Replicas)
+	collectHealth(ch, &s)
 	collectCommands(ch, s.Commands)
 }
 

@@ -3,6 +3,7 @@ package metrics
 import (
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -34,9 +35,18 @@ func stats() Stats {
 			{Name: "old", Role: api.ReplicaStale, EveryNS: 60e9},
 			{Name: "vms", Role: api.ReplicaPrimary, EveryNS: 900e9},
 		},
+		Health: &HealthStats{Health: api.HealthWarning, Checked: time.Unix(2000, 0), Problems: []api.Problem{
+			{Kind: "host-paths", Health: api.HealthWarning, Key: "host/\xff/paths", About: "\xff"},
+			{Kind: "host-paths", Health: api.HealthWarning, Key: "host/\xfe/paths", About: "\xfe"},
+		}},
+		Expiry: ExpiryStats{
+			Certificates: map[string]time.Time{"api.cert_file": time.Unix(3000, 0)},
+			Tokens:       map[string]time.Time{"csi": time.Unix(4000, 0)},
+		},
 		Fencings: map[string]uint64{"proven": 1}, Web: &WebStats{Sessions: 1},
 		Sessions: 3, PoolBytes: 1 << 20, Heartbeats: beats, Volumes: []VolumeStats{{
 			Name: "Volume1", State: api.Direct, Counters: api.Counters{DirectRead: api.Count{IOs: 5, Bytes: 20480}},
+			Paths: api.DiskPaths{Working: 1, Total: 2},
 		}},
 	}
 }
@@ -51,6 +61,13 @@ func TestMetrics(t *testing.T) {
 		`lunar_volume_state{state="Direct",volume="Volume1"} 1`,
 		`lunar_volume_state{state="Paused",volume="Volume1"} 0`,
 		`lunar_iscsi_sessions 3`,
+		`lunar_health 1`,
+		`lunar_problem{key="host/?/paths",kind="host-paths",severity="warning",subject="?"} 2`,
+		`lunar_problems{severity="critical"} 0`,
+		`lunar_volume_paths{volume="Volume1"} 2`,
+		`lunar_volume_paths_working{volume="Volume1"} 1`,
+		`lunar_certificate_expiry_timestamp_seconds{certificate="api.cert_file"} 3000`,
+		`lunar_token_expiry_timestamp_seconds{token="csi"} 4000`,
 		`lunar_replica_behind_seconds{replica="db"} 90`,
 		`lunar_replica_role{replica="db",role="standby"} 1`,
 		`lunar_replica_interval_seconds{replica="vms"} 900`,
@@ -104,4 +121,21 @@ func TestExemplars(t *testing.T) {
 		}
 	}
 	t.Errorf("no exemplar in %s", w.Body)
+}
+
+func TestProblemSeriesAreBounded(t *testing.T) {
+	h := &HealthStats{Health: api.HealthWarning}
+	for i := range 1000 {
+		h.Problems = append(h.Problems, api.Problem{Health: api.HealthWarning, Key: strconv.Itoa(i)})
+	}
+	w := httptest.NewRecorder()
+	r := NewRegistry(func() Stats { return Stats{Health: h} }, api.Version{})
+	r.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	text := w.Body.String()
+	if n := strings.Count(text, "lunar_problem{"); n != maxProblemSeries {
+		t.Errorf("%d series", n)
+	}
+	if !strings.Contains(text, `lunar_problems{severity="warning"} 1000`) {
+		t.Error("the problems without a series are not counted")
+	}
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
@@ -33,6 +34,7 @@ type Volume struct {
 	AbsentSince atomic.Pointer[time.Time] // since when it has been unreachable, or nil
 
 	fencingSince atomic.Pointer[time.Time] // see SetFencing
+	diskPaths    atomic.Pointer[api.DiskPaths]
 
 	unmounters atomic.Int32 // see ExpectUnmount
 
@@ -45,6 +47,17 @@ type Volume struct {
 
 // Name returns the volume's current name.
 func (v *Volume) Name() string { return v.Record().Name }
+
+// DiskPaths returns this node's SAN paths to the volume, as last counted.
+func (v *Volume) DiskPaths() api.DiskPaths {
+	if paths := v.diskPaths.Load(); paths != nil {
+		return *paths
+	}
+	return api.DiskPaths{}
+}
+
+// SetDiskPaths sets the result of DiskPaths.
+func (v *Volume) SetDiskPaths(paths api.DiskPaths) { v.diskPaths.Store(&paths) }
 
 // ExpectUnmount makes this node answer the volume's snapshots only when they are finished, until the
 // caller calls done.

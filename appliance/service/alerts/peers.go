@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -56,7 +57,10 @@ func (s *Service) PeerProblems(ctx context.Context) (out []api.Problem) {
 	c := s.deps.Peers
 	for _, r := range peers.CallAll[[]api.Problem](ctx, c, c.Present(), peers.Timeout, http.MethodGet, pathProblems, nil) {
 		for _, p := range r.Value {
-			p.Health, p.Text = api.HealthWarning, fmt.Sprintf("on node %s %s", r.Peer.Name, p.Text)
+			// A problem of the peer itself already names the peer, and is equally bad wherever it is shown.
+			if !strings.HasPrefix(p.Key, "node/"+r.Peer.Name+"/") {
+				p.Health, p.Text = api.HealthWarning, fmt.Sprintf("on node %s %s", r.Peer.Name, p.Text)
+			}
 			out = append(out, problemkind.Complete(p))
 		}
 	}

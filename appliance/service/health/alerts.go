@@ -62,6 +62,9 @@ func (p *ProblemSource) Problems(ctx context.Context) (problems []api.Problem, u
 			p.listed = time.Now()
 		}
 	}
+	if p.known {
+		a.images(p.images, nil)
+	}
 	a.backups(ctx, p.checker, p.images, p.known)
 	a.finish()
 	return a.Problems, a.unknown
@@ -73,5 +76,6 @@ func (p *ProblemSource) LocalProblems(ctx context.Context) []api.Problem {
 	a.targets(p.checker.Targets(ctx))
 	a.stalledSnapshots(p.checker.StalledSnapshots)
 	a.awaitedNodes(p.checker.AwaitedNodes)
+	a.nodeSources(p.checker.Sources.Node)
 	return a.Problems
 }

@@ -30,6 +30,8 @@ type Checker struct {
 	AwaitedNodes     func() map[string]time.Time // until when this node waits for each to boot; may be nil
 	Replicas         ReplicaJudge                // may be nil
 	Moves            MoveJudge                   // may be nil
+
+	Sources Sources
 }
 
 // BackupJudge returns the problems with the backups of those images. It asks no destination.

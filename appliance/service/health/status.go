@@ -77,7 +77,10 @@ func (c *Checker) assess(ctx context.Context) *statusBuilder {
 	a.waiting(ctx, c.Waiting)
 	a.replicas(ctx, c.Replicas)
 	a.moves(ctx, c.Moves)
+	a.nodeSources(c.Sources.Node)
+	a.clusterSources(ctx, c.Sources.Cluster)
 	a.alerts(ctx, c.Alerts)
+	a.excuseDrainedNodes()
 	return a
 }
 

@@ -30,6 +30,11 @@ const (
 	useRoom      = "`lunarctl volume grow {name}` uses the rest of its LUN"
 	writesFail   = ": writes fail when it is full"
 	runLessOften = "run it less often: lunarctl schedule set {name} --when TIMES"
+
+	repairSANPaths = "check the node's cables, switch ports and array ports; if the paths were removed on purpose: " +
+		"lunarctl node forget-paths {name}"
+	renewToken = "give its client a new token from `lunarctl token create {name} --role ROLE --replace`, " +
+		"or if it is no longer needed: lunarctl token revoke {name}"
 )
 
 // The cluster, its nodes and its networks.
@@ -104,6 +109,41 @@ var (
 		"{target}", readVolumeLog)
 	SessionsSilent = define("sessions-silent", "sessions/silent", warning, api.PageTargets,
 		"sessions", "")
+)
+
+// Lost redundancy. The name of a host is its initiator name.
+var (
+	SANPaths = define("san-paths", "node/{name}/san-paths", warning, api.PageVolumes,
+		"{name}", repairSANPaths)
+	SANPathsDrained = define("san-paths-drained", "node/{name}/san-paths", notice, api.PageVolumes,
+		"{name}", repairSANPaths)
+	HostPaths = define("host-paths", "host/{name}/paths", warning, api.PageTargets,
+		"{name}", "check the host's network and log it in again; if the paths were removed on purpose: "+
+			"lunarctl host forget-paths INITIATOR")
+	MoreHostPaths = define("more-host-paths", "hosts/paths", warning, api.PageTargets,
+		"hosts", "`lunarctl host list` shows all of them")
+)
+
+// Certificates, tokens and listeners. An expiring or expired certificate brings its own advice.
+var (
+	CertificateExpiring = define("certificate-expiring", "node/{name}/certificate/{id}", warning, api.PageSettings,
+		"{name}", "")
+	CertificateExpired = define("certificate-expired", "node/{name}/certificate/{id}", critical, api.PageSettings,
+		"{name}", "")
+	CertificateUnusable = define("certificate-unusable", "node/{name}/certificate/{id}", warning, api.PageSettings,
+		"{name}", "repair the files that {id} names; lunard cannot load them at its next start")
+	AuthorityExpiring = define("authority-expiring", "authority/{name}", warning, api.PageSettings,
+		"{name}", "")
+	AuthorityExpired = define("authority-expired", "authority/{name}", critical, api.PageSettings,
+		"{name}", "")
+	TokenShortLived = define("token-short-lived", "token/{name}", notice, api.PageTokens,
+		"token {name}", renewToken)
+	TokenExpiring = define("token-expiring", "token/{name}", warning, api.PageTokens,
+		"token {name}", renewToken)
+	TokenExpired = define("token-expired", "token/{name}", warning, api.PageTokens,
+		"token {name}", renewToken)
+	ListenerDown = define("listener-down", "node/{name}/listener/{id}", warning, api.PageSettings,
+		"{name}", "remove the cause, or change {id}.address in the configuration; lunard keeps trying")
 )
 
 // Schedules. They share a key, since a schedule has one alert at a time.

@@ -73,6 +73,8 @@ type CollectorDeps struct {
 	Console    ConsoleSource
 	LimitWaits func() map[string]metrics.LimitWaits
 	Replicas   func(context.Context) ([]api.Replica, error)
+	Health     func() *metrics.HealthStats
+	Expiry     func() metrics.ExpiryStats
 }
 
 // Collector gathers the metrics of all parts at each scrape.
@@ -97,6 +99,8 @@ type Collector struct {
 	console    ConsoleSource
 	limitWaits func() map[string]metrics.LimitWaits
 	replicas   func(context.Context) ([]api.Replica, error)
+	health     func() *metrics.HealthStats
+	expiry     func() metrics.ExpiryStats
 
 	commands commandCounters
 }
@@ -108,7 +112,7 @@ func NewCollector(d CollectorDeps) *Collector {
 		counters: d.Counters, jobs: d.Jobs, poolBytes: d.PoolBytes, membership: d.Membership,
 		networks: d.Networks, volumes: d.Volumes, exports: d.Exports, failover: d.Failover,
 		backups: d.Backups, repairs: d.Repairs, clusterOps: d.ClusterOps, database: d.Database,
-		console: d.Console, replicas: d.Replicas, limitWaits: d.LimitWaits,
+		console: d.Console, replicas: d.Replicas, limitWaits: d.LimitWaits, health: d.Health, expiry: d.Expiry,
 	}
 }
 
@@ -135,6 +139,8 @@ func (col *Collector) Stats() metrics.Stats {
 	}
 	col.exports.CountLUNs(&s)
 	col.addServiceStats(&s)
+	s.Health = col.health()
+	s.Expiry = col.expiry() // after the assessment, which reads the tokens
 	return s
 }
 
@@ -150,6 +156,7 @@ func (col *Collector) volumeStats(v *volumes.Volume) metrics.VolumeStats {
 	}
 	status := att.IO.Status()
 	out.State, _ = att.State()
+	out.Paths = v.DiskPaths()
 	out.Counters = att.Counters()
 	out.Images, out.Waiting = status.Images, status.Waiting
 	space := att.LastSpace()

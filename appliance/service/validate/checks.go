@@ -30,6 +30,9 @@ type clusterChecker struct {
 	view    network.View
 	volumes map[string]string // ID → name
 
+	expiring      []api.Problem // of the tokens and the authorities that all nodes share
+	expiryUnknown bool
+
 	results []api.Check
 }
 
@@ -45,7 +48,7 @@ func (ck *clusterChecker) checks() []api.Check {
 		ck.nodes, ck.versions, ck.clocksAgree, ck.networkRedundancy, ck.heartbeats, ck.mtu,
 		ck.duplicateAddresses, ck.networkSettings, ck.openToClients, ck.dedicatedNetwork,
 		ck.ipv6, ck.diskPaths, ck.multipath, ck.xfsFeatures, ck.reservations, ck.watchdogs, ck.stateDisks,
-		ck.hypervisors,
+		ck.expiry, ck.hypervisors,
 	} {
 		check()
 	}
@@ -249,6 +252,7 @@ func (ck *clusterChecker) diskPaths() {
 				bad = append(bad, warning("`lunarctl volume show` tells more", "%s has %s %s: %s",
 					node, name, v.State, orUnknown(v.Reason)))
 			}
+			bad = append(bad, v.pathFindings(node, name)...)
 			if v.WWID != "" && !ck.sameLUN(wwids, v.WWID) {
 				wwids[v.WWID] = node
 			}
@@ -276,14 +280,15 @@ func (ck *clusterChecker) sameLUN(wwids map[string]string, wwid string) bool {
 	return false
 }
 
-// multipath finds settings that make I/O hang when all paths are lost, or make a takeover fail.
+// multipath finds maps with lost paths, and settings that make I/O hang or a takeover fail.
 func (ck *clusterChecker) multipath() {
-	var bad []api.Check
+	bad := ck.degradedMaps()
 	ck.eachVolume(func(id, name string) {
 		for _, node := range ck.storageNodes() {
 			v := ck.facts[node].Volumes[id]
 			if len(ck.members) > 1 {
 				bad = append(bad, v.outageFindings(node, name)...)
+				bad = append(bad, v.queueFindings(node, name)...)
 			}
 			if v.Map != "" {
 				bad = append(bad, failure("allow the map in [storage] devices there: lunard changes to it by itself",
@@ -292,7 +297,7 @@ func (ck *clusterChecker) multipath() {
 			}
 		}
 	})
-	ck.add("multipath", "no node waits for ever for a LUN without a path", bad)
+	ck.add("multipath", "no multipath map has lost a path, and no setting blocks a takeover", bad)
 }
 
 func (ck *clusterChecker) eachVolume(do func(id, name string)) {

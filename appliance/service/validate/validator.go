@@ -18,6 +18,8 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/expiry"
+	"lunar/appliance/service/sanpaths"
 	"lunar/datapath/device"
 	"lunar/datapath/filesystem"
 	"lunar/netft/detector"
@@ -43,6 +45,8 @@ type Deps struct {
 	Networks     *networks.Service
 	Volumes      *volumes.Table
 	Sessions     Sessions
+	SANPaths     *sanpaths.Monitor
+	Expiry       *expiry.Monitor
 
 	Storage       config.Storage
 	HeartbeatPort int
@@ -62,6 +66,8 @@ type Validator struct {
 	networks     *networks.Service
 	volumes      *volumes.Table
 	sessions     Sessions
+	sanPaths     *sanpaths.Monitor
+	expiry       *expiry.Monitor
 	host         *hostReader
 }
 
@@ -71,7 +77,7 @@ func NewValidator(d Deps) *Validator {
 		name: d.Node, log: d.Log, db: d.DB, fabric: d.Fabric, stateDir: d.StateDir, lease: d.Lease,
 		guardOptions: d.GuardOptions, membership: d.Membership, peers: d.Peers,
 		networks: d.Networks, volumes: d.Volumes, sessions: d.Sessions,
-		host: newHostReader(&d),
+		host: newHostReader(&d), sanPaths: d.SANPaths, expiry: d.Expiry,
 	}
 }
 
@@ -96,7 +102,8 @@ type nodeFacts struct {
 	Watchdog string                 `json:"watchdog,omitempty"` // the device, if it is unstoppable
 
 	StateDisk *stateDiskFacts `json:"stateDisk,omitempty"`
-	Host      *hostFacts      `json:"host,omitempty"` // nil unless it is a hypervisor
+	Host      *hostFacts      `json:"host,omitempty"`     // nil unless it is a hypervisor
+	Expiring  []api.Problem   `json:"expiring,omitempty"` // of its certificates
 }
 
 // silentPath is a path that carries no heartbeats although both interfaces are up.
@@ -123,6 +130,10 @@ type volumeFacts struct {
 	// Map names the multipath map that has claimed Device.
 	Device string `json:"device,omitempty"`
 	Map    string `json:"map,omitempty"`
+
+	Paths        api.DiskPaths `json:"paths,omitzero"`
+	Multipath    bool          `json:"multipath,omitempty"`    // Device is a dm-multipath map
+	EndlessQueue bool          `json:"endlessQueue,omitempty"` // see device.LateWrites
 
 	XFSFeatures uint32 `json:"xfsFeatures,omitempty"` // see filesystem.Superblock
 }
@@ -154,6 +165,9 @@ func (val *Validator) gather(ctx context.Context, ck *clusterChecker) error {
 	for _, v := range val.volumes.All() {
 		ck.volumes[v.ID] = v.Name()
 	}
+	expiring, unknown := val.expiry.ClusterProblems(ctx)
+	ck.expiring = expiring
+	ck.expiryUnknown = len(unknown) > 0
 	val.gatherClocks(ctx, ck)
 	ck.facts[val.name] = val.ownFacts(ctx)
 	for _, h := range peers.CallAll[nodeFacts](ctx, val.peers, ck.others(), factsLimit, http.MethodGet, pathFacts, nil) {
@@ -189,6 +203,8 @@ func (val *Validator) ownFacts(ctx context.Context) nodeFacts {
 			out.Sessions = append(out.Sessions, host)
 		}
 	}
+	out.Expiring = val.expiry.NodeProblems()
+	val.sanPaths.Count()
 	for _, v := range val.volumes.All() {
 		out.Volumes[v.ID] = val.volumeFacts(v)
 	}
@@ -217,7 +233,10 @@ func (val *Validator) volumeFacts(v *volumes.Volume) volumeFacts {
 	out.MaxStall = att.Fencer.MaxStall()
 	if late := device.LateWritesOf(att.Device.Path); late.Limit > 0 {
 		out.Late, out.LateAdvice, out.Outage = late.Describe(), late.Advice, late.Outage
+		out.EndlessQueue = late.EndlessQueue
 	}
+	out.Paths = v.DiskPaths()
+	out.Multipath = device.CountPaths(out.Device).Multipath
 	state, reason := att.State()
 	out.State, out.Reason = state, reason.ReasonText()
 	return out

@@ -148,6 +148,7 @@ func (svc *Service) describe(ctx context.Context, v *volumes.Volume) api.Volume 
 	out.State, out.StateReason = att.State()
 	out.Reason = out.ReasonText()
 	space := att.QuerySpace(ctx, stateLimit)
+	out.Paths = v.DiskPaths()
 	out.SectorSize = att.Device.LogicalBlock
 	out.Size, out.Free = space.Size, space.Free
 	_, out.Growable = att.DeviceSize()

@@ -21,6 +21,7 @@ import (
 // jsonArguments holds the arguments with which each command is run against sampleNode.
 var jsonArguments = map[string]string{
 	"status": "", "version": "", "log": "", "top": "--once", "session list": "",
+	"host list": "", "host show": "x", "host forget-paths": "x", "node forget-paths": "x",
 	"trace io": "", "trace heartbeat": "--for 1ms",
 	"volume add": "x", "volume list": "", "volume show": "x", "volume rename": "x y", "volume move": "x", "volume grow": "x",
 	"volume redirect": "x on", "volume online": "x", "volume offline": "x", "volume eject": "x", "volume repair": "x",

@@ -30,6 +30,7 @@ const (
 		"PointSessions.*|PointGives.*"
 	diskFaults    = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
 	serviceFaults = "daemon:.*UnderDiskErrors"
+	hostPaths     = "daemon:HostPathsInCluster"
 	longManual    = "e2e/manual:Commands|LibraryInAnotherModule|FirstHour"
 	imageEnv      = "LUNAR_IMAGE=$ROOT/build/image/lunar-*.img"
 	webEnv        = long + " LUNAR_OIDC_PROVIDER=$ROOT/build/oidc/provider.mjs LUNAR_SHOTS=$ROOT/build/web"
@@ -55,7 +56,7 @@ var fixedParts = []Part{
 	{Name: "generated", Tier: Static, Seconds: 30, Make: "generated", About: "bpf datapath/wire/wirepb go.mod"},
 
 	{Name: "quick", Tier: Quick, Seconds: 600, Jobs: 8, Debian: "build bench link", Env: "GOGC=400",
-		Tests: "unit -" + slowDaemon + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
+		Tests: "unit -" + slowDaemon + " -" + hostPaths + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
 	{Name: "direct-fencing", Tier: Core, Seconds: 40, UserMode: true, Tests: "unit -daemon -" + diskFaults},
 	{Name: "core-proofs", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
@@ -94,8 +95,10 @@ var endToEndParts = []Part{
 	{Name: "e2e-move", Tier: Selected, Seconds: 90, Jobs: 4, Tests: "e2e/move e2e/limits e2e/replication",
 		Debian: "link",
 		About:  aboutMoves + " node/export node/throttle datapath/volume service/replica service/site"},
-	{Name: "e2e-operator", Tier: Selected, Seconds: 45, Jobs: 4, Tests: "e2e/operator e2e/remote e2e/alerts e2e/conventions",
+	{Name: "e2e-operator", Tier: Selected, Seconds: 45, Jobs: 4,
+		Tests: "e2e/operator e2e/remote e2e/alerts e2e/conventions " + hostPaths,
 		About: "api cmd control appliance/internal node/events node/operation service/alerts service/health " +
+			"service/expiry service/hostpaths service/sanpaths " +
 			"service/problemkind service/volumeops"},
 	{Name: "e2e-upgrade", Tier: Selected, Seconds: 110, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
 		About: "api cluster/records cluster/store node/peers datapath/wire"},

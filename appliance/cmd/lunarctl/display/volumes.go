@@ -2,6 +2,7 @@ package display
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"lunar/appliance/api"
@@ -27,10 +28,18 @@ func (screen Screen) VolumeTables(v *api.VolumeDetail, snapshots *api.SnapshotSp
 		}
 	}
 	_, _ = fmt.Fprintln(screen.Out)
-	const header = "NODE STATE REASON DIRECT-READ DIRECT-WRITE REDIRECTED-READ REDIRECTED-WRITE METADATA"
+	header := "NODE STATE REASON DIRECT-READ DIRECT-WRITE REDIRECTED-READ REDIRECTED-WRITE METADATA"
+	multipath := slices.ContainsFunc(v.Nodes, func(n api.VolumeNode) bool { return n.Paths.Total > 1 })
+	if multipath {
+		header += " PATHS"
+	}
 	return printRows(screen, v.Nodes, header, func(n *api.VolumeNode) []string {
-		return []string{n.Node, string(n.State), n.Reason, countCell(n.DirectRead), countCell(n.DirectWrite),
+		row := []string{n.Node, string(n.State), n.Reason, countCell(n.DirectRead), countCell(n.DirectWrite),
 			countCell(n.RedirectedRead), countCell(n.RedirectedWrite), countCell(n.Metadata)}
+		if multipath {
+			row = append(row, n.Paths.String())
+		}
+		return row
 	})
 }
 

@@ -162,6 +162,11 @@ lunarctl target allow iqn.2026-01.example:vms all`,
 lunarctl target chap iqn.2026-01.example:vms --remove`,
 	"session list": "lunarctl session list",
 
+	"host list":         "lunarctl host list",
+	"host show":         "lunarctl host show iqn.1993-08.org.debian:01:host1",
+	"host forget-paths": "lunarctl host forget-paths iqn.1993-08.org.debian:01:host1",
+	"node forget-paths": "lunarctl node forget-paths n2",
+
 	"cluster init":     "lunarctl cluster init\nlunarctl cluster init --tokens 2",
 	"cluster status":   "lunarctl cluster status",
 	"cluster token":    "lunarctl cluster token --life 10m",

@@ -44,6 +44,8 @@ type serverBackends interface {
 	server.Tokens
 	server.Audit
 	server.Streams
+	server.Hosts
+	server.SANPaths
 }
 
 // unusedBackends lets a server be built. Its methods are never called, except Console.

@@ -50,7 +50,7 @@ const pageNames = {
   protection: 'Protection',
   map: 'Cluster', volumes: 'Volumes', images: 'Images', targets: 'Targets', target: 'Open target',
   events: 'Events', settings: 'Settings', alerts: 'Alerts',
-  replication: 'Replication',
+  replication: 'Replication', tokens: 'Tokens',
 };
 
 // placeOf returns the address and name of a problem's page. A later release may name one that is not here.

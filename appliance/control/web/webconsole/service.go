@@ -189,6 +189,20 @@ func (w *Service) certificates(ctx context.Context, at net.Addr) (*web.Certifica
 	})
 }
 
+// Enabled reports whether the console is turned on.
+func (w *Service) Enabled() bool { return w.current().Address != "" }
+
+// Fault returns why the console does not listen although it is turned on, or "". The fault of a shared port is the
+// remote API's.
+func (w *Service) Fault() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err == nil || w.addr != nil || !w.Enabled() || w.sharesPort() {
+		return ""
+	}
+	return w.err.Error()
+}
+
 // Console implements server.Web.
 func (w *Service) Console() server.Console { return w }
 

@@ -1,0 +1,29 @@
+package server
+
+import (
+	"context"
+
+	"lunar/appliance/api"
+)
+
+// Hosts lists the hosts with their paths.
+type Hosts interface {
+	Hosts(ctx context.Context) (api.Hosts, error)
+	ForgetHostPaths(ctx context.Context, initiator string) error
+}
+
+// SANPaths resets the number of SAN paths that a node expects.
+type SANPaths interface {
+	ForgetSANPaths(ctx context.Context, node string) error
+}
+
+func pathRoutes(hosts Hosts, san SANPaths) []Route {
+	if hosts == nil || san == nil {
+		return nil
+	}
+	return []Route{
+		value0("GET /v1/hosts", hosts.Hosts).token(viewer).console(api.WebReadOnly),
+		action1("DELETE /v1/hosts/{name}/lost-paths", hosts.ForgetHostPaths, nameArg).token(admin).console(api.WebAdmin),
+		action1("DELETE /v1/nodes/{node}/lost-paths", san.ForgetSANPaths, nodeArg).token(admin).console(api.WebAdmin),
+	}
+}

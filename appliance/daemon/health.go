@@ -1,0 +1,92 @@
+package daemon
+
+import (
+	"context"
+	"crypto/x509"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/service/expiry"
+	"lunar/appliance/service/health"
+	"lunar/appliance/service/hostpaths"
+	"lunar/appliance/service/problemkind"
+	"lunar/appliance/service/sanpaths"
+)
+
+// hostPathGrace is how long a host's session may be missing. Tests shorten it.
+var hostPathGrace = hostpaths.DefaultGrace
+
+// certificateInterval is how often the certificate files are read, unless alerts.delay is shorter.
+const certificateInterval = 10 * time.Second
+
+// buildMonitors builds the parts that watch paths and expiry dates. They use the later parts only once they run.
+func (d *Daemon) buildMonitors(p *nodeParts) {
+	node := d.config.Node.Name
+	p.sampler = health.NewSampler(node)
+	p.sanPaths = sanpaths.NewMonitor(sanpaths.Deps{
+		Node: node, Log: d.log, StateDir: d.config.StateDir, Events: p.events, Peers: p.peers, Volumes: p.volumes,
+	})
+	p.hosts = hostpaths.NewService(hostpaths.Deps{
+		Node: node, History: d.hostHistory, Events: p.events, Peers: p.peers, Sessions: p.sessions,
+		Nodes: func(ctx context.Context) ([]api.Node, error) { return p.clusterOps.Nodes(ctx) },
+	})
+	p.expiry = expiry.NewMonitor(expiry.Deps{
+		Node: node, Interval: min(certificateInterval, time.Duration(d.config.Alerts.Delay)),
+		Files: d.certificateFiles, NodeCertificate: d.db.NodeCertificate, ClusterAuthority: d.db.CA,
+		NodeAuthority:      func() *x509.Certificate { return p.remote.OwnAuthority() },
+		Tokens:             func(ctx context.Context) ([]api.AccessToken, error) { return p.tokens.APITokens(ctx) },
+		ChannelAuthorities: p.notifier.ChannelAuthorities,
+	})
+}
+
+// certificateFiles returns the PEM files of the configuration that are in use.
+func (d *Daemon) certificateFiles() []expiry.File {
+	c := &d.config
+	files := []expiry.File{
+		{Setting: "oidc.issuer_ca_file", Path: c.OIDC.IssuerCAFile},
+		{Setting: "cluster.ca_file", Path: c.Cluster.CAFile},
+		{Setting: "cluster.cert_file", Path: c.Cluster.CertFile, KeyPath: c.Cluster.KeyFile},
+	}
+	apiOn := c.API.Address != ""
+	if apiOn {
+		files = append(files, expiry.File{Setting: "api.cert_file", Path: c.API.CertFile, KeyPath: c.API.KeyFile})
+	}
+	if d.parts.console.Enabled() || apiOn && c.API.CertFile == "" {
+		files = append(files, expiry.File{Setting: "web.cert_file", Path: c.Web.CertFile, KeyPath: c.Web.KeyFile})
+	}
+	return slices.DeleteFunc(files, func(f expiry.File) bool { return f.Path == "" })
+}
+
+// problemSources lists the services that report their own problems.
+func (d *Daemon) problemSources() health.Sources {
+	p := d.parts
+	return health.Sources{
+		Node:    []health.NodeSource{p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems},
+		Cluster: []health.ClusterSource{p.hosts.Problems, p.expiry.ClusterProblems},
+	}
+}
+
+// listenerProblems reports a remote API or a console that is turned on and cannot listen.
+func (d *Daemon) listenerProblems() (problems []api.Problem) {
+	node := d.config.Node.Name
+	for _, l := range []struct{ id, title, fault string }{
+		{"api", "the remote API", d.parts.remote.Fault()},
+		{"web", "the web console", d.parts.console.Fault()},
+	} {
+		if l.fault != "" {
+			problems = append(problems, problemkind.ListenerDown.Newf(problemkind.Subject{Name: node, ID: l.id},
+				"%s of node %s cannot listen: %s", l.title, node, l.fault))
+		}
+	}
+	return problems
+}
+
+// startMonitors runs the monitors until ctx ends. Hosts can log in by now.
+func (d *Daemon) startMonitors(ctx context.Context, checker *health.Checker) {
+	p := d.parts
+	d.tasks.Go(func() { p.sanPaths.Run(ctx) })
+	d.tasks.Go(func() { p.expiry.Run(ctx) })
+	d.tasks.Go(func() { d.hostHistory.Run(ctx, p.sessions.Local) })
+	d.tasks.Go(func() { p.sampler.Run(ctx, checker.ProblemSource().Problems) })
+}

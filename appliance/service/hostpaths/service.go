@@ -1,0 +1,166 @@
+package hostpaths
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/export"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/service/problemkind"
+)
+
+// Peer routes.
+const (
+	pathRecords = "/node/v1/host-paths"        // returns History.report; a POST takes the initiators
+	pathForget  = "/node/v1/host-paths/forget" // takes an initiator name, returns the number of dropped records
+)
+
+// Deps holds the arguments of NewService.
+type Deps struct {
+	Node     string // this node's name
+	History  *History
+	Events   *events.Recorder
+	Peers    *peers.Client
+	Sessions *export.SessionList
+	Nodes    func(context.Context) ([]api.Node, error)
+}
+
+// Service joins the sessions and histories of all nodes.
+type Service struct{ d Deps }
+
+// NewService returns a Service. It starts no goroutine.
+func NewService(d Deps) *Service { return &Service{d} }
+
+// Hosts implements server.Hosts.
+func (s *Service) Hosts(ctx context.Context) (api.Hosts, error) {
+	lost, silent := s.collect(ctx, nil)
+	return s.hosts(ctx, lost, silent), nil
+}
+
+// hosts fetches the full history only of the hosts that have both lost and live sessions. After a restart, a node has a
+// record of every session that it had.
+func (s *Service) hosts(ctx context.Context, all map[string][]sessionRecord, silent []string) api.Hosts {
+	sessions := s.d.Sessions.OnPresentNodes(ctx)
+	if suspects := suspectHosts(sessions.Sessions, all); len(suspects) > 0 {
+		all, silent = s.collect(ctx, suspects)
+		s.excuseNodes(ctx, all)
+	}
+	silent = slices.Compact(slices.Sorted(slices.Values(slices.Concat(silent, sessions.Silent))))
+	return api.Hosts{Hosts: buildHosts(sessions.Sessions, all), Silent: silent}
+}
+
+// suspectHosts returns the initiators that have lost a session to a target and still have another.
+func suspectHosts(live []api.Session, lost map[string][]sessionRecord) map[string]bool {
+	inUse := map[hostTarget]bool{}
+	for i := range live {
+		inUse[hostTarget{live[i].Initiator, live[i].Target}] = true
+	}
+	suspects := map[string]bool{}
+	for _, all := range lost {
+		for i := range all {
+			if r := &all[i]; inUse[hostTarget{r.Initiator, r.Target}] {
+				suspects[r.Initiator] = true
+			}
+		}
+	}
+	return suspects
+}
+
+// Problems is a health.ClusterSource.
+func (s *Service) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
+	lost, silent := s.collect(ctx, nil)
+	if len(lost) > 0 {
+		hosts := s.hosts(ctx, lost, silent)
+		problems, silent = problemsOf(hosts.Hosts), hosts.Silent
+	}
+	if len(silent) > 0 {
+		unknown = []string{problemkind.HostPaths.KeyPrefix(), problemkind.MoreHostPaths.KeyPrefix()}
+	}
+	return problems, unknown
+}
+
+// collect returns the result of History.report by node, without empty results. Nodes of older releases are not asked.
+func (s *Service) collect(
+	ctx context.Context, initiators map[string]bool,
+) (all map[string][]sessionRecord, silent []string) {
+	all = map[string][]sessionRecord{}
+	if own, _ := s.localRecords(ctx, initiators); len(own) > 0 {
+		all[s.d.Node] = own
+	}
+	c := s.d.Peers
+	others := c.PresentWith(api.FeaturePathHealth)
+	method := http.MethodGet // the frequent call, which reuses its connection
+	if len(initiators) > 0 {
+		method = http.MethodPost
+	}
+	for _, r := range peers.CallAll[[]sessionRecord](ctx, c, others, peers.Timeout, method, pathRecords, initiators) {
+		if r.Err != nil {
+			silent = append(silent, r.Peer.Name)
+		} else if len(r.Value) > 0 {
+			all[r.Peer.Name] = r.Value
+		}
+	}
+	return all, silent
+}
+
+func (s *Service) localRecords(_ context.Context, initiators map[string]bool) ([]sessionRecord, error) {
+	return s.d.History.report(s.d.Sessions.Local(), initiators, time.Now()), nil
+}
+
+// excuseNodes clears the losses on nodes that are drained or not up. The node's own problem covers those losses.
+func (s *Service) excuseNodes(ctx context.Context, all map[string][]sessionRecord) {
+	nodes, _ := s.d.Nodes(ctx) // without their states, no node is excused
+	for i := range nodes {
+		if nodes[i].State == api.NodeUp {
+			continue
+		}
+		for j := range all[nodes[i].Name] {
+			all[nodes[i].Name][j].Lost = false
+		}
+	}
+}
+
+// ForgetHostPaths implements server.Hosts.
+func (s *Service) ForgetHostPaths(ctx context.Context, initiator string) error {
+	dropped, _ := s.forgetLocal(ctx, initiator)
+	c := s.d.Peers
+	others := c.PresentWith(api.FeaturePathHealth)
+	for _, r := range peers.CallAll[int](ctx, c, others, peers.Timeout, http.MethodPost, pathForget, initiator) {
+		if r.Err != nil {
+			return api.Errorf(api.Unavailable, "node %s does not answer: %v", r.Peer.Name, r.Err).
+				WithHint("repeat the command when `lunarctl node list` shows the node as up")
+		}
+		dropped += r.Value
+	}
+	if dropped == 0 {
+		return api.Errorf(api.NotFound, "host %.223q has no lost path", initiator).
+			WithHint("`lunarctl host list` shows the hosts")
+	}
+	s.d.Events.Record(ctx, records.Event{Kind: "host.forget-paths",
+		Text: fmt.Sprintf("the lost paths of host %s are no longer expected", initiator)})
+	return nil
+}
+
+func (s *Service) forgetLocal(_ context.Context, initiator string) (int, error) {
+	return s.d.History.forget(initiator, s.d.Sessions.Local()), nil
+}
+
+// RegisterPeerRoutes serves pathRecords and pathForget.
+func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("GET "+pathRecords, func(w http.ResponseWriter, r *http.Request) {
+		lost, _ := s.localRecords(r.Context(), nil)
+		s.d.Peers.Reply(w, lost, nil)
+	})
+	mux.HandleFunc("POST "+pathRecords, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(s.d.Peers, w, r, s.localRecords)
+	})
+	mux.HandleFunc("POST "+pathForget, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(s.d.Peers, w, r, s.forgetLocal)
+	})
+}

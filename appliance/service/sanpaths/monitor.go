@@ -1,0 +1,204 @@
+// Package sanpaths counts this node's SAN paths to each volume, and reports the paths that have failed or vanished.
+//
+// The kernel forgets a path that stays away: Fibre Channel removes the SCSI device after dev_loss_tmo, and a node that
+// boots with a broken cable never sees the path. So the monitor stores the largest number of paths that have worked
+// at the same time, and expects that number until an administrator resets it.
+package sanpaths
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/words"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/problemkind"
+	"lunar/datapath/device"
+	"lunar/internal/clock"
+	"lunar/internal/durable"
+)
+
+const (
+	countInterval = 2 * time.Second
+	fileName      = "san-paths.json" // in the state directory
+	maxNamed      = 8                // volumes in a problem's text
+
+	// pathForget is the peer route of ForgetSANPaths.
+	pathForget = "/node/v1/san-paths/forget"
+)
+
+// Deps holds the arguments of NewMonitor.
+type Deps struct {
+	Node     string // this node's name
+	Log      *slog.Logger
+	StateDir string
+	Events   *events.Recorder
+	Peers    *peers.Client
+	Volumes  *volumes.Table
+}
+
+// Monitor keeps the DiskPaths of each volume current.
+type Monitor struct {
+	d    Deps
+	file string
+
+	mu       sync.Mutex     // guards expected, and is held during a count
+	expected map[string]int // by diskKey; only disks with several paths
+
+	saveMu sync.Mutex     // guards saved, and is held while the file is written
+	saved  map[string]int // the file's content
+}
+
+// NewMonitor returns a Monitor with the stored numbers. It starts no goroutine.
+func NewMonitor(d Deps) *Monitor {
+	m := &Monitor{d: d, file: filepath.Join(d.StateDir, fileName)}
+	data, err := os.ReadFile(m.file)
+	if err == nil {
+		err = json.Unmarshal(data, &m.saved)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		d.Log.Warn("the stored numbers of SAN paths are ignored", "file", m.file, "error", err)
+	}
+	m.expected = maps.Clone(m.saved)
+	return m
+}
+
+// Run counts the paths until ctx ends.
+func (m *Monitor) Run(ctx context.Context) {
+	for failing := false; ; {
+		m.Count()
+		err := m.save()
+		if err != nil && !failing {
+			m.d.Log.Warn("the numbers of SAN paths are not saved", "file", m.file, "error", err)
+		}
+		failing = err != nil
+		if clock.Sleep(ctx, countInterval) != nil {
+			return
+		}
+	}
+}
+
+// diskKey changes when a volume moves to another LUN, which may have fewer paths.
+func diskKey(v *volumes.Volume) string { return v.ID + " " + v.Record().WWID }
+
+// Count updates the DiskPaths of all volumes. It waits for no disk.
+func (m *Monitor) Count() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	expected := map[string]int{}
+	for _, v := range m.d.Volumes.All() {
+		key := diskKey(v)
+		most := m.expected[key]
+		if att, release := v.TryBorrow(); att != nil {
+			path := att.Device.Path
+			release()
+			count := device.CountPaths(path)
+			// Failed paths do not raise the number: a map may briefly hold both a dead path and its successor.
+			most = max(most, count.Working)
+			v.SetDiskPaths(api.DiskPaths{Working: count.Working, Total: max(count.Total, most)})
+		} else {
+			v.SetDiskPaths(api.DiskPaths{})
+		}
+		if most > 1 {
+			expected[key] = most
+		}
+	}
+	m.expected = expected
+}
+
+func (m *Monitor) save() error {
+	m.saveMu.Lock()
+	defer m.saveMu.Unlock()
+	m.mu.Lock()
+	expected := m.expected // Count replaces the map and never changes it
+	m.mu.Unlock()
+	if maps.Equal(expected, m.saved) {
+		return nil
+	}
+	data, err := json.Marshal(expected)
+	if err == nil {
+		err = durable.ReplaceFile(m.file, data, durable.Private)
+	}
+	if err == nil {
+		m.saved = expected
+	}
+	return err
+}
+
+// Problems returns one problem for all volumes that have lost paths on this node. It only reads memory.
+func (m *Monitor) Problems() []api.Problem {
+	var degraded []string
+	for _, v := range m.d.Volumes.All() {
+		if paths := v.DiskPaths(); paths.Degraded() {
+			degraded = append(degraded, fmt.Sprintf("%s (%s working)", v.Name(), paths))
+		}
+	}
+	if len(degraded) == 0 {
+		return nil
+	}
+	slices.Sort(degraded)
+	list := strings.Join(degraded[:min(len(degraded), maxNamed)], ", ")
+	if more := len(degraded) - maxNamed; more > 0 {
+		list += " and " + words.Count(more, "more volume")
+	}
+	subject := problemkind.Subject{Name: m.d.Node}
+	return []api.Problem{problemkind.SANPaths.Newf(subject, "node %s has lost SAN paths to %s", m.d.Node, list)}
+}
+
+// ForgetSANPaths implements server.SANPaths. The node then expects the paths that its kernel has now.
+func (m *Monitor) ForgetSANPaths(ctx context.Context, node string) (err error) {
+	if node == m.d.Node {
+		_, err = m.forget(ctx, struct{}{})
+	} else {
+		err = m.forgetOn(ctx, node)
+	}
+	if err == nil {
+		m.d.Events.Record(ctx, records.Event{Kind: "node.forget-paths",
+			Text: fmt.Sprintf("node %s no longer expects the SAN paths that were removed", node)})
+	}
+	return err
+}
+
+func (m *Monitor) forgetOn(ctx context.Context, node string) error {
+	peer, err := m.d.Peers.Find(node)
+	if err != nil {
+		return err
+	}
+	if err := m.d.Peers.RequireOf(ctx, peer, api.FeaturePathHealth); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, peers.Timeout)
+	defer cancel()
+	_, err = peers.Call[struct{}](ctx, m.d.Peers, peer, http.MethodPost, pathForget, struct{}{})
+	return err
+}
+
+func (m *Monitor) forget(context.Context, struct{}) (struct{}, error) {
+	m.mu.Lock()
+	m.expected = nil
+	m.mu.Unlock()
+	m.Count()
+	return struct{}{}, m.save()
+}
+
+// RegisterPeerRoutes serves pathForget.
+func (m *Monitor) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST "+pathForget, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(m.d.Peers, w, r, m.forget)
+	})
+}
