@@ -10,6 +10,7 @@ const pageOf = [
   [/^lunarctl image (show|list)/, 'images', 'Images'],
   [/^lunarctl snapshot list/, 'snapshots', 'Snapshots'],
   [/^lunarctl schedule (show|list)/, 'protection', 'Protection'],
+  [/^lunarctl host (show|list)/, 'targets?view=hosts', 'Targets'],
   [/^lunarctl (target|session) (show|list)/, 'targets', 'Targets'],
   [/^lunarctl (cluster status|(node|network) (show|list)|trace heartbeat)/, 'map', 'Cluster'],
   [/^lunarctl (replica|site) (show|list)/, 'replication', 'Replication'],

@@ -33,6 +33,7 @@ function card(v, nodes, signal) {
     v.reason ? h('p', { class: 'about' }, reason(v, v.name, { advice: true })) : null,
     h('div', { class: 'space-left' }, bar(v.size - v.free, v.size, `${bytes(v.size - v.free)} of ${bytes(v.size)} used`), h('span', {}, v.size ? `${bytes(v.free)} free of ${bytes(v.size)}` : 'size not known')),
     facts('Coordinator', v.coordinator || 'none now', 'File system', v.fileSystem, 'Fencing', v.fencing, `Disk on ${session.node}`, v.device,
+      `SAN paths of ${session.node}`, v.paths?.total > 1 ? sanPaths(v.paths) : null,
       'Allocation unit', v.allocationUnit ? bytes(v.allocationUnit) : null,
       'Can grow by', v.growable ? bytes(v.growable) : null, 'Grows', v.autoGrow ? 'by itself, with its disk' : null),
     h('div', { class: 'buttons small' }, button('Details', () => details(v.name, signal), { key: `details ${v.name}` }),
@@ -40,6 +41,13 @@ function card(v, nodes, signal) {
       admin() && [nodes.length > 1 && action('Move', move), (nodes.length > 1 || v.state === 'Redirected') && action('Redirect', redirect),
         action('Grow', grow, v.growable ? 'primary' : ''), action('Back up', () => orToast(backUpNow(v.name))), action('Repair', repair), action('Rename', rename),
         action('Drain', () => orToast(drainVolume(v.name))), action('Eject', eject, 'danger')]));
+}
+
+// sanPaths shows how many of a node's paths work, or nothing if the node does not count them.
+function sanPaths(paths) {
+  if (!paths?.total) return null;
+  const text = `${paths.working} of ${paths.total} working`;
+  return paths.total > 1 && paths.working < paths.total ? h('span', { class: 'pill warn' }, text) : text;
 }
 
 function details(name, signal) {
@@ -51,9 +59,9 @@ function details(name, signal) {
     poll(2000, end.signal, async () => {
       const v = await get(volumePath(name), { signal: end.signal });
       refill(body, facts('Coordinator', v.coordinator || 'none now', 'Epoch', String(v.epoch), `Disk on ${session.node}`, v.device, 'WWID', h('code', {}, v.wwid), 'Created', when(v.created), 'Promised', images),
-        table('Nodes', ['Node', 'State', 'Reason', 'Disk size', 'Direct I/Os read / write',
+        table('Nodes', ['Node', 'State', 'Reason', 'SAN paths', 'Disk size', 'Direct I/Os read / write',
           'Redirected I/Os read / write', 'Metadata'], v.nodes.map((n) => [h('strong', {}, n.node), pill(n.state),
-          reason(n, name) || '–', n.deviceSize ? bytes(n.deviceSize) : '–',
+          reason(n, name) || '–', sanPaths(n.paths) || '–', n.deviceSize ? bytes(n.deviceSize) : '–',
           `${count(n.directRead.ios)} / ${count(n.directWrite.ios)}`, `${count(n.redirectedRead.ios)} / ${count(n.redirectedWrite.ios)}`, count(n.metadata.ios)]), 'No node has it.'));
     }, (e) => { if (e) fill(body, problem(e)); });
     return h('p', { class: 'about' }, 'Asking all nodes …');

@@ -12,6 +12,7 @@ import { showConnection } from './portals.js';
  * @typedef {object} Exports what the cluster offers to hosts, at one moment
  * @property {Target[]} targets
  * @property {Schema<'Session'>[]} sessions of all nodes that answer
+ * @property {Schema<'Host'>[]} hosts with their paths
  * @property {string[]} silent the nodes that do not
  * @property {Schema<'Node'>[]} nodes
  */

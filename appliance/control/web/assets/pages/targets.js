@@ -3,6 +3,7 @@ import { admin, get, poll, session } from '../api.js';
 import { List, matches, search } from '../list.js';
 import { button, bytes, count, fill, h, parameter, pill, plural, problem, refill, tabs, tallyOf, when } from '../ui.js';
 import { allow } from './access.js';
+import { hostsView } from './hosts.js';
 import { portalStrip, readPortals, showConnection } from './portals.js';
 import { createTarget, deleteTarget, mapImage, showTarget, unmap } from './target.js';
 
@@ -35,7 +36,7 @@ export function show(main, signal) {
   let wanted = parameter('open');
   const latest = () => all;
   /** @type {Record<string, View>} */
-  const views = { targets: targetsView(latest), luns: lunsView(latest), sessions: sessionsView() };
+  const views = { targets: targetsView(latest), luns: lunsView(latest), hosts: hostsView(), sessions: sessionsView() };
   let view = views[parameter('view')] ?? views.targets;
   const [notes, missing, portals] = [h('div', {}), h('div', {}), h('div', {})];
   const place = h('div', { class: 'place' });
@@ -87,14 +88,15 @@ function pageButtons() {
  * @returns {Promise<Exports>}
  */
 async function readExports(signal) {
-  /** @type {[Target[], Schema<'Sessions'>, Schema<'Node'>[]]} */
-  const [targets, { sessions, silent }, nodes] = await Promise.all([
+  /** @type {[Target[], Schema<'Sessions'>, Schema<'Hosts'>, Schema<'Node'>[]]} */
+  const [targets, { sessions, silent }, { hosts }, nodes] = await Promise.all([
     get('/targets', { signal }),
     get('/sessions', { signal }),
+    get('/hosts', { signal }),
     readPortals(signal).catch(() => []), // hosts matter most when the members are not known
   ]);
   for (const t of targets) t.sessions = (sessions ?? []).filter((s) => s.target === t.name).length;
-  return { targets, sessions: sessions ?? [], silent: silent ?? [], nodes };
+  return { targets, sessions: sessions ?? [], hosts: hosts ?? [], silent: silent ?? [], nodes };
 }
 
 /** @param {Target} t */
