@@ -187,3 +187,32 @@ tests:
             exp_annotations:
               summary: 'An unplanned failover of vms would lose 17m 0s'
               action: 'See lunarctl replica show vms: it is paused, or its link is down or too slow.'
+  - name: problems alert once for the cluster, unless they are brief, notices, or covered by another rule
+    interval: 30s
+    input_series:
+      - series: 'lunar_problem{instance="n1", job="lunar", kind="san-paths", severity="warning", key="node/n2/san-paths", subject="n2"}'
+        values: '1x10 stale'
+      - series: 'lunar_problem{instance="n2", job="lunar", kind="san-paths", severity="warning", key="node/n2/san-paths", subject="n2"}'
+        values: '1x10 stale'
+      - series: 'lunar_problem{instance="n1", job="lunar", kind="authority-expired", severity="critical", key="authority/cluster", subject="cluster"}'
+        values: '1x10 stale'
+      - series: 'lunar_problem{instance="n1", job="lunar", kind="host-paths", severity="warning", key="host/h/paths", subject="h"}'
+        values: '_x5 1 1 stale'
+      - series: 'lunar_problem{instance="n1", job="lunar", kind="san-paths-drained", severity="notice", key="node/n3/san-paths", subject="n3"}'
+        values: '1x20'
+      - series: 'lunar_problem{instance="n1", job="lunar", kind="node-down", severity="critical", key="node/n4/down", subject="n4"}'
+        values: '1x20'
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: LunarProblem
+        exp_alerts:
+          - exp_labels: {job: lunar, kind: san-paths, severity: warning, key: node/n2/san-paths, subject: n2}
+            exp_annotations:
+              summary: 'n2 has the problem san-paths'
+              action: 'lunarctl status has the details and the next step.'
+          - exp_labels: {job: lunar, kind: authority-expired, severity: critical, key: authority/cluster, subject: cluster}
+            exp_annotations:
+              summary: 'cluster has the problem authority-expired'
+              action: 'lunarctl status has the details and the next step.'
+      - eval_time: 7m
+        alertname: LunarProblem

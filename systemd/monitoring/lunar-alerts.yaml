@@ -196,3 +196,14 @@ groups:
         annotations:
           summary: 'Somebody guesses passwords at the console of {{ $labels.instance }}'
           action: 'journalctl -u lunard has the addresses.'
+      # Every warning and critical problem of lunarctl status, once for the cluster and with its own severity. The kinds
+      # that have a rule above are left out. docs/problems.md lists all kinds.
+      - alert: LunarProblem
+        expr: >-
+          max by (job, kind, severity, key, subject) (lunar_problem{severity=~"warning|critical",
+          kind!~"node-down|cluster-database|volume-unavailable.*|volume-low.*|lun-unavailable",
+          kind!~"network-(down|mtu|no-ipv6)|replica-(stale|failing|behind)"})
+        for: 1m
+        annotations:
+          summary: '{{ $labels.subject }} has the problem {{ $labels.kind }}'
+          action: 'lunarctl status has the details and the next step.'
