@@ -113,7 +113,7 @@ var longParts = inSuites([]Part{
 		Env: "LUNAR_SEEDS=100000 GOGC=800", About: "service/replica/roles"},
 
 	{Name: "san-paths", Suite: "san", Make: "san-paths", Tests: "e2e/san datapath/device/loopdev:ProtectedMounts",
-		About: "datapath/device node/fence e2e/san"},
+		About: "datapath/device node/fence service/sanpaths e2e/san"},
 	{Name: "san-ext4", Suite: "san", Make: "san-ext4", Tests: "daemon:GrowExt4.* datapath/filesystem/ext4grow:GrowExt4.*",
 		About: "datapath/filesystem/ext4grow"},
 	{Name: "torture", Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=10", OnDisk: true,

@@ -64,7 +64,7 @@ var SuiteSummaries = map[string]string{
 	"replication": "two clusters with 50 ms and 1 % loss between them: failovers, bad input, and LUNAR_MINUTES=20 of" +
 		" the model's writers under kills and cuts, 4 more minutes on own kernels, 100,000 seeds, the " +
 		"speed (needs 34 GiB); RUN=TestReplication for a part",
-	"san": "two nodes on LIO and nvmet in a guest: paths deleted, away and queueing, frozen coordinators, " +
+	"san": "two nodes on LIO and nvmet in a guest: paths counted, deleted, away and queueing, frozen coordinators, " +
 		"LUNs that change; RUN=TestPaths for a part",
 	"systemd": "the package under a real systemd in a minimal Debian (systemd-nspawn): units, faults, upgrade, " +
 		"purge",

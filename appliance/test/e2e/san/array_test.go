@@ -144,18 +144,14 @@ func (s *sanSite) newNamespace() (devices [2]string) {
 	// Native multipath would combine the two hosts.
 	s.sh("modprobe nvme_core multipath=N && modprobe -a nvmet_tcp nvme_tcp")
 	id := nextID()
-	name, service := fmt.Sprint("nqn.2026-01.test.lunar:", id), fmt.Sprint(4420+id)
+	name, service := fmt.Sprint("nqn.2026-01.test.lunar:", id), fmt.Sprint(nvmeService+id)
 	subsystem := s.mkdir(nvmetRoot + "/subsystems/" + name)
 	s.writeAttribute(subsystem+"/attr_allow_any_host", "1")
 	namespace := s.mkdir(subsystem + "/namespaces/1")
 	s.writeAttribute(namespace+"/device_path", s.sh("losetup --find --show "+s.newFile()))
 	s.writeAttribute(namespace+"/resv_enable", "1") // since Linux 6.13
 	s.writeAttribute(namespace+"/enable", "1")
-	port := s.mkdir(fmt.Sprint(nvmetRoot, "/ports/", id))
-	for attribute, value := range map[string]string{"trtype": "tcp", "adrfam": "ipv4", "traddr": "127.0.0.1", "trsvcid": service} {
-		s.writeAttribute(port+"/addr_"+attribute, value)
-	}
-	s.must(os.Symlink(subsystem, port+"/subsystems/"+name))
+	s.newNVMePort(id, subsystem)
 	for i := range devices {
 		answer := s.sh(fmt.Sprintf("exec 3<>/dev/nvme-fabrics; printf transport=tcp,traddr=127.0.0.1,trsvcid=%s,nqn=%s,keep_alive_tmo=120,"+
 			"hostnqn=%[2]s:%[3]d,hostid=00000000-0000-4000-8000-%012[3]d >&3 && cat <&3", service, name, nextID()))
@@ -165,4 +161,18 @@ func (s *sanSite) newNamespace() (devices [2]string) {
 		devices[i] = s.awaitDevice(fmt.Sprintf("/sys/class/nvme/nvme%d/nvme*n*", instance))
 	}
 	return devices
+}
+
+// nvmeService plus its ID is the TCP port of an NVMe port.
+const nvmeService = 4420
+
+// newNVMePort offers a subsystem on a new port, and returns the port's folder.
+func (s *sanSite) newNVMePort(id int, subsystem string) string {
+	port := s.mkdir(fmt.Sprint(nvmetRoot, "/ports/", id))
+	service := fmt.Sprint(nvmeService + id)
+	for attribute, value := range map[string]string{"trtype": "tcp", "adrfam": "ipv4", "traddr": "127.0.0.1", "trsvcid": service} {
+		s.writeAttribute(port+"/addr_"+attribute, value)
+	}
+	s.must(os.Symlink(subsystem, port+"/subsystems/"+filepath.Base(subsystem)))
+	return port
 }

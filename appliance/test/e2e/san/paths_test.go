@@ -61,12 +61,16 @@ func TestPaths(t *testing.T) {
 	s.move("one", n1)
 	s.step(fmt.Sprint("one side is away for ", *outage), func() {
 		a.setState("offline")
+		s.awaitPaths(n2, n1, api.DiskPaths{Working: 1, Total: 2}, "san-paths")
 		time.Sleep(*outage / 2)
 		a.delete() // as after Fibre Channel's dev_loss_tmo
 		m.reload(b)
 		time.Sleep(*outage / 2)
 	})
+	s.awaitPaths(n2, n1, api.DiskPaths{Working: 1, Total: 2}, "san-paths")
+	s.awaitPaths(n1, n2, api.DiskPaths{Working: 1, Total: 1}, "")
 	s.step("it comes back without a key", func() { a = s.newPath(one); m.reload(a, b); whole() })
+	s.awaitPaths(n2, n1, api.DiskPaths{Working: 2, Total: 2}, "")
 
 	s.step("the array forgets all keys and the reservation", func() {
 		s.must(s.withReservations(bare.dev, func(r *device.Reservations, keys []device.ReservationKey) error {
