@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/x509"
 	"slices"
+	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -62,7 +63,7 @@ func (d *Daemon) certificateFiles() []expiry.File {
 func (d *Daemon) problemSources() health.Sources {
 	p := d.parts
 	return health.Sources{
-		Node:    []health.NodeSource{p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems},
+		Node:    []health.NodeSource{p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems, d.fenceAgentProblems},
 		Cluster: []health.ClusterSource{p.hosts.Problems, p.expiry.ClusterProblems},
 	}
 }
@@ -80,6 +81,27 @@ func (d *Daemon) listenerProblems() (problems []api.Problem) {
 		}
 	}
 	return problems
+}
+
+// fenceAgentProblems reports the members that this node's agents cannot fence. A volume would wait for such a
+// member until it returns.
+func (d *Daemon) fenceAgentProblems() []api.Problem {
+	agents, m := d.parts.attacher.FenceAgents(), d.parts.membership.Current()
+	if !agents.Configured() || m == nil {
+		return nil
+	}
+	var missing []string
+	for _, other := range m.Others() {
+		if !agents.Covers(other.Name) {
+			missing = append(missing, other.Name)
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	node := d.config.Node.Name
+	return []api.Problem{problemkind.FenceAgentMissing.Newf(problemkind.Subject{Name: node},
+		"node %s has no fence agent for %s", node, strings.Join(missing, ", "))}
 }
 
 // startMonitors runs the monitors until ctx ends. Hosts can log in by now.

@@ -104,7 +104,7 @@ func TestExpiryAndListeners(t *testing.T) {
 	const key = "node/n1/certificate/api.cert_file"
 	for key, kind := range map[string]string{
 		key: "certificate-expiring", "authority/channel:ops": "authority-expiring",
-		"token/gone": "token-expired", "token/hour": "token-short-lived", "token/year": "", "token/lasting": "",
+		"token/gone": "token-lapsed", "token/hour": "token-short-lived", "token/year": "", "token/lasting": "",
 	} {
 		b.awaitKind(key, kind)
 	}
@@ -116,7 +116,7 @@ func TestExpiryAndListeners(t *testing.T) {
 	b.awaitKind(key, "certificate-expired")
 	v, err := c.ValidateCluster(ctx)
 	must(t, err)
-	outcomes := map[string]api.Outcome{"api.cert_file": api.Failure, "token gone": api.Warning, "token hour": api.Pass}
+	outcomes := map[string]api.Outcome{"api.cert_file": api.Failure, "token gone": api.Pass, "token hour": api.Pass}
 	for text, outcome := range outcomes {
 		if !slices.ContainsFunc(v.Checks, func(c api.Check) bool {
 			return c.Name == "expiry" && c.Outcome == outcome && strings.Contains(c.Found, text)

@@ -7,6 +7,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
+	"lunar/appliance/config"
 	"lunar/appliance/machine/restart"
 	"lunar/internal/eventually"
 )
@@ -104,4 +105,19 @@ func TestTrialDemandsTheVolumes(t *testing.T) {
 	must(t, machine.CheckTrial(ctx, "2"))
 	must(t, machine.BeginTrial(ctx, "3"))
 	must(t, machine.CheckTrial(ctx, "3")) // the disk was lost before this update
+}
+
+func TestFenceDeviceIsMissingForANode(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	c := newTestCluster(t, 2)
+	defer c.stop()
+	second := c.all[1]
+	for node, missing := range map[string]bool{"n1": false, "n9": true} {
+		second.config.Fence.Devices = []config.FenceDevice{{Node: node, Agent: "false"}}
+		if got := slices.Contains(problemKinds(t, second.restart()), "fence-agent-missing"); got != missing {
+			t.Errorf("with a device for %s, an agent is missing: %v", node, got)
+		}
+	}
 }

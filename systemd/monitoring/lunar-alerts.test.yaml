@@ -216,3 +216,20 @@ tests:
               action: 'lunarctl status has the details and the next step.'
       - eval_time: 7m
         alertname: LunarProblem
+  - name: a paused array is a problem, and an unavailable or redirected volume has its own rule
+    interval: 30s
+    input_series:
+      - series: 'lunar_problem{job="lunar", kind="volume-unavailable-cause", severity="critical", key="a", subject="Paused"}'
+        values: '1x10'
+      - series: 'lunar_problem{job="lunar", kind="volume-unavailable", severity="critical", key="b", subject="Gone"}'
+        values: '1x10'
+      - series: 'lunar_problem{job="lunar", kind="volume-cause", severity="warning", key="c", subject="Slow"}'
+        values: '1x10'
+      - series: 'lunar_volume_state{job="lunar", volume="Gone", state="Unavailable"}'
+        values: '1x10'
+      - series: 'lunar_volume_state{job="lunar", volume="Slow", state="Redirected"}'
+        values: '1x10'
+    promql_expr_test:
+      - expr: count by (subject) (ALERTS{alertname="LunarProblem"})
+        eval_time: 3m
+        exp_samples: [{labels: '{subject="Paused"}', value: 1}]

@@ -196,13 +196,17 @@ groups:
         annotations:
           summary: 'Somebody guesses passwords at the console of {{ $labels.instance }}'
           action: 'journalctl -u lunard has the addresses.'
-      # Every warning and critical problem of lunarctl status, once for the cluster and with its own severity. The kinds
+      # Every warning and critical problem of lunarctl status, once for the cluster and with its own severity. Most kinds
       # that have a rule above are left out. docs/problems.md lists all kinds.
       - alert: LunarProblem
         expr: >-
-          max by (job, kind, severity, key, subject) (lunar_problem{severity=~"warning|critical",
-          kind!~"node-down|cluster-database|volume-unavailable.*|volume-low.*|lun-unavailable",
-          kind!~"network-(down|mtu|no-ipv6)|replica-(stale|failing|behind)"})
+          max by (job, kind, severity, key, subject) (
+            lunar_problem{severity=~"warning|critical", kind!~"node-down|cluster-database|volume-low.*|lun-unavailable",
+              kind!~"network-(down|mtu|no-ipv6)|replica-(stale|failing|behind)"}
+            unless (lunar_problem{kind=~"volume-(alarm|cause|unavailable.*)"} and on (job, subject)
+              label_replace(lunar_volume_state{state="Unavailable"} == 1, "subject", "$1", "volume", "(.*)"))
+            unless (lunar_problem{kind="volume-cause"} and on (job, subject)
+              label_replace(lunar_volume_state{state="Redirected"} == 1, "subject", "$1", "volume", "(.*)")))
         for: 1m
         annotations:
           summary: '{{ $labels.subject }} has the problem {{ $labels.kind }}'

@@ -37,6 +37,9 @@ const agentLogInterval = time.Minute
 // Configured reports whether there is an agent for any node.
 func (o AgentOptions) Configured() bool { return len(o.Command)+len(o.Devices) > 0 }
 
+// Covers reports whether there is an agent for the node.
+func (o AgentOptions) Covers(node string) bool { return len(o.Command) > 0 || o.deviceOf(node) != nil }
+
 // programs returns the distinct programs of all agents.
 func (o AgentOptions) programs() (all []string) {
 	if len(o.Command) > 0 {

@@ -22,10 +22,6 @@ import (
 // warningPeriod is how long before an expiry its problem begins.
 const warningPeriod = 30 * 24 * time.Hour
 
-// tokenWarningShare bounds the warning to the last third of a token's lifetime. Otherwise a token that is replaced
-// every week would be a warning at all times.
-const tokenWarningShare = 3
-
 // Deps holds the arguments of NewMonitor.
 type Deps struct {
 	Node     string        // this node's name
@@ -157,14 +153,7 @@ func (m *Monitor) ClusterProblems(ctx context.Context) (problems []api.Problem, 
 		return problems, append(unknown, problemkind.TokenExpiring.KeyPrefix())
 	}
 	m.tokens.Store(&tokens)
-	for i := range tokens {
-		t := &tokens[i]
-		if kind := tokenKind(t, now); kind != nil {
-			subject := problemkind.Subject{Name: t.Name}
-			problems = append(problems, kind.Newf(subject, "API token %s %s", t.Name, describeEnd(t.Expires, now)))
-		}
-	}
-	return problems, unknown
+	return append(problems, tokenProblems(tokens, now)...), unknown
 }
 
 func (m *Monitor) readShared(ctx context.Context) (all []certificate, _ error) {
@@ -181,19 +170,6 @@ func (m *Monitor) readShared(ctx context.Context) (all []certificate, _ error) {
 		}
 	}
 	return all, err
-}
-
-// tokenKind returns the kind of a token's problem, or nil.
-func tokenKind(t *api.AccessToken, now time.Time) *problemkind.Kind {
-	switch left := t.Expires.Sub(now); {
-	case t.Expires.IsZero() || left > warningPeriod:
-		return nil
-	case left <= 0:
-		return problemkind.TokenExpired
-	case left > t.Expires.Sub(t.Created)/tokenWarningShare:
-		return problemkind.TokenShortLived
-	}
-	return problemkind.TokenExpiring
 }
 
 // Stats returns the dates of the last readings. It only reads memory.

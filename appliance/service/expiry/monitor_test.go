@@ -22,7 +22,9 @@ func TestTokenRule(t *testing.T) {
 	}{
 		{365 * day, 31 * day, nil}, {365 * day, 29 * day, problemkind.TokenExpiring},
 		{30 * day, 11 * day, problemkind.TokenShortLived}, {30 * day, 9 * day, problemkind.TokenExpiring},
-		{time.Hour, time.Hour, problemkind.TokenShortLived}, {time.Hour, 0, problemkind.TokenExpired},
+		{time.Hour, time.Hour, problemkind.TokenShortLived}, {time.Hour, time.Minute, problemkind.TokenShortLived},
+		{time.Hour, 0, problemkind.TokenLapsed},
+		{30 * day, -6 * day, problemkind.TokenExpired}, {30 * day, -8 * day, problemkind.TokenLapsed},
 	} {
 		token := api.AccessToken{Created: now.Add(c.left - c.life), Expires: now.Add(c.left)}
 		if got := tokenKind(&token, now); got != c.want {
@@ -31,6 +33,16 @@ func TestTokenRule(t *testing.T) {
 	}
 	if got := tokenKind(&api.AccessToken{Created: now}, now); got != nil {
 		t.Errorf("a token without an expiry: %v", got)
+	}
+}
+
+func TestNoticesDoNotHideATokensWarning(t *testing.T) {
+	now := time.Now()
+	tokens := slices.Repeat([]api.AccessToken{{Name: "old", Created: now.Add(-day), Expires: now.Add(-23 * time.Hour)}}, 100)
+	tokens = append(tokens, api.AccessToken{Name: "proxmox", Created: now.Add(-365 * day), Expires: now.Add(day)})
+	got := tokenProblems(tokens, now)
+	if len(got) != maxTokenProblems+1 || got[0].Key != "token/proxmox" || got[maxTokenProblems].Kind != "more-tokens" {
+		t.Errorf("%+v", got)
 	}
 }
 

@@ -27,6 +27,18 @@ func (a *statusBuilder) nodeSources(sources []NodeSource) {
 	}
 }
 
+// keepProblemsOfAbsentNodes marks what only a node itself can report as unknown while the node is down. Otherwise each
+// restart would end its alerts and raise them again.
+func (a *statusBuilder) keepProblemsOfAbsentNodes() {
+	for _, node := range a.down {
+		for _, kind := range []*problemkind.Kind{
+			problemkind.SANPaths, problemkind.CertificateExpiring, problemkind.ListenerDown, problemkind.FenceAgentMissing,
+		} {
+			a.unknown = append(a.unknown, kind.Key(named(node))) // without an ID, the key is a prefix
+		}
+	}
+}
+
 func (a *statusBuilder) clusterSources(ctx context.Context, sources []ClusterSource) {
 	if slices.Contains(a.unknown, allKeys) {
 		return

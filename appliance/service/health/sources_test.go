@@ -2,6 +2,7 @@ package health
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"lunar/appliance/api"
@@ -16,5 +17,18 @@ func TestLostPathsOfDrainedNode(t *testing.T) {
 	a.excuseDrainedNodes()
 	if got := kindsOf(a.Problems); !slices.Equal(got, []string{"node-drained", "san-paths", "san-paths-drained"}) {
 		t.Error(got)
+	}
+}
+
+func TestProblemsOfAnAbsentNodeAreUnknown(t *testing.T) {
+	a := statusBuilder{down: []string{"n2"}}
+	a.keepProblemsOfAbsentNodes()
+	for key, want := range map[string]bool{
+		"node/n2/san-paths": true, "node/n2/certificate/api.cert_file": true,
+		"node/n2/drained": false, "node/n22/san-paths": false,
+	} {
+		if got := slices.ContainsFunc(a.unknown, func(prefix string) bool { return strings.HasPrefix(key, prefix) }); got != want {
+			t.Errorf("%s is unknown: %v", key, got)
+		}
 	}
 }

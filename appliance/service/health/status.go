@@ -56,6 +56,7 @@ func (c *Checker) assess(ctx context.Context) *statusBuilder {
 	a := &statusBuilder{Status: api.Status{Node: c.Node, Time: time.Now().UTC(), JobsUnder: []api.Job{}}}
 	a.cluster(c.Cluster(ctx))
 	a.nodes(c.Nodes(ctx))
+	a.keepProblemsOfAbsentNodes()
 	volumes, err := c.Volumes(ctx)
 	a.volumes(volumes, err)
 	if a.NodesUp > 1 {

@@ -51,6 +51,8 @@ var (
 		"{name}", "`lunarctl node resume {name}` lets it coordinate volumes again")
 	NodeMaintenance = define("node-maintenance", "node/{name}/drained", notice, api.PageCluster,
 		"{name}", "start it and run `lunarctl node resume {name}`; this becomes an alert a day after the last drain")
+	FenceAgentMissing = define("fence-agent-missing", "node/{name}/fence-agent", warning, api.PageCluster,
+		"{name}", "add the missing nodes to fence.devices in lunard.toml on {name}, and restart lunard")
 	NodeLeaving = define("node-leaving", "node/{name}/leaving", notice, api.PageCluster,
 		"{name}", "")
 	NetworkDown = define("network-down", "network/{name}", warning, api.PageCluster,
@@ -142,6 +144,10 @@ var (
 		"token {name}", renewToken)
 	TokenExpired = define("token-expired", "token/{name}", warning, api.PageTokens,
 		"token {name}", renewToken)
+	TokenLapsed = define("token-lapsed", "token/{name}", notice, api.PageTokens,
+		"token {name}", renewToken)
+	MoreTokens = define("more-tokens", "tokens/expiry", notice, api.PageTokens,
+		"tokens", "`lunarctl token list` shows all of them")
 	ListenerDown = define("listener-down", "node/{name}/listener/{id}", warning, api.PageSettings,
 		"{name}", "remove the cause, or change {id}.address in the configuration; lunard keeps trying")
 )

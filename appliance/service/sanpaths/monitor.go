@@ -81,7 +81,7 @@ func NewMonitor(d Deps) *Monitor {
 // Run counts the paths until ctx ends.
 func (m *Monitor) Run(ctx context.Context) {
 	for failing := false; ; {
-		m.Count()
+		m.count(true)
 		err := m.save()
 		if err != nil && !failing {
 			m.d.Log.Warn("the numbers of SAN paths are not saved", "file", m.file, "error", err)
@@ -97,10 +97,16 @@ func (m *Monitor) Run(ctx context.Context) {
 func diskKey(v *volumes.Volume) string { return v.ID + " " + v.Record().WWID }
 
 // Count updates the DiskPaths of all volumes. It waits for no disk.
-func (m *Monitor) Count() {
+// It forgets no volume, since it may be called during the start, before the volumes are known.
+func (m *Monitor) Count() { m.count(false) }
+
+func (m *Monitor) count(forgetRemoved bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	expected := map[string]int{}
+	if !forgetRemoved {
+		maps.Copy(expected, m.expected)
+	}
 	for _, v := range m.d.Volumes.All() {
 		key := diskKey(v)
 		most := m.expected[key]
