@@ -16,13 +16,15 @@ printf 'defaults {\n\tuxsock_timeout 60000\n}\n' >/etc/multipath.conf # the mach
 for rules in 70-iscsi-network-interface 75-net-description 80-ifupdown 80-net-setup-link; do
 	ln -s /dev/null "/run/udev/rules.d/$rules.rules"
 done
-/lib/systemd/systemd-udevd --daemon --resolve-names=never >>"$logs-udevd.log" 2>&1
+# The kernel has one processor, and starts processes slowly. A burst of udev's helpers, or multipathd at its real-time
+# priority, would take it from lunard for seconds, which neither does on a server.
+nice -n 19 /lib/systemd/systemd-udevd --children-max=2 --daemon --resolve-names=never >>"$logs-udevd.log" 2>&1
 udevadm trigger --action=add --subsystem-match=block --sysname-match='vd*' --settle
 
 await() { timeout 120 sh -c "until $1; do sleep 0.1; done"; }
 setsid -f iscsid -f >>"$logs-iscsid.log" 2>&1
 await 'grep -q @ISCSIADM_ABSTRACT_NAMESPACE /proc/net/unix'
 if $with_multipath; then
-	setsid -f multipathd -d >>"$logs-multipathd.log" 2>&1
+	setsid -f setpriv --bounding-set=-sys_nice multipathd -d >>"$logs-multipathd.log" 2>&1
 	await 'multipathd show daemon 2>&1 | grep -qE "idle|running"'
 fi

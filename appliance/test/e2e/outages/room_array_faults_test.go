@@ -42,7 +42,7 @@ func (r *room) unnoticed(fault func()) {
 
 func (r *room) awaitWorkingPaths() {
 	const script = `until [ "$(multipathd show paths raw format '%t %T' | grep -cx 'active ready')" = $1 ]; do
-	((SECONDS < 120)); sleep 1
+	((SECONDS < 120)); sleep 2
 done`
 	r.onAll(func(n *lab.ClusterNode) error {
 		_, err := n.Host.Shell(r.ctx, script, strconv.Itoa(roomVolumes*len(r.array.portals)))
