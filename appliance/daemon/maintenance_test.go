@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
@@ -119,5 +120,38 @@ func TestFenceDeviceIsMissingForANode(t *testing.T) {
 		if got := slices.Contains(problemKinds(t, second.restart()), "fence-agent-missing"); got != missing {
 			t.Errorf("with a device for %s, an agent is missing: %v", node, got)
 		}
+	}
+}
+
+// A stopping node closes its ports before it records that it has left. The other nodes must neither evict it nor
+// replace it as the database's leader in between, or it would be fenced.
+func TestStoppingLeaderIsNotSuspected(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	c := newTestCluster(t, 3)
+	defer c.stop()
+	var leader api.Node
+	readLeader := func() bool {
+		s, err := c.all[0].client.Cluster(t.Context())
+		i := slices.IndexFunc(s.Nodes, func(n api.Node) bool { return n.Leader })
+		if i >= 0 {
+			leader = s.Nodes[i]
+		}
+		return err == nil && s.Living == 3 && i >= 0
+	}
+	eventually.True(t, "all nodes vote", readLeader)
+	before := leader
+	c.all[before.Number-1].daemon.parts.membership.AnnounceStop()
+	for _, b := range c.all {
+		if m := b.daemon.parts.membership; b.config.Node.Name != before.Name {
+			eventually.True(t, "the stop is known", func() bool { return m.Current().View().Nodes[before.Name].Stopping })
+			m.Suspect(before.Name, before.Incarnation)
+		}
+	}
+	time.Sleep(time.Second) // for an election or eviction that must not happen
+	eventually.True(t, "there is a leader", readLeader)
+	if leader.Name != before.Name || leader.Incarnation != before.Incarnation {
+		t.Errorf("the leader was %+v, and is %+v", before, leader)
 	}
 }

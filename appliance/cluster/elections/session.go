@@ -280,19 +280,27 @@ func (s *Session) markLost(l *incarnationState, reason error) {
 
 // releaseLease revokes the lease. If that fails, the lease expires.
 func (s *Session) releaseLease(l *incarnationState) {
-	ctx, cancel := context.WithTimeout(context.Background(), s.closeLimit)
-	defer cancel()
 	s.mu.Lock()
 	idle := s.idle
 	s.mu.Unlock()
 	if idle {
-		if err := s.db.recordLeft(ctx, l); err != nil {
+		if err := s.recordLeft(l); err != nil {
 			s.options.Log.Warn("cluster session: others will wait for this node's deadline", "reason", err)
 		}
 	}
+	ctx, cancel := context.WithTimeout(context.Background(), s.closeLimit)
+	defer cancel()
 	if err := s.db.revoke(ctx, l.lease); err != nil {
 		s.options.Log.Warn("cluster session: the lease ends by itself", "after", l.ttl, "reason", err)
 	}
+}
+
+// recordLeft outlasts a change of the database's leader, which drops requests. Without the record, a fence agent would
+// power off a machine whose lunard has stopped in order.
+func (s *Session) recordLeft(l *incarnationState) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*s.closeLimit)
+	defer cancel()
+	return s.db.kv.Retry(ctx, func(ctx context.Context) error { return s.db.recordLeft(ctx, l) })
 }
 
 // renewUntilLost renews the session until it is lost or ctx ends, and returns the reason.

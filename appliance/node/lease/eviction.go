@@ -48,6 +48,9 @@ func (mgr *Manager) Suspect(node string, incarnation uint64) {
 	if m == nil || m.Elections == nil || m.View().Nodes[node].Incarnation != incarnation {
 		return
 	}
+	if m.View().Nodes[node].Stopping { // an election of another leader would drop its record too
+		return
+	}
 	m.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), operation.RecordTimeout)
 		defer cancel()
