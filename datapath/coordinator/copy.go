@@ -97,6 +97,9 @@ func (s *rangeCopy) run(ctx context.Context) error {
 
 // runBetween copies between two images. It locks both ranges before it recalls either, so that the next try can take
 // both locks over if the second comes late.
+//
+// It recalls the target first. Until that recall, this node's hosts write to the target directly. A copy that waited for
+// the source's slow I/O could otherwise outlast its deadline, and replace what a host has written after giving it up.
 func (s *rangeCopy) runBetween(ctx context.Context, first, second imageRange) error {
 	firstWait := waitOf(ctx).shortenedFor(s.remote)
 	firstOp, err := first.im.lockInTime(ctx, &firstWait, &protocol.Op{Range: first.r})
@@ -113,20 +116,31 @@ func (s *rangeCopy) runBetween(ctx context.Context, first, second imageRange) er
 		first.im.release(firstOp)
 		return err
 	}
+	target, source := lockedRange{first.im, firstWait, firstOp}, lockedRange{second.im, secondWait, secondOp}
+	if target.im != s.target {
+		target, source = source, target
+	}
 	reached := false
-	err = first.im.runLockedInTime(ctx, firstWait, firstOp, func() (mappingEffect, error) {
+	err = target.im.runLockedInTime(ctx, target.wait, target.op, func() (mappingEffect, error) {
 		reached = true
 		did := effectNone // a late try needs no commit
-		err := second.im.runLockedInTime(ctx, secondWait, secondOp, func() (mappingEffect, error) {
+		err := source.im.runLockedInTime(ctx, source.wait, source.op, func() (mappingEffect, error) {
 			did = effectRemapped
 			return s.clone()
 		})
 		return did, err
 	})
 	if !reached {
-		second.im.release(secondOp)
+		source.im.release(source.op)
 	}
 	return err
+}
+
+// lockedRange is what lockInTime has returned for an image.
+type lockedRange struct {
+	im   *image
+	wait changeWait
+	op   *protocol.Op
 }
 
 // imageRange is a range of an image.

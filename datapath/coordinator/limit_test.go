@@ -162,3 +162,30 @@ func TestNoChangeBeginsAfterItsLimit(t *testing.T) {
 		}
 	}
 }
+
+// While a copy waits for the I/O on its source, no write to its target may be direct: the copy would replace that write
+// even if its own deadline had passed in the meantime.
+func TestCopyRecallsItsTargetFirst(t *testing.T) {
+	v := scratch(t, filesystem.XFS)
+	v.image(t, "a", mib)
+	v.image(t, "b", mib)
+	a, b := v.attachLocal(t, "a"), v.attachLocal(t, "b")
+	r := layout.Range{Len: 4096}
+	for _, pair := range [][2]*localNode{{a, b}, {b, a}} { // the order of their IDs must not matter
+		source, target := pair[0], pair[1]
+		if err := v.Copy(ctx, target.call, 0, source.call, r); err != nil { // an image's first copy recalls more
+			t.Fatal(err)
+		}
+		before := target.recalled()
+		copied := make(chan error, 1)
+		func() {
+			source.mu.Lock() // stalls its recall
+			defer source.mu.Unlock()
+			go func() { copied <- v.Copy(ctx, target.call, 0, source.call, r) }()
+			eventually.True(t, "the target is recalled", func() bool { return target.recalled() > before })
+		}()
+		if err := <-copied; err != nil {
+			t.Fatal(err)
+		}
+	}
+}
