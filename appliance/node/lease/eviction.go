@@ -23,7 +23,7 @@ const HandOverLimit = 15 * time.Second
 
 // awaitEviction stops I/O as soon as this node is evicted from the cluster. The process must
 // survive to answer the API and `cluster leave`, so the guard is released once no volume is
-// mounted.
+// mounted. It stays if multipath may still queue writes, since only the guard would fail those if lunard died.
 func (m *Membership) awaitEviction(ctx context.Context) {
 	select {
 	case <-m.mgr.db.Evicted():
@@ -31,10 +31,11 @@ func (m *Membership) awaitEviction(ctx context.Context) {
 		return
 	}
 	m.mgr.log.Error("this node was evicted from its cluster: its I/O ends. " + EvictedAdvice)
-	m.mgr.failover.StopIO(ctx, m.deadline.margin())
+	drained := m.mgr.failover.StopIO(ctx, m.deadline.margin())
 	m.mgr.failover.StopAllTerms("this node was evicted from the cluster")
 	m.stop() // the watches will get no more updates
-	for end := time.Now().Add(HandOverLimit); m.releaseGuard() != nil && time.Now().Before(end); {
+	queued := !drained && m.mgr.failover.MayQueueIO()
+	for end := time.Now().Add(HandOverLimit); !queued && m.releaseGuard() != nil && time.Now().Before(end); {
 		time.Sleep(NodePoll)
 	}
 	m.Session.Close()
