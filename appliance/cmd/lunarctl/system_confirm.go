@@ -52,6 +52,9 @@ func (c systemCommands) confirm(ctx context.Context, _ []string) error {
 	return c.resume(ctx)
 }
 
+// electionTime exceeds an election in the database, during which this node's vote may be needed.
+const electionTime = 30 * time.Second
+
 // endTrial restarts the machine after a trial has timed out. missing is nil if lunard has not become ready.
 //
 // A node that is ready may serve hosts, and the missing disk may be the array's fault. So it restarts only if it can be
@@ -62,7 +65,12 @@ func (c systemCommands) endTrial(ctx context.Context, timeout time.Duration, mis
 		return systemctl(ctx, "reboot")
 	}
 	_, _ = display.Fprintf(c.err, "lunarctl: this image is on trial, and %v; `lunarctl system keep` accepts that\n", missing)
-	if _, err := c.localNode().HandOver(ctx, false); api.CodeOf(err) == api.Refused {
+	_, err := c.localNode().HandOver(ctx, false)
+	if api.CodeOf(err) == api.Unavailable {
+		time.Sleep(electionTime)
+		_, err = c.localNode().HandOver(ctx, false)
+	}
+	if err != nil && api.CodeOf(err) != api.Unavailable { // a node that stays without the database serves no host
 		return fmt.Errorf("the trial continues: %w", err)
 	}
 	return systemctl(ctx, "reboot")

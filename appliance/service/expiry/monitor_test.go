@@ -41,7 +41,11 @@ func TestNoticesDoNotHideATokensWarning(t *testing.T) {
 	tokens := slices.Repeat([]api.AccessToken{{Name: "old", Created: now.Add(-day), Expires: now.Add(-23 * time.Hour)}}, 100)
 	tokens = append(tokens, api.AccessToken{Name: "proxmox", Created: now.Add(-365 * day), Expires: now.Add(day)})
 	got := tokenProblems(tokens, now)
-	if len(got) != maxTokenProblems+1 || got[0].Key != "token/proxmox" || got[maxTokenProblems].Kind != "more-tokens" {
+	if len(got) != maxTokenProblems || got[0].Key != "token/proxmox" {
+		t.Errorf("%+v", got)
+	}
+	got = tokenProblems(slices.Repeat(tokens[100:], 100), now)
+	if len(got) != maxTokenProblems+1 || got[maxTokenProblems].Kind != "more-tokens" {
 		t.Errorf("%+v", got)
 	}
 }

@@ -37,7 +37,7 @@ func tokenKind(t *api.AccessToken, now time.Time) *problemkind.Kind {
 	return problemkind.TokenExpiring
 }
 
-// tokenProblems returns the problems of the first tokens, warnings before notices, and counts the other tokens.
+// tokenProblems returns the problems of the first tokens, warnings before notices, and one problem for further warnings.
 func tokenProblems(tokens []api.AccessToken, now time.Time) []api.Problem {
 	var warnings, notices []api.Problem
 	for i := range tokens {
@@ -54,8 +54,9 @@ func tokenProblems(tokens []api.AccessToken, now time.Time) []api.Problem {
 		}
 	}
 	all := slices.Concat(warnings, notices)
-	if more := len(all) - maxTokenProblems; more > 0 {
-		all = append(all[:maxTokenProblems], problemkind.MoreTokens.Newf(problemkind.Subject{},
+	all = all[:min(len(all), maxTokenProblems)]
+	if more := len(warnings) - maxTokenProblems; more > 0 {
+		all = append(all, problemkind.MoreTokens.Newf(problemkind.Subject{},
 			"not listed: %s that expire soon or have expired", words.Count(more, "API token")))
 	}
 	return all

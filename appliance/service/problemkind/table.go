@@ -146,7 +146,7 @@ var (
 		"token {name}", renewToken)
 	TokenLapsed = define("token-lapsed", "token/{name}", notice, api.PageTokens,
 		"token {name}", renewToken)
-	MoreTokens = define("more-tokens", "tokens/expiry", notice, api.PageTokens,
+	MoreTokens = define("more-tokens", "tokens/expiry", warning, api.PageTokens,
 		"tokens", "`lunarctl token list` shows all of them")
 	ListenerDown = define("listener-down", "node/{name}/listener/{id}", warning, api.PageSettings,
 		"{name}", "remove the cause, or change {id}.address in the configuration; lunard keeps trying")
