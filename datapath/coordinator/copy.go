@@ -86,13 +86,13 @@ func (s *rangeCopy) run(ctx context.Context) error {
 	}
 	if s.source == s.target {
 		from, to := min(s.r.Off, s.at.Off), max(s.r.End(), s.at.End())
-		return s.target.changeInTime(ctx, s.remote, layout.Range{Off: from, Len: to - from}, s.clone)
+		return s.target.runInTime(ctx, wait, &protocol.Op{Range: layout.Range{Off: from, Len: to - from}}, s.clone)
 	}
 	first, second := imageRange{s.source, s.r}, imageRange{s.target, s.at}
 	if first.im.id > second.im.id {
 		first, second = second, first
 	}
-	return s.runBetween(ctx, first, second)
+	return s.runBetween(ctx, wait, first, second)
 }
 
 // runBetween copies between two images. It locks both ranges before it recalls either, so that the next try can take
@@ -100,13 +100,12 @@ func (s *rangeCopy) run(ctx context.Context) error {
 //
 // It recalls the target first. Until that recall, this node's hosts write to the target directly. A copy that waited for
 // the source's slow I/O could otherwise outlast its deadline, and replace what a host has written after giving it up.
-func (s *rangeCopy) runBetween(ctx context.Context, first, second imageRange) error {
-	firstWait := waitOf(ctx).shortenedFor(s.remote)
+func (s *rangeCopy) runBetween(ctx context.Context, wait changeWait, first, second imageRange) error {
+	firstWait, secondWait := wait, wait // maxRemoteWait bounds the whole copy
 	firstOp, err := first.im.lockInTime(ctx, &firstWait, &protocol.Op{Range: first.r})
 	if err != nil {
 		return err
 	}
-	secondWait := waitOf(ctx).shortenedFor(s.remote)
 	secondOp, err := second.im.lockInTime(ctx, &secondWait, &protocol.Op{Range: second.r})
 	if errors.Is(err, errWriteWaited) && !secondWait.abandoned() {
 		first.im.keepPlace(firstOp)
