@@ -269,8 +269,9 @@ func TestAppendToFullDevice(t *testing.T) {
 				t.Fatal(err)
 			}
 			fillDevice(t, fill)
-			// Linux 6.1's loop devices say EIO.
-			if err := v.WriteBytes(ctx, o.call, pattern(16*mib, 2), 1000); !errors.Is(err, coordinator.ErrNoSpace) && !errors.Is(err, unix.EIO) {
+			// Linux 6.1's loop devices say EIO. A longer append may need a new block for ext4's extent tree, and a sync(2)
+			// by another program would then end the log.
+			if err := v.WriteBytes(ctx, o.call, pattern(64<<10, 2), 1000); !errors.Is(err, coordinator.ErrNoSpace) && !errors.Is(err, unix.EIO) {
 				t.Errorf("on a full device: %v", err)
 			}
 			if err := v.Create(ctx, v.meta(), "b", protocol.CreateOptions{}); err != nil {
