@@ -23,7 +23,7 @@ const HandOverLimit = 15 * time.Second
 
 // awaitEviction stops I/O as soon as this node is evicted from the cluster. The process must
 // survive to answer the API and `cluster leave`, so the guard is released once no volume is
-// mounted. It stays if multipath may still queue writes, since only the guard would fail those if lunard died.
+// mounted. While multipath may still queue writes, it stays, and ends lunard at its deadline.
 func (m *Membership) awaitEviction(ctx context.Context) {
 	select {
 	case <-m.mgr.db.Evicted():
@@ -34,9 +34,12 @@ func (m *Membership) awaitEviction(ctx context.Context) {
 	drained := m.mgr.failover.StopIO(ctx, m.deadline.margin())
 	m.mgr.failover.StopAllTerms("this node was evicted from the cluster")
 	m.stop() // the watches will get no more updates
-	queued := !drained && m.mgr.failover.MayQueueIO()
-	for end := time.Now().Add(HandOverLimit); !queued && m.releaseGuard() != nil && time.Now().Before(end); {
-		time.Sleep(NodePoll)
+	for end := time.Now().Add(HandOverLimit); time.Now().Before(end); time.Sleep(NodePoll) {
+		if !drained && m.mgr.failover.MayQueueIO() {
+			drained = m.mgr.failover.StopIO(context.WithoutCancel(ctx), m.deadline.margin())
+		} else if m.releaseGuard() == nil {
+			break
+		}
 	}
 	m.Session.Close()
 }
