@@ -41,7 +41,7 @@ func (c systemCommands) confirm(ctx context.Context, _ []string) error {
 		})
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return errors.Join(err, c.endTrial(context.WithoutCancel(ctx), s.Timeout(), missing))
+		return errors.Join(err, c.endTrial(context.WithoutCancel(ctx), s, missing))
 	}
 	if err != nil {
 		return systemError(err)
@@ -59,15 +59,18 @@ const electionTime = 30 * time.Second
 //
 // A node that is ready may serve hosts, and the missing disk may be the array's fault. So it restarts only if it can be
 // spared. Otherwise systemd starts this command again, and the trial continues.
-func (c systemCommands) endTrial(ctx context.Context, timeout time.Duration, missing error) error {
+func (c systemCommands) endTrial(ctx context.Context, s *slot.System, missing error) error {
 	if missing == nil {
-		_, _ = display.Fprintf(c.err, "lunarctl: this boot was a trial, and lunard was not ready within %v: the machine restarts\n", timeout)
+		_, _ = display.Fprintf(c.err, "lunarctl: this boot was a trial, and lunard was not ready within %v: the machine restarts\n", s.Timeout())
 		return systemctl(ctx, "reboot")
 	}
 	_, _ = display.Fprintf(c.err, "lunarctl: this image is on trial, and %v; `lunarctl system keep` accepts that\n", missing)
 	_, err := c.localNode().HandOver(ctx, false)
 	if api.CodeOf(err) == api.Unavailable {
 		time.Sleep(electionTime)
+		if st, _ := s.Status(); c.localNode().CheckTrial(ctx, st.Running().Version) == nil {
+			return errors.New("the trial continues: nothing is missing any more")
+		}
 		_, err = c.localNode().HandOver(ctx, false)
 	}
 	if err != nil && api.CodeOf(err) != api.Unavailable { // a node that stays without the database serves no host
