@@ -175,7 +175,7 @@ func (r *room) incarnations() map[string]uint64 {
 func (r *room) moveBesideOfflineNode() {
 	others, before := r.Others(r.coordinator(0)), r.incarnations()
 	offline, next := others[0], others[1]
-	labtest.Check(r.t, offline.Script(r.ctx, "volume offline "+roomVolume(0)))
+	labtest.Check(r.t, offline.Script(r.ctx, "volume offline --force "+roomVolume(0)))
 	began := time.Now()
 	labtest.Check(r.t, next.Script(r.ctx, "volume move "+roomVolume(0)+" --to "+next.Name))
 	r.expectService(began, offline)
