@@ -150,6 +150,7 @@ func TestStopWaitsForTransfers(t *testing.T) {
 			defer open()
 			c := dial(t, nbd.ClientOptions{Address: s.addr, Export: nbd.Plain(nodeName(1, 1).String())})
 			failed := m.startWriters(t, c, 32)
+			synctest.Wait() // a writer that came later would connect again, which this server allows
 			ended := make(chan error, 1)
 			go func() { ended <- stop(s, ctx) }()
 			select {
