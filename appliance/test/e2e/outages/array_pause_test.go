@@ -24,7 +24,9 @@ func TestArrayPauses(t *testing.T) {
 	host := s.hosts.bootMultipathHost(s.Network)
 	s.hosts.start("Linux multipath", s.hosts.openMultipath(host, lab.ClusterTarget, s.Nodes), time.Second)
 	s.startQEMUWriters(s.Nodes...)
-	s.survive(s.pause(30))
+	for _, seconds := range []int{15, 30, 100} {
+		s.survive(s.pause(seconds))
+	}
 	// No file system survives failed writes, but the hosts must not notice.
 	s.survive(arrayFault{
 		name: "errors-30", lasts: 30 * time.Second, begin: s.CutArray, end: s.RestoreArray, remounts: true, reported: true,

@@ -110,7 +110,7 @@ func (s *arraySite) survive(f arrayFault) {
 	over := time.After(f.lasts)
 	if f.reported {
 		time.Sleep(f.lasts - 2*time.Second)
-		s.expectPauseInStatus()
+		expectPauseInStatus(s.ctx, s.t, s.Nodes[len(s.Nodes)-1])
 	}
 	<-over
 	labtest.Check(s.t, f.end())
@@ -125,16 +125,16 @@ func (s *arraySite) survive(f arrayFault) {
 	s.expectNobodyFenced(incarnations)
 }
 
-func (s *arraySite) expectPauseInStatus() {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, 10*time.Second)
+func expectPauseInStatus(ctx context.Context, t *testing.T, n *lab.ClusterNode) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	status, err := s.Nodes[len(s.Nodes)-1].API.Status(ctx)
+	status, err := n.API.Status(ctx)
 	paused := slices.ContainsFunc(status.Problems, func(p api.Problem) bool {
 		return p.Health == api.HealthCritical && strings.Contains(p.Text, "no node reaches the LUN")
 	})
 	if err != nil || !paused {
-		s.t.Errorf("the status during the pause: %+v, %v", status.Problems, err)
+		t.Errorf("the status during the pause: %+v, %v", status.Problems, err)
 	}
 }
 

@@ -32,11 +32,16 @@ func (r *room) unnoticed(fault func()) {
 	incarnations, epochs := r.incarnations(), r.epochs()
 	fault()
 	r.awaitWorkingPaths()
-	if now := r.incarnations(); !maps.Equal(incarnations, now) {
-		r.t.Errorf("a node has lost its session: incarnations %v, then %v", incarnations, now)
-	}
+	r.expectSameSessions(incarnations)
 	if now := r.epochs(); !maps.Equal(epochs, now) {
 		r.t.Errorf("a volume was unmounted: epochs %v, then %v", epochs, now)
+	}
+}
+
+func (r *room) expectSameSessions(before map[string]uint64) {
+	r.t.Helper()
+	if now := r.incarnations(); !maps.Equal(before, now) {
+		r.t.Errorf("a node has lost its session: incarnations %v, then %v", before, now)
 	}
 }
 
@@ -54,7 +59,10 @@ func arrayPaused(length time.Duration) func(*room) {
 	return func(r *room) {
 		r.unnoticed(func() {
 			r.array.Signal(syscall.SIGSTOP)
-			time.Sleep(length)
+			over := time.After(length)
+			time.Sleep(length - 2*time.Second)
+			expectPauseInStatus(r.ctx, r.t, r.Nodes[len(r.Nodes)-1])
+			<-over
 			r.array.Signal(syscall.SIGCONT)
 			r.expectService(time.Now())
 		})
@@ -75,7 +83,7 @@ func (r *room) loseEachPath() {
 
 // loseAllPathsAlone cuts both paths of a coordinator, whose maps must not go on queueing.
 func (r *room) loseAllPathsAlone() {
-	n := r.coordinator(0)
+	n, incarnations := r.coordinator(0), r.incarnations()
 	onPortals := func(do func(context.Context, string) error) {
 		labtest.Check(r.t, errors.Join(do(r.ctx, r.array.portals[0]), do(r.ctx, r.array.portals[1])))
 	}
@@ -93,6 +101,7 @@ func (r *room) loseAllPathsAlone() {
 			return err
 		}))
 	}
+	r.expectSameSessions(incarnations)
 }
 
 // startBeforeTheArray starts the nodes without their disks, which then appear under other names.
@@ -100,6 +109,7 @@ func (r *room) startBeforeTheArray() {
 	shell := func(script string) {
 		r.onAll(func(n *lab.ClusterNode) error { _, err := n.Host.Shell(r.ctx, script); return err })
 	}
+	formerName := r.arrayDisk(r.Nodes[0], 0)
 	r.stopServices()
 	labtest.Check(r.t, r.Stop())
 	r.restartGuests()
@@ -110,7 +120,12 @@ for i in $(seq ` + strconv.Itoa(roomVolumes) + `); do dmsetup create other$i --t
 	for _, n := range r.Nodes {
 		r.startService(n)
 	}
+	incarnations := r.incarnations()
 	shell("iscsiadm -m node --login")
 	r.awaitWorkingPaths()
 	r.expectService(time.Now())
+	if name := r.arrayDisk(r.Nodes[0], 0); name == formerName {
+		r.t.Errorf("the disk has returned under its former name %s", name)
+	}
+	r.expectSameSessions(incarnations)
 }

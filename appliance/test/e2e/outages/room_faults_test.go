@@ -2,7 +2,6 @@ package outages
 
 import (
 	"fmt"
-	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -179,9 +178,7 @@ func (r *room) moveBesideOfflineNode() {
 	began := time.Now()
 	labtest.Check(r.t, next.Script(r.ctx, "volume move "+roomVolume(0)+" --to "+next.Name))
 	r.expectService(began, offline)
-	if after := r.incarnations(); !maps.Equal(before, after) {
-		r.t.Errorf("a healthy node has lost its session: incarnations %v, then %v", before, after)
-	}
+	r.expectSameSessions(before)
 	labtest.Check(r.t, offline.Script(r.ctx, "volume online "+roomVolume(0)))
 	r.expectService(time.Now())
 }
