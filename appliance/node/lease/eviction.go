@@ -34,10 +34,12 @@ func (m *Membership) awaitEviction(ctx context.Context) {
 	drained := m.mgr.failover.StopIO(ctx, m.deadline.margin())
 	m.mgr.failover.StopAllTerms("this node was evicted from the cluster")
 	m.stop() // the watches will get no more updates
-	for end := time.Now().Add(HandOverLimit); time.Now().Before(end); time.Sleep(NodePoll) {
-		if !drained && m.mgr.failover.MayQueueIO() {
+	mayQueue := func() bool { return !drained && m.mgr.failover.MayQueueIO() }
+	for end := time.Now().Add(max(HandOverLimit, m.TTL)); time.Now().Before(end); time.Sleep(NodePoll) {
+		if mayQueue() {
 			drained = m.mgr.failover.StopIO(context.WithoutCancel(ctx), m.deadline.margin())
-		} else if m.releaseGuard() == nil {
+		}
+		if !mayQueue() && m.releaseGuard() == nil {
 			break
 		}
 	}
