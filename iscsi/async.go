@@ -59,6 +59,7 @@ func (c *conn) tick(now time.Time) {
 	c.announceLUNs()
 	c.resumePaused() // an acknowledged response is a proof too
 	c.expirePaused(now)
+	c.sendDueRefusals(now)
 	o := c.opts()
 	silent := now.Sub(c.receivedAt)
 	switch {

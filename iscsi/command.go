@@ -1,6 +1,8 @@
 package iscsi
 
 import (
+	"time"
+
 	"lunar/iscsi/pdu"
 	"lunar/iscsi/scsi"
 )
@@ -35,6 +37,8 @@ type task struct {
 	mark          uint32          // identifies the command to the Clock
 	abandoned     bool            // aborted; the receiver or the reactor frees it
 	fault         *transportFault // replaces the command's own result
+
+	refusedAt time.Time // zero unless the response is delayed: see refusal.go
 
 	hold  taskHold
 	out   dataOutState
@@ -342,7 +346,7 @@ func (t *task) executed(cmd *scsi.Command) {
 		c.dropSilently(t)
 	case waited:
 		c.respondAborted(t) // the receiver may still refer to t
-	default:
+	case !c.delayRefusal(t):
 		c.respond(t)
 	}
 }
@@ -379,6 +383,10 @@ func (c *conn) unregisterTask(t *task) {
 	c.tasks.remove(t)
 	if t.hold.queue != nil {
 		c.unhold(t)
+	}
+	if t.refusalDelayed() {
+		t.refusedAt = time.Time{}
+		c.delayedRefusals--
 	}
 	if t.ordered {
 		c.counters.inFlight.Add(-1)

@@ -62,14 +62,17 @@ type conn struct {
 	holds         connHolds
 	timing        connTiming
 
-	bufferBytes   int    // total size of the command buffers in use
-	running       int    // commands in the device server
-	awaitingPiece int    // running writes that wait for their next piece
-	awaitingData  int    // commands that wait for Data-Out
-	managing      int    // task management functions under way
-	nopTag        uint32 // target transfer tag of the last NOP-In
-	burstTag      uint32 // target transfer tag of the last R2T
-	starved       *task  // the receiver is paused until this task has a buffer
+	bufferBytes   int // total size of the command buffers in use
+	running       int // commands in the device server
+	awaitingPiece int // running writes that wait for their next piece
+
+	delayedRefusals int // commands whose response is delayed
+
+	awaitingData int    // commands that wait for Data-Out
+	managing     int    // task management functions under way
+	nopTag       uint32 // target transfer tag of the last NOP-In
+	burstTag     uint32 // target transfer tag of the last R2T
+	starved      *task  // the receiver is paused until this task has a buffer
 
 	started        time.Time
 	receivedAt     time.Time // when bytes last arrived

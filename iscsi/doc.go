@@ -24,6 +24,7 @@
 //	throttle, parked          commands that wait for their unit's limit, and their data
 //	pieces, zerocopy          long transfers; large reads sent without a copy
 //	latewrite                 protection from writes on a path that the initiator has left
+//	refusal                   delayed refusals for initiators without another path
 //	taskmgmt                  aborts and resets
 //	text, nop, logout, reject discovery and the remaining PDUs
 //	async                     asynchronous messages and a connection's time limits

@@ -53,9 +53,9 @@ func (c *conn) pieceSent(t *task) {
 	c.reactor.queue.push(t)
 }
 
-// dropsData reports whether the command is running and accepts no Data-Out now.
+// dropsData reports whether the command has been started and accepts no Data-Out now.
 func (t *task) dropsData() bool {
-	return t.running && !(t.betweenPieces && t.cmd.Direction == scsi.DataOut)
+	return t.refusalDelayed() || t.running && !(t.betweenPieces && t.cmd.Direction == scsi.DataOut)
 }
 
 // needsMorePieces reports whether a write other than t is going to ask for another piece.

@@ -2,7 +2,6 @@ package scsi
 
 import (
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -28,11 +27,7 @@ func (lu *LogicalUnit) admits(n *Nexus) bool {
 	if a == nil {
 		return true
 	}
-	name := n.initiator
-	if end := strings.LastIndex(name, ",i,0x"); end >= 0 {
-		name = name[:end]
-	}
-	_, excepted := slices.BinarySearch(a.Except, strings.ToLower(name))
+	_, excepted := slices.BinarySearch(a.Except, n.initiatorName())
 	return !excepted && n.started.Before(a.Before)
 }
 

@@ -64,6 +64,8 @@ type unitALUA struct {
 	groups    atomic.Pointer[portGroups]
 	advisory  atomic.Bool
 	admission atomic.Pointer[Admission]
+
+	singlePathHold atomic.Int64 // a time.Duration
 }
 
 // SetAdvisory turns advisory mode on or off. In that mode the access states refuse only TEST UNIT

@@ -80,6 +80,7 @@ func reportTargetPortGroups(c *Command) {
 		c.reject(senseInvalidField.atBit(1, 7))
 		return
 	}
+	c.Nexus.markMultipath()
 	c.reply(encodePortGroups(c.reportedGroups(), format == extendedHeader, c.Nexus.local))
 }
 

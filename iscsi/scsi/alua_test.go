@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"testing"
+	"time"
 )
 
 var twoGroups = []PortGroup{
@@ -156,5 +157,28 @@ func TestSetTargetPortGroups(t *testing.T) {
 	b.bad(set(7), make([]byte, 7), 0, illegalRequest, 0x1A00)
 	if c := b.good(cdb(0x12, 0, 0, 0, 36), nil, 36); c.Data[5]&0x30 != 0x10 {
 		t.Fatalf("TPGS %02x", c.Data[5])
+	}
+}
+
+func TestMultipathMarkAppliesToAllSessionsOfAnInitiator(t *testing.T) {
+	const initiator = "iqn.2026-01.org.example:multipath,i,0x80000000000"
+	b := newTestbed(t, 64, nil)
+	b.unit.SetSinglePathHold(time.Minute)
+	if err := b.unit.SetPortGroups([]PortGroup{{ID: 1, State: Unavailable, Ports: []uint16{1}}}); err != nil {
+		t.Fatal(err)
+	}
+	connect := func(port string) *Nexus {
+		n := b.target.NewNexus(port, 1)
+		b.run(n, cdb(0x03, 0, 0, 0, 18), nil, 18) // takes the unit attention
+		return n
+	}
+	single, earlier, asking := connect(hostTwo), connect(initiator+"1"), connect(initiator+"2")
+	b.run(asking, cdb(opMaintenanceIn, actionReportTargetPortGroups, 0, 0, 0, 0, 0, 0, 1, 0), nil, 256)
+	for n, want := range map[*Nexus]Refusal{
+		single: RefusalDelayed, earlier: RefusalFinal, asking: RefusalFinal, connect(initiator + "3"): RefusalFinal,
+	} {
+		if got := b.run(n, read10(0, 1), nil, 512).Refusal(0); got != want {
+			t.Errorf("%s: refusal %d, want %d", n.initiator, got, want)
+		}
 	}
 }

@@ -2,6 +2,7 @@ package scsi
 
 import (
 	"slices"
+	"sync/atomic"
 	"time"
 )
 
@@ -20,6 +21,9 @@ type Nexus struct {
 	lost    bool // an older nexus of this initiator port was lost
 	local   bool // see MarkLocal
 
+	multipath  atomic.Bool // see markMultipath
+	checksPath bool        // see recordPortRefusal; lane only
+
 	onLUNs func() // see WhenLUNsChange; Target.mu guards it
 }
 
@@ -29,6 +33,7 @@ type Nexus struct {
 func (t *Target) NewNexus(initiatorPort string, port uint16) *Nexus {
 	n := &Nexus{target: t, initiator: initiatorPort, port: port, started: time.Now(), listed: t.luns.Load()}
 	t.mu.Lock()
+	n.inheritMultipath()
 	t.nexuses[n] = struct{}{}
 	t.mu.Unlock()
 	return n

@@ -35,6 +35,8 @@ type task struct {
 	wait       throttleWait
 	waiters    []*taskWaitGroup // task management functions that wait for the task to end
 
+	portRefused bool // its sense data is senseUnavailable
+
 	// ioDone and comparedDone are the done callbacks for backend calls.
 	ioDone       func(error)
 	comparedDone func(int, error)
@@ -155,6 +157,7 @@ func (c *Command) reply(data []byte) {
 // fail sets CHECK CONDITION with s without completing the command. A stepFunc then returns false.
 func (c *Command) fail(s senseData) {
 	c.Status = CheckCondition
+	c.recordPortRefusal(s)
 	descriptor := c.lu != nil && c.lu.modes().descriptorSense
 	c.Sense = s.encode(c.senseBytes[:], descriptor)
 	if c.Direction == DataIn {
