@@ -190,7 +190,8 @@ type Storage struct {
 	// SharedKernel lets several nodes run on one machine, each with its own path to a LUN. An XFS
 	// may then be mounted while another node's stale mount of it still exists.
 	SharedKernel bool `toml:"shared_kernel"`
-	// ArrayPause is how long I/O is queued while no node reaches a volume's disk.
+	// ArrayPause is how long I/O is queued while no node reaches a volume's disk, and how long a node without
+	// quorum holds the I/O of hosts that have no multipath.
 	ArrayPause Duration `toml:"array_pause"`
 }
 

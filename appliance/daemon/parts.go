@@ -171,6 +171,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 	p.exports = export.NewTable(export.TableDeps{
 		Log: d.log, DB: d.db, Engine: d.engine, Front: d.front, Shutdown: d.shutdown,
 		Membership: p.membership, Volumes: p.volumes, Require: p.peers.RequireOfStarted,
+		SinglePathHold:   time.Duration(d.config.Storage.ArrayPause),
 		RefreshSiteRules: func(ctx context.Context) error { return p.replicas.RefreshAccess(ctx) }, // built later
 	})
 	p.limiter = throttle.NewLimiter(throttle.Deps{

@@ -51,6 +51,9 @@ func (v *Volume) SetOutage(outage Outage) {
 	v.monitor.scheduleRetry()
 }
 
+// Outage returns the last value of SetOutage.
+func (v *Volume) Outage() Outage { return Outage(v.outage.current.Load()) }
+
 // waitDeadline returns the end of a wait that would otherwise end at deadline. A wait starts again after an ArrayOutage.
 func (v *Volume) waitDeadline(deadline time.Time) time.Time {
 	restart := v.outage.resumed.Load()

@@ -43,6 +43,22 @@ func accessStateOf(v *volumes.Volume, state api.State, cutOff bool, now time.Tim
 	return accessStates[state]
 }
 
+// singlePathHoldOf returns how long the refusal of a host without multipath is delayed, after accessStateOf. Such a host
+// has no other node, so it waits as for a paused array, but for limit in all.
+func singlePathHoldOf(v *volumes.Volume, limit time.Duration, now time.Time) time.Duration {
+	if since := v.AbsentSince.Load(); since != nil && now.Sub(*since) >= limit {
+		return 0
+	}
+	return limit
+}
+
+// volumeAccess is how this node serves the units of a volume.
+type volumeAccess struct {
+	state          scsi.AccessState
+	advisory       bool // see scsi.LogicalUnit.SetAdvisory
+	singlePathHold time.Duration
+}
+
 // UpdateAccessStates sets each unit's asymmetric access state by that of its volume on this node.
 func (tbl *Table) UpdateAccessStates() {
 	tbl.statesMu.Lock()
@@ -52,15 +68,15 @@ func (tbl *Table) UpdateAccessStates() {
 	states := tbl.applyVolumeStates(isolated)
 	// after TurnAway, so that notified hosts find no hung I/O
 	for key, u := range tbl.unitsByKey() {
-		state, known := states[key.volumeID]
+		access, known := states[key.volumeID]
 		if !known && !tbl.siteRule(key).closes(u) {
 			continue
 		}
-		advisory := state != scsi.Unavailable // I/O waits out a brief isolation
+		access.advisory = access.state != scsi.Unavailable // I/O waits out a brief isolation
 		if isolated {
-			state = scsi.Unavailable
+			access.state = scsi.Unavailable
 		}
-		if err := tbl.setUnitState(key, u, state, advisory); err != nil {
+		if err := tbl.setUnitState(key, u, access); err != nil {
 			tbl.log.Error("the access state was not set", "image", key.path, "error", err)
 		}
 	}
@@ -93,15 +109,19 @@ func (tbl *Table) placeholderUnits() map[unitKey][]*scsi.LogicalUnit {
 // applyVolumeStates returns the access state of each volume, by ID. Where it is Unavailable, it
 // fails the waiting I/O of initiators, which would otherwise hang. A volume that is being attached
 // or detached is left to the next call.
-func (tbl *Table) applyVolumeStates(isolated bool) map[string]scsi.AccessState {
-	out, others := map[string]scsi.AccessState{}, tbl.membership.OthersServe()
+func (tbl *Table) applyVolumeStates(isolated bool) map[string]volumeAccess {
+	out, others := map[string]volumeAccess{}, tbl.membership.OthersServe()
 	for _, v := range tbl.volumes.All() {
 		if att, release := v.TryBorrow(); att != nil {
 			state, _ := att.State()
 			cutOff := others && att.IO.Status().Reason&(volume.LeaseLost|volume.Fenced) != 0
-			out[v.ID] = accessStateOf(v, state, cutOff, time.Now())
+			access := volumeAccess{state: accessStateOf(v, state, cutOff, time.Now())}
+			if att.IO.Outage() != volume.ArrayLost { // else the hosts have waited already
+				access.singlePathHold = singlePathHoldOf(v, tbl.singlePathHold, time.Now())
+			}
+			out[v.ID] = access
 			att.IO.SetIsolated(isolated)
-			att.IO.RejectInitiators(out[v.ID] == scsi.Unavailable)
+			att.IO.RejectInitiators(access.state == scsi.Unavailable)
 			release()
 		}
 	}

@@ -40,6 +40,26 @@ func TestMomentWithoutCoordinator(t *testing.T) {
 	}
 }
 
+func TestHostsWithoutMultipathWaitForALimitedTime(t *testing.T) {
+	v, start := &volumes.Volume{}, time.Now()
+	for _, step := range []struct {
+		cutOff      bool
+		after, want time.Duration
+	}{
+		{true, 0, time.Minute},
+		{true, time.Minute - time.Second, time.Minute},
+		{true, time.Minute, 0},
+		{false, time.Minute + time.Second, time.Minute},
+		{true, 2 * time.Minute, time.Minute},
+	} {
+		now := start.Add(step.after)
+		accessStateOf(v, api.Paused, step.cutOff, now)
+		if got := singlePathHoldOf(v, time.Minute, now); got != step.want {
+			t.Errorf("after %v: hold %v, want %v", step.after, got, step.want)
+		}
+	}
+}
+
 // sizeOnlyBackend reports only its size and space.
 type sizeOnlyBackend struct{ scsi.Backend }
 

@@ -144,7 +144,7 @@ func (r *SiteRule) apply(groups []scsi.PortGroup, closed bool) []scsi.PortGroup 
 
 // setUnitState gives a unit its target port groups. own is the state of its volume on this node. With advisory,
 // an unavailable unit still accepts I/O, unless a site rule closes it.
-func (tbl *Table) setUnitState(key unitKey, u *Unit, own scsi.AccessState, advisory bool) error {
+func (tbl *Table) setUnitState(key unitKey, u *Unit, access volumeAccess) error {
 	rule := tbl.siteRule(key)
 	if last := u.closedBy.Load(); rule.Paths == PathsDelayed && last != nil && last.Paths == PathsUnbroken {
 		rule = last
@@ -155,10 +155,14 @@ func (tbl *Table) setUnitState(key unitKey, u *Unit, own scsi.AccessState, advis
 		u.lu.SetAdmission(&rule.Unbroken)
 	}
 	if closed {
-		own = scsi.Unavailable
+		access = volumeAccess{state: scsi.Unavailable}
 	}
-	u.lu.SetAdvisory(advisory && !closed)
-	err := u.lu.SetPortGroups(rule.apply(tbl.groupsFor(key.volumeID, own), closed))
+	if limited { // the site's refusal lasts
+		access.singlePathHold = 0
+	}
+	u.lu.SetSinglePathHold(access.singlePathHold)
+	u.lu.SetAdvisory(access.advisory)
+	err := u.lu.SetPortGroups(rule.apply(tbl.groupsFor(key.volumeID, access.state), closed))
 	if rule.Paths != PathsUnbroken { // after the groups have closed it
 		u.lu.SetAdmission(nil)
 	}

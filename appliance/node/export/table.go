@@ -33,6 +33,8 @@ type TableDeps struct {
 	Shutdown   *operation.Shutdown
 	Membership *lease.Manager
 	Volumes    *volumes.Table
+	// SinglePathHold is how long the I/O of hosts without multipath waits while this node cannot serve a volume.
+	SinglePathHold time.Duration
 	// Require fails unless every other node that has ever had a session has the feature.
 	Require func(ctx context.Context, feature string) error
 	// RefreshSiteRules calls SetSiteRules with what the database has now. It may be nil.
@@ -51,6 +53,8 @@ type Table struct {
 	shutdown   *operation.Shutdown
 	membership *lease.Manager
 	volumes    *volumes.Table
+
+	singlePathHold time.Duration
 
 	directory    *unitDirectory
 	reservations *reservationStore
@@ -72,6 +76,8 @@ func NewTable(d TableDeps) *Table {
 	tbl := &Table{
 		log: d.Log, db: d.DB, engine: d.Engine, front: d.Front, shutdown: d.Shutdown,
 		membership: d.Membership, volumes: d.Volumes, refreshSiteRules: d.RefreshSiteRules,
+		singlePathHold: d.SinglePathHold,
+
 		directory: newUnitDirectory(),
 		targets:   map[string]*exportedTarget{},
 		units:     map[unitKey]*Unit{},

@@ -107,7 +107,7 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 	if err == nil { // before any host sees it
 		state, _ := att.State()
 		tbl.delayUnit(key, u)
-		err = tbl.setUnitState(key, u, accessStates[state], false)
+		err = tbl.setUnitState(key, u, volumeAccess{state: accessStates[state], singlePathHold: tbl.singlePathHold})
 	}
 	if err != nil {
 		_ = image.Close(ctx)

@@ -152,6 +152,9 @@ func (d *Disk) nextPath() {
 func (d *Disk) connect(ctx context.Context) error {
 	for start := time.Now(); d.session == nil; {
 		s, err := TryLogin(ctx, d.paths[d.current].Portal, d.target, d.name, d.isid, cmp.Or(d.limit, commandLimit))
+		if err == nil && len(d.paths) > 1 {
+			err = s.DeclareMultipath()
+		}
 		if err == nil {
 			d.session = s
 			return nil

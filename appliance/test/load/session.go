@@ -59,6 +59,23 @@ func TryLogin(ctx context.Context, portal, target, name string, isid uint32, lim
 	return openSession(ctx, portal, target, name, isid, min(limit, time.Second), limit)
 }
 
+// DeclareMultipath asks for the target port groups, as multipath software does on each new path. A node that cannot
+// serve then refuses the session's I/O instead of holding it. After an error the session is closed.
+func (s *Session) DeclareMultipath() error {
+	const maxAttentions = 16
+	for range maxAttentions {
+		a, err := s.Do(ReportGroups(), nil, 256)
+		if err != nil {
+			s.Close()
+			return err
+		}
+		if a.Status != scsi.CheckCondition || a.Key() != keyUnitAttention {
+			break
+		}
+	}
+	return nil
+}
+
 func openSession(
 	ctx context.Context, portal, target, name string, isid uint32, dialLimit, limit time.Duration,
 ) (*Session, error) {

@@ -171,7 +171,7 @@ func (h *historyClient) connected() bool {
 	n := h.b.Nodes[h.at%len(h.b.Nodes)]
 	s, err := load.TryLogin(h.b.ctx, n.Portal(), lab.ClusterTarget,
 		fmt.Sprintf("iqn.2026-01.lunar.test:historian-%d", h.id%clients), uint32(100+h.id), 8*time.Second)
-	if err != nil {
+	if err != nil || s.DeclareMultipath() != nil {
 		h.at++
 		return false
 	}

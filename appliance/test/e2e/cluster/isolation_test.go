@@ -119,6 +119,7 @@ func (b *testCluster) checkIsolated(n *lab.ClusterNode, lasts time.Duration) (sa
 	const unavailable = 3
 	t, i := b.t, slices.Index(b.Nodes, n)
 	prober, aborts, stays, returns := b.logIn(i, "prober"), b.logIn(i, "aborts"), b.logIn(i, "stays"), b.logIn(i, "returns")
+	labtest.Check(t, stays.DeclareMultipath())
 	b.isolations++
 	hole := holesAt + b.isolations*64<<10 // an overwrite would not wait if the node is granted its block
 	end, cut := b.isolate(n), time.Now()

@@ -45,6 +45,7 @@ type session struct {
 	lun              uint64 // of the current command
 	out              []byte // its data
 	rescans          int    // how often the target has said that its LUNs have changed
+	askedForGroups   bool
 	release          func() bool
 }
 
@@ -154,6 +155,19 @@ func (s *session) next() (h pdu.Header, data []byte, err error) {
 		}
 	}
 	return h, nil, errHung
+}
+
+// run sends a command and returns its result. It repeats the command only after a unit attention.
+func (s *session) run(lun uint16, c command) (a load.CommandResult, err error) {
+	for range maxAttentions {
+		if err = s.start(lun, c); err == nil {
+			a, err = s.await()
+		}
+		if err != nil || a.Key() != keyUnitAttention {
+			break
+		}
+	}
+	return a, err
 }
 
 // start sends a command. await or abort must follow.

@@ -40,6 +40,10 @@ func (r *modelRun) newWorker(home *node) *worker {
 
 func (w *worker) initiator() string { return fmt.Sprint(lab.InitiatorPrefix, "worker-", w.id) }
 
+// hasMultipath reports whether the worker asks for the ALUA states. A node that is cut off refuses the I/O of such a
+// worker, and holds that of the others. The first worker, which injects the faults, must not be held.
+func (w *worker) hasMultipath() bool { return w.id%2 == 1 }
+
 func (w *worker) logOut() {
 	for n := range w.paths {
 		w.drop(n)
@@ -144,15 +148,14 @@ func (w *worker) send(n *node, lun uint16, c command) ([]byte, error) {
 	var a load.CommandResult
 	var began time.Time
 	err := w.exchange(n, func(s *session) (err error) {
-		began = time.Now()
-		for range maxAttentions {
-			if err = s.start(lun, c); err == nil {
-				a, err = s.await()
-			}
-			if err != nil || a.Key() != keyUnitAttention {
-				break
+		if w.hasMultipath() && !s.askedForGroups {
+			s.askedForGroups = true
+			if _, err = s.run(lun, command{cdb: load.ReportGroups(), in: 256}); err != nil {
+				return err
 			}
 		}
+		began = time.Now()
+		a, err = s.run(lun, c)
 		return err
 	})
 	if err == nil {

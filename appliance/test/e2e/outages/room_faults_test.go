@@ -15,7 +15,7 @@ import (
 )
 
 // roomStep is one fault and its checks. LUNAR_FAULTS selects steps by name.
-// In a step whose name begins with "array-", no guest may get an error.
+// A guest may get an error only in a step that stops its node.
 type roomStep struct {
 	name string
 	run  func(*room)
@@ -55,7 +55,8 @@ func runRoom(t *testing.T, method string, steps []roomStep) {
 	for _, step := range steps {
 		if labtest.FaultSelected(step.name) {
 			t.Logf("%s: %s", time.Now().Format("15:04:05.000"), step.name)
-			r.nodesFail.Store(!strings.HasPrefix(step.name, "array-"))
+			kind, _, _ := strings.Cut(step.name, "-")
+			r.nodesFail.Store(!slices.Contains([]string{"array", "networks", "state"}, kind))
 			step.run(r)
 		}
 	}

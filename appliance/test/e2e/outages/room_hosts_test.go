@@ -48,7 +48,7 @@ type stripedDisk []hostDisk
 func (d stripedDisk) write(block int64, p byte) error { return d[block%int64(len(d))].write(block, p) }
 func (d stripedDisk) check(block int64, p byte) error { return d[block%int64(len(d))].check(block, p) }
 
-// guestDisk is the disk of a QEMU guest, which has one session with one node. If that node is gone or has no quorum,
+// guestDisk is the disk of a QEMU guest, which has one session with one node. If that node is stopped,
 // the guest may get an error, which stops it until the same request succeeds, as with werror=stop. That is allowed only
 // while room.nodesFail is set. Wrong data never is.
 type guestDisk struct {
