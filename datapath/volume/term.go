@@ -19,6 +19,7 @@ type term struct {
 	epoch uint64               // of the latest coordinator
 	ended chan struct{}        // closed when another term has taken its place
 
+	began   time.Time
 	offline bool // there is no coordinator, and none will come: see GoOffline
 
 	claimed atomic.Bool // the coordinator knows what this node's programs have locked
@@ -28,7 +29,15 @@ type term struct {
 }
 
 func newTerm(c protocol.Coordinator, epoch uint64) *term {
-	return &term{c: c, epoch: epoch, ended: make(chan struct{}), calls: map[*context.CancelFunc]struct{}{}}
+	return &term{c: c, epoch: epoch, began: time.Now(), ended: make(chan struct{}), calls: map[*context.CancelFunc]struct{}{}}
+}
+
+// OrphanFor returns how long the volume has had no coordinator, or 0 if it has one.
+func (v *Volume) OrphanFor() time.Duration {
+	if t := v.term.Load(); t.c == nil {
+		return time.Since(t.began)
+	}
+	return 0
 }
 
 // end cancels the calls in progress.

@@ -65,10 +65,11 @@ func (tbl *Table) acquireUnit(ctx context.Context, l records.LUN) (*Unit, error)
 		return nil, api.Errorf(api.Unavailable, "volume %s is not available: %s", v.Name(), v.OfflineReason())
 	}
 	defer release()
-	if err := v.CheckFirstTerm(att); err != nil {
-		return nil, err
-	}
-	u, err := tbl.OpenUnit(ctx, att, l)
+	var u *Unit
+	err := v.UnlessVacant(ctx, att, func(ctx context.Context) (err error) {
+		u, err = tbl.OpenUnit(ctx, att, l)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}

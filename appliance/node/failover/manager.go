@@ -240,14 +240,10 @@ func (mgr *Manager) StepError(v *volumes.Volume) error {
 	return pt.stepErr
 }
 
-// CoordinatorLimit bounds the wait for a volume's first coordinator, which may need seconds to
-// replay the journal.
-const CoordinatorLimit = 30 * time.Second
-
 // AwaitCoordinator waits until the volume follows a local or remote coordinator. It fails if this
-// node's takeover does, if no node reaches the disk, if a fencing is slow, or after CoordinatorLimit.
+// node's takeover does, if no node reaches the disk, if a fencing is slow, or after volumes.CoordinatorLimit.
 func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) error {
-	ctx, cancel := context.WithTimeout(ctx, CoordinatorLimit)
+	ctx, cancel := context.WithTimeout(ctx, volumes.CoordinatorLimit)
 	defer cancel()
 	for tick := time.NewTicker(5 * time.Millisecond); ; {
 		att, release := v.Borrow()
@@ -256,7 +252,7 @@ func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) err
 			return api.Errorf(api.Unavailable, "volume %s: %s", v.Name(), v.OfflineReason())
 		}
 		s, pt := att.IO.Status(), mgr.Participant(v)
-		unreachable := cmp.Or(att.CheckReachable(), v.CheckFirstTerm(att))
+		unreachable := cmp.Or(att.CheckReachable(), v.CheckFencingWait(att))
 		release()
 		if pt == nil { // it is going offline
 			tick.Stop()
@@ -276,7 +272,7 @@ func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) err
 }
 
 // AwaitCoordinators waits for the coordinators of all online volumes in parallel. It logs a volume
-// that gets none, whose LUNs then keep waiting.
+// that gets none, whose LUNs are opened later.
 func (mgr *Manager) AwaitCoordinators(ctx context.Context) {
 	var all sync.WaitGroup
 	for _, v := range mgr.volumes.All() {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"lunar/appliance/cluster/elections"
-	"lunar/appliance/node/failover"
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/volumes"
 )
@@ -33,14 +32,14 @@ func (av addedVolume) settle(ctx context.Context, formatted bool) (notes []strin
 // coordinate makes this node the coordinator, also if another has attached the disk sooner. It then waits for the
 // volume's size, for which describe hardly does.
 func (av addedVolume) coordinate(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, failover.CoordinatorLimit)
+	ctx, cancel := context.WithTimeout(ctx, volumes.CoordinatorLimit)
 	defer cancel()
 	if !av.svc.failover.Coordinates(av.v) {
 		err = av.moveHere(ctx)
 	}
 	if att, release := av.v.Borrow(); att != nil {
 		defer release()
-		att.QuerySpace(ctx, failover.CoordinatorLimit)
+		att.QuerySpace(ctx, volumes.CoordinatorLimit)
 	}
 	return err
 }
@@ -52,7 +51,7 @@ func (av addedVolume) moveHere(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	view, err := lease.AwaitView(ctx, e, failover.CoordinatorLimit, func(view *elections.View) bool {
+	view, err := lease.AwaitView(ctx, e, volumes.CoordinatorLimit, func(view *elections.View) bool {
 		return view.Nodes[svc.name].Paths[av.v.ID] // a move here is refused before that
 	})
 	if err != nil || view.Nodes[svc.name].Draining {

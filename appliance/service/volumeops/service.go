@@ -256,7 +256,7 @@ func (svc *Service) awaitOthersDetached(ctx context.Context, v *volumes.Volume) 
 		return err
 	}
 	other := ""
-	_, err := lease.AwaitView(ctx, svc.membership.Current().Elections, failover.CoordinatorLimit, func(view *elections.View) bool {
+	_, err := lease.AwaitView(ctx, svc.membership.Current().Elections, volumes.CoordinatorLimit, func(view *elections.View) bool {
 		other = ""
 		for _, p := range view.Nodes {
 			if _, takesPart := p.Paths[v.ID]; takesPart && p.Node != svc.name {
@@ -273,7 +273,7 @@ func (svc *Service) awaitOthersDetached(ctx context.Context, v *volumes.Volume) 
 
 // awaitUnmounted waits until the volume has no coordinator.
 func (svc *Service) awaitUnmounted(ctx context.Context, volumeID string) error {
-	view, err := lease.AwaitView(ctx, svc.membership.Current().Elections, failover.CoordinatorLimit, func(view *elections.View) bool {
+	view, err := lease.AwaitView(ctx, svc.membership.Current().Elections, volumes.CoordinatorLimit, func(view *elections.View) bool {
 		return view.Assignments[volumeID].Coordinator == nil
 	})
 	if lease.IsViewTimeout(err) {

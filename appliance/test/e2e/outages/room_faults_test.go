@@ -220,6 +220,7 @@ func (r *room) loseNodeInPowerCut() {
 	}
 	labtest.Check(r.t, next.Script(r.ctx, "volume move "+roomVolume(0)+" --to "+next.Name))
 	r.expectService(time.Now(), lost)
+	r.awaitPaths(lost)
 	r.startService(lost)
 	r.expectService(time.Now())
 }

@@ -1,0 +1,41 @@
+package volumes
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"lunar/appliance/cluster/records"
+	"lunar/datapath/device"
+	"lunar/datapath/device/loopdev"
+	"lunar/datapath/uring"
+	"lunar/datapath/uring/uringtest"
+	"lunar/datapath/volume"
+	"lunar/internal/eventually"
+)
+
+func TestOpeningAnImageDoesNotOutwaitASlowFencing(t *testing.T) {
+	engine := uringtest.Open(t, uring.Options{})
+	dev, err := device.Open(loopdev.Scratch(t, 1<<20, loopdev.Options{}).Path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dev.Close()
+	io, err := volume.Open(t.Context(), volume.Options{Device: dev, Engine: engine, Redirected: time.Hour})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer io.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), eventually.Limit)
+	defer cancel()
+	v := NewTable(TableDeps{}).Add(records.Volume{Name: "V"})
+	err = v.UnlessVacant(ctx, &Attachment{IO: io}, func(ctx context.Context) error {
+		v.fencingSince.Store(new(time.Now().Add(-longFencing)))
+		_, err := io.OpenImage(ctx, "a")
+		return err
+	})
+	if err == nil || !strings.Contains(err.Error(), "is fenced") || ctx.Err() != nil {
+		t.Errorf("%v; the test's own limit: %v", err, ctx.Err())
+	}
+}
