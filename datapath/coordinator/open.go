@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -99,7 +100,7 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 }
 
 func (c *Coordinator) newImage(path string, f *os.File, st protocol.Stat) (*image, error) {
-	if err := unix.Fdatasync(int(f.Fd())); err != nil {
+	if err := filesystem.Commit(f); err != nil {
 		return nil, err
 	}
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)

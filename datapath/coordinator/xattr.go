@@ -20,7 +20,9 @@ func (c *Coordinator) Attribute(_ context.Context, p, name string) (value []byte
 		return nil, err
 	}
 	err = c.readEntry(p, "read an attribute of", func() error {
-		value, err = c.fs.ReadXattrs(p, func(at string, buf []byte) (int, error) { return unix.Getxattr(at, name, buf) })
+		value, err = c.fs.ReadXattrs(p, func(f *os.File, buf []byte) (int, error) {
+			return filesystem.GetXattr(f, name, buf)
+		})
 		return err
 	})
 	return value, err
@@ -29,7 +31,7 @@ func (c *Coordinator) Attribute(_ context.Context, p, name string) (value []byte
 // Attributes lists the names that Attribute takes.
 func (c *Coordinator) Attributes(_ context.Context, p string) (names []string, err error) {
 	err = c.readEntry(p, "list the attributes of", func() error {
-		all, err := c.fs.ReadXattrs(p, unix.Listxattr)
+		all, err := c.fs.ReadXattrs(p, filesystem.ListXattrs)
 		for name := range strings.SplitSeq(string(all), "\x00") {
 			if catalog.CheckAttribute(name) == nil {
 				names = append(names, name)

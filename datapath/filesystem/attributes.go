@@ -3,7 +3,6 @@ package filesystem
 import (
 	"fmt"
 	"os"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -56,14 +55,12 @@ func (m *Mount) checkPlacement(f *os.File) error {
 		}
 		return err
 	case XFS:
-		// FS_IOC_FSGETXATTR and FS_XFLAG_REALTIME of linux/fs.h.
-		const getXattr, realtime = 0x801c581f, 1
-		var attr [28]byte // struct fsxattr; its first word is the flags
-		_, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), getXattr, uintptr(unsafe.Pointer(&attr)))
-		if errno != 0 {
-			return errno
+		const realtime = 1 // FS_XFLAG_REALTIME of linux/fs.h
+		x, err := getFsxattr(f)
+		if err != nil {
+			return err
 		}
-		if attr[0]&realtime != 0 {
+		if x.xflags&realtime != 0 {
 			return fmt.Errorf("%w: the file lies in the realtime section: copy it to a plain file", ErrUnsupported)
 		}
 	}
@@ -73,15 +70,15 @@ func (m *Mount) checkPlacement(f *os.File) error {
 // MaxXattr bounds an attribute's value, and a file's list of names, as Linux does.
 const MaxXattr = 64 << 10
 
-// ReadXattrs calls read, a form of getxattr(2) or listxattr(2), on the entry at p.
-func (m *Mount) ReadXattrs(p string, read func(at string, buf []byte) (int, error)) ([]byte, error) {
+// ReadXattrs calls read, a form of GetXattr or ListXattrs, on the entry at p.
+func (m *Mount) ReadXattrs(p string, read func(f *os.File, buf []byte) (int, error)) ([]byte, error) {
 	f, err := m.OpenEntry(p)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = f.Close() }()
 	buf := make([]byte, MaxXattr)
-	n, err := read(ProcPath(f), buf)
+	n, err := read(f, buf)
 	if err != nil {
 		return nil, err
 	}

@@ -118,7 +118,7 @@ func (m *Mount) ClearReflinkFlag(f *os.File, l *layout.Layout) error {
 // LimitCopyOnWrite makes XFS set aside only the shared blocks that are written. By default it takes
 // 32 blocks, and later writes to unshared blocks among them would move those too. An extent size
 // hint has the same effect, and XFS removes it only from a file without blocks. wide is true if the
-// file keeps either.
+// file keeps either. It returns ErrInodeLocked if a hint has to change while the extent map is being read.
 func (m *Mount) LimitCopyOnWrite(f *os.File) (wide bool, err error) {
 	if m.fs != XFS {
 		return false, nil
@@ -134,7 +134,11 @@ func (m *Mount) LimitCopyOnWrite(f *os.File) (wide bool, err error) {
 	}
 	if want != x {
 		// an XFS without reflink refuses it
-		if err := setFsxattr(f, want); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.EOPNOTSUPP) {
+		err = unlessLocked(f, func() error { return setFsxattr(f, want) })
+		if errors.Is(err, ErrInodeLocked) && errors.Is(m.ProbeReflink(), ErrUnsupported) {
+			err = nil
+		}
+		if err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.EOPNOTSUPP) {
 			return false, err
 		}
 		x, err = getFsxattr(f)
@@ -167,7 +171,20 @@ const (
 	flagCowExt    = 0x00010000
 )
 
+// getFsxattr does not wait for the file's extent map.
 func getFsxattr(f *os.File) (x fsxattr, err error) {
+	err = withInode(f, func(record *inodeRecord) (err error) {
+		if record != nil {
+			x = record.hints
+		} else {
+			x, err = readFsxattr(f)
+		}
+		return err
+	})
+	return x, err
+}
+
+func readFsxattr(f *os.File) (x fsxattr, err error) {
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), iocFsGetXattr, uintptr(unsafe.Pointer(&x))); errno != 0 {
 		return x, fmt.Errorf("read the file's hints: %w", errno)
 	}

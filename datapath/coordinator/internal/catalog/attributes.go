@@ -40,7 +40,7 @@ func (tr *Tree) copyMetadata(to *os.File, p string) error {
 	if err != nil {
 		return err
 	}
-	names, err := tr.fs.ReadXattrs(p, unix.Listxattr)
+	names, err := tr.fs.ReadXattrs(p, filesystem.ListXattrs)
 	if err != nil {
 		return err
 	}
@@ -48,7 +48,9 @@ func (tr *Tree) copyMetadata(to *os.File, p string) error {
 		if CheckAttribute(name) != nil {
 			continue
 		}
-		value, err := tr.fs.ReadXattrs(p, func(at string, buf []byte) (int, error) { return unix.Getxattr(at, name, buf) })
+		value, err := tr.fs.ReadXattrs(p, func(f *os.File, buf []byte) (int, error) {
+			return filesystem.GetXattr(f, name, buf)
+		})
 		if err != nil {
 			return err
 		}

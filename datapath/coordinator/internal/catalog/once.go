@@ -35,7 +35,7 @@ func madeBy(f *os.File, key protocol.Key) (bool, error) { return HasKey(f, KeyAt
 // HasKey reports whether an attribute of the file holds key, which must not be zero.
 func HasKey(f *os.File, attribute string, key protocol.Key) (bool, error) {
 	var has protocol.Key
-	n, err := unix.Fgetxattr(int(f.Fd()), attribute, has[:])
+	n, err := filesystem.GetXattr(f, attribute, has[:])
 	return err == nil && n == len(has) && has == key && key != (protocol.Key{}), unlessUnset(err)
 }
 

@@ -88,7 +88,7 @@ func (ss *SnapshotStore) hasOrphanMark(s snapshotFile) (bool, error) {
 		return false, unlessAbsent(err)
 	}
 	defer func() { _ = f.Close() }()
-	_, err = unix.Getxattr(filesystem.ProcPath(f), OrphanAttribute, nil)
+	_, err = filesystem.GetXattr(f, OrphanAttribute, nil)
 	return err == nil, unlessUnset(err)
 }
 

@@ -180,7 +180,7 @@ func (tr *Tree) alreadyMadeSpecial(m protocol.Meta, folder *os.File, p string) (
 	}
 	defer func() { _ = f.Close() }()
 	var has protocol.Key
-	if n, err := unix.Getxattr(filesystem.ProcPath(f), KeyAttribute, has[:]); err != nil || n != len(has) || has != m.Key {
+	if n, err := filesystem.GetXattr(f, KeyAttribute, has[:]); err != nil || n != len(has) || has != m.Key {
 		return false, cmp.Or(unlessUnset(err), filesystem.ErrExists)
 	}
 	return true, filesystem.SyncFile(folder)

@@ -74,7 +74,7 @@ func (ss *SnapshotStore) ReleaseOtherSources(targets []protocol.ImageID) error {
 
 // SetComplete records that a snapshot's file has all its blocks. It is durable with the next commit.
 func (ss *SnapshotStore) SetComplete(f *os.File) error {
-	if err := unix.Fremovexattr(int(f.Fd()), incompleteAttribute); err != nil && !errors.Is(err, unix.ENODATA) {
+	if err := filesystem.RemoveXattr(f, incompleteAttribute); err != nil && !errors.Is(err, unix.ENODATA) {
 		return fmt.Errorf("remove %s: %w", incompleteAttribute, err)
 	}
 	return nil
@@ -82,7 +82,7 @@ func (ss *SnapshotStore) SetComplete(f *os.File) error {
 
 // IsComplete reports whether a snapshot's file has all its blocks.
 func IsComplete(f *os.File) (bool, error) {
-	_, err := unix.Fgetxattr(int(f.Fd()), incompleteAttribute, nil)
+	_, err := filesystem.GetXattr(f, incompleteAttribute, nil)
 	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
 		return true, nil
 	}
