@@ -46,12 +46,15 @@ type Faults struct {
 	WholePages bool
 	// ReadLatency delays each read. Reads wait side by side.
 	ReadLatency time.Duration
+	// Hold makes the reads of blocks that begin with these bytes wait until the next Heal or Set.
+	Hold string
 }
 
 // Outcome says what the previous Faults have caused.
 type Outcome struct {
 	Failed      bool // the request of FailAt has come while the power was on
 	LostSectors int
+	Matched     int // reads that Hold has matched, also after Heal
 }
 
 // controlMessage is a message to the child, which answers with an Outcome.
@@ -115,7 +118,7 @@ func (d *Disk) Outcome(t testing.TB) Outcome {
 	return d.send(t, controlMessage{Query: true})
 }
 
-// Heal ends the failure of requests, and returns the outcome so far. Unlike Set, it does not flush the cache.
+// Heal ends the failing and holding of requests, and returns the outcome so far. Unlike Set, it does not flush the cache.
 func (d *Disk) Heal(t testing.TB) Outcome {
 	t.Helper()
 	return d.send(t, controlMessage{Heal: true})

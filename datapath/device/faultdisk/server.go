@@ -88,6 +88,7 @@ func (*diskFile) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.E
 // Read implements fs.NodeReader.
 func (f *diskFile) Read(_ context.Context, _ fs.FileHandle, p []byte, off int64) (fuse.ReadResult, syscall.Errno) {
 	time.Sleep(f.state.readLatency())
+	f.state.awaitRelease(off)
 	n, errno := f.state.read(p, off)
 	return fuse.ReadResultData(p[:n]), errno
 }

@@ -26,6 +26,29 @@ type diskState struct {
 	outcome Outcome
 	failed  int64 // the offset of the request that has failed
 	off     bool
+	held    chan struct{} // closed when held reads may go on; nil if none has to wait
+}
+
+// awaitRelease waits if the block at off is to be held.
+func (s *diskState) awaitRelease(off int64) {
+	s.mu.Lock()
+	held := s.held
+	matches := s.faults.Hold != "" && bytes.HasPrefix(s.data[min(off, Size):], []byte(s.faults.Hold))
+	if matches {
+		s.outcome.Matched++
+	}
+	s.mu.Unlock()
+	if matches && held != nil {
+		<-held
+	}
+}
+
+// release lets the held reads go on. The caller holds mu.
+func (s *diskState) release() {
+	if s.held != nil {
+		close(s.held)
+		s.held = nil
+	}
 }
 
 func (s *diskState) readLatency() time.Duration {
@@ -42,6 +65,7 @@ func (s *diskState) obey(c controlMessage) Outcome {
 	}
 	if c.Heal {
 		s.faults.Fail = ""
+		s.release()
 	}
 	if c.CutPower || c.Query || c.Heal {
 		return s.outcome
@@ -56,6 +80,10 @@ func (s *diskState) obey(c controlMessage) Outcome {
 	}
 	previous := s.outcome
 	s.faults = c.Faults
+	s.release()
+	if c.Faults.Hold != "" {
+		s.held = make(chan struct{})
+	}
 	s.outcome = Outcome{}
 	s.off = false
 	s.cached = map[int64][][]byte{}
