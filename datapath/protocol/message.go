@@ -22,6 +22,10 @@ var ErrUnreachable = errors.New("the coordinator did not answer")
 // ErrUnsent is an ErrUnreachable of a call that was not sent: it had no effect.
 var ErrUnsent = fmt.Errorf("not sent: %w", ErrUnreachable)
 
+// ErrLoading is an ErrUnsent of I/O to an image whose extent map the coordinator is still reading. That may take
+// minutes. A node that does not know this error repeats the call like any other that was not sent.
+var ErrLoading = fmt.Errorf("the coordinator is reading its extent map: %w", ErrUnsent)
+
 // ErrDraining answers a recall for now: the holder lives, but its I/O in the range is still with
 // the disk. The recall is sent again.
 var ErrDraining = errors.New("its I/O is still with the disk")

@@ -126,7 +126,7 @@ func (rc *remoteCall) tryContext(t *term) (ctx context.Context, done func()) {
 		root = protocol.WithLimit(root, rc.limitOfTry(t))
 	}
 	wanted, abandon := context.WithCancelCause(root)
-	limited, end := context.WithDeadline(wanted, rc.im.v.waitDeadline(rc.deadline))
+	limited, end := context.WithDeadline(wanted, rc.waitDeadline())
 	rc.cancelTry.Store(&abandon)
 	if rc.im.refusal(rc.limit) != nil { // it may have been refused before the Store
 		abandon(protocol.ErrAbandoned)

@@ -22,6 +22,7 @@
 //   - follow.go, term.go, attachment.go, remotecall.go, offline.go: takeovers, and retries across them
 //   - monitor.go, path.go, disk_state.go, device.go, writer.go: the disk path
 //   - outage.go: how I/O waits while the coordinator, or every node, has lost the disk
+//   - loading.go: how I/O waits while the coordinator reads an image's extent map
 //   - state.go, timer.go: status, counters and tracing
 //
 // # Concurrency

@@ -22,6 +22,7 @@ type volumeMonitor struct {
 	failedOffset int64         // where the last direct I/O failed
 	lastProbe    time.Duration // when the last probe began
 	reattaching  atomic.Bool
+	asking       atomic.Bool // askLoading is running
 	failures     chan ioFailure
 	probes       chan probeResult
 	fences       chan error
@@ -143,6 +144,12 @@ func (m *volumeMonitor) retry(ctx context.Context, now time.Time) (more bool) {
 		m.v.workers.run(m.v.writer.open)
 	}
 	left := m.v.retryDue(now)
+	if left > 0 && len(m.v.loadingImages()) > 0 && m.asking.CompareAndSwap(false, true) {
+		m.v.workers.run(func() {
+			defer m.asking.Store(false)
+			m.v.askLoading(ctx)
+		})
+	}
 	stale := len(m.v.staleImages()) > 0
 	if stale && m.v.pauseReasons.Load() == 0 && m.reattaching.CompareAndSwap(false, true) {
 		m.v.workers.run(func() {

@@ -68,13 +68,16 @@ func (v *Volume) waitDeadline(deadline time.Time) time.Time {
 
 // overdue reports whether the call has waited too long for a coordinator.
 func (rc *remoteCall) overdue(now time.Time) bool {
-	return !now.Before(rc.im.v.waitDeadline(rc.deadline))
+	return !now.Before(rc.waitDeadline())
 }
 
-// route is Image.route for a call, which also waits during an outage.
+// route is Image.route for a call, which also waits during an outage, and for its image's extent map.
 func (rc *remoteCall) route() (*term, *imageAttachment, error) {
 	t, a, err := rc.im.route()
 	if outage := &rc.im.v.outage; outage.is(ArrayOutage) || outage.is(CoordinatorOutage) && rc.limit.expired() {
+		a = nil
+	}
+	if rc.im.isLoading(t) {
 		a = nil
 	}
 	return t, a, err

@@ -51,7 +51,7 @@ func (im *Image) sendChange(lane int, limit waitLimit, do callFunc, done func(er
 // sendSince starts a call that has been waiting since the given time.
 func (im *Image) sendSince(since time.Time, rc *remoteCall) {
 	v, lane := im.v, rc.lane
-	if v.remoteCalls.Add(1) > int64(v.opts.Queue) {
+	if v.remoteCalls.Add(1) > im.queueLimit() {
 		v.remoteCalls.Add(-1)
 		rc.done(fmt.Errorf("image %s: %w", im.path, ErrBusy))
 		return
@@ -112,6 +112,9 @@ func (rc *remoteCall) run() {
 	}
 	began := time.Now()
 	err = rc.try(t, a.call, began)
+	if errors.Is(err, protocol.ErrLoading) {
+		rc.im.recordLoading(t)
+	}
 	refused := rc.im.refusal(rc.limit)
 	switch {
 	case refused != nil && err != nil:

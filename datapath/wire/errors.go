@@ -29,6 +29,7 @@ func newErrorCodec(more []error) errorCodec {
 		{"stale", protocol.ErrStale},
 		{"unreachable", protocol.ErrUnreachable},
 		{"unsent", protocol.ErrUnsent},
+		{"loading", protocol.ErrLoading},
 		{"forgotten", protocol.ErrForgotten},
 		{"outcome", protocol.ErrOutcome},
 		{"draining", protocol.ErrDraining},

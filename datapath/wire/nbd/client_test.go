@@ -119,6 +119,7 @@ func TestErrorsFromTheServer(t *testing.T) {
 	for _, x := range []struct{ is, want error }{
 		{unix.ENOSPC, unix.ENOSPC}, {unix.EDQUOT, unix.ENOSPC}, {unix.EROFS, unix.EPERM}, {unix.EBADE, unix.EIO},
 		{protocol.ErrStale, protocol.ErrStale}, {errors.New("odd"), unix.EIO}, {unix.EOPNOTSUPP, unix.EINVAL},
+		{errors.Join(errors.New("image a"), protocol.ErrLoading), protocol.ErrLoading},
 	} {
 		m.fail.Store(&x.is)
 		for what, err := range map[string]error{

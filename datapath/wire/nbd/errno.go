@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -80,6 +81,9 @@ func (e Errno) err(message string) error {
 	known, ok := localErrors[e]
 	if !ok {
 		known = unix.EINVAL
+	}
+	if e == ESHUTDOWN && strings.HasSuffix(message, protocol.ErrLoading.Error()) { // the standard has no such value
+		known = protocol.ErrLoading
 	}
 	if message == "" {
 		return fmt.Errorf("nbd: the server answered %w", known)
