@@ -100,6 +100,9 @@ func (im *image) auditLayout(r layout.Range) {
 
 // auditAgainstFile compares the start of r in the layout that claims returns, under mu, with FIEMAP.
 func (im *image) auditAgainstFile(what string, r layout.Range, claims func() *layout.Layout, onDevice bool) int64 {
+	if im.cold.Load() {
+		return r.End()
+	}
 	extents, front, err := filesystem.FirstExtents(im.file, r.Intersect(layout.Range{Len: im.size()}), auditExtents)
 	if err == nil {
 		extents, err = layout.Tile(front, extents)

@@ -11,7 +11,7 @@ import (
 // WriteBytes stores p at off, neither of which need be aligned. A write beyond the end grows the
 // image, and the gap reads as zeroes. It is durable on return.
 func (c *Coordinator) WriteBytes(ctx context.Context, call protocol.Call, p []byte, off int64) (err error) {
-	im, err := c.enterImage(call)
+	im, err := c.enterIO(ctx, call)
 	if err != nil {
 		return err
 	}

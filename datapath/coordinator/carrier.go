@@ -110,7 +110,7 @@ func (k *Carrier) Start(batch []*protocol.Transfer) (rest []*protocol.Transfer) 
 		return batch
 	}
 	defer k.c.term.calls.Done()
-	if k.c.down.Load() {
+	if k.c.down.Load() || im.cold.Load() {
 		return batch
 	}
 	k.mu.Lock()

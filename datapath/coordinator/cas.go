@@ -44,7 +44,7 @@ func (c *Coordinator) CompareAndWrite(
 func (c *Coordinator) compareAndWrite(
 	ctx context.Context, t *casResult, call protocol.Call, expect, data []byte, off int64, fua bool,
 ) (miscompare int, err error) {
-	im, err := c.enterImage(call)
+	im, err := c.enterIO(ctx, call)
 	if err != nil {
 		return -1, err
 	}

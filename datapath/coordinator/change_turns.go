@@ -30,6 +30,15 @@ func (c *Coordinator) repeatAfter(work func() error) error {
 	return errRepeat
 }
 
+// untilDone calls try until it returns something other than errRepeat.
+func untilDone(try func() error) error {
+	for {
+		if err := try(); !errors.Is(err, errRepeat) {
+			return err
+		}
+	}
+}
+
 // keyTurns lets the tries of one change run one after the other, also while they do not hold namesMu.
 type keyTurns struct {
 	mu      sync.Mutex // guards running

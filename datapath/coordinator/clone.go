@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -34,6 +35,7 @@ type liveClone struct {
 	c              *Coordinator
 	source, target *os.File
 	from, into     protocol.ImageID // of source and target
+	warm           atomic.Bool      // the kernel has the extent maps of both
 
 	mu     *sourceLock // the source's, set by cloneRegistry.add; guards the fields below
 	left   protocol.Uncloned
@@ -269,7 +271,7 @@ func (c *Coordinator) cloneFile(ctx context.Context, source, target *os.File) er
 	}
 	if err == nil {
 		protocol.ReportLongWork(ctx)
-		err = c.withoutNames(func() error { return k.finish(c.term.ctx) })
+		err = c.withoutNames(func() error { return k.finishWhenWarm(c.term.ctx) })
 	}
 	return err
 }

@@ -32,6 +32,9 @@ func (c *Coordinator) Copy(ctx context.Context, to protocol.Call, off int64, fro
 		return err
 	}
 	defer c.term.calls.Done()
+	if err := admitCopy(ctx, to, source, target); err != nil {
+		return err
+	}
 	s := rangeCopy{target: target, source: source, r: r, at: layout.Range{Off: off, Len: r.Len}}
 	s.remote = to.Once.Node != ""
 	if err = s.check(); err == nil && r.Len > 0 {

@@ -56,7 +56,9 @@ func (c *Coordinator) defragment(
 	}
 	defer c.exit(&err)
 	d.im, d.move = im, movers[c.fs.Type()]
-	err = d.run(ctx)
+	if err = im.awaitWarm(ctx); err == nil {
+		err = d.run(ctx)
+	}
 	return d.DefragmentProgress, explain(path, "defragment", err)
 }
 

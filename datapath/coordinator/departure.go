@@ -216,9 +216,12 @@ func (t *departureTable) admit(id protocol.ImageID) error {
 	return nil
 }
 
-// admitChange is admit for a change of the inode at p, which first waits as awaitSeals does.
+// admitChange is admit for a change of the inode at p, which first waits as awaitSeals and awaitUnlocked do.
 func (c *Coordinator) admitChange(ctx context.Context, p string, id protocol.ImageID) error {
 	if err := c.awaitSeals(ctx, p); err != nil {
+		return err
+	}
+	if err := c.awaitUnlocked(ctx, id); err != nil {
 		return err
 	}
 	return c.departures.admit(id)

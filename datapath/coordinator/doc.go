@@ -6,6 +6,7 @@
 //   - coordinator.go, term.go, termstate.go: start, barrier and end of a term
 //   - owner.go, fence.go, failure.go, outage.go: the owning cluster; silent nodes; a failed volume; a paused array
 //   - open.go, load.go, imageset.go, image.go: open images, their range locks and layouts
+//   - extent_maps.go, cold_image.go, locked_files.go: XFS's slow first read of a file's extent map
 //   - local.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
 //   - cowfork.go, claims.go: blocks that XFS may move when they are overwritten, or may not
 //   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
@@ -31,6 +32,7 @@
 //   - NeighboursStay: a fill rewrites only blocks that nobody else can write meanwhile (unit.go).
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
 //   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).
+//   - MapBeforeUse: nobody waits for an extent map with a lock or a range held (extent_maps.go).
 //   - TargetTells: a successor sees in a snapshot's file what it still lacks (clone_pledge.go).
 //   - NoFalseHole: before content is dropped for being a hole, SEEK_DATA confirms what FIEMAP has said (clone.go,
 //     resize.go, confirmHoles, FindData).

@@ -1,14 +1,17 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
-	"time"
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/catalog"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -24,11 +27,9 @@ const maxMapReads = 64
 
 // mapRead is a read of one extent map.
 type mapRead struct {
-	path    string
-	extents int
-	began   time.Time
-	done    chan struct{}
-	err     error // set before done is closed
+	path string
+	done chan struct{}
+	err  error // set before done is closed
 }
 
 // mapReads holds the reads of extent maps that are running.
@@ -45,6 +46,13 @@ func (reads *mapReads) of(id protocol.ImageID) *mapRead {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
 	return reads.running[id]
+}
+
+// idle reports whether no read is running.
+func (reads *mapReads) idle() bool {
+	reads.mu.Lock()
+	defer reads.mu.Unlock()
+	return len(reads.running) == 0
 }
 
 // add registers a read, unless reads are stopped.
@@ -93,8 +101,40 @@ func (c *Coordinator) awaitExtentMap(ctx context.Context, f *os.File) error {
 	return read.err
 }
 
-// isInMemory reports whether the kernel is known to have an extent map.
-func (c *Coordinator) isInMemory(x *filesystem.ExtentMap) bool { return x.InMemory() }
+// awaitExtentMaps is awaitExtentMap for several files at once. It skips files that have been closed.
+func (c *Coordinator) awaitExtentMaps(ctx context.Context, files ...*os.File) error {
+	errs := make([]error, len(files))
+	var all sync.WaitGroup
+	for i, f := range files {
+		all.Go(func() {
+			if err := c.awaitExtentMap(ctx, f); !errors.Is(err, os.ErrClosed) {
+				errs[i] = err
+			}
+		})
+	}
+	all.Wait()
+	return cmp.Or(errs...)
+}
+
+// hasExtentMap reports whether an access to f would not wait for its extent map. It does not wait either.
+func (c *Coordinator) hasExtentMap(f *os.File) bool {
+	x, err := c.fs.OpenExtentMap(f)
+	if x == nil {
+		return err == nil
+	}
+	defer x.Close()
+	return c.maps.of(x.ID) == nil && c.isInMemory(x)
+}
+
+// isInMemory reports whether the kernel has an extent map. The kernel often cannot tell for a busy file, so this asks
+// the file's users first.
+func (c *Coordinator) isInMemory(x *filesystem.ExtentMap) bool {
+	if im := c.images.find(x.ID); im != nil && !im.cold.Load() {
+		return true
+	}
+	isWarm := func(k *liveClone) bool { return k != nil && k.warm.Load() }
+	return isWarm(c.clones.into(x.ID)) || slices.ContainsFunc(c.clones.of(x.ID).all, isWarm) || x.InMemory()
+}
 
 // startMapRead waits for a slot and starts the read of x, or returns the read that another caller has started. It
 // takes x over.
@@ -132,7 +172,7 @@ func (c *Coordinator) startInSlot(x *filesystem.ExtentMap) (read *mapRead, start
 	if read := c.maps.of(x.ID); read != nil {
 		return read, false, nil
 	}
-	read = &mapRead{path: x.Path, extents: x.Extents, began: time.Now(), done: make(chan struct{})}
+	read = &mapRead{path: x.Path, done: make(chan struct{})}
 	if c.term.ctx.Err() != nil || !c.maps.add(x.ID, read) {
 		return nil, false, nil
 	}
@@ -141,7 +181,6 @@ func (c *Coordinator) startInSlot(x *filesystem.ExtentMap) (read *mapRead, start
 		run = func() error { return err }
 	}
 	go func() { // unmount waits for it
-		c.fs.CrashPoint("reading extent map")
 		err := run()
 		x.Close()
 		c.maps.end(x.ID, read, err)
@@ -176,16 +215,50 @@ func (reads *mapReads) stop() (running []*mapRead) {
 	return running
 }
 
+// StopMapReads prepares a planned Handover: no further extent map is read in this term. Whatever needs one waits for
+// the next term, and all else goes on. The result is nil if no read is running. Otherwise it is a function that waits
+// for the running reads, or for the end of ctx or of the term.
+func (c *Coordinator) StopMapReads() (wait func(ctx context.Context) error) {
+	running := c.maps.stop()
+	if len(running) == 0 {
+		return nil
+	}
+	return func(ctx context.Context) error {
+		for _, read := range running {
+			if err := c.awaitMapEvent(ctx, read.done); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+// AwaitedMapReads names the files whose extent maps are still being read after StopMapReads, as users know them
+// and sorted. It only reads memory.
+func (c *Coordinator) AwaitedMapReads() (paths []string) {
+	c.maps.mu.Lock()
+	defer c.maps.mu.Unlock()
+	if !c.maps.stopped {
+		return nil
+	}
+	for _, read := range c.maps.running {
+		paths = append(paths, catalog.DisplayPath(read.path))
+	}
+	slices.Sort(paths)
+	return paths
+}
+
 // interruptMapReads ends the reads that would hold up the unmount. Only a shutdown does that, so it first commits
 // everything; the next mount replays the log. No call or background work is running any more.
-func (c *Coordinator) interruptMapReads() {
+func (c *Coordinator) interruptMapReads() (err error) {
 	running := c.maps.stop()
 	if len(running) > 0 && !c.down.Load() {
-		synced := c.fs.Sync()
+		err = errors.Join(c.fs.Sync(), filesystem.CheckLog(c.fs.Root()), c.Shutdown())
 		c.opts.Log.Warn("file system shut down to end the reads of extent maps", "device", c.dev.Path,
-			"reads", len(running), "sync", synced, "shutdown", c.Shutdown())
+			"reads", len(running), "err", err)
 	}
 	for _, read := range running {
 		<-read.done
 	}
+	return err
 }

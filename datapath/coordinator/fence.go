@@ -14,6 +14,46 @@ type nodeFencer struct {
 	expel   func(node protocol.NodeID, incarnation uint64)
 	fencing map[protocol.NodeID]bool        // in progress; guarded by term.mu
 	waits   map[protocol.NodeID]barrierWait // guarded by term.mu
+
+	attaching map[protocol.NodeID]runningAttaches // guarded by term.mu
+}
+
+// runningAttaches counts a node's calls of Attach that the coordinator has not answered yet.
+type runningAttaches struct {
+	count int
+	since time.Time // since when there has been one
+}
+
+// excuse stops the barrier's clock for a node until end is called: the node waits for this coordinator.
+func (f *nodeFencer) excuse(node protocol.NodeID) (end func()) {
+	f.term.mu.Lock()
+	defer f.term.mu.Unlock()
+	a := f.attaching[node]
+	if a.count == 0 {
+		a.since = time.Now()
+	}
+	a.count++
+	f.attaching[node] = a
+	return func() { f.endExcuse(node) }
+}
+
+func (f *nodeFencer) endExcuse(node protocol.NodeID) {
+	f.term.mu.Lock()
+	defer f.term.mu.Unlock()
+	a := f.attaching[node]
+	a.count--
+	if a.count > 0 {
+		f.attaching[node] = a
+		return
+	}
+	delete(f.attaching, node)
+	w, known := f.waits[node]
+	if !known {
+		return
+	}
+	now := time.Now()
+	postpone := func(t time.Time) time.Time { return now.Add(-max(0, a.since.Sub(t))) }
+	f.waits[node] = barrierWait{began: postpone(w.began), heard: postpone(w.heard)}
 }
 
 // Bounds of the back-off between tries to fence a node.
@@ -32,7 +72,8 @@ type barrierWait struct {
 const barrierChecks = 8
 
 // watchBarrier fences nodes that do not acknowledge the term in time. One that keeps trying waits
-// for its I/O under an older layout, and has SlowDiskTimeout.
+// for its I/O under an older layout, and has SlowDiskTimeout. The time that its calls of Attach take
+// here does not count.
 func (f *nodeFencer) watchBarrier() {
 	wait := time.NewTicker(max(time.Millisecond, f.opts.RecallTimeout/barrierChecks))
 	defer wait.Stop()
@@ -59,6 +100,7 @@ func (f *nodeFencer) overdue(now time.Time) (late []protocol.NodeID) {
 		switch {
 		case !known:
 			f.waits[node] = barrierWait{began: now, heard: now}
+		case f.attaching[node].count > 0:
 		case now.Sub(w.heard) >= f.opts.RecallTimeout:
 			late = append(late, node)
 		case f.opts.arrayDown():

@@ -94,6 +94,9 @@ func (c *Coordinator) MakeFile(ctx context.Context, m protocol.Meta, p string, n
 		return err
 	}
 	return c.changeEntry(ctx, m, p, "make", func() error {
+		if err := c.awaitSnapshotsAt(ctx, p); err != nil {
+			return err
+		}
 		folder, err := c.fs.OpenParent(p, false)
 		if err != nil {
 			return err
@@ -119,6 +122,9 @@ func (c *Coordinator) RemoveFile(ctx context.Context, m protocol.Meta, p string)
 		return err
 	}
 	return c.changeEntry(ctx, m, p, "remove", func() error {
+		if err := c.awaitRemovable(ctx, p); err != nil {
+			return err
+		}
 		f, there, err := catalog.LookUp(c.fs, m, p)
 		if err != nil {
 			return err
@@ -149,6 +155,9 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 			return c.tree.ConfirmMoved(m, from, to)
 		}
 		if err := cmp.Or(c.images.checkUnused(&f), c.checkNoTransit(from)); err != nil {
+			return err
+		}
+		if err := c.awaitRenamable(ctx, from, to); err != nil {
 			return err
 		}
 		if !replace {

@@ -84,6 +84,11 @@ func (im *image) deferLoading(used int64) {
 func (im *image) startLoading() {
 	im.mu.Lock()
 	defer im.mu.Unlock()
+	im.startLoadingLocked()
+}
+
+// startLoadingLocked is startLoading for a caller that holds mu.
+func (im *image) startLoadingLocked() {
 	if im.load.started || im.load.left.l == nil {
 		return
 	}

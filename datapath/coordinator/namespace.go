@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -60,11 +59,7 @@ func (c *Coordinator) runChange(ctx context.Context, m protocol.Meta, fn func() 
 	defer endTurn()
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
-	for {
-		if err := c.done.Once(c.fs, m, fn); !errors.Is(err, errRepeat) {
-			return err
-		}
-	}
+	return untilDone(func() error { return c.done.Once(c.fs, m, fn) })
 }
 
 // Create makes an image, and the folders above it. It appears whole or not at all, also after a
@@ -98,7 +93,10 @@ func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o p
 		err := c.fs.Provision(f, o, func() error { return c.term.checkActive(ctx) })
 		c.namesMu.Lock()
 		locked = true
-		return err
+		if err != nil {
+			return err
+		}
+		return c.awaitOrphans(ctx, p)
 	}
 	return explain(p, "create", c.done.Once(c.fs, m, func() error { return c.tree.BuildImage(m, p, shape) }))
 }
@@ -106,6 +104,9 @@ func (c *Coordinator) Create(ctx context.Context, m protocol.Meta, p string, o p
 // Delete removes an image permanently. It returns ErrInUse while the image is open.
 func (c *Coordinator) Delete(ctx context.Context, m protocol.Meta, p string) error {
 	return c.changeImage(ctx, m, p, "delete", func() error {
+		if err := c.awaitRemovable(ctx, p); err != nil {
+			return err
+		}
 		defer c.unshare.recheck(nil) // it may have shared blocks with an open image
 		return c.tree.Unlink(m, p)
 	})
@@ -119,6 +120,9 @@ func (c *Coordinator) Rename(ctx context.Context, m protocol.Meta, from, to stri
 	}
 	return c.changeImage(ctx, m, from, "rename to "+to, func() error {
 		if err := c.checkNoTransit(from); err != nil {
+			return err
+		}
+		if err := c.awaitRenamable(ctx, from, to); err != nil {
 			return err
 		}
 		return c.tree.Rename(m, from, to)
@@ -140,8 +144,17 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 			return err
 		}
 		defer func() { _ = f.Close() }()
+		if err := c.requireExtentMap(ctx, f); err != nil {
+			return err
+		}
 		begun := false
-		err = c.tree.BuildImage(m, to, func(target *os.File) error { begun = true; return c.cloneFile(ctx, f, target) })
+		err = c.tree.BuildImage(m, to, func(target *os.File) error {
+			begun = true
+			if err := c.cloneFile(ctx, f, target); err != nil {
+				return err
+			}
+			return c.awaitOrphans(c.term.ctx, to)
+		})
 		if err != nil && begun { // only now is the target deleted
 			c.unshare.recheckFile(st.ID)
 		}

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,7 @@ func (c *Coordinator) Attach(
 		return g, 0, err
 	}
 	defer c.exit(&err)
+	defer c.fencer.excuse(node)()
 	im, err := c.beginJoin(ctx, path)
 	if err != nil {
 		return g, 0, explain(path, "open", err)
@@ -48,14 +50,16 @@ func (c *Coordinator) Attach(
 func (c *Coordinator) beginJoin(ctx context.Context, path string) (*image, error) {
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
-	err := errRepeat
-	for errors.Is(err, errRepeat) {
-		err = c.awaitSeals(ctx, path)
-	}
-	if err != nil {
-		return nil, err
-	}
-	im, err := c.openImage(path)
+	var im *image
+	err := untilDone(func() (err error) {
+		if err = c.awaitSeals(ctx, path); err == nil {
+			im, err = c.openImage(path)
+		}
+		if errors.Is(err, filesystem.ErrInodeLocked) { // a file that no coordinator has opened before lacks a hint
+			return cmp.Or(c.awaitRemovable(ctx, path), errRepeat)
+		}
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -91,11 +95,16 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
+	im.cold.Store(!im.hasMaps())
 	c.images.add(im)
 	if !im.load.assumed {
 		im.noticeSpreading()
 	}
-	im.startLoading()
+	if im.cold.Load() {
+		im.runningWarmUp()
+	} else {
+		im.startLoading()
+	}
 	return im, nil
 }
 

@@ -52,6 +52,8 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 			return err
 		case m.Retry && done: // keep later changes
 			return filesystem.SyncFile(f)
+		case im == nil && !c.hasExtentMap(f):
+			return c.repeatAfter(func() error { return c.awaitExtentMap(ctx, f) })
 		case im != nil && im.shrunk != nil:
 			return c.awaitShrinks(ctx, []string{im.name()})
 		case size < st.Size && im != nil:
@@ -135,6 +137,9 @@ func (c *Coordinator) besideNamespace(ctx context.Context, im *image, fn func() 
 
 // grow makes an open image larger, unless a write has done so meanwhile.
 func (im *image) grow(ctx context.Context, size int64, key protocol.Key) error {
+	if err := im.awaitWarm(ctx); err != nil {
+		return err
+	}
 	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
 		if size < im.size() {
 			return effectNone, nil
@@ -150,6 +155,9 @@ const shrinkStep = 1024
 // shrink truncates an image that has been opened only for that, and that no holder can join. It cuts
 // from the end, so one that is interrupted leaves a size in between, and all data before that.
 func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force bool) error {
+	if err := im.awaitWarm(ctx); err != nil {
+		return err
+	}
 	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
 		protocol.ReportLongWork(ctx)
 		im.c.fs.CrashPoint("shrinking")

@@ -48,7 +48,7 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 			return err
 		}
 		protocol.ReportLongWork(ctx)
-		return s.conclude(c.withoutNames)
+		return s.conclude()
 	})
 }
 

@@ -39,7 +39,7 @@ func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string
 		protocol.ReportInstant(ctx)
 		protocol.ReportLongWork(ctx)
 		s.awaitResume()
-		return s.conclude(c.withoutNames)
+		return s.conclude()
 	})
 	if err != nil {
 		return 0, err
@@ -84,10 +84,11 @@ func (c *Coordinator) changeSnapshot(ctx context.Context, m protocol.Meta, name,
 // snapshotBuilder makes one snapshot. It puts all files in a staging folder, and names that after the
 // instant. Its caller holds namesMu.
 type snapshotBuilder struct {
-	c     *Coordinator
-	m     protocol.Meta
-	name  string
-	early bool // see answersEarly
+	c      *Coordinator
+	m      protocol.Meta
+	name   string
+	early  bool // see answersEarly
+	locked bool // namesMu stays locked until the answer
 
 	waited   bool // see awaitChanges
 	made     *unfinishedSnapshot
@@ -139,6 +140,9 @@ func (s *snapshotBuilder) takeImages(ctx context.Context, paths []string) error 
 // take sets the snapshot's instant and names it, durably. The caller concludes it unless that fails.
 func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snapshotSource) error {
 	c := s.c
+	if err := s.awaitSources(ctx, paths, source); err != nil {
+		return err
+	}
 	s.made = &unfinishedSnapshot{name: s.name}
 	err := s.begin(paths, source)
 	if err == nil {
@@ -232,9 +236,9 @@ func (s *snapshotBuilder) describe() error {
 	return nil
 }
 
-// conclude makes the snapshot fit for its answer. Unless that is early, it finishes it within during,
+// conclude makes the snapshot fit for its answer. Unless that is early, it finishes it,
 // even if the caller has given up, whose retry then finds the result.
-func (s *snapshotBuilder) conclude(during func(work func() error) error) (err error) {
+func (s *snapshotBuilder) conclude() (err error) {
 	c := s.c
 	if s.early && c.answersEarly() { // whoever has ended that since may have missed this snapshot
 		if err := s.made.bind(); err != nil {
@@ -243,7 +247,12 @@ func (s *snapshotBuilder) conclude(during func(work func() error) error) (err er
 		c.finishInBackground(s.made)
 		return nil
 	}
-	if err = during(func() error { return s.made.shareAll(c.term.ctx) }); err == nil {
+	if s.locked { // no read of an extent map could begin now: see awaitSources
+		err = s.made.shareAll(c.term.ctx, (*liveClone).finish)
+	} else {
+		err = c.withoutNames(func() error { return s.made.shareAll(c.term.ctx, (*liveClone).finishWhenWarm) })
+	}
+	if err == nil {
 		err = c.publishSnapshot(s.made)
 	}
 	if err != nil {

@@ -107,9 +107,9 @@ func (k *liveClone) close() {
 }
 
 // shareAll finishes the clones.
-func (s *unfinishedSnapshot) shareAll(ctx context.Context) error {
+func (s *unfinishedSnapshot) shareAll(ctx context.Context, finish func(*liveClone, context.Context) error) error {
 	for _, k := range s.clones {
-		if err := k.finish(ctx); err != nil {
+		if err := finish(k, ctx); err != nil {
 			return err
 		}
 	}
@@ -121,7 +121,7 @@ func (c *Coordinator) finishSnapshot(ctx context.Context, s *unfinishedSnapshot)
 	if err := c.term.awaitBarrier(ctx); err != nil {
 		return err
 	}
-	if err := s.shareAll(ctx); err != nil {
+	if err := s.shareAll(ctx, (*liveClone).finishWhenWarm); err != nil {
 		return err
 	}
 	c.namesMu.Lock()
@@ -205,17 +205,21 @@ func (c *Coordinator) AwaitSnapshots(ctx context.Context) (err error) {
 	return err
 }
 
-// completeFile finishes one image of a snapshot, which is open as f. The caller holds no lock.
+// completeFile finishes one image of a snapshot, which is open as f, and waits for its extent map. The
+// caller holds no lock.
 func (c *Coordinator) completeFile(ctx context.Context, f *os.File, id protocol.ImageID) error {
 	if k := c.clones.into(id); k != nil {
 		if err := c.term.awaitBarrier(ctx); err != nil {
 			return err
 		}
-		if err := k.finish(ctx); err != nil {
+		if err := k.finishWhenWarm(ctx); err != nil {
 			return fmt.Errorf("finish the snapshot: %w", err)
 		}
 	}
-	return checkComplete(f)
+	if err := checkComplete(f); err != nil {
+		return err
+	}
+	return c.awaitExtentMap(ctx, f)
 }
 
 // finishClones finishes the clones of the image, so that FIEMAP shows all that it shares. The caller
@@ -225,7 +229,7 @@ func (im *image) finishClones(ctx context.Context) error {
 		if err := im.c.term.awaitBarrier(ctx); err != nil {
 			return err
 		}
-		if err := k.finish(ctx); err != nil {
+		if err := k.finishWhenWarm(ctx); err != nil {
 			return fmt.Errorf("finish a snapshot or clone of it: %w", err)
 		}
 	}

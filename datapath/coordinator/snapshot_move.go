@@ -30,6 +30,9 @@ func (c *Coordinator) AdoptSnapshot(ctx context.Context, m protocol.Meta, from, 
 		return err
 	}
 	return c.changeSnapshot(ctx, m, name, "adopt "+p, func() error {
+		if err := c.awaitRemovable(ctx, from); err != nil {
+			return err
+		}
 		return c.tree.MoveIntoSnapshot(m, from, name, p, time.Unix(0, taken))
 	})
 }

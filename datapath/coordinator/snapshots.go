@@ -77,6 +77,9 @@ func (c *Coordinator) DeleteSnapshot(ctx context.Context, m protocol.Meta, name,
 		}
 	}
 	return c.changeSnapshot(ctx, m, name, "delete", func() error {
+		if err := c.awaitSnapshotRemovable(ctx, name, p); err != nil {
+			return err
+		}
 		err := c.removeSnapshot(m, name, p)
 		if errors.Is(err, unix.ENOENT) && m.Retry {
 			return nil // an earlier try did it
@@ -95,6 +98,9 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 		defer func() { _ = f.Close() }()
 		return c.tree.BuildFile(m, to, func(target *os.File) error {
 			if err := c.cloneSnapshotFile(ctx, f, st.ID, target); err != nil {
+				return err
+			}
+			if err := c.awaitOrphans(c.term.ctx, to); err != nil {
 				return err
 			}
 			if owns, err := c.snapshots.Owns(to, name, st.ID); owns || err != nil {
@@ -141,7 +147,12 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 				"clone the snapshot to get at its content", ErrNotFound)
 		}
 		return c.tree.Replace(m, p, func(old protocol.ImageID, target *os.File) error {
-			return c.unlessJoined(old, func() error { return c.cloneSnapshotFile(ctx, f, st.ID, target) })
+			return c.unlessJoined(old, func() error {
+				if err := c.cloneSnapshotFile(ctx, f, st.ID, target); err != nil {
+					return err
+				}
+				return untilDone(func() error { return c.awaitRemovable(c.term.ctx, p) })
+			})
 		})
 	})
 }
@@ -175,10 +186,13 @@ func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p
 	if err := errors.Join(filesystem.CheckPath(from), protocol.CheckSnapshotName(snapshot)); err != nil {
 		return err
 	}
-	s := &snapshotBuilder{c: c, m: protocol.Meta{Key: m.Key}, name: snapshot, early: c.answersEarly()}
+	s := &snapshotBuilder{c: c, m: protocol.Meta{Key: m.Key}, name: snapshot, early: c.answersEarly(), locked: true}
 	keep := func() error { return s.takeAnew(ctx, p) }
 	return c.changeImage(ctx, m, p, "replace", func() error {
 		if err := cmp.Or(c.checkNoTransit(from), c.checkNoTransit(p)); err != nil {
+			return err
+		}
+		if err := c.awaitRemovable(ctx, from, p); err != nil {
 			return err
 		}
 		return c.tree.MoveOver(m, from, p, keep)
@@ -189,7 +203,9 @@ func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p
 func (s *snapshotBuilder) takeAnew(ctx context.Context, p string) error {
 	outdated, _, err := s.c.snapshots.AlreadyTaken(s.m, s.name)
 	if outdated && err == nil {
-		err = s.c.removeSnapshot(s.m, s.name, "")
+		if err = s.c.awaitSnapshotRemovable(ctx, s.name, ""); err == nil {
+			err = s.c.removeSnapshot(s.m, s.name, "")
+		}
 	}
 	if err == nil {
 		_, err = s.prepare(ctx)
@@ -200,7 +216,7 @@ func (s *snapshotBuilder) takeAnew(ctx context.Context, p string) error {
 	if err != nil {
 		return err
 	}
-	return s.conclude(func(work func() error) error { return work() })
+	return s.conclude()
 }
 
 // Diff returns, in order, the ranges of an image whose blocks two snapshots do not share. A range

@@ -16,7 +16,7 @@ import (
 // set; changes to the mapping always are. Like every change of data it is subject to ctx's
 // protocol.Limit, and to maxRemoteWait if the call names its node.
 func (c *Coordinator) Write(ctx context.Context, call protocol.Call, p []byte, off int64, fua bool) (err error) {
-	im, err := c.enterImage(call)
+	im, err := c.enterIO(ctx, call)
 	if err != nil {
 		return err
 	}

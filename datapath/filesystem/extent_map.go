@@ -29,9 +29,8 @@ var ErrInodeLocked = NewSentinel("its extent map is being read", unix.EBUSY)
 
 // ExtentMap is the extent map of a file on XFS that has more than FewExtents. It keeps the file open until Close.
 type ExtentMap struct {
-	ID      protocol.ImageID
-	Path    string // by which the file was opened
-	Extents int
+	ID   protocol.ImageID
+	Path string // by which the file was opened
 
 	file *os.File // O_DIRECT
 }
@@ -53,7 +52,7 @@ func (m *Mount) OpenExtentMap(f *os.File) (*ExtentMap, error) {
 	if x == nil {
 		return nil, err
 	}
-	if x.Extents, err = MappedExtents(x.file); err != nil || x.Extents <= FewExtents {
+	if many, err := m.HasManyExtents(x.file); !many || err != nil {
 		x.Close()
 		return nil, err
 	}

@@ -56,6 +56,8 @@ type Mount struct {
 	trashMu     sync.RWMutex // shared from a link into the trash until the file's removal
 	sweepMu     sync.Mutex   // held by SweepTrash
 
+	awaitMap func(context.Context, *os.File) error // see UseTrash
+
 	hook atomic.Pointer[func(step string)] // see OnCrashPoint
 }
 

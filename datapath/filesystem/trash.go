@@ -45,8 +45,12 @@ func (m *Mount) HasManyExtents(f *os.File) (bool, error) {
 }
 
 // UseTrash makes removals go through the trash. filled is called when SweepTrash has new work, and
-// must not block. The caller calls UseTrash before any removal.
-func (m *Mount) UseTrash(filled func()) { m.trashFilled = filled }
+// must not block. awaitMap returns once the kernel has a file's extent map. The caller calls UseTrash
+// before any removal.
+func (m *Mount) UseTrash(filled func(), awaitMap func(context.Context, *os.File) error) {
+	m.trashFilled = filled
+	m.awaitMap = awaitMap
+}
 
 // keepInTrash links the entry name of folder into the trash if it is worth it. The caller calls done
 // after it has removed that name, or failed to. After any error the file system frees the file.
@@ -125,7 +129,9 @@ func (m *Mount) freeTrashed(ctx context.Context, p string) error {
 	f, err := m.Open(p, unix.O_RDWR|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err == nil {
 		defer func() { _ = f.Close() }()
-		err = m.freeIfUnused(ctx, f)
+		if err = m.awaitMap(ctx, f); err == nil {
+			err = m.freeIfUnused(ctx, f)
+		}
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -147,8 +153,20 @@ func (m *Mount) dropUnlessLast(p string) (last bool, err error) {
 	return false, m.dropTrashed(p)
 }
 
+// dropTrashed returns errStillOpen while the file's extent map is being read.
 func (m *Mount) dropTrashed(p string) error {
-	if err := unix.Unlinkat(int(m.root.Fd()), p, 0); err != nil {
+	unlink := func() error { return unix.Unlinkat(int(m.root.Fd()), p, 0) }
+	f, err := m.Open(p, unix.O_PATH|unix.O_NOFOLLOW, 0)
+	if err == nil {
+		defer func() { _ = f.Close() }()
+		err = unlessLocked(f, unlink)
+	} else {
+		err = unlink()
+	}
+	if errors.Is(err, ErrInodeLocked) {
+		return errStillOpen
+	}
+	if err != nil {
 		return fmt.Errorf("remove %s: %w", p, err)
 	}
 	return nil

@@ -63,6 +63,15 @@ func (ss *SnapshotStore) filesAt(p string) (all []snapshotFile, err error) {
 	return all, nil
 }
 
+// IDsAt returns the IDs of the files that a rename of p would move, or a new image at p would make orphans.
+func (ss *SnapshotStore) IDsAt(p string) (ids []protocol.ImageID, err error) {
+	files, err := ss.filesAt(p)
+	for _, f := range files {
+		ids = append(ids, f.ID)
+	}
+	return ids, err
+}
+
 // Owns reports whether the named snapshot has the file id for the image at p, and not for an earlier
 // image of that path.
 func (ss *SnapshotStore) Owns(p, name string, id protocol.ImageID) (bool, error) {

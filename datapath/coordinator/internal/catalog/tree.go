@@ -48,6 +48,12 @@ func LookUp(fs *filesystem.Mount, m protocol.Meta, p string) (f protocol.File, t
 	return f, false, fmt.Errorf("%w there any more: it was deleted, renamed or made again", filesystem.ErrNotFound)
 }
 
+// IDAt returns the ID of the entry at p, or 0 if it cannot be looked up.
+func (tr *Tree) IDAt(p string) protocol.ImageID {
+	f, _, _ := LookUp(tr.fs, protocol.Meta{}, p)
+	return f.ID
+}
+
 // OpenImageOrSnapshot opens an image for writing, or an image of a snapshot for reading.
 func (tr *Tree) OpenImageOrSnapshot(p string) (*os.File, protocol.Stat, error) {
 	if name, image, ok := protocol.CutSnapshotPath(p); ok {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,6 +26,23 @@ const (
 
 func sourceLink(target protocol.ImageID) string {
 	return fmt.Sprintf("%s/%016x", sourceFolder, uint64(target))
+}
+
+// DisplayPath returns the name that users know for the file at a path of the file system.
+func DisplayPath(p string) string {
+	switch path.Dir(p) {
+	case sourceFolder:
+		return "the image of an unfinished snapshot"
+	case filesystem.TrashFolder:
+		return "a deleted file"
+	}
+	for _, folder := range []string{SnapshotFolder, unfinishedFolder} {
+		if rest, ok := strings.CutPrefix(p, folder+"/"); ok {
+			name, image, _ := strings.Cut(rest, "/")
+			return image + "@" + name
+		}
+	}
+	return p
 }
 
 // KeepSource records that the snapshot's file target, whose ID is id, is to become a clone of source.

@@ -1,0 +1,36 @@
+package coordinator
+
+import (
+	"bytes"
+	"context"
+	"runtime"
+
+	"lunar/datapath/filesystem"
+)
+
+// AwaitExtentMap waits for the extent map of an image, or of an image of a snapshot.
+func (c *Coordinator) AwaitExtentMap(ctx context.Context, p string) error {
+	f, _, err := c.tree.OpenImageOrSnapshot(p)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return c.awaitExtentMap(ctx, f)
+}
+
+// WaitsForMap reports whether a goroutine of this process waits for an extent map where it can be interrupted.
+func (*Coordinator) WaitsForMap() bool {
+	stacks := make([]byte, 1<<20)
+	return bytes.Contains(stacks[:runtime.Stack(stacks, true)], []byte(".awaitMapEvent("))
+}
+
+// IsShutDown reports whether Shutdown has taken effect.
+func (c *Coordinator) IsShutDown() bool {
+	return c.down.Load() && filesystem.CheckLog(c.fs.Root()) != nil
+}
+
+// LockNames locks the namespace until unlock is called.
+func (c *Coordinator) LockNames() (unlock func()) {
+	c.namesMu.Lock()
+	return c.namesMu.Unlock
+}

@@ -1,0 +1,168 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"lunar/datapath/protocol"
+)
+
+// An image is cold from its opening until the kernel has every extent map that its I/O needs: its own, and those of
+// the unfinished snapshots that it feeds or belongs to. Holders join and leave a cold image, but nothing accesses its
+// data, and nothing holds one of its ranges while it waits (MapBeforeUse).
+
+// failedMapTime is how long I/O fails with the error of an extent map before the map is read again. Nodes repeat a
+// refused call within that time, so they learn of the error.
+const failedMapTime = time.Second
+
+// warmUp is one try to read the extent maps of a cold image.
+type warmUp struct {
+	began time.Time
+	done  chan struct{}
+
+	// Set under image.mu before done is closed.
+	ended time.Time
+	err   error
+}
+
+// hasMaps reports whether the kernel has the extent maps that the image needs, and does not wait for them.
+func (im *image) hasMaps() bool {
+	lacksMaps := func(k *liveClone) bool { return !k.hasMaps() }
+	return im.c.hasExtentMap(im.file) && !slices.ContainsFunc(im.relatedClones(), lacksMaps)
+}
+
+// relatedClones returns the clones whose files the image's I/O accesses.
+func (im *image) relatedClones() []*liveClone {
+	if im.filledBy != nil {
+		return []*liveClone{im.filledBy}
+	}
+	return im.c.clones.of(im.id).all
+}
+
+// runningWarmUp returns the latest try. It starts one if there is none, or that has failed some time ago.
+func (im *image) runningWarmUp() *warmUp {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	if w := im.warmUp; w != nil && (w.err == nil || time.Since(w.ended) < failedMapTime) {
+		return w
+	}
+	w := &warmUp{began: time.Now(), done: make(chan struct{})}
+	im.warmUp = w
+	im.c.term.background.Go(func() {
+		defer close(w.done)
+		files := []*os.File{im.file}
+		for _, k := range im.relatedClones() {
+			files = append(files, k.source, k.target)
+		}
+		err := im.c.awaitExtentMaps(im.c.term.ctx, files...)
+		im.mu.Lock()
+		defer im.mu.Unlock()
+		w.ended = time.Now()
+		w.err = err
+		if err == nil {
+			im.startLoadingLocked() // first: LoadBeforeChange holds only once loading has started
+			im.cold.Store(false)
+		} else if im.c.term.ctx.Err() == nil {
+			im.c.opts.Log.Warn("extent map not read", "image", im.path, "err", err)
+		}
+	})
+	return w
+}
+
+// awaitWarm waits until the image is no longer cold. The caller holds no lock and no range.
+func (im *image) awaitWarm(ctx context.Context) error {
+	if !im.cold.Load() {
+		return nil
+	}
+	w := im.runningWarmUp()
+	if err := im.c.awaitMapEvent(ctx, w.done); err != nil {
+		return err
+	}
+	return w.err
+}
+
+// admitIO is awaitWarm for I/O. It refuses a node's call at once, with protocol.ErrLoading: the waiting calls of one
+// image would take all of the node's workers and connection slots. A node's call names the node or has a deadline.
+func (im *image) admitIO(ctx context.Context, call protocol.Call) error {
+	if !im.cold.Load() {
+		return nil
+	}
+	if _, limited := ctx.Deadline(); !limited && call.Once.Node == "" {
+		return explain(im.name(), "access", im.awaitWarm(ctx))
+	}
+	w := im.runningWarmUp()
+	select {
+	case <-w.done:
+		return explain(im.name(), "access", w.err)
+	default:
+		return explain(im.name(), "access", protocol.ErrLoading)
+	}
+}
+
+// admitCopy is admitIO for both images of a copy. ErrLoading always concerns the call's own image, the target.
+func admitCopy(ctx context.Context, call protocol.Call, source, target *image) error {
+	if err := target.admitIO(ctx, call); err != nil {
+		return err
+	}
+	err := source.admitIO(ctx, call)
+	if errors.Is(err, protocol.ErrLoading) {
+		return fmt.Errorf("the source %s is not ready: %w", source.name(), protocol.ErrUnsent)
+	}
+	return err
+}
+
+// enterIO is enterImage for a call that accesses the image's data: see admitIO.
+func (c *Coordinator) enterIO(ctx context.Context, call protocol.Call) (*image, error) {
+	im, err := c.enterImage(call)
+	if err != nil {
+		return nil, err
+	}
+	if err := im.admitIO(ctx, call); err != nil {
+		c.exit(&err)
+		return nil, err
+	}
+	return im, nil
+}
+
+// hasMaps reports whether the kernel has the extent maps of both files, and does not wait for them.
+func (k *liveClone) hasMaps() bool {
+	return k.warm.Load() || k.c.hasExtentMap(k.source) && k.c.hasExtentMap(k.target)
+}
+
+// awaitMaps must precede the steps of a clone whose source may be closed. The caller holds no lock.
+func (k *liveClone) awaitMaps(ctx context.Context) error {
+	if k.warm.Load() {
+		return nil
+	}
+	err := k.c.awaitExtentMaps(ctx, k.source, k.target)
+	if err == nil {
+		k.warm.Store(true)
+	}
+	return err
+}
+
+// finishWhenWarm is awaitMaps and finish.
+func (k *liveClone) finishWhenWarm(ctx context.Context) error {
+	if err := k.awaitMaps(ctx); err != nil {
+		return err
+	}
+	return k.finish(ctx)
+}
+
+// WaitingImages returns since when the I/O of open images has waited for an extent map, by their paths. An image of a
+// snapshot has its protocol.SnapshotPath. It only reads memory.
+func (c *Coordinator) WaitingImages() map[string]time.Time {
+	waiting := map[string]time.Time{}
+	for _, im := range c.images.all() {
+		im.mu.Lock()
+		if w := im.warmUp; w != nil && w.ended.IsZero() {
+			waiting[im.path] = w.began
+		}
+		im.mu.Unlock()
+	}
+	return waiting
+}

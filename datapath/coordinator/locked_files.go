@@ -1,0 +1,120 @@
+package coordinator
+
+import (
+	"context"
+	"os"
+	"slices"
+
+	"lunar/datapath/protocol"
+)
+
+// A change of the namespace waits for the extent maps that are being read of its files, and releases namesMu
+// meanwhile. The callers in this file hold namesMu. If a function returns nil, its files are not locked and stay so
+// until namesMu is released.
+
+// awaitUnlocked returns nil if no extent map of these files is being read. Else it waits as repeatAfter does.
+func (c *Coordinator) awaitUnlocked(ctx context.Context, ids ...protocol.ImageID) error {
+	for _, id := range ids {
+		if read := c.maps.of(id); read != nil {
+			return c.repeatAfter(func() error { return c.awaitMapEvent(ctx, read.done) })
+		}
+	}
+	return nil
+}
+
+// awaitRemovable is awaitUnlocked for the files at paths, which are about to be renamed, replaced or removed. It skips
+// folders, and open images, whose change is refused.
+func (c *Coordinator) awaitRemovable(ctx context.Context, paths ...string) error {
+	if c.maps.idle() {
+		return nil
+	}
+	var ids []protocol.ImageID
+	for _, p := range paths {
+		if id := c.tree.IDAt(p); !c.images.isOpen(id) {
+			ids = append(ids, id)
+		}
+	}
+	return c.awaitUnlocked(ctx, ids...)
+}
+
+// awaitSnapshotsAt is awaitUnlocked for the snapshots' files at or below paths, which are about to follow a rename or
+// to be marked as orphans.
+func (c *Coordinator) awaitSnapshotsAt(ctx context.Context, paths ...string) error {
+	if c.maps.idle() {
+		return nil
+	}
+	for _, p := range paths {
+		ids, err := c.snapshots.IDsAt(p)
+		if err == nil {
+			err = c.awaitUnlocked(ctx, ids...)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitRenamable is awaitUnlocked for all files that a rename changes.
+func (c *Coordinator) awaitRenamable(ctx context.Context, from, to string) error {
+	if err := c.awaitRemovable(ctx, from, to); err != nil {
+		return err
+	}
+	return c.awaitSnapshotsAt(ctx, from, to)
+}
+
+// awaitOrphans is awaitSnapshotsAt for a change that has filled a new image for p, and so must not start anew.
+func (c *Coordinator) awaitOrphans(ctx context.Context, p string) error {
+	return untilDone(func() error { return c.awaitSnapshotsAt(ctx, p) })
+}
+
+// awaitSnapshotRemovable is awaitUnlocked for the image p of a snapshot, or for all of its images. An unfinished
+// snapshot also has links to its sources.
+func (c *Coordinator) awaitSnapshotRemovable(ctx context.Context, name, p string) error {
+	if c.maps.idle() {
+		return nil
+	}
+	images, _ := c.snapshots.List(name) // the removal reports an error
+	var ids []protocol.ImageID
+	for _, s := range images {
+		if (p == "" || s.Path == p) && !c.images.isOpen(s.ID) {
+			ids = append(ids, s.ID)
+		}
+	}
+	if s := c.unfinished.named(name); s != nil {
+		for _, k := range s.clones {
+			if slices.Contains(ids, k.into) {
+				ids = append(ids, k.from)
+			}
+		}
+	}
+	return c.awaitUnlocked(ctx, ids...)
+}
+
+// requireExtentMap returns nil if the kernel has the extent map of f. Else it has the map read, and waits as
+// repeatAfter does.
+func (c *Coordinator) requireExtentMap(ctx context.Context, f *os.File) error {
+	if c.hasExtentMap(f) {
+		return nil
+	}
+	return c.repeatAfter(func() error { return c.awaitExtentMap(ctx, f) })
+}
+
+// awaitSources is awaitUnlocked for the sources of a snapshot, which get another link. The extent map of a source is
+// needed only if its last page is partial, or if the snapshot is finished under namesMu.
+func (s *snapshotBuilder) awaitSources(ctx context.Context, paths []string, open snapshotSource) error {
+	for _, p := range paths {
+		f, st, err := open(p)
+		if err != nil {
+			return explain(p, "open", err)
+		}
+		if err = s.c.awaitUnlocked(ctx, st.ID); err == nil && (s.locked && !s.early || st.Size%s.c.fs.PageSize() != 0) {
+			err = s.c.requireExtentMap(ctx, f)
+		}
+		_ = f.Close()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
