@@ -214,9 +214,9 @@ func (d coldDisk) checkRefusals(t *testing.T, v *volume, cold, warm protocol.Cal
 // A write needs the extent map of the snapshot's file too.
 func (d coldDisk) testInheritedSnapshot(t *testing.T) {
 	v := d.mountHeld(t, coordinator.Options{})
-	v.FinishInBackground()
-	d.awaitHeld(t, 2)
 	fed := d.attachAs(t, v, "n1", "fed")
+	d.awaitHeld(t, 2)
+	v.FinishInBackground()
 	write := begin(func() error { return v.Write(ctx, fed.Call, pattern(4096, 9), agedEnd-agedStride, false) })
 	d.attachAs(t, v, "n2", "fed")
 	d.attachAs(t, v, "n2", protocol.SnapshotPath("u", "fed"))

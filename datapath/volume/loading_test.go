@@ -38,6 +38,7 @@ func (c *loadingCoordinator) Mapped(context.Context, protocol.Call, int64) (bool
 func TestIOWaitsForALoadingImage(t *testing.T) {
 	im, fake := openGrantedWith(t, plainLane, Options{Redirected: MaxWriteWait, Queue: 4})
 	c := &loadingCoordinator{fakeCoordinator: fake}
+	defer c.ready.Store(true) // or a failure would keep the image open
 	if err := im.v.Follow(t.Context(), c); err != nil {
 		t.Fatal(err)
 	}
