@@ -188,6 +188,7 @@ func (mgr *Manager) TakeOffline(ctx context.Context, v *volumes.Volume, reason s
 		return fmt.Errorf("volume %s: %w: it has %s open", v.Name(), volume.ErrInUse, words.Count(images, "image"))
 	}
 	pt := mgr.Participant(v)
+	pt.awaitMapReads(ctx) // first: a node without a path is asked to hand over at once
 	pt.leaving.Store(true)
 	mgr.membership.ForgetPath(v.ID)
 	err := pt.HandOverAndWait(ctx, reason)

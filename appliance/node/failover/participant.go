@@ -71,6 +71,7 @@ type mountedTerm struct {
 	stopReason   string                   // if set, the term must end at once
 	tasksStopped bool                     // no new task may start
 	absent       map[string]chan struct{} // by member: wakes its expelWhenAbsent
+	postponed    *handOverRequest         // waits for extent maps; may be nil
 
 	wantWithheld  bool // a hold requires all layouts to be recalled
 	withheld      bool // all layouts are recalled
@@ -323,6 +324,9 @@ func (pt *Participant) step(ctx context.Context) error {
 	case stepGuardAgain:
 		return pt.guardMountAgain(f.own)
 	case stepHandOver:
+		if pt.postponeHandOver(f.own, f.req) {
+			return nil
+		}
 		return pt.handOver(ctx, f.own, f.req)
 	case stepTakeOver:
 		return pt.takeOver(ctx, f.won)
