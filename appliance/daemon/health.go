@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"crypto/x509"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"lunar/appliance/service/hostpaths"
 	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/sanpaths"
+	"lunar/datapath/protocol"
 )
 
 // hostPathGrace is how long a host's session may be missing. Tests shorten it.
@@ -63,7 +65,9 @@ func (d *Daemon) certificateFiles() []expiry.File {
 func (d *Daemon) problemSources() health.Sources {
 	p := d.parts
 	return health.Sources{
-		Node:    []health.NodeSource{p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems, d.fenceAgentProblems},
+		Node: []health.NodeSource{
+			p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems, d.fenceAgentProblems, d.extentMapProblems,
+		},
 		Cluster: []health.ClusterSource{p.hosts.Problems, p.expiry.ClusterProblems},
 	}
 }
@@ -102,6 +106,38 @@ func (d *Daemon) fenceAgentProblems() []api.Problem {
 	node := d.config.Node.Name
 	return []api.Problem{problemkind.FenceAgentMissing.Newf(problemkind.Subject{Name: node},
 		"node %s has no fence agent for %s", node, strings.Join(missing, ", "))}
+}
+
+// shortMapWait is how long an image may wait for its extent map before that is a problem.
+const shortMapWait = time.Second
+
+// extentMapProblems reports the images and handovers that wait while this node reads extent maps.
+func (d *Daemon) extentMapProblems() (problems []api.Problem) {
+	node := d.config.Node.Name
+	for _, w := range d.parts.failover.MapWaits() {
+		volume := w.Volume.Name()
+		for _, path := range slices.Sorted(maps.Keys(w.Images)) {
+			if time.Since(w.Images[path]) >= shortMapWait {
+				name := imageName(volume, path)
+				problems = append(problems, problemkind.ImageLoading.Newf(problemkind.Subject{Name: node, ID: name},
+					"image %s is fragmented, and its I/O waits while node %s reads its extent map", name, node))
+			}
+		}
+		if len(w.HandOver) > 0 {
+			problems = append(problems, problemkind.HandoverWaiting.Newf(problemkind.Subject{Name: node, ID: volume},
+				"node %s hands volume %s over once it has read the extent map of %s", node, volume,
+				strings.Join(w.HandOver, ", ")))
+		}
+	}
+	return problems
+}
+
+// imageName returns VOLUME/PATH, or VOLUME/PATH@SNAPSHOT for a protocol.SnapshotPath.
+func imageName(volume, path string) string {
+	if snapshot, image, ok := protocol.CutSnapshotPath(path); ok {
+		path = image + "@" + snapshot
+	}
+	return volume + "/" + path
 }
 
 // startMonitors runs the monitors until ctx ends. Hosts can log in by now.

@@ -33,11 +33,17 @@ type testCluster struct {
 // newTestCluster starts a cluster of n nodes on loopback addresses.
 func newTestCluster(t *testing.T, n int) *testCluster {
 	t.Helper()
-	before := runtime.GOMAXPROCS(4 + 4*n) // each engine's rings keep a P while they wait
-	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
 	file := filepath.Join(t.TempDir(), "lun")
 	must(t, os.WriteFile(file, nil, 0o600))
 	must(t, os.Truncate(file, 1<<30))
+	return newTestClusterOn(t, file, n)
+}
+
+// newTestClusterOn is newTestCluster with that file as the LUN.
+func newTestClusterOn(t *testing.T, file string, n int) *testCluster {
+	t.Helper()
+	before := runtime.GOMAXPROCS(4 + 4*n) // each engine's rings keep a P while they wait
+	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
 	c := &testCluster{file: file}
 	for i := range n {
 		loop, err := loopdev.Attach(file, loopdev.Options{})

@@ -97,6 +97,10 @@ var (
 var (
 	ImagesOverpromised = define("images-overpromised", "images/promised", notice, api.PageImages,
 		"images", "watch the free space: thin images fill a volume as guests write")
+	ImageLoading = define("image-loading", "node/{name}/loading/{id}", warning, api.PageImages,
+		"{id}", "wait; to shorten the next such wait: lunarctl volume repair VOLUME --no-check --defragment {id}")
+	HandoverWaiting = define("handover-waiting", "node/{name}/handover/{id}", warning, api.PageVolumes,
+		"{id}", "wait; hosts are served meanwhile")
 	SnapshotStalled = define("snapshot-stalled", "volume/{name}/snapshot/{id}", critical, api.PageImages,
 		"{name}", "make room on the volume, or: lunarctl snapshot delete {name}@{id} --force")
 	MoveFailed = define("move-failed", "moves/{name}/failed", warning, api.PageImages,
