@@ -21,6 +21,8 @@ var limitConstants = map[string]string{
 	"characters of a volume's name":                          "appliance/service/volumeops.maxVolumeName",
 	"files that an image list covers":                        "datapath/filesystem.maxImages",
 	"largest image, if the file system allows it":            "datapath/layout.MaxSize",
+	"extent maps that are read at once on a volume":          "datapath/coordinator.maxMapReads",
+	"wait for extent maps before a volume goes offline":      "appliance/node/failover.offlineMapWait",
 	"smallest allocation unit":                               "datapath/protocol.MinAllocationUnit",
 	"largest allocation unit":                                "datapath/protocol.MaxAllocationUnit",
 	"images of a volume with a hook or an exemption":         "appliance/cluster/records.MaxImageSettings",
