@@ -253,7 +253,7 @@ func (d coldDisk) testChanges(t *testing.T) {
 		{"delete snapshot", snapshot, func(v *volume) error { return v.DeleteSnapshot(ctx, v.meta(), "s", "") }},
 		{"delete unfinished", "fed", func(v *volume) error { return v.DeleteSnapshot(ctx, v.meta(), "u", "") }},
 		{"orphan", snapshot, func(v *volume) error {
-			return errors.Join(v.RenameUnlocked("aged", "b"), v.Create(ctx, v.meta(), "aged", size), v.Delete(ctx, v.meta(), "b"))
+			return errors.Join(v.RenameUnlocked("aged", "b"), v.Create(ctx, v.meta(), "aged", size))
 		}},
 		{"grow", "", func(v *volume) error { return v.Resize(ctx, v.meta(), "aged", 2*agedEnd, false) }},
 		{"clone", "", func(v *volume) error { return v.Clone(ctx, v.meta(), "aged", "b") }},

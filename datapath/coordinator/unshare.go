@@ -152,8 +152,8 @@ func (s *unshareTracker) recheckPostponed(open []string) {
 
 // checkSharing updates the layout, window by window, and then the reflink flag.
 func (im *image) checkSharing(ctx context.Context) error {
-	if im.cold.Load() && im.currentLayout().Is(protocol.Everywhere, isWithheld) { // loading finds out; the other images must not wait for that
-		return nil
+	if im.cold.Load() && im.currentLayout().Is(protocol.Everywhere, isWithheld) {
+		return nil // loading finds out later, and the other images must not wait for that
 	}
 	if im.spreads() {
 		return im.checkSpreading(ctx)

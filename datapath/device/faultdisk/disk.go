@@ -118,7 +118,8 @@ func (d *Disk) Outcome(t testing.TB) Outcome {
 	return d.send(t, controlMessage{Query: true})
 }
 
-// Heal ends the failing and holding of requests, and returns the outcome so far. Unlike Set, it does not flush the cache.
+// Heal ends the failing and holding of requests, and returns the outcome so far. Unlike Set, it does not flush
+// the cache.
 func (d *Disk) Heal(t testing.TB) Outcome {
 	t.Helper()
 	return d.send(t, controlMessage{Heal: true})
