@@ -43,36 +43,6 @@ type FileRef struct {
 	ID   protocol.ImageID
 }
 
-// Compare is MapSnapshot for any two files, whose sizes may differ. Without a base, all data counts as changed.
-// file may be written meanwhile; the result then lacks at most what those writes change. base must not change.
-func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (out SnapshotMap, err error) {
-	if err := c.term.enter(); err != nil {
-		return out, err
-	}
-	defer c.exit(&err)
-	var before *layout.Layout
-	var baseSize int64
-	if base.Path != "" {
-		if before, baseSize, err = c.layoutOf(ctx, base, true); err != nil {
-			return out, err
-		}
-	}
-	after, size, err := c.layoutOf(ctx, file, false)
-	if err != nil {
-		return out, err
-	}
-	empty, err := layout.New(after.Size(), nil)
-	if err != nil {
-		return out, err
-	}
-	out.Data = changesBetween(empty, after)
-	if out.Changes = out.Data; before != nil {
-		out.Changes = changesBetween(before, after)
-		out.AllowForResize(size, baseSize)
-	}
-	return out, nil
-}
-
 // FindData returns the parts of ranges in which a file may have bytes other than zero, in order. Each part begins with
 // such a byte. Unlike Compare, it uses neither FIEMAP nor a layout, so it can check a copy that was made by them.
 func (c *Coordinator) FindData(
@@ -120,25 +90,6 @@ func (c *Coordinator) openComplete(ctx context.Context, ref FileRef) (*os.File, 
 		return nil, 0, err
 	}
 	return f, st.Size, nil
-}
-
-// layoutOf maps a file, and returns its size. Blocks that have no place on the disk yet are withheld. If the file
-// is unchanging, its holes are confirmed.
-func (c *Coordinator) layoutOf(ctx context.Context, ref FileRef, unchanging bool) (*layout.Layout, int64, error) {
-	f, size, err := c.openComplete(ctx, ref)
-	if err != nil {
-		return nil, 0, err
-	}
-	defer func() { _ = f.Close() }()
-	var extents []layout.Extent
-	if err := c.visitExtents(ctx, f, size, func(e layout.Extent) { extents = append(extents, e) }); err != nil {
-		return nil, 0, explain(ref.Path, "compare", err)
-	}
-	l, err := layout.New(layout.Sectors(size), extents)
-	if err == nil && unchanging {
-		err = explain(ref.Path, "compare", c.confirmHoles(ctx, f, l))
-	}
-	return l, size, err
 }
 
 // AllowForResize corrects Changes for a base of another size, which its reader cuts or fills with zeroes. The

@@ -10,13 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
-	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
-
-// extentsPerCheck bounds the work of visitExtents between two looks at its context and the term.
-const extentsPerCheck = 4096
 
 // SnapshotSpace returns the bytes that deleting all the listed snapshots would free, and for each
 // group those that deleting that group alone would. It reads the extents of all files. I/O goes on
@@ -65,24 +61,6 @@ func (c *Coordinator) addBlocks(ctx context.Context, to *catalog.BlockSet, f *os
 			to.Add(layout.Range{Off: e.DevOff, Len: e.Len})
 		}
 	})
-}
-
-// visitExtents calls visit for each extent of a file, in order. It stops when ctx or the term ends,
-// since a handover and a node's next connection wait for calls.
-func (c *Coordinator) visitExtents(ctx context.Context, f *os.File, size int64, visit func(layout.Extent)) error {
-	for rest := (layout.Range{Len: size}); rest.Len > 0; {
-		extents, front, err := filesystem.FirstExtents(f, rest, extentsPerCheck)
-		c.fs.CrashPoint("extents visited")
-		// A bad sector in one file's block map must not end the term at each look at the status.
-		if err = errors.Join(filesystem.AsReadError(err), c.term.checkActive(ctx)); err != nil {
-			return err
-		}
-		for _, e := range extents {
-			visit(e)
-		}
-		rest = layout.Range{Off: front.End(), Len: rest.Len - front.Len}
-	}
-	return nil
 }
 
 // exclusiveBytes returns how many bytes an image of a snapshot shares with no other file, or 0 if it

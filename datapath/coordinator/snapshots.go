@@ -6,12 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/filesystem"
-	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 
@@ -217,77 +215,4 @@ func (s *snapshotBuilder) takeAnew(ctx context.Context, p string) error {
 		return err
 	}
 	return s.conclude()
-}
-
-// Diff returns, in order, the ranges of an image whose blocks two snapshots do not share. A range
-// rewritten with the same data counts as different.
-func (c *Coordinator) Diff(ctx context.Context, p, from, to string) (changed []layout.Range, err error) {
-	changes, err := c.Changes(ctx, p, from, to)
-	for _, d := range changes {
-		if n := len(changed); n > 0 && changed[n-1].End() == d.Off {
-			changed[n-1].Len += d.Len
-			continue
-		}
-		changed = append(changed, d.Range)
-	}
-	return changed, err
-}
-
-// Change is a range that differs between two snapshots of an image.
-type Change struct {
-	layout.Range
-	// New means that the range had no data before. Parts that still read as zeroes, such as
-	// preallocated blocks, have not changed.
-	New bool
-}
-
-// Changes is like Diff, with details for callers that narrow the result down by reading.
-func (c *Coordinator) Changes(ctx context.Context, p, from, to string) (changes []Change, err error) {
-	if err := c.term.enter(); err != nil {
-		return nil, err
-	}
-	defer c.exit(&err)
-	before, err := c.snapshotLayout(ctx, protocol.Snapshot{Name: from, Path: p})
-	if err != nil {
-		return nil, err
-	}
-	after, err := c.snapshotLayout(ctx, protocol.Snapshot{Name: to, Path: p})
-	if err != nil {
-		return nil, err
-	}
-	return changesBetween(before, after), nil
-}
-
-func changesBetween(before, after *layout.Layout) (changes []Change) {
-	for d := range layout.Diff(before, after) {
-		if sameContent(d.Before, d.After) {
-			continue
-		}
-		x := Change{layout.Range{Off: d.After.FileOff, Len: d.After.Len}, d.Before.State.Zero()}
-		if n := len(changes); n > 0 && changes[n-1].End() == x.Off && changes[n-1].New == x.New {
-			changes[n-1].Len += x.Len
-			continue
-		}
-		changes = append(changes, x)
-	}
-	return changes
-}
-
-// sameContent reports whether two extents of the same range are certain to have equal content.
-func sameContent(a, b layout.Extent) bool {
-	if a.State.Zero() && b.State.Zero() {
-		return true
-	}
-	return a.State.Readable() && b.State.Readable() && a.DevOff == b.DevOff
-}
-
-func (c *Coordinator) comparableLayout(ctx context.Context, f *os.File, p string, size int64) (*layout.Layout, error) {
-	var extents []layout.Extent
-	if err := c.visitExtents(ctx, f, size, func(e layout.Extent) { extents = append(extents, e) }); err != nil {
-		return nil, explain(p, "compare", err)
-	}
-	if slices.ContainsFunc(extents, func(e layout.Extent) bool { return e.State == layout.Withheld }) {
-		return nil, explain(p, "compare", fmt.Errorf("%w: the file system does not tell where all of its blocks are", ErrUnsupported))
-	}
-	return layout.New(layout.Sectors(size), extents)
 }
