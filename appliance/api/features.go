@@ -71,6 +71,8 @@ const (
 	// FeatureReplicaGuard means that a node keeps hosts from writing to both sites of a replica, and a replica's
 	// Strict, Confirm and NewIdentity.
 	FeatureReplicaGuard = "replica-guard"
+	// FeatureSnapshotMeasure means the route of MeasureSnapshots, and lists that do not measure large snapshots.
+	FeatureSnapshotMeasure = "snapshot-measure"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -123,6 +125,7 @@ var abilities = map[string]string{
 	FeatureImageMove:           "move an image to another volume",
 	FeatureClusterResets:       "abort its commands when a LUN is reset through another node",
 	FeatureReplicaGuard:        "keep hosts from writing to both sites of a replica",
+	FeatureSnapshotMeasure:     "measure snapshots on request",
 }
 
 // ImpliedFeatures returns the features of release 5f3984c, which has them but names none. It is the first

@@ -28,7 +28,7 @@ type Image struct {
 
 	Unreadable bool `json:"unreadable,omitempty"` // its inode is damaged: sizes and time are unknown
 
-	Extents int  `json:"extents,omitempty"` // known only while it is in use
+	Extents int  `json:"extents,omitempty"` // of its file; in a list or on ext4, only while it is in use
 	Crowded bool `json:"crowded,omitempty"` // it has so many extents that defragmenting it pays
 
 	RestoredFrom string `json:"restoredFrom,omitempty"` // in the result of a restore: the point and its folder, in words

@@ -58,6 +58,7 @@ const (
 	NoteSnapshotSplit    MoveNoteKind = "snapshot-split"   // it has other images too
 	NoteSnapshotStays    MoveNoteKind = "snapshot-stays"   // on the source
 	NoteSnapshotExpiry   MoveNoteKind = "snapshot-expiry"  // its schedule no longer deletes it
+	NoteSnapshotSpace    MoveNoteKind = "snapshot-space"   // it is not measured, so the bytes leave it out
 	NoteLeavesSchedule   MoveNoteKind = "leaves-schedule"  // a loss unless another takes over
 	NoteScheduleSource   MoveNoteKind = "schedule-source"  // a schedule's source would have no image
 	NoteEntersSchedule   MoveNoteKind = "enters-schedule"  // at the destination

@@ -43,6 +43,11 @@ type Snapshot struct {
 	Unfinished bool   `json:"unfinished,omitempty"` // it does not share all of the image's blocks yet
 	Stalled    string `json:"stalled,omitempty"`    // why it cannot be finished for now
 
+	// Unmeasured means that Exclusive is not known, and is Size as an upper bound.
+	Unmeasured bool `json:"unmeasured,omitempty"`
+	// Measured is set if Exclusive is from an earlier measurement. It may have changed since.
+	Measured time.Time `json:"measured,omitzero"`
+
 	// ImageNow is the VOLUME/PATH of an image that was renamed or moved, and has left a backup's snapshot behind.
 	// Only the list of all volumes has it, and not for a token that is limited to some.
 	ImageNow string `json:"image_now,omitempty"`
@@ -89,6 +94,12 @@ func SplitSnapshot(name string) (volume, path, snapshot string, err error) {
 // Snapshots lists the snapshots of a volume, or of all volumes if the name is empty.
 func (c *snapshotClient) Snapshots(ctx context.Context, volume string) ([]Snapshot, error) {
 	return call[[]Snapshot](ctx, &c.requestSender, http.MethodGet, "/v1/snapshots?volume="+url.QueryEscape(volume), nil)
+}
+
+// SnapshotEntries is Snapshots for callers that do not need Exclusive. Nothing is measured for it.
+func (c *snapshotClient) SnapshotEntries(ctx context.Context, volume string) ([]Snapshot, error) {
+	path := "/v1/snapshots?brief=true&volume=" + url.QueryEscape(volume)
+	return call[[]Snapshot](ctx, &c.requestSender, http.MethodGet, path, nil)
 }
 
 // CreateSnapshot takes a snapshot.

@@ -11,7 +11,8 @@ type SnapshotSpace struct {
 	Volume    string          `json:"volume"`
 	Snapshots int             `json:"snapshots"`
 	Held      int64           `json:"held"`              // bytes that deleting them all would free
-	Measured  time.Time       `json:"measured,omitzero"` // zero: that took too long, and no bytes are known
+	Measured  time.Time       `json:"measured,omitzero"` // zero: not measured, and no bytes are known
+	Cached    bool            `json:"cached,omitempty"`  // the bytes are from an earlier measurement
 	Owners    []SnapshotOwner `json:"owners"`
 }
 
@@ -32,10 +33,17 @@ type SnapshotOwner struct {
 	Held        int64    `json:"held"`                  // bytes that deleting only these would free
 }
 
-// SnapshotSpaceLimit is the longest time for which a node measures the snapshots of a volume.
+// SnapshotSpaceLimit is the longest time for which a coordinator without FeatureSnapshotMeasure measures a volume.
 const SnapshotSpaceLimit = 30 * time.Second
 
-// SnapshotSpace returns what a volume's snapshots hold. Its coordinator reads all extents for it.
+// SnapshotSpace returns what a volume's snapshots hold. If the volume has many extents, the bytes are those of the
+// last MeasureSnapshots, or unknown.
 func (c *snapshotClient) SnapshotSpace(ctx context.Context, volume string) (SnapshotSpace, error) {
 	return call[SnapshotSpace](ctx, &c.requestSender, http.MethodGet, volumePath(volume)+"/snapshot-space", nil)
+}
+
+// MeasureSnapshots reads the extents of all files of a volume, and returns what its snapshots hold. Lists show the
+// result until the next measurement, or until the coordinator changes.
+func (c *snapshotClient) MeasureSnapshots(ctx context.Context, volume string) (SnapshotSpace, error) {
+	return call[SnapshotSpace](ctx, &c.requestSender, http.MethodPost, volumePath(volume)+"/snapshot-space", nil)
 }

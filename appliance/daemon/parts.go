@@ -236,7 +236,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		Exports: p.exports, Images: p.images, Hooks: p.hooks,
 	})
 	p.snapshotSpace = snapshotspace.NewService(snapshotspace.Deps{
-		DB: d.db, Peers: p.peers, Volumes: p.volumes, Failover: p.failover,
+		DB: d.db, Peers: p.peers, Volumes: p.volumes, Failover: p.failover, Jobs: p.jobs,
 	})
 	p.transfers = transfer.NewService(transfer.Deps{
 		Node: d.config.Node.Name, Log: d.log, Jobs: p.jobs, Socket: d.config.Socket,

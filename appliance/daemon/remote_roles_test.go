@@ -37,7 +37,7 @@ var whoMayCall = map[string]string{
 		PUT targets/*/allow/*, DELETE targets/*/allow/*, PUT limits/*, DELETE limits/*`,
 	"viewer operator admin": `GET status, GET history, GET top, GET nodes/*, GET heartbeats, GET schedules, GET schedules/*,
 		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*, GET hosts`,
-	"operator admin": `GET trace/io, POST backups, DELETE backups/*,
+	"operator admin": `GET trace/io, POST backups, DELETE backups/*, POST volumes/*/snapshot-space,
 		POST replicas/*/run, POST replicas/*/test, DELETE replicas/*/test`,
 	"admin": `
 		GET disks, POST volumes, DELETE volumes/*, POST volumes/*/rename, POST volumes/*/redirect, POST volumes/*/move,

@@ -1,10 +1,13 @@
 package daemon
 
 import (
+	"fmt"
 	"reflect"
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
+	"lunar/datapath/filesystem"
 )
 
 // Two snapshots share the blocks of a deleted image, so neither has them exclusively.
@@ -48,4 +51,53 @@ func TestSnapshotSpace(t *testing.T) {
 	b.awaitStatus("the snapshots' space", func(s *api.Status) bool {
 		return len(s.Snapshots) == 1 && s.Snapshots[0].Held == 2*size
 	})
+}
+
+func TestLargeSnapshotIsMeasuredOnRequest(t *testing.T) {
+	const image, extents = "Volume1/large", filesystem.FewExtents + 100
+	b, _ := newBackupNode(t)
+	ctx := t.Context()
+	_, err := b.client.SetAllocationUnit(ctx, "Volume1", api.SetAllocationUnit{Bytes: 4 << 10})
+	must(t, err)
+	_, err = b.client.CreateImage(ctx, api.CreateImage{Image: image, Size: extents * 8 << 10})
+	must(t, err)
+	_, err = b.client.CreateTarget(ctx, iqn)
+	must(t, err)
+	_, err = b.client.Map(ctx, iqn, api.Map{Image: image})
+	must(t, err)
+	var writes []string
+	for i := range extents {
+		writes = append(writes, fmt.Sprintf("aio_write -q -P 7 %dk 4k", 8*i))
+	}
+	must(t, qemuIO(t, b.portal(), "", append(writes, "aio_flush")...))
+	_, err = b.client.CreateSnapshot(ctx, api.CreateSnapshot{Name: "s", Images: []string{image}, Wait: true})
+	must(t, err)
+	if im, err := b.client.Image(ctx, image); err != nil || im.Extents != extents {
+		t.Errorf("%+v, %v", im, err)
+	}
+	look := func() (api.Snapshot, api.SnapshotSpace) {
+		all, err := b.client.Snapshots(ctx, "Volume1")
+		must(t, err)
+		space, err := b.client.SnapshotSpace(ctx, "Volume1")
+		must(t, err)
+		return all[0], space
+	}
+	if s, space := look(); !s.Unmeasured || s.Exclusive != s.Size || !space.Measured.IsZero() || space.Snapshots != 1 {
+		t.Errorf("before a measurement: %+v, %+v", s, space)
+	}
+	must(t, qemuIO(t, b.portal(), "", "write -P 8 0 4k"))
+	measured, err := b.client.MeasureSnapshots(ctx, "Volume1")
+	must(t, err)
+	s, space := look()
+	if s.Unmeasured || s.Exclusive != 4096 || !s.Measured.Equal(measured.Measured) ||
+		!space.Cached || space.Held != 4096 || space.Owners[0].Held != 4096 {
+		t.Errorf("after a measurement: %+v, %+v", s, space)
+	}
+	if all, err := b.client.SnapshotEntries(ctx, "Volume1"); err != nil || !all[0].Unmeasured {
+		t.Errorf("entries: %+v, %v", all, err)
+	}
+	apitest.WantRefusal(t, b.client.DeleteSnapshot(ctx, "Volume1@s", false), api.Refused, "data that nothing else has")
+	_, err = b.client.CreateSnapshot(ctx, api.CreateSnapshot{Name: "t", Images: []string{image}})
+	must(t, err)
+	must(t, b.client.DeleteSnapshot(ctx, "Volume1@t", false))
 }

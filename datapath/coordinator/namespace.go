@@ -177,6 +177,7 @@ func (c *Coordinator) List(_ context.Context) (_ []protocol.Stat, err error) {
 	slices.SortFunc(found, func(a, b protocol.Stat) int { return strings.Compare(a.Path, b.Path) })
 	for i := range found {
 		c.images.addOpenStats(&found[i])
+		c.countListedExtents(&found[i])
 	}
 	return found, nil
 }
@@ -194,6 +195,7 @@ func (c *Coordinator) Stat(_ context.Context, p string) (s protocol.Stat, err er
 			}
 		}
 		c.images.addOpenStats(&s)
+		c.countExtents(f, &s)
 		return f.Close()
 	})
 	return s, err

@@ -88,6 +88,9 @@ func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (_ 
 		return SnapshotMap{}, err
 	}
 	defer file.close()
+	if err := errors.Join(base.awaitMap(ctx), file.awaitMap(ctx)); err != nil {
+		return SnapshotMap{}, err
+	}
 	release, err := c.takeSlot(ctx, comparisonSlots)
 	if err != nil {
 		return SnapshotMap{}, err
@@ -194,6 +197,14 @@ type versionCursor struct {
 }
 
 func (v *versionCursor) close() { _ = v.f.Close() }
+
+// awaitMap waits until the kernel has the file's extent map. v may be nil.
+func (v *versionCursor) awaitMap(ctx context.Context) error {
+	if v == nil {
+		return nil
+	}
+	return explain(v.path, "compare", v.c.loadExtentMap(ctx, v.f))
+}
 
 func (v *versionCursor) end() int64 { return layout.Sectors(v.size) }
 

@@ -1,8 +1,11 @@
 package coordinator
 
 import (
+	"context"
+
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
 )
 
 // The bounds of maps.
@@ -49,4 +52,9 @@ func BuildMap(n int, look func(*SnapshotMap)) SnapshotMap {
 		look(&b.SnapshotMap)
 	}
 	return b.SnapshotMap
+}
+
+// MeasureInWindows is MeasureSnapshots with another window.
+func (c *Coordinator) MeasureInWindows(groups map[string][]protocol.Snapshot, window int) (HeldSpace, error) {
+	return c.measureSnapshots(context.Background(), groups, window)
 }

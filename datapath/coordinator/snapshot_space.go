@@ -4,79 +4,240 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
+	"slices"
+	"time"
 
-	"golang.org/x/sys/unix"
-
-	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/internal/pace"
 )
 
-// SnapshotSpace returns the bytes that deleting all the listed snapshots would free, and for each
-// group those that deleting that group alone would. It reads the extents of all files. I/O goes on
-// meanwhile, so the result is of no single instant.
-func (c *Coordinator) SnapshotSpace(
-	ctx context.Context, groups [][]protocol.Snapshot,
-) (total int64, alone []int64, err error) {
-	if err := c.term.enter(); err != nil {
-		return 0, nil, err
-	}
-	defer c.exit(&err)
-	live, err := c.fs.Walk(".")
-	var images catalog.BlockSet
-	for _, st := range live {
-		if err == nil && !st.Unreadable() {
-			f, openErr := c.fs.Open(st.Path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
-			err = c.addBlocks(ctx, &images, f, st.Size, openErr)
-		}
-	}
-	sets := make([]catalog.BlockSet, len(groups))
-	for i, group := range groups {
-		for _, s := range group {
-			if err == nil {
-				f, _, openErr := c.snapshots.OpenImage(s.Name, s.Path)
-				err = c.addBlocks(ctx, &sets[i], f, s.Size, openErr)
-			}
-		}
-	}
-	if err != nil {
-		return 0, nil, fmt.Errorf("measure snapshots: %w", err)
-	}
-	total, alone = catalog.BytesBeyond(images, sets)
-	return total, alone, nil
+// Lists and the status measure snapshots only within an extentBudget, and never start more. Beyond that budget they
+// repeat what the last MeasureSnapshots of the term has found.
+
+// The size of an extentBudget.
+const (
+	quickExtents = 16384
+	quickFiles   = 2048
+	quickPage    = 256 // extents that are read between two looks at the budget
+
+	// XFS looks each extent up in its tree of reference counts, which may take a disk read for each. So time
+	// counts too, but only after timelessExtents: the figures of small images do not depend on the load.
+	quickTime       = 500 * time.Millisecond
+	timelessExtents = 1024
+)
+
+// measureRate is how many extents MeasureSnapshots reads in a second. That takes about half of a core.
+const measureRate = 250_000
+
+// measurementSlot lets one MeasureSnapshots run in this process at a time.
+var measurementSlot = make(chan struct{}, 1)
+
+var errOverBudget = errors.New("too many extents to read at once")
+
+// extentBudget bounds the work of a call that must answer at once.
+type extentBudget struct {
+	files, extents int // spent
+	deadline       time.Time
 }
 
-// addBlocks adds the blocks of f and closes it. err is from opening it: it may just have been deleted.
-func (c *Coordinator) addBlocks(ctx context.Context, to *catalog.BlockSet, f *os.File, size int64, err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	} else if err != nil {
+func newExtentBudget() *extentBudget { return &extentBudget{deadline: time.Now().Add(quickTime)} }
+
+// admit counts a file without reading its extent map. It returns errOverBudget if that map is too large.
+func (b *extentBudget) admit(m *filesystem.Mount, f *os.File) error {
+	b.files++
+	if err := b.spend(0); err != nil {
+		return err
+	}
+	many, err := m.HasManyExtents(f)
+	if many {
+		return errOverBudget
+	}
+	return filesystem.AsReadError(err)
+}
+
+// spend counts extents that were read. These can be far more than a map has entries, since XFS splits an entry
+// wherever a part of it is shared.
+func (b *extentBudget) spend(extents int) error {
+	b.extents += extents
+	if b.files > quickFiles || b.extents > quickExtents || b.extents > timelessExtents && time.Now().After(b.deadline) {
+		return errOverBudget
+	}
+	return nil
+}
+
+// HeldSpace is what the snapshots of a volume hold. I/O goes on during a measurement, so it is of no single instant.
+type HeldSpace struct {
+	Measured time.Time        // when the measurement began; zero if there is none
+	Cached   bool             // that measurement was an earlier call's
+	Total    int64            // bytes that deleting all snapshots would free
+	Alone    map[string]int64 // by group, the bytes that deleting only that group would free
+
+	exclusive map[protocol.ImageID]int64 // of the finished images of snapshots
+}
+
+// SnapshotSpace measures the groups of snapshots if the volume has few extents. Otherwise it returns the last result
+// of MeasureSnapshots, or the zero value.
+func (c *Coordinator) SnapshotSpace(
+	ctx context.Context, groups map[string][]protocol.Snapshot,
+) (held HeldSpace, err error) {
+	if err := c.term.enter(); err != nil {
+		return HeldSpace{}, err
+	}
+	defer c.exit(&err)
+	budget := newExtentBudget()
+	scan := spaceScan{c: c, page: quickPage, window: scanWindow, budget: budget, spend: budget.spend}
+	if held, err = scan.run(ctx, groups); !errors.Is(err, errOverBudget) {
+		return held, err
+	}
+	if last := c.lastSpace.Load(); last != nil {
+		held = *last
+		held.Cached = true
+	}
+	return held, nil
+}
+
+// MeasureSnapshots reads the extents of all files at a limited rate, and keeps the result for SnapshotSpace and
+// Snapshots. It waits for the measurements of other volumes.
+func (c *Coordinator) MeasureSnapshots(ctx context.Context, groups map[string][]protocol.Snapshot) (HeldSpace, error) {
+	return c.measureSnapshots(ctx, groups, scanWindow)
+}
+
+func (c *Coordinator) measureSnapshots(
+	ctx context.Context, groups map[string][]protocol.Snapshot, window int,
+) (held HeldSpace, err error) {
+	if err := c.term.enter(); err != nil {
+		return HeldSpace{}, err
+	}
+	defer c.exit(&err)
+	release, err := c.takeSlot(ctx, measurementSlot)
+	if err != nil {
+		return HeldSpace{}, err
+	}
+	defer release()
+	pacer := pace.New(measureRate)
+	spend := func(extents int) error { return pacer.Wait(ctx, int64(extents)) }
+	scan := spaceScan{c: c, page: extentsPerCheck, window: window, spend: spend}
+	if held, err = scan.run(ctx, groups); err == nil {
+		c.lastSpace.Store(&held)
+	}
+	return held, err
+}
+
+// fillExclusive sets Exclusive, Measured and Unmeasured of the finished snapshots that users see. It fails only when
+// ctx or the term ends.
+func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot) error {
+	budget, last := newExtentBudget(), c.lastSpace.Load()
+	for i := range all {
+		s := &all[i]
+		if s.Unfinished || protocol.IsReplicaSnapshot(s.Name) {
+			continue
+		}
+		var err error
+		if s.Exclusive, err = c.exclusiveBytes(ctx, *s, budget); err == nil {
+			continue
+		}
+		if err := c.term.checkActive(ctx); err != nil {
+			return err
+		}
+		s.SetUnmeasured()
+		if last == nil {
+			continue
+		}
+		if bytes, known := last.exclusive[s.ID]; known {
+			s.Exclusive = bytes
+			s.Measured = last.Measured.UnixNano()
+			s.Unmeasured = false
+		}
+	}
+	return nil
+}
+
+// exclusiveBytes returns how many bytes an image of a snapshot shares with no other file, or errOverBudget.
+func (c *Coordinator) exclusiveBytes(ctx context.Context, s protocol.Snapshot, b *extentBudget) (n int64, err error) {
+	if err := b.spend(0); err != nil {
+		return 0, err
+	}
+	f, _, err := c.snapshots.OpenImage(s.Name, s.Path)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = f.Close() }()
+	if err := b.admit(c.fs, f); err != nil {
+		return 0, err
+	}
+	before := b.extents
+	err = c.visitPages(ctx, f, s.Size, quickPage, func(page []layout.Extent) error {
+		n += exclusiveIn(page)
+		if err := b.spend(len(page)); err != nil || b.extents-before <= filesystem.FewExtents {
+			return err
+		}
+		return errOverBudget // leaves the rest of the budget to other files
+	})
+	return n, err
+}
+
+func isExclusive(e layout.Extent) bool { return e.State != layout.Shared }
+
+func exclusiveIn(extents []layout.Extent) (n int64) {
+	for _, e := range extents {
+		if isExclusive(e) {
+			n += e.Len
+		}
+	}
+	return n
+}
+
+var errFoundExclusive = errors.New("found an extent that no other file has")
+
+// HasExclusive reports whether the image p of a snapshot, or with an empty p any of its images, has a block that no
+// other file has. It reads only those files, up to the first such block, and uses no earlier measurement. An unfinished
+// snapshot counts as having one, a missing snapshot as having none, and an unreadable image is an error.
+func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found bool, err error) {
+	if err := c.term.enter(); err != nil {
+		return false, err
+	}
+	defer c.exit(&err)
+	if err := protocol.CheckSnapshotName(name); err != nil {
+		return false, err
+	}
+	all, err := c.snapshots.ListWhole(name)
+	for _, s := range all {
+		if err != nil || p != "" && s.Path != p {
+			continue
+		}
+		if s.Unfinished {
+			return true, nil
+		}
+		if err = c.findExclusive(ctx, s); errors.Is(err, errFoundExclusive) {
+			return true, nil
+		}
+	}
+	if errors.Is(err, os.ErrNotExist) && len(all) == 0 {
+		return false, nil
+	}
+	return false, explainOf("snapshot "+name, "examine", err)
+}
+
+// findExclusive returns errFoundExclusive at the first extent that is not shared.
+func (c *Coordinator) findExclusive(ctx context.Context, s protocol.Snapshot) error {
+	f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
+	if err != nil {
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	return c.visitExtents(ctx, f, size, func(e layout.Extent) {
-		if e.State != layout.Withheld {
-			to.Add(layout.Range{Off: e.DevOff, Len: e.Len})
+	if st.ID != s.ID {
+		return fmt.Errorf("image %s: %w: another file has that name now", s.Path, ErrNotFound)
+	}
+	if err := c.loadExtentMap(ctx, f); err != nil {
+		return err
+	}
+	return c.visitPages(ctx, f, s.Size, extentsPerCheck, func(page []layout.Extent) error {
+		if slices.ContainsFunc(page, isExclusive) {
+			return errFoundExclusive
 		}
+		return nil
 	})
-}
-
-// exclusiveBytes returns how many bytes an image of a snapshot shares with no other file, or 0 if it
-// cannot be read. It fails only when ctx or the term ends.
-func (c *Coordinator) exclusiveBytes(ctx context.Context, s protocol.Snapshot) (n int64, err error) {
-	f, _, err := c.snapshots.OpenImage(s.Name, s.Path)
-	if err == nil {
-		defer func() { _ = f.Close() }()
-		err = c.visitExtents(ctx, f, s.Size, func(e layout.Extent) {
-			if e.State == layout.Written || e.State == layout.Unwritten {
-				n += e.Len
-			}
-		})
-	}
-	if err != nil {
-		return 0, c.term.checkActive(ctx)
-	}
-	return n, nil
 }

@@ -13,8 +13,9 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// Snapshots describes every image of every snapshot on the volume, by name and path. It leaves
-// Exclusive at 0 for those of replicas, which are many, and are not shown.
+// Snapshots describes every image of every snapshot on the volume, by name and path. It reads only few extents, so
+// Exclusive may be dated or unmeasured. It leaves Exclusive at 0 for those of replicas, which are many, and are not
+// shown.
 func (c *Coordinator) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
 	return c.listSnapshots(ctx, c.snapshots.Names, true)
 }
@@ -54,11 +55,8 @@ func (c *Coordinator) listSnapshots(
 		}
 		all = append(all, some...)
 	}
-	for i := range all {
-		if !exclusive || all[i].Unfinished || protocol.IsReplicaSnapshot(all[i].Name) {
-			continue
-		}
-		if all[i].Exclusive, err = c.exclusiveBytes(ctx, all[i]); err != nil {
+	if exclusive {
+		if err := c.fillExclusive(ctx, all); err != nil {
 			return nil, fmt.Errorf("list snapshots: %w", err)
 		}
 	}

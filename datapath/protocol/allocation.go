@@ -16,7 +16,7 @@ func IsAllocationUnit(n int64) bool {
 // minCrowded is the number of extents up to which no image is worth defragmenting.
 const minCrowded = 1024
 
-// Crowded reports whether an open image has clearly more extents than the default allocation unit leaves.
+// Crowded reports whether an image has clearly more extents than the default allocation unit leaves.
 func (s Stat) Crowded() bool {
 	return int64(s.Extents) > max(minCrowded, s.Used/DefaultAllocationUnit*5/4)
 }

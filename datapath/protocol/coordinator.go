@@ -74,6 +74,9 @@ type ControlPath interface {
 	SnapshotEntries(ctx context.Context) ([]Snapshot, error) // Exclusive need not be set
 	// UnfinishedSnapshots is SnapshotEntries for those alone.
 	UnfinishedSnapshots(ctx context.Context) ([]Snapshot, error)
+	// HasExclusive reports whether an image of a snapshot, or with an empty path any of its images, may have a block
+	// that no other file has. It may read all extents of those images.
+	HasExclusive(ctx context.Context, name, path string) (bool, error)
 	// AwaitSnapshots waits until they are finished. It fails at once if one is stalled.
 	AwaitSnapshots(ctx context.Context) error
 	DeleteSnapshot(ctx context.Context, m Meta, name, path string) error

@@ -124,7 +124,7 @@ type Stat struct {
 	Used    int64   `json:"used"`     // bytes allocated on the volume
 	ModTime int64   `json:"mod_time"` // seconds since 1970
 	Opens   int     `json:"opens"`    // holders that have it open
-	Extents int     `json:"extents"`  // of its layout; 0 unless it is open
+	Extents int     `json:"extents"`  // of its file; 0 for a closed image in a list or on ext4
 }
 
 // Unreadable reports whether a listing has found the image's name, but could not read its inode.

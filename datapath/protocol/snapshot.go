@@ -88,6 +88,19 @@ type Snapshot struct {
 	// Unfinished means that the snapshot does not share all its blocks yet. Exclusive is 0 then.
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Stalled    string `json:"stalled,omitempty"` // why an unfinished one does not get on
+
+	// Measured is set if Exclusive is from an earlier measurement, in nanoseconds since 1970. It may have grown since.
+	Measured int64 `json:"measured,omitempty"`
+	// Unmeasured means that Exclusive is not known: see SetUnmeasured.
+	Unmeasured bool `json:"unmeasured,omitempty"`
+}
+
+// SetUnmeasured replaces Exclusive by its upper bound, Size. Release 0.7 does not know Unmeasured, and deletes a
+// snapshot without force if Exclusive is 0.
+func (s *Snapshot) SetUnmeasured() {
+	s.Exclusive = s.Size
+	s.Measured = 0
+	s.Unmeasured = true
 }
 
 // OnlyUnfinished removes the finished ones from all.

@@ -51,6 +51,17 @@ func (v *Volume) SnapshotEntries(ctx context.Context) (all []protocol.Snapshot, 
 	return all, err
 }
 
+// HasExclusive reports whether an image of a snapshot, or with an empty path any of its images, may have a block that
+// no other file has.
+func (v *Volume) HasExclusive(ctx context.Context, name, path string) (found bool, err error) {
+	v.countMetadata(0)
+	err = v.call(ctx, func(ctx context.Context, t *term, _ bool) error {
+		found, err = t.c.HasExclusive(ctx, name, path)
+		return err
+	})
+	return found, err
+}
+
 // DeleteSnapshot removes one image of a snapshot, or with an empty path all of it.
 func (v *Volume) DeleteSnapshot(ctx context.Context, name, path string) error {
 	id, err := v.snapshotID(ctx, name, path)

@@ -50,6 +50,13 @@ func (sv *Server) Snapshots(r *wirepb.SnapshotsRequest, stream wirepb.Layouts_Sn
 	if r.GetAwaitOnly() {
 		return s.coord.AwaitSnapshots(stream.Context())
 	}
+	if name, path := r.GetExclusiveName(), r.GetExclusivePath(); len(name) > 0 {
+		if found, err := s.coord.HasExclusive(stream.Context(), string(name), string(path)); !found || err != nil {
+			return err
+		}
+		entry := &wirepb.ImageSnapshot{Name: name, Path: path, Exclusive: 1}
+		return stream.Send(&wirepb.SnapshotPage{Snapshots: []*wirepb.ImageSnapshot{entry}})
+	}
 	list := s.coord.Snapshots
 	if r.GetUnfinishedOnly() {
 		list = s.coord.UnfinishedSnapshots
@@ -63,6 +70,9 @@ func (sv *Server) Snapshots(r *wirepb.SnapshotsRequest, stream wirepb.Layouts_Sn
 	for page := range slices.Chunk(all, statPageSize) {
 		m := &wirepb.SnapshotPage{}
 		for _, one := range page {
+			if one.Measured != 0 && !r.GetAcceptsMeasured() {
+				one.SetUnmeasured()
+			}
 			m.Snapshots = append(m.Snapshots, snapshotOut(one))
 		}
 		if err := stream.Send(m); err != nil {
@@ -151,7 +161,20 @@ func (c *Client) Snapshot(ctx context.Context, m protocol.Meta, name string, pat
 
 // Snapshots describes every image of every snapshot.
 func (c *Client) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, &wirepb.SnapshotsRequest{})
+	return c.listSnapshots(ctx, &wirepb.SnapshotsRequest{AcceptsMeasured: true})
+}
+
+// HasExclusive reports whether an image of a snapshot, or any of its images, may have a block that no other file has.
+func (c *Client) HasExclusive(ctx context.Context, name, path string) (bool, error) {
+	all, err := c.listSnapshots(ctx, &wirepb.SnapshotsRequest{ExclusiveName: []byte(name), ExclusivePath: []byte(path)})
+	return listsExclusive(all, name, path), err
+}
+
+// listsExclusive reads the answer to HasExclusive, which from an older coordinator is the list of all snapshots.
+func listsExclusive(all []protocol.Snapshot, name, path string) bool {
+	return slices.ContainsFunc(all, func(s protocol.Snapshot) bool {
+		return s.Name == name && (path == "" || s.Path == path) && (s.Exclusive > 0 || s.Unfinished)
+	})
 }
 
 // SnapshotEntries is Snapshots for callers that do not need Exclusive.
@@ -257,11 +280,12 @@ func (c *Client) Diff(ctx context.Context, path, from, to string) (changed []lay
 func snapshotOut(s protocol.Snapshot) *wirepb.ImageSnapshot {
 	return &wirepb.ImageSnapshot{Name: []byte(s.Name), Path: []byte(s.Path), Id: uint64(s.ID), Set: uint64(s.Set),
 		Size: s.Size, Exclusive: s.Exclusive, TakenNs: s.Taken, HoldNs: s.Hold,
-		Unfinished: s.Unfinished, Stalled: []byte(s.Stalled)}
+		Unfinished: s.Unfinished, Stalled: []byte(s.Stalled), MeasuredNs: s.Measured, Unmeasured: s.Unmeasured}
 }
 
 func snapshotIn(m *wirepb.ImageSnapshot) protocol.Snapshot {
 	return protocol.Snapshot{Name: string(m.GetName()), Path: string(m.GetPath()), ID: protocol.ImageID(m.GetId()),
 		Set: protocol.ImageID(m.GetSet()), Size: m.GetSize(), Exclusive: m.GetExclusive(), Taken: m.GetTakenNs(),
-		Hold: m.GetHoldNs(), Unfinished: m.GetUnfinished(), Stalled: string(m.GetStalled())}
+		Hold: m.GetHoldNs(), Unfinished: m.GetUnfinished(), Stalled: string(m.GetStalled()),
+		Measured: m.GetMeasuredNs(), Unmeasured: m.GetUnmeasured()}
 }

@@ -58,8 +58,8 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"replica create": {none, volume}, "replica show": {replica}, "replica set": {replica}, "replica run": {replica},
 		"replica pause": {replica}, "replica resume": {replica}, "replica test": {replica}, "replica seed": {replica},
 		"replica failover": {replica}, "replica release": {replica}, "replica delete": {replica},
-		"replica confirm": {replica},
-		"node show":       {node}, "node drain": {node}, "node resume": {node}, "node evict": {node},
+		"replica confirm": {replica}, "snapshot measure": {volume},
+		"node show": {node}, "node drain": {node}, "node resume": {node}, "node evict": {node},
 		"node fence":      {node},
 		"network set":     {c.networkNames},
 		"web user passwd": {c.webUserNames}, "web user remove": {c.webUserNames}, "web user add": {none},
@@ -174,7 +174,7 @@ func (c shellCompleter) imageNames(ctx context.Context, _ []string) ([]string, e
 }
 
 func (c shellCompleter) snapshotNames(ctx context.Context, _ []string) ([]string, error) {
-	return namesOf(c.client.Snapshots(ctx, ""))((*api.Snapshot).FullName)
+	return namesOf(c.client.SnapshotEntries(ctx, ""))((*api.Snapshot).FullName)
 }
 
 // mappableNames returns the names of all images, including those in snapshots.
@@ -193,7 +193,7 @@ func (c shellCompleter) snapshotsOfImage(ctx context.Context, before []string) (
 	if err != nil {
 		return nil, err
 	}
-	all, err := c.client.Snapshots(ctx, volume)
+	all, err := c.client.SnapshotEntries(ctx, volume)
 	var out []string
 	for i := range all {
 		if all[i].Path == path && all[i].FullName() != before[0] {
@@ -208,7 +208,7 @@ func (c shellCompleter) snapshotsOfVolume(ctx context.Context, before []string) 
 	if len(before) == 0 {
 		return nil, nil
 	}
-	return namesOf(c.client.Snapshots(ctx, before[0]))(func(s *api.Snapshot) string { return s.Name })
+	return namesOf(c.client.SnapshotEntries(ctx, before[0]))(func(s *api.Snapshot) string { return s.Name })
 }
 
 func (c shellCompleter) targetNames(ctx context.Context, _ []string) ([]string, error) {

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cmd/lunarctl/display"
 )
 
 // snapshotCommands implements `lunarctl snapshot`.
@@ -21,8 +22,9 @@ func (c snapshotCommands) command() *cobra.Command {
 		RunE: c.withClient(c.list),
 	}
 	diff := c.verb("diff VOLUME/PATH@A VOLUME/PATH@B", "Show where an image differs between two snapshots", 2, c.diff)
+	measure := c.verb("measure VOLUME", "Measure what the snapshots of a volume with large images hold", 1, c.measure)
 	create, remove, revert := c.createCommand(), c.deleteCommand(), c.revertCommand()
-	return noun("snapshot", "Keep images as they are at one instant", create, list, remove, diff, revert)
+	return noun("snapshot", "Keep images as they are at one instant", create, list, remove, diff, revert, measure)
 }
 
 func (c snapshotCommands) createCommand() *cobra.Command {
@@ -104,6 +106,9 @@ func (c snapshotCommands) list(ctx context.Context, args []string) error {
 	if len(args) == 0 && c.lacksVolumes(ctx, "snapshots") && len(all) == 0 {
 		return nil
 	}
+	if i := slices.IndexFunc(all, func(s api.Snapshot) bool { return s.Unmeasured }); i >= 0 && !c.json {
+		defer c.notice("large snapshots are measured on request: lunarctl snapshot measure %s", all[i].Volume)
+	}
 	return printList(c.cli, all, "SNAPSHOT SIZE EXCLUSIVE TAKEN HOLD", func(s *api.Snapshot) []string {
 		exclusive := api.RoundSize(s.Exclusive)
 		if s.Stalled != "" {
@@ -111,10 +116,32 @@ func (c snapshotCommands) list(ctx context.Context, args []string) error {
 			c.notice("%s cannot be finished: %s", s.FullName(), s.Stalled)
 		} else if s.Unfinished {
 			exclusive = "unfinished"
+		} else if s.Unmeasured {
+			exclusive = "unmeasured"
+		} else if !s.Measured.IsZero() {
+			exclusive += "@" + timeCell(s.Measured)
 		}
 		return []string{s.FullName(), api.RoundSize(s.Size), exclusive, timeCell(s.Taken),
 			pauseDuration(s.HoldNS).String()}
 	})
+}
+
+func (c snapshotCommands) measure(ctx context.Context, args []string) error {
+	var space api.SnapshotSpace
+	err := c.withProgress(ctx, args[0], func() (err error) {
+		space, err = c.client.MeasureSnapshots(ctx, args[0])
+		return err
+	})
+	switch {
+	case err != nil:
+		return err
+	case space.Snapshots == 0:
+		return c.printOne(space, "%s has no snapshots", args[0])
+	case space.Measured.IsZero():
+		return api.Errorf(api.Refused, "the coordinator of %s has an older release, and gave up after %v",
+			args[0], api.SnapshotSpaceLimit).WithHint("upgrade it first")
+	}
+	return c.printOne(space, "%s", display.SnapshotLine(&space))
 }
 
 func (c snapshotCommands) deleteCommand() *cobra.Command {

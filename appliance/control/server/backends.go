@@ -51,7 +51,7 @@ type Images interface {
 type Snapshots interface {
 	Hooks
 
-	Snapshots(ctx context.Context, volume string) ([]api.Snapshot, error)
+	Snapshots(ctx context.Context, volume string, brief bool) ([]api.Snapshot, error) // brief: measure nothing
 	CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (api.SnapshotSet, error)
 	DeleteSnapshot(ctx context.Context, volume, path, name string, force bool) error // an empty path: all of it
 	Revert(ctx context.Context, volume, path, name string, force bool) (api.Image, error)

@@ -9,18 +9,21 @@ import (
 
 // SnapshotSpace tells what snapshots hold.
 type SnapshotSpace interface {
-	// SnapshotSpace gives up measuring after limit, and then still names the owners.
+	// SnapshotSpace always names the owners. limit bounds the measurement of an older coordinator.
 	SnapshotSpace(ctx context.Context, volume string, limit time.Duration) (api.SnapshotSpace, error)
+	MeasureSnapshots(ctx context.Context, volume string) (api.SnapshotSpace, error)
 }
 
 func snapshotSpaceRoutes(b SnapshotSpace) []Route {
 	if b == nil {
 		return nil
 	}
-	measure := func(ctx context.Context, volume string) (api.SnapshotSpace, error) {
+	describe := func(ctx context.Context, volume string) (api.SnapshotSpace, error) {
 		return b.SnapshotSpace(ctx, volume, api.SnapshotSpaceLimit)
 	}
 	return []Route{
-		value1("GET /v1/volumes/{volume}/snapshot-space", measure, volumeArg).token(viewer).console(api.WebReadOnly),
+		value1("GET /v1/volumes/{volume}/snapshot-space", describe, volumeArg).token(viewer).console(api.WebReadOnly),
+		value1("POST /v1/volumes/{volume}/snapshot-space", b.MeasureSnapshots, volumeArg).
+			token(operator).console(api.WebAdmin),
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"lunar/appliance/api"
 )
 
-func (f *fakeBackend) Snapshots(_ context.Context, volume string) ([]api.Snapshot, error) {
-	return []api.Snapshot{}, f.record("snapshots %s", volume)
+func (f *fakeBackend) Snapshots(_ context.Context, volume string, brief bool) ([]api.Snapshot, error) {
+	return []api.Snapshot{}, f.record("snapshots %s %v", volume, brief)
 }
 
 func (f *fakeBackend) CreateSnapshot(_ context.Context, r api.CreateSnapshot) (api.SnapshotSet, error) {
@@ -34,7 +34,8 @@ func TestSnapshotCalls(t *testing.T) {
 		call func() error
 		want string
 	}{
-		{func() error { _, err := c.Snapshots(ctx, "V"); return err }, "snapshots V"},
+		{func() error { _, err := c.Snapshots(ctx, "V"); return err }, "snapshots V false"},
+		{func() error { _, err := c.SnapshotEntries(ctx, "V"); return err }, "snapshots V true"},
 		{func() error {
 			_, err := c.CreateSnapshot(ctx, api.CreateSnapshot{Images: []string{"V/a", "V/b"}, Name: "s"})
 			return err

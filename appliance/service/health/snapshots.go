@@ -11,7 +11,7 @@ import (
 	"lunar/appliance/service/problemkind"
 )
 
-// snapshotMeasurement is how long a status lets a coordinator measure. It waits twice as long for all.
+// snapshotMeasurement is how long a status lets an older coordinator measure. It waits twice as long for all.
 const snapshotMeasurement = time.Second
 
 // snapshotSpace returns what the snapshots hold, of the volumes that have some and answer in time.

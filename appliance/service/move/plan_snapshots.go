@@ -30,7 +30,7 @@ func goesAlong(s *protocol.Snapshot) bool {
 }
 
 func (p *imagePlan) planSnapshots() {
-	var conflicts, split, stay []string
+	var conflicts, split, stay, unmeasured []string
 	for _, s := range p.source.snapshots[p.image.Path] {
 		if !goesAlong(&s) {
 			if !protocol.IsReplicaSnapshot(s.Name) { // no user sees those
@@ -38,7 +38,12 @@ func (p *imagePlan) planSnapshots() {
 			}
 			continue
 		}
-		p.Snapshots, p.Bytes = append(p.Snapshots, s.Name), p.Bytes+s.Exclusive
+		p.Snapshots = append(p.Snapshots, s.Name)
+		if s.Unmeasured {
+			unmeasured = append(unmeasured, s.Name)
+		} else {
+			p.Bytes += s.Exclusive
+		}
 		p.checkSnapshotNotMapped(s.Name)
 		inTheWay := func(o protocol.Snapshot) bool { return o.Taken != s.Taken || o.Path == p.toPath }
 		if slices.ContainsFunc(p.destination.sets[s.Name], inTheWay) {
@@ -53,6 +58,11 @@ func (p *imagePlan) planSnapshots() {
 		p.obstacle(api.NoteNoSnapshots, "", "it has %s, and %s has %s, which has none",
 			words.Count(len(p.Snapshots), "snapshot"), to, p.destination.record.FileSystem).
 			hint("choose a volume with XFS, or delete %s", someOf(p.Snapshots))
+	}
+	if len(unmeasured) > 0 {
+		p.note(api.MoveRemark, api.NoteSnapshotSpace, unmeasured[0],
+			"the estimate leaves out snapshots that are not measured: %s", someOf(unmeasured)).
+			hint("to include them: lunarctl snapshot measure %s", from)
 	}
 	if len(conflicts) > 0 {
 		p.obstacle(api.NoteSnapshotConflict, conflicts[0], "%s has other snapshots named as its own: %s", to,

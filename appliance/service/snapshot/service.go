@@ -47,28 +47,46 @@ func NewService(d Deps) *Service {
 }
 
 // Snapshots implements server.Snapshots. The list for all volumes skips those that are offline.
-func (svc *Service) Snapshots(ctx context.Context, volume string) ([]api.Snapshot, error) {
-	all, err := volumes.Collect(ctx, svc.volumes, volume, svc.snapshotsOn)
+func (svc *Service) Snapshots(ctx context.Context, volume string, brief bool) ([]api.Snapshot, error) {
+	all, err := volumes.Collect(ctx, svc.volumes, volume, func(ctx context.Context, name string) ([]api.Snapshot, error) {
+		return svc.snapshotsOn(ctx, name, brief)
+	})
 	if err == nil && volume == "" && !api.TokenOf(ctx).Limited() {
 		svc.findMovedImages(ctx, all)
 	}
 	return all, err
 }
 
-func (svc *Service) snapshotsOn(ctx context.Context, volume string) ([]api.Snapshot, error) {
+func (svc *Service) snapshotsOn(ctx context.Context, volume string, brief bool) ([]api.Snapshot, error) {
 	out := []api.Snapshot{}
 	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
-		all, err := att.IO.Snapshots(ctx)
+		list := att.IO.Snapshots
+		if brief {
+			list = att.IO.SnapshotEntries
+		}
+		all, err := list(ctx)
 		for _, s := range all {
 			if protocol.IsReplicaSnapshot(s.Name) {
 				continue // its replica shows it as a point
 			}
-			out = append(out, api.Snapshot{Volume: volume, Path: s.Path, Name: s.Name, Size: s.Size, Exclusive: s.Exclusive,
-				Taken: time.Unix(0, s.Taken).UTC(), HoldNS: s.Hold, Unfinished: s.Unfinished, Stalled: s.Stalled})
+			if brief && !s.Unfinished {
+				s.SetUnmeasured()
+			}
+			out = append(out, describe(volume, s))
 		}
 		return err
 	})
 	return out, err
+}
+
+func describe(volume string, s protocol.Snapshot) api.Snapshot {
+	out := api.Snapshot{Volume: volume, Path: s.Path, Name: s.Name, Size: s.Size, Exclusive: s.Exclusive,
+		Taken: time.Unix(0, s.Taken).UTC(), HoldNS: s.Hold, Unfinished: s.Unfinished, Stalled: s.Stalled,
+		Unmeasured: s.Unmeasured}
+	if s.Measured != 0 {
+		out.Measured = time.Unix(0, s.Measured).UTC()
+	}
+	return out
 }
 
 // CreateSnapshot implements server.Snapshots.
@@ -134,7 +152,7 @@ func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name strin
 			return err
 		}
 		if !force {
-			if err := checkNothingExclusive(ctx, att, what, imagesOf(name, path)); err != nil {
+			if err := checkNothingExclusive(ctx, att, what, name, path); err != nil {
 				return err
 			}
 			if err := svc.checkNoBackupUses(ctx, v, name); err != nil { // that may have taken minutes

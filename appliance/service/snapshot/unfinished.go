@@ -50,30 +50,22 @@ func (svc *Service) awaitNew(ctx context.Context, volume, name string) error {
 
 // checkNothingExclusive refuses to delete images of a snapshot that have data which nothing else has.
 // That is known only when they are finished, so it waits for that.
-func checkNothingExclusive(
-	ctx context.Context, att *volumes.Attachment, what string, match func(protocol.Snapshot) bool,
-) error {
+func checkNothingExclusive(ctx context.Context, att *volumes.Attachment, what, name, path string) error {
 	const force = "--force deletes it all the same: that data is lost"
-	if err := att.IO.AwaitSnapshots(ctx, match); err != nil && !errors.Is(err, volume.ErrStalled) {
-		return err
+	err := att.IO.AwaitSnapshots(ctx, imagesOf(name, path))
+	if errors.Is(err, volume.ErrStalled) {
+		return api.Errorf(api.Refused, "snapshot %s is unfinished, and may have data that nothing else has", what).
+			WithHint(force)
 	}
-	all, err := att.IO.Snapshots(ctx)
 	if err != nil {
 		return err
 	}
-	var own int64
-	for _, s := range all {
-		if !match(s) {
-			continue
-		}
-		if own += s.Exclusive; s.Unfinished {
-			return api.Errorf(api.Refused, "snapshot %s is unfinished, and may have data that nothing else has", what).
-				WithHint(force)
-		}
+	found, err := att.IO.HasExclusive(ctx, name, path)
+	if err != nil {
+		return fmt.Errorf("snapshot %s may have data that nothing else has, and --force skips this check: %w", what, err)
 	}
-	if own > 0 {
-		return api.Errorf(api.Refused, "snapshot %s has %s of data that nothing else has", what, api.FormatSize(own)).
-			WithHint(force)
+	if found {
+		return api.Errorf(api.Refused, "snapshot %s has data that nothing else has", what).WithHint(force)
 	}
 	return nil
 }

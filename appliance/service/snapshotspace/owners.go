@@ -11,26 +11,28 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// byOwner returns the owners of a volume's snapshots, which are sorted by name, and the images of each.
+// byOwner returns the owners of a volume's snapshots, which are sorted by name, their keys in the same order, and the
+// images of each key.
 func byOwner(
 	v *records.Volume, schedules []records.Schedule, all []protocol.Snapshot,
-) (space api.SnapshotSpace, groups [][]protocol.Snapshot) {
+) (space api.SnapshotSpace, keys []string, groups map[string][]protocol.Snapshot) {
 	schedules = slices.DeleteFunc(schedules, func(s records.Schedule) bool { return s.VolumeID != v.ID })
-	index, i := map[string]int{}, 0
+	groups = map[string][]protocol.Snapshot{}
+	i := 0
 	for n, image := range all {
 		if n == 0 || image.Name != all[n-1].Name {
 			key, owner := ownerOf(v, schedules, image.Name)
-			var known bool
-			if i, known = index[key]; !known {
-				i, index[key] = len(groups), len(groups)
-				space.Owners, groups = append(space.Owners, owner), append(groups, nil)
+			if i = slices.Index(keys, key); i < 0 {
+				i = len(keys)
+				keys = append(keys, key)
+				space.Owners = append(space.Owners, owner)
 			}
 			space.Owners[i].Snapshots = append(space.Owners[i].Snapshots, image.Name)
 			space.Snapshots++
 		}
-		groups[i] = append(groups[i], image)
+		groups[keys[i]] = append(groups[keys[i]], image)
 	}
-	return space, groups
+	return space, keys, groups
 }
 
 // ownerOf returns the owner of a snapshot, and a key that is equal for all of that owner's.

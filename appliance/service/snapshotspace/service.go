@@ -3,8 +3,6 @@ package snapshotspace
 import (
 	"context"
 	"net/http"
-	"slices"
-	"sync"
 	"time"
 
 	"lunar/appliance/api"
@@ -14,17 +12,9 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
-	"lunar/datapath/protocol"
 )
 
 const pathSpace = "/node/v1/snapshot-space"
-
-// A measurement that took longer than quickMeasurement serves for restFactor times as long, while the
-// snapshots are the same. So callers that poll keep the coordinator busy for a small share of its time.
-const (
-	quickMeasurement = 500 * time.Millisecond
-	restFactor       = 20
-)
 
 // Deps holds the arguments of NewService.
 type Deps struct {
@@ -32,33 +22,23 @@ type Deps struct {
 	Peers    *peers.Client
 	Volumes  *volumes.Table
 	Failover *failover.Manager
+	Jobs     *operation.JobList
 }
 
 // Service implements server.SnapshotSpace.
 type Service struct {
 	deps Deps
-
-	mu   sync.Mutex
-	slow map[string]slowMeasurement // by volume ID
-
-	turns turnTable
-}
-
-type slowMeasurement struct {
-	space   api.SnapshotSpace
-	of      []protocol.Snapshot
-	limit   time.Duration
-	expires time.Time
 }
 
 // spaceCall asks a volume's coordinator.
 type spaceCall struct {
 	VolumeID string
-	Limit    time.Duration // of the measurement; 0 only asks for a sign of life
+	Limit    time.Duration // of an older coordinator's measurement; 0 only asks for a sign of life
+	Measure  bool          // read all extents, however long that takes
 }
 
 // NewService returns a Service. It starts no goroutine.
-func NewService(d Deps) *Service { return &Service{deps: d, slow: map[string]slowMeasurement{}} }
+func NewService(d Deps) *Service { return &Service{deps: d} }
 
 // RegisterPeerRoutes serves pathSpace.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
@@ -67,13 +47,24 @@ func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	})
 }
 
-// SnapshotSpace describes the snapshots of a volume. It gives up measuring their space after limit.
+// SnapshotSpace describes the snapshots of a volume at once. Only an older coordinator measures them for up to limit.
 func (svc *Service) SnapshotSpace(ctx context.Context, volume string, limit time.Duration) (api.SnapshotSpace, error) {
+	return svc.ask(ctx, volume, spaceCall{Limit: limit})
+}
+
+// MeasureSnapshots is SnapshotSpace with a new measurement, whatever the number of extents.
+func (svc *Service) MeasureSnapshots(ctx context.Context, volume string) (api.SnapshotSpace, error) {
+	ctx, job := svc.deps.Jobs.Start(ctx, "snapshot.measure", volume, 0)
+	defer svc.deps.Jobs.End(job)
+	return svc.ask(ctx, volume, spaceCall{Limit: api.SnapshotSpaceLimit, Measure: true})
+}
+
+func (svc *Service) ask(ctx context.Context, volume string, call spaceCall) (api.SnapshotSpace, error) {
 	v, err := svc.deps.Volumes.ByName(volume)
 	if err != nil {
 		return api.SnapshotSpace{}, err
 	}
-	call := spaceCall{v.ID, limit}
+	call.VolumeID = v.ID
 	if peer, absent := svc.deps.Peers.Find(svc.deps.Failover.CoordinatorName(v)); absent == nil {
 		space, err := askWhileAlive(ctx, call, func(ctx context.Context, call spaceCall) (api.SnapshotSpace, error) {
 			return peers.Call[api.SnapshotSpace](ctx, svc.deps.Peers, peer, http.MethodPost, pathSpace, call)
@@ -94,20 +85,17 @@ func (svc *Service) serve(ctx context.Context, call spaceCall) (api.SnapshotSpac
 	if call.Limit == 0 {
 		return api.SnapshotSpace{}, nil
 	}
-	space, err := svc.describe(ctx, v, c, call.Limit)
+	space, err := svc.describe(ctx, v, c, call.Measure)
 	space.Volume = v.Name()
 	return space, operation.APIError(err)
 }
 
 func (svc *Service) describe(
-	ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator, limit time.Duration,
+	ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator, measure bool,
 ) (api.SnapshotSpace, error) {
 	all, err := c.SnapshotEntries(ctx)
 	if err != nil || len(all) == 0 {
 		return api.SnapshotSpace{Measured: time.Now().UTC(), Owners: []api.SnapshotOwner{}}, err
-	}
-	if space, ok := svc.recall(v.ID, all, limit); ok {
-		return space, nil
 	}
 	schedules, err := svc.deps.DB.ScheduleStore().List(ctx)
 	if err != nil {
@@ -117,44 +105,17 @@ func (svc *Service) describe(
 	if err != nil {
 		return api.SnapshotSpace{}, err
 	}
-	space, groups := byOwner(&record, schedules, all)
-	limited, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	release, ok := svc.turns.take(limited, v.ID)
-	if !ok {
-		return space, ctx.Err()
+	space, keys, groups := byOwner(&record, schedules, all)
+	find := c.SnapshotSpace
+	if measure {
+		find = c.MeasureSnapshots
 	}
-	defer release()
-	if space, ok := svc.recall(v.ID, all, limit); ok { // of the caller that had the turn
-		return space, nil
+	held, err := find(ctx, groups)
+	space.Held = held.Total
+	space.Measured = held.Measured.UTC()
+	space.Cached = held.Cached
+	for i, key := range keys {
+		space.Owners[i].Held = held.Alone[key]
 	}
-	begun := time.Now()
-	total, alone, err := c.SnapshotSpace(limited, groups)
-	if err == nil {
-		space.Held, space.Measured = total, begun.UTC()
-		for i, held := range alone {
-			space.Owners[i].Held = held
-		}
-	} else if limited.Err() == nil || ctx.Err() != nil {
-		return space, err
-	}
-	if took := time.Since(begun); took > quickMeasurement {
-		svc.mu.Lock()
-		defer svc.mu.Unlock()
-		svc.slow[v.ID] = slowMeasurement{space, all, limit, time.Now().Add(restFactor * took)}
-	}
-	return space, nil
-}
-
-// recall returns a slow measurement that still serves. One that gave up serves no caller with more patience.
-func (svc *Service) recall(id string, all []protocol.Snapshot, limit time.Duration) (api.SnapshotSpace, bool) {
-	svc.mu.Lock()
-	defer svc.mu.Unlock()
-	for id, m := range svc.slow {
-		if time.Now().After(m.expires) {
-			delete(svc.slow, id)
-		}
-	}
-	m, ok := svc.slow[id]
-	return m.space, ok && slices.Equal(m.of, all) && (!m.space.Measured.IsZero() || limit <= m.limit)
+	return space, err
 }

@@ -10,9 +10,11 @@ import (
 )
 
 // A coordinator that measures is asked for a sign of life after each lifeInterval, and has lifeLimit to give it.
+// A requested measurement may have run for an hour, and is not given up as quickly.
 const (
-	lifeInterval = 500 * time.Millisecond
-	lifeLimit    = 3 * time.Second
+	lifeInterval     = 500 * time.Millisecond
+	lifeLimit        = 3 * time.Second
+	measureLifeLimit = time.Minute
 )
 
 // askWhileAlive asks another node, and gives up when that stops answering: a dead node closes no connection.
@@ -23,9 +25,13 @@ func askWhileAlive(
 	defer watcher.Wait()
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
+	limit := lifeLimit
+	if call.Measure {
+		limit = measureLifeLimit
+	}
 	watcher.Go(func() {
 		for clock.Sleep(ctx, lifeInterval) == nil {
-			limited, cancel := context.WithTimeout(ctx, lifeLimit)
+			limited, cancel := context.WithTimeout(ctx, limit)
 			_, err := ask(limited, spaceCall{VolumeID: call.VolumeID})
 			if cancel(); err != nil {
 				giveUp(api.Errorf(api.Unavailable, "the coordinator does not answer: %v", err).WithHint("try again"))
@@ -37,26 +43,4 @@ func askWhileAlive(
 		err = context.Cause(ctx)
 	}
 	return space, err
-}
-
-// turnTable lets one caller at a time measure a volume, since each holds all its extents in memory.
-type turnTable struct {
-	busy sync.Map // by volume ID, a channel that is closed at the end of the turn
-}
-
-// take waits for the turn, and reports whether that has come before the end of ctx.
-func (t *turnTable) take(ctx context.Context, volumeID string) (release func(), ok bool) {
-	own := make(chan struct{})
-	for {
-		other, taken := t.busy.LoadOrStore(volumeID, own)
-		if !taken {
-			return func() { t.busy.Delete(volumeID); close(own) }, true
-		}
-		ended, _ := other.(chan struct{})
-		select {
-		case <-ended:
-		case <-ctx.Done():
-			return nil, false
-		}
-	}
 }

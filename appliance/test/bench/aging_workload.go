@@ -140,6 +140,9 @@ func (r *agingRun) compareTwins(ctx context.Context, label string, t twinImages,
 	aged, errAged := t.aged.extents()
 	fresh, errFresh := t.fresh.extents()
 	space, err := t.aged.node.api.SnapshotSpace(ctx, lab.ClusterVolume)
+	if err == nil && (space.Measured.IsZero() || space.Cached) {
+		space, err = t.aged.node.api.MeasureSnapshots(ctx, lab.ClusterVolume)
+	}
 	if err = errors.Join(errAged, errFresh, err); err != nil {
 		return err
 	}

@@ -130,10 +130,10 @@ func (c *Controller) snapshotsByID(ctx context.Context, id string) ([]api.Snapsh
 }
 
 // snapshotLister returns a function that lists at least the snapshots of an image, or with "" all of a
-// pool. The list of all reads every extent of every snapshot, so it is avoided.
+// pool. For the list of all, an older node reads every extent of every snapshot, so it is avoided.
 func snapshotLister(image string) func(*api.Client, context.Context, string) ([]api.Snapshot, error) {
 	if checkVolumeID(image) != nil {
-		return (*api.Client).Snapshots
+		return (*api.Client).SnapshotEntries
 	}
 	return func(client *api.Client, ctx context.Context, pool string) (out []api.Snapshot, err error) {
 		_, has, err := featuresOf(ctx, client)
@@ -142,7 +142,7 @@ func snapshotLister(image string) func(*api.Client, context.Context, string) ([]
 		}
 		if !slices.Contains(has, api.FeatureImageSnapshots) ||
 			slices.Contains(has, api.FeatureInstantSnapshots) && !slices.Contains(has, api.FeatureImageSnapshotStates) {
-			return client.Snapshots(ctx, pool)
+			return client.SnapshotEntries(ctx, pool)
 		}
 		all, err := client.ImageSnapshots(ctx, image)
 		for _, s := range all {

@@ -17,7 +17,10 @@ func SnapshotSummary(s *api.SnapshotSpace) string {
 	case s.Snapshots == 0:
 		return ""
 	case s.Measured.IsZero():
-		return fmt.Sprintf("%d, too large to measure in time", s.Snapshots)
+		return fmt.Sprintf("%d, not measured (lunarctl snapshot measure %s)", s.Snapshots, s.Volume)
+	case s.Cached:
+		return fmt.Sprintf("%d, holding %s that no image has (measured %s)", s.Snapshots, api.RoundSize(s.Held),
+			TimeCell(s.Measured))
 	}
 	return fmt.Sprintf("%d, holding %s that no image has", s.Snapshots, api.RoundSize(s.Held))
 }

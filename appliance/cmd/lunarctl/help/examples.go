@@ -100,8 +100,9 @@ lunarctl snapshot create Volume1                  # all its images`,
 	"snapshot list": "lunarctl snapshot list Volume1",
 	"snapshot delete": `lunarctl snapshot delete Volume1/vm1.img@monday
 lunarctl snapshot delete Volume1@monday --force   # of all its images`,
-	"snapshot diff":   "lunarctl snapshot diff Volume1/vm1.img@monday Volume1/vm1.img@tuesday",
-	"snapshot revert": "lunarctl snapshot revert Volume1/vm1.img@monday --force",
+	"snapshot diff":    "lunarctl snapshot diff Volume1/vm1.img@monday Volume1/vm1.img@tuesday",
+	"snapshot measure": "lunarctl snapshot measure Volume1",
+	"snapshot revert":  "lunarctl snapshot revert Volume1/vm1.img@monday --force",
 
 	"backup run": `lunarctl backup run Volume1 --to /mnt/backup --keep '7 daily, 4 weekly'
 lunarctl backup run Volume1 --to rclone:offsite:lunar`,

@@ -23,12 +23,14 @@ var operationTexts = map[string]struct{ id, text string }{
 	"GET /v1/trace/io":     {"traceIO", "Streams reports of where the node's I/O spends its time."},
 
 	"GET /v1/volumes/{volume}/snapshot-space": {"getSnapshotSpace", "Returns what the snapshots hold, and whose they are."},
-	"GET /v1/history":                         {"getHistory", "Returns the load of the last 24 hours."},
-	"GET /v1/backup-folders":                  {"listBackupFolders", "Lists the folders that the console offers as destinations."},
-	"GET /v1/settings":                        {"listSettings", "Lists the configuration with which the node runs."},
-	"GET /v1/reasons":                         {"getReasons", "Explains each reason for a volume's state."},
-	"GET /v1/token":                           {"getOwnToken", "Describes the caller's token."},
-	"POST /v1/tokens":                         {"createAPIToken", "Makes a token. Its secret is shown only in this answer."},
+	"POST /v1/volumes/{volume}/snapshot-space": {"measureSnapshots", "Measures what the snapshots hold. " +
+		"It reads the extents of all files, and lists show the result afterwards."},
+	"GET /v1/history":        {"getHistory", "Returns the load of the last 24 hours."},
+	"GET /v1/backup-folders": {"listBackupFolders", "Lists the folders that the console offers as destinations."},
+	"GET /v1/settings":       {"listSettings", "Lists the configuration with which the node runs."},
+	"GET /v1/reasons":        {"getReasons", "Explains each reason for a volume's state."},
+	"GET /v1/token":          {"getOwnToken", "Describes the caller's token."},
+	"POST /v1/tokens":        {"createAPIToken", "Makes a token. Its secret is shown only in this answer."},
 
 	"GET /v1/sites/{name}": {"", "Describes a paired site, and tries the link in both directions."},
 	"POST /v1/site-tokens": {"", "Makes a token with which one other cluster can pair. It is shown only here."},
@@ -103,6 +105,7 @@ var parameterTexts = map[string]string{
 	"?env_file": "a file on the node with variables for restic or rclone",
 
 	"/v1/jobs ?all":                     "also the caller's jobs that have ended; for an administrator, everybody's",
+	"/v1/snapshots ?brief":              "measure nothing: all finished snapshots are `unmeasured`",
 	"/v1/log ?after":                    "the `seq` of the last event that the client has",
 	"/v1/backups/{name} {name}":         "the backup's ID, or its volume's name",
 	"/v1/backup-points/listing ?from":   "required: the destination",

@@ -46,7 +46,7 @@ export function show(main, signal) {
   };
   const load = async () => {
     const [images, vs, snapshots] = await Promise.all([
-      get('/images', { signal }), get('/volumes', { signal }), get('/snapshots', { signal }).catch(() => null)]);
+      get('/images', { signal }), get('/volumes', { signal }), get('/snapshots?brief=true', { signal }).catch(() => null)]);
     all = images;
     if (snapshots) countSnapshots(all, snapshots);
     fill(gaps, gapsOfList(vs));
@@ -103,6 +103,7 @@ function details(image, signal, again) {
   const box = dialog(name, (close, body) => {
     const head = h('div', {}), shots = h('div', {});
     const tell = (i) => refill(head, facts('Size', bytes(i.size), 'Occupies', bytes(i.allocated), 'Changed', when(i.modified), 'Last saved', lastSaved(i, ages),
+      ...(i.extents ? ['Extents', i.extents.toLocaleString('en') + (i.crowded ? ', which slows it' : '')] : []),
       'Limit', limitText(i.limit), 'Mapped as', i.mapped?.length ? i.mapped.map((m) => h('div', {}, `LUN ${m.lun} of ${m.target}`)) : 'not mapped'));
     tell(image); // show the list's data first, so that the buttons do not move
     const look = async () => {

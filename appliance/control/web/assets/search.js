@@ -25,7 +25,7 @@ function sources(pages, signal) {
     Network: each(networks, (n) => [n.name, n.subnets.join(', '), 'map']),
     Volume: each(all('/volumes'), (v) => [v.name, `${v.device || ''} ${v.wwid}`, 'volumes']),
     Image: each(all('/images'), (i) => [`${i.volume}/${i.path}`, bytes(i.size), imagePage(i)]),
-    Snapshot: each(all('/snapshots'), (s) => [`${s.volume}/${s.path}@${s.name}`, when(s.taken), snapshotPage(s)]),
+    Snapshot: each(all('/snapshots?brief=true'), (s) => [`${s.volume}/${s.path}@${s.name}`, when(s.taken), snapshotPage(s)]),
     Schedule: each(all('/schedules'), (s) => [s.name, `${s.task} ${s.sources.join(' ')} ${s.to || ''}`, `protection?open=${seg(s.name)}`]),
     Target: each(targets, (t) => [t.name, (t.allow || []).join(', '), targetPage(t)]),
     LUN: targets.then((ts) => ts.flatMap((t) => t.luns.map((l) =>

@@ -1,5 +1,5 @@
 // What a snapshot is for, and what can be done with it.
-import { admin, change, seg, snapshotPath } from '../api.js';
+import { admin, change, seg, snapshotPath, volumePath } from '../api.js';
 import { clone, map } from '../images.js';
 import { ask, button, bytes, h, when } from '../ui.js';
 import { askBeforeForce } from './force.js';
@@ -39,12 +39,14 @@ export function originOf({ name, image_now: now }, owner) {
 }
 
 /**
- * occupiedBy says what a snapshot alone occupies, which is not known while it is unfinished.
+ * occupiedBy says what a snapshot alone occupies, which is not known while it is unfinished or not measured.
  * @param {Snapshot} s
  */
 export function occupiedBy(s) {
   if (s.stalled) return `cannot be finished: ${s.stalled}`;
-  return s.unfinished ? 'unfinished' : bytes(s.exclusive);
+  if (s.unfinished) return 'unfinished';
+  if (s.unmeasured) return 'not measured';
+  return s.measured ? `${bytes(s.exclusive)} at ${when(s.measured)}` : bytes(s.exclusive);
 }
 
 /**
@@ -104,6 +106,22 @@ function remove(s, done) {
 }
 
 /**
+ * @param {Snapshot} s
+ * @param {() => void} done
+ */
+const measure = (s, done) =>
+  ask({
+    title: `Measure the snapshots of ${s.volume}`,
+    verb: 'Measure',
+    about: 'This reads the extents of all images and snapshots of the volume, and may take minutes for each TiB.',
+    act: async () => {
+      await change('POST', `${volumePath(s.volume)}/snapshot-space`);
+      done();
+      return `The snapshots of ${s.volume} are measured`;
+    },
+  });
+
+/**
  * snapshotButtons returns the actions on a snapshot, whose image may be deleted.
  * @param {Snapshot} s
  * @param {boolean} deleted
@@ -119,6 +137,7 @@ export function snapshotButtons(s, deleted, done) {
     action('Download', () => download(fullNameOf(s))),
     action('Map', () => map(fullNameOf(s), done)),
     !deleted && !s.image_now && action('Revert', () => revert(s, done)),
+    Boolean(s.unmeasured || s.measured) && action('Measure', () => measure(s, done)),
     action('Delete', () => remove(s, done), 'danger'),
   ];
 }

@@ -98,7 +98,7 @@ class SnapshotsView {
   }
 
   /**
-   * The coordinator reads all extents for the answer, so it is asked only about volumes with new snapshots.
+   * An older coordinator reads all extents for the answer, so only volumes with new snapshots are asked about.
    * @param {Schema<'Snapshot'>[]} snapshots
    */
   async askForOwners(snapshots) {
