@@ -233,6 +233,9 @@ func (v *versionCursor) readWindow(ctx context.Context) error {
 	if v.window, err = layout.Tile(front, extents); err != nil {
 		return err
 	}
+	if v.read > 0 {
+		v.c.countStep()
+	}
 	v.read = front.End()
 	for _, e := range v.window {
 		if e.State == layout.Withheld && v.refusesOpaque {

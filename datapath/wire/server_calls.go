@@ -277,5 +277,5 @@ func (sv *Server) Space(ctx context.Context, _ *wirepb.SpaceRequest) (*wirepb.Sp
 	if err != nil {
 		return nil, err
 	}
-	return &wirepb.SpaceReply{Size: space.Size, Free: space.Free, Sealed: space.Sealed}, nil
+	return &wirepb.SpaceReply{Size: space.Size, Free: space.Free, Sealed: space.Sealed, Steps: space.Steps}, nil
 }

@@ -164,16 +164,18 @@ func (svc *Service) beginBackup(ctx context.Context, r api.BeginBackup) (_ api.B
 
 // begin runs the steps that start a backup. After an error, cleanUp undoes those that ran.
 func (b *activeBackup) begin(ctx context.Context) error {
-	if err := runSteps(ctx, backupBeginLimit, b.holdVolume, b.coordinate); err != nil {
+	beginning, stop := context.WithTimeout(ctx, backupBeginLimit)
+	defer stop()
+	if err := runSteps(beginning, b.holdVolume, b.coordinate); err != nil {
 		return err
 	}
-	return runSteps(ctx, backupOpenLimit, b.snapshot, b.open, b.serve)
+	opening, cancel := b.v.WithProgressLimit(ctx, backupOpenLimit)
+	defer cancel()
+	return runSteps(opening, b.snapshot, b.open, b.serve)
 }
 
-// runSteps runs steps up to the first that fails, within one limit.
-func runSteps(ctx context.Context, limit time.Duration, steps ...func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
+// runSteps runs steps up to the first that fails.
+func runSteps(ctx context.Context, steps ...func(context.Context) error) error {
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return err

@@ -24,8 +24,8 @@ const pathSnapshotCalls = "/node/v1/backup-snapshots"
 const (
 	coordinatorWait  = time.Minute // while the volume has no coordinator that answers
 	coordinatorRetry = 200 * time.Millisecond
-	snapshotCallTime = 5 * time.Minute
-	maxSnapshotMap   = 1 << 30 // bytes of JSON
+	snapshotCallTime = 5 * time.Minute // without progress
+	maxSnapshotMap   = 1 << 30         // bytes of JSON
 )
 
 // snapshotRef names an image of a snapshot. Paths need not be UTF-8, which JSON's strings are.
@@ -50,7 +50,7 @@ type snapshotCall struct {
 }
 
 // awaitFinished waits for those of the images that were listed as unfinished. A snapshotCall would wait for
-// them too, but its limits do not grow with an image.
+// them too, but an older coordinator reports no progress, so its limit would not grow with an image.
 func (b *activeBackup) awaitFinished(ctx context.Context, images ...protocol.Snapshot) error {
 	unfinished := map[protocol.ImageID]bool{}
 	for _, s := range images {
@@ -69,10 +69,10 @@ func (b *activeBackup) awaitFinished(ctx context.Context, images ...protocol.Sna
 // callCoordinator runs call on the volume's coordinator, and follows it if it moves. It takes the
 // role from a node whose release lacks the call.
 func (svc *Service) callCoordinator(ctx context.Context, v *volumes.Volume, call snapshotCall) (out coordinator.SnapshotMap, err error) {
-	ctx, cancel := context.WithTimeout(ctx, snapshotCallTime)
+	ctx, cancel := v.WithProgressLimit(ctx, snapshotCallTime)
 	defer cancel()
 	call.VolumeID = v.ID
-	for end := time.Now().Add(coordinatorWait); ; {
+	for end := (time.Time{}); ; {
 		if peer, absent := svc.peers.Find(svc.failover.CoordinatorName(v)); absent != nil {
 			out, err = svc.serveSnapshotCall(ctx, call)
 		} else if resp, failed := svc.peers.Stream(ctx, peer, pathSnapshotCalls, call); failed != nil {
@@ -83,6 +83,9 @@ func (svc *Service) callCoordinator(ctx context.Context, v *volumes.Volume, call
 		}
 		if errors.Is(err, peers.ErrUnknownCall) {
 			err = errors.Join(err, svc.failover.CoordinateHere(ctx, v))
+		}
+		if end.IsZero() { // from the first failure, which may come after long work
+			end = time.Now().Add(coordinatorWait)
 		}
 		code := api.CodeOf(err)
 		if err == nil || code != api.Unavailable && code != api.Failed || time.Now().After(end) || clock.Sleep(ctx, coordinatorRetry) != nil {

@@ -101,7 +101,7 @@ func NewService(d Deps) *Service {
 // Time limits of backups.
 const (
 	backupBeginLimit = 2 * time.Minute  // to begin one, which may move the coordinator
-	backupOpenLimit  = time.Hour        // then to take, finish and map its snapshot
+	backupOpenLimit  = time.Hour        // then without progress, to take, finish and map its snapshot
 	backupEndLimit   = 30 * time.Second // to clean up
 	backupLease      = 15 * time.Second // an attached backup ends if not renewed for this long
 	backupRenewal    = time.Second      // between renewals by the client's node
@@ -226,7 +226,8 @@ func (svc *Service) BeginBackup(ctx context.Context, r api.BeginBackup) (api.Bac
 	if err != nil {
 		return api.Backup{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, backupBeginLimit+backupOpenLimit)
+	v, _ := svc.volumes.ByName(r.Volume) // the other node refuses an unknown volume
+	ctx, cancel := v.WithProgressLimit(ctx, backupBeginLimit+backupOpenLimit)
 	defer cancel()
 	b, err := peers.Call[api.Backup](ctx, svc.peers, peer, http.MethodPost, pathBackups, r)
 	return b, operation.APIError(err)

@@ -82,6 +82,7 @@ func byEngine[In, Out any](svc *Service, do func(*roles.Engine, context.Context,
 			return none, err
 		}
 		defer end()
+		defer svc.deps.Volumes.ByID(r.VolumeID).ReportProgress(ctx)()
 		return do(svc.engine(r, nil), ctx, in)
 	}
 }

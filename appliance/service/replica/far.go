@@ -11,8 +11,10 @@ import (
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/replica/stream"
 	"lunar/appliance/service/site"
+	"lunar/internal/progress"
 )
 
+// The limits of calls count only the time in which the other site reports no progress.
 const (
 	shortCallLimit = time.Minute      // of a call that only reads and writes records
 	longCallLimit  = 30 * time.Minute // of one that clones or snapshots images; TCP notices a dead link sooner
@@ -79,7 +81,7 @@ func send[Out, In any](ctx context.Context, f *farSite, path string, limit time.
 	}
 	ctx, stop := f.bound(ctx)
 	defer stop()
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := progress.WithLimit(ctx, limit)
 	defer cancel()
 	out, err = site.Call[Out](ctx, f.link, path, replicaCall[In]{f.record.id, in})
 	if refusal, ok := errors.AsType[*api.Error](err); ok && strings.HasSuffix(refusal.Message, errNotShared.Message) {

@@ -133,7 +133,7 @@ func Call[Out any](ctx context.Context, l *Link, path string, in any) (out Out, 
 	if err != nil {
 		return out, err
 	}
-	resp, err := l.Client().Do(r)
+	resp, err := l.Client().Do(hearProgress(r))
 	if err != nil {
 		return out, l.broken(err)
 	}

@@ -69,6 +69,8 @@ func HandleCall[In, Out any](s *Service, path string, call func(ctx context.Cont
 		if site == nil {
 			return out, errUnknownSite
 		}
+		ctx, end := tellProgress(w, r)
+		defer end()
 		return call(ctx, view.peer(site), in)
 	}
 	s.routes.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {

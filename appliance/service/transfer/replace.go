@@ -16,7 +16,7 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// replaceLimit bounds the last step of a replacement, whose snapshot takes longer the more extents it has.
+// replaceLimit bounds the time without progress in the last step of a replacement, which takes a snapshot.
 const replaceLimit = 10 * time.Minute
 
 // ImageReplacement asks for new content for an image that stays the same disk to its hosts.
@@ -74,10 +74,10 @@ func (svc *Service) Replace(
 
 // awaitKept waits until the snapshot of a replaced image is finished, since it is the only copy.
 func (svc *Service) awaitKept(ctx context.Context, image, snapshot string) error {
-	ctx, cancel := context.WithTimeout(ctx, replaceLimit)
-	defer cancel()
 	volume, _, _ := api.SplitImage(image) // validated by the transfer
-	return svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+	return svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) error {
+		ctx, cancel := v.WithProgressLimit(ctx, replaceLimit)
+		defer cancel()
 		kept := func(s protocol.Snapshot) bool { return s.Name == snapshot }
 		if err := att.IO.AwaitSnapshots(ctx, kept); err != nil {
 			return err
@@ -137,7 +137,7 @@ func (t *imageTransfer) checkNoHost(ctx context.Context) error {
 
 // replace puts the complete temporary image in the place of the present one.
 func (t *imageTransfer) replace(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, replaceLimit)
+	ctx, cancel := t.v.WithProgressLimit(ctx, replaceLimit)
 	defer cancel()
 	if err := t.svc.holds.AwaitBackupEnd(ctx, t.v.Name()); err != nil {
 		return err
