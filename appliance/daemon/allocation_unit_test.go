@@ -12,7 +12,7 @@ import (
 func TestCrowdedImageIsHealed(t *testing.T) {
 	const image = "Volume1/disk.img"
 	b := newRepairFixture(t, "xfs")
-	_, err := b.client.CreateImage(b.ctx, api.CreateImage{Image: image, Size: 10 << 20})
+	_, err := b.client.CreateImage(b.ctx, api.CreateImage{Image: image, Size: 8 << 20})
 	must(t, err)
 	_, err = b.client.CreateTarget(b.ctx, iqn)
 	must(t, err)
@@ -24,7 +24,7 @@ func TestCrowdedImageIsHealed(t *testing.T) {
 	must(t, err)
 
 	var writes []string
-	for i := range 1100 {
+	for i := range 600 {
 		writes = append(writes, fmt.Sprintf("aio_write -q -P 7 %dk 4k", 8*i))
 	}
 	must(t, qemuIO(t, b.portal(), "", append(writes, "aio_flush")...))
@@ -49,7 +49,7 @@ func TestCrowdedImageIsHealed(t *testing.T) {
 		return err
 	})
 	wantCrowded(false)
-	if cost := told.Defragmented[0].WouldTake; cost != 1100*4096 || done.Defragmented[0].Taken != cost {
+	if cost := told.Defragmented[0].WouldTake; cost != 600*4096 || done.Defragmented[0].Taken != cost {
 		t.Errorf("told %+v, done %+v", told.Defragmented, done.Defragmented)
 	}
 	must(t, qemuIO(t, b.portal(), "", "read -P 7 8k 4k", "read -P 0 12k 4k", "read -P 7 4792k 4k"))

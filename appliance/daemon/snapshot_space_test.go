@@ -3,11 +3,15 @@ package daemon
 import (
 	"fmt"
 	"reflect"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
 	"lunar/datapath/filesystem"
+	"lunar/internal/eventually"
+	"lunar/internal/progress"
 )
 
 // Two snapshots share the blocks of a deleted image, so neither has them exclusively.
@@ -54,25 +58,25 @@ func TestSnapshotSpace(t *testing.T) {
 }
 
 func TestLargeSnapshotIsMeasuredOnRequest(t *testing.T) {
-	const image, extents = "Volume1/large", filesystem.FewExtents + 100
+	const image, blocks = "Volume1/large", filesystem.FewExtents + 100
 	b, _ := newBackupNode(t)
 	ctx := t.Context()
 	_, err := b.client.SetAllocationUnit(ctx, "Volume1", api.SetAllocationUnit{Bytes: 4 << 10})
 	must(t, err)
-	_, err = b.client.CreateImage(ctx, api.CreateImage{Image: image, Size: extents * 8 << 10})
+	_, err = b.client.CreateImage(ctx, api.CreateImage{Image: image, Size: blocks * 8 << 10})
 	must(t, err)
 	_, err = b.client.CreateTarget(ctx, iqn)
 	must(t, err)
 	_, err = b.client.Map(ctx, iqn, api.Map{Image: image})
 	must(t, err)
 	var writes []string
-	for i := range extents {
+	for i := range blocks {
 		writes = append(writes, fmt.Sprintf("aio_write -q -P 7 %dk 4k", 8*i))
 	}
 	must(t, qemuIO(t, b.portal(), "", append(writes, "aio_flush")...))
 	_, err = b.client.CreateSnapshot(ctx, api.CreateSnapshot{Name: "s", Images: []string{image}, Wait: true})
 	must(t, err)
-	if im, err := b.client.Image(ctx, image); err != nil || im.Extents != extents {
+	if im, err := b.client.Image(ctx, image); err != nil || im.Extents < blocks {
 		t.Errorf("%+v, %v", im, err)
 	}
 	look := func() (api.Snapshot, api.SnapshotSpace) {
@@ -96,8 +100,23 @@ func TestLargeSnapshotIsMeasuredOnRequest(t *testing.T) {
 	if all, err := b.client.SnapshotEntries(ctx, "Volume1"); err != nil || !all[0].Unmeasured {
 		t.Errorf("entries: %+v, %v", all, err)
 	}
+	b.compareUntilProgress(image + "@s")
 	apitest.WantRefusal(t, b.client.DeleteSnapshot(ctx, "Volume1@s", false), api.Refused, "data that nothing else has")
 	_, err = b.client.CreateSnapshot(ctx, api.CreateSnapshot{Name: "t", Images: []string{image}})
 	must(t, err)
 	must(t, b.client.DeleteSnapshot(ctx, "Volume1@t", false))
+}
+
+// compareUntilProgress compares a large snapshot with itself until the node reports that as progress of long work.
+func (b *testNode) compareUntilProgress(snapshot string) {
+	v, err := b.daemon.parts.volumes.ByName("Volume1")
+	must(b.t, err)
+	var reported atomic.Bool
+	ctx, cancel := v.WithProgressLimit(progress.OnReport(b.t.Context(), func() { reported.Store(true) }), time.Hour)
+	defer cancel()
+	eventually.True(b.t, "a report of progress", func() bool {
+		_, err := b.client.Diff(ctx, snapshot, snapshot)
+		must(b.t, err)
+		return reported.Load()
+	})
 }

@@ -6,7 +6,6 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
-	"lunar/datapath/protocol"
 )
 
 // A snapshot withholds or joins the extents of an open image's layout, but the file keeps them.
@@ -15,9 +14,9 @@ func TestExtentsAreCountedInTheFile(t *testing.T) {
 	const extents = 20
 	o := coordinator.Options{Epoch: 1}.FinishingOnDemand()
 	v := mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), o)
-	im := v.image(t, "a", extents*mib)
+	im := v.image(t, "a", 2*extents*mib)
 	for i := range int64(extents) {
-		im.write(t, pattern(protocol.DefaultAllocationUnit, 1), i*mib)
+		im.write(t, pattern(mib, 1), 2*i*mib)
 	}
 	check := func(when string, inList int) {
 		t.Helper()

@@ -101,6 +101,27 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 	}
 }
 
+// Data appears in a hole after FIEMAP has listed it, as if FIEMAP had hidden that data.
+func TestComparisonConfirmsHoles(t *testing.T) {
+	t.Parallel()
+	v := scratch(t, filesystem.XFS)
+	for name, off := range map[string]int64{"first": 0, "middle": 8 * mib, "last": 16*mib - 4096} {
+		im := v.image(t, name, 16*mib)
+		im.write(t, pattern(4096, 1), 4*mib)
+		im.write(t, pattern(4096, 1), 12*mib)
+		file, windows := coordinator.FileRef{Path: name, ID: v.idOf(t, name)}, 0
+		v.at("extents visited", func() {
+			windows++
+			if windows == 2 { // the base is read second
+				im.write(t, pattern(4096, 1), off)
+			}
+		})
+		if _, err := v.Compare(ctx, file, file); !errors.Is(err, unix.EIO) {
+			t.Errorf("data in the %s hole: %v", name, err)
+		}
+	}
+}
+
 // manyExtentsVolume mounts a volume whose image "large" has 2^doublings extents, which all share one block.
 func manyExtentsVolume(t *testing.T, doublings int) *volume {
 	t.Helper()

@@ -30,18 +30,3 @@ func TestOnlyALiveCoordinatorIsWaitedFor(t *testing.T) {
 		})
 	}
 }
-
-func TestOneCallerMeasuresAVolume(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var turns turnTable
-		release, _ := turns.take(t.Context(), "a")
-		time.AfterFunc(time.Minute, release)
-		impatient, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		_, other := turns.take(impatient, "b")
-		_, early := turns.take(impatient, "a")
-		if _, later := turns.take(t.Context(), "a"); !other || early || !later {
-			t.Errorf("another volume: %v; during the turn: %v; after it: %v", other, early, later)
-		}
-	})
-}
