@@ -17,6 +17,9 @@ import (
 	"lunar/datapath/protocol"
 )
 
+// comparedSize is the size of an aged file that is followed by one long extent.
+const comparedSize = agedEnd + 16*mib
+
 // cloneAndChange makes the file to from the file from, with random writes, holes, preallocations and shifted clones.
 func cloneAndChange(random *rand.Rand, from *os.File, to string, size int64, changes int) error {
 	f, err := os.Create(to)
@@ -26,7 +29,7 @@ func cloneAndChange(random *rand.Rand, from *os.File, to string, size int64, cha
 	fd := int(f.Fd())
 	err = unix.IoctlFileClone(fd, int(from.Fd()))
 	for i := 0; i < changes && err == nil; i++ {
-		off, n := random.Int64N(agedEnd/4096-8)*4096, (1+random.Int64N(4))*4096
+		off, n := random.Int64N(comparedSize/4096-8)*4096, (1+random.Int64N(4))*4096
 		switch random.IntN(4) {
 		case 0:
 			_, err = f.WriteAt(pattern(int(n), byte(i)), off)
@@ -35,7 +38,7 @@ func cloneAndChange(random *rand.Rand, from *os.File, to string, size int64, cha
 		case 2:
 			err = unix.Fallocate(fd, unix.FALLOC_FL_ZERO_RANGE, off, n)
 		case 3:
-			source := layout.Range{Off: random.Int64N(agedEnd/4096-8) * 4096, Len: n}
+			source := layout.Range{Off: random.Int64N(comparedSize/4096-8) * 4096, Len: n}
 			err = filesystem.CloneRange(fd, off, int(from.Fd()), source)
 		}
 	}
@@ -44,7 +47,7 @@ func cloneAndChange(random *rand.Rand, from *os.File, to string, size int64, cha
 
 // The files have more extents than one window, and their sizes differ.
 func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
-	sizes := map[string]int64{"a": agedEnd, "b": agedEnd - 12345, "c": agedEnd + 3*mib + 1, "empty": 0}
+	sizes := map[string]int64{"a": comparedSize, "b": comparedSize - 12345, "c": comparedSize + 3*mib + 1, "empty": 0}
 	l, err := prepared(t, []string{"mkfs.xfs", "-q"}, func(dir string) error {
 		f, err := os.Create(filepath.Join(dir, "aged"))
 		if err != nil {
@@ -54,7 +57,9 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 		for off := int64(0); off < agedEnd && err == nil; off += agedStride {
 			_, err = f.WriteAt(pattern(4096, 1), off)
 		}
-		err = errors.Join(err, f.Truncate(agedEnd))
+		if err == nil {
+			_, err = f.WriteAt(pattern(comparedSize-agedEnd, 2), agedEnd)
+		}
 		for seed, name := range []string{"a", "b", "c", "empty"} {
 			random := rand.New(rand.NewPCG(uint64(seed), 48))
 			err = errors.Join(err, cloneAndChange(random, f, filepath.Join(dir, name), sizes[name], 40))
@@ -63,7 +68,7 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 	})
 	must(t, err)
 	v := mountAt(t, openDevice(t, l.Path), 1)
-	sizes["aged"] = agedEnd
+	sizes["aged"] = comparedSize
 	names := []string{"a", "aged", "b", "c", "empty"}
 	v.takeSnapshot(t, "s", names...)
 	layouts := map[string]*layout.Layout{}
