@@ -17,7 +17,8 @@
 //   - namespace.go, resize.go, files.go, xattr.go, disk_identity.go, locks.go: calls on images and files
 //   - internal/catalog, change_turns.go, suspend.go: how namespace changes are made, retried and suspended
 //   - departure.go, snapshot_move.go: an image that moves to another volume
-//   - snapshot*.go, extents.go, progress.go, clone*.go, defragment.go, crowded.go, trim.go, trash.go: snapshots and maintenance
+//   - extents.go, progress.go: walks over the extents of whole files; the progress of long work
+//   - snapshot*.go, clone*.go, defragment.go, crowded.go, trim.go, trash.go: snapshots and maintenance
 //
 // These invariants make direct access safe next to a mounted file system:
 //
