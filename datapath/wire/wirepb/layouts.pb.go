@@ -2600,6 +2600,7 @@ type SpaceReply struct {
 	Size          int64                  `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"`
 	Free          int64                  `protobuf:"varint,2,opt,name=free,proto3" json:"free,omitempty"`
 	Sealed        bool                   `protobuf:"varint,3,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	Steps         uint64                 `protobuf:"varint,4,opt,name=steps,proto3" json:"steps,omitempty"` // changes while long work makes progress; older coordinators leave it at 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2653,6 +2654,13 @@ func (x *SpaceReply) GetSealed() bool {
 		return x.Sealed
 	}
 	return false
+}
+
+func (x *SpaceReply) GetSteps() uint64 {
+	if x != nil {
+		return x.Steps
+	}
+	return 0
 }
 
 type SnapshotRequest struct {
@@ -2781,8 +2789,14 @@ type SnapshotsRequest struct {
 	// Older coordinators list all snapshots for these two, and none of them is unfinished.
 	AwaitOnly      bool `protobuf:"varint,2,opt,name=await_only,json=awaitOnly,proto3" json:"await_only,omitempty"` // list nothing, and end when the unfinished ones are finished
 	UnfinishedOnly bool `protobuf:"varint,3,opt,name=unfinished_only,json=unfinishedOnly,proto3" json:"unfinished_only,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Without this, an exclusive from an earlier measurement is sent as unmeasured: older nodes delete by that figure.
+	AcceptsMeasured bool `protobuf:"varint,4,opt,name=accepts_measured,json=acceptsMeasured,proto3" json:"accepts_measured,omitempty"`
+	// Asks whether that snapshot has exclusive blocks. If it has, the answer is one entry with this name and path and
+	// with an exclusive above 0. Older coordinators list and measure all snapshots.
+	ExclusiveName []byte `protobuf:"bytes,5,opt,name=exclusive_name,json=exclusiveName,proto3" json:"exclusive_name,omitempty"`
+	ExclusivePath []byte `protobuf:"bytes,6,opt,name=exclusive_path,json=exclusivePath,proto3" json:"exclusive_path,omitempty"` // empty: any image
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotsRequest) Reset() {
@@ -2834,6 +2848,27 @@ func (x *SnapshotsRequest) GetUnfinishedOnly() bool {
 		return x.UnfinishedOnly
 	}
 	return false
+}
+
+func (x *SnapshotsRequest) GetAcceptsMeasured() bool {
+	if x != nil {
+		return x.AcceptsMeasured
+	}
+	return false
+}
+
+func (x *SnapshotsRequest) GetExclusiveName() []byte {
+	if x != nil {
+		return x.ExclusiveName
+	}
+	return nil
+}
+
+func (x *SnapshotsRequest) GetExclusivePath() []byte {
+	if x != nil {
+		return x.ExclusivePath
+	}
+	return nil
 }
 
 type SnapshotPage struct {
@@ -2892,7 +2927,9 @@ type ImageSnapshot struct {
 	TakenNs       int64                  `protobuf:"varint,7,opt,name=taken_ns,json=takenNs,proto3" json:"taken_ns,omitempty"` // since 1970
 	HoldNs        int64                  `protobuf:"varint,8,opt,name=hold_ns,json=holdNs,proto3" json:"hold_ns,omitempty"`
 	Unfinished    bool                   `protobuf:"varint,9,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
-	Stalled       []byte                 `protobuf:"bytes,10,opt,name=stalled,proto3" json:"stalled,omitempty"` // why finishing fails
+	Stalled       []byte                 `protobuf:"bytes,10,opt,name=stalled,proto3" json:"stalled,omitempty"`                          // why finishing fails
+	MeasuredNs    int64                  `protobuf:"varint,11,opt,name=measured_ns,json=measuredNs,proto3" json:"measured_ns,omitempty"` // since 1970, if exclusive is from an earlier measurement
+	Unmeasured    bool                   `protobuf:"varint,12,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                   // exclusive is the size, as an upper bound
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2995,6 +3032,20 @@ func (x *ImageSnapshot) GetStalled() []byte {
 		return x.Stalled
 	}
 	return nil
+}
+
+func (x *ImageSnapshot) GetMeasuredNs() int64 {
+	if x != nil {
+		return x.MeasuredNs
+	}
+	return 0
+}
+
+func (x *ImageSnapshot) GetUnmeasured() bool {
+	if x != nil {
+		return x.Unmeasured
+	}
+	return false
 }
 
 type DeleteSnapshotRequest struct {
@@ -4366,12 +4417,13 @@ const file_layouts_proto_rawDesc = "" +
 	"\bmod_time\x18\x05 \x01(\x03R\amodTime\x12\x14\n" +
 	"\x05opens\x18\x06 \x01(\x03R\x05opens\x12\x18\n" +
 	"\aextents\x18\a \x01(\x03R\aextents\"\x0e\n" +
-	"\fSpaceRequest\"L\n" +
+	"\fSpaceRequest\"b\n" +
 	"\n" +
 	"SpaceReply\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04free\x18\x02 \x01(\x03R\x04free\x12\x16\n" +
-	"\x06sealed\x18\x03 \x01(\bR\x06sealed\"\x8b\x01\n" +
+	"\x06sealed\x18\x03 \x01(\bR\x06sealed\x12\x14\n" +
+	"\x05steps\x18\x04 \x01(\x04R\x05steps\"\x8b\x01\n" +
 	"\x0fSnapshotRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x14\n" +
@@ -4379,14 +4431,17 @@ const file_layouts_proto_rawDesc = "" +
 	"\x0ereport_instant\x18\x04 \x01(\bR\rreportInstant\"B\n" +
 	"\rSnapshotReply\x12\x17\n" +
 	"\ahold_ns\x18\x01 \x01(\x03R\x06holdNs\x12\x18\n" +
-	"\ainstant\x18\x02 \x01(\bR\ainstant\"}\n" +
+	"\ainstant\x18\x02 \x01(\bR\ainstant\"\xf6\x01\n" +
 	"\x10SnapshotsRequest\x12!\n" +
 	"\fentries_only\x18\x01 \x01(\bR\ventriesOnly\x12\x1d\n" +
 	"\n" +
 	"await_only\x18\x02 \x01(\bR\tawaitOnly\x12'\n" +
-	"\x0funfinished_only\x18\x03 \x01(\bR\x0eunfinishedOnly\"J\n" +
+	"\x0funfinished_only\x18\x03 \x01(\bR\x0eunfinishedOnly\x12)\n" +
+	"\x10accepts_measured\x18\x04 \x01(\bR\x0facceptsMeasured\x12%\n" +
+	"\x0eexclusive_name\x18\x05 \x01(\fR\rexclusiveName\x12%\n" +
+	"\x0eexclusive_path\x18\x06 \x01(\fR\rexclusivePath\"J\n" +
 	"\fSnapshotPage\x12:\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xf9\x01\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xba\x02\n" +
 	"\rImageSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x0e\n" +
@@ -4400,7 +4455,12 @@ const file_layouts_proto_rawDesc = "" +
 	"unfinished\x18\t \x01(\bR\n" +
 	"unfinished\x12\x18\n" +
 	"\astalled\x18\n" +
-	" \x01(\fR\astalled\"h\n" +
+	" \x01(\fR\astalled\x12\x1f\n" +
+	"\vmeasured_ns\x18\v \x01(\x03R\n" +
+	"measuredNs\x12\x1e\n" +
+	"\n" +
+	"unmeasured\x18\f \x01(\bR\n" +
+	"unmeasured\"h\n" +
 	"\x15DeleteSnapshotRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
