@@ -56,14 +56,44 @@ func check(t *testing.T, l *Layout, m naive) {
 			t.Fatalf("At(%d) = %v, %v; want %+v", off, e, ok, c)
 		}
 	}
-	if bytes != l.bytes {
-		t.Fatalf("bytes %v, want %v", l.bytes, bytes)
+	if got := l.bytesOf(l.root); got != bytes {
+		t.Fatalf("bytes %v, want %v", got, bytes)
 	}
-	for i, c := range l.chunks {
-		if len(c.extents) == 0 || len(c.extents) > chunkLen || c.extents[0].FileOff != l.starts[i] {
-			t.Fatalf("chunk %d: %d extents from %d", i, len(c.extents), l.starts[i])
+	if l.root != nil {
+		checkNode(t, l.root)
+	}
+}
+
+// checkNode checks the shape of a subtree, and returns its height and its number of leaves.
+func checkNode(t *testing.T, n *treeNode) (height, leaves int) {
+	t.Helper()
+	if n.children == nil {
+		if len(n.extents) == 0 || len(n.extents) > maxLeafExtents {
+			t.Fatalf("a leaf has %d extents", len(n.extents))
+		}
+		return 0, 1
+	}
+	if len(n.children) == 0 || len(n.children) > maxChildren {
+		t.Fatalf("a node has %d children", len(n.children))
+	}
+	for i, child := range n.children {
+		below, count := checkNode(t, child)
+		if i > 0 && below+1 != height || n.starts[i] != child.start() {
+			t.Fatalf("child %d has height %d of %d, and begins at %d, not %d", i, below, height, child.start(), n.starts[i])
+		}
+		height = below + 1
+		leaves += count
+	}
+	return height, leaves
+}
+
+func (m naive) share() naive {
+	for i := range m {
+		if m[i].state == Written {
+			m[i].state = Shared
 		}
 	}
+	return m
 }
 
 // randomRun makes extents in order inside r, with gaps.
@@ -110,6 +140,9 @@ func TestAgainstNaiveModel(t *testing.T) {
 }
 
 func step(t *testing.T, rng *rand.Rand, l *Layout, m naive) (*Layout, naive) {
+	if rng.IntN(8) == 0 {
+		return l.Share(), m.share()
+	}
 	if rng.IntN(5) == 0 {
 		size := rng.Int64N(3000)
 		next, err := l.Resize(size)
@@ -216,8 +249,8 @@ func TestManyExtentsUpdatedPiecewise(t *testing.T) {
 	if l.Len() != n || l.Bytes(Written) != n*4096 {
 		t.Fatalf("%d extents, %d bytes", l.Len(), l.Bytes(Written))
 	}
-	if full := n / len(l.chunks); full < chunkLen/3 {
-		t.Fatalf("chunks hold only %d extents each", full)
+	if _, leaves := checkNode(t, l.root); n/leaves < maxLeafExtents/3 {
+		t.Fatalf("leaves hold only %d extents each", n/leaves)
 	}
 }
 
@@ -228,8 +261,12 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 	}
 }
 
-func BenchmarkLookup100000(b *testing.B) {
-	l := fragmented(b, 100_000)
+func BenchmarkLookup10(b *testing.B)     { benchmarkLookup(b, 10) }
+func BenchmarkLookup1000(b *testing.B)   { benchmarkLookup(b, 1000) }
+func BenchmarkLookup100000(b *testing.B) { benchmarkLookup(b, 100_000) }
+
+func benchmarkLookup(b *testing.B, extents int) {
+	l := fragmented(b, extents)
 	rng := rand.New(rand.NewPCG(1, 2))
 	offs := make([]int64, 4096)
 	for i := range offs {

@@ -3,89 +3,68 @@ package layout
 import "fmt"
 
 // Overlay returns l with extents replacing what was there. They must be in order and not overlap.
-// The list of chunks is copied only once.
+// Extents that touch the same leaves cost one update together.
 func (l *Layout) Overlay(extents []Extent) (*Layout, error) {
 	if len(extents) == 0 {
 		return l, nil
 	}
-	out := l.clone()
-	out.starts = make([]int64, 0, len(l.starts)+len(extents))
-	out.chunks = make([]*extentChunk, 0, len(l.chunks)+len(extents))
-	copied := 0 // chunks of l that have been copied or replaced
-	for len(extents) > 0 {
-		g, err := l.overlayRun(extents)
-		if err != nil {
-			return nil, err
+	at := int64(0)
+	for _, e := range extents {
+		if err := e.check(); err != nil || e.Len <= 0 || e.End() > l.size {
+			return nil, fmt.Errorf("layout: %v laid over %d bytes: %w", e, l.size, ErrInvalid)
 		}
-		out.starts = append(out.starts, l.starts[copied:g.first]...)
-		out.chunks = append(out.chunks, l.chunks[copied:g.first]...)
-		for _, c := range g.chunks {
-			out.starts = append(out.starts, c.extents[0].FileOff)
-			out.chunks = append(out.chunks, c)
+		if e.FileOff < at {
+			return nil, fmt.Errorf("layout: %v begins before %d: %w", e, at, ErrInvalid)
 		}
-		for _, c := range l.chunks[g.first : g.last+1] {
-			out.account(c, -1)
-		}
-		for _, c := range g.chunks {
-			out.account(c, 1)
-		}
-		copied, extents = g.last+1, extents[g.n:]
+		at = e.End()
 	}
-	out.starts = append(out.starts, l.starts[copied:]...)
-	out.chunks = append(out.chunks, l.chunks[copied:]...)
+	out := l.clone()
+	out.overlay(extents)
 	return out, nil
 }
 
-// chunkReplacement is a run of a Layout's chunks and the chunks that replace it.
-type chunkReplacement struct {
-	first, last int
-	n           int // extents that were laid over it
-	chunks      []*extentChunk
-}
-
-// overlayRun applies the first of extents, and the following ones that touch the same chunks.
-func (l *Layout) overlayRun(extents []Extent) (g chunkReplacement, err error) {
-	var out []Extent
-	at := int64(0) // what lies before is in out
-	for i, e := range extents {
-		r := Range{e.FileOff, e.Len}
-		if err := e.check(); err != nil || e.Len <= 0 || e.End() > l.size {
-			return g, fmt.Errorf("layout: %v laid over %d bytes: %w", e, l.size, ErrInvalid)
-		}
-		first, last := l.chunkAt(max(0, r.Off-1)), l.chunkAt(min(l.size-1, r.End()))
-		switch {
-		case i == 0:
-			g.first, g.last, at = first, last, l.starts[first]
-			out = make([]Extent, 0, len(l.chunks[first].extents)+4)
-		case r.Off < at:
-			return g, fmt.Errorf("layout: %v begins before %d: %w", e, at, ErrInvalid)
-		case first > g.last:
-			return l.finishRun(g, out, at), nil
-		}
-		out = appendMerged(l.appendRange(out, at, r.Off), e.normalized())
-		g.last, g.n, at = max(g.last, last), i+1, r.End()
+// overlay applies valid extents to l, which must not be published yet.
+func (l *Layout) overlay(extents []Extent) {
+	for len(extents) > 0 {
+		extents = l.overlayRun(extents)
 	}
-	return l.finishRun(g, out, at), nil
 }
 
-// finishRun returns g with its new chunks: out, followed by l's extents from at.
-func (l *Layout) finishRun(g chunkReplacement, out []Extent, at int64) chunkReplacement {
-	g.chunks = chunksOf(l.appendRange(out, at, l.chunkEnd(g.last)))
-	return g
-}
-
-// appendRange appends l's extents in [off, end) to out. Only the first of a chunk can merge, so the
-// others are copied at once.
-func (l *Layout) appendRange(out []Extent, off, end int64) []Extent {
-	for off < end {
-		extents := l.chunks[l.chunkAt(off)].extents
-		first, last := indexAt(extents, off), indexAt(extents, end-1)
-		out = appendMerged(out, extents[first].Clip(off, end))
-		if last > first {
-			out = append(out, extents[first+1:last]...)
-			out = append(out, extents[last].Clip(off, end))
+// overlayRun applies the first of extents and the following ones that touch the same leaves, and returns the rest. It
+// also rewrites the leaves of the bytes before and after each extent, which may merge with it.
+func (l *Layout) overlayRun(extents []Extent) (rest []Extent) {
+	first := l.root.leafAt(extents[0].FileOff - 1)
+	off, end := first.start(), first.leafEnd()
+	out := make([]Extent, 0, len(first.extents)+4)
+	at := off // what lies before is in out
+	for ; len(extents) > 0 && extents[0].FileOff <= end; extents = extents[1:] {
+		e := extents[0].normalized()
+		out = appendMerged(l.appendRange(out, at, e.FileOff), e)
+		at = e.End()
+		if at >= end {
+			end = l.root.leafAt(at).leafEnd()
 		}
-		off = extents[last].End()
+	}
+	out = l.appendRange(out, at, end)
+	switch {
+	case len(out) >= maxLeafExtents/4:
+	case end < l.size:
+		next := l.root.leafAt(end).leafEnd()
+		out = l.appendRange(out, end, next)
+		end = next
+	case off > 0:
+		previous := l.root.leafAt(off - 1).start()
+		out = append(l.appendRange(nil, previous, off), out...)
+		off = previous
+	}
+	l.replaceLeaves(off, end, out)
+	return extents
+}
+
+// appendRange appends l's extents in [off, end) to out.
+func (l *Layout) appendRange(out []Extent, off, end int64) []Extent {
+	for e := range l.In(Range{off, end - off}) {
+		out = appendMerged(out, e)
 	}
 	return out
 }
