@@ -52,6 +52,23 @@ func (im *image) auditWithdrawal(r layout.Range) {
 	}
 }
 
+// auditedGrants returns what the remote holders have. It may be nil.
+func (im *image) auditedGrants() *layout.Layout {
+	if !invariants {
+		return nil
+	}
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return im.audited
+}
+
+// auditKeptReadable notes that the remote holders may read again what they had before a recall. The caller holds mu.
+func (im *image) auditKeptReadable(granted *layout.Layout) {
+	if invariants && granted != nil && im.audited != nil { // else they have all left since
+		im.audited = granted.Share()
+	}
+}
+
 // auditLeave forgets the grants after the last remote holder. The caller holds mu.
 func (im *image) auditLeave() {
 	if invariants && !im.hasRemoteHolder() {

@@ -26,6 +26,8 @@ type recentRegions struct {
 	granting bool                // a grant is being prepared
 	recent   map[int64]time.Time // last allocation, by the region's offset
 	all      time.Time           // counts as an allocation in every region
+
+	forReading bool // a grant has left out write access because the image was being cloned
 }
 
 // recordAllocation records that blocks were allocated in r.
@@ -50,8 +52,12 @@ func (o *recentRegions) settled(region int64, now time.Time) bool {
 // withheld. The caller holds mu.
 func (im *image) grantOnDemand(r layout.Range) {
 	c := im.c
+	if im.regions.forReading && !im.isCloned() {
+		im.regions.forReading = false
+		im.table.MarkMissing(protocol.Everywhere)
+	}
 	if im.regions.granting || c.opts.SharedKernel || c.withheld.Load() || !im.table.NeedsGrant(r) ||
-		im.isCloned() || !im.regions.settled(protocol.Regions(r).Off, time.Now()) {
+		!im.regions.settled(protocol.Regions(r).Off, time.Now()) {
 		return
 	}
 	im.regions.granting = true
@@ -98,26 +104,24 @@ func (im *image) fromFirstDue(window layout.Range) layout.Range {
 }
 
 // grantFront grants whole regions at the start of a frozen window, and returns their end.
-// CloneBeforeChange: it grants nothing of an image that is being cloned.
+// CloneBeforeChange: it grants no write access to an image that is being cloned.
 func (im *image) grantFront(window layout.Range) (end int64, err error) {
-	if im.isCloned() {
-		return window.End(), nil
-	}
+	cloned := im.isCloned() // first: a clone may end meanwhile, but none can begin
 	im.auditGrants(window)
 	im.auditLayout(window)
 	extents, front, err := filesystem.FirstExtents(im.file, window, maxFrozenExtents)
 	if err != nil {
 		return 0, err
 	}
-	if im.readOnly {
+	if im.readOnly || cloned {
 		forbidWrites(extents)
 	}
 	front.Len &^= protocol.Region - 1
-	return front.End(), im.grantRemote(front, extents)
+	return front.End(), im.grantRemote(front, extents, cloned)
 }
 
 // grantRemote grants a frozen window, which has these extents, to the remote holders.
-func (im *image) grantRemote(window layout.Range, extents []layout.Extent) error {
+func (im *image) grantRemote(window layout.Range, extents []layout.Extent, cloned bool) error {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	r := window.Intersect(layout.Range{Len: im.layout.Size()})
@@ -136,6 +140,7 @@ func (im *image) grantRemote(window layout.Range, extents []layout.Extent) error
 		return err
 	}
 	im.table.Grant(r)
+	im.regions.forReading = im.regions.forReading || cloned && !im.readOnly
 	for _, part := range staying {
 		im.table.Withdraw(part)
 	}

@@ -32,6 +32,8 @@
 //     given it up (claims.go).
 //   - NeighboursStay: a fill rewrites only blocks that nobody else can write meanwhile (unit.go).
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
+//   - ReadsStayGranted: other nodes keep their read access through a snapshot, so a later change
+//     still recalls it (image.publishShared).
 //   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).
 //   - MapBeforeUse: nobody waits for an extent map with a lock or a range held (extent_maps.go).
 //   - TargetTells: a successor sees in a snapshot's file what it still lacks (clone_pledge.go).

@@ -40,6 +40,10 @@ func (t *RangeTable) MarkMissing(r layout.Range) {
 	if t.granted == nil {
 		return
 	}
+	if r == Everywhere {
+		t.granted = t.granted.Share()
+		return
+	}
 	for e := range t.granted.In(Regions(r)) {
 		if e.State == grantedToAll {
 			t.setGranted(layout.Range{Off: e.FileOff, Len: e.Len}, grantedToSome)
@@ -66,6 +70,20 @@ func (t *RangeTable) EndRecall(op *Op) {
 	} else {
 		t.MarkMissing(op.Range)
 	}
+}
+
+// EndRecallOfWrites is EndRecall for a change that has moved no block and filled no hole, but ends all write access. It
+// reports whether the grant that ends the recall may have KeepReadable set.
+//
+// ReadsStayGranted: the regions then still count as granted, so the next change of each one recalls it. They also count
+// as missing, since a holder may ignore the flag.
+func (t *RangeTable) EndRecallOfWrites(op *Op) (keepReadable bool) {
+	if !op.Runnable() || op.Range != Everywhere || op.Resizes {
+		t.EndRecall(op)
+		return false
+	}
+	t.MarkMissing(Everywhere)
+	return true
 }
 
 func (t *RangeTable) setGranted(r layout.Range, s layout.State) {

@@ -97,6 +97,11 @@ type Grant struct {
 	Ends       uint64 // number of the Recall that this answers, or 0
 	Free       int64  // bytes that the volume has left
 	Used       int64  // bytes that the image occupies; 0 if not reported
+
+	// KeepReadable ends a recall of the whole image during which no block has moved, as for a snapshot. The holder may
+	// keep what it had before that recall, for reading only. Extents withholds the whole image, so a holder that
+	// ignores the flag is safe, and so is dropping it on the way.
+	KeepReadable bool
 }
 
 // Recall takes a range back before a change. The holder starts no direct I/O there, waits until

@@ -8,6 +8,8 @@ type cloneMutant struct {
 	changesUncloned bool // nor does a change
 	grantsUncloned  bool // other nodes are granted what the file system reports
 	staysWritable   bool // the local node is granted that
+	keepsWritable   bool // other nodes keep their write access through a snapshot
+	forgetsReaders  bool // ReadsStayGranted: the table does not record that they keep their read access
 }
 
 // simClone is a snapshot that is cloned block by block after its instant.

@@ -451,23 +451,34 @@ func (c *simCoord) notify(n *simNode, m any) {
 }
 
 // publish ends the recall of a change. Other nodes get nothing of it until they need it.
-func (c *simCoord) publish(op *Op) {
+func (c *simCoord) publish(op *Op) { c.endRecall(op, false) }
+
+// endRecall is publish. After a change that has only shared blocks, other nodes keep their read access.
+func (c *simCoord) endRecall(op *Op, onlyShared bool) {
 	others := c.table.AffectsRemote(op)
 	if c.s.endsOne {
 		others = op.Resizes || c.table.Granted(op.Range)
 	}
-	c.table.EndRecall(op)
+	keep := onlyShared && c.table.EndRecallOfWrites(op)
+	if !onlyShared || c.s.forgetsReaders {
+		c.table.EndRecall(op)
+	}
 	for _, n := range c.holders {
 		if n == c.node || others {
-			c.notify(n, c.grant(n, c.recalled(op, n), op.Number))
+			g := c.grant(n, c.recalled(op, n), op.Number)
+			g.KeepReadable = keep && n != c.node
+			c.notify(n, g)
 		}
 	}
 }
 
 // grantOthers describes the regions that have settled to the other nodes.
 func (c *simCoord) grantOthers() {
-	if c.cloning() && !c.s.grantsUncloned {
-		return
+	states := c.mem.state
+	for b := range states {
+		if states[b] == layout.Written && c.cloning() && !c.s.grantsUncloned {
+			states[b] = layout.Shared
+		}
 	}
 	for off := int64(0); off < c.mem.size*simBlock; off += Region {
 		r := layout.Range{Off: off, Len: Region}
@@ -480,7 +491,7 @@ func (c *simCoord) grantOthers() {
 			c.table.Withdraw(r)
 		default:
 			c.table.Grant(r)
-			g.Extents = c.extents(g.Range, c.mem.state, func(b int64) int64 { return c.mem.where[b] })
+			g.Extents = c.extents(g.Range, states, func(b int64) int64 { return c.mem.where[b] })
 		}
 		for _, n := range c.holders {
 			if n != c.node {
@@ -643,7 +654,7 @@ func (c *simCoord) change(call *simCall) {
 					c.known[b] = layout.Shared
 				}
 			}
-			c.publish(call.op)
+			c.endRecall(call.op, call.kind == simShare && c.s.stepwise)
 		}
 		reply := replyMessage{value: call.value, miscompare: call.miscompare, unknown: call.unknown}
 		if call.result != nil {

@@ -435,7 +435,14 @@ func (n *simNode) granted(g Grant) {
 		}
 		return
 	}
+	g.KeepReadable = g.KeepReadable && n.incarnation%3 != 2 // some processes are of a release without the flag
 	if next, err := n.view.Granted(g); err == nil {
+		if g.KeepReadable && next.Layout.Bytes(layout.Shared) > 0 {
+			n.s.tally["read access kept"]++
+		}
+		if g.KeepReadable && n.s.keepsWritable {
+			next.Layout = n.view.Layout.With(g.Epoch, g.Generation)
+		}
 		n.view = next
 		n.s.log("%s granted %v", n.id, g.Extents)
 		n.unpark()

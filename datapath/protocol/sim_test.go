@@ -41,6 +41,9 @@ func TestSimulation(t *testing.T) {
 		}
 	}
 	t.Log(total)
+	if len(list) >= 100 && total["read access kept"] == 0 {
+		t.Error("no node kept its read access through a snapshot")
+	}
 }
 
 // simulate runs one seed, with faults and then without, until nothing is left to happen.
@@ -115,8 +118,10 @@ func TestMutants(t *testing.T) {
 
 		"clone before a write":    {mutant{cloneMutant: cloneMutant{writesUncloned: true}}, "CloneBeforeChange", 1},
 		"clone before a change":   {mutant{cloneMutant: cloneMutant{changesUncloned: true}}, "CloneBeforeChange", 1},
-		"no grant while cloning":  {mutant{cloneMutant: cloneMutant{grantsUncloned: true}}, "CloneBeforeChange ExclusiveWrite", 1},
+		"read-only while cloning": {mutant{cloneMutant: cloneMutant{grantsUncloned: true}}, "CloneBeforeChange ExclusiveWrite", 1},
 		"shared from the instant": {mutant{cloneMutant: cloneMutant{staysWritable: true}}, "CloneBeforeChange ExclusiveWrite", 1},
+		"only read access stays":  {mutant{cloneMutant: cloneMutant{keepsWritable: true}}, "CloneBeforeChange ExclusiveWrite", 1},
+		"reads stay granted":      {mutant{cloneMutant: cloneMutant{forgetsReaders: true}}, "CurrentGrant RecallBeforeChange", 1},
 
 		"end what is parked":        {mutant{sessionMutant: sessionMutant{keepsParked: true}}, "EndsWithSession", 11},
 		"end what is unsent":        {mutant{sessionMutant: sessionMutant{keepsUnsent: true}}, "EndsWithSession", 1},

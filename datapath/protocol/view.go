@@ -40,19 +40,32 @@ func (v *View) Granted(g Grant) (*View, error) {
 	if g.Epoch < l.Epoch || g.Epoch == l.Epoch && g.Generation <= l.Generation {
 		return v, fmt.Errorf("grant %d.%d after %d.%d: %w", g.Epoch, g.Generation, l.Epoch, l.Generation, ErrStale)
 	}
-	var err error
-	if size := layout.Sectors(g.Size); size != l.Size() {
-		if l, err = l.Resize(size); err != nil {
-			return v, err
-		}
-	}
-	if l, err = l.Replace(g.Range, g.Extents); err != nil {
+	l, err := v.layoutAfter(g)
+	if err != nil {
 		return v, err
 	}
 	next := *v
 	next.Layout, next.Size = l.With(g.Epoch, g.Generation), g.Size
 	next.blocked = slices.DeleteFunc(slices.Clone(v.blocked), func(r blockedRange) bool { return !r.lateWrite && r.number == g.Ends })
 	return &next, nil
+}
+
+func (v *View) layoutAfter(g Grant) (*layout.Layout, error) {
+	if v.mayKeepReadable(g) {
+		return v.Layout.Share(), nil
+	}
+	l, err := v.Layout.Resize(layout.Sectors(g.Size))
+	if err != nil {
+		return nil, err
+	}
+	return l.Replace(g.Range, g.Extents)
+}
+
+// mayKeepReadable reports whether g lets v keep its read access. g must end a recall that v has seen, in the term that
+// has granted the layout: no other coordinator knows what v has.
+func (v *View) mayKeepReadable(g Grant) bool {
+	return g.KeepReadable && g.Epoch == v.Layout.Epoch && g.Size == v.Size &&
+		slices.Contains(v.blocked, blockedRange{number: g.Ends, Range: Everywhere})
 }
 
 // Recalled returns v after r. Direct I/O in flight in the range has to be drained before r is

@@ -33,6 +33,7 @@ func encodeGrant(number uint64, holder uint32, g protocol.Grant) []*wirepb.ToNod
 		if part == 0 {
 			m.Image, m.Epoch, m.Generation = uint64(g.Image), g.Epoch, g.Generation
 			m.Size, m.Range, m.Ends, m.Free, m.Used = g.Size, rangeOut(g.Range), g.Ends, g.Free, g.Used
+			m.KeepReadable = g.KeepReadable
 		}
 		out = append(out, &wirepb.ToNode{Number: number, Body: &wirepb.ToNode_Grant{Grant: m}})
 	}
@@ -94,6 +95,7 @@ func (a *grantAssembler) begin(number uint64, m *wirepb.Grant) error {
 	*a = grantAssembler{holder: m.GetHolder(), number: number, at: extentCursor{file: r.Off}, g: protocol.Grant{
 		Call:       protocol.Call{Image: protocol.ImageID(m.GetImage()), Epoch: m.GetEpoch()},
 		Generation: m.GetGeneration(), Size: m.GetSize(), Range: r, Ends: m.GetEnds(), Free: m.GetFree(), Used: m.GetUsed(),
+		KeepReadable: m.GetKeepReadable(),
 	}}
 	return nil
 }

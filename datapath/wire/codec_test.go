@@ -38,7 +38,8 @@ func TestGrantsOverTheWire(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for _, n := range []int{0, 1, maxPart, maxPart + 1, 3*maxPart + 7} {
 		g := protocol.Grant{Call: protocol.Call{Image: 1 << 63, Epoch: 2}, Generation: 3, Size: layout.MaxSize, Ends: 5, Free: -1, Used: 6,
-			Range: layout.Range{Off: 4096, Len: layout.MaxSize - 4096}}
+			KeepReadable: n == 1,
+			Range:        layout.Range{Off: 4096, Len: layout.MaxSize - 4096}}
 		at := g.Range.Off
 		for range n {
 			at += rng.Int64N(1 << 40)

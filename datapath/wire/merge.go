@@ -33,8 +33,10 @@ func spanOf(g protocol.Grant) grantSpan {
 	return s
 }
 
-// add merges g, which must be newer than the grants in p.
+// add merges g, which must be newer than the grants in p. Merged grants lose KeepReadable: the holder would keep
+// what an earlier one of them takes away.
 func (p *mergedGrants) add(g protocol.Grant) {
+	g.KeepReadable = false
 	if p.merged == nil {
 		p.merged, _ = layout.New(layout.MaxSize, nil) // cannot fail
 		p.apply(p.last)

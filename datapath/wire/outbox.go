@@ -110,16 +110,21 @@ func (o *outbox) answered(holder uint32, number uint64, err error) {
 
 // publish queues a grant for a registered holder, merging it with the holder's unsent grants. The
 // merged entry moves behind the holder's later recalls, so that a grant never overtakes a recall.
+//
+// Nothing is merged into a grant with KeepReadable, which would lose the flag. Each follows a recall that the node has
+// answered, so they cannot pile up.
 func (o *outbox) publish(holder uint32, g protocol.Grant) {
 	b := o.holders[holder]
 	if _, announced := b.announced[g.Ends]; !announced {
-		g.Ends = 0
+		g.Ends, g.KeepReadable = 0, false
 	}
 	delete(b.announced, g.Ends)
 	e := b.unsent
 	if e == nil {
 		e = &outboxEntry{holder: holder, grants: newMergedGrants(g), order: b.order}
-		b.unsent = e
+		if !g.KeepReadable {
+			b.unsent = e
+		}
 		o.queue = append(o.queue, e)
 		return
 	}

@@ -236,3 +236,37 @@ func TestGrantsDoNotOvertakeRecalls(t *testing.T) {
 		t.Fatal(got, want)
 	}
 }
+
+// A grant with KeepReadable keeps its flag only where the holder has had every grant before it.
+func TestKeepReadableIsNeverMerged(t *testing.T) {
+	whole := layout.Range{Len: simBlocks}
+	keep := protocol.Grant{Size: simBlocks, Range: whole, Ends: 1, KeepReadable: true, Extents: []layout.Extent{{Len: simBlocks}}}
+	withdraw := protocol.Grant{Size: simBlocks, Range: layout.Range{Len: 1}, Extents: []layout.Extent{{Len: 1}}}
+	unasked := keep
+	unasked.Ends = 2
+	for name, c := range map[string]struct {
+		published []protocol.Grant
+		want      []bool
+	}{
+		"before another grant":  {[]protocol.Grant{keep, withdraw}, []bool{true, false}},
+		"after an unsent grant": {[]protocol.Grant{withdraw, keep}, []bool{false}},
+		"without a recall":      {[]protocol.Grant{unasked}, []bool{false}},
+	} {
+		out := newOutbox(1 << 20)
+		out.add(1, protocol.Grant{Size: simBlocks, Range: whole})
+		out.recall(1, protocol.Recall{Number: 1, Range: protocol.Everywhere}, time.Time{})
+		out.next()
+		out.next()
+		out.answered(1, 1, nil)
+		for _, g := range c.published {
+			out.publish(1, g)
+		}
+		var flags []bool
+		for e := out.next(); e != nil; e = out.next() {
+			flags = append(flags, e.grants.last.KeepReadable)
+		}
+		if !slices.Equal(flags, c.want) {
+			t.Errorf("%s: the flags are %v, want %v", name, flags, c.want)
+		}
+	}
+}

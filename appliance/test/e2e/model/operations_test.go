@@ -58,6 +58,7 @@ var operations = []operation{
 	{"write bytes to the file", operator, 4, (*worker).writeBytes},
 	{"snapshot", operator, 3, (*worker).snapshotSome},
 	{"write beside shared blocks", operator, 2, (*worker).writeBesideShared},
+	{"read across a snapshot", operator, 1, (*worker).readAcrossSnapshot},
 	{"delete snapshot", operator, 2, (*worker).deleteSomeSnapshot},
 	{"revert", operator, 1, (*worker).revert},
 	{"clone image", operator, 1, (*worker).cloneImage},

@@ -169,6 +169,35 @@ func (w *worker) writeBesideShared() error {
 	return err
 }
 
+// readAcrossSnapshot has all nodes granted a region, which they keep for reading through a snapshot. A write then moves
+// its blocks, and an UNMAP frees others, so a node that was not recalled would read old data.
+func (w *worker) readAcrossSnapshot() error {
+	im := oneOf(w.random, w.originals)
+	region := sectorRange{(1 + w.random.IntN(leastSize/mibSectors-1)) * mibSectors, mibSectors}
+	part := sectorRange{region.first, 16 * blockSectors}
+	write := func() error { return w.write(w.node(), im, part) }
+	read := func() error { return w.readEverywhere(im, part) }
+	seekGrants := func() error { return w.seekGrants(w.nodesUp(), im, part) }
+	var s *snapshot
+	var c copyWindows
+	err := withImage(im, func(*image) error {
+		return claimed(im, region, func() error {
+			return inTurn(
+				write, seekGrants,
+				func() (err error) { s, c, err = w.takeSnapshot(im); return err },
+				read, write, read,
+				seekGrants, // while the snapshot is unfinished, unless somebody has waited for it
+				func() error { return w.unmap(w.node(), im, part) }, read)
+		})
+	})
+	if s != nil && tolerable(err) {
+		if err := w.keepSnapshot(s, c); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
 // inTurn runs steps up to the first that fails.
 func inTurn(steps ...func() error) error {
 	for _, step := range steps {
