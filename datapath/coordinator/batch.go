@@ -296,6 +296,7 @@ func (im *image) overlay(allocated, failed, own []layout.Extent) error {
 		return err
 	}
 	im.layout = l
+	im.accountLayout()
 	if im.c.withheld.Load() {
 		own = withoutBlocks(own)
 	}

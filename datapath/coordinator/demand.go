@@ -75,6 +75,27 @@ func (im *image) grantOnDemand(r layout.Range) {
 	})
 }
 
+// Regrant grants r again to a holder that has forgotten it. A remote holder gets the grant with its next I/O there. r
+// still counts as granted meanwhile, since the holder's I/O may be in flight, and other holders may have r.
+func (c *Coordinator) Regrant(ctx context.Context, call protocol.Call, id protocol.HolderID, r layout.Range) (err error) {
+	im, err := c.enterImage(call)
+	if err != nil {
+		return err
+	}
+	defer c.exit(&err)
+	im.mu.Lock()
+	r = r.Intersect(layout.Range{Len: im.layout.Size()})
+	local := im.holders[id].local != nil
+	if !local {
+		im.table.MarkMissing(r)
+	}
+	im.mu.Unlock()
+	if local && r.Len > 0 {
+		return im.grantLocalAgain(ctx, r)
+	}
+	return nil
+}
+
 // grantInSteps grants a window to the remote holders, and lets waiting I/O run between the steps.
 func (im *image) grantInSteps(ctx context.Context, window layout.Range) (err error) {
 	err = im.loadRange(ctx, window)

@@ -8,6 +8,7 @@
 //   - open.go, load.go, imageset.go, image.go: open images, their range locks and layouts
 //   - extent_maps.go, cold_image.go, locked_files.go: XFS's slow first read of a file's extent map
 //   - local.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
+//   - layout_memory.go: the memory of layouts
 //   - cowfork.go, claims.go: blocks that XFS may move when they are overwritten, or may not
 //   - audit.go, invariants_*.go: checks against FIEMAP, under the build tag invariants
 //   - redirect.go, write.go, bytes.go, copy.go, cas*.go: blocking I/O

@@ -29,7 +29,7 @@ func TestSnapshotRevokesOnlyWriteAccess(t *testing.T) {
 	if got, want := a.layout().Extents(), before.Share().Extents(); !slices.Equal(got, want) || a.waits() != 0 {
 		t.Fatalf("after the snapshot the holder has %v, want %v", got, want)
 	}
-	if !bytes.Equal(alignedRead(t, v.dev, a.layout(), 0, mib+4096), content[:mib+4096]) {
+	if !bytes.Equal(alignedRead(t, v.dev, a.layout(), 0, mib), content[:mib]) {
 		t.Error("what is granted is not the image's data")
 	}
 	for name, off := range map[string]int64{"data": 0, "unwritten blocks": mib + 128<<10, "a hole": 3 * mib, "the last page": 4 * mib} {

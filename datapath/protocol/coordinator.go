@@ -41,6 +41,9 @@ type ControlPath interface {
 	// Attach opens an image for h on a node and returns a grant that covers all of it.
 	Attach(ctx context.Context, node NodeID, path string, h Holder) (Grant, HolderID, error)
 	Detach(ctx context.Context, call Call, h HolderID) error
+	// Regrant reports that the holder has forgotten its grants in r, and wants them again. It does not wait for them.
+	// A coordinator of an older release fails with EOPNOTSUPP.
+	Regrant(ctx context.Context, call Call, h HolderID, r layout.Range) error
 	// Acknowledge reports that the node has attached all its open images under epoch.
 	Acknowledge(ctx context.Context, node NodeID, epoch uint64) error
 

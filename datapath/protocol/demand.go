@@ -86,6 +86,9 @@ func (t *RangeTable) EndRecallOfWrites(op *Op) (keepReadable bool) {
 	return true
 }
 
+// Memory returns the bytes that the record of the grants takes.
+func (t *RangeTable) Memory() int64 { return t.granted.Memory() }
+
 func (t *RangeTable) setGranted(r layout.Range, s layout.State) {
 	r = Regions(r)
 	if t.granted == nil {

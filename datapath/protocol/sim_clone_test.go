@@ -10,6 +10,7 @@ type cloneMutant struct {
 	staysWritable   bool // the local node is granted that
 	keepsWritable   bool // other nodes keep their write access through a snapshot
 	forgetsReaders  bool // ReadsStayGranted: the table does not record that they keep their read access
+	forgetReturns   bool // a region that one node has forgotten counts as returned
 }
 
 // simClone is a snapshot that is cloned block by block after its instant.

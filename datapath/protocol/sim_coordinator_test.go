@@ -13,6 +13,7 @@ type (
 	attachMessage      struct{ incarnation uint64 }
 	acknowledgeMessage struct{ epoch uint64 }
 	describeMessage    []layout.Extent // what a first write has made
+	regrantMessage     struct{ forgotten layout.Range }
 	returnMessage      struct{ number uint64 }
 	requestMessage     struct {
 		simRequest // as it was when it was sent
@@ -317,6 +318,11 @@ func (c *simCoord) receive(n *simNode, l *simLink) {
 		c.begin(&simCall{simRequest: simRequest{kind: simAttach, began: int(m.incarnation)}, from: n})
 	case acknowledgeMessage:
 		_, _ = c.term.Acknowledge(n.id, m.epoch)
+	case regrantMessage:
+		c.table.MarkMissing(m.forgotten)
+		if c.s.forgetReturns {
+			c.table.Withdraw(m.forgotten)
+		}
 	case returnMessage:
 		for _, call := range c.running {
 			if call.op == nil || call.op.Number != m.number || !call.op.Change {

@@ -137,6 +137,9 @@ func (n *simNode) faults(can []event) []event {
 	if n.home == nil {
 		return can
 	}
+	if n.s.stepwise {
+		can = append(can, event{8, "forget", n.forget})
+	}
 	if n.s.locking && n.home.serves() && !n.local() {
 		can = append(can, event{6, "session runs out", n.sessionRunsOut})
 	}
@@ -297,6 +300,15 @@ func (n *simNode) lose(r *simRequest) {
 func (n *simNode) toggle() {
 	if n.view != nil {
 		n.view = n.view.Redirect(!n.view.Redirected)
+	}
+}
+
+// forget evicts a region from the layout, and may ask for it again.
+func (n *simNode) forget() {
+	r := Regions(at(n.s.rng.Int64N(simBlocks)))
+	n.view = n.view.Forget(r)
+	if l := n.home.links[n]; l != nil && !n.local() && n.s.rng.IntN(4) > 0 {
+		l.up = append(l.up, regrantMessage{r})
 	}
 }
 

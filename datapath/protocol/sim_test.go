@@ -122,6 +122,7 @@ func TestMutants(t *testing.T) {
 		"shared from the instant": {mutant{cloneMutant: cloneMutant{staysWritable: true}}, "CloneBeforeChange ExclusiveWrite", 1},
 		"only read access stays":  {mutant{cloneMutant: cloneMutant{keepsWritable: true}}, "CloneBeforeChange ExclusiveWrite", 1},
 		"reads stay granted":      {mutant{cloneMutant: cloneMutant{forgetsReaders: true}}, "CurrentGrant RecallBeforeChange", 1},
+		"forgetting is no return": {mutant{cloneMutant: cloneMutant{forgetReturns: true}}, "CurrentGrant RecallBeforeChange ExclusiveWrite", 1},
 
 		"end what is parked":        {mutant{sessionMutant: sessionMutant{keepsParked: true}}, "EndsWithSession", 11},
 		"end what is unsent":        {mutant{sessionMutant: sessionMutant{keepsUnsent: true}}, "EndsWithSession", 1},

@@ -98,6 +98,14 @@ func (v *View) WithoutLateWrite(number uint64) *View {
 	return &next
 }
 
+// Forget returns v without its grants in r. That returns nothing: I/O may be in flight there, so the coordinator still
+// has to recall r.
+func (v *View) Forget(r layout.Range) *View {
+	next := *v
+	next.Layout = v.Layout.Withhold(r)
+	return &next
+}
+
 // Redirect returns v with direct I/O forbidden, or allowed again.
 func (v *View) Redirect(on bool) *View {
 	next := *v

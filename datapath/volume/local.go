@@ -36,7 +36,17 @@ func (a *imageAttachment) Describe(lists ...[]layout.Extent) {
 		a.early = append(a.early, update)
 	case attachActive:
 		_ = im.updateLocked(update) // else these stay first writes
+		im.fitLocked(rangesOf(lists)...)
 	}
+}
+
+func rangesOf(lists [][]layout.Extent) (ranges []layout.Range) {
+	for _, extents := range lists {
+		for _, e := range extents {
+			ranges = append(ranges, e.Range())
+		}
+	}
+	return ranges
 }
 
 // issueLocal executes a request through the image's file. The coordinator handles all but plain

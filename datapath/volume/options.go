@@ -43,6 +43,8 @@ type Options struct {
 	// time. While it fails, the path counts as lost. May be nil.
 	Verify func(head []byte) error
 	Log    *slog.Logger // default slog.Default()
+	// Layouts limits the memory of the images' layouts; default NodeLayouts.
+	Layouts *LayoutCache
 	// Clock times the commands of a lane; nil times none.
 	Clock func(lane int) CommandTimer
 }

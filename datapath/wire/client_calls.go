@@ -92,6 +92,14 @@ func (c *Client) Detach(ctx context.Context, _ protocol.Call, h protocol.HolderI
 	return nil
 }
 
+// Regrant asks again for a range that the holder has forgotten.
+func (c *Client) Regrant(ctx context.Context, _ protocol.Call, h protocol.HolderID, r layout.Range) error {
+	return c.do(ctx, "regrant", func(ctx context.Context, api wirepb.LayoutsClient) error {
+		_, err := api.Regrant(ctx, &wirepb.RegrantRequest{Holder: uint32(h), Range: rangeOut(r)})
+		return err
+	})
+}
+
 func (c *Client) callDetach(ctx context.Context, number uint32) error {
 	return c.do(ctx, "detach", func(ctx context.Context, api wirepb.LayoutsClient) error {
 		_, err := api.Detach(ctx, &wirepb.DetachRequest{Holder: number})

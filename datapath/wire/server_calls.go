@@ -126,6 +126,25 @@ func (sv *Server) Detach(ctx context.Context, m *wirepb.DetachRequest) (*wirepb.
 	})
 }
 
+// Regrant implements the service.
+func (sv *Server) Regrant(ctx context.Context, m *wirepb.RegrantRequest) (*wirepb.Done, error) {
+	return runCall(ctx, func(s *nodeSession) error {
+		r, err := rangeIn(m.GetRange())
+		if err != nil {
+			return fmt.Errorf("%w: %w", unix.EINVAL, err)
+		}
+		s.mu.Lock()
+		h := s.holders[m.GetHolder()]
+		if h == nil || !h.started || h.gone {
+			s.mu.Unlock()
+			return fmt.Errorf("holder %d is not attached: %w", m.GetHolder(), unix.ENOENT)
+		}
+		call, id := h.call, h.id
+		s.mu.Unlock()
+		return s.coord.Regrant(ctx, call, id, r)
+	})
+}
+
 // Acknowledge implements the service.
 func (sv *Server) Acknowledge(ctx context.Context, m *wirepb.AcknowledgeRequest) (*wirepb.Done, error) {
 	return runCall(ctx, func(s *nodeSession) error { return s.coord.Acknowledge(ctx, s.key.node, m.GetEpoch()) })

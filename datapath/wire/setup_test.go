@@ -220,6 +220,10 @@ func (c *fakeCoordinator) Copy(ctx context.Context, to protocol.Call, off int64,
 	return c.enter(ctx, fmt.Sprintf("copy %d %d %d %v", to.Image, off, from.Image, r))
 }
 
+func (c *fakeCoordinator) Regrant(ctx context.Context, _ protocol.Call, h protocol.HolderID, r layout.Range) error {
+	return c.enter(ctx, fmt.Sprintf("regrant %d %v", h, r))
+}
+
 func (c *fakeCoordinator) Mapped(ctx context.Context, call protocol.Call, off int64) (bool, int64, error) {
 	return false, 2 * off, c.enter(ctx, fmt.Sprintf("mapped %d %d", call.Image, off))
 }

@@ -16,6 +16,8 @@ type Stats struct {
 	CommandsTotal, ReadBytesTotal, WriteBytesTotal uint64 // as initiators see reads and writes
 	Targets, LUNs, LUNsUnavailable                 int
 
+	LayoutCacheBytes, CoordinatorLayoutBytes int64
+
 	PoolBuffers int // in use
 	PoolBytes   int64
 	Lanes       int
@@ -92,6 +94,10 @@ var scalarMetrics = []scalarMetric{
 	gauge("iscsi_luns", "LUNs that are mapped.", func(s *Stats) float64 { return float64(s.LUNs) }),
 	gauge("iscsi_luns_unavailable", "LUNs whose image or volume is not available.",
 		func(s *Stats) float64 { return float64(s.LUNsUnavailable) }),
+	gauge("layout_cache_bytes", "Memory of the layouts that this node uses for direct I/O.",
+		func(s *Stats) float64 { return float64(s.LayoutCacheBytes) }),
+	gauge("coordinator_layout_bytes", "Memory of the layouts that this node keeps as a coordinator.",
+		func(s *Stats) float64 { return float64(s.CoordinatorLayoutBytes) }),
 	gauge("buffer_pool_buffers_in_use", "Buffers of the I/O pool that are handed out.",
 		func(s *Stats) float64 { return float64(s.PoolBuffers) }),
 	gauge("buffer_pool_size_bytes", "Size of the I/O buffer pool.", func(s *Stats) float64 { return float64(s.PoolBytes) }),

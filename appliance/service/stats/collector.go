@@ -17,7 +17,9 @@ import (
 	"lunar/appliance/node/lease"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/uring"
+	"lunar/datapath/volume"
 )
 
 // NetworkSource reports networks and heartbeats.
@@ -131,6 +133,7 @@ func (col *Collector) Stats() metrics.Stats {
 		ConnectionsTotal: t.Connections, RefusedTotal: t.Refused,
 		LoginsTotal: t.Logins, LoginFailuresTotal: t.LoginFailures, RejectsTotal: t.Rejects,
 		CommandsTotal: t.Commands, ReadBytesTotal: t.BytesOut, WriteBytesTotal: t.BytesIn,
+		LayoutCacheBytes: volume.NodeLayouts.Size(), CoordinatorLayoutBytes: coordinator.LayoutMemory(),
 		PoolBuffers: col.engine.Pool().InUse(), PoolBytes: col.poolBytes, Lanes: col.engine.Rings(),
 		Jobs: len(col.jobs.List()), DatabaseUp: col.database.Alarm() == "", Heartbeats: col.networks.HeartbeatStats(),
 	}
