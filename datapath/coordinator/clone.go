@@ -23,10 +23,6 @@ import (
 const (
 	cloneStep  = 256              // extents that are cloned under one lock of the file
 	clonePause = time.Millisecond // between steps, for the I/O that waits for that lock
-
-	// A command may wait for that lock several times, so steps shrink on a slow disk or a busy CPU.
-	slowCloneStep = 5 * time.Millisecond
-	minCloneStep  = 16
 )
 
 // liveClone makes a file equal to another as that was at one instant. Both files stay open until
@@ -106,12 +102,12 @@ func (k *liveClone) finish(ctx context.Context) error {
 // inSteps calls step under mu while it reports more work, with a budget of extents. The first step
 // runs at once. Later ones take turns with those of the source's other clones, each after a pause.
 func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) error {
-	budget := cloneStep
+	stepper := newCloneStepper()
 	once := func() (bool, error) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		defer func(began time.Time) { budget = nextCloneStep(budget, time.Since(began)) }(time.Now())
-		return step(budget)
+		defer func(began time.Time) { stepper.record(time.Since(began)) }(time.Now())
+		return step(stepper.budget())
 	}
 	more, err := once()
 	for more && err == nil {
@@ -125,14 +121,6 @@ func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) error 
 		k.mu.turn.Unlock()
 	}
 	return err
-}
-
-// nextCloneStep returns the size of the step that follows one of that size and duration.
-func nextCloneStep(extents int, took time.Duration) int {
-	if took > slowCloneStep {
-		return max(minCloneStep, int(time.Duration(extents)*slowCloneStep/took))
-	}
-	return min(cloneStep, extents+minCloneStep)
 }
 
 // stop ends the use of both files, whether the clone is complete or not.
