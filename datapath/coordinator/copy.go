@@ -66,8 +66,7 @@ func (s *rangeCopy) check() error {
 }
 
 // run holds both ranges exclusively during the copy. It acquires images in the order of their IDs
-// to avoid deadlock. Within one image it acquires a single range that spans both, since another
-// change could queue between two acquisitions.
+// to avoid deadlock.
 func (s *rangeCopy) run(ctx context.Context) error {
 	wait := waitOf(ctx).shortenedFor(s.remote)
 	sourceDone, sourceErr := s.source.prepareSharing(ctx)
@@ -88,8 +87,7 @@ func (s *rangeCopy) run(ctx context.Context) error {
 		return errWriteWaited
 	}
 	if s.source == s.target {
-		from, to := min(s.r.Off, s.at.Off), max(s.r.End(), s.at.End())
-		return s.target.runInTime(ctx, wait, &protocol.Op{Range: layout.Range{Off: from, Len: to - from}}, s.clone)
+		return s.runWithin(ctx, wait)
 	}
 	first, second := imageRange{s.source, s.r}, imageRange{s.target, s.at}
 	if first.im.id > second.im.id {
@@ -98,11 +96,21 @@ func (s *rangeCopy) run(ctx context.Context) error {
 	return s.runBetween(ctx, wait, first, second)
 }
 
+// runWithin copies within one image. It locks the two ranges, and nothing between them.
+func (s *rangeCopy) runWithin(ctx context.Context, wait changeWait) error {
+	im := s.target
+	target, source := lockedRange{im, wait, &protocol.Op{Range: s.at}}, lockedRange{im, wait, &protocol.Op{Range: s.r}}
+	if err := errors.Join(im.prepareChange(ctx, target.op), im.prepareChange(ctx, source.op)); err != nil {
+		return err
+	}
+	if err := im.acquireBothInTime(ctx, &target, &source); err != nil {
+		return err
+	}
+	return s.runLocked(ctx, target, source)
+}
+
 // runBetween copies between two images. It locks both ranges before it recalls either, so that the next try can take
 // both locks over if the second comes late.
-//
-// It recalls the target first. Until that recall, this node's hosts write to the target directly. A copy that waited for
-// the source's slow I/O could otherwise outlast its deadline, and replace what a host has written after giving it up.
 func (s *rangeCopy) runBetween(ctx context.Context, wait changeWait, first, second imageRange) error {
 	firstWait, secondWait := wait, wait // maxRemoteWait bounds the whole copy
 	firstOp, err := first.im.lockInTime(ctx, &firstWait, &protocol.Op{Range: first.r})
@@ -122,8 +130,16 @@ func (s *rangeCopy) runBetween(ctx context.Context, wait changeWait, first, seco
 	if target.im != s.target {
 		target, source = source, target
 	}
+	return s.runLocked(ctx, target, source)
+}
+
+// runLocked recalls both ranges, copies, and releases them.
+//
+// It recalls the target first. Until that recall, this node's hosts write to the target directly. A copy that waited for
+// the source's slow I/O could otherwise outlast its deadline, and replace what a host has written after giving it up.
+func (s *rangeCopy) runLocked(ctx context.Context, target, source lockedRange) error {
 	reached := false
-	err = target.im.runLockedInTime(ctx, target.wait, target.op, func() (mappingEffect, error) {
+	err := target.im.runLockedInTime(ctx, target.wait, target.op, func() (mappingEffect, error) {
 		reached = true
 		did := effectNone // a late try needs no commit
 		err := source.im.runLockedInTime(ctx, source.wait, source.op, func() (mappingEffect, error) {

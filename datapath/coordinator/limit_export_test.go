@@ -3,6 +3,7 @@ package coordinator
 import (
 	"sync"
 
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 
@@ -26,3 +27,12 @@ func (c *Coordinator) FirstWrites(call protocol.Call) (writing bool, waiting int
 	defer q.mu.Unlock()
 	return q.writing, len(q.next)
 }
+
+// HoldRange holds r of an image as a slow read does, until release is called.
+func (c *Coordinator) HoldRange(call protocol.Call, r layout.Range) (release func(), err error) {
+	im, op := c.images.find(call.Image), &protocol.Op{Range: r}
+	return sync.OnceFunc(func() { im.release(op) }), im.acquire(c.term.ctx, op)
+}
+
+// MaxRemoteWait exports the limit.
+const MaxRemoteWait = maxRemoteWait

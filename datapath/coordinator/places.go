@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -44,6 +45,13 @@ func (k *keptPlaces) take(match func(*keptPlace) bool) *protocol.Op {
 	return op
 }
 
+// takeFor removes and returns a lock that is valid for op, or nil.
+func (k *keptPlaces) takeFor(op *protocol.Op) *protocol.Op {
+	return k.take(func(p *keptPlace) bool {
+		return p.Range == op.Range && p.Resizes == op.Resizes && p.Recalls == op.Recalls
+	})
+}
+
 // has reports whether a lock of exactly r is kept.
 func (k *keptPlaces) has(r layout.Range) bool {
 	k.mu.Lock()
@@ -73,10 +81,7 @@ func (im *image) acquireInTime(ctx context.Context, wait *changeWait, op *protoc
 	if wait.over() {
 		return nil, errWriteWaited
 	}
-	kept := im.places.take(func(p *keptPlace) bool {
-		return p.Range == op.Range && p.Resizes == op.Resizes && p.Recalls == op.Recalls
-	})
-	if kept != nil {
+	if kept := im.places.takeFor(op); kept != nil {
 		op = kept
 	} else if err := im.acquire(ctx, op); err != nil {
 		return nil, err
@@ -93,4 +98,53 @@ func (im *image) acquireInTime(ctx context.Context, wait *changeWait, op *protoc
 		im.keepPlace(op)
 	}
 	return nil, errWriteWaited
+}
+
+// acquireBothInTime is acquireInTime for two ranges of the image that do not overlap. Their waits have the same limit.
+func (im *image) acquireBothInTime(ctx context.Context, a, b *lockedRange) error {
+	if a.wait.over() {
+		return errWriteWaited
+	}
+	if err := im.acquireBoth(ctx, a, b); err != nil {
+		return err
+	}
+	im.mu.Lock()
+	a.wait.granted, b.wait.granted = im.table.Granted(a.op.Range), im.table.Granted(b.op.Range)
+	im.mu.Unlock()
+	if !a.wait.over() {
+		return nil
+	}
+	giveBack := im.keepPlace
+	if a.wait.abandoned() {
+		giveBack = im.release
+	}
+	giveBack(a.op)
+	giveBack(b.op)
+	return errWriteWaited
+}
+
+// acquireBoth takes over two kept locks, or else queues both operations at once. It never holds one range while it
+// queues for the other: a change of both could have queued in between, and each would wait for the other.
+func (im *image) acquireBoth(ctx context.Context, a, b *lockedRange) error {
+	keptA, keptB := im.places.takeFor(a.op), im.places.takeFor(b.op)
+	if keptA != nil && keptB != nil {
+		a.op, b.op = keptA, keptB
+		return nil
+	}
+	if single := cmp.Or(keptA, keptB); single != nil {
+		im.release(single)
+	}
+	im.mu.Lock()
+	readyA := im.enqueue(a.op)
+	readyB := im.enqueue(b.op)
+	im.mu.Unlock()
+	if err := im.awaitRange(ctx, a.op, readyA); err != nil {
+		im.release(b.op)
+		return err
+	}
+	if err := im.awaitRange(ctx, b.op, readyB); err != nil {
+		im.release(a.op)
+		return err
+	}
+	return nil
 }

@@ -49,6 +49,9 @@ func TestRemoteChangesGetThroughOnASlowDisk(t *testing.T) {
 		"a copy around the block": func(c protocol.Call) error {
 			return v.Copy(ctx, c, 15*mib, c, layout.Range{Len: mib})
 		},
+		"a copy of the block within its image": func(c protocol.Call) error {
+			return v.Copy(ctx, c, 14*mib, c, layout.Range{Off: block, Len: 4096})
+		},
 		"a copy from another image": func(c protocol.Call) error {
 			return v.Copy(ctx, c, block, source.call, layout.Range{Len: 4096})
 		},
