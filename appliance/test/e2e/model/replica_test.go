@@ -32,7 +32,8 @@ const (
 // notReplicated has the operations that TestReplication leaves out: its oracle knows a fixed set of images, and its
 // nodes have no /ClusterStorage. Resets do not concern the other site.
 var notReplicated = []string{
-	"write bytes to the file", "write beside shared blocks", "clone image", "clone snapshot",
+	"write bytes to the file", "write beside shared blocks", "read across a snapshot",
+	"clone image", "clone snapshot",
 	"backup", "restore", "restore in place", "delete backups", "fill the volume", resetName,
 }
 
