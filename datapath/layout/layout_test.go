@@ -268,7 +268,7 @@ func BenchmarkLookup100000(b *testing.B) { benchmarkLookup(b, 100_000) }
 func benchmarkLookup(b *testing.B, extents int) {
 	l := fragmented(b, extents)
 	rng := rand.New(rand.NewPCG(1, 2))
-	offs := make([]int64, 4096)
+	offs := make([]int64, 1<<16) // more than a branch predictor learns
 	for i := range offs {
 		offs[i] = rng.Int64N(l.Size())
 	}

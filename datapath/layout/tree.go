@@ -52,18 +52,16 @@ func (n *treeNode) start() int64 {
 func (n *treeNode) leafEnd() int64 { return n.extents[len(n.extents)-1].End() }
 
 // childAt returns the index of the child that contains off, or of the nearest child.
-func (n *treeNode) childAt(off int64) int {
-	starts := n.starts
-	lo, hi := 0, len(starts)
-	for hi-lo > 1 {
-		if mid := int(uint(lo+hi) >> 1); starts[mid] <= off {
-			lo = mid
-		} else {
-			hi = mid
-		}
+func (n *treeNode) childAt(off int64) (i int) {
+	for left := len(n.starts); left > 1; left -= left >> 1 {
+		i += stepIfReached(n.starts[i+left>>1], off, left>>1)
 	}
-	return lo
+	return i
 }
+
+// stepIfReached returns step if start <= off, and else 0. It has no branch, which random I/O would mispredict in half of
+// a binary search's steps.
+func stepIfReached(start, off int64, step int) int { return step & int((start-off-1)>>63) }
 
 // leafAt returns the leaf below n that contains off, or the nearest leaf.
 func (n *treeNode) leafAt(off int64) *treeNode {
@@ -74,16 +72,11 @@ func (n *treeNode) leafAt(off int64) *treeNode {
 }
 
 // indexAt returns the index of the extent that contains off, or of the nearest extent.
-func indexAt(extents []Extent, off int64) int {
-	lo, hi := 0, len(extents)
-	for hi-lo > 1 {
-		if mid := int(uint(lo+hi) >> 1); extents[mid].FileOff <= off {
-			lo = mid
-		} else {
-			hi = mid
-		}
+func indexAt(extents []Extent, off int64) (i int) {
+	for left := len(extents); left > 1; left -= left >> 1 {
+		i += stepIfReached(extents[i+left>>1].FileOff, off, left>>1)
 	}
-	return lo
+	return i
 }
 
 // extentOf returns extent i of a leaf with the state that it has in l.
