@@ -674,7 +674,8 @@ type Grant struct {
 	Lens          []uint64               `protobuf:"varint,12,rep,packed,name=lens,proto3" json:"lens,omitempty"`
 	DeviceGaps    []int64                `protobuf:"zigzag64,13,rep,packed,name=device_gaps,json=deviceGaps,proto3" json:"device_gaps,omitempty"` // bytes between the end on the device of the extent before, or 0, and this one
 	States        []byte                 `protobuf:"bytes,14,opt,name=states,proto3" json:"states,omitempty"`
-	Used          int64                  `protobuf:"varint,15,opt,name=used,proto3" json:"used,omitempty"` // bytes that the image occupies; 0 when the coordinator does not tell
+	Used          int64                  `protobuf:"varint,15,opt,name=used,proto3" json:"used,omitempty"`                                     // bytes that the image occupies; 0 when the coordinator does not tell
+	KeepReadable  bool                   `protobuf:"varint,16,opt,name=keep_readable,json=keepReadable,proto3" json:"keep_readable,omitempty"` // the holder may ignore the extents, and keep what it had before the recall for reading
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -812,6 +813,13 @@ func (x *Grant) GetUsed() int64 {
 		return x.Used
 	}
 	return 0
+}
+
+func (x *Grant) GetKeepReadable() bool {
+	if x != nil {
+		return x.KeepReadable
+	}
+	return false
 }
 
 // Failure is an error: what it is, by number and by name, and its words.
@@ -1143,6 +1151,58 @@ func (x *DetachRequest) GetHolder() uint32 {
 	return 0
 }
 
+type RegrantRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Holder        uint32                 `protobuf:"varint,1,opt,name=holder,proto3" json:"holder,omitempty"`
+	Range         *Range                 `protobuf:"bytes,2,opt,name=range,proto3" json:"range,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegrantRequest) Reset() {
+	*x = RegrantRequest{}
+	mi := &file_layouts_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegrantRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegrantRequest) ProtoMessage() {}
+
+func (x *RegrantRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegrantRequest.ProtoReflect.Descriptor instead.
+func (*RegrantRequest) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *RegrantRequest) GetHolder() uint32 {
+	if x != nil {
+		return x.Holder
+	}
+	return 0
+}
+
+func (x *RegrantRequest) GetRange() *Range {
+	if x != nil {
+		return x.Range
+	}
+	return nil
+}
+
 type AcknowledgeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -1152,7 +1212,7 @@ type AcknowledgeRequest struct {
 
 func (x *AcknowledgeRequest) Reset() {
 	*x = AcknowledgeRequest{}
-	mi := &file_layouts_proto_msgTypes[16]
+	mi := &file_layouts_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1164,7 +1224,7 @@ func (x *AcknowledgeRequest) String() string {
 func (*AcknowledgeRequest) ProtoMessage() {}
 
 func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[16]
+	mi := &file_layouts_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1177,7 +1237,7 @@ func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgeRequest.ProtoReflect.Descriptor instead.
 func (*AcknowledgeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{16}
+	return file_layouts_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AcknowledgeRequest) GetEpoch() uint64 {
@@ -1202,7 +1262,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_layouts_proto_msgTypes[17]
+	mi := &file_layouts_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1274,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[17]
+	mi := &file_layouts_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1287,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{17}
+	return file_layouts_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Held) GetFlock() bool {
@@ -1284,7 +1344,7 @@ type LockRequest struct {
 
 func (x *LockRequest) Reset() {
 	*x = LockRequest{}
-	mi := &file_layouts_proto_msgTypes[18]
+	mi := &file_layouts_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1296,7 +1356,7 @@ func (x *LockRequest) String() string {
 func (*LockRequest) ProtoMessage() {}
 
 func (x *LockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[18]
+	mi := &file_layouts_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1309,7 +1369,7 @@ func (x *LockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRequest.ProtoReflect.Descriptor instead.
 func (*LockRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{18}
+	return file_layouts_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LockRequest) GetCall() *Call {
@@ -1356,7 +1416,7 @@ type LockReply struct {
 
 func (x *LockReply) Reset() {
 	*x = LockReply{}
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1368,7 +1428,7 @@ func (x *LockReply) String() string {
 func (*LockReply) ProtoMessage() {}
 
 func (x *LockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1381,7 +1441,7 @@ func (x *LockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReply.ProtoReflect.Descriptor instead.
 func (*LockReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{19}
+	return file_layouts_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LockReply) GetGranted() bool {
@@ -1443,7 +1503,7 @@ type FileHeld struct {
 
 func (x *FileHeld) Reset() {
 	*x = FileHeld{}
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1455,7 +1515,7 @@ func (x *FileHeld) String() string {
 func (*FileHeld) ProtoMessage() {}
 
 func (x *FileHeld) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1468,7 +1528,7 @@ func (x *FileHeld) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileHeld.ProtoReflect.Descriptor instead.
 func (*FileHeld) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{20}
+	return file_layouts_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FileHeld) GetImage() uint64 {
@@ -1497,7 +1557,7 @@ type ClaimRequest struct {
 
 func (x *ClaimRequest) Reset() {
 	*x = ClaimRequest{}
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1509,7 +1569,7 @@ func (x *ClaimRequest) String() string {
 func (*ClaimRequest) ProtoMessage() {}
 
 func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1522,7 +1582,7 @@ func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimRequest.ProtoReflect.Descriptor instead.
 func (*ClaimRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{21}
+	return file_layouts_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ClaimRequest) GetEpoch() uint64 {
@@ -1563,7 +1623,7 @@ type ClaimReply struct {
 
 func (x *ClaimReply) Reset() {
 	*x = ClaimReply{}
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1575,7 +1635,7 @@ func (x *ClaimReply) String() string {
 func (*ClaimReply) ProtoMessage() {}
 
 func (x *ClaimReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1588,7 +1648,7 @@ func (x *ClaimReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimReply.ProtoReflect.Descriptor instead.
 func (*ClaimReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{22}
+	return file_layouts_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ClaimReply) GetSince() uint64 {
@@ -1616,7 +1676,7 @@ type WriteBytesRequest struct {
 
 func (x *WriteBytesRequest) Reset() {
 	*x = WriteBytesRequest{}
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +1688,7 @@ func (x *WriteBytesRequest) String() string {
 func (*WriteBytesRequest) ProtoMessage() {}
 
 func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +1701,7 @@ func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBytesRequest.ProtoReflect.Descriptor instead.
 func (*WriteBytesRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{23}
+	return file_layouts_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WriteBytesRequest) GetCall() *Call {
@@ -1682,7 +1742,7 @@ type CompareAndWriteRequest struct {
 
 func (x *CompareAndWriteRequest) Reset() {
 	*x = CompareAndWriteRequest{}
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1694,7 +1754,7 @@ func (x *CompareAndWriteRequest) String() string {
 func (*CompareAndWriteRequest) ProtoMessage() {}
 
 func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1707,7 +1767,7 @@ func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteRequest.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{24}
+	return file_layouts_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CompareAndWriteRequest) GetCall() *Call {
@@ -1768,7 +1828,7 @@ type CompareAndWriteReply struct {
 
 func (x *CompareAndWriteReply) Reset() {
 	*x = CompareAndWriteReply{}
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1780,7 +1840,7 @@ func (x *CompareAndWriteReply) String() string {
 func (*CompareAndWriteReply) ProtoMessage() {}
 
 func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1793,7 +1853,7 @@ func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteReply.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{25}
+	return file_layouts_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CompareAndWriteReply) GetMiscompare() int64 {
@@ -1815,7 +1875,7 @@ type CopyRequest struct {
 
 func (x *CopyRequest) Reset() {
 	*x = CopyRequest{}
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +1887,7 @@ func (x *CopyRequest) String() string {
 func (*CopyRequest) ProtoMessage() {}
 
 func (x *CopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +1900,7 @@ func (x *CopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyRequest.ProtoReflect.Descriptor instead.
 func (*CopyRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{26}
+	return file_layouts_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CopyRequest) GetTo() *Call {
@@ -1881,7 +1941,7 @@ type MappedRequest struct {
 
 func (x *MappedRequest) Reset() {
 	*x = MappedRequest{}
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1893,7 +1953,7 @@ func (x *MappedRequest) String() string {
 func (*MappedRequest) ProtoMessage() {}
 
 func (x *MappedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1906,7 +1966,7 @@ func (x *MappedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedRequest.ProtoReflect.Descriptor instead.
 func (*MappedRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{27}
+	return file_layouts_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MappedRequest) GetCall() *Call {
@@ -1933,7 +1993,7 @@ type MappedReply struct {
 
 func (x *MappedReply) Reset() {
 	*x = MappedReply{}
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1945,7 +2005,7 @@ func (x *MappedReply) String() string {
 func (*MappedReply) ProtoMessage() {}
 
 func (x *MappedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1958,7 +2018,7 @@ func (x *MappedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedReply.ProtoReflect.Descriptor instead.
 func (*MappedReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{28}
+	return file_layouts_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MappedReply) GetHole() bool {
@@ -1989,7 +2049,7 @@ type CreateRequest struct {
 
 func (x *CreateRequest) Reset() {
 	*x = CreateRequest{}
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2061,7 @@ func (x *CreateRequest) String() string {
 func (*CreateRequest) ProtoMessage() {}
 
 func (x *CreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2074,7 @@ func (x *CreateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateRequest.ProtoReflect.Descriptor instead.
 func (*CreateRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{29}
+	return file_layouts_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CreateRequest) GetMeta() *Meta {
@@ -2068,7 +2128,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2080,7 +2140,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2093,7 +2153,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{30}
+	return file_layouts_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Progress) GetBytes() int64 {
@@ -2113,7 +2173,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2125,7 +2185,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2138,7 +2198,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{31}
+	return file_layouts_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DeleteRequest) GetMeta() *Meta {
@@ -2166,7 +2226,7 @@ type RenameRequest struct {
 
 func (x *RenameRequest) Reset() {
 	*x = RenameRequest{}
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2178,7 +2238,7 @@ func (x *RenameRequest) String() string {
 func (*RenameRequest) ProtoMessage() {}
 
 func (x *RenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2191,7 +2251,7 @@ func (x *RenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameRequest.ProtoReflect.Descriptor instead.
 func (*RenameRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{32}
+	return file_layouts_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RenameRequest) GetMeta() *Meta {
@@ -2227,7 +2287,7 @@ type ResizeRequest struct {
 
 func (x *ResizeRequest) Reset() {
 	*x = ResizeRequest{}
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2239,7 +2299,7 @@ func (x *ResizeRequest) String() string {
 func (*ResizeRequest) ProtoMessage() {}
 
 func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2252,7 +2312,7 @@ func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{33}
+	return file_layouts_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ResizeRequest) GetMeta() *Meta {
@@ -2294,7 +2354,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2306,7 +2366,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2319,7 +2379,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{34}
+	return file_layouts_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CloneRequest) GetMeta() *Meta {
@@ -2351,7 +2411,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2423,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2436,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{35}
+	return file_layouts_proto_rawDescGZIP(), []int{36}
 }
 
 type StatPage struct {
@@ -2388,7 +2448,7 @@ type StatPage struct {
 
 func (x *StatPage) Reset() {
 	*x = StatPage{}
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2400,7 +2460,7 @@ func (x *StatPage) String() string {
 func (*StatPage) ProtoMessage() {}
 
 func (x *StatPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2413,7 +2473,7 @@ func (x *StatPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatPage.ProtoReflect.Descriptor instead.
 func (*StatPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{36}
+	return file_layouts_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *StatPage) GetImages() []*ImageStat {
@@ -2432,7 +2492,7 @@ type StatRequest struct {
 
 func (x *StatRequest) Reset() {
 	*x = StatRequest{}
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2444,7 +2504,7 @@ func (x *StatRequest) String() string {
 func (*StatRequest) ProtoMessage() {}
 
 func (x *StatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2457,7 +2517,7 @@ func (x *StatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatRequest.ProtoReflect.Descriptor instead.
 func (*StatRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{37}
+	return file_layouts_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *StatRequest) GetPath() []byte {
@@ -2482,7 +2542,7 @@ type ImageStat struct {
 
 func (x *ImageStat) Reset() {
 	*x = ImageStat{}
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2494,7 +2554,7 @@ func (x *ImageStat) String() string {
 func (*ImageStat) ProtoMessage() {}
 
 func (x *ImageStat) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2507,7 +2567,7 @@ func (x *ImageStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageStat.ProtoReflect.Descriptor instead.
 func (*ImageStat) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{38}
+	return file_layouts_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ImageStat) GetPath() []byte {
@@ -2567,7 +2627,7 @@ type SpaceRequest struct {
 
 func (x *SpaceRequest) Reset() {
 	*x = SpaceRequest{}
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +2639,7 @@ func (x *SpaceRequest) String() string {
 func (*SpaceRequest) ProtoMessage() {}
 
 func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +2652,7 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{39}
+	return file_layouts_proto_rawDescGZIP(), []int{40}
 }
 
 type SpaceReply struct {
@@ -2607,7 +2667,7 @@ type SpaceReply struct {
 
 func (x *SpaceReply) Reset() {
 	*x = SpaceReply{}
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2679,7 @@ func (x *SpaceReply) String() string {
 func (*SpaceReply) ProtoMessage() {}
 
 func (x *SpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2692,7 @@ func (x *SpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceReply.ProtoReflect.Descriptor instead.
 func (*SpaceReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{40}
+	return file_layouts_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SpaceReply) GetSize() int64 {
@@ -2675,7 +2735,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2687,7 +2747,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2700,7 +2760,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{41}
+	return file_layouts_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SnapshotRequest) GetMeta() *Meta {
@@ -2741,7 +2801,7 @@ type SnapshotReply struct {
 
 func (x *SnapshotReply) Reset() {
 	*x = SnapshotReply{}
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2813,7 @@ func (x *SnapshotReply) String() string {
 func (*SnapshotReply) ProtoMessage() {}
 
 func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2826,7 @@ func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotReply.ProtoReflect.Descriptor instead.
 func (*SnapshotReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{42}
+	return file_layouts_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SnapshotReply) GetHoldNs() int64 {
@@ -2801,7 +2861,7 @@ type SnapshotsRequest struct {
 
 func (x *SnapshotsRequest) Reset() {
 	*x = SnapshotsRequest{}
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2813,7 +2873,7 @@ func (x *SnapshotsRequest) String() string {
 func (*SnapshotsRequest) ProtoMessage() {}
 
 func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2826,7 +2886,7 @@ func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{43}
+	return file_layouts_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SnapshotsRequest) GetEntriesOnly() bool {
@@ -2880,7 +2940,7 @@ type SnapshotPage struct {
 
 func (x *SnapshotPage) Reset() {
 	*x = SnapshotPage{}
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2892,7 +2952,7 @@ func (x *SnapshotPage) String() string {
 func (*SnapshotPage) ProtoMessage() {}
 
 func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2905,7 +2965,7 @@ func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotPage.ProtoReflect.Descriptor instead.
 func (*SnapshotPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{44}
+	return file_layouts_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SnapshotPage) GetSnapshots() []*ImageSnapshot {
@@ -2936,7 +2996,7 @@ type ImageSnapshot struct {
 
 func (x *ImageSnapshot) Reset() {
 	*x = ImageSnapshot{}
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2948,7 +3008,7 @@ func (x *ImageSnapshot) String() string {
 func (*ImageSnapshot) ProtoMessage() {}
 
 func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2961,7 +3021,7 @@ func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageSnapshot.ProtoReflect.Descriptor instead.
 func (*ImageSnapshot) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{45}
+	return file_layouts_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ImageSnapshot) GetName() []byte {
@@ -3059,7 +3119,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3071,7 +3131,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3084,7 +3144,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{46}
+	return file_layouts_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DeleteSnapshotRequest) GetMeta() *Meta {
@@ -3120,7 +3180,7 @@ type CloneSnapshotRequest struct {
 
 func (x *CloneSnapshotRequest) Reset() {
 	*x = CloneSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3132,7 +3192,7 @@ func (x *CloneSnapshotRequest) String() string {
 func (*CloneSnapshotRequest) ProtoMessage() {}
 
 func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3145,7 +3205,7 @@ func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{47}
+	return file_layouts_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CloneSnapshotRequest) GetMeta() *Meta {
@@ -3188,7 +3248,7 @@ type ReplaceImageRequest struct {
 
 func (x *ReplaceImageRequest) Reset() {
 	*x = ReplaceImageRequest{}
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3200,7 +3260,7 @@ func (x *ReplaceImageRequest) String() string {
 func (*ReplaceImageRequest) ProtoMessage() {}
 
 func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3213,7 +3273,7 @@ func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceImageRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceImageRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{48}
+	return file_layouts_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReplaceImageRequest) GetMeta() *Meta {
@@ -3257,7 +3317,7 @@ type AdoptSnapshotRequest struct {
 
 func (x *AdoptSnapshotRequest) Reset() {
 	*x = AdoptSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3269,7 +3329,7 @@ func (x *AdoptSnapshotRequest) String() string {
 func (*AdoptSnapshotRequest) ProtoMessage() {}
 
 func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3282,7 +3342,7 @@ func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*AdoptSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{49}
+	return file_layouts_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AdoptSnapshotRequest) GetMeta() *Meta {
@@ -3331,7 +3391,7 @@ type RevertRequest struct {
 
 func (x *RevertRequest) Reset() {
 	*x = RevertRequest{}
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3343,7 +3403,7 @@ func (x *RevertRequest) String() string {
 func (*RevertRequest) ProtoMessage() {}
 
 func (x *RevertRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3356,7 +3416,7 @@ func (x *RevertRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertRequest.ProtoReflect.Descriptor instead.
 func (*RevertRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{50}
+	return file_layouts_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RevertRequest) GetMeta() *Meta {
@@ -3391,7 +3451,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3463,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3476,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{51}
+	return file_layouts_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DiffRequest) GetPath() []byte {
@@ -3449,7 +3509,7 @@ type DiffPage struct {
 
 func (x *DiffPage) Reset() {
 	*x = DiffPage{}
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3461,7 +3521,7 @@ func (x *DiffPage) String() string {
 func (*DiffPage) ProtoMessage() {}
 
 func (x *DiffPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3474,7 +3534,7 @@ func (x *DiffPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffPage.ProtoReflect.Descriptor instead.
 func (*DiffPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{52}
+	return file_layouts_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DiffPage) GetChanged() []*Range {
@@ -3493,7 +3553,7 @@ type FileRequest struct {
 
 func (x *FileRequest) Reset() {
 	*x = FileRequest{}
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3565,7 @@ func (x *FileRequest) String() string {
 func (*FileRequest) ProtoMessage() {}
 
 func (x *FileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3578,7 @@ func (x *FileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileRequest.ProtoReflect.Descriptor instead.
 func (*FileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{53}
+	return file_layouts_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FileRequest) GetPath() []byte {
@@ -3548,7 +3608,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3560,7 +3620,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3573,7 +3633,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{54}
+	return file_layouts_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *File) GetPath() []byte {
@@ -3669,7 +3729,7 @@ type FilePage struct {
 
 func (x *FilePage) Reset() {
 	*x = FilePage{}
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3681,7 +3741,7 @@ func (x *FilePage) String() string {
 func (*FilePage) ProtoMessage() {}
 
 func (x *FilePage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3694,7 +3754,7 @@ func (x *FilePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePage.ProtoReflect.Descriptor instead.
 func (*FilePage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{55}
+	return file_layouts_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FilePage) GetFiles() []*File {
@@ -3718,7 +3778,7 @@ type MakeFileRequest struct {
 
 func (x *MakeFileRequest) Reset() {
 	*x = MakeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3730,7 +3790,7 @@ func (x *MakeFileRequest) String() string {
 func (*MakeFileRequest) ProtoMessage() {}
 
 func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3743,7 +3803,7 @@ func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeFileRequest.ProtoReflect.Descriptor instead.
 func (*MakeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{56}
+	return file_layouts_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MakeFileRequest) GetMeta() *Meta {
@@ -3798,7 +3858,7 @@ type RemoveFileRequest struct {
 
 func (x *RemoveFileRequest) Reset() {
 	*x = RemoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3810,7 +3870,7 @@ func (x *RemoveFileRequest) String() string {
 func (*RemoveFileRequest) ProtoMessage() {}
 
 func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3823,7 +3883,7 @@ func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveFileRequest.ProtoReflect.Descriptor instead.
 func (*RemoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{57}
+	return file_layouts_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RemoveFileRequest) GetMeta() *Meta {
@@ -3852,7 +3912,7 @@ type MoveFileRequest struct {
 
 func (x *MoveFileRequest) Reset() {
 	*x = MoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3864,7 +3924,7 @@ func (x *MoveFileRequest) String() string {
 func (*MoveFileRequest) ProtoMessage() {}
 
 func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3877,7 +3937,7 @@ func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveFileRequest.ProtoReflect.Descriptor instead.
 func (*MoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{58}
+	return file_layouts_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MoveFileRequest) GetMeta() *Meta {
@@ -3924,7 +3984,7 @@ type ChangeFileRequest struct {
 
 func (x *ChangeFileRequest) Reset() {
 	*x = ChangeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +3996,7 @@ func (x *ChangeFileRequest) String() string {
 func (*ChangeFileRequest) ProtoMessage() {}
 
 func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4009,7 @@ func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeFileRequest.ProtoReflect.Descriptor instead.
 func (*ChangeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{59}
+	return file_layouts_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ChangeFileRequest) GetMeta() *Meta {
@@ -4011,7 +4071,7 @@ type AttributeRequest struct {
 
 func (x *AttributeRequest) Reset() {
 	*x = AttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4023,7 +4083,7 @@ func (x *AttributeRequest) String() string {
 func (*AttributeRequest) ProtoMessage() {}
 
 func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4036,7 +4096,7 @@ func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeRequest.ProtoReflect.Descriptor instead.
 func (*AttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{60}
+	return file_layouts_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AttributeRequest) GetPath() []byte {
@@ -4062,7 +4122,7 @@ type AttributeReply struct {
 
 func (x *AttributeReply) Reset() {
 	*x = AttributeReply{}
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4074,7 +4134,7 @@ func (x *AttributeReply) String() string {
 func (*AttributeReply) ProtoMessage() {}
 
 func (x *AttributeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4087,7 +4147,7 @@ func (x *AttributeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeReply.ProtoReflect.Descriptor instead.
 func (*AttributeReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{61}
+	return file_layouts_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AttributeReply) GetValue() []byte {
@@ -4106,7 +4166,7 @@ type AttributesReply struct {
 
 func (x *AttributesReply) Reset() {
 	*x = AttributesReply{}
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4118,7 +4178,7 @@ func (x *AttributesReply) String() string {
 func (*AttributesReply) ProtoMessage() {}
 
 func (x *AttributesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4131,7 +4191,7 @@ func (x *AttributesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributesReply.ProtoReflect.Descriptor instead.
 func (*AttributesReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{62}
+	return file_layouts_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AttributesReply) GetNames() [][]byte {
@@ -4156,7 +4216,7 @@ type ChangeAttributeRequest struct {
 
 func (x *ChangeAttributeRequest) Reset() {
 	*x = ChangeAttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4168,7 +4228,7 @@ func (x *ChangeAttributeRequest) String() string {
 func (*ChangeAttributeRequest) ProtoMessage() {}
 
 func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4181,7 +4241,7 @@ func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAttributeRequest.ProtoReflect.Descriptor instead.
 func (*ChangeAttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{63}
+	return file_layouts_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ChangeAttributeRequest) GetMeta() *Meta {
@@ -4277,7 +4337,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\x06number\x18\x04 \x01(\x04R\x06number\x12*\n" +
 	"\x05range\x18\x05 \x01(\v2\x14.lunar.wire.v1.RangeR\x05range\x12\x1f\n" +
 	"\vpatience_ms\x18\x06 \x01(\x03R\n" +
-	"patienceMs\"\xf9\x02\n" +
+	"patienceMs\"\x9e\x03\n" +
 	"\x05Grant\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\rR\x06holder\x12\x14\n" +
 	"\x05image\x18\x02 \x01(\x04R\x05image\x12\x14\n" +
@@ -4297,7 +4357,8 @@ const file_layouts_proto_rawDesc = "" +
 	"\vdevice_gaps\x18\r \x03(\x12R\n" +
 	"deviceGaps\x12\x16\n" +
 	"\x06states\x18\x0e \x01(\fR\x06states\x12\x12\n" +
-	"\x04used\x18\x0f \x01(\x03R\x04used\"S\n" +
+	"\x04used\x18\x0f \x01(\x03R\x04used\x12#\n" +
+	"\rkeep_readable\x18\x10 \x01(\bR\fkeepReadable\"S\n" +
 	"\aFailure\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x16\n" +
 	"\x06errnos\x18\x02 \x03(\rR\x06errnos\x12\x1c\n" +
@@ -4317,7 +4378,10 @@ const file_layouts_proto_rawDesc = "" +
 	"\vAttachReply\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\x04R\x05image\"'\n" +
 	"\rDetachRequest\x12\x16\n" +
-	"\x06holder\x18\x01 \x01(\rR\x06holder\"*\n" +
+	"\x06holder\x18\x01 \x01(\rR\x06holder\"T\n" +
+	"\x0eRegrantRequest\x12\x16\n" +
+	"\x06holder\x18\x01 \x01(\rR\x06holder\x12*\n" +
+	"\x05range\x18\x02 \x01(\v2\x14.lunar.wire.v1.RangeR\x05range\"*\n" +
 	"\x12AcknowledgeRequest\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\x90\x01\n" +
 	"\x04Held\x12\x14\n" +
@@ -4556,11 +4620,12 @@ const file_layouts_proto_rawDesc = "" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x16\n" +
 	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x16\n" +
 	"\x06create\x18\x06 \x01(\bR\x06create\x12\x16\n" +
-	"\x06exists\x18\a \x01(\bR\x06exists2\xa1\x13\n" +
+	"\x06exists\x18\a \x01(\bR\x06exists2\xe0\x13\n" +
 	"\aLayouts\x12=\n" +
 	"\aSession\x12\x17.lunar.wire.v1.FromNode\x1a\x15.lunar.wire.v1.ToNode(\x010\x01\x12B\n" +
 	"\x06Attach\x12\x1c.lunar.wire.v1.AttachRequest\x1a\x1a.lunar.wire.v1.AttachReply\x12;\n" +
-	"\x06Detach\x12\x1c.lunar.wire.v1.DetachRequest\x1a\x13.lunar.wire.v1.Done\x12E\n" +
+	"\x06Detach\x12\x1c.lunar.wire.v1.DetachRequest\x1a\x13.lunar.wire.v1.Done\x12=\n" +
+	"\aRegrant\x12\x1d.lunar.wire.v1.RegrantRequest\x1a\x13.lunar.wire.v1.Done\x12E\n" +
 	"\vAcknowledge\x12!.lunar.wire.v1.AcknowledgeRequest\x1a\x13.lunar.wire.v1.Done\x12<\n" +
 	"\x04Lock\x12\x1a.lunar.wire.v1.LockRequest\x1a\x18.lunar.wire.v1.LockReply\x12<\n" +
 	"\tAwaitLock\x12\x1a.lunar.wire.v1.LockRequest\x1a\x13.lunar.wire.v1.Done\x12D\n" +
@@ -4612,7 +4677,7 @@ func file_layouts_proto_rawDescGZIP() []byte {
 	return file_layouts_proto_rawDescData
 }
 
-var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_layouts_proto_goTypes = []any{
 	(*Done)(nil),                   // 0: lunar.wire.v1.Done
 	(*FromNode)(nil),               // 1: lunar.wire.v1.FromNode
@@ -4630,54 +4695,55 @@ var file_layouts_proto_goTypes = []any{
 	(*AttachRequest)(nil),          // 13: lunar.wire.v1.AttachRequest
 	(*AttachReply)(nil),            // 14: lunar.wire.v1.AttachReply
 	(*DetachRequest)(nil),          // 15: lunar.wire.v1.DetachRequest
-	(*AcknowledgeRequest)(nil),     // 16: lunar.wire.v1.AcknowledgeRequest
-	(*Held)(nil),                   // 17: lunar.wire.v1.Held
-	(*LockRequest)(nil),            // 18: lunar.wire.v1.LockRequest
-	(*LockReply)(nil),              // 19: lunar.wire.v1.LockReply
-	(*FileHeld)(nil),               // 20: lunar.wire.v1.FileHeld
-	(*ClaimRequest)(nil),           // 21: lunar.wire.v1.ClaimRequest
-	(*ClaimReply)(nil),             // 22: lunar.wire.v1.ClaimReply
-	(*WriteBytesRequest)(nil),      // 23: lunar.wire.v1.WriteBytesRequest
-	(*CompareAndWriteRequest)(nil), // 24: lunar.wire.v1.CompareAndWriteRequest
-	(*CompareAndWriteReply)(nil),   // 25: lunar.wire.v1.CompareAndWriteReply
-	(*CopyRequest)(nil),            // 26: lunar.wire.v1.CopyRequest
-	(*MappedRequest)(nil),          // 27: lunar.wire.v1.MappedRequest
-	(*MappedReply)(nil),            // 28: lunar.wire.v1.MappedReply
-	(*CreateRequest)(nil),          // 29: lunar.wire.v1.CreateRequest
-	(*Progress)(nil),               // 30: lunar.wire.v1.Progress
-	(*DeleteRequest)(nil),          // 31: lunar.wire.v1.DeleteRequest
-	(*RenameRequest)(nil),          // 32: lunar.wire.v1.RenameRequest
-	(*ResizeRequest)(nil),          // 33: lunar.wire.v1.ResizeRequest
-	(*CloneRequest)(nil),           // 34: lunar.wire.v1.CloneRequest
-	(*ListRequest)(nil),            // 35: lunar.wire.v1.ListRequest
-	(*StatPage)(nil),               // 36: lunar.wire.v1.StatPage
-	(*StatRequest)(nil),            // 37: lunar.wire.v1.StatRequest
-	(*ImageStat)(nil),              // 38: lunar.wire.v1.ImageStat
-	(*SpaceRequest)(nil),           // 39: lunar.wire.v1.SpaceRequest
-	(*SpaceReply)(nil),             // 40: lunar.wire.v1.SpaceReply
-	(*SnapshotRequest)(nil),        // 41: lunar.wire.v1.SnapshotRequest
-	(*SnapshotReply)(nil),          // 42: lunar.wire.v1.SnapshotReply
-	(*SnapshotsRequest)(nil),       // 43: lunar.wire.v1.SnapshotsRequest
-	(*SnapshotPage)(nil),           // 44: lunar.wire.v1.SnapshotPage
-	(*ImageSnapshot)(nil),          // 45: lunar.wire.v1.ImageSnapshot
-	(*DeleteSnapshotRequest)(nil),  // 46: lunar.wire.v1.DeleteSnapshotRequest
-	(*CloneSnapshotRequest)(nil),   // 47: lunar.wire.v1.CloneSnapshotRequest
-	(*ReplaceImageRequest)(nil),    // 48: lunar.wire.v1.ReplaceImageRequest
-	(*AdoptSnapshotRequest)(nil),   // 49: lunar.wire.v1.AdoptSnapshotRequest
-	(*RevertRequest)(nil),          // 50: lunar.wire.v1.RevertRequest
-	(*DiffRequest)(nil),            // 51: lunar.wire.v1.DiffRequest
-	(*DiffPage)(nil),               // 52: lunar.wire.v1.DiffPage
-	(*FileRequest)(nil),            // 53: lunar.wire.v1.FileRequest
-	(*File)(nil),                   // 54: lunar.wire.v1.File
-	(*FilePage)(nil),               // 55: lunar.wire.v1.FilePage
-	(*MakeFileRequest)(nil),        // 56: lunar.wire.v1.MakeFileRequest
-	(*RemoveFileRequest)(nil),      // 57: lunar.wire.v1.RemoveFileRequest
-	(*MoveFileRequest)(nil),        // 58: lunar.wire.v1.MoveFileRequest
-	(*ChangeFileRequest)(nil),      // 59: lunar.wire.v1.ChangeFileRequest
-	(*AttributeRequest)(nil),       // 60: lunar.wire.v1.AttributeRequest
-	(*AttributeReply)(nil),         // 61: lunar.wire.v1.AttributeReply
-	(*AttributesReply)(nil),        // 62: lunar.wire.v1.AttributesReply
-	(*ChangeAttributeRequest)(nil), // 63: lunar.wire.v1.ChangeAttributeRequest
+	(*RegrantRequest)(nil),         // 16: lunar.wire.v1.RegrantRequest
+	(*AcknowledgeRequest)(nil),     // 17: lunar.wire.v1.AcknowledgeRequest
+	(*Held)(nil),                   // 18: lunar.wire.v1.Held
+	(*LockRequest)(nil),            // 19: lunar.wire.v1.LockRequest
+	(*LockReply)(nil),              // 20: lunar.wire.v1.LockReply
+	(*FileHeld)(nil),               // 21: lunar.wire.v1.FileHeld
+	(*ClaimRequest)(nil),           // 22: lunar.wire.v1.ClaimRequest
+	(*ClaimReply)(nil),             // 23: lunar.wire.v1.ClaimReply
+	(*WriteBytesRequest)(nil),      // 24: lunar.wire.v1.WriteBytesRequest
+	(*CompareAndWriteRequest)(nil), // 25: lunar.wire.v1.CompareAndWriteRequest
+	(*CompareAndWriteReply)(nil),   // 26: lunar.wire.v1.CompareAndWriteReply
+	(*CopyRequest)(nil),            // 27: lunar.wire.v1.CopyRequest
+	(*MappedRequest)(nil),          // 28: lunar.wire.v1.MappedRequest
+	(*MappedReply)(nil),            // 29: lunar.wire.v1.MappedReply
+	(*CreateRequest)(nil),          // 30: lunar.wire.v1.CreateRequest
+	(*Progress)(nil),               // 31: lunar.wire.v1.Progress
+	(*DeleteRequest)(nil),          // 32: lunar.wire.v1.DeleteRequest
+	(*RenameRequest)(nil),          // 33: lunar.wire.v1.RenameRequest
+	(*ResizeRequest)(nil),          // 34: lunar.wire.v1.ResizeRequest
+	(*CloneRequest)(nil),           // 35: lunar.wire.v1.CloneRequest
+	(*ListRequest)(nil),            // 36: lunar.wire.v1.ListRequest
+	(*StatPage)(nil),               // 37: lunar.wire.v1.StatPage
+	(*StatRequest)(nil),            // 38: lunar.wire.v1.StatRequest
+	(*ImageStat)(nil),              // 39: lunar.wire.v1.ImageStat
+	(*SpaceRequest)(nil),           // 40: lunar.wire.v1.SpaceRequest
+	(*SpaceReply)(nil),             // 41: lunar.wire.v1.SpaceReply
+	(*SnapshotRequest)(nil),        // 42: lunar.wire.v1.SnapshotRequest
+	(*SnapshotReply)(nil),          // 43: lunar.wire.v1.SnapshotReply
+	(*SnapshotsRequest)(nil),       // 44: lunar.wire.v1.SnapshotsRequest
+	(*SnapshotPage)(nil),           // 45: lunar.wire.v1.SnapshotPage
+	(*ImageSnapshot)(nil),          // 46: lunar.wire.v1.ImageSnapshot
+	(*DeleteSnapshotRequest)(nil),  // 47: lunar.wire.v1.DeleteSnapshotRequest
+	(*CloneSnapshotRequest)(nil),   // 48: lunar.wire.v1.CloneSnapshotRequest
+	(*ReplaceImageRequest)(nil),    // 49: lunar.wire.v1.ReplaceImageRequest
+	(*AdoptSnapshotRequest)(nil),   // 50: lunar.wire.v1.AdoptSnapshotRequest
+	(*RevertRequest)(nil),          // 51: lunar.wire.v1.RevertRequest
+	(*DiffRequest)(nil),            // 52: lunar.wire.v1.DiffRequest
+	(*DiffPage)(nil),               // 53: lunar.wire.v1.DiffPage
+	(*FileRequest)(nil),            // 54: lunar.wire.v1.FileRequest
+	(*File)(nil),                   // 55: lunar.wire.v1.File
+	(*FilePage)(nil),               // 56: lunar.wire.v1.FilePage
+	(*MakeFileRequest)(nil),        // 57: lunar.wire.v1.MakeFileRequest
+	(*RemoveFileRequest)(nil),      // 58: lunar.wire.v1.RemoveFileRequest
+	(*MoveFileRequest)(nil),        // 59: lunar.wire.v1.MoveFileRequest
+	(*ChangeFileRequest)(nil),      // 60: lunar.wire.v1.ChangeFileRequest
+	(*AttributeRequest)(nil),       // 61: lunar.wire.v1.AttributeRequest
+	(*AttributeReply)(nil),         // 62: lunar.wire.v1.AttributeReply
+	(*AttributesReply)(nil),        // 63: lunar.wire.v1.AttributesReply
+	(*ChangeAttributeRequest)(nil), // 64: lunar.wire.v1.ChangeAttributeRequest
 }
 var file_layouts_proto_depIdxs = []int32{
 	2,  // 0: lunar.wire.v1.FromNode.hello:type_name -> lunar.wire.v1.Hello
@@ -4689,114 +4755,117 @@ var file_layouts_proto_depIdxs = []int32{
 	9,  // 6: lunar.wire.v1.ToNode.grant:type_name -> lunar.wire.v1.Grant
 	7,  // 7: lunar.wire.v1.Recall.range:type_name -> lunar.wire.v1.Range
 	7,  // 8: lunar.wire.v1.Grant.range:type_name -> lunar.wire.v1.Range
-	11, // 9: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
-	17, // 10: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
-	17, // 11: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
-	20, // 12: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
-	20, // 13: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
-	11, // 14: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
-	11, // 15: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
-	11, // 16: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
-	11, // 17: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
-	7,  // 18: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
-	11, // 19: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
-	12, // 20: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 21: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 22: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 23: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 24: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
-	38, // 25: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
-	12, // 26: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	45, // 27: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
-	12, // 28: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 29: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 30: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 31: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 32: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
-	7,  // 33: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
-	54, // 34: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
-	12, // 35: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 36: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 37: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 38: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 39: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
-	1,  // 40: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
-	13, // 41: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
-	15, // 42: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
-	16, // 43: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
-	18, // 44: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
-	18, // 45: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
-	21, // 46: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
-	23, // 47: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
-	24, // 48: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
-	26, // 49: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
-	27, // 50: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
-	29, // 51: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
-	31, // 52: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
-	32, // 53: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
-	33, // 54: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
-	34, // 55: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
-	35, // 56: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
-	37, // 57: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
-	39, // 58: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
-	41, // 59: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
-	43, // 60: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
-	46, // 61: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
-	47, // 62: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
-	50, // 63: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
-	48, // 64: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
-	49, // 65: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
-	51, // 66: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
-	53, // 67: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
-	53, // 68: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
-	56, // 69: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
-	57, // 70: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
-	58, // 71: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
-	59, // 72: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
-	60, // 73: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
-	53, // 74: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
-	63, // 75: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
-	5,  // 76: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
-	14, // 77: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
-	0,  // 78: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
-	0,  // 79: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
-	19, // 80: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
-	0,  // 81: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
-	22, // 82: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
-	0,  // 83: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
-	25, // 84: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
-	0,  // 85: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
-	28, // 86: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
-	30, // 87: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
-	0,  // 88: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
-	0,  // 89: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
-	0,  // 90: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
-	0,  // 91: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
-	36, // 92: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
-	38, // 93: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
-	40, // 94: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
-	42, // 95: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
-	44, // 96: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
-	0,  // 97: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 98: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 99: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
-	0,  // 100: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
-	0,  // 101: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
-	52, // 102: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
-	54, // 103: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
-	55, // 104: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
-	0,  // 105: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
-	0,  // 106: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 107: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 108: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
-	61, // 109: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
-	62, // 110: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
-	0,  // 111: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
-	76, // [76:112] is the sub-list for method output_type
-	40, // [40:76] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	7,  // 9: lunar.wire.v1.RegrantRequest.range:type_name -> lunar.wire.v1.Range
+	11, // 10: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
+	18, // 11: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
+	18, // 12: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
+	21, // 13: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
+	21, // 14: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
+	11, // 15: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
+	11, // 16: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
+	11, // 17: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
+	11, // 18: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
+	7,  // 19: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
+	11, // 20: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
+	12, // 21: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 22: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 23: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 24: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 25: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
+	39, // 26: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
+	12, // 27: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	46, // 28: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
+	12, // 29: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 30: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 31: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 32: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 33: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
+	7,  // 34: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
+	55, // 35: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
+	12, // 36: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 37: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 38: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 39: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	12, // 40: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
+	1,  // 41: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
+	13, // 42: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
+	15, // 43: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
+	16, // 44: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
+	17, // 45: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
+	19, // 46: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
+	19, // 47: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
+	22, // 48: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
+	24, // 49: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
+	25, // 50: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
+	27, // 51: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
+	28, // 52: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
+	30, // 53: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
+	32, // 54: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
+	33, // 55: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
+	34, // 56: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
+	35, // 57: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
+	36, // 58: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
+	38, // 59: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
+	40, // 60: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
+	42, // 61: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
+	44, // 62: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
+	47, // 63: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
+	48, // 64: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
+	51, // 65: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
+	49, // 66: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
+	50, // 67: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
+	52, // 68: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
+	54, // 69: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
+	54, // 70: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
+	57, // 71: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
+	58, // 72: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
+	59, // 73: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
+	60, // 74: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
+	61, // 75: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
+	54, // 76: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
+	64, // 77: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
+	5,  // 78: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
+	14, // 79: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
+	0,  // 80: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
+	0,  // 81: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
+	0,  // 82: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
+	20, // 83: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
+	0,  // 84: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
+	23, // 85: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
+	0,  // 86: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
+	26, // 87: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
+	0,  // 88: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
+	29, // 89: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
+	31, // 90: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
+	0,  // 91: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
+	0,  // 92: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
+	0,  // 93: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
+	0,  // 94: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
+	37, // 95: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
+	39, // 96: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
+	41, // 97: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
+	43, // 98: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
+	45, // 99: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
+	0,  // 100: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 101: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 102: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
+	0,  // 103: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
+	0,  // 104: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
+	53, // 105: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
+	55, // 106: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
+	56, // 107: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
+	0,  // 108: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
+	0,  // 109: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 110: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 111: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
+	62, // 112: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
+	63, // 113: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
+	0,  // 114: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
+	78, // [78:115] is the sub-list for method output_type
+	41, // [41:78] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_layouts_proto_init() }
@@ -4814,14 +4883,14 @@ func file_layouts_proto_init() {
 		(*ToNode_Recall)(nil),
 		(*ToNode_Grant)(nil),
 	}
-	file_layouts_proto_msgTypes[59].OneofWrappers = []any{}
+	file_layouts_proto_msgTypes[60].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_layouts_proto_rawDesc), len(file_layouts_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   64,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -27,6 +27,7 @@ const (
 	Layouts_Session_FullMethodName         = "/lunar.wire.v1.Layouts/Session"
 	Layouts_Attach_FullMethodName          = "/lunar.wire.v1.Layouts/Attach"
 	Layouts_Detach_FullMethodName          = "/lunar.wire.v1.Layouts/Detach"
+	Layouts_Regrant_FullMethodName         = "/lunar.wire.v1.Layouts/Regrant"
 	Layouts_Acknowledge_FullMethodName     = "/lunar.wire.v1.Layouts/Acknowledge"
 	Layouts_Lock_FullMethodName            = "/lunar.wire.v1.Layouts/Lock"
 	Layouts_AwaitLock_FullMethodName       = "/lunar.wire.v1.Layouts/AwaitLock"
@@ -72,6 +73,8 @@ type LayoutsClient interface {
 	// Attach opens an image; the grant of all of it comes on the session, before anything else about it.
 	Attach(ctx context.Context, in *AttachRequest, opts ...grpc.CallOption) (*AttachReply, error)
 	Detach(ctx context.Context, in *DetachRequest, opts ...grpc.CallOption) (*Done, error)
+	// Regrant asks again for a range that the holder has forgotten. The grants come on the session.
+	Regrant(ctx context.Context, in *RegrantRequest, opts ...grpc.CallOption) (*Done, error)
 	Acknowledge(ctx context.Context, in *AcknowledgeRequest, opts ...grpc.CallOption) (*Done, error)
 	// Lock has an owner hold just what the request says of a file, or changes nothing. AwaitLock, which changes nothing, returns
 	// when that is worth another try.
@@ -147,6 +150,16 @@ func (c *layoutsClient) Detach(ctx context.Context, in *DetachRequest, opts ...g
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Done)
 	err := c.cc.Invoke(ctx, Layouts_Detach_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *layoutsClient) Regrant(ctx context.Context, in *RegrantRequest, opts ...grpc.CallOption) (*Done, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Done)
+	err := c.cc.Invoke(ctx, Layouts_Regrant_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -547,6 +560,8 @@ type LayoutsServer interface {
 	// Attach opens an image; the grant of all of it comes on the session, before anything else about it.
 	Attach(context.Context, *AttachRequest) (*AttachReply, error)
 	Detach(context.Context, *DetachRequest) (*Done, error)
+	// Regrant asks again for a range that the holder has forgotten. The grants come on the session.
+	Regrant(context.Context, *RegrantRequest) (*Done, error)
 	Acknowledge(context.Context, *AcknowledgeRequest) (*Done, error)
 	// Lock has an owner hold just what the request says of a file, or changes nothing. AwaitLock, which changes nothing, returns
 	// when that is worth another try.
@@ -603,6 +618,9 @@ func (UnimplementedLayoutsServer) Attach(context.Context, *AttachRequest) (*Atta
 }
 func (UnimplementedLayoutsServer) Detach(context.Context, *DetachRequest) (*Done, error) {
 	return nil, status.Error(codes.Unimplemented, "method Detach not implemented")
+}
+func (UnimplementedLayoutsServer) Regrant(context.Context, *RegrantRequest) (*Done, error) {
+	return nil, status.Error(codes.Unimplemented, "method Regrant not implemented")
 }
 func (UnimplementedLayoutsServer) Acknowledge(context.Context, *AcknowledgeRequest) (*Done, error) {
 	return nil, status.Error(codes.Unimplemented, "method Acknowledge not implemented")
@@ -763,6 +781,24 @@ func _Layouts_Detach_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LayoutsServer).Detach(ctx, req.(*DetachRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Layouts_Regrant_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RegrantRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayoutsServer).Regrant(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layouts_Regrant_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayoutsServer).Regrant(ctx, req.(*RegrantRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1333,6 +1369,10 @@ var Layouts_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Detach",
 			Handler:    _Layouts_Detach_Handler,
+		},
+		{
+			MethodName: "Regrant",
+			Handler:    _Layouts_Regrant_Handler,
 		},
 		{
 			MethodName: "Acknowledge",
