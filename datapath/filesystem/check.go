@@ -206,11 +206,15 @@ func (t *fsckTool) parseLine(line string, found *Findings, progress ProgressFunc
 	if strings.TrimSpace(line) == "" || slices.ContainsFunc(t.ignored, func(q string) bool { return strings.HasPrefix(line, q) }) {
 		return
 	}
-	if len(found.Lines) >= maxFindings {
-		found.More++
+	found.add(line)
+}
+
+func (f *Findings) add(line string) {
+	if len(f.Lines) >= maxFindings {
+		f.More++
 		return
 	}
-	found.Lines = append(found.Lines, line[:min(len(line), maxFindingLen)])
+	f.Lines = append(f.Lines, line[:min(len(line), maxFindingLen)])
 }
 
 // extraFilePath is the path under which a tool sees the first file passed to run.

@@ -18,12 +18,18 @@ const (
 
 // xfsGeometry is struct xfs_fsop_geom_v1.
 type xfsGeometry struct {
-	_            [2]uint32
+	blockSize    uint32
+	_            uint32
 	groupBlocks  uint32
-	_            [4]uint32
+	groups       uint32
+	_            uint32
+	sectorSize   uint32
+	inodeSize    uint32
 	inodePercent uint32
 	blocks       int64
-	_            [72]byte
+	_            [52]byte
+	flags        uint32
+	_            [16]byte
 }
 
 // xfsMinGroup is XFS_MIN_AG_BLOCKS, the size of the smallest allocation group.

@@ -1,0 +1,41 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+
+	"lunar/datapath/filesystem"
+)
+
+// EstimateCheck predicts how long an offline check of the file system would take. It waits for no extent map.
+func (c *Coordinator) EstimateCheck(ctx context.Context) (e filesystem.CheckEstimate, err error) {
+	err = c.inspect(ctx, func(ctx context.Context) (err error) {
+		e, err = c.fs.EstimateCheck(ctx)
+		return err
+	})
+	return e, err
+}
+
+// Scrub checks the file system while it is in use, and fails when the term ends. It returns filesystem.ErrUnsupported if
+// the kernel has no online scrub.
+func (c *Coordinator) Scrub(ctx context.Context, progress filesystem.ProgressFunc) (r filesystem.ScrubResult, err error) {
+	err = c.inspect(ctx, func(ctx context.Context) (err error) {
+		r, err = c.fs.Scrub(ctx, progress)
+		return err
+	})
+	return r, err
+}
+
+// inspect calls look with a context that ends with the term. look reads metadata that may be damaged or unreadable, so
+// its error does not end the term.
+func (c *Coordinator) inspect(ctx context.Context, look func(context.Context) error) error {
+	if err := c.term.enter(); err != nil {
+		return err
+	}
+	defer c.term.calls.Done()
+	inTerm, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.term.ctx, cancel)() //nolint:contextcheck // a second cause for the end of ctx
+	err := look(inTerm)
+	return cmp.Or(c.term.checkActive(ctx), err)
+}

@@ -1,0 +1,86 @@
+package filesystem
+
+import (
+	"context"
+	"time"
+)
+
+// CheckEstimate predicts how long Check takes.
+type CheckEstimate struct {
+	Duration    time.Duration
+	Extents     int64 // of all files, including snapshots
+	ReadLatency time.Duration
+}
+
+// The cost model of xfs_repair -n. The suite `size` compares it with a real check.
+const (
+	// An entry of an extent map has 16 bytes, and the blocks of an aged map are about 80 % full.
+	mapBytesPerExtent = 20
+
+	checkTimePerExtent = 1000 * time.Nanosecond
+	checkFixedReads    = 100 // the superblocks, and the search for the end of the log
+	checkGroupsAtOnce  = 32  // threads that read the trees of allocation groups
+	maxCheckEstimate   = 1000 * time.Hour
+)
+
+// mapBlocks returns about how many blocks hold the map of that many extents.
+func (s *xfsSurvey) mapBlocks(extents int64) int64 {
+	return extents / int64(s.geometry.blockSize/mapBytesPerExtent)
+}
+
+// times multiplies without an overflow, which the counts in a damaged inode could cause.
+func times(n int64, each time.Duration) time.Duration {
+	return time.Duration(min(float64(n)*float64(each), float64(maxCheckEstimate)))
+}
+
+// EstimateCheck predicts how long Check would take after an unmount. xfs_repair reads the extent maps one block at a
+// time, so their size and the device's latency decide. EstimateCheck reads no extent map and locks no inode. It returns
+// ErrUnsupported for ext4, whose inodes do not count their extents.
+func (m *Mount) EstimateCheck(ctx context.Context) (e CheckEstimate, err error) {
+	s, err := m.newXFSSurvey()
+	if err != nil {
+		return e, err
+	}
+	var chunks int64
+	for chunk, err := range s.chunks() {
+		if err == nil {
+			err = ctx.Err()
+		}
+		if err != nil {
+			return e, err
+		}
+		extents, err := s.extentsOf(chunk)
+		if err != nil {
+			return e, err
+		}
+		e.Extents += extents
+		chunks++
+	}
+	treeReads, err := s.groupTreeReads(ctx)
+	if err != nil {
+		return e, err
+	}
+	if e.ReadLatency, err = s.readLatency(ctx); err != nil {
+		return e, err
+	}
+	e.Duration = times(checkFixedReads+chunks+treeReads+s.mapBlocks(e.Extents), e.ReadLatency) +
+		times(e.Extents, checkTimePerExtent)
+	return e, nil
+}
+
+// groupTreeReads returns how many reads in a row xfs_repair needs for the trees of all allocation groups.
+func (s *xfsSurvey) groupTreeReads(ctx context.Context) (int64, error) {
+	var largest, all int64
+	for group := range s.geometry.groups {
+		if err := ctx.Err(); err != nil {
+			return 0, err
+		}
+		blocks, err := s.treeBlocksOf(group)
+		if err != nil {
+			return 0, err
+		}
+		largest = max(largest, blocks)
+		all += blocks
+	}
+	return max(largest, all/checkGroupsAtOnce), nil
+}

@@ -1,0 +1,295 @@
+package filesystem
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// ScrubLockLimit bounds the estimated time for which Scrub locks one file or one allocation group.
+//
+// The kernel checks one structure in one call. For a file it holds the inode's locks exclusively, and reads the whole
+// extent map. For an allocation group it holds the group's headers, and reads all its trees. I/O through the mount waits
+// for these locks, and an unmount waits for the call. Killing a child process would not reliably end the call: the kernel
+// ignores signals while it reads a map, and can miss them while it cross-references the extents. So Scrub does not begin
+// a call whose estimate exceeds this limit, which is about half of the time that a handover may take.
+const ScrubLockLimit = 8 * time.Second
+
+// Rough estimates of the processor time that the kernel needs to check and cross-reference metadata.
+const (
+	scrubTimePerExtent    = 5 * time.Microsecond
+	scrubTimePerTreeBlock = time.Millisecond
+	scrubTimePerChunk     = time.Millisecond
+)
+
+// ScrubResult is the result of an online check. The file system passed only if it is not Damaged and Unchecked is empty.
+type ScrubResult struct {
+	Findings
+
+	Unchecked   Findings      // what was left out or could not be checked; its Damaged is unused
+	LinkCounts  bool          // the kernel can check link counts
+	LongestCall time.Duration // no file or allocation group was locked for longer
+}
+
+// scrubKind is a value of XFS_SCRUB_TYPE_* in xfs_fs.h.
+type scrubKind struct {
+	code uint32
+	name string
+}
+
+// The kinds in use. FSCOUNTERS is not among them, because the kernel freezes the file system to confirm a mismatch,
+// and concurrent writes cause mismatches. Volumes use neither quotas nor a realtime section.
+var (
+	scrubProbe      = scrubKind{0, "probe"}
+	scrubLinkCounts = scrubKind{26, "link counts"}
+	scrubInode      = scrubKind{11, "inode record"}
+
+	scrubGroupKinds = []scrubKind{
+		{1, "superblock"},
+		{2, "free space header"},
+		{3, "free list"},
+		{4, "inode header"},
+		{5, "free space by position"},
+		{6, "free space by size"},
+		{7, "inode tree"},
+		{8, "free inode tree"},
+		{9, "reverse mappings"},
+		{10, "reference counts"},
+	}
+	scrubFileKinds = []scrubKind{
+		scrubInode,
+		{12, "extent map"},
+		{13, "extent map of the attributes"},
+		{14, "copy-on-write map"},
+		{15, "directory"},
+		{16, "extended attributes"},
+		{17, "symbolic link"},
+		{18, "parent"},
+		{28, "directory tree"},
+	}
+)
+
+// scrubSubject is a file, an allocation group or the whole file system.
+type scrubSubject struct {
+	name    string
+	request scrubRequest // without a kind
+}
+
+// scrubRequest is struct xfs_scrub_metadata.
+type scrubRequest struct {
+	kind, flags       uint32
+	inode             uint64
+	generation, group uint32
+	_                 [5]uint64
+}
+
+// bulkStat has the fields of struct xfs_bulkstat that Scrub needs.
+type bulkStat struct {
+	inode      uint64
+	_          [56]byte
+	generation uint32
+	_          [48]byte
+	extents    uint32
+	_          [72]byte
+}
+
+const (
+	iocScrub    = 0xc040583c // XFS_IOC_SCRUB_METADATA
+	iocBulkStat = 0x8040587f // XFS_IOC_BULKSTAT
+
+	scrubCorrupt, scrubCrossCheckFailed, scrubInconsistent, scrubIncomplete = 1 << 1, 1 << 3, 1 << 4, 1 << 5
+)
+
+// scrubber is one run of Scrub.
+type scrubber struct {
+	*xfsSurvey
+
+	lockLimit time.Duration
+	latency   time.Duration
+	// unreadTreeBlocks counts the blocks of the groups that were left out. The check of a file may have to read them.
+	unreadTreeBlocks int64
+	result           ScrubResult
+}
+
+// CanScrub reports whether the kernel can check this file system while it is mounted.
+func (m *Mount) CanScrub() bool {
+	return m.fs == XFS && m.rootIoctl(iocScrub, unsafe.Pointer(&scrubRequest{kind: scrubProbe.code})) == nil
+}
+
+// Scrub checks the mounted file system with XFS's online scrub, and changes nothing. After an error, such as
+// the end of ctx, the result is void.
+//
+// Scrub finds less than Check. Unless the file system has reverse mappings, which Format does not enable, it cannot
+// verify reference counts, or find blocks that have two owners. It skips the primary superblock and the summary
+// counters, and checks metadata that the kernel has cached without reading it again.
+func (m *Mount) Scrub(ctx context.Context, progress ProgressFunc) (ScrubResult, error) {
+	return m.scrub(ctx, ScrubLockLimit, progress)
+}
+
+func (m *Mount) scrub(ctx context.Context, lockLimit time.Duration, progress ProgressFunc) (ScrubResult, error) {
+	if !m.CanScrub() {
+		return ScrubResult{}, fmt.Errorf("online check: %w", ErrUnsupported)
+	}
+	survey, err := m.newXFSSurvey()
+	if err != nil {
+		return ScrubResult{}, err
+	}
+	s := &scrubber{xfsSurvey: survey, lockLimit: lockLimit}
+	progress("allocation groups")
+	if err := s.checkGroups(ctx); err != nil {
+		return ScrubResult{}, err
+	}
+	progress("files")
+	chunks, err := s.checkFiles(ctx)
+	if err != nil {
+		return ScrubResult{}, err
+	}
+	progress("link counts")
+	if err := s.checkLinkCounts(ctx, chunks); err != nil {
+		return ScrubResult{}, err
+	}
+	// The kernel reports a failed read as corruption, so findings count only if the mount and the device still work.
+	if _, err := s.check(ctx, &scrubSubject{name: "file system"}, scrubProbe); err != nil {
+		return ScrubResult{}, err
+	}
+	return s.result, probeEnds(m.dev, m.Size())
+}
+
+func (s *scrubber) checkGroups(ctx context.Context) (err error) {
+	treeBlocks := make([]int64, s.geometry.groups)
+	for group := range s.geometry.groups {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if treeBlocks[group], err = s.treeBlocksOf(group); err != nil {
+			return err
+		}
+	}
+	if s.latency, err = s.readLatency(ctx); err != nil {
+		return err
+	}
+	for group, blocks := range treeBlocks {
+		subject := &scrubSubject{name: fmt.Sprint("allocation group ", group), request: scrubRequest{group: uint32(group)}}
+		if !s.fits(subject.name, times(blocks, s.latency+scrubTimePerTreeBlock)) {
+			s.unreadTreeBlocks += blocks
+			continue
+		}
+		if _, err := s.check(ctx, subject, scrubGroupKinds...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkFiles checks each inode, and returns the number of their chunks.
+func (s *scrubber) checkFiles(ctx context.Context) (chunks int64, err error) {
+	for chunk, err := range s.chunks() {
+		if errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
+			s.damaged("the inodes cannot be listed: an inode tree is damaged")
+			s.result.Unchecked.add("the remaining files")
+			break
+		}
+		if err != nil {
+			return chunks, err
+		}
+		chunks++
+		for inode := range chunk.inodes {
+			if err := s.checkFile(ctx, inode); err != nil {
+				return chunks, err
+			}
+		}
+	}
+	return chunks, nil
+}
+
+func (s *scrubber) checkFile(ctx context.Context, inode uint64) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	subject := &scrubSubject{name: fmt.Sprint("inode ", inode), request: scrubRequest{inode: inode}}
+	page := struct {
+		bulkRequest
+		stat bulkStat
+	}{bulkRequest: bulkRequest{inode: inode, room: 1}}
+	if err := s.m.rootIoctl(iocBulkStat, unsafe.Pointer(&page)); err != nil {
+		// The generation is unknown, but the kernel needs none to report an inode that it cannot load.
+		s.result.Unchecked.add(fmt.Sprintf("%s: %v", subject.name, err))
+		_, err := s.check(ctx, subject, scrubInode)
+		return err
+	}
+	if page.returned == 0 || page.stat.inode != inode {
+		return nil // deleted meanwhile, or internal to XFS
+	}
+	extents := int64(page.stat.extents)
+	reads := s.mapBlocks(extents) + min(extents, s.unreadTreeBlocks)
+	subject.request.generation = page.stat.generation
+	lockTime := times(reads, s.latency) + times(extents, scrubTimePerExtent)
+	if !s.fits(fmt.Sprintf("%s, with %d extents,", subject.name, extents), lockTime) {
+		return nil
+	}
+	_, err := s.check(ctx, subject, scrubFileKinds...)
+	return err
+}
+
+// checkLinkCounts makes one call that visits all inodes. It locks each only briefly, but an unmount waits for the call.
+func (s *scrubber) checkLinkCounts(ctx context.Context, chunks int64) (err error) {
+	const readsPerChunk = 2
+	if s.fits("the file system, for its link counts,", times(chunks, readsPerChunk*s.latency+scrubTimePerChunk)) {
+		s.result.LinkCounts, err = s.check(ctx, &scrubSubject{name: "file system"}, scrubLinkCounts)
+	}
+	return err
+}
+
+// fits reports whether a call of that duration is allowed. If not, it records the subject as unchecked.
+func (s *scrubber) fits(subject string, estimate time.Duration) bool {
+	if estimate > s.lockLimit {
+		s.result.Unchecked.add(fmt.Sprintf("%s would be locked for about %v", subject, estimate.Round(time.Second)))
+	}
+	return estimate <= s.lockLimit
+}
+
+// check runs some kinds of check on one subject, and records what they find. exists is false if the kernel knew none
+// of the kinds for that subject.
+func (s *scrubber) check(ctx context.Context, subject *scrubSubject, kinds ...scrubKind) (exists bool, err error) {
+	for _, kind := range kinds {
+		if err := ctx.Err(); err != nil {
+			return exists, err
+		}
+		request := subject.request
+		request.kind = kind.code
+		began := time.Now()
+		err := s.m.rootIoctl(iocScrub, unsafe.Pointer(&request))
+		s.result.LongestCall = max(s.result.LongestCall, time.Since(began))
+		if errors.Is(err, unix.ESHUTDOWN) {
+			return exists, fmt.Errorf("check %s: the file system has shut down: %w", subject.name, err)
+		}
+		if !errors.Is(err, unix.ENOENT) {
+			exists = true
+			s.record(subject.name+": "+kind.name, request.flags, err)
+		}
+	}
+	return exists, nil
+}
+
+// record classifies the outcome of one call. The flags for metadata that is only suboptimal or unusual do not count.
+func (s *scrubber) record(what string, flags uint32, err error) {
+	switch {
+	case err != nil:
+		s.result.Unchecked.add(fmt.Sprintf("%s: %v", what, err))
+	case flags&scrubCorrupt != 0:
+		s.damaged(what + ": damaged or unreadable")
+	case flags&scrubInconsistent != 0:
+		s.damaged(what + ": inconsistent with other metadata")
+	case flags&(scrubCrossCheckFailed|scrubIncomplete) != 0:
+		s.result.Unchecked.add(what + ": the kernel did not complete the check")
+	}
+}
+
+func (s *scrubber) damaged(finding string) {
+	s.result.Damaged = true
+	s.result.add(finding)
+}
