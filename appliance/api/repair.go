@@ -23,6 +23,10 @@ type Repair struct {
 	Unshare bool `json:"unshare,omitempty"` // Defragment also copies crowded regions that are shared, which takes space
 
 	Bandwidth int64 `json:"bandwidth,omitempty"` // most bytes per second of Defragment and Trim; 0: no limit
+
+	// Offline makes CheckOnly unmount the volume even if the kernel can check it online. Wait does so too. Offline needs
+	// the feature online-check.
+	Offline bool `json:"offline,omitempty"`
 }
 
 // RepairStep is a line of a repair's progress; the last one has Result or Error.
@@ -52,6 +56,23 @@ type RepairResult struct {
 	Defragmented []Defragmented `json:"defragmented,omitempty"`
 	Trimmed      int64          `json:"trimmed,omitempty"` // bytes discarded
 	TookNS       int64          `json:"tookNs"`
+
+	Estimate *CheckEstimate `json:"estimate,omitempty"` // made before an offline check, if possible
+	Online   *OnlineCheck   `json:"online,omitempty"`   // present if the volume stayed mounted for its check
+}
+
+// CheckEstimate predicts how long an offline check pauses I/O.
+type CheckEstimate struct {
+	CheckNS       int64 `json:"checkNs"`       // the pause for the check
+	RepairNS      int64 `json:"repairNs"`      // the longest pause for the check and a repair
+	Extents       int64 `json:"extents"`       // of all images and snapshots
+	ReadLatencyNS int64 `json:"readLatencyNs"` // of the volume's disk
+}
+
+// OnlineCheck describes a check of a mounted volume, which finds less than an offline check.
+type OnlineCheck struct {
+	NotCovered    []string `json:"notCovered"`    // what only an offline check verifies
+	LongestLockNS int64    `json:"longestLockNs"` // no file or allocation group was locked for longer at a time
 }
 
 // Waited returns the longest time that I/O may have waited.

@@ -35,7 +35,12 @@ type repairFixture struct {
 
 func newRepairFixture(t *testing.T, fs string) *repairFixture {
 	t.Helper()
-	device := loopdev.Scratch(t, 400<<20, loopdev.Options{}).Path
+	return newRepairFixtureOfSize(t, fs, 400<<20)
+}
+
+func newRepairFixtureOfSize(t *testing.T, fs string, size int64) *repairFixture {
+	t.Helper()
+	device := loopdev.Scratch(t, size, loopdev.Options{}).Path
 	b := newTestNode(t)
 	b.start()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -107,6 +112,8 @@ func TestRepairOfAnExportedVolume(t *testing.T) {
 	must(t, qemuIO(t, b.portal(), "", "read -P 7 0 16M", "read -P 8 16M 1M"))
 	_, err = b.repair(api.Repair{NoCheck: true})
 	apitest.WantRefusal(t, err, api.Invalid, "nothing is left to do", "--trim")
+	_, err = b.repair(api.Repair{NoCheck: true, Offline: true, Trim: true})
+	apitest.WantRefusal(t, err, api.Invalid, "without a check", "--no-check")
 	_, err = b.repair(api.Repair{NoCheck: true, Defragment: []string{"Volume1/none.img"}})
 	apitest.WantRefusal(t, err, api.NotFound, "none.img", "")
 	b.stop()

@@ -15,22 +15,27 @@ import (
 
 func (c volumeCommands) repairCommand() *cobra.Command {
 	var r api.Repair
-	cmd := c.verb("repair VOLUME [--check-only|--no-check] [--defragment VOLUME/PATH]... [--unshare] [--trim] "+
-		"[--bandwidth B] [--wait] [--force]",
+	cmd := c.verb("repair VOLUME [--check-only [--offline]|--no-check] [--defragment VOLUME/PATH]... [--unshare] "+
+		"[--trim] [--bandwidth B] [--wait] [--force]",
 		"Check a volume, and repair it when needed; I/O waits and does not fail", 1,
 		func(ctx context.Context, args []string) error { return c.repair(ctx, args[0], r) })
 	cmd.Long = `Check a volume's file system, and repair it when that finds damage. The coordinator does it.
 
 All nodes' I/O is redirected meanwhile, with the reason Maintenance. Then the volume is unmounted, checked, repaired,
 and mounted again; I/O waits for that long, and the command prints how long that was. It waits for 40 seconds at
-most: a check that needs more is given up, and a repair that would is not begun, unless --wait is given. A
-repair that has begun to write is ended in any case: by this node, or by the next coordinator.
+most, unless --wait is given. The command estimates the pause first, and refuses a check that would take longer. It
+also gives up a check that reaches the limit, and does not begin a repair that would. A repair that has begun to write
+is ended in any case: by this node, or by the next coordinator.
+
+If the coordinator's kernel has XFS online scrub, --check-only leaves the volume mounted and locks only one file or
+allocation group at a time. This online check finds less. --offline or --wait selects the full check.
 
 --defragment joins the extents of an image while it is in use; give it once for each image. With --unshare it also
 copies crowded regions that snapshots or clones share, which takes space. --trim tells the device which blocks the file
 system does not use. None of them redirects I/O.`
 	f := cmd.Flags()
 	f.BoolVar(&r.CheckOnly, "check-only", false, "look for damage and change nothing")
+	f.BoolVar(&r.Offline, "offline", false, "unmount for --check-only even if the kernel can check online; finds more")
 	f.BoolVar(&r.NoCheck, "no-check", false, "leave the check out: the volume stays mounted")
 	f.StringArrayVar(&r.Defragment, "defragment", nil, "join the extents of this image, VOLUME/PATH")
 	f.BoolVar(&r.Unshare, "unshare", false, "defragment shared blocks too; it stops at 5 % of free space")
@@ -44,6 +49,11 @@ system does not use. None of them redirects I/O.`
 func (c volumeCommands) repair(ctx context.Context, volume string, r api.Repair) error {
 	if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
 		return err
+	}
+	if r.Offline {
+		if err := requireFeature(ctx, c.client, api.FeatureOnlineCheck); err != nil {
+			return err
+		}
 	}
 	line := repairProgress{c: c.cli, terminal: terminal.Is(c.err), began: time.Now()}
 	result, err := c.client.RepairVolume(ctx, volume, r, line.show)
@@ -98,6 +108,13 @@ func repairFields(r *api.RepairResult) []string {
 	if r.More > 0 {
 		out = append(out, "Found", fmt.Sprintf("%d lines more", r.More))
 	}
+	if r.Online != nil {
+		out = append(out, "Not checked", strings.Join(r.Online.NotCovered, ", ")+"; --offline checks these too",
+			"Longest lock", formatMillis(r.Online.LongestLockNS))
+	}
+	if e := r.Estimate; e != nil {
+		out = append(out, "Estimate", fmt.Sprintf("%s for the check, with %d extents", formatMillis(e.CheckNS), e.Extents))
+	}
 	if r.RedirectedNS > 0 {
 		out = append(out, "Redirected", "for "+formatMillis(r.RedirectedNS))
 	}
@@ -119,6 +136,8 @@ func checkOutcome(r *api.RepairResult) string {
 		return "damaged, repaired, and clean now"
 	case r.Damaged:
 		return "damaged"
+	case r.Online != nil:
+		return "no damage found by the online check"
 	}
 	return "clean"
 }

@@ -27,6 +27,9 @@ type fsChecker struct {
 // the first check's. The value is empirical.
 const repairTimeFactor = 4
 
+// RepairTime returns the longest expected duration of a repair that follows a check of the given duration.
+func RepairTime(check time.Duration) time.Duration { return repairTimeFactor*check + time.Second }
+
 // check checks the file system and, if req allows, repairs it. If pending is not nil, it completes
 // that interrupted repair instead.
 func (c *fsChecker) check(
@@ -47,7 +50,7 @@ func (c *fsChecker) check(
 		defer end()
 	}
 	began := time.Now()
-	found, err := filesystem.Check(checkCtx, att.Device, req.progressOf(phaseCheck))
+	found, err := filesystem.Check(checkCtx, att.Device, req.progressOf(PhaseCheck))
 	took := time.Since(began)
 	switch {
 	case err != nil && ctx.Err() == nil && req.Ctx.Err() != nil:
@@ -82,7 +85,7 @@ func (c *fsChecker) replayLog(ctx context.Context, att *volumes.Attachment) erro
 // checkDuration refuses a repair that would pause I/O for longer than req allows.
 func (c *fsChecker) checkDuration(req *RepairRequest, check time.Duration) error {
 	left, limited := req.timeLeft()
-	if need := repairTimeFactor*check + time.Second; limited && need > left {
+	if need := RepairTime(check); limited && need > left {
 		return api.Errorf(api.Refused, "volume %s is damaged, and its repair may take %v: I/O waits for no longer than %v",
 			c.v.Name(), need.Round(time.Second), req.Limit).
 			WithHint("--wait lets I/O wait for as long as it takes: stop the machines first, their I/O fails after a minute")

@@ -117,8 +117,9 @@ func (pt *Participant) completeRepair(err error) {
 
 // Values of api.RepairStep.Phase.
 const (
+	PhaseEstimate   = "estimate"
 	PhaseRedirect   = "redirect"
-	phaseCheck      = "check"
+	PhaseCheck      = "check"
 	phaseRepair     = "repair"
 	PhaseMount      = "mount"
 	PhaseDefragment = "defragment"

@@ -153,7 +153,7 @@ func (svc *Service) RepairVolume(
 // checkRepair refuses contradictory options and images of other volumes.
 func checkRepair(name string, r api.Repair) error {
 	switch {
-	case r.NoCheck && (r.CheckOnly || r.Force):
+	case r.NoCheck && (r.CheckOnly || r.Force || r.Offline):
 		return api.Errorf(api.Invalid, "a repair without a check has nothing to repair").WithHint("leave --no-check out")
 	case r.NoCheck && !r.Trim && len(r.Defragment) == 0:
 		return api.Errorf(api.Invalid, "nothing is left to do").WithHint("give --trim or --defragment, or leave --no-check out")
@@ -235,11 +235,7 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 	svc.events.Record(ctx, records.Event{Kind: "volume.maintenance", Volume: r.v.Name(),
 		Text: fmt.Sprintf("maintenance of volume %s begins on node %s: %s", r.v.Name(), svc.name, r.describe())})
 	if !r.request.NoCheck {
-		done := r.finishSnapshots(ctx)
-		err := r.whileHeld(ctx, true, r.check)
-		done()
-		r.awaitDirect(ctx)
-		if err != nil {
+		if err := r.checkFileSystem(ctx); err != nil {
 			return err
 		}
 	}
@@ -291,6 +287,8 @@ func (r *repairRun) summary() string {
 		parts = append(parts, "damage was found and repaired")
 	case r.result.Damaged:
 		parts = append(parts, "damage was found")
+	case r.result.Online != nil:
+		parts = append(parts, "no damage was found by the online check")
 	case r.result.Checked:
 		parts = append(parts, "no damage was found")
 	}
@@ -353,6 +351,7 @@ func (r *repairRun) check(ctx context.Context, h *failover.Hold) error {
 		return err
 	}
 	req.Result.Volume, req.Result.FileSystem = r.result.Volume, r.result.FileSystem
+	req.Result.Estimate = r.result.Estimate
 	r.result = req.Result
 	if req.MountErr == nil {
 		r.report(api.RepairStep{Phase: failover.PhaseMount, Text: "the volume is mounted again"})

@@ -79,13 +79,16 @@ export const eject = (v) => ask({
   act: async () => { await change('DELETE', volumePath(v.name)); return `${v.name} is ejected`; },
 });
 
-const tasks = { check: { checkOnly: true }, repair: {}, trim: { noCheck: true, trim: true } };
+const tasks = {
+  check: { checkOnly: true }, offline: { checkOnly: true, offline: true }, repair: {}, trim: { noCheck: true, trim: true },
+};
 
 export const repair = (v) => ask({
   title: `Check or repair ${v.name}`, verb: 'Start',
-  about: 'Hosts stay connected. Their I/O waits while the file system is checked.',
+  about: 'Hosts stay connected. Their I/O waits while the file system is checked, unless the kernel can check it online.',
   fields: [
     { name: 'task', label: 'Task', type: 'select', options: [['check', 'Check, and change nothing'],
+      ['offline', 'Check offline, which finds more, and change nothing'],
       ['repair', 'Check, and repair what is damaged'], ['trim', 'Trim: give unused blocks back to the disk']] },
     { ...bandwidthField(), shown: (values) => values.task === 'trim' },
     { name: 'wait', label: 'Let I/O wait as long as it takes', type: 'check', hint: 'Hosts may time out.' }],
@@ -103,6 +106,8 @@ function showRepair(r) {
   const outcome = r.repaired ? 'Repaired' : r.damaged ? 'Damaged' : 'No damage';
   dialog(`Result for ${r.volume}`, () => [
     facts('File system', r.checked ? pill(outcome) : 'not checked', 'Trimmed', r.trimmed && bytes(r.trimmed),
+      'Not checked online', r.online?.notCovered.join(', '), 'Longest lock', r.online && nanos(r.online.longestLockNs),
+      'Estimated check', r.estimate && `${nanos(r.estimate.checkNs)} for ${r.estimate.extents} extents`,
       'Took', nanos(r.tookNs), 'I/O waited', r.waitedNs && `${nanos(r.waitedNs)} at most`),
     r.findings && h('pre', {}, r.findings.join('\n'), r.more ? `\n… and ${r.more} more` : '')],
   { wide: Boolean(r.findings) });

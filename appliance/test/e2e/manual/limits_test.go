@@ -35,6 +35,8 @@ var limitConstants = map[string]string{
 	"images of a volume with a hook or an exemption":         "appliance/cluster/records.MaxImageSettings",
 	"ejected volumes that the database remembers":            "appliance/cluster/records.maxEjected",
 	"wait of I/O for a repair, without `--wait`":             "appliance/node/failover.RepairWaitLimit",
+	"time to estimate the pause of a check":                  "appliance/service/repair.estimateLimit",
+	"estimated lock of a file or group in an online check":   "datapath/filesystem.ScrubLockLimit",
 	"locks of a file in `/ClusterStorage`":                   "datapath/protocol.MaxFileLocks",
 	"waiters for a file's locks":                             "datapath/protocol.MaxLockWaiters",
 	"locks of a node on a volume":                            "datapath/protocol.MaxNodeLocks",

@@ -59,7 +59,7 @@ func (b *testCluster) underLoad() {
 		}
 	}
 	out, err := lab.Run(b.ctx, filepath.Join(b.lab.Bin, "lunarctl"), "--socket", other.Socket,
-		"volume", "repair", lab.ClusterVolume, "--check-only")
+		"volume", "repair", lab.ClusterVolume, "--check-only", "--offline")
 	if err != nil || !strings.Contains(out, b.fs.name+", clean") {
 		t.Errorf("after the repair: %v, %s", err, out)
 	}

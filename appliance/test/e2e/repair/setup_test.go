@@ -29,7 +29,7 @@ type fileSystem struct {
 	name   string
 	nodes  int // of the cluster under load
 	damage [][]string
-	before int // progress steps before a repair writes: redirect and check
+	before int // progress steps before a repair writes: estimate, redirect and check
 	writes int // steps of the repair
 	all    int // with the check after it
 }
@@ -37,10 +37,10 @@ type fileSystem struct {
 // The damage is a counter in a header, a link count and, on ext4, a bitmap that marks free blocks
 // as used. The file systems still mount and take writes safely.
 var fileSystems = []fileSystem{
-	{"xfs", 3, [][]string{{"xfs_db", "-x", "-c", "agi 3", "-c", "write -d freecount 3"}}, 7, 4, 20},
+	{"xfs", 3, [][]string{{"xfs_db", "-x", "-c", "agi 3", "-c", "write -d freecount 3"}}, 8, 4, 21},
 	{"ext4", 2, [][]string{
 		{"debugfs", "-w", "-R", "setb 30000 2000"}, {"debugfs", "-w", "-R", "set_inode_field <2> links_count 7"},
-	}, 6, 5, 17},
+	}, 7, 5, 18},
 }
 
 // testCluster is a cluster with one image.
