@@ -17,9 +17,9 @@ const (
 	// An entry of an extent map has 16 bytes, and the blocks of an aged map are about 80 % full.
 	mapBytesPerExtent = 20
 
-	checkTimePerExtent = 1000 * time.Nanosecond
-	checkFixedReads    = 100 // the superblocks, and the search for the end of the log
-	checkGroupsAtOnce  = 32  // threads that read the trees of allocation groups
+	checkTimePerExtent = 3 * time.Microsecond // processor time, measured with 8 million scattered extents
+	checkFixedReads    = 100                  // the superblocks, and the search for the end of the log
+	checkGroupsAtOnce  = 32                   // threads that read the trees of allocation groups
 	maxCheckEstimate   = 1000 * time.Hour
 )
 
