@@ -1,6 +1,6 @@
 # The parts of suites that are no Go tests, and what suites need. appliance/test/tiers has the suites themselves.
 .PHONY: bench-aging generated-client chart conformance fence-lio fuzz-targets guest-commands san-paths san-ext4
-.PHONY: kubernetes-programs posix-tests proxmox-checkouts
+.PHONY: kubernetes-programs posix-tests proxmox-checkouts repair-online
 
 FUZZTIME ?= 10s
 # The version of github.com/pjd/pjdfstest.
@@ -54,7 +54,9 @@ guest-commands: test-programs
 
 # NVMe's target has reservations since Linux 6.13.
 san-paths: KERNEL = -suite trixie-backports -append "bdev_allow_write_mounted=0" -cpus 1
-san-paths san-ext4:
+# The kernels of Debian 12 and 13 are built without XFS online scrub.
+repair-online: KERNEL = -suite trixie-backports -cpus 1
+san-paths san-ext4 repair-online:
 	@$(PACKAGES) san
 	@$(MAKE) --no-print-directory beneath KERNEL='$(KERNEL)' BENEATH='-v -run "$(TEST_NAMES)" $(addprefix ./,$(TEST_PACKAGES))'
 

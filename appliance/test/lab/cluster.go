@@ -74,6 +74,8 @@ type ClusterConfig struct {
 	Nodes int
 	Size  int64 // of the LUN, bytes
 	Disk  bool  // the LUN lies in a file of the lab's folder, not in memory
+	// Sparse allows a LUN in memory that is larger than the memory. The test must write little of it.
+	Sparse bool
 	// OtherSize, if not 0, adds another LUN of that many bytes, for OtherVolume. Faults of paths spare it.
 	OtherSize int64
 	// MoreLUNs, with OwnKernels, adds that many LUNs of Size bytes as the kernels' next disks. They need Devices.

@@ -38,9 +38,12 @@ func (c *Cluster) attachLUNs() (paths []*Loop, err error) {
 }
 
 func (c *Cluster) newLUN(name string, size int64) (file *os.File, err error) {
-	if c.config.Disk {
+	switch {
+	case c.config.Disk:
 		file, err = c.lab.diskFile(name, size)
-	} else {
+	case c.config.Sparse:
+		file, err = newMemoryFile(size)
+	default:
 		file, err = memoryFile(size)
 	}
 	if err != nil {
@@ -49,6 +52,9 @@ func (c *Cluster) newLUN(name string, size int64) (file *os.File, err error) {
 	c.lab.onClose(file.Close)
 	return file, nil
 }
+
+// LUN returns the file behind the volume's disk, which the lab closes. Write to it only while no node has the volume.
+func (c *Cluster) LUN() *os.File { return c.lun }
 
 // attachPaths creates paths to one file: one for each node and a spare. A kernel of its own knows it as disk.
 func (c *Cluster) attachPaths(file *os.File, disk string) (paths []*Loop, spare *Loop, err error) {

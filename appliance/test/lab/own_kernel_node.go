@@ -162,3 +162,16 @@ func (c *Cluster) PowerOffs() (victims []string) {
 	victims, c.powerOffs = c.powerOffs, nil
 	return victims
 }
+
+// DaemonMemory returns the resident bytes of the node's lunard, now and at their peak. It needs OwnKernels.
+func (n *ClusterNode) DaemonMemory(ctx context.Context) (resident, peak int64, err error) {
+	out, err := n.Run(ctx, "grep", "-E", "^Vm(HWM|RSS):", fmt.Sprintf("/proc/%d/status", n.Host.own.daemon.Load().innerPID))
+	if err != nil {
+		return 0, 0, err
+	}
+	kib := parseInts(out)
+	if len(kib) != 2 {
+		return 0, 0, fmt.Errorf("node %s: no memory figures in %q", n.Name, out)
+	}
+	return int64(kib[1]) << 10, int64(kib[0]) << 10, nil
+}

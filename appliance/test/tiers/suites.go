@@ -104,6 +104,10 @@ var longParts = inSuites([]Part{
 		About: "docs/connect.md"},
 	{Name: "repair", Tests: "e2e/repair daemon:VolumeThatDoesNotMountFencesNobody", Env: longWithBars + " LUNAR_RUNS=10",
 		OnDisk: true, About: "service/repair"},
+	{Name: "repair-online", Suite: "repair", Make: "repair-online",
+		Tests: "datapath/filesystem:Scrub.* datapath/coordinator:Scrub.* daemon:OnlineCheck",
+		About: "datapath/filesystem/scrub.go datapath/filesystem/xfs_survey.go " +
+			"datapath/coordinator/check.go service/repair/online.go"},
 
 	{Name: "replication", Tests: "e2e/replication service/replica/roles", Debian: "initiator link", Needs: "releases",
 		Env: longWithBars, OnDisk: true, About: "service/replica service/site"},
@@ -116,6 +120,8 @@ var longParts = inSuites([]Part{
 		About: "datapath/device node/fence service/sanpaths e2e/san"},
 	{Name: "san-ext4", Suite: "san", Make: "san-ext4", Tests: "daemon:GrowExt4.* datapath/filesystem/ext4grow:GrowExt4.*",
 		About: "datapath/filesystem/ext4grow"},
+	{Name: "size", Tests: "e2e/size", Build: Production, Needs: "build", Env: longWithBars + " LUNAR_BIN=$ROOT/build/bin",
+		About: "datapath/coordinator datapath/layout datapath/filesystem service/snapshotspace service/repair e2e/size"},
 	{Name: "torture", Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutFailover},
 	{Name: "trace", Tests: "e2e/trace", Debian: "bench", Env: longWithBars, OnDisk: true,

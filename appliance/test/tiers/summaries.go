@@ -60,12 +60,15 @@ var SuiteSummaries = map[string]string{
 	"proxmox": "the plugin under Proxmox's own code, of which LUNAR_PVE=DIR has checkouts; open-iscsi and " +
 		"multipath on own kernels; RUN=TestPVEMaintenance for a part",
 	"readme": "the README's commands as they stand, also those of open-iscsi in a guest",
-	"repair": "repair, defragmentation and TRIM under load in full: ten repairs are cut off at random moments",
+	"repair": "repair, defragmentation and TRIM under load in full: ten repairs are cut off at random moments; " +
+		"the online check in a guest",
 	"replication": "two clusters with 50 ms and 1 % loss between them: failovers, bad input, and LUNAR_MINUTES=20 of" +
 		" the model's writers under kills and cuts, 4 more minutes on own kernels, 100,000 seeds, the " +
 		"speed (needs 34 GiB); RUN=TestReplication for a part",
 	"san": "two nodes on LIO and nvmet in a guest: paths counted, deleted, away and queueing, frozen coordinators, " +
 		"LUNs that change; RUN=TestPaths for a part",
+	"size": "a fragmented image of 1 TiB beside one of 10 GiB, at 1 ms of disk latency: stalls, direct reads, lists, " +
+		"memory and the estimate of a check; wants an idle machine",
 	"systemd": "the package under a real systemd in a minimal Debian (systemd-nspawn): units, faults, upgrade, " +
 		"purge",
 	"torture": "LUNAR_MINUTES=10 of random kills, stops, cuts, slow disks, full state disks, joins, moves and " +

@@ -1,0 +1,65 @@
+package size
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"lunar/appliance/test/lab"
+	"lunar/appliance/test/load"
+)
+
+const memoryLimit = 256 * mib
+
+// A node gets the layout of each GiB of an image, and two snapshots are compared. The peak of each lunard's resident
+// memory, which includes uncollected garbage, stays within the limit above its memory without images.
+func TestMemoryForLayoutsAndDiffs(t *testing.T) {
+	s := newSite(t)
+	idle := map[*lab.ClusterNode]int64{}
+	for _, n := range s.Nodes {
+		resident, _, err := n.DaemonMemory(s.ctx)
+		s.check(err)
+		idle[n] = resident
+	}
+	judge := func(t *testing.T, after string) {
+		t.Helper()
+		for _, n := range s.Nodes {
+			_, peak, err := n.DaemonMemory(s.ctx)
+			s.check(err)
+			report := t.Logf
+			if peak-idle[n] > memoryLimit {
+				report = t.Errorf
+			}
+			report("after %s, lunard on node %s has grown by %d MiB; the limit is %d", after, n.Name, (peak-idle[n])/mib, memoryLimit/mib)
+		}
+	}
+	s.eachSize(2, func(t *testing.T, im *image) {
+		s.export(im)
+		n := s.follower()
+		s.readEachGiBDirectly(n, im)
+		judge(t, "reads of the whole image")
+		began := time.Now()
+		diff, err := n.API.Diff(s.ctx, im.snapshots[0], im.snapshots[1])
+		s.check(err)
+		if diff.Bytes != 0 {
+			t.Errorf("two equal snapshots differ in %d bytes", diff.Bytes)
+		}
+		judge(t, fmt.Sprintf("a diff of %v", time.Since(began).Round(time.Millisecond)))
+	})
+}
+
+// readEachGiBDirectly reads in each GiB until the node has the layout there.
+func (s *site) readEachGiBDirectly(n *lab.ClusterNode, im *image) {
+	s.t.Helper()
+	const readsPerLook = 8
+	h := s.connect(n, im)
+	s.check(h.awaitExtentMap())
+	direct := s.ioCounters(n).DirectReads
+	for offset := int64(0); offset < im.size; offset += gib {
+		for before := direct; direct == before; direct = s.ioCounters(n).DirectReads {
+			for range readsPerLook {
+				s.check(h.read(min(offset+gib, im.size) - load.Block))
+			}
+		}
+	}
+}
