@@ -24,6 +24,34 @@ func (*Coordinator) WaitsForMap() bool {
 	return bytes.Contains(stacks[:runtime.Stack(stacks, true)], []byte(".awaitMapEvent("))
 }
 
+// NeedsWriteback reports whether a long read of an image's extent map would have to wait.
+func (c *Coordinator) NeedsWriteback(p string) (bool, error) {
+	f, _, err := c.tree.OpenImageOrSnapshot(p)
+	if err != nil {
+		return false, err
+	}
+	defer f.Close()
+	x, err := c.fs.OpenExtentMap(f)
+	if err != nil {
+		return false, err
+	}
+	defer x.Close()
+	ended, end := context.WithCancel(context.Background())
+	end()
+	return x.AwaitWriteback(ended) != nil, nil
+}
+
+// WaitsForResume reports whether a goroutine of this process waits because its read was stopped.
+func (*Coordinator) WaitsForResume() bool {
+	stacks := make([]byte, 1<<20)
+	for stack := range bytes.SplitSeq(stacks[:runtime.Stack(stacks, true)], []byte("\n\n")) {
+		if bytes.Contains(stack, []byte(".awaitMapState(")) && bytes.Contains(stack, []byte(".awaitMapRead(")) {
+			return true
+		}
+	}
+	return false
+}
+
 // IsShutDown reports whether Shutdown has taken effect.
 func (c *Coordinator) IsShutDown() bool {
 	return c.down.Load() && filesystem.CheckLog(c.fs.Root()) != nil

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,12 +56,25 @@ func (im *image) runningWarmUp() *warmUp {
 	im.c.term.background.Go(func() {
 		defer close(w.done)
 		files := []*os.File{im.file}
-		for _, k := range im.relatedClones() {
-			files = append(files, k.source, k.target)
+		clones := im.relatedClones()
+		for _, k := range clones {
+			if k == im.filledBy {
+				files = append(files, k.source)
+			} else {
+				files = append(files, k.target)
+			}
 		}
-		err := im.c.awaitExtentMaps(im.c.term.ctx, files...)
+		errs := im.c.awaitExtentMaps(im.c.term.ctx, im, files...)
+		err := cmp.Or(errs...)
+		var cloneErr error
+		if err != nil && errs[0] == nil && im.filledBy == nil && im.c.term.ctx.Err() == nil {
+			err = fmt.Errorf("it cannot be changed while %s is unreadable: %w",
+				im.c.describeClone(clones[slices.Index(errs, err)-1]), err)
+			cloneErr = err
+		}
 		im.mu.Lock()
 		defer im.mu.Unlock()
+		im.cloneErr = cloneErr
 		w.ended = time.Now()
 		w.err = err
 		if err == nil {
@@ -71,6 +85,23 @@ func (im *image) runningWarmUp() *warmUp {
 		}
 	})
 	return w
+}
+
+// describeClone names the target of a clone for a message. The caller holds no lock.
+func (c *Coordinator) describeClone(k *liveClone) string {
+	for _, s := range c.unfinished.all() {
+		if slices.Contains(s.clones, k) {
+			return "the unfinished snapshot " + s.name
+		}
+	}
+	return "an unfinished copy"
+}
+
+// cloneError returns an error if the kernel has the image's own extent map, but could not read the map of a clone.
+func (im *image) cloneError() error {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return im.cloneErr
 }
 
 // awaitWarm waits until the image is no longer cold. The caller holds no lock and no range.
@@ -98,9 +129,20 @@ func (im *image) admitIO(ctx context.Context, call protocol.Call) error {
 	select {
 	case <-w.done:
 		return explain(im.name(), "access", w.err)
-	default:
-		return explain(im.name(), "access", protocol.ErrLoading)
+	default: // after ErrLoading the node would hold back the image's reads too
+		return explain(im.name(), "access", cmp.Or(im.cloneError(), protocol.ErrLoading))
 	}
+}
+
+// admitRead is admitIO for a call that changes nothing, and so can do without an unreadable map of a clone.
+func (im *image) admitRead(ctx context.Context, call protocol.Call) error {
+	if !im.cold.Load() || im.cloneError() != nil {
+		return nil
+	}
+	if err := im.admitIO(ctx, call); err != nil && im.cloneError() == nil {
+		return err
+	}
+	return nil
 }
 
 // admitCopy is admitIO for both images of a copy. ErrLoading always concerns the call's own image, the target.
@@ -117,11 +159,22 @@ func admitCopy(ctx context.Context, call protocol.Call, source, target *image) e
 
 // enterIO is enterImage for a call that accesses the image's data: see admitIO.
 func (c *Coordinator) enterIO(ctx context.Context, call protocol.Call) (*image, error) {
+	return c.enterAdmitted(ctx, call, (*image).admitIO)
+}
+
+// enterRead is enterIO for a call that changes nothing: see admitRead.
+func (c *Coordinator) enterRead(ctx context.Context, call protocol.Call) (*image, error) {
+	return c.enterAdmitted(ctx, call, (*image).admitRead)
+}
+
+func (c *Coordinator) enterAdmitted(
+	ctx context.Context, call protocol.Call, admit func(*image, context.Context, protocol.Call) error,
+) (*image, error) {
 	im, err := c.enterImage(call)
 	if err != nil {
 		return nil, err
 	}
-	if err := im.admitIO(ctx, call); err != nil {
+	if err := admit(im, ctx, call); err != nil {
 		c.exit(&err)
 		return nil, err
 	}
@@ -138,7 +191,7 @@ func (k *liveClone) awaitMaps(ctx context.Context) error {
 	if k.warm.Load() {
 		return nil
 	}
-	err := k.c.awaitExtentMaps(ctx, k.source, k.target)
+	err := cmp.Or(k.c.awaitExtentMaps(ctx, nil, k.source, k.target)...)
 	if err == nil {
 		k.warm.Store(true)
 	}
@@ -159,7 +212,7 @@ func (c *Coordinator) WaitingImages() map[string]time.Time {
 	waiting := map[string]time.Time{}
 	for _, im := range c.images.all() {
 		im.mu.Lock()
-		if w := im.warmUp; w != nil && w.ended.IsZero() {
+		if w := im.warmUp; w != nil && w.ended.IsZero() && im.cloneErr == nil {
 			waiting[im.path] = w.began
 		}
 		im.mu.Unlock()

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,6 +16,7 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/device"
 	"lunar/datapath/device/faultdisk"
+	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -127,8 +130,27 @@ func useOthers(v *volume) error {
 		v.Rename(ctx, v.meta(), "new", "renamed"), v.Delete(ctx, v.meta(), "renamed"))
 }
 
-func TestColdExtentMaps(t *testing.T) {
+// Whether the kernel has an extent map is asked by a read with RWF_NOWAIT, which must also hold on Linux 6.1.
+func TestColdExtentMapsInUserMode(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	testColdExtentMaps(t)
+}
+
+func TestColdExtentMaps(t *testing.T) { testColdExtentMaps(t) }
+
+// treatReadsAsLong lasts until the end of the test.
+func treatReadsAsLong(t *testing.T) {
+	coordinator.AllMapReadsAreLong.Store(true)
+	t.Cleanup(func() { coordinator.AllMapReadsAreLong.Store(false) })
+}
+
+func testColdExtentMaps(t *testing.T) {
 	d := newColdDisk(t)
+	t.Run("full log", d.testFullLog)
+	t.Run("handover before writeback", d.testHandoverBeforeWriteback)
+	t.Run("handover called off", d.testHandoverCalledOff)
+	t.Run("short read during a handover", d.testShortReadDuringHandover)
+	t.Run("unreadable snapshot", d.testUnreadableSnapshotMap)
 	t.Run("takeover", d.testTakeover)
 	t.Run("inherited snapshot", d.testInheritedSnapshot)
 	t.Run("planned handover", d.testPlannedHandover)
@@ -257,6 +279,29 @@ func (d coldDisk) testChanges(t *testing.T) {
 		}},
 		{"grow", "", func(v *volume) error { return v.Resize(ctx, v.meta(), "aged", 2*agedEnd, false) }},
 		{"clone", "", func(v *volume) error { return v.Clone(ctx, v.meta(), "aged", "b") }},
+		{"find data", "", func(v *volume) error {
+			st, err := v.Stat(ctx, "aged")
+			if err == nil {
+				_, err = v.FindData(ctx, coordinator.FileRef{Path: "aged", ID: st.ID}, []layout.Range{{Len: 4096}})
+			}
+			return err
+		}},
+		{"compare", "", func(v *volume) error {
+			st, err := v.Stat(ctx, "aged")
+			if err == nil {
+				_, err = v.Compare(ctx, coordinator.FileRef{Path: "aged", ID: st.ID}, coordinator.FileRef{})
+			}
+			return err
+		}},
+		{"defragment", "", func(v *volume) error {
+			stopped, stop := context.WithCancel(ctx)
+			defer stop()
+			_, err := v.Defragment(stopped, "n1", "aged", func(coordinator.DefragmentProgress) { stop() })
+			if errors.Is(err, context.Canceled) {
+				return nil
+			}
+			return err
+		}},
 		{"revert", "", func(v *volume) error { return v.Revert(ctx, v.meta(), "s", "aged") }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -294,21 +339,74 @@ func (d coldDisk) testTrash(t *testing.T) {
 	d.completes(t, "the deletion", func() error { return v.DeleteSnapshot(ctx, v.meta(), "s", "") })
 	d.awaitHeld(t, 1)
 	d.completes(t, "the namespace", func() error { return errors.Join(useOthers(v), v.Delete(ctx, v.meta(), "aged")) })
-	if v.StopMapReads() == nil || !slices.Equal(v.AwaitedMapReads(), []string{"a deleted file"}) {
+	if v.StopMapReads(coordinator.StopLongReads) == nil || !slices.Equal(v.AwaitedMapReads(), []string{"a deleted file"}) {
 		t.Errorf("a handover would wait for %q", v.AwaitedMapReads())
 	}
 }
 
-func (d coldDisk) testPlannedHandover(t *testing.T) {
+// A changed inode whose extent map is being read would keep XFS from reusing its log.
+func (d coldDisk) testFullLog(t *testing.T) {
+	treatReadsAsLong(t)
 	v := d.mountHeld(t, coordinator.Options{})
+	before, err := v.NeedsWriteback("aged")
+	must(t, err, v.ChangeAttribute(ctx, v.meta(), "aged", protocol.AttributeChange{Name: "user.a", Remove: true}))
+	if after, err := v.NeedsWriteback("aged"); before || !after || err != nil {
+		t.Errorf("a read waits before a change: %v; after it: %v, %v", before, after, err)
+	}
+	must(t, v.DeleteSnapshot(ctx, v.meta(), "s", ""))
+	eventually.True(t, "the sweep of the trash", v.WaitsForMap)
+	f := v.openFile(t, "small")
+	defer f.Close()
+	d.completes(t, "a transaction", func() error {
+		const logSize, attributes, valueSize = 64 * mib, 64, 2900 // XFS does not log larger values
+		for round := range logSize/(attributes*valueSize) + 1 {
+			value := bytes.Repeat([]byte{byte(round)}, valueSize)
+			for i := range attributes {
+				if err := unix.Fsetxattr(int(f.Fd()), fmt.Sprint("user.", i), value, 0); err != nil {
+					return err
+				}
+			}
+			if err := f.Sync(); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	d.awaitHeld(t, 1)
+}
+
+// A read that still waits for its inode's writeback neither postpones a handover nor needs a shutdown.
+func (d coldDisk) testHandoverBeforeWriteback(t *testing.T) {
+	treatReadsAsLong(t)
+	v := d.mountHeld(t, coordinator.Options{})
+	must(t, v.DeleteSnapshot(ctx, v.meta(), "s", ""))
+	eventually.True(t, "the sweep of the trash", v.WaitsForMap)
+	if wait := v.StopMapReads(coordinator.StopLongReads); wait != nil {
+		d.completes(t, "the wait", func() error { return wait(ctx) })
+	}
+	d.completes(t, "the handover", func() error { return v.Handover(ctx) })
+	if n := d.Outcome(t).Matched; n > 0 || v.IsShutDown() {
+		t.Errorf("%d blocks of the extent map were read; shut down: %v", n, v.IsShutDown())
+	}
+}
+
+// beginHandover returns the wait of a handover for the extent map of a closed snapshot.
+func (d coldDisk) beginHandover(t *testing.T, v *volume) <-chan error {
 	d.startReading(t, v, protocol.SnapshotPath("s", "aged"))
-	wait := v.StopMapReads()
+	wait := v.StopMapReads(coordinator.StopLongReads)
 	if got := v.AwaitedMapReads(); wait == nil || !slices.Equal(got, []string{"aged@s"}) {
 		t.Fatalf("the handover waits for %q", got)
 	}
-	waited := begin(func() error { return wait(ctx) })
-	aged, small := d.attachAs(t, v, "n1", "aged"), d.attachAs(t, v, "n1", "small")
-	read := begin(func() error { return v.Read(ctx, aged.Call, make([]byte, 4096), 0) })
+	return begin(func() error { return wait(ctx) })
+}
+
+func (d coldDisk) testPlannedHandover(t *testing.T) {
+	treatReadsAsLong(t)
+	v := d.mountHeld(t, coordinator.Options{})
+	waited := d.beginHandover(t, v)
+	small := d.attachAs(t, v, "n1", "small")
+	read := begin(func() error { return v.AwaitExtentMap(ctx, "aged") })
+	eventually.True(t, "the stopped read", v.WaitsForResume)
 	d.completes(t, "a write", func() error { return v.Write(ctx, small.Call, pattern(4096, 3), 0, false) })
 	if len(waited) > 0 {
 		t.Error("the wait has ended before the read")
@@ -320,6 +418,60 @@ func (d coldDisk) testPlannedHandover(t *testing.T) {
 	if err := <-read; !errors.Is(err, coordinator.ErrStaleEpoch) || v.IsShutDown() {
 		t.Errorf("shut down: %v; the read that was left to the successor: %v", v.IsShutDown(), err)
 	}
+}
+
+// An open image that needs a long read ends the wait. Its read begins if the handover is called off.
+func (d coldDisk) testHandoverCalledOff(t *testing.T) {
+	treatReadsAsLong(t)
+	v := d.mountHeld(t, coordinator.Options{})
+	waited := d.beginHandover(t, v)
+	d.attachAs(t, v, "n1", "aged")
+	must(t, d.await(t, "the handover beside an open image", waited))
+	v.ResumeMapReads()
+	d.awaitHeld(t, 2)
+	if v.StopMapReads(coordinator.StopLongReads) != nil {
+		t.Error("the hosts of the open image would wait twice")
+	}
+}
+
+func (d coldDisk) testShortReadDuringHandover(t *testing.T) {
+	v := d.mountHeld(t, coordinator.Options{})
+	waited := d.beginHandover(t, v)
+	d.attachAs(t, v, "n1", "aged")
+	d.awaitHeld(t, 2)
+	if len(waited) > 0 {
+		t.Error("a short read has ended the wait")
+	}
+}
+
+// Only changes need the extent map of an unfinished snapshot.
+func (d coldDisk) testUnreadableSnapshotMap(t *testing.T) {
+	v := d.mountHeld(t, coordinator.Options{})
+	d.Heal(t)
+	f := v.openFile(t, "fed")
+	defer f.Close()
+	must(t, v.AwaitExtentMap(ctx, "fed"))
+	d.Set(t, faultdisk.Faults{Hold: mapBlockMagic})
+	call := d.attachAs(t, v, "n1", "fed").Call
+	d.awaitHeld(t, 1)
+	d.Set(t, faultdisk.Faults{Fail: faultdisk.Read, FailAt: 2, BadSector: true})
+	call.Once.Node = "n1"
+	p := aligned(make([]byte, 4096))
+	var err error
+	eventually.True(t, "an answer", func() bool {
+		err = v.Write(ctx, call, p, 0, false)
+		return !errors.Is(err, protocol.ErrLoading)
+	})
+	if !errors.Is(err, unix.EIO) || !strings.Contains(err.Error(), "snapshot u ") {
+		t.Errorf("the write: %v", err)
+	}
+	mapped, _, err := v.Mapped(ctx, call, 0)
+	must(t, err, v.Read(ctx, call, p, 0), v.Flush(ctx, call))
+	if !mapped || !bytes.Equal(p, pattern(4096, 1)) {
+		t.Errorf("wrong data; mapped: %v", mapped)
+	}
+	d.Heal(t)
+	eventually.True(t, "a successful write", func() bool { return v.Write(ctx, call, p, 0, false) == nil })
 }
 
 // A handover that cannot wait interrupts the read, loses nothing, and reports no error, which would get it fenced.

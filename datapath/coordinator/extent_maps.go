@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -25,11 +26,37 @@ import (
 // the disk.
 const maxMapReads = 64
 
+// shortMapExtents separates short reads from long reads. XFS needs about 1,200 disk reads for that many extents.
+const shortMapExtents = 1 << 18
+
+// AllMapReadsAreLong lets tests treat small files as if they had more than shortMapExtents.
+var AllMapReadsAreLong atomic.Bool
+
+func isLongRead(x *filesystem.ExtentMap) bool {
+	return x.Extents > shortMapExtents || AllMapReadsAreLong.Load()
+}
+
+// MapReadStop says which reads of extent maps may not begin.
+type MapReadStop int
+
+// The arguments of StopMapReads.
+const (
+	stopNoReads MapReadStop = iota
+	StopLongReads
+	StopAllReads
+)
+
+// errReadStopped ends a read that was stopped before it began. Its callers wait, and then try again.
+var errReadStopped = errors.New("the read of the extent map was stopped")
+
 // mapRead is a read of one extent map.
 type mapRead struct {
-	path string
-	done chan struct{}
-	err  error // set before done is closed
+	path    string
+	long    bool
+	abandon context.CancelFunc // ends the wait for the inode's writeback, but not the read itself
+	begun   chan struct{}      // closed when that wait is over, and the read begins
+	done    chan struct{}
+	err     error // set before done is closed
 }
 
 // mapReads holds the reads of extent maps that are running.
@@ -38,7 +65,28 @@ type mapReads struct {
 
 	mu      sync.Mutex // guards the fields below; taken after namesMu
 	running map[protocol.ImageID]*mapRead
-	stopped bool // no further read begins in this term
+	stopped MapReadStop
+	changed chan struct{} // closed and replaced when reads resume, a read ends, or an image begins a long wait
+}
+
+func (reads *mapReads) init() {
+	reads.slots = make(chan struct{}, maxMapReads)
+	reads.running = map[protocol.ImageID]*mapRead{}
+	reads.changed = make(chan struct{})
+}
+
+// nextChange returns a channel that the next call of announce closes.
+func (reads *mapReads) nextChange() <-chan struct{} {
+	reads.mu.Lock()
+	defer reads.mu.Unlock()
+	return reads.changed
+}
+
+func (reads *mapReads) announce() {
+	reads.mu.Lock()
+	defer reads.mu.Unlock()
+	close(reads.changed)
+	reads.changed = make(chan struct{})
 }
 
 // of returns the running read of a file, or nil.
@@ -55,14 +103,26 @@ func (reads *mapReads) idle() bool {
 	return len(reads.running) == 0
 }
 
-// add registers a read, unless reads are stopped.
+// admits reports whether a read may begin.
+func (reads *mapReads) admits(long bool) bool {
+	reads.mu.Lock()
+	defer reads.mu.Unlock()
+	return reads.admitsLocked(long)
+}
+
+func (reads *mapReads) admitsLocked(long bool) bool {
+	return reads.stopped == stopNoReads || reads.stopped == StopLongReads && !long
+}
+
+// add registers a read, unless such reads are stopped.
 func (reads *mapReads) add(id protocol.ImageID, read *mapRead) bool {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
-	if !reads.stopped {
+	admitted := reads.admitsLocked(read.long)
+	if admitted {
 		reads.running[id] = read
 	}
-	return !reads.stopped
+	return admitted
 }
 
 // end frees the slot of a read, and wakes its waiters.
@@ -73,47 +133,71 @@ func (reads *mapReads) end(id protocol.ImageID, read *mapRead, err error) {
 	<-reads.slots
 	read.err = err
 	close(read.done)
+	reads.announce()
 }
 
 // awaitExtentMap returns nil once the kernel has the extent map of f, which then stays there until f is closed. It
 // returns at once for a file with few extents. Otherwise the end of ctx or of the term ends the wait, but not the read.
 // The caller is a call of the term or its background work, and holds no lock and no range.
 func (c *Coordinator) awaitExtentMap(ctx context.Context, f *os.File) error {
-	x, err := c.fs.OpenExtentMap(f)
-	if x == nil {
-		return err
-	}
-	read := c.maps.of(x.ID)
-	switch {
-	case read != nil:
-		x.Close()
-	case c.isInMemory(x):
-		x.Close()
-		return nil
-	default:
-		if read, err = c.startMapRead(ctx, x); err != nil {
+	return c.awaitExtentMapFor(ctx, nil, f)
+}
+
+// awaitExtentMapFor is awaitExtentMap on behalf of an open image, which may be nil.
+func (c *Coordinator) awaitExtentMapFor(ctx context.Context, im *image, f *os.File) error {
+	for {
+		x, err := c.fs.OpenExtentMap(f)
+		if x == nil {
+			return err
+		}
+		if err := c.awaitMapRead(ctx, im, x); !errors.Is(err, errReadStopped) {
 			return err
 		}
 	}
-	if err := c.awaitMapEvent(ctx, read.done); err != nil {
-		return err
-	}
-	return read.err
 }
 
-// awaitExtentMaps is awaitExtentMap for several files at once. It skips files that have been closed.
-func (c *Coordinator) awaitExtentMaps(ctx context.Context, files ...*os.File) error {
+// awaitMapRead takes x over. It returns errReadStopped when a read that was stopped may be tried again.
+func (c *Coordinator) awaitMapRead(ctx context.Context, im *image, x *filesystem.ExtentMap) (err error) {
+	read, long := c.maps.of(x.ID), isLongRead(x)
+	if read == nil && c.isInMemory(x) {
+		x.Close()
+		return nil
+	}
+	if im != nil && long {
+		im.longWaits.Add(1)
+		defer im.longWaits.Add(-1)
+		c.maps.announce()
+	}
+	if read == nil {
+		read, err = c.startMapRead(ctx, x)
+	} else {
+		x.Close()
+	}
+	if err == nil {
+		if err = c.awaitMapEvent(ctx, read.done); err == nil {
+			err = read.err
+		}
+	}
+	if errors.Is(err, errReadStopped) { // the successor reads the map, unless the handover is called off
+		err = cmp.Or(c.awaitMapState(ctx, func() bool { return c.term.ctx.Err() == nil && c.maps.admits(long) }), err)
+	}
+	return err
+}
+
+// awaitExtentMaps is awaitExtentMapFor for several files at once, and returns the result of each. It skips files that
+// have been closed.
+func (c *Coordinator) awaitExtentMaps(ctx context.Context, im *image, files ...*os.File) []error {
 	errs := make([]error, len(files))
 	var all sync.WaitGroup
 	for i, f := range files {
 		all.Go(func() {
-			if err := c.awaitExtentMap(ctx, f); !errors.Is(err, os.ErrClosed) {
+			if err := c.awaitExtentMapFor(ctx, im, f); !errors.Is(err, os.ErrClosed) {
 				errs[i] = err
 			}
 		})
 	}
 	all.Wait()
-	return cmp.Or(errs...)
+	return errs
 }
 
 // hasExtentMap reports whether an access to f would not wait for its extent map. It does not wait either.
@@ -153,13 +237,10 @@ func (c *Coordinator) startMapRead(ctx context.Context, x *filesystem.ExtentMap)
 		x.Close()
 		<-c.maps.slots
 	}
-	if read == nil && err == nil { // the successor reads the map
-		err = c.awaitMapEvent(ctx, nil)
-	}
 	return read, err
 }
 
-// startInSlot returns no read if reads are stopped. If started is set, the read owns x and the caller's slot.
+// startInSlot returns errReadStopped if reads are stopped. If started is set, the read owns x and the caller's slot.
 func (c *Coordinator) startInSlot(x *filesystem.ExtentMap) (read *mapRead, started bool, err error) {
 	if read := c.maps.of(x.ID); read != nil {
 		return read, false, nil
@@ -172,16 +253,27 @@ func (c *Coordinator) startInSlot(x *filesystem.ExtentMap) (read *mapRead, start
 	if read := c.maps.of(x.ID); read != nil {
 		return read, false, nil
 	}
-	read = &mapRead{path: x.Path, done: make(chan struct{})}
+	wanted, abandon := context.WithCancel(c.term.ctx)
+	read = &mapRead{path: x.Path, long: isLongRead(x), abandon: abandon}
+	read.begun = make(chan struct{})
+	read.done = make(chan struct{})
 	if c.term.ctx.Err() != nil || !c.maps.add(x.ID, read) {
-		return nil, false, nil
+		abandon()
+		return nil, false, errReadStopped
 	}
-	run, err := x.BeginRead()
+	run, err := x.BeginRead(func() error {
+		if read.long && x.AwaitWriteback(wanted) != nil { // a short read ends before it matters that the log is full
+			return errReadStopped
+		}
+		close(read.begun)
+		return nil
+	})
 	if err != nil {
 		run = func() error { return err }
 	}
 	go func() { // unmount waits for it
 		err := run()
+		abandon()
 		x.Close()
 		c.maps.end(x.ID, read, err)
 	}()
@@ -200,37 +292,68 @@ func (c *Coordinator) awaitMapEvent(ctx context.Context, done <-chan struct{}) e
 	}
 }
 
+// awaitMapState waits until reached returns true, or ctx or the term ends.
+func (c *Coordinator) awaitMapState(ctx context.Context, reached func() bool) error {
+	for {
+		changed := c.maps.nextChange()
+		if reached() {
+			return nil
+		}
+		if err := c.awaitMapEvent(ctx, changed); err != nil {
+			return err
+		}
+	}
+}
+
 func mapWaitError(ctx context.Context) error {
 	return fmt.Errorf("wait for the extent map of a fragmented image: %w: %w", unix.ETIMEDOUT, ctx.Err())
 }
 
-// stop prevents further reads, and returns the running ones.
-func (reads *mapReads) stop() (running []*mapRead) {
+// stop prevents further reads, also those that still wait for a writeback, and returns the registered reads.
+func (reads *mapReads) stop(which MapReadStop) (running []*mapRead) {
 	reads.mu.Lock()
 	defer reads.mu.Unlock()
-	reads.stopped = true
+	reads.stopped = max(reads.stopped, which)
 	for _, read := range reads.running {
+		read.abandon()
 		running = append(running, read)
 	}
 	return running
 }
 
-// StopMapReads prepares a planned Handover: no further extent map is read in this term. Whatever needs one waits for
-// the next term, and all else goes on. The result is nil if no read is running. Otherwise it is a function that waits
-// for the running reads, or for the end of ctx or of the term.
-func (c *Coordinator) StopMapReads() (wait func(ctx context.Context) error) {
-	running := c.maps.stop()
-	if len(running) == 0 {
+func (read *mapRead) isRunning() bool {
+	select {
+	case <-read.done:
+		return false
+	default:
+		return true
+	}
+}
+
+// StopMapReads prepares a planned Handover: no further read of that kind begins until ResumeMapReads. Whatever needs
+// such a read waits, and all else goes on. The result is nil if there is nothing to wait for. Otherwise it is a function
+// that waits for the reads that are running now, or for the end of ctx or of the term.
+//
+// The wait also ends as soon as an open image needs a long read. The successor has to read that map anyway, so the
+// image's hosts would wait twice.
+func (c *Coordinator) StopMapReads(which MapReadStop) (wait func(ctx context.Context) error) {
+	running := c.maps.stop(which)
+	over := func() bool {
+		return !slices.ContainsFunc(running, (*mapRead).isRunning) ||
+			slices.ContainsFunc(c.images.all(), func(im *image) bool { return im.longWaits.Load() > 0 })
+	}
+	if over() {
 		return nil
 	}
-	return func(ctx context.Context) error {
-		for _, read := range running {
-			if err := c.awaitMapEvent(ctx, read.done); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
+	return func(ctx context.Context) error { return c.awaitMapState(ctx, over) }
+}
+
+// ResumeMapReads undoes StopMapReads, for a handover that was called off.
+func (c *Coordinator) ResumeMapReads() {
+	c.maps.mu.Lock()
+	c.maps.stopped = stopNoReads
+	c.maps.mu.Unlock()
+	c.maps.announce()
 }
 
 // AwaitedMapReads names the files whose extent maps are still being read after StopMapReads, as users know them
@@ -238,7 +361,7 @@ func (c *Coordinator) StopMapReads() (wait func(ctx context.Context) error) {
 func (c *Coordinator) AwaitedMapReads() (paths []string) {
 	c.maps.mu.Lock()
 	defer c.maps.mu.Unlock()
-	if !c.maps.stopped {
+	if c.maps.stopped == stopNoReads {
 		return nil
 	}
 	for _, read := range c.maps.running {
@@ -248,11 +371,20 @@ func (c *Coordinator) AwaitedMapReads() (paths []string) {
 	return paths
 }
 
+// needsInterrupt waits until an abandoned read has either ended or begun, and reports whether it is running.
+func (read *mapRead) needsInterrupt() bool {
+	select {
+	case <-read.done:
+	case <-read.begun:
+	}
+	return read.isRunning()
+}
+
 // interruptMapReads ends the reads that would hold up the unmount. Only a shutdown does that, so it first commits
 // everything; the next mount replays the log. No call or background work is running any more.
 func (c *Coordinator) interruptMapReads() (err error) {
-	running := c.maps.stop()
-	if len(running) > 0 && !c.down.Load() {
+	running := c.maps.stop(StopAllReads)
+	if slices.ContainsFunc(running, (*mapRead).needsInterrupt) && !c.down.Load() {
 		err = errors.Join(c.fs.Sync(), filesystem.CheckLog(c.fs.Root()), c.Shutdown())
 		c.opts.Log.Warn("file system shut down to end the reads of extent maps", "device", c.dev.Path,
 			"reads", len(running), "err", err)

@@ -57,6 +57,9 @@ func (c *Coordinator) FindData(
 		return nil, err
 	}
 	defer func() { _ = f.Close() }()
+	if err := c.loadExtentMap(ctx, f); err != nil {
+		return nil, explain(file.Path, "compare", err)
+	}
 	active := func() error { return c.term.checkActive(ctx) }
 	for _, r := range ranges {
 		for r.Len > 0 {

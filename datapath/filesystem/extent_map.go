@@ -29,10 +29,12 @@ var ErrInodeLocked = NewSentinel("its extent map is being read", unix.EBUSY)
 
 // ExtentMap is the extent map of a file on XFS that has more than FewExtents. It keeps the file open until Close.
 type ExtentMap struct {
-	ID   protocol.ImageID
-	Path string // by which the file was opened
+	ID      protocol.ImageID
+	Path    string // by which the file was opened
+	Extents int
 
-	file *os.File // O_DIRECT
+	mount *Mount
+	file  *os.File // O_DIRECT
 }
 
 // OpenExtentMap returns the extent map of f, or nil if reading it takes no time worth a wait. f may be closed
@@ -52,7 +54,7 @@ func (m *Mount) OpenExtentMap(f *os.File) (*ExtentMap, error) {
 	if x == nil {
 		return nil, err
 	}
-	if many, err := m.HasManyExtents(x.file); !many || err != nil {
+	if x.Extents, err = MappedExtents(x.file); x.Extents <= FewExtents || err != nil {
 		x.Close()
 		return nil, err
 	}
@@ -69,7 +71,7 @@ func (m *Mount) reopenIfLarge(fd int, name string) (*ExtentMap, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the extent map: %w", err)
 	}
-	return &ExtentMap{ID: id, Path: name, file: os.NewFile(uintptr(own), name)}, nil
+	return &ExtentMap{ID: id, Path: name, mount: m, file: os.NewFile(uintptr(own), name)}, nil
 }
 
 // Close closes the file. The kernel may drop the map as soon as no other descriptor is left.
@@ -88,9 +90,9 @@ func (x *ExtentMap) touch(flags int) error {
 // Sync commits the file, so that nobody has to while its map is being read.
 func (x *ExtentMap) Sync() error { return SyncFile(x.file) }
 
-// BeginRead records the file's attributes, and returns the function that reads the map. The caller calls read once,
-// runs one read of a file at a time, and keeps changes of the file away until read has returned.
-func (x *ExtentMap) BeginRead() (read func() error, err error) {
+// BeginRead records the file's attributes, and returns the function that reads the map, unless prepare fails. The
+// caller calls read once, runs one read of a file at a time, and keeps changes of the file away until read has returned.
+func (x *ExtentMap) BeginRead(prepare func() error) (read func() error, err error) {
 	inode, release, err := sharedInodes.get(x.file)
 	if err != nil {
 		return nil, err
@@ -105,7 +107,10 @@ func (x *ExtentMap) BeginRead() (read func() error, err error) {
 	}
 	return func() error {
 		defer release()
-		err := x.read()
+		err := prepare()
+		if err == nil {
+			err = x.read()
+		}
 		inode.mu.Lock()
 		inode.record = nil
 		inode.mu.Unlock()
