@@ -30,6 +30,14 @@ func (im *Image) isLoading(t *term) bool {
 	return state != nil && state.term == t
 }
 
+// FailLoadingImages makes the calls that wait for an extent map fail with ErrOffline, now and later. A node that stops
+// needs that: a program's call has no other limit, and would keep its image open and the volume mounted.
+func (v *Volume) FailLoadingImages() {
+	if !v.failsLoading.Swap(true) {
+		v.retryDue(time.Now())
+	}
+}
+
 // queueLimit returns how many calls the volume may have for the image to get another one. Loading images leave half of
 // Options.Queue to the others.
 func (im *Image) queueLimit() int64 {

@@ -2,6 +2,7 @@ package volume
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -79,6 +80,9 @@ func (rc *remoteCall) route() (*term, *imageAttachment, error) {
 	}
 	if rc.im.isLoading(t) {
 		a = nil
+		if err == nil && rc.im.v.failsLoading.Load() {
+			err = fmt.Errorf("image %s: %w", rc.im.path, ErrOffline)
+		}
 	}
 	return t, a, err
 }

@@ -70,6 +70,9 @@ func (w *outageWatcher) step(ctx context.Context) {
 	if now.failCalls && !io.GoingOffline() { // before the pause ends, which would send them
 		io.GoOffline()
 	}
+	if closing {
+		io.FailLoadingImages()
+	}
 	io.SetOutage(now.outage)
 	w.att.outage.Store(&now)
 	if now.outage == volume.ArrayLost && was.outage != volume.ArrayLost {
