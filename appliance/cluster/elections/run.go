@@ -23,6 +23,8 @@ type Callbacks struct {
 	Won func(t *Term)
 	// Leave requests a handover. It is called again if the successor or the reason changes.
 	Leave func(t *Term, next, reason string)
+	// Stay withdraws the last request of Leave, whose reason has ceased. It may be nil.
+	Stay func(t *Term)
 	// Over reports that the term was ended from outside. The volume must not be touched.
 	Over func(t *Term, reason string)
 	// Changed delivers the first view and then the latest one after each change.
@@ -198,9 +200,15 @@ func (r *electionLoop) checkTerm(v *View, volume string, t *ownTerm, now time.Du
 	if assigned.Term != t.key || t.leaving.Load() {
 		return
 	}
-	if next, reason, ok := v.mustHandOver(r.c.db.kv.Node, assigned); ok && (next != t.next || reason != t.reason) {
-		t.next, t.reason = next, reason
+	next, reason, ok := v.mustHandOver(r.c.db.kv.Node, assigned)
+	if next == t.next && reason == t.reason {
+		return
+	}
+	t.next, t.reason = next, reason
+	if ok {
 		r.callbacks.Leave(t.Term, next, reason)
+	} else if r.callbacks.Stay != nil {
+		r.callbacks.Stay(t.Term)
 	}
 }
 

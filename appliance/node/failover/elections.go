@@ -22,6 +22,11 @@ func (mgr *Manager) ElectionCallbacks(m *lease.Membership) elections.Callbacks {
 				pt.requestHandOver(t, next, reason)
 			}
 		},
+		Stay: func(t *elections.Term) {
+			if pt := mgr.participantByID(t.Volume); pt != nil {
+				pt.withdrawHandOver(t)
+			}
+		},
 		Over: func(t *elections.Term, reason string) {
 			if pt := mgr.participantByID(t.Volume); pt != nil {
 				pt.stopTerm(t, reason)

@@ -2,10 +2,13 @@ package failover
 
 import (
 	"context"
+	"strings"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
 )
 
 // An unmount has to wait for XFS's reads of extent maps, or interrupt them by a shutdown, after which the successor
@@ -19,49 +22,141 @@ func (req *handOverRequest) isPlanned() bool {
 	return req.next != "" && req.reason != elections.LeaveNoPath
 }
 
-// postponeHandOver reports whether a handover has to wait for extent maps. The request is then made again after the
-// wait. Steps go on meanwhile, so that an urgent handover or the loss of the lease ends the term at once.
-func (pt *Participant) postponeHandOver(own *mountedTerm, req *handOverRequest) bool {
-	if !req.isPlanned() {
-		return false
+// mapWaitState is a term's wait for extent maps. Participant.mu guards it.
+type mapWaitState struct {
+	cancel    context.CancelFunc // ends the wait of a postponed handover; nil unless one is postponed
+	awaited   bool               // that wait is over. The handover is not postponed again for short reads begun since.
+	offlineBy time.Time          // when a volume that goes offline stops waiting; zero unless it does
+}
+
+// plannedHandOver returns the planned handover that is still wanted, or nil. The caller holds mu.
+func (pt *Participant) plannedHandOver(own *mountedTerm) *handOverRequest {
+	switch {
+	case pt.repair != nil:
+		return pt.handOverForCheck(own)
+	case pt.ordered != nil && pt.ordered.term == own.term:
+		return pt.ordered
 	}
-	wait := own.coord.StopMapReads()
+	return nil
+}
+
+// postponeHandOver reports whether a handover must not begin now, because it has to wait for extent maps or is no
+// longer wanted. After the wait it is requested again. Steps go on meanwhile, so that an urgent handover or the loss of
+// the lease ends the term at once.
+func (pt *Participant) postponeHandOver(own *mountedTerm, req *handOverRequest) bool {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	if wait == nil || own.tasksStopped {
+	switch {
+	case !req.isPlanned() || own.tasksStopped:
 		return false
-	}
-	waiting := own.postponed != nil
-	own.postponed = req
-	if waiting {
+	case pt.plannedHandOver(own) == nil:
+		pt.callOffIfVoid()
+		return true
+	case own.maps.awaited:
+		return false
+	case own.maps.cancel != nil:
 		return true
 	}
+	wait := own.coord.StopMapReads(coordinator.StopLongReads)
+	if wait == nil {
+		return false
+	}
 	pt.log.Info("the handover waits for extent maps", "files", own.coord.AwaitedMapReads())
+	ctx, cancel := context.WithCancel(own.ctx)
+	own.maps.cancel = cancel
 	own.tasks.Go(func() {
-		if wait(own.ctx) != nil {
-			return // the term has ended
-		}
+		err := wait(ctx)
 		pt.mu.Lock()
 		defer pt.mu.Unlock()
+		if err != nil || ctx.Err() != nil {
+			return // the term has ended, or the handover was called off
+		}
+		own.maps.awaited = true
 		if pt.handOverDue == nil || pt.handOverDue.term != own.term {
-			pt.handOverDue = own.postponed
+			pt.handOverDue = pt.plannedHandOver(own)
 		}
 		pt.kick()
 	})
 	return true
 }
 
-// awaitMapReads precedes the handover of a volume that goes offline.
-func (pt *Participant) awaitMapReads(ctx context.Context) {
-	c := pt.Coordinator(0)
-	if c == nil {
+// withdrawHandOver is an election callback, and must not block.
+func (pt *Participant) withdrawHandOver(t *elections.Term) {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if pt.ordered != nil && pt.ordered.term == t {
+		pt.ordered = nil
+		pt.callOffIfVoid()
+	}
+}
+
+// callOffIfVoid ends a postponed handover that nobody wants any more. The caller holds mu.
+func (pt *Participant) callOffIfVoid() {
+	own := pt.own
+	if own == nil || own.maps.cancel == nil || own.tasksStopped || pt.plannedHandOver(own) != nil {
 		return
 	}
-	if wait := c.StopMapReads(); wait != nil {
-		ctx, cancel := context.WithTimeout(ctx, offlineMapWait)
-		defer cancel()
-		_ = wait(ctx) // the handover interrupts what is left
+	own.maps.cancel()
+	own.maps.cancel = nil
+	own.maps.awaited = false
+	if own.maps.offlineBy.IsZero() {
+		own.coord.ResumeMapReads()
 	}
+	pt.log.Info("the postponed handover is called off")
+}
+
+// PrepareStop stops long reads of extent maps on all volumes, so that their waits in TakeOffline overlap.
+func (mgr *Manager) PrepareStop() {
+	for _, v := range mgr.volumes.All() {
+		if pt := mgr.Participant(v); pt != nil {
+			pt.stopMapReads(coordinator.StopLongReads)
+		}
+	}
+}
+
+// stopMapReads prepares the volume for going offline. wait is nil if there is nothing to wait for. The deadline counts
+// from the first call in a term.
+func (pt *Participant) stopMapReads(which coordinator.MapReadStop) (wait func(context.Context) error, deadline time.Time) {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if !pt.own.isServing() {
+		return nil, deadline
+	}
+	if pt.own.maps.offlineBy.IsZero() {
+		pt.own.maps.offlineBy = time.Now().Add(offlineMapWait)
+	}
+	return pt.own.coord.StopMapReads(which), pt.own.maps.offlineBy
+}
+
+// awaitMapReads precedes the handover of a volume that goes offline, which interrupts the reads that are left. If the
+// log has to be clean, it returns an error instead, and the volume stays as it was.
+func (pt *Participant) awaitMapReads(ctx context.Context, cleanLog bool) error {
+	which := coordinator.StopLongReads
+	if cleanLog {
+		which = coordinator.StopAllReads
+	}
+	if wait, deadline := pt.stopMapReads(which); wait != nil {
+		limited, cancel := context.WithDeadline(ctx, deadline)
+		defer cancel()
+		_ = wait(limited)
+	}
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if !cleanLog || !pt.own.isServing() {
+		return nil
+	}
+	own := pt.own
+	files := own.coord.AwaitedMapReads()
+	if len(files) == 0 {
+		return nil
+	}
+	own.maps.offlineBy = time.Time{}
+	own.coord.ResumeMapReads()
+	if own.maps.cancel != nil {
+		own.coord.StopMapReads(coordinator.StopLongReads)
+	}
+	return api.Errorf(api.Busy, "volume %s cannot be unmounted cleanly while the extent map of %s is being read",
+		pt.v.Name(), strings.Join(files, ", ")).WithHint("try again in a minute")
 }
 
 // MapWait is what waits for extent maps on a volume that this node coordinates.

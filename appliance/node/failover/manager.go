@@ -175,6 +175,16 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 // TakeOffline hands the volume over if this node coordinates it, waits for the calls that use it,
 // and closes its device. It fails while any of its images is open.
 func (mgr *Manager) TakeOffline(ctx context.Context, v *volumes.Volume, reason string) error {
+	return mgr.takeOffline(ctx, v, reason, false)
+}
+
+// TakeOfflineForEject is TakeOffline for a volume whose log no successor would replay. It also fails while an extent map
+// is being read.
+func (mgr *Manager) TakeOfflineForEject(ctx context.Context, v *volumes.Volume) error {
+	return mgr.takeOffline(ctx, v, volumes.ReasonEjected, true)
+}
+
+func (mgr *Manager) takeOffline(ctx context.Context, v *volumes.Volume, reason string, cleanLog bool) error {
 	att, release := v.Borrow()
 	if att == nil {
 		return nil
@@ -188,7 +198,10 @@ func (mgr *Manager) TakeOffline(ctx context.Context, v *volumes.Volume, reason s
 		return fmt.Errorf("volume %s: %w: it has %s open", v.Name(), volume.ErrInUse, words.Count(images, "image"))
 	}
 	pt := mgr.Participant(v)
-	pt.awaitMapReads(ctx) // first: a node without a path is asked to hand over at once
+	// First: a node without a path is asked to hand over at once.
+	if err := pt.awaitMapReads(ctx, cleanLog); err != nil {
+		return err
+	}
 	pt.leaving.Store(true)
 	mgr.membership.ForgetPath(v.ID)
 	err := pt.HandOverAndWait(ctx, reason)

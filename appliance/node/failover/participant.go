@@ -35,6 +35,7 @@ type Participant struct {
 	mu          sync.Mutex // guards what follows
 	won         *elections.Term
 	handOverDue *handOverRequest
+	ordered     *handOverRequest // the elections' last request, until they withdraw it
 	seen        elections.Assignment
 	own         *mountedTerm // this node's own term, from its mount to its end
 	stepErr     error        // why the last step failed
@@ -71,7 +72,7 @@ type mountedTerm struct {
 	stopReason   string                   // if set, the term must end at once
 	tasksStopped bool                     // no new task may start
 	absent       map[string]chan struct{} // by member: wakes its expelWhenAbsent
-	postponed    *handOverRequest         // waits for extent maps; may be nil
+	maps         mapWaitState
 
 	wantWithheld  bool // a hold requires all layouts to be recalled
 	withheld      bool // all layouts are recalled
@@ -159,6 +160,7 @@ func (pt *Participant) elected(t *elections.Term) {
 func (pt *Participant) requestHandOver(t *elections.Term, next, reason string) {
 	pt.mu.Lock()
 	pt.handOverDue = &handOverRequest{t, next, reason}
+	pt.ordered = pt.handOverDue
 	pt.mu.Unlock()
 	pt.kick()
 }

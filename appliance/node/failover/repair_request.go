@@ -48,10 +48,14 @@ func (pt *Participant) RequestRepair(req *RepairRequest) error {
 	}
 	pt.repair = req
 	if pt.own.isServing() {
-		pt.handOverDue = &handOverRequest{pt.own.term, pt.mgr.name, "for its check"}
+		pt.handOverDue = pt.handOverForCheck(pt.own)
 	}
 	pt.kick()
 	return nil
+}
+
+func (pt *Participant) handOverForCheck(own *mountedTerm) *handOverRequest {
+	return &handOverRequest{own.term, pt.mgr.name, "for its check"}
 }
 
 // CancelRepair withdraws req. It reports false if req has begun already.
@@ -62,6 +66,7 @@ func (pt *Participant) CancelRepair(req *RepairRequest) bool {
 		return false
 	}
 	pt.repair = nil
+	pt.callOffIfVoid()
 	return true
 }
 

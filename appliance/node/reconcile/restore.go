@@ -121,6 +121,7 @@ func (rec *Reconciler) StopAll(ctx context.Context) error {
 		return err
 	}
 	defer end()
+	rec.failover.PrepareStop()
 	errs := []error{rec.exports.DetachTargets(ctx)}
 	for _, v := range rec.volumes.All() {
 		if err := rec.stopVolume(ctx, v); err != nil {

@@ -222,7 +222,7 @@ func (svc *Service) EjectVolume(ctx context.Context, name string) error {
 		defer att.Fencer.CancelEject() // in case the volume stays attached
 		release()
 	}
-	err = svc.failover.TakeOffline(ctx, v, volumes.ReasonEjected)
+	err = svc.failover.TakeOfflineForEject(ctx, v)
 	if err == nil {
 		err = svc.db.RemoveVolume(ctx, v.ID)
 	}
