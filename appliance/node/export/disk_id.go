@@ -119,7 +119,7 @@ func (d diskIDStore) ofSnapshot(ctx context.Context, v *volumes.Volume, att *vol
 	return records.DiskID{}, err
 }
 
-// storeAll stores the identities of LUNs with their images. It runs after a map, and again before
+// storeAll stores the identities of LUNs with their images. It runs during a map, and again before
 // an unmap, because an older release may have made the LUN. A failure is only recorded as an event:
 // a LUN must be removable while its volume is unavailable.
 func (d diskIDStore) storeAll(ctx context.Context, luns ...records.LUN) {
