@@ -63,7 +63,7 @@ func runOnColdCluster(t *testing.T, test func(c coldCluster)) {
 	first, ctx := c.all[0], t.Context()
 	_, err := first.client.AddVolume(ctx, api.AddVolume{Device: c.loops[0].Path, AllowUnfenced: true})
 	must(t, err)
-	_, err = first.client.MoveVolume(ctx, "Volume1", "n1")
+	_, err = first.client.MoveVolume(ctx, "Volume1", "n2")
 	must(t, err)
 	d.Set(t, held) // the first map must store the identity all the same
 	_, imageErr := first.client.CreateImage(ctx, api.CreateImage{Image: "Volume1/small", Size: 64 << 20})
@@ -73,7 +73,10 @@ func runOnColdCluster(t *testing.T, test func(c coldCluster)) {
 		_, err := att.IO.Attribute(ctx, "disk.img", coordinator.DiskAttribute)
 		return err
 	})))
+	eventually.True(t, "a held read", func() bool { return d.Outcome(t).Matched > 0 })
 	d.Heal(t)
+	_, err = first.client.MoveVolume(ctx, "Volume1", "n1")
+	must(t, err)
 	must(t, qemuIO(t, first.portal(), "", "write -P 1 0 4k"))
 
 	coordinator.AllMapReadsAreLong.Store(true)

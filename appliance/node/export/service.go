@@ -240,6 +240,12 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 	if err != nil {
 		return api.LUN{}, err
 	}
+	if none := (records.DiskID{}); stored == none && wanted == none {
+		// Other nodes open the image as soon as they see the LUN. A requested identity may yet be refused, and so
+		// cannot be stored this early.
+		stored = records.NewDiskID()
+		diskIDStore{svc}.storeAll(ctx, records.LUN{VolumeID: v.ID, Path: path, NAA: stored.NAA, Serial: stored.Serial})
+	}
 	record, err := svc.db.Map(ctx, t.name, records.Disk{VolumeID: v.ID, Path: path, Stored: stored, Wanted: wanted}, number)
 	if err != nil {
 		return api.LUN{}, mapRefusal(err, t.name, r.Image, number)
