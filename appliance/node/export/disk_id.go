@@ -108,6 +108,25 @@ func (d diskIDStore) load(ctx context.Context, volume, path string) (id records.
 	return id, err
 }
 
+// storeFirst gives an image a new identity if it has never had one, and returns that identity or zero. It runs before
+// any node opens the image, since a change of a fragmented image then has to wait for its extent map. A failure is left
+// to storeAll.
+func (d diskIDStore) storeFirst(ctx context.Context, volume, path string) (id records.DiskID) {
+	ctx, cancel := context.WithTimeout(ctx, diskIDLimit)
+	defer cancel()
+	_ = d.svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		value, file, err := readDiskID(ctx, att, path)
+		if stored, _ := parseDiskID(value, file); err == nil && stored == (records.DiskID{}) {
+			id = records.NewDiskID()
+		}
+		return err
+	})
+	if id == (records.DiskID{}) || d.store(ctx, volume, records.LUN{Path: path, NAA: id.NAA, Serial: id.Serial}) != nil {
+		return records.DiskID{}
+	}
+	return id
+}
+
 // ofSnapshot derives the identity of a snapshot's image, whose file is never written.
 func (d diskIDStore) ofSnapshot(ctx context.Context, v *volumes.Volume, att *volumes.Attachment, path string) (records.DiskID, error) {
 	all, err := att.IO.SnapshotEntries(ctx)
@@ -119,7 +138,7 @@ func (d diskIDStore) ofSnapshot(ctx context.Context, v *volumes.Volume, att *vol
 	return records.DiskID{}, err
 }
 
-// storeAll stores the identities of LUNs with their images. It runs during a map, and again before
+// storeAll stores the identities of LUNs with their images. It runs after a map, and again before
 // an unmap, because an older release may have made the LUN. A failure is only recorded as an event:
 // a LUN must be removable while its volume is unavailable.
 func (d diskIDStore) storeAll(ctx context.Context, luns ...records.LUN) {

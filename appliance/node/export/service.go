@@ -241,16 +241,13 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 		return api.LUN{}, err
 	}
 	if none := (records.DiskID{}); stored == none && wanted == none {
-		// Other nodes open the image as soon as they see the LUN. A requested identity may yet be refused, and so
-		// cannot be stored this early.
-		stored = records.NewDiskID()
-		diskIDStore{svc}.storeAll(ctx, records.LUN{VolumeID: v.ID, Path: path, NAA: stored.NAA, Serial: stored.Serial})
+		stored = diskIDStore{svc}.storeFirst(ctx, volume, path)
 	}
 	record, err := svc.db.Map(ctx, t.name, records.Disk{VolumeID: v.ID, Path: path, Stored: stored, Wanted: wanted}, number)
 	if err != nil {
 		return api.LUN{}, mapRefusal(err, t.name, r.Image, number)
 	}
-	return svc.mapNew(ctx, t, record, stored)
+	return svc.mapNew(ctx, t, record)
 }
 
 // mapRefusal explains why the database has refused a LUN.
@@ -290,20 +287,12 @@ func (svc *Service) existingLUN(t *exportedTarget, image unitKey, number int) *a
 	return nil
 }
 
-// mapNew brings a newly recorded LUN on line. If that fails, it deletes the record, and the image gets back
-// the identity that it had stored.
-func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, record records.LUN, stored records.DiskID) (api.LUN, error) {
-	diskIDStore{svc}.storeAll(ctx, record) // first: once the image is open, a change may have to wait for its extent map
+// mapNew brings a newly recorded LUN on line. If that fails, it deletes the record.
+func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, record records.LUN) (api.LUN, error) {
 	l := &mappedLUN{record: record}
 	svc.table.attach(ctx, t, l)
 	if l.unit == nil {
 		ctx = context.WithoutCancel(ctx)
-		if stored != (records.DiskID{}) {
-			previous := record
-			previous.NAA = stored.NAA
-			previous.Serial = stored.Serial
-			diskIDStore{svc}.storeAll(ctx, previous)
-		}
 		_, err := svc.db.Unmap(ctx, t.name, record.Number)
 		return api.LUN{}, operation.APIError(errors.Join(errors.New(l.reason), err, svc.table.detach(ctx, t, l)))
 	}
@@ -312,6 +301,7 @@ func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, record record
 	out := describeLUN(l, svc.volumes.Names())
 	svc.table.mu.Unlock()
 	svc.table.UpdateAccessStates()
+	diskIDStore{svc}.storeAll(ctx, record)
 	svc.events.Record(ctx, records.Event{
 		Kind: "target.map", Target: t.name,
 		Text: fmt.Sprintf("LUN %d of %s is image %s, naa.%s", record.Number, t.name, out.Image, record.NAA),
