@@ -40,7 +40,7 @@ var errMountRemains = errors.New("the volume is mounted here without a serving c
 func (pt *Participant) handOverForLostPath() {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	if pt.own.isServing() && pt.handOverDue == nil {
+	if pt.own.isServing() && (pt.handOverDue == nil || pt.handOverDue.isPlanned()) {
 		pt.handOverDue = &handOverRequest{term: pt.own.term, reason: elections.LeaveNoPath}
 		pt.kick()
 	}

@@ -327,6 +327,9 @@ func (pt *Participant) step(ctx context.Context) error {
 		return pt.guardMountAgain(f.own)
 	case stepHandOver:
 		if pt.postponeHandOver(f.own, f.req) {
+			if f.guardReplaced { // chooseStep has left that to the handover
+				pt.kick()
+			}
 			return nil
 		}
 		return pt.handOver(ctx, f.own, f.req)
