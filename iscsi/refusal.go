@@ -9,7 +9,7 @@ import (
 // An unavailable port refuses commands with NOT READY, which is an I/O error for an initiator without another path.
 // The response to such an initiator is therefore delayed, and becomes BUSY if the port returns in time. The command
 // itself has ended and is never executed later: its retry passes all checks again. It keeps its slot in the window, but
-// no buffer, and can be aborted like any command that is not in the device server.
+// no buffer unless it has sent data, and can be aborted like any command that is not in the device server.
 
 var faultRetry = &transportFault{scsi.Busy, nil}
 

@@ -39,11 +39,15 @@ func (v *Volume) Follow(ctx context.Context, c protocol.Coordinator) error {
 	if err := v.acknowledge(ctx, t); err != nil {
 		return fmt.Errorf("volume %s: acknowledge epoch %d: %w", v.opts.Name, t.epoch, err)
 	}
+	v.hasFollowed.Store(true)
 	v.sendDetaches(ctx, t)
 	_, _ = v.Space(ctx) // learns whether I/O can be direct; later calls repeat it
 	v.opts.Log.Info("coordinator followed", "volume", v.opts.Name, "epoch", t.epoch, "images", len(images), "took", time.Since(began))
 	return nil
 }
+
+// HasFollowed reports whether a Follow has ever succeeded. The epoch does not tell, since Follow sets it first.
+func (v *Volume) HasFollowed() bool { return v.hasFollowed.Load() }
 
 // Orphan records that there is no coordinator. Direct I/O continues. Other operations wait for the
 // next Follow, for Options.Redirected at most.

@@ -266,7 +266,7 @@ func (mgr *Manager) AwaitCoordinator(ctx context.Context, v *volumes.Volume) err
 			return api.Errorf(api.Unavailable, "volume %s: %s", v.Name(), v.OfflineReason())
 		}
 		s, pt := att.IO.Status(), mgr.Participant(v)
-		unreachable := cmp.Or(att.CheckReachable(), v.CheckFencingWait(att))
+		unreachable := cmp.Or(att.CheckReachable(), v.CheckFirstTerm(att))
 		release()
 		if pt == nil { // it is going offline
 			tick.Stop()

@@ -12,7 +12,7 @@ import (
 const (
 	// CoordinatorLimit bounds the wait for a volume's coordinator, which may need seconds to replay the journal.
 	CoordinatorLimit = 30 * time.Second
-	// longFencing is how long a fencing may take before a node stops waiting for the volume.
+	// longFencing is how long a fencing may take before a starting node stops waiting for the volume.
 	longFencing = 3 * time.Second
 	vacancyPoll = 100 * time.Millisecond
 )
@@ -26,10 +26,10 @@ func (v *Volume) SetFencing(fencing bool) {
 	}
 }
 
-// CheckFencingWait fails if att has no coordinator, and the fencing before the next term is slow. That fencing may take
-// minutes, and must not delay the node's other volumes, its portals and its API.
-func (v *Volume) CheckFencingWait(att *Attachment) error {
-	if since := v.fencingSince.Load(); since == nil || time.Since(*since) < longFencing || !att.IO.Status().Orphan {
+// CheckFirstTerm fails if att has not had a coordinator yet, and the fencing before that is slow. It may take minutes,
+// and must not delay the node's other volumes, its portals and its API.
+func (v *Volume) CheckFirstTerm(att *Attachment) error {
+	if since := v.fencingSince.Load(); since == nil || time.Since(*since) < longFencing || att.IO.HasFollowed() {
 		return nil
 	}
 	return api.Errorf(api.Unavailable, "volume %s waits until its previous coordinator has returned or is fenced", v.Name())
@@ -37,7 +37,7 @@ func (v *Volume) CheckFencingWait(att *Attachment) error {
 
 // checkVacancy fails if att has no coordinator, and none is to be expected soon.
 func (v *Volume) checkVacancy(att *Attachment) error {
-	if err := v.CheckFencingWait(att); err != nil || att.IO.OrphanFor() < CoordinatorLimit {
+	if err := v.CheckFirstTerm(att); err != nil || att.IO.OrphanFor() < CoordinatorLimit {
 		return err
 	}
 	return api.Errorf(api.Unavailable, "volume %s has had no coordinator for over %v", v.Name(), CoordinatorLimit)

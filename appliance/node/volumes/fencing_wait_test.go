@@ -3,17 +3,28 @@ package volumes
 import (
 	"context"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"lunar/appliance/cluster/records"
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
+	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/uring/uringtest"
 	"lunar/datapath/volume"
 	"lunar/internal/eventually"
 )
+
+// deadCoordinator is the coordinator that the database still names after a power cut.
+type deadCoordinator struct{ protocol.Coordinator }
+
+func (deadCoordinator) Epoch() uint64 { return 8 }
+
+func (deadCoordinator) ClaimLocks(context.Context, protocol.NodeID, uint64, protocol.Claim) (protocol.Claimed, error) {
+	return protocol.Claimed{}, syscall.EHOSTDOWN
+}
 
 func TestOpeningAnImageDoesNotOutwaitASlowFencing(t *testing.T) {
 	engine := uringtest.Open(t, uring.Options{})
@@ -29,6 +40,10 @@ func TestOpeningAnImageDoesNotOutwaitASlowFencing(t *testing.T) {
 	defer io.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), eventually.Limit)
 	defer cancel()
+	if err := io.Follow(ctx, deadCoordinator{}); err == nil {
+		t.Fatal("a dead coordinator was followed")
+	}
+	io.Orphan()
 	v := NewTable(TableDeps{}).Add(records.Volume{Name: "V"})
 	err = v.UnlessVacant(ctx, &Attachment{IO: io}, func(ctx context.Context) error {
 		v.fencingSince.Store(new(time.Now().Add(-longFencing)))

@@ -130,6 +130,7 @@ func (b *testCluster) awaitServing(n *lab.ClusterNode) {
 			return err
 		}
 		defer s.Close()
+		err = s.DeclareMultipath()
 		a := load.CommandResult{Sense: unitAttention << 16}
 		for err == nil && a.Key() == unitAttention {
 			a, err = s.Do(load.Write(probesAt, load.Block, false), filled(1), 0)
