@@ -16,7 +16,7 @@ const maxComparisons = 16
 
 var comparisonSlots = make(chan struct{}, maxComparisons)
 
-// Diff returns, in order, ranges that cover all blocks of an image that two snapshots do not share. A range
+// Diff returns, in order, the ranges of an image whose blocks two snapshots do not share. A range
 // rewritten with the same data counts as different.
 func (c *Coordinator) Diff(ctx context.Context, p, from, to string) (changed []layout.Range, err error) {
 	changes, err := c.Changes(ctx, p, from, to)
@@ -30,7 +30,7 @@ func (c *Coordinator) Diff(ctx context.Context, p, from, to string) (changed []l
 func (c *Coordinator) Changes(ctx context.Context, p, from, to string) (changes []Change, err error) {
 	m, err := c.compareVersions(ctx, comparison{
 		file: c.snapshotVersion(protocol.Snapshot{Name: to, Path: p}),
-		base: c.snapshotVersion(protocol.Snapshot{Name: from, Path: p}), changesOnly: true,
+		base: c.snapshotVersion(protocol.Snapshot{Name: from, Path: p}), data: noData,
 	})
 	return m.Changes, err
 }
@@ -46,12 +46,21 @@ func (c *Coordinator) MapSnapshot(ctx context.Context, image, base protocol.Snap
 	return c.compareVersions(ctx, order)
 }
 
-// Compare is MapSnapshot for any two files, whose sizes may differ. Without a base, all data counts as changed.
+// MapChanges is MapSnapshot for a reader that copies exactly the Changes since base, whose size may differ. Data is
+// complete only within Changes, so the result does not grow with the unchanged part of the image.
+func (c *Coordinator) MapChanges(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error) {
+	return c.compareVersions(ctx, comparison{
+		file: c.snapshotVersion(image), base: c.snapshotVersion(base), data: changedData, allowForResize: true,
+	})
+}
+
+// Compare is MapChanges for any two files. Without a base, all data counts as changed.
 // file may be written meanwhile; the result then lacks at most what those writes change. base must not change.
 func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (SnapshotMap, error) {
 	order := comparison{file: c.fileVersion(file, false), allowForResize: true}
 	if base.Path != "" {
 		order.base = c.fileVersion(base, true)
+		order.data = changedData
 	}
 	m, err := c.compareVersions(ctx, order)
 	if order.base == nil {
@@ -63,9 +72,18 @@ func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (Snapshot
 // comparison asks for the SnapshotMap of one version of an image.
 type comparison struct {
 	file, base     versionOpener // without a base there are no Changes
-	changesOnly    bool          // leave Data out
-	allowForResize bool          // apply SnapshotMap.AllowForResize
+	data           dataScope
+	allowForResize bool // apply SnapshotMap.AllowForResize
 }
+
+// dataScope says where SnapshotMap.Data is needed.
+type dataScope int
+
+const (
+	allData     dataScope = iota
+	changedData           // within Changes, and in the last sector of the shorter version, which AllowForResize adds
+	noData
+)
 
 // versionOpener opens a version of an image, and finishes it if it is an unfinished snapshot.
 type versionOpener func(ctx context.Context) (*versionCursor, error)
@@ -96,7 +114,7 @@ func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (_ 
 		return SnapshotMap{}, err
 	}
 	defer release()
-	m, err := mapCursors(ctx, file, base, !order.changesOnly)
+	m, err := mapCursors(ctx, file, base, order.data)
 	if err == nil && base != nil && order.allowForResize {
 		m.AllowForResize(file.size, base.size)
 	}
@@ -116,12 +134,11 @@ func (c *Coordinator) takeSlot(ctx context.Context, slots chan struct{}) (releas
 }
 
 // mapCursors walks both versions to their ends. base may be nil. All beyond the shorter version counts as changed.
-func mapCursors(ctx context.Context, file, base *versionCursor, withData bool) (SnapshotMap, error) {
-	var b mapBuilder
-	defer b.lease.Release()
-	end := file.end()
+func mapCursors(ctx context.Context, file, base *versionCursor, scope dataScope) (m SnapshotMap, _ error) {
+	end, shorterEnd := file.end(), file.end()
 	if base != nil {
 		end = max(end, base.end())
+		shorterEnd = min(shorterEnd, base.end())
 	}
 	for off := int64(0); off < end; {
 		after, err := file.at(ctx, off)
@@ -135,11 +152,17 @@ func mapCursors(ctx context.Context, file, base *versionCursor, withData bool) (
 		next := min(before.End(), after.End(), end)
 		before = before.Clip(off, next)
 		after = after.Clip(off, next)
-		isData := withData && off < file.end() && !after.State.Zero()
-		b.add(before, after, isData, base != nil && !sameContent(before, after))
+		changed := base != nil && !sameContent(before, after)
+		if changed {
+			m.Changes = appendChange(m.Changes, Change{after.Range(), before.State.Zero()})
+		}
+		wanted := scope == allData || scope == changedData && (changed || next == shorterEnd)
+		if wanted && off < file.end() && !after.State.Zero() {
+			m.Data = appendChange(m.Data, Change{after.Range(), true})
+		}
 		off = next
 	}
-	return b.SnapshotMap, nil
+	return m, nil
 }
 
 // sameContent reports whether two extents of the same range are certain to have equal content.

@@ -8,13 +8,6 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// The bounds of maps.
-const (
-	MaxMapRanges  = maxMapRanges
-	MinMapRanges  = minMapRanges
-	NodeMapRanges = nodeMapRanges
-)
-
 // WholeLayout reads all extents of a snapshot's image at once.
 func (c *Coordinator) WholeLayout(name, p string) (*layout.Layout, error) {
 	f, st, err := c.snapshots.OpenImage(name, p)
@@ -39,19 +32,14 @@ func ChangesBetween(before, after *layout.Layout) (changes []Change) {
 	return changes
 }
 
-// Coarsen exports coarsen.
-func (m *SnapshotMap) Coarsen(limit int) { m.coarsen(limit) }
-
-// BuildMap collects n separate ranges of changed data, as a comparison does, and calls look after each.
-func BuildMap(n int, look func(*SnapshotMap)) SnapshotMap {
-	var b mapBuilder
-	defer b.lease.Release()
-	for i := range int64(n) {
-		e := layout.Extent{FileOff: i*8192 + i%7*512, Len: 4096, State: layout.Shared}
-		b.add(e, e, true, true)
-		look(&b.SnapshotMap)
+// MapOfSieve maps a version whose window has n separate blocks of data.
+func MapOfSieve(n int64) (SnapshotMap, error) {
+	file := &versionCursor{size: n * 8192}
+	for off := int64(0); off < file.size; off += 8192 {
+		file.window = append(file.window, layout.Extent{FileOff: off, Len: 4096, State: layout.Shared},
+			layout.Extent{FileOff: off + 4096, Len: 4096, State: layout.Hole})
 	}
-	return b.SnapshotMap
+	return mapCursors(context.Background(), file, nil, allData)
 }
 
 // MeasureInWindows is MeasureSnapshots with another window.

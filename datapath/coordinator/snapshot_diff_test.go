@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"cmp"
 	"errors"
 	"math/rand/v2"
 	"os"
@@ -47,7 +48,8 @@ func cloneAndChange(random *rand.Rand, from *os.File, to string, size int64, cha
 
 // The files have more extents than one window, and their sizes differ.
 func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
-	sizes := map[string]int64{"a": comparedSize, "b": comparedSize - 12345, "c": comparedSize + 3*mib + 1, "empty": 0}
+	sizes := map[string]int64{"a": comparedSize, "b": comparedSize - 12345, "c": comparedSize + 3*mib + 1, "empty": 0,
+		"cut": agedEnd/2/agedStride*agedStride + 100}
 	l, err := prepared(t, []string{"mkfs.xfs", "-q"}, func(dir string) error {
 		f, err := os.Create(filepath.Join(dir, "aged"))
 		if err != nil {
@@ -60,16 +62,19 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 		if err == nil {
 			_, err = f.WriteAt(pattern(comparedSize-agedEnd, 2), agedEnd)
 		}
-		for seed, name := range []string{"a", "b", "c", "empty"} {
+		for seed, name := range []string{"a", "b", "c", "empty", "cut"} {
 			random := rand.New(rand.NewPCG(uint64(seed), 48))
 			err = errors.Join(err, cloneAndChange(random, f, filepath.Join(dir, name), sizes[name], 40))
 		}
-		return err
+		grown := filepath.Join(dir, "grown") // ends in the same sector of data as "cut"
+		return errors.Join(err, runAll([]string{"cp", "--reflink", filepath.Join(dir, "cut"), grown}),
+			os.Truncate(grown, sizes["cut"]+1))
 	})
 	must(t, err)
 	v := mountAt(t, openDevice(t, l.Path), 1)
 	sizes["aged"] = comparedSize
-	names := []string{"a", "aged", "b", "c", "empty"}
+	sizes["grown"] = sizes["cut"] + 1
+	names := []string{"a", "aged", "b", "c", "cut", "empty", "grown"}
 	v.takeSnapshot(t, "s", names...)
 	layouts := map[string]*layout.Layout{}
 	for _, name := range names {
@@ -99,6 +104,16 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 				t.Errorf("two files of %d extents were read in %d windows", agedExtents, windows)
 			}
 			want.AllowForResize(sizes[name], sizes[base])
+			check = func(call string, got coordinator.SnapshotMap, err error) {
+				needed := partsWithin(want.Data, want.Changes)
+				if err != nil || !slices.Equal(got.Changes, want.Changes) ||
+					!slices.Equal(partsWithin(got.Data, got.Changes), needed) || len(got.Data) > len(needed)+1 {
+					t.Errorf("%s of %s since %s: %d and %d ranges, want %d and %d: %v", call, name, base,
+						len(got.Data), len(got.Changes), len(needed), len(want.Changes), err)
+				}
+			}
+			got, err = v.MapChanges(ctx, protocol.Snapshot{Name: "s", Path: name}, protocol.Snapshot{Name: "s", Path: base})
+			check("MapChanges", got, err)
 			got, err = v.Compare(ctx, coordinator.FileRef{Path: name, ID: v.idOf(t, name)},
 				coordinator.FileRef{Path: base, ID: v.idOf(t, base)})
 			check("Compare", got, err)
@@ -169,94 +184,26 @@ func TestComparisonHoldsOnlyItsWindows(t *testing.T) {
 	}
 }
 
-// marksOf returns for each sector 0 if no range has it, 1 if one has, and 2 if that range is New.
-func marksOf(t *testing.T, ranges []coordinator.Change, sectors int) []byte {
-	marks, end := make([]byte, sectors), int64(0)
-	for _, c := range ranges {
-		if c.Off < end || c.Len <= 0 {
-			t.Fatalf("out of order: %v", ranges)
-		}
-		end = c.End()
-		for off := c.Off; off < end; off += layout.Sector {
-			marks[off/layout.Sector] = 1
-			if c.New {
-				marks[off/layout.Sector] = 2
-			}
-		}
-	}
-	return marks
-}
-
-func TestCoarseMapIsASafeSuperset(t *testing.T) {
-	const sectors = 2000
-	for seed := range uint64(200) {
-		random := rand.New(rand.NewPCG(seed, 0))
-		var gaps []int64
-		list := func(isNew func() bool) (all []coordinator.Change) {
-			off := int64(0)
-			for i := range 1 + random.IntN(60) {
-				gap := random.Int64N(12) * layout.Sector
-				r := layout.Range{Off: off + gap, Len: (1 + random.Int64N(9)) * layout.Sector}
-				all, off = append(all, coordinator.Change{Range: r, New: isNew()}), r.End()
-				if i > 0 {
-					gaps = append(gaps, gap)
-				}
-			}
-			return all
-		}
-		exact := coordinator.SnapshotMap{
-			Data: list(func() bool { return true }), Changes: list(func() bool { return random.IntN(2) == 0 }),
-		}
-		coarse, limit := exact, 2+random.IntN(len(gaps)+1)
-		coarse.Coarsen(limit)
-		if n := len(coarse.Data) + len(coarse.Changes); n != limit {
-			t.Fatalf("seed %d: %d ranges, want %d", seed, n, limit)
-		}
-		var added, least int64
-		data, changes := marksOf(t, exact.Data, sectors), marksOf(t, exact.Changes, sectors)
-		coarseData, coarseChanges := marksOf(t, coarse.Data, sectors), marksOf(t, coarse.Changes, sectors)
-		for i := range sectors {
-			lost := data[i] > coarseData[i] || changes[i] > 0 && coarseChanges[i] == 0
-			if lost || coarseChanges[i] == 2 && changes[i] != 2 {
-				t.Fatalf("seed %d: sector %d is lost, or wrongly new", seed, i)
-			}
-			added += int64(min(1, coarseData[i])-min(1, data[i])+min(1, coarseChanges[i])-min(1, changes[i])) * layout.Sector
-		}
-		slices.Sort(gaps)
-		for _, gap := range gaps[:len(gaps)+2-limit] {
-			least += gap
-		}
-		if added != least {
-			t.Fatalf("seed %d: %d bytes were added, but %d are enough", seed, added, least)
-		}
+// Joined ranges would turn holes into data, which fills the destination of a copy.
+func TestMapOfManyRangesIsExact(t *testing.T) {
+	const ranges = 1<<19 + 1000
+	m, err := coordinator.MapOfSieve(ranges)
+	if err != nil || len(m.Data) != ranges || slices.ContainsFunc(m.Data, func(c coordinator.Change) bool {
+		return c.Len != 4096
+	}) {
+		t.Errorf("%d ranges, %v", len(m.Data), err)
 	}
 }
 
-func TestMapsShareTheBudgetOfTheNode(t *testing.T) {
-	count := func(m *coordinator.SnapshotMap) int { return len(m.Data) + len(m.Changes) }
-	most := 0
-	look := func(m *coordinator.SnapshotMap) { most = max(most, count(m)) }
-	large := coordinator.BuildMap(coordinator.MaxMapRanges/2+1000, look)
-	if most != coordinator.MaxMapRanges {
-		t.Errorf("a map alone grew to %d ranges", most)
+// partsWithin returns the parts of data that lie in changes.
+func partsWithin(data, changes []coordinator.Change) (parts []layout.Range) {
+	for _, c := range changes {
+		first, _ := slices.BinarySearchFunc(data, c.Off+1, func(d coordinator.Change, end int64) int {
+			return cmp.Compare(d.End(), end)
+		})
+		for i := first; i < len(data) && data[i].Off < c.End(); i++ {
+			parts = append(parts, data[i].Intersect(c.Range))
+		}
 	}
-	var jobs [4]coordinator.MapLease
-	total := 0
-	for i := range jobs {
-		defer jobs[i].Release()
-		m := large
-		jobs[i].Fit(&m)
-		total += count(&m)
-	}
-	if total != coordinator.NodeMapRanges+coordinator.MinMapRanges || jobs[0].Grow(1) {
-		t.Errorf("the jobs keep %d ranges", total)
-	}
-	most = 0
-	if coordinator.BuildMap(5000, look); most != coordinator.MinMapRanges {
-		t.Errorf("beside those jobs a map grew to %d ranges", most)
-	}
-	jobs[0].Release()
-	if m := coordinator.BuildMap(5000, look); count(&m) != 10000 {
-		t.Errorf("after a job has ended, a map has %d of its 10,000 ranges", count(&m))
-	}
+	return parts
 }

@@ -16,18 +16,17 @@ const (
 	changeChunk  = 64 << 10 // granularity of the result
 	scanReadSize = 1 << 20  // size of one read
 	maxScanBytes = 64 << 20 // bytes read per query; the answer ends where the scan does
+	maxChanges   = 1 << 20  // ranges per image; beyond it, unscanned ones count as changed
 )
 
 // changedRanges lists where an image differs from the base snapshot. A range marked New had no data
 // in the base and may only have been preallocated. Its parts that read as zeroes are unchanged, and
 // are dropped when a client queries them.
 type changedRanges struct {
-	read  func(ctx context.Context, p []byte, off int64) error
-	lease coordinator.MapLease // counts the image's map, and the ranges that scans add
+	read func(ctx context.Context, p []byte, off int64) error
 
-	mu   sync.Mutex // guards the fields below; held during reads of the image
-	all  []coordinator.Change
-	full bool // the node has no room for more ranges, so the unscanned ranges count as changed
+	mu  sync.Mutex // guards all; held during reads of the image
+	all []coordinator.Change
 }
 
 // clip drops everything beyond size.
@@ -65,7 +64,7 @@ func (c *changedRanges) marks(ctx context.Context, off, n int64, each func(nbd.M
 func (c *changedRanges) resolve(ctx context.Context, off, end int64) (int64, error) {
 	for left := int64(maxScanBytes); ; {
 		i := slices.IndexFunc(c.all[c.indexAfter(off):], func(x coordinator.Change) bool { return x.New })
-		if i < 0 || c.full {
+		if i < 0 || len(c.all) >= maxChanges {
 			return end, nil
 		}
 		i += c.indexAfter(off)
@@ -81,9 +80,7 @@ func (c *changedRanges) resolve(ctx context.Context, off, end int64) (int64, err
 		if err != nil {
 			return 0, err
 		}
-		before := len(c.all)
 		c.replace(i, r, found)
-		c.full = !c.lease.Grow(max(0, len(c.all)-before))
 		left -= r.Len
 	}
 }

@@ -76,9 +76,7 @@ func (im *backupImage) open(ctx context.Context, s, base protocol.Snapshot) (m c
 	if err != nil {
 		return m, err
 	}
-	m, err = im.b.svc.callCoordinator(ctx, im.b.v, snapshotCall{Image: refOf(s), Base: refOf(base)})
-	im.changes.lease.Fit(&m)
-	return m, err
+	return im.b.svc.callCoordinator(ctx, im.b.v, snapshotCall{Image: refOf(s), Base: refOf(base)})
 }
 
 // prepareExport opens s for NBD. An image that the base snapshot lacks counts as changed
@@ -125,7 +123,6 @@ func (im *backupImage) scanAt(ctx context.Context, p []byte, off int64) error {
 
 // close closes the image if it was opened.
 func (im *backupImage) close(ctx context.Context) error {
-	im.changes.lease.Release()
 	if im.image == nil {
 		return nil
 	}

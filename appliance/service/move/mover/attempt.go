@@ -34,12 +34,10 @@ type moveAttempt struct {
 	lost     bool // the destination has gone after the swap
 	hasClone atomic.Bool
 	pacer    *pace.Pacer
-	lastMap  coordinator.MapLease // counts the latest difference
 }
 
 // run returns nil if it has ended the move.
 func (a *moveAttempt) run(ctx context.Context) error {
-	defer a.lastMap.Release()
 	switch {
 	case a.record.Swapped():
 	case a.isGivenUp():

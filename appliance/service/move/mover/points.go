@@ -213,10 +213,7 @@ func (a *moveAttempt) difference(ctx context.Context, p, base sourcePoint) (poin
 	if base.ID == 0 && a.thick {
 		return pointDifference{ranges: []layout.Range{{Len: p.size}}, bytes: p.size, solid: true}, nil
 	}
-	a.lastMap.Release()
 	m, err := a.coordinator.Compare(ctx, p.FileRef, base.FileRef)
-	m.Data = nil
-	a.lastMap.Fit(&m)
 	d := pointDifference{base: base}
 	for _, c := range m.Changes {
 		if n := len(d.ranges); n > 0 && d.ranges[n-1].End() == c.Off {

@@ -35,14 +35,10 @@ type Outgoing struct {
 	From   int64 // the receiver's checkpoint
 
 	files *openFiles
-	maps  coordinator.MapLease
 }
 
 // Close closes the images. Nothing may read them any more.
-func (o *Outgoing) Close(ctx context.Context) error {
-	o.maps.Release()
-	return o.files.closeUnused(ctx)
-}
+func (o *Outgoing) Close(ctx context.Context) error { return o.files.closeUnused(ctx) }
 
 // Send prepares p for the receiver whose Receive has returned plan. It needs the volume's coordinator on this
 // node. Where base is nil, gone, or not what the receiver has, the two sides compare sums.
@@ -67,10 +63,8 @@ func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, pl
 			key := point.Images[i].Key
 			im := stream.SourceImage{Key: key, Size: f.Size, Source: &snapshotSource{out.files, f}}
 			if im.Basis, im.Map, err = g.mapImage(ctx, f, bases[key], far.Holds[i]); err != nil {
-				out.maps.Release()
 				return nil, err
 			}
-			out.maps.Fit(&im.Map)
 			out.Images = append(out.Images, im)
 		}
 		return out, nil
@@ -158,8 +152,7 @@ func (g *groupVolume) mapImage(
 		return basis, m, api.Errorf(api.Unavailable, "this node no longer coordinates volume %s", g.volume.Name())
 	}
 	if holds == holdsBase && base.Name != "" {
-		if m, err = c.MapSnapshot(ctx, f, base); !isAbsent(err) {
-			m.AllowForResize(f.Size, base.Size)
+		if m, err = c.MapChanges(ctx, f, base); !isAbsent(err) {
 			return stream.Base, m, err
 		}
 	}

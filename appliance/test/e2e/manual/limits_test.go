@@ -22,8 +22,6 @@ var limitConstants = map[string]string{
 	"extents of a file that a list or the status measures":   "datapath/filesystem.FewExtents",
 	"extents that `snapshot measure` reads in a second":      "datapath/coordinator.measureRate",
 	"comparisons a node runs at once; a further one waits":   "datapath/coordinator.maxComparisons",
-	"ranges in the comparison of one image":                  "datapath/coordinator.maxMapRanges",
-	"ranges in all comparisons that a node keeps":            "datapath/coordinator.nodeMapRanges",
 	"smallest volume":                                        "datapath/filesystem.minVolume",
 	"characters of a volume's name":                          "appliance/service/volumeops.maxVolumeName",
 	"files that an image list covers":                        "datapath/filesystem.maxImages",
