@@ -45,8 +45,9 @@ type Snapshot struct {
 
 	// Unmeasured means that Exclusive is not known, and is Size as an upper bound.
 	Unmeasured bool `json:"unmeasured,omitempty"`
-	// Measured is set if Exclusive is from an earlier measurement. It may have changed since.
-	Measured time.Time `json:"measured,omitzero"`
+	// LastExclusive is the figure of an unmeasured snapshot at LastMeasured, if that is set. It may have grown since.
+	LastExclusive int64     `json:"last_exclusive,omitempty"`
+	LastMeasured  time.Time `json:"last_measured,omitzero"`
 
 	// ImageNow is the VOLUME/PATH of an image that was renamed or moved, and has left a backup's snapshot behind.
 	// Only the list of all volumes has it, and not for a token that is limited to some.
@@ -94,6 +95,13 @@ func SplitSnapshot(name string) (volume, path, snapshot string, err error) {
 // Snapshots lists the snapshots of a volume, or of all volumes if the name is empty.
 func (c *snapshotClient) Snapshots(ctx context.Context, volume string) ([]Snapshot, error) {
 	return call[[]Snapshot](ctx, &c.requestSender, http.MethodGet, "/v1/snapshots?volume="+url.QueryEscape(volume), nil)
+}
+
+// ExactSnapshots is Snapshots that waits until all extents of the snapshots are read. Only an unreadable image is
+// unmeasured.
+func (c *snapshotClient) ExactSnapshots(ctx context.Context, volume string) ([]Snapshot, error) {
+	path := "/v1/snapshots?exact=true&volume=" + url.QueryEscape(volume)
+	return call[[]Snapshot](ctx, &c.requestSender, http.MethodGet, path, nil)
 }
 
 // SnapshotEntries is Snapshots for callers that do not need Exclusive. Nothing is measured for it.

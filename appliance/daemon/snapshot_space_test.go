@@ -93,12 +93,15 @@ func TestLargeSnapshotIsMeasuredOnRequest(t *testing.T) {
 	measured, err := b.client.MeasureSnapshots(ctx, "Volume1")
 	must(t, err)
 	s, space := look()
-	if s.Unmeasured || s.Exclusive != 4096 || !s.Measured.Equal(measured.Measured) ||
+	if !s.Unmeasured || s.Exclusive != s.Size || s.LastExclusive != 4096 || !s.LastMeasured.Equal(measured.Measured) ||
 		!space.Cached || space.Held != 4096 || space.Owners[0].Held != 4096 {
 		t.Errorf("after a measurement: %+v, %+v", s, space)
 	}
 	if all, err := b.client.SnapshotEntries(ctx, "Volume1"); err != nil || !all[0].Unmeasured {
 		t.Errorf("entries: %+v, %v", all, err)
+	}
+	if all, err := b.client.ExactSnapshots(ctx, "Volume1"); err != nil || all[0].Unmeasured || all[0].Exclusive != 4096 {
+		t.Errorf("exact: %+v, %v", all, err)
 	}
 	b.compareUntilProgress(image + "@s")
 	apitest.WantRefusal(t, b.client.DeleteSnapshot(ctx, "Volume1@s", false), api.Refused, "data that nothing else has")

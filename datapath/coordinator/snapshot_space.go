@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"lunar/datapath/filesystem"
@@ -126,17 +127,36 @@ func (c *Coordinator) measureSnapshots(
 	return held, err
 }
 
-// fillExclusive sets Exclusive, Measured and Unmeasured of the finished snapshots that users see. It fails only when
-// ctx or the term ends.
-func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot) error {
-	budget, last := newExtentBudget(), c.lastSpace.Load()
+// exclusiveCounter returns how many bytes an image of a snapshot shares with no other file.
+type exclusiveCounter func(context.Context, protocol.Snapshot) (int64, error)
+
+// quickExclusive returns a counter with one extentBudget for all its calls.
+func (c *Coordinator) quickExclusive() exclusiveCounter {
+	budget := sync.OnceValue(newExtentBudget) // its time begins after the listing
+	return func(ctx context.Context, s protocol.Snapshot) (int64, error) {
+		return c.exclusiveBytes(ctx, s, budget())
+	}
+}
+
+func (c *Coordinator) exactExclusive(ctx context.Context, s protocol.Snapshot) (n int64, err error) {
+	err = c.visitSnapshot(ctx, s, func(page []layout.Extent) error {
+		n += exclusiveIn(page)
+		return nil
+	})
+	return n, err
+}
+
+// fillExclusive sets Exclusive of the finished snapshots that users see. Those that it cannot count are unmeasured, with
+// the figure of the last measurement. It fails only when ctx or the term ends.
+func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot, count exclusiveCounter) error {
+	last := c.lastSpace.Load()
 	for i := range all {
 		s := &all[i]
 		if s.Unfinished || protocol.IsReplicaSnapshot(s.Name) {
 			continue
 		}
 		var err error
-		if s.Exclusive, err = c.exclusiveBytes(ctx, *s, budget); err == nil {
+		if s.Exclusive, err = count(ctx, *s); err == nil {
 			continue
 		}
 		if err := c.term.checkActive(ctx); err != nil {
@@ -147,9 +167,8 @@ func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot
 			continue
 		}
 		if bytes, known := last.exclusive[s.ID]; known {
-			s.Exclusive = bytes
-			s.Measured = last.Measured.UnixNano()
-			s.Unmeasured = false
+			s.LastExclusive = bytes
+			s.LastMeasured = last.Measured.UnixNano()
 		}
 	}
 	return nil
@@ -223,6 +242,16 @@ func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found b
 
 // findExclusive returns errFoundExclusive at the first extent that is not shared.
 func (c *Coordinator) findExclusive(ctx context.Context, s protocol.Snapshot) error {
+	return c.visitSnapshot(ctx, s, func(page []layout.Extent) error {
+		if slices.ContainsFunc(page, isExclusive) {
+			return errFoundExclusive
+		}
+		return nil
+	})
+}
+
+// visitSnapshot is visitPages for a listed image of a snapshot. It waits for the extent map.
+func (c *Coordinator) visitSnapshot(ctx context.Context, s protocol.Snapshot, visit func([]layout.Extent) error) error {
 	f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
 	if err != nil {
 		return err
@@ -234,10 +263,5 @@ func (c *Coordinator) findExclusive(ctx context.Context, s protocol.Snapshot) er
 	if err := c.loadExtentMap(ctx, f); err != nil {
 		return err
 	}
-	return c.visitPages(ctx, f, s.Size, extentsPerCheck, func(page []layout.Extent) error {
-		if slices.ContainsFunc(page, isExclusive) {
-			return errFoundExclusive
-		}
-		return nil
-	})
+	return c.visitPages(ctx, f, s.Size, extentsPerCheck, visit)
 }

@@ -81,7 +81,7 @@ func TestListsReadNoLargeExtentMap(t *testing.T) {
 	if s := all["aged@large"]; !s.Unmeasured || s.Exclusive != agedEnd {
 		t.Errorf("large: %+v", s)
 	}
-	if s := all["small@small"]; s.Unmeasured || s.Measured != 0 || s.Exclusive != mib {
+	if s := all["small@small"]; s.Unmeasured || s.LastMeasured != 0 || s.Exclusive != mib {
 		t.Errorf("small: %+v", s)
 	}
 	wantPages("the list", 1)
@@ -111,7 +111,8 @@ func TestListsReadNoLargeExtentMap(t *testing.T) {
 	}
 	must(t, v.Delete(ctx, v.meta(), "aged"), v.AwaitDeletions())
 	pages = 0
-	if s := v.listed(t)["aged@large"]; s.Unmeasured || s.Exclusive != 0 || s.Measured != measured.Measured.UnixNano() {
+	if s := v.listed(t)["aged@large"]; !s.Unmeasured || s.Exclusive != agedEnd || s.LastExclusive != 0 ||
+		s.LastMeasured != measured.Measured.UnixNano() {
 		t.Errorf("large, after the measurement: %+v", s)
 	}
 	held, err := v.SnapshotSpace(ctx, groups)
@@ -121,6 +122,10 @@ func TestListsReadNoLargeExtentMap(t *testing.T) {
 	wantPages("the list and the space after the measurement", 1)
 	hasExclusive("large", true) // although the dated figure is 0
 	wantPages("the check up to the first exclusive extent", 1)
+	exact, err := v.ExactSnapshots(ctx)
+	if err != nil || exact[0].Unmeasured || exact[0].Exclusive != agedExtents*4096 || exact[1].Exclusive != mib {
+		t.Errorf("exact: %+v, %v", exact, err)
+	}
 }
 
 // XFS reports far more extents than the snapshot's map has, because the image shares every other block with it.

@@ -14,25 +14,29 @@ import (
 )
 
 // Snapshots describes every image of every snapshot on the volume, by name and path. It reads only few extents, so
-// Exclusive may be dated or unmeasured. It leaves Exclusive at 0 for those of replicas, which are many, and are not
-// shown.
+// Exclusive may be unmeasured. It leaves Exclusive at 0 for those of replicas, which are many, and are not shown.
 func (c *Coordinator) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, c.snapshots.Names, true)
+	return c.listSnapshots(ctx, c.snapshots.Names, c.quickExclusive())
+}
+
+// ExactSnapshots is Snapshots that reads all extents, so that only an unreadable image is unmeasured.
+func (c *Coordinator) ExactSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
+	return c.listSnapshots(ctx, c.snapshots.Names, c.exactExclusive)
 }
 
 // SnapshotEntries is Snapshots without Exclusive, and so reads no extents.
 func (c *Coordinator) SnapshotEntries(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, c.snapshots.Names, false)
+	return c.listSnapshots(ctx, c.snapshots.Names, nil)
 }
 
 // UnfinishedSnapshots is SnapshotEntries for the unfinished ones. It reads nothing of the others.
 func (c *Coordinator) UnfinishedSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	all, err := c.listSnapshots(ctx, func() ([]string, error) { return c.unfinished.names(), nil }, false)
+	all, err := c.listSnapshots(ctx, func() ([]string, error) { return c.unfinished.names(), nil }, nil)
 	return protocol.OnlyUnfinished(all), err
 }
 
 func (c *Coordinator) listSnapshots(
-	ctx context.Context, listNames func() ([]string, error), exclusive bool,
+	ctx context.Context, listNames func() ([]string, error), exclusive exclusiveCounter,
 ) (all []protocol.Snapshot, err error) {
 	if err := c.term.enter(); err != nil {
 		return nil, err
@@ -55,8 +59,8 @@ func (c *Coordinator) listSnapshots(
 		}
 		all = append(all, some...)
 	}
-	if exclusive {
-		if err := c.fillExclusive(ctx, all); err != nil {
+	if exclusive != nil {
+		if err := c.fillExclusive(ctx, all, exclusive); err != nil {
 			return nil, fmt.Errorf("list snapshots: %w", err)
 		}
 	}

@@ -74,6 +74,8 @@ type ControlPath interface {
 
 	Snapshot(ctx context.Context, m Meta, name string, paths []string) (hold time.Duration, err error)
 	Snapshots(ctx context.Context) ([]Snapshot, error)
+	// ExactSnapshots is Snapshots that reads all extents, so that only an unreadable image is unmeasured.
+	ExactSnapshots(ctx context.Context) ([]Snapshot, error)
 	SnapshotEntries(ctx context.Context) ([]Snapshot, error) // Exclusive need not be set
 	// UnfinishedSnapshots is SnapshotEntries for those alone.
 	UnfinishedSnapshots(ctx context.Context) ([]Snapshot, error)

@@ -89,17 +89,17 @@ type Snapshot struct {
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Stalled    string `json:"stalled,omitempty"` // why an unfinished one does not get on
 
-	// Measured is set if Exclusive is from an earlier measurement, in nanoseconds since 1970. It may have grown since.
-	Measured int64 `json:"measured,omitempty"`
 	// Unmeasured means that Exclusive is not known: see SetUnmeasured.
 	Unmeasured bool `json:"unmeasured,omitempty"`
+	// LastExclusive is the figure of an unmeasured snapshot at LastMeasured, in nanoseconds since 1970, unless that is 0.
+	LastExclusive int64 `json:"last_exclusive,omitempty"`
+	LastMeasured  int64 `json:"last_measured,omitempty"`
 }
 
-// SetUnmeasured replaces Exclusive by its upper bound, Size. Release 0.7 does not know Unmeasured, and deletes a
-// snapshot without force if Exclusive is 0.
+// SetUnmeasured replaces Exclusive by its upper bound, Size. Programs for release 0.7 do not know Unmeasured, and
+// delete a snapshot if Exclusive is 0.
 func (s *Snapshot) SetUnmeasured() {
 	s.Exclusive = s.Size
-	s.Measured = 0
 	s.Unmeasured = true
 }
 

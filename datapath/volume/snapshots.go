@@ -41,6 +41,16 @@ func (v *Volume) Snapshots(ctx context.Context) (all []protocol.Snapshot, err er
 	return all, err
 }
 
+// ExactSnapshots is Snapshots that reads all extents, so that only an unreadable image is unmeasured.
+func (v *Volume) ExactSnapshots(ctx context.Context) (all []protocol.Snapshot, err error) {
+	v.countMetadata(0)
+	err = v.call(ctx, func(ctx context.Context, t *term, _ bool) error {
+		all, err = t.c.ExactSnapshots(ctx)
+		return err
+	})
+	return all, err
+}
+
 // SnapshotEntries is a quick Snapshots for callers that do not need Exclusive.
 func (v *Volume) SnapshotEntries(ctx context.Context) (all []protocol.Snapshot, err error) {
 	v.countMetadata(0)

@@ -276,9 +276,13 @@ func (c *fakeCoordinator) Snapshots(ctx context.Context) (all []protocol.Snapsho
 	for i := range 2*statPageSize + 1 {
 		all = append(all, protocol.Snapshot{Name: "s", Path: fmt.Sprintf("d/%d\xff", i),
 			ID: protocol.ImageID(i), Set: 2, Size: 3, Exclusive: 4, Taken: 5, Hold: 6,
-			Unfinished: true, Stalled: "\xff", Measured: int64(i % 2), Unmeasured: i == 2})
+			Unfinished: true, Stalled: "\xff", Unmeasured: i == 2, LastExclusive: 7, LastMeasured: 8})
 	}
 	return all, c.enter(ctx, "snapshots")
+}
+
+func (c *fakeCoordinator) ExactSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
+	return []protocol.Snapshot{{Name: "exact"}}, c.enter(ctx, "exact snapshots")
 }
 
 func (c *fakeCoordinator) HasExclusive(ctx context.Context, name, path string) (bool, error) {

@@ -57,11 +57,13 @@ func (sv *Server) Snapshots(r *wirepb.SnapshotsRequest, stream wirepb.Layouts_Sn
 		entry := &wirepb.ImageSnapshot{Name: name, Path: path, Exclusive: 1}
 		return stream.Send(&wirepb.SnapshotPage{Snapshots: []*wirepb.ImageSnapshot{entry}})
 	}
-	list := s.coord.Snapshots
+	list := s.coord.ExactSnapshots
 	if r.GetUnfinishedOnly() {
 		list = s.coord.UnfinishedSnapshots
 	} else if r.GetEntriesOnly() {
 		list = s.coord.SnapshotEntries
+	} else if r.GetAcceptsUnmeasured() {
+		list = s.coord.Snapshots
 	}
 	all, err := list(stream.Context())
 	if err != nil {
@@ -70,9 +72,6 @@ func (sv *Server) Snapshots(r *wirepb.SnapshotsRequest, stream wirepb.Layouts_Sn
 	for page := range slices.Chunk(all, statPageSize) {
 		m := &wirepb.SnapshotPage{}
 		for _, one := range page {
-			if one.Measured != 0 && !r.GetAcceptsMeasured() {
-				one.SetUnmeasured()
-			}
 			m.Snapshots = append(m.Snapshots, snapshotOut(one))
 		}
 		if err := stream.Send(m); err != nil {
@@ -161,7 +160,12 @@ func (c *Client) Snapshot(ctx context.Context, m protocol.Meta, name string, pat
 
 // Snapshots describes every image of every snapshot.
 func (c *Client) Snapshots(ctx context.Context) ([]protocol.Snapshot, error) {
-	return c.listSnapshots(ctx, &wirepb.SnapshotsRequest{AcceptsMeasured: true})
+	return c.listSnapshots(ctx, &wirepb.SnapshotsRequest{AcceptsUnmeasured: true})
+}
+
+// ExactSnapshots is Snapshots that reads all extents.
+func (c *Client) ExactSnapshots(ctx context.Context) ([]protocol.Snapshot, error) {
+	return c.listSnapshots(ctx, &wirepb.SnapshotsRequest{})
 }
 
 // HasExclusive reports whether an image of a snapshot, or any of its images, may have a block that no other file has.
@@ -280,12 +284,13 @@ func (c *Client) Diff(ctx context.Context, path, from, to string) (changed []lay
 func snapshotOut(s protocol.Snapshot) *wirepb.ImageSnapshot {
 	return &wirepb.ImageSnapshot{Name: []byte(s.Name), Path: []byte(s.Path), Id: uint64(s.ID), Set: uint64(s.Set),
 		Size: s.Size, Exclusive: s.Exclusive, TakenNs: s.Taken, HoldNs: s.Hold,
-		Unfinished: s.Unfinished, Stalled: []byte(s.Stalled), MeasuredNs: s.Measured, Unmeasured: s.Unmeasured}
+		Unfinished: s.Unfinished, Stalled: []byte(s.Stalled), Unmeasured: s.Unmeasured,
+		LastExclusive: s.LastExclusive, LastMeasuredNs: s.LastMeasured}
 }
 
 func snapshotIn(m *wirepb.ImageSnapshot) protocol.Snapshot {
 	return protocol.Snapshot{Name: string(m.GetName()), Path: string(m.GetPath()), ID: protocol.ImageID(m.GetId()),
 		Set: protocol.ImageID(m.GetSet()), Size: m.GetSize(), Exclusive: m.GetExclusive(), Taken: m.GetTakenNs(),
 		Hold: m.GetHoldNs(), Unfinished: m.GetUnfinished(), Stalled: string(m.GetStalled()),
-		Measured: m.GetMeasuredNs(), Unmeasured: m.GetUnmeasured()}
+		Unmeasured: m.GetUnmeasured(), LastExclusive: m.GetLastExclusive(), LastMeasured: m.GetLastMeasuredNs()}
 }

@@ -7,15 +7,11 @@ import (
 	"lunar/datapath/wire/wirepb"
 )
 
-// A node of release 0.7 deletes a snapshot without force if the list gives it no exclusive bytes.
-func TestOlderNodeGetsNoDatedFigure(t *testing.T) {
-	p := newTestServer(t)
-	all, err := p.client().listSnapshots(ctx, &wirepb.SnapshotsRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if current, dated := all[0], all[1]; current.Exclusive != 4 || dated.Exclusive != dated.Size {
-		t.Errorf("current: %+v, dated: %+v", current, dated)
+// A node of release 0.7 sends an empty request. It deletes snapshots and refuses moves by the figures.
+func TestOlderNodeGetsExactFigures(t *testing.T) {
+	all, err := newTestServer(t).client().listSnapshots(ctx, &wirepb.SnapshotsRequest{})
+	if err != nil || len(all) != 1 || all[0].Name != "exact" {
+		t.Errorf("%d snapshots, %v", len(all), err)
 	}
 }
 

@@ -17,10 +17,7 @@ import (
 type snapshotCommands struct{ *cli }
 
 func (c snapshotCommands) command() *cobra.Command {
-	list := &cobra.Command{
-		Use: "list [VOLUME]", Short: "List the snapshots", Args: cobra.MaximumNArgs(1), DisableFlagsInUseLine: true,
-		RunE: c.withClient(c.list),
-	}
+	list := c.listCommand()
 	diff := c.verb("diff VOLUME/PATH@A VOLUME/PATH@B", "Show where an image differs between two snapshots", 2, c.diff)
 	measure := c.verb("measure VOLUME", "Measure what the snapshots of a volume with large images hold", 1, c.measure)
 	create, remove, revert := c.createCommand(), c.deleteCommand(), c.revertCommand()
@@ -98,16 +95,33 @@ func (c snapshotCommands) expandVolumes(ctx context.Context, args []string) (ima
 
 func pauseDuration(ns int64) time.Duration { return time.Duration(ns).Round(10 * time.Microsecond) }
 
-func (c snapshotCommands) list(ctx context.Context, args []string) error {
-	all, err := c.client.Snapshots(ctx, strings.Join(args, ""))
+func (c snapshotCommands) listCommand() *cobra.Command {
+	var exact bool
+	cmd := &cobra.Command{
+		Use: "list [VOLUME] [--exact]", Short: "List the snapshots", Args: cobra.MaximumNArgs(1),
+		DisableFlagsInUseLine: true,
+		RunE:                  c.withClient(func(ctx context.Context, args []string) error { return c.list(ctx, args, exact) }),
+	}
+	cmd.Flags().BoolVar(&exact, "exact", false, "also measure large snapshots, which may take minutes")
+	return cmd
+}
+
+func (c snapshotCommands) list(ctx context.Context, args []string, exact bool) error {
+	list := c.client.Snapshots
+	if exact {
+		list = c.client.ExactSnapshots
+	}
+	all, err := list(ctx, strings.Join(args, ""))
 	if err != nil {
 		return err
 	}
 	if len(args) == 0 && c.lacksVolumes(ctx, "snapshots") && len(all) == 0 {
 		return nil
 	}
-	if i := slices.IndexFunc(all, func(s api.Snapshot) bool { return s.Unmeasured }); i >= 0 && !c.json {
-		defer c.notice("large snapshots are measured on request: lunarctl snapshot measure %s", all[i].Volume)
+	unknown := func(s api.Snapshot) bool { return s.Unmeasured && s.LastMeasured.IsZero() }
+	if i := slices.IndexFunc(all, unknown); i >= 0 && !c.json && !exact {
+		defer c.notice("large snapshots are measured on request: add --exact, or run lunarctl snapshot measure %s",
+			all[i].Volume)
 	}
 	return printList(c.cli, all, "SNAPSHOT SIZE EXCLUSIVE TAKEN HOLD", func(s *api.Snapshot) []string {
 		exclusive := api.RoundSize(s.Exclusive)
@@ -116,10 +130,10 @@ func (c snapshotCommands) list(ctx context.Context, args []string) error {
 			c.notice("%s cannot be finished: %s", s.FullName(), s.Stalled)
 		} else if s.Unfinished {
 			exclusive = "unfinished"
+		} else if !s.LastMeasured.IsZero() {
+			exclusive = api.RoundSize(s.LastExclusive) + "@" + timeCell(s.LastMeasured)
 		} else if s.Unmeasured {
 			exclusive = "unmeasured"
-		} else if !s.Measured.IsZero() {
-			exclusive += "@" + timeCell(s.Measured)
 		}
 		return []string{s.FullName(), api.RoundSize(s.Size), exclusive, timeCell(s.Taken),
 			pauseDuration(s.HoldNS).String()}

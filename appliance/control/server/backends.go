@@ -51,7 +51,8 @@ type Images interface {
 type Snapshots interface {
 	Hooks
 
-	Snapshots(ctx context.Context, volume string, brief bool) ([]api.Snapshot, error) // brief: measure nothing
+	// Snapshots measures nothing if brief is set, and all if exact is set.
+	Snapshots(ctx context.Context, volume string, brief, exact bool) ([]api.Snapshot, error)
 	CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (api.SnapshotSet, error)
 	DeleteSnapshot(ctx context.Context, volume, path, name string, force bool) error // an empty path: all of it
 	Revert(ctx context.Context, volume, path, name string, force bool) (api.Image, error)

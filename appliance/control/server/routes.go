@@ -144,7 +144,7 @@ func imageRoutes(b Images) []Route {
 
 func snapshotRoutes(b Snapshots) []Route {
 	return []Route{
-		value2("GET /v1/snapshots", b.Snapshots, queryValue("volume"), queryBool("brief")).
+		value3("GET /v1/snapshots", b.Snapshots, queryValue("volume"), queryBool("brief"), queryBool("exact")).
 			token(viewer).volumeToken(queryVolume, ownSnapshots).console(api.WebReadOnly),
 		value1("POST /v1/snapshots", b.CreateSnapshot, body[api.CreateSnapshot]()).
 			token(operator).volumeToken(withBody(snapshotInScope), unfiltered).console(api.WebAdmin),

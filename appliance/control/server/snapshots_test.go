@@ -7,7 +7,7 @@ import (
 	"lunar/appliance/api"
 )
 
-func (f *fakeBackend) Snapshots(_ context.Context, volume string, brief bool) ([]api.Snapshot, error) {
+func (f *fakeBackend) Snapshots(_ context.Context, volume string, brief, _ bool) ([]api.Snapshot, error) {
 	return []api.Snapshot{}, f.record("snapshots %s %v", volume, brief)
 }
 

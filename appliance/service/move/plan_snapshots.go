@@ -39,10 +39,13 @@ func (p *imagePlan) planSnapshots() {
 			continue
 		}
 		p.Snapshots = append(p.Snapshots, s.Name)
-		if s.Unmeasured {
-			unmeasured = append(unmeasured, s.Name)
-		} else {
+		switch {
+		case !s.Unmeasured:
 			p.Bytes += s.Exclusive
+		case s.LastMeasured != 0:
+			p.Bytes += s.LastExclusive
+		default:
+			unmeasured = append(unmeasured, s.Name)
 		}
 		p.checkSnapshotNotMapped(s.Name)
 		inTheWay := func(o protocol.Snapshot) bool { return o.Taken != s.Taken || o.Path == p.toPath }

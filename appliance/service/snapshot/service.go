@@ -47,9 +47,12 @@ func NewService(d Deps) *Service {
 }
 
 // Snapshots implements server.Snapshots. The list for all volumes skips those that are offline.
-func (svc *Service) Snapshots(ctx context.Context, volume string, brief bool) ([]api.Snapshot, error) {
+func (svc *Service) Snapshots(ctx context.Context, volume string, brief, exact bool) ([]api.Snapshot, error) {
+	if brief && exact {
+		return nil, api.Errorf(api.Invalid, "a list cannot be both brief and exact")
+	}
 	all, err := volumes.Collect(ctx, svc.volumes, volume, func(ctx context.Context, name string) ([]api.Snapshot, error) {
-		return svc.snapshotsOn(ctx, name, brief)
+		return svc.snapshotsOn(ctx, name, brief, exact)
 	})
 	if err == nil && volume == "" && !api.TokenOf(ctx).Limited() {
 		svc.findMovedImages(ctx, all)
@@ -57,12 +60,14 @@ func (svc *Service) Snapshots(ctx context.Context, volume string, brief bool) ([
 	return all, err
 }
 
-func (svc *Service) snapshotsOn(ctx context.Context, volume string, brief bool) ([]api.Snapshot, error) {
+func (svc *Service) snapshotsOn(ctx context.Context, volume string, brief, exact bool) ([]api.Snapshot, error) {
 	out := []api.Snapshot{}
 	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		list := att.IO.Snapshots
 		if brief {
 			list = att.IO.SnapshotEntries
+		} else if exact {
+			list = att.IO.ExactSnapshots
 		}
 		all, err := list(ctx)
 		for _, s := range all {
@@ -82,9 +87,9 @@ func (svc *Service) snapshotsOn(ctx context.Context, volume string, brief bool) 
 func describe(volume string, s protocol.Snapshot) api.Snapshot {
 	out := api.Snapshot{Volume: volume, Path: s.Path, Name: s.Name, Size: s.Size, Exclusive: s.Exclusive,
 		Taken: time.Unix(0, s.Taken).UTC(), HoldNS: s.Hold, Unfinished: s.Unfinished, Stalled: s.Stalled,
-		Unmeasured: s.Unmeasured}
-	if s.Measured != 0 {
-		out.Measured = time.Unix(0, s.Measured).UTC()
+		Unmeasured: s.Unmeasured, LastExclusive: s.LastExclusive}
+	if s.LastMeasured != 0 {
+		out.LastMeasured = time.Unix(0, s.LastMeasured).UTC()
 	}
 	return out
 }

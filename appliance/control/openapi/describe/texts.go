@@ -106,6 +106,7 @@ var parameterTexts = map[string]string{
 
 	"/v1/jobs ?all":                     "also the caller's jobs that have ended; for an administrator, everybody's",
 	"/v1/snapshots ?brief":              "measure nothing: all finished snapshots are `unmeasured`",
+	"/v1/snapshots ?exact":              "read all extents of the snapshots, however long that takes",
 	"/v1/log ?after":                    "the `seq` of the last event that the client has",
 	"/v1/backups/{name} {name}":         "the backup's ID, or its volume's name",
 	"/v1/backup-points/listing ?from":   "required: the destination",

@@ -45,8 +45,8 @@ export function originOf({ name, image_now: now }, owner) {
 export function occupiedBy(s) {
   if (s.stalled) return `cannot be finished: ${s.stalled}`;
   if (s.unfinished) return 'unfinished';
-  if (s.unmeasured) return 'not measured';
-  return s.measured ? `${bytes(s.exclusive)} at ${when(s.measured)}` : bytes(s.exclusive);
+  if (s.last_measured) return `${bytes(s.last_exclusive ?? 0)} at ${when(s.last_measured)}`;
+  return s.unmeasured ? 'not measured' : bytes(s.exclusive);
 }
 
 /**
@@ -137,7 +137,7 @@ export function snapshotButtons(s, deleted, done) {
     action('Download', () => download(fullNameOf(s))),
     action('Map', () => map(fullNameOf(s), done)),
     !deleted && !s.image_now && action('Revert', () => revert(s, done)),
-    Boolean(s.unmeasured || s.measured) && action('Measure', () => measure(s, done)),
+    Boolean(s.unmeasured) && action('Measure', () => measure(s, done)),
     action('Delete', () => remove(s, done), 'danger'),
   ];
 }
