@@ -12,8 +12,11 @@ type SnapshotSpace struct {
 	Snapshots int             `json:"snapshots"`
 	Held      int64           `json:"held"`              // bytes that deleting them all would free
 	Measured  time.Time       `json:"measured,omitzero"` // zero: not measured, and no bytes are known
-	Cached    bool            `json:"cached,omitempty"`  // the bytes are from an earlier measurement
 	Owners    []SnapshotOwner `json:"owners"`
+
+	// LastHeld is Held at LastMeasured, if that is set. It is given instead of Held while no measured snapshot is gone.
+	LastHeld     int64     `json:"last_held,omitempty"`
+	LastMeasured time.Time `json:"last_measured,omitzero"`
 }
 
 // The kinds of SnapshotOwner.
@@ -31,13 +34,14 @@ type SnapshotOwner struct {
 	Destination string   `json:"destination,omitempty"` // of a backup, if it has one and that is known
 	Snapshots   []string `json:"snapshots"`             // their names
 	Held        int64    `json:"held"`                  // bytes that deleting only these would free
+	LastHeld    *int64   `json:"last_held,omitempty"`   // Held at the volume's LastMeasured, if it had snapshots then
 }
 
 // SnapshotSpaceLimit is the longest time for which a coordinator without FeatureSnapshotMeasure measures a volume.
 const SnapshotSpaceLimit = 30 * time.Second
 
-// SnapshotSpace returns what a volume's snapshots hold. If the volume has many extents, the bytes are those of the
-// last MeasureSnapshots, or unknown.
+// SnapshotSpace returns what a volume's snapshots hold. If the volume has many extents, it has at most the dated figures
+// of the last MeasureSnapshots.
 func (c *snapshotClient) SnapshotSpace(ctx context.Context, volume string) (SnapshotSpace, error) {
 	return call[SnapshotSpace](ctx, &c.requestSender, http.MethodGet, volumePath(volume)+"/snapshot-space", nil)
 }

@@ -94,7 +94,8 @@ func TestLargeSnapshotIsMeasuredOnRequest(t *testing.T) {
 	must(t, err)
 	s, space := look()
 	if !s.Unmeasured || s.Exclusive != s.Size || s.LastExclusive != 4096 || !s.LastMeasured.Equal(measured.Measured) ||
-		!space.Cached || space.Held != 4096 || space.Owners[0].Held != 4096 {
+		!space.Measured.IsZero() || space.Held != 0 || space.Owners[0].Held != 0 ||
+		space.LastHeld != 4096 || !reflect.DeepEqual(space.Owners[0].LastHeld, new(int64(4096))) {
 		t.Errorf("after a measurement: %+v, %+v", s, space)
 	}
 	if all, err := b.client.SnapshotEntries(ctx, "Volume1"); err != nil || !all[0].Unmeasured {
@@ -108,6 +109,23 @@ func TestLargeSnapshotIsMeasuredOnRequest(t *testing.T) {
 	_, err = b.client.CreateSnapshot(ctx, api.CreateSnapshot{Name: "t", Images: []string{image}})
 	must(t, err)
 	must(t, b.client.DeleteSnapshot(ctx, "Volume1@t", false))
+
+	r := nightlyBackup("later", "")
+	r.Task = api.TaskSnapshot
+	_, err = b.client.CreateSchedule(ctx, r)
+	must(t, err)
+	_, err = b.client.RunSchedule(ctx, r.Name)
+	must(t, err)
+	_, space = look()
+	for _, o := range space.Owners {
+		if len(space.Owners) != 2 || (o.LastHeld == nil) != (o.Kind == api.OwnerSchedule) {
+			t.Errorf("with a later owner: %+v", space)
+		}
+	}
+	must(t, b.client.DeleteSnapshot(ctx, "Volume1@s", true))
+	if _, space = look(); !space.LastMeasured.IsZero() || space.LastHeld != 0 {
+		t.Errorf("without the measured snapshot: %+v", space)
+	}
 }
 
 // compareUntilProgress compares a large snapshot with itself until the node reports that as progress of long work.

@@ -54,7 +54,8 @@ type ownedExtent struct {
 }
 
 func (scan *spaceScan) run(ctx context.Context, groups map[string][]protocol.Snapshot) (HeldSpace, error) {
-	scan.held = HeldSpace{Measured: time.Now(), Alone: map[string]int64{}, exclusive: map[protocol.ImageID]int64{}}
+	scan.held = HeldSpace{Measured: time.Now(), Alone: map[string]int64{},
+		groupOf: map[protocol.ImageID]string{}, exclusive: map[protocol.ImageID]int64{}}
 	err := scan.listFiles(groups)
 	if err == nil {
 		err = scan.admitFiles()
@@ -71,6 +72,7 @@ func (scan *spaceScan) run(ctx context.Context, groups map[string][]protocol.Sna
 func (scan *spaceScan) listFiles(groups map[string][]protocol.Snapshot) error {
 	for name, group := range groups {
 		for _, s := range group {
+			scan.held.groupOf[s.ID] = name
 			scan.queue = append(scan.queue, &scannedFile{Snapshot: s, group: int32(len(scan.groups))})
 		}
 		scan.groups = append(scan.groups, name)

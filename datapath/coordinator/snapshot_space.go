@@ -74,13 +74,27 @@ type HeldSpace struct {
 	Measured time.Time        // when the measurement began; zero if there is none
 	Cached   bool             // that measurement was an earlier call's
 	Total    int64            // bytes that deleting all snapshots would free
-	Alone    map[string]int64 // by group, the bytes that deleting only that group would free
+	Alone    map[string]int64 // by group, the bytes that deleting only that group would free; later groups are missing
 
-	exclusive map[protocol.ImageID]int64 // of the finished images of snapshots
+	groupOf   map[protocol.ImageID]string // of all images of snapshots that were measured
+	exclusive map[protocol.ImageID]int64  // of the finished images of snapshots
+}
+
+// appliesTo reports whether all measured snapshots still exist, and in the same groups.
+func (held *HeldSpace) appliesTo(groups map[string][]protocol.Snapshot) bool {
+	found := 0
+	for name, group := range groups {
+		for _, s := range group {
+			if was, measured := held.groupOf[s.ID]; measured && was == name {
+				found++
+			}
+		}
+	}
+	return found == len(held.groupOf)
 }
 
 // SnapshotSpace measures the groups of snapshots if the volume has few extents. Otherwise it returns the last result
-// of MeasureSnapshots, or the zero value.
+// of MeasureSnapshots if none of those snapshots is gone, or else the zero value.
 func (c *Coordinator) SnapshotSpace(
 	ctx context.Context, groups map[string][]protocol.Snapshot,
 ) (held HeldSpace, err error) {
@@ -93,7 +107,7 @@ func (c *Coordinator) SnapshotSpace(
 	if held, err = scan.run(ctx, groups); !errors.Is(err, errOverBudget) {
 		return held, err
 	}
-	if last := c.lastSpace.Load(); last != nil {
+	if last := c.lastSpace.Load(); last != nil && last.appliesTo(groups) {
 		held = *last
 		held.Cached = true
 	}

@@ -126,6 +126,10 @@ func TestListsReadNoLargeExtentMap(t *testing.T) {
 	if err != nil || exact[0].Unmeasured || exact[0].Exclusive != agedExtents*4096 || exact[1].Exclusive != mib {
 		t.Errorf("exact: %+v, %v", exact, err)
 	}
+	must(t, v.DeleteSnapshot(ctx, v.meta(), "small", ""))
+	if held, err := v.SnapshotSpace(ctx, v.byName(t)); err != nil || !held.Measured.IsZero() || held.Total != 0 {
+		t.Errorf("without a measured snapshot: %+v, %v", held, err)
+	}
 }
 
 // XFS reports far more extents than the snapshot's map has, because the image shares every other block with it.

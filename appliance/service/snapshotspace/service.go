@@ -111,11 +111,24 @@ func (svc *Service) describe(
 		find = c.MeasureSnapshots
 	}
 	held, err := find(ctx, groups)
-	space.Held = held.Total
-	space.Measured = held.Measured.UTC()
-	space.Cached = held.Cached
-	for i, key := range keys {
-		space.Owners[i].Held = held.Alone[key]
-	}
+	setFigures(&space, keys, held)
 	return space, err
+}
+
+// setFigures keeps dated figures out of the fields that clients of release 0.7 take for current.
+func setFigures(space *api.SnapshotSpace, keys []string, held coordinator.HeldSpace) {
+	if held.Cached {
+		space.LastHeld = held.Total
+		space.LastMeasured = held.Measured.UTC()
+	} else {
+		space.Held = held.Total
+		space.Measured = held.Measured.UTC()
+	}
+	for i, key := range keys {
+		if alone, known := held.Alone[key]; !held.Cached {
+			space.Owners[i].Held = alone
+		} else if known {
+			space.Owners[i].LastHeld = &alone
+		}
+	}
 }

@@ -140,7 +140,7 @@ func (r *agingRun) compareTwins(ctx context.Context, label string, t twinImages,
 	aged, errAged := t.aged.extents()
 	fresh, errFresh := t.fresh.extents()
 	space, err := t.aged.node.api.SnapshotSpace(ctx, lab.ClusterVolume)
-	if err == nil && (space.Measured.IsZero() || space.Cached) {
+	if err == nil && space.Measured.IsZero() {
 		space, err = t.aged.node.api.MeasureSnapshots(ctx, lab.ClusterVolume)
 	}
 	if err = errors.Join(errAged, errFresh, err); err != nil {

@@ -16,11 +16,11 @@ func SnapshotSummary(s *api.SnapshotSpace) string {
 	switch {
 	case s.Snapshots == 0:
 		return ""
+	case !s.LastMeasured.IsZero():
+		return fmt.Sprintf("%d, holding %s that no image has (measured %s)", s.Snapshots, api.RoundSize(s.LastHeld),
+			TimeCell(s.LastMeasured))
 	case s.Measured.IsZero():
 		return fmt.Sprintf("%d, not measured (lunarctl snapshot measure %s)", s.Snapshots, s.Volume)
-	case s.Cached:
-		return fmt.Sprintf("%d, holding %s that no image has (measured %s)", s.Snapshots, api.RoundSize(s.Held),
-			TimeCell(s.Measured))
 	}
 	return fmt.Sprintf("%d, holding %s that no image has", s.Snapshots, api.RoundSize(s.Held))
 }
@@ -40,6 +40,8 @@ func (screen Screen) SnapshotOwners(s *api.SnapshotSpace) error {
 		held, names := "", strings.Join(o.Snapshots[:min(len(o.Snapshots), maxSnapshotNames)], ",")
 		if !s.Measured.IsZero() {
 			held = api.RoundSize(o.Held)
+		} else if o.LastHeld != nil {
+			held = api.RoundSize(*o.LastHeld)
 		}
 		if len(o.Snapshots) > maxSnapshotNames {
 			names += ",…"
