@@ -114,7 +114,7 @@ func (k *liveClone) inSteps(step func(budget int) (more bool, err error)) error 
 		if k.c.term.ctx.Err() != nil {
 			return errEnded
 		}
-		k.c.countStep()
+		k.c.steps.count(k.from, k.into)
 		k.mu.turn.Lock()
 		time.Sleep(clonePause)
 		more, err = once()

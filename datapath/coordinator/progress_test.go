@@ -1,9 +1,12 @@
 package coordinator_test
 
 import (
+	"slices"
 	"testing"
+	"time"
 
 	"lunar/datapath/filesystem"
+	"lunar/datapath/protocol"
 )
 
 func TestOnlyLongWorkCountsAsProgress(t *testing.T) {
@@ -12,11 +15,11 @@ func TestOnlyLongWorkCountsAsProgress(t *testing.T) {
 	var last uint64
 	want := func(what string, progress bool) {
 		t.Helper()
-		space, err := v.Space(ctx)
-		if err != nil || (space.Steps != last) != progress {
-			t.Errorf("%s: %d steps after %d, %v", what, space.Steps, last, err)
+		steps, err := v.Steps(ctx)
+		if err != nil || (steps != last) != progress {
+			t.Errorf("%s: %d steps after %d, %v", what, steps, last, err)
 		}
-		last = space.Steps
+		last = steps
 	}
 	diff := func(path, snapshot string) {
 		_, err := v.Diff(ctx, path, snapshot, snapshot)
@@ -31,18 +34,42 @@ func TestOnlyLongWorkCountsAsProgress(t *testing.T) {
 	v.takeSnapshot(t, "small", "small")
 	diff("small", "small")
 	want("small work", false)
-
-	must(t, v.Detach(ctx, small.call, small.id), v.Handover(ctx))
-	v = mountAt(t, v.dev, 2)
-	last = 0
-	reads := 0
-	v.at("reading extent map", func() {
-		reads++
-		want("a cold read", true)
-		want("the same read, later", true)
-	})
-	if _, err := v.HasExclusive(ctx, "large", ""); err != nil || reads != 1 {
-		t.Errorf("%d reads of the extent map, %v", reads, err)
+	ids := []protocol.ImageID{v.idOf(t, "aged"), v.listed(t)["aged@large"].ID, v.idOf(t, "small")}
+	stepsOfFiles := func() (all []uint64) {
+		for _, id := range ids {
+			steps, err := v.Steps(ctx, id)
+			must(t, err)
+			all = append(all, steps)
+		}
+		return all
 	}
-	want("after the read", false)
+	before := stepsOfFiles()
+	diff("aged", "large")
+	// The small image is unaffected unless it happens to share the snapshot's counter.
+	if now := stepsOfFiles(); before[0] == 0 || now[1] == before[1] || now[2] != before[2] && now[2] != now[1] {
+		t.Errorf("steps of the large image, its snapshot and the small image: %d, then %d", before, now)
+	}
+	if slices.Min(stepsOfFiles()) == slices.Max(stepsOfFiles()) {
+		t.Error("all files have one counter")
+	}
+}
+
+func TestHangingMapReadCountsAsProgressOnlyForAWhile(t *testing.T) {
+	d := newColdDisk(t)
+	v := d.mountHeld(t, coordinator.Options{})
+	check := begin(func() error {
+		_, err := v.HasExclusive(ctx, "s", "")
+		return err
+	})
+	d.awaitHeld(t, 1)
+	d.completes(t, "the count of steps", func() error {
+		began := time.Now()
+		first, soon, late := v.StepsAt(began), v.StepsAt(began.Add(time.Second/2)), v.StepsAt(began.Add(time.Minute))
+		if first == 0 || soon == first || late != soon {
+			t.Errorf("the read of a small map: %d steps, soon %d, and after a minute %d", first, soon, late)
+		}
+		return nil
+	})
+	d.Heal(t)
+	must(t, d.await(t, "the check", check))
 }

@@ -189,7 +189,7 @@ func (c *Coordinator) snapshotVersion(s protocol.Snapshot) versionOpener {
 			_ = f.Close()
 			return nil, err
 		}
-		return &versionCursor{c: c, f: f, path: s.Path, size: st.Size, unchanging: true, refusesOpaque: true}, nil
+		return &versionCursor{c: c, f: f, id: st.ID, path: s.Path, size: st.Size, unchanging: true, refusesOpaque: true}, nil
 	}
 }
 
@@ -200,7 +200,7 @@ func (c *Coordinator) fileVersion(ref FileRef, unchanging bool) versionOpener {
 		if err != nil {
 			return nil, err
 		}
-		return &versionCursor{c: c, f: f, path: ref.Path, size: size, unchanging: unchanging}, nil
+		return &versionCursor{c: c, f: f, id: ref.ID, path: ref.Path, size: size, unchanging: unchanging}, nil
 	}
 }
 
@@ -209,6 +209,7 @@ func (c *Coordinator) fileVersion(ref FileRef, unchanging bool) versionOpener {
 type versionCursor struct {
 	c             *Coordinator
 	f             *os.File
+	id            protocol.ImageID
 	path          string // for messages
 	size          int64
 	unchanging    bool // its holes are confirmed
@@ -257,7 +258,7 @@ func (v *versionCursor) readWindow(ctx context.Context) error {
 		return err
 	}
 	if v.read > 0 {
-		v.c.countStep()
+		v.c.steps.count(v.id)
 	}
 	v.read = front.End()
 	for _, e := range v.window {

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"time"
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -45,4 +46,10 @@ func MapOfSieve(n int64) (SnapshotMap, error) {
 // MeasureInWindows is MeasureSnapshots with another window.
 func (c *Coordinator) MeasureInWindows(groups map[string][]protocol.Snapshot, window int) (HeldSpace, error) {
 	return c.measureSnapshots(context.Background(), groups, window)
+}
+
+// StepsAt returns the volume's steps as if it were that time.
+func (c *Coordinator) StepsAt(now time.Time) uint64 {
+	c.countMapReads(now)
+	return c.steps.all.Load()
 }

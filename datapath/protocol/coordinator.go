@@ -71,6 +71,9 @@ type ControlPath interface {
 	List(ctx context.Context) ([]Stat, error)
 	Stat(ctx context.Context, path string) (Stat, error)
 	Space(ctx context.Context) (Space, error)
+	// Steps returns a number that changes while long work on one of the files, or without any on the volume, makes
+	// progress: a clone, a snapshot, a comparison, or the read of an extent map. An older coordinator returns 0.
+	Steps(ctx context.Context, files ...ImageID) (uint64, error)
 
 	Snapshot(ctx context.Context, m Meta, name string, paths []string) (hold time.Duration, err error)
 	Snapshots(ctx context.Context) ([]Snapshot, error)

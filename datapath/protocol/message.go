@@ -143,10 +143,6 @@ type Space struct {
 	// Sealed means that other nodes share the coordinator's kernel and may not write beneath its
 	// mount, so they redirect all I/O.
 	Sealed bool `json:"sealed,omitempty"`
-
-	// Steps changes while the coordinator makes progress in work that grows with an image: a clone, a snapshot, a
-	// comparison, or the read of an extent map. An older coordinator leaves it at 0.
-	Steps uint64 `json:"-"`
 }
 
 // CreateOptions says how an image is made.

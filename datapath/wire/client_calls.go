@@ -278,8 +278,22 @@ func (c *Client) Stat(ctx context.Context, path string) (s protocol.Stat, err er
 func (c *Client) Space(ctx context.Context) (s protocol.Space, err error) {
 	err = c.do(ctx, "space", func(ctx context.Context, api wirepb.LayoutsClient) error {
 		m, err := api.Space(ctx, &wirepb.SpaceRequest{})
-		s = protocol.Space{Size: m.GetSize(), Free: m.GetFree(), Sealed: m.GetSealed(), Steps: m.GetSteps()}
+		s = protocol.Space{Size: m.GetSize(), Free: m.GetFree(), Sealed: m.GetSealed()}
 		return err
 	})
 	return s, err
+}
+
+// Steps returns a number that changes while long work on the files, or on the volume, makes progress.
+func (c *Client) Steps(ctx context.Context, files ...protocol.ImageID) (steps uint64, err error) {
+	r := &wirepb.SpaceRequest{StepsOnly: true}
+	for _, id := range files {
+		r.StepsOf = append(r.StepsOf, uint64(id))
+	}
+	err = c.do(ctx, "steps", func(ctx context.Context, api wirepb.LayoutsClient) error {
+		m, err := api.Space(ctx, r)
+		steps = m.GetSteps()
+		return err
+	})
+	return steps, err
 }

@@ -287,14 +287,22 @@ func (sv *Server) Stat(ctx context.Context, m *wirepb.StatRequest) (*wirepb.Imag
 }
 
 // Space implements the service.
-func (sv *Server) Space(ctx context.Context, _ *wirepb.SpaceRequest) (*wirepb.SpaceReply, error) {
+func (sv *Server) Space(ctx context.Context, r *wirepb.SpaceRequest) (*wirepb.SpaceReply, error) {
 	s, err := sessionOf(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if r.GetStepsOnly() {
+		var files []protocol.ImageID
+		for _, id := range r.GetStepsOf() {
+			files = append(files, protocol.ImageID(id))
+		}
+		steps, err := s.coord.Steps(ctx, files...)
+		return &wirepb.SpaceReply{Steps: steps}, err
 	}
 	space, err := s.coord.Space(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &wirepb.SpaceReply{Size: space.Size, Free: space.Free, Sealed: space.Sealed, Steps: space.Steps}, nil
+	return &wirepb.SpaceReply{Size: space.Size, Free: space.Free, Sealed: space.Sealed}, nil
 }

@@ -264,7 +264,14 @@ func (c *fakeCoordinator) Stat(ctx context.Context, path string) (protocol.Stat,
 }
 
 func (c *fakeCoordinator) Space(ctx context.Context) (protocol.Space, error) {
-	return protocol.Space{Size: 10, Free: 3, Steps: 4}, c.enter(ctx, "space")
+	return protocol.Space{Size: 10, Free: 3}, c.enter(ctx, "space")
+}
+
+func (c *fakeCoordinator) Steps(ctx context.Context, files ...protocol.ImageID) (steps uint64, err error) {
+	for _, id := range files {
+		steps += uint64(id)
+	}
+	return steps, c.enter(ctx, "steps")
 }
 
 func (c *fakeCoordinator) Snapshot(ctx context.Context, m protocol.Meta, name string, paths []string) (time.Duration, error) {

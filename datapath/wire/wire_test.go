@@ -92,7 +92,10 @@ func TestCallsArriveWhole(t *testing.T) {
 	if !slices.Equal(progress, []int64{1, 77}) {
 		t.Error(progress)
 	}
-	if s, err := c.Space(ctx); err != nil || s != (protocol.Space{Size: 10, Free: 3, Steps: 4}) {
+	if steps, err := c.Steps(ctx, 4, 5); err != nil || steps != 9 {
+		t.Errorf("steps: %d, %v", steps, err)
+	}
+	if s, err := c.Space(ctx); err != nil || s != (protocol.Space{Size: 10, Free: 3}) {
 		t.Error(s, err)
 	}
 	want, _ := p.coord.Stat(ctx, "x")

@@ -13,8 +13,10 @@ import (
 const (
 	// Interval is the time between two samples of Watch.
 	Interval = 2 * time.Second
-	// maxCredit is the longest time before a report that counts as spent on progress.
-	maxCredit = 15 * time.Second
+	// maxCredit is the longest time before a report that counts as spent on progress: one sample and its delay.
+	maxCredit = Interval * 5 / 4
+	// maxDuration ends work whatever it reports.
+	maxDuration = 24 * time.Hour
 )
 
 type reportKey struct{}
@@ -58,9 +60,11 @@ func Watch(ctx context.Context, sample func(context.Context) (uint64, error)) (s
 
 // WithLimit is like context.WithTimeout, but counts only the time without progress. That time adds up: a report stops
 // the clock and does not reset it. So a call that hangs fails even if other work causes a report now and then.
+// Reports never extend the limit beyond maxDuration.
 func WithLimit(parent context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	now := time.Now()
-	c := &limitedContext{done: make(chan struct{}), reported: now, deadline: now.Add(limit)}
+	c := &limitedContext{done: make(chan struct{}), reported: now, deadline: now.Add(limit),
+		latest: now.Add(max(limit, maxDuration))}
 	c.Context = OnReport(parent, c.extend)
 	if err := parent.Err(); err != nil {
 		c.end(err)
@@ -80,7 +84,8 @@ func WithLimit(parent context.Context, limit time.Duration) (context.Context, co
 // parent's, since a deadline that is passed on to another node could not be extended.
 type limitedContext struct {
 	context.Context
-	done chan struct{}
+	done   chan struct{}
+	latest time.Time // that deadline can become
 
 	mu                 sync.Mutex // guards the fields below
 	timer              *time.Timer
@@ -105,7 +110,7 @@ func (c *limitedContext) extend() {
 		return
 	}
 	now := time.Now()
-	c.deadline = c.deadline.Add(min(now.Sub(c.reported), maxCredit))
+	c.deadline = c.deadline.Add(min(now.Sub(c.reported), maxCredit, c.latest.Sub(c.deadline)))
 	c.reported = now
 	c.timer.Reset(c.deadline.Sub(now))
 }

@@ -25,7 +25,13 @@ func TestLimitCountsOnlyTimeWithoutProgress(t *testing.T) {
 		}, limit, limit},
 		"long work that then hangs": {func(_ context.Context, elapsed time.Duration) (uint64, error) {
 			return seconds(min(elapsed, work)), nil
-		}, work + limit, work + limit},
+		}, work + limit - Interval, work + limit},
+		"a step of other work every 10 s": {func(_ context.Context, elapsed time.Duration) (uint64, error) {
+			return seconds(elapsed) / 10, nil
+		}, limit, limit * 3 / 2},
+		"steps without end": {func(_ context.Context, elapsed time.Duration) (uint64, error) {
+			return seconds(elapsed), nil
+		}, 24 * time.Hour, 24 * time.Hour},
 		"a step of other work each minute": {func(_ context.Context, elapsed time.Duration) (uint64, error) {
 			return seconds(elapsed) / 60, nil
 		}, limit, 2 * limit},
@@ -38,11 +44,12 @@ func TestLimitCountsOnlyTimeWithoutProgress(t *testing.T) {
 				ctx, cancel := WithLimit(outer, limit)
 				defer cancel()
 				defer Watch(ctx, func(ctx context.Context) (uint64, error) { return c.sample(ctx, time.Since(began)) })()
-				child, stop := context.WithTimeout(ctx, 2*work)
+				child, stop := context.WithTimeout(ctx, 48*time.Hour)
 				defer stop()
 				<-child.Done()
 				took := time.Since(began)
-				if took < c.least || took > c.most || !errors.Is(child.Err(), context.DeadlineExceeded) || outer.Err() != nil {
+				outerEnded := outer.Err() != nil && took < maxDuration
+				if took < c.least || took > c.most || !errors.Is(child.Err(), context.DeadlineExceeded) || outerEnded {
 					t.Errorf("ended after %v with %v; the outer limit: %v", took, child.Err(), outer.Err())
 				}
 			})

@@ -5,20 +5,24 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/datapath/protocol"
 	"lunar/internal/progress"
 )
 
 // WithProgressLimit is context.WithTimeout for work that grows with the images of v. The limit counts only the time
-// in which the volume's coordinator makes no progress in long work. v may be nil.
-func (v *Volume) WithProgressLimit(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+// in which the coordinator makes no progress in long work on one of the files. Name the files where they are known:
+// without any, all long work on the volume counts. v may be nil.
+func (v *Volume) WithProgressLimit(
+	ctx context.Context, limit time.Duration, files ...protocol.ImageID,
+) (context.Context, context.CancelFunc) {
 	ctx, cancel := progress.WithLimit(ctx, limit)
-	v.ReportProgress(ctx) // ends with ctx
+	v.ReportProgress(ctx, files...) // ends with ctx
 	return ctx, cancel
 }
 
 // ReportProgress calls progress.Report for ctx while the volume's coordinator makes progress in long work, until stop
-// is called or ctx ends. v may be nil.
-func (v *Volume) ReportProgress(ctx context.Context) (stop func()) {
+// is called or ctx ends. files and v are as for WithProgressLimit.
+func (v *Volume) ReportProgress(ctx context.Context, files ...protocol.ImageID) (stop func()) {
 	if v == nil {
 		return func() {}
 	}
@@ -28,7 +32,6 @@ func (v *Volume) ReportProgress(ctx context.Context) (stop func()) {
 			return 0, api.Errorf(api.Unavailable, "volume %s is not available", v.Name())
 		}
 		defer release()
-		space, err := att.IO.Space(ctx)
-		return space.Steps, err
+		return att.IO.Steps(ctx, files...)
 	})
 }

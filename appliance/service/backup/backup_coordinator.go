@@ -49,6 +49,14 @@ type snapshotCall struct {
 	CopyTo      string
 }
 
+// files returns the files whose progress is that of the call, or nil for the copy of a whole snapshot.
+func (call snapshotCall) files() []protocol.ImageID {
+	if call.CopyTo != "" {
+		return nil
+	}
+	return []protocol.ImageID{call.Image.ID, call.Base.ID}
+}
+
 // awaitFinished waits for those of the images that were listed as unfinished. A snapshotCall would wait for
 // them too, but an older coordinator reports no progress, so its limit would not grow with an image.
 func (b *activeBackup) awaitFinished(ctx context.Context, images ...protocol.Snapshot) error {
@@ -69,7 +77,7 @@ func (b *activeBackup) awaitFinished(ctx context.Context, images ...protocol.Sna
 // callCoordinator runs call on the volume's coordinator, and follows it if it moves. It takes the
 // role from a node whose release lacks the call.
 func (svc *Service) callCoordinator(ctx context.Context, v *volumes.Volume, call snapshotCall) (out coordinator.SnapshotMap, err error) {
-	ctx, cancel := v.WithProgressLimit(ctx, snapshotCallTime)
+	ctx, cancel := v.WithProgressLimit(ctx, snapshotCallTime, call.files()...)
 	defer cancel()
 	call.VolumeID = v.ID
 	for end := (time.Time{}); ; {

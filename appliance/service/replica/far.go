@@ -14,13 +14,24 @@ import (
 	"lunar/internal/progress"
 )
 
-// The limits of calls count only the time in which the other site reports no progress.
 const (
 	shortCallLimit = time.Minute      // of a call that only reads and writes records
 	longCallLimit  = 30 * time.Minute // of one that clones or snapshots images; TCP notices a dead link sooner
 	locateEvery    = 10 * time.Second
 	recoveredAfter = 20 * time.Second
 )
+
+// callLimiter returns the context of a call to the other site.
+type callLimiter func(context.Context) (context.Context, context.CancelFunc)
+
+func shortCall(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, shortCallLimit)
+}
+
+// longCall counts only the time in which the other site reports no progress.
+func longCall(ctx context.Context) (context.Context, context.CancelFunc) {
+	return progress.WithLimit(ctx, longCallLimit)
+}
 
 // farSite implements roles.Peer. It keeps a link to the coordinator there, or else to any node. One
 // goroutine uses it.
@@ -75,13 +86,13 @@ func (f *farSite) check(err error) error {
 }
 
 // send makes a call on the present link.
-func send[Out, In any](ctx context.Context, f *farSite, path string, limit time.Duration, in In) (out Out, err error) {
+func send[Out, In any](ctx context.Context, f *farSite, path string, limit callLimiter, in In) (out Out, err error) {
 	if f.link == nil {
 		return out, errNoSession
 	}
 	ctx, stop := f.bound(ctx)
 	defer stop()
-	ctx, cancel := progress.WithLimit(ctx, limit)
+	ctx, cancel := limit(ctx)
 	defer cancel()
 	out, err = site.Call[Out](ctx, f.link, path, replicaCall[In]{f.record.id, in})
 	if refusal, ok := errors.AsType[*api.Error](err); ok && strings.HasSuffix(refusal.Message, errNotShared.Message) {
@@ -92,7 +103,7 @@ func send[Out, In any](ctx context.Context, f *farSite, path string, limit time.
 }
 
 // call is send on the best link. A link that has lain idle may lead to a node that is gone, so it gets a second try.
-func call[Out, In any](ctx context.Context, f *farSite, path string, limit time.Duration, in In) (out Out, err error) {
+func call[Out, In any](ctx context.Context, f *farSite, path string, limit callLimiter, in In) (out Out, err error) {
 	old := f.link != nil
 	if err = f.locate(ctx); err != nil && old && f.link == nil {
 		err = f.locate(ctx)
@@ -119,7 +130,7 @@ func (f *farSite) locate(ctx context.Context) error {
 			return err
 		}
 	}
-	at, err := send[replicaLocation](ctx, f, pathLocate, shortCallLimit, notice)
+	at, err := send[replicaLocation](ctx, f, pathLocate, shortCall, notice)
 	if err == nil {
 		err = svc.hear(ctx, r, at.ReplicaNotice)
 	}
@@ -144,12 +155,12 @@ func (f *farSite) connect(ctx context.Context, name, node string) (err error) {
 
 // Hello implements roles.Peer.
 func (f *farSite) Hello(ctx context.Context, g roles.Greeting) (roles.Greeting, error) {
-	return call[roles.Greeting](ctx, f, pathHello, shortCallLimit, g)
+	return call[roles.Greeting](ctx, f, pathHello, shortCall, g)
 }
 
 // Yield implements roles.Peer.
 func (f *farSite) Yield(ctx context.Context, g roles.Greeting) (roles.Greeting, error) {
-	return call[roles.Greeting](ctx, f, pathYield, longCallLimit, g)
+	return call[roles.Greeting](ctx, f, pathYield, longCall, g)
 }
 
 // Offer implements roles.Peer. It first waits until the node may send another point.
@@ -159,7 +170,7 @@ func (f *farSite) Offer(ctx context.Context, o roles.Offer) (w roles.Welcome, er
 	if err := f.slot.take(waiting, o.From.Final); err != nil { // also for the point that goes before the final one
 		return w, err
 	}
-	return call[roles.Welcome](ctx, f, pathOffer, longCallLimit, o)
+	return call[roles.Welcome](ctx, f, pathOffer, longCall, o)
 }
 
 // Transfer implements roles.Peer.
@@ -220,5 +231,5 @@ func (f *farSite) runSender(ctx context.Context, r *records.Replica, sender *str
 
 // Commit implements roles.Peer.
 func (f *farSite) Commit(ctx context.Context, c roles.Commit) (roles.Greeting, error) {
-	return send[roles.Greeting](ctx, f, pathCommit, longCallLimit, c)
+	return send[roles.Greeting](ctx, f, pathCommit, longCall, c)
 }

@@ -137,7 +137,7 @@ func (t *imageTransfer) checkNoHost(ctx context.Context) error {
 
 // replace puts the complete temporary image in the place of the present one.
 func (t *imageTransfer) replace(ctx context.Context) error {
-	ctx, cancel := t.v.WithProgressLimit(ctx, replaceLimit)
+	ctx, cancel := t.v.WithProgressLimit(ctx, replaceLimit, t.replacing.old)
 	defer cancel()
 	if err := t.svc.holds.AwaitBackupEnd(ctx, t.v.Name()); err != nil {
 		return err
