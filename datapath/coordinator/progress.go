@@ -31,6 +31,9 @@ type stepCounters struct {
 
 	mu       sync.Mutex
 	readEnds map[*mapRead]time.Time // until when each running read counts as progress
+
+	queueMu sync.Mutex
+	queued  map[*protocol.ImageID]bool // the file of each comparison that waits for a slot
 }
 
 func (s *stepCounters) of(id protocol.ImageID) *atomic.Uint32 {
@@ -43,6 +46,30 @@ func (s *stepCounters) count(files ...protocol.ImageID) {
 	s.all.Add(1)
 	for _, id := range files {
 		s.of(id).Add(1)
+	}
+}
+
+// countWindow records a step of a comparison, which also brings the waiting comparisons closer to their turn.
+func (s *stepCounters) countWindow(file protocol.ImageID) {
+	s.count(file)
+	s.queueMu.Lock()
+	defer s.queueMu.Unlock()
+	for waiting := range s.queued {
+		s.of(*waiting).Add(1)
+	}
+}
+
+func (s *stepCounters) joinComparisonQueue(file protocol.ImageID) (leave func()) {
+	s.queueMu.Lock()
+	defer s.queueMu.Unlock()
+	if s.queued == nil {
+		s.queued = map[*protocol.ImageID]bool{}
+	}
+	s.queued[&file] = true
+	return func() {
+		s.queueMu.Lock()
+		defer s.queueMu.Unlock()
+		delete(s.queued, &file)
 	}
 }
 

@@ -1,12 +1,17 @@
 package coordinator_test
 
 import (
+	"context"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"lunar/datapath/coordinator"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
+	"lunar/internal/eventually"
 )
 
 func TestOnlyLongWorkCountsAsProgress(t *testing.T) {
@@ -72,4 +77,43 @@ func TestHangingMapReadCountsAsProgressOnlyForAWhile(t *testing.T) {
 	})
 	d.Heal(t)
 	must(t, d.await(t, "the check", check))
+}
+
+func TestStalledComparisonsHoldUpOnlyTheirVolume(t *testing.T) {
+	v, other := manyExtentsVolume(t, 13), scratch(t, filesystem.XFS)
+	large := coordinator.FileRef{Path: "large", ID: v.idOf(t, "large")}
+	v.image(t, "small", mib)
+	other.image(t, "a", mib)
+	small := coordinator.FileRef{Path: "small", ID: v.idOf(t, "small")}
+	var stalled atomic.Int32
+	var calls sync.WaitGroup
+	resume := make(chan struct{})
+	v.at("extents visited", func() {
+		stalled.Add(1)
+		<-resume
+	})
+	compare := func(file coordinator.FileRef) {
+		if _, err := v.Compare(ctx, file, coordinator.FileRef{}); err != nil {
+			t.Error(err)
+		}
+	}
+	for range coordinator.MaxComparisons {
+		calls.Go(func() { compare(large) })
+	}
+	eventually.True(t, "all slots taken", func() bool { return stalled.Load() == coordinator.MaxComparisons })
+	calls.Go(func() { compare(small) })
+	eventually.True(t, "a waiting comparison", func() bool { return v.QueuedComparisons() == 1 })
+
+	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	elsewhere := coordinator.FileRef{Path: "a", ID: other.idOf(t, "a")}
+	if _, err := other.Compare(limited, elsewhere, coordinator.FileRef{}); err != nil {
+		t.Errorf("another volume: %v", err)
+	}
+	before, _ := v.Steps(ctx, small.ID)
+	close(resume)
+	calls.Wait()
+	if after, err := v.Steps(ctx, small.ID); err != nil || after == before {
+		t.Errorf("the wait behind advancing comparisons has counted as no progress: %v", err)
+	}
 }

@@ -11,10 +11,9 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// maxComparisons bounds the comparisons that run at once in this process. Each holds two windows of extents.
+// maxComparisons bounds the comparisons that run at once on a volume. Each holds two windows of extents. The bound is
+// not the node's, since a volume whose disk has stalled would then stop the jobs of all others.
 const maxComparisons = 16
-
-var comparisonSlots = make(chan struct{}, maxComparisons)
 
 // Diff returns, in order, the ranges of an image whose blocks two snapshots do not share. A range
 // rewritten with the same data counts as different.
@@ -109,7 +108,7 @@ func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (_ 
 	if err := errors.Join(base.awaitMap(ctx), file.awaitMap(ctx)); err != nil {
 		return SnapshotMap{}, err
 	}
-	release, err := c.takeSlot(ctx, comparisonSlots)
+	release, err := c.takeComparisonSlot(ctx, file.id)
 	if err != nil {
 		return SnapshotMap{}, err
 	}
@@ -119,6 +118,12 @@ func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (_ 
 		m.AllowForResize(file.size, base.size)
 	}
 	return m, err
+}
+
+// takeComparisonSlot waits for a slot. That counts as progress on the file while the running comparisons advance.
+func (c *Coordinator) takeComparisonSlot(ctx context.Context, file protocol.ImageID) (release func(), err error) {
+	defer c.steps.joinComparisonQueue(file)()
+	return c.takeSlot(ctx, c.comparisonSlots)
 }
 
 // takeSlot waits for room in slots, until ctx or the term ends.
@@ -258,7 +263,7 @@ func (v *versionCursor) readWindow(ctx context.Context) error {
 		return err
 	}
 	if v.read > 0 {
-		v.c.steps.count(v.id)
+		v.c.steps.countWindow(v.id)
 	}
 	v.read = front.End()
 	for _, e := range v.window {

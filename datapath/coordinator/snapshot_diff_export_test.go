@@ -53,3 +53,13 @@ func (c *Coordinator) StepsAt(now time.Time) uint64 {
 	c.countMapReads(now)
 	return c.steps.all.Load()
 }
+
+// MaxComparisons exports maxComparisons.
+const MaxComparisons = maxComparisons
+
+// QueuedComparisons returns how many comparisons wait for a slot.
+func (c *Coordinator) QueuedComparisons() int {
+	c.steps.queueMu.Lock()
+	defer c.steps.queueMu.Unlock()
+	return len(c.steps.queued)
+}

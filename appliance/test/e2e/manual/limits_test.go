@@ -21,7 +21,7 @@ var limitConstants = map[string]string{
 	"files of a volume that a list or the status measures":   "datapath/coordinator.quickFiles",
 	"extents of a file that a list or the status measures":   "datapath/filesystem.FewExtents",
 	"extents that `snapshot measure` reads in a second":      "datapath/coordinator.measureRate",
-	"comparisons a node runs at once; a further one waits":   "datapath/coordinator.maxComparisons",
+	"comparisons on a volume at once; a further one waits":   "datapath/coordinator.maxComparisons",
 	"smallest volume":                                        "datapath/filesystem.minVolume",
 	"characters of a volume's name":                          "appliance/service/volumeops.maxVolumeName",
 	"files that an image list covers":                        "datapath/filesystem.maxImages",
