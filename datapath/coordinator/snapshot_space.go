@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
@@ -221,47 +220,6 @@ func exclusiveIn(extents []layout.Extent) (n int64) {
 		}
 	}
 	return n
-}
-
-var errFoundExclusive = errors.New("found an extent that no other file has")
-
-// HasExclusive reports whether the image p of a snapshot, or with an empty p any of its images, has a block that no
-// other file has. It reads only those files, up to the first such block, and uses no earlier measurement. An unfinished
-// snapshot counts as having one, a missing snapshot as having none, and an unreadable image is an error.
-func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found bool, err error) {
-	if err := c.term.enter(); err != nil {
-		return false, err
-	}
-	defer c.exit(&err)
-	if err := protocol.CheckSnapshotName(name); err != nil {
-		return false, err
-	}
-	all, err := c.snapshots.ListWhole(name)
-	for _, s := range all {
-		if err != nil || p != "" && s.Path != p {
-			continue
-		}
-		if s.Unfinished {
-			return true, nil
-		}
-		if err = c.findExclusive(ctx, s); errors.Is(err, errFoundExclusive) {
-			return true, nil
-		}
-	}
-	if errors.Is(err, os.ErrNotExist) && len(all) == 0 {
-		return false, nil
-	}
-	return false, explainOf("snapshot "+name, "examine", err)
-}
-
-// findExclusive returns errFoundExclusive at the first extent that is not shared.
-func (c *Coordinator) findExclusive(ctx context.Context, s protocol.Snapshot) error {
-	return c.visitSnapshot(ctx, s, func(page []layout.Extent) error {
-		if slices.ContainsFunc(page, isExclusive) {
-			return errFoundExclusive
-		}
-		return nil
-	})
 }
 
 // visitSnapshot is visitPages for a listed image of a snapshot. It waits for the extent map.

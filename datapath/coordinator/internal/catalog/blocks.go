@@ -20,6 +20,17 @@ func (s *BlockSet) Add(r layout.Range) {
 	}
 }
 
+// Overlaps reports whether the set has a byte of r.
+func (s *BlockSet) Overlaps(r layout.Range) bool {
+	if s.merged < len(s.ranges) {
+		s.merge()
+	}
+	i, _ := slices.BinarySearchFunc(s.ranges, r.Off+1, func(have layout.Range, end int64) int {
+		return cmp.Compare(have.End(), end)
+	})
+	return i < len(s.ranges) && s.ranges[i].Off < r.End()
+}
+
 func (s *BlockSet) merge() {
 	slices.SortFunc(s.ranges, func(a, b layout.Range) int { return cmp.Compare(a.Off, b.Off) })
 	out := s.ranges[:0]

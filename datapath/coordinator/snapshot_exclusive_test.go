@@ -1,0 +1,52 @@
+package coordinator_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/protocol"
+)
+
+func TestBlocksOfDeletedFilesDoNotCountAsShared(t *testing.T) {
+	v := agedVolume(t, filesystem.XFS, plainFile)
+	v.image(t, "small", mib).write(t, pattern(mib, 1), 0)
+	v.takeSnapshot(t, "unrelated", "small")
+	v.takeSnapshot(t, "a", "aged")
+	v.takeSnapshot(t, "b", "aged")
+	must(t, v.Delete(ctx, v.meta(), "aged"), v.AwaitDeletions())
+	reader := v.openFile(t, protocol.SnapshotPath("a", "aged")) // keeps it in the trash
+	defer reader.Close()
+	must(t, v.DeleteSnapshot(ctx, v.meta(), "a", ""))
+	var waits atomic.Int32
+	v.at("awaiting trash", func() {
+		waits.Add(1)
+		reader.Close()
+	})
+	limited, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if found, err := v.HasExclusive(limited, "unrelated", ""); found || err != nil || waits.Load() > 0 {
+		t.Errorf("an unrelated snapshot: %v, %v, after %d waits", found, err, waits.Load())
+	}
+	if found, err := v.HasExclusive(limited, "b", ""); !found || err != nil {
+		t.Errorf("the last copy: %v, %v", found, err)
+	}
+}
+
+// XFS frees a small file itself, in the background.
+func TestBlocksOfASmallDeletedFileDoNotCountAsShared(t *testing.T) {
+	v := scratch(t, filesystem.XFS)
+	for round := range 10 {
+		name := fmt.Sprint("s", round)
+		im := v.image(t, name, mib)
+		im.write(t, pattern(mib, 1), 0)
+		v.takeSnapshot(t, name, name)
+		must(t, v.Detach(ctx, im.call, im.id), v.Delete(ctx, v.meta(), name))
+		if found, err := v.HasExclusive(ctx, name, ""); !found || err != nil {
+			t.Fatalf("round %d: %v, %v", round, found, err)
+		}
+	}
+}
