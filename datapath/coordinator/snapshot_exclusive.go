@@ -38,11 +38,10 @@ func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found b
 	if err := protocol.CheckSnapshotName(name); err != nil {
 		return false, err
 	}
-	images, err := c.snapshots.ListWhole(name)
+	images, err := c.snapshots.ListPart(name, p)
 	if errors.Is(err, os.ErrNotExist) && len(images) == 0 {
 		return false, nil
 	}
-	images = slices.DeleteFunc(images, func(s protocol.Snapshot) bool { return p != "" && s.Path != p })
 	if err == nil && len(images) > 0 {
 		if images[0].Unfinished {
 			return true, nil

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -47,6 +49,24 @@ func TestBlocksOfASmallDeletedFileDoNotCountAsShared(t *testing.T) {
 		must(t, v.Detach(ctx, im.call, im.id), v.Delete(ctx, v.meta(), name))
 		if found, err := v.HasExclusive(ctx, name, ""); !found || err != nil {
 			t.Fatalf("round %d: %v, %v", round, found, err)
+		}
+	}
+}
+
+func TestUnreadableSiblingDoesNotPreventTheCheck(t *testing.T) {
+	v := scratch(t, filesystem.XFS)
+	for _, name := range []string{"good", "bad"} {
+		must(t, v.Create(ctx, v.meta(), name, protocol.CreateOptions{Size: mib}))
+	}
+	v.takeSnapshot(t, "s", "good", "bad")
+	f := v.openFile(t, protocol.SnapshotPath("s", "bad"))
+	var st unix.Stat_t
+	must(t, unix.Fstat(int(f.Fd()), &st), f.Close(), v.Handover(ctx))
+	must(t, runAll([]string{"xfs_db", "-x", "-c", fmt.Sprint("inode ", st.Ino), "-c", "write -c core.size 7", v.path}))
+	v = mountAt(t, v.dev, 2)
+	for path, readable := range map[string]bool{"good": true, "bad": false, "": false} {
+		if found, err := v.HasExclusive(ctx, "s", path); found || (err == nil) != readable {
+			t.Errorf("%q: %v, %v", path, found, err)
 		}
 	}
 }

@@ -128,7 +128,13 @@ func (ss *SnapshotStore) List(name string) ([]protocol.Snapshot, error) {
 
 // ListWhole is like List, but fails if an image cannot be read.
 func (ss *SnapshotStore) ListWhole(name string) ([]protocol.Snapshot, error) {
+	return ss.ListPart(name, "")
+}
+
+// ListPart is ListWhole for only the image p, unless p is empty.
+func (ss *SnapshotStore) ListPart(name, p string) ([]protocol.Snapshot, error) {
 	all, err := ss.listAll(name)
+	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return p != "" && s.Path != p })
 	if i := slices.IndexFunc(all, isUnreadable); i >= 0 && err == nil {
 		err = fmt.Errorf("snapshot %s of image %s cannot be read", name, all[i].Path)
 	}
