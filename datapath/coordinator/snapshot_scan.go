@@ -21,6 +21,9 @@ import (
 // scanWindow is how many extents a spaceScan reads before it counts their blocks.
 const scanWindow = 1 << 16
 
+// maxSearches is how often in a row a spaceScan looks for a file that is not at its path.
+const maxSearches = 4
+
 // spaceScan counts the blocks that snapshots have and no image has. It reads all files side by side, and counts one
 // window of file offsets at a time, so its memory does not grow with the extents.
 //
@@ -77,14 +80,22 @@ func (scan *spaceScan) listFiles(groups map[string][]protocol.Snapshot) error {
 		}
 		scan.groups = append(scan.groups, name)
 	}
-	images, err := scan.c.fs.Walk(".")
-	for _, st := range images {
-		if !st.Unreadable() {
-			image := protocol.Snapshot{Path: st.Path, ID: st.ID, Size: st.Size}
-			scan.queue = append(scan.queue, &scannedFile{Snapshot: image, group: int32(len(scan.groups))})
-		}
+	images, err := scan.listImages()
+	for _, image := range images {
+		scan.queue = append(scan.queue, &scannedFile{Snapshot: image, group: int32(len(scan.groups))})
 	}
 	return err
+}
+
+// listImages returns the readable images, as snapshots without a Name.
+func (scan *spaceScan) listImages() (images []protocol.Snapshot, err error) {
+	all, err := scan.c.fs.Walk(".")
+	for _, st := range all {
+		if !st.Unreadable() {
+			images = append(images, protocol.Snapshot{Path: st.Path, ID: st.ID, Size: st.Size})
+		}
+	}
+	return images, err
 }
 
 // admitFiles checks all files against the budget before any extent is read.
@@ -104,8 +115,45 @@ func (scan *spaceScan) admitFiles() error {
 	return nil
 }
 
-// withOpen returns fs.ErrNotExist if the file has been deleted, renamed or replaced.
-func (scan *spaceScan) withOpen(file *scannedFile, use func(*os.File) error) (err error) {
+// withOpen follows a file that has been renamed or reverted. It returns fs.ErrNotExist if the file has been deleted.
+func (scan *spaceScan) withOpen(file *scannedFile, use func(*os.File) error) error {
+	for range maxSearches {
+		if err := scan.withOpenAtPath(file, use); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENOTDIR) {
+			return err
+		}
+		if err := scan.findAgain(file); err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("image %s: %w: it keeps being renamed or replaced", file.Path, ErrInUse)
+}
+
+// findAgain looks for a file by its ID. Otherwise the scan of an image goes on in the file that has its path now.
+func (scan *spaceScan) findAgain(file *scannedFile) (err error) {
+	var now []protocol.Snapshot
+	if file.Name != "" {
+		now, err = scan.c.snapshots.List(file.Name)
+	} else if now, err = scan.listImages(); errors.Is(err, fs.ErrNotExist) {
+		return nil // a folder has been renamed during the search, so the caller searches again
+	}
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(now, func(s protocol.Snapshot) bool { return s.ID == file.ID })
+	if i < 0 && file.Name == "" {
+		i = slices.IndexFunc(now, func(s protocol.Snapshot) bool { return s.Path == file.Path })
+	}
+	if i < 0 {
+		return fs.ErrNotExist
+	}
+	file.Path = now[i].Path
+	file.ID = now[i].ID
+	file.Size = max(now[i].Size, file.read)
+	return nil
+}
+
+// withOpenAtPath returns fs.ErrNotExist if the file has been deleted, renamed or replaced.
+func (scan *spaceScan) withOpenAtPath(file *scannedFile, use func(*os.File) error) (err error) {
 	var f *os.File
 	var st protocol.Stat
 	if file.Name != "" {

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"lunar/datapath/coordinator"
@@ -209,4 +210,27 @@ func TestHandoverEndsAMeasurement(t *testing.T) {
 		t.Errorf("the handover has waited for the measurement: %v", err)
 	}
 	unmounted()
+}
+
+func TestMeasurementFollowsItsFiles(t *testing.T) {
+	v := agedVolume(t, filesystem.XFS, plainFile)
+	v.takeSnapshot(t, "s", "aged")
+	for _, c := range []struct {
+		name   string
+		change func() error
+	}{
+		{"revert", func() error { return v.Revert(ctx, v.meta(), "s", "aged") }},
+		{"rename", func() error { return v.Rename(ctx, v.meta(), "aged", "renamed") }},
+	} {
+		var pages atomic.Int32
+		v.at("extents visited", func() {
+			if pages.Add(1) == 3 {
+				must(t, c.change())
+			}
+		})
+		held, err := v.MeasureInWindows(v.byName(t), 1024)
+		if err != nil || held.Total != 0 || pages.Load() < 2*agedExtents/512 {
+			t.Errorf("%s: %d bytes held after %d pages, %v", c.name, held.Total, pages.Load(), err)
+		}
+	}
 }
