@@ -29,7 +29,7 @@ func (c *Coordinator) Diff(ctx context.Context, p, from, to string) (changed []l
 func (c *Coordinator) Changes(ctx context.Context, p, from, to string) (changes []Change, err error) {
 	m, err := c.compareVersions(ctx, comparison{
 		file: c.snapshotVersion(protocol.Snapshot{Name: to, Path: p}),
-		base: c.snapshotVersion(protocol.Snapshot{Name: from, Path: p}), data: noData,
+		base: c.snapshotVersion(protocol.Snapshot{Name: from, Path: p}), changesOnly: true,
 	})
 	return m.Changes, err
 }
@@ -45,11 +45,22 @@ func (c *Coordinator) MapSnapshot(ctx context.Context, image, base protocol.Snap
 	return c.compareVersions(ctx, order)
 }
 
+// MapAroundChanges is MapSnapshot for a reader that widens Changes to multiples of unit, a power of 2. With a base, Data
+// is complete only in the units that have a change, and in the unit in which the shorter version ends.
+func (c *Coordinator) MapAroundChanges(
+	ctx context.Context, image, base protocol.Snapshot, unit int64,
+) (SnapshotMap, error) {
+	if base.Name == "" || unit < layout.Sector || unit > layout.MaxSize || unit&(unit-1) != 0 {
+		return c.MapSnapshot(ctx, image, base)
+	}
+	return c.compareVersions(ctx, comparison{file: c.snapshotVersion(image), base: c.snapshotVersion(base), dataUnit: unit})
+}
+
 // MapChanges is MapSnapshot for a reader that copies exactly the Changes since base, whose size may differ. Data is
 // complete only within Changes, so the result does not grow with the unchanged part of the image.
 func (c *Coordinator) MapChanges(ctx context.Context, image, base protocol.Snapshot) (SnapshotMap, error) {
 	return c.compareVersions(ctx, comparison{
-		file: c.snapshotVersion(image), base: c.snapshotVersion(base), data: changedData, allowForResize: true,
+		file: c.snapshotVersion(image), base: c.snapshotVersion(base), dataUnit: layout.Sector, allowForResize: true,
 	})
 }
 
@@ -59,7 +70,7 @@ func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (Snapshot
 	order := comparison{file: c.fileVersion(file, false), allowForResize: true}
 	if base.Path != "" {
 		order.base = c.fileVersion(base, true)
-		order.data = changedData
+		order.dataUnit = layout.Sector
 	}
 	m, err := c.compareVersions(ctx, order)
 	if order.base == nil {
@@ -71,18 +82,10 @@ func (c *Coordinator) Compare(ctx context.Context, file, base FileRef) (Snapshot
 // comparison asks for the SnapshotMap of one version of an image.
 type comparison struct {
 	file, base     versionOpener // without a base there are no Changes
-	data           dataScope
-	allowForResize bool // apply SnapshotMap.AllowForResize
+	changesOnly    bool          // leave Data out
+	dataUnit       int64         // unless 0, Data is limited by a dataFilter
+	allowForResize bool          // apply SnapshotMap.AllowForResize
 }
-
-// dataScope says where SnapshotMap.Data is needed.
-type dataScope int
-
-const (
-	allData     dataScope = iota
-	changedData           // within Changes, and in the last sector of the shorter version, which AllowForResize adds
-	noData
-)
 
 // versionOpener opens a version of an image, and finishes it if it is an unfinished snapshot.
 type versionOpener func(ctx context.Context) (*versionCursor, error)
@@ -113,7 +116,7 @@ func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (_ 
 		return SnapshotMap{}, err
 	}
 	defer release()
-	m, err := mapCursors(ctx, file, base, order.data)
+	m, err := mapCursors(ctx, file, base, order)
 	if err == nil && base != nil && order.allowForResize {
 		m.AllowForResize(file.size, base.size)
 	}
@@ -139,12 +142,13 @@ func (c *Coordinator) takeSlot(ctx context.Context, slots chan struct{}) (releas
 }
 
 // mapCursors walks both versions to their ends. base may be nil. All beyond the shorter version counts as changed.
-func mapCursors(ctx context.Context, file, base *versionCursor, scope dataScope) (m SnapshotMap, _ error) {
+func mapCursors(ctx context.Context, file, base *versionCursor, order comparison) (m SnapshotMap, _ error) {
 	end, shorterEnd := file.end(), file.end()
 	if base != nil {
 		end = max(end, base.end())
 		shorterEnd = min(shorterEnd, base.end())
 	}
+	filter := dataFilter{unit: order.dataUnit}
 	for off := int64(0); off < end; {
 		after, err := file.at(ctx, off)
 		before := after
@@ -161,9 +165,9 @@ func mapCursors(ctx context.Context, file, base *versionCursor, scope dataScope)
 		if changed {
 			m.Changes = appendChange(m.Changes, Change{after.Range(), before.State.Zero()})
 		}
-		wanted := scope == allData || scope == changedData && (changed || next == shorterEnd)
-		if wanted && off < file.end() && !after.State.Zero() {
-			m.Data = appendChange(m.Data, Change{after.Range(), true})
+		if !order.changesOnly {
+			isData := off < file.end() && !after.State.Zero()
+			m.Data = filter.add(m.Data, after.Range(), isData, changed || next == shorterEnd) // a resize changes that end
 		}
 		off = next
 	}

@@ -40,7 +40,7 @@ func MapOfSieve(n int64) (SnapshotMap, error) {
 		file.window = append(file.window, layout.Extent{FileOff: off, Len: 4096, State: layout.Shared},
 			layout.Extent{FileOff: off + 4096, Len: 4096, State: layout.Hole})
 	}
-	return mapCursors(context.Background(), file, nil, allData)
+	return mapCursors(context.Background(), file, nil, comparison{})
 }
 
 // MeasureInWindows is MeasureSnapshots with another window.

@@ -86,7 +86,11 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 	for _, name := range names {
 		empty, err := layout.New(layouts[name].Size(), nil)
 		must(t, err)
-		for _, base := range names {
+		bases := []string{"a", "aged", "b", "c", "empty"}
+		if name == "cut" || name == "grown" {
+			bases = []string{"cut", "grown"}
+		}
+		for _, base := range bases {
 			want := coordinator.SnapshotMap{
 				Data:    coordinator.ChangesBetween(empty, layouts[name]),
 				Changes: coordinator.ChangesBetween(layouts[base], layouts[name]),
@@ -102,6 +106,9 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 			check("MapSnapshot", got, err)
 			if name == "aged" && base == "aged" && windows != 4 {
 				t.Errorf("two files of %d extents were read in %d windows", agedExtents, windows)
+			}
+			if name == "a" || name == "grown" {
+				v.checkMapAroundChanges(t, name, base, want, min(sizes[name], sizes[base]))
 			}
 			want.AllowForResize(sizes[name], sizes[base])
 			check = func(call string, got coordinator.SnapshotMap, err error) {
@@ -206,4 +213,21 @@ func partsWithin(data, changes []coordinator.Change) (parts []layout.Range) {
 		}
 	}
 	return parts
+}
+
+// checkMapAroundChanges compares the result for the snapshot "s" with the whole map.
+func (v *volume) checkMapAroundChanges(t *testing.T, name, base string, whole coordinator.SnapshotMap, shorter int64) {
+	const unit = 64 << 10
+	t.Helper()
+	got, err := v.MapAroundChanges(ctx, protocol.Snapshot{Name: "s", Path: name}, protocol.Snapshot{Name: "s", Path: base},
+		unit)
+	units := []coordinator.Change{{Range: layout.Range{Off: max(0, shorter-1), Len: 1}.Align(unit)}}
+	for _, c := range whole.Changes {
+		units = append(units, coordinator.Change{Range: c.Align(unit)})
+	}
+	needed := partsWithin(whole.Data, units)
+	if err != nil || !slices.Equal(got.Changes, whole.Changes) || !slices.Equal(partsWithin(got.Data, units), needed) ||
+		len(got.Data) > len(needed)+unit/4096 {
+		t.Errorf("%s since %s: %d ranges of data, want %d: %v", name, base, len(got.Data), len(needed), err)
+	}
 }

@@ -25,3 +25,35 @@ func appendChange(all []Change, c Change) []Change {
 	}
 	return append(all, c)
 }
+
+// dataFilter leaves out of SnapshotMap.Data the ranges that lie only in units without a change.
+type dataFilter struct {
+	unit      int64    // 0: nothing is left out
+	neededEnd int64    // of the last unit with a change
+	undecided []Change // data that reaches into the current unit, which has no change so far
+}
+
+// add takes the next range of the file, and returns data with what is now known to be needed.
+func (f *dataFilter) add(data []Change, r layout.Range, isData, changed bool) []Change {
+	if changed && f.unit > 0 {
+		for _, c := range f.undecided {
+			data = appendChange(data, c)
+		}
+		f.undecided = f.undecided[:0]
+		f.neededEnd = r.Align(f.unit).End()
+	}
+	if f.unit == 0 || r.Off < f.neededEnd {
+		if isData {
+			data = appendChange(data, Change{r, true})
+		}
+		return data
+	}
+	unitStart := r.End() - r.End()%f.unit // of the next range
+	if unitStart > r.Off {
+		f.undecided = f.undecided[:0]
+	}
+	if isData && unitStart < r.End() {
+		f.undecided = appendChange(f.undecided, Change{r, true})
+	}
+	return data
+}

@@ -41,12 +41,13 @@ func (r snapshotRef) snapshot() protocol.Snapshot {
 	return protocol.Snapshot{Name: r.Name, Path: string(r.Path), ID: r.ID}
 }
 
-// snapshotCall asks for Coordinator.MapSnapshot, or with CopyTo for CopySnapshot. Both can be
+// snapshotCall asks for Coordinator.MapAroundChanges, or with CopyTo for CopySnapshot. Both can be
 // repeated.
 type snapshotCall struct {
 	VolumeID    string
 	Image, Base snapshotRef
 	CopyTo      string
+	DataUnit    int64 `json:",omitempty"` // an older coordinator returns all of Data
 }
 
 // files returns the files whose progress is that of the call, or nil for the copy of a whole snapshot.
@@ -117,7 +118,7 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 		err = api.Errorf(api.Unavailable, "node %s does not coordinate volume %s", svc.name, svc.volumes.NameOf(call.VolumeID)).
 			WithHint("`lunarctl volume show VOLUME` says how the nodes are; then try again")
 	case call.CopyTo == "":
-		out, err = c.MapSnapshot(ctx, call.Image.snapshot(), call.Base.snapshot())
+		out, err = c.MapAroundChanges(ctx, call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)
 	default:
 		err = c.CopySnapshot(ctx, protocol.Meta{Key: protocol.NewKey(), Epoch: c.Epoch()}, call.Image.Name, call.CopyTo)
 		if errors.Is(err, coordinator.ErrExists) { // the name is random: an earlier try made it

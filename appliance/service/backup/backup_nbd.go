@@ -24,8 +24,9 @@ import (
 
 // backupImage is one image in a backup's snapshot.
 type backupImage struct {
-	b    *activeBackup
-	path string
+	b        *activeBackup
+	path     string
+	dataUnit int64 // of its map; 0 for an export, which needs all of Data
 
 	image   *volume.Image
 	layout  *layout.Layout // data and holes
@@ -76,7 +77,7 @@ func (im *backupImage) open(ctx context.Context, s, base protocol.Snapshot) (m c
 	if err != nil {
 		return m, err
 	}
-	return im.b.svc.callCoordinator(ctx, im.b.v, snapshotCall{Image: refOf(s), Base: refOf(base)})
+	return im.b.svc.callCoordinator(ctx, im.b.v, snapshotCall{Image: refOf(s), Base: refOf(base), DataUnit: im.dataUnit})
 }
 
 // prepareExport opens s for NBD. An image that the base snapshot lacks counts as changed

@@ -177,7 +177,8 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol
 	if source.Base != nil {
 		base = l.byID[source.Base.SnapshotID]
 	}
-	im := r.source.newReader(s.Path)
+	source.Compress = r.order.Compress
+	im := r.source.newReader(s.Path, source.DataUnit())
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), backupEndLimit)
 		defer cancel()
@@ -200,7 +201,7 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol
 		toRead = toRead.Intersect(source.Changed)
 	}
 	r.total += toRead.Bytes()
-	if source.Compress = r.order.Compress; source.Compress {
+	if source.Compress {
 		r.total += toRead.Bytes() // it is read twice
 	}
 	r.svc.jobs.SetTotal(r.job, r.total)

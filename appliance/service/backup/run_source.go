@@ -17,7 +17,7 @@ type runSource interface {
 	takeSnapshot(ctx context.Context) (takenSnapshot, error)
 	snapshots(ctx context.Context, match func(name string) bool) ([]protocol.Snapshot, error)
 	deleteListed(ctx context.Context, s protocol.Snapshot, whole bool) error
-	newReader(path string) snapshotReader
+	newReader(path string, dataUnit int64) snapshotReader // see archive.Source.DataUnit
 	captureSetup(ctx context.Context, parts setup.Parts, chosen func(path string) bool) (*setup.Description, error)
 	addDeparted(ctx context.Context, d *setup.Description, parts setup.Parts, w *archive.Writer, prefix string) error
 }
@@ -48,4 +48,6 @@ func (b *activeBackup) deleteListed(ctx context.Context, s protocol.Snapshot, wh
 	}))
 }
 
-func (b *activeBackup) newReader(path string) snapshotReader { return &backupImage{b: b, path: path} }
+func (b *activeBackup) newReader(path string, dataUnit int64) snapshotReader {
+	return &backupImage{b: b, path: path, dataUnit: dataUnit}
+}

@@ -153,7 +153,7 @@ func (c *simCluster) captureSetup(
 	return &setup.Description{Version: 1}, c.faults.step()
 }
 
-func (c *simCluster) newReader(string) snapshotReader { return &simReader{cluster: c} }
+func (c *simCluster) newReader(string, int64) snapshotReader { return &simReader{cluster: c} }
 
 func (c *simCluster) Raise(_ context.Context, p api.Problem) {
 	if c.alive() == nil {

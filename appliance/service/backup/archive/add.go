@@ -25,13 +25,23 @@ const (
 type Source struct {
 	Image                // without File
 	Base    *Image       // from BaseIndex.Find; nil for a full copy
-	Data    qcow2.Ranges // everything else reads as zeroes
+	Data    qcow2.Ranges // everything else reads as zeroes; see DataUnit
 	Changed qcow2.Ranges // since Base, including all beyond its end
 
 	Compress bool
 
 	// Read fills p, which has whole sectors. It is called concurrently.
 	Read func(p []byte, off int64) error
+}
+
+// DataUnit returns the most by which Add widens changes. An increment needs Data only in the units that have a change
+// or a resize.
+func (s *Source) DataUnit() int64 {
+	size := layout.Sectors(s.Size)
+	if s.Compress {
+		return qcow2.BestCluster(size, size+qcow2.ClusterSize(size))
+	}
+	return qcow2.ClusterSize(size)
 }
 
 // CheckBase returns why an image of that size cannot be an increment of base, or nil.
