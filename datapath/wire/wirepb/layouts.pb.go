@@ -2621,6 +2621,8 @@ func (x *ImageStat) GetExtents() int64 {
 
 type SpaceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	StepsOnly     bool                   `protobuf:"varint,1,opt,name=steps_only,json=stepsOnly,proto3" json:"steps_only,omitempty"`  // only steps is needed; otherwise that is 0
+	StepsOf       []uint64               `protobuf:"varint,2,rep,packed,name=steps_of,json=stepsOf,proto3" json:"steps_of,omitempty"` // the IDs of files; empty: the whole volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2653,6 +2655,20 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
 	return file_layouts_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *SpaceRequest) GetStepsOnly() bool {
+	if x != nil {
+		return x.StepsOnly
+	}
+	return false
+}
+
+func (x *SpaceRequest) GetStepsOf() []uint64 {
+	if x != nil {
+		return x.StepsOf
+	}
+	return nil
 }
 
 type SpaceReply struct {
@@ -2849,8 +2865,8 @@ type SnapshotsRequest struct {
 	// Older coordinators list all snapshots for these two, and none of them is unfinished.
 	AwaitOnly      bool `protobuf:"varint,2,opt,name=await_only,json=awaitOnly,proto3" json:"await_only,omitempty"` // list nothing, and end when the unfinished ones are finished
 	UnfinishedOnly bool `protobuf:"varint,3,opt,name=unfinished_only,json=unfinishedOnly,proto3" json:"unfinished_only,omitempty"`
-	// Without this, an exclusive from an earlier measurement is sent as unmeasured: older nodes delete by that figure.
-	AcceptsMeasured bool `protobuf:"varint,4,opt,name=accepts_measured,json=acceptsMeasured,proto3" json:"accepts_measured,omitempty"`
+	// Without this, all extents are read: older nodes delete snapshots and refuse moves by the figures.
+	AcceptsUnmeasured bool `protobuf:"varint,4,opt,name=accepts_unmeasured,json=acceptsUnmeasured,proto3" json:"accepts_unmeasured,omitempty"`
 	// Asks whether that snapshot has exclusive blocks. If it has, the answer is one entry with this name and path and
 	// with an exclusive above 0. Older coordinators list and measure all snapshots.
 	ExclusiveName []byte `protobuf:"bytes,5,opt,name=exclusive_name,json=exclusiveName,proto3" json:"exclusive_name,omitempty"`
@@ -2910,9 +2926,9 @@ func (x *SnapshotsRequest) GetUnfinishedOnly() bool {
 	return false
 }
 
-func (x *SnapshotsRequest) GetAcceptsMeasured() bool {
+func (x *SnapshotsRequest) GetAcceptsUnmeasured() bool {
 	if x != nil {
-		return x.AcceptsMeasured
+		return x.AcceptsUnmeasured
 	}
 	return false
 }
@@ -2977,21 +2993,22 @@ func (x *SnapshotPage) GetSnapshots() []*ImageSnapshot {
 
 // ImageSnapshot is one image of a snapshot.
 type ImageSnapshot struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Path          []byte                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Id            uint64                 `protobuf:"varint,3,opt,name=id,proto3" json:"id,omitempty"`
-	Set           uint64                 `protobuf:"varint,4,opt,name=set,proto3" json:"set,omitempty"`
-	Size          int64                  `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
-	Exclusive     int64                  `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
-	TakenNs       int64                  `protobuf:"varint,7,opt,name=taken_ns,json=takenNs,proto3" json:"taken_ns,omitempty"` // since 1970
-	HoldNs        int64                  `protobuf:"varint,8,opt,name=hold_ns,json=holdNs,proto3" json:"hold_ns,omitempty"`
-	Unfinished    bool                   `protobuf:"varint,9,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
-	Stalled       []byte                 `protobuf:"bytes,10,opt,name=stalled,proto3" json:"stalled,omitempty"`                          // why finishing fails
-	MeasuredNs    int64                  `protobuf:"varint,11,opt,name=measured_ns,json=measuredNs,proto3" json:"measured_ns,omitempty"` // since 1970, if exclusive is from an earlier measurement
-	Unmeasured    bool                   `protobuf:"varint,12,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                   // exclusive is the size, as an upper bound
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Name           []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Path           []byte                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Id             uint64                 `protobuf:"varint,3,opt,name=id,proto3" json:"id,omitempty"`
+	Set            uint64                 `protobuf:"varint,4,opt,name=set,proto3" json:"set,omitempty"`
+	Size           int64                  `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
+	Exclusive      int64                  `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
+	TakenNs        int64                  `protobuf:"varint,7,opt,name=taken_ns,json=takenNs,proto3" json:"taken_ns,omitempty"` // since 1970
+	HoldNs         int64                  `protobuf:"varint,8,opt,name=hold_ns,json=holdNs,proto3" json:"hold_ns,omitempty"`
+	Unfinished     bool                   `protobuf:"varint,9,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
+	Stalled        []byte                 `protobuf:"bytes,10,opt,name=stalled,proto3" json:"stalled,omitempty"`                                        // why finishing fails
+	LastMeasuredNs int64                  `protobuf:"varint,11,opt,name=last_measured_ns,json=lastMeasuredNs,proto3" json:"last_measured_ns,omitempty"` // since 1970; 0 if there is no last_exclusive
+	Unmeasured     bool                   `protobuf:"varint,12,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                                 // exclusive is the size, as an upper bound
+	LastExclusive  int64                  `protobuf:"varint,13,opt,name=last_exclusive,json=lastExclusive,proto3" json:"last_exclusive,omitempty"`      // of an unmeasured snapshot, from an earlier measurement
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ImageSnapshot) Reset() {
@@ -3094,9 +3111,9 @@ func (x *ImageSnapshot) GetStalled() []byte {
 	return nil
 }
 
-func (x *ImageSnapshot) GetMeasuredNs() int64 {
+func (x *ImageSnapshot) GetLastMeasuredNs() int64 {
 	if x != nil {
-		return x.MeasuredNs
+		return x.LastMeasuredNs
 	}
 	return 0
 }
@@ -3106,6 +3123,13 @@ func (x *ImageSnapshot) GetUnmeasured() bool {
 		return x.Unmeasured
 	}
 	return false
+}
+
+func (x *ImageSnapshot) GetLastExclusive() int64 {
+	if x != nil {
+		return x.LastExclusive
+	}
+	return 0
 }
 
 type DeleteSnapshotRequest struct {
@@ -4480,8 +4504,11 @@ const file_layouts_proto_rawDesc = "" +
 	"\x04used\x18\x04 \x01(\x03R\x04used\x12\x19\n" +
 	"\bmod_time\x18\x05 \x01(\x03R\amodTime\x12\x14\n" +
 	"\x05opens\x18\x06 \x01(\x03R\x05opens\x12\x18\n" +
-	"\aextents\x18\a \x01(\x03R\aextents\"\x0e\n" +
-	"\fSpaceRequest\"b\n" +
+	"\aextents\x18\a \x01(\x03R\aextents\"H\n" +
+	"\fSpaceRequest\x12\x1d\n" +
+	"\n" +
+	"steps_only\x18\x01 \x01(\bR\tstepsOnly\x12\x19\n" +
+	"\bsteps_of\x18\x02 \x03(\x04R\astepsOf\"b\n" +
 	"\n" +
 	"SpaceReply\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x12\n" +
@@ -4495,17 +4522,17 @@ const file_layouts_proto_rawDesc = "" +
 	"\x0ereport_instant\x18\x04 \x01(\bR\rreportInstant\"B\n" +
 	"\rSnapshotReply\x12\x17\n" +
 	"\ahold_ns\x18\x01 \x01(\x03R\x06holdNs\x12\x18\n" +
-	"\ainstant\x18\x02 \x01(\bR\ainstant\"\xf6\x01\n" +
+	"\ainstant\x18\x02 \x01(\bR\ainstant\"\xfa\x01\n" +
 	"\x10SnapshotsRequest\x12!\n" +
 	"\fentries_only\x18\x01 \x01(\bR\ventriesOnly\x12\x1d\n" +
 	"\n" +
 	"await_only\x18\x02 \x01(\bR\tawaitOnly\x12'\n" +
-	"\x0funfinished_only\x18\x03 \x01(\bR\x0eunfinishedOnly\x12)\n" +
-	"\x10accepts_measured\x18\x04 \x01(\bR\x0facceptsMeasured\x12%\n" +
+	"\x0funfinished_only\x18\x03 \x01(\bR\x0eunfinishedOnly\x12-\n" +
+	"\x12accepts_unmeasured\x18\x04 \x01(\bR\x11acceptsUnmeasured\x12%\n" +
 	"\x0eexclusive_name\x18\x05 \x01(\fR\rexclusiveName\x12%\n" +
 	"\x0eexclusive_path\x18\x06 \x01(\fR\rexclusivePath\"J\n" +
 	"\fSnapshotPage\x12:\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xba\x02\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xea\x02\n" +
 	"\rImageSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x0e\n" +
@@ -4519,12 +4546,12 @@ const file_layouts_proto_rawDesc = "" +
 	"unfinished\x18\t \x01(\bR\n" +
 	"unfinished\x12\x18\n" +
 	"\astalled\x18\n" +
-	" \x01(\fR\astalled\x12\x1f\n" +
-	"\vmeasured_ns\x18\v \x01(\x03R\n" +
-	"measuredNs\x12\x1e\n" +
+	" \x01(\fR\astalled\x12(\n" +
+	"\x10last_measured_ns\x18\v \x01(\x03R\x0elastMeasuredNs\x12\x1e\n" +
 	"\n" +
 	"unmeasured\x18\f \x01(\bR\n" +
-	"unmeasured\"h\n" +
+	"unmeasured\x12%\n" +
+	"\x0elast_exclusive\x18\r \x01(\x03R\rlastExclusive\"h\n" +
 	"\x15DeleteSnapshotRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
