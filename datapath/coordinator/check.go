@@ -16,8 +16,11 @@ func (c *Coordinator) EstimateCheck(ctx context.Context) (e filesystem.CheckEsti
 	return e, err
 }
 
-// Scrub checks the file system while it is in use, and fails when the term ends. It returns filesystem.ErrUnsupported if
-// the kernel has no online scrub.
+// PlanScrub returns nil if Scrub is expected to check everything. It waits for no extent map.
+func (c *Coordinator) PlanScrub(ctx context.Context) error { return c.inspect(ctx, c.fs.PlanScrub) }
+
+// Scrub checks the file system while it is in use, and fails when the term ends. After an error, r has the findings so
+// far. It returns filesystem.ErrUnsupported if the kernel or the file system does not allow an online check.
 func (c *Coordinator) Scrub(ctx context.Context, progress filesystem.ProgressFunc) (r filesystem.ScrubResult, err error) {
 	err = c.inspect(ctx, func(ctx context.Context) (err error) {
 		r, err = c.fs.Scrub(ctx, progress)

@@ -49,7 +49,7 @@ func (m *Mount) EstimateCheck(ctx context.Context) (e CheckEstimate, err error) 
 		if err != nil {
 			return e, err
 		}
-		extents, err := s.extentsOf(chunk)
+		extents, _, err := s.extentsOf(chunk)
 		if err != nil {
 			return e, err
 		}

@@ -1,9 +1,11 @@
 package filesystem
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 	"unsafe"
 
@@ -13,7 +15,8 @@ import (
 // ScrubLockLimit bounds the estimated time for which Scrub locks one file or one allocation group.
 //
 // The kernel checks one structure in one call. For a file it holds the inode's locks exclusively, and reads the whole
-// extent map. For an allocation group it holds the group's headers, and reads all its trees. I/O through the mount waits
+// extent map. To check the inode record, it walks the map again while it also holds the headers of the inode's allocation
+// group. For an allocation group it holds the group's headers, and reads all its trees. I/O through the mount waits
 // for these locks, and an unmount waits for the call. Killing a child process would not reliably end the call: the kernel
 // ignores signals while it reads a map, and can miss them while it cross-references the extents. So Scrub does not begin
 // a call whose estimate exceeds this limit, which is about half of the time that a handover may take.
@@ -23,15 +26,16 @@ const ScrubLockLimit = 8 * time.Second
 const (
 	scrubTimePerExtent    = 5 * time.Microsecond
 	scrubTimePerTreeBlock = time.Millisecond
-	scrubTimePerChunk     = time.Millisecond
 )
+
+// largeFileReads is the number of reads from which a file's estimate uses a new sample of the disk's latency.
+const largeFileReads = 128
 
 // ScrubResult is the result of an online check. The file system passed only if it is not Damaged and Unchecked is empty.
 type ScrubResult struct {
 	Findings
 
 	Unchecked   Findings      // what was left out or could not be checked; its Damaged is unused
-	LinkCounts  bool          // the kernel can check link counts
 	LongestCall time.Duration // no file or allocation group was locked for longer
 }
 
@@ -42,11 +46,11 @@ type scrubKind struct {
 }
 
 // The kinds in use. FSCOUNTERS is not among them, because the kernel freezes the file system to confirm a mismatch,
-// and concurrent writes cause mismatches. Volumes use neither quotas nor a realtime section.
+// and concurrent writes cause mismatches. NLINKS is not, because its duration has no bound: the kernel retries a busy inode
+// for 30 s, and waits for the removal of deleted files. Volumes use neither quotas nor a realtime section.
 var (
-	scrubProbe      = scrubKind{0, "probe"}
-	scrubLinkCounts = scrubKind{26, "link counts"}
-	scrubInode      = scrubKind{11, "inode record"}
+	scrubProbe = scrubKind{0, "probe"}
+	scrubInode = scrubKind{11, "inode record"}
 
 	scrubGroupKinds = []scrubKind{
 		{1, "superblock"},
@@ -61,9 +65,9 @@ var (
 		{10, "reference counts"},
 	}
 	scrubFileKinds = []scrubKind{
-		scrubInode,
 		{12, "extent map"},
 		{13, "extent map of the attributes"},
+		scrubInode, // after the maps, so that it does not read them from the disk while it locks an allocation group
 		{14, "copy-on-write map"},
 		{15, "directory"},
 		{16, "extended attributes"},
@@ -101,6 +105,8 @@ const (
 	iocScrub    = 0xc040583c // XFS_IOC_SCRUB_METADATA
 	iocBulkStat = 0x8040587f // XFS_IOC_BULKSTAT
 
+	geometryReverseMappings = 1 << 19 // XFS_FSOP_GEOM_FLAGS_RMAPBT
+
 	scrubCorrupt, scrubCrossCheckFailed, scrubInconsistent, scrubIncomplete = 1 << 1, 1 << 3, 1 << 4, 1 << 5
 )
 
@@ -120,11 +126,68 @@ func (m *Mount) CanScrub() bool {
 	return m.fs == XFS && m.rootIoctl(iocScrub, unsafe.Pointer(&scrubRequest{kind: scrubProbe.code})) == nil
 }
 
-// Scrub checks the mounted file system with XFS's online scrub, and changes nothing. After an error, such as
-// the end of ctx, the result is void.
+// newScrubber returns ErrUnsupported for a file system with reverse mappings. The kernel would cross-reference these
+// trees too, which the estimates of the locks do not cover.
+func (m *Mount) newScrubber(lockLimit time.Duration) (*scrubber, error) {
+	survey, err := m.newXFSSurvey()
+	if err != nil {
+		return nil, err
+	}
+	if survey.geometry.flags&geometryReverseMappings != 0 {
+		return nil, fmt.Errorf("online check: %w with reverse mappings", ErrUnsupported)
+	}
+	return &scrubber{xfsSurvey: survey, lockLimit: lockLimit}, nil
+}
+
+// PlanScrub returns nil if Scrub is expected to check everything. It returns ErrUnsupported if Scrub would, and otherwise
+// an error that names what Scrub would leave out. PlanScrub reads no extent map and locks no inode.
+func (m *Mount) PlanScrub(ctx context.Context) error {
+	if !m.CanScrub() {
+		return fmt.Errorf("online check: %w", ErrUnsupported)
+	}
+	return m.planScrub(ctx, ScrubLockLimit)
+}
+
+func (m *Mount) planScrub(ctx context.Context, lockLimit time.Duration) error {
+	s, err := m.newScrubber(lockLimit)
+	if err != nil {
+		return err
+	}
+	treeBlocks, err := s.surveyGroups(ctx)
+	if err != nil {
+		return err
+	}
+	var largest int64
+	for chunk, err := range s.chunks() {
+		if isDamage(err) {
+			break // Scrub reports it
+		}
+		if err := cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
+		_, inChunk, err := s.extentsOf(chunk)
+		if err != nil {
+			return err
+		}
+		largest = max(largest, inChunk)
+	}
+	if s.fits("an allocation group", s.groupLockTime(slices.Max(treeBlocks))) {
+		lockTime, err := s.fileLockTime(ctx, largest)
+		if err != nil || s.fits(fmt.Sprintf("a file with %d extents", largest), lockTime) {
+			return err
+		}
+	}
+	return errors.New(s.result.Unchecked.Lines[0])
+}
+
+func isDamage(err error) bool { return errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) }
+
+// Scrub checks the mounted file system with XFS's online scrub, and changes nothing. After an error, such as the end of
+// ctx, the result has only the findings so far. These can also stem from a failed disk, because the kernel reports a
+// failed read as corruption.
 //
-// Scrub finds less than Check. Unless the file system has reverse mappings, which Format does not enable, it cannot
-// verify reference counts, or find blocks that have two owners. It skips the primary superblock and the summary
+// Scrub finds less than Check. It supports only file systems without reverse mappings, where the kernel cannot verify
+// reference counts, or find blocks that have two owners. It skips link counts, the primary superblock and the summary
 // counters, and checks metadata that the kernel has cached without reading it again.
 func (m *Mount) Scrub(ctx context.Context, progress ProgressFunc) (ScrubResult, error) {
 	return m.scrub(ctx, ScrubLockLimit, progress)
@@ -134,76 +197,105 @@ func (m *Mount) scrub(ctx context.Context, lockLimit time.Duration, progress Pro
 	if !m.CanScrub() {
 		return ScrubResult{}, fmt.Errorf("online check: %w", ErrUnsupported)
 	}
-	survey, err := m.newXFSSurvey()
+	s, err := m.newScrubber(lockLimit)
 	if err != nil {
 		return ScrubResult{}, err
 	}
-	s := &scrubber{xfsSurvey: survey, lockLimit: lockLimit}
-	progress("allocation groups")
-	if err := s.checkGroups(ctx); err != nil {
-		return ScrubResult{}, err
-	}
-	progress("files")
-	chunks, err := s.checkFiles(ctx)
-	if err != nil {
-		return ScrubResult{}, err
-	}
-	progress("link counts")
-	if err := s.checkLinkCounts(ctx, chunks); err != nil {
-		return ScrubResult{}, err
-	}
-	// The kernel reports a failed read as corruption, so findings count only if the mount and the device still work.
-	if _, err := s.check(ctx, &scrubSubject{name: "file system"}, scrubProbe); err != nil {
-		return ScrubResult{}, err
-	}
-	return s.result, probeEnds(m.dev, m.Size())
+	err = s.run(ctx, progress)
+	return s.result, err
 }
 
-func (s *scrubber) checkGroups(ctx context.Context) (err error) {
-	treeBlocks := make([]int64, s.geometry.groups)
+func (s *scrubber) run(ctx context.Context, progress ProgressFunc) error {
+	progress("allocation groups")
+	if err := s.checkGroups(ctx); err != nil {
+		return err
+	}
+	progress("files")
+	if err := s.checkFiles(ctx); err != nil {
+		return err
+	}
+	// The result is final only if the mount and the device still work.
+	if err := s.check(ctx, &scrubSubject{name: "file system"}, scrubProbe); err != nil {
+		return err
+	}
+	return probeEnds(s.m.dev, s.m.Size())
+}
+
+// surveyGroups returns the number of tree blocks in each allocation group, and sets s.latency.
+func (s *scrubber) surveyGroups(ctx context.Context) (treeBlocks []int64, err error) {
+	treeBlocks = make([]int64, s.geometry.groups)
 	for group := range s.geometry.groups {
 		if err := ctx.Err(); err != nil {
-			return err
+			return nil, err
 		}
 		if treeBlocks[group], err = s.treeBlocksOf(group); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	if s.latency, err = s.readLatency(ctx); err != nil {
+	s.latency, err = s.readLatency(ctx)
+	return treeBlocks, err
+}
+
+func (s *scrubber) groupLockTime(treeBlocks int64) time.Duration {
+	return times(treeBlocks, s.latency+scrubTimePerTreeBlock)
+}
+
+// fileLockTime estimates the longest call for a file. The disk may have become slower since the scrub began, so it
+// samples the latency again for a large file.
+func (s *scrubber) fileLockTime(ctx context.Context, extents int64) (time.Duration, error) {
+	reads := s.mapBlocks(extents) + min(extents, s.unreadTreeBlocks)
+	latency := s.latency
+	if reads >= largeFileReads {
+		s.reads = nil
+		for sample := range uint32(latencySamples) {
+			if _, err := s.treeBlocksOf(sample % s.geometry.groups); err != nil {
+				return 0, err
+			}
+		}
+		current, err := s.readLatency(ctx)
+		if err != nil {
+			return 0, err
+		}
+		latency = max(latency, current)
+	}
+	return times(reads, latency) + times(extents, scrubTimePerExtent), nil
+}
+
+func (s *scrubber) checkGroups(ctx context.Context) error {
+	treeBlocks, err := s.surveyGroups(ctx)
+	if err != nil {
 		return err
 	}
 	for group, blocks := range treeBlocks {
 		subject := &scrubSubject{name: fmt.Sprint("allocation group ", group), request: scrubRequest{group: uint32(group)}}
-		if !s.fits(subject.name, times(blocks, s.latency+scrubTimePerTreeBlock)) {
+		if !s.fits(subject.name, s.groupLockTime(blocks)) {
 			s.unreadTreeBlocks += blocks
 			continue
 		}
-		if _, err := s.check(ctx, subject, scrubGroupKinds...); err != nil {
+		if err := s.check(ctx, subject, scrubGroupKinds...); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// checkFiles checks each inode, and returns the number of their chunks.
-func (s *scrubber) checkFiles(ctx context.Context) (chunks int64, err error) {
+func (s *scrubber) checkFiles(ctx context.Context) error {
 	for chunk, err := range s.chunks() {
-		if errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
+		if isDamage(err) {
 			s.damaged("the inodes cannot be listed: an inode tree is damaged")
 			s.result.Unchecked.add("the remaining files")
 			break
 		}
 		if err != nil {
-			return chunks, err
+			return err
 		}
-		chunks++
 		for inode := range chunk.inodes {
 			if err := s.checkFile(ctx, inode); err != nil {
-				return chunks, err
+				return err
 			}
 		}
 	}
-	return chunks, nil
+	return nil
 }
 
 func (s *scrubber) checkFile(ctx context.Context, inode uint64) error {
@@ -218,30 +310,18 @@ func (s *scrubber) checkFile(ctx context.Context, inode uint64) error {
 	if err := s.m.rootIoctl(iocBulkStat, unsafe.Pointer(&page)); err != nil {
 		// The generation is unknown, but the kernel needs none to report an inode that it cannot load.
 		s.result.Unchecked.add(fmt.Sprintf("%s: %v", subject.name, err))
-		_, err := s.check(ctx, subject, scrubInode)
-		return err
+		return s.check(ctx, subject, scrubInode)
 	}
 	if page.returned == 0 || page.stat.inode != inode {
 		return nil // deleted meanwhile, or internal to XFS
 	}
 	extents := int64(page.stat.extents)
-	reads := s.mapBlocks(extents) + min(extents, s.unreadTreeBlocks)
 	subject.request.generation = page.stat.generation
-	lockTime := times(reads, s.latency) + times(extents, scrubTimePerExtent)
-	if !s.fits(fmt.Sprintf("%s, with %d extents,", subject.name, extents), lockTime) {
-		return nil
+	lockTime, err := s.fileLockTime(ctx, extents)
+	if err != nil || !s.fits(fmt.Sprintf("%s, with %d extents,", subject.name, extents), lockTime) {
+		return err
 	}
-	_, err := s.check(ctx, subject, scrubFileKinds...)
-	return err
-}
-
-// checkLinkCounts makes one call that visits all inodes. It locks each only briefly, but an unmount waits for the call.
-func (s *scrubber) checkLinkCounts(ctx context.Context, chunks int64) (err error) {
-	const readsPerChunk = 2
-	if s.fits("the file system, for its link counts,", times(chunks, readsPerChunk*s.latency+scrubTimePerChunk)) {
-		s.result.LinkCounts, err = s.check(ctx, &scrubSubject{name: "file system"}, scrubLinkCounts)
-	}
-	return err
+	return s.check(ctx, subject, scrubFileKinds...)
 }
 
 // fits reports whether a call of that duration is allowed. If not, it records the subject as unchecked.
@@ -252,12 +332,11 @@ func (s *scrubber) fits(subject string, estimate time.Duration) bool {
 	return estimate <= s.lockLimit
 }
 
-// check runs some kinds of check on one subject, and records what they find. exists is false if the kernel knew none
-// of the kinds for that subject.
-func (s *scrubber) check(ctx context.Context, subject *scrubSubject, kinds ...scrubKind) (exists bool, err error) {
+// check runs some kinds of check on one subject, and records what they find. It skips the kinds that do not apply.
+func (s *scrubber) check(ctx context.Context, subject *scrubSubject, kinds ...scrubKind) error {
 	for _, kind := range kinds {
 		if err := ctx.Err(); err != nil {
-			return exists, err
+			return err
 		}
 		request := subject.request
 		request.kind = kind.code
@@ -265,14 +344,13 @@ func (s *scrubber) check(ctx context.Context, subject *scrubSubject, kinds ...sc
 		err := s.m.rootIoctl(iocScrub, unsafe.Pointer(&request))
 		s.result.LongestCall = max(s.result.LongestCall, time.Since(began))
 		if errors.Is(err, unix.ESHUTDOWN) {
-			return exists, fmt.Errorf("check %s: the file system has shut down: %w", subject.name, err)
+			return fmt.Errorf("check %s: the file system has shut down: %w", subject.name, err)
 		}
 		if !errors.Is(err, unix.ENOENT) {
-			exists = true
 			s.record(subject.name+": "+kind.name, request.flags, err)
 		}
 	}
-	return exists, nil
+	return nil
 }
 
 // record classifies the outcome of one call. The flags for metadata that is only suboptimal or unusual do not count.

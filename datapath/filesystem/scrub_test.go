@@ -3,11 +3,16 @@ package filesystem
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/device"
+	"lunar/datapath/device/loopdev"
 )
 
 // newScrubbableVolume skips the test unless the kernel has online scrub. The suite `repair` provides such a kernel.
@@ -37,6 +42,7 @@ func hasLine(f Findings, words string) bool {
 func TestScrubOfSoundVolume(t *testing.T) {
 	m := newScrubbableVolume(t, scrubbedSize).mount()
 	r, err := m.scrub(t.Context(), noLockLimit, func(string) {})
+	check(t, m.PlanScrub(t.Context()))
 	if err != nil || r.Damaged || len(r.Unchecked.Lines) > 0 || r.LongestCall == 0 {
 		t.Errorf("%+v, %v", r, err)
 	}
@@ -52,7 +58,6 @@ func TestScrubFindsDamage(t *testing.T) {
 		"free inode count": {[]string{"agi 3", "write -d freecount 3"}, "allocation group 3: inode header"},
 		"inode checksum":   {[]string{"path /folder/small", "write -c core.size 1"}, "inode record: damaged"},
 		"block of a map":   {[]string{"path /aged", "addr u3.bmbt.ptrs[1]", "addr ptrs[9]", "write -c owner 1"}, "extent map: damaged"},
-		"link count":       {[]string{"path /folder/small", "write -d core.nlinkv2 5"}, "link counts"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := newScrubbableVolume(t, scrubbedSize)
@@ -62,9 +67,6 @@ func TestScrubFindsDamage(t *testing.T) {
 			}
 			r, err := v.mount().scrub(t.Context(), noLockLimit, func(string) {})
 			t.Logf("%+v", r)
-			if err == nil && row.finding == "link counts" && !r.LinkCounts {
-				t.Skip("this kernel cannot scrub link counts")
-			}
 			if err != nil || !r.Damaged || !hasLine(r.Findings, row.finding) {
 				t.Errorf("want %q: %v", row.finding, err)
 			}
@@ -99,10 +101,64 @@ func TestScrubLeavesOutLargeFile(t *testing.T) {
 	}
 }
 
-// A scrub that is stopped, or whose file system shuts down, has no result.
+// The plan finds a file that would be locked for too long, without reading its map. Only for a large file is the
+// latency sampled again.
+func TestScrubPlan(t *testing.T) {
+	v := newScratchAgedVolume(t, agedSize)
+	m := v.mount()
+	check(t, m.planScrub(t.Context(), noLockLimit))
+	before := v.reads()
+	err := m.planScrub(t.Context(), times(v.extents, scrubTimePerExtent)-time.Nanosecond)
+	if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("a file with %d extents would be locked", v.extents)) {
+		t.Errorf("the plan: %v", err)
+	}
+	if reads := v.reads() - before; reads >= v.extents/225 {
+		t.Errorf("%d reads", reads)
+	}
+	s, err := m.newScrubber(noLockLimit) // its latency is 0
+	check(t, err)
+	for extents, wantSample := range map[int64]bool{v.extents: true, v.extents / 10: false} {
+		lockTime, err := s.fileLockTime(t.Context(), extents)
+		if sampled := lockTime > times(extents, scrubTimePerExtent); err != nil || sampled != wantSample {
+			t.Errorf("%d extents: %v, %v", extents, lockTime, err)
+		}
+	}
+}
+
+func TestScrubRefusesReverseMappings(t *testing.T) {
+	path := loopdev.Scratch(t, 400<<20, loopdev.Options{}).Path
+	check(t, exec.CommandContext(t.Context(), "mkfs.xfs", "-q", "-m", "reflink=1,rmapbt=1", path).Run())
+	dev, err := device.Open(path)
+	check(t, err)
+	t.Cleanup(func() { check(t, dev.Close()) })
+	m := (&agedVolume{t: t, dev: dev}).mount()
+	if err := m.planScrub(t.Context(), noLockLimit); !errors.Is(err, ErrUnsupported) {
+		t.Errorf("the plan: %v", err)
+	}
+	if _, err := m.Scrub(t.Context(), func(string) {}); !errors.Is(err, ErrUnsupported) {
+		t.Errorf("the scrub: %v", err)
+	}
+}
+
+func TestScrubKeepsFindingsAfterShutdown(t *testing.T) {
+	v := newScrubbableVolume(t, scrubbedSize)
+	v.damage("agi 3", "write -d freecount 3")
+	m := v.mount()
+	r, err := m.scrub(t.Context(), noLockLimit, func(step string) {
+		if step == "files" {
+			check(t, m.Shutdown())
+		}
+	})
+	if err == nil || !r.Damaged || !hasLine(r.Findings, "allocation group 3: inode header") {
+		t.Errorf("%+v, %v", r, err)
+	}
+	check(t, m.Unmount(t.Context(), true))
+}
+
+// A scrub that is stopped, or whose file system shuts down, fails, and does not report that as damage.
 func TestScrubFailsIfInterrupted(t *testing.T) {
 	v := newScrubbableVolume(t, scrubbedSize)
-	for _, step := range []string{"allocation groups", "files", "link counts"} {
+	for _, step := range []string{"allocation groups", "files"} {
 		m := v.mount()
 		ctx, cancel := context.WithCancel(t.Context())
 		_, err := m.Scrub(ctx, func(now string) {

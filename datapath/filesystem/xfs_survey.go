@@ -114,20 +114,22 @@ func (s *xfsSurvey) groupOffset(group uint64) int64 {
 	return int64(group) * int64(s.geometry.groupBlocks) * int64(s.geometry.blockSize)
 }
 
-// extentsOf returns the number of extents in all files of a chunk.
-func (s *xfsSurvey) extentsOf(chunk inodeChunk) (extents int64, err error) {
+// extentsOf returns the number of extents in all files of a chunk, and in the file that has the most.
+func (s *xfsSurvey) extentsOf(chunk inodeChunk) (all, largest int64, err error) {
 	g := &s.geometry
 	size := uint64(g.inodeSize)
 	groupShift := bits.Len32(g.groupBlocks-1) + bits.TrailingZeros32(g.blockSize/g.inodeSize)
 	off := s.groupOffset(chunk.first>>groupShift) + int64(chunk.first&(1<<groupShift-1)*size)
 	p, err := s.read(off, inodesPerChunk*int(size))
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	for inode := range chunk.inodes {
-		extents += parseInodeExtents(p[(inode-chunk.first)*size:][:size], uint64(g.blocks))
+		extents := parseInodeExtents(p[(inode-chunk.first)*size:][:size], uint64(g.blocks))
+		all += extents
+		largest = max(largest, extents)
 	}
-	return extents, nil
+	return all, largest, nil
 }
 
 // treeBlocksOf returns the number of blocks in an allocation group's trees of free space, owners and reference counts.
