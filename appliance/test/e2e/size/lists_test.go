@@ -1,6 +1,7 @@
 package size
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,8 @@ import (
 const (
 	listBar   = time.Second
 	listLimit = 5 * time.Second // a call is abandoned then, and counts with this duration
+
+	extentsPerBlock = 251 // the most that a block of an extent map holds
 )
 
 // listPaths returns the calls behind lunarctl's lists, its status, and the pages of the console.
@@ -48,7 +51,17 @@ func TestListsAndExtentCount(t *testing.T) {
 		s.check(s.Move(s.ctx, coordinator)) // the new coordinator has no map in memory
 
 		cold, warm := slowestCalls{}, slowestCalls{}
-		waited := s.repeatUntilExtentMap(h, func() { cold.measure(s, im, follower, coordinator) })
+		var firstPass time.Duration
+		began := time.Now()
+		waited := s.repeatUntilExtentMap(h, func() {
+			cold.measure(s, im, follower, coordinator)
+			firstPass = cmp.Or(firstPass, time.Since(began))
+		})
+		// A small map is read before a pass ends. A large map must outlast the pass by the bar, or a call that waits for
+		// the map could go unnoticed.
+		if isLarge := time.Duration(im.extents/extentsPerBlock)*s.latency > 2*listLimit; isLarge && waited < firstPass+listBar {
+			t.Errorf("the map was cold for only %v, and the first pass took %v", waited, firstPass)
+		}
 		cold.judge(t, fmt.Sprintf("while the map is read, for %v", waited.Round(time.Millisecond)))
 		warm.measure(s, im, follower, coordinator)
 		warm.judge(t, "after the map is read")

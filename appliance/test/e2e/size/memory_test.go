@@ -5,16 +5,18 @@ import (
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/load"
 )
 
 const memoryLimit = 256 * mib
 
-// A node gets the layout of each GiB of an image, and two snapshots are compared. The peak of each lunard's resident
-// memory, which includes uncollected garbage, stays within the limit above its memory without images.
+// A node gets the layout of each GiB of an image, and equal and different snapshots are compared. The peak of each lunard's
+// resident memory, which includes uncollected garbage, stays within the limit above its memory without images.
 func TestMemoryForLayoutsAndDiffs(t *testing.T) {
 	s := newSite(t)
+	s.withContiguousSnapshot = true
 	idle := map[*lab.ClusterNode]int64{}
 	for _, n := range s.Nodes {
 		resident, _, err := n.DaemonMemory(s.ctx)
@@ -45,6 +47,12 @@ func TestMemoryForLayoutsAndDiffs(t *testing.T) {
 			t.Errorf("two equal snapshots differ in %d bytes", diff.Bytes)
 		}
 		judge(t, fmt.Sprintf("a diff of %v", time.Since(began).Round(time.Millisecond)))
+		diff, err = n.API.Diff(s.ctx, im.contiguous, im.snapshots[0])
+		s.check(err)
+		if diff.Bytes < im.size/2 {
+			t.Errorf("a shuffled snapshot differs from a contiguous snapshot in only %d of %d bytes", diff.Bytes, im.size)
+		}
+		judge(t, "a diff of snapshots that differ in "+api.RoundSize(diff.Bytes))
 	})
 }
 

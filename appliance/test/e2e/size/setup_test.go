@@ -50,6 +50,8 @@ type site struct {
 	largeSize  int64
 	extentSize int64 // of both images
 	sessions   uint32
+
+	withContiguousSnapshot bool // each image also gets image.contiguous
 }
 
 // image is a fully written image whose extents are scattered. It reads as zeroes.
@@ -58,6 +60,8 @@ type image struct {
 	size      int64
 	extents   int
 	snapshots []string // as VOLUME/PATH@NAME; they share all extents with the image
+
+	contiguous string // a snapshot with the same blocks in their original order, so it differs almost everywhere
 }
 
 func (im *image) name() string   { return lab.ClusterVolume + "/" + im.path }
@@ -145,6 +149,12 @@ func (s *site) createAged(im *image, snapshots int) {
 		s.check(err)
 		im.snapshots = append(im.snapshots, im.name()+"@"+name)
 		paths = append(paths, ".lunar/snapshots/"+name+"/"+im.path)
+	}
+	if s.withContiguousSnapshot {
+		name := im.path + "-contiguous"
+		_, err := client.CreateSnapshot(s.ctx, api.CreateSnapshot{Images: []string{im.name()}, Name: name, Wait: true})
+		s.check(err)
+		im.contiguous = im.name() + "@" + name
 	}
 	s.whileUnmounted(func(d *agedxfs.Disk) (err error) {
 		im.extents, err = d.Scatter(s.ctx, "pool", s.extentSize, paths...)
