@@ -73,7 +73,7 @@ const (
 	FeatureReplicaGuard = "replica-guard"
 	// FeatureSnapshotMeasure means the route of MeasureSnapshots, and lists that do not measure large snapshots.
 	FeatureSnapshotMeasure = "snapshot-measure"
-	// FeatureOnlineCheck means Repair.Offline, and Estimate and Online of RepairResult.
+	// FeatureOnlineCheck means Repair.Online, and Estimate and Online of RepairResult.
 	FeatureOnlineCheck = "online-check"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
@@ -110,7 +110,7 @@ var abilities = map[string]string{
 	FeatureBackupPrune:        "prune or delete restore points, or take a folder over",
 	FeatureVolumeReplace:      "follow a volume to another disk",
 	FeatureFencingChange:      "change the fencing of a volume in use",
-	FeatureOnlineCheck:        "choose between an online and an offline check",
+	FeatureOnlineCheck:        "check a volume online",
 	FeatureAllocationUnit:     "write in allocation units, or defragment shared blocks",
 	FeatureInstantSnapshots:   "finish a snapshot in the background",
 	FeatureAttachments:        "attach hosts to an image",

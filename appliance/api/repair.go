@@ -24,9 +24,9 @@ type Repair struct {
 
 	Bandwidth int64 `json:"bandwidth,omitempty"` // most bytes per second of Defragment and Trim; 0: no limit
 
-	// Offline makes CheckOnly unmount the volume even if the kernel can check it online. Wait does so too. Offline needs
-	// the feature online-check.
-	Offline bool `json:"offline,omitempty"`
+	// Online lets CheckOnly leave the volume mounted, which finds less. The check is offline if it cannot be completed
+	// online. Online needs the feature online-check.
+	Online bool `json:"online,omitempty"`
 }
 
 // RepairStep is a line of a repair's progress; the last one has Result or Error.

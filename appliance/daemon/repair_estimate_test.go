@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os/exec"
 	"slices"
+	"strings"
 	"testing"
 
 	"lunar/appliance/api"
@@ -26,7 +27,7 @@ func TestRepairIsRefusedBeforeLongPause(t *testing.T) {
 	b.createThick()
 	_, err := b.client.CreateImage(b.ctx, api.CreateImage{Image: "Volume1/damaged.img", Size: 1 << 20})
 	must(t, err)
-	out, err := b.repair(api.Repair{CheckOnly: true, Offline: true})
+	out, err := b.repair(api.Repair{CheckOnly: true})
 	must(t, err)
 	if e := out.Estimate; e == nil || e.ReadLatencyNS <= 0 || e.CheckNS <= 0 || e.RepairNS <= e.CheckNS {
 		t.Errorf("the estimate of a sound volume: %+v", e)
@@ -36,9 +37,12 @@ func TestRepairIsRefusedBeforeLongPause(t *testing.T) {
 	b.start()
 	b.checkThick()
 	term := b.currentTerm()
-	for _, request := range []api.Repair{{}, {CheckOnly: true, Offline: true}} {
+	for _, request := range []api.Repair{{}, {CheckOnly: true}, {CheckOnly: true, Online: true}} {
 		_, err = b.repair(request)
 		apitest.WantRefusal(t, err, api.Refused, "would pause I/O for about", "the limit is 40s", "--wait")
+		if refusal := new(api.Error); errors.As(err, &refusal) && strings.Contains(refusal.Hint, "online") {
+			t.Errorf("the hint suggests an online check that would not fit: %s", refusal.Hint)
+		}
 	}
 	if term == nil || b.currentTerm() != term {
 		t.Error("the volume was unmounted for a check that was refused")
@@ -67,7 +71,7 @@ func TestRepairWithoutEstimate(t *testing.T) {
 	must(t, exec.CommandContext(b.ctx, "xfs_repair", "-n", b.device).Run())
 }
 
-// --check-only scrubs the mounted volume, and finds damage. --offline and --wait still unmount it. The suite `repair`
+// An online check scrubs the mounted volume, and finds damage. Other requests still unmount it. The suite `repair`
 // provides a kernel for this test.
 func TestOnlineCheck(t *testing.T) {
 	b := newRepairFixture(t, "xfs")
@@ -76,12 +80,12 @@ func TestOnlineCheck(t *testing.T) {
 	if _, err := term.Scrub(b.ctx, func(string) {}); errors.Is(err, filesystem.ErrUnsupported) {
 		t.Skip("this kernel lacks CONFIG_XFS_ONLINE_SCRUB")
 	}
-	out, err := b.repair(api.Repair{CheckOnly: true})
+	out, err := b.repair(api.Repair{CheckOnly: true, Online: true})
 	must(t, err)
 	if !out.Checked || out.Damaged || out.Online == nil || out.WaitedNS != 0 || out.RedirectedNS != 0 || b.currentTerm() != term {
 		t.Errorf("a sound volume: %+v", out)
 	}
-	for _, request := range []api.Repair{{CheckOnly: true, Offline: true}, {CheckOnly: true, Wait: true}} {
+	for _, request := range []api.Repair{{CheckOnly: true}, {CheckOnly: true, Wait: true}} {
 		if out, err = b.repair(request); err != nil || !out.Checked || out.Online != nil || out.WaitedNS == 0 {
 			t.Errorf("%+v: %+v, %v", request, out, err)
 		}
@@ -90,7 +94,7 @@ func TestOnlineCheck(t *testing.T) {
 	damage(t, b.device, "agi 3", "write -d freecount 3")
 	b.start()
 	b.checkThick()
-	out, err = b.repair(api.Repair{CheckOnly: true})
+	out, err = b.repair(api.Repair{CheckOnly: true, Online: true})
 	if must(t, err); !out.Damaged || out.Repaired || out.Online == nil || len(out.Findings) == 0 {
 		t.Errorf("a damaged volume: %+v", out)
 	}

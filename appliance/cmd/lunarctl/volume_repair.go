@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,10 +16,11 @@ import (
 
 func (c volumeCommands) repairCommand() *cobra.Command {
 	var r api.Repair
+	var offline bool
 	cmd := c.verb("repair VOLUME [--check-only [--offline]|--no-check] [--defragment VOLUME/PATH]... [--unshare] "+
 		"[--trim] [--bandwidth B] [--wait] [--force]",
 		"Check a volume, and repair it when needed; I/O waits and does not fail", 1,
-		func(ctx context.Context, args []string) error { return c.repair(ctx, args[0], r) })
+		func(ctx context.Context, args []string) error { return c.repair(ctx, args[0], r, offline) })
 	cmd.Long = `Check a volume's file system, and repair it when that finds damage. The coordinator does it.
 
 All nodes' I/O is redirected meanwhile, with the reason Maintenance. Then the volume is unmounted, checked, repaired,
@@ -28,14 +30,15 @@ also gives up a check that reaches the limit, and does not begin a repair that w
 is ended in any case: by this node, or by the next coordinator.
 
 If the coordinator's kernel has XFS online scrub, --check-only leaves the volume mounted and locks only one file or
-allocation group at a time. This online check finds less. --offline or --wait selects the full check.
+allocation group at a time. This online check finds less. If it cannot cover the whole volume, the offline check runs
+instead. --offline or --wait always selects the offline check.
 
 --defragment joins the extents of an image while it is in use; give it once for each image. With --unshare it also
 copies crowded regions that snapshots or clones share, which takes space. --trim tells the device which blocks the file
 system does not use. None of them redirects I/O.`
 	f := cmd.Flags()
 	f.BoolVar(&r.CheckOnly, "check-only", false, "look for damage and change nothing")
-	f.BoolVar(&r.Offline, "offline", false, "unmount for --check-only even if the kernel can check online; finds more")
+	f.BoolVar(&offline, "offline", false, "unmount for --check-only even if the kernel can check online; finds more")
 	f.BoolVar(&r.NoCheck, "no-check", false, "leave the check out: the volume stays mounted")
 	f.StringArrayVar(&r.Defragment, "defragment", nil, "join the extents of this image, VOLUME/PATH")
 	f.BoolVar(&r.Unshare, "unshare", false, "defragment shared blocks too; it stops at 5 % of free space")
@@ -46,14 +49,16 @@ system does not use. None of them redirects I/O.`
 	return cmd
 }
 
-func (c volumeCommands) repair(ctx context.Context, volume string, r api.Repair) error {
+func (c volumeCommands) repair(ctx context.Context, volume string, r api.Repair, offline bool) error {
 	if err := requireBandwidth(ctx, c.client, r.Bandwidth); err != nil {
 		return err
 	}
-	if r.Offline {
-		if err := requireFeature(ctx, c.client, api.FeatureOnlineCheck); err != nil {
+	if r.CheckOnly && !offline && !r.Wait {
+		node, err := c.client.Version(ctx)
+		if err != nil {
 			return err
 		}
+		r.Online = slices.Contains(node.Features, api.FeatureOnlineCheck)
 	}
 	line := repairProgress{c: c.cli, terminal: terminal.Is(c.err), began: time.Now()}
 	result, err := c.client.RepairVolume(ctx, volume, r, line.show)

@@ -12,11 +12,10 @@ import (
 	"lunar/datapath/filesystem"
 )
 
-// checkFileSystem runs the online check if the request allows it and the kernel has it, and otherwise the offline check.
+// checkFileSystem runs the online check if the request asks for it. Unless that gives a result, it runs the offline check.
 func (r *repairRun) checkFileSystem(ctx context.Context) error {
-	c, _ := r.svc.failover.CoordinatorUntil(r.v)
-	if c != nil && r.request.CheckOnly && !r.request.Offline && !r.request.Wait {
-		if err := r.checkOnline(ctx); !errors.Is(err, filesystem.ErrUnsupported) {
+	if r.request.Online {
+		if err := r.checkOnline(ctx); err != nil || r.result.Checked {
 			return err
 		}
 	}
@@ -30,34 +29,53 @@ func (r *repairRun) checkFileSystem(ctx context.Context) error {
 	return err
 }
 
-// checkOnline scrubs the mounted file system. No I/O is redirected.
-func (r *repairRun) checkOnline(ctx context.Context) error {
-	return r.whileHeld(ctx, false, func(ctx context.Context, _ *failover.Hold) error {
-		return r.whileCoordinating(ctx, func(ctx context.Context, c *coordinator.Coordinator) error {
-			found, err := c.Scrub(ctx, func(step string) {
-				r.report(api.RepairStep{Phase: failover.PhaseCheck, Text: "online: " + step})
-			})
-			if err != nil {
-				return err
-			}
-			return recordScrub(&r.result, &found)
-		})
-	})
+// planOnline returns nil if an online check is expected to be complete.
+func planOnline(ctx context.Context, c *coordinator.Coordinator) error {
+	ctx, cancel := context.WithTimeout(ctx, estimateLimit)
+	defer cancel()
+	return c.PlanScrub(ctx)
 }
 
-// recordScrub enters the result of an online check. An incomplete check that found no damage is an error rather than a
-// field of the result, because older nodes and clients would ignore the field and report the volume as clean.
-func recordScrub(result *api.RepairResult, found *filesystem.ScrubResult) error {
-	const maxNamed = 3
-	unchecked := found.Unchecked.Lines[:min(maxNamed, len(found.Unchecked.Lines))]
-	incomplete := strings.Join(unchecked, "; ")
-	if more := len(found.Unchecked.Lines) - len(unchecked) + found.Unchecked.More; more > 0 {
-		incomplete += fmt.Sprintf("; and %d more", more)
+// checkOnline scrubs the mounted file system. No I/O is redirected. It returns nil without a result if the volume needs
+// the offline check instead.
+func (r *repairRun) checkOnline(ctx context.Context) error {
+	c, _ := r.svc.failover.CoordinatorUntil(r.v)
+	if c == nil {
+		return nil
 	}
-	if incomplete != "" && !found.Damaged {
-		return api.Errorf(api.Failed, "the online check of volume %s is incomplete: it found no damage, but left out: %s",
-			result.Volume, incomplete).
-			WithHint("`lunarctl volume repair %s --check-only --offline` checks everything, and pauses I/O", result.Volume)
+	if err := planOnline(ctx, c); err != nil {
+		if !errors.Is(err, filesystem.ErrUnsupported) {
+			r.report(api.RepairStep{Phase: failover.PhaseEstimate, Text: fmt.Sprintf("the check cannot run online: %v", err)})
+		}
+		return ctx.Err()
+	}
+	var found filesystem.ScrubResult
+	err := r.whileHeld(ctx, false, func(ctx context.Context, _ *failover.Hold) error {
+		return r.whileCoordinating(ctx, func(ctx context.Context, c *coordinator.Coordinator) (err error) {
+			found, err = c.Scrub(ctx, func(step string) {
+				r.report(api.RepairStep{Phase: failover.PhaseCheck, Text: "online: " + step})
+			})
+			return err
+		})
+	})
+	return r.recordScrub(&found, err)
+}
+
+// recordScrub enters the result of an online check that has ended with err. An incomplete check that found no damage has
+// no result.
+func (r *repairRun) recordScrub(found *filesystem.ScrubResult, err error) error {
+	result := &r.result
+	incomplete := summarizeFindings(found.Unchecked)
+	switch {
+	case err != nil && found.Damaged:
+		return api.Errorf(api.Failed, "the online check of volume %s found damage (%s), and was then interrupted: %v",
+			result.Volume, summarizeFindings(found.Findings), err).
+			WithHint("make sure that the disk works, and run `lunarctl volume repair %s`", result.Volume)
+	case err != nil:
+		return err
+	case incomplete != "" && !found.Damaged:
+		r.report(api.RepairStep{Phase: failover.PhaseCheck, Text: "the online check is incomplete: " + incomplete})
+		return nil
 	}
 	result.Checked = true
 	result.Damaged = found.Damaged
@@ -65,13 +83,21 @@ func recordScrub(result *api.RepairResult, found *filesystem.ScrubResult) error 
 	result.More = found.More
 	result.Online = &api.OnlineCheck{
 		LongestLockNS: int64(found.LongestCall),
-		NotCovered:    []string{"reference counts", "blocks with two owners", "the primary superblock", "summary counters"},
-	}
-	if !found.LinkCounts {
-		result.Online.NotCovered = append(result.Online.NotCovered, "link counts")
+		NotCovered:    []string{"reference counts", "blocks with two owners", "link counts", "the primary superblock", "summary counters"},
 	}
 	if incomplete != "" {
 		result.Online.NotCovered = append(result.Online.NotCovered, incomplete)
 	}
 	return nil
+}
+
+// summarizeFindings names the first few findings, and counts the others.
+func summarizeFindings(f filesystem.Findings) string {
+	const maxNamed = 3
+	named := f.Lines[:min(maxNamed, len(f.Lines))]
+	text := strings.Join(named, "; ")
+	if more := len(f.Lines) - len(named) + f.More; more > 0 {
+		text += fmt.Sprintf("; and %d more", more)
+	}
+	return text
 }

@@ -153,7 +153,7 @@ func (svc *Service) RepairVolume(
 // checkRepair refuses contradictory options and images of other volumes.
 func checkRepair(name string, r api.Repair) error {
 	switch {
-	case r.NoCheck && (r.CheckOnly || r.Force || r.Offline):
+	case r.NoCheck && (r.CheckOnly || r.Force):
 		return api.Errorf(api.Invalid, "a repair without a check has nothing to repair").WithHint("leave --no-check out")
 	case r.NoCheck && !r.Trim && len(r.Defragment) == 0:
 		return api.Errorf(api.Invalid, "nothing is left to do").WithHint("give --trim or --defragment, or leave --no-check out")
@@ -162,6 +162,8 @@ func checkRepair(name string, r api.Repair) error {
 	case r.Bandwidth != 0 && !r.Trim && len(r.Defragment) == 0:
 		return api.Errorf(api.Invalid, "a check has no bandwidth, since I/O waits for its end").
 			WithHint("give --trim or --defragment, or leave --bandwidth out")
+	case r.Online && !r.CheckOnly:
+		return api.Errorf(api.Invalid, "only a check can run online").WithHint("set checkOnly, or leave online out")
 	case r.CheckOnly && r.Force:
 		return api.Errorf(api.Invalid, "a check alone changes nothing, and needs no force").WithHint("leave --check-only or --force out")
 	}

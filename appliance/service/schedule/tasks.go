@@ -277,8 +277,6 @@ func (a *taskAttempt) repair(ctx context.Context) error {
 		a.warnings = append(a.warnings, "damage was found and repaired; see: lunarctl log --volume "+a.volume)
 	case result.Damaged:
 		a.warnings = append(a.warnings, "damage was found; repair it: lunarctl volume repair "+a.volume)
-	case result.Online != nil:
-		a.done = append(a.done, "no damage was found by the online check")
 	case err == nil:
 		a.done = append(a.done, "no damage was found")
 	}

@@ -79,9 +79,9 @@ export const eject = (v) => ask({
   act: async () => { await change('DELETE', volumePath(v.name)); return `${v.name} is ejected`; },
 });
 
-const tasks = {
-  check: { checkOnly: true }, offline: { checkOnly: true, offline: true }, repair: {}, trim: { noCheck: true, trim: true },
-};
+const tasks = { check: { checkOnly: true }, offline: { checkOnly: true }, repair: {}, trim: { noCheck: true, trim: true } };
+
+const canCheckOnline = async (signal) => (await get('/version', { signal })).features?.includes('online-check');
 
 export const repair = (v) => ask({
   title: `Check or repair ${v.name}`, verb: 'Start',
@@ -95,7 +95,8 @@ export const repair = (v) => ask({
   act: ({ task, wait, ...values }, form) => {
     const request = { ...tasks[task], wait, bandwidth: (task === 'trim' && bandwidthOf(values)) || undefined };
     const run = async (force, { signal, progress }) => {
-      showRepair(await changeInSteps(`${volumePath(v.name)}/repair`, { ...request, force }, signal,
+      const online = (task === 'check' && !wait && await canCheckOnline(signal)) || undefined;
+      showRepair(await changeInSteps(`${volumePath(v.name)}/repair`, { ...request, online, force }, signal,
         (step) => progress(step.text || step.phase, step.done, step.total)));
     };
     return task === 'repair' ? askBeforeForce({ title: `Repair ${v.name}`, verb: 'Repair anyway', form }, run) : run(false, form);

@@ -19,7 +19,7 @@ func TestCheckEstimate(t *testing.T) {
 		client := s.follower().API
 		paused := false
 		repair := func(wait bool) (api.RepairResult, error) {
-			request := api.Repair{CheckOnly: true, Offline: true, Wait: wait}
+			request := api.Repair{CheckOnly: true, Wait: wait}
 			began := time.Now()
 			return client.RepairVolume(s.ctx, lab.ClusterVolume, request, func(step api.RepairStep) {
 				t.Logf("%v %s: %s", time.Since(began).Round(time.Millisecond), step.Phase, step.Text)
