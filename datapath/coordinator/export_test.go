@@ -118,16 +118,10 @@ func (c *Coordinator) DefragmentBlindly(ctx context.Context, call protocol.Call,
 	return im.change(ctx, r, func() (mappingEffect, error) { return effectRemapped, d.move(d, r) })
 }
 
-// CompactingAbove returns o for a term that compacts layouts above that many bytes.
-func (o Options) CompactingAbove(bytes int64) Options {
-	o.layoutMemoryTarget = bytes
-	return o
-}
-
-// GrantRecordMemory returns the memory of an image's record of what remote holders have.
-func (c *Coordinator) GrantRecordMemory(call protocol.Call) int64 {
+// AccountedMemory returns an image's part of LayoutMemory.
+func (c *Coordinator) AccountedMemory(call protocol.Call) int64 {
 	im := c.images.find(call.Image)
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	return im.table.Memory()
+	return im.accounted.Load()
 }

@@ -5,60 +5,26 @@ import (
 	"testing"
 
 	"lunar/datapath/coordinator"
-	"lunar/datapath/device/loopdev"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
-	"lunar/datapath/protocol"
-	"lunar/internal/eventually"
 )
 
-const smallLayoutTarget = 4 << 10
-
-func compactingVolume(t *testing.T) *volume {
-	o := coordinator.Options{Epoch: 1}.FinishingOnDemand().CompactingAbove(smallLayoutTarget)
-	return mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), o).withUnit(4096)
-}
-
-func TestHalfSharedLayoutIsCompacted(t *testing.T) {
+func TestHalfSharedLayoutIsAccountedAndStaysWritable(t *testing.T) {
 	t.Parallel()
-	v := compactingVolume(t)
+	v := scratch(t, filesystem.XFS).withUnit(4096)
 	a := v.image(t, "a", 4*mib)
-	old := pattern(4*mib, 1)
-	a.write(t, old[:3*mib], 0)
-	clear(old[3*mib:])
-	a.grantedAll(t)
+	a.write(t, pattern(4*mib, 1), 0)
 	v.takeSnapshot(t, "s", "a")
-	want := bytes.Clone(old)
-	for round := range byte(2) { // the second overwrites blocks that only count as shared
-		for off := int64(0); off < 2*mib; off += 8192 { // 512 runs, or 16 KiB
-			a.write(t, pattern(4096, 2+round), off)
-			copy(want[off:], pattern(4096, 2+round))
-		}
+	before := v.AccountedMemory(a.call)
+	for off := int64(0); off < 2*mib; off += 8192 { // 512 runs of at least 16 bytes
+		a.write(t, pattern(4096, 2), off)
 	}
-	var l *layout.Layout
-	eventually.True(t, "a small layout", func() bool {
-		l, _ = v.Layout(a.call)
-		return l.Memory() <= 2*smallLayoutTarget
-	})
-	if l.Bytes(layout.Hole) != mib || !a.layout().Is(layout.Range{Off: 2 * mib, Len: mib}, isShared) {
-		t.Errorf("a hole or a read grant is lost: %v, and the holder has %v", l.Extents(), a.layout().Extents())
+	l, err := v.Layout(a.call)
+	must(t, err)
+	after := v.AccountedMemory(a.call)
+	if l.Bytes(layout.Written) != mib || after < before+512*16 || coordinator.LayoutMemory() < after {
+		t.Errorf("%d bytes are writable; the layout took %d bytes, then %d", l.Bytes(layout.Written), before, after)
 	}
-	if !bytes.Equal(a.read(t, 0, 4*mib), want) || !bytes.Equal(v.readWhole(t, protocol.SnapshotPath("s", "a")), old) {
-		t.Error("the image or its snapshot is wrong")
-	}
-}
-
-func TestRecordOfGrantsIsCompacted(t *testing.T) {
-	t.Parallel()
-	v := compactingVolume(t)
-	a := v.image(t, "a", 1024*mib)
-	must(t, v.GrantByExtents(a.call))
-	for off := int64(0); off < 1024*mib; off += 2 * mib { // recalls every other region, and changes no extent
-		_, err := v.CompareAndWrite(ctx, a.call, pattern(512, 1), pattern(512, 2), off, false)
-		must(t, err)
-	}
-	eventually.True(t, "a small record", func() bool { return v.GrantRecordMemory(a.call) <= 2*smallLayoutTarget })
-	eventually.True(t, "the recall of all regions", func() bool { return a.layout().Is(protocol.Everywhere, isWithheld) })
 }
 
 // A holder that has forgotten a range may still have I/O in flight there.

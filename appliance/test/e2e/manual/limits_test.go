@@ -104,8 +104,7 @@ var limitConstants = map[string]string{
 	"values in that offer":                       "appliance/service/site.maxValues",
 	"a site's other calls, without images' data": "appliance/service/site.maxSmallMessage",
 
-	"layouts that a node holds for direct I/O":                    "datapath/volume.MaxLayoutCache",
-	"layouts of a node's coordinators, before they are compacted": "datapath/coordinator.layoutMemoryTarget",
+	"layouts that a node holds for direct I/O": "datapath/volume.MaxLayoutCache",
 
 	"replicas; one other site may make half of them": "appliance/cluster/records.MaxReplicas",
 	"folders and images named in a replica":          "appliance/service/replica.maxSources",
