@@ -64,11 +64,24 @@ func (c *LayoutCache) remove(v *Volume) {
 	delete(c.volumes, v)
 }
 
-// makeRoom evicts idle windows, the least recently used first, and reports whether there is room then for a window that
-// had that many bytes when it was forgotten. It demands more room than that, since the window may have been incomplete,
-// and must not be forgotten again at once.
+// smallWindowBytes is less than the memory of one step of a grant. A forgotten window that had no more was therefore
+// not just a step of a larger one.
+const smallWindowBytes = 64 << 10
+
+// roomFor returns the room that is demanded for a window that had that many bytes when it was forgotten. It is more
+// than that, since the window may have been incomplete, and must not be forgotten again at once.
+func (c *LayoutCache) roomFor(bytes int64) int64 {
+	least := c.limit / 16
+	if bytes <= smallWindowBytes {
+		least = min(least, smallWindowBytes)
+	}
+	return min(max(2*bytes, least), c.limit/2)
+}
+
+// makeRoom evicts idle windows, the least recently used first, and reports whether there is room then for a window
+// that had that many bytes when it was forgotten.
 func (c *LayoutCache) makeRoom(bytes int64, now time.Time) bool {
-	allowed := c.limit - min(max(2*bytes, c.limit/16), c.limit/2)
+	allowed := c.limit - c.roomFor(bytes)
 	if c.Size() <= allowed {
 		return true
 	}

@@ -49,7 +49,8 @@ func openWindows(t *testing.T, cache *LayoutCache) *windowGranter {
 }
 
 func (c *windowGranter) emptyGrant(r layout.Range) protocol.Grant {
-	return protocol.Grant{Call: protocol.Call{Image: 1, Epoch: 1}, Generation: c.generation.Add(1), Size: 64 * testWindow, Range: r}
+	return protocol.Grant{Call: protocol.Call{Image: 1, Epoch: 1}, Generation: c.generation.Add(1),
+		Size: 64 * testWindow, Range: r}
 }
 
 func (c *windowGranter) grant(window, extents int64) {
@@ -104,7 +105,8 @@ func TestGrantsForOtherNodesEvictNothing(t *testing.T) {
 	}
 	busy.demand(t, 10, 12)
 	if busy.held(0, 12) != 12 || idle.held(0, 64) == 0 || cache.Size() > cache.limit {
-		t.Errorf("%d windows in use and %d others take %d bytes of %d", busy.held(0, 12), idle.held(0, 64), cache.Size(), cache.limit)
+		t.Errorf("%d windows in use and %d others take %d bytes of %d",
+			busy.held(0, 12), idle.held(0, 64), cache.Size(), cache.limit)
 	}
 	busy.im.dropView()
 	idle.im.dropView()
@@ -147,7 +149,39 @@ func TestLeastRecentlyUsedWindowsMakeRoom(t *testing.T) {
 	}
 	young.use(t, 0, 1)
 	if young.held(0, 1) != 1 || old.held(0, 10) != 10 || old.held(0, 30) < full-4 || cache.Size() > cache.limit {
-		t.Errorf("%d new, %d recent and %d older windows in %d bytes", young.held(0, 1), old.held(0, 10), old.held(10, 30), cache.Size())
+		t.Errorf("%d new, %d recent and %d older windows in %d bytes",
+			young.held(0, 1), old.held(0, 10), old.held(10, 30), cache.Size())
+	}
+}
+
+// fullCache returns a cache of the real size, of which other images use all but room bytes.
+func fullCache(room int64) *LayoutCache {
+	cache := NewLayoutCache(MaxLayoutCache, time.Hour)
+	cache.size.Store(MaxLayoutCache - room)
+	return cache
+}
+
+func TestFirstGrantOfAnImageMayUseTheLastEighth(t *testing.T) {
+	c := openWindows(t, fullCache(1<<20))
+	c.demand(t, 37, 38)
+	c.grant(38, testWindowExtents)
+	if c.held(37, 38) != 1 || c.held(38, 39) != 0 {
+		t.Errorf("it holds %d windows that it uses, and %d others", c.held(37, 38), c.held(38, 39))
+	}
+}
+
+func TestSmallWindowNeedsLittleRoom(t *testing.T) {
+	cache := fullCache(1 << 20)
+	c := openWindows(t, cache)
+	c.grant(0, 2*freeExtents) // for another node
+	if c.held(0, 1) != 0 {
+		t.Fatal("an unused window took the last eighth")
+	}
+	if c.use(t, 0, missesPerRequest); c.held(0, 1) != 1 {
+		t.Error("a small window was not asked for")
+	}
+	if cache.makeRoom(4096*36, time.Now()) {
+		t.Error("there is room for a window of which only one step is known")
 	}
 }
 
@@ -166,11 +200,13 @@ func TestCoordinatorWithoutRegrantIsSeldomAsked(t *testing.T) {
 
 func TestRecordingAUseDoesNotAllocate(t *testing.T) {
 	c := openWindows(t, newTestCache(time.Hour))
-	c.demand(t, 0, 1)
-	c.im.mu.Lock() // nor does it lock
-	defer c.im.mu.Unlock()
-	if n := testing.AllocsPerRun(200, func() { c.im.recordUse(c.im.view.Load(), 4096) }); n != 0 {
-		t.Errorf("%v allocations", n)
+	for _, when := range []string{"before", "after"} {
+		c.im.mu.Lock() // nor does it lock
+		if n := testing.AllocsPerRun(200, func() { c.im.recordUse(c.im.view.Load(), 4096) }); n != 0 {
+			t.Errorf("%v allocations %s the first grant", n, when)
+		}
+		c.im.mu.Unlock()
+		c.demand(t, 0, 1)
 	}
 }
 
@@ -179,7 +215,8 @@ func TestWindowsOfAGrowingImage(t *testing.T) {
 	small.at(2 * testWindow).forgotten.Store(true)
 	for _, size := range []int64{5 * testWindow, layout.MaxSize} {
 		grown := newWindowTable(size, small)
-		if grown.at(size-1) == nil || !grown.at(2*testWindow).forgotten.Load() || len(grown.windows) > 1<<maxWindowBits {
+		if grown.at(size-1) == nil || !grown.at(2*testWindow).forgotten.Load() ||
+			len(grown.windows) > 1<<maxWindowBits {
 			t.Errorf("%d bytes have %d windows, or lose a flag", size, len(grown.windows))
 		}
 	}

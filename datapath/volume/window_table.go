@@ -42,11 +42,38 @@ type windowState struct {
 	bytes       int64 // the most that forgetting it has freed since that request
 }
 
+// windowShift returns the logarithm of the size of the windows of an image of size bytes.
+func windowShift(size int64) int {
+	return max(minWindowShift, bits.Len64(uint64(size-1))-maxWindowBits)
+}
+
+// earlyUses has a bit for each window that was used while no table covered it. The I/O that causes an image's first
+// grant is such a use. A table for every image would take 500 times as much memory for each window.
+type earlyUses [1 << maxWindowBits / 64]atomic.Uint64
+
+// record records an I/O at off of an image of size bytes.
+func (u *earlyUses) record(size, off int64) {
+	window := off >> windowShift(size) % (1 << maxWindowBits) // an empty I/O may be at the image's end
+	if word, bit := &u[window/64], uint64(1)<<(window%64); word.Load()&bit == 0 {
+		word.Or(bit)
+	}
+}
+
+// moveTo marks the windows of t as used. If the windows have grown since, it marks wrong ones, which costs only room.
+func (u *earlyUses) moveTo(t *windowTable) {
+	for i := range u {
+		for word := u[i].Swap(0); word != 0; word &= word - 1 {
+			if window := 64*i + bits.TrailingZeros64(word); window < len(t.windows) {
+				t.windows[window].used.Store(true)
+			}
+		}
+	}
+}
+
 // newWindowTable returns a table for an image of size bytes, with the flags of a smaller table. old may be nil.
 func newWindowTable(size int64, old *windowTable) *windowTable {
-	sizeBits := max(minWindowShift, bits.Len64(uint64(size-1)))
-	t := &windowTable{shift: max(minWindowShift, sizeBits-maxWindowBits)}
-	t.windows = make([]windowState, 1<<(sizeBits-t.shift))
+	t := &windowTable{shift: windowShift(size)}
+	t.windows = make([]windowState, 1<<max(0, bits.Len64(uint64(size-1))-t.shift))
 	if old == nil {
 		return t
 	}
@@ -93,6 +120,7 @@ func (t *windowTable) fragmented(l *layout.Layout, r layout.Range) iter.Seq2[lay
 func (im *Image) recordUse(view *imageView, off int64) {
 	w := im.windows.Load().at(off)
 	if w == nil {
+		im.earlyUses.record(view.Layout.Size(), off)
 		return
 	}
 	if !w.used.Load() {
@@ -170,7 +198,9 @@ func (im *Image) accountLocked() (growth int64) {
 	var memory int64
 	if l := im.heldLayoutLocked(); l != nil {
 		if t := im.windows.Load(); l.Len() > freeExtents && t.at(l.Size()-1) == nil {
-			im.windows.Store(newWindowTable(l.Size(), t))
+			t = newWindowTable(l.Size(), t)
+			im.windows.Store(t)
+			im.earlyUses.moveTo(t)
 		}
 		memory = l.Memory() + im.windows.Load().memory()
 	}
