@@ -99,12 +99,13 @@ func (s *rangeCopy) run(ctx context.Context) error {
 // runWithin copies within one image. It locks the two ranges, and nothing between them.
 func (s *rangeCopy) runWithin(ctx context.Context, wait changeWait) error {
 	im := s.target
-	target, source := lockedRange{im, wait, &protocol.Op{Range: s.at}}, lockedRange{im, wait, &protocol.Op{Range: s.r}}
+	target := lockedRange{im, wait, &protocol.Op{Range: s.at}}
+	source := lockedRange{im, wait, &protocol.Op{Range: s.r}}
 	if err := errors.Join(im.prepareChange(ctx, target.op), im.prepareChange(ctx, source.op)); err != nil {
 		return err
 	}
 	if err := im.acquireBothInTime(ctx, &target, &source); err != nil {
-		return err
+		return s.delayGrantsIfLate(err)
 	}
 	return s.runLocked(ctx, target, source)
 }
@@ -115,12 +116,12 @@ func (s *rangeCopy) runBetween(ctx context.Context, wait changeWait, first, seco
 	firstWait, secondWait := wait, wait // maxRemoteWait bounds the whole copy
 	firstOp, err := first.im.lockInTime(ctx, &firstWait, &protocol.Op{Range: first.r})
 	if err != nil {
-		return err
+		return s.delayGrantsIfLate(err)
 	}
 	secondOp, err := second.im.lockInTime(ctx, &secondWait, &protocol.Op{Range: second.r})
 	if errors.Is(err, errWriteWaited) && !secondWait.abandoned() {
 		first.im.keepPlace(firstOp)
-		return err
+		return s.delayGrantsIfLate(err)
 	}
 	if err != nil {
 		first.im.release(firstOp)
@@ -135,14 +136,21 @@ func (s *rangeCopy) runBetween(ctx context.Context, wait changeWait, first, seco
 
 // runLocked recalls both ranges, copies, and releases them.
 //
-// It recalls the target first. Until that recall, this node's hosts write to the target directly. A copy that waited for
-// the source's slow I/O could otherwise outlast its deadline, and replace what a host has written after giving it up.
+// It recalls the target first. Until that recall, this node's hosts write to the target directly. A copy that waited
+// for the source's slow I/O could otherwise outlast its deadline, and replace what a host has written after giving it
+// up.
 func (s *rangeCopy) runLocked(ctx context.Context, target, source lockedRange) error {
 	reached := false
-	err := target.im.runLockedInTime(ctx, target.wait, target.op, func() (mappingEffect, error) {
+	err := target.im.runChange(ctx, target.op, func() (mappingEffect, error) {
+		if target.wait.overAfterRecall() {
+			return effectNone, s.delayGrantsIfLate(errWriteWaited)
+		}
 		reached = true
 		did := effectNone // a late try needs no commit
-		err := source.im.runLockedInTime(ctx, source.wait, source.op, func() (mappingEffect, error) {
+		err := source.im.runChange(ctx, source.op, func() (mappingEffect, error) {
+			if source.wait.overAfterRecall() {
+				return effectNone, s.delayGrantsIfLate(errWriteWaited)
+			}
 			did = effectRemapped
 			return s.clone()
 		})
@@ -150,6 +158,16 @@ func (s *rangeCopy) runLocked(ctx context.Context, target, source lockedRange) e
 	})
 	if !reached {
 		source.im.release(source.op)
+	}
+	return err
+}
+
+// delayGrantsIfLate returns err. After a late try it keeps both ranges from being granted for settleTime. Otherwise one
+// range could be granted again while the other is recalled, and every try would be late.
+func (s *rangeCopy) delayGrantsIfLate(err error) error {
+	if errors.Is(err, errWriteWaited) {
+		s.target.recordAllocation(s.at)
+		s.source.recordAllocation(s.r)
 	}
 	return err
 }

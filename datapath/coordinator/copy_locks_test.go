@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -89,8 +90,48 @@ func TestRemoteCopyHasOneLimitForBothRanges(t *testing.T) {
 			time.Sleep(each)
 			release()
 		}
-		if err := <-result; !errors.Is(err, protocol.ErrUnsent) || !bytes.Equal(target.read(t, at, 4096), make([]byte, 4096)) {
+		err := <-result
+		if !errors.Is(err, protocol.ErrUnsent) || !bytes.Equal(target.read(t, at, 4096), make([]byte, 4096)) {
 			t.Errorf("copy %d was made after its limit: %v", i, err)
+		}
+	}
+}
+
+// If the other range were granted again before the next try, its recall could make that try late, and so on.
+func TestLateCopyDelaysTheGrantsOfBothRanges(t *testing.T) {
+	t.Parallel()
+	const at = 4 * mib
+	v := scratch(t, filesystem.XFS)
+	a, b := v.copiedImage(t, "a", 1), v.copiedImage(t, "b", 2)
+	var serial uint64
+	for _, c := range []struct {
+		name         string
+		target, slow *attachedImage
+		slowAt       int64
+	}{{"source within", a, a, 0}, {"target within", a, a, at}, {"source", b, a, 0}, {"target", b, b, at}} {
+		a.grantedAll(t)
+		b.grantedAll(t)
+		var recalled atomic.Pointer[time.Time]
+		c.slow.mu.Lock()
+		c.slow.onRecall = func(r protocol.Recall) {
+			now := time.Now()
+			if r.Range.Overlaps(layout.Range{Off: c.slowAt, Len: 1}) && recalled.CompareAndSwap(nil, &now) {
+				time.Sleep(coordinator.MaxRemoteWait)
+			}
+		}
+		c.slow.mu.Unlock()
+		eventually.True(t, "a try that reaches the slow recall", func() bool {
+			serial++
+			remote := c.target.call
+			remote.Once = protocol.Once{Node: "n2", Serial: serial}
+			if err := v.Copy(ctx, remote, at, a.call, firstBlock); !errors.Is(err, protocol.ErrUnsent) {
+				t.Fatalf("slow %s: the copy was not late: %v", c.name, err)
+			}
+			return recalled.Load() != nil
+		})
+		since := *recalled.Load()
+		if !v.GrantDelayedSince(a.call, 0, since) || !v.GrantDelayedSince(c.target.call, at, since) {
+			t.Errorf("slow %s: one range may be granted again at once", c.name)
 		}
 	}
 }

@@ -54,6 +54,9 @@ func (w changeWait) abandoned() bool {
 // over reports whether the change must not begin any more.
 func (w changeWait) over() bool { return w.abandoned() || w.limit.Passed() }
 
+// overAfterRecall is over for a change that has locked and recalled its range. See runInTime.
+func (w changeWait) overAfterRecall() bool { return w.abandoned() || w.granted && w.over() }
+
 // changeInTime is like change, but fails with errWriteWaited if fn would be late.
 func (im *image) changeInTime(
 	ctx context.Context, remote bool, r layout.Range, fn func() (mappingEffect, error),
@@ -71,7 +74,13 @@ func (im *image) runInTime(
 	if err != nil {
 		return err
 	}
-	return im.runLockedInTime(ctx, wait, op, fn)
+	return im.runChange(ctx, op, func() (mappingEffect, error) {
+		if wait.overAfterRecall() {
+			im.recordAllocation(op.Range) // so that the next try needs no recall
+			return effectNone, errWriteWaited
+		}
+		return fn()
+	})
 }
 
 // lockInTime is the first half of runInTime. It returns the operation that holds the range, and sets wait.granted.
@@ -80,19 +89,6 @@ func (im *image) lockInTime(ctx context.Context, wait *changeWait, op *protocol.
 		return nil, err
 	}
 	return im.acquireInTime(ctx, wait, op)
-}
-
-// runLockedInTime is the second half of runInTime. It releases the range.
-func (im *image) runLockedInTime(
-	ctx context.Context, wait changeWait, op *protocol.Op, fn func() (mappingEffect, error),
-) error {
-	return im.runChange(ctx, op, func() (mappingEffect, error) {
-		if wait.abandoned() || wait.granted && wait.over() {
-			im.recordAllocation(op.Range) // so that the next try needs no recall
-			return effectNone, errWriteWaited
-		}
-		return fn()
-	})
 }
 
 // sweepInterval is how often a writeQueue looks for writes whose wait is over. Returning them only

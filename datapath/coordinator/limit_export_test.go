@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"sync"
+	"time"
 
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -32,6 +33,14 @@ func (c *Coordinator) FirstWrites(call protocol.Call) (writing bool, waiting int
 func (c *Coordinator) HoldRange(call protocol.Call, r layout.Range) (release func(), err error) {
 	im, op := c.images.find(call.Image), &protocol.Op{Range: r}
 	return sync.OnceFunc(func() { im.release(op) }), im.acquire(c.term.ctx, op)
+}
+
+// GrantDelayedSince reports whether the grant of the region at off has been delayed since t.
+func (c *Coordinator) GrantDelayedSince(call protocol.Call, off int64, t time.Time) bool {
+	im := c.images.find(call.Image)
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return !im.regions.settled(off, t.Add(settleTime))
 }
 
 // MaxRemoteWait exports the limit.

@@ -113,12 +113,17 @@ type holder struct {
 	view    *protocol.View
 	recalls []protocol.Recall
 	refuse  error
+
+	onRecall func(protocol.Recall) // may be nil
 }
 
 func (h *holder) Recall(_ context.Context, r protocol.Recall) (err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.recalls = append(h.recalls, r)
+	if h.onRecall != nil {
+		h.onRecall(r)
+	}
 	if h.refuse != nil {
 		return h.refuse
 	}
