@@ -8,8 +8,8 @@ import (
 // XFS locks a file for each step of a clone, and a command may wait for that lock several times. So steps shrink on a
 // slow disk or a busy CPU.
 //
-// A step first waits for the file's direct I/O, however few extents it clones. Smaller steps would only drain the file's
-// queue more often. The kernel does not report that wait, so a step of a single extent measures it now and then.
+// A step first waits for the file's direct I/O, however few extents it clones. Smaller steps would only drain the
+// file's queue more often. The kernel does not report that wait, so a step of a single extent measures it now and then.
 const (
 	slowCloneStep = 5 * time.Millisecond
 	minCloneStep  = 16

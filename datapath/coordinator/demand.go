@@ -77,7 +77,9 @@ func (im *image) grantOnDemand(r layout.Range) {
 
 // Regrant grants r again to a holder that has forgotten it. A remote holder gets the grant with its next I/O there. r
 // still counts as granted meanwhile, since the holder's I/O may be in flight, and other holders may have r.
-func (c *Coordinator) Regrant(ctx context.Context, call protocol.Call, id protocol.HolderID, r layout.Range) (err error) {
+func (c *Coordinator) Regrant(
+	ctx context.Context, call protocol.Call, id protocol.HolderID, r layout.Range,
+) (err error) {
 	im, err := c.enterImage(call)
 	if err != nil {
 		return err

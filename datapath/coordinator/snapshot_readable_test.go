@@ -32,7 +32,9 @@ func TestSnapshotRevokesOnlyWriteAccess(t *testing.T) {
 	if !bytes.Equal(alignedRead(t, v.dev, a.layout(), 0, mib), content[:mib]) {
 		t.Error("what is granted is not the image's data")
 	}
-	for name, off := range map[string]int64{"data": 0, "unwritten blocks": mib + 128<<10, "a hole": 3 * mib, "the last page": 4 * mib} {
+	for name, off := range map[string]int64{
+		"data": 0, "unwritten blocks": mib + 128<<10, "a hole": 3 * mib, "the last page": 4 * mib,
+	} {
 		a.write(t, pattern(int(min(4096, size-off)), 3), off)
 		if e, _ := a.layout().At(off); e.State != layout.Withheld {
 			t.Errorf("ReadsStayGranted: after a write to %s the holder still has %v", name, e)
@@ -71,7 +73,8 @@ func TestUnfinishedSnapshotAllowsGrantsForReading(t *testing.T) {
 	if !old.layout().Is(protocol.Everywhere, isWithheld) {
 		t.Fatal("a holder that ignores the flag has", old.layout().Extents())
 	}
-	if l := old.grantedAll(t); !bytes.Equal(alignedRead(t, v.dev, l, 0, mib), content[:mib]) || l.Bytes(layout.Written) != 0 {
+	if l := old.grantedAll(t); !bytes.Equal(alignedRead(t, v.dev, l, 0, mib), content[:mib]) ||
+		l.Bytes(layout.Written) != 0 {
 		t.Fatal("it is granted", l.Extents())
 	}
 	a.write(t, pattern(4096, 2), 0)

@@ -79,7 +79,8 @@ func checkNode(t *testing.T, n *treeNode) (height, leaves int) {
 	for i, child := range n.children {
 		below, count := checkNode(t, child)
 		if i > 0 && below+1 != height || n.starts[i] != child.start() {
-			t.Fatalf("child %d has height %d of %d, and begins at %d, not %d", i, below, height, child.start(), n.starts[i])
+			t.Fatalf("child %d has height %d of %d, and begins at %d, not %d",
+				i, below, height, child.start(), n.starts[i])
 		}
 		height = below + 1
 		leaves += count

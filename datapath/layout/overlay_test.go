@@ -28,7 +28,8 @@ func TestOverlay(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !slices.Equal(got.Extents(), want.Extents()) || got.Len() != want.Len() || got.bytesOf(got.root) != want.bytesOf(want.root) {
+		if !slices.Equal(got.Extents(), want.Extents()) || got.Len() != want.Len() ||
+			got.bytesOf(got.root) != want.bytesOf(want.root) {
 			t.Fatalf("%v over %v:\n%v, not\n%v", extents, l.Extents(), got.Extents(), want.Extents())
 		}
 	}

@@ -59,8 +59,8 @@ func (n *treeNode) childAt(off int64) (i int) {
 	return i
 }
 
-// stepIfReached returns step if start <= off, and else 0. It has no branch, which random I/O would mispredict in half of
-// a binary search's steps.
+// stepIfReached returns step if start <= off, and else 0. It has no branch, which random I/O would mispredict in half
+// of a binary search's steps.
 func stepIfReached(start, off int64, step int) int { return step & int((start-off-1)>>63) }
 
 // leafAt returns the leaf below n that contains off, or the nearest leaf.

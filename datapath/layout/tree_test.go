@@ -43,7 +43,9 @@ func TestDeepTreeAgainstNaiveModel(t *testing.T) {
 					r = Range{0, l.Size()}
 				}
 				skip := 1 + rng.IntN(2)*rng.IntN(200)*min(1, i-1)
-				run := slices.DeleteFunc(randomRun(rng, r), func(e Extent) bool { return rng.IntN(skip) > 0 || e.End() > l.Size() })
+				run := slices.DeleteFunc(randomRun(rng, r), func(e Extent) bool {
+					return rng.IntN(skip) > 0 || e.End() > l.Size()
+				})
 				for _, e := range run {
 					m.set(e)
 				}

@@ -92,7 +92,7 @@ type sim struct {
 	locking bool        // most requests are compare and writes, and changes with a key
 	trouble bool        // faults may happen in this step
 
-	stepwise bool // snapshots are cloned after their instant, and nodes keep their read access, unlike in older releases
+	stepwise bool // snapshots are cloned after their instant, and nodes keep their read access; not so in 0.7
 
 	history []simEvent
 	added   int // compare and writes that succeeded

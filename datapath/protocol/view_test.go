@@ -25,7 +25,8 @@ func TestDescribedBeyondTheEnd(t *testing.T) {
 func TestKeepReadableNeedsItsRecall(t *testing.T) {
 	const size = 4 * Region
 	whole, call := layout.Range{Len: size}, Call{Epoch: 1}
-	granted, err := NewView(Grant{Call: call, Size: size, Range: whole, Extents: []layout.Extent{{Len: Region, State: layout.Written}}})
+	granted, err := NewView(Grant{Call: call, Size: size, Range: whole,
+		Extents: []layout.Extent{{Len: Region, State: layout.Written}}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,9 +43,11 @@ func TestKeepReadableNeedsItsRecall(t *testing.T) {
 		"a part":         {layout.Range{Len: Region}, func(*Grant) {}, 0},
 	} {
 		v, _ := granted.Recalled(Recall{Call: call, Number: 7, Range: c.recalled})
-		g := Grant{Call: call, Generation: 1, Size: size, Range: whole, Ends: 7, KeepReadable: true, Extents: []layout.Extent{{Len: size}}}
+		g := Grant{Call: call, Generation: 1, Size: size, Range: whole, Ends: 7, KeepReadable: true,
+			Extents: []layout.Extent{{Len: size}}}
 		c.alter(&g)
-		if v, err = v.Granted(g); err != nil || v.Layout.Bytes(layout.Shared) != c.readable || v.Layout.Bytes(layout.Written) != 0 {
+		v, err = v.Granted(g)
+		if err != nil || v.Layout.Bytes(layout.Shared) != c.readable || v.Layout.Bytes(layout.Written) != 0 {
 			t.Errorf("%s: %v, %v", name, v.Layout.Extents(), err)
 		}
 	}

@@ -240,7 +240,8 @@ func TestGrantsDoNotOvertakeRecalls(t *testing.T) {
 // A grant with KeepReadable keeps its flag only where the holder has had every grant before it.
 func TestKeepReadableIsNeverMerged(t *testing.T) {
 	whole := layout.Range{Len: simBlocks}
-	keep := protocol.Grant{Size: simBlocks, Range: whole, Ends: 1, KeepReadable: true, Extents: []layout.Extent{{Len: simBlocks}}}
+	keep := protocol.Grant{Size: simBlocks, Range: whole, Ends: 1, KeepReadable: true,
+		Extents: []layout.Extent{{Len: simBlocks}}}
 	withdraw := protocol.Grant{Size: simBlocks, Range: layout.Range{Len: 1}, Extents: []layout.Extent{{Len: 1}}}
 	unasked := keep
 	unasked.Ends = 2

@@ -21,7 +21,9 @@ func TestLayoutsBeyondTheCache(t *testing.T) {
 			}
 			const gib, windows, pieces, limit = 1 << 30, 6, 30, 12 << 10
 			cache := volume.NewLayoutCache(limit, 20*time.Millisecond)
-			n := start(t, scratchDevice(t, filesystem.XFS, 400*mib).Path, 1, func(n *node) { n.remote, n.options.Layouts = remote, cache })
+			n := start(t, scratchDevice(t, filesystem.XFS, 400*mib).Path, 1, func(n *node) {
+				n.remote, n.options.Layouts = remote, cache
+			})
 			im := n.create("a", windows*gib)
 			each := func(window int64, do func(off int64, p []byte)) {
 				for i := range int64(pieces) {
@@ -39,7 +41,8 @@ func TestLayoutsBeyondTheCache(t *testing.T) {
 							t.Fatal("wrong data at", off)
 						}
 					})
-					return im.Layout().Is(layout.Range{Off: window * gib, Len: gib}, func(s layout.State) bool { return s != layout.Withheld })
+					granted := func(s layout.State) bool { return s != layout.Withheld }
+					return im.Layout().Is(layout.Range{Off: window * gib, Len: gib}, granted)
 				})
 				if withheld := im.Layout().Bytes(layout.Withheld); withheld == 0 || cache.Size() > limit+windows<<10 {
 					t.Fatalf("the layout takes %d bytes, and %d bytes are withheld", cache.Size(), withheld)
