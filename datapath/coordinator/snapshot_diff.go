@@ -257,9 +257,13 @@ func (v *versionCursor) at(ctx context.Context, off int64) (layout.Extent, error
 	return v.window[0], nil
 }
 
+// compareWindow is the number of extents that a comparison reads in one step. On a slow disk each extent may cost a read
+// of its reference count, and a step must still end often enough to count as progress.
+const compareWindow = 512
+
 func (v *versionCursor) readWindow(ctx context.Context) error {
 	rest := layout.Range{Off: v.read, Len: v.end() - v.read}
-	extents, front, err := v.c.readExtents(ctx, v.f, rest, extentsPerCheck)
+	extents, front, err := v.c.readExtents(ctx, v.f, rest, compareWindow)
 	if err != nil {
 		return err
 	}
