@@ -136,10 +136,11 @@ func (im *image) admitIO(ctx context.Context, call protocol.Call) error {
 
 // admitRead is admitIO for a call that changes nothing, and so can do without an unreadable map of a clone.
 func (im *image) admitRead(ctx context.Context, call protocol.Call) error {
-	if !im.cold.Load() || im.cloneError() != nil {
+	cloneFailed := func() bool { return im.cloneError() != nil }
+	if !im.cold.Load() || cloneFailed() {
 		return nil
 	}
-	if err := im.admitIO(ctx, call); err != nil && im.cloneError() == nil {
+	if err := im.admitIO(ctx, call); err != nil && !cloneFailed() {
 		return err
 	}
 	return nil

@@ -232,7 +232,7 @@ func (c *Coordinator) startMapRead(ctx context.Context, x *filesystem.ExtentMap)
 		x.Close()
 		return nil, mapWaitError(ctx)
 	}
-	read, started, err := c.startInSlot(x)
+	read, started, err := c.startInSlot(x) //nolint:contextcheck // the read outlives its caller
 	if !started {
 		x.Close()
 		<-c.maps.slots

@@ -153,7 +153,7 @@ func (c *Coordinator) Clone(ctx context.Context, m protocol.Meta, from, to strin
 			if err := c.cloneFile(ctx, f, target); err != nil {
 				return err
 			}
-			return c.awaitOrphans(c.term.ctx, to)
+			return c.awaitOrphans(c.term.ctx, to) //nolint:contextcheck // a clone goes on if its caller gives up
 		})
 		if err != nil && begun { // only now is the target deleted
 			c.unshare.recheckFile(st.ID)

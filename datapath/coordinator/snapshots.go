@@ -100,7 +100,7 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 			if err := c.cloneSnapshotFile(ctx, f, st.ID, target); err != nil {
 				return err
 			}
-			if err := c.awaitOrphans(c.term.ctx, to); err != nil {
+			if err := c.awaitOrphans(c.term.ctx, to); err != nil { //nolint:contextcheck // a clone goes on if its caller gives up
 				return err
 			}
 			if owns, err := c.snapshots.Owns(to, name, st.ID); owns || err != nil {

@@ -39,7 +39,7 @@ func TestKeepReadableNeedsItsRecall(t *testing.T) {
 		"no flag":        {Everywhere, func(g *Grant) { g.KeepReadable = false }, 0},
 		"another recall": {Everywhere, func(g *Grant) { g.Ends = 8 }, 0},
 		"a later term":   {Everywhere, func(g *Grant) { g.Epoch = 2 }, 0},
-		"another size":   {Everywhere, func(g *Grant) { g.Size -= 1 }, 0},
+		"another size":   {Everywhere, func(g *Grant) { g.Size-- }, 0},
 		"a part":         {layout.Range{Len: Region}, func(*Grant) {}, 0},
 	} {
 		v, _ := granted.Recalled(Recall{Call: call, Number: 7, Range: c.recalled})

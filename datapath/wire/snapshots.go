@@ -58,11 +58,12 @@ func (sv *Server) Snapshots(r *wirepb.SnapshotsRequest, stream wirepb.Layouts_Sn
 		return stream.Send(&wirepb.SnapshotPage{Snapshots: []*wirepb.ImageSnapshot{entry}})
 	}
 	list := s.coord.ExactSnapshots
-	if r.GetUnfinishedOnly() {
+	switch {
+	case r.GetUnfinishedOnly():
 		list = s.coord.UnfinishedSnapshots
-	} else if r.GetEntriesOnly() {
+	case r.GetEntriesOnly():
 		list = s.coord.SnapshotEntries
-	} else if r.GetAcceptsUnmeasured() {
+	case r.GetAcceptsUnmeasured():
 		list = s.coord.Snapshots
 	}
 	all, err := list(stream.Context())

@@ -125,14 +125,15 @@ func (c snapshotCommands) list(ctx context.Context, args []string, exact bool) e
 	}
 	return printList(c.cli, all, "SNAPSHOT SIZE EXCLUSIVE TAKEN HOLD", func(s *api.Snapshot) []string {
 		exclusive := api.RoundSize(s.Exclusive)
-		if s.Stalled != "" {
+		switch {
+		case s.Stalled != "":
 			exclusive = "stalled"
 			c.notice("%s cannot be finished: %s", s.FullName(), s.Stalled)
-		} else if s.Unfinished {
+		case s.Unfinished:
 			exclusive = "unfinished"
-		} else if !s.LastMeasured.IsZero() {
+		case !s.LastMeasured.IsZero():
 			exclusive = api.RoundSize(s.LastExclusive) + "@" + timeCell(s.LastMeasured)
-		} else if s.Unmeasured {
+		case s.Unmeasured:
 			exclusive = "unmeasured"
 		}
 		return []string{s.FullName(), api.RoundSize(s.Size), exclusive, timeCell(s.Taken),

@@ -326,7 +326,7 @@ func (pt *Participant) step(ctx context.Context) error {
 	case stepGuardAgain:
 		return pt.guardMountAgain(f.own)
 	case stepHandOver:
-		if pt.postponeHandOver(f.own, f.req) {
+		if pt.postponeHandOver(f.own, f.req) { //nolint:contextcheck // the wait outlives the step, and ends with the term
 			if f.guardReplaced { // chooseStep has left that to the handover
 				pt.kick()
 			}

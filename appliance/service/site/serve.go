@@ -71,7 +71,7 @@ func HandleCall[In, Out any](s *Service, path string, call func(ctx context.Cont
 		}
 		ctx, end := tellProgress(w, r)
 		defer end()
-		return call(ctx, view.peer(site), in)
+		return call(ctx, view.peer(site), in) //nolint:contextcheck // tellProgress derives it from the request
 	}
 	s.routes.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
 		out, err := serve(w, r)

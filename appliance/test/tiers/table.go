@@ -58,7 +58,7 @@ var fixedParts = []Part{
 	{Name: "quick", Tier: Quick, Seconds: 600, Jobs: 8, Debian: "build bench link", Env: "GOGC=400",
 		Tests: "unit -" + slowDaemon + " -" + hostPaths + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
-	{Name: "direct-fencing", Tier: Core, Seconds: 40, UserMode: true, Tests: "unit -daemon -" + diskFaults},
+	{Name: "direct-fencing", Tier: Core, Seconds: 70, UserMode: true, Tests: "unit -daemon -" + diskFaults},
 	{Name: "core-proofs", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
 	{Name: "core-model", Tier: Core, Seconds: 195, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 50, Needs: "last-release", Repeats: true,
