@@ -104,7 +104,7 @@ func TestWindowsGiveWhatWholeLayoutsGive(t *testing.T) {
 			windows = 0
 			got, err := v.MapSnapshot(ctx, protocol.Snapshot{Name: "s", Path: name}, protocol.Snapshot{Name: "s", Path: base})
 			check("MapSnapshot", got, err)
-			if name == "aged" && base == "aged" && windows != 4 {
+			if name == "aged" && base == "aged" && windows != 2*(agedExtents/windowExtents+1) {
 				t.Errorf("two files of %d extents were read in %d windows", agedExtents, windows)
 			}
 			if name == "a" || name == "grown" {
@@ -149,6 +149,9 @@ func TestComparisonConfirmsHoles(t *testing.T) {
 	}
 }
 
+// windowExtents is how many extents a comparison reads at a time.
+const windowExtents = 512
+
 // manyExtentsVolume mounts a volume whose image "large" has 2^doublings extents, which all share one block.
 func manyExtentsVolume(t *testing.T, doublings int) *volume {
 	t.Helper()
@@ -186,7 +189,7 @@ func TestComparisonHoldsOnlyItsWindows(t *testing.T) {
 	})
 	m, err := v.Compare(ctx, large, large)
 	t.Logf("%d windows, %d KiB", windows, peak>>10)
-	if err != nil || len(m.Data) != 1 || len(m.Changes) != 0 || windows != 2<<doublings/4096 || peak > mib {
+	if err != nil || len(m.Data) != 1 || len(m.Changes) != 0 || windows != 2<<doublings/windowExtents || peak > mib {
 		t.Errorf("%+v, %v: %d windows, %d bytes held", m, err, windows, peak)
 	}
 }

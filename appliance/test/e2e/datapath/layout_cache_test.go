@@ -13,45 +13,45 @@ import (
 )
 
 // TestLayoutsBeyondTheCache moves a working set through an image whose layout does not fit into the cache.
-func TestLayoutsBeyondTheCache(t *testing.T) {
-	for name, remote := range map[string]bool{"coordinator": false, "other node": true} {
-		t.Run(name, func(t *testing.T) {
-			if remote {
-				loopdev.NeedsDirect(t)
-			}
-			const gib, windows, pieces, limit = 1 << 30, 6, 30, 12 << 10
-			cache := volume.NewLayoutCache(limit, 20*time.Millisecond)
-			n := start(t, scratchDevice(t, filesystem.XFS, 400*mib).Path, 1, func(n *node) {
-				n.remote, n.options.Layouts = remote, cache
+func TestLayoutsBeyondTheCache(t *testing.T) { checkLayoutsBeyondTheCache(t, false) }
+
+func TestLayoutsBeyondTheCacheOfAnotherNode(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	checkLayoutsBeyondTheCache(t, true)
+}
+
+func checkLayoutsBeyondTheCache(t *testing.T, remote bool) {
+	const gib, windows, pieces, limit = 1 << 30, 6, 30, 12 << 10
+	cache := volume.NewLayoutCache(limit, 20*time.Millisecond)
+	n := start(t, scratchDevice(t, filesystem.XFS, 400*mib).Path, 1, func(n *node) {
+		n.remote, n.options.Layouts = remote, cache
+	})
+	im := n.create("a", windows*gib)
+	each := func(window int64, do func(off int64, p []byte)) {
+		for i := range int64(pieces) {
+			do(window*gib+i*mib, pattern(4096, byte(window*pieces+i)))
+		}
+	}
+	for window := range int64(windows) {
+		each(window, func(off int64, p []byte) { write(t, im, p, off) })
+	}
+	for turn := range int64(2 * windows) {
+		window := turn % windows
+		eventually.True(t, "a grant of the window in use", func() bool {
+			each(window, func(off int64, p []byte) {
+				if !bytes.Equal(read(t, im, off, len(p)), p) {
+					t.Fatal("wrong data at", off)
+				}
 			})
-			im := n.create("a", windows*gib)
-			each := func(window int64, do func(off int64, p []byte)) {
-				for i := range int64(pieces) {
-					do(window*gib+i*mib, pattern(4096, byte(window*pieces+i)))
-				}
-			}
-			for window := range int64(windows) {
-				each(window, func(off int64, p []byte) { write(t, im, p, off) })
-			}
-			for turn := range int64(2 * windows) {
-				window := turn % windows
-				eventually.True(t, "a grant of the window in use", func() bool {
-					each(window, func(off int64, p []byte) {
-						if !bytes.Equal(read(t, im, off, len(p)), p) {
-							t.Fatal("wrong data at", off)
-						}
-					})
-					granted := func(s layout.State) bool { return s != layout.Withheld }
-					return im.Layout().Is(layout.Range{Off: window * gib, Len: gib}, granted)
-				})
-				if withheld := im.Layout().Bytes(layout.Withheld); withheld == 0 || cache.Size() > limit+windows<<10 {
-					t.Fatalf("the layout takes %d bytes, and %d bytes are withheld", cache.Size(), withheld)
-				}
-			}
-			if err := im.Close(ctx); err != nil || cache.Size() != 0 {
-				t.Errorf("%d bytes are left after the close: %v", cache.Size(), err)
-			}
+			granted := func(s layout.State) bool { return s != layout.Withheld }
+			return im.Layout().Is(layout.Range{Off: window * gib, Len: gib}, granted)
 		})
+		if withheld := im.Layout().Bytes(layout.Withheld); withheld == 0 || cache.Size() > limit+windows<<10 {
+			t.Fatalf("the layout takes %d bytes, and %d bytes are withheld", cache.Size(), withheld)
+		}
+	}
+	if err := im.Close(ctx); err != nil || cache.Size() != 0 {
+		t.Errorf("%d bytes are left after the close: %v", cache.Size(), err)
 	}
 }
 
