@@ -89,6 +89,11 @@ type Snapshot struct {
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Stalled    string `json:"stalled,omitempty"` // why an unfinished one does not get on
 
+	// CopyBeforeWrite means that the snapshot has only the data that its image has overwritten since.
+	CopyBeforeWrite bool `json:"copy_before_write,omitempty"`
+	// Damaged says why such a snapshot cannot be read any more. It can only be deleted.
+	Damaged string `json:"damaged,omitempty"`
+
 	// Unmeasured means that Exclusive is not known: see SetUnmeasured.
 	Unmeasured bool `json:"unmeasured,omitempty"`
 	// LastExclusive is the figure of an unmeasured snapshot at LastMeasured, in nanoseconds since 1970, unless that is 0.
