@@ -169,6 +169,7 @@ func (im *image) writeBatch(writes []*mappingWrite) writeBatch {
 			w.forgoFills()
 		}
 	}
+	im.saveBatch(writes)
 	im.preserveAndWrite(writes, func() {
 		dropLate(writes)
 		im.c.fs.Allocate(func() { b.reserved = im.preallocate(writes) })
@@ -204,7 +205,7 @@ func (im *image) finishPlainly(writes []*mappingWrite, begun bool) {
 	if !begun {
 		dropLate(writes)
 		if begun = len(writes) > 1; begun {
-			im.transferAll(iocbPwrite, writes)
+			im.c.transferAll(im.fd(), iocbPwrite, writes)
 		}
 	}
 	for _, w := range writes {
@@ -222,18 +223,18 @@ func (im *image) finishPlainly(writes []*mappingWrite, begun bool) {
 }
 
 // transferAll reads or writes all at once, and marks those that completed in full.
-func (im *image) transferAll(opcode uint16, all []*mappingWrite) {
+func (c *Coordinator) transferAll(fd int, opcode uint16, all []*mappingWrite) {
 	switch w := all[0]; {
 	case len(all) > 1:
-		if a, err := im.c.aios.get(); err == nil { // else the system is out of AIO contexts
-			a.transfer(im.fd(), opcode, all)
-			im.c.aios.put(a)
+		if a, err := c.aios.get(); err == nil { // else the system is out of AIO contexts
+			a.transfer(fd, opcode, all)
+			c.aios.put(a)
 		}
 	case opcode == iocbPread:
-		n, err := unix.Pread(im.fd(), w.p, w.off)
+		n, err := unix.Pread(fd, w.p, w.off)
 		w.done = err == nil && n == len(w.p)
 	default:
-		w.submitted, w.done = true, filesystem.WriteFull(im.fd(), w.p, w.off, false) == nil
+		w.submitted, w.done = true, filesystem.WriteFull(fd, w.p, w.off, false) == nil
 	}
 }
 
@@ -297,7 +298,7 @@ func (im *image) overlay(allocated, failed, own []layout.Extent) error {
 	}
 	im.layout = l
 	im.accountLayout()
-	if im.c.withheld.Load() {
+	if own = im.saver.Load().Restrict(own); im.c.withheld.Load() {
 		own = withoutBlocks(own)
 	}
 	for _, h := range im.holders { // a holder that still saw a hole would skip an unmap

@@ -46,7 +46,8 @@ func (im *image) writeUnaligned(ctx context.Context, r layout.Range, p []byte) e
 			return effectCommitted, nil
 		}
 		if r.End() > size { // the volume or device is full; part of p may be there
-			err = errors.Join(err, im.giveUp(im.tailRange(size), func() error { return im.file.Truncate(size) }))
+			cut := func() error { return im.c.chains.Unsealed(im.id, func() error { return im.file.Truncate(size) }) }
+			err = errors.Join(err, im.giveUp(im.tailRange(size), cut))
 		}
 		return effectRemapped, err
 	})

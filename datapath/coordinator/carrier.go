@@ -47,7 +47,7 @@ func (c *Coordinator) openLanes() {
 //   - It holds its range shared in the image's table, and consults the layout only then. So it
 //     never overlaps a change such as COMPARE AND WRITE (RecallBeforeChange, Atomic).
 //   - A write that allocates is durable when it completes (CommitBeforeAnswer).
-//   - A write does not begin after its Limit.
+//   - A write begins only after the image's chain has the old data (SaveBeforeChange), and not after its Limit.
 //
 // A transfer that has to wait, needs a recall, changes part of a block, is late or fails is left to
 // the blocking call, which alone interprets errors.
@@ -81,6 +81,7 @@ type activeTransfer struct {
 	io      uring.Op
 	write   mappingWrite // instead of io
 	batch   bool         // write is in use
+	saving  bool         // it waits for the image's saveQueue
 	stamp   uint64       // of the fillLog, when a read began
 }
 
@@ -141,9 +142,12 @@ func (k *Carrier) enqueue(im *image, batch []*protocol.Transfer) (rest []*protoc
 		}
 		f.carrier = k
 		k.c.term.calls.Add(1) // Start's own call keeps the count above 0
-		if f.batch {
+		switch {
+		case f.saving:
+			im.enqueueSave(f)
+		case f.batch:
 			im.enqueueWrite(&f.write)
-		} else {
+		default:
 			k.queue = append(k.queue, f)
 		}
 	}
@@ -152,20 +156,26 @@ func (k *Carrier) enqueue(im *image, batch []*protocol.Transfer) (rest []*protoc
 
 // cancelQueued returns the transfers that the lane did not take because the engine is closing.
 func (k *Carrier) cancelQueued() (rest []*protocol.Transfer) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for _, f := range k.queue {
+	for _, f := range k.takeQueued() {
 		rest = append(rest, f.finish(false))
 	}
-	k.queue, k.posted = k.queue[:0], false
 	return rest
+}
+
+// takeQueued empties the queue after a failed post.
+func (k *Carrier) takeQueued() (queued []*activeTransfer) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	queued, k.queue = k.queue, nil
+	k.posted = false
+	return queued
 }
 
 // prepareTransfer acquires a transfer's range and sets up its I/O. It returns nil if that would
 // need a wait or a recall. The caller holds mu.
 func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 	r := layout.Range{Off: t.Off, Len: int64(len(t.Buf))}
-	if im.closed || im.lanes == nil || r.Len == 0 || r.Off < 0 || r.End() > im.length ||
+	if im.closed || im.lanes == nil || im.view != nil || r.Len == 0 || r.Off < 0 || r.End() > im.length ||
 		!im.sectorAligned(r) || !filesystem.IsAligned(t.Buf) || t.Write && im.readOnly ||
 		im.filledBy != nil && im.load.left.overlaps(r) {
 		return nil
@@ -193,6 +203,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 		return nil
 	}
 	f.im, f.batch = im, mode == writeBatched
+	f.saving = t.Write && im.saver.Load().Needs(f.rangeOp.Range)
 	if f.batch {
 		f.write.p, f.write.off, f.write.done, f.write.err = t.Buf, t.Off, false, nil
 		f.write.held, f.write.wait, f.write.partial = f.rangeOp.Range, changeWait{limit: t.Limit}, false
@@ -208,6 +219,32 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 
 // postRetry is the delay before another post to a lane whose mailbox is full.
 const postRetry = time.Millisecond
+
+// saveDone continues a write whose old data has been saved, or leaves it to the blocking call. It is called off the lane.
+func (f *activeTransfer) saveDone(err error) {
+	k := f.carrier
+	if err != nil {
+		f.write.err = err
+		f.batchDone(err)
+		return
+	}
+	if f.batch {
+		f.im.enqueueWrite(&f.write)
+		return
+	}
+	k.mu.Lock()
+	k.queue = append(k.queue, f)
+	post := !k.posted
+	k.posted = true
+	k.mu.Unlock()
+	if !post || k.lane.Post(k.submitFn) == nil {
+		return
+	}
+	for _, queued := range k.takeQueued() {
+		queued.write.err = protocol.ErrUnsent
+		queued.batchDone(queued.write.err)
+	}
+}
 
 // batchDone completes a batched write. It is called off the lane.
 func (f *activeTransfer) batchDone(error) {

@@ -74,14 +74,25 @@ func (reg *cloneRegistry) into(target protocol.ImageID) *liveClone {
 // get. Ask before FIEMAP, and with a range of the image held.
 func (im *image) isCloned() bool { return len(im.c.clones.of(im.id).all) > 0 }
 
-// preserveForWrite gives r to all clones of the image, so that it may be written (CloneBeforeChange).
-// The caller holds r.
-func (im *image) preserveForWrite(r layout.Range) error { return im.preserve(r, true) }
+// preserveForWrite gives r to all clones of the image and to its chain, so that it may be written (CloneBeforeChange,
+// SaveBeforeChange). The caller holds r.
+func (im *image) preserveForWrite(r layout.Range) error {
+	if err := im.preserve(r, true); err != nil {
+		return err
+	}
+	return im.save(r)
+}
 
-// preserveForUnmap is preserveForWrite for a change that leaves holes as they are.
-func (im *image) preserveForUnmap(r layout.Range) error { return im.preserve(r, false) }
+// preserveForUnmap is preserveForWrite for a change that leaves holes as they are. The caller has r exclusively. With
+// clone, the result of prepareSaveByCloning, blocks of r may be shared afterwards, also after an error.
+func (im *image) preserveForUnmap(ctx context.Context, r layout.Range, clone bool) error {
+	if err := im.preserve(r, false); err != nil {
+		return err
+	}
+	return im.saveData(ctx, r, clone)
+}
 
-// preserveAhead does the bulk of that work for a large r, before the caller holds it.
+// preserveAhead does the bulk of the clones' work for a large r, before the caller holds it.
 func (im *image) preserveAhead(ctx context.Context, r layout.Range) error {
 	if err := im.c.term.awaitBarrier(ctx); err != nil {
 		return err

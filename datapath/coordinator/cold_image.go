@@ -32,6 +32,9 @@ type warmUp struct {
 
 // hasMaps reports whether the kernel has the extent maps that the image needs, and does not wait for them.
 func (im *image) hasMaps() bool {
+	if im.view != nil {
+		return im.view.HasMaps(im.c.hasExtentMap)
+	}
 	lacksMaps := func(k *liveClone) bool { return !k.hasMaps() }
 	return im.c.hasExtentMap(im.file) && !slices.ContainsFunc(im.relatedClones(), lacksMaps)
 }
@@ -65,6 +68,9 @@ func (im *image) runningWarmUp() *warmUp {
 			}
 		}
 		errs := im.c.awaitExtentMaps(im.c.term.ctx, im, files...)
+		if im.view != nil && errs[0] == nil {
+			errs[0] = im.view.AwaitMaps(im.c.term.ctx)
+		}
 		err := cmp.Or(errs...)
 		var cloneErr error
 		if err != nil && errs[0] == nil && im.filledBy == nil && im.c.term.ctx.Err() == nil {

@@ -57,6 +57,8 @@ func (s *rangeCopy) check() error {
 	switch {
 	case c.noReflink.Load():
 		return fmt.Errorf("%w: %s cannot share blocks here", ErrUnsupported, c.fs.Type())
+	case s.source.view != nil:
+		return fmt.Errorf("%w: a copy-before-write snapshot cannot share a range of its blocks", ErrUnsupported)
 	case (s.r.Off|s.at.Off|s.r.Len)&(c.fs.BlockSize()-1) != 0:
 		return errUnaligned
 	case s.source == s.target && s.r.Overlaps(s.at):
@@ -152,7 +154,7 @@ func (s *rangeCopy) runLocked(ctx context.Context, target, source lockedRange) e
 				return effectNone, s.delayGrantsIfLate(errWriteWaited)
 			}
 			did = effectRemapped
-			return s.clone()
+			return s.clone(ctx)
 		})
 		return did, err
 	})
@@ -186,12 +188,15 @@ type imageRange struct {
 }
 
 // clone makes the target share the source's blocks.
-func (s *rangeCopy) clone() (mappingEffect, error) {
+func (s *rangeCopy) clone(ctx context.Context) (mappingEffect, error) {
 	if err := errors.Join(s.source.c.fs.RecordReflinkFlag(s.source.file), s.target.c.fs.RecordReflinkFlag(s.target.file)); err != nil {
 		return effectNone, err
 	}
+	if err := s.target.saveData(ctx, s.at, true); err != nil {
+		return effectRemapped, err
+	}
 	if err := s.target.preserveForWrite(s.at); err != nil {
-		return effectNone, err
+		return effectRemapped, err
 	}
 	source, target := s.source.fd(), s.target.fd()
 	_ = unix.Fadvise(source, s.r.Off, s.r.Len, unix.FADV_DONTNEED)

@@ -56,7 +56,7 @@ func (im *image) grantOnDemand(r layout.Range) {
 		im.regions.forReading = false
 		im.table.MarkMissing(protocol.Everywhere)
 	}
-	if im.regions.granting || c.opts.SharedKernel || c.withheld.Load() || !im.table.NeedsGrant(r) ||
+	if im.regions.granting || im.view != nil || c.opts.SharedKernel || c.withheld.Load() || !im.table.NeedsGrant(r) ||
 		!im.regions.settled(protocol.Regions(r).Off, time.Now()) {
 		return
 	}
@@ -152,7 +152,8 @@ func (im *image) grantRemote(window layout.Range, extents []layout.Extent, clone
 		return nil
 	}
 	// FIEMAP shows neither spare blocks, nor whether the end of a sharing is durable.
-	l, err := layout.New(im.layout.Size(), restrictWrites(extents, im.layout, layout.State.Writable))
+	extents = im.saver.Load().Restrict(restrictWrites(extents, im.layout, layout.State.Writable))
+	l, err := layout.New(im.layout.Size(), extents)
 	staying := im.ungrantable(r)
 	for _, part := range slices.Concat(staying, im.failedRanges(r)) {
 		if err == nil {

@@ -19,6 +19,8 @@
 //   - internal/catalog, change_turns.go, suspend.go: how namespace changes are made, retried and suspended
 //   - departure.go, snapshot_move.go: an image that moves to another volume
 //   - extents.go, progress.go: walks over the extents of whole files; the progress of long work
+//   - internal/chain, chain_*.go: copy-before-write snapshots
+//   - version_cursor.go, change_guide.go: the extents of images and snapshots of either format, for comparisons
 //   - snapshot*.go, clone*.go, defragment.go, crowded.go, trim.go, trash.go: snapshots and maintenance
 //
 // These invariants make direct access safe next to a mounted file system:
@@ -33,6 +35,7 @@
 //     given it up (claims.go).
 //   - NeighboursStay: a fill rewrites only blocks that nobody else can write meanwhile (unit.go).
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clone.go).
+//   - SaveBeforeChange: a chain gets a unit before it is changed or granted for writing (chain_save.go).
 //   - ReadsStayGranted: other nodes keep their read access through a snapshot, so a later change
 //     still recalls it (image.publishShared).
 //   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -16,6 +17,7 @@ var (
 	ErrStaleEpoch = fmt.Errorf("not of this coordinator's term: %w: %w", protocol.ErrStale, unix.ESTALE)
 	ErrRecall     = filesystem.NewSentinel("a layout could not be recalled", unix.EBUSY)
 	ErrClosed     = filesystem.NewSentinel("the volume is closed", unix.ESHUTDOWN)
+	ErrDamaged    = chain.ErrDamaged // of a copy-before-write snapshot; it also matches ErrNotFound
 )
 
 // Errors of the file system that calls of a Coordinator return too.
@@ -72,5 +74,5 @@ func explainOf(what, operation string, err error) error {
 // Sentinels returns the errors that keep their identity when sent between nodes.
 func Sentinels() []error {
 	return []error{ErrNoSpace, ErrExists, ErrNotFound, ErrInUse, ErrPath, ErrSize, ErrHoldsData, ErrStaleEpoch, ErrRecall,
-		ErrClosed, ErrUnsupported, ErrShrunk, ErrNoVolume, ErrForeign, ErrSuspended}
+		ErrClosed, ErrUnsupported, ErrShrunk, ErrNoVolume, ErrForeign, ErrSuspended, ErrDamaged}
 }

@@ -241,7 +241,7 @@ func (c *Coordinator) changeInode(ctx context.Context, m protocol.Meta, p, opera
 			return err
 		}
 		defer func() { _ = f.Close() }()
-		if err := fn(f); err != nil {
+		if err := c.chains.Unsealed(st.ID, func() error { return fn(f) }); err != nil {
 			return err
 		}
 		c.fs.CrashPoint("changed")

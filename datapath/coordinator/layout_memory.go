@@ -22,6 +22,7 @@ func (im *image) accountLayout() {
 		im.accounted = new(atomic.Int64) // subtracted when the image is freed, however it was closed
 		runtime.AddCleanup(im, func(bytes *atomic.Int64) { layoutMemory.Add(-bytes.Load()) }, im.accounted)
 	}
-	bytes := im.layout.Memory() + im.table.Memory() + im.fork.spare.l.Memory() + im.load.left.l.Memory()
+	bytes := im.layout.Memory() + im.table.Memory() + im.fork.spare.l.Memory() + im.load.left.l.Memory() +
+		im.saver.Load().Memory()
 	layoutMemory.Add(bytes - im.accounted.Swap(bytes))
 }

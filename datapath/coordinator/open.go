@@ -90,7 +90,9 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 	}
 	im, err := c.newImage(path, f, st)
 	if err == nil {
-		im.lanes, err = im.openLaneFile()
+		if im.lanes, err = im.openLaneFile(); err != nil {
+			im.closeChain()
+		}
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -120,6 +122,12 @@ func (c *Coordinator) newImage(path string, f *os.File, st protocol.Stat) (*imag
 	im := newImage(c, st.ID, path, f, l.Withhold(protocol.Everywhere))
 	_, _, im.readOnly = protocol.CutSnapshotPath(path)
 	im.length = st.Size
+	if err := im.openChain(st); err != nil {
+		return nil, err
+	}
+	if im.view != nil { // all of its layout stays withheld
+		return im, nil
+	}
 	if im.filledBy = c.clones.into(im.id); im.readOnly && im.filledBy == nil {
 		if err := checkComplete(f); err != nil {
 			return nil, err
@@ -182,6 +190,7 @@ func (c *Coordinator) closeIfUnused(ctx context.Context, im *image) error {
 		return err
 	}
 	c.keepSpares(im)
+	im.closeChain()
 	return errors.Join(im.lanes.close(), im.file.Close())
 }
 

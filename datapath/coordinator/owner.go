@@ -1,8 +1,11 @@
 package coordinator
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -12,7 +15,14 @@ import (
 )
 
 // ownerAttribute, on the root folder, holds "CLUSTER EPOCH". Only root sees it.
+//
+// While the volume has chains, their token follows as a third word. Release 0.7 would overwrite images without saving
+// anything, but cannot parse that and refuses the volume. If it is forced to mount it, it drops the token, and the
+// snapshots count as damaged from then on.
 const ownerAttribute = "trusted.lunar.owner"
+
+// noCluster stands for the cluster of a volume that has a token but no owner.
+const noCluster = "-"
 
 // maxOwner bounds the attribute.
 const maxOwner = 256
@@ -24,17 +34,31 @@ var ErrForeign = filesystem.NewSentinel("belongs to another cluster", unix.EPERM
 type volumeOwner struct {
 	cluster string
 	epoch   uint64 // of the last term that mounted it
+	token   string
 }
 
-func (o volumeOwner) String() string { return o.cluster + " " + strconv.FormatUint(o.epoch, 10) }
+func (o volumeOwner) String() string {
+	if o.token == "" {
+		return o.cluster + " " + strconv.FormatUint(o.epoch, 10)
+	}
+	return fmt.Sprintf("%s %d %s", cmp.Or(o.cluster, noCluster), o.epoch, o.token)
+}
+
+var tokenPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
+
+func newToken() string { return fmt.Sprintf("%016x", rand.Uint64()) }
 
 func parseOwner(s string) (volumeOwner, error) {
 	cluster, number, ok := strings.Cut(s, " ")
+	number, token, hasToken := strings.Cut(number, " ")
 	epoch, err := strconv.ParseUint(number, 10, 64)
-	if !ok || cluster == "" || err != nil {
+	if !ok || cluster == "" || err != nil || hasToken && !tokenPattern.MatchString(token) {
 		return volumeOwner{}, fmt.Errorf("the owner of the volume, %q, is not readable: %w", s, ErrForeign)
 	}
-	return volumeOwner{cluster, epoch}, nil
+	if hasToken && cluster == noCluster {
+		cluster = ""
+	}
+	return volumeOwner{cluster, epoch, token}, nil
 }
 
 func readOwner(m *filesystem.Mount, attribute string) (volumeOwner, error) {
@@ -54,9 +78,9 @@ func readOwner(m *filesystem.Mount, attribute string) (volumeOwner, error) {
 // cluster's database.
 func (c *Coordinator) claimVolume() error {
 	is, err := readOwner(c.fs, ownerAttribute)
-	mine := volumeOwner{c.opts.Cluster, c.opts.Epoch}
+	mine := volumeOwner{cluster: c.opts.Cluster, epoch: c.opts.Epoch}
 	switch {
-	case c.opts.TakeOver:
+	case c.opts.TakeOver && (err == nil || errors.Is(err, ErrForeign) || c.chains.Empty()): // a failed read must not lose the token
 	case err != nil:
 		return err
 	case is.cluster != "" && is.cluster != mine.cluster:
@@ -68,23 +92,49 @@ func (c *Coordinator) claimVolume() error {
 	if err := c.claimInheritance(is); err != nil {
 		return err
 	}
-	if mine.cluster == "" {
-		return c.Disown()
+	if !c.chains.Empty() {
+		if mine.token = is.token; mine.token == "" || c.opts.Repaired {
+			mine.token = newToken()
+		}
 	}
-	if err := unix.Fsetxattr(int(c.fs.Root().Fd()), ownerAttribute, []byte(mine.String()), 0); err != nil {
-		return fmt.Errorf("note whose the volume is: %w", err)
-	}
-	return c.fs.Root().Sync()
+	return c.writeOwner(mine)
 }
 
-// Disown removes the volume's owner, as part of ejecting it.
-func (c *Coordinator) Disown() error {
-	err := unix.Fremovexattr(int(c.fs.Root().Fd()), ownerAttribute)
-	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
-		return nil
+// writeOwner durably replaces the owner. The caller holds namesMu, or opens the volume.
+func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
+	root := c.fs.Root()
+	if o.cluster == "" && o.token == "" {
+		err = unix.Fremovexattr(int(root.Fd()), ownerAttribute)
+		if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
+			c.chains.SetToken("")
+			return nil
+		}
+	} else {
+		err = unix.Fsetxattr(int(root.Fd()), ownerAttribute, []byte(o.String()), 0)
 	}
 	if err != nil {
-		return fmt.Errorf("note that the volume is nobody's: %w", err)
+		return fmt.Errorf("record the volume's owner: %w", err)
 	}
-	return c.fs.Root().Sync()
+	c.chains.SetToken(o.token)
+	return root.Sync()
+}
+
+// changeToken keeps the owner, and gives it another token or none. The caller holds namesMu, and there is no chain.
+func (c *Coordinator) changeToken(token string) error {
+	o, err := readOwner(c.fs, ownerAttribute)
+	if err != nil {
+		return err
+	}
+	o.token = token
+	return c.writeOwner(o)
+}
+
+// Disown removes the volume's owner, as part of ejecting it. Snapshots that were not converted stay valid for this release.
+func (c *Coordinator) Disown() error {
+	c.namesMu.Lock()
+	defer c.namesMu.Unlock()
+	if c.chains.Empty() {
+		return c.writeOwner(volumeOwner{})
+	}
+	return c.writeOwner(volumeOwner{token: c.chains.Token()})
 }

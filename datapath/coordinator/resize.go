@@ -65,7 +65,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		if err != nil {
 			return err
 		}
-		if !many && (size >= st.Size || len(c.clones.of(st.ID).all) == 0) {
+		if !many && (size >= st.Size || len(c.clones.of(st.ID).all) == 0 && !c.chains.Has(st.ID)) {
 			return c.resizeClosed(f, st, size, m.Key, force)
 		}
 		if im, err = c.openImage(p); err != nil {
@@ -158,18 +158,23 @@ func (im *image) shrink(ctx context.Context, size int64, key protocol.Key, force
 	if err := im.awaitWarm(ctx); err != nil {
 		return err
 	}
+	clone, done, err := im.prepareSaveByCloning(ctx, im.tailRange(size))
+	if err != nil {
+		return err
+	}
+	defer done()
 	return im.resize(ctx, im.tailRange(size), func() (mappingEffect, error) {
 		protocol.ReportLongWork(ctx)
 		im.c.fs.CrashPoint("shrinking")
 		if err := im.c.checkCut(im.file, im.size(), size, force); err != nil {
 			return effectNone, err
 		}
-		if err := im.preserveForUnmap(im.tailRange(size)); err != nil {
-			return effectNone, err
+		if err := im.preserveForUnmap(ctx, im.tailRange(size), clone); err != nil {
+			return effectOfFailedSave(clone), err
 		}
 		cuts, err := im.planCuts(size)
 		if err != nil {
-			return effectNone, err
+			return effectOfFailedSave(clone), err
 		}
 		return im.cutInSteps(cuts, key)
 	})

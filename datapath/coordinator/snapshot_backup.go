@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/protocol"
 )
 
@@ -15,7 +16,7 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 	if err := protocol.CheckSnapshotName(from); err != nil {
 		return err
 	}
-	s := &snapshotBuilder{c: c, m: m, name: to, early: c.answersEarly()}
+	s := &snapshotBuilder{c: c, m: m, name: to, early: c.answersEarly(), copies: true}
 	return c.changeSnapshot(ctx, m, to, "copy of "+from, func() error {
 		if made, err := s.prepare(ctx); made || err != nil {
 			return err
@@ -36,7 +37,11 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 			if err != nil {
 				return nil, st, err
 			}
-			if err := checkComplete(f); err != nil {
+			isStub, err := chain.IsStub(f)
+			if !isStub && err == nil {
+				err = checkComplete(f)
+			}
+			if err != nil {
 				return nil, st, errors.Join(err, f.Close())
 			}
 			return f, st, nil

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -89,9 +90,12 @@ type snapshotBuilder struct {
 	name   string
 	early  bool // see answersEarly
 	locked bool // namesMu stays locked until the answer
+	copies bool // its sources are the files of another snapshot, whose formats it keeps
 
 	waited   bool // see awaitChanges
 	made     *unfinishedSnapshot
+	points   []*pendingPoint
+	set      protocol.ImageID // of its folder
 	taken    time.Time
 	paused   time.Duration
 	resuming *quiesceGroup // set if images were still paused when quiesce returned
@@ -144,6 +148,7 @@ func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snaps
 		return err
 	}
 	s.made = &unfinishedSnapshot{name: s.name}
+	defer s.releasePoints()
 	err := s.begin(paths, source)
 	if err == nil {
 		c.fs.CrashPoint("files made")
@@ -151,18 +156,38 @@ func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snaps
 	}
 	if err == nil {
 		c.fs.CrashPoint("taken")
+		err = s.recordPoints()
+	}
+	if err == nil {
 		err = s.describe()
 	}
 	if err != nil {
 		s.discard()
 		return err
 	}
-	c.unfinished.add(s.made)
-	if err := c.snapshots.Announce(s.folder(), s.name); err != nil {
-		return s.withdraw(err)
+	if err := s.announce(); err != nil {
+		return err
 	}
 	c.opts.Log.Info("snapshot taken", "name", s.name, "images", len(paths), "hold", s.paused)
 	return nil
+}
+
+// announce durably gives the snapshot its name. A snapshot without clones is finished then.
+func (s *snapshotBuilder) announce() error {
+	c := s.c
+	if len(s.made.clones) > 0 {
+		c.unfinished.add(s.made)
+		if err := c.snapshots.Announce(s.folder(), s.name); err != nil {
+			return s.withdraw(err)
+		}
+		return nil
+	}
+	err := c.snapshots.AnnounceChained(s.folder(), s.name)
+	if err != nil && !c.down.Load() {
+		_ = c.removeSnapshot(protocol.Meta{Key: s.m.Key, Image: s.set}, s.name, "") // if only the commit has failed
+		s.discard()
+	}
+	return err
 }
 
 // begin makes the staging folder, with an empty file for each image.
@@ -174,23 +199,32 @@ func (s *snapshotBuilder) begin(paths []string, source snapshotSource) error {
 	if err := errors.Join(fs.RemoveAll(s.folder()), fs.MkdirAll(catalog.SnapshotFolder), fs.MkdirAll(s.folder())); err != nil {
 		return err
 	}
+	chained := !s.copies && s.c.opts.CopyBeforeWrite != nil && s.c.opts.CopyBeforeWrite()
 	for _, p := range paths {
-		if err := s.add(p, source); err != nil {
+		if err := s.add(p, source, chained); err != nil {
 			return explain(p, "open", err)
 		}
 	}
 	return nil
 }
 
-func (s *snapshotBuilder) add(p string, open snapshotSource) error {
+func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error {
 	c := s.c
-	source, _, err := open(p)
+	source, st, err := open(p)
 	if err != nil {
 		return err
 	}
 	target, err := s.makeTarget(p)
 	if err != nil {
 		return errors.Join(err, source.Close())
+	}
+	if s.copies {
+		if chained, err = chain.IsStub(source); err != nil {
+			return errors.Join(err, source.Close(), target.Close())
+		}
+	}
+	if chained {
+		return s.addPoint(source, st, target)
 	}
 	k, err := c.newClone(source, target)
 	k.pledge = &clonePledge{}
@@ -228,7 +262,9 @@ func (s *snapshotBuilder) describe() error {
 		return err
 	}
 	defer func() { _ = folder.Close() }()
-	if err := errors.Join(catalog.SetKey(folder, catalog.KeyAttribute, s.m.Key),
+	st, err := filesystem.StatAt(int(folder.Fd()), "", "")
+	s.set = st.ID
+	if err := errors.Join(err, catalog.SetKey(folder, catalog.KeyAttribute, s.m.Key),
 		catalog.SetTaken(folder, s.taken, s.paused), filesystem.SyncFile(folder)); err != nil {
 		return err
 	}
@@ -240,6 +276,9 @@ func (s *snapshotBuilder) describe() error {
 // even if the caller has given up, whose retry then finds the result.
 func (s *snapshotBuilder) conclude() (err error) {
 	c := s.c
+	if len(s.made.clones) == 0 {
+		return nil
+	}
 	if s.early && c.answersEarly() { // whoever has ended that since may have missed this snapshot
 		if err := s.made.bind(); err != nil {
 			return s.withdraw(err)

@@ -3,10 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
 
-	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -149,19 +146,28 @@ func mapCursors(ctx context.Context, file, base *versionCursor, order comparison
 		shorterEnd = min(shorterEnd, base.end())
 	}
 	filter := dataFilter{unit: order.dataUnit}
+	guide := newChangeGuide(file, base, order, shorterEnd)
 	for off := int64(0); off < end; {
-		after, err := file.at(ctx, off)
+		part, mayDiffer, err := guide.next(ctx, layout.Range{Off: off, Len: end - off})
+		if err != nil {
+			return SnapshotMap{}, err
+		}
+		if part.Off > off {
+			filter.undecided = nil
+			off = part.Off
+		}
+		after, err := file.at(ctx, part)
 		before := after
-		if err == nil && base != nil {
-			before, err = base.at(ctx, off)
+		if err == nil && base != nil && mayDiffer {
+			before, err = base.at(ctx, part)
 		}
 		if err != nil {
 			return SnapshotMap{}, err
 		}
-		next := min(before.End(), after.End(), end)
+		next := min(before.End(), after.End(), part.End())
 		before = before.Clip(off, next)
 		after = after.Clip(off, next)
-		changed := base != nil && !sameContent(before, after)
+		changed := base != nil && mayDiffer && !sameContent(before, after)
 		if changed {
 			m.Changes = appendChange(m.Changes, Change{after.Range(), before.State.Zero()})
 		}
@@ -180,129 +186,4 @@ func sameContent(a, b layout.Extent) bool {
 		return true
 	}
 	return a.State.Readable() && b.State.Readable() && a.DevOff == b.DevOff
-}
-
-// snapshotVersion names an image of a snapshot by Name, Path, and ID unless that is 0.
-func (c *Coordinator) snapshotVersion(s protocol.Snapshot) versionOpener {
-	return func(ctx context.Context) (*versionCursor, error) {
-		f, st, err := c.snapshots.OpenImage(s.Name, s.Path)
-		if err != nil {
-			return nil, err
-		}
-		if s.ID != 0 && st.ID != s.ID {
-			err = fmt.Errorf("snapshot %s of image %s: %w: another file has that name now", s.Name, s.Path, ErrNotFound)
-		} else {
-			err = explain(s.Path, "compare", c.completeFile(ctx, f, st.ID))
-		}
-		if err != nil {
-			_ = f.Close()
-			return nil, err
-		}
-		return &versionCursor{c: c, f: f, id: st.ID, path: s.Path, size: st.Size, unchanging: true, refusesOpaque: true}, nil
-	}
-}
-
-// fileVersion names any file. Its blocks that have no place on the disk yet count as data, and as changed.
-func (c *Coordinator) fileVersion(ref FileRef, unchanging bool) versionOpener {
-	return func(ctx context.Context) (*versionCursor, error) {
-		f, size, err := c.openComplete(ctx, ref)
-		if err != nil {
-			return nil, err
-		}
-		return &versionCursor{c: c, f: f, id: ref.ID, path: ref.Path, size: size, unchanging: unchanging}, nil
-	}
-}
-
-// versionCursor reads the extents of a file from its start to its end, one window at a time. The file stays open, so
-// a snapshot that is deleted meanwhile keeps its blocks, and no other file can get them.
-type versionCursor struct {
-	c             *Coordinator
-	f             *os.File
-	id            protocol.ImageID
-	path          string // for messages
-	size          int64
-	unchanging    bool // its holes are confirmed
-	refusesOpaque bool
-
-	window []layout.Extent // without gaps, up to read
-	read   int64
-	zeroes layout.Range // the run of holes and unwritten extents that is not confirmed yet
-}
-
-func (v *versionCursor) close() { _ = v.f.Close() }
-
-// awaitMap waits until the kernel has the file's extent map. v may be nil.
-func (v *versionCursor) awaitMap(ctx context.Context) error {
-	if v == nil {
-		return nil
-	}
-	return explain(v.path, "compare", v.c.loadExtentMap(ctx, v.f))
-}
-
-func (v *versionCursor) end() int64 { return layout.Sectors(v.size) }
-
-// at returns the extent at off, which must be in the previous result or at its end. All beyond the file is withheld.
-func (v *versionCursor) at(ctx context.Context, off int64) (layout.Extent, error) {
-	if off >= v.end() {
-		return layout.Extent{FileOff: off, Len: layout.MaxSize - off, State: layout.Withheld}, nil
-	}
-	if len(v.window) > 0 && v.window[0].End() <= off {
-		v.window = v.window[1:]
-	}
-	if len(v.window) == 0 {
-		if err := v.readWindow(ctx); err != nil {
-			return layout.Extent{}, explain(v.path, "compare", err)
-		}
-	}
-	return v.window[0], nil
-}
-
-// compareWindow is the number of extents that a comparison reads in one step. On a slow disk each extent may cost a read
-// of its reference count, and a step must still end often enough to count as progress.
-const compareWindow = 512
-
-func (v *versionCursor) readWindow(ctx context.Context) error {
-	rest := layout.Range{Off: v.read, Len: v.end() - v.read}
-	extents, front, err := v.c.readExtents(ctx, v.f, rest, compareWindow)
-	if err != nil {
-		return err
-	}
-	if v.window, err = layout.Tile(front, extents); err != nil {
-		return err
-	}
-	if v.read > 0 {
-		v.c.steps.countWindow(v.id)
-	}
-	v.read = front.End()
-	for _, e := range v.window {
-		if e.State == layout.Withheld && v.refusesOpaque {
-			return fmt.Errorf("%w: the file system does not tell where all of its blocks are", ErrUnsupported)
-		}
-	}
-	return v.confirmHoles(ctx)
-}
-
-// confirmHoles checks all that the window of an unchanging file shows as zeroes (NoFalseHole). Backups and replicas
-// skip or discard those ranges, and later delete the older copies that still have the data. A run that reaches the
-// window's end is checked where it ends, because SEEK_DATA takes no end and would walk it again for each window.
-func (v *versionCursor) confirmHoles(ctx context.Context) error {
-	if !v.unchanging {
-		return nil
-	}
-	for _, e := range v.window {
-		if e.State.Zero() {
-			v.zeroes.Len = e.End() - v.zeroes.Off
-			if e.End() < v.end() {
-				continue
-			}
-		}
-		if v.zeroes.Len > 0 {
-			err := filesystem.AsReadError(v.c.fs.ConfirmZeroes(v.f, v.zeroes))
-			if err = errors.Join(err, v.c.term.checkActive(ctx)); err != nil {
-				return err
-			}
-		}
-		v.zeroes = layout.Range{Off: e.End()}
-	}
-	return nil
 }

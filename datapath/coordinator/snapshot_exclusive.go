@@ -46,7 +46,10 @@ func (c *Coordinator) HasExclusive(ctx context.Context, name, p string) (found b
 		if images[0].Unfinished {
 			return true, nil
 		}
-		if err = c.findExclusiveAfterDeletions(ctx, images); errors.Is(err, errFoundExclusive) {
+		if images, err = c.findExclusivePoint(images); err == nil && len(images) > 0 {
+			err = c.findExclusiveAfterDeletions(ctx, images)
+		}
+		if errors.Is(err, errFoundExclusive) {
 			return true, nil
 		}
 	}

@@ -27,9 +27,10 @@ const (
 // unfinishedSnapshot is a snapshot that has its instant and its name, but not all of its blocks. It
 // owns its clones' files.
 type unfinishedSnapshot struct {
-	name    string
-	clones  []*liveClone // fixed once it is in the set
-	stalled error        // of the last try; guarded by unfinishedSet.mu
+	name     string
+	clones   []*liveClone // fixed once it is in the set
+	hasStubs bool         // it is a copy of a snapshot with both formats
+	stalled  error        // of the last try; guarded by unfinishedSet.mu
 }
 
 // unfinishedSet holds a volume's unfinished snapshots. Adding or removing one also needs namesMu.
@@ -135,7 +136,7 @@ func (c *Coordinator) publishSnapshot(s *unfinishedSnapshot) error {
 		return nil
 	}
 	c.fs.CrashPoint("shared")
-	if err := c.snapshots.Publish(s.name); err != nil {
+	if err := c.snapshots.Publish(s.name, s.hasStubs); err != nil {
 		return err
 	}
 	c.unfinished.remove(s)

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -39,7 +40,7 @@ func (c *Coordinator) recordHeir() error {
 	if c.opts.Cluster == "" || c.fs.Type() != filesystem.XFS {
 		return nil
 	}
-	heir := volumeOwner{c.opts.Cluster, c.opts.Epoch}
+	heir := volumeOwner{cluster: c.opts.Cluster, epoch: c.opts.Epoch}
 	err := unix.Fsetxattr(int(c.fs.Root().Fd()), heirAttribute, []byte(heir.String()), 0)
 	if errors.Is(err, unix.ENOSPC) {
 		if names, listErr := c.snapshots.UnfinishedNames(); listErr == nil && len(names) == 0 {
@@ -107,7 +108,7 @@ func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
 		return err
 	}
 	for _, image := range images {
-		k, err := c.inheritClone(image)
+		k, err := c.inheritClone(s, image)
 		if k != nil {
 			s.clones = append(s.clones, k)
 		}
@@ -119,10 +120,14 @@ func (c *Coordinator) inheritSnapshot(s *unfinishedSnapshot) error {
 }
 
 // inheritClone resumes the clone into one image of a snapshot. It returns nil if that needs none.
-func (c *Coordinator) inheritClone(image protocol.Snapshot) (*liveClone, error) {
+func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapshot) (*liveClone, error) {
 	target, _, err := c.snapshots.OpenUnfinished(image.Name, image.Path)
 	if err != nil {
 		return nil, err
+	}
+	if isStub, err := chain.IsStub(target); isStub || err != nil {
+		s.hasStubs = true
+		return nil, errors.Join(err, target.Close())
 	}
 	complete, err := catalog.IsComplete(target)
 	if err != nil {

@@ -3,8 +3,6 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
 	"slices"
 	"time"
 
@@ -18,6 +16,7 @@ import (
 func (c *Coordinator) OwnSnapshots(_ context.Context, p string) (all []protocol.Snapshot, err error) {
 	err = c.withNamesLocked(p, "list the snapshots", func() error {
 		all, err = c.snapshots.OwnedBy(p)
+		all = c.examinePoints(all)
 		return err
 	})
 	return all, err
@@ -52,18 +51,18 @@ func (c *Coordinator) FindData(
 		return nil, err
 	}
 	defer c.exit(&err)
-	f, _, err := c.openComplete(ctx, file)
+	v, err := c.fileVersion(file, false)(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = f.Close() }()
-	if err := c.loadExtentMap(ctx, f); err != nil {
-		return nil, explain(file.Path, "compare", err)
+	defer v.close()
+	if err := v.awaitMap(ctx); err != nil {
+		return nil, err
 	}
 	active := func() error { return c.term.checkActive(ctx) }
 	for _, r := range ranges {
 		for r.Len > 0 {
-			data, err := c.fs.FindData(f, r, active)
+			data, err := v.findData(ctx, r)
 			if err != nil {
 				return nil, explain(file.Path, "compare", errors.Join(filesystem.AsReadError(err), active()))
 			}
@@ -75,24 +74,6 @@ func (c *Coordinator) FindData(
 		}
 	}
 	return found, nil
-}
-
-// openComplete opens a file and returns its size. It first finishes an image of a snapshot.
-func (c *Coordinator) openComplete(ctx context.Context, ref FileRef) (*os.File, int64, error) {
-	f, st, err := c.tree.OpenImageOrSnapshot(ref.Path)
-	if err != nil {
-		return nil, 0, explain(ref.Path, "compare", err)
-	}
-	if st.ID != ref.ID {
-		err = fmt.Errorf("image %s: %w: another file has that name now", ref.Path, ErrNotFound)
-	} else if _, _, snapshot := protocol.CutSnapshotPath(ref.Path); snapshot {
-		err = explain(ref.Path, "compare", c.completeFile(ctx, f, st.ID))
-	}
-	if err != nil {
-		_ = f.Close()
-		return nil, 0, err
-	}
-	return f, st.Size, nil
 }
 
 // AllowForResize corrects Changes for a base of another size, which its reader cuts or fills with zeroes. The

@@ -21,10 +21,11 @@ const maxQuiesce = 10 * time.Second
 // layouts of its images, which take longer the more extents they have.
 const maxResumeWait = 10 * time.Millisecond
 
-// heldImage is an open image with its clones, one for each name that it has in the snapshot.
+// heldImage is an open image with its clones or points, one for each name that it has in the snapshot.
 type heldImage struct {
 	im     *image
 	clones []*liveClone
+	points []*pendingPoint
 }
 
 // awaitChanges returns nil if none of the images at paths is being changed, as by an UNMAP of all of it.
@@ -56,17 +57,30 @@ func (s *snapshotBuilder) awaitChanges(ctx context.Context, paths []string) erro
 // namesMu.
 func (s *snapshotBuilder) startClones(ctx context.Context) error {
 	var open []*heldImage
+	held := func(id protocol.ImageID) *heldImage {
+		im := s.c.images.find(id)
+		if im == nil || im.readOnly {
+			return nil
+		}
+		i := slices.IndexFunc(open, func(h *heldImage) bool { return h.im == im })
+		if i < 0 {
+			i = len(open)
+			open = append(open, &heldImage{im: im})
+		}
+		return open[i]
+	}
 	for _, k := range s.made.clones {
-		im := s.c.images.find(k.from)
-		switch i := slices.IndexFunc(open, func(h *heldImage) bool { return h.im == im }); {
-		case im == nil || im.readOnly:
-			if err := k.start(); err != nil {
-				return explain(k.source.Name(), "share", err)
-			}
-		case i < 0:
-			open = append(open, &heldImage{im, []*liveClone{k}})
-		default:
-			open[i].clones = append(open[i].clones, k)
+		if h := held(k.from); h != nil {
+			h.clones = append(h.clones, k)
+		} else if err := k.start(); err != nil {
+			return explain(k.source.Name(), "share", err)
+		}
+	}
+	for _, p := range s.points {
+		if h := held(p.source.ID); h != nil {
+			h.points = append(h.points, p)
+		} else {
+			p.Start(p.source.Size)
 		}
 	}
 	if len(open) > 0 {
@@ -125,7 +139,7 @@ func (s *snapshotBuilder) awaitResume() {
 		return
 	}
 	_ = c.withoutNames(func() error { <-h.resumed; return nil })
-	if c.unfinished.named(s.name) == s.made && c.snapshots.CorrectHold(s.name, s.taken, h.paused) == nil {
+	if c.snapshots.CorrectHold(s.name, s.set, s.taken, h.paused) == nil {
 		s.paused = h.paused
 	}
 }
@@ -137,13 +151,18 @@ func (m *heldImage) startClones(ctx context.Context, h *quiesceGroup) error {
 		if err := h.recalled.arrive(ctx, h); err != nil {
 			return effectNone, err
 		}
+		did := effectShared
+		if len(m.points) > 0 {
+			did = effectRevoked
+			err = m.im.startPoints(m.points)
+		}
 		for _, k := range m.clones {
 			err = errors.Join(err, k.start())
 		}
 		if err == nil {
 			h.started.pass()
 		}
-		return effectShared, err
+		return did, err
 	})
 	return explain(m.im.name(), "hold", err)
 }

@@ -76,9 +76,16 @@ func (scan *spaceScan) listFiles(groups map[string][]protocol.Snapshot) error {
 	for name, group := range groups {
 		for _, s := range group {
 			scan.held.groupOf[s.ID] = name
-			scan.queue = append(scan.queue, &scannedFile{Snapshot: s, group: int32(len(scan.groups))})
+			if !s.CopyBeforeWrite {
+				scan.queue = append(scan.queue, &scannedFile{Snapshot: s, group: int32(len(scan.groups))})
+			}
 		}
 		scan.groups = append(scan.groups, name)
+	}
+	plainFiles := len(scan.queue)
+	hasPoints, err := scan.countPoints(groups)
+	if err != nil || hasPoints && plainFiles == 0 { // only plain files are compared with the images
+		return err
 	}
 	images, err := scan.listImages()
 	for _, image := range images {

@@ -169,7 +169,12 @@ func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot
 			continue
 		}
 		var err error
-		if s.Exclusive, err = count(ctx, *s); err == nil {
+		if s.CopyBeforeWrite {
+			s.Exclusive, err = c.pointExclusive(s.ID)
+		} else {
+			s.Exclusive, err = count(ctx, *s)
+		}
+		if err == nil {
 			continue
 		}
 		if err := c.term.checkActive(ctx); err != nil {

@@ -57,7 +57,7 @@ func (c *Coordinator) listSnapshots(
 		for i, why := 0, c.unfinished.whyStalled(name); i < len(some) && some[i].Unfinished; i++ {
 			some[i].Stalled = why
 		}
-		all = append(all, some...)
+		all = append(all, c.examinePoints(some)...)
 	}
 	if exclusive != nil {
 		if err := c.fillExclusive(ctx, all, exclusive); err != nil {
@@ -97,7 +97,7 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 		}
 		defer func() { _ = f.Close() }()
 		return c.tree.BuildFile(m, to, func(target *os.File) error {
-			if err := c.cloneSnapshotFile(ctx, f, st.ID, target); err != nil {
+			if err := c.cloneSnapshotFile(ctx, f, st, target); err != nil {
 				return err
 			}
 			if err := c.awaitOrphans(c.term.ctx, to); err != nil { //nolint:contextcheck // a clone goes on if its caller gives up
@@ -111,10 +111,19 @@ func (c *Coordinator) CloneSnapshot(ctx context.Context, m protocol.Meta, name, 
 	})
 }
 
-// cloneSnapshotFile is cloneFile for an image of a snapshot, which may be unfinished.
-func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, id protocol.ImageID, target *os.File) error {
+// cloneSnapshotFile is cloneFile for an image of a snapshot, which may be unfinished or a stub.
+func (c *Coordinator) cloneSnapshotFile(ctx context.Context, f *os.File, st protocol.Stat, target *os.File) error {
 	protocol.ReportLongWork(ctx)
-	if err := c.withoutNames(func() error { return c.completeFile(c.term.ctx, f, id) }); err != nil {
+	view, err := c.chains.OpenView(f, st)
+	if err != nil {
+		return err
+	}
+	if view != nil {
+		defer view.Close()
+		c.tree.Stage(target)
+		return c.cloneView(ctx, view, target)
+	}
+	if err := c.withoutNames(func() error { return c.completeFile(c.term.ctx, f, st.ID) }); err != nil {
 		return err
 	}
 	return c.cloneFile(ctx, f, target)
@@ -146,9 +155,10 @@ func (c *Coordinator) Revert(ctx context.Context, m protocol.Meta, name, p strin
 			return fmt.Errorf("the snapshot %w for this image: it is of an earlier image of that name, which was deleted or replaced; "+
 				"clone the snapshot to get at its content", ErrNotFound)
 		}
+		defer c.cleanChainSoon(c.tree.IDAt(p))
 		return c.tree.Replace(m, p, func(old protocol.ImageID, target *os.File) error {
 			return c.unlessJoined(old, func() error {
-				if err := c.cloneSnapshotFile(ctx, f, st.ID, target); err != nil {
+				if err := c.cloneSnapshotFile(ctx, f, st, target); err != nil {
 					return err
 				}
 				return untilDone(func() error { return c.awaitRemovable(c.term.ctx, p) })

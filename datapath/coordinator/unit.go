@@ -30,14 +30,18 @@ func (c *Coordinator) allocationUnit() int64 {
 	return max(unit, c.fs.BlockSize())
 }
 
-// unitsAround returns the range that a write of r should hold: its whole units if it may fill them,
+// unitsAround returns the range that a write of r should hold: its whole units if it may fill or save them,
 // or else r. The caller holds mu.
 func (im *image) unitsAround(r layout.Range) layout.Range {
+	held := r
+	if w := im.saver.Load(); w.Needs(r) {
+		held = w.Units(r)
+	}
 	// Where spare blocks spread, a filled unit would be filled again by every write.
 	if im.fork.spreading || im.layout.Is(r, layout.State.Writable) {
-		return r
+		return held
 	}
-	return r.Align(im.c.allocationUnit())
+	return held.Align(im.c.allocationUnit())
 }
 
 // rangeToHold is unitsAround for a caller without mu.
@@ -155,7 +159,7 @@ func (im *image) readUnits(units []layout.Range, buf []byte) (fills []*mappingWr
 	for _, u := range units {
 		fills, buf = append(fills, &mappingWrite{p: buf[:u.Len], off: u.Off}), buf[u.Len:]
 	}
-	im.transferAll(iocbPread, fills)
+	im.c.transferAll(im.fd(), iocbPread, fills)
 	return slices.DeleteFunc(fills, func(f *mappingWrite) bool { return !f.done })
 }
 
@@ -178,7 +182,7 @@ func (im *image) writeMerged(writes, fills []*mappingWrite) []*mappingWrite {
 	if len(fills) == 0 {
 		return nil
 	}
-	im.transferAll(iocbPwrite, pieces)
+	im.c.transferAll(im.fd(), iocbPwrite, pieces)
 	for i, w := range writes {
 		w.done = !slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return !piece.done })
 		w.partial = !w.done && slices.ContainsFunc(piecesOf[i], func(piece *mappingWrite) bool { return piece.done })

@@ -73,6 +73,11 @@ func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remot
 			im.mu.Lock()
 			mode = im.chooseMode(r)
 			im.mu.Unlock()
+			if mode == writeInPlace && !wait.over() {
+				if err := im.saveAndGrant(held); err != nil {
+					return err
+				}
+			}
 			switch {
 			case wait.over():
 				return errWriteWaited
@@ -110,6 +115,9 @@ func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remot
 
 // overwrite writes p at off, where the blocks are written and unshared.
 func (im *image) overwrite(p []byte, off int64, fua bool) error {
+	if err := im.save(layout.Range{Off: off, Len: int64(len(p))}); err != nil {
+		return err
+	}
 	if !filesystem.IsAligned(p) {
 		p = filesystem.AlignedCopy(p)
 	}

@@ -216,8 +216,8 @@ func withInode(f *os.File, fn func(record *inodeRecord) error) error {
 	return fn(inode.record)
 }
 
-// unlessLocked calls change, which takes the lock of f's inode, or returns ErrInodeLocked.
-func unlessLocked(f *os.File, change func() error) error {
+// UnlessLocked calls change, which takes the lock of f's inode, or returns ErrInodeLocked.
+func UnlessLocked(f *os.File, change func() error) error {
 	return withInode(f, func(record *inodeRecord) error {
 		if record != nil {
 			return ErrInodeLocked

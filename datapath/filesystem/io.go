@@ -59,6 +59,25 @@ func ReadFull(fd int, p []byte, off int64, unit int) error {
 	return nil
 }
 
+// ReadPadded is ReadFull that gives zeroes for all of p beyond the file's end.
+func ReadPadded(f *os.File, p []byte, off int64) error {
+	for len(p) > 0 {
+		n, err := unix.Pread(int(f.Fd()), p, off)
+		switch {
+		case errors.Is(err, unix.EINTR):
+			continue
+		case err != nil:
+			return err
+		case n == 0 || n%layout.Sector != 0:
+			clear(p[n:])
+			return nil
+		}
+		p = p[n:]
+		off += int64(n)
+	}
+	return nil
+}
+
 // WriteFull writes all of p; with fua it is durable on return.
 func WriteFull(fd int, p []byte, off int64, fua bool) error {
 	flags := 0

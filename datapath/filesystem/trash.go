@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
 )
 
 // A file system frees a deleted file in one go. ext4 does that within the removal. XFS does it in the
@@ -63,7 +64,7 @@ func (m *Mount) keepInTrash(folder *os.File, name string) (done func()) {
 	if m.MkdirAll(TrashFolder) != nil {
 		return func() {}
 	}
-	trashed := path.Join(TrashFolder, strconv.FormatUint(uint64(id), 16))
+	trashed := trashPath(id)
 	m.trashMu.RLock()
 	_ = unix.Linkat(int(folder.Fd()), name, int(m.root.Fd()), trashed, 0)
 	m.CrashPoint("trashed")
@@ -71,6 +72,16 @@ func (m *Mount) keepInTrash(folder *os.File, name string) (done func()) {
 		m.trashMu.RUnlock()
 		m.trashFilled()
 	}
+}
+
+func trashPath(id protocol.ImageID) string {
+	return path.Join(TrashFolder, strconv.FormatUint(uint64(id), 16))
+}
+
+// IsTrashed reports whether a file has a name in the trash, which it loses soon.
+func (m *Mount) IsTrashed(id protocol.ImageID) bool {
+	_, _, err := statx(int(m.root.Fd()), trashPath(id))
+	return err == nil
 }
 
 func (m *Mount) deservesTrash(folder *os.File, name string) bool {
@@ -159,7 +170,7 @@ func (m *Mount) dropTrashed(p string) error {
 	f, err := m.Open(p, unix.O_PATH|unix.O_NOFOLLOW, 0)
 	if err == nil {
 		defer func() { _ = f.Close() }()
-		err = unlessLocked(f, unlink)
+		err = UnlessLocked(f, unlink)
 	} else {
 		err = unlink()
 	}

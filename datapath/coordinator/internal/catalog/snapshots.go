@@ -34,6 +34,8 @@ func NewSnapshotStore(fs *filesystem.Mount, isOpen func(protocol.ImageID) bool, 
 // Folders within the volume's hidden folder.
 const (
 	SnapshotFolder = filesystem.HiddenFolder + "/snapshots" // NAME/PATH
+	// The same for snapshots with stubs of package chain, which nobody must take for their images' content.
+	chainedFolder = filesystem.HiddenFolder + "/chained"
 	// half made or half removed; emptied at each mount, but for unfinishedFolder
 	StagingFolder = filesystem.StagingFolder
 )
@@ -176,7 +178,8 @@ func (ss *SnapshotStore) listFolder(at string) (all []protocol.Snapshot, err err
 	for _, f := range files {
 		p := strings.TrimPrefix(f.Path, at+"/")
 		s := protocol.Snapshot{Name: name, Path: p, ID: f.ID, Set: st.ID, Size: f.Size, Taken: taken, Hold: int64(hold)}
-		s.Unfinished = path.Dir(at) != SnapshotFolder
+		s.Unfinished = path.Dir(at) == unfinishedFolder
+		s.CopyBeforeWrite = path.Dir(at) == chainedFolder // or converted already: the caller finds that out
 		all = append(all, s)
 	}
 	slices.SortFunc(all, func(a, b protocol.Snapshot) int { return strings.Compare(a.Path, b.Path) })
@@ -188,9 +191,10 @@ func (ss *SnapshotStore) OpenImage(name, p string) (f *os.File, st protocol.Stat
 	if err := errors.Join(protocol.CheckSnapshotName(name), filesystem.CheckPath(p)); err != nil {
 		return nil, protocol.Stat{}, err
 	}
-	f, st, err = ss.fs.OpenFile(path.Join(unfinishedFolder, name, p), unix.O_RDONLY)
-	if errors.Is(err, os.ErrNotExist) { // in this order, so that it is not missed on its way
-		f, st, err = ss.fs.OpenFile(path.Join(SnapshotFolder, name, p), unix.O_RDONLY)
+	for _, folder := range snapshotFolders {
+		if f, st, err = ss.fs.OpenFile(path.Join(folder, name, p), unix.O_RDONLY); !errors.Is(err, os.ErrNotExist) {
+			break
+		}
 	}
 	if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("snapshot %s of image %s: %w: list the snapshots to see what there is", name, p, filesystem.ErrNotFound)
@@ -219,7 +223,11 @@ func (ss *SnapshotStore) Remove(m protocol.Meta, name, p string) error {
 	case p != "" && !isLast:
 		defer ss.deleted(all[i : i+1])
 		defer ss.listed.forget(name)
-		return ss.inFolderOf(name, func(folder string) error { return ss.fs.Remove(path.Join(folder, p), 0) })
+		at, err := ss.pathOf(name, p)
+		if err != nil {
+			return err
+		}
+		return ss.fs.Remove(at, 0)
 	}
 	defer ss.deleted(all)
 	return ss.Discard(m.Key, name)

@@ -42,3 +42,17 @@ func (tr *Tree) closeBuilt(f *os.File) {
 		_ = tr.fs.RemoveAll(p) // else the next mount does
 	}
 }
+
+// WithScratchFile calls use with a staged file, and removes the file afterwards.
+func (tr *Tree) WithScratchFile(use func(*os.File) error) error {
+	f, err := tr.fs.Open(".", unix.O_TMPFILE|unix.O_RDWR|unix.O_DIRECT, 0o600)
+	if err != nil {
+		return err
+	}
+	defer tr.closeBuilt(f)
+	if _, err := tr.fs.LimitCopyOnWrite(f); err != nil {
+		return err
+	}
+	tr.Stage(f)
+	return use(f)
+}

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -11,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -24,6 +26,10 @@ const (
 	incompleteAttribute = "trusted.lunar.incomplete"
 )
 
+// snapshotFolders lists where a snapshot can be. It moves only towards the end of this list, so a search in this order
+// does not miss it on its way.
+var snapshotFolders = []string{unfinishedFolder, chainedFolder, SnapshotFolder}
+
 func sourceLink(target protocol.ImageID) string {
 	return fmt.Sprintf("%s/%016x", sourceFolder, uint64(target))
 }
@@ -36,7 +42,10 @@ func DisplayPath(p string) string {
 	case filesystem.TrashFolder:
 		return "a deleted file"
 	}
-	for _, folder := range []string{SnapshotFolder, unfinishedFolder} {
+	if strings.HasPrefix(p, chain.Folder+"/") {
+		return "a file of copy-before-write snapshots"
+	}
+	for _, folder := range snapshotFolders {
 		if rest, ok := strings.CutPrefix(p, folder+"/"); ok {
 			name, image, _ := strings.Cut(rest, "/")
 			return image + "@" + name
@@ -47,8 +56,8 @@ func DisplayPath(p string) string {
 
 // KeepSource records that the snapshot's file target, whose ID is id, is to become a clone of source.
 func (ss *SnapshotStore) KeepSource(source, target *os.File, id protocol.ImageID) error {
-	if err := unix.Fsetxattr(int(target.Fd()), incompleteAttribute, nil, 0); err != nil {
-		return fmt.Errorf("set %s: %w", incompleteAttribute, err)
+	if err := SetIncomplete(target); err != nil {
+		return err
 	}
 	folder, err := ss.fs.OpenParent(sourceLink(id), true)
 	if err != nil {
@@ -90,6 +99,14 @@ func (ss *SnapshotStore) ReleaseOtherSources(targets []protocol.ImageID) error {
 	return err
 }
 
+// SetIncomplete records that a snapshot's file lacks blocks.
+func SetIncomplete(f *os.File) error {
+	if err := unix.Fsetxattr(int(f.Fd()), incompleteAttribute, nil, 0); err != nil {
+		return fmt.Errorf("set %s: %w", incompleteAttribute, err)
+	}
+	return nil
+}
+
 // SetComplete records that a snapshot's file has all its blocks. It is durable with the next commit.
 func (ss *SnapshotStore) SetComplete(f *os.File) error {
 	if err := filesystem.RemoveXattr(f, incompleteAttribute); err != nil && !errors.Is(err, unix.ENODATA) {
@@ -112,20 +129,38 @@ func (ss *SnapshotStore) Announce(staged, name string) error {
 	return ss.fs.RenameNew(staged, path.Join(unfinishedFolder, name))
 }
 
-// CorrectHold repeats SetTaken for an unfinished snapshot. It is durable with the next commit.
-func (ss *SnapshotStore) CorrectHold(name string, at time.Time, hold time.Duration) error {
-	folder, err := ss.fs.OpenDir(path.Join(unfinishedFolder, name))
+// AnnounceChained durably makes the staging folder, which has only stubs, the snapshot of that name.
+func (ss *SnapshotStore) AnnounceChained(staged, name string) error {
+	return ss.fs.RenameNew(staged, path.Join(chainedFolder, name))
+}
+
+// CorrectHold repeats SetTaken for the snapshot whose folder has the ID set. It is durable with the next commit.
+func (ss *SnapshotStore) CorrectHold(name string, set protocol.ImageID, at time.Time, hold time.Duration) error {
+	p, err := ss.folderOf(name)
+	if err != nil {
+		return err
+	}
+	folder, err := ss.fs.OpenDir(p)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = folder.Close() }()
+	if st, err := filesystem.StatAt(int(folder.Fd()), "", p); err != nil || st.ID != set {
+		return cmp.Or(err, filesystem.ErrNotFound)
+	}
+	defer ss.listed.forget(name)
 	return SetTaken(folder, at, hold)
 }
 
-// Publish durably makes an unfinished snapshot, all of whose files are complete, a finished one.
-func (ss *SnapshotStore) Publish(name string) error {
+// Publish durably moves a snapshot, all of whose files are complete or stubs, among the finished snapshots of its kind.
+func (ss *SnapshotStore) Publish(name string, hasStubs bool) error {
+	to := path.Join(SnapshotFolder, name)
+	if hasStubs {
+		to = path.Join(chainedFolder, name)
+	}
 	from, err := ss.folderOf(name)
-	if to := path.Join(SnapshotFolder, name); err == nil && from != to {
+	if err == nil && from != to {
+		defer ss.listed.forget(name)
 		err = ss.fs.WithReserve(func() error { return ss.fs.RenameNew(from, to) })
 	}
 	return err
@@ -137,28 +172,34 @@ func (ss *SnapshotStore) UnfinishedNames() ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return protocol.CheckSnapshotName(name) != nil }), err
 }
 
+// ChainedNames lists the finished snapshots that have stubs, or had them until a conversion.
+func (ss *SnapshotStore) ChainedNames() ([]string, error) { return ss.fs.Names(chainedFolder) }
+
 // Names lists all snapshots, sorted.
 func (ss *SnapshotStore) Names() ([]string, error) {
-	unfinished, err := ss.UnfinishedNames() // first, so that none is missed on its way
-	if err != nil {
+	unfinished, unfinishedErr := ss.UnfinishedNames() // in the order of snapshotFolders
+	chained, chainedErr := ss.ChainedNames()
+	if err := errors.Join(unfinishedErr, chainedErr); err != nil {
 		return nil, err
 	}
 	finished, err := ss.fs.Names(SnapshotFolder)
-	return slices.Compact(slices.Sorted(slices.Values(append(unfinished, finished...)))), err
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(unfinished, chained, finished)))), err
 }
 
 // folderOf returns the folder in which a snapshot is, or that of a finished one if there is none.
-// Without the namespace lock, an unfinished snapshot may leave its folder at any time.
+// Without the namespace lock, a snapshot may leave its folder at any time.
 func (ss *SnapshotStore) folderOf(name string) (string, error) {
-	at := path.Join(unfinishedFolder, name)
-	f, err := ss.fs.Open(at, unix.O_PATH|unix.O_DIRECTORY, 0)
-	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
-		return path.Join(SnapshotFolder, name), nil
+	for _, folder := range snapshotFolders[:len(snapshotFolders)-1] {
+		at := path.Join(folder, name)
+		f, err := ss.fs.Open(at, unix.O_PATH|unix.O_DIRECTORY, 0)
+		if err == nil {
+			return at, f.Close()
+		}
+		if !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.ENOTDIR) {
+			return "", err
+		}
 	}
-	if err != nil {
-		return "", err
-	}
-	return at, f.Close()
+	return path.Join(SnapshotFolder, name), nil
 }
 
 // inFolderOf calls read with a snapshot's folder, and again if the snapshot has left that meanwhile.
@@ -167,13 +208,18 @@ func (ss *SnapshotStore) inFolderOf(name string, read func(folder string) error)
 	if err != nil {
 		return err
 	}
-	if err = read(before); path.Dir(before) == SnapshotFolder {
-		return err
-	}
-	if after, afterErr := ss.folderOf(name); afterErr != nil {
-		return afterErr
-	} else if after != before {
-		return read(after)
+	for range snapshotFolders {
+		if err = read(before); path.Dir(before) == SnapshotFolder {
+			break
+		}
+		after, afterErr := ss.folderOf(name)
+		if afterErr != nil {
+			return afterErr
+		}
+		if after == before {
+			break
+		}
+		before = after
 	}
 	return err
 }

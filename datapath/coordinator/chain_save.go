@@ -1,0 +1,336 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+	"lunar/datapath/uring"
+)
+
+// SaveBeforeChange: the layout of an image with a chain still says how its blocks are stored. What has yet to be saved is
+// only granted as Shared, so a write to it reaches the coordinator, which saves the unit and then overwrites it in place.
+// No block moves, so nothing is recalled, and other nodes go on reading.
+
+// saveUnit returns how many bytes a first write saves.
+func (c *Coordinator) saveUnit() int64 { return max(c.allocationUnit(), c.fs.PageSize()) }
+
+// openChain finds the view of a stub, or the chain of an image, that is being opened.
+func (im *image) openChain(st protocol.Stat) (err error) {
+	if im.readOnly {
+		im.view, err = im.c.chains.OpenView(im.file, st)
+		return err
+	}
+	w, err := im.c.chains.NewWriter(im.id, im.file, st.Size, im.c.saveUnit())
+	if w == nil {
+		return err
+	}
+	im.saver.Store(w) // it has nothing to close before the first change
+	return im.keepTimes()
+}
+
+func (im *image) closeChain() {
+	im.view.Close()
+	im.saver.Swap(nil).Close()
+}
+
+// keepTimes makes the image's descriptor one that leaves the file's times alone, as the chain's seal demands. The caller
+// holds all of the image, or has not published it.
+func (im *image) keepTimes() error {
+	if im.keepsTimes {
+		return nil
+	}
+	f, err := im.c.fs.Reopen(im.file, unix.O_RDWR|unix.O_DIRECT)
+	if err != nil {
+		return err
+	}
+	err = unix.Dup3(int(f.Fd()), im.fd(), unix.O_CLOEXEC)
+	im.keepsTimes = err == nil
+	return errors.Join(err, f.Close())
+}
+
+// startPoints sets the instant of the image's new points. The caller has recalled all of the image.
+func (im *image) startPoints(points []*pendingPoint) error {
+	if err := im.keepTimes(); err != nil {
+		return err
+	}
+	for _, p := range points {
+		p.Start(im.size())
+	}
+	im.saver.Swap(points[0].NewWriter(im.file, im.c.saveUnit())).Close()
+	return nil
+}
+
+// endSaving gives the holders their write access back after the image's chain has gone.
+func (im *image) endSaving(ctx context.Context) error {
+	err := im.freezeMapping(ctx, protocol.Everywhere, func() error {
+		if im.saver.Load().Obsolete() {
+			im.saver.Swap(nil).Close()
+		}
+		im.mu.Lock()
+		defer im.mu.Unlock()
+		im.table.MarkMissing(protocol.Everywhere)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return im.grantAgain(ctx)
+}
+
+// save gives the chain the old content of the ranges, which the caller holds.
+func (im *image) save(ranges ...layout.Range) error {
+	w := im.saver.Load()
+	if !slices.ContainsFunc(ranges, w.Needs) {
+		return nil
+	}
+	if err := w.Save(ranges...); err != nil {
+		return unsaved(err)
+	}
+	im.c.fs.CrashPoint("saved")
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	for _, r := range ranges { // other nodes get write access once the region has no more first writes
+		im.table.MarkMissing(r)
+		im.regions.recordAllocation(r, time.Now())
+	}
+	im.accountLayout()
+	return nil
+}
+
+// saveAndGrant is save for a caller that shares the ranges, so that nobody is recalling them. It lets the local holders
+// overwrite them.
+func (im *image) saveAndGrant(ranges ...layout.Range) error {
+	if !slices.ContainsFunc(ranges, im.saver.Load().Needs) {
+		return nil
+	}
+	if err := im.save(ranges...); err != nil {
+		return err
+	}
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	for _, r := range ranges {
+		im.grantSaved(r)
+	}
+	return nil
+}
+
+func unsaved(err error) error {
+	return fmt.Errorf("the old data cannot be saved for the image's snapshots: %w", err)
+}
+
+// grantSaved describes the written blocks of r to the local holders. The caller holds mu.
+func (im *image) grantSaved(r layout.Range) {
+	var written []layout.Extent
+	for e := range im.layout.In(r) {
+		if e.State == layout.Written {
+			written = append(written, e)
+		}
+	}
+	if len(written) == 0 || im.c.withheld.Load() {
+		return
+	}
+	for _, h := range im.holders {
+		if h.local != nil {
+			h.local.Describe(im.grantableLocally(written))
+		}
+	}
+}
+
+// saveBatch saves all that a batch may change. A write whose range could not be saved is emptied, and fails when the batch
+// is committed.
+func (im *image) saveBatch(writes []*mappingWrite) {
+	if im.saver.Load().Obsolete() {
+		return
+	}
+	writes = slices.DeleteFunc(slices.Clone(writes), func(w *mappingWrite) bool { return len(w.p) == 0 })
+	ranges := make([]layout.Range, len(writes))
+	for i, w := range writes {
+		ranges[i] = w.blocks()
+	}
+	if im.save(ranges...) == nil {
+		return
+	}
+	for _, w := range writes {
+		w.forgoFills()
+		if err := im.save(w.blocks()); err != nil {
+			w.p = nil
+			w.err = err
+		}
+	}
+}
+
+// maxCopiedRemoval is the most data that an UNMAP or a shrink saves by copying. Cloning moves no data and needs no space,
+// but gives the image XFS's reflink flag, which slows its writes until it is cleared again.
+const maxCopiedRemoval = 8 << 20
+
+// prepareSaveByCloning reports whether the removal of r should save its blocks by cloning them, and prepares that. Unless it
+// fails, the caller calls done after the change.
+func (im *image) prepareSaveByCloning(ctx context.Context, r layout.Range) (clone bool, done func(), err error) {
+	w := im.saver.Load()
+	var data int64
+	for e := range im.currentLayout().In(r) {
+		if w.Obsolete() || data > maxCopiedRemoval {
+			break
+		}
+		if !e.State.Zero() && w.Needs(e.Range()) {
+			data += e.Len
+		}
+	}
+	if data == 0 || data <= maxCopiedRemoval && im.c.hasRoomForFills() {
+		return false, func() {}, nil
+	}
+	sharingDone, err := im.prepareSharing(ctx)
+	if err != nil {
+		sharingDone()
+		return false, nil, err
+	}
+	return true, func() {
+		sharingDone()
+		im.c.unshare.recheckImage(im)
+	}, nil
+}
+
+// effectOfFailedSave returns the effect of a change that has failed after saveData had begun.
+func effectOfFailedSave(clone bool) mappingEffect {
+	if clone {
+		return effectFreed // the layout has to learn what is shared now, unless the term has ended
+	}
+	return effectNone
+}
+
+// saveData saves the data of r, which the caller has exclusively, and leaves out its holes. Once it has begun, only the end
+// of the term stops it.
+func (im *image) saveData(ctx context.Context, r layout.Range, clone bool) error {
+	w := im.saver.Load()
+	if !w.Needs(r) {
+		return nil
+	}
+	if clone {
+		if err := im.c.fs.RecordReflinkFlag(im.file); err != nil {
+			return err
+		}
+	}
+	if err := w.SaveData(context.WithoutCancel(ctx), r, clone); err != nil {
+		return unsaved(err)
+	}
+	im.c.fs.CrashPoint("saved")
+	return nil
+}
+
+// maxSavers bounds the goroutines of a saveQueue. Each reads, writes and commits in turn, so with several of them a
+// write need not wait for the commit of an earlier batch.
+const maxSavers = 4
+
+// saveQueue batches the transfers that wait for a save. The callers' limits bound its length.
+type saveQueue struct {
+	mu      sync.Mutex // guards the fields below
+	waiting []*activeTransfer
+	savers  int
+	idle    bool // a saver has been started, and has not taken a batch yet
+}
+
+// enqueueSave saves the range of f, and then calls its saveDone.
+func (im *image) enqueueSave(f *activeTransfer) {
+	q := &im.saves
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.waiting = append(q.waiting, f)
+	if !q.idle && q.savers < maxSavers {
+		q.savers++
+		q.idle = true
+		im.c.term.background.Go(im.saveBatches)
+		uring.Delegate()
+	}
+}
+
+// take returns the next batch. If that is empty, the saver must exit.
+func (q *saveQueue) take() (batch []*activeTransfer) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	batch, q.waiting = q.waiting, nil
+	q.idle = false
+	if len(batch) == 0 {
+		q.savers--
+	}
+	return batch
+}
+
+func (im *image) saveBatches() {
+	for batch := im.saves.take(); len(batch) > 0; batch = im.saves.take() {
+		var ranges []layout.Range
+		for _, f := range batch {
+			if !f.t.Limit.Passed() { // else it is returned before it is written
+				ranges = append(ranges, f.rangeOp.Range)
+			}
+		}
+		err := im.saveAndGrant(ranges...)
+		for _, f := range batch {
+			if err == nil && im.saver.Load().Needs(f.rangeOp.Range) {
+				f.saveDone(errWriteWaited)
+			} else {
+				f.saveDone(err)
+			}
+		}
+	}
+}
+
+// Copy implements chain.Host. It reads and writes as many ranges at once as a buffer holds.
+func (h chainHost) Copy(from, to *os.File, ranges []layout.Range) error {
+	buf := h.c.fillBuffers.get()
+	defer h.c.fillBuffers.put(buf)
+	var pieces []*mappingWrite
+	free := buf[:]
+	for _, r := range ranges {
+		for r.Len > 0 {
+			if len(free) == 0 || len(pieces) == aioDepth {
+				if err := h.copyPieces(from, to, pieces); err != nil {
+					return err
+				}
+				pieces = nil
+				free = buf[:]
+			}
+			n := min(r.Len, int64(len(free)))
+			pieces = append(pieces, &mappingWrite{p: free[:n], off: r.Off})
+			free = free[n:]
+			r = layout.Range{Off: r.Off + n, Len: r.Len - n}
+		}
+	}
+	return h.copyPieces(from, to, pieces)
+}
+
+// copyPieces leaves what AIO has not done to plain calls, which finish it or yield the error.
+func (h chainHost) copyPieces(from, to *os.File, pieces []*mappingWrite) (err error) {
+	if len(pieces) == 0 {
+		return nil
+	}
+	h.c.transferAll(int(from.Fd()), iocbPread, pieces)
+	for _, piece := range pieces {
+		if !piece.done {
+			if err := filesystem.ReadPadded(from, piece.p, piece.off); err != nil {
+				return filesystem.AsReadError(err)
+			}
+		}
+		piece.done = false
+	}
+	h.c.fs.Allocate(func() {
+		if len(pieces) > 1 {
+			h.c.transferAll(int(to.Fd()), iocbPwrite, pieces)
+		}
+		for _, piece := range pieces {
+			if !piece.done && err == nil {
+				err = filesystem.WriteFull(int(to.Fd()), piece.p, piece.off, false)
+			}
+		}
+	})
+	return err
+}

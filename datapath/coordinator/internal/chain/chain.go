@@ -1,0 +1,204 @@
+package chain
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/protocol"
+)
+
+// chain is the state of one chain's folder.
+type chain struct {
+	store  *Store
+	id     protocol.ImageID
+	folder string
+
+	dropped    atomic.Bool   // the folder is durably gone; set under mu
+	generation atomic.Uint64 // counts the changes of layers; changed under mu
+
+	mu      sync.Mutex // guards the fields below, and those of the points
+	loaded  bool
+	hasBase bool
+	record  record
+	layers  []layer // oldest first
+	points  []*point
+	lifts   int   // running calls of Unsealed
+	trimmed int64 // the number of the newest point when base was last trimmed, plus 1
+}
+
+// point is one snapshot of the chain's image.
+type point struct {
+	chain  *chain
+	stub   protocol.ImageID
+	number int64
+	linked bool // the chain's folder has its link
+	pins   int  // Views and a Pending, which keep it alive without its stub
+
+	examined bool // damage has been read from the stub
+	damage   string
+}
+
+func (ch *chain) pathOf(name string) string { return path.Join(ch.folder, name) }
+
+func (p *point) path() string { return p.chain.pathOf(pointName(p.number, p.stub)) }
+
+// addPoint enters a point. The caller holds mu.
+func (ch *chain) addPoint(p *point) {
+	ch.points = append(ch.points, p)
+	ch.store.mu.Lock()
+	defer ch.store.mu.Unlock()
+	ch.store.points[p.stub] = p
+}
+
+// removePoint undoes addPoint. The caller holds mu.
+func (ch *chain) removePoint(p *point) {
+	ch.points = slices.DeleteFunc(ch.points, func(other *point) bool { return other == p })
+	ch.store.mu.Lock()
+	defer ch.store.mu.Unlock()
+	if ch.store.points[p.stub] == p {
+		delete(ch.store.points, p.stub)
+	}
+}
+
+// unpin lets the cleanup end the point if its stub is gone.
+func (p *point) unpin() {
+	p.chain.mu.Lock()
+	p.pins--
+	p.chain.mu.Unlock()
+	p.chain.store.host.CleanupDue(p.chain.id)
+}
+
+// setLayers replaces the list, which Views share. The caller holds mu.
+func (ch *chain) setLayers(layers []layer) {
+	ch.layers = layers
+	ch.generation.Add(1)
+}
+
+// layersFrom returns the layers that a point of that number reads, and the generation of that list.
+func (ch *chain) layersFrom(number int64) (layers []layer, generation uint64) {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	layers = ch.layers
+	for len(layers) > 0 && layers[0].last < number {
+		layers = layers[1:]
+	}
+	return layers, ch.generation.Load()
+}
+
+// errDropped means that the chain's last point has ended.
+var errDropped = errors.New("the snapshot chain is gone")
+
+// addLayer durably makes the next layer, which is active until sealLayer.
+func (ch *chain) addLayer(span int64) (*os.File, layer, error) {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	if ch.dropped.Load() {
+		return nil, layer{}, errDropped
+	}
+	fs := ch.store.fs
+	l := layer{first: ch.record.next, last: ch.record.next, span: span}
+	f, err := fs.Open(ch.pathOf(l.name()), unix.O_CREAT|unix.O_EXCL|unix.O_RDWR|unix.O_DIRECT, 0o600)
+	if err != nil {
+		return nil, l, err
+	}
+	ch.record.next++
+	err = errors.Join(ch.writeRecord(), ch.prepareLayer(f, l))
+	l.active = err == nil // else the empty layer stays, so that the numbers have no gap
+	ch.setLayers(append(slices.Clip(ch.layers), l))
+	if err != nil {
+		return nil, l, errors.Join(err, f.Close())
+	}
+	return f, l, nil
+}
+
+// prepareLayer durably gives a layer's file its size, so that no write extends it.
+func (ch *chain) prepareLayer(f *os.File, l layer) error {
+	_, err := ch.store.fs.LimitCopyOnWrite(f) // an extent size hint of the folder would waste space
+	return errors.Join(err, f.Truncate(ch.geometryOf(l).fileSize()), filesystem.SyncFile(f))
+}
+
+func (ch *chain) geometryOf(l layer) geometry {
+	return geometry{block: ch.store.fs.BlockSize(), span: l.span}
+}
+
+// sealLayer records that nothing is added to a layer any more.
+func (ch *chain) sealLayer(number int64) {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	layers := slices.Clone(ch.layers)
+	for i := range layers {
+		if layers[i].first == number {
+			layers[i].active = false
+		}
+	}
+	ch.setLayers(layers)
+}
+
+// writeRecord stores the record. The caller holds mu.
+func (ch *chain) writeRecord() error {
+	folder, err := ch.store.fs.OpenDir(ch.folder)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = folder.Close() }()
+	return setAttribute(folder, recordAttribute, ch.record.String())
+}
+
+// describe describes an entry of the chain's folder.
+func (ch *chain) describe(name string) (protocol.File, error) {
+	f, err := ch.store.fs.Open(ch.pathOf(name), unix.O_PATH, 0)
+	if err != nil {
+		return protocol.File{}, err
+	}
+	defer func() { _ = f.Close() }()
+	return filesystem.DescribeAt(f, "", name)
+}
+
+// link gives f a name in the chain's folder.
+func (ch *chain) link(f *os.File, name string) error {
+	return ch.inFolder(func(folder int) error {
+		return unix.Linkat(unix.AT_FDCWD, filesystem.ProcPath(f), folder, name, unix.AT_SYMLINK_FOLLOW)
+	})
+}
+
+func (ch *chain) inFolder(change func(folder int) error) error {
+	folder, err := ch.store.fs.OpenDir(ch.folder)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = folder.Close() }()
+	return change(int(folder.Fd()))
+}
+
+func setAttribute(f *os.File, name, value string) error {
+	if err := unix.Setxattr(filesystem.ProcPath(f), name, []byte(value), 0); err != nil {
+		return fmt.Errorf("set %s: %w", name, err)
+	}
+	return nil
+}
+
+// attribute returns "" if the file lacks the attribute, and "?" if the value is too long to be Lunar's.
+func attribute(f *os.File, name string) (string, error) {
+	buf := make([]byte, maxAttribute)
+	n, err := filesystem.GetXattr(f, name, buf)
+	switch {
+	case errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP):
+		return "", nil
+	case errors.Is(err, unix.ERANGE):
+		return "?", nil
+	case err != nil:
+		return "", filesystem.AsReadError(fmt.Errorf("read %s: %w", name, err))
+	}
+	return string(buf[:n]), nil
+}
+
+// isAbsent reports whether an error proves that a path names nothing.
+func isAbsent(err error) bool { return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) }

@@ -1,0 +1,250 @@
+package chain
+
+import (
+	"context"
+	"errors"
+	"path"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// Clean frees what no point of an image's chain needs any more, and removes a chain without points. It merges at most
+// two layers, and asks for another call if there may be more to do. Calls must not overlap.
+func (s *Store) Clean(ctx context.Context, id protocol.ImageID) error {
+	ch, err := s.lock(id)
+	if ch == nil {
+		return err
+	}
+	garbage, err := ch.prune()
+	ch.mu.Unlock()
+	for _, p := range garbage {
+		s.fs.CrashPoint("chain pruned")
+		err = errors.Join(err, s.host.Remove(ctx, p))
+	}
+	if err != nil || ch.dropped.Load() {
+		return err
+	}
+	if older, younger, ok := ch.mergeable(); ok {
+		if err := ch.merge(ctx, older, younger); err != nil {
+			return err
+		}
+		s.host.CleanupDue(id)
+		return nil
+	}
+	return ch.trimBase(ctx)
+}
+
+// prune forgets the points that have ended and the layers before the oldest point. It returns the paths to remove. The
+// caller holds mu.
+func (ch *chain) prune() (garbage []string, err error) {
+	for _, p := range slices.Clone(ch.points) {
+		if err := ch.removeIfEnded(p); err != nil {
+			return nil, err
+		}
+	}
+	if len(ch.points) == 0 {
+		return ch.drop()
+	}
+	oldest := slices.MinFunc(ch.points, byNumber).number
+	kept := slices.DeleteFunc(slices.Clone(ch.layers), func(l layer) bool { return l.last < oldest && !l.active })
+	if len(kept) < len(ch.layers) {
+		ch.setLayers(kept)
+	}
+	names, err := ch.store.fs.Names(ch.folder)
+	for _, name := range names {
+		l, isLayer := parseLayerName(name)
+		if isLayer && !slices.ContainsFunc(kept, func(k layer) bool { return k.first == l.first && k.last == l.last }) {
+			garbage = append(garbage, ch.pathOf(name))
+		}
+	}
+	return garbage, err
+}
+
+// removeIfEnded removes a point whose stub has been deleted or detached. The caller holds mu.
+func (ch *chain) removeIfEnded(p *point) error {
+	if p.pins > 0 {
+		return nil
+	}
+	if p.linked {
+		stub, err := ch.store.fs.Open(p.path(), unix.O_PATH, 0)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = stub.Close() }()
+		st, statErr := filesystem.DescribeAt(stub, "", "")
+		isStub, err := IsStub(stub)
+		if err := errors.Join(statErr, err); err != nil || isStub && st.Links > 1 {
+			return err
+		}
+		unlink := func(folder int) error { return unix.Unlinkat(folder, path.Base(p.path()), 0) }
+		if err := filesystem.UnlessLocked(stub, func() error { return ch.inFolder(unlink) }); err != nil {
+			return err
+		}
+	}
+	ch.removePoint(p)
+	return nil
+}
+
+// drop durably moves the chain's folder to where the next mount would remove it. Only then may the image be overwritten
+// freely: a crash could otherwise bring a snapshot back. The caller holds mu.
+func (ch *chain) drop() (garbage []string, err error) {
+	s := ch.store
+	staged := path.Join(filesystem.StagingFolder, protocol.NewKey().String())
+	if err := s.fs.WithReserve(func() error { return s.fs.RenameNew(ch.folder, staged) }); err != nil {
+		return nil, err
+	}
+	ch.dropped.Store(true)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.chains, ch.id)
+	return []string{staged}, nil
+}
+
+// mergeable returns two layers without a point between them. The older layer cannot take over the end of a shorter layer.
+func (ch *chain) mergeable() (older, younger layer, ok bool) {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	starts := map[int64]bool{}
+	for _, p := range ch.points {
+		starts[p.number] = true
+	}
+	for i := 1; i < len(ch.layers); i++ {
+		older = ch.layers[i-1]
+		younger = ch.layers[i]
+		if !starts[younger.first] && !older.active && !younger.active && older.last+1 == younger.first && older.span <= younger.span {
+			return older, younger, true
+		}
+	}
+	return older, younger, false
+}
+
+// openWarm returns readers of the layers, whose extent maps the kernel has. The caller releases them.
+func (ch *chain) openWarm(ctx context.Context, layers ...layer) ([]*layerReader, error) {
+	readers, err := ch.openReaders(layers, nil)
+	for _, l := range readers {
+		if err := ch.store.host.AwaitMap(ctx, l.file.File); err != nil {
+			releaseAll(readers)
+			return nil, err
+		}
+	}
+	return readers, err
+}
+
+// merge gives older what only younger has (MergeAddsOnly), and then younger's numbers. The next prune removes younger.
+func (ch *chain) merge(ctx context.Context, older, younger layer) error {
+	readers, err := ch.openWarm(ctx, older, younger)
+	if err != nil {
+		return err
+	}
+	defer releaseAll(readers)
+	s := ch.store
+	target, err := s.fs.Open(ch.pathOf(older.name()), unix.O_RDWR|unix.O_DIRECT, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = target.Close() }()
+	holes := pageUpdate{fs: s.fs, file: target, geometry: ch.geometryOf(older)}
+	if err := target.Truncate(holes.fileSize()); err != nil { // a crash may have left it empty
+		return err
+	}
+	err = s.eachSaved(ctx, readers, layout.Range{Len: older.span}, func(e layout.Extent, l *layerReader) error {
+		switch {
+		case l == readers[0]:
+			return nil
+		case e.State == layout.Hole:
+			return holes.add(e.Range())
+		}
+		return s.clone(l.file.File, target, []layout.Range{e.Range()})
+	})
+	if err == nil {
+		s.fs.CrashPoint("layers merged")
+		err = errors.Join(holes.flush(), filesystem.SyncFile(target))
+	}
+	if err != nil {
+		return err
+	}
+	return ch.joinNumbers(older, younger)
+}
+
+func (ch *chain) joinNumbers(older, younger layer) error {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	merged := older
+	merged.last = younger.last
+	rename := func(folder int) error { return unix.Renameat(folder, older.name(), folder, merged.name()) }
+	if err := ch.store.fs.WithReserve(func() error { return ch.inFolder(rename) }); err != nil {
+		return err
+	}
+	i := slices.Index(ch.layers, older)
+	ch.setLayers(slices.Replace(slices.Clone(ch.layers), i, i+2, merged))
+	return nil
+}
+
+// trimBase frees the blocks of a deleted or replaced image that even the newest point reads from a layer.
+func (ch *chain) trimBase(ctx context.Context) error {
+	s := ch.store
+	ch.mu.Lock()
+	newest := slices.MaxFunc(ch.points, byNumber).number
+	due := ch.hasBase && ch.trimmed != newest+1
+	ch.mu.Unlock()
+	if !due {
+		return nil
+	}
+	st, err := ch.describe(baseName)
+	if err != nil || st.Links > 1 || s.host.IsRead(ch.id) {
+		return err
+	}
+	layers, _ := ch.layersFrom(newest)
+	readers, err := ch.openWarm(ctx, layers...)
+	if err != nil {
+		return err
+	}
+	defer releaseAll(readers)
+	f, err := s.fs.Open(ch.pathOf(baseName), unix.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = f.Close() }()
+	base, err := s.fs.Reopen(f, unix.O_RDWR|unix.O_DIRECT) // keeps the seal
+	if err != nil {
+		return err
+	}
+	defer func() { _ = base.Close() }()
+	if err := s.host.AwaitMap(ctx, f); err != nil {
+		return err
+	}
+	whole := layout.Range{Len: st.Size}.Align(s.fs.BlockSize())
+	punch := func(e layout.Extent, _ *layerReader) error { return s.punch(ctx, base, e.Range()) }
+	if err := s.eachSaved(ctx, readers, whole, punch); err != nil {
+		return err
+	}
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	ch.trimmed = newest + 1
+	return nil
+}
+
+// DeletedImages returns the loaded chains whose images have been deleted since they were last cleaned.
+func (s *Store) DeletedImages() (ids []protocol.ImageID) {
+	for _, id := range s.IDs() {
+		ch := s.find(id)
+		if ch == nil {
+			continue
+		}
+		ch.mu.Lock()
+		due := ch.loaded && ch.hasBase && ch.trimmed == 0
+		ch.mu.Unlock()
+		if !due {
+			continue
+		}
+		if base, err := ch.describe(baseName); err == nil && base.Links == 1 {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}

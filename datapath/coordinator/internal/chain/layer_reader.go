@@ -1,0 +1,173 @@
+package chain
+
+import (
+	"fmt"
+	"os"
+	"sort"
+	"sync/atomic"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+)
+
+// windowExtents is the number of extents that a reader keeps of one file.
+const windowExtents = 512
+
+// extentWindow caches a part of a file's extent map.
+type extentWindow struct {
+	extents []layout.Extent // without gaps
+}
+
+// find returns the cached extent from off on.
+func (w *extentWindow) find(off int64) (e layout.Extent, ok bool) {
+	i := sort.Search(len(w.extents), func(i int) bool { return w.extents[i].End() > off })
+	if i == len(w.extents) || w.extents[i].FileOff > off {
+		return e, false
+	}
+	return w.extents[i].Clip(off, w.extents[i].End()), true
+}
+
+// load replaces the window by the start of r, which must be made of blocks.
+func (w *extentWindow) load(f *os.File, r layout.Range) error {
+	w.extents = nil
+	extents, front, err := filesystem.FirstExtents(f, r, windowExtents)
+	if err != nil {
+		return filesystem.AsReadError(err)
+	}
+	origin := front.Off // a Layout ends before the bitmap of the largest layer
+	for i := range extents {
+		extents[i] = extents[i].Clip(front.Off, front.End())
+		extents[i].FileOff -= origin
+	}
+	tiled, err := layout.Tile(layout.Range{Len: front.Len}, extents)
+	if err != nil {
+		return err
+	}
+	for i := range tiled {
+		tiled[i].FileOff += origin
+	}
+	w.extents = tiled
+	return nil
+}
+
+// at returns the extent from off on, and loads r first if necessary.
+func (w *extentWindow) at(f *os.File, off int64, r layout.Range) (layout.Extent, error) {
+	if e, ok := w.find(off); ok {
+		return e, nil
+	}
+	if err := w.load(f, r); err != nil {
+		return layout.Extent{}, err
+	}
+	e, ok := w.find(off)
+	if !ok || e.State == layout.Withheld {
+		w.extents = nil
+		return e, fmt.Errorf("%w: the file system does not tell where %s has its blocks", filesystem.ErrUnsupported, f.Name())
+	}
+	return e, nil
+}
+
+// sharedFile is closed when its last user releases it.
+type sharedFile struct {
+	*os.File
+	users atomic.Int32
+}
+
+func newSharedFile(f *os.File) *sharedFile { return (&sharedFile{File: f}).retain() }
+
+func (f *sharedFile) retain() *sharedFile {
+	f.users.Add(1)
+	return f
+}
+
+func (f *sharedFile) release() {
+	if f.users.Add(-1) == 0 {
+		_ = f.Close()
+	}
+}
+
+// layerReader finds out what a layer has. It is not safe for concurrent use.
+type layerReader struct {
+	layer
+	geometry geometry
+	file     *sharedFile
+	warm     bool // the kernel has its extent map
+
+	data, bitmap extentWindow
+	page         int64
+	content      []byte // of that page; may be nil
+}
+
+// forget drops all that is cached.
+func (l *layerReader) forget() {
+	l.data.extents = nil
+	l.bitmap.extents = nil
+	l.content = nil
+}
+
+// absent is the state of a range that a layer does not have.
+const absent = layout.Withheld
+
+// at returns what the layer has from r.Off on, within r: an extent that is Shared, a Hole or absent. With ahead it
+// prepares for questions about what follows r.
+func (l *layerReader) at(r layout.Range, ahead bool) (layout.Extent, error) {
+	if r.Off >= l.span {
+		return layout.Extent{FileOff: r.Off, Len: r.Len, State: layout.Hole}, nil
+	}
+	r = r.Intersect(layout.Range{Len: l.span})
+	wanted := r.Align(l.geometry.block)
+	if ahead {
+		wanted.Len = l.span - wanted.Off
+	}
+	e, err := l.data.at(l.file.File, r.Off, wanted)
+	if e = e.Clip(r.Off, r.End()); err != nil {
+		return e, err
+	}
+	if e.State.Readable() { // OnlyWrittenCounts
+		e.State = layout.Shared
+		return e, nil
+	}
+	hole, end, err := l.holeAt(e.Range(), wanted.End())
+	e = layout.Extent{FileOff: r.Off, Len: end - r.Off, State: absent}
+	if hole {
+		e.State = layout.Hole
+	}
+	return e, err
+}
+
+// holeAt reports whether the bitmap has the start of r, and up to where in r that stays so.
+func (l *layerReader) holeAt(r layout.Range, wantedEnd int64) (hole bool, end int64, err error) {
+	g := l.geometry
+	page := g.pageAt(r.Off)
+	if l.content == nil || l.page != page {
+		at := g.offsetOf(page)
+		e, err := l.bitmap.at(l.file.File, at, layout.Range{Off: at, Len: g.offsetOf(g.pageAt(wantedEnd-1)+1) - at})
+		if err != nil {
+			return false, 0, err
+		}
+		if !e.State.Readable() {
+			return false, min(r.End(), (page+e.Len/g.block)*g.pageSpan()), nil
+		}
+		l.content = nil
+		content := filesystem.AlignedBuffer(int(g.block))
+		if err := filesystem.ReadFull(int(l.file.Fd()), content, at, int(g.block)); err != nil {
+			return false, 0, filesystem.AsReadError(err)
+		}
+		l.page = page
+		l.content = content
+	}
+	hole, end = g.holeRun(l.content, r.Off, r.End())
+	return hole, end, nil
+}
+
+// firstOf returns what the first of the layers that has r.Off says, up to where another layer takes over. If the extent is
+// absent, the reader is nil.
+func firstOf(layers []*layerReader, r layout.Range, ahead bool) (layout.Extent, *layerReader, error) {
+	for _, l := range layers {
+		e, err := l.at(r, ahead && !l.active) // an active layer's cache lasts only as long as that of base
+		if err != nil || e.State != absent {
+			return e, l, err
+		}
+		r = e.Range()
+	}
+	return layout.Extent{FileOff: r.Off, Len: r.Len, State: absent}, nil, nil
+}

@@ -1,0 +1,120 @@
+package chain
+
+import (
+	"fmt"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// Folder has a folder for each chain.
+const Folder = filesystem.HiddenFolder + "/chains"
+
+const baseName = "base"
+
+// Extended attributes.
+const (
+	recordAttribute = "trusted.lunar.chain"   // of a chain's folder: a record
+	pointAttribute  = "trusted.lunar.point"   // of a stub: the name of its chain's folder
+	damageAttribute = "trusted.lunar.damaged" // of a stub: one of the reasons in load.go
+	maxAttribute    = 256
+)
+
+func chainName(id protocol.ImageID) string { return fmt.Sprintf("%016x", uint64(id)) }
+
+func parseChainName(name string) (id protocol.ImageID, ok bool) {
+	_, err := fmt.Sscanf(name, "%x", &id)
+	return id, err == nil && chainName(id) == name
+}
+
+// maxNumber keeps sums of layer numbers from overflowing.
+const maxNumber = 1 << 62
+
+// layer describes one file of saved data.
+type layer struct {
+	first, last int64
+	span        int64
+	active      bool // a Writer adds to it
+}
+
+func (l layer) name() string { return fmt.Sprintf("layer-%d-%d-%d", l.first, l.last, l.span) }
+
+func parseLayerName(name string) (l layer, ok bool) {
+	_, err := fmt.Sscanf(name, "layer-%d-%d-%d", &l.first, &l.last, &l.span)
+	return l, err == nil && l.name() == name && 0 <= l.first && l.first <= l.last && l.last < maxNumber &&
+		0 <= l.span && l.span <= layout.MaxSize && l.span%layout.Sector == 0
+}
+
+func pointName(number int64, stub protocol.ImageID) string {
+	return fmt.Sprintf("point-%d-%016x", number, uint64(stub))
+}
+
+func parsePointName(name string) (number int64, stub protocol.ImageID, ok bool) {
+	_, err := fmt.Sscanf(name, "point-%d-%x", &number, &stub)
+	return number, stub, err == nil && pointName(number, stub) == name && 0 <= number && number < maxNumber
+}
+
+// record is what a chain's folder stores. It is small enough for the inode, where XFS replaces it atomically.
+type record struct {
+	next  int64 // the number of the next layer
+	token string
+	seal  seal
+}
+
+// seal is the state of base that Lunar has left.
+type seal struct{ modified, size int64 }
+
+// liftedSeal matches any state.
+var liftedSeal = seal{size: -1}
+
+func (r record) String() string {
+	return fmt.Sprintf("%d %s %d %d", r.next, r.token, r.seal.modified, r.seal.size)
+}
+
+func parseRecord(text string) (r record, ok bool) {
+	_, err := fmt.Sscanf(text, "%d %s %d %d", &r.next, &r.token, &r.seal.modified, &r.seal.size)
+	return r, err == nil && r.String() == text && 0 <= r.next && r.next < maxNumber
+}
+
+// geometry gives the place of a layer's bitmap of holes. A page is one block of that bitmap.
+type geometry struct{ block, span int64 }
+
+// pageSpan returns how many bytes of the image one page covers.
+func (g geometry) pageSpan() int64 { return 8 * g.block * g.block }
+
+func (g geometry) pages() int64 { return (g.span + g.pageSpan() - 1) / g.pageSpan() }
+
+// pageAt returns the page that covers an offset of the image.
+func (g geometry) pageAt(off int64) int64 { return off / g.pageSpan() }
+
+// covered returns the range of the image that a page covers.
+func (g geometry) covered(page int64) layout.Range {
+	return layout.Range{Off: page * g.pageSpan(), Len: g.pageSpan()}.Intersect(layout.Range{Len: g.span})
+}
+
+// offsetOf returns where the layer's file has a page.
+func (g geometry) offsetOf(page int64) int64 { return g.pages()*g.pageSpan() + page*g.block }
+
+func (g geometry) fileSize() int64 { return g.offsetOf(g.pages()) }
+
+// setHoles sets the bits of r, which one page covers, in the content of that page.
+func (g geometry) setHoles(content []byte, r layout.Range) {
+	first := r.Off % g.pageSpan() / g.block
+	for bit := first; bit < first+r.Len/g.block; bit++ {
+		content[bit/8] |= 1 << (bit % 8)
+	}
+}
+
+// holeRun reports whether the bit for off is set in the content of its page, and up to where, at most end, that stays so.
+func (g geometry) holeRun(content []byte, off, end int64) (hole bool, runEnd int64) {
+	covered := g.covered(g.pageAt(off))
+	isSet := func(bit int64) bool { return content[bit/8]&(1<<(bit%8)) != 0 }
+	bit := (off - covered.Off) / g.block
+	hole = isSet(bit)
+	end = min(end, covered.End())
+	for covered.Off+bit*g.block < end && isSet(bit) == hole {
+		bit++
+	}
+	return hole, min(end, covered.Off+bit*g.block)
+}

@@ -1,0 +1,168 @@
+package chain
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/protocol"
+)
+
+// Pending is a point whose snapshot is being made. Its caller calls Start, Record and Release, or only Release.
+type Pending struct {
+	point  *point
+	stub   *os.File
+	size   int64
+	copied bool // it has the number and the size of an older point
+}
+
+// Prepare begins a point of the image base for the empty file stub, and makes the chain if necessary. Calls for one
+// image must not overlap. The caller keeps stub open until Record has returned.
+func (s *Store) Prepare(base, stub *os.File) (*Pending, error) {
+	image, imageErr := filesystem.StatAt(int(base.Fd()), "", "")
+	st, err := filesystem.StatAt(int(stub.Fd()), "", "")
+	if err := errors.Join(imageErr, err); err != nil {
+		return nil, err
+	}
+	ch, err := s.lockOrCreate(image.ID)
+	if err != nil {
+		return nil, err
+	}
+	defer ch.mu.Unlock()
+	if !ch.hasBase {
+		if err := ch.link(base, baseName); err != nil {
+			s.host.CleanupDue(ch.id)
+			return nil, err
+		}
+		ch.hasBase = true
+	}
+	p := &point{chain: ch, stub: st.ID, number: ch.record.next, pins: 1, examined: true}
+	ch.addPoint(p)
+	return &Pending{point: p, stub: stub}, nil
+}
+
+// PrepareCopy is Prepare for a second point with the content of the View.
+func (v *View) PrepareCopy(stub *os.File) (*Pending, error) {
+	st, err := filesystem.StatAt(int(stub.Fd()), "", "")
+	if err != nil {
+		return nil, err
+	}
+	ch := v.point.chain
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	p := &point{chain: ch, stub: st.ID, number: v.point.number, pins: 1, examined: true}
+	ch.addPoint(p)
+	return &Pending{point: p, stub: stub, size: v.size, copied: true}, nil
+}
+
+// Start sets the point's instant. Nothing may change the image meanwhile, and its Writer must be replaced before the
+// next change. It does nothing for a copy.
+func (p *Pending) Start(size int64) {
+	if p.copied {
+		return
+	}
+	ch := p.point.chain
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	p.point.number = ch.record.next
+	p.size = size
+}
+
+// Record writes the point. It is durable with the next commit.
+func (p *Pending) Record() error {
+	ch := p.point.chain
+	if err := errors.Join(p.stub.Truncate(p.size), setAttribute(p.stub, pointAttribute, chainName(ch.id))); err != nil {
+		return err
+	}
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	if err := ch.link(p.stub, pointName(p.point.number, p.point.stub)); err != nil {
+		return err
+	}
+	p.point.linked = true
+	return ch.reseal()
+}
+
+// Release leaves the point to its stub.
+func (p *Pending) Release() { p.point.unpin() }
+
+// IsStub reports whether a file of a snapshot stands for a point.
+func IsStub(f *os.File) (bool, error) {
+	name, err := attribute(f, pointAttribute)
+	return name != "", err
+}
+
+// Detach makes a stub, which has been filled with its point's content, a plain file. It is durable on return.
+func (s *Store) Detach(stub *os.File, id protocol.ImageID) error {
+	if err := filesystem.RemoveXattr(stub, pointAttribute); err != nil && !errors.Is(err, unix.ENODATA) {
+		return fmt.Errorf("remove %s: %w", pointAttribute, err)
+	}
+	if p := s.findPoint(id); p != nil {
+		p.chain.mu.Lock()
+		p.examined = false
+		p.chain.mu.Unlock()
+		defer s.host.CleanupDue(p.chain.id)
+	}
+	return filesystem.SyncFile(stub)
+}
+
+// pin finds and pins the point of a snapshot's file. It returns nil without damage if the file is no stub.
+func (s *Store) pin(stub *os.File, id protocol.ImageID) (p *point, damage string, err error) {
+	name, err := attribute(stub, pointAttribute)
+	if name == "" {
+		return nil, "", err
+	}
+	chainID, _ := parseChainName(name)
+	ch, err := s.lock(chainID)
+	if ch != nil {
+		defer ch.mu.Unlock()
+		p = s.findPoint(id)
+	}
+	if err != nil {
+		return nil, "", err
+	}
+	if p == nil || p.chain != ch {
+		if name, err = attribute(stub, pointAttribute); name == "" { // it has just been detached
+			return nil, "", err
+		}
+		return nil, fileMissing, nil
+	}
+	if !p.examined {
+		if p.damage, err = attribute(stub, damageAttribute); err != nil {
+			return nil, "", err
+		}
+		name, err = attribute(stub, pointAttribute)
+		p.examined = name != "" && err == nil
+	}
+	p.pins++
+	return p, p.damage, nil
+}
+
+// Examine reports whether the file id of a snapshot is a stub, and why it is damaged. It calls open only if that is not known.
+func (s *Store) Examine(id protocol.ImageID, open func() (*os.File, error)) (isStub bool, damage string, err error) {
+	if p := s.findPoint(id); p != nil {
+		p.chain.mu.Lock()
+		examined, damage := p.examined, p.damage
+		p.chain.mu.Unlock()
+		if examined {
+			return true, damage, nil
+		}
+	}
+	stub, err := open()
+	if err != nil {
+		return false, "", err
+	}
+	defer func() { _ = stub.Close() }()
+	p, damage, err := s.pin(stub, id)
+	if p != nil {
+		p.unpin()
+	}
+	return p != nil || damage != "", damage, err
+}
+
+// byNumber orders points by their age.
+func byNumber(a, b *point) int { return cmp.Compare(a.number, b.number) }

@@ -1,0 +1,160 @@
+package chain
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"sync"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// ErrDamaged means that a snapshot's content is lost or cannot be trusted. It also matches filesystem.ErrNotFound, so
+// that callers treat the snapshot as they treat a deleted snapshot.
+var ErrDamaged = filesystem.NewSentinel("is damaged", filesystem.ErrNotFound)
+
+// Host is what a Store needs from the coordinator.
+type Host interface {
+	// Copy copies whole blocks between two files, at the same offsets. Blocks beyond the end of from are zeroes.
+	Copy(from, to *os.File, ranges []layout.Range) error
+	// AwaitMap returns once the kernel has the extent map of f.
+	AwaitMap(ctx context.Context, f *os.File) error
+	// Step reports progress of long work, and fails if that work has to end.
+	Step(ctx context.Context) error
+	// Remove removes the file or folder at p, without waiting for an extent map under a lock.
+	Remove(ctx context.Context, p string) error
+	// IsRead reports whether a deleted image is still being read other than by a View.
+	IsRead(id protocol.ImageID) bool
+	// CleanupDue asks for a call of Store.Clean. It must not block.
+	CleanupDue(id protocol.ImageID)
+}
+
+// Store holds the chains of a mount. It is safe for concurrent use. A chain is read from the disk when it is first needed.
+type Store struct {
+	fs   *filesystem.Mount
+	host Host
+
+	mu     sync.Mutex // guards the fields below; taken after chain.mu
+	token  string
+	chains map[protocol.ImageID]*chain
+	points map[protocol.ImageID]*point // of the loaded chains, by stub
+}
+
+// Open lists the chains of a mount. The caller then sets the token.
+func Open(fs *filesystem.Mount, host Host) (*Store, error) {
+	s := &Store{fs: fs, host: host, chains: map[protocol.ImageID]*chain{}, points: map[protocol.ImageID]*point{}}
+	if fs.Type() != filesystem.XFS {
+		return s, nil
+	}
+	names, err := fs.Names(Folder)
+	if err != nil && !isAbsent(err) {
+		return nil, fmt.Errorf("list the snapshot chains: %w", err)
+	}
+	for _, name := range names {
+		if id, ok := parseChainName(name); ok {
+			s.chains[id] = s.newChain(id)
+		}
+	}
+	return s, nil
+}
+
+func (s *Store) newChain(id protocol.ImageID) *chain {
+	return &chain{store: s, id: id, folder: path.Join(Folder, chainName(id))}
+}
+
+// SetToken sets the word that proves that only this format's rules have been applied to the volume. A chain with another
+// token is damaged. No chain may be loaded yet.
+func (s *Store) SetToken(token string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.token = token
+}
+
+// Token returns the argument of SetToken.
+func (s *Store) Token() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.token
+}
+
+// IDs returns the images that have a chain.
+func (s *Store) IDs() []protocol.ImageID {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.chains))
+}
+
+// Empty reports whether there is no chain.
+func (s *Store) Empty() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.chains) == 0
+}
+
+// Has reports whether an image has a chain.
+func (s *Store) Has(id protocol.ImageID) bool { return s.find(id) != nil }
+
+func (s *Store) find(id protocol.ImageID) *chain {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.chains[id]
+}
+
+// ChainOf returns the image whose chain has that stub. It knows only the chains that are loaded.
+func (s *Store) ChainOf(stub protocol.ImageID) (id protocol.ImageID, ok bool) {
+	if p := s.findPoint(stub); p != nil {
+		return p.chain.id, true
+	}
+	return 0, false
+}
+
+func (s *Store) findPoint(stub protocol.ImageID) *point {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.points[stub]
+}
+
+// lock returns the chain of an image, loaded and locked, or nil if there is none.
+func (s *Store) lock(id protocol.ImageID) (*chain, error) {
+	ch := s.find(id)
+	if ch == nil {
+		return nil, nil
+	}
+	ch.mu.Lock()
+	if ch.dropped.Load() {
+		ch.mu.Unlock()
+		return nil, nil
+	}
+	if err := ch.load(); err != nil {
+		ch.mu.Unlock()
+		return nil, filesystem.AsReadError(fmt.Errorf("read the snapshot chain %s: %w", ch.folder, err))
+	}
+	return ch, nil
+}
+
+// lockOrCreate is lock that makes a missing chain. Calls for one image do not overlap.
+func (s *Store) lockOrCreate(id protocol.ImageID) (*chain, error) {
+	ch, err := s.lock(id)
+	if ch != nil || err != nil {
+		return ch, err
+	}
+	ch = s.newChain(id)
+	if err := s.fs.MkdirAll(ch.folder); err != nil {
+		return nil, err
+	}
+	ch.mu.Lock()
+	s.mu.Lock()
+	s.chains[id] = ch
+	s.mu.Unlock()
+	if err := ch.load(); err != nil {
+		ch.mu.Unlock()
+		s.host.CleanupDue(id)
+		return nil, err
+	}
+	return ch, nil
+}

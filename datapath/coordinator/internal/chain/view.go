@@ -1,0 +1,338 @@
+package chain
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// View reads a point, which stays readable until Close even if its snapshot is deleted. It is safe for concurrent use.
+// Methods with a context may wait for extent maps, so their callers hold no lock and no range of an image.
+type View struct {
+	point *point
+	size  int64
+	base  *os.File
+
+	usersMu sync.Mutex // guards users and closed
+	users   int        // running calls
+	closed  bool
+
+	mu         sync.Mutex // guards the fields below; not held while data is read
+	generation uint64
+	layers     []*layerReader
+	baseWarm   bool
+	baseMap    extentWindow
+	noData     layout.Range // of base, by SEEK_DATA
+}
+
+// OpenView returns the View of a snapshot's file, or nil if that is no stub. It does not wait for an extent map.
+func (s *Store) OpenView(stub *os.File, st protocol.Stat) (*View, error) {
+	p, damage, err := s.pin(stub, st.ID)
+	if damage != "" {
+		err = fmt.Errorf("the snapshot %w: %s: it can only be deleted", ErrDamaged, damage)
+	}
+	if p == nil {
+		return nil, err
+	}
+	v := &View{point: p, size: st.Size}
+	if err == nil {
+		v.base, err = s.fs.Open(p.chain.pathOf(baseName), unix.O_RDONLY|unix.O_DIRECT, 0)
+	}
+	if err != nil {
+		p.unpin()
+		return nil, filesystem.AsReadError(err)
+	}
+	return v, nil
+}
+
+// Size returns the size that the image had.
+func (v *View) Size() int64 { return v.size }
+
+// Base returns the image's file, which may be changing. It is open until Close.
+func (v *View) Base() *os.File { return v.base }
+
+// BaseID returns the ID of Base.
+func (v *View) BaseID() protocol.ImageID { return v.point.chain.id }
+
+// Close releases the View once the running calls have ended. It does not wait for those, and may be repeated. v may be nil.
+func (v *View) Close() {
+	if v == nil || v.enter() != nil {
+		return
+	}
+	v.usersMu.Lock()
+	v.closed = true
+	v.usersMu.Unlock()
+	v.leave()
+}
+
+func (v *View) enter() error {
+	v.usersMu.Lock()
+	defer v.usersMu.Unlock()
+	if v.closed {
+		return fmt.Errorf("the snapshot was closed: %w", filesystem.ErrNotFound)
+	}
+	v.users++
+	return nil
+}
+
+func (v *View) leave() {
+	v.usersMu.Lock()
+	v.users--
+	last := v.closed && v.users == 0
+	v.usersMu.Unlock()
+	if last {
+		releaseAll(v.layers)
+		_ = v.base.Close()
+		v.point.unpin()
+	}
+}
+
+func releaseAll(layers []*layerReader) {
+	for _, l := range layers {
+		l.file.release()
+	}
+}
+
+// locked calls fn under mu, with the present layers and all extent maps.
+func (v *View) locked(ctx context.Context, fn func() error) error {
+	if err := v.enter(); err != nil {
+		return err
+	}
+	defer v.leave()
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if err := v.refresh(ctx); err != nil {
+		return err
+	}
+	return fn()
+}
+
+// HasMaps reports whether hasMap accepts all files that the View reads. It does not wait. No other call may be running.
+func (v *View) HasMaps(hasMap func(*os.File) bool) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	isCold := func(l *layerReader) bool { return !l.warm && !hasMap(l.file.File) }
+	return v.openLayers() == nil && hasMap(v.base) && !slices.ContainsFunc(v.layers, isCold)
+}
+
+// AwaitMaps waits until the kernel has the extent maps of all files that the View reads.
+func (v *View) AwaitMaps(ctx context.Context) error {
+	return v.locked(ctx, func() error { return nil })
+}
+
+// refresh follows the changes of the chain's layers. The caller holds mu.
+func (v *View) refresh(ctx context.Context) error {
+	host := v.point.chain.store.host
+	if !v.baseWarm {
+		if err := host.AwaitMap(ctx, v.base); err != nil {
+			return err
+		}
+		v.baseWarm = true
+	}
+	if err := v.openLayers(); err != nil {
+		return err
+	}
+	for _, l := range v.layers {
+		if !l.warm {
+			if err := host.AwaitMap(ctx, l.file.File); err != nil {
+				return err
+			}
+			l.warm = true
+		}
+	}
+	return nil
+}
+
+// openLayers makes layers match the chain. It starts again if a merge has renamed one meanwhile. The caller holds mu.
+func (v *View) openLayers() error {
+	ch := v.point.chain
+	for v.generation != ch.generation.Load() {
+		wanted, generation := ch.layersFrom(v.point.number)
+		opened, err := ch.openReaders(wanted, v.layers)
+		if isAbsent(err) && generation != ch.generation.Load() {
+			continue
+		}
+		if err != nil {
+			return filesystem.AsReadError(err)
+		}
+		releaseAll(v.layers)
+		v.layers = opened
+		v.generation = generation
+		break
+	}
+	return nil
+}
+
+// openReaders returns new readers of the layers. It shares the files that old has open.
+func (ch *chain) openReaders(layers []layer, old []*layerReader) (readers []*layerReader, err error) {
+	for _, l := range layers {
+		reader := &layerReader{layer: l, geometry: ch.geometryOf(l), warm: l.active} // its Writer has made it
+		for len(old) > 0 && old[0].first < l.first {
+			old = old[1:]
+		}
+		if len(old) > 0 && old[0].first == l.first {
+			reader.file = old[0].file.retain()
+			reader.warm = old[0].warm
+		} else {
+			f, err := ch.store.fs.Open(ch.pathOf(l.name()), unix.O_RDONLY|unix.O_DIRECT, 0)
+			if err != nil {
+				releaseAll(readers)
+				return nil, err
+			}
+			reader.file = newSharedFile(f)
+		}
+		readers = append(readers, reader)
+	}
+	return readers, nil
+}
+
+// catchUp makes the following questions see all that has been saved until now (LayersAfterBase). The caller holds mu.
+func (v *View) catchUp(ctx context.Context) error {
+	for _, l := range v.layers {
+		if l.active {
+			l.forget()
+		}
+	}
+	return v.refresh(ctx)
+}
+
+// piece is a range that one source has. Its file is nil for a hole and for an absent range, and is released by the receiver.
+type piece struct {
+	layout.Extent
+	file *sharedFile
+}
+
+// resolve returns what the layers have of the ranges now.
+func (v *View) resolve(ctx context.Context, ranges []layout.Range) (pieces []piece, err error) {
+	err = v.locked(ctx, func() error {
+		if err := v.catchUp(ctx); err != nil {
+			return err
+		}
+		for _, r := range ranges {
+			for r.Len > 0 {
+				e, l, err := firstOf(v.layers, r, false)
+				if err != nil {
+					return err
+				}
+				p := piece{Extent: e}
+				if e.State == layout.Shared {
+					p.file = l.file.retain()
+				}
+				pieces = append(pieces, p)
+				r = from(r, e.End())
+			}
+		}
+		return nil
+	})
+	return pieces, err
+}
+
+// ReadAt fills p from off. Both must suit direct I/O.
+func (v *View) ReadAt(ctx context.Context, p []byte, off int64) error {
+	if err := v.enter(); err != nil {
+		return err
+	}
+	defer v.leave()
+	unsaved, err := v.readSaved(ctx, p, off, []layout.Range{{Off: off, Len: int64(len(p))}})
+	if err != nil || len(unsaved) == 0 {
+		return err
+	}
+	fs := v.point.chain.store.fs
+	fs.CrashPoint("reading base")
+	for _, r := range unsaved {
+		if err := filesystem.ReadPadded(v.base, p[r.Off-off:][:r.Len], r.Off); err != nil {
+			return filesystem.AsReadError(err)
+		}
+	}
+	_, err = v.readSaved(ctx, p, off, unsaved) // LayersAfterBase
+	return err
+}
+
+// readSaved reads what the layers have of the ranges into p, which begins at off, and returns the rest.
+func (v *View) readSaved(
+	ctx context.Context, p []byte, off int64, ranges []layout.Range,
+) (unsaved []layout.Range, err error) {
+	pieces, err := v.resolve(ctx, ranges)
+	for _, piece := range pieces {
+		part := p[piece.FileOff-off:][:piece.Len]
+		switch {
+		case piece.file != nil:
+			if err == nil {
+				err = filesystem.AsReadError(filesystem.ReadFull(int(piece.file.Fd()), part, piece.FileOff, layout.Sector))
+			}
+			piece.file.release()
+		case piece.State == absent:
+			unsaved = appendRun(unsaved, piece.Range())
+		default:
+			clear(part)
+		}
+	}
+	return unsaved, err
+}
+
+// FillClone turns target, a clone of Base as it was at any time since the View was opened, into a plain file with the
+// View's content.
+func (v *View) FillClone(ctx context.Context, target *os.File) error {
+	store := v.point.chain.store
+	whole := layout.Range{Len: v.size}.Align(store.fs.BlockSize())
+	if err := target.Truncate(whole.Len); err != nil {
+		return err
+	}
+	err := v.locked(ctx, func() error {
+		if err := v.catchUp(ctx); err != nil {
+			return err
+		}
+		return store.eachSaved(ctx, v.layers, whole, func(e layout.Extent, l *layerReader) error {
+			if e.State == layout.Hole {
+				return store.punch(ctx, target, e.Range())
+			}
+			return store.clone(l.file.File, target, []layout.Range{e.Range()})
+		})
+	})
+	return errors.Join(err, target.Truncate(v.size))
+}
+
+// eachSaved calls visit, in order, for all that the layers have in r.
+func (s *Store) eachSaved(
+	ctx context.Context, layers []*layerReader, r layout.Range, visit func(layout.Extent, *layerReader) error,
+) error {
+	for n := 1; r.Len > 0; n++ {
+		e, l, err := firstOf(layers, r, true)
+		if err == nil && l != nil {
+			err = visit(e, l)
+		}
+		if err == nil && n%stepExtents == 0 {
+			err = s.host.Step(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		r = from(r, e.End())
+	}
+	return nil
+}
+
+// punch frees r of f in steps.
+func (s *Store) punch(ctx context.Context, f *os.File, r layout.Range) error {
+	for {
+		extents, front, err := filesystem.FirstExtents(f, r, stepExtents)
+		if err == nil && len(extents) > 0 {
+			err = s.fs.PunchHole(f, front)
+		}
+		if r = from(r, front.End()); err != nil || r.Len <= 0 {
+			return err
+		}
+		if err := s.host.Step(ctx); err != nil {
+			return err
+		}
+	}
+}

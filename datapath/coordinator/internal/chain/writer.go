@@ -1,0 +1,281 @@
+package chain
+
+import (
+	"cmp"
+	"errors"
+	"os"
+	"slices"
+	"sync"
+
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+// Writer saves the old content of an open image, in whole units, from one snapshot or opening to the next. Its layer is
+// made at the first change. A nil Writer stands for an image without a chain. It is safe for concurrent use.
+//
+// Its caller holds a range of the image from before it asks the Writer until its change has ended, and replaces the
+// Writer only with all of the image held. Otherwise a late save could put data from after a snapshot into an older layer.
+type Writer struct {
+	chain *chain
+	base  *os.File
+	unit  int64
+	geometry
+
+	layerMu    sync.Mutex // held while the layer is made and while holes are saved; guards holesSaved
+	holesSaved unitSet    // pages
+
+	mu     sync.Mutex // guards the fields below; no other lock is taken under it
+	file   *os.File   // of the layer; nil until that is durable
+	number int64
+	saved  unitSet
+	claims []*claim
+}
+
+// claim is a set of units that one caller is saving.
+type claim struct {
+	runs []layout.Range
+	done chan struct{}
+}
+
+func (k *claim) overlaps(r layout.Range) bool { return slices.ContainsFunc(k.runs, r.Overlaps) }
+
+// NewWriter returns the Writer for the image id of that size, or nil if it has no chain. base must stay open until Close.
+// unit is a power of 2, and at least a block and a page of memory.
+func (s *Store) NewWriter(id protocol.ImageID, base *os.File, size, unit int64) (*Writer, error) {
+	ch, err := s.lock(id)
+	if ch == nil {
+		return nil, err
+	}
+	defer ch.mu.Unlock()
+	return ch.newWriter(base, size, unit), nil
+}
+
+// NewWriter returns the Writer that follows the point's instant.
+func (p *Pending) NewWriter(base *os.File, unit int64) *Writer {
+	return p.point.chain.newWriter(base, p.size, unit)
+}
+
+func (ch *chain) newWriter(base *os.File, size, unit int64) *Writer {
+	span := layout.Range{Len: size}.Align(unit).Len
+	return &Writer{chain: ch, base: base, unit: unit, geometry: ch.geometryOf(layer{span: span})}
+}
+
+// Close ends the Writer, which must be idle.
+func (w *Writer) Close() {
+	if w == nil {
+		return
+	}
+	w.mu.Lock()
+	f := w.file
+	w.file = nil
+	w.mu.Unlock()
+	if f != nil {
+		_ = f.Close() // all that counts has been committed
+		w.chain.sealLayer(w.number)
+		w.chain.store.host.CleanupDue(w.chain.id)
+	}
+}
+
+// Obsolete reports whether no snapshot needs the Writer any more.
+func (w *Writer) Obsolete() bool { return w == nil || w.chain.dropped.Load() }
+
+// Memory returns about how many bytes the Writer takes.
+func (w *Writer) Memory() int64 {
+	if w == nil {
+		return 0
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.saved.memory()
+}
+
+// Units widens r to the units that a Save of r saves.
+func (w *Writer) Units(r layout.Range) layout.Range { return r.Align(w.unit) }
+
+// Needs reports whether a change of r has to wait for Save. It does not block.
+func (w *Writer) Needs(r layout.Range) bool {
+	if w.Obsolete() || r.Len <= 0 {
+		return false
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	saved, end := w.runAt(r)
+	return !saved || end < r.End()
+}
+
+// runAt reports whether the start of r may be changed, and up to where in r that stays so. What lies beyond the span
+// needs only the layer, whose name records the span. The caller holds mu.
+func (w *Writer) runAt(r layout.Range) (saved bool, end int64) {
+	if w.file == nil || r.Off >= w.span {
+		return w.file != nil, r.End()
+	}
+	units := w.Units(r.Intersect(layout.Range{Len: w.span}))
+	saved, end = w.saved.run(units.Off/w.unit, units.End()/w.unit)
+	if end *= w.unit; saved && end == w.span {
+		return true, r.End()
+	}
+	return saved, min(end, r.End())
+}
+
+// maxSplits bounds the extents that one call of Restrict adds, and so its time.
+const maxSplits = 1 << 15
+
+// Restrict returns extents with the written blocks that have yet to be saved as Shared. It may return saved blocks as
+// Shared too. It does not block.
+func (w *Writer) Restrict(extents []layout.Extent) []layout.Extent {
+	if w.Obsolete() {
+		return extents
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	out := make([]layout.Extent, 0, len(extents))
+	for _, e := range extents {
+		for e.State == layout.Written && e.Len > 0 {
+			saved, end := false, e.End()
+			if len(out) < len(extents)+maxSplits {
+				saved, end = w.runAt(e.Range())
+			}
+			part := e.Clip(e.FileOff, end)
+			if !saved {
+				part.State = layout.Shared
+			}
+			out = append(out, part)
+			e = e.Clip(end, e.End())
+		}
+		if e.Len > 0 {
+			out = append(out, e)
+		}
+	}
+	return out
+}
+
+// Save durably saves the units of the ranges by copying them, unless that has been done. After an error a part may be saved.
+func (w *Writer) Save(ranges ...layout.Range) error {
+	if !slices.ContainsFunc(ranges, w.Needs) {
+		return nil
+	}
+	return w.save(ranges, w.chain.store.host.Copy)
+}
+
+// transfer puts ranges of one file into another.
+type transfer func(from, to *os.File, ranges []layout.Range) error
+
+func (w *Writer) save(ranges []layout.Range, by transfer) error {
+	f, err := w.openLayer()
+	if errors.Is(err, errDropped) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	ranges = w.mergeUnits(ranges)
+	for {
+		mine, others := w.claim(ranges)
+		if mine != nil {
+			err := w.saveUnits(f, mine.runs, by)
+			if w.release(mine, err == nil); err != nil {
+				return err
+			}
+		}
+		if others == nil {
+			return nil
+		}
+		<-others.done
+	}
+}
+
+// mergeUnits returns the units of the ranges within the span, sorted and without overlaps.
+func (w *Writer) mergeUnits(ranges []layout.Range) (merged []layout.Range) {
+	byOffset := func(a, b layout.Range) int { return cmp.Compare(a.Off, b.Off) }
+	for _, r := range slices.SortedFunc(slices.Values(ranges), byOffset) {
+		if r = r.Intersect(layout.Range{Len: w.span}); r.Len > 0 {
+			merged = appendRun(merged, w.Units(r))
+		}
+	}
+	return merged
+}
+
+// appendRun appends r, which does not begin before the last of runs, and joins the two if they touch.
+func appendRun(runs []layout.Range, r layout.Range) []layout.Range {
+	if n := len(runs); n > 0 && r.Off <= runs[n-1].End() {
+		runs[n-1].Len = max(runs[n-1].End(), r.End()) - runs[n-1].Off
+		return runs
+	}
+	return append(runs, r)
+}
+
+// openLayer returns the layer's file, and makes it if necessary.
+func (w *Writer) openLayer() (*os.File, error) {
+	if f := w.layerFile(); f != nil {
+		return f, nil
+	}
+	w.layerMu.Lock()
+	defer w.layerMu.Unlock()
+	if f := w.layerFile(); f != nil {
+		return f, nil
+	}
+	f, l, err := w.chain.addLayer(w.span)
+	if err != nil {
+		return nil, err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.file = f
+	w.number = l.first
+	return f, nil
+}
+
+func (w *Writer) layerFile() *os.File {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.file
+}
+
+// claim claims the unsaved units of the ranges that nobody else is saving. others is one of the claims that it has met.
+func (w *Writer) claim(ranges []layout.Range) (mine, others *claim) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	var runs []layout.Range
+	for _, r := range ranges {
+		for _, run := range w.unsavedIn(r) {
+			if i := slices.IndexFunc(w.claims, func(k *claim) bool { return k.overlaps(run) }); i >= 0 {
+				others = w.claims[i]
+			} else {
+				runs = append(runs, run)
+			}
+		}
+	}
+	if len(runs) > 0 {
+		mine = &claim{runs: runs, done: make(chan struct{})}
+		w.claims = append(w.claims, mine)
+	}
+	return mine, others
+}
+
+// unsavedIn returns the parts of r that have yet to be saved. The caller holds mu.
+func (w *Writer) unsavedIn(r layout.Range) (parts []layout.Range) {
+	for r.Len > 0 {
+		saved, end := w.runAt(r)
+		if !saved {
+			parts = append(parts, layout.Range{Off: r.Off, Len: end - r.Off})
+		}
+		r = from(r, end)
+	}
+	return parts
+}
+
+// from returns r from off on.
+func from(r layout.Range, off int64) layout.Range { return layout.Range{Off: off, Len: r.End() - off} }
+
+func (w *Writer) release(k *claim, saved bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, run := range k.runs {
+		if saved {
+			w.saved.add(run.Off/w.unit, run.End()/w.unit)
+		}
+	}
+	w.claims = slices.DeleteFunc(w.claims, func(other *claim) bool { return other == k })
+	close(k.done)
+}
