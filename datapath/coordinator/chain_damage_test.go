@@ -1,0 +1,160 @@
+package coordinator_test
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/coordinator"
+	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
+)
+
+const ownerAttribute = "trusted.lunar.owner"
+
+func (v *chainVolume) ownerText(t testing.TB) (text string) {
+	t.Helper()
+	v.inRoot(t, func(root string) error {
+		buf := make([]byte, 256)
+		n, err := unix.Getxattr(root, ownerAttribute, buf)
+		text = string(buf[:max(n, 0)])
+		return err
+	})
+	return text
+}
+
+// nextTick lets the clock of file times advance.
+func nextTick() { time.Sleep(25 * time.Millisecond) }
+
+func TestDamagedChains(t *testing.T) {
+	t.Parallel()
+	remove := func(pattern string, i int) func(*testing.T, *chainVolume, string) error {
+		return func(t *testing.T, v *chainVolume, root string) error {
+			return os.Remove(root + v.chainFiles(t, pattern)[i])
+		}
+	}
+	for name, c := range map[string]struct {
+		damage   func(t *testing.T, v *chainVolume, root string) error
+		repaired bool
+		reason   string
+		onlyOld  bool
+	}{
+		"outside write": {reason: "outside Lunar", damage: func(_ *testing.T, _ *chainVolume, root string) error {
+			f, err := os.OpenFile(root+"/a", os.O_WRONLY, 0)
+			if err == nil {
+				_, err = f.WriteAt([]byte("x"), mib/2)
+			}
+			return errors.Join(err, f.Close())
+		}},
+		"older release": {reason: "older release", damage: func(_ *testing.T, _ *chainVolume, root string) error {
+			return unix.Setxattr(root, ownerAttribute, []byte("c 1"), 0)
+		}},
+		"repair":           {reason: "repaired", repaired: true, damage: func(*testing.T, *chainVolume, string) error { return nil }},
+		"old layer lost":   {reason: "missing", onlyOld: true, damage: remove("layer-*", 0)},
+		"new layer lost":   {reason: "missing", damage: remove("layer-*", 1)},
+		"link to the base": {reason: "missing", damage: remove("base", 0)},
+		"chain lost": {reason: "missing", damage: func(_ *testing.T, _ *chainVolume, root string) error {
+			return os.RemoveAll(root + "/.lunar/chains")
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			v := newChainVolume(t)
+			a := v.filledImage(t, pattern(mib, 1))
+			v.takeSnapshot(t, "old", "a")
+			a.write(t, pattern(mib, 2), 0)
+			v.takeSnapshot(t, "new", "a")
+			a.write(t, pattern(4096, 3), 0)
+			mustSucceed(t, v.AwaitChainCleanup(ctx))
+			nextTick()
+			v.inRoot(t, func(root string) error { return c.damage(t, v, root) })
+			v.nextTerm(t, func(o *coordinator.Options) { o.Repaired = c.repaired })
+
+			a = v.attach(t, "a")
+			a.write(t, pattern(mib, 4), 0)
+			v.takeSnapshot(t, "later", "a")
+			a.write(t, pattern(mib, 5), 0)
+			v.nextTerm(t) // the damage is remembered, and does not spread
+			v.wantSnapshot(t, "later", pattern(mib, 4))
+			v.wantDamaged(t, "old", c.reason)
+			if c.onlyOld {
+				v.wantSnapshot(t, "new", pattern(mib, 2))
+			} else {
+				v.wantDamaged(t, "new", c.reason)
+			}
+			v.reflink.Store(true)
+			if err := v.ConvertSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrDamaged) || !strings.Contains(err.Error(), "a@old") {
+				t.Error("conversion:", err)
+			}
+			v.dropSnapshot(t, "old")
+			v.dropSnapshot(t, "new")
+			mustSucceed(t, v.ConvertSnapshots(ctx, nil))
+		})
+	}
+}
+
+func (v *chainVolume) wantDamaged(t *testing.T, name, reason string) {
+	t.Helper()
+	s := v.listed(t, name)
+	if !strings.Contains(s.Damaged, reason) {
+		t.Errorf("snapshot %s is listed with the damage %q", name, s.Damaged)
+	}
+	_, _, attachErr := v.Attach(ctx, "n1", protocol.SnapshotPath(name, "a"), noopHolder{})
+	_, mapErr := v.MapSnapshot(ctx, s, protocol.Snapshot{})
+	for i, err := range []error{
+		attachErr, mapErr, v.CloneSnapshot(ctx, v.meta(), name, "a", "clone"), v.Revert(ctx, v.meta(), name, "a"),
+		v.CopySnapshot(ctx, v.meta(), name, "copy"),
+	} {
+		if !errors.Is(err, coordinator.ErrDamaged) {
+			t.Errorf("use %d of the damaged snapshot %s: %v", i, name, err)
+		}
+	}
+}
+
+// None of Lunar's own changes breaks the seal, even if the power fails afterwards and another cluster takes the volume.
+func TestChainStaysSealed(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	content := append(pattern(20*mib, 1), make([]byte, 4*mib)...)
+	a := v.image(t, "a", 24*mib)
+	a.write(t, content[:20*mib], 0)
+	v.takeSnapshot(t, "s", "a")
+	if owner := v.ownerText(t); strings.Count(owner, " ") != 2 {
+		t.Errorf("release 0.7 would accept the owner %q", owner)
+	}
+	modified := time.Now().Add(-time.Hour).UnixNano()
+	for name, change := range map[string]func() error{
+		"overwrite":     func() error { return v.Write(ctx, a.call, pattern(4096, 2), 0, true) },
+		"first write":   func() error { return v.Write(ctx, a.call, pattern(4096, 2), 21*mib, false) },
+		"partial write": func() error { return v.WriteBytes(ctx, a.call, []byte("x"), 22*mib+1) },
+		"append":        func() error { return v.WriteBytes(ctx, a.call, []byte("x"), 30*mib) },
+		"unmap":         func() error { return v.Unmap(ctx, a.call, []layout.Range{{Off: mib, Len: 12 * mib}}) },
+		"copy":          func() error { return v.Copy(ctx, a.call, 14*mib, a.call, layout.Range{Off: 16 * mib, Len: mib}) },
+		"times":         func() error { return v.ChangeFile(ctx, v.meta(), "a", protocol.FileChange{Modified: &modified}) },
+		"clone":         func() error { return v.Clone(ctx, v.meta(), "a", "b") },
+		"resize": func() error {
+			st, err := v.Stat(ctx, "a")
+			return errors.Join(err, v.Resize(ctx, v.meta(), "a", st.Size+mib, false))
+		},
+	} {
+		nextTick()
+		mustSucceed(t, change())
+		v.inRoot(t, func(root string) error {
+			f, err := os.Open(root)
+			return errors.Join(err, unix.Syncfs(int(f.Fd())), f.Close())
+		})
+		mustSucceed(t, v.Shutdown())
+		v.nextTerm(t, func(o *coordinator.Options) {
+			o.Cluster = strings.ReplaceAll(name, " ", "-")
+			o.TakeOver = true
+		})
+		if s := v.listed(t, "s"); s.Damaged != "" {
+			t.Fatalf("after the change %q: %s", name, s.Damaged)
+		}
+		a = v.attach(t, "a")
+	}
+	v.wantSnapshot(t, "s", content)
+}

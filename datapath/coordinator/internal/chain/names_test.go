@@ -1,0 +1,79 @@
+package chain
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"lunar/datapath/layout"
+)
+
+// The names and the record are stored on volumes, so their spelling must not change.
+func TestStoredNames(t *testing.T) {
+	got := []string{
+		chainName(0xabc), layer{first: 3, last: 5, span: 65536}.name(), pointName(3, 0xdef),
+		record{next: 6, token: "0123456789abcdef", seal: seal{-7, 8}}.String(),
+	}
+	want := []string{"0000000000000abc", "layer-3-5-65536", "point-3-0000000000000def", "6 0123456789abcdef -7 8"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if g := (geometry{block: 4096, span: 129 << 20}); g.offsetOf(1) != 256<<20+4096 || g.fileSize() != 256<<20+8192 {
+		t.Errorf("the bitmap lies at %d, and the file has %d bytes", g.offsetOf(0), g.fileSize())
+	}
+}
+
+func FuzzChainFolder(f *testing.F) {
+	f.Add("layer-0-2-65536", "layer-2-2-65536", "point-3-0000000000000def", "3 0123456789abcdef 7 8")
+	f.Add("layer-1-1-1152921504606846976", "layer-03-3-512", "0000000000000abc", "-1 x 0 -1")
+	f.Fuzz(func(t *testing.T, a, b, c, stored string) {
+		if id, ok := parseChainName(c); ok && chainName(id) != c {
+			t.Errorf("%q is read as %d", c, id)
+		}
+		r, ok := parseRecord(stored)
+		if ok && (r.String() != stored || r.next < 0) {
+			t.Errorf("%q is read as %+v", stored, r)
+		}
+		_, layers := new(chain).parseEntries([]string{a, b, c})
+		for i, l := range layers {
+			if size := (geometry{block: 1024, span: l.span}).fileSize(); size < l.span || l.span > layout.MaxSize {
+				t.Errorf("%+v has a file of %d bytes", l, size)
+			}
+			if l.first > l.last || i > 0 && l.first <= layers[i-1].last {
+				t.Errorf("layers overlap: %+v", layers)
+			}
+		}
+	})
+}
+
+func TestInterruptedMergeLeavesNoGap(t *testing.T) {
+	_, layers := new(chain).parseEntries([]string{"layer-4-4-512", "layer-2-2-512", "layer-1-2-512", "layer-3-3-512", "base"})
+	if len(layers) != 3 || wholeFrom(layers, 5) != 1 || wholeFrom(layers, 6) != 6 || wholeFrom(slices.Delete(layers, 1, 2), 5) != 4 {
+		t.Errorf("%+v", layers)
+	}
+}
+
+func TestUnitSet(t *testing.T) {
+	const size = 4 * unitsPerPage
+	rng := rand.New(rand.NewPCG(1, 2))
+	var set unitSet
+	var model [size]bool
+	for range 200 {
+		first := rng.Int64N(size)
+		end := min(size, first+1+rng.Int64N(1<<rng.IntN(8)))
+		set.add(first, end)
+		for n := first; n < end; n++ {
+			model[n] = true
+		}
+		for range 50 {
+			first := rng.Int64N(size)
+			end, want := first+1+rng.Int64N(size-first), first
+			for want < end && model[want] == model[first] {
+				want++
+			}
+			if has, got := set.run(first, end); has != model[first] || got != want {
+				t.Fatalf("run(%d, %d) = %v, %d; want %v, %d", first, end, has, got, model[first], want)
+			}
+		}
+	}
+}
