@@ -1,11 +1,15 @@
 package coordinator_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/filesystem"
@@ -272,4 +276,59 @@ func TestConversionKeepsIDsAndOpenSnapshots(t *testing.T) {
 	if owner := v.ownerText(t); owner != "c 1" {
 		t.Errorf("release 0.7 cannot parse the owner %q", owner)
 	}
+}
+
+// OnlyWrittenCounts: a crash can leave blocks in a layer that were allocated and never written.
+func TestChainIgnoresUnwrittenBlocks(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	content := pattern(mib, 1)
+	a := v.filledImage(t, content)
+	v.takeSnapshot(t, "s", "a")
+	a.write(t, pattern(4096, 2), 0)
+	v.inRoot(t, func(root string) error {
+		f, err := os.OpenFile(root+v.chainFiles(t, "layer-*")[0], os.O_RDWR, 0)
+		return errors.Join(err, unix.Fallocate(int(f.Fd()), 0, 0, mib), f.Close())
+	})
+	v.wantSnapshot(t, "s", content)
+}
+
+// DataAndHolesAgree: the hole that an UNMAP has left in a saved unit is not recorded with the image's older holes.
+func TestChainRecordsOnlyOldHoles(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	a := v.image(t, "a", 2*mib)
+	a.write(t, pattern(mib, 1), 0)
+	v.takeSnapshot(t, "s", "a")
+	mustSucceed(t, v.Unmap(ctx, a.call, []layout.Range{{Len: savedUnit}}))
+	a.write(t, pattern(4096, 2), mib)
+	bitmap := make([]byte, 4096)
+	v.inRoot(t, func(root string) error {
+		f, err := os.Open(root + v.chainFiles(t, "layer-*")[0])
+		if err == nil {
+			_, err = f.ReadAt(bitmap, 128*mib)
+		}
+		return errors.Join(err, f.Close())
+	})
+	const bytesPerMiB = mib / 4096 / 8
+	want := make([]byte, 4096)
+	copy(want[bytesPerMiB:], bytes.Repeat([]byte{0xff}, bytesPerMiB))
+	wantBytes(t, "the bitmap", bitmap, want)
+}
+
+// A shrink saves no holes. The layers that follow it record that the image ended earlier, also through the cleanup.
+func TestChainKeepsTheHolesThatAShrinkCutOff(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	a := v.image(t, "a", 4*mib)
+	a.write(t, pattern(2*mib, 1), 0)
+	v.takeSnapshot(t, "s", "a")
+	v.detach(t, a)
+	mustSucceed(t, v.Resize(ctx, v.meta(), "a", mib, true))
+	a = v.attach(t, "a")
+	mustSucceed(t, v.Resize(ctx, v.meta(), "a", 4*mib, false))
+	a.write(t, pattern(3*mib, 2), mib)
+	v.detach(t, a)
+	mustSucceed(t, v.AwaitChainCleanup(ctx))
+	v.wantSnapshot(t, "s", append(pattern(2*mib, 1), make([]byte, 2*mib)...))
 }

@@ -1,0 +1,46 @@
+package coordinator_test
+
+import (
+	"os"
+	"testing"
+
+	"lunar/internal/mutants"
+)
+
+const chainPackage = "internal/chain/"
+
+var chainMutants = []mutants.Mutant{
+	mutants.New("SaveBeforeChange: lanes", "carrier.go", "t.Write && im.saver", "!BROKEN && $0"),
+	mutants.New("SaveBeforeChange: batches", "batch.go", "im.saveBatch(writes)", "if !BROKEN { $0 }"),
+	mutants.New("SaveBeforeChange: removals", "chain_save.go", "if !w.Needs(r) {", "if BROKEN || !w.Needs(r) {"),
+	mutants.New("SaveBeforeChange: buffered writes", "clone_registry.go", "return im.save(r)", "if BROKEN { return nil }; $0"),
+	mutants.New("SaveBeforeChange: closed shrinks", "resize.go", "!c.chains.Has(st.ID)", "(BROKEN || $0)"),
+	mutants.New("SaveBeforeChange: grants", chainPackage+"writer.go", "part.State = layout.Shared", "if !BROKEN { $0 }"),
+	mutants.New("SaveBeforeChange: holes", chainPackage+"save.go", "w.setHoles(content, hole)", "if !BROKEN { $0 }"),
+	mutants.New("OnlyWrittenCounts", chainPackage+"layer_reader.go", "if e.State.Readable() {",
+		"if e.State.Readable() || BROKEN && e.State == layout.Unwritten {"),
+	mutants.New("FirstLayerWins", chainPackage+"view.go", "readers = append(readers, reader)",
+		"if BROKEN { readers = append([]*layerReader{reader}, readers...) } else { $0 }"),
+	mutants.New("DataAndHolesAgree", chainPackage+"save.go", "holes = append(holes, w.unsavedIn(hole)...)",
+		"if BROKEN { holes = append(holes, hole) } else { $0 }"),
+	mutants.New("LayersAfterBase: reads", chainPackage+"view.go", "_, err = v.readSaved(ctx, p, off, unsaved)", "if !BROKEN { $0 }"),
+	mutants.New("LayersAfterBase: caches", chainPackage+"view.go", "if l.active {", "if l.active && !BROKEN {"),
+	mutants.New("MergeAddsOnly", chainPackage+"cleanup.go", "s.eachSaved(ctx, readers, layout.Range{Len: older.span}",
+		"s.eachSaved(ctx, readers[map[bool]int{true: 1}[BROKEN]:], layout.Range{Len: older.span}"),
+	mutants.New("a merge keeps the holes", chainPackage+"page_update.go", "u.setHoles(u.content, part)", "if !BROKEN { $0 }"),
+	mutants.New("no merge across a point", chainPackage+"cleanup.go", "!starts[younger.first]", "(BROKEN || $0)"),
+	mutants.New("no merge of a shorter layer", chainPackage+"cleanup.go", "older.span <= younger.span", "(BROKEN || $0)"),
+	mutants.New("Sealed: the image", chainPackage+"load.go", "old.seal != found", "!BROKEN && $0"),
+	mutants.New("Sealed: the token", chainPackage+"load.go", "old.token != ch.record.token", "!BROKEN && $0"),
+	mutants.New("Sealed: the layers", chainPackage+"load.go", "p.number < whole", "!BROKEN && $0"),
+	mutants.New("Sealed: Lunar's writes", "chain_save.go", "if im.keepsTimes {", "if BROKEN || im.keepsTimes {"),
+}
+
+func TestChainMutantsFit(t *testing.T) { mutants.Apply(t, chainMutants) }
+
+func TestChainMutants(t *testing.T) {
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("it builds a program: make suite NAME=model")
+	}
+	mutants.Hunt(t, chainMutants, `--- FAIL: .*`, "LUNAR_BARS=", "-test.failfast", "-test.run=Chain", "-test.skip=Mutants")
+}
