@@ -37,20 +37,29 @@ func (im *image) writeUnaligned(ctx context.Context, r layout.Range, p []byte) e
 		if fills := !op.Resizes && op.Range != im.pageRange(r); fills {
 			return im.writePartialBlocks(p, r, op.Range, true)
 		}
-		size := im.size()
-		err := im.writeBuffered(p, r.Off)
-		if err == nil {
-			err = im.commit()
-		}
-		if err == nil {
-			return effectCommitted, nil
-		}
-		if r.End() > size { // the volume or device is full; part of p may be there
-			cut := func() error { return im.c.chains.Unsealed(im.id, func() error { return im.file.Truncate(size) }) }
-			err = errors.Join(err, im.giveUp(im.tailRange(size), cut))
-		}
-		return effectRemapped, err
+		did := effectNone
+		err := im.c.chains.Unsealed(im.id, func() (err error) {
+			did, err = im.writeThroughCache(r, p)
+			return err
+		})
+		return did, err
 	})
+}
+
+// writeThroughCache durably writes p to r, whose pages the caller has exclusively. If it fails, the size stays as it was.
+func (im *image) writeThroughCache(r layout.Range, p []byte) (mappingEffect, error) {
+	size := im.size()
+	err := im.writeBuffered(p, r.Off)
+	if err == nil {
+		err = im.commit()
+	}
+	if err == nil {
+		return effectCommitted, nil
+	}
+	if r.End() > size { // the volume or device is full; part of p may be there
+		err = errors.Join(err, im.giveUp(im.tailRange(size), func() error { return im.file.Truncate(size) }))
+	}
+	return effectRemapped, err
 }
 
 // tailRange returns the range that a resize, or an extending write at off, must hold. It includes

@@ -157,7 +157,11 @@ func (k *Carrier) enqueue(im *image, batch []*protocol.Transfer) (rest []*protoc
 // cancelQueued returns the transfers that the lane did not take because the engine is closing.
 func (k *Carrier) cancelQueued() (rest []*protocol.Transfer) {
 	for _, f := range k.takeQueued() {
-		rest = append(rest, f.finish(false))
+		if f.saving { // an earlier call of Start has taken it
+			k.c.term.background.Go(func() { f.giveBack(protocol.ErrUnsent) })
+		} else {
+			rest = append(rest, f.finish(false))
+		}
 	}
 	return rest
 }
@@ -224,8 +228,7 @@ const postRetry = time.Millisecond
 func (f *activeTransfer) saveDone(err error) {
 	k := f.carrier
 	if err != nil {
-		f.write.err = err
-		f.batchDone(err)
+		f.giveBack(err)
 		return
 	}
 	if f.batch {
@@ -241,9 +244,14 @@ func (f *activeTransfer) saveDone(err error) {
 		return
 	}
 	for _, queued := range k.takeQueued() {
-		queued.write.err = protocol.ErrUnsent
-		queued.batchDone(queued.write.err)
+		queued.giveBack(protocol.ErrUnsent)
 	}
+}
+
+// giveBack reports a transfer that has not begun as not done. It is called off the lane.
+func (f *activeTransfer) giveBack(cause error) {
+	f.write.err = cause
+	f.batchDone(cause)
 }
 
 // batchDone completes a batched write. It is called off the lane.

@@ -136,15 +136,25 @@ func (c *Coordinator) cleanQueuedChains(ctx context.Context) {
 func (c *Coordinator) cleanChain(ctx context.Context, id protocol.ImageID) error {
 	err := c.chains.Clean(ctx, id)
 	if c.chains.Has(id) {
+		// A new layer makes each unit be saved again, which is worth it only when space is short.
+		if im := c.images.find(id); im != nil && im.saver.Load().LostItsPoint() && c.snapshots.CheckSpace() != nil {
+			err = errors.Join(err, unlessClosed(im.restartSaving(ctx)))
+		}
 		return err
 	}
 	c.namesMu.Lock() // an image that was being opened has its Writer after this
 	im := c.images.find(id)
 	c.namesMu.Unlock()
 	if im != nil && im.saver.Load() != nil {
-		if endErr := im.endSaving(ctx); !errors.Is(endErr, ErrNotFound) { // closed meanwhile
-			err = errors.Join(err, endErr)
-		}
+		err = errors.Join(err, unlessClosed(im.endSaving(ctx)))
+	}
+	return err
+}
+
+// unlessClosed drops the error which says that an image has been closed meanwhile.
+func unlessClosed(err error) error {
+	if errors.Is(err, ErrNotFound) {
+		return nil
 	}
 	return err
 }

@@ -53,7 +53,11 @@ func TestDamagedChains(t *testing.T) {
 		"older release": {reason: "older release", damage: func(_ *testing.T, _ *chainVolume, root string) error {
 			return unix.Setxattr(root, ownerAttribute, []byte("c 1"), 0)
 		}},
-		"repair":           {reason: "repaired", repaired: true, damage: func(*testing.T, *chainVolume, string) error { return nil }},
+		"repair": {reason: "repaired", repaired: true, damage: func(*testing.T, *chainVolume, string) error { return nil }},
+		"attributes lost": {reason: "repaired", repaired: true, damage: func(_ *testing.T, _ *chainVolume, root string) error {
+			stub := root + "/.lunar/chained/old/a"
+			return errors.Join(unix.Removexattr(stub, "trusted.lunar.point"), unix.Removexattr(stub, "trusted.lunar.incomplete"))
+		}},
 		"old layer lost":   {reason: "missing", onlyOld: true, damage: remove("layer-*", 0)},
 		"new layer lost":   {reason: "missing", damage: remove("layer-*", 1)},
 		"link to the base": {reason: "missing", damage: remove("base", 0)},
@@ -122,7 +126,7 @@ func TestChainStaysSealed(t *testing.T) {
 	a := v.image(t, "a", 24*mib)
 	a.write(t, content[:20*mib], 0)
 	v.takeSnapshot(t, "s", "a")
-	if owner := v.ownerText(t); strings.Count(owner, " ") != 2 {
+	if owner := v.ownerText(t); strings.Count(owner, " ") < 2 {
 		t.Errorf("release 0.7 would accept the owner %q", owner)
 	}
 	modified := time.Now().Add(-time.Hour).UnixNano()

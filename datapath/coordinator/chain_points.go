@@ -147,3 +147,11 @@ func (scan *spaceScan) countPoints(groups map[string][]protocol.Snapshot) (found
 	}
 	return found, nil
 }
+
+// withoutChainLink hides the link that an image's chain has to it.
+func (c *Coordinator) withoutChainLink(f protocol.File) protocol.File {
+	if f.Links > 1 && c.chains.Has(f.ID) {
+		f.Links--
+	}
+	return f
+}

@@ -70,6 +70,20 @@ func (im *image) startPoints(points []*pendingPoint) error {
 	return nil
 }
 
+// restartSaving completes the image's layer, so that it can be merged.
+func (im *image) restartSaving(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, maxQuiesce)
+	defer cancel()
+	return im.change(ctx, protocol.Everywhere, func() (mappingEffect, error) {
+		w, err := im.c.chains.NewWriter(im.id, im.file, im.size(), im.c.saveUnit())
+		if w == nil {
+			return effectNone, err
+		}
+		im.saver.Swap(w).Close()
+		return effectRevoked, nil
+	})
+}
+
 // endSaving gives the holders their write access back after the image's chain has gone.
 func (im *image) endSaving(ctx context.Context) error {
 	err := im.freezeMapping(ctx, protocol.Everywhere, func() error {
@@ -285,7 +299,12 @@ func (im *image) saveBatches() {
 }
 
 // Copy implements chain.Host. It reads and writes as many ranges at once as a buffer holds.
-func (h chainHost) Copy(from, to *os.File, ranges []layout.Range) error {
+func (h chainHost) Copy(from, to *os.File, ranges []layout.Range) (err error) {
+	h.c.fs.Allocate(func() { err = h.copyRanges(from, to, ranges) }) // before the buffer, as in a fill
+	return err
+}
+
+func (h chainHost) copyRanges(from, to *os.File, ranges []layout.Range) error {
 	buf := h.c.fillBuffers.get()
 	defer h.c.fillBuffers.put(buf)
 	var pieces []*mappingWrite
@@ -309,7 +328,7 @@ func (h chainHost) Copy(from, to *os.File, ranges []layout.Range) error {
 }
 
 // copyPieces leaves what AIO has not done to plain calls, which finish it or yield the error.
-func (h chainHost) copyPieces(from, to *os.File, pieces []*mappingWrite) (err error) {
+func (h chainHost) copyPieces(from, to *os.File, pieces []*mappingWrite) error {
 	if len(pieces) == 0 {
 		return nil
 	}
@@ -322,15 +341,15 @@ func (h chainHost) copyPieces(from, to *os.File, pieces []*mappingWrite) (err er
 		}
 		piece.done = false
 	}
-	h.c.fs.Allocate(func() {
-		if len(pieces) > 1 {
-			h.c.transferAll(int(to.Fd()), iocbPwrite, pieces)
-		}
-		for _, piece := range pieces {
-			if !piece.done && err == nil {
-				err = filesystem.WriteFull(int(to.Fd()), piece.p, piece.off, false)
+	if len(pieces) > 1 {
+		h.c.transferAll(int(to.Fd()), iocbPwrite, pieces)
+	}
+	for _, piece := range pieces {
+		if !piece.done {
+			if err := filesystem.WriteFull(int(to.Fd()), piece.p, piece.off, false); err != nil {
+				return err
 			}
 		}
-	})
-	return err
+	}
+	return nil
 }

@@ -15,7 +15,6 @@ import (
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
-	"lunar/internal/eventually"
 )
 
 const savedUnit = protocol.DefaultAllocationUnit
@@ -100,7 +99,7 @@ func TestChainGrantsOnlySavedUnitsForWriting(t *testing.T) {
 	}
 	v.dropSnapshot(t, "s")
 	mustSucceed(t, v.GrantByExtents(a.call))
-	if !a.layout().Is(whole, layout.State.Writable) || v.HasChains() {
+	if !a.layout().Is(whole, layout.State.Writable) || len(v.chainFiles(t, "*")) > 0 {
 		t.Fatal("after the last snapshot:", a.layout().Extents())
 	}
 }
@@ -228,19 +227,45 @@ func TestChainFreesWhatOnlyADeletedImageHad(t *testing.T) {
 	v.wantSnapshot(t, "s", append(pattern(mib, 1), make([]byte, 39*mib)...))
 }
 
-func TestChainOnAFullVolume(t *testing.T) {
-	t.Parallel()
-	v := newChainVolume(t)
-	content := pattern(8*mib, 1)
-	a, filler := v.filledImage(t, content), v.image(t, "filler", 1<<30)
-	v.takeSnapshot(t, "s", "a")
-	a.write(t, pattern(4096, 2), 0)
-	off := int64(0)
+func (v *chainVolume) useUpSpace(t testing.TB) {
+	filler, off := v.image(t, "filler", 1<<30), int64(0)
 	for _, n := range []int{4 * mib, 4096} {
 		for v.Write(ctx, filler.call, pattern(n, 3), off, false) == nil {
 			off += int64(n)
 		}
 	}
+}
+
+// Deleting the newest snapshot of an open image frees what the older snapshot has saved too.
+func TestChainMergesOnAFullVolume(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	content := pattern(16*mib, 1)
+	a := v.filledImage(t, content)
+	v.takeSnapshot(t, "old", "a")
+	a.write(t, pattern(8*mib, 2), 0)
+	v.takeSnapshot(t, "new", "a")
+	a.write(t, pattern(8*mib, 3), 0)
+	for off := int64(8 * mib); off < 16*mib; off += 2 * savedUnit {
+		a.write(t, pattern(4096, 3), off)
+	}
+	v.useUpSpace(t)
+	v.dropSnapshot(t, "new")
+	if free := v.freeBytes(t); free < 7*mib {
+		t.Errorf("%d bytes are free beside the layers %v", free, v.chainFiles(t, "layer-*"))
+	}
+	a.write(t, pattern(4096, 4), 8*mib+savedUnit)
+	v.wantSnapshot(t, "old", content)
+}
+
+func TestChainOnAFullVolume(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	content := pattern(8*mib, 1)
+	a := v.filledImage(t, content)
+	v.takeSnapshot(t, "s", "a")
+	a.write(t, pattern(4096, 2), 0)
+	v.useUpSpace(t)
 	if err := v.Write(ctx, a.call, pattern(4*mib, 4), 4*mib, false); !errors.Is(err, coordinator.ErrNoSpace) {
 		t.Fatal("a first write on a full volume:", err)
 	}
@@ -248,7 +273,6 @@ func TestChainOnAFullVolume(t *testing.T) {
 	wantBytes(t, "the range of the failed write", a.read(t, 4*mib, 4*mib), content[4*mib:])
 	v.wantSnapshot(t, "s", content)
 	v.dropSnapshot(t, "s")
-	eventually.True(t, "a write without the snapshot", func() bool { return !v.HasChains() })
 	a.write(t, pattern(4*mib, 4), 4*mib)
 }
 

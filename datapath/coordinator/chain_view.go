@@ -63,8 +63,9 @@ func (c *Coordinator) cloneView(ctx context.Context, view *chain.View, target *o
 	return c.withoutNames(func() error { return view.FillClone(c.term.ctx, target) })
 }
 
-// HasChains reports whether the volume has copy-before-write snapshots, or remains of them. It only reads memory.
-func (c *Coordinator) HasChains() bool { return !c.chains.Empty() }
+// HasChains reports whether the volume has copy-before-write snapshots, or remains that keep release 0.7 from mounting it.
+// It only reads memory.
+func (c *Coordinator) HasChains() bool { return !c.chains.Empty() || c.chains.Token() != "" }
 
 // maxConversionRounds bounds how often ConvertSnapshots looks for snapshots that have been copied or renamed meanwhile.
 const maxConversionRounds = 8

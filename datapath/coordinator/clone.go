@@ -223,21 +223,8 @@ func (k *liveClone) confirmZeroes(r layout.Range) error {
 	return nil
 }
 
-// share clones r. The kernel reports a failure after a part of it as EINVAL, so the rest is tried for
-// the cause.
 func (k *liveClone) share(r layout.Range) error {
-	for {
-		err := filesystem.CloneRange(int(k.target.Fd()), r.Off, int(k.source.Fd()), r)
-		if !errors.Is(err, unix.EINVAL) {
-			return err
-		}
-		done, _ := filesystem.Extents(k.target, r)
-		if len(done) == 0 || done[len(done)-1].End() >= r.End() {
-			return err
-		}
-		end := done[len(done)-1].End()
-		r = layout.Range{Off: end, Len: r.End() - end}
-	}
+	return filesystem.CloneInPlace(k.target, k.source, r)
 }
 
 // cloneFile makes the empty target of BuildFile a clone of source, which may be open as an image. The caller

@@ -193,10 +193,10 @@ func (s *rangeCopy) clone(ctx context.Context) (mappingEffect, error) {
 		return effectNone, err
 	}
 	if err := s.target.saveData(ctx, s.at, true); err != nil {
-		return effectRemapped, err
+		return effectNone, err
 	}
 	if err := s.target.preserveForWrite(s.at); err != nil {
-		return effectRemapped, err
+		return effectNone, err
 	}
 	source, target := s.source.fd(), s.target.fd()
 	_ = unix.Fadvise(source, s.r.Off, s.r.Len, unix.FADV_DONTNEED)

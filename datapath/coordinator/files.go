@@ -43,6 +43,7 @@ func (c *Coordinator) File(_ context.Context, p string) (out protocol.File, err 
 		if out, err = filesystem.DescribeAt(f, "", p); err == nil && c.inTransit(out.ID) {
 			return unix.ENOENT
 		}
+		out = c.withoutChainLink(out)
 		return err
 	})
 	return out, err
@@ -66,7 +67,7 @@ func (c *Coordinator) Folder(_ context.Context, p string) (out []protocol.File, 
 			// else gone or hidden
 			f, err := filesystem.DescribeAt(folder, name, at)
 			if err == nil && filesystem.CheckPath(at) == nil && !c.inTransit(f.ID) {
-				out = append(out, f)
+				out = append(out, c.withoutChainLink(f))
 			}
 		}
 		return err

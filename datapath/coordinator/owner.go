@@ -21,6 +21,9 @@ import (
 // snapshots count as damaged from then on.
 const ownerAttribute = "trusted.lunar.owner"
 
+// tokenAdvice follows the token, since release 0.7 prints the attribute when it refuses the volume.
+const tokenAdvice = " (has copy-before-write snapshots: do not force it; upgrade, and run lunarctl snapshot convert)"
+
 // noCluster stands for the cluster of a volume that has a token but no owner.
 const noCluster = "-"
 
@@ -41,7 +44,7 @@ func (o volumeOwner) String() string {
 	if o.token == "" {
 		return o.cluster + " " + strconv.FormatUint(o.epoch, 10)
 	}
-	return fmt.Sprintf("%s %d %s", cmp.Or(o.cluster, noCluster), o.epoch, o.token)
+	return fmt.Sprintf("%s %d %s", cmp.Or(o.cluster, noCluster), o.epoch, o.token) + tokenAdvice
 }
 
 var tokenPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
@@ -51,6 +54,7 @@ func newToken() string { return fmt.Sprintf("%016x", rand.Uint64()) }
 func parseOwner(s string) (volumeOwner, error) {
 	cluster, number, ok := strings.Cut(s, " ")
 	number, token, hasToken := strings.Cut(number, " ")
+	token, _, _ = strings.Cut(token, " ")
 	epoch, err := strconv.ParseUint(number, 10, 64)
 	if !ok || cluster == "" || err != nil || hasToken && !tokenPattern.MatchString(token) {
 		return volumeOwner{}, fmt.Errorf("the owner of the volume, %q, is not readable: %w", s, ErrForeign)
@@ -97,10 +101,17 @@ func (c *Coordinator) claimVolume() error {
 			mine.token = newToken()
 		}
 	}
-	return c.writeOwner(mine)
+	if err := c.writeOwner(mine); err != nil || mine.token == is.token {
+		return err
+	}
+	// A stub that has lost its attributes is known only to its chain. Without the mark it would pass for a file of zeroes.
+	if err := c.chains.LoadAll(); err != nil {
+		c.opts.Log.Error("damaged snapshots not marked", "device", c.dev.Path, "err", err)
+	}
+	return nil
 }
 
-// writeOwner durably replaces the owner. The caller holds namesMu, or opens the volume.
+// writeOwner durably replaces the owner. The caller holds ownerMu, or opens the volume.
 func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
 	root := c.fs.Root()
 	if o.cluster == "" && o.token == "" {
@@ -121,6 +132,8 @@ func (c *Coordinator) writeOwner(o volumeOwner) (err error) {
 
 // changeToken keeps the owner, and gives it another token or none. The caller holds namesMu, and there is no chain.
 func (c *Coordinator) changeToken(token string) error {
+	c.ownerMu.Lock()
+	defer c.ownerMu.Unlock()
 	o, err := readOwner(c.fs, ownerAttribute)
 	if err != nil {
 		return err
@@ -131,10 +144,7 @@ func (c *Coordinator) changeToken(token string) error {
 
 // Disown removes the volume's owner, as part of ejecting it. Snapshots that were not converted stay valid for this release.
 func (c *Coordinator) Disown() error {
-	c.namesMu.Lock()
-	defer c.namesMu.Unlock()
-	if c.chains.Empty() {
-		return c.writeOwner(volumeOwner{})
-	}
+	c.ownerMu.Lock()
+	defer c.ownerMu.Unlock()
 	return c.writeOwner(volumeOwner{token: c.chains.Token()})
 }

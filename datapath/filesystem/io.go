@@ -68,7 +68,7 @@ func ReadPadded(f *os.File, p []byte, off int64) error {
 			continue
 		case err != nil:
 			return err
-		case n == 0 || n%layout.Sector != 0:
+		case n == 0 || n%alignment != 0:
 			clear(p[n:])
 			return nil
 		}

@@ -53,6 +53,23 @@ func CloneRange(to int, off int64, from int, r layout.Range) error {
 	})
 }
 
+// CloneInPlace is CloneRange to the same offset. The kernel reports a failure after a part of r as EINVAL, so the rest is
+// tried for the cause.
+func CloneInPlace(target, source *os.File, r layout.Range) error {
+	for {
+		err := CloneRange(int(target.Fd()), r.Off, int(source.Fd()), r)
+		if !errors.Is(err, unix.EINVAL) {
+			return err
+		}
+		done, _ := Extents(target, r)
+		if len(done) == 0 || done[len(done)-1].End() >= r.End() {
+			return err
+		}
+		end := done[len(done)-1].End()
+		r = layout.Range{Off: end, Len: r.End() - end}
+	}
+}
+
 // RecordReflinkFlag must be called before XFS shares blocks of f, and when a file that is not open
 // as an image is changed. XFS silently ignores ClearReflinkFlag while an inode is dirty, so such a
 // file counts as flagged until the next mount.

@@ -32,6 +32,8 @@ type chain struct {
 	points  []*point
 	lifts   int   // running calls of Unsealed
 	trimmed int64 // the number of the newest point when base was last trimmed, plus 1
+
+	activeLostPoint bool // see Writer.LostItsPoint
 }
 
 // point is one snapshot of the chain's image.

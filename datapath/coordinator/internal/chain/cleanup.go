@@ -1,6 +1,7 @@
 package chain
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"path"
@@ -29,14 +30,17 @@ func (s *Store) Clean(ctx context.Context, id protocol.ImageID) error {
 	if err != nil || ch.dropped.Load() {
 		return err
 	}
-	if older, younger, ok := ch.mergeable(); ok {
-		if err := ch.merge(ctx, older, younger); err != nil {
+	for _, pair := range ch.mergeable() { // a pair with a bad block must not hold up the others
+		mergeErr := ch.merge(ctx, pair[0], pair[1])
+		if mergeErr == nil {
+			s.host.CleanupDue(id)
 			return err
 		}
-		s.host.CleanupDue(id)
-		return nil
+		if err = cmp.Or(err, mergeErr); ctx.Err() != nil {
+			return err
+		}
 	}
-	return ch.trimBase(ctx)
+	return errors.Join(err, ch.trimBase(ctx))
 }
 
 // prune forgets the points that have ended and the layers before the oldest point. It returns the paths to remove. The
@@ -87,6 +91,9 @@ func (ch *chain) removeIfEnded(p *point) error {
 		}
 	}
 	ch.removePoint(p)
+	if n := len(ch.layers); n > 1 && ch.layers[n-1].active && ch.layers[n-1].first == p.number {
+		ch.activeLostPoint = true
+	}
 	return nil
 }
 
@@ -105,8 +112,8 @@ func (ch *chain) drop() (garbage []string, err error) {
 	return []string{staged}, nil
 }
 
-// mergeable returns two layers without a point between them. The older layer cannot take over the end of a shorter layer.
-func (ch *chain) mergeable() (older, younger layer, ok bool) {
+// mergeable returns the neighbours without a point between them. A layer cannot take over the end of a shorter layer.
+func (ch *chain) mergeable() (pairs [][2]layer) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	starts := map[int64]bool{}
@@ -114,13 +121,12 @@ func (ch *chain) mergeable() (older, younger layer, ok bool) {
 		starts[p.number] = true
 	}
 	for i := 1; i < len(ch.layers); i++ {
-		older = ch.layers[i-1]
-		younger = ch.layers[i]
+		older, younger := ch.layers[i-1], ch.layers[i]
 		if !starts[younger.first] && !older.active && !younger.active && older.last+1 == younger.first && older.span <= younger.span {
-			return older, younger, true
+			pairs = append(pairs, [2]layer{older, younger})
 		}
 	}
-	return older, younger, false
+	return pairs
 }
 
 // openWarm returns readers of the layers, whose extent maps the kernel has. The caller releases them.
@@ -159,7 +165,7 @@ func (ch *chain) merge(ctx context.Context, older, younger layer) error {
 		case e.State == layout.Hole:
 			return holes.add(e.Range())
 		}
-		return s.clone(l.file.File, target, []layout.Range{e.Range()})
+		return s.fs.WithReserve(func() error { return filesystem.CloneInPlace(target, l.file.File, e.Range()) })
 	})
 	if err == nil {
 		s.fs.CrashPoint("layers merged")

@@ -6,6 +6,8 @@ import (
 	"sort"
 	"sync/atomic"
 
+	"golang.org/x/sys/unix"
+
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 )
@@ -50,18 +52,43 @@ func (w *extentWindow) load(f *os.File, r layout.Range) error {
 	return nil
 }
 
-// at returns the extent from off on, and loads r first if necessary.
-func (w *extentWindow) at(f *os.File, off int64, r layout.Range) (layout.Extent, error) {
-	if e, ok := w.find(off); ok {
-		return e, nil
-	}
+// loadConfirmed is load for a layer, whose gaps make a reader take newer data. So it ends the window at the first gap in
+// which SEEK_DATA finds data, which a save or a merge may have added since.
+func (w *extentWindow) loadConfirmed(f *os.File, r layout.Range) error {
 	if err := w.load(f, r); err != nil {
-		return layout.Extent{}, err
+		return err
 	}
+	for i, e := range w.extents {
+		if !e.State.Zero() {
+			continue
+		}
+		next, err := filesystem.SeekData(f, e.FileOff)
+		if err != nil {
+			w.extents = nil
+			return filesystem.AsReadError(err)
+		}
+		if next < e.End() && next != layout.MaxSize {
+			w.extents = w.extents[:i]
+			if next > e.FileOff {
+				w.extents = append(w.extents, e.Clip(e.FileOff, next))
+			}
+			break
+		}
+	}
+	return nil
+}
+
+// at returns a layer's extent from off on, and loads r first if necessary. Data that appears at off is seen by the second look.
+func (w *extentWindow) at(f *os.File, off int64, r layout.Range) (layout.Extent, error) {
 	e, ok := w.find(off)
+	for look := 0; look < 2 && !ok; look++ {
+		if err := w.loadConfirmed(f, r); err != nil {
+			return e, err
+		}
+		e, ok = w.find(off)
+	}
 	if !ok || e.State == layout.Withheld {
-		w.extents = nil
-		return e, fmt.Errorf("%w: the file system does not tell where %s has its blocks", filesystem.ErrUnsupported, f.Name())
+		return e, filesystem.AsReadError(fmt.Errorf("%w: %s has data at offset %d, but its extent map does not show it", unix.EIO, f.Name(), off))
 	}
 	return e, nil
 }

@@ -55,7 +55,8 @@ func parsePointName(name string) (number int64, stub protocol.ImageID, ok bool) 
 	return number, stub, err == nil && pointName(number, stub) == name && 0 <= number && number < maxNumber
 }
 
-// record is what a chain's folder stores. It is small enough for the inode, where XFS replaces it atomically.
+// record is what a chain's folder stores. It is small enough for the inode and has a fixed length, so XFS
+// replaces it in one transaction.
 type record struct {
 	next  int64 // the number of the next layer
 	token string
@@ -69,7 +70,7 @@ type seal struct{ modified, size int64 }
 var liftedSeal = seal{size: -1}
 
 func (r record) String() string {
-	return fmt.Sprintf("%d %s %d %d", r.next, r.token, r.seal.modified, r.seal.size)
+	return fmt.Sprintf("%019d %s %020d %020d", r.next, r.token, r.seal.modified, r.seal.size)
 }
 
 func parseRecord(text string) (r record, ok bool) {

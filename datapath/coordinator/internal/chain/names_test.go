@@ -14,7 +14,10 @@ func TestStoredNames(t *testing.T) {
 		chainName(0xabc), layer{first: 3, last: 5, span: 65536}.name(), pointName(3, 0xdef),
 		record{next: 6, token: "0123456789abcdef", seal: seal{-7, 8}}.String(),
 	}
-	want := []string{"0000000000000abc", "layer-3-5-65536", "point-3-0000000000000def", "6 0123456789abcdef -7 8"}
+	want := []string{
+		"0000000000000abc", "layer-3-5-65536", "point-3-0000000000000def",
+		"0000000000000000006 0123456789abcdef -0000000000000000007 00000000000000000008",
+	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -24,7 +27,7 @@ func TestStoredNames(t *testing.T) {
 }
 
 func FuzzChainFolder(f *testing.F) {
-	f.Add("layer-0-2-65536", "layer-2-2-65536", "point-3-0000000000000def", "3 0123456789abcdef 7 8")
+	f.Add("layer-0-2-65536", "layer-2-2-65536", "point-3-0000000000000def", record{next: 3, token: "a", seal: liftedSeal}.String())
 	f.Add("layer-1-1-1152921504606846976", "layer-03-3-512", "0000000000000abc", "-1 x 0 -1")
 	f.Fuzz(func(t *testing.T, a, b, c, stored string) {
 		if id, ok := parseChainName(c); ok && chainName(id) != c {

@@ -41,7 +41,7 @@ func (u *pageUpdate) add(r layout.Range) error {
 // flush writes the current page. It does not commit it.
 func (u *pageUpdate) flush() (err error) {
 	if u.content != nil {
-		u.fs.Allocate(func() { err = filesystem.WriteFull(int(u.file.Fd()), u.content, u.offsetOf(u.page), false) })
+		err = u.fs.WithReserve(func() error { return filesystem.WriteFull(int(u.file.Fd()), u.content, u.offsetOf(u.page), false) })
 		u.content = nil
 	}
 	return err

@@ -90,10 +90,14 @@ func (p *Pending) Record() error {
 // Release leaves the point to its stub.
 func (p *Pending) Release() { p.point.unpin() }
 
-// IsStub reports whether a file of a snapshot stands for a point.
+// IsStub reports whether a file of a snapshot stands for a point. A repair may have removed the attributes of a stub, which
+// then has only its mark of damage.
 func IsStub(f *os.File) (bool, error) {
-	name, err := attribute(f, pointAttribute)
-	return name != "", err
+	value, err := attribute(f, pointAttribute)
+	if value == "" && err == nil {
+		value, err = attribute(f, damageAttribute)
+	}
+	return value != "", err
 }
 
 // Detach makes a stub, which has been filled with its point's content, a plain file. It is durable on return.
@@ -113,8 +117,12 @@ func (s *Store) Detach(stub *os.File, id protocol.ImageID) error {
 // pin finds and pins the point of a snapshot's file. It returns nil without damage if the file is no stub.
 func (s *Store) pin(stub *os.File, id protocol.ImageID) (p *point, damage string, err error) {
 	name, err := attribute(stub, pointAttribute)
-	if name == "" {
+	if err != nil {
 		return nil, "", err
+	}
+	if name == "" {
+		damage, err = attribute(stub, damageAttribute)
+		return nil, damage, err
 	}
 	chainID, _ := parseChainName(name)
 	ch, err := s.lock(chainID)

@@ -9,8 +9,8 @@ import (
 // Lunar writes an image with a chain through descriptors that leave its time alone. Any other program changes that time,
 // so the seal also holds across a power cut.
 
-// Unsealed runs change, which may give an image another time or size, and records the result in its chain, if it has one.
-// After a crash in between, the next load accepts the state that it finds.
+// Unsealed runs change, which may give an image another time or size, and durably records the result in its chain, if it has
+// one. After a crash in between, the next load accepts the state that it finds.
 func (s *Store) Unsealed(id protocol.ImageID, change func() error) error {
 	ch, err := s.lock(id)
 	if ch == nil {
@@ -27,9 +27,17 @@ func (s *Store) Unsealed(id protocol.ImageID, change func() error) error {
 		err = change()
 	}
 	ch.mu.Lock()
-	defer ch.mu.Unlock()
 	ch.lifts--
-	return errors.Join(err, ch.reseal())
+	sealed := ch.lifts == 0
+	err = errors.Join(err, ch.reseal())
+	ch.mu.Unlock()
+	if !sealed {
+		return err
+	}
+	if syncErr := s.fs.SyncParent(ch.pathOf(baseName)); !isAbsent(syncErr) { // else the chain has been dropped
+		err = errors.Join(err, syncErr)
+	}
+	return err
 }
 
 // reseal records the state of base, unless that is changing. The caller holds mu.

@@ -2,6 +2,7 @@ package chain
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -80,6 +81,18 @@ func (s *Store) Token() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.token
+}
+
+// LoadAll loads all chains, and so marks their damage now. It returns the errors of those that cannot be read.
+func (s *Store) LoadAll() (err error) {
+	for _, id := range s.IDs() {
+		ch, loadErr := s.lock(id)
+		if ch != nil {
+			ch.mu.Unlock()
+		}
+		err = errors.Join(err, loadErr)
+	}
+	return err
 }
 
 // IDs returns the images that have a chain.

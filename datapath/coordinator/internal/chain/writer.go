@@ -80,6 +80,19 @@ func (w *Writer) Close() {
 // Obsolete reports whether no snapshot needs the Writer any more.
 func (w *Writer) Obsolete() bool { return w == nil || w.chain.dropped.Load() }
 
+// LostItsPoint reports, once, that the snapshot before the Writer's layer has been deleted while an older one remains. A
+// merge could free a part of the layer, but only after Close.
+func (w *Writer) LostItsPoint() bool {
+	if w.Obsolete() {
+		return false
+	}
+	w.chain.mu.Lock()
+	defer w.chain.mu.Unlock()
+	lost := w.chain.activeLostPoint
+	w.chain.activeLostPoint = false
+	return lost
+}
+
 // Memory returns about how many bytes the Writer takes.
 func (w *Writer) Memory() int64 {
 	if w == nil {
