@@ -75,6 +75,9 @@ const (
 	FeatureSnapshotMeasure = "snapshot-measure"
 	// FeatureOnlineCheck means Repair.Online, and Estimate and Online of RepairResult.
 	FeatureOnlineCheck = "online-check"
+	// FeatureCopyBeforeWrite means that a node can coordinate a volume with copy-before-write snapshots, and
+	// SetSnapshotFormat, ConvertSnapshots and ForceEjectVolume.
+	FeatureCopyBeforeWrite = "copy-before-write"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -120,6 +123,7 @@ var abilities = map[string]string{
 	FeatureVolumeGrow:         "grow a volume",
 
 	FeatureImageSnapshotStates: "say which snapshots of one image are unfinished",
+	FeatureCopyBeforeWrite:     "keep copy-before-write snapshots",
 	FeatureAttachmentCHAP:      "ask an attached host for a CHAP secret",
 	FeatureReplication:         "replicate to another site",
 	FeatureImageLimits:         "limit an image's I/O",

@@ -61,6 +61,11 @@ type Volume struct {
 
 	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes that a first write copies or allocates at least
 
+	SnapshotFormat SnapshotFormat `json:"snapshotFormat,omitempty"` // of new snapshots; absent for ext4
+	// NeedsCopyBeforeWrite means that it has that snapshot format, or may have such snapshots. Nodes without the
+	// feature copy-before-write are refused until ConvertSnapshots has succeeded.
+	NeedsCopyBeforeWrite bool `json:"needsCopyBeforeWrite,omitempty"`
+
 	Paths DiskPaths `json:"paths,omitzero"` // of the responding node; absent if unknown
 
 	AllowUnfenced bool     `json:"allowUnfenced,omitempty"` // it may be fenced by lease

@@ -73,6 +73,7 @@ func (p *nodeParts) backends() server.Options {
 		Alerts:           p.notifier,
 		VolumeDisks:      p.volumeOps,
 		Capacity:         p.volumeOps,
+		SnapshotFormats:  p.volumeOps,
 		Tokens:           tokenBackend{p.tokens, p.remote},
 		Audit:            p.events,
 		Streams:          p.transfers,

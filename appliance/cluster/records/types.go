@@ -32,6 +32,14 @@ type Volume struct {
 
 	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes, 0 for the default; needs the feature allocation-unit
 
+	// The format of new snapshots, or empty for the default. Use NewSnapshotFormat. It needs the feature
+	// copy-before-write, as do the next two fields.
+	SnapshotFormat string `json:"snapshotFormat,omitempty"`
+	// It may have copy-before-write snapshots. This is stored before the first such snapshot is taken.
+	HasChains bool `json:"hasChains,omitempty"`
+	// A repair has changed its file system since the last mount, which damages copy-before-write snapshots.
+	Repaired bool `json:"repaired,omitempty"`
+
 	// The settings of its images, by path. Use the methods with ImageSettings in their names.
 	Images map[string]ImageSettings `json:"hooks,omitempty"` // the key is released
 	// The limit of each image in a folder, by the folder's path. Use the methods with IOLimit in their names.

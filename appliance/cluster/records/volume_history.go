@@ -99,6 +99,8 @@ func (c *Catalog) resume(ctx context.Context, v *Volume, h *store.Record[VolumeH
 		v.AutoGrow, v.Images, v.Redirected = last.AutoGrow, last.Images, last.Redirected
 		v.UnfinishedBackups, v.AllocationUnit = last.UnfinishedBackups, last.AllocationUnit
 		v.FolderLimits = last.FolderLimits
+		v.SnapshotFormat = last.SnapshotFormat
+		v.Repaired = last.Repaired
 		return nil
 	}
 	// An older release has ejected it. Each term since the history was written took a revision.
@@ -150,6 +152,7 @@ func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume)
 		}
 		if v.UUID != disk.UUID {
 			v.PendingRepair, v.UnfinishedBackups = nil, nil
+			v.Repaired = false
 		}
 		v.WWID, v.UUID, v.Device = disk.WWID, disk.UUID, disk.Device
 		v.AllowUnfenced, v.ChangedUnmounted = disk.AllowUnfenced, true

@@ -34,13 +34,16 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 const allowUnfencedHelp = "share a device without reservations: a node that is out is then only waited for"
 
 func (c volumeCommands) setCommand() *cobra.Command {
-	var allow, unit string
-	cmd := c.verb("set VOLUME --allow-unfenced on|off | --allocation-unit S",
+	var allow, unit, format string
+	cmd := c.verb("set VOLUME --allow-unfenced on|off | --allocation-unit S | --snapshot-format F",
 		"Change a volume's setting, while it is in use", 1,
 		func(ctx context.Context, args []string) error {
+			given := slices.DeleteFunc([]string{allow, unit, format}, func(value string) bool { return value == "" })
 			switch {
-			case (allow == "") == (unit == ""):
-				return usagef("give either --allow-unfenced on or off, or --allocation-unit with a size")
+			case len(given) != 1:
+				return usagef("give one of --allow-unfenced, --allocation-unit and --snapshot-format")
+			case format != "":
+				return c.setSnapshotFormat(ctx, args[0], api.SnapshotFormat(format))
 			case unit != "":
 				return c.setAllocationUnit(ctx, args[0], unit)
 			}
@@ -60,7 +63,22 @@ func (c volumeCommands) setCommand() *cobra.Command {
 	cmd.Flags().StringVar(&allow, "allow-unfenced", "", "on: "+allowUnfencedHelp)
 	cmd.Flags().StringVar(&unit, "allocation-unit", "",
 		"what a first write copies or allocates: 4KiB to 1MiB; at first 64KiB")
+	cmd.Flags().StringVar(&format, "snapshot-format", "", "of new snapshots: reflink or copy-before-write")
 	return cmd
+}
+
+func (c volumeCommands) setSnapshotFormat(ctx context.Context, volume string, format api.SnapshotFormat) error {
+	if format.Check() != nil {
+		return usagef("--snapshot-format: give %s or %s", api.FormatReflink, api.FormatCopyBeforeWrite)
+	}
+	if err := requireFeature(ctx, c.client, api.FeatureCopyBeforeWrite); err != nil {
+		return err
+	}
+	v, err := c.client.SetSnapshotFormat(ctx, volume, api.SetSnapshotFormat{Format: format})
+	if err != nil {
+		return err
+	}
+	return c.printOne(v, "%s: new snapshots have the format %s", v.Name, v.SnapshotFormat)
 }
 
 func (c volumeCommands) setAllocationUnit(ctx context.Context, volume, size string) error {

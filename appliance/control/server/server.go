@@ -55,6 +55,8 @@ type Options struct {
 	Version        api.Version
 	Log            *slog.Logger
 
+	SnapshotFormats SnapshotFormats // nil: no routes for them
+
 	BackupProblems health.BackupJudge // may be nil
 	BackupRoot     string             // browsers may use the folders in it as destinations; empty: none
 

@@ -162,6 +162,8 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 			return pt.fenceUnresponsive(ctx, att, string(node))
 		},
 		Failed: func(err error) { pt.stopOwnTerm("the coordinator cannot go on: " + err.Error()) },
+
+		CopyBeforeWrite: func() bool { return pt.mgr.useCopyBeforeWrite(own.ctx, pt.v) },
 	})
 	if err != nil {
 		own.cancel()
@@ -206,6 +208,7 @@ func (mgr *Manager) recordMount(
 		r.Device, r.FileSystem = att.Device.Path, string(c.FS())
 		r.UUID = cmp.Or(r.UUID, att.FileSystemID())
 		r.ChangedUnmounted = r.ChangedUnmounted && !discarded
+		r.HasChains = r.HasChains || c.HasChains() // its disk may come from another cluster
 		return nil
 	})
 	if err != nil {

@@ -57,6 +57,7 @@ func (svc *Service) CaptureFor(
 	d := &Description{Version: formatVersion, AutoGrow: parts&Settings != 0 && record.AutoGrow}
 	if parts&Settings != 0 {
 		d.AllocationUnit, d.Limits = record.AllocationUnit, record.OwnIOLimits()
+		d.SnapshotFormat = api.SnapshotFormat(record.SnapshotFormat)
 	}
 	for _, path := range slices.Sorted(maps.Keys(record.Images)) {
 		if parts&Settings != 0 && record.ImageSettings(path).BackupExempt {

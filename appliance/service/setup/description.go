@@ -51,6 +51,8 @@ type Description struct {
 
 	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes; 0 for the default
 
+	SnapshotFormat api.SnapshotFormat `json:"snapshotFormat,omitempty"` // empty for the default; Plan checks it
+
 	BackupExempt []string `json:"backupExempt,omitempty"` // the paths of the images that need no backup, sorted
 
 	// Limits is as records.Volume.OwnIOLimits has them. Plan checks each, so that none can fail a restore.

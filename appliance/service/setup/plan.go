@@ -28,6 +28,8 @@ type Plan struct {
 	unit    int64 // of allocation; 0: it stays
 	targets []records.Target
 	waiting records.WaitingSetup // what is added
+
+	snapshotFormat api.SnapshotFormat // empty: it stays
 }
 
 // Plan checks those parts of a setup against the cluster, and changes nothing. It fails if an identity or a
@@ -67,6 +69,13 @@ func (svc *Service) planSettings(ctx context.Context, p *Plan, d *Description) {
 	if d.AllocationUnit != 0 && p.volume.AllocationUnit == 0 &&
 		allHave(api.FeatureAllocationUnit, "the allocation unit is") {
 		p.unit = d.AllocationUnit
+	}
+	switch format := d.SnapshotFormat; {
+	case format == "" || p.volume.SnapshotFormat != "":
+	case format.Check() != nil || p.volume.NewSnapshotFormat() == "":
+		p.warn("the snapshot format is left out: volume %s cannot have the format %.70q", p.volume.Name, format)
+	case format == api.FormatReflink || allHave(api.FeatureCopyBeforeWrite, "the snapshot format is"):
+		p.snapshotFormat = format
 	}
 	if len(d.BackupExempt) > 0 && allHave(api.FeatureBackupExempt, "exemptions from backups are") {
 		p.exempt = d.BackupExempt

@@ -135,6 +135,7 @@ func (svc *Service) describe(ctx context.Context, v *volumes.Volume) api.Volume 
 	out := api.Volume{
 		Name: r.Name, WWID: r.WWID, Device: r.Device, FileSystem: r.FileSystem, Epoch: r.Epoch, Created: r.Created,
 		State: api.StateAbsent, AutoGrow: r.AutoGrow, AllowUnfenced: r.AllowUnfenced, AllocationUnit: v.AllocationUnit(),
+		SnapshotFormat: api.SnapshotFormat(r.NewSnapshotFormat()), NeedsCopyBeforeWrite: r.NeedsCopyBeforeWrite(),
 	}
 	att, release := v.Borrow()
 	if att == nil {

@@ -44,6 +44,10 @@ var fieldFeatures = map[string]string{
 	"schedule.unencrypted": api.FeatureDatabaseSchedules,
 	"schedule.cronRules":   api.FeatureCronRules,
 
+	"volume.snapshotFormat": api.FeatureCopyBeforeWrite,
+	"volume.hasChains":      api.FeatureCopyBeforeWrite,
+	"volume.repaired":       api.FeatureCopyBeforeWrite,
+
 	"volume.arriving[]": api.FeatureImageMove,
 	"volume.departed[]": api.FeatureImageMove,
 

@@ -12,10 +12,17 @@ import (
 func VolumeFields(v *api.Volume, space api.VolumeSpace, snapshots *api.SnapshotSpace) []string {
 	return []string{"Volume", v.Name, "LUN", v.WWID, "Device", v.Device, "File system", v.FileSystem,
 		"Size", SizeCell(v.Size), "Free", SizeCell(v.Free), "Promised", promisedCell(space),
-		"Snapshots", SnapshotSummary(snapshots),
+		"Snapshots", SnapshotSummary(snapshots), "Snapshot format", snapshotFormatCell(v),
 		"Can grow by", growableCell(v), "Auto-grow", YesOrEmpty(v.AutoGrow), "Allocation unit", unitCell(v),
 		"Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),
 		"Fencing", v.Fencing, "Added", TimeCell(v.Created)}
+}
+
+func snapshotFormatCell(v *api.Volume) string {
+	if v.SnapshotFormat == api.FormatReflink && v.NeedsCopyBeforeWrite {
+		return "reflink; earlier snapshots may be copy-before-write"
+	}
+	return string(v.SnapshotFormat)
 }
 
 // VolumeTables prints why nodes are in their states, whose the snapshots are, and one row per node.

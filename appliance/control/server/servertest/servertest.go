@@ -35,6 +35,7 @@ type serverBackends interface {
 	server.Alerts
 	server.Sites
 	server.Capacity
+	server.SnapshotFormats
 	server.SnapshotSpace
 	server.VolumeDisks
 	server.Console

@@ -5,6 +5,7 @@ import { reason } from './prose.js';
 import { diskPanel, eject, repair } from './disks.js';
 import { grow, promised } from './capacity.js';
 import { drainVolume } from './pages/drain.js';
+import { chooseFormat } from './pages/snapshot-format.js';
 import { backUpNow } from './pages/restore.js';
 
 export function show(main, signal) {
@@ -35,11 +36,13 @@ function card(v, nodes, signal) {
     facts('Coordinator', v.coordinator || 'none now', 'File system', v.fileSystem, 'Fencing', v.fencing, `Disk on ${session.node}`, v.device,
       `SAN paths of ${session.node}`, v.paths?.total > 1 ? sanPaths(v.paths) : null,
       'Allocation unit', v.allocationUnit ? bytes(v.allocationUnit) : null,
+      'Snapshot format', v.snapshotFormat,
       'Can grow by', v.growable ? bytes(v.growable) : null, 'Grows', v.autoGrow ? 'by itself, with its disk' : null),
     h('div', { class: 'buttons small' }, button('Details', () => details(v.name, signal), { key: `details ${v.name}` }),
       h('a', { class: 'button', href: `#/images?volume=${seg(v.name)}`, 'data-key': `images ${v.name}` }, 'Images'),
       admin() && [nodes.length > 1 && action('Move', move), (nodes.length > 1 || v.state === 'Redirected') && action('Redirect', redirect),
         action('Grow', grow, v.growable ? 'primary' : ''), action('Back up', () => orToast(backUpNow(v.name))), action('Repair', repair), action('Rename', rename),
+        v.snapshotFormat && action('Snapshot format', chooseFormat),
         action('Drain', () => orToast(drainVolume(v.name))), action('Eject', eject, 'danger')]));
 }
 
