@@ -30,6 +30,9 @@ type ServerOptions struct {
 	// the coordinator is elsewhere or has another epoch, and with ErrUnreachable if it is not ready
 	// yet.
 	Lookup func(volume string, epoch uint64) (Backend, error)
+	// MayAttach, if set, returns an error if an incarnation of a node must not open the volume's images. Such a
+	// node still follows the term, so that the coordinator does not wait for it. MayAttach must not block.
+	MayAttach func(volume string, node protocol.NodeID, incarnation uint64) error
 	// Sentinels are errors that still match errors.Is on the other side. They are identified by
 	// their text. Errnos, protocol.ErrStale and protocol.ErrUnreachable always match.
 	Sentinels []error

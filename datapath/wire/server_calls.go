@@ -42,6 +42,9 @@ func (sv *Server) Attach(ctx context.Context, m *wirepb.AttachRequest) (*wirepb.
 	if err != nil {
 		return nil, err
 	}
+	if err := sv.mayAttach(s); err != nil {
+		return nil, err
+	}
 	if err := acquire(ctx, s.attaches); err != nil {
 		return nil, err
 	}
@@ -67,6 +70,16 @@ func (sv *Server) Attach(ctx context.Context, m *wirepb.AttachRequest) (*wirepb.
 	h.recordAttach(g.Call, id)
 	_ = s.detach(context.WithoutCancel(ctx), h) // the next Hello retries a failure
 	return nil, err
+}
+
+func (sv *Server) mayAttach(s *nodeSession) error {
+	if sv.opts.MayAttach == nil {
+		return nil
+	}
+	s.mu.Lock()
+	incarnation := s.incarnation
+	s.mu.Unlock()
+	return sv.opts.MayAttach(s.key.volume, s.key.node, incarnation)
 }
 
 // recordAttach stores the arguments for the coordinator's Detach.

@@ -102,6 +102,20 @@ func (req *joinRequest) checkFamily(family AddressFamily) error {
 	return nil
 }
 
+// checkSnapshotFormats refuses a node that could not coordinate one of the volumes. A witness uses no volume.
+func (mgr *Manager) checkSnapshotFormats(ctx context.Context, req *joinRequest) error {
+	if req.Role == config.RoleWitness || slices.Contains(req.SnapshotFormats, records.FormatCopyBeforeWrite) {
+		return nil
+	}
+	volumes, err := mgr.catalog.Volumes(ctx)
+	for i := range volumes {
+		if volumes[i].NeedsCopyBeforeWrite() {
+			return volumes[i].RefuseOlderNode(req.Node)
+		}
+	}
+	return err
+}
+
 // admit checks a join request, issues the node's certificate and adds it as a member.
 func (mgr *Manager) admit(ctx context.Context, req *joinRequest) (*joinResponse, error) {
 	if err := req.validate(); err != nil {
@@ -128,6 +142,9 @@ func (mgr *Manager) admit(ctx context.Context, req *joinRequest) (*joinResponse,
 			return false, err
 		}
 		if err := mgr.checkRoutable(ctx, &r.Value, req); err != nil {
+			return false, err
+		}
+		if err := mgr.checkSnapshotFormats(ctx, req); err != nil {
 			return false, err
 		}
 		req := *req

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/pki"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/config"
 )
@@ -46,6 +47,8 @@ type joinRequest struct {
 	Address string `json:"address"`
 	Role    string `json:"role"`
 	Request []byte `json:"request"` // PEM, RFC 2986
+
+	SnapshotFormats []string `json:"snapshotFormats,omitempty"` // besides reflink
 
 	// These describe a node that needs an assigned address; its Address is empty.
 	IPv6       bool            `json:"ipv6,omitempty"` // it can have an IPv6 address
@@ -171,6 +174,7 @@ func (mgr *Manager) requestJoin(ctx context.Context, address string, t *joinToke
 	}
 	req := joinRequest{
 		Cluster: t.cluster[:], Secret: t.secret[:], Node: mgr.node, Address: mgr.options.Config.Address, Role: role, Request: csr,
+		SnapshotFormats: []string{records.FormatCopyBeforeWrite},
 	}
 	if net := mgr.options.Network; net != nil {
 		req.IPv6 = net.IPv6()

@@ -79,7 +79,8 @@ func (c systemCommands) updateCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			m, err := s.Update(ctx, c.updateSource(args[0]), slot.UpdateOptions{Older: force, Progress: c.slotProgress()})
+			m, err := s.Update(ctx, c.updateSource(args[0]), slot.UpdateOptions{Older: force, Progress: c.slotProgress(),
+				Check: func(version string) error { return c.localNode().CheckVersion(ctx, version) }})
 			if err != nil {
 				return systemError(err)
 			}
@@ -159,7 +160,13 @@ func (c systemCommands) rollbackCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			st, err := s.Rollback(force)
+			st, err := s.Status()
+			if err == nil {
+				err = c.localNode().CheckVersion(ctx, st.Other().Version)
+			}
+			if err == nil {
+				st, err = s.Rollback(force)
+			}
 			if err != nil {
 				return systemError(err)
 			}

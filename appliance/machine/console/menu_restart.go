@@ -67,7 +67,13 @@ func (c *console) restartDaemon(ctx context.Context) (string, error) {
 }
 
 func (c *console) rollback(ctx context.Context) (string, error) {
-	st, err := c.m.Slots.Rollback(false)
+	st, err := c.m.Slots.Status()
+	if err == nil {
+		err = c.node().CheckVersion(ctx, st.Other().Version)
+	}
+	if err == nil {
+		st, err = c.m.Slots.Rollback(false)
+	}
 	if err != nil {
 		return "", err
 	}

@@ -34,6 +34,8 @@ func File(path string) Source {
 type UpdateOptions struct {
 	Older    bool                   // allow a downgrade
 	Progress func(done, size int64) // optional; called with the bytes written
+
+	Check func(version string) error // optional; may refuse the bundle before anything is written
 }
 
 // Update writes a bundle to the slot that is not booted, and puts it on trial for the next boot. A
@@ -123,6 +125,11 @@ func (u *updateJob) withBundle(ctx context.Context, from Source, use func(*bundl
 	}
 	if runs := u.env.version(u.booted); !u.options.Older && compareVersions(b.Version, runs) < 0 {
 		return fmt.Errorf("%w: %s after %s", ErrOlder, b.Version, runs)
+	}
+	if check := u.options.Check; check != nil {
+		if err := check(b.Version); err != nil {
+			return err
+		}
 	}
 	return use(b)
 }

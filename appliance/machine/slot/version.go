@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// Older reports whether version a precedes version b.
+func Older(a, b string) bool { return compareVersions(a, b) < 0 }
+
 // compareVersions orders versions as Debian does (deb-version(7)): negative when a is the older
 // one.
 func compareVersions(a, b string) int {

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/config"
 	"lunar/appliance/node/fence/guard"
+	"lunar/datapath/protocol"
 	"lunar/datapath/wire"
 	"lunar/datapath/wire/nbd"
 	"lunar/netft"
@@ -37,6 +38,7 @@ type Failover interface {
 	AllDetached() bool
 	HandOverAll(ctx context.Context, reason string)
 	Lookup(volumeID string, epoch uint64) (wire.Backend, error)
+	MayAttach(volumeID string, node protocol.NodeID, incarnation uint64) error
 	MayQueueIO() bool
 	MountedByAnother(incarnation uint64) error
 	OpenNBDExport(ctx context.Context, name string, peer nbd.Peer) (nbd.Export, error)

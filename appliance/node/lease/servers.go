@@ -27,7 +27,7 @@ func (m *Membership) serve(ctx context.Context) error {
 	}
 	m.layoutServer, err = wire.NewServer(wire.ServerOptions{
 		TLS: tls, Lookup: m.mgr.failover.Lookup, Sentinels: coordinator.Sentinels(), Disconnected: m.mgr.checkDisconnected, Log: m.mgr.log,
-		Timing: m.mgr.WireTiming(),
+		Timing: m.mgr.WireTiming(), MayAttach: m.mgr.failover.MayAttach,
 	})
 	if err != nil {
 		return err

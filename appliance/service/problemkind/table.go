@@ -103,6 +103,8 @@ var (
 		"{id}", "wait; hosts are served meanwhile")
 	SnapshotStalled = define("snapshot-stalled", "volume/{name}/snapshot/{id}", critical, api.PageImages,
 		"{name}", "make room on the volume, or: lunarctl snapshot delete {name}@{id} --force")
+	NodeTooOld = define("node-too-old", "snapshots/{name}/node/{id}", critical, api.PageVolumes,
+		"{name}", "upgrade node {id}, or: lunarctl snapshot convert {name}")
 	MoveFailed = define("move-failed", "moves/{name}/failed", warning, api.PageImages,
 		"{name}", "`lunarctl image moves {name}` tells why; repeat it, or: lunarctl image move {name}/PATH --cancel")
 	MoveWaiting = define("move-waiting", "moves/{name}/waiting", warning, api.PageImages,
