@@ -27,7 +27,8 @@ All nodes' I/O is redirected meanwhile, with the reason Maintenance. Then the vo
 and mounted again; I/O waits for that long, and the command prints how long that was. It waits for 40 seconds at
 most, unless --wait is given. The command estimates the pause first, and refuses a check that would take longer. It
 also gives up a check that reaches the limit, and does not begin a repair that would. A repair that has begun to write
-is ended in any case: by this node, or by the next coordinator.
+is ended in any case: by this node, or by the next coordinator. After a repair, all copy-before-write snapshots of the
+volume are reported as damaged, and can only be deleted. A check that finds no damage leaves them intact.
 
 If the coordinator's kernel has XFS online scrub, --check-only leaves the volume mounted and locks only one file or
 allocation group at a time. This online check finds less. If it cannot cover the whole volume, the offline check runs

@@ -111,7 +111,7 @@ func (c *fsChecker) repair(ctx context.Context, att *volumes.Attachment, t *elec
 		return err
 	}
 	record := repairRecord{own: records.PendingRepair{Node: c.mgr.name, Epoch: t.Epoch,
-		Since: time.Now().UTC(), Force: force}}
+		Since: time.Now().UTC(), Force: force}, damaged: req.Result.Damaged}
 	if err := c.updateRecord(ctx, record.begin); err != nil {
 		return err
 	}
@@ -155,9 +155,16 @@ func (c *fsChecker) resumeRepair(ctx context.Context, att *volumes.Attachment, t
 type repairRecord struct {
 	own           records.PendingRepair
 	changedBefore bool // also by an interrupted repair that this one resumes
+
+	damaged        bool // the check has found damage; otherwise the tool runs only because the volume does not mount
+	repairedBefore bool
 }
 
+// begin sets Repaired before the tool writes, so that the mark survives this node. On a sound file system the tool
+// changes no file, unless it discards the log.
 func (rec *repairRecord) begin(r *records.Volume) {
+	rec.repairedBefore = r.Repaired
+	r.Repaired = r.Repaired || rec.damaged || rec.own.Force
 	rec.changedBefore = r.ChangedUnmounted || r.PendingRepair != nil
 	r.PendingRepair, r.ChangedUnmounted = &rec.own, true
 }
@@ -169,6 +176,7 @@ func (rec *repairRecord) end(r *records.Volume, wrote bool) {
 	}
 	if r.PendingRepair = nil; !wrote {
 		r.ChangedUnmounted = rec.changedBefore
+		r.Repaired = rec.repairedBefore
 	}
 }
 

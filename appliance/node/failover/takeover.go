@@ -164,6 +164,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		Failed: func(err error) { pt.stopOwnTerm("the coordinator cannot go on: " + err.Error()) },
 
 		CopyBeforeWrite: func() bool { return pt.mgr.useCopyBeforeWrite(own.ctx, pt.v) },
+		Repaired:        record.Repaired,
 	})
 	if err != nil {
 		own.cancel()
@@ -177,7 +178,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		err = own.coord.Hello(ctx, protocol.NodeID(pt.mgr.name), t.Incarnation)
 	}
 	if err == nil {
-		err = pt.mgr.recordMount(ctx, pt.v, att, own.coord, record.ChangedUnmounted)
+		err = pt.mgr.recordMount(ctx, pt.v, att, own.coord, &record)
 	}
 	if err == nil {
 		err = recordStep(ctx, store.CallTimeout, t.Mounted) // last: the others connect at once
@@ -200,14 +201,15 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 }
 
 // recordMount stores the volume's device, file system type and UUID in the database, and its ID on it.
-// discarded means that c has discarded the unfinished snapshots.
+// opened is the record with which c was opened: c has acted on its ChangedUnmounted and Repaired.
 func (mgr *Manager) recordMount(
-	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, c *coordinator.Coordinator, discarded bool,
+	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, c *coordinator.Coordinator, opened *records.Volume,
 ) error {
 	record, err := mgr.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
 		r.Device, r.FileSystem = att.Device.Path, string(c.FS())
 		r.UUID = cmp.Or(r.UUID, att.FileSystemID())
-		r.ChangedUnmounted = r.ChangedUnmounted && !discarded
+		r.ChangedUnmounted = r.ChangedUnmounted && !opened.ChangedUnmounted
+		r.Repaired = r.Repaired && !opened.Repaired
 		r.HasChains = r.HasChains || c.HasChains() // its disk may come from another cluster
 		return nil
 	})

@@ -8,12 +8,19 @@ import (
 	"lunar/appliance/node/failover"
 )
 
+// repairDamagesSnapshots precedes a check that may lead to a repair.
+const repairDamagesSnapshots = "if damage is found, the repair leaves all copy-before-write snapshots of the volume " +
+	"marked as damaged; to keep their data, cancel now, and first convert or back up the snapshots"
+
 // finishSnapshots comes before a check that may lead to a repair, which discards unfinished snapshots.
 // It does not fail: the damage may be what keeps them from being finished. Until the caller calls done, new
 // snapshots are answered only when they are finished.
 func (r *repairRun) finishSnapshots(ctx context.Context) (done func()) {
 	if r.request.CheckOnly {
 		return func() {}
+	}
+	if r.v.Record().HasChains {
+		r.report(api.RepairStep{Phase: failover.PhaseEstimate, Text: repairDamagesSnapshots})
 	}
 	done = r.v.ExpectUnmount()
 	if err := r.svc.failover.FinishSnapshots(ctx, r.v); err != nil {

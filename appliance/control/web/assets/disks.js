@@ -85,7 +85,8 @@ const canCheckOnline = async (signal) => (await get('/version', { signal })).fea
 
 export const repair = (v) => ask({
   title: `Check or repair ${v.name}`, verb: 'Start',
-  about: 'Hosts stay connected. Their I/O waits while the file system is checked, unless the kernel can check it online.',
+  about: 'Hosts stay connected. Their I/O waits while the file system is checked, unless the kernel can check it online.'
+    + (v.needsCopyBeforeWrite ? ' If damage is repaired, all copy-before-write snapshots are reported as damaged.' : ''),
   fields: [
     { name: 'task', label: 'Task', type: 'select', options: [['check', 'Check, and change nothing'],
       ['offline', 'Check offline, which finds more, and change nothing'],
