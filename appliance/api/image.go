@@ -52,6 +52,8 @@ type ImageSnapshot struct {
 	// These are as in Snapshot. They need the feature image-snapshot-states.
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Stalled    string `json:"stalled,omitempty"`
+
+	Damaged string `json:"damaged,omitempty"` // as in Snapshot
 }
 
 // Mapping names a LUN that exports an image.

@@ -43,6 +43,9 @@ type Snapshot struct {
 	Unfinished bool   `json:"unfinished,omitempty"` // it does not share all of the image's blocks yet
 	Stalled    string `json:"stalled,omitempty"`    // why it cannot be finished for now
 
+	CopyBeforeWrite bool   `json:"copy_before_write,omitempty"` // its format; otherwise reflink
+	Damaged         string `json:"damaged,omitempty"`           // why it cannot be read; it can only be deleted
+
 	// Unmeasured means that Exclusive is not known, and is Size as an upper bound.
 	Unmeasured bool `json:"unmeasured,omitempty"`
 	// LastExclusive is the figure of an unmeasured snapshot at LastMeasured, if that is set. It may have grown since.

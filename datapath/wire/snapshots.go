@@ -286,12 +286,14 @@ func snapshotOut(s protocol.Snapshot) *wirepb.ImageSnapshot {
 	return &wirepb.ImageSnapshot{Name: []byte(s.Name), Path: []byte(s.Path), Id: uint64(s.ID), Set: uint64(s.Set),
 		Size: s.Size, Exclusive: s.Exclusive, TakenNs: s.Taken, HoldNs: s.Hold,
 		Unfinished: s.Unfinished, Stalled: []byte(s.Stalled), Unmeasured: s.Unmeasured,
-		LastExclusive: s.LastExclusive, LastMeasuredNs: s.LastMeasured}
+		LastExclusive: s.LastExclusive, LastMeasuredNs: s.LastMeasured,
+		CopyBeforeWrite: s.CopyBeforeWrite, Damaged: []byte(s.Damaged)}
 }
 
 func snapshotIn(m *wirepb.ImageSnapshot) protocol.Snapshot {
 	return protocol.Snapshot{Name: string(m.GetName()), Path: string(m.GetPath()), ID: protocol.ImageID(m.GetId()),
 		Set: protocol.ImageID(m.GetSet()), Size: m.GetSize(), Exclusive: m.GetExclusive(), Taken: m.GetTakenNs(),
 		Hold: m.GetHoldNs(), Unfinished: m.GetUnfinished(), Stalled: string(m.GetStalled()),
-		Unmeasured: m.GetUnmeasured(), LastExclusive: m.GetLastExclusive(), LastMeasured: m.GetLastMeasuredNs()}
+		Unmeasured: m.GetUnmeasured(), LastExclusive: m.GetLastExclusive(), LastMeasured: m.GetLastMeasuredNs(),
+		CopyBeforeWrite: m.GetCopyBeforeWrite(), Damaged: string(m.GetDamaged())}
 }

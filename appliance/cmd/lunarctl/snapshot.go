@@ -123,9 +123,17 @@ func (c snapshotCommands) list(ctx context.Context, args []string, exact bool) e
 		defer c.notice("large snapshots are measured on request: add --exact, or run lunarctl snapshot measure %s",
 			all[i].Volume)
 	}
-	return printList(c.cli, all, "SNAPSHOT SIZE EXCLUSIVE TAKEN HOLD", func(s *api.Snapshot) []string {
+	header := "SNAPSHOT SIZE EXCLUSIVE TAKEN HOLD"
+	showFormat := slices.ContainsFunc(all, func(s api.Snapshot) bool { return s.CopyBeforeWrite })
+	if showFormat {
+		header += " FORMAT"
+	}
+	return printList(c.cli, all, header, func(s *api.Snapshot) []string {
 		exclusive := api.RoundSize(s.Exclusive)
 		switch {
+		case s.Damaged != "":
+			exclusive = "damaged"
+			c.notice("%s is damaged, and can only be deleted: %s", s.FullName(), s.Damaged)
 		case s.Stalled != "":
 			exclusive = "stalled"
 			c.notice("%s cannot be finished: %s", s.FullName(), s.Stalled)
@@ -136,8 +144,15 @@ func (c snapshotCommands) list(ctx context.Context, args []string, exact bool) e
 		case s.Unmeasured:
 			exclusive = "unmeasured"
 		}
-		return []string{s.FullName(), api.RoundSize(s.Size), exclusive, timeCell(s.Taken),
+		row := []string{s.FullName(), api.RoundSize(s.Size), exclusive, timeCell(s.Taken),
 			pauseDuration(s.HoldNS).String()}
+		switch {
+		case s.CopyBeforeWrite:
+			row = append(row, string(api.FormatCopyBeforeWrite))
+		case showFormat:
+			row = append(row, string(api.FormatReflink))
+		}
+		return row
 	})
 }
 

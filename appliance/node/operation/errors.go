@@ -41,6 +41,7 @@ var errorCodes = []struct {
 	{fence.ErrUnfenced, api.Refused, ""},
 	{fence.ErrForeign, api.Refused, "the LUN has keys of other hosts: take it out of their use first"},
 	{coordinator.ErrNoVolume, api.Refused, checkDisk},
+	{coordinator.ErrDamaged, api.NotFound, "a damaged snapshot can only be deleted: lunarctl snapshot delete VOLUME/PATH@NAME"},
 	{coordinator.ErrNoSpace, api.Full, ""},
 	{coordinator.ErrExists, api.Exists, ""},
 	{coordinator.ErrNotFound, api.NotFound, ""},

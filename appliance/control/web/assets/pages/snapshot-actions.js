@@ -43,6 +43,7 @@ export function originOf({ name, image_now: now }, owner) {
  * @param {Snapshot} s
  */
 export function occupiedBy(s) {
+  if (s.damaged) return `damaged: ${s.damaged}`;
   if (s.stalled) return `cannot be finished: ${s.stalled}`;
   if (s.unfinished) return 'unfinished';
   if (s.last_measured) return `${bytes(s.last_exclusive ?? 0)} at ${when(s.last_measured)}`;
@@ -131,6 +132,8 @@ export function snapshotButtons(s, deleted, done) {
   if (!admin()) return [];
   /** @type {(verb: string, open: () => unknown, kind?: string) => HTMLElement} */
   const action = (verb, open, kind) => button(`${verb} …`, open, { kind, key: `${verb} ${s.name}` });
+  const deletion = action('Delete', () => remove(s, done), 'danger');
+  if (s.damaged) return [deletion];
   return [
     deleted && action('Bring back', () => bringBack(s, done), 'primary'),
     action('Clone', () => clone(fullNameOf(s), done)),
@@ -138,7 +141,7 @@ export function snapshotButtons(s, deleted, done) {
     action('Map', () => map(fullNameOf(s), done)),
     !deleted && !s.image_now && action('Revert', () => revert(s, done)),
     Boolean(s.unmeasured) && action('Measure', () => measure(s, done)),
-    action('Delete', () => remove(s, done), 'danger'),
+    deletion,
   ];
 }
 

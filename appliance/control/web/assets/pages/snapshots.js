@@ -14,16 +14,22 @@ const imageCell = (/** @type {Row} */ { s, deleted }) => [
   s.image_now ? h('small', {}, `now ${s.image_now}`) : deleted && deletedPill(),
 ];
 
+/** @param {Schema<'Snapshot'>} s */
+function ownDataCell(s) {
+  if (s.damaged) return h('span', { class: 'pill bad' }, 'Damaged');
+  return s.stalled ? 'stalled' : occupiedBy(s);
+}
+
 /** @type {import('../list.js').Column<Row>[]} */
 const columns = [
   { name: 'Image', class: 'grow', cell: imageCell },
   { name: 'Snapshot', class: 'mapped', cell: (r) => [r.s.name, ' ', h('small', {}, r.origin.word)] },
   { name: 'Taken', class: 'time', cell: (r) => when(r.s.taken) },
-  { name: 'Own data', class: 'num', cell: (r) => (r.s.stalled ? 'stalled' : occupiedBy(r.s)) },
+  { name: 'Own data', class: 'num', cell: (r) => ownDataCell(r.s) },
   {
     name: '',
     class: 'act',
-    cell: (r) => admin() && r.deleted && button('Bring back …', () => bringBack(r.s, () => {})),
+    cell: (r) => admin() && r.deleted && !r.s.damaged && button('Bring back …', () => bringBack(r.s, () => {})),
   },
 ];
 
@@ -149,6 +155,7 @@ function details({ s, deleted }, about) {
     ['Image', deleted ? [imageOf(s), ' ', deletedPill()] : link],
     ['Taken', when(s.taken)],
     ['Size', bytes(s.size)],
+    ['Format', s.copy_before_write ? 'copy-before-write' : 'reflink'],
     ['Own data', occupiedBy(s)],
     ['I/O was held for', `${(s.hold_ns / 1e6).toFixed(1)} ms`],
   ];
