@@ -38,3 +38,10 @@ type ConvertedSnapshots struct {
 func (c *volumeClient) SetSnapshotFormat(ctx context.Context, name string, r SetSnapshotFormat) (Volume, error) {
 	return call[Volume](ctx, &c.requestSender, http.MethodPut, volumePath(name)+"/snapshot-format", r)
 }
+
+// ConvertSnapshots sets a volume's snapshot format to reflink, and makes its copy-before-write snapshots plain files.
+// The images stay in use. After a failure, another call continues.
+func (c *snapshotClient) ConvertSnapshots(ctx context.Context, volume string) (ConvertedSnapshots, error) {
+	path := volumePath(volume) + "/convert-snapshots"
+	return call[ConvertedSnapshots](ctx, &c.requestSender, http.MethodPost, path, nil)
+}

@@ -170,9 +170,15 @@ func (c *volumeClient) MoveVolume(ctx context.Context, name, to string) (MovedVo
 	return call[MovedVolume](ctx, &c.requestSender, http.MethodPost, volumePath(name)+"/move", MoveVolume{to})
 }
 
-// EjectVolume unmounts a volume and forgets it; its files stay on the device.
+// EjectVolume unmounts a volume and forgets it; its files stay on the device. Its copy-before-write snapshots become
+// plain files first.
 func (c *volumeClient) EjectVolume(ctx context.Context, name string) error {
 	return c.do(ctx, http.MethodDelete, volumePath(name), nil, nil)
+}
+
+// ForceEjectVolume is EjectVolume without the conversion of copy-before-write snapshots, which only Lunar can read.
+func (c *volumeClient) ForceEjectVolume(ctx context.Context, name string) error {
+	return c.do(ctx, http.MethodDelete, volumePath(name)+"?force=true", nil, nil)
 }
 
 func volumePath(name string) string { return "/v1/volumes/" + url.PathEscape(name) }

@@ -58,7 +58,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"replica create": {none, volume}, "replica show": {replica}, "replica set": {replica}, "replica run": {replica},
 		"replica pause": {replica}, "replica resume": {replica}, "replica test": {replica}, "replica seed": {replica},
 		"replica failover": {replica}, "replica release": {replica}, "replica delete": {replica},
-		"replica confirm": {replica}, "snapshot measure": {volume},
+		"replica confirm": {replica}, "snapshot measure": {volume}, "snapshot convert": {volume},
 		"node show": {node}, "node drain": {node}, "node resume": {node}, "node evict": {node},
 		"node fence":      {node},
 		"network set":     {c.networkNames},
@@ -96,7 +96,7 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 		"alert add level": fixedWords(string(api.HealthWarning), string(api.HealthCritical)), "alert add to": fixedWords(),
 		"volume grow auto": fixedWords("on", "off"), "volume set allow-unfenced": fixedWords("on", "off"),
 		"volume set snapshot-format": fixedWords("reflink", "copy-before-write"),
-		"log since": fixedWords("10m", "1h", "24h"), "naa": fixedWords(api.NewNAA),
+		"log since":                  fixedWords("10m", "1h", "24h"), "naa": fixedWords(api.NewNAA),
 	}
 }
 

@@ -21,7 +21,9 @@ func (c snapshotCommands) command() *cobra.Command {
 	diff := c.verb("diff VOLUME/PATH@A VOLUME/PATH@B", "Show where an image differs between two snapshots", 2, c.diff)
 	measure := c.verb("measure VOLUME", "Measure what the snapshots of a volume with large images hold", 1, c.measure)
 	create, remove, revert := c.createCommand(), c.deleteCommand(), c.revertCommand()
-	return noun("snapshot", "Keep images as they are at one instant", create, list, remove, diff, revert, measure)
+	convert := c.verb("convert VOLUME", "Make copy-before-write snapshots plain files, and set the format to reflink", 1,
+		c.convert)
+	return noun("snapshot", "Keep images as they are at one instant", create, list, remove, diff, revert, measure, convert)
 }
 
 func (c snapshotCommands) createCommand() *cobra.Command {
@@ -154,6 +156,22 @@ func (c snapshotCommands) list(ctx context.Context, args []string, exact bool) e
 		}
 		return row
 	})
+}
+
+func (c snapshotCommands) convert(ctx context.Context, args []string) error {
+	if err := requireFeature(ctx, c.client, api.FeatureCopyBeforeWrite); err != nil {
+		return err
+	}
+	var result api.ConvertedSnapshots
+	err := c.withProgress(ctx, args[0], func() (err error) {
+		result, err = c.client.ConvertSnapshots(ctx, args[0])
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return c.printOne(result, "%s: %s converted; all its snapshots are plain files, and new snapshots are reflinks",
+		result.Volume, plural(result.Converted, "snapshot"))
 }
 
 func (c snapshotCommands) measure(ctx context.Context, args []string) error {

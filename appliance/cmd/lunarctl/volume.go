@@ -19,7 +19,7 @@ func (c volumeCommands) command() *cobra.Command {
 	drain := c.drainCommand()
 	repair := c.repairCommand()
 	grow := c.growCommand()
-	eject := c.verb("eject VOLUME", "Take a volume out of the cluster; its files stay", 1, c.eject)
+	eject := c.ejectCommand()
 	online, offline := c.onlineCommand(), c.offlineCommand()
 	return noun("volume", "Back-end LUNs with their file systems",
 		c.addCommand(), c.verb("list", "List the volumes as this node has them", 0, c.list), c.approveCommand(),

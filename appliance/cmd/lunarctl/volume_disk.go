@@ -93,10 +93,22 @@ func (c volumeCommands) setAllocationUnit(ctx context.Context, volume, size stri
 	return c.printOne(v, "%s: the allocation unit is %s", v.Name, api.FormatSize(v.AllocationUnit))
 }
 
-func (c volumeCommands) eject(ctx context.Context, args []string) error {
+func (c volumeCommands) ejectCommand() *cobra.Command {
+	var force bool
+	cmd := c.verb("eject VOLUME [--force]", "Take a volume out of the cluster; its files stay", 1,
+		func(ctx context.Context, args []string) error { return c.eject(ctx, args, force) })
+	cmd.Flags().BoolVar(&force, "force", false, "do not convert copy-before-write snapshots: only Lunar can read them")
+	return cmd
+}
+
+func (c volumeCommands) eject(ctx context.Context, args []string, force bool) error {
 	v, _ := c.client.Volume(ctx, args[0]) // the eject fails alike
 	text := display.Ejected(args[0], &v.Volume, c.dependents(ctx, args[0]))
-	if err := c.client.EjectVolume(ctx, args[0]); err != nil {
+	eject := c.client.EjectVolume
+	if force {
+		eject = c.client.ForceEjectVolume
+	}
+	if err := c.withProgress(ctx, args[0], func() error { return eject(ctx, args[0]) }); err != nil {
 		return err
 	}
 	return c.printDone("%s", text)

@@ -18,7 +18,7 @@ type Volumes interface {
 	RedirectVolume(ctx context.Context, name string, r api.RedirectVolume) error
 	MoveVolume(ctx context.Context, name, to string) (api.MovedVolume, error)
 	GrowVolume(ctx context.Context, name string) (api.GrownVolume, error)
-	EjectVolume(ctx context.Context, name string) error
+	EjectVolume(ctx context.Context, name string, force bool) error
 }
 
 // Repairs checks and repairs volumes.

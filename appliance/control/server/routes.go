@@ -104,7 +104,7 @@ func volumeRoutes(b Volumes) []Route {
 			token(admin).tokenOptions(diskByWWID).console(api.WebAdmin),
 		value1("GET /v1/volumes/{volume}", b.Volume, volumeArg).
 			token(viewer).volumeToken(pathVolume, unfiltered).console(api.WebReadOnly),
-		action1("DELETE /v1/volumes/{volume}", b.EjectVolume, volumeArg).token(admin).console(api.WebAdmin),
+		action2("DELETE /v1/volumes/{volume}", b.EjectVolume, volumeArg, forceArg).token(admin).console(api.WebAdmin),
 		action2("POST /v1/volumes/{volume}/rename", b.RenameVolume, volumeArg, newName).
 			token(admin).console(api.WebAdmin),
 		action2("POST /v1/volumes/{volume}/redirect", b.RedirectVolume, volumeArg, body[api.RedirectVolume]()).

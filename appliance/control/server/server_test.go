@@ -106,8 +106,8 @@ func (f *fakeBackend) Heartbeats(context.Context) (api.Heartbeats, error) {
 func (f *fakeBackend) ValidateCluster(context.Context) (api.Validation, error) {
 	return api.Validation{}, f.record("validate")
 }
-func (f *fakeBackend) EjectVolume(_ context.Context, name string) error {
-	return f.record("eject %s", name)
+func (f *fakeBackend) EjectVolume(_ context.Context, name string, force bool) error {
+	return f.record("eject %s %t", name, force)
 }
 func (f *fakeBackend) Images(_ context.Context, volume string) ([]api.Image, error) {
 	return []api.Image{}, f.record("images %q", volume)
@@ -257,7 +257,7 @@ func TestEveryCall(t *testing.T) {
 		{func() error { _, err := c.GrowVolume(ctx, "A"); return err }, "grow A"},
 		{func() error { return c.RedirectVolume(ctx, "A", true) }, "redirect A {On:true AllNodes:false}"},
 		{func() error { _, err := c.MoveVolume(ctx, "A", "n2"); return err }, `move A "n2"`},
-		{func() error { return c.EjectVolume(ctx, "A") }, "eject A"},
+		{func() error { return c.EjectVolume(ctx, "A") }, "eject A false"},
 		{func() error { _, err := c.Cluster(ctx); return err }, "cluster"},
 		{func() error { _, err := c.InitCluster(ctx); return err }, "init"},
 		{func() error { _, err := c.JoinCluster(ctx, api.Join{Address: "a", Token: "t"}); return err }, "join {Address:a Token:t}"},

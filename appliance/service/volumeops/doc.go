@@ -5,6 +5,6 @@
 //   - add.go: add, and the refusal of copies
 //   - grow.go: grow, once all nodes see the larger LUN
 //   - autogrow.go, space.go, allocation_unit.go: automatic growth; overcommitment; the unit of first writes
-//   - snapshot_format.go: the format of new snapshots
+//   - snapshot_format.go, snapshot_convert.go: the format of new snapshots; conversion to plain files
 //   - online.go, redirect.go: online, offline and redirect
 package volumeops

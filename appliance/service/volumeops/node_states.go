@@ -66,10 +66,11 @@ func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 	return row
 }
 
-// RegisterPeerRoutes serves pathVolume, pathGrow and pathRescan.
+// RegisterPeerRoutes serves pathVolume, pathGrow, pathRescan and pathConvert.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST "+pathGrow, func(w http.ResponseWriter, r *http.Request) { peers.Handle(svc.peers, w, r, svc.growLocal) })
 	mux.HandleFunc("POST "+pathRescan, func(w http.ResponseWriter, r *http.Request) { peers.Handle(svc.peers, w, r, svc.rescanLocal) })
+	mux.HandleFunc("POST "+pathConvert, svc.serveConvert)
 	mux.HandleFunc("GET "+pathVolume+"{id}", func(w http.ResponseWriter, r *http.Request) {
 		v := svc.volumes.ByID(r.PathValue("id"))
 		if v == nil {

@@ -179,12 +179,12 @@ func (svc *Service) RenameVolume(ctx context.Context, name, to string) error {
 }
 
 // EjectVolume implements server.Volumes. It unmounts the volume and deletes its record, but keeps
-// its files. It refuses while a LUN maps one of its images.
-func (svc *Service) EjectVolume(ctx context.Context, name string) error {
+// its files. It refuses while a LUN maps one of its images. With force, copy-before-write snapshots stay as they are.
+func (svc *Service) EjectVolume(ctx context.Context, name string, force bool) error {
 	if err := svc.checkNoMoves(ctx, name); err != nil {
 		return err
 	}
-	if err := svc.awaitSnapshotsAnywhere(ctx, name); err != nil {
+	if err := svc.settleSnapshots(ctx, name, force); err != nil {
 		return err
 	}
 	end, err := svc.changes.Acquire(ctx)
@@ -214,6 +214,9 @@ func (svc *Service) EjectVolume(ctx context.Context, name string) error {
 	}
 	if err = svc.awaitOthersDetached(ctx, v); err == nil {
 		err = svc.failover.FinishSnapshots(ctx, v) // those taken since; later ones are answered when finished
+	}
+	if err == nil && !force {
+		err = svc.convertForEject(ctx, v) // those taken since; later ones are reflinks
 	}
 	if err != nil {
 		return operation.APIError(errors.Join(err, svc.setEjecting(context.WithoutCancel(ctx), v, false)))

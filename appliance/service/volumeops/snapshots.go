@@ -16,6 +16,18 @@ import (
 // nextTermLimit bounds an eject's wait for a volume that is between two coordinators.
 const nextTermLimit = 15 * time.Second
 
+// settleSnapshots makes plain files of the snapshots of a volume that is to be ejected.
+func (svc *Service) settleSnapshots(ctx context.Context, name string, force bool) error {
+	if err := svc.awaitSnapshotsAnywhere(ctx, name); err != nil || force {
+		return err
+	}
+	v, err := svc.volumes.ByName(name)
+	if err != nil || len(svc.exports.MappedOn(v.ID)) > 0 || svc.holds.CheckNone(ctx, v) != nil { // the eject is refused
+		return err
+	}
+	return svc.convertForEject(ctx, v)
+}
+
 // awaitSnapshotsAnywhere lets the coordinator of a volume that is to be ejected finish its snapshots, and
 // refuses if one is stalled. A volume that is offline, or has no coordinator that answers, must come out too.
 func (svc *Service) awaitSnapshotsAnywhere(ctx context.Context, name string) error {

@@ -56,10 +56,10 @@ lunarctl volume add /dev/sdb                # keeps the XFS or ext4 that is ther
 	"volume online":   "lunarctl volume online Volume1",
 	"volume grow":     "lunarctl volume grow Volume1\nlunarctl volume grow Volume1 --auto on",
 	"volume offline":  "lunarctl volume offline Volume1",
-	"volume set":      "lunarctl volume set Volume1 --allow-unfenced on\nlunarctl volume set Volume1 --allocation-unit 16KiB\n" +
+	"volume set": "lunarctl volume set Volume1 --allow-unfenced on\nlunarctl volume set Volume1 --allocation-unit 16KiB\n" +
 		"lunarctl volume set Volume1 --snapshot-format copy-before-write",
-	"volume replace":  "lunarctl volume replace Volume1 /dev/disk/by-id/scsi-36001405fedcba",
-	"volume eject":    "lunarctl volume eject Volume1",
+	"volume replace": "lunarctl volume replace Volume1 /dev/disk/by-id/scsi-36001405fedcba",
+	"volume eject":   "lunarctl volume eject Volume1",
 	"volume repair": `lunarctl volume repair Volume1 --check-only
 lunarctl volume repair Volume1 --trim --defragment Volume1/vm1.img`,
 
@@ -102,6 +102,7 @@ lunarctl snapshot create Volume1                  # all its images`,
 	"snapshot delete": `lunarctl snapshot delete Volume1/vm1.img@monday
 lunarctl snapshot delete Volume1@monday --force   # of all its images`,
 	"snapshot diff":    "lunarctl snapshot diff Volume1/vm1.img@monday Volume1/vm1.img@tuesday",
+	"snapshot convert": "lunarctl snapshot convert Volume1",
 	"snapshot measure": "lunarctl snapshot measure Volume1",
 	"snapshot revert":  "lunarctl snapshot revert Volume1/vm1.img@monday --force",
 

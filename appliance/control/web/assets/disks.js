@@ -75,8 +75,12 @@ async function checkUnchanged(d) {
 export const eject = (v) => ask({
   title: `Eject ${v.name}`, verb: 'Eject', danger: true,
   about: 'All nodes stop using the disk. Its images stay on it, and it can be added again. '
-    + 'A volume with mapped images cannot be ejected.',
-  act: async () => { await change('DELETE', volumePath(v.name)); return `${v.name} is ejected`; },
+    + 'A volume with mapped images cannot be ejected.'
+    + (v.needsCopyBeforeWrite ? ' Its copy-before-write snapshots are converted to plain files first.' : ''),
+  act: (_, form) => askBeforeForce({ title: `Eject ${v.name}`, verb: 'Eject anyway', form }, async (force) => {
+    await change('DELETE', volumePath(v.name) + (force ? '?force=true' : ''));
+    return `${v.name} is ejected`;
+  }),
 });
 
 const tasks = { check: { checkOnly: true }, offline: { checkOnly: true }, repair: {}, trim: { noCheck: true, trim: true } };

@@ -5,7 +5,7 @@ import { reason } from './prose.js';
 import { diskPanel, eject, repair } from './disks.js';
 import { grow, promised } from './capacity.js';
 import { drainVolume } from './pages/drain.js';
-import { chooseFormat } from './pages/snapshot-format.js';
+import { chooseFormat, convertSnapshots } from './pages/snapshot-format.js';
 import { backUpNow } from './pages/restore.js';
 
 export function show(main, signal) {
@@ -42,7 +42,7 @@ function card(v, nodes, signal) {
       h('a', { class: 'button', href: `#/images?volume=${seg(v.name)}`, 'data-key': `images ${v.name}` }, 'Images'),
       admin() && [nodes.length > 1 && action('Move', move), (nodes.length > 1 || v.state === 'Redirected') && action('Redirect', redirect),
         action('Grow', grow, v.growable ? 'primary' : ''), action('Back up', () => orToast(backUpNow(v.name))), action('Repair', repair), action('Rename', rename),
-        v.snapshotFormat && action('Snapshot format', chooseFormat),
+        v.snapshotFormat && action('Snapshot format', chooseFormat), v.needsCopyBeforeWrite && action('Convert snapshots', convertSnapshots),
         action('Drain', () => orToast(drainVolume(v.name))), action('Eject', eject, 'danger')]));
 }
 

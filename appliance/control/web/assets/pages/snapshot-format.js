@@ -1,6 +1,6 @@
 // The format of a volume's snapshots.
 import { change, volumePath } from '../api.js';
-import { ask } from '../ui.js';
+import { ask, plural } from '../ui.js';
 
 const formats = [
   ['reflink', 'reflink: each snapshot is a plain file'],
@@ -17,5 +17,20 @@ export const chooseFormat = (v) =>
     act: async (/** @type {{format: string}} */ { format }) => {
       await change('PUT', `${volumePath(v.name)}/snapshot-format`, { format });
       return `New snapshots of ${v.name} have the format ${format}`;
+    },
+  });
+
+/** @param {Schema<'Volume'>} v */
+export const convertSnapshots = (v) =>
+  ask({
+    title: `Convert the snapshots of ${v.name}`,
+    verb: 'Convert',
+    about:
+      'All copy-before-write snapshots become plain files, and new snapshots are reflinks. Images stay in use. ' +
+      'Do this before a node goes back to release 0.7.',
+    act: async () => {
+      /** @type {Schema<'ConvertedSnapshots'>} */
+      const result = await change('POST', `${volumePath(v.name)}/convert-snapshots`);
+      return `${v.name}: ${plural(result.converted, 'snapshot')} converted`;
     },
   });

@@ -1,0 +1,213 @@
+package volumeops
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/words"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
+	"lunar/internal/progress"
+)
+
+// pathConvert is the peer route that converts snapshots on the coordinator. It answers with lines of conversionStep.
+const pathConvert = "/node/v1/convert-snapshots"
+
+// convertLimit bounds the time in which a conversion makes no progress.
+const convertLimit = 5 * time.Minute
+
+// conversionOrder asks a coordinator to convert the snapshots of a volume.
+type conversionOrder struct {
+	VolumeID string
+	Eject    bool // the volume keeps its format, so new snapshots are reflinks only while the conversion runs
+}
+
+// conversionStep is the state of a conversion. Only the last step has Ended.
+type conversionStep struct {
+	Done, Total int   // snapshots
+	Bytes       int64 // the sum of the sizes of all these snapshots
+	Ended       bool
+	Error       *api.Error
+}
+
+// ConvertSnapshots implements server.SnapshotFormats.
+func (svc *Service) ConvertSnapshots(ctx context.Context, name string) (api.ConvertedSnapshots, error) {
+	out := api.ConvertedSnapshots{Volume: name}
+	v, err := svc.volumes.ByName(name)
+	if err != nil {
+		return out, err
+	}
+	if err := svc.setSnapshotFormat(ctx, v, api.FormatReflink); err != nil {
+		return out, operation.APIError(err)
+	}
+	// HasChains is stored only while the format is copy-before-write, so it cannot appear from here on.
+	if v.Record().HasChains {
+		out.Converted, err = svc.convert(ctx, v, conversionOrder{VolumeID: v.ID})
+	}
+	return out, operation.APIError(err)
+}
+
+// convertForEject makes all snapshots of v plain files. The volume stays in service if that fails.
+func (svc *Service) convertForEject(ctx context.Context, v *volumes.Volume) error {
+	record, err := svc.db.Volume(ctx, v.ID) // this node's copy may not have the first chain yet
+	if err != nil || !record.HasChains {
+		return operation.APIError(err)
+	}
+	_, err = svc.convert(ctx, v, conversionOrder{VolumeID: v.ID, Eject: true})
+	cause, failed := errors.AsType[*api.Error](operation.APIError(err))
+	if !failed || ctx.Err() != nil {
+		return operation.APIError(err)
+	}
+	hint := "--force ejects the volume without the conversion: only Lunar can read those snapshots then"
+	if cause.Hint != "" {
+		hint = cause.Hint + "; or " + hint
+	}
+	return api.Errorf(cause.Code, "volume %s was not ejected, since its copy-before-write snapshots were not converted: %s",
+		v.Name(), cause.Message).WithHint("%s", hint)
+}
+
+// convert runs a conversion as a job of this node, and returns the number of snapshots that it has converted.
+func (svc *Service) convert(ctx context.Context, v *volumes.Volume, order conversionOrder) (converted int, err error) {
+	ctx, job := svc.jobs.Start(ctx, "snapshot.convert", v.Name(), 0)
+	defer svc.jobs.End(job)
+	limited, cancel := v.WithProgressLimit(ctx, convertLimit)
+	defer cancel()
+	report := func(step conversionStep) {
+		if step.Done > converted {
+			converted = step.Done
+			progress.Report(limited)
+		}
+		if step.Total > 0 {
+			svc.jobs.SetTotal(job, step.Bytes)
+			job.SetDone(step.Bytes / int64(step.Total) * int64(step.Done))
+		}
+	}
+	if peer, absent := svc.peers.Find(svc.failover.CoordinatorName(v)); absent == nil {
+		err = svc.convertOn(limited, peer, order, report)
+	} else {
+		err = svc.convertLocal(limited, order, report)
+	}
+	switch {
+	case err != nil && ctx.Err() == nil && limited.Err() != nil:
+		return converted, api.Errorf(api.Unavailable, "the conversion made no progress for %v", convertLimit).
+			WithHint("give the command again")
+	case err != nil:
+		return converted, err
+	case converted > 0:
+		svc.events.Record(ctx, records.Event{Kind: "snapshot.convert", Volume: v.Name(),
+			Text: fmt.Sprintf("volume %s: %s converted to reflink", v.Name(), words.Count(converted, "snapshot"))})
+	}
+	record, err := svc.db.Volume(ctx, v.ID) // so that a rollback on this node is allowed at once
+	if err == nil {
+		v.SetRecord(record)
+	}
+	return converted, err
+}
+
+func (svc *Service) convertOn(
+	ctx context.Context, peer records.Member, order conversionOrder, report func(conversionStep),
+) error {
+	resp, err := svc.peers.Stream(ctx, peer, pathConvert, order)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = resp.Body.Close() }()
+	if resp.StatusCode != http.StatusOK {
+		return peers.ReadResponse(peer.Name, resp, nil)
+	}
+	for lines := json.NewDecoder(resp.Body); ; {
+		var step conversionStep
+		switch err := lines.Decode(&step); {
+		case err != nil:
+			return api.Errorf(api.Unavailable, "node %s has stopped answering during the conversion: %v", peer.Name, err).
+				WithHint("give the command again")
+		case step.Error != nil:
+			return step.Error
+		case step.Ended:
+			return nil
+		}
+		report(step)
+	}
+}
+
+// serveConvert serves pathConvert. The conversion ends when the caller disconnects.
+func (svc *Service) serveConvert(w http.ResponseWriter, r *http.Request) {
+	var order conversionOrder
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, api.MaxBody)).Decode(&order); err != nil {
+		svc.peers.Reply(w, nil, api.Errorf(api.Invalid, "node %s cannot read the call: %v", svc.name, err))
+		return
+	}
+	lines, control := json.NewEncoder(w), http.NewResponseController(w)
+	send := func(step conversionStep) {
+		// A failed write also ends the request's context.
+		_ = errors.Join(control.SetWriteDeadline(time.Now().Add(convertLimit)), lines.Encode(step), control.Flush())
+	}
+	last := conversionStep{Ended: true}
+	last.Error, _ = errors.AsType[*api.Error](operation.APIError(svc.convertLocal(r.Context(), order, send)))
+	send(last)
+}
+
+// convertLocal converts the snapshots of a volume that this node coordinates, and then lets older nodes in again.
+func (svc *Service) convertLocal(ctx context.Context, order conversionOrder, report func(conversionStep)) error {
+	v := svc.volumes.ByID(order.VolumeID)
+	noCoordinator := api.Errorf(api.Unavailable, "volume %s has no coordinator now", svc.volumes.NameOf(order.VolumeID)).
+		WithHint("give the command again when the volume is online")
+	c, term := svc.failover.CoordinatorUntil(v)
+	if c == nil {
+		return noCoordinator
+	}
+	if order.Eject {
+		defer v.ExpectUnmount()()
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(term, cancel)() //nolint:contextcheck // a handover waits for the coordinator's calls
+	record, err := svc.db.Volume(ctx, v.ID)
+	if err == nil {
+		v.SetRecord(record) // it has the format that the caller has just set
+		err = convertAll(ctx, c, report)
+	}
+	if err != nil && term.Err() != nil {
+		return noCoordinator
+	}
+	if err != nil {
+		return err
+	}
+	record, err = svc.db.UpdateVolume(ctx, v.ID, func(r *records.Volume) error {
+		if c.HasChains() || !order.Eject && r.NewSnapshotFormat() != records.FormatReflink {
+			return api.Errorf(api.Busy, "the snapshot format of volume %s was changed during the conversion", r.Name)
+		}
+		// A later coordinator may have begun a chain.
+		if r.Epoch != c.Epoch() {
+			return noCoordinator
+		}
+		r.HasChains = false
+		return nil
+	})
+	if err == nil {
+		v.SetRecord(record)
+	}
+	return err
+}
+
+func convertAll(ctx context.Context, c *coordinator.Coordinator, report func(conversionStep)) error {
+	all, err := c.SnapshotEntries(ctx)
+	if err != nil {
+		return err
+	}
+	var bytes int64
+	for i := range all {
+		if all[i].CopyBeforeWrite {
+			bytes += all[i].Size
+		}
+	}
+	return c.ConvertSnapshots(ctx, func(done, total int) { report(conversionStep{Done: done, Total: total, Bytes: bytes}) })
+}
