@@ -55,6 +55,7 @@ const (
 	NoteNoSnapshots      MoveNoteKind = "no-snapshots"      // the destination's file system has none
 	NoteSnapshotConflict MoveNoteKind = "snapshot-conflict" // the destination has another of that name
 	NoteSnapshotMapped   MoveNoteKind = "snapshot-mapped"
+	NoteSnapshotDamaged  MoveNoteKind = "snapshot-damaged" // it cannot be copied
 	NoteSnapshotSplit    MoveNoteKind = "snapshot-split"   // it has other images too
 	NoteSnapshotStays    MoveNoteKind = "snapshot-stays"   // on the source
 	NoteSnapshotExpiry   MoveNoteKind = "snapshot-expiry"  // its schedule no longer deletes it

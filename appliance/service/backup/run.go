@@ -456,7 +456,7 @@ func (r *backupRun) openArchive(ctx context.Context, store destination.Store) (*
 	}
 	r.writer.Abandon(func(p *archive.Point) bool {
 		switch {
-		case !slices.ContainsFunc(kept, func(s protocol.Snapshot) bool { return s.Name == p.Snapshot }):
+		case !slices.ContainsFunc(kept, func(s protocol.Snapshot) bool { return s.Name == p.Snapshot && s.Damaged == "" }):
 			return true
 		case p.Series == r.order.Series:
 			return r.order.Full && !p.Full

@@ -34,8 +34,11 @@ func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error)
 	return l, err
 }
 
-// hasSnapshotOf reports whether the volume still has what im is a copy of.
-func (l volumeListing) hasSnapshotOf(im *archive.Image) bool { return l.byID[im.SnapshotID].Name != "" }
+// hasSnapshotOf reports whether the volume still has what im is a copy of, and can read it.
+func (l volumeListing) hasSnapshotOf(im *archive.Image) bool {
+	s := l.byID[im.SnapshotID]
+	return s.Name != "" && s.Damaged == ""
+}
 
 // inform tells a Writer which images exist.
 func (l volumeListing) inform(w *archive.Writer) {
@@ -143,13 +146,15 @@ func errSnapshotGone(name string) error {
 // chooseBase returns the copy of which an image becomes an increment, or nil.
 func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image {
 	var reason error
-	switch base := r.bases.Find(im, l.hasSnapshotOf); {
-	case base != nil:
+	if base := r.bases.Find(im, l.hasSnapshotOf); base != nil {
 		if reason = r.writer.CheckBase(base, im.Size); reason == nil {
 			return base
 		}
-	case r.bases.Find(im, func(*archive.Image) bool { return true }) != nil:
+	} else if last := r.bases.Find(im, func(*archive.Image) bool { return true }); last != nil {
 		reason = errors.New("the snapshot of its last backup is gone")
+		if damage := l.byID[last.SnapshotID].Damaged; damage != "" {
+			reason = errors.New("the snapshot of its last backup is damaged: " + damage)
+		}
 	}
 	r.warn(im.Path+" is copied in full", reason)
 	return nil

@@ -48,6 +48,10 @@ func (p *imagePlan) planSnapshots() {
 			unmeasured = append(unmeasured, s.Name)
 		}
 		p.checkSnapshotNotMapped(s.Name)
+		if s.Damaged != "" {
+			p.obstacle(api.NoteSnapshotDamaged, s.Name, "its snapshot %s is damaged: %s", s.Name, s.Damaged).
+				hint("lunarctl snapshot delete %s --force", terminal.ShellWord(p.From+"@"+s.Name))
+		}
 		inTheWay := func(o protocol.Snapshot) bool { return o.Taken != s.Taken || o.Path == p.toPath }
 		if slices.ContainsFunc(p.destination.sets[s.Name], inTheWay) {
 			conflicts = append(conflicts, s.Name)

@@ -19,7 +19,7 @@ import (
 func describeSnapshot(s *api.Snapshot) *csi.Snapshot {
 	return &csi.Snapshot{
 		SnapshotId: s.FullName(), SourceVolumeId: s.Volume + "/" + s.Path,
-		SizeBytes: s.Size, CreationTime: timestamppb.New(s.Taken), ReadyToUse: !s.Unfinished,
+		SizeBytes: s.Size, CreationTime: timestamppb.New(s.Taken), ReadyToUse: !s.Unfinished && s.Damaged == "",
 	}
 }
 
@@ -50,6 +50,8 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 		switch {
 		case err != nil:
 			return err
+		case s.Damaged != "":
+			return status.Errorf(codes.Internal, "snapshot %s is damaged, and can only be deleted: %s", id, s.Damaged)
 		case s.Unfinished:
 			// Its time is not reported yet: if it were discarded, a repeated call would take a later one.
 			// After ResourceExhausted, Kubernetes would assume that there is none.

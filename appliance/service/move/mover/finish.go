@@ -207,6 +207,7 @@ func (a *moveAttempt) adoptSnapshots(ctx context.Context, all []protocol.Snapsho
 		return err
 	}
 	all = slices.DeleteFunc(slices.Clone(all), func(s protocol.Snapshot) bool { return a.arrivedAs(s, arrived) != "" })
+	all = slices.DeleteFunc(all, isDamaged) // they stay on the source, since even a finished copy may have wrong data
 	if !a.isGivenUp() {
 		if err := a.whileReporting(ctx, func(ctx context.Context) error { return a.copyLate(ctx, all) }); err != nil {
 			return err

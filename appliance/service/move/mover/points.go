@@ -58,6 +58,8 @@ func (a *moveAttempt) listPoints(ctx context.Context, snapshots []protocol.Snaps
 	return points, err
 }
 
+func isDamaged(s protocol.Snapshot) bool { return s.Damaged != "" }
+
 func (a *moveAttempt) isCopied(p sourcePoint) bool { return a.copies[a.copyPath(p.ID)] != 0 }
 
 // copyPoints copies the image's snapshots, and the clone with which an earlier step was busy. It returns all points
@@ -69,6 +71,9 @@ func (a *moveAttempt) copyPoints(ctx context.Context) ([]sourcePoint, error) {
 	}
 	if len(snapshots) > 0 && !a.to.sharesBlocks() {
 		return nil, fatal("the image has snapshots, which volume %s cannot have", a.to.volume.Name())
+	}
+	if i := slices.IndexFunc(snapshots, isDamaged); i >= 0 {
+		return nil, fatal("snapshot %s of the image is damaged: %s", snapshots[i].Name, snapshots[i].Damaged)
 	}
 	if err := a.checkUnmapped(ctx, snapshots); err != nil {
 		return nil, err

@@ -49,11 +49,11 @@ func (x *snapshotIndex) load(ctx context.Context) error {
 	return nil
 }
 
-// find returns the files with these IDs, and reports whether all are there.
+// find returns the files with these IDs, and reports whether all are there and can be read.
 func (x *snapshotIndex) find(ids []protocol.ImageID) (files []protocol.Snapshot, whole bool) {
 	for _, id := range ids {
 		s, ok := x.byID[id]
-		if !ok || id == 0 || s.Unfinished {
+		if !ok || id == 0 || s.Unfinished || s.Damaged != "" {
 			return nil, false
 		}
 		files = append(files, s)

@@ -118,7 +118,7 @@ type wholePoint struct {
 }
 
 // errBroken is why a point that has a manifest cannot be used.
-var errBroken = fmt.Errorf("a snapshot of it was deleted: %w", fs.ErrNotExist)
+var errBroken = fmt.Errorf("a snapshot of it was deleted or is damaged: %w", fs.ErrNotExist)
 
 // isLost reports whether err says that a point is gone or broken for good.
 func isLost(err error) bool { return isAbsent(err) || errors.Is(err, errDamaged) }
