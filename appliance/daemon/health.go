@@ -68,7 +68,9 @@ func (d *Daemon) problemSources() health.Sources {
 		Node: []health.NodeSource{
 			p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems, d.fenceAgentProblems, d.extentMapProblems,
 		},
-		Cluster: []health.ClusterSource{p.hosts.Problems, p.expiry.ClusterProblems, d.olderNodeProblems},
+		Cluster: []health.ClusterSource{
+			p.hosts.Problems, p.expiry.ClusterProblems, d.olderNodeProblems, p.snapshots.Problems,
+		},
 	}
 }
 

@@ -103,6 +103,8 @@ var (
 		"{id}", "wait; hosts are served meanwhile")
 	SnapshotStalled = define("snapshot-stalled", "volume/{name}/snapshot/{id}", critical, api.PageImages,
 		"{name}", "make room on the volume, or: lunarctl snapshot delete {name}@{id} --force")
+	SnapshotDamaged = define("snapshot-damaged", "snapshots/{name}/damaged", warning, api.PageImages,
+		"{name}", "`lunarctl snapshot list {name}` shows them; delete each: lunarctl snapshot delete {name}/PATH@NAME --force")
 	NodeTooOld = define("node-too-old", "snapshots/{name}/node/{id}", critical, api.PageVolumes,
 		"{name}", "upgrade node {id}, or: lunarctl snapshot convert {name}")
 	MoveFailed = define("move-failed", "moves/{name}/failed", warning, api.PageImages,

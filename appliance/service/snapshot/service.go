@@ -36,6 +36,8 @@ type Service struct {
 	exports *export.Table
 	images  *images.Service
 	hooks   *HookService
+
+	sound soundVolumes
 }
 
 // NewService returns a Service. It starts no goroutine.
