@@ -2993,22 +2993,24 @@ func (x *SnapshotPage) GetSnapshots() []*ImageSnapshot {
 
 // ImageSnapshot is one image of a snapshot.
 type ImageSnapshot struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Name           []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Path           []byte                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Id             uint64                 `protobuf:"varint,3,opt,name=id,proto3" json:"id,omitempty"`
-	Set            uint64                 `protobuf:"varint,4,opt,name=set,proto3" json:"set,omitempty"`
-	Size           int64                  `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
-	Exclusive      int64                  `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
-	TakenNs        int64                  `protobuf:"varint,7,opt,name=taken_ns,json=takenNs,proto3" json:"taken_ns,omitempty"` // since 1970
-	HoldNs         int64                  `protobuf:"varint,8,opt,name=hold_ns,json=holdNs,proto3" json:"hold_ns,omitempty"`
-	Unfinished     bool                   `protobuf:"varint,9,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
-	Stalled        []byte                 `protobuf:"bytes,10,opt,name=stalled,proto3" json:"stalled,omitempty"`                                        // why finishing fails
-	LastMeasuredNs int64                  `protobuf:"varint,11,opt,name=last_measured_ns,json=lastMeasuredNs,proto3" json:"last_measured_ns,omitempty"` // since 1970; 0 if there is no last_exclusive
-	Unmeasured     bool                   `protobuf:"varint,12,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                                 // exclusive is the size, as an upper bound
-	LastExclusive  int64                  `protobuf:"varint,13,opt,name=last_exclusive,json=lastExclusive,proto3" json:"last_exclusive,omitempty"`      // of an unmeasured snapshot, from an earlier measurement
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Name            []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Path            []byte                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Id              uint64                 `protobuf:"varint,3,opt,name=id,proto3" json:"id,omitempty"`
+	Set             uint64                 `protobuf:"varint,4,opt,name=set,proto3" json:"set,omitempty"`
+	Size            int64                  `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
+	Exclusive       int64                  `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
+	TakenNs         int64                  `protobuf:"varint,7,opt,name=taken_ns,json=takenNs,proto3" json:"taken_ns,omitempty"` // since 1970
+	HoldNs          int64                  `protobuf:"varint,8,opt,name=hold_ns,json=holdNs,proto3" json:"hold_ns,omitempty"`
+	Unfinished      bool                   `protobuf:"varint,9,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
+	Stalled         []byte                 `protobuf:"bytes,10,opt,name=stalled,proto3" json:"stalled,omitempty"`                                        // why finishing fails
+	LastMeasuredNs  int64                  `protobuf:"varint,11,opt,name=last_measured_ns,json=lastMeasuredNs,proto3" json:"last_measured_ns,omitempty"` // since 1970; 0 if there is no last_exclusive
+	Unmeasured      bool                   `protobuf:"varint,12,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                                 // exclusive is the size, as an upper bound
+	LastExclusive   int64                  `protobuf:"varint,13,opt,name=last_exclusive,json=lastExclusive,proto3" json:"last_exclusive,omitempty"`      // of an unmeasured snapshot, from an earlier measurement
+	CopyBeforeWrite bool                   `protobuf:"varint,14,opt,name=copy_before_write,json=copyBeforeWrite,proto3" json:"copy_before_write,omitempty"`
+	Damaged         []byte                 `protobuf:"bytes,15,opt,name=damaged,proto3" json:"damaged,omitempty"` // why it cannot be read
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ImageSnapshot) Reset() {
@@ -3130,6 +3132,20 @@ func (x *ImageSnapshot) GetLastExclusive() int64 {
 		return x.LastExclusive
 	}
 	return 0
+}
+
+func (x *ImageSnapshot) GetCopyBeforeWrite() bool {
+	if x != nil {
+		return x.CopyBeforeWrite
+	}
+	return false
+}
+
+func (x *ImageSnapshot) GetDamaged() []byte {
+	if x != nil {
+		return x.Damaged
+	}
+	return nil
 }
 
 type DeleteSnapshotRequest struct {
@@ -4532,7 +4548,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\x0eexclusive_name\x18\x05 \x01(\fR\rexclusiveName\x12%\n" +
 	"\x0eexclusive_path\x18\x06 \x01(\fR\rexclusivePath\"J\n" +
 	"\fSnapshotPage\x12:\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xea\x02\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xb0\x03\n" +
 	"\rImageSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x0e\n" +
@@ -4551,7 +4567,9 @@ const file_layouts_proto_rawDesc = "" +
 	"\n" +
 	"unmeasured\x18\f \x01(\bR\n" +
 	"unmeasured\x12%\n" +
-	"\x0elast_exclusive\x18\r \x01(\x03R\rlastExclusive\"h\n" +
+	"\x0elast_exclusive\x18\r \x01(\x03R\rlastExclusive\x12*\n" +
+	"\x11copy_before_write\x18\x0e \x01(\bR\x0fcopyBeforeWrite\x12\x18\n" +
+	"\adamaged\x18\x0f \x01(\fR\adamaged\"h\n" +
 	"\x15DeleteSnapshotRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
