@@ -52,6 +52,8 @@ type sweptOperation struct {
 	run func(t *testing.T, v *volume) error
 	// result lists the files that differ from the baseline after a success. After an error each may have either content.
 	result volumeContents
+	// inParts means that after an error each sector may have either content.
+	inParts bool
 }
 
 func newFaultyDisk(t *testing.T, fs filesystem.Type) (*faultdisk.Disk, *device.Device) {
@@ -158,7 +160,7 @@ func (s *errorSweep) trial(t *testing.T, op sweptOperation, fault faultdisk.Faul
 	v.endOnDeadDisk(t)
 	injected = s.disk.Set(t, faultdisk.Faults{}).Failed
 	v = s.mount(t)
-	if wrong := s.compare(t, v, op.result, err == nil); wrong != nil {
+	if wrong := s.compare(t, v, op, err == nil); wrong != nil {
 		t.Error(wrong)
 	}
 	must(t, v.Handover(ctx))
@@ -173,7 +175,9 @@ func (v *volume) endOnDeadDisk(t *testing.T) {
 	}
 }
 
-func (s *errorSweep) compare(t *testing.T, v *volume, result volumeContents, succeeded bool) error {
+func (s *errorSweep) compare(t *testing.T, v *volume, op sweptOperation, succeeded bool) error {
+	result := op.result
+	v.countChained(t)
 	for path, want := range s.baseline {
 		if _, changes := result[path]; !changes && !bytes.Equal(v.readIfPresent(t, path), want) {
 			return fmt.Errorf("%s has changed", path)
@@ -184,6 +188,9 @@ func (s *errorSweep) compare(t *testing.T, v *volume, result volumeContents, suc
 	}
 	for path, want := range result {
 		got := v.readIfPresent(t, path)
+		if op.inParts && !succeeded && isSectorMix(got, s.baseline[path], want) {
+			continue
+		}
 		if !bytes.Equal(got, want) && (succeeded || !bytes.Equal(got, s.baseline[path])) {
 			return fmt.Errorf("%s has %d bytes, of which %d are zero; want %d and %d",
 				path, len(got), bytes.Count(got, []byte{0}), len(want), bytes.Count(want, []byte{0}))
@@ -192,15 +199,36 @@ func (s *errorSweep) compare(t *testing.T, v *volume, result volumeContents, suc
 	return nil
 }
 
+// isSectorMix reports whether got is on the way from before to after, which is not longer.
+func isSectorMix(got, before, after []byte) bool {
+	if len(got) < len(after) || len(got) > len(before) {
+		return false
+	}
+	for off := int64(0); off < int64(len(got)); off += layout.Sector {
+		r := layout.Range{Off: off, Len: layout.Sector}
+		if sector := bytesIn(got, r); !bytes.Equal(sector, bytesIn(before, r)) && !bytes.Equal(sector, bytesIn(after, r)) {
+			return false
+		}
+	}
+	return true
+}
+
 func (v *volume) readIfPresent(t *testing.T, path string) []byte {
-	g, id, err := v.Attach(ctx, "n1", path, noopHolder{})
-	if errors.Is(err, coordinator.ErrNotFound) {
+	p, err := v.tryReadWhole(path)
+	if isMissing(err) {
 		return nil
 	}
 	must(t, err)
-	p := make([]byte, g.Size)
-	must(t, v.Read(ctx, g.Call, p, 0), v.Detach(ctx, g.Call, id))
 	return p
+}
+
+func (v *volume) tryReadWhole(path string) ([]byte, error) {
+	g, id, err := v.Attach(ctx, "n1", path, noopHolder{})
+	if err != nil {
+		return nil, err
+	}
+	p := make([]byte, g.Size)
+	return p, errors.Join(v.Read(ctx, g.Call, p, 0), v.Detach(ctx, g.Call, id))
 }
 
 // mapsAllData fails the test if a map that came without an error omits data.

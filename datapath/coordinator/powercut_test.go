@@ -19,9 +19,9 @@ import (
 )
 
 // TestPowerCutsAmongSnapshots cuts the power, which is the mount shut down without a flush of its
-// log, at random moments of a run of snapshots, clones, deletions and diffs under writes. What was
-// acknowledged is there after each, whole, and the file system is clean. LUNAR_RUNS is how many
-// cuts there are.
+// log, at random moments of a run of snapshots of both formats, clones, deletions, diffs and conversions
+// under writes. What was acknowledged is there after each, whole, and the file system is clean.
+// LUNAR_RUNS is how many cuts there are.
 func TestPowerCutsAmongSnapshots(t *testing.T) {
 	cuts := 5
 	_, _ = fmt.Sscan(os.Getenv("LUNAR_RUNS"), &cuts)
@@ -69,6 +69,7 @@ const cutSize = 256 << 10
 // check verifies that each acknowledged snapshot exists with its content.
 func (c *powerCutRun) check() {
 	c.t.Helper()
+	c.v.countChained(c.t)
 	there := map[string]bool{}
 	for _, s := range c.v.snapshots(c.t) {
 		there[strings.TrimPrefix(s, "a@")] = true
@@ -135,27 +136,30 @@ func (c *powerCutRun) step(o *attachedImage) error {
 // randomOperation runs one operation of a random kind.
 func (c *powerCutRun) randomOperation() error {
 	v := c.v
-	switch pick := c.rng.IntN(6); {
-	case pick < 3 || len(c.kept) == 0:
+	switch pick := c.rng.IntN(25); {
+	case pick < 12 || len(c.kept) == 0:
 		c.next++
 		c.maybe = fmt.Sprint("s", c.next)
+		v.withFormat(c.rng.IntN(3) > 0)
 		if _, err := v.Snapshot(ctx, v.meta(), c.maybe, []string{"a"}); err != nil {
 			return err
 		}
 		c.kept[c.maybe] = c.fill
-	case pick == 3:
+	case pick < 17:
 		c.maybe = c.any()
 		if err := v.DeleteSnapshot(ctx, v.meta(), c.maybe, ""); err != nil {
 			return err
 		}
 		delete(c.kept, c.maybe)
-	case pick == 4:
+	case pick < 20:
 		c.next++
 		to := fmt.Sprint("clone", c.next)
 		if err := v.CloneSnapshot(ctx, v.meta(), c.any(), "a", to); err != nil {
 			return err
 		}
 		return v.Delete(ctx, v.meta(), to)
+	case pick == 20:
+		return v.convertToReflinks()
 	default:
 		_, err := v.Diff(ctx, "a", c.any(), c.any())
 		return err
@@ -173,8 +177,10 @@ func (c *powerCutRun) any() string {
 
 // A write that finds no block for itself fails, and leaves the image and its snapshot as they were;
 // it goes on when there is room again.
-func TestVolumeTooFullToUnshare(t *testing.T) {
-	v := scratch(t, filesystem.XFS)
+func TestVolumeTooFullToUnshare(t *testing.T) { eachSnapshotFormat(t, testVolumeTooFull) }
+
+func testVolumeTooFull(t *testing.T, copyBeforeWrite bool) {
+	v := scratch(t, filesystem.XFS).withFormat(copyBeforeWrite)
 	o := v.image(t, "a", 32*mib)
 	before := pattern(32*mib, 1)
 	o.write(t, before, 0)

@@ -46,8 +46,12 @@ func (v *volume) holds(t *testing.T, p string, size int64, seed byte) bool {
 // TestReplaceImageIsAtomic cuts the power at every step, and retries in the next term.
 func TestReplaceImageIsAtomic(t *testing.T) {
 	t.Parallel()
+	eachSnapshotFormat(t, testReplaceImageIsAtomic)
+}
+
+func testReplaceImageIsAtomic(t *testing.T, copyBeforeWrite bool) {
 	for cut, steps := 0, 0; cut <= steps; cut++ {
-		v := scratch(t, filesystem.XFS)
+		v := scratch(t, filesystem.XFS).withFormat(copyBeforeWrite)
 		old, fresh := v.closedImage(t, "d/a", mib, 1), v.closedImage(t, "new", 2*mib, 2)
 		identity := protocol.AttributeChange{Name: coordinator.DiskAttribute}
 		identity.Value = []byte(coordinator.DiskPrefix(old) + "x")
@@ -72,7 +76,7 @@ func TestReplaceImageIsAtomic(t *testing.T) {
 		if err := v.Handover(ctx); err != nil {
 			t.Fatal(err)
 		}
-		next := mountAt(t, v.dev, v.Epoch()+1)
+		next := mountAt(t, v.dev, v.Epoch()+1).withFormat(copyBeforeWrite)
 		last := byte(1) // the pattern that the old image has in the end
 		if !next.holds(t, "d/a", 2*mib, 2) {
 			if cut == 0 || !next.holds(t, "d/a", mib, 1) {

@@ -29,6 +29,8 @@ type volume struct {
 	path   string
 	engine *uring.Engine
 	unit   *atomic.Int64 // of allocation; 0 for the default
+
+	newFormat *atomic.Bool // the next snapshot is a copy-before-write snapshot
 }
 
 func openDevice(t testing.TB, path string) *device.Device {
@@ -92,13 +94,17 @@ func mountWith(t testing.TB, d *device.Device, o coordinator.Options) *volume {
 	}
 	unit := new(atomic.Int64)
 	o.AllocationUnit = unit.Load
+	newFormat := new(atomic.Bool)
+	if o.CopyBeforeWrite == nil {
+		o.CopyBeforeWrite = newFormat.Load
+	}
 	deviceMu.Lock()
 	c, err := coordinator.Open(ctx, d, o)
 	deviceMu.Unlock()
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := &volume{Coordinator: c, dev: d, path: d.Path, engine: o.Engine, unit: unit}
+	v := &volume{Coordinator: c, dev: d, path: d.Path, engine: o.Engine, unit: unit, newFormat: newFormat}
 	t.Cleanup(func() { c.Close(ctx) })
 	return v
 }
@@ -162,19 +168,25 @@ func (v *volume) meta() protocol.Meta {
 
 func (v *volume) attach(t testing.TB, path string) *attachedImage {
 	t.Helper()
+	o, err := v.tryAttach(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { v.Detach(ctx, o.call, o.id) })
+	return o
+}
+
+// tryAttach is attach for a caller that expects errors, and that closes the image or hands over.
+func (v *volume) tryAttach(path string) (*attachedImage, error) {
 	h := &holder{}
 	h.mu.Lock() // a recall that comes before the view is there waits for it
 	defer h.mu.Unlock()
 	g, id, err := v.Attach(ctx, "n1", path, h)
 	if err != nil {
-		t.Fatal(err)
+		return nil, err
 	}
-	if h.view, err = protocol.NewView(g); err != nil {
-		t.Fatal(err)
-	}
-	o := &attachedImage{holder: h, v: v, call: g.Call, id: id}
-	t.Cleanup(func() { v.Detach(ctx, o.call, o.id) })
-	return o
+	h.view, err = protocol.NewView(g)
+	return &attachedImage{holder: h, v: v, call: g.Call, id: id}, err
 }
 
 func (v *volume) image(t testing.TB, path string, size int64) *attachedImage {

@@ -44,3 +44,6 @@ func (c *Coordinator) StallSnapshot(name string) {
 		k.mu.Unlock()
 	}
 }
+
+// RemainingChains counts the chains. HasChains also reports the mark that stays on the volume until a conversion.
+func (c *Coordinator) RemainingChains() int { return len(c.chains.IDs()) }

@@ -84,7 +84,8 @@ func TestRenameWithSnapshotsIsAtomic(t *testing.T) {
 	name := "a"
 	v.createEmpty(t, name)
 	v.takeSnapshot(t, "s", name)
-	v.takeSnapshot(t, "t", name)
+	v.withFormat(true).takeSnapshot(t, "t", name)
+	v.takeSnapshot(t, "u", name)
 	for cut, done := 1, false; !done; cut++ {
 		steps := 0
 		v.OnStep(func(string) {
@@ -101,7 +102,10 @@ func TestRenameWithSnapshotsIsAtomic(t *testing.T) {
 		images, err := v.List(ctx)
 		succeed(t, err)
 		name = images[0].Path
-		v.wantSnapshots(t, name+"@s "+name+"@t")
+		v.wantSnapshots(t, name+"@s "+name+"@t "+name+"@u")
+		if chained := v.countChained(t); chained != 2 {
+			t.Fatalf("cut at step %d: %d copy-before-write snapshots are left", cut, chained)
+		}
 	}
 	succeed(t, v.Close(ctx))
 }

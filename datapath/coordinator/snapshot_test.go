@@ -445,13 +445,17 @@ var snapshotChanges = []snapshotChange{
 // durable, and a retry in the next term must succeed.
 func TestSnapshotChangesOnce(t *testing.T) {
 	t.Parallel()
+	eachSnapshotFormat(t, testSnapshotChangesOnce)
+}
+
+func testSnapshotChangesOnce(t *testing.T, copyBeforeWrite bool) {
 	dev := format(t, filesystem.XFS, 400*mib, loopdev.Options{})
 	epoch := uint64(1)
 	for _, c := range snapshotChanges {
 		t.Run(c.name, func(t *testing.T) {
 			all := 0
 			for cut := 0; cut <= all; cut++ {
-				all = max(all, mountAt(t, dev, epoch).snapshotOnce(t, c, cut))
+				all = max(all, mountAt(t, dev, epoch).withFormat(copyBeforeWrite).snapshotOnce(t, c, cut))
 				epoch += 2
 			}
 			if all == 0 {
@@ -489,7 +493,7 @@ func (v *volume) snapshotOnce(t *testing.T, c snapshotChange, cut int) int {
 	if err := v.Handover(ctx); err != nil {
 		t.Fatal(err)
 	}
-	next := mountAt(t, v.dev, v.Epoch()+1)
+	next := mountAt(t, v.dev, v.Epoch()+1).withFormat(v.newFormat.Load())
 	defer next.Close(ctx)
 	got := next.snapshots(t)
 	if whole := slices.Equal(got, c.after); !whole && (cut == 0 || !slices.Equal(got, []string{"a@old", "d/b@old"})) {
@@ -506,6 +510,7 @@ func (v *volume) snapshotOnce(t *testing.T, c snapshotChange, cut int) int {
 	}
 	for _, s := range c.after {
 		path, name, _ := strings.Cut(s, "@")
+		next.writeAndClose(t, next.attach(t, path), mib/2, 2)
 		if !bytes.Equal(next.content(t, name, path, mib), pattern(mib, 1)) {
 			t.Fatalf("cut at step %d: %s has another content", cut, s)
 		}

@@ -52,13 +52,15 @@ func (v *volume) checkAgedFront(t *testing.T, path string) int64 {
 }
 
 // A handover and a power cut each interrupt a shrink. Its retry goes on, and a snapshot keeps all.
-func TestShrinkRunsInSteps(t *testing.T) {
+func TestShrinkRunsInSteps(t *testing.T) { eachSnapshotFormat(t, testShrinkRunsInSteps) }
+
+func testShrinkRunsInSteps(t *testing.T, copyBeforeWrite bool) {
 	const size = mib + 512
 	v := agedVolume(t, filesystem.XFS, plainFile)
 	must(t, v.Resize(ctx, v.meta(), "aged", agedEnd, false))
 	o := coordinator.Options{}.FinishingOnDemand() // so that it is cut in steps with few extents too
 	v = v.cutPower(t, o)
-	v.takeSnapshot(t, "s", "aged")
+	v.withFormat(copyBeforeWrite).takeSnapshot(t, "s", "aged")
 	m := v.meta()
 	shrink := func() error {
 		defer func() { m.Epoch, m.Retry = m.Epoch+1, true }()

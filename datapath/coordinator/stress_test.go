@@ -153,7 +153,8 @@ func (r *records) check(i int, read func(p []byte, off int64) error) error {
 }
 
 // TestNothingGrantedIsOutOfDate writes locally in every mode while remote holders read the device
-// and the image is cloned and grows. No read may return data older than an acknowledged write.
+// and the image gets snapshots of both formats and grows. No read may return data older than an acknowledged write.
+// The oldest snapshot is read all the time, also while a newer snapshot is deleted.
 func TestNothingGrantedIsOutOfDate(t *testing.T) {
 	seed := seeds.One(t)
 	eachFileSystem(t, func(t *testing.T, v *volume) {
@@ -193,10 +194,19 @@ func TestNothingGrantedIsOutOfDate(t *testing.T) {
 					t.Error(err)
 				}
 			}
-			if i%10 == 3 && v.FS() == filesystem.XFS {
+			if i%7 == 3 && v.FS() == filesystem.XFS {
 				name := fmt.Sprint("s", i)
-				v.takeSnapshot(t, name, "a")
-				snapshots[name] = v.attach(t, protocol.SnapshotPath(name, "a")).read(t, 0, recordsSize)
+				v.withFormat(i != 17 && i != 38).takeSnapshot(t, name, "a")
+				first := v.readWhole(t, protocol.SnapshotPath(name, "a"))[:recordsSize]
+				snapshots[name] = first
+				if i == 3 {
+					oldest := v.attach(t, protocol.SnapshotPath(name, "a"))
+					all.Go(func() { oldest.keepComparingRecords(t, first, stop) })
+				}
+			}
+			if name := fmt.Sprint("s", i-10); (i == 20 || i == 34) && snapshots[name] != nil {
+				must(t, v.DeleteSnapshot(ctx, v.meta(), name, ""))
+				delete(snapshots, name)
 			}
 		}
 		close(stop)
@@ -215,9 +225,25 @@ func TestNothingGrantedIsOutOfDate(t *testing.T) {
 	})
 }
 
+// keepComparingRecords reads the records of a snapshot until stop is closed.
+func (o *attachedImage) keepComparingRecords(t *testing.T, want []byte, stop <-chan struct{}) {
+	got := make([]byte, 8192)
+	for off := 0; ; off = (off + recordsApart) % recordsSize {
+		select {
+		case <-stop:
+			return
+		default:
+		}
+		if err := o.v.Read(ctx, o.call, got, int64(off)); err != nil || !bytes.Equal(got, want[off:][:len(got)]) {
+			t.Errorf("SnapshotFixed: the record at %d has changed, or %v", off, err)
+			return
+		}
+	}
+}
+
 // TestAcknowledgedWritesSurvive ends the file system as a power failure would, in the midst of
-// first writes, writes of parts of blocks and unmaps, with and without a snapshot that shares the
-// blocks.
+// first writes, writes of parts of blocks and unmaps, without a snapshot and with a snapshot of either
+// format.
 func TestAcknowledgedWritesSurvive(t *testing.T) {
 	for _, fs := range fileSystems {
 		t.Run(string(fs), func(t *testing.T) {
@@ -228,11 +254,17 @@ func TestAcknowledgedWritesSurvive(t *testing.T) {
 				name := fmt.Sprint("a", epoch)
 				o := v.image(t, name, recordsSize)
 				r := &records{l: v.attachLocal(t, name)}
+				before := make([]byte, recordsSize)
 				if epoch%2 == 1 {
-					o.write(t, make([]byte, recordsSize), 0)
+					before = pattern(recordsSize, 1)
+					for off := 0; off < recordsSize; off += recordsApart {
+						clear(before[off:][:8]) // the number of the record
+					}
+					o.write(t, before, 0)
 				}
-				if epoch%3 > 0 && fs == filesystem.XFS {
-					v.takeSnapshot(t, name, name)
+				hasSnapshot := epoch%3 > 0 && fs == filesystem.XFS
+				if hasSnapshot {
+					v.withFormat(epoch%3 == 2).takeSnapshot(t, name, name)
 				}
 				var all sync.WaitGroup
 				for w := range 8 {
@@ -255,6 +287,9 @@ func TestAcknowledgedWritesSurvive(t *testing.T) {
 					if err := r.check(i, func(p []byte, off int64) error { return next.Read(ctx, again.call, p, off) }); err != nil {
 						t.Errorf("epoch %d: %v", epoch, err)
 					}
+				}
+				if hasSnapshot && !bytes.Equal(next.readWhole(t, protocol.SnapshotPath(name, name)), before) {
+					t.Errorf("epoch %d: SnapshotFixed: the snapshot has changed", epoch)
 				}
 				if changes == 0 {
 					t.Error("nothing was acknowledged")

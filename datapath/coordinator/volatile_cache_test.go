@@ -22,12 +22,17 @@ import (
 	"lunar/internal/seeds"
 )
 
-const taggedSectors = 2048
+const (
+	taggedSectors = 2048
+	// An image has a hole behind its tagged sectors, so that an UNMAP can be large.
+	taggedSize = taggedSectors*layout.Sector + largeChange
+)
 
 // cacheRun is what the images of TestPowerCutsWithAVolatileCache share.
 type cacheRun struct {
 	disk                         *os.File // as a node without the mount reaches it
 	lastTag, directWrites, steps atomic.Uint64
+	converting                   sync.RWMutex // a conversion excludes new snapshots
 }
 
 // taggedImage is an image with a tag in each sector, and its model.
@@ -117,15 +122,21 @@ func (m *taggedImage) copyWithin(first, n int) error {
 	})
 }
 
-// changeSnapshots takes a snapshot, which stays unfinished, or deletes one.
+func (m *taggedImage) anySnapshot() string {
+	return slices.Sorted(maps.Keys(m.snapshots))[m.rng.IntN(len(m.snapshots))]
+}
+
+// changeSnapshots takes or deletes a snapshot. A reflink snapshot stays unfinished.
 func (m *taggedImage) changeSnapshots() (err error) {
 	v := m.o.v
-	if len(m.snapshots) <= m.rng.IntN(2) {
+	if len(m.snapshots) <= m.rng.IntN(4) {
 		m.unsure = fmt.Sprint(m.name, m.lastTag.Add(1))
 		m.snapshots[m.unsure] = slices.Clone(m.tags)
-		_, err = v.Snapshot(ctx, v.meta(), m.unsure, []string{m.name})
+		m.converting.RLock()
+		_, err = v.withFormat(m.rng.IntN(5) < 3).Snapshot(ctx, v.meta(), m.unsure, []string{m.name})
+		m.converting.RUnlock()
 	} else {
-		m.unsure = slices.Min(slices.Collect(maps.Keys(m.snapshots)))
+		m.unsure = m.anySnapshot()
 		if err = v.DeleteSnapshot(ctx, v.meta(), m.unsure, ""); err == nil {
 			delete(m.snapshots, m.unsure)
 		}
@@ -134,6 +145,45 @@ func (m *taggedImage) changeSnapshots() (err error) {
 		m.unsure = ""
 	}
 	return err
+}
+
+// changeClosed gives the sectors from first on new tags, by a call that needs the image closed.
+func (m *taggedImage) changeClosed(first int, tags []uint64, call func() error) error {
+	v := m.o.v
+	if err := v.Detach(ctx, m.o.call, m.o.id); err != nil {
+		return err
+	}
+	err := m.change(first, tags, true, func([]byte, layout.Range) error { return call() })
+	if err == nil {
+		m.o, err = v.tryAttach(m.name)
+	}
+	return err
+}
+
+// rareStep makes a change that concerns much of the image, or all snapshots.
+func (m *taggedImage) rareStep(first int) error {
+	v, zeroes := m.o.v, make([]uint64, taggedSectors-first)
+	switch choice := m.rng.IntN(10); {
+	case choice < 3:
+		return m.change(first, zeroes, true, func(_ []byte, r layout.Range) error {
+			return v.Unmap(ctx, m.o.call, ranges(r.Off, taggedSize-r.Off))
+		})
+	case choice < 5:
+		return m.changeClosed(first, zeroes, func() error {
+			if err := v.Resize(ctx, v.meta(), m.name, layout.Sector*int64(first), true); err != nil {
+				return err
+			}
+			return v.Resize(ctx, v.meta(), m.name, taggedSize, false)
+		})
+	case choice < 7 && len(m.snapshots) > 0:
+		name := m.anySnapshot()
+		return m.changeClosed(0, m.snapshots[name], func() error { return v.Revert(ctx, v.meta(), name, m.name) })
+	case choice < 9:
+		return v.AwaitChainCleanup(ctx)
+	}
+	m.converting.Lock()
+	defer m.converting.Unlock()
+	return v.convertToReflinks()
 }
 
 // step makes one random change.
@@ -145,7 +195,7 @@ func (m *taggedImage) step() error {
 		first &^= 7
 		n = (n + 7) &^ 7
 	}
-	switch choice := rng.IntN(70); {
+	switch choice := rng.IntN(77); {
 	case choice < 18: // two writes at once
 		other := make(chan error)
 		go func() { other <- m.write(first+taggedSectors/2, n, false) }()
@@ -166,6 +216,8 @@ func (m *taggedImage) step() error {
 		return v.AdvanceSnapshots(2)
 	case choice < 69:
 		return v.AwaitSnapshots(ctx)
+	case choice < 76:
+		return m.rareStep(first)
 	}
 	_, err := v.DefragmentShared(ctx, "n1", m.name, noProgress)
 	return err
@@ -181,9 +233,18 @@ func (m *taggedImage) workUntilPowerCut(t *testing.T) {
 	}
 }
 
+// readTags returns the tags of an image or snapshot.
+func (v *volume) readTags(t *testing.T, path string) []uint64 {
+	o := v.attach(t, path)
+	tags := tagsIn(o.read(t, 0, taggedSectors*layout.Sector))
+	must(t, v.Detach(ctx, o.call, o.id))
+	return tags
+}
+
 // check compares the image and its snapshots with the model, and adopts what the power cut has left.
 func (m *taggedImage) check(t *testing.T, v *volume, cut int) {
-	got := tagsIn(v.readWhole(t, m.name))
+	must(t, v.Resize(ctx, v.meta(), m.name, taggedSize, false)) // the cut may have followed a shrink
+	got := v.readTags(t, m.name)
 	for i, tag := range got {
 		if tag != m.tags[i] && !slices.Contains(m.earlier[i], tag) {
 			t.Fatalf("cut %d: sector %d of %s has %d, not %d or one of %v", cut, i, m.name, tag, m.tags[i], m.earlier[i])
@@ -197,7 +258,7 @@ func (m *taggedImage) check(t *testing.T, v *volume, cut int) {
 	m.unsure = ""
 	for name, want := range m.snapshots {
 		// Reading finishes a snapshot, so some are left for the next cut.
-		if m.rng.IntN(4) > 0 && !slices.Equal(tagsIn(v.readWhole(t, protocol.SnapshotPath(name, m.name))), want) {
+		if m.rng.IntN(4) > 0 && !slices.Equal(v.readTags(t, protocol.SnapshotPath(name, m.name)), want) {
 			t.Fatalf("cut %d: snapshot %s differs from the image at its instant", cut, name)
 		}
 	}
@@ -205,10 +266,11 @@ func (m *taggedImage) check(t *testing.T, v *volume, cut int) {
 
 // TestPowerCutsWithAVolatileCache cuts the power of a disk whose sectors then keep any content that they have had since
 // the last flush. Three images that share blocks are written, also directly beneath the mount, and are unmapped, copied
-// into, defragmented and snapshotted. Nothing durable may be lost. LUNAR_RUNS sets the number of cuts.
+// into, defragmented, shrunk and reverted. They get and lose snapshots of both formats, which are also converted.
+// Nothing durable may be lost, and no snapshot damaged. LUNAR_RUNS sets the number of cuts.
 func TestPowerCutsWithAVolatileCache(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	cuts, lost, inherited := 40, 0, 0
+	cuts, lost, inherited, chained := 40, 0, 0, 0
 	_, _ = fmt.Sscan(os.Getenv("LUNAR_RUNS"), &cuts)
 	rng := rand.New(rand.NewPCG(seeds.One(t), 0))
 	disk, dev := newFaultyDisk(t, filesystem.XFS)
@@ -223,7 +285,7 @@ func TestPowerCutsWithAVolatileCache(t *testing.T) {
 			cacheRun: run, name: name, rng: rand.New(rand.NewPCG(rng.Uint64(), 0)), tags: make([]uint64, taggedSectors),
 			earlier: make([][]uint64, taggedSectors), snapshots: map[string][]uint64{},
 		})
-		must(t, v.Create(ctx, v.meta(), name, protocol.CreateOptions{Size: layout.Sector * taggedSectors}))
+		must(t, v.Create(ctx, v.meta(), name, protocol.CreateOptions{Size: taggedSize}))
 	}
 	for cut := range cuts {
 		for _, m := range images {
@@ -245,6 +307,7 @@ func TestPowerCutsWithAVolatileCache(t *testing.T) {
 		lost += disk.Set(t, faultdisk.Faults{}).LostSectors
 		v = mountWith(t, dev, coordinator.Options{Epoch: v.Epoch() + 1, Engine: v.engine}.FinishingOnDemand())
 		inherited += len(v.unfinished(t))
+		chained += v.countChained(t)
 		for _, m := range images {
 			m.check(t, v, cut)
 		}
@@ -253,9 +316,9 @@ func TestPowerCutsWithAVolatileCache(t *testing.T) {
 	if out, err := exec.Command("xfs_repair", "-n", disk.Path).CombinedOutput(); err != nil {
 		t.Errorf("xfs_repair -n: %v\n%s", err, out)
 	}
-	t.Logf("%d cuts, %d steps, %d direct writes, %d sectors lost from the cache, %d snapshots inherited",
-		cuts, run.steps.Load(), run.directWrites.Load(), lost, inherited)
-	if run.directWrites.Load() == 0 || lost == 0 || inherited == 0 {
-		t.Error("the run has not covered direct writes, a lost cache and unfinished snapshots")
+	t.Logf("%d cuts, %d steps, %d direct writes, %d sectors lost from the cache, %d unfinished and %d chained snapshots",
+		cuts, run.steps.Load(), run.directWrites.Load(), lost, inherited, chained)
+	if run.directWrites.Load() == 0 || lost == 0 || inherited == 0 || chained == 0 {
+		t.Error("the run has not covered direct writes, a lost cache, unfinished snapshots and chains")
 	}
 }
