@@ -12,6 +12,7 @@
 //   - A read may see a change that runs beside it. Two changes of one sector never run at once, so a
 //     write that the cluster repeats (design.md, "Retries") cannot be told from one that ran once.
 //   - A snapshot, clone or restore point shows all its images at one instant, and never changes.
+//   - Snapshots of both formats obey the same rules, also through a conversion. No snapshot is ever damaged.
 //
 // LUNAR_SEED chooses the operations and faults, but not their timing. LUNAR_MINUTES sets the
 // duration, and LUNAR_FAULTS the faults to choose from, as in "kill,power". With LUNAR_MINUTES,

@@ -40,7 +40,7 @@ func TestModel(t *testing.T) {
 	if err != nil {
 		r.fail(err)
 	}
-	t.Logf("faults: %v\ndisk errors that hit: %v\n%v\n%v", r.injected, r.diskErrors, r.tally, &r.writes)
+	t.Logf("faults: %v\ndisk errors that hit: %v\n%v\n%v\n%v", r.injected, r.diskErrors, r.tally, &r.writes, &r.formats)
 	if err := context.Cause(r.ctx); err != nil {
 		t.Fatalf("LUNAR_SEED=%d, after %v: %v", seed, r.failedAfter.Round(time.Millisecond), err)
 	}
@@ -51,6 +51,9 @@ func TestModel(t *testing.T) {
 	}
 	if missed := r.requestsNeverFailed(); isLongRun() && len(missed) > 0 {
 		t.Errorf("LUNAR_SEED=%d: no disk error has hit these kinds of request: %v", seed, missed)
+	}
+	if r.formats.reflinks.Load() == 0 || r.formats.chained.Load() == 0 {
+		t.Errorf("LUNAR_SEED=%d: the run has compared %v", seed, &r.formats)
 	}
 	if r.writes.direct <= r.writes.redirected {
 		t.Errorf("LUNAR_SEED=%d: no more than half of the other nodes' writes were direct", seed)
@@ -103,6 +106,7 @@ type modelRun struct {
 	points    []*snapshot // guarded by the order of thinImage
 	filling   sync.Mutex  // held while the volume is full
 	freeLUNs  chan uint16
+	formats   formatState
 
 	workers         atomic.Uint32
 	versions, links atomic.Int64

@@ -79,6 +79,9 @@ func (w *mover) moveSome() error {
 			return err
 		}
 	}
+	if err := w.setFormat(c.volume, w.someFormat()); err != nil {
+		return err
+	}
 	if w.oneIn(4) {
 		if err := w.takeOn(c, c.volume); !tolerable(err) {
 			return err
@@ -249,7 +252,7 @@ func (w *mover) listBothVolumes() (images []api.Image, snapshots []api.Snapshot,
 			return err
 		}))
 	}
-	return images, snapshots, err
+	return images, snapshots, errors.Join(err, checkStates(snapshots))
 }
 
 func (w *mover) removeSnapshot(name string) error {

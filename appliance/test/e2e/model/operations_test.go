@@ -60,6 +60,8 @@ var operations = []operation{
 	{"write beside shared blocks", operator, 2, (*worker).writeBesideShared},
 	{"read across a snapshot", operator, 1, (*worker).readAcrossSnapshot},
 	{"delete snapshot", operator, 2, (*worker).deleteSomeSnapshot},
+	{"change the snapshot format", operator, 2, (*worker).changeFormat},
+	{"convert snapshots", operator, 1, (*worker).convert},
 	{"revert", operator, 1, (*worker).revert},
 	{"clone image", operator, 1, (*worker).cloneImage},
 	{"clone snapshot", operator, 1, (*worker).cloneSnapshot},

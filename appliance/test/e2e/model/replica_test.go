@@ -124,7 +124,7 @@ func (s *twoSites) setUp() error {
 	return inTurn(
 		func() error { return near.startCluster(config, populate) },
 		func() error { return far.startCluster(config) },
-		s.layLink, s.createImages, near.awaitWhole, far.awaitWhole,
+		s.layLink, s.createImages, near.awaitWhole, far.awaitWhole, near.useCopyBeforeWrite, far.useCopyBeforeWrite,
 		func() error {
 			rules := api.SiteRules{Allow: []string{lab.ClusterVolume}}
 			return lab.Pair(near.ctx, near.cluster, near.site, far.cluster, far.site, rules)

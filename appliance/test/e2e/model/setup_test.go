@@ -63,7 +63,7 @@ func (w *worker) setUp() error {
 	if err != nil {
 		return err
 	}
-	return inTurn(w.createImages, w.awaitWhole, w.verifyThroughAllNodes)
+	return inTurn(w.createImages, w.awaitWhole, w.useCopyBeforeWrite, w.verifyThroughAllNodes)
 }
 
 // volumeFiller makes files in the folder of a volume that Lunar does not have yet.

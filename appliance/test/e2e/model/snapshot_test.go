@@ -112,6 +112,9 @@ func (w *worker) takeSnapshot(im *image) (*snapshot, copyWindows, error) {
 
 // keepSnapshot reads a new snapshot and compares it with its cut.
 func (w *worker) keepSnapshot(s *snapshot, c copyWindows) error {
+	if err := w.countFormat(s); err != nil {
+		return err
+	}
 	for k := range s.images {
 		data, err := w.readSnapshot(s, k)
 		if err != nil {

@@ -1,27 +1,27 @@
 package model
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"time"
 
 	"lunar/appliance/api"
-	"lunar/appliance/test/lab"
 )
 
-// finishDelay keeps each snapshot unfinished, in each term, unless somebody waits for it. The images are
+// finishDelay keeps each reflink snapshot unfinished, in each term, unless somebody waits for it. The images are
 // so small that it would otherwise be finished before anything could happen to it.
 const finishDelay = 3 * time.Second
 
-// duringSnapshot returns a fault that hits the coordinator between the answer to a snapshot and its end.
+// duringSnapshot returns a fault that hits the coordinator between the answer to a reflink snapshot and its end.
 func duringSnapshot(name string, hit func(*worker, *node) error) fault {
 	var s *snapshot
 	var instant copyWindows
 	begin := func(w *worker, n *node) error {
-		err := w.insist("take a snapshot that stays unfinished", func() (err error) {
-			s, instant, err = w.takeUnfinished()
-			return err
+		err := w.withReflinks(func() error {
+			return w.insist("take a snapshot that stays unfinished", func() (err error) {
+				s, instant, err = w.takeUnfinished()
+				return err
+			})
 		})
 		if err != nil {
 			return err
@@ -64,11 +64,7 @@ func (w *worker) takeUnfinished() (s *snapshot, instant copyWindows, err error) 
 
 // isUnfinished fails if a snapshot that was answered is not listed.
 func (w *worker) isUnfinished(s *snapshot) (bool, error) {
-	var listed []api.Snapshot
-	err := w.demand("list the snapshots", func(ctx context.Context, c *api.Client) (err error) {
-		listed, err = c.Snapshots(ctx, lab.ClusterVolume)
-		return err
-	})
+	listed, err := w.listSnapshots()
 	if err != nil {
 		return false, err
 	}

@@ -29,7 +29,10 @@ func (r *modelRun) verifyByPlainKernel() error {
 }
 
 // checkDisk checks the file system and the files of the ejected volume.
-func (r *modelRun) checkDisk() error {
+func (r *modelRun) checkDisk() error { return r.checkDiskWith(r.snapshots.list()) }
+
+// checkDiskWith is checkDisk for a volume on which only these snapshots have to be plain files.
+func (r *modelRun) checkDiskWith(plain []*snapshot) error {
 	if err := r.cluster.CheckFileSystem(r.ctx); err != nil {
 		return err
 	}
@@ -43,7 +46,7 @@ func (r *modelRun) checkDisk() error {
 	for _, im := range r.allImages() {
 		errs = append(errs, checkFile(mount.Path, im.name, im.watch(im.all()).checkRead))
 	}
-	for _, s := range r.snapshots.list() {
+	for _, s := range plain {
 		for k, im := range s.images {
 			name := filepath.Join(".lunar/snapshots", s.name, im.name)
 			errs = append(errs, checkFile(mount.Path, name, func(data []byte) error { return s.check(k, data) }))

@@ -61,6 +61,7 @@ func alone(do func(*worker) error) func(*worker) error {
 type volumeSettings struct {
 	autoGrow, paused bool
 	hook, to, keep   string
+	format           api.SnapshotFormat
 }
 
 // wholeBackups is the folder of the schedule, which saves all files, and only on request.
@@ -68,9 +69,9 @@ func (r *modelRun) wholeBackups() string { return r.lab.Path("whole-backups") }
 
 // changeSettings gives the volume settings that it has not had before.
 func (w *worker) changeSettings() (volumeSettings, error) {
-	s := volumeSettings{autoGrow: true, to: w.wholeBackups(), keep: "1 last"}
+	s := volumeSettings{autoGrow: true, to: w.wholeBackups(), keep: "1 last", format: api.FormatCopyBeforeWrite}
 	s.hook = fmt.Sprint("true ", w.nextVersion())
-	if err := os.MkdirAll(s.to, 0o700); err != nil {
+	if err := errors.Join(os.MkdirAll(s.to, 0o700), w.setFormat(lab.ClusterVolume, s.format)); err != nil {
 		return s, err
 	}
 	return s, w.demand("change the settings", func(ctx context.Context, c *api.Client) error {
@@ -89,7 +90,9 @@ func (w *worker) checkSettings(want volumeSettings) error {
 		hook, hookErr := c.Hook(ctx, fullName(template))
 		schedule, scheduleErr := c.Schedule(ctx, scheduleName)
 		err := errors.Join(volumeErr, hookErr, scheduleErr)
-		got := volumeSettings{v.AutoGrow, schedule.State == "Paused", hook.Before, schedule.To, schedule.Keep}
+		got := volumeSettings{
+			v.AutoGrow, schedule.State == "Paused", hook.Before, schedule.To, schedule.Keep, v.SnapshotFormat,
+		}
 		if err == nil && got != want {
 			err = fmt.Errorf("the volume has %+v, not %+v", got, want)
 		}
@@ -98,7 +101,7 @@ func (w *worker) checkSettings(want volumeSettings) error {
 }
 
 // ejectAndAdd checks the disk without Lunar in between. The volume must go on with its data, snapshots,
-// identities, settings and chain of backups.
+// identities, settings and chain of backups. Every other eject is forced, and so converts no snapshot.
 func (w *worker) ejectAndAdd() error {
 	settings, err := w.changeSettings()
 	if err != nil {
@@ -109,11 +112,16 @@ func (w *worker) ejectAndAdd() error {
 		return err
 	}
 	eject := func(ctx context.Context, c *api.Client) error { return c.EjectVolume(ctx, lab.ClusterVolume) }
+	checkDisk := w.checkDisk
+	if (w.seed+uint64(w.tally.successes(ejectName)))%2 == 1 {
+		eject = func(ctx context.Context, c *api.Client) error { return c.ForceEjectVolume(ctx, lab.ClusterVolume) }
+		checkDisk = func() error { return w.checkDiskWith(nil) }
+	}
 	return inTurn(
 		w.backUp,
 		func() error { return w.eachImage(w.withdraw) },
 		func() error { return w.demand("eject the volume", eject, api.NotFound) },
-		w.checkDisk,
+		checkDisk,
 		func() error { return w.demand("add the volume", add, api.Exists) },
 		w.awaitWhole,
 		func() error { return w.eachImage(w.exportAsBefore) },
@@ -149,11 +157,7 @@ func (w *worker) exportAsBefore(im *image) error {
 
 // checkSnapshotNames checks that the volume lists each snapshot that the model has.
 func (w *worker) checkSnapshotNames() error {
-	var listed []api.Snapshot
-	err := w.demand("list the snapshots", func(ctx context.Context, c *api.Client) (err error) {
-		listed, err = c.Snapshots(ctx, lab.ClusterVolume)
-		return err
-	})
+	listed, err := w.listSnapshots()
 	for _, s := range w.snapshots.list() {
 		if err == nil && !slices.ContainsFunc(listed, func(l api.Snapshot) bool { return l.Name == s.name }) {
 			err = fmt.Errorf("snapshot %s is not among %+v", s.name, listed)
