@@ -26,7 +26,10 @@ const (
 )
 
 // extent is a range of blocks on the disk.
-type extent struct{ block, length uint64 }
+type extent struct {
+	block, length uint64
+	unwritten     bool // only putRecord knows it
+}
 
 // parseRecord decodes struct xfs_bmbt_rec: a flag for unwritten blocks, 54 bits of file offset, 52 of block, 21 of length.
 func parseRecord(p []byte) extent {
@@ -37,6 +40,9 @@ func parseRecord(p []byte) extent {
 func putRecord(p []byte, fileBlock uint64, e extent) {
 	be.PutUint64(p, fileBlock<<9|e.block>>(64-lengthBits))
 	be.PutUint64(p[8:], e.block<<lengthBits|e.length)
+	if e.unwritten {
+		p[0] |= 0x80
+	}
 }
 
 type inode struct {

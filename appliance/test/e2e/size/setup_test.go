@@ -43,6 +43,7 @@ func setting(t *testing.T, name string, usual int64) int64 {
 // site is a cluster of three nodes with one volume on a sparse, slow disk.
 type site struct {
 	*lab.Cluster
+	lab *lab.Lab
 	t   *testing.T      // of the test or subtest that is running
 	ctx context.Context //nolint:containedctx // of the test, whose helpers all need it
 
@@ -61,6 +62,10 @@ type image struct {
 	extents   int
 	snapshots []string // as VOLUME/PATH@NAME; they share all extents with the image
 
+	// These are chosen before createAged. Neither goes with snapshots.
+	unfragmented bool // its extents stay in their order
+	preallocated bool // its blocks stay unwritten, so a full copy has nothing to read
+
 	contiguous string // a snapshot with the same blocks in their original order, so it differs almost everywhere
 }
 
@@ -69,16 +74,30 @@ func (im *image) target() string { return "iqn.2026-01.lunar.test:" + im.path }
 
 func newSite(t *testing.T) *site {
 	t.Helper()
+	return startSite(t, lab.ClusterConfig{}, "")
+}
+
+// startSite completes the configuration of a cluster, and starts the cluster in a lab of its own. Unless release is
+// empty, the nodes run the release of that commit.
+func startSite(t *testing.T, cluster lab.ClusterConfig, release string, tools ...string) *site {
+	t.Helper()
 	if os.Getenv("LUNAR_LONG") == "" {
 		t.Skip("make suite NAME=size runs it")
 	}
-	ctx, l := labtest.Open(t, time.Duration(labtest.Runs(1))*testLimit, "mkfs.xfs", "xfs_db", "xfs_repair", "ip")
-	s := &site{t: t, ctx: ctx}
+	tools = append(tools, "mkfs.xfs", "xfs_db", "xfs_repair", "ip")
+	ctx, l := labtest.Open(t, time.Duration(labtest.Runs(1))*testLimit, tools...)
+	if release != "" {
+		cluster.Bin = labtest.ReleaseDir(ctx, t, l, release)
+	}
+	s := &site{t: t, ctx: ctx, lab: l}
 	s.latency = time.Duration(setting(t, "LUNAR_LATENCY_US", 1000)) * time.Microsecond
 	s.largeSize = setting(t, "LUNAR_GIB", 1024) * gib
 	s.extentSize = setting(t, "LUNAR_EXTENT_KIB", 256) << 10
 
-	cluster := lab.ClusterConfig{OwnKernels: true, MiB: nodeMiB, Size: 2*s.largeSize + 8*gib, Sparse: true}
+	cluster.OwnKernels = true
+	cluster.MiB = nodeMiB
+	cluster.Size = 2*s.largeSize + 32*gib
+	cluster.Sparse = true
 	timings := labtest.FaultTimings(t, labtest.ExpiringLease())
 	timings.InFlight = time.Duration(config.Default().Fence.InFlight)
 	timings.Apply(&cluster)
@@ -103,12 +122,17 @@ func (s *site) check(err error) {
 	labtest.Check(s.t, err)
 }
 
+// bothSizes describes the small image and the large image.
+func (s *site) bothSizes() []*image {
+	return []*image{{path: "small", size: min(10*gib, s.largeSize/4)}, {path: "large", size: s.largeSize}}
+}
+
 // eachSize runs measure as a subtest for the small image, and then for the large one. It creates each image just before,
 // with that many snapshots. The images are not exported, and no node has read their extent maps.
 func (s *site) eachSize(snapshots int, measure func(t *testing.T, im *image)) {
 	parent := s.t
 	defer func() { s.t = parent }()
-	for _, im := range []*image{{path: "small", size: min(10*gib, s.largeSize/4)}, {path: "large", size: s.largeSize}} {
+	for _, im := range s.bothSizes() {
 		parent.Run(im.path, func(t *testing.T) {
 			s.t = t
 			s.createAged(im, snapshots)
@@ -137,7 +161,7 @@ func (s *site) createAged(im *image, snapshots int) {
 	s.whileUnmounted(func(d *agedxfs.Disk) error {
 		poolSize := agedxfs.PoolSize(1+snapshots, im.size/s.extentSize)
 		_, err := first.Host.Shell(s.ctx, preallocateScript, first.Path.Path, fmt.Sprint(poolSize), fmt.Sprint(im.size), im.path)
-		if err != nil {
+		if err != nil || im.preallocated {
 			return err
 		}
 		return d.MarkWritten(s.ctx, im.path)
@@ -157,7 +181,12 @@ func (s *site) createAged(im *image, snapshots int) {
 		im.contiguous = im.name() + "@" + name
 	}
 	s.whileUnmounted(func(d *agedxfs.Disk) (err error) {
-		im.extents, err = d.Scatter(s.ctx, "pool", s.extentSize, paths...)
+		switch {
+		case im.preallocated:
+			im.extents, err = d.ScatterUnwritten(s.ctx, "pool", s.extentSize, im.path)
+		case !im.unfragmented:
+			im.extents, err = d.Scatter(s.ctx, "pool", s.extentSize, paths...)
+		}
 		return err
 	})
 	s.check(client.DeleteImage(s.ctx, lab.ClusterVolume+"/pool", true))
