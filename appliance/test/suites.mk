@@ -13,7 +13,8 @@ XFSTESTS ?= 63a29724
 	@$(RUNNER) suite $*
 
 bench-aging: bench-program
-	@exec appliance/test/bench/network.sh $(LAB)/bench aging -bin $(BIN) $(if $(RUN),-parts $(RUN))
+	@exec appliance/test/bench/network.sh $(LAB)/bench aging -bin $(BIN) $(if $(RUN),-parts $(RUN)) \
+		$(if $(SNAPSHOT_FORMAT),-snapshot-format $(SNAPSHOT_FORMAT))
 
 GENERATED_CLIENT := appliance/test/run/testdata/generated
 generated-client: test-programs

@@ -87,8 +87,19 @@ func (r *agingRun) addVolume(ctx context.Context, n *agingNode, name string, roo
 	if err != nil {
 		return "", err
 	}
-	_, err = n.api.AddVolume(ctx, api.AddVolume{Device: device.Path, Name: name, Format: "xfs"})
-	return device.Path, err
+	if _, err := n.api.AddVolume(ctx, api.AddVolume{Device: device.Path, Name: name, Format: "xfs"}); err != nil {
+		return "", err
+	}
+	return device.Path, n.setFormat(ctx, name, r.format)
+}
+
+// setFormat sets the format of a new volume's snapshots. It leaves the default alone, which a release has too.
+func (n *agingNode) setFormat(ctx context.Context, volume string, format api.SnapshotFormat) error {
+	if format == api.FormatReflink {
+		return nil
+	}
+	_, err := n.api.SetSnapshotFormat(ctx, volume, api.SetSnapshotFormat{Format: format})
+	return err
 }
 
 // setUnit sets the unit in which the volume copies and allocates.

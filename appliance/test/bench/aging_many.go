@@ -89,6 +89,9 @@ func (r *agingRun) startFleet(ctx context.Context, rounds int) (*imageFleet, err
 	}
 	f := &imageFleet{cluster: c, stays: stays, dies: c.Others(stays)[0]}
 	n := &agingNode{Lunard: stays.Lunard, api: stays.API, client: r.client}
+	if err := n.setFormat(ctx, lab.ClusterVolume, r.format); err != nil {
+		return nil, err
+	}
 	if f.original, err = n.agedImage(ctx, "original", size, rounds); err != nil {
 		return nil, err
 	}

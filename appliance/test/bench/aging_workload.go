@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 )
 
@@ -16,6 +17,15 @@ type agedBars struct {
 }
 
 var workloadBars = agedBars{atMost(16384), atLeast(0.85), atLeast(0.9), atMost(500)}
+
+// barsOfWorkload demands more of copy-before-write snapshots, under which an image keeps its blocks.
+func (o *agingOptions) barsOfWorkload() agedBars {
+	bars := workloadBars
+	if o.format == api.FormatCopyBeforeWrite {
+		bars.sequential = atLeast(0.95)
+	}
+	return bars
+}
 
 // snapshotRounds is the number of snapshots of which the median time counts.
 const snapshotRounds = 3
@@ -60,7 +70,7 @@ func (r *agingRun) measureSize(ctx context.Context, size int64) error {
 		return err
 	}
 	label := fmt.Sprintf("%d MiB", size>>20)
-	if err := r.compareTwins(ctx, label, t, workloadBars); err != nil {
+	if err := r.compareTwins(ctx, label, t, r.barsOfWorkload()); err != nil {
 		return err
 	}
 	if err := r.compareSnapshots(ctx, label+", open", t, snapshotRounds); err != nil {
