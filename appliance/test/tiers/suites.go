@@ -39,6 +39,8 @@ var longParts = inSuites([]Part{
 	{Name: "disk-errors", Tests: serviceFaults, UserMode: true, Jobs: 3, Env: long,
 		About: "service/move/mover service/transfer/service.go service/transfer/replace.go service/backup/destination " +
 			"service/replica/points datapath/device/faultdisk datapath/filesystem/extents.go"},
+	{Name: "disk-errors-chains", Suite: "disk-errors", Tests: chainFaults, UserMode: true, Env: long,
+		About: "datapath/coordinator"},
 
 	{Name: "fence-deaths", Suite: "fence", Tests: "node/fence", UserMode: true,
 		Env: "LUNAR_BARS=1 LUNAR_RUNS=50", About: "node/fence"},
@@ -120,7 +122,8 @@ var longParts = inSuites([]Part{
 		About: "datapath/device node/fence service/sanpaths e2e/san"},
 	{Name: "san-ext4", Suite: "san", Make: "san-ext4", Tests: "daemon:GrowExt4.* datapath/filesystem/ext4grow:GrowExt4.*",
 		About: "datapath/filesystem/ext4grow"},
-	{Name: "size", Tests: "e2e/size", Build: Production, Needs: "build", Env: longWithBars + " LUNAR_BIN=$ROOT/build/bin",
+	{Name: "size", Tests: "e2e/size", Build: Production, Needs: "build releases", Debian: "link", OnDisk: true,
+		Env:   longWithBars + " LUNAR_BIN=$ROOT/build/bin",
 		About: "datapath/coordinator datapath/layout datapath/filesystem service/snapshotspace service/repair e2e/size"},
 	{Name: "torture", Tests: "e2e/cluster:TortureOnOwnKernels", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutFailover},

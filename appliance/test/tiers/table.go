@@ -29,6 +29,7 @@ const (
 	slowDaemon   = "daemon:PointsFollow.*|PointsStay.*|PointWithout.*|PointIsRefused.*|PointOfSeveral.*|" +
 		"PointSessions.*|PointGives.*"
 	diskFaults    = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
+	chainFaults   = "datapath/coordinator:DiskErrorsAmongChains"
 	serviceFaults = "daemon:.*UnderDiskErrors"
 	hostPaths     = "daemon:HostPathsInCluster"
 	longManual    = "e2e/manual:Commands|LibraryInAnotherModule|FirstHour"
@@ -58,7 +59,8 @@ var fixedParts = []Part{
 	{Name: "quick", Tier: Quick, Seconds: 600, Jobs: 8, Debian: "build bench link", Env: "GOGC=400",
 		Tests: "unit -" + slowDaemon + " -" + hostPaths + " e2e:CHAP|FileSystemThereAndBack|Discard|RestartKeepsExports"},
 
-	{Name: "direct-fencing", Tier: Core, Seconds: 70, UserMode: true, Tests: "unit -daemon -" + diskFaults},
+	{Name: "direct-fencing", Tier: Core, Seconds: 70, UserMode: true,
+		Tests: "unit -daemon -" + diskFaults + " -" + chainFaults},
 	{Name: "core-proofs", Tier: Core, Seconds: 15, Jobs: 4, Tests: "e2e/fencing e2e:KillDuringWrites"},
 	{Name: "core-model", Tier: Core, Seconds: 195, Tests: "e2e/model -e2e/model:ImageMoves"},
 	{Name: "core-upgrade", Tier: Core, Seconds: 50, Needs: "last-release", Repeats: true,
@@ -68,6 +70,8 @@ var fixedParts = []Part{
 var endToEndParts = []Part{
 	{Name: "direct-datapath", Tier: Selected, Seconds: 130, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
 	{Name: "direct-disk-faults", Tier: Selected, Seconds: 150, UserMode: true, Tests: diskFaults, About: aboutDataPath},
+	{Name: "direct-chain-faults", Tier: Selected, Seconds: 90, UserMode: true, Tests: chainFaults,
+		About: "datapath/coordinator datapath/filesystem"},
 	// These tests mostly wait for elections and remounts, so they do set Jobs.
 	{Name: "direct-service-faults", Tier: Selected, Seconds: 180, UserMode: true, Jobs: 3,
 		Tests: serviceFaults + " daemon:CorruptMetadataBlock|TornMetadataBlock", About: aboutCopies + " " + aboutDataPath},
