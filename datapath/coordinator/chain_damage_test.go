@@ -162,3 +162,20 @@ func TestChainStaysSealed(t *testing.T) {
 	}
 	v.wantSnapshot(t, "s", content)
 }
+
+// The chain of a converted snapshot stays while the snapshot is open. Its damage does not concern the plain file.
+func TestChainDamageSparesAConvertedSnapshot(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	a := v.filledImage(t, pattern(mib, 1))
+	v.takeSnapshot(t, "s", "a")
+	a.write(t, pattern(4096, 2), 0)
+	v.attach(t, protocol.SnapshotPath("s", "a"))
+	v.reflink.Store(true)
+	if err := v.ConvertSnapshots(ctx, nil); !errors.Is(err, coordinator.ErrInUse) {
+		t.Fatal(err)
+	}
+	v.nextTerm(t, func(o *coordinator.Options) { o.Repaired = true })
+	v.wantSnapshot(t, "s", pattern(mib, 1))
+	mustSucceed(t, v.ConvertSnapshots(ctx, nil))
+}

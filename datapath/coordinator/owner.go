@@ -146,5 +146,8 @@ func (c *Coordinator) changeToken(token string) error {
 func (c *Coordinator) Disown() error {
 	c.ownerMu.Lock()
 	defer c.ownerMu.Unlock()
+	if c.chains.Empty() {
+		return c.writeOwner(volumeOwner{})
+	}
 	return c.writeOwner(volumeOwner{token: c.chains.Token()})
 }

@@ -53,8 +53,8 @@ func CloneRange(to int, off int64, from int, r layout.Range) error {
 	})
 }
 
-// CloneInPlace is CloneRange to the same offset. The kernel reports a failure after a part of r as EINVAL, so the rest is
-// tried for the cause.
+// CloneInPlace is CloneRange to the same offset, into a hole. The kernel reports a failure after a part of r as EINVAL, so
+// the rest is tried for the cause.
 func CloneInPlace(target, source *os.File, r layout.Range) error {
 	for {
 		err := CloneRange(int(target.Fd()), r.Off, int(source.Fd()), r)
@@ -68,6 +68,20 @@ func CloneInPlace(target, source *os.File, r layout.Range) error {
 		end := done[len(done)-1].End()
 		r = layout.Range{Off: end, Len: r.End() - end}
 	}
+}
+
+// CloneOver is CloneInPlace for a target that may have blocks in r, whose extents therefore do not tell how far a clone
+// has come. It tries the halves of r for the cause. r is made of blocks.
+func (m *Mount) CloneOver(target, source *os.File, r layout.Range) error {
+	err := CloneRange(int(target.Fd()), r.Off, int(source.Fd()), r)
+	half := r.Len / m.block / 2 * m.block
+	if !errors.Is(err, unix.EINVAL) || half == 0 {
+		return err
+	}
+	if err := m.CloneOver(target, source, layout.Range{Off: r.Off, Len: half}); err != nil {
+		return err
+	}
+	return m.CloneOver(target, source, layout.Range{Off: r.Off + half, Len: r.Len - half})
 }
 
 // RecordReflinkFlag must be called before XFS shares blocks of f, and when a file that is not open

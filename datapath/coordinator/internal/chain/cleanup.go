@@ -165,7 +165,7 @@ func (ch *chain) merge(ctx context.Context, older, younger layer) error {
 		case e.State == layout.Hole:
 			return holes.add(e.Range())
 		}
-		return s.fs.WithReserve(func() error { return filesystem.CloneInPlace(target, l.file.File, e.Range()) })
+		return s.fs.WithReserve(func() error { return s.fs.CloneOver(target, l.file.File, e.Range()) })
 	})
 	if err == nil {
 		s.fs.CrashPoint("layers merged")

@@ -100,18 +100,30 @@ func IsStub(f *os.File) (bool, error) {
 	return value != "", err
 }
 
-// Detach makes a stub, which has been filled with its point's content, a plain file. It is durable on return.
+// Detach makes a stub, which has been filled with its point's content, a plain file. It is durable on return. The
+// caller has a View of the point.
 func (s *Store) Detach(stub *os.File, id protocol.ImageID) error {
 	if err := filesystem.RemoveXattr(stub, pointAttribute); err != nil && !errors.Is(err, unix.ENODATA) {
 		return fmt.Errorf("remove %s: %w", pointAttribute, err)
 	}
 	if p := s.findPoint(id); p != nil {
-		p.chain.mu.Lock()
-		p.examined = false
-		p.chain.mu.Unlock()
 		defer s.host.CleanupDue(p.chain.id)
+		if err := p.unlink(); err != nil { // now, or a later damage of the chain would be marked on the plain file
+			return err
+		}
 	}
 	return filesystem.SyncFile(stub)
+}
+
+// unlink removes the link of a pinned point, which then ends with its pins.
+func (p *point) unlink() error {
+	ch := p.chain
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	p.examined = false
+	err := ch.inFolder(func(folder int) error { return unix.Unlinkat(folder, pointName(p.number, p.stub), 0) })
+	p.linked = p.linked && err != nil
+	return err
 }
 
 // pin finds and pins the point of a snapshot's file. It returns nil without damage if the file is no stub.

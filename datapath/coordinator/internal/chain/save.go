@@ -191,7 +191,7 @@ func (w *Writer) saveParts(data []layout.Range, inner layout.Range) error {
 // clone is a transfer that shares the blocks.
 func (s *Store) clone(source, target *os.File, ranges []layout.Range) (err error) {
 	for _, r := range ranges {
-		s.fs.Allocate(func() { err = filesystem.CloneInPlace(target, source, r) })
+		s.fs.Allocate(func() { err = s.fs.CloneOver(target, source, r) })
 		if err != nil {
 			return err
 		}
