@@ -10,7 +10,7 @@ import (
 
 // repairDamagesSnapshots precedes a check that may lead to a repair.
 const repairDamagesSnapshots = "if damage is found, the repair leaves all copy-before-write snapshots of the volume " +
-	"marked as damaged; to keep their data, cancel now, and first convert or back up the snapshots"
+	"marked as damaged; `--check-only` leaves them intact"
 
 // finishSnapshots comes before a check that may lead to a repair, which discards unfinished snapshots.
 // It does not fail: the damage may be what keeps them from being finished. Until the caller calls done, new

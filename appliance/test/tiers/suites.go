@@ -79,6 +79,8 @@ var longParts = inSuites([]Part{
 
 	{Name: "model-sectors", Suite: "model", Tests: "e2e/model:Model", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutDataPath + " service/snapshot service/repair"},
+	{Name: "model-mutants", Suite: "model", Tests: "datapath/coordinator:ChainMutants", Env: long,
+		About: "datapath/coordinator/internal/chain"},
 	{Name: "model-moves", Suite: "model", Tests: "e2e/model:ImageMoves", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutMoves},
 
