@@ -73,17 +73,12 @@ func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remot
 			im.mu.Lock()
 			mode = im.chooseMode(r)
 			im.mu.Unlock()
-			if mode == writeInPlace && !wait.over() {
-				if err := im.saveAndGrant(held); err != nil {
-					return err
-				}
-			}
 			switch {
 			case wait.over():
 				return errWriteWaited
 			case mode == writeInPlace:
 				made = true
-				return im.overwrite(p, r.Off, fua)
+				return im.overwriteInTime(wait, p, r.Off, held, fua)
 			case mode == writeBatched && im.c.term.barrierPassed():
 				made = true
 				return im.writeInTime(waitOf(ctx), p, r.Off, held)
@@ -111,6 +106,18 @@ func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remot
 			return err
 		}
 	}
+}
+
+// overwriteInTime is overwrite for a caller that only shares held, so that a newer write may overtake this one during
+// the save. It fails with errWriteWaited if wait is over by then.
+func (im *image) overwriteInTime(wait changeWait, p []byte, off int64, held layout.Range, fua bool) error {
+	if err := im.saveAndGrant(held); err != nil {
+		return err
+	}
+	if wait.over() {
+		return errWriteWaited
+	}
+	return im.overwrite(p, off, fua)
 }
 
 // overwrite writes p at off, where the blocks are written and unshared.

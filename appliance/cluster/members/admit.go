@@ -102,6 +102,17 @@ func (req *joinRequest) checkFamily(family AddressFamily) error {
 	return nil
 }
 
+// checkCompatible refuses a node that could not work in this cluster.
+func (mgr *Manager) checkCompatible(ctx context.Context, cluster *clusterRecord, req *joinRequest) error {
+	if err := req.checkFamily(cluster.Family); err != nil {
+		return err
+	}
+	if err := mgr.checkRoutable(ctx, cluster, req); err != nil {
+		return err
+	}
+	return mgr.checkSnapshotFormats(ctx, req)
+}
+
 // checkSnapshotFormats refuses a node that could not coordinate one of the volumes. A witness uses no volume.
 func (mgr *Manager) checkSnapshotFormats(ctx context.Context, req *joinRequest) error {
 	if req.Role == config.RoleWitness || slices.Contains(req.SnapshotFormats, records.FormatCopyBeforeWrite) {
@@ -138,13 +149,7 @@ func (mgr *Manager) admit(ctx context.Context, req *joinRequest) (*joinResponse,
 		if err != nil {
 			return false, err
 		}
-		if err := req.checkFamily(r.Value.Family); err != nil {
-			return false, err
-		}
-		if err := mgr.checkRoutable(ctx, &r.Value, req); err != nil {
-			return false, err
-		}
-		if err := mgr.checkSnapshotFormats(ctx, req); err != nil {
+		if err := mgr.checkCompatible(ctx, &r.Value, req); err != nil {
 			return false, err
 		}
 		req := *req

@@ -36,7 +36,8 @@ func (s *Store) Clean(ctx context.Context, id protocol.ImageID) error {
 			s.host.CleanupDue(id)
 			return err
 		}
-		if err = cmp.Or(err, mergeErr); ctx.Err() != nil {
+		err = cmp.Or(err, mergeErr)
+		if ctx.Err() != nil {
 			return err
 		}
 	}
