@@ -270,8 +270,10 @@ func TestAppendToFullDevice(t *testing.T) {
 			}
 			fillDevice(t, fill)
 			// Linux 6.1's loop devices say EIO. A longer append may need a new block for ext4's extent tree, and a sync(2)
-			// by another program would then end the log.
-			if err := v.WriteBytes(ctx, o.call, pattern(64<<10, 2), 1000); !errors.Is(err, coordinator.ErrNoSpace) && !errors.Is(err, unix.EIO) {
+			// by another program would then end the log. On XFS a short append begins in blocks that mkfs has provisioned,
+			// and Linux 6.18's loop devices report a request as done if they could write its start.
+			length := map[filesystem.Type]int{filesystem.XFS: 16 * mib, filesystem.Ext4: 64 << 10}[fs]
+			if err := v.WriteBytes(ctx, o.call, pattern(length, 2), 1000); !errors.Is(err, coordinator.ErrNoSpace) && !errors.Is(err, unix.EIO) {
 				t.Errorf("on a full device: %v", err)
 			}
 			if err := v.Create(ctx, v.meta(), "b", protocol.CreateOptions{}); err != nil {
