@@ -300,7 +300,7 @@ func TestCloneIsAnotherVolume(t *testing.T) {
 	must(t, b.client.OfflineVolume(t.Context(), "Volume1", true)) // so that XFS mounts its twin
 	b.addDisk(api.AddVolume{Device: clone, Name: "Clone"}, "a volume of its own")
 	must(t, b.client.EjectVolume(t.Context(), "Clone"))
-	must(t, b.client.EjectVolume(t.Context(), "Volume1"))
+	must(t, b.client.ForceEjectVolume(t.Context(), "Volume1")) // offline, so it cannot convert snapshots
 	b.addDisk(api.AddVolume{Device: clone}, "it was volume Clone")
 	b.approveAll()
 	b.wantSetup("Volume1", "")

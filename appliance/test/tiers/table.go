@@ -70,7 +70,7 @@ var fixedParts = []Part{
 var endToEndParts = []Part{
 	{Name: "direct-datapath", Tier: Selected, Seconds: 130, UserMode: true, Tests: "e2e/...", About: aboutDataPath},
 	{Name: "direct-disk-faults", Tier: Selected, Seconds: 150, UserMode: true, Tests: diskFaults, About: aboutDataPath},
-	{Name: "direct-chain-faults", Tier: Selected, Seconds: 90, UserMode: true, Tests: chainFaults,
+	{Name: "direct-chain-faults", Tier: Selected, Seconds: 270, UserMode: true, Tests: chainFaults,
 		About: "datapath/coordinator datapath/filesystem"},
 	// These tests mostly wait for elections and remounts, so they do set Jobs.
 	{Name: "direct-service-faults", Tier: Selected, Seconds: 180, UserMode: true, Jobs: 3,
@@ -100,7 +100,7 @@ var endToEndParts = []Part{
 	{Name: "e2e-move", Tier: Selected, Seconds: 90, Jobs: 4, Tests: "e2e/move e2e/limits e2e/replication",
 		Debian: "link",
 		About:  aboutMoves + " node/export node/throttle datapath/volume service/replica service/site"},
-	{Name: "e2e-operator", Tier: Selected, Seconds: 45, Jobs: 4,
+	{Name: "e2e-operator", Tier: Selected, Seconds: 45, Jobs: 4, Debian: "guest",
 		Tests: "e2e/operator e2e/remote e2e/alerts e2e/conventions " + hostPaths,
 		About: "api cmd control appliance/internal node/events node/operation service/alerts service/health " +
 			"service/expiry service/hostpaths service/sanpaths " +
