@@ -356,3 +356,20 @@ func TestChainKeepsTheHolesThatAShrinkCutOff(t *testing.T) {
 	mustSucceed(t, v.AwaitChainCleanup(ctx))
 	v.wantSnapshot(t, "s", append(pattern(2*mib, 1), make([]byte, 2*mib)...))
 }
+
+func TestChainMergesHoles(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	a := v.image(t, "a", 2*mib)
+	a.write(t, pattern(mib, 1), 0)
+	v.takeSnapshot(t, "old", "a")
+	a.write(t, pattern(4096, 2), 0)
+	v.takeSnapshot(t, "middle", "a")
+	a.write(t, pattern(4096, 3), mib)
+	v.takeSnapshot(t, "new", "a")
+	v.dropSnapshot(t, "middle")
+	if layers := v.chainFiles(t, "layer-*"); len(layers) != 1 {
+		t.Errorf("the layers are not merged: %v", layers)
+	}
+	v.wantSnapshot(t, "old", append(pattern(mib, 1), make([]byte, mib)...))
+}

@@ -113,7 +113,8 @@ func (ch *chain) drop() (garbage []string, err error) {
 	return []string{staged}, nil
 }
 
-// mergeable returns the neighbours without a point between them. A layer cannot take over the end of a shorter layer.
+// mergeable returns the neighbours without a point between them. It leaves a shorter layer alone, since the older
+// layer would need a bit for each block beyond its end.
 func (ch *chain) mergeable() (pairs [][2]layer) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
