@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -60,6 +61,7 @@ func TestDamagedChains(t *testing.T) {
 		}},
 		"old layer lost":   {reason: "missing", onlyOld: true, damage: remove("layer-*", 0)},
 		"new layer lost":   {reason: "missing", damage: remove("layer-*", 1)},
+		"marker lost":      {reason: "missing", damage: remove("repair-marker", 0)},
 		"link to the base": {reason: "missing", damage: remove("base", 0)},
 		"chain lost": {reason: "missing", damage: func(_ *testing.T, _ *chainVolume, root string) error {
 			return os.RemoveAll(root + "/.lunar/chains")
@@ -98,6 +100,30 @@ func TestDamagedChains(t *testing.T) {
 			mustSucceed(t, v.ConvertSnapshots(ctx, nil))
 		})
 	}
+}
+
+// The administrator runs xfs_repair -L after a crash. Lunar has no record of that, and the log had the saved data.
+func TestChainAfterARepairByHand(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	a := v.filledImage(t, pattern(mib, 1))
+	v.takeSnapshot(t, "old", "a")
+	a.write(t, pattern(4096, 2), 0)
+	v.nextTerm(t)
+	v.attach(t, "a").write(t, pattern(mib, 3), 0)
+	mustSucceed(t, v.Shutdown())
+	v.nextTerm(t, func(*coordinator.Options) {
+		mustSucceed(t, v.dev.WaitUnused(ctx))
+		_, err := filesystem.Repair(ctx, v.dev, true, func(string) {})
+		mustSucceed(t, err)
+	})
+	v.wantDamaged(t, "old", "repaired")
+
+	v.takeSnapshot(t, "later", "a")
+	v.attach(t, "a").write(t, pattern(mib, 4), 0)
+	v.nextTerm(t)
+	v.wantDamaged(t, "old", "repaired")
+	v.wantSnapshot(t, "later", pattern(mib, 3))
 }
 
 func (v *chainVolume) wantDamaged(t *testing.T, name, reason string) {

@@ -34,6 +34,7 @@ var chainMutants = []mutants.Mutant{
 	mutants.New("Sealed: the image", chainPackage+"load.go", "old.seal != found", "!BROKEN && $0"),
 	mutants.New("Sealed: the token", chainPackage+"load.go", "old.token != ch.record.token", "!BROKEN && $0"),
 	mutants.New("Sealed: the layers", chainPackage+"load.go", "p.number < whole", "!BROKEN && $0"),
+	mutants.New("NotRepaired", chainPackage+"load.go", "case !ch.marked:", "case !BROKEN && !ch.marked:"),
 	mutants.New("Sealed: Lunar's writes", "chain_save.go", "if im.keepsTimes {", "if BROKEN || im.keepsTimes {"),
 }
 

@@ -42,19 +42,28 @@ func (x *ExtentMap) isDirty() bool {
 	if unix.Statx(int(x.file.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_INO|unix.STATX_CTIME, &st) != nil {
 		return false
 	}
-	p := AlignedBuffer(alignment)
-	if _, err := x.mount.dev.ReadAt(p, 0); err != nil {
+	stored, err := x.mount.readInode(st.Ino)
+	if err != nil {
 		return false
 	}
-	off, ok := xfsInodeOffset(p, st.Ino)
-	if !ok {
-		return false
-	}
-	if _, err := x.mount.dev.ReadAt(p, off-off%alignment); err != nil {
-		return false
-	}
-	changed, ok := xfsChangeTime(p[off%alignment:], st.Ino)
+	changed, ok := xfsChangeTime(stored, st.Ino)
 	return ok && !changed.Equal(time.Unix(st.Ctime.Sec, int64(st.Ctime.Nsec)))
+}
+
+// readInode returns the bytes of the device that begin with an inode of XFS. They lack the changes that are only logged.
+func (m *Mount) readInode(inode uint64) ([]byte, error) {
+	p := AlignedBuffer(alignment)
+	if _, err := m.dev.ReadAt(p, 0); err != nil {
+		return nil, err
+	}
+	off, ok := xfsInodeOffset(p, inode)
+	if !ok {
+		return nil, unix.EUCLEAN
+	}
+	if _, err := m.dev.ReadAt(p, off-off%alignment); err != nil {
+		return nil, err
+	}
+	return p[off%alignment:], nil
 }
 
 // xfsInodeOffset returns where an inode lies on the device, given the superblock. An inode's number consists of its

@@ -11,5 +11,8 @@ func FuzzXFSInode(f *testing.F) {
 		if isSuperblock && (off < 0 || isInode) {
 			t.Errorf("offset %d; also an inode: %v", off, isInode)
 		}
+		if flagged, ok := xfsReflinkFlag(p, inode); ok && !isInode || flagged && !ok {
+			t.Errorf("flagged: %v; has flags: %v; an inode: %v", flagged, ok, isInode)
+		}
 	})
 }

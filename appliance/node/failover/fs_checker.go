@@ -111,7 +111,7 @@ func (c *fsChecker) repair(ctx context.Context, att *volumes.Attachment, t *elec
 		return err
 	}
 	record := repairRecord{own: records.PendingRepair{Node: c.mgr.name, Epoch: t.Epoch,
-		Since: time.Now().UTC(), Force: force}, damaged: req.Result.Damaged}
+		Since: time.Now().UTC(), Force: force}}
 	if err := c.updateRecord(ctx, record.begin); err != nil {
 		return err
 	}
@@ -153,18 +153,16 @@ func (c *fsChecker) resumeRepair(ctx context.Context, att *volumes.Attachment, t
 
 // repairRecord enters one run of the repair tool into the volume's record.
 type repairRecord struct {
-	own           records.PendingRepair
-	changedBefore bool // also by an interrupted repair that this one resumes
-
-	damaged        bool // the check has found damage; otherwise the tool runs only because the volume does not mount
+	own            records.PendingRepair
+	changedBefore  bool // also by an interrupted repair that this one resumes
 	repairedBefore bool
 }
 
-// begin sets Repaired before the tool writes, so that the mark survives this node. On a sound file system the tool
-// changes no file, unless it discards the log.
+// begin sets Repaired before the tool writes, so that the mark survives this node. The repair markers on the volume do
+// not suffice: the tool discards the log before it clears them, and may fail in between.
 func (rec *repairRecord) begin(r *records.Volume) {
 	rec.repairedBefore = r.Repaired
-	r.Repaired = r.Repaired || rec.damaged || rec.own.Force
+	r.Repaired = true
 	rec.changedBefore = r.ChangedUnmounted || r.PendingRepair != nil
 	r.PendingRepair, r.ChangedUnmounted = &rec.own, true
 }

@@ -30,23 +30,18 @@ func TestOnlyRepairThatWroteDiscardsSnapshots(t *testing.T) {
 	}
 }
 
-func TestOnlyRepairOfDamageMarksSnapshots(t *testing.T) {
-	for name, c := range map[string]struct {
-		before, damaged, force, wrote bool
-		wantMeanwhile, want           bool
-	}{
-		"found nothing":   {wrote: true},
-		"discarded a log": {force: true, wrote: true, wantMeanwhile: true, want: true},
-		"repaired":        {damaged: true, wrote: true, wantMeanwhile: true, want: true},
-		"refused":         {damaged: true, wantMeanwhile: true},
-		"marked before":   {before: true, wantMeanwhile: true, want: true},
+func TestOnlyRepairThatWroteMarksSnapshots(t *testing.T) {
+	for name, c := range map[string]struct{ before, wrote, want bool }{
+		"repaired":      {wrote: true, want: true},
+		"refused":       {},
+		"marked before": {before: true, want: true},
 	} {
 		r := records.Volume{Repaired: c.before}
-		record := repairRecord{own: records.PendingRepair{Epoch: 2, Force: c.force}, damaged: c.damaged}
+		record := repairRecord{own: records.PendingRepair{Epoch: 2}}
 		record.begin(&r)
 		meanwhile := r.Repaired // what a successor finds if the node dies
 		record.end(&r, c.wrote)
-		if meanwhile != c.wantMeanwhile || r.Repaired != c.want {
+		if !meanwhile || r.Repaired != c.want {
 			t.Errorf("%s: Repaired is %t during the repair, and %t afterwards", name, meanwhile, r.Repaired)
 		}
 	}

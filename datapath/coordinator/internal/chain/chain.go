@@ -27,6 +27,7 @@ type chain struct {
 	mu      sync.Mutex // guards the fields below, and those of the points
 	loaded  bool
 	hasBase bool
+	marked  bool // the repair marker is set
 	record  record
 	layers  []layer // oldest first
 	points  []*point

@@ -9,6 +9,7 @@
 //     are numbered without gaps, and a merged layer has all numbers from FIRST to LAST.
 //   - point-NUMBER-STUB is a hard link to a stub, the empty file that stands for the image in a snapshot. NUMBER is that
 //     of the first layer after the snapshot's instant. A point has ended when its stub has no other name.
+//   - repair-marker shows whether xfs_repair has written to the volume (filesystem.Mount.RepairedSince).
 //
 // The content of a point is, for each block, that of the first layer from its number on that has the block, or else that
 // of base. These invariants keep it so:
@@ -26,6 +27,8 @@
 //     interrupted, and readers may use either state.
 //   - Sealed: a chain records the time and size of base, and the volume's token. If those differ when the chain is
 //     loaded, or a file is missing, the affected stubs are marked as damaged before anything else happens.
+//   - NotRepaired: so are all stubs after a repair. xfs_repair may discard the log, and with it the extents of saved data
+//     whose blocks in base are already overwritten. A reader would take the new data for the old.
 //
 // The order of XFS's log makes each change of a chain's folder durable before any later change, so few need a commit.
 package chain

@@ -12,6 +12,7 @@ import (
 const (
 	changedOutside = "its image was changed outside Lunar"
 	tokenChanged   = "the volume was repaired, or mounted by an older release"
+	repaired       = "the volume was repaired"
 	fileMissing    = "a file that it needs is missing"
 )
 
@@ -37,10 +38,16 @@ func (ch *chain) load() error {
 	if len(layers) > 0 { // a crash may have come between the layer and the record
 		ch.record.next = max(old.next, layers[len(layers)-1].last+1)
 	}
+	hasMarker, err := ch.readMarker()
+	if err != nil {
+		return err
+	}
 	var all string
 	switch {
-	case !ch.hasBase || !hasRecord:
+	case !ch.hasBase || !hasRecord || !hasMarker:
 		all = fileMissing
+	case !ch.marked:
+		all = repaired
 	case old.token != ch.record.token:
 		all = tokenChanged
 	case old.seal != liftedSeal && old.seal != found:
@@ -60,6 +67,16 @@ func (ch *chain) load() error {
 	}
 	ch.loaded = true
 	return nil
+}
+
+// readMarker sets marked. A chain is loaded before this mount can have set its marker. The caller holds mu.
+func (ch *chain) readMarker() (exists bool, err error) {
+	cleared, err := ch.store.fs.RepairedSince(ch.pathOf(markerName))
+	ch.marked = err == nil && !cleared
+	if isAbsent(err) {
+		return false, nil
+	}
+	return true, err
 }
 
 func (ch *chain) readFolder() (names []string, stored string, err error) {

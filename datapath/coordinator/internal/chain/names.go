@@ -11,7 +11,11 @@ import (
 // Folder has a folder for each chain.
 const Folder = filesystem.HiddenFolder + "/chains"
 
-const baseName = "base"
+// Entries of a chain's folder.
+const (
+	baseName   = "base"
+	markerName = "repair-marker"
+)
 
 // Extended attributes.
 const (

@@ -33,16 +33,31 @@ func (s *Store) Prepare(base, stub *os.File) (*Pending, error) {
 		return nil, err
 	}
 	defer ch.mu.Unlock()
-	if !ch.hasBase {
-		if err := ch.link(base, baseName); err != nil {
-			s.host.CleanupDue(ch.id)
-			return nil, err
-		}
-		ch.hasBase = true
+	if err := ch.addMissingFiles(base); err != nil {
+		s.host.CleanupDue(ch.id)
+		return nil, err
 	}
 	p := &point{chain: ch, stub: st.ID, number: ch.record.next, pins: 1, examined: true}
 	ch.addPoint(p)
 	return &Pending{point: p, stub: stub}, nil
+}
+
+// addMissingFiles links base and sets the repair marker. The points that lacked either have been marked as damaged,
+// earlier in the log. The caller holds mu.
+func (ch *chain) addMissingFiles(base *os.File) error {
+	if !ch.hasBase {
+		if err := ch.link(base, baseName); err != nil {
+			return err
+		}
+		ch.hasBase = true
+	}
+	if !ch.marked {
+		if err := ch.store.fs.SetRepairMarker(ch.pathOf(markerName)); err != nil {
+			return err
+		}
+		ch.marked = true
+	}
+	return nil
 }
 
 // PrepareCopy is Prepare for a second point with the content of the View.
