@@ -29,7 +29,7 @@ func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string
 	if err := checkSnapshotPaths(paths); err != nil {
 		return 0, explainOf("snapshot "+name, "create", err)
 	}
-	s := &snapshotBuilder{c: c, m: m, name: name, early: c.answersEarly()}
+	s := &snapshotBuilder{c: c, m: m, name: name, early: c.answersEarly(), chained: c.wantsChains()}
 	err = c.changeSnapshot(ctx, m, name, "create", func() error {
 		if made, err := s.prepare(ctx); made || err != nil {
 			return err
@@ -51,6 +51,10 @@ func (c *Coordinator) Snapshot(ctx context.Context, m protocol.Meta, name string
 // answersEarly reports whether a snapshot may be answered before it is finished.
 func (c *Coordinator) answersEarly() bool {
 	return !c.noHeir && c.opts.Inheritable != nil && c.opts.Inheritable()
+}
+
+func (c *Coordinator) wantsChains() bool {
+	return c.opts.CopyBeforeWrite != nil && c.opts.CopyBeforeWrite()
 }
 
 // checkSnapshotPaths validates the list of a snapshot's images.
@@ -91,6 +95,8 @@ type snapshotBuilder struct {
 	early  bool // see answersEarly
 	locked bool // namesMu stays locked until the answer
 	copies bool // its sources are the files of another snapshot, whose formats it keeps
+
+	chained bool // the answer of wantsChains before namesMu was locked
 
 	waited   bool // see awaitChanges
 	made     *unfinishedSnapshot
@@ -199,7 +205,7 @@ func (s *snapshotBuilder) begin(paths []string, source snapshotSource) error {
 	if err := errors.Join(fs.RemoveAll(s.folder()), fs.MkdirAll(catalog.SnapshotFolder), fs.MkdirAll(s.folder())); err != nil {
 		return err
 	}
-	chained := !s.copies && s.c.opts.CopyBeforeWrite != nil && s.c.opts.CopyBeforeWrite()
+	chained := s.chained && s.c.wantsChains() // a conversion may have begun since
 	for _, p := range paths {
 		if err := s.add(p, source, chained); err != nil {
 			return explain(p, "open", err)

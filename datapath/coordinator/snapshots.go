@@ -197,6 +197,7 @@ func (c *Coordinator) ReplaceImage(ctx context.Context, m protocol.Meta, from, p
 		return err
 	}
 	s := &snapshotBuilder{c: c, m: protocol.Meta{Key: m.Key}, name: snapshot, early: c.answersEarly(), locked: true}
+	s.chained = c.wantsChains()
 	keep := func() error { return s.takeAnew(ctx, p) }
 	return c.changeImage(ctx, m, p, "replace", func() error {
 		if err := cmp.Or(c.checkNoTransit(from), c.checkNoTransit(p)); err != nil {
