@@ -224,7 +224,7 @@ func (k *liveClone) confirmZeroes(r layout.Range) error {
 }
 
 func (k *liveClone) share(r layout.Range) error {
-	return filesystem.CloneInPlace(k.target, k.source, r)
+	return k.c.fs.CloneOver(k.target, k.source, r)
 }
 
 // cloneFile makes the empty target of BuildFile a clone of source, which may be open as an image. The caller

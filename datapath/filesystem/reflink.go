@@ -53,25 +53,8 @@ func CloneRange(to int, off int64, from int, r layout.Range) error {
 	})
 }
 
-// CloneInPlace is CloneRange to the same offset, into a hole. The kernel reports a failure after a part of r as EINVAL, so
-// the rest is tried for the cause.
-func CloneInPlace(target, source *os.File, r layout.Range) error {
-	for {
-		err := CloneRange(int(target.Fd()), r.Off, int(source.Fd()), r)
-		if !errors.Is(err, unix.EINVAL) {
-			return err
-		}
-		done, _ := Extents(target, r)
-		if len(done) == 0 || done[len(done)-1].End() >= r.End() {
-			return err
-		}
-		end := done[len(done)-1].End()
-		r = layout.Range{Off: end, Len: r.End() - end}
-	}
-}
-
-// CloneOver is CloneInPlace for a target that may have blocks in r, whose extents therefore do not tell how far a clone
-// has come. It tries the halves of r for the cause. r is made of blocks.
+// CloneOver is CloneRange to the same offset. The kernel reports a failure after a part of r as EINVAL, so the halves of r
+// are tried for the cause. r begins with a block, and ends with a block or with source.
 func (m *Mount) CloneOver(target, source *os.File, r layout.Range) error {
 	err := CloneRange(int(target.Fd()), r.Off, int(source.Fd()), r)
 	half := r.Len / m.block / 2 * m.block

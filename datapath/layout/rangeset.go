@@ -22,7 +22,7 @@ func (s *RangeSet) Add(all ...Range) {
 		if r.Len <= 0 {
 			continue
 		}
-		if s.ranges = appendRange(s.ranges, r); len(s.ranges) >= 2*s.Limit {
+		if s.ranges = AppendRange(s.ranges, r); len(s.ranges) >= 2*s.Limit {
 			s.compact()
 		}
 	}
@@ -48,13 +48,13 @@ func (s *RangeSet) compact() {
 func (s *RangeSet) widen(grain int64) {
 	merged := s.ranges[:0]
 	for _, r := range s.ranges {
-		merged = appendRange(merged, r.Align(grain))
+		merged = AppendRange(merged, r.Align(grain))
 	}
 	s.ranges = merged
 }
 
-// appendRange extends the last of all if r begins within it or at its end.
-func appendRange(all []Range, r Range) []Range {
+// AppendRange appends r to all, or extends the last of all if r begins within it or at its end.
+func AppendRange(all []Range, r Range) []Range {
 	if len(all) == 0 {
 		return append(all, r)
 	}

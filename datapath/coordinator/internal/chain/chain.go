@@ -125,11 +125,11 @@ func (ch *chain) addLayer(span int64) (*os.File, layer, error) {
 // prepareLayer durably gives a layer's file its size, so that no write extends it.
 func (ch *chain) prepareLayer(f *os.File, l layer) error {
 	_, err := ch.store.fs.LimitCopyOnWrite(f) // an extent size hint of the folder would waste space
-	return errors.Join(err, f.Truncate(ch.geometryOf(l).fileSize()), filesystem.SyncFile(f))
+	return errors.Join(err, f.Truncate(ch.bitmapLayoutOf(l).fileSize()), filesystem.SyncFile(f))
 }
 
-func (ch *chain) geometryOf(l layer) geometry {
-	return geometry{block: ch.store.fs.BlockSize(), span: l.span}
+func (ch *chain) bitmapLayoutOf(l layer) bitmapLayout {
+	return bitmapLayout{block: ch.store.fs.BlockSize(), span: l.span}
 }
 
 // sealLayer records that nothing is added to a layer any more.

@@ -156,7 +156,7 @@ func (ch *chain) merge(ctx context.Context, older, younger layer) error {
 		return err
 	}
 	defer func() { _ = target.Close() }()
-	holes := pageUpdate{fs: s.fs, file: target, geometry: ch.geometryOf(older)}
+	holes := pageUpdate{fs: s.fs, file: target, bitmapLayout: ch.bitmapLayoutOf(older)}
 	if err := target.Truncate(holes.fileSize()); err != nil { // a crash may have left it empty
 		return err
 	}

@@ -115,7 +115,7 @@ func (f *sharedFile) release() {
 // layerReader finds out what a layer has. It is not safe for concurrent use.
 type layerReader struct {
 	layer
-	geometry geometry
+	geometry bitmapLayout
 	file     *sharedFile
 	warm     bool // the kernel has its extent map
 

@@ -82,29 +82,29 @@ func parseRecord(text string) (r record, ok bool) {
 	return r, err == nil && r.String() == text && 0 <= r.next && r.next < maxNumber
 }
 
-// geometry gives the place of a layer's bitmap of holes. A page is one block of that bitmap.
-type geometry struct{ block, span int64 }
+// bitmapLayout gives the place of a layer's bitmap of holes. A page is one block of that bitmap.
+type bitmapLayout struct{ block, span int64 }
 
 // pageSpan returns how many bytes of the image one page covers.
-func (g geometry) pageSpan() int64 { return 8 * g.block * g.block }
+func (g bitmapLayout) pageSpan() int64 { return 8 * g.block * g.block }
 
-func (g geometry) pages() int64 { return (g.span + g.pageSpan() - 1) / g.pageSpan() }
+func (g bitmapLayout) pages() int64 { return (g.span + g.pageSpan() - 1) / g.pageSpan() }
 
 // pageAt returns the page that covers an offset of the image.
-func (g geometry) pageAt(off int64) int64 { return off / g.pageSpan() }
+func (g bitmapLayout) pageAt(off int64) int64 { return off / g.pageSpan() }
 
 // covered returns the range of the image that a page covers.
-func (g geometry) covered(page int64) layout.Range {
+func (g bitmapLayout) covered(page int64) layout.Range {
 	return layout.Range{Off: page * g.pageSpan(), Len: g.pageSpan()}.Intersect(layout.Range{Len: g.span})
 }
 
 // offsetOf returns where the layer's file has a page.
-func (g geometry) offsetOf(page int64) int64 { return g.pages()*g.pageSpan() + page*g.block }
+func (g bitmapLayout) offsetOf(page int64) int64 { return g.pages()*g.pageSpan() + page*g.block }
 
-func (g geometry) fileSize() int64 { return g.offsetOf(g.pages()) }
+func (g bitmapLayout) fileSize() int64 { return g.offsetOf(g.pages()) }
 
 // setHoles sets the bits of r, which one page covers, in the content of that page.
-func (g geometry) setHoles(content []byte, r layout.Range) {
+func (g bitmapLayout) setHoles(content []byte, r layout.Range) {
 	first := r.Off % g.pageSpan() / g.block
 	for bit := first; bit < first+r.Len/g.block; bit++ {
 		content[bit/8] |= 1 << (bit % 8)
@@ -112,7 +112,7 @@ func (g geometry) setHoles(content []byte, r layout.Range) {
 }
 
 // holeRun reports whether the bit for off is set in the content of its page, and up to where, at most end, that stays so.
-func (g geometry) holeRun(content []byte, off, end int64) (hole bool, runEnd int64) {
+func (g bitmapLayout) holeRun(content []byte, off, end int64) (hole bool, runEnd int64) {
 	covered := g.covered(g.pageAt(off))
 	isSet := func(bit int64) bool { return content[bit/8]&(1<<(bit%8)) != 0 }
 	bit := (off - covered.Off) / g.block

@@ -21,7 +21,7 @@ func TestStoredNames(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if g := (geometry{block: 4096, span: 129 << 20}); g.offsetOf(1) != 256<<20+4096 || g.fileSize() != 256<<20+8192 {
+	if g := (bitmapLayout{block: 4096, span: 129 << 20}); g.offsetOf(1) != 256<<20+4096 || g.fileSize() != 256<<20+8192 {
 		t.Errorf("the bitmap lies at %d, and the file has %d bytes", g.offsetOf(0), g.fileSize())
 	}
 }
@@ -39,7 +39,7 @@ func FuzzChainFolder(f *testing.F) {
 		}
 		_, layers := new(chain).parseEntries([]string{a, b, c})
 		for i, l := range layers {
-			if size := (geometry{block: 1024, span: l.span}).fileSize(); size < l.span || l.span > layout.MaxSize {
+			if size := (bitmapLayout{block: 1024, span: l.span}).fileSize(); size < l.span || l.span > layout.MaxSize {
 				t.Errorf("%+v has a file of %d bytes", l, size)
 			}
 			if l.first > l.last || i > 0 && l.first <= layers[i-1].last {

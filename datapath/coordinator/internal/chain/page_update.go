@@ -10,7 +10,7 @@ import (
 // pageUpdate adds holes, in ascending order, to the bitmap of a layer. A torn write of a page is harmless, since bits are
 // only set.
 type pageUpdate struct {
-	geometry
+	bitmapLayout
 	fs   *filesystem.Mount
 	file *os.File
 

@@ -11,7 +11,7 @@ import (
 )
 
 // saveUnits durably puts claimed units into the layer f. Nobody changes their content meanwhile.
-func (w *Writer) saveUnits(f *os.File, runs []layout.Range, by transfer) error {
+func (w *Writer) saveUnits(f *os.File, runs []layout.Range, by saveMethod) error {
 	fs := w.chain.store.fs
 	var data []layout.Range
 	for _, run := range runs {
@@ -47,9 +47,9 @@ func (w *Writer) mapBase(r layout.Range) (data, holes []layout.Range, err error)
 	}
 	for _, e := range extents {
 		if e.State.Zero() {
-			holes = appendRun(holes, e.Range())
+			holes = layout.AppendRange(holes, e.Range())
 		} else {
-			data = appendRun(data, e.Range())
+			data = layout.AppendRange(data, e.Range())
 		}
 	}
 	return data, holes, nil
@@ -114,7 +114,7 @@ func (w *Writer) markEmptyUnits(holes []layout.Range) {
 	for _, hole := range holes {
 		for unit := (hole.Off + w.unit - 1) / w.unit; unit < hole.End()/w.unit; unit++ {
 			r := layout.Range{Off: unit * w.unit, Len: w.unit}
-			if !slices.ContainsFunc(w.claims, func(k *claim) bool { return k.overlaps(r) }) {
+			if !slices.ContainsFunc(w.claims, func(k *unitClaim) bool { return k.overlaps(r) }) {
 				w.saved.add(unit, unit+1)
 			}
 		}
@@ -153,7 +153,7 @@ func (w *Writer) SaveData(ctx context.Context, r layout.Range, clone bool) error
 				return err
 			}
 			confirmed = part.End()
-			data = appendRun(data, part)
+			data = layout.AppendRange(data, part)
 		}
 		if err := w.saveParts(data, inner); err != nil {
 			return err
@@ -188,7 +188,7 @@ func (w *Writer) saveParts(data []layout.Range, inner layout.Range) error {
 	return w.Save(data...)
 }
 
-// clone is a transfer that shares the blocks.
+// clone is a saveMethod that shares the blocks.
 func (s *Store) clone(source, target *os.File, ranges []layout.Range) (err error) {
 	for _, r := range ranges {
 		s.fs.Allocate(func() { err = s.fs.CloneOver(target, source, r) })

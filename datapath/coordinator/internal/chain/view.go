@@ -175,7 +175,7 @@ func (v *View) openLayers() error {
 // openReaders returns new readers of the layers. It shares the files that old has open.
 func (ch *chain) openReaders(layers []layer, old []*layerReader) (readers []*layerReader, err error) {
 	for _, l := range layers {
-		reader := &layerReader{layer: l, geometry: ch.geometryOf(l), warm: l.active} // its Writer has made it
+		reader := &layerReader{layer: l, geometry: ch.bitmapLayoutOf(l), warm: l.active} // its Writer has made it
 		for len(old) > 0 && old[0].first < l.first {
 			old = old[1:]
 		}
@@ -205,14 +205,14 @@ func (v *View) catchUp(ctx context.Context) error {
 	return v.refresh(ctx)
 }
 
-// piece is a range that one source has. Its file is nil for a hole and for an absent range, and is released by the receiver.
-type piece struct {
+// resolvedRange is a range that one source has. Its file is nil for a hole and for an absent range. The receiver releases it.
+type resolvedRange struct {
 	layout.Extent
 	file *sharedFile
 }
 
 // resolve returns what the layers have of the ranges now.
-func (v *View) resolve(ctx context.Context, ranges []layout.Range) (pieces []piece, err error) {
+func (v *View) resolve(ctx context.Context, ranges []layout.Range) (pieces []resolvedRange, err error) {
 	err = v.locked(ctx, func() error {
 		if err := v.catchUp(ctx); err != nil {
 			return err
@@ -223,7 +223,7 @@ func (v *View) resolve(ctx context.Context, ranges []layout.Range) (pieces []pie
 				if err != nil {
 					return err
 				}
-				p := piece{Extent: e}
+				p := resolvedRange{Extent: e}
 				if e.State == layout.Shared {
 					p.file = l.file.retain()
 				}
@@ -271,7 +271,7 @@ func (v *View) readSaved(
 			}
 			piece.file.release()
 		case piece.State == absent:
-			unsaved = appendRun(unsaved, piece.Range())
+			unsaved = layout.AppendRange(unsaved, piece.Range())
 		default:
 			clear(part)
 		}

@@ -20,7 +20,7 @@ type Writer struct {
 	chain *chain
 	base  *os.File
 	unit  int64
-	geometry
+	bitmapLayout
 
 	layerMu    sync.Mutex // held while the layer is made and while holes are saved; guards holesSaved
 	holesSaved unitSet    // pages
@@ -29,16 +29,16 @@ type Writer struct {
 	file   *os.File   // of the layer; nil until that is durable
 	number int64
 	saved  unitSet
-	claims []*claim
+	claims []*unitClaim
 }
 
-// claim is a set of units that one caller is saving.
-type claim struct {
+// unitClaim is a set of units that one caller is saving.
+type unitClaim struct {
 	runs []layout.Range
 	done chan struct{}
 }
 
-func (k *claim) overlaps(r layout.Range) bool { return slices.ContainsFunc(k.runs, r.Overlaps) }
+func (k *unitClaim) overlaps(r layout.Range) bool { return slices.ContainsFunc(k.runs, r.Overlaps) }
 
 // NewWriter returns the Writer for the image id of that size, or nil if it has no chain. base must stay open until Close.
 // unit is a power of 2, and at least a block and a page of memory.
@@ -58,7 +58,7 @@ func (p *Pending) NewWriter(base *os.File, unit int64) *Writer {
 
 func (ch *chain) newWriter(base *os.File, size, unit int64) *Writer {
 	span := layout.Range{Len: size}.Align(unit).Len
-	return &Writer{chain: ch, base: base, unit: unit, geometry: ch.geometryOf(layer{span: span})}
+	return &Writer{chain: ch, base: base, unit: unit, bitmapLayout: ch.bitmapLayoutOf(layer{span: span})}
 }
 
 // Close ends the Writer, which must be idle.
@@ -171,10 +171,10 @@ func (w *Writer) Save(ranges ...layout.Range) error {
 	return w.save(ranges, w.chain.store.host.Copy)
 }
 
-// transfer puts ranges of one file into another.
-type transfer func(from, to *os.File, ranges []layout.Range) error
+// saveMethod puts ranges of one file into another.
+type saveMethod func(from, to *os.File, ranges []layout.Range) error
 
-func (w *Writer) save(ranges []layout.Range, by transfer) error {
+func (w *Writer) save(ranges []layout.Range, by saveMethod) error {
 	f, err := w.openLayer()
 	if errors.Is(err, errDropped) {
 		return nil
@@ -203,19 +203,10 @@ func (w *Writer) mergeUnits(ranges []layout.Range) (merged []layout.Range) {
 	byOffset := func(a, b layout.Range) int { return cmp.Compare(a.Off, b.Off) }
 	for _, r := range slices.SortedFunc(slices.Values(ranges), byOffset) {
 		if r = r.Intersect(layout.Range{Len: w.span}); r.Len > 0 {
-			merged = appendRun(merged, w.Units(r))
+			merged = layout.AppendRange(merged, w.Units(r))
 		}
 	}
 	return merged
-}
-
-// appendRun appends r, which does not begin before the last of runs, and joins the two if they touch.
-func appendRun(runs []layout.Range, r layout.Range) []layout.Range {
-	if n := len(runs); n > 0 && r.Off <= runs[n-1].End() {
-		runs[n-1].Len = max(runs[n-1].End(), r.End()) - runs[n-1].Off
-		return runs
-	}
-	return append(runs, r)
 }
 
 // openLayer returns the layer's file, and makes it if necessary.
@@ -246,13 +237,13 @@ func (w *Writer) layerFile() *os.File {
 }
 
 // claim claims the unsaved units of the ranges that nobody else is saving. others is one of the claims that it has met.
-func (w *Writer) claim(ranges []layout.Range) (mine, others *claim) {
+func (w *Writer) claim(ranges []layout.Range) (mine, others *unitClaim) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var runs []layout.Range
 	for _, r := range ranges {
 		for _, run := range w.unsavedIn(r) {
-			if i := slices.IndexFunc(w.claims, func(k *claim) bool { return k.overlaps(run) }); i >= 0 {
+			if i := slices.IndexFunc(w.claims, func(k *unitClaim) bool { return k.overlaps(run) }); i >= 0 {
 				others = w.claims[i]
 			} else {
 				runs = append(runs, run)
@@ -260,7 +251,7 @@ func (w *Writer) claim(ranges []layout.Range) (mine, others *claim) {
 		}
 	}
 	if len(runs) > 0 {
-		mine = &claim{runs: runs, done: make(chan struct{})}
+		mine = &unitClaim{runs: runs, done: make(chan struct{})}
 		w.claims = append(w.claims, mine)
 	}
 	return mine, others
@@ -281,7 +272,7 @@ func (w *Writer) unsavedIn(r layout.Range) (parts []layout.Range) {
 // from returns r from off on.
 func from(r layout.Range, off int64) layout.Range { return layout.Range{Off: off, Len: r.End() - off} }
 
-func (w *Writer) release(k *claim, saved bool) {
+func (w *Writer) release(k *unitClaim, saved bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, run := range k.runs {
@@ -289,6 +280,6 @@ func (w *Writer) release(k *claim, saved bool) {
 			w.saved.add(run.Off/w.unit, run.End()/w.unit)
 		}
 	}
-	w.claims = slices.DeleteFunc(w.claims, func(other *claim) bool { return other == k })
+	w.claims = slices.DeleteFunc(w.claims, func(other *unitClaim) bool { return other == k })
 	close(k.done)
 }
