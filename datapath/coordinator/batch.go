@@ -297,6 +297,7 @@ func (im *image) overlay(allocated, failed, own []layout.Extent) error {
 		return err
 	}
 	im.layout = l
+	im.forgetting.recordWithheld(failed)
 	im.accountLayout()
 	if own = im.saver.Load().Restrict(own); im.c.withheld.Load() {
 		own = withoutBlocks(own)

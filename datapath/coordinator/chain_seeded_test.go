@@ -35,7 +35,7 @@ func TestChainHistories(t *testing.T) {
 			h.image = h.v.image(t, "a", 3*mib)
 			steps := []func(){
 				h.write, h.write, h.write, h.write, h.write, h.write, h.unmap, h.copyRange, h.snapshot, h.snapshot, h.delete,
-				h.resize, h.compare, h.compare, h.rare,
+				h.resize, h.compare, h.compare, h.rare, h.forget,
 			}
 			for range 200 {
 				steps[h.rng.IntN(len(steps))]()
@@ -74,6 +74,8 @@ func (h *chainHistory) write() {
 		mustSucceed(h, h.v.WriteBytes(ctx, h.image.call, p, r.Off))
 	}
 }
+
+func (h *chainHistory) forget() { h.v.ForgetLayout(h.image.call, h.someRange(1)) }
 
 func (h *chainHistory) unmap() {
 	r := h.someRange(512)

@@ -42,10 +42,13 @@ func (c *Coordinator) NeedsWriteback(p string) (bool, error) {
 }
 
 // WaitsForResume reports whether a goroutine of this process waits because its read was stopped.
-func (*Coordinator) WaitsForResume() bool {
-	stacks := make([]byte, 1<<20)
+func (*Coordinator) WaitsForResume() bool { return GoroutineIsIn(".awaitMapRead(", ".awaitMapState(") }
+
+// GoroutineIsIn reports whether the stack of one goroutine has both functions.
+func GoroutineIsIn(outer, inner string) bool {
+	stacks := make([]byte, 4<<20)
 	for stack := range bytes.SplitSeq(stacks[:runtime.Stack(stacks, true)], []byte("\n\n")) {
-		if bytes.Contains(stack, []byte(".awaitMapState(")) && bytes.Contains(stack, []byte(".awaitMapRead(")) {
+		if bytes.Contains(stack, []byte(outer)) && bytes.Contains(stack, []byte(inner)) {
 			return true
 		}
 	}

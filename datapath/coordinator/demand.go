@@ -183,8 +183,15 @@ func (im *image) grantRemote(window layout.Range, extents []layout.Extent, clone
 // caller holds mu.
 func (im *image) failedRanges(r layout.Range) (parts []layout.Range) {
 	for e := range im.layout.In(r) {
-		if e.State == layout.Withheld {
-			parts = append(parts, layout.Range{Off: e.FileOff, Len: e.Len})
+		if e.State != layout.Withheld {
+			continue
+		}
+		for at := e.FileOff; at < e.End(); {
+			part := protocol.Regions(layout.Range{Off: at, Len: 1}).Intersect(e.Range())
+			if !im.withheldIsForgotten(part) {
+				parts = layout.AppendRange(parts, part)
+			}
+			at = part.End()
 		}
 	}
 	return parts

@@ -39,6 +39,7 @@
 //   - ReadsStayGranted: other nodes keep their read access through a snapshot, so a later change
 //     still recalls it (image.publishShared).
 //   - LoadBeforeChange: the extents of a range are loaded before its data changes (load.go).
+//   - RecallBeforeDescribing, FailedIsNotForgotten: a layout may forget ranges to save memory (layout_forget.go).
 //   - MapBeforeUse: nobody waits for an extent map with a lock or a range held (extent_maps.go).
 //   - TargetTells: a successor sees in a snapshot's file what it still lacks (clone_pledge.go).
 //   - NoFalseHole: before content is dropped for being a hole, SEEK_DATA confirms what FIEMAP has said (clone.go,

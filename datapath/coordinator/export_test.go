@@ -71,6 +71,22 @@ func (c *Coordinator) UncommittedClaims() int {
 	return len(c.claims.all)
 }
 
+// WithAllocationsHeld calls fn as a user of the reserve pool, which keeps all allocations waiting.
+func (c *Coordinator) WithAllocationsHeld(fn func()) {
+	tried := false
+	_ = c.fs.WithReserve(func() error {
+		if !tried {
+			tried = true
+			return unix.ENOSPC
+		}
+		fn()
+		return nil
+	})
+}
+
+// LentBuffers returns how many fill buffers are in use.
+func (c *Coordinator) LentBuffers() int { return len(c.fillBuffers.lent) }
+
 // TermEnded is closed when background work has to stop.
 func (c *Coordinator) TermEnded() <-chan struct{} { return c.term.ctx.Done() }
 
@@ -123,5 +139,25 @@ func (c *Coordinator) AccountedMemory(call protocol.Call) int64 {
 	im := c.images.find(call.Image)
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	return im.accounted.Load()
+	return im.account.all.Load()
+}
+
+// ForgetLayout forgets the regions of r, as if the layouts had reached their limit.
+func (c *Coordinator) ForgetLayout(call protocol.Call, r layout.Range) {
+	im := c.images.find(call.Image)
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	im.forget(protocol.Regions(r))
+}
+
+// LimitLayouts sets the limit for all layouts of the process, and returns a function that reports whether they keep it.
+func LimitLayouts(bytes int64) (kept func() bool) {
+	nodeBudget.limit.Store(bytes)
+	return func() bool { return nodeBudget.layouts.Load() <= bytes }
+}
+
+// RecordFailedWrite notes a write of r as failed.
+func (c *Coordinator) RecordFailedWrite(call protocol.Call, r layout.Range) {
+	failed := &mappingWrite{p: make([]byte, r.Len), off: r.Off, err: unix.EIO}
+	c.images.find(call.Image).recordWritten([]*mappingWrite{failed}, nil)
 }

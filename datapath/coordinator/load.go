@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -217,6 +219,10 @@ func (im *image) recordLoaded(r layout.Range, extents []layout.Extent, shared bo
 
 // usedBytes returns what the image occupies. The caller holds mu.
 func (im *image) usedBytes() int64 {
+	var st unix.Stat_t
+	if im.forgetting.begun && unix.Fstat(im.fd(), &st) == nil { // forgotten holes would count as allocated
+		return min(st.Blocks*layout.Sector, im.layout.Allocated())
+	}
 	if im.load.left.l == nil {
 		return im.layout.Allocated()
 	}

@@ -99,6 +99,7 @@ func (c *Coordinator) openImage(path string) (*image, error) {
 	}
 	im.cold.Store(!im.hasMaps())
 	c.images.add(im)
+	im.allowForgetting()
 	if !im.load.assumed {
 		im.noticeSpreading()
 	}

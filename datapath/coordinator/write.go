@@ -60,7 +60,11 @@ func (im *image) chooseMode(r layout.Range) writeMode {
 
 func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remote bool) error {
 	partial := (r.Off|r.Len)&(im.c.fs.BlockSize()-1) != 0
-	for wait := waitOf(ctx).shortenedFor(remote); ; {
+	wait := waitOf(ctx).shortenedFor(remote)
+	if err := im.describeForgotten(ctx, r); err != nil {
+		return err
+	}
+	for {
 		var mode writeMode
 		made := false
 		held := im.rangeToHold(r)

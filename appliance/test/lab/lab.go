@@ -20,6 +20,8 @@ type Lab struct {
 	// FinishDelay keeps the snapshots of nodes that start later unfinished for so long, unless
 	// somebody waits for them. Only programs with the checks of invariants heed it.
 	FinishDelay time.Duration
+	// LayoutMemory likewise replaces coordinator.MaxLayoutMemory, unless it is 0.
+	LayoutMemory int64
 	// PinKernels sets kernel.Config.Pinned for later boots. It serves tests that start many programs there.
 	PinKernels bool
 	// ClockAhead sets kernel.Config.ClockAhead for later boots.

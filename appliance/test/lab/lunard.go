@@ -117,11 +117,14 @@ func (n *Lunard) Start(ctx context.Context) error {
 }
 
 // daemonEnv returns what the lab adds to the environment of every lunard.
-func (l *Lab) daemonEnv() []string {
-	if l.FinishDelay == 0 {
-		return nil
+func (l *Lab) daemonEnv() (env []string) {
+	if l.FinishDelay != 0 {
+		env = append(env, "LUNAR_FINISH_DELAY="+l.FinishDelay.String())
 	}
-	return []string{"LUNAR_FINISH_DELAY=" + l.FinishDelay.String()}
+	if l.LayoutMemory != 0 {
+		env = append(env, fmt.Sprint("LUNAR_LAYOUT_MEMORY=", l.LayoutMemory))
+	}
+	return env
 }
 
 // Ctl runs lunarctl against the node and returns what it printed.

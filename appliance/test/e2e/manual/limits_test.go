@@ -106,7 +106,8 @@ var limitConstants = map[string]string{
 	"values in that offer":                       "appliance/service/site.maxValues",
 	"a site's other calls, without images' data": "appliance/service/site.maxSmallMessage",
 
-	"layouts that a node holds for direct I/O": "datapath/volume.MaxLayoutCache",
+	"layouts that a node holds for direct I/O":   "datapath/volume.MaxLayoutCache",
+	"layouts that a node keeps as a coordinator": "datapath/coordinator.MaxLayoutMemory",
 
 	"replicas; one other site may make half of them": "appliance/cluster/records.MaxReplicas",
 	"folders and images named in a replica":          "appliance/service/replica.maxSources",

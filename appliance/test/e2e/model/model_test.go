@@ -119,9 +119,13 @@ type modelRun struct {
 	writes     writeCounts
 }
 
+// layoutMemory is so low that coordinators keep forgetting parts of their layouts.
+const layoutMemory = 4 << 10
+
 func newRun(t *testing.T, seed uint64, limit time.Duration, timings labtest.Timings) *modelRun {
 	ctx, l := labtest.Open(t, limit, "qemu-img", "mkfs.xfs", "xfs_repair", "fallocate", "ip")
 	l.FinishDelay = finishDelay
+	l.LayoutMemory = layoutMemory
 	r := &modelRun{
 		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(), timings: timings,
 		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{}, volumes: []string{lab.ClusterVolume},
