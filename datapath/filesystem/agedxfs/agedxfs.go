@@ -75,15 +75,20 @@ func (d *Disk) MarkWritten(ctx context.Context, path string) error {
 // others are its unchanged clones, which get the same map. The maps take their blocks from the preallocated file pool.
 // Scatter returns the number of extents in each file.
 func (d *Disk) Scatter(ctx context.Context, pool string, unit int64, paths ...string) (extents int, err error) {
-	return d.scatter(ctx, pool, unit, false, paths)
+	return d.scatter(ctx, pool, unit, func(int) bool { return false }, paths)
 }
 
 // ScatterUnwritten is Scatter for a file whose blocks are to stay preallocated. A copy of that file has no data to read.
 func (d *Disk) ScatterUnwritten(ctx context.Context, pool string, unit int64, path string) (extents int, err error) {
-	return d.scatter(ctx, pool, unit, true, []string{path})
+	return d.scatter(ctx, pool, unit, func(int) bool { return true }, []string{path})
 }
 
-func (d *Disk) scatter(ctx context.Context, pool string, unit int64, unwritten bool, paths []string) (int, error) {
+// ScatterHalfWritten is Scatter for a file in which written and preallocated extents alternate.
+func (d *Disk) ScatterHalfWritten(ctx context.Context, pool string, unit int64, path string) (extents int, err error) {
+	return d.scatter(ctx, pool, unit, func(index int) bool { return index%2 == 1 }, []string{path})
+}
+
+func (d *Disk) scatter(ctx context.Context, pool string, unit int64, unwritten func(index int) bool, paths []string) (int, error) {
 	if unit < blockSize || unit%blockSize != 0 || unit/blockSize > maxExtentBlocks {
 		return 0, fmt.Errorf("%d bytes are no valid length of an extent", unit)
 	}
@@ -104,8 +109,11 @@ func (d *Disk) scatter(ctx context.Context, pool string, unit int64, unwritten b
 		}
 		if i == 0 {
 			original = own
-			pieces = cut(own, uint64(unit/blockSize), unwritten)
+			pieces = cut(own, uint64(unit/blockSize))
 			random.Shuffle(len(pieces), func(a, b int) { pieces[a], pieces[b] = pieces[b], pieces[a] })
+			for index := range pieces {
+				pieces[index].unwritten = unwritten(index)
+			}
 		}
 		if !slices.Equal(own, original) {
 			return 0, fmt.Errorf("%s is no clone of %s", path, paths[0])
@@ -119,10 +127,10 @@ func (d *Disk) scatter(ctx context.Context, pool string, unit int64, unwritten b
 }
 
 // cut divides extents into pieces of at most unit blocks.
-func cut(extents []extent, unit uint64, unwritten bool) (pieces []extent) {
+func cut(extents []extent, unit uint64) (pieces []extent) {
 	for _, e := range extents {
 		for done := uint64(0); done < e.length; done += unit {
-			pieces = append(pieces, extent{e.block + done, min(unit, e.length-done), unwritten})
+			pieces = append(pieces, extent{block: e.block + done, length: min(unit, e.length-done)})
 		}
 	}
 	return pieces

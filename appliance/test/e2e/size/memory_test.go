@@ -17,24 +17,7 @@ const memoryLimit = 256 * mib
 func TestMemoryForLayoutsAndDiffs(t *testing.T) {
 	s := newSite(t)
 	s.withContiguousSnapshot = true
-	idle := map[*lab.ClusterNode]int64{}
-	for _, n := range s.Nodes {
-		resident, _, err := n.DaemonMemory(s.ctx)
-		s.check(err)
-		idle[n] = resident
-	}
-	judge := func(t *testing.T, after string) {
-		t.Helper()
-		for _, n := range s.Nodes {
-			_, peak, err := n.DaemonMemory(s.ctx)
-			s.check(err)
-			report := t.Logf
-			if peak-idle[n] > memoryLimit {
-				report = t.Errorf
-			}
-			report("after %s, lunard on node %s has grown by %d MiB; the limit is %d", after, n.Name, (peak-idle[n])/mib, memoryLimit/mib)
-		}
-	}
+	judge := s.watchMemory()
 	s.eachSize(2, func(t *testing.T, im *image) {
 		s.export(im)
 		n := s.follower()
@@ -54,6 +37,39 @@ func TestMemoryForLayoutsAndDiffs(t *testing.T) {
 		}
 		judge(t, "a diff of snapshots that differ in "+api.RoundSize(diff.Bytes))
 	})
+}
+
+// Written and unwritten extents alternate, so the coordinator's own layout cannot merge them, and exceeds its limit.
+func TestMemoryForAHalfWrittenImage(t *testing.T) {
+	s := newSite(t)
+	judge := s.watchMemory()
+	im := &image{path: "thin", size: s.largeSize, halfWritten: true}
+	s.createAged(im, 0)
+	s.export(im)
+	s.readEachGiBDirectly(s.follower(), im)
+	judge(t, fmt.Sprintf("reads of %d extents", im.extents))
+}
+
+// watchMemory returns a function that judges how much each lunard has grown since.
+func (s *site) watchMemory() (judge func(t *testing.T, after string)) {
+	idle := map[*lab.ClusterNode]int64{}
+	for _, n := range s.Nodes {
+		resident, _, err := n.DaemonMemory(s.ctx)
+		s.check(err)
+		idle[n] = resident
+	}
+	return func(t *testing.T, after string) {
+		t.Helper()
+		for _, n := range s.Nodes {
+			_, peak, err := n.DaemonMemory(s.ctx)
+			s.check(err)
+			report := t.Logf
+			if peak-idle[n] > memoryLimit {
+				report = t.Errorf
+			}
+			report("after %s, lunard on node %s has grown by %d MiB; the limit is %d", after, n.Name, (peak-idle[n])/mib, memoryLimit/mib)
+		}
+	}
 }
 
 // readEachGiBDirectly reads in each GiB until the node has the layout there.

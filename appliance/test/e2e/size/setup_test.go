@@ -62,9 +62,10 @@ type image struct {
 	extents   int
 	snapshots []string // as VOLUME/PATH@NAME; they share all extents with the image
 
-	// These are chosen before createAged. Neither goes with snapshots.
+	// These are chosen before createAged. None goes with snapshots.
 	unfragmented bool // its extents stay in their order
 	preallocated bool // its blocks stay unwritten, so a full copy has nothing to read
+	halfWritten  bool // every other extent stays unwritten, as in a thin image after scattered writes
 
 	contiguous string // a snapshot with the same blocks in their original order, so it differs almost everywhere
 }
@@ -184,6 +185,8 @@ func (s *site) createAged(im *image, snapshots int) {
 		switch {
 		case im.preallocated:
 			im.extents, err = d.ScatterUnwritten(s.ctx, "pool", s.extentSize, im.path)
+		case im.halfWritten:
+			im.extents, err = d.ScatterHalfWritten(s.ctx, "pool", s.extentSize, im.path)
 		case !im.unfragmented:
 			im.extents, err = d.Scatter(s.ctx, "pool", s.extentSize, paths...)
 		}
