@@ -31,6 +31,11 @@ func (v *chainVolume) ownerText(t testing.TB) (text string) {
 // nextTick lets the clock of file times advance.
 func nextTick() { time.Sleep(25 * time.Millisecond) }
 
+// stripStub removes the attributes of a stub, as a repair may.
+func stripStub(p string) error {
+	return errors.Join(unix.Removexattr(p, "trusted.lunar.point"), unix.Removexattr(p, "trusted.lunar.incomplete"))
+}
+
 func TestDamagedChains(t *testing.T) {
 	t.Parallel()
 	remove := func(pattern string, i int) func(*testing.T, *chainVolume, string) error {
@@ -56,8 +61,7 @@ func TestDamagedChains(t *testing.T) {
 		}},
 		"repair": {reason: "repaired", repaired: true, damage: func(*testing.T, *chainVolume, string) error { return nil }},
 		"attributes lost": {reason: "repaired", repaired: true, damage: func(_ *testing.T, _ *chainVolume, root string) error {
-			stub := root + "/.lunar/chained/old/a"
-			return errors.Join(unix.Removexattr(stub, "trusted.lunar.point"), unix.Removexattr(stub, "trusted.lunar.incomplete"))
+			return stripStub(root + "/.lunar/chained/old/a")
 		}},
 		"old layer lost":   {reason: "missing", onlyOld: true, damage: remove("layer-*", 0)},
 		"new layer lost":   {reason: "missing", damage: remove("layer-*", 1)},
@@ -109,14 +113,21 @@ func TestChainAfterARepairByHand(t *testing.T) {
 	a := v.filledImage(t, pattern(mib, 1))
 	v.takeSnapshot(t, "old", "a")
 	a.write(t, pattern(4096, 2), 0)
+	v.takeSnapshot(t, "bare", "a")
+	v.inRoot(t, func(root string) error { return stripStub(root + "/.lunar/chained/bare/a") })
 	v.nextTerm(t)
 	v.attach(t, "a").write(t, pattern(mib, 3), 0)
 	mustSucceed(t, v.Shutdown())
-	v.nextTerm(t, func(*coordinator.Options) {
+	v.nextTerm(t, func(o *coordinator.Options) {
+		o.Members = []protocol.NodeID{"n9"} // until it says hello, no chain is loaded in the background
 		mustSucceed(t, v.dev.WaitUnused(ctx))
 		_, err := filesystem.Repair(ctx, v.dev, true, func(string) {})
 		mustSucceed(t, err)
 	})
+	if s := v.listed(t, "bare"); !strings.Contains(s.Damaged, "repaired") {
+		t.Errorf("a stub without attributes is listed as %+v", s)
+	}
+	v.nextTerm(t)
 	v.wantDamaged(t, "old", "repaired")
 
 	v.takeSnapshot(t, "later", "a")

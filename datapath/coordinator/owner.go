@@ -101,14 +101,7 @@ func (c *Coordinator) claimVolume() error {
 			mine.token = newToken()
 		}
 	}
-	if err := c.writeOwner(mine); err != nil || mine.token == is.token {
-		return err
-	}
-	// A stub that has lost its attributes is known only to its chain. Without the mark it would pass for a file of zeroes.
-	if err := c.chains.LoadAll(); err != nil {
-		c.opts.Log.Error("damaged snapshots not marked", "device", c.dev.Path, "err", err)
-	}
-	return nil
+	return c.writeOwner(mine)
 }
 
 // writeOwner durably replaces the owner. The caller holds ownerMu, or opens the volume.
@@ -144,9 +137,13 @@ func (c *Coordinator) changeToken(token string) error {
 
 // Disown removes the volume's owner, as part of ejecting it. Snapshots that were not converted stay valid for this release.
 func (c *Coordinator) Disown() error {
+	idle := c.namesMu.TryLock() // else a snapshot may be about to make the first chain
+	if idle {
+		defer c.namesMu.Unlock()
+	}
 	c.ownerMu.Lock()
 	defer c.ownerMu.Unlock()
-	if c.chains.Empty() {
+	if idle && c.chains.Empty() {
 		return c.writeOwner(volumeOwner{})
 	}
 	return c.writeOwner(volumeOwner{token: c.chains.Token()})

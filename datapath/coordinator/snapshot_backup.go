@@ -6,7 +6,6 @@ import (
 	"os"
 	"time"
 
-	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/protocol"
 )
 
@@ -37,7 +36,7 @@ func (c *Coordinator) CopySnapshot(ctx context.Context, m protocol.Meta, from, t
 			if err != nil {
 				return nil, st, err
 			}
-			isStub, err := chain.IsStub(f)
+			isStub, err := c.chains.IsStub(f)
 			if !isStub && err == nil {
 				err = checkComplete(f)
 			}

@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
-	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -225,7 +224,7 @@ func (s *snapshotBuilder) add(p string, open snapshotSource, chained bool) error
 		return errors.Join(err, source.Close())
 	}
 	if s.copies {
-		if chained, err = chain.IsStub(source); err != nil {
+		if chained, err = c.chains.IsStub(source); err != nil {
 			return errors.Join(err, source.Close(), target.Close())
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/coordinator/internal/catalog"
-	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -125,7 +124,7 @@ func (c *Coordinator) inheritClone(s *unfinishedSnapshot, image protocol.Snapsho
 	if err != nil {
 		return nil, err
 	}
-	if isStub, err := chain.IsStub(target); isStub || err != nil {
+	if isStub, err := c.chains.IsStub(target); isStub || err != nil {
 		s.hasStubs = true
 		return nil, errors.Join(err, target.Close())
 	}

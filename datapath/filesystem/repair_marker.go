@@ -40,8 +40,11 @@ func (m *Mount) RepairedSince(p string) (bool, error) {
 	}
 	defer func() { _ = f.Close() }()
 	var st unix.Statx_t
-	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_INO, &st); err != nil {
+	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_INO|unix.STATX_SIZE, &st); err != nil {
 		return false, err
+	}
+	if int64(st.Size) != 2*m.block { // the log was discarded, and the name leads to an earlier file of that inode
+		return true, nil
 	}
 	stored, err := m.readInode(st.Ino)
 	if err != nil {

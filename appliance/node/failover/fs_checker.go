@@ -63,8 +63,12 @@ func (c *fsChecker) check(
 		return err
 	}
 	req.Result.Damaged, req.Result.Findings, req.Result.More = found.Damaged, found.Lines, found.More
-	if !found.Damaged && dirty == nil || req.Request.CheckOnly {
+	if req.Request.CheckOnly || !found.Damaged && (dirty == nil || c.replayLog(ctx, att) == nil) { // the cause may have passed
 		return nil
+	}
+	if !found.Damaged && !req.Request.Force && c.v.Record().HasChains {
+		return api.Errorf(api.Refused, "volume %s does not mount, but the check has found no damage: %v", c.v.Name(), dirty).
+			WithHint("`lunarctl volume repair %s --force` repairs it even so, which damages its copy-before-write snapshots", c.v.Name())
 	}
 	if err := c.checkDuration(req, took); err != nil {
 		return err

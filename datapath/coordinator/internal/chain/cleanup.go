@@ -82,7 +82,7 @@ func (ch *chain) removeIfEnded(p *point) error {
 		}
 		defer func() { _ = stub.Close() }()
 		st, statErr := filesystem.DescribeAt(stub, "", "")
-		isStub, err := IsStub(stub)
+		isStub, err := hasStubAttribute(stub)
 		if err := errors.Join(statErr, err); err != nil || isStub && st.Links > 1 {
 			return err
 		}

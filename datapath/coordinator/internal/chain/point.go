@@ -105,9 +105,26 @@ func (p *Pending) Record() error {
 // Release leaves the point to its stub.
 func (p *Pending) Release() { p.point.unpin() }
 
-// IsStub reports whether a file of a snapshot stands for a point. A repair may have removed the attributes of a stub, which
-// then has only its mark of damage.
-func IsStub(f *os.File) (bool, error) {
+// IsStub reports whether a file of a snapshot stands for a point.
+//
+// A repair may have removed the attributes of a stub, which would pass for a file of zeroes until its chain is loaded and
+// marks it as damaged. So a file without blocks counts as plain only after all chains have been loaded.
+func (s *Store) IsStub(f *os.File) (bool, error) {
+	isStub, err := hasStubAttribute(f)
+	if isStub || err != nil {
+		return isStub, err
+	}
+	st, err := filesystem.DescribeAt(f, "", "")
+	if err == nil && st.Used == 0 {
+		err = s.loadAll()
+	}
+	if err != nil {
+		return false, err
+	}
+	return hasStubAttribute(f)
+}
+
+func hasStubAttribute(f *os.File) (bool, error) {
 	value, err := attribute(f, pointAttribute)
 	if value == "" && err == nil {
 		value, err = attribute(f, damageAttribute)
@@ -143,6 +160,9 @@ func (p *point) unlink() error {
 
 // pin finds and pins the point of a snapshot's file. It returns nil without damage if the file is no stub.
 func (s *Store) pin(stub *os.File, id protocol.ImageID) (p *point, damage string, err error) {
+	if isStub, err := s.IsStub(stub); !isStub {
+		return nil, "", err
+	}
 	name, err := attribute(stub, pointAttribute)
 	if err != nil {
 		return nil, "", err

@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -39,6 +40,8 @@ type Host interface {
 type Store struct {
 	fs   *filesystem.Mount
 	host Host
+
+	allLoaded atomic.Bool // loadAll has succeeded
 
 	mu     sync.Mutex // guards the fields below; taken after chain.mu
 	token  string
@@ -83,8 +86,11 @@ func (s *Store) Token() string {
 	return s.token
 }
 
-// LoadAll loads all chains, and so marks their damage now. It returns the errors of those that cannot be read.
-func (s *Store) LoadAll() (err error) {
+// loadAll loads all chains, and so marks their damage now. It returns the errors of those that cannot be read.
+func (s *Store) loadAll() (err error) {
+	if s.allLoaded.Load() {
+		return nil
+	}
 	for _, id := range s.IDs() {
 		ch, loadErr := s.lock(id)
 		if ch != nil {
@@ -92,6 +98,7 @@ func (s *Store) LoadAll() (err error) {
 		}
 		err = errors.Join(err, loadErr)
 	}
+	s.allLoaded.Store(err == nil)
 	return err
 }
 
