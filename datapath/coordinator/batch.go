@@ -298,6 +298,9 @@ func (im *image) overlay(allocated, failed, own []layout.Extent) error {
 	}
 	im.layout = l
 	im.forgetting.recordWithheld(failed)
+	for _, e := range own {
+		im.recordDescribed(e.Range())
+	}
 	im.accountLayout()
 	if own = im.saver.Load().Restrict(own); im.c.withheld.Load() {
 		own = withoutBlocks(own)

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"time"
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -15,11 +16,14 @@ import (
 //     grants do, for example while the image is being cloned. Without the recall, a fill could then replace a block
 //     that a local holder is overwriting.
 //   - FailedIsNotForgotten: a forgotten range is durable, so other nodes may read it. The range of a failed write may
-//     not be. A region that has had such a range never counts as forgotten.
+//     not be. A region with such a range does not count as forgotten, and is described only after a commit.
 
 const (
 	forgetWindows    = 256 // of an image
 	minWindowExtents = 3   // forgetting fewer would free nothing
+
+	maxDescribedUnmap = 16 << 20
+	lookupExtents     = 64 // that layoutAt reads
 )
 
 // layoutForgetting is what an image knows of the forgotten parts of its layout. image.mu guards it.
@@ -27,10 +31,12 @@ type layoutForgetting struct {
 	allowed   bool        // the image is published, so nobody reads its layout without mu
 	begun     bool        // a window has been forgotten
 	next      int64       // index of the window that is examined next
-	uncertain spareRanges // regions in which something was Withheld for another reason
+	uncertain spareRanges // regions in which something is Withheld for another reason
+
+	late recentRegions // whose description has just made a write late
 }
 
-// recordWithheld notes the extents that enter the layout as Withheld.
+// recordWithheld notes those of the extents that have entered the layout as Withheld.
 func (f *layoutForgetting) recordWithheld(extents []layout.Extent) {
 	for _, e := range extents {
 		if e.State == layout.Withheld {
@@ -39,11 +45,21 @@ func (f *layoutForgetting) recordWithheld(extents []layout.Extent) {
 	}
 }
 
+// recordDescribed follows a change of r in the layout. It ends the uncertainty of r's regions if none of them has anything
+// Withheld. The caller holds mu.
+func (im *image) recordDescribed(r layout.Range) {
+	r = protocol.Regions(r)
+	if f := &im.forgetting; f.uncertain.overlaps(r) && im.layout.Is(r, isDescribed) {
+		f.uncertain.remove(r)
+	}
+}
+
 // allowForgetting is called once the image has been opened.
 func (im *image) allowForgetting() {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	im.forgetting.allowed = true
+	im.forgetting.late.recent = map[int64]time.Time{}
 	im.accountLayout()
 }
 
@@ -83,55 +99,90 @@ func (im *image) withheldIsForgotten(r layout.Range) bool {
 
 // canDescribe reports whether describeForgotten has work in r. The caller holds mu.
 func (im *image) canDescribe(r layout.Range) bool {
-	return im.withheldIsForgotten(protocol.Regions(r)) && !im.layout.Is(r, func(s layout.State) bool { return !isWithheld(s) })
+	f := &im.forgetting
+	return f.begun && !im.layout.Is(r, isDescribed) && !im.load.left.overlaps(protocol.Regions(r)) &&
+		f.late.settled(protocol.Regions(r).Off, time.Now())
 }
+
+func isDescribed(s layout.State) bool { return s != layout.Withheld }
 
 // describeForgotten reads the extents of r's regions again before a write, which could otherwise neither overwrite in place
-// nor fill its unit. They may be forgotten again at once. The caller holds no range of the image.
-func (im *image) describeForgotten(ctx context.Context, r layout.Range) error {
-	due := func() bool {
-		im.mu.Lock()
-		defer im.mu.Unlock()
-		return im.canDescribe(r)
-	}
-	if !due() {
+// nor fill its unit. They may be forgotten again at once. If that work makes the write late, its next try goes without.
+// The caller holds no range of the image.
+func (im *image) describeForgotten(ctx context.Context, wait changeWait, r layout.Range) error {
+	im.mu.Lock()
+	due := im.canDescribe(r)
+	im.mu.Unlock()
+	if !due {
 		return nil
 	}
-	return im.change(ctx, protocol.Regions(r), func() (mappingEffect, error) {
-		if !due() { // a write may have failed meanwhile
-			return effectNone, nil
+	r = protocol.Regions(r)
+	err := im.change(ctx, r, func() (mappingEffect, error) {
+		im.mu.Lock()
+		defer im.mu.Unlock()
+		if im.withheldIsForgotten(r) {
+			return effectCommitted, nil
 		}
-		return effectCommitted, nil
+		return effectRemapped, nil
 	})
+	if wait.over() {
+		im.mu.Lock()
+		defer im.mu.Unlock()
+		im.forgetting.late.recordAllocation(r, time.Now())
+	}
+	return err
 }
 
-// layoutAt returns a layout that describes off and what follows it, even if the image's own layout has forgotten that.
+// describeForUnmap is describeForgotten for an unmap, which would take forgotten holes for data. Of a long range it
+// describes only the ends, where the unmap might write zeroes.
+func (im *image) describeForUnmap(ctx context.Context, wait changeWait, r layout.Range) error {
+	if r.Len <= maxDescribedUnmap {
+		return im.describeForgotten(ctx, wait, r)
+	}
+	if err := im.describeForgotten(ctx, wait, layout.Range{Off: r.Off, Len: 1}); err != nil {
+		return err
+	}
+	return im.describeForgotten(ctx, wait, layout.Range{Off: r.End() - 1, Len: 1})
+}
+
+// layoutAt returns a layout that describes off and a few more extents, even if the image's own layout has forgotten them.
+// It serves only to tell holes from data.
 func (im *image) layoutAt(ctx context.Context, off int64) (l *layout.Layout, err error) {
-	at := protocol.Regions(layout.Range{Off: off, Len: 1})
 	im.mu.Lock()
 	l = im.layout
-	forgotten := im.canDescribe(at)
+	window := layout.Range{Off: off / layout.Sector * layout.Sector, Len: sharingWindow}.Intersect(layout.Range{Len: l.Size()})
+	if !im.withheldIsForgotten(window) {
+		window = window.Intersect(protocol.Regions(layout.Range{Off: off, Len: 1}))
+	}
+	forgotten := im.withheldIsForgotten(window) && l.Is(layout.Range{Off: off, Len: 1}, isWithheld)
 	im.mu.Unlock()
 	if !forgotten {
 		return l, nil
 	}
-	window := layout.Range{Off: at.Off, Len: sharingWindow}.Intersect(layout.Range{Len: l.Size()})
-	err = im.freezeMapping(ctx, window, func() error {
-		im.mu.Lock()
-		l = im.layout
-		if !im.withheldIsForgotten(window) {
-			window = window.Intersect(at)
-		}
-		forgotten = im.withheldIsForgotten(window)
-		im.mu.Unlock()
-		if !forgotten {
-			return nil
-		}
-		extents, front, err := filesystem.FirstExtents(im.file, window, maxFrozenExtents)
+	err = im.withShared(ctx, window, func() error {
+		extents, front, err := filesystem.FirstExtents(im.file, window, lookupExtents)
 		if err == nil {
 			l, err = l.Replace(front, extents)
 		}
 		return filesystem.AsReadError(err)
 	})
 	return l, err
+}
+
+// hasOnlyForgotten reports whether the layout withholds something, and has only forgotten it.
+func (im *image) hasOnlyForgotten() bool {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return im.withheldIsForgotten(protocol.Everywhere) && im.layout.Bytes(layout.Withheld) > 0
+}
+
+// readWholeLayout returns what the layout would be without forgetting. The caller has frozen all of the image.
+func (im *image) readWholeLayout() (*layout.Layout, error) {
+	extents, size, err := im.readMapping(protocol.Everywhere, effectNone)
+	if err != nil {
+		return nil, err
+	}
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return layout.New(layout.Sectors(size), im.fork.spare.restrict(extents))
 }

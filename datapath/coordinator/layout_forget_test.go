@@ -83,11 +83,12 @@ func TestForgottenLayoutKeepsAFailedWriteWithheld(t *testing.T) {
 	failed := layout.Range{Off: protocol.Region + 4096, Len: 4096}
 	v.RecordFailedWrite(a.call, failed)
 	v.ForgetLayout(a.call, layout.Range{Len: 2 * mib})
-	a.write(t, pattern(4096, 2), failed.End())
-	l, err := v.Layout(a.call)
-	must(t, err)
-	withheld := func(s layout.State) bool { return s == layout.Withheld }
-	if granted := a.granted(t, failed.End()); !l.Is(failed, withheld) || !granted.Is(failed, withheld) {
-		t.Errorf("the layout has %v, and the holder %v", l.Extents(), granted.Extents())
+	if granted := a.granted(t, 0); granted.Bytes(layout.Withheld) != mib {
+		t.Error("the holder has", granted.Extents())
+	}
+	a.write(t, pattern(4096, 2), failed.End()) // commits, and describes the region
+	v.ForgetLayout(a.call, layout.Range{Len: 2 * mib})
+	if granted := a.grantedAll(t); granted.Bytes(layout.Withheld) != 0 {
+		t.Error("after a commit the holder has", granted.Extents())
 	}
 }

@@ -234,11 +234,18 @@ func (im *image) dropReflinkFlag() error {
 // frozen all of the image.
 func (im *image) clearReflinkFlag() (bool, error) {
 	l := im.currentLayout()
-	if !canClearReflinkFlag(l) {
+	forgotten := im.hasOnlyForgotten() && l.Bytes(layout.Shared) == 0
+	if !forgotten && !canClearReflinkFlag(l) {
 		return false, nil
 	}
 	if n, err := filesystem.MappedExtents(im.file); err != nil || n > maxFlagExtents {
 		return im.c.fs.LacksReflinkFlag(im.file), err
+	}
+	if forgotten {
+		var err error
+		if l, err = im.readWholeLayout(); err != nil || !canClearReflinkFlag(l) {
+			return false, err
+		}
 	}
 	f, err := im.c.fs.Reopen(im.file, unix.O_RDWR)
 	if err != nil {

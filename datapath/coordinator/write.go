@@ -59,11 +59,15 @@ func (im *image) chooseMode(r layout.Range) writeMode {
 }
 
 func (im *image) write(ctx context.Context, r layout.Range, p []byte, fua, remote bool) error {
-	partial := (r.Off|r.Len)&(im.c.fs.BlockSize()-1) != 0
 	wait := waitOf(ctx).shortenedFor(remote)
-	if err := im.describeForgotten(ctx, r); err != nil {
+	if err := im.describeForgotten(ctx, wait, r); err != nil {
 		return err
 	}
+	return im.writeByMode(ctx, wait, r, p, fua, remote)
+}
+
+func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Range, p []byte, fua, remote bool) error {
+	partial := (r.Off|r.Len)&(im.c.fs.BlockSize()-1) != 0
 	for {
 		var mode writeMode
 		made := false
