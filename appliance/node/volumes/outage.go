@@ -17,8 +17,8 @@ type outageTiming struct {
 	// lossGrace exceeds the time by which two nodes differ in publishing a common loss: the interval of idle probes,
 	// and a poll.
 	lossGrace time.Duration
-	// returnGrace exceeds the time by which they differ in regaining the disk: an iSCSI login, and the 5 s between
-	// multipathd's checks.
+	// returnGrace exceeds the time by which they differ in regaining the disk, which is mostly that of an iSCSI login. A
+	// node does not wait for multipathd's next check, which could add 5 s.
 	returnGrace time.Duration
 	// stallGrace is how long a coordinator keeps the volume while only its own disk does not answer. It covers a
 	// multipath failover. A handover could not be quicker, since the unmount waits for the same I/O.
@@ -54,6 +54,7 @@ type outageVerdict struct {
 	unreachable bool // no node can use the disk at this moment
 	draining    bool // the disk works again, but the node must not publish its path yet
 	stopQueue   bool // multipath must fail the I/O that it queues for lack of a path
+	checkPaths  bool // this node tests its failed paths itself
 	failCalls   bool // calls must not wait for a coordinator, which is missing or has no disk
 	handOver    bool // a coordinator must give the volume up
 }
@@ -123,6 +124,7 @@ func (t *outageTracker) step(now time.Duration, f outageFacts) outageVerdict {
 		v.outage = volume.CoordinatorOutage
 	}
 	v.stopQueue = t.gaveUp || f.stopping || f.shortLeaseWait
+	v.checkPaths = t.paused && silent && !v.stopQueue
 	return v
 }
 

@@ -47,6 +47,8 @@ const (
 type outageMutant struct {
 	timing func(*outageTiming)
 	facts  func(*outageFacts)
+
+	leavesPathsAlone bool
 }
 
 // outageNode is a real outageTracker on a model of a disk path with multipath.
@@ -60,6 +62,7 @@ type outageNode struct {
 	pathless   bool          // its map has no path in between, so that it can fail what it queues
 	queues     bool          // else a map without a path fails I/O at once
 	lands      time.Duration // when the write that it had in flight reaches the disk; 0: it has none
+	nextCheck  time.Duration // how long multipathd would take to reinstate its path
 
 	published []simPublication
 }
@@ -109,6 +112,9 @@ func newOutageWorld(seed uint64, m outageMutant) *outageWorld {
 		if queues && n.lost < simNever {
 			n.lost += 6 * time.Second // the probe has to time out
 			n.lands = n.back + w.upTo(2*time.Second)
+		}
+		if w.scenario == scenarioPause {
+			n.nextCheck = w.upTo(5 * time.Second)
 		}
 		w.nodes = append(w.nodes, n)
 		w.seen.Nodes[n.name] = elections.Presence{Paths: map[string]bool{}}
@@ -161,12 +167,25 @@ func (w *outageWorld) step(n *outageNode) {
 		w.mutant.facts(&f)
 	}
 	n.verdict = n.tracker.step(w.now, f)
+	if w.now+outageInterval >= n.back { // its connection is about to return
+		if !n.verdict.checkPaths || w.mutant.leavesPathsAlone {
+			n.delayReturn(n.nextCheck)
+		}
+		n.nextCheck = 0
+	}
 	if n.verdict.stopQueue && n.pathless && disk != volume.DiskWorking {
 		n.queues, n.lands = false, 0
 	}
 	w.resumed = w.resumed || was.arrayDown() && !n.verdict.arrayDown()
 	if reaches := disk == volume.DiskWorking && !n.verdict.draining; reaches != n.published[len(n.published)-1].reaches {
 		n.published = append(n.published, simPublication{w.now + w.upTo(200*time.Millisecond), reaches})
+	}
+}
+
+func (n *outageNode) delayReturn(by time.Duration) {
+	n.back += by
+	if n.lands > 0 {
+		n.lands += by
 	}
 }
 
@@ -232,6 +251,7 @@ func TestOutageMutants(t *testing.T) {
 		want   error
 	}{
 		"no grace at the loss":     {timing(func(t *outageTiming) { t.lossGrace = 0 }), errUnmounted},
+		"waiting for multipathd":   {outageMutant{leavesPathsAlone: true}, errUnmounted},
 		"endless grace":            {timing(func(t *outageTiming) { t.lossGrace = simNever }), errSlowFailover},
 		"no grace at the return":   {timing(func(t *outageTiming) { t.returnGrace = t.lossGrace }), errUnmounted},
 		"a stall counts as a loss": {timing(func(t *outageTiming) { t.stallGrace = t.lossGrace }), errUnmounted},

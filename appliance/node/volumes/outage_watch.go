@@ -66,6 +66,10 @@ func (w *outageWatcher) step(ctx context.Context) {
 	// First, so that no queued write follows one that is resumed. A node without a session must end its I/O.
 	if now.stopQueue || disk != volume.DiskWorking && status.Reason&volume.LeaseLost != 0 {
 		w.stopQueueing(ctx)
+	} else if now.checkPaths {
+		device.ReinstatePaths(ctx, *w.devicePath.Load(), func(name string) {
+			w.recordEvent(ctx, "the path "+name+" works again, and was reinstated")
+		})
 	}
 	if now.failCalls && !io.GoingOffline() { // before the pause ends, which would send them
 		io.GoOffline()

@@ -1,11 +1,14 @@
 package san
 
 import (
+	"errors"
 	"fmt"
+	"os"
 	"os"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
@@ -81,6 +84,35 @@ func TestCountMapPaths(t *testing.T) {
 	s.awaitPaths(n, n, api.DiskPaths{Working: 1, Total: 1}, "")
 	s.wantPathChecks(n)
 	s.must(n.Stop())
+}
+
+// A map without paths gets back a path that works, but not a path that leads to another LUN.
+func TestReinstatePaths(t *testing.T) {
+	s := newSite(t)
+	lun := s.newLUN(nextID())
+	a, b := s.newPath(lun), s.newPath(lun)
+	m := s.newMultipath("1 queue_if_no_path", a, b)
+	for _, p := range m.paths {
+		s.sh("dmsetup message " + m.name + " 0 fail_path " + p.dev)
+	}
+	b.setState("offline")
+	s.must(errors.Join(os.Remove(a.link), os.Symlink(string(s.newLUN(nextID())), a.link)))
+	reinstated := make(chan string, 16)
+	check := func() { device.ReinstatePaths(s.ctx, m.dev, func(name string) { reinstated <- name }) }
+	for range 6 { // three checks of a
+		check()
+		time.Sleep(500 * time.Millisecond)
+	}
+	if len(reinstated) > 0 {
+		t.Fatal("reinstated:", <-reinstated)
+	}
+
+	b.setState("running")
+	check()
+	s.sh("dd status=none iflag=direct count=1 bs=4096 of=/dev/null if=" + m.dev)
+	if name := <-reinstated; "/dev/"+name != b.dev || device.CountPaths(m.dev).Working != 1 {
+		t.Errorf("reinstated: %s; the map has %+v", name, device.CountPaths(m.dev))
+	}
 }
 
 // TestCountNVMePaths needs native multipath, which the other tests turn off when they load the driver. So its file
