@@ -118,6 +118,16 @@ func (mgr *Manager) MountedByAnother(incarnation uint64) error {
 	return nil
 }
 
+// Mounts returns how many volumes this node may have mounted.
+func (mgr *Manager) Mounts() (n int) {
+	for _, v := range mgr.volumes.All() {
+		if v.MountedBy.Load() != 0 {
+			n++
+		}
+	}
+	return n
+}
+
 // AllDetached reports whether this node has neither an attachment nor a mount left.
 func (mgr *Manager) AllDetached() bool {
 	for _, v := range mgr.volumes.All() {

@@ -3,6 +3,7 @@ package lease
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/cluster/elections"
@@ -14,6 +15,8 @@ import (
 type ioDeadline struct {
 	m    *Membership
 	wake chan struct{}
+
+	mounts atomic.Int64 // see countMounts
 
 	mu sync.Mutex // guards what follows
 	deadlineState
@@ -65,11 +68,15 @@ func (d *ioDeadline) run(ctx context.Context) {
 }
 
 // margin returns how long before the deadline direct I/O stops. That is enough for I/O in flight to
-// complete, and less than a session has left during a leader election of the database.
-func (d *ioDeadline) margin() time.Duration { return d.m.TTL / 8 }
+// complete, and less than a session has left during a leader election of the database. The guard also kills a node that has
+// not unmounted all volumes by the deadline, so a node with more than two volumes stops earlier.
+func (d *ioDeadline) margin() time.Duration {
+	return d.m.TTL / 16 * time.Duration(min(max(d.mounts.Load(), 2), 4))
+}
 
 // step stops or resumes I/O as the deadline requires, and returns the delay until the next step.
 func (d *ioDeadline) step(ctx context.Context) time.Duration {
+	d.countMounts()
 	s := d.beginStep(elections.Boottime)
 	switch {
 	case s.stop:
@@ -91,6 +98,17 @@ func (d *ioDeadline) step(ctx context.Context) time.Duration {
 		return 0 // resuming took time, which s.wait does not know of
 	}
 	return s.wait
+}
+
+// countMounts updates the margin. The count stays while I/O is stopped: the unmounts would otherwise shrink the margin, and
+// let I/O resume without a renewal.
+func (d *ioDeadline) countMounts() {
+	mounts := d.m.mgr.failover.Mounts()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.stopped {
+		d.mounts.Store(int64(mounts))
+	}
 }
 
 // beginStep chooses the next step, and records it as taken.

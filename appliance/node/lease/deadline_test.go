@@ -33,11 +33,42 @@ func TestLostSessionStopsIO(t *testing.T) {
 	m.tasks.Wait()
 }
 
+// mountedVolumes is the Failover of a node that unmounts its volumes when I/O stops.
+type mountedVolumes struct {
+	noVolumes
+	mounts int
+}
+
+func (v *mountedVolumes) Mounts() int { return v.mounts }
+
+func (v *mountedVolumes) StopIO(context.Context, time.Duration) bool {
+	v.mounts = 0
+	return true
+}
+
+func TestNodeWithManyMountsStopsEarlier(t *testing.T) {
+	for mounts, want := range map[int]bool{0: false, 2: false, 4: true, 64: true} {
+		m := &Membership{mgr: withoutVolumes(), TTL: time.Hour}
+		m.mgr.failover = &mountedVolumes{mounts: mounts}
+		m.unguarded.Store(true)
+		d := newIODeadline(m)
+		d.renewed(elections.Boottime() + int64(m.TTL/5))
+		for step := range 2 { // the unmounts must not let I/O resume
+			if d.step(t.Context()); d.stopped != want {
+				t.Errorf("%d mounts, step %d: I/O is stopped: %t", mounts, step, d.stopped)
+			}
+		}
+		m.tasks.Wait()
+	}
+}
+
 // noVolumes is the Failover and Exports of a node without volumes.
 type noVolumes struct {
 	Failover
 	Exports
 }
+
+func (noVolumes) Mounts() int { return 0 }
 
 func (noVolumes) StopIO(context.Context, time.Duration) bool { return true }
 func (noVolumes) UpdateAccessStates()                        {}

@@ -3,6 +3,7 @@ package lease
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"strconv"
 	"time"
@@ -57,7 +58,12 @@ func (mgr *Manager) Suspect(node string, incarnation uint64) {
 	if m.View().Nodes[node].Stopping { // an election of another leader would drop its record too
 		return
 	}
+	suspect := fmt.Sprint(node, " ", incarnation)
+	if _, running := m.suspects.LoadOrStore(suspect, true); running { // each volume and each refused connection reports it
+		return
+	}
 	m.Go(func() {
+		defer m.suspects.Delete(suspect)
 		ctx, cancel := context.WithTimeout(context.Background(), operation.RecordTimeout)
 		defer cancel()
 		m.replaceLeader(ctx, node)

@@ -41,6 +41,7 @@ type Failover interface {
 	MayAttach(volumeID string, node protocol.NodeID, incarnation uint64) error
 	MayQueueIO() bool
 	MountedByAnother(incarnation uint64) error
+	Mounts() int
 	OpenNBDExport(ctx context.Context, name string, peer nbd.Peer) (nbd.Export, error)
 	RegisterWithGuard(g *guard.Guard) error
 	ResumeIO(ctx context.Context)

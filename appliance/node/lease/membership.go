@@ -43,6 +43,7 @@ type Membership struct {
 	nbdServer          *nbd.Server
 
 	isolated atomic.Bool // see watchIsolation
+	suspects sync.Map    // the incarnations whose eviction is under way
 	leaderMu sync.Mutex  // held while the leader of the database is replaced
 
 	view     atomic.Pointer[elections.View]
