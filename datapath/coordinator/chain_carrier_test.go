@@ -5,7 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/device/loopdev"
@@ -15,51 +14,48 @@ import (
 	"lunar/internal/eventually"
 )
 
-// crowdedLane refuses every other post, as a lane does whose mailbox is full.
+// crowdedLane refuses the first post after beforeRefusal, as a lane does whose mailbox is full.
 type crowdedLane struct {
 	*uring.Ring
-	posts atomic.Int64
+	beforeRefusal func()
+	refused       atomic.Bool
 }
 
 func (l *crowdedLane) Post(fn func()) error {
-	if l.posts.Add(1)%2 == 0 {
-		time.Sleep(time.Millisecond) // so that a save can end meanwhile, and rely on this post
+	if l.refused.CompareAndSwap(false, true) {
+		l.beforeRefusal()
 		return uring.ErrQueueFull
 	}
 	return l.Ring.Post(fn)
 }
 
-// A first write waits for its save outside of Start. If the lane then refuses it, it must not be returned by another call
-// of Start, whose caller does not know it.
-func TestChainReturnsEachRefusedWriteOnce(t *testing.T) {
-	const rounds = 128
+// A first write that has waited for its save may rely on the post of any call of Start. If the lane refuses that post, the
+// write must come back through the callback, since the caller of Start may not know it.
+func TestChainReportsARefusedFirstWrite(t *testing.T) {
+	t.Parallel()
 	engine := newEngine(t, uring.Options{Deadline: eventually.Limit})
+	lane := &crowdedLane{Ring: engine.Ring(0)}
 	v := &chainVolume{}
 	o := v.options(1)
 	o.Engine = engine
-	o.Lanes = []coordinator.Lane{&crowdedLane{Ring: engine.Ring(0)}}
-	o.SharedKernel = true
+	o.Lanes = []coordinator.Lane{lane}
+	o.SharedKernel = true // a grant would have the range to itself for a moment
 	v.volume = mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), o)
-	content := pattern((rounds+1)*savedUnit, 1)
-	a := v.filledImage(t, content)
+	a := v.filledImage(t, pattern(mib, 1))
 	v.takeSnapshot(t, "s", "a")
 
-	var ended atomic.Int64
-	k := v.Carrier(a.call, func(done []*protocol.Transfer) { ended.Add(int64(len(done))) })
-	for round := range int64(rounds) {
-		batch := []*protocol.Transfer{
-			writeTransfer(pattern(4096, 2), round*savedUnit),
-			{Buf: filesystem.AlignedBuffer(4096), Off: rounds * savedUnit},
-		}
-		for _, left := range k.Start(slices.Clone(batch)) {
-			if left.Write && left != batch[0] {
-				t.Fatalf("round %d has returned the write at offset %d", round, left.Off)
-			}
-			ended.Add(1)
-		}
+	reported := make(chan []*protocol.Transfer, 1)
+	k := v.Carrier(a.call, func(done []*protocol.Transfer) { reported <- slices.Clone(done) })
+	lane.beforeRefusal = func() { eventually.True(t, "the write is queued", func() bool { return k.Queued() == 2 }) }
+	write := writeTransfer(pattern(4096, 2), 0)
+	read := &protocol.Transfer{Buf: filesystem.AlignedBuffer(4096), Off: mib / 2}
+	if rest := k.Start([]*protocol.Transfer{write, read}); len(rest) != 1 || rest[0] != read {
+		t.Fatalf("Start has returned %d transfers", len(rest))
 	}
-	eventually.True(t, "all transfers have ended", func() bool { return ended.Load() == 2*rounds })
-	v.wantSnapshot(t, "s", content)
+	eventually.True(t, "the write is reported", func() bool { return len(reported) > 0 })
+	if done := <-reported; done[0] != write || write.Done {
+		t.Errorf("reported: %+v", done[0])
+	}
 }
 
 // A fill holds the allocation lock while it waits for a buffer. So a save must not hold a buffer while it waits for that

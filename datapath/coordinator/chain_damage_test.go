@@ -106,7 +106,7 @@ func TestDamagedChains(t *testing.T) {
 	}
 }
 
-// The administrator runs xfs_repair -L after a crash. Lunar has no record of that, and the log had the saved data.
+// The administrator runs xfs_repair -L, of which Lunar has no record. One stub loses its attributes.
 func TestChainAfterARepairByHand(t *testing.T) {
 	t.Parallel()
 	v := newChainVolume(t)
@@ -114,10 +114,10 @@ func TestChainAfterARepairByHand(t *testing.T) {
 	v.takeSnapshot(t, "old", "a")
 	a.write(t, pattern(4096, 2), 0)
 	v.takeSnapshot(t, "bare", "a")
-	v.inRoot(t, func(root string) error { return stripStub(root + "/.lunar/chained/bare/a") })
 	v.nextTerm(t)
 	v.attach(t, "a").write(t, pattern(mib, 3), 0)
-	mustSucceed(t, v.Shutdown())
+	mustSucceed(t, v.AwaitChainCleanup(ctx))
+	v.inRoot(t, func(root string) error { return stripStub(root + "/.lunar/chained/bare/a") })
 	v.nextTerm(t, func(o *coordinator.Options) {
 		o.Members = []protocol.NodeID{"n9"} // until it says hello, no chain is loaded in the background
 		mustSucceed(t, v.dev.WaitUnused(ctx))

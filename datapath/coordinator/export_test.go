@@ -84,6 +84,13 @@ func (c *Coordinator) WithAllocationsHeld(fn func()) {
 	})
 }
 
+// Queued returns how many transfers wait for the lane.
+func (k *Carrier) Queued() int {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return len(k.queue)
+}
+
 // LentBuffers returns how many fill buffers are in use.
 func (c *Coordinator) LentBuffers() int { return len(c.fillBuffers.lent) }
 
