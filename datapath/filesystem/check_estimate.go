@@ -2,7 +2,11 @@ package filesystem
 
 import (
 	"context"
+	"fmt"
+	"os"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // CheckEstimate predicts how long Check takes.
@@ -10,6 +14,7 @@ type CheckEstimate struct {
 	Duration    time.Duration
 	Extents     int64 // of all files, including snapshots
 	ReadLatency time.Duration
+	ExtentTime  time.Duration // processor time for each extent
 }
 
 // The cost model of xfs_repair -n. The suite `size` compares it with a real check.
@@ -18,6 +23,7 @@ const (
 	mapBytesPerExtent = 20
 
 	checkTimePerExtent = 3 * time.Microsecond // processor time, measured with 8 million scattered extents
+	extentsPerFault    = 7                    // xfs_repair takes a page fault for that many, which is costly under emulation
 	checkFixedReads    = 100                  // the superblocks, and the search for the end of the log
 	checkGroupsAtOnce  = 32                   // threads that read the trees of allocation groups
 	maxCheckEstimate   = 1000 * time.Hour
@@ -63,9 +69,33 @@ func (m *Mount) EstimateCheck(ctx context.Context) (e CheckEstimate, err error) 
 	if e.ReadLatency, err = s.readLatency(ctx); err != nil {
 		return e, err
 	}
+	fault, err := pageFaultTime()
+	if err != nil {
+		return e, err
+	}
+	e.ExtentTime = checkTimePerExtent + fault/extentsPerFault
 	e.Duration = times(checkFixedReads+chunks+treeReads+s.mapBlocks(e.Extents), e.ReadLatency) +
-		times(e.Extents, checkTimePerExtent)
+		times(e.Extents, e.ExtentTime)
 	return e, nil
+}
+
+// pageFaultTime returns how long this machine typically takes to give a process a new page.
+func pageFaultTime() (time.Duration, error) {
+	const rounds, pages = 9, 32 // too few for a huge page
+	var samples []time.Duration
+	for range rounds {
+		memory, err := unix.Mmap(-1, 0, pages*os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+		if err != nil {
+			return 0, fmt.Errorf("time a page fault: %w", err)
+		}
+		began := time.Now()
+		for page := range pages {
+			memory[page*os.Getpagesize()] = 1
+		}
+		samples = append(samples, time.Since(began)/pages)
+		_ = unix.Munmap(memory)
+	}
+	return median(samples), nil
 }
 
 // groupTreeReads returns how many reads in a row xfs_repair needs for the trees of all allocation groups.

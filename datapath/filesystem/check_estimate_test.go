@@ -125,7 +125,7 @@ func TestEstimateCountsExtentsWithoutReadingMaps(t *testing.T) {
 	_, err = Check(t.Context(), v.dev, func(string) {})
 	check(t, err)
 	actual := v.reads() - before
-	predicted := int64((e.Duration - times(e.Extents, checkTimePerExtent)) / e.ReadLatency)
+	predicted := int64((e.Duration - times(e.Extents, e.ExtentTime)) / e.ReadLatency)
 	t.Logf("%+v: %d reads predicted, %d made", e, predicted, actual)
 	if predicted < actual/2 || predicted > 2*actual {
 		t.Errorf("%d reads were predicted, and the check made %d", predicted, actual)
