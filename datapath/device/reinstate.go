@@ -3,7 +3,6 @@ package device
 import (
 	"context"
 	"errors"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -28,7 +27,8 @@ func ReinstatePaths(ctx context.Context, path string, done func(name string)) {
 
 func reinstatePathsAt(ctx context.Context, sys string, done func(name string)) {
 	below, _ := filepath.Glob(sys + "/slaves/*")
-	if !strings.HasPrefix(readAttr(sys, "dm/uuid"), mapPrefix) {
+	wwid := strings.TrimSpace(readAttr(sys, "dm/uuid"))
+	if !strings.HasPrefix(wwid, mapPrefix) {
 		for _, b := range below {
 			reinstatePathsAt(ctx, b, done)
 		}
@@ -45,7 +45,7 @@ func reinstatePathsAt(ctx context.Context, sys string, done func(name string)) {
 		}
 		go func() {
 			defer time.AfterFunc(recheckDelay, func() { checkedPaths.Delete(number) })
-			if checkPathAt(ctx, b) != nil || ctx.Err() != nil {
+			if checkPathAt(ctx, b, wwid) != nil || ctx.Err() != nil {
 				return
 			}
 			if _, err := mapperIoctl(mapNumber, dmTargetMessage, 0, "reinstate_path "+number); err == nil {
@@ -55,28 +55,26 @@ func reinstatePathsAt(ctx context.Context, sys string, done func(name string)) {
 	}
 }
 
-// checkPathAt returns nil if a SCSI path leads to the LUN that the kernel found there, and can read it. An array may return
-// with other LUN numbers, and a standby controller answers no read.
-func checkPathAt(ctx context.Context, sys string) error {
+// checkPathAt returns nil if a SCSI path can read, which a standby controller cannot, and leads to the LUN of that identity.
+// An array may return with other LUN numbers, also while the read waits.
+func checkPathAt(ctx context.Context, sys, wwid string) error {
 	const inquiry, vitalData, identification, read10, pageSize = 0x12, 1, 0x83, 0x28, 1024
-	known, pageErr := os.ReadFile(sys + "/device/vpd_pg83")
 	block, err := strconv.ParseUint(strings.TrimSpace(readAttr(sys, "queue/logical_block_size")), 10, 16)
-	if err := errors.Join(pageErr, err); err != nil {
+	if err != nil {
 		return err
 	}
-	p, err := openReservationPath("/dev/"+filepath.Base(sys), DefaultReservationTimeout)
+	p, err := openReservationPath("/dev/"+filepath.Base(sys), defaultTimeout) // a timeout starts the kernel's error recovery
 	if err != nil {
 		return err
 	}
 	defer func() { _ = p.close() }()
-	page := make([]byte, pageSize)
-	n, err := p.send(ctx, []byte{inquiry, vitalData, identification, pageSize >> 8, 0, 0}, page, false)
-	if err != nil {
+	if _, err := p.send(ctx, []byte{read10, 8: 1, 9: 0}, make([]byte, block), false); err != nil {
 		return err
 	}
-	if ids := wwidsOfPage83(page[:n]); len(ids) == 0 || !slices.Equal(ids, wwidsOfPage83(known)) {
+	page := make([]byte, pageSize)
+	n, err := p.send(ctx, []byte{inquiry, vitalData, identification, pageSize >> 8, 0, 0}, page, false)
+	if err == nil && !slices.Contains(wwidsOfPage83(page[:n]), pathWWID(wwid)) {
 		return errors.New("the path leads to another LUN")
 	}
-	_, err = p.send(ctx, []byte{read10, 8: 1, 9: 0}, make([]byte, block), false)
 	return err
 }

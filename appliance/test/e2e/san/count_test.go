@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os"
 	"slices"
 	"strings"
 	"testing"
