@@ -69,7 +69,8 @@ func (d *ioDeadline) run(ctx context.Context) {
 
 // margin returns how long before the deadline direct I/O stops. That is enough for I/O in flight to
 // complete, and less than a session has left during a leader election of the database. The guard also kills a node that has
-// not unmounted all volumes by the deadline, so a node with more than two volumes stops earlier.
+// not unmounted all volumes by the deadline, so a node that is cut off, and cannot wait for an election, stops earlier if it has
+// more than two volumes.
 func (d *ioDeadline) margin() time.Duration {
 	return d.m.TTL / 16 * time.Duration(min(max(d.mounts.Load(), 2), 4))
 }
@@ -103,7 +104,10 @@ func (d *ioDeadline) step(ctx context.Context) time.Duration {
 // countMounts updates the margin. The count stays while I/O is stopped: the unmounts would otherwise shrink the margin, and
 // let I/O resume without a renewal.
 func (d *ioDeadline) countMounts() {
-	mounts := d.m.mgr.failover.Mounts()
+	mounts := 0
+	if d.m.isolated.Load() {
+		mounts = d.m.mgr.failover.Mounts()
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.stopped {

@@ -46,16 +46,20 @@ func (v *mountedVolumes) StopIO(context.Context, time.Duration) bool {
 	return true
 }
 
-func TestNodeWithManyMountsStopsEarlier(t *testing.T) {
-	for mounts, want := range map[int]bool{0: false, 2: false, 4: true, 64: true} {
+func TestIsolatedNodeWithManyMountsStopsEarlier(t *testing.T) {
+	for _, c := range []struct {
+		mounts         int
+		isolated, want bool
+	}{{0, true, false}, {2, true, false}, {4, true, true}, {64, true, true}, {64, false, false}} {
 		m := &Membership{mgr: withoutVolumes(), TTL: time.Hour}
-		m.mgr.failover = &mountedVolumes{mounts: mounts}
+		m.mgr.failover = &mountedVolumes{mounts: c.mounts}
+		m.isolated.Store(c.isolated)
 		m.unguarded.Store(true)
 		d := newIODeadline(m)
 		d.renewed(elections.Boottime() + int64(m.TTL/5))
 		for step := range 2 { // the unmounts must not let I/O resume
-			if d.step(t.Context()); d.stopped != want {
-				t.Errorf("%d mounts, step %d: I/O is stopped: %t", mounts, step, d.stopped)
+			if d.step(t.Context()); d.stopped != c.want {
+				t.Errorf("%+v, step %d: I/O is stopped: %t", c, step, d.stopped)
 			}
 		}
 		m.tasks.Wait()
@@ -67,8 +71,6 @@ type noVolumes struct {
 	Failover
 	Exports
 }
-
-func (noVolumes) Mounts() int { return 0 }
 
 func (noVolumes) StopIO(context.Context, time.Duration) bool { return true }
 func (noVolumes) UpdateAccessStates()                        {}
