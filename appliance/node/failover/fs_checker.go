@@ -63,17 +63,36 @@ func (c *fsChecker) check(
 		return err
 	}
 	req.Result.Damaged, req.Result.Findings, req.Result.More = found.Damaged, found.Lines, found.More
-	if req.Request.CheckOnly || !found.Damaged && (dirty == nil || c.replayLog(ctx, att) == nil) { // the cause may have passed
+	if req.Request.CheckOnly {
 		return nil
 	}
-	if !found.Damaged && !req.Request.Force && c.v.Record().HasChains {
-		return api.Errorf(api.Refused, "volume %s does not mount, but the check has found no damage: %v", c.v.Name(), dirty).
-			WithHint("`lunarctl volume repair %s --force` repairs it even so, which damages its copy-before-write snapshots", c.v.Name())
+	if needed, err := c.needsRepair(ctx, att, req, dirty); !needed {
+		return err
 	}
 	if err := c.checkDuration(req, took); err != nil {
 		return err
 	}
 	return c.repair(ctx, att, t, req.Request.Force, req)
+}
+
+// needsRepair follows a check. dirty is the error of the mount before it, whose cause may have passed. A needless repair
+// would damage the copy-before-write snapshots.
+func (c *fsChecker) needsRepair(ctx context.Context, att *volumes.Attachment, req *RepairRequest, dirty error) (bool, error) {
+	damaged, name := req.Result.Damaged, c.v.Name()
+	if dirty == nil {
+		return damaged, nil
+	}
+	switch mounts := c.replayLog(ctx, att) == nil; {
+	case mounts && damaged:
+		return false, api.Errorf(api.Refused, "volume %s has mounted only after the check, which did not see its last changes", name).
+			WithHint("nothing was repaired; repeat the command")
+	case mounts:
+		return false, nil
+	case !damaged && !req.Request.Force && c.v.Record().HasChains:
+		return false, api.Errorf(api.Refused, "volume %s does not mount, but the check has found no damage: %v", name, dirty).
+			WithHint("`lunarctl volume repair %s --force` repairs it even so, which damages its copy-before-write snapshots", name)
+	}
+	return true, nil
 }
 
 // replayLog replays the log left by a coordinator that died or failed to mount. If it fails, the

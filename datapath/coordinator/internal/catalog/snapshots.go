@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"lunar/datapath/coordinator/internal/chain"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
 )
@@ -35,7 +36,7 @@ func NewSnapshotStore(fs *filesystem.Mount, isOpen func(protocol.ImageID) bool, 
 const (
 	SnapshotFolder = filesystem.HiddenFolder + "/snapshots" // NAME/PATH
 	// The same for snapshots with stubs of package chain, which nobody must take for their images' content.
-	chainedFolder = filesystem.HiddenFolder + "/chained"
+	chainedFolder = chain.StubFolder
 	// half made or half removed; emptied at each mount, but for unfinishedFolder
 	StagingFolder = filesystem.StagingFolder
 )

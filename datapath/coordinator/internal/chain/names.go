@@ -11,6 +11,9 @@ import (
 // Folder has a folder for each chain.
 const Folder = filesystem.HiddenFolder + "/chains"
 
+// StubFolder has the snapshots with stubs.
+const StubFolder = filesystem.HiddenFolder + "/chained"
+
 // Entries of a chain's folder.
 const (
 	baseName   = "base"

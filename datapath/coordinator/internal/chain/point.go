@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -108,14 +109,14 @@ func (p *Pending) Release() { p.point.unpin() }
 // IsStub reports whether a file of a snapshot stands for a point.
 //
 // A repair may have removed the attributes of a stub, which would pass for a file of zeroes until its chain is loaded and
-// marks it as damaged. So a file without blocks counts as plain only after all chains have been loaded.
+// marks it as damaged. So a file in StubFolder counts as plain only after all chains have been loaded.
 func (s *Store) IsStub(f *os.File) (bool, error) {
 	isStub, err := hasStubAttribute(f)
 	if isStub || err != nil {
 		return isStub, err
 	}
-	st, err := filesystem.DescribeAt(f, "", "")
-	if err == nil && st.Used == 0 {
+	name, err := os.Readlink(filesystem.ProcPath(f))
+	if err == nil && strings.Contains(name, "/"+StubFolder+"/") {
 		err = s.loadAll()
 	}
 	if err != nil {
