@@ -32,6 +32,7 @@ type seriesSnapshot struct {
 	number  int
 	started time.Time
 	paths   []string
+	damaged []string // those of paths whose copy cannot be read
 }
 
 func snapshotName(s *records.Schedule, started time.Time, number int) string {
@@ -69,8 +70,13 @@ func seriesOf(s *records.Schedule, all []protocol.Snapshot) snapshotSeries {
 		if one == nil {
 			one = parseSnapshotName(s, image.Name)
 		}
-		if one != nil {
-			own[image.Name], one.paths = one, append(one.paths, image.Path)
+		if one == nil {
+			continue
+		}
+		own[image.Name] = one
+		one.paths = append(one.paths, image.Path)
+		if image.Damaged != "" {
+			one.damaged = append(one.damaged, image.Path)
 		}
 	}
 	return slices.SortedFunc(maps.Values(own), func(a, b *seriesSnapshot) int {
@@ -93,7 +99,8 @@ func (series snapshotSeries) missing(s *records.Schedule, paths []string) (take 
 	}
 	for part := range slices.Chunk(paths, protocol.MaxSnapshotImages) {
 		number++
-		take = append(take, &seriesSnapshot{snapshotName(s, started, number), number, started, part})
+		name := snapshotName(s, started, number)
+		take = append(take, &seriesSnapshot{name: name, number: number, started: started, paths: part})
 	}
 	return take
 }
@@ -101,33 +108,63 @@ func (series snapshotSeries) missing(s *records.Schedule, paths []string) (take 
 // expiredCopy names one image of a snapshot, or with an empty path all of it.
 type expiredCopy struct{ snapshot, path string }
 
-// expired returns what the policy does not keep. The newest copy of each image stays regardless,
-// since it is all that is left of an image that was deleted; lastCopies counts those. So do all copies of
+// keptBy reports for each snapshot whether the policy keeps its run. The runs that include one of the ignored snapshots
+// do not count, and are not kept.
+func (series snapshotSeries) keptBy(policy retention.Policy, zone *time.Location, ignored []int) []bool {
+	var runs []time.Time
+	var members [][]int // the snapshots of each run
+	for first, end := 0, 0; first < len(series); first = end {
+		var run []int
+		for ; end < len(series) && series[end].started.Equal(series[first].started); end++ {
+			run = append(run, end)
+		}
+		if !slices.ContainsFunc(run, func(i int) bool { return slices.Contains(ignored, i) }) {
+			runs = append(runs, series[first].started)
+			members = append(members, run)
+		}
+	}
+	kept := make([]bool, len(series))
+	for run, keep := range policy.Keep(runs, zone) {
+		for _, i := range members[run] {
+			kept[i] = keep
+		}
+	}
+	return kept
+}
+
+// expired returns what the policy does not keep. A damaged copy expires with its run, but takes no good copy's place:
+// the policy is applied once more to each such image, without those runs. The newest good copy of each image stays
+// regardless, since it is all that is left of an image that was deleted; lastCopies counts those. So do all copies of
 // the spared paths.
 func (series snapshotSeries) expired(
 	policy retention.Policy, zone *time.Location, spared ...string,
 ) (out []expiredCopy, lastCopies int) {
-	var runs []time.Time
-	runOf, newest := make([]int, len(series)), map[string]int{}
+	newest := map[string]*seriesSnapshot{}
+	damagedIn := map[string][]int{}
 	for i, one := range series {
-		if i == 0 || !one.started.Equal(series[i-1].started) {
-			runs = append(runs, one.started)
+		for _, p := range without(one.paths, one.damaged) {
+			newest[p] = one
 		}
-		runOf[i] = len(runs) - 1
-		for _, p := range one.paths {
-			newest[p] = i
+		for _, p := range one.damaged {
+			damagedIn[p] = append(damagedIn[p], i)
 		}
 	}
-	keep := policy.Keep(runs, zone)
+	keep := series.keptBy(policy, zone, nil)
+	keepInstead := map[string][]bool{}
+	for p, ignored := range damagedIn {
+		keepInstead[p] = series.keptBy(policy, zone, ignored)
+	}
 	isSpared := func(p string) bool {
 		return slices.ContainsFunc(spared, func(at string) bool { return images.IsWithin(p, at) })
 	}
 	for i, one := range series {
-		if keep[runOf[i]] {
+		if keep[i] {
 			continue
 		}
-		due := slices.DeleteFunc(slices.Clone(one.paths), isSpared)
-		replaced := slices.DeleteFunc(slices.Clone(due), func(p string) bool { return newest[p] == i })
+		due := slices.DeleteFunc(slices.Clone(one.paths), func(p string) bool {
+			return isSpared(p) || keepInstead[p] != nil && keepInstead[p][i]
+		})
+		replaced := slices.DeleteFunc(slices.Clone(due), func(p string) bool { return newest[p] == one })
 		lastCopies += len(due) - len(replaced)
 		if len(replaced) == len(one.paths) {
 			replaced = []string{""}

@@ -47,6 +47,46 @@ func TestRunOfSeveralSnapshots(t *testing.T) {
 	}
 }
 
+func TestDamagedCopiesDoNotCount(t *testing.T) {
+	// Each word is a run, the oldest first. Its letters are its images, and capitals are damaged.
+	for _, c := range []struct{ runs, left string }{
+		{"ab ab ab ab", "- - ab ab"},
+		{"ab ab ab AB ab", "- - ab AB ab"},
+		{"ab ab ab Ab Ab", "- a a Ab Ab"},
+		{"ab ab AB AB ab", "- ab - AB ab"},
+		{"ab ab AB ab ab", "- - - ab ab"},
+		{"ab ab Ab b b", "- a - b b"}, // image a was deleted
+		{"Ab b b", "- b b"},
+	} {
+		s := &records.Schedule{ID: "1", Name: "s"}
+		runs := strings.Fields(c.runs)
+		runOf := map[string]int{}
+		var volume []protocol.Snapshot
+		for run, letters := range runs {
+			name := snapshotName(s, time.Unix(int64(run), 0), run+1)
+			runOf[name] = run
+			for letter := range strings.SplitSeq(letters, "") {
+				image := protocol.Snapshot{Name: name, Path: strings.ToLower(letter)}
+				if image.Path != letter {
+					image.Damaged = "the volume was repaired"
+				}
+				volume = append(volume, image)
+			}
+		}
+		expired, _ := seriesOf(s, volume).expired(retention.Policy{Last: 2}, time.UTC)
+		for _, one := range expired {
+			run := runOf[one.snapshot]
+			runs[run] = strings.NewReplacer(one.path, "", strings.ToUpper(one.path), "").Replace(runs[run])
+			if one.path == "" || runs[run] == "" {
+				runs[run] = "-"
+			}
+		}
+		if left := strings.Join(runs, " "); left != c.left {
+			t.Errorf("of %q, %q is left; want %q", c.runs, left, c.left)
+		}
+	}
+}
+
 func FuzzSnapshotName(f *testing.F) {
 	s := &records.Schedule{ID: "1", Name: strings.Repeat("n", 30)}
 	own := snapshotName(s, utc("2026-01-05T14:00"), 9999999)
