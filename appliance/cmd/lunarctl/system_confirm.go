@@ -41,7 +41,7 @@ func (c systemCommands) confirm(ctx context.Context, _ []string) error {
 		})
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return errors.Join(err, c.endTrial(context.WithoutCancel(ctx), s, missing))
+		return errors.Join(err, c.endTrial(context.WithoutCancel(ctx), s, before.Other().Version, missing))
 	}
 	if err != nil {
 		return systemError(err)
@@ -58,13 +58,17 @@ const electionTime = 30 * time.Second
 // endTrial restarts the machine after a trial has timed out. missing is nil if lunard has not become ready.
 //
 // A node that is ready may serve hosts, and the missing disk may be the array's fault. So it restarts only if it can be
-// spared. Otherwise systemd starts this command again, and the trial continues.
-func (c systemCommands) endTrial(ctx context.Context, s *slot.System, missing error) error {
+// spared, and if the version fallback can use its volumes. Otherwise systemd starts this command again, and the trial
+// continues.
+func (c systemCommands) endTrial(ctx context.Context, s *slot.System, fallback string, missing error) error {
 	if missing == nil {
 		_, _ = display.Fprintf(c.err, "lunarctl: this boot was a trial, and lunard was not ready within %v: the machine restarts\n", s.Timeout())
 		return systemctl(ctx, "reboot")
 	}
 	_, _ = display.Fprintf(c.err, "lunarctl: this image is on trial, and %v; `lunarctl system keep` accepts that\n", missing)
+	if err := c.localNode().CheckVersion(ctx, fallback); err != nil {
+		return fmt.Errorf("the trial continues: %w", err)
+	}
 	_, err := c.localNode().HandOver(ctx, false)
 	if api.CodeOf(err) == api.Unavailable {
 		time.Sleep(electionTime)
