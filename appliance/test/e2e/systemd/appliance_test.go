@@ -140,3 +140,22 @@ func TestPurge(t *testing.T) {
 		}
 	}
 }
+
+// TestDowngradeWarning runs the package's script as dpkg does. The test needs no machine.
+func TestDowngradeWarning(t *testing.T) {
+	for _, c := range []struct {
+		version, volumes string
+		warns            bool
+	}{
+		{"0.7~20261229.012713.g612151bb01", `[{"needsCopyBeforeWrite": true}]`, true},
+		{"0.7~20261229.012713.g612151bb01", `[{"name": "V"}]`, false},
+		{"0.8~20261230.012713.g929a534100", `[{"needsCopyBeforeWrite": true}]`, false},
+	} {
+		bin := t.TempDir()
+		labtest.Check(t, os.WriteFile(bin+"/lunarctl", []byte("#!/bin/sh\necho '"+c.volumes+"'\n"), 0o700))
+		out, err := execute("sh", "-c", "PATH="+bin+":$PATH sh ../../../../systemd/deb/lunar.prerm upgrade "+c.version+" 2>&1")
+		if err != nil || strings.Contains(out, "lunarctl snapshot convert") != c.warns {
+			t.Errorf("%+v: %q, %v", c, out, err)
+		}
+	}
+}
