@@ -54,7 +54,7 @@ func (r *diskErrorRig) flipBitIn(commands []string) (flipBack func()) {
 // holds reference counts. Moves and backups must name the damage, and keep the source.
 func TestCorruptMetadataBlock(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	r := newDiskErrorRig(t, (*diskErrorRig).prepareMove)
+	r := newDiskErrorRig(t, api.FormatReflink, (*diskErrorRig).prepareMove)
 	operations := map[string]func(context.Context) error{
 		"move": func(ctx context.Context) error { return r.move(ctx, true) },
 		"backup": func(ctx context.Context) error {
@@ -108,7 +108,7 @@ func (r *diskErrorRig) tearMetadataBlock() {
 // XFS cannot replay its log over a torn metadata block. A forced repair discards the log, and the volume mounts.
 func TestTornMetadataBlock(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	r := newDiskErrorRig(t, func(*diskErrorRig) {})
+	r := newDiskErrorRig(t, api.FormatReflink, func(*diskErrorRig) {})
 	r.tearMetadataBlock()
 	err := unix.Mount(r.disks[0].Path, r.disks[0].folder, "xfs", 0, "")
 	r.disks[0].mounted = err == nil

@@ -105,6 +105,8 @@ type diskErrorRig struct {
 	t     *testing.T
 	nodes []*testNode // the first has Volume1 on the first disk
 	disks [2]*faultyDisk
+	// format is that of the snapshots on all volumes.
+	format api.SnapshotFormat
 	// hasFolder means that the second disk is no volume, but mounted as a destination of backups.
 	hasFolder   bool
 	firstBackup string // the image's file in the first point there
@@ -114,9 +116,11 @@ type diskErrorRig struct {
 }
 
 // newDiskErrorRig calls protect while the image has its earlier content. Then it changes the image and saves the state.
-func newDiskErrorRig(t *testing.T, protect func(*diskErrorRig)) *diskErrorRig {
+// Under reflink snapshots the plain kernel changes the image, which gives it further blocks of the pool. That would damage
+// copy-before-write snapshots, so under those Lunar writes.
+func newDiskErrorRig(t *testing.T, format api.SnapshotFormat, protect func(*diskErrorRig)) *diskErrorRig {
 	must(t, exec.Command("ip", "link", "set", "lo", "up").Run())
-	r := &diskErrorRig{t: t, disks: [2]*faultyDisk{newFaultyDisk(t), newFaultyDisk(t)}}
+	r := &diskErrorRig{t: t, format: format, disks: [2]*faultyDisk{newFaultyDisk(t), newFaultyDisk(t)}}
 	r.disks[0].mount(t)
 	r.createPool()
 	r.before = r.fillImage(0, 1, 5)
@@ -124,12 +128,38 @@ func newDiskErrorRig(t *testing.T, protect func(*diskErrorRig)) *diskErrorRig {
 	r.addVolume(r.addNode(), r.disks[0])
 	protect(r)
 	r.awaitSnapshots()
-	r.stop()
-	r.disks[0].mount(t)
-	r.now = r.fillImage(2, 3, 1) // fills the hole, too
-	r.disks[0].unmount(t)
+	if format == api.FormatReflink {
+		r.stop()
+		r.disks[0].mount(t)
+		r.now = r.fillImage(2, 3, 1) // fills the hole, too
+		r.disks[0].unmount(t)
+	} else {
+		r.now = r.changeThroughVolume()
+		r.stop()
+	}
 	r.save()
 	return r
+}
+
+// changeThroughVolume overwrites every third extent of the image, fills its hole and makes another. It returns the image's
+// content.
+func (r *diskErrorRig) changeThroughVolume() []byte {
+	content := bytes.Clone(r.before)
+	random := rand.NewChaCha8([32]byte{1})
+	must(r.t, r.nodes[0].withAttachment(func(att *volumes.Attachment) error {
+		im, err := att.IO.OpenImage(r.t.Context(), sweptPath)
+		if err != nil {
+			return err
+		}
+		for off := int64(2 * sweptStride); off < sweptSize && err == nil; off += 3 * sweptStride {
+			block := content[off:][:sweptBlock]
+			_, _ = random.Read(block)
+			_, err = im.WriteAt(block, off)
+		}
+		clear(content[sweptStride:][:sweptBlock])
+		return errors.Join(err, im.Discard(sweptStride, sweptBlock), im.Close(r.t.Context()))
+	}))
+	return content
 }
 
 func (r *diskErrorRig) addNode() *testNode {
@@ -144,7 +174,9 @@ func (r *diskErrorRig) addNode() *testNode {
 }
 
 func (r *diskErrorRig) addVolume(b *testNode, d *faultyDisk) {
-	_, err := b.client.AddVolume(r.t.Context(), api.AddVolume{Device: d.Path})
+	v, err := b.client.AddVolume(r.t.Context(), api.AddVolume{Device: d.Path})
+	must(r.t, err)
+	_, err = b.client.SetSnapshotFormat(r.t.Context(), v.Name, api.SetSnapshotFormat{Format: r.format})
 	must(r.t, err)
 }
 

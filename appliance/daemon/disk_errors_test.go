@@ -329,8 +329,10 @@ var requestSamples = map[string]requestSample{
 // sweepServices fails single reads, writes and flushes under services that copy images. An operation must give the
 // right result, or an error after which a repeat gives the right result. The plain kernel and qemu-img read the results
 // after a power cut. With LUNAR_LONG each request fails in turn, and otherwise a fixed sample.
-func sweepServices(t *testing.T, prepare func(*diskErrorRig), operations func(*diskErrorRig) []sweptService) {
-	r := newDiskErrorRig(t, prepare)
+func sweepServices(
+	t *testing.T, format api.SnapshotFormat, prepare func(*diskErrorRig), operations func(*diskErrorRig) []sweptService,
+) {
+	r := newDiskErrorRig(t, format, prepare)
 	for _, op := range operations(r) {
 		selection := requestSamples[op.name].selection
 		complete := os.Getenv("LUNAR_LONG") != ""
@@ -343,33 +345,53 @@ func sweepServices(t *testing.T, prepare func(*diskErrorRig), operations func(*d
 
 func TestMoveUnderDiskErrors(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	sweepServices(t, (*diskErrorRig).prepareMove, (*diskErrorRig).moves)
+	sweepServices(t, api.FormatReflink, (*diskErrorRig).prepareMove, (*diskErrorRig).moves)
 }
 
 func TestTransferUnderDiskErrors(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	sweepServices(t, func(*diskErrorRig) {}, (*diskErrorRig).transfers)
+	sweepServices(t, api.FormatReflink, func(*diskErrorRig) {}, (*diskErrorRig).transfers)
 }
 
 func TestBackupUnderDiskErrors(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	sweepServices(t, (*diskErrorRig).prepareBackup, (*diskErrorRig).backups)
+	sweepServices(t, api.FormatReflink, (*diskErrorRig).prepareBackup, (*diskErrorRig).backups)
 }
 
 func TestRestoreUnderDiskErrors(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	sweepServices(t, (*diskErrorRig).prepareBackup, (*diskErrorRig).restores)
+	sweepServices(t, api.FormatReflink, (*diskErrorRig).prepareBackup, (*diskErrorRig).restores)
 }
 
 func TestReplicationUnderDiskErrors(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	sweepServices(t, (*diskErrorRig).prepareReplica, (*diskErrorRig).replications)
+	sweepServices(t, api.FormatReflink, (*diskErrorRig).prepareReplica, (*diskErrorRig).replications)
+}
+
+func TestMoveOfChainsUnderDiskErrors(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	sweepServices(t, api.FormatCopyBeforeWrite, (*diskErrorRig).prepareMove, (*diskErrorRig).moves)
+}
+
+func TestBackupOfChainsUnderDiskErrors(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	sweepServices(t, api.FormatCopyBeforeWrite, (*diskErrorRig).prepareBackup, (*diskErrorRig).backups)
+}
+
+func TestRestoreOfChainsUnderDiskErrors(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	sweepServices(t, api.FormatCopyBeforeWrite, (*diskErrorRig).prepareBackup, (*diskErrorRig).restores)
+}
+
+func TestReplicationOfChainsUnderDiskErrors(t *testing.T) {
+	loopdev.NeedsDirect(t)
+	sweepServices(t, api.FormatCopyBeforeWrite, (*diskErrorRig).prepareReplica, (*diskErrorRig).replications)
 }
 
 // Background work has an image open, and its read waits for a coordinator, when the node stops.
 func TestStopUnderDiskErrors(t *testing.T) {
 	loopdev.NeedsDirect(t)
-	r := newDiskErrorRig(t, func(*diskErrorRig) {})
+	r := newDiskErrorRig(t, api.FormatReflink, func(*diskErrorRig) {})
 	r.start()
 	b := r.nodes[0]
 	var im *volume.Image
