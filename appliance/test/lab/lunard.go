@@ -7,8 +7,11 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+
+	"lunar/appliance/api"
 )
 
 // Lunard is a node: lunard with a state folder, a socket, a configuration and ports of its own.
@@ -146,6 +149,19 @@ func (n *Lunard) Script(ctx context.Context, lines ...string) error {
 		}
 	}
 	return nil
+}
+
+// UseReflinks gives a volume's new snapshots the reflink format, which is the only format of older releases. The node
+// should be the volume's coordinator, since other nodes learn of the setting a moment later.
+func (n *Lunard) UseReflinks(ctx context.Context, volume string) error {
+	client := api.NewClient(n.Socket)
+	defer client.Close()
+	version, err := client.Version(ctx)
+	if err != nil || !slices.Contains(version.Features, api.FeatureCopyBeforeWrite) {
+		return err
+	}
+	_, err = client.SetSnapshotFormat(ctx, volume, api.SetSnapshotFormat{Format: api.FormatReflink})
+	return err
 }
 
 // Export returns the URLs of a LUN at each of the node's portals.

@@ -30,6 +30,7 @@ func TestRunReadsOnlyChanges(t *testing.T) {
 		commands = append(commands, fmt.Sprintf("write -q -P %d %d %d", 1+off/piece%127, off, piece))
 	}
 	n.write(commands...)
+	n.script("volume set V --allocation-unit 4KiB") // the changes after the first snapshot are single blocks
 	before := n.deviceReads()
 	if long {
 		killDuringRun(n, to, size/4)
@@ -41,7 +42,6 @@ func TestRunReadsOnlyChanges(t *testing.T) {
 		t.Errorf("the full copy read %d bytes", read)
 	}
 
-	n.script("volume set V --allocation-unit 4KiB") // the changes are single blocks
 	commands = nil
 	for i, block := range rand.New(rand.NewPCG(1, 2)).Perm(int(size / 4096))[:size/4096/100+1] {
 		commands = append(commands, fmt.Sprintf("aio_write -q -P %d %d 4k", 128+i%128, block*4096))

@@ -34,6 +34,7 @@ func TestUnfinishedCopies(t *testing.T) {
 	s := openSite(t, 10*time.Minute)
 	s.lab.FinishDelay = time.Hour
 	s.serve("")
+	s.must(s.lunard.UseReflinks(s.ctx, pool))
 	v := s.volume("pvc-source", "", 48*mib)
 	s.must(v.create())
 	s.must(v.attach("a"))

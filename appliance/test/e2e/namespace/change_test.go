@@ -20,8 +20,8 @@ import (
 const changeLimit = 20 * time.Second
 
 // TestUnderChange writes and verifies on one node at depth 32 through every kind of layout change:
-// redirect on and off, a snapshot that recalls and shares every extent, a cut path and a new
-// coordinator. No I/O may fail, and all nodes must read the same bytes.
+// redirect on and off, a cut path, a new coordinator, and a snapshot of each
+// format. No I/O may fail, and all nodes must read the same bytes.
 func TestUnderChange(t *testing.T) {
 	b := newTestCluster(t)
 	user, others := b.roles()
@@ -37,8 +37,14 @@ func TestUnderChange(t *testing.T) {
 	labtest.Check(t, user.AwaitState(b.ctx, api.Direct, changeLimit))
 	labtest.Check(t, lab.Poll(changeLimit, func() error { return b.Move(b.ctx, user) }))
 	b.awaitMoreIO(user, directWrites)
-	_, err := others[0].API.CreateSnapshot(b.ctx, api.CreateSnapshot{Images: []string{lab.ClusterImage}, Name: "s"})
-	labtest.Check(t, err)
+	snapshot := func(name string) {
+		_, err := others[0].API.CreateSnapshot(b.ctx, api.CreateSnapshot{Images: []string{lab.ClusterImage}, Name: name})
+		labtest.Check(t, err)
+	}
+	snapshot("saving")
+	b.awaitMoreIO(user, directWrites) // a unit that is saved is overwritten in place
+	labtest.Check(t, user.UseReflinks(b.ctx, lab.ClusterVolume))
+	snapshot("sharing")
 	b.awaitMoreIO(user, redirectedWrites) // partial blocks now go through the coordinator
 	want := w.stop()
 	for _, n := range b.Nodes {

@@ -55,6 +55,7 @@ func TestUnfinishedSnapshot(t *testing.T) {
 	s := openSite(t)
 	s.lab.FinishDelay = time.Hour
 	s.startNode(320<<20, false, "")
+	check(t, s.node.UseReflinks(s.ctx, volume))
 	s.prove(pluginDir, "unfinished.t", s.token(api.TokenOperator))
 }
 

@@ -25,7 +25,8 @@ const (
 	never = time.Hour // as a lab.Lab.FinishDelay
 )
 
-// agedImage is lab.ClusterImage with many extents, on nodes that finish no snapshot unless somebody waits for it.
+// agedImage is lab.ClusterImage with many extents, on nodes that finish no reflink snapshot unless somebody waits
+// for it.
 type agedImage struct {
 	t      *testing.T
 	ctx    context.Context //nolint:containedctx // of the test, whose helpers all need it
@@ -52,6 +53,7 @@ func (a *agedImage) inCluster() (c *lab.Cluster, coordinator *lab.ClusterNode) {
 	a.must(c.Serve(a.ctx, agedSize))
 	coordinator, err = c.Coordinator(a.ctx)
 	a.must(err)
+	a.must(coordinator.UseReflinks(a.ctx, lab.ClusterVolume))
 	a.node = c.Others(coordinator)[0].Lunard
 	a.fragment()
 	return c, coordinator
@@ -66,6 +68,7 @@ func (a *agedImage) alone() *lab.Loop {
 	a.must(err)
 	_, err = a.node.ServeImage(a.ctx, device.Path, api.FormatSize(agedSize), lab.ClusterTarget)
 	a.must(err)
+	a.must(a.node.UseReflinks(a.ctx, lab.ClusterVolume))
 	a.fragment()
 	return device
 }

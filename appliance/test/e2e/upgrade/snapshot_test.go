@@ -47,6 +47,7 @@ func TestSnapshotsBesideAnOldNode(t *testing.T) {
 	}
 
 	m.move(recent)
+	must(recent.UseReflinks(ctx, lab.ClusterVolume))
 	take("beside", false)
 	must(old.Stop())
 	take("while-it-is-down", false)
