@@ -12,6 +12,7 @@ import (
 func TestCrowdedImageIsHealed(t *testing.T) {
 	const image = "Volume1/disk.img"
 	b := newRepairFixture(t, "xfs")
+	b.useReflinks()
 	_, err := b.client.CreateImage(b.ctx, api.CreateImage{Image: image, Size: 8 << 20})
 	must(t, err)
 	_, err = b.client.CreateTarget(b.ctx, iqn)

@@ -5,16 +5,14 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
-	"lunar/appliance/cluster/records"
 	"lunar/appliance/machine/restart"
 )
 
-// otherSnapshotFormat returns the format that is not the default.
-func otherSnapshotFormat() api.SnapshotFormat {
-	if records.DefaultSnapshotFormat == records.FormatReflink {
-		return api.FormatCopyBeforeWrite
-	}
-	return api.FormatReflink
+// useReflinks is for tests whose subject is that format.
+func (b *testNode) useReflinks() {
+	b.t.Helper()
+	_, err := b.client.SetSnapshotFormat(b.t.Context(), "Volume1", api.SetSnapshotFormat{Format: api.FormatReflink})
+	must(b.t, err)
 }
 
 var copyBeforeWrite = api.SetSnapshotFormat{Format: api.FormatCopyBeforeWrite}
@@ -32,7 +30,8 @@ func TestOlderImageNeedsAConversion(t *testing.T) {
 	b := newRepairFixture(t, "xfs")
 	machine := restart.Node{Client: b.client}
 	must(t, machine.CheckVersion(b.ctx, older))
-	_, err := b.client.SetSnapshotFormat(b.ctx, "Volume1", copyBeforeWrite)
+	b.createImages("a")
+	_, err := b.client.CreateSnapshot(b.ctx, api.CreateSnapshot{Images: []string{"Volume1/a"}, Name: "s"})
 	must(t, err)
 	apitest.WantRefusal(t, machine.CheckVersion(b.ctx, older), api.Refused, "lunarctl snapshot convert Volume1")
 	must(t, machine.CheckVersion(b.ctx, "0.8~dev"))

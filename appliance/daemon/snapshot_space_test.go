@@ -60,6 +60,7 @@ func TestSnapshotSpace(t *testing.T) {
 func TestLargeSnapshotIsMeasuredOnRequest(t *testing.T) {
 	const image, blocks = "Volume1/large", filesystem.FewExtents + 100
 	b, _ := newBackupNode(t)
+	b.useReflinks()
 	ctx := t.Context()
 	_, err := b.client.SetAllocationUnit(ctx, "Volume1", api.SetAllocationUnit{Bytes: 4 << 10})
 	must(t, err)

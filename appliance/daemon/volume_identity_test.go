@@ -31,7 +31,7 @@ func (b *testNode) equip() string {
 	must(b.t, c.SetAutoGrow(ctx, "Volume1", true))
 	_, err = c.SetAllocationUnit(ctx, "Volume1", api.SetAllocationUnit{Bytes: 16 << 10})
 	must(b.t, err)
-	_, err = c.SetSnapshotFormat(ctx, "Volume1", api.SetSnapshotFormat{Format: otherSnapshotFormat()})
+	_, err = c.SetSnapshotFormat(ctx, "Volume1", api.SetSnapshotFormat{Format: api.FormatReflink})
 	must(b.t, err)
 	for _, name := range []string{"kept", "revoked"} {
 		_, err = c.CreateAPIToken(ctx, api.CreateAPIToken{Name: name, Role: "viewer", Volumes: []string{"Volume1"}})
@@ -74,7 +74,7 @@ func (b *testNode) wantSetup(volume, want string) {
 	if v.AutoGrow != (v.AllocationUnit == 16<<10) {
 		b.t.Errorf("the allocation unit, %d, has not come along with auto-grow", v.AllocationUnit)
 	}
-	if v.AutoGrow != (v.SnapshotFormat == otherSnapshotFormat()) {
+	if v.AutoGrow != (v.SnapshotFormat == api.FormatReflink) {
 		b.t.Errorf("the snapshot format, %s, has not come along with auto-grow", v.SnapshotFormat)
 	}
 	if _, err := c.Hook(ctx, volume+"/a.img"); err == nil {

@@ -11,7 +11,7 @@ const (
 	FormatCopyBeforeWrite = "copy-before-write"
 
 	// DefaultSnapshotFormat is the format of a volume for which the user has chosen none.
-	DefaultSnapshotFormat = FormatReflink
+	DefaultSnapshotFormat = FormatCopyBeforeWrite
 )
 
 // NewSnapshotFormat returns the format that the volume's new snapshots should have, or "" if it can have no snapshots.

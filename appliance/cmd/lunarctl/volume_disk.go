@@ -63,7 +63,7 @@ func (c volumeCommands) setCommand() *cobra.Command {
 	cmd.Flags().StringVar(&allow, "allow-unfenced", "", "on: "+allowUnfencedHelp)
 	cmd.Flags().StringVar(&unit, "allocation-unit", "",
 		"what a first write copies or allocates: 4KiB to 1MiB; at first 64KiB")
-	cmd.Flags().StringVar(&format, "snapshot-format", "", "of new snapshots: reflink or copy-before-write")
+	cmd.Flags().StringVar(&format, "snapshot-format", "", "of new snapshots: copy-before-write, which is the default, or reflink")
 	return cmd
 }
 

@@ -34,7 +34,6 @@ func newCostMeter(s *site, preallocated bool) *costMeter {
 		im.preallocated = preallocated
 		s.createAged(im, 0)
 	}
-	s.useCopyBeforeWrite()
 	for _, im := range m.images {
 		s.export(im)
 		s.check(s.connect(s.Nodes[0], im).awaitExtentMap())
@@ -122,7 +121,6 @@ func newReplicas(t *testing.T) (near *costMeter, far *site) {
 	near = newCostMeter(startSite(t, lab.ClusterConfig{Nodes: 1}, "", "wirefilter"), true)
 	far = startSite(t, lab.ClusterConfig{Nodes: 1}, "")
 	ctx := near.ctx
-	far.useCopyBeforeWrite()
 	_, err := near.lab.Link(ctx, near.Network, far.Network, lab.LinkConfig{})
 	near.check(err)
 	near.check(lab.Pair(ctx, near.Cluster, "near", far.Cluster, "far", api.SiteRules{Allow: []string{lab.ClusterVolume}}))

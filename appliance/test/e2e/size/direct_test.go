@@ -37,25 +37,31 @@ func TestDirectReadsAfterSnapshot(t *testing.T) {
 			return 100 * float64(direct) / float64(max(1, direct+after.RedirectedReads-before.RedirectedReads)), reads
 		}
 		s.check(h.awaitExtentMap())
-		var readsBefore int
-		s.check(lab.Poll(waitLimit, func() error {
-			share, reads := directShare(func() {})
-			readsBefore = reads
-			if share < 100 {
-				return fmt.Errorf("before the snapshot, %.0f %% of reads are direct", share)
+		for _, format := range []api.SnapshotFormat{api.FormatCopyBeforeWrite, api.FormatReflink} {
+			s.useFormat(format)
+			name := im.path + "-" + string(format)
+			var readsBefore int
+			s.check(lab.Poll(waitLimit, func() error {
+				share, reads := directShare(func() {})
+				readsBefore = reads
+				if share < 100 {
+					return fmt.Errorf("before the snapshot, %.0f %% of reads are direct", share)
+				}
+				return nil
+			}))
+			share, reads := directShare(func() {
+				_, err := n.API.CreateSnapshot(s.ctx, api.CreateSnapshot{Images: []string{im.name()}, Name: name})
+				s.check(err)
+			})
+			t.Logf("%.1f %% of %d reads were direct in the second after a %s snapshot; %d reads before it",
+				share, reads, format, readsBefore)
+			if 2*reads < readsBefore {
+				bars.Missed(t, "%d reads in the second after a snapshot; the bar is half of the %d before it",
+					reads, readsBefore)
 			}
-			return nil
-		}))
-		share, reads := directShare(func() {
-			_, err := n.API.CreateSnapshot(s.ctx, api.CreateSnapshot{Images: []string{im.name()}, Name: im.path})
-			s.check(err)
-		})
-		t.Logf("%.1f %% of %d reads were direct in the second after a snapshot; %d reads before it", share, reads, readsBefore)
-		if 2*reads < readsBefore {
-			bars.Missed(t, "%d reads in the second after a snapshot; the bar is half of the %d before it", reads, readsBefore)
-		}
-		if share < directReadsBar {
-			bars.Missed(t, "%.1f %% of reads were direct; the bar is %d %%", share, directReadsBar)
+			if share < directReadsBar {
+				bars.Missed(t, "%.1f %% of reads were direct; the bar is %d %%", share, directReadsBar)
+			}
 		}
 	})
 }

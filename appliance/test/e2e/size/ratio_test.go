@@ -43,11 +43,10 @@ func (s *site) judgeSpeed(what string, took, reference time.Duration, bar float6
 	}
 }
 
-// useCopyBeforeWrite sets the snapshot format at the coordinator, which so knows it at once.
-func (s *site) useCopyBeforeWrite() {
+// useFormat sets the snapshot format at the coordinator, which so knows it at once.
+func (s *site) useFormat(format api.SnapshotFormat) {
 	s.t.Helper()
-	format := api.SetSnapshotFormat{Format: api.FormatCopyBeforeWrite}
-	_, err := s.coordinator().API.SetSnapshotFormat(s.ctx, lab.ClusterVolume, format)
+	_, err := s.coordinator().API.SetSnapshotFormat(s.ctx, lab.ClusterVolume, api.SetSnapshotFormat{Format: format})
 	s.check(err)
 }
 

@@ -167,6 +167,9 @@ func (s *site) createAged(im *image, snapshots int) {
 		}
 		return d.MarkWritten(s.ctx, im.path)
 	})
+	if snapshots > 0 || s.withContiguousSnapshot {
+		s.useFormat(api.FormatReflink) // only such snapshots have the image's extents
+	}
 	paths := []string{im.path}
 	for i := range snapshots {
 		name := fmt.Sprint(im.path, i+1)

@@ -37,7 +37,6 @@ func TestExtentsUnderSnapshots(t *testing.T) {
 	s := startSite(t, lab.ClusterConfig{Disk: true}, "") // the snapshots take 6 GiB
 	random := rand.New(rand.NewPCG(seeds.One(t), 1))
 	im := s.createAllocated("allocated")[0]
-	s.useCopyBeforeWrite()
 	extents := func() int {
 		detail, err := s.coordinator().API.Image(s.ctx, im.name())
 		s.check(err)
@@ -66,7 +65,6 @@ func TestFirstWritesBesideRelease(t *testing.T) {
 	random := rand.New(rand.NewPCG(seeds.One(t), 1))
 	now := startSite(t, lab.ClusterConfig{Nodes: 1}, "")
 	released := startSite(t, lab.ClusterConfig{Nodes: 1}, release07)
-	now.useCopyBeforeWrite()
 	images := map[*site]*image{now: now.createAllocated("written")[0], released: released.createAllocated("written")[0]}
 	taken := 0
 	for _, burst := range []struct {
@@ -92,7 +90,6 @@ func TestOverwritesUnderSnapshot(t *testing.T) {
 	s := newSite(t)
 	images := s.createAllocated("protected", "plain")
 	protected, plain := images[0], images[1]
-	s.useCopyBeforeWrite()
 	s.snapshot(protected, "s")
 	offsets := scatteredOffsets(rand.New(rand.NewPCG(seeds.One(t), 1)), protected, workingSet)
 	for _, im := range images {

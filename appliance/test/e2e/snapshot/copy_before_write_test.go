@@ -26,7 +26,7 @@ const (
 	releaseWithout = "612151b" // the last that lacks copy-before-write snapshots
 )
 
-// chainedImage is the image of a cluster of two nodes whose volume takes copy-before-write snapshots. Commands and
+// chainedImage is the image of a cluster of two nodes whose volume has the default snapshot format. Commands and
 // writes go through the node that does not coordinate the volume.
 type chainedImage struct {
 	*lab.Cluster
@@ -56,14 +56,6 @@ func newChainedImage(t *testing.T, config lab.ClusterConfig, tools ...string) *c
 	c.twin, err = l.NewTwin("twin", chainImageSize)
 	c.must(err)
 	c.must(c.twin.Do(ctx, c.node.URL(lab.ClusterTarget), "write -P 1 0 8M"))
-	c.ctl("volume set %s --snapshot-format copy-before-write", lab.ClusterVolume)
-	eventually.NoError(t, "the coordinator knows the format", func() error {
-		v, err := coordinator.API.Volume(ctx, lab.ClusterVolume)
-		if err == nil && v.SnapshotFormat != api.FormatCopyBeforeWrite {
-			err = fmt.Errorf("the format is %q", v.SnapshotFormat)
-		}
-		return err
-	})
 	return c
 }
 

@@ -2,6 +2,7 @@ package upgrade
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -130,6 +131,12 @@ func (r *verifiedRange) snapshot(through *lab.ClusterNode) []byte {
 	order := api.CreateSnapshot{Images: []string{lab.ClusterImage}, Name: snapshotName}
 	_, err := through.API.CreateSnapshot(r.m.ctx, order)
 	labtest.Check(r.m.t, err)
+	all, err := r.m.Nodes[1].API.Snapshots(r.m.ctx, lab.ClusterVolume)
+	labtest.Check(r.m.t, err)
+	isUpgraded := r.m.Nodes[0].Bin == r.m.lab.Bin
+	if !slices.ContainsFunc(all, func(s api.Snapshot) bool { return s.Name == snapshotName && s.CopyBeforeWrite == isUpgraded }) {
+		r.m.t.Errorf("the default format must start with the last node's upgrade (upgraded: %t): %+v", isUpgraded, all)
+	}
 	return append([]byte{}, r.want...)
 }
 

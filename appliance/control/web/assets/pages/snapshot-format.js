@@ -3,8 +3,8 @@ import { change, volumePath } from '../api.js';
 import { ask, plural } from '../ui.js';
 
 const formats = [
+  ['copy-before-write', 'copy-before-write (default): images do not fragment'],
   ['reflink', 'reflink: each snapshot is a plain file'],
-  ['copy-before-write', 'copy-before-write: images do not fragment'],
 ];
 
 /** @param {Schema<'Volume'>} v */
