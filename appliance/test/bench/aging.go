@@ -25,7 +25,7 @@ type agingOptions struct {
 	images           int     // of the part "many"
 	rounds           int
 	seconds          float64
-	format           api.SnapshotFormat
+	format           api.SnapshotFormat // or "" for the default
 }
 
 // agingRun is one part of the suite, with a lab of its own.
@@ -82,10 +82,10 @@ func parseAging(args []string) (o agingOptions, err error) {
 	flags.IntVar(&o.images, "images", 100, "`number` of images of the part many")
 	flags.IntVar(&o.rounds, "rounds", 5, "`number` of rounds of reads and of first writes")
 	flags.Float64Var(&o.seconds, "seconds", 0.5, "`length` of each run of reads")
-	format := flags.String("snapshot-format", string(api.FormatReflink), "`name`: reflink or copy-before-write")
+	format := flags.String("snapshot-format", "", "`name`: reflink or copy-before-write; otherwise the default")
 	_ = flags.Parse(args) // exits by itself
 	o.format = api.SnapshotFormat(*format)
-	if err := o.format.Check(); err != nil {
+	if err := o.format.Check(); err != nil && o.format != "" {
 		return o, fmt.Errorf("-snapshot-format: %w", err)
 	}
 	o.parts = strings.Split(*parts, ",")

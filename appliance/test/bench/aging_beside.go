@@ -65,15 +65,15 @@ func (r *agingRun) measureBesideLongWork(ctx context.Context) error {
 		return err
 	}
 	_, err = r.addVolume(ctx, n, otherVolume, bystanderSize)
-	if err = errors.Join(err, n.setUnit(ctx, smallBlock)); err != nil {
+	if err != nil {
 		return err
 	}
-	crowded, err := n.agedImage(ctx, "crowded", size, keptSnapshots)
+	crowded, err := n.crowdedImage(ctx, size)
 	if err != nil {
 		return err
 	}
 	extents, err := crowded.extents()
-	if err = errors.Join(err, n.awaitFinished(ctx), crowded.close(ctx), n.setUnit(ctx, clusterSize)); err != nil {
+	if err != nil {
 		return err
 	}
 	r.table.add("extents of the image", float64(extents), noBar, "%d MiB", size>>20)
@@ -92,6 +92,20 @@ func (r *agingRun) measureBesideLongWork(ctx context.Context) error {
 	}
 	defer s.Close()
 	return r.probeWorks(ctx, append(cycles, blockProbes(s, busy.size)), longWorks(crowded))
+}
+
+// crowdedImage fragments an image by small writes under reflink snapshots, closes it, and restores the volume's settings.
+func (n *agingNode) crowdedImage(ctx context.Context, size int64) (agingImage, error) {
+	before, err := n.api.Volume(ctx, lab.ClusterVolume)
+	if err = errors.Join(err, n.setUnit(ctx, smallBlock), n.UseReflinks(ctx, lab.ClusterVolume)); err != nil {
+		return agingImage{}, err
+	}
+	im, err := n.agedImage(ctx, "crowded", size, keptSnapshots)
+	if err != nil {
+		return im, err
+	}
+	return im, errors.Join(n.awaitFinished(ctx), im.close(ctx), n.setUnit(ctx, clusterSize),
+		n.setFormat(ctx, lab.ClusterVolume, before.SnapshotFormat))
 }
 
 func (r *agingRun) probeWorks(ctx context.Context, cycles []probeCycle, works []longWork) error {

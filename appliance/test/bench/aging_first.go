@@ -115,7 +115,7 @@ func (r *agingRun) addFirstWrites(depth int, rates map[string]Sample) {
 	r.table.add(label+" ÷ unit 4 KiB", mine/small, noBar, "%.0f ÷ %.0f a second", mine, small)
 }
 
-// withWriter calls fn with the URL of a disk that shares all its blocks with base.
+// withWriter calls fn with the URL of a disk that has the content of base, and must keep its old blocks.
 func (r *agingRun) withWriter(ctx context.Context, name string, base agingImage, fn func(url string) error) error {
 	switch name {
 	case defaultUnitWriter:
@@ -130,8 +130,7 @@ func withSnapshot(ctx context.Context, base agingImage, unit int64, fn func(url 
 	n, im := base.node, base.node.image("written", base.size)
 	for _, step := range []func() error{
 		func() error { return n.setUnit(ctx, unit) },
-		func() error { return im.clone(ctx, base.name) },
-		func() error { return im.open(ctx) },
+		func() error { return errorOf(n.freshImage(ctx, "written", base.size)) }, // a clone would copy twice
 		func() error { return im.finishedSnapshot(ctx, "first") },
 		func() error { return fn(im.url()) },
 		func() error { return im.close(ctx) },

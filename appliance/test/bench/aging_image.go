@@ -93,10 +93,13 @@ func (r *agingRun) addVolume(ctx context.Context, n *agingNode, name string, roo
 	return device.Path, n.setFormat(ctx, name, r.format)
 }
 
-// setFormat sets the format of a new volume's snapshots. It leaves the default alone, which a release has too.
+// setFormat sets the format of a new volume's snapshots. An empty format changes nothing.
 func (n *agingNode) setFormat(ctx context.Context, volume string, format api.SnapshotFormat) error {
-	if format == api.FormatReflink {
+	switch format {
+	case "":
 		return nil
+	case api.FormatReflink:
+		return n.UseReflinks(ctx, volume)
 	}
 	_, err := n.api.SetSnapshotFormat(ctx, volume, api.SetSnapshotFormat{Format: format})
 	return err

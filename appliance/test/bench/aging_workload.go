@@ -21,7 +21,7 @@ var workloadBars = agedBars{atMost(16384), atLeast(0.85), atLeast(0.9), atMost(5
 // barsOfWorkload demands more of copy-before-write snapshots, under which an image keeps its blocks.
 func (o *agingOptions) barsOfWorkload() agedBars {
 	bars := workloadBars
-	if o.format == api.FormatCopyBeforeWrite {
+	if o.format != api.FormatReflink {
 		bars.sequential = atLeast(0.95)
 	}
 	return bars
@@ -33,7 +33,8 @@ const snapshotRounds = 3
 // twinImages are an image under test and one that was only filled, on one volume.
 type twinImages struct{ aged, fresh agingImage }
 
-// startTwins ages an image with a unit of copying. The twin is no larger than -mib, to save space.
+// startTwins ages an image with a unit of copying; unless that is the default unit, under reflink snapshots, which fragment
+// the image. The twin is no larger than -mib, to save space.
 func (r *agingRun) startTwins(ctx context.Context, size, unit int64) (t twinImages, err error) {
 	twinSize := min(size, r.size)
 	n, err := r.startNode(ctx, agedRoom(size)+twinSize)
@@ -41,7 +42,7 @@ func (r *agingRun) startTwins(ctx context.Context, size, unit int64) (t twinImag
 		return t, err
 	}
 	if unit != clusterSize {
-		if err := n.setUnit(ctx, unit); err != nil {
+		if err := errors.Join(n.setUnit(ctx, unit), n.UseReflinks(ctx, lab.ClusterVolume)); err != nil {
 			return t, err
 		}
 	}

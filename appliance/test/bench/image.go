@@ -67,6 +67,9 @@ func overrideUnit(ctx context.Context, node *lab.Lunard, unit int) error {
 func (l *lunImage) snapshot(ctx context.Context) error {
 	const take = "snapshot create Volume1/disk.img --name first"
 	version, err := api.NewClient(l.node.Socket).Version(ctx)
+	if err == nil {
+		err = l.node.UseReflinks(ctx, lab.ClusterVolume) // to share blocks, as fio's file does
+	}
 	if err != nil {
 		return err
 	}

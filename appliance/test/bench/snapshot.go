@@ -51,7 +51,8 @@ func startSnapshotBench(ctx context.Context, o benchOptions, l *lab.Lab, client 
 	if o.snapshot == "holds" {
 		unit = 4096 // only single blocks give the image enough extents
 	}
-	if err := overrideUnit(ctx, coordinator.Lunard, unit); err != nil {
+	err = errors.Join(overrideUnit(ctx, coordinator.Lunard, unit), coordinator.UseReflinks(ctx, lab.ClusterVolume))
+	if err != nil {
 		return nil, err
 	}
 	b.cluster, b.nodes = c, map[string]*lab.ClusterNode{coordinatorNode: coordinator, otherNode: c.Others(coordinator)[0]}
