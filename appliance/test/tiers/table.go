@@ -31,6 +31,7 @@ const (
 	diskFaults    = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
 	chainFaults   = "datapath/coordinator:DiskErrorsAmongChains"
 	serviceFaults = "daemon:.*UnderDiskErrors"
+	chainServices = "daemon:.*OfChainsUnderDiskErrors"
 	hostPaths     = "daemon:HostPathsInCluster"
 	longManual    = "e2e/manual:Commands|LibraryInAnotherModule|FirstHour"
 	imageEnv      = "LUNAR_IMAGE=$ROOT/build/image/lunar-*.img"
@@ -74,7 +75,10 @@ var endToEndParts = []Part{
 		About: "datapath/coordinator datapath/filesystem"},
 	// These tests mostly wait for elections and remounts, so they do set Jobs.
 	{Name: "direct-service-faults", Tier: Selected, Seconds: 180, UserMode: true, Jobs: 3,
-		Tests: serviceFaults + " daemon:CorruptMetadataBlock|TornMetadataBlock", About: aboutCopies + " " + aboutDataPath},
+		Tests: serviceFaults + " -" + chainServices + " daemon:CorruptMetadataBlock|TornMetadataBlock",
+		About: aboutCopies + " " + aboutDataPath},
+	{Name: "direct-service-chain-faults", Tier: Selected, Seconds: 130, UserMode: true, Jobs: 3, Tests: chainServices,
+		About: aboutCopies + " " + aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
 	{Name: "kernels-moves", Tier: Selected, Seconds: 120, Tests: "e2e/model", About: aboutMoves + " node/export"},
