@@ -235,7 +235,12 @@ func (r *diskErrorRig) restoreInPlace(order api.RestoreBackup) sweptService {
 	return sweptService{
 		name: "restore-in-place", run: run, repeat: r.replacing(sweptPath, r.now, run),
 		afterPowerCut: func() {
-			if unsure { // the next coordinator must finish it
+			if r.format == api.FormatCopyBeforeWrite { // the plain kernel cannot read it yet
+				r.start()
+				_, err := r.client().ConvertSnapshots(r.t.Context(), "Volume1")
+				must(r.t, err)
+				r.stop()
+			} else if unsure { // the next coordinator must finish it
 				r.start()
 				r.awaitSnapshots()
 				r.stop()
