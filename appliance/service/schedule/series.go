@@ -162,7 +162,7 @@ func (series snapshotSeries) expired(
 			continue
 		}
 		due := slices.DeleteFunc(slices.Clone(one.paths), func(p string) bool {
-			return isSpared(p) || keepInstead[p] != nil && keepInstead[p][i]
+			return isSpared(p) || len(keepInstead[p]) > 0 && keepInstead[p][i]
 		})
 		replaced := slices.DeleteFunc(slices.Clone(due), func(p string) bool { return newest[p] == one })
 		lastCopies += len(due) - len(replaced)
