@@ -1,9 +1,11 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"slices"
 
@@ -89,6 +91,7 @@ type defragmentJob struct {
 	DefragmentProgress
 	im       *image
 	donor    *os.File // has blocks for the window, at the same offsets
+	timeless *os.File // the image, for changes that leave its times alone; may be nil
 	progress func(DefragmentProgress)
 	move     func(*defragmentJob, layout.Range) error
 	buf      []byte
@@ -149,7 +152,8 @@ func (d *defragmentJob) moveWindow(ctx context.Context, w layout.Range) error {
 	if len(parts) <= len(runs(parts)) {
 		return nil
 	}
-	better, err := d.allocate(w, parts)
+	n, err := d.allocate(w, parts)
+	better := n < len(parts)
 	if err == nil && better {
 		var done func()
 		done, err = d.im.prepareSharing(ctx)
@@ -198,25 +202,25 @@ func appendRun(runs []layout.Range, r layout.Range) []layout.Range {
 	return append(runs, r)
 }
 
-// allocate allocates all runs in the donor file and reports whether that took fewer extents. A full
-// volume is not an error.
-func (d *defragmentJob) allocate(w layout.Range, parts []layout.Extent) (better bool, err error) {
+// allocate allocates all runs in the donor file and returns how many extents that took. For a full
+// volume it returns math.MaxInt, and no error.
+func (d *defragmentJob) allocate(w layout.Range, parts []layout.Extent) (extents int, err error) {
 	for _, r := range runs(parts) {
 		err := unix.Fallocate(int(d.donor.Fd()), 0, r.Off, r.Len)
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-			return false, nil
+			return math.MaxInt, nil
 		}
 		if err != nil {
-			return false, fmt.Errorf("allocate %d bytes: %w", r.Len, err)
+			return 0, fmt.Errorf("allocate %d bytes: %w", r.Len, err)
 		}
 	}
 	got, err := filesystem.Extents(d.donor, w)
 	if err != nil {
-		return false, err
+		return 0, err
 	}
 	tiled, err := layout.Tile(w, got)
 	tiled = slices.DeleteFunc(tiled, func(e layout.Extent) bool { return !e.State.Allocated() })
-	return len(tiled) < len(parts), err
+	return len(tiled), err
 }
 
 // freeDonor frees r in the donor file.
@@ -284,7 +288,7 @@ func (d *defragmentJob) remap(r layout.Range) error {
 	}
 	_ = unix.Fadvise(d.im.fd(), r.Off, r.Len, unix.FADV_DONTNEED)
 	err := d.im.giveUpInSteps(r, func(part layout.Range) error {
-		return filesystem.CloneRange(d.im.fd(), part.Off, int(d.donor.Fd()), part)
+		return filesystem.CloneRange(int(cmp.Or(d.timeless, d.im.file).Fd()), part.Off, int(d.donor.Fd()), part)
 	})
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		return fmt.Errorf("%w: an XFS without reflink cannot be defragmented while it is in use", ErrUnsupported)

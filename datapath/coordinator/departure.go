@@ -199,6 +199,12 @@ func (t *departureTable) sealOf(paths []string) <-chan struct{} {
 	return nil
 }
 
+func (t *departureTable) isWatched(id protocol.ImageID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.watched[id] != nil
+}
+
 // admit lets a new writer at an image, which disturbs its departure. The caller holds namesMu.
 func (t *departureTable) admit(id protocol.ImageID) error {
 	t.mu.Lock()

@@ -91,7 +91,8 @@ func newErrorSweep(t *testing.T, fs filesystem.Type) *errorSweep {
 		thick.write(t, pattern(sweepBlock, 1), sampleSize-sweepBlock)
 	}
 	must(t, v.Detach(ctx, thick.call, thick.id))
-	paths := []string{"scattered", "thick"}
+	addMixed(t, v)
+	paths := []string{"scattered", "thick", "mixed"}
 	if fs == filesystem.XFS {
 		paths = append(paths, addSamples(t, v, sieve)...)
 		paths = append(paths, addOrphans(t, v)...)
@@ -107,6 +108,15 @@ func newErrorSweep(t *testing.T, fs filesystem.Type) *errorSweep {
 	must(t, v.Handover(ctx))
 	s.disk.Save(t)
 	return s
+}
+
+// addMixed makes the closed image "mixed". A background pass moves its first two pieces, and fills its last in place.
+func addMixed(t *testing.T, v *volume) {
+	o := v.image(t, "mixed", 4*thinPiece)
+	for _, piece := range []int64{3, 1, 0} {
+		o.write(t, pattern(thinPiece/2, byte(piece)), piece*thinPiece)
+	}
+	must(t, v.Detach(ctx, o.call, o.id))
 }
 
 // addSamples makes the closed images "image" and "inherited", and the snapshot "old" of the first.
@@ -294,6 +304,13 @@ func (s *errorSweep) commonOperations(path string, data, lastData int64) []swept
 			p, err := v.Defragment(ctx, "n1", "scattered", noProgress)
 			if err == nil && p.Moved == 0 {
 				return fmt.Errorf("nothing was moved: %+v", p)
+			}
+			return err
+		}},
+		{name: "background-pass", run: func(_ *testing.T, v *volume) error {
+			p, err := v.DefragmentOnce(ctx, "mixed")
+			if err == nil && p.Moved != 3*thinPiece {
+				return fmt.Errorf("not all was rewritten: %+v", p)
 			}
 			return err
 		}},

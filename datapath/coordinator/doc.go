@@ -21,7 +21,7 @@
 //   - extents.go, progress.go: walks over the extents of whole files; the progress of long work
 //   - internal/chain, chain_*.go: copy-before-write snapshots
 //   - version_cursor.go, change_guide.go: the extents of images and snapshots of either format, for comparisons
-//   - snapshot*.go, clone*.go, defragment.go, crowded.go, trim.go, trash.go: snapshots and maintenance
+//   - snapshot*.go, clone*.go, defragment*.go, crowded.go, trim.go, trash.go: snapshots and maintenance
 //
 // These invariants make direct access safe next to a mounted file system:
 //

@@ -155,6 +155,9 @@ func (c *Coordinator) MoveFile(ctx context.Context, m protocol.Meta, from, to st
 		if !there {
 			return c.tree.ConfirmMoved(m, from, to)
 		}
+		if err := c.yieldDefragmentation(ctx, from, to); err != nil {
+			return err
+		}
 		if err := cmp.Or(c.images.checkUnused(&f), c.checkNoTransit(from)); err != nil {
 			return err
 		}

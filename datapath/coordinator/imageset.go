@@ -36,10 +36,11 @@ func (set *imageSet) removeAll() {
 	clear(set.byID)
 }
 
-func (set *imageSet) count() int {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	return len(set.byID)
+// countUsed counts the open images, except an image that only a background pass keeps open.
+func (set *imageSet) countUsed() int {
+	return len(slices.DeleteFunc(set.all(), func(im *image) bool {
+		return im.defragmenting.Load() && im.joining.Load() == 0 && im.holderCount() == 0
+	}))
 }
 
 // all returns the images that are open now.

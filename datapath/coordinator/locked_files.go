@@ -23,8 +23,11 @@ func (c *Coordinator) awaitUnlocked(ctx context.Context, ids ...protocol.ImageID
 }
 
 // awaitRemovable is awaitUnlocked for the files at paths, which are about to be renamed, replaced or removed. It skips
-// folders, and open images, whose change is refused.
+// folders, and open images, whose change is refused. It ends a background pass that keeps such a file open.
 func (c *Coordinator) awaitRemovable(ctx context.Context, paths ...string) error {
+	if err := c.yieldDefragmentation(ctx, paths...); err != nil {
+		return err
+	}
 	if c.maps.idle() {
 		return nil
 	}

@@ -73,8 +73,10 @@ func (c *Coordinator) beginJoin(ctx context.Context, path string) (*image, error
 	return im, nil
 }
 
-// inUse reports whether the image has a holder, or a call keeps it open.
-func (im *image) inUse() bool { return im.joining.Load() > 0 || im.holderCount() > 0 }
+// inUse reports whether the image has a holder, or a call or a background pass keeps it open.
+func (im *image) inUse() bool {
+	return im.joining.Load() > 0 || im.defragmenting.Load() || im.holderCount() > 0
+}
 
 // openImage finds or opens the image at path. The caller holds namesMu.
 func (c *Coordinator) openImage(path string) (*image, error) {

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,7 +58,7 @@ func (c *Coordinator) Resize(ctx context.Context, m protocol.Meta, p string, siz
 		case im != nil && im.shrunk != nil:
 			return c.awaitShrinks(ctx, []string{im.name()})
 		case size < st.Size && im != nil:
-			return errShrinkInUse
+			return cmp.Or(c.yieldDefragmentation(ctx, p), errShrinkInUse)
 		case im != nil:
 			return c.besideNamespace(ctx, im, func() error { return im.grow(ctx, size, m.Key) })
 		}

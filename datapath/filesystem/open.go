@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -171,6 +172,26 @@ const (
 	iocOpenByHandle = 0xc038586b
 	maxHandle       = 64
 )
+
+// KeepModTime calls write, which writes to f, and leaves the modification time as it was. f must come from Reopen, which
+// suffices on XFS. On ext4 the time is set back, so a write by others at that moment does not change it either.
+func (m *Mount) KeepModTime(f *os.File, write func() error) error {
+	if m.fs == XFS {
+		return write()
+	}
+	before, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	earliest := time.Now().Add(-time.Second) // the kernel's clock for files is coarse
+	err = write()
+	after, statErr := f.Stat()
+	if statErr != nil || after.ModTime().Before(earliest) || after.ModTime().After(time.Now()) { // a program has set it
+		return errors.Join(err, statErr)
+	}
+	times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(before.ModTime().UnixNano())}
+	return errors.Join(err, unix.UtimesNanoAt(unix.AT_FDCWD, ProcPath(f), times, 0))
+}
 
 // Reopen opens f again with other flags. On XFS it opens by handle, because writes through such a
 // descriptor do not update the file's times. That update is a transaction, for which the kernel
