@@ -78,6 +78,8 @@ const (
 	// FeatureCopyBeforeWrite means that a node can coordinate a volume with copy-before-write snapshots, and
 	// SetSnapshotFormat, ConvertSnapshots and ForceEjectVolume.
 	FeatureCopyBeforeWrite = "copy-before-write"
+	// FeatureAutoDefragment means that a coordinator defragments images in the background, and SetAutoDefragment.
+	FeatureAutoDefragment = "auto-defragment"
 
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
@@ -123,6 +125,7 @@ var abilities = map[string]string{
 	FeatureVolumeGrow:         "grow a volume",
 
 	FeatureImageSnapshotStates: "say which snapshots of one image are unfinished",
+	FeatureAutoDefragment:      "defragment images in the background",
 	FeatureCopyBeforeWrite:     "keep copy-before-write snapshots",
 	FeatureAttachmentCHAP:      "ask an attached host for a CHAP secret",
 	FeatureReplication:         "replicate to another site",

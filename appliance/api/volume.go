@@ -66,6 +66,8 @@ type Volume struct {
 	// feature copy-before-write are refused until ConvertSnapshots has succeeded.
 	NeedsCopyBeforeWrite bool `json:"needsCopyBeforeWrite,omitempty"`
 
+	AutoDefragment *AutoDefragment `json:"autoDefragment,omitempty"` // absent if the node lacks that feature
+
 	Paths DiskPaths `json:"paths,omitzero"` // of the responding node; absent if unknown
 
 	AllowUnfenced bool     `json:"allowUnfenced,omitempty"` // it may be fenced by lease
@@ -99,6 +101,8 @@ type VolumeNode struct {
 	DeviceSize int64  `json:"deviceSize,omitempty"` // bytes of the LUN that this node sees
 
 	Paths DiskPaths `json:"paths,omitzero"` // absent if unknown
+
+	Defragment *DefragmentStatus `json:"defragment,omitempty"` // only of the coordinator
 
 	FencingMethod string `json:"fencingMethod,omitempty"` // reservations, agent or lease; empty: none
 	Counters

@@ -46,7 +46,7 @@ var whoMayCall = map[string]string{
 		GET settings, GET web, GET web/users, DELETE web/users/*, GET tokens, DELETE tokens/*, GET audit,
 		POST schedules, PATCH schedules/*, DELETE schedules/*, POST schedules/*/run, PUT volumes/*/auto-grow,
 		PUT volumes/*/allocation-unit, POST volumes/*/drain, DELETE volumes/*/drain, DELETE forwards/*/*,
-		PUT volumes/*/snapshot-format, POST volumes/*/convert-snapshots,
+		PUT volumes/*/snapshot-format, POST volumes/*/convert-snapshots, PUT volumes/*/auto-defragment,
 		PUT volumes/*/fencing, PATCH sites/*, DELETE sites/*,
 		POST replicas, PATCH replicas/*, DELETE replicas/*, DELETE replicas/*/points/*, POST replicas/*/failover,
 		POST replicas/*/release, POST replicas/*/seed,

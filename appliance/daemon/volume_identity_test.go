@@ -18,8 +18,8 @@ import (
 	"lunar/internal/eventually"
 )
 
-// equip gives Volume1 a backup schedule, a hook, auto-grow, an allocation unit, a snapshot format and the tokens
-// "kept" and "revoked". It returns the schedule's destination.
+// equip gives Volume1 a backup schedule, a hook, auto-grow, an allocation unit, a snapshot format, no automatic
+// defragmentation, and the tokens "kept" and "revoked". It returns the schedule's destination.
 func (b *testNode) equip() string {
 	b.t.Helper()
 	c, ctx, to := b.client, b.t.Context(), b.t.TempDir()
@@ -32,6 +32,8 @@ func (b *testNode) equip() string {
 	_, err = c.SetAllocationUnit(ctx, "Volume1", api.SetAllocationUnit{Bytes: 16 << 10})
 	must(b.t, err)
 	_, err = c.SetSnapshotFormat(ctx, "Volume1", api.SetSnapshotFormat{Format: api.FormatReflink})
+	must(b.t, err)
+	_, err = c.SetAutoDefragment(ctx, "Volume1", api.AutoDefragment{})
 	must(b.t, err)
 	for _, name := range []string{"kept", "revoked"} {
 		_, err = c.CreateAPIToken(ctx, api.CreateAPIToken{Name: name, Role: "viewer", Volumes: []string{"Volume1"}})
@@ -76,6 +78,9 @@ func (b *testNode) wantSetup(volume, want string) {
 	}
 	if v.AutoGrow != (v.SnapshotFormat == api.FormatReflink) {
 		b.t.Errorf("the snapshot format, %s, has not come along with auto-grow", v.SnapshotFormat)
+	}
+	if v.AutoGrow == v.AutoDefragment.On {
+		b.t.Errorf("the setting of defragmentation, %+v, has not come along with auto-grow", v.AutoDefragment)
 	}
 	if _, err := c.Hook(ctx, volume+"/a.img"); err == nil {
 		got = append(got, "hook")

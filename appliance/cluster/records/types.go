@@ -32,6 +32,10 @@ type Volume struct {
 
 	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes, 0 for the default; needs the feature allocation-unit
 
+	// Bytes per second of background defragmentation, 0 for the default, or DefragmentOff. It needs the feature
+	// auto-defragment.
+	DefragmentRate int64 `json:"defragmentRate,omitempty"`
+
 	// The format of new snapshots, or empty for the default. Use NewSnapshotFormat. It needs the feature
 	// copy-before-write, as do the next two fields.
 	SnapshotFormat string `json:"snapshotFormat,omitempty"`
@@ -54,6 +58,9 @@ type Volume struct {
 	// Where the backups go whose base snapshots it has, by the prefix of their names. It is only shown.
 	Destinations map[string]string `json:"destinations,omitempty"`
 }
+
+// DefragmentOff is the Volume.DefragmentRate of a volume that is not defragmented in the background.
+const DefragmentOff = -1
 
 // UnfinishedBackup marks the named snapshot of a backup that has not completed. The snapshot is
 // kept only on success: otherwise the coordinator removes it when the backup's hold has gone.

@@ -100,6 +100,7 @@ func (c *Catalog) resume(ctx context.Context, v *Volume, h *store.Record[VolumeH
 		v.UnfinishedBackups, v.AllocationUnit = last.UnfinishedBackups, last.AllocationUnit
 		v.FolderLimits = last.FolderLimits
 		v.SnapshotFormat = last.SnapshotFormat
+		v.DefragmentRate = last.DefragmentRate
 		v.Repaired = last.Repaired
 		return nil
 	}

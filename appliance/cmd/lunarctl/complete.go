@@ -95,6 +95,7 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 		"alert add type": fixedWords(alertTypes...), "alert add tls": fixedWords(api.MailStartTLS, api.MailTLS, api.MailPlain),
 		"alert add level": fixedWords(string(api.HealthWarning), string(api.HealthCritical)), "alert add to": fixedWords(),
 		"volume grow auto": fixedWords("on", "off"), "volume set allow-unfenced": fixedWords("on", "off"),
+		"volume set auto-defragment": fixedWords("on", "off"),
 		"volume set snapshot-format": fixedWords("reflink", "copy-before-write"),
 		"log since":                  fixedWords("10m", "1h", "24h"), "naa": fixedWords(api.NewNAA),
 	}

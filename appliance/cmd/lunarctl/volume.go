@@ -106,7 +106,7 @@ func (c volumeCommands) show(ctx context.Context, args []string) error {
 			Snapshots api.SnapshotSpace `json:"snapshots,omitzero"`
 		}{v, space.Promised, snapshots})
 	}
-	if err := c.printFields(display.VolumeFields(&v.Volume, space, &snapshots)...); err != nil {
+	if err := c.printFields(display.VolumeFields(&v, space, &snapshots)...); err != nil {
 		return err
 	}
 	return c.screen().VolumeTables(&v, &snapshots)

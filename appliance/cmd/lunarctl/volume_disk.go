@@ -34,14 +34,17 @@ func (c volumeCommands) replaceCommand() *cobra.Command {
 const allowUnfencedHelp = "share a device without reservations: a node that is out is then only waited for"
 
 func (c volumeCommands) setCommand() *cobra.Command {
-	var allow, unit, format string
-	cmd := c.verb("set VOLUME --allow-unfenced on|off | --allocation-unit S | --snapshot-format F",
+	var allow, unit, format, defragment string
+	cmd := c.verb("set VOLUME --allow-unfenced on|off | --allocation-unit S | --snapshot-format F | "+
+		"--auto-defragment on|off|B",
 		"Change a volume's setting, while it is in use", 1,
 		func(ctx context.Context, args []string) error {
-			given := slices.DeleteFunc([]string{allow, unit, format}, func(value string) bool { return value == "" })
+			given := slices.DeleteFunc([]string{allow, unit, format, defragment}, func(s string) bool { return s == "" })
 			switch {
 			case len(given) != 1:
-				return usagef("give one of --allow-unfenced, --allocation-unit and --snapshot-format")
+				return usagef("give one of --allow-unfenced, --allocation-unit, --snapshot-format and --auto-defragment")
+			case defragment != "":
+				return c.setAutoDefragment(ctx, args[0], defragment)
 			case format != "":
 				return c.setSnapshotFormat(ctx, args[0], api.SnapshotFormat(format))
 			case unit != "":
@@ -64,7 +67,26 @@ func (c volumeCommands) setCommand() *cobra.Command {
 	cmd.Flags().StringVar(&unit, "allocation-unit", "",
 		"what a first write copies or allocates: 4KiB to 1MiB; at first 64KiB")
 	cmd.Flags().StringVar(&format, "snapshot-format", "", "of new snapshots: copy-before-write, which is the default, or reflink")
+	cmd.Flags().StringVar(&defragment, "auto-defragment", "",
+		"of images in the background: on, off, or most bytes a second; at first on, with 16MiB")
 	return cmd
+}
+
+func (c volumeCommands) setAutoDefragment(ctx context.Context, volume, value string) (err error) {
+	setting := api.AutoDefragment{On: value != "off"}
+	if value != "on" && value != "off" {
+		if setting.Bandwidth, err = api.ParseBandwidth(value); err != nil || setting.Bandwidth == 0 {
+			return usagef("--auto-defragment: give on, off, or bytes a second, such as 50MiB")
+		}
+	}
+	if err := requireFeature(ctx, c.client, api.FeatureAutoDefragment); err != nil {
+		return err
+	}
+	v, err := c.client.SetAutoDefragment(ctx, volume, setting)
+	if err != nil {
+		return err
+	}
+	return c.printOne(v, "%s: automatic defragmentation is %s", v.Name, display.DefragmentSetting(&v))
 }
 
 func (c volumeCommands) setSnapshotFormat(ctx context.Context, volume string, format api.SnapshotFormat) error {

@@ -11,6 +11,7 @@ type Capacity interface {
 	VolumeSpace(ctx context.Context, name string) (api.VolumeSpace, error)
 	SetAutoGrow(ctx context.Context, name string, r api.SetAutoGrow) error
 	SetAllocationUnit(ctx context.Context, name string, r api.SetAllocationUnit) (api.Volume, error)
+	SetAutoDefragment(ctx context.Context, name string, r api.AutoDefragment) (api.Volume, error)
 }
 
 func capacityRoutes(b Capacity) []Route {
@@ -24,5 +25,7 @@ func capacityRoutes(b Capacity) []Route {
 			token(admin).console(api.WebAdmin),
 		value2("PUT /v1/volumes/{volume}/allocation-unit", b.SetAllocationUnit, volumeArg, body[api.SetAllocationUnit]()).
 			token(admin),
+		value2("PUT /v1/volumes/{volume}/auto-defragment", b.SetAutoDefragment, volumeArg, body[api.AutoDefragment]()).
+			token(admin).console(api.WebAdmin),
 	}
 }

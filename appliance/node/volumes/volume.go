@@ -27,6 +27,7 @@ type Volume struct {
 	unit         atomic.Int64   // the AllocationUnit of record
 	Adding       atomic.Bool    // it is given up again if it does not come online
 	AllowForeign atomic.Bool    // accept it even if another cluster owns it
+	DamageFound  atomic.Bool    // the last check on this node found damage, and did not repair it
 	Shared       atomic.Bool    // another node has been seen to take part in it
 	PathLost     atomic.Bool    // as last published to the cluster
 	MountedBy    atomic.Uint64  // incarnation of this node that may have it mounted; 0: none
@@ -205,4 +206,13 @@ func (v *Volume) SuspendIO(ctx context.Context) error {
 // ReasonTakenOffline returns the OfflineReason of a volume that the user took off line here.
 func ReasonTakenOffline(name string) string {
 	return fmt.Sprintf("it was taken off line on this node; `lunarctl volume online %s` brings it back", name)
+}
+
+// AutoDefragment returns the setting of background defragmentation, with the bandwidth that applies.
+func (v *Volume) AutoDefragment() api.AutoDefragment {
+	rate := v.Record().DefragmentRate
+	if rate < 0 {
+		return api.AutoDefragment{}
+	}
+	return api.AutoDefragment{On: true, Bandwidth: cmp.Or(rate, api.DefaultDefragmentBandwidth)}
 }

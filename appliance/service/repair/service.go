@@ -232,6 +232,9 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 	defer func() {
 		r.result.TookNS = int64(time.Since(began))
 		r.result.Coordinator = r.svc.failover.CoordinatorName(r.v)
+		if r.result.Damaged || r.result.Checked {
+			r.v.DamageFound.Store(r.result.Damaged && !r.result.Repaired)
+		}
 		r.recordOutcome(ctx, err)
 	}()
 	svc.events.Record(ctx, records.Event{Kind: "volume.maintenance", Volume: r.v.Name(),

@@ -32,11 +32,12 @@ func (svc *Service) Apply(ctx context.Context, p *Plan) error {
 }
 
 func (svc *Service) applySettings(ctx context.Context, p *Plan) error {
-	if p.AutoGrow || p.unit != 0 || p.snapshotFormat != "" || len(p.exempt) > 0 {
+	if p.AutoGrow || p.unit != 0 || p.snapshotFormat != "" || p.defragmentRate != 0 || len(p.exempt) > 0 {
 		_, err := svc.deps.DB.UpdateVolume(ctx, p.volume.ID, func(v *records.Volume) error {
 			v.AutoGrow = v.AutoGrow || p.AutoGrow
 			v.AllocationUnit = cmp.Or(v.AllocationUnit, p.unit)
 			v.SnapshotFormat = cmp.Or(v.SnapshotFormat, string(p.snapshotFormat))
+			v.DefragmentRate = cmp.Or(v.DefragmentRate, p.defragmentRate)
 			exempt := func(s *records.ImageSettings) { s.BackupExempt = true }
 			for _, path := range p.exempt {
 				if err := v.ChangeImageSettings(path, exempt); err != nil {

@@ -58,6 +58,7 @@ func (svc *Service) CaptureFor(
 	if parts&Settings != 0 {
 		d.AllocationUnit, d.Limits = record.AllocationUnit, record.OwnIOLimits()
 		d.SnapshotFormat = api.SnapshotFormat(record.SnapshotFormat)
+		d.DefragmentRate = record.DefragmentRate
 	}
 	for _, path := range slices.Sorted(maps.Keys(record.Images)) {
 		if parts&Settings != 0 && record.ImageSettings(path).BackupExempt {

@@ -53,6 +53,8 @@ type Description struct {
 
 	SnapshotFormat api.SnapshotFormat `json:"snapshotFormat,omitempty"` // empty for the default; Plan checks it
 
+	DefragmentRate int64 `json:"defragmentRate,omitempty"` // as records.Volume has it; Plan checks it
+
 	BackupExempt []string `json:"backupExempt,omitempty"` // the paths of the images that need no backup, sorted
 
 	// Limits is as records.Volume.OwnIOLimits has them. Plan checks each, so that none can fail a restore.

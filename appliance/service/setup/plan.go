@@ -30,6 +30,7 @@ type Plan struct {
 	waiting records.WaitingSetup // what is added
 
 	snapshotFormat api.SnapshotFormat // empty: it stays
+	defragmentRate int64              // 0: it stays
 }
 
 // Plan checks those parts of a setup against the cluster, and changes nothing. It fails if an identity or a
@@ -76,6 +77,13 @@ func (svc *Service) planSettings(ctx context.Context, p *Plan, d *Description) {
 		p.warn("the snapshot format is left out: volume %s cannot have the format %.70q", p.volume.Name, format)
 	case format == api.FormatReflink || allHave(api.FeatureCopyBeforeWrite, "the snapshot format is"):
 		p.snapshotFormat = format
+	}
+	switch rate := d.DefragmentRate; {
+	case rate == 0 || p.volume.DefragmentRate != 0:
+	case rate != records.DefragmentOff && api.CheckBandwidth(rate) != nil:
+		p.warn("the setting of automatic defragmentation is left out: %d bytes a second are out of range", rate)
+	case allHave(api.FeatureAutoDefragment, "the setting of automatic defragmentation is"):
+		p.defragmentRate = rate
 	}
 	if len(d.BackupExempt) > 0 && allHave(api.FeatureBackupExempt, "exemptions from backups are") {
 		p.exempt = d.BackupExempt

@@ -5,6 +5,7 @@
 //   - add.go: add, and the refusal of copies
 //   - grow.go: grow, once all nodes see the larger LUN
 //   - autogrow.go, space.go, allocation_unit.go: automatic growth; overcommitment; the unit of first writes
+//   - auto_defragment.go: the setting and the status of background defragmentation
 //   - snapshot_format.go, snapshot_convert.go: the format of new snapshots; conversion to plain files
 //   - online.go, redirect.go: online, offline and redirect
 package volumeops

@@ -58,7 +58,7 @@ func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 		return absentRow(svc.name, v.OfflineReason())
 	}
 	defer release()
-	row := api.VolumeNode{Node: svc.name, Paths: v.DiskPaths()}
+	row := api.VolumeNode{Node: svc.name, Paths: v.DiskPaths(), Defragment: svc.defragmentStatus(v)}
 	row.State, row.StateReason = att.State()
 	row.Reason = row.ReasonText()
 	row.Counters, row.FencingMethod = att.Counters(), att.Fencer.Method()

@@ -132,10 +132,12 @@ func (svc *Service) Volume(ctx context.Context, name string) (api.VolumeDetail, 
 
 func (svc *Service) describe(ctx context.Context, v *volumes.Volume) api.Volume {
 	r := v.Record()
+	defragment := v.AutoDefragment()
 	out := api.Volume{
 		Name: r.Name, WWID: r.WWID, Device: r.Device, FileSystem: r.FileSystem, Epoch: r.Epoch, Created: r.Created,
 		State: api.StateAbsent, AutoGrow: r.AutoGrow, AllowUnfenced: r.AllowUnfenced, AllocationUnit: v.AllocationUnit(),
 		SnapshotFormat: api.SnapshotFormat(r.NewSnapshotFormat()), NeedsCopyBeforeWrite: r.NeedsCopyBeforeWrite(),
+		AutoDefragment: &defragment,
 	}
 	att, release := v.Borrow()
 	if att == nil {

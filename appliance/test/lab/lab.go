@@ -22,6 +22,9 @@ type Lab struct {
 	FinishDelay time.Duration
 	// LayoutMemory likewise replaces coordinator.MaxLayoutMemory, unless it is 0.
 	LayoutMemory int64
+	// DefragmentDelay replaces the minutes before and between the searches for fragmented images on nodes that start
+	// later, and lets those nodes defragment images with few extents. It needs the build tag invariants.
+	DefragmentDelay time.Duration
 	// PinKernels sets kernel.Config.Pinned for later boots. It serves tests that start many programs there.
 	PinKernels bool
 	// ClockAhead sets kernel.Config.ClockAhead for later boots.

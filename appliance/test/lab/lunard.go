@@ -127,6 +127,9 @@ func (l *Lab) daemonEnv() (env []string) {
 	if l.LayoutMemory != 0 {
 		env = append(env, fmt.Sprint("LUNAR_LAYOUT_MEMORY=", l.LayoutMemory))
 	}
+	if l.DefragmentDelay != 0 {
+		env = append(env, "LUNAR_DEFRAGMENT_DELAY="+l.DefragmentDelay.String())
+	}
 	return env
 }
 

@@ -9,13 +9,37 @@ import (
 )
 
 // VolumeFields returns the names and values of a volume's properties, in turns.
-func VolumeFields(v *api.Volume, space api.VolumeSpace, snapshots *api.SnapshotSpace) []string {
+func VolumeFields(detail *api.VolumeDetail, space api.VolumeSpace, snapshots *api.SnapshotSpace) []string {
+	v := &detail.Volume
 	return []string{"Volume", v.Name, "LUN", v.WWID, "Device", v.Device, "File system", v.FileSystem,
 		"Size", SizeCell(v.Size), "Free", SizeCell(v.Free), "Promised", promisedCell(space),
 		"Snapshots", SnapshotSummary(snapshots), "Snapshot format", snapshotFormatCell(v),
 		"Can grow by", growableCell(v), "Auto-grow", YesOrEmpty(v.AutoGrow), "Allocation unit", unitCell(v),
-		"Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),
+		"Auto-defragment", defragmentCell(detail), "Coordinator", v.Coordinator, "Epoch", fmt.Sprint(v.Epoch),
 		"Fencing", v.Fencing, "Added", TimeCell(v.Created)}
+}
+
+// DefragmentSetting returns the setting of background defragmentation, or "" if the node lacks that feature.
+func DefragmentSetting(v *api.Volume) string {
+	if v.AutoDefragment == nil {
+		return ""
+	}
+	return v.AutoDefragment.Text()
+}
+
+func defragmentCell(v *api.VolumeDetail) string {
+	text := DefragmentSetting(&v.Volume)
+	i := slices.IndexFunc(v.Nodes, func(n api.VolumeNode) bool { return n.Defragment != nil })
+	if i < 0 || text == "" || !v.AutoDefragment.On {
+		return text
+	}
+	switch s := v.Nodes[i].Defragment; {
+	case s.Image != "":
+		return fmt.Sprintf("%s; at %s, %s of %s", text, s.Image, api.RoundSize(s.Done), api.RoundSize(s.Total))
+	case s.Waiting != "":
+		return text + "; waits: " + s.Waiting
+	}
+	return text + "; no image needs it"
 }
 
 func snapshotFormatCell(v *api.Volume) string {

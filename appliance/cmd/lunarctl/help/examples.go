@@ -57,7 +57,8 @@ lunarctl volume add /dev/sdb                # keeps the XFS or ext4 that is ther
 	"volume grow":     "lunarctl volume grow Volume1\nlunarctl volume grow Volume1 --auto on",
 	"volume offline":  "lunarctl volume offline Volume1",
 	"volume set": "lunarctl volume set Volume1 --allow-unfenced on\nlunarctl volume set Volume1 --allocation-unit 16KiB\n" +
-		"lunarctl volume set Volume1 --snapshot-format reflink",
+		"lunarctl volume set Volume1 --snapshot-format reflink\n" +
+		"lunarctl volume set Volume1 --auto-defragment 50MiB",
 	"volume replace": "lunarctl volume replace Volume1 /dev/disk/by-id/scsi-36001405fedcba",
 	"volume eject":   "lunarctl volume eject Volume1",
 	"volume repair": `lunarctl volume repair Volume1 --check-only

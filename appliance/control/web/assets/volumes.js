@@ -6,6 +6,7 @@ import { diskPanel, eject, repair } from './disks.js';
 import { grow, promised } from './capacity.js';
 import { drainVolume } from './pages/drain.js';
 import { chooseFormat, convertSnapshots } from './pages/snapshot-format.js';
+import { chooseDefragment, defragmentSetting, defragmentStatus } from './pages/auto-defragment.js';
 import { backUpNow } from './pages/restore.js';
 
 export function show(main, signal) {
@@ -36,13 +37,14 @@ function card(v, nodes, signal) {
     facts('Coordinator', v.coordinator || 'none now', 'File system', v.fileSystem, 'Fencing', v.fencing, `Disk on ${session.node}`, v.device,
       `SAN paths of ${session.node}`, v.paths?.total > 1 ? sanPaths(v.paths) : null,
       'Allocation unit', v.allocationUnit ? bytes(v.allocationUnit) : null,
-      'Snapshot format', v.snapshotFormat,
+      'Snapshot format', v.snapshotFormat, 'Auto-defragment', defragmentSetting(v),
       'Can grow by', v.growable ? bytes(v.growable) : null, 'Grows', v.autoGrow ? 'by itself, with its disk' : null),
     h('div', { class: 'buttons small' }, button('Details', () => details(v.name, signal), { key: `details ${v.name}` }),
       h('a', { class: 'button', href: `#/images?volume=${seg(v.name)}`, 'data-key': `images ${v.name}` }, 'Images'),
       admin() && [nodes.length > 1 && action('Move', move), (nodes.length > 1 || v.state === 'Redirected') && action('Redirect', redirect),
         action('Grow', grow, v.growable ? 'primary' : ''), action('Back up', () => orToast(backUpNow(v.name))), action('Repair', repair), action('Rename', rename),
         v.snapshotFormat && action('Snapshot format', chooseFormat), v.needsCopyBeforeWrite && action('Convert snapshots', convertSnapshots),
+        v.autoDefragment && action('Auto-defragment', chooseDefragment),
         action('Drain', () => orToast(drainVolume(v.name))), action('Eject', eject, 'danger')]));
 }
 
@@ -61,7 +63,8 @@ function details(name, signal) {
   dialog(name, (close, body) => {
     poll(2000, end.signal, async () => {
       const v = await get(volumePath(name), { signal: end.signal });
-      refill(body, facts('Coordinator', v.coordinator || 'none now', 'Epoch', String(v.epoch), `Disk on ${session.node}`, v.device, 'WWID', h('code', {}, v.wwid), 'Created', when(v.created), 'Promised', images),
+      refill(body, facts('Coordinator', v.coordinator || 'none now', 'Epoch', String(v.epoch), `Disk on ${session.node}`, v.device, 'WWID', h('code', {}, v.wwid), 'Created', when(v.created), 'Promised', images,
+        'Defragmentation', defragmentStatus(v)),
         table('Nodes', ['Node', 'State', 'Reason', 'SAN paths', 'Disk size', 'Direct I/Os read / write',
           'Redirected I/Os read / write', 'Metadata'], v.nodes.map((n) => [h('strong', {}, n.node), pill(n.state),
           reason(n, name) || '–', sanPaths(n.paths) || '–', n.deviceSize ? bytes(n.deviceSize) : '–',

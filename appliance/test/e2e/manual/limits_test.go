@@ -30,6 +30,8 @@ var limitConstants = map[string]string{
 	"wait for extent maps before a volume goes offline":          "appliance/node/failover.offlineMapWait",
 	"wait for a changed file's writeback before its map is read": "datapath/filesystem.writebackLimit",
 	"extents of a map that is read without such a wait":          "datapath/coordinator.shortMapExtents",
+	"extents from which an image is defragmented automatically":  "datapath/coordinator.MinDefragmentExtents",
+	"extents of an unmapped image that is defragmented so":       "datapath/coordinator.shortMapExtents",
 	"smallest allocation unit":                                   "datapath/protocol.MinAllocationUnit",
 	"largest allocation unit":                                    "datapath/protocol.MaxAllocationUnit",
 	"images of a volume with a hook or an exemption":             "appliance/cluster/records.MaxImageSettings",

@@ -55,6 +55,11 @@ func TestModel(t *testing.T) {
 	if r.formats.reflinks.Load() == 0 || r.formats.chained.Load() == 0 {
 		t.Errorf("LUNAR_SEED=%d: the run has compared %v", seed, &r.formats)
 	}
+	passes := r.backgroundPasses()
+	t.Logf("%d background passes have defragmented an image", passes)
+	if passes == 0 && isLongRun() {
+		t.Errorf("LUNAR_SEED=%d: no image was defragmented in the background", seed)
+	}
 	if r.writes.direct <= r.writes.redirected {
 		t.Errorf("LUNAR_SEED=%d: no more than half of the other nodes' writes were direct", seed)
 	}
@@ -126,6 +131,7 @@ func newRun(t *testing.T, seed uint64, limit time.Duration, timings labtest.Timi
 	ctx, l := labtest.Open(t, limit, "qemu-img", "mkfs.xfs", "xfs_repair", "fallocate", "ip")
 	l.FinishDelay = finishDelay
 	l.LayoutMemory = layoutMemory
+	l.DefragmentDelay = defragmentDelay
 	r := &modelRun{
 		t: t, seed: seed, lab: l, backups: l.Path("backups"), began: time.Now(), tally: newTally(), timings: timings,
 		model: new(model), freeLUNs: allLUNs(), injected: map[string]int{}, volumes: []string{lab.ClusterVolume},

@@ -3,10 +3,23 @@ package model
 import (
 	"context"
 	"fmt"
+	"strings"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 )
+
+// defragmentDelay lets background passes run beside all operations and faults.
+const defragmentDelay = 500 * time.Millisecond
+
+// backgroundPasses counts the passes that have rewritten a part of an image, and have ended.
+func (r *modelRun) backgroundPasses() (passes int) {
+	for _, n := range r.nodes {
+		passes += strings.Count(n.Log(), "event=image.defragmented")
+	}
+	return passes
+}
 
 func (w *worker) changeUnit() error {
 	unit := api.SetAllocationUnit{Bytes: oneOf(w.random, []int64{4 << 10, 16 << 10, 64 << 10, 64 << 10, mib})}

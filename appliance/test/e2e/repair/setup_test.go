@@ -54,10 +54,13 @@ type testCluster struct {
 	eventsReadAt time.Time // last call of hasNewEvent
 }
 
-func newTestCluster(t *testing.T, fs fileSystem, config lab.ClusterConfig) *testCluster {
+func newTestCluster(t *testing.T, fs fileSystem, config lab.ClusterConfig, options ...func(*lab.Lab)) *testCluster {
 	t.Helper()
 	ctx, l := labtest.Open(t, time.Duration(labtest.Runs(1))*limit, "qemu-io", "mkfs.xfs", "xfs_repair",
 		"xfs_db", "mkfs.ext4", "e2fsck", "debugfs", "ip")
+	for _, option := range options {
+		option(l)
+	}
 	b := &testCluster{t: t, ctx: ctx, lab: l, fs: fs}
 	t.Cleanup(func() {
 		if b.ioLoad != nil {
