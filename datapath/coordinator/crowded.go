@@ -42,7 +42,7 @@ func (d *defragmentJob) crowdedRuns(piece layout.Range) (runs []layout.Range, co
 	for at := piece.Off; at < piece.End(); at += protocol.Region {
 		region := layout.Range{Off: at, Len: protocol.Region}.Intersect(piece)
 		for _, u := range crowdedUnits(l, region, unit) {
-			runs = appendRun(runs, u)
+			runs = layout.AppendRange(runs, u)
 			for e := range l.In(u) {
 				if e.State == layout.Shared || e.State == layout.Hole {
 					cost += e.Len

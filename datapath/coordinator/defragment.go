@@ -188,18 +188,9 @@ func (d *defragmentJob) movable(r layout.Range) (out []layout.Extent, err error)
 // runs joins extents that follow each other in the file.
 func runs(parts []layout.Extent) (out []layout.Range) {
 	for _, e := range parts {
-		out = appendRun(out, e.Range())
+		out = layout.AppendRange(out, e.Range())
 	}
 	return out
-}
-
-// appendRun appends r to runs, or to the last of them if it follows that.
-func appendRun(runs []layout.Range, r layout.Range) []layout.Range {
-	if n := len(runs); n > 0 && runs[n-1].End() == r.Off {
-		runs[n-1].Len += r.Len
-		return runs
-	}
-	return append(runs, r)
 }
 
 // allocate allocates all runs in the donor file and returns how many extents that took. For a full
@@ -262,15 +253,19 @@ func (d *defragmentJob) report(off int64) {
 	d.progress(d.DefragmentProgress)
 }
 
-// copyTo copies r of the image to f. A full thin device fails here, before any remapping.
+// copyTo copies r of the image to f. A full thin device fails here, before any remapping. A failed write has changed no
+// content, so like a failed read it ends the term only if the disk does not answer.
 func (d *defragmentJob) copyTo(f *os.File, r layout.Range) error {
 	for at := r.Off; at < r.End(); {
+		if d.im.c.term.ctx.Err() != nil {
+			return errEnded
+		}
 		p := d.buf[:min(int64(len(d.buf)), r.End()-at)]
 		if err := d.im.pread(p, at); err != nil {
 			return err
 		}
 		if err := filesystem.WriteFull(int(f.Fd()), p, at, false); err != nil {
-			return err
+			return filesystem.AsReadError(err)
 		}
 		at += int64(len(p))
 	}

@@ -34,9 +34,10 @@ const (
 	defragmentPoll = 5 * time.Second // between two looks at the reason for a pause
 	// largeExtent is the average length of extents from which an image is left alone.
 	largeExtent = 16 << 20
-	// restDelays says for how many times AutoDefragment.Delay an image is left alone after an error. An image on ext4
-	// always rests that long, since its inode has no count of extents.
-	restDelays = 144
+
+	// Multiples of AutoDefragment.Delay; by default a day and a week.
+	restDelays  = 144  // after an error, and always on ext4, whose inodes have no count of extents
+	retryDelays = 1008 // after a pass that has left shared blocks, or has found no contiguous space
 )
 
 // AutoDefragment configures background defragmentation. Its functions must not call the Coordinator.
@@ -93,9 +94,18 @@ type autoDefragmenter struct {
 
 	pacer     *pace.Pacer
 	notBefore time.Time
-	resting   map[protocol.ImageID]time.Time // until when
-	compared  map[string]bool                // see isCompared
-	listed    time.Time                      // when compared was filled
+	fullUntil time.Time                 // a thin disk has refused a write
+	due       []*defragmentPass         // they keep their progress through pauses
+	resting   map[protocol.ImageID]rest // of the images that exist
+	leftAlone string                    // why an image that needs a pass gets none
+	compared  map[string]bool           // see isCompared
+	listedAt  time.Time                 // when compared was filled
+}
+
+// rest keeps an image from being examined.
+type rest struct {
+	until time.Time
+	why   string // may be empty
 }
 
 func (c *Coordinator) startDefragmenter() {
@@ -107,7 +117,7 @@ func (c *Coordinator) startDefragmenter() {
 	a.c = c
 	a.pacer = pace.New(0)
 	a.notBefore = time.Now().Add(a.Delay)
-	a.resting = map[protocol.ImageID]time.Time{}
+	a.resting = map[protocol.ImageID]rest{}
 	c.term.background.Go(func() { a.run(c.term.ctx) })
 }
 
@@ -116,9 +126,13 @@ func (a *autoDefragmenter) run(ctx context.Context) {
 	for {
 		if why := a.whyPaused(passWindow); why != "" {
 			a.status.Store(&DefragmentStatus{Waiting: why})
-			nextSearch = time.Time{}
-		} else if time.Now().After(nextSearch) && a.defragmentAll(ctx) {
-			nextSearch = time.Now().Add(a.Delay)
+		} else {
+			if time.Now().After(nextSearch) {
+				a.search(ctx)
+				nextSearch = time.Now().Add(a.Delay)
+			}
+			a.due = slices.DeleteFunc(a.due, func(p *defragmentPass) bool { return a.try(ctx, p) })
+			a.reportIdle()
 		}
 		if clock.Sleep(ctx, min(a.Delay, defragmentPoll)) != nil {
 			return
@@ -139,6 +153,8 @@ func (a *autoDefragmenter) whyPaused(need int64) string {
 		return policy.Pause
 	case time.Now().Before(a.notBefore) || !c.term.barrierPassed():
 		return "the coordinator has started recently"
+	case time.Now().Before(a.fullUntil):
+		return "the disk had no space for a write; the next try is a day later"
 	case c.opts.arrayDown():
 		return "no node reaches the disk"
 	case c.withheld.Load() || c.Suspended() != "":
@@ -163,60 +179,76 @@ func (a *autoDefragmenter) pay(ctx context.Context, n, need int64) error {
 	return nil
 }
 
-// defragmentAll gives each image a pass that needs it. It returns false if a pass was interrupted.
-func (a *autoDefragmenter) defragmentAll(ctx context.Context) (complete bool) {
+// try runs a pass, and reports whether it has ended. A pass that was interrupted is tried again.
+func (a *autoDefragmenter) try(ctx context.Context, p *defragmentPass) (ended bool) {
 	c := a.c
-	a.listed = time.Time{}
-	passes, idle, err := a.search(ctx)
-	if err != nil && ctx.Err() == nil {
-		c.opts.Log.Warn("no search for fragmented images", "device", c.dev.Path, "err", err)
+	if ctx.Err() != nil || a.whyPaused(passWindow) != "" {
+		return false
 	}
-	defer a.status.Store(&idle)
-	complete = true
-	for _, p := range passes {
-		if ctx.Err() != nil || a.whyPaused(passWindow) != "" {
-			return false
+	err := p.run(ctx)
+	pause := rest{until: time.Now().Add(restDelays * a.Delay)}
+	switch {
+	case errors.Is(err, errPaused) || errors.Is(err, context.Canceled) || ctx.Err() != nil:
+		return c.tree.IDAt(p.Path) != p.ID
+	case errors.Is(err, context.DeadlineExceeded):
+		pause = rest{time.Now().Add(a.Delay), "the I/O of " + p.Path + " is slow"}
+	case err != nil:
+		c.opts.Log.Warn("image not defragmented", "device", c.dev.Path, "image", p.Path, "err", err)
+		pause.why = fmt.Sprintf("%s has failed: %v", p.Path, err)
+		if errors.Is(err, unix.ENOSPC) && a.whyPaused(0) == "" { // the file system has room
+			a.fullUntil = pause.until
 		}
-		err := p.run(ctx)
-		switch {
-		case errors.Is(err, errPaused) || errors.Is(err, context.Canceled) || ctx.Err() != nil:
-			complete = false
-			continue
-		case err != nil:
-			c.opts.Log.Warn("image not defragmented", "device", c.dev.Path, "image", p.Path, "err", err)
-		}
-		if err != nil || c.fs.Type() != filesystem.XFS {
-			a.resting[p.ID] = time.Now().Add(restDelays * a.Delay)
-		}
+	case c.fs.Type() == filesystem.XFS:
+		return true
 	}
-	return complete
+	a.resting[p.ID] = pause
+	a.leftAlone = cmp.Or(pause.why, a.leftAlone)
+	return true
 }
 
-// search returns the passes that are due: first the interrupted passes, then by the number of extents. It reads only
-// inodes. idle is the status for the time after those passes.
-func (a *autoDefragmenter) search(ctx context.Context) (due []*defragmentPass, idle DefragmentStatus, err error) {
-	files, err := a.c.fs.Walk(".")
+func (a *autoDefragmenter) reportIdle() {
+	why := a.leftAlone
+	if len(a.due) > 0 {
+		why = cmp.Or(a.whyPaused(passWindow), "another operation uses "+a.due[0].Path)
+	}
+	a.status.Store(&DefragmentStatus{Waiting: why})
+}
+
+// search fills due: first with the unfinished passes, then by the number of extents. It reads only inodes.
+func (a *autoDefragmenter) search(ctx context.Context) {
+	c := a.c
+	files, err := c.fs.WalkUntil(".", ctx.Done())
+	if err != nil && ctx.Err() == nil {
+		c.opts.Log.Warn("not all images were searched for fragmentation", "device", c.dev.Path, "err", err)
+	}
+	queued := map[protocol.ImageID]bool{}
+	for _, p := range a.due {
+		queued[p.ID] = true
+	}
 	resting := a.resting
-	a.resting = map[protocol.ImageID]time.Time{}
+	a.resting = map[protocol.ImageID]rest{}
+	a.leftAlone = ""
 	for _, st := range files {
-		if time.Now().Before(resting[st.ID]) {
-			a.resting[st.ID] = resting[st.ID]
+		if pause := resting[st.ID]; time.Now().Before(pause.until) {
+			a.resting[st.ID] = pause
+			a.leftAlone = cmp.Or(a.leftAlone, pause.why)
 			continue
 		}
-		if ctx.Err() != nil || st.Used < int64(a.MinExtents)*a.c.fs.BlockSize() || protocol.IsWorkFile(st.Path) {
+		small := st.Used < int64(a.MinExtents)*c.fs.BlockSize()
+		if ctx.Err() != nil || small || queued[st.ID] || protocol.IsWorkFile(st.Path) {
 			continue
 		}
 		p := &defragmentPass{a: a, Stat: st}
-		if isDue, isCold := p.examine(ctx); isDue && isCold {
-			idle.Waiting = fmt.Sprintf("%s has so many extents that it is defragmented only while it is mapped", st.Path)
-		} else if isDue {
-			due = append(due, p)
+		isDue, obstacle := p.examine(ctx)
+		if isDue {
+			queued[st.ID] = true
+			a.due = append(a.due, p)
 		}
+		a.leftAlone = cmp.Or(a.leftAlone, obstacle)
 	}
-	slices.SortFunc(due, func(p, q *defragmentPass) int {
+	slices.SortFunc(a.due, func(p, q *defragmentPass) int {
 		return cmp.Or(cmp.Compare(q.record.next, p.record.next), cmp.Compare(q.Extents, p.Extents))
 	})
-	return due, idle, err
 }
 
 // isCompared reports whether a snapshot of the image may be compared with a later snapshot by the places of its blocks.
@@ -224,12 +256,12 @@ func (a *autoDefragmenter) search(ctx context.Context) (due []*defragmentPass, i
 // by their layers. A snapshot in another chain precedes a revert, and counts only if a backup or a replica builds on it.
 func (a *autoDefragmenter) isCompared(ctx context.Context, st protocol.Stat) bool {
 	c := a.c
-	if time.Since(a.listed) > a.Delay/10 {
+	if time.Since(a.listedAt) > a.Delay/10 {
 		all, err := c.SnapshotEntries(ctx)
 		if err != nil {
 			return true
 		}
-		a.listed = time.Now()
+		a.listedAt = time.Now()
 		a.compared = map[string]bool{}
 		for _, s := range all {
 			isBase := protocol.IsBackupSnapshot(s.Name) || protocol.IsReplicaSnapshot(s.Name)
@@ -250,13 +282,14 @@ type passRecord struct {
 	extents int   // before the pass until it has ended, then after it
 	moved   int64 // bytes
 	limited bool  // it could neither unshare nor fill blocks: see isCompared
+	retry   int64 // when to look again at what it has left, in seconds since 1970; 0 for never
 }
 
 func readPassRecord(f *os.File) (r passRecord) {
 	buf := make([]byte, 80)
 	n, err := filesystem.GetXattr(f, passAttribute, buf)
 	if err == nil {
-		_, err = fmt.Sscan(string(buf[:n]), &r.next, &r.extents, &r.moved, &r.limited)
+		_, err = fmt.Sscan(string(buf[:n]), &r.next, &r.extents, &r.moved, &r.limited, &r.retry)
 	}
 	if err != nil || r.next < 0 || r.next%defragPiece != 0 {
 		return passRecord{}
@@ -265,5 +298,6 @@ func readPassRecord(f *os.File) (r passRecord) {
 }
 
 func (r passRecord) write(f *os.File) error {
-	return unix.Fsetxattr(int(f.Fd()), passAttribute, fmt.Append(nil, r.next, r.extents, r.moved, r.limited), 0)
+	value := fmt.Append(nil, r.next, r.extents, r.moved, r.limited, r.retry)
+	return unix.Fsetxattr(int(f.Fd()), passAttribute, value, 0)
 }

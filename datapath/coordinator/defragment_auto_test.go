@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"context"
 	"errors"
 	"math/rand/v2"
 	"strings"
@@ -315,4 +316,18 @@ func TestBackgroundPassWaits(t *testing.T) {
 	}
 	must(t, v.Grant(ctx))
 	v.awaitPass(t)
+}
+
+// A node whose I/O is stuck must not keep the whole image waiting for the sake of a pass.
+func TestBackgroundPassGivesUpARecall(t *testing.T) {
+	t.Parallel()
+	v := scratch(t, filesystem.XFS)
+	o, want := thinImage(t, v, "a")
+	o.grantedAll(t)
+	o.refuses(protocol.ErrDraining)
+	if m, err := v.DefragmentOnce(ctx, "a"); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("%+v, %v", m, err)
+	}
+	o.refuses(nil)
+	wantBytes(t, "the image", o.read(t, 0, thinSize), want)
 }

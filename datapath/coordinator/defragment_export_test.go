@@ -18,7 +18,7 @@ func (c *Coordinator) DefragmentOnce(ctx context.Context, path string) (m Defrag
 	}
 	a.c = c
 	a.pacer = pace.New(0)
-	a.listed = time.Time{}
+	a.listedAt = time.Time{}
 	p := &defragmentPass{a: a}
 	if p.Stat, err = c.Stat(ctx, path); err != nil {
 		return m, err

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -27,8 +29,8 @@ const (
 	costOfListedExtent = 512
 	costOfMovedExtent  = 64 << 10 // at least
 
-	// maxFlagExtentsAfterPass takes the place of maxFlagExtents, since a pass is rare and has set the flag itself.
-	maxFlagExtentsAfterPass = 256 << 10
+	maxPassWait = 3 * time.Second       // for a range and its recall, during which hosts wait too
+	maxPassHold = 50 * time.Millisecond // after which a change begins no further run
 )
 
 // defragmentPass is the background defragmentation of one image.
@@ -38,6 +40,15 @@ type defragmentPass struct {
 	record passRecord
 	file   *os.File       // open during run
 	job    *defragmentJob // set while the image is open
+	survey passSurvey
+	begun  bool // the survey has found the pass worthwhile
+}
+
+// passSurvey counts what a pass would achieve.
+type passSurvey struct {
+	next           int64 // the offset at which to continue
+	extents, joins int
+	shares, moves  bool
 }
 
 // openFile returns errPaused unless the image is available.
@@ -61,19 +72,30 @@ func (p *defragmentPass) isAvailable() bool {
 		len(c.clones.of(p.ID).all) == 0
 }
 
-// examine reads the image's inode.
-func (p *defragmentPass) examine(ctx context.Context) (isDue, isCold bool) {
+// examine reads the image's inode. obstacle says why a fragmented image stays so, if the administrator can change that.
+func (p *defragmentPass) examine(ctx context.Context) (isDue bool, obstacle string) {
 	f, err := p.openFile()
 	if err != nil {
-		return false, false
+		return false, ""
 	}
 	defer func() { _ = f.Close() }()
 	p.record = readPassRecord(f)
 	p.a.c.countExtents(f, &p.Stat)
-	if p.a.c.fs.Type() == filesystem.XFS && !p.isDue(ctx) {
-		return false, false
+	switch {
+	case p.a.c.fs.Type() != filesystem.XFS:
+	case !p.isDue(ctx):
+		if p.record.limited && p.isFragmented() {
+			obstacle = p.Path + " stays fragmented until its reflink snapshots, or those from before a revert, have gone"
+		}
+		return false, obstacle
+	case p.isCold(f):
+		return false, p.Path + " has so many extents that it is defragmented only while it is mapped"
 	}
-	return true, p.isCold(f)
+	return true, ""
+}
+
+func (p *defragmentPass) isFragmented() bool {
+	return p.Extents >= p.a.MinExtents && p.Used/int64(p.Extents) < largeExtent
 }
 
 // isCold reports whether the pass would start a long read of the extent map. Nothing could slow that read down, and a
@@ -90,14 +112,14 @@ func (p *defragmentPass) isCold(f *os.File) bool {
 // isDue reports whether a pass is unfinished, or may achieve more than the last pass.
 func (p *defragmentPass) isDue(ctx context.Context) bool {
 	last := p.record
-	if last.next > 0 {
-		return true
-	}
-	if p.Extents < p.a.MinExtents || p.Used/int64(p.Extents) >= largeExtent {
-		return false
-	}
 	change := max(p.Extents-last.extents, last.extents-p.Extents)
-	return change > last.extents/4 || last.limited && !p.a.isCompared(ctx, p.Stat)
+	retry := last.retry != 0 && time.Now().Unix() >= last.retry
+	return last.next > 0 ||
+		p.isFragmented() && (change > last.extents/4 || retry || last.limited && !p.a.isCompared(ctx, p.Stat))
+}
+
+func (p *defragmentPass) retryLater() {
+	p.record.retry = time.Now().Add(retryDelays * p.a.Delay).Unix()
 }
 
 // run does the pass, or the rest of it.
@@ -117,7 +139,7 @@ func (p *defragmentPass) run(ctx context.Context) (err error) {
 	if err := c.loadExtentMap(ctx, p.file); err != nil {
 		return err
 	}
-	if p.record.next == 0 {
+	if p.record.next == 0 && !p.begun {
 		if worthwhile, err := p.begin(ctx); !worthwhile || err != nil {
 			return err
 		}
@@ -130,31 +152,43 @@ func (p *defragmentPass) run(ctx context.Context) (err error) {
 
 // begin reports whether a pass would save a tenth of the extents. Otherwise it records the pass as ended.
 func (p *defragmentPass) begin(ctx context.Context) (worthwhile bool, err error) {
-	joins, shares, err := p.survey(ctx)
+	s, err := p.completeSurvey(ctx)
 	if err != nil || !p.isDue(ctx) {
 		return false, err
 	}
 	p.record = passRecord{extents: p.Extents, limited: p.a.isCompared(ctx, p.Stat)}
-	keepsFlag := !shares && p.Extents-joins > maxFlagExtentsAfterPass && p.a.c.fs.LacksReflinkFlag(p.file)
-	if joins*10 >= p.Extents && !keepsFlag {
+	if s.shares {
+		p.retryLater()
+	}
+	// A reflink flag that cannot be cleared slows writes for good. Only a long read of the extent map is worse.
+	keepsFlag := s.moves && p.Extents-s.joins > maxFlagExtents && p.a.c.fs.LacksReflinkFlag(p.file)
+	if s.joins*10 >= p.Extents && (!keepsFlag || p.Extents > shortMapExtents) {
+		p.begun = true
 		return true, nil
 	}
 	return false, p.record.write(p.file)
 }
 
-// survey sets Extents, and returns how many of them a pass would save, and whether a block is shared.
-func (p *defragmentPass) survey(ctx context.Context) (joins int, shares bool, err error) {
-	p.Extents = 0
-	err = p.eachWindow(ctx, 0, func(_ layout.Range, extents []layout.Extent, plan []joinRun) error {
-		p.Extents += len(extents)
-		shares = shares || slices.ContainsFunc(extents, isShared)
+// completeSurvey starts or continues a survey, and sets Extents.
+func (p *defragmentPass) completeSurvey(ctx context.Context) (passSurvey, error) {
+	s := &p.survey
+	err := p.eachWindow(ctx, s.next, func(window layout.Range, extents []layout.Extent, plan []joinRun) error {
+		s.next = window.End()
+		s.extents += len(extents)
+		s.shares = s.shares || slices.ContainsFunc(extents, isShared)
 		for _, r := range plan {
-			joins += r.joins
+			s.joins += r.joins
+			s.moves = s.moves || r.moves
 		}
 		return nil
 	})
-	p.a.c.countExtents(p.file, &p.Stat)
-	return joins, shares, err
+	result := *s
+	if err == nil {
+		p.survey = passSurvey{}
+		p.Extents = result.extents
+		p.a.c.countExtents(p.file, &p.Stat)
+	}
+	return result, err
 }
 
 // eachWindow calls fn for each window from off on that has blocks, within the rate.
@@ -209,7 +243,7 @@ func (p *defragmentPass) pay(ctx context.Context, n, need int64) error {
 // finish records the end of the pass.
 func (p *defragmentPass) finish(ctx context.Context) error {
 	if p.a.c.countExtents(p.file, &p.Stat); p.a.c.fs.Type() != filesystem.XFS {
-		if _, _, err := p.survey(ctx); err != nil {
+		if _, err := p.completeSurvey(ctx); err != nil {
 			return err
 		}
 	}
@@ -310,7 +344,11 @@ func (p *defragmentPass) rewrite(ctx context.Context, im *image) (err error) {
 		if len(plan) == 0 {
 			return nil
 		}
-		return errors.Join(p.rewriteWindow(ctx, window, plan), d.freeDonor(window))
+		err := p.rewriteWindow(ctx, window, plan)
+		if ctx.Err() != nil { // closing the donor frees it without a wait
+			return cmp.Or(err, ctx.Err())
+		}
+		return errors.Join(err, d.freeDonor(window))
 	})
 	if err == nil && p.record.moved > 0 {
 		return im.dropFlagAfterPass(ctx)
@@ -321,90 +359,105 @@ func (p *defragmentPass) rewrite(ctx context.Context, im *image) (err error) {
 	return err
 }
 
-// rewriteWindow does nothing unless the free space has at most half as many extents as the runs that move.
+// rewriteWindow moves no run unless the free space has at most half as many extents as those runs.
 func (p *defragmentPass) rewriteWindow(ctx context.Context, window layout.Range, plan []joinRun) error {
-	im := p.job.im
 	var moving []layout.Extent
-	var pieces []layout.Range
 	for _, r := range plan {
 		if r.moves {
 			moving = append(moving, r.parts...)
 		}
-		pieces = append(pieces, r.Align(defragPiece).Intersect(window))
 	}
-	if n, err := p.job.allocate(window, moving); err != nil || n > len(moving)/2 {
+	n, err := p.job.allocate(window, moving)
+	if err != nil {
 		return err
 	}
-	if len(moving) > 0 {
-		done, err := im.prepareSharing(ctx)
+	mayMove := len(moving) > 0 && n <= len(moving)/2
+	if mayMove {
+		limited, cancel := context.WithTimeout(ctx, maxPassWait)
+		done, err := p.job.im.prepareSharing(limited)
+		cancel()
 		defer done()
 		if err != nil {
 			return err
 		}
+	} else if len(moving) > 0 {
+		p.retryLater()
 	}
-	for _, piece := range slices.Compact(pieces) {
-		limited := p.a.isCompared(ctx, p.Stat)
-		var cost int64
-		err := im.change(ctx, piece, func() (_ mappingEffect, err error) {
-			if im.isCloned() { // its blocks only look unshared
-				return effectNone, errPaused
+	var next int64
+	for _, r := range plan {
+		if r.End() > next && (mayMove || !r.moves) {
+			if next, err = p.step(ctx, r, window, mayMove); err != nil {
+				return err
 			}
-			cost, err = p.rewritePiece(ctx, piece, limited, len(moving) > 0)
-			return effectRemapped, err
-		})
-		if err != nil {
-			return err
-		}
-		p.record.next = piece.Align(defragPiece).End()
-		p.record.limited = p.record.limited || limited
-		p.report()
-		if err := errors.Join(p.record.write(p.file), p.pay(ctx, cost, 0)); err != nil {
-			return err
 		}
 	}
 	return nil
 }
 
-// rewritePiece plans again, since the caller has piece exclusively only now. It returns the bytes that count against the
-// rate. mayMove says that the caller has prepared the image for sharing.
-func (p *defragmentPass) rewritePiece(ctx context.Context, piece layout.Range, limited, mayMove bool) (int64, error) {
-	d := p.job
-	_, plan, err := p.plan(context.WithoutCancel(ctx), piece, limited)
-	if err != nil {
+// step rewrites first and further runs of its piece in one change, and returns the offset up to which it has looked.
+// mayMove says that the caller has prepared the image for sharing.
+func (p *defragmentPass) step(ctx context.Context, first joinRun, window layout.Range, mayMove bool) (int64, error) {
+	im, piece := p.job.im, first.Align(defragPiece).Intersect(window)
+	limited := p.a.isCompared(ctx, p.Stat)
+	next, cost := piece.End(), int64(0)
+	waiting, cancel := context.WithTimeout(ctx, maxPassWait)
+	defer cancel()
+	err := im.change(waiting, piece, func() (mappingEffect, error) {
+		if im.isCloned() { // its blocks only look unshared
+			return effectNone, errPaused
+		}
+		_, plan, err := p.plan(ctx, piece, limited) // again, since hosts may have written meanwhile
+		if err != nil {
+			return effectNone, err
+		}
+		plan = slices.DeleteFunc(plan, func(r joinRun) bool { return r.End() <= first.Off || r.moves && !mayMove })
+		began := time.Now()
+		for i, r := range plan {
+			if i > 0 && time.Since(began) > maxPassHold {
+				next = r.Off
+				break
+			}
+			if err := p.job.join(r); errors.Is(err, errEnded) {
+				return effectFreed, err // the handover must not wait for the new extents
+			} else if err != nil {
+				return effectRemapped, err
+			}
+			p.record.moved += r.Len
+			cost += max(r.Len, int64(len(r.parts))*costOfMovedExtent)
+		}
+		return effectRemapped, nil
+	})
+	// A piece with a bad sector is left behind, so that a later try reaches the rest of the image.
+	if err != nil && (!filesystem.IsReadError(err) || errors.Is(err, unix.ENOSPC)) {
 		return 0, err
 	}
-	var cost int64
-	for _, r := range plan {
-		if r.moves && !mayMove {
-			continue
-		}
-		if !r.moves || d.im.c.fs.Type() == filesystem.Ext4 { // ext4's move leaves unwritten blocks as they are
-			if err := d.fillUnwritten(r.parts); err != nil {
-				return cost, err
-			}
-		}
-		if r.moves {
-			if err := d.move(d, r.Range); err != nil {
-				return cost, err
-			}
-		}
-		d.Moved += r.Len
-		p.record.moved += r.Len
-		cost += max(r.Len, int64(len(r.parts))*costOfMovedExtent)
+	if next == piece.End() {
+		p.record.next = piece.Align(defragPiece).End()
 	}
-	return cost, nil
+	p.record.limited = p.record.limited || limited
+	p.report()
+	if err := errors.Join(err, p.record.write(p.file)); err != nil {
+		return 0, err
+	}
+	return next, p.pay(ctx, cost, 0)
 }
 
-// fillUnwritten writes the unwritten parts in place. Like a mover, it writes what it has read there, and does not trust
-// the extent map.
-func (d *defragmentJob) fillUnwritten(parts []layout.Extent) error {
-	for _, e := range parts {
-		if isUnwritten(e) {
-			if err := d.im.c.fs.KeepModTime(d.timeless, func() error { return d.copyTo(d.timeless, e.Range()) }); err != nil {
-				return err
-			}
+// join makes a run one extent. The caller has the run exclusively. Like a mover, a fill writes what it has read at the
+// same place, and does not trust the extent map.
+func (d *defragmentJob) join(r joinRun) error {
+	fs := d.im.c.fs
+	fills := !r.moves || fs.Type() == filesystem.Ext4 // ext4's move leaves unwritten blocks as they are
+	if fills && slices.ContainsFunc(r.parts, isUnwritten) {
+		if err := fs.KeepModTime(d.timeless, func() error { return d.copyTo(d.timeless, r.Range) }); err != nil {
+			return err
 		}
 	}
+	if r.moves {
+		if err := d.move(d, r.Range); err != nil {
+			return err
+		}
+	}
+	d.Moved += r.Len
 	return nil
 }
 
@@ -413,14 +466,19 @@ func (im *image) dropFlagAfterPass(ctx context.Context) error {
 	if im.c.fs.Type() != filesystem.XFS {
 		return nil
 	}
+	if n, err := filesystem.MappedExtents(im.file); err != nil || n > maxFlagExtents {
+		return err
+	}
 	if err := im.loadRange(ctx, layout.Range{Len: im.size()}); err != nil {
 		return err
 	}
+	ctx, cancel := context.WithTimeout(ctx, maxPassWait)
+	defer cancel()
 	return im.freezeMapping(ctx, protocol.Everywhere, func() error {
 		if im.isCloned() {
 			return nil
 		}
-		if cleared, err := im.clearReflinkFlag(maxFlagExtentsAfterPass); !cleared || err != nil {
+		if cleared, err := im.clearReflinkFlag(); !cleared || err != nil {
 			return err
 		}
 		lacksFlag := im.c.fs.LacksReflinkFlag(im.file)

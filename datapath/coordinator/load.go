@@ -269,7 +269,7 @@ func (im *image) restoreWriteUnit() error {
 	if !unshared || im.c.fs.MayKeepReflinkFlag(im.id) {
 		return nil
 	}
-	if cleared, err := im.clearReflinkFlag(maxFlagExtents); !cleared || err != nil {
+	if cleared, err := im.clearReflinkFlag(); !cleared || err != nil {
 		return err
 	}
 	im.mu.Lock()

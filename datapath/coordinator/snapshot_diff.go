@@ -17,7 +17,7 @@ const maxComparisons = 16
 func (c *Coordinator) Diff(ctx context.Context, p, from, to string) (changed []layout.Range, err error) {
 	changes, err := c.Changes(ctx, p, from, to)
 	for _, d := range changes {
-		changed = appendRun(changed, d.Range)
+		changed = layout.AppendRange(changed, d.Range)
 	}
 	return changed, err
 }

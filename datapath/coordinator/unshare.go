@@ -226,19 +226,19 @@ const maxFlagExtents = 32 << 10
 // dropReflinkFlag asks XFS to treat the file as unshared. XFS may silently decline, so the image's
 // writeUnit stays.
 func (im *image) dropReflinkFlag() error {
-	_, err := im.clearReflinkFlag(maxFlagExtents)
+	_, err := im.clearReflinkFlag()
 	return err
 }
 
 // clearReflinkFlag reports whether the file lacks the flag, or XFS was asked to clear it. The caller has
 // frozen all of the image.
-func (im *image) clearReflinkFlag(maxExtents int) (bool, error) {
+func (im *image) clearReflinkFlag() (bool, error) {
 	l := im.currentLayout()
 	forgotten := im.hasOnlyForgotten() && l.Bytes(layout.Shared) == 0
 	if !forgotten && !canClearReflinkFlag(l) {
 		return false, nil
 	}
-	if n, err := filesystem.MappedExtents(im.file); err != nil || n > maxExtents {
+	if n, err := filesystem.MappedExtents(im.file); err != nil || n > maxFlagExtents {
 		return im.c.fs.LacksReflinkFlag(im.file), err
 	}
 	if forgotten {

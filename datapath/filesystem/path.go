@@ -1,6 +1,7 @@
 package filesystem
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -82,10 +83,15 @@ const maxImages = 100_000
 // Walk lists the regular files below dir. It does not descend into reserved folders. An image whose
 // inode cannot be read has only its Path, and so has a damaged folder. Such a file fails the walk while its
 // snapshot is being made.
-func (m *Mount) Walk(dir string) ([]protocol.Stat, error) { return m.walk(dir, nil) }
+func (m *Mount) Walk(dir string) ([]protocol.Stat, error) { return m.walk(dir, nil, nil) }
+
+// WalkUntil is Walk that fails with context.Canceled as soon as stop is closed.
+func (m *Mount) WalkUntil(dir string, stop <-chan struct{}) ([]protocol.Stat, error) {
+	return m.walk(dir, nil, stop)
+}
 
 // walk appends the regular files below dir to found.
-func (m *Mount) walk(dir string, found []protocol.Stat) ([]protocol.Stat, error) {
+func (m *Mount) walk(dir string, found []protocol.Stat, stop <-chan struct{}) ([]protocol.Stat, error) {
 	folder, err := m.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
 		return found, err
@@ -96,12 +102,17 @@ func (m *Mount) walk(dir string, found []protocol.Stat) ([]protocol.Stat, error)
 		return found, err
 	}
 	for _, e := range entries {
+		select {
+		case <-stop:
+			return found, context.Canceled
+		default:
+		}
 		at := path.Join(dir, e.Name())
 		switch {
 		case len(found) >= maxImages:
 			return found, fmt.Errorf("more than %d files: %w", maxImages, ErrUnsupported)
 		case e.IsDir() && at != lostAndFound && at != HiddenFolder:
-			found, err = m.walk(at, found)
+			found, err = m.walk(at, found, stop)
 			switch damaged := errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG); {
 			case damaged && !strings.HasPrefix(at, HiddenFolder+"/"):
 				found = append(found, protocol.Stat{Path: at})
