@@ -291,7 +291,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 	p.repairs = repair.NewService(repair.Deps{
 		Node: d.config.Node.Name, Shutdown: d.shutdown, Events: p.events, Membership: p.membership,
 		Peers: p.peers, Volumes: p.volumes, Holds: p.holds, Failover: p.failover,
-		VolumeOps: p.volumeOps, Jobs: p.jobs,
+		VolumeOps: p.volumeOps, Jobs: p.jobs, DB: d.db,
 	})
 	p.clusterOps = clusterops.NewService(clusterops.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Front: d.front, Jobs: p.jobs,

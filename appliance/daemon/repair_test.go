@@ -99,11 +99,15 @@ func TestRepairOfAnExportedVolume(t *testing.T) {
 	if !out.Damaged || out.Repaired || len(out.Findings) == 0 {
 		t.Errorf("a damaged volume, looked at: %+v", out)
 	}
+	b.stop()
+	b.start()
+	b.awaitDefragmentPause("the file system is damaged")
 	out, err = b.repair(api.Repair{})
 	must(t, err)
 	if !out.Damaged || !out.Repaired {
 		t.Errorf("a damaged volume: %+v", out)
 	}
+	b.awaitDefragmentPause("has started recently")
 	out, err = b.repair(api.Repair{CheckOnly: true})
 	must(t, err)
 	if out.Damaged {
@@ -118,6 +122,14 @@ func TestRepairOfAnExportedVolume(t *testing.T) {
 	apitest.WantRefusal(t, err, api.NotFound, "none.img", "")
 	b.stop()
 	must(t, exec.Command("xfs_repair", "-n", b.device).Run())
+}
+
+func (b *repairFixture) awaitDefragmentPause(why string) {
+	b.t.Helper()
+	eventually.True(b.t, why, func() bool {
+		v, err := b.client.Volume(b.ctx, "Volume1")
+		return err == nil && v.Nodes[0].Defragment != nil && strings.Contains(v.Nodes[0].Defragment.Waiting, why)
+	})
 }
 
 // A volume that no node can mount is repaired too.

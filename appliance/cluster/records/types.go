@@ -35,6 +35,8 @@ type Volume struct {
 	// Bytes per second of background defragmentation, 0 for the default, or DefragmentOff. It needs the feature
 	// auto-defragment.
 	DefragmentRate int64 `json:"defragmentRate,omitempty"`
+	// The last check found damage, and did not repair it. That stops background defragmentation.
+	DamageFound bool `json:"damageFound,omitempty"`
 
 	// The format of new snapshots, or empty for the default. Use NewSnapshotFormat. It needs the feature
 	// copy-before-write, as do the next two fields.

@@ -101,6 +101,7 @@ func (c *Catalog) resume(ctx context.Context, v *Volume, h *store.Record[VolumeH
 		v.FolderLimits = last.FolderLimits
 		v.SnapshotFormat = last.SnapshotFormat
 		v.DefragmentRate = last.DefragmentRate
+		v.DamageFound = last.DamageFound
 		v.Repaired = last.Repaired
 		return nil
 	}

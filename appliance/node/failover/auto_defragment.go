@@ -37,8 +37,8 @@ func (mgr *Manager) defragmentPolicy(
 	case mgr.require(ctx, api.FeatureAutoDefragment) != nil: // it cannot be turned off yet
 		policy.Pause = "a node lacks the feature " + api.FeatureAutoDefragment
 		policy.Postpone = true
-	case v.DamageFound.Load() || att.FileSystemAlarm.Load() != nil:
-		policy.Pause = "the file system is damaged"
+	case v.Record().DamageFound || att.FileSystemAlarm.Load() != nil:
+		policy.Pause = "the file system is damaged: run `lunarctl volume repair " + v.Name() + "`"
 	case len(mgr.holds.Of(v.ID)) > 0:
 		policy.Pause = "a backup or maintenance holds the volume"
 	}

@@ -27,7 +27,6 @@ type Volume struct {
 	unit         atomic.Int64   // the AllocationUnit of record
 	Adding       atomic.Bool    // it is given up again if it does not come online
 	AllowForeign atomic.Bool    // accept it even if another cluster owns it
-	DamageFound  atomic.Bool    // the last check on this node found damage, and did not repair it
 	Shared       atomic.Bool    // another node has been seen to take part in it
 	PathLost     atomic.Bool    // as last published to the cluster
 	MountedBy    atomic.Uint64  // incarnation of this node that may have it mounted; 0: none

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/failover"
@@ -32,6 +33,7 @@ type VolumeStates interface {
 // Deps holds the arguments of NewService.
 type Deps struct {
 	Node       string // this node's name
+	DB         *cluster.DB
 	Shutdown   *operation.Shutdown
 	Events     *events.Recorder
 	Membership *lease.Manager
@@ -46,6 +48,7 @@ type Deps struct {
 // Service implements server.Repairs.
 type Service struct {
 	name       string
+	db         *cluster.DB
 	shutdown   *operation.Shutdown
 	events     *events.Recorder
 	membership *lease.Manager
@@ -62,7 +65,7 @@ type Service struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
 	return &Service{
-		name: d.Node, shutdown: d.Shutdown, events: d.Events, membership: d.Membership,
+		name: d.Node, db: d.DB, shutdown: d.Shutdown, events: d.Events, membership: d.Membership,
 		peers: d.Peers, volumes: d.Volumes, holds: d.Holds, failover: d.Failover,
 		volumeOps: d.VolumeOps, jobs: d.Jobs,
 	}
@@ -232,9 +235,7 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 	defer func() {
 		r.result.TookNS = int64(time.Since(began))
 		r.result.Coordinator = r.svc.failover.CoordinatorName(r.v)
-		if r.result.Damaged || r.result.Checked {
-			r.v.DamageFound.Store(r.result.Damaged && !r.result.Repaired)
-		}
+		err = errors.Join(err, r.recordDamage(ctx))
 		r.recordOutcome(ctx, err)
 	}()
 	svc.events.Record(ctx, records.Event{Kind: "volume.maintenance", Volume: r.v.Name(),
@@ -252,6 +253,25 @@ func (r *repairRun) run(ctx context.Context) (err error) {
 			return errors.Join(r.defragment(ctx, c), r.trim(ctx, c))
 		})
 	})
+}
+
+// recordDamage keeps the result of a check for later coordinators.
+func (r *repairRun) recordDamage(ctx context.Context) error {
+	damaged := r.result.Damaged && !r.result.Repaired
+	if !r.result.Damaged && !r.result.Checked || damaged == r.v.Record().DamageFound {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
+	defer cancel()
+	record, err := r.svc.db.UpdateVolume(ctx, r.v.ID, func(record *records.Volume) error {
+		record.DamageFound = damaged
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("record the result of the check: %w", err)
+	}
+	r.v.SetRecord(record)
+	return nil
 }
 
 // describe lists the requested operations in words.

@@ -44,6 +44,7 @@ var fieldFeatures = map[string]string{
 	"schedule.unencrypted": api.FeatureDatabaseSchedules,
 	"schedule.cronRules":   api.FeatureCronRules,
 
+	"volume.damageFound":    api.FeatureAutoDefragment,
 	"volume.defragmentRate": api.FeatureAutoDefragment,
 	"volume.snapshotFormat": api.FeatureCopyBeforeWrite,
 	"volume.hasChains":      api.FeatureCopyBeforeWrite,
