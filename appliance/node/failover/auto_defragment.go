@@ -17,9 +17,9 @@ func (mgr *Manager) autoDefragment(
 	return coordinator.AutoDefragment{
 		Policy: func() coordinator.DefragmentPolicy { return mgr.defragmentPolicy(ctx, v, att) },
 		Finished: func(path string, m coordinator.DefragmentProgress) {
-			mgr.events.RecordAsync(ctx, records.Event{Kind: "image.defragmented", Volume: v.Name(),
-				Text: fmt.Sprintf("image %s/%s was defragmented in the background: it has %d extents, had %d; %s were rewritten",
-					v.Name(), path, m.Now, m.Before, api.RoundSize(m.Moved))})
+			text := fmt.Sprintf("image %s/%s was defragmented in the background: %d extents, was %d; %s rewritten",
+				v.Name(), path, m.Now, m.Before, api.RoundSize(m.Moved))
+			mgr.events.RecordAsync(ctx, records.Event{Kind: "image.defragmented", Volume: v.Name(), Text: text})
 		},
 	}
 }
