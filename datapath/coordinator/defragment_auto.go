@@ -94,7 +94,7 @@ type autoDefragmenter struct {
 
 	pacer     *pace.Pacer
 	notBefore time.Time
-	fullUntil time.Time                 // a thin disk has refused a write
+	stopped   rest                      // of all images
 	due       []*defragmentPass         // they keep their progress through pauses
 	resting   map[protocol.ImageID]rest // of the images that exist
 	leftAlone string                    // why an image that needs a pass gets none
@@ -102,7 +102,7 @@ type autoDefragmenter struct {
 	listedAt  time.Time                 // when compared was filled
 }
 
-// rest keeps an image from being examined.
+// rest is a pause after an error or a pass.
 type rest struct {
 	until time.Time
 	why   string // may be empty
@@ -153,8 +153,8 @@ func (a *autoDefragmenter) whyPaused(need int64) string {
 		return policy.Pause
 	case time.Now().Before(a.notBefore) || !c.term.barrierPassed():
 		return "the coordinator has started recently"
-	case time.Now().Before(a.fullUntil):
-		return "the disk had no space for a write; the next try is a day later"
+	case time.Now().Before(a.stopped.until):
+		return a.stopped.why
 	case c.opts.arrayDown():
 		return "no node reaches the disk"
 	case c.withheld.Load() || c.Suspended() != "":
@@ -196,7 +196,9 @@ func (a *autoDefragmenter) try(ctx context.Context, p *defragmentPass) (ended bo
 		c.opts.Log.Warn("image not defragmented", "device", c.dev.Path, "image", p.Path, "err", err)
 		pause.why = fmt.Sprintf("%s has failed: %v", p.Path, err)
 		if errors.Is(err, unix.ENOSPC) && a.whyPaused(0) == "" { // the file system has room
-			a.fullUntil = pause.until
+			a.stopped = rest{pause.until, "the disk had no space for a write; the next try is a day later"}
+		} else if errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
+			a.stopped = rest{time.Now().Add(retryDelays * a.Delay), "the file system is damaged"}
 		}
 	case c.fs.Type() == filesystem.XFS:
 		return true
@@ -299,5 +301,5 @@ func readPassRecord(f *os.File) (r passRecord) {
 
 func (r passRecord) write(f *os.File) error {
 	value := fmt.Append(nil, r.next, r.extents, r.moved, r.limited, r.retry)
-	return unix.Fsetxattr(int(f.Fd()), passAttribute, value, 0)
+	return filesystem.AsReadError(unix.Fsetxattr(int(f.Fd()), passAttribute, value, 0)) // it may concern one sector
 }

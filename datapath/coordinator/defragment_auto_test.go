@@ -214,7 +214,12 @@ func TestBackgroundPassUnderAChainAndWrites(t *testing.T) {
 	v.detach(t, o)
 	v.nextTerm(t) // which checks the seal
 	diff, err := v.Diff(ctx, "a", "s1", "s2")
-	if s := v.listed(t, "s1"); err != nil || len(diff) > 5 || s.Damaged != "" || s.Exclusive > mib || m.Now > 6 {
+	var changed int64 // by the writer, and by filling half of the image
+	for _, r := range diff {
+		changed += r.Len
+	}
+	if s := v.listed(t, "s1"); err != nil || changed > thinSize/2+5*defaultUnit ||
+		s.Damaged != "" || s.Exclusive > mib || m.Now > 6 {
 		t.Errorf("%+v, %+v, %v, %v", m, s, diff, err)
 	}
 	v.wantSnapshot(t, "s1", first)
@@ -318,16 +323,33 @@ func TestBackgroundPassWaits(t *testing.T) {
 	v.awaitPass(t)
 }
 
-// A node whose I/O is stuck must not keep the whole image waiting for the sake of a pass.
+// A node whose I/O is stuck must not keep a piece locked for the sake of a pass.
 func TestBackgroundPassGivesUpARecall(t *testing.T) {
 	t.Parallel()
-	v := scratch(t, filesystem.XFS)
+	fence := func(context.Context, protocol.NodeID) error { return errors.New("a pass fences nobody") }
+	v := mountWith(t, format(t, filesystem.Ext4, 400*mib, loopdev.Options{}), coordinator.Options{Epoch: 1, Fence: fence})
 	o, want := thinImage(t, v, "a")
 	o.grantedAll(t)
 	o.refuses(protocol.ErrDraining)
 	if m, err := v.DefragmentOnce(ctx, "a"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("%+v, %v", m, err)
 	}
-	o.refuses(nil)
-	wantBytes(t, "the image", o.read(t, 0, thinSize), want)
+	limited, cancel := context.WithTimeout(ctx, eventually.Limit)
+	defer cancel()
+	got := make([]byte, thinSize)
+	must(t, v.Read(limited, o.call, got, 0))
+	wantBytes(t, "the image", got, want)
+}
+
+// A snapshot has its holes before a pass gives them data. Otherwise it would show them as data.
+func TestBackgroundPassSavesHolesFirst(t *testing.T) {
+	t.Parallel()
+	v := newChainVolume(t)
+	o, want := thinImage(t, v.volume, "a")
+	v.takeSnapshot(t, "s", "a")
+	v.defragmentOnce(t, "a")
+	m, err := v.MapSnapshot(ctx, v.listed(t, "s"), protocol.Snapshot{})
+	must(t, mapsAllData(t, m, err, thinSize/2))
+	o.write(t, pattern(thinPiece, 9), 0)
+	v.wantSnapshot(t, "s", want)
 }

@@ -19,8 +19,8 @@ import (
 )
 
 // A background pass keeps its image open, but is no holder. Whatever an open image would refuse first ends the pass
-// (yieldDefragmentation). The pass changes no content, so it saves nothing for a chain, and it keeps the image's
-// modification time, which is the chain's seal.
+// (yieldDefragmentation). The pass changes no content, so it saves only holes for a chain, and it keeps the
+// image's modification time, which is the chain's seal.
 
 const (
 	passWindow = 128 << 20 // allocated at a time
@@ -267,7 +267,7 @@ type openPass struct {
 // withImage keeps the image open during work, whose context ends when the pass has to yield.
 func (p *defragmentPass) withImage(ctx context.Context, work func(context.Context, *image) error) error {
 	c := p.a.c
-	ctx, stop := context.WithCancel(ctx)
+	ctx, stop := context.WithCancel(context.WithValue(ctx, optionalWork{}, true))
 	defer stop()
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
@@ -333,7 +333,7 @@ func (p *defragmentPass) rewrite(ctx context.Context, im *image) (err error) {
 	d := &defragmentJob{im: im, move: movers[im.c.fs.Type()], buf: filesystem.AlignedBuffer(defragBuffer)}
 	p.job = d
 	if d.donor, err = im.c.fs.Open(".", unix.O_TMPFILE|unix.O_RDWR|unix.O_DIRECT, 0o600); err != nil {
-		return err
+		return filesystem.AsReadError(err)
 	}
 	defer func() { err = errors.Join(err, d.donor.Close()) }()
 	if d.timeless, err = im.c.fs.Reopen(im.file, unix.O_RDWR|unix.O_DIRECT); err != nil {
@@ -345,10 +345,10 @@ func (p *defragmentPass) rewrite(ctx context.Context, im *image) (err error) {
 			return nil
 		}
 		err := p.rewriteWindow(ctx, window, plan)
-		if ctx.Err() != nil { // closing the donor frees it without a wait
-			return cmp.Or(err, ctx.Err())
+		if err = cmp.Or(err, ctx.Err()); err != nil { // closing the donor frees it without a wait
+			return err
 		}
-		return errors.Join(err, d.freeDonor(window))
+		return filesystem.AsReadError(d.freeDonor(window))
 	})
 	if err == nil && p.record.moved > 0 {
 		return im.dropFlagAfterPass(ctx)
@@ -369,7 +369,7 @@ func (p *defragmentPass) rewriteWindow(ctx context.Context, window layout.Range,
 	}
 	n, err := p.job.allocate(window, moving)
 	if err != nil {
-		return err
+		return filesystem.AsReadError(err)
 	}
 	mayMove := len(moving) > 0 && n <= len(moving)/2
 	if mayMove {
@@ -442,14 +442,30 @@ func (p *defragmentPass) step(ctx context.Context, first joinRun, window layout.
 	return next, p.pay(ctx, cost, 0)
 }
 
-// join makes a run one extent. The caller has the run exclusively. Like a mover, a fill writes what it has read at the
-// same place, and does not trust the extent map.
+// join makes a run one extent. The caller has the run exclusively.
+//
+// SaveBeforeChange: a chain takes unwritten blocks for holes, and lists a whole page of holes without holding its range.
+// A block that got data meanwhile would fail a host's write, or be saved neither as a hole nor as data. So unwritten
+// blocks are saved first, although their content stays. See TestBackgroundPassSavesHolesFirst.
+//
+// A fill leaves the written blocks alone, which a failed write could destroy. Like a mover, it writes what it has read at
+// the same place, and does not trust the extent map.
 func (d *defragmentJob) join(r joinRun) error {
 	fs := d.im.c.fs
-	fills := !r.moves || fs.Type() == filesystem.Ext4 // ext4's move leaves unwritten blocks as they are
-	if fills && slices.ContainsFunc(r.parts, isUnwritten) {
-		if err := fs.KeepModTime(d.timeless, func() error { return d.copyTo(d.timeless, r.Range) }); err != nil {
-			return err
+	var unwritten []layout.Range
+	for _, e := range r.parts {
+		if isUnwritten(e) {
+			unwritten = append(unwritten, e.Range())
+		}
+	}
+	if err := d.im.save(unwritten...); err != nil {
+		return filesystem.AsReadError(err)
+	}
+	if !r.moves || fs.Type() == filesystem.Ext4 { // ext4's move leaves unwritten blocks as they are
+		for _, part := range unwritten {
+			if err := fs.KeepModTime(d.timeless, func() error { return d.copyTo(d.timeless, part) }); err != nil {
+				return err
+			}
 		}
 	}
 	if r.moves {

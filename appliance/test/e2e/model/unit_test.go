@@ -16,7 +16,7 @@ const defragmentDelay = 500 * time.Millisecond
 // backgroundPasses counts the passes that have rewritten a part of an image, and have ended.
 func (r *modelRun) backgroundPasses() (passes int) {
 	for _, n := range r.nodes {
-		passes += strings.Count(n.Log(), "event=image.defragmented")
+		passes += strings.Count(n.Log(), "was defragmented in the background")
 	}
 	return passes
 }
