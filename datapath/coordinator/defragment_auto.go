@@ -124,7 +124,7 @@ func (c *Coordinator) startDefragmenter() {
 func (a *autoDefragmenter) run(ctx context.Context) {
 	var nextSearch time.Time
 	for {
-		if why := a.whyPaused(passWindow); why != "" {
+		if why := a.whyPaused(a.window()); why != "" {
 			a.status.Store(&DefragmentStatus{Waiting: why})
 		} else {
 			if time.Now().After(nextSearch) {
@@ -138,6 +138,12 @@ func (a *autoDefragmenter) run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// window returns how many bytes a pass allocates at a time. That is a multiple of a piece, and less on a small volume.
+func (a *autoDefragmenter) window() int64 {
+	const share = 32
+	return min(maxPassWindow, max(1, a.c.fs.Size()/share/defragPiece)*defragPiece)
 }
 
 // whyPaused returns "" if a step may run that allocates up to need bytes.
@@ -182,7 +188,7 @@ func (a *autoDefragmenter) pay(ctx context.Context, n, need int64) error {
 // try runs a pass, and reports whether it has ended. A pass that was interrupted is tried again.
 func (a *autoDefragmenter) try(ctx context.Context, p *defragmentPass) (ended bool) {
 	c := a.c
-	if ctx.Err() != nil || a.whyPaused(passWindow) != "" {
+	if ctx.Err() != nil || a.whyPaused(a.window()) != "" {
 		return false
 	}
 	err := p.run(ctx)
@@ -211,7 +217,7 @@ func (a *autoDefragmenter) try(ctx context.Context, p *defragmentPass) (ended bo
 func (a *autoDefragmenter) reportIdle() {
 	why := a.leftAlone
 	if len(a.due) > 0 {
-		why = cmp.Or(a.whyPaused(passWindow), "another operation uses "+a.due[0].Path)
+		why = cmp.Or(a.whyPaused(a.window()), "another operation uses "+a.due[0].Path)
 	}
 	a.status.Store(&DefragmentStatus{Waiting: why})
 }

@@ -23,7 +23,7 @@ import (
 // image's modification time, which is the chain's seal.
 
 const (
-	passWindow = 128 << 20 // allocated at a time
+	maxPassWindow = 128 << 20 // allocated at a time
 
 	// The bytes that count against the rate.
 	costOfListedExtent = 512
@@ -202,11 +202,11 @@ func (p *defragmentPass) eachWindow(
 			return err
 		}
 		off = max(off, first[0].FileOff/defragPiece*defragPiece)
-		window := layout.Range{Off: off, Len: min(passWindow, end-off)}
+		window := layout.Range{Off: off, Len: min(p.a.window(), end-off)}
 		p.report()
 		extents, plan, err := p.plan(ctx, window, p.a.isCompared(ctx, p.Stat))
 		if err == nil {
-			err = p.pay(ctx, int64(len(extents))*costOfListedExtent, passWindow)
+			err = p.pay(ctx, int64(len(extents))*costOfListedExtent, p.a.window())
 		}
 		if err == nil {
 			err = fn(window, extents, plan)

@@ -35,6 +35,7 @@ func TestModel(t *testing.T) {
 		func() error { return w.workUnderFaults(duration) },
 		r.checkNodes,
 		w.verifyThroughAllNodes,
+		r.checkBackgroundPasses,
 		r.checkNodes,
 		r.verifyByPlainKernel)
 	if err != nil {
@@ -54,11 +55,6 @@ func TestModel(t *testing.T) {
 	}
 	if r.formats.reflinks.Load() == 0 || r.formats.chained.Load() == 0 {
 		t.Errorf("LUNAR_SEED=%d: the run has compared %v", seed, &r.formats)
-	}
-	passes := r.backgroundPasses()
-	t.Logf("%d background passes have defragmented an image", passes)
-	if passes == 0 && isLongRun() {
-		t.Errorf("LUNAR_SEED=%d: no image was defragmented in the background", seed)
 	}
 	if r.writes.direct <= r.writes.redirected {
 		t.Errorf("LUNAR_SEED=%d: no more than half of the other nodes' writes were direct", seed)

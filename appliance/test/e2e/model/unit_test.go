@@ -2,8 +2,8 @@ package model
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -13,12 +13,23 @@ import (
 // defragmentDelay lets background passes run beside all operations and faults.
 const defragmentDelay = 500 * time.Millisecond
 
-// backgroundPasses counts the passes that have rewritten a part of an image, and have ended.
-func (r *modelRun) backgroundPasses() (passes int) {
-	for _, n := range r.nodes {
-		passes += strings.Count(n.Log(), "was defragmented in the background")
+// checkBackgroundPasses counts the passes that have rewritten a part of an image. A long run must have some.
+func (r *modelRun) checkBackgroundPasses() error {
+	var passes int
+	err := r.query("read the log", func(ctx context.Context) error {
+		passes = 0
+		return r.nodes[0].API.Log(ctx, "", false, func(e api.Event) error {
+			if e.Kind == "image.defragmented" {
+				passes++
+			}
+			return nil
+		})
+	})
+	r.logf("%d background passes have defragmented an image", passes)
+	if err == nil && passes == 0 && isLongRun() {
+		return errors.New("no image was defragmented in the background")
 	}
-	return passes
+	return err
 }
 
 func (w *worker) changeUnit() error {
