@@ -124,10 +124,10 @@ func TestRepairOfAnExportedVolume(t *testing.T) {
 	must(t, exec.Command("xfs_repair", "-n", b.device).Run())
 }
 
-func (b *repairFixture) awaitDefragmentPause(why string) {
-	b.t.Helper()
-	eventually.True(b.t, why, func() bool {
-		v, err := b.client.Volume(b.ctx, "Volume1")
+func (r *repairFixture) awaitDefragmentPause(why string) {
+	r.t.Helper()
+	eventually.True(r.t, why, func() bool {
+		v, err := r.client.Volume(r.ctx, "Volume1")
 		return err == nil && v.Nodes[0].Defragment != nil && strings.Contains(v.Nodes[0].Defragment.Waiting, why)
 	})
 }

@@ -165,7 +165,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 
 		CopyBeforeWrite: func() bool { return pt.mgr.useCopyBeforeWrite(own.ctx, pt.v) },
 		Repaired:        record.Repaired,
-		Defragment:      pt.mgr.autoDefragment(own.ctx, pt.v, att),
+		Defragment:      pt.mgr.autoDefragment(own.ctx, pt.v, att), //nolint:contextcheck // it lasts for the term
 	})
 	if err != nil {
 		own.cancel()

@@ -77,7 +77,7 @@ var endToEndParts = []Part{
 	{Name: "direct-service-faults", Tier: Selected, Seconds: 180, UserMode: true, Jobs: 3,
 		Tests: serviceFaults + " -" + chainServices + " daemon:CorruptMetadataBlock|TornMetadataBlock",
 		About: aboutCopies + " " + aboutDataPath},
-	{Name: "direct-service-chain-faults", Tier: Selected, Seconds: 130, UserMode: true, Jobs: 3, Tests: chainServices,
+	{Name: "direct-service-chain-faults", Tier: Selected, Seconds: 150, UserMode: true, Jobs: 3, Tests: chainServices,
 		About: aboutCopies + " " + aboutDataPath},
 	{Name: "direct-daemon", Tier: Selected, Seconds: 60, UserMode: true, Tests: "daemon",
 		About: aboutFailover + " cluster/members service/volumeops"},
