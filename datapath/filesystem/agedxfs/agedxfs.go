@@ -83,9 +83,9 @@ func (d *Disk) ScatterUnwritten(ctx context.Context, pool string, unit int64, pa
 	return d.scatter(ctx, pool, unit, func(int) bool { return true }, []string{path})
 }
 
-// ScatterHalfWritten is Scatter for a file in which written and preallocated extents alternate.
+// ScatterHalfWritten is Scatter for a file in which preallocated and written extents alternate.
 func (d *Disk) ScatterHalfWritten(ctx context.Context, pool string, unit int64, path string) (extents int, err error) {
-	return d.scatter(ctx, pool, unit, func(index int) bool { return index%2 == 1 }, []string{path})
+	return d.scatter(ctx, pool, unit, func(index int) bool { return index%2 == 0 }, []string{path})
 }
 
 func (d *Disk) scatter(ctx context.Context, pool string, unit int64, unwritten func(index int) bool, paths []string) (int, error) {
