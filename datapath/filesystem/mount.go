@@ -42,6 +42,7 @@ type Mount struct {
 
 	closeMu sync.Mutex // orders close and Shutdown
 	closed  bool
+	down    atomic.Bool // Shutdown has succeeded
 
 	flaggedMu sync.Mutex
 	flagged   map[protocol.ImageID]struct{} // see RecordReflinkFlag
@@ -224,8 +225,13 @@ func (m *Mount) Shutdown() error {
 	if errno != 0 {
 		return fmt.Errorf("shut the file system down: %w", errno)
 	}
+	m.down.Store(true)
 	return nil
 }
+
+// MayWrite reports whether the file system may still begin a write to the device. Only an XFS that Shutdown has
+// stopped cannot; see Unmount.
+func (m *Mount) MayWrite() bool { return m.fs != XFS || !m.down.Load() }
 
 func (m *Mount) close() error {
 	m.closeMu.Lock()

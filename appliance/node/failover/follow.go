@@ -112,6 +112,10 @@ func isMounted(s elections.TermState) bool {
 
 func (pt *Participant) followRemote(ctx context.Context, att *volumes.Attachment, c elections.Coordinator) error {
 	vol := att.IO
+	// StopIO misses a volume that comes online after it. Without a coordinator, that volume can do no I/O.
+	if !pt.mgr.membership.Current().Guarded() && vol.Status().Reason&volume.LeaseLost == 0 {
+		return fmt.Errorf("follow node %s: %w", c.Node, elections.ErrSessionLost)
+	}
 	address, ok := pt.mgr.membership.AddressOf(c.Node)
 	if !ok {
 		return fmt.Errorf("volume %s: its coordinator %s is no member that is known here", pt.v.Name(), c.Node)

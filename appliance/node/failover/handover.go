@@ -101,6 +101,7 @@ func (pt *Participant) unmount(ctx context.Context, end func(context.Context) er
 	pt.unmounting.Store(err != nil)
 	if err == nil || errors.Is(err, coordinator.ErrUnclean) {
 		pt.v.MountedBy.Store(0)
+		pt.mounted.Store(nil)
 	}
 	return errors.Join(released, err)
 }

@@ -50,6 +50,8 @@ type Participant struct {
 	unmounting    atomic.Bool        // the guard has released a mount that may still exist
 	guardReplaced atomic.Bool        // hand the mount to the new guard process
 
+	mounted atomic.Pointer[coordinator.Coordinator] // of the claimed mount, once it is open and until it is gone
+
 	interrupt context.CancelFunc // cancels the wait for an outdated coordinator; may be nil
 
 	unrecorded   *unrecordedEnd     // owned by run

@@ -118,14 +118,19 @@ func (mgr *Manager) MountedByAnother(incarnation uint64) error {
 	return nil
 }
 
-// Mounts returns how many volumes this node may have mounted.
-func (mgr *Manager) Mounts() (n int) {
-	for _, v := range mgr.volumes.All() {
-		if v.MountedBy.Load() != 0 {
-			n++
+// MountsMayWrite reports whether a mount, a mount in progress or a repair may still begin a write to a device.
+func (mgr *Manager) MountsMayWrite() bool {
+	return slices.ContainsFunc(mgr.volumes.All(), func(v *volumes.Volume) bool {
+		if v.MountedBy.Load() == 0 {
+			return false
 		}
-	}
-	return n
+		pt := mgr.Participant(v)
+		if pt == nil {
+			return true
+		}
+		c := pt.mounted.Load()
+		return c == nil || c.MayWrite()
+	})
 }
 
 // AllDetached reports whether this node has neither an attachment nor a mount left.
@@ -150,14 +155,13 @@ func (mgr *Manager) MayQueueIO() bool {
 }
 
 // RegisterWithGuard hands all devices and mounts to a new guard process.
-func (mgr *Manager) RegisterWithGuard(g *guard.Guard) error {
+func (mgr *Manager) RegisterWithGuard() error {
 	var errs []error
 	for _, v := range mgr.volumes.All() {
 		att, release := v.Borrow()
 		if att == nil {
 			continue
 		}
-		_ = g.Forget(v.ID) // it already knows a volume that has just come online
 		errs = append(errs, mgr.membership.GuardDevice(v.ID, att.Device))
 		release()
 		if pt := mgr.Participant(v); pt != nil {

@@ -101,9 +101,9 @@ func (pt *Participant) prepare(ctx context.Context, s takeoverStage, att *volume
 // remains.
 func (pt *Participant) claimMount(ctx context.Context, att *volumes.Attachment, t *elections.Term) error {
 	m := pt.mgr.membership.Current()
-	for m.Draining() {
+	for !m.Guarded() {
 		if err := clock.Sleep(ctx, lease.IdlePoll); err != nil {
-			return fmt.Errorf("an earlier session of this node is not over: %w", err)
+			return fmt.Errorf("this node's session is expiring, or an earlier session is not over: %w", err)
 		}
 	}
 	if pt.v.MountedBy.Load() != 0 {
@@ -111,8 +111,9 @@ func (pt *Participant) claimMount(ctx context.Context, att *volumes.Attachment, 
 			return err
 		}
 	}
+	pt.mounted.Store(nil)
 	pt.v.ClaimMount(t.Incarnation)
-	if m.Session.Incarnation() != t.Incarnation { // a newer session may have missed the claim
+	if !m.Guarded() || m.Session.Incarnation() != t.Incarnation { // the guard or a newer session may have missed the claim
 		pt.v.MountedBy.Store(0)
 		return fmt.Errorf("incarnation %d: %w", t.Incarnation, elections.ErrSessionLost)
 	}
@@ -171,6 +172,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		own.cancel()
 		return nil, errors.Join(err, pt.disclaimMount(att))
 	}
+	pt.mounted.Store(own.coord)
 	pt.mgr.reportDiscarded(ctx, pt.v, own.coord)
 	if previous := fencedPredecessor(t, pt.mgr.name); previous != nil {
 		own.coord.Expel(protocol.NodeID(previous.Node), previous.Incarnation)

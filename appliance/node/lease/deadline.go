@@ -3,7 +3,6 @@ package lease
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"lunar/appliance/cluster/elections"
@@ -16,16 +15,17 @@ type ioDeadline struct {
 	m    *Membership
 	wake chan struct{}
 
-	mounts atomic.Int64 // see countMounts
-
 	mu sync.Mutex // guards what follows
 	deadlineState
+	stops uint64 // how often I/O was stopped; only run changes it
 }
 
 func newIODeadline(m *Membership) *ioDeadline { return &ioDeadline{m: m, wake: make(chan struct{}, 1)} }
 
 // renewed is the session's callback for a new deadline. It does not block.
 func (d *ioDeadline) renewed(at int64) {
+	d.m.guardMu.Lock() // neither I/O nor a mount may begin before the guard has the deadline too
+	defer d.m.guardMu.Unlock()
 	d.mu.Lock()
 	d.at = at
 	d.mu.Unlock()
@@ -68,21 +68,17 @@ func (d *ioDeadline) run(ctx context.Context) {
 }
 
 // margin returns how long before the deadline direct I/O stops. That is enough for I/O in flight to
-// complete, and less than a session has left during a leader election of the database. The guard also kills a node that has
-// not unmounted all volumes by the deadline, so a node that is cut off, and cannot wait for an election, stops earlier if it has
-// more than two volumes.
-func (d *ioDeadline) margin() time.Duration {
-	return d.m.TTL / 16 * time.Duration(min(max(d.mounts.Load(), 2), 4))
-}
+// complete, and less than a session has left during a leader election of the database.
+func (d *ioDeadline) margin() time.Duration { return d.m.TTL / 8 }
 
 // step stops or resumes I/O as the deadline requires, and returns the delay until the next step.
 func (d *ioDeadline) step(ctx context.Context) time.Duration {
-	d.countMounts()
 	s := d.beginStep(elections.Boottime)
 	switch {
 	case s.stop:
 		if d.m.mgr.failover.StopIO(ctx, d.margin()) && !d.m.unguarded.Load() {
-			d.m.Go(func() { d.m.disarm(ctx) })
+			stop := d.stops
+			d.m.Go(func() { d.m.disarm(ctx, stop) })
 		}
 		d.m.updateAccessStatesSoon(ctx)
 	case s.resume && !(d.m.catchUp(ctx) && d.m.finishDrain(ctx, d.resumed)):
@@ -101,26 +97,15 @@ func (d *ioDeadline) step(ctx context.Context) time.Duration {
 	return s.wait
 }
 
-// countMounts updates the margin. The count stays while I/O is stopped: the unmounts would otherwise shrink the margin, and
-// let I/O resume without a renewal.
-func (d *ioDeadline) countMounts() {
-	mounts := 0
-	if d.m.isolated.Load() {
-		mounts = d.m.mgr.failover.Mounts()
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if !d.stopped {
-		d.mounts.Store(int64(mounts))
-	}
-}
-
 // beginStep chooses the next step, and records it as taken.
 func (d *ioDeadline) beginStep(now func() int64) ioStep {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	s := chooseIOStep(d.facts(now()))
 	d.deadlineState = s.after
+	if s.stop {
+		d.stops++
+	}
 	return s
 }
 
@@ -147,6 +132,13 @@ func (d *ioDeadline) expired() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.facts(elections.Boottime()).expired()
+}
+
+// expiredSince is like expired, but false once a later stop has begun, which may not have drained the I/O yet.
+func (d *ioDeadline) expiredSince(stop uint64) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.stops == stop && d.facts(elections.Boottime()).expired()
 }
 
 // AwayLimit is how long I/O may wait on a node that has lost its session or is fenced, before

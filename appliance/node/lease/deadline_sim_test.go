@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/elections"
+	"lunar/appliance/node/fence/guard"
 	"lunar/internal/seeds"
 )
 
@@ -35,6 +36,9 @@ type simRules struct {
 	noDrain       bool // I/O resumes without waiting for that of the lost session
 	guardUnfrozen bool // the guard follows the next session during a drain
 	fullTTL       bool // the session allows nothing for the rates of clocks
+	noGrace       bool // the guard does not wait for the unmount of a file system that is shut down
+	graceForAll   bool // it also waits for a file system that writes during its unmount
+	graceOutlives bool // a renewal does not end the grace period
 }
 
 // simNode runs a real ioDeadline on a simulated clock, with its callbacks, wake-ups and choices. The
@@ -45,6 +49,7 @@ type simNode struct {
 	logf  func(format string, args ...any)
 	now   time.Duration
 	calm  bool // no more faults
+	ext4  bool // the file system writes during its unmount, even after a shutdown
 
 	lastIncarnation uint64
 	deadAt          map[uint64]time.Duration // by incarnation: from when others may take it for dead
@@ -70,6 +75,7 @@ type simProcess struct {
 	stopWait  time.Duration // the timer's delay after that
 	disarming bool          // Membership.disarm runs
 	guard     time.Duration // its deadline; 0: disarmed
+	grace     time.Duration // added to that deadline
 
 	admits    uint64        // incarnation under which I/O starts; 0: suspended
 	inFlight  uint64        // incarnation of the I/O under way; 0: none
@@ -78,11 +84,14 @@ type simProcess struct {
 	stoppedAt time.Duration // when the term was stopped
 	unmountAt time.Duration // 0: the term was not stopped
 	excused   bool          // the LUN or an unmount has hung since I/O last resumed
+
+	stoppedExpired bool // there was no valid session when I/O last stopped
 }
 
 // simulate returns the first violation of a rule, in a run with faults and then without.
 func simulate(seed uint64, rules simRules, logf func(string, ...any)) error {
 	n := &simNode{rules: rules, rng: rand.New(rand.NewPCG(seed, 28)), now: time.Hour}
+	n.ext4 = seed%2 == 0
 	n.deadAt = map[uint64]time.Duration{}
 	n.logf = func(format string, args ...any) { logf("%v: %s", n.now, fmt.Sprintf(format, args...)) }
 	n.boot()
@@ -144,9 +153,19 @@ func (n *simNode) confirm(sent time.Duration) {
 	}
 	n.m.deadline.renewed(int64(n.deadline))
 	if !n.m.Draining() || n.rules.guardUnfrozen {
-		n.guard = n.deadline
+		n.renewGuard()
 	}
 }
+
+func (n *simNode) renewGuard() {
+	n.guard = n.deadline
+	if !n.rules.graceOutlives {
+		n.grace = 0
+	}
+}
+
+// mountMayWrite is Failover.MountsMayWrite.
+func (n *simNode) mountMayWrite() bool { return n.mountedBy != 0 && (n.ext4 || n.unmountAt == 0) }
 
 // keepSession is elections.Session.
 func (n *simNode) keepSession() {
@@ -221,7 +240,7 @@ func (n *simNode) beginStep() ioStep {
 func (n *simNode) awaitStop() {
 	switch {
 	case n.inFlight == 0:
-		n.disarming = true
+		n.disarming, n.stoppedExpired = true, n.m.deadline.facts(int64(n.now)).expired()
 		if n.mountedBy != 0 && n.unmountAt == 0 {
 			n.stoppedAt, n.unmountAt = n.now, n.now+n.upTo(simLag)
 			if !n.calm && n.rng.IntN(3) == 0 {
@@ -240,7 +259,8 @@ func (n *simNode) finishDrain() bool {
 		if n.incarnation == 0 || busy && !n.rules.noDrain {
 			return false
 		}
-		n.m.draining, n.guard = false, n.deadline
+		n.m.draining = false
+		n.renewGuard()
 	}
 	n.m.deadline.resumed()
 	return true
@@ -253,7 +273,10 @@ func (n *simNode) runGuard() error {
 		n.logf("the guard is disarmed")
 		n.disarming, n.guard = false, 0
 	}
-	if n.guard == 0 || n.now < n.guard {
+	if n.disarming && !n.rules.noGrace && (!n.mountMayWrite() || n.rules.graceForAll) {
+		n.grace = guard.UnmountGrace
+	}
+	if n.guard == 0 || n.now < n.guard+n.grace {
 		return nil
 	}
 	n.logf("the guard kills the node")
@@ -269,7 +292,9 @@ func (n *simNode) runGuard() error {
 func (n *simNode) runIO() error {
 	hung := n.now < n.hungUntil
 	slowUnmount := n.unmountAt-n.stoppedAt > simLag
-	n.excused = n.excused || hung || slowUnmount && n.guard-n.now < 2*simLag
+	// An XFS is spared only if it was shut down before a new session began.
+	spared := !n.ext4 && n.stoppedExpired
+	n.excused = n.excused || hung || slowUnmount && !spared && n.guard-n.now < 2*simLag
 	if !hung && n.now >= n.doneAt {
 		n.inFlight = 0
 	}
@@ -279,12 +304,18 @@ func (n *simNode) runIO() error {
 	if n.inFlight == 0 && n.admits != 0 {
 		n.inFlight, n.doneAt = n.admits, n.now+n.upTo(simLag)
 	}
-	for _, incarnation := range []uint64{n.inFlight, n.mountedBy} {
-		if incarnation != 0 && (n.guard == 0 || n.guard > n.deadAt[incarnation]) {
-			return errLateGuard
-		}
+	if n.inFlight != 0 && n.outlasts(n.inFlight, n.grace) || n.mountMayWrite() && n.outlasts(n.mountedBy, n.grace) {
+		return errLateGuard
+	}
+	if n.mountedBy != 0 && n.outlasts(n.mountedBy, 0) { // its queued writes are failed at the deadline
+		return errLateGuard
 	}
 	return nil
+}
+
+// outlasts reports whether the guard, delayed by grace, acts only after others may take the incarnation for dead.
+func (n *simNode) outlasts(incarnation uint64, grace time.Duration) bool {
+	return n.guard == 0 || n.guard+grace > n.deadAt[incarnation]
 }
 
 func noLog(string, ...any) {}
@@ -318,6 +349,9 @@ func TestSimulatedDeadlineCatchesMutants(t *testing.T) {
 		{"no allowance for clocks", simRules{fullTTL: true}, errLateGuard},
 		{"no drain", simRules{noDrain: true}, errLateGuard},
 		{"guard not frozen", simRules{guardUnfrozen: true}, errLateGuard},
+		{"no grace period", simRules{noGrace: true}, errNeedlessKill},
+		{"grace period for ext4", simRules{graceForAll: true}, errLateGuard},
+		{"grace period outlives a renewal", simRules{graceOutlives: true}, errLateGuard},
 		{"loss ignored", withFacts(func(f *deadlineFacts) { f.lost = false }), errMixedIO},
 		{"no margin", withFacts(func(f *deadlineFacts) { f.margin = 0 }), errNeedlessKill},
 		{"late timer", withStep(func(s *ioStep) { s.wait += simTTL / 8 }), errNeedlessKill},

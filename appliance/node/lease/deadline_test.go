@@ -33,37 +33,26 @@ func TestLostSessionStopsIO(t *testing.T) {
 	m.tasks.Wait()
 }
 
-// mountedVolumes is the Failover of a node that unmounts its volumes when I/O stops.
-type mountedVolumes struct {
-	noVolumes
-	mounts int
-}
-
-func (v *mountedVolumes) Mounts() int { return v.mounts }
-
-func (v *mountedVolumes) StopIO(context.Context, time.Duration) bool {
-	v.mounts = 0
-	return true
-}
-
-func TestIsolatedNodeWithManyMountsStopsEarlier(t *testing.T) {
-	for _, c := range []struct {
-		mounts         int
-		isolated, want bool
-	}{{0, true, false}, {2, true, false}, {4, true, true}, {64, true, true}, {64, false, false}} {
-		m := &Membership{mgr: withoutVolumes(), TTL: time.Hour}
-		m.mgr.failover = &mountedVolumes{mounts: c.mounts}
-		m.isolated.Store(c.isolated)
-		m.unguarded.Store(true)
-		d := newIODeadline(m)
-		d.renewed(elections.Boottime() + int64(m.TTL/5))
-		for step := range 2 { // the unmounts must not let I/O resume
-			if d.step(t.Context()); d.stopped != c.want {
-				t.Errorf("%+v, step %d: I/O is stopped: %t", c, step, d.stopped)
-			}
+// Neither a mount nor a new attachment may begin once the guard's deadline can be relaxed, and only the latest stop
+// may relax it.
+func TestExpiredSessionIsNotGuarded(t *testing.T) {
+	m := &Membership{mgr: withoutVolumes(), TTL: time.Hour}
+	m.unguarded.Store(true)
+	d := newIODeadline(m)
+	m.deadline = d
+	for stop := uint64(1); stop <= 2; stop++ {
+		d.renewed(elections.Boottime() + int64(m.TTL))
+		if d.step(t.Context()); !m.Guarded() {
+			t.Fatal("a valid session is not guarded")
 		}
-		m.tasks.Wait()
+		d.renewed(0)
+		d.step(t.Context())
+		if m.Guarded() || !d.expiredSince(stop) || d.expiredSince(stop-1) {
+			t.Errorf("stop %d: guarded: %t, expired: %t, expired since the previous stop: %t",
+				stop, m.Guarded(), d.expiredSince(stop), d.expiredSince(stop-1))
+		}
 	}
+	m.tasks.Wait()
 }
 
 // noVolumes is the Failover and Exports of a node without volumes.
@@ -73,6 +62,7 @@ type noVolumes struct {
 }
 
 func (noVolumes) StopIO(context.Context, time.Duration) bool { return true }
+func (noVolumes) ResumeIO(context.Context)                   {}
 func (noVolumes) UpdateAccessStates()                        {}
 
 func withoutVolumes() *Manager {

@@ -106,7 +106,7 @@ func (m *Membership) superviseGuard(ctx context.Context) {
 				return
 			}
 		}
-		for err := m.mgr.failover.RegisterWithGuard(m.guard.Load()); err != nil; err = m.mgr.failover.RegisterWithGuard(m.guard.Load()) {
+		for err := m.mgr.failover.RegisterWithGuard(); err != nil; err = m.mgr.failover.RegisterWithGuard() {
 			m.mgr.log.Error("the new guard process does not answer other nodes: it does not know all devices", "error", err)
 			if clock.Sleep(ctx, guardRetry) != nil {
 				return
@@ -173,9 +173,10 @@ func (m *Membership) refreshCredentials(ctx context.Context) {
 
 // disarm cancels the guard's deadline once this node cannot write any more: its I/O is suspended
 // and its volumes are unmounted. It retries until then, or until the session is renewed.
-func (m *Membership) disarm(ctx context.Context) {
-	for ctx.Err() == nil && !m.unguarded.Load() && m.deadline.expired() {
-		if done, _ := m.tryDisarm(); done { // fails while a mount remains or the guard is down
+// stop is the number of the stop that has drained the I/O.
+func (m *Membership) disarm(ctx context.Context, stop uint64) {
+	for ctx.Err() == nil && !m.unguarded.Load() && m.deadline.expiredSince(stop) {
+		if m.tryDisarm(stop) {
 			m.mgr.log.Info("the guard lets this node's deadline pass: all its I/O waits, and nothing is mounted")
 			return
 		}
@@ -186,25 +187,35 @@ func (m *Membership) disarm(ctx context.Context) {
 	}
 }
 
-func (m *Membership) tryDisarm() (done bool, err error) {
+// tryDisarm fails while a mount remains or the guard is down. If the remaining mounts cannot write, it begins the
+// guard's grace period. No mount begins meanwhile: see Guarded.
+func (m *Membership) tryDisarm(stop uint64) (done bool) {
 	m.guardMu.Lock()
 	defer m.guardMu.Unlock()
-	// a renewal updates m.deadline before the guard
-	if m.unguarded.Load() || !m.deadline.expired() {
-		return false, guard.ErrLost
+	if m.unguarded.Load() || !m.deadline.expiredSince(stop) || m.mgr.failover.MountsMayWrite() {
+		return false
 	}
 	g := m.guard.Load()
-	previous, err := g.Deadline(), m.mgr.failover.MountedByAnother(0)
-	if err == nil {
-		err = g.Disarm()
+	if m.mgr.failover.MountedByAnother(0) == nil {
+		return g.Disarm() == nil
 	}
-	if err != nil {
-		return false, err
+	if g != m.servingGuard.Load() { // a new guard does not know yet which queues to fail
+		return false
 	}
-	if m.mgr.failover.MountedByAnother(0) != nil { // a mount has begun since the first check
-		return false, g.Renew(previous)
+	if began, err := g.BeginGrace(); err != nil {
+		m.mgr.log.Error("the guard's grace period has not begun", "error", err)
+	} else if began {
+		m.mgr.log.Info("all file systems are shut down: the guard waits for their unmounts", "limit", guard.UnmountGrace)
 	}
-	return true, nil
+	return false
+}
+
+// Guarded reports whether the guard enforces the deadline of the current session. Call it after claiming a mount or
+// publishing an attachment: if it returns true, the deadline is not relaxed until these cannot write.
+func (m *Membership) Guarded() bool {
+	m.guardMu.Lock()
+	defer m.guardMu.Unlock()
+	return !m.draining && !m.deadline.expired()
 }
 
 // GuardDevice registers a device with the guard. Call it before the first I/O to the device.
@@ -249,9 +260,8 @@ func (mgr *Manager) Guard() *guard.Guard {
 }
 
 // renewGuard extends the guard's deadline to at. It does nothing if at is 0, or during a drain.
+// The caller holds guardMu.
 func (m *Membership) renewGuard(at int64) error {
-	m.guardMu.Lock()
-	defer m.guardMu.Unlock()
 	g := m.guard.Load()
 	if at == 0 || g == nil || m.unguarded.Load() || m.draining {
 		return nil

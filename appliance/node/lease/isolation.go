@@ -35,7 +35,6 @@ func (m *Membership) watchIsolation(ctx context.Context) {
 		}
 		if m.isolated.Swap(isolated) != isolated {
 			m.mgr.log.Warn("this node's contact with the cluster has changed", "isolated", isolated)
-			m.deadline.kick() // its margin has changed
 			m.mgr.exports.UpdateAccessStates()
 		}
 	}

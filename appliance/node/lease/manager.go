@@ -41,9 +41,9 @@ type Failover interface {
 	MayAttach(volumeID string, node protocol.NodeID, incarnation uint64) error
 	MayQueueIO() bool
 	MountedByAnother(incarnation uint64) error
-	Mounts() int
+	MountsMayWrite() bool
 	OpenNBDExport(ctx context.Context, name string, peer nbd.Peer) (nbd.Export, error)
-	RegisterWithGuard(g *guard.Guard) error
+	RegisterWithGuard() error
 	ResumeIO(ctx context.Context)
 	StopAllTerms(reason string)
 	StopIO(ctx context.Context, limit time.Duration) (all bool)

@@ -218,12 +218,10 @@ func (w *deviceWatcher) swap(ctx context.Context, r records.Volume, dev *device.
 	}
 	defer w.v.attachMu.Unlock()
 	replaced := false
-	attacher.membership.UnguardDevice(r.ID)
 	if err = attacher.membership.GuardDevice(r.ID, dev); err == nil {
 		replaced, err = att.IO.UseDevice(dev)
 	}
 	if !replaced {
-		attacher.membership.UnguardDevice(r.ID)
 		return errors.Join(err, attacher.membership.GuardDevice(r.ID, att.Device), fencer.close(ctx))
 	}
 	err = errors.Join(err, att.Fencer.close(ctx), att.Device.Close())

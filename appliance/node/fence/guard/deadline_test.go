@@ -1,6 +1,8 @@
 package guard
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 	"unsafe"
@@ -51,6 +53,14 @@ func TestDeadlineArmsTheKillTimer(t *testing.T) {
 		}
 		expectArmed(t, "the kill timer", step.want+delay, gettime)
 	}
+	if _, err := g.BeginGrace(); err != nil {
+		t.Fatal(err)
+	}
+	expectArmed(t, "the kill timer", late+UnmountGrace+delay, gettime)
+	if err := g.Renew(late); err != nil {
+		t.Fatal(err)
+	}
+	expectArmed(t, "the kill timer", late+delay, gettime)
 	if err := g.Disarm(); err != nil {
 		t.Fatal(err)
 	}
@@ -117,6 +127,43 @@ func TestDeadlineEndsTheWatch(t *testing.T) {
 		s.shared.renew(Now() + ahead)
 		if got, err := s.watch(); err != nil || got != want {
 			t.Errorf("%v before the deadline the watch ended with %q (%v), want %q", ahead, got, err, want)
+		}
+	}
+}
+
+func TestDeadlineWithAGracePeriod(t *testing.T) {
+	for name, c := range map[string]struct {
+		overdue      time.Duration
+		grace, renew bool
+		want         shutdownReason
+	}{
+		"none":    {time.Millisecond, false, false, reasonDeadline},
+		"running": {time.Millisecond, true, false, reasonAsked},
+		"over":    {UnmountGrace, true, false, reasonDeadline},
+		"revoked": {time.Millisecond, true, true, reasonDeadline},
+	} {
+		deadline := Now() - c.overdue
+		s := newAskedServer(t, deadline)
+		f, err := os.Create(filepath.Join(t.TempDir(), "watchdog"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		s.watchdog = &watchdog{file: f}
+		if c.grace {
+			s.shared.beginGrace()
+		}
+		if c.renew {
+			s.shared.renew(deadline)
+		}
+		if got, err := s.watchWithGrace(); err != nil || got != c.want {
+			t.Errorf("grace period %s: the watch ended with %q (%v), want %q", name, got, err, c.want)
+		}
+		if s.watchdog.fed != 0 {
+			t.Errorf("grace period %s: the watchdog was fed after the deadline, want no feed", name)
+		}
+		if refused, want := s.checkArmed() != nil, c.grace && !c.renew; refused != want {
+			t.Errorf("grace period %s: new mounts are refused: %t, want %t", name, refused, want)
 		}
 	}
 }

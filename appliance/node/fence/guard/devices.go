@@ -32,14 +32,11 @@ type watchedDevice struct {
 	lock  int64
 }
 
-// watchDevice starts to watch a device. The daemon's mark must be visible now, or its absence would
-// prove nothing later.
+// watchDevice starts to watch a device, in place of the volume's previous device. The daemon's mark
+// must be visible now, or its absence would prove nothing later.
 func (s *server) watchDevice(r daemonRequest) error {
-	if s.disarmed && s.shared.deadline() == 0 {
-		return errors.New("there is no deadline: renew it first")
-	}
-	if s.devices[r.Volume] != nil {
-		return fmt.Errorf("the device of volume %s is watched already", r.Volume)
+	if err := s.checkArmed(); err != nil {
+		return err
 	}
 	w := &watchedDevice{path: r.Path, lock: r.Lock}
 	f, st, err := w.open(0)

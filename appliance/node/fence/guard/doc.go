@@ -14,6 +14,6 @@
 // cover a paused machine; only reservations or a hardware watchdog do.
 //
 // start.go and killtimer.go run in the daemon; main.go, shutdown.go, devices.go, queues.go and proof.go
-// in the guard. message.go and shared.go connect the two. ask.go, line.go and network.go hold the protocol
-// between nodes.
+// in the guard. message.go, shared.go and grace.go connect the two. ask.go, line.go and network.go hold the
+// protocol between nodes.
 package guard

@@ -58,6 +58,9 @@ func daemon() {
 	if path := os.Getenv(childDevice); path != "" {
 		watchInChild(g, path)
 	}
+	if os.Getenv(childGrace) != "" {
+		outliveDeadline(g)
+	}
 	fmt.Fprintln(os.Stderr, "ready", int64(g.Deadline()))
 	time.Sleep(time.Hour)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // sharedPage is the memory that daemon and guard share. It holds the deadline, in nanoseconds of
-// Now, and the daemon's first and latest incarnation. 0 means none.
+// Now, the daemon's first and latest incarnation, and the deadline that has a grace period. 0 means none.
 type sharedPage struct{ page []byte }
 
 // Offsets in the page, in words of 8 bytes.
@@ -19,6 +19,7 @@ const (
 	atDeadline = iota
 	atFirst
 	atLatest
+	atGrace
 )
 
 func newSharedPage() (*os.File, *sharedPage, error) {
@@ -76,11 +77,26 @@ func (w *sharedPage) disarm(seen time.Duration) bool {
 	return atomic.CompareAndSwapInt64(w.deadlineField(), int64(seen), 0)
 }
 
-// renew extends the deadline, never moving it back, and returns the previous one.
+// graceState returns the deadline and whether it has a grace period. The loads are in the opposite order of renew's
+// stores, so an old deadline is never seen without its grace period.
+func (w *sharedPage) graceState() (deadline time.Duration, inGrace bool) {
+	grace := time.Duration(atomic.LoadUint64(w.field(atGrace)))
+	deadline = w.deadline()
+	return deadline, deadline != 0 && deadline == grace
+}
+
+// beginGrace gives the current deadline a grace period, and reports whether it had none.
+func (w *sharedPage) beginGrace() bool {
+	deadline := uint64(w.deadline())
+	return deadline != 0 && atomic.SwapUint64(w.field(atGrace), deadline) != deadline
+}
+
+// renew extends the deadline, never moving it back, and returns the previous one. It ends a grace period.
 func (w *sharedPage) renew(to time.Duration) (was time.Duration) {
 	for {
 		was = w.deadline()
 		if to <= was || atomic.CompareAndSwapInt64(w.deadlineField(), int64(was), int64(to)) {
+			atomic.StoreUint64(w.field(atGrace), 0)
 			return was
 		}
 	}

@@ -270,7 +270,7 @@ func (g *Guard) Mark(fd int) error {
 
 // Watch registers a device before the first write to it, and marks fd, which is open on path. Every
 // descriptor that the daemon writes through needs a Mark, from which the guard proves that the
-// writes have ended.
+// writes have ended. A volume's previous device is replaced only if Watch succeeds.
 func (g *Guard) Watch(volume, path string, fd int) error {
 	if err := g.Mark(fd); err != nil {
 		return err
