@@ -154,7 +154,7 @@ func (c *Catalog) ReplaceVolumeDisk(ctx context.Context, id string, disk Volume)
 		}
 		if v.UUID != disk.UUID {
 			v.PendingRepair, v.UnfinishedBackups = nil, nil
-			v.Repaired = false
+			v.Repaired, v.DamageFound = false, false
 		}
 		v.WWID, v.UUID, v.Device = disk.WWID, disk.UUID, disk.Device
 		v.AllowUnfenced, v.ChangedUnmounted = disk.AllowUnfenced, true

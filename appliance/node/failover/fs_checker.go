@@ -195,10 +195,12 @@ func (rec *repairRecord) end(r *records.Volume, wrote bool) {
 	if p := r.PendingRepair; p == nil || p.Epoch != rec.own.Epoch {
 		return
 	}
-	if r.PendingRepair = nil; !wrote {
-		r.ChangedUnmounted = rec.changedBefore
-		r.Repaired = rec.repairedBefore
+	if r.PendingRepair = nil; wrote {
+		r.DamageFound = false // also if the node that was asked for the repair has died
+		return
 	}
+	r.ChangedUnmounted = rec.changedBefore
+	r.Repaired = rec.repairedBefore
 }
 
 func (c *fsChecker) updateRecord(ctx context.Context, change func(*records.Volume)) error {

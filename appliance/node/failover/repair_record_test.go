@@ -46,3 +46,14 @@ func TestOnlyRepairThatWroteMarksSnapshots(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyRepairThatWroteClearsDamage(t *testing.T) {
+	for _, wrote := range []bool{false, true} {
+		r := records.Volume{DamageFound: true, PendingRepair: &records.PendingRepair{Epoch: 1}}
+		record := repairRecord{own: records.PendingRepair{Epoch: 2}}
+		record.begin(&r)
+		if record.end(&r, wrote); r.DamageFound == wrote {
+			t.Errorf("the repair wrote: %t, DamageFound: %t", wrote, r.DamageFound)
+		}
+	}
+}
