@@ -314,7 +314,7 @@ func (mgr *Manager) explainNoCoordinator(v *volumes.Volume, err error) error {
 	case pt.stepErr != nil:
 		return fmt.Errorf("volume %s has no coordinator: %w", pt.v.Name(), pt.stepErr)
 	case pt.seen.Coordinator != nil:
-		return fmt.Errorf("volume %s: its coordinator %s is %s since its election: %w",
+		return fmt.Errorf("volume %s: its coordinator %s has not finished the takeover (last step: %s): %w",
 			pt.v.Name(), pt.seen.Coordinator.Node, pt.seen.Coordinator.State, err)
 	}
 	return fmt.Errorf("volume %s: no node was elected its coordinator: %w", pt.v.Name(), err)
