@@ -185,7 +185,7 @@ func (im *image) prepareTransfer(t *protocol.Transfer) *activeTransfer {
 		return nil
 	}
 	if t.Write && im.canDescribe(r) {
-		im.regions.recordAllocation(r, time.Now()) // a grant would be recalled at once
+		im.regions.record(r, time.Now()) // a grant would be recalled at once
 		return nil
 	}
 	f, ok := t.Executor.(*activeTransfer)

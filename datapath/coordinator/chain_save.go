@@ -115,7 +115,7 @@ func (im *image) save(ranges ...layout.Range) error {
 	defer im.mu.Unlock()
 	for _, r := range ranges { // other nodes get write access once the region has no more first writes
 		im.table.MarkMissing(r)
-		im.regions.recordAllocation(r, time.Now())
+		im.regions.record(r, time.Now())
 	}
 	im.accountLayout()
 	return nil

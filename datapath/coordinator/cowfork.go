@@ -19,7 +19,7 @@ import (
 
 // cowFork is what is known of an open image's copy-on-write fork. image.mu guards it.
 type cowFork struct {
-	spare spareRanges
+	spare rangeSet
 	// wide means that XFS sets more blocks aside than are written. It is fixed while the image is open.
 	wide bool
 	// spreading means that the file is wide and may share blocks. Any write may then leave spare
@@ -161,7 +161,7 @@ func (c *Coordinator) prepareClosedResize(f *os.File, st protocol.Stat, size int
 			return err
 		}
 		if slices.ContainsFunc(last, isShared) {
-			var all spareRanges
+			var all rangeSet
 			all.add(protocol.Everywhere)
 			c.closedSpares[st.ID] = all
 		}

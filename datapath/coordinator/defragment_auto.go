@@ -36,8 +36,8 @@ const (
 	largeExtent = 16 << 20
 
 	// Multiples of AutoDefragment.Delay; by default a day and a week.
-	restDelays  = 144  // after an error, and always on ext4, whose inodes have no count of extents
-	retryDelays = 1008 // after a pass that has left shared blocks, or has found no contiguous space
+	backoffDelays = 144  // after an error, and always on ext4, whose inodes have no count of extents
+	retryDelays   = 1008 // after a pass that has left shared blocks, or has found no contiguous space
 )
 
 // AutoDefragment configures background defragmentation. Its functions must not call the Coordinator.
@@ -94,16 +94,16 @@ type autoDefragmenter struct {
 
 	pacer     *pace.Pacer
 	notBefore time.Time
-	stopped   rest                      // of all images
-	due       []*defragmentPass         // they keep their progress through pauses
-	resting   map[protocol.ImageID]rest // of the images that exist
-	leftAlone string                    // why an image that needs a pass gets none
-	compared  map[string]bool           // see isCompared
-	listedAt  time.Time                 // when compared was filled
+	stopped   imageBackoff                      // of all images
+	due       []*defragmentPass                 // they keep their progress through pauses
+	backoffs  map[protocol.ImageID]imageBackoff // of the images that exist
+	leftAlone string                            // why an image that needs a pass gets none
+	compared  map[string]bool                   // see isCompared
+	listedAt  time.Time                         // when compared was filled
 }
 
-// rest is a pause after an error or a pass.
-type rest struct {
+// imageBackoff is a pause after an error or a pass.
+type imageBackoff struct {
 	until time.Time
 	why   string // may be empty
 }
@@ -117,7 +117,7 @@ func (c *Coordinator) startDefragmenter() {
 	a.c = c
 	a.pacer = pace.New(0)
 	a.notBefore = time.Now().Add(a.Delay)
-	a.resting = map[protocol.ImageID]rest{}
+	a.backoffs = map[protocol.ImageID]imageBackoff{}
 	c.term.background.Go(func() { a.run(c.term.ctx) })
 }
 
@@ -192,24 +192,24 @@ func (a *autoDefragmenter) try(ctx context.Context, p *defragmentPass) (ended bo
 		return false
 	}
 	err := p.run(ctx)
-	pause := rest{until: time.Now().Add(restDelays * a.Delay)}
+	pause := imageBackoff{until: time.Now().Add(backoffDelays * a.Delay)}
 	switch {
 	case errors.Is(err, errPaused) || errors.Is(err, context.Canceled) || ctx.Err() != nil:
 		return c.tree.IDAt(p.Path) != p.ID
 	case errors.Is(err, context.DeadlineExceeded):
-		pause = rest{time.Now().Add(a.Delay), "the I/O of " + p.Path + " is slow"}
+		pause = imageBackoff{time.Now().Add(a.Delay), "the I/O of " + p.Path + " is slow"}
 	case err != nil:
 		c.opts.Log.Warn("image not defragmented", "device", c.dev.Path, "image", p.Path, "err", err)
 		pause.why = fmt.Sprintf("%s has failed: %v", p.Path, err)
 		if errors.Is(err, unix.ENOSPC) && a.whyPaused(0) == "" { // the file system has room
-			a.stopped = rest{pause.until, "the disk had no space for a write; the next try is a day later"}
+			a.stopped = imageBackoff{pause.until, "the disk had no space for a write; the next try is a day later"}
 		} else if errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG) {
-			a.stopped = rest{time.Now().Add(retryDelays * a.Delay), "the file system is damaged"}
+			a.stopped = imageBackoff{time.Now().Add(retryDelays * a.Delay), "the file system is damaged"}
 		}
 	case c.fs.Type() == filesystem.XFS:
 		return true
 	}
-	a.resting[p.ID] = pause
+	a.backoffs[p.ID] = pause
 	a.leftAlone = cmp.Or(pause.why, a.leftAlone)
 	return true
 }
@@ -233,12 +233,12 @@ func (a *autoDefragmenter) search(ctx context.Context) {
 	for _, p := range a.due {
 		queued[p.ID] = true
 	}
-	resting := a.resting
-	a.resting = map[protocol.ImageID]rest{}
+	backoffs := a.backoffs
+	a.backoffs = map[protocol.ImageID]imageBackoff{}
 	a.leftAlone = ""
 	for _, st := range files {
-		if pause := resting[st.ID]; time.Now().Before(pause.until) {
-			a.resting[st.ID] = pause
+		if pause := backoffs[st.ID]; time.Now().Before(pause.until) {
+			a.backoffs[st.ID] = pause
 			a.leftAlone = cmp.Or(a.leftAlone, pause.why)
 			continue
 		}

@@ -30,8 +30,8 @@ type recentRegions struct {
 	forReading bool // a grant has left out write access because the image was being cloned
 }
 
-// recordAllocation records that blocks were allocated in r.
-func (o *recentRegions) recordAllocation(r layout.Range, now time.Time) {
+// record notes an event in r, such as an allocation.
+func (o *recentRegions) record(r layout.Range, now time.Time) {
 	r = protocol.Regions(r)
 	if r.Len/protocol.Region+int64(len(o.recent)) > maxRecent {
 		o.all = now
@@ -226,7 +226,7 @@ func (im *image) recallRemote(ctx context.Context, r layout.Range) error {
 		return err
 	}
 	im.mu.Lock()
-	im.regions.recordAllocation(r, time.Now()) // before a node can demand it again
+	im.regions.record(r, time.Now()) // before a node can demand it again
 	im.mu.Unlock()
 	im.publish(op)
 	im.release(op)

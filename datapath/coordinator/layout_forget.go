@@ -28,10 +28,10 @@ const (
 
 // layoutForgetting is what an image knows of the forgotten parts of its layout. image.mu guards it.
 type layoutForgetting struct {
-	allowed   bool        // the image is published, so nobody reads its layout without mu
-	begun     bool        // a window has been forgotten
-	next      int64       // index of the window that is examined next
-	uncertain spareRanges // regions in which something is Withheld for another reason
+	allowed   bool     // the image is published, so nobody reads its layout without mu
+	begun     bool     // a window has been forgotten
+	next      int64    // index of the window that is examined next
+	uncertain rangeSet // regions in which something is Withheld for another reason
 
 	late recentRegions // whose description has just made a write late
 }
@@ -131,7 +131,7 @@ func (im *image) describeForgotten(ctx context.Context, wait changeWait, r layou
 	if wait.over() {
 		im.mu.Lock()
 		defer im.mu.Unlock()
-		im.forgetting.late.recordAllocation(r, time.Now())
+		im.forgetting.late.record(r, time.Now())
 	}
 	return err
 }

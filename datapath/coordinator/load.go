@@ -22,14 +22,14 @@ const maxLoadSteps = 4
 
 // layoutLoad is the state of an image whose layout was not read at once. image.mu guards it.
 type layoutLoad struct {
-	left    spareRanges // not loaded yet, and Withheld in the layout
-	started bool        // the file's extents may be read
-	used    int64       // bytes that the file occupied when it was opened
+	left    rangeSet // not loaded yet, and Withheld in the layout
+	started bool     // the file's extents may be read
+	used    int64    // bytes that the file occupied when it was opened
 
 	// Until all is loaded, a file on XFS is assumed to share blocks.
 	assumed  bool
-	sharings uint64      // cowFork.sharings as long as nothing bears that out
-	spare    spareRanges // cowFork.spare without the assumption
+	sharings uint64   // cowFork.sharings as long as nothing bears that out
+	spare    rangeSet // cowFork.spare without the assumption
 }
 
 // readAtOnce returns all extents of an image that is being opened, unless it has many.

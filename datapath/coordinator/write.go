@@ -54,7 +54,7 @@ func (im *image) chooseMode(r layout.Range) writeMode {
 	case im.table.Granted(r):
 		return writeAfterRecall
 	}
-	im.regions.recordAllocation(r, time.Now())
+	im.regions.record(r, time.Now())
 	return writeBatched
 }
 
@@ -180,7 +180,7 @@ func (im *image) writePartialBlocks(p []byte, r, held layout.Range, fua bool) (m
 func (im *image) recordAllocation(r layout.Range) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	im.regions.recordAllocation(r, time.Now())
+	im.regions.record(r, time.Now())
 }
 
 // pageRange widens r to whole pages, which a change must hold if it may use the page cache.

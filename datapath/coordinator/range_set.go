@@ -2,17 +2,17 @@ package coordinator
 
 import "lunar/datapath/layout"
 
-// spareRanges is the set of a file's ranges that may have spare blocks. The zero value is empty.
-type spareRanges struct{ l *layout.Layout } // Withheld is in the set, Hole is not
+// rangeSet is a set of a file's ranges. The zero value is empty.
+type rangeSet struct{ l *layout.Layout } // Withheld is in the set, Hole is not
 
-func (s *spareRanges) add(r layout.Range) {
+func (s *rangeSet) add(r layout.Range) {
 	if s.l == nil {
 		s.l, _ = layout.New(layout.MaxSize, nil) // cannot fail
 	}
 	s.l = s.l.Withhold(r)
 }
 
-func (s *spareRanges) remove(r layout.Range) {
+func (s *rangeSet) remove(r layout.Range) {
 	if s.l == nil {
 		return
 	}
@@ -21,12 +21,12 @@ func (s *spareRanges) remove(r layout.Range) {
 	}
 }
 
-func (s *spareRanges) overlaps(r layout.Range) bool { return s.l != nil && !s.l.Is(r, isHole) }
+func (s *rangeSet) overlaps(r layout.Range) bool { return s.l != nil && !s.l.Is(r, isHole) }
 
 func isHole(s layout.State) bool { return s == layout.Hole }
 
 // restrict returns extents with the written blocks in the set as Shared.
-func (s *spareRanges) restrict(extents []layout.Extent) []layout.Extent {
+func (s *rangeSet) restrict(extents []layout.Extent) []layout.Extent {
 	if s.l == nil {
 		return extents
 	}
