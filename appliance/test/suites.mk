@@ -54,9 +54,9 @@ guest-commands: test-programs
 	$(GO) run ./appliance/test/guest/run -bin $(TEST_BIN)
 
 # NVMe's target has reservations since Linux 6.13.
-san-paths: KERNEL = -suite trixie-backports -append "bdev_allow_write_mounted=0" -cpus 1
+san-paths: KERNEL = -suite trixie-backports -append "bdev_allow_write_mounted=0"
 # The kernels of Debian 12 and 13 are built without XFS online scrub.
-repair-online: KERNEL = -suite trixie-backports -cpus 1
+repair-online: KERNEL = -suite trixie-backports
 san-paths san-ext4 repair-online:
 	@$(PACKAGES) san
 	@$(MAKE) --no-print-directory beneath KERNEL='$(KERNEL)' BENEATH='-v -run "$(TEST_NAMES)" $(addprefix ./,$(TEST_PACKAGES))'
