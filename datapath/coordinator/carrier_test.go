@@ -390,6 +390,9 @@ func TestNothingAfterShutdown(t *testing.T) {
 	if checksum(t, x.v.path) != before {
 		t.Error("the device changed after Shutdown")
 	}
+	if err := x.v.Hello(t.Context(), "late", 1); !errors.Is(err, coordinator.ErrStaleEpoch) || x.v.MayWrite() {
+		t.Errorf("after Shutdown a call without I/O returned %v, and MayWrite %t", err, x.v.MayWrite())
+	}
 }
 
 // TestCarrierFaults lets the device fail, answer late, in pieces, or not before the deadline: every
