@@ -71,6 +71,7 @@ type Manager struct {
 	ownHolds ownHolds
 	ends     *endQueue
 	awaited  awaitedNodes
+	resumeMu sync.Mutex // orders the resume of a volume before a later StopIO
 
 	mu           sync.RWMutex // guards participants; no other lock is taken under it
 	participants map[*volumes.Volume]*Participant

@@ -21,9 +21,12 @@ func (mgr *Manager) StopIO(ctx context.Context, limit time.Duration) (all bool) 
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	mgr.log.Error("I/O stops: this node cannot renew its session with the cluster")
+	mgr.resumeMu.Lock() // a cancelled ResumeIO may be resuming a volume
+	known := mgr.volumes.All()
+	mgr.resumeMu.Unlock()
 	var volumes sync.WaitGroup
 	var busy atomic.Bool
-	for _, v := range mgr.volumes.All() {
+	for _, v := range known {
 		att, release := v.Borrow()
 		if att == nil {
 			continue
@@ -45,26 +48,36 @@ func (mgr *Manager) StopIO(ctx context.Context, limit time.Duration) (all bool) 
 }
 
 // ResumeIO resumes I/O under the current session, after renewing each volume's right to write to
-// its LUN.
+// its LUN. StopIO may run beside it once ctx has ended, and no volume resumes after that.
 func (mgr *Manager) ResumeIO(ctx context.Context) {
 	mgr.log.Info("I/O goes on: this node's session with the cluster is renewed")
 	if err := mgr.exports.RenewReservations(ctx); err != nil {
 		mgr.log.Error("the records of reservations were not renewed", "error", err)
 	}
+	var all sync.WaitGroup
 	for _, v := range mgr.volumes.All() {
-		att, release := v.Borrow()
-		if att == nil {
-			continue
-		}
-		if err := att.Fencer.Renew(ctx); err != nil {
-			mgr.log.Error("the volume waits: this node may not write to its LUN", "volume", v.Name(), "error", err)
-		} else {
-			att.IO.Resume(volume.LeaseLost | volume.Fenced)
-		}
-		if pt := mgr.Participant(v); pt != nil {
-			pt.kick() // follow again: the coordinator may have expelled the old incarnation
-		}
-		release()
+		all.Go(func() { mgr.resumeVolume(ctx, v) })
+	}
+	all.Wait()
+}
+
+func (mgr *Manager) resumeVolume(ctx context.Context, v *volumes.Volume) {
+	att, release := v.Borrow()
+	if att == nil {
+		return
+	}
+	defer release()
+	err := att.Fencer.Renew(ctx)
+	if err != nil {
+		mgr.log.Error("the volume waits: this node may not write to its LUN", "volume", v.Name(), "error", err)
+	}
+	mgr.resumeMu.Lock()
+	if err == nil && ctx.Err() == nil {
+		att.IO.Resume(volume.LeaseLost | volume.Fenced)
+	}
+	mgr.resumeMu.Unlock()
+	if pt := mgr.Participant(v); pt != nil {
+		pt.kick() // follow again: the coordinator may have expelled the old incarnation
 	}
 }
 

@@ -3,6 +3,7 @@ package lease
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/cluster/elections"
@@ -15,9 +16,11 @@ type ioDeadline struct {
 	m    *Membership
 	wake chan struct{}
 
+	working atomic.Bool // a function of whileValid is running, possibly after its interruption
+
 	mu sync.Mutex // guards what follows
 	deadlineState
-	stops uint64 // how often I/O was stopped; only run changes it
+	stops uint64 // grows with each stop and resume of I/O; only run changes it
 }
 
 func newIODeadline(m *Membership) *ioDeadline { return &ioDeadline{m: m, wake: make(chan struct{}, 1)} }
@@ -81,20 +84,52 @@ func (d *ioDeadline) step(ctx context.Context) time.Duration {
 			d.m.Go(func() { d.m.disarm(ctx, stop) })
 		}
 		d.m.updateAccessStatesSoon(ctx)
-	case s.resume && !(d.m.catchUp(ctx) && d.m.finishDrain(ctx, d.resumed)):
+	case s.resume && d.working.Load(), s.resume && !(d.m.catchUp(ctx) && d.m.finishDrain(ctx, d.resumed)):
 		return IdlePoll
 	case s.resume && d.m.mustRejoin.Load():
 		d.postponeResume() // the session may end while the node rejoins, so the next step decides anew
-		if !d.m.rejoin(ctx) {
+		if d.whileValid(ctx, d.m.rejoin) && d.m.mustRejoin.Load() {
 			return d.margin()
 		}
 		return 0
 	case s.resume:
-		d.m.mgr.failover.ResumeIO(ctx)
+		if !d.whileValid(ctx, d.m.mgr.failover.ResumeIO) {
+			d.postponeResume() // the next step stops the volumes that have resumed, or resumes the others
+		}
 		d.m.updateAccessStatesSoon(ctx)
 		return 0 // resuming took time, which s.wait does not know of
 	}
 	return s.wait
+}
+
+// whileValid runs work, and reports whether it has finished. If the session expires or is lost first, it cancels work and
+// returns at once: work may wait for the database or a LUN, and the guard kills a node that does not stop its I/O in time.
+func (d *ioDeadline) whileValid(ctx context.Context, work func(context.Context)) (finished bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	done := make(chan struct{})
+	d.working.Store(true)
+	d.m.Go(func() {
+		defer close(done)
+		defer d.working.Store(false)
+		work(ctx)
+	})
+	for {
+		d.mu.Lock()
+		f := d.facts(elections.Boottime())
+		d.mu.Unlock()
+		if f.expiring() || f.lost {
+			return false
+		}
+		select {
+		case <-done:
+			return true
+		case <-ctx.Done():
+			return false
+		case <-d.wake:
+		case <-time.After(f.left()):
+		}
+	}
 }
 
 // beginStep chooses the next step, and records it as taken.
@@ -118,6 +153,7 @@ func (d *ioDeadline) resumed() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stopped, d.resuming = false, false
+	d.stops++
 }
 
 // postponeResume undoes resumed.
@@ -134,7 +170,7 @@ func (d *ioDeadline) expired() bool {
 	return d.facts(elections.Boottime()).expired()
 }
 
-// expiredSince is like expired, but false once a later stop has begun, which may not have drained the I/O yet.
+// expiredSince is like expired, but false once I/O has resumed or a later stop has begun, which may not have drained it yet.
 func (d *ioDeadline) expiredSince(stop uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

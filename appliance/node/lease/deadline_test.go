@@ -40,14 +40,14 @@ func TestExpiredSessionIsNotGuarded(t *testing.T) {
 	m.unguarded.Store(true)
 	d := newIODeadline(m)
 	m.deadline = d
-	for stop := uint64(1); stop <= 2; stop++ {
+	for range 2 {
 		d.renewed(elections.Boottime() + int64(m.TTL))
 		if d.step(t.Context()); !m.Guarded() {
 			t.Fatal("a valid session is not guarded")
 		}
 		d.renewed(0)
 		d.step(t.Context())
-		if m.Guarded() || !d.expiredSince(stop) || d.expiredSince(stop-1) {
+		if stop := d.stops; m.Guarded() || !d.expiredSince(stop) || d.expiredSince(stop-1) {
 			t.Errorf("stop %d: guarded: %t, expired: %t, expired since the previous stop: %t",
 				stop, m.Guarded(), d.expiredSince(stop), d.expiredSince(stop-1))
 		}

@@ -51,15 +51,13 @@ func (m *Membership) catchUp(ctx context.Context) bool {
 // session again; before that, the guard would kill the node meanwhile.
 func (mgr *Manager) AfterDrain(rejoin func(context.Context) error) { mgr.afterDrain = rejoin }
 
-// rejoin runs the function of AfterDrain, and reports whether it has succeeded.
-func (m *Membership) rejoin(ctx context.Context) bool {
+// rejoin runs the function of AfterDrain. mustRejoin stays set unless it succeeds.
+func (m *Membership) rejoin(ctx context.Context) {
 	m.mustRejoin.Store(false) // first, so that a loss meanwhile counts
-	err := m.mgr.afterDrain(ctx)
-	if err != nil {
+	if err := m.mgr.afterDrain(ctx); err != nil {
 		m.mustRejoin.Store(true)
 		m.mgr.log.Warn("I/O waits until this node has applied what it has missed", "error", err)
 	}
-	return err == nil
 }
 
 // finishDrain moves the guard to the current session if all I/O is suspended and no mount of an

@@ -147,3 +147,49 @@ func TestResumeWaitsForTheRejoin(t *testing.T) {
 		t.Errorf("%q, want %q", io.calls, want)
 	}
 }
+
+// hungResume is the Failover of a node whose LUN does not answer while I/O resumes, and ignores the cancellation.
+type hungResume struct {
+	noVolumes
+	began   chan context.Context
+	release chan struct{}
+	stops   int
+}
+
+func (h *hungResume) StopIO(context.Context, time.Duration) bool { h.stops++; return false }
+
+func (h *hungResume) ResumeIO(ctx context.Context) {
+	h.began <- ctx
+	<-h.release
+}
+
+// A slow resume must not keep the node from stopping its I/O again, or the guard would kill it.
+func TestExpiryInterruptsAResume(t *testing.T) {
+	io := &hungResume{began: make(chan context.Context, 1), release: make(chan struct{})}
+	m := &Membership{mgr: withoutVolumes(), Shared: true, TTL: 24 * time.Hour}
+	m.mgr.failover, m.deadline = io, newIODeadline(m)
+	d := m.deadline
+	renew := func(left time.Duration) { d.renewed(elections.Boottime() + int64(left)) }
+	d.step(t.Context())
+	renew(m.TTL)
+	stepped := make(chan time.Duration)
+	go func() { stepped <- d.step(t.Context()) }()
+	resume := <-io.began
+	renew(m.TTL / 16)
+	if wait := <-stepped; wait != 0 || resume.Err() == nil {
+		t.Fatalf("the next step comes in %v, and the resume's context has %v", wait, resume.Err())
+	}
+	if d.step(t.Context()); io.stops != 2 {
+		t.Errorf("I/O was stopped %d times, want 2", io.stops)
+	}
+	renew(m.TTL)
+	if wait := d.step(t.Context()); wait != IdlePoll || len(io.began) != 0 {
+		t.Errorf("a second resume has not waited for the first; the next step comes in %v", wait)
+	}
+	close(io.release)
+	m.tasks.Wait()
+	if d.step(t.Context()); len(io.began) != 1 || d.stopped {
+		t.Error("I/O has not resumed")
+	}
+	m.tasks.Wait()
+}
