@@ -93,3 +93,20 @@ func TestRefusalOfAMultipathInitiatorIsImmediate(t *testing.T) {
 		}
 	})
 }
+
+// QEMU counts a unit attention as a retry, and pauses four times as long after each.
+func TestInitiatorThatWaitedGetsNoAccessStateAttention(t *testing.T) {
+	withUnavailablePort(t, func(limitedSession) {}, func(s limitedSession) {
+		data := make([]byte, 512)
+		s.startWrite(0, data)
+		time.Sleep(testHold / 2)
+		s.setPortState(scsi.ActiveOptimized)
+		s.expectBusy()
+		s.fetch(cdb(0x25), 8) // READ CAPACITY succeeds at the first try
+
+		s.fetch(cdb(0xA3, 0x0A, 0, 0, 0, 0, 0, 0, 0, 16), 16) // multipath software has started
+		s.setPortState(scsi.ActiveNonOptimized)
+		s.startWrite(0, data)
+		s.expectSense(0x6, 0x2A, 0x06)
+	})
+}

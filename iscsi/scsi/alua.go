@@ -118,8 +118,8 @@ func (g *portGroups) add(e *PortGroup, before []PortGroup) error {
 
 // SetPortGroups replaces the unit's target port groups; it may be called from any goroutine. With
 // an empty list, all ports are in the active/optimized group 1. If the groups differ, every I_T
-// nexus gets the unit attention ASYMMETRIC ACCESS STATE CHANGED. An error wraps ErrBadOption and
-// leaves the groups unchanged.
+// nexus gets the unit attention ASYMMETRIC ACCESS STATE CHANGED, unless it has no multipath software
+// and has had RefusalObsolete. An error wraps ErrBadOption and leaves the groups unchanged.
 func (lu *LogicalUnit) SetPortGroups(list []PortGroup) error {
 	groups, err := newPortGroups(list)
 	if err != nil {

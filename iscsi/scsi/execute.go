@@ -92,7 +92,7 @@ func (c *Command) start() {
 		return
 	}
 	if c.itl != nil && c.itl.attentions.any() && (c.spec == nil || !c.spec.has(passAttention)) {
-		if a, ok := c.itl.attentions.take(); ok {
+		if a, ok := c.takeAttention(); ok {
 			c.reject(a.sense())
 			return
 		}

@@ -23,6 +23,7 @@ type Nexus struct {
 
 	multipath  atomic.Bool // see markMultipath
 	checksPath bool        // see recordPortRefusal; lane only
+	waitedOut  bool        // a delayed refusal has become obsolete; lane only
 
 	onLUNs func() // see WhenLUNsChange; Target.mu guards it
 }

@@ -25,15 +25,29 @@ func (lu *LogicalUnit) SetSinglePathHold(limit time.Duration) {
 // final. Call it on the command's lane.
 func (c *Command) Refusal(waited time.Duration) Refusal {
 	n := c.Nexus
-	if !c.portRefused || c.Status != CheckCondition || c.lu == nil || n.checksPath || n.multipath.Load() ||
+	if !c.portRefused || c.Status != CheckCondition || c.lu == nil || n.hasMultipath() ||
 		waited >= time.Duration(c.lu.alua.singlePathHold.Load()) {
 		return RefusalFinal
 	}
 	lun, _ := decodeLUN(c.LUN)
 	if m := n.target.luns.Load().get(lun); m == nil || m.lu != c.lu || c.lu.acceptsIO(n) {
+		n.waitedOut = true
 		return RefusalObsolete
 	}
 	return RefusalDelayed
+}
+
+// hasMultipath reports whether the initiator has shown a sign of multipath software.
+func (n *Nexus) hasMultipath() bool { return n.checksPath || n.multipath.Load() }
+
+// takeAttention removes the unit attention that fails c, if there is one. An initiator that has waited for an unavailable
+// port, and has no multipath software, is not told of further changes of access states. It has no use for them, and QEMU
+// counts each as one of its seven retries, whose pauses grow to half a minute.
+func (c *Command) takeAttention() (a attentionKind, ok bool) {
+	if n := c.Nexus; n.waitedOut && !n.hasMultipath() {
+		c.itl.attentions.clear(attnALUAChanged)
+	}
+	return c.itl.attentions.take()
 }
 
 // recordPortRefusal records whether s refuses the command at this port only. An initiator that polls an unavailable port
