@@ -3,7 +3,6 @@ package outages
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,7 +38,7 @@ type qemuDisk struct {
 	log io.Writer // for the commands that QEMU has retried
 }
 
-// startQEMU opens a LUN. The process ends with ctx. log may be nil.
+// startQEMU opens a LUN. The process ends with ctx.
 func startQEMU(ctx context.Context, url string, log io.Writer) (*qemuDisk, error) {
 	cmd := exec.CommandContext(ctx, "qemu-io", "-f", "raw", "-t", "none", url)
 	in, err := cmd.StdinPipe()
@@ -55,19 +54,25 @@ func startQEMU(ctx context.Context, url string, log io.Writer) (*qemuDisk, error
 		return nil, fmt.Errorf("%w: %w", errQEMUEnded, err)
 	}
 	context.AfterFunc(ctx, func() { _ = cmd.Wait() })
-	d := &qemuDisk{in: in, out: bufio.NewReader(out), log: cmp.Or(log, io.Discard)}
+	d := &qemuDisk{in: in, out: bufio.NewReader(out), log: log}
 	if _, err := d.untilPrompt(); err != nil {
 		return nil, err
 	}
 	return d, nil
 }
 
-func (h *hosts) openQEMU(n *lab.ClusterNode, target string) *qemuDisk {
+// retryLog opens the log of the commands that QEMU has retried through a node.
+func (h *hosts) retryLog(n *lab.ClusterNode) io.Writer {
 	log, err := os.OpenFile(h.lab.Path("qemu-"+n.Name+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	labtest.Check(h.t, err)
+	h.t.Cleanup(func() { _ = log.Close() })
+	return log
+}
+
+func (h *hosts) openQEMU(n *lab.ClusterNode, target string) *qemuDisk {
 	ctx, cancel := context.WithCancel(h.ctx)
-	h.t.Cleanup(func() { cancel(); _ = log.Close() })
-	d, err := startQEMU(ctx, n.URL(target), log)
+	h.t.Cleanup(cancel)
+	d, err := startQEMU(ctx, n.URL(target), h.retryLog(n))
 	labtest.Check(h.t, err)
 	return d
 }

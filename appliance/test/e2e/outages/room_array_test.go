@@ -50,12 +50,17 @@ func (r *room) startArray(reservations bool) {
 		}
 		r.array.portals = append(r.array.portals, portal)
 	}
-	for _, n := range r.Nodes { // one after the other, so that the nodes keep their sessions
-		labtest.Check(r.t, n.Host.StartInitiator(r.ctx, lab.InitiatorConfig{
-			Multipath: productFile(r.t, "images/root/etc/multipath.conf"),
-			Iscsid:    "node.session.initial_login_retry_max = 1\nnode.conn[0].timeo.login_timeout = 2",
-		}))
-		labtest.Check(r.t, n.Host.AtBoot(r.ctx, roomLogIn, roomArrayTarget, r.array.portals[0], r.array.portals[1]))
+	initiator := lab.InitiatorConfig{
+		Multipath: productFile(r.t, "images/root/etc/multipath.conf"),
+		Iscsid:    "node.session.initial_login_retry_max = 1\nnode.conn[0].timeo.login_timeout = 2",
+	}
+	r.onAll(func(n *lab.ClusterNode) error {
+		if err := n.Host.StartInitiator(r.ctx, initiator); err != nil {
+			return err
+		}
+		return n.Host.AtBoot(r.ctx, roomLogIn, roomArrayTarget, r.array.portals[0], r.array.portals[1])
+	})
+	for _, n := range r.Nodes {
 		r.awaitPaths(n)
 	}
 }

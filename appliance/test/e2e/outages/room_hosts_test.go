@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"lunar/appliance/test/lab"
@@ -20,7 +21,7 @@ func (r *room) startHosts() {
 	r.hosts = newHosts(r.ctx, r.t, r.lab, roomHostBlocks)
 	for i := range roomVolumes {
 		n := r.Nodes[i%len(r.Nodes)]
-		guest := &guestDisk{room: r, node: n, url: n.URL(roomTarget(i))}
+		guest := &guestDisk{room: r, node: n, url: n.URL(roomTarget(i)), log: r.hosts.retryLog(n)}
 		r.hosts.start(fmt.Sprintf("QEMU's writes to %s through %s", roomVolume(i), n.Name), guest, time.Second)
 	}
 	host := r.hosts.bootMultipathHost(r.Front)
@@ -55,6 +56,7 @@ type guestDisk struct {
 	room *room
 	node *lab.ClusterNode
 	url  string
+	log  io.Writer
 	qemu *qemuDisk // nil while the guest does not run
 }
 
@@ -71,7 +73,7 @@ func (d *guestDisk) do(request func() error) error {
 	for {
 		var err error
 		if d.qemu == nil {
-			d.qemu, err = startQEMU(*r.guestPower.Load(), d.url, nil)
+			d.qemu, err = startQEMU(*r.guestPower.Load(), d.url, d.log)
 		}
 		if err == nil {
 			err = request()

@@ -78,10 +78,12 @@ func newRoom(t *testing.T, method string) *room {
 	r.Cluster, err = l.Cluster(ctx, c)
 	labtest.Check(t, err)
 	t.Cleanup(r.stopServices)
+	labtest.Check(t, r.Stop()) // udev is slow in these kernels, and needs the processors
+	r.startArray(method == "reservations")
+	r.onAll(func(n *lab.ClusterNode) error { return n.Start(ctx) })
 	for _, n := range r.Nodes {
 		r.startService(n)
 	}
-	r.startArray(method == "reservations")
 	for i := range roomVolumes {
 		r.addVolume(i, method)
 	}
