@@ -227,6 +227,9 @@ func (s *reservationStore) renew(ctx context.Context) error {
 		}
 	}
 	s.awaitAborts(ctx)
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.renewedIn = now

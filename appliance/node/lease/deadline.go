@@ -89,7 +89,7 @@ func (d *ioDeadline) step(ctx context.Context) time.Duration {
 	case s.resume && d.m.mustRejoin.Load():
 		d.postponeResume() // the session may end while the node rejoins, so the next step decides anew
 		if d.whileValid(ctx, d.m.rejoin) && d.m.mustRejoin.Load() {
-			return d.margin()
+			return min(d.margin(), d.current().left())
 		}
 		return 0
 	case s.resume:
@@ -115,9 +115,7 @@ func (d *ioDeadline) whileValid(ctx context.Context, work func(context.Context))
 		work(ctx)
 	})
 	for {
-		d.mu.Lock()
-		f := d.facts(elections.Boottime())
-		d.mu.Unlock()
+		f := d.current()
 		if f.expiring() || f.lost {
 			return false
 		}
@@ -163,18 +161,19 @@ func (d *ioDeadline) postponeResume() {
 	d.stopped, d.resuming = true, true
 }
 
-// expired reports whether I/O is stopped and there is no session under which it could resume.
-func (d *ioDeadline) expired() bool {
+// current returns the present state.
+func (d *ioDeadline) current() deadlineFacts {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.facts(elections.Boottime()).expired()
+	return d.facts(elections.Boottime())
 }
 
-// expiredSince is like expired, but false once I/O has resumed or a later stop has begun, which may not have drained it yet.
+// expiredSince reports whether I/O has stayed stopped since the given stop, and there is no session under which it
+// could resume.
 func (d *ioDeadline) expiredSince(stop uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.stops == stop && d.facts(elections.Boottime()).expired()
+	return d.stops == stop && !d.resuming && d.facts(elections.Boottime()).expired()
 }
 
 // AwayLimit is how long I/O may wait on a node that has lost its session or is fenced, before

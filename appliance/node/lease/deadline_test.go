@@ -23,12 +23,12 @@ func TestLostSessionStopsIO(t *testing.T) {
 	d.renewed(0)
 	d.sessionLost()
 	d.renewed(until(m.TTL))
-	if again := d.step(t.Context()); !d.stopped || again != 0 || d.expired() {
-		t.Errorf("I/O is stopped: %v, again after %v, over: %v", d.stopped, again, d.expired())
+	if again := d.step(t.Context()); !d.stopped || again != 0 || d.current().expired() {
+		t.Errorf("I/O is stopped: %v, again after %v, over: %v", d.stopped, again, d.current().expired())
 	}
 	d.renewed(until(m.TTL / 16)) // the session is about to expire
-	if again := d.step(t.Context()); !d.stopped || again <= 0 || !d.expired() {
-		t.Errorf("I/O is stopped: %v, again after %v, over: %v", d.stopped, again, d.expired())
+	if again := d.step(t.Context()); !d.stopped || again <= 0 || !d.current().expired() {
+		t.Errorf("I/O is stopped: %v, again after %v, over: %v", d.stopped, again, d.current().expired())
 	}
 	m.tasks.Wait()
 }
@@ -42,6 +42,9 @@ func TestExpiredSessionIsNotGuarded(t *testing.T) {
 	m.deadline = d
 	for range 2 {
 		d.renewed(elections.Boottime() + int64(m.TTL))
+		if d.stopped && m.Guarded() {
+			t.Fatal("a renewal alone counts as guarded, although a second expiry would not stop I/O again")
+		}
 		if d.step(t.Context()); !m.Guarded() {
 			t.Fatal("a valid session is not guarded")
 		}

@@ -215,7 +215,7 @@ func (m *Membership) tryDisarm(stop uint64) (done bool) {
 func (m *Membership) Guarded() bool {
 	m.guardMu.Lock()
 	defer m.guardMu.Unlock()
-	return !m.draining && !m.deadline.expired()
+	return !m.draining && m.deadline.current().willStop()
 }
 
 // GuardDevice registers a device with the guard. Call it before the first I/O to the device.

@@ -26,6 +26,9 @@ func (f deadlineFacts) expiring() bool { return f.at == 0 || f.left() <= 0 }
 // expired reports whether I/O is stopped and there is no session under which it could resume.
 func (f deadlineFacts) expired() bool { return f.stopped && f.expiring() }
 
+// willStop reports whether the next expiry or loss of the session stops I/O. Otherwise an earlier stop counts for it.
+func (s deadlineState) willStop() bool { return !s.stopped || s.resuming }
+
 // ioStep is one step of an ioDeadline. At most one of stop and resume is set.
 type ioStep struct {
 	stop   bool
@@ -38,7 +41,7 @@ type ioStep struct {
 // exists already, because the lost one is fenced.
 func chooseIOStep(f deadlineFacts) ioStep {
 	gone := f.expiring() || f.lost
-	s := ioStep{stop: gone && (!f.stopped || f.resuming), resume: !gone && f.stopped}
+	s := ioStep{stop: gone && f.willStop(), resume: !gone && f.stopped}
 	s.after = deadlineState{at: f.at, stopped: gone || f.stopped, resuming: s.resume}
 	switch {
 	case f.expiring():

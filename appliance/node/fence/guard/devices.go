@@ -35,7 +35,8 @@ type watchedDevice struct {
 // watchDevice starts to watch a device, in place of the volume's previous device. The daemon's mark
 // must be visible now, or its absence would prove nothing later.
 func (s *server) watchDevice(r daemonRequest) error {
-	if err := s.checkArmed(); err != nil {
+	// A volume that is watched already has stopped its I/O with the others.
+	if err := s.checkArmed(); err != nil && s.devices[r.Volume] == nil {
 		return err
 	}
 	w := &watchedDevice{path: r.Path, lock: r.Lock}
