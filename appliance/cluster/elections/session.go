@@ -410,10 +410,18 @@ func (s *Session) presence(l *incarnationState) Presence {
 func (s *Session) establish(ctx context.Context, old *incarnationState) error {
 	var l *incarnationState // of the last attempt to write the keys
 	var sent int64
-	return s.db.kv.Retry(ctx, func(ctx context.Context) error {
+	return s.db.kv.Retry(ctx, func(try context.Context) error {
+		counter, err := s.db.incarnationCounter(try)
+		if err != nil {
+			return err
+		}
+		// The database has a leader, so the further requests get the longest time. All of them would not fit into
+		// a short attempt while the database is slow, as it is after an outage.
+		ctx, cancel := context.WithTimeout(ctx, store.LongestTry)
+		defer cancel()
 		written, err := s.findWritten(ctx, l, sent)
 		if err == nil && !written {
-			l, sent, err = s.newIncarnation(ctx, old)
+			l, sent, err = s.newIncarnation(ctx, old, counter)
 		}
 		if err == nil {
 			err = s.db.incarnations.RecordIncarnation(l.incarnation)
@@ -452,15 +460,17 @@ func (s *Session) findWritten(ctx context.Context, l *incarnationState, sent int
 // newIncarnation ends the remains of this node's previous session and creates a new one. It also
 // returns the time from which the first deadline counts. With an error it returns both if the
 // session may exist.
-func (s *Session) newIncarnation(ctx context.Context, old *incarnationState) (*incarnationState, int64, error) {
-	counter, err := s.db.incarnationCounter(ctx)
-	if err != nil {
-		return nil, 0, err
-	}
+func (s *Session) newIncarnation(
+	ctx context.Context, old *incarnationState, counter store.Record[uint64],
+) (*incarnationState, int64, error) {
 	if err := s.db.incarnations.CheckIncarnation(counter.Value); err != nil {
 		return nil, 0, err
 	}
 	if err := s.endPrevious(ctx, old, counter.Value); err != nil {
+		return nil, 0, err
+	}
+	previous, err := s.db.lastRenewal(ctx, s.db.kv.Node) // before the lease begins to run out
+	if err != nil {
 		return nil, 0, err
 	}
 	sent := Boottime()
@@ -470,10 +480,7 @@ func (s *Session) newIncarnation(ctx context.Context, old *incarnationState) (*i
 	}
 	l := &incarnationState{
 		incarnation: counter.Value + 1, lease: grant.ID, ttl: min(time.Duration(grant.TTL)*time.Second, MaxTTL),
-		lost: make(chan struct{}), endRequest: make(chan string, 1),
-	}
-	if l.previous, err = s.db.lastRenewal(ctx, s.db.kv.Node); err != nil {
-		return nil, 0, err
+		previous: previous, lost: make(chan struct{}), endRequest: make(chan string, 1),
 	}
 	l.retired.Store(new(s.inheritRetired(l, old)))
 	l.revision, err = s.writeKeys(ctx, l, counter)
