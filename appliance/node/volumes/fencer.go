@@ -168,10 +168,11 @@ func (f *Fencer) Renew(ctx context.Context) error {
 	if f.Alone() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, PathLimit)
+	limited, cancel := context.WithTimeout(ctx, PathLimit)
 	defer cancel()
-	_, err := f.Register(ctx)
-	if err == nil || errors.Is(err, fence.ErrFenced) || errors.Is(err, fence.ErrNotAdmitted) {
+	_, err := f.Register(limited)
+	// A cancelled renewal says nothing about the path.
+	if err == nil || ctx.Err() != nil || errors.Is(err, fence.ErrFenced) || errors.Is(err, fence.ErrNotAdmitted) {
 		return err
 	}
 	f.attacher.log.Error("this node has no key on a LUN", "volume", f.options.Volume, "error", err)
