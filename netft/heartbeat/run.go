@@ -49,13 +49,6 @@ func (h *Service) countLateTick(by time.Duration) {
 	h.counters.LateTicks++
 }
 
-func sleepUntil(t time.Duration) {
-	ts := unix.NsecToTimespec(int64(t))
-	for unix.ClockNanosleep(unix.CLOCK_MONOTONIC, unix.TIMER_ABSTIME, &ts, nil) == unix.EINTR {
-		continue
-	}
-}
-
 // tick reads the sockets, sends the beats that are due, and returns the detector's Tick.
 func (h *Service) tick() detector.Tick {
 	h.mu.Lock()
