@@ -2,7 +2,7 @@
 // For each path it records the last arrival times, gaps, jitter and round trips, in the Stamp type
 // of bpf/heartbeat.
 //
-// One thread does the work: every eighth of the interval it reads the sockets, sends the beats that
+// One thread does the work: every quarter of the interval it reads the sockets, sends the beats that
 // are due, and calls Options.Judge. It raises its priority, so that a busy machine keeps
 // sending. With a KernelStamper, the sockets see only the datagrams that the kernel does not
 // handle. Without one, socket timestamps give each arrival time however late the datagram is read,

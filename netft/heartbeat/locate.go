@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/netip"
+	"time"
 
 	"lunar/netft/beat"
 	"lunar/netft/detector"
@@ -39,8 +40,8 @@ func (h *Service) Located(peer uint16) (locate.Location, bool) {
 }
 
 // sendQueries sends the queries that are due. The caller holds mu.
-func (h *Service) sendQueries() {
-	queries, changed := h.finder.Next(Now())
+func (h *Service) sendQueries(now time.Duration) {
+	queries, changed := h.finder.Next(now)
 	if changed {
 		h.o.Changed()
 	}

@@ -42,8 +42,8 @@ func (p *pathState) setMTU(mtu int, interval time.Duration) {
 // sendProbes sends the MTU probes that are due. It skips a path unless heartbeats pass on it and the
 // peer's daemon runs. Probes to a dead node would wait for its neighbour entry and fill the socket's
 // send buffer, which the heartbeats to all other nodes share.
-func (h *Service) sendProbes(stamps []kernel.Stamp) {
-	now, recent := Now(), 3*h.o.Interval
+func (h *Service) sendProbes(stamps []kernel.Stamp, now time.Duration) {
+	recent := 3 * h.o.Interval
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for i := range stamps {

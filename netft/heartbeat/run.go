@@ -22,19 +22,20 @@ func (h *Service) run() {
 	tick := h.o.Interval / ticksPerInterval
 	next := Now()
 	for !h.closing.Load() {
-		if now := Now(); next < now-tick {
-			next = now // late: no burst to catch up
-		}
 		next += tick
 		sleepUntil(next)
 		if h.closing.Load() {
 			return
 		}
-		h.countLateTick(Now() - next)
-		t := h.tick()
+		now := Now()
+		h.countLateTick(now - next)
+		if next < now-tick {
+			next = now // late: no burst to catch up
+		}
+		t := h.tick(now)
 		h.stamps = h.Stamps(h.stamps[:0])
-		h.learnKernelAddresses(h.stamps)
-		h.sendProbes(h.stamps)
+		h.learnKernelAddresses(h.stamps, t.Now)
+		h.sendProbes(h.stamps, t.Now)
 		h.o.Judge(t, h.stamps)
 	}
 }
@@ -50,12 +51,12 @@ func (h *Service) countLateTick(by time.Duration) {
 }
 
 // tick reads the sockets, sends the beats that are due, and returns the detector's Tick.
-func (h *Service) tick() detector.Tick {
+func (h *Service) tick(now time.Duration) detector.Tick {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.drain()
 	h.sendBeats()
-	h.sendQueries()
+	h.sendQueries(now)
 	t := detector.Tick{Now: Now(), Kernel: h.o.Kernel != nil && len(h.inKernel) == len(h.paths)}
 	if t.Kernel {
 		t.Blind = h.kernelStall()
@@ -153,14 +154,14 @@ func (h *Service) handleDatagram(s *udpSocket, b []byte, from netip.Addr, at tim
 	if !p.handleBeat(&m, at) {
 		return
 	}
-	h.learnAddress(p, from, p.stamp.LastAnswer)
+	h.learnAddress(p, from, p.stamp.LastAnswer, at)
 	h.answer(s, &m, from, at)
 }
 
 // learnAddress redirects a path to the source of the peer's beats if its current destination has
 // not answered for four intervals.
-func (h *Service) learnAddress(p *pathState, from netip.Addr, answered time.Duration) {
-	if !p.shouldLearn(from, answered, Now(), 4*h.o.Interval) {
+func (h *Service) learnAddress(p *pathState, from netip.Addr, answered, now time.Duration) {
+	if !p.shouldLearn(from, answered, now, 4*h.o.Interval) {
 		return
 	}
 	h.o.Log.Info("a peer's heartbeats come from another address",
@@ -169,11 +170,10 @@ func (h *Service) learnAddress(p *pathState, from netip.Addr, answered time.Dura
 }
 
 // learnKernelAddresses calls learnAddress for the paths that the kernel stamps.
-func (h *Service) learnKernelAddresses(stamps []kernel.Stamp) {
+func (h *Service) learnKernelAddresses(stamps []kernel.Stamp, now time.Duration) {
 	if h.o.Kernel == nil {
 		return
 	}
-	now := Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for i := range stamps {
@@ -182,7 +182,7 @@ func (h *Service) learnKernelAddresses(stamps []kernel.Stamp) {
 			continue
 		}
 		if p := h.byPath[detectorPath(s.Path)]; p != nil {
-			h.learnAddress(p, s.Source, s.LastAnswer)
+			h.learnAddress(p, s.Source, s.LastAnswer, now)
 		}
 	}
 }

@@ -22,8 +22,9 @@ const MaxPaths = kernel.MaxPaths
 // maxRetired bounds the removed paths whose sequence numbers are remembered.
 const maxRetired = 8 * MaxPaths
 
-// ticksPerInterval is the number of ticks over which an interval's beats are spread.
-const ticksPerInterval = 8
+// ticksPerInterval is the number of ticks over which an interval's beats are spread. The ticks are the largest
+// part of an idle node's processor time.
+const ticksPerInterval = 4
 
 // KernelStamper timestamps and answers heartbeats in the kernel. bpf/heartbeat implements it.
 type KernelStamper interface {

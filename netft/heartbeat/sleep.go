@@ -17,7 +17,7 @@ func sleepUntil(t time.Duration) {
 }
 
 // blockingSleep gives the thread's P away at once. During an ordinary system call, the runtime's monitor polls the P for
-// 10 ms before it takes it. With 80 ticks a second, that would be a seventh of an idle node's processor time.
+// 10 ms before it takes it. That would cost about 60 wake-ups for each tick.
 //
 //go:nosplit
 //go:norace
