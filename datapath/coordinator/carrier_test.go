@@ -390,8 +390,9 @@ func TestNothingAfterShutdown(t *testing.T) {
 	if checksum(t, x.v.path) != before {
 		t.Error("the device changed after Shutdown")
 	}
+	must(t, x.v.Abort())
 	if err := x.v.Hello(t.Context(), "late", 1); !errors.Is(err, coordinator.ErrStaleEpoch) || x.v.MayWrite() {
-		t.Errorf("after Shutdown a call without I/O returned %v, and MayWrite %t", err, x.v.MayWrite())
+		t.Errorf("after Abort a call without I/O returned %v, and MayWrite %t", err, x.v.MayWrite())
 	}
 }
 

@@ -278,7 +278,7 @@ func (pt *Participant) markStopped(reason string) *mountedTerm {
 }
 
 func (pt *Participant) stopFileSystem(t *mountedTerm) {
-	if err := t.coord.Shutdown(); err != nil {
+	if err := t.coord.Abort(); err != nil {
 		pt.log.Error("the file system was not shut down", "epoch", t.coord.Epoch(), "error", err)
 	}
 }
