@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -21,6 +22,8 @@ type KV struct {
 	Etcd *clientv3.Client
 	// SpaceCheck refuses operations for which the disk has no room. It may be nil.
 	SpaceCheck func([]clientv3.Op) error
+
+	latency atomic.Int64 // see noteLatency
 }
 
 // CheckSpace runs SpaceCheck, if it is set. Commit calls it for every transaction.
@@ -132,10 +135,12 @@ func (kv *KV) Commit(ctx context.Context, guards []clientv3.Cmp, ops ...clientv3
 	}
 	ctx, cancel := context.WithTimeout(ctx, CallTimeout)
 	defer cancel()
+	began := time.Now()
 	resp, err := kv.Etcd.Txn(ctx).If(guards...).Then(ops...).Commit()
 	if err != nil {
 		return false, Unavailable(err)
 	}
+	kv.noteLatency(time.Since(began))
 	return resp.Succeeded, nil
 }
 

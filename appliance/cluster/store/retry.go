@@ -33,7 +33,7 @@ func (kv *KV) Retry(ctx context.Context, attempt func(context.Context) error) er
 		if n > shortTries {
 			limit = min(2*limit, LongestTry)
 		}
-		one, cancel := context.WithTimeout(ctx, limit)
+		one, cancel := context.WithTimeout(ctx, max(limit, kv.expectedTry(ctx)))
 		err := attempt(one)
 		cancel()
 		if err == nil || isPermanent(err) {
@@ -47,6 +47,25 @@ func (kv *KV) Retry(ctx context.Context, attempt func(context.Context) error) er
 			return fmt.Errorf("%w: %w", ErrUnavailable, err)
 		}
 	}
+}
+
+// requestsPerTry is how many consecutive requests an attempt gets time for. Ending another node's session takes seven.
+const requestsPerTry = 8
+
+// noteLatency adds the duration of a transaction to a moving average. The session's renewals keep that average current.
+// Concurrent calls may lose a sample.
+func (kv *KV) noteLatency(took time.Duration) {
+	kv.latency.Store((kv.latency.Load() + int64(min(took, LongestTry/requestsPerTry))) / 2)
+}
+
+// expectedTry returns how long an attempt may take at the database's recent latency. Shorter attempts would all time
+// out, and add load to a database that is slow already. The result leaves ctx the time for a second attempt.
+func (kv *KV) expectedTry(ctx context.Context) time.Duration {
+	expected := requestsPerTry * time.Duration(kv.latency.Load())
+	if deadline, ok := ctx.Deadline(); ok {
+		return min(expected, time.Until(deadline)/2)
+	}
+	return expected
 }
 
 // isPermanent reports whether a retry cannot cure err.
