@@ -5,7 +5,8 @@
 //
 //   - rank.go is the policy: the order of candidates, when each campaigns, and when a coordinator
 //     must hand over.
-//   - balance.go gives a returning node its share of the volumes.
+//   - balance.go gives a returning node its share of the volumes, and returning.go waits briefly for
+//     nodes that return together.
 //   - move.go carries out the user's move, drain and resume.
 //   - assignment.go is the state machine of a term, and term.go the transactions that make it safe.
 //   - watch.go builds a View from the database, and run.go is the loop that acts on it.

@@ -29,6 +29,8 @@ type Callbacks struct {
 	Over func(t *Term, reason string)
 	// Changed delivers the first view and then the latest one after each change.
 	Changed func(v *View)
+	// Hears reports whether the heartbeats of a node's daemon arrive; see returnWait. It may be nil.
+	Hears func(node string) bool
 }
 
 // electionLoop does the I/O for campaignPlanner, on the goroutine that called Run. Other goroutines
@@ -152,6 +154,9 @@ func (r *electionLoop) step(ctx context.Context, v *View) time.Duration {
 	l := r.c.session.current()
 	if l == nil || v.Nodes[r.c.db.kv.Node].Session != l.revision {
 		return campaignPause // a new session is being established
+	}
+	if r.awaitsReturn(v, l, now) {
+		return campaignPause
 	}
 	campaigns, again := r.planner.plan(v, now, func(volume string) bool { return r.busy[volume] || r.terms[volume] != nil })
 	if unconfirmed := r.unconfirmedWins(v, v.Nodes[r.c.db.kv.Node].Incarnation); len(unconfirmed) > 0 {

@@ -129,6 +129,7 @@ type incarnationState struct {
 	previous    store.Record[renewalRecord] // last record of the previous incarnation
 	lost        chan struct{}               // closed when it is lost
 	endRequest  chan string                 // carries the reason; capacity 1
+	began       time.Duration               // the Boottime at which it was established
 	until       int64                       // its last deadline, set when it is lost
 
 	retired atomic.Pointer[incarnationRange]
@@ -429,6 +430,7 @@ func (s *Session) establish(ctx context.Context, old *incarnationState) error {
 		if err != nil {
 			return err
 		}
+		l.began = time.Duration(Boottime())
 		s.mu.Lock()
 		s.active = l
 		s.noteStart(l, old)

@@ -33,6 +33,7 @@ func (mgr *Manager) ElectionCallbacks(m *lease.Membership) elections.Callbacks {
 			}
 		},
 		Changed: func(v *elections.View) { mgr.viewChanged(m, v) },
+		Hears:   mgr.membership.HearsDaemon,
 	}
 }
 

@@ -17,9 +17,18 @@ const (
 
 // Hears reports whether a heartbeat of a node's machine has just arrived.
 func (mgr *Manager) Hears(node string) bool {
+	return mgr.hears(node, func(p *netft.PathStats) time.Duration { return p.Last })
+}
+
+// HearsDaemon is Hears for the node's lunard. Its kernel answers heartbeats even when lunard has ended.
+func (mgr *Manager) HearsDaemon(node string) bool {
+	return mgr.hears(node, func(p *netft.PathStats) time.Duration { return p.Daemon })
+}
+
+func (mgr *Manager) hears(node string, silence func(*netft.PathStats) time.Duration) bool {
 	fabric, limit := mgr.networks.Running(), mgr.scaled(heardWithin)
 	return fabric != nil && slices.ContainsFunc(fabric.Paths(), func(p netft.PathStats) bool {
-		return p.Peer == node && p.Last >= 0 && p.Last < limit
+		return p.Peer == node && silence(&p) >= 0 && silence(&p) < limit
 	})
 }
 
