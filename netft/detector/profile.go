@@ -53,8 +53,11 @@ func (p Profile) RoutedThreshold() time.Duration { return time.Duration(p.Missed
 // SuspectAfter returns the silence after which a path is Suspect: two and a half intervals.
 func (p Profile) SuspectAfter() time.Duration { return p.Interval * 5 / 2 }
 
+// TicksPerInterval is how often Judge should be called within an interval.
+const TicksPerInterval = 4
+
 // Tick returns how often to call Judge: every quarter of an interval, but at most every 5 ms.
-func (p Profile) Tick() time.Duration { return max(p.Interval/4, 5*time.Millisecond) }
+func (p Profile) Tick() time.Duration { return max(p.Interval/TicksPerInterval, 5*time.Millisecond) }
 
 // WithDefaults returns p with its zero fields set: Period and Missed from Default, MissedRouted to
 // twice Missed, and Interval as its comment describes.

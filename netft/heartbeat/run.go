@@ -6,8 +6,6 @@ import (
 	"runtime"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	kernel "lunar/bpf/heartbeat"
 	"lunar/netft/beat"
 	"lunar/netft/detector"
@@ -102,8 +100,8 @@ func (h *Service) sendBeats() {
 // is clamped to the time since the sockets were last empty.
 func (h *Service) drain() {
 	now := Now()
-	offset := readClock(unix.CLOCK_REALTIME) - now
-	for _, s := range h.sockets {
+	offset := stampClock() - now
+	for _, s := range h.poller.readable(h.sockets) {
 		for range maxDrain {
 			n, from, arrived, err := s.receive(h.buffer, h.oob)
 			if err != nil {

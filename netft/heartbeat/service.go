@@ -24,7 +24,7 @@ const maxRetired = 8 * MaxPaths
 
 // ticksPerInterval is the number of ticks over which an interval's beats are spread. The ticks are the largest
 // part of an idle node's processor time.
-const ticksPerInterval = 4
+const ticksPerInterval = detector.TicksPerInterval
 
 // KernelStamper timestamps and answers heartbeats in the kernel. bpf/heartbeat implements it.
 type KernelStamper interface {
@@ -127,6 +127,7 @@ type Service struct {
 	buffer        []byte
 	padded        []byte // for sealProbe; all zeroes after the message
 	oob           []byte
+	poller        socketPoller
 	scratch       []kernel.Stamp
 	stamps        []kernel.Stamp // the thread's buffer for Judge
 }

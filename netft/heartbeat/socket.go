@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"syscall"
 	"time"
 	"unsafe"
 
@@ -104,14 +105,15 @@ func (s *udpSocket) sendFrom(b []byte, source netip.Addr, to unix.Sockaddr) erro
 // receive reads a datagram and returns its length, its source and its arrival time in
 // CLOCK_REALTIME, or 0 if that is unknown.
 func (s *udpSocket) receive(b, oob []byte) (n int, from netip.Addr, arrived time.Duration, err error) {
-	n, oobn, _, sender, err := unix.Recvmsg(s.fd, b, oob, unix.MSG_DONTWAIT)
+	// unix.Recvmsg would also call getsockopt for each datagram.
+	n, oobn, _, sender, err := syscall.Recvmsg(s.fd, b, oob, unix.MSG_DONTWAIT)
 	if err != nil {
 		return 0, from, 0, err
 	}
 	switch a := sender.(type) {
-	case *unix.SockaddrInet4:
+	case *syscall.SockaddrInet4:
 		from = netip.AddrFrom4(a.Addr)
-	case *unix.SockaddrInet6:
+	case *syscall.SockaddrInet6:
 		from = netip.AddrFrom16(a.Addr)
 	}
 	return n, from, stampOf(oob[:oobn]), nil
@@ -128,13 +130,35 @@ func stampOf(oob []byte) time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-func readClock(id int32) time.Duration {
-	var ts unix.Timespec
-	if unix.ClockGettime(id, &ts) != nil {
-		return 0 // both clocks that are read exist since Linux 2.6
-	}
-	return time.Duration(ts.Nano())
+// socketPoller finds the sockets that have something to read, with one system call. It reuses its buffers.
+type socketPoller struct {
+	sockets []*udpSocket
+	fds     []unix.PollFd
 }
 
-// Now reads CLOCK_MONOTONIC, the clock of all times here.
-func Now() time.Duration { return readClock(unix.CLOCK_MONOTONIC) }
+// readable returns those of all that have a datagram or an error queued. The result is valid until the next call.
+func (p *socketPoller) readable(all map[socketKey]*udpSocket) []*udpSocket {
+	p.sockets = p.sockets[:0]
+	p.fds = p.fds[:0]
+	for _, s := range all {
+		p.sockets = append(p.sockets, s)
+		p.fds = append(p.fds, unix.PollFd{Fd: int32(s.fd), Events: unix.POLLIN})
+	}
+	if _, err := unix.Poll(p.fds, 0); err != nil {
+		return p.sockets // reading an empty socket does no harm
+	}
+	ready := p.sockets[:0]
+	for i, s := range p.sockets {
+		if p.fds[i].Revents != 0 {
+			ready = append(ready, s)
+		}
+	}
+	return ready
+}
+
+// stampClock reads CLOCK_REALTIME, the clock of the datagrams' timestamps.
+func stampClock() time.Duration {
+	var ts unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_REALTIME, &ts) // every Linux has this clock
+	return time.Duration(ts.Nano())
+}
