@@ -68,7 +68,7 @@ func (mgr *Manager) resumeVolume(ctx context.Context, v *volumes.Volume) {
 	}
 	defer release()
 	err := att.Fencer.Renew(ctx)
-	if err != nil {
+	if err != nil && ctx.Err() == nil {
 		mgr.log.Error("the volume waits: this node may not write to its LUN", "volume", v.Name(), "error", err)
 	}
 	mgr.resumeMu.Lock()
