@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/node/fence"
+	"lunar/appliance/node/fence/guard"
 	"lunar/appliance/node/operation"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
@@ -20,7 +21,7 @@ import (
 const EvictedAdvice = "`lunarctl cluster leave --force` makes it a node of its own, which can join again."
 
 // HandOverLimit bounds the unmount at the planned end of a term. Then the file system is shut down.
-const HandOverLimit = 15 * time.Second
+const HandOverLimit = guard.UnmountGrace
 
 // awaitEviction stops I/O as soon as this node is evicted from the cluster. The process must
 // survive to answer the API and `cluster leave`, so the guard is released once no volume is

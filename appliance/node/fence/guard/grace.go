@@ -18,7 +18,8 @@ const gracePoll = 20 * time.Millisecond
 
 // BeginGrace postpones the kill by UnmountGrace, until the next Renew or Disarm, and reports whether the grace period is
 // new. The daemon must have stopped all direct I/O and shut down all mounts, and no mount may write during its
-// unmount. Add and Watch are refused meanwhile. BeginGrace must not run concurrently with Renew or Disarm.
+// unmount. Add is refused meanwhile, and so is Watch for a new volume. BeginGrace must not run concurrently with Renew
+// or Disarm.
 func (g *Guard) BeginGrace() (began bool, err error) {
 	g.withShared(func(w *sharedPage) {
 		if began = w.beginGrace(); began {
