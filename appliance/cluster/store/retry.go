@@ -52,10 +52,12 @@ func (kv *KV) Retry(ctx context.Context, attempt func(context.Context) error) er
 // requestsPerTry is how many consecutive requests an attempt gets time for. Ending another node's session takes seven.
 const requestsPerTry = 8
 
-// noteLatency adds the duration of a transaction to a moving average. The session's renewals keep that average current.
-// Concurrent calls may lose a sample.
+// noteLatency updates the estimated latency with the duration of a transaction; the session's renewals keep it current.
+// The estimate falls at once and rises in steps, because a single slow transaction often comes just before a change of
+// leader, which needs short attempts. Concurrent calls may lose a sample.
 func (kv *KV) noteLatency(took time.Duration) {
-	kv.latency.Store((kv.latency.Load() + int64(min(took, LongestTry/requestsPerTry))) / 2)
+	step := 2*time.Duration(kv.latency.Load()) + firstTry/requestsPerTry
+	kv.latency.Store(int64(min(took, step, LongestTry/requestsPerTry)))
 }
 
 // expectedTry returns how long an attempt may take at the database's recent latency. Shorter attempts would all time

@@ -85,5 +85,9 @@ func TestAttemptsFollowLatency(t *testing.T) {
 				t.Errorf("%s: %v spent on failed attempts, want %v; error: %v", c.name, wasted, c.wasted, err)
 			}
 		}
+		kv.noteLatency(time.Second)
+		if limit := kv.expectedTry(t.Context()); limit > firstTry*5/4 {
+			t.Errorf("one slow transaction gives an attempt %v", limit)
+		}
 	})
 }
