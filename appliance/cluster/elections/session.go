@@ -485,6 +485,8 @@ func (s *Session) newIncarnation(
 		previous: previous, lost: make(chan struct{}), endRequest: make(chan string, 1),
 	}
 	l.retired.Store(new(s.inheritRetired(l, old)))
+	ctx, cancel := context.WithTimeout(ctx, l.ttl/2) // after a lost answer, findWritten must find the session valid
+	defer cancel()
 	l.revision, err = s.writeKeys(ctx, l, counter)
 	return l, sent, err
 }

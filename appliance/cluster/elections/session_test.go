@@ -213,13 +213,16 @@ func TestOutdatedSilence(t *testing.T) {
 // lossyKV commits its first transaction and then reports a timeout.
 type lossyKV struct {
 	clientv3.KV
-	lost atomic.Bool
+	lost  atomic.Bool
+	limit time.Duration // that the first transaction had
 }
 
 func (k *lossyKV) Txn(ctx context.Context) clientv3.Txn {
 	if k.lost.Swap(true) {
 		return k.KV.Txn(ctx)
 	}
+	deadline, _ := ctx.Deadline()
+	k.limit = time.Until(deadline)
 	return unansweredTxn{k.KV.Txn(ctx)}
 }
 
@@ -237,10 +240,17 @@ func (u unansweredTxn) Commit() (*clientv3.TxnResponse, error) {
 func TestSessionAfterLostAnswer(t *testing.T) {
 	t.Parallel()
 	db := startDatabase(t)
-	node := asNode(db, "n1")
-	node.kv.Etcd = clientv3.NewCtxClient(t.Context())
-	node.kv.Etcd.KV, node.kv.Etcd.Lease, node.kv.Etcd.Watcher = &lossyKV{KV: db.kv.Etcd.KV}, db.kv.Etcd.Lease, db.kv.Etcd.Watcher
-	s, _ := startSession(t, node, MaxTTL)
+	start := func(node string, ttl time.Duration) (*Session, *lossyKV) {
+		lossy := &lossyKV{KV: db.kv.Etcd.KV}
+		c := clientv3.NewCtxClient(t.Context())
+		c.KV, c.Lease, c.Watcher = lossy, db.kv.Etcd.Lease, db.kv.Etcd.Watcher
+		s, _ := startSession(t, clientOf(node, c), ttl)
+		return s, lossy
+	}
+	if _, lossy := start("n2", DefaultTTL); lossy.limit > DefaultTTL/2 {
+		t.Errorf("a session of %v waits %v for the answer", DefaultTTL, lossy.limit)
+	}
+	s, _ := start("n1", MaxTTL)
 	s.SetPath("v", true)
 	eventually.True(t, "the session publishes", func() bool {
 		stored, err := db.readSession(t.Context(), "n1")
