@@ -16,21 +16,33 @@ func (r *electionLoop) awaitsReturn(v *View, l *incarnationState, now time.Durat
 	if r.callbacks.Hears == nil || now >= l.began+returnWait {
 		return false
 	}
-	return slices.ContainsFunc(r.c.seen.absentSince(l.revision, v), r.callbacks.Hears)
+	for _, a := range v.Assignments {
+		// A handover must not wait. And a node that waited longer than the others would lose its share to them.
+		if a.Next == r.c.db.kv.Node || a.Term > l.revision {
+			return false
+		}
+	}
+	if r.c.seen.last(r.c.db.kv.Node).revision == 0 { // the renewals have not been read yet
+		return true
+	}
+	absent, failedLater := r.c.seen.absentSince(l.revision, v, int64(now))
+	return !failedLater && slices.ContainsFunc(absent, r.callbacks.Hears)
 }
 
-// absentSince lists the nodes that have not been present since a revision, as far as v shows. It omits the nodes that
-// have left in order. A node that has failed after that revision needs a failover at once.
-func (s *renewalTracker) absentSince(revision int64, v *View) (nodes []string) {
+// absentSince lists the nodes that have had no valid session since a revision, as far as v shows, except the nodes that
+// have left in order. It also reports whether a node has failed after that revision, which needs a failover at once.
+func (s *renewalTracker) absentSince(revision int64, v *View, now int64) (nodes []string, failedLater bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for node, last := range s.nodes {
 		_, present := v.Nodes[node]
-		// A renewal that is newer than v belongs to a session that the next view will show.
-		failedLater := revision < last.revision && last.revision <= v.Revision
-		if !present && !last.left && !failedLater {
+		switch {
+		case last.left, present && now < last.until():
+		case revision < last.revision && last.revision <= v.Revision:
+			failedLater = true
+		default: // a renewal that is newer than v belongs to a session that the next view will show
 			nodes = append(nodes, node)
 		}
 	}
-	return nodes
+	return nodes, failedLater
 }
