@@ -35,7 +35,6 @@ type liveClone struct {
 
 	mu     *sourceLock // the source's, set by cloneRegistry.add; guards the fields below
 	left   protocol.Uncloned
-	noData layout.Range // SEEK_DATA has found none there, which stays true for what is in left
 	pledge *clonePledge // nil unless a successor could finish the clone
 	ended  bool
 	err    error // why it has ended early, unless it was stopped
@@ -198,29 +197,12 @@ func (k *liveClone) cloneFront(run layout.Range, limit int) (int, error) {
 	}
 	// The kernel finds the holes within a shared range by itself. Only the rest is skipped on FIEMAP's word.
 	skipped := max(front.Off, shared.End())
-	if err := k.confirmZeroes(layout.Range{Off: skipped, Len: front.End() - skipped}); err != nil {
+	if err := k.c.fs.ConfirmZeroes(k.source, layout.Range{Off: skipped, Len: front.End() - skipped}); err != nil {
 		return 0, err
 	}
 	k.left.Remove(front)
 	k.pledge.recordCloned(front, data)
 	return len(extents), nil
-}
-
-// confirmZeroes checks a range of left that is not going to be cloned. SEEK_DATA takes no end, and walks all
-// unwritten extents up to the next data, so its answer is kept for the following steps.
-func (k *liveClone) confirmZeroes(r layout.Range) error {
-	if r.Len == 0 || k.noData.Contains(r) {
-		return nil
-	}
-	next, err := filesystem.SeekData(k.source, r.Off)
-	if err != nil {
-		return err
-	}
-	if next < r.End() {
-		return k.c.fs.ConfirmZeroes(k.source, r)
-	}
-	k.noData = layout.Range{Off: r.Off, Len: next - r.Off}
-	return nil
 }
 
 func (k *liveClone) share(r layout.Range) error {

@@ -42,7 +42,7 @@
 //   - RecallBeforeDescribing, FailedIsNotForgotten: a layout may forget ranges to save memory (layout_forget.go).
 //   - MapBeforeUse: nobody waits for an extent map with a lock or a range held (extent_maps.go).
 //   - TargetTells: a successor sees in a snapshot's file what it still lacks (clone_pledge.go).
-//   - NoFalseHole: before content is dropped for being a hole, SEEK_DATA confirms what FIEMAP has said (clone.go,
+//   - NoFalseHole: before content is dropped for being a hole, NextData confirms what FIEMAP has said (clone.go,
 //     resize.go, confirmHoles, FindData).
 //   - ExclusiveWrite, NoLeak: only written, unshared extents are granted for writing. Preallocated
 //     blocks stay unwritten and read as zeroes (image.preallocate).

@@ -76,8 +76,7 @@ type versionCursor struct {
 
 	window []layout.Extent // without gaps, up to read
 	read   int64
-	asked  int          // extents of the view
-	zeroes layout.Range // the run of holes and unwritten extents that is not confirmed yet
+	asked  int // extents of the view
 }
 
 func (v *versionCursor) close() {
@@ -149,9 +148,6 @@ func (v *versionCursor) inView(ctx context.Context, r layout.Range) (layout.Exte
 }
 
 func (v *versionCursor) readWindow(ctx context.Context, rest layout.Range) error {
-	if rest.Off > v.read {
-		v.zeroes = layout.Range{Off: rest.Off}
-	}
 	extents, front, err := v.c.readExtents(ctx, v.f, rest, compareWindow)
 	if err != nil {
 		return err
@@ -168,30 +164,26 @@ func (v *versionCursor) readWindow(ctx context.Context, rest layout.Range) error
 			return errOpaque
 		}
 	}
-	return v.confirmHoles(ctx, rest.End())
+	return v.confirmHoles(ctx)
 }
 
 // confirmHoles checks all that the window of an unchanging file shows as zeroes (NoFalseHole). Backups and replicas
-// skip or discard those ranges, and later delete the older copies that still have the data. A run that reaches the
-// window's end is checked where it ends, because SEEK_DATA takes no end and would walk it again for each window.
-func (v *versionCursor) confirmHoles(ctx context.Context, end int64) error {
+// skip or discard those ranges, and later delete the older copies that still have the data.
+func (v *versionCursor) confirmHoles(ctx context.Context) error {
 	if !v.unchanging {
 		return nil
 	}
+	var holes []layout.Range
 	for _, e := range v.window {
 		if e.State.Zero() {
-			v.zeroes.Len = e.End() - v.zeroes.Off
-			if e.End() < end {
-				continue
-			}
+			holes = layout.AppendRange(holes, e.Range())
 		}
-		if v.zeroes.Len > 0 {
-			err := filesystem.AsReadError(v.c.fs.ConfirmZeroes(v.f, v.zeroes))
-			if err = errors.Join(err, v.c.term.checkActive(ctx)); err != nil {
-				return err
-			}
+	}
+	for _, hole := range holes {
+		err := filesystem.AsReadError(v.c.fs.ConfirmZeroes(v.f, hole))
+		if err = errors.Join(err, v.c.term.checkActive(ctx)); err != nil {
+			return err
 		}
-		v.zeroes = layout.Range{Off: e.End()}
 	}
 	return nil
 }

@@ -18,13 +18,13 @@ const findDataBuffer = 64 << 10
 // on. The result is empty if all of r reads as zeroes or lies beyond the file's end. It stops when active returns an
 // error.
 //
-// It uses SEEK_DATA and reads, which the kernel implements apart from FIEMAP. It moves the offset of f.
+// It uses NextData and reads, which the kernel implements apart from FIEMAP. It may move the offset of f.
 func (m *Mount) FindData(f *os.File, r layout.Range, active func() error) (layout.Range, error) {
 	for at := r.Off; at < r.End(); {
 		if err := active(); err != nil {
 			return layout.Range{}, err
 		}
-		start, err := SeekData(f, at)
+		start, err := NextData(f, layout.Range{Off: at, Len: r.End() - at})
 		if err != nil || start >= r.End() {
 			return layout.Range{}, err
 		}
@@ -39,18 +39,6 @@ func (m *Mount) FindData(f *os.File, r layout.Range, active func() error) (layou
 		at = next
 	}
 	return layout.Range{}, nil
-}
-
-// SeekData returns the first offset from off on at which f may have data, or layout.MaxSize if there is none.
-func SeekData(f *os.File, off int64) (int64, error) {
-	next, err := unix.Seek(int(f.Fd()), off, unix.SEEK_DATA)
-	if errors.Is(err, unix.ENXIO) {
-		return layout.MaxSize, nil
-	}
-	if err != nil {
-		return 0, fmt.Errorf("seek data: %w", err)
-	}
-	return next, nil
 }
 
 // skipZeroes reads the start of r. It returns the offset of the first byte other than zero, or else where to go on.
@@ -74,13 +62,17 @@ func (m *Mount) skipZeroes(f *os.File, r layout.Range) (next int64, found bool, 
 	return read.End(), false, nil
 }
 
-// dataRun cuts r, whose first byte is data, at its first hole.
+// dataRun cuts r, whose first byte is data, at its first hole or the file's end.
 func dataRun(f *os.File, r layout.Range) (layout.Range, error) {
-	end, err := unix.Seek(int(f.Fd()), r.Off, unix.SEEK_HOLE)
+	info, err := f.Stat()
 	if err != nil {
-		return layout.Range{}, fmt.Errorf("seek a hole: %w", err)
+		return layout.Range{}, err
 	}
-	r.Len = min(r.Len, max(end-r.Off, 1)) // the byte may have been unmapped meanwhile
+	end, err := seekWithin(f, r, unix.SEEK_HOLE)
+	if err != nil {
+		return layout.Range{}, err
+	}
+	r.Len = min(r.Len, max(min(end, info.Size())-r.Off, 1)) // the byte may have been unmapped meanwhile
 	return r, nil
 }
 

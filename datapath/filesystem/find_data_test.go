@@ -3,6 +3,7 @@ package filesystem
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"os"
 	"testing"
 
@@ -11,6 +12,7 @@ import (
 	"lunar/datapath/device"
 	"lunar/datapath/device/loopdev"
 	"lunar/datapath/layout"
+	"lunar/internal/seeds"
 )
 
 // newImageFile returns an empty file, open for direct I/O, on a new file system.
@@ -60,6 +62,42 @@ func TestFindData(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// The bounded seek agrees with the kernel's, across several calls and for unaligned ranges.
+func TestSeekWithin(t *testing.T) {
+	m, f := newImageFile(t, XFS)
+	const blocks = 4 * pageLen
+	fd, random := int(f.Fd()), rand.New(rand.NewPCG(seeds.One(t), 1))
+	for i := int64(0); i < blocks; i += 2 {
+		check(t, unix.Fallocate(fd, 0, i*m.block, m.block))
+	}
+	for range 20 {
+		check(t, WriteFull(fd, AlignedBuffer(3*int(m.block)), (blocks/2+random.Int64N(blocks/2))*m.block, false))
+	}
+	size := (blocks + 8) * m.block
+	check(t, f.Truncate(size))
+	for range 2000 {
+		r := layout.Range{Off: random.Int64N(size), Len: 1 + random.Int64N(size)>>random.IntN(16)}
+		for _, whence := range []int{unix.SEEK_DATA, unix.SEEK_HOLE} {
+			want, err := unix.Seek(fd, r.Off, whence)
+			if errors.Is(err, unix.ENXIO) {
+				want = r.End()
+			}
+			if got, err := seekWithin(f, r, whence); err != nil || got != min(want, r.End()) {
+				t.Fatalf("whence %d in %+v: %d, %v; lseek returns %d", whence, r, got, err, want)
+			}
+		}
+	}
+
+	buffered, err := m.Open("image", unix.O_WRONLY, 0)
+	check(t, err)
+	defer buffered.Close()
+	_, err = buffered.WriteAt([]byte{1}, 2*m.block)
+	check(t, err)
+	if got, err := NextData(f, layout.Range{Len: size}); err != nil || got != 2*m.block {
+		t.Errorf("a dirty page above an unwritten extent: data at %d, %v", got, err)
 	}
 }
 

@@ -29,6 +29,15 @@ func (w *extentWindow) find(off int64) (e layout.Extent, ok bool) {
 	return w.extents[i].Clip(off, w.extents[i].End()), true
 }
 
+// zeroesFrom returns the run of cached holes and unwritten extents that begins at off.
+func (w *extentWindow) zeroesFrom(off int64) layout.Range {
+	run := layout.Range{Off: off}
+	for e, ok := w.find(off); ok && e.State.Zero(); e, ok = w.find(run.End()) {
+		run.Len += e.Len
+	}
+	return run
+}
+
 // load replaces the window by the start of r, which must be made of blocks.
 func (w *extentWindow) load(f *os.File, r layout.Range) error {
 	w.extents = nil

@@ -31,7 +31,7 @@ type View struct {
 	layers     []*layerReader
 	baseWarm   bool
 	baseMap    extentWindow
-	noData     layout.Range // of base, by SEEK_DATA
+	noData     layout.Range // of base, by filesystem.NextData
 }
 
 // OpenView returns the View of a snapshot's file, or nil if that is no stub. It does not wait for an extent map.

@@ -47,12 +47,12 @@ func (v *View) tryExtent(r layout.Range) (e layout.Extent, done bool, err error)
 	return layout.Extent{FileOff: e.FileOff, Len: e.Len, State: layout.Hole}, done, err
 }
 
-// confirmHole checks by SEEK_DATA that base reads as zeroes in r. It returns false if a write has filled a part since.
+// confirmHole checks by NextData that base reads as zeroes in r. It returns false if a write has filled a part since.
 func (v *View) confirmHole(r layout.Range) (bool, error) {
 	if v.noData.Contains(r) {
 		return true, nil
 	}
-	next, err := filesystem.SeekData(v.base, r.Off)
+	next, err := filesystem.NextData(v.base, v.baseMap.zeroesFrom(r.Off))
 	if err != nil {
 		return false, filesystem.AsReadError(err)
 	}
