@@ -91,6 +91,12 @@ func TestSeekWithin(t *testing.T) {
 		}
 	}
 
+	check(t, WriteFull(fd, AlignedBuffer(2*int(m.block)), size, false))
+	inLastExtent := layout.Range{Off: size + m.block - layout.Sector, Len: 2 * layout.Sector}
+	if got, err := seekWithin(f, inLastExtent, unix.SEEK_HOLE); err != nil || got != inLastExtent.End() {
+		t.Errorf("%+v is written, but has a hole at %d, %v", inLastExtent, got, err)
+	}
+
 	buffered, err := m.Open("image", unix.O_WRONLY, 0)
 	check(t, err)
 	defer buffered.Close()

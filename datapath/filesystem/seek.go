@@ -29,6 +29,7 @@ const (
 	blockMapAllStates = 0x4 | 0x8  // BMV_IF_PREALLOC, BMV_IF_DELALLOC
 	blockMapUnwritten = 0x1        // BMV_OF_PREALLOC
 	blockMapHole      = -1
+	maxXFSBlock       = 64 << 10
 	// firstBlockMapLen is small, since each written extent that is listed may cost a read of its reference count.
 	firstBlockMapLen = 4
 )
@@ -55,9 +56,15 @@ func seekInBlockMap(f *os.File, r layout.Range, wantData bool) (int64, error) {
 	if err := writeBackDirtyPages(f, r.Off); err != nil {
 		return 0, err
 	}
+	// The kernel may end its list one block before the end of an unaligned range, and then lists the rest of the file's
+	// last extent as a hole. A search for data has stopped at that extent by then.
+	end := r.End()
+	if !wantData {
+		end += maxXFSBlock
+	}
 	at := r.Off
 	for count := firstBlockMapLen; at < r.End(); count = min(8*count, pageLen) {
-		entries, err := readBlockMap(f, layout.Range{Off: at, Len: r.End() - at}, count)
+		entries, err := readBlockMap(f, layout.Range{Off: at, Len: end - at}, count)
 		if err != nil {
 			return 0, err
 		}
@@ -92,7 +99,8 @@ func readBlockMap(f *os.File, r layout.Range, count int) ([]blockMapEntry, error
 }
 
 // writeBackDirtyPages makes buffered writes show in the block map, by a FIEMAP of one byte that lists nothing.
-// Unlike sync_file_range, that leaves a write error for the next fsync of f to report.
+// Unlike sync_file_range, that leaves a write error for the next fsync of f to report. It also fails if the
+// file system is shut down, which reading the block map does not.
 func writeBackDirtyPages(f *os.File, off int64) error {
 	call := fiemapHeader{start: uint64(off), length: 1, flags: flagSync}
 	_, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), iocFiemap, uintptr(unsafe.Pointer(&call)))
