@@ -30,13 +30,16 @@ func (im *image) readView(ctx context.Context, r layout.Range, p []byte) error {
 	return nil
 }
 
-// maxMappedInView bounds the extents that one answer of mappedInView joins.
-const maxMappedInView = 1024
+// These bound the extents that one answer of mappedInView joins. A hole may stand for hundreds of unwritten extents.
+const (
+	maxMappedInView = 1024
+	maxHolesInView  = 16
+)
 
 // mappedInView is protocol.Mapped for a stub's content.
 func (im *image) mappedInView(ctx context.Context, off int64) (mapped bool, n int64, err error) {
 	at, end := off/layout.Sector*layout.Sector, layout.Sectors(im.view.Size())
-	for i := 0; i < maxMappedInView && at < end; i++ {
+	for i := 0; i < maxMappedInView && (mapped || i < maxHolesInView) && at < end; i++ {
 		e, err := im.view.Extent(ctx, layout.Range{Off: at, Len: end - at})
 		if err != nil {
 			return true, 0, err

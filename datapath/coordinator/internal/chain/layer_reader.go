@@ -3,6 +3,7 @@ package chain
 import (
 	"fmt"
 	"os"
+	"slices"
 	"sort"
 	"sync/atomic"
 
@@ -29,16 +30,8 @@ func (w *extentWindow) find(off int64) (e layout.Extent, ok bool) {
 	return w.extents[i].Clip(off, w.extents[i].End()), true
 }
 
-// zeroesFrom returns the run of cached holes and unwritten extents that begins at off.
-func (w *extentWindow) zeroesFrom(off int64) layout.Range {
-	run := layout.Range{Off: off}
-	for e, ok := w.find(off); ok && e.State.Zero(); e, ok = w.find(run.End()) {
-		run.Len += e.Len
-	}
-	return run
-}
-
-// load replaces the window by the start of r, which must be made of blocks.
+// load replaces the window by the start of r, which must be made of blocks. Adjacent holes and unwritten extents become
+// one hole, so that a preallocated range costs its readers one step.
 func (w *extentWindow) load(f *os.File, r layout.Range) error {
 	w.extents = nil
 	extents, front, err := filesystem.FirstExtents(f, r, windowExtents)
@@ -46,6 +39,7 @@ func (w *extentWindow) load(f *os.File, r layout.Range) error {
 		return filesystem.AsReadError(err)
 	}
 	origin := front.Off // a Layout ends before the bitmap of the largest layer
+	extents = slices.DeleteFunc(extents, func(e layout.Extent) bool { return e.State.Zero() })
 	for i := range extents {
 		extents[i] = extents[i].Clip(front.Off, front.End())
 		extents[i].FileOff -= origin

@@ -122,6 +122,9 @@ func (g bitmapLayout) holeRun(content []byte, off, end int64) (hole bool, runEnd
 	hole = isSet(bit)
 	end = min(end, covered.End())
 	for covered.Off+bit*g.block < end && isSet(bit) == hole {
+		if b := content[bit/8]; b == 0 || b == 0xff {
+			bit |= 7 // the rest of the byte is the same
+		}
 		bit++
 	}
 	return hole, min(end, covered.Off+bit*g.block)

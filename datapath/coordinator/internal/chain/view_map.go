@@ -52,12 +52,12 @@ func (v *View) confirmHole(r layout.Range) (bool, error) {
 	if v.noData.Contains(r) {
 		return true, nil
 	}
-	next, err := filesystem.NextData(v.base, v.baseMap.zeroesFrom(r.Off))
+	next, err := filesystem.NextData(v.base, r)
 	if err != nil {
 		return false, filesystem.AsReadError(err)
 	}
 	if next >= r.End() {
-		v.noData = layout.Range{Off: r.Off, Len: next - r.Off}
+		v.noData = r
 		return true, nil
 	}
 	ch := v.point.chain
