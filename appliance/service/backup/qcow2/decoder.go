@@ -93,13 +93,17 @@ func (d *Decoder) read(p []byte, at int64) error {
 
 // readL1 returns the indexes that have an L2 table.
 func (d *Decoder) readL1(l *fileLayout) (tables []int64, err error) {
-	p := make([]byte, l.l2-l.cluster)
-	if err := d.read(p, l.cluster); err != nil {
-		return nil, err
-	}
-	for i := range l.l1Entries() {
-		if bigEndian.Uint64(p[i*entrySize:]) != 0 {
-			tables = append(tables, i)
+	buf := make([]byte, min(l.l2-l.cluster, maxSkip)) // the table has 4 MiB for each TiB
+	for at := l.cluster; at < l.l2; at += int64(len(buf)) {
+		p := buf[:min(int64(len(buf)), l.l2-at)]
+		if err := d.read(p, at); err != nil {
+			return nil, err
+		}
+		first := (at - l.cluster) / entrySize
+		for i := range min(int64(len(p))/entrySize, l.l1Entries()-first) {
+			if bigEndian.Uint64(p[i*entrySize:]) != 0 {
+				tables = append(tables, first+i)
+			}
 		}
 	}
 	return tables, nil
