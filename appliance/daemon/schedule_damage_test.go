@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"testing"
@@ -39,6 +40,33 @@ func TestScheduleSparesSnapshotsOfUnreadableImage(t *testing.T) {
 		}
 		_, _ = b.client.RunSchedule(t.Context(), "s") // the copies show what it did
 	}
+	scheduleNode{testNode: b}.wantCopies("db.img@1 db.img@2 web.img@3 web.img@4")
+}
+
+// A snapshot whose chain cannot be read must not displace the last readable snapshot of a deleted image.
+func TestScheduleSparesSnapshotBeforeUnreadableChain(t *testing.T) {
+	b, device := newBackupNode(t, "db.img", "web.img")
+	ctx := t.Context()
+	r := nightlyBackup("s", "")
+	r.Task = api.TaskSnapshot
+	r.Keep = "2"
+	_, err := b.client.CreateSchedule(ctx, r)
+	must(t, err)
+	run := func(format api.SnapshotFormat) {
+		_, err := b.client.SetSnapshotFormat(ctx, "Volume1", api.SetSnapshotFormat{Format: format})
+		must(t, err)
+		_, err = b.client.RunSchedule(ctx, "s")
+		must(t, err)
+	}
+	run(api.FormatReflink)
+	run(api.FormatCopyBeforeWrite)
+	p := b.daemon.parts
+	st, err := p.failover.LocalCoordinator(p.volumes.All()[0]).Stat(ctx, "db.img")
+	must(t, err)
+	must(t, b.client.DeleteImage(ctx, "Volume1/db.img", true))
+	b.damageInode(device, fmt.Sprintf(".lunar/chains/%016x", uint64(st.ID)))
+	run(api.FormatReflink)
+	run(api.FormatReflink)
 	scheduleNode{testNode: b}.wantCopies("db.img@1 db.img@2 web.img@3 web.img@4")
 }
 

@@ -69,8 +69,8 @@ func (s *snapshotBuilder) releasePoints() {
 	s.points = nil
 }
 
-// examinePoints sets CopyBeforeWrite and Damaged of listed images. It leaves both as they are if a file cannot be read
-// now, since whatever uses that file fails too.
+// examinePoints sets CopyBeforeWrite and Damaged of listed images. It leaves both as they are, and sets Unexamined, if a
+// file cannot be read now.
 func (c *Coordinator) examinePoints(all []protocol.Snapshot) []protocol.Snapshot {
 	for i := range all {
 		s := &all[i]
@@ -84,7 +84,9 @@ func (c *Coordinator) examinePoints(all []protocol.Snapshot) []protocol.Snapshot
 			}
 			return f, err
 		}
-		if isStub, damage, err := c.chains.Examine(s.ID, open); err == nil {
+		isStub, damage, err := c.chains.Examine(s.ID, open)
+		s.Unexamined = err != nil
+		if err == nil {
 			s.CopyBeforeWrite = isStub
 			s.Damaged = damage
 		}

@@ -93,6 +93,8 @@ type Snapshot struct {
 	CopyBeforeWrite bool `json:"copy_before_write,omitempty"`
 	// Damaged says why such a snapshot cannot be read any more. It can only be deleted.
 	Damaged string `json:"damaged,omitempty"`
+	// Unexamined means that a read error hides whether such a snapshot is damaged.
+	Unexamined bool `json:"unexamined,omitempty"`
 
 	// Unmeasured means that Exclusive is not known: see SetUnmeasured.
 	Unmeasured bool `json:"unmeasured,omitempty"`

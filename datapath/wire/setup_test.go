@@ -283,7 +283,7 @@ func (c *fakeCoordinator) Snapshots(ctx context.Context) (all []protocol.Snapsho
 	for i := range 2*statPageSize + 1 {
 		all = append(all, protocol.Snapshot{Name: "s", Path: fmt.Sprintf("d/%d\xff", i),
 			ID: protocol.ImageID(i), Set: 2, Size: 3, Exclusive: 4, Taken: 5, Hold: 6,
-			Unfinished: true, Stalled: "\xff", Unmeasured: i == 2, LastExclusive: 7, LastMeasured: 8})
+			Unfinished: true, Stalled: "\xff", Unmeasured: i == 2, LastExclusive: 7, LastMeasured: 8, Unexamined: i == 1})
 	}
 	return all, c.enter(ctx, "snapshots")
 }

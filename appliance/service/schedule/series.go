@@ -33,6 +33,8 @@ type seriesSnapshot struct {
 	started time.Time
 	paths   []string
 	damaged []string // those of paths whose copy cannot be read
+
+	unexamined []string // those of damaged that may be readable again later, and so do not expire
 }
 
 func snapshotName(s *records.Schedule, started time.Time, number int) string {
@@ -75,7 +77,10 @@ func seriesOf(s *records.Schedule, all []protocol.Snapshot) snapshotSeries {
 		}
 		own[image.Name] = one
 		one.paths = append(one.paths, image.Path)
-		if image.Damaged != "" {
+		if image.Unexamined {
+			one.unexamined = append(one.unexamined, image.Path)
+		}
+		if image.Damaged != "" || image.Unexamined {
 			one.damaged = append(one.damaged, image.Path)
 		}
 	}
@@ -162,7 +167,7 @@ func (series snapshotSeries) expired(
 			continue
 		}
 		due := slices.DeleteFunc(slices.Clone(one.paths), func(p string) bool {
-			return isSpared(p) || len(keepInstead[p]) > 0 && keepInstead[p][i]
+			return isSpared(p) || slices.Contains(one.unexamined, p) || len(keepInstead[p]) > 0 && keepInstead[p][i]
 		})
 		replaced := slices.DeleteFunc(slices.Clone(due), func(p string) bool { return newest[p] == one })
 		lastCopies += len(due) - len(replaced)

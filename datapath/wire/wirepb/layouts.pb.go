@@ -3008,7 +3008,8 @@ type ImageSnapshot struct {
 	Unmeasured      bool                   `protobuf:"varint,12,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                                 // exclusive is the size, as an upper bound
 	LastExclusive   int64                  `protobuf:"varint,13,opt,name=last_exclusive,json=lastExclusive,proto3" json:"last_exclusive,omitempty"`      // of an unmeasured snapshot, from an earlier measurement
 	CopyBeforeWrite bool                   `protobuf:"varint,14,opt,name=copy_before_write,json=copyBeforeWrite,proto3" json:"copy_before_write,omitempty"`
-	Damaged         []byte                 `protobuf:"bytes,15,opt,name=damaged,proto3" json:"damaged,omitempty"` // why it cannot be read
+	Damaged         []byte                 `protobuf:"bytes,15,opt,name=damaged,proto3" json:"damaged,omitempty"`        // why it cannot be read
+	Unexamined      bool                   `protobuf:"varint,16,opt,name=unexamined,proto3" json:"unexamined,omitempty"` // a read error hides whether it is damaged
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -3146,6 +3147,13 @@ func (x *ImageSnapshot) GetDamaged() []byte {
 		return x.Damaged
 	}
 	return nil
+}
+
+func (x *ImageSnapshot) GetUnexamined() bool {
+	if x != nil {
+		return x.Unexamined
+	}
+	return false
 }
 
 type DeleteSnapshotRequest struct {
@@ -4548,7 +4556,7 @@ const file_layouts_proto_rawDesc = "" +
 	"\x0eexclusive_name\x18\x05 \x01(\fR\rexclusiveName\x12%\n" +
 	"\x0eexclusive_path\x18\x06 \x01(\fR\rexclusivePath\"J\n" +
 	"\fSnapshotPage\x12:\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xb0\x03\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x1c.lunar.wire.v1.ImageSnapshotR\tsnapshots\"\xd0\x03\n" +
 	"\rImageSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x0e\n" +
@@ -4569,7 +4577,10 @@ const file_layouts_proto_rawDesc = "" +
 	"unmeasured\x12%\n" +
 	"\x0elast_exclusive\x18\r \x01(\x03R\rlastExclusive\x12*\n" +
 	"\x11copy_before_write\x18\x0e \x01(\bR\x0fcopyBeforeWrite\x12\x18\n" +
-	"\adamaged\x18\x0f \x01(\fR\adamaged\"h\n" +
+	"\adamaged\x18\x0f \x01(\fR\adamaged\x12\x1e\n" +
+	"\n" +
+	"unexamined\x18\x10 \x01(\bR\n" +
+	"unexamined\"h\n" +
 	"\x15DeleteSnapshotRequest\x12'\n" +
 	"\x04meta\x18\x01 \x01(\v2\x13.lunar.wire.v1.MetaR\x04meta\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
