@@ -177,11 +177,13 @@ func (v *volume) attach(t testing.TB, path string) *attachedImage {
 }
 
 // tryAttach is attach for a caller that expects errors, and that closes the image or hands over.
-func (v *volume) tryAttach(path string) (*attachedImage, error) {
+func (v *volume) tryAttach(path string) (*attachedImage, error) { return v.tryAttachAs("n1", path) }
+
+func (v *volume) tryAttachAs(node protocol.NodeID, path string) (*attachedImage, error) {
 	h := &holder{}
 	h.mu.Lock() // a recall that comes before the view is there waits for it
 	defer h.mu.Unlock()
-	g, id, err := v.Attach(ctx, "n1", path, h)
+	g, id, err := v.Attach(ctx, node, path, h)
 	if err != nil {
 		return nil, err
 	}

@@ -354,3 +354,33 @@ func TestExpelLeavesTheNextProcess(t *testing.T) {
 		}
 	}
 }
+
+// A node restarts during a recall that goes on waiting for the slow disk of another node.
+func TestRecallSparesRestartedNode(t *testing.T) {
+	t.Parallel()
+	const timeout = 3 * time.Second
+	v := mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), coordinator.Options{
+		Epoch: 1, RecallTimeout: timeout,
+		Fence: func(_ context.Context, node protocol.NodeID) error {
+			t.Errorf("node %s is fenced", node)
+			return nil
+		},
+	})
+	slow := v.image(t, "a", mib)
+	slow.write(t, pattern(4096, 1), 0)
+	must(t, v.Hello(ctx, "n2", 1))
+	restarted, err := v.tryAttachAs("n2", "a")
+	must(t, err)
+	slow.grantedAll(t)
+	restarted.grantedAll(t)
+	slow.refuses(protocol.ErrDraining)
+	restarted.refuses(protocol.ErrUnreachable)
+	before := restarted.recalled()
+	unmapped := make(chan error, 1)
+	go func() { unmapped <- v.Unmap(ctx, slow.call, ranges(0, 4096)) }()
+	eventually.True(t, "the recall", func() bool { return restarted.recalled() > before })
+	must(t, v.Hello(ctx, "n2", 2))
+	time.Sleep(timeout + time.Second)
+	slow.refuses(nil)
+	must(t, <-unmapped)
+}
