@@ -74,7 +74,7 @@ type ClusterConfig struct {
 	Nodes int
 	Size  int64 // of the LUN, bytes
 	Disk  bool  // the LUN lies in a file of the lab's folder, not in memory
-	// Sparse allows a LUN in memory that is larger than the memory. The test must write little of it.
+	// Sparse allows a LUN that is larger than the memory or the disk. The test must write little of it.
 	Sparse bool
 	// OtherSize, if not 0, adds another LUN of that many bytes, for OtherVolume. Faults of paths spare it.
 	OtherSize int64
@@ -228,13 +228,18 @@ func newMemoryFile(size int64) (*os.File, error) {
 	return os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", fd), os.O_RDWR, 0) // reopened for direct I/O
 }
 
-// diskFile returns a fully allocated file in the lab's folder.
-func (l *Lab) diskFile(name string, size int64) (*os.File, error) {
+// diskFile returns a file in the lab's folder, which is either sparse or fully allocated.
+func (l *Lab) diskFile(name string, size int64, sparse bool) (*os.File, error) {
 	file, err := os.OpenFile(l.Path(name), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Fallocate(int(file.Fd()), 0, 0, size); err != nil {
+	if sparse {
+		err = file.Truncate(size)
+	} else {
+		err = unix.Fallocate(int(file.Fd()), 0, 0, size)
+	}
+	if err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil

@@ -40,7 +40,7 @@ func (c *Cluster) attachLUNs() (paths []*Loop, err error) {
 func (c *Cluster) newLUN(name string, size int64) (file *os.File, err error) {
 	switch {
 	case c.config.Disk:
-		file, err = c.lab.diskFile(name, size)
+		file, err = c.lab.diskFile(name, size, c.config.Sparse)
 	case c.config.Sparse:
 		file, err = newMemoryFile(size)
 	default:
