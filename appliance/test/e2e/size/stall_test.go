@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/internal/bars"
+	"lunar/internal/eventually"
 )
 
 const (
@@ -32,6 +33,8 @@ var coordinatorChanges = []coordinatorChange{
 	}},
 	{"takeover", func(s *site, from, _ *lab.ClusterNode) func() {
 		from.Kill()
+		// A COMPARE AND WRITE that is sent to the dead process has an unknown outcome, and must fail.
+		eventually.True(s.t, "another coordinator", func() bool { return s.coordinator() != from })
 		return func() {
 			s.check(from.Start(s.ctx))
 			s.awaitVolume()
