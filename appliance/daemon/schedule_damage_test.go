@@ -65,6 +65,9 @@ func TestScheduleSparesSnapshotBeforeUnreadableChain(t *testing.T) {
 	must(t, err)
 	must(t, b.client.DeleteImage(ctx, "Volume1/db.img", true))
 	b.damageInode(device, fmt.Sprintf(".lunar/chains/%016x", uint64(st.ID)))
+	if _, unknown := p.snapshots.Problems(ctx); len(unknown) != 1 {
+		t.Errorf("the snapshots count as sound; unknown problems: %q", unknown)
+	}
 	run(api.FormatReflink)
 	run(api.FormatReflink)
 	scheduleNode{testNode: b}.wantCopies("db.img@1 db.img@2 web.img@3 web.img@4")

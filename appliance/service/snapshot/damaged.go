@@ -86,8 +86,13 @@ func (svc *Service) damagedOn(ctx context.Context, v *volumes.Volume) ([]protoco
 		return nil, nil
 	}
 	all, err := att.IO.SnapshotEntries(ctx)
-	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return s.Damaged == "" || protocol.IsReplicaSnapshot(s.Name) })
+	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return protocol.IsReplicaSnapshot(s.Name) })
+	unexamined := slices.ContainsFunc(all, func(s protocol.Snapshot) bool { return s.Unexamined })
+	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return s.Damaged == "" })
 	if err == nil && len(all) == 0 {
+		if unexamined {
+			return nil, api.Errorf(api.Unavailable, "a snapshot of volume %s cannot be checked for damage", v.Name())
+		}
 		svc.sound.add(v.ID, epoch)
 	}
 	return all, err

@@ -208,7 +208,12 @@ func (a *moveAttempt) adoptSnapshots(ctx context.Context, all []protocol.Snapsho
 	}
 	all = slices.DeleteFunc(slices.Clone(all), func(s protocol.Snapshot) bool { return a.arrivedAs(s, arrived) != "" })
 	all = slices.DeleteFunc(all, isDamaged) // they stay on the source, since even a finished copy may have wrong data
-	if !a.isGivenUp() {
+	if a.isGivenUp() {
+		all = slices.DeleteFunc(all, isUnexamined)
+	} else {
+		if i := slices.IndexFunc(all, isUnexamined); i >= 0 {
+			return fmt.Errorf("snapshot %s cannot be checked for damage: %w", all[i].Name, unix.EIO)
+		}
 		if err := a.whileReporting(ctx, func(ctx context.Context) error { return a.copyLate(ctx, all) }); err != nil {
 			return err
 		}

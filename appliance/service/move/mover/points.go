@@ -60,6 +60,8 @@ func (a *moveAttempt) listPoints(ctx context.Context, snapshots []protocol.Snaps
 
 func isDamaged(s protocol.Snapshot) bool { return s.Damaged != "" }
 
+func isUnexamined(s protocol.Snapshot) bool { return s.Unexamined }
+
 func (a *moveAttempt) isCopied(p sourcePoint) bool { return a.copies[a.copyPath(p.ID)] != 0 }
 
 // copyPoints copies the image's snapshots, and the clone with which an earlier step was busy. It returns all points

@@ -53,7 +53,7 @@ func (x *snapshotIndex) load(ctx context.Context) error {
 func (x *snapshotIndex) find(ids []protocol.ImageID) (files []protocol.Snapshot, whole bool) {
 	for _, id := range ids {
 		s, ok := x.byID[id]
-		if !ok || id == 0 || s.Unfinished || s.Damaged != "" {
+		if !ok || id == 0 || s.Unfinished || s.Unexamined || s.Damaged != "" {
 			return nil, false
 		}
 		files = append(files, s)
