@@ -41,7 +41,8 @@ func TestWaitForReturningNodes(t *testing.T) {
 			seenAt = 0
 		}
 		r.c.seen.record("n2", renewalRecord{Incarnation: 1, Left: c.left}, c.renewal, seenAt)
-		v := &View{Revision: viewRevision, Nodes: map[string]Presence{"n1": {}}, Assignments: map[string]Assignment{"v": c.assigned}}
+		v := &View{Revision: viewRevision, Nodes: map[string]Presence{"n1": {}}}
+		v.Assignments = map[string]Assignment{"v": c.assigned}
 		if c.present {
 			v.Nodes["n2"] = Presence{}
 		}
