@@ -1,5 +1,6 @@
 # The parts of suites that are no Go tests, and what suites need. appliance/test/tiers has the suites themselves.
-.PHONY: bench-aging generated-client chart conformance fence-lio fuzz-targets guest-commands san-paths san-ext4
+AGING := $(addprefix aging-,workload holes healed beside first many increment growth)
+.PHONY: $(AGING) generated-client chart conformance fence-lio fuzz-targets guest-commands san-paths san-ext4
 .PHONY: kubernetes-programs posix-tests proxmox-checkouts repair-online
 
 FUZZTIME ?= 10s
@@ -12,8 +13,8 @@ XFSTESTS ?= 63a29724
 %-test: runner
 	@$(RUNNER) suite $*
 
-bench-aging: bench-program
-	@exec appliance/test/bench/network.sh $(LAB)/bench aging -bin $(BIN) $(if $(RUN),-parts $(RUN)) \
+$(AGING): aging-%: bench-program
+	@exec appliance/test/bench/network.sh $(LAB)/bench aging -bin $(BIN) -parts $* \
 		$(if $(SNAPSHOT_FORMAT),-snapshot-format $(SNAPSHOT_FORMAT))
 
 GENERATED_CLIENT := appliance/test/run/testdata/generated

@@ -14,7 +14,15 @@ const (
 // longParts holds the parts that only suites have. About names the code that a part examines in depth. Code that the
 // part merely runs through is covered by the other tiers.
 var longParts = inSuites([]Part{
-	{Name: "aging", Make: "bench-aging", About: "datapath/coordinator test/bench/aging.go"},
+	agingPart("workload"),
+	agingPart("holes"),
+	agingPart("healed"),
+	agingPart("beside"),
+	agingPart("first"),
+	agingPart("many"),
+	agingPart("increment"),
+	agingPart("growth"),
+
 	{Name: "alert", Tests: "e2e/alerts", Env: longWithBars, About: "service/alerts"},
 	{Name: "api", Make: "generated-client", About: "control/openapi test/run"},
 
@@ -132,6 +140,11 @@ var longParts = inSuites([]Part{
 	{Name: "trace", Tests: "e2e/trace", Debian: "bench", Env: longWithBars, OnDisk: true,
 		About: "bpf/iotrace datapath/trace"},
 })
+
+// agingPart returns the part that runs one measurement of `bench aging`.
+func agingPart(name string) Part {
+	return Part{Name: "aging-" + name, Suite: "aging", Make: "aging-" + name, About: "datapath/coordinator test/bench/aging.go"}
+}
 
 // inSuites puts parts into the tier Long. By default a part's suite has the part's name.
 func inSuites(parts []Part) []Part {

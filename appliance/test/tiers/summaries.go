@@ -3,7 +3,7 @@ package tiers
 // SuiteSummaries describes each suite for `make suite`.
 var SuiteSummaries = map[string]string{
 	"aging": "images after many snapshots beside fresh ones, long work beside commands, first writes beside " +
-		"QEMU; wants an idle machine and 38 GiB; RUN=workload,first for parts",
+		"QEMU; wants an idle machine and 38 GiB",
 	"alert": "alerts by mail and webhook: a full volume, the sender's death, a lost majority, planned maintenance",
 	"api": "kin-openapi validates the description; a client that oapi-codegen makes of it does the steps of " +
 		"`make run`",
