@@ -34,10 +34,15 @@ func (r *backupRun) listVolume(ctx context.Context) (l volumeListing, err error)
 	return l, err
 }
 
-// hasSnapshotOf reports whether the volume still has what im is a copy of, and can read it.
+// hasSnapshotOf reports whether the volume still has what im is a copy of, without known damage.
 func (l volumeListing) hasSnapshotOf(im *archive.Image) bool {
 	s := l.byID[im.SnapshotID]
 	return s.Name != "" && s.Damaged == ""
+}
+
+// canReadSnapshotOf is hasSnapshotOf, but also false during a read error. Such a snapshot is kept, but is no base now.
+func (l volumeListing) canReadSnapshotOf(im *archive.Image) bool {
+	return l.hasSnapshotOf(im) && !l.byID[im.SnapshotID].Unexamined
 }
 
 // inform tells a Writer which images exist.
@@ -146,14 +151,18 @@ func errSnapshotGone(name string) error {
 // chooseBase returns the copy of which an image becomes an increment, or nil.
 func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image {
 	var reason error
-	if base := r.bases.Find(im, l.hasSnapshotOf); base != nil {
+	if base := r.bases.Find(im, l.canReadSnapshotOf); base != nil {
 		if reason = r.writer.CheckBase(base, im.Size); reason == nil {
 			return base
 		}
 	} else if last := r.bases.Find(im, func(*archive.Image) bool { return true }); last != nil {
-		reason = errors.New("the snapshot of its last backup is gone")
-		if damage := l.byID[last.SnapshotID].Damaged; damage != "" {
-			reason = errors.New("the snapshot of its last backup is damaged: " + damage)
+		switch s := l.byID[last.SnapshotID]; {
+		case s.Damaged != "":
+			reason = errors.New("the snapshot of its last backup is damaged: " + s.Damaged)
+		case s.Unexamined:
+			reason = errors.New("the snapshot of its last backup cannot be read")
+		default:
+			reason = errors.New("the snapshot of its last backup is gone")
 		}
 	}
 	r.warn(im.Path+" is copied in full", reason)
@@ -163,7 +172,7 @@ func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image
 // freshBase returns the full copy of an image that this run has completed, or nil. It begins the new
 // chain that was asked for, so a second one is not needed.
 func (r *backupRun) freshBase(im archive.Image, l volumeListing) *archive.Image {
-	base := r.bases.Find(im, func(c *archive.Image) bool { return l.hasSnapshotOf(c) && r.fresh[c.File] })
+	base := r.bases.Find(im, func(c *archive.Image) bool { return l.canReadSnapshotOf(c) && r.fresh[c.File] })
 	if base == nil || r.writer.CheckBase(base, im.Size) != nil {
 		return nil
 	}
