@@ -53,7 +53,8 @@ type ImageSnapshot struct {
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Stalled    string `json:"stalled,omitempty"`
 
-	Damaged string `json:"damaged,omitempty"` // as in Snapshot
+	Damaged    string `json:"damaged,omitempty"`    // as in Snapshot
+	Unreadable bool   `json:"unreadable,omitempty"` // as in Snapshot
 }
 
 // Mapping names a LUN that exports an image.

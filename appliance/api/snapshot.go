@@ -45,6 +45,7 @@ type Snapshot struct {
 
 	CopyBeforeWrite bool   `json:"copy_before_write,omitempty"` // its format; otherwise reflink
 	Damaged         string `json:"damaged,omitempty"`           // why it cannot be read; it can only be deleted
+	Unreadable      bool   `json:"unreadable,omitempty"`        // a read error, which may be temporary, hides its state
 
 	// Unmeasured means that Exclusive is not known, and is Size as an upper bound.
 	Unmeasured bool `json:"unmeasured,omitempty"`

@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"testing"
@@ -60,12 +59,8 @@ func TestScheduleSparesSnapshotBeforeUnreadableChain(t *testing.T) {
 	}
 	run(api.FormatReflink)
 	run(api.FormatCopyBeforeWrite)
-	p := b.daemon.parts
-	st, err := p.failover.LocalCoordinator(p.volumes.All()[0]).Stat(ctx, "db.img")
-	must(t, err)
-	must(t, b.client.DeleteImage(ctx, "Volume1/db.img", true))
-	b.damageInode(device, fmt.Sprintf(".lunar/chains/%016x", uint64(st.ID)))
-	if _, unknown := p.snapshots.Problems(ctx); len(unknown) != 1 {
+	b.deleteImageAndDamageChain(device, "db.img")
+	if _, unknown := b.daemon.parts.snapshots.Problems(ctx); len(unknown) != 1 {
 		t.Errorf("the snapshots count as sound; unknown problems: %q", unknown)
 	}
 	run(api.FormatReflink)

@@ -136,6 +136,9 @@ func (c snapshotCommands) list(ctx context.Context, args []string, exact bool) e
 		case s.Damaged != "":
 			exclusive = "damaged"
 			c.notice("%s is damaged, and can only be deleted: %s", s.FullName(), s.Damaged)
+		case s.Unreadable:
+			exclusive = "unreadable"
+			c.notice("%s cannot be read; if the disk is healthy, check the volume's file system", s.FullName())
 		case s.Stalled != "":
 			exclusive = "stalled"
 			c.notice("%s cannot be finished: %s", s.FullName(), s.Stalled)

@@ -18,7 +18,7 @@ func (svc *Service) ImageSnapshots(ctx context.Context, volume, path string) ([]
 			if s.Path == path && !protocol.IsReplicaSnapshot(s.Name) {
 				out = append(out, api.ImageSnapshot{
 					Name: s.Name, Size: s.Size, Taken: time.Unix(0, s.Taken).UTC(),
-					Unfinished: s.Unfinished, Stalled: s.Stalled, Damaged: s.Damaged,
+					Unfinished: s.Unfinished, Stalled: s.Stalled, Damaged: s.Damaged, Unreadable: s.Unexamined,
 				})
 			}
 		}

@@ -89,7 +89,8 @@ func (svc *Service) snapshotsOn(ctx context.Context, volume string, brief, exact
 func describe(volume string, s protocol.Snapshot) api.Snapshot {
 	out := api.Snapshot{Volume: volume, Path: s.Path, Name: s.Name, Size: s.Size, Exclusive: s.Exclusive,
 		Taken: time.Unix(0, s.Taken).UTC(), HoldNS: s.Hold, Unfinished: s.Unfinished, Stalled: s.Stalled,
-		Unmeasured: s.Unmeasured, LastExclusive: s.LastExclusive, CopyBeforeWrite: s.CopyBeforeWrite, Damaged: s.Damaged}
+		Unmeasured: s.Unmeasured, LastExclusive: s.LastExclusive, CopyBeforeWrite: s.CopyBeforeWrite, Damaged: s.Damaged,
+		Unreadable: s.Unexamined}
 	if s.LastMeasured != 0 {
 		out.LastMeasured = time.Unix(0, s.LastMeasured).UTC()
 	}

@@ -44,6 +44,7 @@ export function originOf({ name, image_now: now }, owner) {
  */
 export function occupiedBy(s) {
   if (s.damaged) return `damaged: ${s.damaged}`;
+  if (s.unreadable) return 'unreadable';
   if (s.stalled) return `cannot be finished: ${s.stalled}`;
   if (s.unfinished) return 'unfinished';
   if (s.last_measured) return `${bytes(s.last_exclusive ?? 0)} at ${when(s.last_measured)}`;
