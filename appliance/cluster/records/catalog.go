@@ -9,7 +9,12 @@ package records
 import "lunar/appliance/cluster/store"
 
 // Catalog reads and writes the records. It is safe for concurrent use.
-type Catalog struct{ kv *store.KV }
+type Catalog struct {
+	kv      *store.KV
+	targets *store.ListCache[Target] // each change of a target makes every node list all targets
+}
 
 // NewCatalog returns the catalog that is stored in kv.
-func NewCatalog(kv *store.KV) *Catalog { return &Catalog{kv: kv} }
+func NewCatalog(kv *store.KV) *Catalog {
+	return &Catalog{kv: kv, targets: store.NewListCache(store.TargetKeys, cloneTarget)}
+}

@@ -161,7 +161,7 @@ func (w *reservationWatch) follow(ctx context.Context, revision int64) error {
 
 // SweepReservations deletes the records of logical units that are mapped nowhere any more.
 func (c *Catalog) SweepReservations(ctx context.Context) error {
-	targets, revision, err := store.List[Target](ctx, c.kv, store.TargetKeys)
+	targets, revision, err := c.targets.List(ctx, c.kv)
 	if err != nil {
 		return fmt.Errorf("cluster: sweep reservations: %w", err)
 	}

@@ -18,7 +18,7 @@ func (c *Catalog) MergeTarget(
 		if err := c.volumeExists(ctx, volumeID); err != nil {
 			return false, err
 		}
-		all, revision, err := store.List[Target](ctx, c.kv, store.TargetKeys)
+		all, revision, err := c.targets.List(ctx, c.kv)
 		if err != nil {
 			return false, err
 		}

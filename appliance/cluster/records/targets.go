@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -20,11 +21,29 @@ const MaxAllow = 1024
 
 // Targets lists the targets, ordered by name.
 func (c *Catalog) Targets(ctx context.Context) ([]Target, error) {
-	stored, _, err := store.List[Target](ctx, c.kv, store.TargetKeys)
+	stored, _, err := c.targets.List(ctx, c.kv)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: list targets: %w", err)
 	}
 	return store.Values(stored), nil
+}
+
+// cloneTarget returns a deep copy.
+func cloneTarget(t Target) Target {
+	t.LUNs = slices.Clone(t.LUNs)
+	t.Allow = slices.Clone(t.Allow)
+	t.Hosts = maps.Clone(t.Hosts)
+	for name, h := range t.Hosts {
+		h.Addresses = slices.Clone(h.Addresses)
+		t.Hosts[name] = h
+	}
+	if t.CHAP != nil {
+		chap := *t.CHAP
+		chap.Sealed = slices.Clone(chap.Sealed)
+		chap.MutualSealed = slices.Clone(chap.MutualSealed)
+		t.CHAP = &chap
+	}
+	return t
 }
 
 // Target reads one target.
@@ -103,7 +122,7 @@ func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (
 	volumeID := disk.VolumeID
 	lun := LUN{VolumeID: volumeID, Path: disk.Path}
 	err := store.RetryOnConflict(func() (bool, error) {
-		targets, revision, err := store.List[Target](ctx, c.kv, store.TargetKeys)
+		targets, revision, err := c.targets.List(ctx, c.kv)
 		if err != nil {
 			return false, err
 		}

@@ -132,7 +132,7 @@ func (c *Catalog) RemoveVolume(ctx context.Context, id string) error {
 		if err != nil {
 			return false, err
 		}
-		targets, revision, err := store.List[Target](ctx, c.kv, store.TargetKeys)
+		targets, revision, err := c.targets.List(ctx, c.kv)
 		if err != nil {
 			return false, err
 		}

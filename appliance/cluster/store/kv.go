@@ -98,11 +98,9 @@ func Get[T any](ctx context.Context, kv *KV, key string) (Record[T], error) {
 
 // List returns the records under prefix, sorted by key, and the revision of the read.
 func List[T any](ctx context.Context, kv *KV, prefix string, opts ...clientv3.OpOption) ([]Record[T], int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, CallTimeout)
-	defer cancel()
-	resp, err := kv.Etcd.Get(ctx, prefix, append(opts, clientv3.WithPrefix())...)
+	resp, err := kv.readPrefix(ctx, prefix, opts...)
 	if err != nil {
-		return nil, 0, Unavailable(err)
+		return nil, 0, err
 	}
 	out := make([]Record[T], 0, len(resp.Kvs))
 	for _, kv := range resp.Kvs {
@@ -113,6 +111,16 @@ func List[T any](ctx context.Context, kv *KV, prefix string, opts ...clientv3.Op
 		out = append(out, r)
 	}
 	return out, resp.Header.Revision, nil
+}
+
+func (kv *KV) readPrefix(ctx context.Context, prefix string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, CallTimeout)
+	defer cancel()
+	resp, err := kv.Etcd.Get(ctx, prefix, append(opts, clientv3.WithPrefix())...)
+	if err != nil {
+		return nil, Unavailable(err)
+	}
+	return resp, nil
 }
 
 // PutOp returns the operation that stores value as JSON, or ErrFull beyond MaxRecordSize. A record
