@@ -121,6 +121,9 @@ func (g *portGroups) add(e *PortGroup, before []PortGroup) error {
 // nexus gets the unit attention ASYMMETRIC ACCESS STATE CHANGED, unless it has no multipath software
 // and has had RefusalObsolete. An error wraps ErrBadOption and leaves the groups unchanged.
 func (lu *LogicalUnit) SetPortGroups(list []PortGroup) error {
+	if slices.EqualFunc(lu.alua.load().list, list, PortGroup.equal) { // the usual case, which should allocate nothing
+		return nil
+	}
 	groups, err := newPortGroups(list)
 	if err != nil {
 		return fmt.Errorf("set port groups of %s: %w", lu.storeName(), err)

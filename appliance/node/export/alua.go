@@ -66,6 +66,7 @@ func (tbl *Table) UpdateAccessStates() {
 	m := tbl.membership.Current()
 	isolated := m != nil && m.Isolated()
 	states := tbl.applyVolumeStates(isolated)
+	cache := portGroupCache{}
 	// after TurnAway, so that notified hosts find no hung I/O
 	for key, u := range tbl.unitsByKey() {
 		access, known := states[key.volumeID]
@@ -76,7 +77,7 @@ func (tbl *Table) UpdateAccessStates() {
 		if isolated {
 			access.state = scsi.Unavailable
 		}
-		if err := tbl.setUnitState(key, u, access); err != nil {
+		if err := tbl.setUnitState(key, u, access, cache); err != nil {
 			tbl.log.Error("the access state was not set", "image", key.path, "error", err)
 		}
 	}
@@ -149,6 +150,23 @@ func (tbl *Table) groupsFor(volumeID string, own scsi.AccessState) []scsi.PortGr
 	}
 	slices.SortFunc(groups, func(a, b scsi.PortGroup) int { return int(a.ID) - int(b.ID) })
 	return groups
+}
+
+// portGroupCache holds the results of groupsFor during one update, since the units of a volume share them.
+type portGroupCache map[portGroupKey][]scsi.PortGroup
+
+type portGroupKey struct {
+	volumeID string
+	own      scsi.AccessState
+}
+
+// groupsFor is Table.groupsFor. The caller may modify the groups, except for their ports.
+func (c portGroupCache) groupsFor(tbl *Table, volumeID string, own scsi.AccessState) []scsi.PortGroup {
+	key := portGroupKey{volumeID, own}
+	if c[key] == nil {
+		c[key] = tbl.groupsFor(volumeID, own)
+	}
+	return slices.Clone(c[key])
 }
 
 // peerAccessState returns the access state of a volume on another node, according to view.

@@ -144,7 +144,7 @@ func (r *SiteRule) apply(groups []scsi.PortGroup, closed bool) []scsi.PortGroup 
 
 // setUnitState gives a unit its target port groups. own is the state of its volume on this node. With advisory,
 // an unavailable unit still accepts I/O, unless a site rule closes it.
-func (tbl *Table) setUnitState(key unitKey, u *Unit, access volumeAccess) error {
+func (tbl *Table) setUnitState(key unitKey, u *Unit, access volumeAccess, cache portGroupCache) error {
 	rule := tbl.siteRule(key)
 	if last := u.closedBy.Load(); rule.Paths == PathsDelayed && last != nil && last.Paths == PathsUnbroken {
 		rule = last
@@ -162,7 +162,7 @@ func (tbl *Table) setUnitState(key unitKey, u *Unit, access volumeAccess) error 
 	}
 	u.lu.SetSinglePathHold(access.singlePathHold)
 	u.lu.SetAdvisory(access.advisory)
-	err := u.lu.SetPortGroups(rule.apply(tbl.groupsFor(key.volumeID, access.state), closed))
+	err := u.lu.SetPortGroups(rule.apply(cache.groupsFor(tbl, key.volumeID, access.state), closed))
 	if rule.Paths != PathsUnbroken { // after the groups have closed it
 		u.lu.SetAdmission(nil)
 	}

@@ -108,7 +108,8 @@ func (tbl *Table) OpenUnit(ctx context.Context, att *volumes.Attachment, l recor
 	if err == nil { // before any host sees it
 		state, _ := att.State()
 		tbl.delayUnit(key, u)
-		err = tbl.setUnitState(key, u, volumeAccess{state: accessStates[state], singlePathHold: tbl.singlePathHold})
+		access := volumeAccess{state: accessStates[state], singlePathHold: tbl.singlePathHold}
+		err = tbl.setUnitState(key, u, access, portGroupCache{})
 	}
 	if err != nil {
 		_ = image.Close(ctx)
