@@ -180,13 +180,14 @@ func (s *snapshotBuilder) take(ctx context.Context, paths []string, source snaps
 // announce durably gives the snapshot its name. A snapshot without clones is finished then.
 func (s *snapshotBuilder) announce() error {
 	c := s.c
+	c.unfinished.add(s.made) // lists see the name before it is durable
 	if len(s.made.clones) > 0 {
-		c.unfinished.add(s.made)
 		if err := c.snapshots.Announce(s.folder(), s.name); err != nil {
 			return s.withdraw(err)
 		}
 		return nil
 	}
+	defer c.unfinished.remove(s.made) // a failed commit shuts XFS down, so no list shows its rename
 	err := c.snapshots.AnnounceChained(s.folder(), s.name)
 	if err != nil && !c.down.Load() {
 		_ = c.removeSnapshot(protocol.Meta{Key: s.m.Key, Image: s.set}, s.name, "") // if only the commit has failed

@@ -93,6 +93,19 @@ func (set *unfinishedSet) whyStalled(name string) string {
 	return s.stalled.Error()
 }
 
+// mark sets Unfinished and Stalled in the listed images of a snapshot. A list sees the rename that finishes a snapshot
+// before that is durable, and a power cut could still undo the rename. So the snapshot is unfinished while it is in the set.
+func (set *unfinishedSet) mark(name string, images []protocol.Snapshot) {
+	if set.named(name) == nil {
+		return
+	}
+	why := set.whyStalled(name)
+	for i := range images {
+		images[i].Unfinished = true
+		images[i].Stalled = why
+	}
+}
+
 // close stops the clones and closes their files. Unless the snapshot is finished or gone, nothing may
 // change its images any more in this term.
 func (s *unfinishedSnapshot) close() {

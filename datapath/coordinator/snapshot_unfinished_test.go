@@ -96,6 +96,35 @@ func TestSuccessorFinishesSnapshot(t *testing.T) {
 	}
 }
 
+// A restore relies on a finished snapshot as the only copy of what it has replaced.
+func TestSnapshotIsUnfinishedUntilDurable(t *testing.T) {
+	t.Parallel()
+	t.Run("reflink", func(t *testing.T) { wantUnfinishedAtLastRename(t, earlyVolume(t)) })
+	t.Run("copy-before-write", func(t *testing.T) { wantUnfinishedAtLastRename(t, newChainVolume(t).volume) })
+}
+
+func wantUnfinishedAtLastRename(t *testing.T, v *volume) {
+	v.halfWritten(t, "a")
+	var listed []string
+	var awaited []protocol.Snapshot
+	var err error
+	v.OnStep(func(step string) {
+		if step == "renamed" {
+			listed = v.unfinished(t)
+			awaited, err = v.UnfinishedSnapshots(ctx)
+		}
+	})
+	v.takeSnapshot(t, "s", "a")
+	must(t, v.AwaitSnapshots(ctx))
+	v.OnStep(nil)
+	if !slices.Equal(listed, []string{"a@s"}) || len(awaited) != 1 || err != nil {
+		t.Errorf("unfinished before the rename is durable: %q and %+v, %v", listed, awaited, err)
+	}
+	if got := v.unfinished(t); got != nil {
+		t.Errorf("unfinished afterwards: %q", got)
+	}
+}
+
 func TestUnfinishedSnapshotIsUsable(t *testing.T) {
 	t.Parallel()
 	for name, use := range map[string]func(t *testing.T, v *volume) (path string){

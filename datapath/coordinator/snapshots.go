@@ -54,9 +54,7 @@ func (c *Coordinator) listSnapshots(
 		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: deleted concurrently
 			return nil, fmt.Errorf("list snapshot %s: %w", name, err)
 		}
-		for i, why := 0, c.unfinished.whyStalled(name); i < len(some) && some[i].Unfinished; i++ {
-			some[i].Stalled = why
-		}
+		c.unfinished.mark(name, some)
 		all = append(all, c.examinePoints(some)...)
 	}
 	if exclusive != nil {

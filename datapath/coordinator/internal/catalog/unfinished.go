@@ -159,11 +159,14 @@ func (ss *SnapshotStore) Publish(name string, hasStubs bool) error {
 		to = path.Join(chainedFolder, name)
 	}
 	from, err := ss.folderOf(name)
-	if err == nil && from != to {
-		defer ss.listed.forget(name)
-		err = ss.fs.WithReserve(func() error { return ss.fs.RenameNew(from, to) })
+	if err != nil {
+		return err
 	}
-	return err
+	if from == to { // an earlier try may have failed to commit its rename
+		return ss.fs.SyncParent(to)
+	}
+	defer ss.listed.forget(name)
+	return ss.fs.WithReserve(func() error { return ss.fs.RenameNew(from, to) })
 }
 
 // UnfinishedNames lists the unfinished snapshots.
