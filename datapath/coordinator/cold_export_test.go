@@ -57,7 +57,15 @@ func GoroutineIsIn(outer, inner string) bool {
 
 // IsShutDown reports whether Shutdown has taken effect.
 func (c *Coordinator) IsShutDown() bool {
-	return c.down.Load() && filesystem.CheckLog(c.fs.Root()) != nil
+	if !c.down.Load() {
+		return false
+	}
+	var ended bool
+	root, err := c.fs.Root().SyscallConn()
+	if err == nil { // Control keeps a concurrent unmount from closing the descriptor
+		err = root.Control(func(uintptr) { ended = filesystem.CheckLog(c.fs.Root()) != nil })
+	}
+	return ended || err != nil
 }
 
 // LockNames locks the namespace until unlock is called.
