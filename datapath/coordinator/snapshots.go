@@ -57,6 +57,11 @@ func (c *Coordinator) listSnapshots(
 		c.unfinished.mark(name, some)
 		all = append(all, c.examinePoints(some)...)
 	}
+	if len(all) > 0 { // the commit of a listed name may have failed between List and mark
+		if err := filesystem.CheckLog(c.fs.Root()); err != nil {
+			return nil, fmt.Errorf("list snapshots: %w", err)
+		}
+	}
 	if exclusive != nil {
 		if err := c.fillExclusive(ctx, all, exclusive); err != nil {
 			return nil, fmt.Errorf("list snapshots: %w", err)
