@@ -129,7 +129,7 @@ func (lu *LogicalUnit) SetPortGroups(list []PortGroup) error {
 		return fmt.Errorf("set port groups of %s: %w", lu.storeName(), err)
 	}
 	old := lu.alua.groups.Swap(groups)
-	if old == nil && len(list) == 0 || old != nil && slices.EqualFunc(old.list, groups.list, PortGroup.equal) {
+	if old != nil && slices.EqualFunc(old.list, groups.list, PortGroup.equal) {
 		return nil
 	}
 	lu.raiseAttention(attnALUAChanged, nil)
