@@ -13,9 +13,10 @@ import (
 )
 
 const (
-	clientLimit  = 2 * time.Minute // for one command to multipathd
-	pollInterval = 250 * time.Millisecond
-	maxOutput    = 1000 // bytes of a program's output that an error quotes
+	clientLimit     = 2 * time.Minute // for one command to multipathd
+	pollInterval    = 250 * time.Millisecond
+	maxPollInterval = 2 * time.Second
+	maxOutput       = 1000 // bytes of a program's output that an error quotes
 )
 
 // The kinds of failure that callers distinguish.
@@ -71,11 +72,12 @@ func (in *Initiator) clientCommand(ctx context.Context, argv []string) (*exec.Cm
 	return cmd, nil
 }
 
-// poll calls try until it succeeds, fails with ErrRefused, or limit has passed.
+// poll calls try until it succeeds, fails with ErrRefused, or limit has passed. It slows down, so that many
+// waiting calls do not take the processor from the daemons that they wait for.
 func poll(ctx context.Context, limit time.Duration, try func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	for {
+	for pause := pollInterval; ; pause = min(pause*9/8, maxPollInterval) {
 		err := try()
 		if err == nil || errors.Is(err, ErrRefused) {
 			return err
@@ -83,7 +85,7 @@ func poll(ctx context.Context, limit time.Duration, try func() error) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", ErrNotReady, err)
-		case <-time.After(pollInterval):
+		case <-time.After(pause):
 		}
 	}
 }

@@ -104,7 +104,12 @@ func (in *Initiator) Connect(ctx context.Context, l *LUN) (Device, error) {
 	}
 	err := poll(ctx, settleLimit, l.checkAllPaths)
 	if errors.Is(err, ErrNotReady) && l.Multipath {
-		in.addPaths(ctx, l)
+		if l.hasMappedDisk() {
+			in.addPaths(ctx, l)
+		} else if err := in.awaitLateMap(ctx, l); err != nil {
+			return "", err
+		}
+		err = l.checkAllPaths()
 	}
 	if err = errors.Join(err, failures); err != nil {
 		in.Log.Warn("a path is not usable", "target", l.Target, "error", err)
@@ -127,19 +132,6 @@ func (l *LUN) checkAllPaths() error {
 		return fmt.Errorf("%s has no size", d)
 	}
 	return err
-}
-
-// addPaths offers multipathd the disks that it has missed or rejected.
-func (in *Initiator) addPaths(ctx context.Context, l *LUN) {
-	disks, _ := l.disks()
-	for _, d := range disks {
-		if slices.Contains(l.multipathMap().members(), d) {
-			continue
-		}
-		if err := in.runClient(ctx, []string{"multipathd", "add", "path", string(d)}); err != nil {
-			in.Log.Warn("a path is not usable", "target", l.Target, "error", err)
-		}
-	}
 }
 
 // Resize makes the LUN's device d follow its growth to at least size bytes. It needs all paths,

@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
@@ -24,7 +26,7 @@ func TestNodeUnderKubelet(t *testing.T) {
 		{"agent", m.testAgent}, {"second-pod", m.testSecondPod}, {"found-paths", m.testFindsPaths},
 		{"shut-out", m.testShutOut}, {"queued", m.testKeepsQueuedWrites}, {"upgrade", m.testUpgrade},
 		{"no-tools", m.testWithoutTools}, {"absent-lunar", m.testAbsentLunar}, {"repair", m.testRepair},
-		{"drain", m.testDrain},
+		{"drain", m.testDrain}, {"late-udev", m.testLateUdev},
 	} {
 		passed := t.Run(part.name, func(t *testing.T) {
 			m.t = t
@@ -87,6 +89,31 @@ func (m *testMachine) testDrain() {
 	for _, v := range append(leaving, coming...) {
 		m.discard(v)
 	}
+}
+
+// testLateUdev stages a volume while udev has yet to report the removal of earlier disks with the same names.
+func (m *testMachine) testLateUdev() {
+	const backlog = 2 * time.Minute // longer than the driver waits for an idle udev
+	v := m.prepare(m.volume("late", "", mib))
+	m.sh("udevadm settle; udevadm control --stop-exec-queue")
+	defer m.sh("udevadm control --start-exec-queue")
+	naa := v.published["naa"]
+	v.published["naa"] = strings.Repeat("6", 32)
+	m.refused(m.stage(v), codes.FailedPrecondition, "is naa."+naa) // logs in and out
+	v.published["naa"] = naa
+
+	var staging errgroup.Group
+	staging.Go(func() error { return m.stage(v) })
+	time.Sleep(backlog)
+	if maps := m.sh("dmsetup ls"); strings.Contains(maps, naa) {
+		m.t.Errorf("a map was made ahead of udev's events: %s", maps)
+	}
+	m.sh("udevadm control --start-exec-queue")
+	m.must(staging.Wait())
+	m.must(m.publish(v, v.name, false))
+	m.sh("while ((SECONDS < 10)); do dd if=/dev/zero of=late bs=4k count=8 oflag=direct status=none; sleep 0.1; done")
+	m.awaitPaths(2)
+	m.discard(v)
 }
 
 // testRepair follows the manual: what e2fsck -p gives up on is repaired as a block volume.
