@@ -149,7 +149,7 @@ func snapshotLister(image string) func(*api.Client, context.Context, string) ([]
 			path := strings.TrimPrefix(image, pool+"/")
 			out = append(out, api.Snapshot{
 				Volume: pool, Path: path, Name: s.Name, Size: s.Size, Taken: s.Taken,
-				Unfinished: s.Unfinished, Stalled: s.Stalled, Damaged: s.Damaged,
+				Unfinished: s.Unfinished, Stalled: s.Stalled, Damaged: s.Damaged, Unreadable: s.Unreadable,
 			})
 		}
 		return out, err

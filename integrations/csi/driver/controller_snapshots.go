@@ -19,7 +19,7 @@ import (
 func describeSnapshot(s *api.Snapshot) *csi.Snapshot {
 	return &csi.Snapshot{
 		SnapshotId: s.FullName(), SourceVolumeId: s.Volume + "/" + s.Path,
-		SizeBytes: s.Size, CreationTime: timestamppb.New(s.Taken), ReadyToUse: !s.Unfinished && s.Damaged == "",
+		SizeBytes: s.Size, CreationTime: timestamppb.New(s.Taken), ReadyToUse: !s.Unfinished && !s.Unreadable && s.Damaged == "",
 	}
 }
 
@@ -52,6 +52,8 @@ func (c *Controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRe
 			return err
 		case s.Damaged != "":
 			return status.Errorf(codes.Internal, "snapshot %s is damaged, and can only be deleted: %s", id, s.Damaged)
+		case s.Unreadable:
+			return status.Errorf(codes.Unavailable, "snapshot %s cannot be read: check the pool's disk", id)
 		case s.Unfinished:
 			// Its time is not reported yet: if it were discarded, a repeated call would take a later one.
 			// After ResourceExhausted, Kubernetes would assume that there is none.
