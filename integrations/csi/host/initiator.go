@@ -106,10 +106,12 @@ func (in *Initiator) Connect(ctx context.Context, l *LUN) (Device, error) {
 	if errors.Is(err, ErrNotReady) && l.Multipath {
 		if l.hasMappedDisk() {
 			in.addPaths(ctx, l)
-		} else if err := in.awaitLateMap(ctx, l); err != nil {
-			return "", err
+		} else {
+			if err := in.awaitLateMap(ctx, l); err != nil {
+				return "", err
+			}
+			err = poll(ctx, settleLimit, l.checkAllPaths)
 		}
-		err = l.checkAllPaths()
 	}
 	if err = errors.Join(err, failures); err != nil {
 		in.Log.Warn("a path is not usable", "target", l.Target, "error", err)

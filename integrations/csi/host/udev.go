@@ -63,7 +63,7 @@ func (in *Initiator) awaitLateMap(ctx context.Context, l *LUN) error {
 		if time.Since(idleAt) < settleLimit { // multipathd collects a burst of events for up to 30 s, and is not busy meanwhile
 			return errors.New("multipathd has only just received its events")
 		}
-		in.addPaths(ctx, l)
+		in.forcePaths(ctx, l)
 		return nil
 	})
 	if err != nil {
@@ -72,18 +72,21 @@ func (in *Initiator) awaitLateMap(ctx context.Context, l *LUN) error {
 	return nil
 }
 
-// addPaths offers multipathd the disks that it has missed or rejected, unless there is a backlog.
+// addPaths is forcePaths, unless there is a backlog. A later RestorePaths adds the paths then.
 func (in *Initiator) addPaths(ctx context.Context, l *LUN) {
+	if in.checkBacklog(ctx) == nil {
+		in.forcePaths(ctx, l)
+	}
+}
+
+// forcePaths offers multipathd the disks that it has missed or rejected.
+func (in *Initiator) forcePaths(ctx context.Context, l *LUN) {
 	disks, _ := l.disks()
 	for _, d := range disks {
 		if slices.Contains(l.multipathMap().members(), d) {
 			continue
 		}
-		err := in.checkBacklog(ctx)
-		if err == nil {
-			err = in.runClient(ctx, []string{"multipathd", "add", "path", string(d)})
-		}
-		if err != nil {
+		if err := in.runClient(ctx, []string{"multipathd", "add", "path", string(d)}); err != nil {
 			in.Log.Warn("a path is not usable", "target", l.Target, "error", err)
 		}
 	}
