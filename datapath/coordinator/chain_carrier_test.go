@@ -82,3 +82,45 @@ func TestChainSaveTakesNoBufferBeforeTheAllocationLock(t *testing.T) { // not pa
 	writer.Wait()
 	v.wantSnapshot(t, "s", pattern(mib, 1))
 }
+
+// tryCarrier gives a transfer to a Carrier, waits for its end, and reports whether it was done.
+func (o *attachedImage) tryCarrier(t *protocol.Transfer) bool {
+	back := make(chan struct{})
+	k := o.v.Carrier(o.call, func([]*protocol.Transfer) { close(back) })
+	if len(k.Start([]*protocol.Transfer{t})) == 0 {
+		<-back
+	}
+	return t.Done
+}
+
+// A single first write with FUA takes another path than a write without FUA.
+func TestChainDropsAFirstWriteThatIsAbortedDuringItsSave(t *testing.T) {
+	t.Parallel()
+	v := &chainVolume{}
+	o := v.options(1)
+	o.SharedKernel = true // a grant would have the range to itself for a moment
+	v.volume = mountWith(t, format(t, filesystem.XFS, 400*mib, loopdev.Options{}), o)
+	var aborted atomic.Bool
+	v.OnStep(func(step string) {
+		if step == "saved" {
+			aborted.Store(true)
+		}
+	})
+	want := pattern(mib, 1)
+	a := v.filledImage(t, want)
+	v.takeSnapshot(t, "s", "a")
+	for i, c := range []struct{ fua, abort bool }{{true, true}, {true, false}, {false, true}, {false, false}} {
+		aborted.Store(false)
+		w := &protocol.Transfer{Write: true, Buf: aligned(pattern(4096, 2)), Off: int64(i) * savedUnit, FUA: c.fua}
+		if c.abort {
+			w.Limit.Aborted = &aborted
+		} else {
+			copy(want[w.Off:], w.Buf)
+		}
+		if done := a.tryCarrier(w); done == c.abort || !aborted.Load() {
+			t.Errorf("%+v: done: %t, saved: %t", c, done, aborted.Load())
+		}
+	}
+	wantBytes(t, "the image", a.read(t, 0, mib), want)
+	v.wantSnapshot(t, "s", pattern(mib, 1))
+}

@@ -130,12 +130,16 @@ func (im *image) saveAndGrant(ranges ...layout.Range) error {
 	if err := im.save(ranges...); err != nil {
 		return err
 	}
+	im.grantAllSaved(ranges...)
+	return nil
+}
+
+func (im *image) grantAllSaved(ranges ...layout.Range) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	for _, r := range ranges {
 		im.grantSaved(r)
 	}
-	return nil
 }
 
 func unsaved(err error) error {
@@ -253,7 +257,7 @@ type saveQueue struct {
 	idle    bool // a saver has been started, and has not taken a batch yet
 }
 
-// enqueueSave saves the range of f, and then calls its saveDone.
+// enqueueSave saves the range of f, and then continues its write.
 func (im *image) enqueueSave(f *activeTransfer) {
 	q := &im.saves
 	q.mu.Lock()
@@ -279,8 +283,20 @@ func (q *saveQueue) take() (batch []*activeTransfer) {
 	return batch
 }
 
+// hasNoOtherWork reports whether the calling saver is the only one, and no transfer waits.
+func (q *saveQueue) hasNoOtherWork() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.savers == 1 && len(q.waiting) == 0
+}
+
 func (im *image) saveBatches() {
 	for batch := im.saves.take(); len(batch) > 0; batch = im.saves.take() {
+		if f := batch[0]; len(batch) == 1 && f.t.FUA && !f.batch && im.saves.hasNoOtherWork() {
+			f.write.err = im.saveAndOverwrite(f)
+			f.batchDone(f.write.err)
+			continue
+		}
 		var ranges []layout.Range
 		for _, f := range batch {
 			if !f.t.Limit.Passed() { // else it is returned before it is written
@@ -298,17 +314,51 @@ func (im *image) saveBatches() {
 	}
 }
 
+// saveAndOverwrite executes a first write with FUA on the caller's thread, which saves two thread switches: a lane would
+// have to be woken, and would leave the flush to a thread of the kernel. The grant is made while the disk writes.
+func (im *image) saveAndOverwrite(f *activeTransfer) error {
+	if f.t.Limit.Passed() {
+		return errWriteWaited
+	}
+	if err := im.save(f.rangeOp.Range); err != nil {
+		return err
+	}
+	var granting sync.WaitGroup
+	defer granting.Wait() // the range is held until then
+	granting.Go(func() { im.grantAllSaved(f.rangeOp.Range) })
+	uring.Delegate()
+	if im.c.down.Load() || f.t.Limit.Passed() {
+		return errWriteWaited
+	}
+	return im.overwrite(f.t.Buf, f.t.Off, f.t.FUA)
+}
+
 // Copy implements chain.Host. It reads and writes as many ranges at once as a buffer holds.
 func (h chainHost) Copy(from, to *os.File, ranges []layout.Range) (err error) {
 	h.c.fs.Allocate(func() { err = h.copyRanges(from, to, ranges) }) // before the buffer, as in a fill
 	return err
 }
 
+// copyBuffer returns a buffer for a copy of the ranges. For one unit it prefers the engine's pool, whose huge pages make
+// the buffer a single segment for the disk. The fill buffer bounds such loans.
+func (h chainHost) copyBuffer(ranges []layout.Range) (buf []byte, release func()) {
+	fill := h.c.fillBuffers.get()
+	if engine := h.c.opts.Engine; engine != nil && len(ranges) == 1 && ranges[0].Len <= h.c.saveUnit() {
+		if buf := engine.Pool().Get(int(ranges[0].Len)); buf != nil {
+			return buf, func() {
+				engine.Pool().Put(buf)
+				h.c.fillBuffers.put(fill)
+			}
+		}
+	}
+	return fill[:], func() { h.c.fillBuffers.put(fill) }
+}
+
 func (h chainHost) copyRanges(from, to *os.File, ranges []layout.Range) error {
-	buf := h.c.fillBuffers.get()
-	defer h.c.fillBuffers.put(buf)
+	buf, release := h.copyBuffer(ranges)
+	defer release()
 	var pieces []*mappingWrite
-	free := buf[:]
+	free := buf
 	for _, r := range ranges {
 		for r.Len > 0 {
 			if len(free) == 0 || len(pieces) == aioDepth {
@@ -316,7 +366,7 @@ func (h chainHost) copyRanges(from, to *os.File, ranges []layout.Range) error {
 					return err
 				}
 				pieces = nil
-				free = buf[:]
+				free = buf
 			}
 			n := min(r.Len, int64(len(free)))
 			pieces = append(pieces, &mappingWrite{p: free[:n], off: r.Off})

@@ -69,7 +69,8 @@ func (m *taggedImage) change(first int, tags []uint64, durable bool, call func(p
 	return err
 }
 
-// write writes to the disk's sectors if they are granted, and otherwise through the coordinator.
+// write writes to the disk's sectors if they are granted, and otherwise through the coordinator, where some sizes try a
+// Carrier first.
 func (m *taggedImage) write(first, n int, fua bool) error {
 	tags := make([]uint64, n)
 	for i := range tags {
@@ -84,6 +85,9 @@ func (m *taggedImage) write(first, n int, fua bool) error {
 			return err
 		}
 		m.o.mu.Unlock()
+		if n%16 >= 8 && m.o.tryCarrier(&protocol.Transfer{Write: true, Buf: p, Off: r.Off, FUA: fua}) {
+			return nil
+		}
 		return m.o.v.Write(ctx, m.o.call, p, r.Off, fua)
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"sync"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -43,6 +44,9 @@ type fiemapPage struct {
 	extents [pageLen]fiemapExtent
 }
 
+// fiemapPages keeps the pages off the stack, which would have to grow in the new goroutine of each first write.
+var fiemapPages = sync.Pool{New: func() any { return new(fiemapPage) }}
+
 // Extents writes back the file's dirty pages and returns the extents of r, without holes. The first
 // and the last may reach beyond r.
 func Extents(f *os.File, r layout.Range) ([]layout.Extent, error) {
@@ -58,7 +62,8 @@ func Extents(f *os.File, r layout.Range) ([]layout.Extent, error) {
 // that trusted the flag would copy, clone or grant the remaining data as zeroes. A call that starts at the unreadable
 // extent does report the error. TestDiskErrors in package coordinator fails each read in turn.
 func FirstExtents(f *os.File, r layout.Range, limit int) (out []layout.Extent, front layout.Range, err error) {
-	page := new(fiemapPage)
+	page := fiemapPages.Get().(*fiemapPage)
+	defer fiemapPages.Put(page)
 	for at := r.Off; at < r.End(); {
 		if len(out) >= limit {
 			return out, layout.Range{Off: r.Off, Len: at - r.Off}, nil
