@@ -95,12 +95,12 @@ func (m *testMachine) testDrain() {
 func (m *testMachine) testLateUdev() {
 	const backlog = 2 * time.Minute // longer than the driver waits for an idle udev
 	v := m.prepare(m.volume("late", "", mib))
-	m.sh("udevadm settle; udevadm control --stop-exec-queue")
-	defer m.sh("udevadm control --start-exec-queue")
 	naa := v.published["naa"]
-	v.published["naa"] = strings.Repeat("6", 32)
-	m.refused(m.stage(v), codes.FailedPrecondition, "is naa."+naa) // logs in and out
-	v.published["naa"] = naa
+	m.must(m.stage(v))
+	m.sh("udevadm settle; multipath -w 3%[1]s; multipath -f 3%[1]s; udevadm settle", naa) // removing a map needs udev
+	m.sh("udevadm control --stop-exec-queue")
+	defer m.sh("udevadm control --start-exec-queue")
+	m.must(m.unstage(v))
 
 	var staging errgroup.Group
 	staging.Go(func() error { return m.stage(v) })
