@@ -56,6 +56,11 @@ type Fabric struct {
 	closed    bool
 }
 
+// SparePs is what a program with a Fabric should add to GOMAXPROCS. Despite its priority, the heartbeat thread needs a P
+// after each sleep. When other processes occupy the processors, ordinary threads hold their Ps while they wait to run.
+// Spare Ps help a program with few runnable goroutines; only heartbeats in the kernel are independent of the runtime.
+const SparePs = 2
+
 // Start begins to watch interfaces, send heartbeats and maintain routes in the network namespace of
 // the calling thread. The context bounds only the start.
 func Start(ctx context.Context, o Options) (*Fabric, error) {

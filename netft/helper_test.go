@@ -59,6 +59,7 @@ func helperMain(mode string) int {
 
 // observe runs node 2 of the lab.
 func observe(bpf bool) error {
+	runtime.GOMAXPROCS(runtime.NumCPU() + SparePs) // what lunard has beside its rings
 	runtime.LockOSThread()
 	space, err := os.Open(os.Getenv(helperSpace))
 	if err != nil {

@@ -31,6 +31,7 @@ import (
 	"lunar/appliance/service/stats"
 	"lunar/datapath/uring"
 	"lunar/iscsi"
+	"lunar/netft"
 )
 
 // Time limits of the phases of a stop. A second signal ends the waits for clients and other nodes
@@ -149,7 +150,7 @@ func (d *Daemon) openEngine(context.Context) (err error) {
 	o.Priority = currentSchedulingRoom(o.Rings).lanePriority(e.Priority)
 	d.log.Debug("I/O threads", "rings", o.Rings, "priority_steps", o.Priority)
 	// a busy ring holds a P
-	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), runtime.NumCPU()+o.Rings))
+	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), runtime.NumCPU()+o.Rings+netft.SparePs))
 	d.tracing = stats.NewTracing(d.config.Trace, o.Rings, d.post)
 	o.Clock = d.tracing.RingClock
 	d.engine, err = uring.Open(o) //nolint:contextcheck // an engine outlives the call that opens it
