@@ -45,7 +45,7 @@ type fiemapPage struct {
 }
 
 // fiemapPages keeps the pages off the stack, which would have to grow in the new goroutine of each first write.
-var fiemapPages = sync.Pool{New: func() any { return new(fiemapPage) }}
+var fiemapPages sync.Pool
 
 // Extents writes back the file's dirty pages and returns the extents of r, without holes. The first
 // and the last may reach beyond r.
@@ -62,7 +62,10 @@ func Extents(f *os.File, r layout.Range) ([]layout.Extent, error) {
 // that trusted the flag would copy, clone or grant the remaining data as zeroes. A call that starts at the unreadable
 // extent does report the error. TestDiskErrors in package coordinator fails each read in turn.
 func FirstExtents(f *os.File, r layout.Range, limit int) (out []layout.Extent, front layout.Range, err error) {
-	page := fiemapPages.Get().(*fiemapPage)
+	page, ok := fiemapPages.Get().(*fiemapPage)
+	if !ok {
+		page = new(fiemapPage)
+	}
 	defer fiemapPages.Put(page)
 	for at := r.Off; at < r.End(); {
 		if len(out) >= limit {
