@@ -179,6 +179,10 @@ func (t twinImages) inTurns(rounds int, fn func(agingImage) (float64, error)) (a
 	return median(values[0]), median(values[1]), nil
 }
 
+// barRoundsFactor multiplies the rounds of reads that have a bar. The medians of five rounds differ by more than a tenth
+// between images with equal layouts, which is more than the bars allow.
+const barRoundsFactor = 5
+
 // compareReads adds the reads with bars, each followed by a row that explains it: fio shows what
 // the files allow, and the batching client what libiscsi hides.
 func (r *agingRun) compareReads(ctx context.Context, label string, t twinImages, bars agedBars) error {
@@ -195,7 +199,11 @@ func (r *agingRun) compareReads(ctx context.Context, label string, t twinImages,
 		{"random reads ÷ fresh", r.client, random, bars.random},
 		{"the same, batched", r.batch, random, noBar},
 	} {
-		aged, fresh, err := t.inTurns(r.rounds, func(im agingImage) (float64, error) {
+		rounds := r.rounds
+		if row.bar != noBar {
+			rounds *= barRoundsFactor
+		}
+		aged, fresh, err := t.inTurns(rounds, func(im agingImage) (float64, error) {
 			if row.client == "" {
 				s, err := (&fioImage{path: im.file(), size: im.size}).run(ctx, row.load, r.seconds)
 				return s.IOPS, err
