@@ -17,8 +17,13 @@ import (
 // MaxLayoutMemory is the limit in bytes.
 const MaxLayoutMemory = 32 << 20
 
-// trimPause is the least time between two trims, in case nothing can be forgotten.
-const trimPause = 100 * time.Millisecond
+// Pauses between two trims. A write describes a forgotten region again, and other nodes are granted the region after
+// settleTime. If each trim forgot the region sooner, all their overwrites there would stay redirected.
+const (
+	trimPause       = 4 * settleTime
+	urgentTrimPause = 100 * time.Millisecond // applies instead beyond urgentExcess
+	urgentExcess    = 1 << 20                // bytes above the limit
+)
 
 // layoutBudget accounts for the layouts of all coordinators of the process.
 type layoutBudget struct {
@@ -87,9 +92,20 @@ func (b *layoutBudget) close(a *layoutAccount) {
 func (b *layoutBudget) trim() {
 	for {
 		progress := b.forgetSome()
-		time.Sleep(trimPause)
+		left := b.layouts.Load()
+		b.pause()
 		b.trimming.Store(false)
+		progress = progress || b.layouts.Load() != left // a change during the pause has started no trim
 		if !progress || b.layouts.Load() <= b.limit.Load() || !b.trimming.CompareAndSwap(false, true) {
+			return
+		}
+	}
+}
+
+func (b *layoutBudget) pause() {
+	for range trimPause / urgentTrimPause {
+		time.Sleep(urgentTrimPause)
+		if b.layouts.Load() > b.limit.Load()+urgentExcess {
 			return
 		}
 	}
