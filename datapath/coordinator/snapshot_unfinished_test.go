@@ -398,3 +398,21 @@ func TestDefragmentLeavesWhatUnfinishedSnapshotsLack(t *testing.T) {
 		t.Errorf("%+v, %v", m, err)
 	}
 }
+
+func TestListFailsAfterTheLogHasEnded(t *testing.T) {
+	t.Parallel()
+	v := earlyVolume(t)
+	v.halfWritten(t, "a")
+	v.takeSnapshot(t, "replica-0123456789abcdef-1", "a") // the lists of such names are cached
+	var listErr error
+	v.OnStep(func(step string) {
+		if step == "renamed" {
+			if _, err := v.UnfinishedSnapshots(ctx); errors.Join(err, v.Shutdown()) == nil {
+				_, listErr = v.UnfinishedSnapshots(ctx)
+			}
+		}
+	})
+	if err := v.AwaitSnapshots(ctx); err == nil || !errors.Is(listErr, unix.EIO) {
+		t.Errorf("after a shutdown, the commit returns %v and a list %v", err, listErr)
+	}
+}
