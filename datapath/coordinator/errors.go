@@ -18,6 +18,8 @@ var (
 	ErrRecall     = filesystem.NewSentinel("a layout could not be recalled", unix.EBUSY)
 	ErrClosed     = filesystem.NewSentinel("the volume is closed", unix.ESHUTDOWN)
 	ErrDamaged    = chain.ErrDamaged // of a copy-before-write snapshot; it also matches ErrNotFound
+
+	ErrTooManyRanges = filesystem.NewSentinel("the image has too many separate ranges of data or changes", unix.E2BIG)
 )
 
 // Errors of the file system that calls of a Coordinator return too.
@@ -74,5 +76,5 @@ func explainOf(what, operation string, err error) error {
 // Sentinels returns the errors that keep their identity when sent between nodes.
 func Sentinels() []error {
 	return []error{ErrNoSpace, ErrExists, ErrNotFound, ErrInUse, ErrPath, ErrSize, ErrHoldsData, ErrStaleEpoch, ErrRecall,
-		ErrClosed, ErrUnsupported, ErrShrunk, ErrNoVolume, ErrForeign, ErrSuspended, ErrDamaged}
+		ErrClosed, ErrUnsupported, ErrShrunk, ErrNoVolume, ErrForeign, ErrSuspended, ErrDamaged, ErrTooManyRanges}
 }

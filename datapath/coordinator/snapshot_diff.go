@@ -113,7 +113,7 @@ func (c *Coordinator) compareVersions(ctx context.Context, order comparison) (_ 
 		return SnapshotMap{}, err
 	}
 	defer release()
-	m, err := mapCursors(ctx, file, base, order)
+	m, err := mapCursors(ctx, file, base, order, c.maxRanges)
 	if err == nil && base != nil && order.allowForResize {
 		m.AllowForResize(file.size, base.size)
 	}
@@ -139,7 +139,7 @@ func (c *Coordinator) takeSlot(ctx context.Context, slots chan struct{}) (releas
 }
 
 // mapCursors walks both versions to their ends. base may be nil. All beyond the shorter version counts as changed.
-func mapCursors(ctx context.Context, file, base *versionCursor, order comparison) (m SnapshotMap, _ error) {
+func mapCursors(ctx context.Context, file, base *versionCursor, order comparison, maxRanges int) (m SnapshotMap, _ error) {
 	end, shorterEnd := file.end(), file.end()
 	if base != nil {
 		end = max(end, base.end())
@@ -174,6 +174,9 @@ func mapCursors(ctx context.Context, file, base *versionCursor, order comparison
 		if !order.changesOnly {
 			isData := off < file.end() && !after.State.Zero()
 			m.Data = filter.add(m.Data, after.Range(), isData, changed || next == shorterEnd) // a resize changes that end
+		}
+		if err := m.checkSize(maxRanges); err != nil {
+			return SnapshotMap{}, err
 		}
 		off = next
 	}

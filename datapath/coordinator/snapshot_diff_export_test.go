@@ -40,7 +40,7 @@ func MapOfSieve(n int64) (SnapshotMap, error) {
 		file.window = append(file.window, layout.Extent{FileOff: off, Len: 4096, State: layout.Shared},
 			layout.Extent{FileOff: off + 4096, Len: 4096, State: layout.Hole})
 	}
-	return mapCursors(context.Background(), file, nil, comparison{})
+	return mapCursors(context.Background(), file, nil, comparison{}, rangesLimit())
 }
 
 // MeasureInWindows is MeasureSnapshots with another window.
@@ -63,3 +63,6 @@ func (c *Coordinator) QueuedComparisons() int {
 	defer c.steps.queueMu.Unlock()
 	return len(c.steps.queued)
 }
+
+// LimitRanges replaces the limit for the result of a comparison.
+func (c *Coordinator) LimitRanges(n int) { c.maxRanges = n }

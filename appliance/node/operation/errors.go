@@ -50,6 +50,7 @@ var errorCodes = []struct {
 	{coordinator.ErrPath, api.Invalid, ""},
 	{coordinator.ErrSize, api.Invalid, ""},
 	{coordinator.ErrHoldsData, api.Refused, "`--force` does it all the same: that data is lost"},
+	{coordinator.ErrTooManyRanges, api.Refused, ""},
 	{coordinator.ErrRecall, api.Busy, "try again"},
 	{coordinator.ErrClosed, api.Unavailable, ""},
 	{coordinator.ErrUnsupported, api.Invalid, ""},

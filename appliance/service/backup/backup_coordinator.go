@@ -107,7 +107,11 @@ func readSnapshotMap(node string, resp *http.Response) (out coordinator.Snapshot
 	if resp.StatusCode != http.StatusOK {
 		return out, peers.ReadResponse(node, resp, nil)
 	}
-	err = json.NewDecoder(io.LimitReader(resp.Body, maxSnapshotMap)).Decode(&out)
+	body := &io.LimitedReader{R: resp.Body, N: maxSnapshotMap}
+	if err = json.NewDecoder(body).Decode(&out); err != nil && body.N == 0 {
+		return out, api.Errorf(api.Refused, "%v for a backup on this node", coordinator.ErrTooManyRanges).
+			WithHint("run the backup on the volume's coordinator, node %s", node)
+	}
 	return out, err
 }
 

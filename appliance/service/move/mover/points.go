@@ -221,6 +221,9 @@ func (a *moveAttempt) difference(ctx context.Context, p, base sourcePoint) (poin
 		return pointDifference{ranges: []layout.Range{{Len: p.size}}, bytes: p.size, solid: true}, nil
 	}
 	m, err := a.coordinator.Compare(ctx, p.FileRef, base.FileRef)
+	if errors.Is(err, coordinator.ErrTooManyRanges) {
+		return pointDifference{}, fatal("%v", err)
+	}
 	d := pointDifference{base: base}
 	for _, c := range m.Changes {
 		if n := len(d.ranges); n > 0 && d.ranges[n-1].End() == c.Off {
