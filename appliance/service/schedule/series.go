@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/retention"
 	"lunar/appliance/service/images"
@@ -35,6 +36,10 @@ type seriesSnapshot struct {
 	damaged []string // those of paths whose copy cannot be read
 
 	unexamined []string // those of damaged that may be readable again later, and so do not expire
+
+	// unconfirmed means unfinished, and not taken by this attempt. The coordinator may still withdraw such a snapshot,
+	// so its copies count as damaged.
+	unconfirmed bool
 }
 
 func snapshotName(s *records.Schedule, started time.Time, number int) string {
@@ -64,8 +69,8 @@ func OwnsSnapshot(s *records.Schedule, name string) bool { return parseSnapshotN
 // into one snapshot has several with the same time.
 type snapshotSeries []*seriesSnapshot
 
-// seriesOf picks the snapshots of s from those of its volume.
-func seriesOf(s *records.Schedule, all []protocol.Snapshot) snapshotSeries {
+// seriesOf picks the snapshots of s from those of its volume. taken names the snapshots of the calling attempt.
+func seriesOf(s *records.Schedule, all []protocol.Snapshot, taken ...string) snapshotSeries {
 	own := map[string]*seriesSnapshot{}
 	for _, image := range all {
 		one := own[image.Name]
@@ -77,10 +82,12 @@ func seriesOf(s *records.Schedule, all []protocol.Snapshot) snapshotSeries {
 		}
 		own[image.Name] = one
 		one.paths = append(one.paths, image.Path)
+		unconfirmed := image.Unfinished && !slices.Contains(taken, image.Name)
+		one.unconfirmed = one.unconfirmed || unconfirmed
 		if image.Unexamined {
 			one.unexamined = append(one.unexamined, image.Path)
 		}
-		if image.Damaged != "" || image.Unexamined {
+		if image.Damaged != "" || image.Unexamined || unconfirmed {
 			one.damaged = append(one.damaged, image.Path)
 		}
 	}
@@ -108,6 +115,16 @@ func (series snapshotSeries) missing(s *records.Schedule, paths []string) (take 
 		take = append(take, &seriesSnapshot{name: name, number: number, started: started, paths: part})
 	}
 	return take
+}
+
+// checkConfirmed fails with api.Busy while the current run of s has an unconfirmed snapshot.
+func (series snapshotSeries) checkConfirmed(s *records.Schedule) error {
+	for _, one := range series {
+		if one.unconfirmed && one.started.Equal(s.Current.Started) {
+			return api.Errorf(api.Busy, "snapshot %s of an earlier attempt is not finished yet", one.name)
+		}
+	}
+	return nil
 }
 
 // expiredCopy names one image of a snapshot, or with an empty path all of it.

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/retention"
 	"lunar/datapath/protocol"
@@ -44,6 +45,31 @@ func TestRunOfSeveralSnapshots(t *testing.T) {
 	got, lastCopies := seriesOf(s, volume).expired(retention.Policy{Last: 2}, time.UTC)
 	if !slices.Equal(got, append(want, expiredCopy{names[1], ""})) || lastCopies != 1 {
 		t.Errorf("expired: %v; last copies: %d", got, lastCopies)
+	}
+}
+
+func TestUnconfirmedSnapshotReplacesNoCopy(t *testing.T) {
+	s := &records.Schedule{ID: "1", Name: "hourly"}
+	older, newer := snapshotName(s, time.Unix(1, 0), 1), snapshotName(s, time.Unix(2, 0), 2)
+	for _, c := range []struct {
+		run        int64
+		unfinished bool
+		taken      string
+		postponed  bool
+		expired    []expiredCopy
+	}{
+		{run: 2, unfinished: true, postponed: true},
+		{run: 3, unfinished: true},
+		{run: 2, unfinished: true, taken: newer, expired: []expiredCopy{{older, ""}}},
+		{run: 2, expired: []expiredCopy{{older, ""}}},
+	} {
+		s.Current.Started = time.Unix(c.run, 0)
+		all := []protocol.Snapshot{{Name: older, Path: "a"}, {Name: newer, Path: "a", Unfinished: c.unfinished}}
+		series := seriesOf(s, all, c.taken)
+		expired, _ := series.expired(retention.Policy{Last: 1}, time.UTC)
+		if err := series.checkConfirmed(s); (api.CodeOf(err) == api.Busy) != c.postponed || !slices.Equal(expired, c.expired) {
+			t.Errorf("%+v: %v expire; %v", c, expired, err)
+		}
 	}
 }
 

@@ -35,6 +35,9 @@ type taskAttempt struct {
 	final    bool     // no retry mends its failure
 	listed   []string // paths of the schedule's images
 
+	taken       []string // names of the snapshots of this attempt
+	unconfirmed error    // postpones the run, which relies on an unconfirmed snapshot
+
 	leftOut    []string // paths of the images whose hooks failed
 	hookCauses []string
 	unreadable []string // paths of the images whose inodes are damaged
@@ -171,7 +174,7 @@ func without(paths, others []string) []string {
 func (a *taskAttempt) snapshotAndPrune(ctx context.Context) error {
 	err := a.withImages(ctx, a.snapshot)
 	if err == nil || api.CodeOf(err) == api.Full { // a shorter retention must free a full volume
-		return cmp.Or(err, a.prune(ctx))
+		return cmp.Or(err, a.prune(ctx), a.unconfirmed)
 	}
 	return err
 }
@@ -181,7 +184,7 @@ func (a *taskAttempt) snapshotAndPrune(ctx context.Context) error {
 func (a *taskAttempt) series(ctx context.Context) (series snapshotSeries, err error) {
 	err = a.deps.Volumes.With(a.volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		all, err := att.IO.SnapshotEntries(ctx)
-		series = seriesOf(a.s, all)
+		series = seriesOf(a.s, all, a.taken...)
 		return err
 	})
 	if err != nil {
@@ -202,6 +205,7 @@ func (a *taskAttempt) snapshot(ctx context.Context, paths []string) error {
 	if err != nil {
 		return err
 	}
+	a.unconfirmed = series.checkConfirmed(a.s)
 	missing := series.missing(a.s, paths)
 	if len(missing) == 0 {
 		a.done = append(a.done, "took "+series[len(series)-1].name)
@@ -222,6 +226,7 @@ func (a *taskAttempt) take(ctx context.Context, name string, paths []string) err
 		return api.Errorf(api.Busy, "an interrupted attempt has only now taken %s", name)
 	}
 	if err == nil {
+		a.taken = append(a.taken, name)
 		a.done, a.warnings = append(a.done, "took "+name), append(a.warnings, set.Warnings...)
 	}
 	return err
