@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,6 +87,8 @@ func openUntil(ctx context.Context, c config.Config, log *slog.Logger, stop <-ch
 	}
 	d := &Daemon{config: c, log: log, notify: systemdNotifier{log}, shutdown: operation.NewShutdown(), stopper: newSelfStopper()}
 	d.peerHandler = peers.NewHandler(c.Node.Name, log)
+	// A busy ring holds a P. The heartbeats need their Ps already while the database starts.
+	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), runtime.NumCPU()+d.ringCount()+netft.SparePs))
 	start := &databaseWait{d: d, stop: stop, done: make(chan struct{})}
 	defer func() {
 		start.finish(ctx, err)
@@ -138,19 +141,19 @@ func explainFailedOpen(err error, addressChange func() string) error {
 	return err
 }
 
+// ringCount returns the configured number of rings, or half of the CPUs: the kernel needs the other half.
+func (d *Daemon) ringCount() int {
+	return cmp.Or(d.config.Engine.Rings, min((runtime.NumCPU()+1)/2, uring.MaxRings))
+}
+
 func (d *Daemon) openEngine(context.Context) (err error) {
 	e := d.config.Engine
 	o := uring.Options{
-		Rings: e.Rings, InFlight: e.InFlight, Queue: e.Queue, PoolBytes: int64(e.PoolMiB()) << 20,
+		Rings: d.ringCount(), InFlight: e.InFlight, Queue: e.Queue, PoolBytes: int64(e.PoolMiB()) << 20,
 		Deadline: time.Duration(e.Deadline), Sockets: min(d.config.ISCSI.MaxConnections+64, uring.MaxSockets), Log: d.log,
-	}
-	if o.Rings == 0 {
-		o.Rings = min((runtime.NumCPU()+1)/2, uring.MaxRings) // the kernel needs the other half
 	}
 	o.Priority = currentSchedulingRoom(o.Rings).lanePriority(e.Priority)
 	d.log.Debug("I/O threads", "rings", o.Rings, "priority_steps", o.Priority)
-	// a busy ring holds a P
-	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), runtime.NumCPU()+o.Rings+netft.SparePs))
 	d.tracing = stats.NewTracing(d.config.Trace, o.Rings, d.post)
 	o.Clock = d.tracing.RingClock
 	d.engine, err = uring.Open(o) //nolint:contextcheck // an engine outlives the call that opens it
