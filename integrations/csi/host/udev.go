@@ -16,6 +16,9 @@ import (
 const (
 	udevQueue    = "/run/udev/queue" // exists while udev has events to process
 	backlogLimit = 10 * time.Minute
+	// forcedLimit is the wait for a map after its paths were forced. With twice settleLimit, it is below kubelet's
+	// timeout of 2 minutes, so the pod's events name a stopped or misconfigured multipathd.
+	forcedLimit = 10 * time.Second
 )
 
 // checkBacklog fails while udev or multipathd has events to process.
@@ -69,7 +72,15 @@ func (in *Initiator) awaitLateMap(ctx context.Context, l *LUN) error {
 	if err != nil {
 		return fmt.Errorf("no map %s after %v; check the node's load: %w", l.wwid(), backlogLimit, err)
 	}
+	if err := poll(ctx, forcedLimit, l.checkDevice); err != nil && !l.hasMappedDisk() && in.checkBacklog(ctx) == nil {
+		return l.checkDevice()
+	}
 	return nil
+}
+
+func (l *LUN) checkDevice() error {
+	_, err := l.Device()
+	return err
 }
 
 // addPaths is forcePaths, unless there is a backlog. A later RestorePaths adds the paths then.

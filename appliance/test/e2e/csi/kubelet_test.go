@@ -10,6 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
+
+	"lunar/internal/bars"
 )
 
 // TestNodeUnderKubelet has what kubelet, its pods and outages do, and csi-sanity does not. Each part
@@ -26,7 +28,7 @@ func TestNodeUnderKubelet(t *testing.T) {
 		{"agent", m.testAgent}, {"second-pod", m.testSecondPod}, {"found-paths", m.testFindsPaths},
 		{"shut-out", m.testShutOut}, {"queued", m.testKeepsQueuedWrites}, {"upgrade", m.testUpgrade},
 		{"no-tools", m.testWithoutTools}, {"absent-lunar", m.testAbsentLunar}, {"repair", m.testRepair},
-		{"drain", m.testDrain}, {"late-udev", m.testLateUdev},
+		{"drain", m.testDrain}, {"late-udev", m.testLateUdev}, {"no-multipathd", m.testWithoutMultipathd},
 	} {
 		passed := t.Run(part.name, func(t *testing.T) {
 			m.t = t
@@ -113,6 +115,22 @@ func (m *testMachine) testLateUdev() {
 	m.must(m.publish(v, v.name, false))
 	m.sh("while ((SECONDS < 10)); do dd if=/dev/zero of=late bs=4k count=8 oflag=direct status=none; sleep 0.1; done")
 	m.awaitPaths(2)
+	m.discard(v)
+}
+
+// testWithoutMultipathd expects the cause before kubelet gives the call up.
+func (m *testMachine) testWithoutMultipathd() {
+	const kubeletTimeout = 2 * time.Minute
+	v := m.prepare(m.volume("unmapped", "", mib))
+	m.sh("multipathd shutdown; while pgrep -x -r D,R,S multipathd; do sleep 0.2; done")
+	began := time.Now()
+	if err := m.stage(v); err == nil || !strings.Contains(err.Error(), "multipathd must run") {
+		m.t.Errorf("staging without multipathd: %v", err)
+	}
+	bars.Promise(m.t, "the refusal", time.Since(began), kubeletTimeout)
+	m.sh(`setsid -f setpriv --bounding-set=-sys_nice multipathd -d >/dev/null 2>&1
+		until multipathd show daemon | grep -E 'idle|running'; do sleep 0.2; done`)
+	m.must(m.stage(v))
 	m.discard(v)
 }
 
