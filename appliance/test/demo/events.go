@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -48,34 +47,14 @@ func (s *clusterDemo) events() []demoEvent {
 	}
 }
 
-// maxAttempts bounds the repetitions of an event that misses its bar. A real defect misses it every
-// time; a delay caused by other work on the machine does not.
-const maxAttempts = 3
-
-// runEvent repeats an event until it meets its bar, and prints each attempt.
+// runEvent triggers the event, prints its line, and records the bars that it has exceeded.
 func (s *clusterDemo) runEvent(ctx context.Context, a demoEvent) error {
-	var missed []error
-	for try := range maxAttempts {
-		if try > 0 {
-			fmt.Printf("  %-26s %v: once more\n", "", errors.Join(missed...))
-		}
-		var err error
-		if missed, err = s.attempt(ctx, a); err != nil || len(missed) == 0 {
-			return err
-		}
-	}
-	s.failed = append(s.failed, missed...)
-	return nil
-}
-
-// attempt triggers the event once and prints its line. missed lists the bars that it exceeded.
-func (s *clusterDemo) attempt(ctx context.Context, a demoEvent) (missed []error, err error) {
 	s.ioLoad.FailBack()
 	time.Sleep(time.Second)
 	from := time.Now()
 	about, followed, err := a.do(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	time.Sleep(time.Second)
 	others := func(path string) bool { return about == nil || path != about.Name }
@@ -86,22 +65,22 @@ func (s *clusterDemo) attempt(ctx context.Context, a demoEvent) (missed []error,
 		ms(longest(load.Redirected)), ms(longest(load.Metadata)), ms(late))
 	for _, kind := range []load.OperationKind{load.Direct, load.Redirected} {
 		if took, limit := longest(kind), a.bar+schedulingHops*late; took > limit {
-			missed = append(missed, fmt.Errorf("%s: a %s operation took %v, more than %v", a.name, kind, took, limit))
+			s.failed = append(s.failed, fmt.Errorf("%s: a %s operation took %v, more than %v", a.name, kind, took, limit))
 		}
 	}
 	if about == nil {
-		return missed, nil
+		return nil
 	}
 	back := time.Now()
 	if err := a.undo(ctx, about); err != nil {
-		return missed, err
+		return err
 	}
 	if s.faulted != nil {
 		s.faultCounts[s.faulted].Add(1)
 		s.faulted = nil
 	}
 	fmt.Printf("  %-26s %s after %s\n", "", about.Name+" is whole again", ms(time.Since(back)))
-	return missed, s.awaitPending(about.Name)
+	return s.awaitPending(about.Name)
 }
 
 // settleLimit bounds the wait for commands that were sent to a failed node.
