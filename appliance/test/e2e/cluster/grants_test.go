@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
+	"lunar/internal/bars"
 )
 
 // grantEvent is something that happens while two nodes overwrite blocks that they are granted.
@@ -59,8 +60,11 @@ func TestOverwritesOutliveTheCoordinatorOnOwnKernels(t *testing.T) {
 	b.ejectAndCheck()
 }
 
+// plannedMoveBar is for the median stall by a planned move.
+const plannedMoveBar = 500 * time.Millisecond
+
 // TestPausesWithGrants is TestPauses for nodes with kernels of their own, and a power switch as their
-// fence agent. LUNAR_LEASE replaces the default lease. It has no aims, since such nodes are slow.
+// fence agent. LUNAR_LEASE replaces the default lease. Only the move has a bar, since such nodes are slow.
 func TestPausesWithGrants(t *testing.T) {
 	runs, _ := strconv.Atoi(os.Getenv("LUNAR_PAUSES"))
 	if runs <= 0 {
@@ -84,6 +88,10 @@ func TestPausesWithGrants(t *testing.T) {
 				b.awaitHealth()
 			}
 			b.ejectAndCheck()
+			if e.name == volumeMoved.name {
+				stall := max(labtest.Median(overwrite), labtest.Median(unmap))
+				bars.AtMost(t, "the median stall", time.Duration(stall)*time.Millisecond, plannedMoveBar)
+			}
 			count := "–"
 			if e.coordinator && e.name != volumeMoved.name {
 				count = fmt.Sprint(labtest.Median(unattended), " / ", slices.Min(unattended))
