@@ -221,6 +221,47 @@ func TestCopyBeforeWrite(t *testing.T) {
 	c.expectContent(lab.ClusterImage)
 }
 
+// TestCopyBeforeWriteEjectOfAFullVolume ejects a volume that has no room for the conversion, and again with room.
+func TestCopyBeforeWriteEjectOfAFullVolume(t *testing.T) {
+	c := newChainedImage(t, lab.ClusterConfig{})
+	c.take("a")
+	c.take("b")
+	c.ctl(unmap + " --force")
+	c.ctl("volume eject %s --force", lab.ClusterVolume)
+	c.byHand(func(root string) error {
+		const fill = `at=0; for step in 16777216 262144 4096; do
+			while fallocate -o $at -l $step "$0"; do at=$((at + step)); done; done`
+		_, err := lab.Run(c.ctx, "sh", "-c", fill, filepath.Join(root, "filler"))
+		return err
+	})
+	c.add()
+	c.refuses("the volume is full", "volume eject "+lab.ClusterVolume)
+	c.ctl("image delete %s/filler --force", lab.ClusterVolume)
+	c.expectContent(lab.ClusterImage)
+	c.ctl("volume eject %s", lab.ClusterVolume)
+	c.must(c.CheckFileSystem(c.ctx))
+	c.add()
+	c.expectChained(0, 0)
+	c.expectContent(lab.ClusterImage)
+}
+
+// TestCopyBeforeWriteWithoutItsCluster adds a volume that was not ejected to a node with an empty database.
+func TestCopyBeforeWriteWithoutItsCluster(t *testing.T) {
+	c := newChainedImage(t, lab.ClusterConfig{})
+	c.take("a")
+	c.take("b")
+	for _, n := range slices.Backward(c.Nodes) { // the first node is the only voter
+		c.must(n.Stop())
+	}
+	c.must(os.Rename(c.lab.Path(c.node.Name+"-state"), c.lab.Path("lost-state")))
+	c.must(c.node.Start(c.ctx))
+	add := fmt.Sprintf("volume add %s --name %s --allow-unfenced", c.node.Path.Path, lab.ClusterVolume)
+	c.refuses("another cluster", add)
+	c.ctl("%s --force", add)
+	c.expectChained(2, 0)
+	c.expectContent(lab.ClusterImage)
+}
+
 // TestCopyBeforeWriteDamage repairs a volume, and then uses the snapshots that the repair has damaged.
 func TestCopyBeforeWriteDamage(t *testing.T) {
 	c := newChainedImage(t, lab.ClusterConfig{OtherSize: volumeSize})
@@ -293,43 +334,6 @@ func TestCopyBeforeWriteMove(t *testing.T) {
 	c.expectChained(0, 0)
 }
 
-// TestCopyBeforeWriteReplica sends points between two volumes with that format, also after a conversion of both.
-func TestCopyBeforeWriteReplica(t *testing.T) {
-	near, far := newChainedImage(t, lab.ClusterConfig{}, "wirefilter"), newChainedImage(t, lab.ClusterConfig{})
-	_, err := near.lab.Link(near.ctx, near.Network, far.Network, lab.LongLine)
-	near.must(err)
-	rules := api.SiteRules{Allow: []string{lab.ClusterVolume}}
-	near.must(lab.Pair(near.ctx, near.Cluster, "near", far.Cluster, "far", rules))
-	near.ctl("replica create vm %s --site far --to %s/standby --every 24h", lab.ClusterVolume, lab.ClusterVolume)
-	eventually.NoError(t, "the first copy", func() error {
-		r, err := near.node.API.Replica(near.ctx, "vm")
-		if err == nil && r.Newest == "" {
-			err = fmt.Errorf("the replica is %+v", r)
-		}
-		return err
-	})
-	sendPoint := func() {
-		t.Helper()
-		near.change()
-		point, err := near.node.API.RunReplica(near.ctx, "vm")
-		if err != nil || point.Sent > mib {
-			t.Fatalf("point %+v, %v", point, err)
-		}
-		var test api.ReplicaTest
-		far.must(json.Unmarshal([]byte(far.ctl("replica test vm --json")), &test))
-		far.must(near.twin.CompareExport(far.ctx, far.node.Lunard, test.Images[0]))
-		far.ctl("replica test vm --end --force")
-	}
-	sendPoint()
-	sendPoint()
-	for _, site := range []*chainedImage{near, far} {
-		if result, err := site.node.API.ConvertSnapshots(site.ctx, lab.ClusterVolume); err != nil || result.Converted == 0 {
-			t.Fatalf("convert: %+v, %v", result, err)
-		}
-	}
-	sendPoint()
-}
-
 // TestCopyBeforeWriteAndAnOlderNode lets a node of release 0.7 join, and takes a member back to that release.
 func TestCopyBeforeWriteAndAnOlderNode(t *testing.T) {
 	c := newChainedImage(t, lab.ClusterConfig{Nodes: 3})
@@ -370,6 +374,18 @@ func TestCopyBeforeWriteAndAnOlderNode(t *testing.T) {
 	}
 	_, err = c.node.API.SetSnapshotFormat(c.ctx, lab.ClusterVolume, api.SetSnapshotFormat{Format: api.FormatCopyBeforeWrite})
 	apitest.WantRefusal(t, err, api.Refused, old.Name, api.FeatureCopyBeforeWrite)
+	c.change()
+	c.expectChained(1, 0)
+
+	coordinator.Kill()
+	eventually.NoError(t, "the newer node takes over", func() error {
+		v, err := c.node.API.Volume(c.ctx, lab.ClusterVolume)
+		if err == nil && v.Coordinator != c.node.Name {
+			err = fmt.Errorf("the coordinator is %q", v.Coordinator)
+		}
+		return err
+	})
+	c.must(coordinator.Restart(c.ctx))
 	c.change()
 	c.expectChained(1, 0)
 
