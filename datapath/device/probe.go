@@ -52,6 +52,15 @@ func (d *Device) Probe() ([]Content, error) {
 	return identifyContent(head, tail), nil
 }
 
+// ProbeFirstBlock is Probe for the first 4 KiB, which hold the superblocks of XFS and ext4.
+func (d *Device) ProbeFirstBlock() ([]Content, error) {
+	head := aligned(4096)
+	if err := readFull(d, head, 0); err != nil {
+		return nil, fmt.Errorf("probe %s: %w", d.Path, err)
+	}
+	return identifyContent(head, nil), nil
+}
+
 func readFull(r io.ReaderAt, p []byte, off int64) error {
 	if _, err := r.ReadAt(p, off); err != nil && !errors.Is(err, io.EOF) {
 		return err

@@ -35,7 +35,8 @@ func (d *Device) InUse() error {
 // sysFolders returns the sysfs folders of the device and its partitions.
 func (d *Device) sysFolders() []string {
 	all := []string{resolve(d.sys)}
-	found, _ := filepath.Glob(filepath.Join(all[0], "*", "partition"))
+	// The kernel names a partition after its disk. A takeover waits for this search.
+	found, _ := filepath.Glob(filepath.Join(all[0], filepath.Base(all[0])+"*", "partition"))
 	for _, p := range found {
 		all = append(all, filepath.Dir(p))
 	}

@@ -68,7 +68,7 @@ func checkSuperblock(dev *device.Device, fs Type) error {
 
 // detectType returns the type of the file system on the device.
 func detectType(dev *device.Device) (Type, error) {
-	found, err := dev.Probe()
+	found, err := dev.ProbeFirstBlock() // I/O waits for the mount, so only a refusal reads megabytes
 	if err != nil {
 		return "", err
 	}
@@ -78,9 +78,12 @@ func detectType(dev *device.Device) (Type, error) {
 			types = append(types, Type(c.Type))
 		}
 	}
-	switch {
-	case len(types) == 1:
+	if len(types) == 1 {
 		return types[0], nil
+	}
+	switch found, err = dev.Probe(); {
+	case err != nil:
+		return "", err
 	case len(found) == 0:
 		return "", fmt.Errorf("device %s reads as empty: %w", dev.Path, ErrNoVolume)
 	default:
