@@ -97,7 +97,7 @@ var endToEndParts = []Part{
 			"service/validate daemon internal"},
 	{Name: "e2e-backup", Tier: Selected, Seconds: 80, Jobs: 4, Tests: "e2e/backup " + slowDaemon,
 		About: "service/backup service/schedule service/setup"},
-	{Name: "e2e-images", Tier: Selected, Seconds: 150, Jobs: 4, Tests: "e2e/repair e2e/snapshot e2e/transfer e2e/namespace",
+	{Name: "e2e-images", Tier: Selected, Seconds: 190, Jobs: 4, Tests: "e2e/repair e2e/snapshot e2e/transfer e2e/namespace",
 		Debian: "link", Needs: "releases",
 		About: "service/repair service/snapshot service/snapshotspace service/transfer service/clusterfs service/images " +
 			"datapath/coordinator datapath/filesystem"},
