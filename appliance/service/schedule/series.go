@@ -38,7 +38,7 @@ type seriesSnapshot struct {
 	unexamined []string // those of damaged that may be readable again later, and so do not expire
 
 	// unconfirmed means unfinished, and not taken by this attempt. The coordinator may still withdraw such a snapshot,
-	// so its copies count as damaged.
+	// so the newest confirmed copy of each image stays too.
 	unconfirmed bool
 }
 
@@ -82,12 +82,11 @@ func seriesOf(s *records.Schedule, all []protocol.Snapshot, taken ...string) sna
 		}
 		own[image.Name] = one
 		one.paths = append(one.paths, image.Path)
-		unconfirmed := image.Unfinished && !slices.Contains(taken, image.Name)
-		one.unconfirmed = one.unconfirmed || unconfirmed
+		one.unconfirmed = one.unconfirmed || image.Unfinished && !slices.Contains(taken, image.Name)
 		if image.Unexamined {
 			one.unexamined = append(one.unexamined, image.Path)
 		}
-		if image.Damaged != "" || image.Unexamined || unconfirmed {
+		if image.Damaged != "" || image.Unexamined {
 			one.damaged = append(one.damaged, image.Path)
 		}
 	}
@@ -127,6 +126,20 @@ func (series snapshotSeries) checkConfirmed(s *records.Schedule) error {
 	return nil
 }
 
+// newestConfirmed returns for each path the newest confirmed snapshot that has a good copy.
+func (series snapshotSeries) newestConfirmed() map[string]*seriesSnapshot {
+	newest := map[string]*seriesSnapshot{}
+	for _, one := range series {
+		if one.unconfirmed {
+			continue
+		}
+		for _, p := range without(one.paths, one.damaged) {
+			newest[p] = one
+		}
+	}
+	return newest
+}
+
 // expiredCopy names one image of a snapshot, or with an empty path all of it.
 type expiredCopy struct{ snapshot, path string }
 
@@ -162,6 +175,7 @@ func (series snapshotSeries) expired(
 	policy retention.Policy, zone *time.Location, spared ...string,
 ) (out []expiredCopy, lastCopies int) {
 	newest := map[string]*seriesSnapshot{}
+	newestConfirmed := series.newestConfirmed()
 	damagedIn := map[string][]int{}
 	for i, one := range series {
 		for _, p := range without(one.paths, one.damaged) {
@@ -184,7 +198,8 @@ func (series snapshotSeries) expired(
 			continue
 		}
 		due := slices.DeleteFunc(slices.Clone(one.paths), func(p string) bool {
-			return isSpared(p) || slices.Contains(one.unexamined, p) || len(keepInstead[p]) > 0 && keepInstead[p][i]
+			isFallback := newestConfirmed[p] == one && newest[p] != one
+			return isFallback || isSpared(p) || slices.Contains(one.unexamined, p) || len(keepInstead[p]) > 0 && keepInstead[p][i]
 		})
 		replaced := slices.DeleteFunc(slices.Clone(due), func(p string) bool { return newest[p] == one })
 		lastCopies += len(due) - len(replaced)

@@ -73,6 +73,18 @@ func TestUnconfirmedSnapshotReplacesNoCopy(t *testing.T) {
 	}
 }
 
+func TestUnconfirmedSnapshotKeepsTheLastCopy(t *testing.T) {
+	s := &records.Schedule{ID: "1", Name: "hourly"}
+	older, newer := snapshotName(s, time.Unix(1, 0), 1), snapshotName(s, time.Unix(2, 0), 2)
+	all := []protocol.Snapshot{
+		{Name: older, Path: "deleted", Unfinished: true}, {Name: older, Path: "b", Unfinished: true}, {Name: newer, Path: "b"},
+	}
+	expired, lastCopies := seriesOf(s, all, newer).expired(retention.Policy{Last: 1}, time.UTC)
+	if !slices.Equal(expired, []expiredCopy{{older, "b"}}) || lastCopies != 1 {
+		t.Errorf("expired: %v; last copies: %d", expired, lastCopies)
+	}
+}
+
 func TestDamagedCopiesDoNotCount(t *testing.T) {
 	// Each word is a run, the oldest first. Its letters are its images, and capitals are damaged.
 	for _, c := range []struct{ runs, left string }{
