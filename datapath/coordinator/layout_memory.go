@@ -15,7 +15,7 @@ import (
 // Beyond it, the largest layout forgets its densest parts (layout_forget.go).
 
 // MaxLayoutMemory is the limit in bytes.
-const MaxLayoutMemory = 32 << 20
+const MaxLayoutMemory = 24 << 20
 
 // Pauses between two trims. A write describes a forgotten region again, and other nodes are granted the region after
 // settleTime. If each trim forgot the region sooner, all their overwrites there would stay redirected.
