@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -24,7 +25,8 @@ const slotSize = 4096
 // hole.
 type slotVersions struct {
 	begun, acked atomic.Uint64
-	unmaps       sync.Map // versions that are an unmap
+	unmaps       sync.Map      // versions that are an unmap
+	lastWrite    atomic.Uint64 // the last begun version that is neither an unmap nor a swap
 }
 
 // writerGroup writes, reads, unmaps and swaps slots of one image through all nodes. A read must
@@ -130,6 +132,7 @@ func content(k int, version uint64) []byte {
 
 func (w *writerGroup) write(n *node, im *volume.Image, k int) error {
 	v := w.slots[k].begun.Add(1)
+	w.slots[k].lastWrite.Store(v)
 	err := n.write(im, content(k, v), int64(k)*slotSize)
 	w.slots[k].acked.Store(v)
 	return err
@@ -198,19 +201,54 @@ func (w *writerGroup) readAll(n *node, im *volume.Image) error {
 	return nil
 }
 
-// check verifies that p is a version of slot k between low and high.
+// check verifies that p is a version of slot k between low and high. As on any disk, a read that overlaps a plain write
+// in time may get each sector from another of those versions.
 func (w *writerGroup) check(n *node, k int, p []byte, low, high uint64) error {
+	var versions [][]byte
 	for v := low; v <= high; v++ {
 		want := content(k, v)
 		if _, unmapped := w.slots[k].unmaps.Load(v); unmapped {
 			want = content(k, 0)
 		}
-		if bytes.Equal(p, want) {
-			return nil
+		versions = append(versions, want)
+	}
+	unit := slotSize
+	if w.slots[k].lastWrite.Load() > low {
+		unit = 512
+	}
+	for at := 0; at < slotSize; at += unit {
+		if !slices.ContainsFunc(versions, func(want []byte) bool { return bytes.Equal(p[at:at+unit], want[at:at+unit]) }) {
+			return fmt.Errorf("ReadAfterWrite: slot %d on %s may have the versions %d to %d, and its sectors begin with %x",
+				k, n.name, low, high, sectorHeads(p))
 		}
 	}
-	return fmt.Errorf("ReadAfterWrite: slot %d on %s has version %d (%x), may have %d to %d", k, n.name,
-		binary.LittleEndian.Uint64(p[8:]), p[:16], low, high)
+	return nil
+}
+
+func sectorHeads(p []byte) (heads [][]byte) {
+	for sector := range slices.Chunk(p, 512) {
+		heads = append(heads, sector[:16])
+	}
+	return heads
+}
+
+func TestOnlyAConcurrentWriteMayTearARead(t *testing.T) {
+	for name, c := range map[string]struct {
+		tail, low, lastWrite uint64
+		valid                bool
+	}{
+		"during a write": {tail: 1, low: 1, lastWrite: 2, valid: true},
+		"after a write":  {tail: 1, low: 2, lastWrite: 2},
+		"during a swap":  {tail: 1, low: 1, lastWrite: 1},
+		"a stale sector": {tail: 0, low: 1, lastWrite: 2},
+	} {
+		w := &writerGroup{slots: make([]slotVersions, 1)}
+		w.slots[0].lastWrite.Store(c.lastWrite)
+		torn := slices.Concat(content(0, 2)[:slotSize-512], content(0, c.tail)[slotSize-512:])
+		if err := w.check(&node{}, 0, torn, c.low, 2); (err == nil) != c.valid {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
 }
 
 // reset returns the longest operation so far and clears it.
