@@ -1,0 +1,3 @@
+// Package scale runs clusters with thousands of images, and with many nodes and volumes. The nodes are network
+// namespaces. `make suite NAME=scale` runs it.
+package scale
