@@ -27,6 +27,7 @@ const certificateInterval = 10 * time.Second
 func (d *Daemon) buildMonitors(p *nodeParts) {
 	node := d.config.Node.Name
 	p.sampler = health.NewSampler(node)
+	p.bounds = health.NewBoundMonitor(node, d.bounds())
 	p.sanPaths = sanpaths.NewMonitor(sanpaths.Deps{
 		Node: node, Log: d.log, StateDir: d.config.StateDir, Events: p.events, Peers: p.peers, Volumes: p.volumes,
 	})
@@ -67,6 +68,7 @@ func (d *Daemon) problemSources() health.Sources {
 	return health.Sources{
 		Node: []health.NodeSource{
 			p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems, d.fenceAgentProblems, d.extentMapProblems,
+			p.bounds.Problems,
 		},
 		Cluster: []health.ClusterSource{
 			p.hosts.Problems, p.expiry.ClusterProblems, d.olderNodeProblems, p.snapshots.Problems,
@@ -146,6 +148,7 @@ func imageName(volume, path string) string {
 func (d *Daemon) startMonitors(ctx context.Context, checker *health.Checker) {
 	p := d.parts
 	d.tasks.Go(func() { p.sanPaths.Run(ctx) })
+	d.tasks.Go(func() { p.bounds.Run(ctx) })
 	d.tasks.Go(func() { p.expiry.Run(ctx) })
 	d.tasks.Go(func() { d.hostHistory.Run(ctx, p.sessions.Local) })
 	d.tasks.Go(func() { p.sampler.Run(ctx, checker.ProblemSource().Problems) })

@@ -106,6 +106,7 @@ type nodeParts struct {
 	hosts    *hostpaths.Service
 	expiry   *expiry.Monitor
 	sampler  *health.Sampler
+	bounds   *health.BoundMonitor
 }
 
 // newParts builds the parts from the bottom up. Database, engine, iSCSI server and sockets are

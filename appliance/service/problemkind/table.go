@@ -55,6 +55,8 @@ var (
 		"{name}", "add the missing nodes to fence.devices in lunard.toml on {name}, and restart lunard")
 	NodeLeaving = define("node-leaving", "node/{name}/leaving", notice, api.PageCluster,
 		"{name}", "")
+	LimitReached = define("limit-reached", "node/{name}/limit/{id}", warning, api.PageCluster,
+		"{name}", "") // each bound brings its own advice
 	NetworkDown = define("network-down", "network/{name}", warning, api.PageCluster,
 		"{name}", "check its cables and its switch; `lunarctl trace heartbeat` shows who is not heard")
 	NetworkMTU = define("network-mtu", "network/{name}", warning, api.PageCluster,
