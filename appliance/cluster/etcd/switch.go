@@ -21,6 +21,7 @@ type ClientSwitch struct {
 	mu       sync.Mutex // guards what follows
 	client   *clientv3.Client
 	database uint64        // incremented when a different database follows
+	changes  uint64        // number of calls of Set
 	changed  chan struct{} // closed at the next change
 	closed   bool
 }
@@ -37,6 +38,7 @@ func (x *ClientSwitch) Set(client *clientv3.Client, another bool) {
 		return
 	}
 	x.client = client
+	x.changes++
 	if another {
 		x.database++
 	}
@@ -79,6 +81,13 @@ func (x *ClientSwitch) nextChange() <-chan struct{} {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.changed
+}
+
+// Generation returns a number that changes with the client.
+func (x *ClientSwitch) Generation() uint64 {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.changes
 }
 
 // IsCurrent reports whether calls go to client.

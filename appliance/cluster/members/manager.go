@@ -91,7 +91,7 @@ type Manager struct {
 // newManager connects the parts without starting anything.
 func newManager(ctx context.Context, o Options) *Manager {
 	clients, keyring := etcd.NewClientSwitch(), &Keyring{}
-	kv := &store.KV{Node: o.Node, Etcd: etcd.NewSwitchedClient(ctx, clients)}
+	kv := &store.KV{Node: o.Node, Etcd: etcd.NewSwitchedClient(ctx, clients), Generation: clients.Generation}
 	eng := &Engine{node: o.Node, options: o, log: o.Log, kv: kv, keyring: keyring, clients: clients}
 	kv.SpaceCheck = eng.refuseGrowth
 	return &Manager{

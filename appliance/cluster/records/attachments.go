@@ -78,7 +78,7 @@ func (c *Catalog) ensureFirstLUN(ctx context.Context, t *Target, disk Disk) ([]c
 	if err := c.volumeExists(ctx, disk.VolumeID); err != nil {
 		return nil, err
 	}
-	targets, revision, err := c.targets.List(ctx, c.kv)
+	targets, revision, err := c.targets.Shared(ctx, c.kv)
 	if err != nil {
 		return nil, err
 	}

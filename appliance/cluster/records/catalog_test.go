@@ -147,7 +147,7 @@ func TestOneImageIsOneDisk(t *testing.T) {
 // A LUN of an older release keeps its identity, and new LUNs of its image get the same.
 func TestIdentityStays(t *testing.T) {
 	old := LUN{VolumeID: "v", Path: "x", NAA: "3123456789abcdef", Serial: "0123456789abcdef"}
-	targets := []store.Record[Target]{{Value: Target{Name: "a", LUNs: []LUN{old}}}}
+	targets := []*store.Record[Target]{{Value: Target{Name: "a", LUNs: []LUN{old}}}}
 	if id, err := (&Disk{VolumeID: "v", Path: "x", Stored: NewDiskID()}).identity(targets); id != old.DiskID() || err != nil {
 		t.Errorf("%s, %v", id, err)
 	}

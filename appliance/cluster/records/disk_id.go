@@ -63,7 +63,7 @@ func (e *DiskIDError) Error() string {
 
 // identity chooses the identity of a new LUN. All LUNs of an image have the same one, and no LUN of
 // another image has a part of it: multipath would take two such images for paths to one disk.
-func (d *Disk) identity(targets []store.Record[Target]) (DiskID, error) {
+func (d *Disk) identity(targets []*store.Record[Target]) (DiskID, error) {
 	id := d.Wanted.Or(d.Stored).Or(NewDiskID())
 	var taken error
 	for _, t := range targets {

@@ -28,6 +28,20 @@ func (c *Catalog) Targets(ctx context.Context) ([]Target, error) {
 	return store.Values(stored), nil
 }
 
+// SharedTargets is Targets without the copies, so the caller must not modify the targets. If two calls return the same
+// pointer, that target has not changed between them.
+func (c *Catalog) SharedTargets(ctx context.Context) ([]*Target, error) {
+	stored, _, err := c.targets.Shared(ctx, c.kv)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: list targets: %w", err)
+	}
+	out := make([]*Target, len(stored))
+	for i, r := range stored {
+		out[i] = &r.Value
+	}
+	return out, nil
+}
+
 // cloneTarget returns a deep copy.
 func cloneTarget(t Target) Target {
 	t.LUNs = slices.Clone(t.LUNs)
@@ -122,15 +136,17 @@ func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (
 	volumeID := disk.VolumeID
 	lun := LUN{VolumeID: volumeID, Path: disk.Path}
 	err := store.RetryOnConflict(func() (bool, error) {
-		targets, revision, err := c.targets.List(ctx, c.kv)
+		targets, revision, err := c.targets.Shared(ctx, c.kv)
 		if err != nil {
 			return false, err
 		}
-		i := slices.IndexFunc(targets, func(r store.Record[Target]) bool { return r.Value.Name == name })
-		if i < 0 {
+		i, found := store.Search(targets, store.TargetKeys+name)
+		if !found {
 			return false, store.ErrNotFound
 		}
-		if err := checkTarget(ctx, &targets[i].Value); err != nil {
+		r := *targets[i]
+		r.Value = cloneTarget(r.Value)
+		if err := checkTarget(ctx, &r.Value); err != nil {
 			return false, err
 		}
 		if err := c.volumeExists(ctx, volumeID); err != nil {
@@ -141,15 +157,15 @@ func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (
 			return false, err
 		}
 		lun.NAA, lun.Serial = id.NAA, id.Serial
-		if lun.Number, err = targets[i].Value.insert(lun, number); err != nil {
+		if lun.Number, err = r.Value.insert(lun, number); err != nil {
 			return false, err
 		}
-		op, err := targets[i].PutOp()
+		op, err := r.PutOp()
 		if err != nil {
 			return false, err
 		}
 		guards := []clientv3.Cmp{
-			targets[i].Unchanged(), store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys + volumeID),
+			r.Unchanged(), store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys + volumeID),
 		}
 		return c.kv.Commit(ctx, guards, op)
 	})

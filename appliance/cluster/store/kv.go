@@ -22,8 +22,17 @@ type KV struct {
 	Etcd *clientv3.Client
 	// SpaceCheck refuses operations for which the disk has no room. It may be nil.
 	SpaceCheck func([]clientv3.Op) error
+	// Generation returns a number that changes whenever Etcd may lead to another database. It may be nil.
+	Generation func() uint64
 
 	latency atomic.Int64 // see noteLatency
+}
+
+func (kv *KV) generation() uint64 {
+	if kv.Generation == nil {
+		return 0
+	}
+	return kv.Generation()
 }
 
 // CheckSpace runs SpaceCheck, if it is set. Commit calls it for every transaction.
