@@ -54,7 +54,7 @@ func TestReturningNodeShutsOutDetachedHosts(t *testing.T) {
 	end, err := b.daemon.parts.changes.Acquire(ctx)
 	must(t, err)
 	defer end()
-	before, err := b.daemon.db.Targets(ctx)
+	before, err := b.daemon.db.SharedTargets(ctx)
 	must(t, err)
 	_, err = b.daemon.db.Detach(ctx, target, func(r *records.Target) error { r.RemoveHost(formerHost); return nil })
 	must(t, err)

@@ -152,7 +152,7 @@ func (s *reservationStore) retire(u *Unit, closeImage func() error) error {
 	delete(s.applied, u.naa)
 	s.mu.Unlock()
 	s.tbl.mu.Lock()
-	forgetUnit(s.tbl.units, u)
+	s.tbl.units.remove(u)
 	s.tbl.mu.Unlock()
 	locks.applying.Unlock()
 	err := closeImage()

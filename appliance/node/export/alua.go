@@ -59,7 +59,8 @@ type volumeAccess struct {
 	singlePathHold time.Duration
 }
 
-// UpdateAccessStates sets each unit's asymmetric access state by that of its volume on this node.
+// UpdateAccessStates sets each unit's asymmetric access state by that of its volume on this node. It visits only the
+// new units, the units of volumes whose state has changed, and the placeholders.
 func (tbl *Table) UpdateAccessStates() {
 	tbl.statesMu.Lock()
 	defer tbl.statesMu.Unlock()
@@ -68,41 +69,29 @@ func (tbl *Table) UpdateAccessStates() {
 	states := tbl.applyVolumeStates(isolated)
 	cache := portGroupCache{}
 	// after TurnAway, so that notified hosts find no hung I/O
-	for key, u := range tbl.unitsByKey() {
-		access, known := states[key.volumeID]
-		if !known && !tbl.siteRule(key).closes(u) {
+	for key, u := range tbl.unitsToUpdate(states, isolated, cache) {
+		v := tbl.states.volumes[key.volumeID]
+		if !v.known && !tbl.siteRule(key).closes(u) {
 			continue
 		}
-		access.advisory = access.state != scsi.Unavailable // I/O waits out a brief isolation
-		if isolated {
-			access.state = scsi.Unavailable
-		}
-		if err := tbl.setUnitState(key, u, access, cache); err != nil {
+		if err := tbl.setUnitState(key, u, v.access, cache); err != nil {
 			tbl.log.Error("the access state was not set", "image", key.path, "error", err)
 		}
 	}
-	for key, absent := range tbl.placeholderUnits() {
-		groups := tbl.placeholderGroups(key)
-		for _, lu := range absent {
-			if err := lu.SetPortGroups(groups); err != nil {
-				tbl.log.Error("the access state was not set", "image", key.path, "error", err)
-			}
+	for lu, key := range tbl.placeholderUnits() {
+		if err := lu.SetPortGroups(tbl.placeholderGroups(key, cache)); err != nil {
+			tbl.log.Error("the access state was not set", "image", key.path, "error", err)
 		}
 	}
 }
 
-// placeholderUnits returns the placeholders of the unavailable LUNs, by image.
-func (tbl *Table) placeholderUnits() map[unitKey][]*scsi.LogicalUnit {
+// placeholderUnits returns the placeholders of the unavailable LUNs, with their images.
+func (tbl *Table) placeholderUnits() map[*scsi.LogicalUnit]unitKey {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
-	out := map[unitKey][]*scsi.LogicalUnit{}
-	for _, t := range tbl.targets {
-		for _, l := range t.luns {
-			if l.placeholder != nil {
-				key := unitKey{l.record.VolumeID, l.record.Path}
-				out[key] = append(out[key], l.placeholder)
-			}
-		}
+	out := make(map[*scsi.LogicalUnit]unitKey, len(tbl.placeholders))
+	for l, lu := range tbl.placeholders {
+		out[lu] = keyOf(l.record.Place())
 	}
 	return out
 }

@@ -60,6 +60,39 @@ func TestHostsWithoutMultipathWaitForALimitedTime(t *testing.T) {
 	}
 }
 
+func TestAccessStatesVisitOnlyAffectedUnits(t *testing.T) {
+	tbl := NewTable(TableDeps{Membership: &lease.Manager{}, Volumes: &volumes.Table{}})
+	defer tbl.Close()
+	add := func(volumeID, path string) {
+		tbl.addUnit(unitKey{volumeID, path}, &Unit{lu: &scsi.LogicalUnit{}, naa: path})
+	}
+	states := map[string]volumeAccess{"a": {}, "b": {}}
+	isolated := false
+	for _, step := range []struct {
+		name   string
+		change func()
+		want   int
+	}{
+		{"first units", func() { add("a", "1"); add("a", "2"); add("b", "3") }, 3},
+		{"new unit", func() { add("a", "4") }, 1},
+		{"redirected", func() { states["a"] = volumeAccess{state: scsi.ActiveNonOptimized} }, 3},
+		{"detaching", func() { delete(states, "b") }, 1},
+		{"attached", func() { states["b"] = volumeAccess{} }, 1},
+		{"hold", func() { states["b"] = volumeAccess{singlePathHold: time.Second} }, 1},
+		{"moved", func() { tbl.units.put(unitKey{"b", "4"}, tbl.unitByNAA("4")) }, 1},
+		{"isolated", func() { isolated = true }, 4},
+		{"closed", func() { tbl.units.remove(tbl.unitByNAA("4")) }, 0},
+		{"site rules", func() { tbl.siteRules.Store(&[]SiteRule{{}}) }, 3},
+	} {
+		step.change()
+		for _, want := range []int{step.want, 0} {
+			if got := len(tbl.unitsToUpdate(states, isolated, portGroupCache{})); got != want {
+				t.Errorf("%s: %d units are visited, want %d", step.name, got, want)
+			}
+		}
+	}
+}
+
 // sizeOnlyBackend reports only its size and space.
 type sizeOnlyBackend struct{ scsi.Backend }
 
@@ -77,7 +110,7 @@ func BenchmarkPoll(b *testing.B) {
 			b.Fatal(err)
 		}
 		u := &Unit{lu: lu, image: volume.NewMovableUnit(&volume.Image{})}
-		tbl.units[unitKey{path: name}] = u
+		tbl.units.put(unitKey{path: name}, u)
 		tbl.targets[name] = &exportedTarget{name: name, scsi: scsi.NewTarget(name, scsi.TargetOptions{}), luns: map[uint16]*mappedLUN{0: {unit: u}}}
 	}
 	b.ReportAllocs()

@@ -48,12 +48,12 @@ func (svc *Service) Attachments(ctx context.Context, volume string) ([]api.Attac
 	if err != nil {
 		return nil, err
 	}
-	all, err := svc.db.Targets(ctx)
+	all, err := svc.db.SharedTargets(ctx)
 	out := []api.Attachment{}
 	for i := range all {
 		if l, ok := all[i].LUN(0); ok && l.VolumeID == v.ID && isAttached(all[i].Name) {
 			image, _ := imageName(volume, l.Path)
-			out = append(out, svc.describeAttachment(ctx, v, image, &all[i]))
+			out = append(out, svc.describeAttachment(ctx, v, image, all[i]))
 		}
 	}
 	return out, operation.APIError(err)

@@ -1,7 +1,6 @@
 package export
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -9,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/iscsi"
 )
@@ -24,13 +24,13 @@ const abortLimit = 2 * time.Second
 func (svc *Service) ShutOutDetached(ctx context.Context) error {
 	reading, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	stored, err := svc.db.Targets(reading)
+	stored, err := svc.db.SharedTargets(reading)
 	if err != nil {
 		return err
 	}
-	ceiling := map[string]*iscsi.Policy{}
-	for i := range stored {
-		ceiling[stored[i].Name] = allowList(&stored[i])
+	ceiling := make(map[string]*records.Target, len(stored))
+	for _, r := range stored {
+		ceiling[r.Name] = r
 	}
 	narrowed, err := svc.table.Gate.lower(ceiling)
 	ending, cancel := context.WithTimeout(ctx, abortLimit)
@@ -48,10 +48,10 @@ type AccessGate struct {
 	front     *iscsi.Server
 	directory *unitDirectory
 
-	mu       sync.Mutex               // guards what follows, and orders the changes of policies
-	ceiling  map[string]*iscsi.Policy // by target; nil: none
-	policies map[string]*iscsi.Policy // in force
-	narrowed map[string]bool          // the policy in force admits fewer hosts than the target's record
+	mu       sync.Mutex                 // guards what follows, and orders the changes of policies
+	ceiling  map[string]*records.Target // by target; nil: none
+	policies map[string]*iscsi.Policy   // in force
+	narrowed map[string]bool            // the policy in force admits fewer hosts than the target's record
 }
 
 func newAccessGate(front *iscsi.Server, directory *unitDirectory) *AccessGate {
@@ -97,12 +97,18 @@ func (g *AccessGate) isNarrowed(name string) bool {
 	return g.narrowed[name]
 }
 
+func (g *AccessGate) narrowedTargets() map[string]bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return maps.Clone(g.narrowed)
+}
+
 // lower sets the ceiling, and returns the targets that have lost a host by it.
-func (g *AccessGate) lower(ceiling map[string]*iscsi.Policy) (narrowed []string, err error) {
+func (g *AccessGate) lower(ceiling map[string]*records.Target) (narrowed []string, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.ceiling = ceiling
-	for name, p := range maps.Clone(g.policies) {
+	for name, p := range g.policies {
 		if g.limit(name, p) != p {
 			err = errors.Join(err, g.front.SetAccess(name, g.record(name, p)))
 			narrowed = append(narrowed, name)
@@ -114,17 +120,28 @@ func (g *AccessGate) lower(ceiling map[string]*iscsi.Policy) (narrowed []string,
 // record notes what is left of p under the ceiling, and returns it. The caller holds mu.
 func (g *AccessGate) record(name string, p *iscsi.Policy) *iscsi.Policy {
 	left := g.limit(name, p)
-	g.policies[name], g.narrowed[name] = left, left != p
+	g.policies[name] = left
+	delete(g.narrowed, name)
+	if left != p {
+		g.narrowed[name] = true
+	}
 	g.directory.setPolicy(name, left)
 	return left
 }
 
 // limit returns p itself if the ceiling takes nothing from it. The caller holds mu.
 func (g *AccessGate) limit(name string, p *iscsi.Policy) *iscsi.Policy {
-	most := cmp.Or(g.ceiling[name], &iscsi.Policy{Initiators: []string{}})
-	if g.ceiling == nil || !isAttached(name) || p.Initiators == nil || most.Initiators == nil {
+	if g.ceiling == nil || !isAttached(name) || p.Initiators == nil {
 		return p
 	}
+	r := g.ceiling[name]
+	if r == nil {
+		r = &records.Target{Restricted: true}
+	}
+	if !r.Restricted || len(p.Bound) == 0 && slices.Equal(p.Initiators, r.Allow) {
+		return p
+	}
+	most := allowList(r)
 	left := *p
 	left.Initiators = slices.DeleteFunc(slices.Clone(p.Initiators), func(i string) bool { return !most.Allows(i) })
 	left.Bound = slices.DeleteFunc(slices.Clone(p.Bound), func(b iscsi.BoundInitiator) bool {

@@ -50,10 +50,10 @@ func (svc *Service) syncTarget(ctx context.Context, name string) error {
 	if missing != nil && len(svc.front.Portals()) == 0 || svc.table.shutdown.Draining() {
 		return nil // the node is starting or stopping, and has no sessions
 	}
-	var stored []records.Target
+	var stored []*records.Target
 	switch r, err := svc.db.Target(ctx, name); {
 	case err == nil:
-		stored = append(stored, r)
+		stored = append(stored, &r)
 	case !errors.Is(err, store.ErrNotFound):
 		return err
 	}

@@ -2,7 +2,6 @@ package export
 
 import (
 	"context"
-	"slices"
 	"strings"
 
 	"lunar/appliance/api"
@@ -20,7 +19,7 @@ func (svc *Service) currentTarget(ctx context.Context, name string) (*exportedTa
 	if svc.witness {
 		return nil, errWitness
 	}
-	stored, err := svc.db.Targets(ctx)
+	stored, err := svc.db.SharedTargets(ctx)
 	if err != nil {
 		return nil, operation.APIError(err)
 	}
@@ -33,7 +32,10 @@ func (svc *Service) currentTarget(ctx context.Context, name string) (*exportedTa
 	}
 	ctx, cancel = context.WithTimeout(ctx, syncLimit)
 	defer cancel()
-	named := slices.DeleteFunc(stored, func(r records.Target) bool { return !strings.EqualFold(r.Name, name) })
+	var named []*records.Target
+	if i, found := searchTarget(stored, strings.ToLower(name)); found {
+		named = stored[i : i+1]
+	}
 	if err := svc.table.Apply(ctx, named); err != nil {
 		return nil, operation.APIError(err)
 	}

@@ -13,7 +13,13 @@ import (
 
 // Mappings lists where an image is exported.
 func (tbl *Table) Mappings(volumeID, path string) []api.Mapping {
-	return tbl.mappingsWhere(func(l *records.LUN) bool { return l.VolumeID == volumeID && l.Path == path })
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	return slices.SortedFunc(slices.Values(tbl.mappings[unitKey{volumeID, path}]), compareMappings)
+}
+
+func compareMappings(a, b api.Mapping) int {
+	return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.LUN, b.LUN))
 }
 
 // MappedOn lists where images of a volume are exported.
@@ -32,9 +38,7 @@ func (tbl *Table) mappingsWhere(match func(*records.LUN) bool) []api.Mapping {
 			}
 		}
 	}
-	slices.SortFunc(out, func(a, b api.Mapping) int {
-		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.LUN, b.LUN))
-	})
+	slices.SortFunc(out, compareMappings)
 	return out
 }
 

@@ -195,8 +195,7 @@ func (tbl *Table) followUnit(ctx context.Context, u *Unit, key unitKey) bool {
 	}
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
-	forgetUnit(tbl.units, u)
-	tbl.units[key] = u
+	tbl.units.put(key, u)
 	return true
 }
 
@@ -207,7 +206,7 @@ func hasMoved(before, now records.LUN) bool {
 
 // relocate gives a LUN the record of its image's new place. Where this node has missed the swap, the LUN stays
 // mapped and is not ready until Apply opens it. The caller holds the change lock.
-func (tbl *Table) relocate(ctx context.Context, l *mappedLUN, now records.LUN) error {
+func (tbl *Table) relocate(ctx context.Context, owner *exportedTarget, l *mappedLUN, now records.LUN) error {
 	var errs []error
 	if u := l.unit; u != nil && !tbl.followUnit(ctx, u, keyOf(now.Place())) {
 		for _, t := range tbl.sortedTargets() { // there must not be two units of one identity
@@ -220,7 +219,9 @@ func (tbl *Table) relocate(ctx context.Context, l *mappedLUN, now records.LUN) e
 	}
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
+	tbl.mappings.remove(owner, l)
 	l.record, l.relocated = now, true
+	tbl.mappings.add(owner, l)
 	return errors.Join(errs...)
 }
 

@@ -15,17 +15,60 @@ import (
 )
 
 // RemoveStale removes the targets and LUNs that are not in stored, and the LUNs that differ from
-// it. stored is sorted by name.
-func (tbl *Table) RemoveStale(ctx context.Context, stored []records.Target) error {
+// it. stored is sorted by name, and is never modified afterwards.
+func (tbl *Table) RemoveStale(ctx context.Context, stored []*records.Target) error {
 	var errs []error
-	for _, t := range tbl.sortedTargets() {
+	for _, t := range tbl.outdatedTargets(stored) {
 		errs = append(errs, tbl.removeStale(ctx, t, stored))
 	}
 	return errors.Join(errs...)
 }
 
-func (tbl *Table) removeStale(ctx context.Context, t *exportedTarget, stored []records.Target) error {
-	i, found := slices.BinarySearchFunc(stored, t.name, func(r records.Target, name string) int { return cmp.Compare(r.Name, name) })
+// outdatedTargets returns the targets that may differ from stored, including the targets that stored lacks.
+func (tbl *Table) outdatedTargets(stored []*records.Target) (out []*exportedTarget) {
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	deleted := len(tbl.targets)
+	for _, r := range stored {
+		if tbl.applied[r] {
+			deleted--
+		} else if t := tbl.targets[r.Name]; t != nil {
+			deleted--
+			out = append(out, t)
+		}
+	}
+	if deleted == 0 {
+		return out
+	}
+	for name, t := range tbl.targets {
+		if _, found := searchTarget(stored, name); !found {
+			out = append(out, t)
+		}
+	}
+	slices.SortFunc(out, func(a, b *exportedTarget) int { return cmp.Compare(a.name, b.name) })
+	return out
+}
+
+func searchTarget(stored []*records.Target, name string) (int, bool) {
+	return slices.BinarySearchFunc(stored, name, func(r *records.Target, name string) int {
+		return cmp.Compare(r.Name, name)
+	})
+}
+
+// setApplied notes the shared record that a target matches completely, or with nil that there is none. RemoveStale and
+// Apply skip such a record. A command that changes the table has changed the database before, so the next list has
+// another pointer. The caller holds the change lock.
+func (tbl *Table) setApplied(t *exportedTarget, r *records.Target) {
+	delete(tbl.applied, t.applied)
+	t.applied = r
+	if r != nil {
+		tbl.applied[r] = true
+	}
+}
+
+func (tbl *Table) removeStale(ctx context.Context, t *exportedTarget, stored []*records.Target) error {
+	tbl.setApplied(t, nil)
+	i, found := searchTarget(stored, t.name)
 	if !found && isAttached(t.name) {
 		tbl.front.MarkRemoved(t.name) // its last host may give up what it has queued
 	}
@@ -36,45 +79,76 @@ func (tbl *Table) removeStale(ctx context.Context, t *exportedTarget, stored []r
 	var errs []error
 	for number, l := range tbl.lunsOf(t) {
 		if now, ok := stored[i].LUN(number); ok && hasMoved(l.record, now) {
-			errs = append(errs, tbl.relocate(ctx, l, now))
+			errs = append(errs, tbl.relocate(ctx, t, l, now))
 		} else if !ok || now != l.record {
-			errs = append(errs, tbl.detach(ctx, t, l), tbl.dropLUN(t, number))
+			errs = append(errs, tbl.detach(ctx, t, l))
+			tbl.dropLUN(t, l)
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func (tbl *Table) dropLUN(t *exportedTarget, number uint16) error {
+func (tbl *Table) addLUN(t *exportedTarget, l *mappedLUN) {
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
-	delete(t.luns, number)
-	return nil
+	if previous := t.luns[l.record.Number]; previous != nil { // another node has just unmapped it
+		tbl.mappings.remove(t, previous)
+		delete(tbl.placeholders, previous)
+	}
+	t.luns[l.record.Number] = l
+	tbl.mappings.add(t, l)
 }
 
-// Apply adds the new targets, and gives the existing ones their new LUNs and access rules.
-func (tbl *Table) Apply(ctx context.Context, records []records.Target) error {
-	var errs []error
-	if tbl.refreshSiteRules != nil && slices.ContainsFunc(records, tbl.hasNewLUN) { // a failover may have mapped it
-		if err := tbl.refreshSiteRules(ctx); err != nil {
-			errs, records = append(errs, err), slices.DeleteFunc(slices.Clone(records), tbl.hasNewLUN)
+func (tbl *Table) dropLUN(t *exportedTarget, l *mappedLUN) {
+	tbl.mu.Lock()
+	defer tbl.mu.Unlock()
+	delete(t.luns, l.record.Number)
+	tbl.mappings.remove(t, l)
+}
+
+// Apply adds the new targets, and gives the existing ones their new LUNs and access rules. The records are never
+// modified afterwards.
+func (tbl *Table) Apply(ctx context.Context, stored []*records.Target) error {
+	var changed []*records.Target
+	narrowed := tbl.Gate.narrowedTargets()
+	for _, r := range stored {
+		if !tbl.applied[r] || len(narrowed) > 0 && narrowed[r.Name] {
+			changed = append(changed, r)
 		}
 	}
-	for _, r := range records {
+	var errs []error
+	if tbl.refreshSiteRules != nil && slices.ContainsFunc(changed, tbl.hasNewLUN) { // a failover may have mapped it
+		if err := tbl.refreshSiteRules(ctx); err != nil {
+			errs = append(errs, err)
+			changed = slices.DeleteFunc(changed, tbl.hasNewLUN)
+		}
+	}
+	for _, r := range changed {
 		t, err := tbl.target(r.Name)
 		if err != nil {
-			_, err = tbl.addTarget(ctx, r)
+			t, err = tbl.addTarget(ctx, *r)
 		} else {
-			err = tbl.updateTarget(ctx, t, r)
+			tbl.setApplied(t, nil)
+			err = tbl.updateTarget(ctx, t, *r)
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("target %s: %w", r.Name, err))
+		} else if t.reason == "" && t.hasExactly(r.LUNs) {
+			tbl.setApplied(t, r)
 		}
 	}
 	return errors.Join(errs...)
 }
 
+// hasExactly reports whether the target has these LUNs and no others. The caller holds the change lock.
+func (t *exportedTarget) hasExactly(luns []records.LUN) bool {
+	return len(luns) == len(t.luns) && !slices.ContainsFunc(luns, func(l records.LUN) bool {
+		return t.luns[l.Number] == nil || t.luns[l.Number].record != l
+	})
+}
+
 // hasNewLUN reports whether a record has a LUN that this node has not mapped.
-func (tbl *Table) hasNewLUN(r records.Target) bool {
+func (tbl *Table) hasNewLUN(r *records.Target) bool {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
 	t := tbl.targets[r.Name]
@@ -93,9 +167,7 @@ func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records
 		}
 		l := &mappedLUN{record: record}
 		tbl.attach(ctx, t, l)
-		tbl.mu.Lock()
-		t.luns[record.Number] = l
-		tbl.mu.Unlock()
+		tbl.addLUN(t, l)
 	}
 	if !tbl.Gate.isNarrowed(t.name) && t.reason == "" && reflect.DeepEqual(t.record, r) {
 		return nil // SetAccess copies the table of all targets
@@ -114,7 +186,7 @@ func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records
 // ReopenGoneImages opens the LUNs again whose files no longer exist. That happens to a node that is
 // away while an image is unmapped, reverted and mapped again. The caller holds the change lock.
 func (tbl *Table) ReopenGoneImages(ctx context.Context) error {
-	if !slices.ContainsFunc(tbl.exportedUnits(), func(u *Unit) bool { return u.image.Gone() }) {
+	if tbl.findUnit(func(u *Unit) bool { return u.image.Gone() }) == nil {
 		return nil
 	}
 	var errs []error

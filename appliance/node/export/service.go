@@ -296,10 +296,10 @@ func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, record record
 		_, err := svc.db.Unmap(ctx, t.name, record.Number)
 		return api.LUN{}, operation.APIError(errors.Join(errors.New(l.reason), err, svc.table.detach(ctx, t, l)))
 	}
-	svc.table.mu.Lock()
-	t.luns[record.Number] = l
+	svc.table.addLUN(t, l)
+	svc.table.mu.RLock()
 	out := describeLUN(l, svc.volumes.Names())
-	svc.table.mu.Unlock()
+	svc.table.mu.RUnlock()
 	svc.table.UpdateAccessStates()
 	diskIDStore{svc}.storeAll(ctx, record)
 	svc.events.Record(ctx, records.Event{
@@ -335,9 +335,7 @@ func (svc *Service) Unmap(ctx context.Context, name string, number uint16, force
 	}
 	ctx = context.WithoutCancel(ctx)
 	err = svc.table.detach(ctx, t, l)
-	svc.table.mu.Lock()
-	delete(t.luns, number)
-	svc.table.mu.Unlock()
+	svc.table.dropLUN(t, l)
 	svc.events.Record(ctx, records.Event{
 		Kind: "target.unmap", Target: t.name,
 		Text: fmt.Sprintf("LUN %d of %s was unmapped", number, t.name),

@@ -48,6 +48,7 @@ func (tbl *Table) ApplySiteRulesAtStart() {
 	for key, u := range tbl.unitsByKey() {
 		tbl.delayUnit(key, u)
 	}
+	tbl.states = appliedStates{}
 	tbl.statesMu.Unlock()
 	tbl.UpdateAccessStates()
 }
@@ -175,7 +176,7 @@ func (tbl *Table) setUnitState(key unitKey, u *Unit, access volumeAccess, cache 
 }
 
 // placeholderGroups returns the target port groups of a LUN whose image is not open on this node.
-func (tbl *Table) placeholderGroups(key unitKey) []scsi.PortGroup {
+func (tbl *Table) placeholderGroups(key unitKey, cache portGroupCache) []scsi.PortGroup {
 	rule := tbl.siteRule(key)
-	return rule.apply(tbl.groupsFor(key.volumeID, scsi.Unavailable), rule.Paths == PathsClosed)
+	return rule.apply(cache.groupsFor(tbl, key.volumeID, scsi.Unavailable), rule.Paths == PathsClosed)
 }

@@ -59,16 +59,20 @@ type Table struct {
 	directory    *unitDirectory
 	reservations *reservationStore
 	lineage      unitLineage
-	statesMu     sync.Mutex // orders the changes of access states; taken before mu
+	statesMu     sync.Mutex    // orders the changes of access states; taken before mu
+	states       appliedStates // guarded by statesMu
 
 	siteRules        atomic.Pointer[[]SiteRule]
 	refreshSiteRules func(ctx context.Context) error
 
-	withheld withheldImages // guarded by the change lock
+	withheld withheldImages           // guarded by the change lock
+	applied  map[*records.Target]bool // likewise; see setApplied
 
-	mu      sync.RWMutex // guards the maps, and the fields of their values that say so
-	targets map[string]*exportedTarget
-	units   map[unitKey]*Unit
+	mu           sync.RWMutex // guards the maps, and the fields of their values that say so
+	targets      map[string]*exportedTarget
+	units        *unitIndex
+	mappings     mappingIndex
+	placeholders map[*mappedLUN]*scsi.LogicalUnit // mapped while the LUN has no unit
 }
 
 // NewTable returns an empty table. The caller must Close it.
@@ -78,10 +82,13 @@ func NewTable(d TableDeps) *Table {
 		membership: d.Membership, volumes: d.Volumes, refreshSiteRules: d.RefreshSiteRules,
 		singlePathHold: d.SinglePathHold,
 
-		directory: newUnitDirectory(),
-		targets:   map[string]*exportedTarget{},
-		units:     map[unitKey]*Unit{},
-		withheld:  withheldImages{},
+		directory:    newUnitDirectory(),
+		targets:      map[string]*exportedTarget{},
+		units:        newUnitIndex(),
+		mappings:     mappingIndex{},
+		placeholders: map[*mappedLUN]*scsi.LogicalUnit{},
+		withheld:     withheldImages{},
+		applied:      map[*records.Target]bool{},
 	}
 	tbl.Gate = newAccessGate(d.Front, tbl.directory)
 	tbl.reservations = newReservationStore(tbl, d.DB, clusterNodes{d.Membership, d.Require})
@@ -100,15 +107,17 @@ type exportedTarget struct {
 	record records.Target // its LUNs are in luns
 	luns   map[uint16]*mappedLUN
 	reason string // why nobody may log in; empty: nothing is wrong
+
+	// applied is the shared record that the target matches completely, or nil. The change lock guards it.
+	applied *records.Target
 }
 
 // mappedLUN is a row of a target's LUN map.
 type mappedLUN struct {
-	record      records.LUN
-	unit        *Unit             // nil: not available now
-	placeholder *scsi.LogicalUnit // mapped while unit is nil; may be nil too
-	reason      string            // why it is not available
-	relocated   bool              // its image has moved, and Apply has not seen that yet
+	record    records.LUN
+	unit      *Unit  // nil: not available now
+	reason    string // why it is not available
+	relocated bool   // its image has moved, and Apply has not seen that yet
 }
 
 // target finds a target by name.
@@ -167,6 +176,9 @@ func (tbl *Table) addTarget(ctx context.Context, record records.Target) (*export
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
 	tbl.targets[t.name] = t
+	for _, l := range t.luns {
+		tbl.mappings.add(t, l)
+	}
 	return t, nil
 }
 
@@ -184,7 +196,7 @@ func (tbl *Table) attach(ctx context.Context, t *exportedTarget, l *mappedLUN) {
 		if err != nil {
 			err = errors.Join(err, tbl.mapPlaceholder(t, l), tbl.releaseUnit(ctx, u))
 		}
-	} else if l.placeholder == nil {
+	} else if tbl.placeholders[l] == nil { // all writers hold the change lock
 		err = errors.Join(err, tbl.mapPlaceholder(t, l))
 	}
 	tbl.mu.Lock()
@@ -194,7 +206,9 @@ func (tbl *Table) attach(ctx context.Context, t *exportedTarget, l *mappedLUN) {
 		tbl.log.Warn("a LUN is not available", "target", t.name, "lun", l.record.Number, "error", err)
 		return
 	}
-	l.unit, l.placeholder, l.reason = u, nil, ""
+	l.unit = u
+	l.reason = ""
+	delete(tbl.placeholders, l)
 	tbl.directory.add(t.name, l.record.NAA, u.lu)
 }
 
@@ -217,7 +231,7 @@ func (tbl *Table) mapPlaceholder(t *exportedTarget, l *mappedLUN) error {
 	}
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
-	l.placeholder = lu
+	tbl.placeholders[l] = lu
 	return nil
 }
 
@@ -238,7 +252,8 @@ func (tbl *Table) makeUnavailable(ctx context.Context, t *exportedTarget, l *map
 func (tbl *Table) detach(ctx context.Context, t *exportedTarget, l *mappedLUN) error {
 	tbl.mu.Lock()
 	u := l.unit
-	l.unit, l.placeholder = nil, nil
+	l.unit = nil
+	delete(tbl.placeholders, l)
 	tbl.mu.Unlock()
 	var err error
 	if t.scsi.Unit(l.record.Number) != nil {
@@ -265,6 +280,7 @@ const logoutLimit = 15 * time.Second
 // removeTarget ends a target's sessions and takes its LUNs off line. The caller holds the change
 // lock.
 func (tbl *Table) removeTarget(ctx context.Context, t *exportedTarget) error {
+	tbl.setApplied(t, nil)
 	wait, cancel := context.WithTimeout(ctx, logoutLimit)
 	defer cancel()
 	var err error
@@ -277,6 +293,9 @@ func (tbl *Table) removeTarget(ctx context.Context, t *exportedTarget) error {
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
 	delete(tbl.targets, t.name)
+	for _, l := range t.luns {
+		tbl.mappings.remove(t, l)
+	}
 	return err
 }
 

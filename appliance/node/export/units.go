@@ -81,7 +81,7 @@ func (tbl *Table) addUnit(key unitKey, u *Unit) {
 	tbl.lineage.add(u)
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
-	tbl.units[key] = u
+	tbl.units.put(key, u)
 }
 
 // OpenUnit opens a LUN's image as a logical unit, without adding it to the table.
@@ -140,7 +140,7 @@ func (tbl *Table) placeholderUnit(l records.LUN) (*scsi.LogicalUnit, error) {
 	o.Predecessors = func(*scsi.LogicalUnit) []*scsi.LogicalUnit { return tbl.lineage.of(l.NAA) }
 	lu, err := scsi.NewLogicalUnit(nil, o)
 	if err == nil {
-		err = lu.SetPortGroups(tbl.placeholderGroups(unitKey{l.VolumeID, l.Path}))
+		err = lu.SetPortGroups(tbl.placeholderGroups(unitKey{l.VolumeID, l.Path}, portGroupCache{}))
 	}
 	return lu, err
 }
@@ -179,27 +179,31 @@ func withCloseGrace(ctx context.Context) (context.Context, context.CancelFunc) {
 	}
 }
 
-func forgetUnit(units map[unitKey]*Unit, u *Unit) {
-	maps.DeleteFunc(units, func(_ unitKey, other *Unit) bool { return other == u })
-}
-
 // closeGrace is how long an image may go on closing after the caller's context has ended.
 const closeGrace = time.Second
 
 // serves reports whether a logical unit is that of an image which this node serves.
 func (tbl *Table) serves(lu *scsi.LogicalUnit) bool {
-	return tbl.findUnit(func(u *Unit) bool { return u.lu == lu }) != nil
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	_, found := tbl.units.keys[lu]
+	return found
 }
 
 // unitByNAA returns the unit with that NAA, or nil if this node does not serve it.
 func (tbl *Table) unitByNAA(naa string) *Unit {
-	return tbl.findUnit(func(u *Unit) bool { return u.naa == naa })
+	tbl.mu.RLock()
+	defer tbl.mu.RUnlock()
+	if found := tbl.units.byNAA[naa]; len(found) > 0 {
+		return found[len(found)-1]
+	}
+	return nil
 }
 
 func (tbl *Table) findUnit(match func(*Unit) bool) *Unit {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
-	for _, u := range tbl.units {
+	for _, u := range tbl.units.byKey {
 		if match(u) {
 			return u
 		}
@@ -210,7 +214,7 @@ func (tbl *Table) findUnit(match func(*Unit) bool) *Unit {
 func (tbl *Table) unit(key unitKey) *Unit {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
-	return tbl.units[key]
+	return tbl.units.byKey[key]
 }
 
 // CapacityChanged is like CheckUnitSize, but takes the volume's name.
@@ -250,8 +254,8 @@ func (tbl *Table) CheckUnits() (gone bool) {
 func (tbl *Table) exportedUnits() []*Unit {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
-	out := make([]*Unit, 0, len(tbl.units))
-	for _, u := range tbl.units {
+	out := make([]*Unit, 0, len(tbl.units.byKey))
+	for _, u := range tbl.units.byKey {
 		out = append(out, u)
 	}
 	return out
@@ -260,5 +264,5 @@ func (tbl *Table) exportedUnits() []*Unit {
 func (tbl *Table) unitsByKey() map[unitKey]*Unit {
 	tbl.mu.RLock()
 	defer tbl.mu.RUnlock()
-	return maps.Clone(tbl.units)
+	return maps.Clone(tbl.units.byKey)
 }

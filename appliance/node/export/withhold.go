@@ -38,7 +38,7 @@ type withholdOrder struct {
 
 // CheckNoHost refuses an image while an initiator is logged in to a target that maps it, on any node.
 func (svc *Service) CheckNoHost(ctx context.Context, volumeID, path string) error {
-	targets, err := svc.db.Targets(ctx)
+	targets, err := svc.db.SharedTargets(ctx)
 	if err != nil {
 		return operation.APIError(err)
 	}

@@ -110,9 +110,9 @@ func (rec *Reconciler) Reconcile(ctx context.Context) error {
 }
 
 // readRecords reads all volumes and targets from the database.
-func (rec *Reconciler) readRecords(ctx context.Context) (volumes []records.Volume, targets []records.Target, err error) {
+func (rec *Reconciler) readRecords(ctx context.Context) (volumes []records.Volume, targets []*records.Target, err error) {
 	if volumes, err = rec.db.Volumes(ctx); err == nil {
-		targets, err = rec.db.Targets(ctx)
+		targets, err = rec.db.SharedTargets(ctx)
 	}
 	return volumes, targets, err
 }

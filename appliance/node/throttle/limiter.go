@@ -59,6 +59,9 @@ func NewLimiter(d Deps) *Limiter {
 func (l *Limiter) Refresh() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if len(l.buckets) == 0 && !l.anyLimits() {
+		return
+	}
 	unused := maps.Clone(l.buckets)
 	use := func(key imageKey) *bucket {
 		b := l.bucketOf(key)
@@ -81,6 +84,16 @@ func (l *Limiter) Refresh() {
 		b.setLimit(records.IOLimit{}) // commands may still wait for it
 		delete(l.buckets, key)
 	}
+}
+
+// anyLimits reports whether any image or folder has a limit.
+func (l *Limiter) anyLimits() bool {
+	for _, v := range l.volumes.All() {
+		if r := v.Record(); len(r.OwnIOLimits()) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // bucketOf returns an image's bucket with its present limit, or nil if it has none. The caller holds mu.

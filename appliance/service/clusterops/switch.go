@@ -39,7 +39,7 @@ func (svc *Service) switchCluster(ctx context.Context, stopTargets, change func(
 	if err == nil {
 		return nil
 	}
-	targets, readErr := svc.db.Targets(back)
+	targets, readErr := svc.db.SharedTargets(back)
 	return errors.Join(err, readErr, svc.exports.Apply(back, targets))
 }
 
