@@ -27,6 +27,7 @@ type benchOptions struct {
 	only             *regexp.Regexp // of the loads' names
 	rounds           int
 	seconds          float64
+	redirected       bool
 	growth           bool
 	snapshot         string // "writes", "holds" or ""
 	size             int64  // of the images of -snapshot
@@ -67,6 +68,7 @@ func parse(args []string) (benchOptions, error) {
 	flags.IntVar(&o.rounds, "rounds", 9, "`number` of rounds")
 	flags.Float64Var(&o.seconds, "seconds", 0.5, "`length` of each run")
 	flags.BoolVar(&o.growth, "growth", false, "measure lunard alone, with up to 1,000 LUNs and sessions")
+	flags.BoolVar(&o.redirected, "redirected", false, "measure two nodes: redirected I/O beside I/O through the coordinator")
 	flags.StringVar(&o.snapshot, "snapshot", "", "measure two nodes: `writes` after a snapshot, or holds of I/O by snapshots")
 	flags.IntVar(&o.unit, "unit", 0, "allocation unit in `bytes` for first writes after a snapshot; "+
 		"with 4096 lunard copies as much as fio, but the bar is for the default")
@@ -113,6 +115,9 @@ func runBenchmark(ctx context.Context, o benchOptions) (err error) {
 	}
 	if o.snapshot != "" {
 		return measureSnapshots(ctx, o, l, client)
+	}
+	if o.redirected {
+		return measureRedirected(ctx, o, l, client)
 	}
 	if o.growth {
 		return measureGrowth(ctx, l, client, o.seconds)
