@@ -66,6 +66,7 @@ var dataLayers = []Layer{
 		"datapath/device", "datapath/layout", "datapath/protocol", "datapath/uring",
 	}},
 	{"datapath/wire/nbd", []string{"datapath/layout", "datapath/protocol"}},
+	{"datapath/wire/mux", []string{"datapath/layout", "datapath/protocol", "datapath/uring", "datapath/wire/nbd"}},
 	{"datapath/coordinator", []string{
 		"datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol", "datapath/uring",
 	}},
@@ -83,7 +84,7 @@ var applianceLayers = []Layer{
 	{"appliance/node", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node/fence/guard",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
-		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire", "datapath/wire/nbd",
+		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire", "datapath/wire/mux", "datapath/wire/nbd",
 		"iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
 	}},
 	{"appliance/service", []string{

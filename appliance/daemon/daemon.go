@@ -31,6 +31,7 @@ import (
 	"lunar/appliance/service/hostpaths"
 	"lunar/appliance/service/stats"
 	"lunar/datapath/uring"
+	"lunar/datapath/wire/mux"
 	"lunar/iscsi"
 	"lunar/netft"
 )
@@ -150,7 +151,7 @@ func (d *Daemon) openEngine(context.Context) (err error) {
 	e := d.config.Engine
 	o := uring.Options{
 		Rings: d.ringCount(), InFlight: e.InFlight, Queue: e.Queue, PoolBytes: int64(e.PoolMiB()) << 20,
-		Deadline: time.Duration(e.Deadline), Sockets: min(d.config.ISCSI.MaxConnections+64, uring.MaxSockets), Log: d.log,
+		Deadline: time.Duration(e.Deadline), Sockets: min(d.config.ISCSI.MaxConnections+mux.MaxConnections, uring.MaxSockets), Log: d.log,
 	}
 	o.Priority = currentSchedulingRoom(o.Rings).lanePriority(e.Priority)
 	d.log.Debug("I/O threads", "rings", o.Rings, "priority_steps", o.Priority)

@@ -48,6 +48,7 @@ import (
 	"lunar/appliance/service/validate"
 	"lunar/appliance/service/volumeops"
 	"lunar/datapath/device"
+	"lunar/datapath/wire/mux"
 )
 
 // nodeParts lists what a node consists of. Each part gets what it uses from its constructor, and none
@@ -136,7 +137,8 @@ func (d *Daemon) buildCore(p *nodeParts) {
 	p.changes = operation.NewChangeLock()
 	p.alerts = alerts.NewRegistry(d.log, d.db.AlertStore())
 	p.membership = lease.NewManager(lease.Deps{
-		Node: d.config.Node.Name, Log: d.log, DB: d.db, Front: d.front,
+		Redirected: mux.ServerOptions{Engine: d.engine, Log: d.log},
+		Node:       d.config.Node.Name, Log: d.log, DB: d.db, Front: d.front,
 		Lease: time.Duration(d.config.Cluster.Lease), Storage: d.config.Storage, Network: d.config.Network,
 		InFlight: time.Duration(d.config.Fence.InFlight), GuardOptions: d.guardOptions(),
 	})

@@ -88,11 +88,14 @@ type activeTransfer struct {
 // Carrier returns a Carrier for an image that another node has open, or nil if there is no engine.
 // done receives completed transfers on the lane's thread; it must not block or keep the slice. A
 // Carrier need not be closed.
-func (c *Coordinator) Carrier(call protocol.Call, done func([]*protocol.Transfer)) *Carrier {
+func (c *Coordinator) Carrier(call protocol.Call, lane int, done func([]*protocol.Transfer)) *Carrier {
 	if len(c.lanes.all) == 0 {
 		return nil
 	}
-	k := newCarrier(c, call, c.lanes.all[int(c.lanes.next.Add(1)%uint32(len(c.lanes.all)))], done)
+	if lane == protocol.AnyLane {
+		lane = int(c.lanes.next.Add(1) % uint32(len(c.lanes.all)))
+	}
+	k := newCarrier(c, call, c.lanes.all[lane], done)
 	k.remote = true
 	return k
 }

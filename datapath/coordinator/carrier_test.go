@@ -91,7 +91,7 @@ func newCarrierFixture(t *testing.T, fs filesystem.Type, o coordinator.Options, 
 	v := mountWith(t, format(t, fs, 400*mib, loopdev.Options{}), o)
 	x := &carrierFixture{attachedImage: v.image(t, "disk", carriedSize), gate: g, back: make(chan *protocol.Transfer, 1024)}
 	x.write(t, make([]byte, carriedSize), 0)
-	x.k = v.Carrier(x.call, func(all []*protocol.Transfer) {
+	x.k = v.Carrier(x.call, protocol.AnyLane, func(all []*protocol.Transfer) {
 		for _, tr := range all {
 			x.back <- tr
 		}

@@ -45,7 +45,7 @@ func TestChainReportsARefusedFirstWrite(t *testing.T) {
 	v.takeSnapshot(t, "s", "a")
 
 	reported := make(chan []*protocol.Transfer, 1)
-	k := v.Carrier(a.call, func(done []*protocol.Transfer) { reported <- slices.Clone(done) })
+	k := v.Carrier(a.call, protocol.AnyLane, func(done []*protocol.Transfer) { reported <- slices.Clone(done) })
 	lane.beforeRefusal = func() { eventually.True(t, "the write is queued", func() bool { return k.Queued() == 2 }) }
 	write := writeTransfer(pattern(4096, 2), 0)
 	read := &protocol.Transfer{Buf: filesystem.AlignedBuffer(4096), Off: mib / 2}
@@ -86,7 +86,7 @@ func TestChainSaveTakesNoBufferBeforeTheAllocationLock(t *testing.T) { // not pa
 // tryCarrier gives a transfer to a Carrier, waits for its end, and reports whether it was done.
 func (o *attachedImage) tryCarrier(t *protocol.Transfer) bool {
 	back := make(chan struct{})
-	k := o.v.Carrier(o.call, func([]*protocol.Transfer) { close(back) })
+	k := o.v.Carrier(o.call, protocol.AnyLane, func([]*protocol.Transfer) { close(back) })
 	if len(k.Start([]*protocol.Transfer{t})) == 0 {
 		<-back
 	}

@@ -36,7 +36,7 @@ func (o *attachedImage) writeAtOnce(t testing.TB, seed byte, offsets ...int64) {
 		batch = append(batch, &protocol.Transfer{Write: true, Buf: filesystem.AlignedCopy(pattern(4096, seed)), Off: off})
 	}
 	left.Add(len(batch))
-	k := o.v.Carrier(o.call, func(done []*protocol.Transfer) { left.Add(-len(done)) })
+	k := o.v.Carrier(o.call, protocol.AnyLane, func(done []*protocol.Transfer) { left.Add(-len(done)) })
 	if rest := k.Start(slices.Clone(batch)); len(rest) > 0 {
 		t.Fatalf("%d writes were left to the blocking call", len(rest))
 	}

@@ -101,7 +101,7 @@ func TestWritesToOneSharedBlockAreMadeApart(t *testing.T) {
 		t.Fatal(err)
 	}
 	back := make(chan struct{}, 2)
-	k := v.Carrier(o.call, func(all []*protocol.Transfer) {
+	k := v.Carrier(o.call, protocol.AnyLane, func(all []*protocol.Transfer) {
 		for range all {
 			back <- struct{}{}
 		}

@@ -157,7 +157,7 @@ func TestSnapshotOfFragmentedImage(t *testing.T) {
 	}
 	eventually.True(t, "local overwrites", func() bool { return local.layout().Bytes(layout.Shared) == 0 })
 	back := make(chan struct{}, 1)
-	k := v.Carrier(remote.call, func([]*protocol.Transfer) { back <- struct{}{} })
+	k := v.Carrier(remote.call, protocol.AnyLane, func([]*protocol.Transfer) { back <- struct{}{} })
 	eventually.True(t, "direct writes of another node", func() bool {
 		if len(k.Start([]*protocol.Transfer{writeTransfer(pattern(4096, 3), 0)})) == 0 {
 			<-back

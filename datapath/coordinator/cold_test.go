@@ -228,7 +228,7 @@ func (d coldDisk) checkRefusals(t *testing.T, v *volume, cold, warm protocol.Cal
 	if !errors.Is(err, protocol.ErrUnsent) || errors.Is(err, protocol.ErrLoading) {
 		t.Errorf("a copy from the cold image: %v", err)
 	}
-	if rest := v.Carrier(cold, func([]*protocol.Transfer) {}).Start([]*protocol.Transfer{{Buf: p}}); len(rest) != 1 {
+	if rest := v.Carrier(cold, protocol.AnyLane, func([]*protocol.Transfer) {}).Start([]*protocol.Transfer{{Buf: p}}); len(rest) != 1 {
 		t.Error("a lane has taken a read of the cold image")
 	}
 }

@@ -89,7 +89,7 @@ func TestFirstWriteOfAnotherNodeAsksNobody(t *testing.T) {
 		o := v.image(t, "a", 16*mib)
 		neighbour := v.attach(t, "a")
 		back := make(chan *protocol.Transfer, 1)
-		k := v.Carrier(o.call, func(all []*protocol.Transfer) { back <- all[0] })
+		k := v.Carrier(o.call, protocol.AnyLane, func(all []*protocol.Transfer) { back <- all[0] })
 		for i := range int64(16) {
 			if len(k.Start([]*protocol.Transfer{writeTransfer(pattern(4096, byte(i)), i*mib)})) != 0 {
 				o.write(t, pattern(4096, byte(i)), i*mib)
@@ -141,7 +141,7 @@ func TestRegionStaysForTheWriteThatTookItBack(t *testing.T) {
 		before := o.recalled()
 		k.need = func() {
 			need := &protocol.Transfer{Buf: aligned(make([]byte, 512)), Off: i * mib}
-			v.Carrier(g.Call, func([]*protocol.Transfer) {}).Start([]*protocol.Transfer{need})
+			v.Carrier(g.Call, protocol.AnyLane, func([]*protocol.Transfer) {}).Start([]*protocol.Transfer{need})
 		}
 		o.write(t, pattern(4096, 1), i*mib)
 		if n := o.recalled() - before; n != 1 {

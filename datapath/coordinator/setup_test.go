@@ -203,7 +203,7 @@ func (v *volume) image(t testing.TB, path string, size int64) *attachedImage {
 func (o *attachedImage) granted(t testing.TB, off int64) *layout.Layout {
 	t.Helper()
 	back := make(chan struct{}, 1)
-	k := o.v.Carrier(o.call, func([]*protocol.Transfer) { back <- struct{}{} })
+	k := o.v.Carrier(o.call, protocol.AnyLane, func([]*protocol.Transfer) { back <- struct{}{} })
 	eventually.True(t, "a grant", func() bool {
 		if e, _ := o.layout().At(off); e.State != layout.Withheld {
 			return true

@@ -34,7 +34,7 @@ func (v *volume) neighbour(t testing.TB, name protocol.NodeID, path string) *rem
 	t.Helper()
 	n := &remoteReader{}
 	n.attach(t, v, name, path, n)
-	n.carrier = v.Carrier(n.call, func(all []*protocol.Transfer) {
+	n.carrier = v.Carrier(n.call, protocol.AnyLane, func(all []*protocol.Transfer) {
 		for _, t := range all {
 			close(t.Caller.(chan struct{}))
 		}

@@ -45,7 +45,7 @@ func BenchmarkAllocationUnits(b *testing.B) {
 func (o *attachedImage) randomWrites(b *testing.B, rng *rand.Rand, n int) float64 {
 	const depth = 32
 	idle, blocks := make(chan *protocol.Transfer, depth), o.layout().Size()/fsBlock
-	k := o.v.Carrier(o.call, func(all []*protocol.Transfer) {
+	k := o.v.Carrier(o.call, protocol.AnyLane, func(all []*protocol.Transfer) {
 		for _, t := range all {
 			idle <- t
 		}

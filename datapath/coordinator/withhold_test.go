@@ -45,7 +45,7 @@ func TestWithholdLeavesNothingDirect(t *testing.T) {
 		v.Settle()
 		back := make(chan struct{}, 1)
 		need := &protocol.Transfer{Buf: aligned(make([]byte, 512))}
-		if len(v.Carrier(a.call, func([]*protocol.Transfer) { back <- struct{}{} }).Start([]*protocol.Transfer{need})) == 0 {
+		if len(v.Carrier(a.call, protocol.AnyLane, func([]*protocol.Transfer) { back <- struct{}{} }).Start([]*protocol.Transfer{need})) == 0 {
 			<-back
 		}
 		time.Sleep(20 * time.Millisecond) // in which it would be granted

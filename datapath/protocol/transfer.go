@@ -15,6 +15,9 @@ type Transfer struct {
 	Caller, Executor any // private state of each side
 }
 
+// AnyLane leaves the choice of a lane to the callee.
+const AnyLane = -1
+
 // Carrier executes Transfers of one image, many at once without a goroutine each.
 type Carrier interface {
 	// Start starts the transfers that it can and returns the rest, reusing batch's memory, for the

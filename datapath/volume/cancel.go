@@ -16,7 +16,7 @@ import (
 // An initiator that ends its session or aborts a command may at once write the same blocks through
 // another node. So its commands that still wait here must not be executed.
 
-// Cancelling a call that was sent resets its connection and forces a retry of all other calls on
+// Cancelling a call that was sent resets its stream or connection and forces a retry of all other calls on
 // it. So a cancelled call may run until it reaches this age. A change gets no longer than a disk
 // would take.
 const (
@@ -86,12 +86,18 @@ func (im *Image) endRefused(lane int) {
 		case refused == nil:
 		case rc.queued.CompareAndSwap(true, false):
 			rc.finish(refused)
-		case rc.limit.maxWait > 0:
-			rc.cancelAt(cancelChangeAt)
 		default:
-			rc.cancelAt(cancelReadAt)
+			rc.cancelAt(rc.cancelAge())
 		}
 	}
+	im.sweepSent(lane)
+}
+
+func (rc *remoteCall) cancelAge() time.Duration {
+	if rc.limit.maxWait > 0 {
+		return cancelChangeAt
+	}
+	return cancelReadAt
 }
 
 func (rc *remoteCall) cancelAt(age time.Duration) {

@@ -29,8 +29,8 @@ type Options struct {
 	Coordinator protocol.Coordinator // the first to Follow; may be nil
 	Engine      *uring.Engine
 	Lanes       []Lane        // default: the engine's rings
-	Workers     int           // that execute redirected I/O; default 32
-	Queue       int           // limit of running and waiting redirected operations; default 4096
+	Workers     int           // for blocking calls of the coordinator; an image gets a quarter; default 128
+	Queue       int           // limit of running and waiting redirected operations; default 4096 for each lane
 	Deadline    time.Duration // of a direct I/O; default: the engine's
 	Redirected  time.Duration // limit of a redirected operation and of any wait; default 60 s
 	Probe       time.Duration // between tries of a failed disk path; default 500 ms
@@ -50,8 +50,7 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	o.Workers = orDefault(o.Workers, 32)
-	o.Queue = orDefault(o.Queue, 4096)
+	o.Workers = orDefault(o.Workers, 128)
 	o.Redirected = orDefault(o.Redirected, time.Minute)
 	o.Probe = orDefault(o.Probe, 500*time.Millisecond)
 	if o.Log == nil {
@@ -62,6 +61,7 @@ func (o Options) withDefaults() Options {
 			o.Lanes = append(o.Lanes, o.Engine.Ring(i))
 		}
 	}
+	o.Queue = orDefault(o.Queue, 4096*max(len(o.Lanes), 1))
 	return o
 }
 

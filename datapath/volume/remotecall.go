@@ -70,12 +70,12 @@ func (im *Image) sendSince(since time.Time, rc *remoteCall) {
 func (rc *remoteCall) enqueue() {
 	switch workers := rc.im.v.workers; {
 	case rc.draining():
-		workers.run(rc.endIfDrained)
+		workers.runFor(rc.im, rc.endIfDrained)
 	case rc.unanswered != nil:
-		workers.run(rc.run)
+		workers.runFor(rc.im, rc.run)
 	default:
 		rc.queued.Store(true)
-		workers.run(rc.runQueued)
+		workers.runFor(rc.im, rc.runQueued)
 	}
 }
 
@@ -111,7 +111,12 @@ func (rc *remoteCall) run() {
 		return
 	}
 	began := time.Now()
-	err = rc.try(t, a.call, began)
+	rc.afterTry(began, rc.try(t, a.call, began))
+}
+
+// afterTry ends the call or has it tried again. It does not block.
+func (rc *remoteCall) afterTry(began time.Time, err error) {
+	t := rc.tried
 	if errors.Is(err, protocol.ErrLoading) {
 		rc.im.recordLoading(t)
 	}
@@ -155,16 +160,19 @@ func (rc *remoteCall) end(err error) {
 		return
 	}
 	rc.unanswered.failure = err
-	rc.endIfDrained()
+	rc.enqueue()
 }
 
 // post posts the call's completion to its lane.
 func (rc *remoteCall) post(err error) {
 	v := rc.im.v
-	v.postOrRun(context.Background(), rc.lane, func() {
+	finish := func() {
 		v.remoteCalls.Add(-1)
 		rc.finish(err)
-	})
+	}
+	if v.opts.Lanes[rc.lane].Post(finish) != nil { // the caller may be that lane, and must not wait
+		v.workers.run(func() { v.postOrRun(context.Background(), rc.lane, finish) })
+	}
 }
 
 // finish completes the call. Called on the lane.

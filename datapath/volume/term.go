@@ -19,6 +19,8 @@ type term struct {
 	epoch uint64               // of the latest coordinator
 	ended chan struct{}        // closed when another term has taken its place
 
+	sender protocol.Sender // nil unless c is a Sender
+
 	began   time.Time
 	offline bool // there is no coordinator, and none will come: see GoOffline
 
@@ -29,7 +31,8 @@ type term struct {
 }
 
 func newTerm(c protocol.Coordinator, epoch uint64) *term {
-	return &term{c: c, epoch: epoch, began: time.Now(), ended: make(chan struct{}), calls: map[*context.CancelFunc]struct{}{}}
+	sender, _ := c.(protocol.Sender)
+	return &term{c: c, sender: sender, epoch: epoch, began: time.Now(), ended: make(chan struct{}), calls: map[*context.CancelFunc]struct{}{}}
 }
 
 // OrphanFor returns how long the volume has had no coordinator, or 0 if it has one.
@@ -49,6 +52,9 @@ func (t *term) end() {
 		(*cancel)()
 	}
 	clear(t.calls)
+	if t.sender != nil {
+		t.sender.Sweep()
+	}
 }
 
 func (t *term) hasEnded() bool {

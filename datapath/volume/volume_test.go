@@ -55,7 +55,7 @@ func TestUnmapsGatherWhileOneRuns(t *testing.T) {
 }
 
 func TestWorkersRunEverything(t *testing.T) {
-	w := startWorkers(3, 100)
+	w := newWorkers(3)
 	var ran atomic.Int32
 	for range 100 {
 		w.run(func() { ran.Add(1) })

@@ -1,38 +1,23 @@
 package volume
 
 import (
-	"sync"
-
 	"lunar/datapath/uring"
+	"lunar/internal/fairpool"
 )
 
-// workerPool runs blocking functions, a bounded number at a time.
-type workerPool struct {
-	queue chan func()
-	all   sync.WaitGroup
-}
+// workerPool runs blocking functions, a bounded number at a time. A slow image leaves workers for the others.
+type workerPool struct{ pool *fairpool.Pool[*Image] }
 
-// startWorkers starts n workers with a queue of the given capacity.
-func startWorkers(n, queue int) *workerPool {
-	w := &workerPool{queue: make(chan func(), queue)}
-	for range n {
-		w.all.Go(func() {
-			for fn := range w.queue {
-				fn()
-			}
-		})
-	}
-	return w
-}
+func newWorkers(n int) *workerPool { return &workerPool{fairpool.New[*Image](n)} }
 
-// run queues fn. Callers keep count, so that the queue's capacity is never exceeded.
-func (w *workerPool) run(fn func()) {
-	w.queue <- fn
+// run queues a function of the volume itself.
+func (w *workerPool) run(fn func()) { w.runFor(nil, fn) }
+
+// runFor queues a function of an image. Options.Queue bounds these functions.
+func (w *workerPool) runFor(im *Image, fn func()) {
+	w.pool.Run(im, fn)
 	uring.Delegate()
 }
 
 // stop waits until all queued functions have run. run must not be called afterwards.
-func (w *workerPool) stop() {
-	close(w.queue)
-	w.all.Wait()
-}
+func (w *workerPool) stop() { w.pool.Wait() }

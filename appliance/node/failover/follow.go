@@ -17,6 +17,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire"
+	"lunar/datapath/wire/mux"
 	"lunar/datapath/wire/nbd"
 	"lunar/netft/peerconn"
 )
@@ -28,7 +29,7 @@ type remoteCoordinator struct {
 	incarnation uint64 // of this node, when it dialed
 	followed    bool   // the last Follow succeeded, so the term is acknowledged
 	calls       *wire.Client
-	data        *nbd.DataPath
+	data        *mux.DataPath
 }
 
 // dial returns the clients for coordinator c. They connect in the background.
@@ -39,7 +40,7 @@ func (mgr *Manager) dial(volumeID string, c elections.Coordinator, address strin
 	if err != nil {
 		return nil, err
 	}
-	r.data, err = nbd.NewDataPath(nbd.DataPathOptions{
+	r.data, err = mgr.redirector.DataPath(c.Node, nbd.DataPathOptions{
 		Address: net.JoinHostPort(address, strconv.Itoa(lease.NBDPort)), TLS: tls, Volume: volumeID,
 		Node: self, Incarnation: incarnation, Log: mgr.log, Wrap: peerconn.Outgoing,
 	})

@@ -18,6 +18,7 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/datapath/wire/mux"
 )
 
 // Exports passes changes of the cluster on to initiators.
@@ -55,6 +56,7 @@ type Manager struct {
 	log            *slog.Logger
 	db             *cluster.DB
 	engine         *uring.Engine
+	redirector     *mux.Client
 	counters       *events.Counters
 	sharesKernel   bool
 	rebalanceAfter time.Duration
@@ -80,7 +82,7 @@ type Manager struct {
 // NewManager returns a Manager. It starts no goroutine.
 func NewManager(d Deps) *Manager {
 	return &Manager{
-		name: d.Node, log: d.Log, db: d.DB, engine: d.Engine, counters: d.Counters,
+		name: d.Node, log: d.Log, db: d.DB, engine: d.Engine, redirector: mux.NewClient(d.Engine), counters: d.Counters,
 		sharesKernel: d.SharesKernel, rebalanceAfter: d.RebalanceAfter, events: d.Events,
 		membership: d.Membership, volumes: d.Volumes, holds: d.Holds, attacher: d.Attacher,
 		exports: d.Exports, bootGrace: d.BootGrace,

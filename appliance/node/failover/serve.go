@@ -69,8 +69,8 @@ func (mgr *Manager) OpenNBDExport(_ context.Context, name string, peer nbd.Peer)
 		}
 		return endless // the term is over: requests must fail as stale, never as out of range
 	}
-	carry := func(done func([]*protocol.Transfer)) nbd.Carrier {
-		if k := c.Carrier(call, done); k != nil {
+	carry := func(lane int, done func([]*protocol.Transfer)) nbd.Carrier {
+		if k := c.Carrier(call, lane, done); k != nil {
 			return k
 		}
 		return nil

@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/node/fence/guard"
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire"
+	"lunar/datapath/wire/mux"
 	"lunar/datapath/wire/nbd"
 	"lunar/netft"
 )
@@ -66,6 +67,7 @@ type Deps struct {
 	InFlight     time.Duration // time limit of a write in flight, for fencing by lease
 	GuardOptions guard.Options
 	Network      config.Network
+	Redirected   mux.ServerOptions
 }
 
 // Manager holds this node's current Membership. It lives as long as the daemon.
@@ -78,6 +80,7 @@ type Manager struct {
 	storage      config.Storage
 	inFlight     time.Duration
 	guardOptions guard.Options
+	redirected   mux.ServerOptions
 
 	heartbeatPeriod time.Duration
 
@@ -99,7 +102,7 @@ func NewManager(d Deps) *Manager {
 	period, _ := d.Network.Heartbeats()
 	return &Manager{
 		name: d.Node, log: d.Log, db: d.DB, front: d.Front, lease: d.Lease, storage: d.Storage,
-		inFlight: d.InFlight, guardOptions: d.GuardOptions, heartbeatPeriod: period,
+		inFlight: d.InFlight, guardOptions: d.GuardOptions, heartbeatPeriod: period, redirected: d.Redirected,
 	}
 }
 

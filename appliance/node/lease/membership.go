@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/config"
 	"lunar/appliance/node/fence/guard"
 	"lunar/datapath/wire"
+	"lunar/datapath/wire/mux"
 	"lunar/datapath/wire/nbd"
 )
 
@@ -41,6 +42,7 @@ type Membership struct {
 	mustRejoin         atomic.Bool                 // a session was lost since the last rejoin began
 	layoutServer       *wire.Server
 	nbdServer          *nbd.Server
+	muxServer          *mux.Server
 
 	isolated atomic.Bool // see watchIsolation
 	suspects sync.Map    // the incarnations whose eviction is under way

@@ -9,6 +9,7 @@ import (
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/wire"
+	"lunar/datapath/wire/mux"
 	"lunar/datapath/wire/nbd"
 	"lunar/netft/peerconn"
 )
@@ -16,7 +17,7 @@ import (
 // The ports on cluster.address at which other nodes reach this node's coordinators.
 const (
 	LayoutPort = 3345  // layouts, by gRPC
-	NBDPort    = 10809 // redirected I/O, by NBD
+	NBDPort    = 10809 // redirected I/O, by NBD or multiplexed
 )
 
 // serve starts the layout server and the NBD server.
@@ -32,7 +33,10 @@ func (m *Membership) serve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.nbdServer, err = nbd.NewServer(nbd.Options{TLS: tls, RequireTLS: true, Open: m.mgr.failover.OpenNBDExport, Log: m.mgr.log})
+	m.muxServer = mux.NewServer(m.mgr.redirected)
+	m.nbdServer, err = nbd.NewServer(nbd.Options{
+		TLS: tls, RequireTLS: true, Open: m.mgr.failover.OpenNBDExport, Upgrade: m.muxServer.Accept, Log: m.mgr.log,
+	})
 	if err != nil {
 		return err
 	}
@@ -62,7 +66,7 @@ func (m *Membership) stopServing(ctx context.Context) error {
 		errs = append(errs, m.layoutServer.Stop(ctx))
 	}
 	if m.nbdServer != nil {
-		errs = append(errs, m.nbdServer.Stop(ctx))
+		errs = append(errs, m.nbdServer.Stop(ctx), m.muxServer.Stop(ctx))
 	}
 	return errors.Join(errs...)
 }

@@ -97,8 +97,8 @@ func serveDevice(ctx context.Context, path, address, keys, profile string, block
 	if h.view, err = protocol.NewView(grant); err != nil {
 		return err
 	}
-	carry := func(done func([]*protocol.Transfer)) nbd.Carrier {
-		if k := c.Carrier(grant.Call, done); k != nil {
+	carry := func(lane int, done func([]*protocol.Transfer)) nbd.Carrier {
+		if k := c.Carrier(grant.Call, lane, done); k != nil {
 			return k
 		}
 		return nil

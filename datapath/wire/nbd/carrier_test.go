@@ -28,7 +28,7 @@ type fakeCarrier struct {
 }
 
 // Carrier implements nbd.AsyncExport.
-func (m *memoryExport) Carrier(done func([]*protocol.Transfer)) nbd.Carrier {
+func (m *memoryExport) Carrier(_ int, done func([]*protocol.Transfer)) nbd.Carrier {
 	if m.blocking {
 		return nil
 	}

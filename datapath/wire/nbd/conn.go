@@ -102,7 +102,7 @@ func (c *serverConn) transmit() error {
 	c.out.c = c
 	defer context.AfterFunc(c.ctx, func() { c.abandoned.Store(true) })()
 	if x, ok := c.export.(AsyncExport); ok {
-		c.carrier = x.Carrier(c.transfersDone)
+		c.carrier = x.Carrier(protocol.AnyLane, c.transfersDone)
 	}
 	if c.carrier != nil {
 		c.out.start()
@@ -126,8 +126,11 @@ func (c *serverConn) transmit() error {
 	return errors.Join(err, c.export.Close())
 }
 
-// supersede cancels the operations of a connection that its client has replaced, and ends it.
-func (c *serverConn) supersede() {
+// Idle implements SetMember.
+func (c *serverConn) Idle() <-chan struct{} { return c.idle }
+
+// Supersede cancels the operations of a connection that its client has replaced, and ends it.
+func (c *serverConn) Supersede() {
 	c.cancel()
 	c.stopReading()
 	_ = c.raw.SetWriteDeadline(time.Now().Add(closeGrace))

@@ -153,12 +153,15 @@ func (d *DataPath) clientOptions(at imageKey) ClientOptions {
 	return ClientOptions{
 		Address: o.Address, TLS: o.TLS, Connections: o.Connections, Window: o.Window,
 		DialTimeout: o.DialTimeout, CallTimeout: o.CallTimeout, Log: o.Log,
-		Wrap: o.Wrap,
-		Export: func() string {
-			return Name{Volume: o.Volume, Image: at.image, Node: o.Node, Epoch: at.epoch,
-				Incarnation: o.Incarnation, Set: d.nextSet()}.String()
-		},
+		Wrap:   o.Wrap,
+		Export: func() string { return d.NextName(at.image, at.epoch) },
 	}
+}
+
+// NextName returns the export name for a new set of connections to an image.
+func (d *DataPath) NextName(image protocol.ImageID, epoch uint64) string {
+	o := &d.opts
+	return Name{Volume: o.Volume, Image: image, Node: o.Node, Epoch: epoch, Incarnation: o.Incarnation, Set: d.nextSet()}.String()
 }
 
 // nextSet returns the number for a new set of connections. It follows the monotonic clock, so it

@@ -26,6 +26,19 @@ var dialStream = (&net.Dialer{KeepAlive: -1}).DialContext
 
 // dial connects, starts TLS if configured and selects the export.
 func (o ClientOptions) dial(ctx context.Context, name string) (*negotiatedConn, error) {
+	s := &negotiatedConn{}
+	_, err := o.connect(ctx, func(raw net.Conn) error {
+		s.raw = raw
+		return s.handshake(ctx, o, name)
+	})
+	if err != nil {
+		return nil, fmt.Errorf("export %q: %w", name, err)
+	}
+	return s, nil
+}
+
+// connect opens a connection and runs handshake on it until ctx ends.
+func (o ClientOptions) connect(ctx context.Context, handshake func(raw net.Conn) error) (net.Conn, error) {
 	network, address := o.network()
 	raw, err := dialStream(ctx, network, address)
 	if err != nil {
@@ -36,15 +49,14 @@ func (o ClientOptions) dial(ctx context.Context, name string) (*negotiatedConn, 
 	}
 	setSocketOptions(raw)
 	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(longAgo) })
-	s := &negotiatedConn{raw: raw}
-	err = s.handshake(ctx, o, name)
+	err = handshake(raw)
 	if !stop() && err == nil {
 		err = fmt.Errorf("nbd: handshake: %w: %w", protocol.ErrUnreachable, context.Cause(ctx))
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("export %q on %s: %w", name, o.Address, asUnreachable(err)), raw.Close())
+		return nil, errors.Join(fmt.Errorf("server %s: %w", o.Address, asUnreachable(err)), raw.Close())
 	}
-	return s, nil
+	return raw, nil
 }
 
 // asUnreachable wraps a transport error in ErrUnreachable.
@@ -88,15 +100,9 @@ func (s *negotiatedConn) handshake(ctx context.Context, o ClientOptions, name st
 	}
 	var records *recordBuffer
 	if o.TLS != nil {
-		if _, err := requestOption(c, optStartTLS, nil, nil); err != nil {
-			return fmt.Errorf("STARTTLS: %w", err)
+		if c, records, err = startClientTLS(ctx, s.raw, o.TLS); err != nil {
+			return err
 		}
-		records = newRecordBuffer(s.raw)
-		t := tls.Client(records, o.TLS)
-		if err := t.HandshakeContext(ctx); err != nil {
-			return fmt.Errorf("TLS: %w", err)
-		}
-		c = t
 	}
 	switch _, err := requestOption(c, optStructuredReply, nil, nil); {
 	case err == nil:
@@ -109,6 +115,18 @@ func (s *negotiatedConn) handshake(ctx context.Context, o ClientOptions, name st
 	}
 	s.stream = newBufferedConn(c, records)
 	return nil
+}
+
+func startClientTLS(ctx context.Context, raw net.Conn, config *tls.Config) (*tls.Conn, *recordBuffer, error) {
+	if _, err := requestOption(raw, optStartTLS, nil, nil); err != nil {
+		return nil, nil, fmt.Errorf("STARTTLS: %w", err)
+	}
+	records := newRecordBuffer(raw)
+	c := tls.Client(records, config)
+	if err := c.HandshakeContext(ctx); err != nil {
+		return nil, nil, fmt.Errorf("TLS: %w", err)
+	}
+	return c, records, nil
 }
 
 // greet exchanges magic numbers and flags. zeroes reports whether the reply to EXPORT_NAME will be

@@ -1,4 +1,5 @@
-// Package nbd carries redirected I/O between nodes. It implements standard NBD
+// Package nbd serves images to tools, and carries redirected I/O to and from nodes that lack the
+// multiplexed connections of package mux. It implements standard NBD
 // (NetworkBlockDevice/nbd, doc/proto.md), so nbdinfo, nbdcopy, qemu-img and QEMU can test and debug
 // it. A Server serves Exports, a Client accesses one, and a DataPath keeps a Client per image of a
 // volume.
@@ -41,6 +42,7 @@
 //	server.go, handshake.go, registry.go        accepting connections, superseding sets
 //	conn.go, operation.go, batch.go, outbox.go  executing requests and sending replies
 //	context.go, pool.go                         BLOCK_STATUS and payload buffers
+//	upgrade.go                                  handing a connection to package mux
 //	limit.go                                    deadlines of changes
 //	export.go, image.go                         what a Server serves
 //	client*.go, dial.go, datapath.go            the client

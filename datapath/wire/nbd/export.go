@@ -56,9 +56,9 @@ type Extent struct {
 // goroutine each.
 type AsyncExport interface {
 	// Carrier returns a Carrier for one connection, or nil if none is available. done receives
-	// batches of finished transfers, from one goroutine at a time. It neither blocks nor retains
-	// the slice.
-	Carrier(done func([]*protocol.Transfer)) Carrier
+	// batches of finished transfers on the given lane, which may be protocol.AnyLane. It neither
+	// blocks nor retains the slice.
+	Carrier(lane int, done func([]*protocol.Transfer)) Carrier
 }
 
 // Carrier executes transfers asynchronously.

@@ -70,6 +70,7 @@ var optionTable = map[uint32]func(h *serverHandshake, o optionRequest) (done boo
 	optGo:              (*serverHandshake).info,
 	optStructuredReply: (*serverHandshake).structuredReply,
 	optListMeta:        (*serverHandshake).metaContext,
+	optMultiplex:       (*serverHandshake).upgrade,
 	optSetMeta:         (*serverHandshake).metaContext,
 }
 
@@ -254,24 +255,29 @@ func (h *serverHandshake) open(text string, going bool) (Export, error) {
 	if len(text) > maxString {
 		return nil, fmt.Errorf("nbd: a name of %d bytes: %w", len(text), unix.EINVAL)
 	}
+	name, err := ParseName(text)
+	if err == nil && name.Node != "" {
+		if going {
+			x, release, err := h.srv.Admit(h.ctx, text, h.peer, h.serverConn)
+			h.ofNode = err == nil
+			h.unregister = release
+			return x, err
+		}
+		if err := h.peer.checkNode(name); err != nil {
+			return nil, err
+		}
+	}
 	ctx, cancel := context.WithTimeout(h.ctx, h.srv.opts.Limits.Handshake)
 	defer cancel()
-	name, err := ParseName(text)
-	node := err == nil && name.Node != ""
-	if node && h.peer.Name != "" && string(name.Node) != h.peer.Name {
-		return nil, fmt.Errorf("nbd: the certificate of %q does not let it connect as node %q: %w", h.peer.Name, name.Node, unix.EACCES)
+	return h.srv.opts.Open(ctx, text, h.peer)
+}
+
+// checkNode refuses an export name that belongs to another node.
+func (p Peer) checkNode(name Name) error {
+	if p.Name != "" && string(name.Node) != p.Name {
+		return fmt.Errorf("nbd: the certificate of %q does not let it connect as node %q: %w", p.Name, name.Node, unix.EACCES)
 	}
-	x, err := h.srv.opts.Open(ctx, text, h.peer)
-	if err != nil || !node || !going {
-		return x, err
-	}
-	h.ofNode = true
-	h.unregister = func() { h.srv.sets.remove(name, h.serverConn) }
-	if err := h.srv.sets.admit(ctx, name, h.serverConn); err != nil {
-		h.unregister()
-		return nil, errors.Join(err, x.Close())
-	}
-	return x, nil
+	return nil
 }
 
 // begin makes the connection ready for transmission.

@@ -19,7 +19,7 @@ type Image struct {
 	Layout func() *layout.Layout
 	About  Info
 	// Carry, if set, returns a Carrier for a connection, or nil.
-	Carry  func(done func([]*protocol.Transfer)) Carrier
+	Carry  func(lane int, done func([]*protocol.Transfer)) Carrier
 	Closed func() error // called by Close; may be nil
 }
 
@@ -29,11 +29,11 @@ var (
 )
 
 // Carrier implements AsyncExport by calling Carry.
-func (im *Image) Carrier(done func([]*protocol.Transfer)) Carrier {
+func (im *Image) Carrier(lane int, done func([]*protocol.Transfer)) Carrier {
 	if im.Carry == nil {
 		return nil
 	}
-	return im.Carry(done)
+	return im.Carry(lane, done)
 }
 
 // Size returns the image's current size.

@@ -30,7 +30,7 @@ func serveLimitRecorder(t *testing.T, name string) (limitRecorder, *nbd.Client) 
 	return x, dial(t, nbd.ClientOptions{Address: s.addr, Export: nbd.Plain(name)})
 }
 
-func (x limitRecorder) Carrier(func([]*protocol.Transfer)) nbd.Carrier { return x }
+func (x limitRecorder) Carrier(int, func([]*protocol.Transfer)) nbd.Carrier { return x }
 
 func (x limitRecorder) Start(batch []*protocol.Transfer) []*protocol.Transfer {
 	x.limits <- batch[0].Limit

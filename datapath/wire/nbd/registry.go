@@ -16,6 +16,14 @@ type setRegistry struct {
 	sets map[setKey]*nodeSets
 }
 
+// SetMember is a connection of a set, or a stream of an upgraded connection.
+type SetMember interface {
+	// Supersede cancels the member's operations and refuses further requests. It does not block.
+	Supersede()
+	// Idle is closed after the last operation.
+	Idle() <-chan struct{}
+}
+
 type setKey struct {
 	volume string
 	image  protocol.ImageID
@@ -25,8 +33,8 @@ type setKey struct {
 // nodeSets holds a node's newest set for an image and the remaining connections of older ones.
 type nodeSets struct {
 	name  Name
-	conns []*serverConn
-	old   []*serverConn
+	conns []SetMember
+	old   []SetMember
 }
 
 // older reports whether m's set supersedes n's. Incarnations are not compared: Options.Open refuses
@@ -44,17 +52,17 @@ func (n Name) sameSet(m Name) bool {
 
 // admit registers a node's connection and waits until no operation of an older set runs. Every
 // admit needs a remove, even after an error.
-func (r *setRegistry) admit(ctx context.Context, name Name, c *serverConn) error {
+func (r *setRegistry) admit(ctx context.Context, name Name, c SetMember) error {
 	old, err := r.add(name, c)
 	if err != nil {
 		return err
 	}
 	for _, o := range old {
-		o.supersede()
+		o.Supersede()
 	}
 	for _, o := range old {
 		select {
-		case <-o.idle:
+		case <-o.Idle():
 		case <-ctx.Done():
 			return fmt.Errorf("nbd: an earlier operation of the node has not ended yet: %w", ctx.Err())
 		}
@@ -62,7 +70,7 @@ func (r *setRegistry) admit(ctx context.Context, name Name, c *serverConn) error
 	return nil
 }
 
-func (r *setRegistry) add(name Name, c *serverConn) (old []*serverConn, err error) {
+func (r *setRegistry) add(name Name, c SetMember) (old []SetMember, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	key := setKey{name.Volume, name.Image, name.Node}
@@ -85,7 +93,7 @@ func (r *setRegistry) add(name Name, c *serverConn) (old []*serverConn, err erro
 }
 
 // remove unregisters a connection whose operations have all ended.
-func (r *setRegistry) remove(name Name, c *serverConn) {
+func (r *setRegistry) remove(name Name, c SetMember) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	key := setKey{name.Volume, name.Image, name.Node}
@@ -93,7 +101,7 @@ func (r *setRegistry) remove(name Name, c *serverConn) {
 	if m == nil {
 		return
 	}
-	is := func(o *serverConn) bool { return o == c }
+	is := func(o SetMember) bool { return o == c }
 	m.conns, m.old = slices.DeleteFunc(m.conns, is), slices.DeleteFunc(m.old, is)
 	if len(m.conns)+len(m.old) == 0 {
 		delete(r.sets, key)
@@ -102,7 +110,7 @@ func (r *setRegistry) remove(name Name, c *serverConn) {
 
 func (r *setRegistry) end(ctx context.Context, volume, node string) error {
 	r.mu.Lock()
-	var all []*serverConn
+	var all []SetMember
 	for key, m := range r.sets {
 		if key.volume == volume && string(key.node) == node {
 			all = append(append(all, m.conns...), m.old...)
@@ -110,11 +118,11 @@ func (r *setRegistry) end(ctx context.Context, volume, node string) error {
 	}
 	r.mu.Unlock()
 	for _, c := range all {
-		c.supersede()
+		c.Supersede()
 	}
 	for _, c := range all {
 		select {
-		case <-c.idle:
+		case <-c.Idle():
 		case <-ctx.Done():
 			return fmt.Errorf("nbd: operations of %s have not ended yet: %w", node, ctx.Err())
 		}

@@ -53,9 +53,12 @@ type Options struct {
 	// means that there is none, and protocol.ErrStale that it has moved.
 	Open func(ctx context.Context, name string, peer Peer) (Export, error)
 	// List returns the exports that a peer may see. If it is nil, LIST is refused.
-	List   func(ctx context.Context, peer Peer) []string
-	Limits Limits
-	Log    *slog.Logger // default slog.Default()
+	List func(ctx context.Context, peer Peer) []string
+	// Upgrade takes a connection that a node has upgraded. It duplicates the descriptor, since the server closes
+	// u.Conn afterwards. If it is nil, upgrades are refused.
+	Upgrade func(s *Server, u *Upgraded) error
+	Limits  Limits
+	Log     *slog.Logger // default slog.Default()
 }
 
 // Validate returns an error if o is incomplete or invalid.
@@ -90,6 +93,7 @@ type Server struct {
 
 	mu          sync.Mutex // guards what follows
 	stopped     bool
+	refused     uint64
 	listeners   map[net.Listener]struct{}
 	conns       map[*serverConn]struct{}
 	handshaking []*serverConn // in the handshake, oldest first
@@ -169,6 +173,9 @@ func (s *Server) start(c net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped || len(s.conns) >= s.opts.Limits.Connections {
+		if !s.stopped {
+			s.refused++
+		}
 		sc.cancel()
 		_ = c.Close()
 		return
@@ -215,6 +222,13 @@ func (s *Server) Connections() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.conns)
+}
+
+// Refused returns how many connections were closed because of Limits.Connections.
+func (s *Server) Refused() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.refused
 }
 
 // Stop takes no more requests, waits until those under way have been answered, and closes. When ctx

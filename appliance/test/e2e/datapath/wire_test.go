@@ -14,6 +14,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire"
+	"lunar/datapath/wire/mux"
 	"lunar/datapath/wire/nbd"
 	"lunar/datapath/wire/wiretest"
 	"lunar/internal/eventually"
@@ -122,26 +123,27 @@ func (n *node) serveCalls(ca *wiretest.Authority) (stop func(context.Context) er
 }
 
 // serveData serves redirected I/O, and dials it; stop ends that.
-func (n *node) serveData(ca *wiretest.Authority) (stop func(context.Context) error, d *nbd.DataPath) {
+func (n *node) serveData(ca *wiretest.Authority) (stop func(context.Context) error, d *mux.DataPath) {
 	n.t.Helper()
-	sv, err := nbd.NewServer(nbd.Options{TLS: ca.Config(n.t, "n1"), RequireTLS: true, Log: discardLogger(),
+	streams := mux.NewServer(mux.ServerOptions{Engine: n.engine, Log: discardLogger()})
+	sv, err := nbd.NewServer(nbd.Options{TLS: ca.Config(n.t, "n1"), RequireTLS: true, Upgrade: streams.Accept, Log: discardLogger(),
 		Open: func(_ context.Context, name string, _ nbd.Peer) (nbd.Export, error) {
 			parsed, err := nbd.ParseName(name)
 			call := protocol.Call{Image: parsed.Image, Epoch: parsed.Epoch, Once: protocol.Once{Node: parsed.Node}}
 			return &nbd.Image{To: n.coord, Call: call, About: nbd.Info{Block: 512}, Layout: n.layoutOf(call),
-				Carry: func(done func([]*protocol.Transfer)) nbd.Carrier { return n.coord.Carrier(call, done) }}, err
+				Carry: func(lane int, done func([]*protocol.Transfer)) nbd.Carrier { return n.coord.Carrier(call, lane, done) }}, err
 		}})
 	if err != nil {
 		n.t.Fatal(err)
 	}
 	l, served := listen(n.t, sv.Serve)
-	d, err = nbd.NewDataPath(nbd.DataPathOptions{Address: l, TLS: ca.Config(n.t, "n2"),
+	d, err = mux.NewClient(n.engine).DataPath("n1", nbd.DataPathOptions{Address: l, TLS: ca.Config(n.t, "n2"),
 		Volume: n.options.Name, Node: "n2", Incarnation: 1, Log: discardLogger()})
 	if err != nil {
 		n.t.Fatal(err)
 	}
 	return func(ctx context.Context) error {
-		err := sv.Stop(ctx)
+		err := errors.Join(sv.Stop(ctx), streams.Stop(ctx))
 		if ended := <-served; !errors.Is(ended, nbd.ErrStopped) {
 			err = errors.Join(err, ended)
 		}

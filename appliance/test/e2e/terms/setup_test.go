@@ -235,7 +235,7 @@ func (d remoteCoordinator) Write(ctx context.Context, call protocol.Call, p []by
 // execute runs a transfer and reports whether it was executed.
 func (d remoteCoordinator) execute(call protocol.Call, t protocol.Transfer) bool {
 	ended := make(chan struct{})
-	k := d.lead.Carrier(call, func([]*protocol.Transfer) { close(ended) })
+	k := d.lead.Carrier(call, protocol.AnyLane, func([]*protocol.Transfer) { close(ended) })
 	if len(k.Start([]*protocol.Transfer{&t})) > 0 {
 		return false
 	}

@@ -1,0 +1,76 @@
+package mux
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"lunar/datapath/uring"
+	"lunar/datapath/wire/nbd"
+)
+
+// MaxLinks bounds the connections from a node to one peer. Each is on another lane.
+const MaxLinks = 4
+
+// Client holds a node's connections to its peers. They open on demand, and close when they are idle or with the last
+// DataPath that uses them. It is safe for concurrent use.
+type Client struct {
+	lanes func() []lane
+	dial  func(context.Context, nbd.ClientOptions) (*nbd.Upgraded, error)
+
+	mu       sync.Mutex // guards what follows
+	peers    map[peerKey]*peer
+	nextLane int
+}
+
+type peerKey struct{ node, address string }
+
+type peer struct {
+	key   peerKey
+	lanes []lane // all of this node
+	links []*link
+	turn  atomic.Uint64
+	users int // guarded by Client.mu
+}
+
+// NewClient returns a client whose connections run on the engine's rings.
+func NewClient(engine *uring.Engine) *Client {
+	return &Client{lanes: func() []lane { return lanesOf(engine) }, dial: nbd.DialUpgraded, peers: map[peerKey]*peer{}}
+}
+
+func (c *Client) acquire(key peerKey) *peer {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p := c.peers[key]
+	if p == nil {
+		p = &peer{key: key, lanes: c.lanes()}
+		for i := range min(MaxLinks, len(p.lanes)) {
+			p.links = append(p.links, newLink(i, c.nextLane, p.lanes[c.nextLane]))
+			c.nextLane = (c.nextLane + 1) % len(p.lanes)
+		}
+		c.peers[key] = p
+	}
+	p.users++
+	return p
+}
+
+// release ends a use of p, and reports whether it was the last.
+func (c *Client) release(p *peer) (last bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p.users--
+	if p.users == 0 {
+		delete(c.peers, p.key)
+	}
+	return p.users == 0
+}
+
+// linkFor chooses the connection of a new stream. A connection on the caller's lane saves two thread handovers.
+func (p *peer) linkFor(laneIndex int) *link {
+	for _, l := range p.links {
+		if l.laneIndex == laneIndex {
+			return l
+		}
+	}
+	return p.links[p.turn.Add(1)%uint64(len(p.links))]
+}

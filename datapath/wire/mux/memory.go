@@ -1,0 +1,75 @@
+package mux
+
+import (
+	"math/bits"
+	"sync"
+	"sync/atomic"
+	"unsafe"
+
+	"lunar/datapath/uring"
+)
+
+// memoryBudget bounds the requests in a server. A connection and a volume may each hold no more than they leave free,
+// so neither a peer that does not read nor a stalled disk takes it all.
+type memoryBudget struct{ free atomic.Int64 }
+
+func (b *memoryBudget) acquire(s *servedStream, cost int64) bool {
+	s.session.used += cost
+	if max(s.volume.used.Add(cost), s.session.used) > b.free.Add(-cost) {
+		b.release(s, cost)
+		return false
+	}
+	return true
+}
+
+func (b *memoryBudget) release(s *servedStream, cost int64) {
+	s.session.used -= cost
+	s.volume.used.Add(-cost)
+	b.free.Add(cost)
+}
+
+// maxBorrowed is how much a lane takes from the engine's pool, whose registered huge pages make disk I/O cheaper. The
+// rest of that pool is for the node's own initiators.
+const maxBorrowed = 4 << 20
+
+// laneBuffers allocates the payload buffers of one lane. Only that lane uses it.
+type laneBuffers struct {
+	pool     *uring.Pool // may be nil
+	borrowed int
+}
+
+type buffer struct {
+	data []byte
+	heap *[]byte // nil if data is from the engine's pool
+}
+
+// heapBuffers holds aligned buffers by the binary logarithm of their size.
+var heapBuffers [21]sync.Pool
+
+func sizeClass(n int) int { return bits.Len(uint(max(n, uring.PageSize) - 1)) }
+
+func (l *laneBuffers) get(n int) buffer {
+	class := sizeClass(n)
+	if l.pool != nil && l.borrowed+1<<class <= maxBorrowed {
+		if data := l.pool.Get(n); data != nil {
+			l.borrowed += 1 << class
+			return buffer{data: data}
+		}
+	}
+	whole, ok := heapBuffers[class].Get().(*[]byte)
+	if !ok {
+		padded := make([]byte, 1<<class+uring.PageSize)
+		whole = new(padded[-uintptr(unsafe.Pointer(&padded[0]))&(uring.PageSize-1):])
+	}
+	return buffer{data: (*whole)[:n], heap: whole}
+}
+
+func (l *laneBuffers) put(b buffer) {
+	switch class := sizeClass(len(b.data)); {
+	case b.heap != nil:
+		heapBuffers[class].Put(b.heap)
+	case b.data != nil:
+		l.pool.Put(b.data)
+		l.borrowed -= 1 << class
+	}
+}

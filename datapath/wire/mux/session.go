@@ -1,0 +1,194 @@
+package mux
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/datapath/wire/nbd"
+)
+
+const (
+	// maxStreams bounds a connection's streams, including closed streams whose operations still run.
+	maxStreams = 1 << 16
+	// maxReplies ends a connection whose peer keeps sending and does not read.
+	maxReplies = 2 * maxStreams
+	// verifyInterval is how long a check of the peer's certificate is valid for new streams.
+	verifyInterval = time.Second
+	// stopInterval is how often a stopping session looks whether its last reply is sent.
+	stopInterval = 5 * time.Millisecond
+)
+
+// session is the server's end of a connection.
+type session struct {
+	server    *Server
+	exports   *nbd.Server
+	peer      nbd.Peer
+	lane      lane
+	laneIndex int
+
+	verifyMu sync.Mutex // guards verified
+	verify   func() error
+	verified time.Time
+
+	// Only the lane uses the remaining fields.
+	conn     *conn // nil until the socket is attached
+	streams  map[uint64]*servedStream
+	live     int          // streams that are not idle yet
+	used     int64        // of the memoryBudget
+	received []*operation // start after the last frame of a receive
+	batches  []*servedStream
+	replies  fifo[*operation]
+}
+
+// handle implements endpoint.
+func (c *session) handle(h *header) error {
+	s := c.streams[h.stream]
+	switch {
+	case h.kind > kindUnmap:
+		return violation("the client sent a frame of kind %d", h.kind)
+	case c.replies.len() >= maxReplies:
+		return fmt.Errorf("mux: the peer has not read %d replies", maxReplies)
+	case h.kind == kindOpen && s == nil:
+		return c.open(h)
+	case h.kind == kindOpen:
+		return violation("stream %d was opened twice", h.stream)
+	case h.kind == kindClose:
+		if s != nil {
+			s.end()
+		}
+		c.answer(h, 0, "")
+	case s == nil || s.aborted.Load():
+		c.answer(h, statusNoStream, "the coordinator has ended the stream")
+	case s.export == nil:
+		return violation("a request before stream %d was confirmed", h.stream)
+	default:
+		return c.accept(s, h)
+	}
+	return nil
+}
+
+// handled implements endpoint. It starts the requests only now, so that it starts none that a later frame or the end
+// of the connection has cancelled already.
+func (c *session) handled() {
+	for _, op := range c.received {
+		if op.kind.isChange() {
+			if c.conn.socket.peerHasClosed() {
+				c.conn.fail(unix.ECONNRESET)
+			}
+			break
+		}
+	}
+	c.startReceived()
+}
+
+func (c *session) startReceived() {
+	for _, op := range c.received {
+		op.start()
+	}
+	for _, s := range c.batches {
+		s.startBatch()
+	}
+	clear(c.received)
+	clear(c.batches)
+	c.received = c.received[:0]
+	c.batches = c.batches[:0]
+}
+
+// answer replies to a frame that needs no operation.
+func (c *session) answer(h *header, status uint32, message string) {
+	op := newOperation(h)
+	op.status = status
+	op.message = message
+	c.reply(op)
+}
+
+func (c *session) reply(op *operation) {
+	if c.conn.broken {
+		op.free()
+		return
+	}
+	c.replies.push(op)
+	c.conn.schedule()
+}
+
+// writeNext implements endpoint.
+func (c *session) writeNext(time.Time) bool {
+	if c.replies.len() == 0 {
+		return false
+	}
+	op := c.replies.pop()
+	h := header{kind: kindReply, status: op.status, stream: op.stream, cookie: op.cookie}
+	var payload []byte
+	switch op.kind {
+	case kindOpen:
+		h.kind = kindOpened
+	case kindClose:
+		h.kind = kindClosed
+	case kindRead:
+		payload = op.buffer.data
+	default:
+	}
+	if op.status != 0 {
+		payload = []byte(op.message[max(len(op.message)-maxMessage, 0):]) // the cause is at the end
+	}
+	c.conn.write(&h, payload)
+	op.free()
+	return true
+}
+
+// failed implements endpoint.
+func (c *session) failed(err error) {
+	if !errors.Is(err, io.EOF) && !errors.Is(err, unix.ECONNRESET) && !errors.Is(err, nbd.ErrStopped) {
+		c.server.running.Go(func() { // the log may block
+			c.server.log.Warn("a connection for redirected I/O has ended", "peer", c.peer.Address, "name", c.peer.Name, "error", err)
+		})
+	}
+	for _, s := range c.streams {
+		s.end()
+	}
+	c.startReceived() // fails them
+	for c.replies.len() > 0 {
+		c.replies.pop().free()
+	}
+	c.conn.socket.Close(func() { c.server.remove(c) })
+}
+
+// abort ends the connection. Any goroutine may call it.
+func (c *session) abort(cause error) {
+	post(c.lane, func() {
+		if c.conn != nil {
+			c.conn.fail(cause)
+		}
+	})
+}
+
+// stopWhenIdle ends the connection after its last reply.
+func (c *session) stopWhenIdle() {
+	switch {
+	case c.conn == nil || c.conn.broken:
+	case c.used > 0 || c.conn.sending:
+		after(c.lane, stopInterval, c.stopWhenIdle)
+	default:
+		after(c.lane, stopInterval, func() { c.conn.fail(nbd.ErrStopped) }) // the reset drops what is not delivered by then
+	}
+}
+
+// checkPeer keeps a node whose certificate is revoked from opening more images on its old connection.
+func (c *session) checkPeer() error {
+	c.verifyMu.Lock()
+	defer c.verifyMu.Unlock()
+	if time.Since(c.verified) < verifyInterval {
+		return nil
+	}
+	if err := c.verify(); err != nil {
+		c.abort(err) // a node whose certificate has only expired connects again with the renewed certificate
+		return fmt.Errorf("%w: %w", unix.ESHUTDOWN, err)
+	}
+	c.verified = time.Now()
+	return nil
+}
