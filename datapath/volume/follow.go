@@ -30,7 +30,8 @@ func (v *Volume) Follow(ctx context.Context, c protocol.Coordinator) error {
 		return fmt.Errorf("volume %s: claim locks in epoch %d: %w", v.opts.Name, t.epoch, err)
 	}
 	errs := make([]error, len(images))
-	inParallel(len(images), func(i int) { errs[i] = images[i].follow(ctx, t) })
+	queue := attachQueue{images: images}
+	inParallel(len(images), func(i int) { errs[i] = queue.next().follow(ctx, t) })
 	for _, err := range errs {
 		if err != nil {
 			return fmt.Errorf("volume %s: follow epoch %d: %w", v.opts.Name, t.epoch, err)
@@ -229,11 +230,11 @@ func (v *Volume) reattach(ctx context.Context) {
 	if t.c == nil || v.pauseReasons.Load() != 0 {
 		return
 	}
-	stale := v.staleImages()
-	inParallel(len(stale), func(i int) {
+	stale := attachQueue{images: v.staleImages()}
+	inParallel(len(stale.images), func(int) {
 		ctx, cancel := context.WithTimeout(ctx, attachLimit)
 		defer cancel()
-		im := stale[i]
+		im := stale.next()
 		if err := im.attach(ctx, t); isGone(err) && !t.hasEnded() {
 			_ = im.markGone(ctx, err)
 		}

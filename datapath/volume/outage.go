@@ -87,12 +87,35 @@ func (rc *remoteCall) route() (*term, *imageAttachment, error) {
 	return t, a, err
 }
 
-// AwaitDirectIO waits for the direct I/O that is in flight now.
+// AwaitDirectIO waits for the direct I/O that is in flight now. It visits each lane once for all images, since a node
+// that loses its lease has only a fraction of a second for this.
 func (v *Volume) AwaitDirectIO(ctx context.Context) error {
-	for _, im := range v.openImages() {
-		if err := im.drain(ctx, protocol.Everywhere, directIO); err != nil {
-			return err
+	images := v.openImages()
+	if len(images) == 0 {
+		return nil
+	}
+	var left atomic.Int64
+	left.Store(int64(len(images) * len(v.opts.Lanes)))
+	done := make(chan struct{})
+	drained := func() {
+		if left.Add(-1) == 0 {
+			close(done)
 		}
 	}
-	return nil
+	for lane := range v.opts.Lanes {
+		err := v.post(ctx, lane, func() {
+			for _, im := range images {
+				directIO(&im.lanes[lane]).Drain(protocol.Everywhere, drained)
+			}
+		})
+		if err != nil {
+			return fmt.Errorf("drain direct I/O: %w", err)
+		}
+	}
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("drain direct I/O: %w: %w", ErrWaited, ctx.Err())
+	}
 }
