@@ -68,6 +68,9 @@ const (
 	FeatureImageMove = "image-move"
 	// FeatureClusterResets means that a node aborts its commands when a LUN is reset through another node.
 	FeatureClusterResets = "cluster-resets"
+	// FeatureLargeReservations means that a node reads compact reservation records, and does not wait for the
+	// acknowledgements that another node has retained beyond its session.
+	FeatureLargeReservations = "large-reservations"
 	// FeatureReplicaGuard means that a node keeps hosts from writing to both sites of a replica, and a replica's
 	// Strict, Confirm and NewIdentity.
 	FeatureReplicaGuard = "replica-guard"
@@ -134,6 +137,7 @@ var abilities = map[string]string{
 	FeatureNBDBandwidth:        "limit the bandwidth of a backup by NBD",
 	FeatureImageMove:           "move an image to another volume",
 	FeatureClusterResets:       "abort its commands when a LUN is reset through another node",
+	FeatureLargeReservations:   "read compact reservation records",
 	FeatureReplicaGuard:        "keep hosts from writing to both sites of a replica",
 	FeatureSnapshotMeasure:     "measure snapshots on request",
 }

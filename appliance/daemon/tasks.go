@@ -49,6 +49,7 @@ func (d *Daemon) startMembershipTasks(ctx context.Context, m *lease.Membership) 
 	repeat("setups", func() error { return d.db.WatchSetups(ctx, p.carrier.Changed) })
 	repeat("moves", func() error { return d.db.MoveStore().Watch(ctx, p.mover.Changed) })
 	repeat("reservations", func() error { return p.exports.FollowReservations(ctx) })
+	m.Go(func() { p.exports.MaintainReservations(ctx) })
 	if m.Shared {
 		repeat("networks", func() error { return p.networks.Follow(ctx, m) })
 		m.Go(func() { p.networks.PublishInterfaces(ctx) })

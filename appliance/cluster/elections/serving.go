@@ -2,8 +2,11 @@ package elections
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"maps"
+	"strconv"
+	"strings"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -29,30 +32,30 @@ type Acknowledgement struct {
 // MaxAcknowledgements is how many acknowledgements fit into one transaction of 128 operations, etcd's default.
 const MaxAcknowledgements = 60
 
-// AckReservations publishes up to MaxAcknowledgements at once. They expire with the session.
-func (s *Session) AckReservations(ctx context.Context, acks ...Acknowledgement) error {
-	l := s.current()
-	if l == nil {
-		return fmt.Errorf("cluster: acknowledge reservations: %w", ErrSessionLost)
+// AckReservations publishes up to MaxAcknowledgements at once, and returns their lease. They count until the
+// incarnation ends, and again when BindAcknowledgements returns that lease. A call that fails can still take effect,
+// but only until the incarnation ends.
+func (s *Session) AckReservations(ctx context.Context, acks ...Acknowledgement) (AckLease, error) {
+	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
+	defer cancel()
+	l, lease, err := s.acknowledgementLease(ctx)
+	if err != nil {
+		return 0, fmt.Errorf("cluster: acknowledge reservations: %w", err)
 	}
 	var ops []clientv3.Op
 	for _, ack := range acks {
-		applied, err := store.PutOpWith(s.db.servingKey(ack.NAA), ack.Applied, clientv3.WithLease(l.lease))
-		if err != nil {
-			return err
-		}
-		settled, err := store.PutOpWith(s.db.settledKey(ack.NAA), ack.Settled, clientv3.WithLease(l.lease))
-		if err != nil {
-			return err
-		}
-		ops = append(ops, applied, settled)
+		ops = append(ops,
+			clientv3.OpPut(s.db.servingKey(ack.NAA), strconv.FormatInt(ack.Applied, 10), clientv3.WithLease(lease)),
+			clientv3.OpPut(s.db.settledKey(ack.NAA), strconv.FormatInt(ack.Settled, 10), clientv3.WithLease(lease)))
 	}
-	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
-	defer cancel()
-	if _, err := s.db.kv.Etcd.Txn(ctx).Then(ops...).Commit(); err != nil {
-		return fmt.Errorf("cluster: acknowledge reservations: %w", store.Unavailable(err))
+	resp, err := s.db.kv.Etcd.Txn(ctx).If(s.isCurrent(l)).Then(ops...).Commit()
+	switch {
+	case err != nil:
+		return 0, fmt.Errorf("cluster: acknowledge reservations: %w", store.Unavailable(err))
+	case !resp.Succeeded:
+		return 0, fmt.Errorf("cluster: acknowledge reservations: %w", ErrSessionLost)
 	}
-	return nil
+	return AckLease(lease), nil
 }
 
 // LeaveReservations records that this node no longer serves the unit.
@@ -92,21 +95,61 @@ func (s *Session) withdrawAcknowledgement(ctx context.Context, naa string, store
 func (s *Session) AwaitReservations(ctx context.Context, naa string, revision int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	done := errors.New("all have it")
-	err := s.db.kv.WatchPrefix(ctx, store.ServingKeys+naa+"/", func() error {
-		all, _, err := store.List[int64](ctx, s.db.kv, store.ServingKeys+naa+"/")
-		if err != nil {
-			return err
+	changes := s.db.kv.Etcd.Watch(ctx, store.ServingKeys+naa+"/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	poll := time.NewTicker(maxResetPoll) // retained acknowledgements do not change when their session ends
+	defer poll.Stop()
+	for {
+		select {
+		case _, open := <-changes:
+			if !open {
+				changes = nil
+			}
+		case <-poll.C:
+		case <-ctx.Done():
+			return fmt.Errorf("cluster: other nodes that serve %s: %w", naa, ctx.Err())
 		}
-		for _, r := range all {
-			if r.Key != s.db.servingKey(naa) && r.Value < revision {
-				return nil
+		behind, err := s.db.Acknowledged(ctx, naa, false)
+		if err != nil {
+			return fmt.Errorf("cluster: other nodes that serve %s: %w", naa, err)
+		}
+		maps.DeleteFunc(behind, func(node string, has int64) bool { return node == s.db.kv.Node || has >= revision })
+		if len(behind) == 0 {
+			return nil
+		}
+	}
+}
+
+// Acknowledged returns the applied or the settled revision of each node that serves the unit. A node of a release
+// without the settled revision counts with the applied revision. All keys are read at one revision of the database,
+// or a node whose session ends in between would pass for such a node.
+func (db *Client) Acknowledged(ctx context.Context, naa string, settled bool) (map[string]int64, error) {
+	prefixes := []string{store.ServingKeys + naa + "/"}
+	if settled {
+		prefixes = append(prefixes, store.SettledKeys+naa+"/")
+	}
+	reads := []clientv3.Op{clientv3.OpGet(store.AckLeaseKeys, clientv3.WithPrefix())}
+	for _, prefix := range prefixes {
+		reads = append(reads, clientv3.OpGet(prefix, clientv3.WithPrefix()))
+	}
+	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
+	defer cancel()
+	resp, err := db.kv.Etcd.Txn(ctx).Then(reads...).Commit()
+	if err != nil {
+		return nil, store.Unavailable(err)
+	}
+	dormant := dormantLeases(resp.Responses[0].GetResponseRange().Kvs)
+	byNode := map[string]int64{}
+	for i, prefix := range prefixes {
+		for _, kv := range resp.Responses[1+i].GetResponseRange().Kvs {
+			ack, err := store.Decode[int64](kv)
+			if err != nil {
+				return nil, err
+			}
+			node := strings.TrimPrefix(ack.Key, prefix)
+			if lease, found := dormant[node]; !found || lease != clientv3.LeaseID(kv.Lease) {
+				byNode[node] = ack.Value
 			}
 		}
-		return done
-	})
-	if errors.Is(err, done) {
-		return nil
 	}
-	return fmt.Errorf("cluster: other nodes that serve %s: %w", naa, err)
+	return byNode, nil
 }

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"lunar/appliance/cluster/store"
 	"lunar/internal/clock"
 )
@@ -50,7 +48,7 @@ func (c *Coordinators) AwaitAbort(ctx context.Context, a Abort) error {
 func (c *Coordinators) checkAbort(ctx context.Context, a Abort) error {
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
-	acks, err := c.db.acknowledged(ctx, a)
+	acks, err := c.db.Acknowledged(ctx, a.NAA, a.Reset)
 	if err != nil {
 		return err
 	}
@@ -72,28 +70,6 @@ func (c *Coordinators) checkAbort(ctx context.Context, a Abort) error {
 		}
 	}
 	return nil
-}
-
-// acknowledged returns, for each node that serves the unit, the revision that counts for the abort. For a
-// reset that is the settled revision, unless the node is of a release that publishes none. Both keys are read
-// at one revision of the database, or a node whose session ends in between would pass for such a node.
-func (db *Client) acknowledged(ctx context.Context, a Abort) (map[string]int64, error) {
-	prefixes := []string{store.ServingKeys + a.NAA + "/"}
-	if a.Reset {
-		prefixes = append(prefixes, store.SettledKeys+a.NAA+"/")
-	}
-	byNode, at := map[string]int64{}, int64(0) // revision 0 is the newest
-	for _, prefix := range prefixes {
-		acks, revision, err := store.List[int64](ctx, db.kv, prefix, clientv3.WithRev(at))
-		if err != nil {
-			return nil, err
-		}
-		at = revision
-		for _, ack := range acks {
-			byNode[strings.TrimPrefix(ack.Key, prefix)] = ack.Value
-		}
-	}
-	return byNode, nil
 }
 
 // remainingOfEnded returns how long the latest of the node's incarnations that has ended may still act.

@@ -31,19 +31,19 @@ func TestResetWaitsForNodes(t *testing.T) {
 	other, _ := startSession(t, db, MaxTTL)
 	other.closeLimit = MaxTTL
 	expect("n1 does not serve the unit", 0, "")
-	must(t, other.AckReservations(ctx, Acknowledgement{naa, revision - 1, revision - 1}))
+	acknowledge(t, other, Acknowledgement{naa, revision - 1, revision - 1})
 	expect("n1 is behind", 0, "n1 has not acknowledged")
-	must(t, other.AckReservations(ctx, Acknowledgement{naa, revision, revision - 1}))
+	acknowledge(t, other, Acknowledgement{naa, revision, revision - 1})
 	expect("n1 still has an aborted write", 0, "n1 has not acknowledged")
 	must(t, c.checkAbort(ctx, Abort{NAA: naa, Revision: revision, Nodes: reset.Nodes}))
 	must(t, own.AwaitReservations(ctx, naa, revision))
 	_, err := db.kv.Etcd.Delete(ctx, db.settledKey(naa))
 	must(t, err)
 	expect("n1 is of a release without the settled revision", 0, "")
-	must(t, other.AckReservations(ctx, Acknowledgement{naa, revision, revision}))
-	must(t, own.AckReservations(ctx, Acknowledgement{naa, revision - 1, revision - 1}))
+	acknowledge(t, other, Acknowledgement{naa, revision, revision})
+	acknowledge(t, own, Acknowledgement{naa, revision - 1, revision - 1})
 	expect("this node is behind", 0, "n2 has not acknowledged")
-	must(t, own.AckReservations(ctx, Acknowledgement{naa, revision, revision}))
+	acknowledge(t, own, Acknowledgement{naa, revision, revision})
 	must(t, c.AwaitAbort(ctx, reset))
 
 	other.Close()
@@ -106,9 +106,9 @@ func TestLateWithdrawalKeepsTheNextAcknowledgement(t *testing.T) {
 		}
 		return storedAt
 	}
-	must(t, s.AckReservations(ctx, Acknowledgement{naa, 1, 1}))
+	acknowledge(t, s, Acknowledgement{naa, 1, 1})
 	first := expectKeys(1)
-	must(t, s.AckReservations(ctx, Acknowledgement{naa, 1, 1}))
+	acknowledge(t, s, Acknowledgement{naa, 1, 1})
 	if err := s.withdrawAcknowledgement(ctx, naa, first); !errors.Is(err, store.ErrConflict) {
 		t.Errorf("the late withdrawal ends with %v", err)
 	}

@@ -1,6 +1,7 @@
 package elections
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -107,6 +108,7 @@ type Session struct {
 	ended    chan struct{}
 
 	closeLimit time.Duration // of the requests that Close makes
+	retained   retainedLease
 
 	mu       sync.Mutex        // guards what follows
 	paths    map[string]bool   // copied on change
@@ -133,6 +135,8 @@ type incarnationState struct {
 	until       int64                       // its last deadline, set when it is lost
 
 	retired atomic.Pointer[incarnationRange]
+
+	retainedUntil atomic.Int64 // see checkRetained; 0: no retained acknowledgements are active
 }
 
 func (l *incarnationState) requestEnd(reason string) {
@@ -160,6 +164,7 @@ func (db *Client) StartSession(ctx context.Context, o SessionOptions) (*Session,
 	s := &Session{
 		db: db, options: o, wake: make(chan struct{}, 1), ended: make(chan struct{}), paths: map[string]bool{},
 		closeLimit: closeTimeout, renewNow: make(chan struct{}, 1),
+		retained: retainedLease{lock: make(chan struct{}, 1)},
 	}
 	if err := s.establish(ctx, nil); err != nil {
 		return nil, fmt.Errorf("cluster: start session: %w", err)
@@ -293,7 +298,9 @@ func (s *Session) releaseLease(l *incarnationState) {
 	defer cancel()
 	if err := s.db.revoke(ctx, l.lease); err != nil {
 		s.options.Log.Warn("cluster session: the lease ends by itself", "after", l.ttl, "reason", err)
+		return
 	}
+	s.releaseRetained(ctx)
 }
 
 // recordLeft outlasts a change of the database's leader, which drops requests. Without the record, a fence agent would
@@ -340,7 +347,7 @@ func (s *Session) renewUntilLost(ctx context.Context, l *incarnationState) error
 		case <-timer.C:
 			pause, err = r.send(ctx)
 		}
-		if err != nil {
+		if err = cmp.Or(err, l.checkRetained()); err != nil {
 			return err
 		}
 		timer.Reset(pause)

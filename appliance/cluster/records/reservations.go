@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -33,9 +34,24 @@ func (c *Catalog) LoadReservations(ctx context.Context, naa string) (Reservation
 	return Reservations{r.Value, r.Revision}, nil
 }
 
-// AllReservations returns the records of all logical units, by NAA designator.
-func (c *Catalog) AllReservations(ctx context.Context) (map[string]Reservations, error) {
-	list, _, err := store.List[[]byte](ctx, c.kv, store.ReservationKeys)
+// ReservationRevisions returns the revision of each record, by NAA designator. It reads only the database's index.
+func (c *Catalog) ReservationRevisions(ctx context.Context) (map[string]int64, error) {
+	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
+	defer cancel()
+	resp, err := c.kv.Etcd.Get(ctx, store.ReservationKeys, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	if err != nil {
+		return nil, fmt.Errorf("cluster: reservations: %w", store.Unavailable(err))
+	}
+	revisions := make(map[string]int64, len(resp.Kvs))
+	for _, kv := range resp.Kvs {
+		revisions[strings.TrimPrefix(string(kv.Key), store.ReservationKeys)] = kv.ModRevision
+	}
+	return revisions, nil
+}
+
+// ReservationsSince returns the records of that revision or a later revision, by NAA designator.
+func (c *Catalog) ReservationsSince(ctx context.Context, revision int64) (map[string]Reservations, error) {
+	list, _, err := store.List[[]byte](ctx, c.kv, store.ReservationKeys, clientv3.WithMinModRev(revision))
 	if err != nil {
 		return nil, fmt.Errorf("cluster: reservations: %w", err)
 	}
@@ -100,17 +116,18 @@ type reservationWatch struct {
 	seen map[string]int64
 }
 
-// read reads all records and reports those that have changed or disappeared.
+// read reports the records that have changed or disappeared. Of the other records it reads only the keys.
 func (w *reservationWatch) read(ctx context.Context) (int64, error) {
-	resp, err := w.c.kv.Etcd.Get(ctx, store.ReservationKeys, clientv3.WithPrefix())
+	resp, err := w.c.kv.Etcd.Get(ctx, store.ReservationKeys, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, store.Unavailable(err)
 	}
 	there := map[string]bool{}
+	var missed []int64
 	for _, kv := range resp.Kvs {
 		there[string(kv.Key)] = true
-		if err := w.report(kv, false); err != nil {
-			return 0, err
+		if kv.ModRevision > w.seen[string(kv.Key)] {
+			missed = append(missed, kv.ModRevision)
 		}
 	}
 	for key := range w.seen {
@@ -119,7 +136,23 @@ func (w *reservationWatch) read(ctx context.Context) (int64, error) {
 			w.fn(strings.TrimPrefix(key, store.ReservationKeys), nil, resp.Header.Revision)
 		}
 	}
-	return resp.Header.Revision, nil
+	if len(missed) > 0 {
+		err = w.reportSince(ctx, slices.Min(missed))
+	}
+	return resp.Header.Revision, err
+}
+
+func (w *reservationWatch) reportSince(ctx context.Context, revision int64) error {
+	resp, err := w.c.kv.Etcd.Get(ctx, store.ReservationKeys, clientv3.WithPrefix(), clientv3.WithMinModRev(revision))
+	if err != nil {
+		return store.Unavailable(err)
+	}
+	for _, kv := range resp.Kvs {
+		if err := w.report(kv, false); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (w *reservationWatch) report(kv *mvccpb.KeyValue, deleted bool) error {

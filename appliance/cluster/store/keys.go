@@ -67,6 +67,13 @@ const (
 	SettledKeys     = Root + "settled/"     // NAA/node → revision up to which resets have ended their commands
 )
 
+// Keys that say whether a node's ServingKeys and SettledKeys count; see serving_lease.go in package elections.
+const (
+	AckLeaseKeys  = Root + "ack-lease/"
+	AckOwnerKeys  = AckLeaseKeys + "owner/"  // node → whether it can be activated; has the acknowledgements' lease
+	AckActiveKeys = AckLeaseKeys + "active/" // node → true; has the session's lease
+)
+
 // Keys of records.AlertStore.
 const (
 	RaisedAlertKeys  = Root + "alert/raised/"  // key → RaisedAlert

@@ -3,7 +3,6 @@ package export
 import (
 	"context"
 	"errors"
-	"maps"
 	"math"
 	"slices"
 	"sync"
@@ -67,6 +66,10 @@ func (s *reservationStore) acknowledgement(naa string) (ack elections.Acknowledg
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	revision, served := s.applied[naa]
+	if a := s.announced[naa]; a != nil {
+		revision = max(revision, a.revision)
+		served = true
+	}
 	if !served {
 		revision = math.MaxInt64 // only the holds count
 	}
@@ -92,7 +95,14 @@ func (s *reservationStore) publish(ctx context.Context, naa string) error {
 	if s.tbl.shutdown.Draining() {
 		return nil // the end of this node's session has the same effect
 	}
-	return s.nodes.leave(ctx, naa)
+	s.noteLease(0, elections.Acknowledgement{NAA: naa})
+	if err := s.nodes.leave(ctx, naa); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.storedUnder, naa)
+	return nil
 }
 
 // publishSoon publishes in the background, with at most one goroutine for a unit. The caller holds mu.
@@ -176,64 +186,35 @@ func (s *reservationStore) followRetired(naa string, saved scsi.Saved) {
 			s.publishSoon(naa)
 		}
 	}
-	if _, served := s.applied[naa]; !served && s.failedAcks[naa] {
+	_, failed := s.failedAcks[naa]
+	if _, served := s.applied[naa]; !served && failed {
 		s.publishSoon(naa)
 	}
 }
 
 // acknowledge publishes acknowledgements, and remembers those whose outcome is unknown.
 func (s *reservationStore) acknowledge(ctx context.Context, acks ...elections.Acknowledgement) error {
-	err := s.nodes.acknowledge(ctx, acks...)
-	if err != nil {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		for _, ack := range acks {
-			s.failedAcks[ack.NAA] = true
-		}
+	s.noteLease(0, acks...)
+	id, err := s.nodes.acknowledge(ctx, acks...)
+	if err == nil {
+		s.noteLease(id, acks...)
+		return nil
+	}
+	now := s.nodes.incarnation()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, ack := range acks {
+		s.failedAcks[ack.NAA] = now
 	}
 	return err
 }
 
-// renew reloads and acknowledges all records after a lost session, and so aborts the commands of the units
-// that were reset meanwhile. Like Load it acknowledges before it loads: a record that is saved in between
-// would otherwise neither be loaded nor wait for this node.
-//
-// All I/O waits meanwhile, so renew waits for the database only twice, however many units there are.
-func (s *reservationStore) renew(ctx context.Context) error {
-	now := s.nodes.incarnation()
-	s.mu.Lock()
-	renewed := now.number != 0 && s.renewedIn == now
-	if !renewed {
-		clear(s.failedAcks) // they belong to a session that has ended
-	}
-	units := slices.AppendSeq(slices.Collect(maps.Keys(s.applied)), maps.Keys(s.holds))
-	s.mu.Unlock()
-	if renewed {
-		return nil
-	}
-	slices.Sort(units)
-	units = slices.Compact(units)
-	if err := s.publishAll(ctx, units); err != nil {
-		return err
-	}
-	stored, err := s.db.AllReservations(ctx)
-	if err != nil {
-		return err
-	}
-	for _, naa := range units {
-		if err := s.apply(naa, scsi.Saved{Record: stored[naa].Blob, Revision: stored[naa].Revision}); err != nil {
-			// The record is unreadable. A retry would not help, and would keep the node from serving other units.
-			s.tbl.log.Error("another node's reservations were not taken over", "unit", naa, "error", err)
-		}
-	}
-	s.awaitAborts(ctx)
-	if err := ctx.Err(); err != nil {
-		return err
-	}
+func (s *reservationStore) noteLease(id elections.AckLease, acks ...elections.Acknowledgement) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.renewedIn = now
-	return nil
+	for _, ack := range acks {
+		s.storedUnder[ack.NAA] = id
+	}
 }
 
 // publishAll publishes the acknowledgements of units, which are sorted, in concurrent transactions.
@@ -257,31 +238,14 @@ func (s *reservationStore) publishBatch(ctx context.Context, units []string) err
 		defer locks.acknowledging.Unlock() //nolint:gocritic // likewise
 		if ack, needed := s.acknowledgement(naa); needed {
 			acks = append(acks, ack)
+			continue
 		}
+		s.mu.Lock()
+		s.publishSoon(naa) // withdraws it
+		s.mu.Unlock()
+	}
+	if len(acks) == 0 {
+		return nil
 	}
 	return s.acknowledge(ctx, acks...)
-}
-
-// awaitAborts waits for the tasks that records have aborted, for abortLimit at most: some of them may
-// end only when I/O has resumed. A retired unit does not count, since it starts no I/O when the others resume.
-func (s *reservationStore) awaitAborts(ctx context.Context) {
-	const poll = 10 * time.Millisecond
-	ctx, cancel := context.WithTimeout(ctx, abortLimit)
-	defer cancel()
-	for s.isAborting() {
-		if clock.Sleep(ctx, poll) != nil {
-			return
-		}
-	}
-}
-
-func (s *reservationStore) isAborting() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, holds := range s.holds {
-		if slices.ContainsFunc(holds, func(h *ackHold) bool { return !h.retired }) {
-			return true
-		}
-	}
-	return false
 }

@@ -17,7 +17,12 @@ type otherNodes interface {
 	inContact() bool
 	// incarnation has the number 0 while there is no session.
 	incarnation() sessionIncarnation
-	acknowledge(ctx context.Context, acks ...elections.Acknowledgement) error
+	// upgraded reports whether all members have api.FeatureLargeReservations.
+	upgraded(ctx context.Context) bool
+	// bind returns the lease of the acknowledgements that count, and that need not be repeated.
+	bind(ctx context.Context) (elections.AckLease, error)
+	discardDormant(ctx context.Context) error
+	acknowledge(ctx context.Context, acks ...elections.Acknowledgement) (elections.AckLease, error)
 	leave(ctx context.Context, naa string) error
 	// awaitApplied waits until the record is in force on the nodes that have a session.
 	awaitApplied(ctx context.Context, naa string, revision int64) error
@@ -59,15 +64,38 @@ func (c clusterNodes) inContact() bool {
 	return m != nil && c.membership.CheckReady() == nil && !m.Isolated() && m.Session.Incarnation() != 0
 }
 
-func (c clusterNodes) incarnation() sessionIncarnation {
-	if m := c.membership.Current(); m != nil {
-		return sessionIncarnation{m.Session, m.Session.Incarnation()}
-	}
-	return sessionIncarnation{}
+func (c clusterNodes) incarnation() (now sessionIncarnation) {
+	_ = c.ifShared(func(m *lease.Membership) error {
+		now = sessionIncarnation{m.Session, m.Session.Incarnation()}
+		return nil
+	})
+	return now
 }
 
-func (c clusterNodes) acknowledge(ctx context.Context, acks ...elections.Acknowledgement) error {
-	return c.ifShared(func(m *lease.Membership) error { return m.Session.AckReservations(ctx, acks...) })
+func (c clusterNodes) upgraded(ctx context.Context) bool {
+	return c.ifShared(func(*lease.Membership) error { return c.require(ctx, api.FeatureLargeReservations) }) == nil
+}
+
+func (c clusterNodes) bind(ctx context.Context) (id elections.AckLease, err error) {
+	err = c.ifShared(func(m *lease.Membership) (err error) {
+		id, err = m.Session.BindAcknowledgements(ctx, c.upgraded(ctx))
+		return err
+	})
+	return id, err
+}
+
+func (c clusterNodes) discardDormant(ctx context.Context) error {
+	return c.ifShared(func(m *lease.Membership) error { return m.Session.DiscardDormant(ctx) })
+}
+
+func (c clusterNodes) acknowledge(
+	ctx context.Context, acks ...elections.Acknowledgement,
+) (id elections.AckLease, err error) {
+	err = c.ifShared(func(m *lease.Membership) (err error) {
+		id, err = m.Session.AckReservations(ctx, acks...)
+		return err
+	})
+	return id, err
 }
 
 func (c clusterNodes) leave(ctx context.Context, naa string) error {

@@ -123,6 +123,7 @@ func (tbl *Table) Apply(ctx context.Context, stored []*records.Target) error {
 			changed = slices.DeleteFunc(changed, tbl.hasNewLUN)
 		}
 	}
+	defer tbl.AnnounceLUNs(changed)()
 	for _, r := range changed {
 		t, err := tbl.target(r.Name)
 		if err != nil {
@@ -205,6 +206,7 @@ func (tbl *Table) ReopenGoneImages(ctx context.Context) error {
 // that the database still has: the path of another may be a different disk's by now. The caller holds
 // the change lock.
 func (tbl *Table) RetryLUNs(ctx context.Context) (recovered bool) {
+	defer tbl.announceUnavailable()()
 	for t, l := range tbl.unavailableLUNs() {
 		limited, cancel := context.WithTimeout(ctx, operation.RecordTimeout)
 		stored, err := tbl.db.Target(limited, t.name)

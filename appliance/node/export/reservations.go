@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"lunar/appliance/cluster/elections"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/operation"
@@ -28,7 +29,8 @@ var errStopping = fmt.Errorf("this node is stopping: %w", syscall.EAGAIN)
 // recordDatabase is the part of the cluster database that holds the units' records.
 type recordDatabase interface {
 	LoadReservations(ctx context.Context, naa string) (records.Reservations, error)
-	AllReservations(ctx context.Context) (map[string]records.Reservations, error)
+	ReservationRevisions(ctx context.Context) (map[string]int64, error)
+	ReservationsSince(ctx context.Context, revision int64) (map[string]records.Reservations, error)
 	SwapReservations(ctx context.Context, naa string, old int64, blob []byte) (int64, error)
 	WatchReservations(ctx context.Context, fn func(naa string, blob []byte, revision int64)) error
 }
@@ -47,15 +49,24 @@ type reservationStore struct {
 	writes   chan struct{} // has an element for each save that writes
 	resets   chan resetRequest
 
+	announcing sync.Mutex // held while the expected units are published
+
 	mu          sync.Mutex // guards what follows
 	closed      bool
 	saves       int                     // in progress
 	applied     map[string]int64        // by NAA of each unit that is served: the revision in effect
 	holds       map[string][]*ackHold   // by NAA; no entry is empty
 	unpublished map[string]bool         // by NAA, while a goroutine publishes: whether there is a further change
-	failedAcks  map[string]bool         // by NAA: an acknowledgement of this session may still commit
 	unitLocks   map[string]*recordLocks // by NAA, while they are in use
 	renewedIn   sessionIncarnation      // in which renew last succeeded
+
+	expected  []string                 // sorted NAAs that the next Load announces
+	announced map[string]*announcement // by NAA, until the unit is loaded
+	// storedUnder has the lease of each acknowledgement that may be in the database. It is 0 from the start of an
+	// attempt to change the acknowledgement until an attempt succeeds.
+	storedUnder map[string]elections.AckLease
+	// failedAcks has, by NAA, the last incarnation in which a failed acknowledgement may still commit.
+	failedAcks map[string]sessionIncarnation
 }
 
 // recordLocks orders what happens to one unit's record on this node. Nobody holds two of a unit's locks.
@@ -82,7 +93,8 @@ func newReservationStore(tbl *Table, db recordDatabase, nodes otherNodes) *reser
 		tbl: tbl, db: db, nodes: nodes, lifetime: ctx, stop: stop,
 		writes: make(chan struct{}, maxRecordWrites), resets: make(chan resetRequest, maxQueuedResets),
 		applied: map[string]int64{}, holds: map[string][]*ackHold{},
-		unpublished: map[string]bool{}, failedAcks: map[string]bool{}, unitLocks: map[string]*recordLocks{},
+		unpublished: map[string]bool{}, unitLocks: map[string]*recordLocks{}, announced: map[string]*announcement{},
+		storedUnder: map[string]elections.AckLease{}, failedAcks: map[string]sessionIncarnation{},
 	}
 	for range resetWorkers {
 		s.workers.Go(func() { s.runResets(ctx) })
@@ -190,11 +202,13 @@ func (s *reservationStore) write(ctx context.Context, job *saveRequest) (int64, 
 	return revision, nil
 }
 
-// markApplied records that this node serves a unit, and that a revision is in effect here.
-func (s *reservationStore) markApplied(naa string, revision int64) {
+// markApplied records that a revision is in effect here, and reports whether it is new.
+func (s *reservationStore) markApplied(naa string, revision int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.applied[naa] = max(s.applied[naa], revision)
+	before := s.applied[naa]
+	s.applied[naa] = max(before, revision)
+	return revision > before
 }
 
 // refresh loads and applies a unit's newest record.
@@ -213,6 +227,7 @@ func (s *reservationStore) apply(naa string, saved scsi.Saved) error {
 	locks, put := s.locksOf(naa)
 	defer put()
 	defer s.followRetired(naa, saved) // last, since the unit may be retired meanwhile
+	s.followAnnounced(naa, saved.Revision)
 	locks.writing.Lock()
 	known := s.isApplied(naa, saved.Revision)
 	locks.writing.Unlock()
@@ -273,16 +288,17 @@ func (s *reservationStore) follow(ctx context.Context) error {
 // Load implements scsi.ReservationStore. From then on, saves on other nodes wait for this node's
 // acknowledgement.
 func (s *reservationStore) Load(unit string) (scsi.Saved, error) {
+	s.publishExpected()
 	ctx, cancel := context.WithTimeout(context.Background(), operation.DatabaseTimeout)
 	defer cancel()
 	naa := naaOf(unit)
-	s.markApplied(naa, 0)
-	if err := s.publish(ctx, naa); err != nil {
-		return scsi.Saved{}, err
+	if !s.beginServing(naa) {
+		if err := s.publish(ctx, naa); err != nil {
+			return scsi.Saved{}, err
+		}
 	}
 	r, err := s.db.LoadReservations(ctx, naa)
-	if err == nil {
-		s.markApplied(naa, r.Revision)
+	if err == nil && s.markApplied(naa, r.Revision) {
 		err = s.publish(ctx, naa)
 	}
 	return scsi.Saved{Record: r.Blob, Revision: r.Revision}, err
@@ -304,7 +320,7 @@ func (s *reservationStore) SaveChange(_ int, c scsi.RecordChange, done func(int6
 // naaOf returns the database key of a unit that the device server names "naa.HEX".
 func naaOf(unit string) string { return strings.ToLower(strings.TrimPrefix(unit, "naa.")) }
 
-// RenewReservations acknowledges all reservation records again, after a lost session.
+// RenewReservations applies the records that this node has missed without a session.
 func (tbl *Table) RenewReservations(ctx context.Context) error { return tbl.reservations.renew(ctx) }
 
 // FollowReservations applies the records that other nodes save, until ctx ends or the watch fails.

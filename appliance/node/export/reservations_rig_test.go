@@ -33,6 +33,7 @@ func recordAt(revision int64, fields string) scsi.Saved {
 type fakeCluster struct {
 	recordDatabase
 	stored   map[string]scsi.Saved
+	lease    elections.AckLease
 	calls    atomic.Int32
 	failures atomic.Int32 // of the next publications
 	waiting  atomic.Int32
@@ -46,7 +47,16 @@ func (c *fakeCluster) LoadReservations(_ context.Context, naa string) (records.R
 	return records.Reservations{Blob: c.stored[naa].Record, Revision: c.stored[naa].Revision}, nil
 }
 
-func (c *fakeCluster) AllReservations(context.Context) (map[string]records.Reservations, error) {
+func (c *fakeCluster) ReservationRevisions(context.Context) (map[string]int64, error) {
+	c.calls.Add(1)
+	all := map[string]int64{}
+	for naa, saved := range c.stored {
+		all[naa] = saved.Revision
+	}
+	return all, nil
+}
+
+func (c *fakeCluster) ReservationsSince(context.Context, int64) (map[string]records.Reservations, error) {
 	c.calls.Add(1)
 	all := map[string]records.Reservations{}
 	for naa, saved := range c.stored {
@@ -70,8 +80,8 @@ func (c *fakeCluster) publish(change func()) error {
 	return nil
 }
 
-func (c *fakeCluster) acknowledge(_ context.Context, acks ...elections.Acknowledgement) error {
-	return c.publish(func() {
+func (c *fakeCluster) acknowledge(_ context.Context, acks ...elections.Acknowledgement) (elections.AckLease, error) {
+	return c.lease, c.publish(func() {
 		for _, ack := range acks {
 			c.acks[ack.NAA] = ack
 		}
@@ -82,6 +92,10 @@ func (c *fakeCluster) leave(_ context.Context, naa string) error {
 	return c.publish(func() { delete(c.acks, naa) })
 }
 
+func (c *fakeCluster) bind(context.Context) (elections.AckLease, error) { return c.lease, nil }
+
+func (*fakeCluster) upgraded(context.Context) bool                     { return true }
+func (*fakeCluster) discardDormant(context.Context) error              { return nil }
 func (*fakeCluster) inContact() bool                                   { return true }
 func (*fakeCluster) incarnation() sessionIncarnation                   { return sessionIncarnation{} }
 func (*fakeCluster) awaitApplied(context.Context, string, int64) error { return nil }

@@ -127,7 +127,8 @@ func TestLateAcknowledgementIsWithdrawn(t *testing.T) {
 	late, _ := r.published(u)
 	r.withdraw(u)
 	r.expectLeft(u)
-	must(t, r.cluster.acknowledge(t.Context(), late)) // the attempt that had timed out
+	_, err := r.cluster.acknowledge(t.Context(), late) // the attempt that had timed out
+	must(t, err)
 	must(t, r.apply(u.naa, recordAt(rigRevision+2, `"generation":2`)))
 	r.expectLeft(u)
 }
@@ -231,11 +232,12 @@ func TestRenewalOfManyUnitsNeedsFewCalls(t *testing.T) {
 		last = r.serve(i)
 	}
 	clear(r.cluster.acks)
+	r.cluster.lease++
 	r.cluster.stored[last.naa] = recordAt(rigRevision+1, resetMark)
 	r.cluster.calls.Store(0)
 	must(t, r.renew(t.Context()))
 	r.expect(last, rigRevision+1, rigRevision+1)
-	const ofTheReset = 3 // publications at most
+	const ofTheReset = 1 + 3 // its record, and its publications at most
 	if calls := r.cluster.calls.Load(); calls > batches+1+ofTheReset || len(r.cluster.acks) != units {
 		t.Errorf("%d calls have acknowledged %d of %d units", calls, len(r.cluster.acks), units)
 	}

@@ -39,12 +39,13 @@ func (rec *Reconciler) Restore(ctx context.Context) error {
 	}
 	rec.bringAllOnline(ctx, rec.logUnavailable)
 	rec.failover.AwaitCoordinators(ctx)
-	targets, err := rec.db.Targets(ctx)
+	targets, err := rec.db.SharedTargets(ctx)
 	if err != nil {
 		return err
 	}
+	defer rec.exports.AnnounceLUNs(targets)()
 	for _, r := range targets {
-		if err := rec.exports.Export(ctx, r); err != nil {
+		if err := rec.exports.Export(ctx, *r); err != nil {
 			return fmt.Errorf("restore target %s: %w", r.Name, err)
 		}
 	}

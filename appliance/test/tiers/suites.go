@@ -132,6 +132,7 @@ var longParts = inSuites([]Part{
 		About: "datapath/device node/fence service/sanpaths e2e/san"},
 	{Name: "san-ext4", Suite: "san", Make: "san-ext4", Tests: "daemon:GrowExt4.* datapath/filesystem/ext4grow:GrowExt4.*",
 		About: "datapath/filesystem/ext4grow"},
+	{Name: "scale-mutants", Suite: "scale", Tests: "node/export:Mutants", Env: long},
 	{Name: "scale", Tests: "e2e/scale", Build: Production, Needs: "build", Env: longWithBars + " LUNAR_BIN=$ROOT/build/bin",
 		About: "datapath/wire node/export node/reconcile e2e/scale"},
 	{Name: "size", Tests: "e2e/size", Build: Production, Needs: "build releases", Debian: "link", OnDisk: true,

@@ -1,0 +1,92 @@
+package elections
+
+import (
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"lunar/internal/eventually"
+)
+
+func acknowledge(t *testing.T, s *Session, ack Acknowledgement) {
+	t.Helper()
+	_, err := s.AckReservations(t.Context(), ack)
+	must(t, err)
+}
+
+func retain(t *testing.T, s *Session) clientv3.LeaseID {
+	t.Helper()
+	lease, err := s.BindAcknowledgements(t.Context(), true)
+	must(t, err)
+	return clientv3.LeaseID(lease)
+}
+
+func awaitNextIncarnation(t *testing.T, s *Session, cause func()) {
+	t.Helper()
+	before := s.Incarnation()
+	cause()
+	eventually.True(t, "a new incarnation", func() bool { return s.Incarnation() > before })
+}
+
+// Of a node's return and the discarding of its acknowledgements, only the earlier takes effect.
+func TestDiscardingRacesWithActivation(t *testing.T) {
+	t.Parallel()
+	db := startDatabase(t)
+	s, _ := startSession(t, db, MaxTTL)
+	lease := retain(t, s)
+	awaitNextIncarnation(t, s, func() { s.Renew("test") })
+	if retain(t, s) != lease {
+		t.Fatal("the lease was not retained")
+	}
+	if ok, err := db.preventActivation(t.Context(), "n1", lease); ok || err != nil {
+		t.Fatalf("an active lease may be revoked: %t, %v", ok, err)
+	}
+	awaitNextIncarnation(t, s, func() { s.Renew("test") })
+	if ok, err := db.preventActivation(t.Context(), "n1", lease); !ok || err != nil {
+		t.Fatalf("a dormant lease may not be revoked: %t, %v", ok, err)
+	}
+	if retain(t, s) == lease {
+		t.Fatal("a lease is activated that another node is about to revoke")
+	}
+}
+
+func TestSessionDoesNotOutliveItsAcknowledgements(t *testing.T) {
+	t.Parallel()
+	db := startDatabase(t)
+	s, _ := startSession(t, db, MaxTTL)
+	lease := retain(t, s)
+	until := s.current().retainedUntil.Load()
+	s.retained.confirmed -= int64(2 * retainedKeepAlive)
+	if retain(t, s) != lease || s.current().retainedUntil.Load() <= until {
+		t.Error("the lease was not kept alive")
+	}
+	awaitNextIncarnation(t, s, func() {
+		s.current().retainedUntil.Store(1)
+		s.renewNow <- struct{}{}
+	})
+	must(t, db.revoke(t.Context(), retain(t, s)))
+	awaitNextIncarnation(t, s, func() {
+		s.retained.confirmed -= int64(2 * retainedKeepAlive)
+		_, err := s.BindAcknowledgements(t.Context(), true)
+		wantErr(t, err, ErrSessionLost)
+	})
+}
+
+func TestChangeStopsWaitingForALostSession(t *testing.T) {
+	t.Parallel()
+	db := startDatabase(t)
+	lost, _ := startSession(t, db, MaxTTL)
+	own, _ := startSession(t, asNode(db, "n2"), MaxTTL)
+	retain(t, lost)
+	acknowledge(t, lost, Acknowledgement{"60", 1, 1})
+	done := make(chan error, 1)
+	go func() { done <- own.AwaitReservations(t.Context(), "60", 2) }()
+	time.Sleep(2 * maxResetPoll)
+	if len(done) > 0 {
+		t.Fatal("the change has not waited")
+	}
+	lost.Renew("test")
+	eventually.True(t, "the change completes", func() bool { return len(done) > 0 })
+	must(t, <-done)
+}

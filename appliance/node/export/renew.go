@@ -1,0 +1,147 @@
+package export
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
+	"lunar/iscsi/scsi"
+)
+
+// maintenanceInterval is how soon the reservations follow a change of the members' releases.
+const maintenanceInterval = 2 * time.Second
+
+// MaintainReservations keeps this node's acknowledgements alive, and in the form that all members understand, until
+// ctx ends.
+func (tbl *Table) MaintainReservations(ctx context.Context) {
+	for {
+		if err := tbl.reservations.maintain(ctx); err != nil {
+			tbl.log.Debug("the maintenance of reservations has failed, and will be repeated", "error", err)
+		}
+		if clock.Sleep(ctx, maintenanceInterval) != nil {
+			return
+		}
+	}
+}
+
+func (s *reservationStore) maintain(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
+	defer cancel()
+	err := s.restoreAcknowledgements(ctx)
+	if s.nodes.upgraded(ctx) {
+		return err
+	}
+	return errors.Join(err, s.nodes.discardDormant(ctx))
+}
+
+// renew applies the records that were saved while this node had no session, and so aborts the commands of the units
+// that were reset meanwhile. Like Load it acknowledges before it loads: a record that is saved in between
+// would otherwise neither be loaded nor wait for this node.
+//
+// All I/O waits meanwhile. With retained acknowledgements renew makes one write, however many units there are.
+func (s *reservationStore) renew(ctx context.Context) error {
+	now := s.nodes.incarnation()
+	s.mu.Lock()
+	renewed := now.number != 0 && s.renewedIn == now
+	s.mu.Unlock()
+	if renewed {
+		return nil
+	}
+	if err := s.restoreAcknowledgements(ctx); err != nil {
+		return err
+	}
+	if err := s.applyMissed(ctx); err != nil {
+		return err
+	}
+	s.awaitAborts(ctx)
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.renewedIn = now
+	return nil
+}
+
+// restoreAcknowledgements makes the other nodes wait for this node on all units that it serves.
+func (s *reservationStore) restoreAcknowledgements(ctx context.Context) error {
+	now := s.nodes.incarnation()
+	current, err := s.nodes.bind(ctx)
+	if err != nil {
+		return err
+	}
+	var units []string
+	s.mu.Lock()
+	for naa, failedIn := range s.failedAcks {
+		// The attempt can no longer commit, but it may have replaced a later acknowledgement and its lease.
+		if now.number != 0 && (failedIn.session != now.session || failedIn.number < now.number) {
+			s.storedUnder[naa] = 0
+			delete(s.failedAcks, naa)
+		}
+	}
+	for naa, id := range s.storedUnder {
+		if id != current {
+			units = append(units, naa)
+		}
+	}
+	s.mu.Unlock()
+	slices.Sort(units)
+	return s.publishAll(ctx, units)
+}
+
+// applyMissed loads and applies the records that are newer than those in effect here.
+func (s *reservationStore) applyMissed(ctx context.Context) error {
+	revisions, err := s.db.ReservationRevisions(ctx)
+	if err != nil {
+		return err
+	}
+	var missed []int64
+	s.mu.Lock()
+	for naa, revision := range revisions {
+		if applied, served := s.applied[naa]; applied < revision && (served || len(s.holds[naa]) > 0) {
+			missed = append(missed, revision)
+		}
+	}
+	s.mu.Unlock()
+	if len(missed) == 0 {
+		return nil
+	}
+	stored, err := s.db.ReservationsSince(ctx, slices.Min(missed))
+	if err != nil {
+		return err
+	}
+	for naa, r := range stored {
+		if err := s.apply(naa, scsi.Saved{Record: r.Blob, Revision: r.Revision}); err != nil {
+			// The record is unreadable. A retry would not help, and would keep the node from serving other units.
+			s.tbl.log.Error("another node's reservations were not taken over", "unit", naa, "error", err)
+		}
+	}
+	return nil
+}
+
+// awaitAborts waits for the tasks that records have aborted, for abortLimit at most: some of them may
+// end only when I/O has resumed. A retired unit does not count, since it starts no I/O when the others resume.
+func (s *reservationStore) awaitAborts(ctx context.Context) {
+	const poll = 10 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, abortLimit)
+	defer cancel()
+	for s.isAborting() {
+		if clock.Sleep(ctx, poll) != nil {
+			return
+		}
+	}
+}
+
+func (s *reservationStore) isAborting() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, holds := range s.holds {
+		if slices.ContainsFunc(holds, func(h *ackHold) bool { return !h.retired }) {
+			return true
+		}
+	}
+	return false
+}
