@@ -12,7 +12,7 @@ const (
 	MaxMarks = 1 << 16
 	// MaxSeries bounds the pairs of initiator and LUN that a lane counts separately. Further ones
 	// share the empty Key.
-	MaxSeries = 1 << 14
+	MaxSeries = 1 << 15
 	// MaxSlow is the number of slowest commands that a lane keeps between two collections.
 	MaxSlow = 64
 )

@@ -101,12 +101,12 @@ func (l *LaneTimer) Close(n uint32) {
 
 // allocSeries returns a free series number, or overflow.
 func (l *LaneTimer) allocSeries() uint32 {
-	if len(l.all) < MaxSeries {
+	if len(l.freeSeries) == 0 && len(l.all)%sweepStep == 0 {
+		l.sweep()
+	}
+	if len(l.freeSeries) == 0 && len(l.all) < MaxSeries {
 		l.all = append(l.all, nil)
 		return uint32(len(l.all) - 1)
-	}
-	if len(l.freeSeries) == 0 {
-		l.sweep()
 	}
 	if len(l.freeSeries) == 0 {
 		return overflow
@@ -115,6 +115,9 @@ func (l *LaneTimer) allocSeries() uint32 {
 	l.freeSeries = l.freeSeries[:len(l.freeSeries)-1]
 	return n
 }
+
+// sweepStep is the number of series by which a lane grows between two searches for unused series. It divides MaxSeries.
+const sweepStep = 256
 
 // sweepPeriod is the least time between two searches for unused series.
 const sweepPeriod = int64(time.Second)

@@ -157,10 +157,14 @@ func (l *LaneTimer) takeBatch() countBatch {
 func (t *Tracer) distribute(h *countBatch) {
 	for w := range t.watches {
 		for i := range h.counts {
-			known := w.report.Counts[h.keys[i]]
+			key := h.keys[i]
+			if len(w.report.Counts) >= len(t.lanes)*MaxSeries && w.report.Counts[key] == nil {
+				key = Key{} // nobody takes the counts of this Watch
+			}
+			known := w.report.Counts[key]
 			if known == nil {
 				known = new(Counts)
-				w.report.Counts[h.keys[i]] = known
+				w.report.Counts[key] = known
 			}
 			known.Add(&h.counts[i])
 		}

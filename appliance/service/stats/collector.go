@@ -182,7 +182,7 @@ func (col *Collector) addServiceStats(s *metrics.Stats) {
 	s.Replicas = col.replicaStats()
 	ctx, cancel := context.WithTimeout(context.Background(), statsLimit)
 	defer cancel()
-	s.Commands = col.commandStats(ctx)
+	s.Commands = col.commandStats(ctx, s)
 	if col.db.InCluster() == "" {
 		return
 	}

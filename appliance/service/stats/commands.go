@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"sync"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/metrics"
+	"lunar/appliance/node/export"
 	"lunar/datapath/trace"
 )
 
@@ -18,24 +21,13 @@ type commandCounters struct {
 	watch      *trace.Watch // nil until the first scrape
 	operations [trace.NumOps]api.Histogram
 	stages     [trace.NumStages]api.Histogram
-	luns       map[lunOp]*[2]uint64 // commands and bytes
-	initiators map[initiatorOp]*[2]uint64
-}
-
-type lunOp struct {
-	target string
-	lun    uint16
-	op     trace.Op
-}
-
-type initiatorOp struct {
-	initiator string
-	op        trace.Op
+	luns       seriesSet[export.LUNKey]
+	initiators seriesSet[string]
 }
 
 // commandStats returns the command metrics. It returns nil if commands are not timed, or if the
-// lanes do not answer before ctx ends.
-func (col *Collector) commandStats(ctx context.Context) *metrics.CommandStats {
+// lanes do not answer before ctx ends. existing has the present LUNs and initiators.
+func (col *Collector) commandStats(ctx context.Context, existing *metrics.Stats) *metrics.CommandStats {
 	if col.tracing == nil || !col.tracing.commands.Enabled() {
 		return nil
 	}
@@ -47,7 +39,8 @@ func (col *Collector) commandStats(ctx context.Context) *metrics.CommandStats {
 		if err != nil {
 			return nil
 		}
-		cc.watch, cc.luns, cc.initiators = w, map[lunOp]*[2]uint64{}, map[initiatorOp]*[2]uint64{}
+		cc.watch = w
+		cc.makeSeries()
 	}
 	seen, err := cc.watch.Take(ctx)
 	if err != nil {
@@ -56,7 +49,13 @@ func (col *Collector) commandStats(ctx context.Context) *metrics.CommandStats {
 	for k, c := range seen.Counts {
 		cc.add(k, c)
 	}
+	cc.prune(existing, time.Now())
 	return cc.snapshot(seen.Slow)
+}
+
+func (cc *commandCounters) makeSeries() {
+	cc.luns = seriesSet[export.LUNKey]{}
+	cc.initiators = seriesSet[string]{}
 }
 
 func (cc *commandCounters) add(k trace.Key, c *trace.Counts) {
@@ -70,24 +69,25 @@ func (cc *commandCounters) add(k trace.Key, c *trace.Counts) {
 			continue
 		}
 		addTimes(&cc.operations[i], &o.Times)
-		addToSeries(cc.luns, lunOp{k.Target, k.LUN, trace.Op(i)}, count, o.Bytes)
-		addToSeries(cc.initiators, initiatorOp{k.Initiator, trace.Op(i)}, count, o.Bytes)
+		cc.luns.add(export.LUNKey{Target: strings.ToLower(k.Target), LUN: k.LUN}, i, count, o.Bytes)
+		cc.initiators.add(k.Initiator, i, count, o.Bytes)
 	}
 }
 
-// addToSeries adds commands and bytes to series k. It drops a new series beyond
-// metrics.MaxLUNSeries.
-func addToSeries[K comparable](all map[K]*[2]uint64, k K, commands, bytes uint64) {
-	one := all[k]
-	if one == nil {
-		if len(all) >= metrics.MaxLUNSeries {
-			return
-		}
-		one = new([2]uint64)
-		all[k] = one
+// prune forgets the series of LUNs that are no longer mapped, and of initiators without a session.
+func (cc *commandCounters) prune(existing *metrics.Stats, now time.Time) {
+	luns := make(map[export.LUNKey]bool, len(existing.EachLUN))
+	for _, l := range existing.EachLUN {
+		luns[export.LUNKey{Target: l.Target, LUN: l.Number}] = true
 	}
-	one[0] += commands
-	one[1] += bytes
+	cc.luns.prune(luns, func(a, b export.LUNKey) int {
+		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.LUN, b.LUN))
+	}, now)
+	initiators := map[string]bool{}
+	for _, i := range existing.Initiators {
+		initiators[i.Initiator] = true
+	}
+	cc.initiators.prune(initiators, strings.Compare, now)
 }
 
 func addTimes(h *api.Histogram, more *trace.Histogram) {
@@ -110,13 +110,16 @@ func (cc *commandCounters) snapshot(slow []trace.SlowCommand) *metrics.CommandSt
 	for i := range cc.stages {
 		out.Stages = append(out.Stages, metrics.StageStats{Stage: trace.Stage(i).String(), Times: cc.stages[i]})
 	}
-	for k, v := range cc.luns {
-		out.LUNs = append(out.LUNs, metrics.LUNCommands{Target: k.target, LUN: k.lun, Operation: k.op.String(), Commands: v[0], Bytes: v[1]})
-	}
-	for k, v := range cc.initiators {
-		out.Initiators = append(out.Initiators, metrics.InitiatorCommands{Initiator: k.initiator,
-			Operation: k.op.String(), Commands: v[0], Bytes: v[1]})
-	}
+	cc.luns.each(func(k export.LUNKey, operation string, commands, bytes uint64) {
+		out.LUNs = append(out.LUNs, metrics.LUNCommands{
+			Target: k.Target, LUN: k.LUN, Operation: operation, Commands: commands, Bytes: bytes,
+		})
+	})
+	cc.initiators.each(func(initiator, operation string, commands, bytes uint64) {
+		out.Initiators = append(out.Initiators, metrics.InitiatorCommands{
+			Initiator: initiator, Operation: operation, Commands: commands, Bytes: bytes,
+		})
+	})
 	slices.SortFunc(out.LUNs, func(a, b metrics.LUNCommands) int {
 		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.LUN, b.LUN))
 	})
