@@ -3,6 +3,7 @@ package driver
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -15,7 +16,7 @@ import (
 const (
 	tendInterval   = 15 * time.Second // between two looks at the staged volumes
 	maxTended      = 64               // volumes at once; each may wait for a portal
-	discoveryTries = 4                // volumes through which one round asks for the cluster's portals
+	discoveryTries = 4                // volumes whose portals each round asks for
 )
 
 // tendPaths does for staged volumes what no call of kubelet asks for, until ctx ends. It adds missing
@@ -25,11 +26,19 @@ const (
 func (n *Node) tendPaths(ctx context.Context) {
 	for {
 		records := n.records.all()
-		offered := discoverPortals(ctx, records)
+		sample, changed := samplePortals(ctx, records)
 		var volumes errgroup.Group
 		volumes.SetLimit(maxTended)
 		for _, r := range records {
 			volumes.Go(func() error {
+				var offered []string
+				switch {
+				case !followsCluster(&r.LUN):
+				case !r.LUN.HasPath():
+					offered = sample // it cannot ask, and every node accepts its login
+				case changed:
+					offered = r.LUN.DiscoverPortals(ctx)
+				}
 				err := errors.Join(n.restorePaths(ctx, r, offered), n.initiator.EndHopelessWait(ctx, &r.LUN))
 				if err != nil && ctx.Err() == nil {
 					n.options.Log.Warn("a volume lacks paths", "volume", r.ID, "error", err)
@@ -44,19 +53,26 @@ func (n *Node) tendPaths(ctx context.Context) {
 	}
 }
 
-// discoverPortals returns the cluster's present portals, which are the same for all volumes.
-func discoverPortals(ctx context.Context, records []*stageRecord) []string {
+// samplePortals asks for the portals of a few random volumes, and returns one answer. It reports whether a volume is
+// offered a new portal. Every volume must then ask for itself, since each may be offered on other nodes.
+func samplePortals(ctx context.Context, records []*stageRecord) (sample []string, changed bool) {
 	tries := 0
-	for _, r := range records {
-		if !followsCluster(&r.LUN) || !r.LUN.HasPath() {
+	for _, i := range rand.Perm(len(records)) {
+		l := records[i].LUN
+		if !followsCluster(&l) || !l.HasPath() {
 			continue
 		}
-		portals := r.LUN.DiscoverPortals(ctx)
-		if tries++; len(portals) > 0 || tries == discoveryTries {
-			return portals
+		if offered := l.DiscoverPortals(ctx); len(offered) > 0 {
+			sample = offered
+			l.Portals = slices.Clone(l.Portals)
+			changed = learnPortals(&l, offered)
+		}
+		tries++
+		if changed || tries == discoveryTries {
+			break
 		}
 	}
-	return nil
+	return sample, changed
 }
 
 func followsCluster(l *host.LUN) bool { return l.Discover && l.Multipath }
