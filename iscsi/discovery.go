@@ -26,3 +26,11 @@ func (s *Server) discoveredPortals(local net.Addr) []Peer {
 	}
 	return listed
 }
+
+// PortalFilter returns the portals that a discovery session is given for one target. portals is the result of the
+// PortalChooser, and must not be modified. The function runs on a lane, so it must not block.
+type PortalFilter func(target string, portals []Peer) []Peer
+
+// SetPortalFilter lets filter narrow the portals of each target. It does not restrict logins. With nil all targets have
+// the same portals.
+func (s *Server) SetPortalFilter(filter PortalFilter) { s.filter.Store(&filter) }

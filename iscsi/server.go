@@ -34,6 +34,7 @@ type Server struct {
 	listeners     atomic.Pointer[[]*portalListener]  // replaced, never changed
 	peers         atomic.Pointer[[]Peer]             // replaced, never changed
 	chooser       atomic.Pointer[PortalChooser]
+	filter        atomic.Pointer[PortalFilter]
 	group         atomic.Uint32 // of the portals that name none
 	openConns     atomic.Int64
 	zeroCopyBytes atomic.Int64 // bytes of connections' Pages

@@ -140,6 +140,9 @@ func (c *conn) targetRecord(out []byte, e *Export, portals []Peer) []byte {
 	if e == nil || !e.allows(c.session.key.initiator) {
 		return out
 	}
+	if filter := c.reactor.server.filter.Load(); filter != nil && *filter != nil && c.session.discovery {
+		portals = (*filter)(e.Name, portals)
+	}
 	out = pdu.AppendPair(out, "TargetName", e.Name)
 	for _, p := range portals {
 		out = pdu.AppendPair(out, "TargetAddress", fmt.Sprintf("%s,%d", p.Address, p.Group))

@@ -76,6 +76,8 @@ const (
 	FeatureReplicaGuard = "replica-guard"
 	// FeatureSnapshotMeasure means the route of MeasureSnapshots, and lists that do not measure large snapshots.
 	FeatureSnapshotMeasure = "snapshot-measure"
+	// FeatureTargetNodes means SetTargetNodes, and that a node offers a target only on Target.Nodes.
+	FeatureTargetNodes = "target-nodes"
 	// FeatureOnlineCheck means Repair.Online, and Estimate and Online of RepairResult.
 	FeatureOnlineCheck = "online-check"
 	// FeatureCopyBeforeWrite means that a node can coordinate a volume with copy-before-write snapshots, and
@@ -118,6 +120,7 @@ var abilities = map[string]string{
 	FeatureBackupPrune:        "prune or delete restore points, or take a folder over",
 	FeatureVolumeReplace:      "follow a volume to another disk",
 	FeatureFencingChange:      "change the fencing of a volume in use",
+	FeatureTargetNodes:        "offer a target on a subset of the nodes",
 	FeatureOnlineCheck:        "check a volume online",
 	FeatureAllocationUnit:     "write in allocation units, or defragment shared blocks",
 	FeatureInstantSnapshots:   "finish a snapshot in the background",

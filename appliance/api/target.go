@@ -24,6 +24,14 @@ type Target struct {
 	Silent     []string  `json:"silent,omitempty"` // nodes that did not answer, so that Sessions lacks theirs
 	Reason     string    `json:"reason,omitempty"` // why nobody may log in now
 	Created    time.Time `json:"created"`
+
+	Nodes []string `json:"nodes,omitempty"` // on which hosts are offered it; empty: all
+}
+
+// TargetNodes chooses the nodes on which hosts are offered a target. With neither field it is offered on all nodes.
+type TargetNodes struct {
+	Nodes []string `json:"nodes,omitempty"` // their names
+	Count int      `json:"count,omitempty"` // their number; Lunar chooses them, and keeps earlier choices
 }
 
 // LUN is a mapped image.
@@ -142,6 +150,12 @@ func (c *targetClient) Disallow(ctx context.Context, target, initiator string) e
 // SetCHAP sets or removes a target's credentials.
 func (c *targetClient) SetCHAP(ctx context.Context, target string, r SetCHAP) error {
 	return c.do(ctx, http.MethodPut, targetPath(target)+"/chap", r, nil)
+}
+
+// SetTargetNodes chooses the nodes whose portals discovery lists for a target. Sessions stay, and every node still
+// accepts logins.
+func (c *targetClient) SetTargetNodes(ctx context.Context, target string, r TargetNodes) error {
+	return c.do(ctx, http.MethodPut, targetPath(target)+"/nodes", r, nil)
 }
 
 // Sessions lists the iSCSI sessions of all nodes.

@@ -34,7 +34,7 @@ func TestParseAllKeys(t *testing.T) {
 	}
 	want := Config{
 		StateDir: "/s", Socket: "/r/l.sock", Node: Node{"n1"}, Log: Log{"debug", "json"},
-		ISCSI:   ISCSI{[]string{"192.0.2.1:3260", "[fe80::1%eth0]:3260"}, 10, 5, []string{"203.0.113.7:3260"}},
+		ISCSI:   ISCSI{[]string{"192.0.2.1:3260", "[fe80::1%eth0]:3260"}, 10, 5, 2, []string{"203.0.113.7:3260"}},
 		Engine:  Engine{2, 64, 128, 64, Duration(5 * time.Second), "normal"},
 		Storage: Storage{[]string{"/dev/mapper/lun*"}, true, Duration(5 * time.Minute)},
 		Fence:   Fence{[]string{"/usr/sbin/fence", "-x"}, nil, Duration(9 * time.Second), Duration(90 * time.Second), Duration(2 * time.Second), "/dev/watchdog", Duration(20 * time.Second)},
@@ -76,6 +76,7 @@ listen = ""
 portals = ["192.0.2.1:3260", "[fe80::1%eth0]:3260"]
 max_connections = 10
 max_pending = 5
+attachment_nodes = 2
 advertise = ["203.0.113.7:3260"]
 [engine]
 rings = 2

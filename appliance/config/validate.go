@@ -66,6 +66,7 @@ var keyRules = []keyRule{
 	{"iscsi.advertise", checkAdvertise},
 	{"iscsi.max_connections", func(c *Config) (string, string) { return intRange(c.ISCSI.MaxConnections, 1, maxConnections) }},
 	{"iscsi.max_pending", func(c *Config) (string, string) { return intRange(c.ISCSI.MaxPending, 1, maxConnections) }},
+	{"iscsi.attachment_nodes", func(c *Config) (string, string) { return intRange(c.ISCSI.AttachmentNodes, 0, 32) }},
 	{"engine.rings", func(c *Config) (string, string) { return intRange(c.Engine.Rings, 0, maxRings) }},
 	{"engine.in_flight", func(c *Config) (string, string) { return intRange(c.Engine.InFlight, 0, maxRingDepth) }},
 	{"engine.queue", func(c *Config) (string, string) { return intRange(c.Engine.Queue, 0, maxQueue) }},

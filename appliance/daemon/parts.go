@@ -177,6 +177,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 		SinglePathHold:   time.Duration(d.config.Storage.ArrayPause),
 		RefreshSiteRules: func(ctx context.Context) error { return p.replicas.RefreshAccess(ctx) }, // built later
 	})
+	d.front.SetPortalFilter(p.exports.FilterPortals)
 	p.limiter = throttle.NewLimiter(throttle.Deps{
 		Node: d.config.Node.Name, Log: d.log, Peers: p.peers, Volumes: p.volumes, Units: p.exports.ServedUnits(),
 	})
@@ -187,7 +188,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 	p.targets = export.NewService(export.Deps{
 		DB: d.db, Front: d.front, Changes: p.changes, Events: p.events, Volumes: p.volumes,
 		Exports: p.exports, Sessions: p.sessions, Peers: p.peers, Advertised: d.config.ISCSI.Advertise,
-		Witness: d.config.Cluster.Role == config.RoleWitness,
+		Witness: d.config.Cluster.Role == config.RoleWitness, AttachmentNodes: d.config.ISCSI.AttachmentNodes,
 	})
 	p.membership.OnReturn(func(ctx context.Context) error {
 		defer p.reconciler.Kick()

@@ -34,7 +34,7 @@ var whoMayCall = map[string]string{
 		POST snapshots, DELETE snapshots/*/*, POST snapshots/*/*/revert, DELETE jobs/*,
 		POST transfers, GET transfers/*/nbd, POST transfers/*/finish, DELETE transfers/*, PUT uploads/*/*, GET downloads/*/*,
 		POST targets, DELETE targets/*, POST targets/*/luns, DELETE targets/*/luns/*,
-		PUT targets/*/allow/*, DELETE targets/*/allow/*, PUT limits/*, DELETE limits/*`,
+		PUT targets/*/allow/*, PUT targets/*/nodes, DELETE targets/*/allow/*, PUT limits/*, DELETE limits/*`,
 	"viewer operator admin": `GET status, GET history, GET top, GET nodes/*, GET heartbeats, GET schedules, GET schedules/*,
 		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*, GET hosts`,
 	"operator admin": `GET trace/io, POST backups, DELETE backups/*, POST volumes/*/snapshot-space,
@@ -296,6 +296,7 @@ func checkTargets(b *testNode, c, other *remoteCaller) {
 	c.want("409", "POST /v1/targets", `{"name":"`+hiddenTarget+`"}`)
 	for _, target := range []string{hiddenTarget, strings.ToUpper(hiddenTarget), mixedTarget} {
 		c.want("403", "DELETE /v1/targets/"+target+"?force=true", "")
+		c.want("403", "PUT /v1/targets/"+target+"/nodes", "{}")
 		c.want("403", "PUT /v1/targets/"+target+"/allow/all", "")
 		c.want("403", "DELETE /v1/targets/"+target+"/allow/"+iqn, "")
 		c.want("403", "POST /v1/targets/"+target+"/luns", `{"image":"Own/b"}`)

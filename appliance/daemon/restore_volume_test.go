@@ -65,6 +65,11 @@ func (s *savedVolume) flip(file string) (undo func()) {
 func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
 	s, ctx := newSavedVolume(t, func(b *testNode) {
 		must(t, b.client.SetCHAP(t.Context(), iqn, api.SetCHAP{User: "u", Secret: "twelve-letters"}))
+		_, err := b.daemon.db.UpdateTarget(t.Context(), iqn, func(r *records.Target) error {
+			r.Nodes = []string{"a", "b"}
+			return nil
+		})
+		must(t, err)
 	}), t.Context()
 	s.wantRefusal(0, api.Exists, "the identity of a.img is taken")
 	v, err := s.daemon.parts.volumes.ByName("New")
@@ -104,6 +109,9 @@ func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
 	done, err := s.client.RestoreVolume(ctx, s.restore)
 	if err != nil || !done.Images[0].Kept || done.Images[1].Kept || !done.Targets[0].Closed {
 		t.Fatalf("%+v, %v", done, err)
+	}
+	if r, err := s.daemon.db.Target(ctx, iqn); err != nil || !slices.Equal(r.Nodes, []string{"a", "b"}) {
+		t.Errorf("the restored target has the nodes %v: %v", r.Nodes, err)
 	}
 	s.wantRefusal(2, api.Exists, "New/a.img already")
 

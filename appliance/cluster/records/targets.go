@@ -46,6 +46,7 @@ func (c *Catalog) SharedTargets(ctx context.Context) ([]*Target, error) {
 func cloneTarget(t Target) Target {
 	t.LUNs = slices.Clone(t.LUNs)
 	t.Allow = slices.Clone(t.Allow)
+	t.Nodes = slices.Clone(t.Nodes)
 	t.Hosts = maps.Clone(t.Hosts)
 	for name, h := range t.Hosts {
 		h.Addresses = slices.Clone(h.Addresses)

@@ -122,6 +122,10 @@ type Target struct {
 	CHAP       *CHAP    `json:"chap,omitempty"`       // nil: no authentication
 
 	Hosts map[string]Host `json:"hosts,omitempty"` // by the names in Allow; older releases drop it
+
+	// The nodes on which hosts are offered it, sorted; empty: all. A name that is no member stands for another node.
+	// It needs the feature target-nodes.
+	Nodes []string `json:"nodes,omitempty"`
 }
 
 // LUN maps a number to an image. NAA and Serial are the image's and never change here, so

@@ -47,7 +47,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"backup begin": {volume}, "backup end": {volume}, "backup run": {volume}, "backup points": {volume}, "backup restore": {image},
 		"backup verify": {volume}, "backup exempt": {image},
 		"target show": {target}, "target delete": {target}, "target map": {target, c.mappableNames}, "target unmap": {target, c.lunNumbers},
-		"target allow": {target, c.initiatorNames}, "target chap": {target}, "target create": {none},
+		"target allow": {target, c.initiatorNames}, "target chap": {target}, "target offer": {target}, "target create": {none},
 		"image move": {image, c.volumePrefixes}, "image moves": {volume}, "volume drain": {volume},
 		"host show": {c.hostNames}, "host forget-paths": {c.hostNames}, "node forget-paths": {node},
 		"job show": {c.jobIDs}, "job wait": {c.jobIDs}, "job cancel": {c.jobIDs},

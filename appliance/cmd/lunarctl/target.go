@@ -22,7 +22,7 @@ func (c targetCommands) command() *cobra.Command {
 		c.verb("create IQN", "Make a target", 1, c.create),
 		c.verb("list", "List the targets, and their LUNs as this node has them", 0, c.list),
 		c.verb("show IQN", "Show a target, its LUNs, who may log in and who is logged in", 1, c.show),
-		c.deleteCommand(), c.mapCommand(), c.unmapCommand(), c.allowCommand(), c.chapCommand())
+		c.deleteCommand(), c.mapCommand(), c.unmapCommand(), c.allowCommand(), c.chapCommand(), c.offerCommand())
 }
 
 // create succeeds if the target exists, because a name is all that it sets.
@@ -77,7 +77,11 @@ func (c targetCommands) show(ctx context.Context, args []string) error {
 	if t.Restricted {
 		allowed = cmp.Or(strings.Join(t.Allow, ", "), "nobody")
 	}
-	if err := c.printFields("Target", t.Name, "Wrong", t.Reason, "May log in", allowed, "CHAP", chap, "Made", timeCell(t.Created)); err != nil {
+	fields := []string{"Target", t.Name, "Wrong", t.Reason, "May log in", allowed, "CHAP", chap}
+	if len(t.Nodes) > 0 {
+		fields = append(fields, "Offered on", strings.Join(t.Nodes, ", "))
+	}
+	if err := c.printFields(append(fields, "Made", timeCell(t.Created))...); err != nil {
 		return err
 	}
 	_, _ = fmt.Fprintln(c.out)

@@ -98,6 +98,7 @@ type Targets interface {
 	Unmap(ctx context.Context, target string, lun uint16, force bool) error
 	Allow(ctx context.Context, target, initiator string) error
 	Disallow(ctx context.Context, target, initiator string) error
+	SetTargetNodes(ctx context.Context, target string, r api.TargetNodes) error
 	SetCHAP(ctx context.Context, target string, r api.SetCHAP) error
 }
 

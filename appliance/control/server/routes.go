@@ -212,6 +212,8 @@ func targetRoutes(o *Options) []Route {
 			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
 		action2("DELETE /v1/targets/{target}/allow/{initiator}", b.Disallow, targetArg, pathValue("initiator")).
 			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
+		action2("PUT /v1/targets/{target}/nodes", b.SetTargetNodes, targetArg, body[api.TargetNodes]()).
+			token(operator).volumeToken(ownTarget, unfiltered).console(api.WebAdmin),
 		action2("PUT /v1/targets/{target}/chap", b.SetCHAP, targetArg, body[api.SetCHAP]()).
 			socketOnly().console(api.WebAdmin),
 	}

@@ -143,6 +143,9 @@ func (f *fakeBackend) Allow(_ context.Context, target, initiator string) error {
 func (f *fakeBackend) Disallow(_ context.Context, target, initiator string) error {
 	return f.record("disallow %s %s", target, initiator)
 }
+func (f *fakeBackend) SetTargetNodes(_ context.Context, target string, r api.TargetNodes) error {
+	return f.record("nodes %s %d", target, r.Count)
+}
 func (f *fakeBackend) SetCHAP(_ context.Context, target string, r api.SetCHAP) error {
 	return f.record("chap %s %s", target, r.User)
 }
@@ -289,6 +292,7 @@ func TestEveryCall(t *testing.T) {
 		{func() error { return c.UnmapLUN(ctx, iqn, 7, true) }, "unmap " + iqn + " 7 true"},
 		{func() error { return c.Allow(ctx, iqn, "iqn.i") }, "allow " + iqn + " iqn.i"},
 		{func() error { return c.Disallow(ctx, iqn, "iqn.i") }, "disallow " + iqn + " iqn.i"},
+		{func() error { return c.SetTargetNodes(ctx, iqn, api.TargetNodes{Count: 2}) }, "nodes " + iqn + " 2"},
 		{func() error { return c.SetCHAP(ctx, iqn, api.SetCHAP{User: "u", Secret: "s"}) }, "chap " + iqn + " u"},
 		{func() error { _, err := c.Sessions(ctx); return err }, "sessions"},
 		{func() error { _, err := c.Transfer(ctx, api.Transfer{Image: "A/b"}, copyNothing); return err }, "finish t 1"},

@@ -133,6 +133,7 @@ func (svc *Service) changeAccess(ctx context.Context, name, kind, what string, c
 	}
 	svc.table.mu.Lock()
 	t.record = record
+	svc.table.publishSubset(record)
 	if t.reason = ""; accessErr != nil {
 		t.reason = accessErr.Error()
 	}

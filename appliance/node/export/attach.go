@@ -81,7 +81,7 @@ func (svc *Service) describeAttachment(ctx context.Context, v *volumes.Volume, i
 	l, _ := t.LUN(0)
 	out := api.Attachment{
 		Image: image, Target: t.Name, NAA: l.NAA, Serial: l.Serial,
-		Portals: svc.portalsFor(ctx, v.ID, t.Name), Hosts: []api.AttachedHost{},
+		Portals: svc.portalsFor(ctx, v.ID, t), Hosts: []api.AttachedHost{},
 	}
 	if t.CHAP != nil {
 		out.CHAPUser = t.CHAP.User
@@ -182,6 +182,9 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 		}
 		if err := svc.adoptCHAP(t, image, r.CHAP); err != nil {
 			return err
+		}
+		if len(t.LUNs) == 0 {
+			t.Nodes = svc.nodesOfNewAttachment(ctx, name)
 		}
 		added = !slices.Contains(t.Allow, r.Initiator)
 		t.AddHost(r.Initiator, host)

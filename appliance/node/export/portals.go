@@ -3,17 +3,19 @@ package export
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"maps"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
+
+	"lunar/appliance/cluster/records"
 )
 
-// portalsFor returns the portals of the present nodes. Nodes with direct access to the volume come
-// first. Among equals the order depends on the target, which spreads the initiators that use only
+// portalsFor returns the portals of the present nodes on which a target is offered. Nodes with direct access to the
+// volume come first. Among equals the order depends on the target, which spreads the initiators that use only
 // the first portal.
-func (svc *Service) portalsFor(ctx context.Context, volumeID, target string) []string {
+func (svc *Service) portalsFor(ctx context.Context, volumeID string, t *records.Target) []string {
 	m := svc.table.membership.Current()
 	if m == nil || !m.Shared {
 		return svc.ownPortals(ctx)
@@ -26,20 +28,32 @@ func (svc *Service) portalsFor(ctx context.Context, volumeID, target string) []s
 		}
 		return r
 	}
-	hash := func(node string) []byte {
-		sum := sha256.Sum256([]byte(node + " " + target))
-		return sum[:]
-	}
+	offered := svc.table.offeredNodes(t)
+	nodes := rankNodes(t.Name, slices.DeleteFunc(slices.Collect(maps.Keys(view.Nodes)), func(node string) bool {
+		return len(offered) > 0 && !slices.Contains(offered, node) && !hasHostAt(t, view.Nodes[node].Portals)
+	}))
+	slices.SortStableFunc(nodes, func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
 	var out []string
-	for _, node := range slices.SortedFunc(maps.Keys(view.Nodes), func(a, b string) int {
-		return cmp.Or(cmp.Compare(rank(a), rank(b)), slices.Compare(hash(a), hash(b)))
-	}) {
+	for _, node := range nodes {
 		out = append(out, view.Nodes[node].Portals...)
 	}
 	if len(out) == 0 {
 		return svc.ownPortals(ctx)
 	}
 	return out
+}
+
+// hasHostAt reports whether an attached host has the address of one of the portals, and so runs on their node.
+func hasHostAt(t *records.Target, portals []string) bool {
+	for _, portal := range portals {
+		at, _ := netip.ParseAddrPort(portal) // an advertised name matches no address
+		for _, h := range t.Hosts {
+			if slices.Contains(h.Addresses, at.Addr()) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // ownPortals returns this node's portals. As in discovery, a wildcard stands for the address to

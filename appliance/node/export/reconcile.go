@@ -178,6 +178,7 @@ func (tbl *Table) updateTarget(ctx context.Context, t *exportedTarget, r records
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
 	t.record = r
+	tbl.publishSubset(r)
 	if t.reason = ""; accessErr != nil {
 		t.reason = accessErr.Error()
 	}

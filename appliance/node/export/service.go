@@ -34,6 +34,8 @@ type Deps struct {
 
 	Advertised []string // iscsi.advertise
 	Witness    bool     // the node only votes
+
+	AttachmentNodes int // iscsi.attachment_nodes
 }
 
 // Service implements server.Targets and server.Attachments: it changes the database, and then the
@@ -50,6 +52,8 @@ type Service struct {
 
 	advertised []string
 	witness    bool
+
+	attachmentNodes int
 }
 
 // NewService returns a Service. It starts no goroutine.
@@ -57,6 +61,7 @@ func NewService(d Deps) *Service {
 	return &Service{
 		db: d.DB, front: d.Front, changes: d.Changes, events: d.Events, volumes: d.Volumes,
 		table: d.Exports, sessions: d.Sessions, peers: d.Peers, advertised: d.Advertised, witness: d.Witness,
+		attachmentNodes: d.AttachmentNodes,
 	}
 }
 
@@ -65,6 +70,7 @@ const maxTargets = 1024
 
 // Targets implements server.Targets. It asks no other node, so it counts only the sessions of this one.
 func (svc *Service) Targets(context.Context) ([]api.Target, error) {
+	members := svc.table.memberNames()
 	sessions := map[string]int{}
 	for _, s := range svc.front.Sessions() {
 		sessions[s.Target]++
@@ -74,6 +80,9 @@ func (svc *Service) Targets(context.Context) ([]api.Target, error) {
 	out, names := make([]api.Target, 0, len(svc.table.targets)), svc.volumes.Names()
 	for _, t := range svc.table.targets {
 		d := describeTarget(t, names)
+		if stored := t.record.Nodes; len(stored) > 0 {
+			d.Nodes = subsetOf(t.name, members, stored, len(stored))
+		}
 		d.Sessions = sessions[t.name]
 		out = append(out, d)
 	}

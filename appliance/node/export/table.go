@@ -62,6 +62,8 @@ type Table struct {
 	statesMu     sync.Mutex    // orders the changes of access states; taken before mu
 	states       appliedStates // guarded by statesMu
 
+	subsets sync.Map // by name, the *records.Target that have Nodes; lanes read it
+
 	siteRules        atomic.Pointer[[]SiteRule]
 	refreshSiteRules func(ctx context.Context) error
 
@@ -169,8 +171,10 @@ func (tbl *Table) addTarget(ctx context.Context, record records.Target) (*export
 		t.reason = err.Error()
 		tbl.log.Error("a target lets nobody in", "target", t.name, "error", err)
 	}
+	tbl.publishSubset(record)
 	if err := tbl.Gate.add(iscsi.Export{Name: t.name, Target: t.scsi}, access); err != nil {
 		tbl.Gate.forget(t.name)
+		tbl.subsets.Delete(t.name)
 		return nil, errors.Join(err, tbl.detachAll(ctx, t))
 	}
 	tbl.mu.Lock()
@@ -293,6 +297,7 @@ func (tbl *Table) removeTarget(ctx context.Context, t *exportedTarget) error {
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
 	delete(tbl.targets, t.name)
+	tbl.subsets.Delete(t.name)
 	for _, l := range t.luns {
 		tbl.mappings.remove(t, l)
 	}

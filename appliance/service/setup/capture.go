@@ -220,7 +220,7 @@ func describeImages(
 func sectorSize(att *volumes.Attachment) int { return max(512, att.Device.LogicalBlock) }
 
 func (svc *Service) describeTarget(t *records.Target, luns []LUN, parts Parts) Target {
-	out := Target{Name: t.Name, LUNs: luns, Restricted: t.Restricted, Allow: t.Allow}
+	out := Target{Name: t.Name, LUNs: luns, Restricted: t.Restricted, Allow: t.Allow, Nodes: t.Nodes}
 	if t.CHAP != nil {
 		out.CHAP = &CHAP{User: t.CHAP.User, MutualUser: t.CHAP.MutualUser}
 		if parts&Secrets != 0 {

@@ -116,6 +116,7 @@ type Target struct {
 	Restricted bool     `json:"restricted,omitempty"`
 	Allow      []string `json:"allow,omitempty"` // sorted
 	CHAP       *CHAP    `json:"chap,omitempty"`
+	Nodes      []string `json:"nodes,omitempty"` // see records.Target
 }
 
 // LUN maps a number to an image, or to one in a snapshot.
@@ -213,6 +214,8 @@ func (t *Target) check() error {
 		return errors.New("its list of initiators is malformed")
 	case slices.ContainsFunc(t.LUNs, func(l LUN) bool { return l.Number >= records.MaxLUNs }):
 		return errors.New("a LUN's number is too high")
+	case len(t.Nodes) > iscsi.MaxPeers || !slices.IsSorted(t.Nodes):
+		return errors.New("its list of nodes is malformed")
 	case t.CHAP == nil:
 		return nil
 	case t.CHAP.User == "":

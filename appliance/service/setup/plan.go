@@ -120,7 +120,14 @@ func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, part
 		disks[im.Path], p.images = l, append(p.images, im)
 	}
 	for i := 0; parts&Targets != 0 && i < len(d.Targets); i++ {
-		if all, err = p.addTarget(all, svc.wantedTarget(p, &d.Targets[i], disks, parts)); err != nil {
+		wanted := svc.wantedTarget(p, &d.Targets[i], disks, parts)
+		if len(wanted.Nodes) > 0 {
+			if err := svc.deps.Require(ctx, api.FeatureTargetNodes); err != nil {
+				p.warn("target %s is offered on all nodes: %v", wanted.Name, err)
+				wanted.Nodes = nil
+			}
+		}
+		if all, err = p.addTarget(all, wanted); err != nil {
 			return err
 		}
 	}
@@ -129,7 +136,7 @@ func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, part
 
 // wantedTarget returns the record of a target, with those of its LUNs that are among disks.
 func (svc *Service) wantedTarget(p *Plan, t *Target, disks map[string]records.LUN, parts Parts) records.Target {
-	out := records.Target{Name: t.Name, Restricted: t.Restricted, Allow: t.Allow}
+	out := records.Target{Name: t.Name, Restricted: t.Restricted, Allow: t.Allow, Nodes: t.Nodes}
 	if t.CHAP != nil {
 		c := *t.CHAP
 		if parts&Secrets == 0 {

@@ -44,6 +44,8 @@ var fieldFeatures = map[string]string{
 	"schedule.unencrypted": api.FeatureDatabaseSchedules,
 	"schedule.cronRules":   api.FeatureCronRules,
 
+	"target.nodes[]": api.FeatureTargetNodes,
+
 	"volume.damageFound":    api.FeatureAutoDefragment,
 	"volume.defragmentRate": api.FeatureAutoDefragment,
 	"volume.snapshotFormat": api.FeatureCopyBeforeWrite,

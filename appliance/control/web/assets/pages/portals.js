@@ -64,7 +64,8 @@ export function showConnection(nodes, target) {
  * @param {Schema<'Target'>} [target]
  */
 function addresses(nodes, target) {
-  const portals = serving(nodes).flatMap((n) => [`Portals of ${n.name}`, n.portals?.map(copyable)]);
+  const offered = serving(nodes).filter((n) => !target?.nodes || target.nodes.includes(n.name));
+  const portals = offered.flatMap((n) => [`Portals of ${n.name}`, n.portals?.map(copyable)]);
   return h(
     'div',
     { class: 'connection' },

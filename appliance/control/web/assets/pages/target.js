@@ -5,6 +5,7 @@ import { ask, button, bytes, dialog, facts, h, pill, refill, table, when } from 
 import { allow, disallow, removeCHAP, setCHAP } from './access.js';
 import { askBeforeForce } from './force.js';
 import { showConnection } from './portals.js';
+import { chooseNodes } from './target-nodes.js';
 
 /** @typedef {Schema<'Target'>} Target */
 
@@ -52,6 +53,7 @@ function targetFacts(t, { sessions, silent }) {
   const known = {
     'Who may log in': t.restricted ? t.allow?.join(', ') || 'nobody' : 'everyone',
     CHAP: t.chap ? `user ${t.chap.user}${mutual}` : 'no',
+    'Offered on': t.nodes?.join(', '),
     'Logged in': hosts.length ? hosts : 'nobody',
     'Why not now': t.reason && sentence(t.reason),
     Created: when(t.created),
@@ -75,6 +77,7 @@ function targetButtons(t, nodes) {
     t.allow?.length ? button('Remove initiator …', () => disallow(t), { key: 'disallow' }) : null,
     button('Set CHAP …', () => setCHAP(t), { key: 'chap' }),
     t.chap && button('Remove CHAP …', () => removeCHAP(t), { key: 'no chap' }),
+    nodes.length > 1 ? button('Choose nodes …', () => chooseNodes(t), { key: 'nodes' }) : null,
     button('Delete …', () => deleteTarget(t), { kind: 'danger', key: 'delete' }),
   );
 }

@@ -1,0 +1,125 @@
+package export
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/iscsi"
+)
+
+// SetTargetNodes implements server.Targets.
+func (svc *Service) SetTargetNodes(ctx context.Context, name string, r api.TargetNodes) error {
+	members := svc.table.memberNames()
+	named := slices.Compact(slices.Sorted(slices.Values(r.Nodes)))
+	what := "it is offered on " + strings.Join(named, ", ")
+	switch unknown := without(named, members); {
+	case r.Count < 0 || r.Count > 0 && len(named) > 0:
+		return api.Errorf(api.Invalid, "give either the names of nodes or a positive number of nodes")
+	case r.Count == 0 && len(named) == 0:
+		what = "it is offered on all nodes"
+	case len(members) == 0:
+		return api.Errorf(api.Refused, "this node is in no cluster, so there are no nodes to choose from")
+	case len(unknown) > 0:
+		return api.Errorf(api.NotFound, "there is no node %.64q that serves hosts", unknown[0]).
+			WithHint("choose from %s", strings.Join(members, ", "))
+	case r.Count > len(members):
+		return api.Errorf(api.Invalid, "the number of nodes can be at most %d in this cluster", len(members))
+	case r.Count > 0:
+		what = fmt.Sprintf("it is offered on %d of the nodes", r.Count)
+	}
+	if r.Count > 0 || len(named) > 0 {
+		if err := svc.peers.Require(ctx, api.FeatureTargetNodes); err != nil {
+			return err
+		}
+	}
+	return svc.changeAccess(ctx, name, "target.nodes", what, func(t *records.Target) error {
+		if r.Count > 0 {
+			t.Nodes = subsetOf(t.Name, members, t.Nodes, r.Count)
+		} else {
+			t.Nodes = named
+		}
+		return nil
+	})
+}
+
+// nodesOfNewAttachment returns the nodes for the new target of an attached image, or nil for all nodes.
+func (svc *Service) nodesOfNewAttachment(ctx context.Context, target string) []string {
+	members := svc.table.memberNames()
+	wanted := svc.attachmentNodes > 0 && len(members) > 2*svc.attachmentNodes
+	if wanted && svc.peers.Require(ctx, api.FeatureTargetNodes) == nil {
+		return subsetOf(target, members, nil, svc.attachmentNodes)
+	}
+	return nil
+}
+
+// memberNames returns the members that are not witnesses, or nil outside a cluster.
+func (tbl *Table) memberNames() (names []string) {
+	if m := tbl.membership.Current(); m != nil && m.Shared {
+		for _, member := range m.Members() {
+			if !member.Witness() {
+				names = append(names, member.Name)
+			}
+		}
+	}
+	return names
+}
+
+// offeredNodes returns the nodes on which hosts are offered a target now, or nothing for all nodes.
+func (tbl *Table) offeredNodes(t *records.Target) []string {
+	m := tbl.membership.Current()
+	if len(t.Nodes) == 0 || m == nil || !m.Shared {
+		return nil
+	}
+	members := tbl.memberNames()
+	present := m.View().Nodes
+	volumeIDs := map[string]bool{}
+	for _, l := range t.LUNs {
+		volumeIDs[l.VolumeID] = true
+	}
+	var serving []string
+	for _, node := range members {
+		p := present[node]
+		serves := len(p.Portals) > 0 && !p.Draining
+		for id := range volumeIDs {
+			_, known := p.Paths[id]
+			_, offline := p.Detached[id]
+			serves = serves && known && !offline
+		}
+		if serves {
+			serving = append(serving, node)
+		}
+	}
+	return withStandIns(t.Name, subsetOf(t.Name, members, t.Nodes, len(t.Nodes)), serving)
+}
+
+// publishSubset gives FilterPortals a target's new record.
+func (tbl *Table) publishSubset(r records.Target) {
+	if len(r.Nodes) == 0 {
+		tbl.subsets.Delete(r.Name)
+	} else {
+		tbl.subsets.Store(r.Name, &r)
+	}
+}
+
+// FilterPortals is the node's iscsi.PortalFilter. It reads only cached state.
+func (tbl *Table) FilterPortals(target string, portals []iscsi.Peer) []iscsi.Peer {
+	stored, _ := tbl.subsets.Load(target)
+	t, found := stored.(*records.Target)
+	m := tbl.membership.Current()
+	if !found || m == nil {
+		return portals
+	}
+	offered := tbl.offeredNodes(t)
+	groups := map[uint16]bool{}
+	for _, member := range m.Members() {
+		groups[member.Number] = slices.Contains(offered, member.Name)
+	}
+	if left := slices.DeleteFunc(slices.Clone(portals), func(p iscsi.Peer) bool { return !groups[p.Group] }); len(left) > 0 {
+		return left
+	}
+	return portals
+}
