@@ -20,6 +20,11 @@ import (
 // any other error, call Follow again: the coordinator changes nothing until it has the
 // acknowledgement.
 func (v *Volume) Follow(ctx context.Context, c protocol.Coordinator) error {
+	return v.FollowAndNotify(ctx, c, func() {})
+}
+
+// FollowAndNotify is Follow, and calls answered when c has answered for the first time, before it attaches the images.
+func (v *Volume) FollowAndNotify(ctx context.Context, c protocol.Coordinator, answered func()) error {
 	began := time.Now()
 	t, images, err := v.beginTerm(c)
 	if err != nil {
@@ -29,6 +34,7 @@ func (v *Volume) Follow(ctx context.Context, c protocol.Coordinator) error {
 	if err := v.callUntilAnswered(ctx, t, func(ctx context.Context) error { return v.claimLocks(ctx, t) }); err != nil {
 		return fmt.Errorf("volume %s: claim locks in epoch %d: %w", v.opts.Name, t.epoch, err)
 	}
+	answered()
 	errs := make([]error, len(images))
 	queue := attachQueue{images: images}
 	inParallel(len(images), func(i int) { errs[i] = queue.next().follow(ctx, t) })

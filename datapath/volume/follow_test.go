@@ -30,3 +30,20 @@ func TestFollowWaitsForOlderIO(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+// A pause that ends with the coordinator's first answer needs no second attach of the images.
+func TestPauseEndsBeforeImagesAreAttached(t *testing.T) {
+	im, c := openGranted(t, func(r *uring.Ring) Lane { return r })
+	if err := im.v.Suspend(t.Context(), InitialisingLayout); err != nil {
+		t.Fatal(err)
+	}
+	err := im.v.FollowAndNotify(t.Context(), c, func() {
+		if !im.v.term.Load().claimed.Load() {
+			t.Error("the coordinator has not answered yet")
+		}
+		im.v.Resume(InitialisingLayout)
+	})
+	if err != nil || im.view.Load().Paused {
+		t.Errorf("the image is still paused: %v", err)
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -128,21 +129,16 @@ func (pt *Participant) followRemote(ctx context.Context, att *volumes.Attachment
 	}
 	was := pt.remote
 	if was.matches(c, pt.mgr.membership.Incarnation()) {
-		return pt.followVia(limited, vol, c, was)
+		return pt.followVia(limited, vol, c, was, func() {})
 	}
 	if was != nil && was.epoch == c.Epoch {
-		// A Hello from a new incarnation makes the coordinator drop this node's grants, so no I/O
-		// may be in flight under them.
-		defer vol.Resume(volume.InitialisingLayout) // a Suspend that fails leaves the volume paused too
-		if err := vol.Suspend(limited, volume.InitialisingLayout); err != nil {
-			return err
-		}
+		return pt.followAsNewIncarnation(limited, vol, c, address)
 	}
 	next, err := pt.mgr.dial(pt.v.ID, c, address)
 	if err != nil {
 		return fmt.Errorf("volume %s: coordinator %s: %w", pt.v.Name(), c.Node, err)
 	}
-	err = pt.followVia(limited, vol, c, next)
+	err = pt.followVia(limited, vol, c, next, func() {})
 	pt.remote = next // even after an error, because some images may use it already
 	if was != nil {
 		err = errors.Join(err, was.close())
@@ -150,13 +146,41 @@ func (pt *Participant) followRemote(ctx context.Context, att *volumes.Attachment
 	return err
 }
 
+// followAsNewIncarnation replaces the connections of this node's previous incarnation to the same coordinator.
+//
+// A Hello from a new incarnation makes the coordinator drop this node's grants, so no I/O may be in flight under them.
+// The pause ends with the coordinator's first answer, since from then on the previous incarnation can attach nothing.
+// Each image stays paused until an attach that began after the pause has succeeded, but does not wait for other images.
+func (pt *Participant) followAsNewIncarnation(
+	ctx context.Context, vol *volume.Volume, c elections.Coordinator, address string,
+) error {
+	resume := sync.OnceFunc(func() { vol.Resume(volume.InitialisingLayout) })
+	defer resume() // a Suspend that fails leaves the volume paused too
+	if err := vol.Suspend(ctx, volume.InitialisingLayout); err != nil {
+		return err
+	}
+	next, err := pt.mgr.dial(pt.v.ID, c, address)
+	if err != nil {
+		return fmt.Errorf("volume %s: coordinator %s: %w", pt.v.Name(), c.Node, err)
+	}
+	closePrevious := sync.OnceValue(pt.remote.close)
+	err = pt.followVia(ctx, vol, c, next, func() {
+		_ = closePrevious() // returned below
+		resume()
+	})
+	pt.remote = next // even after an error, because some images may use it already
+	return errors.Join(err, closePrevious())
+}
+
 // matches reports whether r connects the given incarnation of this node to c. r may be nil.
 func (r *remoteCoordinator) matches(c elections.Coordinator, incarnation uint64) bool {
 	return r != nil && r.node == c.Node && r.epoch == c.Epoch && r.incarnation == incarnation
 }
 
-func (pt *Participant) followVia(ctx context.Context, vol *volume.Volume, c elections.Coordinator, r *remoteCoordinator) error {
-	err := vol.Follow(ctx, r.calls)
+func (pt *Participant) followVia(
+	ctx context.Context, vol *volume.Volume, c elections.Coordinator, r *remoteCoordinator, answered func(),
+) error {
+	err := vol.FollowAndNotify(ctx, r.calls, answered)
 	r.followed = err == nil
 	pt.renewIfExpelled(err, c)
 	return err
