@@ -22,6 +22,7 @@
 //   - movable.go, changelog.go, exclusive.go: what a move to another volume needs of each node
 //   - follow.go, term.go, attachment.go, remotecall.go, offline.go: takeovers, and retries across them
 //   - monitor.go, path.go, disk_state.go, device.go, writer.go: the disk path
+//   - sent.go: the first try of a redirected read or write, which needs no worker
 //   - outage.go: how I/O waits while the coordinator, or every node, has lost the disk
 //   - loading.go: how I/O waits while the coordinator reads an image's extent map
 //   - state.go, timer.go: status, counters and tracing

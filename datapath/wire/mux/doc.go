@@ -33,7 +33,7 @@
 // # Files
 //
 //	frame.go, cipher.go            the wire format and its encryption
-//	lane.go, conn.go               a connection on a lane
+//	lane.go, conn.go, fifo.go      a connection on a lane
 //	client.go, datapath.go         the connections to each peer; the calls of a volume
 //	link.go, stream.go, sweep.go   the client's end of a connection; abandoned requests
 //	server.go, session.go          the server's end of a connection
