@@ -11,20 +11,30 @@ import (
 
 // memoryBudget bounds the requests in a server. A connection and a volume may each hold no more than they leave free,
 // so neither a peer that does not read nor a stalled disk takes it all.
+//
+// A request counts against its volume only until it is executed, so unread replies do not shut other peers out of the
+// volume. A stalled volume may fill the share of a connection, so the connection's other volumes keep a small share
+// while its peer reads.
 type memoryBudget struct{ free atomic.Int64 }
 
+// smallShare is the divisor of the free memory for that small share.
+const smallShare = 32
+
 func (b *memoryBudget) acquire(s *servedStream, cost int64) bool {
-	s.session.used += cost
-	if max(s.volume.used.Add(cost), s.session.used) > b.free.Add(-cost) {
-		b.release(s, cost)
-		return false
+	c := s.session
+	c.used += cost
+	volume, free := s.volume.used.Add(cost), b.free.Add(-cost)
+	if max(volume, c.used) <= free || volume <= free/smallShare && !c.conn.sending {
+		return true
 	}
-	return true
+	s.volume.used.Add(-cost)
+	b.release(s, cost)
+	return false
 }
 
+// release frees the memory of a request that no longer counts against its volume.
 func (b *memoryBudget) release(s *servedStream, cost int64) {
 	s.session.used -= cost
-	s.volume.used.Add(-cost)
 	b.free.Add(cost)
 }
 

@@ -172,6 +172,7 @@ func (op *operation) finish(err error) {
 		op.status = nbd.RequestStatus(err)
 		op.message = err.Error()
 	}
+	s.volume.used.Add(-op.cost)
 	s.session.reply(op)
 	s.leave()
 }
