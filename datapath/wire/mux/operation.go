@@ -124,13 +124,31 @@ func transfersDone(batch []*protocol.Transfer) {
 	}
 }
 
+// cancelledCost is the memory that a cancelled operation still takes in the workers' queue. It bounds that queue.
+const cancelledCost = 1 << 10
+
+// startWorker queues the blocking call. If the stream ends first, the operation ends without a worker: the calls of
+// other nodes may block all workers, and may be waiting for this node's expulsion.
 func (op *operation) startWorker() {
 	s := op.served
+	claim := context.AfterFunc(s.ctx, func() {
+		s.chargeVolume(cancelledCost)
+		post(s.session.lane, func() { op.finish(context.Canceled) })
+	})
 	s.volume.workers.Run(s.image, func() {
+		if !claim() {
+			s.chargeVolume(-cancelledCost)
+			return
+		}
 		err := op.execute(protocol.WithLimit(s.ctx, op.transfer.Limit))
 		post(s.session.lane, func() { op.finish(err) })
 	})
 	uring.Delegate()
+}
+
+func (s *servedStream) chargeVolume(cost int64) {
+	s.volume.used.Add(cost)
+	s.session.server.budget.free.Add(-cost)
 }
 
 // check validates the range of a request, with the errors of NBD.
