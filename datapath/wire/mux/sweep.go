@@ -18,7 +18,10 @@ const (
 // scheduleSweep has the link swept soon. Any goroutine may call it.
 func (l *link) scheduleSweep() {
 	if !l.sweepDue.Swap(true) {
-		post(l.lane, l.sweep)
+		post(l.lane, func() {
+			l.sweepDue.Store(false)
+			post(l.lane, l.sweep) // behind the calls that were posted while the sweep was due
+		})
 	}
 }
 
@@ -40,7 +43,6 @@ func (l *link) startTicker() {
 
 // sweep ends the calls that are abandoned or overdue, and forgets the streams that are no longer used.
 func (l *link) sweep() {
-	l.sweepDue.Store(false)
 	now := time.Now()
 	for s := range l.streams {
 		if s.path.closed.Load() || s.queue.len()+len(s.sent) == 0 && now.Sub(s.active) > s.path.opts.Idle {
