@@ -33,6 +33,7 @@ var ErrNoUpgrade = errors.New("nbd: the server has no multiplexed connections")
 // DialUpgraded connects and upgrades the connection. It uses the Address, TLS and Wrap of o.
 func DialUpgraded(ctx context.Context, o ClientOptions) (*Upgraded, error) {
 	var secret []byte
+	var unsupported bool // only an answer within TLS counts
 	raw, err := o.connect(ctx, func(raw net.Conn) error {
 		if _, err := greet(raw); err != nil {
 			return err
@@ -42,12 +43,14 @@ func DialUpgraded(ctx context.Context, o ClientOptions) (*Upgraded, error) {
 			return err
 		}
 		if _, err := requestOption(c, optMultiplex, nil, nil); err != nil {
+			refusal, ok := errors.AsType[*optionError](err)
+			unsupported = ok && refusal.reply == repUnsup
 			return err
 		}
 		secret, err = exportSecret(new(c.ConnectionState()))
 		return err
 	})
-	if refusal, ok := errors.AsType[*optionError](err); ok && refusal.reply == repUnsup {
+	if unsupported {
 		return nil, ErrNoUpgrade
 	}
 	if err != nil {
