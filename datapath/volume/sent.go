@@ -57,6 +57,8 @@ func (x *sentTransfer) Abandoned(now time.Time, sent bool) error {
 	switch {
 	case rc.tried.hasEnded(), rc.im.refusal(rc.limit) != nil && (!sent || now.Sub(x.began) >= rc.cancelAge()):
 		return context.Canceled
+	case !sent && rc.im.lockLosses.Load() != rc.lockLosses: // the retry fails with ErrLockLost
+		return context.Canceled
 	case rc.overdue(now):
 		return context.DeadlineExceeded
 	}
