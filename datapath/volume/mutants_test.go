@@ -14,7 +14,26 @@ var slowingMutants = []mutants.Mutant{
 	mutants.New("slowing expires", "movable.go", "time.Now().After(s.until)", "!BROKEN && $0"),
 }
 
-func TestMutantsFit(t *testing.T) { mutants.Apply(t, slowingMutants) }
+var senderMutants = []mutants.Mutant{
+	mutants.New("an unanswered write is recorded", "sent.go", "if r.Write {", "if !BROKEN && r.Write {"),
+	mutants.New("a write has a deadline", "sent.go", "x.request.Limit = rc.limitOfTry(t)", "if !BROKEN { $0 }"),
+	mutants.New("a lost lock stops queued transfers", "sent.go", "!sent && rc.im.lockLosses", "!BROKEN && $0"),
+	mutants.New("a write needs a flush", "sent.go", "im.recordTransfer(lane, r.Write", "$0 && !BROKEN"),
+	mutants.New("a transfer is reused", "sent.go", "free.sent = x\n", "if !BROKEN { $0 }\n"),
+	mutants.New("the end of a term sweeps", "term.go", "t.sender != nil", "!BROKEN && $0"),
+}
+
+func TestMutantsFit(t *testing.T) {
+	mutants.Apply(t, slowingMutants)
+	mutants.Apply(t, senderMutants)
+}
+
+func TestMutantsOfSender(t *testing.T) {
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("it builds a program: make suite NAME=model")
+	}
+	mutants.Hunt(t, senderMutants, `--- FAIL: .*`, "LUNAR_BARS=", "-test.run=^TestSen(t|der)", "-test.failfast")
+}
 
 func TestMutants(t *testing.T) {
 	if os.Getenv("LUNAR_LONG") == "" {
