@@ -66,11 +66,14 @@ var dataLayers = []Layer{
 		"datapath/device", "datapath/layout", "datapath/protocol", "datapath/uring",
 	}},
 	{"datapath/wire/nbd", []string{"datapath/layout", "datapath/protocol"}},
-	{"datapath/wire/mux", []string{"datapath/layout", "datapath/protocol", "datapath/uring", "datapath/wire/nbd"}},
+	{"datapath/wire/wiretest", nil},
+	{"datapath/wire/mux", []string{
+		"datapath/layout", "datapath/protocol", "datapath/uring", "datapath/wire/nbd", "datapath/wire/wiretest",
+	}},
 	{"datapath/coordinator", []string{
 		"datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol", "datapath/uring",
 	}},
-	{"datapath/wire", []string{"datapath/layout", "datapath/protocol", "datapath/wire/nbd"}},
+	{"datapath/wire", []string{"datapath/layout", "datapath/protocol", "datapath/wire/nbd", "datapath/wire/wiretest"}},
 }
 
 // applianceLayers lists the floors of the programs, from the bottom up.

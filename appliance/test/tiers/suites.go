@@ -89,6 +89,8 @@ var longParts = inSuites([]Part{
 		Timeout: soakTimeout, About: aboutDataPath + " service/snapshot service/repair"},
 	{Name: "model-mutants", Suite: "model", Tests: "datapath/coordinator:ChainMutants", Env: long,
 		About: "datapath/coordinator/internal/chain"},
+	{Name: "model-mux-mutants", Suite: "model", Tests: "datapath/wire/mux:Mutants datapath/volume:MutantsOfSender", Env: long,
+		PerPackage: true},
 	{Name: "model-moves", Suite: "model", Tests: "e2e/model:ImageMoves", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutMoves},
 
