@@ -137,6 +137,8 @@ var longParts = inSuites([]Part{
 	{Name: "scale-mutants", Suite: "scale", Tests: "node/export:Mutants", Env: long},
 	{Name: "scale", Tests: "e2e/scale", Build: Production, Needs: "build", Env: longWithBars + " LUNAR_BIN=$ROOT/build/bin",
 		About: "datapath/wire node/export node/reconcile e2e/scale"},
+	{Name: "scale-limits", Suite: "scale", Tests: "unit", Uses: "limittest.Long", Debian: "build", Env: long,
+		About: "docs/limits.md cluster/records cluster/store internal/limittest"},
 	{Name: "size", Tests: "e2e/size", Build: Production, Needs: "build releases", Debian: "link", OnDisk: true,
 		Env:   longWithBars + " LUNAR_BIN=$ROOT/build/bin",
 		About: "datapath/coordinator datapath/layout datapath/filesystem service/snapshotspace service/repair e2e/size"},
