@@ -13,11 +13,14 @@ import (
 // maxUploadFiles leaves room for the most extents that a VMDK may have, and the files beside them.
 const maxUploadFiles = 5000
 
+// maxListBytes is enough for that many files with names of 255 bytes.
+const maxListBytes = 2 << 20
+
 // readFileList reads the line with which an upload of several files begins. size is their sum. It also
 // returns the name of the file that describes the others.
 func readFileList(body *bufio.Reader, size int64) (files []api.UploadFile, main string, err error) {
 	var line []byte
-	for err = bufio.ErrBufferFull; errors.Is(err, bufio.ErrBufferFull) && len(line) <= api.MaxBody; {
+	for err = bufio.ErrBufferFull; errors.Is(err, bufio.ErrBufferFull) && len(line) <= maxListBytes; {
 		var part []byte
 		part, err = body.ReadSlice('\n')
 		line = append(line, part...)

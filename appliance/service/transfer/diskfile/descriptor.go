@@ -44,7 +44,10 @@ func parseDescriptor(name, text string) (*vmdkDescriptor, error) {
 		d.closed = d.closed || key == "#ddb" || key == "# the disk data base" || strings.HasPrefix(key, "ddb.")
 		switch e := extentLine.FindStringSubmatch(line); {
 		case line == "" || line[0] == '#':
-		case e != nil && len(d.extents) < maxParts:
+		case e != nil && len(d.extents) == maxParts:
+			return nil, api.Errorf(api.Invalid, "%s has more than %d extents", name, maxParts).
+				WithHint("convert the disk to a single file first")
+		case e != nil:
 			size, _ := strconv.ParseInt(e[1], 10, 64) // at most 12 digits
 			at, _ := strconv.ParseInt(e[4], 10, 64)
 			d.extents = append(d.extents, vmdkExtent{strings.ToUpper(e[2]), e[3], size * sector, at * sector})

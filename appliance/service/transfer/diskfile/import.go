@@ -146,6 +146,9 @@ func (j *importJob) unwrap(
 	if !isMember && fileHead(head).isTar() && j.mayBe(c, ".ova", ".tar") {
 		return j.unwrapTar(ctx, c)
 	}
+	if c.size > maxText && j.Format != Raw && describesDisks(head) {
+		return nil, largeTextError(c)
+	}
 	if text, _, err := c.readText(); err != nil {
 		return nil, err
 	} else if isOVF(text) && j.mayBe(c, ".ovf") {

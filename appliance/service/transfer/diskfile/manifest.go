@@ -62,6 +62,9 @@ func readManifest(name string, open siblingOpener) (ovfManifest, error) {
 	if err != nil || c == nil {
 		return nil, err
 	}
+	if c.size > maxText {
+		return nil, largeTextError(c)
+	}
 	text, _, err := c.readText()
 	if err != nil {
 		return nil, err

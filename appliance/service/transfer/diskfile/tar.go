@@ -31,7 +31,7 @@ func (j *importJob) readTar(ctx context.Context, c *fileContent) (*tarArchive, e
 	explain := func(err error) error { return damagedError(c.name, "archive", describeCut(err)) }
 	position := func() int64 { at, _ := in.Seek(0, io.SeekCurrent); return at } // cannot fail
 	var end int64                                                               // of the last member
-	for range maxParts {
+	for range maxParts + 1 {                                                    // the last round finds the end
 		h, err := entries.Next()
 		at := position()
 		if errors.Is(err, io.EOF) {

@@ -3,6 +3,7 @@ package diskfile
 import (
 	"strings"
 
+	"lunar/appliance/api"
 	"lunar/appliance/internal/textfile"
 )
 
@@ -45,4 +46,15 @@ func trimPadding(text string) string {
 		return lines + "\n"
 	}
 	return text
+}
+
+// describesDisks reports whether head is the start of an OVF or of a VMDK descriptor.
+func describesDisks(head []byte) bool {
+	text, _ := decodeText(head)
+	return isOVF(text) || isDescriptor(text)
+}
+
+func largeTextError(c *fileContent) error {
+	return api.Errorf(api.Invalid, "%s is larger than %s, which is the limit for a descriptor, an OVF or a manifest",
+		c.name, api.FormatSize(maxText))
 }
