@@ -109,8 +109,6 @@ func (m *Mount) walk(dir string, found []protocol.Stat, stop <-chan struct{}) ([
 		}
 		at := path.Join(dir, e.Name())
 		switch {
-		case len(found) >= maxImages:
-			return found, fmt.Errorf("more than %d files: %w", maxImages, ErrUnsupported)
 		case e.IsDir() && at != lostAndFound && at != HiddenFolder:
 			found, err = m.walk(at, found, stop)
 			switch damaged := errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG); {
@@ -130,6 +128,9 @@ func (m *Mount) walk(dir string, found []protocol.Stat, stop <-chan struct{}) ([
 			default:
 				found = append(found, protocol.Stat{Path: at})
 			}
+		}
+		if len(found) > maxImages {
+			return found[:maxImages], fmt.Errorf("more than %d files: %w", maxImages, ErrUnsupported)
 		}
 	}
 	return found, nil
