@@ -48,6 +48,7 @@ func StartMember(dir, name, peer, members string, clients ...string) (*embed.Etc
 	cfg.InitialCluster = members
 	cfg.TickMs, cfg.ElectionMs = 100, 500
 	cfg.UnsafeNoFsync = len(clients) == 0 // only members with a client port are killed and restarted
+	cfg.MaxRequestBytes = store.MaxRequestSize
 	cfg.LogLevel = "panic"
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 	return embed.StartEtcd(cfg)

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"lunar/appliance/cluster/etcd"
+	"lunar/appliance/cluster/store"
 	"lunar/appliance/config"
 )
 
@@ -21,7 +22,7 @@ const (
 	snapshotCount   = 2000 // entries between snapshots; bounds the log held in memory
 	catchUpEntries  = 500
 	keepRevisions   = "1000"
-	maxRequestBytes = 2 << 20
+	maxRequestBytes = store.MaxRequestSize
 	leaderTick      = 100  // ms
 	electionTimeout = 1000 // ms
 	fastElection    = 500  // ms

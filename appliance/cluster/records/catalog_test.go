@@ -197,7 +197,7 @@ func TestEventsAreTrimmed(t *testing.T) {
 	wg.Wait()
 	events, _, err := db.Events(ctx)
 	must(t, err)
-	if len(events) > MaxEvents+trimStep || len(events) < MaxEvents-8*trimStep {
+	if len(events) > MaxEvents+trimStep || len(events) < MaxEvents {
 		t.Fatalf("%d events kept", len(events))
 	}
 }

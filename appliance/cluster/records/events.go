@@ -50,6 +50,9 @@ func (c *Catalog) trim(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("cluster: trim events: %w", store.Unavailable(err))
 	}
+	if old.Count < MaxEvents+trimStep {
+		return nil // another writer has trimmed the log meanwhile
+	}
 	ops := make([]clientv3.Op, len(old.Kvs))
 	for i, kv := range old.Kvs {
 		ops[i] = clientv3.OpDelete(string(kv.Key))

@@ -47,8 +47,16 @@ func (s ImageSettings) hasBackupSetting() bool { return s.HasHook() || s.BackupE
 func (v *Volume) ImageSettings(path string) ImageSettings { return v.Images[path] }
 
 // ChangeImageSettings changes the settings of the image at path. It returns ErrFull if too many
-// images would have some.
+// images would have some, or if the record grows too large. The caller must then discard v.
 func (v *Volume) ChangeImageSettings(path string, change func(*ImageSettings)) error {
+	before := encodedSize(v.Images[path])
+	if err := v.changeImageSettings(path, change); err != nil || encodedSize(v.Images[path]) <= before {
+		return err
+	}
+	return v.checkRoom()
+}
+
+func (v *Volume) changeImageSettings(path string, change func(*ImageSettings)) error {
 	s := v.Images[path]
 	before := s
 	change(&s)

@@ -16,7 +16,7 @@ const (
 	MaxFolderLimits = 256
 
 	// maxLimitedRecord leaves room in the record for what a takeover or a backup has to write.
-	maxLimitedRecord = store.MaxRecordSize * 3 / 4
+	maxLimitedRecord = 768 << 10
 )
 
 // IOLimit bounds the I/O of one image on all nodes together. A rate of 0 is no limit.
@@ -96,7 +96,7 @@ func (v *Volume) SetIOLimits(byPath map[string]IOLimit) error {
 		switch {
 		case !IsFolderPath(path):
 			set := func(s *ImageSettings) { s.IOLimit, s.LimitExempt = limit, limit == IOLimit{} }
-			if err := v.ChangeImageSettings(path, set); err != nil {
+			if err := v.changeImageSettings(path, set); err != nil {
 				return err
 			}
 		case !had && len(v.FolderLimits) >= MaxFolderLimits:
@@ -110,11 +110,21 @@ func (v *Volume) SetIOLimits(byPath map[string]IOLimit) error {
 	if !added {
 		return nil
 	}
-	encoded, err := json.Marshal(v)
-	if len(encoded) > maxLimitedRecord {
-		return fmt.Errorf("%w: the volume's limits and hooks take too much room", store.ErrFull)
+	return v.checkRoom()
+}
+
+func (v *Volume) checkRoom() error {
+	if encodedSize(v) > maxLimitedRecord {
+		return fmt.Errorf("%w: the volume's limits and hooks take too much room: more than %d KiB with their paths",
+			store.ErrFull, maxLimitedRecord>>10)
 	}
-	return err
+	return nil
+}
+
+// encodedSize returns the bytes that a value takes in a record.
+func encodedSize(value any) int {
+	encoded, _ := json.Marshal(value) // storing the record reports the error
+	return len(encoded)
 }
 
 // ClearIOLimit takes away what is set at an image or a folder itself.

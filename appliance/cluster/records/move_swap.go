@@ -15,6 +15,12 @@ import (
 // MaxMovedTargets bounds the targets that map a moving image, since one transaction changes them all.
 const MaxMovedTargets = 100
 
+// MaxSwapBytes bounds the records in that transaction. It leaves room for their keys below store.MaxRequestSize.
+const MaxSwapBytes = 1984 << 10
+
+// StoredSize returns the bytes of the target's record.
+func (t *Target) StoredSize() int { return encodedSize(t) }
+
 // ErrMoveSuperseded means that a move, or its source, has another coordinator or attempt by now.
 var ErrMoveSuperseded = errors.New("another attempt has taken the move over")
 
@@ -28,6 +34,13 @@ func putBack[T any](txn *moveTransaction, r *store.Record[T]) error {
 	op, err := r.PutOp()
 	txn.guards, txn.ops = append(txn.guards, r.Unchanged()), append(txn.ops, op)
 	return err
+}
+
+func (txn *moveTransaction) size() (bytes int) {
+	for _, op := range txn.ops {
+		bytes += len(op.ValueBytes())
+	}
+	return bytes
 }
 
 // commit returns the new revision, or 0 if a condition has failed.
@@ -81,6 +94,10 @@ func (ms *MoveStore) Propose(ctx context.Context, m *Move, epoch uint64) (*SwapP
 	r.Value.State, r.Value.Waiting, r.Value.Slowed = MoveFinishing, "", false
 	if err := errors.Join(putBack(&p.txn, &r), ms.swapVolumes(ctx, &p.txn, m), ms.swapLUNs(ctx, &p.txn, m)); err != nil {
 		return nil, err
+	}
+	if p.txn.size() > MaxSwapBytes {
+		return nil, fmt.Errorf("%w: the records of the image's targets and of both volumes have more than %d KiB; "+
+			"unmap the image from some targets", store.ErrFull, MaxSwapBytes>>10)
 	}
 	return p, ms.kv.CheckSpace(p.txn.ops)
 }

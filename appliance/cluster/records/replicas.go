@@ -86,6 +86,23 @@ type ReplicaTest struct {
 	Paths  []string  `json:"paths,omitempty"`
 }
 
+// maxTestPathBytes leaves room in a replica's record for its points.
+const maxTestPathBytes = store.MaxRecordSize * 3 / 8
+
+// SetPaths keeps as many of the first paths as fit into the record. The end of a test does not depend on them: it finds
+// the clones by their marks.
+func (t *ReplicaTest) SetPaths(paths []string) {
+	t.Paths = paths
+	size := 0
+	for i, path := range paths {
+		size += encodedSize(path)
+		if size > maxTestPathBytes {
+			t.Paths = paths[:i]
+			return
+		}
+	}
+}
+
 // ReplicaStore reads and writes replicas.
 type ReplicaStore struct{ kv *store.KV }
 

@@ -49,6 +49,9 @@ const (
 	MaxRecordSize = 1 << 20
 )
 
+// MaxRequestSize bounds the bytes of a transaction in the embedded database.
+const MaxRequestSize = 2 << 20
+
 // CallTimeout bounds one call to the database. It is long enough for one that is only slow.
 const CallTimeout = 10 * time.Second
 

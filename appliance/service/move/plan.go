@@ -243,15 +243,25 @@ func (p *imagePlan) checkLimits() {
 		p.obstacle(api.NoteLimit, "", "%d moves have not ended, which is the limit", records.MaxMoves).
 			hint("try again when some have")
 	}
-	targets := map[string]bool{}
+	targets := map[*records.Target]bool{}
 	for _, l := range p.cluster.luns[p.fromPlace()] {
-		targets[l.target.Name] = true
+		targets[l.target] = true
 	}
 	if len(targets) > records.MaxMovedTargets {
 		p.obstacle(api.NoteLimit, "", "%d targets map it, and a move changes at most %d", len(targets),
 			records.MaxMovedTargets).hint("unmap it from some")
+	} else if len(targets) > 1 && storedSize(targets) > records.MaxSwapBytes { // one record always fits
+		p.obstacle(api.NoteLimit, "", "its %d targets have so many LUNs and initiators that their records exceed %d KiB",
+			len(targets), records.MaxSwapBytes>>10).hint("unmap it from some")
 	}
 	if _, err := withSettings(p.source.record, p.image.Path, p.destination.record, p.toPath); err != nil {
 		p.obstacle(api.NoteLimit, "", "%s has no room for its settings: %v", p.destination.record.Name, err)
 	}
+}
+
+func storedSize(targets map[*records.Target]bool) (bytes int) {
+	for t := range targets {
+		bytes += t.StoredSize()
+	}
+	return bytes
 }

@@ -31,10 +31,12 @@ func (svc *Service) TestReplica(ctx context.Context, name string, order api.Test
 	if err == nil {
 		whole := begun
 		whole.Target = made.Target
+		var paths []string
 		for _, image := range made.Images {
 			_, path, _ := strings.Cut(image, "/")
-			whole.Paths = append(whole.Paths, path)
+			paths = append(paths, path)
 		}
+		whole.SetPaths(paths)
 		err = svc.replaceTest(ctx, r, begun.Since, whole)
 	}
 	if err != nil {
@@ -45,7 +47,8 @@ func (svc *Service) TestReplica(ctx context.Context, name string, order api.Test
 		svc.noteObstacle(ctx, r)
 	}
 	svc.recordEvent(ctx, r, "test", ": clones of point %s are mapped to %s", begun.Point, made.Target)
-	return *svc.describeTest(r), nil
+	made.Since = begun.Since
+	return made, nil
 }
 
 func (svc *Service) undoTest(ctx context.Context, r *records.Replica, since time.Time, cause error) {
