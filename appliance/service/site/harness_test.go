@@ -123,6 +123,10 @@ func (c *testCluster) startNode(name, address string) *testNode {
 	for _, path := range []string{"/list", "/large-list"} {
 		HandleCall(s, path, func(_ context.Context, _ Peer, n int) ([]int, error) { return make([]int, n), nil })
 	}
+	for _, path := range []string{"/length", "/large-length"} {
+		HandleCall(s, path, func(_ context.Context, _ Peer, text string) (int, error) { return len(text), nil })
+	}
+	s.AllowLarge("/large-length")
 	s.AllowLarge("/echo")
 	s.AllowLarge("/large-list")
 	HandleCall(s, "/wait", func(ctx context.Context, _ Peer, _ any) (any, error) {

@@ -1,0 +1,48 @@
+package coordinator
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// Limits of the manual.
+const (
+	MaxMapReads     = maxMapReads
+	ShortMapExtents = shortMapExtents
+	QuickExtents    = quickExtents
+	QuickFiles      = quickFiles
+	MeasureRate     = measureRate
+)
+
+// MeasureQuickly measures as SnapshotSpace does, but without the time limit, which a busy machine would hit first.
+func (c *Coordinator) MeasureQuickly(ctx context.Context) error {
+	budget := &extentBudget{deadline: time.Now().Add(time.Hour)}
+	scan := spaceScan{c: c, page: quickPage, window: scanWindow, budget: budget, spend: budget.spend}
+	_, err := scan.run(ctx, nil)
+	return err
+}
+
+// CheckDefragmentDue returns nil if background defragmentation with the default settings would take an image.
+func (c *Coordinator) CheckDefragmentDue(ctx context.Context, path string) (err error) {
+	p := &defragmentPass{a: &c.defragmenter}
+	p.a.AutoDefragment = AutoDefragment{}.withDefaults()
+	p.a.c = c
+	if p.Stat, err = c.Stat(ctx, path); err != nil {
+		return err
+	}
+	if due, obstacle := p.examine(ctx); !due {
+		return fmt.Errorf("not due: %s", obstacle)
+	}
+	return nil
+}
+
+// RunningMapReads counts the extent maps that are being read.
+func (c *Coordinator) RunningMapReads() int {
+	c.maps.mu.Lock()
+	defer c.maps.mu.Unlock()
+	return len(c.maps.running)
+}
+
+// LimitedLayoutMemory returns the bytes that count towards MaxLayoutMemory.
+func LimitedLayoutMemory() int64 { return nodeBudget.layouts.Load() }
