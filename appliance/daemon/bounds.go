@@ -2,6 +2,11 @@ package daemon
 
 import "lunar/appliance/service/health"
 
+const (
+	findClients = "`ss -tn` on that node shows the clients"
+	onlyNodes   = findClients + "; only the cluster's nodes should reach its cluster ports"
+)
+
 // bounds lists the internal bounds that the status reports. Each has a row in docs/problems.md. The counters are read
 // only after all parts are built.
 func (d *Daemon) bounds() []health.Bound {
@@ -10,6 +15,30 @@ func (d *Daemon) bounds() []health.Bound {
 			ID: "iscsi-connections", What: "iSCSI connections or pending logins",
 			Remedy: "raise iscsi.max_connections or iscsi.max_pending in lunard.toml, and restart lunard",
 			Hits:   func() uint64 { return d.front.Totals().Refused },
+		},
+		{
+			ID: "api-connections", What: "connections to the remote API",
+			Remedy: findClients + "; make them reuse their connections, or spread them over the nodes",
+			Hits:   func() uint64 { return d.parts.remote.Refused() },
+		},
+		{
+			ID: "console-connections", What: "connections to the web console",
+			Remedy: findClients + "; close unused browser tabs, or use another node's console",
+			Hits:   func() uint64 { return d.parts.console.Refused() },
+		},
+		{
+			ID: "node-connections", What: "connections for calls between nodes", Remedy: onlyNodes,
+			Hits: func() uint64 { return d.db.RefusedNodeConnections() },
+		},
+		{
+			ID: "open-images", What: "open images",
+			Remedy: "unmap or close images, or let another node coordinate a volume with `lunarctl volume move`",
+			Hits:   func() uint64 { return d.engine.RefusedFiles() },
+		},
+		{
+			ID: "queued-events", What: "events that wait for the database",
+			Remedy: "`journalctl -u lunard` on that node has the events that the cluster log lacks",
+			Hits:   func() uint64 { return d.events.Dropped() },
 		},
 	}
 }

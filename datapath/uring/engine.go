@@ -109,6 +109,15 @@ type indexAllocator struct {
 	size int32
 	used int32   // the indexes below this were allocated at least once
 	free []int32 // released indexes
+
+	refused uint64
+}
+
+// RefusedFiles counts the calls of Register that found the file table full.
+func (e *Engine) RefusedFiles() uint64 {
+	e.files.mu.Lock()
+	defer e.files.mu.Unlock()
+	return e.files.refused
 }
 
 func (x *indexAllocator) acquire() (int32, error) {
@@ -121,6 +130,7 @@ func (x *indexAllocator) acquire() (int32, error) {
 		x.used++
 		return x.used - 1, nil
 	default:
+		x.refused++
 		return 0, fmt.Errorf("uring: every place of the file table is taken; raise Options.Files or RLIMIT_NOFILE: %w",
 			errors.Join(ErrQueueFull, unix.ENFILE))
 	}

@@ -73,7 +73,8 @@ type Manager struct {
 	log     *slog.Logger
 	catalog *records.Catalog
 	lock    *dirLock
-	leaving atomic.Bool // Leave is in progress
+	leaving atomic.Bool   // Leave is in progress
+	refused atomic.Uint64 // connections to the node API
 
 	changeMu sync.Mutex // serialises Init, Join, Leave and Close; guards this group
 	closed   bool

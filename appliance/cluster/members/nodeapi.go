@@ -16,6 +16,7 @@ import (
 
 	"lunar/appliance/cluster/pki"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/connlimit"
 )
 
 // This package serves these paths of the node API. Options.NodeAPI serves all others.
@@ -62,7 +63,8 @@ func (mgr *Manager) serveNodes(s *nodeIdentity) (*nodeServer, error) {
 	if mgr.options.NodeAPI != nil {
 		mux.Handle("/", mgr.Keyring.membersOnly(mgr.options.NodeAPI))
 	}
-	n := &nodeServer{log: mgr.log, listener: newLimitListener(listener, maxNodeConns), http: &http.Server{
+	listener = connlimit.NewListener(listener, maxNodeConns, &mgr.refused)
+	n := &nodeServer{log: mgr.log, listener: listener, http: &http.Server{
 		Handler: mux, TLSConfig: mgr.Keyring.serverTLS(s, tls.RequestClientCert), ReadHeaderTimeout: headerTimeout,
 		IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes, ErrorLog: slog.NewLogLogger(mgr.log.Handler(), slog.LevelDebug),
 	}}
@@ -86,42 +88,8 @@ func (n *nodeServer) run(ctx context.Context) {
 	done.Wait()
 }
 
-// limitListener closes new connections while the limit of open ones is reached.
-type limitListener struct {
-	net.Listener
-	slots chan struct{}
-}
-
-func newLimitListener(l net.Listener, n int) net.Listener {
-	return &limitListener{l, make(chan struct{}, n)}
-}
-
-// Accept implements net.Listener.
-func (l *limitListener) Accept() (net.Conn, error) {
-	for {
-		c, err := l.Listener.Accept()
-		if err != nil {
-			return nil, err
-		}
-		select {
-		case l.slots <- struct{}{}:
-			return &limitedConn{Conn: c, free: sync.OnceFunc(func() { <-l.slots })}, nil
-		default:
-			_ = c.Close() // a real node retries
-		}
-	}
-}
-
-type limitedConn struct {
-	net.Conn
-	free func()
-}
-
-// Close implements net.Conn.
-func (c *limitedConn) Close() error {
-	c.free()
-	return c.Conn.Close()
-}
+// RefusedNodeConnections counts the connections to the node API that were closed at its limit.
+func (mgr *Manager) RefusedNodeConnections() uint64 { return mgr.refused.Load() }
 
 // Caller returns the name of the node that sent a request, or "" if it presented no certificate.
 func Caller(r *http.Request) string {

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/time/rate"
 
@@ -82,6 +83,8 @@ func (l *callLimiter) allow(key string) bool {
 
 // connectionCount closes the connections beyond the limits, so that one client cannot take all.
 type connectionCount struct {
+	refused atomic.Uint64
+
 	mu        sync.Mutex // guards what follows
 	total     int
 	byAddress map[string]int
@@ -106,6 +109,10 @@ func (c *connectionCount) track(conn net.Conn, state http.ConnState) {
 	case n == 0:
 		delete(c.byAddress, address)
 	case step > 0 && (n > maxAddressConnections || c.total > maxConnections):
+		c.refused.Add(1)
 		_ = conn.Close()
 	}
 }
+
+// Refused counts the connections that were closed at a limit.
+func (l *Listener) Refused() uint64 { return l.conns.refused.Load() }

@@ -39,6 +39,7 @@ type Deps struct {
 type Listener struct {
 	d       Deps
 	server  *http.Server
+	conns   *connectionCount
 	stop    context.CancelFunc // nil unless started
 	running sync.WaitGroup
 
@@ -61,10 +62,11 @@ const (
 
 // NewListener returns a Listener. It starts no goroutine.
 func NewListener(d Deps) *Listener {
-	return &Listener{d: d, reason: "api.address is not set in the configuration", server: &http.Server{
+	conns := newConnectionCount()
+	return &Listener{d: d, conns: conns, reason: "api.address is not set in the configuration", server: &http.Server{
 		ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
 		HTTP2:     &http.HTTP2Config{WriteByteTimeout: stallLimit},
-		ConnState: newConnectionCount().track, ErrorLog: slog.NewLogLogger(d.Log.Handler(), slog.LevelDebug),
+		ConnState: conns.track, ErrorLog: slog.NewLogLogger(d.Log.Handler(), slog.LevelDebug),
 	}}
 }
 

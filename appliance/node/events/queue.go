@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/cluster/store"
@@ -29,6 +30,8 @@ type writeQueue[T any] struct {
 	write  func(ctx context.Context, id string, batch []T) error
 	wake   chan struct{}
 
+	dropped atomic.Uint64
+
 	writer chan struct{} // a lock that guards id and size, and serializes write
 	id     string
 	size   int // of the batch at the head of items; 0: none is begun
@@ -46,6 +49,7 @@ func (q *writeQueue[T]) add(item T) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.items) >= q.limits.waiting {
+		q.dropped.Add(1)
 		return false
 	}
 	q.items = append(q.items, item)
@@ -121,3 +125,6 @@ func (rec *Recorder) Flush(ctx context.Context) error {
 	}
 	return err
 }
+
+// Dropped counts the events that reached only this node's log, because too many were waiting for the database.
+func (rec *Recorder) Dropped() uint64 { return rec.queue.dropped.Load() }

@@ -15,8 +15,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/net/netutil"
-
 	"lunar/appliance/api"
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
@@ -31,6 +29,7 @@ import (
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/internal/connlimit"
 )
 
 // Profiler measures the load of all nodes.
@@ -76,6 +75,7 @@ type Service struct {
 	transfers     Transfers
 	convertSocket string
 	profiler      Profiler
+	refused       atomic.Uint64
 
 	history history.Store
 	probes  diskProbes
@@ -150,7 +150,7 @@ func (w *Service) open(ctx context.Context, calls http.Handler) (serve func() er
 		return nil, err
 	}
 	at := listener.Addr()
-	listener = netutil.LimitListener(listener, maxConnections)
+	listener = connlimit.NewListener(listener, maxConnections, &w.refused)
 	var certs *web.Certificates
 	if current.TLS() {
 		if certs, err = w.certificates(ctx, at); err != nil {
@@ -171,6 +171,9 @@ func (w *Service) open(ctx context.Context, calls http.Handler) (serve func() er
 		return s.Serve(listener)
 	}, nil
 }
+
+// Refused counts the connections that were closed at the limit.
+func (w *Service) Refused() uint64 { return w.refused.Load() }
 
 // serving returns where the console listens, or nil, and what serves it there.
 func (w *Service) serving() (net.Addr, *web.Console, *web.Certificates) {
