@@ -136,6 +136,12 @@ var limitConstants = map[string]string{
 
 	"Kubernetes volumes that have moved and are not forgotten": "appliance/cluster/records.MaxForwards",
 
+	"hooks and limits of a volume, with their paths": "appliance/cluster/records.maxLimitedRecord",
+	"records of these targets and of both volumes":   "appliance/cluster/records.MaxSwapBytes",
+	"LUNs of all targets, with the attached images":  "appliance/cluster/records.MaxClusterLUNs",
+	"length of all paths in a schedule":              "appliance/service/schedule.maxSpecBytes",
+	"length of these paths, with the site's folder":  "appliance/service/replica.maxPathBytes",
+
 	"files of one upload": "appliance/control/web/webconsole.maxUploadFiles",
 	"those of one caller": "appliance/service/transfer.maxTransfers",
 	"those of all tokens that are not administrators of the cluster": "appliance/service/transfer.maxTenants",
