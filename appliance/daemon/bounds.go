@@ -3,8 +3,9 @@ package daemon
 import "lunar/appliance/service/health"
 
 const (
-	findClients = "`ss -tn` on that node shows the clients"
-	onlyNodes   = findClients + "; only the cluster's nodes should reach its cluster ports"
+	findClients  = "`ss -tn` on that node shows the clients"
+	onlyNodes    = findClients + "; only the cluster's nodes should reach its cluster ports"
+	upgradeNodes = "upgrade the nodes of older releases, which need more connections; " + findClients
 )
 
 // bounds lists the internal bounds that the status reports. Each has a row in docs/problems.md. The counters are read
@@ -29,6 +30,19 @@ func (d *Daemon) bounds() []health.Bound {
 		{
 			ID: "node-connections", What: "connections for calls between nodes", Remedy: onlyNodes,
 			Hits: func() uint64 { return d.db.RefusedNodeConnections() },
+		},
+		{
+			ID: "layout-connections", What: "connections for layouts", Remedy: upgradeNodes,
+			Hits: func() uint64 { return d.parts.membership.Refusals().Layout },
+		},
+		{
+			ID: "nbd-connections", What: "NBD connections for redirected I/O", Remedy: upgradeNodes,
+			Hits: func() uint64 { return d.parts.membership.Refusals().NBD },
+		},
+		{
+			ID: "redirected-io", What: "memory, streams or connections for redirected I/O",
+			Remedy: "check the latency of the node's disks, or spread its volumes with `lunarctl volume move`",
+			Hits:   func() uint64 { return d.parts.membership.Refusals().Multiplexed },
 		},
 		{
 			ID: "open-images", What: "open images",

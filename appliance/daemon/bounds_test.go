@@ -1,10 +1,16 @@
 package daemon
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"strings"
 	"testing"
+
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/node/lease"
+	"lunar/internal/eventually"
+	"lunar/internal/limittest"
 )
 
 func TestManualListsTheBounds(t *testing.T) {
@@ -39,5 +45,34 @@ func TestBoundsShowInStatus(t *testing.T) {
 	p := b.awaitKind(key, "limit-reached")
 	if !strings.Contains(p.Text, "node n1 ") || !strings.Contains(p.Advice, "iscsi.max_connections") {
 		t.Errorf("%+v", p)
+	}
+}
+
+func TestFullListenersShowInStatus(t *testing.T) {
+	limittest.Long(t)
+	if !inOwnProcess(t) {
+		return
+	}
+	b := newTestNode(t).inCluster()
+	b.config.API.Address = freePort(t)
+	b.config.Web.Address = freePort(t)
+	must(t, errorOf(b.start().InitCluster(t.Context())))
+	b.consoleURL()
+	clusterPort := func(port int) string { return fmt.Sprint(b.config.Cluster.Address, ":", port) }
+	for id, listener := range map[string]struct {
+		address string
+		limit   int
+	}{
+		"api-connections":     {b.config.API.Address, 512},
+		"console-connections": {b.config.Web.Address, 256},
+		"node-connections":    {clusterPort(members.NodePort), 512},
+		"layout-connections":  {clusterPort(lease.LayoutPort), 1024},
+	} {
+		key := "node/n1/limit/" + id
+		b.awaitKind(key, "")
+		t.Run(id, func(t *testing.T) {
+			openConnections(t, listener.address, listener.limit+1)
+			eventually.True(t, key, func() bool { return b.problemWithKey(key).Kind == "limit-reached" })
+		})
 	}
 }

@@ -52,7 +52,7 @@ func TestFewDescriptors(t *testing.T) {
 		register(t, e, int(os.Stdin.Fd()))
 	}
 	f, err := e.Register(int(os.Stdin.Fd()))
-	if !errors.Is(err, uring.ErrQueueFull) || !errors.Is(err, unix.ENFILE) {
+	if !errors.Is(err, uring.ErrQueueFull) || !errors.Is(err, unix.ENFILE) || e.RefusedFiles() != 1 {
 		t.Errorf("file %d of %d: %v, %v", few+1, few, f, err)
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"net"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"golang.org/x/net/netutil"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -21,6 +21,7 @@ import (
 
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/wirepb"
+	"lunar/internal/connlimit"
 )
 
 // turnKey is the gRPC metadata key that carries a call's turn.
@@ -40,6 +41,8 @@ type Server struct {
 	errs  errorCodec
 	grpc  *grpc.Server
 	group sync.WaitGroup // of the streams' goroutines
+
+	refused atomic.Uint64
 
 	mu       sync.Mutex // guards what follows
 	sessions map[sessionKey]*nodeSession
@@ -74,9 +77,13 @@ func NewServer(o ServerOptions) (*Server, error) {
 	return sv, nil
 }
 
+// Refused counts the connections that were closed because of Limits.Connections.
+func (sv *Server) Refused() uint64 { return sv.refused.Load() }
+
 // Serve answers on l until Stop, and closes it. It may be called for several listeners.
 func (sv *Server) Serve(l net.Listener) error {
-	l = netutil.LimitListener(&timeoutListener{Listener: l, silence: sv.opts.Timing.Silence}, sv.opts.Limits.Connections)
+	l = &timeoutListener{Listener: l, silence: sv.opts.Timing.Silence}
+	l = connlimit.NewListener(l, sv.opts.Limits.Connections, &sv.refused)
 	if err := sv.grpc.Serve(l); err != nil {
 		return fmt.Errorf("wire: serve %s: %w", l.Addr(), err)
 	}

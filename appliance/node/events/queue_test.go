@@ -34,7 +34,7 @@ func TestQueueSimulation(t *testing.T) {
 		for range 1000 {
 			q.flush(t.Context())
 		}
-		if !slices.Equal(accepted, stored) || len(accepted) == 200 {
+		if !slices.Equal(accepted, stored) || len(accepted) == 200 || int(q.dropped.Load()) != 200-len(accepted) {
 			t.Fatalf("seed %d: accepted %v, stored %v", seed, accepted, stored)
 		}
 	}

@@ -43,6 +43,7 @@ type Membership struct {
 	layoutServer       *wire.Server
 	nbdServer          *nbd.Server
 	muxServer          *mux.Server
+	hasServers         atomic.Bool // the three servers are set
 
 	isolated atomic.Bool // see watchIsolation
 	suspects sync.Map    // the incarnations whose eviction is under way

@@ -40,6 +40,7 @@ func (m *Membership) serve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	m.hasServers.Store(true)
 	if err := m.listen(ctx, LayoutPort, m.layoutServer.Serve); err != nil {
 		return err
 	}
