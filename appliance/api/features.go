@@ -76,7 +76,8 @@ const (
 	FeatureReplicaGuard = "replica-guard"
 	// FeatureSnapshotMeasure means the route of MeasureSnapshots, and lists that do not measure large snapshots.
 	FeatureSnapshotMeasure = "snapshot-measure"
-	// FeatureTargetNodes means SetTargetNodes, and that a node offers a target only on Target.Nodes.
+	// FeatureTargetNodes means SetTargetNodes, and that a node offers a target only on Target.Nodes. Such a node
+	// also marks each new LUN in the database, which lets other nodes detect a conflict without reading all targets.
 	FeatureTargetNodes = "target-nodes"
 	// FeatureOnlineCheck means Repair.Online, and Estimate and Online of RepairResult.
 	FeatureOnlineCheck = "online-check"

@@ -65,7 +65,7 @@ func (c *Catalog) Attach(ctx context.Context, name string, disk Disk, change fun
 			return false, err
 		}
 		out = r.Value
-		return c.kv.Commit(ctx, append(guards, r.Unchanged()), op)
+		return c.kv.Commit(ctx, append(guards, r.Unchanged()), op, lunVersionOp())
 	})
 	return out, err
 }
@@ -95,7 +95,7 @@ func (c *Catalog) ensureFirstLUN(ctx context.Context, t *Target, disk Disk) ([]c
 	}
 	_, err = t.insert(LUN{VolumeID: disk.VolumeID, Path: disk.Path, NAA: id.NAA, Serial: id.Serial}, 0)
 	return []clientv3.Cmp{
-		store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys + disk.VolumeID), stays,
+		disk.identityGuard(revision), store.Present(store.VolumeKeys + disk.VolumeID), stays,
 	}, err
 }
 

@@ -41,6 +41,7 @@ type Disk struct {
 	VolumeID, Path string
 	Stored         DiskID // stored with the image; zero if none
 	Wanted         DiskID // requested by the user; an empty field accepts any value
+	Versioned      bool   // all nodes write store.LUNVersionKey; see identityGuard
 }
 
 // DiskIDError names the LUN whose identity conflicts with a new mapping.

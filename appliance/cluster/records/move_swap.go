@@ -137,6 +137,7 @@ func (ms *MoveStore) swapLUNs(ctx context.Context, txn *moveTransaction, m *Move
 		return err
 	}
 	txn.guards = append(txn.guards, store.UnchangedSince(store.TargetKeys, revision))
+	txn.ops = append(txn.ops, lunVersionOp())
 	count := 0
 	for i := range targets {
 		mapsIt := false

@@ -43,7 +43,7 @@ func (c *Catalog) MergeTarget(
 		}
 		return c.kv.Commit(ctx, append(guards,
 			r.Unchanged(), store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys+volumeID),
-		), op)
+		), op, lunVersionOp())
 	})
 	if err != nil {
 		return fmt.Errorf("cluster: target %s: %w", name, err)

@@ -169,9 +169,9 @@ func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (
 			return false, err
 		}
 		guards := []clientv3.Cmp{
-			r.Unchanged(), store.UnchangedSince(store.TargetKeys, revision), store.Present(store.VolumeKeys + volumeID),
+			r.Unchanged(), disk.identityGuard(revision), store.Present(store.VolumeKeys + volumeID),
 		}
-		return c.kv.Commit(ctx, guards, op)
+		return c.kv.Commit(ctx, guards, op, lunVersionOp())
 	})
 	if err != nil {
 		return lun, fmt.Errorf("cluster: map in target %s: %w", name, err)

@@ -16,6 +16,7 @@ const (
 	VerifyTurnsKey  = Root + "verify-turns"  // verifyTurns
 	HookLockKeys    = Root + "hook-lock/"    // volume ID/lease → nothing
 	WebUserKeys     = Root + "web-user/"     // name → WebUser
+	LUNVersionKey   = Root + "lun-version"   // written with each new or changed LUN
 	JobKeys         = Root + "job/"          // ID → Job
 
 	VolumeHistoryKeys = Root + "volume-history/" // volume ID → VolumeHistory

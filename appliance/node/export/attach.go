@@ -173,6 +173,7 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 	if disk.Stored, err = (diskIDStore{svc}).load(ctx, v.Name(), disk.Path); err != nil {
 		return t, false, err
 	}
+	disk.Versioned = svc.versioned(ctx)
 	t, err = svc.db.Attach(ctx, name, disk, func(t *records.Target) error {
 		if len(t.LUNs) == 0 && svc.attachedCount() >= maxAttached {
 			return api.Errorf(api.Full, "hosts are attached to %d images, which is the limit", maxAttached)
