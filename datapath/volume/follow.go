@@ -212,7 +212,7 @@ func (v *Volume) pause(reason Reason) {
 func (im *Image) pause() {
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	im.stale.Store(true)
+	im.setStale(true)
 	_ = im.updateLocked(func(v *protocol.View) (*protocol.View, error) { return v.Pause(true), nil })
 }
 
@@ -247,13 +247,24 @@ func (v *Volume) reattach(ctx context.Context) {
 	})
 }
 
+func (im *Image) setStale(stale bool) {
+	im.stale.Store(stale)
+	if stale {
+		im.v.anyStale.Store(true) // afterwards, so that a search which has missed the image is repeated
+	}
+}
+
 // staleImages lists the images that have to be attached again.
 func (v *Volume) staleImages() (all []*Image) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	if !v.anyStale.Swap(false) {
+		return nil
+	}
 	for _, im := range v.images {
 		if im.stale.Load() && im.attached.Load() != nil {
 			all = append(all, im)
+			v.anyStale.Store(true)
 		}
 	}
 	return all
