@@ -45,7 +45,7 @@ func (d *Daemon) startMembershipTasks(ctx context.Context, m *lease.Membership) 
 	repeat("elections", func() error {
 		return m.Elections.Run(ctx, p.failover.ElectionCallbacks(m)) //nolint:contextcheck // their work outlives Run
 	})
-	repeat("configuration", func() error { return d.db.WatchExports(ctx, p.reconciler.Kick) })
+	repeat("configuration", func() error { return d.db.WatchExports(ctx, p.reconciler.RecordsChanged) })
 	repeat("setups", func() error { return d.db.WatchSetups(ctx, p.carrier.Changed) })
 	repeat("moves", func() error { return d.db.MoveStore().Watch(ctx, p.mover.Changed) })
 	repeat("reservations", func() error { return p.exports.FollowReservations(ctx) })

@@ -6,12 +6,18 @@
 // package store. The JSON field names are a released format.
 package records
 
-import "lunar/appliance/cluster/store"
+import (
+	"sync/atomic"
+
+	"lunar/appliance/cluster/store"
+)
 
 // Catalog reads and writes the records. It is safe for concurrent use.
 type Catalog struct {
 	kv      *store.KV
 	targets *store.ListCache[Target] // each change of a target makes every node list all targets
+
+	eventCount atomic.Pointer[eventCount] // the last count; may be nil
 }
 
 // NewCatalog returns the catalog that is stored in kv.

@@ -42,6 +42,7 @@ type Disk struct {
 	Stored         DiskID // stored with the image; zero if none
 	Wanted         DiskID // requested by the user; an empty field accepts any value
 	Versioned      bool   // all nodes write store.LUNVersionKey; see identityGuard
+	Listed         bool   // this command has listed the targets already
 }
 
 // DiskIDError names the LUN whose identity conflicts with a new mapping.

@@ -33,7 +33,27 @@ func (c *Catalog) AppendOnce(ctx context.Context, id string, e Event) error {
 	if _, err := c.kv.Commit(ctx, []clientv3.Cmp{store.Absent(store.EventKeys + id)}, op); err != nil {
 		return fmt.Errorf("cluster: append event: %w", err)
 	}
+	if !c.mayNeedTrim(ctx) {
+		return nil
+	}
 	return c.trim(ctx)
+}
+
+// eventCount is the length of the log at a revision.
+type eventCount struct{ events, revision int64 }
+
+// mayNeedTrim spares most appends a count of the whole log: each revision adds at most one event.
+func (c *Catalog) mayNeedTrim(ctx context.Context) bool {
+	last := c.eventCount.Load()
+	if last == nil {
+		return true
+	}
+	resp, err := c.kv.Etcd.Get(ctx, store.EventKeys) // no such key; this reads only the revision
+	if err != nil {
+		return true
+	}
+	added := resp.Header.Revision - last.revision
+	return added < 0 || last.events+added >= MaxEvents+trimStep
 }
 
 // trim drops the oldest events beyond MaxEvents, trimStep at a time.
@@ -42,6 +62,7 @@ func (c *Catalog) trim(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("cluster: trim events: %w", store.Unavailable(err))
 	}
+	c.eventCount.Store(&eventCount{resp.Count, resp.Header.Revision})
 	if resp.Count < MaxEvents+trimStep {
 		return nil
 	}

@@ -22,7 +22,10 @@ func TestConcurrentLUNsKeepIdentitiesApart(t *testing.T) {
 	}
 	writers := map[string]func(Disk) error{
 		"map": func(d Disk) error {
-			_, err := db.Map(ctx, d.Path, d, -1)
+			_, err := db.SharedTargets(ctx)
+			must(t, err)
+			d.Listed = true
+			_, err = db.Map(ctx, d.Path, d, -1)
 			return err
 		},
 		"attach": func(d Disk) error {

@@ -136,8 +136,13 @@ func (c *Catalog) DeleteTarget(ctx context.Context, name string) error {
 func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (LUN, error) {
 	volumeID := disk.VolumeID
 	lun := LUN{VolumeID: volumeID, Path: disk.Path}
+	list := c.targets.Shared
+	if disk.Listed {
+		list = c.targets.Latest // the guards detect later changes
+	}
 	err := store.RetryOnConflict(func() (bool, error) {
-		targets, revision, err := c.targets.Shared(ctx, c.kv)
+		targets, revision, err := list(ctx, c.kv)
+		list = c.targets.Shared
 		if err != nil {
 			return false, err
 		}

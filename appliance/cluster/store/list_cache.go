@@ -69,8 +69,22 @@ func (c *ListCache[T]) Shared(ctx context.Context, kv *KV) ([]*Record[T], int64,
 	if err != nil {
 		return nil, 0, err
 	}
-	c.last.CompareAndSwap(last, next)
+	for !c.last.CompareAndSwap(last, next) {
+		last = c.last.Load()
+		if last.generation == next.generation && last.revision >= next.revision {
+			break
+		}
+	}
 	return next.records, next.revision, nil
+}
+
+// Latest is Shared without a read, if the cache has a list of this database. The result is at least as current as
+// every list that has returned before.
+func (c *ListCache[T]) Latest(ctx context.Context, kv *KV) ([]*Record[T], int64, error) {
+	if last := c.last.Load(); last.revision != 0 && last.generation == kv.generation() {
+		return last.records, last.revision, nil
+	}
+	return c.Shared(ctx, kv)
 }
 
 // readAll reads the whole prefix, and decodes the records that differ from last.

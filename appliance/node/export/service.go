@@ -252,7 +252,9 @@ func (svc *Service) Map(ctx context.Context, name string, r api.Map) (api.LUN, e
 	if none := (records.DiskID{}); stored == none && wanted == none {
 		stored = diskIDStore{svc}.storeFirst(ctx, volume, path)
 	}
-	disk := records.Disk{VolumeID: v.ID, Path: path, Stored: stored, Wanted: wanted, Versioned: svc.versioned(ctx)}
+	disk := records.Disk{
+		VolumeID: v.ID, Path: path, Stored: stored, Wanted: wanted, Versioned: svc.versioned(ctx), Listed: true,
+	}
 	record, err := svc.db.Map(ctx, t.name, disk, number)
 	if err != nil {
 		return api.LUN{}, mapRefusal(err, t.name, r.Image, number)

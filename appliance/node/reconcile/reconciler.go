@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/cluster"
@@ -47,7 +48,8 @@ type Reconciler struct {
 	failover *failover.Manager
 	limits   *throttle.Limiter
 
-	wake chan struct{}
+	wake   chan struct{}
+	kicked atomic.Bool // the next pass also searches for gone images
 }
 
 // NewReconciler returns a Reconciler. It starts no goroutine.
@@ -62,6 +64,12 @@ func NewReconciler(d Deps) *Reconciler {
 
 // Kick requests a reconciliation. It does not block.
 func (rec *Reconciler) Kick() {
+	rec.kicked.Store(true)
+	rec.RecordsChanged()
+}
+
+// RecordsChanged is Kick without the search of all units for gone images, which the Monitor requests when needed.
+func (rec *Reconciler) RecordsChanged() {
 	select {
 	case rec.wake <- struct{}{}:
 	default:
@@ -79,7 +87,7 @@ func (rec *Reconciler) Run(ctx context.Context) {
 		case <-rec.wake:
 		case <-again.C:
 		}
-		if err := rec.Reconcile(ctx); err != nil && ctx.Err() == nil {
+		if err := rec.reconcile(ctx, rec.kicked.Swap(false)); err != nil && ctx.Err() == nil {
 			rec.log.Warn("this node is not yet as the cluster's database says", "error", err)
 			again.Reset(volumes.RetryInterval)
 		}
@@ -87,7 +95,9 @@ func (rec *Reconciler) Run(ctx context.Context) {
 }
 
 // Reconcile reads the database and applies it once, under the change lock.
-func (rec *Reconciler) Reconcile(ctx context.Context) error {
+func (rec *Reconciler) Reconcile(ctx context.Context) error { return rec.reconcile(ctx, true) }
+
+func (rec *Reconciler) reconcile(ctx context.Context, reopenGone bool) error {
 	if rec.witness {
 		return nil
 	}
@@ -102,8 +112,11 @@ func (rec *Reconciler) Reconcile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = errors.Join(rec.exports.RemoveStale(ctx, targets), rec.exports.ReopenGoneImages(ctx),
-		rec.reconcileVolumes(ctx, volumes, version), rec.exports.Apply(ctx, targets))
+	err = rec.exports.RemoveStale(ctx, targets)
+	if reopenGone {
+		err = errors.Join(err, rec.exports.ReopenGoneImages(ctx))
+	}
+	err = errors.Join(err, rec.reconcileVolumes(ctx, volumes, version), rec.exports.Apply(ctx, targets))
 	rec.exports.UpdateAccessStates()
 	rec.limits.Refresh()
 	return err
