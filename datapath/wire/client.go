@@ -2,7 +2,6 @@ package wire
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,7 +13,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"lunar/datapath/protocol"
@@ -30,7 +28,7 @@ import (
 type Client struct {
 	opts   ClientOptions
 	errs   errorCodec
-	creds  *tls.Config
+	slots  chan struct{}   // one for each call in flight, so that a slow volume cannot use up the streams of a link
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 	group  sync.WaitGroup
@@ -62,15 +60,17 @@ func Dial(o ClientOptions) (*Client, error) {
 	if o.Dial == nil {
 		o.Dial = DialTCP(o.Timing.Silence)
 	}
-	c := &Client{opts: o, errs: newErrorCodec(o.Sentinels), creds: o.TLS.Clone(),
+	if o.Pool == nil {
+		o.Pool = new(Pool)
+	}
+	c := &Client{opts: o, errs: newErrorCodec(o.Sentinels), slots: make(chan struct{}, o.Limits.sessionStreams()-1),
 		changed: make(chan struct{}), attached: map[uint32]*attachedImage{}}
-	c.creds.MinVersion = max(c.creds.MinVersion, tls.VersionTLS13)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.group.Go(c.run)
 	return c, nil
 }
 
-// Close ends the connection and every call in flight, and waits for the running recalls. Images
+// Close ends the session's stream and every call in flight, and waits for the running recalls. Images
 // stay attached at the coordinator until the node is expelled, or another Client of this node and
 // incarnation connects.
 func (c *Client) Close() error {
@@ -110,12 +110,12 @@ func (c *Client) run() {
 }
 
 // hello builds a stream's first message, which lists this node's holders.
-func (c *Client) hello() *wirepb.FromNode {
+func (c *Client) hello(linkID uint64) *wirepb.FromNode {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return &wirepb.FromNode{Received: c.received, Body: &wirepb.FromNode_Hello{Hello: &wirepb.Hello{
 		Volume: c.opts.Volume, Epoch: c.opts.Epoch, Node: string(c.opts.Node), Incarnation: c.opts.Incarnation,
-		Holders: slices.Sorted(maps.Keys(c.attached)), Session: c.session,
+		Holders: slices.Sorted(maps.Keys(c.attached)), Session: c.session, Link: linkID,
 	}}}
 }
 
@@ -173,7 +173,7 @@ func (c *Client) awaitConn(ctx context.Context, operation string) (*clientConn, 
 		switch {
 		case c.ctx.Err() != nil:
 			return nil, fmt.Errorf("%s: %w: the client is closed", operation, protocol.ErrUnsent)
-		case cc != nil && cc.ctx.Err() == nil:
+		case cc != nil && cc.ended() == nil:
 			return cc, nil
 		case refused != nil:
 			return nil, fmt.Errorf("%s: %w", operation, refused)
@@ -191,13 +191,17 @@ func (c *Client) awaitConn(ctx context.Context, operation string) (*clientConn, 
 
 // do runs a call on the current connection and cancels it if the connection ends.
 func (c *Client) do(ctx context.Context, operation string, call func(ctx context.Context, api wirepb.LayoutsClient) error) error {
+	if err := acquire(ctx, c.slots); err != nil {
+		return fmt.Errorf("%w: %w", protocol.ErrUnsent, unreachable(ctx, operation, err))
+	}
+	defer func() { <-c.slots }()
 	cc, err := c.awaitConn(ctx, operation)
 	if err != nil {
 		return err
 	}
 	cc.running.Add(1)
 	defer cc.running.Add(-1)
-	if ended := errors.Join(cc.ctx.Err(), ctx.Err()); ended != nil {
+	if ended := errors.Join(cc.ended(), ctx.Err()); ended != nil {
 		return fmt.Errorf("%w: %w", protocol.ErrUnsent, unreachable(ctx, operation, ended))
 	}
 	limit := protocol.LimitOf(ctx)
@@ -207,11 +211,11 @@ func (c *Client) do(ctx context.Context, operation string, call func(ctx context
 	in, cancel := context.WithCancel(c.withDeadline(ctx, limit))
 	defer cancel()
 	defer context.AfterFunc(cc.calls, cancel)() //nolint:contextcheck // the call ends with its connection too
-	err = call(cc.withTurn(in), cc.api)
-	if err != nil && errors.Is(context.Cause(ctx), protocol.ErrAbandoned) {
+	err = call(cc.withTurn(in), cc.link.api)
+	_, answered := failureOf(err)
+	if err != nil && (errors.Is(context.Cause(ctx), protocol.ErrAbandoned) || !answered && cc.calls.Err() != nil) {
 		cc.abandon()
 	}
-	_, answered := failureOf(err)
 	err = c.errs.fromCall(ctx, operation, err)
 	if !limit.Deadline.IsZero() && !answered && errors.Is(err, protocol.ErrUnreachable) {
 		cc.unanswered.Store(true)
@@ -258,8 +262,8 @@ func (c *Client) isNew(number uint64) bool {
 	return number > c.received
 }
 
-// acknowledgeAfter is the number of received bytes that triggers an acknowledgement ahead of the
-// next ping.
+// acknowledgeAfter is the number of received bytes that triggers an acknowledgement at once. Fewer bytes are
+// acknowledged after Timing.Ping.
 const acknowledgeAfter = 256 << 10
 
 // recordReceived marks a message as handled.
@@ -271,6 +275,7 @@ func (c *Client) recordReceived(cc *clientConn, m *wirepb.ToNode) {
 		cc.unacked = 0
 		cc.wake()
 	}
+	signal(cc.ackDue)
 }
 
 // recall starts a recall. Its answer uses the connection that is current when it ends.
@@ -285,8 +290,9 @@ func (c *Client) recall(m *wirepb.Recall) error {
 		answer(nil)
 		return nil
 	}
-	if int(c.running.Load()) >= c.opts.Limits.Recalls {
-		return fmt.Errorf("%d recalls at once: %w", c.opts.Limits.Recalls, unix.E2BIG)
+	// The server reuses the slot of a recall as soon as it has the answer, while the recall may still count here.
+	if limit := 2 * c.opts.Limits.Recalls; int(c.running.Load()) >= limit {
+		return fmt.Errorf("%d recalls at once: %w", limit, unix.E2BIG)
 	}
 	a.recall(c.ctx, r, waitLimit, func(execute func()) {
 		c.running.Add(1)
@@ -319,13 +325,4 @@ func (c *Client) takeAnswers() (answers []*wirepb.Returned, received uint64) {
 	defer c.mu.Unlock()
 	answers, c.answers = c.answers, nil
 	return answers, c.received
-}
-
-// dialOptions returns the gRPC options of every connection.
-func (c *Client) dialOptions() []grpc.DialOption {
-	return []grpc.DialOption{
-		grpc.WithDisableRetry(), grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(0),
-		grpc.WithInitialWindowSize(streamWindow), grpc.WithInitialConnWindowSize(connectionWindow),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(c.opts.Limits.Message), grpc.MaxCallSendMsgSize(c.opts.Limits.Message)),
-	}
 }

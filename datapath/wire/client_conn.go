@@ -1,36 +1,34 @@
 package wire
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"strconv"
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 
 	"lunar/datapath/protocol"
-	"lunar/datapath/wire/nbd"
 	"lunar/datapath/wire/wirepb"
 )
 
-// clientConn is one connection of a Client, with one stream of its session.
+// clientConn is one turn of a Client: a stream of its session, and the calls made during that stream.
 type clientConn struct {
 	c      *Client
-	api    wirepb.LayoutsClient
-	ctx    context.Context // ends with the connection
+	link   *link
+	ctx    context.Context // ends with the stream
 	abort  context.CancelCauseFunc
 	wakeup chan struct{} // wakes the sender; capacity 1
+	ackDue chan struct{} // tells the sender that a message awaits its acknowledgement; capacity 1
 
 	calls      context.Context // ends when no more replies can arrive
 	endCalls   context.CancelFunc
 	running    atomic.Int64 // calls in flight
 	unanswered atomic.Bool  // a change has ended without an answer: see Client.Drain
-	socket     atomic.Pointer[net.Conn]
+	accepted   atomic.Bool  // the server has answered the Hello, so it coordinates the term
 
 	// The receiving goroutine owns these:
 	turn    uint64
@@ -39,31 +37,19 @@ type clientConn struct {
 }
 
 func newClientConn(c *Client) *clientConn {
-	cc := &clientConn{c: c, wakeup: make(chan struct{}, 1)}
+	cc := &clientConn{c: c, wakeup: make(chan struct{}, 1), ackDue: make(chan struct{}, 1)}
 	cc.ctx, cc.abort = context.WithCancelCause(c.ctx)
 	cc.calls, cc.endCalls = context.WithCancel(c.ctx)
 	return cc
 }
 
-// dial connects only once, because abandon would miss the calls on a second connection.
-func (cc *clientConn) dial(ctx context.Context, address string) (net.Conn, error) {
-	if cc.socket.Load() != nil {
-		return nil, errBroken
-	}
-	conn, err := cc.c.opts.Dial(ctx, address)
-	if err == nil {
-		cc.socket.Store(&conn)
-	}
-	return conn, err
-}
+// ended returns an error once no further call may begin.
+func (cc *clientConn) ended() error { return cmp.Or(cc.ctx.Err(), cc.link.ctx.Err()) }
 
-// abandon resets the connection so that no call that is still on its way is delivered.
+// abandon ends the turn, and returns when no cancelled call is still on its way.
 func (cc *clientConn) abandon() {
 	cc.abort(protocol.ErrAbandoned)
-	if conn := cc.socket.Load(); conn != nil {
-		nbd.Discard(*conn)
-		_ = (*conn).Close()
-	}
+	cc.link.flush(cc)
 }
 
 // awaitAnswers gives the calls in flight time to finish if the server has ended the term. The
@@ -77,12 +63,7 @@ func (cc *clientConn) awaitAnswers(ended error) {
 	}
 }
 
-func (cc *clientConn) wake() {
-	select {
-	case cc.wakeup <- struct{}{}:
-	default:
-	}
-}
+func (cc *clientConn) wake() { signal(cc.wakeup) }
 
 // withTurn adds this connection's turn to a call's metadata.
 func (cc *clientConn) withTurn(ctx context.Context) context.Context {
@@ -91,22 +72,25 @@ func (cc *clientConn) withTurn(ctx context.Context) context.Context {
 
 func (cc *clientConn) turnText() string { return strconv.FormatUint(cc.turn, 16) }
 
-// run connects, and returns when the connection has ended.
+// run connects, and returns when the turn has ended.
 func (cc *clientConn) run() error {
 	defer cc.endCalls()
 	defer cc.abort(nil)
-	o := append(cc.c.dialOptions(), grpc.WithContextDialer(cc.dial), grpc.WithTransportCredentials(credentials.NewTLS(cc.c.creds)))
-	conn, err := grpc.NewClient("passthrough:///"+cc.c.opts.Address, o...)
+	l, err := cc.c.opts.Pool.connect(cc)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = conn.Close() }()
-	cc.api = wirepb.NewLayoutsClient(conn)
-	alive := time.AfterFunc(cc.c.opts.Timing.Connect, func() { cc.abort(errSilent) })
-	defer alive.Stop()
-	stream, err := cc.api.Session(cc.ctx)
+	defer l.leave(cc)
+	cc.link = l
+	unaccepted := time.AfterFunc(cc.c.opts.Timing.Connect, func() {
+		if !cc.accepted.Load() {
+			cc.abort(errSilent)
+		}
+	})
+	defer unaccepted.Stop()
+	stream, err := l.api.Session(cc.ctx)
 	if err == nil {
-		err = stream.Send(cc.c.hello())
+		err = stream.Send(cc.c.hello(l.id))
 	}
 	if err != nil {
 		return cc.endCause(err)
@@ -116,13 +100,10 @@ func (cc *clientConn) run() error {
 		defer close(sent)
 		cc.abort(cc.send(stream))
 	}()
-	err = cc.endCause(cc.receive(stream, alive))
+	err = cc.endCause(cc.receive(stream))
 	cc.abort(err)
 	<-sent
 	cc.awaitAnswers(err)
-	if socket := cc.socket.Load(); socket != nil {
-		nbd.Discard(*socket) // gRPC closes it
-	}
 	return err
 }
 
@@ -134,16 +115,17 @@ func (cc *clientConn) endCause(err error) error {
 	if cause := context.Cause(cc.ctx); cause != nil && !errors.Is(cause, context.Canceled) {
 		return cause
 	}
-	return err
+	return cmp.Or(context.Cause(cc.link.ctx), err)
 }
 
-func (cc *clientConn) receive(stream wirepb.Layouts_SessionClient, alive *time.Timer) error {
+func (cc *clientConn) receive(stream wirepb.Layouts_SessionClient) error {
 	for {
 		m, err := stream.Recv()
 		if err != nil {
 			return err
 		}
-		alive.Reset(cc.c.opts.Timing.Silence)
+		cc.link.heard()
+		cc.accepted.Store(true)
 		if err := cc.c.handleMessage(cc, m); err != nil {
 			cc.c.opts.Log.Warn("coordinator's message refused", "volume", cc.c.opts.Volume, "epoch", cc.c.opts.Epoch, "err", err)
 			return err
@@ -151,17 +133,29 @@ func (cc *clientConn) receive(stream wirepb.Layouts_SessionClient, alive *time.T
 	}
 }
 
-// send sends pings, acknowledgements and answers to recalls until the connection ends.
+// send sends acknowledgements and answers to recalls until the turn ends. It pings only if the link does not, so
+// an idle session on a shared link has no timer.
 func (cc *clientConn) send(stream wirepb.Layouts_SessionClient) error {
-	ping := time.NewTicker(cc.c.opts.Timing.Ping)
-	defer ping.Stop()
+	var ping, delayedAck <-chan time.Time
+	if cc.link.id == 0 {
+		ticker := time.NewTicker(cc.c.opts.Timing.Ping)
+		defer ticker.Stop()
+		ping = ticker.C
+	}
+	ackDue := cc.ackDue
 	for {
 		var beat bool
 		select {
 		case <-cc.ctx.Done():
 			return context.Cause(cc.ctx)
+		case <-ackDue:
+			ackDue = nil
+			delayedAck = time.After(cc.c.opts.Timing.Ping)
+			continue
+		case <-delayedAck:
+			ackDue = cc.ackDue
 		case <-cc.wakeup:
-		case <-ping.C:
+		case <-ping:
 			beat = true
 		}
 		answers, received := cc.c.takeAnswers()

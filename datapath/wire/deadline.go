@@ -86,8 +86,8 @@ func withStatedLimit(ctx context.Context) context.Context {
 // stampBits bounds a stated deadline to what a time.Duration holds, over a hundred years.
 const stampBits = 43
 
-// Drain implements protocol.Drainer. It ends a connection that has left a change unanswered: the
-// server welcomes the next one only after all calls of that one have returned.
+// Drain implements protocol.Drainer. It ends a turn that has left a change unanswered: the server
+// welcomes the next turn only after all calls of the ended turn have returned.
 func (c *Client) Drain(ctx context.Context, call protocol.Call) error {
 	cc, err := c.awaitConn(ctx, "drain")
 	for ; err == nil && cc.unanswered.Load(); cc, err = c.awaitConn(ctx, "drain") {

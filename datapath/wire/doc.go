@@ -24,6 +24,15 @@
 // so the backlog is bounded by the size of the layouts. A later recall may thus overtake a grant,
 // but a later grant never overtakes a recall.
 //
+// # Links
+//
+// The sessions of a node with the coordinators on another node share one connection, a link. The link's pings detect
+// a dead peer and carry the server's clock for all of them, so an idle session sends nothing. When a link breaks, all
+// its turns end. The end of a turn leaves the link and its other turns alone, unless a cancelled call may still be in
+// transit: see link.flush. Each session has its own flow control window and its own slots for calls.
+//
+// Release 0.7 has no links. A session with such a node, in either role, has its own connection and its own pings.
+//
 // # The caller's duties
 //
 // Provide certificates of the cluster's CA whose common names are the nodes' names. Call Server.End
@@ -32,7 +41,8 @@
 //
 // # Files
 //
-//	client.go, client_conn.go, attachment.go  the Client's connection, grants and recalls
+//	client.go, client_conn.go, attachment.go  the Client's turns, grants and recalls
+//	link.go, pool.go, server_link.go          shared connections and their pings
 //	client_calls.go, client_files.go          the Client's calls
 //	server.go, session.go, stream.go          the Server's sessions and turns
 //	server_calls.go, server_files.go          the Server's handlers

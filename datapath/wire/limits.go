@@ -9,12 +9,12 @@ import (
 
 // Limits bound the resources that one peer can occupy. Zero values take the defaults.
 type Limits struct {
-	Connections int // to the server; default 1024
+	Connections int // to the server: one per node, or one per session of an older release; default 1024
 	Calls       int // in flight per session; default 256
 	Waits       int // for locks per session, in addition to Calls; default 256
 	Attaches    int // per session whose grant is not sent yet; default 4
 	Holders     int // per session; default 65,536
-	Recalls     int // unanswered per session; default 4096
+	Recalls     int // unanswered per session, further recalls wait; default 4096
 	Window      int // unacknowledged bytes sent to a node; default 4 MiB
 	Message     int // bytes of a message; default 4 MiB
 }
@@ -31,6 +31,12 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
+// MaxSessions is the number of sessions on one connection that can all have their full number of calls in flight.
+const MaxSessions = 1024
+
+// sessionStreams returns the number of gRPC streams that one session may have open, including its own stream.
+func (l Limits) sessionStreams() int { return l.Calls + l.Waits + 16 }
+
 func (l Limits) validate() error {
 	for _, n := range []int{l.Connections, l.Calls, l.Waits, l.Attaches, l.Holders, l.Recalls, l.Window, l.Message} {
 		if n < 0 {
@@ -43,7 +49,7 @@ func (l Limits) validate() error {
 // Timing configures the detection of dead peers. It must be the same on all nodes. Zero values take
 // the defaults.
 type Timing struct {
-	Ping    time.Duration // interval of a session's pings; default 200 ms
+	Ping    time.Duration // interval of a connection's pings; default 200 ms
 	Silence time.Duration // until a peer counts as dead, and TCP_USER_TIMEOUT; default 900 ms
 	Connect time.Duration // from dialling to the peer's first message; default 2 s
 	Wait    time.Duration // of a call for a connection, then ErrUnreachable; default 1 s

@@ -74,6 +74,10 @@ type ClientOptions struct {
 	Incarnation uint64            // greater with each start of this node's process; not 0
 	Data        protocol.DataPath // its errors pass through
 	Sentinels   []error           // as in ServerOptions
+	// Pool, if set, shares a connection among the Clients with the same Address, ServerID, Node and Incarnation.
+	// Their TLS, Dial, Limits and Timing must be equivalent.
+	Pool     *Pool
+	ServerID string // identifies the process at Address
 	// Dial opens a connection to Address; default TCP with TCP_USER_TIMEOUT.
 	Dial   func(ctx context.Context, address string) (net.Conn, error)
 	Limits Limits

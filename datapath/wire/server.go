@@ -47,6 +47,7 @@ type Server struct {
 	mu       sync.Mutex // guards what follows
 	sessions map[sessionKey]*nodeSession
 	turns    map[uint64]*sessionTurn
+	links    map[uint64]*serverLink
 	stopped  bool
 }
 
@@ -60,13 +61,14 @@ func NewServer(o ServerOptions) (*Server, error) {
 		o.Log = slog.Default()
 	}
 	sv := &Server{opts: o, errs: newErrorCodec(o.Sentinels), sessions: map[sessionKey]*nodeSession{}, turns: map[uint64]*sessionTurn{}}
+	sv.links = map[uint64]*serverLink{}
 	config := o.TLS.Clone()
 	config.MinVersion = max(config.MinVersion, tls.VersionTLS13)
 	sv.grpc = grpc.NewServer(
 		grpc.Creds(credentials.NewTLS(config)),
 		grpc.ConnectionTimeout(o.Timing.Connect),
 		grpc.MaxRecvMsgSize(o.Limits.Message), grpc.MaxSendMsgSize(o.Limits.Message),
-		grpc.MaxConcurrentStreams(uint32(o.Limits.Calls+o.Limits.Waits)+16),
+		grpc.MaxConcurrentStreams(uint32(MaxSessions*o.Limits.sessionStreams())),
 		grpc.MaxHeaderListSize(16<<10),
 		grpc.InitialWindowSize(streamWindow), grpc.InitialConnWindowSize(connectionWindow),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: time.Minute, Timeout: o.Timing.Silence}),
@@ -156,10 +158,10 @@ func (sv *Server) openSession(key sessionKey) (*nodeSession, error) {
 }
 
 // newTurn registers a turn for a new stream. It accepts no calls before nodeSession.switchTurn.
-func (sv *Server) newTurn(ctx context.Context, s *nodeSession) *sessionTurn {
-	t := &sessionTurn{id: randomID(), s: s, wakeup: make(chan struct{}, 1), idle: make(chan struct{})}
+func (sv *Server) newTurn(ctx context.Context, s *nodeSession, l *serverLink) *sessionTurn {
+	t := &sessionTurn{id: randomID(), s: s, link: l, wakeup: make(chan struct{}, 1), idle: make(chan struct{})}
 	t.ctx, t.abort = context.WithCancelCause(ctx)
-	t.watchdog = time.AfterFunc(sv.opts.Timing.Silence, func() { t.end(errSilent) })
+	t.unlink = context.AfterFunc(l.ctx, func() { t.end(context.Cause(l.ctx)) }) //nolint:contextcheck // a second cause
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sv.turns[t.id] = t
@@ -168,7 +170,7 @@ func (sv *Server) newTurn(ctx context.Context, s *nodeSession) *sessionTurn {
 
 // removeTurn ends a turn. Its session stays until the term ends, because the node may reconnect.
 func (sv *Server) removeTurn(t *sessionTurn) {
-	t.watchdog.Stop()
+	t.unlink()
 	t.end(errBroken)
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -178,15 +180,24 @@ func (sv *Server) removeTurn(t *sessionTurn) {
 // peerNode returns the name in the peer's certificate, which the handshake has verified
 // (ServerOptions.TLS).
 func peerNode(ctx context.Context) (protocol.NodeID, error) {
+	state, err := peerState(ctx)
+	if err != nil {
+		return "", err
+	}
+	return protocol.NodeID(state.PeerCertificates[0].Subject.CommonName), nil
+}
+
+// peerState returns the TLS state of a call's connection, which has at least one peer certificate.
+func peerState(ctx context.Context) (tls.ConnectionState, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
-		return "", fmt.Errorf("no peer: %w", unix.EPERM)
+		return tls.ConnectionState{}, fmt.Errorf("no peer: %w", unix.EPERM)
 	}
 	info, ok := p.AuthInfo.(credentials.TLSInfo)
 	if !ok || len(info.State.PeerCertificates) == 0 {
-		return "", fmt.Errorf("no certificate of the cluster's: %w", unix.EPERM)
+		return tls.ConnectionState{}, fmt.Errorf("no certificate of the cluster's: %w", unix.EPERM)
 	}
-	return protocol.NodeID(info.State.PeerCertificates[0].Subject.CommonName), nil
+	return info.State, nil
 }
 
 // turnOf returns the turn that a call belongs to.
@@ -260,7 +271,7 @@ type turnStream struct {
 func (s turnStream) Context() context.Context { return s.ctx }
 
 func (sv *Server) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	if info.FullMethod == wirepb.Layouts_Session_FullMethodName {
+	if info.FullMethod == wirepb.Layouts_Session_FullMethodName || info.FullMethod == wirepb.Layouts_Link_FullMethodName {
 		return sv.errs.status(next(srv, ss))
 	}
 	return sv.execute(ss.Context(), info.FullMethod, func(ctx context.Context) error { return next(srv, turnStream{ss, ctx}) })

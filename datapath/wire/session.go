@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -69,6 +68,9 @@ func (s *nodeSession) switchTurn(ctx context.Context, t *sessionTurn, hello *wir
 		return err
 	}
 	defer func() { <-s.switching }()
+	if ctx.Err() != nil { // the node may have a later turn already, and holders that this Hello does not list
+		return context.Cause(ctx)
+	}
 	if err := s.endCalls(ctx, hello.GetIncarnation()); err != nil {
 		return err
 	}
@@ -309,12 +311,13 @@ func acquire(ctx context.Context, slots chan struct{}) error {
 
 // sessionTurn is one stream of a session, from its Hello to its end, and the calls made during it.
 type sessionTurn struct {
-	id       uint64
-	s        *nodeSession
-	ctx      context.Context // ends with the stream
-	abort    context.CancelCauseFunc
-	wakeup   chan struct{} // wakes the sender; capacity 1
-	watchdog *time.Timer   // ends the turn after Timing.Silence without a message
+	id     uint64
+	s      *nodeSession
+	ctx    context.Context // ends with the stream
+	abort  context.CancelCauseFunc
+	wakeup chan struct{} // wakes the sender; capacity 1
+	link   *serverLink   // its end also ends the turn
+	unlink func() bool
 
 	mu       sync.Mutex // guards what follows
 	welcomed bool
@@ -324,11 +327,14 @@ type sessionTurn struct {
 	idle     chan struct{} // closed when ended and no call runs
 }
 
-func (t *sessionTurn) wake() {
-	select {
-	case t.wakeup <- struct{}{}:
-	default:
-	}
+func (t *sessionTurn) wake() { signal(t.wakeup) }
+
+// requestPong makes the sender send a reading of the clock.
+func (t *sessionTurn) requestPong() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.pong = true
+	t.wake()
 }
 
 func (t *sessionTurn) welcome() {

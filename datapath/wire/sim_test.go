@@ -7,7 +7,9 @@ import (
 	"math/rand/v2"
 	"net"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,6 +17,8 @@ import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/wire/wiretest"
+	"lunar/internal/clock"
+	"lunar/internal/memnet"
 	"lunar/internal/seeds"
 )
 
@@ -34,6 +38,9 @@ func TestSimulation(t *testing.T) {
 type simNetwork struct {
 	incoming chan net.Conn
 	closed   chan struct{}
+
+	dials, writes atomic.Int64 // by the nodes
+	stalledUntil  atomic.Int64 // Unix nanoseconds
 
 	mu    sync.Mutex // guards what follows
 	rng   *rand.Rand
@@ -60,7 +67,7 @@ func (n *simNetwork) dial(ctx context.Context, _ string) (net.Conn, error) {
 	if down {
 		return nil, errors.New("the network is down")
 	}
-	near, far := net.Pipe()
+	near, far := memnet.Pipe()
 	select {
 	case n.incoming <- far:
 	case <-n.closed:
@@ -71,7 +78,10 @@ func (n *simNetwork) dial(ctx context.Context, _ string) (net.Conn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.conns = append(n.conns, near)
-	return &slowConn{Conn: near, n: n}, nil
+	n.dials.Add(1)
+	c := &slowConn{Conn: near, n: n}
+	c.closed, c.close = context.WithCancel(context.Background())
+	return c, nil
 }
 
 func (n *simNetwork) below(limit int) int {
@@ -91,15 +101,31 @@ func (n *simNetwork) cut(down bool) {
 	n.conns = nil
 }
 
+// stall delays what the nodes send from now on until length has passed.
+func (n *simNetwork) stall(length time.Duration) {
+	n.stalledUntil.Store(time.Now().Add(length).UnixNano())
+}
+
 // slowConn delays what is written to it.
 type slowConn struct {
 	net.Conn
-	n *simNetwork
+	n      *simNetwork
+	closed context.Context
+	close  context.CancelFunc
 }
 
 func (c *slowConn) Write(p []byte) (int, error) {
-	time.Sleep(time.Duration(c.n.below(3000)) * time.Microsecond)
+	c.n.writes.Add(1)
+	stall := max(0, time.Until(time.Unix(0, c.n.stalledUntil.Load())))
+	if clock.Sleep(c.closed, stall+time.Duration(c.n.below(3000))*time.Microsecond) != nil {
+		return 0, net.ErrClosed
+	}
 	return c.Conn.Write(p)
+}
+
+func (c *slowConn) Close() error {
+	c.close()
+	return c.Conn.Close()
 }
 
 // simNode is a node that attaches and detaches the image.
@@ -119,47 +145,62 @@ type wireSim struct {
 	image *fakeImage
 	nodes []*simNode
 
+	drained sync.Map // the operations that must not take effect any more
+
 	mu    sync.Mutex // guards what follows
 	views map[*fakeHolder]bool
 }
 
+// simulate runs three volumes on three nodes. Each node's sessions share a link.
 func simulate(t *testing.T, ca *wiretest.Authority, seed uint64) {
-	s := &wireSim{t: t, seed: seed, coord: newFakeCoordinator(5), views: map[*fakeHolder]bool{},
-		net: &simNetwork{incoming: make(chan net.Conn), closed: make(chan struct{}), rng: rand.New(rand.NewPCG(seed, 4))}}
-	s.coord.returned = func(r protocol.Recall) { s.checkRecalled(r.Range) }
-	s.image = s.coord.image(t, "a", 64)
-	sv, err := NewServer(ServerOptions{TLS: ca.Config(t, "n1"), Log: discardLog(), Limits: Limits{Window: 2000},
-		Lookup: func(string, uint64) (Backend, error) { return s.coord, nil }})
-	if err != nil {
-		t.Fatal(err)
+	cluster := newSimCluster(t, ca, seed, 3, func(o *ServerOptions) { o.Limits.Window = 2000 })
+	if seed%4 == 3 {
+		cluster.removeLinkCall()
 	}
-	served := make(chan error, 1)
-	go func() { served <- sv.Serve(s.net) }()
-	for i := range 3 {
-		name := protocol.NodeID(fmt.Sprintf("n%d", i+2))
-		c, err := Dial(ClientOptions{Address: "memory", TLS: ca.Config(t, string(name)), Volume: "v", Epoch: 5, Node: name, Incarnation: 1,
-			Data: noData{}, Dial: s.net.dial, Log: discardLog()})
-		if err != nil {
-			t.Fatal(err)
+	cluster.serve()
+	var volumes []*wireSim
+	var all sync.WaitGroup
+	for volume, coord := range cluster.coords {
+		s := &wireSim{t: t, seed: seed, coord: coord, views: map[*fakeHolder]bool{}, net: cluster.net}
+		coord.returned = func(r protocol.Recall) { s.checkRecalled(r.Range) }
+		coord.called = s.execute
+		s.image = coord.image(t, "a", 64)
+		for _, name := range []protocol.NodeID{"n2", "n3", "n4"} {
+			s.nodes = append(s.nodes, &simNode{name: name, c: cluster.client(name, volume)})
 		}
-		s.nodes = append(s.nodes, &simNode{name: name, c: c})
+		volumes = append(volumes, s)
+		all.Go(s.run)
 	}
-	s.run()
-	for _, n := range s.nodes {
-		_ = n.c.Close()
-	}
-	limit, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-	if err := errors.Join(sv.Stop(limit), <-served); err != nil {
-		t.Errorf("seed %d: %v", seed, err)
+	all.Go(cluster.net.disturb)
+	all.Wait()
+	time.Sleep(5 * time.Second) // for backoff, Hello and resending
+	for _, s := range volumes {
+		s.check()
 	}
 }
 
-// run concurrently attaches and detaches nodes, changes ranges and breaks the network.
+// disturb breaks and stalls the network.
+func (n *simNetwork) disturb() {
+	for range 12 {
+		time.Sleep(time.Duration(n.below(400)) * time.Millisecond)
+		if n.below(3) == 0 {
+			length := time.Duration(n.below(1200)) * time.Millisecond
+			n.stall(length)
+			time.Sleep(length)
+			continue
+		}
+		n.cut(true)
+		time.Sleep(time.Duration(n.below(300)) * time.Millisecond)
+		n.cut(false)
+	}
+}
+
+// run concurrently attaches and detaches nodes, abandons writes and changes ranges.
 func (s *wireSim) run() {
 	var all sync.WaitGroup
 	for _, n := range s.nodes {
 		all.Go(func() { s.runNode(n) })
+		all.Go(func() { s.abandonWrites(n) })
 	}
 	for worker := range 2 {
 		all.Go(func() {
@@ -168,17 +209,32 @@ func (s *wireSim) run() {
 			}
 		})
 	}
-	all.Go(func() {
-		for range 12 {
-			time.Sleep(time.Duration(s.net.below(400)) * time.Millisecond)
-			s.net.cut(true)
-			time.Sleep(time.Duration(s.net.below(300)) * time.Millisecond)
-			s.net.cut(false)
-		}
-	})
 	all.Wait()
-	time.Sleep(5 * time.Second) // for backoff, Hello and resending
-	s.check()
+}
+
+// abandonWrites gives writes up at random moments, and drains them as package volume does.
+func (s *wireSim) abandonWrites(n *simNode) {
+	for i := range int64(4) {
+		time.Sleep(time.Duration(s.net.below(1500)) * time.Millisecond)
+		wanted, abandon := context.WithCancelCause(ctx)
+		time.AfterFunc(time.Duration(s.net.below(40))*time.Millisecond, func() { abandon(protocol.ErrAbandoned) })
+		limited := protocol.WithLimit(wanted, protocol.Limit{Deadline: time.Now().Add(time.Hour)})
+		if n.c.WriteBytes(limited, protocol.Call{}, []byte(n.name), i) != nil {
+			s.retry(func(ctx context.Context) error { return n.c.Drain(ctx, protocol.Call{}) })
+		}
+		s.drained.Store(fmt.Sprintf("bytes 0 false %q %d", n.name, i), true)
+	}
+}
+
+// execute lets a write take some time, and checks that it ends before its node considers it drained.
+func (s *wireSim) execute(_ context.Context, operation string) error {
+	if strings.HasPrefix(operation, "bytes") {
+		time.Sleep(time.Duration(s.net.below(100)) * time.Millisecond)
+	}
+	if _, late := s.drained.Load(operation); late {
+		s.t.Errorf("seed %d: NoLateChange: %s takes effect after its drain", s.seed, operation)
+	}
+	return nil
 }
 
 // runNode attaches and detaches the image, retrying failures as package volume does.

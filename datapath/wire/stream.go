@@ -18,12 +18,18 @@ func (sv *Server) Session(stream wirepb.Layouts_SessionServer) error {
 	if err != nil {
 		return err
 	}
+	l, release, err := sv.linkOf(stream.Context(), hello)
+	if err != nil {
+		return err
+	}
+	defer release()
 	s, err := sv.openSession(sessionKey{hello.GetVolume(), hello.GetEpoch(), protocol.NodeID(hello.GetNode())})
 	if err != nil {
 		return err
 	}
-	t := sv.newTurn(stream.Context(), s)
+	t := sv.newTurn(stream.Context(), s, l)
 	defer sv.removeTurn(t)
+	t.requestPong() // confirms the Hello, since the Welcome may have to wait
 	sv.group.Go(func() { t.end(sv.receive(stream, t)) })
 	sv.group.Go(func() { t.end(sv.send(stream, t)) })
 	if err := s.switchTurn(t.ctx, t, hello, received); err != nil {
@@ -87,7 +93,7 @@ func (sv *Server) receive(stream wirepb.Layouts_SessionServer, t *sessionTurn) e
 		if err != nil {
 			return fmt.Errorf("%w: %w", errBroken, err)
 		}
-		t.watchdog.Reset(sv.opts.Timing.Silence)
+		t.link.watchdog.Reset(sv.opts.Timing.Silence)
 		if err := sv.handleMessage(t, m); err != nil {
 			return err
 		}
@@ -100,10 +106,7 @@ func (sv *Server) handleMessage(t *sessionTurn, m *wirepb.FromNode) error {
 	case *wirepb.FromNode_Hello:
 		return fmt.Errorf("%w: a second Hello: %w", errMalformed, unix.EPROTO)
 	case *wirepb.FromNode_Ping:
-		t.mu.Lock()
-		t.pong = true
-		t.mu.Unlock()
-		t.wake()
+		t.requestPong()
 	case *wirepb.FromNode_Returned:
 		var answer error
 		if f := body.Returned.GetFailure(); f != nil {

@@ -52,6 +52,7 @@ func (mgr *Manager) dial(volumeID string, c elections.Coordinator, address strin
 		Address: net.JoinHostPort(address, strconv.Itoa(lease.LayoutPort)), TLS: tls, Volume: volumeID, Epoch: c.Epoch,
 		Node: self, Incarnation: incarnation, Data: r.data, Sentinels: coordinator.Sentinels(), Log: mgr.log,
 		Dial: mgr.dialer(c), Timing: mgr.membership.WireTiming(),
+		Pool: &mgr.links, ServerID: fmt.Sprint(c.Node, " ", c.Incarnation),
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.data.Close())

@@ -18,6 +18,7 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/datapath/wire"
 	"lunar/datapath/wire/mux"
 )
 
@@ -70,6 +71,7 @@ type Manager struct {
 	require        func(ctx context.Context, feature string) error
 	leaveVolume    func(ctx context.Context, v *volumes.Volume) (resume func())
 
+	links    wire.Pool // to the coordinators on other nodes
 	ownHolds ownHolds
 	ends     *endQueue
 	awaited  awaitedNodes

@@ -179,6 +179,7 @@ type Hello struct {
 	// Holders are those that the node has attached or is attaching; it holds nothing by any other.
 	Holders       []uint32 `protobuf:"varint,5,rep,packed,name=holders,proto3" json:"holders,omitempty"`
 	Session       uint64   `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"` // that the node knows from a Welcome, or 0; numbers received are of that one
+	Link          uint64   `protobuf:"varint,7,opt,name=link,proto3" json:"link,omitempty"`       // the stream ends with this link; 0: the node pings on the stream
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -255,6 +256,117 @@ func (x *Hello) GetSession() uint64 {
 	return 0
 }
 
+func (x *Hello) GetLink() uint64 {
+	if x != nil {
+		return x.Link
+	}
+	return 0
+}
+
+type LinkPing struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"` // never decreases
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinkPing) Reset() {
+	*x = LinkPing{}
+	mi := &file_layouts_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinkPing) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinkPing) ProtoMessage() {}
+
+func (x *LinkPing) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinkPing.ProtoReflect.Descriptor instead.
+func (*LinkPing) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *LinkPing) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+type LinkPong struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Link          uint64                 `protobuf:"varint,1,opt,name=link,proto3" json:"link,omitempty"`     // the link's ID, in the first message only; random, not 0
+	Number        uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"` // of the ping
+	Clock         int64                  `protobuf:"varint,3,opt,name=clock,proto3" json:"clock,omitempty"`   // the server's, in milliseconds
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinkPong) Reset() {
+	*x = LinkPong{}
+	mi := &file_layouts_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinkPong) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinkPong) ProtoMessage() {}
+
+func (x *LinkPong) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinkPong.ProtoReflect.Descriptor instead.
+func (*LinkPong) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *LinkPong) GetLink() uint64 {
+	if x != nil {
+		return x.Link
+	}
+	return 0
+}
+
+func (x *LinkPong) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *LinkPong) GetClock() int64 {
+	if x != nil {
+		return x.Clock
+	}
+	return 0
+}
+
 // Ping is answered by a ToNode without a body.
 type Ping struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -264,7 +376,7 @@ type Ping struct {
 
 func (x *Ping) Reset() {
 	*x = Ping{}
-	mi := &file_layouts_proto_msgTypes[3]
+	mi := &file_layouts_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -276,7 +388,7 @@ func (x *Ping) String() string {
 func (*Ping) ProtoMessage() {}
 
 func (x *Ping) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[3]
+	mi := &file_layouts_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -289,7 +401,7 @@ func (x *Ping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ping.ProtoReflect.Descriptor instead.
 func (*Ping) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{3}
+	return file_layouts_proto_rawDescGZIP(), []int{5}
 }
 
 // Returned answers a Recall.
@@ -304,7 +416,7 @@ type Returned struct {
 
 func (x *Returned) Reset() {
 	*x = Returned{}
-	mi := &file_layouts_proto_msgTypes[4]
+	mi := &file_layouts_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -316,7 +428,7 @@ func (x *Returned) String() string {
 func (*Returned) ProtoMessage() {}
 
 func (x *Returned) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[4]
+	mi := &file_layouts_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -329,7 +441,7 @@ func (x *Returned) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Returned.ProtoReflect.Descriptor instead.
 func (*Returned) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{4}
+	return file_layouts_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Returned) GetHolder() uint32 {
@@ -369,7 +481,7 @@ type ToNode struct {
 
 func (x *ToNode) Reset() {
 	*x = ToNode{}
-	mi := &file_layouts_proto_msgTypes[5]
+	mi := &file_layouts_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +493,7 @@ func (x *ToNode) String() string {
 func (*ToNode) ProtoMessage() {}
 
 func (x *ToNode) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[5]
+	mi := &file_layouts_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +506,7 @@ func (x *ToNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ToNode.ProtoReflect.Descriptor instead.
 func (*ToNode) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{5}
+	return file_layouts_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ToNode) GetNumber() uint64 {
@@ -478,7 +590,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_layouts_proto_msgTypes[6]
+	mi := &file_layouts_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -490,7 +602,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[6]
+	mi := &file_layouts_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -503,7 +615,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{6}
+	return file_layouts_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Welcome) GetTurn() uint64 {
@@ -530,7 +642,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_layouts_proto_msgTypes[7]
+	mi := &file_layouts_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -542,7 +654,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[7]
+	mi := &file_layouts_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -555,7 +667,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{7}
+	return file_layouts_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Range) GetOff() int64 {
@@ -586,7 +698,7 @@ type Recall struct {
 
 func (x *Recall) Reset() {
 	*x = Recall{}
-	mi := &file_layouts_proto_msgTypes[8]
+	mi := &file_layouts_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -598,7 +710,7 @@ func (x *Recall) String() string {
 func (*Recall) ProtoMessage() {}
 
 func (x *Recall) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[8]
+	mi := &file_layouts_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -611,7 +723,7 @@ func (x *Recall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recall.ProtoReflect.Descriptor instead.
 func (*Recall) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{8}
+	return file_layouts_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Recall) GetHolder() uint32 {
@@ -682,7 +794,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_layouts_proto_msgTypes[9]
+	mi := &file_layouts_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -694,7 +806,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[9]
+	mi := &file_layouts_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -707,7 +819,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{9}
+	return file_layouts_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Grant) GetHolder() uint32 {
@@ -834,7 +946,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_layouts_proto_msgTypes[10]
+	mi := &file_layouts_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -846,7 +958,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[10]
+	mi := &file_layouts_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -859,7 +971,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{10}
+	return file_layouts_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Failure) GetText() string {
@@ -894,7 +1006,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_layouts_proto_msgTypes[11]
+	mi := &file_layouts_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +1018,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[11]
+	mi := &file_layouts_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +1031,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{11}
+	return file_layouts_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Call) GetImage() uint64 {
@@ -955,7 +1067,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_layouts_proto_msgTypes[12]
+	mi := &file_layouts_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -967,7 +1079,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[12]
+	mi := &file_layouts_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -980,7 +1092,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{12}
+	return file_layouts_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Meta) GetKey() []byte {
@@ -1021,7 +1133,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_layouts_proto_msgTypes[13]
+	mi := &file_layouts_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1033,7 +1145,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[13]
+	mi := &file_layouts_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1046,7 +1158,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{13}
+	return file_layouts_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AttachRequest) GetHolder() uint32 {
@@ -1072,7 +1184,7 @@ type AttachReply struct {
 
 func (x *AttachReply) Reset() {
 	*x = AttachReply{}
-	mi := &file_layouts_proto_msgTypes[14]
+	mi := &file_layouts_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1084,7 +1196,7 @@ func (x *AttachReply) String() string {
 func (*AttachReply) ProtoMessage() {}
 
 func (x *AttachReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[14]
+	mi := &file_layouts_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1097,7 +1209,7 @@ func (x *AttachReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachReply.ProtoReflect.Descriptor instead.
 func (*AttachReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{14}
+	return file_layouts_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AttachReply) GetImage() uint64 {
@@ -1116,7 +1228,7 @@ type DetachRequest struct {
 
 func (x *DetachRequest) Reset() {
 	*x = DetachRequest{}
-	mi := &file_layouts_proto_msgTypes[15]
+	mi := &file_layouts_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1128,7 +1240,7 @@ func (x *DetachRequest) String() string {
 func (*DetachRequest) ProtoMessage() {}
 
 func (x *DetachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[15]
+	mi := &file_layouts_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1141,7 +1253,7 @@ func (x *DetachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachRequest.ProtoReflect.Descriptor instead.
 func (*DetachRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{15}
+	return file_layouts_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DetachRequest) GetHolder() uint32 {
@@ -1161,7 +1273,7 @@ type RegrantRequest struct {
 
 func (x *RegrantRequest) Reset() {
 	*x = RegrantRequest{}
-	mi := &file_layouts_proto_msgTypes[16]
+	mi := &file_layouts_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1173,7 +1285,7 @@ func (x *RegrantRequest) String() string {
 func (*RegrantRequest) ProtoMessage() {}
 
 func (x *RegrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[16]
+	mi := &file_layouts_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1186,7 +1298,7 @@ func (x *RegrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegrantRequest.ProtoReflect.Descriptor instead.
 func (*RegrantRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{16}
+	return file_layouts_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RegrantRequest) GetHolder() uint32 {
@@ -1212,7 +1324,7 @@ type AcknowledgeRequest struct {
 
 func (x *AcknowledgeRequest) Reset() {
 	*x = AcknowledgeRequest{}
-	mi := &file_layouts_proto_msgTypes[17]
+	mi := &file_layouts_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +1336,7 @@ func (x *AcknowledgeRequest) String() string {
 func (*AcknowledgeRequest) ProtoMessage() {}
 
 func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[17]
+	mi := &file_layouts_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,7 +1349,7 @@ func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgeRequest.ProtoReflect.Descriptor instead.
 func (*AcknowledgeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{17}
+	return file_layouts_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AcknowledgeRequest) GetEpoch() uint64 {
@@ -1262,7 +1374,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_layouts_proto_msgTypes[18]
+	mi := &file_layouts_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1274,7 +1386,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[18]
+	mi := &file_layouts_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1287,7 +1399,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{18}
+	return file_layouts_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Held) GetFlock() bool {
@@ -1344,7 +1456,7 @@ type LockRequest struct {
 
 func (x *LockRequest) Reset() {
 	*x = LockRequest{}
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1468,7 @@ func (x *LockRequest) String() string {
 func (*LockRequest) ProtoMessage() {}
 
 func (x *LockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1481,7 @@ func (x *LockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRequest.ProtoReflect.Descriptor instead.
 func (*LockRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{19}
+	return file_layouts_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LockRequest) GetCall() *Call {
@@ -1416,7 +1528,7 @@ type LockReply struct {
 
 func (x *LockReply) Reset() {
 	*x = LockReply{}
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1428,7 +1540,7 @@ func (x *LockReply) String() string {
 func (*LockReply) ProtoMessage() {}
 
 func (x *LockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1441,7 +1553,7 @@ func (x *LockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReply.ProtoReflect.Descriptor instead.
 func (*LockReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{20}
+	return file_layouts_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LockReply) GetGranted() bool {
@@ -1503,7 +1615,7 @@ type FileHeld struct {
 
 func (x *FileHeld) Reset() {
 	*x = FileHeld{}
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1515,7 +1627,7 @@ func (x *FileHeld) String() string {
 func (*FileHeld) ProtoMessage() {}
 
 func (x *FileHeld) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1528,7 +1640,7 @@ func (x *FileHeld) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileHeld.ProtoReflect.Descriptor instead.
 func (*FileHeld) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{21}
+	return file_layouts_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FileHeld) GetImage() uint64 {
@@ -1557,7 +1669,7 @@ type ClaimRequest struct {
 
 func (x *ClaimRequest) Reset() {
 	*x = ClaimRequest{}
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +1681,7 @@ func (x *ClaimRequest) String() string {
 func (*ClaimRequest) ProtoMessage() {}
 
 func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +1694,7 @@ func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimRequest.ProtoReflect.Descriptor instead.
 func (*ClaimRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{22}
+	return file_layouts_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ClaimRequest) GetEpoch() uint64 {
@@ -1623,7 +1735,7 @@ type ClaimReply struct {
 
 func (x *ClaimReply) Reset() {
 	*x = ClaimReply{}
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1635,7 +1747,7 @@ func (x *ClaimReply) String() string {
 func (*ClaimReply) ProtoMessage() {}
 
 func (x *ClaimReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1648,7 +1760,7 @@ func (x *ClaimReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimReply.ProtoReflect.Descriptor instead.
 func (*ClaimReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{23}
+	return file_layouts_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ClaimReply) GetSince() uint64 {
@@ -1676,7 +1788,7 @@ type WriteBytesRequest struct {
 
 func (x *WriteBytesRequest) Reset() {
 	*x = WriteBytesRequest{}
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1688,7 +1800,7 @@ func (x *WriteBytesRequest) String() string {
 func (*WriteBytesRequest) ProtoMessage() {}
 
 func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1701,7 +1813,7 @@ func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBytesRequest.ProtoReflect.Descriptor instead.
 func (*WriteBytesRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{24}
+	return file_layouts_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WriteBytesRequest) GetCall() *Call {
@@ -1742,7 +1854,7 @@ type CompareAndWriteRequest struct {
 
 func (x *CompareAndWriteRequest) Reset() {
 	*x = CompareAndWriteRequest{}
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1754,7 +1866,7 @@ func (x *CompareAndWriteRequest) String() string {
 func (*CompareAndWriteRequest) ProtoMessage() {}
 
 func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1767,7 +1879,7 @@ func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteRequest.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{25}
+	return file_layouts_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CompareAndWriteRequest) GetCall() *Call {
@@ -1828,7 +1940,7 @@ type CompareAndWriteReply struct {
 
 func (x *CompareAndWriteReply) Reset() {
 	*x = CompareAndWriteReply{}
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +1952,7 @@ func (x *CompareAndWriteReply) String() string {
 func (*CompareAndWriteReply) ProtoMessage() {}
 
 func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +1965,7 @@ func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteReply.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{26}
+	return file_layouts_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CompareAndWriteReply) GetMiscompare() int64 {
@@ -1875,7 +1987,7 @@ type CopyRequest struct {
 
 func (x *CopyRequest) Reset() {
 	*x = CopyRequest{}
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1887,7 +1999,7 @@ func (x *CopyRequest) String() string {
 func (*CopyRequest) ProtoMessage() {}
 
 func (x *CopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1900,7 +2012,7 @@ func (x *CopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyRequest.ProtoReflect.Descriptor instead.
 func (*CopyRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{27}
+	return file_layouts_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CopyRequest) GetTo() *Call {
@@ -1941,7 +2053,7 @@ type MappedRequest struct {
 
 func (x *MappedRequest) Reset() {
 	*x = MappedRequest{}
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1953,7 +2065,7 @@ func (x *MappedRequest) String() string {
 func (*MappedRequest) ProtoMessage() {}
 
 func (x *MappedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1966,7 +2078,7 @@ func (x *MappedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedRequest.ProtoReflect.Descriptor instead.
 func (*MappedRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{28}
+	return file_layouts_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MappedRequest) GetCall() *Call {
@@ -1993,7 +2105,7 @@ type MappedReply struct {
 
 func (x *MappedReply) Reset() {
 	*x = MappedReply{}
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2005,7 +2117,7 @@ func (x *MappedReply) String() string {
 func (*MappedReply) ProtoMessage() {}
 
 func (x *MappedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2018,7 +2130,7 @@ func (x *MappedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedReply.ProtoReflect.Descriptor instead.
 func (*MappedReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{29}
+	return file_layouts_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MappedReply) GetHole() bool {
@@ -2049,7 +2161,7 @@ type CreateRequest struct {
 
 func (x *CreateRequest) Reset() {
 	*x = CreateRequest{}
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2061,7 +2173,7 @@ func (x *CreateRequest) String() string {
 func (*CreateRequest) ProtoMessage() {}
 
 func (x *CreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2074,7 +2186,7 @@ func (x *CreateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateRequest.ProtoReflect.Descriptor instead.
 func (*CreateRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{30}
+	return file_layouts_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CreateRequest) GetMeta() *Meta {
@@ -2128,7 +2240,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2140,7 +2252,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2153,7 +2265,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{31}
+	return file_layouts_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Progress) GetBytes() int64 {
@@ -2173,7 +2285,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2185,7 +2297,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2198,7 +2310,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{32}
+	return file_layouts_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeleteRequest) GetMeta() *Meta {
@@ -2226,7 +2338,7 @@ type RenameRequest struct {
 
 func (x *RenameRequest) Reset() {
 	*x = RenameRequest{}
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2238,7 +2350,7 @@ func (x *RenameRequest) String() string {
 func (*RenameRequest) ProtoMessage() {}
 
 func (x *RenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2251,7 +2363,7 @@ func (x *RenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameRequest.ProtoReflect.Descriptor instead.
 func (*RenameRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{33}
+	return file_layouts_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RenameRequest) GetMeta() *Meta {
@@ -2287,7 +2399,7 @@ type ResizeRequest struct {
 
 func (x *ResizeRequest) Reset() {
 	*x = ResizeRequest{}
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2299,7 +2411,7 @@ func (x *ResizeRequest) String() string {
 func (*ResizeRequest) ProtoMessage() {}
 
 func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2312,7 +2424,7 @@ func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{34}
+	return file_layouts_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ResizeRequest) GetMeta() *Meta {
@@ -2354,7 +2466,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2478,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2491,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{35}
+	return file_layouts_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CloneRequest) GetMeta() *Meta {
@@ -2411,7 +2523,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2423,7 +2535,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2436,7 +2548,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{36}
+	return file_layouts_proto_rawDescGZIP(), []int{38}
 }
 
 type StatPage struct {
@@ -2448,7 +2560,7 @@ type StatPage struct {
 
 func (x *StatPage) Reset() {
 	*x = StatPage{}
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2460,7 +2572,7 @@ func (x *StatPage) String() string {
 func (*StatPage) ProtoMessage() {}
 
 func (x *StatPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2473,7 +2585,7 @@ func (x *StatPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatPage.ProtoReflect.Descriptor instead.
 func (*StatPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{37}
+	return file_layouts_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *StatPage) GetImages() []*ImageStat {
@@ -2492,7 +2604,7 @@ type StatRequest struct {
 
 func (x *StatRequest) Reset() {
 	*x = StatRequest{}
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2616,7 @@ func (x *StatRequest) String() string {
 func (*StatRequest) ProtoMessage() {}
 
 func (x *StatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2629,7 @@ func (x *StatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatRequest.ProtoReflect.Descriptor instead.
 func (*StatRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{38}
+	return file_layouts_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *StatRequest) GetPath() []byte {
@@ -2542,7 +2654,7 @@ type ImageStat struct {
 
 func (x *ImageStat) Reset() {
 	*x = ImageStat{}
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2554,7 +2666,7 @@ func (x *ImageStat) String() string {
 func (*ImageStat) ProtoMessage() {}
 
 func (x *ImageStat) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2567,7 +2679,7 @@ func (x *ImageStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageStat.ProtoReflect.Descriptor instead.
 func (*ImageStat) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{39}
+	return file_layouts_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ImageStat) GetPath() []byte {
@@ -2629,7 +2741,7 @@ type SpaceRequest struct {
 
 func (x *SpaceRequest) Reset() {
 	*x = SpaceRequest{}
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2641,7 +2753,7 @@ func (x *SpaceRequest) String() string {
 func (*SpaceRequest) ProtoMessage() {}
 
 func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2654,7 +2766,7 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{40}
+	return file_layouts_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SpaceRequest) GetStepsOnly() bool {
@@ -2683,7 +2795,7 @@ type SpaceReply struct {
 
 func (x *SpaceReply) Reset() {
 	*x = SpaceReply{}
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2807,7 @@ func (x *SpaceReply) String() string {
 func (*SpaceReply) ProtoMessage() {}
 
 func (x *SpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2820,7 @@ func (x *SpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceReply.ProtoReflect.Descriptor instead.
 func (*SpaceReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{41}
+	return file_layouts_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SpaceReply) GetSize() int64 {
@@ -2751,7 +2863,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2763,7 +2875,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2776,7 +2888,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{42}
+	return file_layouts_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SnapshotRequest) GetMeta() *Meta {
@@ -2817,7 +2929,7 @@ type SnapshotReply struct {
 
 func (x *SnapshotReply) Reset() {
 	*x = SnapshotReply{}
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +2941,7 @@ func (x *SnapshotReply) String() string {
 func (*SnapshotReply) ProtoMessage() {}
 
 func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +2954,7 @@ func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotReply.ProtoReflect.Descriptor instead.
 func (*SnapshotReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{43}
+	return file_layouts_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SnapshotReply) GetHoldNs() int64 {
@@ -2877,7 +2989,7 @@ type SnapshotsRequest struct {
 
 func (x *SnapshotsRequest) Reset() {
 	*x = SnapshotsRequest{}
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2889,7 +3001,7 @@ func (x *SnapshotsRequest) String() string {
 func (*SnapshotsRequest) ProtoMessage() {}
 
 func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2902,7 +3014,7 @@ func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{44}
+	return file_layouts_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SnapshotsRequest) GetEntriesOnly() bool {
@@ -2956,7 +3068,7 @@ type SnapshotPage struct {
 
 func (x *SnapshotPage) Reset() {
 	*x = SnapshotPage{}
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3080,7 @@ func (x *SnapshotPage) String() string {
 func (*SnapshotPage) ProtoMessage() {}
 
 func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3093,7 @@ func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotPage.ProtoReflect.Descriptor instead.
 func (*SnapshotPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{45}
+	return file_layouts_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SnapshotPage) GetSnapshots() []*ImageSnapshot {
@@ -3016,7 +3128,7 @@ type ImageSnapshot struct {
 
 func (x *ImageSnapshot) Reset() {
 	*x = ImageSnapshot{}
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3028,7 +3140,7 @@ func (x *ImageSnapshot) String() string {
 func (*ImageSnapshot) ProtoMessage() {}
 
 func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3041,7 +3153,7 @@ func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageSnapshot.ProtoReflect.Descriptor instead.
 func (*ImageSnapshot) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{46}
+	return file_layouts_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ImageSnapshot) GetName() []byte {
@@ -3167,7 +3279,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3179,7 +3291,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3192,7 +3304,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{47}
+	return file_layouts_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DeleteSnapshotRequest) GetMeta() *Meta {
@@ -3228,7 +3340,7 @@ type CloneSnapshotRequest struct {
 
 func (x *CloneSnapshotRequest) Reset() {
 	*x = CloneSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3240,7 +3352,7 @@ func (x *CloneSnapshotRequest) String() string {
 func (*CloneSnapshotRequest) ProtoMessage() {}
 
 func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3253,7 +3365,7 @@ func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{48}
+	return file_layouts_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CloneSnapshotRequest) GetMeta() *Meta {
@@ -3296,7 +3408,7 @@ type ReplaceImageRequest struct {
 
 func (x *ReplaceImageRequest) Reset() {
 	*x = ReplaceImageRequest{}
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3308,7 +3420,7 @@ func (x *ReplaceImageRequest) String() string {
 func (*ReplaceImageRequest) ProtoMessage() {}
 
 func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3321,7 +3433,7 @@ func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceImageRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceImageRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{49}
+	return file_layouts_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReplaceImageRequest) GetMeta() *Meta {
@@ -3365,7 +3477,7 @@ type AdoptSnapshotRequest struct {
 
 func (x *AdoptSnapshotRequest) Reset() {
 	*x = AdoptSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3377,7 +3489,7 @@ func (x *AdoptSnapshotRequest) String() string {
 func (*AdoptSnapshotRequest) ProtoMessage() {}
 
 func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3390,7 +3502,7 @@ func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*AdoptSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{50}
+	return file_layouts_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *AdoptSnapshotRequest) GetMeta() *Meta {
@@ -3439,7 +3551,7 @@ type RevertRequest struct {
 
 func (x *RevertRequest) Reset() {
 	*x = RevertRequest{}
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3451,7 +3563,7 @@ func (x *RevertRequest) String() string {
 func (*RevertRequest) ProtoMessage() {}
 
 func (x *RevertRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3464,7 +3576,7 @@ func (x *RevertRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertRequest.ProtoReflect.Descriptor instead.
 func (*RevertRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{51}
+	return file_layouts_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RevertRequest) GetMeta() *Meta {
@@ -3499,7 +3611,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3511,7 +3623,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3524,7 +3636,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{52}
+	return file_layouts_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DiffRequest) GetPath() []byte {
@@ -3557,7 +3669,7 @@ type DiffPage struct {
 
 func (x *DiffPage) Reset() {
 	*x = DiffPage{}
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3569,7 +3681,7 @@ func (x *DiffPage) String() string {
 func (*DiffPage) ProtoMessage() {}
 
 func (x *DiffPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3582,7 +3694,7 @@ func (x *DiffPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffPage.ProtoReflect.Descriptor instead.
 func (*DiffPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{53}
+	return file_layouts_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DiffPage) GetChanged() []*Range {
@@ -3601,7 +3713,7 @@ type FileRequest struct {
 
 func (x *FileRequest) Reset() {
 	*x = FileRequest{}
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3613,7 +3725,7 @@ func (x *FileRequest) String() string {
 func (*FileRequest) ProtoMessage() {}
 
 func (x *FileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3626,7 +3738,7 @@ func (x *FileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileRequest.ProtoReflect.Descriptor instead.
 func (*FileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{54}
+	return file_layouts_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FileRequest) GetPath() []byte {
@@ -3656,7 +3768,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3780,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3793,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{55}
+	return file_layouts_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *File) GetPath() []byte {
@@ -3777,7 +3889,7 @@ type FilePage struct {
 
 func (x *FilePage) Reset() {
 	*x = FilePage{}
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3789,7 +3901,7 @@ func (x *FilePage) String() string {
 func (*FilePage) ProtoMessage() {}
 
 func (x *FilePage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3802,7 +3914,7 @@ func (x *FilePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePage.ProtoReflect.Descriptor instead.
 func (*FilePage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{56}
+	return file_layouts_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FilePage) GetFiles() []*File {
@@ -3826,7 +3938,7 @@ type MakeFileRequest struct {
 
 func (x *MakeFileRequest) Reset() {
 	*x = MakeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3838,7 +3950,7 @@ func (x *MakeFileRequest) String() string {
 func (*MakeFileRequest) ProtoMessage() {}
 
 func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3851,7 +3963,7 @@ func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeFileRequest.ProtoReflect.Descriptor instead.
 func (*MakeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{57}
+	return file_layouts_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MakeFileRequest) GetMeta() *Meta {
@@ -3906,7 +4018,7 @@ type RemoveFileRequest struct {
 
 func (x *RemoveFileRequest) Reset() {
 	*x = RemoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3918,7 +4030,7 @@ func (x *RemoveFileRequest) String() string {
 func (*RemoveFileRequest) ProtoMessage() {}
 
 func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3931,7 +4043,7 @@ func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveFileRequest.ProtoReflect.Descriptor instead.
 func (*RemoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{58}
+	return file_layouts_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RemoveFileRequest) GetMeta() *Meta {
@@ -3960,7 +4072,7 @@ type MoveFileRequest struct {
 
 func (x *MoveFileRequest) Reset() {
 	*x = MoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3972,7 +4084,7 @@ func (x *MoveFileRequest) String() string {
 func (*MoveFileRequest) ProtoMessage() {}
 
 func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3985,7 +4097,7 @@ func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveFileRequest.ProtoReflect.Descriptor instead.
 func (*MoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{59}
+	return file_layouts_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *MoveFileRequest) GetMeta() *Meta {
@@ -4032,7 +4144,7 @@ type ChangeFileRequest struct {
 
 func (x *ChangeFileRequest) Reset() {
 	*x = ChangeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4044,7 +4156,7 @@ func (x *ChangeFileRequest) String() string {
 func (*ChangeFileRequest) ProtoMessage() {}
 
 func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4057,7 +4169,7 @@ func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeFileRequest.ProtoReflect.Descriptor instead.
 func (*ChangeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{60}
+	return file_layouts_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ChangeFileRequest) GetMeta() *Meta {
@@ -4119,7 +4231,7 @@ type AttributeRequest struct {
 
 func (x *AttributeRequest) Reset() {
 	*x = AttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4131,7 +4243,7 @@ func (x *AttributeRequest) String() string {
 func (*AttributeRequest) ProtoMessage() {}
 
 func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4144,7 +4256,7 @@ func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeRequest.ProtoReflect.Descriptor instead.
 func (*AttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{61}
+	return file_layouts_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AttributeRequest) GetPath() []byte {
@@ -4170,7 +4282,7 @@ type AttributeReply struct {
 
 func (x *AttributeReply) Reset() {
 	*x = AttributeReply{}
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4182,7 +4294,7 @@ func (x *AttributeReply) String() string {
 func (*AttributeReply) ProtoMessage() {}
 
 func (x *AttributeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4195,7 +4307,7 @@ func (x *AttributeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeReply.ProtoReflect.Descriptor instead.
 func (*AttributeReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{62}
+	return file_layouts_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AttributeReply) GetValue() []byte {
@@ -4214,7 +4326,7 @@ type AttributesReply struct {
 
 func (x *AttributesReply) Reset() {
 	*x = AttributesReply{}
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4338,7 @@ func (x *AttributesReply) String() string {
 func (*AttributesReply) ProtoMessage() {}
 
 func (x *AttributesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4351,7 @@ func (x *AttributesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributesReply.ProtoReflect.Descriptor instead.
 func (*AttributesReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{63}
+	return file_layouts_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AttributesReply) GetNames() [][]byte {
@@ -4264,7 +4376,7 @@ type ChangeAttributeRequest struct {
 
 func (x *ChangeAttributeRequest) Reset() {
 	*x = ChangeAttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4276,7 +4388,7 @@ func (x *ChangeAttributeRequest) String() string {
 func (*ChangeAttributeRequest) ProtoMessage() {}
 
 func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4289,7 +4401,7 @@ func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAttributeRequest.ProtoReflect.Descriptor instead.
 func (*ChangeAttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{64}
+	return file_layouts_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ChangeAttributeRequest) GetMeta() *Meta {
@@ -4352,14 +4464,21 @@ const file_layouts_proto_rawDesc = "" +
 	"\x05hello\x18\x02 \x01(\v2\x14.lunar.wire.v1.HelloH\x00R\x05hello\x125\n" +
 	"\breturned\x18\x03 \x01(\v2\x17.lunar.wire.v1.ReturnedH\x00R\breturned\x12)\n" +
 	"\x04ping\x18\x04 \x01(\v2\x13.lunar.wire.v1.PingH\x00R\x04pingB\x06\n" +
-	"\x04body\"\x9f\x01\n" +
+	"\x04body\"\xb3\x01\n" +
 	"\x05Hello\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12 \n" +
 	"\vincarnation\x18\x04 \x01(\x04R\vincarnation\x12\x18\n" +
 	"\aholders\x18\x05 \x03(\rR\aholders\x12\x18\n" +
-	"\asession\x18\x06 \x01(\x04R\asession\"\x06\n" +
+	"\asession\x18\x06 \x01(\x04R\asession\x12\x12\n" +
+	"\x04link\x18\a \x01(\x04R\x04link\"\"\n" +
+	"\bLinkPing\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\"L\n" +
+	"\bLinkPong\x12\x12\n" +
+	"\x04link\x18\x01 \x01(\x04R\x04link\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x14\n" +
+	"\x05clock\x18\x03 \x01(\x03R\x05clock\"\x06\n" +
 	"\x04Ping\"l\n" +
 	"\bReturned\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\rR\x06holder\x12\x16\n" +
@@ -4676,8 +4795,9 @@ const file_layouts_proto_rawDesc = "" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x16\n" +
 	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x16\n" +
 	"\x06create\x18\x06 \x01(\bR\x06create\x12\x16\n" +
-	"\x06exists\x18\a \x01(\bR\x06exists2\xe0\x13\n" +
-	"\aLayouts\x12=\n" +
+	"\x06exists\x18\a \x01(\bR\x06exists2\x9e\x14\n" +
+	"\aLayouts\x12<\n" +
+	"\x04Link\x12\x17.lunar.wire.v1.LinkPing\x1a\x17.lunar.wire.v1.LinkPong(\x010\x01\x12=\n" +
 	"\aSession\x12\x17.lunar.wire.v1.FromNode\x1a\x15.lunar.wire.v1.ToNode(\x010\x01\x12B\n" +
 	"\x06Attach\x12\x1c.lunar.wire.v1.AttachRequest\x1a\x1a.lunar.wire.v1.AttachReply\x12;\n" +
 	"\x06Detach\x12\x1c.lunar.wire.v1.DetachRequest\x1a\x13.lunar.wire.v1.Done\x12=\n" +
@@ -4733,192 +4853,196 @@ func file_layouts_proto_rawDescGZIP() []byte {
 	return file_layouts_proto_rawDescData
 }
 
-var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_layouts_proto_goTypes = []any{
 	(*Done)(nil),                   // 0: lunar.wire.v1.Done
 	(*FromNode)(nil),               // 1: lunar.wire.v1.FromNode
 	(*Hello)(nil),                  // 2: lunar.wire.v1.Hello
-	(*Ping)(nil),                   // 3: lunar.wire.v1.Ping
-	(*Returned)(nil),               // 4: lunar.wire.v1.Returned
-	(*ToNode)(nil),                 // 5: lunar.wire.v1.ToNode
-	(*Welcome)(nil),                // 6: lunar.wire.v1.Welcome
-	(*Range)(nil),                  // 7: lunar.wire.v1.Range
-	(*Recall)(nil),                 // 8: lunar.wire.v1.Recall
-	(*Grant)(nil),                  // 9: lunar.wire.v1.Grant
-	(*Failure)(nil),                // 10: lunar.wire.v1.Failure
-	(*Call)(nil),                   // 11: lunar.wire.v1.Call
-	(*Meta)(nil),                   // 12: lunar.wire.v1.Meta
-	(*AttachRequest)(nil),          // 13: lunar.wire.v1.AttachRequest
-	(*AttachReply)(nil),            // 14: lunar.wire.v1.AttachReply
-	(*DetachRequest)(nil),          // 15: lunar.wire.v1.DetachRequest
-	(*RegrantRequest)(nil),         // 16: lunar.wire.v1.RegrantRequest
-	(*AcknowledgeRequest)(nil),     // 17: lunar.wire.v1.AcknowledgeRequest
-	(*Held)(nil),                   // 18: lunar.wire.v1.Held
-	(*LockRequest)(nil),            // 19: lunar.wire.v1.LockRequest
-	(*LockReply)(nil),              // 20: lunar.wire.v1.LockReply
-	(*FileHeld)(nil),               // 21: lunar.wire.v1.FileHeld
-	(*ClaimRequest)(nil),           // 22: lunar.wire.v1.ClaimRequest
-	(*ClaimReply)(nil),             // 23: lunar.wire.v1.ClaimReply
-	(*WriteBytesRequest)(nil),      // 24: lunar.wire.v1.WriteBytesRequest
-	(*CompareAndWriteRequest)(nil), // 25: lunar.wire.v1.CompareAndWriteRequest
-	(*CompareAndWriteReply)(nil),   // 26: lunar.wire.v1.CompareAndWriteReply
-	(*CopyRequest)(nil),            // 27: lunar.wire.v1.CopyRequest
-	(*MappedRequest)(nil),          // 28: lunar.wire.v1.MappedRequest
-	(*MappedReply)(nil),            // 29: lunar.wire.v1.MappedReply
-	(*CreateRequest)(nil),          // 30: lunar.wire.v1.CreateRequest
-	(*Progress)(nil),               // 31: lunar.wire.v1.Progress
-	(*DeleteRequest)(nil),          // 32: lunar.wire.v1.DeleteRequest
-	(*RenameRequest)(nil),          // 33: lunar.wire.v1.RenameRequest
-	(*ResizeRequest)(nil),          // 34: lunar.wire.v1.ResizeRequest
-	(*CloneRequest)(nil),           // 35: lunar.wire.v1.CloneRequest
-	(*ListRequest)(nil),            // 36: lunar.wire.v1.ListRequest
-	(*StatPage)(nil),               // 37: lunar.wire.v1.StatPage
-	(*StatRequest)(nil),            // 38: lunar.wire.v1.StatRequest
-	(*ImageStat)(nil),              // 39: lunar.wire.v1.ImageStat
-	(*SpaceRequest)(nil),           // 40: lunar.wire.v1.SpaceRequest
-	(*SpaceReply)(nil),             // 41: lunar.wire.v1.SpaceReply
-	(*SnapshotRequest)(nil),        // 42: lunar.wire.v1.SnapshotRequest
-	(*SnapshotReply)(nil),          // 43: lunar.wire.v1.SnapshotReply
-	(*SnapshotsRequest)(nil),       // 44: lunar.wire.v1.SnapshotsRequest
-	(*SnapshotPage)(nil),           // 45: lunar.wire.v1.SnapshotPage
-	(*ImageSnapshot)(nil),          // 46: lunar.wire.v1.ImageSnapshot
-	(*DeleteSnapshotRequest)(nil),  // 47: lunar.wire.v1.DeleteSnapshotRequest
-	(*CloneSnapshotRequest)(nil),   // 48: lunar.wire.v1.CloneSnapshotRequest
-	(*ReplaceImageRequest)(nil),    // 49: lunar.wire.v1.ReplaceImageRequest
-	(*AdoptSnapshotRequest)(nil),   // 50: lunar.wire.v1.AdoptSnapshotRequest
-	(*RevertRequest)(nil),          // 51: lunar.wire.v1.RevertRequest
-	(*DiffRequest)(nil),            // 52: lunar.wire.v1.DiffRequest
-	(*DiffPage)(nil),               // 53: lunar.wire.v1.DiffPage
-	(*FileRequest)(nil),            // 54: lunar.wire.v1.FileRequest
-	(*File)(nil),                   // 55: lunar.wire.v1.File
-	(*FilePage)(nil),               // 56: lunar.wire.v1.FilePage
-	(*MakeFileRequest)(nil),        // 57: lunar.wire.v1.MakeFileRequest
-	(*RemoveFileRequest)(nil),      // 58: lunar.wire.v1.RemoveFileRequest
-	(*MoveFileRequest)(nil),        // 59: lunar.wire.v1.MoveFileRequest
-	(*ChangeFileRequest)(nil),      // 60: lunar.wire.v1.ChangeFileRequest
-	(*AttributeRequest)(nil),       // 61: lunar.wire.v1.AttributeRequest
-	(*AttributeReply)(nil),         // 62: lunar.wire.v1.AttributeReply
-	(*AttributesReply)(nil),        // 63: lunar.wire.v1.AttributesReply
-	(*ChangeAttributeRequest)(nil), // 64: lunar.wire.v1.ChangeAttributeRequest
+	(*LinkPing)(nil),               // 3: lunar.wire.v1.LinkPing
+	(*LinkPong)(nil),               // 4: lunar.wire.v1.LinkPong
+	(*Ping)(nil),                   // 5: lunar.wire.v1.Ping
+	(*Returned)(nil),               // 6: lunar.wire.v1.Returned
+	(*ToNode)(nil),                 // 7: lunar.wire.v1.ToNode
+	(*Welcome)(nil),                // 8: lunar.wire.v1.Welcome
+	(*Range)(nil),                  // 9: lunar.wire.v1.Range
+	(*Recall)(nil),                 // 10: lunar.wire.v1.Recall
+	(*Grant)(nil),                  // 11: lunar.wire.v1.Grant
+	(*Failure)(nil),                // 12: lunar.wire.v1.Failure
+	(*Call)(nil),                   // 13: lunar.wire.v1.Call
+	(*Meta)(nil),                   // 14: lunar.wire.v1.Meta
+	(*AttachRequest)(nil),          // 15: lunar.wire.v1.AttachRequest
+	(*AttachReply)(nil),            // 16: lunar.wire.v1.AttachReply
+	(*DetachRequest)(nil),          // 17: lunar.wire.v1.DetachRequest
+	(*RegrantRequest)(nil),         // 18: lunar.wire.v1.RegrantRequest
+	(*AcknowledgeRequest)(nil),     // 19: lunar.wire.v1.AcknowledgeRequest
+	(*Held)(nil),                   // 20: lunar.wire.v1.Held
+	(*LockRequest)(nil),            // 21: lunar.wire.v1.LockRequest
+	(*LockReply)(nil),              // 22: lunar.wire.v1.LockReply
+	(*FileHeld)(nil),               // 23: lunar.wire.v1.FileHeld
+	(*ClaimRequest)(nil),           // 24: lunar.wire.v1.ClaimRequest
+	(*ClaimReply)(nil),             // 25: lunar.wire.v1.ClaimReply
+	(*WriteBytesRequest)(nil),      // 26: lunar.wire.v1.WriteBytesRequest
+	(*CompareAndWriteRequest)(nil), // 27: lunar.wire.v1.CompareAndWriteRequest
+	(*CompareAndWriteReply)(nil),   // 28: lunar.wire.v1.CompareAndWriteReply
+	(*CopyRequest)(nil),            // 29: lunar.wire.v1.CopyRequest
+	(*MappedRequest)(nil),          // 30: lunar.wire.v1.MappedRequest
+	(*MappedReply)(nil),            // 31: lunar.wire.v1.MappedReply
+	(*CreateRequest)(nil),          // 32: lunar.wire.v1.CreateRequest
+	(*Progress)(nil),               // 33: lunar.wire.v1.Progress
+	(*DeleteRequest)(nil),          // 34: lunar.wire.v1.DeleteRequest
+	(*RenameRequest)(nil),          // 35: lunar.wire.v1.RenameRequest
+	(*ResizeRequest)(nil),          // 36: lunar.wire.v1.ResizeRequest
+	(*CloneRequest)(nil),           // 37: lunar.wire.v1.CloneRequest
+	(*ListRequest)(nil),            // 38: lunar.wire.v1.ListRequest
+	(*StatPage)(nil),               // 39: lunar.wire.v1.StatPage
+	(*StatRequest)(nil),            // 40: lunar.wire.v1.StatRequest
+	(*ImageStat)(nil),              // 41: lunar.wire.v1.ImageStat
+	(*SpaceRequest)(nil),           // 42: lunar.wire.v1.SpaceRequest
+	(*SpaceReply)(nil),             // 43: lunar.wire.v1.SpaceReply
+	(*SnapshotRequest)(nil),        // 44: lunar.wire.v1.SnapshotRequest
+	(*SnapshotReply)(nil),          // 45: lunar.wire.v1.SnapshotReply
+	(*SnapshotsRequest)(nil),       // 46: lunar.wire.v1.SnapshotsRequest
+	(*SnapshotPage)(nil),           // 47: lunar.wire.v1.SnapshotPage
+	(*ImageSnapshot)(nil),          // 48: lunar.wire.v1.ImageSnapshot
+	(*DeleteSnapshotRequest)(nil),  // 49: lunar.wire.v1.DeleteSnapshotRequest
+	(*CloneSnapshotRequest)(nil),   // 50: lunar.wire.v1.CloneSnapshotRequest
+	(*ReplaceImageRequest)(nil),    // 51: lunar.wire.v1.ReplaceImageRequest
+	(*AdoptSnapshotRequest)(nil),   // 52: lunar.wire.v1.AdoptSnapshotRequest
+	(*RevertRequest)(nil),          // 53: lunar.wire.v1.RevertRequest
+	(*DiffRequest)(nil),            // 54: lunar.wire.v1.DiffRequest
+	(*DiffPage)(nil),               // 55: lunar.wire.v1.DiffPage
+	(*FileRequest)(nil),            // 56: lunar.wire.v1.FileRequest
+	(*File)(nil),                   // 57: lunar.wire.v1.File
+	(*FilePage)(nil),               // 58: lunar.wire.v1.FilePage
+	(*MakeFileRequest)(nil),        // 59: lunar.wire.v1.MakeFileRequest
+	(*RemoveFileRequest)(nil),      // 60: lunar.wire.v1.RemoveFileRequest
+	(*MoveFileRequest)(nil),        // 61: lunar.wire.v1.MoveFileRequest
+	(*ChangeFileRequest)(nil),      // 62: lunar.wire.v1.ChangeFileRequest
+	(*AttributeRequest)(nil),       // 63: lunar.wire.v1.AttributeRequest
+	(*AttributeReply)(nil),         // 64: lunar.wire.v1.AttributeReply
+	(*AttributesReply)(nil),        // 65: lunar.wire.v1.AttributesReply
+	(*ChangeAttributeRequest)(nil), // 66: lunar.wire.v1.ChangeAttributeRequest
 }
 var file_layouts_proto_depIdxs = []int32{
 	2,  // 0: lunar.wire.v1.FromNode.hello:type_name -> lunar.wire.v1.Hello
-	4,  // 1: lunar.wire.v1.FromNode.returned:type_name -> lunar.wire.v1.Returned
-	3,  // 2: lunar.wire.v1.FromNode.ping:type_name -> lunar.wire.v1.Ping
-	10, // 3: lunar.wire.v1.Returned.failure:type_name -> lunar.wire.v1.Failure
-	6,  // 4: lunar.wire.v1.ToNode.welcome:type_name -> lunar.wire.v1.Welcome
-	8,  // 5: lunar.wire.v1.ToNode.recall:type_name -> lunar.wire.v1.Recall
-	9,  // 6: lunar.wire.v1.ToNode.grant:type_name -> lunar.wire.v1.Grant
-	7,  // 7: lunar.wire.v1.Recall.range:type_name -> lunar.wire.v1.Range
-	7,  // 8: lunar.wire.v1.Grant.range:type_name -> lunar.wire.v1.Range
-	7,  // 9: lunar.wire.v1.RegrantRequest.range:type_name -> lunar.wire.v1.Range
-	11, // 10: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
-	18, // 11: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
-	18, // 12: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
-	21, // 13: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
-	21, // 14: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
-	11, // 15: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
-	11, // 16: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
-	11, // 17: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
-	11, // 18: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
-	7,  // 19: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
-	11, // 20: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
-	12, // 21: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 22: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 23: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 24: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 25: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
-	39, // 26: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
-	12, // 27: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	46, // 28: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
-	12, // 29: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 30: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 31: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 32: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 33: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
-	7,  // 34: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
-	55, // 35: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
-	12, // 36: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 37: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 38: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 39: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	12, // 40: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
-	1,  // 41: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
-	13, // 42: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
-	15, // 43: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
-	16, // 44: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
-	17, // 45: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
-	19, // 46: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
-	19, // 47: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
-	22, // 48: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
-	24, // 49: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
-	25, // 50: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
-	27, // 51: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
-	28, // 52: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
-	30, // 53: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
-	32, // 54: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
-	33, // 55: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
-	34, // 56: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
-	35, // 57: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
-	36, // 58: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
-	38, // 59: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
-	40, // 60: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
-	42, // 61: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
-	44, // 62: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
-	47, // 63: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
-	48, // 64: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
-	51, // 65: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
-	49, // 66: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
-	50, // 67: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
-	52, // 68: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
-	54, // 69: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
-	54, // 70: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
-	57, // 71: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
-	58, // 72: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
-	59, // 73: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
-	60, // 74: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
-	61, // 75: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
-	54, // 76: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
-	64, // 77: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
-	5,  // 78: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
-	14, // 79: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
-	0,  // 80: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
-	0,  // 81: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
-	0,  // 82: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
-	20, // 83: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
-	0,  // 84: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
-	23, // 85: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
-	0,  // 86: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
-	26, // 87: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
-	0,  // 88: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
-	29, // 89: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
-	31, // 90: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
-	0,  // 91: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
-	0,  // 92: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
-	0,  // 93: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
-	0,  // 94: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
-	37, // 95: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
-	39, // 96: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
-	41, // 97: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
-	43, // 98: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
-	45, // 99: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
-	0,  // 100: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 101: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 102: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
-	0,  // 103: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
-	0,  // 104: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
-	53, // 105: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
-	55, // 106: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
-	56, // 107: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
-	0,  // 108: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
-	0,  // 109: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 110: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 111: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
-	62, // 112: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
-	63, // 113: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
-	0,  // 114: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
-	78, // [78:115] is the sub-list for method output_type
-	41, // [41:78] is the sub-list for method input_type
+	6,  // 1: lunar.wire.v1.FromNode.returned:type_name -> lunar.wire.v1.Returned
+	5,  // 2: lunar.wire.v1.FromNode.ping:type_name -> lunar.wire.v1.Ping
+	12, // 3: lunar.wire.v1.Returned.failure:type_name -> lunar.wire.v1.Failure
+	8,  // 4: lunar.wire.v1.ToNode.welcome:type_name -> lunar.wire.v1.Welcome
+	10, // 5: lunar.wire.v1.ToNode.recall:type_name -> lunar.wire.v1.Recall
+	11, // 6: lunar.wire.v1.ToNode.grant:type_name -> lunar.wire.v1.Grant
+	9,  // 7: lunar.wire.v1.Recall.range:type_name -> lunar.wire.v1.Range
+	9,  // 8: lunar.wire.v1.Grant.range:type_name -> lunar.wire.v1.Range
+	9,  // 9: lunar.wire.v1.RegrantRequest.range:type_name -> lunar.wire.v1.Range
+	13, // 10: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
+	20, // 11: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
+	20, // 12: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
+	23, // 13: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
+	23, // 14: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
+	13, // 15: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
+	13, // 16: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
+	13, // 17: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
+	13, // 18: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
+	9,  // 19: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
+	13, // 20: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
+	14, // 21: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 22: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 23: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 24: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 25: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
+	41, // 26: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
+	14, // 27: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	48, // 28: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
+	14, // 29: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 30: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 31: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 32: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 33: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
+	9,  // 34: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
+	57, // 35: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
+	14, // 36: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 37: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 38: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 39: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	14, // 40: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
+	3,  // 41: lunar.wire.v1.Layouts.Link:input_type -> lunar.wire.v1.LinkPing
+	1,  // 42: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
+	15, // 43: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
+	17, // 44: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
+	18, // 45: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
+	19, // 46: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
+	21, // 47: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
+	21, // 48: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
+	24, // 49: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
+	26, // 50: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
+	27, // 51: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
+	29, // 52: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
+	30, // 53: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
+	32, // 54: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
+	34, // 55: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
+	35, // 56: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
+	36, // 57: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
+	37, // 58: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
+	38, // 59: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
+	40, // 60: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
+	42, // 61: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
+	44, // 62: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
+	46, // 63: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
+	49, // 64: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
+	50, // 65: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
+	53, // 66: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
+	51, // 67: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
+	52, // 68: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
+	54, // 69: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
+	56, // 70: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
+	56, // 71: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
+	59, // 72: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
+	60, // 73: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
+	61, // 74: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
+	62, // 75: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
+	63, // 76: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
+	56, // 77: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
+	66, // 78: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
+	4,  // 79: lunar.wire.v1.Layouts.Link:output_type -> lunar.wire.v1.LinkPong
+	7,  // 80: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
+	16, // 81: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
+	0,  // 82: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
+	0,  // 83: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
+	0,  // 84: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
+	22, // 85: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
+	0,  // 86: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
+	25, // 87: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
+	0,  // 88: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
+	28, // 89: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
+	0,  // 90: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
+	31, // 91: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
+	33, // 92: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
+	0,  // 93: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
+	0,  // 94: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
+	0,  // 95: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
+	0,  // 96: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
+	39, // 97: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
+	41, // 98: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
+	43, // 99: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
+	45, // 100: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
+	47, // 101: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
+	0,  // 102: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 103: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 104: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
+	0,  // 105: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
+	0,  // 106: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
+	55, // 107: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
+	57, // 108: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
+	58, // 109: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
+	0,  // 110: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
+	0,  // 111: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 112: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 113: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
+	64, // 114: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
+	65, // 115: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
+	0,  // 116: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
+	79, // [79:117] is the sub-list for method output_type
+	41, // [41:79] is the sub-list for method input_type
 	41, // [41:41] is the sub-list for extension type_name
 	41, // [41:41] is the sub-list for extension extendee
 	0,  // [0:41] is the sub-list for field type_name
@@ -4934,19 +5058,19 @@ func file_layouts_proto_init() {
 		(*FromNode_Returned)(nil),
 		(*FromNode_Ping)(nil),
 	}
-	file_layouts_proto_msgTypes[5].OneofWrappers = []any{
+	file_layouts_proto_msgTypes[7].OneofWrappers = []any{
 		(*ToNode_Welcome)(nil),
 		(*ToNode_Recall)(nil),
 		(*ToNode_Grant)(nil),
 	}
-	file_layouts_proto_msgTypes[60].OneofWrappers = []any{}
+	file_layouts_proto_msgTypes[62].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_layouts_proto_rawDesc), len(file_layouts_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   65,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,6 +24,7 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
+	Layouts_Link_FullMethodName            = "/lunar.wire.v1.Layouts/Link"
 	Layouts_Session_FullMethodName         = "/lunar.wire.v1.Layouts/Session"
 	Layouts_Attach_FullMethodName          = "/lunar.wire.v1.Layouts/Attach"
 	Layouts_Detach_FullMethodName          = "/lunar.wire.v1.Layouts/Detach"
@@ -67,6 +68,9 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type LayoutsClient interface {
+	// Link carries the pings of a connection, for all sessions that name it. The server speaks first. A server that lacks
+	// this call needs a connection for each session, and pings on the session.
+	Link(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LinkPing, LinkPong], error)
 	// Session carries what the coordinator tells its holders. When it breaks, the node opens the next one
 	// and both go on where they were: messages to the node are numbered, and kept until acknowledged.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[FromNode, ToNode], error)
@@ -123,9 +127,22 @@ func NewLayoutsClient(cc grpc.ClientConnInterface) LayoutsClient {
 	return &layoutsClient{cc}
 }
 
+func (c *layoutsClient) Link(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LinkPing, LinkPong], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[0], Layouts_Link_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[LinkPing, LinkPong]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Layouts_LinkClient = grpc.BidiStreamingClient[LinkPing, LinkPong]
+
 func (c *layoutsClient) Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[FromNode, ToNode], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[0], Layouts_Session_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[1], Layouts_Session_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -248,7 +265,7 @@ func (c *layoutsClient) Mapped(ctx context.Context, in *MappedRequest, opts ...g
 
 func (c *layoutsClient) Create(ctx context.Context, in *CreateRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Progress], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[1], Layouts_Create_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[2], Layouts_Create_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -307,7 +324,7 @@ func (c *layoutsClient) Clone(ctx context.Context, in *CloneRequest, opts ...grp
 
 func (c *layoutsClient) List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[StatPage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[2], Layouts_List_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[3], Layouts_List_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -346,7 +363,7 @@ func (c *layoutsClient) Space(ctx context.Context, in *SpaceRequest, opts ...grp
 
 func (c *layoutsClient) Snapshot(ctx context.Context, in *SnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[3], Layouts_Snapshot_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[4], Layouts_Snapshot_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -365,7 +382,7 @@ type Layouts_SnapshotClient = grpc.ServerStreamingClient[SnapshotReply]
 
 func (c *layoutsClient) Snapshots(ctx context.Context, in *SnapshotsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotPage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[4], Layouts_Snapshots_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[5], Layouts_Snapshots_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -434,7 +451,7 @@ func (c *layoutsClient) AdoptSnapshot(ctx context.Context, in *AdoptSnapshotRequ
 
 func (c *layoutsClient) Diff(ctx context.Context, in *DiffRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DiffPage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[5], Layouts_Diff_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[6], Layouts_Diff_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -463,7 +480,7 @@ func (c *layoutsClient) GetFile(ctx context.Context, in *FileRequest, opts ...gr
 
 func (c *layoutsClient) ListFolder(ctx context.Context, in *FileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FilePage], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[6], Layouts_ListFolder_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Layouts_ServiceDesc.Streams[7], Layouts_ListFolder_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -554,6 +571,9 @@ func (c *layoutsClient) ChangeAttribute(ctx context.Context, in *ChangeAttribute
 // All implementations must embed UnimplementedLayoutsServer
 // for forward compatibility.
 type LayoutsServer interface {
+	// Link carries the pings of a connection, for all sessions that name it. The server speaks first. A server that lacks
+	// this call needs a connection for each session, and pings on the session.
+	Link(grpc.BidiStreamingServer[LinkPing, LinkPong]) error
 	// Session carries what the coordinator tells its holders. When it breaks, the node opens the next one
 	// and both go on where they were: messages to the node are numbered, and kept until acknowledged.
 	Session(grpc.BidiStreamingServer[FromNode, ToNode]) error
@@ -610,6 +630,9 @@ type LayoutsServer interface {
 // pointer dereference when methods are called.
 type UnimplementedLayoutsServer struct{}
 
+func (UnimplementedLayoutsServer) Link(grpc.BidiStreamingServer[LinkPing, LinkPong]) error {
+	return status.Error(codes.Unimplemented, "method Link not implemented")
+}
 func (UnimplementedLayoutsServer) Session(grpc.BidiStreamingServer[FromNode, ToNode]) error {
 	return status.Error(codes.Unimplemented, "method Session not implemented")
 }
@@ -741,6 +764,13 @@ func RegisterLayoutsServer(s grpc.ServiceRegistrar, srv LayoutsServer) {
 	}
 	s.RegisterService(&Layouts_ServiceDesc, srv)
 }
+
+func _Layouts_Link_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(LayoutsServer).Link(&grpc.GenericServerStream[LinkPing, LinkPong]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Layouts_LinkServer = grpc.BidiStreamingServer[LinkPing, LinkPong]
 
 func _Layouts_Session_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(LayoutsServer).Session(&grpc.GenericServerStream[FromNode, ToNode]{ServerStream: stream})
@@ -1484,6 +1514,12 @@ var Layouts_ServiceDesc = grpc.ServiceDesc{
 		},
 	},
 	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Link",
+			Handler:       _Layouts_Link_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
 		{
 			StreamName:    "Session",
 			Handler:       _Layouts_Session_Handler,

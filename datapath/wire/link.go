@@ -1,0 +1,268 @@
+package wire
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+
+	"lunar/datapath/protocol"
+	"lunar/datapath/wire/nbd"
+	"lunar/datapath/wire/wirepb"
+)
+
+// flushLimit is how long the server may take to confirm that a cancelled call is no longer in transit. After that
+// the link is reset.
+const flushLimit = 50 * time.Millisecond
+
+// link is one TCP connection to a Server. It carries the turns of any number of Clients, and pings for all of them.
+// It never reconnects: the Clients of a broken link get a new link from their Pool.
+type link struct {
+	opts      *ClientOptions  // of the Client that opened the link
+	ctx       context.Context // ends with the link
+	cancel    context.CancelCauseFunc
+	resetOnce sync.Once
+	socket    atomic.Pointer[net.Conn]
+	watchdog  *time.Timer   // resets the link when the server is silent
+	wakeup    chan struct{} // requests a ping at once; capacity 1
+	done      chan struct{} // closed when the link's goroutines have ended
+
+	ready chan struct{} // closed when api and id are set
+	api   wirepb.LayoutsClient
+	id    uint64 // assigned by the server; 0 if the server needs a connection for each session
+
+	mu       sync.Mutex // guards what follows
+	users    map[*clientConn]struct{}
+	asked    uint64        // the number of the next ping
+	answered uint64        // the number of the last answered ping
+	progress chan struct{} // closed and replaced when answered grows
+}
+
+// openLink returns a link that connects in the background, with first as its only user.
+func openLink(first *clientConn) *link {
+	l := &link{
+		opts: &first.c.opts, users: map[*clientConn]struct{}{first: {}}, wakeup: make(chan struct{}, 1),
+		done: make(chan struct{}), ready: make(chan struct{}), progress: make(chan struct{}),
+	}
+	l.ctx, l.cancel = context.WithCancelCause(context.Background())
+	l.watchdog = time.AfterFunc(l.opts.Timing.Connect, func() { l.reset(errSilent) })
+	go l.run()
+	return l
+}
+
+// join adds a user. It fails if the link has ended or is about to end.
+func (l *link) join(cc *clientConn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.users) == 0 || l.ctx.Err() != nil {
+		return false
+	}
+	l.users[cc] = struct{}{}
+	return true
+}
+
+// leave removes a user. The last user closes the link.
+func (l *link) leave(cc *clientConn) {
+	l.mu.Lock()
+	delete(l.users, cc)
+	unused := len(l.users) == 0
+	l.mu.Unlock()
+	if unused {
+		l.reset(errBroken)
+		<-l.done
+	}
+}
+
+// reset ends the link and discards the data that is still in transit. All its streams and calls fail.
+func (l *link) reset(cause error) {
+	l.resetOnce.Do(func() {
+		socket := l.socket.Load()
+		if socket != nil {
+			nbd.Discard(*socket)
+		}
+		l.cancel(cause)
+		if socket != nil {
+			_ = (*socket).Close()
+		}
+	})
+}
+
+// flush returns when no call that cc has cancelled can reach the server any more.
+//
+// TCP would otherwise deliver such a call after a partition. A reset prevents that, but it interrupts the calls of
+// all volumes, and hosts cancel calls all the time while one volume's disk is slow. So a shared link first sends a
+// ping, which follows the cancellation in the byte stream. Its answer proves that the server has seen both.
+func (l *link) flush(cc *clientConn) {
+	l.mu.Lock()
+	others := len(l.users)
+	if _, uses := l.users[cc]; uses {
+		others--
+	}
+	l.asked++
+	number := l.asked
+	l.mu.Unlock()
+	if l.id == 0 || others == 0 || !l.awaitPong(number) {
+		l.reset(protocol.ErrAbandoned)
+	}
+}
+
+// awaitPong sends a ping, and reports whether a ping with at least that number is answered within flushLimit.
+func (l *link) awaitPong(number uint64) bool {
+	signal(l.wakeup)
+	limit := time.NewTimer(flushLimit)
+	defer limit.Stop()
+	for {
+		l.mu.Lock()
+		answered := l.answered
+		progress := l.progress
+		l.mu.Unlock()
+		if answered >= number {
+			return true
+		}
+		select {
+		case <-progress:
+		case <-limit.C:
+			return false
+		case <-l.ctx.Done():
+			return false
+		}
+	}
+}
+
+// heard records a sign of life from the server.
+func (l *link) heard() { l.watchdog.Reset(l.opts.Timing.Silence) }
+
+// dial connects only once, because reset would miss the calls on a second connection.
+func (l *link) dial(ctx context.Context, address string) (net.Conn, error) {
+	if l.socket.Load() != nil {
+		return nil, errBroken
+	}
+	conn, err := l.opts.Dial(ctx, address)
+	if err == nil {
+		l.socket.Store(&conn)
+	}
+	return conn, err
+}
+
+func (l *link) dialOptions() []grpc.DialOption {
+	config := l.opts.TLS.Clone()
+	config.MinVersion = max(config.MinVersion, tls.VersionTLS13)
+	size := l.opts.Limits.Message
+	return []grpc.DialOption{
+		grpc.WithContextDialer(l.dial), grpc.WithTransportCredentials(credentials.NewTLS(config)),
+		grpc.WithDisableRetry(), grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(0),
+		grpc.WithInitialWindowSize(streamWindow), grpc.WithInitialConnWindowSize(connectionWindow),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(size), grpc.MaxCallSendMsgSize(size)),
+	}
+}
+
+// run connects, and returns when the link has ended.
+func (l *link) run() {
+	defer close(l.done)
+	defer l.watchdog.Stop()
+	conn, err := grpc.NewClient("passthrough:///"+l.opts.Address, l.dialOptions()...)
+	if err != nil {
+		l.reset(err)
+		return
+	}
+	defer func() { _ = conn.Close() }()
+	l.api = wirepb.NewLayoutsClient(conn)
+	stream, err := l.handshake()
+	switch {
+	case status.Code(err) == codes.Unimplemented: // release 0.7 or older: the session pings
+		close(l.ready)
+		<-l.ctx.Done()
+	case err != nil:
+		l.reset(err)
+	default:
+		close(l.ready)
+		var sender sync.WaitGroup
+		sender.Go(func() { l.reset(l.sendPings(stream)) })
+		l.reset(l.receivePongs(stream))
+		sender.Wait()
+	}
+}
+
+// handshake opens the stream of pings and reads the link's ID.
+func (l *link) handshake() (wirepb.Layouts_LinkClient, error) {
+	stream, err := l.api.Link(l.ctx)
+	if err != nil {
+		return nil, err
+	}
+	first, err := stream.Recv()
+	if err != nil {
+		return nil, err
+	}
+	l.id = first.GetLink()
+	if l.id == 0 {
+		return nil, fmt.Errorf("%w: a link without an ID", errMalformed)
+	}
+	l.heard()
+	return stream, nil
+}
+
+// sendPings pings at the multiples of Timing.Ping on the wall clock. A node then wakes once for the pings of all
+// its links, in both directions. A step of that clock can only shorten one interval.
+func (l *link) sendPings(stream wirepb.Layouts_LinkClient) error {
+	interval := l.opts.Timing.Ping
+	timer := time.NewTimer(interval)
+	defer timer.Stop()
+	for {
+		select {
+		case <-l.ctx.Done():
+			return context.Cause(l.ctx)
+		case <-l.wakeup:
+		case <-timer.C:
+			timer.Reset(interval - time.Duration(time.Now().UnixNano())%interval)
+		}
+		l.mu.Lock()
+		number := l.asked
+		l.mu.Unlock()
+		if err := stream.Send(&wirepb.LinkPing{Number: number}); err != nil {
+			return errors.Join(errBroken, err)
+		}
+	}
+}
+
+func (l *link) receivePongs(stream wirepb.Layouts_LinkClient) error {
+	for {
+		pong, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		l.heard()
+		l.recordPong(pong, time.Now())
+	}
+}
+
+func (l *link) recordPong(pong *wirepb.LinkPong, now time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for cc := range l.users {
+		if cc.accepted.Load() { // otherwise the clock may be that of a later process than the term's
+			cc.c.clock.record(protocol.Stamp(pong.GetClock()), now)
+		}
+	}
+	if pong.GetNumber() > l.answered {
+		l.answered = pong.GetNumber()
+		close(l.progress)
+		l.progress = make(chan struct{})
+	}
+}
+
+// signal wakes the receiver of a channel with capacity 1, without blocking.
+func signal(wakeup chan<- struct{}) {
+	select {
+	case wakeup <- struct{}{}:
+	default:
+	}
+}
