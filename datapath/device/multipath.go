@@ -52,8 +52,7 @@ func pathWWID(wwid string) string {
 
 // mapAboveAt is MapAbove for the sysfs folder sys.
 func mapAboveAt(sys string) string {
-	holders, _ := filepath.Glob(resolve(sys) + "/holders/*")
-	for _, h := range holders {
+	for _, h := range listFolder(sys + "/holders") {
 		if strings.HasPrefix(readAttr(h, "dm/uuid"), mapPrefix) {
 			return "/dev/" + filepath.Base(h)
 		}

@@ -20,11 +20,10 @@ type PathCount struct {
 func CountPaths(path string) PathCount { return countPathsAt(sysOf(path)) }
 
 func countPathsAt(sys string) PathCount {
-	sys = resolve(sys)
 	if readAttr(sys, "partition") != "" {
-		sys = filepath.Dir(sys)
+		sys = diskFolder(sys)
 	}
-	below, _ := filepath.Glob(sys + "/slaves/*")
+	below := listFolder(sys + "/slaves")
 	if strings.HasPrefix(readAttr(sys, "dm/uuid"), mapPrefix) {
 		return countMapPaths(sys, below)
 	}

@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -32,23 +31,36 @@ func identify(sys string) (wwid, source string) { return identifyWithout(sys, is
 
 // identifyWithout is identify with a choice of the candidates to pass over.
 func identifyWithout(sys string, useless func(wwid string) bool) (wwid, source string) {
-	suffix := ""
+	id := readIdentity(sys, useless)
+	return id.wwid, id.source
+}
+
+// identity is the identity of a device, and where it was found.
+type identity struct {
+	wwid, source string
+	file         string // the attribute, relative to the device's folder; empty for the kernel's name
+	content      string // of file
+}
+
+func readIdentity(sys string, useless func(wwid string) bool) identity {
+	var suffix, parent string
 	if part := strings.TrimSpace(readAttr(sys, "partition")); part != "" {
 		suffix = "-part" + part
+		parent = "../"
 		sys = diskFolder(sys)
 	}
 	for _, id := range wwidSources {
-		content, err := os.ReadFile(filepath.Join(sys, id.file))
-		if err != nil {
-			continue
-		}
-		for _, wwid := range id.find(content) {
+		content := readAttr(sys, id.file)
+		for _, wwid := range id.find([]byte(content)) {
 			if !useless(wwid) {
-				return wwid + suffix, id.source
+				return identity{wwid: wwid + suffix, source: id.source, file: parent + id.file, content: content}
 			}
 		}
 	}
-	return "name." + filepath.Base(resolve(sys)) + suffix, "the kernel's name, which may change: the device has no identity"
+	return identity{
+		wwid:   "name." + filepath.Base(resolve(sys)) + suffix,
+		source: "the kernel's name, which may change: the device has no identity",
+	}
 }
 
 // diskFolder returns the sysfs folder of the disk that holds the partition at sys.
@@ -59,14 +71,6 @@ func resolve(path string) string {
 		return resolved
 	}
 	return path
-}
-
-func readAttr(dir, file string) string {
-	b, err := os.ReadFile(filepath.Join(dir, file))
-	if err != nil {
-		return ""
-	}
-	return string(b)
 }
 
 func (d *Device) attribute(name string) string {
