@@ -59,6 +59,8 @@ func (p *nodeParts) backends() server.Options {
 
 		StalledSnapshots: p.failover.StalledSnapshots,
 		AwaitedNodes:     p.failover.AwaitedNodes,
+		VolumeDetails:    p.volumeOps.VolumeDetails,
+		SnapshotSpaces:   p.snapshotSpace.SnapshotSpaces,
 		Approvals:        p.approver,
 		Schedules:        p.schedules,
 		Replicas:         p.replicas,

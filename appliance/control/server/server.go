@@ -65,6 +65,9 @@ type Options struct {
 	JudgeReplicas    health.ReplicaJudge         // may be nil
 	JudgeMoves       health.MoveJudge            // may be nil
 
+	VolumeDetails  func(context.Context) []api.VolumeDetail            // see health.Checker
+	SnapshotSpaces func(context.Context, []string) []api.SnapshotSpace // see health.Checker
+
 	Problems health.Sources
 
 	CountSessions func(context.Context, []api.Target) // sets their sessions to those of all nodes; may be nil
@@ -112,14 +115,11 @@ func New(o Options) (*Server, error) {
 func newChecker(o *Options) *health.Checker {
 	c := &health.Checker{
 		Node: o.Version.Node, Cluster: o.Cluster.Cluster, Nodes: o.Nodes.Nodes, Networks: o.Networks.Networks,
-		Volumes: o.Volumes.Volumes, Volume: o.Volumes.Volume, Images: o.Images.Images,
+		Volumes: o.Volumes.Volumes, VolumeDetails: o.VolumeDetails, Images: o.Images.Images,
 		Targets: o.Targets.Targets, Sessions: o.Sessions.Sessions, Jobs: o.Jobs.Jobs, Alerts: o.Alerts,
-		AwaitedNodes: o.AwaitedNodes,
-		Backups:      o.BackupProblems, StalledSnapshots: o.StalledSnapshots, Replicas: o.JudgeReplicas,
+		AwaitedNodes: o.AwaitedNodes, SnapshotSpaces: o.SnapshotSpaces,
+		Backups: o.BackupProblems, StalledSnapshots: o.StalledSnapshots, Replicas: o.JudgeReplicas,
 		Moves: o.JudgeMoves, Sources: o.Problems,
-	}
-	if o.SnapshotSpace != nil {
-		c.SnapshotSpace = o.SnapshotSpace.SnapshotSpace
 	}
 	if o.Approvals != nil {
 		c.Waiting = o.Approvals.AllWaiting

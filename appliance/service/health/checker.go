@@ -14,7 +14,6 @@ type Checker struct {
 	Nodes    func(context.Context) ([]api.Node, error)
 	Networks func(context.Context) (api.Networks, error)
 	Volumes  func(context.Context) ([]api.Volume, error)
-	Volume   func(ctx context.Context, name string) (api.VolumeDetail, error)
 	Images   func(ctx context.Context, volume string) ([]api.Image, error)
 	Targets  func(context.Context) ([]api.Target, error)
 	Sessions func(context.Context) (api.Sessions, error)
@@ -23,8 +22,9 @@ type Checker struct {
 	Top      func(context.Context, api.TopQuery) (api.Top, error) // nil: the load is not measured
 	Alerts   Alerts                                               // may be nil
 
-	SnapshotSpace func(ctx context.Context, volume string, limit time.Duration) (api.SnapshotSpace, error) // may be nil
-	Backups       BackupJudge                                                                              // may be nil
+	VolumeDetails  func(context.Context) []api.VolumeDetail                        // may be nil
+	SnapshotSpaces func(ctx context.Context, volumes []string) []api.SnapshotSpace // may be nil
+	Backups        BackupJudge                                                     // may be nil
 
 	StalledSnapshots func() []api.Snapshot       // on the volumes that this node coordinates; may be nil
 	AwaitedNodes     func() map[string]time.Time // until when this node waits for each to boot; may be nil

@@ -5,29 +5,24 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/problemkind"
 )
 
-// maxVolumeQueries bounds the volumes about which a status asks the other nodes at once.
-const maxVolumeQueries = 16
-
-// volumeDetails returns each volume's state on all nodes. A failed query gives an empty entry.
-func (c *Checker) volumeDetails(ctx context.Context, volumes []api.Volume) []api.VolumeDetail {
-	details := make([]api.VolumeDetail, len(volumes))
-	slots := make(chan struct{}, maxVolumeQueries)
-	var asked sync.WaitGroup
-	for i := range volumes {
-		slots <- struct{}{}
-		asked.Go(func() {
-			details[i], _ = c.Volume(ctx, volumes[i].Name)
-			<-slots
-		})
+// assessVolumes adds the volumes, and in a cluster also their states on the other nodes.
+func (c *Checker) assessVolumes(ctx context.Context, a *statusBuilder) {
+	if a.NodesUp <= 1 || c.VolumeDetails == nil {
+		a.volumes(c.Volumes(ctx))
+		return
 	}
-	asked.Wait()
-	return details
+	details := c.VolumeDetails(ctx)
+	volumes := make([]api.Volume, len(details))
+	for i := range details {
+		volumes[i] = details[i].Volume
+	}
+	a.volumes(volumes, nil)
+	a.otherNodes(details)
 }
 
 // otherNodes adds the problems of nodes whose access to a volume differs from this node's.

@@ -24,7 +24,9 @@ func (c *Checker) Status(ctx context.Context) (api.Status, error) {
 	var silent []string
 	a.IO, silent = c.measureLoad(ctx)
 	a.addSilent(silent)
-	a.Snapshots = c.snapshotSpace(ctx, a.usable)
+	if c.SnapshotSpaces != nil {
+		a.Snapshots = c.SnapshotSpaces(ctx, a.usable)
+	}
 	a.finish()
 	return a.Status, ctx.Err()
 }
@@ -57,11 +59,7 @@ func (c *Checker) assess(ctx context.Context) *statusBuilder {
 	a.cluster(c.Cluster(ctx))
 	a.nodes(c.Nodes(ctx))
 	a.keepProblemsOfAbsentNodes()
-	volumes, err := c.Volumes(ctx)
-	a.volumes(volumes, err)
-	if a.NodesUp > 1 {
-		a.otherNodes(c.volumeDetails(ctx, volumes))
-	}
+	c.assessVolumes(ctx, a)
 	if a.NodesUp < a.Nodes { // a node that is down would show in every network
 		a.unknown = append(a.unknown, problemkind.NetworkDown.KeyPrefix())
 		if a.NodesUp > 1 {

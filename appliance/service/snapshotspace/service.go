@@ -40,10 +40,13 @@ type spaceCall struct {
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service { return &Service{deps: d} }
 
-// RegisterPeerRoutes serves pathSpace.
+// RegisterPeerRoutes serves pathSpace and pathSpaces.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST "+pathSpace, func(w http.ResponseWriter, r *http.Request) {
 		peers.Handle(svc.deps.Peers, w, r, svc.serve)
+	})
+	mux.HandleFunc("POST "+pathSpaces, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(svc.deps.Peers, w, r, svc.serveMany)
 	})
 }
 

@@ -22,13 +22,21 @@ const pathVolume = "/node/v1/volumes/"
 
 // NodeStates returns the state of v on each node, sorted by node name.
 func (svc *Service) NodeStates(ctx context.Context, v *volumes.Volume) []api.VolumeNode {
-	out := []api.VolumeNode{svc.LocalState(v)}
-	for _, absent := range svc.peers.Absent() {
-		out = append(out, absentRow(absent.Name, "the node is not present in the cluster"))
-	}
+	var rows []api.VolumeNode
 	path := pathVolume + url.PathEscape(v.ID)
 	for _, h := range peers.CallAll[api.VolumeNode](ctx, svc.peers, svc.peers.Present(), stateLimit, http.MethodGet, path, nil) {
-		out = append(out, peerRow(h.Peer.Name, h.Value, h.Err))
+		rows = append(rows, peerRow(h.Peer.Name, h.Value, h.Err))
+	}
+	return svc.withOtherRows(v, rows)
+}
+
+// withOtherRows adds this node and the absent nodes to the rows of the nodes that were asked, and sorts the result.
+func (svc *Service) withOtherRows(v *volumes.Volume, asked []api.VolumeNode) []api.VolumeNode {
+	out := append([]api.VolumeNode{svc.LocalState(v)}, asked...)
+	for _, other := range svc.peers.All() {
+		if !slices.ContainsFunc(asked, func(row api.VolumeNode) bool { return row.Node == other.Name }) {
+			out = append(out, absentRow(other.Name, "the node is not present in the cluster"))
+		}
 	}
 	slices.SortFunc(out, func(a, b api.VolumeNode) int { return cmp.Compare(a.Node, b.Node) })
 	return out
@@ -41,10 +49,16 @@ func peerRow(node string, row api.VolumeNode, err error) api.VolumeNode {
 	case errors.As(err, &refused):
 		return absentRow(node, refused.Message)
 	case err != nil:
-		return absentRow(node, "the node does not answer")
+		return absentRow(node, noAnswer)
 	}
 	row.Node, row.StateReason = node, row.OrParsed(row.Reason)
 	return row
+}
+
+const noAnswer = "the node does not answer"
+
+func unknownVolume(node string) *api.Error {
+	return api.Errorf(api.NotFound, "node %s does not know the volume yet", node)
 }
 
 func absentRow(node, why string) api.VolumeNode {
@@ -66,15 +80,18 @@ func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 	return row
 }
 
-// RegisterPeerRoutes serves pathVolume, pathGrow, pathRescan and pathConvert.
+// RegisterPeerRoutes serves pathVolume, pathStates, pathGrow, pathRescan and pathConvert.
 func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST "+pathGrow, func(w http.ResponseWriter, r *http.Request) { peers.Handle(svc.peers, w, r, svc.growLocal) })
 	mux.HandleFunc("POST "+pathRescan, func(w http.ResponseWriter, r *http.Request) { peers.Handle(svc.peers, w, r, svc.rescanLocal) })
 	mux.HandleFunc("POST "+pathConvert, svc.serveConvert)
+	mux.HandleFunc("GET "+pathStates, func(w http.ResponseWriter, r *http.Request) {
+		svc.peers.Reply(w, svc.localReports(r.Context()), nil)
+	})
 	mux.HandleFunc("GET "+pathVolume+"{id}", func(w http.ResponseWriter, r *http.Request) {
 		v := svc.volumes.ByID(r.PathValue("id"))
 		if v == nil {
-			svc.peers.Reply(w, nil, api.Errorf(api.NotFound, "node %s does not know the volume yet", svc.name))
+			svc.peers.Reply(w, nil, unknownVolume(svc.name))
 			return
 		}
 		svc.peers.Reply(w, svc.LocalState(v), nil)

@@ -19,6 +19,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
 )
 
 // Reconciler applies a changed record to a volume.
@@ -131,6 +132,17 @@ func (svc *Service) Volume(ctx context.Context, name string) (api.VolumeDetail, 
 }
 
 func (svc *Service) describe(ctx context.Context, v *volumes.Volume) api.Volume {
+	return svc.describeWith(v, querySpace(ctx))
+}
+
+// spaceSource returns the size and free space of an attached volume.
+type spaceSource func(*volumes.Attachment) protocol.Space
+
+func querySpace(ctx context.Context) spaceSource {
+	return func(att *volumes.Attachment) protocol.Space { return att.QuerySpace(ctx, stateLimit) }
+}
+
+func (svc *Service) describeWith(v *volumes.Volume, spaceOf spaceSource) api.Volume {
 	r := v.Record()
 	defragment := v.AutoDefragment()
 	out := api.Volume{
@@ -150,7 +162,7 @@ func (svc *Service) describe(ctx context.Context, v *volumes.Volume) api.Volume 
 	out.Epoch = att.IO.Status().Epoch
 	out.State, out.StateReason = att.State()
 	out.Reason = out.ReasonText()
-	space := att.QuerySpace(ctx, stateLimit)
+	space := spaceOf(att)
 	out.Paths = v.DiskPaths()
 	out.SectorSize = att.Device.LogicalBlock
 	out.Size, out.Free = space.Size, space.Free

@@ -1,0 +1,88 @@
+package snapshotspace
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+)
+
+// pathSpaces is the peer route of serveMany.
+const pathSpaces = "/node/v1/snapshot-spaces"
+
+// Time limits of SnapshotSpaces.
+const (
+	olderMeasurement = time.Second             // for the measurement by an older coordinator
+	volumeLimit      = 1500 * time.Millisecond // for a volume's answer
+	nodeLimit        = 2 * time.Second         // for a node's answer
+)
+
+// SnapshotSpaces describes those of the named volumes that have snapshots and answer in time. It makes one query to each
+// node that coordinates any of them.
+func (svc *Service) SnapshotSpaces(ctx context.Context, names []string) []api.SnapshotSpace {
+	ctx, cancel := context.WithTimeout(ctx, nodeLimit)
+	defer cancel()
+	var all []string
+	byNode := map[string][]string{}
+	for _, name := range names {
+		if v, err := svc.deps.Volumes.ByName(name); err == nil {
+			node := svc.deps.Failover.CoordinatorName(v)
+			byNode[node] = append(byNode[node], v.ID)
+			all = append(all, v.ID)
+		}
+	}
+	var mu sync.Mutex
+	var asked sync.WaitGroup
+	spaces := map[string]api.SnapshotSpace{}
+	for node, ids := range byNode {
+		asked.Go(func() {
+			answer, _ := svc.askMany(ctx, node, ids) // a node that does not answer is a problem already
+			mu.Lock()
+			defer mu.Unlock()
+			maps.Copy(spaces, answer)
+		})
+	}
+	asked.Wait()
+	out := []api.SnapshotSpace{}
+	for _, id := range all {
+		if spaces[id].Snapshots > 0 {
+			out = append(out, spaces[id])
+		}
+	}
+	return out
+}
+
+func (svc *Service) askMany(ctx context.Context, node string, ids []string) (map[string]api.SnapshotSpace, error) {
+	peer, absent := svc.deps.Peers.Find(node)
+	if absent != nil {
+		return svc.serveMany(ctx, ids)
+	}
+	spaces, err := peers.Call[map[string]api.SnapshotSpace](ctx, svc.deps.Peers, peer, http.MethodPost, pathSpaces, ids)
+	if !errors.Is(err, peers.ErrUnknownCall) {
+		return spaces, err
+	}
+	return volumes.Gather(ctx, svc.known(ids), nodeLimit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
+		space, _ := svc.SnapshotSpace(ctx, v.Name(), olderMeasurement)
+		return space
+	}), nil
+}
+
+// serveMany describes the snapshots of volumes that this node coordinates, by volume ID.
+func (svc *Service) serveMany(ctx context.Context, ids []string) (map[string]api.SnapshotSpace, error) {
+	return volumes.Gather(ctx, svc.known(ids), volumeLimit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
+		space, _ := svc.serve(ctx, spaceCall{VolumeID: v.ID, Limit: olderMeasurement})
+		return space
+	}), nil
+}
+
+// known returns this node's volumes with those IDs, each once.
+func (svc *Service) known(ids []string) []*volumes.Volume {
+	return slices.DeleteFunc(svc.deps.Volumes.All(), func(v *volumes.Volume) bool { return !slices.Contains(ids, v.ID) })
+}

@@ -1,0 +1,118 @@
+package volumeops
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"sync"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/protocol"
+)
+
+// pathStates is the peer route that returns localReports.
+const pathStates = "/node/v1/volume-states"
+
+// maxSingleQueries bounds the concurrent queries to a node that lacks pathStates.
+const maxSingleQueries = 16
+
+// volumeReport is what a node knows about one volume.
+type volumeReport struct {
+	State api.VolumeNode  `json:"state"`
+	Space *protocol.Space `json:"space,omitempty"` // only from the coordinator
+}
+
+// nodeReports is a node's answer about all its volumes, by their IDs.
+type nodeReports = peers.Result[map[string]volumeReport]
+
+// VolumeDetails returns what Volume returns, for all volumes. It makes one query to each node.
+func (svc *Service) VolumeDetails(ctx context.Context) []api.VolumeDetail {
+	all := svc.volumes.All()
+	if len(all) == 0 {
+		return nil
+	}
+	answers := peers.CallAll[map[string]volumeReport](ctx, svc.peers, svc.peers.Present(), peers.Timeout,
+		http.MethodGet, pathStates, nil)
+	var asked sync.WaitGroup
+	for i := range answers {
+		if a := &answers[i]; errors.Is(a.Err, peers.ErrUnknownCall) {
+			a.Err = nil
+			asked.Go(func() { a.Value = svc.askSingly(ctx, a.Peer, all) })
+		}
+	}
+	asked.Wait()
+	out := make([]api.VolumeDetail, len(all))
+	for i, v := range all {
+		asked.Go(func() { out[i] = svc.detailFrom(ctx, v, answers) })
+	}
+	asked.Wait()
+	return out
+}
+
+func (svc *Service) detailFrom(ctx context.Context, v *volumes.Volume, answers []nodeReports) api.VolumeDetail {
+	space := querySpace(ctx)
+	coordinator := svc.failover.CoordinatorName(v)
+	rows := make([]api.VolumeNode, len(answers))
+	for i, a := range answers {
+		report, known := a.Value[v.ID]
+		err := a.Err
+		if err == nil && !known {
+			err = unknownVolume(a.Peer.Name)
+		}
+		rows[i] = peerRow(a.Peer.Name, report.State, err)
+		if report.Space != nil {
+			space = func(*volumes.Attachment) protocol.Space { return *report.Space }
+		} else if a.Err != nil && a.Peer.Name == coordinator { // a second query would wait in vain too
+			space = (*volumes.Attachment).LastSpace
+		}
+	}
+	return api.VolumeDetail{Volume: svc.describeWith(v, space), Nodes: svc.withOtherRows(v, rows)}
+}
+
+// askSingly asks a node of release 0.7 or older about each volume.
+func (svc *Service) askSingly(ctx context.Context, peer records.Member, all []*volumes.Volume) map[string]volumeReport {
+	rows := make([]api.VolumeNode, len(all))
+	slots := make(chan struct{}, maxSingleQueries)
+	var asked sync.WaitGroup
+	for i, v := range all {
+		slots <- struct{}{}
+		asked.Go(func() {
+			defer func() { <-slots }()
+			limited, cancel := context.WithTimeout(ctx, stateLimit)
+			defer cancel()
+			path := pathVolume + url.PathEscape(v.ID)
+			row, err := peers.Call[api.VolumeNode](limited, svc.peers, peer, http.MethodGet, path, nil)
+			rows[i] = peerRow(peer.Name, row, err)
+		})
+	}
+	asked.Wait()
+	reports := make(map[string]volumeReport, len(all))
+	for i, v := range all {
+		reports[v.ID] = volumeReport{State: rows[i]}
+	}
+	return reports
+}
+
+// localReports returns this node's report on each volume, by its ID.
+func (svc *Service) localReports(ctx context.Context) map[string]volumeReport {
+	all := svc.volumes.All()
+	reports := volumes.Gather(ctx, all, stateLimit, func(ctx context.Context, v *volumes.Volume) volumeReport {
+		report := volumeReport{State: svc.LocalState(v)}
+		if c := svc.failover.LocalCoordinator(v); c != nil {
+			if space, err := c.Space(ctx); err == nil {
+				report.Space = &space
+			}
+		}
+		return report
+	})
+	for _, v := range all {
+		if _, answered := reports[v.ID]; !answered {
+			reports[v.ID] = volumeReport{State: absentRow(svc.name, noAnswer)}
+		}
+	}
+	return reports
+}
