@@ -191,6 +191,7 @@ func (v *Volume) requestLocks(ctx context.Context, image protocol.ImageID, want 
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.own.Unanswered()
+		v.monitor.scheduleRetry() // wakes an idle monitor for resyncLocks
 	}
 	return a, err
 }
@@ -319,14 +320,17 @@ func (v *Volume) syncLanes() {
 	}
 }
 
+func (l *lockClient) isUnsure() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.own.Unsure
+}
+
 // resyncLocks claims again if the coordinator may list more locks than this node holds. Called by
 // the monitor.
 func (v *Volume) resyncLocks(ctx context.Context) {
 	t := v.term.Load()
-	v.locks.mu.Lock()
-	unsure := v.locks.own.Unsure
-	v.locks.mu.Unlock()
-	if !unsure || t.c == nil || !t.claimed.Load() || !v.locks.resyncing.CompareAndSwap(false, true) {
+	if !v.locks.isUnsure() || t.c == nil || !t.claimed.Load() || !v.locks.resyncing.CompareAndSwap(false, true) {
 		return
 	}
 	v.workers.run(func() {

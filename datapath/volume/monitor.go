@@ -8,6 +8,7 @@ import (
 
 	"lunar/datapath/device"
 	"lunar/datapath/uring"
+	"lunar/internal/clock"
 )
 
 // volumeMonitor is the volume's only goroutine besides the workers. It probes the disk path,
@@ -21,6 +22,7 @@ type volumeMonitor struct {
 	probeAgain   bool          // a failure came while a probe was in progress
 	failedOffset int64         // where the last direct I/O failed
 	lastProbe    time.Duration // when the last probe began
+	period       time.Duration // of the pending tick
 	reattaching  atomic.Bool
 	asking       atomic.Bool // askLoading is running
 	failures     chan ioFailure
@@ -98,9 +100,9 @@ func trySend[T any](to chan T, x T) {
 
 func (m *volumeMonitor) run(ctx context.Context) {
 	defer close(m.ended)
-	parked, probe, retry := time.NewTicker(expiryInterval), time.NewTicker(m.v.opts.Probe), time.NewTimer(retryInterval)
-	defer parked.Stop()
-	defer probe.Stop()
+	tick := time.NewTimer(m.untilTick())
+	retry := time.NewTimer(retryInterval)
+	defer tick.Stop()
 	defer retry.Stop()
 	for retryDue := true; ; {
 		select {
@@ -115,16 +117,12 @@ func (m *volumeMonitor) run(ctx context.Context) {
 			m.handleProbe(p)
 		case <-m.probeRequests:
 			m.probe()
-		case <-probe.C:
-			if m.path.down || m.now()-m.lastProbe >= idleProbe {
-				m.probe()
-			}
 		case err := <-m.fences:
 			m.v.opts.Log.Error("the device keeps this node out", "volume", m.v.opts.Name, "err", err)
 			m.v.opts.Fenced(err)
-		case now := <-parked.C:
-			m.expire(now)
-			m.v.resyncLocks(ctx)
+		case now := <-tick.C:
+			m.tick(ctx, now)
+			tick.Reset(m.untilTick())
 		case <-m.retries:
 			if !retryDue { // a stream of requests must not keep putting it off
 				retry.Reset(retryInterval)
@@ -135,6 +133,39 @@ func (m *volumeMonitor) run(ctx context.Context) {
 				retry.Reset(retryInterval)
 			}
 		}
+		if m.tickPeriod() < m.period {
+			tick.Reset(m.untilTick())
+		}
+	}
+}
+
+// tickPeriod returns how often the monitor has to wake. An idle volume wakes only for its probes. I/O that is parked
+// in between is noticed long before it expires.
+func (m *volumeMonitor) tickPeriod() time.Duration {
+	switch {
+	case m.path.down:
+		return min(expiryInterval, m.v.opts.Probe)
+	case m.v.parked.Load() > 0, m.v.opts.Redirected < idleProbe, m.v.locks.isUnsure():
+		return expiryInterval
+	}
+	return idleProbe
+}
+
+func (m *volumeMonitor) untilTick() time.Duration {
+	m.period = m.tickPeriod()
+	return clock.UntilTick(m.period)
+}
+
+func (m *volumeMonitor) tick(ctx context.Context, now time.Time) {
+	m.expire(now)
+	m.v.resyncLocks(ctx)
+	interval := max(idleProbe, m.v.opts.Probe)
+	if m.path.down {
+		interval = m.v.opts.Probe
+	}
+	// The probe is due if the next tick would be too late for it by more than the jitter of timers.
+	if m.now()+m.period-m.lastProbe > interval+min(m.period, expiryInterval)/2 {
+		m.probe()
 	}
 }
 
@@ -249,7 +280,7 @@ func (m *volumeMonitor) probe() {
 		case op.Err != nil:
 			// a medium error proves the path
 			end(probeResult{endsOK: next == len(places) || faultOf(op.Err) == faultMedium, answered: answered, err: op.Err})
-		case next == len(places):
+		case next == len(places) || next == len(places)-1 && places[next] == 0: // the start was read already
 			end(probeResult{endsOK: true, offsetOK: true})
 		default:
 			op.Offset = places[next]

@@ -54,6 +54,7 @@ type Attacher struct {
 	events           *events.Recorder
 	membership       *lease.Manager
 	volumes          *Table
+	scanner          deviceScanner
 }
 
 // NewAttacher returns an Attacher. It starts no goroutine.

@@ -74,11 +74,11 @@ func (att *Attachment) State() (api.State, api.StateReason) {
 // with misleading errors.
 func (att *Attachment) CheckSize() (changed bool) {
 	size, err := att.Device.Size()
-	if err != nil || att.Device.Removed() {
-		return false // the path's state reports this
-	}
 	att.followGrowth()
 	required := att.IO.RequiredSize()
+	if err != nil || size < required && att.Device.Removed() {
+		return false // the path's state reports this
+	}
 	if size >= required {
 		return att.sizeAlarm.Swap(nil) != nil
 	}

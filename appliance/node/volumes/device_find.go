@@ -29,13 +29,16 @@ func fileSystemIDs(ctx context.Context, paths ...string) map[string]string {
 type deviceFinder struct {
 	volume     records.Volume
 	storage    *config.Storage
+	scanner    *deviceScanner
 	standalone bool // the node is in no cluster
 
 	unread []string // those results of paths that failed or did not answer
 }
 
 func (attacher *Attacher) finder(r records.Volume) *deviceFinder {
-	return &deviceFinder{volume: r, storage: &attacher.storage, standalone: attacher.db.InCluster() == ""}
+	return &deviceFinder{
+		volume: r, storage: &attacher.storage, scanner: &attacher.scanner, standalone: attacher.db.InCluster() == "",
+	}
 }
 
 // open opens the best of the volume's devices.
@@ -70,11 +73,11 @@ func (f *deviceFinder) accepts(path, wwid string) bool {
 
 // paths returns the volume's devices, the best first, or an error that explains why there is none.
 func (f *deviceFinder) paths(ctx context.Context) ([]string, error) {
-	all, err := device.Find(f.volume.WWID)
+	all, err := f.scanner.scan(f.storage.Allowed)
 	if err != nil {
-		return nil, fmt.Errorf("list block devices: %w", err)
+		return nil, err
 	}
-	paths := f.storage.Allowed(all)
+	paths := all.Find(f.volume.WWID)
 	ids := fileSystemIDs(ctx, withPathsBelow(paths...)...)
 	if err := checkMultipathMap(ids); err != nil {
 		return nil, err
@@ -103,13 +106,13 @@ func (f *deviceFinder) paths(ctx context.Context) ([]string, error) {
 }
 
 // usedBefore lists the devices that an earlier process may have used for the volume.
-func (f *deviceFinder) usedBefore(ctx context.Context) ([]string, error) {
-	paths, err := device.Find(f.volume.WWID)
+func (f *deviceFinder) usedBefore(ctx context.Context, all device.Inventory) []string {
+	paths := all.Find(f.volume.WWID)
 	if device.NamedByKernel(f.volume.WWID) {
 		renamed, _ := f.paths(ctx)
 		paths = append(paths, renamed...)
 	}
-	return f.storage.Allowed(paths), err
+	return paths
 }
 
 func trueFirst(a, b bool) int {
@@ -125,9 +128,12 @@ func trueFirst(a, b bool) int {
 // withPathsBelow returns the devices and the paths of the multipath maps among them. It does not go by
 // identities, since the paths of a LUN that has none do not share one.
 func withPathsBelow(devices ...string) []string {
-	return slices.DeleteFunc(device.Paths(), func(path string) bool {
-		return !slices.Contains(devices, path) && !slices.Contains(devices, device.MapAbove(path))
-	})
+	all := slices.Clone(devices)
+	for _, path := range devices {
+		all = append(all, device.PathsOfMap(path)...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 func mismatchText(found, want string) string {

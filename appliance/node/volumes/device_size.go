@@ -7,6 +7,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/datapath/device"
+	"lunar/internal/clock"
 )
 
 const (
@@ -56,14 +57,7 @@ func deviceSize(att *Attachment, release func()) (path string, size int64, err e
 // watchSize rescans the LUN and reports its growth until ctx ends. It rescans more often while the
 // device is smaller than the file system. It has its own goroutine, because a rescan may hang.
 func (w *deviceWatcher) watchSize(ctx context.Context) {
-	tick := time.NewTicker(RetryInterval)
-	defer tick.Stop()
-	for largest, last := w.att.size, time.Now(); ; {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
+	for largest, last := w.att.size, time.Now(); clock.Sleep(ctx, clock.UntilTick(RetryInterval)) == nil; {
 		path, size, err := deviceSize(w.v.TryBorrow()) // Detach waits for this goroutine
 		if path == "" || err != nil {
 			continue

@@ -87,9 +87,11 @@ type deviceWatcher struct {
 	devicePath atomic.Pointer[string] // of att.Device, for other goroutines
 	fencer     atomic.Pointer[Fencer] // att.Fencer, likewise
 
-	notFound   string // why the last search found no device
-	alarmed    bool
-	lastSearch time.Time // when another device was last looked for
+	notFound     string // why the last search found no device
+	alarmed      bool
+	lastSearch   time.Time // when another device was last looked for
+	lastMapCheck time.Time
+	identity     device.IdentityPoller
 }
 
 // WatchHooks are the calls that WatchDevice makes.
@@ -114,11 +116,12 @@ func (attacher *Attacher) WatchDevice(ctx context.Context, v *Volume, att *Attac
 	running.Go(func() { outages.run(ctx) })
 	running.Go(func() { w.watchSize(ctx) })
 	running.Go(func() {
-		tick := time.NewTicker(deviceInterval)
+		tick := time.NewTimer(clock.UntilTick(deviceInterval))
 		defer tick.Stop()
 		for {
 			select {
 			case <-tick.C:
+				tick.Reset(clock.UntilTick(deviceInterval))
 			case <-att.lun.wake:
 			case <-ctx.Done():
 				return
@@ -141,8 +144,11 @@ func (w *deviceWatcher) check(ctx context.Context) {
 	w.alarmed = alarm != nil
 	facts := deviceFacts{
 		alarmed: w.alarmed, pathLost: w.v.PathLost.Load(), namedByPath: device.NamedByPath(w.att.Device.WWID),
-		belowMap: device.MapAbove(w.att.Device.Path) != "", mounted: w.v.MountedBy.Load() != 0,
-		sinceSearch: time.Since(w.lastSearch),
+		mounted: w.v.MountedBy.Load() != 0, sinceSearch: time.Since(w.lastSearch),
+	}
+	if !facts.mounted && min(facts.sinceSearch, time.Since(w.lastMapCheck)) >= RetryInterval {
+		w.lastMapCheck = time.Now()
+		facts.belowMap = device.MapAbove(w.att.Device.Path) != ""
 	}
 	if !facts.searchDue() {
 		return
@@ -164,8 +170,8 @@ func (w *deviceWatcher) recordEvent(ctx context.Context, text string) {
 func (w *deviceWatcher) checkIdentity() {
 	dev, r := w.att.Device, w.v.Record()
 	var text string
-	switch now := device.Identity(dev.Path); {
-	case dev.Removed():
+	switch now, removed := w.identity.Poll(dev); {
+	case removed:
 		text = dev.Path + " was removed" + w.notFound
 	case device.NamedByPath(now), device.SameLUN(now, r.WWID), device.HasPlaceholder(dev.Path, r.WWID):
 		w.notFound = ""

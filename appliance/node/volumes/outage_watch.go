@@ -30,8 +30,9 @@ type outageWatcher struct {
 	tracker outageTracker
 	absent  absentees
 	began   time.Time
-	drained bool // see outageFacts
-	reached bool // the last value of Attachment.Reaches
+	last    outageInputs // of the last step
+	drained bool         // see outageFacts
+	reached bool         // the last value of Attachment.Reaches
 }
 
 func (w *deviceWatcher) newOutageWatcher() *outageWatcher {
@@ -40,15 +41,54 @@ func (w *deviceWatcher) newOutageWatcher() *outageWatcher {
 	return &outageWatcher{deviceWatcher: w, tracker: tracker, began: time.Now()}
 }
 
+// outageInputs is all that the verdict depends on while no node has lost the disk.
+type outageInputs struct {
+	disk                           volume.DiskState
+	view                           *elections.View // nil without a membership
+	closing, goingOffline, byLease bool
+}
+
+func (w *outageWatcher) inputs() outageInputs {
+	in := outageInputs{
+		disk: w.att.IO.Disk(), closing: w.attacher.shutdown.ClosingIO(), goingOffline: w.att.IO.GoingOffline(),
+		byLease: w.fencer.Load().byLease(),
+	}
+	if m := w.attacher.membership.Current(); m != nil {
+		in.view = m.View()
+	}
+	return in
+}
+
+// isSteady reports whether a step would change nothing. A step examines all nodes, which is too costly to repeat for
+// each healthy volume.
+func (w *outageWatcher) isSteady() bool {
+	healthy := w.last.disk == volume.DiskWorking && w.reached && *w.att.verdict() == outageVerdict{}
+	return healthy && w.inputs() == w.last
+}
+
 func (w *outageWatcher) run(ctx context.Context) {
-	for clock.Sleep(ctx, outageInterval) == nil {
-		w.step(ctx)
+	tick := time.NewTimer(clock.UntilTick(outageInterval))
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		if !w.isSteady() {
+			w.step(ctx)
+		}
+		tick.Reset(clock.UntilTick(outageInterval))
 	}
 }
 
 func (w *outageWatcher) step(ctx context.Context) {
 	io, was := w.att.IO, w.att.verdict()
-	disk := io.Disk()
+	if w.last.view != nil { // its nodes were present during the skipped steps too
+		w.absent.update(time.Since(w.began), w.last.view, w.attacher.name, w.v.ID, was.arrayDown())
+	}
+	w.last = w.inputs()
+	disk := w.last.disk
 	w.drained = was.arrayDown() && disk == volume.DiskWorking && (w.drained || w.awaitIO(ctx))
 	status, closing := io.Status(), w.attacher.shutdown.ClosingIO()
 	facts := outageFacts{

@@ -70,12 +70,13 @@ func (attacher *Attacher) pathsUsedBefore(ctx context.Context) (known, unknown [
 	if err != nil {
 		return nil, nil, err
 	}
+	all, err := attacher.scanner.scan(attacher.storage.Allowed)
+	if err != nil {
+		return nil, nil, err
+	}
 	nameless := false
 	for _, r := range volumes {
-		paths, err := attacher.finder(r).usedBefore(ctx)
-		if err != nil {
-			return nil, nil, err
-		}
+		paths := attacher.finder(r).usedBefore(ctx, all)
 		known, nameless = append(known, paths...), nameless || device.NamedByKernel(r.WWID)
 	}
 	if nameless {

@@ -87,7 +87,7 @@ func (m *Monitor) Run(ctx context.Context) {
 			m.d.Log.Warn("the numbers of SAN paths are not saved", "file", m.file, "error", err)
 		}
 		failing = err != nil
-		if clock.Sleep(ctx, countInterval) != nil {
+		if clock.Sleep(ctx, clock.UntilTick(countInterval)) != nil {
 			return
 		}
 	}
