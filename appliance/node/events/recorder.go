@@ -71,13 +71,18 @@ func (rec *Recorder) Record(ctx context.Context, e records.Event) {
 
 // RecordAsync logs an event and queues it for the operation log, without an author. It does not
 // wait for the database.
-func (rec *Recorder) RecordAsync(_ context.Context, e records.Event) {
-	rec.counters.CountEvent(e.Kind)
-	rec.log.Info(e.Text, "event", e.Kind, "volume", e.Volume, "epoch", e.Epoch)
+func (rec *Recorder) RecordAsync(ctx context.Context, e records.Event) {
+	rec.LogOnly(ctx, e)
 	rec.stamp(&e)
 	if !rec.queue.add(e) {
 		rec.log.Warn("the event was not recorded: too many wait")
 	}
+}
+
+// LogOnly writes an event to this node's log, and not to the operation log.
+func (rec *Recorder) LogOnly(_ context.Context, e records.Event) {
+	rec.counters.CountEvent(e.Kind)
+	rec.log.Info(e.Text, "event", e.Kind, "volume", e.Volume, "epoch", e.Epoch)
 }
 
 // Events implements server.Events.

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"lunar/appliance/cluster/records"
@@ -15,6 +16,7 @@ import (
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/throttle"
 	"lunar/appliance/node/volumes"
+	"lunar/internal/clock"
 )
 
 // MonitorDeps holds the arguments of NewMonitor.
@@ -43,6 +45,7 @@ type Monitor struct {
 	kick     func()
 
 	logged stateLogger
+	burst  stateBurst
 }
 
 // NewMonitor returns a Monitor. It starts no goroutine.
@@ -63,16 +66,8 @@ const (
 // Run calls Poll until ctx ends, so that initiators learn when a volume fills up or this node's
 // path to it changes.
 func (mon *Monitor) Run(ctx context.Context) {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for polls := 0; ; {
-		select {
-		case <-tick.C:
-			mon.Poll(ctx, polls%pollsPerSpaceQuery == 0)
-			polls++
-		case <-ctx.Done():
-			return
-		}
+	for polls := 0; clock.Sleep(ctx, clock.UntilTick(pollInterval)) == nil; polls++ {
+		mon.Poll(ctx, polls%pollsPerSpaceQuery == 0)
 	}
 }
 
@@ -91,13 +86,15 @@ func (mon *Monitor) Poll(ctx context.Context, space bool) {
 // pollVolumes publishes each volume's path, applies its holds and checks its device's size. With
 // space it also refreshes the cached free space that images report, and checks for ext4 errors.
 func (mon *Monitor) pollVolumes(ctx context.Context, space bool) {
+	if space {
+		mon.querySpace(ctx)
+	}
 	for _, v := range mon.volumes.All() {
 		att, release := v.TryBorrow()
 		if att == nil {
 			continue
 		}
 		if space {
-			att.QuerySpace(ctx, pollInterval) // a failure shows in the volume's state
 			mon.checkExt4Errors(ctx, v, att)
 		}
 		mon.failover.PublishPath(v, att)
@@ -111,6 +108,21 @@ func (mon *Monitor) pollVolumes(ctx context.Context, space bool) {
 		}
 		release()
 	}
+}
+
+// querySpace asks all coordinators concurrently. The queries to one node then share their packets, and a silent node
+// delays the poll only once.
+func (mon *Monitor) querySpace(ctx context.Context) {
+	var asked sync.WaitGroup
+	for _, v := range mon.volumes.All() {
+		if att, release := v.TryBorrow(); att != nil {
+			asked.Go(func() {
+				defer release()
+				att.QuerySpace(ctx, pollInterval) // a failure shows in the volume's state
+			})
+		}
+	}
+	asked.Wait()
 }
 
 // checkExt4Errors reports damage that the kernel has found in an ext4 mounted on this node. ext4

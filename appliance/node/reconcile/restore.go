@@ -103,15 +103,19 @@ func (rec *Reconciler) retry(ctx context.Context) bool {
 		return false
 	}
 	defer end()
-	var recovered atomic.Bool
+	var recovered atomic.Int64
 	rec.bringAllOnline(ctx, func(v *volumes.Volume, err error) {
-		if err == nil {
-			recovered.Store(true)
-			rec.events.Record(ctx, records.Event{Kind: "volume.online", Volume: v.Name(),
-				Text: fmt.Sprintf("volume %s is back, on %s", v.Name(), v.Record().Device)})
+		if err != nil {
+			return
 		}
+		record := rec.events.Record
+		if recovered.Add(1) > burstVolumes { // the Monitor summarizes their states
+			record = rec.events.LogOnly
+		}
+		record(ctx, records.Event{Kind: "volume.online", Volume: v.Name(),
+			Text: fmt.Sprintf("volume %s is back, on %s", v.Name(), v.Record().Device)})
 	})
-	return rec.exports.RetryLUNs(ctx) || recovered.Load()
+	return rec.exports.RetryLUNs(ctx) || recovered.Load() > 0
 }
 
 // StopAll takes every LUN and volume off line. The caller has ended all iSCSI sessions.

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -49,12 +50,16 @@ func (mon *Monitor) logState(ctx context.Context, v *volumes.Volume, att *volume
 		return
 	}
 	name := v.Name()
+	record := mon.events.RecordAsync
+	if !mon.burst.admit(time.Now(), name, string(now.state)) {
+		record = mon.events.LogOnly
+	}
 	event := records.Event{Volume: name, Epoch: epoch, Reason: now.reason}
 	if first && att != nil || !first && before.direct != now.direct {
 		event.Kind = "volume.direct-io"
 		can := map[bool]string{true: "can", false: "cannot"}[now.direct]
 		event.Text = fmt.Sprintf("node %s %s use direct I/O for volume %s%s", mon.name, can, name, deviceSuffix(att))
-		mon.events.RecordAsync(ctx, event)
+		record(ctx, event)
 	}
 	event.Kind = "volume.state"
 	event.Text = fmt.Sprintf("volume %s is %s on node %s%s", name, now.state, mon.name, reasonSuffix(now.reason))
@@ -64,7 +69,7 @@ func (mon *Monitor) logState(ctx context.Context, v *volumes.Volume, att *volume
 	for _, cause := range reason.Causes {
 		event.Text += "; " + cause.What
 	}
-	mon.events.RecordAsync(ctx, event)
+	record(ctx, event)
 }
 
 func deviceSuffix(att *volumes.Attachment) string {
@@ -122,5 +127,9 @@ func (mon *Monitor) logStates(ctx context.Context) {
 	mon.logged.retain(all)
 	for _, v := range all {
 		v.TryInspect(func(att *volumes.Attachment, reason string) { mon.logState(ctx, v, att, reason) })
+	}
+	if summary := mon.burst.finish(time.Now()); summary != "" {
+		mon.events.RecordAsync(ctx, records.Event{Kind: "volume.state",
+			Text: fmt.Sprintf("more volumes have changed their state on node %s, and are now %s", mon.name, summary)})
 	}
 }
