@@ -156,7 +156,7 @@ func (mgr *Manager) admit(ctx context.Context, req *joinRequest) (*joinResponse,
 		if req.Address, err = mgr.options.addressFor(&r.Value, r.Value.Next, req.Address); err != nil {
 			return false, err
 		}
-		if err := mgr.Registry.checkUnique(ctx, &req); err != nil {
+		if err := mgr.Registry.checkVacancy(ctx, &req); err != nil {
 			return false, mgr.Registry.ignoreIfStale(ctx, &r, err)
 		}
 		ca, err := mgr.Keyring.authority(&r.Value)
@@ -237,8 +237,12 @@ func (reg *Registry) ignoreIfStale(ctx context.Context, r *store.Record[clusterR
 	return err
 }
 
-// checkUnique refuses a name or address that a member already has.
-func (reg *Registry) checkUnique(ctx context.Context, req *joinRequest) error {
+// MaxNodes bounds the members of a cluster, including witnesses. A LUN has a target port group for each node, and
+// package scsi allows 64 groups.
+const MaxNodes = 64
+
+// checkVacancy refuses a name or address that a member already has, and any node if the cluster is full.
+func (reg *Registry) checkVacancy(ctx context.Context, req *joinRequest) error {
 	members, err := reg.Members(ctx)
 	if err != nil {
 		return err
@@ -251,6 +255,10 @@ func (reg *Registry) checkUnique(ctx context.Context, req *joinRequest) error {
 		case m.Address == req.Address:
 			return fmt.Errorf("a node with address %s %w: %s", m.Address, store.ErrExists, m.Name)
 		}
+	}
+	if len(members) >= MaxNodes {
+		return fmt.Errorf("%w: a cluster has at most %d nodes, including witnesses; `lunarctl node evict` removes a node",
+			store.ErrFull, MaxNodes)
 	}
 	return nil
 }

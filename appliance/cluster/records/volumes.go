@@ -33,12 +33,42 @@ func (c *Catalog) Volume(ctx context.Context, id string) (Volume, error) {
 	return r.Value, nil
 }
 
+// MaxVolumes bounds the volumes of a cluster.
+const MaxVolumes = 128
+
+// CheckRoomForVolume returns ErrFull if AddVolume would do so now.
+func (c *Catalog) CheckRoomForVolume(ctx context.Context) error {
+	_, err := c.roomForVolume(ctx)
+	return err
+}
+
+// roomForVolume counts the volumes, and returns the condition under which one more still fits.
+func (c *Catalog) roomForVolume(ctx context.Context) (clientv3.Cmp, error) {
+	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
+	defer cancel()
+	resp, err := c.kv.Etcd.Get(ctx, store.VolumeNameKeys, clientv3.WithPrefix(), clientv3.WithCountOnly())
+	if err != nil {
+		return clientv3.Cmp{}, store.Unavailable(err)
+	}
+	if resp.Count >= MaxVolumes {
+		return clientv3.Cmp{}, fmt.Errorf("%w: a cluster has at most %d volumes; grow a volume or eject a volume",
+			store.ErrFull, MaxVolumes)
+	}
+	// A transaction adds at most one volume and takes one revision. So with n free places, volumes that are added in
+	// the next n-1 revisions leave a place. Concurrent requests far from the limit therefore rarely conflict.
+	return store.UnchangedSince(store.VolumeNameKeys, resp.Header.Revision+MaxVolumes-resp.Count-1), nil
+}
+
 // AddVolume sets Created, and the ID unless v has one, and stores a volume. One that has been here before
-// gets its settings back. It returns ErrExists if the ID, name or WWID is taken.
+// gets its settings back. It returns ErrExists if the ID, name or WWID is taken, and ErrFull beyond MaxVolumes.
 func (c *Catalog) AddVolume(ctx context.Context, v Volume) (Volume, error) {
 	v.ID, v.Created = cmp.Or(v.ID, store.NewID()), time.Now().UTC()
 	key, name, wwid := store.VolumeKeys+v.ID, store.VolumeNameKeys+v.Name, store.WWIDKeys+v.WWID
 	err := store.RetryOnConflict(func() (bool, error) {
+		room, err := c.roomForVolume(ctx)
+		if err != nil {
+			return false, err
+		}
 		h, err := c.storedHistory(ctx, v.ID)
 		if err == nil && h.Revision != 0 {
 			err = c.resume(ctx, &v, &h)
@@ -52,7 +82,7 @@ func (c *Catalog) AddVolume(ctx context.Context, v Volume) (Volume, error) {
 		if err := errors.Join(err, historyErr); err != nil {
 			return false, err
 		}
-		guards := []clientv3.Cmp{store.Absent(key), store.Absent(name), store.Absent(wwid), h.Unchanged()}
+		guards := []clientv3.Cmp{store.Absent(key), store.Absent(name), store.Absent(wwid), h.Unchanged(), room}
 		added, err := c.kv.Commit(ctx, guards, record, history, clientv3.OpPut(name, v.ID), clientv3.OpPut(wwid, v.ID))
 		if added || err != nil {
 			return added, err

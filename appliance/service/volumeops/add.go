@@ -123,6 +123,9 @@ func (svc *Service) prepare(ctx context.Context, peeked peekedDisk, r api.AddVol
 	if err := svc.volumes.CheckNew(dev, r); err != nil {
 		return err
 	}
+	if err := svc.db.CheckRoomForVolume(ctx); err != nil {
+		return err
+	}
 	if err := svc.attacher.CheckFenceable(ctx, r, dev.Path); err != nil {
 		return err
 	}
