@@ -29,6 +29,7 @@ type verdictHandler struct {
 	svc   *Service
 	heard map[string]bool // peers that were seen alive; only these are evicted
 	limit events.RateLimit
+	peers peerFilter
 
 	lostPaths map[string]bool // whose loss was recorded
 }
@@ -74,7 +75,7 @@ func alwaysRecorded(k detector.Kind) bool {
 
 // shouldRecord keeps a network that flaps from filling the cluster's log.
 func (h *verdictHandler) shouldRecord(v *netft.Verdict) bool {
-	return !h.isDetail(v) && (h.limit.Allow(v.Time) || alwaysRecorded(v.Kind))
+	return !h.isDetail(v) && h.peers.admit(v) && (h.limit.Allow(v.Time) || alwaysRecorded(v.Kind))
 }
 
 // isDetail reports whether a verdict about one path adds nothing to those about its network. It does add something
