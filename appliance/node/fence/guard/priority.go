@@ -12,7 +12,7 @@ import (
 // heapLimit bounds the guard's heap, which is almost unused.
 const heapLimit = 16 << 20
 
-// priority is in the middle of SCHED_FIFO's range: before ordinary threads, after the kernel's own.
+// priority is in the middle of the real-time range: before ordinary threads, after the kernel's own.
 const priority = 50
 
 // mlockOnFault is MCL_ONFAULT of sys/mman.h: lock pages when they are first used.
@@ -49,7 +49,10 @@ func lockMemory() error {
 	return populateText()
 }
 
-// setRealTime moves every thread to SCHED_FIFO. New threads inherit it.
+// setRealTime moves every thread to SCHED_RR. New threads inherit it.
+//
+// A thread of the Go runtime may spin until another thread has run, as during a garbage collection. Under SCHED_FIFO,
+// which has no time slices, spinning threads can keep all CPUs from that thread and from the rest of the machine.
 func setRealTime() error {
 	tasks, err := os.ReadDir("/proc/self/task")
 	if err != nil {
@@ -60,7 +63,7 @@ func setRealTime() error {
 		if err != nil {
 			continue
 		}
-		attr := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_FIFO, Priority: priority}
+		attr := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: priority}
 		if err := unix.SchedSetAttr(tid, &attr, 0); err != nil {
 			return err
 		}
