@@ -43,7 +43,8 @@ type Cluster struct {
 	config ClusterConfig
 
 	moreLUNs  []*os.File
-	powerOffs []string // see PowerOffs; guarded by mu
+	morePaths [][]*Loop // of each node to moreLUNs, on a shared kernel
+	powerOffs []string  // see PowerOffs; guarded by mu
 }
 
 // ClusterNode is a node of a Cluster. Kill kills only the daemon; the guard exits by itself.
@@ -59,6 +60,8 @@ type ClusterNode struct {
 	cluster *Cluster
 	disk    *vdisk.Disk // its path to the LUN, with OwnKernels
 	state   *vdisk.Disk // its state disk, with OwnKernels
+
+	morePaths []*Loop
 }
 
 // ClusterConfig describes a cluster. The zero value gives three nodes and a LUN of 2 GiB.
@@ -78,7 +81,8 @@ type ClusterConfig struct {
 	Sparse bool
 	// OtherSize, if not 0, adds another LUN of that many bytes, for OtherVolume. Faults of paths spare it.
 	OtherSize int64
-	// MoreLUNs, with OwnKernels, adds that many LUNs of Size bytes as the kernels' next disks. They need Devices.
+	// MoreLUNs adds that many LUNs of Size bytes. With OwnKernels they are the kernels' next disks, and need Devices.
+	// Otherwise ClusterNode.Paths lists them, and faults of paths spare them.
 	MoreLUNs int
 	// Devices, if not empty, is the pattern for storage.devices, in place of the lab's LUNs.
 	Devices string
@@ -258,6 +262,9 @@ func (c *Cluster) newNode(ctx context.Context, i int, path *Loop) (*ClusterNode,
 	n := &ClusterNode{Host: host, Path: path, Name: name, cluster: c}
 	if i < len(c.other.paths) {
 		n.OtherPath = c.other.paths[i]
+	}
+	if i < len(c.morePaths) {
+		n.morePaths = c.morePaths[i]
 	}
 	host.Sys = c.config.Sys
 	if i == c.config.Nodes-1 {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"strings"
 )
 
 // OtherVolume is the name that tests give the volume on the other LUN.
@@ -26,6 +27,11 @@ func (c *Cluster) attachLUNs() (paths []*Loop, err error) {
 			return nil, err
 		}
 		c.moreLUNs = append(c.moreLUNs, file)
+	}
+	if len(c.moreLUNs) > 0 && !c.config.OwnKernels {
+		if err := c.attachMorePaths(); err != nil {
+			return nil, err
+		}
 	}
 	if paths, c.Device, err = c.attachPaths(c.lun, lunDisk); err != nil || c.config.OtherSize == 0 {
 		return paths, err
@@ -79,8 +85,11 @@ func (n *ClusterNode) deviceList() string {
 	if pattern := n.cluster.config.Devices; pattern != "" {
 		return strconv.Quote(pattern)
 	}
-	if n.OtherPath == nil {
-		return strconv.Quote(n.Path.Path)
+	var items []string
+	for _, path := range append(n.Paths(), n.OtherPath) {
+		if path != nil {
+			items = append(items, strconv.Quote(path.Path))
+		}
 	}
-	return fmt.Sprintf("%q, %q", n.Path.Path, n.OtherPath.Path)
+	return strings.Join(items, ", ")
 }
