@@ -137,6 +137,9 @@ func (c *Client) handleWelcome(cc *clientConn, session uint64) error {
 		return c.refused
 	}
 	c.conn, c.refused = cc, nil
+	if len(c.answers) > 0 {
+		cc.wake()
+	}
 	c.broadcast()
 	return nil
 }
@@ -191,13 +194,15 @@ func (c *Client) awaitConn(ctx context.Context, operation string) (*clientConn, 
 
 // do runs a call on the current connection and cancels it if the connection ends.
 func (c *Client) do(ctx context.Context, operation string, call func(ctx context.Context, api wirepb.LayoutsClient) error) error {
-	if err := acquire(ctx, c.slots); err != nil {
-		return fmt.Errorf("%w: %w", protocol.ErrUnsent, unreachable(ctx, operation, err))
-	}
-	defer func() { <-c.slots }()
 	cc, err := c.awaitConn(ctx, operation)
 	if err != nil {
 		return err
+	}
+	select {
+	case c.slots <- struct{}{}:
+		defer func() { <-c.slots }()
+	case <-cc.ctx.Done(): // both fail the check below
+	case <-ctx.Done():
 	}
 	cc.running.Add(1)
 	defer cc.running.Add(-1)
@@ -211,10 +216,15 @@ func (c *Client) do(ctx context.Context, operation string, call func(ctx context
 	in, cancel := context.WithCancel(c.withDeadline(ctx, limit))
 	defer cancel()
 	defer context.AfterFunc(cc.calls, cancel)() //nolint:contextcheck // the call ends with its connection too
+	mark := cc.link.mark()
 	err = call(cc.withTurn(in), cc.link.api)
 	_, answered := failureOf(err)
-	if err != nil && (errors.Is(context.Cause(ctx), protocol.ErrAbandoned) || !answered && cc.calls.Err() != nil) {
-		cc.abandon()
+	switch abandoned := errors.Is(context.Cause(ctx), protocol.ErrAbandoned); {
+	case err == nil:
+	case abandoned && !answered && !limit.Deadline.IsZero():
+		cc.abandonChange(mark)
+	case abandoned, !answered && cc.calls.Err() != nil:
+		cc.abandon(c.opts.Timing.Ping)
 	}
 	err = c.errs.fromCall(ctx, operation, err)
 	if !limit.Deadline.IsZero() && !answered && errors.Is(err, protocol.ErrUnreachable) {

@@ -47,9 +47,18 @@ func newClientConn(c *Client) *clientConn {
 func (cc *clientConn) ended() error { return cmp.Or(cc.ctx.Err(), cc.link.ctx.Err()) }
 
 // abandon ends the turn, and returns when no cancelled call is still on its way.
-func (cc *clientConn) abandon() {
+func (cc *clientConn) abandon(limit time.Duration) {
 	cc.abort(protocol.ErrAbandoned)
-	cc.link.flush(cc)
+	cc.link.flush(cc, limit)
+}
+
+// abandonChange is abandon for a change of data that began at mark. Its host may already write the same blocks through
+// another node, so a change that may be stuck in the socket gets no further time in which to arrive.
+func (cc *clientConn) abandonChange(mark uint64) {
+	if !cc.link.answeredSince(mark) {
+		cc.link.reset(protocol.ErrAbandoned)
+	}
+	cc.abandon(flushLimit)
 }
 
 // awaitAnswers gives the calls in flight time to finish if the server has ended the term. The

@@ -91,7 +91,7 @@ const stampBits = 43
 func (c *Client) Drain(ctx context.Context, call protocol.Call) error {
 	cc, err := c.awaitConn(ctx, "drain")
 	for ; err == nil && cc.unanswered.Load(); cc, err = c.awaitConn(ctx, "drain") {
-		cc.abandon()
+		cc.abandon(flushLimit)
 	}
 	if data, ok := c.opts.Data.(protocol.Drainer); ok && err == nil {
 		return data.Drain(ctx, call)

@@ -32,7 +32,7 @@ func (l Limits) withDefaults() Limits {
 }
 
 // MaxSessions is the number of sessions on one connection that can all have their full number of calls in flight.
-const MaxSessions = 1024
+const MaxSessions = 256
 
 // sessionStreams returns the number of gRPC streams that one session may have open, including its own stream.
 func (l Limits) sessionStreams() int { return l.Calls + l.Waits + 16 }

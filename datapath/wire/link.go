@@ -20,8 +20,8 @@ import (
 	"lunar/datapath/wire/wirepb"
 )
 
-// flushLimit is how long the server may take to confirm that a cancelled call is no longer in transit. After that
-// the link is reset.
+// flushLimit is how long the server may take to confirm that an abandoned change is no longer in transit. After that
+// the link is reset. For other calls it has Timing.Ping.
 const flushLimit = 50 * time.Millisecond
 
 // link is one TCP connection to a Server. It carries the turns of any number of Clients, and pings for all of them.
@@ -101,24 +101,37 @@ func (l *link) reset(cause error) {
 // TCP would otherwise deliver such a call after a partition. A reset prevents that, but it interrupts the calls of
 // all volumes, and hosts cancel calls all the time while one volume's disk is slow. So a shared link first sends a
 // ping, which follows the cancellation in the byte stream. Its answer proves that the server has seen both.
-func (l *link) flush(cc *clientConn) {
+func (l *link) flush(cc *clientConn, limit time.Duration) {
 	l.mu.Lock()
 	others := len(l.users)
 	if _, uses := l.users[cc]; uses {
 		others--
 	}
-	l.asked++
-	number := l.asked
 	l.mu.Unlock()
-	if l.id == 0 || others == 0 || !l.awaitPong(number) {
+	if l.id == 0 || others == 0 || !l.awaitPong(l.mark(), limit) {
 		l.reset(protocol.ErrAbandoned)
 	}
 }
 
-// awaitPong sends a ping, and reports whether a ping with at least that number is answered within flushLimit.
-func (l *link) awaitPong(number uint64) bool {
+// mark returns a number that only pings sent from now on have.
+func (l *link) mark() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.asked++
+	return l.asked
+}
+
+// answeredSince reports whether the server has answered a ping that was sent after mark.
+func (l *link) answeredSince(mark uint64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.answered >= mark
+}
+
+// awaitPong sends a ping, and reports whether a ping with at least that number is answered in time.
+func (l *link) awaitPong(number uint64, within time.Duration) bool {
 	signal(l.wakeup)
-	limit := time.NewTimer(flushLimit)
+	limit := time.NewTimer(within)
 	defer limit.Stop()
 	for {
 		l.mu.Lock()

@@ -129,6 +129,10 @@ func hang(ctx context.Context, _ string) error {
 	return ctx.Err()
 }
 
+func asChange(ctx context.Context) context.Context {
+	return protocol.WithLimit(ctx, protocol.Limit{Deadline: time.Now().Add(time.Hour)})
+}
+
 func abandonedAfter(delay time.Duration) context.Context {
 	wanted, abandon := context.WithCancelCause(ctx)
 	time.AfterFunc(delay, func() { abandon(protocol.ErrAbandoned) })
@@ -178,6 +182,8 @@ func TestSlowVolumeSparesTheOthers(t *testing.T) {
 		clients := s.connect()
 		wanted := abandonedAfter(5 * time.Second)
 		var calls sync.WaitGroup
+		calls.Go(func() { _ = clients[0].WriteBytes(asChange(wanted), protocol.Call{}, []byte{1}, 0) })
+		time.Sleep(time.Second)
 		for range 1000 {
 			calls.Go(func() { _, _ = clients[0].Space(wanted) })
 		}
@@ -265,7 +271,13 @@ func TestAbandonedCallIsNotDeliveredOnASharedLink(t *testing.T) {
 			t.Error(err)
 		}
 		time.Sleep(2 * time.Second)
-		if _, err := clients[1].Space(ctx); err != nil || s.net.dials.Load() != 2 {
+		s.net.stall(15 * time.Millisecond) // a change gets no time for a ping
+		err = clients[0].WriteBytes(asChange(abandonedAfter(10*time.Millisecond)), protocol.Call{}, []byte{1}, 0)
+		if !errors.Is(err, protocol.ErrUnreachable) {
+			t.Error(err)
+		}
+		time.Sleep(2 * time.Second)
+		if _, err := clients[1].Space(ctx); err != nil || s.net.dials.Load() != 3 {
 			t.Errorf("%d connections, %v", s.net.dials.Load(), err)
 		}
 	})
