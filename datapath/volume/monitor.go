@@ -121,8 +121,9 @@ func (m *volumeMonitor) run(ctx context.Context) {
 			m.v.opts.Log.Error("the device keeps this node out", "volume", m.v.opts.Name, "err", err)
 			m.v.opts.Fenced(err)
 		case now := <-tick.C:
-			m.tick(ctx, now)
-			tick.Reset(m.untilTick())
+			wait := m.untilTick()
+			tick.Reset(wait)
+			m.tick(ctx, now, wait)
 		case <-m.retries:
 			if !retryDue { // a stream of requests must not keep putting it off
 				retry.Reset(retryInterval)
@@ -156,7 +157,8 @@ func (m *volumeMonitor) untilTick() time.Duration {
 	return clock.UntilTick(m.period)
 }
 
-func (m *volumeMonitor) tick(ctx context.Context, now time.Time) {
+// tick does the periodic work. The next tick follows after wait.
+func (m *volumeMonitor) tick(ctx context.Context, now time.Time, wait time.Duration) {
 	m.expire(now)
 	m.v.resyncLocks(ctx)
 	interval := max(idleProbe, m.v.opts.Probe)
@@ -164,7 +166,7 @@ func (m *volumeMonitor) tick(ctx context.Context, now time.Time) {
 		interval = m.v.opts.Probe
 	}
 	// The probe is due if the next tick would be too late for it by more than the jitter of timers.
-	if m.now()+m.period-m.lastProbe > interval+min(m.period, expiryInterval)/2 {
+	if m.now()+wait-m.lastProbe > interval+min(m.period, expiryInterval)/2 {
 		m.probe()
 	}
 }

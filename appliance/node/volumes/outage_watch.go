@@ -45,6 +45,7 @@ func (w *deviceWatcher) newOutageWatcher() *outageWatcher {
 type outageInputs struct {
 	disk                           volume.DiskState
 	view                           *elections.View // nil without a membership
+	members                        *records.Member // identifies the list, which each change replaces
 	closing, goingOffline, byLease bool
 }
 
@@ -55,6 +56,9 @@ func (w *outageWatcher) inputs() outageInputs {
 	}
 	if m := w.attacher.membership.Current(); m != nil {
 		in.view = m.View()
+		if all := m.Members(); len(all) > 0 {
+			in.members = &all[0]
+		}
 	}
 	return in
 }
