@@ -1,6 +1,7 @@
 package networks
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -9,33 +10,61 @@ import (
 	"lunar/netft/detector"
 )
 
-// maxFailingPeers bounds the peers whose failures a node records in one events.RateWindow.
+// maxFailingPeers bounds the peers for which a node records one kind of failure in one events.RateWindow. Each kind
+// has its own budget, so that a failed network cannot hide a node's death.
 const maxFailingPeers = 3
+
+// recoveryFrom maps each kind of recovery to the failure that it ends.
+var recoveryFrom = map[detector.Kind]detector.Kind{
+	detector.PathUp: detector.PathLost, detector.NetworkUp: detector.NetworkDown,
+	detector.NodeAlive: detector.NodeLost, detector.DaemonAlive: detector.DaemonStalled,
+}
 
 // peerFilter keeps a start or a switch's failure from recording events for each pair of nodes, which would overwrite
 // the cluster log. The node's own log has all verdicts. The zero value is ready to use.
 type peerFilter struct {
 	windowStart time.Time
-	failing     []string        // the peers whose failures are recorded in this window
-	recorded    map[string]bool // by peer: its last failure was recorded
+	failing     map[detector.Kind][]string // the peers whose failures are recorded in this window
+	recorded    map[peerFailure]bool       // until the recovery
 }
 
-// admit reports whether a verdict may be recorded. A recovery is recorded only after the peer's failure was.
+type peerFailure struct {
+	kind       detector.Kind
+	peer, path string
+}
+
+func failureOf(kind detector.Kind, v *netft.Verdict) peerFailure {
+	f := peerFailure{kind: kind, peer: v.Peer}
+	switch kind {
+	case detector.NetworkDown:
+		f.path = v.Network
+	case detector.PathLost:
+		f.path = fmt.Sprint(v.Network, " ", v.Family)
+	}
+	return f
+}
+
+// admit reports whether a verdict may be recorded. A recovery is recorded only if its failure was.
 func (f *peerFilter) admit(v *netft.Verdict) bool {
-	recoveries := []detector.Kind{detector.PathUp, detector.NetworkUp, detector.NodeAlive, detector.DaemonAlive}
-	if slices.Contains(recoveries, v.Kind) {
-		return f.recorded[v.Peer]
+	if kind, recovers := recoveryFrom[v.Kind]; recovers {
+		failure := failureOf(kind, v)
+		recorded := f.recorded[failure]
+		delete(f.recorded, failure)
+		return recorded
 	}
-	if v.Time.Sub(f.windowStart) > events.RateWindow {
+	if f.failing == nil || v.Time.Sub(f.windowStart) > events.RateWindow {
 		f.windowStart = v.Time
-		f.failing = nil
+		f.failing = map[detector.Kind][]string{}
 	}
-	if len(f.failing) < maxFailingPeers && !slices.Contains(f.failing, v.Peer) {
-		f.failing = append(f.failing, v.Peer)
+	if peers := f.failing[v.Kind]; !slices.Contains(peers, v.Peer) {
+		if len(peers) == maxFailingPeers {
+			return false
+		}
+		f.failing[v.Kind] = append(peers, v.Peer)
 	}
 	if f.recorded == nil {
-		f.recorded = map[string]bool{}
+		f.recorded = map[peerFailure]bool{}
 	}
-	f.recorded[v.Peer] = slices.Contains(f.failing, v.Peer)
-	return f.recorded[v.Peer]
+	f.recorded[failureOf(v.Kind, v)] = true
+	return true
 }

@@ -25,6 +25,7 @@ func TestEventsDoNotGrowWithThePeers(t *testing.T) {
 		}
 	}
 	check(detector.NodeAlive, 0, 0)
+	check(detector.NetworkDown, 10, maxFailingPeers)
 	check(detector.NodeLost, 0, maxFailingPeers)
 	v.Time = v.Time.Add(2 * events.RateWindow)
 	check(detector.NodeAlive, 0, maxFailingPeers)
