@@ -68,7 +68,7 @@ func (svc *Service) askMany(ctx context.Context, node string, ids []string) (map
 	if !errors.Is(err, peers.ErrUnknownCall) {
 		return spaces, err
 	}
-	return volumes.Gather(ctx, svc.known(ids), nodeLimit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
+	return svc.gather(ctx, ids, nodeLimit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
 		space, _ := svc.SnapshotSpace(ctx, v.Name(), olderMeasurement)
 		return space
 	}), nil
@@ -76,13 +76,28 @@ func (svc *Service) askMany(ctx context.Context, node string, ids []string) (map
 
 // serveMany describes the snapshots of volumes that this node coordinates, by volume ID.
 func (svc *Service) serveMany(ctx context.Context, ids []string) (map[string]api.SnapshotSpace, error) {
-	return volumes.Gather(ctx, svc.known(ids), volumeLimit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
+	return svc.gather(ctx, ids, volumeLimit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
 		space, _ := svc.serve(ctx, spaceCall{VolumeID: v.ID, Limit: olderMeasurement})
 		return space
 	}), nil
 }
 
-// known returns this node's volumes with those IDs, each once.
-func (svc *Service) known(ids []string) []*volumes.Volume {
-	return slices.DeleteFunc(svc.deps.Volumes.All(), func(v *volumes.Volume) bool { return !slices.Contains(ids, v.ID) })
+// maxVolumeQueries bounds the volumes of one coordinator that are described at once.
+const maxVolumeQueries = 16
+
+// gather is volumes.Gather for the volumes with those IDs, a few at a time.
+func (svc *Service) gather(
+	ctx context.Context, ids []string, limit time.Duration, ask func(context.Context, *volumes.Volume) api.SnapshotSpace,
+) map[string]api.SnapshotSpace {
+	known := slices.DeleteFunc(svc.deps.Volumes.All(), func(v *volumes.Volume) bool { return !slices.Contains(ids, v.ID) })
+	slots := make(chan struct{}, maxVolumeQueries)
+	return volumes.Gather(ctx, known, limit, func(ctx context.Context, v *volumes.Volume) api.SnapshotSpace {
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+			return ask(ctx, v)
+		case <-ctx.Done():
+			return api.SnapshotSpace{}
+		}
+	})
 }

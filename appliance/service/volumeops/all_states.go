@@ -100,19 +100,30 @@ func (svc *Service) askSingly(ctx context.Context, peer records.Member, all []*v
 // localReports returns this node's report on each volume, by its ID.
 func (svc *Service) localReports(ctx context.Context) map[string]volumeReport {
 	all := svc.volumes.All()
-	reports := volumes.Gather(ctx, all, stateLimit, func(ctx context.Context, v *volumes.Volume) volumeReport {
-		report := volumeReport{State: svc.LocalState(v)}
-		if c := svc.failover.LocalCoordinator(v); c != nil {
-			if space, err := c.Space(ctx); err == nil {
-				report.Space = &space
-			}
-		}
-		return report
+	var spaces map[string]*protocol.Space
+	var asked sync.WaitGroup
+	asked.Go(func() { spaces = volumes.Gather(ctx, all, stateLimit, svc.coordinatedSpace) })
+	states := volumes.Gather(ctx, all, stateLimit, func(_ context.Context, v *volumes.Volume) api.VolumeNode {
+		return svc.LocalState(v)
 	})
+	asked.Wait()
+	reports := make(map[string]volumeReport, len(all))
 	for _, v := range all {
-		if _, answered := reports[v.ID]; !answered {
-			reports[v.ID] = volumeReport{State: absentRow(svc.name, noAnswer)}
+		state, answered := states[v.ID]
+		if !answered {
+			state = absentRow(svc.name, noAnswer)
 		}
+		reports[v.ID] = volumeReport{State: state, Space: spaces[v.ID]}
 	}
 	return reports
+}
+
+// coordinatedSpace returns the space of a volume that this node coordinates, or nil.
+func (svc *Service) coordinatedSpace(ctx context.Context, v *volumes.Volume) *protocol.Space {
+	if c := svc.failover.LocalCoordinator(v); c != nil {
+		if space, err := c.Space(ctx); err == nil {
+			return &space
+		}
+	}
+	return nil
 }

@@ -111,9 +111,11 @@ func checkVolumeName(name string) error {
 func (svc *Service) Volumes(ctx context.Context) ([]api.Volume, error) {
 	all := svc.volumes.All()
 	out := make([]api.Volume, len(all))
+	var asked sync.WaitGroup
 	for i, v := range all {
-		out[i] = svc.describe(ctx, v)
+		asked.Go(func() { out[i] = svc.describe(ctx, v) })
 	}
+	asked.Wait()
 	return out, nil
 }
 
