@@ -32,12 +32,8 @@ func (n *Node) tendPaths(ctx context.Context) {
 		for _, r := range records {
 			volumes.Go(func() error {
 				var offered []string
-				switch {
-				case !followsCluster(&r.LUN):
-				case !r.LUN.HasPath():
-					offered = sample // it cannot ask, and every node accepts its login
-				case changed:
-					offered = r.LUN.DiscoverPortals(ctx)
+				if l := &r.LUN; followsCluster(l) && (changed || !l.HasPath() || l.HasFailedPath()) {
+					offered = l.DiscoverPortals(ctx, sample[:min(len(sample), discoveryTries)]...)
 				}
 				err := errors.Join(n.restorePaths(ctx, r, offered), n.initiator.EndHopelessWait(ctx, &r.LUN))
 				if err != nil && ctx.Err() == nil {

@@ -94,18 +94,35 @@ func (a portalAnswers) failures(portals []string) (all error) {
 	return all
 }
 
-// DiscoverPortals returns the portals that Lunar offers now, or none if no session is logged in or its
-// portals do not answer. The caller must check their form.
-func (l *LUN) DiscoverPortals(ctx context.Context) (portals []string) {
+// DiscoverPortals returns the portals that Lunar offers now for the LUN's target. It asks where a session is logged in,
+// and then at fallback. The result is empty if no portal answers. The caller must check the portals' form.
+func (l *LUN) DiscoverPortals(ctx context.Context, fallback ...string) (portals []string) {
+	var asked []string
 	for _, s := range l.sessions() {
-		if s.loggedIn && len(portals) == 0 {
-			_ = withPortal(ctx, s.portal, func(conn io.ReadWriter) (err error) {
-				portals, err = l.sendTargets(conn)
-				return err
-			})
+		if s.loggedIn {
+			asked = append(asked, s.portal)
+		}
+	}
+	for _, portal := range append(asked, fallback...) {
+		_ = withPortal(ctx, portal, func(conn io.ReadWriter) (err error) {
+			portals, err = l.sendTargets(conn)
+			return err
+		})
+		if len(portals) > 0 {
+			break
 		}
 	}
 	return portals
+}
+
+// HasFailedPath reports whether the LUN has a session that is not logged in.
+func (l *LUN) HasFailedPath() bool {
+	for _, s := range l.sessions() {
+		if !s.loggedIn {
+			return true
+		}
+	}
+	return false
 }
 
 func (l *LUN) sendTargets(conn io.ReadWriter) (portals []string, err error) {
