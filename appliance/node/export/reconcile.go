@@ -91,10 +91,6 @@ func (tbl *Table) removeStale(ctx context.Context, t *exportedTarget, stored []*
 func (tbl *Table) addLUN(t *exportedTarget, l *mappedLUN) {
 	tbl.mu.Lock()
 	defer tbl.mu.Unlock()
-	if previous := t.luns[l.record.Number]; previous != nil { // another node has just unmapped it
-		tbl.mappings.remove(t, previous)
-		delete(tbl.placeholders, previous)
-	}
 	t.luns[l.record.Number] = l
 	tbl.mappings.add(t, l)
 }

@@ -307,6 +307,12 @@ func (svc *Service) existingLUN(t *exportedTarget, image unitKey, number int) *a
 
 // mapNew brings a newly recorded LUN on line. If that fails, it deletes the record.
 func (svc *Service) mapNew(ctx context.Context, t *exportedTarget, record records.LUN) (api.LUN, error) {
+	if previous := t.luns[record.Number]; previous != nil { // another node has unmapped it during this command
+		if err := svc.table.detach(ctx, t, previous); err != nil {
+			svc.table.log.Warn("an unmapped LUN was not closed", "target", t.name, "lun", record.Number, "error", err)
+		}
+		svc.table.dropLUN(t, previous)
+	}
 	l := &mappedLUN{record: record}
 	svc.table.attach(ctx, t, l)
 	if l.unit == nil {
