@@ -77,7 +77,7 @@ type ISCSI struct {
 	MaxConnections int      `toml:"max_connections"` // over all portals
 	// connections per address that have not logged in
 	MaxPending int `toml:"max_pending"`
-	// nodes on which a newly attached image is offered, in a cluster of more than twice as many; 0: all
+	// nodes on which a newly attached image is offered; 0: all
 	AttachmentNodes int `toml:"attachment_nodes"`
 	// Advertise replaces the portals in discovery responses, for initiators behind address
 	// translation. It has one address for all portals, or one for each.
@@ -259,7 +259,7 @@ func Default() Config {
 		Node:     Node{Name: hostName()},
 		Log:      Log{Level: "info", Format: "text"},
 		Metrics:  Metrics{Listen: "127.0.0.1:9469"},
-		ISCSI:    ISCSI{Portals: []string{"[::]:3260"}, MaxConnections: 2048, MaxPending: 256, AttachmentNodes: 4},
+		ISCSI:    ISCSI{Portals: []string{"[::]:3260"}, MaxConnections: 2048, MaxPending: 256},
 		Engine:   Engine{Deadline: Duration(30 * time.Second), Priority: PriorityAuto},
 		Storage:  Storage{ArrayPause: Duration(2 * time.Minute)},
 		Fence: Fence{AgentTimeout: Duration(time.Minute), InFlight: Duration(30 * time.Second),

@@ -185,7 +185,7 @@ func (svc *Service) recordHost(ctx context.Context, v *volumes.Volume, path stri
 			return err
 		}
 		if len(t.LUNs) == 0 {
-			t.Nodes = svc.nodesOfNewAttachment(ctx, name)
+			t.Nodes = svc.nodesOfNewAttachment(ctx, v.ID, name)
 		}
 		added = !slices.Contains(t.Allow, r.Initiator)
 		t.AddHost(r.Initiator, host)

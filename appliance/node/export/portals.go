@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"net/netip"
 	"slices"
 
 	"lunar/appliance/cluster/records"
@@ -30,7 +29,7 @@ func (svc *Service) portalsFor(ctx context.Context, volumeID string, t *records.
 	}
 	offered := svc.table.offeredNodes(t)
 	nodes := rankNodes(t.Name, slices.DeleteFunc(slices.Collect(maps.Keys(view.Nodes)), func(node string) bool {
-		return len(offered) > 0 && !slices.Contains(offered, node) && !hasHostAt(t, view.Nodes[node].Portals)
+		return len(offered) > 0 && !slices.Contains(offered, node)
 	}))
 	slices.SortStableFunc(nodes, func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
 	var out []string
@@ -41,19 +40,6 @@ func (svc *Service) portalsFor(ctx context.Context, volumeID string, t *records.
 		return svc.ownPortals(ctx)
 	}
 	return out
-}
-
-// hasHostAt reports whether an attached host has the address of one of the portals, and so runs on their node.
-func hasHostAt(t *records.Target, portals []string) bool {
-	for _, portal := range portals {
-		at, _ := netip.ParseAddrPort(portal) // an advertised name matches no address
-		for _, h := range t.Hosts {
-			if slices.Contains(h.Addresses, at.Addr()) {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // ownPortals returns this node's portals. As in discovery, a wildcard stands for the address to

@@ -3,6 +3,7 @@ package export
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -46,12 +47,18 @@ func (svc *Service) SetTargetNodes(ctx context.Context, name string, r api.Targe
 	})
 }
 
-// nodesOfNewAttachment returns the nodes for the new target of an attached image, or nil for all nodes.
-func (svc *Service) nodesOfNewAttachment(ctx context.Context, target string) []string {
+// nodesOfNewAttachment returns the nodes for the new target of an attached image, or nil for all nodes. It prefers
+// the nodes that reach the volume's disk.
+func (svc *Service) nodesOfNewAttachment(ctx context.Context, volumeID, target string) []string {
 	members := svc.table.memberNames()
-	wanted := svc.attachmentNodes > 0 && len(members) > 2*svc.attachmentNodes
+	wanted := svc.attachmentNodes > 0 && len(members) > svc.attachmentNodes
 	if wanted && svc.peers.Require(ctx, api.FeatureTargetNodes) == nil {
-		return subsetOf(target, members, nil, svc.attachmentNodes)
+		var direct []string
+		if m := svc.table.membership.Current(); m != nil {
+			present := m.View().Nodes
+			direct = slices.DeleteFunc(slices.Clone(members), func(node string) bool { return !present[node].Paths[volumeID] })
+		}
+		return subsetOf(target, members, direct, svc.attachmentNodes)
 	}
 	return nil
 }
@@ -80,20 +87,26 @@ func (tbl *Table) offeredNodes(t *records.Target) []string {
 	for _, l := range t.LUNs {
 		volumeIDs[l.VolumeID] = true
 	}
-	var serving []string
-	for _, node := range members {
-		p := present[node]
-		serves := len(p.Portals) > 0 && !p.Draining
-		for id := range volumeIDs {
-			_, known := p.Paths[id]
-			_, offline := p.Detached[id]
-			serves = serves && known && !offline
-		}
-		if serves {
-			serving = append(serving, node)
+	serving := slices.DeleteFunc(slices.Clone(members), func(node string) bool {
+		return len(present[node].Portals) == 0 || present[node].Draining
+	})
+	for _, id := range slices.Sorted(maps.Keys(volumeIDs)) {
+		online := slices.DeleteFunc(slices.Clone(serving), func(node string) bool {
+			_, known := present[node].Paths[id]
+			_, offline := present[node].Detached[id]
+			return !known || offline
+		})
+		if len(online) > 0 { // a volume that no node serves must not cost the other LUNs their substitutes
+			serving = online
 		}
 	}
-	return withStandIns(t.Name, subsetOf(t.Name, members, t.Nodes, len(t.Nodes)), serving)
+	offered := withStandIns(t.Name, subsetOf(t.Name, members, t.Nodes, len(t.Nodes)), serving)
+	for _, h := range t.Hosts {
+		if slices.Contains(members, h.Name) { // a host that is a node keeps its own portal
+			offered = append(offered, h.Name)
+		}
+	}
+	return offered
 }
 
 // publishSubset gives FilterPortals a target's new record.

@@ -51,6 +51,12 @@ func TestNodeSubset(t *testing.T) {
 		awaitOffered(t, n3, a.Target, slices.DeleteFunc(slices.Clone(c.Nodes), func(o *lab.ClusterNode) bool {
 			return !slices.Contains(a.Portals, o.Portal())
 		})...)
+		for _, o := range c.Nodes { // hosts that are nodes
+			host := api.AttachedHost{Initiator: growthHost + o.Name, Name: o.Name}
+			if a, err = n.API.AttachImage(ctx, image, api.AttachImage{AttachedHost: host}); !slices.Contains(a.Portals, o.Portal()) {
+				t.Errorf("host %s lacks its own portal in %v: %v", o.Name, a.Portals, err)
+			}
+		}
 	}
 
 	const target = lab.ClusterTarget
