@@ -75,7 +75,7 @@ func TestModeRecord(t *testing.T) {
 	m := modeState{softwareProtect: true, ownThresholds: true, thresholds: thresholdKinds}
 	m.thresholds[0].enabled, m.thresholds[1].count = true, 7
 	r := &reservationState{modes: &m}
-	for what, record := range map[string][]byte{"one server": r.record(), "several": r.sharedRecord(&reservationEffects{})} {
+	for what, record := range map[string][]byte{"one server": encodeRecord(r.record()), "several": encodeRecord(r.sharedRecord(&reservationEffects{}))} {
 		got, err := restoreReservations(Saved{record, 1})
 		if err != nil || got.modes == nil || *got.modes != m {
 			t.Errorf("%s: %+v, %v from %s", what, got, err, record)
@@ -87,7 +87,7 @@ func TestModeRecord(t *testing.T) {
 func TestModeParametersBesideAnOlderServer(t *testing.T) {
 	b := newTestbed(t, 64, nil)
 	b.modeSelect(b.nexus, cachingPage(0))
-	older := (&reservationState{generation: 3}).sharedRecord(&reservationEffects{})
+	older := encodeRecord((&reservationState{generation: 3}).sharedRecord(&reservationEffects{}))
 	if err := b.unit.ReservationsChanged(Saved{older, 5}, func() {}); err != nil {
 		t.Fatal(err)
 	}

@@ -30,7 +30,7 @@ func FuzzPersistentReserveOut(f *testing.F) {
 			s := &reservationSim{before: start, order: *o}
 			s.after, s.effects, s.verdict = start.apply(o)
 			if s.effects.save {
-				s.saved = s.after.record()
+				s.saved = encodeRecord(s.after.record())
 			}
 			for _, inv := range reservationInvariants {
 				if err := inv.check(s); err != nil {
@@ -68,7 +68,8 @@ func FuzzReservationRecord(f *testing.F) {
 		r, _, _ := (&reservationState{}).apply(&persist)
 		o := reserve(nexusA, keyA, kind)
 		r, _, _ = r.apply(&o)
-		f.Add(r.record())
+		f.Add(encodeRecord(r.record()))
+		f.Add(encodeCompact(r.sharedRecord(&reservationEffects{aborts: []nexusID{nexusB}})))
 	}
 	f.Add([]byte(`{"version":2,"marks":{"reset":{"server":1,"serial":2},"clear":{"server":3,"serial":4}}}`))
 	f.Fuzz(func(t *testing.T, record []byte) {
@@ -79,7 +80,11 @@ func FuzzReservationRecord(f *testing.F) {
 		if err := checkHolderRegistered(&reservationSim{after: r}); err != nil {
 			t.Fatal(err)
 		}
-		again, err := restoreReservations(Saved{Record: r.sharedRecord(&reservationEffects{})})
+		encode := encodeRecord
+		if (Saved{Record: record}).IsCompact() {
+			encode = encodeCompact
+		}
+		again, err := restoreReservations(Saved{Record: encode(r.sharedRecord(&reservationEffects{}))})
 		if err != nil || !again.equal(r) || again.marks != r.marks {
 			t.Fatalf("%+v comes back as %+v, %v", r, again, err)
 		}

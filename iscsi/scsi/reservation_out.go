@@ -132,7 +132,10 @@ func (r *reservationState) register(o *reservationRequest) (fx reservationEffect
 		return fx, senseResult(senseNoResources)
 	}
 	r.persist = o.persist
-	return fx.onlyFor(r.others(o.nexus)), v
+	fx.attentions = slices.DeleteFunc(fx.attentions, func(n nexusAttention) bool {
+		return n.nexus == o.nexus || !r.registered(n.nexus)
+	})
+	return fx, v
 }
 
 // checkNamed refuses SPEC_I_PT from a registered nexus, and naming one that is registered.
@@ -285,12 +288,6 @@ func (r *reservationState) move(o *reservationRequest) (fx reservationEffects, v
 	}
 	r.persist = o.persist
 	return fx, v
-}
-
-// onlyFor returns the effects with the unit attentions restricted to the listed nexuses.
-func (e reservationEffects) onlyFor(list []nexusID) reservationEffects {
-	e.attentions = slices.DeleteFunc(e.attentions, func(n nexusAttention) bool { return !slices.Contains(list, n.nexus) })
-	return e
 }
 
 // reserve6 handles RESERVE(6) of SPC-2 §7.21, with the exceptions of SPC-4 §5.13.3 (CRH): it

@@ -87,7 +87,7 @@ func (s *reservationSim) step() error {
 		return fmt.Errorf("Immutable: the published state changed")
 	}
 	if s.effects.save {
-		s.saved = s.after.record()
+		s.saved = encodeRecord(s.after.record())
 	}
 	for _, inv := range reservationInvariants {
 		if err := inv.check(s); err != nil {

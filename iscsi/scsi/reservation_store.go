@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // ErrReservationRecord means that a stored record is damaged or of an unknown version.
@@ -21,7 +22,7 @@ type Saved struct {
 // ReservationStore keeps the persistent reservations and changed mode parameters of logical units
 // through power loss (APTPL, SPC-4 §5.13.5), and shares them among the servers that present one
 // unit. unit is "naa." followed by the NAA designator in hexadecimal. A record is opaque, a few
-// hundred bytes plus about 150 per registration.
+// hundred bytes plus about 150 per registration; see also CompactStore.
 type ReservationStore interface {
 	// Load returns the newest record that was saved, the zero value if there is none. It may block:
 	// it is called by Target.Map.
@@ -86,18 +87,18 @@ func (n nexusRecord) id() nexusID {
 	return nexusID{initiator: n.Initiator, target: n.Target, port: n.Port}
 }
 
-// record encodes the state of an unshared unit. Without APTPL it keeps only the mode parameters.
-func (r *reservationState) record() []byte {
+// record returns the state of an unshared unit. Without APTPL it keeps only the mode parameters.
+func (r *reservationState) record() *reservationRecord {
 	if !r.persist {
-		return encodeRecord(&reservationRecord{Modes: r.modes.record()})
+		return &reservationRecord{Modes: r.modes.record()}
 	}
 	rec := r.wholeRecord()
 	rec.Generation = 0
-	return encodeRecord(rec)
+	return rec
 }
 
-// sharedRecord encodes r and the effects of the latest request for the unit's other servers.
-func (r *reservationState) sharedRecord(fx *reservationEffects) []byte {
+// sharedRecord returns r and the effects of the latest request for the unit's other servers.
+func (r *reservationState) sharedRecord(fx *reservationEffects) *reservationRecord {
 	rec := r.wholeRecord()
 	rec.After = r.revision
 	rec.Marks = r.marks
@@ -107,17 +108,20 @@ func (r *reservationState) sharedRecord(fx *reservationEffects) []byte {
 	for _, n := range fx.aborts {
 		rec.Aborts = append(rec.Aborts, n.record())
 	}
-	return encodeRecord(rec)
+	return rec
 }
 
 func (r *reservationState) wholeRecord() *reservationRecord {
 	rec := &reservationRecord{Generation: r.generation, Persist: r.persist, Type: r.kind, Modes: r.modes.record()}
+	rec.Registrations = make([]registrationRecord, 0, len(r.registrants))
 	for _, g := range r.registrants {
-		rec.Registrations = append(rec.Registrations, registrationRecord{g.nexus.record(), g.key, r.holds(g.nexus)})
+		holder := r.kind.allRegistrants() || r.holds(g.nexus)
+		rec.Registrations = append(rec.Registrations, registrationRecord{g.nexus.record(), g.key, holder})
 	}
 	return rec
 }
 
+// encodeRecord returns the plain form.
 func encodeRecord(rec *reservationRecord) []byte {
 	rec.Version = reservationVersion
 	p, err := json.Marshal(rec)
@@ -138,7 +142,7 @@ func readReservations(saved Saved) (*reservationState, *reservationRecord, error
 	if saved.Record == nil {
 		return r, rec, nil
 	}
-	if err := json.Unmarshal(saved.Record, rec); err != nil {
+	if err := saved.decode(rec); err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", ErrReservationRecord, err)
 	}
 	if rec.Version != reservationVersion || len(rec.Registrations) > maxRegistrants {
@@ -146,6 +150,7 @@ func readReservations(saved Saved) (*reservationState, *reservationRecord, error
 	}
 	r.persist, r.generation, r.modes = rec.Persist, rec.Generation, rec.Modes.state()
 	r.marks = rec.Marks
+	r.registrants = slices.Grow(r.registrants, len(rec.Registrations))
 	for _, g := range rec.Registrations {
 		r.restore(g, rec.Type)
 	}
@@ -155,9 +160,20 @@ func readReservations(saved Saved) (*reservationState, *reservationRecord, error
 	return r, rec, nil
 }
 
+func (s Saved) decode(rec *reservationRecord) error {
+	if s.IsCompact() {
+		return decodeCompact(s.Record, rec)
+	}
+	return json.Unmarshal(s.Record, rec)
+}
+
 func (r *reservationState) restore(g registrationRecord, kind reservationType) {
 	n := g.id()
-	r.set(n, g.Key)
+	if count := len(r.registrants); count > 0 && r.registrants[count-1].nexus.compare(n) < 0 {
+		r.registrants = append(r.registrants, registrant{n, g.Key}) // records are sorted, which saves the search
+	} else {
+		r.set(n, g.Key)
+	}
 	if g.Holder {
 		r.setReservation(n, kind)
 	}

@@ -385,13 +385,13 @@ func TestReservationRecord(t *testing.T) {
 		if !fx.save {
 			t.Fatal("not saved")
 		}
-		back, err := restoreReservations(Saved{Record: r.record()})
+		back, err := restoreReservations(Saved{Record: encodeRecord(r.record())})
 		if err != nil || !slices.Equal(back.registrants, r.registrants) || back.kind != kind || !back.holds(nexusA) || !back.persist || back.generation != 0 {
 			t.Fatalf("type %d: %+v, %v", kind, back, err)
 		}
 	}
 	volatile, _ := applyAll(t, &reservationState{}, persist, reservationRequest{action: actionRegister, nexus: nexusA, key: keyA, actionKey: keyB})
-	if back, err := restoreReservations(Saved{Record: volatile.record()}); err != nil || len(back.registrants) != 0 {
+	if back, err := restoreReservations(Saved{Record: encodeRecord(volatile.record())}); err != nil || len(back.registrants) != 0 {
 		t.Fatalf("APTPL 0: %+v, %v", back, err)
 	}
 	for _, bad := range []string{"", "{}", `{"version":3}`, `{"version":2,"type":1}`, `{"version":2,"type":2,"registrations":[{"initiator":"a","port":1,"key":1,"holder":true}]}`,

@@ -186,7 +186,8 @@ func (lu *LogicalUnit) applyChange(c *Command, change stateChange) {
 }
 
 func (lu *LogicalUnit) tryChange(c *Command, change stateChange, tries int) {
-	next, fx, v := change(lu.reservations.load())
+	before := lu.reservations.load()
+	next, fx, v := change(before)
 	store := c.target.opts.Reservations.Store
 	if v.status != Good || store == nil || !fx.save && !lu.opts.Shared {
 		lu.finishChange(c, next, fx, v)
@@ -194,8 +195,8 @@ func (lu *LogicalUnit) tryChange(c *Command, change stateChange, tries int) {
 	}
 	target, lane := c.target, c.Lane
 	save := RecordChange{
-		Unit: lu.storeName(), Record: lu.recordOf(next, &fx), After: next.revision,
-		Source: lu, Aborts: lu.opts.Shared && len(fx.aborts) > 0,
+		Unit: lu.storeName(), Record: lu.recordOf(next, &fx).encodeFor(store), After: next.revision,
+		Source: lu, Aborts: lu.opts.Shared && len(fx.aborts) > 0, Registers: next.addsTo(before),
 	}
 	done := func(revision int64, err error) {
 		target.onLane(offLane, lane, func() {
@@ -221,6 +222,9 @@ func (lu *LogicalUnit) saveDone(c *Command, change stateChange, out saveResult, 
 	switch {
 	case out.err == nil:
 		lu.finishChange(c, out.next, out.fx, commandResult{})
+	case errors.Is(out.err, ErrNoRegistrationSpace):
+		lu.endExclusive(c.Lane)
+		c.reject(senseNoResources)
 	case !errors.Is(out.err, ErrRecordChanged):
 		lu.endExclusive(c.Lane)
 		c.rejectError(out.err)
@@ -235,7 +239,7 @@ func (lu *LogicalUnit) saveDone(c *Command, change stateChange, out saveResult, 
 	}
 }
 
-func (lu *LogicalUnit) recordOf(r *reservationState, fx *reservationEffects) []byte {
+func (lu *LogicalUnit) recordOf(r *reservationState, fx *reservationEffects) *reservationRecord {
 	if lu.opts.Shared {
 		return r.sharedRecord(fx)
 	}
@@ -262,8 +266,14 @@ func (lu *LogicalUnit) finishChange(c *Command, next *reservationState, fx reser
 }
 
 func (lu *LogicalUnit) notify(notices []nexusAttention) {
+	notified := make(map[nexusAttention]bool, len(notices))
+	kinds := map[attentionKind]bool{}
 	for _, n := range notices {
-		lu.raiseAttention(n.kind, func(it *itlNexus) bool { return it.id() == n.nexus })
+		notified[n] = true
+		kinds[n.kind] = true
+	}
+	for kind := range kinds {
+		lu.raiseAttention(kind, func(it *itlNexus) bool { return notified[nexusAttention{it.id(), kind}] })
 	}
 }
 

@@ -33,6 +33,8 @@ type RecordChange struct {
 	// Source applies the record by itself. It may have been replaced by another unit of the same name.
 	Source *LogicalUnit
 	Aborts bool // the record is that of a PREEMPT AND ABORT
+	// Registers is set if the record has a new registration. The store may then return ErrNoRegistrationSpace.
+	Registers bool
 }
 
 // clearingMark identifies one reset or CLEAR TASK SET. The zero value stands for none.
@@ -54,7 +56,7 @@ func (m clearingMark) isNews(before clearingMark, lu *LogicalUnit) bool {
 }
 
 // markRecord returns the record that follows newest and announces a reset or CLEAR TASK SET.
-func (lu *LogicalUnit) markRecord(newest Saved, reset bool) ([]byte, error) {
+func (lu *LogicalUnit) markRecord(store ReservationStore, newest Saved, reset bool) ([]byte, error) {
 	next, err := restoreReservations(newest)
 	if err != nil {
 		return nil, err
@@ -65,7 +67,7 @@ func (lu *LogicalUnit) markRecord(newest Saved, reset bool) ([]byte, error) {
 	} else {
 		next.marks.Clear = mark
 	}
-	return next.sharedRecord(&reservationEffects{}), nil
+	return next.sharedRecord(&reservationEffects{}).encodeFor(store), nil
 }
 
 // clusterClearing is a task management function that clears the task sets of one or more units on
@@ -105,7 +107,7 @@ func (x *clusterClearing) add(lu *LogicalUnit, reset bool) {
 		return
 	}
 	x.wait.pending.Add(1)
-	mark := func(newest Saved) ([]byte, error) { return lu.markRecord(newest, reset) }
+	mark := func(newest Saved) ([]byte, error) { return lu.markRecord(store, newest, reset) }
 	store.SaveReset(lu.storeName(), mark, func(err error) {
 		if err != nil {
 			x.failed.Store(true)
