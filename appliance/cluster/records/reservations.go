@@ -1,6 +1,7 @@
 package records
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
@@ -64,7 +66,7 @@ func (c *Catalog) ReservationsSince(ctx context.Context, revision int64) (map[st
 
 // SwapReservations durably stores a unit's record if its revision still equals old, and returns the
 // new revision. ErrConflict means that another node has changed it; after ErrUnavailable the
-// outcome is unknown. In both cases the caller must load it again.
+// outcome is unknown. In both cases the caller must load it again. After ErrFull nothing is stored.
 func (c *Catalog) SwapReservations(ctx context.Context, naa string, old int64, blob []byte) (int64, error) {
 	key := store.ReservationKeys + naa
 	op, err := store.PutOp(key, blob)
@@ -75,12 +77,31 @@ func (c *Catalog) SwapReservations(ctx context.Context, naa string, old int64, b
 	defer cancel()
 	resp, err := c.kv.Etcd.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", old)).Then(op).Commit()
 	switch {
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		return c.outcomeWhenFull(ctx, naa, old, blob)
 	case err != nil:
 		return 0, fmt.Errorf("cluster: save reservations of %s: %w", naa, store.Unavailable(err))
 	case !resp.Succeeded:
 		return 0, fmt.Errorf("cluster: save reservations of %s: %w", naa, store.ErrConflict)
 	}
 	return resp.Header.Revision, nil
+}
+
+// outcomeWhenFull returns the result of a swap that has met the quota. etcd may apply the request that exceeds the
+// quota, although it returns an error.
+func (c *Catalog) outcomeWhenFull(ctx context.Context, naa string, old int64, blob []byte) (int64, error) {
+	stored, err := c.LoadReservations(ctx, naa)
+	switch {
+	case err != nil:
+		return 0, err
+	case stored.Revision == old:
+		err = store.Unavailable(rpctypes.ErrNoSpace)
+	case bytes.Equal(stored.Blob, blob):
+		return stored.Revision, nil
+	default:
+		err = store.ErrConflict
+	}
+	return 0, fmt.Errorf("cluster: save reservations of %s: %w", naa, err)
 }
 
 // WatchReservations calls fn with every existing record and then with each change, including this
