@@ -13,6 +13,11 @@ const (
 func (d *Daemon) bounds() []health.Bound {
 	return []health.Bound{
 		{
+			ID: "reservation-space", What: "space for the registrations of SCSI reservations",
+			Remedy: "have the hosts remove the registrations that they no longer need, and upgrade all nodes",
+			Hits:   func() uint64 { return d.parts.exports.RefusedReservations() },
+		},
+		{
 			ID: "iscsi-connections", What: "iSCSI connections or pending logins",
 			Remedy: "raise iscsi.max_connections or iscsi.max_pending in lunard.toml, and restart lunard",
 			Hits:   func() uint64 { return d.front.Totals().Refused },

@@ -3,9 +3,11 @@ package export
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/elections"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/lease"
 	"lunar/datapath/volume"
 )
@@ -19,6 +21,10 @@ type otherNodes interface {
 	incarnation() sessionIncarnation
 	// upgraded reports whether all members have api.FeatureLargeReservations.
 	upgraded(ctx context.Context) bool
+	// olderPresent reports whether a node without that feature has a session.
+	olderPresent() bool
+	// count returns the number of members that serve units, including this node.
+	count() int
 	// bind returns the lease of the acknowledgements that count, and that need not be repeated.
 	bind(ctx context.Context) (elections.AckLease, error)
 	discardDormant(ctx context.Context) error
@@ -74,6 +80,21 @@ func (c clusterNodes) incarnation() (now sessionIncarnation) {
 
 func (c clusterNodes) upgraded(ctx context.Context) bool {
 	return c.ifShared(func(*lease.Membership) error { return c.require(ctx, api.FeatureLargeReservations) }) == nil
+}
+
+func (c clusterNodes) olderPresent() bool {
+	m := c.membership.Current()
+	return m != nil && slices.ContainsFunc(m.Others(), func(member records.Member) bool {
+		session, present := m.View().Nodes[member.Name]
+		return present && !slices.Contains(session.Features, api.FeatureLargeReservations)
+	})
+}
+
+func (c clusterNodes) count() int {
+	if m := c.membership.Current(); m != nil {
+		return 1 + len(m.Others())
+	}
+	return 1
 }
 
 func (c clusterNodes) bind(ctx context.Context) (id elections.AckLease, err error) {

@@ -14,8 +14,8 @@ import (
 // maintenanceInterval is how soon the reservations follow a change of the members' releases.
 const maintenanceInterval = 2 * time.Second
 
-// MaintainReservations keeps this node's acknowledgements alive, and in the form that all members understand, until
-// ctx ends.
+// MaintainReservations keeps this node's acknowledgements alive, and keeps them and the records in a form that all
+// members understand, until ctx ends.
 func (tbl *Table) MaintainReservations(ctx context.Context) {
 	for {
 		if err := tbl.reservations.maintain(ctx); err != nil {
@@ -30,11 +30,18 @@ func (tbl *Table) MaintainReservations(ctx context.Context) {
 func (s *reservationStore) maintain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
-	err := s.restoreAcknowledgements(ctx)
-	if s.nodes.upgraded(ctx) {
-		return err
+	s.allUpgraded.Store(s.nodes.upgraded(ctx))
+	errs := []error{s.restoreAcknowledgements(ctx)}
+	if !s.allUpgraded.Load() {
+		errs = append(errs, s.nodes.discardDormant(ctx))
 	}
-	return errors.Join(err, s.nodes.discardDormant(ctx))
+	if s.space.sweepDue.Swap(false) {
+		errs = append(errs, s.db.SweepReservations(ctx))
+	}
+	if s.nodes.olderPresent() {
+		errs = append(errs, s.expandRecords(ctx))
+	}
+	return errors.Join(errs...)
 }
 
 // renew applies the records that were saved while this node had no session, and so aborts the commands of the units

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -32,6 +33,7 @@ type recordDatabase interface {
 	ReservationRevisions(ctx context.Context) (map[string]int64, error)
 	ReservationsSince(ctx context.Context, revision int64) (map[string]records.Reservations, error)
 	SwapReservations(ctx context.Context, naa string, old int64, blob []byte) (int64, error)
+	SweepReservations(ctx context.Context) error
 	WatchReservations(ctx context.Context, fn func(naa string, blob []byte, revision int64)) error
 }
 
@@ -48,6 +50,11 @@ type reservationStore struct {
 	workers  sync.WaitGroup
 	writes   chan struct{} // has an element for each save that writes
 	resets   chan resetRequest
+
+	allUpgraded atomic.Bool
+	space       recordSpace
+	// Records that abort commands have their own rate, so that a flood of other changes delays no fencing.
+	changePace, abortPace recordPacer
 
 	announcing sync.Mutex // held while the expected units are published
 
@@ -85,6 +92,8 @@ type saveRequest struct {
 	done   func(int64, error)
 	source *scsi.LogicalUnit // applies the record by itself; nil: no unit does
 	aborts bool
+
+	registers bool // the record has a new registration
 }
 
 func newReservationStore(tbl *Table, db recordDatabase, nodes otherNodes) *reservationStore {
@@ -95,7 +104,9 @@ func newReservationStore(tbl *Table, db recordDatabase, nodes otherNodes) *reser
 		applied: map[string]int64{}, holds: map[string][]*ackHold{},
 		unpublished: map[string]bool{}, unitLocks: map[string]*recordLocks{}, announced: map[string]*announcement{},
 		storedUnder: map[string]elections.AckLease{}, failedAcks: map[string]sessionIncarnation{},
+		changePace: newRecordPacer(), abortPace: newRecordPacer(),
 	}
+	s.space.reset()
 	for range resetWorkers {
 		s.workers.Go(func() { s.runResets(ctx) })
 	}
@@ -175,17 +186,27 @@ func (s *reservationStore) save(ctx context.Context, job *saveRequest) (int64, e
 // write stores a record. The watch may bring it back before the database answers, and must not take
 // it for another node's: the command's sender would get the unit attention that is for the others.
 func (s *reservationStore) write(ctx context.Context, job *saveRequest) (int64, error) {
+	pacer := s.changePace
+	if job.aborts {
+		pacer = s.abortPace
+	}
+	if err := pacer.wait(ctx, job.record, s.nodes.count()); err != nil {
+		return 0, err
+	}
 	select {
 	case s.writes <- struct{}{}:
 		defer func() { <-s.writes }()
 	case <-ctx.Done():
-		return 0, fmt.Errorf("save reservations of %s: %w", job.naa, ctx.Err())
+		return 0, fmt.Errorf("save reservations of %s: the database is too slow: %w", job.naa, syscall.EAGAIN)
+	}
+	if err := s.admit(job.naa, job.record, job.registers); err != nil {
+		return 0, err
 	}
 	locks, put := s.locksOf(job.naa)
 	defer put()
 	locks.writing.Lock()
 	defer locks.writing.Unlock()
-	revision, err := s.db.SwapReservations(ctx, job.naa, job.after, job.record)
+	revision, err := s.swap(ctx, job.naa, job.after, job.record)
 	if err != nil {
 		return 0, err
 	}
@@ -199,6 +220,20 @@ func (s *reservationStore) write(ctx context.Context, job *saveRequest) (int64, 
 		s.applied[job.naa] = max(before, revision)
 		s.publishSoon(job.naa)
 	}
+	return revision, nil
+}
+
+// swap replaces a record in the database. If the database is full, its error makes the command end with BUSY.
+func (s *reservationStore) swap(ctx context.Context, naa string, after int64, record []byte) (int64, error) {
+	revision, err := s.db.SwapReservations(ctx, naa, after, record)
+	switch {
+	case errors.Is(err, store.ErrFull):
+		s.space.refusals.Add(1)
+		return 0, fmt.Errorf("%w: %w", err, syscall.EAGAIN)
+	case err != nil:
+		return 0, err
+	}
+	s.space.note(naa, scsi.Saved{Record: record, Revision: revision})
 	return revision, nil
 }
 
@@ -278,8 +313,11 @@ func (s *reservationStore) isApplied(naa string, revision int64) bool {
 
 // follow applies the records that other nodes save, until ctx ends or the watch fails.
 func (s *reservationStore) follow(ctx context.Context) error {
+	s.space.reset()
 	return s.db.WatchReservations(ctx, func(naa string, blob []byte, revision int64) {
-		if err := s.apply(naa, scsi.Saved{Record: blob, Revision: revision}); err != nil {
+		saved := scsi.Saved{Record: blob, Revision: revision}
+		s.space.note(naa, saved)
+		if err := s.apply(naa, saved); err != nil {
 			s.tbl.log.Error("another node's reservations were not taken over", "unit", naa, "error", err)
 		}
 	})
@@ -311,7 +349,10 @@ func (s *reservationStore) Save(lane int, unit string, record []byte, after int6
 
 // SaveChange implements scsi.ResetStore.
 func (s *reservationStore) SaveChange(_ int, c scsi.RecordChange, done func(int64, error)) {
-	job := &saveRequest{naa: naaOf(c.Unit), record: c.Record, after: c.After, done: done, source: c.Source, aborts: c.Aborts}
+	job := &saveRequest{
+		naa: naaOf(c.Unit), record: c.Record, after: c.After, done: done, source: c.Source,
+		aborts: c.Aborts, registers: c.Registers,
+	}
 	if err := s.startSave(job); err != nil {
 		job.done(0, fmt.Errorf("reservations of %s: %w", job.naa, err))
 	}

@@ -96,6 +96,8 @@ func (c *fakeCluster) bind(context.Context) (elections.AckLease, error) { return
 
 func (*fakeCluster) upgraded(context.Context) bool                     { return true }
 func (*fakeCluster) discardDormant(context.Context) error              { return nil }
+func (*fakeCluster) olderPresent() bool                                { return false }
+func (*fakeCluster) count() int                                        { return 1 }
 func (*fakeCluster) inContact() bool                                   { return true }
 func (*fakeCluster) incarnation() sessionIncarnation                   { return sessionIncarnation{} }
 func (*fakeCluster) awaitApplied(context.Context, string, int64) error { return nil }

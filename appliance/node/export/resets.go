@@ -95,7 +95,13 @@ func (s *reservationStore) storeReset(ctx context.Context, job resetRequest) (in
 		if err != nil {
 			return 0, err
 		}
-		revision, err := s.db.SwapReservations(ctx, job.naa, newest.Revision, record)
+		if err := s.admit(job.naa, record, false); err != nil {
+			return 0, err
+		}
+		if err := s.abortPace.wait(ctx, record, s.nodes.count()); err != nil {
+			return 0, err
+		}
+		revision, err := s.swap(ctx, job.naa, newest.Revision, record)
 		if errors.Is(err, store.ErrConflict) {
 			continue
 		}

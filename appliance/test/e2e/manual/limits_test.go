@@ -58,6 +58,8 @@ var limitConstants = map[string]string{
 	"one read or write":                                          "iscsi/scsi.MaxTransfer",
 	"wait of a reset for the other nodes":                        "appliance/node/export.resetLimit",
 	"registrations for a LUN's reservation":                      "iscsi/scsi.maxRegistrants",
+	"stored registrations of a LUN":                              "appliance/node/export.maxCompactRecord",
+	"stored registrations of all LUNs":                           "appliance/node/export.maxRegistrationSpace",
 	"images in one snapshot":                                     "datapath/protocol.MaxSnapshotImages",
 	"characters of a snapshot's name":                            "datapath/protocol.MaxSnapshotName",
 	"unfinished snapshots of a volume; a further one waits":      "datapath/coordinator.maxUnfinished",
