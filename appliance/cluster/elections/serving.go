@@ -90,25 +90,32 @@ func (s *Session) withdrawAcknowledgement(ctx context.Context, naa string, store
 	return nil
 }
 
+// maxAckPoll is how late AwaitReservations may notice the end of a session.
+const maxAckPoll = 500 * time.Millisecond
+
 // AwaitReservations waits until every other node that serves the unit has acknowledged the revision
 // or a later one, or has lost its session.
 func (s *Session) AwaitReservations(ctx context.Context, naa string, revision int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	changes := s.db.kv.Etcd.Watch(ctx, store.ServingKeys+naa+"/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-	poll := time.NewTicker(maxResetPoll) // retained acknowledgements do not change when their session ends
-	defer poll.Stop()
-	for {
+	// It also polls, since retained acknowledgements do not change when their session ends.
+	for pause := maxResetPoll; ; {
 		select {
 		case _, open := <-changes:
 			if !open {
 				changes = nil
 			}
-		case <-poll.C:
+		case <-time.After(pause):
+			pause = min(2*pause, maxAckPoll)
 		case <-ctx.Done():
 			return fmt.Errorf("cluster: other nodes that serve %s: %w", naa, ctx.Err())
 		}
-		behind, err := s.db.Acknowledged(ctx, naa, false)
+		var behind map[string]int64
+		err := s.db.kv.Retry(ctx, func(ctx context.Context) (err error) { // a change of leader fails the read
+			behind, err = s.db.Acknowledged(ctx, naa, false)
+			return err
+		})
 		if err != nil {
 			return fmt.Errorf("cluster: other nodes that serve %s: %w", naa, err)
 		}

@@ -1,9 +1,11 @@
 package elections
 
 import (
+	"context"
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/internal/eventually"
@@ -89,4 +91,30 @@ func TestChangeStopsWaitingForALostSession(t *testing.T) {
 	lost.Renew("test")
 	eventually.True(t, "the change completes", func() bool { return len(done) > 0 })
 	must(t, <-done)
+}
+
+// failingOnce fails its first transaction, as a change of leader does.
+type failingOnce struct {
+	clientv3.KV
+	failed bool
+}
+
+func (kv *failingOnce) Txn(ctx context.Context) clientv3.Txn {
+	if kv.failed {
+		return kv.KV.Txn(ctx)
+	}
+	kv.failed = true
+	return failedTxn{}
+}
+
+type failedTxn struct{ clientv3.Txn }
+
+func (x failedTxn) Then(...clientv3.Op) clientv3.Txn     { return x }
+func (failedTxn) Commit() (*clientv3.TxnResponse, error) { return nil, rpctypes.ErrLeaderChanged }
+
+func TestChangeOutlastsAChangeOfLeader(t *testing.T) {
+	t.Parallel()
+	etcd := startDatabase(t).kv.Etcd
+	s := &Session{db: clientOf("n1", &clientv3.Client{KV: &failingOnce{KV: etcd.KV}, Watcher: etcd.Watcher})}
+	must(t, s.AwaitReservations(t.Context(), "60", 1))
 }
