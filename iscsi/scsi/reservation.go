@@ -68,6 +68,7 @@ type registrant struct {
 // registrations.
 type reservationState struct {
 	revision    int64        // of the stored record that holds this state
+	compact     bool         // that record has the compact form
 	generation  uint32       // PRGENERATION
 	persist     bool         // APTPL of the newest registration
 	registrants []registrant // sorted by nexusID, unique

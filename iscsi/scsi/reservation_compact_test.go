@@ -82,6 +82,8 @@ func TestCompactRecordEqualsPlainRecord(t *testing.T) {
 func TestRecordSizes(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 0))
 	unrelated := func(int) string { return randomName(random, iscsiNameBytes, 26) }
+	stored := registeredHosts(64, 6, windowsName)
+	stored.compact = true
 	for _, x := range []struct {
 		state            *reservationState
 		allRead, compact bool
@@ -90,6 +92,7 @@ func TestRecordSizes(t *testing.T) {
 		{registeredHosts(8, 6, windowsName), true, false, smallRecord},
 		{registeredHosts(64, 6, windowsName), true, true, 3500},
 		{registeredHosts(64, 6, windowsName), false, false, 60 << 10},
+		{stored, false, true, 3500},
 		{registeredHosts(128, 32, windowsName), true, true, 28 << 10},
 		{registeredHosts(900, 4, unrelated), true, true, 240 << 10},
 		{registeredHosts(900, 4, unrelated), false, true, 240 << 10},

@@ -1,6 +1,9 @@
 package scsi
 
-import "errors"
+import (
+	"errors"
+	"slices"
+)
 
 // ErrNoRegistrationSpace means that a store has no room for a record with more registrations, and has stored nothing.
 // The command ends with INSUFFICIENT REGISTRATION RESOURCES.
@@ -11,7 +14,7 @@ var ErrNoRegistrationSpace = errors.New("no room for further registrations")
 type CompactStore interface {
 	ReservationStore
 	// AllReadCompact reports whether all servers of the units can read that form. If not, a record is compact only
-	// if its plain form exceeds 767 KiB. AllReadCompact is called on lanes, and must not block.
+	// if the previous record was, or if its plain form exceeds 767 KiB. It is called on lanes, and must not block.
 	AllReadCompact() bool
 }
 
@@ -50,7 +53,7 @@ func (rec *reservationRecord) encodeFor(store ReservationStore) []byte {
 		return encodeRecord(rec)
 	}
 	var plain []byte
-	if compact.AllReadCompact() {
+	if rec.wasCompact || compact.AllReadCompact() {
 		plain = rec.plainWithin(smallRecord)
 	} else if plain = rec.plainWithin(maxPlainRecord); plain == nil {
 		// The effects can double the size, and must not keep a host from preempting another.
@@ -89,4 +92,11 @@ func (r *reservationState) addsTo(before *reservationState) bool {
 		}
 	}
 	return false
+}
+
+// preempts reports whether the change removes the registrations of other I_T nexuses.
+func (e *reservationEffects) preempts() bool {
+	return slices.ContainsFunc(e.attentions, func(n nexusAttention) bool {
+		return n.kind == attnRegistrationsPreempted || n.kind == attnReservationsPreempted
+	})
 }

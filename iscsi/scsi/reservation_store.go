@@ -62,6 +62,8 @@ type reservationRecord struct {
 	Modes *modeRecord `json:"modes,omitempty"` // nil if never changed, or saved by an older release
 
 	Marks clearingMarks `json:"marks,omitzero"` // an older release drops them
+
+	wasCompact bool // the previous record; not stored
 }
 
 type nexusRecord struct {
@@ -102,6 +104,7 @@ func (r *reservationState) sharedRecord(fx *reservationEffects) *reservationReco
 	rec := r.wholeRecord()
 	rec.After = r.revision
 	rec.Marks = r.marks
+	rec.wasCompact = r.compact
 	for _, n := range fx.attentions {
 		rec.Notices = append(rec.Notices, attentionRecord{n.nexus.record(), n.kind})
 	}
@@ -138,7 +141,7 @@ func restoreReservations(saved Saved) (*reservationState, error) {
 }
 
 func readReservations(saved Saved) (*reservationState, *reservationRecord, error) {
-	r, rec := &reservationState{revision: saved.Revision}, &reservationRecord{}
+	r, rec := &reservationState{revision: saved.Revision, compact: saved.IsCompact()}, &reservationRecord{}
 	if saved.Record == nil {
 		return r, rec, nil
 	}

@@ -196,8 +196,9 @@ func (lu *LogicalUnit) tryChange(c *Command, change stateChange, tries int) {
 	target, lane := c.target, c.Lane
 	save := RecordChange{
 		Unit: lu.storeName(), Record: lu.recordOf(next, &fx).encodeFor(store), After: next.revision,
-		Source: lu, Aborts: lu.opts.Shared && len(fx.aborts) > 0, Registers: next.addsTo(before),
+		Source: lu, Aborts: lu.opts.Shared && len(fx.aborts) > 0, Registers: next.addsTo(before), Preempts: fx.preempts(),
 	}
+	next.compact = Saved{Record: save.Record}.IsCompact()
 	done := func(revision int64, err error) {
 		target.onLane(offLane, lane, func() {
 			next.revision = revision // next is not published yet

@@ -35,6 +35,8 @@ type RecordChange struct {
 	Aborts bool // the record is that of a PREEMPT AND ABORT
 	// Registers is set if the record has a new registration. The store may then return ErrNoRegistrationSpace.
 	Registers bool
+	// Preempts is set if PREEMPT, PREEMPT AND ABORT or CLEAR has removed the registrations of other I_T nexuses.
+	Preempts bool
 }
 
 // clearingMark identifies one reset or CLEAR TASK SET. The zero value stands for none.

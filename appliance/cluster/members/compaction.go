@@ -14,7 +14,7 @@ import (
 )
 
 // etcd compacts only every five minutes, and keeps keepRevisions whatever their size. Large records that are rewritten
-// often would reach the quota long before that, so each voter also compacts by size.
+// often would reach the quota long before that, so the database is also compacted by size.
 const (
 	compactionCheck = 500 * time.Millisecond
 	// minHistory is kept, so that a watch which follows a read rarely has to start again.
@@ -53,6 +53,11 @@ func (c *sizeCompactor) check(ctx context.Context, quota int64) error {
 	if used-c.baseline <= max(0, quota-c.baseline)/compactionShare {
 		return nil
 	}
+	// Each request makes every voter scan all keys, so the leader makes one at a time. The other voters step in for a
+	// leader of an older release.
+	if !c.member.IsLeader() && used < quota/2 {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
 	now, err := c.member.Client.Get(ctx, store.Root, clientv3.WithCountOnly())
@@ -62,7 +67,7 @@ func (c *sizeCompactor) check(ctx context.Context, quota int64) error {
 	if err := clock.Sleep(ctx, minHistory); err != nil {
 		return err
 	}
-	_, err = c.member.Client.Compact(ctx, now.Header.Revision)
+	_, err = c.member.Client.Compact(ctx, now.Header.Revision, clientv3.WithCompactPhysical())
 	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
 		return err
 	}

@@ -99,7 +99,7 @@ func (c *Catalog) outcomeWhenFull(ctx context.Context, naa string, old int64, bl
 	case bytes.Equal(stored.Blob, blob):
 		return stored.Revision, nil
 	default:
-		err = store.ErrConflict
+		err = store.ErrUnavailable // it may have been stored and replaced
 	}
 	return 0, fmt.Errorf("cluster: save reservations of %s: %w", naa, err)
 }

@@ -9,7 +9,7 @@
 //   - reservations.go: persistent reservations, shared by all nodes
 //   - acknowledge.go, other_nodes.go: how far this node has followed a record, and the wait for the others
 //   - announce.go, renew.go: the acknowledgements of many units, at startup and after a lost session
-//   - record_space.go, record_form.go: the size and rate of these records, and their form beside older nodes
+//   - record_space.go, record_rate.go, record_form.go: the size, rate and form of these records
 //   - resets.go: resets and CLEAR TASK SET, which reach all nodes in the record of the reservations
 //   - move.go: a unit whose image moves to another volume
 //   - mappings.go: refusals to change an image that a LUN maps

@@ -2,15 +2,24 @@ package export
 
 import (
 	"context"
+	"time"
 
+	"lunar/internal/clock"
 	"lunar/iscsi/scsi"
 )
 
 var _ scsi.CompactStore = (*reservationStore)(nil)
 
-// AllReadCompact implements scsi.CompactStore. The answer may be maintenanceInterval old. That is safe: an older node
-// neither opens a unit whose record it cannot read, nor acknowledges such a record.
-func (s *reservationStore) AllReadCompact() bool { return s.allUpgraded.Load() }
+const (
+	maxExpandedRecord = 767 << 10 // what older releases can store
+	maxExpandedSpace  = 32 << 20  // leaves room for registrations
+)
+
+// AllReadCompact implements scsi.CompactStore. An older node may appear at any time, but it neither opens a unit whose
+// record it cannot read, nor acknowledges such a record.
+func (s *reservationStore) AllReadCompact() bool {
+	return s.allUpgraded.Load() && !s.nodes.olderPresent()
+}
 
 // expandRecords rewrites the compact records for a node that has joined with an older release, or has gone back to it.
 func (s *reservationStore) expandRecords(ctx context.Context) error {
@@ -24,15 +33,15 @@ func (s *reservationStore) expandRecords(ctx context.Context) error {
 			continue // another node was faster
 		}
 		plain, err := saved.Expand()
-		if err != nil || s.admit(naa, plain, true) != nil {
+		if err != nil || len(plain) > maxExpandedRecord || !s.space.fits(naa, plain, maxExpandedSpace) {
 			s.tbl.log.Warn("a LUN has too many registrations for the nodes of older releases", "unit", naa)
 			s.space.keepCompact(naa, saved.Revision)
 			continue
 		}
-		if err := s.changePace.wait(ctx, plain, s.nodes.count()); err != nil {
+		if _, err := s.swap(ctx, naa, saved.Revision, plain); err != nil {
 			return err
 		}
-		if _, err := s.swap(ctx, naa, saved.Revision, plain); err != nil {
+		if err := clock.Sleep(ctx, time.Until(s.changePace.charge(plain, s.nodes.count()))); err != nil {
 			return err
 		}
 	}

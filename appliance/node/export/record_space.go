@@ -1,18 +1,15 @@
 package export
 
 import (
-	"context"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"syscall"
-	"time"
 
-	"lunar/internal/pace"
 	"lunar/iscsi/scsi"
 )
 
-// Hosts decide how large the units' records are and how often they change. These bounds keep them from filling the
+// Hosts decide how large the units' records are. These bounds keep them from filling the
 // database, which would stop all elections. The database stores 4 bytes for every 3 bytes counted here.
 const (
 	// A new registration must leave its record within these sizes. Both leave room for any other change.
@@ -20,15 +17,9 @@ const (
 	maxPlainRecord   = 600 << 10
 	// maxRegistrationSpace is the size of all records up to which new registrations are accepted.
 	maxRegistrationSpace = 40 << 20
-	// maxRecordSpace is the size of all records up to which other changes may enlarge a record.
-	maxRecordSpace = 56 << 20
-
-	// recordRate is the bytes of records that all nodes together write in a second. It lets compaction keep up.
-	recordRate = 6 << 20
-	// minRecordRate is the least share of a node. It completes a target reset in time.
-	minRecordRate = 384 << 10
-	// maxTurnWait bounds the wait of a write for the writes before it.
-	maxTurnWait = 5 * time.Second
+	// maxRecordSpace is the size of all records up to which other changes may enlarge a record. Preemptions and
+	// resets are exempt: they add only their marks and their effects, which the next record drops.
+	maxRecordSpace = 96 << 20
 )
 
 // recordSpace knows the sizes of all records, as far as this node has seen them. The totals can therefore be exceeded
@@ -45,6 +36,7 @@ type recordSpace struct {
 type recordSize struct {
 	revision   int64
 	bytes      int
+	compact    bool
 	expandable bool // it is compact, and not known to be too large for the plain form
 }
 
@@ -69,7 +61,7 @@ func (sp *recordSpace) note(naa string, saved scsi.Saved) {
 		delete(sp.sizes, naa)
 		return
 	}
-	sp.sizes[naa] = recordSize{saved.Revision, len(saved.Record), saved.IsCompact()}
+	sp.sizes[naa] = recordSize{saved.Revision, len(saved.Record), saved.IsCompact(), saved.IsCompact()}
 }
 
 // fits reports whether a unit's new record keeps the total within limit, or at least does not raise the total.
@@ -80,21 +72,47 @@ func (sp *recordSpace) fits(naa string, record []byte, limit int) bool {
 	return growth <= 0 || sp.total+growth <= limit
 }
 
-// admit refuses a record for which there is no room. registers is set if the record has a new registration.
-func (s *reservationStore) admit(naa string, record []byte, registers bool) error {
-	limit := maxRecordSpace
+func (sp *recordSpace) isCompact(naa string) bool {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	return sp.sizes[naa].compact
+}
+
+// changeKind selects the bounds and the rate of a change.
+type changeKind int
+
+const (
+	otherChange changeKind = iota
+	registrationChange
+	preemptionChange
+	resetChange
+)
+
+func kindOf(c scsi.RecordChange) changeKind {
+	switch {
+	case c.Registers:
+		return registrationChange
+	case c.Preempts || c.Aborts:
+		return preemptionChange
+	}
+	return otherChange
+}
+
+// admit refuses a record for which there is no room.
+func (s *reservationStore) admit(naa string, record []byte, kind changeKind) error {
+	compact := scsi.Saved{Record: record}.IsCompact()
+	// An older node that serves the unit would go on under the previous record.
+	refused := compact && !s.AllReadCompact() && !s.space.isCompact(naa)
 	refusal := error(syscall.EAGAIN)
-	if registers {
-		limit = maxRegistrationSpace
+	full := kind == otherChange && !s.space.fits(naa, record, maxRecordSpace)
+	if kind == registrationChange {
 		refusal = scsi.ErrNoRegistrationSpace
+		refused = refused || len(record) > maxPlainRecord || compact && len(record) > maxCompactRecord
+		full = !s.space.fits(naa, record, maxRegistrationSpace)
 	}
-	tooLarge := len(record) > maxPlainRecord
-	if (scsi.Saved{Record: record}).IsCompact() {
-		tooLarge = len(record) > maxCompactRecord || !s.AllReadCompact()
-	}
-	if !s.space.fits(naa, record, limit) {
+	if full {
 		s.space.sweepDue.Store(true)
-	} else if !registers || !tooLarge {
+	} else if !refused {
 		return nil
 	}
 	s.space.refusals.Add(1)
@@ -103,29 +121,3 @@ func (s *reservationStore) admit(naa string, record []byte, registers bool) erro
 
 // RefusedReservations counts the changes of reservations for which there was no room.
 func (tbl *Table) RefusedReservations() uint64 { return tbl.reservations.space.refusals.Load() }
-
-// recordPacer holds writes to this node's share of recordRate. They take turns, so that a write which gives up has
-// used none of the rate.
-type recordPacer struct {
-	turn  chan struct{}
-	pacer *pace.Pacer
-}
-
-func newRecordPacer() recordPacer {
-	return recordPacer{turn: make(chan struct{}, 1), pacer: pace.New(recordRate)}
-}
-
-// wait returns when a record may be written. Its error makes the command end with BUSY.
-func (p recordPacer) wait(ctx context.Context, record []byte, nodes int) error {
-	select {
-	case p.turn <- struct{}{}:
-		defer func() { <-p.turn }()
-		p.pacer.SetRate(int64(max(recordRate/nodes, minRecordRate)))
-		if p.pacer.Wait(ctx, int64(len(record))) == nil {
-			return nil
-		}
-	case <-time.After(maxTurnWait):
-	case <-ctx.Done():
-	}
-	return fmt.Errorf("reservations change too often: %w", syscall.EAGAIN)
-}

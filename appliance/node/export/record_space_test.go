@@ -53,6 +53,7 @@ func TestLimitsOfReservationRecords(t *testing.T) {
 		}
 		largest := compactRecord(maxCompactRecord)
 		add(largest, true, scsi.ErrNoRegistrationSpace) // an older node could not read it
+		add(largest, false, syscall.EAGAIN)
 		add(make([]byte, maxPlainRecord+1), true, scsi.ErrNoRegistrationSpace)
 		must(t, r.maintain(t.Context()))
 		add(compactRecord(maxCompactRecord+1), true, scsi.ErrNoRegistrationSpace)
@@ -68,9 +69,11 @@ func TestLimitsOfReservationRecords(t *testing.T) {
 		}
 		last := fmt.Sprint(units)
 		add([]byte{1}, false, syscall.EAGAIN)
+		must(t, r.saveAndWait(scsi.RecordChange{Unit: "fenced", Record: []byte{1}, Preempts: true}))
+		must(t, r.admit("reset", []byte{1}, resetChange))
 		must(t, r.saveAndWait(scsi.RecordChange{Unit: last, Record: largest[:1], After: 1}))
 		add([]byte{1}, false, nil)
-		if got := r.tbl.RefusedReservations(); got != 6 {
+		if got := r.tbl.RefusedReservations(); got != 7 {
 			t.Errorf("%d refusals are counted", got)
 		}
 	})
@@ -85,7 +88,7 @@ func TestRefusalSweepsUnmappedRecords(t *testing.T) {
 	n.change(rigNAA(1))
 	empty := func() bool { return n.space.fits("other", []byte{1}, 1) }
 	n.await("the record is counted", func() bool { return !empty() })
-	if n.admit("other", make([]byte, maxRegistrationSpace), true) == nil {
+	if n.admit("other", make([]byte, maxRegistrationSpace), registrationChange) == nil {
 		t.Fatal("the total is exceeded")
 	}
 	must(t, n.maintain(t.Context()))
@@ -111,6 +114,7 @@ func TestFullDatabaseGivesBusy(t *testing.T) {
 func TestFloodOfChangesIsPacedAndDelaysNoFencing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newStoreRig(t)
+		must(t, r.maintain(t.Context()))
 		record := compactRecord(maxCompactRecord)
 		var written atomic.Int64
 		for range maxPendingSaves - 1 {
@@ -122,15 +126,22 @@ func TestFloodOfChangesIsPacedAndDelaysNoFencing(t *testing.T) {
 				}
 			})
 		}
-		time.Sleep(time.Second)
-		r.SaveChange(0, scsi.RecordChange{Unit: "fenced", Record: record, Aborts: true}, func(int64, error) {})
 		synctest.Wait()
-		if r.cluster.waiting.Load() != 1 {
-			t.Error("PREEMPT AND ABORT waits behind the flood")
+		r.resetPace.charge(make([]byte, 4*recordRate), 1)
+		const preemptions = 8 // beyond the slack
+		for range preemptions {
+			r.SaveChange(0, scsi.RecordChange{Unit: "flooded", Record: record, Aborts: true}, func(int64, error) {})
 		}
-		time.Sleep(maxTurnWait)
-		if got, want := written.Load()/recordRate, int64(maxTurnWait/time.Second); got != want {
-			t.Errorf("the bytes of %d s were written in %d s", got, want)
+		synctest.Wait()
+		if r.cluster.waiting.Load() != preemptions {
+			t.Error("PREEMPT AND ABORT waits before it is stored")
+		}
+		if got := written.Load(); got > recordRate/2 {
+			t.Errorf("%d bytes were answered at once", got)
+		}
+		time.Sleep(2 * maxRecordDebt)
+		if got, want := written.Load()/recordRate, int64(maxRecordDebt/time.Second); got != want {
+			t.Errorf("the bytes of %d s were accepted, want %d s", got, want)
 		}
 		began := time.Now()
 		must(t, r.saveAndWait(scsi.RecordChange{Unit: "flooded", Record: record}))

@@ -31,7 +31,9 @@ func (s *reservationStore) maintain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, operation.DatabaseTimeout)
 	defer cancel()
 	s.allUpgraded.Store(s.nodes.upgraded(ctx))
-	errs := []error{s.restoreAcknowledgements(ctx)}
+	try, end := context.WithTimeout(ctx, publishTry) // it holds locks for which renew may wait
+	defer end()
+	errs := []error{s.restoreAcknowledgements(try)}
 	if !s.allUpgraded.Load() {
 		errs = append(errs, s.nodes.discardDormant(ctx))
 	}

@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/operation"
+	"lunar/internal/clock"
 	"lunar/iscsi/scsi"
 )
 
@@ -53,8 +54,8 @@ type reservationStore struct {
 
 	allUpgraded atomic.Bool
 	space       recordSpace
-	// Records that abort commands have their own rate, so that a flood of other changes delays no fencing.
-	changePace, abortPace recordPacer
+	// Preemptions and resets have their own rates, so that a flood of other changes delays no fencing.
+	changePace, preemptionPace, resetPace recordPacer
 
 	announcing sync.Mutex // held while the expected units are published
 
@@ -92,8 +93,8 @@ type saveRequest struct {
 	done   func(int64, error)
 	source *scsi.LogicalUnit // applies the record by itself; nil: no unit does
 	aborts bool
-
-	registers bool // the record has a new registration
+	kind   changeKind
+	due    time.Time // of the response; see recordPacer
 }
 
 func newReservationStore(tbl *Table, db recordDatabase, nodes otherNodes) *reservationStore {
@@ -104,7 +105,6 @@ func newReservationStore(tbl *Table, db recordDatabase, nodes otherNodes) *reser
 		applied: map[string]int64{}, holds: map[string][]*ackHold{},
 		unpublished: map[string]bool{}, unitLocks: map[string]*recordLocks{}, announced: map[string]*announcement{},
 		storedUnder: map[string]elections.AckLease{}, failedAcks: map[string]sessionIncarnation{},
-		changePace: newRecordPacer(), abortPace: newRecordPacer(),
 	}
 	s.space.reset()
 	for range resetWorkers {
@@ -145,6 +145,9 @@ func (s *reservationStore) startSave(job *saveRequest) error {
 		ctx, cancel := context.WithDeadline(s.lifetime, deadline)
 		defer cancel()
 		revision, err := s.save(ctx, job)
+		if err == nil {
+			_ = clock.Sleep(ctx, time.Until(job.due))
+		}
 		s.mu.Lock()
 		s.saves--
 		s.mu.Unlock()
@@ -186,20 +189,20 @@ func (s *reservationStore) save(ctx context.Context, job *saveRequest) (int64, e
 // write stores a record. The watch may bring it back before the database answers, and must not take
 // it for another node's: the command's sender would get the unit attention that is for the others.
 func (s *reservationStore) write(ctx context.Context, job *saveRequest) (int64, error) {
-	pacer := s.changePace
-	if job.aborts {
-		pacer = s.abortPace
-	}
-	if err := pacer.wait(ctx, job.record, s.nodes.count()); err != nil {
-		return 0, err
-	}
 	select {
 	case s.writes <- struct{}{}:
 		defer func() { <-s.writes }()
 	case <-ctx.Done():
 		return 0, fmt.Errorf("save reservations of %s: the database is too slow: %w", job.naa, syscall.EAGAIN)
 	}
-	if err := s.admit(job.naa, job.record, job.registers); err != nil {
+	pacer := &s.changePace
+	if job.kind == preemptionChange {
+		pacer = &s.preemptionPace
+	}
+	if pacer.overdrawn() {
+		return 0, fmt.Errorf("reservations change too often: %w", syscall.EAGAIN)
+	}
+	if err := s.admit(job.naa, job.record, job.kind); err != nil {
 		return 0, err
 	}
 	locks, put := s.locksOf(job.naa)
@@ -210,6 +213,7 @@ func (s *reservationStore) write(ctx context.Context, job *saveRequest) (int64, 
 	if err != nil {
 		return 0, err
 	}
+	job.due = pacer.charge(job.record, s.nodes.count())
 	// The source may have been retired. A unit that serves the image again may then have loaded the previous
 	// record, so the watch must bring it this record. A unit that is opened after this check loads this record.
 	own := s.tbl.serves(job.source)
@@ -351,7 +355,7 @@ func (s *reservationStore) Save(lane int, unit string, record []byte, after int6
 func (s *reservationStore) SaveChange(_ int, c scsi.RecordChange, done func(int64, error)) {
 	job := &saveRequest{
 		naa: naaOf(c.Unit), record: c.Record, after: c.After, done: done, source: c.Source,
-		aborts: c.Aborts, registers: c.Registers,
+		aborts: c.Aborts, kind: kindOf(c),
 	}
 	if err := s.startSave(job); err != nil {
 		job.done(0, fmt.Errorf("reservations of %s: %w", job.naa, err))

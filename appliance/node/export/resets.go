@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"lunar/appliance/cluster/store"
+	"lunar/internal/clock"
 	"lunar/iscsi/scsi"
 )
 
@@ -30,11 +31,13 @@ type resetRequest struct {
 	mark     func(scsi.Saved) ([]byte, error)
 	deadline time.Time
 	done     func(error)
+	due      time.Time // of the response; see recordPacer
 }
 
 // SaveReset implements scsi.ResetStore.
 func (s *reservationStore) SaveReset(unit string, mark func(scsi.Saved) ([]byte, error), done func(error)) {
-	if err := s.queueReset(resetRequest{naaOf(unit), mark, time.Now().Add(resetLimit), done}); err != nil {
+	job := resetRequest{naa: naaOf(unit), mark: mark, deadline: time.Now().Add(resetLimit), done: done}
+	if err := s.queueReset(job); err != nil {
 		done(fmt.Errorf("reset of %s: %w", unit, err))
 	}
 }
@@ -72,7 +75,8 @@ func (s *reservationStore) reset(ctx context.Context, job resetRequest) error {
 	if !s.nodes.inContact() {
 		return errNotInContact
 	}
-	revision, err := s.storeReset(ctx, job)
+	defer func() { _ = clock.Sleep(ctx, time.Until(job.due)) }() // the number of workers bounds the debt
+	revision, err := s.storeReset(ctx, &job)
 	if err != nil {
 		return err
 	}
@@ -80,7 +84,7 @@ func (s *reservationStore) reset(ctx context.Context, job resetRequest) error {
 }
 
 // storeReset stores the marked record, applies it here, and returns its revision.
-func (s *reservationStore) storeReset(ctx context.Context, job resetRequest) (int64, error) {
+func (s *reservationStore) storeReset(ctx context.Context, job *resetRequest) (int64, error) {
 	for range maxResetTries {
 		stored, err := s.db.LoadReservations(ctx, job.naa)
 		if err != nil {
@@ -95,10 +99,7 @@ func (s *reservationStore) storeReset(ctx context.Context, job resetRequest) (in
 		if err != nil {
 			return 0, err
 		}
-		if err := s.admit(job.naa, record, false); err != nil {
-			return 0, err
-		}
-		if err := s.abortPace.wait(ctx, record, s.nodes.count()); err != nil {
+		if err := s.admit(job.naa, record, resetChange); err != nil {
 			return 0, err
 		}
 		revision, err := s.swap(ctx, job.naa, newest.Revision, record)
@@ -108,6 +109,7 @@ func (s *reservationStore) storeReset(ctx context.Context, job resetRequest) (in
 		if err != nil {
 			return 0, err
 		}
+		job.due = s.resetPace.charge(record, s.nodes.count())
 		return revision, s.apply(job.naa, scsi.Saved{Record: record, Revision: revision})
 	}
 	return 0, scsi.ErrRecordChanged
