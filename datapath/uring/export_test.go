@@ -69,6 +69,9 @@ func SocketPools(e *Engine) int {
 	return len(e.socketPools.all)
 }
 
+// Mapped reports whether the memory of p is mapped.
+func Mapped(p *Pages) bool { return !p.unmapped.Load() }
+
 // MaxRegisteredPages is the number of Pages that fit in a ring's buffer table.
 const MaxRegisteredPages = maxRegisteredPages
 

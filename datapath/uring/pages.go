@@ -1,6 +1,7 @@
 package uring
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -122,7 +123,8 @@ func (l *socketPools) unmapIfIdle(p *Pages) error {
 		return nil
 	}
 	l.all = slices.Delete(l.all, i, i+1)
-	return p.Pool.close()
+	// A session's last buffers are never acknowledged, so no Put will follow for them.
+	return errors.Join(p.Pool.close(), p.unmap())
 }
 
 // pin calls Pool.pin on the pool that contains b.

@@ -80,6 +80,9 @@ func TestPagesByReference(t *testing.T) {
 		fill(b, 'x')
 	}
 	closePages(t, e, p)
+	if uring.Mapped(p) {
+		t.Error("closed pages stay mapped because buffers were not put back")
+	}
 	got := make([]byte, 48+128<<10+48+4096)
 	if _, err := io.ReadFull(peer, got); err != nil {
 		t.Fatal(err)

@@ -97,7 +97,15 @@ func (p *Pool) close() error {
 
 // unmapIfUnused unmaps a closed pool once, unless a caller or the kernel may still use a buffer.
 func (p *Pool) unmapIfUnused() error {
-	if p.inUse.Load() != 0 || p.held.count.Load() != 0 || !p.unmapped.CompareAndSwap(false, true) {
+	if p.inUse.Load() != 0 || p.held.count.Load() != 0 {
+		return nil
+	}
+	return p.unmap()
+}
+
+// unmap releases the mapping, unless an earlier call has released it.
+func (p *Pool) unmap() error {
+	if p.unmapped.Swap(true) {
 		return nil
 	}
 	return unix.Munmap(p.mem)
