@@ -68,11 +68,9 @@ demo: build ## three nodes with a kernel each write to one LUN: a move, deaths a
 lint: golangci-lint ## golangci-lint with go vet's checks, and the table of layers
 	$(GO) test $(CHECKED) -vet=off -count=1 ./appliance/arch
 
-bench: build ## the engine and the target beside their peers: a table of ratios and bars; SPDK=PROGRAM: beside that iscsi_tgt too
+bench: build ## the target beside its peers: a table of ratios; SPDK=PROGRAM: beside that iscsi_tgt too, whose IOPS are the bar
 	@$(PACKAGES) client bench peers
 	$(GO) build -o $(BIN)/ ./appliance/test/bench/gotgt
-	$(GO) run $(PEER) ./datapath/uring/bench
-	$(GO) run ./datapath/uring/bench/network
 	@$(GO) build -o $(LAB)/ ./appliance/test/bench
 	@exec appliance/test/bench/network.sh $(LAB)/bench -bin $(BIN) $(if $(SPDK),-spdk $(SPDK))
 

@@ -1,5 +1,11 @@
 # The benchmarks beside `make bench`. appliance/docs/figures.md has their methods.
-.PHONY: bench-growth bench-api bench-program bench-snapshot bench-snapshot-holds bench-snapshot-direct
+.PHONY: bench-engine bench-growth bench-api bench-program bench-snapshot bench-snapshot-holds bench-snapshot-direct
+
+# The I/O engine alone: disk I/O beside fio, pread and giouring, and sockets beside Go's netpoll.
+bench-engine: needs-go
+	@$(PACKAGES) bench
+	$(GO) run $(PEER) ./datapath/uring/bench
+	$(GO) run ./datapath/uring/bench/network
 
 # The target with 1, 100 and 1,000 LUNs and sessions: IOPS, memory, CPU at rest.
 bench-growth: build

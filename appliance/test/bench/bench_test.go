@@ -30,54 +30,28 @@ func TestMedians(t *testing.T) {
 }
 
 func TestVerdict(t *testing.T) {
-	deep := Workload{Random: true, Block: 4 << 10, Depth: 32, Connections: 1}
-	single, holes := deep, deep
-	single.Depth = 1
-	holes.Write, holes.Into = true, "holes"
-	cases := []struct {
-		name         string
-		load         Workload
-		peer         string
-		mine, theirs Sample
-		want         string
-	}{
-		{"met", deep, tgtdAIO, Sample{IOPS: 22, CPU: 1}, Sample{IOPS: 10, CPU: 4}, "met"},
-		{"slower", deep, tgtdAIO, Sample{IOPS: 21, CPU: 1}, Sample{IOPS: 10, CPU: 4}, "missed"},
-		{"too much CPU", deep, tgtdAIO, Sample{IOPS: 22, CPU: 1}, Sample{IOPS: 10, CPU: 3.9}, "missed"},
-		{"CPU is only told", single, tgtdAIO, Sample{IOPS: 12, CPU: 9}, Sample{IOPS: 10, CPU: 1}, "met"},
-		{"no bar", deep, "gotgt", Sample{IOPS: 1, CPU: 9}, Sample{IOPS: 10, CPU: 1}, ""},
-		{"first write, met", holes, fioDsync, Sample{IOPS: 8, CPU: 1}, Sample{IOPS: 10}, "met"},
-		{"first write, slower", holes, fioDsync, Sample{IOPS: 7, CPU: 1}, Sample{IOPS: 10}, "missed"},
-	}
-	for _, c := range cases {
-		if got := barBeside(c.peer, c.load).verdict(ratio(c.mine, c.theirs)); got != c.want {
-			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+	for _, c := range []struct {
+		peer string
+		iops float64
+		want string
+	}{{spdk, 100, "met"}, {spdk, 99, "missed"}, {tgtdAIO, 1, ""}, {fioPlain, 1, ""}, {fioDsync, 1, ""}} {
+		got := barBeside(c.peer).verdict(ratio(Sample{IOPS: c.iops, CPU: 9}, Sample{IOPS: 100, CPU: 1}))
+		if got != c.want {
+			t.Errorf("%v %% of %s: got %q, want %q", c.iops, c.peer, got, c.want)
 		}
 	}
 }
 
-// Each bar is for a load that exists, and each load of libiscsi has one beside tgtd, but for writes
-// at depth 1, which have SPDK's alone. Each batched load at depth 32 has one beside fio.
-func TestBarsHaveLoads(t *testing.T) {
-	names := map[string]bool{}
-	for _, l := range slices.Concat(loads([]int{1, 8}), firstLoads()) {
-		names[l.String()] = true
-		if l.Into != "" {
-			continue
-		}
-		if _, ok := bars[tgtdAIO][l.String()]; !ok && !l.Batched && (l.Depth > 1 || !l.Write) {
-			t.Errorf("%s has no bar beside %s", l, tgtdAIO)
-		}
-		if l.Batched && l.Depth == 32 && barBeside(fioPlain, l).IOPS != 0.9 {
-			t.Errorf("%s has no bar of 0.9 beside %s", l, fioPlain)
-		}
-	}
-	for peer, byLoad := range bars {
-		for name := range byLoad {
-			if !names[name] {
-				t.Errorf("%s: bar for %q, which is no load", peer, name)
-			}
-		}
+// A peer that runs only while the machine is slow must not look slow.
+func TestRatiosArePairedByRound(t *testing.T) {
+	var load Workload
+	samples := SampleSet{}
+	samples.addRound(load, map[string]Sample{lunardName: {IOPS: 10}, fioPlain: {IOPS: 20}})
+	samples.addRound(load, map[string]Sample{lunardName: {IOPS: 90}})
+	table := samples.medians()
+	mine := table[load][lunardName]
+	if got, share := ratio(mine, table[load][fioPlain]).IOPS, table.shareOfFio(load, mine); got != 0.5 || share != 0.5 {
+		t.Errorf("ratio %v and share %v, want 0.5", got, share)
 	}
 }
 
@@ -86,12 +60,12 @@ func TestJudgeCountsMissedBars(t *testing.T) {
 	results := MedianTable{}
 	for _, l := range order {
 		results[l] = map[string]Sample{
-			lunardName: {IOPS: 100, CPU: 1}, tgtdAIO: {IOPS: 10, CPU: 10}, "gotgt": {IOPS: 1000, CPU: 1},
+			lunardName: {IOPS: 100, CPU: 1}, spdk: {IOPS: 10, CPU: 10}, "gotgt": {IOPS: 1000, CPU: 1},
 		}
 	}
 	results[order[4]][lunardName] = Sample{IOPS: 1, CPU: 1}
 	var table strings.Builder
-	if missed := results.report(&table, order, []string{lunardName, tgtdAIO, "gotgt"}); missed != 1 {
+	if missed := results.report(&table, order, []string{lunardName, spdk, "gotgt"}); missed != 1 {
 		t.Errorf("%d bars missed, want 1", missed)
 	}
 	if got := strings.Count(table.String(), "missed"); got != 1 {
@@ -150,21 +124,6 @@ func TestFloorTakes(t *testing.T) {
 		err := checkSupported(c.target, Workload{Depth: c.depth, Connections: c.connections})
 		if (err == nil) != c.want {
 			t.Errorf("%s, depth %d, %d connections: %v", c.target, c.depth, c.connections, err)
-		}
-	}
-}
-
-func TestBarsBesideSPDK(t *testing.T) {
-	for _, l := range loads([]int{1, 8}) {
-		want := SpeedBar{IOPS: 1, PerCPU: 2}
-		if l.Depth == 1 {
-			want.PerCPU = 1
-		}
-		if l.Batched {
-			want = SpeedBar{}
-		}
-		if got := barBeside(spdk, l); got != want {
-			t.Errorf("%s: got %+v, want %+v", l, got, want)
 		}
 	}
 }

@@ -16,10 +16,10 @@ type targetComparison struct {
 	order         []Workload
 }
 
-// Peers without a bar take part in one of sparePeriod rounds, which keeps a whole run short.
-const sparePeriod = 3
+// fio and the peers without a bar take part in one of sparePeriod rounds, which keeps a whole run short.
+const sparePeriod = 5
 
-var sparePeers = []string{"tgtd-rdwr", "gotgt"}
+var sparePeers = []string{tgtdAIO, "tgtd-rdwr", "gotgt"}
 
 // run runs each workload on the targets in turn, so that noise affects all of them alike.
 func (c *targetComparison) run(ctx context.Context) (MedianTable, error) {
@@ -28,35 +28,43 @@ func (c *targetComparison) run(ctx context.Context) (MedianTable, error) {
 		limits := map[Workload]Sample{}
 		for i, load := range c.order {
 			fmt.Fprintf(os.Stderr, "round %d of %d, load %d of %d: %s\n", round+1, c.rounds, i+1, len(c.order), load)
-			if err := c.measureTargets(ctx, round, load, samples); err != nil {
+			runs, err := c.measureTargets(ctx, round, load)
+			if err != nil {
 				return nil, err
 			}
-			limit, err := c.limit(ctx, load, limits)
-			if err != nil {
-				return nil, fmt.Errorf("fio, %s: %w", load, err)
+			if round%sparePeriod == 0 {
+				if runs[fioPlain], err = c.limit(ctx, load, limits); err != nil {
+					return nil, fmt.Errorf("fio, %s: %w", load, err)
+				}
 			}
-			samples.add(load, fioPlain, limit)
+			samples.addRound(load, runs)
 		}
 	}
-	return samples.medians(), nil
+	return samples.medians(), printHugePages(os.Stdout, c.started)
 }
 
-func (c *targetComparison) measureTargets(ctx context.Context, round int, load Workload, samples SampleSet) error {
+// measureTargets returns one round's runs by target. Every second round reverses the order of the targets.
+func (c *targetComparison) measureTargets(ctx context.Context, round int, load Workload) (map[string]Sample, error) {
 	client := c.client
 	if load.Batched {
 		client = c.batch
 	}
-	for _, t := range c.started {
+	targets := slices.Clone(c.started)
+	if round%2 == 1 {
+		slices.Reverse(targets)
+	}
+	runs := map[string]Sample{}
+	for _, t := range targets {
 		if round%sparePeriod != 0 && slices.Contains(sparePeers, t.Name) {
 			continue
 		}
 		s, err := t.measure(ctx, client, load, c.seconds)
 		if err != nil {
-			return fmt.Errorf("%s, %s: %w", t.Name, load, err)
+			return nil, fmt.Errorf("%s, %s: %w", t.Name, load, err)
 		}
-		samples.add(load, t.Name, s)
+		runs[t.Name] = s
 	}
-	return nil
+	return runs, nil
 }
 
 // limit returns fio's figures on the file of lunard, or without lunard on that of the first target.

@@ -3,10 +3,10 @@
 // libiscsi and one that batches, and a file of the same size, each on its own XFS and loop device on
 // one disk. Each must first pass a check of its data. The targets and fio, on lunard's file, take
 // turns in each round, and the results are medians over the rounds. It then compares allocating
-// writes with fio on the same kind of file system.
+// writes with fio on the same kind of file system. All have their buffers in huge pages.
 //
 // It prints a row per workload and target (IOPS, their share of fio's, p50, p99, CPU seconds per
-// 100,000 commands), then the ratios and the project's bars. It exits 1 if a bar is missed. CPU time
+// 100,000 commands), then the ratios. It exits 1 if lunard has fewer IOPS than SPDK in a row. CPU time
 // is that of the target's process with all its threads; it excludes the kernel's work for the loop
 // device.
 //

@@ -81,8 +81,9 @@ type firstWriteBench struct {
 
 func (b *firstWriteBench) run(ctx context.Context) (MedianTable, error) {
 	b.samples = SampleSet{}
-	for round := range b.rounds {
-		fmt.Fprintf(os.Stderr, "round %d of %d of first writes\n", round+1, b.rounds)
+	rounds := (b.rounds + sparePeriod - 1) / sparePeriod // first writes have no bar
+	for round := range rounds {
+		fmt.Fprintf(os.Stderr, "round %d of %d of first writes\n", round+1, rounds)
 		if err := b.round(ctx); err != nil {
 			return nil, err
 		}

@@ -13,6 +13,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
+	"lunar/internal/hugepages"
 )
 
 // fioPlain is fio without O_DSYNC. It is the peer for reads and for overwrites of unshared blocks,
@@ -126,7 +127,7 @@ func (f *fioImage) write(ctx context.Context, load Workload, seconds float64) (S
 	args := []string{
 		"--rw=randwrite", fmt.Sprint("--bs=", load.Block), fmt.Sprint("--iodepth=", load.Depth),
 		fmt.Sprint("--offset=", offset), fmt.Sprint("--size=", size),
-		fmt.Sprintf("--ramp_time=%dms", warmUp.Milliseconds()),
+		fmt.Sprintf("--ramp_time=%dms", warmUp(seconds).Milliseconds()),
 		fmt.Sprintf("--runtime=%.0fms", seconds*1000),
 	}
 	if f.dsync {
@@ -146,12 +147,13 @@ func (f *fioImage) run(ctx context.Context, load Workload, seconds float64) (Sam
 	return f.fio(ctx, "--rw="+pattern, fmt.Sprint("--bs=", load.Block), fmt.Sprint("--iodepth=", depth),
 		fmt.Sprint("--iodepth_batch_submit=", depth), fmt.Sprint("--iodepth_batch_complete_max=", depth),
 		"--fixedbufs", "--norandommap", "--time_based",
-		fmt.Sprintf("--ramp_time=%dms", warmUp.Milliseconds()), fmt.Sprintf("--runtime=%.0fms", seconds*1000))
+		fmt.Sprintf("--ramp_time=%dms", warmUp(seconds).Milliseconds()), fmt.Sprintf("--runtime=%.0fms", seconds*1000))
 }
 
 func (f *fioImage) fio(ctx context.Context, args ...string) (Sample, error) {
 	output, err := lab.Run(ctx, append([]string{
-		"fio", "--name=image", "--filename=" + f.path, "--ioengine=io_uring", "--direct=1",
+		"env", hugepages.FioEnv, "fio", hugepages.FioFlag,
+		"--name=image", "--filename=" + f.path, "--ioengine=io_uring", "--direct=1",
 		"--fallocate=none", "--output-format=json", fmt.Sprint("--size=", f.size),
 	}, args...)...)
 	if err != nil {

@@ -65,8 +65,9 @@ func parse(args []string) (benchOptions, error) {
 	flags.StringVar(&only, "loads", "", "`expression` that the names of the loads match, such as \"4k .* QD1 \"; "+
 		"\"batched\" are those of the batching client, \"×.$\" those of libiscsi, \" into \" first writes")
 	flags.BoolVar(&o.api, "api", false, "measure lunard's latency beside other work, with and without raised lanes")
-	flags.IntVar(&o.rounds, "rounds", 9, "`number` of rounds")
-	flags.Float64Var(&o.seconds, "seconds", 0.5, "`length` of each run")
+	flags.IntVar(&o.rounds, "rounds", 15,
+		"`number` of rounds; fio, tgtd, gotgt and first writes run in every fifth")
+	flags.Float64Var(&o.seconds, "seconds", 0.3, "`length` of each run")
 	flags.BoolVar(&o.growth, "growth", false, "measure lunard alone, with up to 1,000 LUNs and sessions")
 	flags.BoolVar(&o.redirected, "redirected", false, "measure two nodes: redirected I/O beside I/O through the coordinator")
 	flags.StringVar(&o.snapshot, "snapshot", "", "measure two nodes: `writes` after a snapshot, or holds of I/O by snapshots")
@@ -145,7 +146,10 @@ func runBenchmark(ctx context.Context, o benchOptions) (err error) {
 			return err
 		}
 		fmt.Println()
-		missed += results.report(os.Stdout, first, append(lunards, fioDsync, fioPlain))
+		results.report(os.Stdout, first, append(lunards, fioDsync, fioPlain))
+	}
+	if o.spdk == "" {
+		fmt.Println("\nNo bar was checked: the bars are SPDK's IOPS, and need -spdk (make bench SPDK=PROGRAM).")
 	}
 	if missed > 0 {
 		return fmt.Errorf("%d bars are missed", missed)

@@ -23,13 +23,20 @@ type Sample struct {
 	Completed float64 `json:"completed"`
 	// CPU is the target's CPU seconds per 100,000 commands.
 	CPU float64 `json:"-"`
+	// PairedRatio is lunard's IOPS in the same round divided by IOPS, or 0 if the runs are not paired.
+	PairedRatio float64 `json:"-"`
 }
 
 // ticksPerSecond is USER_HZ, which Linux fixes for /proc.
 const ticksPerSecond = 100
 
-// warmUp is the initial time that the client excludes from its figures (WARM_UP_MS).
-const warmUp = 300 * time.Millisecond
+// warmUp returns the time before a run that the client excludes from its figures; see start_clock in client/load.h.
+func warmUp(seconds float64) time.Duration {
+	if seconds < 0.5 {
+		return 100 * time.Millisecond
+	}
+	return 300 * time.Millisecond
+}
 
 // clientSlack is long enough to fill an image in an emulated machine. The client itself notices a
 // target that hangs.
@@ -100,6 +107,15 @@ func (s SampleSet) add(load Workload, target string, one Sample) {
 	s[load][target] = append(s[load][target], one)
 }
 
+// addRound adds the runs of one round, by target. It pairs each run with lunard's, so that a change in the machine's
+// speed between rounds does not affect the ratios.
+func (s SampleSet) addRound(load Workload, runs map[string]Sample) {
+	for name, run := range runs {
+		run.PairedRatio = runs[lunardName].IOPS / run.IOPS
+		s.add(load, name, run)
+	}
+}
+
 func (s SampleSet) medians() MedianTable {
 	results := MedianTable{}
 	for load, byTarget := range s {
@@ -125,6 +141,8 @@ func medians(samples []Sample) Sample {
 		P50:  of(func(s Sample) float64 { return s.P50 }),
 		P99:  of(func(s Sample) float64 { return s.P99 }),
 		CPU:  of(func(s Sample) float64 { return s.CPU }),
+
+		PairedRatio: of(func(s Sample) float64 { return s.PairedRatio }),
 	}
 }
 

@@ -150,6 +150,9 @@ func (b *snapshotBench) deleteSnapshot(ctx context.Context, name string) error {
 	return b.nodes[coordinatorNode].API.DeleteSnapshot(ctx, lab.ClusterVolume+"@"+name, true)
 }
 
+// sharedWriteBar applies to the coordinator's first writes with a deep queue, against fio with O_DSYNC.
+const sharedWriteBar = 0.8
+
 // printRatios returns an error if the coordinator misses its bar. An emulated machine has none.
 func (b *snapshotBench) printRatios(w io.Writer, results MedianTable) (err error) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
@@ -157,13 +160,14 @@ func (b *snapshotBench) printRatios(w io.Writer, results MedianTable) (err error
 	for _, load := range b.loads() {
 		for _, node := range []string{coordinatorNode, otherNode} {
 			got, want := ratio(results[load][node], results[load][fioDsync]), SpeedBar{}
-			if node == coordinatorNode && !b.direct {
-				want = barBeside(fioDsync, load)
+			if node == coordinatorNode && !b.direct && load.Depth > 1 {
+				want.IOPS = sharedWriteBar
 			}
 			if got.IOPS < want.IOPS {
 				err = fmt.Errorf("%s: the bar is missed", load)
 			}
-			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t\n", load, node, formatRatio(got.IOPS), formatRatio(want.IOPS), want.verdict(got))
+			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t\n", load, node,
+				formatRatio(got.IOPS), formatRatio(want.IOPS), want.verdict(got))
 		}
 	}
 	return errors.Join(err, t.Flush())

@@ -14,8 +14,9 @@ import (
 	"lunar/appliance/test/lab"
 )
 
-// startSPDK exports path by SPDK's iscsi_tgt at program, with one reactor and without huge pages.
-func startSPDK(ctx context.Context, l *lab.Lab, program, path string) (*lab.Export, error) {
+// startSPDK exports path by SPDK's iscsi_tgt at program, with one reactor. preload gives it transparent huge
+// pages in place of reserved huge pages.
+func startSPDK(ctx context.Context, l *lab.Lab, program, path, preload string) (*lab.Export, error) {
 	if program == "" {
 		return nil, errors.New("which program? Give it with -spdk")
 	}
@@ -36,7 +37,7 @@ func startSPDK(ctx context.Context, l *lab.Lab, program, path string) (*lab.Expo
 		return nil, err
 	}
 	// DPDK leaves a folder behind in RUNTIME_DIRECTORY, else in /var/run.
-	p, err := l.Start("env", "RUNTIME_DIRECTORY="+l.Dir, program,
+	p, err := l.Start("env", "RUNTIME_DIRECTORY="+l.Dir, preload, program,
 		"--config", configPath, "--rpc-socket", l.Path("spdk.sock"),
 		"--cpumask", "0x1", "--disable-cpumask-locks", "--no-pci",
 		"--mem-size", "1024", "--iova-mode", "va",

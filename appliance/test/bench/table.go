@@ -42,26 +42,29 @@ func (r MedianTable) shareOfFio(load Workload, s Sample) float64 {
 	if !ok {
 		return 0
 	}
+	if s.PairedRatio != 0 {
+		return limit.PairedRatio / s.PairedRatio
+	}
 	return s.IOPS / limit.IOPS
 }
 
 // printRatios compares lunard with each peer and returns the number of missed bars.
 func (r MedianTable) printRatios(w io.Writer, order []Workload, peers []string) (missed int) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "lunard ÷ peer\tpeer\tIOPS\tbar\tIOPS per CPU s\tbar\tp50\tp99\tresult\t")
+	fmt.Fprintln(t, "lunard ÷ peer\tpeer\tIOPS\tbar\tIOPS per CPU s\tp50\tp99\tresult\t")
 	for _, load := range order {
 		for _, peer := range peers {
 			theirs, ok := r[load][peer]
 			if !ok {
 				continue
 			}
-			got, want := ratio(r[load][lunardName], theirs), barBeside(peer, load)
+			got, want := ratio(r[load][lunardName], theirs), barBeside(peer)
 			result := want.verdict(got)
 			if result == "missed" {
 				missed++
 			}
-			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t\n", load, peer,
-				formatRatio(got.IOPS), formatRatio(want.IOPS), formatRatio(got.PerCPU), formatRatio(want.PerCPU),
+			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t\n", load, peer,
+				formatRatio(got.IOPS), formatRatio(want.IOPS), formatRatio(got.PerCPU),
 				formatRatio(got.P50), formatRatio(got.P99), result)
 		}
 	}

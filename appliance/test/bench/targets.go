@@ -55,11 +55,15 @@ type targetSet struct {
 	lab     *lab.Lab
 	source  string // folder of the C programs
 	spdk    string // SPDK's iscsi_tgt
+	preload string // see compilePreload
 	targets []Target
 	labs    []*lab.Lab // of lunards
 }
 
-func (f *targetSet) start(ctx context.Context, names []string) error {
+func (f *targetSet) start(ctx context.Context, names []string) (err error) {
+	if f.preload, err = f.compilePreload(ctx); err != nil {
+		return err
+	}
 	for _, name := range names {
 		export, file, err := f.startTarget(ctx, name)
 		if err != nil {
@@ -97,13 +101,13 @@ func (f *targetSet) startTarget(ctx context.Context, name string) (*lab.Export, 
 func (f *targetSet) startPeer(ctx context.Context, name, path string) (*lab.Export, error) {
 	switch name {
 	case tgtdAIO:
-		return f.lab.Tgtd(ctx, lab.TgtdAIO, path)
+		return f.lab.Tgtd(ctx, lab.TgtdAIO, path, f.preload)
 	case "tgtd-rdwr":
-		return f.lab.Tgtd(ctx, lab.TgtdRdwr, path)
+		return f.lab.Tgtd(ctx, lab.TgtdRdwr, path, f.preload)
 	case "gotgt":
 		return f.lab.Gotgt(filepath.Join(f.lab.Bin, "gotgt"), path)
 	case spdk:
-		return startSPDK(ctx, f.lab, f.spdk, path)
+		return startSPDK(ctx, f.lab, f.spdk, path, f.preload)
 	}
 	return nil, errors.New("unknown target: -help lists them")
 }

@@ -41,14 +41,14 @@ var (
 	TgtdDefault = TgtdStore{"--bstype", "rdwr"}
 )
 
-// Tgtd exports path by Debian's tgtd, at two portals.
-func (l *Lab) Tgtd(ctx context.Context, store TgtdStore, path string) (*Export, error) {
+// Tgtd exports path by Debian's tgtd, at two portals. env adds to its environment, as in "NAME=value".
+func (l *Lab) Tgtd(ctx context.Context, store TgtdStore, path string, env ...string) (*Export, error) {
 	ports, err := freePorts(2)
 	if err != nil {
 		return nil, err
 	}
 	control := strconv.Itoa(ports[0] & 0x7fff) // the number of tgtd's control socket, 15 bits
-	p, err := l.Start("tgtd", "-f", "-C", control,
+	p, err := l.startWith(env, "tgtd", "-f", "-C", control,
 		"--iscsi", fmt.Sprintf("portal=127.0.0.1:%d,portal=127.0.0.1:%d", ports[0], ports[1]))
 	if err != nil {
 		return nil, err

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os/exec"
 	"time"
+
+	"lunar/internal/hugepages"
 )
 
 // fioEngine runs fio, the baseline of all ratios.
@@ -33,6 +35,7 @@ type fioDirection struct {
 
 func (f *fioEngine) run(w workload, d time.Duration) (runResult, error) {
 	args := []string{
+		hugepages.FioEnv, "fio", hugepages.FioFlag,
 		"--name=bench", "--ioengine=io_uring", "--direct=1", "--fixedbufs", "--registerfiles",
 		"--filename=" + f.dev.path, fmt.Sprintf("--size=%d", f.dev.size), "--rw=" + w.mode(),
 		fmt.Sprintf("--bs=%d", w.block), fmt.Sprintf("--iodepth=%d", w.depth),
@@ -40,7 +43,7 @@ func (f *fioEngine) run(w workload, d time.Duration) (runResult, error) {
 		"--norandommap", "--randrepeat=0", "--clat_percentiles=0", "--lat_percentiles=1", "--percentile_list=50",
 		"--output-format=json",
 	}
-	out, err := exec.Command("fio", args...).Output()
+	out, err := exec.Command("env", args...).Output()
 	if err != nil {
 		return runResult{}, fmt.Errorf("fio (is it installed?): %w", err)
 	}

@@ -11,6 +11,8 @@ import (
 
 	g "github.com/pawelgaczynski/giouring"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/hugepages"
 )
 
 func init() { optionalEngines = append(optionalEngines, newGiouring) }
@@ -18,23 +20,24 @@ func init() { optionalEngines = append(optionalEngines, newGiouring) }
 // giouring measures the public binding of that name, unmodified. It uses a registered buffer, a
 // plain descriptor (its RegisterFiles is broken) and one enter that submits and waits.
 type giouring struct {
-	dev  *blockDevice
-	ring *g.Ring
-	mem  []byte
+	dev   *blockDevice
+	ring  *g.Ring
+	mem   []byte
+	unmap func()
 }
 
 const giouringMemory = 16 << 20
 
 func newGiouring(dev *blockDevice) (ioEngine, error) {
-	mem, err := unix.Mmap(-1, 0, giouringMemory, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_POPULATE)
+	mem, unmap, err := hugepages.Map(giouringMemory)
 	if err != nil {
 		return nil, err
 	}
-	return &giouring{dev: dev, mem: mem}, nil
+	return &giouring{dev: dev, mem: mem, unmap: unmap}, nil
 }
 
 func (*giouring) name() string { return "giouring" }
-func (p *giouring) close()     { _ = unix.Munmap(p.mem) }
+func (p *giouring) close()     { p.unmap() }
 
 func (p *giouring) run(w workload, d time.Duration) (runResult, error) {
 	runtime.LockOSThread()

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/hugepages"
 )
 
 // preadEngine runs one goroutine per I/O in flight, each calling pread or pwrite.
@@ -14,11 +16,11 @@ func (*preadEngine) name() string { return "pread" }
 func (*preadEngine) close()       {}
 
 func (g *preadEngine) run(w workload, d time.Duration) (runResult, error) {
-	mem, err := unix.Mmap(-1, 0, w.block*w.depth, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_POPULATE)
+	mem, unmap, err := hugepages.Map(w.block * w.depth)
 	if err != nil {
 		return runResult{}, err
 	}
-	defer func() { _ = unix.Munmap(mem) }()
+	defer unmap()
 	var (
 		mu    sync.Mutex // guards total and fail
 		total latencyHistogram

@@ -15,6 +15,7 @@ enum {
 	SUB_BITS = 6, /* 64 linear steps per power of two */
 	BUCKETS = 64 << SUB_BITS,
 	WARM_UP_MS = 300,
+	SHORT_WARM_UP_MS = 100, /* for runs of less than 0.5 s */
 	IDLE_MS = 10000 /* no answer for so long is a hang */
 };
 
@@ -151,7 +152,8 @@ static void *new_buffer(void)
 
 static void start_clock(uint64_t now)
 {
-	measured_from = now + (load.seconds > 0 ? (uint64_t)WARM_UP_MS * 1000000u : 0);
+	uint64_t warm_up_ms = load.seconds < 0.5 ? SHORT_WARM_UP_MS : WARM_UP_MS;
+	measured_from = now + (load.seconds > 0 ? warm_up_ms * 1000000u : 0);
 	stop_at = load.seconds > 0 ? measured_from + (uint64_t)(load.seconds * 1e9) : UINT64_MAX;
 }
 

@@ -483,9 +483,11 @@ static void make_room(void)
 {
 	const size_t each = PAGE + MOST;
 	used = mode == DEEP ? SLOTS : CONNECTIONS;
-	uint8_t *all = mmap(NULL, each * used, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
+	uint8_t *all = mmap(NULL, each * used, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 	if (all == MAP_FAILED)
 		die("mmap");
+	madvise(all, each * used, MADV_HUGEPAGE);
+	memset(all, 0, each * used);
 	for (size_t i = 0; i < used; i++)
 		connections[i].page = all + i * each + PAGE;
 }

@@ -4,38 +4,38 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"sync"
 	"syscall"
-	"unsafe"
 
 	"github.com/gostor/gotgt/pkg/api"
 	"github.com/gostor/gotgt/pkg/scsi"
 	"golang.org/x/sys/unix"
+
+	"lunar/internal/hugepages"
 )
 
 // directStore is gotgt's file store with O_DIRECT, as the other targets in the comparison have it.
 type directStore struct {
 	scsi.BaseBackingStore
 	file    *os.File
-	buffers sync.Pool // *[]byte, aligned
+	buffers chan []byte // in huge pages
 }
 
 const (
 	maxTransfer = 4 << 20 // the longest command that the store takes
-	alignment   = 4096
+	bufferCount = 32      // commands at the disk at a time
 )
 
 func newDirectStore() (api.BackingStore, error) {
 	s := &directStore{BaseBackingStore: scsi.BaseBackingStore{Name: "direct"}}
-	s.buffers.New = newBuffer
+	s.buffers = make(chan []byte, bufferCount)
+	for range bufferCount {
+		b, _, err := hugepages.Map(maxTransfer)
+		if err != nil {
+			return nil, err
+		}
+		s.buffers <- b
+	}
 	return s, nil
-}
-
-func newBuffer() any {
-	b := make([]byte, maxTransfer+alignment)
-	skip := -uintptr(unsafe.Pointer(&b[0])) % alignment
-	b = b[skip : skip+maxTransfer]
-	return &b
 }
 
 // Open implements api.BackingStore.
@@ -81,12 +81,12 @@ func (s *directStore) Write(data []byte, offset int64) error {
 }
 
 func (s *directStore) aligned(length int64, do func([]byte) error) error {
-	b := s.buffers.Get().(*[]byte) //nolint:errcheck // only *[]byte is ever put in
-	defer s.buffers.Put(b)
-	if length > int64(len(*b)) {
-		return fmt.Errorf("%d bytes in one command, at most %d", length, len(*b))
+	b := <-s.buffers
+	defer func() { s.buffers <- b }()
+	if length > int64(len(b)) {
+		return fmt.Errorf("%d bytes in one command, at most %d", length, len(b))
 	}
-	return do((*b)[:length])
+	return do(b[:length])
 }
 
 // DataSync implements api.BackingStore.
