@@ -89,7 +89,6 @@ func TestLimitsOfAllTargets(t *testing.T) {
 	limittest.Refused(t, attach(0), "at most 8192 LUNs")
 
 	b.awaitKind("volume/Volume1/luns", "")
-	b.awaitKind("node/n1/limit/open-images", "")
 	all, err := c.Targets(ctx)
 	must(t, err)
 	for i := 0; i < len(all); i += 30 {

@@ -50,11 +50,6 @@ func (d *Daemon) bounds() []health.Bound {
 			Hits:   func() uint64 { return d.parts.membership.Refusals().Multiplexed },
 		},
 		{
-			ID: "open-images", What: "open images",
-			Remedy: "unmap or close images, or let another node coordinate a volume with `lunarctl volume move`",
-			Hits:   func() uint64 { return d.engine.RefusedFiles() },
-		},
-		{
 			ID: "queued-events", What: "events that wait for the database",
 			Remedy: "`journalctl -u lunard` on that node has the events that the cluster log lacks",
 			Hits:   func() uint64 { return d.events.Dropped() },

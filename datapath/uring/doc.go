@@ -18,7 +18,7 @@
 // # Performance
 //
 // Buffers from the Pool are aligned for O_DIRECT and registered with the kernel. Other buffers work
-// too, a little slower.
+// too, a little slower. On a ring's thread, Ring.Buffers provides the Pool's buffers without a lock.
 //
 // If GOMAXPROCS exceeds the number of rings, a busy ring keeps its P while it waits for the kernel,
 // which saves a scheduler hand-over per batch. Leave enough Ps for the rest of the program. A ring
@@ -29,7 +29,7 @@
 // Each ring has at most Options.InFlight operations in the kernel and Options.Queue waiting; more
 // fail with ErrQueueFull. For a block device and all files on it, the rings together have as many
 // operations in the kernel as its queue takes (nr_requests). Options.Sockets bounds the sockets per
-// ring, Options.Files the registered files, and MaxPosts the functions waiting in Post. Op.Urgent is exempt
+// ring, and MaxPosts the functions waiting in Post. Op.Urgent is exempt
 // from the limits on operations, within a reserve of its own.
 //
 // # Files
@@ -41,6 +41,6 @@
 //	deadline.go, held.go                 deadlines, cancellation, buffers that the kernel holds
 //	file.go, depth.go                    registered files and the limit per device
 //	socket.go, pages.go, watch.go        sockets, zero-copy sends, polled descriptors
-//	pool.go                              the buffer pool
+//	pool.go, cache.go                    the buffer pool and its cache for each ring
 //	clock.go, faulty.go                  timing hooks and fault injection
 package uring

@@ -1,13 +1,13 @@
 package uring
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // Engine is a set of rings that share a buffer pool and a file table.
@@ -39,14 +39,34 @@ func Open(o Options) (*Engine, error) {
 		return nil, err
 	}
 	e := &Engine{opts: o, started: time.Now(), pool: pool, files: indexAllocator{size: int32(o.Files)}}
-	for i := range o.Rings {
-		r, err := startRing(e, i)
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("uring: ring %d: %w", i, err), e.Close(context.Background()))
-		}
-		e.rings = append(e.rings, r)
+	pool.addCaches(o.Rings)
+	if err := e.startRings(); err != nil {
+		return nil, errors.Join(err, e.Close(context.Background()))
 	}
 	return e, nil
+}
+
+// startRings starts the rings in parallel, because each takes a while to register a large pool. After an error,
+// e.rings has the rings that did start.
+func (e *Engine) startRings() error {
+	rings := make([]*Ring, e.opts.Rings)
+	errs := make([]error, len(rings))
+	var all sync.WaitGroup
+	for i := range rings {
+		clock := clockOf(&e.opts, i)
+		all.Go(func() {
+			var err error
+			if rings[i], err = startRing(e, i, clock); err != nil {
+				errs[i] = fmt.Errorf("uring: ring %d: %w", i, err)
+			}
+		})
+		if i == 0 {
+			all.Wait() // the first ring allocates the pool's pages
+		}
+	}
+	all.Wait()
+	e.rings = slices.DeleteFunc(rings, func(r *Ring) bool { return r == nil })
+	return cmp.Or(errs...)
 }
 
 // Rings returns the number of rings.
@@ -109,18 +129,10 @@ type indexAllocator struct {
 	size int32
 	used int32   // the indexes below this were allocated at least once
 	free []int32 // released indexes
-
-	refused uint64
 }
 
-// RefusedFiles counts the calls of Register that found the file table full.
-func (e *Engine) RefusedFiles() uint64 {
-	e.files.mu.Lock()
-	defer e.files.mu.Unlock()
-	return e.files.refused
-}
-
-func (x *indexAllocator) acquire() (int32, error) {
+// acquire returns a free index, or false if the table is full.
+func (x *indexAllocator) acquire() (int32, bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	n := len(x.free)
@@ -128,15 +140,13 @@ func (x *indexAllocator) acquire() (int32, error) {
 	case n > 0:
 	case x.used < x.size:
 		x.used++
-		return x.used - 1, nil
+		return x.used - 1, true
 	default:
-		x.refused++
-		return 0, fmt.Errorf("uring: every place of the file table is taken; raise Options.Files or RLIMIT_NOFILE: %w",
-			errors.Join(ErrQueueFull, unix.ENFILE))
+		return 0, false
 	}
 	i := x.free[n-1]
 	x.free = x.free[:n-1]
-	return i, nil
+	return i, true
 }
 
 func (x *indexAllocator) release(i int32) {

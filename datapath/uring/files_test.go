@@ -1,7 +1,6 @@
 package uring_test
 
 import (
-	"errors"
 	"os"
 	"testing"
 
@@ -32,7 +31,8 @@ func TestManyFiles(t *testing.T) {
 	}
 }
 
-// TestFewDescriptors opens an engine with RLIMIT_NOFILE below the size of the file table.
+// TestFewDescriptors opens an engine with RLIMIT_NOFILE below the size of the file table. Files beyond the
+// table must work, and must leave the entries of other files alone.
 func TestFewDescriptors(t *testing.T) {
 	const few = 200
 	var was unix.Rlimit
@@ -48,11 +48,26 @@ func TestFewDescriptors(t *testing.T) {
 		}
 	}()
 	e := uringtest.Open(t, uring.Options{})
-	for range few {
+	first := openFile(t, e, 1)
+	for range few - 1 {
 		register(t, e, int(os.Stdin.Fd()))
 	}
-	f, err := e.Register(int(os.Stdin.Fd()))
-	if !errors.Is(err, uring.ErrQueueFull) || !errors.Is(err, unix.ENFILE) || e.RefusedFiles() != 1 {
-		t.Errorf("file %d of %d: %v, %v", few+1, few, f, err)
+	closed, err := e.Register(int(os.Stdin.Fd()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := closed.Close(); err != nil {
+		t.Fatal(err)
+	}
+	files := []*uring.File{first, openFile(t, e, 1), openFile(t, e, 1)}
+	for i, f := range files {
+		do(t, e, &uring.Op{Code: uring.Write, File: f, Buf: []byte{byte(i + 1)}})
+	}
+	for i, f := range files {
+		got := []byte{0}
+		do(t, e, &uring.Op{Code: uring.Read, File: f, Buf: got})
+		if int(got[0]) != i+1 {
+			t.Errorf("file %d has the data of file %d", i+1, got[0])
+		}
 	}
 }

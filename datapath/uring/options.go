@@ -25,7 +25,7 @@ type Options struct {
 	InFlight  int           // operations in the kernel per ring; default 256
 	Queue     int           // operations that wait behind them per ring; default 4096
 	Sockets   int           // attached sockets per ring; default 2048
-	Files     int           // registered files, at most RLIMIT_NOFILE; default 16384
+	Files     int           // entries of the file table, at most RLIMIT_NOFILE; default 16384
 	PoolBytes int64         // size of the buffer pool, a multiple of 1 MiB; default 64 MiB
 	Deadline  time.Duration // of an Op that sets none; default 30 s
 	Grace     time.Duration // from a cancellation to reporting an operation as held; default 1 s

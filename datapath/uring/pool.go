@@ -35,14 +35,19 @@ const (
 type Pool struct {
 	mem   []byte
 	base  uintptr
-	inUse atomic.Int64
-	class [classes]poolClass
 	slabs []slab
+	// handedOut has an entry per page: the class index plus 1 where a caller's buffer begins, otherwise 0.
+	handedOut []atomic.Int32
+	caches    []BufferCache // by ring
+	held      heldSet
+	_         [64]byte // the caches read the fields above for each buffer, and the fields below change often
+
+	inUse    atomic.Int64 // buffers that are handed out, cached, or held by the kernel
+	class    [classes]poolClass
+	draining sync.Mutex // makes a caller of drainCaches wait for the buffers that another caller has found
 
 	mu   sync.Mutex // guards idle
 	idle []int32    // slabs of no class
-
-	held heldSet
 
 	closed, unmapped atomic.Bool // closed is set after all classes are closed
 }
@@ -55,7 +60,7 @@ type poolClass struct {
 	_       [64]byte
 }
 
-// slab is 1 MiB of the pool. free has a bit for every chunk that is not handed out.
+// slab is 1 MiB of the pool. free has a bit for every chunk that is neither handed out nor cached.
 type slab struct {
 	class atomic.Int32 // class index, or -1 while idle
 	nfree int32
@@ -72,7 +77,8 @@ func newPool(size int64) (*Pool, error) {
 	start := uintptr(unsafe.Pointer(&mem[0]))
 	skip := -start & (hugePage - 1)
 	p := &Pool{mem: mem, base: start + skip, slabs: make([]slab, size/slabSize)}
-	// Only a hint, which saves page table walks.
+	p.handedOut = make([]atomic.Int32, size/PageSize)
+	// Only a hint; see hugePage.
 	_ = unix.Madvise(mem[skip:int64(skip)+size], unix.MADV_HUGEPAGE)
 	for i := len(p.slabs) - 1; i >= 0; i-- {
 		p.slabs[i].class.Store(-1)
@@ -91,6 +97,7 @@ func (p *Pool) close() error {
 		p.class[c].closed = true
 		p.class[c].mu.Unlock()
 	}
+	p.drainCaches()
 	p.closed.Store(true)
 	return p.unmapIfUnused()
 }
@@ -153,14 +160,24 @@ func (p *Pool) Get(n int) []byte {
 	c := classOf(n)
 	off, ok := p.take(c)
 	if !ok {
-		return nil
+		p.drainCaches()
+		if off, ok = p.take(c); !ok {
+			return nil
+		}
 	}
-	m := p.usable()
-	return m[off : off+n : off+PageSize<<c]
+	return p.handOut(off, c, n)
 }
 
-// take marks a chunk of class c as handed out and returns its offset.
-func (p *Pool) take(c int) (off int, ok bool) {
+// handOut returns n bytes of the chunk of class c at off, and records that a caller owns the chunk.
+func (p *Pool) handOut(off uintptr, c, n int) []byte {
+	if p.handedOut[off/PageSize].Swap(int32(c)+1) != 0 {
+		panic("uring: a buffer is handed out twice")
+	}
+	return p.usable()[off:][: n : PageSize<<c]
+}
+
+// take removes a free chunk of class c from its slab and returns its offset.
+func (p *Pool) take(c int) (off uintptr, ok bool) {
 	k := &p.class[c]
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -179,7 +196,7 @@ func (p *Pool) take(c int) (off int, ok bool) {
 		if s.nfree--; s.nfree == 0 {
 			k.unlink(p, i)
 		}
-		return int(i)<<maxClass + (w*64+bit)<<(c+minClass), true
+		return uintptr(i)<<maxClass + uintptr(w*64+bit)<<(c+minClass), true
 	}
 	panic("uring: a slab with free chunks has none")
 }
@@ -236,14 +253,25 @@ func (k *poolClass) unlink(p *Pool, i int32) {
 // memory has two owners. A buffer that the kernel still holds (Op.Held) stays counted until it
 // comes back.
 func (p *Pool) Put(b []byte) {
-	off := uintptr(unsafe.Pointer(unsafe.SliceData(b))) - p.base
+	if off, _, reusable := p.takeBack(b); reusable {
+		p.freeChunk(off)
+	}
+}
+
+// takeBack ends the caller's ownership of b, and returns its offset and class. A buffer that the kernel holds is not
+// reusable; unpin frees it.
+func (p *Pool) takeBack(b []byte) (off uintptr, c int, reusable bool) {
+	off = uintptr(unsafe.Pointer(unsafe.SliceData(b))) - p.base
 	if off >= uintptr(len(p.slabs))*slabSize {
 		panic("uring: Pool.Put of a buffer that is not the pool's")
 	}
-	if p.held.count.Load() != 0 && p.held.deferPut(off) {
-		return
+	if off%PageSize == 0 {
+		c = int(p.handedOut[off/PageSize].Swap(0))
 	}
-	p.freeChunk(off)
+	if c == 0 {
+		panic("uring: Pool.Put of a buffer that is not handed out")
+	}
+	return off, c - 1, p.held.count.Load() == 0 || !p.held.deferPut(off)
 }
 
 func (p *Pool) freeChunk(off uintptr) {
@@ -290,5 +318,8 @@ func (p *Pool) relinkSlab(k *poolClass, i int32, c int) {
 }
 
 // InUse returns the number of allocated buffers, including those that the kernel holds after their
-// Put.
-func (p *Pool) InUse() int { return int(p.inUse.Load()) }
+// Put. Cached buffers do not count. The number is approximate while the pool is in use.
+func (p *Pool) InUse() int { return max(int(p.inUse.Load())-p.cached(), 0) }
+
+// Size returns the size of the pool in bytes.
+func (p *Pool) Size() int64 { return int64(len(p.slabs)) * slabSize }

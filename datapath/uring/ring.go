@@ -81,11 +81,11 @@ const (
 )
 
 // startRing starts a ring's thread and waits until it is ready.
-func startRing(e *Engine, index int) (*Ring, error) {
+func startRing(e *Engine, index int, clock Clock) (*Ring, error) {
 	r := &Ring{
 		engine: e, opts: e.opts, index: index, log: e.opts.Log.With("ring", index),
 		sockets: make(map[*Socket]struct{}), due: never, stopped: make(chan struct{}),
-		period: sys.NewTimespec(tickPeriod), clock: clockOf(&e.opts, index), spinPolicy: newSpinPolicy(&e.opts),
+		period: sys.NewTimespec(tickPeriod), clock: clock, spinPolicy: newSpinPolicy(&e.opts),
 	}
 	r.makeSlots(r.opts.InFlight + urgentSlots + 2*r.opts.Sockets + MaxWatches)
 	if err := r.mail.open(); err != nil {

@@ -227,9 +227,7 @@ func TestFileTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := e.Register(0); !errors.Is(err, uring.ErrQueueFull) {
-		t.Fatalf("a third file of two: %v", err)
-	}
+	do(t, e, &uring.Op{Code: uring.Flush, File: openFile(t, e, 4096)}) // beyond the table
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}

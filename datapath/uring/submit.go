@@ -129,7 +129,7 @@ func (r *Ring) start(op *Op) {
 	}
 	e := r.sqe()
 	codes[op.Code].prep(r, op, e)
-	if op.File != nil && op.File.unfixed {
+	if op.File != nil && !op.File.fixed {
 		e.UseDescriptor(int32(op.File.fd))
 	}
 	if op.fault != nil {

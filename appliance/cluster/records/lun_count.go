@@ -7,7 +7,7 @@ import (
 )
 
 // MaxClusterLUNs bounds the LUNs of all targets, including attached images. One node may coordinate them all, and then
-// needs an entry of its engine's file table for each. That leaves half of the table to other open images.
+// uses an entry of its engine's file table for each. That leaves half of the table to other open images.
 //
 // Only a map or an attach is refused. Stored LUNs are served, and a restore or a failover may exceed the limit.
 const MaxClusterLUNs = 8192
