@@ -295,7 +295,7 @@ func (c *conn) acquireBuffer(t *task) bool {
 		t.buf = c.getZeroCopyBuffer(t)
 	}
 	if t.buf == nil {
-		t.buf = c.opts().Buffers.Get(t.bufLen)
+		t.buf = c.reactor.buffers.Get(t.bufLen)
 	}
 	if t.buf == nil {
 		return false
@@ -416,7 +416,7 @@ func (c *conn) returnBuffer(t *task) {
 	if t.zeroCopy {
 		c.putZeroCopyBuffer(t)
 	} else {
-		c.opts().Buffers.Put(t.buf)
+		c.reactor.buffers.Put(t.buf)
 	}
 	t.buf = nil
 }

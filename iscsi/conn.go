@@ -66,7 +66,8 @@ type conn struct {
 	running       int // commands in the device server
 	awaitingPiece int // running writes that wait for their next piece
 
-	delayedRefusals int // commands whose response is delayed
+	delayedRefusals int    // commands whose response is delayed
+	commandsAtTick  uint64 // counters.commands at the last tick
 
 	awaitingData int    // commands that wait for Data-Out
 	managing     int    // task management functions under way

@@ -17,6 +17,9 @@ var ErrOptions = errors.New("iscsi: invalid options")
 type Options struct {
 	Lanes   []Lane
 	Buffers Buffers
+	// LaneBuffers returns a cache of Buffers that the server calls only on that lane. If LaneBuffers is nil, all
+	// lanes call Buffers.
+	LaneBuffers func(lane int) Buffers
 
 	// MaxConnections bounds the connections of all portals, including those still logging in. A
 	// further one evicts the oldest pending login of the address that has the most. If no login is

@@ -2,16 +2,18 @@ package iscsi
 
 import "time"
 
-// laneReactor serves the connections of one lane. All fields but load belong to the lane's thread.
+// laneReactor serves the connections of one lane. All fields but load and busy belong to the lane's thread.
 type laneReactor struct {
 	server          *Server
 	lane            Lane
+	buffers         Buffers
 	clock           Clock
 	now             time.Time // of the last tick: good enough for time limits
 	batchStart      time.Time // zero until batchTime is called
 	batch           uint64    // counts the batches that have ended
 	skippedTimeouts bool      // the last tick did not enforce time limits
 	load            loadCount
+	busy            loadCount // see countBusy
 	conns           []*conn
 	dirty           []*conn // have PDUs to send at the end of the batch
 	queue           taskQueue
@@ -25,7 +27,10 @@ type laneReactor struct {
 }
 
 func newReactor(s *Server, l Lane) *laneReactor {
-	r := &laneReactor{server: s, lane: l, clock: noClock{}, now: time.Now()}
+	r := &laneReactor{server: s, lane: l, buffers: s.opts.Buffers, clock: noClock{}, now: time.Now()}
+	if s.opts.LaneBuffers != nil {
+		r.buffers = s.opts.LaneBuffers(l.Index())
+	}
 	if s.opts.Clock != nil {
 		r.clock = s.opts.Clock(l.Index())
 	}
@@ -100,6 +105,7 @@ const laneStallTime = time.Second
 func (r *laneReactor) tick(now time.Time) {
 	r.skippedTimeouts = now.Sub(r.now) > laneStallTime && !r.skippedTimeouts
 	r.now = now
+	r.countBusy()
 	r.each((*conn).closeIfHungUp)
 	if !r.skippedTimeouts {
 		r.each(func(c *conn) { c.tick(now) })

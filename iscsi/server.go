@@ -307,7 +307,7 @@ func (s *Server) admit(p *portalListener, fd int, remote, local net.Addr) {
 		return
 	}
 	setTCPOptions(fd, s.opts.StallTime)
-	r := slices.MinFunc(s.reactors, func(a, b *laneReactor) int { return int(a.load.Load() - b.load.Load()) })
+	r := s.leastLoaded()
 	r.load.Add(1)
 	c := newConn(r, p, remote, local)
 	c.refused = n > s.opts.MaxConnections && !s.evict(s.pending.evictFromLargest())
