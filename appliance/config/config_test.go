@@ -319,17 +319,19 @@ func TestPackagedFile(t *testing.T) {
 	}
 }
 
-// TestPoolFor checks that small machines lock little memory.
+// TestPoolFor checks that small machines lock little memory, and that large machines get more.
 func TestPoolFor(t *testing.T) {
-	for mib, want := range map[uint64]int{0: 32, 200: 32, 512: 64, 740: 92, 1024: 128, 2048: 256, 1 << 20: 256} {
-		if got := defaultPoolMiB(mib << 20); got != want {
-			t.Errorf("%d MiB of memory: a pool of %d MiB, want %d", mib, got, want)
+	for _, c := range []struct{ rings, memory, pool, zeroCopy int }{
+		{1, 0, 32, 32}, {1, 200, 32, 32}, {1, 740, 92, 92}, {1, 1024, 128, 128}, {1, 2048, 256, 128},
+		{1, 1 << 20, 256, 128}, {8, 1 << 16, 512, 1024}, {64, 1 << 20, 1024, 8192}, {64, 1024, 128, 128},
+	} {
+		memory := uint64(c.memory) << 20
+		pool := new(Engine).PoolMiB(c.rings, memory)
+		if zeroCopy := ZeroCopyMiB(c.rings, memory); pool != c.pool || zeroCopy != c.zeroCopy {
+			t.Errorf("a pool of %d MiB and %d MiB of zero-copy pages, want %+v", pool, zeroCopy, c)
 		}
 	}
-	if here := totalMemory(); here < 64<<20 {
-		t.Errorf("this machine has %d bytes of memory", here)
-	}
-	if got := (&Engine{BufferPoolMiB: 16}).PoolMiB(); got != 16 {
+	if got := (&Engine{BufferPoolMiB: 16}).PoolMiB(64, 1<<40); got != 16 {
 		t.Errorf("16 MiB are set, and the pool has %d", got)
 	}
 }

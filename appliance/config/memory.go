@@ -1,32 +1,30 @@
 package config
 
-import "golang.org/x/sys/unix"
+import "cmp"
 
-// The default buffer pool is a small, bounded share of the machine's memory, because it is locked.
+// The buffer pool and the zero-copy pages are locked memory. Both grow with the number of rings, up to a small share
+// of the machine's memory.
 const (
-	poolDivisor       = 8
-	minDefaultPoolMiB = 32
-	maxDefaultPoolMiB = 256
+	lockedDivisor = 8
+	minLockedMiB  = 32
+
+	poolMiBPerRing = 64
+	basePoolMiB    = 256 // for up to four rings
+	// Each ring registers the whole pool, and the kernel's accounting of huge pages takes quadratic time.
+	maxDefaultPoolMiB = 1024
+
+	zeroCopyMiBPerRing = 128 // 16 sessions
 )
 
-// PoolMiB returns the size of the buffer pool on this machine.
-func (e *Engine) PoolMiB() int {
-	if e.BufferPoolMiB != 0 {
-		return e.BufferPoolMiB
-	}
-	return defaultPoolMiB(totalMemory())
+// PoolMiB returns the size of the buffer pool for a number of rings and bytes of memory.
+func (e *Engine) PoolMiB(rings int, memory uint64) int {
+	wanted := min(max(rings*poolMiBPerRing, basePoolMiB), maxDefaultPoolMiB)
+	return cmp.Or(e.BufferPoolMiB, min(wanted, lockableMiB(memory)))
 }
 
-// defaultPoolMiB returns the default pool size for a machine with that many bytes of memory.
-func defaultPoolMiB(memory uint64) (mib int) {
-	return int(min(max(memory>>20/poolDivisor, minDefaultPoolMiB), maxDefaultPoolMiB))
+// ZeroCopyMiB returns the bound on the pages of all sessions that read without a copy. The pages are mapped on demand.
+func ZeroCopyMiB(rings int, memory uint64) int {
+	return min(rings*zeroCopyMiBPerRing, lockableMiB(memory))
 }
 
-// totalMemory returns the machine's memory in bytes, or 0 if it is unknown.
-func totalMemory() uint64 {
-	var info unix.Sysinfo_t
-	if unix.Sysinfo(&info) != nil {
-		return 0
-	}
-	return info.Totalram * uint64(info.Unit)
-}
+func lockableMiB(memory uint64) int { return int(max(memory>>20/lockedDivisor, minLockedMiB)) }

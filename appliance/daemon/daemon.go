@@ -32,6 +32,7 @@ import (
 	"lunar/appliance/service/stats"
 	"lunar/datapath/uring"
 	"lunar/datapath/wire/mux"
+	"lunar/internal/memory"
 	"lunar/iscsi"
 	"lunar/netft"
 )
@@ -150,9 +151,10 @@ func (d *Daemon) ringCount() int {
 func (d *Daemon) openEngine(context.Context) (err error) {
 	e := d.config.Engine
 	o := uring.Options{
-		Rings: d.ringCount(), InFlight: e.InFlight, Queue: e.Queue, PoolBytes: int64(e.PoolMiB()) << 20,
+		Rings: d.ringCount(), InFlight: e.InFlight, Queue: e.Queue,
 		Deadline: time.Duration(e.Deadline), Sockets: min(d.config.ISCSI.MaxConnections+mux.MaxConnections, uring.MaxSockets), Log: d.log,
 	}
+	o.PoolBytes = int64(e.PoolMiB(o.Rings, memory.Total())) << 20
 	o.Priority = currentSchedulingRoom(o.Rings).lanePriority(e.Priority)
 	d.log.Debug("I/O threads", "rings", o.Rings, "priority_steps", o.Priority)
 	d.tracing = stats.NewTracing(d.config.Trace, o.Rings, d.post)
@@ -169,7 +171,8 @@ func (d *Daemon) openFront(context.Context) (err error) {
 	d.front, err = iscsi.New(iscsi.Options{
 		Lanes: lanes(d.engine), Buffers: d.engine.Pool(), MaxConnections: d.config.ISCSI.MaxConnections,
 		MaxPending: d.config.ISCSI.MaxPending, Log: d.log, Clock: d.tracing.FrontClock,
-		Notices: notices,
+		Notices: notices, LendBytes: config.ZeroCopyMiB(d.engine.Rings(), memory.Total()) << 20,
+		LaneBuffers: func(lane int) iscsi.Buffers { return d.engine.Ring(lane).Buffers() },
 	})
 	return err
 }

@@ -326,7 +326,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 	})
 	p.collector = stats.NewCollector(stats.CollectorDeps{
 		Node: d.config.Node.Name, DB: d.db, Engine: d.engine, Front: d.front, Tracing: d.tracing,
-		Counters: &d.counters, Jobs: p.jobs, PoolBytes: int64(d.config.Engine.PoolMiB()) << 20,
+		Counters: &d.counters, Jobs: p.jobs, PoolBytes: d.engine.Pool().Size(),
 		Membership: p.membership, Networks: p.networks, Volumes: p.volumes, Exports: p.exports,
 		Failover: p.failover, Backups: p.backups, Repairs: p.repairs, ClusterOps: p.clusterOps,
 		Database: p.database, Console: p.console, LimitWaits: p.limiter.Waits,
@@ -352,7 +352,7 @@ func (d *Daemon) buildMover(p *nodeParts) {
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Events: p.events, Peers: p.peers, Volumes: p.volumes,
 		Identities: export.NewSetupAccess(p.targets), OpenMoving: p.exports.OpenMoving(d.config.Node.Name),
 		Coordinator: p.failover.LocalCoordinator, Reconcile: p.reconciler.Reconcile,
-		PoolBytes: int64(d.config.Engine.PoolMiB()) << 20,
+		PoolBytes: d.engine.Pool().Size(),
 	})
 }
 

@@ -3,7 +3,7 @@ package coordinator
 import (
 	"fmt"
 
-	"golang.org/x/sys/unix"
+	"lunar/internal/memory"
 )
 
 // The result of a comparison is exact, so it grows with the change. A result that would exhaust the node's memory fails
@@ -16,9 +16,7 @@ const (
 
 // rangesLimit returns how many ranges fit into half of the machine's memory.
 func rangesLimit() int {
-	var info unix.Sysinfo_t
-	_ = unix.Sysinfo(&info) // a failure leaves 0
-	return max(minRangesLimit, int(info.Totalram*uint64(info.Unit)/2/bytesPerRange))
+	return max(minRangesLimit, int(memory.Total()/2/bytesPerRange))
 }
 
 // checkSize fails if both lists together have more than limit ranges.
