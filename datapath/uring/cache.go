@@ -85,15 +85,16 @@ func (c *BufferCache) Put(b []byte) {
 	}
 }
 
-// keep caches a free buffer, or returns the buffer to the pool if its stack is full.
+// keep caches a free buffer, or returns the buffer to the pool if its stack is full or the pool is closed.
 func (c *BufferCache) keep(off uintptr, class int) {
 	s := &c.stacks[class]
-	if s.top == len(s.slots) {
+	top := s.top // read once: while the engine closes, a caller whose Post failed may Put from another thread
+	if top >= len(s.slots) || c.pool.closed.Load() {
 		c.pool.freeChunk(off)
 		return
 	}
-	s.slots[s.top].Store(off + 1)
-	s.top++
+	s.slots[top].Store(off + 1)
+	s.top = top + 1
 	if !c.filled.Load() {
 		c.filled.Store(true)
 	}

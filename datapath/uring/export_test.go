@@ -69,6 +69,12 @@ func SocketPools(e *Engine) int {
 	return len(e.socketPools.all)
 }
 
+// InTable reports whether f has an entry in the file table.
+func InTable(f *File) bool { return f.fixed }
+
+// TableTakesFiles reports whether this kernel's file table is used for more than block devices.
+func TableTakesFiles(e *Engine) bool { return !e.rings[0].releasesFilesLate }
+
 // Mapped reports whether the memory of p is mapped.
 func Mapped(p *Pages) bool { return !p.unmapped.Load() }
 

@@ -27,6 +27,9 @@ func TestManyFiles(t *testing.T) {
 	}
 	last := openFile(t, e, 4096)
 	for _, f := range []*uring.File{disk, last} {
+		if uring.InTable(f) != uring.TableTakesFiles(e) {
+			t.Error("the default file table is too small")
+		}
 		do(t, e, &uring.Op{Code: uring.Write, File: f, Buf: make([]byte, 4096)})
 	}
 }

@@ -40,7 +40,10 @@ type Pool struct {
 	handedOut []atomic.Int32
 	caches    []BufferCache // by ring
 	held      heldSet
-	_         [64]byte // the caches read the fields above for each buffer, and the fields below change often
+
+	closed, unmapped atomic.Bool // closed is set after all classes are closed
+
+	_ [64]byte // the caches read the fields above for each buffer, and the fields below change often
 
 	inUse    atomic.Int64 // buffers that are handed out, cached, or held by the kernel
 	class    [classes]poolClass
@@ -48,8 +51,6 @@ type Pool struct {
 
 	mu   sync.Mutex // guards idle
 	idle []int32    // slabs of no class
-
-	closed, unmapped atomic.Bool // closed is set after all classes are closed
 }
 
 // poolClass tracks the free buffers of one size.

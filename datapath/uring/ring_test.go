@@ -227,7 +227,9 @@ func TestFileTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	do(t, e, &uring.Op{Code: uring.Flush, File: openFile(t, e, 4096)}) // beyond the table
+	if uring.InTable(openFile(t, e, 4096)) {
+		t.Error("a table of two has a third file")
+	}
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -238,6 +240,9 @@ func TestFileTable(t *testing.T) {
 	wantError(t, err, uring.ErrClosed, unix.EBADF)
 	if _, err := e.Register(-1); !errors.Is(err, unix.EBADF) {
 		t.Fatalf("descriptor -1: %v", err)
+	}
+	if uring.InTable(openFile(t, e, 4096)) != uring.TableTakesFiles(e) {
+		t.Error("the entry of a closed file is not reused")
 	}
 	do(t, e, &uring.Op{Code: uring.Flush, File: a})
 }
