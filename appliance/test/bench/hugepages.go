@@ -29,6 +29,9 @@ func printHugePages(w io.Writer, targets []Target) error {
 		if _, err := fmt.Sscan(rest, &kib); err != nil {
 			return fmt.Errorf("huge pages of %s: %w", t.Name, err)
 		}
+		if kib == 0 {
+			fmt.Fprintf(w, "Warning: %s has no huge pages, which slows its large transfers.\n", t.Name)
+		}
 		sizes = append(sizes, fmt.Sprintf("%s %d", t.Name, kib>>10))
 	}
 	fmt.Fprintf(w, "MiB in huge pages: %s\n\n", strings.Join(sizes, ", "))

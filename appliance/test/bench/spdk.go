@@ -40,7 +40,7 @@ func startSPDK(ctx context.Context, l *lab.Lab, program, path, preload string) (
 	p, err := l.Start("env", "RUNTIME_DIRECTORY="+l.Dir, preload, program,
 		"--config", configPath, "--rpc-socket", l.Path("spdk.sock"),
 		"--cpumask", "0x1", "--disable-cpumask-locks", "--no-pci",
-		"--mem-size", "1024", "--iova-mode", "va",
+		"--mem-size", "2560", "--iova-mode", "va",
 		"--env-context", "--no-huge --legacy-mem --no-telemetry")
 	if err != nil {
 		return nil, err
@@ -71,7 +71,10 @@ func spdkConfig(path string, port int) jsonObject {
 			call("bdev_aio_create", jsonObject{"name": "disk", "filename": path, "block_size": 512}),
 		}},
 		{"subsystem": "iscsi", "config": []jsonObject{
-			call("iscsi_set_options", jsonObject{"max_sessions": 16}),
+			// By default, only four writes above 8 KiB would be under way on a connection.
+			call("iscsi_set_options", jsonObject{
+				"max_sessions": 16, "max_r2t_per_connection": 32, "first_burst_length": 65536,
+			}),
 			call("iscsi_create_portal_group", jsonObject{
 				"tag": 1, "portals": []jsonObject{{"host": "127.0.0.1", "port": strconv.Itoa(port)}},
 			}),

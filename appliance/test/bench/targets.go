@@ -123,7 +123,7 @@ func (f *targetSet) startLunard(ctx context.Context, bin string) (*lab.Export, s
 	if err != nil {
 		return nil, "", err
 	}
-	node, err := own.Lunard(ctx, lab.Config{})
+	node, err := own.Lunard(ctx, lab.Config{Extra: "[engine]\nrings = 1\n"}) // as SPDK has one reactor
 	if err != nil {
 		return nil, "", err
 	}
