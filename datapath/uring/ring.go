@@ -59,6 +59,7 @@ type Ring struct {
 	tickHooks  []func(time.Time)
 
 	spinPolicy  spinPolicy
+	pending     int  // see AddPending
 	spins       int  // busy waits begun
 	idleSignals int  // interrupted sleeps since the last I/O completion
 	keepsP      bool // the thread may keep its P while it sleeps

@@ -90,10 +90,14 @@ func newSpinPolicy(o *Options) spinPolicy {
 	return spinPolicy{limit: o.Spin}
 }
 
+// AddPending adds n, which may be negative, to the number of operations that the ring awaits from another machine.
+// Like operations in the kernel, they keep a ring with a deep queue from spinning.
+func (r *Ring) AddPending(n int) { r.pending += n }
+
 // spin busy-waits for work if the policy allows it, and reports whether work arrived.
 func (r *Ring) spin() bool {
 	s := &r.spinPolicy
-	if s.limit == 0 || !r.keepsP || !s.begin(r.engine.now(), r.inKernel-r.heldOps) {
+	if s.limit == 0 || !r.keepsP || !s.begin(r.engine.now(), r.inKernel-r.heldOps+r.pending) {
 		return false
 	}
 	r.spins++

@@ -16,6 +16,7 @@ import (
 // lane is an I/O thread: a ring, or its stand-in in the simulation.
 type lane interface {
 	Post(fn func()) error
+	AddPending(n int)
 	// attach returns a socket for c, which the caller closes afterwards. Called on the lane.
 	attach(c net.Conn) (socket, error)
 }

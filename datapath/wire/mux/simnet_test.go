@@ -28,6 +28,8 @@ type simNetwork struct {
 	faulty atomic.Bool
 	down   atomic.Bool // dials fail
 
+	pending atomic.Int64 // of all lanes
+
 	randomMu sync.Mutex
 	random   *rand.Rand
 
@@ -39,6 +41,9 @@ func newSimNetwork(t *testing.T, seed uint64) *simNetwork {
 	n := &simNetwork{random: rand.New(rand.NewPCG(seed, 0))}
 	t.Cleanup(func() {
 		time.Sleep(time.Minute)
+		if left := n.pending.Load(); left != 0 {
+			t.Errorf("leak of %d pending operations", left)
+		}
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		for i, s := range n.sockets {
@@ -109,6 +114,8 @@ func (l *simLane) Post(fn func()) error {
 	l.complete(fn)
 	return nil
 }
+
+func (l *simLane) AddPending(n int) { l.network.pending.Add(int64(n)) }
 
 // complete is Post without a bound.
 func (l *simLane) complete(fn func()) {

@@ -85,6 +85,7 @@ func (s *stream) writeNext(now time.Time) bool {
 	l.serial++
 	s.sent[l.serial] = sentRequest{call: k, cost: cost, at: now}
 	s.charge(cost)
+	l.lane.AddPending(1)
 	s.active = now
 	h := header{kind: k.kind, fua: k.FUA, stream: s.id, cookie: l.serial, off: k.Off, length: uint32(k.length), deadline: k.Limit.Stated}
 	if k.kind == kindWrite {
@@ -153,6 +154,7 @@ func (s *stream) replied(h *header) error {
 	}
 	delete(s.sent, h.cookie)
 	s.charge(-r.cost)
+	s.link.lane.AddPending(-1)
 	if r.call != nil {
 		r.call.finish(result)
 	} else {
@@ -183,6 +185,7 @@ func (s *stream) reset(cause error) {
 		}
 		r.call.finish(unanswered(cause))
 	}
+	l.lane.AddPending(-len(s.sent))
 	clear(s.sent)
 	s.charge(-s.used)
 	if l.conn != nil {
