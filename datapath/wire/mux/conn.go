@@ -8,13 +8,15 @@ import (
 )
 
 const (
-	// readAhead is how much a connection receives at once, unless a frame is longer.
-	readAhead = 256 << 10
+	// A connection receives minReadAhead bytes at once, unless a frame is longer. That amount doubles with each receive
+	// that fills it, up to maxReadAhead.
+	minReadAhead = 64 << 10
+	maxReadAhead = 1 << 20
 	// maxMove is the longest incomplete frame that is moved to the start of the receive buffer. A longer frame is
 	// completed where it is.
 	maxMove = 8 << 10
 	// sendBatch is the amount from which encrypted frames are sent, while they are still in the CPU's cache.
-	sendBatch = 128 << 10
+	sendBatch = 512 << 10
 	// stallLimit ends a connection whose peer does not read.
 	stallLimit = 30 * time.Second
 )
@@ -43,6 +45,7 @@ type conn struct {
 	rx         []byte
 	start      int // of the unprocessed bytes in rx
 	filled     int
+	readAhead  int
 	head       header
 	hasHead    bool   // rx continues with the payload of head
 	hasPayload bool   // handle has not read that payload
@@ -62,6 +65,7 @@ type conn struct {
 // newConn starts to receive. reads and writes are the labels of the two directions.
 func newConn(l lane, s socket, end endpoint, secret []byte, reads, writes string) *conn {
 	c := &conn{lane: l, socket: s, end: end, in: newRecordCipher(secret, reads), out: newRecordCipher(secret, writes)}
+	c.readAhead = minReadAhead
 	c.receivedFn = c.received
 	c.sentFn = c.sent
 	c.flushFn = c.flush
@@ -92,7 +96,7 @@ func (c *conn) receive() {
 		c.filled = copy(c.rx, c.rx[c.start:c.filled])
 		c.start = 0
 	}
-	limit := max(readAhead, c.start+c.needed())
+	limit := max(c.readAhead, c.start+c.needed())
 	if limit > len(c.rx) {
 		c.rx = slices.Grow(c.rx, limit-len(c.rx))[:limit]
 	}
@@ -105,6 +109,9 @@ func (c *conn) received(n int, err error) {
 	}
 	c.receives++
 	c.filled += n
+	if c.filled >= c.readAhead {
+		c.readAhead = min(2*c.readAhead, maxReadAhead)
+	}
 	for err == nil && !c.broken && c.filled-c.start >= c.needed() {
 		err = c.nextRecord()
 	}
