@@ -17,7 +17,7 @@ const (
 	maxMove = 8 << 10
 	// sendBatch is the amount from which encrypted frames are sent, while they are still in the CPU's cache.
 	sendBatch = 512 << 10
-	// stallLimit ends a connection whose peer does not read.
+	// stallLimit ends a connection whose peer reads too slowly. TCP_USER_TIMEOUT ends a stopped peer sooner.
 	stallLimit = 30 * time.Second
 )
 

@@ -24,6 +24,8 @@ var simulationMutants = []mutants.Mutant{
 
 // scenarioMutants break the rules that need a certain order of events.
 var scenarioMutants = []mutants.Mutant{
+	mutants.New("a close drops unsent data", "lane.go", "s, err := l.Attach(fd)",
+		"if BROKEN { _ = unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{}) }; $0"),
 	mutants.New("silence resets the connection", "sweep.go", "c.receives == receives", "!BROKEN && $0"),
 	mutants.New("an acknowledgement keeps the connection", "link.go", "h.stream == l.cancelled", "!BROKEN && $0"),
 	mutants.New("no write starts after a reset", "session.go", "c.conn.socket.peerHasClosed()", "!BROKEN && $0"),
@@ -43,5 +45,5 @@ func TestMutants(t *testing.T) {
 	}
 	mutants.Hunt(t, simulationMutants, `(violation:|leak of) .*`, "LUNAR_SEEDS=100", "-test.run=^TestSimulation$")
 	mutants.Hunt(t, scenarioMutants, `--- FAIL: .*`, "LUNAR_SEEDS=", "-test.failfast",
-		"-test.run=Silence|AbandonedWrite|BeforeAReset|Revoked|Deadlines|DamagedRecord")
+		"-test.run=Silence|AbandonedWrite|BeforeAReset|Revoked|Deadlines|DamagedRecord|CloseDrops")
 }

@@ -16,7 +16,7 @@ const secretLabel = "EXPERIMENTAL lunar multiplexed redirected I/O 1" //nolint:g
 
 // Upgraded is a connection that has left NBD after a TLS handshake.
 type Upgraded struct {
-	Conn   net.Conn // beneath TLS
+	Conn   net.Conn // beneath TLS; only to duplicate its descriptor and to close it
 	Secret []byte   // known only to the two ends of this connection
 	// Only the server's end has the remaining fields.
 	Peer   Peer
