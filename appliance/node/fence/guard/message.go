@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -58,13 +59,18 @@ func send(sock int, message any, fd int) error {
 	return retryEINTR(func() error { return unix.Sendmsg(sock, packet, rights, nil, unix.MSG_NOSIGNAL) })
 }
 
+// packets holds receive buffers. The guard does not collect garbage below its heapLimit.
+var packets = sync.Pool{New: func() any { return new([maxMessage + 1]byte) }}
+
 // receive reads one packet and returns its descriptor, if any. It returns io.EOF if the other side
 // has closed the socket.
 func receive(sock int, message any) (*os.File, error) {
-	packet, rights := make([]byte, maxMessage+1), make([]byte, unix.CmsgSpace(4))
+	packet := packets.Get().(*[maxMessage + 1]byte) //nolint:errcheck // New makes nothing else
+	defer packets.Put(packet)
+	rights := make([]byte, unix.CmsgSpace(4))
 	var n, rn int
 	err := retryEINTR(func() (err error) {
-		n, rn, _, _, err = unix.Recvmsg(sock, packet, rights, unix.MSG_CMSG_CLOEXEC)
+		n, rn, _, _, err = unix.Recvmsg(sock, packet[:], rights, unix.MSG_CMSG_CLOEXEC)
 		return err
 	})
 	if err != nil {

@@ -9,8 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// heapLimit bounds the guard's heap, which is almost unused.
-const heapLimit = 16 << 20
+// heapLimit bounds the guard's memory. Shutting down 128 volumes at once takes up to 16 MiB, mostly for thread stacks.
+// Near the limit, the runtime would collect garbage continuously.
+const heapLimit = 48 << 20
 
 // priority is in the middle of the real-time range: before ordinary threads, after the kernel's own.
 const priority = 50
