@@ -221,7 +221,7 @@ func (c *Client) do(ctx context.Context, operation string, call func(ctx context
 	_, answered := failureOf(err)
 	switch abandoned := errors.Is(context.Cause(ctx), protocol.ErrAbandoned); {
 	case err == nil:
-	case abandoned && !answered && !limit.Deadline.IsZero():
+	case !answered && !limit.Deadline.IsZero() && (abandoned || cc.calls.Err() != nil):
 		cc.abandonChange(mark)
 	case abandoned, !answered && cc.calls.Err() != nil:
 		cc.abandon(c.opts.Timing.Ping)
