@@ -32,7 +32,7 @@ func (n *Node) tendPaths(ctx context.Context) {
 		for _, r := range records {
 			volumes.Go(func() error {
 				var offered []string
-				if l := &r.LUN; followsCluster(l) && (changed || !l.HasPath() || l.HasFailedPath()) {
+				if l := &r.LUN; followsCluster(l) && (changed || len(l.Portals) < len(sample) || !l.HasPath() || l.HasFailedPath()) {
 					offered = l.DiscoverPortals(ctx, sample[:min(len(sample), discoveryTries)]...)
 				}
 				err := errors.Join(n.restorePaths(ctx, r, offered), n.initiator.EndHopelessWait(ctx, &r.LUN))
