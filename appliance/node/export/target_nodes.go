@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 
@@ -102,8 +103,9 @@ func (tbl *Table) offeredNodes(t *records.Target) []string {
 	}
 	offered := withStandIns(t.Name, subsetOf(t.Name, members, t.Nodes, len(t.Nodes)), serving)
 	for _, h := range t.Hosts {
-		if slices.Contains(members, h.Name) { // a host that is a node keeps its own portal
-			offered = append(offered, h.Name)
+		// A host that is a node keeps its own portal. The CSI driver names a host FOLDER/NODE.
+		if name := path.Base(h.Name); slices.Contains(members, name) {
+			offered = append(offered, name)
 		}
 	}
 	return offered

@@ -51,8 +51,8 @@ func TestNodeSubset(t *testing.T) {
 		awaitOffered(t, n3, a.Target, slices.DeleteFunc(slices.Clone(c.Nodes), func(o *lab.ClusterNode) bool {
 			return !slices.Contains(a.Portals, o.Portal())
 		})...)
-		for _, o := range c.Nodes { // hosts that are nodes
-			host := api.AttachedHost{Initiator: growthHost + o.Name, Name: o.Name}
+		for i, o := range c.Nodes { // hosts that are nodes, named as by the CSI driver or by Proxmox VE
+			host := api.AttachedHost{Initiator: growthHost + o.Name, Name: []string{"k8s/", ""}[i%2] + o.Name}
 			if a, err = n.API.AttachImage(ctx, image, api.AttachImage{AttachedHost: host}); !slices.Contains(a.Portals, o.Portal()) {
 				t.Errorf("host %s lacks its own portal in %v: %v", o.Name, a.Portals, err)
 			}
