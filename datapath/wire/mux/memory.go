@@ -38,14 +38,22 @@ func (b *memoryBudget) release(s *servedStream, cost int64) {
 	b.free.Add(cost)
 }
 
-// maxBorrowed is how much a lane takes from the engine's pool, whose registered huge pages make disk I/O cheaper. The
-// rest of that pool is for the node's own initiators.
+// maxBorrowed is how much a lane takes from the engine's pool, whose registered huge pages make disk I/O cheaper. All
+// lanes together take at most a quarter of that pool. The rest is for the node's own initiators.
 const maxBorrowed = 4 << 20
 
 // laneBuffers allocates the payload buffers of one lane. Only that lane uses it.
 type laneBuffers struct {
-	pool     *uring.Pool // may be nil
-	borrowed int
+	pool   *uring.BufferCache
+	credit int // bytes that may still be borrowed from pool
+}
+
+func buffersOf(engine *uring.Engine) []laneBuffers {
+	all := make([]laneBuffers, engine.Rings())
+	for i := range all {
+		all[i] = laneBuffers{pool: engine.Ring(i).Buffers(), credit: min(maxBorrowed, int(engine.Pool().Size())/4/len(all))}
+	}
+	return all
 }
 
 type buffer struct {
@@ -60,9 +68,9 @@ func sizeClass(n int) int { return bits.Len(uint(max(n, uring.PageSize) - 1)) }
 
 func (l *laneBuffers) get(n int) buffer {
 	class := sizeClass(n)
-	if l.pool != nil && l.borrowed+1<<class <= maxBorrowed {
+	if l.credit >= 1<<class {
 		if data := l.pool.Get(n); data != nil {
-			l.borrowed += 1 << class
+			l.credit -= 1 << class
 			return buffer{data: data}
 		}
 	}
@@ -80,6 +88,6 @@ func (l *laneBuffers) put(b buffer) {
 		heapBuffers[class].Put(b.heap)
 	case b.data != nil:
 		l.pool.Put(b.data)
-		l.borrowed -= 1 << class
+		l.credit += 1 << class
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"lunar/datapath/uring"
 	"lunar/datapath/wire/nbd"
 	"lunar/internal/fairpool"
+	"lunar/internal/memory"
 )
 
 const (
@@ -26,7 +27,7 @@ const (
 // ServerOptions configures a Server.
 type ServerOptions struct {
 	Engine *uring.Engine
-	Memory int64        // bytes of requests in progress; default 256 MiB
+	Memory int64        // bytes of requests in progress; default 1/32 of the machine's memory, at least 256 MiB
 	Log    *slog.Logger // default slog.Default()
 }
 
@@ -55,14 +56,14 @@ type servedVolume struct {
 }
 
 // NewServer returns a server. Its method Accept is the Upgrade of an nbd.Server.
-func NewServer(o ServerOptions) *Server { return newServer(o, lanesOf(o.Engine), o.Engine.Pool()) }
+func NewServer(o ServerOptions) *Server { return newServer(o, lanesOf(o.Engine), buffersOf(o.Engine)) }
 
-func newServer(o ServerOptions, lanes []lane, pool *uring.Pool) *Server {
+func newServer(o ServerOptions, lanes []lane, buffers []laneBuffers) *Server {
 	s := &Server{
-		log: cmp.Or(o.Log, slog.Default()), lanes: lanes, buffers: slices.Repeat([]laneBuffers{{pool: pool}}, len(lanes)),
+		log: cmp.Or(o.Log, slog.Default()), lanes: lanes, buffers: buffers,
 		sessions: map[*session]struct{}{}, load: make([]int, len(lanes)), volumes: map[string]*servedVolume{},
 	}
-	s.budget.free.Store(cmp.Or(o.Memory, 256<<20))
+	s.budget.free.Store(cmp.Or(o.Memory, max(int64(memory.Total()/32), 256<<20)))
 	return s
 }
 

@@ -64,7 +64,8 @@ func simulate(t *testing.T, o setup, test func(*testing.T, *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		network := newSimNetwork(t, o.seed)
 		c := &cluster{t: t, network: network, lanes: network.newLanes(o.lanes), address: "simulated"}
-		c.server = newServer(ServerOptions{Memory: o.memory, Log: quiet}, network.newLanes(o.lanes), nil)
+		c.server = newServer(ServerOptions{Memory: o.memory, Log: quiet},
+			network.newLanes(o.lanes), make([]laneBuffers, max(o.lanes, 1)))
 		c.start(o, nbd.Options{})
 		test(t, c)
 	})
