@@ -50,6 +50,11 @@ func (d *Daemon) bounds() []health.Bound {
 			Hits:   func() uint64 { return d.parts.membership.Refusals().Multiplexed },
 		},
 		{
+			ID: "metric-series", What: "LUNs or initiators with metrics of their own",
+			Remedy: "the node's totals are still complete; unmap unused LUNs, or offer targets on fewer nodes",
+			Hits:   func() uint64 { return d.parts.collector.IncompleteScrapes() },
+		},
+		{
 			ID: "queued-events", What: "events that wait for the database",
 			Remedy: "`journalctl -u lunard` on that node has the events that the cluster log lacks",
 			Hits:   func() uint64 { return d.events.Dropped() },

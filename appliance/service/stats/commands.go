@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -17,6 +18,8 @@ import (
 // commandCounters accumulates the tracer's counts across scrapes, because a metric counter must
 // never fall.
 type commandCounters struct {
+	incomplete atomic.Uint64
+
 	mu         sync.Mutex   // guards what follows, and serializes scrapes
 	watch      *trace.Watch // nil until the first scrape
 	operations [trace.NumOps]api.Histogram
@@ -24,6 +27,9 @@ type commandCounters struct {
 	luns       seriesSet[export.LUNKey]
 	initiators seriesSet[string]
 }
+
+// IncompleteScrapes counts the scrapes that had more LUNs or initiators than metrics.MaxLUNSeries.
+func (col *Collector) IncompleteScrapes() uint64 { return col.commands.incomplete.Load() }
 
 // commandStats returns the command metrics. It returns nil if commands are not timed, or if the
 // lanes do not answer before ctx ends. existing has the present LUNs and initiators.
@@ -88,6 +94,9 @@ func (cc *commandCounters) prune(existing *metrics.Stats, now time.Time) {
 		initiators[i.Initiator] = true
 	}
 	cc.initiators.prune(initiators, strings.Compare, now)
+	if max(len(luns), len(initiators)) > metrics.MaxLUNSeries {
+		cc.incomplete.Add(1)
+	}
 }
 
 func addTimes(h *api.Histogram, more *trace.Histogram) {

@@ -51,6 +51,9 @@ func TestLimitOfSeriesCountsExistingLUNs(t *testing.T) {
 	useLUNs(cc, "deleted", 5)
 	cc.prune(useLUNs(cc, "mapped", metrics.MaxLUNSeries+1), time.Now())
 	wantSeriesOf(t, cc, metrics.MaxLUNSeries)
+	if cc.incomplete.Load() != 1 {
+		t.Error("the incomplete scrape is not counted")
+	}
 	if first := cc.snapshot(nil).LUNs[0].Target; first != "mapped0" {
 		t.Errorf("%s takes the place of a mapped LUN", first)
 	}
