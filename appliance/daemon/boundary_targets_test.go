@@ -66,7 +66,7 @@ func (b *testNode) storeTargets(names, images []string) {
 func TestLimitsOfAllTargets(t *testing.T) {
 	const maxTargets, maxAttached = 1024, 2048
 	b, ctx := newLimitNode(t), t.Context()
-	stored := b.createNamedImages(limittest.Names("Volume1/", records.MaxClusterLUNs-3, longImageName))
+	stored := b.createNamedImages(limittest.Names("Volume1/", records.MaxMappedImages-3, longImageName))
 	b.storeTargets(limittest.Names(store.AttachedPrefix, maxAttached-1, 100), stored[:maxAttached-1])
 	b.storeTargets(limittest.Names(iqnPrefix, maxTargets-2, iscsi.MaxNameLen), stored[maxAttached-1:])
 	began := time.Now()
@@ -82,11 +82,11 @@ func TestLimitsOfAllTargets(t *testing.T) {
 	}
 	limittest.Fill(t, 1, "attached to 2048 images", attach)
 	mapImage := func(i int) error { return errorOf(c.Map(ctx, lastTarget, api.Map{Image: names[1+i]})) }
-	limittest.Fill(t, 1, "at most 8192 LUNs", mapImage)
-	must(t, attach(0)) // adds no LUN
+	limittest.Fill(t, 1, "at most 8192 different images", mapImage)
+	must(t, errorOf(c.Map(ctx, lastTarget, api.Map{Image: "Volume1/disk.img"}))) // a second LUN of an image does not count
 	must(t, c.DetachImage(ctx, names[0], api.DetachImage{Initiator: limitHost}))
 	must(t, mapImage(1))
-	limittest.Refused(t, attach(0), "at most 8192 LUNs")
+	must(t, attach(0)) // a guest that has stopped can start again
 
 	b.awaitKind("volume/Volume1/luns", "")
 	all, err := c.Targets(ctx)

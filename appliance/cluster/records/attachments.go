@@ -82,9 +82,6 @@ func (c *Catalog) ensureFirstLUN(ctx context.Context, t *Target, disk Disk) ([]c
 	if err != nil {
 		return nil, err
 	}
-	if err := checkRoomForLUN(targets); err != nil {
-		return nil, err
-	}
 	stays, err := c.guardNotForwarded(ctx, ImagePlace{disk.VolumeID, disk.Path})
 	if err != nil {
 		return nil, err

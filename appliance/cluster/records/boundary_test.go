@@ -139,6 +139,7 @@ func TestLimitOfSettingsSize(t *testing.T) {
 	})
 	v.Images["stored by an older release"] = ImageSettings{Hook: Hook{Node: "long"}}
 	must(t, v.ChangeImageSettings("stored by an older release", func(s *ImageSettings) { s.Node = "n1" }))
+	must(t, v.RestoreExemption("restored"))
 }
 
 // proposeWithTargets maps the image in count targets, whose allow lists are padded by that many bytes in total.

@@ -56,6 +56,12 @@ func (v *Volume) ChangeImageSettings(path string, change func(*ImageSettings)) e
 	return v.checkRoom()
 }
 
+// RestoreExemption exempts an image from backups even in a record that an older release has let grow too large. A
+// refusal would keep a restore from reaching the volume's targets.
+func (v *Volume) RestoreExemption(path string) error {
+	return v.changeImageSettings(path, func(s *ImageSettings) { s.BackupExempt = true })
+}
+
 func (v *Volume) changeImageSettings(path string, change func(*ImageSettings)) error {
 	s := v.Images[path]
 	before := s

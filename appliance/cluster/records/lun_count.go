@@ -6,20 +6,30 @@ import (
 	"lunar/appliance/cluster/store"
 )
 
-// MaxClusterLUNs bounds the LUNs of all targets, including attached images. One node may coordinate them all, and then
-// uses an entry of its engine's file table for each. That leaves half of the table to other open images.
+// MaxMappedImages bounds the different images in all targets. One node may coordinate them all, and then needs several
+// file descriptors for each. All LUNs of an image share these descriptors.
 //
-// Only a map or an attach is refused. Stored LUNs are served, and a restore or a failover may exceed the limit.
-const MaxClusterLUNs = 8192
+// Only the map of a further image is refused. An attach has its own limit, so a guest that has stopped can start again.
+// Stored LUNs are served, and a restore or a failover may exceed the limit.
+const MaxMappedImages = 8192
 
-func checkRoomForLUN(targets []*store.Record[Target]) error {
-	count := 0
+func checkRoomForImage(targets []*store.Record[Target], image ImagePlace) error {
+	luns := 0
 	for _, t := range targets {
-		count += len(t.Value.LUNs)
+		luns += len(t.Value.LUNs)
 	}
-	if count >= MaxClusterLUNs {
-		return fmt.Errorf("%w: all targets together have at most %d LUNs, attached images included",
-			store.ErrFull, MaxClusterLUNs)
+	if luns < MaxMappedImages {
+		return nil
 	}
-	return nil
+	images := map[ImagePlace]bool{}
+	for _, t := range targets {
+		for _, l := range t.Value.LUNs {
+			images[l.Place()] = true
+		}
+	}
+	if len(images) < MaxMappedImages || images[image] {
+		return nil
+	}
+	return fmt.Errorf("%w: targets map at most %d different images, attached images included",
+		store.ErrFull, MaxMappedImages)
 }

@@ -158,7 +158,7 @@ func (c *Catalog) Map(ctx context.Context, name string, disk Disk, number int) (
 		if err := c.volumeExists(ctx, volumeID); err != nil {
 			return false, err
 		}
-		if err := checkRoomForLUN(targets); err != nil {
+		if err := checkRoomForImage(targets, lun.Place()); err != nil {
 			return false, err
 		}
 		id, err := disk.identity(targets)

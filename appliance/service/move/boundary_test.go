@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/internal/limittest"
 )
@@ -31,5 +32,14 @@ func TestLimitsOfAPlan(t *testing.T) {
 		{"one more target", "obstacle limit", targets(records.MaxMovedTargets+1, 0)},
 		{"large targets", "", targets(8, records.MaxAllow)},
 		{"one more large target", "obstacle limit", targets(9, records.MaxAllow)},
+		{"large targets and a large volume", "obstacle limit", func(w *testWorld) {
+			targets(8, records.MaxAllow)(w)
+			w.source.record.FolderLimits = map[string]records.IOLimit{limittest.Name("", 0, 200<<10): {}}
+		}},
+		{"a test clone that the record does not list", "obstacle " + string(api.NoteLeavesReplica), func(w *testWorld) {
+			w.image.Path = "replica-test/r/a.img"
+			w.replica(api.ReplicaStandby, "a", "dr")
+			w.cluster.replicas[0].Test.Point = "p"
+		}},
 	})
 }

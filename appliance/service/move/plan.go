@@ -250,18 +250,11 @@ func (p *imagePlan) checkLimits() {
 	if len(targets) > records.MaxMovedTargets {
 		p.obstacle(api.NoteLimit, "", "%d targets map it, and a move changes at most %d", len(targets),
 			records.MaxMovedTargets).hint("unmap it from some")
-	} else if len(targets) > 1 && storedSize(targets) > records.MaxSwapBytes { // one record always fits
-		p.obstacle(api.NoteLimit, "", "its %d targets have so many LUNs and initiators that their records exceed %d KiB",
+	} else if !records.FitsSwap(targets, &p.source.record, &p.destination.record) {
+		p.obstacle(api.NoteLimit, "", "the records of its %d targets and of both volumes exceed %d KiB",
 			len(targets), records.MaxSwapBytes>>10).hint("unmap it from some")
 	}
 	if _, err := withSettings(p.source.record, p.image.Path, p.destination.record, p.toPath); err != nil {
 		p.obstacle(api.NoteLimit, "", "%s has no room for its settings: %v", p.destination.record.Name, err)
 	}
-}
-
-func storedSize(targets map[*records.Target]bool) (bytes int) {
-	for t := range targets {
-		bytes += t.StoredSize()
-	}
-	return bytes
 }

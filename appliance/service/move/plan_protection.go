@@ -3,12 +3,14 @@ package move
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/replica"
+	"lunar/appliance/service/replica/points"
 	"lunar/datapath/protocol"
 )
 
@@ -149,7 +151,8 @@ func (p *imagePlan) planReplicas() {
 
 func (p *imagePlan) leaveReplica(r *records.Replica) {
 	switch role := api.ReplicaRole(r.Role); {
-	case slices.Contains(r.Test.Paths, p.image.Path):
+	case slices.Contains(r.Test.Paths, p.image.Path), // a long list is truncated
+		r.Test.Point != "" && strings.HasPrefix(p.image.Path, points.TestFolder+"/"+r.Name+"/"):
 		p.obstacle(api.NoteLeavesReplica, r.Name, "it belongs to a test of replica %s", r.Name).
 			hint("`lunarctl image clone` makes an image of it that can move")
 	case !replica.Covers(r, p.image.Path) || role == api.ReplicaStandby:

@@ -38,9 +38,8 @@ func (svc *Service) applySettings(ctx context.Context, p *Plan) error {
 			v.AllocationUnit = cmp.Or(v.AllocationUnit, p.unit)
 			v.SnapshotFormat = cmp.Or(v.SnapshotFormat, string(p.snapshotFormat))
 			v.DefragmentRate = cmp.Or(v.DefragmentRate, p.defragmentRate)
-			exempt := func(s *records.ImageSettings) { s.BackupExempt = true }
 			for _, path := range p.exempt {
-				if err := v.ChangeImageSettings(path, exempt); err != nil {
+				if err := v.RestoreExemption(path); err != nil {
 					return err
 				}
 			}

@@ -142,7 +142,7 @@ var limitConstants = map[string]string{
 
 	"hooks and limits of a volume, with their paths": "appliance/cluster/records.maxLimitedRecord",
 	"records of these targets and of both volumes":   "appliance/cluster/records.MaxSwapBytes",
-	"LUNs of all targets, with the attached images":  "appliance/cluster/records.MaxClusterLUNs",
+	"different images that are mapped or attached":   "appliance/cluster/records.MaxMappedImages",
 	"length of all paths in a schedule":              "appliance/service/schedule.maxSpecBytes",
 	"length of these paths, with the site's folder":  "appliance/service/replica.maxPathBytes",
 
