@@ -96,6 +96,10 @@ func (r *reservationState) apply(o *reservationRequest) (*reservationState, rese
 	}
 	if s.counts {
 		next.generation++
+		next.marks.SinceAbort++
+	}
+	if len(fx.aborts) > 0 {
+		next.marks.SinceAbort = 0
 	}
 	fx.save = r.persist || next.persist
 	return next, fx, v

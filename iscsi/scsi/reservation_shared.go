@@ -43,16 +43,28 @@ func (lu *LogicalUnit) ApplyRecord(saved Saved, applied, settled func()) error {
 		wait.pending.Add(1)
 		lu.clearTaskSet(nil, offLane, wait.done)
 	}
-	finish := func(lane int) {
+	aborts := newTaskWaitGroup(func(lane int) {
 		applied()
 		wait.done(lane)
+	})
+	if before.mayMissAbort(next) {
+		aborts.pending.Add(1)
+		lu.AbortAll(func() { aborts.done(offLane) })
 	}
 	if len(fx.aborts) > 0 {
-		lu.abortTasks(nil, offLane, !reset, lu.preempted(fx.aborts), finish)
+		lu.abortTasks(nil, offLane, !reset, lu.preempted(fx.aborts), aborts.done)
 	} else {
-		finish(offLane)
+		aborts.done(offLane)
 	}
 	return nil
+}
+
+// mayMissAbort reports whether a PREEMPT AND ABORT between r and next may have victims that the two states do not
+// show. Such a victim has also registered in between, so PRGENERATION has risen at least twice. An older release
+// keeps PRGENERATION but drops the marks, which counts as an abort.
+func (r *reservationState) mayMissAbort(next *reservationState) bool {
+	steps := next.generation - r.generation
+	return steps > 1 && steps > next.marks.SinceAbort
 }
 
 // FollowsWithoutAborts reports whether the record directly follows that revision, and does not come from a PREEMPT

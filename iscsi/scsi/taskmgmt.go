@@ -305,7 +305,7 @@ func (lu *LogicalUnit) clearTaskSet(by *Nexus, lane int, finish func(lane int)) 
 	wait.done(lane)
 }
 
-// AbortAll aborts the tasks of a unit that is mapped nowhere any more, and stops the copies into it. Since no
+// AbortAll aborts the tasks of a unit, as when it is mapped nowhere any more, and stops the copies into it. Since no
 // host has asked for that, the tasks end with TASK ABORTED whatever TAS is. A host repeats such a task, so a
 // COMPARE AND WRITE or PERSISTENT RESERVE OUT that has begun keeps its result. Any goroutine may call AbortAll.
 // done is called once, on any goroutine, when all tasks have left the backend. It does not wait for a task that

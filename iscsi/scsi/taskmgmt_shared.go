@@ -45,10 +45,12 @@ type clearingMark struct {
 	Serial uint64 `json:"serial"`
 }
 
-// clearingMarks identifies a unit's latest reset and its latest CLEAR TASK SET.
+// clearingMarks identifies a unit's latest reset, CLEAR TASK SET and PREEMPT AND ABORT.
 type clearingMarks struct {
 	Reset clearingMark `json:"reset,omitzero"`
 	Clear clearingMark `json:"clear,omitzero"`
+	// SinceAbort is how many of the latest increments of PRGENERATION are known to have aborted no task.
+	SinceAbort uint32 `json:"since_abort,omitempty"`
 }
 
 // isNews reports whether the mark stands for a function that the unit has yet to perform. An older

@@ -1,0 +1,54 @@
+package scsi
+
+import "testing"
+
+// A server skips a preemption, and gets only the record in which the victim has registered again.
+func TestSkippedPreemption(t *testing.T) {
+	for _, x := range []struct {
+		name   string
+		action reservationAction
+		encode func(*reservationRecord) []byte
+		want   Status
+	}{
+		{"abort", actionPreemptAbort, encodeRecord, TaskAborted},
+		{"abort, compact", actionPreemptAbort, encodeCompact, TaskAborted},
+		{"abort, older release", actionPreemptAbort, func(rec *reservationRecord) []byte {
+			rec.Marks = clearingMarks{}
+			return encodeRecord(rec)
+		}, TaskAborted},
+		{"no abort", actionPreempt, encodeRecord, Good},
+		{"no abort, compact", actionPreempt, encodeCompact, Good},
+	} {
+		t.Run(x.name, func(t *testing.T) {
+			cluster := newResetCluster(t, 3)
+			near, lagging, third := cluster.servers[0], cluster.servers[1], cluster.servers[2]
+			victim := lagging.login(hostTwo)
+			near.startReserveOut(near.nexus, actionRegister, 0, 0, keyA)
+			cluster.settle()
+			lagging.startReserveOut(victim, actionRegister, 0, 0, keyB)
+			cluster.settle()
+			write, _ := lagging.blockedWrite(victim, Simple, 7)
+
+			near.startReserveOut(near.nexus, x.action, writeExclusiveOnly, keyA, keyB)
+			third.follow()
+			third.startReserveOut(third.login(hostTwo), actionRegister, 0, 0, keyB)
+			state, rec, err := readReservations(cluster.saved)
+			if err != nil || !state.registered(write.itl.id()) {
+				t.Fatalf("the victim has not registered again: %v", err)
+			}
+			applied := false
+			newest := Saved{x.encode(rec), cluster.saved.Revision}
+			if err := lagging.unit.ApplyRecord(newest, func() { applied = true }, func() {}); err != nil {
+				t.Fatal(err)
+			}
+			if applied != (x.want == Good) {
+				t.Errorf("with the write in the backend, applied is %v", applied)
+			}
+			lagging.store.blocked = false
+			lagging.store.release()
+			if !applied || write.Status != x.want || write.Silent() {
+				t.Errorf("applied is %v, and the write ended with %v", applied, write.Status)
+			}
+		})
+	}
+}
