@@ -2,10 +2,12 @@ package records
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"lunar/appliance/cluster/store"
@@ -105,6 +107,33 @@ func (c *Catalog) Follow(ctx context.Context, revision int64, fn func(Event) err
 
 // followLog calls fn for every record that is written under prefix after revision.
 func followLog[T any](ctx context.Context, kv *store.KV, prefix string, revision int64, fn func(store.Record[T]) error) error {
+	report := func(r store.Record[T]) error {
+		revision = r.Revision
+		return fn(r)
+	}
+	for {
+		if err := watchLog(ctx, kv, prefix, revision, report); !errors.Is(err, rpctypes.ErrCompacted) {
+			return err
+		}
+		// The history is gone, but the log still has the records, unless they were trimmed.
+		missed, now, err := store.List[T](ctx, kv, prefix, clientv3.WithMinModRev(revision+1),
+			clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortAscend))
+		if err != nil {
+			return fmt.Errorf("cluster: follow events: %w", err)
+		}
+		for _, r := range missed {
+			if err := fn(r); err != nil {
+				return err
+			}
+		}
+		revision = now
+	}
+}
+
+// watchLog is followLog for the duration of one watch.
+func watchLog[T any](
+	ctx context.Context, kv *store.KV, prefix string, revision int64, fn func(store.Record[T]) error,
+) error {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 	defer cancel()
 	for resp := range kv.Etcd.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(revision+1), clientv3.WithFilterDelete()) {

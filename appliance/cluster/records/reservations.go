@@ -53,15 +53,66 @@ func (c *Catalog) ReservationRevisions(ctx context.Context) (map[string]int64, e
 
 // ReservationsSince returns the records of that revision or a later revision, by NAA designator.
 func (c *Catalog) ReservationsSince(ctx context.Context, revision int64) (map[string]Reservations, error) {
-	list, _, err := store.List[[]byte](ctx, c.kv, store.ReservationKeys, clientv3.WithMinModRev(revision))
+	revisions, err := c.ReservationRevisions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var keys []string
+	for naa, stored := range revisions {
+		if stored >= revision {
+			keys = append(keys, store.ReservationKeys+naa)
+		}
+	}
+	all := make(map[string]Reservations, len(keys))
+	err = c.readInPages(ctx, keys, func(kv *mvccpb.KeyValue) error {
+		r, err := store.Decode[[]byte](kv)
+		all[strings.TrimPrefix(r.Key, store.ReservationKeys)] = Reservations{r.Value, r.Revision}
+		return err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("cluster: reservations: %w", err)
 	}
-	all := make(map[string]Reservations, len(list))
-	for _, r := range list {
-		all[strings.TrimPrefix(r.Key, store.ReservationKeys)] = Reservations{r.Value, r.Revision}
-	}
 	return all, nil
+}
+
+// recordsPerPage bounds one read. A record takes up to store.MaxRecordSize.
+const recordsPerPage = 16
+
+// readInPages calls fn with the newest value of each key that still exists. It names the keys, because etcd loads all
+// values of a range before it filters them by revision.
+func (c *Catalog) readInPages(ctx context.Context, keys []string, fn func(*mvccpb.KeyValue) error) error {
+	for page := range slices.Chunk(keys, recordsPerPage) {
+		found, err := c.readPage(ctx, page)
+		if err != nil {
+			return err
+		}
+		for _, kv := range found {
+			if err := fn(kv); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (c *Catalog) readPage(ctx context.Context, keys []string) (found []*mvccpb.KeyValue, err error) {
+	reads := make([]clientv3.Op, len(keys))
+	for i, key := range keys {
+		reads[i] = clientv3.OpGet(key)
+	}
+	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
+	defer cancel()
+	resp, err := c.kv.Etcd.Txn(ctx).Then(reads...).Commit()
+	for errors.Is(err, rpctypes.ErrLeaderChanged) && clock.Sleep(ctx, store.RereadPause) == nil {
+		resp, err = c.kv.Etcd.Txn(ctx).Then(reads...).Commit() // the client repeats no transaction
+	}
+	if err != nil {
+		return nil, store.Unavailable(err)
+	}
+	for _, r := range resp.Responses {
+		found = append(found, r.GetResponseRange().Kvs...)
+	}
+	return found, nil
 }
 
 // SwapReservations durably stores a unit's record if its revision still equals old, and returns the
@@ -137,18 +188,19 @@ type reservationWatch struct {
 	seen map[string]int64
 }
 
-// read reports the records that have changed or disappeared. Of the other records it reads only the keys.
+// read reports the records that have changed or disappeared. Of the other records it reads only the keys, so
+// the next attempt continues where a failed attempt has stopped.
 func (w *reservationWatch) read(ctx context.Context) (int64, error) {
 	resp, err := w.c.kv.Etcd.Get(ctx, store.ReservationKeys, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, store.Unavailable(err)
 	}
 	there := map[string]bool{}
-	var missed []int64
+	var missed []string
 	for _, kv := range resp.Kvs {
 		there[string(kv.Key)] = true
 		if kv.ModRevision > w.seen[string(kv.Key)] {
-			missed = append(missed, kv.ModRevision)
+			missed = append(missed, string(kv.Key))
 		}
 	}
 	for key := range w.seen {
@@ -157,23 +209,8 @@ func (w *reservationWatch) read(ctx context.Context) (int64, error) {
 			w.fn(strings.TrimPrefix(key, store.ReservationKeys), nil, resp.Header.Revision)
 		}
 	}
-	if len(missed) > 0 {
-		err = w.reportSince(ctx, slices.Min(missed))
-	}
+	err = w.c.readInPages(ctx, missed, func(kv *mvccpb.KeyValue) error { return w.report(kv, false) })
 	return resp.Header.Revision, err
-}
-
-func (w *reservationWatch) reportSince(ctx context.Context, revision int64) error {
-	resp, err := w.c.kv.Etcd.Get(ctx, store.ReservationKeys, clientv3.WithPrefix(), clientv3.WithMinModRev(revision))
-	if err != nil {
-		return store.Unavailable(err)
-	}
-	for _, kv := range resp.Kvs {
-		if err := w.report(kv, false); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func (w *reservationWatch) report(kv *mvccpb.KeyValue, deleted bool) error {
