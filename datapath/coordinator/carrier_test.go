@@ -181,10 +181,12 @@ func TestCarrierLeavesTheRest(t *testing.T) {
 			x.await(t, 1, true)
 		}
 	}
-	if k := x.v.Carrier(protocol.Call{Image: kept.call.Image, Epoch: 2}, nil); len(k.Start([]*protocol.Transfer{writeTransfer(p, 0)})) != 1 {
+	k := x.v.Carrier(protocol.Call{Image: kept.call.Image, Epoch: 2}, protocol.AnyLane, nil)
+	if len(k.Start([]*protocol.Transfer{writeTransfer(p, 0)})) != 1 {
 		t.Error("begun in another epoch")
 	}
-	if k := x.v.Carrier(protocol.Call{Image: 1 << 60, Epoch: 1}, nil); len(k.Start([]*protocol.Transfer{writeTransfer(p, 0)})) != 1 {
+	k = x.v.Carrier(protocol.Call{Image: 1 << 60, Epoch: 1}, protocol.AnyLane, nil)
+	if len(k.Start([]*protocol.Transfer{writeTransfer(p, 0)})) != 1 {
 		t.Error("begun on an image that is not open")
 	}
 	across := &protocol.Transfer{Buf: aligned(make([]byte, 8192)), Off: mib - 4096}
