@@ -76,8 +76,9 @@ type ringSocket struct {
 func (s *ringSocket) peerHasClosed() bool {
 	var noWait unix.Timespec
 	// The system call is raw because it never blocks.
-	_, _, _ = syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&s.poll)), 1, uintptr(unsafe.Pointer(&noWait)), 0, 0, 0)
-	return s.poll.Revents != 0
+	_, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL,
+		uintptr(unsafe.Pointer(&s.poll)), 1, uintptr(unsafe.Pointer(&noWait)), 0, 0, 0)
+	return errno == 0 && s.poll.Revents != 0 // a signal interrupts only a poll that has found nothing
 }
 
 // postRetry is the delay before another post to a lane whose mailbox is full.

@@ -64,6 +64,9 @@ func (l *link) wake(s *stream) {
 	}
 }
 
+// startDial connects in the background.
+//
+//nolint:contextcheck // all calls share the dial, so the context of one call must not end it
 func (l *link) startDial(d *DataPath) {
 	delay := max(time.Until(l.nextDial), 0)
 	ctx, cancel := context.WithTimeout(context.Background(), delay+d.opts.DialTimeout)
