@@ -37,7 +37,7 @@ var jsonArguments = map[string]string{
 	"backup verify": "--from /x", "backup exempt": "x/x",
 	"backup delete": "x/x --from /x", "backup prune": "x --from /x --keep 1",
 	"target create": "x", "target list": "", "target show": "x", "target delete": "x", "target map": "x x/x",
-	"target unmap": "x 1", "target allow": "x x", "target chap": "x --remove",
+	"target unmap": "x 1", "target allow": "x x", "target chap": "x --remove", "target offer": "x --all",
 	"cluster init": "", "cluster status": "", "cluster token": "", "cluster join": "x --token x", "cluster leave": "",
 	"cluster validate": "", "cluster save": "saved",
 	"node list": "", "node show": "x", "node drain": "x", "node resume": "x", "node evict": "x",
