@@ -134,7 +134,7 @@ var longParts = inSuites([]Part{
 		About: "datapath/device node/fence service/sanpaths e2e/san"},
 	{Name: "san-ext4", Suite: "san", Make: "san-ext4", Tests: "daemon:GrowExt4.* datapath/filesystem/ext4grow:GrowExt4.*",
 		About: "datapath/filesystem/ext4grow"},
-	{Name: "scale-mutants", Suite: "scale", Tests: "node/export:Mutants", Env: long},
+	{Name: "scale-mutants", Suite: "scale", Tests: "node/export:Mutants", Env: long, About: "node/export cluster/elections"},
 	{Name: "scale", Tests: "e2e/scale", Build: Production, Needs: "build releases", Env: longWithBars + " LUNAR_BIN=$ROOT/build/bin",
 		About: "datapath/wire node/export node/reconcile e2e/scale"},
 	{Name: "scale-limits", Suite: "scale", Tests: "unit", Uses: "limittest.Long", Debian: "build", Env: long,
