@@ -146,9 +146,12 @@ func (c *conn) release(t *task, now time.Time) {
 	if clock, ok := c.reactor.clock.(ThrottleClock); ok {
 		clock.Throttled(t.mark, waited)
 	}
-	if t.cmd.EndWait(waited) {
+	switch {
+	case t.cmd.EndWait(waited):
 		c.advance(t)
-	} else {
+	case t.cmd.AbortedByServer():
+		c.respondAborted(t)
+	default:
 		c.clearTask(t, true)
 	}
 }

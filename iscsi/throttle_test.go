@@ -234,6 +234,19 @@ func TestHeldWriteIsEnded(t *testing.T) {
 	}
 }
 
+func TestAbortAllAnswersAHeldWriteWithoutTAS(t *testing.T) {
+	withLimitedSession(t, func(t *testing.T, s limitedSession) {
+		s.clearTAS()
+		s.startWrite(0, pattern(512, 1))
+		s.expectSilence()
+		s.f.target.Unit(0).AbortAll(func() {})
+		if a := s.expect(pdu.OpSCSIResponse); a.scsiStatus() != scsi.TaskAborted {
+			t.Errorf("the write ended with %v", a.scsiStatus())
+		}
+		s.expectNothingWritten()
+	})
+}
+
 // A host that learns of a new disk under the LUN does not thereby send its held write there.
 func TestHeldWriteMissesTheNextDisk(t *testing.T) {
 	withLimitedSession(t, func(t *testing.T, s limitedSession) {

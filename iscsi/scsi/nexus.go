@@ -110,6 +110,7 @@ type itlNexus struct {
 	count       int
 	ordered     int    // ORDERED tasks among them
 	aborts      uint32 // how often all of them were aborted
+	unrequested uint32 // how many of those aborts came from AbortAll
 	dispatching bool
 	closed      bool // detached from the unit after its last task; lane only
 

@@ -28,10 +28,7 @@ func (lu *LogicalUnit) ApplyRecord(saved Saved, applied, settled func()) error {
 		settled()
 		return nil
 	}
-	fx := rec.effects()
-	if before.revision != rec.After {
-		fx = before.effectsTowards(next)
-	}
+	fx, unknownVictims := lu.effectsBetween(before, next, rec)
 	lu.notify(fx.attentions)
 	wait := newTaskWaitGroup(func(int) { settled() })
 	reset := next.marks.Reset.isNews(before.marks.Reset, lu)
@@ -47,7 +44,7 @@ func (lu *LogicalUnit) ApplyRecord(saved Saved, applied, settled func()) error {
 		applied()
 		wait.done(lane)
 	})
-	if before.mayMissAbort(next) {
+	if unknownVictims {
 		aborts.pending.Add(1)
 		lu.AbortAll(func() { aborts.done(offLane) })
 	}
@@ -57,6 +54,32 @@ func (lu *LogicalUnit) ApplyRecord(saved Saved, applied, settled func()) error {
 		aborts.done(offLane)
 	}
 	return nil
+}
+
+// storedChange is a change that this unit has stored. The unit publishes it only when the save completes, so a later
+// record of another server may arrive first.
+type storedChange struct {
+	state reservationState
+	fx    reservationEffects
+}
+
+// effectsBetween returns the effects of all changes from the published state to next, whose record is rec. It also
+// reports whether a PREEMPT AND ABORT may have further victims.
+func (lu *LogicalUnit) effectsBetween(published, next *reservationState, rec *reservationRecord) (reservationEffects, bool) {
+	known := published
+	var pending reservationEffects
+	own := lu.reservations.stored.Load()
+	if own != nil && published.revision < own.state.revision && own.state.revision < next.revision {
+		known = &own.state
+		pending = own.fx // the save may still fail, and the command then applies no effects
+	}
+	fx := rec.effects()
+	if known.revision != rec.After {
+		fx = known.effectsTowards(next)
+	}
+	fx.attentions = append(fx.attentions, pending.attentions...)
+	fx.aborts = append(fx.aborts, pending.aborts...)
+	return fx, known.mayMissAbort(next)
 }
 
 // mayMissAbort reports whether a PREEMPT AND ABORT between r and next may have victims that the two states do not

@@ -52,3 +52,59 @@ func TestSkippedPreemption(t *testing.T) {
 		})
 	}
 }
+
+// A server gets a later record while its own save still waits for acknowledgements.
+func TestRecordOvertakesOwnSave(t *testing.T) {
+	for _, x := range []struct {
+		name                                 string
+		ownAbort, otherAbort, registers, old bool
+		victim, healthy                      Status
+	}{
+		{name: "older release", registers: true, old: true, victim: Good, healthy: Good},
+		{name: "own abort", ownAbort: true, registers: true, victim: TaskAborted, healthy: Good},
+		{name: "other abort", otherAbort: true, victim: TaskAborted, healthy: Good},
+		{name: "skipped abort", otherAbort: true, registers: true, victim: TaskAborted, healthy: TaskAborted},
+	} {
+		t.Run(x.name, func(t *testing.T) {
+			cluster := newResetCluster(t, 3)
+			near, far, third := cluster.servers[0], cluster.servers[1], cluster.servers[2]
+			victim := near.login(hostTwo)
+			near.startReserveOut(near.nexus, actionRegister, 0, 0, keyA)
+			cluster.settle()
+			near.startReserveOut(victim, actionRegister, 0, 0, keyB)
+			cluster.settle()
+			healthyWrite, _ := near.blockedWrite(near.nexus, Simple, 6)
+			victimWrite, _ := near.blockedWrite(victim, Simple, 7)
+
+			if x.ownAbort {
+				near.startReserveOut(near.nexus, actionPreemptAbort, writeExclusiveOnly, keyA, keyB)
+			} else {
+				near.startReserveOut(near.nexus, actionRegister, 0, keyA, keyA)
+			}
+			if x.otherAbort {
+				far.startReserveOut(far.nexus, actionPreemptAbort, writeExclusiveOnly, keyA, keyB)
+			}
+			if x.registers {
+				third.follow()
+				third.startReserveOut(third.login(hostTwo), actionRegisterIgnore, 0, 0, keyB)
+			}
+			_, rec, err := readReservations(cluster.saved)
+			if err != nil || cluster.saved.Revision < 4 {
+				t.Fatalf("there is no later record: %v", err)
+			}
+			if x.old {
+				rec.Marks = clearingMarks{}
+				cluster.saved.Record = encodeRecord(rec)
+			}
+			near.follow()
+			if waits := len(near.aborting) > 0; waits != (x.victim == TaskAborted) {
+				t.Errorf("the acknowledgement waits: %v", waits)
+			}
+			near.store.blocked = false
+			near.store.release()
+			if victimWrite.Status != x.victim || healthyWrite.Status != x.healthy {
+				t.Errorf("the victim's write ended with %v, the other write with %v", victimWrite.Status, healthyWrite.Status)
+			}
+		})
+	}
+}

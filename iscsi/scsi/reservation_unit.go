@@ -16,7 +16,8 @@ const maxWaitingChanges = 256
 // unitReservations holds the reservation state of a logical unit. Commands that change it run one
 // at a time, across lanes; every other command only reads the published state.
 type unitReservations struct {
-	state atomic.Pointer[reservationState] // nil: none yet
+	state  atomic.Pointer[reservationState] // nil: none yet
+	stored atomic.Pointer[storedChange]     // the latest; nil: none yet
 
 	mu       sync.Mutex // guards restored, changing, waiting and every Store to state
 	restored bool
@@ -199,6 +200,11 @@ func (lu *LogicalUnit) tryChange(c *Command, change stateChange, tries int) {
 		Source: lu, Aborts: lu.opts.Shared && len(fx.aborts) > 0, Registers: next.addsTo(before), Preempts: fx.preempts(),
 	}
 	next.compact = Saved{Record: save.Record}.IsCompact()
+	save.Stored = func(revision int64) {
+		own := &storedChange{state: *next, fx: fx}
+		own.state.revision = revision
+		lu.reservations.stored.Store(own)
+	}
 	done := func(revision int64, err error) {
 		target.onLane(offLane, lane, func() {
 			next.revision = revision // next is not published yet

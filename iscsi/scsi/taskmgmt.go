@@ -315,6 +315,7 @@ func (lu *LogicalUnit) AbortAll(done func()) {
 	for _, it := range lu.nexuses(nil) {
 		wait.pending.Add(1)
 		it.nexus.target.onLane(offLane, it.lane, func() {
+			it.unrequested++
 			it.endTasks(func(c *Command) {
 				w := wait
 				if c.spec != nil && c.spec.has(savesRecord) {

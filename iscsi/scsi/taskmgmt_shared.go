@@ -37,6 +37,9 @@ type RecordChange struct {
 	Registers bool
 	// Preempts is set if PREEMPT, PREEMPT AND ABORT or CLEAR has removed the registrations of other I_T nexuses.
 	Preempts bool
+	// Stored, if not nil, tells Source the record's revision. The store calls it on any goroutine, before done and
+	// before it passes a later record to Source. Otherwise Source treats its own record as skipped.
+	Stored func(revision int64)
 }
 
 // clearingMark identifies one reset or CLEAR TASK SET. The zero value stands for none.

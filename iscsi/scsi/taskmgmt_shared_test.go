@@ -69,6 +69,9 @@ func (s *resetServer) SaveReset(_ string, mark func(Saved) ([]byte, error), done
 }
 
 func (s *resetServer) SaveChange(lane int, c RecordChange, done func(int64, error)) {
+	if s.cluster.saved.Revision == c.After {
+		c.Stored(c.After + 1)
+	}
 	s.Save(lane, c.Unit, c.Record, c.After, done)
 }
 

@@ -86,12 +86,13 @@ func (c *Command) cost(data []byte) int64 {
 
 // throttleWait is the state of a command from BeginWait on.
 type throttleWait struct {
-	itl      *itlNexus    // nil if the command does not wait
-	aborts   uint32       // itl.aborts at the beginning
-	unit     *LogicalUnit // whose Throttle it waits for; nil if it only keeps its place
-	bytes    int64
-	throttle Throttle // that has given the turn
-	turn     Turn
+	itl         *itlNexus    // nil if the command does not wait
+	aborts      uint32       // itl.aborts at the beginning
+	unrequested uint32       // itl.unrequested at the beginning
+	unit        *LogicalUnit // whose Throttle it waits for; nil if it only keeps its place
+	bytes       int64
+	throttle    Throttle // that has given the turn
+	turn        Turn
 }
 
 // MayWait reports, after Decode, whether a Throttle may apply to the command. The first command of
@@ -114,7 +115,7 @@ func (c *Command) BeginWait(data []byte) (limited bool) {
 	if it == nil {
 		return false
 	}
-	c.wait = throttleWait{itl: it, aborts: it.aborts, bytes: c.cost(data)}
+	c.wait = throttleWait{itl: it, aborts: it.aborts, unrequested: it.unrequested, bytes: c.cost(data)}
 	switch kind := costKinds[c.CDB[0]]; {
 	case kind == costFree || c.spec == nil:
 	case kind == costCopy:
@@ -173,6 +174,13 @@ func (c *Command) EndWait(d time.Duration) (execute bool) {
 		w.throttle.Waited(w.turn, d)
 	}
 	return w.itl == nil || w.aborts == w.itl.aborts
+}
+
+// AbortedByServer reports whether only LogicalUnit.AbortAll has aborted the waiting command. The transport then ends
+// the command with TASK ABORTED whatever TAS is.
+func (c *Command) AbortedByServer() bool {
+	w := &c.wait
+	return w.itl != nil && w.itl.aborts != w.aborts && w.itl.aborts-w.aborts == w.itl.unrequested-w.unrequested
 }
 
 // waitedForOther reports whether the command has waited while its LUN was given to another disk.

@@ -86,7 +86,7 @@ func TestAbortReachesAWaitingCommand(t *testing.T) {
 	before, _ := b.hold(write10(0, 1), fill(1, 1))
 	b.unit.abortTasks(nil, 0, true, nil, func(int) {})
 	after, _ := b.hold(write10(0, 1), fill(1, 1))
-	if before.Delay() > 0 || before.EndWait(0) || !after.EndWait(0) {
+	if before.Delay() > 0 || before.EndWait(0) || before.AbortedByServer() || !after.EndWait(0) {
 		t.Error("the abort does not end exactly the command before it")
 	}
 }

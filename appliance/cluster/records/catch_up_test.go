@@ -3,6 +3,7 @@ package records
 import (
 	"context"
 	"strconv"
+	"sync/atomic"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -89,9 +90,54 @@ func TestReservationsAreReadInPages(t *testing.T) {
 			cancel()
 		}
 	}), context.Canceled)
-	later, err := db.ReservationsSince(t.Context(), seen["1"])
-	must(t, err)
-	if len(later) != units-1 || string(later["1"].Blob) != "record" || meter.most > units/2 {
-		t.Fatalf("%d later records; %d records in one response", len(later), meter.most)
+	if meter.most > units/2 {
+		t.Fatalf("%d records in one response", meter.most)
+	}
+}
+
+// gatedKV holds transactions until maxConcurrentPages of them have begun, and then fails the first.
+type gatedKV struct {
+	clientv3.KV
+	begun atomic.Int32
+	open  chan struct{}
+}
+
+func (g *gatedKV) Txn(ctx context.Context) clientv3.Txn {
+	number := g.begun.Add(1)
+	if number == maxConcurrentPages {
+		close(g.open)
+	}
+	select {
+	case <-g.open:
+	case <-ctx.Done():
+	}
+	if number == 1 {
+		canceled, cancel := context.WithCancel(ctx)
+		cancel()
+		return g.KV.Txn(canceled)
+	}
+	return g.KV.Txn(ctx)
+}
+
+func TestConcurrentPagesOutlastAFailedPage(t *testing.T) {
+	t.Parallel()
+	kv := etcdtest.Start(t)
+	naas := make([]string, maxConcurrentPages*recordsPerPage+1)
+	for i := range naas {
+		naas[i] = strconv.Itoa(i)
+		_, err := NewCatalog(kv).SwapReservations(t.Context(), naas[i], 0, []byte(naas[i]))
+		must(t, err)
+	}
+	gate := &gatedKV{KV: kv.Etcd.KV, open: make(chan struct{})}
+	db := NewCatalog(&store.KV{Etcd: &clientv3.Client{KV: gate}})
+	var read atomic.Int32
+	err := db.ReadReservations(t.Context(), naas[1:], func(naa string, r Reservations) {
+		read.Add(1)
+		if naa == naas[0] || string(r.Blob) != naa {
+			t.Errorf("got record %q of unit %s", r.Blob, naa)
+		}
+	})
+	if err == nil || read.Load() != (maxConcurrentPages-1)*recordsPerPage {
+		t.Fatalf("read %d records: %v", read.Load(), err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
 
 	"lunar/appliance/cluster/store"
 	"lunar/internal/clock"
@@ -51,28 +52,37 @@ func (c *Catalog) ReservationRevisions(ctx context.Context) (map[string]int64, e
 	return revisions, nil
 }
 
-// ReservationsSince returns the records of that revision or a later revision, by NAA designator.
-func (c *Catalog) ReservationsSince(ctx context.Context, revision int64) (map[string]Reservations, error) {
-	revisions, err := c.ReservationRevisions(ctx)
-	if err != nil {
-		return nil, err
+// maxConcurrentPages bounds the reads that one call of ReadReservations has in progress.
+const maxConcurrentPages = 8
+
+// ReadReservations calls fn, on several goroutines, with each existing record of the named units as it arrives.
+// After a failure it completes the reads in progress and starts no others.
+func (c *Catalog) ReadReservations(ctx context.Context, naas []string, fn func(naa string, r Reservations)) error {
+	keys := make([]string, len(naas))
+	for i, naa := range naas {
+		keys[i] = store.ReservationKeys + naa
 	}
-	var keys []string
-	for naa, stored := range revisions {
-		if stored >= revision {
-			keys = append(keys, store.ReservationKeys+naa)
-		}
-	}
-	all := make(map[string]Reservations, len(keys))
-	err = c.readInPages(ctx, keys, func(kv *mvccpb.KeyValue) error {
+	report := func(kv *mvccpb.KeyValue) error {
 		r, err := store.Decode[[]byte](kv)
-		all[strings.TrimPrefix(r.Key, store.ReservationKeys)] = Reservations{r.Value, r.Revision}
+		if err == nil {
+			fn(strings.TrimPrefix(r.Key, store.ReservationKeys), Reservations{r.Value, r.Revision})
+		}
 		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("cluster: reservations: %w", err)
 	}
-	return all, nil
+	reads, running := errgroup.WithContext(ctx)
+	reads.SetLimit(maxConcurrentPages)
+	for page := range slices.Chunk(keys, recordsPerPage) {
+		reads.Go(func() error {
+			if err := running.Err(); err != nil {
+				return store.Unavailable(err)
+			}
+			return c.readInPages(ctx, page, report)
+		})
+	}
+	if err := reads.Wait(); err != nil {
+		return fmt.Errorf("cluster: reservations: %w", err)
+	}
+	return nil
 }
 
 // recordsPerPage bounds one read. A record takes up to store.MaxRecordSize.

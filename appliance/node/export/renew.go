@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
 	"lunar/internal/clock"
 	"lunar/iscsi/scsi"
@@ -101,34 +102,31 @@ func (s *reservationStore) restoreAcknowledgements(ctx context.Context) error {
 	return s.publishAll(ctx, units)
 }
 
-// applyMissed loads and applies the records that are newer than those in effect here.
+// applyMissed loads and applies the records that are newer than those in effect here. After a failure, the
+// next attempt loads only the remaining records.
 func (s *reservationStore) applyMissed(ctx context.Context) error {
 	revisions, err := s.db.ReservationRevisions(ctx)
 	if err != nil {
 		return err
 	}
-	var missed []int64
+	var missed []string
 	s.mu.Lock()
 	for naa, revision := range revisions {
 		if applied, served := s.applied[naa]; applied < revision && (served || len(s.holds[naa]) > 0) {
-			missed = append(missed, revision)
+			missed = append(missed, naa)
 		}
 	}
 	s.mu.Unlock()
 	if len(missed) == 0 {
 		return nil
 	}
-	stored, err := s.db.ReservationsSince(ctx, slices.Min(missed))
-	if err != nil {
-		return err
-	}
-	for naa, r := range stored {
+	slices.Sort(missed)
+	return s.db.ReadReservations(ctx, missed, func(naa string, r records.Reservations) {
 		if err := s.apply(naa, scsi.Saved{Record: r.Blob, Revision: r.Revision}); err != nil {
 			// The record is unreadable. A retry would not help, and would keep the node from serving other units.
 			s.tbl.log.Error("another node's reservations were not taken over", "unit", naa, "error", err)
 		}
-	}
-	return nil
+	})
 }
 
 // awaitAborts waits for the tasks that records have aborted, for abortLimit at most: some of them may

@@ -32,7 +32,7 @@ var errStopping = fmt.Errorf("this node is stopping: %w", syscall.EAGAIN)
 type recordDatabase interface {
 	LoadReservations(ctx context.Context, naa string) (records.Reservations, error)
 	ReservationRevisions(ctx context.Context) (map[string]int64, error)
-	ReservationsSince(ctx context.Context, revision int64) (map[string]records.Reservations, error)
+	ReadReservations(ctx context.Context, naas []string, fn func(naa string, r records.Reservations)) error
 	SwapReservations(ctx context.Context, naa string, old int64, blob []byte) (int64, error)
 	SweepReservations(ctx context.Context) error
 	WatchReservations(ctx context.Context, fn func(naa string, blob []byte, revision int64)) error
@@ -92,6 +92,7 @@ type saveRequest struct {
 	after  int64
 	done   func(int64, error)
 	source *scsi.LogicalUnit // applies the record by itself; nil: no unit does
+	stored func(int64)       // see scsi.RecordChange.Stored
 	aborts bool
 	kind   changeKind
 	due    time.Time // of the response; see recordPacer
@@ -212,6 +213,9 @@ func (s *reservationStore) write(ctx context.Context, job *saveRequest) (int64, 
 	revision, err := s.swap(ctx, job.naa, job.after, job.record)
 	if err != nil {
 		return 0, err
+	}
+	if job.stored != nil {
+		job.stored(revision)
 	}
 	job.due = pacer.charge(job.record, s.nodes.count())
 	// The source may have been retired. A unit that serves the image again may then have loaded the previous
@@ -355,7 +359,7 @@ func (s *reservationStore) Save(lane int, unit string, record []byte, after int6
 func (s *reservationStore) SaveChange(_ int, c scsi.RecordChange, done func(int64, error)) {
 	job := &saveRequest{
 		naa: naaOf(c.Unit), record: c.Record, after: c.After, done: done, source: c.Source,
-		aborts: c.Aborts, kind: kindOf(c),
+		stored: c.Stored, aborts: c.Aborts, kind: kindOf(c),
 	}
 	if err := s.startSave(job); err != nil {
 		job.done(0, fmt.Errorf("reservations of %s: %w", job.naa, err))

@@ -56,13 +56,12 @@ func (c *fakeCluster) ReservationRevisions(context.Context) (map[string]int64, e
 	return all, nil
 }
 
-func (c *fakeCluster) ReservationsSince(context.Context, int64) (map[string]records.Reservations, error) {
+func (c *fakeCluster) ReadReservations(_ context.Context, naas []string, fn func(string, records.Reservations)) error {
 	c.calls.Add(1)
-	all := map[string]records.Reservations{}
-	for naa, saved := range c.stored {
-		all[naa] = records.Reservations{Blob: saved.Record, Revision: saved.Revision}
+	for _, naa := range naas {
+		fn(naa, records.Reservations{Blob: c.stored[naa].Record, Revision: c.stored[naa].Revision})
 	}
-	return all, nil
+	return nil
 }
 
 func (*fakeCluster) SwapReservations(_ context.Context, _ string, old int64, _ []byte) (int64, error) {

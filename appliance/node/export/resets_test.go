@@ -177,8 +177,13 @@ func TestOwnSaveIsNotAppliedAgain(t *testing.T) {
 	write := r.write(next)
 	record, saved := recordAt(rigRevision+1, resetMark), make(chan error, 1)
 	change := scsi.RecordChange{Unit: u.naa, Record: record.Record, After: rigRevision, Source: next.lu}
+	var stored int64
+	change.Stored = func(revision int64) { stored = revision }
 	r.SaveChange(0, change, func(_ int64, err error) { saved <- err })
 	must(t, <-saved)
+	if stored != record.Revision {
+		t.Errorf("the unit was told revision %d for its record", stored)
+	}
 	must(t, r.apply(next.naa, record))
 	next.disk.done(nil)
 	if write.Status != scsi.Good {
