@@ -66,7 +66,7 @@ func (l *link) wake(s *stream) {
 
 // startDial connects in the background.
 //
-//nolint:contextcheck // all calls share the dial, so the context of one call must not end it
+//nolint:contextcheck,nolintlint // all calls share the dial; contextcheck reads this line itself, unseen by nolintlint
 func (l *link) startDial(d *DataPath) {
 	delay := max(time.Until(l.nextDial), 0)
 	ctx, cancel := context.WithTimeout(context.Background(), delay+d.opts.DialTimeout)
