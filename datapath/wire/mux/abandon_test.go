@@ -19,7 +19,7 @@ func TestRetryAndDrainWaitForAnUnansweredWrite(t *testing.T) {
 			return r.path
 		},
 		"connection lost": func(_ *cluster, r *request) *DataPath {
-			l := r.path.peer.links[0]
+			l := r.path.peer.conns[0]
 			post(l.lane, func() { l.conn.fail(net.ErrClosed) })
 			return r.path
 		},
@@ -52,7 +52,7 @@ func TestRetryAndDrainWaitForAnUnansweredWrite(t *testing.T) {
 
 // awaitCancellation waits until a busy machine can no longer cause a reset for silence.
 func (c *cluster) awaitCancellation(d *DataPath) {
-	l := d.peer.links[0]
+	l := d.peer.conns[0]
 	c.await("the cancellation to end", func() (ended bool) {
 		runOn(l.lane, func() error {
 			ended = l.cancelled == 0

@@ -88,8 +88,8 @@ func TestFullSocketBlocksNoLane(t *testing.T) {
 			expectAll(t, times(images, func(i int) *request { return c.read(d, i, sector) }), nil)
 			var sender *conn
 			runOn(c.lanes[0], func() error {
-				for s := range c.server.sessions {
-					sender = []*conn{toServer: d.peer.links[0].conn, toClient: s.conn}[direction]
+				for s := range c.server.conns {
+					sender = []*conn{toServer: d.peer.conns[0].conn, toClient: s.conn}[direction]
 				}
 				return nil
 			})
@@ -115,7 +115,7 @@ func TestFullSocketBlocksNoLane(t *testing.T) {
 func TestConnectionsAreBounded(t *testing.T) {
 	simulate(t, setup{}, func(t *testing.T, c *cluster) {
 		for range MaxConnections - 1 { // without their receive buffers
-			s := &session{}
+			s := &serverConn{}
 			expect(t, c.server.add(s), nil)
 			defer c.server.remove(s)
 		}
@@ -134,7 +134,7 @@ func TestStreamsAreBounded(t *testing.T) {
 	simulate(t, setup{}, func(t *testing.T, c *cluster) {
 		d := c.path("n2", "v")
 		c.roundTrip(d, 1)
-		for s := range c.server.sessions {
+		for s := range c.server.conns {
 			post(s.lane, func() { s.live += maxStreams - 2 })
 		}
 		c.roundTrip(d, 2)

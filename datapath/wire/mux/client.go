@@ -28,7 +28,7 @@ type peerKey struct{ node, address string }
 type peer struct {
 	key   peerKey
 	lanes []lane // all of this node
-	links []*link
+	conns []*clientConn
 	turn  atomic.Uint64
 	users int // guarded by Client.mu
 }
@@ -45,7 +45,7 @@ func (c *Client) acquire(key peerKey) *peer {
 	if p == nil {
 		p = &peer{key: key, lanes: c.lanes()}
 		for i := range min(MaxLinks, len(p.lanes)) {
-			p.links = append(p.links, newLink(i, c.nextLane, p.lanes[c.nextLane]))
+			p.conns = append(p.conns, newClientConn(i, c.nextLane, p.lanes[c.nextLane]))
 			c.nextLane = (c.nextLane + 1) % len(p.lanes)
 		}
 		c.peers[key] = p
@@ -65,12 +65,12 @@ func (c *Client) release(p *peer) (last bool) {
 	return p.users == 0
 }
 
-// linkFor chooses the connection of a new stream. A connection on the caller's lane saves two thread handovers.
-func (p *peer) linkFor(laneIndex int) *link {
-	for _, l := range p.links {
-		if l.laneIndex == laneIndex {
-			return l
+// connFor chooses the connection of a new stream. A connection on the caller's lane saves two thread handovers.
+func (p *peer) connFor(laneIndex int) *clientConn {
+	for _, cc := range p.conns {
+		if cc.laneIndex == laneIndex {
+			return cc
 		}
 	}
-	return p.links[p.turn.Add(1)%uint64(len(p.links))]
+	return p.conns[p.turn.Add(1)%uint64(len(p.conns))]
 }

@@ -26,7 +26,7 @@ type DataPath struct {
 	fallback *nbd.DataPath
 	onlyNBD  atomic.Bool // the peer has refused the upgrade
 	closed   atomic.Bool
-	used     [MaxLinks]int64 // of the window on each link; only that link's lane uses it
+	used     [MaxLinks]int64 // of the window on each connection; only that connection's lane uses it
 
 	mu      sync.RWMutex // guards streams
 	streams map[imageKey]*stream
@@ -54,8 +54,8 @@ func (c *Client) DataPath(node string, o nbd.DataPathOptions) (*DataPath, error)
 	}, nil
 }
 
-// call is a request on its way through a stream.
-type call struct {
+// pendingRequest is a request on its way through a stream.
+type pendingRequest struct {
 	*protocol.Request
 	kind   frameKind
 	length int  // of the range
@@ -66,19 +66,19 @@ type call struct {
 	enqueueFn, deliverFn func()
 }
 
-func newCall(r *protocol.Request) *call {
-	k := &call{Request: r}
-	k.enqueueFn = func() { k.stream.enqueue(k) }
-	k.deliverFn = func() { k.Owner.Done(k.err) }
-	return k
+func newPendingRequest(r *protocol.Request) *pendingRequest {
+	req := &pendingRequest{Request: r}
+	req.enqueueFn = func() { req.stream.enqueue(req) }
+	req.deliverFn = func() { req.Owner.Done(req.err) }
+	return req
 }
 
-// finish delivers the result. The call must not be used afterwards.
-func (k *call) finish(err error) {
-	k.err = err
-	k.stream = nil
-	if k.origin == nil || !post(k.origin, k.deliverFn) {
-		k.deliverFn()
+// finish delivers the result. The request must not be used afterwards.
+func (req *pendingRequest) finish(err error) {
+	req.err = err
+	req.stream = nil
+	if req.origin == nil || !post(req.origin, req.deliverFn) {
+		req.deliverFn()
 	}
 }
 
@@ -87,29 +87,29 @@ func (d *DataPath) Send(laneIndex int, r *protocol.Request) bool {
 	if len(r.Buf) > maxPayload || r.Off < 0 || d.onlyNBD.Load() {
 		return false
 	}
-	k, ok := r.Executor.(*call)
+	req, ok := r.Executor.(*pendingRequest)
 	if !ok {
-		k = newCall(r)
-		r.Executor = k
+		req = newPendingRequest(r)
+		r.Executor = req
 	}
-	k.kind = kindRead
+	req.kind = kindRead
 	if r.Write {
-		k.kind = kindWrite
+		req.kind = kindWrite
 	}
-	k.length = len(r.Buf)
-	k.origin = d.peer.lanes[laneIndex]
-	d.dispatch(laneIndex, k)
+	req.length = len(r.Buf)
+	req.origin = d.peer.lanes[laneIndex]
+	d.dispatch(laneIndex, req)
 	return true
 }
 
-// dispatch hands a call to its image's stream. laneIndex is the calling lane, or protocol.AnyLane for a goroutine.
-func (d *DataPath) dispatch(laneIndex int, k *call) {
-	s := d.streamOf(imageKey{k.Call.Image, k.Call.Epoch}, laneIndex)
-	k.stream = s
-	if s.link.laneIndex == laneIndex {
-		s.enqueue(k)
-	} else if !post(s.link.lane, k.enqueueFn) {
-		k.finish(nbd.ErrClosed)
+// dispatch hands a request to its image's stream. laneIndex is the calling lane, or protocol.AnyLane for a goroutine.
+func (d *DataPath) dispatch(laneIndex int, req *pendingRequest) {
+	s := d.streamOf(imageKey{req.Call.Image, req.Call.Epoch}, laneIndex)
+	req.stream = s
+	if s.clientConn.laneIndex == laneIndex {
+		s.enqueue(req)
+	} else if !post(s.clientConn.lane, req.enqueueFn) {
+		req.finish(nbd.ErrClosed)
 	}
 }
 
@@ -123,30 +123,30 @@ func (d *DataPath) streamOf(key imageKey, laneIndex int) *stream {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.streams[key] == nil {
-		d.streams[key] = &stream{path: d, key: key, link: d.peer.linkFor(laneIndex)}
+		d.streams[key] = &stream{path: d, key: key, clientConn: d.peer.connFor(laneIndex)}
 	}
 	return d.streams[key]
 }
 
 // Sweep implements protocol.Sender.
 func (d *DataPath) Sweep() {
-	for _, l := range d.peer.links {
-		l.scheduleSweep()
+	for _, cc := range d.peer.conns {
+		cc.scheduleSweep()
 	}
 }
 
-// waiter is the owner of a blocking call.
-type waiter struct {
+// blockingCaller is the owner of a blocking call.
+type blockingCaller struct {
 	cause  func() error
 	result chan error
 }
 
 // Abandoned implements protocol.RequestOwner.
-func (w waiter) Abandoned(time.Time, bool) error { return w.cause() }
+func (caller blockingCaller) Abandoned(time.Time, bool) error { return caller.cause() }
 
 // Done implements protocol.RequestOwner.
-func (w waiter) Done(err error) {
-	w.result <- err
+func (caller blockingCaller) Done(err error) {
+	caller.result <- err
 	uring.Delegate()
 }
 
@@ -160,19 +160,19 @@ func (d *DataPath) do(ctx context.Context, kind frameKind, r *protocol.Request, 
 	case r.Off < 0:
 		return fmt.Errorf("mux: %d bytes at %d: %w", length, r.Off, unix.EINVAL)
 	}
-	w := waiter{cause: ctx.Err, result: make(chan error, 1)}
-	r.Owner = w
+	caller := blockingCaller{cause: ctx.Err, result: make(chan error, 1)}
+	r.Owner = caller
 	r.Limit = protocol.LimitOf(ctx)
-	k := newCall(r)
-	k.kind = kind
-	k.length = length
-	d.dispatch(protocol.AnyLane, k)
+	req := newPendingRequest(r)
+	req.kind = kind
+	req.length = length
+	d.dispatch(protocol.AnyLane, req)
 	select {
-	case err := <-w.result:
+	case err := <-caller.result:
 		return err
 	case <-ctx.Done():
 		d.Sweep()
-		return <-w.result
+		return <-caller.result
 	}
 }
 
@@ -243,16 +243,16 @@ func (d *DataPath) Close() error {
 		return nil
 	}
 	last := d.client.release(d.peer)
-	for _, l := range d.peer.links {
-		err := runOn(l.lane, func() error {
-			l.sweep()
+	for _, cc := range d.peer.conns {
+		err := runOn(cc.lane, func() error {
+			cc.sweep()
 			if last {
-				l.shutDown()
+				cc.shutDown()
 			}
 			return nil
 		})
 		if err == nil && last { // otherwise the engine has closed the sockets
-			l.background.Wait()
+			cc.background.Wait()
 		}
 	}
 	return d.fallback.Close()

@@ -32,11 +32,11 @@
 //
 // # Files
 //
-//	frame.go, cipher.go            the wire format and its encryption
-//	lane.go, conn.go, fifo.go      a connection on a lane
-//	client.go, datapath.go         the connections to each peer; the calls of a volume
-//	link.go, stream.go, sweep.go   the client's end of a connection; abandoned requests
-//	server.go, session.go          the server's end of a connection
-//	served.go, operation.go        its streams and their requests
-//	memory.go                      the server's budget and buffers
+//	frame.go, cipher.go                   the wire format and its encryption
+//	lane.go, conn.go, fifo.go             a connection on a lane
+//	client.go, datapath.go                the connections to each peer; the calls of a volume
+//	client_conn.go, stream.go, sweep.go   the client's end of a connection; abandoned requests
+//	server.go, server_conn.go             the server's end of a connection
+//	served.go, server_request.go          its streams and their requests
+//	memory.go                             the server's budget and buffers
 package mux

@@ -21,7 +21,7 @@ type memoryBudget struct{ free atomic.Int64 }
 const smallShare = 32
 
 func (b *memoryBudget) acquire(s *servedStream, cost int64) bool {
-	c := s.session
+	c := s.serverConn
 	c.used += cost
 	volume, free := s.volume.used.Add(cost), b.free.Add(-cost)
 	if max(volume, c.used) <= free || volume <= free/smallShare && !c.conn.sending {
@@ -34,7 +34,7 @@ func (b *memoryBudget) acquire(s *servedStream, cost int64) bool {
 
 // release frees the memory of a request that no longer counts against its volume.
 func (b *memoryBudget) release(s *servedStream, cost int64) {
-	s.session.used -= cost
+	s.serverConn.used -= cost
 	b.free.Add(cost)
 }
 

@@ -138,8 +138,8 @@ func TestRekeying(t *testing.T) {
 			d := c.path("n2", "v")
 			c.roundTrip(d, 1)
 			expect(t, c.exports.End(t.Context(), "v", "n2"), nil)
-			conns := []*conn{d.peer.links[0].conn}
-			for s := range c.server.sessions {
+			conns := []*conn{d.peer.conns[0].conn}
+			for s := range c.server.conns {
 				conns = append(conns, s.conn)
 			}
 			for _, end := range conns {

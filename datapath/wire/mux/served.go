@@ -12,14 +12,14 @@ import (
 
 // servedStream is the server's end of a stream. It is an nbd.SetMember.
 type servedStream struct {
-	session *session
-	id      uint64
-	image   protocol.ImageID
-	volume  *servedVolume
-	ctx     context.Context // of its operations
-	cancel  context.CancelFunc
-	aborted atomic.Bool // ctx has ended; for transfers, which have no context
-	idle    chan struct{}
+	serverConn *serverConn
+	id         uint64
+	image      protocol.ImageID
+	volume     *servedVolume
+	ctx        context.Context // of its operations
+	cancel     context.CancelFunc
+	aborted    atomic.Bool // ctx has ended; for transfers, which have no context
+	idle       chan struct{}
 
 	// Only the lane changes the remaining fields.
 	export  nbd.Export  // nil until the stream is admitted
@@ -33,7 +33,7 @@ type servedStream struct {
 }
 
 // open handles kindOpen.
-func (c *session) open(h *header) error {
+func (c *serverConn) open(h *header) error {
 	text, err := c.conn.readText()
 	if err != nil {
 		return err
@@ -48,7 +48,7 @@ func (c *session) open(h *header) error {
 		return nil
 	}
 	s := &servedStream{
-		session: c, id: h.stream, image: name.Image, volume: c.server.acquireVolume(name.Volume), idle: make(chan struct{}), running: 1,
+		serverConn: c, id: h.stream, image: name.Image, volume: c.server.acquireVolume(name.Volume), idle: make(chan struct{}), running: 1,
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	c.streams[s.id] = s
@@ -61,7 +61,7 @@ func (c *session) open(h *header) error {
 
 // admit opens the export, and waits for the operations of the node's earlier streams to the image.
 func (s *servedStream) admit(name string) {
-	c := s.session
+	c := s.serverConn
 	var export nbd.Export
 	var release func()
 	err := c.checkPeer()
@@ -90,7 +90,7 @@ func (s *servedStream) admit(name string) {
 func (s *servedStream) Supersede() {
 	s.aborted.Store(true)
 	s.cancel()
-	post(s.session.lane, s.end)
+	post(s.serverConn.lane, s.end)
 }
 
 // Idle implements nbd.SetMember.
@@ -104,7 +104,7 @@ func (s *servedStream) end() {
 	s.ended = true
 	s.aborted.Store(true)
 	s.cancel()
-	delete(s.session.streams, s.id)
+	delete(s.serverConn.streams, s.id)
 	s.finishIfIdle()
 }
 
@@ -119,9 +119,9 @@ func (s *servedStream) finishIfIdle() {
 		return
 	}
 	close(s.idle)
-	s.session.live--
+	s.serverConn.live--
 	go func() {
-		server := s.session.server
+		server := s.serverConn.server
 		defer server.running.Done()
 		server.releaseVolume(s.volume)
 		if s.export == nil {
@@ -129,7 +129,7 @@ func (s *servedStream) finishIfIdle() {
 		}
 		s.release()
 		if err := s.export.Close(); err != nil {
-			server.log.Warn("an image for redirected I/O was not closed", "name", s.session.peer.Name, "error", err)
+			server.log.Warn("an image for redirected I/O was not closed", "name", s.serverConn.peer.Name, "error", err)
 		}
 	}()
 	uring.Delegate()

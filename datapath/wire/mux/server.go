@@ -39,12 +39,12 @@ type Server struct {
 	budget   memoryBudget
 	refused  atomic.Uint64
 	stopping atomic.Bool
-	running  sync.WaitGroup // sessions and streams
+	running  sync.WaitGroup // connections and streams
 
-	mu       sync.Mutex // guards what follows
-	sessions map[*session]struct{}
-	load     []int // sessions by lane
-	volumes  map[string]*servedVolume
+	mu      sync.Mutex // guards what follows
+	conns   map[*serverConn]struct{}
+	load    []int // connections by lane
+	volumes map[string]*servedVolume
 }
 
 // servedVolume is what the streams of a volume share.
@@ -61,7 +61,7 @@ func NewServer(o ServerOptions) *Server { return newServer(o, lanesOf(o.Engine),
 func newServer(o ServerOptions, lanes []lane, buffers []laneBuffers) *Server {
 	s := &Server{
 		log: cmp.Or(o.Log, slog.Default()), lanes: lanes, buffers: buffers,
-		sessions: map[*session]struct{}{}, load: make([]int, len(lanes)), volumes: map[string]*servedVolume{},
+		conns: map[*serverConn]struct{}{}, load: make([]int, len(lanes)), volumes: map[string]*servedVolume{},
 	}
 	s.budget.free.Store(cmp.Or(o.Memory, max(int64(memory.Total()/32), 256<<20)))
 	return s
@@ -69,7 +69,7 @@ func newServer(o ServerOptions, lanes []lane, buffers []laneBuffers) *Server {
 
 // Accept serves the exports of an nbd.Server on a connection that it has upgraded.
 func (s *Server) Accept(exports *nbd.Server, u *nbd.Upgraded) error {
-	c := &session{server: s, exports: exports, peer: u.Peer, verify: u.Verify, streams: map[uint64]*servedStream{}}
+	c := &serverConn{server: s, exports: exports, peer: u.Peer, verify: u.Verify, streams: map[uint64]*servedStream{}}
 	if err := s.add(c); err != nil {
 		return err
 	}
@@ -91,30 +91,30 @@ func (s *Server) Accept(exports *nbd.Server, u *nbd.Upgraded) error {
 	return err
 }
 
-// add assigns a session to the lane that has the fewest.
-func (s *Server) add(c *session) error {
+// add assigns a connection to the lane that has the fewest.
+func (s *Server) add(c *serverConn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopping.Load() {
 		return nbd.ErrStopped
 	}
-	if len(s.sessions) >= MaxConnections {
+	if len(s.conns) >= MaxConnections {
 		s.refused.Add(1)
 		return fmt.Errorf("mux: the limit of %d connections is reached", MaxConnections)
 	}
 	c.laneIndex = slices.Index(s.load, slices.Min(s.load))
 	c.lane = s.lanes[c.laneIndex]
 	s.load[c.laneIndex]++
-	s.sessions[c] = struct{}{}
+	s.conns[c] = struct{}{}
 	s.running.Add(1)
 	return nil
 }
 
-func (s *Server) remove(c *session) {
+func (s *Server) remove(c *serverConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.load[c.laneIndex]--
-	delete(s.sessions, c)
+	delete(s.conns, c)
 	s.running.Done()
 }
 
@@ -143,7 +143,7 @@ func (s *Server) releaseVolume(v *servedVolume) {
 func (s *Server) Connections() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.sessions)
+	return len(s.conns)
 }
 
 // Refused returns how many connections, streams and requests were refused because a bound was reached.
@@ -154,18 +154,18 @@ func (s *Server) Refused() uint64 { return s.refused.Load() }
 func (s *Server) Stop(ctx context.Context) error {
 	s.mu.Lock()
 	s.stopping.Store(true)
-	sessions := slices.Collect(maps.Keys(s.sessions))
+	conns := slices.Collect(maps.Keys(s.conns))
 	s.mu.Unlock()
-	for _, c := range sessions {
+	for _, c := range conns {
 		post(c.lane, c.stopWhenIdle)
 	}
 	inTime := context.AfterFunc(ctx, func() {
-		for _, c := range sessions {
+		for _, c := range conns {
 			c.abort(nbd.ErrStopped)
 		}
 	})
 	s.running.Wait()
-	if !inTime() && len(sessions) > 0 {
+	if !inTime() && len(conns) > 0 {
 		return fmt.Errorf("mux: stop: requests were cancelled: %w", ctx.Err())
 	}
 	return nil

@@ -7,101 +7,104 @@ import (
 	"lunar/datapath/wire/nbd"
 )
 
-// window bounds the cost of a volume's requests on a link. One image gets half of it, which is 512 small requests.
+// window bounds the cost of a volume's requests on a connection. One image gets half of it, which is 512 small requests.
 // Each image may always have one request.
 const window = 16 << 20
 
-// stream holds an image's calls. Only the lane of its link uses it.
+// stream holds an image's requests. Only the lane of its connection uses it.
 type stream struct {
-	path *DataPath
-	key  imageKey
-	link *link
+	path       *DataPath
+	key        imageKey
+	clientConn *clientConn
 
 	id      uint64    // 0 until kindOpen is sent, and after a reset
 	open    bool      // the server has confirmed id
 	active  time.Time // when kindOpen or the last request was sent
-	ready   bool      // it is in link.ready
+	ready   bool      // it is in clientConn.ready
 	retired bool      // the DataPath has forgotten it
 
-	queue     fifo[*call]
-	sent      map[uint64]sentRequest // by cookie; nil until the link knows the stream
+	queue     fifo[*pendingRequest]
+	sent      map[uint64]sentRequest // by cookie; nil until the connection knows the stream
 	used      int64                  // cost of sent
-	abandoned int64                  // the part of used for which no call waits
+	abandoned int64                  // the part of used for which no caller waits
 }
 
 type sentRequest struct {
-	call *call // nil if it is abandoned
-	cost int64
-	at   time.Time
+	pending *pendingRequest // nil if it is abandoned
+	cost    int64
+	at      time.Time
 }
 
 var errLate = unsent(errors.New("the change has waited too long"))
 
-func (s *stream) enqueue(k *call) {
+func (s *stream) enqueue(req *pendingRequest) {
 	switch {
 	case s.path.closed.Load():
-		k.finish(nbd.ErrClosed)
+		req.finish(nbd.ErrClosed)
 		return
 	case s.retired:
-		s.path.dispatch(s.link.laneIndex, k)
+		s.path.dispatch(s.clientConn.laneIndex, req)
 		return
 	case s.sent == nil:
 		s.sent = map[uint64]sentRequest{}
 		s.active = time.Now()
-		s.link.streams[s] = struct{}{}
-		s.link.startTicker()
+		s.clientConn.streams[s] = struct{}{}
+		s.clientConn.startTicker()
 	}
-	if k.kind == kindDrain && s.open {
-		k.finish(nil)
+	if req.kind == kindDrain && s.open {
+		req.finish(nil)
 		return
 	}
-	s.queue.push(k)
-	s.link.wake(s)
+	s.queue.push(req)
+	s.clientConn.wake(s)
 }
 
-// writeNext opens the stream or sends its first call. It reports whether the stream wants another turn. Otherwise an
-// answer or a new call wakes it.
+// writeNext opens the stream or sends its first request. It reports whether the stream wants another turn. Otherwise an
+// answer or a new request wakes it.
 func (s *stream) writeNext(now time.Time) bool {
 	if s.queue.len() == 0 {
 		return false
 	}
-	l := s.link
+	cc := s.clientConn
 	if s.id == 0 {
-		l.serial++
-		s.id = l.serial
+		cc.serial++
+		s.id = cc.serial
 		s.active = now
-		l.byID[s.id] = s
-		l.conn.write(&header{kind: kindOpen, stream: s.id}, []byte(s.path.fallback.NextName(s.key.image, s.key.epoch)))
+		cc.byID[s.id] = s
+		cc.conn.write(&header{kind: kindOpen, stream: s.id}, []byte(s.path.fallback.NextName(s.key.image, s.key.epoch)))
 	}
 	cost := costOf(len(s.queue.first().Buf))
-	if !s.open || s.used > 0 && s.used+cost > window-s.path.used[l.index]-cost {
+	if !s.open || s.used > 0 && s.used+cost > window-s.path.used[cc.index]-cost {
 		return false
 	}
-	k := s.queue.pop()
-	if err := k.checkUnsent(now); err != nil {
-		k.finish(err)
+	req := s.queue.pop()
+	if err := req.checkUnsent(now); err != nil {
+		req.finish(err)
 		return true
 	}
-	l.serial++
-	s.sent[l.serial] = sentRequest{call: k, cost: cost, at: now}
+	cc.serial++
+	s.sent[cc.serial] = sentRequest{pending: req, cost: cost, at: now}
 	s.charge(cost)
-	l.lane.AddPending(1)
+	cc.lane.AddPending(1)
 	s.active = now
-	h := header{kind: k.kind, fua: k.FUA, stream: s.id, cookie: l.serial, off: k.Off, length: uint32(k.length), deadline: k.Limit.Stated}
-	if k.kind == kindWrite {
-		l.conn.write(&h, k.Buf)
+	h := header{
+		kind: req.kind, fua: req.FUA, stream: s.id, cookie: cc.serial,
+		off: req.Off, length: uint32(req.length), deadline: req.Limit.Stated,
+	}
+	if req.kind == kindWrite {
+		cc.conn.write(&h, req.Buf)
 	} else {
-		l.conn.write(&h, nil)
+		cc.conn.write(&h, nil)
 	}
 	return s.queue.len() > 0
 }
 
-// checkUnsent returns why a queued call must not be sent any more, or nil.
-func (k *call) checkUnsent(now time.Time) error {
-	if cause := k.Owner.Abandoned(now, false); cause != nil {
+// checkUnsent returns why a queued request must not be sent any more, or nil.
+func (req *pendingRequest) checkUnsent(now time.Time) error {
+	if cause := req.Owner.Abandoned(now, false); cause != nil {
 		return unsent(cause)
 	}
-	if k.Limit.IsAborted() || !k.Limit.Deadline.IsZero() && !now.Before(k.Limit.Deadline) {
+	if req.Limit.IsAborted() || !req.Limit.Deadline.IsZero() && !now.Before(req.Limit.Deadline) {
 		return errLate
 	}
 	return nil
@@ -109,12 +112,12 @@ func (k *call) checkUnsent(now time.Time) error {
 
 func (s *stream) charge(cost int64) {
 	s.used += cost
-	s.path.used[s.link.index] += cost
+	s.path.used[s.clientConn.index] += cost
 }
 
 // opened handles kindOpened.
 func (s *stream) opened(h *header) error {
-	message, err := s.link.conn.readText()
+	message, err := s.clientConn.conn.readText()
 	switch {
 	case err != nil:
 		return err
@@ -142,21 +145,21 @@ func (s *stream) replied(h *header) error {
 	var result error
 	switch {
 	case h.status != 0:
-		message, err := s.link.conn.readText()
+		message, err := s.clientConn.conn.readText()
 		if err != nil {
 			return err
 		}
 		result = statusError(h.status, message)
-	case r.call != nil && r.call.kind == kindRead:
-		if err := s.link.conn.readPayload(r.call.Buf); err != nil {
+	case r.pending != nil && r.pending.kind == kindRead:
+		if err := s.clientConn.conn.readPayload(r.pending.Buf); err != nil {
 			return err
 		}
 	}
 	delete(s.sent, h.cookie)
 	s.charge(-r.cost)
-	s.link.lane.AddPending(-1)
-	if r.call != nil {
-		r.call.finish(result)
+	s.clientConn.lane.AddPending(-1)
+	if r.pending != nil {
+		r.pending.finish(result)
 	} else {
 		s.abandoned -= r.cost
 	}
@@ -164,36 +167,36 @@ func (s *stream) replied(h *header) error {
 		s.reset(errors.New("the coordinator has ended the stream"))
 	}
 	if s.queue.len() > 0 {
-		s.link.wake(s)
+		s.clientConn.wake(s)
 	}
 	return nil
 }
 
-// reset closes the stream at the server, and fails the calls that were sent. The caller fails the queued calls or
-// wakes the stream, which then opens again. cause must not wrap protocol.ErrUnsent while calls are in flight.
+// reset closes the stream at the server, and fails the requests that were sent. The caller fails the queued requests or
+// wakes the stream, which then opens again. cause must not wrap protocol.ErrUnsent while requests are in flight.
 func (s *stream) reset(cause error) {
 	if s.id == 0 {
 		return
 	}
-	l := s.link
+	cc := s.clientConn
 	for _, r := range s.sent {
-		if r.call == nil {
+		if r.pending == nil {
 			continue
 		}
-		if r.call.kind.isChange() {
-			l.cancelled = s.id
+		if r.pending.kind.isChange() {
+			cc.cancelled = s.id
 		}
-		r.call.finish(unanswered(cause))
+		r.pending.finish(unanswered(cause))
 	}
-	l.lane.AddPending(-len(s.sent))
+	cc.lane.AddPending(-len(s.sent))
 	clear(s.sent)
 	s.charge(-s.used)
-	if l.conn != nil {
-		l.closes.push(s.id)
-		l.conn.schedule()
-		l.watchSilence()
+	if cc.conn != nil {
+		cc.closes.push(s.id)
+		cc.conn.schedule()
+		cc.watchSilence()
 	}
-	delete(l.byID, s.id)
+	delete(cc.byID, s.id)
 	s.id = 0
 	s.open = false
 	s.abandoned = 0

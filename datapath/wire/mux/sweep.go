@@ -9,42 +9,42 @@ import (
 )
 
 const (
-	// sweepInterval is the precision of a link's timeouts.
+	// sweepInterval is the precision of a connection's timeouts.
 	sweepInterval = time.Second
 	// silenceLimit is how long a peer may send nothing while the cancellation of a change is unacknowledged.
 	silenceLimit = 100 * time.Millisecond
 )
 
-// scheduleSweep has the link swept soon. Any goroutine may call it.
-func (l *link) scheduleSweep() {
-	if !l.sweepDue.Swap(true) {
-		post(l.lane, func() {
-			l.sweepDue.Store(false)
-			post(l.lane, l.sweep) // behind the calls that were posted while the sweep was due
+// scheduleSweep has the connection swept soon. Any goroutine may call it.
+func (cc *clientConn) scheduleSweep() {
+	if !cc.sweepDue.Swap(true) {
+		post(cc.lane, func() {
+			cc.sweepDue.Store(false)
+			post(cc.lane, cc.sweep) // behind the requests that were posted while the sweep was due
 		})
 	}
 }
 
-func (l *link) startTicker() {
-	if l.ticker != nil {
+func (cc *clientConn) startTicker() {
+	if cc.ticker != nil {
 		return
 	}
-	l.ticker = after(l.lane, sweepInterval, func() {
-		l.ticker = nil
-		l.sweep()
+	cc.ticker = after(cc.lane, sweepInterval, func() {
+		cc.ticker = nil
+		cc.sweep()
 		switch {
-		case len(l.streams) > 0:
-			l.startTicker()
-		case l.conn != nil:
-			l.conn.fail(errors.New("it is idle"))
+		case len(cc.streams) > 0:
+			cc.startTicker()
+		case cc.conn != nil:
+			cc.conn.fail(errors.New("it is idle"))
 		}
 	})
 }
 
-// sweep ends the calls that are abandoned or overdue, and forgets the streams that are no longer used.
-func (l *link) sweep() {
+// sweep ends the requests that are abandoned or overdue, and forgets the streams that are no longer used.
+func (cc *clientConn) sweep() {
 	now := time.Now()
-	for s := range l.streams {
+	for s := range cc.streams {
 		if s.path.closed.Load() || s.queue.len()+len(s.sent) == 0 && now.Sub(s.active) > s.path.opts.Idle {
 			s.retire()
 		} else {
@@ -57,7 +57,7 @@ func (s *stream) retire() {
 	s.reset(nbd.ErrClosed)
 	s.failQueued(nbd.ErrClosed)
 	s.retired = true
-	delete(s.link.streams, s)
+	delete(s.clientConn.streams, s)
 	s.path.mu.Lock()
 	defer s.path.mu.Unlock()
 	delete(s.path.streams, s.key)
@@ -73,57 +73,57 @@ func (s *stream) sweep(now time.Time) {
 		s.reset(cause)
 	}
 	for range s.queue.len() {
-		k := s.queue.pop()
-		if err := k.checkUnsent(now); err != nil {
-			k.finish(err)
+		req := s.queue.pop()
+		if err := req.checkUnsent(now); err != nil {
+			req.finish(err)
 		} else {
-			s.queue.push(k)
+			s.queue.push(req)
 		}
 	}
 	if s.queue.len() > 0 {
-		s.link.wake(s)
+		s.clientConn.wake(s)
 	}
 }
 
-// sweepSent fails the abandoned calls that were sent, and returns why the stream must be reset, or nil. The reply to
+// sweepSent fails the abandoned requests that were sent, and returns why the stream must be reset, or nil. The reply to
 // an abandoned read or flush is simply discarded.
 func (s *stream) sweepSent(now time.Time) (reset error) {
 	for cookie, r := range s.sent {
 		if limit := s.path.opts.CallTimeout; now.Sub(r.at) > limit {
 			reset = fmt.Errorf("a request was not answered in %v", limit)
 		}
-		if r.call == nil {
+		if r.pending == nil {
 			continue
 		}
-		cause := r.call.Owner.Abandoned(now, true)
+		cause := r.pending.Owner.Abandoned(now, true)
 		if cause == nil {
 			continue
 		}
 		s.abandoned += r.cost
-		if r.call.kind.isChange() {
-			s.link.cancelled = s.id
+		if r.pending.kind.isChange() {
+			s.clientConn.cancelled = s.id
 		}
-		if r.call.kind.isChange() || s.abandoned > window/4 {
+		if r.pending.kind.isChange() || s.abandoned > window/4 {
 			reset = errors.New("another request of the image was abandoned")
 		}
-		r.call.finish(unanswered(cause))
-		r.call = nil
+		r.pending.finish(unanswered(cause))
+		r.pending = nil
 		s.sent[cookie] = r
 	}
 	return reset
 }
 
 // watchSilence resets the connection if the peer neither acknowledges a cancellation nor sends anything else.
-func (l *link) watchSilence() {
-	if l.cancelled == 0 || l.silence != nil {
+func (cc *clientConn) watchSilence() {
+	if cc.cancelled == 0 || cc.silence != nil {
 		return
 	}
-	c, receives := l.conn, l.conn.receives
-	l.silence = after(l.lane, silenceLimit, func() {
-		l.silence = nil
+	c, receives := cc.conn, cc.conn.receives
+	cc.silence = after(cc.lane, silenceLimit, func() {
+		cc.silence = nil
 		if c.receives == receives {
 			c.fail(errors.New("the peer has not acknowledged a cancellation"))
 		}
-		l.watchSilence()
+		cc.watchSilence()
 	})
 }

@@ -19,9 +19,9 @@ const (
 	maxBackoff = 250 * time.Millisecond
 )
 
-// link is the client's end of a connection, which it dials again when needed.
-type link struct {
-	index      int // among the peer's links
+// clientConn is the client's end of a connection, which it dials again when needed.
+type clientConn struct {
+	index      int // among the peer's connections
 	laneIndex  int
 	lane       lane
 	sweepDue   atomic.Bool
@@ -46,40 +46,40 @@ type link struct {
 	silence   *time.Timer  // not nil while the peer's silence is timed
 }
 
-func newLink(index, laneIndex int, l lane) *link {
-	return &link{index: index, laneIndex: laneIndex, lane: l, streams: map[*stream]struct{}{}, byID: map[uint64]*stream{}}
+func newClientConn(index, laneIndex int, l lane) *clientConn {
+	return &clientConn{index: index, laneIndex: laneIndex, lane: l, streams: map[*stream]struct{}{}, byID: map[uint64]*stream{}}
 }
 
 // wake has a stream's queue sent.
-func (l *link) wake(s *stream) {
+func (cc *clientConn) wake(s *stream) {
 	if !s.ready {
 		s.ready = true
-		l.ready.push(s)
+		cc.ready.push(s)
 	}
 	switch {
-	case l.conn != nil:
-		l.conn.schedule()
-	case l.cancelDial == nil:
-		l.startDial(s.path)
+	case cc.conn != nil:
+		cc.conn.schedule()
+	case cc.cancelDial == nil:
+		cc.startDial(s.path)
 	}
 }
 
 // startDial connects in the background.
 //
-//nolint:contextcheck,nolintlint // all calls share the dial; contextcheck reads this line itself, unseen by nolintlint
-func (l *link) startDial(d *DataPath) {
-	delay := max(time.Until(l.nextDial), 0)
+//nolint:contextcheck,nolintlint // all requests share the dial; contextcheck reads this line itself, unseen by nolintlint
+func (cc *clientConn) startDial(d *DataPath) {
+	delay := max(time.Until(cc.nextDial), 0)
 	ctx, cancel := context.WithTimeout(context.Background(), delay+d.opts.DialTimeout)
-	l.cancelDial = cancel
-	l.background.Go(func() {
+	cc.cancelDial = cancel
+	cc.background.Go(func() {
 		defer cancel()
 		select {
 		case <-time.After(delay):
 		case <-ctx.Done():
 		}
 		u, err := d.client.dial(ctx, nbd.ClientOptions{Address: d.opts.Address, TLS: d.opts.TLS, Wrap: d.opts.Wrap})
-		_ = runOn(l.lane, func() error { // fails only if the engine has closed
-			l.dialed(u, err)
+		_ = runOn(cc.lane, func() error { // fails only if the engine has closed
+			cc.dialed(u, err)
 			return nil
 		})
 		if err == nil {
@@ -89,33 +89,33 @@ func (l *link) startDial(d *DataPath) {
 	uring.Delegate()
 }
 
-func (l *link) dialed(u *nbd.Upgraded, err error) {
-	l.cancelDial = nil
-	if l.stopped || len(l.streams) == 0 {
+func (cc *clientConn) dialed(u *nbd.Upgraded, err error) {
+	cc.cancelDial = nil
+	if cc.stopped || len(cc.streams) == 0 {
 		return
 	}
 	var s socket
 	if err == nil {
-		s, err = l.lane.attach(u.Conn)
+		s, err = cc.lane.attach(u.Conn)
 	}
 	if err != nil {
-		l.backoff = min(max(2*l.backoff, minBackoff), maxBackoff)
-		l.nextDial = time.Now().Add(l.backoff)
-		l.resetStreams(err)
+		cc.backoff = min(max(2*cc.backoff, minBackoff), maxBackoff)
+		cc.nextDial = time.Now().Add(cc.backoff)
+		cc.resetStreams(err)
 		return
 	}
-	l.backoff = 0
-	l.nextDial = time.Now().Add(minBackoff)
+	cc.backoff = 0
+	cc.nextDial = time.Now().Add(minBackoff)
 	if queue, ok := u.Conn.(interface{ DropQueued() error }); ok {
-		l.dropQueued = queue.DropQueued
+		cc.dropQueued = queue.DropQueued
 	}
-	l.conn = newConn(l.lane, s, l, u.Secret, fromServer, fromClient)
-	l.conn.schedule()
+	cc.conn = newConn(cc.lane, s, cc, u.Secret, fromServer, fromClient)
+	cc.conn.schedule()
 }
 
-// resetStreams fails all calls while there is no connection.
-func (l *link) resetStreams(cause error) {
-	for s := range l.streams {
+// resetStreams fails all requests while there is no connection.
+func (cc *clientConn) resetStreams(cause error) {
+	for s := range cc.streams {
 		if errors.Is(cause, nbd.ErrNoUpgrade) {
 			s.path.onlyNBD.Store(true)
 		}
@@ -123,59 +123,61 @@ func (l *link) resetStreams(cause error) {
 		s.failQueued(unsent(cause))
 		s.ready = false
 	}
-	l.ready = fifo[*stream]{}
+	cc.ready = fifo[*stream]{}
 }
 
 func unsent(cause error) error { return fmt.Errorf("mux: %w: %w", protocol.ErrUnsent, cause) }
 
-func unanswered(cause error) error { return fmt.Errorf("mux: %w: %w", protocol.ErrUnreachable, cause) }
+func unanswered(cause error) error {
+	return fmt.Errorf("mux: %w: %w", protocol.ErrUnreachable, cause)
+}
 
 // failed implements endpoint.
-func (l *link) failed(err error) {
-	s, drop := l.conn.socket, l.dropQueued
-	l.conn = nil
-	l.resetStreams(fmt.Errorf("connection lost: %w", err))
-	hasChanges := l.cancelled != 0
-	l.closes = fifo[uint64]{}
-	l.cancelled = 0
-	l.background.Add(1)
+func (cc *clientConn) failed(err error) {
+	s, drop := cc.conn.socket, cc.dropQueued
+	cc.conn = nil
+	cc.resetStreams(fmt.Errorf("connection lost: %w", err))
+	hasChanges := cc.cancelled != 0
+	cc.closes = fifo[uint64]{}
+	cc.cancelled = 0
+	cc.background.Add(1)
 	if !hasChanges || drop == nil {
-		s.Close(l.background.Done)
+		s.Close(cc.background.Done)
 		return
 	}
 	go func() {
 		_ = drop() // first, or it would drop the reset too
-		if !post(l.lane, func() { s.Close(l.background.Done) }) {
-			l.background.Done()
+		if !post(cc.lane, func() { s.Close(cc.background.Done) }) {
+			cc.background.Done()
 		}
 	}()
 	uring.Delegate()
 }
 
-// shutDown ends a link that has no DataPath any more.
-func (l *link) shutDown() {
-	l.stopped = true
-	if l.ticker != nil {
-		l.ticker.Stop()
+// shutDown ends a connection that has no DataPath any more.
+func (cc *clientConn) shutDown() {
+	cc.stopped = true
+	if cc.ticker != nil {
+		cc.ticker.Stop()
 	}
-	if l.cancelDial != nil {
-		l.cancelDial()
+	if cc.cancelDial != nil {
+		cc.cancelDial()
 	}
-	if l.conn != nil {
-		l.conn.fail(nbd.ErrClosed)
+	if cc.conn != nil {
+		cc.conn.fail(nbd.ErrClosed)
 	}
 }
 
 // writeNext implements endpoint. Closes go first, and the streams take turns.
-func (l *link) writeNext(now time.Time) bool {
+func (cc *clientConn) writeNext(now time.Time) bool {
 	switch {
-	case l.closes.len() > 0:
-		l.conn.write(&header{kind: kindClose, stream: l.closes.pop()}, nil)
-	case l.ready.len() > 0:
-		s := l.ready.pop()
+	case cc.closes.len() > 0:
+		cc.conn.write(&header{kind: kindClose, stream: cc.closes.pop()}, nil)
+	case cc.ready.len() > 0:
+		s := cc.ready.pop()
 		s.ready = s.writeNext(now)
 		if s.ready {
-			l.ready.push(s)
+			cc.ready.push(s)
 		}
 	default:
 		return false
@@ -184,14 +186,14 @@ func (l *link) writeNext(now time.Time) bool {
 }
 
 // handle implements endpoint.
-func (l *link) handle(h *header) error {
-	s := l.byID[h.stream]
+func (cc *clientConn) handle(h *header) error {
+	s := cc.byID[h.stream]
 	switch {
 	case h.kind < kindOpened:
 		return violation("the server sent a frame of kind %d", h.kind)
 	case h.kind == kindClosed:
-		if h.stream == l.cancelled {
-			l.cancelled = 0
+		if h.stream == cc.cancelled {
+			cc.cancelled = 0
 		}
 		return nil
 	case s == nil: // closed meanwhile
@@ -203,9 +205,9 @@ func (l *link) handle(h *header) error {
 }
 
 // handled implements endpoint.
-func (l *link) handled() {}
+func (cc *clientConn) handled() {}
 
-// statusError converts a frame's status and message to the error of a call.
+// statusError converts a frame's status and message to the error of a request.
 func statusError(status uint32, message string) error {
 	if status == statusBusy || status == statusNoStream {
 		return unsent(errors.New(message))

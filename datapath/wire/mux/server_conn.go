@@ -19,12 +19,12 @@ const (
 	maxReplies = 2 * maxStreams
 	// verifyInterval is how long a check of the peer's certificate is valid for new streams.
 	verifyInterval = time.Second
-	// stopInterval is how often a stopping session looks whether its last reply is sent.
+	// stopInterval is how often a stopping connection looks whether its last reply is sent.
 	stopInterval = 5 * time.Millisecond
 )
 
-// session is the server's end of a connection.
-type session struct {
+// serverConn is the server's end of a connection.
+type serverConn struct {
 	server    *Server
 	exports   *nbd.Server
 	peer      nbd.Peer
@@ -38,15 +38,15 @@ type session struct {
 	// Only the lane uses the remaining fields.
 	conn     *conn // nil until the socket is attached
 	streams  map[uint64]*servedStream
-	live     int          // streams that are not idle yet
-	used     int64        // of the memoryBudget
-	received []*operation // start after the last frame of a receive
+	live     int              // streams that are not idle yet
+	used     int64            // of the memoryBudget
+	received []*serverRequest // start after the last frame of a receive
 	batches  []*servedStream
-	replies  fifo[*operation]
+	replies  fifo[*serverRequest]
 }
 
 // handle implements endpoint.
-func (c *session) handle(h *header) error {
+func (c *serverConn) handle(h *header) error {
 	s := c.streams[h.stream]
 	switch {
 	case h.kind > kindUnmap:
@@ -74,9 +74,9 @@ func (c *session) handle(h *header) error {
 
 // handled implements endpoint. It starts the requests only now, so that it starts none that a later frame or the end
 // of the connection has cancelled already.
-func (c *session) handled() {
-	for _, op := range c.received {
-		if op.kind.isChange() {
+func (c *serverConn) handled() {
+	for _, req := range c.received {
+		if req.kind.isChange() {
 			if c.conn.socket.peerHasClosed() {
 				c.conn.fail(unix.ECONNRESET)
 			}
@@ -86,9 +86,9 @@ func (c *session) handled() {
 	c.startReceived()
 }
 
-func (c *session) startReceived() {
-	for _, op := range c.received {
-		op.start()
+func (c *serverConn) startReceived() {
+	for _, req := range c.received {
+		req.start()
 	}
 	for _, s := range c.batches {
 		s.startBatch()
@@ -100,49 +100,49 @@ func (c *session) startReceived() {
 }
 
 // answer replies to a frame that needs no operation.
-func (c *session) answer(h *header, status uint32, message string) {
-	op := newOperation(h)
-	op.status = status
-	op.message = message
-	c.reply(op)
+func (c *serverConn) answer(h *header, status uint32, message string) {
+	req := newServerRequest(h)
+	req.status = status
+	req.message = message
+	c.reply(req)
 }
 
-func (c *session) reply(op *operation) {
+func (c *serverConn) reply(req *serverRequest) {
 	if c.conn.broken {
-		op.free()
+		req.free()
 		return
 	}
-	c.replies.push(op)
+	c.replies.push(req)
 	c.conn.schedule()
 }
 
 // writeNext implements endpoint.
-func (c *session) writeNext(time.Time) bool {
+func (c *serverConn) writeNext(time.Time) bool {
 	if c.replies.len() == 0 {
 		return false
 	}
-	op := c.replies.pop()
-	h := header{kind: kindReply, status: op.status, stream: op.stream, cookie: op.cookie}
+	req := c.replies.pop()
+	h := header{kind: kindReply, status: req.status, stream: req.stream, cookie: req.cookie}
 	var payload []byte
-	switch op.kind {
+	switch req.kind {
 	case kindOpen:
 		h.kind = kindOpened
 	case kindClose:
 		h.kind = kindClosed
 	case kindRead:
-		payload = op.buffer.data
+		payload = req.buffer.data
 	default:
 	}
-	if op.status != 0 {
-		payload = []byte(op.message[max(len(op.message)-maxMessage, 0):]) // the cause is at the end
+	if req.status != 0 {
+		payload = []byte(req.message[max(len(req.message)-maxMessage, 0):]) // the cause is at the end
 	}
 	c.conn.write(&h, payload)
-	op.free()
+	req.free()
 	return true
 }
 
 // failed implements endpoint.
-func (c *session) failed(err error) {
+func (c *serverConn) failed(err error) {
 	if !errors.Is(err, io.EOF) && !errors.Is(err, unix.ECONNRESET) && !errors.Is(err, nbd.ErrStopped) {
 		c.server.running.Go(func() { // the log may block
 			c.server.log.Warn("a connection for redirected I/O has ended", "peer", c.peer.Address, "name", c.peer.Name, "error", err)
@@ -159,7 +159,7 @@ func (c *session) failed(err error) {
 }
 
 // abort ends the connection. Any goroutine may call it.
-func (c *session) abort(cause error) {
+func (c *serverConn) abort(cause error) {
 	post(c.lane, func() {
 		if c.conn != nil {
 			c.conn.fail(cause)
@@ -168,7 +168,7 @@ func (c *session) abort(cause error) {
 }
 
 // stopWhenIdle ends the connection after its last reply.
-func (c *session) stopWhenIdle() {
+func (c *serverConn) stopWhenIdle() {
 	switch {
 	case c.conn == nil || c.conn.broken:
 	case c.used > 0 || c.conn.sending:
@@ -179,7 +179,7 @@ func (c *session) stopWhenIdle() {
 }
 
 // checkPeer keeps a node whose certificate is revoked from opening more images on its old connection.
-func (c *session) checkPeer() error {
+func (c *serverConn) checkPeer() error {
 	c.verifyMu.Lock()
 	defer c.verifyMu.Unlock()
 	if time.Since(c.verified) < verifyInterval {
