@@ -13,12 +13,6 @@ import (
 	"lunar/datapath/wire/nbd"
 )
 
-// The delay between two dials.
-const (
-	minBackoff = 10 * time.Millisecond
-	maxBackoff = 250 * time.Millisecond
-)
-
 // clientConn is the client's end of a connection, which it dials again when needed.
 type clientConn struct {
 	index      int // among the peer's connections
@@ -31,8 +25,7 @@ type clientConn struct {
 	conn       *conn        // nil while there is no connection
 	dropQueued func() error // see nbd.Discard; may be nil
 	cancelDial func()       // nil unless a dial runs
-	backoff    time.Duration
-	nextDial   time.Time
+	backoff    nbd.Backoff
 	stopped    bool
 
 	streams map[*stream]struct{}
@@ -68,7 +61,7 @@ func (cc *clientConn) wake(s *stream) {
 //
 //nolint:contextcheck,nolintlint // all requests share the dial; contextcheck reads this line itself, unseen by nolintlint
 func (cc *clientConn) startDial(d *DataPath) {
-	delay := max(time.Until(cc.nextDial), 0)
+	delay := cc.backoff.Delay()
 	ctx, cancel := context.WithTimeout(context.Background(), delay+d.opts.DialTimeout)
 	cc.cancelDial = cancel
 	cc.background.Go(func() {
@@ -98,14 +91,11 @@ func (cc *clientConn) dialed(u *nbd.Upgraded, err error) {
 	if err == nil {
 		s, err = cc.lane.attach(u.Conn)
 	}
+	cc.backoff.Record(err)
 	if err != nil {
-		cc.backoff = min(max(2*cc.backoff, minBackoff), maxBackoff)
-		cc.nextDial = time.Now().Add(cc.backoff)
 		cc.resetStreams(err)
 		return
 	}
-	cc.backoff = 0
-	cc.nextDial = time.Now().Add(minBackoff)
 	if queue, ok := u.Conn.(interface{ DropQueued() error }); ok {
 		cc.dropQueued = queue.DropQueued
 	}

@@ -1,7 +1,6 @@
 package mux
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,11 +45,9 @@ func (c *Client) DataPath(node string, o nbd.DataPathOptions) (*DataPath, error)
 	if err != nil {
 		return nil, err
 	}
-	o.Idle = cmp.Or(o.Idle, time.Minute)
-	o.DialTimeout = cmp.Or(o.DialTimeout, 5*time.Second)
-	o.CallTimeout = cmp.Or(o.CallTimeout, time.Minute)
 	return &DataPath{
-		client: c, peer: c.acquire(peerKey{node, o.Address}), opts: o, fallback: fallback, streams: map[imageKey]*stream{},
+		client: c, peer: c.acquire(peerKey{node, o.Address}), opts: fallback.Options(), fallback: fallback,
+		streams: map[imageKey]*stream{},
 	}, nil
 }
 

@@ -177,6 +177,7 @@ func TestCloseEndsADial(t *testing.T) {
 }
 
 func TestDialsBackOff(t *testing.T) {
+	const maxBackoff = 250 * time.Millisecond
 	simulate(t, setup{}, func(t *testing.T, c *cluster) {
 		d, began := c.path("n2", "v"), time.Now()
 		c.network.down.Store(true)

@@ -4,9 +4,9 @@ import (
 	"math/bits"
 	"sync"
 	"sync/atomic"
-	"unsafe"
 
 	"lunar/datapath/uring"
+	"lunar/datapath/wire/nbd"
 )
 
 // memoryBudget bounds the requests in a server. A connection and a volume may each hold no more than they leave free,
@@ -76,8 +76,7 @@ func (l *laneBuffers) get(n int) buffer {
 	}
 	whole, ok := heapBuffers[class].Get().(*[]byte)
 	if !ok {
-		padded := make([]byte, 1<<class+uring.PageSize)
-		whole = new(padded[-uintptr(unsafe.Pointer(&padded[0]))&(uring.PageSize-1):])
+		whole = new(nbd.AlignedBuffer(1 << class))
 	}
 	return buffer{data: (*whole)[:n], heap: whole}
 }

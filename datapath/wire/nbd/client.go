@@ -85,8 +85,7 @@ type Client struct {
 	set     *connSet   // may be broken; nil before the first
 	dialing chan struct{}
 	failed  error // of the last dial
-	backoff time.Duration
-	next    time.Time // earliest time of the next dial
+	backoff Backoff
 	closed  bool
 	cancel  context.CancelFunc // of the dial under way
 }
@@ -99,6 +98,24 @@ const (
 	minBackoff = 10 * time.Millisecond
 	maxBackoff = 250 * time.Millisecond
 )
+
+// Backoff paces the dials to one server. The zero value allows a dial at once.
+type Backoff struct {
+	step time.Duration
+	next time.Time
+}
+
+// Delay returns how long the next dial has to wait.
+func (b *Backoff) Delay() time.Duration { return max(time.Until(b.next), 0) }
+
+// Record notes the result of a dial.
+func (b *Backoff) Record(err error) {
+	b.step = min(max(2*b.step, minBackoff), maxBackoff)
+	if err == nil {
+		b.step = 0
+	}
+	b.next = time.Now().Add(max(b.step, minBackoff))
+}
 
 // NewClient makes a client; nothing is connected yet.
 func NewClient(o ClientOptions) (*Client, error) {
@@ -162,7 +179,7 @@ func (c *Client) startDial() {
 	done := make(chan struct{})
 	ctx, cancel := context.WithCancel(context.Background())
 	c.dialing, c.cancel = done, cancel
-	old, wait := c.set, time.Until(c.next)
+	old, wait := c.set, c.backoff.Delay()
 	c.wg.Add(1)
 	go func() {
 		defer c.wg.Done()
@@ -198,12 +215,7 @@ func (c *Client) recordDial(s *connSet, err error) {
 	if err == nil && c.closed {
 		s.fail(ErrClosed)
 	}
-	if err != nil {
-		c.backoff = min(max(2*c.backoff, minBackoff), maxBackoff)
-		c.next = time.Now().Add(c.backoff)
-		return
-	}
-	c.backoff, c.next = 0, time.Now().Add(minBackoff)
+	c.backoff.Record(err)
 }
 
 // Close fails the calls in flight and waits for the client's goroutines.

@@ -52,7 +52,6 @@ type DataPath struct {
 
 	mu      sync.Mutex // guards what follows
 	clients map[imageKey]*imageClient
-	open    map[*imageClient]struct{} // clients, plus detached ones still in use
 	closed  bool
 	wg      sync.WaitGroup // clients that are being closed
 }
@@ -68,7 +67,6 @@ type imageClient struct {
 	client *Client
 	users  int
 	timer  *time.Timer // closes it; stopped while there are users
-	gone   bool        // detached: closed by its last user
 }
 
 // NewDataPath makes a data path; nothing is connected yet.
@@ -77,8 +75,14 @@ func NewDataPath(o DataPathOptions) (*DataPath, error) {
 		return nil, err
 	}
 	setDefault(&o.Idle, time.Minute)
-	return &DataPath{opts: o, clients: map[imageKey]*imageClient{}, open: map[*imageClient]struct{}{}}, nil
+	defaults := ClientOptions{}.withDefaults()
+	setDefault(&o.DialTimeout, defaults.DialTimeout)
+	setDefault(&o.CallTimeout, defaults.CallTimeout)
+	return &DataPath{opts: o, clients: map[imageKey]*imageClient{}}, nil
 }
+
+// Options returns the options, with the default timeouts filled in.
+func (d *DataPath) Options() DataPathOptions { return d.opts }
 
 // Read fills p from off.
 func (d *DataPath) Read(ctx context.Context, call protocol.Call, p []byte, off int64) error {
@@ -139,7 +143,6 @@ func (d *DataPath) acquire(at imageKey) (*imageClient, error) {
 		}
 		ic = &imageClient{client: client}
 		d.clients[at] = ic
-		d.open[ic] = struct{}{}
 	}
 	if ic.timer != nil {
 		ic.timer.Stop()
@@ -180,12 +183,9 @@ func (d *DataPath) nextSet() uint64 {
 func (d *DataPath) release(at imageKey, ic *imageClient) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if ic.users--; ic.users > 0 {
-		return
-	}
+	ic.users--
 	switch {
-	case ic.gone:
-		d.closeClient(ic)
+	case ic.users > 0 || d.closed:
 	case ic.timer == nil:
 		ic.timer = time.AfterFunc(d.opts.Idle, func() { d.expire(at, ic) })
 	default:
@@ -193,42 +193,14 @@ func (d *DataPath) release(at imageKey, ic *imageClient) {
 	}
 }
 
+// expire closes an unused client in the background.
 func (d *DataPath) expire(at imageKey, ic *imageClient) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if ic.users == 0 && !ic.gone {
-		d.remove(at, ic)
-	}
-}
-
-// remove takes a client out of use; its last user closes it. The caller holds mu.
-func (d *DataPath) remove(at imageKey, ic *imageClient) {
-	delete(d.clients, at)
-	ic.gone = true
-	if ic.timer != nil {
+	if ic.users == 0 && !d.closed && d.clients[at] == ic {
+		delete(d.clients, at)
 		ic.timer.Stop()
-	}
-	if ic.users == 0 {
-		d.closeClient(ic)
-	}
-}
-
-// closeClient closes an unused client in the background. The caller holds mu.
-func (d *DataPath) closeClient(ic *imageClient) {
-	if d.closed {
-		return // Close closes it
-	}
-	delete(d.open, ic)
-	d.wg.Go(func() { _ = ic.client.Close() })
-}
-
-// Detach closes an image's connections, when the calls under way have ended.
-func (d *DataPath) Detach(call protocol.Call) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	at := imageKey{call.Image, call.Epoch}
-	if ic := d.clients[at]; ic != nil {
-		d.remove(at, ic)
+		d.wg.Go(func() { _ = ic.client.Close() })
 	}
 }
 
@@ -237,11 +209,11 @@ func (d *DataPath) Close() error {
 	d.mu.Lock()
 	d.closed = true
 	var all []*Client
-	for ic := range d.open {
+	for _, ic := range d.clients {
 		all = append(all, ic.client)
-	}
-	for at, ic := range d.clients {
-		d.remove(at, ic)
+		if ic.timer != nil {
+			ic.timer.Stop()
+		}
 	}
 	d.mu.Unlock()
 	var errs []error

@@ -61,7 +61,7 @@ func (im *Image) Trim(ctx context.Context, off, n int64) error {
 }
 
 // zeroes is the read-only data for WriteZeroes with NoHole.
-var zeroes = aligned(1 << 20)
+var zeroes = AlignedBuffer(1 << 20)
 
 // WriteZeroes unmaps, or writes zeroes where no hole is wanted.
 func (im *Image) WriteZeroes(ctx context.Context, off, n int64, o ZeroOptions) error {

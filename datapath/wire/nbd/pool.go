@@ -61,7 +61,7 @@ func (p *bufferPool) take(class int) *poolBuffer {
 	if b, ok := p.free[class].Get().(*poolBuffer); ok {
 		return b
 	}
-	return &poolBuffer{whole: aligned(sizeOf(class)), class: class}
+	return &poolBuffer{whole: AlignedBuffer(sizeOf(class)), class: class}
 }
 
 func (p *bufferPool) put(b *poolBuffer) {
@@ -72,7 +72,8 @@ func (p *bufferPool) put(b *poolBuffer) {
 	p.budget.Release(int64(len(b.whole)))
 }
 
-func aligned(n int) []byte {
+// AlignedBuffer returns a zeroed buffer that is aligned as an Export requires.
+func AlignedBuffer(n int) []byte {
 	b := make([]byte, n+alignment)
 	shift := int(-uintptr(unsafe.Pointer(unsafe.SliceData(b))) & (alignment - 1))
 	return b[shift : shift+n : shift+n]

@@ -240,8 +240,7 @@ func testDataPath(t *testing.T) {
 	if next.Set <= name.Set {
 		t.Errorf("set %d after %d", next.Set, name.Set)
 	}
-	d.Detach(call)
-	eventually.True(t, "detached", func() bool { return m.closed.Load() == 2 })
+	eventually.True(t, "the second set is closed when idle", func() bool { return m.closed.Load() == 2 })
 	entered, release := m.block("flush")
 	defer release()
 	failed := make(chan error, 1)
