@@ -87,35 +87,10 @@ func (rc *remoteCall) route() (*term, *imageAttachment, error) {
 	return t, a, err
 }
 
-// AwaitDirectIO waits for the direct I/O that is in flight now. It visits each lane once for all images, since a node
-// that loses its lease has only a fraction of a second for this.
+// AwaitDirectIO waits for the direct I/O that is in flight now.
 func (v *Volume) AwaitDirectIO(ctx context.Context) error {
-	images := v.openImages()
-	if len(images) == 0 {
-		return nil
+	if err := v.drainImages(ctx, v.openImages(), protocol.Everywhere, directIO); err != nil {
+		return fmt.Errorf("drain direct I/O: %w", err)
 	}
-	var left atomic.Int64
-	left.Store(int64(len(images) * len(v.opts.Lanes)))
-	done := make(chan struct{})
-	drained := func() {
-		if left.Add(-1) == 0 {
-			close(done)
-		}
-	}
-	for lane := range v.opts.Lanes {
-		err := v.post(ctx, lane, func() {
-			for _, im := range images {
-				directIO(&im.lanes[lane]).Drain(protocol.Everywhere, drained)
-			}
-		})
-		if err != nil {
-			return fmt.Errorf("drain direct I/O: %w", err)
-		}
-	}
-	select {
-	case <-done:
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("drain direct I/O: %w: %w", ErrWaited, ctx.Err())
-	}
+	return nil
 }
