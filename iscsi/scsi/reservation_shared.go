@@ -75,7 +75,10 @@ func (lu *LogicalUnit) effectsBetween(published, next *reservationState, rec *re
 	}
 	fx := rec.effects()
 	if known.revision != rec.After {
-		fx = known.effectsTowards(next)
+		// The record's own effects still count: the two states do not show a reservation that came and went.
+		skipped := known.effectsTowards(next)
+		fx.attentions = append(fx.attentions, skipped.attentions...)
+		fx.aborts = append(fx.aborts, skipped.aborts...)
 	}
 	fx.attentions = append(fx.attentions, pending.attentions...)
 	fx.aborts = append(fx.aborts, pending.aborts...)
@@ -119,7 +122,9 @@ func (r *reservationState) effectsTowards(next *reservationState) (fx reservatio
 			fx.aborts = append(fx.aborts, g.nexus)
 		}
 	}
-	if r.kind.shared() && r.kind != next.kind {
+	// A preemption that changes the type notifies the remaining registrants, whatever the type was.
+	preempted := r.kind != noReservation && next.kind != noReservation
+	if r.kind != next.kind && (r.kind.shared() || preempted) {
 		fx.addAttention(attnReservationsReleased, next.others(nexusID{})...)
 	}
 	return fx

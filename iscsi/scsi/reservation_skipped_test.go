@@ -108,3 +108,41 @@ func TestRecordOvertakesOwnSave(t *testing.T) {
 		})
 	}
 }
+
+// A registrant learns that the reservation was released, although its server gets only the second of two records.
+func TestSkippedRecordKeepsUnitAttention(t *testing.T) {
+	for _, x := range []struct {
+		name    string
+		before  reservationType
+		actions []reservationAction
+	}{
+		{"release of a skipped reservation", noReservation, []reservationAction{actionReserve, actionRelease}},
+		{"skipped change of the type", writeExclusive, []reservationAction{actionPreempt, actionRegister}},
+	} {
+		t.Run(x.name, func(t *testing.T) {
+			b := newResetCluster(t, 1).servers[0]
+			registrant := b.login(hostTwo)
+			holder := nexusID{initiator: "holder"}
+			state := &reservationState{}
+			state.set(holder, keyA)
+			state.set(b.run(registrant, cdb(0x00), nil, 0).itl.id(), keyB)
+			state.setReservation(holder, x.before)
+			deliver := func(fx reservationEffects) {
+				saved := Saved{encodeRecord(state.sharedRecord(&fx)), state.revision + 1}
+				if err := b.unit.ReservationsChanged(saved, func() {}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			var fx reservationEffects
+			deliver(fx)
+			for _, action := range x.actions {
+				state.revision++
+				state, fx, _ = state.apply(&reservationRequest{
+					action: action, nexus: holder, kind: writeExclusiveOnly, key: keyA, actionKey: keyA,
+				})
+			}
+			deliver(fx)
+			b.wantSense(b.run(registrant, cdb(0x00), nil, 0), unitAttention, attentionCodes[attnReservationsReleased])
+		})
+	}
+}
