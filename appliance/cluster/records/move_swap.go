@@ -18,15 +18,18 @@ const MaxMovedTargets = 100
 // MaxSwapBytes bounds the records in that transaction. It leaves room for their keys below store.MaxRequestSize.
 const MaxSwapBytes = 1984 << 10
 
-// FitsSwap predicts whether the swap of an image in these targets stays within MaxSwapBytes.
-func FitsSwap(targets map[*Target]bool, from, to *Volume) bool {
+// FitsSwap predicts whether the swap of an image in these targets stays within MaxSwapBytes. volumeBytes is the
+// sum of both volumes' StoredSize.
+func FitsSwap(targets map[*Target]bool, volumeBytes int) bool {
 	size := 32 << 10 // for the move's own record, and for longer paths
 	for t := range targets {
 		size += encodedSize(t)
 	}
-	// A drain plans thousands of moves, so the volumes are encoded only if they can matter.
-	return size+2*maxLimitedRecord <= MaxSwapBytes || size+encodedSize(from)+encodedSize(to) <= MaxSwapBytes
+	return size+volumeBytes <= MaxSwapBytes
 }
+
+// StoredSize returns the bytes of the volume's record.
+func (v *Volume) StoredSize() int { return encodedSize(v) }
 
 // ErrMoveSuperseded means that a move, or its source, has another coordinator or attempt by now.
 var ErrMoveSuperseded = errors.New("another attempt has taken the move over")

@@ -36,6 +36,11 @@ func TestLimitsOfAPlan(t *testing.T) {
 			targets(8, records.MaxAllow)(w)
 			w.source.record.FolderLimits = map[string]records.IOLimit{limittest.Name("", 0, 200<<10): {}}
 		}},
+		{"volume records beyond the limit for new settings", "obstacle limit", func(w *testWorld) {
+			targets(1, records.MaxAllow)(w)
+			w.source.record.FolderLimits = map[string]records.IOLimit{limittest.Name("", 0, 975<<10): {}}
+			w.destination.record.FolderLimits = map[string]records.IOLimit{limittest.Name("", 0, 760<<10): {}}
+		}},
 		{"a test clone that the record does not list", "obstacle " + string(api.NoteLeavesReplica), func(w *testWorld) {
 			w.image.Path = "replica-test/r/a.img"
 			w.replica(api.ReplicaStandby, "a", "dr")

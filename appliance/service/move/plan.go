@@ -250,7 +250,7 @@ func (p *imagePlan) checkLimits() {
 	if len(targets) > records.MaxMovedTargets {
 		p.obstacle(api.NoteLimit, "", "%d targets map it, and a move changes at most %d", len(targets),
 			records.MaxMovedTargets).hint("unmap it from some")
-	} else if !records.FitsSwap(targets, &p.source.record, &p.destination.record) {
+	} else if !records.FitsSwap(targets, p.source.storedSize()+p.destination.storedSize()) {
 		p.obstacle(api.NoteLimit, "", "the records of its %d targets and of both volumes exceed %d KiB",
 			len(targets), records.MaxSwapBytes>>10).hint("unmap it from some")
 	}

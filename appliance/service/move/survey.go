@@ -50,6 +50,15 @@ type volumeSurvey struct {
 	sets      map[string][]protocol.Snapshot // by name
 
 	largeBlocks bool // its LUNs report physical blocks of 4096 bytes, not 512
+	recordBytes int  // caches storedSize; 0: unknown
+}
+
+// storedSize returns the bytes of the volume's record. It is cached, since a drain plans thousands of moves.
+func (v *volumeSurvey) storedSize() int {
+	if v.recordBytes == 0 {
+		v.recordBytes = v.record.StoredSize()
+	}
+	return v.recordBytes
 }
 
 // sourceSurvey is a volume that images leave.
@@ -136,6 +145,9 @@ func (s *clusterSurvey) expect(d *destinationSurvey, m *records.Move) {
 		return
 	}
 	if carried, err := withSettings(s.volumes[m.From.VolumeID], m.From.Path, d.record, m.To.Path); err == nil {
+		if len(carried.Images) != len(d.record.Images) {
+			d.recordBytes = 0
+		}
 		d.record = carried
 	}
 }
