@@ -82,6 +82,13 @@ func init() { wal.SegmentSizeBytes = 8 << 20 }
 // Start runs a single member until the test ends, and returns node n1's access to it.
 func Start(t *testing.T) *store.KV {
 	t.Helper()
+	kv, _ := StartWithSize(t)
+	return kv
+}
+
+// StartWithSize is Start, and also returns a function that measures the bytes in use in the database.
+func StartWithSize(t *testing.T) (kv *store.KV, used func() int64) {
+	t.Helper()
 	urls, initial := FreePeers(t, 1)
 	server, err := StartMember(t.TempDir(), "n1", urls[0], initial)
 	Must(t, err)
@@ -91,7 +98,10 @@ func Start(t *testing.T) *store.KV {
 		_ = client.Close()
 		server.Close()
 	})
-	return &store.KV{Node: "n1", Etcd: client}
+	return &store.KV{Node: "n1", Etcd: client}, func() int64 {
+		server.Server.Backend().ForceCommit()
+		return server.Server.Backend().SizeInUse()
+	}
 }
 
 // Run runs a package's tests and returns the exit status. A goroutine that remains is a failure.

@@ -30,6 +30,7 @@ func (mgr *Manager) startBackground(ctx context.Context, s *nodeIdentity) {
 	mgr.Engine.checkDisk() // before memberReconciler can start a member
 	w.done.Go(func() { mgr.Engine.watchSpace(ctx) })
 	w.done.Go(func() { mgr.Engine.compactBySize(ctx) })
+	w.done.Go(func() { mgr.Engine.applyBackpressure(ctx) })
 	w.done.Go(func() { (&diskWatch{eng: mgr.Engine}).run(ctx) })
 	if marks := mgr.Engine.marks.Load(); marks != nil {
 		w.done.Go(func() { marks.flushPeriodically(ctx) })

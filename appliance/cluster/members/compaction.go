@@ -21,6 +21,10 @@ const (
 	minHistory = 250 * time.Millisecond
 	// compactionShare is the fraction of the remaining quota by which the database may grow between two compactions.
 	compactionShare = 16
+	// maxCompactionStep bounds that growth, which keeps the file of a small cluster small.
+	maxCompactionStep = 16 << 20
+	// olderQuota is the quota of releases up to 0.7, which do not compact by size.
+	olderQuota = 256 << 20
 )
 
 // sizeCompactor follows the size of one member's database.
@@ -40,22 +44,25 @@ func (eng *Engine) compactBySize(ctx context.Context) {
 		if m == nil || !m.Alive() || m.Stalled.Load() {
 			continue
 		}
-		if err := c.check(ctx, eng.options.quota); err != nil {
+		if err := c.check(ctx, &eng.options); err != nil {
 			eng.log.Debug("the cluster database was not compacted", "err", err)
 		}
 	}
 }
 
-func (c *sizeCompactor) check(ctx context.Context, quota int64) error {
-	server := c.member.Embed.Server
-	used := server.Backend().SizeInUse()
-	c.baseline = min(c.baseline, used)
-	if used-c.baseline <= max(0, quota-c.baseline)/compactionShare {
-		return nil
-	}
+func (c *sizeCompactor) isDue(used int64, o *Options) bool {
+	grown := used-c.baseline > min(max(0, o.quota-c.baseline)/compactionShare, maxCompactionStep)
 	// Each request makes every voter scan all keys, so the leader makes one at a time. The other voters step in for a
 	// leader of an older release.
-	if !c.member.IsLeader() && used < quota/2 {
+	stepsIn := used >= min(o.quota, olderQuota)/2 && used <= olderQuota
+	// Backpressure stops the growth, and only a compaction ends the backpressure.
+	return o.needsBackpressure(used) || grown && (c.member.IsLeader() || stepsIn)
+}
+
+func (c *sizeCompactor) check(ctx context.Context, o *Options) error {
+	used := c.member.Embed.Server.Backend().SizeInUse()
+	c.baseline = min(c.baseline, used)
+	if !c.isDue(used, o) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)

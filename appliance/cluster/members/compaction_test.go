@@ -8,8 +8,7 @@ import (
 	"lunar/appliance/cluster/store"
 )
 
-// A record is rewritten until its revisions add up to twice the quota, at an eighth of the quota a second. Hosts can
-// reach half of that rate on 16 nodes.
+// A record is rewritten until its revisions add up to twice the quota, at an eighth of the quota a second.
 func TestRewritesDoNotFillTheDatabase(t *testing.T) {
 	t.Parallel()
 	const quota, stored = 16 << 20, 64 << 10

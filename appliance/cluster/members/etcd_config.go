@@ -16,9 +16,9 @@ import (
 	"lunar/appliance/config"
 )
 
-// etcd is sized for a small machine and a few thousand keys of some hundred bytes.
+// etcd is sized for a small machine. The quota is for the largest cluster, and takes no space until it is used.
 const (
-	quotaBytes      = 256 << 20
+	quotaBytes      = store.Quota
 	snapshotCount   = 2000 // entries between snapshots; bounds the log held in memory
 	catchUpEntries  = 500
 	keepRevisions   = "1000"

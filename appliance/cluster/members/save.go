@@ -28,7 +28,7 @@ import (
 const (
 	saveMagic     = "LUNAR SAVE 1\n"
 	maxSaveHeader = 1 << 20
-	maxSaveBody   = 4 * quotaBytes
+	maxSaveBody   = 2 * quotaBytes
 )
 
 // saveHeader describes a saved file and holds the key to the secrets in it.

@@ -136,12 +136,16 @@ func (c *Catalog) SwapReservations(ctx context.Context, naa string, old int64, b
 	}
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
 	defer cancel()
-	resp, err := c.kv.Etcd.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", old)).Then(op).Commit()
+	resp, err := c.kv.Etcd.Txn(ctx).
+		If(clientv3.Compare(clientv3.ModRevision(key), "=", old), store.Absent(store.BackpressureKey)).
+		Then(op).Else(clientv3.OpGet(store.BackpressureKey)).Commit()
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):
 		return c.outcomeWhenFull(ctx, naa, old, blob)
 	case err != nil:
 		return 0, fmt.Errorf("cluster: save reservations of %s: %w", naa, store.Unavailable(err))
+	case !resp.Succeeded && resp.Responses[0].GetResponseRange().Count > 0:
+		return 0, fmt.Errorf("cluster: save reservations of %s: %w: the database awaits a compaction", naa, store.ErrFull)
 	case !resp.Succeeded:
 		return 0, fmt.Errorf("cluster: save reservations of %s: %w", naa, store.ErrConflict)
 	}

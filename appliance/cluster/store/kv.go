@@ -52,6 +52,14 @@ const (
 // MaxRequestSize bounds the bytes of a transaction in the embedded database.
 const MaxRequestSize = 2 << 20
 
+// The space of the embedded database, in bytes. TestDatabaseBudget in package export has the arithmetic.
+const (
+	// Quota stays below etcd's default of 2 GiB, with which etcd would map 10 GiB.
+	Quota = 2000 << 20
+	// BackpressureSize is the space in use, including old revisions, above which BackpressureKey is set.
+	BackpressureSize = 640 << 20
+)
+
 // CallTimeout bounds one call to the database. It is long enough for one that is only slow.
 const CallTimeout = 10 * time.Second
 

@@ -9,7 +9,7 @@ import (
 
 const (
 	// recordRate is the bytes of records of one kind that all nodes together write in a second. It lets the compaction
-	// of the database keep up.
+	// of the database keep up. If the compaction falls behind, store.BackpressureKey stops the writes.
 	recordRate = 4 << 20
 	// minRecordRate is the least share of a node. It completes a target reset in time.
 	minRecordRate = 256 << 10

@@ -60,23 +60,25 @@ func (s *reservationStore) queueReset(job resetRequest) error {
 func (s *reservationStore) runResets(ctx context.Context) {
 	for job := range s.resets {
 		limited, cancel := context.WithDeadline(ctx, job.deadline)
-		err := s.reset(limited, job)
+		err := s.reset(limited, &job)
 		cancel()
 		if err != nil {
 			s.tbl.log.Warn("a reset is rejected, since it may not have reached every node",
 				"unit", job.naa, "error", err)
 		}
 		job.done(err)
+		// The number of workers bounds the debt only if a worker also waits beyond the deadline of its reset.
+		_ = clock.Sleep(ctx, time.Until(job.due))
 	}
 }
 
 // reset returns nil once no node can execute a command that it had before.
-func (s *reservationStore) reset(ctx context.Context, job resetRequest) error {
+func (s *reservationStore) reset(ctx context.Context, job *resetRequest) error {
 	if !s.nodes.inContact() {
 		return errNotInContact
 	}
-	defer func() { _ = clock.Sleep(ctx, time.Until(job.due)) }() // the number of workers bounds the debt
-	revision, err := s.storeReset(ctx, &job)
+	defer func() { _ = clock.Sleep(ctx, time.Until(job.due)) }()
+	revision, err := s.storeReset(ctx, job)
 	if err != nil {
 		return err
 	}

@@ -24,8 +24,8 @@ import (
 	"lunar/appliance/service/backup/encryption"
 )
 
-// MaxSize bounds a saved database, which is held in memory. It is twice the database's quota.
-const MaxSize = 512 << 20
+// MaxSize bounds a saved database, which is held in memory. A database can slightly exceed its quota.
+const MaxSize = store.Quota + store.Quota/10
 
 // Newest is what Fetch takes for the newest file.
 const Newest = "newest"
