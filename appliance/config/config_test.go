@@ -322,7 +322,7 @@ func TestPackagedFile(t *testing.T) {
 // TestPoolFor checks that small machines lock little memory, and that large machines get more.
 func TestPoolFor(t *testing.T) {
 	for _, c := range []struct{ rings, memory, pool, zeroCopy int }{
-		{1, 0, 32, 32}, {1, 200, 32, 32}, {1, 740, 92, 92}, {1, 1024, 128, 128}, {1, 2048, 256, 128},
+		{1, 0, 32, 32}, {1, 200, 32, 32}, {1, 512, 64, 64}, {1, 740, 92, 92}, {1, 1024, 128, 128}, {1, 2048, 256, 128},
 		{1, 1 << 20, 256, 128}, {8, 1 << 16, 512, 1024}, {64, 1 << 20, 1024, 8192}, {64, 1024, 128, 128},
 	} {
 		memory := uint64(c.memory) << 20
