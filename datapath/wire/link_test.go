@@ -283,6 +283,34 @@ func TestAbandonedCallIsNotDeliveredOnASharedLink(t *testing.T) {
 	})
 }
 
+// TestChangeInTransitIsDiscardedWhenItsTurnEnds ends the turn of a change that its own caller has not abandoned.
+func TestChangeInTransitIsDiscardedWhenItsTurnEnds(t *testing.T) {
+	for cause, endTurn := range map[string]func(*Client){
+		"the client closes":         func(c *Client) { _ = c.Close() },
+		"another call is abandoned": func(c *Client) { _, _ = c.Space(abandonedAfter(time.Millisecond)) },
+	} {
+		t.Run(cause, func(t *testing.T) {
+			inSimCluster(t, 2, func(t *testing.T, s *simCluster) {
+				s.coords[0].called = func(_ context.Context, operation string) error {
+					t.Errorf("%s has arrived", operation)
+					return nil
+				}
+				clients := s.connect()
+				s.net.stall(15 * time.Millisecond) // a wait for a ping would let the change arrive
+				time.AfterFunc(10*time.Millisecond, func() { endTurn(clients[0]) })
+				err := clients[0].WriteBytes(asChange(ctx), protocol.Call{}, []byte{1}, 0)
+				if !errors.Is(err, protocol.ErrUnreachable) || errors.Is(err, protocol.ErrUnsent) {
+					t.Errorf("got %v, want an unanswered change", err)
+				}
+				time.Sleep(2 * time.Second)
+				if _, err := clients[1].Space(ctx); err != nil || s.net.dials.Load() != 2 {
+					t.Errorf("%d connections, want 2 after a reset: %v", s.net.dials.Load(), err)
+				}
+			})
+		})
+	}
+}
+
 // TestEitherEndDetectsASilentLink gives the other end so much patience that it cannot help.
 func TestEitherEndDetectsASilentLink(t *testing.T) {
 	for _, silence := range []struct{ server, client time.Duration }{{server: time.Hour}, {client: time.Hour}} {
