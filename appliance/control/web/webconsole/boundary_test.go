@@ -14,7 +14,7 @@ import (
 
 func TestLimitOfUploadedFiles(t *testing.T) {
 	limittest.Long(t)
-	limittest.Max(t, maxUploadFiles, "1 to 5000 files", func(n int) error {
+	limittest.Max(t, maxUploadFiles, "1 to 5000 files, not 5001", func(n int) error {
 		const size = 2 << 30
 		files := []api.UploadFile{{Name: "vm.ovf", Size: size}}
 		for _, name := range limittest.Names("", n-1, unix.NAME_MAX) {

@@ -25,9 +25,13 @@ func readFileList(body *bufio.Reader, size int64) (files []api.UploadFile, main 
 		part, err = body.ReadSlice('\n')
 		line = append(line, part...)
 	}
-	if err != nil || json.Unmarshal(line, &files) != nil || len(files) == 0 || len(files) > maxUploadFiles {
+	if err != nil || json.Unmarshal(line, &files) != nil || len(files) == 0 {
 		return nil, "", api.Errorf(api.Invalid, "the upload does not begin with a list of 1 to %d files", maxUploadFiles).
 			WithHint(`send a line such as [{"name": "a.vmdk", "size": 512}]`)
+	}
+	if len(files) > maxUploadFiles {
+		return nil, "", api.Errorf(api.Invalid, "an upload has 1 to %d files, not %d", maxUploadFiles, len(files)).
+			WithHint("choose only the files of one disk")
 	}
 	var names []string
 	for _, file := range files {
