@@ -120,7 +120,7 @@ func TestLimitsOfReplicas(t *testing.T) {
 	names[0] = names[0][:nameLength-len("dr")] // the folder at the other site counts too
 	near.createNamedImages(names)
 	short := near.createNamedImages(limittest.Names("Volume1/vm/", 257, 20))
-	longer := near.createNamedImages([]string{names[1] + "x"})
+	longer := near.createNamedImages([]string{names[0] + "x"})
 	limittest.Refused(t, change(api.ChangeReplica{Sources: short}), "at most 256 sources")
 	limittest.Refused(t, change(api.ChangeReplica{Sources: append(longer, names[1:]...)}), "16KiB")
 	must(t, change(api.ChangeReplica{Sources: names, Rate: new(int64)}))

@@ -62,11 +62,28 @@ func storedSources(sources []string) (out []string) {
 	return out
 }
 
-// setSources gives r those sources, unless one is no place for images.
-func setSources(r *records.Replica, sources []string) error {
-	if len(sources) > maxSources || len(r.Folder)+len(strings.Join(sources, "")) > maxPathBytes {
+func checkSourceLimits(folder string, sources []string) error {
+	if len(sources) > maxSources || len(folder)+len(strings.Join(sources, "")) > maxPathBytes {
 		return api.Errorf(api.Invalid, "a replica has at most %d sources, whose paths have %s together",
 			maxSources, api.FormatSize(maxPathBytes)).WithHint("name their folders")
+	}
+	return nil
+}
+
+// changeSources is setSources for an administrator's change. The sources must also fit with the other site's folder,
+// because that site would otherwise refuse every later point.
+func changeSources(r *records.Replica, sources []string) error {
+	_, farFolder, _ := strings.Cut(r.Far.Place, "/")
+	if err := checkSourceLimits(farFolder, sources); err != nil {
+		return err
+	}
+	return setSources(r, sources)
+}
+
+// setSources gives r those sources, unless one is no place for images.
+func setSources(r *records.Replica, sources []string) error {
+	if err := checkSourceLimits(r.Folder, sources); err != nil {
+		return err
 	}
 	for _, source := range append([]string{""}, sources...) {
 		area := join(r.Folder, source)

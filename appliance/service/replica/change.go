@@ -41,7 +41,7 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 		if r.Role != string(api.ReplicaPrimary) {
 			return api.Errorf(api.Invalid, "this site is not the primary of replica %s, which chooses the sources", name)
 		}
-		if err := setSources(r, sources); err != nil {
+		if err := changeSources(r, sources); err != nil {
 			return err
 		}
 		return svc.checkApart(r, others)
