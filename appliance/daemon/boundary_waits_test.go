@@ -1,6 +1,8 @@
 package daemon
 
 import (
+	"fmt"
+	"regexp"
 	"testing"
 	"time"
 
@@ -69,5 +71,36 @@ func TestLimitOfTheEstimateOfACheck(t *testing.T) {
 			t.Errorf("%+v, %v", out, err)
 		}
 		wantWait(t, took, 20*time.Second)
+	})
+}
+
+// The disk becomes slow after the estimate, so only the limit ends the check.
+func TestLimitOfASlowCheck(t *testing.T) {
+	runOnSlowDisk(t, func(b *testNode, d *faultyDisk) {
+		d.Set(t, faultdisk.Faults{Hold: "BMA3"}) // the check cannot end before the disk is slow
+		var heal *time.Timer
+		began := time.Now()
+		var beforeCheck time.Duration
+		_, err := b.client.RepairVolume(t.Context(), "Volume1", api.Repair{}, func(s api.RepairStep) {
+			if s.Phase == failover.PhaseCheck && heal == nil {
+				beforeCheck = time.Since(began)
+				d.Set(t, faultdisk.Faults{ReadLatency: 3 * time.Second})
+				heal = time.AfterFunc(43*time.Second, func() { d.Set(t, faultdisk.Faults{}) }) // for the next mount
+			}
+		})
+		if heal != nil {
+			heal.Stop()
+		}
+		found := regexp.MustCompile(`given up after (\w+): I/O waits for no longer than 40s`).FindStringSubmatch(fmt.Sprint(err))
+		if found == nil {
+			t.Fatalf("the check was not given up: %v", err)
+		}
+		took, err := time.ParseDuration(found[1])
+		must(t, err)
+		if beforeCheck+took < 39*time.Second { // the message is rounded
+			t.Errorf("the check was given up after only %v", took)
+		}
+		bars.PromiseWithMargin(t, "the check", took, 44*time.Second, 5*time.Second)
+		b.createImages("after.img")
 	})
 }

@@ -197,8 +197,16 @@ func TestEventsAreTrimmed(t *testing.T) {
 	wg.Wait()
 	events, _, err := db.Events(ctx)
 	must(t, err)
-	if len(events) > MaxEvents+trimStep || len(events) < MaxEvents {
+	if len(events) >= MaxEvents+trimStep || len(events) < MaxEvents {
 		t.Fatalf("%d events kept", len(events))
+	}
+	for range MaxEvents + trimStep - len(events) { // the last of these events causes a trim
+		must(t, db.Append(ctx, Event{Text: "last"}))
+	}
+	kept, _, err := db.Events(ctx)
+	must(t, err)
+	if len(kept) != MaxEvents || kept[0].Text != events[trimStep].Text {
+		t.Errorf("a trim has kept %d events, from %q on", len(kept), kept[0].Text)
 	}
 }
 

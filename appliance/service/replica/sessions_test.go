@@ -57,7 +57,7 @@ func TestFinalPointPassesOtherSessions(t *testing.T) {
 					t.Fatalf("%+v is not received from %d sites: %v", c, sites, err)
 				}
 			}
-			if enter(sites-1, c.sender) == nil {
+			if enter(sites-1, c.sender) == nil || sites > 1 && enter(sites, c.sender) == nil {
 				t.Errorf("%+v has no bound with %d sites", c, sites)
 			}
 		}

@@ -1,12 +1,16 @@
 package site
 
 import (
+	"context"
 	"fmt"
+	"io"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
 	"lunar/appliance/api"
+	"lunar/internal/eventually"
 	"lunar/internal/limittest"
 )
 
@@ -61,5 +65,48 @@ func TestLimitsOfMessages(t *testing.T) {
 			}
 			return err
 		})
+		limittest.Refused(t, announceCall(t, link, path, limit+1), api.FormatSize(int64(limit)))
 	}
+}
+
+func TestLimitOfASitesConnections(t *testing.T) {
+	limittest.Long(t)
+	a, b := pairedClusters(t)
+	key := a.records().Identity.Fingerprint
+	awaitAccepted := func(want int) {
+		eventually.True(t, fmt.Sprint(want, " connections"), func() bool {
+			b.connections.mu.Lock()
+			defer b.connections.mu.Unlock()
+			return len(b.connections.sites[key].accepted) == want
+		})
+	}
+	awaitAccepted(0)
+	first := a.connect("b", "")
+	limittest.Fill(t, maxSiteConnections-1, "may have 1024 connections", func(int) error {
+		link, err := a.Connect(t.Context(), "b", "")
+		if err == nil {
+			t.Cleanup(link.Close)
+		}
+		return err
+	})
+	_, err := Call[whoAmI](t.Context(), first, "/who", "")
+	must(t, err)
+	first.Close()
+	awaitAccepted(maxSiteConnections - 1)
+	a.connect("b", "")
+}
+
+// announceCall sends only the head of a call, as a sender without a check of its own would, and returns the refusal.
+func announceCall(t *testing.T, link *Link, path string, length int) error {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	body, sender := io.Pipe()
+	context.AfterFunc(ctx, func() { _ = sender.Close() })
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, link.URL(path), body)
+	must(t, err)
+	r.ContentLength = int64(length)
+	resp, err := link.Client().Do(r)
+	must(t, err)
+	defer resp.Body.Close()
+	return link.Refusal(resp)
 }

@@ -53,6 +53,8 @@ var limitProofs = []struct {
 	}},
 	{"appliance/cluster/records.TestLimitOfEjectedVolumes", []string{"ejected volumes that the database remembers"}},
 	{"appliance/node/failover.TestLimitOfARepairsPause", []string{"wait of I/O for a repair, without `--wait`"}},
+	{"appliance/daemon.TestRepairIsRefusedBeforeLongPause", []string{"wait of I/O for a repair, without `--wait`"}},
+	{"appliance/daemon.TestLimitOfASlowCheck", []string{"wait of I/O for a repair, without `--wait`"}},
 	{"appliance/daemon.TestLimitOfTheEstimateOfACheck", []string{"time to estimate the pause of a check"}},
 	{"datapath/filesystem.TestLimitOfAScrubsLock", []string{"estimated lock of a file or group in an online check"}},
 	{"datapath/protocol.TestLockBounds", []string{
@@ -81,7 +83,7 @@ var limitProofs = []struct {
 		"moves from one volume that copy at once",
 		"bandwidth of a move per second, at least",
 	}},
-	{"appliance/service/move/mover.TestLimitOfEndedMoves", []string{
+	{"appliance/daemon.TestLimitOfRememberedMoves", []string{
 		"ended moves that are remembered, and as many failed ones",
 	}},
 	{"appliance/cluster/records.TestLimitsOfASwap", []string{
@@ -95,6 +97,10 @@ var limitProofs = []struct {
 	{"appliance/cluster/records.TestMostForwardsAreListed", []string{
 		"Kubernetes volumes that have moved and are not forgotten",
 	}},
+	{"appliance/daemon.TestLimitOfMovedKubernetesVolumes", []string{
+		"Kubernetes volumes that have moved and are not forgotten",
+	}},
+	{"appliance/daemon.TestLimitOfAMovingImagesTargets", []string{"targets that map a moving image"}},
 	{"appliance/daemon.TestLimitsOfAllTargets", []string{
 		"targets",
 		"attached images, besides those targets",
@@ -151,7 +157,7 @@ var limitProofs = []struct {
 		"addresses in a site's token",
 	}},
 	{"appliance/service/site.TestTokenIsForOneClusterOnce", []string{"life of a site's token"}},
-	{"appliance/service/site.TestConnectionsAreBounded", []string{"connections of a site to a node"}},
+	{"appliance/service/site.TestLimitOfASitesConnections", []string{"connections of a site to a node"}},
 	{"appliance/service/site.TestLimitsOfMessages", []string{
 		"a site's offer of a point",
 		"values in that offer",
@@ -160,7 +166,7 @@ var limitProofs = []struct {
 	{"appliance/daemon.TestLimitsOfReplicas", []string{
 		"replicas; one other site may make half of them",
 		"folders and images named in a replica",
-		"length of these paths, with the site's folder",
+		"length of these paths, with either site's folder",
 		"time between points, at least",
 		"time between points, at most",
 		"rate of a replica per second, at least",
@@ -174,6 +180,9 @@ var limitProofs = []struct {
 	{"appliance/service/replica.TestWaitingPointKeepsItsTurn", []string{
 		"points that a node sends at once",
 		"last points of planned failovers, beyond those",
+	}},
+	{"appliance/service/replica.TestFinalPointPassesOtherSessions", []string{
+		"points that a node receives at once; a third of them from one site",
 	}},
 	{"netft.TestSetPeersRefuses", []string{"other nodes whose heartbeats a node watches"}},
 	{"appliance/config.TestLimitsOfNodeNameAndFenceOptions", []string{
@@ -194,7 +203,7 @@ var limitProofs = []struct {
 	{"appliance/cluster/records.TestLimitOfTokens", []string{"API tokens"}},
 	{"appliance/daemon.TestLimitOfATokensVolumes", []string{"volumes of a token"}},
 	{"appliance/control/remote.TestCallLimits", []string{"calls of a token at once on a node"}},
-	{"appliance/control/remote.TestConnectionLimits", []string{
+	{"appliance/daemon.TestLimitsOfAPIConnections", []string{
 		"connections to a node's API",
 		"connections to it from one address",
 	}},
@@ -203,8 +212,7 @@ var limitProofs = []struct {
 		"items in a page",
 		"characters of an `Idempotency-Key`",
 	}},
-	{"appliance/cluster/records.TestWebUsers", []string{"console users"}},
-	{"appliance/control/web.TestLimitOfPasswordLength", []string{"characters of a console password, at least"}},
+	{"appliance/daemon.TestLimitsOfConsoleUsers", []string{"console users", "characters of a console password, at least"}},
 	{"appliance/control/web.TestLimitsOfSessionCounts", []string{
 		"console sessions on a node",
 		"console sessions of a user on a node",
@@ -214,6 +222,7 @@ var limitProofs = []struct {
 		"life of a console session",
 	}},
 	{"appliance/cluster/records.TestVolumeLimit", []string{"volumes"}},
+	{"appliance/test/e2e/scale.TestMostVolumes", []string{"volumes"}},
 	{"appliance/cluster/members.TestNodeLimit", []string{"nodes, including witnesses"}},
 	{"appliance/test/e2e/scale.TestLimitOfRegistrations", []string{"registrations for a LUN's reservation"}},
 	{"appliance/node/export.TestLimitsOfReservationRecords", []string{

@@ -125,6 +125,8 @@ var limitConstants = map[string]string{
 	"points that a node sends at once":               "appliance/service/replica.maxTransfers",
 	"last points of planned failovers, beyond those": "appliance/service/replica.maxFinals",
 
+	"points that a node receives at once; a third of them from one site": "appliance/service/replica.maxSessions",
+
 	"images of a volume with a limit of their own":             "appliance/cluster/records.MaxImageLimits",
 	"folders of a volume with a limit":                         "appliance/cluster/records.MaxFolderLimits",
 	"IOPS of a limit, at least":                                "appliance/api.MinLimitIOPS",
@@ -140,11 +142,11 @@ var limitConstants = map[string]string{
 
 	"Kubernetes volumes that have moved and are not forgotten": "appliance/cluster/records.MaxForwards",
 
-	"hooks and limits of a volume, with their paths": "appliance/cluster/records.maxLimitedRecord",
-	"records of these targets and of both volumes":   "appliance/cluster/records.MaxSwapBytes",
-	"different images that are mapped or attached":   "appliance/cluster/records.MaxMappedImages",
-	"length of all paths in a schedule":              "appliance/service/schedule.maxSpecBytes",
-	"length of these paths, with the site's folder":  "appliance/service/replica.maxPathBytes",
+	"hooks and limits of a volume, with their paths":   "appliance/cluster/records.maxLimitedRecord",
+	"records of these targets and of both volumes":     "appliance/cluster/records.MaxSwapBytes",
+	"different images that are mapped or attached":     "appliance/cluster/records.MaxMappedImages",
+	"length of all paths in a schedule":                "appliance/service/schedule.maxSpecBytes",
+	"length of these paths, with either site's folder": "appliance/service/replica.maxPathBytes",
 
 	"files of one upload": "appliance/control/web/webconsole.maxUploadFiles",
 	"those of one caller": "appliance/service/transfer.maxTransfers",
