@@ -88,6 +88,11 @@ func TestStalledComparisonsHoldUpOnlyTheirVolume(t *testing.T) {
 	var stalled atomic.Int32
 	var calls sync.WaitGroup
 	resume := make(chan struct{})
+	finish := sync.OnceFunc(func() {
+		close(resume)
+		calls.Wait()
+	})
+	defer finish() // after a failure, stalled comparisons would block the unmount
 	v.at("extents visited", func() {
 		stalled.Add(1)
 		<-resume
@@ -111,8 +116,7 @@ func TestStalledComparisonsHoldUpOnlyTheirVolume(t *testing.T) {
 		t.Errorf("another volume: %v", err)
 	}
 	before, _ := v.Steps(ctx, small.ID)
-	close(resume)
-	calls.Wait()
+	finish()
 	if after, err := v.Steps(ctx, small.ID); err != nil || after == before {
 		t.Errorf("the wait behind advancing comparisons has counted as no progress: %v", err)
 	}
