@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
@@ -15,29 +13,18 @@ import (
 	"lunar/internal/limittest"
 )
 
-// storeRecords writes count records straight into the database, below prefix.
-func (b *testNode) storeRecords(prefix string, count int, record func(name string) any) {
-	for names := range slices.Chunk(limittest.Names("stored", count, 16), 100) {
-		var ops []clientv3.Op
-		for _, name := range names {
-			op, err := store.PutOp(prefix+name, record(name))
-			must(b.t, err)
-			ops = append(ops, op)
-		}
-		must(b.t, errorOf(b.daemon.db.Manager.KV.Commit(b.t.Context(), nil, ops...)))
-	}
-}
-
 func TestLimitOfMovedKubernetesVolumes(t *testing.T) {
 	limittest.Long(t)
 	b := newMovingNode(t)
 	volumes := b.daemon.parts.volumes.All()
-	b.storeRecords(store.ForwardKeys, records.MaxForwards-1, func(name string) any {
-		return records.Forward{
+	for _, name := range limittest.Names("stored", records.MaxForwards-1, 16) {
+		op, err := store.PutOp(store.ForwardKeys+name, records.Forward{
 			ImagePlace: records.ImagePlace{VolumeID: volumes[1].ID, Path: name},
 			Former:     []records.FormerVolume{{ID: volumes[0].ID, Name: volumes[0].Name()}},
-		}
-	})
+		})
+		must(t, err)
+		must(t, errorOf(b.daemon.db.Manager.KV.Commit(t.Context(), nil, op)))
+	}
 	move := func(image, to string) error {
 		defer b.awaitMovesEnded()
 		order := api.MoveImage{Image: image, To: to, MoveOptions: api.MoveOptions{Kubernetes: true}}
