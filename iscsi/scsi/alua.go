@@ -1,6 +1,7 @@
 package scsi
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -128,12 +129,27 @@ func (lu *LogicalUnit) SetPortGroups(list []PortGroup) error {
 	if err != nil {
 		return fmt.Errorf("set port groups of %s: %w", lu.storeName(), err)
 	}
-	old := lu.alua.groups.Swap(groups)
-	if old != nil && slices.EqualFunc(old.list, groups.list, PortGroup.equal) {
-		return nil
-	}
-	lu.raiseAttention(attnALUAChanged, nil)
+	lu.UsePortGroups(PortGroupSet{groups})
 	return nil
+}
+
+// PortGroupSet is a validated, immutable list of target port groups that many units can share. The zero value is the
+// empty list.
+type PortGroupSet struct{ groups *portGroups }
+
+// NewPortGroupSet validates and copies list. An error wraps ErrBadOption.
+func NewPortGroupSet(list []PortGroup) (PortGroupSet, error) {
+	groups, err := newPortGroups(list)
+	return PortGroupSet{groups}, err
+}
+
+// UsePortGroups is SetPortGroups with a shared set, and allocates nothing.
+func (lu *LogicalUnit) UsePortGroups(set PortGroupSet) {
+	groups := cmp.Or(set.groups, noGroups)
+	old := cmp.Or(lu.alua.groups.Swap(groups), noGroups)
+	if !slices.EqualFunc(old.list, groups.list, PortGroup.equal) {
+		lu.raiseAttention(attnALUAChanged, nil)
+	}
 }
 
 func (g PortGroup) equal(o PortGroup) bool {

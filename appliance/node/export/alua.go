@@ -79,7 +79,7 @@ func (tbl *Table) UpdateAccessStates() {
 		}
 	}
 	for lu, key := range tbl.placeholderUnits() {
-		if err := lu.SetPortGroups(tbl.placeholderGroups(key, cache)); err != nil {
+		if err := tbl.setPlaceholderState(key, lu, cache); err != nil {
 			tbl.log.Error("the access state was not set", "image", key.path, "error", err)
 		}
 	}
@@ -139,23 +139,6 @@ func (tbl *Table) groupsFor(volumeID string, own scsi.AccessState) []scsi.PortGr
 	}
 	slices.SortFunc(groups, func(a, b scsi.PortGroup) int { return int(a.ID) - int(b.ID) })
 	return groups
-}
-
-// portGroupCache holds the results of groupsFor during one update, since the units of a volume share them.
-type portGroupCache map[portGroupKey][]scsi.PortGroup
-
-type portGroupKey struct {
-	volumeID string
-	own      scsi.AccessState
-}
-
-// groupsFor is Table.groupsFor. The caller may modify the groups, except for their ports.
-func (c portGroupCache) groupsFor(tbl *Table, volumeID string, own scsi.AccessState) []scsi.PortGroup {
-	key := portGroupKey{volumeID, own}
-	if c[key] == nil {
-		c[key] = tbl.groupsFor(volumeID, own)
-	}
-	return slices.Clone(c[key])
 }
 
 // peerAccessState returns the access state of a volume on another node, according to view.

@@ -45,7 +45,7 @@ func (tbl *Table) unitsToUpdate(states map[string]volumeAccess, isolated bool, c
 		if isolated {
 			access.state = scsi.Unavailable
 		}
-		groups := append(cache.groupsFor(tbl, id, access.state), cache.groupsFor(tbl, id, scsi.Unavailable)...)
+		groups := slices.Concat(cache.groupsFor(tbl, id, access.state).list, cache.groupsFor(tbl, id, scsi.Unavailable).list)
 		now := volumeState{known: known, access: access, groups: groups}
 		tbl.states.volumes[id] = now
 		if before.rules != tbl.states.rules || !now.equal(before.volumes[id]) {

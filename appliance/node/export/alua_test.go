@@ -93,6 +93,23 @@ func TestAccessStatesVisitOnlyAffectedUnits(t *testing.T) {
 	}
 }
 
+func TestAccessStateAllocatesNothingPerUnit(t *testing.T) {
+	tbl := NewTable(TableDeps{Membership: &lease.Manager{}, Volumes: &volumes.Table{}})
+	defer tbl.Close()
+	u := &Unit{lu: &scsi.LogicalUnit{}}
+	cache := portGroupCache{}
+	allocations := testing.AllocsPerRun(100, func() {
+		for _, state := range []scsi.AccessState{scsi.Unavailable, scsi.ActiveOptimized} {
+			if err := tbl.setUnitState(unitKey{"a", "1"}, u, volumeAccess{state: state}, cache); err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
+	if allocations > 0 {
+		t.Errorf("%v allocations for two changes of state", allocations)
+	}
+}
+
 // sizeOnlyBackend reports only its size and space.
 type sizeOnlyBackend struct{ scsi.Backend }
 

@@ -163,7 +163,7 @@ func (tbl *Table) setUnitState(key unitKey, u *Unit, access volumeAccess, cache 
 	}
 	u.lu.SetSinglePathHold(access.singlePathHold)
 	u.lu.SetAdvisory(access.advisory)
-	err := u.lu.SetPortGroups(rule.apply(cache.groupsFor(tbl, key.volumeID, access.state), closed))
+	err := cache.groupsFor(tbl, key.volumeID, access.state).assignTo(u.lu, rule, closed)
 	if rule.Paths != PathsUnbroken { // after the groups have closed it
 		u.lu.SetAdmission(nil)
 	}
@@ -175,8 +175,8 @@ func (tbl *Table) setUnitState(key unitKey, u *Unit, access volumeAccess, cache 
 	return err
 }
 
-// placeholderGroups returns the target port groups of a LUN whose image is not open on this node.
-func (tbl *Table) placeholderGroups(key unitKey, cache portGroupCache) []scsi.PortGroup {
+// setPlaceholderState sets the target port groups of a LUN whose image is not open on this node.
+func (tbl *Table) setPlaceholderState(key unitKey, lu *scsi.LogicalUnit, cache portGroupCache) error {
 	rule := tbl.siteRule(key)
-	return rule.apply(cache.groupsFor(tbl, key.volumeID, scsi.Unavailable), rule.Paths == PathsClosed)
+	return cache.groupsFor(tbl, key.volumeID, scsi.Unavailable).assignTo(lu, rule, rule.Paths == PathsClosed)
 }

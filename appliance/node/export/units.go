@@ -140,7 +140,7 @@ func (tbl *Table) placeholderUnit(l records.LUN) (*scsi.LogicalUnit, error) {
 	o.Predecessors = func(*scsi.LogicalUnit) []*scsi.LogicalUnit { return tbl.lineage.of(l.NAA) }
 	lu, err := scsi.NewLogicalUnit(nil, o)
 	if err == nil {
-		err = lu.SetPortGroups(tbl.placeholderGroups(unitKey{l.VolumeID, l.Path}, portGroupCache{}))
+		err = tbl.setPlaceholderState(unitKey{l.VolumeID, l.Path}, lu, portGroupCache{})
 	}
 	return lu, err
 }
