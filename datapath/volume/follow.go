@@ -213,6 +213,9 @@ func (im *Image) pause() {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	im.setStale(true)
+	if view := im.view.Load(); view != nil && view.Paused { // a node suspends twice more on its way back
+		return
+	}
 	_ = im.updateLocked(func(v *protocol.View) (*protocol.View, error) { return v.Pause(true), nil })
 }
 
@@ -238,6 +241,9 @@ func (v *Volume) reattach(ctx context.Context) {
 	}
 	stale := attachQueue{images: v.staleImages()}
 	inParallel(len(stale.images), func(int) {
+		if t.hasEnded() || v.pauseReasons.Load() != 0 { // the next Follow or Resume attaches the remaining images
+			return
+		}
 		ctx, cancel := context.WithTimeout(ctx, attachLimit)
 		defer cancel()
 		im := stale.next()
