@@ -41,7 +41,8 @@ func (mgr *Manager) dial(volumeID string, c elections.Coordinator, address strin
 	if err != nil {
 		return nil, err
 	}
-	r.data, err = mgr.redirector.DataPath(c.Node, nbd.DataPathOptions{
+	serverID := fmt.Sprint(c.Node, " ", c.Incarnation)
+	r.data, err = mgr.redirector.DataPath(serverID, nbd.DataPathOptions{
 		Address: net.JoinHostPort(address, strconv.Itoa(lease.NBDPort)), TLS: tls, Volume: volumeID,
 		Node: self, Incarnation: incarnation, Log: mgr.log, Wrap: peerconn.Outgoing,
 	})
@@ -52,7 +53,7 @@ func (mgr *Manager) dial(volumeID string, c elections.Coordinator, address strin
 		Address: net.JoinHostPort(address, strconv.Itoa(lease.LayoutPort)), TLS: tls, Volume: volumeID, Epoch: c.Epoch,
 		Node: self, Incarnation: incarnation, Data: r.data, Sentinels: coordinator.Sentinels(), Log: mgr.log,
 		Dial: mgr.dialer(c), Timing: mgr.membership.WireTiming(),
-		Pool: &mgr.links, ServerID: fmt.Sprint(c.Node, " ", c.Incarnation),
+		Pool: &mgr.links, ServerID: serverID,
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.data.Close())

@@ -23,7 +23,12 @@ type Client struct {
 	nextLane int
 }
 
-type peerKey struct{ node, address string }
+// peerKey includes this node's incarnation. After an outage, a connection of the previous incarnation may still wait for
+// a TCP retransmission or a dial, which must not delay the new incarnation.
+type peerKey struct {
+	serverID, address string
+	incarnation       uint64
+}
 
 type peer struct {
 	key   peerKey

@@ -36,8 +36,9 @@ type imageKey struct {
 	epoch uint64
 }
 
-// DataPath returns a data path to the named node. Connections and Window of o apply only to NBD.
-func (c *Client) DataPath(node string, o nbd.DataPathOptions) (*DataPath, error) {
+// DataPath returns a data path to a node. serverID names that node and its incarnation.
+// Connections and Window of o apply only to NBD.
+func (c *Client) DataPath(serverID string, o nbd.DataPathOptions) (*DataPath, error) {
 	if o.TLS == nil {
 		return nil, fmt.Errorf("mux: a data path needs TLS: %w", unix.EINVAL)
 	}
@@ -46,7 +47,7 @@ func (c *Client) DataPath(node string, o nbd.DataPathOptions) (*DataPath, error)
 		return nil, err
 	}
 	return &DataPath{
-		client: c, peer: c.acquire(peerKey{node, o.Address}), opts: fallback.Options(), fallback: fallback,
+		client: c, peer: c.acquire(peerKey{serverID, o.Address, o.Incarnation}), opts: fallback.Options(), fallback: fallback,
 		streams: map[imageKey]*stream{},
 	}, nil
 }

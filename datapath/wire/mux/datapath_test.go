@@ -118,6 +118,17 @@ func TestImagesShareConnections(t *testing.T) {
 	}
 }
 
+func TestNewIncarnationDialsAgain(t *testing.T) {
+	simulate(t, setup{}, func(t *testing.T, c *cluster) {
+		for _, incarnation := range []uint64{1, 1, 2} {
+			c.roundTrip(c.path("n2", "v", func(o *nbd.DataPathOptions) { o.Incarnation = incarnation }), 1)
+			if dials := uint64(c.dials.Load()); dials != incarnation {
+				t.Errorf("%d dials after a request of incarnation %d", dials, incarnation)
+			}
+		}
+	})
+}
+
 func withoutUpgrade(o *nbd.Options) { o.Upgrade = nil }
 
 func TestFallbackToNBD(t *testing.T) {
