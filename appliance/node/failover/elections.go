@@ -42,7 +42,9 @@ func (mgr *Manager) viewChanged(m *lease.Membership, v *elections.View) {
 	for id, seen := range v.Assignments {
 		if pt := mgr.participantByID(id); pt != nil {
 			mgr.noteSharing(pt.v, v)
+			mgr.viewMu.Lock()
 			pt.observe(seen)
+			mgr.viewMu.Unlock()
 			pt.expelAbsent(v)
 			pt.acknowledgeDetached(v)
 		}

@@ -76,6 +76,7 @@ type Manager struct {
 	ends     *endQueue
 	awaited  awaitedNodes
 	resumeMu sync.Mutex // orders the resume of a volume before a later StopIO
+	viewMu   sync.Mutex // keeps a new Participant from observing an old view after a newer view
 
 	mu           sync.RWMutex // guards participants; no other lock is taken under it
 	participants map[*volumes.Volume]*Participant
@@ -168,10 +169,11 @@ func (mgr *Manager) BringOnline(ctx context.Context, v *volumes.Volume) error {
 	v.SetAttachment(att, "")
 	err = att.Redirect(ctx, record.RedirectedOn(mgr.name)) // v stays attached even if this fails
 	pt.start()                                             //nolint:contextcheck // it lives until the volume goes offline
-	m := mgr.membership.Current()
-	if seen, ok := m.View().Assignments[v.ID]; ok {
+	mgr.viewMu.Lock()
+	if seen, ok := mgr.membership.Current().View().Assignments[v.ID]; ok {
 		pt.observe(seen)
 	}
+	mgr.viewMu.Unlock()
 	pt.ApplyHolds(mgr.holds.Of(v.ID)) // those that arrived before SetAttachment had no effect
 	mgr.PublishPath(v, att)
 	return err
