@@ -17,6 +17,7 @@ const (
 	tendInterval   = 15 * time.Second // between two looks at the staged volumes
 	maxTended      = 64               // volumes at once; each may wait for a portal
 	discoveryTries = 4                // volumes whose portals each round asks for
+	samplingTime   = 2 * time.Second  // after which one answer suffices, since the repair of paths waits
 )
 
 // tendPaths does for staged volumes what no call of kubelet asks for, until ctx ends. It adds missing
@@ -53,6 +54,7 @@ func (n *Node) tendPaths(ctx context.Context) {
 // offered a new portal. Every volume must then ask for itself, since each may be offered on other nodes.
 func samplePortals(ctx context.Context, records []*stageRecord) (sample []string, changed bool) {
 	tries := 0
+	began := time.Now()
 	for _, i := range rand.Perm(len(records)) {
 		l := records[i].LUN
 		if !followsCluster(&l) || !l.HasPath() {
@@ -64,7 +66,7 @@ func samplePortals(ctx context.Context, records []*stageRecord) (sample []string
 			changed = learnPortals(&l, offered)
 		}
 		tries++
-		if changed || tries == discoveryTries {
+		if changed || tries == discoveryTries || sample != nil && time.Since(began) > samplingTime {
 			break
 		}
 	}
