@@ -47,7 +47,7 @@ func TestLUNGrowth(t *testing.T) {
 			}
 			inTurns(31, (*growthCluster).measureChanges)
 			inTurns(3, (*growthCluster).measureQueries)
-			inTurns(labtest.Runs(5), (*growthCluster).measureResume)
+			inTurns(labtest.Runs(9), (*growthCluster).measureResume)
 			inTurns(labtest.Runs(5), (*growthCluster).measureTakeoverAndStartup)
 		})
 	}

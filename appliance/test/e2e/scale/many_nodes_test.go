@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strconv"
@@ -22,6 +23,8 @@ import (
 	"lunar/datapath/wire"
 	"lunar/internal/bars"
 )
+
+const wideLease = time.Minute
 
 // wideCluster has many volumes. Volume i holds one image, which is LUN i of lab.ClusterTarget.
 type wideCluster struct {
@@ -45,8 +48,8 @@ func startWideCluster(t *testing.T, nodes, luns int, release string) *wideCluste
 	}
 	var err error
 	w.Cluster, err = l.Cluster(ctx, lab.ClusterConfig{
-		Nodes: nodes, Size: 320 << 20, MoreLUNs: luns - 1, Second: true, Profile: "default", Lease: "60s", PoolMiB: 16,
-		FirstBin: firstBin,
+		Nodes: nodes, Size: 320 << 20, MoreLUNs: luns - 1, Second: true, Profile: "default", PoolMiB: 16,
+		Lease: wideLease.String(), FirstBin: firstBin,
 	})
 	labtest.Check(t, err)
 	t.Cleanup(func() { labtest.Check(t, w.Crash(context.WithoutCancel(ctx))) }) // an orderly stop would pass all volumes from node to node
@@ -225,16 +228,28 @@ func (w *wideCluster) coldStart() {
 	w.verifyAndWrite(w.Nodes, "after a cold start")
 	total := 0
 	kinds := map[string]int{}
+	mounted := map[string]time.Duration{} // for the first time; the rebalancing mounts most volumes again
 	labtest.Check(w.t, w.Nodes[0].API.Log(w.ctx, "", false, func(e api.Event) error {
 		if e.Time.After(began) {
 			total++
 			kinds[e.Kind]++
+			if e.Kind == "coordinator.chosen" && mounted[e.Volume] == 0 {
+				mounted[e.Volume] = e.Time.Sub(began)
+			}
 		}
 		return nil
 	}))
 	w.logf("the start has recorded %d events: %v", total, kinds)
 	if limit := 16*len(w.Nodes) + 6*w.volumes; total > limit {
 		w.t.Errorf("%d events, want at most %d", total, limit)
+	}
+	if len(mounted) != w.volumes {
+		w.t.Fatalf("the log names a coordinator for %d volumes", len(mounted))
+	}
+	last := slices.Max(slices.Collect(maps.Values(mounted)))
+	w.logf("every volume had a coordinator %v after the start", last.Round(time.Second))
+	if last >= wideLease {
+		bars.Missed(w.t, "a volume waited %v, although no lease has to expire when all nodes return", last)
 	}
 }
 
