@@ -14,8 +14,9 @@ func (d *Daemon) bounds() []health.Bound {
 	return []health.Bound{
 		{
 			ID: "reservation-space", What: "space for the registrations of SCSI reservations",
-			Remedy: "have the hosts remove the registrations that they no longer need, and upgrade all nodes",
-			Hits:   func() uint64 { return d.parts.exports.RefusedReservations() },
+			Remedy: "if the cluster database was awaiting compaction (see the voters' logs), repeat the change; otherwise " +
+				"have the hosts remove the registrations that they no longer need, and upgrade all nodes",
+			Hits: func() uint64 { return d.parts.exports.RefusedReservations() },
 		},
 		{
 			ID: "iscsi-connections", What: "iSCSI connections or pending logins",

@@ -3,8 +3,10 @@ package members
 import (
 	"cmp"
 	"context"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sys/unix"
 
 	"lunar/appliance/cluster/store"
 	"lunar/internal/clock"
@@ -14,8 +16,24 @@ import (
 // may still need it.
 const backpressureTTL = 5
 
-func (o *Options) needsBackpressure(used int64) bool {
-	return used > cmp.Or(o.backpressureSize, store.BackpressureSize)
+// backpressureTime is how long compactions get to free space. The rest is live data and partly filled pages, which no
+// waiting removes.
+const backpressureTime = time.Minute
+
+// needsBackpressure reports whether too many bytes are in use. retained is the part that compaction cannot free.
+func (o *Options) needsBackpressure(used, retained int64) bool {
+	return used > max(cmp.Or(o.backpressureSize, backpressureSizeOn(o.Dir)), retained+retained/10)
+}
+
+// backpressureSizeOn returns the threshold for a state directory. A small disk fills before the quota is reached, and
+// also has to hold the log and the copies that a save or a defragmentation makes.
+func backpressureSizeOn(dir string) int64 {
+	const diskShare, minSize = 8, 128 << 20
+	var st unix.Statfs_t
+	if unix.Statfs(dir, &st) != nil {
+		return store.BackpressureSize
+	}
+	return int64(min(max(st.Blocks*uint64(st.Bsize)/diskShare, minSize), store.BackpressureSize))
 }
 
 // applyBackpressure stops the writes of reservation records on all nodes while this member's database is too large,
@@ -26,15 +44,26 @@ func (o *Options) needsBackpressure(used int64) bool {
 // compactBySize, which blocks during the scan.
 func (eng *Engine) applyBackpressure(ctx context.Context) {
 	active := false
+	var waited time.Duration
 	for clock.Sleep(ctx, compactionCheck) == nil {
 		m, _ := eng.running()
 		if m == nil || !m.Alive() || m.Stalled.Load() {
 			continue
 		}
-		used := m.Embed.Server.Backend().SizeInUse()
-		if !eng.options.needsBackpressure(used) {
-			active = false
+		backend := m.Embed.Server.Backend()
+		used := backend.SizeInUse()
+		retained := min(eng.retainedBytes.Load(), used)
+		if waited >= cmp.Or(eng.options.backpressureTime, backpressureTime) {
+			eng.log.Warn("compaction does not shrink the cluster database; the backpressure threshold is raised", "bytes", used)
+			retained = used
+		}
+		eng.retainedBytes.Store(retained)
+		if !eng.options.needsBackpressure(used, retained) {
+			active, waited = false, 0
 			continue
+		}
+		if backend.OpenReadTxN() <= 1 { // etcd always has one; any other reader pins freed pages
+			waited += compactionCheck
 		}
 		if !active {
 			eng.log.Warn("SCSI reservation changes and resets are refused until the cluster database is compacted", "bytes", used)

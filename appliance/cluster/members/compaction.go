@@ -31,6 +31,7 @@ const (
 type sizeCompactor struct {
 	member   *etcd.Member
 	baseline int64 // the fewest bytes in use since the last compaction
+	retained int64 // a copy of Engine.retainedBytes
 }
 
 // compactBySize discards old revisions whenever the database has grown, until ctx ends.
@@ -44,6 +45,7 @@ func (eng *Engine) compactBySize(ctx context.Context) {
 		if m == nil || !m.Alive() || m.Stalled.Load() {
 			continue
 		}
+		c.retained = eng.retainedBytes.Load()
 		if err := c.check(ctx, &eng.options); err != nil {
 			eng.log.Debug("the cluster database was not compacted", "err", err)
 		}
@@ -56,7 +58,7 @@ func (c *sizeCompactor) isDue(used int64, o *Options) bool {
 	// leader of an older release.
 	stepsIn := used >= min(o.quota, olderQuota)/2 && used <= olderQuota
 	// Backpressure stops the growth, and only a compaction ends the backpressure.
-	return o.needsBackpressure(used) || grown && (c.member.IsLeader() || stepsIn)
+	return o.needsBackpressure(used, c.retained) || grown && (c.member.IsLeader() || stepsIn)
 }
 
 func (c *sizeCompactor) check(ctx context.Context, o *Options) error {

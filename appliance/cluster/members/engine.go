@@ -40,6 +40,8 @@ type Engine struct {
 	mu     sync.Mutex       // guards member and remote
 	member *etcd.Member     // nil if none runs here
 	remote *clientv3.Client // to the voters or an external etcd; nil if there are none
+
+	retainedBytes atomic.Int64 // of the database, which compaction did not free during backpressure
 }
 
 // openAlone starts or dials the database of a node that is in no cluster.

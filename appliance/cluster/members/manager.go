@@ -39,9 +39,10 @@ type Options struct {
 	// DefaultVoterTimeout.
 	VoterTimeout time.Duration
 
-	quota            int64  // of the database, bytes; 0 means quotaBytes
-	backpressureSize int64  // 0 means store.BackpressureSize
-	nodeAPIHost      string // listen address if the cluster assigns addresses; empty for all
+	quota            int64         // of the database, bytes; 0 means quotaBytes
+	backpressureSize int64         // 0 means backpressureSizeOn(Dir)
+	backpressureTime time.Duration // 0 means backpressureTime
+	nodeAPIHost      string        // listen address if the cluster assigns addresses; empty for all
 }
 
 // DefaultVoterTimeout is long enough for a node to restart.
