@@ -1,6 +1,7 @@
 package uring_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -63,5 +64,27 @@ func TestSubmitsAloneBeforeWaiting(t *testing.T) {
 		for range depth {
 			<-done
 		}
+	}
+}
+
+// TestSubmitsWithinCallback starts a burst of operations in one callback, as one receive of many commands does.
+func TestSubmitsWithinCallback(t *testing.T) {
+	const depth = 32
+	e := uringtest.Open(t, uring.Options{})
+	done := make(chan struct{}, depth)
+	var submittedAt []int
+	onRing(t, e, func(r *uring.Ring) {
+		for i := range depth {
+			r.Submit(&uring.Op{Done: func(*uring.Op) { done <- struct{}{} }})
+			if uring.Unsubmitted(r) == 0 {
+				submittedAt = append(submittedAt, i+1)
+			}
+		}
+	})
+	if want := []int{4, 8, 16, 32}; !slices.Equal(submittedAt, want) {
+		t.Errorf("submitted after %v operations, want %v", submittedAt, want)
+	}
+	for range depth {
+		<-done
 	}
 }

@@ -199,7 +199,7 @@ func (r *Ring) step() bool {
 func (r *Ring) dispatch() {
 	for i := 0; i < len(r.ready); i++ { // grows if sqe reaps
 		r.complete(r.ready[i])
-		if r.shouldSubmitEarly(len(r.ready) - i - 1) {
+		if left := len(r.ready) - i - 1; left > 0 && r.devicesRunLow(left) {
 			r.submitSQEs(false)
 		}
 	}
@@ -210,11 +210,10 @@ func (r *Ring) dispatch() {
 // batch.
 const earlySubmit = 4
 
-// shouldSubmitEarly reports whether the devices may go idle while the batch's remaining left
-// completions are handled. That is assumed if they have no more operations than wait to be
-// submitted.
-func (r *Ring) shouldSubmitEarly(left int) bool {
-	return left > 0 && r.unsubmitted >= earlySubmit && r.unsubmitted >= r.inKernel-r.unsubmitted-left
+// devicesRunLow reports whether the devices may go idle before the batch ends. That is assumed if they
+// have no more operations than wait to be submitted. left is the number of unhandled completions to discount.
+func (r *Ring) devicesRunLow(left int) bool {
+	return r.unsubmitted >= earlySubmit && r.unsubmitted >= r.inKernel-r.unsubmitted-left
 }
 
 // runLater runs the callbacks that need no completion from the kernel, such as Done of refused

@@ -136,6 +136,11 @@ func (r *Ring) start(op *Op) {
 		op.fault.alter(r, op, e)
 	}
 	e.Tag(r.tag(op.slot))
+	// One receive can bring a whole queue of commands. The devices start on the first commands while the
+	// rest is parsed. Each such enter at least doubles the submitted operations, so a burst needs few enters.
+	if r.devicesRunLow(0) {
+		r.submitSQEs(false)
+	}
 }
 
 // refill starts waiting operations as far as the limits allow.
