@@ -88,3 +88,27 @@ func TestSubmitsWithinCallback(t *testing.T) {
 		<-done
 	}
 }
+
+// TestSubmitsBeforeUnhandledCompletions starts operations early in a long batch. The batch's other completions keep no
+// device busy, so they must not delay the submission.
+func TestSubmitsBeforeUnhandledCompletions(t *testing.T) {
+	const depth, restarted = 64, 16
+	e := uringtest.Open(t, uring.Options{})
+	unsubmitted := make(chan int, 1)
+	onRing(t, e, func(r *uring.Ring) {
+		handled := 0
+		for range depth {
+			r.Submit(&uring.Op{Done: func(*uring.Op) {
+				handled++
+				if handled <= restarted {
+					r.Submit(&uring.Op{Done: func(*uring.Op) {}})
+				} else if handled == depth {
+					unsubmitted <- uring.Unsubmitted(r)
+				}
+			}})
+		}
+	})
+	if n := <-unsubmitted; n != 0 {
+		t.Errorf("%d operations waited for the end of the batch", n)
+	}
+}
