@@ -113,6 +113,10 @@ func (r *Ring) checkSubmit(op *Op) error {
 	return nil
 }
 
+// smallTransfer is the largest transfer that start submits early. For larger transfers, the head start is too short to
+// pay for more system calls.
+const smallTransfer = 16 << 10
+
 // start issues the remaining part of op.
 func (r *Ring) start(op *Op) {
 	op.slot = r.acquire(op)
@@ -138,7 +142,7 @@ func (r *Ring) start(op *Op) {
 	e.Tag(r.tag(op.slot))
 	// One receive can bring a whole queue of commands. The devices start on the first commands while the
 	// rest is parsed. Each such enter at least doubles the submitted operations, so a burst needs few enters.
-	if r.devicesRunLow(0) {
+	if len(op.Buf) <= smallTransfer && r.devicesRunLow(0) {
 		r.submitSQEs(false)
 	}
 }
