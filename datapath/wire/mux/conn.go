@@ -11,12 +11,12 @@ const (
 	// A connection receives minReadAhead bytes at once, unless a frame is longer. That amount doubles with each receive
 	// that fills it, up to maxReadAhead.
 	minReadAhead = 64 << 10
-	maxReadAhead = 1 << 20
+	maxReadAhead = 256 << 10
 	// maxMove is the longest incomplete frame that is moved to the start of the receive buffer. A longer frame is
 	// completed where it is.
 	maxMove = 8 << 10
 	// sendBatch is the amount from which encrypted frames are sent, while they are still in the CPU's cache.
-	sendBatch = 512 << 10
+	sendBatch = 256 << 10
 	// stallLimit ends a connection whose peer reads too slowly. TCP_USER_TIMEOUT ends a stopped peer sooner.
 	stallLimit = 30 * time.Second
 )
