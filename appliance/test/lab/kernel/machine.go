@@ -172,7 +172,7 @@ func (c *Config) arguments() []string {
 	args := []string{
 		"--net=/run/netns/" + c.Namespace, Executable, fmt.Sprintf("mem=%dM", c.MiB), "rootfstype=hostfs", "ro",
 		"devtmpfs.mount=0", "init=" + filepath.Join(c.Dir, "init"), "con=null", "con0=null,fd:1", "loglevel=5",
-		"uml_dir=" + c.Dir, fmt.Sprintf("umid=%d", time.Now().UnixNano()%1e9),
+		"printk.time=1", "uml_dir=" + c.Dir, fmt.Sprintf("umid=%d", time.Now().UnixNano()%1e9),
 	}
 	for i, tap := range append([]string{agentTap + ",mac=" + agentMAC}, c.Taps...) {
 		args = append(args, fmt.Sprintf("vec%d:transport=tap,gro=1,ifname=%s", i, tap)) // large segments need gro
