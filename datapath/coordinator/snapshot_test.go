@@ -466,6 +466,10 @@ func testSnapshotChangesOnce(t *testing.T, copyBeforeWrite bool) {
 	}
 }
 
+// cleanupSteps begin the background work that frees deleted files. A change does not wait for that work, so the change
+// may succeed although the power is cut there.
+var cleanupSteps = []string{"chain pruned", "trash step", "trash open"}
+
 func (v *volume) snapshotOnce(t *testing.T, c snapshotChange, cut int) int {
 	t.Helper()
 	for _, p := range []string{"a", "d/b"} {
@@ -478,15 +482,24 @@ func (v *volume) snapshotOnce(t *testing.T, c snapshotChange, cut int) int {
 	v.takeSnapshot(t, "old", "a", "d/b")
 	m := v.meta()
 	var steps atomic.Int64
-	v.OnStep(func(string) {
+	var cleaning, cutEarly atomic.Bool
+	v.OnStep(func(step string) {
+		if slices.Contains(cleanupSteps, step) {
+			cleaning.Store(true)
+		}
 		if int(steps.Add(1)) == cut {
+			cutEarly.Store(!cleaning.Load())
 			v.Shutdown()
 		}
 	})
 	err := c.change(v, m)
+	if reached := int(steps.Load()); err == nil && cutEarly.Load() || err != nil && (cut == 0 || reached < cut) {
+		t.Fatalf("cut at %d of %d: %v", cut, reached, err)
+	}
+	cleanupErr := v.AwaitChainCleanup(ctx)
 	n := int(steps.Load())
-	if (err == nil) == (cut > 0 && n >= cut) {
-		t.Fatalf("cut at %d of %d: %v", cut, n, err)
+	if cut == 0 || n < cut {
+		succeed(t, cleanupErr)
 	}
 	v.OnStep(nil)
 	v.Shutdown() // also after it was acknowledged: durable
@@ -496,7 +509,7 @@ func (v *volume) snapshotOnce(t *testing.T, c snapshotChange, cut int) int {
 	next := mountAt(t, v.dev, v.Epoch()+1).withFormat(v.newFormat.Load())
 	defer next.Close(ctx)
 	got := next.snapshots(t)
-	if whole := slices.Equal(got, c.after); !whole && (cut == 0 || !slices.Equal(got, []string{"a@old", "d/b@old"})) {
+	if whole := slices.Equal(got, c.after); !whole && (err == nil || !slices.Equal(got, []string{"a@old", "d/b@old"})) {
 		t.Fatalf("cut at step %d: %q", cut, got)
 	}
 	m.Epoch, m.Retry = next.Epoch(), true
