@@ -43,7 +43,6 @@ func backpressureSizeOn(dir string) int64 {
 // cluster, and it frees no page while a snapshot of the database is being read. This loop is separate from
 // compactBySize, which blocks during the scan.
 func (eng *Engine) applyBackpressure(ctx context.Context) {
-	active := false
 	var waited time.Duration
 	for clock.Sleep(ctx, compactionCheck) == nil {
 		m, _ := eng.running()
@@ -59,16 +58,16 @@ func (eng *Engine) applyBackpressure(ctx context.Context) {
 		}
 		eng.retainedBytes.Store(retained)
 		if !eng.options.needsBackpressure(used, retained) {
-			active, waited = false, 0
+			eng.backpressure.Store(false)
+			waited = 0
 			continue
 		}
 		if backend.OpenReadTxN() <= 1 { // etcd always has one; any other reader pins freed pages
 			waited += compactionCheck
 		}
-		if !active {
+		if !eng.backpressure.Swap(true) {
 			eng.log.Warn("SCSI reservation changes and resets are refused until the cluster database is compacted", "bytes", used)
 		}
-		active = true
 		if err := setBackpressure(ctx, m.Client); err != nil {
 			eng.log.Debug("the backpressure key was not written", "err", err)
 		}

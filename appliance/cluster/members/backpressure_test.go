@@ -88,7 +88,7 @@ func TestBackpressureBeginsEarlierOnSmallDisk(t *testing.T) {
 func TestBackpressureForcesCompactionWithoutGrowth(t *testing.T) {
 	for used, want := range map[int64]bool{store.BackpressureSize: false, store.BackpressureSize + 1: true} {
 		c := sizeCompactor{baseline: used}
-		if got := c.isDue(used, &Options{quota: quotaBytes}); got != want {
+		if got := c.isDue(used, quotaBytes, new(Options).needsBackpressure(used, 0)); got != want {
 			t.Errorf("with %d bytes in use, a compaction is due: %v", used, got)
 		}
 	}

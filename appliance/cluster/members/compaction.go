@@ -31,7 +31,6 @@ const (
 type sizeCompactor struct {
 	member   *etcd.Member
 	baseline int64 // the fewest bytes in use since the last compaction
-	retained int64 // a copy of Engine.retainedBytes
 }
 
 // compactBySize discards old revisions whenever the database has grown, until ctx ends.
@@ -45,26 +44,25 @@ func (eng *Engine) compactBySize(ctx context.Context) {
 		if m == nil || !m.Alive() || m.Stalled.Load() {
 			continue
 		}
-		c.retained = eng.retainedBytes.Load()
-		if err := c.check(ctx, &eng.options); err != nil {
+		if err := c.check(ctx, eng.options.quota, eng.backpressure.Load()); err != nil {
 			eng.log.Debug("the cluster database was not compacted", "err", err)
 		}
 	}
 }
 
-func (c *sizeCompactor) isDue(used int64, o *Options) bool {
-	grown := used-c.baseline > min(max(0, o.quota-c.baseline)/compactionShare, maxCompactionStep)
+func (c *sizeCompactor) isDue(used, quota int64, backpressure bool) bool {
+	grown := used-c.baseline > min(max(0, quota-c.baseline)/compactionShare, maxCompactionStep)
 	// Each request makes every voter scan all keys, so the leader makes one at a time. The other voters step in for a
 	// leader of an older release.
-	stepsIn := used >= min(o.quota, olderQuota)/2 && used <= olderQuota
+	stepsIn := used >= min(quota, olderQuota)/2 && used <= olderQuota
 	// Backpressure stops the growth, and only a compaction ends the backpressure.
-	return o.needsBackpressure(used, c.retained) || grown && (c.member.IsLeader() || stepsIn)
+	return backpressure || grown && (c.member.IsLeader() || stepsIn)
 }
 
-func (c *sizeCompactor) check(ctx context.Context, o *Options) error {
+func (c *sizeCompactor) check(ctx context.Context, quota int64, backpressure bool) error {
 	used := c.member.Embed.Server.Backend().SizeInUse()
 	c.baseline = min(c.baseline, used)
-	if !c.isDue(used, o) {
+	if !c.isDue(used, quota, backpressure) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, store.CallTimeout)
