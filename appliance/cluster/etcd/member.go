@@ -42,6 +42,8 @@ type Member struct {
 	Stalled atomic.Bool      // set by the owner while the member's disk hangs
 	// Campaigning is set while the member takes its turns to replace a lost leader.
 	Campaigning atomic.Bool
+	// Transferring is set while the member transfers the leadership on purpose.
+	Transferring atomic.Bool
 }
 
 // StartMember runs an etcd member from dir until Stop. Use WaitReady to wait until it serves.

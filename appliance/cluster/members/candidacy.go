@@ -28,6 +28,7 @@ type candidacy struct {
 	rank       int    // of this voter, from 0
 	turns      int    // that this voter has had
 	ignored    bool   // the first turn had no effect, so lostTerm is out of date
+	vacant     bool   // there has been no leader at some time
 }
 
 // duration returns the time that both rounds take.
@@ -49,6 +50,7 @@ func (c *candidacy) campaign(elapsed time.Duration, leader uint64) *raftpb.Messa
 	if c.turns == 1 && leader == c.lost && elapsed >= c.firstTurn()+campaignTime/2 {
 		c.ignored = true
 	}
+	c.vacant = c.vacant || leader == 0
 	var turn int
 	switch {
 	case c.turns == 0 && elapsed >= c.firstTurn():
@@ -59,7 +61,7 @@ func (c *candidacy) campaign(elapsed time.Duration, leader uint64) *raftpb.Messa
 		return nil
 	}
 	c.turns++
-	if leader != c.lost && leader != 0 {
+	if leader != 0 && (leader != c.lost || c.vacant) { // a successor, or the lost leader in a new term
 		return nil
 	}
 	// A turn uses two terms: the message's term makes a candidate of an earlier turn a follower, and the follower

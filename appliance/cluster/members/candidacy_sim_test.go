@@ -151,3 +151,13 @@ func TestCandidacyWithOutdatedTerm(t *testing.T) {
 		t.Error("no leader was elected")
 	}
 }
+
+func TestCandidacySparesAReelectedLeader(t *testing.T) {
+	c := candidacy{self: 2, lost: simLeader, lostTerm: simLostTerm, voters: 2}
+	if c.campaign(0, simLeader) == nil || c.campaign(electionPoll, raft.None) != nil {
+		t.Fatal("the first round has not exactly one campaign")
+	}
+	if m := c.campaign(c.duration(), simLeader); m != nil {
+		t.Error("the second round deposes the leader again:", m)
+	}
+}

@@ -1,6 +1,7 @@
 package members
 
 import (
+	"cmp"
 	"crypto/tls"
 	"net"
 	"net/url"
@@ -48,6 +49,7 @@ func standaloneConfig(dir string, o Options, log *zap.Logger) *embed.Config {
 	if o.Config.Profile == config.ProfileFast {
 		cfg.ElectionMs = fastElection
 	}
+	cfg.ElectionMs = cmp.Or(o.electionTimeout, cfg.ElectionMs)
 	cfg.SnapshotCount, cfg.SnapshotCatchUpEntries = snapshotCount, catchUpEntries
 	cfg.QuotaBackendBytes = o.quota
 	cfg.BackendBatchInterval = backendInterval

@@ -87,10 +87,12 @@ const (
 // for longer must not force an election on its return.
 const pollsToForget = 5
 
-// watchLeader maintains recentLeader, and closes stalled peer connections whenever there is no leader, until ctx ends.
+// watchLeader maintains recentLeader until ctx ends. Whenever there is no leader, it closes stalled peer connections
+// and lets a deposed leader campaign.
 func (eng *Engine) watchLeader(ctx context.Context) {
 	tick := time.NewTicker(leaderPoll)
 	defer tick.Stop()
+	wasLeader := false
 	for silent := 0; ; {
 		select {
 		case <-tick.C:
@@ -107,6 +109,11 @@ func (eng *Engine) watchLeader(ctx context.Context) {
 		}
 		if silent == 0 || silent == pollsToForget {
 			eng.recentLeader.Store(uint64(leader))
+		}
+		if silent == 0 {
+			wasLeader = m != nil && uint64(leader) == m.ID()
+		} else if wasLeader && isReclaimDue(silent, m.Transferring.Load()) {
+			m.Embed.Server.GoAttach(func() { eng.reclaimLeadership(ctx, m) })
 		}
 		if silent == 0 || silent%pollsPerClose != 0 {
 			continue

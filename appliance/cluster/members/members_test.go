@@ -56,11 +56,16 @@ func newCluster(t *testing.T, names ...string) []*Manager {
 	for _, name := range names {
 		nodes = append(nodes, newNode(t, name))
 	}
+	formCluster(t, nodes)
+	return nodes
+}
+
+func formCluster(t *testing.T, nodes []*Manager) {
+	t.Helper()
 	must(t, nodes[0].Init(t.Context()))
 	for _, n := range nodes[1:] {
 		must(t, n.Join(t.Context(), "", newTokenOf(t, nodes[0])))
 	}
-	return nodes
 }
 
 // whenAvailable requires call to succeed, and retries while the database is electing a leader.

@@ -119,11 +119,16 @@ type pingResponse struct {
 	Node    string `json:"node"`
 	Voter   bool   `json:"voter"`             // its etcd member runs and has not died
 	BadDisk bool   `json:"badDisk,omitempty"` // its state disk is nearly full or has failed
+	Leader  uint64 `json:"leader,omitempty"`  // the member ID that its etcd member follows
 }
 
 func (eng *Engine) handlePing(w http.ResponseWriter, _ *http.Request) {
 	m, _ := eng.running()
-	writeJSON(w, pingResponse{Node: eng.node, Voter: m != nil && m.Alive(), BadDisk: eng.diskLow.Load() || eng.suspended.Load()})
+	p := pingResponse{Node: eng.node, Voter: m != nil && m.Alive(), BadDisk: eng.diskLow.Load() || eng.suspended.Load()}
+	if p.Voter {
+		p.Leader = m.Embed.Server.Lead()
+	}
+	writeJSON(w, p)
 }
 
 // errorResponse is the body of every answer that is not 200.

@@ -367,7 +367,9 @@ func (w *memberReconciler) apply(ctx context.Context, m *etcd.Member, next membe
 	case dropMember:
 		_, err = m.Client.MemberRemove(ctx, next.id)
 	case transferLeader:
+		m.Transferring.Store(true)
 		_, err = m.Client.MoveLeader(ctx, next.id)
+		m.Transferring.Store(false)
 	}
 	if err != nil && strings.Contains(err.Error(), "learner") {
 		return nil // the learner has not caught up yet
