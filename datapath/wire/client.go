@@ -33,6 +33,10 @@ type Client struct {
 	cancel context.CancelFunc
 	group  sync.WaitGroup
 
+	// refusedTurn keeps its link open until the next attempt; only run's goroutine uses it. Without quorum every term is
+	// refused, and a TLS handshake for each attempt would overload a large cluster. A refused turn has made no call.
+	refusedTurn *clientConn
+
 	running atomic.Int64 // recalls that holders execute
 	clock   coordinatorClock
 
@@ -89,6 +93,7 @@ const (
 
 // run connects and reconnects until Close.
 func (c *Client) run() {
+	defer c.releaseRefusedTurn()
 	wait := minBackoff
 	for c.ctx.Err() == nil {
 		cc := newClientConn(c)

@@ -29,6 +29,7 @@ type clientConn struct {
 	running    atomic.Int64 // calls in flight
 	unanswered atomic.Bool  // a change has ended without an answer: see Client.Drain
 	accepted   atomic.Bool  // the server has answered the Hello, so it coordinates the term
+	refused    atomic.Bool  // the turn has ended, and only keeps its link open: see Client.refusedTurn
 
 	// The receiving goroutine owns these:
 	turn    uint64
@@ -86,11 +87,31 @@ func (cc *clientConn) run() error {
 	defer cc.endCalls()
 	defer cc.abort(nil)
 	l, err := cc.c.opts.Pool.connect(cc)
+	cc.c.releaseRefusedTurn()
 	if err != nil {
 		return err
 	}
-	defer l.leave(cc)
 	cc.link = l
+	err = cc.runSession(l)
+	if _, refused := failureOf(err); refused && l.id != 0 && !cc.accepted.Load() {
+		cc.refused.Store(true)
+		cc.c.refusedTurn = cc
+	} else {
+		l.leave(cc)
+	}
+	return err
+}
+
+// releaseRefusedTurn stops keeping the link of the previous turn open.
+func (c *Client) releaseRefusedTurn() {
+	if cc := c.refusedTurn; cc != nil {
+		c.refusedTurn = nil
+		cc.link.leave(cc)
+	}
+}
+
+// runSession opens the turn's stream on l, and returns when the stream has ended.
+func (cc *clientConn) runSession(l *link) error {
 	unaccepted := time.AfterFunc(cc.c.opts.Timing.Connect, func() {
 		if !cc.accepted.Load() {
 			cc.abort(errSilent)

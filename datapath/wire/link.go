@@ -70,11 +70,22 @@ func (l *link) join(cc *clientConn) bool {
 	return true
 }
 
-// leave removes a user. The last user closes the link.
+// isShared reports whether a reset would interrupt another turn than cc. The caller holds mu.
+func (l *link) isShared(cc *clientConn) bool {
+	for other := range l.users {
+		if other != cc && !other.refused.Load() {
+			return true
+		}
+	}
+	return false
+}
+
+// leave removes a user. The last user closes the link. So does the last user that may have made calls, which discards
+// the calls that are still in transit.
 func (l *link) leave(cc *clientConn) {
 	l.mu.Lock()
 	delete(l.users, cc)
-	unused := len(l.users) == 0
+	unused := len(l.users) == 0 || !cc.refused.Load() && !l.isShared(cc)
 	l.mu.Unlock()
 	if unused {
 		l.reset(errBroken)
@@ -103,12 +114,9 @@ func (l *link) reset(cause error) {
 // ping, which follows the cancellation in the byte stream. Its answer proves that the server has seen both.
 func (l *link) flush(cc *clientConn, limit time.Duration) {
 	l.mu.Lock()
-	others := len(l.users)
-	if _, uses := l.users[cc]; uses {
-		others--
-	}
+	shared := l.isShared(cc)
 	l.mu.Unlock()
-	if l.id == 0 || others == 0 || !l.awaitPong(l.mark(), limit) {
+	if l.id == 0 || !shared || !l.awaitPong(l.mark(), limit) {
 		l.reset(protocol.ErrAbandoned)
 	}
 }

@@ -378,3 +378,56 @@ func TestThousandsOfImagesInOneSession(t *testing.T) {
 		s.checkUndisturbed(c, 0)
 	})
 }
+
+// TestRefusedClientKeepsItsLink retries a term that the server refuses for a minute, with a single handshake.
+func TestRefusedClientKeepsItsLink(t *testing.T) {
+	var refusals, dials atomic.Int64
+	var open atomic.Bool
+	inSimCluster(t, 1, func(t *testing.T, s *simCluster) {
+		s.serve()
+		c := s.client("n2", 0, func(o *ClientOptions) {
+			o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+				dials.Add(1)
+				return s.net.dial(ctx, address)
+			}
+		})
+		closed := s.client("n3", 0)
+		time.Sleep(time.Minute)
+		_ = closed.Close()
+		open.Store(true)
+		time.Sleep(time.Second)
+		s.checkUndisturbed(c, 0)
+		s.sv.mu.Lock()
+		defer s.sv.mu.Unlock()
+		if dials.Load() != 1 || refusals.Load() < 100 || len(s.sv.links) != 1 {
+			t.Errorf("%d dials for %d refusals; %d links are left", dials.Load(), refusals.Load(), len(s.sv.links))
+		}
+	}, func(o *ServerOptions) {
+		lookup := o.Lookup
+		o.Lookup = func(name string, epoch uint64) (Backend, error) {
+			if open.Load() {
+				return lookup(name, epoch)
+			}
+			refusals.Add(1)
+			return nil, protocol.ErrStale
+		}
+	})
+}
+
+// TestRefusedClientDoesNotDelayAReset closes the only client that could make calls. Calls in transit must be discarded.
+func TestRefusedClientDoesNotDelayAReset(t *testing.T) {
+	inSimCluster(t, 1, func(t *testing.T, s *simCluster) {
+		c := s.connect()[0]
+		active, err := c.awaitConn(ctx, "test")
+		if err != nil {
+			t.Fatal(err)
+		}
+		refused := newClientConn(c)
+		refused.refused.Store(true)
+		active.link.join(refused)
+		defer active.link.leave(refused)
+		if _ = c.Close(); active.link.ctx.Err() == nil {
+			t.Error("the link was not reset")
+		}
+	})
+}
