@@ -3,6 +3,7 @@ package members
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"sync"
@@ -28,6 +29,10 @@ func (mgr *Manager) openUnlessEvicted(ctx context.Context) error {
 		}
 	})
 	err := mgr.open(ctx)
+	// The polls may have sampled only nodes that are down.
+	if s := mgr.Keyring.identity.Load(); err != nil && s != nil && mgr.revokedAt(ctx, s, mgr.peerAddresses(s)) {
+		cancel(ErrEvicted)
+	}
 	cancel(nil)
 	asking.Wait()
 	if errors.Is(context.Cause(ctx), ErrEvicted) {
@@ -36,13 +41,32 @@ func (mgr *Manager) openUnlessEvicted(ctx context.Context) error {
 	return err
 }
 
-// revokedElsewhere reports whether a member has this node's certificate on its revocation list. It
-// shows no certificate, since a revoked one ends the handshake without a reason.
+// maxRevocationQueries bounds the TLS handshakes of one call of revokedElsewhere. Without quorum all nodes repeat that
+// call, so asking every address would load the cluster with the square of its size.
+const maxRevocationQueries = 4
+
+// sampleOf chooses the addresses for one call. Later calls reach the remaining addresses.
+func sampleOf(hosts []string) []string {
+	hosts = slices.Clone(hosts)
+	rand.Shuffle(len(hosts), func(i, j int) { hosts[i], hosts[j] = hosts[j], hosts[i] })
+	return hosts[:min(len(hosts), maxRevocationQueries)]
+}
+
+// revokedElsewhere is revokedAt for a sample of the other nodes. Callers repeat it.
 func (mgr *Manager) revokedElsewhere(ctx context.Context, s *nodeIdentity) bool {
-	hosts := hostsOf(mgr.Keyring.otherVoters())
+	return mgr.revokedAt(ctx, s, sampleOf(mgr.peerAddresses(s)))
+}
+
+func (mgr *Manager) peerAddresses(s *nodeIdentity) []string {
 	if mgr.options.PeerAddresses != nil && s.membership().Family != FamilyManual {
-		hosts = mgr.options.PeerAddresses()
+		return mgr.options.PeerAddresses()
 	}
+	return hostsOf(mgr.Keyring.otherVoters())
+}
+
+// revokedAt reports whether one of the hosts has this node's certificate on its revocation list. It
+// shows no certificate, since a revoked one ends the handshake without a reason.
+func (mgr *Manager) revokedAt(ctx context.Context, s *nodeIdentity, hosts []string) bool {
 	anonymous := mgr.Keyring.clientTLS(s, "")
 	anonymous.GetClientCertificate = nil
 	var all sync.WaitGroup
