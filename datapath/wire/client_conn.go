@@ -82,7 +82,7 @@ func (cc *clientConn) withTurn(ctx context.Context) context.Context {
 
 func (cc *clientConn) turnText() string { return strconv.FormatUint(cc.turn, 16) }
 
-// run connects, and returns when the turn has ended.
+// run connects, and returns when the turn has ended. A refused turn stays on its link.
 func (cc *clientConn) run() error {
 	defer cc.endCalls()
 	defer cc.abort(nil)

@@ -40,7 +40,7 @@ type Options struct {
 	VoterTimeout time.Duration
 
 	quota            int64         // of the database, bytes; 0 means quotaBytes
-	electionTimeout  uint          // in ms; 0 means that of the profile
+	electionTimeout  uint          // in ms; 0 means the profile's timeout
 	backpressureSize int64         // 0 means backpressureSizeOn(Dir)
 	backpressureTime time.Duration // 0 means backpressureTime
 	nodeAPIHost      string        // listen address if the cluster assigns addresses; empty for all
