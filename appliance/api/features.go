@@ -87,6 +87,9 @@ const (
 	// FeatureAutoDefragment means that a coordinator defragments images in the background, and SetAutoDefragment.
 	FeatureAutoDefragment = "auto-defragment"
 
+	// FeatureMachineManagement means that a node relays requests to its machine agent.
+	FeatureMachineManagement = "machine-management"
+
 	// FeatureAttachments means the routes of an image's attachment, and their list per volume.
 	FeatureAttachments = "attachments"
 	// FeatureGrowOnly means ChangeImage.GrowOnly.
@@ -143,6 +146,7 @@ var abilities = map[string]string{
 	FeatureClusterResets:       "abort its commands when a LUN is reset through another node",
 	FeatureLargeReservations:   "read compact reservation records",
 	FeatureReplicaGuard:        "keep hosts from writing to both sites of a replica",
+	FeatureMachineManagement:   "manage its machine",
 	FeatureSnapshotMeasure:     "measure snapshots on request",
 }
 

@@ -91,7 +91,7 @@ var applianceLayers = []Layer{
 		"iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
 	}},
 	{"appliance/service", []string{
-		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node",
+		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/machine", "appliance/node",
 		"appliance/node/fence/guard", "appliance/service/transfer/diskfile", "bpf",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire/nbd", "iscsi", "iscsi/scsi", "netft",

@@ -33,6 +33,7 @@ import (
 	"lunar/appliance/service/health"
 	"lunar/appliance/service/hostpaths"
 	"lunar/appliance/service/images"
+	"lunar/appliance/service/machines"
 	"lunar/appliance/service/move"
 	"lunar/appliance/service/move/mover"
 	"lunar/appliance/service/repair"
@@ -108,6 +109,7 @@ type nodeParts struct {
 	expiry   *expiry.Monitor
 	sampler  *health.Sampler
 	bounds   *health.BoundMonitor
+	machines *machines.Relay
 }
 
 // newParts builds the parts from the bottom up. Database, engine, iSCSI server and sockets are
@@ -145,6 +147,7 @@ func (d *Daemon) buildCore(p *nodeParts) {
 	p.peers = peers.NewClient(peers.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Membership: p.membership,
 	})
+	p.machines = d.newMachineRelay(p)
 	p.jobNodes = jobs.PeerNodes{Local: p.jobs, Peers: p.peers, Member: d.db.Member}
 	p.allJobs = jobs.NewService(jobs.Deps{Log: d.log, Table: d.db.JobTable(), Local: p.jobs, Nodes: p.jobNodes})
 	p.networks = networks.NewService(networks.Deps{

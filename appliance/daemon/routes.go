@@ -88,6 +88,7 @@ func (p *nodeParts) backends() server.Options {
 func (p *nodeParts) peerRoutes() http.Handler {
 	mux := http.NewServeMux()
 	p.sessions.RegisterPeerRoutes(mux)
+	p.machines.RegisterPeerRoutes(mux)
 	p.hosts.RegisterPeerRoutes(mux)
 	p.sanPaths.RegisterPeerRoutes(mux)
 	p.targets.RegisterPeerRoutes(mux)

@@ -107,7 +107,7 @@ var endToEndParts = []Part{
 	{Name: "e2e-operator", Tier: Selected, Seconds: 45, Jobs: 4, Debian: "guest",
 		Tests: "e2e/operator e2e/remote e2e/alerts e2e/conventions " + hostPaths,
 		About: "api cmd control appliance/internal node/events node/operation service/alerts service/health " +
-			"service/expiry service/hostpaths service/sanpaths " +
+			"service/expiry service/hostpaths service/machines service/sanpaths " +
 			"service/problemkind service/volumeops"},
 	{Name: "e2e-upgrade", Tier: Selected, Seconds: 110, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
 		About: "api cluster/records cluster/store node/peers datapath/wire"},
