@@ -44,6 +44,7 @@ func backpressureSizeOn(dir string) int64 {
 // compactBySize, which blocks during the scan.
 func (eng *Engine) applyBackpressure(ctx context.Context) {
 	var waited time.Duration
+	var retained int64 // bytes that compaction did not free during backpressure
 	for clock.Sleep(ctx, compactionCheck) == nil {
 		m, _ := eng.running()
 		if m == nil || !m.Alive() || m.Stalled.Load() {
@@ -51,12 +52,11 @@ func (eng *Engine) applyBackpressure(ctx context.Context) {
 		}
 		backend := m.Embed.Server.Backend()
 		used := backend.SizeInUse()
-		retained := min(eng.retainedBytes.Load(), used)
+		retained = min(retained, used)
 		if waited >= cmp.Or(eng.options.backpressureTime, backpressureTime) {
 			eng.log.Warn("compaction does not shrink the cluster database; the backpressure threshold is raised", "bytes", used)
 			retained = used
 		}
-		eng.retainedBytes.Store(retained)
 		if !eng.options.needsBackpressure(used, retained) {
 			eng.backpressure.Store(false)
 			waited = 0

@@ -45,8 +45,8 @@ func TestBackpressureWhileCompactionFreesNothing(t *testing.T) {
 	t.Logf("refused at %d KiB", backend.Size()>>10)
 	must(t, db.catalog.Append(t.Context(), records.Event{Text: "x"}))
 	time.Sleep(2 * o.backpressureTime)
-	if retained := db.Engine.retainedBytes.Load(); retained != 0 {
-		t.Errorf("%d bytes that a reader pins count as live data", retained)
+	if !db.Engine.backpressure.Load() {
+		t.Error("backpressure has ended although a reader pins the freed pages")
 	}
 	endRead()
 	eventually.True(t, "an accepted record", rewrite)

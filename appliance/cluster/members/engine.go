@@ -41,8 +41,7 @@ type Engine struct {
 	member *etcd.Member     // nil if none runs here
 	remote *clientv3.Client // to the voters or an external etcd; nil if there are none
 
-	backpressure  atomic.Bool  // this member's database is above the threshold
-	retainedBytes atomic.Int64 // of the database, which compaction did not free during backpressure
+	backpressure atomic.Bool // this member's database is above the threshold
 }
 
 // openAlone starts or dials the database of a node that is in no cluster.
