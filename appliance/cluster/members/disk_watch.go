@@ -173,15 +173,12 @@ func (eng *Engine) resignLeader(ctx context.Context, m *etcd.Member) {
 	if s == nil || !m.IsLeader() {
 		return
 	}
-	var all sync.WaitGroup
-	for _, host := range hostsOf(eng.keyring.otherVoters()) {
-		all.Go(func() {
-			if err := callNodeOnce(ctx, eng.keyring.clientTLS(s, ""), http.MethodPost, host, pathResign, &struct{}{}); err != nil {
-				eng.log.Debug("a voter was not asked for an election", "voter", host, "err", err)
-			}
-		})
+	voters := hostsOf(eng.keyring.otherVoters())
+	for reply := range callNodes[struct{}](ctx, eng.keyring.clientTLS(s, ""), http.MethodPost, voters, pathResign) {
+		if reply.err != nil {
+			eng.log.Debug("a voter was not asked for an election", "voter", reply.host, "err", reply.err)
+		}
 	}
-	all.Wait()
 }
 
 // handleResign starts an election for a leader that asks for one, unless the local disk hangs too.

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"lunar/appliance/cluster/pki"
@@ -69,18 +68,12 @@ func (mgr *Manager) peerAddresses(s *nodeIdentity) []string {
 func (mgr *Manager) revokedAt(ctx context.Context, s *nodeIdentity, hosts []string) bool {
 	anonymous := mgr.Keyring.clientTLS(s, "")
 	anonymous.GetClientCertificate = nil
-	var all sync.WaitGroup
-	var found atomic.Bool
-	for _, host := range hosts {
-		all.Go(func() {
-			var revoked bool
-			if callNodeOnce(ctx, anonymous, http.MethodGet, host, pathRevoked+pki.SerialOf(s.certificate().Leaf), &revoked) == nil && revoked {
-				found.Store(true)
-			}
-		})
+	path := pathRevoked + pki.SerialOf(s.certificate().Leaf)
+	revoked := false
+	for reply := range callNodes[bool](ctx, anonymous, http.MethodGet, hosts, path) {
+		revoked = revoked || reply.err == nil && reply.value
 	}
-	all.Wait()
-	return found.Load()
+	return revoked
 }
 
 func (k *Keyring) handleRevoked(w http.ResponseWriter, r *http.Request) {

@@ -3,8 +3,6 @@ package members
 import (
 	"context"
 	"net/http"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -52,22 +50,18 @@ func (eng *Engine) quorumLacksLeader(ctx context.Context, self uint64) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	others := hostsOf(eng.keyring.otherVoters())
-	var missing atomic.Int64
-	missing.Store(int64(majority(len(others)+1) - 1))
-	var hasSuccessor atomic.Bool
-	var pings sync.WaitGroup
-	for _, host := range others {
-		pings.Go(func() {
-			var p pingResponse
-			switch err := callNodeOnce(ctx, eng.keyring.clientTLS(identity, ""), http.MethodGet, host, pathPing, &p); {
-			case err != nil || !p.Voter:
-			case p.Leader != 0 && p.Leader != self:
-				hasSuccessor.Store(true)
-			case missing.Add(-1) == 0:
-				time.AfterFunc(lateAnswerWait, cancel)
-			}
-		})
+	missing := majority(len(others)+1) - 1
+	for ping := range callNodes[pingResponse](ctx, eng.keyring.clientTLS(identity, ""), http.MethodGet, others, pathPing) {
+		if ping.err != nil || !ping.value.Voter {
+			continue
+		}
+		if ping.value.Leader != 0 && ping.value.Leader != self {
+			return false
+		}
+		missing--
+		if missing == 0 {
+			time.AfterFunc(lateAnswerWait, cancel)
+		}
 	}
-	pings.Wait()
-	return missing.Load() <= 0 && !hasSuccessor.Load()
+	return missing <= 0
 }

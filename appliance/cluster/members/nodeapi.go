@@ -200,6 +200,34 @@ func callNodeOnce(ctx context.Context, security *tls.Config, method, host, path 
 	return callNode(ctx, &http.Client{Transport: transport, Timeout: pingTimeout}, method, host, path, value)
 }
 
+// nodeReply is one host's response to callNodes.
+type nodeReply[Value any] struct {
+	host  string
+	value Value
+	err   error
+}
+
+// callNodes runs callNodeOnce for all hosts concurrently. The channel delivers the replies as they arrive, and is
+// closed after the last reply. The caller need not drain the channel.
+func callNodes[Value any](
+	ctx context.Context, security *tls.Config, method string, hosts []string, path string,
+) <-chan nodeReply[Value] {
+	replies := make(chan nodeReply[Value], len(hosts))
+	var calls sync.WaitGroup
+	for _, host := range hosts {
+		calls.Go(func() {
+			reply := nodeReply[Value]{host: host}
+			reply.err = callNodeOnce(ctx, security, method, host, path, &reply.value)
+			replies <- reply
+		})
+	}
+	go func() {
+		calls.Wait()
+		close(replies)
+	}()
+	return replies
+}
+
 func callNode(ctx context.Context, client *http.Client, method, host, path string, value any) error {
 	u := url.URL{Scheme: "https", Host: hostPort(host, NodePort), Path: path}
 	r, err := http.NewRequestWithContext(ctx, method, u.String(), http.NoBody)
