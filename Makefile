@@ -79,7 +79,6 @@ deb: needs-go ## Debian packages in build/deb: both programs, units, manual, com
 	@$(PACKAGES) deb
 	systemd/deb/build.sh build/deb $(VERSION)
 	integrations/proxmox/deb/build.sh build/deb $$(dpkg-deb -f build/deb/lunar_*.deb Version)
-	lintian --allow-root --fail-on error,warning build/deb/lunar_*.deb build/deb/lunar-{appliance,hypervisor,proxmox}_*.deb
 
 image: needs-go ## the appliance's bootable image in build/image: disk, update bundle, kernel; VERSION=… for another version than the commit's
 	@$(PACKAGES) deb image

@@ -26,7 +26,7 @@ packages_of() {
 	libvirt) echo qemu-system-x86 libvirt-daemon libvirt-clients libvirt-daemon-driver-storage-iscsi-direct libxml2-utils ;;
 	kubernetes) echo buildah mmdebstrap openssl procps libseccomp2 ;;
 	peers) echo tgt ;;
-	deb) echo debhelper lintian git ;;
+	deb) echo debhelper git ;;
 	nspawn) echo systemd-container mmdebstrap openssh-client ;;
 	bmc) echo openipmi ;;
 	image) echo mmdebstrap apt-utils curl squashfs-tools grub-pc-bin grub-efi-amd64-bin grub-common mtools dosfstools fdisk \

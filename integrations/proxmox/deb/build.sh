@@ -3,9 +3,10 @@
 set -euo pipefail
 out=$(realpath -m "$1") version=$2
 cd "$(dirname "$0")/.."
-SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+SOURCE_DATE_EPOCH=$(../../systemd/deb/version.sh epoch)
 export SOURCE_DATE_EPOCH LC_ALL=C.UTF-8
-maintainer=$(git log -1 --format='%an <%ae>')
+maintainer=$(../../systemd/deb/version.sh maintainer)
+commit=$(../../systemd/deb/version.sh commit)
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 doc=$tree/usr/share/doc/lunar-proxmox
@@ -28,7 +29,7 @@ EOF
 gzip -9n >"$doc/changelog.gz" <<EOF
 lunar-proxmox ($version) unstable; urgency=medium
 
-  * Built from commit $(git log -1 --format=%h --abbrev=10).
+  * Built from commit ${commit:0:10}.
 
  -- $maintainer  $(date -u -R -d "@$SOURCE_DATE_EPOCH")
 EOF
