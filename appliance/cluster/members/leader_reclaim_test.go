@@ -1,6 +1,8 @@
 package members
 
 import (
+	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -15,23 +17,31 @@ func memberOf(db *Manager) *etcd.Member {
 
 const patientElection = 6 * time.Second
 
-// newPatientCluster returns three voters with a long election timeout. The first voter leads.
-func newPatientCluster(t *testing.T) (nodes []*Manager) {
+// newPatientCluster returns the voters of a cluster with a long election timeout. The first voter leads.
+func newPatientCluster(t *testing.T, size int) []*Manager {
 	t.Helper()
-	for _, name := range []string{"n1", "n2", "n3"} {
-		o := nodeOptions(t, name)
+	var nodes []*Manager
+	for i := range size {
+		o := nodeOptions(t, fmt.Sprint("n", i+1))
 		o.electionTimeout = uint(patientElection.Milliseconds())
 		nodes = append(nodes, openNode(t, o))
 	}
 	formCluster(t, nodes)
-	for _, n := range nodes {
-		waitMember(t, n, (*etcd.Member).IsVoter)
-		eventually.True(t, "three voters", func() bool { return len(n.Keyring.otherVoters()) == 2 })
+	var voters []*Manager
+	eventually.True(t, "the voters", func() bool {
+		voters = slices.DeleteFunc(slices.Clone(nodes), func(n *Manager) bool {
+			m := memberOf(n)
+			return m == nil || !m.IsVoter()
+		})
+		return len(voters) == voterCount(size)
+	})
+	for _, n := range voters {
+		eventually.True(t, "all voters", func() bool { return len(n.Keyring.otherVoters()) == len(voters)-1 })
 	}
 	if !memberOf(nodes[0]).IsLeader() {
 		t.Fatal("n1 does not lead")
 	}
-	return nodes
+	return voters
 }
 
 // TestReturningCandidate cuts a voter off, lets it campaign in vain, and reconnects it. The cluster must have a leader
@@ -41,17 +51,31 @@ func TestReturningCandidate(t *testing.T) {
 	if !inOwnProcess(t, checkLeaks) {
 		return
 	}
-	nodes := newPatientCluster(t)
-	leader, lone := memberOf(nodes[0]), memberOf(nodes[2])
-	for _, n := range nodes[:2] {
+	checkReturningCandidate(t, newPatientCluster(t, 3))
+}
+
+// With five voters the deposed leader needs the votes of two followers that have recently heard from it.
+func TestReturningCandidateAmongFive(t *testing.T) {
+	t.Parallel()
+	if !inOwnProcess(t, checkLeaks) {
+		return
+	}
+	checkReturningCandidate(t, newPatientCluster(t, 7))
+}
+
+func checkReturningCandidate(t *testing.T, nodes []*Manager) {
+	t.Helper()
+	others, last := nodes[:len(nodes)-1], nodes[len(nodes)-1]
+	leader, lone := memberOf(nodes[0]), memberOf(last)
+	for _, n := range others {
 		lone.Embed.Server.CutPeer(memberOf(n).Embed.Server.MemberID())
 	}
-	nodes[2].Engine.ReplaceLeader(t.Context(), "n1")
+	last.Engine.ReplaceLeader(t.Context(), "n1")
 	eventually.True(t, "the end of the campaign", func() bool { return !lone.Campaigning.Load() })
 	mustWrite(t, nodes[0], "during the cut")
 
 	term, returned := leader.Embed.Server.Term(), time.Now()
-	for _, n := range nodes[:2] {
+	for _, n := range others {
 		lone.Embed.Server.MendPeer(memberOf(n).Embed.Server.MemberID())
 	}
 	eventually.True(t, "a commit in a new term", func() bool { return leader.Embed.Server.Term() > term })
@@ -59,7 +83,7 @@ func TestReturningCandidate(t *testing.T) {
 	if t.Log("the election took", took); took > patientElection-time.Second || !leader.IsLeader() {
 		t.Errorf("the election took %v, and n1 leads: %v", took, leader.IsLeader())
 	}
-	mustSee(t, nodes[2], "during the cut")
+	mustSee(t, last, "during the cut")
 }
 
 func TestQuorumLacksLeader(t *testing.T) {
@@ -67,7 +91,7 @@ func TestQuorumLacksLeader(t *testing.T) {
 	if !inOwnProcess(t, checkLeaks) {
 		return
 	}
-	nodes := newPatientCluster(t)
+	nodes := newPatientCluster(t, 3)
 	mayCampaign := func(n *Manager) bool { return n.Engine.quorumLacksLeader(t.Context(), memberOf(n).ID()) }
 	if mayCampaign(nodes[1]) {
 		t.Error("n2 would depose the leader that the other voters follow")
