@@ -23,7 +23,7 @@ const (
 )
 
 func (c systemCommands) localNode() restart.Node {
-	return restart.Node{Client: c.client, Dir: firstboot.DefaultState}
+	return restart.Node{Client: c.client, Dir: slot.Rooted(firstboot.DefaultState)}
 }
 
 func (c systemCommands) rebootCommand() *cobra.Command {

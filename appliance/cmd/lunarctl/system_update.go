@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -50,26 +49,7 @@ func (c systemCommands) printSlots(st *slot.Status) error {
 	return err
 }
 
-// systemError converts an error of package slot to an api.Error with a hint.
-func systemError(err error) error {
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, slot.ErrNoAppliance):
-		return api.Errorf(api.Unavailable, "%v", err).WithHint("a package is updated by apt")
-	case errors.Is(err, slot.ErrBundle):
-		return api.Errorf(api.Invalid, "%v", err).WithHint("the slot that runs is as it was")
-	case errors.Is(err, slot.ErrOlder):
-		return api.Errorf(api.Refused, "%v", err).
-			WithHint("`lunarctl system rollback` goes back to the version before; --force takes this one")
-	case errors.Is(err, slot.ErrState):
-		return api.Errorf(api.Unavailable, "%v", err).
-			WithHint("fix it on the machine's console first: key m, then c to check it or x to erase it")
-	case errors.Is(err, slot.ErrBusy), errors.Is(err, slot.ErrTrial):
-		return api.Errorf(api.Busy, "%v", err)
-	}
-	return err
-}
+var systemError = slot.APIError
 
 func (c systemCommands) updateCommand() *cobra.Command {
 	var reboot, forceReboot, force bool
@@ -94,8 +74,8 @@ func (c systemCommands) updateCommand() *cobra.Command {
 			return c.handOverAndReboot(ctx, forceReboot)
 		})
 	cmd.Long = "Write an update to the slot that is not booted, and have the next boot try it. A file is verified whole before anything is\n" +
-		"written. Where /etc/lunar/update.pem is, the update must be signed by that ed25519 key. A power cut at any moment leaves a\n" +
-		"machine that boots."
+		"written. If /etc/lunar/update.pem or else the image has a key, the update must be signed by that key. A power cut at any\n" +
+		"moment leaves a machine that boots."
 	cmd.Flags().BoolVar(&reboot, "reboot", false, rebootUsage)
 	cmd.Flags().BoolVar(&forceReboot, "force-reboot", false, forceRebootUsage)
 	cmd.Flags().BoolVar(&force, "force", false, "also a version older than the one that runs")

@@ -36,6 +36,8 @@ const (
 	maxWindow   = 8 << 20 // zstd window; bounds an update's memory
 )
 
+const keyFiles = DefaultKey + ", or else " + ImageKey
+
 // ErrBundle means that a file is not a bundle, is damaged, or lacks a trusted signature.
 var ErrBundle = errors.New("not a good update")
 
@@ -93,9 +95,10 @@ func openBundle(r io.Reader, key ed25519.PublicKey) (*bundleReader, error) {
 	}
 	switch {
 	case key != nil && signature == nil:
-		return nil, fmt.Errorf("%w: it is not signed, and this node takes signed ones only (%s)", ErrBundle, DefaultKey)
+		return nil, fmt.Errorf("%w: it is not signed, and this node takes signed ones only (%s)", ErrBundle, keyFiles)
 	case key != nil && !ed25519.Verify(key, manifest, signature):
-		return nil, fmt.Errorf("%w: its signature is not of the key that this node trusts (%s)", ErrBundle, DefaultKey)
+		return nil, fmt.Errorf("%w: its signature is not of the key that this node trusts (%s): "+
+			"it was signed with another key, or changed afterwards", ErrBundle, keyFiles)
 	case head.Name != imageName:
 		return nil, fmt.Errorf("%w: %q comes where %s belongs", ErrBundle, head.Name, imageName)
 	}

@@ -20,6 +20,9 @@ const DefaultDir = "/run/lunar-appliance"
 // DefaultKey is the file of the public key. If it exists, updates must be signed.
 const DefaultKey = "/etc/lunar/update.pem"
 
+// ImageKey is the publisher's key in the image. It applies unless DefaultKey exists.
+const ImageKey = "/usr/lib/lunar/update.pem"
+
 // StateDamaged is the file below System.Dir in which the initrd explains an unused state partition.
 const StateDamaged = "state-damaged"
 
@@ -37,6 +40,7 @@ var (
 	ErrBusy        = errors.New("another update is under way")
 	ErrNothing     = errors.New("there is nothing to go back to")
 	ErrOlder       = errors.New("the update is older than what runs")
+	ErrNoKey       = errors.New("the signature cannot be checked, because there is no trusted key in " + DefaultKey)
 	ErrState       = errors.New("the state partition is damaged, and with it the key by which updates are judged")
 )
 
@@ -58,13 +62,23 @@ type partition interface {
 	Size() (int64, error)
 }
 
+// RootVariable names a folder that stands for / in the paths of slots and updates. Tests keep slots in files there.
+const RootVariable = "LUNAR_SLOT_ROOT"
+
+// Rooted applies RootVariable to an absolute path.
+func Rooted(path string) string { return os.Getenv(RootVariable) + path }
+
 // Local returns the System of the machine that this process runs on.
 func Local() (*System, error) {
-	cmdline, err := os.ReadFile("/proc/cmdline")
+	cmdline, err := os.ReadFile(Rooted("/proc/cmdline"))
 	if err != nil {
 		return nil, err
 	}
-	return &System{Dir: DefaultDir, Key: DefaultKey, Cmdline: string(cmdline)}, nil
+	key := Rooted(DefaultKey)
+	if _, err := os.Lstat(key); errors.Is(err, fs.ErrNotExist) {
+		key = Rooted(ImageKey)
+	}
+	return &System{Dir: Rooted(DefaultDir), Key: key, Cmdline: string(cmdline)}, nil
 }
 
 // argument returns the last value of name on the kernel command line.

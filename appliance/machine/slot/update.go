@@ -36,6 +36,8 @@ type UpdateOptions struct {
 	Progress func(done, size int64) // optional; called with the bytes written
 
 	Check func(version string) error // optional; may refuse the bundle before anything is written
+
+	SignedOnly bool // refuse every bundle if the machine has no trusted key
 }
 
 // Update writes a bundle to the slot that is not booted, and puts it on trial for the next boot. A
@@ -43,6 +45,11 @@ type UpdateOptions struct {
 // damaged image leaves the slot empty. Update returns ErrState without the state partition, which
 // may hold the trusted key.
 func (s *System) Update(ctx context.Context, from Source, o UpdateOptions) (Manifest, error) {
+	return s.withJob(o, func(u *updateJob) (Manifest, error) { return u.run(ctx, from) })
+}
+
+// withJob calls use while it holds the update lock and the unused slot.
+func (s *System) withJob(o UpdateOptions, use func(*updateJob) (Manifest, error)) (Manifest, error) {
 	unlock, err := s.lock()
 	if err != nil {
 		return Manifest{}, err
@@ -55,6 +62,9 @@ func (s *System) Update(ctx context.Context, from Source, o UpdateOptions) (Mani
 	key, err := s.trustedKey()
 	if err != nil {
 		return Manifest{}, err
+	}
+	if key == nil && o.SignedOnly {
+		return Manifest{}, ErrNoKey
 	}
 	target, err := s.openPartition(otherThan(booted))
 	if err != nil {
@@ -71,7 +81,7 @@ func (s *System) Update(ctx context.Context, from Source, o UpdateOptions) (Mani
 	}
 	defer func() { _ = unix.Munmap(buf) }()
 	u := updateJob{system: s, env: e, booted: booted, slot: otherThan(booted), target: target, capacity: room, buf: buf, key: key, options: o}
-	return u.run(ctx, from)
+	return use(&u)
 }
 
 // trustedKey returns the key that verifies updates, or nil if there is none.
@@ -97,7 +107,7 @@ type updateJob struct {
 
 func (u *updateJob) run(ctx context.Context, from Source) (Manifest, error) {
 	if from.Twice {
-		if err := u.withBundle(ctx, from, func(b *bundleReader) error { _, err := io.Copy(io.Discard, contextReader(ctx, b.image)); return err }); err != nil {
+		if _, err := u.verifyBundle(ctx, from); err != nil {
 			return Manifest{}, err
 		}
 	}
