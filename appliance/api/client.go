@@ -109,10 +109,12 @@ func (c *requestSender) exchange(ctx context.Context, method, path string, in an
 // replacedByte matches what json.Marshal writes for a byte that is not UTF-8. It does not escape a real U+FFFD.
 var replacedByte = regexp.MustCompile(`[^\\](\\\\)*\\ufffd`)
 
-// receive is like exchange, but passes the whole response.
+// receive is like exchange, but passes the whole response. If in is an io.Reader, it is sent as it is.
 func (c *requestSender) receive(ctx context.Context, method, path string, in any, use func(*http.Response) error) error {
-	var body io.Reader
-	if in != nil {
+	body, raw := in.(io.Reader)
+	mediaType := "application/octet-stream"
+	if in != nil && !raw {
+		mediaType = "application/json"
 		data, err := json.Marshal(in)
 		if err != nil {
 			return fmt.Errorf("api: encode request: %w", err)
@@ -128,7 +130,7 @@ func (c *requestSender) receive(ctx context.Context, method, path string, in any
 		return fmt.Errorf("api: %w", err)
 	}
 	if in != nil {
-		req.Header.Set("Content-Type", "application/json")
+		req.Header.Set("Content-Type", mediaType)
 	}
 	setConventionHeaders(req)
 	resp, err := c.http.Do(req)

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"io"
@@ -24,7 +25,8 @@ const (
 
 // Client is the Transport to this machine's agent.
 type Client struct {
-	Socket string // empty if the machine has no agent
+	Socket  string        // empty if the machine has no agent
+	Timeout time.Duration // of a call; 0 means the constant Timeout
 }
 
 // Send implements Transport.
@@ -33,7 +35,7 @@ func (c Client) Send(ctx context.Context, operation string, arguments json.RawMe
 		return nil, api.Errorf(api.Unavailable, "the node has no machine agent").
 			WithHint("run lunard from the package or the bootable image")
 	}
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, Timeout))
 	defer cancel()
 	status, body, err := c.post(ctx, operation, arguments)
 	switch {
