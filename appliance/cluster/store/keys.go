@@ -75,6 +75,9 @@ const (
 	AckActiveKeys = AckLeaseKeys + "active/" // node → true; has the session's lease
 )
 
+// RolloutKey holds records.Rollout.
+const RolloutKey = Root + "rollout"
+
 // BackpressureKey exists while a voter has no room for writes to ReservationKeys. It has a short lease.
 const BackpressureKey = Root + "backpressure"
 

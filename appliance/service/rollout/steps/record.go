@@ -1,0 +1,84 @@
+package steps
+
+import (
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+)
+
+// The values of records.Rollout.State.
+const (
+	Running  = string(api.UpdateRunning)
+	Stopped  = string(api.UpdateStopped)
+	Canceled = string(api.UpdateCanceled)
+	Finished = string(api.UpdateFinished)
+)
+
+// The values of records.RolloutNode.Step.
+const (
+	Pending    = "pending"
+	Verified   = "verified"
+	Installing = "installing"
+	Installed  = "installed"
+	Rebooting  = "rebooting"
+	Recovering = "recovering"
+	Done       = "done"
+	Removed    = "removed" // the node has left the cluster
+)
+
+// inFlight reports whether a node in that step may have an unconfirmed image.
+func inFlight(step string) bool { return step == Installing || step == Installed || step == Rebooting }
+
+// current returns the index of the node whose turn it is, or -1 if no node is left.
+func current(r *records.Rollout) int {
+	for _, step := range []string{Recovering, Rebooting, Installed, Installing, Pending, Verified} {
+		if i := slices.IndexFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Step == step }); i >= 0 {
+			return i
+		}
+	}
+	return -1
+}
+
+// Turn returns the name of the node that has work to do, or "" if the update is at rest.
+func Turn(r *records.Rollout) string {
+	if i := current(r); i >= 0 && (r.State == Running || inFlight(r.Nodes[i].Step)) {
+		return r.Nodes[i].Name
+	}
+	return ""
+}
+
+// CheckReplace refuses a new update while r is not at rest.
+func CheckReplace(r *records.Rollout) error {
+	if node := Turn(r); node != "" {
+		return api.Errorf(api.Busy, "the update to %s is still in progress on node %s", r.Version, node).
+			WithHint("`lunarctl update status` shows its progress")
+	}
+	return nil
+}
+
+// Cancel ends an update. A reboot that has begun continues.
+func Cancel(r records.Rollout) (records.Rollout, error) {
+	if r.ID == "" || r.State == Finished {
+		return r, api.Errorf(api.NotFound, "there is no update to cancel")
+	}
+	if r.State == Running {
+		r.Reason = ""
+	}
+	r.State = Canceled
+	return r, nil
+}
+
+// Resume continues an update with new time limits.
+func Resume(r records.Rollout) (records.Rollout, error) {
+	if r.ID == "" || r.State == Finished {
+		return r, api.Errorf(api.NotFound, "there is no update to resume").
+			WithHint("`lunarctl update start FILE` starts an update")
+	}
+	if r.State != Running {
+		r.State = Running
+		r.Reason = ""
+		r.Progress++
+	}
+	return r, nil
+}
