@@ -71,7 +71,7 @@ func (d *Daemon) problemSources() health.Sources {
 			p.bounds.Problems,
 		},
 		Cluster: []health.ClusterSource{
-			p.hosts.Problems, p.expiry.ClusterProblems, d.olderNodeProblems, p.snapshots.Problems,
+			p.hosts.Problems, p.expiry.ClusterProblems, d.olderNodeProblems, p.snapshots.Problems, p.rollout.Problems,
 		},
 	}
 }
@@ -150,6 +150,7 @@ func (d *Daemon) startMonitors(ctx context.Context, checker *health.Checker) {
 	d.tasks.Go(func() { p.sanPaths.Run(ctx) })
 	d.tasks.Go(func() { p.bounds.Run(ctx) })
 	d.tasks.Go(func() { p.expiry.Run(ctx) })
+	d.tasks.Go(func() { p.rollout.Run(ctx) })
 	d.tasks.Go(func() { d.hostHistory.Run(ctx, p.sessions.Local) })
 	d.tasks.Go(func() { p.sampler.Run(ctx, checker.ProblemSource().Problems) })
 }

@@ -38,6 +38,7 @@ import (
 	"lunar/appliance/service/move/mover"
 	"lunar/appliance/service/repair"
 	"lunar/appliance/service/replica"
+	"lunar/appliance/service/rollout"
 	"lunar/appliance/service/sanpaths"
 	"lunar/appliance/service/schedule"
 	"lunar/appliance/service/setup"
@@ -104,6 +105,9 @@ type nodeParts struct {
 	mover      *mover.Service
 	moves      *move.Service
 
+	diagnostics *machines.Diagnostics
+	rollout     *rollout.Service
+
 	sanPaths *sanpaths.Monitor
 	hosts    *hostpaths.Service
 	expiry   *expiry.Monitor
@@ -125,6 +129,7 @@ func (d *Daemon) newParts() *nodeParts {
 	d.buildSites(p)
 	d.buildReplicas(p)
 	d.buildMover(p)
+	d.buildMaintenance(p)
 	d.buildRemote(p)
 	p.moves = move.NewService(move.Deps{
 		Catalog: d.db.Catalog, Events: p.events, Volumes: p.volumes, Require: p.peers.Require,

@@ -52,6 +52,8 @@ func (p *nodeParts) backends() server.Options {
 		ClusterJobs:    p.allJobs,
 		Cluster:        p.clusterOps,
 		Nodes:          p.clusterOps,
+		Diagnostics:    p.diagnostics,
+		Updates:        p.rollout,
 		Transfers:      p.transfers,
 		Backups:        p.backups,
 		BackupPoints:   p.backups,
@@ -102,6 +104,8 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.schedules.RegisterPeerRoutes(mux)
 	p.replicas.RegisterPeerRoutes(mux)
 	p.mover.RegisterPeerRoutes(mux)
+	p.diagnostics.RegisterPeerRoutes(mux)
+	p.rollout.RegisterPeerRoutes(mux)
 	p.repairs.RegisterPeerRoutes(mux)
 	p.profiler.RegisterPeerRoutes(mux)
 	p.validator.RegisterPeerRoutes(mux)

@@ -48,6 +48,7 @@ func (d *Daemon) startMembershipTasks(ctx context.Context, m *lease.Membership) 
 	repeat("configuration", func() error { return d.db.WatchExports(ctx, p.reconciler.RecordsChanged) })
 	repeat("setups", func() error { return d.db.WatchSetups(ctx, p.carrier.Changed) })
 	repeat("moves", func() error { return d.db.MoveStore().Watch(ctx, p.mover.Changed) })
+	repeat("updates", func() error { return d.db.RolloutStore().Watch(ctx, p.rollout.Changed) })
 	repeat("reservations", func() error { return p.exports.FollowReservations(ctx) })
 	m.Go(func() { p.exports.MaintainReservations(ctx) })
 	if m.Shared {

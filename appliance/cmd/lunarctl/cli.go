@@ -134,6 +134,8 @@ func (c *cli) root() *cobra.Command {
 		jobCommands{c}.command(),
 		traceCommands{c}.command(),
 		systemCommands{c}.command(),
+		updateCommands{c}.command(),
+		supportCommands{c}.command(),
 		webCommands{c}.command(),
 		tokenCommands{c}.command(),
 		profileCommands{c}.command(),

@@ -12,6 +12,7 @@ import (
 
 	"lunar/appliance/internal/listen"
 	"lunar/appliance/machine/agent"
+	"lunar/appliance/machine/support"
 )
 
 // agentSubject registers the operations of one subject. Its background work ends with ctx. appliance is false on a
@@ -20,6 +21,8 @@ type agentSubject func(ctx context.Context, mux *http.ServeMux, appliance bool)
 
 func (c systemCommands) agentSubjects() []agentSubject {
 	return []agentSubject{
+		c.serveMaintenance,
+		support.Register,
 		// One line for each subject.
 	}
 }

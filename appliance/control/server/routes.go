@@ -54,6 +54,7 @@ func (s *Server) Routes() []Route {
 		targetRoutes(o), attachmentRoutes(o.Attachments), imageSnapshotRoutes(o.ImageSnapshots),
 		scheduleRoutes(o.Schedules), replicaRoutes(o.Replicas), moveRoutes(o.Moves),
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),
+		maintenanceRoutes(o.Diagnostics, o.Updates),
 		alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
 		snapshotFormatRoutes(o.SnapshotFormats),
 		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites), imageLimitRoutes(o.ImageLimits),

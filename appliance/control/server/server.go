@@ -47,6 +47,8 @@ type Options struct {
 	Schedules      Schedules            // nil: no routes for them
 	Replicas       Replicas             // nil: no routes for them
 	Moves          Moves                // nil: no routes for them
+	Diagnostics    Diagnostics          // optional
+	Updates        Updates              // needed with Diagnostics
 	Sites          Sites                // nil: no routes for them
 	Hosts          Hosts                // nil: no routes for paths
 	SANPaths       SANPaths             // needed with Hosts

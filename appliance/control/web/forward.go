@@ -54,7 +54,7 @@ func (c *Console) forward(route allowedRoute) http.HandlerFunc {
 			c.o.Log.Info("web change", "user", s.user, "remote", r.RemoteAddr, "call", r.Method+" "+r.URL.Path)
 		}
 		inner = inner.WithContext(s.asAuthor(inner.Context())) //nolint:contextcheck // it is inner's own
-		if !isMutating(r.Method) || route.pattern == uploadCall {
+		if !isMutating(r.Method) || route.isUpload() {
 			ctx, stop := c.whileSignedIn(inner.Context(), s)
 			defer stop()
 			inner = inner.WithContext(ctx) //nolint:contextcheck // likewise
@@ -100,7 +100,7 @@ func (c *Console) mayCall(w http.ResponseWriter, r *http.Request, s *browserSess
 
 // innerRequest returns a copy of r with a buffered body and without the browser's credentials.
 func innerRequest(w http.ResponseWriter, r *http.Request, route allowedRoute) (*http.Request, context.CancelFunc, error) {
-	if route.pattern == uploadCall {
+	if route.isUpload() {
 		return uploadRequest(w, r), func() {}, nil
 	}
 	control := http.NewResponseController(w)

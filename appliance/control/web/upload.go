@@ -6,13 +6,15 @@ import (
 	"time"
 )
 
-// uploadCall is the only route whose body is streamed and has no size limit.
-const uploadCall = "PUT /v1/uploads/{volume}/{path}"
+// isUpload reports whether the route's body is streamed, and limited only by its backend.
+func (r allowedRoute) isUpload() bool {
+	return r.pattern == "PUT /v1/uploads/{volume}/{path}" || r.pattern == "PUT /v1/cluster/update"
+}
 
 // uploadStallLimit is how long an upload may go without data.
 const uploadStallLimit = time.Minute
 
-// uploadRequest is innerRequest for uploadCall.
+// uploadRequest is innerRequest for an upload.
 func uploadRequest(w http.ResponseWriter, r *http.Request) *http.Request {
 	inner := r.Clone(r.Context())
 	inner.Header = http.Header{}

@@ -135,7 +135,7 @@ func TestCalls(t *testing.T) {
 		admin := write || path == "/v1/disks" || path == "/v1/settings" || path == "/v1/alerts/channels" || strings.HasPrefix(path, "/v1/web")
 		admin = admin || path == "/v1/tokens" || path == "/v1/endpoint" || path == "/v1/audit"
 		admin = admin || path == "/v1/backup-folders" || path == "/v1/backup-points/listing"
-		admin = admin || strings.HasPrefix(path, "/v1/downloads/")
+		admin = admin || strings.HasPrefix(path, "/v1/downloads/") || path == "/v1/support-bundle"
 		t.Run(one.pattern, func(t *testing.T) {
 			if admin != (one.role == api.WebAdmin) {
 				t.Errorf("%s is for %s", method, one.role)

@@ -3,6 +3,7 @@ package machines
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net/http"
 
 	"lunar/appliance/api"
@@ -50,6 +51,10 @@ type peerAgent struct {
 func (p peerAgent) Send(ctx context.Context, operation string, arguments json.RawMessage) (json.RawMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, agent.Timeout)
 	defer cancel()
+	request := relayedRequest{operation, arguments}
+	if member, err := p.peers.Member(p.node); err == nil && member.Witness() { // Find knows no witnesses
+		return callMember[json.RawMessage](ctx, p.peers, p.node, relayPath, request)
+	}
 	member, err := p.peers.Find(p.node)
 	if err != nil {
 		return nil, err
@@ -57,6 +62,21 @@ func (p peerAgent) Send(ctx context.Context, operation string, arguments json.Ra
 	if err := p.peers.RequireOf(ctx, member, api.FeatureMachineManagement); err != nil {
 		return nil, err
 	}
-	request := relayedRequest{operation, arguments}
 	return peers.Call[json.RawMessage](ctx, p.peers, member, http.MethodPost, relayPath, request)
+}
+
+// callMember calls another member, whether or not it has a session with the cluster.
+func callMember[Out any](ctx context.Context, c *peers.Client, node, path string, in any) (out Out, _ error) {
+	member, err := c.Member(node)
+	if err != nil {
+		return out, err
+	}
+	out, err = peers.Call[Out](ctx, c, member, http.MethodPost, path, in)
+	if errors.Is(err, peers.ErrUnknownCall) {
+		return out, api.RequireFeature(node, nil, api.FeatureMachineManagement)
+	}
+	if err != nil && !errors.As(err, new(*api.Error)) {
+		return out, api.Errorf(api.Unavailable, "no answer from %v", err)
+	}
+	return out, err
 }

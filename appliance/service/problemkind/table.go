@@ -43,6 +43,10 @@ var (
 		"cluster", "`lunarctl cluster status` shows the members")
 	ClusterAdvice = define("cluster-advice", "cluster/{id}", warning, api.PageCluster,
 		"cluster", "")
+	UpdateRunning = define("update-running", "update/rolling", notice, api.PageCluster,
+		"cluster", "`lunarctl update status` shows its progress")
+	UpdateStopped = define("update-stopped", "update/rolling", warning, api.PageCluster,
+		"cluster", "remove the cause and run `lunarctl update resume`, or run `lunarctl update cancel`")
 	NodeDown = define("node-down", "node/{name}/down", critical, api.PageCluster,
 		"{name}", "start its lunard, or `lunarctl node evict {name}` when it is gone for good")
 	NodeAwaited = define("node-awaited", "node/{name}/awaited", critical, api.PageCluster,

@@ -40,6 +40,7 @@ var operationTexts = map[string]struct{ id, text string }{
 	"DELETE /v1/sites/{name}": {"", "Stops trusting a site, or withdraws its unused token. " +
 		"A site that has replicas needs `force`."},
 
+	"GET /v1/support-bundle": {"getSupportBundle", "Returns a tar.gz archive of logs and state, without secrets."},
 	"GET /v1/cluster/save":   {"saveCluster", "Returns the cluster's database, secrets included."},
 	"POST /v1/cluster/token": {"createJoinToken", ""},
 
@@ -104,6 +105,10 @@ var parameterTexts = map[string]string{
 	"?for":      "how long to trace; default: until the connection closes",
 	"?env_file": "a file on the node with variables for restic or rclone",
 
+	"/v1/support-bundle ?node":           "only this node; default: all nodes",
+	"/v1/cluster/update ?allow-unsigned": "nodes without a trusted key accept any bundle; only through the node's socket",
+	"/v1/cluster/update ?dry-run":        "if present, only check the cluster and the first 128 KiB of the bundle",
+
 	"/v1/jobs ?all":                     "also the caller's jobs that have ended; for an administrator, everybody's",
 	"/v1/snapshots ?brief":              "measure nothing: all finished snapshots are `unmeasured`",
 	"/v1/snapshots ?exact":              "read all extents of the snapshots, however long that takes",
@@ -149,7 +154,7 @@ var commonFields = map[string]string{
 
 // tagOfNoun groups the paths whose first part is not a group of its own.
 var tagOfNoun = map[string]string{
-	"openapi.json": "system", "version": "system", "settings": "system",
+	"openapi.json": "system", "version": "system", "settings": "system", "support-bundle": "system",
 	"status": "monitoring", "log": "monitoring", "top": "monitoring", "trace": "monitoring", "history": "monitoring",
 	"disks": "volumes", "reasons": "volumes", "uploads": "transfers", "downloads": "transfers",
 	"limits":   "images",

@@ -21,6 +21,8 @@ type serverBackends interface {
 	server.ClusterJobs
 	server.Cluster
 	server.Nodes
+	server.Diagnostics
+	server.Updates
 	server.Networks
 	server.Transfers
 	server.Backups

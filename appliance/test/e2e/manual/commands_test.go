@@ -36,6 +36,9 @@ var notRunHere = map[string][]string{
 		"Install", "Give the hosts a disk", // e2e/hypervisors has the package's files, e2e/systemd the package
 		"Start and migrate a guest", // not tested
 	},
+	"maintenance.md": { // they need a machine agent; e2e/maintenance runs them
+		"Inspect a node", "Reboot a node", "Rolling update", "If the update stops", "Support bundle",
+	},
 	"kubernetes.md": {
 		"Prepare the Kubernetes nodes",                                 // not tested
 		"Install the driver", "Turn CHAP on", "A pod and its snapshot", // make suite NAME=chart

@@ -23,6 +23,10 @@ var limitProofs = []struct {
 		"smallest allocation unit",
 		"largest allocation unit",
 	}},
+	{"appliance/service/rollout.TestLimitsOfBundles", []string{
+		"bundle of a rolling update", "free space that a bundle leaves on the state partition",
+	}},
+	{"appliance/machine/support.TestLimitOfLogs", []string{"a node's current journal in a support bundle"}},
 	{"datapath/filesystem.TestLimitOfListedFiles", []string{"files that an image list covers"}},
 	{"datapath/coordinator.TestLimitOfMapReads", []string{"extent maps that are read at once on a volume"}},
 	{"appliance/daemon.TestLimitOfTheWaitForExtentMaps", []string{

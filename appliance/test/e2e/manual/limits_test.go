@@ -17,6 +17,10 @@ import (
 
 // limitConstants names the constant behind each row of limits.md, as FOLDER.NAME.
 var limitConstants = map[string]string{
+	"bundle of a rolling update":                             "appliance/service/rollout.maxBundle",
+	"free space that a bundle leaves on the state partition": "appliance/service/rollout.spaceReserve",
+	"a node's current journal in a support bundle":           "appliance/machine/support.maxJournal",
+
 	"extents of a volume that a list or the status measures": "datapath/coordinator.quickExtents",
 	"files of a volume that a list or the status measures":   "datapath/coordinator.quickFiles",
 	"extents of a file that a list or the status measures":   "datapath/filesystem.FewExtents",

@@ -1,0 +1,182 @@
+package rollout
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/machine/maintenance"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/service/rollout/steps"
+	"lunar/internal/durable"
+)
+
+// pathBundle is the peer route that takes an update's ID and returns its bundle.
+const pathBundle = "/node/v1/update/bundle"
+
+// A bundle shares its disk with the cluster database. So it leaves space, and it is flushed in small parts: one large
+// flush would delay the database's writes beyond the node's lease.
+const (
+	maxBundle    = 2 << 30
+	spaceReserve = 512 << 20
+	flushSize    = 2 << 20
+)
+
+func (s *Service) folder() string { return maintenance.Folder(s.d.StateDir) }
+
+func (s *Service) storeBundle(id string, from io.Reader) error {
+	path, err := maintenance.BundleFile(s.d.StateDir, id)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(s.folder(), 0o700); err != nil {
+		return err
+	}
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = file.Close() }() // it is flushed
+	if err := copyBundle(file, from, s.freeSpace); err != nil {
+		_ = os.Remove(path)
+		return err
+	}
+	return errors.Join(durable.SyncFolder(s.folder()), durable.SyncFolder(s.d.StateDir))
+}
+
+func (s *Service) freeSpace() (int64, error) {
+	var stat unix.Statfs_t
+	err := unix.Statfs(s.d.StateDir, &stat)
+	return int64(stat.Bavail) * stat.Bsize, err
+}
+
+type syncWriter interface {
+	io.Writer
+	Sync() error
+}
+
+func copyBundle(to syncWriter, from io.Reader, freeSpace func() (int64, error)) error {
+	for size := int64(0); size <= maxBundle; {
+		free, err := freeSpace()
+		if err != nil {
+			return err
+		}
+		if free < spaceReserve {
+			return api.Errorf(api.Full, "the state partition has no room for the bundle: %s must stay free",
+				api.FormatSize(spaceReserve)).WithHint("enlarge the boot disk, or run `lunarctl system update URL` on each node")
+		}
+		n, err := io.Copy(to, io.LimitReader(from, flushSize))
+		if err != nil {
+			return fmt.Errorf("the bundle was not received completely: %w", err)
+		}
+		if err := to.Sync(); err != nil || n == 0 {
+			return err
+		}
+		size += n
+	}
+	return api.Errorf(api.TooLarge, "the bundle is larger than %s", api.FormatSize(maxBundle))
+}
+
+// fetchBundle copies the bundle from the node that received it.
+func (s *Service) fetchBundle(ctx context.Context, r *records.Rollout) error {
+	if r.Source == s.d.Node {
+		return nil
+	}
+	source, err := s.d.Peers.Member(r.Source)
+	if err != nil {
+		return err
+	}
+	response, err := s.d.Peers.Stream(ctx, source, pathBundle, r.ID)
+	if err != nil {
+		return fmt.Errorf("cannot fetch the bundle: %w", err)
+	}
+	defer func() { _ = response.Body.Close() }()
+	if response.StatusCode != http.StatusOK {
+		return peers.ReadResponse(r.Source, response, nil)
+	}
+	return s.storeBundle(r.ID, response.Body)
+}
+
+// RegisterPeerRoutes serves pathBundle.
+func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST "+pathBundle, func(w http.ResponseWriter, r *http.Request) {
+		file, err := s.openRequested(http.MaxBytesReader(w, r.Body, api.MaxBody))
+		if err != nil {
+			s.d.Peers.Reply(w, nil, api.Errorf(api.NotFound, "node %s no longer has the bundle: %v", s.d.Node, err))
+			return
+		}
+		defer func() { _ = file.Close() }()
+		_, _ = io.Copy(w, file) // the receiver verifies its copy
+	})
+}
+
+func (s *Service) openRequested(request io.Reader) (*os.File, error) {
+	var id string
+	if err := json.NewDecoder(request).Decode(&id); err != nil {
+		return nil, err
+	}
+	path, err := maintenance.BundleFile(s.d.StateDir, id)
+	if err != nil {
+		return nil, err
+	}
+	return os.Open(path)
+}
+
+func (s *Service) loginsFile(id string) string { return filepath.Join(s.folder(), id+".logins") }
+
+func (s *Service) saveLogins(ctx context.Context, id string) error {
+	logins, err := s.logins(ctx)
+	if err != nil {
+		return err
+	}
+	data, err := json.Marshal(logins)
+	if err != nil {
+		return err
+	}
+	return durable.ReplaceFile(s.loginsFile(id), data, 0o600)
+}
+
+func (s *Service) loadLogins(id string) (steps.Logins, error) {
+	logins := steps.Logins{}
+	data, err := os.ReadFile(s.loginsFile(id))
+	if errors.Is(err, fs.ErrNotExist) {
+		return logins, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(data, &logins)
+	}
+	return logins, err
+}
+
+// sweep deletes the files of updates that cannot be resumed.
+func (s *Service) sweep(ctx context.Context) error {
+	if !s.files.TryLock() {
+		return nil
+	}
+	defer s.files.Unlock()
+	entries, _ := os.ReadDir(s.folder()) // it is missing before the first update
+	if len(entries) == 0 {
+		return nil
+	}
+	r, err := s.d.Store.Get(ctx)
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		if r.Value.State == steps.Finished || !strings.HasPrefix(entry.Name(), r.Value.ID+".") {
+			err = errors.Join(err, os.Remove(filepath.Join(s.folder(), entry.Name())))
+		}
+	}
+	return err
+}

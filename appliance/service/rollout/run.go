@@ -1,0 +1,179 @@
+package rollout
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/machine/maintenance"
+	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/rollout/steps"
+)
+
+const (
+	pollInterval   = 2 * time.Second // during an update
+	observeTimeout = time.Minute
+)
+
+// Changed makes Run read the record again.
+func (s *Service) Changed() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run does this node's part in rolling updates until ctx ends. Its actions never overlap.
+func (s *Service) Run(ctx context.Context) {
+	var stopwatch steps.Stopwatch
+	var poll <-chan time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.wake:
+		case <-poll:
+		}
+		active, err := s.step(ctx, &stopwatch)
+		if err = errors.Join(err, s.sweep(ctx)); err != nil {
+			s.d.Log.Debug("rolling update", "error", err)
+		}
+		poll = nil
+		if active || err != nil {
+			poll = time.After(pollInterval)
+		}
+	}
+}
+
+func (s *Service) step(ctx context.Context, stopwatch *steps.Stopwatch) (active bool, _ error) {
+	read, err := s.d.Store.Get(ctx)
+	r := &read.Value
+	if err != nil || steps.Turn(r) == "" {
+		return false, err
+	}
+	facts, err := s.observe(ctx, r)
+	if err != nil {
+		return true, err
+	}
+	facts.InStep, facts.Unchanged = stopwatch.Read(r, read.Revision, time.Now())
+	decision := steps.Decide(*r, facts)
+	if err := s.perform(ctx, decision.Action, r); err != nil {
+		decision.Next = steps.Failed(*r, facts, decision.Action, errors.New(refusalOf(err).Message))
+	}
+	if ctx.Err() != nil { // the next lunard repeats an interrupted action
+		return true, ctx.Err()
+	}
+	_, err = s.swap(ctx, read, decision.Next)
+	return true, err
+}
+
+func (s *Service) perform(ctx context.Context, action steps.Action, r *records.Rollout) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, steps.StepLimit)
+	defer cancel()
+	switch action {
+	case steps.None:
+	case steps.Verify:
+		if err = s.fetchBundle(ctx, r); err == nil {
+			_, err = maintenance.Verify.Call(ctx, s.agent, bundleOf(r))
+		}
+	case steps.RememberHosts:
+		err = s.saveLogins(ctx, r.ID)
+	case steps.Install:
+		_, err = maintenance.Install.Call(ctx, s.agent, bundleOf(r))
+	case steps.Reboot:
+		_, err = maintenance.Reboot.Call(ctx, s.agent, maintenance.RebootOptions{Force: r.Force})
+	case steps.Withdraw:
+		_, err = maintenance.Withdraw.Call(ctx, s.agent, bundleOf(r))
+	}
+	return err
+}
+
+func bundleOf(r *records.Rollout) maintenance.Bundle {
+	return maintenance.Bundle{ID: r.ID, Version: r.Version, AllowUnsigned: r.AllowUnsigned}
+}
+
+func (s *Service) observe(ctx context.Context, r *records.Rollout) (steps.Facts, error) {
+	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
+	defer cancel()
+	facts := steps.Facts{Self: s.d.Node, Up: map[string]bool{}}
+	nodes, err := s.members(ctx)
+	if err != nil {
+		return facts, err
+	}
+	for i := range nodes {
+		facts.Up[nodes[i].Name] = nodes[i].State == api.NodeUp
+	}
+	if steps.Turn(r) == s.d.Node {
+		if err := s.observeOwnTurn(ctx, r, nodes, &facts); err != nil {
+			facts.Unknown = fmt.Sprintf("node %s: %s", s.d.Node, refusalOf(err).Message)
+		}
+	}
+	return facts, nil
+}
+
+func (s *Service) observeOwnTurn(ctx context.Context, r *records.Rollout, nodes []api.Node, f *steps.Facts) (err error) {
+	if f.Boot, err = maintenance.ReadBoot.Call(ctx, s.agent, struct{}{}); err != nil {
+		return err
+	}
+	f.Unhealthy = steps.Unhealthy(nodes, s.onlineVolumes(ctx), s.d.Node)
+	if err := s.checkSpare(ctx, s.d.Node, len(nodes)); err != nil {
+		f.Outage = refusalOf(err).Message
+	}
+	before, err := s.loadLogins(r.ID)
+	if err != nil {
+		return err
+	}
+	now, err := s.logins(ctx)
+	f.HasHosts = len(now) > 0
+	f.LostPaths = steps.LostPaths(before, now, s.d.Node)
+	if err != nil {
+		f.LostPaths = err.Error()
+	}
+	return nil
+}
+
+// onlineVolumes returns the volumes without the nodes on which an administrator has taken them offline.
+func (s *Service) onlineVolumes(ctx context.Context) []api.VolumeDetail {
+	all := s.d.Volumes(ctx)
+	for i := range all {
+		offline := volumes.ReasonTakenOffline(all[i].Name)
+		all[i].Nodes = slices.DeleteFunc(all[i].Nodes, func(n api.VolumeNode) bool { return n.Reason == offline })
+	}
+	return all
+}
+
+// members returns all members, or an error if the list may be incomplete.
+func (s *Service) members(ctx context.Context) ([]api.Node, error) {
+	c, err := s.d.Cluster.Cluster(ctx)
+	if err == nil && (c.Reason != "" || len(c.Nodes) == 0) {
+		err = api.Errorf(api.Unavailable, "the state of the cluster is unknown: %s", c.Reason)
+	}
+	return c.Nodes, err
+}
+
+func (s *Service) logins(ctx context.Context) (steps.Logins, error) {
+	all := s.d.Sessions(ctx)
+	if len(all.Silent) > 0 {
+		return nil, fmt.Errorf("node %s does not list its sessions", all.Silent[0])
+	}
+	return steps.CountLogins(all.Sessions, s.d.Node), nil
+}
+
+// checkSpare is the check of a drain. It also refuses the only node while hosts use it.
+func (s *Service) checkSpare(ctx context.Context, node string, members int) error {
+	detail, err := s.d.Cluster.Node(ctx, node)
+	switch {
+	case err != nil:
+		return err
+	case len(detail.Outages) > 0:
+		return api.NotSpare(node, detail.Outages)
+	case members == 1 && len(steps.CountLogins(s.d.Sessions(ctx).Sessions, node)) > 0:
+		return api.Errorf(api.Refused, "node %s is the only node, and its hosts would lose their disks during the reboot", node).
+			WithHint("log the hosts out, or give --force to accept an outage")
+	}
+	return nil
+}
