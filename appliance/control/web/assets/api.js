@@ -123,7 +123,7 @@ async function attended(work) {
 export const unanswered = new Map();
 
 // A key needs the cluster's database. These calls must work without it, and do no harm twice.
-const keyless = /^\/cluster\/validate$|\/(test|redirect)$/;
+const keyless = /^\/cluster\/validate$|\/(test|redirect)$|\/reboot\?force=true$/;
 
 async function postOnce(path, body) {
   const request = JSON.stringify([path, body]);
@@ -185,7 +185,7 @@ const put = (url, blob, signal, sent) => new Promise((resolve, reject) => {
   x.setRequestHeader('Lunar-CSRF', session.csrf);
   x.upload.onprogress = (e) => sent(e.loaded);
   x.onload = () => resolve(new Response(x.responseText, { status: x.status }));
-  x.onerror = () => reject(new Lost('the upload broke off: check the connection and the volume\'s free space'));
+  x.onerror = () => reject(new Lost('the upload broke off: check the connection and the free space'));
   x.onabort = () => reject(signal.reason);
   signal.addEventListener('abort', () => x.abort());
   x.send(blob);

@@ -15,7 +15,7 @@ import * as live from './live.js';
 import * as events from './pages/events.js';
 import { guide, nextStepLink, watchGuide } from './pages/guide.js';
 import { signInAgain } from './pages/reentry.js';
-import { featurePages } from './pages/index.js';
+import { detailPages, featurePages } from './pages/index.js';
 
 const allPages = [
   { path: 'overview', name: 'Overview', key: 'o', icon: 'M4 4h6v9H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 17h6v3H4z', show: overview.show },
@@ -44,7 +44,7 @@ function icon(path) {
 
 function present() {
   const path = location.hash.replace(/^#\/?/, '').split('?')[0];
-  return pages.find((p) => p.path === path) || pages[0];
+  return [...pages, ...detailPages].find((p) => p.path === path) || pages[0];
 }
 
 function navigate() {

@@ -4,7 +4,9 @@ import { reason, sentence } from '../prose.js';
 import { button, bytes, fill, h, pill, problem, refill, section, table } from '../ui.js';
 import { drawCluster, narrow } from './drawing.js';
 import { heartbeatsSection, networksSection } from './networks.js';
+import { supportLink } from './node.js';
 import { nodesSection } from './nodes.js';
+import { startUpdate, updatePanel } from './update.js';
 import { validate } from './validate.js';
 
 /** @typedef {Schema<'VolumeDetail'>} Volume */
@@ -17,8 +19,16 @@ export function show(main, signal) {
   const picture = h('div', { class: 'map', 'data-key': 'map', hidden: true });
   const [failure, notes] = [h('div', {}), h('div', {})];
   const rest = h('div', { class: 'panels' });
+  const maintenance = admin() && [supportLink(), button('Update …', startUpdate, { key: 'update' })];
   const check = admin() && button('Validate cluster', validate, { key: 'validate' });
-  main.append(h('div', { class: 'actions head' }, check), failure, notes, picture, rest);
+  main.append(
+    h('div', { class: 'actions head' }, maintenance, check),
+    failure,
+    notes,
+    updatePanel(signal),
+    picture,
+    rest,
+  );
   let redraw = () => {};
   narrow.addEventListener('change', () => redraw(), { signal });
   const load = async () => {

@@ -2,6 +2,7 @@
 
 import { page as alerts } from './alerts.js';
 import { page as audit } from './audit.js';
+import { page as node } from './node.js';
 import { page as protection } from './protection.js';
 import { page as replication } from './replication.js';
 import { page as snapshots } from './snapshots.js';
@@ -21,3 +22,8 @@ import { page as tokens } from './tokens.js';
 
 /** @type {Page[]} */
 export const featurePages = [snapshots, protection, replication, alerts, tokens, audit];
+
+/** @typedef {Pick<Page, 'path' | 'name' | 'show'>} DetailPage is reached by links, and is not in the navigation */
+
+/** @type {DetailPage[]} */
+export const detailPages = [node];

@@ -4,6 +4,7 @@ import { sentence } from '../prose.js';
 import { ask, button, dialog, facts, fill, h, pill, plural, section, table } from '../ui.js';
 import { rootCommand } from './command.js';
 import { askBeforeForce } from './force.js';
+import { nodeLink } from './node.js';
 
 /** @typedef {Schema<'Cluster'>} Cluster */
 /** @typedef {Schema<'Node'>} Member */
@@ -29,7 +30,7 @@ export function addressesOf(node, networks) {
  */
 export function nodesSection(cluster, networks) {
   const rows = (cluster.nodes ?? []).map((n) => [
-    h('strong', {}, n.name),
+    nodeLink(n.name),
     pill(n.state),
     n.role + (n.leader ? ', leads the database' : ''),
     n.vote,
