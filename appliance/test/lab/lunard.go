@@ -23,6 +23,8 @@ type Lunard struct {
 	ConfigPath, Socket string
 	// Bin is the folder of lunard and lunarctl. Changing it before Start upgrades the node.
 	Bin string
+	// Env is added to the environment at the next Start, on a shared kernel.
+	Env []string
 	// Process is the running daemon; Start replaces it.
 	*Process
 
@@ -108,7 +110,7 @@ func (n *Lunard) Start(ctx context.Context) error {
 	}
 	defer ready.Close() //nolint:errcheck // nothing is lost
 	env := append(n.lab.daemonEnv(), "NOTIFY_SOCKET="+n.path("notify"))
-	n.Process, err = n.lab.startWith(env, n.host.command(argv...)...)
+	n.Process, err = n.lab.startWith(append(env, n.Env...), n.host.command(argv...)...)
 	if err != nil {
 		return err
 	}

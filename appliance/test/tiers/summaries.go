@@ -34,6 +34,7 @@ var SuiteSummaries = map[string]string{
 	"image-faults": "the image without a network, with a wrong token, damaged or full state, wrong clocks, broken " +
 		"updates and power cuts: half an hour",
 	"imports": "disks of each format, cut at the lengths of 100 seeds",
+	"install": "the appliance from its installer ISO to a working cluster, in software emulation",
 	"kubernetes": "lunar-csi's chart and image under a real Kubernetes with two nodes; needs micromamba; " +
 		"RUN=TestKubernetes/life for a part",
 	"libvirt": "the manual's pools and machine under a real libvirtd",

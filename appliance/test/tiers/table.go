@@ -116,7 +116,7 @@ var endToEndParts = []Part{
 	// Most of these tests skip. The runner checks that the suite which each skip names includes the test.
 	{Name: "e2e-other", Tier: Selected, Seconds: 10, Jobs: 4, About: "images integrations/csi/chart",
 		Tests: "e2e/daytwo e2e/hypervisors e2e/image e2e/kubernetes e2e/outages e2e/san e2e/scale e2e/size " +
-			"e2e/csi:NodeUnderKubelet|SanityOfController"},
+			"e2e/maintenance e2e/csi:NodeUnderKubelet|SanityOfController"},
 
 	{Name: "peer", Tier: Selected, Seconds: 5, Build: Peer, Tests: "datapath/uring", About: "datapath/uring"},
 	{Name: "conformance", Tier: Selected, Suite: "conformance", Seconds: 55, Make: "conformance",
@@ -141,7 +141,7 @@ var endToEndParts = []Part{
 		Tests:  "e2e/web:Console|DayTwo|Members|Replication|ManyImagesAndPoints",
 		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web"},
 	{Name: "web-pages", Tier: Selected, Suite: "web", Seconds: 140, Jobs: 2, Tests: "e2e/web",
-		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web e2e/web/provider"},
+		Debian: "web", Needs: "openid-provider", Env: webEnv, About: "control/web e2e/web/provider service/rollout"},
 
 	{Name: "csi-node", Tier: Selected, Suite: "csi", Seconds: 110, Tests: "e2e/csi:Node", SkipSubtests: csiFaults,
 		Debian: "initiator", Env: long, About: aboutCSI},
