@@ -28,7 +28,7 @@ type Cluster struct {
 
 // Join takes a node into a cluster.
 type Join struct {
-	Address string `json:"address"` // of a member: host or host:port
+	Address string `json:"address"` // of a member: host or host:port; may be empty if Token is a join code
 	Token   string `json:"token"`
 }
 
@@ -41,6 +41,7 @@ type Leave struct {
 // NewToken requests a single-use join token.
 type NewToken struct {
 	Seconds int64 `json:"seconds,omitempty"` // lifetime; 0: the default
+	Code    bool  `json:"code,omitempty"`    // return a join code, which includes this node's addresses
 }
 
 // Token is a join token. It must be kept secret until it is used.

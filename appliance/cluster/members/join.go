@@ -95,7 +95,7 @@ func (mgr *Manager) NewToken(ctx context.Context, life time.Duration) (string, e
 	return t.String(), nil
 }
 
-// Join makes this node a member of the cluster that issued the token. It contacts address, which
+// Join makes this node a member of the cluster that issued the token or join code. It contacts address, which
 // may include a port, or the issuer if address is empty. The node's own database is abandoned:
 // calls in progress continue against the cluster's, and watches end.
 //
@@ -111,12 +111,17 @@ func (mgr *Manager) Join(ctx context.Context, address, token string) error {
 }
 
 func (mgr *Manager) join(ctx context.Context, address, text string) error {
-	t, err := parseToken(text)
+	t, addresses, err := parseJoinCode(text)
 	if err != nil {
 		return fmt.Errorf("%w; make one on a member with `lunarctl cluster token`", err)
 	}
 	if err := mgr.checkCanEnter(); err != nil {
 		return err
+	}
+	if address == "" && len(addresses) > 0 {
+		if address, err = findMember(ctx, &t, addresses); err != nil {
+			return err
+		}
 	}
 	if address == "" {
 		address = t.address

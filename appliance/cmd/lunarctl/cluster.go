@@ -80,29 +80,35 @@ func (c clusterCommands) status(ctx context.Context, _ []string) error {
 
 func (c clusterCommands) tokenCommand() *cobra.Command {
 	var life time.Duration
-	cmd := c.verb("token [--life D]", "Make a token that lets one node in, once", 0, func(ctx context.Context, _ []string) error {
+	var code bool
+	cmd := c.verb("token [--life D] [--code]", "Make a token that lets one node in, once", 0, func(ctx context.Context, _ []string) error {
 		if life != 0 && life < time.Second {
 			return usagef("--life: %v is too short", life)
 		}
-		t, err := c.client.NewToken(ctx, api.NewToken{Seconds: int64(life / time.Second)})
+		t, err := c.client.NewToken(ctx, api.NewToken{Seconds: int64(life / time.Second), Code: code})
 		if err != nil {
 			return err
 		}
 		return c.printOne(t, "%s", t.Token)
 	})
 	cmd.Flags().DurationVar(&life, "life", 0, "how long it is good for, such as 10m (default 1h)")
+	cmd.Flags().BoolVar(&code, "code", false, "print a join code, which includes this node's addresses")
 	return cmd
 }
 
 func (c clusterCommands) joinCommand() *cobra.Command {
 	var r api.Join
-	cmd := c.verb("join ADDRESS --token T", "Take this node into the cluster of the node at ADDRESS", 1,
+	cmd := c.verb("join [ADDRESS] --token T", "Take this node into the cluster of the node at ADDRESS, or of a join code", 1,
 		func(ctx context.Context, args []string) (err error) {
-			r.Address = args[0]
 			if r.Token == "-" {
 				if r.Token, err = c.readWord("Token: "); err != nil {
 					return err
 				}
+			}
+			if len(args) > 0 {
+				r.Address = args[0]
+			} else if !strings.Contains(r.Token, "@") {
+				return usagef("give the ADDRESS of a member, or a join code from `lunarctl cluster token --code`")
 			}
 			s, err := c.client.JoinCluster(ctx, r)
 			if err != nil {
@@ -112,6 +118,7 @@ func (c clusterCommands) joinCommand() *cobra.Command {
 				s.Node, s.ID, otherNodeNames(s.Nodes, s.Node), display.NoteLines(s.Notes))
 		})
 	cmd.Flags().StringVar(&r.Token, "token", "", "what 'lunarctl cluster token' printed; - reads it from standard input")
+	cmd.Args = cobra.MaximumNArgs(1)
 	_ = cmd.MarkFlagRequired("token")
 	return cmd
 }

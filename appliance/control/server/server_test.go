@@ -265,7 +265,7 @@ func TestEveryCall(t *testing.T) {
 		{func() error { _, err := c.InitCluster(ctx); return err }, "init"},
 		{func() error { _, err := c.JoinCluster(ctx, api.Join{Address: "a", Token: "t"}); return err }, "join {Address:a Token:t}"},
 		{func() error { return c.LeaveCluster(ctx, api.Leave{Force: true}) }, "leave {Force:true}"},
-		{func() error { _, err := c.NewToken(ctx, api.NewToken{Seconds: 9}); return err }, "token {Seconds:9}"},
+		{func() error { _, err := c.NewToken(ctx, api.NewToken{Seconds: 9}); return err }, "token {Seconds:9 Code:false}"},
 		{func() error { _, err := c.SaveCluster(ctx, io.Discard); return err }, "save"},
 		{func() error { _, err := c.Nodes(ctx); return err }, "nodes"},
 		{func() error { _, err := c.Node(ctx, "n 1"); return err }, "node n 1"},

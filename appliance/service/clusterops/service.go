@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"os"
 	"sync/atomic"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/appliance/internal/listen"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/failover"
@@ -225,11 +227,24 @@ func (svc *Service) NewToken(ctx context.Context, r api.NewToken) (api.Token, er
 	if err != nil {
 		return api.Token{}, operation.APIError(err)
 	}
+	if r.Code {
+		token = members.JoinCode(token, ownAddresses())
+	}
 	if life == 0 {
 		life = members.DefaultTokenLife
 	}
 	svc.events.Record(ctx, records.Event{Kind: "cluster.token", Text: "a token was made that lets one node join"})
 	return api.Token{Token: token, Expires: time.Now().Add(life).UTC().Truncate(time.Second)}, nil
+}
+
+// ownAddresses returns the addresses at which another machine may reach this node.
+func ownAddresses() (addresses []string) {
+	for _, ip := range listen.Addresses(net.IPv6unspecified) {
+		if ip.IsGlobalUnicast() {
+			addresses = append(addresses, ip.String())
+		}
+	}
+	return addresses
 }
 
 // SaveCluster implements server.Cluster. The returned file is already unlinked, because it holds

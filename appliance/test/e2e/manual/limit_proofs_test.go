@@ -193,6 +193,7 @@ var limitProofs = []struct {
 		"options of a fence device",
 		"characters of a node's name",
 	}},
+	{"appliance/cluster/members.TestJoinCode", []string{"addresses in a join code"}},
 	{"appliance/daemon.TestLimitsOfJoining", []string{"characters of a node's name", "life of a join token"}},
 	{"appliance/cluster/records.TestEventsAreTrimmed", []string{"events in the cluster log"}},
 	{"appliance/daemon.TestLimitsOfAlertChannels", []string{"alert channels", "recipients of a mail channel"}},

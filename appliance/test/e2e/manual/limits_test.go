@@ -81,6 +81,7 @@ var limitConstants = map[string]string{
 	"volumes":                      "appliance/cluster/records.MaxVolumes",
 	"other nodes whose heartbeats a node watches": "netft.MaxPeers",
 	"characters of a node's name":                 "appliance/config.maxNodeName",
+	"addresses in a join code":                    "appliance/cluster/members.maxCodeAddresses",
 	"life of a join token":                        "appliance/cluster/members.maxTokenLife",
 	"events in the cluster log":                   "appliance/cluster/records.MaxEvents",
 	"alert channels":                              "appliance/cluster/records.MaxAlertChannels",
