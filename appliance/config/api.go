@@ -1,6 +1,9 @@
 package config
 
-import "cmp"
+import (
+	"cmp"
+	"net"
+)
 
 // API configures the remote API. An empty Address, the default, turns it off. It always uses TLS.
 type API struct {
@@ -17,7 +20,28 @@ const (
 )
 
 // SharedPort reports whether the remote API and the console have one listener.
-func (c *Config) SharedPort() bool { return c.API.Address != "" && c.API.Address == c.Web.Address }
+func (c *Config) SharedPort() bool { return SameListener(c.API.Address, c.Web.Address) }
+
+// SameListener reports whether two addresses bind the same socket. Go binds 0.0.0.0, :: and an empty host to all
+// addresses of both families.
+func SameListener(a, b string) bool {
+	hostA, portA, errA := net.SplitHostPort(a)
+	hostB, portB, errB := net.SplitHostPort(b)
+	return errA == nil && errB == nil && portA == portB && boundHost(hostA) == boundHost(hostB)
+}
+
+func boundHost(host string) string {
+	switch ip := net.ParseIP(host); {
+	case host == "localhost":
+		return "127.0.0.1"
+	case ip == nil:
+		return host
+	case ip.IsUnspecified():
+		return ""
+	default:
+		return ip.String()
+	}
+}
 
 // RemoteAPI returns the API's settings, with the console's certificate unless it has its own.
 func (c *Config) RemoteAPI() API {

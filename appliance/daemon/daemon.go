@@ -21,6 +21,7 @@ import (
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/config"
 	"lunar/appliance/control/server"
+	"lunar/appliance/control/web/webconsole"
 	"lunar/appliance/node/events"
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/lease"
@@ -64,6 +65,7 @@ type Daemon struct {
 	tracing      *stats.Tracing // nil until the engine is opened
 	counters     events.Counters
 	events       *events.Recorder
+	webSetup     *webconsole.Setup
 	shutdown     *operation.Shutdown
 	stopper      *selfStopper
 	peerHandler  *peers.Handler
@@ -103,7 +105,8 @@ func openUntil(ctx context.Context, c config.Config, log *slog.Logger, stop <-ch
 		open func(context.Context) error
 	}{
 		{"cluster database", start.openDatabase}, {"io_uring engine", d.openEngine}, {"iSCSI server", d.openFront},
-		{"sockets", d.openSockets}, {"cluster", d.openMembership}, {"exports", d.openExports}, {"control API", d.openAPI},
+		{"sockets", d.openSockets}, {"browser setup", d.openWebSetup},
+		{"cluster", d.openMembership}, {"exports", d.openExports}, {"control API", d.openAPI},
 	} {
 		d.notify.status("Starting: %s", part.name)
 		if err := part.open(ctx); err != nil {

@@ -52,7 +52,7 @@ func (d *Daemon) certificateFiles() []expiry.File {
 		{Setting: "cluster.ca_file", Path: c.Cluster.CAFile},
 		{Setting: "cluster.cert_file", Path: c.Cluster.CertFile, KeyPath: c.Cluster.KeyFile},
 	}
-	apiOn := c.API.Address != ""
+	apiOn := d.parts.remote.Address() != ""
 	if apiOn {
 		files = append(files, expiry.File{Setting: "api.cert_file", Path: c.API.CertFile, KeyPath: c.API.KeyFile})
 	}

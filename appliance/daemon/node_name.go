@@ -33,6 +33,9 @@ func useStoredName(c *config.Config) error {
 	return nil
 }
 
+// nameInUse reports whether members, hooks or schedules may refer to the node's name.
+func (d *Daemon) nameInUse() bool { return d.db.InCluster() != "" || len(d.parts.volumes.All()) > 0 }
+
 // keepName keeps nameFile current until ctx ends.
 func (d *Daemon) keepName(ctx context.Context) {
 	path := filepath.Join(d.config.StateDir, nameFile)
@@ -40,7 +43,7 @@ func (d *Daemon) keepName(ctx context.Context) {
 	stored, warned := string(text), false
 	update := func() {
 		name := ""
-		if d.db.InCluster() != "" || len(d.parts.volumes.All()) > 0 {
+		if d.nameInUse() {
 			name = d.config.Node.Name + "\n"
 		}
 		if name == stored {

@@ -96,6 +96,7 @@ type nodeParts struct {
 	validator  *validate.Validator
 	profiler   *stats.Profiler
 	console    *webconsole.Service
+	webSetup   browserSetupBackend
 	notifier   *alerts.Service
 	collector  *stats.Collector
 	tokens     *tokens.Service
@@ -330,7 +331,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 		Storage: d.config.Storage, Config: d.config.Web, Settings: webconsole.SettingsOf(d.config),
 		Changes: p.changes, Events: p.events, Volumes: p.volumes, Transfers: p.transfers,
 		ConvertSocket: os.Getenv(convertSocketEnv),
-		Profiler:      p.profiler, OIDC: d.config.OIDC, API: d.config.API,
+		Profiler:      p.profiler, OIDC: d.config.OIDC, API: d.config.API, OneTime: d.webSetup,
 	})
 	p.collector = stats.NewCollector(stats.CollectorDeps{
 		Node: d.config.Node.Name, DB: d.db, Engine: d.engine, Front: d.front, Tracing: d.tracing,

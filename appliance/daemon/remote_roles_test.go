@@ -45,6 +45,7 @@ var whoMayCall = map[string]string{
 		POST volumes/*/grow, POST volumes/*/repair, POST volumes/*/online, POST volumes/*/offline,
 		POST cluster/validate, POST cluster/shutdown, POST nodes/*/drain, POST nodes/*/resume, PATCH networks/*,
 		POST nodes/*/reboot, PUT cluster/update, POST cluster/update/cancel, POST cluster/update/resume, GET support-bundle,
+		GET web/setup, PUT nodes/*/name,
 		GET settings, GET web, GET web/users, DELETE web/users/*, GET tokens, DELETE tokens/*, GET audit,
 		POST schedules, PATCH schedules/*, DELETE schedules/*, POST schedules/*/run, PUT volumes/*/auto-grow,
 		PUT volumes/*/allocation-unit, POST volumes/*/drain, DELETE volumes/*/drain, DELETE forwards/*/*,
@@ -59,6 +60,7 @@ var whoMayCall = map[string]string{
 	"": `
 		POST backup-points/restore-volume, GET volumes/*/waiting, POST volumes/*/approve, POST volumes/*/replace,
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
+		PUT web/setup, GET web/one-time-password, POST web/one-time-password, PUT endpoint,
 		POST cluster/init, POST cluster/join, POST cluster/leave, POST cluster/token, GET cluster/save, DELETE nodes/*,
 		POST nodes/*/fence, POST nodes/*/fence/test, POST images/*/*/hook/test,
 		PUT web, POST web/users, PUT web/users/*/password, POST tokens, PUT alerts/channels/*, POST backup-points/delete,

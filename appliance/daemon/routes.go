@@ -74,6 +74,7 @@ func (p *nodeParts) backends() server.Options {
 		Sites:            p.sites,
 		Traces:           p.profiler,
 		Web:              p.console,
+		BrowserSetup:     p.webSetup,
 		Alerts:           p.notifier,
 		VolumeDisks:      p.volumeOps,
 		Capacity:         p.volumeOps,

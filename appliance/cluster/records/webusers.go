@@ -43,7 +43,11 @@ func (c *Catalog) WebUser(ctx context.Context, name string) (WebUser, error) {
 	return r.Value, nil
 }
 
-// AddWebUser stores a new account. It returns ErrExists if the name is taken.
+func hasWebUser(all []store.Record[WebUser], name string) bool {
+	return slices.ContainsFunc(all, func(r store.Record[WebUser]) bool { return r.Value.Name == name })
+}
+
+// AddWebUser stores a new account, and voids the one-time password. It returns ErrExists if the name is taken.
 func (c *Catalog) AddWebUser(ctx context.Context, u WebUser) error {
 	u.Changed = time.Now().UTC()
 	op, err := store.PutOp(store.WebUserKeys+u.Name, &u)
@@ -55,12 +59,13 @@ func (c *Catalog) AddWebUser(ctx context.Context, u WebUser) error {
 		switch {
 		case err != nil:
 			return false, err
-		case slices.ContainsFunc(all, func(r store.Record[WebUser]) bool { return r.Value.Name == u.Name }):
+		case hasWebUser(all, u.Name):
 			return false, store.ErrExists
 		case len(all) >= MaxWebUsers:
 			return false, fmt.Errorf("%w: at most %d", store.ErrFull, MaxWebUsers)
 		}
-		return c.kv.Commit(ctx, []clientv3.Cmp{store.Absent(store.WebUserKeys + u.Name), store.UnchangedSince(store.WebUserKeys, revision)}, op)
+		guards := []clientv3.Cmp{store.Absent(store.WebUserKeys + u.Name), store.UnchangedSince(store.WebUserKeys, revision)}
+		return c.kv.Commit(ctx, guards, op, clientv3.OpDelete(store.WebPasswordKey))
 	})
 	if err != nil {
 		return fmt.Errorf("cluster: add web user %s: %w", u.Name, err)

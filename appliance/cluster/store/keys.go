@@ -81,6 +81,12 @@ const RolloutKey = Root + "rollout"
 // BackpressureKey exists while a voter has no room for writes to ReservationKeys. It has a short lease.
 const BackpressureKey = Root + "backpressure"
 
+// Keys of records.WebSetupStore.
+const (
+	WebSetupKey    = Root + "web-setup"    // whether browser setup is on
+	WebPasswordKey = Root + "web-one-time" // hash of the valid one-time password
+)
+
 // Keys of records.AlertStore.
 const (
 	RaisedAlertKeys  = Root + "alert/raised/"  // key → RaisedAlert

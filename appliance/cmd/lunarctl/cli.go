@@ -137,6 +137,7 @@ func (c *cli) root() *cobra.Command {
 		updateCommands{c}.command(),
 		supportCommands{c}.command(),
 		webCommands{c}.command(),
+		apiCommands{c}.command(),
 		tokenCommands{c}.command(),
 		profileCommands{c}.command(),
 		topCommands{c}.command(),

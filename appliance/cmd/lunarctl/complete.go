@@ -67,7 +67,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"alert add": {none}, "alert test": {c.alertChannelNames}, "alert remove": {c.alertChannelNames},
 		"site token": {none}, "site pair": {none},
 		"site show": {c.siteNames}, "site set": {c.siteNames}, "site remove": {c.siteNames},
-		"cluster join": {none}, "cluster save": {nil}, "cluster restore": {nil},
+		"cluster join": {none}, "cluster save": {nil}, "cluster restore": {nil}, "node rename": {node, none},
 		"system update": {nil}, "system bundle": {nil, nil}, "system files show": {none},
 	}
 }

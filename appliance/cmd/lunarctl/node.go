@@ -20,6 +20,7 @@ func (c nodeCommands) command() *cobra.Command {
 	resume := c.verb("resume NODE", "Let a node coordinate volumes again", 1, c.resume)
 	return noun("node", "The nodes of the cluster", c.verb("list", "List the nodes", 0, c.list), show, c.drainCommand(),
 		c.machineCommand(), c.rebootCommand(),
+		c.renameCommand(),
 		resume, c.fenceCommand(), c.evictCommand(), c.forgetPathsCommand())
 }
 

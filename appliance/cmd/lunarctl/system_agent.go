@@ -12,6 +12,7 @@ import (
 
 	"lunar/appliance/internal/listen"
 	"lunar/appliance/machine/agent"
+	"lunar/appliance/machine/firstboot"
 	"lunar/appliance/machine/support"
 )
 
@@ -24,6 +25,7 @@ func (c systemCommands) agentSubjects() []agentSubject {
 		c.serveMaintenance,
 		support.Register,
 		// One line for each subject.
+		firstboot.ServeRename,
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 type tokenCommands struct{ *cli }
 
 func (c tokenCommands) command() *cobra.Command {
-	return noun("token", "Who may call the remote API; api.address in the configuration turns it on", c.createCommand(),
+	return noun("token", "Who may call the remote API; `lunarctl api enable` turns it on", c.createCommand(),
 		c.verb("list", "List the tokens and their last use", 0, c.list),
 		c.verb("revoke NAME", "End a token on all nodes", 1, func(ctx context.Context, args []string) error {
 			return firstError(c.client.RevokeAPIToken(ctx, args[0]), func() error { return c.printDone("token %s is revoked", args[0]) })

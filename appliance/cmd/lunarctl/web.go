@@ -34,14 +34,14 @@ func (c webCommands) command() *cobra.Command {
 		w, err := c.client.SetWeb(ctx, api.SetWeb{})
 		return firstError(err, func() error { return c.printOne(w, "the console of %s is off", w.Node) })
 	})
-	return noun("web", "The console for browsers", enable, disable,
+	return noun("web", "The console for browsers", enable, disable, c.setupCommand(), c.oneTimePasswordCommand(),
 		c.verb("status", "Tell where the node's console listens, and its certificate", 0, c.status), user)
 }
 
 func (c webCommands) enable(ctx context.Context, address string) error {
 	w, err := c.client.Web(ctx)
 	if err == nil && (address != "" || w.Address == "") {
-		_, err = c.client.SetWeb(ctx, api.SetWeb{Address: cmp.Or(address, "[::]:9443")})
+		_, err = c.client.SetWeb(ctx, api.SetWeb{Address: cmp.Or(address, api.DefaultWebAddress)})
 	}
 	if err != nil {
 		return err

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -38,10 +39,14 @@ type Deps struct {
 // by Endpoint, and retried.
 type Listener struct {
 	d       Deps
-	server  *http.Server
 	conns   *connectionCount
-	stop    context.CancelFunc // nil unless started
-	running sync.WaitGroup
+	address atomic.Pointer[string] // never nil; empty: off
+
+	lifecycle sync.Mutex   // serializes Start, Move and Stop
+	calls     http.Handler // nil before Start and after Stop
+	server    *http.Server
+	stop      context.CancelFunc // nil unless started
+	running   sync.WaitGroup
 
 	mu        sync.Mutex // guards what follows
 	authority *nodeAuthority
@@ -62,40 +67,58 @@ const (
 
 // NewListener returns a Listener. It starts no goroutine.
 func NewListener(d Deps) *Listener {
-	conns := newConnectionCount()
-	return &Listener{d: d, conns: conns, reason: "api.address is not set in the configuration", server: &http.Server{
-		ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
-		HTTP2:     &http.HTTP2Config{WriteByteTimeout: stallLimit},
-		ConnState: conns.track, ErrorLog: slog.NewLogLogger(d.Log.Handler(), slog.LevelDebug),
-	}}
+	l := &Listener{d: d, conns: newConnectionCount(), reason: reasonOff}
+	l.address.Store(new(addressAtStart(&d)))
+	return l
 }
 
 // Start serves calls until Stop. It returns after the first attempt to listen.
 func (l *Listener) Start(ctx context.Context, calls http.Handler) {
-	if l.d.Config.Address == "" {
-		return
+	l.lifecycle.Lock()
+	defer l.lifecycle.Unlock()
+	l.calls = calls
+	_ = l.serve(ctx) // a failure is retried, and reported by Fault
+}
+
+// serve listens at the current address until halt, and returns the result of the first attempt.
+func (l *Listener) serve(ctx context.Context) error {
+	if l.Address() == "" {
+		return nil
+	}
+	l.server = &http.Server{
+		ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
+		HTTP2:     &http.HTTP2Config{WriteByteTimeout: stallLimit},
+		ConnState: l.conns.track, ErrorLog: slog.NewLogLogger(l.d.Log.Handler(), slog.LevelDebug),
 	}
 	ctx, l.stop = context.WithCancel(context.WithoutCancel(ctx))
-	listener, err := l.open(ctx, calls)
-	l.setState(listener, err)
+	listener, first := l.open(ctx, l.calls)
+	l.setState(listener, first)
 	l.running.Go(func() {
-		for err != nil {
+		for err := first; err != nil; {
 			select {
 			case <-ctx.Done():
 				return
 			case <-time.After(listenRetry):
 			}
-			listener, err = l.open(ctx, calls)
+			listener, err = l.open(ctx, l.calls)
 			l.setState(listener, err)
 		}
 		if err := l.server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
 			l.setState(nil, err)
 		}
 	})
+	return first
 }
 
 // Stop closes the port and ends the calls that only read. The others may finish until ctx ends.
 func (l *Listener) Stop(ctx context.Context) {
+	l.lifecycle.Lock()
+	defer l.lifecycle.Unlock()
+	l.halt(ctx)
+	l.calls = nil
+}
+
+func (l *Listener) halt(ctx context.Context) {
 	if l.stop == nil {
 		return
 	}
@@ -104,6 +127,12 @@ func (l *Listener) Stop(ctx context.Context) {
 		_ = l.server.Close()
 	}
 	l.running.Wait()
+	l.stop = nil
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.addr = nil
+	l.reason = reasonOff
+	l.failed = false
 }
 
 // open listens and sets the server's handler.
@@ -112,7 +141,7 @@ func (l *Listener) open(ctx context.Context, calls http.Handler) (net.Listener, 
 	if err != nil {
 		return nil, err
 	}
-	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", l.d.Config.Address)
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", l.Address())
 	if err != nil {
 		return nil, fmt.Errorf("api.address: %w", err)
 	}
@@ -142,7 +171,7 @@ func (l *Listener) setState(listener net.Listener, err error) {
 		l.d.Log.Info("the remote API serves", "address", l.addr.String())
 	case err.Error() != l.reason:
 		l.addr, l.reason = nil, err.Error()
-		l.d.Log.Error("the remote API does not serve", "address", l.d.Config.Address, "error", err)
+		l.d.Log.Error("the remote API does not serve", "address", l.Address(), "error", err)
 	}
 }
 
@@ -158,7 +187,7 @@ func (l *Listener) Fault() string {
 
 // OwnAuthority returns the CA that signs the port's certificates outside a cluster, or nil if it is not in use.
 func (l *Listener) OwnAuthority() *x509.Certificate {
-	if l.d.Config.Address == "" || l.d.Config.CertFile != "" || l.d.Cluster.CA() != nil {
+	if l.Address() == "" || l.d.Config.CertFile != "" || l.d.Cluster.CA() != nil {
 		return nil
 	}
 	l.mu.Lock()

@@ -18,7 +18,7 @@ import (
 // a new field with a secret stays out of it.
 var auditedArguments = []string{
 	"force", "name", "volume", "image", "path", "from", "to", "device", "format", "size", "lun", "export", "snapshot", "node",
-	"initiator", "role", "seconds", "replace", "on", "remove", "volumes", "images", allowUnsigned,
+	"initiator", "address", "role", "seconds", "replace", "on", "remove", "volumes", "images", allowUnsigned,
 	"allow", "addresses", "iops", "bandwidth", "exempt", "powerOff",
 }
 

@@ -57,6 +57,7 @@ func (rt Route) audited() Route {
 
 // console lets browsers of that role call the route. They get no route that reveals stored secrets, needs a unix
 // socket of the node, or leads to root there: by a command, or by admitting a node, which has all keys.
+// duringSetup is the exception.
 func (rt Route) console(role string) Route {
 	rt.access.consoleRole = role
 	return rt

@@ -56,7 +56,7 @@ func (s *Server) Routes() []Route {
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),
 		maintenanceRoutes(o.Diagnostics, o.Updates),
 		alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
-		snapshotFormatRoutes(o.SnapshotFormats),
+		snapshotFormatRoutes(o.SnapshotFormats), browserSetupRoutes(o.BrowserSetup),
 		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites), imageLimitRoutes(o.ImageLimits),
 		webRoutes(o.Web), remoteRoutes(o), pathRoutes(o.Hosts, o.SANPaths),
 	)
@@ -224,11 +224,11 @@ func clusterRoutes(b Cluster) []Route {
 	return []Route{
 		value0("GET /v1/cluster", b.Cluster).
 			token(viewer).volumeToken(unchecked, withoutAdvice).console(api.WebReadOnly),
-		value0("POST /v1/cluster/init", b.InitCluster).socketOnly(),
-		value1("POST /v1/cluster/join", b.JoinCluster, body[api.Join]()).socketOnly(),
+		value0("POST /v1/cluster/init", b.InitCluster).socketOnly().duringSetup(),
+		value1("POST /v1/cluster/join", b.JoinCluster, body[api.Join]()).socketOnly().duringSetup(),
 		action1("POST /v1/cluster/leave", b.LeaveCluster, body[api.Leave]()).socketOnly(),
 		value1("POST /v1/cluster/shutdown", b.ShutDownCluster, body[api.ShutDown]()).token(admin),
-		value1("POST /v1/cluster/token", b.NewToken, body[api.NewToken]()).socketOnly(),
+		value1("POST /v1/cluster/token", b.NewToken, body[api.NewToken]()).socketOnly().duringSetup(),
 		saveCluster("GET /v1/cluster/save", b).socketOnly().audited(),
 	}
 }

@@ -33,6 +33,7 @@ type Options struct {
 	Traces         Traces               // nil: I/O is not traced
 	Lines          Lines                // nil: no routes for online and offline
 	Web            Web                  // nil: no routes for the web console
+	BrowserSetup   BrowserSetup         // nil: no routes for it; needs Web
 	Alerts         Alerts               // nil: no routes for alerts, and no stored problems
 	VolumeDisks    VolumeDisks          // nil: no routes to replace a disk or change fencing
 	Capacity       Capacity             // nil: no routes for space and automatic growth

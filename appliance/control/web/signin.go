@@ -69,7 +69,8 @@ func (c *Console) signIn(w http.ResponseWriter, r *http.Request) {
 	u, err := c.authenticate(r.Context(), in)
 	if err != nil {
 		c.failed.Add(1)
-		c.o.Log.Warn("web sign-in refused", "user", in.User, "remote", r.RemoteAddr, "error", err)
+		// Only an account's name is logged: a password may have been typed in place of a name.
+		c.o.Log.Warn("web sign-in refused", "user", u.Name, "remote", r.RemoteAddr, "error", err)
 		c.audit(r, u.Name, api.Unauthorized)
 		c.refuseSignIn(w, err)
 		return

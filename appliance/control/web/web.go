@@ -44,6 +44,8 @@ type Options struct {
 	Now    func() time.Time     // default time.Now
 	Audit  func(api.AuditEntry) // optional
 	OIDC   *openid.Client       // nil: passwords only
+
+	OneTime OneTimePasswords // optional
 }
 
 var errMissing = errors.New("web: API, Users, Node and Log are needed")
@@ -88,6 +90,7 @@ func New(o Options) (*Console, error) {
 	mux.HandleFunc("DELETE /session", c.signOut)
 	mux.HandleFunc("PUT /session/password", c.changePassword)
 	c.registerOIDC(mux)
+	c.registerOneTime(mux)
 	for _, route := range allowedRoutes(o.Routes) {
 		method, path := splitPattern(route.pattern)
 		mux.HandleFunc(method+" "+apiPrefix+path, c.forward(route))

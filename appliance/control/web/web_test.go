@@ -183,9 +183,9 @@ func TestNoOtherCall(t *testing.T) {
 	s := newSite(t, true)
 	ada := s.signIn("ada")
 	for _, path := range []string{
-		"GET /api/v1/cluster/save", "POST /api/v1/cluster/token", "POST /api/v1/cluster/leave", "PUT /api/v1/images/v/p/hook",
+		"GET /api/v1/cluster/save", "POST /api/v1/cluster/leave", "PUT /api/v1/images/v/p/hook",
 		"POST /api/v1/transfers", "GET /v1/volumes", "GET /api/v1/volumes/../cluster/save", "GET /api//v1/volumes", "GET /api/",
-		"POST /api/v1/cluster/init", "POST /api/v1/cluster/join",
+		"GET /api/v1/web/one-time-password", "POST /api/v1/web/one-time-password",
 	} {
 		method, path := splitPattern(path)
 		if w := ada.do(method, path, "{}", csrfHeader, ada.CSRF); w.Code < 300 {

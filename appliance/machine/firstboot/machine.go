@@ -33,6 +33,7 @@ const (
 // Machine is the machine to configure, as paths and functions that tests can replace.
 type Machine struct {
 	State, Run  string
+	DaemonState string                   // lunard's state directory
 	Systemd     string                   // /run/systemd
 	Credentials string                   // folder; "" for none
 	Cmdline     string                   // of the kernel
@@ -49,7 +50,8 @@ func Local() *Machine {
 	id, _ := os.ReadFile("/etc/machine-id")
 	return &Machine{
 		State: DefaultState, Run: DefaultRun, Systemd: "/run/systemd", Credentials: os.Getenv("CREDENTIALS_DIRECTORY"),
-		Cmdline: string(cmdline), Links: ethernets, MachineID: strings.TrimSpace(string(id)), EtcHostname: "/etc/hostname",
+		DaemonState: "/var/lib/lunar",
+		Cmdline:     string(cmdline), Links: ethernets, MachineID: strings.TrimSpace(string(id)), EtcHostname: "/etc/hostname",
 		Disk:     (&Disks{ByLabel: "/dev/disk/by-label", Sys: "/sys", Mounts: DefaultRun}).Config,
 		HostName: func(name string) error { return unix.Sethostname([]byte(name)) },
 	}
@@ -90,6 +92,9 @@ func (m *Machine) Configure() (Report, error) {
 	notes := t.problems
 	if err != nil {
 		notes = append(notes, err.Error())
+	}
+	if err := m.markIfNew(); err != nil {
+		notes = append(notes, fmt.Sprintf("the web console was not turned on: %v", err))
 	}
 	if digest := t.digest(); digest != "" && digest != k.Source {
 		k = k.withValues(t.values, digest)

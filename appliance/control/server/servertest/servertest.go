@@ -34,6 +34,7 @@ type serverBackends interface {
 	server.Traces
 	server.Lines
 	server.Web
+	server.BrowserSetup
 	server.Alerts
 	server.Sites
 	server.Capacity

@@ -42,7 +42,9 @@ func (w *Service) addressAtStart() string {
 func (w *Service) checkAddress(address string) error {
 	wanted := w.config
 	wanted.Address = address
-	if problem := config.CheckWebAddress(wanted, w.api); problem != "" {
+	remote := w.api
+	remote.Address = *w.apiAddress.Load()
+	if problem := config.CheckWebAddress(wanted, remote); problem != "" {
 		return api.Errorf(api.Invalid, "the console cannot have the address %q: %s", address, problem).
 			WithHint("give ADDRESS:PORT, such as [::]:9443 or 127.0.0.1:9443")
 	}
@@ -99,17 +101,21 @@ func (w *Service) Serve(ctx context.Context, calls http.Handler) {
 		select {
 		case <-ctx.Done():
 			return
+		case m := <-w.apiMoves:
+			if w.moveAPI(m, stop) {
+				stop, failed = w.start(ctx, calls)
+			}
+			close(m.done)
+			continue
 		case s = <-w.switches:
 		}
 		before := *w.address.Load()
 		if s.address == before && failed == nil {
-			s.done <- w.storeAddress()
+			s.done <- storeAddress(w.stateDir, s.address)
 			continue
 		}
 		moveTo := func(address string) {
-			if at, site, _ := w.serving(); at != nil {
-				site.EndSessions()
-			}
+			w.endSessions()
 			stop()
 			w.address.Store(&address)
 			stop, failed = w.start(ctx, calls)
@@ -117,9 +123,9 @@ func (w *Service) Serve(ctx context.Context, calls http.Handler) {
 		var err error
 		if moveTo(s.address); failed != nil {
 			err = api.Errorf(api.Refused, "the console cannot listen at %s: %v", s.address, failed).
-				WithHint("give another with --address; to share the remote API's port, give api.address as it is written")
+				WithHint("give a free port with --address, or the remote API's address to share its port")
 		} else {
-			err = w.storeAddress()
+			err = storeAddress(w.stateDir, s.address)
 		}
 		if err != nil {
 			moveTo(before)
@@ -128,8 +134,14 @@ func (w *Service) Serve(ctx context.Context, calls http.Handler) {
 	}
 }
 
-func (w *Service) storeAddress() error {
-	return durable.ReplaceFile(filepath.Join(w.stateDir, addressFile), []byte(*w.address.Load()+"\n"), durable.Private)
+func (w *Service) endSessions() {
+	if at, site, _ := w.serving(); at != nil {
+		site.EndSessions()
+	}
+}
+
+func storeAddress(stateDir, address string) error {
+	return durable.ReplaceFile(filepath.Join(stateDir, addressFile), []byte(address+"\n"), durable.Private)
 }
 
 // start serves at the current address until stop is called. It returns the result of the first

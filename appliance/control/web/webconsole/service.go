@@ -55,6 +55,7 @@ type Deps struct {
 	// ConvertSocket is that of the service which runs qemu-img on uploads, or empty.
 	ConvertSocket string
 	Profiler      Profiler
+	OneTime       web.OneTimePasswords
 }
 
 // Service runs the console. A fault of it never stops lunard: it is logged, reported by Web, and
@@ -75,6 +76,7 @@ type Service struct {
 	transfers     Transfers
 	convertSocket string
 	profiler      Profiler
+	oneTime       web.OneTimePasswords
 	refused       atomic.Uint64
 
 	history history.Store
@@ -83,6 +85,9 @@ type Service struct {
 	routes   []server.Route
 	address  atomic.Pointer[string] // never nil; empty: off
 	switches chan addressSwitch     // Serve receives
+
+	apiAddress atomic.Pointer[string] // never nil; the remote API's current address
+	apiMoves   chan apiMove           // Serve receives
 
 	mu      sync.Mutex  // guards what follows
 	shared  *sharedPort // nil until the remote API listens
@@ -98,9 +103,10 @@ func NewService(d Deps) *Service {
 		name: d.Node, log: d.Log, db: d.DB, stateDir: d.StateDir, storage: d.Storage,
 		config: d.Config, settings: d.Settings, changes: d.Changes, events: d.Events,
 		volumes: d.Volumes, transfers: d.Transfers, profiler: d.Profiler, oidc: d.OIDC,
-		convertSocket: d.ConvertSocket,
-		api:           d.API, switches: make(chan addressSwitch),
+		convertSocket: d.ConvertSocket, oneTime: d.OneTime, apiMoves: make(chan apiMove),
+		api: d.API, switches: make(chan addressSwitch),
 	}
+	w.SetAPIAddress(d.API.Address)
 	w.address.Store(new(w.addressAtStart()))
 	return w
 }
@@ -133,7 +139,7 @@ func (w *Service) setError(err error) {
 func (w *Service) newSite(calls http.Handler, secure bool) (*web.Console, error) {
 	return web.New(web.Options{
 		API: calls, Routes: w.routes, Users: w, Secure: secure, Node: w.name, Log: w.log,
-		OIDC: openid.NewClient(w.oidc), Audit: w.events.Audit,
+		OIDC: openid.NewClient(w.oidc), Audit: w.events.Audit, OneTime: w.oneTime,
 	})
 }
 
@@ -192,6 +198,9 @@ func (w *Service) certificates(ctx context.Context, at net.Addr) (*web.Certifica
 	})
 }
 
+// Address returns where the console should listen, or "" if it is off.
+func (w *Service) Address() string { return *w.address.Load() }
+
 // Enabled reports whether the console is turned on.
 func (w *Service) Enabled() bool { return w.current().Address != "" }
 
@@ -241,7 +250,8 @@ func (w *Service) WebUser(ctx context.Context, name string) (web.User, error) {
 	if errors.Is(err, store.ErrNotFound) {
 		return web.User{}, web.ErrNoUser
 	}
-	return web.User{Name: u.Name, Role: u.Role, Hash: u.Hash, Version: strconv.FormatInt(u.Revision, 10)}, err
+	// After a join, a different account can have the same name and revision. Its salted hash differs.
+	return web.User{Name: u.Name, Role: u.Role, Hash: u.Hash, Version: strconv.FormatInt(u.Revision, 10) + u.Hash}, err
 }
 
 // WebUsers implements server.Web.
@@ -256,17 +266,24 @@ func (w *Service) WebUsers(ctx context.Context) ([]api.WebUser, error) {
 
 var validUserName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,62}$`)
 
-// AddWebUser implements server.Web.
-func (w *Service) AddWebUser(ctx context.Context, r api.AddWebUser) (api.WebUser, error) {
+func checkNewUser(r api.AddWebUser) error {
 	switch {
 	case !validUserName.MatchString(r.Name):
-		return api.WebUser{}, api.Errorf(api.Invalid, "%q is no name for a user", r.Name).
+		return api.Errorf(api.Invalid, "%q is no name for a user", r.Name).
 			WithHint("use 1 to 63 letters, digits, '.', '_', '-' and '@', a letter or digit first")
 	case r.Role != api.WebAdmin && r.Role != api.WebReadOnly:
-		return api.WebUser{}, api.Errorf(api.Invalid, "%q is no role", r.Role).WithHint("use %s or %s", api.WebAdmin, api.WebReadOnly)
+		return api.Errorf(api.Invalid, "%q is no role", r.Role).WithHint("use %s or %s", api.WebAdmin, api.WebReadOnly)
 	}
 	if err := web.CheckPassword(r.Password); err != nil {
-		return api.WebUser{}, api.Errorf(api.Invalid, "%v", err)
+		return api.Errorf(api.Invalid, "%v", err)
+	}
+	return nil
+}
+
+// AddWebUser implements server.Web.
+func (w *Service) AddWebUser(ctx context.Context, r api.AddWebUser) (api.WebUser, error) {
+	if err := checkNewUser(r); err != nil {
+		return api.WebUser{}, err
 	}
 	if err := w.db.AddWebUser(ctx, records.WebUser{Name: r.Name, Role: r.Role, Hash: web.Hash(r.Password)}); err != nil {
 		return api.WebUser{}, operation.APIError(err)

@@ -1,0 +1,46 @@
+package main
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"lunar/appliance/api"
+)
+
+func (c webCommands) setupCommand() *cobra.Command {
+	set := func(on bool) func(context.Context, []string) error {
+		return func(ctx context.Context, _ []string) error {
+			if err := c.client.SetBrowserSetup(ctx, api.BrowserSetup{On: on}); err != nil {
+				return err
+			}
+			return c.setupStatus(ctx, nil)
+		}
+	}
+	return noun("setup", "Whether console administrators can create or join a cluster and admit nodes",
+		c.verb("on", "Allow browser setup, which makes console administrators as powerful as root", 0, set(true)),
+		c.verb("off", "Allow only root to admit nodes", 0, set(false)),
+		c.verb("status", "Show whether browser setup is on", 0, c.setupStatus))
+}
+
+func (c webCommands) setupStatus(ctx context.Context, _ []string) error {
+	s, err := c.client.BrowserSetup(ctx)
+	switch {
+	case err != nil:
+		return err
+	case s.On:
+		return c.printOne(s, "browser setup is on: console administrators can admit nodes")
+	}
+	return c.printOne(s, "browser setup is off: only root can admit nodes")
+}
+
+func (c webCommands) oneTimePasswordCommand() *cobra.Command {
+	return c.verb("one-time-password", "Issue a password that creates or resets one administrator within an hour", 0,
+		func(ctx context.Context, _ []string) error {
+			p, err := c.client.IssueOneTimePassword(ctx)
+			if err != nil {
+				return err
+			}
+			return c.printOne(p, "%s", p.Password)
+		})
+}
