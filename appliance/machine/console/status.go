@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"os/exec"
@@ -37,6 +38,11 @@ type machineStatus struct {
 	alarms    []string // problems, each with advice
 	hints     []string // suggested next steps
 
+	urls        []string // of the web console
+	fingerprint []string
+	password    string
+
+	trusted      bool // the menu is known to be enabled
 	damaged      bool // the state partition is not in use
 	locked       bool // the menu is disabled
 	otherVersion string
@@ -97,6 +103,7 @@ func (m *Machine) collect(ctx context.Context) *machineStatus {
 	m.collectDisk(s)
 	if m.collectDaemon(ctx, s) {
 		m.collectCluster(ctx, s)
+		m.collectWeb(ctx, s)
 	}
 	slices.Sort(s.alarms)
 	s.alarms = slices.Compact(s.alarms)
@@ -112,6 +119,7 @@ func (m *Machine) collectSettings(s *machineStatus) {
 	}
 	s.name = r.Name
 	s.locked = r.Settings[firstboot.Console] == firstboot.ConsoleStatus && !m.inRecovery()
+	s.trusted = !s.locked
 	for name, why := range r.Problems {
 		s.alarm("the setting %s is wrong: %s", name, why)
 	}
@@ -161,6 +169,7 @@ func (m *Machine) collectLinks(s *machineStatus) {
 	}
 	cables, addresses := 0, 0
 	var names []string
+	idle := map[string][]string{} // a server's unused ports share a line, by cause
 	for i := range all {
 		l := &all[i]
 		if !l.Device && len(l.Addresses) == 0 {
@@ -183,7 +192,14 @@ func (m *Machine) collectLinks(s *machineStatus) {
 			cables++
 			addresses += len(l.Addresses)
 		}
-		s.links = append(s.links, l.Name+"  "+words)
+		if l.Carrier && len(l.Addresses) > 0 {
+			s.links = append(s.links, l.Name+"  "+words)
+		} else {
+			idle[words] = append(idle[words], l.Name)
+		}
+	}
+	for _, why := range slices.Sorted(maps.Keys(idle)) {
+		s.links = append(s.links, strings.Join(idle[why], ", ")+"  "+why)
 	}
 	switch {
 	case len(s.links) == 0:
@@ -291,13 +307,15 @@ func (m *Machine) collectCluster(ctx context.Context, s *machineStatus) {
 	}
 	if c.ID == "" {
 		s.cluster = "none"
-		s.hints = append(s.hints, "to join a cluster: `lunarctl cluster token` on a node of it, then the menu here; to begin one: `lunarctl cluster init`")
+		s.hints = append(s.hints, "create or join a cluster on the Setup page of the web console")
 	} else {
 		s.cluster = fmt.Sprintf("%s, %s, %d of %d voters live",
 			c.ID, words.Count(len(c.Nodes), "node"), c.Living, c.Voters)
-		outside := func(a string) bool { return a != c.Address } // only members reach c.Address
-		if i := slices.IndexFunc(s.addresses, outside); i >= 0 {
-			s.hints = append(s.hints, fmt.Sprintf("to join another node: `lunarctl cluster token` here, and %s as its join address", s.addresses[i]))
+		if len(s.addresses) > 1 { // only members reach an address that the cluster has assigned
+			s.addresses = slices.DeleteFunc(s.addresses, func(a string) bool { return a == c.Address })
+		}
+		if len(s.addresses) > 0 {
+			s.hints = append(s.hints, fmt.Sprintf("to join another node: `lunarctl cluster token` here, and %s as its join address", s.addresses[0]))
 		}
 	}
 	if c.Reason != "" {

@@ -28,6 +28,9 @@ func (s *machineStatus) text(width, height int) []string {
 		}
 	}
 	some("Node", s.name)
+	add("Console", s.urls...)
+	add("SHA-256", s.fingerprint...)
+	some("Password", s.password)
 	add("Address", s.links...)
 	some("lunard", s.lunard)
 	for _, a := range s.alarms {
