@@ -14,7 +14,7 @@ const BackupTimeout = 10 * time.Minute
 type RunBackup struct {
 	Volume  string   `json:"volume"`
 	Images  []string `json:"images,omitempty"`   // VOLUME/PATH each; default: all
-	To      string   `json:"to"`                 // /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH
+	To      string   `json:"to"`                 // dest:NAME, /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH
 	EnvFile string   `json:"env_file,omitempty"` // on the node: variables for restic or rclone
 	Full    bool     `json:"full,omitempty"`     // depend on nothing that the destination has
 	NoHooks bool     `json:"no_hooks,omitempty"` // skip the images' hooks

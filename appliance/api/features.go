@@ -18,6 +18,8 @@ const (
 	FeatureCommandTests = "command-tests"
 	// FeaturePathHealth means that a node counts its SAN paths and remembers the lost paths of hosts.
 	FeaturePathHealth = "path-health"
+	// FeatureNamedDestinations means the routes of backup destinations, and dest:NAME.
+	FeatureNamedDestinations = "named-destinations"
 	// FeatureAlertEditing means KeepSecret and RemoteOnly of SetAlertChannel.
 	FeatureAlertEditing = "alert-editing"
 	// FeatureKeepAges means that a retention such as "2 weeks" or "within 30d" is an age.
@@ -110,6 +112,7 @@ var abilities = map[string]string{
 	FeatureCommandTests:       "test a hook or a fence agent",
 	FeaturePathHealth:         "report lost paths",
 	FeatureAlertEditing:       "keep a webhook from local addresses",
+	FeatureNamedDestinations:  "use a named backup destination",
 	FeatureKeepAges:           "keep copies by their age",
 	FeatureBackupFormats:      "compress or encrypt a backup",
 	FeatureUploadFormats:      "convert an uploaded file",

@@ -24,7 +24,7 @@ func restoreFile(ctx context.Context, c config.Config, o *commandOptions, stdout
 	file := o.restore
 	if o.from != "" {
 		var err error
-		file, err = backup.FetchDatabase(ctx, c.StateDir, o.from, o.envFile, o.restore)
+		file, err = backup.FetchDatabase(ctx, offlineDestinations(c.StateDir), c.StateDir, o.from, o.envFile, o.restore)
 		defer func() { _ = os.Remove(file) }()
 		if err != nil {
 			return printResult(nil, err, stdout, stderr)

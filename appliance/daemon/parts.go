@@ -27,6 +27,7 @@ import (
 	"lunar/appliance/service/alerts"
 	"lunar/appliance/service/backup"
 	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/named"
 	"lunar/appliance/service/clusterfs/content"
 	"lunar/appliance/service/clusterops"
 	"lunar/appliance/service/expiry"
@@ -82,6 +83,7 @@ type nodeParts struct {
 	snapshots     *snapshot.Service
 	snapshotSpace *snapshotspace.Service
 	setups        *setup.Service
+	destinations  *named.Service
 	backups       *backup.Service
 	transfers     *transfer.Service
 	files         *content.Tree
@@ -260,11 +262,12 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		DB: d.db, Events: p.events, Volumes: p.volumes, Targets: export.NewSetupAccess(p.targets),
 		Require: p.peers.Require,
 	})
+	p.destinations = d.newDestinations(p)
 	p.backups = backup.NewService(backup.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Socket: d.config.Socket, Events: p.events,
 		Membership: p.membership, Peers: p.peers, Volumes: p.volumes, Holds: p.holds,
 		Failover: p.failover, Images: p.images, Hooks: p.hooks, Setups: p.setups,
-		Transfers: p.transfers, Jobs: p.jobs, Alerts: p.alerts, StateDir: d.config.StateDir,
+		Transfers: p.transfers, Jobs: p.jobs, Alerts: p.alerts, StateDir: d.config.StateDir, Named: p.destinations,
 		PointsSeen: func(ctx context.Context, volumeID string, at destination.Options, all []api.BackupPoint) {
 			p.schedules.PointsSeen(ctx, volumeID, at, all) // which are built later
 		},

@@ -55,9 +55,11 @@ var whoMayCall = map[string]string{
 		POST replicas/*/release, POST replicas/*/seed,
 		DELETE hosts/*/lost-paths, DELETE nodes/*/lost-paths,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
+		GET backup-destinations, DELETE backup-destinations/*, POST backup-destinations/*/test,
 		GET backup-points, POST backup-points, POST backup-points/restore, POST backup-points/restore-in-place,
 		POST backup-points/verify, GET backup-points/listing, GET backup-folders`,
 	"": `
+		POST backup-destinations,
 		POST backup-points/restore-volume, GET volumes/*/waiting, POST volumes/*/approve, POST volumes/*/replace,
 		GET images/*/*/hook, PUT images/*/*/hook, DELETE images/*/*/hook, PUT targets/*/chap,
 		PUT web/setup, GET web/one-time-password, POST web/one-time-password, PUT endpoint,

@@ -57,6 +57,7 @@ func (p *nodeParts) backends() server.Options {
 		Transfers:      p.transfers,
 		Backups:        p.backups,
 		BackupPoints:   p.backups,
+		Destinations:   p.destinations,
 		BackupProblems: p.schedules.BackupProblems,
 
 		StalledSnapshots: p.failover.StalledSnapshots,
@@ -100,6 +101,7 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.carrier.RegisterPeerRoutes(mux)
 	p.clusterOps.RegisterPeerRoutes(mux)
 	p.hooks.RegisterPeerRoutes(mux)
+	p.destinations.RegisterPeerRoutes(mux)
 	p.backups.RegisterPeerRoutes(mux)
 	p.snapshotSpace.RegisterPeerRoutes(mux)
 	p.schedules.RegisterPeerRoutes(mux)

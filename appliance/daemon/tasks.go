@@ -42,6 +42,7 @@ func (d *Daemon) startMembershipTasks(ctx context.Context, m *lease.Membership) 
 	repeat := func(what string, watch func() error) { m.Go(func() { m.Repeat(ctx, what, watch) }) }
 	m.Go(func() { p.failover.ReleaseUnusedTerms(ctx) })
 	m.Go(func() { p.schedules.Run(ctx, m) })
+	m.Go(func() { p.destinations.Run(ctx) })
 	repeat("elections", func() error {
 		return m.Elections.Run(ctx, p.failover.ElectionCallbacks(m)) //nolint:contextcheck // their work outlives Run
 	})

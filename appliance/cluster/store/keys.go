@@ -20,6 +20,7 @@ const (
 	JobKeys         = Root + "job/"          // ID → Job
 
 	VolumeHistoryKeys = Root + "volume-history/" // volume ID → VolumeHistory
+	DestinationKeys   = Root + "destination/"    // name → Destination
 	WaitingKeys       = Root + "waiting/"        // volume ID → WaitingSetup
 
 	SiteKeys        = Root + "site/"         // name → Site

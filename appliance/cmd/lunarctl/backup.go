@@ -26,7 +26,7 @@ func (c backupCommands) command() *cobra.Command {
 	})
 	return noun("backup", "Back up and restore images, or serve them to a backup tool by NBD",
 		c.runCommand(), c.pointsCommand(), c.restoreCommand(), c.deleteCommand(), c.pruneCommand(),
-		c.verifyCommand(), c.exemptCommand(),
+		c.verifyCommand(), c.exemptCommand(), destinationCommands(c).command(),
 		begin, end, c.verb("list", "List the backups that are under way", 0, c.list))
 }
 

@@ -17,7 +17,7 @@ type destinationFlags struct{ flag, location, envFile string }
 
 func (f *destinationFlags) add(cmd *cobra.Command, flag string) {
 	f.flag = flag
-	cmd.Flags().StringVar(&f.location, flag, "", "a folder of the node, restic:REPOSITORY or rclone:REMOTE:PATH")
+	cmd.Flags().StringVar(&f.location, flag, "", "dest:NAME, a folder of the node, restic:REPOSITORY or rclone:REMOTE:PATH")
 	cmd.Flags().StringVar(&f.envFile, "env-file", "", envFileUsage)
 }
 

@@ -52,6 +52,8 @@ func emptyListHint(values any) string {
 		return "There is no replica yet. Make one: lunarctl replica create --help"
 	case []targetRow:
 		return "There is no target yet. Make one: lunarctl target create iqn.2026-01.example:vms"
+	case []api.BackupDestination:
+		return "No named destinations yet. Add one: lunarctl backup destination add --help"
 	case []api.AlertChannel:
 		return "Nobody is told about problems yet. Add a channel: lunarctl alert add --help"
 	case []api.WebUser:

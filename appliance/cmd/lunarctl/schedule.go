@@ -32,14 +32,14 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f.StringVar(&r.When, "when", "", "such as hourly, 'every 15m', 'daily 02:30', 'mon-fri 22:00', or the five fields of cron")
 	f.StringVar(&r.Zone, "zone", "", "time zone, such as Europe/Berlin (default: the node's)")
 	f.StringVar(&r.Keep, "keep", "", "retention, such as '24 hourly, 7 daily, 4 weekly', '2 weeks', or all")
-	f.StringVar(&r.To, "to", "", "a backup's destination: /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH")
+	f.StringVar(&r.To, "to", "", "a backup's destination: dest:NAME, /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH")
 	f.StringVar(&r.EnvFile, "env-file", "", envFileUsage)
 	addFormatFlags(cmd, &r.Compress, &r.Encrypt)
 	f.StringVar(&r.Node, "node", "", "run only on this node (default: any)")
 	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
 	addReadFlag(cmd, &r.ReadPercent)
 	addBandwidthFlag(f, &r.Bandwidth, "of a backup, verify or trim")
-	f.BoolVar(&r.Unencrypted, "unencrypted", false, "let the database and its secrets go to rclone without --encrypt")
+	f.BoolVar(&r.Unencrypted, "unencrypted", false, "let the database and its secrets go to dest:NAME or rclone without --encrypt")
 	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
 

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/internal/listen"
 	"lunar/appliance/machine/agent"
 	"lunar/appliance/machine/firstboot"
+	"lunar/appliance/machine/shares"
 	"lunar/appliance/machine/support"
 )
 
@@ -26,6 +27,7 @@ func (c systemCommands) agentSubjects() []agentSubject {
 		support.Register,
 		// One line for each subject.
 		firstboot.ServeRename,
+		shares.Register,
 	}
 }
 

@@ -10,23 +10,23 @@ import (
 )
 
 // A destination is a path or a program's address that root uses. A browser gets those of the schedules, as a
-// token does, and the folders that root has put into Options.BackupRoot.
+// token does, the named destinations, and the folders that root has put into Options.BackupRoot.
 
 // needsRoot is the refusal for a browser. The pages show the command for it.
 func needsRoot(what string) *api.Error {
 	return api.Errorf(api.Forbidden, "%s is not offered in the console", what).WithHint("run lunarctl as root on a node")
 }
 
-// checkConsoleUse refuses the destination of use unless it is an offered folder, or a schedule has it on that
-// node. What is written there must be encrypted if a schedule's backups are.
+// checkConsoleUse refuses the destination of use unless it is named, an offered folder, or a schedule has it on
+// that node. What is written there must be encrypted if a schedule's backups are.
 func (c *checkedRequest) checkConsoleUse(use api.ScheduleSpec) error {
 	all, err := c.s.o.Schedules.Schedules(c.r.Context())
 	if err != nil {
 		return err
 	}
 	offered, _ := destination.FoldersIn(c.s.o.BackupRoot) // a root that cannot be read offers none
-	known := use.EnvFile == "" &&
-		slices.ContainsFunc(offered.Folders, func(f api.BackupFolder) bool { return f.Path == use.To })
+	known := use.EnvFile == "" && (destination.IsNamed(use.To) ||
+		slices.ContainsFunc(offered.Folders, func(f api.BackupFolder) bool { return f.Path == use.To }))
 	writes, encrypts := use.Task == api.TaskBackup, false
 	for i := range all {
 		s := &all[i]

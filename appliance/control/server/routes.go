@@ -50,7 +50,7 @@ func (s *Server) Routes() []Route {
 		s.monitorRoutes(), s.jobRoutes(), traceRoutes(o.Traces),
 		volumeRoutes(o.Volumes), onlineRoutes(o.Lines),
 		imageRoutes(images), snapshotRoutes(images), transferRoutes(o.Transfers), backupRoutes(o.Backups),
-		s.backupPointRoutes(o.BackupPoints), approvalRoutes(o.Approvals),
+		s.backupPointRoutes(o.BackupPoints), destinationRoutes(o.Destinations), approvalRoutes(o.Approvals),
 		targetRoutes(o), attachmentRoutes(o.Attachments), imageSnapshotRoutes(o.ImageSnapshots),
 		scheduleRoutes(o.Schedules), replicaRoutes(o.Replicas), moveRoutes(o.Moves),
 		clusterRoutes(o.Cluster), nodeRoutes(o.Nodes), networkRoutes(o.Networks),

@@ -29,6 +29,7 @@ type Options struct {
 	Transfers      Transfers
 	Backups        Backups
 	BackupPoints   BackupPoints         // may be nil
+	Destinations   Destinations         // may be nil
 	Approvals      Approvals            // may be nil
 	Traces         Traces               // nil: I/O is not traced
 	Lines          Lines                // nil: no routes for online and offline

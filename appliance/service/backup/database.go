@@ -45,11 +45,13 @@ func (d DatabaseSaver) SaveDatabase(
 
 // FetchDatabase copies a saved database from a destination into a private file in stateDir, and returns its
 // path. It needs no running node. The caller removes the file.
-func FetchDatabase(ctx context.Context, stateDir, from, envFile, wanted string) (path string, err error) {
+func FetchDatabase(
+	ctx context.Context, named destination.Connector, stateDir, from, envFile, wanted string,
+) (path string, err error) {
 	if err := os.MkdirAll(stateDir, 0o700); err != nil {
 		return "", err
 	}
-	o, err := (&Service{stateDir: stateDir}).destinationOptions(from, envFile, 0)
+	o, err := (&Service{stateDir: stateDir, named: named}).destinationOptions(from, envFile, 0)
 	if err != nil {
 		return "", err
 	}

@@ -47,5 +47,8 @@ func wayToRead(from, folder string) string {
 	if strings.HasPrefix(from, "rclone:") {
 		return fmt.Sprintf("fetch it with `rclone copy` into /DIR/%s on this node and give --from /DIR", folder)
 	}
+	if destination.IsNamed(from) {
+		return fmt.Sprintf("copy it from the server into /DIR/%s on this node and give --from /DIR", folder)
+	}
 	return "name the folder itself with --from"
 }

@@ -61,7 +61,7 @@ func CheckDestination(to string) error { return destination.Check(to) }
 
 func (svc *Service) destinationOptions(location, envFile string, timeoutNS int64) (destination.Options, error) {
 	o := destination.Options{Location: location, EnvFile: envFile, Home: filepath.Join(svc.stateDir, "backup"),
-		Timeout: cmp.Or(time.Duration(timeoutNS), api.BackupTimeout)}
+		Timeout: cmp.Or(time.Duration(timeoutNS), api.BackupTimeout), Named: svc.named}
 	if o.Timeout < time.Second || o.Timeout > api.BackupLimit {
 		return o, api.Errorf(api.Invalid, "the timeout cannot be %v", o.Timeout).WithHint("give 1s to %v", api.BackupLimit)
 	}

@@ -48,6 +48,7 @@ type Deps struct {
 	Jobs       *operation.JobList
 	Alerts     AlertRegistry
 	StateDir   string
+	Named      destination.Connector
 
 	PointsSeen PointObserver
 }
@@ -81,6 +82,7 @@ type Service struct {
 	jobs       *operation.JobList
 	alerts     AlertRegistry
 	stateDir   string
+	named      destination.Connector
 	pointsSeen PointObserver
 	clusterID  func() (string, error)
 
@@ -94,7 +96,7 @@ func NewService(d Deps) *Service {
 		membership: d.Membership, peers: d.Peers, volumes: d.Volumes, holds: d.Holds,
 		failover: d.Failover, images: d.Images, hooks: d.Hooks, setups: d.Setups,
 		transfers: d.Transfers, jobs: d.Jobs, alerts: d.Alerts, stateDir: d.StateDir, pointsSeen: d.PointsSeen,
-		clusterID: clusterIDFunc(d),
+		clusterID: clusterIDFunc(d), named: d.Named,
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/internal/terminal"
 	"lunar/appliance/service/backup/dbsave"
+	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/retention"
 )
 
@@ -33,7 +34,7 @@ func checkDatabaseSpec(s *records.Schedule) error {
 		return nil
 	case s.NoHooks || s.Compress:
 		return invalid("the database has no hooks, and is not compressed")
-	case strings.HasPrefix(s.To, "rclone:") && !s.Encrypt && !s.Unencrypted:
+	case (strings.HasPrefix(s.To, "rclone:") || destination.IsNamed(s.To)) && !s.Encrypt && !s.Unencrypted:
 		return api.Errorf(api.Refused, "the database holds the cluster's keys and secrets, and %s would get it "+
 			"unencrypted", s.To).WithHint("give --encrypt; or --unencrypted, if that remote encrypts or is private")
 	}

@@ -34,7 +34,9 @@ var jsonArguments = map[string]string{
 	"snapshot measure": "x", "snapshot convert": "x",
 	"snapshot diff": "x/x@x x/x@y", "backup begin": "x", "backup end": "x", "backup list": "",
 	"backup run": "x --to /x", "backup points": "--from /x", "backup restore": "x/x --from /x",
-	"backup verify": "--from /x", "backup exempt": "x/x",
+	"backup destination add": "x x:/x", "backup destination list": "", "backup destination test": "x",
+	"backup destination remove": "x",
+	"backup verify":             "--from /x", "backup exempt": "x/x",
 	"backup delete": "x/x --from /x", "backup prune": "x --from /x --keep 1",
 	"target create": "x", "target list": "", "target show": "x", "target delete": "x", "target map": "x x/x",
 	"target unmap": "x 1", "target allow": "x x", "target chap": "x --remove", "target offer": "x --all",
@@ -135,8 +137,8 @@ func (p programRunner) jsonFields(t *testing.T) (entries []string) {
 	}
 	for _, command := range slices.Sorted(maps.Keys(jsonArguments)) {
 		stdout, stderr, code := p.run(t, "lunarctl --json "+command+" "+jsonArguments[command])
-		// Their samples have left an image out, and missed a folder.
-		if code != 0 && !slices.Contains([]string{"backup run", "backup points"}, command) {
+		// Their samples have left an image out, missed a folder, and failed a test.
+		if code != 0 && !slices.Contains([]string{"backup run", "backup points", "backup destination test"}, command) {
 			t.Errorf("%s: exit code %d: %s", command, code, stderr)
 			continue
 		}

@@ -109,6 +109,13 @@ lunarctl snapshot delete Volume1@monday --force   # of all its images`,
 
 	"backup run": `lunarctl backup run Volume1 --to /mnt/backup --keep '7 daily, 4 weekly'
 lunarctl backup run Volume1 --to rclone:offsite:lunar`,
+	"backup destination add": `lunarctl backup destination add nas nas.example.org:/srv/backups
+lunarctl backup destination add files //files.example.org/backups --user lunar <password.txt
+lunarctl backup destination add offsite https://s3.example.org/backups --user ACCESSKEY <secret-key.txt`,
+	"backup destination list":   "lunarctl backup destination list",
+	"backup destination test":   "lunarctl backup destination test nas",
+	"backup destination remove": "lunarctl backup destination remove nas",
+
 	"backup points": "lunarctl backup points Volume1 --from /mnt/backup",
 	"backup restore": `lunarctl backup restore Volume1 --from /mnt/backup --dry-run
 lunarctl backup restore Volume1/vm1.img --from /mnt/backup --point 2026-01-31

@@ -36,7 +36,7 @@ Flags:
 Global Flags:
 {{flags .InheritedFlags | trimTrailingWhitespaces}}{{end}}{{if .HasAvailableSubCommands}}
 
-Use "{{.CommandPath}} COMMAND --help" for more information about a command.{{end}}
+Use "{{.CommandPath}} COMMAND --help" for more information.{{end}}
 `
 
 // layOut installs help templates that fit a terminal of so many columns; 0 is no terminal.

@@ -159,6 +159,6 @@ var tagOfNoun = map[string]string{
 	"disks": "volumes", "reasons": "volumes", "uploads": "transfers", "downloads": "transfers",
 	"limits":   "images",
 	"sessions": "targets", "heartbeats": "networks", "backup-points": "backups", "nodes": "cluster",
-	"moves": "images", "forwards": "images",
+	"moves": "images", "forwards": "images", "backup-destinations": "backups",
 	"token": "access", "tokens": "access", "endpoint": "access", "audit": "access", "web": "access",
 }

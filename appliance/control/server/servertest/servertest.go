@@ -27,6 +27,7 @@ type serverBackends interface {
 	server.Transfers
 	server.Backups
 	server.BackupPoints
+	server.Destinations
 	server.Schedules
 	server.Replicas
 	server.Moves

@@ -34,7 +34,7 @@ func settingsOf(program string, o Options) string {
 // ShellNote returns a clause to append to advice, or "". It names the lines of variables that a shell
 // reads differently, since the destination may have been made with a shell's values. It quotes none.
 func (o Options) ShellNote() string {
-	if filepath.IsAbs(o.Location) {
+	if filepath.IsAbs(o.Location) || IsNamed(o.Location) {
 		return ""
 	}
 	return o.literalNote()

@@ -23,6 +23,7 @@ import (
 // the mount point of a file system that goes away. All its system calls run in do.
 type folderStore struct {
 	path    string
+	label   string // the destination in messages
 	timeout time.Duration
 	root    *os.Root
 	remote  bool              // its file system is one of remoteFileSystems
@@ -30,6 +31,9 @@ type folderStore struct {
 	claimed string            // the folder that it has locked
 	started sync.WaitGroup    // the calls of start
 	failed  error             // why do has abandoned a call; the store is unusable then
+
+	share      *Connection // nil unless it is a named destination
+	writeFlags int         // added when a file is opened for writing
 }
 
 // hungFolders has the paths with an abandoned system call that has not returned yet. They are
@@ -46,7 +50,7 @@ func openFolder(ctx context.Context, at string, timeout time.Duration) (*folderS
 	if err := checkNotPrivate(at); err != nil {
 		return nil, err
 	}
-	s := &folderStore{path: at, timeout: timeout, files: map[*os.File]bool{}}
+	s := &folderStore{path: at, label: at, timeout: timeout, files: map[*os.File]bool{}}
 	var remote bool
 	err := s.do(ctx, func() (err error) {
 		remote = isRemote(at)
@@ -115,7 +119,7 @@ func (s *folderStore) await(ctx context.Context, result <-chan error) error {
 		case <-canceled:
 			canceled, limit, reason = nil, time.After(cancelGrace), context.Cause(ctx)
 		case <-limit:
-			s.failed = cmp.Or(reason, stalledError(s.path, s.timeout))
+			s.failed = cmp.Or(reason, stalledError(s.label, s.timeout))
 			hungFolders.Store(s.path, true)
 			go func() {
 				<-result
@@ -143,11 +147,13 @@ func (s *folderStore) explain(err error) error {
 	case err == nil || errors.Is(err, io.EOF):
 		return err
 	case errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT):
-		return fullError(s.path, err)
+		return fullError(s.label, err)
+	case s.share != nil && !errors.Is(err, unix.EWOULDBLOCK):
+		return s.explainShare(err)
 	case errors.Is(err, unix.EROFS) || errors.Is(err, fs.ErrPermission):
 		return api.Errorf(api.Refused, "destination %s: %v", s.path, err).WithHint(sandboxHint)
 	case errors.Is(err, unix.EWOULDBLOCK):
-		return api.Errorf(api.Busy, "another backup of this volume writes to %s", s.path).WithHint("wait for its end: lunarctl backup list")
+		return api.Errorf(api.Busy, "another backup of this volume writes to %s", s.label).WithHint("wait for its end: lunarctl backup list")
 	}
 	failure := api.Errorf(api.Unavailable, "destination %s: %v", s.path, err).
 		WithHint("check that the folder exists and is mounted on this node")
@@ -174,10 +180,13 @@ func (s *folderStore) release() {
 func (s *folderStore) Close() {
 	s.timeout = cancelGrace
 	_ = s.do(context.Background(), func() error { s.release(); return nil })
+	if s.share != nil {
+		s.share.Close()
+	}
 }
 
-// Sparse implements Store.
-func (s *folderStore) Sparse() bool { return true }
+// Sparse implements Store. An SMB server may allocate the holes of a file.
+func (s *folderStore) Sparse() bool { return !s.isSMB() }
 
 // Encrypts implements Store.
 func (s *folderStore) Encrypts(string) bool { return false }
@@ -265,8 +274,9 @@ func (s *folderStore) Claim(ctx context.Context, folder string) error {
 		if err != nil {
 			return err
 		}
-		if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
-			return err
+		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		if errors.Is(err, unix.EWOULDBLOCK) || s.isSMB() && errors.Is(err, unix.EACCES) {
+			return unix.EWOULDBLOCK
 		}
 		s.claimed = folder
 		return errors.Join(s.syncFolder("."), s.syncFolder(folder))

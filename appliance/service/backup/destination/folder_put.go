@@ -65,7 +65,7 @@ func (f *partialFile) copyFrom(ctx context.Context, c Content) error {
 }
 
 func (f *partialFile) open(c Content) (err error) {
-	if f.file, err = f.store.openFile(f.name+partSuffix, os.O_WRONLY|os.O_CREATE); err != nil {
+	if f.file, err = f.store.openFile(f.name+partSuffix, os.O_WRONLY|os.O_CREATE|f.store.writeFlags); err != nil {
 		return err
 	}
 	info, err := f.file.Stat()
@@ -105,7 +105,7 @@ func (f *partialFile) write(chunk, checkpoint []byte) error {
 	}
 	// Checkpoints are overwritten in place: that needs no space, and a kill leaves no empty file.
 	const checkpointSize = 512
-	out, err := f.store.root.OpenFile(f.name+checkpointSuffix, os.O_WRONLY|os.O_CREATE, 0o600)
+	out, err := f.store.root.OpenFile(f.name+checkpointSuffix, os.O_WRONLY|os.O_CREATE|f.store.writeFlags, 0o600)
 	if err != nil {
 		return err
 	}

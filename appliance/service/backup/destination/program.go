@@ -32,17 +32,25 @@ type helperProgram struct {
 	name    string
 	env     []string
 	options Options
+	named   *Connection // nil unless it serves a named destination
+}
+
+func checkInstalled(name string) error {
+	if _, err := exec.LookPath(name); err != nil {
+		return api.Errorf(api.Unavailable, "%s is not installed on this node", name).WithHint("apt install %s", name)
+	}
+	return nil
 }
 
 func newProgram(name string, o Options) (*helperProgram, error) {
-	if _, err := exec.LookPath(name); err != nil {
-		return nil, api.Errorf(api.Unavailable, "%s is not installed on this node", name).WithHint("apt install %s", name)
+	if err := checkInstalled(name); err != nil {
+		return nil, err
 	}
 	env, err := environment(o)
 	if err != nil {
 		return nil, err
 	}
-	return &helperProgram{name, env, o}, os.MkdirAll(o.Home, 0o700)
+	return &helperProgram{name: name, env: env, options: o}, os.MkdirAll(o.Home, 0o700)
 }
 
 // tailBuffer keeps the end of what is written to it, or of what came up to a fullMessage. It drops the stack that
@@ -117,6 +125,12 @@ func (p *helperProgram) explain(ctx context.Context, verb string, err error, out
 	failure := api.Errorf(api.Unavailable, "destination %s: %s %s: %v: %s",
 		p.options.Location, p.name, verb, err, p.hideSecrets(output)).
 		WithHint("check that it exists, and %s", settingsOf(p.name, p.options))
+	if p.named != nil {
+		if cause := p.named.Diagnose(output); cause != nil {
+			return accessError{p.options.prefixed(cause)}
+		}
+		failure.Hint = testHint(p.options.Location)
+	}
 	exit, ok := errors.AsType[*exec.ExitError](err)
 	if ok && exit.Exited() && !accessMessage.MatchString(output) && p.reportsLoss(ctx, output) {
 		return failure

@@ -203,4 +203,8 @@ func (s *rcloneStore) Encrypts(string) bool { return false }
 func (s *rcloneStore) StoredName(name string) string { return name }
 
 // Close implements Store.
-func (s *rcloneStore) Close() {}
+func (s *rcloneStore) Close() {
+	if c := s.program.named; c != nil {
+		c.Close()
+	}
+}

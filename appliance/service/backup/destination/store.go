@@ -86,11 +86,13 @@ type Store interface {
 
 // Options names a destination.
 type Options struct {
-	Location string // /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH
+	Location string // dest:NAME, /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH
 	EnvFile  string // the password, and variables for restic and rclone; default: defaultEnvFile, if it exists
 	Home     string // where those programs keep their caches
 	Timeout  time.Duration
 	Encrypt  bool // Claim makes a new folder an encrypted one, and refuses a plain one
+
+	Named Connector // needed to open dest:NAME
 }
 
 const maxLocation = 1024
@@ -106,6 +108,8 @@ func Check(location string) error {
 	case inlineSecret.MatchString(location):
 		return api.Errorf(api.Invalid, "the destination contains a password, which logs would show").
 			WithHint("set RESTIC_REPOSITORY in %s and write restic: alone, or define the remote in %s", defaultEnvFile, rcloneConfig)
+	case IsNamed(location):
+		return CheckName(rest)
 	case strings.HasPrefix(filepath.Clean(location)+"/", "/ClusterStorage/"):
 		return api.Errorf(api.Invalid, "%s is on the cluster's own volumes", location).WithHint("choose storage that outlives the cluster")
 	case filepath.IsAbs(location), found && kind == "restic" && rest == "":
@@ -114,7 +118,7 @@ func Check(location string) error {
 		return nil
 	}
 	return api.Errorf(api.Invalid, "%q is not a destination", location).
-		WithHint("write /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH; local paths are absolute")
+		WithHint("write dest:NAME, /FOLDER, restic:REPOSITORY or rclone:REMOTE:PATH; local paths are absolute")
 }
 
 // Identity returns a text that is equal for the usual spellings of a destination.
@@ -132,6 +136,13 @@ func (o Options) Compresses() bool { return strings.HasPrefix(o.Location, "resti
 func Open(ctx context.Context, o Options) (Store, error) {
 	if err := Check(o.Location); err != nil {
 		return nil, err
+	}
+	if IsNamed(o.Location) {
+		s, err := openNamed(ctx, o)
+		if err != nil {
+			return nil, err
+		}
+		return Encrypting(s, o), nil
 	}
 	if filepath.IsAbs(o.Location) {
 		s, err := openFolder(ctx, filepath.Clean(o.Location), o.Timeout)

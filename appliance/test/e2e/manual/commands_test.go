@@ -30,6 +30,8 @@ var notRunHere = map[string][]string{
 	"esxi.md":    {"Set the path policy", "Connect", "Check the offloads"}, // not tested
 	"upgrade.md": {"Upgrade a node"},                                       // e2e/systemd
 
+	"backup-destinations.md": {"Add a destination", "Use and test it"}, // e2e/destinations
+
 	"library.md": {"Use them in your module"}, // TestLibraryInAnotherModule
 
 	"hypervisors.md": {
@@ -137,6 +139,7 @@ var scenarios = map[string]pageScenario{
 		"Restore a volume":      onFirst("qemu-img compare files/Volume1/db.img files/Volume2/db.img"),
 		"Restore without Lunar": onFirst("qemu-img compare files/Volume1/db.img db.raw"),
 	}},
+	"backup-destinations.md": {setup: (*exampleCluster).serve},
 	"backup-nbd.md": {setup: (*exampleCluster).serve, after: map[string]func(*exampleCluster){
 		"Serve a backup by NBD": onFirst("qemu-io -f raw -c 'write -P 9 3M 40M' files/Volume1/db.img"),
 		"Import a chain":        onFirst("qemu-img compare files/Volume1/db.img files/Volume1/db-restored.img"),

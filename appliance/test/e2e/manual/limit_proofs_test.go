@@ -196,6 +196,8 @@ var limitProofs = []struct {
 	{"appliance/cluster/members.TestJoinCode", []string{"addresses in a join code"}},
 	{"appliance/daemon.TestLimitsOfJoining", []string{"characters of a node's name", "life of a join token"}},
 	{"appliance/cluster/records.TestEventsAreTrimmed", []string{"events in the cluster log"}},
+	{"appliance/daemon.TestLimitOfDestinations", []string{"named backup destinations"}},
+	{"appliance/machine/shares.TestLimitOfMounts", []string{"backup shares mounted on a node at once"}},
 	{"appliance/daemon.TestLimitsOfAlertChannels", []string{"alert channels", "recipients of a mail channel"}},
 	{"appliance/service/alerts.TestManyProblems", []string{"alerts at once; the rest are counted"}},
 	{"appliance/internal/metrics.TestProblemSeriesAreBounded", []string{"problems with a metric series"}},

@@ -84,6 +84,8 @@ var limitConstants = map[string]string{
 	"addresses in a join code":                    "appliance/cluster/members.maxCodeAddresses",
 	"life of a join token":                        "appliance/cluster/members.maxTokenLife",
 	"events in the cluster log":                   "appliance/cluster/records.MaxEvents",
+	"named backup destinations":                   "appliance/cluster/records.MaxDestinations",
+	"backup shares mounted on a node at once":     "appliance/machine/shares.MaxMounts",
 	"alert channels":                              "appliance/cluster/records.MaxAlertChannels",
 	"recipients of a mail channel":                "appliance/service/alerts.maxRecipients",
 	"problems with a metric series":               "appliance/internal/metrics.maxProblemSeries",

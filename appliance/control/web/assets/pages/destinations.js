@@ -21,16 +21,21 @@ import { rootCommand } from './command.js';
 export const destinationKey = ({ to = '', envFile }) => (envFile ? `${to} (${envFile})` : to);
 
 /**
- * readOffer returns the schedules' destinations, and then the node's other folders.
+ * readOffer returns the schedules' destinations, the named destinations, and then the node's other folders.
  * @param {AbortSignal} [signal]
  * @returns {Promise<Offer>}
  */
 export async function readOffer(signal) {
-  /** @type {[Schema<'Schedule'>[], Schema<'BackupFolders'>]} */
-  const [schedules, offered] = await Promise.all([get('/schedules', { signal }), get('/backup-folders', { signal })]);
+  /** @type {[Schema<'Schedule'>[], Schema<'BackupFolders'>, Schema<'BackupDestination'>[]]} */
+  const [schedules, offered, named] = await Promise.all([
+    get('/schedules', { signal }),
+    get('/backup-folders', { signal }),
+    get('/backup-destinations', { signal }),
+  ]);
   const folders = offered.folders ?? [];
   const users = schedules.filter((s) => s.task === 'backup' || s.task === 'verify');
-  const uses = [...users, ...folders.map((f) => ({ task: 'backup', to: f.path }))];
+  const places = [...named.map((d) => `dest:${d.name}`), ...folders.map((f) => f.path)];
+  const uses = [...users, ...places.map((to) => ({ task: 'backup', to }))];
   const destinations = [...Map.groupBy(uses, destinationKey)].map(([key, same]) => {
     /** @type {Partial<Schema<'Schedule'>>[]} */
     const all = same;
@@ -64,9 +69,8 @@ export function mountNotice(d) {
 
 /** @param {string} root */
 export const howToOffer = (root) =>
-  root
-    ? `Mount a share or a disk on a folder in ${root}, on each node, and the console offers it.`
-    : 'The console offers no folders, since web.backup_root is empty.';
+  'Add an NFS, SMB or S3 destination under Protection, Destinations.' +
+  (root ? ` The console also offers the folders in ${root}.` : '');
 
 /**
  * orRootCommand adds the command for root to a refusal that the console's role is the cause of.

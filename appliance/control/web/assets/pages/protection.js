@@ -1,15 +1,18 @@
 // Protection: the schedules, the restore points, and when each image was last saved.
 import { admin } from '../api.js';
 import { button, h, orToast, parameter, tabs } from '../ui.js';
+import { destinationsPanel } from './destinations-panel.js';
 import { showPoints } from './points.js';
 import { showSaved } from './saved.js';
 import { editSchedule } from './schedule-form.js';
 import { showSchedules } from './schedules.js';
 
+/** @type {{path: string, name: string, show: (place: HTMLElement, signal: AbortSignal) => void}[]} */
 const views = [
   { path: 'schedules', name: 'Schedules', show: showSchedules },
   { path: 'points', name: 'Restore points', show: showPoints },
   { path: 'images', name: 'Last saved', show: showSaved },
+  { path: 'destinations', name: 'Destinations', show: (place, signal) => place.append(destinationsPanel({ signal })) },
 ];
 
 /** @type {import('./index.js').Page} */

@@ -230,7 +230,7 @@ function remarksOn(v, offer, was) {
   const why =
     v.task === 'database'
       ? "Only root decides where the database goes, since it holds the cluster's keys."
-      : `Only root names a new destination. ${howToOffer(offer.root)}`;
+      : `Only root names another folder or repository. ${howToOffer(offer.root)}`;
   const complete = v.to !== other || v.toText;
   return [h('p', { class: 'notice' }, why), complete && rootCommand(commandFor(specOf(v, offer, was), was))];
 }

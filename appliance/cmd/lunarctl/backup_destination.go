@@ -1,0 +1,154 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"lunar/appliance/api"
+	"lunar/appliance/internal/textfile"
+)
+
+// destinationCommands implements `lunarctl backup destination`.
+type destinationCommands struct{ *cli }
+
+func (c destinationCommands) command() *cobra.Command {
+	return noun("destination", "NFS, SMB and S3 destinations that all nodes use as dest:NAME", c.addCommand(),
+		c.verb("list", "List the destinations", 0, c.list),
+		c.verb("test NAME", "Write, read and delete a test file from every node", 1, c.test),
+		c.verb("remove NAME", "Remove an unused destination; its backups stay on the server", 1, c.remove))
+}
+
+func (c destinationCommands) addCommand() *cobra.Command {
+	var r api.DestinationSpec
+	var caFile string
+	cmd := c.verb("add NAME ADDRESS [--user USER] [--region REGION] [--ca-file FILE] [--replace] [--force]",
+		"Test a destination from every node, and add it", 2, func(ctx context.Context, args []string) error {
+			r.Name = args[0]
+			if err := parseDestinationAddress(args[1], &r.DestinationSettings); err != nil {
+				return err
+			}
+			if err := c.readCredentials(&r, caFile); err != nil {
+				return err
+			}
+			return c.add(ctx, r)
+		})
+	cmd.Long = "Test a destination from every node, and add it. Other commands then take it as dest:NAME.\n\n" +
+		"ADDRESS is HOST:/EXPORT for NFS, //HOST/SHARE for SMB, or https://HOST/BUCKET for S3.\n" +
+		"HOST may be followed by :PORT, and ADDRESS by /FOLDER.\n" +
+		"The SMB password or the S3 secret key comes on standard input and is never shown again."
+	f := cmd.Flags()
+	f.StringVar(&r.User, "user", "", `SMB: the user name, with an optional domain; S3: the access key`)
+	f.StringVar(&r.Region, "region", "", "S3: the bucket's region (default: as the server reports, or us-east-1)")
+	f.StringVar(&caFile, "ca-file", "", "S3: PEM file of the private CA that signed the server's certificate")
+	f.BoolVar(&r.Replace, "replace", false, "overwrite the settings of an existing destination")
+	f.BoolVar(&r.Force, "force", false, "add it even if the test fails, for example to restore from a read-only share")
+	return cmd
+}
+
+// parseDestinationAddress splits an address into type, server and share. The node validates the parts.
+func parseDestinationAddress(address string, s *api.DestinationSettings) error {
+	address = strings.Trim(address, " \t\r\n\ufeff")
+	if strings.HasPrefix(address, `\\`) || strings.HasPrefix(address, "//") {
+		address = "smb:" + strings.ReplaceAll(address, `\`, "/")
+	} else if host, export, found := strings.Cut(address, ":/"); found && !strings.HasPrefix(export, "/") {
+		address = "nfs://" + host + "/" + export
+	}
+	scheme, rest, _ := strings.Cut(address, "://")
+	s.Type = strings.ToLower(scheme)
+	s.Server, s.Share, _ = strings.Cut(rest, "/")
+	switch s.Type {
+	case api.DestinationNFS:
+		s.Share = "/" + s.Share
+	case api.DestinationSMB:
+	case "http", "https":
+		s.Server = s.Type + "://" + s.Server
+		s.Type = api.DestinationS3
+	default:
+		return usagef("write the address as HOST:/EXPORT for NFS, //HOST/SHARE for SMB, or https://HOST/BUCKET for S3")
+	}
+	return nil
+}
+
+func (c destinationCommands) readCredentials(r *api.DestinationSpec, caFile string) (err error) {
+	if caFile != "" {
+		text, err := textfile.Read(caFile)
+		if err != nil {
+			return err
+		}
+		if len(text) == 0 {
+			return usagef("--ca-file: %s is empty", caFile)
+		}
+		r.CA = string(text)
+	}
+	switch {
+	case r.Type == api.DestinationNFS:
+	case r.User == "":
+		err = usagef("--user is needed: the SMB user name, or the S3 access key")
+	case r.Type == api.DestinationS3:
+		r.Secret, err = c.readWord("Secret key: ")
+	default:
+		r.Secret, err = c.readSecret("Password: ")
+	}
+	return err
+}
+
+func (c destinationCommands) add(ctx context.Context, r api.DestinationSpec) error {
+	d, err := c.client.AddBackupDestination(ctx, r)
+	if err != nil {
+		return err
+	}
+	format := "%s is saved; use it as %s"
+	args := []any{d.Address, api.DestinationPrefix + d.Name}
+	for _, t := range d.Tests {
+		format += "\ntest from %s: %s"
+		args = append(args, t.Node, destinationTestCell(&t))
+	}
+	return c.printOne(d, format, args...)
+}
+
+func destinationTestCell(t *api.DestinationTest) string {
+	if t.Down {
+		return "skipped, the node is down"
+	}
+	return cmp.Or(t.Failure, "ok")
+}
+
+func (c destinationCommands) list(ctx context.Context, _ []string) error {
+	all, err := c.client.BackupDestinations(ctx)
+	if err != nil {
+		return err
+	}
+	return printList(c.cli, all, "NAME TYPE ADDRESS USER SCHEDULES", func(d *api.BackupDestination) []string {
+		return []string{d.Name, d.Type, d.Address, d.User, strings.Join(d.Schedules, ",")}
+	})
+}
+
+func (c destinationCommands) test(ctx context.Context, args []string) error {
+	d, err := c.client.TestBackupDestination(ctx, args[0])
+	if err != nil {
+		return err
+	}
+	err = printList(c.cli, d.Tests, "NODE RESULT", func(t *api.DestinationTest) []string {
+		return []string{t.Node, destinationTestCell(t)}
+	})
+	if i := slices.IndexFunc(d.Tests, func(t api.DestinationTest) bool { return t.Failure != "" }); i >= 0 {
+		return api.Errorf(api.Failed, "the test of %s failed on %s: %s", d.Name, d.Tests[i].Node, d.Tests[i].Failure)
+	}
+	return err
+}
+
+func (c destinationCommands) remove(ctx context.Context, args []string) error {
+	err := c.client.RemoveBackupDestination(ctx, args[0])
+	if api.CodeOf(err) == api.NotFound {
+		return c.printDone("there is no backup destination %s: nothing to remove", args[0])
+	}
+	return firstError(err, func() error { return c.printDone("%s is removed; its backups stay on the server", args[0]) })
+}
+
+func (c shellCompleter) destinationNames(ctx context.Context, _ []string) ([]string, error) {
+	return namesOf(c.client.BackupDestinations(ctx))(func(d *api.BackupDestination) string { return d.Name })
+}

@@ -1,0 +1,54 @@
+package daemon
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/internal/limittest"
+)
+
+// unusableShare returns a destination whose test fails at once, because the node has no machine agent.
+func unusableShare(t *testing.T) api.DestinationSpec {
+	server := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(server.Close)
+	settings := api.DestinationSettings{Type: api.DestinationNFS, Server: server.Listener.Addr().String(), Share: "/b"}
+	return api.DestinationSpec{Name: "nas", Force: true, DestinationSettings: settings}
+}
+
+func TestLimitOfDestinations(t *testing.T) {
+	b, r := newLimitNode(t), unusableShare(t)
+	limittest.Fill(t, records.MaxDestinations, "at most 32", func(i int) error {
+		r.Name = fmt.Sprint("d", i)
+		return errorOf(b.client.AddBackupDestination(t.Context(), r))
+	})
+}
+
+// A browser can neither reach a local address, nor divert the copies of the database.
+func TestConsoleDestinations(t *testing.T) {
+	b, ctx, r := newTestNode(t), t.Context(), unusableShare(t)
+	b.config.Web.Address = "127.0.0.1:0"
+	b.start()
+	admin := b.signInAs(api.WebAdmin)
+	add := func(pattern, name string, remoteOnly bool) {
+		t.Helper()
+		admin.want(pattern, "POST /backup-destinations", fmt.Sprintf(
+			`{"name":%q,"type":"nfs","server":%q,"share":"/b","force":true,"replace":true,"remoteOnly":%t}`,
+			name, r.Server, remoteOnly))
+	}
+	add("403 .*without remoteOnly", "nas", false)
+	add("400 .*loopback", "nas", true)
+
+	must(t, errorOf(b.client.AddBackupDestination(ctx, r)))
+	must(t, errorOf(b.client.CreateSchedule(ctx, api.ScheduleSpec{
+		Name: "db", Task: api.TaskDatabase, When: "0 0 29 2 *", Keep: "2", To: "dest:nas", Unencrypted: true, Force: true,
+	})))
+	add("403 .*receives the cluster's database", "nas", true)
+	add("4.. .*not a valid name", " nas", true)
+	add("4.. .*not a valid name", "dest:nas", true)
+	admin.want("4.. .*in use by schedule db", "DELETE /backup-destinations/nas", "")
+	admin.want("403", "GET /backup-points/listing?from=dest:nas&env_file="+t.TempDir(), "")
+}

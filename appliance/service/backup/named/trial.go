@@ -1,0 +1,94 @@
+package named
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/service/backup/destination"
+)
+
+const (
+	trialPath = "/node/v1/named-destination-trials"
+
+	trialTimeout     = 45 * time.Second
+	trialCallTimeout = trialTimeout + 10*time.Second
+	maxTrials        = 8 // that a node runs at once
+)
+
+// RegisterPeerRoutes lets the other nodes test a destination from this node, and ask whether it is in use.
+func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST "+trialPath, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(s.Peers, w, r, func(ctx context.Context, d records.Destination) (string, error) {
+			return s.tryHere(ctx, d), nil
+		})
+	})
+	mux.HandleFunc("POST "+usesPath, func(w http.ResponseWriter, r *http.Request) {
+		peers.Handle(s.Peers, w, r, func(_ context.Context, name string) (bool, error) { return s.uses.inUse(name), nil })
+	})
+}
+
+func (s *Service) tryHere(ctx context.Context, d records.Destination) (failure string) {
+	running := s.trials.Add(1)
+	defer s.trials.Add(-1)
+	if running > maxTrials {
+		return fmt.Sprintf("a node runs at most %d destination tests at once", maxTrials)
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, trialTimeout,
+		fmt.Errorf("the server has not completed the test within %v", trialTimeout))
+	defer cancel()
+	o := destination.Options{
+		Location: api.DestinationPrefix + d.Name, Home: filepath.Join(s.StateDir, "backup"), Timeout: trialTimeout,
+		Named: listConnector{[]records.Destination{d}, s.DB.Keyring, s.Agent},
+	}
+	if err := destination.TryNamed(ctx, o); err != nil {
+		return strings.TrimPrefix(err.Error(), "destination "+o.Location+": ")
+	}
+	return ""
+}
+
+// tryEverywhere returns a result for each node except witnesses, sorted by name.
+func (s *Service) tryEverywhere(ctx context.Context, d records.Destination) []api.DestinationTest {
+	tests := []api.DestinationTest{}
+	for _, m := range s.Peers.Absent() {
+		tests = append(tests, api.DestinationTest{Node: m.Name, Down: true})
+	}
+	others := make(chan []peers.Result[string], 1)
+	go func() {
+		others <- peers.CallAll[string](ctx, s.Peers, s.Peers.Present(), trialCallTimeout, http.MethodPost, trialPath, d)
+	}()
+	if !s.Witness {
+		tests = append(tests, api.DestinationTest{Node: s.Node, Failure: s.tryHere(ctx, d)})
+	}
+	for _, r := range <-others {
+		if r.Err != nil {
+			r.Value = r.Err.Error()
+		}
+		tests = append(tests, api.DestinationTest{Node: r.Peer.Name, Failure: r.Value})
+	}
+	slices.SortFunc(tests, func(a, b api.DestinationTest) int { return strings.Compare(a.Node, b.Node) })
+	return tests
+}
+
+// summarizeFailures states each cause once, with the nodes that report it. It returns "" if no test has failed.
+func summarizeFailures(tests []api.DestinationTest) string {
+	nodes := map[string][]string{}
+	for _, t := range tests {
+		if t.Failure != "" {
+			nodes[t.Failure] = append(nodes[t.Failure], t.Node)
+		}
+	}
+	var causes []string
+	for cause, names := range nodes {
+		causes = append(causes, "on "+strings.Join(names, ", ")+": "+cause)
+	}
+	slices.Sort(causes)
+	return strings.Join(causes, "; and ")
+}
