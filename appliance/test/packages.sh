@@ -1,6 +1,6 @@
 #!/bin/sh
 # packages.sh SET...: installs those Debian packages of the named sets that this machine lacks.
-# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, link, peers, proxmox, libvirt, kubernetes, deb, nspawn, bmc, image, vm, npm, web, xfstests.
+# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, peers, proxmox, libvirt, kubernetes, deb, nspawn, bmc, image, vm, npm, web, xfstests.
 set -eu
 
 packages_of() {
@@ -18,6 +18,7 @@ packages_of() {
 	manual) echo qemu-system-x86 curl jq openssl socat zstd ;;
 	link) echo vde-wirefilter iproute2 ethtool nftables rsync ;;
 	backup) echo restic rclone ;;
+	shares) echo rclone nfs-common nfs-ganesha nfs-ganesha-vfs samba openssl ;;
 	proxmox) echo qemu-system-x86 ovmf lvm2 rsync libanyevent-perl libauthen-pam-perl libclone-perl \
 		libcrypt-openssl-random-perl libcrypt-openssl-rsa-perl libdevel-cycle-perl libdigest-hmac-perl libfile-chdir-perl \
 		libfilesys-df-perl libio-multiplex-perl liblinux-inotify2-perl libmime-base32-perl libnet-dbus-perl libnet-ip-perl \

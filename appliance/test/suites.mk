@@ -65,6 +65,13 @@ san-paths san-ext4 repair-online:
 kubernetes-programs: needs-go
 	appliance/test/e2e/kubernetes/programs.sh build/kubernetes
 
+# The S3 server of the tests. Debian has no package of it.
+build/minio/bin/minio:
+	micromamba create -q -y -p $(CURDIR)/build/minio --override-channels -c conda-forge minio-server=2025.01.20.14.49.07
+
+.PHONY: minio
+minio: build/minio/bin/minio
+
 posix-tests: $(if $(LUNAR_PJDFSTEST),,build/_pjdfstest) $(if $(LUNAR_XFSTESTS),,build/_xfstests)
 
 build/_pjdfstest: CHECKOUT = pjd/pjdfstest $(PJDFSTEST)
