@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -48,7 +49,9 @@ func requireImage(t *testing.T) string {
 
 // machineOptions describe a virtual machine.
 type machineOptions struct {
+	image          string // the disk; "": this tree's
 	uefi           bool
+	secureBoot     bool     // UEFI that enforces Secure Boot, with Microsoft's keys
 	direct         bool     // QEMU loads slot a's kernel, skipping the slow loader
 	normalPriority bool     // not niced: for machines with time limits of their own
 	init           []byte   // replaces the image's init in a direct boot
@@ -76,7 +79,7 @@ type virtualMachine struct {
 // newMachine creates a machine with its own copy of the image as its disk.
 func newMachine(t *testing.T, name string, o machineOptions) *virtualMachine {
 	t.Helper()
-	image := requireImage(t)
+	image := cmp.Or(o.image, requireImage(t))
 	dir, err := os.MkdirTemp("", "vm") // a unix socket's path is short
 	labtest.Check(t, err)
 	l, err := lab.Open(dir, "/nonexistent")
@@ -101,7 +104,9 @@ func newMachine(t *testing.T, name string, o machineOptions) *virtualMachine {
 	} else {
 		m.setAppend(image, o.append)
 	}
-	if o.uefi {
+	if o.secureBoot {
+		m.run("cp", "/usr/share/OVMF/OVMF_VARS_4M.ms.fd", l.Path("vars"))
+	} else if o.uefi {
 		m.run("cp", "/usr/share/OVMF/OVMF_VARS_4M.fd", l.Path("vars"))
 	}
 	return m
@@ -173,8 +178,13 @@ func (m *virtualMachine) command() []string {
 			"-initrd", m.lab.Path("initrd"), "-append",
 			"lunar.slot=a ro quiet panic=10 console=ttyS0,115200 "+emulationArgs+o.append)
 	}
-	if o.uefi {
-		args = append(args, "-drive", "if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd",
+	firmware := "/usr/share/OVMF/OVMF_CODE_4M.fd"
+	if o.secureBoot {
+		firmware = "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd"
+		args = append(args, "-M", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
+	}
+	if o.uefi || o.secureBoot {
+		args = append(args, "-drive", "if=pflash,format=raw,readonly=on,file="+firmware,
 			"-drive", "if=pflash,format=raw,file="+m.lab.Path("vars"))
 	}
 	for _, s := range o.settings {
