@@ -30,12 +30,12 @@ const (
 const waitLimit = 12 * time.Minute
 
 // emulationArgs are kernel arguments that disable what is slow or useless in emulation: the timer
-// check, random addresses (QEMU would translate each program again), and some drivers.
-const emulationArgs = "lunar.debug-shell no_timer_check norandmaps no5lvl mitigations=off " +
-	"modprobe.blacklist=aesni_intel,ghash_clmulni_intel,sha512_ssse3,crct10dif_pclmul,i2c_i801,lpc_ich,iTCO_wdt,pcspkr "
+// check, random addresses (QEMU would translate each program again), self-tests, and some drivers.
+const emulationArgs = "lunar.debug-shell no_timer_check norandmaps mitigations=off " +
+	"init_on_alloc=0 cryptomgr.notests tsc=reliable modprobe.blacklist=sha512_ssse3,i2c_i801,lpc_ich,psmouse,pcspkr "
 
-// cpuModel disables fast string moves, which QEMU emulates a byte at a time.
-const cpuModel = "max,-erms"
+// cpuModel lacks fast string moves and wide vectors, which QEMU emulates slowly.
+const cpuModel = "Nehalem"
 
 // requireImage returns the image that `make suite NAME=image` has built, or skips the test.
 func requireImage(t *testing.T) string {
@@ -163,7 +163,7 @@ func (m *virtualMachine) command() []string {
 		nice = "0"
 	}
 	args := []string{
-		"nice", "-n", nice, "qemu-system-x86_64", "-name", m.name, "-M", "q35", "-accel", "tcg,thread=multi", "-cpu", cpuModel, "-smp", "1",
+		"nice", "-n", nice, "qemu-system-x86_64", "-name", m.name, "-M", "q35", "-accel", "tcg,thread=single", "-cpu", cpuModel, "-smp", "1",
 		"-m", strconv.Itoa(o.mib), "-nodefaults", "-display", "none", "-no-reboot",
 		"-chardev", "socket,id=serial,path=" + m.lab.Path("serial") + ",server=on,wait=off,logfile=" + m.lab.Path("serial.out") + ",logappend=on",
 		"-serial", "chardev:serial", "-qmp", "unix:" + m.lab.Path("qmp") + ",server=on,wait=off",
