@@ -135,7 +135,7 @@ var libraryUsers = map[string][]string{
 	"github.com/onsi":                        {"appliance/test"},
 	"k8s.io":                                 {},
 	"github.com/cilium/ebpf":                 {"bpf"},
-	"github.com/vishvananda/netlink":         {"netft"},
+	"github.com/vishvananda/netlink":         {"appliance/machine/netconfig", "netft"},
 	"github.com/pawelgaczynski/giouring":     {"datapath/uring"},
 	"github.com/coreos/go-oidc":              {"appliance/control/web/openid"},
 	"github.com/emersion/go-smtp":            {"appliance/service/alerts/alerttest"},

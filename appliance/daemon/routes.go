@@ -8,6 +8,7 @@ import (
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/networks"
 	"lunar/appliance/service/images"
+	"lunar/appliance/service/machines"
 	"lunar/appliance/service/snapshot"
 	"lunar/appliance/service/validate"
 )
@@ -40,6 +41,7 @@ func (p *nodeParts) backends() server.Options {
 		Lines:          unitAwaiter{p.volumeOps},
 		Images:         imageBackend{p.images, p.snapshots, p.hooks},
 		Networks:       networkBackend{p.networks, p.validator},
+		NodeNetworks:   machines.NodeNetworks{Relay: p.machines, ClusterNetworks: p.networks.Networks},
 		Targets:        p.targets,
 		ImageSnapshots: p.images,
 		ImageLimits:    p.images,

@@ -21,7 +21,7 @@ func (c nodeCommands) command() *cobra.Command {
 	return noun("node", "The nodes of the cluster", c.verb("list", "List the nodes", 0, c.list), show, c.drainCommand(),
 		c.machineCommand(), c.rebootCommand(),
 		c.renameCommand(),
-		resume, c.fenceCommand(), c.evictCommand(), c.forgetPathsCommand())
+		resume, c.fenceCommand(), c.evictCommand(), c.forgetPathsCommand(), nodeNetworkCommands(c).command())
 }
 
 func (c nodeCommands) list(ctx context.Context, _ []string) error {

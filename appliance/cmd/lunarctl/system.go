@@ -12,7 +12,7 @@ func (c systemCommands) command() *cobra.Command {
 		c.verb("keep", "Keep an image on trial although the node has lost volumes or its cluster", 0, c.keep),
 		c.updateCommand(), c.rollbackCommand(), c.rebootCommand(), c.bundleCommand(), c.confirmCommand(),
 		c.configureCommand(), c.sanCommand(), c.consoleCommand(), c.filesCommand(), c.growExt4Command(), c.convertCommand(),
-		c.runCommand(), c.agentCommand())
+		c.runCommand(), c.agentCommand(), c.networkCommand())
 	cmd.Long = "An appliance booted from an image has two slots, each with a whole system. An update is written to the one that is not\n" +
 		"booted and tried at the next boot. It stays when lunard serves its volumes there, else the machine goes back."
 	return cmd

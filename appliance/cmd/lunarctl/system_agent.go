@@ -28,6 +28,7 @@ func (c systemCommands) agentSubjects() []agentSubject {
 		// One line for each subject.
 		firstboot.ServeRename,
 		shares.Register,
+		firstboot.Local().Network().Register,
 	}
 }
 

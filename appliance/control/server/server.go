@@ -26,6 +26,7 @@ type Options struct {
 	Cluster        Cluster
 	Nodes          Nodes
 	Networks       Networks
+	NodeNetworks   NodeNetworks
 	Transfers      Transfers
 	Backups        Backups
 	BackupPoints   BackupPoints         // may be nil

@@ -60,6 +60,7 @@ type Certificates struct {
 	cert      *tls.Certificate
 	refreshed time.Time
 	ca        *x509.Certificate // of Authority at the last refresh
+	uncovered net.IP            // the address that last brought a refresh forward
 }
 
 // NewCertificates loads or issues the first certificate, and fails if it cannot.
@@ -75,7 +76,26 @@ func NewCertificates(ctx context.Context, o CertificateOptions) (*Certificates, 
 func (c *Certificates) TLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"},
-		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) { return c.current(hello.Context()), nil },
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			c.expireIfUncovered(hello.Conn)
+			return c.current(hello.Context()), nil
+		},
+	}
+}
+
+// expireIfUncovered brings the next refresh forward if a client has connected to an address that the certificate
+// lacks. After a network change, the administrator has little time to confirm it at the new address.
+func (c *Certificates) expireIfUncovered(conn net.Conn) {
+	if conn == nil || c.o.CertFile != "" {
+		return
+	}
+	local, ok := conn.LocalAddr().(*net.TCPAddr)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	// Each address causes one attempt, so that an unavailable authority does not delay every handshake.
+	if ok && !local.IP.Equal(c.uncovered) && c.cert.Leaf.VerifyHostname(local.IP.String()) != nil {
+		c.uncovered = local.IP
+		c.refreshed = time.Time{}
 	}
 }
 

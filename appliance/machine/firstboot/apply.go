@@ -14,16 +14,15 @@ import (
 )
 
 // apply generates the runtime configuration from the settings. It continues after a failure and
-// returns all errors.
-func (m *Machine) apply(k storedSettings, notes []string) (Report, error) {
+// returns all errors. entered names the settings that were just entered on the screen.
+func (m *Machine) apply(k storedSettings, notes []string, entered ...string) (Report, error) {
 	r := Report{Name: m.name(k.Settings), Settings: maps.Clone(k.Settings), Problems: k.Problems, Notes: notes}
 	if r.Settings[JoinToken] != "" {
 		r.Settings[JoinToken] = "(set)"
 	}
 	err := errors.Join(
 		os.MkdirAll(m.Run, 0o755),
-		m.applyNetwork(k.Settings[Network], &r),
-		m.applyTime(k.Settings[NTP]),
+		m.applyNetwork(k.Settings, entered, &r),
 		m.applySAN(k.Settings[SAN]),
 		m.writeFile(filepath.Join(m.Run, JoinAddress), k.Settings[JoinAddress], 0o600),
 		m.writeFile(filepath.Join(m.Run, JoinToken), k.Settings[JoinToken], 0o600),
@@ -47,58 +46,6 @@ func (m *Machine) writeFile(path, text string, mode fs.FileMode) error {
 		return err
 	}
 	return durable.ReplaceFile(path, []byte(text), mode)
-}
-
-// applyNetwork writes one networkd file per link and removes stale ones. It falls back to DHCP if
-// the setting does not fit the machine's interfaces.
-func (m *Machine) applyNetwork(text string, r *Report) error {
-	files, err := m.networkFiles(text)
-	if err != nil {
-		r.Problems = maps.Clone(r.Problems)
-		if r.Problems == nil {
-			r.Problems = map[string]string{}
-		}
-		r.Problems[Network] = err.Error() + "; DHCP until then"
-		fallback, _ := (&linkConfig{dhcp: true}).networkFile(nil)
-		files = []string{fallback}
-	}
-	dir := filepath.Join(m.Systemd, "network")
-	old, err := filepath.Glob(filepath.Join(dir, "50-lunar-*.network"))
-	for i, text := range files {
-		err = errors.Join(err, m.writeFile(filepath.Join(dir, fmt.Sprintf("50-lunar-%02d.network", i)), text, 0o644))
-	}
-	for i, path := range old {
-		if i >= len(files) {
-			err = errors.Join(err, os.Remove(path))
-		}
-	}
-	return err
-}
-
-// networkFiles returns one networkd file per link, and an error if the setting does not fit the
-// machine's interfaces.
-func (m *Machine) networkFiles(text string) (files []string, err error) {
-	if text == "" {
-		text = "dhcp"
-	}
-	links, err := parseNetwork(text)
-	for i := range links {
-		file, failed := links[i].networkFile(m.Links())
-		files, err = append(files, file), errors.Join(err, failed)
-	}
-	return files, err
-}
-
-func (m *Machine) applyTime(servers string) error {
-	path := filepath.Join(m.Systemd, "timesyncd.conf.d", "lunar.conf")
-	if servers == "" {
-		return removeIfExists(path)
-	}
-	text := "[Time]\n"
-	for _, s := range fields(servers) {
-		text += "NTP=" + s + "\n"
-	}
-	return m.writeFile(path, text, 0o644)
 }
 
 // applySAN writes or removes the file that is the start condition of lunar-san.service.
@@ -131,11 +78,11 @@ func Reload(name string) [][]string {
 	restart := []string{"systemctl", "--no-block", "restart"}
 	return map[string][][]string{
 		NodeName:    {append(restart, "lunard.service")},
-		Network:     {{"networkctl", "reload"}},
+		Network:     {{"lunarctl", "system", "network"}},
 		JoinAddress: {append(restart, "lunard.service")},
 		JoinToken:   {append(restart, "lunard.service")},
 		SAN:         {{"systemctl", "--no-block", "reload-or-restart", "lunar-san.service"}},
 		SSHKey:      {append(restart, "ssh.service")},
-		NTP:         {append(restart, "systemd-timesyncd.service")},
+		NTP:         {{"lunarctl", "system", "network"}},
 	}[name]
 }

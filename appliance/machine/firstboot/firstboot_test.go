@@ -327,13 +327,14 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		_, _ = parseFile([]byte(s))
 		_, _ = commandLine(s)
-		links, err := parseNetwork(s)
-		if err != nil {
+		m, _ := testMachine(t)
+		if _, err := m.Set(Network, s); err != nil {
 			return
 		}
-		for i := range links {
-			if text, err := links[i].networkFile([]string{"eth0"}); err == nil && strings.Count(text, "[Match]") != 1 {
-				t.Errorf("%q gives\n%s", s, text)
+		files, _ := filepath.Glob(m.Systemd + "/network/*")
+		for _, file := range files {
+			if text, err := os.ReadFile(file); err != nil || strings.Count(string(text), "[Match]") != 1 {
+				t.Errorf("%q gives %v\n%s", s, err, text)
 			}
 		}
 	})

@@ -127,7 +127,7 @@ func (k storedSettings) withValues(values Settings, digest string) storedSetting
 func (m *Machine) Set(name, value string) (Report, error) {
 	err := Check(name, value)
 	if err == nil && name == Network {
-		_, err = m.networkFiles(value)
+		_, err = m.bootLinks(value)
 	}
 	if err != nil {
 		return Report{}, fmt.Errorf("%s: %w", name, err)
@@ -145,7 +145,7 @@ func (m *Machine) Set(name, value string) (Report, error) {
 	if err := m.store(k); err != nil {
 		notes = append(notes, fmt.Sprintf("the settings hold until the next boot only: %v", err))
 	}
-	return m.apply(k, notes)
+	return m.apply(k, notes, name)
 }
 
 const storedFile = "settings.json"

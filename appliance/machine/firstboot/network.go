@@ -1,26 +1,24 @@
 package firstboot
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
+
+	"lunar/appliance/machine/netconfig"
 )
 
 // linkConfig configures one interface or all. In text form, semicolons or newlines separate links,
 // and commas or spaces separate their parts: dhcp, ADDRESS/LENGTH, interface=NAME, mac=MAC,
 // gateway=ADDRESS, dns=ADDRESS, mtu=N.
-type linkConfig struct {
-	name, mac string // both empty: all Ethernet interfaces for DHCP, else the only one
-	dhcp      bool
-	addresses []netip.Prefix
-	gateways  []netip.Addr
-	dns       []netip.Addr
-	mtu       int
-}
+type linkConfig netconfig.BootLink
 
 var interfaceForm = regexp.MustCompile(`^[A-Za-z0-9._*?-]{1,32}$`)
 
@@ -44,7 +42,7 @@ func parseNetwork(s string) (links []linkConfig, err error) {
 	}
 	for i := range links {
 		for j := range i {
-			if links[i].name == links[j].name && links[i].mac == links[j].mac {
+			if links[i].Name == links[j].Name && links[i].MAC == links[j].MAC {
 				return nil, errors.New("it has two parts for the same interface: give interface= or mac= in each")
 			}
 		}
@@ -63,7 +61,7 @@ func parseLink(text string) (*linkConfig, error) {
 			return nil, err
 		}
 	}
-	if !l.dhcp && len(l.addresses) == 0 {
+	if !l.DHCP && len(l.Addresses) == 0 {
 		return nil, fmt.Errorf("%q has neither dhcp nor an address such as 192.0.2.10/24", strings.TrimSpace(text))
 	}
 	return &l, nil
@@ -73,7 +71,7 @@ func (l *linkConfig) parseWord(word string) (err error) {
 	key, value, pair := strings.Cut(word, "=")
 	switch {
 	case word == "dhcp":
-		l.dhcp = true
+		l.DHCP = true
 		return nil
 	case !pair:
 		return l.addAddress(word)
@@ -81,21 +79,21 @@ func (l *linkConfig) parseWord(word string) (err error) {
 		if !interfaceForm.MatchString(value) {
 			return fmt.Errorf("interface=%s is no interface's name", value)
 		}
-		l.name = value
+		l.Name = value
 		return nil
 	case key == "mac":
 		mac, err := net.ParseMAC(value)
 		if err != nil {
 			return fmt.Errorf("mac=%s is no Ethernet address", value)
 		}
-		l.mac = mac.String()
+		l.MAC = mac.String()
 		return nil
 	case key == "gateway":
-		return appendAddress(&l.gateways, word, value)
+		return appendAddress(&l.Gateways, word, value)
 	case key == "dns":
-		return appendAddress(&l.dns, word, value)
+		return appendAddress(&l.DNS, word, value)
 	case key == "mtu":
-		if l.mtu, err = strconv.Atoi(value); err != nil || l.mtu < 576 || l.mtu > 65535 {
+		if l.MTU, err = strconv.Atoi(value); err != nil || l.MTU < 576 || l.MTU > 65535 {
 			return fmt.Errorf("mtu=%s is not from 576 to 65535", value)
 		}
 		return nil
@@ -111,51 +109,53 @@ func (l *linkConfig) addAddress(word string) error {
 	if !p.Addr().IsValid() || p.Addr().IsMulticast() || p.Addr().IsUnspecified() || p.Addr().IsLoopback() {
 		return fmt.Errorf("%s cannot be a machine's address", word)
 	}
-	l.addresses = append(l.addresses, p)
+	l.Addresses = append(l.Addresses, p.String())
 	return nil
 }
 
-func appendAddress(to *[]netip.Addr, word, value string) error {
+func appendAddress(to *[]string, word, value string) error {
 	a, err := netip.ParseAddr(value)
 	if err != nil {
 		return fmt.Errorf("%s is no address", word)
 	}
-	*to = append(*to, a)
+	*to = append(*to, a.String())
 	return nil
 }
 
-// networkFile formats the link as systemd.network(5). only lists the machine's Ethernet interfaces;
-// an address without an interface requires exactly one.
-func (l *linkConfig) networkFile(only []string) (string, error) {
-	var b strings.Builder
-	say := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	say("[Match]")
-	switch {
-	case l.mac != "":
-		say("PermanentMACAddress=%s", l.mac)
-	case l.name != "":
-		say("Name=%s", l.name)
-	case len(l.addresses) == 0:
-		say("Type=ether\nKind=!*")
-	case len(only) == 1:
-		say("Name=%s", only[0])
-	default:
-		return "", fmt.Errorf("there are %d Ethernet interfaces (%s): say which one has %s, by interface= or mac=",
-			len(only), strings.Join(only, ", "), l.addresses[0])
+// Network returns the manager of the machine's network.
+func (m *Machine) Network() *netconfig.Manager {
+	return netconfig.NewManager(netconfig.Directories{State: m.State, Run: m.Run, Systemd: m.Systemd})
+}
+
+// bootLinks parses the setting Network. An address without an interface requires a machine with exactly one.
+func (m *Machine) bootLinks(text string) (out []netconfig.BootLink, err error) {
+	links, err := parseNetwork(cmp.Or(text, "dhcp"))
+	for _, l := range links {
+		if l.Name == "" && l.MAC == "" && len(l.Addresses) > 0 {
+			cards := m.Links()
+			if len(cards) != 1 {
+				return nil, fmt.Errorf("there are %d Ethernet interfaces (%s): say which one has %s, by interface= or mac=",
+					len(cards), strings.Join(cards, ", "), l.Addresses[0])
+			}
+			l.Name = cards[0]
+		}
+		out = append(out, netconfig.BootLink(l))
 	}
-	if l.mtu > 0 {
-		say("\n[Link]\nMTUBytes=%d", l.mtu)
+	return out, err
+}
+
+// applyNetwork applies the settings Network and NTP. It falls back to DHCP if Network does not fit the machine.
+func (m *Machine) applyNetwork(s Settings, entered []string, r *Report) error {
+	links, err := m.bootLinks(s[Network])
+	if err != nil {
+		problems := map[string]string{}
+		maps.Copy(problems, r.Problems)
+		problems[Network] = err.Error() + "; DHCP until then"
+		r.Problems = problems
+		links, _ = m.bootLinks("dhcp")
 	}
-	say("\n[Network]\nDHCP=%s\nLinkLocalAddressing=ipv6\nKeepConfiguration=dhcp-on-stop", map[bool]string{true: "yes", false: "no"}[l.dhcp])
-	for _, a := range l.addresses {
-		say("Address=%s", a)
-	}
-	for _, a := range l.gateways {
-		say("Gateway=%s", a)
-	}
-	for _, a := range l.dns {
-		say("DNS=%s", a)
-	}
-	say("\n[DHCPv4]\nUseHostname=no\nClientIdentifier=mac\n\n[DHCPv6]\nUseHostname=no")
-	return b.String(), nil
+	notes, err := m.Network().Configure(netconfig.BootSettings{Network: s[Network], Links: links, NTP: fields(s[NTP])},
+		netconfig.Reset{Network: slices.Contains(entered, Network), NTP: slices.Contains(entered, NTP)})
+	r.Notes = append(r.Notes, notes...)
+	return err
 }

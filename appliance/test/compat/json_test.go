@@ -48,6 +48,8 @@ var jsonArguments = map[string]string{
 	"network list": "", "network set": "x --role none",
 	"web enable": "", "web disable": "", "api enable": "", "api disable": "", "node rename": "x y",
 	"web setup on": "", "web setup off": "", "web setup status": "", "web one-time-password": "",
+	"node network show": "x", "node network set": "x x --dhcp", "node network remove": "x x",
+	"node network servers": "x", "node network apply": "x x", "node network confirm": "x", "node network rollback": "x",
 	"web status": "", "web user add": "x", "web user passwd": "x", "web user remove": "x", "web user list": "",
 	"alert add": "x --type slack", "alert list": "", "alert remove": "x", "alert test": "x",
 	"schedule create": "x trim x --when daily", "schedule delete": "x", "schedule list": "", "schedule pause": "x",
@@ -79,7 +81,7 @@ var jsonResults = map[string]any{
 }
 
 // withoutJSON matches the commands that print no JSON, or only the confirmation that others share.
-var withoutJSON = regexp.MustCompile(`^(help|completion|profile (set|remove)|system (confirm|console|convert|files|keep|reboot|run|san))\b`)
+var withoutJSON = regexp.MustCompile(`^(help|completion|profile (set|remove)|system (confirm|console|convert|files|keep|network|reboot|run|san))\b`)
 
 func TestEveryCommandHasJSONFields(t *testing.T) {
 	list, err := os.ReadFile("testdata/lunarctl.txt")

@@ -189,6 +189,16 @@ lunarctl target chap iqn.2026-01.example:vms --remove`,
 	"host forget-paths": "lunarctl host forget-paths iqn.1993-08.org.debian:01:host1",
 	"node forget-paths": "lunarctl node forget-paths n2",
 
+	"node network show": "lunarctl node network show n1",
+	"node network set": "lunarctl node network set n1 eno1 --address 192.0.2.10/24 --gateway 192.0.2.1\n" +
+		"lunarctl node network set n1 bond0 --bond lacp --members eno2,eno3 --mtu 9000\n" +
+		"lunarctl node network set n1 san --vlan 20 --parent bond0 --address 198.51.100.10/24",
+	"node network remove":   "lunarctl node network remove n1 bond0",
+	"node network servers":  "lunarctl node network servers n1 --dns 192.0.2.53 --ntp 192.0.2.123",
+	"node network apply":    "lunarctl node network apply n1 network.json",
+	"node network confirm":  "lunarctl node network confirm n1",
+	"node network rollback": "lunarctl node network rollback n1",
+
 	"cluster init":     "lunarctl cluster init\nlunarctl cluster init --tokens 2",
 	"cluster status":   "lunarctl cluster status",
 	"cluster token":    "lunarctl cluster token --life 10m",

@@ -24,6 +24,7 @@ type serverBackends interface {
 	server.Diagnostics
 	server.Updates
 	server.Networks
+	server.NodeNetworks
 	server.Transfers
 	server.Backups
 	server.BackupPoints
