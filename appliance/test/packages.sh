@@ -1,6 +1,6 @@
 #!/bin/sh
 # packages.sh SET...: installs those Debian packages of the named sets that this machine lacks.
-# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, peers, proxmox, libvirt, kubernetes, deb, nspawn, bmc, image, vm, npm, web, xfstests.
+# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, peers, proxmox, libvirt, kubernetes, deb, nspawn, bmc, dhcp, image, vm, npm, web, xfstests.
 set -eu
 
 packages_of() {
@@ -30,6 +30,7 @@ packages_of() {
 	deb) echo debhelper git ;;
 	nspawn) echo systemd-container mmdebstrap openssh-client ;;
 	bmc) echo openipmi ;;
+	dhcp) echo dnsmasq-base ethtool mmdebstrap procps ;;
 	image) echo mmdebstrap apt-utils curl squashfs-tools grub-pc-bin grub-efi-amd64-bin grub-common mtools dosfstools fdisk \
 		cpio kmod zstd bc iucode-tool qemu-utils openssl debian-archive-keyring ;;
 	vm) echo qemu-system-x86 qemu-utils ovmf ;;

@@ -1,5 +1,5 @@
 # The static checks, and what the parts in appliance/test/tiers need before they run.
-.PHONY: runner debian-packages releases last-release usermode test-image test-debs fencing-root openid-provider
+.PHONY: runner debian-packages releases last-release usermode test-image test-debs fencing-root network-root openid-provider
 .PHONY: format golangci-lint console vet generated direct beneath
 
 SOURCES  := appliance bpf datapath integrations internal iscsi netft
@@ -36,6 +36,11 @@ test-debs: needs-go
 fencing-root:
 	@mkdir -p $(LUNAR_CACHE)/systemd
 	flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/fencing-root fence-agents,ipmitool
+
+network-root:
+	@mkdir -p $(LUNAR_CACHE)/systemd
+	DEBIAN_SUITE=trixie flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/network-root \
+		systemd-resolved,systemd-timesyncd
 
 openid-provider:
 	@command -v npm >/dev/null || $(PACKAGES) npm

@@ -23,7 +23,7 @@ type simulation struct {
 }
 
 func TestSimulation(t *testing.T) {
-	for _, seed := range seeds.List(t, 60) {
+	for _, seed := range seeds.List(t, 30) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := &simulation{model: newModel(t), random: rand.New(rand.NewPCG(seed, 0))}
 			s.kept = []string{s.network()}

@@ -47,6 +47,8 @@ var notRunHere = map[string][]string{
 		"Replace the token", "Repair a file system", // e2e/csi does that without Kubernetes
 	},
 	"appliance.md": {"Build it", "Update it", "Add kernel arguments"}, // need the bootable image
+
+	"node-network.md": {"Change the network"}, // needs systemd-networkd; TestNodeNetwork of e2e/web has it
 }
 
 // pageScenario provides what a page assumes, and checks what its commands achieve.

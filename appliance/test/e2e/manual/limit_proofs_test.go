@@ -16,6 +16,12 @@ var limitProofs = []struct {
 	test string
 	rows []string
 }{
+	{"appliance/machine/netconfig.TestLimits", []string{
+		"interfaces in a node's network settings",
+		"addresses, routes, servers or bond members in one list",
+		"fewest seconds to confirm a network change",
+		"most seconds to confirm a network change",
+	}},
 	{"appliance/daemon.TestLimitsOfVolumesAndImages", []string{
 		"smallest volume",
 		"characters of a volume's name",

@@ -20,6 +20,10 @@ var limitConstants = map[string]string{
 	"bundle of a rolling update":                             "appliance/service/rollout.maxBundle",
 	"free space that a bundle leaves on the state partition": "appliance/service/rollout.spaceReserve",
 	"a node's current journal in a support bundle":           "appliance/machine/support.maxJournal",
+	"interfaces in a node's network settings":                "appliance/machine/netconfig.maxInterfaces",
+	"addresses, routes, servers or bond members in one list": "appliance/machine/netconfig.maxListItems",
+	"fewest seconds to confirm a network change":             "appliance/machine/netconfig.minSeconds",
+	"most seconds to confirm a network change":               "appliance/machine/netconfig.maxSeconds",
 
 	"extents of a volume that a list or the status measures": "datapath/coordinator.quickExtents",
 	"files of a volume that a list or the status measures":   "datapath/coordinator.quickFiles",
