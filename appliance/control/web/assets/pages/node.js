@@ -3,6 +3,7 @@ import { admin, change, get, nodePath, poll, seg, session } from '../api.js';
 import { sentence } from '../prose.js';
 import { ask, button, bytes, facts, fill, h, parameter, pill, problem, refill, section, table, when } from '../ui.js';
 import { askBeforeForce } from './force.js';
+import { networkPanel } from './node-network.js';
 
 /** @typedef {Schema<'Machine'>} Machine */
 
@@ -33,7 +34,7 @@ function show(main, signal) {
   const actions = h('div', { class: 'actions head' });
   const [state, failure] = [h('div', {}), h('div', {})];
   const details = h('div', { class: 'panels' });
-  main.append(actions, state, failure, h('div', { class: 'panels' }, details));
+  main.append(actions, state, failure, h('div', { class: 'panels' }, details, networkPanel(name, signal)));
   /** @param {Machine} [m] */
   const draw = (m) => {
     const rebootButton = m?.appliance && button('Reboot …', () => reboot(name), { key: 'reboot' });
