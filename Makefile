@@ -32,7 +32,7 @@ PEER     := -tags giouring -ldflags=-checklinkname=0
 # appliance/test/tiers says which tests run when.
 RUNNER    = exec $(LAB)/runner -cache $(LUNAR_CACHE) -base "$${BASE-}" -run "$${RUN-}" $(if $(PLAN),-plan)
 
-.PHONY: help run build test check full stress part suite demo bench lint deb image clean go needs-go test-programs openapi
+.PHONY: help run build test check full stress part suite demo bench lint deb image release clean go needs-go test-programs openapi
 
 run: build ## serve a volume in a file to a real initiator and check it; ONCE=1 stops there
 	@$(PACKAGES) client
@@ -83,6 +83,11 @@ deb: needs-go ## Debian packages in build/deb: both programs, units, manual, com
 image: needs-go ## the appliance's bootable image in build/image: disk, update bundle, kernel; VERSION=… for another version than the commit's
 	@$(PACKAGES) deb image
 	images/build build/image $(VERSION)
+
+release: ## a signed directory to publish, in build/release: packages, apt repository, images, CSI driver, source; needs GPG_KEY=NAME and UPDATE_KEY=FILE
+	@release/check >/dev/null
+	@$(MAKE) --no-print-directory needs-go debian-packages SETS='deb image release'
+	$(FAST) release/build build/release
 
 clean: ## remove build/
 	rm -rf build

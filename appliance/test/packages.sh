@@ -1,6 +1,6 @@
 #!/bin/sh
 # packages.sh SET...: installs those Debian packages of the named sets that this machine lacks.
-# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, peers, proxmox, libvirt, kubernetes, deb, nspawn, bmc, dhcp, image, vm, npm, web, xfstests.
+# Sets: build, client, go, bench, guest, beneath, initiator, san, manual, backup, shares, link, peers, proxmox, libvirt, kubernetes, deb, release, oci, nspawn, bmc, dhcp, image, vm, npm, web, xfstests.
 set -eu
 
 packages_of() {
@@ -28,6 +28,8 @@ packages_of() {
 	kubernetes) echo buildah mmdebstrap openssl procps libseccomp2 ;;
 	peers) echo tgt ;;
 	deb) echo debhelper git ;;
+	release) echo apt-utils mmdebstrap umoci gpg gpg-agent gpgv openssl ;;
+	oci) echo skopeo ;;
 	nspawn) echo systemd-container mmdebstrap openssh-client ;;
 	bmc) echo openipmi ;;
 	dhcp) echo dnsmasq-base ethtool mmdebstrap procps ;;

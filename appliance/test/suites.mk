@@ -62,6 +62,23 @@ san-paths san-ext4 repair-online:
 	@$(PACKAGES) san
 	@$(MAKE) --no-print-directory beneath KERNEL='$(KERNEL)' BENEATH='-v -run "$(TEST_NAMES)" $(addprefix ./,$(TEST_PACKAGES))'
 
+.PHONY: debian-roots old-debs test-release helm
+debian-roots:
+	@mkdir -p $(LUNAR_CACHE)/systemd
+	for suite in bookworm trixie; do \
+	  DEBIAN_SUITE=$$suite flock $(LUNAR_CACHE)/systemd systemd/deb/root.sh $(LUNAR_CACHE)/systemd/$$suite make; done
+
+# The packages of the last release that had its units below /lib.
+old-debs: needs-go
+	@mkdir -p $(LUNAR_CACHE)/debs
+	$(FAST) flock $(LUNAR_CACHE)/debs appliance/test/e2e/systemd/prepare.sh old-packages $(LUNAR_CACHE)/debs/612151b 612151b
+
+test-release: needs-go
+	CACHE=$(LUNAR_CACHE)/image appliance/test/e2e/systemd/prepare.sh release build/_test-release
+
+helm:
+	@[ -x $(TOOLS)/helm/bin/helm ] || micromamba create -q -y -p $(TOOLS)/helm --override-channels -c conda-forge kubernetes-helm
+
 kubernetes-programs: needs-go
 	appliance/test/e2e/kubernetes/programs.sh build/kubernetes
 

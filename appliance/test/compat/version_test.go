@@ -40,12 +40,9 @@ func TestProgramsAndChartHaveTheVersion(t *testing.T) {
 // Both apt and `lunarctl system update` order versions as dpkg does, and refuse a lower one. No released package
 // sorts above the number of the last release.
 func TestPackagesSortAboveTheReleases(t *testing.T) {
-	version := api.BuildVersion().Version
-	if _, err := os.Stat(repository + "/.git"); err == nil { // only a clone can build packages
-		out, err := exec.Command(repository + "/systemd/deb/version.sh").Output()
-		must(t, err)
-		version = strings.TrimSpace(string(out))
-	}
+	out, err := exec.Command(repository + "/systemd/deb/version.sh").Output()
+	must(t, err)
+	version := strings.TrimSpace(string(out))
 	if want := strings.TrimSuffix(api.BuildVersion().Version, "dev"); !strings.HasPrefix(version, want) {
 		t.Errorf("the packages have version %q, which does not begin with %q", version, want)
 	}

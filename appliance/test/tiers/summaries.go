@@ -61,6 +61,8 @@ var SuiteSummaries = map[string]string{
 	"proxmox": "the plugin under Proxmox's own code, of which LUNAR_PVE=DIR has checkouts; open-iscsi and " +
 		"multipath on own kernels; RUN=TestPVEMaintenance for a part",
 	"readme": "the README's commands as they stand, also those of open-iscsi in a guest",
+	"release": "`make deb` on Debian 12 and 13, from a clone and an archive, with lintian and an upgrade; " +
+		"`make release` and its directory; needs micromamba",
 	"repair": "repair, defragmentation and TRIM under load in full: ten repairs are cut off at random moments; " +
 		"the online check in a guest",
 	"replication": "two clusters with 50 ms and 1 % loss between them: failovers, bad input, and LUNAR_MINUTES=20 of" +

@@ -32,6 +32,11 @@ var notRunHere = map[string][]string{
 
 	"backup-destinations.md": {"Add a destination", "Use and test it"}, // e2e/destinations
 
+	"release.md": {
+		"Create the keys", "Build a release", "Verify a release", "Install from the repository", // e2e/systemd
+		"Use the CSI driver", // e2e/systemd copies the image to a folder instead of a registry
+	},
+
 	"library.md": {"Use them in your module"}, // TestLibraryInAnotherModule
 
 	"hypervisors.md": {
@@ -79,6 +84,7 @@ var scenarios = map[string]pageScenario{
 	"libvirt.md":       {setup: (*exampleCluster).serve},
 	"esxi.md":          {setup: (*exampleCluster).serve},
 	"library.md":       {setup: func(*exampleCluster) {}},
+	"release.md":       {setup: func(*exampleCluster) {}},
 	"upgrade.md":       {nodes: 3, setup: (*exampleCluster).serve},
 	"schedules.md": {setup: func(s *exampleCluster) {
 		s.serve()

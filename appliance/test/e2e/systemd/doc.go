@@ -1,4 +1,5 @@
 // Package systemd tests the Debian package under a real systemd: a minimal Debian whose PID 1 is
 // systemd, in namespaces (systemd-nspawn), where the package is installed, managed by systemctl,
 // upgraded and purged. `make suite NAME=systemd` builds what it needs; without it the tests are skipped.
+// `make suite NAME=release` runs the tests of `make deb` and `make release`.
 package systemd

@@ -45,6 +45,12 @@ func requireArtifacts(t *testing.T) (root, deb string) {
 func boot(t *testing.T, name string, args ...string) *nspawnMachine {
 	t.Helper()
 	root, deb := requireArtifacts(t)
+	return bootRoot(t, name, root, filepath.Dir(deb), args...)
+}
+
+// bootRoot is like boot, for a given Debian root. The folder packages appears as /deb.
+func bootRoot(t *testing.T, name, root, packages string, args ...string) *nspawnMachine {
+	t.Helper()
 	m := &nspawnMachine{t: t, name: fmt.Sprintf("%s-%d", name, os.Getpid()), ended: make(chan error, 1), began: time.Now()}
 	groups := m.createCgroups()
 	m.log = filepath.Join(t.TempDir(), "console")
@@ -58,7 +64,7 @@ func boot(t *testing.T, name string, args ...string) *nspawnMachine {
 	all := append([]string{"-ec", enter + `exec systemd-nspawn "$@"`, "sh",
 		"--boot", "--quiet", "--directory=" + root, "--machine=" + m.name,
 		"--hostname=" + name, "--register=no", "--keep-unit", "--volatile=overlay", "--console=pipe", "--kill-signal=SIGRTMIN+4",
-		"--capability=all", "--bind-ro=" + filepath.Dir(deb) + ":/deb", "--bind=/dev/fuse"}, args...)
+		"--capability=all", "--bind-ro=" + packages + ":/deb", "--bind=/dev/fuse"}, args...)
 	m.cmd = exec.Command("/bin/sh", append(all, "systemd.unit=multi-user.target")...)
 	m.cmd.Env = append(os.Environ(), "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "SYSTEMD_SECCOMP=0")
 	m.cmd.Stdout, m.cmd.Stderr = console, console

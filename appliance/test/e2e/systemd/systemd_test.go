@@ -38,6 +38,12 @@ func installAndServe(m *nspawnMachine, dev string) {
 	m.sh("dpkg -i /deb/" + filepath.Base(deb))
 	m.awaitProperty("lunard.service", "ActiveState", "active")
 	m.t.Logf("installed and READY after %v", time.Since(began).Round(10*time.Millisecond))
+	m.exportDisk(dev)
+}
+
+// exportDisk makes a volume with an image, exports the image as LUN 0, and writes what checkReadable expects.
+func (m *nspawnMachine) exportDisk(dev string) {
+	m.t.Helper()
 	m.sh("lunarctl volume add " + dev + " --format xfs")
 	m.sh("lunarctl image create Volume1/vm.img --size 64MiB && lunarctl target create " + iqn + " && lunarctl target map " + iqn + " Volume1/vm.img")
 	labtest.Check(m.t, m.initiator("127.0.0.1", "write -P 7 0 4M", "flush"))
