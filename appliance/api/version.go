@@ -18,9 +18,12 @@ var treeVersion string
 // release overrides treeVersion. Packages set it by the linker: -X lunar/appliance/api.release=1.2.3.
 var release string
 
+// commit is also set by the linker, because Go records no commit in a build from a source archive.
+var commit string
+
 // BuildVersion returns the version of the running binary.
 func BuildVersion() Version {
-	v := Version{Version: cmp.Or(release, strings.TrimSpace(treeVersion)), Go: runtime.Version()}
+	v := Version{Version: cmp.Or(release, strings.TrimSpace(treeVersion)), Commit: commit, Go: runtime.Version()}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return v
