@@ -10,6 +10,7 @@ func (c systemCommands) command() *cobra.Command {
 	cmd := noun("system", "The appliance's image: its two slots, and updates",
 		c.verb("status", "Show both slots, and what the next boot does", 0, c.status),
 		c.verb("keep", "Keep an image on trial although the node has lost volumes or its cluster", 0, c.keep),
+		c.installCommand(),
 		c.updateCommand(), c.rollbackCommand(), c.rebootCommand(), c.bundleCommand(), c.confirmCommand(),
 		c.configureCommand(), c.sanCommand(), c.consoleCommand(), c.filesCommand(), c.growExt4Command(), c.convertCommand(),
 		c.runCommand(), c.agentCommand(), c.networkCommand())

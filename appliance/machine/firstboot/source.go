@@ -29,6 +29,8 @@ type sourceValues struct {
 	values   Settings
 	disk     Settings // the disk's part of them
 	problems []string // errors in reading the sources
+
+	installer Settings // the values that only the installer reads; they are not in values
 }
 
 // digest returns a hash of the values for detecting changes, or "" if there are none.
@@ -56,7 +58,7 @@ func mapsKeys(s Settings) func(func(string) bool) {
 // readSources merges all sources. If the disk is missing or partly unreadable, its previous values
 // fill in.
 func (m *Machine) readSources(before Settings) sourceValues {
-	t := sourceValues{values: Settings{}}
+	t := sourceValues{values: Settings{}, installer: Settings{}}
 	if m.Disk != nil {
 		values, err := m.Disk()
 		if values == nil || err != nil {
@@ -75,6 +77,10 @@ func (m *Machine) readSources(before Settings) sourceValues {
 
 func (t *sourceValues) merge(values Settings, err error) {
 	for name, value := range values {
+		if slices.Contains(installerNames(), name) {
+			t.installer[name] = strings.TrimSpace(value)
+			continue
+		}
 		t.values[name] = strings.TrimSpace(value)
 	}
 	if err != nil {
@@ -88,7 +94,7 @@ func credentials(dir string) (values Settings, err error) {
 		return nil, nil
 	}
 	values = Settings{}
-	for _, name := range Names() {
+	for _, name := range slices.Concat(Names(), installerNames()) {
 		text, failed := textfile.Read(filepath.Join(dir, prefix+name))
 		switch {
 		case failed == nil:

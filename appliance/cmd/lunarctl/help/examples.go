@@ -242,6 +242,7 @@ lunarctl trace io --volume Volume1 --slowest 3`,
 	"system status": "lunarctl system status",
 	"system update": `lunarctl system update lunar-2.0.update --reboot
 lunarctl system update https://updates.example/lunar-2.0.update`,
+	"system install":  "lunarctl system install",
 	"system keep":     "lunarctl system keep",
 	"system reboot":   "lunarctl system reboot",
 	"system rollback": "lunarctl system rollback --reboot",
