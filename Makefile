@@ -80,7 +80,7 @@ deb: needs-go ## Debian packages in build/deb: both programs, units, manual, com
 	systemd/deb/build.sh build/deb $(VERSION)
 	integrations/proxmox/deb/build.sh build/deb $$(dpkg-deb -f build/deb/lunar_*.deb Version)
 
-image: needs-go ## the appliance's bootable image in build/image: disk, update bundle, kernel; VERSION=… for another version than the commit's
+image: needs-go ## the appliance's bootable image in build/image: installer ISO, disk, update bundle, kernel; VERSION=… for another version than the commit's
 	@$(PACKAGES) deb image
 	images/build build/image $(VERSION)
 

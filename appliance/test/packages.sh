@@ -34,7 +34,7 @@ packages_of() {
 	bmc) echo openipmi ;;
 	dhcp) echo dnsmasq-base ethtool mmdebstrap procps ;;
 	image) echo mmdebstrap apt-utils curl squashfs-tools grub-pc-bin grub-efi-amd64-bin grub-common mtools dosfstools fdisk \
-		cpio kmod zstd bc iucode-tool qemu-utils openssl debian-archive-keyring ;;
+		cpio kmod zstd bc xorriso iucode-tool qemu-utils openssl debian-archive-keyring ;;
 	vm) echo qemu-system-x86 qemu-utils ovmf ;;
 	npm) echo nodejs npm ;;
 	web) echo chromium fonts-inter nginx-light openssl prometheus ;;
