@@ -36,6 +36,7 @@ var notRunHere = map[string][]string{
 		"Create the keys", "Build a release", "Verify a release", "Install from the repository", // e2e/systemd
 		"Use the CSI driver", // e2e/systemd copies the image to a folder instead of a registry
 	},
+	"installer.md": {"Boot the installer", "Install unattended"}, // make suite NAME=install
 
 	"library.md": {"Use them in your module"}, // TestLibraryInAnotherModule
 
