@@ -76,6 +76,8 @@ var longParts = inSuites([]Part{
 
 	{Name: "imports", Tests: "service/transfer/diskfile:CutAnywhere", Env: "LUNAR_SEEDS=100",
 		About: "service/transfer/diskfile"},
+	{Name: "install-iso", Suite: "install", Tests: "e2e/image:ISO.*", Debian: "deb image vm", Needs: "test-image",
+		Env: imageEnv, HostNetwork: true, OnDisk: true, About: "images/iso machine/install"},
 	{Name: "kubernetes", Tests: "e2e/kubernetes", Debian: "initiator kubernetes", Needs: "kubernetes-programs",
 		Env: "LUNAR_KUBERNETES=$ROOT/build/kubernetes", About: "integrations/csi/chart/templates e2e/kubernetes " +
 			"integrations/csi/driver integrations/csi/host"},
