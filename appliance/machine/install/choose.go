@@ -33,7 +33,7 @@ func (d disk) unusable(minSize int64) string {
 	case d.SectorSize != sectorSize:
 		return fmt.Sprintf("it has %d-byte logical sectors, and Lunar needs %d", d.SectorSize, sectorSize)
 	case d.Size < minSize:
-		return "it is too small; Lunar needs " + api.RoundSize(minSize)
+		return "it is too small; Lunar needs " + api.FormatSize(minSize)
 	case d.readError != nil:
 		return "it cannot be read: " + d.readError.Error()
 	}
