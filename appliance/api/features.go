@@ -50,6 +50,8 @@ const (
 	FeatureVolumeReplace = "volume-replace"
 	// FeatureFencingChange means that a node changes the fencing method of a volume in use.
 	FeatureFencingChange = "fencing-change"
+	// FeatureFenceDevices means that a node fences through the fence devices in the database.
+	FeatureFenceDevices = "fence-devices"
 	// FeatureAllocationUnit means SetAllocationUnit, and Repair.Unshare.
 	FeatureAllocationUnit = "allocation-unit"
 	// FeatureInstantSnapshots means that a node finishes the snapshots of its predecessor, and CreateSnapshot.Wait.
@@ -127,6 +129,7 @@ var abilities = map[string]string{
 	FeatureBackupPrune:        "prune or delete restore points, or take a folder over",
 	FeatureVolumeReplace:      "follow a volume to another disk",
 	FeatureFencingChange:      "change the fencing of a volume in use",
+	FeatureFenceDevices:       "use the cluster's fence devices",
 	FeatureTargetNodes:        "offer a target on a subset of the nodes",
 	FeatureOnlineCheck:        "check a volume online",
 	FeatureAllocationUnit:     "write in allocation units, or defragment shared blocks",

@@ -82,7 +82,7 @@ var applianceLayers = []Layer{
 	{"appliance/arch", nil},
 	{"appliance/internal", []string{"appliance/api"}},
 	{"appliance/config", []string{"appliance/internal"}},
-	{"appliance/machine", []string{"appliance/api", "appliance/internal"}},
+	{"appliance/machine", []string{"appliance/api", "appliance/internal", "iscsi/pdu"}},
 	{"appliance/cluster", []string{"appliance/config"}},
 	{"appliance/node", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/internal", "appliance/node/fence/guard",

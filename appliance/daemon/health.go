@@ -67,6 +67,7 @@ func (d *Daemon) problemSources() health.Sources {
 	p := d.parts
 	return health.Sources{
 		Node: []health.NodeSource{
+			p.san.Problems, p.fenceDevices.Problems,
 			p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems, d.fenceAgentProblems, d.extentMapProblems,
 			p.bounds.Problems,
 		},
@@ -95,12 +96,13 @@ func (d *Daemon) listenerProblems() (problems []api.Problem) {
 // member until it returns.
 func (d *Daemon) fenceAgentProblems() []api.Problem {
 	agents, m := d.parts.attacher.FenceAgents(), d.parts.membership.Current()
-	if !agents.Configured() || m == nil {
+	stored := agents.StoredNodes()
+	if !agents.Configured() && len(stored) == 0 || m == nil {
 		return nil
 	}
 	var missing []string
 	for _, other := range m.Others() {
-		if !agents.Covers(other.Name) {
+		if !agents.Covers(other.Name) && !slices.Contains(stored, other.Name) {
 			missing = append(missing, other.Name)
 		}
 	}
@@ -148,6 +150,8 @@ func imageName(volume, path string) string {
 func (d *Daemon) startMonitors(ctx context.Context, checker *health.Checker) {
 	p := d.parts
 	d.tasks.Go(func() { p.sanPaths.Run(ctx) })
+	d.tasks.Go(func() { p.san.Run(ctx) })
+	d.tasks.Go(func() { p.fenceDevices.Run(ctx) })
 	d.tasks.Go(func() { p.bounds.Run(ctx) })
 	d.tasks.Go(func() { p.expiry.Run(ctx) })
 	d.tasks.Go(func() { p.rollout.Run(ctx) })

@@ -31,6 +31,7 @@ import (
 	"lunar/appliance/service/clusterfs/content"
 	"lunar/appliance/service/clusterops"
 	"lunar/appliance/service/expiry"
+	"lunar/appliance/service/fencedevices"
 	"lunar/appliance/service/health"
 	"lunar/appliance/service/hostpaths"
 	"lunar/appliance/service/images"
@@ -40,6 +41,7 @@ import (
 	"lunar/appliance/service/repair"
 	"lunar/appliance/service/replica"
 	"lunar/appliance/service/rollout"
+	"lunar/appliance/service/sanconnect"
 	"lunar/appliance/service/sanpaths"
 	"lunar/appliance/service/schedule"
 	"lunar/appliance/service/setup"
@@ -117,6 +119,10 @@ type nodeParts struct {
 	sampler  *health.Sampler
 	bounds   *health.BoundMonitor
 	machines *machines.Relay
+
+	san          *sanconnect.Service
+	fenceStore   *fencedevices.Store
+	fenceDevices *fencedevices.Service
 }
 
 // newParts builds the parts from the bottom up. Database, engine, iSCSI server and sockets are
@@ -128,6 +134,7 @@ func (d *Daemon) newParts() *nodeParts {
 	d.buildImages(p)
 	d.buildMonitors(p)
 	d.buildAdmin(p)
+	d.buildSAN(p)
 	d.buildSchedules(p)
 	d.buildSites(p)
 	d.buildReplicas(p)
@@ -171,9 +178,10 @@ func (d *Daemon) buildCore(p *nodeParts) {
 	})
 	p.volumes = volumes.NewTable(volumes.TableDeps{Log: d.log, DB: d.db})
 	p.holds = volumes.NewHolds(volumes.HoldsDeps{Membership: p.membership, Volumes: p.volumes})
+	p.fenceStore = &fencedevices.Store{DB: d.db, Membership: p.membership}
 	p.attacher = volumes.NewAttacher(volumes.AttacherDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Shutdown: d.shutdown,
-		Storage: d.config.Storage, FenceAgent: d.agentOptions(),
+		Storage: d.config.Storage, FenceAgent: d.agentOptions(p.fenceStore),
 		InFlight: time.Duration(d.config.Fence.InFlight), VolumeClock: d.tracing.VolumeClock(),
 		OpenReservations: openReservations, Changes: p.changes, Events: p.events,
 		Membership: p.membership, Volumes: p.volumes,
@@ -368,10 +376,11 @@ func (d *Daemon) buildMover(p *nodeParts) {
 	})
 }
 
-func (d *Daemon) agentOptions() fence.AgentOptions {
+func (d *Daemon) agentOptions(stored fence.StoredDevices) fence.AgentOptions {
 	f := &d.config.Fence
 	return fence.AgentOptions{
 		Command: f.Agent, Devices: f.Devices, Timeout: time.Duration(f.AgentTimeout), Socket: os.Getenv(fenceSocketEnv),
+		Stored: stored,
 	}
 }
 

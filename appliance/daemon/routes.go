@@ -80,6 +80,8 @@ func (p *nodeParts) backends() server.Options {
 		BrowserSetup:     p.webSetup,
 		Alerts:           p.notifier,
 		VolumeDisks:      p.volumeOps,
+		SAN:              p.san,
+		FenceDevices:     p.fenceDevices,
 		Capacity:         p.volumeOps,
 		SnapshotFormats:  p.volumeOps,
 		Tokens:           tokenBackend{p.tokens, p.remote},
@@ -97,6 +99,7 @@ func (p *nodeParts) peerRoutes() http.Handler {
 	p.machines.RegisterPeerRoutes(mux)
 	p.hosts.RegisterPeerRoutes(mux)
 	p.sanPaths.RegisterPeerRoutes(mux)
+	p.fenceDevices.RegisterPeerRoutes(mux)
 	p.targets.RegisterPeerRoutes(mux)
 	p.limiter.RegisterPeerRoutes(mux)
 	p.volumeOps.RegisterPeerRoutes(mux)

@@ -22,6 +22,7 @@ const (
 	VolumeHistoryKeys = Root + "volume-history/" // volume ID → VolumeHistory
 	DestinationKeys   = Root + "destination/"    // name → Destination
 	WaitingKeys       = Root + "waiting/"        // volume ID → WaitingSetup
+	FenceDeviceKeys   = Root + "fence-device/"   // node → FenceDevice
 
 	SiteKeys        = Root + "site/"         // name → Site
 	SiteTokenKeys   = Root + "site-token/"   // hash → SiteToken

@@ -50,6 +50,8 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"target allow": {target, c.initiatorNames}, "target chap": {target}, "target offer": {target}, "target create": {none},
 		"image move": {image, c.volumePrefixes}, "image moves": {volume}, "volume drain": {volume},
 		"host show": {c.hostNames}, "host forget-paths": {c.hostNames}, "node forget-paths": {node},
+		"node san connect": {none}, "node san disconnect": {none},
+		"node fence-device set": {node}, "node fence-device test": {node}, "node fence-device remove": {node},
 		"job show": {c.jobIDs}, "job wait": {c.jobIDs}, "job cancel": {c.jobIDs},
 		"node network show": {node}, "node network set": {node, none}, "node network remove": {node, none},
 		"node network servers": {node}, "node network apply": {node, nil},
@@ -89,6 +91,9 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 		"volume move to":             c.nodeNames,
 		"volume drain to":            c.volumeNames,
 		"network set live-migration": fixedWords("on", "auto"),
+
+		"node san connect protocol": fixedWords(api.SANISCSI, api.SANNVMeTCP), "node san connect target": fixedWords(),
+		"node fence-device set type": fixedWords(api.FenceIPMI, api.FenceRedfish),
 
 		"replica create site": c.siteNames, "replica create to": fixedWords(), "replica test point": c.replicaPoints,
 		"replica failover point": c.replicaPoints, "replica delete point": c.replicaPoints,

@@ -19,6 +19,7 @@ func (c nodeCommands) command() *cobra.Command {
 	show := c.verb("show NODE", "Show a node and how it reaches the volumes", 1, c.show)
 	resume := c.verb("resume NODE", "Let a node coordinate volumes again", 1, c.resume)
 	return noun("node", "The nodes of the cluster", c.verb("list", "List the nodes", 0, c.list), show, c.drainCommand(),
+		sanCommands(c).command(), fenceDeviceCommands(c).command(),
 		c.machineCommand(), c.rebootCommand(),
 		c.renameCommand(),
 		resume, c.fenceCommand(), c.evictCommand(), c.forgetPathsCommand(), nodeNetworkCommands(c).command())

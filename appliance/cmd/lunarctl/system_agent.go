@@ -12,7 +12,9 @@ import (
 
 	"lunar/appliance/internal/listen"
 	"lunar/appliance/machine/agent"
+	"lunar/appliance/machine/firmware"
 	"lunar/appliance/machine/firstboot"
+	"lunar/appliance/machine/san"
 	"lunar/appliance/machine/shares"
 	"lunar/appliance/machine/support"
 )
@@ -25,6 +27,8 @@ func (c systemCommands) agentSubjects() []agentSubject {
 	return []agentSubject{
 		c.serveMaintenance,
 		support.Register,
+		san.Register,
+		firmware.Register,
 		// One line for each subject.
 		firstboot.ServeRename,
 		shares.Register,

@@ -33,15 +33,6 @@ func (c systemCommands) configure(context.Context, []string) error {
 	return c.printOne(r, "this machine is %s", r.Name)
 }
 
-// sanCommand returns the hidden command that lunar-san.service runs.
-func (c systemCommands) sanCommand() *cobra.Command {
-	cmd := c.verb("san", "Log in to the iSCSI SAN that this machine was told", 0, func(ctx context.Context, _ []string) error {
-		return firstboot.Local().LogIn(ctx, func(err error) { _, _ = display.Fprintf(c.err, "lunarctl: %v; it is tried again\n", err) })
-	})
-	cmd.Hidden = true
-	return cmd
-}
-
 // consoleCommand returns the hidden command that lunar-console@.service runs.
 func (c systemCommands) consoleCommand() *cobra.Command {
 	cmd := c.verb("console", "Show this machine's state on a terminal, with a menu to fix it", 0,

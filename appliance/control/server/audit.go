@@ -19,6 +19,7 @@ import (
 var auditedArguments = []string{
 	"force", "name", "volume", "image", "path", "from", "to", "device", "format", "size", "lun", "export", "snapshot", "node",
 	"initiator", "address", "role", "seconds", "replace", "on", "remove", "volumes", "images", allowUnsigned,
+	"portals", "protocol", "all", "allowUnfenced",
 	"allow", "addresses", "iops", "bandwidth", "exempt", "powerOff",
 }
 

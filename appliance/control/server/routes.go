@@ -58,6 +58,7 @@ func (s *Server) Routes() []Route {
 		nodeNetworkRoutes(o.NodeNetworks),
 		alertRoutes(o.Alerts), capacityRoutes(o.Capacity), snapshotSpaceRoutes(o.SnapshotSpace),
 		snapshotFormatRoutes(o.SnapshotFormats), browserSetupRoutes(o.BrowserSetup),
+		sanRoutes(o.SAN), fenceDeviceRoutes(o.FenceDevices),
 		volumeDiskRoutes(o.VolumeDisks), siteRoutes(o.Sites), imageLimitRoutes(o.ImageLimits),
 		webRoutes(o.Web), remoteRoutes(o), pathRoutes(o.Hosts, o.SANPaths),
 	)

@@ -18,6 +18,7 @@ func volumeDiskRoutes(b VolumeDisks) []Route {
 	}
 	return []Route{
 		value2("POST /v1/volumes/{volume}/replace", b.ReplaceVolume, volumeArg, body[api.ReplaceVolume]()).socketOnly(),
-		value2("PUT /v1/volumes/{volume}/fencing", b.SetFencing, volumeArg, body[api.SetFencing]()).token(admin),
+		value2("PUT /v1/volumes/{volume}/fencing", b.SetFencing, volumeArg, body[api.SetFencing]()).
+			token(admin).console(api.WebAdmin),
 	}
 }

@@ -48,7 +48,7 @@ func (m *Machine) writeFile(path, text string, mode fs.FileMode) error {
 	return durable.ReplaceFile(path, []byte(text), mode)
 }
 
-// applySAN writes or removes the file that is the start condition of lunar-san.service.
+// applySAN writes or removes the file that lunar-san.service reads.
 func (m *Machine) applySAN(portals string) error {
 	path := filepath.Join(m.Run, sanFile)
 	if portals == "" {

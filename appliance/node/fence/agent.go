@@ -21,6 +21,8 @@ import (
 type AgentOptions struct {
 	// Devices configures a standard agent for each of these nodes.
 	Devices []config.FenceDevice
+	// Stored has the devices of the nodes that Devices lacks. It may be nil.
+	Stored StoredDevices
 	// Command is a custom agent for all other nodes, which is run as `COMMAND… off NODE DEVICE`. It may ignore its
 	// arguments, so it is never run for any other purpose.
 	Command []string
@@ -34,10 +36,10 @@ const DefaultAgentTimeout = time.Minute
 // agentLogInterval is the shortest time between two log records about the failures of one fencing.
 const agentLogInterval = time.Minute
 
-// Configured reports whether there is an agent for any node.
+// Configured reports whether lunard.toml has an agent for any node.
 func (o AgentOptions) Configured() bool { return len(o.Command)+len(o.Devices) > 0 }
 
-// Covers reports whether there is an agent for the node.
+// Covers reports whether lunard.toml has an agent for the node.
 func (o AgentOptions) Covers(node string) bool { return len(o.Command) > 0 || o.deviceOf(node) != nil }
 
 // programs returns the distinct programs of all agents.
@@ -84,7 +86,8 @@ func (o AgentOptions) run(ctx context.Context, call agentCall) (rootcmd.Result, 
 }
 
 func noAgentError(node string) error {
-	return fmt.Errorf("no fence agent is configured for node %s: add it to fence.devices and restart lunard", node)
+	return fmt.Errorf("no fence agent is configured for node %s: run `lunarctl node fence-device set`, "+
+		"or add it to fence.devices and restart lunard", node)
 }
 
 type agentDriver struct {
@@ -96,7 +99,7 @@ type agentDriver struct {
 
 func openAgent(ctx context.Context, o Options) (*agentDriver, error) {
 	a := &agentDriver{opts: o.Agent, device: o.Device, log: o.Log.With("volume", o.Volume)}
-	if !a.opts.Configured() {
+	if !a.opts.Configured() && a.opts.Stored == nil {
 		return nil, errors.New("fencing by agent: no command is configured")
 	}
 	if a.opts.Timeout < 0 {
@@ -134,7 +137,7 @@ func (a *agentDriver) fence(ctx context.Context, v Victim) (Proof, error) {
 
 // run runs the victim's agent once.
 func (a *agentDriver) run(ctx context.Context, v Victim) (Proof, error) {
-	call, err := a.offCall(v.Name)
+	call, err := a.offCall(ctx, v.Name)
 	if err != nil {
 		return Proof{}, err
 	}
@@ -144,7 +147,15 @@ func (a *agentDriver) run(ctx context.Context, v Victim) (Proof, error) {
 	return Proof{Detail: call.name + ": exit 0"}, nil
 }
 
-func (a *agentDriver) offCall(node string) (agentCall, error) {
+func (a *agentDriver) offCall(ctx context.Context, node string) (agentCall, error) {
+	stored, err := a.opts.storedDevice(ctx, node)
+	if err != nil {
+		return agentCall{}, err
+	}
+	if stored != nil {
+		call, _, err := a.opts.storedCall(ctx, node, stored, actionOff)
+		return call, err
+	}
 	if d := a.opts.deviceOf(node); d != nil {
 		return standardCall(d, actionOff)
 	}
@@ -158,6 +169,9 @@ func (a *agentDriver) offCall(node string) (agentCall, error) {
 }
 
 func (a *agentDriver) describe() string {
+	if !a.opts.Configured() {
+		return "agent: a failed node is powered off through its fence device"
+	}
 	return fmt.Sprintf("agent: %s powers a failed node off or cuts its path; the agent's result is trusted",
 		strings.Join(a.opts.programs(), " or "))
 }

@@ -11,8 +11,11 @@ import (
 // a custom agent up, because that agent might power the node off whatever its arguments say.
 func (o AgentOptions) Check(ctx context.Context, node string) api.FenceTest {
 	out := api.FenceTest{Node: node}
-	var err error
+	stored, err := o.storedDevice(ctx, node)
 	switch d := o.deviceOf(node); {
+	case err != nil:
+	case stored != nil:
+		out, _ = o.CheckDevice(ctx, node, stored)
 	case d != nil:
 		out.Agent = d.Agent
 		var call agentCall

@@ -32,17 +32,26 @@ func (o AgentOptions) deviceOf(node string) *config.FenceDevice {
 // standardCall returns the call of a standard agent, which takes no arguments and reads lines of NAME=VALUE from its
 // standard input. The password is read for each call, so a new password needs no restart.
 func standardCall(d *config.FenceDevice, action string) (agentCall, error) {
-	call := agentCall{name: fmt.Sprintf("%s %s %s", filepath.Base(d.Agent), action, d.Node)}
-	lines := append([]string{"action=" + action, "nodename=" + d.Node}, d.Parameters()...)
-	if d.PasswordFile != "" {
-		var err error
-		if call.password, err = readPassword(d.PasswordFile); err != nil {
-			return agentCall{}, fmt.Errorf("the password_file of node %s: %w", d.Node, err)
-		}
-		lines = append(lines, "password="+call.password)
+	if d.PasswordFile == "" {
+		return callWithPassword(d, action, ""), nil
 	}
-	call.command = rootcmd.Command{Args: []string{d.Agent}, Stdin: strings.Join(lines, "\n") + "\n"}
-	return call, nil
+	password, err := readPassword(d.PasswordFile)
+	if err != nil {
+		return agentCall{}, fmt.Errorf("the password_file of node %s: %w", d.Node, err)
+	}
+	return callWithPassword(d, action, password), nil
+}
+
+func callWithPassword(d *config.FenceDevice, action, password string) agentCall {
+	lines := append([]string{"action=" + action, "nodename=" + d.Node}, d.Parameters()...)
+	if password != "" || d.PasswordFile != "" {
+		lines = append(lines, "password="+password)
+	}
+	return agentCall{
+		command:  rootcmd.Command{Args: []string{d.Agent}, Stdin: strings.Join(lines, "\n") + "\n"},
+		name:     fmt.Sprintf("%s %s %s", filepath.Base(d.Agent), action, d.Node),
+		password: password,
+	}
 }
 
 func readPassword(path string) (string, error) {

@@ -92,7 +92,11 @@ func (o Options) choose(ctx context.Context) (Method, methodDriver, error) {
 		}
 		refused = err
 	}
-	if o.Method == Agent || o.Method == "" && o.Agent.Configured() {
+	byAgent, err := o.usesAgent(ctx)
+	if err != nil {
+		return "", nil, err
+	}
+	if o.Method == Agent || o.Method == "" && byAgent {
 		m, err := openAgent(ctx, o)
 		return Agent, m, err
 	}

@@ -45,8 +45,12 @@ func openReservations(ctx context.Context, o Options) (*reservationDriver, error
 	if err != nil {
 		return nil, err
 	}
-	if can.NVMe && o.Method == "" && (o.AllowUnfenced || o.Agent.Configured()) {
-		if err := alreadyReserved(ctx, o.LUN); err != nil {
+	if can.NVMe && o.Method == "" {
+		byAgent, err := o.usesAgent(ctx)
+		if byAgent || o.AllowUnfenced {
+			err = alreadyReserved(ctx, o.LUN)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}

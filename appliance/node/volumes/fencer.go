@@ -32,8 +32,9 @@ type Fencer struct {
 
 	mu        sync.Mutex // guards what follows
 	fencer    *fence.Fencer
-	lastSweep time.Time // when SweepKeys last swept
-	ejecting  bool      // close removes the reservation and all keys from the LUN
+	switched  chan struct{} // is closed and replaced by switchTo
+	lastSweep time.Time     // when SweepKeys last swept
+	ejecting  bool          // close removes the reservation and all keys from the LUN
 }
 
 // ReservedLUN gives access to a device's persistent reservations. Its user must close it.
@@ -105,7 +106,7 @@ func (attacher *Attacher) openFencer(ctx context.Context, r records.Volume, path
 
 func (attacher *Attacher) newFencer(r records.Volume, path string) (*Fencer, error) {
 	m := attacher.membership.Current()
-	f := &Fencer{attacher: attacher, options: fence.Options{
+	f := &Fencer{attacher: attacher, switched: make(chan struct{}), options: fence.Options{
 		Volume: r.Name, Device: path, Cluster: attacher.db.InCluster(), Self: fence.Node{Name: attacher.name, Number: attacher.db.Number()},
 		Admission: attacher.membership, Log: attacher.log, AllowUnfenced: r.AllowUnfenced, Agent: attacher.fenceAgent,
 		HasLeft: attacher.membership.HasLeft,
@@ -155,11 +156,11 @@ func (f *Fencer) Fence(ctx context.Context, v fence.Victim) (fence.Proof, error)
 		return fence.Proof{}, errors.New("this node has no method for the volume: configure a fence agent and " +
 			"restart it, or run `lunarctl volume set VOLUME --allow-unfenced on`")
 	}
-	fencer, err := f.Register(ctx)
-	if err != nil {
-		return fence.Proof{}, err
+	for {
+		if proof, err := f.fenceUntilSwitch(ctx, v); !errors.Is(err, errSwitched) {
+			return proof, err
+		}
 	}
-	return fencer.Fence(ctx, v)
 }
 
 // Renew registers this node's current incarnation. If the LUN does not answer, its path counts as

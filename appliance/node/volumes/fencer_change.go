@@ -11,20 +11,26 @@ import (
 
 // UnfencedAdvice says how other nodes get a volume that cannot be fenced.
 func UnfencedAdvice(volume string) string {
-	return fmt.Sprintf("configure a fence agent on each node and restart it, or accept fencing by lease: "+
+	return fmt.Sprintf("give each node a fence agent (`lunarctl node fence-device set`), or accept fencing by lease: "+
 		"lunarctl volume set %s --allow-unfenced on", volume)
 }
 
 // Alone reports whether this node has no method for the volume. Unless that is Shared, nobody needs fencing.
 func (f *Fencer) Alone() bool { return f == nil || f.alone.Load() }
 
-// Follow applies a changed AllowUnfenced. No I/O has to stop for that: the lease keeps nothing on the LUN,
-// and a node stops at its deadline whatever its method.
+// Follow applies a changed AllowUnfenced and new fence devices. No I/O has to stop for that: lease and agent keep
+// nothing on the LUN, and a node stops at its deadline whatever its method.
 func (f *Fencer) Follow(ctx context.Context, r *records.Volume) error {
 	if f == nil {
 		return nil
 	}
-	if f.allowUnfenced.Store(r.AllowUnfenced); !r.AllowUnfenced {
+	f.allowUnfenced.Store(r.AllowUnfenced)
+	switch {
+	case r.AllowUnfenced && f.Method() == string(fence.Agent) && !f.options.Agent.Configured():
+		return f.switchTo(ctx, fence.Lease)
+	case !r.AllowUnfenced && f.hasStoredDevices() && f.byLease():
+		return f.switchTo(ctx, fence.Agent)
+	case !r.AllowUnfenced && !f.hasStoredDevices():
 		if f.byLease() && len(f.attacher.membership.Current().Others()) == 0 {
 			f.mu.Lock()
 			defer f.mu.Unlock()
@@ -42,9 +48,58 @@ func (f *Fencer) Follow(ctx context.Context, r *records.Volume) error {
 	return err
 }
 
-// leaseWithdrawn reports whether this node shares the volume by a lease that r no longer allows.
+func (f *Fencer) hasStoredDevices() bool { return len(f.options.Agent.StoredNodes()) > 0 }
+
+// switchTo changes between lease and agent. A fencing in progress starts again with the new method, so that allowing
+// the lease ends the wait for a dead BMC.
+func (f *Fencer) switchTo(ctx context.Context, method fence.Method) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	o := f.options
+	o.Method = method
+	o.AllowUnfenced = method == fence.Lease
+	next, err := fence.Open(ctx, o)
+	if err != nil {
+		return err
+	}
+	f.fencer = next
+	f.method.Store(&method)
+	close(f.switched)
+	f.switched = make(chan struct{})
+	return nil
+}
+
+var errSwitched = errors.New("the fencing method has changed")
+
+// fenceUntilSwitch fences by the current method. It returns errSwitched if switchTo interrupts it.
+func (f *Fencer) fenceUntilSwitch(ctx context.Context, v fence.Victim) (fence.Proof, error) {
+	f.mu.Lock()
+	switched := f.switched
+	f.mu.Unlock()
+	fencer, err := f.Register(ctx)
+	if err != nil {
+		return fence.Proof{}, err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		select {
+		case <-switched:
+			cancel(errSwitched)
+		case <-ctx.Done():
+		}
+	}()
+	proof, err := fencer.Fence(ctx, v)
+	if err != nil && errors.Is(context.Cause(ctx), errSwitched) {
+		err = errSwitched
+	}
+	return proof, err
+}
+
+// leaseWithdrawn reports whether this node shares the volume by a lease that r no longer allows, and that Follow
+// cannot replace.
 func (f *Fencer) leaseWithdrawn(r *records.Volume) bool {
-	return !r.AllowUnfenced && f.byLease() && len(f.attacher.membership.Current().Others()) > 0
+	return !r.AllowUnfenced && f.byLease() && !f.hasStoredDevices() && len(f.attacher.membership.Current().Others()) > 0
 }
 
 func (f *Fencer) byLease() bool { return f.Method() == string(fence.Lease) }

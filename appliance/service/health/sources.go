@@ -32,6 +32,7 @@ func (a *statusBuilder) nodeSources(sources []NodeSource) {
 func (a *statusBuilder) keepProblemsOfAbsentNodes() {
 	for _, node := range a.down {
 		for _, kind := range []*problemkind.Kind{
+			problemkind.SANPortal, problemkind.FenceDeviceFailing,
 			problemkind.SANPaths, problemkind.CertificateExpiring, problemkind.ListenerDown, problemkind.FenceAgentMissing,
 		} {
 			a.unknown = append(a.unknown, kind.Key(named(node))) // without an ID, the key is a prefix
@@ -56,12 +57,15 @@ func (a *statusBuilder) clusterSources(ctx context.Context, sources []ClusterSou
 func (a *statusBuilder) excuseDrainedNodes() {
 	for i, p := range a.Problems {
 		node := named(p.About)
-		if p.Key != problemkind.SANPaths.Key(node) {
+		excused := problemkind.SANPathsDrained
+		if p.Key == problemkind.SANPortal.Key(node) {
+			excused = problemkind.SANPortalDrained
+		} else if p.Key != problemkind.SANPaths.Key(node) {
 			continue
 		}
 		drained := problemkind.NodeDrained.Key(node)
 		if slices.ContainsFunc(a.Problems, func(o api.Problem) bool { return o.Key == drained }) {
-			a.Problems[i] = problemkind.SANPathsDrained.Newf(node, "%s", p.Text)
+			a.Problems[i] = excused.Newf(node, "%s", p.Text)
 		}
 	}
 }

@@ -33,7 +33,8 @@ const (
 
 	repairSANPaths = "check the node's cables, switch ports and array ports; if the paths were removed on purpose: " +
 		"lunarctl node forget-paths {name}"
-	renewToken = "give its client a new token from `lunarctl token create {name} --role ROLE --replace`, " +
+	repairSANPortal = "the login is retried; `lunarctl node san show --node {name}` shows each portal"
+	renewToken      = "give its client a new token from `lunarctl token create {name} --role ROLE --replace`, " +
 		"or if it is no longer needed: lunarctl token revoke {name}"
 )
 
@@ -56,7 +57,10 @@ var (
 	NodeMaintenance = define("node-maintenance", "node/{name}/drained", notice, api.PageCluster,
 		"{name}", "start it and run `lunarctl node resume {name}`; this becomes an alert a day after the last drain")
 	FenceAgentMissing = define("fence-agent-missing", "node/{name}/fence-agent", warning, api.PageCluster,
-		"{name}", "add the missing nodes to fence.devices in lunard.toml on {name}, and restart lunard")
+		"{name}", "give each missing node a device with `lunarctl node fence-device set`, "+
+			"or add it to fence.devices in lunard.toml on {name} and restart lunard")
+	FenceDeviceFailing = define("fence-device-failing", "node/{name}/fence-device/{id}", warning, api.PageCluster,
+		"{name}", "repair the BMC or set the device again; then run `lunarctl node fence-device test {id}`")
 	NodeLeaving = define("node-leaving", "node/{name}/leaving", notice, api.PageCluster,
 		"{name}", "")
 	LimitReached = define("limit-reached", "node/{name}/limit/{id}", warning, api.PageCluster,
@@ -133,6 +137,10 @@ var (
 		"{name}", repairSANPaths)
 	SANPathsDrained = define("san-paths-drained", "node/{name}/san-paths", notice, api.PageVolumes,
 		"{name}", repairSANPaths)
+	SANPortal = define("san-portal", "node/{name}/san-portal", warning, api.PageCluster,
+		"{name}", repairSANPortal)
+	SANPortalDrained = define("san-portal-drained", "node/{name}/san-portal", notice, api.PageCluster,
+		"{name}", repairSANPortal)
 	HostPaths = define("host-paths", "host/{name}/paths", warning, api.PageTargets,
 		"{name}", "check the host's network and log it in again; if the paths were removed on purpose: "+
 			"lunarctl host forget-paths INITIATOR")

@@ -2,6 +2,7 @@ package volumeops
 
 import (
 	"context"
+	"slices"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -59,6 +60,10 @@ func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, a
 		return err
 	}
 	shared := len(svc.membership.Current().Others()) > 0
+	hasDevices, err := svc.allHaveFenceDevices(ctx)
+	if err != nil {
+		return err
+	}
 	for _, n := range svc.NodeStates(ctx, v) {
 		_, takesPart := view.Nodes[n.Node].Paths[v.ID]
 		switch method := fence.Method(n.FencingMethod); {
@@ -68,11 +73,24 @@ func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, a
 		case allow && method == fence.Reservations:
 			return api.Errorf(api.Refused, "node %s fences volume %s by reservations, which shut other nodes out",
 				n.Node, v.Name()).WithHint("give every node a path with reservations")
-		case !allow && method == fence.Lease && shared:
+		case !allow && method == fence.Lease && shared && !hasDevices:
 			return api.Errorf(api.Busy, "node %s fences volume %s by lease", n.Node, v.Name()).
-				WithHint("first give each node a fence agent and restart it; or, for a LUN that has reservations, "+
-					"run `lunarctl volume offline %s` on every node", v.Name())
+				WithHint("first give each node a fence device, or a fence agent and a restart; or, for a LUN that has "+
+					"reservations, run `lunarctl volume offline %s` on every node", v.Name())
 		}
 	}
 	return nil
+}
+
+// allHaveFenceDevices reports whether every storage node has a stored fence device, and can use such devices.
+func (svc *Service) allHaveFenceDevices(ctx context.Context) (bool, error) {
+	stored := svc.attacher.FenceAgents().Stored
+	if err := stored.Refresh(ctx); err != nil {
+		return false, err
+	}
+	covered := stored.Nodes()
+	missing := slices.ContainsFunc(svc.membership.Current().Members(), func(m records.Member) bool {
+		return !m.Witness() && !slices.Contains(covered, m.Name)
+	})
+	return !missing && svc.peers.Require(ctx, api.FeatureFenceDevices) == nil, nil
 }

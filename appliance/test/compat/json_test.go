@@ -22,6 +22,9 @@ import (
 var jsonArguments = map[string]string{
 	"status": "", "version": "", "log": "", "top": "--once", "session list": "",
 	"host list": "", "host show": "x", "host forget-paths": "x", "node forget-paths": "x",
+	"node san show": "", "node san connect": "x --portal x", "node san disconnect": "x", "node san rescan": "",
+	"node fence-device list": "", "node fence-device set": "x --address x --user x",
+	"node fence-device test": "x", "node fence-device remove": "x",
 	"trace io": "", "trace heartbeat": "--for 1ms",
 	"volume add": "x", "volume list": "", "volume show": "x", "volume rename": "x y", "volume move": "x", "volume grow": "x",
 	"volume redirect": "x on", "volume online": "x", "volume offline": "x", "volume eject": "x", "volume repair": "x",

@@ -231,6 +231,17 @@ lunarctl trace io --volume Volume1 --slowest 3`,
 	"web setup status":      "lunarctl web setup status",
 	"web one-time-password": "lunarctl web one-time-password",
 
+	"node san show": "lunarctl node san show --all",
+	"node san connect": `lunarctl node san connect array1 --portal 192.0.2.50,198.51.100.50 --user lunar --all
+lunarctl node san connect flash --protocol nvme-tcp --portal 192.0.2.60`,
+	"node san disconnect": "lunarctl node san disconnect array1 --node n2",
+	"node san rescan":     "lunarctl node san rescan --all",
+
+	"node fence-device list":   "lunarctl node fence-device list",
+	"node fence-device set":    "lunarctl node fence-device set n2 --address 192.0.2.102 --user admin",
+	"node fence-device test":   "lunarctl node fence-device test n2",
+	"node fence-device remove": "lunarctl node fence-device remove n2",
+
 	"web enable":      "lunarctl web enable\nlunarctl web enable --address 127.0.0.1:9443",
 	"web disable":     "lunarctl web disable",
 	"web status":      "lunarctl web status",

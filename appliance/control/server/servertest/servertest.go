@@ -52,6 +52,8 @@ type serverBackends interface {
 	server.Streams
 	server.Hosts
 	server.SANPaths
+	server.SANConnections
+	server.FenceDevices
 }
 
 // unusedBackends lets a server be built. Its methods are never called, except Console.

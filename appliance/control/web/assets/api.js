@@ -123,7 +123,7 @@ async function attended(work) {
 export const unanswered = new Map();
 
 // A key needs the cluster's database. These calls must work without it, and do no harm twice.
-const keyless = /^\/cluster\/validate$|\/(test|redirect)$|\/reboot\?force=true$/;
+const keyless = /^\/cluster\/validate$|\/(test|redirect)$|\/reboot\?force=true$|\/san\/rescan\b/;
 
 async function postOnce(path, body) {
   const request = JSON.stringify([path, body]);

@@ -5,6 +5,7 @@ import {
 } from './ui.js';
 import { askBeforeForce } from './pages/force.js';
 import { bandwidthField, bandwidthOf } from './pages/limits.js';
+import { rescanSAN } from './pages/node-san.js';
 
 const states = {
   Free: ['good', 'Free'], HasData: ['warn', 'Holds data'], Volume: ['accent', 'Volume'],
@@ -25,7 +26,16 @@ export function diskPanel(signal) {
       fill(body, problem(e));
     }
   };
-  return { scan, el: section(`Disks of ${session.node}`, button('Scan again', scan), body) };
+  const failure = h('div', {});
+  const again = button('Scan again', async () => {
+    again.disabled = true;
+    fill(failure);
+    await rescanSAN(session.node)
+      .catch((e) => fill(failure, problem({ message: `the SAN rescan has failed: ${e.message}`, hint: e.hint })));
+    await scan();
+    again.disabled = false;
+  });
+  return { scan, el: section(`Disks of ${session.node}`, again, failure, body) };
 }
 
 function diskRow(d) {

@@ -195,6 +195,9 @@ var limitProofs = []struct {
 		"points that a node receives at once; a third of them from one site",
 	}},
 	{"netft.TestSetPeersRefuses", []string{"other nodes whose heartbeats a node watches"}},
+	{"appliance/machine/san.TestLimitsOfConnections", []string{
+		"SAN connections of a node", "portals of a SAN connection", "targets at a SAN portal",
+	}},
 	{"appliance/config.TestLimitsOfNodeNameAndFenceOptions", []string{
 		"options of a fence device",
 		"characters of a node's name",

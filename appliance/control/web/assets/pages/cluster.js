@@ -3,6 +3,7 @@ import { admin, get, poll, volumePath } from '../api.js';
 import { reason, sentence } from '../prose.js';
 import { button, bytes, fill, h, pill, problem, refill, section, table } from '../ui.js';
 import { drawCluster, narrow } from './drawing.js';
+import { fencingPanel } from './fencing.js';
 import { heartbeatsSection, networksSection } from './networks.js';
 import { supportLink } from './node.js';
 import { nodesSection } from './nodes.js';
@@ -28,6 +29,7 @@ export function show(main, signal) {
     updatePanel(signal),
     picture,
     rest,
+    fencingPanel(signal),
   );
   let redraw = () => {};
   narrow.addEventListener('change', () => redraw(), { signal });

@@ -4,6 +4,7 @@ import { sentence } from '../prose.js';
 import { ask, button, bytes, facts, fill, h, parameter, pill, problem, refill, section, table, when } from '../ui.js';
 import { askBeforeForce } from './force.js';
 import { networkPanel } from './node-network.js';
+import { sanPanel } from './node-san.js';
 
 /** @typedef {Schema<'Machine'>} Machine */
 
@@ -34,7 +35,8 @@ function show(main, signal) {
   const actions = h('div', { class: 'actions head' });
   const [state, failure] = [h('div', {}), h('div', {})];
   const details = h('div', { class: 'panels' });
-  main.append(actions, state, failure, h('div', { class: 'panels' }, details, networkPanel(name, signal)));
+  const panels = h('div', { class: 'panels' }, details, networkPanel(name, signal), sanPanel(name, signal));
+  main.append(actions, state, failure, panels);
   /** @param {Machine} [m] */
   const draw = (m) => {
     const rebootButton = m?.appliance && button('Reboot …', () => reboot(name), { key: 'reboot' });

@@ -1,0 +1,27 @@
+// Package firmware reads the identity that a machine shares with its BMC.
+package firmware
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"net/http"
+	"os"
+	"strings"
+
+	"lunar/appliance/machine/agent"
+)
+
+// SystemUUID returns the machine's SMBIOS UUID, or "" if its firmware has no such table.
+const SystemUUID agent.Operation[struct{}, string] = "firmware.system-uuid"
+
+// Register serves SystemUUID.
+func Register(_ context.Context, mux *http.ServeMux, _ bool) {
+	SystemUUID.Serve(mux, func(context.Context, struct{}) (string, error) {
+		text, err := os.ReadFile("/sys/class/dmi/id/product_uuid")
+		if errors.Is(err, fs.ErrNotExist) {
+			return "", nil
+		}
+		return strings.TrimSpace(string(text)), err
+	})
+}

@@ -1,0 +1,100 @@
+// Package bmc describes a baseboard management controller as a fence device, and asks it which machine it controls.
+package bmc
+
+import (
+	"net/netip"
+	"strings"
+	"unicode"
+
+	"lunar/appliance/api"
+	"lunar/appliance/config"
+	"lunar/appliance/internal/secret"
+)
+
+// The longest credentials, in bytes.
+const (
+	maxIPMIUser     = 16
+	maxIPMIPassword = 20
+	maxCredential   = 255
+)
+
+var defaultPorts = map[string]uint16{api.FenceIPMI: 623, api.FenceRedfish: 443}
+
+// Device is a BMC with its credentials.
+type Device struct {
+	Type           string
+	Address        netip.AddrPort
+	User, Password string
+	Cipher         int
+	Insecure       bool
+	UUID           UUID // that the BMC must report; empty if unknown
+}
+
+// Parse validates a request. It accepts no host name: DNS may be down when fencing is needed, and two names could hide
+// that two nodes have one BMC.
+func Parse(r api.SetFenceDevice) (Device, error) {
+	d := Device{Type: r.Type, User: r.User, Password: r.Password, Cipher: r.Cipher, Insecure: r.Insecure}
+	text := strings.TrimFunc(r.Address, func(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' })
+	text = strings.TrimSuffix(strings.TrimPrefix(text, "https://"), "/")
+	address, err := netip.ParseAddrPort(text)
+	if err != nil {
+		ip, _ := netip.ParseAddr(strings.Trim(text, "[]"))
+		address = netip.AddrPortFrom(ip, defaultPorts[r.Type])
+	}
+	ip := address.Addr().Unmap()
+	d.Address = netip.AddrPortFrom(ip, address.Port())
+	switch {
+	case defaultPorts[r.Type] == 0:
+		return d, api.Errorf(api.Invalid, "the type %.40q is neither ipmi nor redfish", r.Type)
+	case !ip.IsValid() || ip.Zone() != "" || address.Port() == 0:
+		return d, api.Errorf(api.Invalid, "%.60q is not an IP address with an optional port", r.Address).
+			WithHint("fencing must not depend on DNS")
+	case !ip.IsGlobalUnicast():
+		return d, api.Errorf(api.Invalid, "a BMC cannot have the loopback, link-local or multicast address %s", ip).
+			WithHint("give the address at which the other nodes reach it")
+	case r.Cipher != 0 && (r.Type != api.FenceIPMI || r.Cipher != 3 && r.Cipher != 17):
+		return d, api.Errorf(api.Invalid, "the cipher suite must be 3 or 17, and applies only to IPMI")
+	case r.Insecure && r.Type != api.FenceRedfish:
+		return d, api.Errorf(api.Invalid, "only Redfish has a certificate to accept")
+	}
+	maxUser, maxPassword := maxCredential, maxCredential
+	if r.Type == api.FenceIPMI {
+		maxUser, maxPassword = maxIPMIUser, maxIPMIPassword
+	}
+	if err := checkCredential("user", r.User, maxUser); err != nil {
+		return d, err
+	}
+	return d, checkCredential("password", r.Password, maxPassword)
+}
+
+// checkCredential refuses values that a fence agent would change, or read as further options.
+func checkCredential(what, value string, limit int) error {
+	switch unseen := secret.Unseen(value); {
+	case value == "" || len(value) > limit:
+		return api.Errorf(api.Invalid, "the BMC's %s must have 1 to %d bytes", what, limit)
+	case unseen != "":
+		return api.Errorf(api.Invalid, "the BMC's %s %s", what, unseen)
+	case strings.HasPrefix(value, `"`) && strings.HasSuffix(value, `"`):
+		return api.Errorf(api.Invalid, "the BMC's %s is enclosed in quotation marks, which fence agents remove", what)
+	}
+	return nil
+}
+
+// Agent returns the settings of the standard agent for the device, without the password.
+func (d Device) Agent(node string) *config.FenceDevice {
+	options := map[string]any{"ip": d.Address.Addr().String(), "ipport": d.Address.Port(), "username": d.User}
+	if d.Type == api.FenceIPMI {
+		options["lanplus"] = true
+		if d.Cipher != 0 {
+			options["cipher"] = d.Cipher
+		}
+		return &config.FenceDevice{Node: node, Agent: "fence_ipmilan", Options: options}
+	}
+	if d.Address.Addr().Is6() { // the agent puts the address into a URL as it is
+		options["ip"] = "[" + d.Address.Addr().String() + "]"
+	}
+	if d.Insecure {
+		options["ssl_insecure"] = true
+	}
+	return &config.FenceDevice{Node: node, Agent: "fence_redfish", Options: options}
+}

@@ -1,0 +1,75 @@
+package fencedevices
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/problemkind"
+	"lunar/internal/clock"
+)
+
+const (
+	monitorTick    = 20 * time.Second // plus up to as much at random, so that the nodes do not ask a BMC together
+	testInterval   = time.Hour
+	retestInterval = 10 * time.Minute // after a failure; BMCs lock an account after frequent wrong passwords
+)
+
+// verdict is the outcome of a device's latest periodic test.
+type verdict struct {
+	err error
+	due time.Time
+}
+
+// Run tests the devices from this node until ctx ends, so that a broken device is known before it is needed.
+func (svc *Service) Run(ctx context.Context) {
+	var verdicts map[string]verdict // by the whole record, so that a changed device is tested at once
+	for !svc.Witness && clock.Sleep(ctx, monitorTick+rand.N(monitorTick)) == nil {
+		next := map[string]verdict{}
+		var problems []api.Problem
+		for _, d := range svc.Store.current() {
+			key := fmt.Sprint(d)
+			v := verdicts[key]
+			if time.Now().After(v.due) {
+				v = svc.check(ctx, d)
+			}
+			next[key] = v
+			if v.err != nil {
+				subject := problemkind.Subject{Name: svc.Node, ID: d.Node}
+				problems = append(problems, problemkind.FenceDeviceFailing.Newf(subject, "%v", v.err))
+			}
+		}
+		verdicts = next
+		if ctx.Err() == nil {
+			svc.problems.Store(&problems)
+		}
+	}
+}
+
+func (svc *Service) check(ctx context.Context, d records.FenceDevice) verdict {
+	var err error
+	if d.Node == svc.Node {
+		err = checkSameMachine(d, svc.systemUUID(ctx, svc.Node))
+		if err != nil && !d.Disabled { // powering the old machine off would prove nothing
+			return verdict{err: errors.Join(err, svc.Store.DB.FenceDeviceStore().Disable(ctx, d))}
+		}
+	} else if svc.Store.Membership.HasSession(d.Node) { // a machine in maintenance may be unplugged
+		_, err = svc.test(ctx, d, []string{svc.Node})
+	}
+	if err != nil {
+		return verdict{err, time.Now().Add(retestInterval)}
+	}
+	return verdict{due: time.Now().Add(testInterval)}
+}
+
+// Problems returns the devices that have failed their latest test from this node. It only reads memory.
+func (svc *Service) Problems() []api.Problem {
+	if problems := svc.problems.Load(); problems != nil {
+		return *problems
+	}
+	return nil
+}

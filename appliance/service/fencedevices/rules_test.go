@@ -1,0 +1,47 @@
+package fencedevices
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/fence/bmc"
+)
+
+const uuidA, uuidB = "00112233445566778899aabbccddee0a", "00112233445566778899aabbccddee0b"
+
+func TestJudge(t *testing.T) {
+	type nodes = map[string]bmc.UUID
+	for _, c := range []struct {
+		reading
+		running nodes
+		want    string // doubt|refusal
+	}{
+		{reading{"on", uuidA}, nodes{"n1": uuidA, "n2": uuidB}, "|<nil>"},
+		{reading{"on", uuidB}, nodes{"n1": uuidA, "n2": uuidB}, "|the BMC belongs to node n2"},
+		{reading{"on", uuidB}, nodes{"n2": uuidB}, "|the BMC belongs to node n2"},
+		{reading{"off", uuidA}, nodes{"n1": uuidA}, "|the BMC reports that the power is off"},
+		{reading{"on", uuidA}, nodes{"n1": uuidA, "n2": uuidA}, "node n2 has the same"},
+		{reading{"on", ""}, nodes{"n1": "", "n2": ""}, "the BMC reports no"},
+		{reading{"on", uuidA}, nodes{"n1": ""}, "the node reports no"},
+		{reading{"off", uuidA}, nodes{"n2": uuidB}, "the node is down"},
+	} {
+		doubt, err := judge("n1", c.reading, c.running)
+		if got := fmt.Sprintf("%s|%v", doubt, err); !strings.HasPrefix(got, c.want) {
+			t.Errorf("%+v: %s", c, got)
+		}
+	}
+}
+
+func TestSameBMC(t *testing.T) {
+	a := records.FenceDevice{Type: "ipmi", Address: "192.0.2.1:623", UUID: uuidA}
+	for b, want := range map[[3]string]bool{
+		{"ipmi", "192.0.2.1:623"}: true, {"redfish", "192.0.2.1:443"}: true, {"ipmi", "192.0.2.2:623", uuidA}: true,
+		{"ipmi", "192.0.2.1:624"}: false, {"ipmi", "192.0.2.2:623", uuidB}: false,
+	} {
+		if sameBMC(a, records.FenceDevice{Type: b[0], Address: b[1], UUID: b[2]}) != want {
+			t.Errorf("%v: not %v", b, want)
+		}
+	}
+}

@@ -1,0 +1,158 @@
+package fencedevices
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/members"
+	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/events"
+	"lunar/appliance/node/fence"
+	"lunar/appliance/node/fence/bmc"
+	"lunar/appliance/node/operation"
+	"lunar/appliance/node/peers"
+	"lunar/appliance/service/machines"
+)
+
+// Service implements server.FenceDevices.
+type Service struct {
+	Node     string // this node's name
+	Witness  bool   // this node fences nobody
+	Store    *Store
+	Agents   fence.AgentOptions
+	Events   *events.Recorder
+	Machines *machines.Relay
+	Peers    *peers.Client
+	Volumes  func(context.Context) []api.VolumeDetail
+
+	problems atomic.Pointer[[]api.Problem]
+}
+
+// FenceDevices implements server.FenceDevices.
+func (svc *Service) FenceDevices(ctx context.Context) ([]api.FenceDevice, error) {
+	out := []api.FenceDevice{}
+	if svc.Store.DB.InCluster() == "" {
+		return out, nil
+	}
+	all, err := svc.Store.DB.Members(ctx)
+	if err != nil {
+		return nil, operation.APIError(err)
+	}
+	devices, err := svc.Store.DB.FenceDeviceStore().List(ctx)
+	for _, m := range slices.DeleteFunc(all, func(m records.Member) bool { return m.Witness() }) {
+		var d records.FenceDevice
+		if i := slices.IndexFunc(devices, func(d records.FenceDevice) bool { return ofMember(d, []records.Member{m}) }); i >= 0 {
+			d = devices[i]
+		}
+		out = append(out, api.FenceDevice{
+			Node: m.Name, Type: d.Type, Address: d.Address, User: d.User, Cipher: d.Cipher, Insecure: d.Insecure,
+			Verified: d.Verified && !d.Disabled, ConfiguredAgent: svc.Agents.Covers(m.Name),
+		})
+	}
+	return out, operation.APIError(err)
+}
+
+// SetFenceDevice implements server.FenceDevices.
+func (svc *Service) SetFenceDevice(ctx context.Context, node string, r api.SetFenceDevice) (api.FenceDeviceTest, error) {
+	d, err := svc.newRecord(ctx, node, r)
+	if err != nil {
+		return api.FenceDeviceTest{}, operation.APIError(err)
+	}
+	t, err := svc.test(ctx, d, svc.testers(node))
+	if err != nil {
+		return api.FenceDeviceTest{}, err
+	}
+	if t.doubt != "" && !r.Force {
+		return api.FenceDeviceTest{}, api.Errorf(api.Refused, "the BMC cannot be matched to node %s: %s", node, t.doubt).
+			WithHint("fencing through another machine's BMC can destroy volumes; check the address, and then use --force")
+	}
+	d.UUID = string(t.uuid)
+	d.Verified = t.Verified
+	err = svc.Store.DB.FenceDeviceStore().Set(ctx, d, func(other records.FenceDevice) (bool, error) {
+		if !sameBMC(d, other) {
+			return false, nil
+		}
+		all, err := svc.Store.DB.Members(ctx)
+		// A verified device proves the other device wrong, as after two BMCs have exchanged their addresses.
+		if err == nil && ofMember(other, all) && !d.Verified {
+			err = api.Errorf(api.Exists, "the BMC is already the fence device of node %s", other.Node)
+		}
+		return true, err
+	})
+	if err != nil {
+		return api.FenceDeviceTest{}, operation.APIError(err)
+	}
+	return t.FenceDeviceTest, svc.changed(ctx, fmt.Sprintf("node %s has the fence device %s (%s)", node, d.Address, d.Type))
+}
+
+func (svc *Service) newRecord(ctx context.Context, node string, r api.SetFenceDevice) (d records.FenceDevice, _ error) {
+	parsed, err := bmc.Parse(r)
+	if err != nil {
+		return d, err
+	}
+	db := svc.Store.DB
+	if db.InCluster() == "" {
+		return d, api.Errorf(api.Invalid, "a node outside a cluster needs no fence device").
+			WithHint("create or join a cluster first")
+	}
+	member, err := db.Member(ctx, node)
+	if err != nil {
+		return d, err
+	}
+	if member.Witness() {
+		return d, api.Errorf(api.Invalid, "node %s is a witness, which needs no fence device", node)
+	}
+	d = records.FenceDevice{
+		Node: node, Number: member.Number, Type: r.Type, Address: parsed.Address.String(), User: r.User,
+		Cipher: r.Cipher, Insecure: r.Insecure,
+	}
+	d.Sealed = db.Seal(members.Secret(r.Password), sealingUse(d))
+	return d, svc.Peers.Require(ctx, api.FeatureFenceDevices)
+}
+
+func (svc *Service) changed(ctx context.Context, text string) error {
+	svc.Events.Record(ctx, records.Event{Kind: "node.fence-device", Text: text})
+	return operation.APIError(svc.Store.Refresh(ctx))
+}
+
+func (svc *Service) find(ctx context.Context, node string) (*records.FenceDevice, error) {
+	d, err := svc.Store.record(ctx, node)
+	if d == nil && err == nil {
+		return nil, api.Errorf(api.NotFound, "node %.64q has no fence device", node)
+	}
+	return d, operation.APIError(err)
+}
+
+// TestFenceDevice implements server.FenceDevices.
+func (svc *Service) TestFenceDevice(ctx context.Context, node string) (api.FenceDeviceTest, error) {
+	d, err := svc.find(ctx, node)
+	if err != nil {
+		return api.FenceDeviceTest{}, err
+	}
+	t, err := svc.test(ctx, *d, svc.testers(node))
+	return t.FenceDeviceTest, err
+}
+
+// RemoveFenceDevice implements server.FenceDevices.
+func (svc *Service) RemoveFenceDevice(ctx context.Context, node string) error {
+	d, err := svc.find(ctx, node)
+	if err != nil {
+		return err
+	}
+	if ofMember(*d, svc.Store.Membership.Current().Members()) && !svc.Agents.Covers(node) {
+		for _, v := range svc.Volumes(ctx) {
+			byAgent := slices.ContainsFunc(v.Nodes, func(n api.VolumeNode) bool { return n.FencingMethod == string(fence.Agent) })
+			if byAgent && !v.AllowUnfenced {
+				return api.Errorf(api.Busy, "volume %s is fenced by the fence devices", v.Name).
+					WithHint("replace the device instead, or first allow fencing by lease for the volume")
+			}
+		}
+	}
+	if err := svc.Store.DB.FenceDeviceStore().Remove(ctx, node); err != nil {
+		return operation.APIError(err)
+	}
+	return svc.changed(ctx, "node "+node+" no longer has a fence device")
+}
