@@ -40,6 +40,9 @@ reboot) : >"$LUNAR_SLOT_ROOT/reboot" ;;
 show) echo ActiveState=active ;;
 esac`
 
+// hideHost keeps the host's configuration and sockets from an agent that takes the machine for an appliance.
+const hideHost = `for folder in /run /var/lib /etc; do mount -t tmpfs none $folder; done; exec "$@"`
+
 // Options describe a machine.
 type Options struct {
 	Package bool // it is a package installation
@@ -105,6 +108,7 @@ func (m *Machine) Ctl(args ...string) []string {
 		appliance = "LUNAR_APPLIANCE="
 	}
 	return append([]string{
+		"unshare", "--mount", "sh", "-ec", hideHost, "sh",
 		"env", "PATH=" + m.Root + "/bin", slot.RootVariable + "=" + m.Root, m.agentSocket(), appliance,
 		filepath.Join(m.node.Bin, "lunarctl"), "--socket", m.node.Socket,
 	}, args...)
