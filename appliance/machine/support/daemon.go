@@ -25,6 +25,7 @@ func Daemon(ctx context.Context, c *api.Client) []File {
 		ask("networks", c.Networks), ask("heartbeats", c.Heartbeats), ask("volumes", c.Volumes),
 		ask("targets", c.Targets), ask("sessions", c.Sessions), ask("hosts", c.Hosts), ask("jobs", c.Jobs),
 		ask("schedules", c.Schedules), ask("replicas", c.Replicas), ask("update", c.ClusterUpdate),
+		ask("destinations", c.BackupDestinations),
 		func(ctx context.Context) File { return events(ctx, c) },
 	}
 	files := make([]File, len(queries))

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"lunar/appliance/test/lab"
+	"lunar/appliance/test/lab/backupserver"
 )
 
 // Each secret that the test chooses contains this text.
@@ -59,13 +60,19 @@ func (s *site) plantSecrets() (generated []string) {
 	s.ctl("image", "hook", lab.ClusterImage, "--before", "true -pPlantedHook", "--after", "true")
 	s.ctl("snapshot", "create", lab.ClusterImage, "--name", "hooked")
 	for _, line := range []string{"token create ops --role admin", "cluster token", "site token dr --allow Volume1"} {
-		generated = append(generated, strings.TrimSpace(s.ctl(strings.Fields(line)...)))
+		token, _, _ := strings.Cut(strings.TrimSpace(s.ctl(strings.Fields(line)...)), "@")
+		generated = append(generated, token)
 	}
+	bucket := backupserver.StartS3(s.t, s.labAddress()+":9000").Spec(s.labAddress())
+	_, err = s.Nodes[0].API.AddBackupDestination(s.ctx, bucket)
+	s.must(err)
+	s.must(s.machines[0].Write("/var/lib/lunar/web-one-time-password", []byte("PlantedOneTimePassword")))
 	keys := s.privateKeys()
 	for i, m := range s.machines {
 		s.must(m.Write("/journal", []byte(s.Nodes[i].Log()+foreignLog+strings.Join(generated, "\n")+"\n"+keys+"\nlast line\n")))
 		s.must(m.Script("journalctl", `case $* in *"--boot=0 -u"*) /bin/cat "$LUNAR_SLOT_ROOT/journal"; esac`))
 	}
+	generated = append(generated, bucket.Secret)
 	return append(generated, regexp.MustCompile(`[A-Za-z0-9+/]{40,}`).FindAllString(keys, -1)...)
 }
 
@@ -131,7 +138,7 @@ func TestSupportBundle(t *testing.T) {
 	secrets := append(s.plantSecrets(), planted)
 	s.checkBundle(secrets, map[string]string{
 		"n1/journal.txt": "last line", "n2/targets.json": lab.ClusterTarget, "n3/events.jsonl": "hooked",
-		"n3/settings.json": "n9", "n2/slots.json": first, "n1/pci.txt": "lspci failed",
+		"n3/settings.json": "n9", "n2/slots.json": first, "n1/pci.txt": "lspci failed", "n2/destinations.json": "backups",
 	})
 	if n := s.checkBundle(secrets, map[string]string{"n2/version.json": "n2"}, "--node", "n2"); n != 1 {
 		t.Errorf("the bundle of one node has %d nodes", n)
