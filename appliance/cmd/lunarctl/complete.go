@@ -75,6 +75,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"site token":                {none}, "site pair": {none},
 		"site show": {c.siteNames}, "site set": {c.siteNames}, "site remove": {c.siteNames},
 		"cluster join": {none}, "cluster save": {nil}, "cluster restore": {nil}, "node rename": {node, none},
+		"node machine": {node}, "node reboot": {node}, "update start": {nil}, "support bundle": {nil},
 		"system update": {nil}, "system bundle": {nil, nil}, "system files show": {none},
 	}
 }

@@ -45,7 +45,7 @@ var notRunHere = map[string][]string{
 		"Start and migrate a guest", // not tested
 	},
 	"maintenance.md": { // they need a machine agent; e2e/maintenance runs them
-		"Inspect a node", "Reboot a node", "Rolling update", "If the update stops", "Support bundle",
+		"Inspect a node", "Reboot a node", "Rolling update", "If the update stops",
 	},
 	"kubernetes.md": {
 		"Prepare the Kubernetes nodes",                                 // not tested
@@ -75,6 +75,7 @@ var scenarios = map[string]pageScenario{
 		"Open the console": onFirst("curl -fsSk --noproxy '*' https://192.0.2.10:9443/ | grep -i '<title>'"),
 	}},
 	"install.md":       {setup: func(*exampleCluster) {}},
+	"maintenance.md":   {setup: (*exampleCluster).start},
 	"configuration.md": {setup: (*exampleCluster).start},
 	"connect.md":       {setup: (*exampleCluster).serve},
 	"snapshots.md":     {setup: (*exampleCluster).serve},
