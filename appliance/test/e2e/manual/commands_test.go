@@ -75,6 +75,7 @@ var scenarios = map[string]pageScenario{
 		"Open the console": onFirst("curl -fsSk --noproxy '*' https://192.0.2.10:9443/ | grep -i '<title>'"),
 	}},
 	"install.md":       {setup: func(*exampleCluster) {}},
+	"installer.md":     {setup: func(*exampleCluster) {}},
 	"maintenance.md":   {setup: (*exampleCluster).start},
 	"configuration.md": {setup: (*exampleCluster).start},
 	"connect.md":       {setup: (*exampleCluster).serve},
