@@ -46,18 +46,12 @@ func (p *browserTab) clickButtons(texts ...string) {
 	}
 }
 
-func (p *browserTab) choose(name, value string) {
-	p.t.Helper()
-	p.waitFor("a field "+name, fmt.Sprintf("((e) => (e.value = %q, e.value === %[1]q && "+
-		"['input', 'change'].every((kind) => e.dispatchEvent(new Event(kind, {bubbles: true})))))(%s)", value, field(name)))
-}
-
 // attach picks a file in the form that is open.
 func (p *browserTab) attach(paths ...string) {
 	p.t.Helper()
 	p.waitFor("a field for a file", field("file"))
 	var input struct{ Result struct{ ObjectID string } }
-	labtest.Check(p.t, p.call(p.session, "Runtime.evaluate", map[string]any{"expression": field("file")}, &input))
+	labtest.Check(p.t, p.call(p.Session, "Runtime.evaluate", map[string]any{"expression": field("file")}, &input))
 	p.do("DOM.setFileInputFiles", map[string]any{"objectId": input.Result.ObjectID, "files": paths})
 }
 

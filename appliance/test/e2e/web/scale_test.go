@@ -107,6 +107,6 @@ func (s *protectedNode) mockPoints() {
 	}
 	text, err := json.Marshal(listing)
 	labtest.Check(s.t, err)
-	s.mocked = text
+	s.Mock(text)
 	s.do("Fetch.enable", map[string]any{"patterns": []map[string]string{{"urlPattern": "*/backup-points/listing*"}}})
 }

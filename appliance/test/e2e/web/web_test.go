@@ -44,12 +44,18 @@ func openLab(t *testing.T) (context.Context, *lab.Lab) {
 	return labtest.Open(t, testLimit, "chromium", "nginx", "qemu-io", "mkfs.xfs", "ip")
 }
 
-// startCluster starts three nodes with consoles. They stop together, so that none waits for a lost majority.
+// startCluster starts three nodes with consoles.
 func startCluster(ctx context.Context, t *testing.T, l *lab.Lab) *lab.Cluster {
 	t.Helper()
 	c, err := l.Cluster(ctx, lab.ClusterConfig{Second: true, Profile: "default", Lease: "60s",
 		Extra: fmt.Sprintf("\n[web]\naddress = \"0.0.0.0:%s\"\n", port)})
 	labtest.Check(t, err)
+	stopTogether(t, c)
+	return c
+}
+
+// stopTogether stops the nodes at the end of the test, so that none waits for a lost majority.
+func stopTogether(t *testing.T, c *lab.Cluster) {
 	nodes := slices.Clone(c.Nodes)
 	t.Cleanup(func() {
 		var stops errgroup.Group
@@ -58,7 +64,6 @@ func startCluster(ctx context.Context, t *testing.T, l *lab.Lab) *lab.Cluster {
 		}
 		labtest.Check(t, stops.Wait())
 	})
-	return c
 }
 
 func newTestCluster(t *testing.T) *testCluster {
@@ -243,7 +248,7 @@ func (b *testCluster) checkManyImages(p *browserTab) {
 	}
 	text, err := json.Marshal(all)
 	labtest.Check(b.t, err)
-	p.mocked = text
+	p.Mock(text)
 	p.do("Fetch.enable", map[string]any{"patterns": []map[string]string{{"urlPattern": "*/api/v1/images"}}})
 	p.navigate("map")
 	begun := time.Now()
