@@ -49,7 +49,7 @@ class Link extends EventTarget {
 }
 export const link = new Link();
 
-// onSignedOut is called with the user whose session has ended on the node.
+// onSignedOut is called with the user whose session has ended on the node, or with the reason for a planned end.
 let onSignedOut = () => {};
 export const whenSignedOut = (fn) => { onSignedOut = fn; };
 
@@ -123,7 +123,7 @@ async function attended(work) {
 export const unanswered = new Map();
 
 // A key needs the cluster's database. These calls must work without it, and do no harm twice.
-const keyless = /^\/cluster\/validate$|\/(test|redirect)$|\/reboot\?force=true$|\/san\/rescan\b/;
+const keyless = /^\/cluster\/(validate|init|join|token)$|\/(test|redirect)$|\/reboot\?force=true$|\/san\/rescan\b/;
 
 async function postOnce(path, body) {
   const request = JSON.stringify([path, body]);
@@ -198,6 +198,24 @@ export function changePassword(current, password) {
   return work;
 }
 
+/**
+ * endingSession holds other calls during work whose success ends the session, and then asks for a sign-in.
+ * @param {Promise<unknown>} work
+ * @param {string} why
+ */
+export async function endingSession(work, why) {
+  renewal = work.catch(() => {}).then(() => { renewal = null; });
+  await work;
+  forget();
+  onSignedOut('', why);
+}
+
+/** @returns {Promise<{node: string, first: boolean}>} first: the node awaits its first administrator */
+export const oneTimeState = async () => read(await ask('GET', '/session/one-time', undefined, { signal: AbortSignal.timeout(answerLimit) }));
+
+/** @type {(oneTime: string, user: string, password: string) => Promise<void>} */
+export const redeemOneTime = async (oneTime, user, password) => read(await ask('POST', '/session/one-time', { oneTime, user, password }));
+
 export async function signIn(user, password) {
   Object.assign(session, await read(await ask('POST', '/session', { user, password })));
 }
@@ -248,6 +266,10 @@ async function readLines(r, signal, each) {
   }
 }
 
+/**
+ * @param {number} ms
+ * @param {AbortSignal} [signal]
+ */
 export function sleep(ms, signal) {
   return new Promise((done) => {
     const end = () => {

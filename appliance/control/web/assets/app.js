@@ -16,6 +16,7 @@ import * as events from './pages/events.js';
 import { guide, nextStepLink, watchGuide } from './pages/guide.js';
 import { signInAgain } from './pages/reentry.js';
 import { detailPages, featurePages } from './pages/index.js';
+import { offerOneTime } from './pages/first-sign-in.js';
 
 const allPages = [
   { path: 'overview', name: 'Overview', key: 'o', icon: 'M4 4h6v9H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 17h6v3H4z', show: overview.show },
@@ -123,7 +124,7 @@ function showConnection() {
   fill(frame.state, h('i', { class: link.up ? 'dot good' : 'dot bad' }), link.up ? session.node : 'no connection');
   frame.banner.hidden = link.up;
   if (!link.up) {
-    fill(frame.banner, h('span', {}, h('strong', {}, `No connection to ${session.node} since ${when(link.since)}.`), ' What is shown is from then; the page tries again by itself. Other nodes may have a console too.'),
+    fill(frame.banner, h('span', {}, h('strong', {}, `No connection to ${session.node} since ${when(link.since)}.`), ' What is shown is from then; the page tries again by itself. Other nodes may have a console too. If the node has a new certificate, reload the page.'),
       h('button', { type: 'button', class: 'button', onclick: () => link.now() }, 'Try now'));
   }
 }
@@ -159,9 +160,11 @@ function showSignIn(why) {
     }
   } }, h('div', { class: 'mark' }, icon('M20 14.5A8.5 8.5 0 1 1 9.5 4a7 7 0 0 0 10.5 10.5z')), h('h1', {}, 'Lunar'), h('p', { class: 'about' }, 'Storage console'),
   h('label', { for: 'user' }, 'Name'), user, h('label', { for: 'password' }, 'Password'), password, problems, go,
-  h('small', {}, 'The first user is added on a node: ', h('code', {}, 'lunarctl web user add NAME --role admin')));
+  h('button', { type: 'button', class: 'button quiet', onclick: () => offerOneTime(begin, true).catch((e) => fill(problems, problem(e))) }, 'Use a one-time password'),
+  h('small', {}, 'Root can also add a user on a node: ', h('code', {}, 'lunarctl web user add NAME --role admin')));
   fill(document.body, h('main', { class: 'door' }, form));
   user.focus();
+  offerOneTime(begin, false).catch(() => { /* the button offers it too */ });
   signInOptions().then(({ url, refusal }) => {
     if (url) go.after(h('a', { class: 'button', href: url }, 'Use single sign-on'));
     if (refusal) fill(problems, problem({ message: refusal }));
@@ -207,9 +210,9 @@ addEventListener('click', (e) => { // a link to the present address sends no has
   if (e.target.closest('dialog a')?.hash === location.hash) navigate();
 });
 addEventListener('online', () => link.now());
-whenSignedOut(async (user) => {
-  if (document.querySelector('dialog form') && await signInAgain(user)) return;
-  showSignIn('The session has ended. Sign in again.');
+whenSignedOut(async (user, why) => {
+  if (!why && document.querySelector('dialog form') && await signInAgain(user)) return;
+  showSignIn(why ?? 'The session has ended. Sign in again.');
   if (session.user) begin(); // somebody else has signed in, in another tab
 });
 

@@ -78,6 +78,7 @@ var scenarios = map[string]pageScenario{
 	"installer.md":     {setup: func(*exampleCluster) {}},
 	"maintenance.md":   {setup: (*exampleCluster).start},
 	"configuration.md": {setup: (*exampleCluster).start},
+	"setup.md":         {setup: (*exampleCluster).start},
 	"connect.md":       {setup: (*exampleCluster).serve},
 	"snapshots.md":     {setup: (*exampleCluster).serve},
 	"kubernetes.md":    {setup: (*exampleCluster).serve},

@@ -75,10 +75,10 @@ function showJoin(cluster, networks) {
   const state = h('p', { class: 'dim', role: 'status' }, 'No new node has joined yet.');
   const about =
     'Install Lunar on the new machine and attach the same disks. It must have no volumes, targets or sites of its own. ' +
-    "A node gets all of the cluster's keys, so only root can admit one.";
+    "A node gets all of the cluster's keys, so only root can admit one, unless browser setup is on.";
   const two = 'A cluster of two has one voter, and does not survive losing it. Add a third node, or a witness.';
   const content = () => [
-    h('p', { class: 'about' }, about),
+    h('p', { class: 'about' }, about, ' ', h('a', { href: '#/setup?step=cluster' }, 'Add it in the browser')),
     cluster.nodes?.length === 1 && h('p', { class: 'notice' }, two),
     !cluster.id && rootCommand(['lunarctl', 'cluster', 'init'], `As root on ${cluster.node}, make the cluster:`),
     rootCommand(['lunarctl', 'cluster', 'token'], `As root on ${cluster.node}, make a token for one node:`),

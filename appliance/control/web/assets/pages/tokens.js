@@ -1,5 +1,5 @@
 // The tokens with which plugins and scripts call the remote API.
-import { change, get, poll, seg, session } from '../api.js';
+import { change, get, Lost, poll, seg, session, sleep } from '../api.js';
 import { sentence } from '../prose.js';
 import { ask, button, dialog, facts, fill, h, problem, refill, section, table, when } from '../ui.js';
 import { copyable } from './command.js';
@@ -56,9 +56,30 @@ function show(main, signal) {
   };
   poll(5000, signal, load, (e) => fill(notes, e && problem(e)));
   get('/endpoint', { signal }).then(
-    (endpoint) => fill(server, section(`Remote API of ${session.node}`, null, endpointFacts(endpoint))),
+    (endpoint) => {
+      const turnOn = !endpoint.server && button('Turn on …', enableAPI, { key: 'enable' });
+      fill(server, section(`Remote API of ${session.node}`, turnOn, endpointFacts(endpoint)));
+    },
     (e) => fill(server, problem(e)),
   );
+}
+
+const portHandover = 3000; // ms that the remote API gets to take over the console's port
+
+function enableAPI() {
+  ask({
+    title: 'Turn the remote API on',
+    about: 'The remote API shares the console’s port. The console gets a new certificate, and you sign in again.',
+    verb: 'Turn on',
+    act: async () => {
+      const { address } = await get('/web');
+      await change('PUT', '/endpoint', { address }).catch((e) => {
+        if (!(e instanceof Lost)) throw e; // the handover cuts off the response
+      });
+      await sleep(portHandover);
+      location.reload();
+    },
+  });
 }
 
 /**
