@@ -48,7 +48,7 @@ func testMachine(t *testing.T) *Machine {
 		Links: func() ([]Link, error) {
 			return []Link{{Name: "eth0", Device: true, Carrier: true, Addresses: []string{"192.0.2.1/24"}}}, nil
 		},
-		Now: time.Now,
+		Now: time.Now, SAN: func() api.SAN { return api.SAN{} },
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"lunar/appliance/internal/statusline"
 	"lunar/appliance/internal/words"
 	"lunar/appliance/machine/firstboot"
+	"lunar/appliance/machine/san"
 	"lunar/appliance/machine/slot"
 )
 
@@ -39,8 +40,11 @@ type machineStatus struct {
 	hints     []string // suggested next steps
 
 	urls        []string // of the web console
-	fingerprint []string
+	fingerprint string
 	password    string
+	initiator   string
+	wwpns       string
+	portals     []string
 
 	trusted      bool // the menu is known to be enabled
 	damaged      bool // the state partition is not in use
@@ -64,6 +68,7 @@ type Machine struct {
 	Show    func(ctx context.Context, unit string) (map[string]string, error) // systemctl show
 	Journal func(ctx context.Context, unit string) string                     // last log line
 	Links   func() ([]Link, error)
+	SAN     func() api.SAN
 	Now     func() time.Time
 }
 
@@ -87,6 +92,7 @@ func Local(client *api.Client) (*Machine, error) {
 	return &Machine{
 		Client: client, First: firstboot.Local(), Slots: slots, Release: "/usr/lib/os-release", Synced: "/run/systemd/timesync/synchronized",
 		Var: "/var/lib", Show: unitProperties, Journal: lastLogLine, Links: links, Now: time.Now,
+		SAN: san.Local().Summary,
 	}, nil
 }
 
@@ -99,6 +105,7 @@ func (m *Machine) collect(ctx context.Context) *machineStatus {
 	m.collectSettings(s)
 	m.collectImage(s)
 	m.collectLinks(s)
+	m.collectSAN(s)
 	m.collectClock(s)
 	m.collectDisk(s)
 	if m.collectDaemon(ctx, s) {

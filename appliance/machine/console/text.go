@@ -29,13 +29,16 @@ func (s *machineStatus) text(width, height int) []string {
 	}
 	some("Node", s.name)
 	add("Console", s.urls...)
-	add("SHA-256", s.fingerprint...)
+	some("SHA-256", s.fingerprint)
 	some("Password", s.password)
 	add("Address", s.links...)
 	some("lunard", s.lunard)
 	for _, a := range s.alarms {
 		add("  WRONG", a)
 	}
+	some("Initiator", s.initiator)
+	some("WWPN", s.wwpns)
+	add("SAN", s.portals...)
 	some("Cluster", s.cluster)
 	some("Image", s.version)
 	some("Clock", s.clock)

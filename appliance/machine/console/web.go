@@ -25,9 +25,7 @@ func (m *Machine) collectWeb(ctx context.Context, s *machineStatus) {
 	}
 	s.urls = consoleURLs(&w, s.addresses)
 	if w.Certificate != nil {
-		sum := w.Certificate.SHA256
-		half := (len(sum) + 1) / 2
-		s.fingerprint = []string{sum[:half], sum[half:]}
+		s.fingerprint = w.Certificate.SHA256
 	}
 	if !s.trusted {
 		return
