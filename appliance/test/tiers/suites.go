@@ -74,6 +74,8 @@ var longParts = inSuites([]Part{
 		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true,
 		About: "machine images/initrd images/grub.cfg"},
 
+	{Name: "install-browser", Suite: "install", Tests: "e2e/image:BrowserSetup", Debian: "deb dhcp image shares vm web",
+		Needs: "test-image", Env: imageEnv, OnDisk: true, About: "machine/console machine/firstboot"},
 	{Name: "imports", Tests: "service/transfer/diskfile:CutAnywhere", Env: "LUNAR_SEEDS=100",
 		About: "service/transfer/diskfile"},
 	{Name: "install-iso", Suite: "install", Tests: "e2e/image:ISO.*", Debian: "deb image vm", Needs: "test-image",
