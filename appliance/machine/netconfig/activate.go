@@ -174,7 +174,8 @@ func affected(name string, before, after interfaceList) bool {
 
 func verifyAddresses(l link, before, after api.InterfaceSettings) error {
 	for _, address := range after.Addresses {
-		if l.Carrier && !slices.Contains(l.Addresses, address) { // networkd waits for the carrier
+		stillLeased := !after.DHCP && slices.Contains(l.dynamic, address) && !strings.Contains(address, ":")
+		if stillLeased || l.Carrier && !slices.Contains(l.Addresses, address) { // networkd waits for the carrier
 			return fmt.Errorf("%s did not get the address %s", l.Name, address)
 		}
 	}

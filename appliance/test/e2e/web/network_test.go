@@ -26,9 +26,9 @@ func TestNodeNetwork(t *testing.T) {
 	m.bondLeasedCard()
 	m.setServers()
 	m.refuseToCutStorageTraffic()
-	m.loseLunardAndAgent()
 	m.sh("grep Deleted /run/changes", "bond0", "!vec3", "!lunar0")
 	m.sh("ip route", "10.9.9.9")
+	m.loseLunardAndAgent()
 	m.losePower()
 	m.resetOnScreen()
 
@@ -63,10 +63,20 @@ func (m *networkMachine) awaitSwitch() {
 	m.await("! timeout 5 bash -c '</dev/tcp/198.51.100.1/9'", "Connection refused")
 }
 
+func (m *networkMachine) setSwitchPorts(state string) {
+	for _, port := range []string{"s1", "s2"} {
+		_, err := m.outside("ip", "-n", "switch", "link", "set", port, state)
+		labtest.Check(m.t, err)
+	}
+}
+
 func (m *networkMachine) buildBondWithVLAN() {
 	m.sh(`printf '\357\273\277{"interfaces": [{"name": "bond0", "bond": {"mode": "lacp", "members": ["p1", "p2"]}},\r
 		{"name": "san", "vlan": {"parent": "bond0", "id": 20}, "addresses": ["198.51.100.10/24"]}]}' >/run/network.json`)
+	m.setSwitchPorts("down") // the cables are plugged in later
 	m.keep("apply n1 /run/network.json")
+	m.sh(showNetwork, "member of bond0, down")
+	m.setSwitchPorts("up")
 	m.awaitSwitch()
 	m.keep("set n1 bond0 --mtu 9000")
 	m.keep("set n1 san --route 10.1.0.0/16=198.51.100.1")
@@ -94,6 +104,10 @@ func (m *networkMachine) changeBondAndVLAN() {
 }
 
 func (m *networkMachine) bondLeasedCard() {
+	m.sh(networkCommand+"set n1 vec1 --mtu 65535; ! "+networkCommand+"confirm n1", "vec1 does not accept the MTU 65535")
+	m.await("ip -br address; cat /run/lunar-appliance/network.json", leasedAddress, "!reload")
+	m.keep("set n1 vec1 --address " + leasedAddress + "/24")
+	m.sh("ip -4 address show vec1", leasedAddress, "!dynamic")
 	m.keep("set n1 bond1 --members vec2,vec1 --dhcp")
 	m.await("ip -br address show bond1", leasedAddress)
 	m.awaitConsole(leasedAddress)
