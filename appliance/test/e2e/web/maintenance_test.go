@@ -42,6 +42,8 @@ func TestNodePageAndUpdate(t *testing.T) {
 	s.click(`document.querySelector('[data-key="node n1"]')`)
 	s.awaitText("Secure Boot")
 	s.awaitText("Slot b runs")
+	s.awaitText("DNS")
+	s.awaitText("Initiator name")
 	s.screenshotVariants("node")
 	s.waitFor("a support bundle", `fetch(document.querySelector('[data-key="support"]').href)
 		.then((r) => new Response(r.body.pipeThrough(new DecompressionStream('gzip'))).text())

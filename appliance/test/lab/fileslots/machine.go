@@ -41,7 +41,11 @@ show) echo ActiveState=active ;;
 esac`
 
 // hideHost keeps the host's configuration and sockets from an agent that takes the machine for an appliance.
-const hideHost = `for folder in /run /var/lib /etc; do mount -t tmpfs none $folder; done; exec "$@"`
+// The empty network state stands in for lunar-configure.service.
+const hideHost = `for folder in /run /var/lib /etc; do mount -t tmpfs none $folder; done
+mkdir /run/lunar-appliance
+echo {} >/run/lunar-appliance/network.json
+exec "$@"`
 
 // Options describe a machine.
 type Options struct {
