@@ -68,8 +68,9 @@ var longParts = inSuites([]Part{
 	{Name: "hypervisors", Tests: "e2e/hypervisors", Debian: "initiator", Needs: "last-release",
 		Env: "LUNAR_UPGRADE_FROM=$CACHE/releases/$LAST_RELEASE", About: "systemd/hypervisor e2e/hypervisors"},
 
-	{Name: "image-machines", Suite: "image", Tests: "e2e/image:One|Firmware|SAN", Debian: "deb image vm",
-		Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true, About: "images systemd/appliance"},
+	{Name: "image-machines", Suite: "image", Tests: "e2e/image:One|Firmware|SAN|SupersededPackage",
+		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true,
+		About: "images systemd/appliance"},
 	{Name: "image-faults", Tests: "e2e/image:NoNetwork|WrongToken|DamagedState|Enlarged|ClockAhead|PowerCut|Update|FallBack",
 		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true,
 		About: "machine images/initrd images/grub.cfg"},
