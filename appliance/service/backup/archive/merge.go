@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync"
 
 	"lunar/appliance/service/backup/qcow2"
 )
@@ -58,8 +59,10 @@ func (w *Writer) merge(ctx context.Context, name string) (*storedFile, error) {
 			return nil, err
 		}
 	}
-	defer pair.close()
+	closePair := sync.OnceFunc(pair.close)
+	defer closePair()
 	version, err := w.store.Put(ctx, w.pathOf(name), qcow2.NewEncoder(name, plan, pair.fill), func(r io.Reader) error {
+		defer closePair() // NFS and SMB cannot replace an open file atomically
 		return errors.Join(pair.finish(), verifyFile(name, plan, r))
 	})
 	return fileOf(plan, version), err

@@ -27,6 +27,7 @@ type folderStore struct {
 	timeout time.Duration
 	root    *os.Root
 	remote  bool              // its file system is one of remoteFileSystems
+	smb     bool              // see stagedSuffix
 	files   map[*os.File]bool // the open ones
 	claimed string            // the folder that it has locked
 	started sync.WaitGroup    // the calls of start
@@ -51,16 +52,17 @@ func openFolder(ctx context.Context, at string, timeout time.Duration) (*folderS
 		return nil, err
 	}
 	s := &folderStore{path: at, label: at, timeout: timeout, files: map[*os.File]bool{}}
-	var remote bool
+	var kind uint32
 	err := s.do(ctx, func() (err error) {
-		remote = isRemote(at)
+		kind = fileSystemOf(at)
 		s.root, err = os.OpenRoot(at)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	s.remote = remote
+	s.remote = slices.Contains(remoteFileSystems, kind)
+	s.smb = kind == unix.CIFS_SUPER_MAGIC || kind == unix.SMB2_SUPER_MAGIC
 	return s, nil
 }
 
@@ -70,9 +72,13 @@ var remoteFileSystems = []uint32{
 	unix.FUSE_SUPER_MAGIC,
 }
 
-func isRemote(path string) bool {
+// fileSystemOf returns the magic number of a path's file system, or 0.
+func fileSystemOf(path string) uint32 {
 	var stat unix.Statfs_t
-	return unix.Statfs(path, &stat) == nil && slices.Contains(remoteFileSystems, uint32(stat.Type))
+	if unix.Statfs(path, &stat) != nil {
+		return 0
+	}
+	return uint32(stat.Type)
 }
 
 var privateMount = regexp.MustCompile(`/systemd-private-\S+ (\S+)`)
@@ -148,6 +154,8 @@ func (s *folderStore) explain(err error) error {
 		return err
 	case errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT):
 		return fullError(s.label, err)
+	case errors.Is(err, errFileInUse):
+		return api.Errorf(api.Busy, "destination %s: %v", s.label, errFileInUse).WithHint("the next run continues")
 	case s.share != nil && !errors.Is(err, unix.EWOULDBLOCK):
 		return s.explainShare(err)
 	case errors.Is(err, unix.EROFS) || errors.Is(err, fs.ErrPermission):
@@ -186,7 +194,7 @@ func (s *folderStore) Close() {
 }
 
 // Sparse implements Store. An SMB server may allocate the holes of a file.
-func (s *folderStore) Sparse() bool { return !s.isSMB() }
+func (s *folderStore) Sparse() bool { return !s.smb }
 
 // Encrypts implements Store.
 func (s *folderStore) Encrypts(string) bool { return false }
@@ -250,7 +258,7 @@ func (s *folderStore) List(ctx context.Context) ([]Entry, error) {
 	if err := s.do(ctx, func() error { return errors.Join(s.checkMounted(), fs.WalkDir(s.root.FS(), ".", visit)) }); err != nil {
 		return nil, err
 	}
-	return all, nil
+	return withStaged(all), nil
 }
 
 func ignoreMissing(err error) error {
@@ -275,8 +283,11 @@ func (s *folderStore) Claim(ctx context.Context, folder string) error {
 			return err
 		}
 		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-		if errors.Is(err, unix.EWOULDBLOCK) || s.isSMB() && errors.Is(err, unix.EACCES) {
+		if errors.Is(err, unix.EWOULDBLOCK) || s.smb && errors.Is(err, unix.EACCES) {
 			return unix.EWOULDBLOCK
+		}
+		if err := s.completeMoves(folder); err != nil {
+			return err
 		}
 		s.claimed = folder
 		return errors.Join(s.syncFolder("."), s.syncFolder(folder))
@@ -304,7 +315,7 @@ func (s *folderStore) Open(ctx context.Context, name, version string) (io.ReadCl
 	var f *os.File
 	size := int64(readSize)
 	err := s.do(ctx, func() (err error) {
-		if f, err = s.openFile(name+version, os.O_RDONLY); err != nil {
+		if f, err = s.openCurrent(name, version); err != nil {
 			return err
 		}
 		if info, err := f.Stat(); err == nil {

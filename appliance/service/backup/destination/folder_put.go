@@ -46,7 +46,7 @@ func (s *folderStore) Put(ctx context.Context, name string, c Content, verify fu
 	if err != nil {
 		return "", err
 	}
-	return "", s.do(ctx, func() error { return errors.Join(s.root.Rename(name+partSuffix, name), s.syncFolder(path.Dir(name))) })
+	return "", s.do(ctx, func() error { return errors.Join(s.moveIntoPlace(name), s.syncFolder(path.Dir(name))) })
 }
 
 // copyFrom appends the rest of c. Each chunk is written while the next one is made.

@@ -78,11 +78,11 @@ func openNamed(ctx context.Context, o Options) (Store, error) {
 //
 // Files are written with O_DIRECT. Each program that lunard starts inherits its descriptors and closes them, and
 // closing a file on a share waits for its dirty pages. With buffered writes, a server that hangs would therefore keep
-// lunard from starting any program. TestNFSServerHangs shows it.
+// lunard from starting any program.
 func openShare(ctx context.Context, o Options, c *Connection) (Store, error) {
 	s := &folderStore{
 		path: c.Folder, label: o.Location, timeout: o.Timeout, files: map[*os.File]bool{},
-		remote: true, share: c, writeFlags: unix.O_DIRECT,
+		remote: true, smb: c.Type == api.DestinationSMB, share: c, writeFlags: unix.O_DIRECT,
 	}
 	err := s.do(ctx, func() (err error) {
 		if s.root, err = os.OpenRoot(s.path); err != nil {
@@ -114,14 +114,12 @@ func checkIsShare(root *os.Root) error {
 	return errors.New("the share is not mounted in lunard's mount namespace")
 }
 
-func (s *folderStore) isSMB() bool { return s.share != nil && s.share.Type == api.DestinationSMB }
-
 // explainShare names the cause of a failed system call on a share.
 func (s *folderStore) explainShare(err error) error {
 	switch denied := errors.Is(err, fs.ErrPermission); {
 	case errors.Is(err, unix.EROFS):
 		return api.Errorf(api.Refused, "destination %s is read-only", s.label).WithHint("allow writing on the server")
-	case denied && s.isSMB():
+	case denied && s.smb:
 		return api.Errorf(api.Refused, "destination %s: permission denied by the SMB server", s.label).
 			WithHint("give the user read and write access to the share and its files")
 	case denied:
