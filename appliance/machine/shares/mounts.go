@@ -23,7 +23,8 @@ const (
 
 	mountTimeout = 25 * time.Second
 	pollInterval = 250 * time.Millisecond
-	forceDelay   = 2 * time.Second // for a slow server to confirm that the files are closed and unlocked
+	forceDelay   = 2 * time.Second  // for a slow server to confirm that the files are closed and unlocked
+	abortTime    = 20 * time.Second // see pinIfHanging
 )
 
 // mountTable holds the agent's mounts. One goroutine follows each mount from its creation to its removal.
@@ -31,6 +32,7 @@ type mountTable struct {
 	root    string
 	mount   func(ctx context.Context, s Share, at string) error
 	unmount func(at string, flags int) error
+	pin     func(at string)
 
 	mu     sync.Mutex
 	expiry map[string]time.Time // of the leases, by ID
@@ -39,7 +41,7 @@ type mountTable struct {
 // Register serves the package's operations, also on a package installation. Mounts outlive ctx, so that a backup
 // continues while the agent restarts.
 func Register(ctx context.Context, mux *http.ServeMux, _ bool) {
-	(&mountTable{root: Root, mount: mountShare, unmount: unix.Unmount}).serve(ctx, mux)
+	(&mountTable{root: Root, mount: mountShare, unmount: unix.Unmount, pin: pinIfHanging}).serve(ctx, mux)
 }
 
 func mountShare(ctx context.Context, s Share, at string) error {
@@ -129,14 +131,48 @@ func (t *mountTable) setLease(id string, remaining time.Duration) {
 	}
 }
 
+func (t *mountTable) leased(id string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.expiry[id].After(time.Now())
+}
+
 func (t *mountTable) removeAfterLease(ctx context.Context, id string) {
-	for clock.Sleep(ctx, pollInterval) == nil {
-		t.mu.Lock()
-		overdue := time.Since(t.expiry[id])
-		t.mu.Unlock()
-		if overdue >= 0 && t.tryRemove(id, overdue >= forceDelay) {
+	for t.leased(id) {
+		if clock.Sleep(ctx, pollInterval) != nil {
 			return
 		}
+	}
+	patience, cancel := context.WithTimeout(ctx, forceDelay)
+	defer cancel()
+	unpinned := make(chan struct{})
+	go func() {
+		defer close(unpinned)
+		t.pin(filepath.Join(t.root, id))
+	}()
+	select {
+	case <-unpinned:
+	case <-patience.Done():
+	}
+	for !t.tryRemove(id, patience.Err() != nil) {
+		if clock.Sleep(ctx, pollInterval) != nil {
+			return
+		}
+	}
+}
+
+// pinIfHanging keeps a mount busy for abortTime unless its server answers.
+//
+// An exiting lunard leaves its mount namespace before it closes its files. The agent's unmount would then succeed, and
+// leave no mount through which to abort the requests that the closing sends. TestHangingShareTimesOut shows it.
+func pinIfHanging(at string) {
+	fd, err := unix.Open(at, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return
+	}
+	defer func() { _ = unix.Close(fd) }()
+	if unix.Fstatfs(fd, new(unix.Statfs_t)) != nil {
+		time.Sleep(abortTime)
 	}
 }
 
