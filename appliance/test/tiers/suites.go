@@ -30,6 +30,9 @@ var longParts = inSuites([]Part{
 		Debian: "backup guest", Env: longWithBars + " " + guestEnv, HostNetwork: true, OnDisk: true, About: "service/backup"},
 	{Name: "backup-full-disk", Suite: "backup", Tests: "daemon:FreeFullDestination", Debian: "backup", Env: long,
 		About: "service/backup"},
+	{Name: "install-destinations", Suite: "install", Tests: "e2e/destinations e2e/web:NamedDestination",
+		Debian: "shares web", Needs: "minio", Env: long + " LUNAR_MINIO=$ROOT/build/minio/bin/minio", OnDisk: true,
+		About: "service/backup/named service/backup/destination machine/shares test/lab/backupserver"},
 	{Name: "backup-seeds", Suite: "backup", Tests: "service/backup:MisbehavingDestination", Env: "LUNAR_SEEDS=10000",
 		About: "service/backup"},
 

@@ -35,7 +35,7 @@ func StartSMB(t testing.TB, address string) *Server {
 	t.Helper()
 	s := newServer(t, address, "smbd")
 	s.spec.DestinationSettings = api.DestinationSettings{Type: api.DestinationSMB, Share: "backups", User: "root"}
-	s.spec.Secret = "s3cret, with=signs"
+	s.spec.Secret = "s3cret with=signs"
 	config := fmt.Sprintf(`[backups]
 path = %s
 read only = no
