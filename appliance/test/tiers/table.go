@@ -115,7 +115,7 @@ var endToEndParts = []Part{
 		About: "integrations/proxmox api"},
 	// Most of these tests skip. The runner checks that the suite which each skip names includes the test.
 	{Name: "e2e-other", Tier: Selected, Seconds: 10, Jobs: 4, About: "images integrations/csi/chart",
-		Tests: "e2e/daytwo e2e/hypervisors e2e/image e2e/kubernetes e2e/outages e2e/san e2e/scale e2e/size " +
+		Tests: "e2e/daytwo e2e/destinations e2e/hypervisors e2e/image e2e/kubernetes e2e/outages e2e/san e2e/scale e2e/size " +
 			"e2e/maintenance e2e/csi:NodeUnderKubelet|SanityOfController"},
 
 	{Name: "peer", Tier: Selected, Seconds: 5, Build: Peer, Tests: "datapath/uring", About: "datapath/uring"},
