@@ -35,7 +35,7 @@ func dial(ctx context.Context, portal string, control func(string, string, sysca
 		return nil, fmt.Errorf("%w: its host name cannot be resolved", errUnreachable)
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return nil, fmt.Errorf("%w: nothing listens on its port", errUnreachable)
-	case errors.Is(err, syscall.ENETUNREACH):
+	case errors.Is(err, syscall.ENETUNREACH), errors.Is(err, syscall.EINVAL): // the latter for a blackhole route
 		return nil, fmt.Errorf("%w: the node has no route to its network", errUnreachable)
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.As(err, &timeout) && timeout.Timeout():
 		return nil, fmt.Errorf("%w: its address does not answer", errUnreachable)

@@ -158,8 +158,11 @@ func (d iscsiDriver) files(pattern string) (found []string) {
 	return found
 }
 
-// removeRecords removes the node records of the ifaces that match a pattern, and their folders if those become empty.
+// removeRecords removes the node records of the ifaces that match a pattern, with their links and empty folders.
 func (d iscsiDriver) removeRecords(iface string) (err error) {
+	for _, link := range d.files("static/*," + iface) {
+		err = errors.Join(err, os.RemoveAll(link))
+	}
 	for _, record := range d.files("nodes/*/*/" + iface) {
 		err = errors.Join(err, os.RemoveAll(record))
 		_ = os.Remove(filepath.Dir(record))

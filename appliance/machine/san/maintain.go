@@ -55,7 +55,7 @@ func (m *Machine) repair(ctx context.Context, everyPortal bool) error {
 			return !wanted && s.owner != "" && s.owner != bootName
 		})))
 	}
-	err = errors.Join(err, iscsiDriver{m}.removeIfaces())
+	err = errors.Join(err, iscsiDriver{m}.removeIfaces(), nvmeDriver{m}.dropStaleMarks())
 	sessions, previous, latest := m.sessions(), m.results(), results{}
 	for _, c := range connections {
 		var due []string

@@ -30,9 +30,14 @@ func (d nvmeDriver) marks() map[string]nvmeMark {
 	return all
 }
 
-func (d nvmeDriver) unmark(key string) error {
-	marks := d.marks()
-	delete(marks, key)
+// dropStaleMarks forgets the controllers that are gone, so that a later controller of the host does not inherit a mark.
+func (d nvmeDriver) dropStaleMarks() error {
+	marks := map[string]nvmeMark{}
+	for _, s := range d.sessions() {
+		if s.owner != "" {
+			marks[controllerAddress(s.dir)+" "+s.target] = nvmeMark{s.owner, s.portal}
+		}
+	}
 	return d.m.writeJSON(marksFile, marks)
 }
 
@@ -141,15 +146,15 @@ func (d nvmeDriver) logIn(ctx context.Context, c Connection, e endpoint) error {
 		return err
 	}
 	if _, err := runNVMe(ctx, "connect", e.route, "--nqn="+e.target); err != nil {
-		return errors.Join(fmt.Errorf("subsystem %s refused the host %s: %w", e.target, d.m.hostNQN(), err), d.unmark(key))
+		return errors.Join(fmt.Errorf("subsystem %s refused the host %s: %w", e.target, d.m.hostNQN(), err),
+			d.dropStaleMarks())
 	}
 	return nil
 }
 
 func (d nvmeDriver) logOut(_ context.Context, s session) error {
-	key := controllerAddress(s.dir) + " " + s.target
 	if err := os.WriteFile(s.dir+"/delete_controller", []byte("1"), 0o200); err != nil {
 		return err
 	}
-	return d.unmark(key)
+	return d.dropStaleMarks()
 }
