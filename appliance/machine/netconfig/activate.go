@@ -149,6 +149,8 @@ func (s *state) verify(links linkSet) error {
 			continue
 		case !exists:
 			return fmt.Errorf("%s was not created", name)
+		case s.current().obsoletes(l, links): // systemd 252 remembers the first ID of each VLAN name
+			return fmt.Errorf("systemd-networkd recreated %s with its old settings; give the interface a new name", name)
 		case l.failed:
 			return fmt.Errorf("systemd-networkd could not configure %s", name)
 		case bond != "" && l.MemberOf != bond:

@@ -135,6 +135,17 @@ func TestChangeWithoutEffectRollsBack(t *testing.T) {
 	apitest.WantRefusal(t, m.confirm(id), api.Refused, "eth0 did not get the address 192.0.2.10/24")
 }
 
+func TestVLANRecreatedWithOldIDRollsBack(t *testing.T) {
+	m := newModel(t).establish(interfaces(t, allJSON))
+	id, err := m.try(interfaces(t, strings.Replace(allJSON, "20}", "21}", 1)))
+	must(t, err)
+	m.now += replyDelay
+	must(t, m.advance(t.Context()))
+	m.kernel["san"].VLAN.ID = 20
+	m.wait(settleTimeout / 3)
+	apitest.WantRefusal(t, m.confirm(id), api.Refused, "recreated san with its old settings")
+}
+
 func TestBootSettingsDiscardOverridesOnlyWhenNew(t *testing.T) {
 	m := newModel(t)
 	named := BootSettings{Network: "dhcp", Links: testBoot.Links}

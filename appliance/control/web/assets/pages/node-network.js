@@ -206,12 +206,12 @@ function linkState({ carrier, speed, memberState, memberOf }) {
 function otherAddresses({ interfaces }) {
   const addresses = (interfaces ?? []).flatMap((i) => i.addresses ?? []).map((a) => a.split('/')[0]);
   const hosts = addresses.map((a) => (a.includes(':') ? `[${a}]` : a));
-  if (hosts.includes(location.hostname)) return null;
+  const lead = 'If this page loses its connection, reload it: a new address renews the node’s certificate.';
+  if (hosts.includes(location.hostname)) return h('p', {}, lead);
   const links = hosts.map((host) => {
     const url = new URL(location.href);
     url.hostname = host;
     return [h('a', { href: url.href, target: '_blank', rel: 'noopener' }, url.host), ' or at '];
   });
-  const lead = 'If this page loses its connection, sign in and confirm at ';
-  return h('p', {}, lead, links, 'the address on the machine’s screen.');
+  return h('p', {}, lead, ' If that fails, sign in and confirm at ', links, 'the address on the machine’s screen.');
 }
