@@ -205,7 +205,7 @@ func (m *Machine) checkSpare(ctx context.Context, c Connection, dropped []sessio
 	kept := withMultipathStates(ctx, m.paths(filter(m.sessions(), c.includes)))
 	last := filter(m.paths(dropped), func(p api.SANPath) bool {
 		return p.State == api.SANConnected && !slices.ContainsFunc(kept, func(k api.SANPath) bool {
-			return k.State == api.SANConnected && k.Multipath != "" && k.Multipath == p.Multipath
+			return k.State == api.SANConnected && k.Multipath != "" && k.Multipath == p.Multipath && !m.passive(k)
 		})
 	})
 	if use := m.firstUse(last, volumes); use != "" {

@@ -42,6 +42,13 @@ func (m *Machine) paths(sessions []session) (all []api.SANPath) {
 	return all
 }
 
+// passive reports whether the array serves no I/O on a path, by its ANA or ALUA state. The session may still be up.
+func (m *Machine) passive(p api.SANPath) bool {
+	dir := m.path("/sys/class/block/" + p.Disk)
+	return slices.Contains([]string{"inaccessible", "persistent-loss", "change"}, attribute(dir+"/ana_state")) ||
+		slices.Contains([]string{"standby", "unavailable", "offline", "transitioning"}, attribute(dir+"/device/access_state"))
+}
+
 func multipathOf(disk string) string {
 	if name := filepath.Base(disk); nvmePath.MatchString(name) {
 		return nvmePath.ReplaceAllString(name, "/dev/$1$2")
