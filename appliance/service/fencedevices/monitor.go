@@ -53,7 +53,11 @@ func (svc *Service) Run(ctx context.Context) {
 func (svc *Service) check(ctx context.Context, d records.FenceDevice) verdict {
 	var err error
 	if d.Node == svc.Node {
-		err = checkSameMachine(d, svc.systemUUID(ctx, svc.Node))
+		own := svc.systemUUID(ctx, svc.Node)
+		err = checkSameMachine(d, own)
+		if err == nil && d.Verified && own == "" { // the machine agent may still be starting, so the next tick asks again
+			return verdict{}
+		}
 		if err != nil && !d.Disabled { // powering the old machine off would prove nothing
 			return verdict{err: errors.Join(err, svc.Store.DB.FenceDeviceStore().Disable(ctx, d))}
 		}
