@@ -19,6 +19,7 @@ type FenceDevice struct {
 	Cipher   int    `json:"cipher,omitempty"`
 	Insecure bool   `json:"insecure,omitempty"`
 	UUID     string `json:"uuid,omitempty"`     // the system UUID that the BMC reported
+	NodeUUID string `json:"nodeUuid,omitempty"` // the system UUID that the node reported, if any
 	Verified bool   `json:"verified,omitempty"` // the node reported the same UUID
 	Disabled bool   `json:"disabled,omitempty"` // the node has reported another UUID since then
 }
@@ -64,10 +65,10 @@ func (s *FenceDeviceStore) Set(ctx context.Context, d FenceDevice, judge func(Fe
 	})
 }
 
-// Disable marks a device, unless it has been replaced by the device of another machine.
+// Disable marks a device, unless it has been set again with other UUIDs.
 func (s *FenceDeviceStore) Disable(ctx context.Context, d FenceDevice) error {
 	_, err := store.Update(ctx, s.kv, store.FenceDeviceKeys+d.Node, func(now *FenceDevice) ([]clientv3.Cmp, error) {
-		now.Disabled = now.Disabled || now.UUID == d.UUID
+		now.Disabled = now.Disabled || now.UUID == d.UUID && now.NodeUUID == d.NodeUUID
 		return nil, nil
 	})
 	return err

@@ -9,5 +9,5 @@
 //   - No two nodes have the same address or UUID, even if they are set at the same time.
 //   - A device belongs to one member number, so a new machine with an old name does not inherit it.
 //   - The BMC's UUID is compared again before each fencing, and each node repeats the tests every hour.
-//   - A node that finds itself on another machine disables its device.
+//   - A node that finds itself on another machine disables its device, even a device that the administrator confirmed.
 package fencedevices

@@ -55,7 +55,7 @@ func (svc *Service) check(ctx context.Context, d records.FenceDevice) verdict {
 	if d.Node == svc.Node {
 		own := svc.systemUUID(ctx, svc.Node)
 		err = checkSameMachine(d, own)
-		if err == nil && d.Verified && own == "" { // the machine agent may still be starting, so the next tick asks again
+		if err == nil && expectedUUID(d) != "" && own == "" { // the machine agent may still be starting, so the next tick asks again
 			return verdict{}
 		}
 		if err != nil && !d.Disabled { // powering the old machine off would prove nothing

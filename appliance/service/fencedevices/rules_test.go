@@ -45,3 +45,23 @@ func TestSameBMC(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckSameMachine(t *testing.T) {
+	for name, c := range map[string]struct {
+		device records.FenceDevice
+		own    bmc.UUID
+		fails  bool
+	}{
+		"forced while down, matches": {records.FenceDevice{UUID: uuidA}, uuidA, false},
+		"forced while down, differs": {records.FenceDevice{UUID: uuidA}, uuidB, true},
+		"accepted mismatch":          {records.FenceDevice{UUID: uuidA, NodeUUID: uuidB}, uuidB, false},
+		"BMC without UUID, moved":    {records.FenceDevice{NodeUUID: uuidA}, uuidB, true},
+		"node without UUID":          {records.FenceDevice{UUID: uuidA}, "", false},
+		"nothing to compare":         {records.FenceDevice{}, uuidA, false},
+		"disabled":                   {records.FenceDevice{UUID: uuidA, Disabled: true}, uuidA, true},
+	} {
+		if err := checkSameMachine(c.device, c.own); (err != nil) != c.fails {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

@@ -70,6 +70,7 @@ func (svc *Service) SetFenceDevice(ctx context.Context, node string, r api.SetFe
 			WithHint("fencing through another machine's BMC can destroy volumes; check the address, and then use --force")
 	}
 	d.UUID = string(t.uuid)
+	d.NodeUUID = string(t.nodeUUID)
 	d.Verified = t.Verified
 	err = svc.Store.DB.FenceDeviceStore().Set(ctx, d, func(other records.FenceDevice) (bool, error) {
 		if !sameBMC(d, other) {

@@ -1,6 +1,7 @@
 package fencedevices
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"slices"
@@ -23,8 +24,9 @@ const (
 // testResult describes a test that has not failed.
 type testResult struct {
 	api.FenceDeviceTest
-	uuid  bmc.UUID
-	doubt string // why the device is not verified
+	uuid     bmc.UUID
+	nodeUUID bmc.UUID
+	doubt    string // why the device is not verified
 }
 
 // testers returns the running nodes that may have to fence a node. The node itself tests only if it is alone: a BMC that
@@ -63,19 +65,25 @@ func (svc *Service) test(ctx context.Context, d records.FenceDevice, testers []s
 		err = checkSameMachine(d, running[d.Node])
 	}
 	passed := api.FenceDeviceTest{Node: d.Node, From: testers, Power: first.Power, Verified: d.Verified || doubt == ""}
-	return testResult{passed, first.UUID, doubt}, err
+	return testResult{passed, first.UUID, running[d.Node], doubt}, err
 }
 
-// checkSameMachine detects a node whose system disk was moved to another machine.
+// expectedUUID returns the system UUID that the node must report, or "". An administrator who forced the device while
+// the node's UUID was unknown has accepted no mismatch, so the node must then match the BMC.
+func expectedUUID(d records.FenceDevice) bmc.UUID { return bmc.UUID(cmp.Or(d.NodeUUID, d.UUID)) }
+
+// checkSameMachine detects a node whose system disk was moved to another machine, and a wrong BMC that was forced
+// while the node was down.
 func checkSameMachine(d records.FenceDevice, own bmc.UUID) error {
-	if d.Disabled || d.Verified && own != "" && !own.Matches(bmc.UUID(d.UUID)) {
+	if want := expectedUUID(d); d.Disabled || want != "" && own != "" && !own.Matches(want) {
 		return movedError(d.Node)
 	}
 	return nil
 }
 
 func movedError(node string) error {
-	return api.Errorf(api.Failed, "node %s has moved to another machine since its fence device was set", node)
+	return api.Errorf(api.Failed, "node %s has moved to another machine since its fence device was set, "+
+		"or the device is the wrong BMC", node)
 }
 
 func (svc *Service) systemUUIDs(ctx context.Context) map[string]bmc.UUID {
