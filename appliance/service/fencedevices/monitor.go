@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -14,6 +16,7 @@ import (
 )
 
 const (
+	ownTick        = time.Second      // for this node's device, whose check asks no BMC
 	monitorTick    = 20 * time.Second // plus up to as much at random, so that the nodes do not ask a BMC together
 	testInterval   = time.Hour
 	retestInterval = 10 * time.Minute // after a failure; BMCs lock an account after frequent wrong passwords
@@ -26,12 +29,24 @@ type verdict struct {
 }
 
 // Run tests the devices from this node until ctx ends, so that a broken device is known before it is needed.
+// This node's device has a separate loop: on another machine, the device can give a false proof until it is disabled.
 func (svc *Service) Run(ctx context.Context) {
+	var loops sync.WaitGroup
+	loops.Go(func() { svc.monitor(ctx, true, ownTick, &svc.ownProblems) })
+	svc.monitor(ctx, false, monitorTick, &svc.problems)
+	loops.Wait()
+}
+
+// monitor tests either this node's device or the other devices, and stores the failures in out.
+func (svc *Service) monitor(ctx context.Context, own bool, tick time.Duration, out *atomic.Pointer[[]api.Problem]) {
 	var verdicts map[string]verdict // by the whole record, so that a changed device is tested at once
-	for !svc.Witness && clock.Sleep(ctx, monitorTick+rand.N(monitorTick)) == nil {
+	for !svc.Witness && clock.Sleep(ctx, tick+rand.N(tick)) == nil {
 		next := map[string]verdict{}
 		var problems []api.Problem
 		for _, d := range svc.Store.current() {
+			if (d.Node == svc.Node) != own {
+				continue
+			}
 			key := fmt.Sprint(d)
 			v := verdicts[key]
 			if time.Now().After(v.due) {
@@ -45,7 +60,7 @@ func (svc *Service) Run(ctx context.Context) {
 		}
 		verdicts = next
 		if ctx.Err() == nil {
-			svc.problems.Store(&problems)
+			out.Store(&problems)
 		}
 	}
 }
@@ -61,7 +76,9 @@ func (svc *Service) check(ctx context.Context, d records.FenceDevice) verdict {
 		if err != nil && !d.Disabled { // powering the old machine off would prove nothing
 			return verdict{err: errors.Join(err, svc.Store.DB.FenceDeviceStore().Disable(ctx, d))}
 		}
-	} else if svc.Store.Membership.HasSession(d.Node) { // a machine in maintenance may be unplugged
+		return verdict{err, time.Now().Add(monitorTick)}
+	}
+	if svc.Store.Membership.HasSession(d.Node) { // a machine in maintenance may be unplugged
 		_, err = svc.test(ctx, d, []string{svc.Node})
 	}
 	if err != nil {
@@ -72,8 +89,11 @@ func (svc *Service) check(ctx context.Context, d records.FenceDevice) verdict {
 
 // Problems returns the devices that have failed their latest test from this node. It only reads memory.
 func (svc *Service) Problems() []api.Problem {
-	if problems := svc.problems.Load(); problems != nil {
-		return *problems
+	var all []api.Problem
+	for _, problems := range []*[]api.Problem{svc.ownProblems.Load(), svc.problems.Load()} {
+		if problems != nil {
+			all = append(all, *problems...)
+		}
 	}
-	return nil
+	return all
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/machines"
 )
@@ -13,5 +14,14 @@ func TestUnknownOwnUUIDIsAskedAgain(t *testing.T) {
 	v := svc.check(t.Context(), records.FenceDevice{Node: "n1", UUID: uuidA, Verified: true})
 	if v.err != nil || v.due.After(time.Now()) {
 		t.Errorf("the next check is due at %v: %v", v.due, v.err)
+	}
+}
+
+func TestProblemsOfBothLoops(t *testing.T) {
+	svc := &Service{}
+	svc.ownProblems.Store(&[]api.Problem{{Text: "own"}})
+	svc.problems.Store(&[]api.Problem{{Text: "other"}})
+	if got := svc.Problems(); len(got) != 2 {
+		t.Errorf("problems: %v", got)
 	}
 }

@@ -28,7 +28,8 @@ type Service struct {
 	Peers    *peers.Client
 	Volumes  func(context.Context) []api.VolumeDetail
 
-	problems atomic.Pointer[[]api.Problem]
+	problems    atomic.Pointer[[]api.Problem] // of the other nodes' devices
+	ownProblems atomic.Pointer[[]api.Problem]
 }
 
 // FenceDevices implements server.FenceDevices.
