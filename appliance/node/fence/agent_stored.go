@@ -14,6 +14,8 @@ import (
 type StoredDevices interface {
 	// Nodes returns the members that had a device at the latest read.
 	Nodes() []string
+	// EnabledNodes is Nodes without the members whose device is disabled.
+	EnabledNodes() []string
 	// Refresh reads the devices.
 	Refresh(ctx context.Context) error
 	// Device reads a node's device linearizably, since a replaced device may control another machine. A takeover needs

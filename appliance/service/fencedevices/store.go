@@ -53,6 +53,18 @@ func (s *Store) Nodes() (nodes []string) {
 	return nodes
 }
 
+// EnabledNodes implements fence.StoredDevices.
+func (s *Store) EnabledNodes() []string { return enabledNodes(s.current()) }
+
+func enabledNodes(devices []records.FenceDevice) (nodes []string) {
+	for _, d := range devices {
+		if !d.Disabled {
+			nodes = append(nodes, d.Node)
+		}
+	}
+	return nodes
+}
+
 // Device implements fence.StoredDevices.
 func (s *Store) Device(ctx context.Context, node string) (*bmc.Device, error) {
 	record, err := s.record(ctx, node)

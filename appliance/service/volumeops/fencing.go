@@ -82,13 +82,13 @@ func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, a
 	return nil
 }
 
-// allHaveFenceDevices reports whether every storage node has a stored fence device, and can use such devices.
+// allHaveFenceDevices reports whether every storage node has an enabled fence device, and can use such devices.
 func (svc *Service) allHaveFenceDevices(ctx context.Context) (bool, error) {
 	stored := svc.attacher.FenceAgents().Stored
 	if err := stored.Refresh(ctx); err != nil {
 		return false, err
 	}
-	covered := stored.Nodes()
+	covered := stored.EnabledNodes()
 	missing := slices.ContainsFunc(svc.membership.Current().Members(), func(m records.Member) bool {
 		return !m.Witness() && !slices.Contains(covered, m.Name)
 	})
