@@ -41,7 +41,7 @@ func TestChooseOneDisk(t *testing.T) {
 		{sata, "", true},
 		{`"kname":"vda"`, "", true},
 		{`"kname":"nvme0n1"`, "", true},
-		{`"kname":"nvme3n1"`, "", true},
+		{`"kname":"nvme3n1"`, "dual-port", true},
 		{`"vendor":"DELL    ","model":"PERC H730P"`, "", true},
 		{`"vendor":"DELL    ","model":"Shared PERC8"`, "may share it", true},
 		{`"kname":"nvme4n1"`, "dual-port", true},

@@ -157,7 +157,10 @@ func classify(b blockDevice, sys string) (kind attachment, bus string) {
 // classifyNVMe examines the parent of a namespace in sysfs: a controller, or a subsystem with its controllers.
 func classifyNVMe(parent string) (kind attachment, bus string) {
 	files, _ := filepath.Glob(filepath.Join(parent, "nvme*", "transport"))
-	if len(files) == 0 {
+	// Linux makes the subsystem the parent if the drive supports several controllers. A controller that is attached to
+	// another server is not visible here.
+	multiController := len(files) > 0
+	if !multiController {
 		files = []string{filepath.Join(parent, "transport")}
 	}
 	for _, file := range files {
@@ -169,8 +172,8 @@ func classifyNVMe(parent string) (kind attachment, bus string) {
 			return sanLUN, "NVMe-oF"
 		}
 	}
-	if len(files) > 1 {
-		return possiblyShared, "dual-port NVMe"
+	if multiController {
+		return possiblyShared, "NVMe, possibly dual-port"
 	}
 	return internalDisk, "NVMe"
 }
