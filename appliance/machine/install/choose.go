@@ -88,6 +88,10 @@ func chooseOnlyEmpty(disks []disk, minSize int64) (disk, error) {
 	var candidates []disk
 	var reasons []string
 	for _, d := range disks {
+		if d.readError != nil && d.Size >= minSize { // an empty floppy drive is unreadable too
+			return disk{}, fmt.Errorf("%s cannot be read and may hold a Lunar system (%w): set %s to a serial number",
+				d.Name, d.readError, firstboot.InstallDisk)
+		}
 		if reason := cmp.Or(d.unusable(minSize), d.caution()); reason != "" {
 			reasons = append(reasons, d.Name+": "+reason)
 		} else {

@@ -97,6 +97,18 @@ func TestChooseAmongDisks(t *testing.T) {
 	}
 }
 
+func TestUnreadableDiskStopsAuto(t *testing.T) {
+	disks := blankDisks(t, sata, sata)
+	disks[1].examine(filepath.Join(t.TempDir(), "missing"))
+	_, err := chooseUnattended(disks, "auto", 9000)
+	wantError(t, err, "sdb cannot be read")
+	_, err = chooseUnattended(disks, "S0", 9000)
+	check(t, err)
+	disks[1].Size = 4096
+	_, err = chooseUnattended(disks, "auto", 9000)
+	check(t, err)
+}
+
 const bootEntries = "BootOrder: 0001\n" +
 	"Boot0001* Lunar\tHD(2,GPT,11111111-1111-4111-8111-111111111111,0x1000,0x10000)/File(x)\n" +
 	"Boot000A* Lunar\tHD(2,GPT,22222222-1111-4111-8111-111111111111,0x1000,0x10000)/File(x)\n" +
