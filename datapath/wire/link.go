@@ -86,6 +86,9 @@ func (l *link) leave(cc *clientConn) {
 	l.mu.Lock()
 	delete(l.users, cc)
 	unused := len(l.users) == 0 || !cc.refused.Load() && !l.isShared(cc)
+	if unused {
+		clear(l.users) // so that no turn joins before the reset
+	}
 	l.mu.Unlock()
 	if unused {
 		l.reset(errBroken)

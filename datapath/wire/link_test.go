@@ -431,3 +431,18 @@ func TestRefusedClientDoesNotDelayAReset(t *testing.T) {
 		}
 	})
 }
+
+// TestNoTurnJoinsALinkThatIsBeingReset joins after leave has decided to reset a link that a refused turn still holds.
+func TestNoTurnJoinsALinkThatIsBeingReset(t *testing.T) {
+	active, refused := &clientConn{}, &clientConn{}
+	refused.refused.Store(true)
+	l := &link{ctx: t.Context(), done: make(chan struct{}), users: map[*clientConn]struct{}{active: {}, refused: {}}}
+	l.cancel = func(error) {
+		if l.join(&clientConn{}) {
+			t.Error("a turn has joined the link")
+		}
+		close(l.done)
+	}
+	l.leave(active)
+	l.leave(refused)
+}
