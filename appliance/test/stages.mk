@@ -22,6 +22,10 @@ releases last-release: needs-go
 usermode: needs-go
 	@$(GO) build $(CHECKED) -o $(LAB)/ ./appliance/test/guest/usermode
 
+.PHONY: release-image
+release-image: needs-go
+	$(FAST) appliance/test/e2e/image/release-image.sh $(LAST_RELEASE) $(LUNAR_CACHE)/releases/$(LAST_RELEASE).img
+
 test-image: needs-go
 	$(FAST) CACHE=$(LUNAR_CACHE)/image NO_COMPRESS=1 images/build build/image
 

@@ -71,9 +71,12 @@ var longParts = inSuites([]Part{
 	{Name: "hypervisors", Tests: "e2e/hypervisors", Debian: "initiator", Needs: "last-release",
 		Env: "LUNAR_UPGRADE_FROM=$CACHE/releases/$LAST_RELEASE", About: "systemd/hypervisor e2e/hypervisors"},
 
-	{Name: "image-machines", Suite: "image", Tests: "e2e/image:One|Firmware|SAN|SupersededPackage",
+	{Name: "image-machines", Suite: "image", Tests: "e2e/image:One|Firmware|SAN|SecureBoot|DamagedKernel|SupersededPackage",
 		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true,
 		About: "images systemd/appliance"},
+	{Name: "image-from-release", Suite: "install", Tests: "e2e/image:FromRelease", Debian: "deb image vm",
+		Needs: "test-image release-image", Env: imageEnv + " LUNAR_RELEASE_IMAGE=$CACHE/releases/$LAST_RELEASE.img",
+		HostNetwork: true, OnDisk: true, About: "images"},
 	{Name: "image-faults", Tests: "e2e/image:NoNetwork|WrongToken|DamagedState|Enlarged|ClockAhead|PowerCut|Update|FallBack",
 		Debian: "deb image vm", Needs: "test-image", Env: imageEnv, HostNetwork: true, OnDisk: true,
 		About: "machine images/initrd images/grub.cfg"},
