@@ -44,7 +44,7 @@ func TestConsoleDestinations(t *testing.T) {
 
 	must(t, errorOf(b.client.AddBackupDestination(ctx, r)))
 	must(t, errorOf(b.client.CreateSchedule(ctx, api.ScheduleSpec{
-		Name: "db", Task: api.TaskDatabase, When: "0 0 29 2 *", Keep: "2", To: "dest:nas", Unencrypted: true, Force: true,
+		Name: "db", Task: api.TaskDatabase, When: "0 0 29 2 *", Keep: "2", To: "dest:nas", Encrypt: true, Force: true,
 	})))
 	add("403 .*receives the cluster's database", "nas", true)
 	add("4.. .*not a valid name", " nas", true)

@@ -39,7 +39,7 @@ func addScheduleFlags(cmd *cobra.Command, r *api.ScheduleSpec) {
 	f.BoolVar(&r.NoHooks, "no-hooks", false, "run no hooks of the images")
 	addReadFlag(cmd, &r.ReadPercent)
 	addBandwidthFlag(f, &r.Bandwidth, "of a backup, verify or trim")
-	f.BoolVar(&r.Unencrypted, "unencrypted", false, "let the database and its secrets go to dest:NAME or rclone without --encrypt")
+	f.BoolVar(&r.Unencrypted, "unencrypted", false, "let the database and its secrets go to rclone without --encrypt")
 	f.BoolVar(&r.Force, "force", false, "accept a destination that a node cannot use at present")
 }
 

@@ -34,7 +34,10 @@ func checkDatabaseSpec(s *records.Schedule) error {
 		return nil
 	case s.NoHooks || s.Compress:
 		return invalid("the database has no hooks, and is not compressed")
-	case (strings.HasPrefix(s.To, "rclone:") || destination.IsNamed(s.To)) && !s.Encrypt && !s.Unencrypted:
+	case destination.IsNamed(s.To) && !s.Encrypt: // a changed route or DNS server could divert the copy
+		return api.Errorf(api.Refused, "the database holds the cluster's keys and secrets, so it must be encrypted for %s",
+			s.To).WithHint("give --encrypt; --unencrypted applies only to rclone")
+	case strings.HasPrefix(s.To, "rclone:") && !s.Encrypt && !s.Unencrypted:
 		return api.Errorf(api.Refused, "the database holds the cluster's keys and secrets, and %s would get it "+
 			"unencrypted", s.To).WithHint("give --encrypt; or --unencrypted, if that remote encrypts or is private")
 	}
