@@ -75,6 +75,10 @@ func Resume(r records.Rollout) (records.Rollout, error) {
 		return r, api.Errorf(api.NotFound, "there is no update to resume").
 			WithHint("`lunarctl update start FILE` starts an update")
 	}
+	if r.State == Canceled && r.AllowUnsigned { // tokens may resume, but only root may approve an unsigned bundle
+		return r, api.Errorf(api.Refused, "an update with --allow-unsigned cannot be resumed after a cancellation").
+			WithHint("start the update again as root on a node")
+	}
 	if r.State != Running {
 		r.State = Running
 		r.Reason = ""
