@@ -64,11 +64,29 @@ func (s *Service) step(ctx context.Context, stopwatch *steps.Stopwatch) (active 
 	if err := s.perform(ctx, decision.Action, r); err != nil {
 		decision.Next = steps.Failed(*r, facts, decision.Action, errors.New(refusalOf(err).Message))
 	}
+	if decision.Next.State == steps.Finished {
+		decision.Next = steps.Recheck(decision.Next, r.State, s.runningVersions(ctx, facts.Up))
+	}
 	if ctx.Err() != nil { // the next lunard repeats an interrupted action
 		return true, ctx.Err()
 	}
 	_, err = s.swap(ctx, read, decision.Next)
 	return true, err
+}
+
+// runningVersions returns the version of each member, or "" for a member that does not report it.
+func (s *Service) runningVersions(ctx context.Context, members map[string]bool) map[string]string {
+	versions := map[string]string{}
+	for name := range members {
+		callCtx, cancel := context.WithTimeout(ctx, observeTimeout)
+		boot, err := maintenance.ReadBoot.Call(callCtx, s.d.Machines.To(name), struct{}{})
+		cancel()
+		if err != nil {
+			s.d.Log.Warn("rolling update: a node does not report its version", "member", name, "error", err)
+		}
+		versions[name] = boot.Version
+	}
+	return versions
 }
 
 func (s *Service) perform(ctx context.Context, action steps.Action, r *records.Rollout) (err error) {

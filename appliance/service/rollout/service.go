@@ -115,7 +115,7 @@ func (s *Service) swap(ctx context.Context, read store.Record[records.Rollout], 
 		return false, err
 	}
 	for i, n := range next.Nodes {
-		if old.ID == next.ID && n.Step != old.Nodes[i].Step {
+		if old.ID == next.ID && (i >= len(old.Nodes) || n.Step != old.Nodes[i].Step) {
 			s.d.Events.Record(ctx, records.Event{Kind: "update.step",
 				Text: fmt.Sprintf("update to %s: node %s: %s", next.Version, n.Name, n.Step)})
 		}

@@ -1,6 +1,9 @@
 package steps
 
 import (
+	"cmp"
+	"fmt"
+	"maps"
 	"slices"
 
 	"lunar/appliance/api"
@@ -85,4 +88,27 @@ func Resume(r records.Rollout) (records.Rollout, error) {
 		r.Progress++
 	}
 	return r, nil
+}
+
+// Recheck stops a finished update if a member lacks its version, so that a resumption updates that member.
+// before is the update's previous state. versions has every member, with "" for an unknown version.
+func Recheck(r records.Rollout, before string, versions map[string]string) records.Rollout {
+	r.Nodes = slices.Clone(r.Nodes)
+	for _, name := range slices.Sorted(maps.Keys(versions)) {
+		version := versions[name]
+		if version == r.Version {
+			continue
+		}
+		if i := slices.IndexFunc(r.Nodes, func(n records.RolloutNode) bool { return n.Name == name }); i >= 0 {
+			r.Nodes[i].Step = Pending
+		} else {
+			r.Nodes = append(r.Nodes, records.RolloutNode{Name: name, From: version, Step: Pending})
+		}
+		r.Reason = fmt.Sprintf("node %s runs %s instead of %s", name, cmp.Or(version, "an unknown version"), r.Version)
+		r.State = Stopped
+		if before == Canceled {
+			r.State = Canceled
+		}
+	}
+	return r
 }
