@@ -32,6 +32,7 @@ type Facts struct {
 	Up        map[string]bool // has every member
 	InStep    time.Duration   // since this node first saw the record's Progress
 	Unchanged time.Duration   // since this node first saw the record's revision
+	Down      time.Duration   // how long the node whose turn it is has been down in this step
 
 	// Only the node whose turn it is needs the rest. The texts are empty if all is well.
 	Boot      maintenance.Boot
@@ -106,7 +107,7 @@ func (t *turn) watch() {
 		t.stop(withCause(fmt.Sprintf("node %s has not completed its reboot within an hour", name), t.node.Missing))
 	case t.InStep > StepLimit:
 		t.stop(fmt.Sprintf("node %s has made no progress for an hour", name))
-	case !up && step != Rebooting && step != Recovering && t.InStep > HealthLimit:
+	case !up && step != Rebooting && step != Recovering && t.Down > HealthLimit:
 		t.stop(fmt.Sprintf("node %s is down or drained", name))
 	}
 }
@@ -247,16 +248,25 @@ type Stopwatch struct {
 	progress         int
 	revision         int64
 	stepped, changed time.Time
+	lastUp           time.Time
 }
 
 // Read returns Facts.InStep and Facts.Unchanged for a record that was read at now.
 func (s *Stopwatch) Read(r *records.Rollout, revision int64, now time.Time) (inStep, unchanged time.Duration) {
 	if r.ID != s.id || r.Progress != s.progress {
-		*s = Stopwatch{id: r.ID, progress: r.Progress, stepped: now}
+		*s = Stopwatch{id: r.ID, progress: r.Progress, stepped: now, lastUp: now}
 	}
 	if revision != s.revision {
 		s.revision = revision
 		s.changed = now
 	}
 	return now.Sub(s.stepped), now.Sub(s.changed)
+}
+
+// Down returns Facts.Down, given whether the node whose turn it is is up. Call it after Read.
+func (s *Stopwatch) Down(up bool, now time.Time) time.Duration {
+	if up {
+		s.lastUp = now
+	}
+	return now.Sub(s.lastUp)
 }

@@ -122,6 +122,7 @@ func (s *simulation) observe(n *simNode) Facts {
 			f.Unhealthy = o.name + " is down"
 		}
 	}
+	f.Down = n.stopwatch.Down(f.Up[Turn(&s.record)], time.Time{}.Add(time.Duration(s.now)*tick))
 	if n.tries > 0 && !n.boot.Trial {
 		f.Boot.Next = newVersion
 	}
