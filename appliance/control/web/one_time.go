@@ -16,9 +16,6 @@ type OneTimePasswords interface {
 	Redeem(ctx context.Context, oneTime, user, password string) error
 }
 
-// oneTimeAccount is the name under which attempts are rate limited. No account's name has a colon.
-const oneTimeAccount = ":one-time"
-
 func (c *Console) registerOneTime(mux *http.ServeMux) {
 	if c.o.OneTime != nil {
 		mux.HandleFunc("GET /session/one-time", c.showOneTime)
@@ -44,10 +41,11 @@ func (c *Console) redeemOneTime(w http.ResponseWriter, r *http.Request) {
 		c.refuse(w, http.StatusBadRequest, api.Errorf(api.Invalid, "give the one-time password, a name and a new password"))
 		return
 	}
-	if wait, ok := c.attempts.allow(r.RemoteAddr, oneTimeAccount); !ok {
+	// A limit across addresses would let anybody block the sign-in, and 60 random bits do not need it.
+	if !c.attempts.allowAddress(r.RemoteAddr) {
 		c.failed.Add(1)
 		c.audit(r, "", api.TooMany)
-		c.refuseRateLimited(w, wait)
+		c.refuseRateLimited(w, addressEvery)
 		return
 	}
 	if err := c.o.OneTime.Redeem(r.Context(), in.OneTime, in.User, in.Password); err != nil {

@@ -2,7 +2,10 @@ package web
 
 import (
 	"context"
+	"fmt"
 	"net/http"
+	"net/http/httptest"
+	"strings"
 	"testing"
 
 	"lunar/appliance/api"
@@ -29,5 +32,18 @@ func TestOneTimePasswordIsRateLimited(t *testing.T) {
 	}
 	if status != http.StatusTooManyRequests || guesses.count != addressBurst {
 		t.Errorf("status %d after %d guesses", status, guesses.count)
+	}
+}
+
+func TestOneTimeLimitIsPerAddress(t *testing.T) {
+	s, guesses := newSite(t, true), &countedGuesses{}
+	s.console.o.OneTime = guesses
+	for i := range 2 * userBurst {
+		r := httptest.NewRequest(http.MethodPost, "/session/one-time", strings.NewReader(`{"oneTime":"0"}`))
+		r.RemoteAddr = fmt.Sprintf("192.0.2.%d:1", i+1)
+		s.console.redeemOneTime(httptest.NewRecorder(), r)
+	}
+	if guesses.count != 2*userBurst {
+		t.Errorf("only %d addresses could try", guesses.count)
 	}
 }

@@ -55,6 +55,14 @@ func (a *signInLimiter) allow(remote, user string) (wait time.Duration, ok bool)
 	return 0, true
 }
 
+// allowAddress counts an attempt that names no user.
+func (a *signInLimiter) allowAddress(remote string) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	now := a.now()
+	return a.limiter("address "+ClientKey(remote), addressEvery, addressBurst, now).AllowN(now, 1)
+}
+
 func (a *signInLimiter) limiter(key string, every time.Duration, burst int, now time.Time) *rate.Limiter {
 	c := a.all[key]
 	if c == nil {
