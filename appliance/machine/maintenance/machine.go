@@ -146,7 +146,19 @@ func (m *machine) inspect(ctx context.Context, s *slot.System, head Head) (Versi
 // source returns the stored bundle, and options that demand its version and signature.
 func (b Bundle) source() (slot.Source, slot.UpdateOptions, error) {
 	path, err := BundleFile(slot.Rooted(stateDir), b.ID)
+	if err == nil {
+		err = checkStored(path)
+	}
 	return slot.File(path), slot.UpdateOptions{SignedOnly: !b.AllowUnsigned, Check: b.checkVersion}, err
+}
+
+// checkStored explains a missing bundle. The agent has no sandbox, so it accepts no path from lunard.
+func checkStored(path string) error {
+	_, err := os.Stat(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return api.Errorf(api.Refused, "the bundle %s is missing; a rolling update needs the default state_dir", path)
+	}
+	return err
 }
 
 func (b Bundle) checkVersion(version string) error {
