@@ -152,13 +152,16 @@ func (c *console) change(ctx context.Context, settings [][2]string) (string, err
 }
 
 func (c *console) join(ctx context.Context) (string, error) {
-	address, err := c.prompt("address of a node of the cluster: ")
-	if err != nil || address == "" {
+	address, err := c.prompt("address of a node of the cluster (empty with a join code): ")
+	if err != nil {
 		return "", errors.Join(errCancelled, err)
 	}
 	token, err := c.readLine("token, of `lunarctl cluster token` there (it is not shown): ", c.t.secretMode)
 	if err != nil || token == "" {
 		return "", errors.Join(errCancelled, err)
+	}
+	if address == "" && !strings.Contains(token, "@") {
+		return "", errors.New("give the address of a member, or a join code from `lunarctl cluster token --code`")
 	}
 	_, err = c.change(ctx, [][2]string{{firstboot.JoinAddress, address}, {firstboot.JoinToken, token}})
 	return "lunard restarts, and joins.", err

@@ -37,10 +37,11 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 		svc.joining.Store(&JoinStatus{Alarm: "it joins no cluster: " + err.Error()})
 		return
 	}
-	if r.Address == "" || svc.db.InCluster() != "" || len(svc.volumes.All())+svc.exports.TargetCount() > 0 {
+	address := joinAddresses(r)
+	if address == "" || svc.db.InCluster() != "" || len(svc.volumes.All())+svc.exports.TargetCount() > 0 {
 		return
 	}
-	svc.joining.Store(&JoinStatus{Progress: "joining the cluster of " + r.Address})
+	svc.joining.Store(&JoinStatus{Progress: "joining the cluster of " + address})
 	for {
 		_, err := svc.JoinCluster(ctx, r)
 		code := api.CodeOf(err)
@@ -48,26 +49,35 @@ func (svc *Service) JoinByCredential(ctx context.Context) {
 			err = svc.membership.CheckReady()
 		}
 		if err == nil {
-			svc.log.Info("this node has joined a cluster by its credentials", "address", r.Address)
+			svc.log.Info("this node has joined a cluster by its credentials", "address", address)
 			svc.joining.Store(nil)
 			return
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		svc.log.Warn("this node has not joined the cluster yet", "address", r.Address, "error", err)
+		svc.log.Warn("this node has not joined the cluster yet", "address", address, "error", err)
 		if code == api.Invalid || code == api.Refused {
 			svc.joining.Store(&JoinStatus{Alarm: fmt.Sprintf("the cluster of %s refuses this node: %v; "+
-				"make a new token there, and `lunarctl cluster join` here", r.Address, err)})
+				"make a new token there, and `lunarctl cluster join` here", address, err)})
 			return
 		}
-		svc.joining.Store(&JoinStatus{Progress: fmt.Sprintf("joining the cluster of %s: %v", r.Address, err)})
+		svc.joining.Store(&JoinStatus{Progress: fmt.Sprintf("joining the cluster of %s: %v", address, err)})
 		select {
 		case <-time.After(joinRetry):
 		case <-ctx.Done():
 			return
 		}
 	}
+}
+
+// joinAddresses returns the given address, or else the addresses in a join code.
+func joinAddresses(r api.Join) string {
+	if r.Address != "" {
+		return r.Address
+	}
+	_, addresses, _ := strings.Cut(r.Token, "@")
+	return addresses
 }
 
 // joinCredentials reads the credentials in dir. They may be missing, but an address without a token

@@ -30,3 +30,11 @@ func TestJoinCredentials(t *testing.T) {
 		t.Error("too much was taken")
 	}
 }
+
+func TestJoinAddresses(t *testing.T) {
+	for want, r := range map[string]api.Join{"": {Token: "T"}, "a,b": {Token: "T@a,b"}, "c": {Address: "c", Token: "T@a"}} {
+		if got := joinAddresses(r); got != want {
+			t.Errorf("%+v: got %q, want %q", r, got, want)
+		}
+	}
+}
