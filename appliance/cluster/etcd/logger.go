@@ -55,9 +55,9 @@ func slogLevel(l zapcore.Level) slog.Level {
 	}
 }
 
-// Enabled implements zapcore.Core.
+// Enabled implements zapcore.Core. It drops etcd's debug entries, which contain whole records.
 func (c slogCore) Enabled(l zapcore.Level) bool {
-	return c.log.Enabled(context.Background(), slogLevel(l))
+	return l > zapcore.DebugLevel && c.log.Enabled(context.Background(), slogLevel(l))
 }
 
 // With implements zapcore.Core.
