@@ -13,6 +13,9 @@ import (
 
 func (s Share) smbSource() string { return "//" + s.Host + "/" + s.Path }
 
+// pinnedSMBSource names the server by address. The kernel would resolve a host name again when it reconnects.
+func (s Share) pinnedSMBSource() string { return "//" + s.Address.Addr().String() + "/" + s.Path }
+
 func (s Share) checkSMB() error {
 	return cmp.Or(CheckPath("share", s.Path), CheckText("share's address", s.smbSource()),
 		CheckText("user name", s.User), CheckText("password", s.Password))
@@ -39,7 +42,7 @@ func mountSMB(s Share, at string) error {
 
 func (s Share) configureSMB(config int) error {
 	values := map[string]string{
-		"source": s.smbSource(), "ip": s.Address.Addr().String(), "port": fmt.Sprint(s.Address.Port()),
+		"source": s.pinnedSMBSource(), "ip": s.Address.Addr().String(), "port": fmt.Sprint(s.Address.Port()),
 		"username": s.User, "password": s.Password, "iocharset": "utf8",
 		"echo_interval": "15", // requests fail when the server has been silent for three intervals
 	}
