@@ -77,9 +77,15 @@ func (m *Manager) Configure(boot BootSettings, reset Reset) (notes []string, err
 }
 
 func (s *state) adopt(boot BootSettings, reset Reset) {
-	// A boot setting that has merely disappeared, perhaps with a damaged file, discards nothing.
-	reset.Network = reset.Network || boot.Network != "" && boot.Network != s.Boot.Network
-	reset.NTP = reset.NTP || len(boot.NTP) > 0 && !slices.Equal(boot.NTP, s.Boot.NTP)
+	// A boot setting that has merely disappeared, perhaps with a damaged file, discards nothing. Nor does its return.
+	if boot.Network != "" && boot.Network != s.LastNetwork {
+		reset.Network = true
+		s.LastNetwork = boot.Network
+	}
+	if len(boot.NTP) > 0 && !slices.Equal(boot.NTP, s.LastNTP) {
+		reset.NTP = true
+		s.LastNTP = boot.NTP
+	}
 	if reset.Network || reset.NTP {
 		s.abandon("the settings were changed on the machine's screen")
 	}

@@ -151,9 +151,10 @@ func TestBootSettingsDiscardOverridesOnlyWhenNew(t *testing.T) {
 	named := BootSettings{Network: "dhcp", Links: testBoot.Links}
 	m.boot(named)
 	m.establish(interfaces(t, allJSON))
-	for i, settings := range []BootSettings{named, testBoot, named} {
+	changed := BootSettings{Network: "dhcp,interface=eth*", Links: testBoot.Links}
+	for i, settings := range []BootSettings{named, testBoot, named, testBoot, changed} {
 		m.boot(settings)
-		if _, kept := m.kernel["bond0"]; kept != (i < 2) {
+		if _, kept := m.kernel["bond0"]; kept != (i < 4) {
 			t.Errorf("boot %d: the bond exists: %v", i, kept)
 		}
 	}

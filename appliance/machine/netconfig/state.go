@@ -22,6 +22,10 @@ type savedState struct {
 	LastID      string               `json:"lastId,omitempty"`      // of the latest change
 	Unconfirmed bool                 `json:"unconfirmed,omitempty"` // the latest change is on trial
 	RolledBack  *api.NetworkRollback `json:"rolledBack,omitempty"`
+
+	// The last nonempty values of Boot.Network and Boot.NTP.
+	LastNetwork string   `json:"lastNetwork,omitempty"`
+	LastNTP     []string `json:"lastNtp,omitempty"`
 }
 
 // state is kept in /run. Its times are readings of the boot clock.
