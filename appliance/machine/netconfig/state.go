@@ -156,6 +156,9 @@ func (m *Manager) loadSaved() *state {
 		s.savedState = savedState{}
 		s.Problem = fmt.Sprintf("only the boot settings apply, because %s is unreadable: %v", m.savedPath(), err)
 	}
+	if links, err := m.system.links(); err == nil {
+		s.Confirmed = s.Confirmed.followCards(links)
+	}
 	for _, settings := range s.Confirmed.Interfaces {
 		if settings.MTU > 0 {
 			s.DefaultMTU[settings.Name] = standardMTU
