@@ -298,7 +298,7 @@ func (s *folderStore) Claim(ctx context.Context, folder string) error {
 // Delete implements Store.
 func (s *folderStore) Delete(ctx context.Context, entries []Entry) error {
 	for _, e := range entries {
-		if err := s.do(ctx, func() error { return ignoreMissing(s.root.Remove(e.Name + e.Version)) }); err != nil {
+		if err := s.do(ctx, func() error { return s.removeEntry(e) }); err != nil {
 			return err
 		}
 	}

@@ -14,11 +14,23 @@ import (
 //
 // So a verified file is first renamed to NAME.staged. From then on it counts as NAME, whether or not NAME exists, and
 // the next Claim completes the move.
+//
+// Only named destinations stage files. Release 0.7 may write to a plain folder, and would leave a staged file stale.
 const stagedSuffix = ".staged"
 
 // moveIntoPlace gives a verified NAME.part its final name.
 func (s *folderStore) moveIntoPlace(name string) error {
 	if !s.smb {
+		return s.root.Rename(name+partSuffix, name)
+	}
+	_, err := s.root.Lstat(name + stagedSuffix)
+	if err == nil { // Claim has left it, and it may be the only copy
+		err = s.unstage(name)
+	}
+	if ignoreMissing(err) != nil {
+		return err
+	}
+	if s.share == nil {
 		return s.root.Rename(name+partSuffix, name)
 	}
 	if err := s.root.Rename(name+partSuffix, name+stagedSuffix); err != nil {
@@ -37,15 +49,25 @@ func (s *folderStore) unstage(name string) error {
 	return err
 }
 
-// completeMoves unstages the files of a locked folder.
+// completeMoves unstages the files of a locked folder, except those that are in use.
 func (s *folderStore) completeMoves(folder string) error {
 	entries, err := fs.ReadDir(s.root.FS(), folder)
 	for _, e := range entries {
 		if name, staged := strings.CutSuffix(e.Name(), stagedSuffix); staged && err == nil {
-			err = s.unstage(folder + "/" + name)
+			if err = s.unstage(folder + "/" + name); errors.Is(err, errFileInUse) {
+				err = nil
+			}
 		}
 	}
 	return err
+}
+
+// removeEntry removes a staged file last, so that the file which it replaces never counts again.
+func (s *folderStore) removeEntry(e Entry) error {
+	if err := ignoreMissing(s.root.Remove(e.Name + e.Version)); err != nil || !s.smb || e.Version != "" {
+		return err
+	}
+	return ignoreMissing(s.root.Remove(e.Name + stagedSuffix))
 }
 
 // openCurrent opens a version of a file for reading.
