@@ -14,7 +14,7 @@ packages_of() {
 	guest) echo qemu-system-x86 openssl ;;
 	beneath) echo qemu-system-x86 kmod ;;
 	initiator) echo open-iscsi multipath-tools udev dmsetup socat ;;
-	san) echo dmsetup open-iscsi ;;
+	san) echo dmsetup open-iscsi nvme-cli ;;
 	manual) echo qemu-system-x86 curl jq openssl socat zstd ;;
 	link) echo vde-wirefilter iproute2 ethtool nftables rsync ;;
 	backup) echo restic rclone ;;
@@ -31,7 +31,7 @@ packages_of() {
 	release) echo apt-utils mmdebstrap umoci gpg gpg-agent gpgv openssl ;;
 	oci) echo skopeo ;;
 	nspawn) echo systemd-container mmdebstrap openssh-client ;;
-	bmc) echo openipmi ;;
+	bmc) echo openipmi ipmitool fence-agents ;;
 	dhcp) echo dnsmasq-base ethtool mmdebstrap procps ;;
 	image) echo mmdebstrap apt-utils curl squashfs-tools grub-pc-bin grub-efi-amd64-bin grub-common mtools dosfstools fdisk \
 		cpio kmod zstd bc xorriso iucode-tool qemu-utils openssl debian-archive-keyring ;;

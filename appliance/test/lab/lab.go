@@ -25,6 +25,8 @@ type Lab struct {
 	// DefragmentDelay replaces the minutes before and between the searches for fragmented images on nodes that start
 	// later, and lets those nodes defragment images with few extents. It needs the build tag invariants.
 	DefragmentDelay time.Duration
+	// DaemonEnv is added to the environment of the nodes that start later.
+	DaemonEnv []string
 	// PinKernels sets kernel.Config.Pinned for later boots. It serves tests that start many programs there.
 	PinKernels bool
 	// ClockAhead sets kernel.Config.ClockAhead for later boots.

@@ -132,7 +132,7 @@ func (l *Lab) daemonEnv() (env []string) {
 	if l.DefragmentDelay != 0 {
 		env = append(env, "LUNAR_DEFRAGMENT_DELAY="+l.DefragmentDelay.String())
 	}
-	return env
+	return append(env, l.DaemonEnv...)
 }
 
 // Ctl runs lunarctl against the node and returns what it printed.

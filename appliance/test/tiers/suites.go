@@ -163,6 +163,9 @@ var longParts = inSuites([]Part{
 
 	{Name: "san-paths", Suite: "san", Make: "san-paths", Tests: "e2e/san datapath/device/loopdev:ProtectedMounts",
 		About: "datapath/device node/fence service/sanpaths e2e/san"},
+	{Name: "san-connect", Suite: "san", Tests: "e2e/connect e2e/web:SANPanel|FencingPanel", Debian: "initiator bmc web",
+		Needs: "releases", Env: webEnv,
+		About: "machine/san machine/firmware service/sanconnect service/fencedevices node/fence e2e/connect"},
 	{Name: "san-ext4", Suite: "san", Make: "san-ext4", Tests: "daemon:GrowExt4.* datapath/filesystem/ext4grow:GrowExt4.*",
 		About: "datapath/filesystem/ext4grow"},
 	{Name: "scale-mutants", Suite: "scale", Tests: "node/export:Mutants", Env: long, About: "node/export cluster/elections"},

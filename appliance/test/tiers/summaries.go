@@ -69,7 +69,7 @@ var SuiteSummaries = map[string]string{
 		" the model's writers under kills and cuts, 4 more minutes on own kernels, 100,000 seeds, the " +
 		"speed (needs 34 GiB); RUN=TestReplication for a part",
 	"san": "two nodes on LIO and nvmet in a guest: paths counted, deleted, away and queueing, frozen coordinators, " +
-		"LUNs that change; RUN=TestPaths for a part",
+		"LUNs that change; SAN connections and fence devices; RUN=TestPaths for a part",
 	"scale": "2,000 busy images on three nodes, the growth of costs with the LUNs, 16 nodes with 32 volumes, " +
 		"and the rows of limits.md at their real values",
 	"size": "a fragmented image of 1 TiB beside one of 10 GiB, at 1 ms of disk latency: stalls, direct reads, lists, " +

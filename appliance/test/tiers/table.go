@@ -108,7 +108,7 @@ var endToEndParts = []Part{
 		Tests: "e2e/operator e2e/remote e2e/alerts e2e/conventions " + hostPaths,
 		About: "api cmd control appliance/internal node/events node/operation service/alerts service/health " +
 			"service/expiry service/hostpaths service/machines service/sanpaths " +
-			"service/problemkind service/volumeops"},
+			"service/fencedevices service/sanconnect service/problemkind service/volumeops"},
 	{Name: "e2e-upgrade", Tier: Selected, Seconds: 110, Jobs: 4, Tests: "e2e/upgrade", Needs: "releases",
 		About: "api cluster/records cluster/store node/peers datapath/wire"},
 	{Name: "e2e-proxmox", Tier: Selected, Seconds: 35, Jobs: 4, Tests: "e2e/proxmox", Needs: "releases",
@@ -116,6 +116,7 @@ var endToEndParts = []Part{
 	// Most of these tests skip. The runner checks that the suite which each skip names includes the test.
 	{Name: "e2e-other", Tier: Selected, Seconds: 10, Jobs: 4, About: "images integrations/csi/chart",
 		Tests: "e2e/daytwo e2e/destinations e2e/hypervisors e2e/image e2e/kubernetes e2e/outages e2e/san e2e/scale e2e/size " +
+			"e2e/connect e2e/web:SANPanel|FencingPanel " +
 			"e2e/maintenance e2e/csi:NodeUnderKubelet|SanityOfController"},
 
 	{Name: "peer", Tier: Selected, Seconds: 5, Build: Peer, Tests: "datapath/uring", About: "datapath/uring"},

@@ -153,6 +153,10 @@ func TestCountNVMePaths(t *testing.T) {
 	for _, path := range []string{ports[0] + "/subsystems/" + name, ports[0], ports[1], namespace, subsystem} {
 		s.must(os.Remove(path))
 	}
+	s.unloadNVMe()
+}
+
+func (s *sanSite) unloadNVMe() {
 	s.await("the driver is unloaded", func() error {
 		_, err := lab.Run(s.ctx, "sh", "-c",
 			"rmmod nvmet_tcp nvmet nvme_tcp nvme_fabrics nvme_core; [ ! -d /sys/module/nvme_core ]")
