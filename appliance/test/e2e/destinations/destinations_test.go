@@ -143,3 +143,25 @@ func TestFailuresNameTheirCause(t *testing.T) {
 	r.wantFailure(r.add(n, "bad", s3), "failed on n2: rclone is not installed")
 	r.awaitNoMounts(n)
 }
+
+// A prune replaces the newest file, which another client has open.
+func TestMergeOverOpenSMBFile(t *testing.T) {
+	r := newRig(t, 1)
+	n, spec := r.Nodes[0], backupserver.StartSMB(t, r.host+":445").Spec(r.host)
+	r.check(r.add(n, "smb", spec))
+	for range 2 {
+		r.write(n, 1)
+		r.ctl(n, "backup run Volume1 --to dest:smb")
+	}
+	_, err := n.Host.Shell(r.ctx, `mount -i -t cifs "//$1/backups" /mnt -o "username=$2,password=$3,ip=$1"
+		exec 3<"$(ls -t /mnt/*/*.qcow2 | head -1)"
+		sleep 600 >/dev/null 2>&1 & echo $! >/run/reader`, r.host, spec.User, spec.Secret)
+	r.check(err)
+	const prune = "backup prune Volume1 --keep 1 --from dest:smb"
+	r.wantFailure(n.Script(r.ctx, prune), "has it open")
+	r.shell(n, "kill $(cat /run/reader); until umount /mnt; do sleep 0.2; done")
+	r.restore(n, "smb", r.twin)
+	r.ctl(n, prune)
+	r.ctl(n, "backup verify --read all --from dest:smb")
+	r.restore(n, "smb", r.twin)
+}
