@@ -14,8 +14,6 @@ import (
 //
 // So a verified file is first renamed to NAME.staged. From then on it counts as NAME, whether or not NAME exists, and
 // the next Claim completes the move.
-//
-// Only named destinations stage files. Release 0.7 may write to a plain folder, and would leave a staged file stale.
 const stagedSuffix = ".staged"
 
 // moveIntoPlace gives a verified NAME.part its final name.
@@ -29,9 +27,6 @@ func (s *folderStore) moveIntoPlace(name string) error {
 	}
 	if ignoreMissing(err) != nil {
 		return err
-	}
-	if s.share == nil {
-		return s.root.Rename(name+partSuffix, name)
 	}
 	if err := s.root.Rename(name+partSuffix, name+stagedSuffix); err != nil {
 		return err

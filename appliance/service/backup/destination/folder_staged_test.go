@@ -17,14 +17,22 @@ func openAsSMB(t *testing.T, files ...string) *folderStore {
 	return s
 }
 
-func TestPlainSMBFolderStagesNothing(t *testing.T) {
-	s := openAsSMB(t, "a"+partSuffix)
-	must(t, s.root.Mkdir("a", 0o700))
-	if s.moveIntoPlace("a") == nil {
+// The rename fails and the old file disappears, as it does on a server where that file is open.
+func TestFailedReplacementOnSMBKeepsTheNewFile(t *testing.T) {
+	s := openAsSMB(t)
+	must(t, s.root.MkdirAll("f/a", 0o700))
+	must(t, s.root.WriteFile("f/a"+partSuffix, []byte("merged"), 0o600))
+	if s.moveIntoPlace("f/a") == nil {
 		t.Fatal("a file has replaced a folder")
 	}
-	_, err := s.root.Stat("a" + partSuffix)
+	must(t, s.root.Remove("f/a"))
+	current, err := s.openCurrent("f/a", "")
 	must(t, err)
+	must(t, current.Close())
+	must(t, s.Claim(t.Context(), "f"))
+	if data, err := s.root.ReadFile("f/a"); string(data) != "merged" {
+		t.Errorf("after the next claim the file has %q, %v", data, err)
+	}
 }
 
 func TestDeleteRemovesStagedFile(t *testing.T) {
