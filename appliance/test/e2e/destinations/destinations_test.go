@@ -50,8 +50,11 @@ func TestShares(t *testing.T) {
 	r.wantFailure(n1.Script(r.ctx, "backup run Volume1 --to dest:nfs"), "no destination has this name")
 
 	const saveDatabase = "schedule create db database --keep 2 --when monthly --to dest:smb"
-	r.wantFailure(n1.Script(r.ctx, saveDatabase), "--unencrypted")
-	r.ctl(n1, saveDatabase+" --unencrypted")
+	r.wantFailure(n1.Script(r.ctx, saveDatabase+" --unencrypted"), "must be encrypted")
+	const setPassword = "mkdir -p /etc/lunar; umask 077; echo " + passwordLine + " >/etc/lunar/backup.env"
+	r.shell(n1, setPassword)
+	r.shell(n2, setPassword)
+	r.ctl(n1, saveDatabase+" --encrypt")
 	r.ctl(n1, "schedule run db")
 	r.checkNoSecrets(n1)
 	r.awaitNoMounts(n1)
@@ -62,6 +65,7 @@ func TestShares(t *testing.T) {
 		r.restore(n1, "old-"+name, r.twin)
 	}
 	r.check(n1.Stop())
+	r.shell(n1, setPassword)
 	r.shell(n1, r.lab.Bin+"/lunarctl cluster restore newest --force --from dest:old-smb --config "+n1.ConfigPath)
 	r.check(n1.Start(r.ctx))
 	r.ctl(n1, "backup points --from dest:smb")

@@ -32,6 +32,8 @@ fi
 exec unshare --mount --propagation slave sh -ec 'mount -o bind,ro %[2]s %[2]s; exec "$@"' sh %[1]s/lunard "$@"
 `
 
+const passwordLine = "LUNAR_BACKUP_PASSWORD=a-long-password"
+
 // rig is a cluster that serves one image.
 type rig struct {
 	*lab.Cluster

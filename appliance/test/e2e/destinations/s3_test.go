@@ -1,6 +1,7 @@
 package destinations
 
 import (
+	"os"
 	"testing"
 
 	"lunar/appliance/test/lab"
@@ -10,7 +11,9 @@ import (
 // S3 needs no mount, so these nodes share the machine's kernel, where rclone starts much faster.
 func TestS3(t *testing.T) {
 	r := openRig(t)
-	r.serve(lab.ClusterConfig{Nodes: 2, Size: 1 << 30}, 256<<20)
+	envFile := r.lab.Path("backup.env")
+	r.check(os.WriteFile(envFile, []byte(passwordLine), 0o600))
+	r.serve(lab.ClusterConfig{Nodes: 2, Size: 1 << 30, Extra: "\n[backup]\nenv_file = '" + envFile + "'\n"}, 256<<20)
 	n1, n2 := r.Nodes[0], r.Nodes[1]
 	server := backupserver.StartS3WithTLS(t, r.host+":443")
 	spec := withShare(server.Spec(r.host), "backups/site a")
@@ -21,7 +24,7 @@ func TestS3(t *testing.T) {
 	r.ctl(n1, "backup run Volume1 --to dest:s3")
 	r.ctl(n1, "backup prune Volume1 --keep 1 --from dest:s3")
 	r.ctl(n2, "backup verify --from dest:s3")
-	r.ctl(n1, "schedule create db database --keep 2 --when monthly --unencrypted --to dest:s3")
+	r.ctl(n1, "schedule create db database --keep 2 --when monthly --encrypt --to dest:s3")
 	r.ctl(n1, "schedule run db")
 	r.ctl(n1, "schedule delete db")
 	r.ctl(n1, "backup destination remove s3")
