@@ -10,7 +10,7 @@ import (
 	"lunar/internal/durable"
 )
 
-// NewApplianceFile, in lunard's state directory, makes lunard turn the web console on and issue a one-time password at
+// NewApplianceFile in lunard's state directory makes lunard turn the web console on and issue a one-time password at
 // its next start. lunard then removes the file.
 const NewApplianceFile = "new-appliance"
 

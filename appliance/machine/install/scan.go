@@ -81,7 +81,7 @@ func scanDisks(ctx context.Context) ([]disk, error) {
 	}
 	disks, err := parseDisks(text, "/sys")
 	for i := range disks {
-		disks[i].examine(filepath.Join("/dev", disks[i].Name))
+		disks[i].examine("/dev/" + disks[i].Name)
 	}
 	return disks, err
 }

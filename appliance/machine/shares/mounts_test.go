@@ -55,8 +55,9 @@ func (m *fakeMachine) start(ctx context.Context) {
 		m.mounted.Delete(filepath.Base(at))
 		return nil
 	}
+	ctx, stop := context.WithCancel(ctx)
 	m.locked(func() {
-		ctx, m.stop = context.WithCancel(ctx)
+		m.stop = stop
 		m.mux = http.NewServeMux()
 		table.serve(ctx, m.mux)
 	})

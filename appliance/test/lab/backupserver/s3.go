@@ -28,7 +28,7 @@ func StartS3WithTLS(t testing.TB, address string) *Server {
 	certificate := filepath.Join(s.folder("certs"), "public.crt")
 	_, err := lab.Run(t.Context(), "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256",
 		"-nodes", "-subj", "/CN=backupserver", "-addext", "subjectAltName=IP:"+s.host,
-		"-keyout", filepath.Join(s.home, "certs/private.key"), "-out", certificate)
+		"-keyout", filepath.Join(s.home, "certs", "private.key"), "-out", certificate)
 	labtest.Check(t, err)
 	pem, err := os.ReadFile(certificate)
 	labtest.Check(t, err)
