@@ -13,7 +13,7 @@ func TestS3(t *testing.T) {
 	r := openRig(t)
 	envFile := r.lab.Path("backup.env")
 	r.check(os.WriteFile(envFile, []byte(passwordLine), 0o600))
-	r.serve(lab.ClusterConfig{Nodes: 2, Size: 1 << 30, Extra: "\n[backup]\nenv_file = '" + envFile + "'\n"}, 256<<20)
+	r.serve(lab.ClusterConfig{Nodes: 2, Size: 1 << 30}, 256<<20)
 	n1, n2 := r.Nodes[0], r.Nodes[1]
 	server := backupserver.StartS3WithTLS(t, r.host+":443")
 	spec := withShare(server.Spec(r.host), "backups/site a")
@@ -24,7 +24,7 @@ func TestS3(t *testing.T) {
 	r.ctl(n1, "backup run Volume1 --to dest:s3")
 	r.ctl(n1, "backup prune Volume1 --keep 1 --from dest:s3")
 	r.ctl(n2, "backup verify --from dest:s3")
-	r.ctl(n1, "schedule create db database --keep 2 --when monthly --encrypt --to dest:s3")
+	r.ctl(n1, "schedule create db database --keep 2 --when monthly --encrypt --to dest:s3 --env-file "+envFile)
 	r.ctl(n1, "schedule run db")
 	r.ctl(n1, "schedule delete db")
 	r.ctl(n1, "backup destination remove s3")
