@@ -53,6 +53,7 @@ var jsonArguments = map[string]string{
 	"web setup on": "", "web setup off": "", "web setup status": "", "web one-time-password": "",
 	"node network show": "x", "node network set": "x x --dhcp", "node network remove": "x x",
 	"node network servers": "x", "node network apply": "x x", "node network confirm": "x", "node network rollback": "x",
+	"node machine": "x", "node reboot": "x", "update status": "", "update cancel": "", "update resume": "",
 	"web status": "", "web user add": "x", "web user passwd": "x", "web user remove": "x", "web user list": "",
 	"alert add": "x --type slack", "alert list": "", "alert remove": "x", "alert test": "x",
 	"schedule create": "x trim x --when daily", "schedule delete": "x", "schedule list": "", "schedule pause": "x",
@@ -73,6 +74,7 @@ var jsonResults = map[string]any{
 	"image export":     sample[api.Image](),
 	"profile list":     sample[[]profile.Profile](),
 	"cluster restore":  sample[api.Saved](),
+	"update start":     sample[api.ClusterUpdate](),
 	"system status":    sample[slot.Status](),
 	"system rollback":  sample[slot.Status](),
 	"system update":    sample[slot.Manifest](),
@@ -84,7 +86,8 @@ var jsonResults = map[string]any{
 }
 
 // withoutJSON matches the commands that print no JSON, or only the confirmation that others share.
-var withoutJSON = regexp.MustCompile(`^(help|completion|profile (set|remove)|system (confirm|console|convert|files|keep|network|reboot|run|san))\b`)
+var withoutJSON = regexp.MustCompile(`^(help|completion|profile (set|remove)|support bundle|` +
+	`system (agent|confirm|console|convert|files|install|keep|network|reboot|run|san))\b`)
 
 func TestEveryCommandHasJSONFields(t *testing.T) {
 	list, err := os.ReadFile("testdata/lunarctl.txt")
