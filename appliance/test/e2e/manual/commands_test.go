@@ -76,6 +76,7 @@ var scenarios = map[string]pageScenario{
 	}},
 	"install.md":       {setup: func(*exampleCluster) {}},
 	"installer.md":     {setup: func(*exampleCluster) {}},
+	"node-network.md":  {setup: func(*exampleCluster) {}},
 	"maintenance.md":   {setup: (*exampleCluster).start},
 	"configuration.md": {setup: (*exampleCluster).start},
 	"setup.md":         {setup: (*exampleCluster).start},
