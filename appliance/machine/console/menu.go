@@ -183,8 +183,8 @@ func (c *console) setClock(context.Context) (string, error) {
 	if err := unix.Settimeofday(&tv); err != nil {
 		return "", fmt.Errorf("set the clock: %w", err)
 	}
-	if out, err := exec.Command("hwclock", "--systohc", "--utc").CombinedOutput(); err != nil {
-		return "The clock is set until the power goes: " + strings.TrimSpace(string(out)), nil //nolint:nilerr // shown to the user
+	if err := setHardwareClock(t); err != nil {
+		return "The clock is set until the power goes: " + err.Error(), nil //nolint:nilerr // shown to the user
 	}
 	return "The clock is set.", nil
 }

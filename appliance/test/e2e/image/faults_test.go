@@ -143,7 +143,7 @@ func TestClockAhead(t *testing.T) {
 
 	m.typeKeys("m", "Which?")
 	m.typeKeys("6", "time in UTC")
-	m.typeKeys(time.Now().UTC().Format("2006-01-02 15:04")+"\r", "The clock is set")
+	m.typeKeys(time.Now().UTC().Format("2006-01-02 15:04")+"\r", "The clock is set.")
 	m.restartDaemon("1 of 1 voters live")
 
 	m.sh("date -us '2070-01-01'")
