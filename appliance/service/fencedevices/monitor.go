@@ -71,7 +71,7 @@ func (svc *Service) check(ctx context.Context, d records.FenceDevice) verdict {
 		own := svc.systemUUID(ctx, svc.Node)
 		err = checkSameMachine(d, own)
 		if err == nil && expectedUUID(d) != "" && own == "" { // the machine agent may still be starting, so the next tick asks again
-			return verdict{}
+			return verdict{err: lostUUIDError(d)}
 		}
 		if err != nil && !d.Disabled { // powering the old machine off would prove nothing
 			return verdict{err: errors.Join(err, svc.Store.DB.FenceDeviceStore().Disable(ctx, d))}
@@ -85,6 +85,15 @@ func (svc *Service) check(ctx context.Context, d records.FenceDevice) verdict {
 		return verdict{err, time.Now().Add(retestInterval)}
 	}
 	return verdict{due: time.Now().Add(testInterval)}
+}
+
+// lostUUIDError reports a node that cannot read its system UUID although it could at the setup. The node may be on
+// another machine, but the device stays enabled: a failed machine agent must not prevent fencing.
+func lostUUIDError(d records.FenceDevice) error {
+	if d.NodeUUID == "" {
+		return nil
+	}
+	return fmt.Errorf("node %s cannot read its system UUID, so its fence device may belong to another machine", d.Node)
 }
 
 // Problems returns the devices that have failed their latest test from this node. It only reads memory.

@@ -17,6 +17,14 @@ func TestUnknownOwnUUIDIsAskedAgain(t *testing.T) {
 	}
 }
 
+func TestLostOwnUUIDIsAProblem(t *testing.T) {
+	svc := &Service{Node: "n1", Machines: &machines.Relay{Node: "n1"}} // without a machine agent
+	v := svc.check(t.Context(), records.FenceDevice{Node: "n1", UUID: uuidA, NodeUUID: uuidA, Verified: true})
+	if v.err == nil || v.due.After(time.Now()) {
+		t.Errorf("the next check is due at %v: %v", v.due, v.err)
+	}
+}
+
 func TestProblemsOfBothLoops(t *testing.T) {
 	svc := &Service{}
 	svc.ownProblems.Store(&[]api.Problem{{Text: "own"}})
