@@ -148,7 +148,8 @@ func TestFailuresNameTheirCause(t *testing.T) {
 	r.awaitNoMounts(n)
 }
 
-// A prune replaces the newest file, which another client has open.
+// A prune replaces the newest file, which a reader has open. Samba refuses that only within one connection, so the
+// prune uses the reader's mount.
 func TestMergeOverOpenSMBFile(t *testing.T) {
 	r := newRig(t, 1)
 	n, spec := r.Nodes[0], backupserver.StartSMB(t, r.host+":445").Spec(r.host)
@@ -157,15 +158,17 @@ func TestMergeOverOpenSMBFile(t *testing.T) {
 		r.write(n, 1)
 		r.ctl(n, "backup run Volume1 --to dest:smb")
 	}
-	_, err := n.Host.Shell(r.ctx, `mount -i -t cifs "//$1/backups" /mnt -o "username=$2,password=$3,ip=$1"
-		exec 3<"$(ls -t /mnt/*/*.qcow2 | head -1)"
+	_, err := n.Host.Shell(r.ctx, `mkdir /run/nas
+		mount -i -t cifs "//$1/backups" /run/nas -o "username=$2,password=$3,ip=$1"
+		exec 3<"$(ls -t /run/nas/*/*.qcow2 | head -1)"
 		sleep 600 >/dev/null 2>&1 & echo $! >/run/reader`, r.host, spec.User, spec.Secret)
 	r.check(err)
-	const prune = "backup prune Volume1 --keep 1 --from dest:smb"
-	r.wantFailure(n.Script(r.ctx, prune), "has it open")
-	r.shell(n, "kill $(cat /run/reader); until umount /mnt; do sleep 0.2; done")
+	const prune = "backup prune Volume1 --keep 1 --from "
+	r.wantFailure(n.Script(r.ctx, prune+"/run/nas"), "has it open")
+	r.shell(n, "ls /run/nas/*/*.staged")
+	r.shell(n, "kill $(cat /run/reader); until umount /run/nas; do sleep 0.2; done")
 	r.restore(n, "smb", r.twin)
-	r.ctl(n, prune)
+	r.ctl(n, prune+"dest:smb")
 	r.ctl(n, "backup verify --read all --from dest:smb")
 	r.restore(n, "smb", r.twin)
 }
