@@ -37,9 +37,7 @@ func installFromISO(t *testing.T, name string, o machineOptions) *virtualMachine
 // newBlankMachine creates a machine with an empty disk, whose serial number is SYSTEM-1.
 func newBlankMachine(t *testing.T, name string, o machineOptions) *virtualMachine {
 	t.Helper()
-	if os.Getenv("LUNAR_IMAGE") == "" {
-		t.Skip("needs LUNAR_IMAGE: make suite NAME=install")
-	}
+	requireImage(t)
 	o.args = append(slices.Clone(o.args), "-global", "virtio-blk-pci.serial=SYSTEM-1")
 	m := newMachine(t, name, o)
 	m.run("qemu-img", "create", "-q", "-f", "qcow2", m.disk(), diskSize)

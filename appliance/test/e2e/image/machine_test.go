@@ -42,7 +42,7 @@ func requireImage(t *testing.T) string {
 	t.Helper()
 	image := os.Getenv("LUNAR_IMAGE")
 	if image == "" {
-		t.Skip("needs LUNAR_IMAGE: make suite NAME=image, or make suite NAME=image-faults")
+		t.Skip("needs LUNAR_IMAGE: make suite NAME=image, make suite NAME=image-faults or make suite NAME=install")
 	}
 	return image
 }

@@ -3,7 +3,6 @@ package image
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -35,9 +34,7 @@ type setupSite struct {
 
 func newSetupSite(t *testing.T) *setupSite {
 	t.Helper()
-	if os.Getenv("LUNAR_IMAGE") == "" {
-		t.Skip("needs LUNAR_IMAGE: make suite NAME=install")
-	}
+	requireImage(t)
 	l, err := lab.Open(t.TempDir(), "/nonexistent")
 	labtest.Check(t, err)
 	t.Cleanup(func() { labtest.Check(t, l.Close()) })
