@@ -88,7 +88,7 @@ func newMachine(t *testing.T, name string, o machineOptions) *virtualMachine {
 	t.Cleanup(func() {
 		if t.Failed() && m.conn != nil {
 			_, out, err := m.shell.Run(context.Background(), 20*time.Second,
-				"systemctl --no-pager --failed; journalctl -b --no-pager -n 60")
+				"systemctl --no-pager --failed; journalctl -b --no-pager -n 300")
 			t.Logf("journal of %s: %v\n%s", name, err, out)
 		}
 		m.cutPower()
