@@ -10,15 +10,15 @@ import (
 	"lunar/appliance/node/fence/bmc"
 )
 
-// reading is a BMC's answer to a test. Nodes exchange it.
-type reading struct {
+// bmcStatus is a BMC's answer to a test. Nodes exchange it.
+type bmcStatus struct {
 	Power string   `json:"power"`
 	UUID  bmc.UUID `json:"uuid,omitempty"`
 }
 
 // judge fails if the BMC provably is not that of the node. Otherwise it returns why the BMC cannot be matched to the
 // node, or "" if it matches. running has the system UUID of each running node.
-func judge(node string, r reading, running map[string]bmc.UUID) (doubt string, _ error) {
+func judge(node string, r bmcStatus, running map[string]bmc.UUID) (doubt string, _ error) {
 	own, runs := running[node]
 	for _, other := range slices.Sorted(maps.Keys(running)) {
 		if other == node || !r.UUID.Matches(running[other]) {

@@ -14,20 +14,20 @@ const uuidA, uuidB = "00112233445566778899aabbccddee0a", "00112233445566778899aa
 func TestJudge(t *testing.T) {
 	type nodes = map[string]bmc.UUID
 	for _, c := range []struct {
-		reading
+		bmcStatus
 		running nodes
 		want    string // doubt|refusal
 	}{
-		{reading{"on", uuidA}, nodes{"n1": uuidA, "n2": uuidB}, "|<nil>"},
-		{reading{"on", uuidB}, nodes{"n1": uuidA, "n2": uuidB}, "|the BMC belongs to node n2"},
-		{reading{"on", uuidB}, nodes{"n2": uuidB}, "|the BMC belongs to node n2"},
-		{reading{"off", uuidA}, nodes{"n1": uuidA}, "|the BMC reports that the power is off"},
-		{reading{"on", uuidA}, nodes{"n1": uuidA, "n2": uuidA}, "node n2 has the same"},
-		{reading{"on", ""}, nodes{"n1": "", "n2": ""}, "the BMC reports no"},
-		{reading{"on", uuidA}, nodes{"n1": ""}, "the node reports no"},
-		{reading{"off", uuidA}, nodes{"n2": uuidB}, "the node is down"},
+		{bmcStatus{"on", uuidA}, nodes{"n1": uuidA, "n2": uuidB}, "|<nil>"},
+		{bmcStatus{"on", uuidB}, nodes{"n1": uuidA, "n2": uuidB}, "|the BMC belongs to node n2"},
+		{bmcStatus{"on", uuidB}, nodes{"n2": uuidB}, "|the BMC belongs to node n2"},
+		{bmcStatus{"off", uuidA}, nodes{"n1": uuidA}, "|the BMC reports that the power is off"},
+		{bmcStatus{"on", uuidA}, nodes{"n1": uuidA, "n2": uuidA}, "node n2 has the same"},
+		{bmcStatus{"on", ""}, nodes{"n1": "", "n2": ""}, "the BMC reports no"},
+		{bmcStatus{"on", uuidA}, nodes{"n1": ""}, "the node reports no"},
+		{bmcStatus{"off", uuidA}, nodes{"n2": uuidB}, "the node is down"},
 	} {
-		doubt, err := judge("n1", c.reading, c.running)
+		doubt, err := judge("n1", c.bmcStatus, c.running)
 		if got := fmt.Sprintf("%s|%v", doubt, err); !strings.HasPrefix(got, c.want) {
 			t.Errorf("%+v: %s", c, got)
 		}

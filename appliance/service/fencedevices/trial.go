@@ -46,7 +46,7 @@ func (svc *Service) testers(node string) (names []string) {
 
 // test has the testers read the BMC, one after the other because a BMC has few sessions.
 func (svc *Service) test(ctx context.Context, d records.FenceDevice, testers []string) (testResult, error) {
-	var first reading
+	var first bmcStatus
 	for i, tester := range testers {
 		r, err := svc.readFrom(ctx, tester, d)
 		switch {
@@ -101,7 +101,7 @@ func (svc *Service) systemUUID(ctx context.Context, node string) bmc.UUID {
 	return bmc.ParseUUID(text)
 }
 
-func (svc *Service) readFrom(ctx context.Context, tester string, d records.FenceDevice) (reading, error) {
+func (svc *Service) readFrom(ctx context.Context, tester string, d records.FenceDevice) (bmcStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	if tester == svc.Node {
@@ -112,21 +112,21 @@ func (svc *Service) readFrom(ctx context.Context, tester string, d records.Fence
 		err = svc.Peers.RequireOf(ctx, peer, api.FeatureFenceDevices)
 	}
 	if err != nil {
-		return reading{}, err
+		return bmcStatus{}, err
 	}
-	return peers.Call[reading](ctx, svc.Peers, peer, http.MethodPost, readPath, d)
+	return peers.Call[bmcStatus](ctx, svc.Peers, peer, http.MethodPost, readPath, d)
 }
 
-func (svc *Service) read(ctx context.Context, record records.FenceDevice) (reading, error) {
+func (svc *Service) read(ctx context.Context, record records.FenceDevice) (bmcStatus, error) {
 	d, err := svc.Store.open(record)
 	if err != nil {
-		return reading{}, err
+		return bmcStatus{}, err
 	}
 	t, id := svc.Agents.CheckDevice(ctx, record.Node, d)
 	if t.Failure != "" {
-		return reading{}, api.Errorf(api.Failed, "%.600s", strings.Join(strings.Fields(t.Failure+" "+t.Output), " "))
+		return bmcStatus{}, api.Errorf(api.Failed, "%.600s", strings.Join(strings.Fields(t.Failure+" "+t.Output), " "))
 	}
-	return reading{t.Power, id}, nil
+	return bmcStatus{t.Power, id}, nil
 }
 
 // RegisterPeerRoutes lets other nodes test a device from this node.
