@@ -151,7 +151,6 @@ func (d *Daemon) startMonitors(ctx context.Context, checker *health.Checker) {
 	p := d.parts
 	d.tasks.Go(func() { p.sanPaths.Run(ctx) })
 	d.tasks.Go(func() { p.san.Run(ctx) })
-	d.tasks.Go(func() { p.fenceDevices.Run(ctx) })
 	d.tasks.Go(func() { p.bounds.Run(ctx) })
 	d.tasks.Go(func() { p.expiry.Run(ctx) })
 	d.tasks.Go(func() { p.rollout.Run(ctx) })

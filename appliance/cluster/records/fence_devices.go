@@ -22,6 +22,10 @@ type FenceDevice struct {
 	NodeUUID string `json:"nodeUuid,omitempty"` // the system UUID that the node reported, if any
 	Verified bool   `json:"verified,omitempty"` // the node reported the same UUID
 	Disabled bool   `json:"disabled,omitempty"` // the node has reported another UUID since then
+
+	// The node's latest incarnation that is known to run on the BMC's machine, and the boot ID of its kernel.
+	Incarnation uint32 `json:"incarnation,omitempty"`
+	BootID      string `json:"bootId,omitempty"`
 }
 
 // FenceDeviceStore stores the fence devices.
@@ -65,13 +69,12 @@ func (s *FenceDeviceStore) Set(ctx context.Context, d FenceDevice, judge func(Fe
 	})
 }
 
-// Disable marks a device, unless it has been set again with other UUIDs.
-func (s *FenceDeviceStore) Disable(ctx context.Context, d FenceDevice) error {
-	_, err := store.Update(ctx, s.kv, store.FenceDeviceKeys+d.Node, func(now *FenceDevice) ([]clientv3.Cmp, error) {
-		now.Disabled = now.Disabled || now.UUID == d.UUID && now.NodeUUID == d.NodeUUID
+// Update changes a node's device atomically, and returns the result. change may be called more than once.
+func (s *FenceDeviceStore) Update(ctx context.Context, node string, change func(*FenceDevice)) (FenceDevice, error) {
+	return store.Update(ctx, s.kv, store.FenceDeviceKeys+node, func(now *FenceDevice) ([]clientv3.Cmp, error) {
+		change(now)
 		return nil, nil
 	})
-	return err
 }
 
 // Remove deletes a node's device.

@@ -137,7 +137,7 @@ func (a *agentDriver) fence(ctx context.Context, v Victim) (Proof, error) {
 
 // run runs the victim's agent once.
 func (a *agentDriver) run(ctx context.Context, v Victim) (Proof, error) {
-	call, err := a.offCall(ctx, v.Name)
+	call, err := a.offCall(ctx, v.Name, v.Incarnation)
 	if err != nil {
 		return Proof{}, err
 	}
@@ -147,12 +147,15 @@ func (a *agentDriver) run(ctx context.Context, v Victim) (Proof, error) {
 	return Proof{Detail: call.name + ": exit 0"}, nil
 }
 
-func (a *agentDriver) offCall(ctx context.Context, node string) (agentCall, error) {
+func (a *agentDriver) offCall(ctx context.Context, node string, incarnation uint32) (agentCall, error) {
 	stored, err := a.opts.storedDevice(ctx, node)
 	if err != nil {
 		return agentCall{}, err
 	}
 	if stored != nil {
+		if err := stored.Binding.Check(node, incarnation); err != nil {
+			return agentCall{}, err
+		}
 		call, _, err := a.opts.storedCall(ctx, node, stored, actionOff)
 		return call, err
 	}

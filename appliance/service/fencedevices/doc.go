@@ -10,4 +10,5 @@
 //   - A device belongs to one member number, so a new machine with an old name does not inherit it.
 //   - The BMC's UUID is compared again before each fencing, and each node repeats the tests every hour.
 //   - A node that finds itself on another machine disables its device, even a device that the administrator confirmed.
+//   - A device proves nothing about a later incarnation until the node has confirmed its machine: see bmc.Binding.
 package fencedevices

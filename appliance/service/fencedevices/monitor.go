@@ -2,22 +2,25 @@ package fencedevices
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/fence/bmc"
 	"lunar/appliance/service/problemkind"
 	"lunar/internal/clock"
 )
 
 const (
-	ownTick        = time.Second      // for this node's device, whose check asks no BMC
-	monitorTick    = 20 * time.Second // plus up to as much at random, so that the nodes do not ask a BMC together
+	ownTick        = 100 * time.Millisecond // a new incarnation cannot be fenced until it is noticed
+	ownRetry       = time.Second            // the machine agent may still be starting
+	monitorTick    = 20 * time.Second       // plus up to as much at random, to spread the requests to a BMC
 	testInterval   = time.Hour
 	retestInterval = 10 * time.Minute // after a failure; BMCs lock an account after frequent wrong passwords
 )
@@ -29,7 +32,7 @@ type verdict struct {
 }
 
 // Run tests the devices from this node until ctx ends, so that a broken device is known before it is needed.
-// This node's device has a separate loop: on another machine, the device can give a false proof until it is disabled.
+// This node's device has a separate loop: a slow BMC must not delay the confirmation of a new incarnation.
 func (svc *Service) Run(ctx context.Context) {
 	var loops sync.WaitGroup
 	loops.Go(func() { svc.monitor(ctx, true, ownTick, &svc.ownProblems) })
@@ -39,6 +42,8 @@ func (svc *Service) Run(ctx context.Context) {
 
 // monitor tests either this node's device or the other devices, and stores the failures in out.
 func (svc *Service) monitor(ctx context.Context, own bool, tick time.Duration, out *atomic.Pointer[[]api.Problem]) {
+	defer out.Store(nil) // the node may have left the cluster
+
 	var verdicts map[string]verdict // by the whole record, so that a changed device is tested at once
 	for !svc.Witness && clock.Sleep(ctx, tick+rand.N(tick)) == nil {
 		next := map[string]verdict{}
@@ -47,10 +52,14 @@ func (svc *Service) monitor(ctx context.Context, own bool, tick time.Duration, o
 			if (d.Node == svc.Node) != own {
 				continue
 			}
-			key := fmt.Sprint(d)
+			var incarnation uint32
+			if own {
+				incarnation = uint32(svc.Store.Membership.Incarnation())
+			}
+			key := fmt.Sprint(d, incarnation)
 			v := verdicts[key]
 			if time.Now().After(v.due) {
-				v = svc.check(ctx, d)
+				v = svc.check(ctx, d, incarnation)
 			}
 			next[key] = v
 			if v.err != nil {
@@ -65,19 +74,16 @@ func (svc *Service) monitor(ctx context.Context, own bool, tick time.Duration, o
 	}
 }
 
-func (svc *Service) check(ctx context.Context, d records.FenceDevice) verdict {
-	var err error
+// check tests a device. incarnation is that of this node, and matters only for this node's device.
+func (svc *Service) check(ctx context.Context, d records.FenceDevice, incarnation uint32) verdict {
 	if d.Node == svc.Node {
-		own := svc.systemUUID(ctx, svc.Node)
-		err = checkSameMachine(d, own)
-		if err == nil && expectedUUID(d) != "" && own == "" { // the machine agent may still be starting, so the next tick asks again
-			return verdict{err: lostUUIDError(d)}
+		self := bmc.NodeIdentity{UUID: svc.systemUUID(ctx, svc.Node), Incarnation: incarnation, BootID: bootID()}
+		if err := confirmMachine(ctx, svc.Store.DB.FenceDeviceStore(), d, self); err != nil {
+			return verdict{err, time.Now().Add(ownRetry)}
 		}
-		if err != nil && !d.Disabled { // powering the old machine off would prove nothing
-			return verdict{err: errors.Join(err, svc.Store.DB.FenceDeviceStore().Disable(ctx, d))}
-		}
-		return verdict{err, time.Now().Add(monitorTick)}
+		return verdict{due: time.Now().Add(monitorTick)}
 	}
+	var err error
 	if svc.Store.Membership.HasSession(d.Node) { // a machine in maintenance may be unplugged
 		_, err = svc.test(ctx, d, []string{svc.Node})
 	}
@@ -87,13 +93,34 @@ func (svc *Service) check(ctx context.Context, d records.FenceDevice) verdict {
 	return verdict{due: time.Now().Add(testInterval)}
 }
 
-// lostUUIDError reports a node that cannot read its system UUID although it could at the setup. The node may be on
-// another machine, but the device stays enabled: a failed machine agent must not prevent fencing.
-func lostUUIDError(d records.FenceDevice) error {
-	if d.NodeUUID == "" {
-		return nil
+// bootID returns the ID of the running kernel's boot, or "".
+func bootID() string {
+	text, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // an unknown boot confirms nothing
+	return strings.TrimSpace(string(text))
+}
+
+// confirmMachine confirms or disables this node's device. It fails unless the device can then fence this incarnation.
+func confirmMachine(
+	ctx context.Context, devices *records.FenceDeviceStore, d records.FenceDevice, self bmc.NodeIdentity,
+) error {
+	binding := bindingOf(d)
+	if binding.Observe(self) != binding {
+		stored, err := devices.Update(ctx, d.Node, func(now *records.FenceDevice) {
+			next := bindingOf(*now).Observe(self) // the device may have been set again
+			now.Incarnation = next.Incarnation
+			now.BootID = next.BootID
+			now.Disabled = next.Disabled
+		})
+		if err != nil {
+			return fmt.Errorf("node %s cannot update its fence device: %w", d.Node, err)
+		}
+		binding = bindingOf(stored)
 	}
-	return fmt.Errorf("node %s cannot read its system UUID, so its fence device may belong to another machine", d.Node)
+	err := binding.Check(d.Node, self.Incarnation)
+	if err != nil && self.UUID == "" {
+		return fmt.Errorf("the system UUID cannot be read: %w", err)
+	}
+	return err
 }
 
 // Problems returns the devices that have failed their latest test from this node. It only reads memory.

@@ -1,27 +1,40 @@
 package fencedevices
 
 import (
+	"os"
 	"testing"
-	"time"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/service/machines"
+	"lunar/appliance/node/fence/bmc"
 )
 
-func TestUnknownOwnUUIDIsAskedAgain(t *testing.T) {
-	svc := &Service{Node: "n1", Machines: &machines.Relay{Node: "n1"}} // without a machine agent
-	v := svc.check(t.Context(), records.FenceDevice{Node: "n1", UUID: uuidA, Verified: true})
-	if v.err != nil || v.due.After(time.Now()) {
-		t.Errorf("the next check is due at %v: %v", v.due, v.err)
-	}
-}
+func TestMain(m *testing.M) { os.Exit(etcdtest.Run(m)) }
 
-func TestLostOwnUUIDIsAProblem(t *testing.T) {
-	svc := &Service{Node: "n1", Machines: &machines.Relay{Node: "n1"}} // without a machine agent
-	v := svc.check(t.Context(), records.FenceDevice{Node: "n1", UUID: uuidA, NodeUUID: uuidA, Verified: true})
-	if v.err == nil || v.due.After(time.Now()) {
-		t.Errorf("the next check is due at %v: %v", v.due, v.err)
+func TestConfirmMachine(t *testing.T) {
+	devices := records.NewCatalog(etcdtest.Start(t)).FenceDeviceStore()
+	d := records.FenceDevice{Node: "n1", UUID: uuidA, Incarnation: 1}
+	etcdtest.Must(t, devices.Set(t.Context(), d, nil))
+	for _, step := range []struct {
+		name   string
+		self   bmc.NodeIdentity
+		proves bool
+	}{
+		{"reboot without a UUID", bmc.NodeIdentity{Incarnation: 2, BootID: "b"}, false},
+		{"the UUID is back", bmc.NodeIdentity{UUID: uuidA, Incarnation: 2, BootID: "b"}, true},
+		{"restart without a UUID", bmc.NodeIdentity{Incarnation: 3, BootID: "b"}, true},
+		{"moved", bmc.NodeIdentity{UUID: uuidB, Incarnation: 4, BootID: "c"}, false},
+		{"moved back", bmc.NodeIdentity{UUID: uuidA, Incarnation: 5, BootID: "d"}, false},
+	} {
+		problem := confirmMachine(t.Context(), devices, d, step.self)
+		all, err := devices.List(t.Context())
+		etcdtest.Must(t, err)
+		d = all[0]
+		refusal := bindingOf(d).Check(d.Node, step.self.Incarnation)
+		if (problem == nil) != step.proves || (refusal == nil) != step.proves {
+			t.Errorf("%s: the node reports %v, and a fencing gets %v", step.name, problem, refusal)
+		}
 	}
 }
 

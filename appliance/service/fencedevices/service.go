@@ -62,6 +62,11 @@ func (svc *Service) SetFenceDevice(ctx context.Context, node string, r api.SetFe
 	if err != nil {
 		return api.FenceDeviceTest{}, operation.APIError(err)
 	}
+	last, err := svc.Store.DB.LastIncarnation(ctx, node) // before the test: a later incarnation may run elsewhere
+	if err != nil {
+		return api.FenceDeviceTest{}, operation.APIError(err)
+	}
+	d.Incarnation = uint32(last)
 	t, err := svc.test(ctx, d, svc.testers(node))
 	if err != nil {
 		return api.FenceDeviceTest{}, err
@@ -132,6 +137,13 @@ func (svc *Service) find(ctx context.Context, node string) (*records.FenceDevice
 func (svc *Service) TestFenceDevice(ctx context.Context, node string) (api.FenceDeviceTest, error) {
 	d, err := svc.find(ctx, node)
 	if err != nil {
+		return api.FenceDeviceTest{}, err
+	}
+	last, err := svc.Store.DB.LastIncarnation(ctx, node)
+	if err != nil {
+		return api.FenceDeviceTest{}, operation.APIError(err)
+	}
+	if err := bindingOf(*d).Check(node, uint32(last)); err != nil {
 		return api.FenceDeviceTest{}, err
 	}
 	t, err := svc.test(ctx, *d, svc.testers(node))

@@ -95,7 +95,7 @@ func sealingUse(d records.FenceDevice) string { return "fence-device " + d.Node 
 
 func (s *Store) open(r records.FenceDevice) (*bmc.Device, error) {
 	if r.Disabled {
-		return nil, movedError(r.Node)
+		return nil, bmc.MovedError(r.Node)
 	}
 	password, err := s.DB.Unseal(r.Sealed, sealingUse(r))
 	if err != nil {
@@ -108,5 +108,6 @@ func (s *Store) open(r records.FenceDevice) (*bmc.Device, error) {
 		return nil, err
 	}
 	d.UUID = bmc.UUID(r.UUID)
+	d.Binding = bindingOf(r)
 	return &d, nil
 }

@@ -68,22 +68,21 @@ func (svc *Service) test(ctx context.Context, d records.FenceDevice, testers []s
 	return testResult{passed, first.UUID, running[d.Node], doubt}, err
 }
 
-// expectedUUID returns the system UUID that the node must report, or "". An administrator who forced the device while
-// the node's UUID was unknown has accepted no mismatch, so the node must then match the BMC.
-func expectedUUID(d records.FenceDevice) bmc.UUID { return bmc.UUID(cmp.Or(d.NodeUUID, d.UUID)) }
+// bindingOf returns a device's binding. An administrator who forced the device while the node's UUID was unknown has
+// accepted no mismatch, so the node must then match the BMC.
+func bindingOf(d records.FenceDevice) bmc.Binding {
+	return bmc.Binding{
+		UUID: bmc.UUID(cmp.Or(d.NodeUUID, d.UUID)), Incarnation: d.Incarnation, BootID: d.BootID, Disabled: d.Disabled,
+	}
+}
 
 // checkSameMachine detects a node whose system disk was moved to another machine, and a wrong BMC that was forced
 // while the node was down.
 func checkSameMachine(d records.FenceDevice, own bmc.UUID) error {
-	if want := expectedUUID(d); d.Disabled || want != "" && own != "" && !own.Matches(want) {
-		return movedError(d.Node)
+	if d.Disabled || bindingOf(d).Contradicts(own) {
+		return bmc.MovedError(d.Node)
 	}
 	return nil
-}
-
-func movedError(node string) error {
-	return api.Errorf(api.Failed, "node %s has moved to another machine since its fence device was set, "+
-		"or the device is the wrong BMC", node)
 }
 
 func (svc *Service) systemUUIDs(ctx context.Context) map[string]bmc.UUID {

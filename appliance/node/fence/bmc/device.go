@@ -28,6 +28,7 @@ type Device struct {
 	Cipher         int
 	Insecure       bool
 	UUID           UUID // that the BMC must report; empty if unknown
+	Binding        Binding
 }
 
 // Parse validates a request. It accepts no host name: DNS may be down when fencing is needed, and two names could hide

@@ -89,8 +89,17 @@ func TestFenceDevices(t *testing.T) {
 	s.awaitLog("fence_ipmilan off n2: exit 0")
 	s.io(s.Nodes[0], "read -P 7 0 1M")
 
-	// The node returns on another machine, so its old BMC proves nothing, although that BMC reports "off".
+	// The node returns and confirms its machine. Only then does the test get as far as asking the BMC.
 	s.must(victim.PowerOn(s.Ctx))
+	s.await("the confirmation of the machine", func() error {
+		_, err := s.Nodes[0].API.TestFenceDevice(s.Ctx, "n2")
+		if got := fmt.Sprint(err); !strings.Contains(got, "the power is off, but node n2 is running") {
+			return fmt.Errorf("the test returns %s", got)
+		}
+		return nil
+	})
+
+	// The node is on another machine, so its old BMC proves nothing, although that BMC reports "off".
 	s.Shell(victim.Host, "echo $1 >"+sanlab.UUIDFile, sanlab.UUID(9))
 	s.awaitMethod("agent")
 	s.awaitProblem(true, "node n2 has moved to another machine")
