@@ -29,6 +29,8 @@ type simCluster struct {
 	flight []simWrite
 	// broken names a rule that this run violates, to show that the rule is needed.
 	broken string
+	// hardware is nil unless fence devices take the place of reservations.
+	hardware map[*simNode]*simHardware
 }
 
 type simWrite struct {
@@ -53,6 +55,7 @@ type simNode struct {
 	bare    bool   // its path lost its registration
 	again   int    // progress of registering that path again
 	fenced  map[uint32]bool
+	target  int // the machine that it is about to power off, or 0
 }
 
 func newSimCluster(seed uint64, broken string) *simCluster {
@@ -82,6 +85,9 @@ func (w *simCluster) boot(n *simNode) {
 	w.admitted[n.number] = n.inc
 	w.abort(n.name)
 	n.member = newRegistrationState(key(n))
+	if w.hardware != nil {
+		w.changeHardware(n)
+	}
 	w.logf("%s boots as %d", n.name, n.inc)
 }
 
@@ -185,6 +191,8 @@ func (w *simCluster) run(n *simNode) error {
 	case n.stopped > 0:
 		n.stopped--
 		return nil
+	case w.hardware != nil:
+		return w.runWithDevice(n)
 	case n.member.next() != stepAdmitted:
 		return w.join(n)
 	case n.bare:
@@ -288,6 +296,10 @@ func (w *simCluster) lead(n *simNode) error {
 		n.upTo = inc
 		n.proof = newPreemptionState(key(n), func(k device.ReservationKey) bool { return k.Node() == v.number && k.Incarnation() <= inc })
 		w.logf("%s fences %s up to %d", n.name, v.name, inc)
+		return nil
+	}
+	if w.hardware != nil {
+		w.proveByDevice(n)
 		return nil
 	}
 	return w.prove(n)
