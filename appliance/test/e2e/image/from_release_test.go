@@ -48,7 +48,7 @@ func TestFromRelease(t *testing.T) {
 	m.boot()
 	m.awaitDefaultSlot("b", version)
 	m.checkState(want, "Volume1")
-	m.sh("id tcpdump")
+	m.sh("id _rpc iperf3 statd tcpdump")
 	want = m.storeState("Volume2", spareDevice, "new")
 
 	m.sh("lunarctl system rollback")
