@@ -65,12 +65,17 @@ func TestOne(t *testing.T) {
 	}
 }
 
-// TestFirmware boots the image with UEFI; TestOne uses the BIOS.
+// TestFirmware boots the qcow2 with UEFI; TestOne boots the raw image with the BIOS.
 func TestFirmware(t *testing.T) {
 	m := newMachine(t, "uefi", machineOptions{uefi: true, args: userNetwork(), settings: []string{"network=dhcp"}})
+	qcow2 := strings.TrimSuffix(requireImage(t), ".img") + ".qcow2"
+	m.run("qemu-img", "create", "-q", "-f", "qcow2", "-F", "qcow2", "-b", qcow2, m.disk())
+	m.setAppend(requireImage(t), "")
 	m.boot()
 	t.Logf("UEFI: READY after %v", m.awaitReady())
 	m.sh("test -d /sys/firmware/efi")
+	// The state partition gets what the slots leave of the 32 GiB.
+	m.show("df -h /var; test $(($(stat -f -c '%b * %S' /var) >> 30)) -ge 28")
 }
 
 func checkSystemctl(m *virtualMachine) {
