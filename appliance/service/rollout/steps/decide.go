@@ -62,117 +62,117 @@ type Decision struct {
 	Next   records.Rollout
 }
 
-// turn is a private copy of the record, which the decision changes.
-type turn struct {
+// stepDecision is a decision in progress. It changes a private copy of the record.
+type stepDecision struct {
 	records.Rollout
 	Facts
 	node *records.RolloutNode
 }
 
-func newTurn(r records.Rollout, f Facts) *turn {
+func newStepDecision(r records.Rollout, f Facts) *stepDecision {
 	r.Nodes = slices.Clone(r.Nodes)
-	return &turn{r, f, &r.Nodes[current(&r)]}
+	return &stepDecision{r, f, &r.Nodes[current(&r)]}
 }
 
 // Decide returns what the node f.Self does next. Turn must not be empty.
 func Decide(r records.Rollout, f Facts) Decision {
-	t := newTurn(r, f)
+	d := newStepDecision(r, f)
 	action := None
-	if t.node.Name == f.Self {
-		action = t.act()
+	if d.node.Name == f.Self {
+		action = d.act()
 	} else {
-		t.watch()
+		d.watch()
 	}
-	return Decision{action, t.Rollout}
+	return Decision{action, d.Rollout}
 }
 
 // Failed returns the record to store if the action of Decide has failed.
 func Failed(r records.Rollout, f Facts, action Action, err error) records.Rollout {
-	t := newTurn(r, f)
+	d := newStepDecision(r, f)
 	reason := fmt.Sprintf("node %s: %v", f.Self, err)
 	if action == Verify || action == Install {
-		t.stop(reason)
+		d.stop(reason)
 	} else { // an election may delay a drain, and the shutdown may swallow the agent's reply
-		t.wait(HealthLimit, reason)
+		d.wait(HealthLimit, reason)
 	}
-	return t.Rollout
+	return d.Rollout
 }
 
-func (t *turn) watch() {
-	name, step := t.node.Name, t.node.Step
-	switch up, member := t.Up[name]; {
+func (d *stepDecision) watch() {
+	name, step := d.node.Name, d.node.Step
+	switch up, member := d.Up[name]; {
 	case !member:
-		t.advance(Removed)
-	case t.InStep > StepLimit && step == Rebooting:
-		t.stop(withCause(fmt.Sprintf("node %s has not completed its reboot within an hour", name), t.node.Missing))
-	case t.InStep > StepLimit:
-		t.stop(fmt.Sprintf("node %s has made no progress for an hour", name))
-	case !up && step != Rebooting && step != Recovering && t.Down > HealthLimit:
-		t.stop(fmt.Sprintf("node %s is down or drained", name))
+		d.advance(Removed)
+	case d.InStep > StepLimit && step == Rebooting:
+		d.stop(withCause(fmt.Sprintf("node %s has not completed its reboot within an hour", name), d.node.Missing))
+	case d.InStep > StepLimit:
+		d.stop(fmt.Sprintf("node %s has made no progress for an hour", name))
+	case !up && step != Rebooting && step != Recovering && d.Down > HealthLimit:
+		d.stop(fmt.Sprintf("node %s is down or drained", name))
 	}
 }
 
-func (t *turn) act() Action {
+func (d *stepDecision) act() Action {
 	switch {
-	case t.Unknown != "" && (t.node.Step == Rebooting || t.node.Step == Recovering):
-		t.wait(StepLimit, t.Unknown)
-	case t.Unknown != "":
-		t.wait(HealthLimit, t.Unknown)
-	case t.Boot.Rebooting:
-		t.wait(StepLimit, fmt.Sprintf("node %s is rebooting", t.Self))
-	case t.Boot.Trial:
-		t.node.Missing = shorten(cmp.Or(t.Boot.Missing, t.node.Missing))
-		t.wait(StepLimit, withCause(fmt.Sprintf("node %s runs %s on trial", t.Self, t.Boot.Version), t.Boot.Missing))
-	case t.Boot.Version == t.Version:
-		t.awaitRecovery()
-	case t.node.Step == Recovering, inFlight(t.node.Step) && t.Boot.ID != t.node.Boot:
-		t.stop(t.describeRollback())
-		t.Reason = shorten(t.describeRollback()) // also after a cancellation or an earlier stop
-		return t.withdraw()
-	case t.State != Running:
-		return t.withdraw()
+	case d.Unknown != "" && (d.node.Step == Rebooting || d.node.Step == Recovering):
+		d.wait(StepLimit, d.Unknown)
+	case d.Unknown != "":
+		d.wait(HealthLimit, d.Unknown)
+	case d.Boot.Rebooting:
+		d.wait(StepLimit, fmt.Sprintf("node %s is rebooting", d.Self))
+	case d.Boot.Trial:
+		d.node.Missing = shorten(cmp.Or(d.Boot.Missing, d.node.Missing))
+		d.wait(StepLimit, withCause(fmt.Sprintf("node %s runs %s on trial", d.Self, d.Boot.Version), d.Boot.Missing))
+	case d.Boot.Version == d.Version:
+		d.awaitRecovery()
+	case d.node.Step == Recovering, inFlight(d.node.Step) && d.Boot.ID != d.node.Boot:
+		d.stop(d.describeRollback())
+		d.Reason = shorten(d.describeRollback()) // also after a cancellation or an earlier stop
+		return d.withdraw()
+	case d.State != Running:
+		return d.withdraw()
 	default:
-		return t.proceed()
+		return d.proceed()
 	}
 	return None
 }
 
-func (t *turn) describeRollback() string {
-	if t.node.Step == Installing {
-		return fmt.Sprintf("node %s restarted while it installed the update", t.Self)
+func (d *stepDecision) describeRollback() string {
+	if d.node.Step == Installing {
+		return fmt.Sprintf("node %s restarted while it installed the update", d.Self)
 	}
-	return withCause(fmt.Sprintf("node %s rolled back to %s", t.Self, t.Boot.Version),
-		cmp.Or(t.node.Missing, "the new version did not become ready; see the support bundle's logs of the previous boot"))
+	return withCause(fmt.Sprintf("node %s rolled back to %s", d.Self, d.Boot.Version),
+		cmp.Or(d.node.Missing, "the new version did not become ready; see the support bundle's logs of the previous boot"))
 }
 
-func (t *turn) withdraw() Action {
-	t.advance(Pending)
-	if t.Boot.Next == t.Version {
+func (d *stepDecision) withdraw() Action {
+	d.advance(Pending)
+	if d.Boot.Next == d.Version {
 		return Withdraw
 	}
 	return None
 }
 
 // proceed takes a node that runs the old version one step further.
-func (t *turn) proceed() Action {
-	switch step, obstacle := t.node.Step, t.obstacle(); {
+func (d *stepDecision) proceed() Action {
+	switch step, obstacle := d.node.Step, d.obstacle(); {
 	case step == Pending:
-		t.advance(Verified)
+		d.advance(Verified)
 		return Verify
 	case obstacle != "":
-		t.wait(HealthLimit, obstacle)
+		d.wait(HealthLimit, obstacle)
 	case step == Verified:
-		t.node.Boot = t.Boot.ID
-		t.node.Missing = ""
-		t.advance(Installing)
+		d.node.Boot = d.Boot.ID
+		d.node.Missing = ""
+		d.advance(Installing)
 		return RememberHosts // in case of a power cut before the planned reboot
 	case step == Installing:
-		t.advance(Installed)
+		d.advance(Installed)
 		return Install
-	case t.Boot.Next != t.Version: // a resumption has overtaken the record of a withdrawal
-		t.advance(Pending)
+	case d.Boot.Next != d.Version: // a resumption has overtaken the record of a withdrawal
+		d.advance(Pending)
 	case step == Installed:
-		t.advance(Rebooting)
+		d.advance(Rebooting)
 		return RememberHosts
 	default:
 		return Reboot
@@ -180,56 +180,56 @@ func (t *turn) proceed() Action {
 	return None
 }
 
-func (t *turn) obstacle() string {
+func (d *stepDecision) obstacle() string {
 	switch {
-	case t.Unhealthy != "":
-		return t.Unhealthy
-	case !t.Up[t.Self] && t.node.Step != Rebooting: // an interrupted Reboot leaves its drain
-		return fmt.Sprintf("node %s is drained or has no session with the cluster", t.Self)
-	case t.node.Step == Recovering:
-		return t.LostPaths
-	case t.Force:
+	case d.Unhealthy != "":
+		return d.Unhealthy
+	case !d.Up[d.Self] && d.node.Step != Rebooting: // an interrupted Reboot leaves its drain
+		return fmt.Sprintf("node %s is drained or has no session with the cluster", d.Self)
+	case d.node.Step == Recovering:
+		return d.LostPaths
+	case d.Force:
 		return ""
 	}
-	return t.Outage
+	return d.Outage
 }
 
-func (t *turn) awaitRecovery() {
-	switch obstacle := t.obstacle(); {
-	case t.node.Step != Recovering:
-		t.advance(Recovering)
+func (d *stepDecision) awaitRecovery() {
+	switch obstacle := d.obstacle(); {
+	case d.node.Step != Recovering:
+		d.advance(Recovering)
 	case obstacle != "":
-		t.wait(RecoveryLimit, obstacle)
-	case t.HasHosts && (t.Reason != settling || t.Unchanged < SettleTime):
-		t.wait(StepLimit, settling)
+		d.wait(RecoveryLimit, obstacle)
+	case d.HasHosts && (d.Reason != settling || d.Unchanged < SettleTime):
+		d.wait(StepLimit, settling)
 	default:
-		t.advance(Done)
+		d.advance(Done)
 	}
 }
 
-func (t *turn) advance(step string) {
-	t.node.Step = step
-	t.Progress++
-	if current(&t.Rollout) < 0 {
-		t.State = Finished
+func (d *stepDecision) advance(step string) {
+	d.node.Step = step
+	d.Progress++
+	if current(&d.Rollout) < 0 {
+		d.State = Finished
 	}
-	if t.State == Running || t.State == Finished {
-		t.Reason = ""
-	}
-}
-
-func (t *turn) wait(limit time.Duration, reason string) {
-	if t.InStep > limit {
-		t.stop(reason)
-	} else if t.State == Running {
-		t.Reason = shorten(reason)
+	if d.State == Running || d.State == Finished {
+		d.Reason = ""
 	}
 }
 
-func (t *turn) stop(reason string) {
-	if t.State == Running {
-		t.State = Stopped
-		t.Reason = shorten(reason)
+func (d *stepDecision) wait(limit time.Duration, reason string) {
+	if d.InStep > limit {
+		d.stop(reason)
+	} else if d.State == Running {
+		d.Reason = shorten(reason)
+	}
+}
+
+func (d *stepDecision) stop(reason string) {
+	if d.State == Running {
+		d.State = Stopped
+		d.Reason = shorten(reason)
 	}
 }
 
