@@ -61,6 +61,7 @@ func (s *Service) step(ctx context.Context, stopwatch *steps.Stopwatch) (active 
 	}
 	facts.InStep, facts.Unchanged = stopwatch.Read(r, read.Revision, time.Now())
 	facts.Down = stopwatch.Down(facts.Up[steps.Turn(r)], time.Now())
+	facts.Blocked = stopwatch.Blocked(r, time.Now())
 	decision := steps.Decide(*r, facts)
 	if err := s.perform(ctx, decision.Action, r); err != nil {
 		decision.Next = steps.Failed(*r, facts, decision.Action, errors.New(refusalOf(err).Message))

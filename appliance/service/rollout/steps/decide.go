@@ -33,6 +33,7 @@ type Facts struct {
 	InStep    time.Duration   // since this node first saw the record's Progress
 	Unchanged time.Duration   // since this node first saw the record's revision
 	Down      time.Duration   // how long the node whose turn it is has been down in this step
+	Blocked   time.Duration   // how long faults have held up this step without a break
 
 	// Only the node whose turn it is needs the rest. The texts are empty if all is well.
 	Boot      maintenance.Boot
@@ -218,8 +219,9 @@ func (d *stepDecision) advance(step string) {
 	}
 }
 
+// wait stops the update once faults have lasted for limit. StepLimit bounds a fault that comes and goes.
 func (d *stepDecision) wait(limit time.Duration, reason string) {
-	if d.InStep > limit {
+	if d.Blocked > limit || d.InStep > StepLimit {
 		d.stop(reason)
 	} else if d.State == Running {
 		d.Reason = shorten(reason)
@@ -249,6 +251,8 @@ type Stopwatch struct {
 	revision         int64
 	stepped, changed time.Time
 	lastUp           time.Time
+	blocked          bool
+	blockedSince     time.Time
 }
 
 // Read returns Facts.InStep and Facts.Unchanged for a record that was read at now.
@@ -269,4 +273,14 @@ func (s *Stopwatch) Down(up bool, now time.Time) time.Duration {
 		s.lastUp = now
 	}
 	return now.Sub(s.lastUp)
+}
+
+// Blocked returns Facts.Blocked. It counts from the first record that names a fault. Call it after Read.
+func (s *Stopwatch) Blocked(r *records.Rollout, now time.Time) time.Duration {
+	blocked := r.Reason != "" && r.Reason != settling
+	if !blocked || !s.blocked {
+		s.blockedSince = now
+	}
+	s.blocked = blocked
+	return now.Sub(s.blockedSince)
 }

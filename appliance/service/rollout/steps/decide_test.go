@@ -20,3 +20,35 @@ func TestHealthLimitCountsFromTheFault(t *testing.T) {
 		}
 	}
 }
+
+func TestRecoveryLimitCountsFromTheFault(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		faulty func(minute int) bool
+		state  string
+		minute int
+	}{
+		{"brief and late", func(m int) bool { return m < 10 || m == 11 }, Finished, 14},
+		{"lasting", func(int) bool { return true }, Stopped, 12},
+		{"flapping", func(m int) bool { return m%2 == 1 }, Stopped, 61},
+	} {
+		r := records.Rollout{ID: "id", State: Running, Nodes: []records.RolloutNode{{Name: "a", Step: Recovering}}}
+		var stopwatch Stopwatch
+		minute, revision := -1, int64(1)
+		for r.State == Running && minute < 100 {
+			minute++
+			now := time.Time{}.Add(time.Duration(minute) * time.Minute)
+			f := Facts{Self: "a", Up: map[string]bool{"a": !c.faulty(minute)}, HasHosts: true}
+			f.InStep, f.Unchanged = stopwatch.Read(&r, revision, now)
+			f.Blocked = stopwatch.Blocked(&r, now)
+			next := Decide(r, f).Next
+			if next.Reason != r.Reason {
+				revision++
+			}
+			r = next
+		}
+		if r.State != c.state || minute != c.minute {
+			t.Errorf("%s: %s in minute %d", c.name, r.State, minute)
+		}
+	}
+}

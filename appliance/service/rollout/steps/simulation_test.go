@@ -123,6 +123,7 @@ func (s *simulation) observe(n *simNode) Facts {
 		}
 	}
 	f.Down = n.stopwatch.Down(f.Up[Turn(&s.record)], time.Time{}.Add(time.Duration(s.now)*tick))
+	f.Blocked = n.stopwatch.Blocked(&s.record, time.Time{}.Add(time.Duration(s.now)*tick))
 	if n.tries > 0 && !n.boot.Trial {
 		f.Boot.Next = newVersion
 	}
