@@ -64,7 +64,7 @@ func (s *Service) step(ctx context.Context, stopwatch *steps.Stopwatch) (active 
 	facts.Blocked = stopwatch.Blocked(r, time.Now())
 	decision := steps.Decide(*r, facts)
 	if err := s.perform(ctx, decision.Action, r); err != nil {
-		decision.Next = steps.Failed(*r, facts, decision.Action, errors.New(refusalOf(err).Message))
+		decision.Next = steps.Failed(*r, facts, decision.Action, refusalOf(err))
 	}
 	if decision.Next.State == steps.Finished {
 		decision.Next = steps.Recheck(decision.Next, r.State, s.runningVersions(ctx, facts.Up))

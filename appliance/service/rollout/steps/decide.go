@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/machine/maintenance"
 )
@@ -88,10 +89,11 @@ func Decide(r records.Rollout, f Facts) Decision {
 }
 
 // Failed returns the record to store if the action of Decide has failed.
-func Failed(r records.Rollout, f Facts, action Action, err error) records.Rollout {
+func Failed(r records.Rollout, f Facts, action Action, err *api.Error) records.Rollout {
 	d := newStepDecision(r, f)
-	reason := fmt.Sprintf("node %s: %v", f.Self, err)
-	if action == Verify || action == Install {
+	reason := fmt.Sprintf("node %s: %s", f.Self, err.Message)
+	transient := err.Code == api.Unavailable || err.Code == api.Unreachable || err.Code == api.Busy
+	if (action == Verify || action == Install) && !transient {
 		d.stop(reason)
 	} else { // an election may delay a drain, and the shutdown may swallow the agent's reply
 		d.wait(HealthLimit, reason)

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 )
 
@@ -49,6 +50,20 @@ func TestRecoveryLimitCountsFromTheFault(t *testing.T) {
 		}
 		if r.State != c.state || minute != c.minute {
 			t.Errorf("%s: %s in minute %d", c.name, r.State, minute)
+		}
+	}
+}
+
+func TestInstallationOutlastsAnElection(t *testing.T) {
+	r := records.Rollout{ID: "id", State: Running, Nodes: []records.RolloutNode{{Name: "a", Step: Installing}}}
+	for _, c := range []struct {
+		code    api.Code
+		blocked time.Duration
+		state   string
+	}{{api.Unavailable, 0, Running}, {api.Unavailable, 2 * HealthLimit, Stopped}, {api.Invalid, 0, Stopped}} {
+		f := Facts{Self: "a", InStep: 3 * HealthLimit, Blocked: c.blocked}
+		if got := Failed(r, f, Install, api.Errorf(c.code, "failed")); got.State != c.state {
+			t.Errorf("%+v: %+v", c, got)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package steps
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -9,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/machine/maintenance"
 	"lunar/internal/seeds"
@@ -150,7 +150,8 @@ func (s *simulation) decide(n *simNode) {
 				s.perform(n, d.Action)
 			}
 			if failed {
-				d.Next = Failed(read, facts, d.Action, errors.New("failed"))
+				code := []api.Code{api.Failed, api.Unavailable}[s.now%2]
+				d.Next = Failed(read, facts, d.Action, api.Errorf(code, "failed"))
 			}
 		},
 		func() {
