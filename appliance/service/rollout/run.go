@@ -9,9 +9,11 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/machine/agent"
 	"lunar/appliance/machine/maintenance"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/rollout/steps"
+	"lunar/internal/clock"
 )
 
 const (
@@ -80,15 +82,25 @@ func (s *Service) step(ctx context.Context, stopwatch *steps.Stopwatch) (active 
 func (s *Service) runningVersions(ctx context.Context, members map[string]bool) map[string]string {
 	versions := map[string]string{}
 	for name := range members {
-		callCtx, cancel := context.WithTimeout(ctx, observeTimeout)
-		boot, err := maintenance.ReadBoot.Call(callCtx, s.d.Machines.To(name), struct{}{})
-		cancel()
+		version, err := readVersion(ctx, s.d.Machines.To(name))
 		if err != nil {
 			s.d.Log.Warn("rolling update: a node does not report its version", "member", name, "error", err)
 		}
-		versions[name] = boot.Version
+		versions[name] = version
 	}
 	return versions
+}
+
+// readVersion asks a machine for its version until the machine answers, for at most steps.HealthLimit.
+func readVersion(ctx context.Context, machine agent.Transport) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, steps.HealthLimit)
+	defer cancel()
+	for {
+		boot, err := maintenance.ReadBoot.Call(ctx, machine, struct{}{})
+		if err == nil || clock.Sleep(ctx, pollInterval) != nil {
+			return boot.Version, err
+		}
+	}
 }
 
 func (s *Service) perform(ctx context.Context, action steps.Action, r *records.Rollout) (err error) {
