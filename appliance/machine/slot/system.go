@@ -144,11 +144,10 @@ func (l updateLock) Close() error {
 
 // openPartition opens a link below Dir. A slot is opened exclusively, which fails if it is mounted.
 // It uses direct I/O, so that an update takes no page cache and verification reads the disk.
-func (s *System) openPartition(name string) (partition, error) {
+func (s *System) openPartition(name string, flags int) (partition, error) {
 	if s.open != nil {
 		return s.open(name)
 	}
-	flags := os.O_RDWR
 	if name != "env" {
 		flags |= unix.O_EXCL | unix.O_DIRECT
 	}
@@ -171,7 +170,7 @@ func (d blockDevice) Size() (int64, error) { return d.Seek(0, io.SeekEnd) }
 
 // environment reads the loader's variables.
 func (s *System) environment() (*grubEnv, error) {
-	p, err := s.openPartition("env")
+	p, err := s.openPartition("env", os.O_RDONLY) // udev probes a partition whenever a writer closes it
 	if err != nil {
 		return nil, err
 	}
@@ -189,7 +188,7 @@ func (s *System) store(e *grubEnv) error {
 	if err != nil {
 		return err
 	}
-	p, err := s.openPartition("env")
+	p, err := s.openPartition("env", os.O_RDWR)
 	if err != nil {
 		return err
 	}

@@ -66,7 +66,7 @@ func (s *System) withJob(o UpdateOptions, use func(*updateJob) (Manifest, error)
 	if key == nil && o.SignedOnly {
 		return Manifest{}, ErrNoKey
 	}
-	target, err := s.openPartition(otherThan(booted))
+	target, err := s.openPartition(otherThan(booted), os.O_RDWR)
 	if err != nil {
 		return Manifest{}, err
 	}
