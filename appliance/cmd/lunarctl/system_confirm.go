@@ -113,15 +113,12 @@ func (c systemCommands) resume(ctx context.Context) error {
 	}
 }
 
-// lunard must stay ready for a while, because systemd keeps restarting one that crashes.
-const (
-	readyPoll = 500 * time.Millisecond
-	readyFor  = 5 * time.Second
-)
+// readyFor is how long lunard must stay ready, because systemd keeps restarting one that crashes.
+const readyFor = 5 * time.Second
 
 // awaitLunard waits until one lunard process has been ready for readyFor, and works reports true.
+// A restart changes the PID, so one query in each period is enough.
 func awaitLunard(ctx context.Context, works func() bool) error {
-	var since time.Time
 	var seen string
 	for {
 		now, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,MainPID", "lunard.service").Output()
@@ -132,14 +129,14 @@ func awaitLunard(ctx context.Context, works func() bool) error {
 		case err != nil || !strings.Contains(state, "ActiveState=active"):
 			seen = ""
 		case state != seen:
-			seen, since = state, time.Now()
-		case time.Since(since) >= readyFor && works():
+			seen = state
+		case works():
 			return nil
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(readyPoll):
+		case <-time.After(readyFor):
 		}
 	}
 }

@@ -1,13 +1,16 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
@@ -31,4 +34,20 @@ func TestTrialContinuesIfTheFallbackCannotUseAVolume(t *testing.T) {
 	defer c.client.Close()
 	err = c.endTrial(t.Context(), nil, "0.7~1", errors.New("the node no longer serves W"))
 	apitest.WantRefusal(t, err, api.Refused, "lunarctl snapshot convert V")
+}
+
+func TestAwaitLunardQueriesOncePerPeriod(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("PATH", dir)
+	program := filepath.Join(dir, "systemctl")
+	script := "#!/bin/sh\necho >>\"$0.calls\"\necho ActiveState=active\n"
+	if err := os.WriteFile(program, []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
+	defer cancel()
+	err := awaitLunard(ctx, func() bool { return true })
+	if calls, _ := os.ReadFile(program + ".calls"); len(calls) > 1 || !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("%d queries: %v", len(calls), err)
+	}
 }
