@@ -1,10 +1,13 @@
 package image
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -22,40 +25,45 @@ const withoutSAN = "9.3"
 // SAN: its first node rolls back, and no other node is touched.
 func TestRollingUpdate(t *testing.T) {
 	root, _ := slotImage(t)
-	server, publisher := newUpdateServer(t), fileslots.NewPublisher(t)
-	publisher.Pack(t, root, next, filepath.Join(server.dir, next))
-	publisher.Pack(t, imageWithoutInitiator(t, root), withoutSAN, filepath.Join(server.dir, withoutSAN))
+	publisher := fileslots.NewPublisher(t)
+	bundles := slices.Concat(bundleDisk(t, publisher, root, next),
+		bundleDisk(t, publisher, imageWithoutInitiator(t, root), withoutSAN))
 
 	s := newSite(t)
 	s.startSAN()
-	first := s.startUpdatableNode()
+	first := s.startUpdatableNode(bundles)
 	s.startHypervisor()
+	s.hypervisor.logOnFailure("tail -n 3 /run/account /run/said; dmesg | tail -n 80; multipath -ll")
 	s.serveLUN()
 	s.createCluster(first)
 	for range 2 {
-		n := s.startUpdatableNode(fmt.Sprintf("join-address=10.1.0.%d", firstNode), "join-token="+first.token())
+		s.startUpdatableNode(nil, fmt.Sprintf("join-address=10.1.0.%d", firstNode), "join-token="+first.token())
+	}
+	for _, n := range s.nodes[1:] {
 		n.awaitShell()
-		n.awaitReady()
+		t.Logf("%s: READY after %v", n.name, n.awaitReady())
 	}
 	for _, n := range s.nodes {
 		s.awaitDirect(n)
 		n.awaitPaths(2)
 		n.sh(fmt.Sprintf("printf %%b %q >%s", publisher.PublicKey, slot.DefaultKey))
+		n.show("systemctl start lunar-machine && df -h /var") // its start would delay the health check
 	}
 	s.announcePortals(first)
 	s.logIn()
 	s.hypervisor.sh("multipathd disablequeueing maps") // a moment without any path becomes an I/O error
 	s.startRecords()
-	first.retry("lunarctl cluster status --json | grep '\"living\": 3'")
+	first.retry("lunarctl cluster status --json | grep '\"living\": *3'")
 
 	s.measureStall("the rolling update", func() {
-		u := s.rollOut(server, next, s.nodes[1], s.nodes[2], first)
+		u, trial := s.rollOut(next, s.nodes[1], s.nodes[2], first)
 		if u.State != api.UpdateFinished {
 			t.Fatalf("the update has not finished: %+v", u)
 		}
+		s.nodes[1].limitTrials(min(trial+2*time.Minute, slot.ConfirmTimeout)) // ample for a good image
 	})
 	s.measureStall("an update that loses the SAN", func() {
-		u := s.rollOut(server, withoutSAN, s.nodes[1], s.nodes[1], s.nodes[1])
+		u, _ := s.rollOut(withoutSAN, s.nodes[1], s.nodes[1], s.nodes[1])
 		if u.State != api.UpdateStopped || !strings.Contains(u.Reason, "n2 rolled back") ||
 			!strings.Contains(u.Reason, "Volume1") {
 			t.Fatalf("the update has not stopped for the lost volume: %+v", u)
@@ -71,55 +79,142 @@ func TestRollingUpdate(t *testing.T) {
 	s.verifyRecords()
 }
 
-// startUpdatableNode is startNode for a node that boots through the loader, and has room for a bundle.
-func (s *sanSite) startUpdatableNode(settings ...string) *virtualMachine {
+// bundleDisk returns QEMU's arguments for a disk that holds a bundle. Its serial number is the version.
+func bundleDisk(t *testing.T, publisher fileslots.Publisher, image, version string) []string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "bundle")
+	publisher.Pack(t, image, version, file)
+	return []string{
+		"-drive", "file=" + file + ",if=none,format=raw,id=bundle" + version,
+		"-device", "virtio-blk-pci,drive=bundle" + version + ",serial=" + version,
+	}
+}
+
+// startUpdatableNode is startNode for a node that uses the slow loader only from its second boot. The node lacks
+// QEMU's user network, in which all nodes would have the same address.
+func (s *sanSite) startUpdatableNode(disks []string, settings ...string) *virtualMachine {
 	s.t.Helper()
 	config := "f+ /etc/lunar/lunard.toml 0644 root root - " + strings.ReplaceAll(emulationConfig, ",", ",,")
 	n := s.machine(fmt.Sprintf("n%d", len(s.nodes)+1), firstNode+len(s.nodes), machineOptions{
-		append: nodeKernelArgs, settings: append(settings, "san=10.1.0.1,10.2.0.1"),
-		args: []string{"-smbios", "type=11,value=io.systemd.credential:tmpfiles.extra=" + config},
+		direct: true, append: nodeKernelArgs, settings: append(settings, "san=10.1.0.1,10.2.0.1"),
+		mib:  1280, // a bundle must not evict the programs from the page cache
+		args: append(disks, "-smbios", "type=11,value=io.systemd.credential:tmpfiles.extra="+config),
 	})
-	n.run("qemu-img", "resize", n.disk(), "+2G")
+	n.setAppend(requireImage(s.t), nodeKernelArgs)
 	s.nodes = append(s.nodes, n)
 	n.powerOn()
+	n.opts.direct = false
+	n.logOnFailure("lunarctl update status; lunarctl system status; lunarctl status; lunarctl volume show Volume1",
+		"df -h /var; free -m; multipath -ll", "journalctl --no-pager -n 200 -u lunard",
+		"journalctl --no-pager -n 80 -u lunar-slot-good -u lunar-machine -u lunar-san")
 	return n
 }
 
-// rollOut starts an update on the first node, and returns its final state. The nodes must reboot in the given order.
-// QEMU exits at a reboot, so the test powers each machine on again.
-func (s *sanSite) rollOut(server *updateServer, version string, reboots ...*virtualMachine) (u api.ClusterUpdate) {
-	s.t.Helper()
-	first := s.nodes[0]
-	first.awaitNetwork()
-	first.show("lunarctl update start " + server.url + "/" + version)
-	for _, n := range reboots {
-		observer := first
-		if n == first {
-			observer = s.nodes[1]
+func (m *virtualMachine) logOnFailure(scripts ...string) {
+	m.t.Cleanup(func() {
+		if !m.t.Failed() || m.conn == nil {
+			return
 		}
-		for rebooted := false; !rebooted; { // the update's own time limits end this loop
-			select {
-			case <-n.qemu.Exited():
-				rebooted = true
-			case <-time.After(20 * time.Second):
-				if u = observer.clusterUpdate(); u.State != api.UpdateRunning {
-					s.t.Fatalf("the update has ended before a reboot of %s: %+v", n.name, u)
-				}
+		for _, script := range scripts {
+			_, out, err := m.shell.Run(context.Background(), time.Minute, script)
+			m.t.Logf("%s# %s: %v\n%s", m.name, script, err, out)
+			if err != nil {
+				return
 			}
 		}
-		n.awaitExit()
-		n.boot()
-	}
-	first.wait("the end of the update", func() bool {
-		u = first.clusterUpdate()
-		return u.State != api.UpdateRunning
 	})
-	return u
+}
+
+// limitTrials sets the time limit of later trials in the loader's variables, which are in sector 64 of their partition.
+func (m *virtualMachine) limitTrials(limit time.Duration) {
+	m.t.Helper()
+	m.show(fmt.Sprintf(`set -e; cd %s
+		dd if=env skip=64 count=1 status=none | sed 's/^lunar_append=/&lunar.confirm-timeout=%d /' >/run/variables
+		dd if=/run/variables of=env seek=64 count=1 conv=notrunc,fsync status=none
+		grep confirm-timeout /run/variables; lunarctl system status`, slot.DefaultDir, int(limit.Seconds())))
+}
+
+// startUpdate starts an update once the cluster is healthy. An emulated node often misses the second in which it must
+// answer the health check. Any other refusal fails the test.
+func (m *virtualMachine) startUpdate(version string) {
+	m.t.Helper()
+	script := "lunarctl update start /dev/$(grep -lxF " + version + " /sys/block/vd*/serial | cut -d/ -f4)"
+	took := m.wait("a healthy cluster", func() bool {
+		out, err := m.try(script)
+		m.t.Logf("%s# %s\n%s", m.name, script, out)
+		if !strings.Contains(out, "needs a healthy cluster") && !strings.Contains(out, "cannot be spared") {
+			labtest.Check(m.t, err)
+		}
+		return err == nil
+	})
+	m.t.Logf("the update to %s has started after %v", version, took)
+}
+
+// rollOut starts an update on the first node. The nodes must reboot in the given order. rollOut returns the final
+// state, and the longest time from a power-on to the confirmation of the new version.
+func (s *sanSite) rollOut(version string, reboots ...*virtualMachine) (u api.ClusterUpdate, trial time.Duration) {
+	s.t.Helper()
+	observer := s.nodes[0]
+	observer.startUpdate(version)
+	began := time.Now()
+	var booted *virtualMachine
+	for { // the update's own time limits end this loop
+		if len(reboots) > 0 && reboots[0] == observer {
+			observer = s.nodes[1]
+		}
+		if n := s.exitedNode(20 * time.Second); n != nil { // QEMU exits at a reboot
+			s.t.Logf("%v: %s reboots", time.Since(began).Round(time.Second), n.name)
+			if len(reboots) == 0 || n != reboots[0] {
+				s.t.Fatalf("%s reboots out of turn: %+v", n.name, u)
+			}
+			reboots = reboots[1:]
+			booted = n
+			n.awaitExit()
+			n.boot()
+		}
+		before := u
+		u = observer.clusterUpdate()
+		if !reflect.DeepEqual(u, before) {
+			s.t.Logf("%v: %s %v %s", time.Since(began).Round(time.Second), u.State, u.Nodes, u.Reason)
+		}
+		if booted != nil && hasConfirmed(u, booted.name) {
+			trial = max(trial, time.Since(booted.began))
+			booted = nil
+		}
+		s.hypervisor.sh(`! tail -n 1 /run/account | grep -F '"Errors":['`) // fail at the first I/O error
+		if u.State != api.UpdateRunning {
+			break
+		}
+	}
+	if len(reboots) > 0 {
+		s.t.Fatalf("the update has ended before a reboot of %s: %+v", reboots[0].name, u)
+	}
+	return u, trial
+}
+
+func hasConfirmed(u api.ClusterUpdate, node string) bool {
+	return slices.ContainsFunc(u.Nodes, func(n api.NodeUpdate) bool {
+		return n.Node == node && (n.Step == "recovering" || n.Step == "done")
+	})
+}
+
+// exitedNode returns a node whose QEMU exits within the limit, or nil.
+func (s *sanSite) exitedNode(limit time.Duration) *virtualMachine {
+	for began := time.Now(); time.Since(began) < limit; time.Sleep(time.Second) {
+		for _, n := range s.nodes {
+			select {
+			case <-n.qemu.Exited():
+				return n
+			default:
+			}
+		}
+	}
+	return nil
 }
 
 func (m *virtualMachine) clusterUpdate() (u api.ClusterUpdate) {
 	m.t.Helper()
-	labtest.Check(m.t, json.Unmarshal([]byte(m.retry("lunarctl update status --json")), &u))
+	labtest.Check(m.t, json.Unmarshal([]byte(m.retry("lunarctl update status --json 2>/dev/null")), &u))
 	return u
 }
 
@@ -133,6 +228,9 @@ func imageWithoutInitiator(t *testing.T, root string) string {
 		t.Fatalf("want one iscsi_tcp module: %v", drivers)
 	}
 	labtest.Check(t, os.Remove(drivers[0]))
+	for _, unused := range []string{"bin/rclone", "bin/restic", "lib/firmware"} { // every node copies the bundle
+		labtest.Check(t, os.RemoveAll(filepath.Join(tree, "usr", unused)))
+	}
 	run(t, "mksquashfs", tree, out, "-quiet", "-no-progress", "-comp", "lzo", "-Xalgorithm", "lzo1x_1", "-no-xattrs")
 	labtest.Check(t, os.RemoveAll(tree))
 	return out
