@@ -159,7 +159,7 @@ func (in *Installer) install(ctx context.Context, d disk, settings firstboot.Ins
 func (in *Installer) writeDisk(ctx context.Context, d disk, settings firstboot.Installation) error {
 	unchanged := func(err error) error { return fmt.Errorf("nothing was written to %s: %w", d.Name, err) }
 	in.say("Checking the installation medium...")
-	var p plan
+	var p writePlan
 	defer p.close()
 	if err := p.prepare(ctx, in.medium, in.manifest, d.Size); err != nil {
 		return unchanged(err)

@@ -17,15 +17,15 @@ import (
 // systems keep their signatures within this distance from either end.
 const wipeSize = 8 << 20
 
-// plan holds all that an installation writes, except the file system of the state partition.
-type plan struct {
+// writePlan holds all that an installation writes, except the file system of the state partition.
+type writePlan struct {
 	extents []extent // they do not overlap, and leave out the first sector
 	mbr     []byte
 	state   partition
 	files   []*os.File
 }
 
-func (p *plan) close() {
+func (p *writePlan) close() {
 	for _, file := range p.files {
 		_ = file.Close()
 	}
@@ -37,7 +37,7 @@ func dataExtent(offset int64, data []byte) extent {
 
 // prepare checks the medium and fills the plan for a disk of the given size. The caller closes the plan, also after
 // an error.
-func (p *plan) prepare(ctx context.Context, medium string, m manifest, size int64) error {
+func (p *writePlan) prepare(ctx context.Context, medium string, m manifest, size int64) error {
 	l := m.layout().grown(size)
 	p.state = l.state()
 	for _, f := range []struct {
@@ -75,7 +75,7 @@ func (p *plan) prepare(ctx context.Context, medium string, m manifest, size int6
 }
 
 // zero appends extents for the part of a range that lies behind the last extent.
-func (p *plan) zero(zeros []byte, from, to int64) {
+func (p *writePlan) zero(zeros []byte, from, to int64) {
 	last := p.extents[len(p.extents)-1]
 	for at := max(from, last.offset+last.size); at < to; at += chunkSize {
 		p.extents = append(p.extents, dataExtent(at, zeros[:min(chunkSize, to-at)]))

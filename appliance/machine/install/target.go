@@ -18,14 +18,14 @@ import (
 	"lunar/appliance/machine/firstboot"
 )
 
-// target is the open disk. All access uses its descriptor, so a disk that takes over the name is never written.
-type target struct {
+// targetDisk is the open disk. All access uses its descriptor, so a disk that takes over the name is never written.
+type targetDisk struct {
 	*os.File
 	settings firstboot.Installation
 }
 
 // openTarget opens a disk, unless the disk is in use or its content has changed since the scan.
-func openTarget(d disk, settings firstboot.Installation) (*target, error) {
+func openTarget(d disk, settings firstboot.Installation) (*targetDisk, error) {
 	// O_EXCL fails while the kernel uses the disk or a partition. mke2fs needs that claim later, so it is not kept.
 	claim, err := os.OpenFile(d.path, os.O_RDONLY|unix.O_EXCL, 0)
 	if err != nil {
@@ -43,12 +43,12 @@ func openTarget(d disk, settings firstboot.Installation) (*target, error) {
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
-	return &target{file, settings}, nil
+	return &targetDisk{file, settings}, nil
 }
 
 var errChanged = errors.New("the disk has changed since it was listed")
 
-func (t *target) flush() error {
+func (t *targetDisk) flush() error {
 	if err := t.Sync(); err != nil {
 		return err
 	}
@@ -59,10 +59,10 @@ func (t *target) flush() error {
 	return err
 }
 
-// inheritedDisk is the path of the disk in a program that target.run starts.
+// inheritedDisk is the path of the disk in a program that targetDisk.run starts.
 const inheritedDisk = "/proc/self/fd/3"
 
-func (t *target) run(ctx context.Context, name string, args ...string) ([]byte, error) {
+func (t *targetDisk) run(ctx context.Context, name string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.ExtraFiles = []*os.File{t.File}
 	return output(cmd)
@@ -70,7 +70,7 @@ func (t *target) run(ctx context.Context, name string, args ...string) ([]byte, 
 
 // formatState makes /var with only the settings in it. The initrd adds the rest at the first boot. The kernel does
 // not know the partition yet, so the tools get its offset.
-func (t *target) formatState(ctx context.Context, state partition) (err error) {
+func (t *targetDisk) formatState(ctx context.Context, state partition) (err error) {
 	tree, err := os.MkdirTemp("", "lunar-state")
 	if err != nil {
 		return err
@@ -95,7 +95,7 @@ func (t *target) formatState(ctx context.Context, state partition) (err error) {
 }
 
 // verifyState checks the file system, and compares its files with the tree.
-func (t *target) verifyState(ctx context.Context, fileSystem string, tree fs.FS) error {
+func (t *targetDisk) verifyState(ctx context.Context, fileSystem string, tree fs.FS) error {
 	if _, err := t.run(ctx, "e2fsck", "-f", "-n", fileSystem); err != nil {
 		return err
 	}

@@ -16,8 +16,8 @@ func marker() []byte {
 	return sector
 }
 
-// device is the disk during the installation.
-type device interface {
+// writableDisk is the disk during the installation.
+type writableDisk interface {
 	io.ReaderAt
 	io.WriterAt
 	// flush makes all writes durable, and makes later reads come from the disk.
@@ -27,7 +27,7 @@ type device interface {
 }
 
 // write carries out the plan, in the order that the package comment explains.
-func (p *plan) write(ctx context.Context, dev device, progress func(string)) error {
+func (p *writePlan) write(ctx context.Context, dev writableDisk, progress func(string)) error {
 	if err := writeFirstSector(ctx, dev, marker()); err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (p *plan) write(ctx context.Context, dev device, progress func(string)) err
 	return writeFirstSector(context.WithoutCancel(ctx), dev, p.mbr)
 }
 
-func writeFirstSector(ctx context.Context, dev device, sector []byte) error {
+func writeFirstSector(ctx context.Context, dev writableDisk, sector []byte) error {
 	extents := []extent{dataExtent(0, sector)}
 	if err := writeExtents(ctx, dev, extents); err != nil {
 		return err
@@ -54,7 +54,7 @@ func writeFirstSector(ctx context.Context, dev device, sector []byte) error {
 	return verifyExtents(ctx, dev, extents)
 }
 
-func writeExtents(ctx context.Context, dev device, extents []extent) error {
+func writeExtents(ctx context.Context, dev writableDisk, extents []extent) error {
 	buffer := make([]byte, chunkSize)
 	for _, e := range extents {
 		if err := ctx.Err(); err != nil {
@@ -74,7 +74,7 @@ func writeExtents(ctx context.Context, dev device, extents []extent) error {
 	return dev.flush()
 }
 
-func verifyExtents(ctx context.Context, dev device, extents []extent) error {
+func verifyExtents(ctx context.Context, dev writableDisk, extents []extent) error {
 	buffer := make([]byte, chunkSize)
 	for _, e := range extents {
 		if err := ctx.Err(); err != nil {

@@ -52,8 +52,8 @@ func (d *cachedDisk) formatState(_ context.Context, state partition) error {
 	return d.flush()
 }
 
-func smallPlan() *plan {
-	return &plan{mbr: sectors("m"), state: partition{Start: 4}, extents: []extent{
+func smallPlan() *writePlan {
+	return &writePlan{mbr: sectors("m"), state: partition{Start: 4}, extents: []extent{
 		dataExtent(sectorSize, sectors("g")), dataExtent(2*sectorSize, sectors("rr")), dataExtent(5*sectorSize, sectors("g")),
 	}}
 }

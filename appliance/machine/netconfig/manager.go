@@ -150,7 +150,7 @@ func (m *Manager) change(ctx context.Context, r Request) (out api.NodeNetwork, e
 		}
 		next, err := m.admit(s, r, links)
 		if err == nil && !same(next.NetworkSettings, s.Confirmed.NetworkSettings) {
-			err = m.startTrial(s, &trial{Settings: next, Seconds: r.Seconds}, links)
+			err = m.startTrial(s, &pendingChange{Settings: next, Seconds: r.Seconds}, links)
 		}
 		out = m.describe(s, links)
 		return err
@@ -189,7 +189,7 @@ func (m *Manager) admit(s *state, r Request, links linkSet) (overrides, error) {
 	return next, nil
 }
 
-func (m *Manager) startTrial(s *state, t *trial, links linkSet) error {
+func (m *Manager) startTrial(s *state, t *pendingChange, links linkSet) error {
 	if err := m.installBootHook(); err != nil {
 		return err
 	}

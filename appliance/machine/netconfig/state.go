@@ -31,7 +31,7 @@ type savedState struct {
 // state is kept in /run. Its times are readings of the boot clock.
 type state struct {
 	savedState
-	Trial *trial `json:"trial,omitempty"`
+	Trial *pendingChange `json:"trial,omitempty"`
 
 	Reload     []string       `json:"reload,omitempty"`     // services that may not have the current settings
 	ActivateAt time.Duration  `json:"activateAt,omitempty"` // the earliest time to reload them
@@ -40,14 +40,17 @@ type state struct {
 	Problem    string         `json:"problem,omitempty"`
 }
 
-type trial struct {
+// pendingChange is a change on trial: it is rolled back unless it is confirmed.
+type pendingChange struct {
 	Settings overrides     `json:"settings"`
 	Started  time.Duration `json:"started"`
 	Seconds  int           `json:"seconds"`
 	Applied  bool          `json:"applied,omitempty"`
 }
 
-func (t *trial) deadline() time.Duration { return t.Started + time.Duration(t.Seconds)*time.Second }
+func (t *pendingChange) deadline() time.Duration {
+	return t.Started + time.Duration(t.Seconds)*time.Second
+}
 
 // current returns the overrides that should be in effect.
 func (s *state) current() overrides {

@@ -24,29 +24,29 @@ type Change struct {
 	CheckOnly  bool              `json:"checkOnly,omitempty"`
 }
 
-// answer is the result of a driver's discover.
-type answer struct {
-	offer
+// discoveryResult is the result of a driver's discover.
+type discoveryResult struct {
+	discoveredTarget
 	portal string
 	err    error
 }
 
-func (a answer) result() result {
-	r := result{Targets: len(a.endpoints), Others: a.others}
+func (a discoveryResult) portalStatus() portalStatus {
+	r := portalStatus{Targets: len(a.endpoints), Others: a.others}
 	if a.err != nil {
 		r.Failure = a.err.Error()
 	}
 	return r
 }
 
-func (m *Machine) discover(ctx context.Context, c Connection, portals []string) []answer {
+func (m *Machine) discover(ctx context.Context, c Connection, portals []string) []discoveryResult {
 	ctx, cancel := context.WithTimeout(ctx, discoveryTimeout)
 	defer cancel()
-	answers := make([]answer, len(portals))
+	answers := make([]discoveryResult, len(portals))
 	var all sync.WaitGroup
 	for i, portal := range portals {
 		answers[i].portal = portal
-		all.Go(func() { answers[i].offer, answers[i].err = m.driverOf(c).discover(ctx, c, portal) })
+		all.Go(func() { answers[i].discoveredTarget, answers[i].err = m.driverOf(c).discover(ctx, c, portal) })
 	}
 	all.Wait()
 	return answers
@@ -79,16 +79,16 @@ func (m *Machine) connect(ctx context.Context, r Change) error {
 	ctx = context.WithoutCancel(ctx)
 	all[index] = c
 	if err = m.logInAll(ctx, c, answers); err == nil {
-		err = m.writeJSON(settingsFile, settings{all})
+		err = m.writeJSON(settingsFile, storedSettings{all})
 	}
 	if err != nil {
 		return errors.Join(err, m.logOut(ctx, filter(m.sessions(), func(s session) bool {
 			return s.owner == c.Name && !slices.ContainsFunc(before, func(old session) bool { return old.dir == s.dir })
 		})))
 	}
-	latest := m.results()
+	latest := m.portalStatuses()
 	for _, a := range answers {
-		latest[resultKey(c, a.portal)] = a.result()
+		latest[resultKey(c, a.portal)] = a.portalStatus()
 	}
 	if err := errors.Join(m.writeJSON(resultsFile, latest), m.logOut(ctx, dropped)); err != nil {
 		return fmt.Errorf("the connection is stored, but the cleanup has failed: %w", err)
@@ -98,8 +98,8 @@ func (m *Machine) connect(ctx context.Context, r Change) error {
 
 // checkAnswers requires that every portal admits the machine. A portal of the old connection may be unreachable, so
 // that a secret can be changed while a controller is down.
-func checkAnswers(c, old Connection, answers []answer, sessions []session) error {
-	anyWorks := slices.ContainsFunc(answers, func(a answer) bool { return a.err == nil })
+func checkAnswers(c, old Connection, answers []discoveryResult, sessions []session) error {
+	anyWorks := slices.ContainsFunc(answers, func(a discoveryResult) bool { return a.err == nil })
 	var causes []string
 	portals := map[string][]string{} // by cause
 	for _, a := range answers {
@@ -136,7 +136,7 @@ func takenError(s session) error {
 	return fmt.Errorf("the host has its own session to target %s, whose disks need no connection", s.target)
 }
 
-func (m *Machine) logInAll(ctx context.Context, c Connection, answers []answer) error {
+func (m *Machine) logInAll(ctx context.Context, c Connection, answers []discoveryResult) error {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	for _, a := range answers {
@@ -187,7 +187,7 @@ func (m *Machine) disconnect(ctx context.Context, r Change) error {
 	if r.CheckOnly {
 		return nil
 	}
-	if err := m.writeJSON(settingsFile, settings{rest}); err != nil {
+	if err := m.writeJSON(settingsFile, storedSettings{rest}); err != nil {
 		return err
 	}
 	if err := m.logOut(context.WithoutCancel(ctx), own); err != nil {

@@ -10,7 +10,7 @@ import (
 // ifaces that the administrator has put into /etc/iscsi.
 type bootDriver struct{ iscsiDriver }
 
-func (d bootDriver) discover(ctx context.Context, _ Connection, portal string) (o offer, err error) {
+func (d bootDriver) discover(ctx context.Context, _ Connection, portal string) (o discoveredTarget, err error) {
 	if err := reach(ctx, portal); err != nil {
 		return o, err
 	}

@@ -17,14 +17,14 @@ const (
 
 var errTooManyTargets = fmt.Errorf("the portal offers more than %d targets; name one target", maxTargets)
 
-func (d iscsiDriver) discover(ctx context.Context, c Connection, portal string) (o offer, err error) {
+func (d iscsiDriver) discover(ctx context.Context, c Connection, portal string) (o discoveredTarget, err error) {
 	initiator := d.m.initiator()
 	if initiator == "" || !installed("iscsiadm") {
 		return o, errors.New("the node has no iSCSI initiator; install the package open-iscsi")
 	}
 	targets := []string{c.Target}
 	if c.Target == "" {
-		p := &probe{initiator: initiator, chap: c.DiscoveryCHAP}
+		p := &loginProbe{initiator: initiator, chap: c.DiscoveryCHAP}
 		err := p.visit(ctx, portal, func(address string) error {
 			advertised, err := p.sendTargets()
 			targets, o.others = targetsAt(advertised, address)
@@ -40,7 +40,7 @@ func (d iscsiDriver) discover(ctx context.Context, c Connection, portal string) 
 	refusal := fmt.Errorf("%w %s to any target", errNotAdmitted, initiator)
 	var failure error
 	for _, target := range targets {
-		p := &probe{initiator: initiator, target: target, chap: c.CHAP}
+		p := &loginProbe{initiator: initiator, target: target, chap: c.CHAP}
 		switch err := p.visit(ctx, portal, func(string) error { return nil }); {
 		case err == nil:
 			o.endpoints = append(o.endpoints, endpoint{portal, target, p.portalGroup()})
@@ -74,7 +74,7 @@ func targetsAt(advertised []endpoint, address string) (targets, others []string)
 }
 
 // visit authenticates at a portal, follows its redirections, and calls use with the address that has answered.
-func (p *probe) visit(ctx context.Context, portal string, use func(address string) error) error {
+func (p *loginProbe) visit(ctx context.Context, portal string, use func(address string) error) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	for range maxRedirects {
@@ -101,7 +101,7 @@ func (p *probe) visit(ctx context.Context, portal string, use func(address strin
 
 // choosesCHAP reports whether a portal answers an offer of CHAP. Linux's target closes the connection without a status
 // if it requires CHAP and gets no such offer.
-func (p *probe) choosesCHAP(ctx context.Context, portal string) bool {
+func (p *loginProbe) choosesCHAP(ctx context.Context, portal string) bool {
 	if _, err := p.open(ctx, portal); err != nil {
 		return false
 	}
@@ -110,7 +110,7 @@ func (p *probe) choosesCHAP(ctx context.Context, portal string) bool {
 }
 
 // open gives the probe a new connection, which is closed when ctx ends. It returns the remote address.
-func (p *probe) open(ctx context.Context, portal string) (string, error) {
+func (p *loginProbe) open(ctx context.Context, portal string) (string, error) {
 	conn, err := dial(ctx, portal, remoteOnly)
 	if err != nil {
 		return "", err

@@ -38,8 +38,8 @@ type redirectError string
 
 func (r redirectError) Error() string { return fmt.Sprintf("the array redirects to %.60q", string(r)) }
 
-// probe is one connection to a portal. Its ISID is random, so it replaces no session.
-type probe struct {
+// loginProbe is one connection to a portal. Its ISID is random, so it replaces no session.
+type loginProbe struct {
 	conn      io.ReadWriter
 	initiator string
 	target    string // empty for discovery
@@ -51,7 +51,7 @@ type probe struct {
 }
 
 // begin prepares a new login, and returns the keys that its first request needs.
-func (p *probe) begin() []string {
+func (p *loginProbe) begin() []string {
 	p.keys = map[string]string{}
 	p.statSN = 0
 	p.isid[0] = 0x80
@@ -63,7 +63,7 @@ func (p *probe) begin() []string {
 }
 
 // authenticate completes the security stage.
-func (p *probe) authenticate() error {
+func (p *loginProbe) authenticate() error {
 	keys := p.begin()
 	if p.chap.User == "" {
 		return p.finishStage(pdu.StageSecurity, pdu.StageOperational, append(keys, "AuthMethod=None")...)
@@ -80,14 +80,14 @@ func (p *probe) authenticate() error {
 	return p.finishStage(pdu.StageSecurity, pdu.StageOperational)
 }
 
-func (p *probe) chapKind() string {
+func (p *loginProbe) chapKind() string {
 	if p.target == "" {
 		return "discovery CHAP"
 	}
 	return "CHAP"
 }
 
-func (p *probe) answerChallenge() error {
+func (p *loginProbe) answerChallenge() error {
 	if _, err := p.login(0, "CHAP_A=5"); err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func decodeBinary(text string) (value []byte) {
 	return value
 }
 
-func (p *probe) finishStage(current, next pdu.Stage, keys ...string) error {
+func (p *loginProbe) finishStage(current, next pdu.Stage, keys ...string) error {
 	for range maxLoginRounds {
 		if done, err := p.login(pdu.LoginFlags(true, false, current, next), keys...); done || err != nil {
 			return err
@@ -144,7 +144,7 @@ func (p *probe) finishStage(current, next pdu.Stage, keys ...string) error {
 }
 
 // login sends one Login Request, and reports whether the target has changed the stage.
-func (p *probe) login(flags byte, keys ...string) (bool, error) {
+func (p *loginProbe) login(flags byte, keys ...string) (bool, error) {
 	var h pdu.Header
 	h.Reset(pdu.OpLoginRequest, flags)
 	h.SetImmediate()
@@ -164,7 +164,7 @@ func (p *probe) login(flags byte, keys ...string) (bool, error) {
 }
 
 // refusal names the cause of a login status.
-func (p *probe) refusal(status pdu.LoginStatus) error {
+func (p *loginProbe) refusal(status pdu.LoginStatus) error {
 	const redirectionClass = 1
 	switch rejected := status == pdu.LoginAuthFailure || p.keys["AuthMethod"] == pdu.Rejected; {
 	case rejected && p.chap.User == "":
@@ -188,13 +188,13 @@ func (p *probe) refusal(status pdu.LoginStatus) error {
 }
 
 // portalGroup returns the tag that the target has declared.
-func (p *probe) portalGroup() string {
+func (p *loginProbe) portalGroup() string {
 	tag, _ := strconv.ParseUint(cmp.Or(p.keys["TargetPortalGroupTag"], "1"), 0, 16) // the login corrects a wrong tag
 	return strconv.FormatUint(tag, 10)
 }
 
 // sendTargets returns the advertised targets, after authenticate.
-func (p *probe) sendTargets() ([]endpoint, error) {
+func (p *loginProbe) sendTargets() ([]endpoint, error) {
 	if err := p.finishStage(pdu.StageOperational, pdu.StageFull, "HeaderDigest=None", "DataDigest=None",
 		"MaxRecvDataSegmentLength=32768"); err != nil {
 		return nil, err
@@ -248,7 +248,7 @@ func parseTargetAddress(text string) (string, error) {
 }
 
 // exchange sends the request h. It returns the response's text, and leaves the response's header in h.
-func (p *probe) exchange(h *pdu.Header, want pdu.Opcode, keys ...string) ([]byte, error) {
+func (p *loginProbe) exchange(h *pdu.Header, want pdu.Opcode, keys ...string) ([]byte, error) {
 	const ownSN, expectedSN = 24, 28 // offsets in requests and in responses
 	var text []byte
 	for _, key := range keys {

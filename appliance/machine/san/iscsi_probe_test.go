@@ -30,7 +30,7 @@ var splitDiscovery = slices.Concat(
 )
 
 func discoverFrom(responses []byte, mutualUser string) ([]endpoint, error) {
-	p := &probe{chap: api.SANCredentials{User: "u", Secret: "s", MutualUser: mutualUser}, conn: struct {
+	p := &loginProbe{chap: api.SANCredentials{User: "u", Secret: "s", MutualUser: mutualUser}, conn: struct {
 		io.Reader
 		io.Writer
 	}{bytes.NewReader(responses), io.Discard}}

@@ -35,7 +35,7 @@ type Machine struct {
 type driver interface {
 	// discover asks a portal which targets admit this machine. It creates no session. If only some targets fail, it
 	// returns the working targets with the error.
-	discover(ctx context.Context, c Connection, portal string) (offer, error)
+	discover(ctx context.Context, c Connection, portal string) (discoveredTarget, error)
 	logIn(ctx context.Context, c Connection, e endpoint) error
 	logOut(ctx context.Context, s session) error
 	// sessions lists the machine's sessions, whoever has created them.
@@ -48,8 +48,8 @@ type endpoint struct {
 	route          string // iSCSI: the portal group tag; NVMe: the address of the I/O controller
 }
 
-// offer is a portal's answer.
-type offer struct {
+// discoveredTarget holds the endpoints that a discovery has found at one portal.
+type discoveredTarget struct {
 	endpoints []endpoint
 	others    []string // further portals that it advertises
 }
@@ -96,13 +96,13 @@ const (
 	lockFile     = "/run/lunar-san/lock"
 )
 
-type settings struct {
+type storedSettings struct {
 	Connections []Connection `json:"connections"`
 }
 
 // stored returns the connections that the API has created.
 func (m *Machine) stored() ([]Connection, error) {
-	var s settings
+	var s storedSettings
 	err := m.readJSON(settingsFile, &s)
 	for i := 0; err == nil && i < len(s.Connections); i++ {
 		s.Connections[i], err = s.Connections[i].Normalized()
@@ -131,22 +131,22 @@ func (m *Machine) bootPortals() []string {
 	return portals
 }
 
-// result is the outcome of the latest attempt at a portal.
-type result struct {
+// portalStatus is the outcome of the latest attempt at a portal.
+type portalStatus struct {
 	Failure string   `json:"failure,omitempty"`
 	Targets int      `json:"targets,omitempty"` // the number of sessions to expect
 	Others  []string `json:"others,omitempty"`
 }
 
-// results maps resultKey to a result.
-type results map[string]result
+// portalStatuses maps resultKey to the portal's status.
+type portalStatuses map[string]portalStatus
 
 func resultKey(c Connection, portal string) string { return c.Name + " " + portal }
 
-func (m *Machine) results() results {
-	var all results
+func (m *Machine) portalStatuses() portalStatuses {
+	var all portalStatuses
 	if m.readJSON(resultsFile, &all) != nil || all == nil {
-		return results{} // the next attempts replace them
+		return portalStatuses{} // the next attempts replace them
 	}
 	return all
 }

@@ -56,7 +56,7 @@ func (m *Machine) repair(ctx context.Context, everyPortal bool) error {
 		})))
 	}
 	err = errors.Join(err, iscsiDriver{m}.removeIfaces(), nvmeDriver{m}.dropStaleMarks())
-	sessions, previous, latest := m.sessions(), m.results(), results{}
+	sessions, previous, latest := m.sessions(), m.portalStatuses(), portalStatuses{}
 	for _, c := range connections {
 		var due []string
 		for _, portal := range c.Portals {
@@ -69,7 +69,7 @@ func (m *Machine) repair(ctx context.Context, everyPortal bool) error {
 		}
 		for _, a := range m.discover(ctx, c, due) {
 			a.err = errors.Join(a.err, m.logOutOutdated(ctx, c, a.endpoints), m.logIn(ctx, c, a.endpoints))
-			latest[resultKey(c, a.portal)] = a.result()
+			latest[resultKey(c, a.portal)] = a.portalStatus()
 			if a.err != nil {
 				err = errors.Join(err, fmt.Errorf("SAN %s: %w", a.portal, a.err))
 			}
@@ -102,6 +102,6 @@ func (m *Machine) LogOut(ctx context.Context) error {
 		if strings.TrimSpace(state) != "stopping" {
 			own = m.unused(own)
 		}
-		return errors.Join(m.logOut(ctx, own), m.writeJSON(resultsFile, results{}))
+		return errors.Join(m.logOut(ctx, own), m.writeJSON(resultsFile, portalStatuses{}))
 	})
 }

@@ -74,24 +74,25 @@ func runNVMe(ctx context.Context, verb, address, option string) (string, error) 
 	return run(ctx, "nvme", verb, "--transport=tcp", "--traddr="+host, "--trsvcid="+port, option)
 }
 
-func (d nvmeDriver) discover(ctx context.Context, c Connection, portal string) (offer, error) {
+func (d nvmeDriver) discover(ctx context.Context, c Connection, portal string) (discoveredTarget, error) {
 	if !installed("nvme") {
-		return offer{}, errors.New("the node has no NVMe tools; install the package nvme-cli")
+		return discoveredTarget{}, errors.New("the node has no NVMe tools; install the package nvme-cli")
 	}
 	if !exists(d.m.path("/sys/module/nvme_tcp")) {
 		if _, err := run(ctx, "modprobe", "nvme_tcp"); err != nil {
-			return offer{}, fmt.Errorf("the node's kernel lacks NVMe/TCP: %w", err)
+			return discoveredTarget{}, fmt.Errorf("the node's kernel lacks NVMe/TCP: %w", err)
 		}
 	}
 	conn, err := dial(ctx, portal, remoteOnly)
 	if err != nil {
-		return offer{}, err
+		return discoveredTarget{}, err
 	}
 	address := conn.RemoteAddr().String()
 	_ = conn.Close()
 	log, err := runNVMe(ctx, "discover", address, "--output-format=json")
 	if err != nil {
-		return offer{}, fmt.Errorf("the portal is no NVMe discovery service, which many arrays have on port 8009: %w", err)
+		return discoveredTarget{},
+			fmt.Errorf("the portal is no NVMe discovery service, which many arrays have on port 8009: %w", err)
 	}
 	o, err := parseDiscoveryLog(log, portal, address, c.Target)
 	if err == nil && len(o.endpoints) == 0 {
@@ -101,7 +102,7 @@ func (d nvmeDriver) discover(ctx context.Context, c Connection, portal string) (
 }
 
 // parseDiscoveryLog selects the subsystems at the address of a portal: those on its own port, or else on any port.
-func parseDiscoveryLog(text, portal, address, target string) (o offer, err error) {
+func parseDiscoveryLog(text, portal, address, target string) (o discoveredTarget, err error) {
 	var log struct {
 		Records []struct{ Trtype, Subtype, Traddr, Trsvcid, Subnqn string }
 	}
@@ -129,7 +130,7 @@ func parseDiscoveryLog(text, portal, address, target string) (o offer, err error
 	slices.SortStableFunc(o.endpoints, func(a, b endpoint) int { return strings.Compare(a.target, b.target) })
 	o.endpoints = slices.CompactFunc(o.endpoints, func(a, b endpoint) bool { return a.target == b.target })
 	if len(o.endpoints) > maxTargets {
-		return offer{}, errTooManyTargets
+		return discoveredTarget{}, errTooManyTargets
 	}
 	return o, nil
 }

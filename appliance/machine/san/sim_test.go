@@ -34,11 +34,11 @@ func simulatedMachine(t *testing.T, seed uint64) (*Machine, *simulatedSAN) {
 
 func (s *simulatedSAN) sessions() []session { return slices.Clone(s.open) }
 
-func (s *simulatedSAN) discover(_ context.Context, c Connection, portal string) (offer, error) {
+func (s *simulatedSAN) discover(_ context.Context, c Connection, portal string) (discoveredTarget, error) {
 	if c.CHAP.Secret != s.secret {
-		return offer{}, errNotAdmitted
+		return discoveredTarget{}, errNotAdmitted
 	}
-	return offer{endpoints: []endpoint{{portal: portal, target: "iqn.a"}}}, nil
+	return discoveredTarget{endpoints: []endpoint{{portal: portal, target: "iqn.a"}}}, nil
 }
 
 func (s *simulatedSAN) mayCrash() {

@@ -22,7 +22,7 @@ func (m *Machine) Summary() api.SAN {
 		out.Fault = err.Error()
 	}
 	if len(connections) > 0 {
-		latest, sessions := m.results(), m.sessions()
+		latest, sessions := m.portalStatuses(), m.sessions()
 		for _, c := range connections {
 			out.Connections = append(out.Connections, describe(c, latest, sessions))
 		}
@@ -39,7 +39,7 @@ func (m *Machine) status(ctx context.Context) api.SAN {
 	return out
 }
 
-func describe(c Connection, latest results, sessions []session) api.SANConnection {
+func describe(c Connection, latest portalStatuses, sessions []session) api.SANConnection {
 	out := api.SANConnection{
 		Name: c.Name, Protocol: c.Protocol, Target: c.Target, ReadOnly: c.Name == bootName,
 		CHAP: withoutSecrets(c.CHAP), DiscoveryCHAP: withoutSecrets(c.DiscoveryCHAP),
@@ -63,7 +63,7 @@ func describe(c Connection, latest results, sessions []session) api.SANConnectio
 }
 
 // portalFailure returns what is wrong with a portal, or "".
-func portalFailure(c Connection, portal string, r result, sessions []session) string {
+func portalFailure(c Connection, portal string, r portalStatus, sessions []session) string {
 	if r.Failure != "" {
 		return r.Failure
 	}

@@ -14,13 +14,13 @@ const (
 	maxEvents = 1 << 20
 )
 
-type query func(context.Context) File
+type daemonQuery func(context.Context) File
 
 // Daemon collects what a lunard knows. Without quorum some queries fail, and the others are still collected.
 func Daemon(ctx context.Context, c *api.Client) []File {
 	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
 	defer cancel()
-	queries := []query{
+	queries := []daemonQuery{
 		ask("version", c.Version), ask("settings", c.Settings), ask("status", c.Status), ask("cluster", c.Cluster),
 		ask("networks", c.Networks), ask("heartbeats", c.Heartbeats), ask("volumes", c.Volumes),
 		ask("targets", c.Targets), ask("sessions", c.Sessions), ask("hosts", c.Hosts), ask("jobs", c.Jobs),
@@ -37,7 +37,7 @@ func Daemon(ctx context.Context, c *api.Client) []File {
 	return files
 }
 
-func ask[T any](name string, call func(context.Context) (T, error)) query {
+func ask[T any](name string, call func(context.Context) (T, error)) daemonQuery {
 	return func(ctx context.Context) File {
 		value, err := call(ctx)
 		if err != nil {

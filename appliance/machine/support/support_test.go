@@ -43,7 +43,7 @@ func FuzzRedactJSON(f *testing.F) {
 }
 
 func TestLimitOfLogs(t *testing.T) {
-	got := string(command{"long", maxJournal, "seq 1000000 1700000"}.run(t.Context()).Data)
+	got := string(commandSource{"long", maxJournal, "seq 1000000 1700000"}.run(t.Context()).Data)
 	lines := strings.Fields(strings.TrimPrefix(got, cutNote))
 	if len(got) > maxJournal || !strings.HasPrefix(got, cutNote) || len(lines[0]) != 7 || lines[len(lines)-1] != "1700000" {
 		t.Errorf("%d bytes: %.60q", len(got), got)
@@ -60,7 +60,8 @@ func TestLimitOfLogs(t *testing.T) {
 func TestHangingCommand(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if got := string(command{"hang", smallOutput, "sleep 600"}.run(ctx).Data); !strings.Contains(got, "sleep failed") {
+	got := string(commandSource{"hang", smallOutput, "sleep 600"}.run(ctx).Data)
+	if !strings.Contains(got, "sleep failed") {
 		t.Errorf("got %q", got)
 	}
 }

@@ -33,14 +33,14 @@ const (
 		" -u systemd-networkd -u systemd-timesyncd"
 )
 
-// command is a source. The limits of all commands together must fit into agent.MaxResult.
-type command struct {
+// commandSource is a program to run. The limits of all commands together must fit into agent.MaxResult.
+type commandSource struct {
 	name  string
 	limit int // bytes
 	line  string
 }
 
-var commands = []command{
+var commands = []commandSource{
 	{"journal", maxJournal, journal + " --boot=0" + units},
 	{"journal-previous-boot", 1 << 20, journal + " --boot=-1" + units},
 	{"kernel", 512 << 10, journal + " --boot=0 --dmesg"},
@@ -87,7 +87,7 @@ func System(ctx context.Context) []File {
 }
 
 // run returns soon after ctx ends, even if the process waits for a dead disk and cannot be killed.
-func (c command) run(ctx context.Context) File {
+func (c commandSource) run(ctx context.Context) File {
 	argv := strings.Fields(c.line)
 	output := &tailBuffer{limit: c.limit}
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
