@@ -18,23 +18,24 @@ const (
 	earlyInterval = 2 * time.Second
 )
 
-// Maintain keeps the machine logged in until ctx ends. It reports an error once, until the error changes.
+// Maintain keeps the machine logged in until ctx ends. It reports each error once, until the error changes.
 func (m *Machine) Maintain(ctx context.Context, report func(error)) {
 	if err := m.locked(ctx, func() error { return m.createIdentities(ctx) }); err != nil {
 		report(err)
 	}
-	var reported string
-	var offered []string
+	var reported, offered []string
 	for round := 0; ; round++ {
+		var repaired repairResult
 		err := m.locked(ctx, func() error {
-			err := m.repair(ctx, false)
-			offered = m.combinePaths(ctx, offered)
-			return err
+			repaired = m.repair(ctx, false)
+			offered = m.combinePaths(ctx, repaired.sessions, offered)
+			return nil
 		})
-		if err != nil && err.Error() != reported && ctx.Err() == nil {
-			report(err)
+		if ctx.Err() != nil {
+			return
 		}
-		reported = fmt.Sprint(err)
+		repaired.addFailures(err)
+		reported = reportNew(repaired.failures, reported, report)
 		pause := retryInterval
 		if round < earlyRounds {
 			pause = earlyInterval
@@ -45,25 +46,49 @@ func (m *Machine) Maintain(ctx context.Context, report func(error)) {
 	}
 }
 
-// repair makes the sessions match the connections. It leaves working portals alone, unless everyPortal is set. The
-// caller holds the lock.
-func (m *Machine) repair(ctx context.Context, everyPortal bool) error {
-	connections, err := m.connections()
-	if err == nil { // unreadable settings end no session
-		err = m.logOut(ctx, m.unused(filter(m.sessions(), func(s session) bool {
-			wanted := slices.ContainsFunc(connections, func(c Connection) bool { return c.includes(s) })
-			return !wanted && s.owner != "" && s.owner != bootName
-		})))
+// reportNew reports the failures whose messages the previous round did not have. It returns this round's messages.
+func reportNew(failures []error, previous []string, report func(error)) (messages []string) {
+	for _, err := range failures {
+		if !slices.Contains(previous, err.Error()) {
+			report(err)
+		}
+		messages = append(messages, err.Error())
 	}
-	err = errors.Join(err, iscsiDriver{m}.removeIfaces(), nvmeDriver{m}.dropStaleMarks())
-	sessions, previous, latest := m.sessions(), m.portalStatuses(), portalStatuses{}
+	return messages
+}
+
+// repairResult keeps its failures apart, so that a change at one portal does not repeat the errors of other portals.
+type repairResult struct {
+	sessions []session // after the repair
+	failures []error
+}
+
+func (r *repairResult) addFailures(errs ...error) {
+	r.failures = append(r.failures, filter(errs, func(err error) bool { return err != nil })...)
+}
+
+// repair makes the sessions match the connections. It leaves working portals alone, unless everyPortal is set. It
+// rereads the sessions only if it may have changed them. The caller holds the lock.
+func (m *Machine) repair(ctx context.Context, everyPortal bool) repairResult {
+	out := repairResult{sessions: m.sessions()}
+	connections, err := m.connections()
+	unwanted := filter(out.sessions, func(s session) bool {
+		wanted := slices.ContainsFunc(connections, func(c Connection) bool { return c.includes(s) })
+		return !wanted && s.owner != "" && s.owner != bootName
+	})
+	if err == nil && len(unwanted) > 0 { // unreadable settings end no session
+		err = m.logOut(ctx, m.unused(unwanted))
+		out.sessions = m.sessions()
+	}
+	out.addFailures(err, iscsiDriver{m}.removeIfaces(), nvmeDriver{m}.keepMarks(out.sessions))
+	previous, latest := m.portalStatuses(), portalStatuses{}
 	for _, c := range connections {
 		var due []string
 		for _, portal := range c.Portals {
 			r, tried := previous[resultKey(c, portal)]
 			latest[resultKey(c, portal)] = r
 			incomplete := c.Name == bootName && len(r.Others) > 0
-			if everyPortal || !tried || incomplete || portalFailure(c, portal, r, sessions) != "" {
+			if everyPortal || !tried || incomplete || portalFailure(c, portal, r, out.sessions) != "" {
 				due = append(due, portal)
 			}
 		}
@@ -71,14 +96,17 @@ func (m *Machine) repair(ctx context.Context, everyPortal bool) error {
 			a.err = errors.Join(a.err, m.logOutOutdated(ctx, c, a.endpoints), m.logIn(ctx, c, a.endpoints))
 			latest[resultKey(c, a.portal)] = a.portalStatus()
 			if a.err != nil {
-				err = errors.Join(err, fmt.Errorf("SAN %s: %w", a.portal, a.err))
+				out.addFailures(fmt.Errorf("SAN %s: %w", a.portal, a.err))
 			}
 		}
+		if len(due) > 0 {
+			out.sessions = m.sessions()
+		}
 	}
-	if ctx.Err() != nil {
-		return ctx.Err()
+	if ctx.Err() == nil {
+		out.addFailures(m.writeJSON(resultsFile, latest))
 	}
-	return errors.Join(err, m.writeJSON(resultsFile, latest))
+	return out
 }
 
 // logOutOutdated ends the sessions that are down and have old credentials, with which iscsid would retry forever. A

@@ -19,8 +19,8 @@ func multipathRuns(ctx context.Context) bool {
 // combinePaths offers the disks of Lunar's iSCSI sessions to multipathd, which by Debian's default maps only listed
 // WWIDs. It skips the disks that were offered before, and returns those that have been offered now or before. A disk
 // that the host's configuration excludes stays without a map, which its path shows.
-func (m *Machine) combinePaths(ctx context.Context, before []string) (offered []string) {
-	own := filter(m.sessions(), func(s session) bool {
+func (m *Machine) combinePaths(ctx context.Context, sessions []session, before []string) (offered []string) {
+	own := filter(sessions, func(s session) bool {
 		return s.protocol == api.SANISCSI && s.owner != "" && s.owner != bootName
 	})
 	for _, p := range m.paths(own) {

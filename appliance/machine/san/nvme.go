@@ -31,10 +31,13 @@ func (d nvmeDriver) marks() map[string]nvmeMark {
 }
 
 // dropStaleMarks forgets the controllers that are gone, so that a later controller of the host does not inherit a mark.
-func (d nvmeDriver) dropStaleMarks() error {
+func (d nvmeDriver) dropStaleMarks() error { return d.keepMarks(d.sessions()) }
+
+// keepMarks is dropStaleMarks for a caller that has read the sessions.
+func (d nvmeDriver) keepMarks(sessions []session) error {
 	marks := map[string]nvmeMark{}
-	for _, s := range d.sessions() {
-		if s.owner != "" {
+	for _, s := range sessions {
+		if s.protocol == api.SANNVMeTCP && s.owner != "" {
 			marks[controllerAddress(s.dir)+" "+s.target] = nvmeMark{s.owner, s.portal}
 		}
 	}

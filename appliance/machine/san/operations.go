@@ -62,7 +62,7 @@ func (m *Machine) startService(ctx context.Context) error {
 
 // awaitDisks gives new disks time to appear with their multipath maps.
 func (m *Machine) awaitDisks(ctx context.Context) {
-	if awaitUdev(ctx) && len(m.combinePaths(ctx, nil)) > 0 {
+	if awaitUdev(ctx) && len(m.combinePaths(ctx, m.sessions(), nil)) > 0 {
 		awaitUdev(ctx)
 	}
 }

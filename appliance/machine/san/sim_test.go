@@ -107,7 +107,7 @@ func TestSimulation(t *testing.T) {
 				s.open = s.open[:1]
 				must(t, os.RemoveAll(m.path("/run")))
 			}
-			must(t, m.repair(t.Context(), false))
+			must(t, errors.Join(m.repair(t.Context(), false).failures...))
 			want := 1
 			for _, c := range after {
 				want += len(c.Portals)
@@ -126,7 +126,8 @@ func TestDamagedSettingsEndNoSession(t *testing.T) {
 	m, s := simulatedMachine(t, 1)
 	must(t, m.connect(t.Context(), Change{Connection: connection("a", "p:1")}))
 	must(t, os.Truncate(m.path(settingsFile), 20))
-	if err := m.repair(t.Context(), false); err == nil || len(s.open) != 1 || m.Summary().Fault == "" {
+	err := errors.Join(m.repair(t.Context(), false).failures...)
+	if err == nil || len(s.open) != 1 || m.Summary().Fault == "" {
 		t.Fatal(err, s.open)
 	}
 }
