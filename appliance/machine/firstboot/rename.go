@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"os/exec"
 	"strings"
 	"sync"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/program"
 	"lunar/appliance/machine/agent"
 )
 
@@ -67,11 +67,9 @@ func (r *Renamer) Rename(ctx context.Context, change NameChange) (none struct{},
 }
 
 func restartDaemon(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, agent.Timeout)
-	defer cancel()
-	out, err := exec.CommandContext(ctx, "systemctl", "--no-block", "restart", "lunard.service").CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("the name is set, but lunard was not restarted: %w: %s", err, strings.TrimSpace(string(out)))
+	runner := program.Runner{Timeout: agent.Timeout}
+	if err := runner.Run(ctx, "systemctl", "--no-block", "restart", "lunard.service"); err != nil {
+		return fmt.Errorf("the name is set, but lunard was not restarted: %w", err)
 	}
 	return nil
 }

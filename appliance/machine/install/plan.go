@@ -5,12 +5,13 @@ import (
 	"context"
 	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
+
+	"lunar/appliance/internal/program"
 )
 
 // wipeSize is how much is zeroed at each end of the disk and of each partition. RAID, LVM, LUKS, ZFS and file
@@ -93,9 +94,8 @@ func partitionTables(ctx context.Context, l layout, size int64) (primary, backup
 	if err := file.Truncate(size); err != nil {
 		return nil, nil, err
 	}
-	sfdisk := exec.CommandContext(ctx, "sfdisk", "--quiet", "--no-reread", "--no-tell-kernel", file.Name())
-	sfdisk.Stdin = strings.NewReader(l.script())
-	if _, err := output(sfdisk); err != nil {
+	runner := program.Runner{Stdin: strings.NewReader(l.script())}
+	if _, err := runner.Output(ctx, "sfdisk", "--quiet", "--no-reread", "--no-tell-kernel", file.Name()); err != nil {
 		return nil, nil, err
 	}
 	primary = make([]byte, gptSize)

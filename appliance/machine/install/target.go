@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"golang.org/x/sys/unix"
 
+	"lunar/appliance/internal/program"
 	"lunar/appliance/machine/firstboot"
 )
 
@@ -63,9 +63,7 @@ func (t *targetDisk) flush() error {
 const inheritedDisk = "/proc/self/fd/3"
 
 func (t *targetDisk) run(ctx context.Context, name string, args ...string) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.ExtraFiles = []*os.File{t.File}
-	return output(cmd)
+	return program.Runner{Files: []*os.File{t.File}}.Output(ctx, name, args...)
 }
 
 // formatState makes /var with only the settings in it. The initrd adds the rest at the first boot. The kernel does
@@ -116,14 +114,5 @@ func (t *targetDisk) verifyState(ctx context.Context, fileSystem string, tree fs
 }
 
 func run(ctx context.Context, name string, args ...string) ([]byte, error) {
-	return output(exec.CommandContext(ctx, name, args...))
-}
-
-// output returns a program's standard output. An error includes its standard error.
-func output(cmd *exec.Cmd) ([]byte, error) {
-	out, err := cmd.Output()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		return nil, fmt.Errorf("%s: %w: %s", cmd.Args[0], err, strings.Join(strings.Fields(string(exit.Stderr)), " "))
-	}
-	return out, err
+	return program.Runner{}.Output(ctx, name, args...)
 }

@@ -1,13 +1,11 @@
 package netconfig
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
@@ -15,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"lunar/appliance/internal/program"
 	"lunar/internal/clock"
 	"lunar/internal/durable"
 )
@@ -134,7 +133,7 @@ func (localSystem) reload(ctx context.Context, service string) error {
 	_ = run(ctx, "systemctl", "reset-failed", service) // quick changes must not reach the unit's start limit
 	err := run(ctx, "systemctl", "--no-block", "restart", service)
 	const exitNotInstalled = 5
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == exitNotInstalled {
+	if program.ExitStatus(err) == exitNotInstalled {
 		return fmt.Errorf("%s is %w", service, errNotInstalled)
 	}
 	return err
@@ -143,10 +142,9 @@ func (localSystem) reload(ctx context.Context, service string) error {
 var errNotInstalled = errors.New("not installed")
 
 func run(ctx context.Context, argv ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
-	defer cancel()
-	if out, err := exec.CommandContext(ctx, argv[0], argv[1:]...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %.300s", strings.Join(argv, " "), err, bytes.TrimSpace(out))
+	runner := program.Runner{Timeout: commandTimeout, MaxMessage: 300}
+	if err := runner.Run(ctx, argv[0], argv[1:]...); err != nil {
+		return fmt.Errorf("%s: %w", strings.Join(argv, " "), err)
 	}
 	return nil
 }

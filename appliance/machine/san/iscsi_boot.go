@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"strings"
+
+	"lunar/appliance/internal/program"
 )
 
 // bootDriver serves the appliance's setting san. It logs in at every advertised portal, with the credentials and
@@ -52,7 +54,7 @@ func (d bootDriver) logIn(ctx context.Context, _ Connection, e endpoint) error {
 }
 
 func (d bootDriver) explain(err error) error {
-	switch exitStatus(err) {
+	switch program.ExitStatus(err) {
 	case exitSessionExists:
 		return nil
 	case exitNothingFound:
