@@ -6,9 +6,8 @@ import (
 	"errors"
 	"io/fs"
 	"net/http"
-	"os"
-	"strings"
 
+	"lunar/appliance/internal/sysfs"
 	"lunar/appliance/machine/agent"
 )
 
@@ -18,10 +17,10 @@ const SystemUUID agent.Operation[struct{}, string] = "firmware.system-uuid"
 // Register serves SystemUUID.
 func Register(_ context.Context, mux *http.ServeMux, _ bool) {
 	SystemUUID.Serve(mux, func(context.Context, struct{}) (string, error) {
-		text, err := os.ReadFile("/sys/class/dmi/id/product_uuid")
+		text, err := sysfs.Read("/sys/class/dmi/id/product_uuid")
 		if errors.Is(err, fs.ErrNotExist) {
 			return "", nil
 		}
-		return strings.TrimSpace(string(text)), err
+		return text, err
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/sysfs"
 )
 
 // blockDevice is a disk, a partition or a device on top of either, as lsblk describes it.
@@ -164,11 +165,11 @@ func classifyNVMe(parent string) (kind attachment, bus string) {
 		files = []string{filepath.Join(parent, "transport")}
 	}
 	for _, file := range files {
-		transport, err := os.ReadFile(file)
+		transport, err := sysfs.Read(file)
 		if err != nil {
 			return possiblyShared, "unknown transport"
 		}
-		if strings.TrimSpace(string(transport)) != "pcie" {
+		if transport != "pcie" {
 			return sanLUN, "NVMe-oF"
 		}
 	}

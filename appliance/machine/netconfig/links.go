@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/sysfs"
 )
 
 // link is an interface as the kernel has it.
@@ -91,8 +92,8 @@ func newLink(device netlink.Link, names map[int]string) link {
 		index: a.Index, altNames: a.AltNames, permanentMAC: a.PermHWAddr.String(),
 		failed: strings.Contains(networkdState(a.Index), "ADMIN_STATE=failed"),
 	}
-	if text, err := os.ReadFile("/sys/class/net/" + a.Name + "/speed"); err == nil && l.Carrier {
-		speed, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+	if l.Carrier {
+		speed, _ := strconv.Atoi(sysfs.Attribute("/sys/class/net/" + a.Name + "/speed"))
 		l.Speed = max(0, speed)
 	}
 	switch d := device.(type) {

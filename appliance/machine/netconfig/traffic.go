@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -12,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/prometheus/procfs"
+
+	"lunar/appliance/internal/sysfs"
 )
 
 const (
@@ -89,9 +90,8 @@ func sanPorts() []uint64 {
 	for _, pattern := range []string{"/sys/class/iscsi_connection/*/port", "/sys/class/nvme/*/address"} {
 		paths, _ := filepath.Glob(pattern)
 		for _, path := range paths {
-			text, _ := os.ReadFile(path) // fails while the connection is down
-			if match := sysfsPort.FindSubmatch(text); match != nil {
-				port, _ := strconv.ParseUint(string(match[1]), 10, 16)
+			if match := sysfsPort.FindStringSubmatch(sysfs.Attribute(path)); match != nil {
+				port, _ := strconv.ParseUint(match[1], 10, 16)
 				ports = append(ports, port)
 			}
 		}

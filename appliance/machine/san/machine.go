@@ -10,13 +10,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/sysfs"
 	"lunar/appliance/machine/firstboot"
 	"lunar/internal/clock"
 	"lunar/internal/durable"
@@ -204,8 +204,7 @@ func (m *Machine) locked(ctx context.Context, work func() error) error {
 
 // attribute returns the trimmed content of a small file, or "" if the file or its value is missing.
 func attribute(path string) string {
-	data, _ := os.ReadFile(path)
-	if text := strings.TrimSpace(string(data)); text != "(null)" {
+	if text := sysfs.Attribute(path); text != "(null)" {
 		return text
 	}
 	return ""
