@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/dnsname"
 )
 
 const (
@@ -22,7 +23,6 @@ const (
 
 var (
 	namePattern   = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9._-]{0,14}$`)
-	domainPattern = regexp.MustCompile(`^([A-Za-z0-9][A-Za-z0-9-]{0,62}\.)*[A-Za-z][A-Za-z0-9-]{0,62}\.?$`)
 	reservedNames = []string{"lo", "lunar0", "all", "default", "bonding_masters"}
 )
 
@@ -87,9 +87,8 @@ func parseAddress(text string) (string, error) {
 }
 
 func parseDomain(text string) (string, error) {
-	const maxLength = 253 // RFC 1035
 	name := trim(text)
-	if len(name) > maxLength || !domainPattern.MatchString(name) {
+	if !dnsname.Valid(name) {
 		return "", fmt.Errorf("%.60q is not a DNS name", text)
 	}
 	return name, nil

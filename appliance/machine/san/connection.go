@@ -11,6 +11,7 @@ import (
 	"unicode"
 
 	"lunar/appliance/api"
+	"lunar/appliance/internal/dnsname"
 	"lunar/appliance/internal/secret"
 )
 
@@ -28,7 +29,6 @@ var (
 	defaultPorts = map[string]string{api.SANISCSI: "3260", api.SANNVMeTCP: "4420"}
 
 	nameForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,31}$`)
-	hostForm = regexp.MustCompile(`^([a-z0-9][a-z0-9.-]{0,188}\.)?[a-z][a-z0-9-]{0,62}$`)
 	// A target's name becomes an argument of a program and the name of a folder.
 	targetForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.:_-]{0,222}$`)
 )
@@ -92,7 +92,7 @@ func parsePortal(text, defaultPort string) (string, error) {
 	host = strings.ToLower(host)
 	if address, err := netip.ParseAddr(host); err == nil && address.Zone() == "" {
 		host = address.Unmap().String()
-	} else if !hostForm.MatchString(host) {
+	} else if !dnsname.Valid(host) || strings.HasSuffix(host, ".") {
 		return "", api.Errorf(api.Invalid, "the portal %.60q is neither an IP address nor a host name", text)
 	}
 	number, err := strconv.ParseUint(port, 10, 16)
