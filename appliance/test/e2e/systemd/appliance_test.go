@@ -159,3 +159,24 @@ func TestDowngradeWarning(t *testing.T) {
 		}
 	}
 }
+
+func TestDowngradeWarningAboutSAN(t *testing.T) {
+	for _, c := range []struct {
+		version, settings string
+		warns             bool
+	}{
+		{"0.7", `{"connections": [{"name": "array1"}]}`, true},
+		{"0.7", `{"connections": null}`, false},
+		{"0.8", `{"connections": [{"name": "array1"}]}`, false},
+	} {
+		root := t.TempDir()
+		labtest.Check(t, os.MkdirAll(root+"/var/lib/lunar-machine", 0o700))
+		labtest.Check(t, os.WriteFile(root+"/var/lib/lunar-machine/san.json", []byte(c.settings), 0o600))
+		labtest.Check(t, os.WriteFile(root+"/lunarctl", []byte("#!/bin/sh\n"), 0o700))
+		out, err := execute("sh", "-c", "DPKG_ROOT="+root+" PATH="+root+":$PATH "+
+			"sh ../../../../systemd/deb/lunar.prerm upgrade "+c.version+" 2>&1")
+		if err != nil || strings.Contains(out, "SAN connections") != c.warns {
+			t.Errorf("%+v: %q, %v", c, out, err)
+		}
+	}
+}
