@@ -36,6 +36,10 @@ type DestinationSpec struct {
 	Secret  string `json:"secret,omitempty"`  // the SMB password or the S3 secret key; no call returns it
 	Replace bool   `json:"replace,omitempty"` // overwrite the settings of a destination with this name
 	Force   bool   `json:"force,omitempty"`   // add the destination even if its test fails
+
+	// Passphrase encrypts the backups at the destination. No call returns it. A stored passphrase cannot be changed,
+	// and Replace keeps it if this field is empty.
+	Passphrase string `json:"passphrase,omitempty"`
 }
 
 // BackupDestination is a server that every node can use as the destination dest:NAME.
@@ -44,6 +48,7 @@ type BackupDestination struct {
 	Name      string   `json:"name"`
 	Address   string   `json:"address"`             // the server and the share in their usual notation
 	Schedules []string `json:"schedules,omitempty"` // the schedules that use the destination
+	Encrypted bool     `json:"encrypted,omitempty"` // the destination has a passphrase
 }
 
 // DestinationTest is the result of writing, reading and deleting a file at a destination from one node.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
 	"lunar/internal/limittest"
 )
@@ -51,4 +52,33 @@ func TestConsoleDestinations(t *testing.T) {
 	add("4.. .*not a valid name", "dest:nas", true)
 	admin.want("4.. .*in use by schedule db", "DELETE /backup-destinations/nas", "")
 	admin.want("403", "GET /backup-points/listing?from=dest:nas&env_file="+t.TempDir(), "")
+}
+
+func TestDestinationKeepsItsPassphrase(t *testing.T) {
+	const passphrase = "a long passphrase"
+	b, ctx, r := newTestNode(t), t.Context(), unusableShare(t)
+	b.start()
+	add := func(given string) error {
+		r.Passphrase = given
+		return errorOf(b.client.AddBackupDestination(ctx, r))
+	}
+	apitest.WantRefusal(t, add("short"), api.Invalid, "at least 12")
+	apitest.WantRefusal(t, add(passphrase+" "), api.Invalid, "ends with a space")
+	must(t, add(passphrase))
+	must(t, add(passphrase))
+	apitest.WantRefusal(t, add("another passphrase"), api.Exists)
+	r.Replace = true
+	apitest.WantRefusal(t, add("another passphrase"), api.Refused, "cannot be changed")
+	r.Server = unusableShare(t).Server
+	must(t, add(""))
+	if got, err := offlineDestinations(b.config.StateDir).Passphrase(ctx, r.Name); err != nil || got != passphrase {
+		t.Errorf("the node's copy has %q, %v", got, err)
+	}
+
+	r.Name = "used"
+	must(t, add(""))
+	must(t, errorOf(b.client.CreateSchedule(ctx, api.ScheduleSpec{
+		Name: "db", Task: api.TaskDatabase, When: "0 0 29 2 *", Keep: "2", To: "dest:used", Encrypt: true, Force: true,
+	})))
+	apitest.WantRefusal(t, add(passphrase), api.Refused, "schedule db")
 }

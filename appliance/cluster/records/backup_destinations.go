@@ -19,6 +19,8 @@ type Destination struct {
 	Name     string          `json:"name"`
 	Settings json.RawMessage `json:"settings"`
 	Sealed   []byte          `json:"sealed"` // its secret, sealed by members.Keyring
+
+	SealedPassphrase []byte `json:"sealedPassphrase,omitempty"` // encrypts its backups
 }
 
 // DestinationStore reads and writes named backup destinations.
@@ -33,22 +35,28 @@ func (s *DestinationStore) List(ctx context.Context) ([]Destination, error) {
 	return store.Values(stored), err
 }
 
-// Put stores a destination. Without replace it returns ErrExists if the name is taken.
-func (s *DestinationStore) Put(ctx context.Context, d Destination, replace bool) error {
-	op, err := store.PutOp(store.DestinationKeys+d.Name, d)
-	if err != nil {
-		return err
-	}
+// Put stores a destination. If the name is taken, it stores what replace makes of the existing record.
+func (s *DestinationStore) Put(
+	ctx context.Context, d Destination, replace func(old Destination) (Destination, error),
+) error {
 	return store.RetryOnConflict(func() (bool, error) {
 		stored, revision, err := store.List[Destination](ctx, s.kv, store.DestinationKeys)
-		exists := slices.ContainsFunc(store.Values(stored), func(old Destination) bool { return old.Name == d.Name })
+		all := store.Values(stored)
+		i := slices.IndexFunc(all, func(old Destination) bool { return old.Name == d.Name })
+		next := d
 		switch {
 		case err != nil:
 			return false, err
-		case exists && !replace:
-			return false, store.ErrExists
-		case !exists && len(stored) >= MaxDestinations:
+		case i >= 0:
+			if next, err = replace(all[i]); err != nil {
+				return false, err
+			}
+		case len(stored) >= MaxDestinations:
 			return false, fmt.Errorf("%w: at most %d backup destinations", store.ErrFull, MaxDestinations)
+		}
+		op, err := store.PutOp(store.DestinationKeys+d.Name, next)
+		if err != nil {
+			return false, err
 		}
 		return s.kv.Commit(ctx, []clientv3.Cmp{store.UnchangedSince(store.DestinationKeys, revision)}, op)
 	})

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -19,16 +20,20 @@ func (c destinationCommands) command() *cobra.Command {
 	return noun("destination", "NFS, SMB and S3 destinations that all nodes use as dest:NAME", c.addCommand(),
 		c.verb("list", "List the destinations", 0, c.list),
 		c.verb("test NAME", "Write, read and delete a test file from every node", 1, c.test),
-		c.verb("remove NAME", "Remove an unused destination; its backups stay on the server", 1, c.remove))
+		c.verb("remove NAME", "Remove an unused destination and its passphrase; its backups stay", 1, c.remove))
 }
 
 func (c destinationCommands) addCommand() *cobra.Command {
 	var r api.DestinationSpec
-	var caFile string
-	cmd := c.verb("add NAME ADDRESS [--user USER] [--region REGION] [--ca-file FILE] [--replace] [--force]",
+	var caFile, passphraseFile string
+	cmd := c.verb("add NAME ADDRESS [--user USER] [--region REGION] [--ca-file FILE] "+
+		"[--passphrase-file FILE] [--replace] [--force]",
 		"Test a destination from every node, and add it", 2, func(ctx context.Context, args []string) error {
 			r.Name = args[0]
 			if err := parseDestinationAddress(args[1], &r.DestinationSettings); err != nil {
+				return err
+			}
+			if err := readPassphraseFile(&r, passphraseFile); err != nil {
 				return err
 			}
 			if err := c.readCredentials(&r, caFile); err != nil {
@@ -44,6 +49,8 @@ func (c destinationCommands) addCommand() *cobra.Command {
 	f.StringVar(&r.User, "user", "", `SMB: the user name, with an optional domain; S3: the access key`)
 	f.StringVar(&r.Region, "region", "", "S3: the bucket's region (default: as the server reports, or us-east-1)")
 	f.StringVar(&caFile, "ca-file", "", "S3: PEM file of the private CA that signed the server's certificate")
+	f.StringVar(&passphraseFile, "passphrase-file", "",
+		"encrypt all backups with the passphrase in this file; keep a copy outside the cluster")
 	f.BoolVar(&r.Replace, "replace", false, "overwrite the settings of an existing destination")
 	f.BoolVar(&r.Force, "force", false, "add it even if the test fails, for example to restore from a read-only share")
 	return cmd
@@ -69,6 +76,21 @@ func parseDestinationAddress(address string, s *api.DestinationSettings) error {
 		s.Type = api.DestinationS3
 	default:
 		return usagef("write the address as HOST:/EXPORT for NFS, //HOST/SHARE for SMB, or https://HOST/BUCKET for S3")
+	}
+	return nil
+}
+
+func readPassphraseFile(r *api.DestinationSpec, path string) error {
+	if path == "" {
+		return nil
+	}
+	text, err := textfile.Read(path)
+	if err != nil {
+		return err
+	}
+	r.Passphrase = strings.TrimRight(string(text), "\r\n")
+	if r.Passphrase == "" || !utf8.ValidString(r.Passphrase) {
+		return usagef("--passphrase-file: %s is empty or is not text", path)
 	}
 	return nil
 }
@@ -122,8 +144,13 @@ func (c destinationCommands) list(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
-	return printList(c.cli, all, "NAME TYPE ADDRESS USER SCHEDULES", func(d *api.BackupDestination) []string {
-		return []string{d.Name, d.Type, d.Address, d.User, strings.Join(d.Schedules, ",")}
+	const header = "NAME TYPE ADDRESS USER PASSPHRASE SCHEDULES"
+	return printList(c.cli, all, header, func(d *api.BackupDestination) []string {
+		passphrase := "none"
+		if d.Encrypted {
+			passphrase = "set"
+		}
+		return []string{d.Name, d.Type, d.Address, d.User, passphrase, strings.Join(d.Schedules, ",")}
 	})
 }
 

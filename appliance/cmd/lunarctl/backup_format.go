@@ -13,7 +13,8 @@ const envFileUsage = "file on the node with LUNAR_BACKUP_PASSWORD, or variables 
 
 func addFormatFlags(cmd *cobra.Command, compress, encrypt *bool) {
 	cmd.Flags().BoolVar(compress, "compress", false, "compress the backup's files with zstd")
-	cmd.Flags().BoolVar(encrypt, "encrypt", false, "encrypt the backup with LUNAR_BACKUP_PASSWORD from --env-file")
+	cmd.Flags().BoolVar(encrypt, "encrypt", false,
+		"encrypt with the destination's passphrase, or LUNAR_BACKUP_PASSWORD from --env-file")
 }
 
 // requireFormats refuses a node that would ignore those flags, and write plain files.

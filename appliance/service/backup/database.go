@@ -23,6 +23,9 @@ func (d DatabaseSaver) SaveDatabase(
 	ctx context.Context, to, envFile string, encrypt bool, series dbsave.Series,
 ) (out dbsave.Result, err error) {
 	o, err := d.Backups.destinationOptions(to, envFile, 0)
+	if err == nil {
+		err = o.LoadPassphrase(ctx)
+	}
 	if err != nil {
 		return out, err
 	}
@@ -52,6 +55,9 @@ func FetchDatabase(
 		return "", err
 	}
 	o, err := (&Service{stateDir: stateDir, named: named}).destinationOptions(from, envFile, 0)
+	if err == nil {
+		err = o.LoadPassphrase(ctx)
+	}
 	if err != nil {
 		return "", err
 	}

@@ -22,7 +22,10 @@ func encryptsTo(s *records.Schedule, o destination.Options) bool {
 func (svc *Service) checkPlain(
 	ctx context.Context, s destination.Store, from, envFile, folder string,
 ) (warnings []string, refusal *api.Error) {
-	o := destination.Options{Location: from, EnvFile: envFile}
+	o := destination.Options{Location: from, EnvFile: envFile, Named: svc.named}
+	if err := o.LoadPassphrase(ctx); err != nil {
+		return nil, api.Errorf(api.Unavailable, "destination %s: %v", from, err)
+	}
 	if s.Encrypts(folder) {
 		return o.PasswordWarnings(), nil
 	}

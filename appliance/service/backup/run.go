@@ -130,6 +130,9 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	if err == nil {
 		err = r.encryptAsScheduled(ctx)
 	}
+	if err == nil {
+		err = r.encryptWithPassphrase(ctx)
+	}
 	if err != nil {
 		return api.BackupRun{}, err
 	}

@@ -50,3 +50,10 @@ func (r *backupRun) encryptAsScheduled(ctx context.Context) error {
 	})
 	return err
 }
+
+// encryptWithPassphrase makes the run encrypt if its destination has a passphrase.
+func (r *backupRun) encryptWithPassphrase(ctx context.Context) error {
+	err := r.options.LoadPassphrase(ctx)
+	r.options.Encrypt = r.options.Encrypt || r.options.HasPassphrase()
+	return err
+}

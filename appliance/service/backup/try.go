@@ -10,10 +10,13 @@ import (
 // TryDestination returns why this node cannot back a volume up to a destination, or nil. It writes nothing there.
 func (svc *Service) TryDestination(ctx context.Context, to, envFile, volumeID string, encrypt bool) error {
 	o, err := svc.destinationOptions(to, envFile, 0)
+	if err == nil {
+		err = o.LoadPassphrase(ctx)
+	}
 	if err != nil {
 		return err
 	}
-	o.Encrypt = encrypt
+	o.Encrypt = encrypt || o.HasPassphrase()
 	return svc.withStore(ctx, o, func(ctx context.Context, s destination.Store) error {
 		return destination.Try(ctx, s, volumeID)
 	})
@@ -22,6 +25,9 @@ func (svc *Service) TryDestination(ctx context.Context, to, envFile, volumeID st
 // TryDatabaseDestination is TryDestination for a series of saved databases.
 func (svc *Service) TryDatabaseDestination(ctx context.Context, to, envFile, seriesID string, encrypt bool) error {
 	o, err := svc.destinationOptions(to, envFile, 0)
+	if err == nil {
+		err = o.LoadPassphrase(ctx)
+	}
 	if err != nil {
 		return err
 	}

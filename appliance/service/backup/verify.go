@@ -134,7 +134,12 @@ func (r *verifyRun) reportPlain(ctx context.Context, s destination.Store) {
 
 // verifyDatabases adds the folders of saved databases to the result.
 func (r *verifyRun) verifyDatabases(ctx context.Context, s destination.Store) error {
-	folders, faults, err := dbsave.Destination{Store: s, Options: r.options}.Verify(ctx, r.order.ReadPercent > 0)
+	o := r.options
+	o.Named = r.svc.named
+	if err := o.LoadPassphrase(ctx); err != nil {
+		return err
+	}
+	folders, faults, err := dbsave.Destination{Store: s, Options: o}.Verify(ctx, r.order.ReadPercent > 0)
 	if err != nil && ctx.Err() == nil && len(r.result.Faults) > 0 {
 		return nil // the faults tell more, and it has failed anyway
 	}

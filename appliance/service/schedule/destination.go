@@ -73,7 +73,10 @@ func (svc *Service) tryHere(ctx context.Context, trial destinationTrial) (r tria
 	default:
 		err = svc.deps.Backups.TryDestination(ctx, trial.To, trial.EnvFile, trial.VolumeID, trial.Encrypt)
 	}
-	o := destination.Options{Location: trial.To, EnvFile: trial.EnvFile, Timeout: trialLimit}
+	o := destination.Options{Location: trial.To, EnvFile: trial.EnvFile, Timeout: trialLimit, Named: svc.deps.Named}
+	if err == nil {
+		err = o.LoadPassphrase(ctx)
+	}
 	if err == nil && trial.Salt != (encryption.Salt{}) {
 		r.PasswordCheck, err = o.PasswordCheck(trial.Salt)
 	}

@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/retention"
 )
 
@@ -71,6 +72,7 @@ type Deps struct {
 	Snapshots Snapshots
 	Exports   Exports
 	Backups   Backups
+	Named     destination.Connector
 	Databases Databases
 	Repairs   Repairs
 	Alerts    Alerts

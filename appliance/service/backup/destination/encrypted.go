@@ -169,6 +169,9 @@ func (s *encryptingStore) explain(name string, err error) error {
 	switch {
 	case errors.Is(err, encryption.ErrCorrupt):
 		return fmt.Errorf("%s %w: %w", path.Base(name), qcow2.ErrDamaged, err)
+	case errors.Is(err, encryption.ErrWrongKey) && s.options.HasPassphrase():
+		return api.Errorf(api.Refused, "the passphrase does not open %s at destination %s", name, s.options.Location).
+			WithHint("add the destination under another name, with the passphrase of those backups")
 	case errors.Is(err, encryption.ErrWrongKey):
 		return api.Errorf(api.Refused, "the password does not open %s at destination %s", name, s.options.Location).
 			WithHint("check %s in %s on this node; if its line had a comment when the backups were made, the comment "+

@@ -18,13 +18,20 @@ const minPassword = 12
 
 func isPassword(assignment string) bool { return strings.HasPrefix(assignment, passwordVariable+"=") }
 
-// passwordOf returns the password from a destination's variables.
+// passwordOf returns a destination's passphrase, or else the password from its variables.
 func passwordOf(o Options) (password string, err error) {
+	if o.HasPassphrase() {
+		return o.passphrase, nil
+	}
 	all, err := variablesOf(o)
 	for _, assignment := range all {
 		if isPassword(assignment) {
 			_, password, _ = strings.Cut(assignment, "=")
 		}
+	}
+	if err == nil && password == "" && IsNamed(o.Location) && o.EnvFile == "" {
+		return "", api.Errorf(api.Refused, "encrypted backups at destination %s need a passphrase", o.Location).
+			WithHint("set it in the console, or with `lunarctl backup destination add --replace --passphrase-file`")
 	}
 	if err == nil && password == "" {
 		return "", api.Errorf(api.Refused, "encrypted backups at destination %s need a password, and %s has none",

@@ -80,6 +80,9 @@ func valueDoubt(m []string) string {
 
 // doubtAboutPassword is passwordDoubt for the destination's file with variables, and names that file.
 func (o Options) doubtAboutPassword() (doubt, remedy string) {
+	if o.HasPassphrase() {
+		return "", ""
+	}
 	text, _ := readVariables(o) // passwordOf reports the error
 	if doubt, remedy = passwordDoubt(text); doubt != "" {
 		doubt = fmt.Sprintf("%s in %s may not be the password that you have noted: %s",

@@ -92,7 +92,8 @@ type Options struct {
 	Timeout  time.Duration
 	Encrypt  bool // Claim makes a new folder an encrypted one, and refuses a plain one
 
-	Named Connector // needed to open dest:NAME
+	Named      Connector // needed to open dest:NAME
+	passphrase string    // set by LoadPassphrase
 }
 
 const maxLocation = 1024
@@ -138,6 +139,9 @@ func Open(ctx context.Context, o Options) (Store, error) {
 		return nil, err
 	}
 	if IsNamed(o.Location) {
+		if err := o.LoadPassphrase(ctx); err != nil {
+			return nil, err
+		}
 		s, err := openNamed(ctx, o)
 		if err != nil {
 			return nil, err

@@ -28,7 +28,11 @@ func sealUse(r api.DestinationSpec) string { return "backup destination " + r.Na
 func seal(keys *members.Keyring, r api.DestinationSpec) (records.Destination, error) {
 	settings, err := json.Marshal(r.DestinationSettings)
 	sealed := keys.Seal(members.Secret(r.Secret), sealUse(r))
-	return records.Destination{Name: r.Name, Settings: settings, Sealed: sealed}, err
+	d := records.Destination{Name: r.Name, Settings: settings, Sealed: sealed}
+	if r.Passphrase != "" {
+		d.SealedPassphrase = keys.Seal(members.Secret(r.Passphrase), passphraseUse(r.Name))
+	}
+	return d, err
 }
 
 func unseal(keys *members.Keyring, d records.Destination) (api.DestinationSpec, error) {

@@ -61,21 +61,39 @@ type Offline struct {
 
 // Connect implements destination.Connector.
 func (o Offline) Connect(ctx context.Context, name string) (*destination.Connection, error) {
+	c, err := o.readCopy()
+	if err != nil {
+		return nil, err
+	}
+	if _, found := find(c.all, name); !found {
+		return nil, api.Errorf(api.NotFound, "this node knows no destination with this name").
+			WithHint("start lunard, run `lunarctl backup destination add`, stop lunard, and restore with --force")
+	}
+	return c.Connect(ctx, name)
+}
+
+// Passphrase implements destination.Connector.
+func (o Offline) Passphrase(ctx context.Context, name string) (string, error) {
+	c, err := o.readCopy()
+	if err != nil {
+		return "", err
+	}
+	return c.Passphrase(ctx, name)
+}
+
+func (o Offline) readCopy() (listConnector, error) {
 	c := listConnector{agent: o.Agent}
 	path := filepath.Join(o.StateDir, copyFile)
 	data, err := os.ReadFile(path)
 	if err == nil {
 		err = json.Unmarshal(data, &c.all)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read %s: %w", path, err)
+	if errors.Is(err, fs.ErrNotExist) {
+		return c, nil
 	}
-	if _, found := find(c.all, name); !found {
-		return nil, api.Errorf(api.NotFound, "this node knows no destination with this name").
-			WithHint("start lunard, run `lunarctl backup destination add`, stop lunard, and restore with --force")
+	if err != nil {
+		return c, fmt.Errorf("read %s: %w", path, err)
 	}
-	if c.keys, err = members.ReadKeyring(o.StateDir); err != nil {
-		return nil, err
-	}
-	return c.Connect(ctx, name)
+	c.keys, err = members.ReadKeyring(o.StateDir)
+	return c, err
 }

@@ -56,6 +56,7 @@ func (s *Service) Connect(ctx context.Context, name string) (*destination.Connec
 func describe(d records.Destination, schedules []records.Schedule) api.BackupDestination {
 	out := api.BackupDestination{Name: d.Name, Schedules: schedulesUsing(d.Name, schedules)}
 	_ = json.Unmarshal(d.Settings, &out.DestinationSettings) // a damaged record is listed, so that it can be removed
+	out.Encrypted = len(d.SealedPassphrase) > 0
 	out.Address = addressOf(out.DestinationSettings)
 	return out
 }
@@ -121,7 +122,17 @@ func (s *Service) AddBackupDestination(
 	if failures := summarizeFailures(out.Tests); failures != "" && !r.Force {
 		return out, api.Errorf(api.Refused, "the destination was not saved, because its test failed %s", failures)
 	}
-	err = s.DB.DestinationStore().Put(ctx, d, r.Replace)
+	err = s.DB.DestinationStore().Put(ctx, d, func(old records.Destination) (records.Destination, error) {
+		next := d
+		if r.Passphrase == "" {
+			next.SealedPassphrase = old.SealedPassphrase
+		}
+		out.Encrypted = len(next.SealedPassphrase) > 0
+		if !r.Replace {
+			return next, store.ErrExists
+		}
+		return next, checkPassphraseChange(s.DB.Keyring, old, r.Passphrase, out.Schedules)
+	})
 	if errors.Is(err, store.ErrExists) {
 		return out, s.checkRepeated(ctx, r)
 	}
@@ -137,8 +148,13 @@ func (s *Service) checkRepeated(ctx context.Context, r api.DestinationSpec) erro
 	if err != nil {
 		return err
 	}
+	passphrase, err := unsealPassphrase(s.DB.Keyring, d)
+	if err != nil {
+		return err
+	}
+	samePassphrase := r.Passphrase == "" || r.Passphrase == passphrase
 	old, err := unseal(s.DB.Keyring, d)
-	if err == nil && old.DestinationSettings == r.DestinationSettings && old.Secret == r.Secret {
+	if err == nil && old.DestinationSettings == r.DestinationSettings && old.Secret == r.Secret && samePassphrase {
 		return nil
 	}
 	return api.Errorf(api.Exists, "backup destination %s already exists with other settings", r.Name).

@@ -43,6 +43,9 @@ func normalize(r *api.DestinationSpec) error {
 	if err := cmp.Or(destination.CheckName(r.Name), shares.CheckText("server", r.Server)); err != nil {
 		return err
 	}
+	if err := checkPassphrase(r.Passphrase); err != nil {
+		return err
+	}
 	switch r.Type {
 	case api.DestinationS3:
 		return normalizeS3(r)

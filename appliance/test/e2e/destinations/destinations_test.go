@@ -71,6 +71,36 @@ func TestShares(t *testing.T) {
 	r.ctl(n1, "backup points --from dest:smb")
 }
 
+// No node has a backup.env. The passphrase alone opens the backups and the database after the cluster is lost.
+func TestPassphrase(t *testing.T) {
+	r := newRig(t, 2)
+	n1, n2 := r.Nodes[0], r.Nodes[1]
+	spec := backupserver.StartSMB(t, r.host+":445").Spec(r.host)
+	encrypted := spec
+	encrypted.Passphrase = "a s3cret # passphrase"
+	r.check(r.add(n1, "smb", encrypted))
+	r.write(n1, 1)
+	r.ctl(n2, "backup run Volume1 --to dest:smb")
+	r.ctl(n2, "schedule create db database --keep 2 --when monthly --encrypt --to dest:smb")
+	r.ctl(n2, "schedule run db")
+	r.ctl(n2, "backup verify --read all --from dest:smb")
+	r.checkNoSecrets(n1)
+
+	r.rebuild(n1)
+	restore := "backup restore " + lab.ClusterImage + " --as Volume1/refused.img --from dest:"
+	r.check(r.add(n1, "none", spec))
+	r.wantFailure(n1.Script(r.ctx, restore+"none"), "need a passphrase")
+	spec.Passphrase = "a mistyped s3cret"
+	r.check(r.add(n1, "wrong", spec))
+	r.wantFailure(n1.Script(r.ctx, restore+"wrong"), "the passphrase does not open")
+	r.check(r.add(n1, "old", encrypted))
+	r.restore(n1, "old", r.twin)
+	r.check(n1.Stop())
+	r.shell(n1, r.lab.Bin+"/lunarctl cluster restore newest --force --from dest:old --config "+n1.ConfigPath)
+	r.check(n1.Start(r.ctx))
+	r.ctl(n1, "backup points --from dest:smb")
+}
+
 func (r *rig) checkNoSecrets(n *lab.ClusterNode) {
 	shown := r.ctl(n, "--json backup destination list") + r.ctl(n, "log --audit") + r.ctl(n, "log") + n.Log()
 	stored := r.shell(n, "grep -rl s3cret /var/lib/lunar-lab /run/agent.log || [ $? = 1 ]")

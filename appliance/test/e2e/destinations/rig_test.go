@@ -110,6 +110,12 @@ func (r *rig) add(n *lab.ClusterNode, name string, s api.DestinationSpec, flags 
 		r.check(os.WriteFile(r.lab.Path("ca.pem"), []byte(s.CA), 0o600))
 		flags = append(flags, "--ca-file", r.lab.Path("ca.pem"))
 	}
+	if s.Passphrase != "" {
+		r.round++
+		file := r.lab.Path(fmt.Sprint("passphrase", r.round))
+		r.check(os.WriteFile(file, []byte(s.Passphrase+"\r\n"), 0o600))
+		flags = append(flags, "--passphrase-file", file)
+	}
 	args := append([]string{"backup", "destination", "add", name, address, "--user", s.User}, flags...)
 	_, err := n.CtlInput(r.ctx, s.Secret+"\r\n", args...)
 	return err

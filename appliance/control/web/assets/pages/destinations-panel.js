@@ -10,6 +10,23 @@ import { spaceWarning } from './access.js';
 const route = '/backup-destinations';
 const types = ['nfs', 'smb', 's3'].map((type) => [type, type.toUpperCase()]);
 
+const passphraseFields = [
+  {
+    name: 'passphrase',
+    label: 'Encryption passphrase (optional)',
+    type: 'password',
+    autocomplete: 'new-password',
+    hint: 'At least 12 characters. Keep a copy outside the cluster: without it, the backups cannot be restored.',
+  },
+  {
+    name: 'passphraseAgain',
+    label: 'Repeat the passphrase',
+    type: 'password',
+    autocomplete: 'new-password',
+    repeats: 'passphrase',
+  },
+];
+
 /**
  * destinationsPanel lists the destinations until signal aborts.
  * @param {{signal: AbortSignal, onChange?: () => void}} options
@@ -33,6 +50,7 @@ function listSection(all, onChange) {
     h('strong', {}, `dest:${d.name}`),
     d.type.toUpperCase(),
     d.address,
+    d.encrypted ? 'set' : 'none',
     d.schedules?.join(', ') ?? 'none',
     h(
       'span',
@@ -47,7 +65,7 @@ function listSection(all, onChange) {
     button('Add destination', () => edit({ name }, onChange), { kind: 'primary', key: 'new' }),
     table(
       'Backup destinations',
-      ['Destination', 'Type', 'Address', 'Schedules', ''],
+      ['Destination', 'Type', 'Address', 'Passphrase', 'Schedules', ''],
       rows,
       'No destinations yet. Add an NFS export, an SMB share or an S3 bucket, and every node can back up to it.',
     ),
@@ -113,13 +131,14 @@ function edit(d, onChange) {
       { name: 'type', label: 'Type', type: 'select', options: types, value: d.type },
       !replace && { name: 'name', label: 'Name', required: true, value: d.name },
       ...serverFields(d),
+      ...(d.encrypted ? [] : passphraseFields),
       { name: 'force', label: 'Save even if the test fails', type: 'check' },
     ],
     preview: (v) => v.type === 'smb' && spaceWarning(v.password),
     act: async (v) => {
       const common = { name: v.name ?? d.name, type: v.type, remoteOnly: true, replace, force: Boolean(v.force) };
       /** @type {Schema<'TestedDestination'>} */
-      const saved = await change('POST', route, { ...common, ...settingsOf(v) });
+      const saved = await change('POST', route, { ...common, ...settingsOf(v), passphrase: v.passphrase });
       onChange();
       const missing = (saved.tests ?? []).filter((t) => t.down || t.failure).map((t) => t.node);
       const result = missing.length ? `has not passed on ${missing.join(', ')}` : 'passed on every node';
@@ -152,11 +171,12 @@ async function test(d) {
  * @param {() => void} onChange
  */
 function remove(d, onChange) {
+  const warning = d.encrypted ? ' The stored passphrase is deleted, so you will need your own copy.' : '';
   ask({
     title: `Remove ${d.name}`,
     verb: 'Remove',
     danger: true,
-    about: `The backups at ${d.address} are not deleted. Add the destination again to restore them.`,
+    about: `The backups at ${d.address} are not deleted. Add the destination again to restore them.${warning}`,
     act: async () => {
       await change('DELETE', `${route}/${seg(d.name)}`);
       onChange();

@@ -123,7 +123,7 @@ function destinationFields(s, offer) {
       label: 'Encrypt',
       type: 'check',
       value: s.encrypt,
-      hint: 'with LUNAR_BACKUP_PASSWORD of /etc/lunar/backup.env',
+      hint: 'A destination with a passphrase always encrypts backups. Others need a password in /etc/lunar/backup.env.',
       shown: canEncrypt,
     },
   ];
