@@ -10,11 +10,15 @@ import (
 	"lunar/appliance/api"
 )
 
-// nosharecache keeps a forced unmount from aborting the requests of other mounts of the export. nolock applies only
-// to NFS 3, whose locks would need rpc.statd. softerr reports a timeout as such, and not as an I/O error.
-const nfsOptions = "nosuid,nodev,noexec,nosharecache,nolock,softerr,retry=0"
+// nosharecache keeps a forced unmount from aborting the requests of other mounts of the export. softerr reports a
+// timeout as such, and not as an I/O error.
+//
+// vers=4 excludes NFS 3, whose locks would need rpc.statd. Without a lock, a node that has dropped out of the cluster
+// and its successor can write the same NAME.part. One verifies the file and renames it over a restore point's file, and
+// the other then truncates it through its open handle. TestNFSHasOneWriter shows the lock.
+const nfsOptions = "nosuid,nodev,noexec,nosharecache,vers=4,softerr,retry=0"
 
-// mountNFS lets mount.nfs negotiate the protocol version.
+// mountNFS lets mount.nfs negotiate the minor version.
 func mountNFS(ctx context.Context, s Share, at string) error {
 	host := s.Address.Addr().String()
 	if s.Address.Addr().Is6() {
@@ -32,9 +36,12 @@ func mountNFS(ctx context.Context, s Share, at string) error {
 		return api.Errorf(api.Refused, "the NFS client mount.nfs is not installed").WithHint("apt install nfs-common")
 	case strings.Contains(message, "No such device"):
 		return missingModule("nfs")
+	case strings.Contains(message, "not supported"):
+		return api.Errorf(api.Refused, "NFS server %s does not export %s by NFS 4", s.Host, s.Path).
+			WithHint("enable NFS 4 on the server, or use SMB; Lunar cannot lock its backups on NFS 3")
 	case strings.Contains(message, "No such file or directory"), strings.Contains(message, "access denied"):
-		// NFS 4 hides a forbidden export, and NFS 3 denies a missing export.
-		return api.Errorf(api.Refused, "NFS server %s does not export %s to this node", s.Host, s.Path).
+		// NFS 4 hides a forbidden export.
+		return api.Errorf(api.Refused, "NFS server %s does not export %s to this node by NFS 4", s.Host, s.Path).
 			WithHint("check the path, and that the export allows the address of every node")
 	}
 	return api.Errorf(api.Unavailable, "cannot mount %s:%s: %v: %.500s", s.Host, s.Path, err, message)

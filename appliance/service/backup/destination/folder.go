@@ -182,7 +182,6 @@ func (s *folderStore) release() {
 	if s.root != nil {
 		_ = s.root.Close()
 	}
-	s.releaseShareLocks()
 }
 
 // Close implements Store.
@@ -279,13 +278,16 @@ func (s *folderStore) Claim(ctx context.Context, folder string) error {
 		if err := s.root.MkdirAll(folder, 0o700); err != nil {
 			return err
 		}
-		lock, err := s.openLock(folder)
+		lock, err := s.openFile(folder+lockName, os.O_RDWR|os.O_CREATE)
 		if err != nil {
 			return err
 		}
 		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if errors.Is(err, unix.EWOULDBLOCK) || s.smb && errors.Is(err, unix.EACCES) {
 			return unix.EWOULDBLOCK
+		}
+		if err != nil && s.share != nil {
+			return os.NewSyscallError("flock", err)
 		}
 		if err := s.completeMoves(folder); err != nil {
 			return err

@@ -24,9 +24,8 @@ func TestShares(t *testing.T) {
 	n1, n2 := r.Nodes[0], r.Nodes[1]
 	nfs := backupserver.StartNFS(t, r.host+":2049").Spec(r.host)
 	specs := map[string]api.DestinationSpec{
-		"nfs":  nfs,
-		"nfs3": withShare(nfs, "/v3"),
-		"smb":  backupserver.StartSMB(t, r.host+":445").Spec(r.host),
+		"nfs": nfs,
+		"smb": backupserver.StartSMB(t, r.host+":445").Spec(r.host),
 	}
 	r.write(n1, 6)
 	for name, spec := range specs {
@@ -201,4 +200,20 @@ func TestMergeOverOpenSMBFile(t *testing.T) {
 	r.ctl(n, prune+"dest:smb")
 	r.ctl(n, "backup verify --read all --from dest:smb")
 	r.restore(n, "smb", r.twin)
+}
+
+func TestNFSHasOneWriter(t *testing.T) {
+	r := newRig(t, 1)
+	n, spec := r.Nodes[0], backupserver.StartNFS(t, r.host+":2049").Spec(r.host)
+	r.wantFailure(r.add(n, "v3", withShare(spec, "/v3")), "by NFS 4")
+	r.check(r.add(n, "nfs", spec))
+	const run = "backup run Volume1 --to dest:nfs"
+	r.ctl(n, run)
+	r.shell(n, "mkdir /run/nas; mount.nfs "+r.host+":/backups /run/nas -n -o vers=4,nosharecache")
+	out := r.shell(n, "exec 3<>$(ls /run/nas/*/.lock); flock 3; ! "+r.lab.Bin+"/lunarctl "+run+" 2>&1")
+	if !strings.Contains(out, "another backup") {
+		t.Errorf("with the lock held through another mount: %s", out)
+	}
+	r.shell(n, "umount /run/nas")
+	r.ctl(n, run)
 }
