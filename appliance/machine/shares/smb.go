@@ -63,6 +63,8 @@ func (s Share) configureSMB(config int) error {
 	return unix.FsconfigCreate(config)
 }
 
+const byAddressHint = "the server must also offer the share under its IP address, without DFS"
+
 func (s Share) explainSMB(err error) error {
 	switch errno, _ := errors.AsType[unix.Errno](err); errno {
 	case unix.ENODEV:
@@ -71,11 +73,12 @@ func (s Share) explainSMB(err error) error {
 		return missingModule("nls_utf8")
 	case unix.EACCES:
 		return api.Errorf(api.Refused, "SMB server %s refuses user %s: the user name or password is wrong, "+
-			"or the user has no access to the share", s.Host, s.User)
+			"or the user has no access to the share", s.Host, s.User).WithHint(byAddressHint)
 	case unix.EKEYEXPIRED, unix.EKEYREVOKED:
 		return api.Errorf(api.Refused, "the account %s on SMB server %s is expired or disabled", s.User, s.Host)
 	case unix.ENOENT, unix.ENXIO:
-		return api.Errorf(api.Unavailable, "SMB server %s has no share or folder %s", s.Host, s.Path)
+		return api.Errorf(api.Unavailable, "SMB server %s has no share or folder %s", s.Host, s.Path).
+			WithHint(byAddressHint)
 	}
 	return api.Errorf(api.Unavailable, "cannot mount %s: %v", s.smbSource(), err).
 		WithHint("the server must support SMB 2.1 or later; the node's kernel log has details")
