@@ -95,6 +95,9 @@ func (c *checkedRequest) admitWithoutToken(rule accessRule, media string) error 
 func (c *checkedRequest) checkRole(rule accessRule) error {
 	roles := api.TokenRoles()
 	switch needed := slices.Index(roles, rule.role); {
+	case needed < 0 && rule.consoleRole != "":
+		return needsSocket(c.r.Pattern).WithHint("run lunarctl as root on a node, or sign in as a console " +
+			"administrator with POST /session; see \"Calls that need a password\" in api.md")
 	case needed < 0:
 		return needsSocket(c.r.Pattern)
 	case slices.Index(roles, c.token.Role) < needed:

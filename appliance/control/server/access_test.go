@@ -42,3 +42,13 @@ func FuzzAuditDetail(f *testing.F) {
 		}
 	})
 }
+
+func TestRefusedTokenLearnsOfSessions(t *testing.T) {
+	c := checkedRequest{r: httptest.NewRequest(http.MethodPost, "/", nil), token: &api.AccessToken{Role: admin}}
+	for consoleRole, want := range map[string]bool{"": false, api.WebAdmin: true} {
+		err := c.checkRole(accessRule{role: socketRole, consoleRole: consoleRole})
+		if err == nil || strings.Contains(err.Error(), "POST /session") != want {
+			t.Errorf("console role %q: %v", consoleRole, err)
+		}
+	}
+}
