@@ -134,11 +134,12 @@ func TestWrongToken(t *testing.T) {
 // once the clock is corrected. With the clock past the certificates' expiry, the machine must serve
 // and report the problem. (systemd resets a clock that is over 15 years ahead to the image's date.)
 func TestClockAhead(t *testing.T) {
-	m := newMachine(t, "ahead", machineOptions{args: userNetwork(), clock: "2037-06-07T08:09:10",
+	year := time.Now().AddDate(12, 0, 0).Format("2006")
+	m := newMachine(t, "ahead", machineOptions{args: userNetwork(), clock: year + "-06-07T08:09:10",
 		settings: []string{"node-name=ahead", "network=dhcp"}})
 	m.boot()
 	t.Logf("READY after %v, at %s", m.awaitReady(), m.sh("date -uR"))
-	m.awaitConsole("the clock is wrong: it says 7 June 2037")
+	m.awaitConsole("the clock is wrong: it says 7 June " + year)
 	m.show("lunarctl cluster init")
 
 	m.typeKeys("m", "Which?")
