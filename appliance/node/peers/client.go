@@ -19,6 +19,7 @@ import (
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/querytimeout"
 	"lunar/appliance/node/lease"
 )
 
@@ -117,10 +118,11 @@ type Result[Out any] struct {
 }
 
 // CallAll calls the peers concurrently, for at most limit, and returns the results in their order.
+// Package querytimeout can extend the limit.
 func CallAll[Out any](
 	ctx context.Context, c *Client, peers []records.Member, limit time.Duration, method, path string, in any,
 ) []Result[Out] {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, querytimeout.Of(ctx, limit))
 	defer cancel()
 	out := make([]Result[Out], len(peers))
 	var all sync.WaitGroup

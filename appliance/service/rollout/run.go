@@ -9,6 +9,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/internal/querytimeout"
 	"lunar/appliance/machine/agent"
 	"lunar/appliance/machine/maintenance"
 	"lunar/appliance/node/volumes"
@@ -19,6 +20,7 @@ import (
 const (
 	pollInterval   = 2 * time.Second // during an update
 	observeTimeout = time.Minute
+	answerTimeout  = 5 * time.Second // for a status query: a node that copies or verifies a bundle is slow
 )
 
 // Changed makes Run read the record again.
@@ -31,6 +33,7 @@ func (s *Service) Changed() {
 
 // Run does this node's part in rolling updates until ctx ends. Its actions never overlap.
 func (s *Service) Run(ctx context.Context) {
+	ctx = querytimeout.AtLeast(ctx, answerTimeout)
 	var stopwatch steps.Stopwatch
 	var poll <-chan time.Time
 	for {

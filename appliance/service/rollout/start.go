@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/appliance/internal/querytimeout"
 	"lunar/appliance/machine/maintenance"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/service/rollout/steps"
@@ -27,7 +28,7 @@ func (s *Service) StartUpdate(ctx context.Context, o api.UpdateOptions, body io.
 	if err != nil {
 		return none, api.Errorf(api.Invalid, "the bundle was not received: %v", err)
 	}
-	r, err := s.plan(ctx, o, head)
+	r, err := s.plan(querytimeout.AtLeast(ctx, answerTimeout), o, head)
 	if err != nil || o.DryRun {
 		return describe(&r), operation.APIError(err)
 	}
@@ -122,7 +123,7 @@ func (s *Service) RebootNode(ctx context.Context, node string, force bool) error
 		return err // such as the refusal of a package installation, which force does not override
 	}
 	if !force {
-		if err := s.checkReboot(ctx, node); err != nil {
+		if err := s.checkReboot(querytimeout.AtLeast(ctx, answerTimeout), node); err != nil {
 			return operation.APIError(err)
 		}
 	}

@@ -134,28 +134,12 @@ func (m *virtualMachine) limitTrials(limit time.Duration) {
 		grep confirm-timeout /run/variables; lunarctl system status`, slot.DefaultDir, int(limit.Seconds())))
 }
 
-// startUpdate starts an update once the cluster is healthy. An emulated node often misses the second in which it must
-// answer the health check. Any other refusal fails the test.
-func (m *virtualMachine) startUpdate(version string) {
-	m.t.Helper()
-	script := "lunarctl update start /dev/$(grep -lxF " + version + " /sys/block/vd*/serial | cut -d/ -f4)"
-	took := m.wait("a healthy cluster", func() bool {
-		out, err := m.try(script)
-		m.t.Logf("%s# %s\n%s", m.name, script, out)
-		if !strings.Contains(out, "needs a healthy cluster") && !strings.Contains(out, "cannot be spared") {
-			labtest.Check(m.t, err)
-		}
-		return err == nil
-	})
-	m.t.Logf("the update to %s has started after %v", version, took)
-}
-
 // rollOut starts an update on the first node. The nodes must reboot in the given order. rollOut returns the final
 // state, and the longest time from a power-on to the confirmation of the new version.
 func (s *sanSite) rollOut(version string, reboots ...*virtualMachine) (u api.ClusterUpdate, trial time.Duration) {
 	s.t.Helper()
 	observer := s.nodes[0]
-	observer.startUpdate(version)
+	observer.show("lunarctl update start /dev/$(grep -lxF " + version + " /sys/block/vd*/serial | cut -d/ -f4)")
 	began := time.Now()
 	var booted *virtualMachine
 	for { // the update's own time limits end this loop
