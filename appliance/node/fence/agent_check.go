@@ -11,7 +11,7 @@ import (
 // a custom agent up, because that agent might power the node off whatever its arguments say.
 func (o AgentOptions) Check(ctx context.Context, node string) api.FenceTest {
 	out := api.FenceTest{Node: node}
-	stored, err := o.storedDevice(ctx, node)
+	stored, err := o.confirmedDevice(ctx, node)
 	switch d := o.deviceOf(node); {
 	case err != nil:
 	case stored != nil:

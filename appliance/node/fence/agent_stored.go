@@ -3,6 +3,7 @@ package fence
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"lunar/appliance/api"
@@ -14,8 +15,8 @@ import (
 type StoredDevices interface {
 	// Nodes returns the members that had a device at the latest read.
 	Nodes() []string
-	// EnabledNodes is Nodes without the members whose device is disabled.
-	EnabledNodes() []string
+	// LastIncarnation returns the number of a node's latest session.
+	LastIncarnation(ctx context.Context, node string) (uint64, error)
 	// Refresh reads the devices.
 	Refresh(ctx context.Context) error
 	// Device reads a node's device linearizably, since a replaced device may control another machine. A takeover needs
@@ -51,6 +52,28 @@ func (o AgentOptions) storedDevice(ctx context.Context, node string) (*bmc.Devic
 		return nil, nil
 	}
 	return o.Stored.Device(ctx, node)
+}
+
+// confirmedDevice is storedDevice, but fails if the device could not fence the node's latest incarnation.
+func (o AgentOptions) confirmedDevice(ctx context.Context, node string) (*bmc.Device, error) {
+	d, err := o.storedDevice(ctx, node)
+	if d == nil {
+		return nil, err
+	}
+	last, err := o.Stored.LastIncarnation(ctx, node)
+	if err != nil {
+		return nil, err
+	}
+	return d, d.Binding.Check(node, uint32(last))
+}
+
+// HasConfirmedDevice reports whether a member is known to have a stored device that gives proofs. It asks no BMC.
+func (o AgentOptions) HasConfirmedDevice(ctx context.Context, node string) bool {
+	if !slices.Contains(o.StoredNodes(), node) {
+		return false
+	}
+	_, err := o.confirmedDevice(ctx, node)
+	return err == nil
 }
 
 // storedCall checks the BMC's identity, and returns the call of its agent.

@@ -28,3 +28,27 @@ func TestUnconfirmedIncarnationGetsNoProof(t *testing.T) {
 		t.Errorf("the fencing was not refused: %v", err)
 	}
 }
+
+func (*singleDeviceStore) Nodes() []string { return []string{"n2"} }
+
+func (*singleDeviceStore) LastIncarnation(context.Context, string) (uint64, error) { return 5, nil }
+
+func TestChecksNeedConfirmedDevice(t *testing.T) {
+	stored := &singleDeviceStore{device: bmc.Device{Type: api.FenceIPMI, Binding: bmc.Binding{Incarnation: 5}}}
+	o := AgentOptions{Stored: stored, Socket: filepath.Join(t.TempDir(), "absent")}
+	if !o.HasConfirmedDevice(t.Context(), "n2") || o.HasConfirmedDevice(t.Context(), "n3") {
+		t.Error("exactly n2 must have a confirmed device")
+	}
+	for want, binding := range map[string]bmc.Binding{
+		"has not confirmed": {Incarnation: 4},
+		"has moved":         {Incarnation: 5, Disabled: true},
+	} {
+		stored.device.Binding = binding
+		if o.HasConfirmedDevice(t.Context(), "n2") {
+			t.Errorf("%+v counts as confirmed", binding)
+		}
+		if got := o.Check(t.Context(), "n2").Failure; !strings.Contains(got, want) {
+			t.Errorf("%+v: the test reports %q", binding, got)
+		}
+	}
+}

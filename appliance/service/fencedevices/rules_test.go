@@ -65,10 +65,3 @@ func TestCheckSameMachine(t *testing.T) {
 		}
 	}
 }
-
-func TestDisabledDeviceCoversNoNode(t *testing.T) {
-	got := enabledNodes([]records.FenceDevice{{Node: "n1", Disabled: true}, {Node: "n2"}})
-	if len(got) != 1 || got[0] != "n2" {
-		t.Errorf("covered nodes: %v", got)
-	}
-}

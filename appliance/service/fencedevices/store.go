@@ -53,16 +53,9 @@ func (s *Store) Nodes() (nodes []string) {
 	return nodes
 }
 
-// EnabledNodes implements fence.StoredDevices.
-func (s *Store) EnabledNodes() []string { return enabledNodes(s.current()) }
-
-func enabledNodes(devices []records.FenceDevice) (nodes []string) {
-	for _, d := range devices {
-		if !d.Disabled {
-			nodes = append(nodes, d.Node)
-		}
-	}
-	return nodes
+// LastIncarnation implements fence.StoredDevices.
+func (s *Store) LastIncarnation(ctx context.Context, node string) (uint64, error) {
+	return s.DB.LastIncarnation(ctx, node)
 }
 
 // Device implements fence.StoredDevices.

@@ -75,22 +75,22 @@ func (svc *Service) checkFencingChange(ctx context.Context, v *volumes.Volume, a
 				n.Node, v.Name()).WithHint("give every node a path with reservations")
 		case !allow && method == fence.Lease && shared && !hasDevices:
 			return api.Errorf(api.Busy, "node %s fences volume %s by lease", n.Node, v.Name()).
-				WithHint("first give each node a fence device, or a fence agent and a restart; or, for a LUN that has "+
+				WithHint("first give each node a fence device that passes its test, "+
+					"or a fence agent and a restart; or, for a LUN that has "+
 					"reservations, run `lunarctl volume offline %s` on every node", v.Name())
 		}
 	}
 	return nil
 }
 
-// allHaveFenceDevices reports whether every storage node has an enabled fence device, and can use such devices.
+// allHaveFenceDevices reports whether every storage node has a confirmed fence device, and can use such devices.
 func (svc *Service) allHaveFenceDevices(ctx context.Context) (bool, error) {
-	stored := svc.attacher.FenceAgents().Stored
-	if err := stored.Refresh(ctx); err != nil {
+	agents := svc.attacher.FenceAgents()
+	if err := agents.Stored.Refresh(ctx); err != nil {
 		return false, err
 	}
-	covered := stored.EnabledNodes()
 	missing := slices.ContainsFunc(svc.membership.Current().Members(), func(m records.Member) bool {
-		return !m.Witness() && !slices.Contains(covered, m.Name)
+		return !m.Witness() && !agents.HasConfirmedDevice(ctx, m.Name)
 	})
 	return !missing && svc.peers.Require(ctx, api.FeatureFenceDevices) == nil, nil
 }
