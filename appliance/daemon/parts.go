@@ -178,7 +178,7 @@ func (d *Daemon) buildCore(p *nodeParts) {
 	})
 	p.volumes = volumes.NewTable(volumes.TableDeps{Log: d.log, DB: d.db})
 	p.holds = volumes.NewHolds(volumes.HoldsDeps{Membership: p.membership, Volumes: p.volumes})
-	p.fenceStore = &fencedevices.Store{DB: d.db, Membership: p.membership}
+	p.fenceStore = fencedevices.NewStore(d.db, p.membership)
 	p.attacher = volumes.NewAttacher(volumes.AttacherDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Shutdown: d.shutdown,
 		Storage: d.config.Storage, FenceAgent: d.agentOptions(p.fenceStore),

@@ -55,7 +55,7 @@ func (d *Daemon) startMembershipTasks(ctx context.Context, m *lease.Membership) 
 	if m.Shared {
 		repeat("networks", func() error { return p.networks.Follow(ctx, m) })
 		repeat("fence devices", func() error { return d.followFenceDevices(ctx) })
-		m.Go(func() { p.fenceDevices.Run(ctx) })
+		m.Go(func() { p.fenceDevices.Run(ctx, m.NewIncarnation()) })
 		m.Go(func() { p.networks.PublishInterfaces(ctx) })
 		m.Go(func() { p.failover.Rebalance(ctx, m) })
 		m.Go(func() { p.peers.RecordFeatures(ctx, m) })

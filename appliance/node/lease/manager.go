@@ -125,7 +125,7 @@ func (mgr *Manager) RetireEarlier() { mgr.earlierRetired.Store(true) }
 func (mgr *Manager) Open(ctx context.Context) (_ *Membership, err error) {
 	m := &Membership{
 		mgr: mgr, Shared: mgr.db.InCluster() != "", TTL: standaloneTTL,
-		ready: make(chan struct{}), guardReplaced: make(chan struct{}, 1),
+		ready: make(chan struct{}), guardReplaced: make(chan struct{}, 1), newIncarnation: make(chan struct{}, 1),
 	}
 	m.deadline = newIODeadline(m)
 	m.view.Store(&elections.View{})

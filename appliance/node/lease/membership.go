@@ -32,6 +32,8 @@ type Membership struct {
 
 	ready chan struct{} // closed when Session and Elections are set
 
+	newIncarnation chan struct{} // see NewIncarnation
+
 	guard              atomic.Pointer[guard.Guard] // nil unless Shared
 	servingGuard       atomic.Pointer[guard.Guard] // knows all devices, so may answer other nodes
 	guardReplaced      chan struct{}               // wakes refreshCredentials
@@ -121,7 +123,14 @@ func (m *Membership) established(incarnation uint64) {
 	m.mgr.log.Info("this node is present in the cluster", "incarnation", incarnation)
 	m.setGuardIncarnation(incarnation)
 	m.mgr.incarnation.Store(incarnation)
+	select {
+	case m.newIncarnation <- struct{}{}:
+	default:
+	}
 }
+
+// NewIncarnation returns a channel that wakes its only reader after Manager.Incarnation has changed.
+func (m *Membership) NewIncarnation() <-chan struct{} { return m.newIncarnation }
 
 func (m *Membership) sessionLost(incarnation uint64, reason error) {
 	m.mgr.log.Error("this node is not present in the cluster any more", "incarnation", incarnation, "reason", reason)

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -18,9 +18,8 @@ import (
 )
 
 const (
-	ownTick        = 100 * time.Millisecond // a new incarnation cannot be fenced until it is noticed
-	ownRetry       = time.Second            // the machine agent may still be starting
-	monitorTick    = 20 * time.Second       // plus up to as much at random, to spread the requests to a BMC
+	ownRetry       = time.Second      // the machine agent may still be starting
+	monitorTick    = 20 * time.Second // plus up to as much at random, to spread the requests to a BMC
 	testInterval   = time.Hour
 	retestInterval = 10 * time.Minute // after a failure; BMCs lock an account after frequent wrong passwords
 )
@@ -33,56 +32,87 @@ type verdict struct {
 
 // Run tests the devices from this node until ctx ends, so that a broken device is known before it is needed.
 // This node's device has a separate loop: a slow BMC must not delay the confirmation of a new incarnation.
-func (svc *Service) Run(ctx context.Context) {
+func (svc *Service) Run(ctx context.Context, newIncarnation <-chan struct{}) {
+	if svc.Witness {
+		return
+	}
 	var loops sync.WaitGroup
-	loops.Go(func() { svc.monitor(ctx, true, ownTick, &svc.ownProblems) })
-	svc.monitor(ctx, false, monitorTick, &svc.problems)
+	loops.Go(func() { repeatCheck(ctx, newIncarnation, svc.Store.refreshed, svc.checkOwn) })
+	svc.monitorOthers(ctx)
 	loops.Wait()
+	svc.ownProblems.Store(nil) // the node may have left the cluster
+	svc.problems.Store(nil)
 }
 
-// monitor tests either this node's device or the other devices, and stores the failures in out.
-func (svc *Service) monitor(ctx context.Context, own bool, tick time.Duration, out *atomic.Pointer[[]api.Problem]) {
-	defer out.Store(nil) // the node may have left the cluster
+// repeatCheck calls check at once, after each signal, and after the delay that check returns unless that is 0.
+func repeatCheck(
+	ctx context.Context, newIncarnation, refreshed <-chan struct{}, check func(context.Context) time.Duration,
+) {
+	for ctx.Err() == nil {
+		var due <-chan time.Time
+		if delay := check(ctx); delay > 0 {
+			due = time.After(delay)
+		}
+		select {
+		case <-newIncarnation:
+		case <-refreshed:
+		case <-due:
+		case <-ctx.Done():
+		}
+	}
+}
 
+// checkOwn confirms or disables this node's device. It returns the time until the next check, or 0 without a device.
+func (svc *Service) checkOwn(ctx context.Context) time.Duration {
+	devices := svc.Store.current()
+	i := slices.IndexFunc(devices, func(d records.FenceDevice) bool { return d.Node == svc.Node })
+	if i < 0 {
+		svc.ownProblems.Store(nil)
+		return 0
+	}
+	self := bmc.NodeIdentity{
+		UUID: svc.systemUUID(ctx, svc.Node), Incarnation: uint32(svc.Store.Membership.Incarnation()), BootID: bootID(),
+	}
+	if err := confirmMachine(ctx, svc.Store.DB.FenceDeviceStore(), devices[i], self); err != nil && ctx.Err() == nil {
+		svc.ownProblems.Store(&[]api.Problem{svc.problemOf(svc.Node, err)})
+		return ownRetry
+	}
+	svc.ownProblems.Store(nil)
+	return monitorTick
+}
+
+func (svc *Service) problemOf(node string, err error) api.Problem {
+	return problemkind.FenceDeviceFailing.Newf(problemkind.Subject{Name: svc.Node, ID: node}, "%v", err)
+}
+
+// monitorOthers tests the other nodes' devices until ctx ends.
+func (svc *Service) monitorOthers(ctx context.Context) {
 	var verdicts map[string]verdict // by the whole record, so that a changed device is tested at once
-	for !svc.Witness && clock.Sleep(ctx, tick+rand.N(tick)) == nil {
+	for clock.Sleep(ctx, monitorTick+rand.N(monitorTick)) == nil {
 		next := map[string]verdict{}
 		var problems []api.Problem
 		for _, d := range svc.Store.current() {
-			if (d.Node == svc.Node) != own {
+			if d.Node == svc.Node {
 				continue
 			}
-			var incarnation uint32
-			if own {
-				incarnation = uint32(svc.Store.Membership.Incarnation())
-			}
-			key := fmt.Sprint(d, incarnation)
+			key := fmt.Sprint(d)
 			v := verdicts[key]
 			if time.Now().After(v.due) {
-				v = svc.check(ctx, d, incarnation)
+				v = svc.checkOther(ctx, d)
 			}
 			next[key] = v
 			if v.err != nil {
-				subject := problemkind.Subject{Name: svc.Node, ID: d.Node}
-				problems = append(problems, problemkind.FenceDeviceFailing.Newf(subject, "%v", v.err))
+				problems = append(problems, svc.problemOf(d.Node, v.err))
 			}
 		}
 		verdicts = next
 		if ctx.Err() == nil {
-			out.Store(&problems)
+			svc.problems.Store(&problems)
 		}
 	}
 }
 
-// check tests a device. incarnation is that of this node, and matters only for this node's device.
-func (svc *Service) check(ctx context.Context, d records.FenceDevice, incarnation uint32) verdict {
-	if d.Node == svc.Node {
-		self := bmc.NodeIdentity{UUID: svc.systemUUID(ctx, svc.Node), Incarnation: incarnation, BootID: bootID()}
-		if err := confirmMachine(ctx, svc.Store.DB.FenceDeviceStore(), d, self); err != nil {
-			return verdict{err, time.Now().Add(ownRetry)}
-		}
-		return verdict{due: time.Now().Add(monitorTick)}
-	}
+func (svc *Service) checkOther(ctx context.Context, d records.FenceDevice) verdict {
 	var err error
 	if svc.Store.Membership.HasSession(d.Node) { // a machine in maintenance may be unplugged
 		_, err = svc.test(ctx, d, []string{svc.Node})

@@ -1,13 +1,18 @@
 package fencedevices
 
 import (
+	"context"
 	"os"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/etcdtest"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/fence/bmc"
+	"lunar/appliance/node/lease"
 )
 
 func TestMain(m *testing.M) { os.Exit(etcdtest.Run(m)) }
@@ -45,4 +50,23 @@ func TestProblemsOfBothLoops(t *testing.T) {
 	if got := svc.Problems(); len(got) != 2 {
 		t.Errorf("problems: %v", got)
 	}
+}
+
+func TestNodeWithoutDeviceDoesNotPoll(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := &Service{Node: "n1", Store: NewStore(nil, &lease.Manager{})}
+		newIncarnation := make(chan struct{})
+		var checks atomic.Int32
+		go repeatCheck(t.Context(), newIncarnation, svc.Store.refreshed, func(ctx context.Context) time.Duration {
+			checks.Add(1)
+			return svc.checkOwn(ctx)
+		})
+		time.Sleep(time.Minute)
+		newIncarnation <- struct{}{}
+		svc.Store.refreshed <- struct{}{}
+		synctest.Wait()
+		if got := checks.Load(); got != 3 {
+			t.Errorf("%d checks, want one at the start and one for each signal", got)
+		}
+	})
 }

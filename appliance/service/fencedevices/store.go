@@ -18,7 +18,13 @@ type Store struct {
 	DB         *cluster.DB
 	Membership *lease.Manager
 
-	latest atomic.Pointer[[]records.FenceDevice]
+	latest    atomic.Pointer[[]records.FenceDevice]
+	refreshed chan struct{} // wakes the check of this node's device
+}
+
+// NewStore returns a Store that knows no devices until the first Refresh.
+func NewStore(db *cluster.DB, membership *lease.Manager) *Store {
+	return &Store{DB: db, Membership: membership, refreshed: make(chan struct{}, 1)}
 }
 
 // Refresh implements fence.StoredDevices.
@@ -26,8 +32,15 @@ func (s *Store) Refresh(ctx context.Context) error {
 	for { // a concurrent read may be older or newer, so the loser reads again
 		before := s.latest.Load()
 		all, err := s.DB.FenceDeviceStore().List(ctx)
-		if err != nil || before != nil && len(*before)+len(all) == 0 || s.latest.CompareAndSwap(before, &all) {
+		if err != nil || before != nil && len(*before)+len(all) == 0 {
 			return err
+		}
+		if s.latest.CompareAndSwap(before, &all) {
+			select {
+			case s.refreshed <- struct{}{}:
+			default:
+			}
+			return nil
 		}
 	}
 }
