@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 
 	"lunar/appliance/api"
@@ -71,8 +72,9 @@ func TestDestinationKeepsItsPassphrase(t *testing.T) {
 	apitest.WantRefusal(t, add("another passphrase"), api.Refused, "cannot be changed")
 	r.Server = unusableShare(t).Server
 	must(t, add(""))
-	if got, err := offlineDestinations(b.config.StateDir).Passphrase(ctx, r.Name); err != nil || got != passphrase {
-		t.Errorf("the node's copy has %q, %v", got, err)
+	got, err := offlineDestinations(b.config.StateDir).Passphrase(ctx, r.Name)
+	if err != nil || got.Text != passphrase || !got.FromRoot {
+		t.Errorf("the node's copy has %+v, %v", got, err)
 	}
 
 	r.Name = "used"
@@ -81,4 +83,35 @@ func TestDestinationKeepsItsPassphrase(t *testing.T) {
 		Name: "db", Task: api.TaskDatabase, When: "0 0 29 2 *", Keep: "2", To: "dest:used", Encrypt: true, Force: true,
 	})))
 	apitest.WantRefusal(t, add(passphrase), api.Refused, "schedule db")
+}
+
+func TestDatabaseNeedsPassphraseFromRoot(t *testing.T) {
+	const refusal = "was set in the console"
+	b, ctx, r := newTestNode(t), t.Context(), unusableShare(t)
+	b.start()
+	withPassphrase := r
+	withPassphrase.Passphrase = "a long passphrase"
+	withPassphrase.Replace = true
+	must(t, errorOf(b.client.AddBackupDestination(ctx, withPassphrase)))
+	// The console cannot add a server at a loopback address.
+	asFromConsole := func(d records.Destination) (records.Destination, error) {
+		d.RootPassphrase = false
+		return d, nil
+	}
+	must(t, b.daemon.db.DestinationStore().Put(ctx, records.Destination{Name: r.Name}, asFromConsole))
+	r.Replace = true
+	must(t, errorOf(b.client.AddBackupDestination(ctx, r))) // does not confirm the passphrase
+
+	spec := api.ScheduleSpec{
+		Name: "db", Task: api.TaskDatabase, When: "0 0 29 2 *", Keep: "2", To: "dest:nas", Encrypt: true,
+	}
+	apitest.WantRefusal(t, errorOf(b.client.CreateSchedule(ctx, spec)), api.Refused, refusal)
+	spec.Force = true
+	must(t, errorOf(b.client.CreateSchedule(ctx, spec)))
+	apitest.WantRefusal(t, errorOf(b.client.RunSchedule(ctx, "db")), api.Failed, refusal)
+
+	must(t, errorOf(b.client.AddBackupDestination(ctx, withPassphrase)))
+	if _, err := b.client.RunSchedule(ctx, "db"); strings.Contains(fmt.Sprint(err), refusal) {
+		t.Errorf("after root has repeated the passphrase: %v", err)
+	}
 }

@@ -21,6 +21,7 @@ type Destination struct {
 	Sealed   []byte          `json:"sealed"` // its secret, sealed by members.Keyring
 
 	SealedPassphrase []byte `json:"sealedPassphrase,omitempty"` // encrypts its backups
+	RootPassphrase   bool   `json:"rootPassphrase,omitempty"`   // root has given the passphrase, not the console
 }
 
 // DestinationStore reads and writes named backup destinations.

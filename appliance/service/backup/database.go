@@ -23,6 +23,7 @@ func (d DatabaseSaver) SaveDatabase(
 	ctx context.Context, to, envFile string, encrypt bool, series dbsave.Series,
 ) (out dbsave.Result, err error) {
 	o, err := d.Backups.destinationOptions(to, envFile, 0)
+	o.WritesDatabase = true
 	if err == nil {
 		err = o.LoadPassphrase(ctx)
 	}
@@ -38,7 +39,7 @@ func (d DatabaseSaver) SaveDatabase(
 	if err != nil {
 		return out, err
 	}
-	err = d.Backups.withDestination(ctx, to, envFile, 0, func(ctx context.Context, s destination.Store) (err error) {
+	err = d.Backups.withStore(ctx, o, func(ctx context.Context, s destination.Store) (err error) {
 		o.Encrypt = encrypt // of each file; the folder is a plain one
 		out, err = dbsave.Destination{Store: s, Options: o}.Add(ctx, series, data, saved.Time)
 		return err

@@ -25,6 +25,7 @@ func (svc *Service) TryDestination(ctx context.Context, to, envFile, volumeID st
 // TryDatabaseDestination is TryDestination for a series of saved databases.
 func (svc *Service) TryDatabaseDestination(ctx context.Context, to, envFile, seriesID string, encrypt bool) error {
 	o, err := svc.destinationOptions(to, envFile, 0)
+	o.WritesDatabase = true
 	if err == nil {
 		err = o.LoadPassphrase(ctx)
 	}

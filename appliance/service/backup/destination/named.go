@@ -18,8 +18,8 @@ import (
 // Connector gives access to the destinations that are written as dest:NAME.
 type Connector interface {
 	Connect(ctx context.Context, name string) (*Connection, error)
-	// Passphrase returns "" for a destination that has no passphrase or does not exist. It contacts no server.
-	Passphrase(ctx context.Context, name string) (string, error)
+	// Passphrase is empty for a destination that has no passphrase or does not exist. It contacts no server.
+	Passphrase(ctx context.Context, name string) (Passphrase, error)
 }
 
 // Connection is one use of a named destination: a mounted share, or a remote of rclone.

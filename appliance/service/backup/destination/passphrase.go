@@ -9,6 +9,12 @@ import (
 	"lunar/appliance/internal/secret"
 )
 
+// Passphrase encrypts what is stored at a named destination.
+type Passphrase struct {
+	Text     string
+	FromRoot bool
+}
+
 // CheckPassphrase refuses a passphrase that is weak, or that nobody could type again from a copy on paper.
 func CheckPassphrase(passphrase string) error {
 	if unseen := secret.Unseen(passphrase); unseen != "" {
@@ -23,11 +29,25 @@ func CheckPassphrase(passphrase string) error {
 // LoadPassphrase makes the passphrase of a named destination replace the password in the default file with variables.
 // An explicit EnvFile takes precedence. Open loads the passphrase for its Store; other users of the password must call
 // LoadPassphrase themselves.
-func (o *Options) LoadPassphrase(ctx context.Context) (err error) {
-	if IsNamed(o.Location) && o.EnvFile == "" && o.Named != nil {
-		o.passphrase, err = o.Named.Passphrase(ctx, strings.TrimPrefix(o.Location, api.DestinationPrefix))
+//
+// Each load checks WritesDatabase. A console administrator could otherwise start a save of the database, delete its
+// schedule, and give the destination a passphrase before the save opens it.
+func (o *Options) LoadPassphrase(ctx context.Context) error {
+	if !IsNamed(o.Location) || o.EnvFile != "" || o.Named == nil {
+		return nil
 	}
-	return err
+	passphrase, err := o.Named.Passphrase(ctx, strings.TrimPrefix(o.Location, api.DestinationPrefix))
+	if err != nil {
+		return err
+	}
+	if o.WritesDatabase && passphrase.Text != "" && !passphrase.FromRoot {
+		return api.Errorf(api.Refused, "the passphrase of %s was set in the console, "+
+			"and the database holds the cluster's keys", o.Location).
+			WithHint("give --env-file, or repeat the passphrase with " +
+				"`lunarctl backup destination add --replace --passphrase-file`")
+	}
+	o.passphrase = passphrase.Text
+	return nil
 }
 
 // HasPassphrase reports whether LoadPassphrase has found a passphrase. Backups must then be encrypted.

@@ -94,6 +94,8 @@ type Options struct {
 
 	Named      Connector // needed to open dest:NAME
 	passphrase string    // set by LoadPassphrase
+
+	WritesDatabase bool // LoadPassphrase and Open refuse a passphrase that is not from root
 }
 
 const maxLocation = 1024

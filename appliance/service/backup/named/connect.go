@@ -31,6 +31,7 @@ func seal(keys *members.Keyring, r api.DestinationSpec) (records.Destination, er
 	d := records.Destination{Name: r.Name, Settings: settings, Sealed: sealed}
 	if r.Passphrase != "" {
 		d.SealedPassphrase = keys.Seal(members.Secret(r.Passphrase), passphraseUse(r.Name))
+		d.RootPassphrase = !r.RemoteOnly // the console must set RemoteOnly
 	}
 	return d, err
 }

@@ -73,10 +73,10 @@ func (o Offline) Connect(ctx context.Context, name string) (*destination.Connect
 }
 
 // Passphrase implements destination.Connector.
-func (o Offline) Passphrase(ctx context.Context, name string) (string, error) {
+func (o Offline) Passphrase(ctx context.Context, name string) (destination.Passphrase, error) {
 	c, err := o.readCopy()
 	if err != nil {
-		return "", err
+		return destination.Passphrase{}, err
 	}
 	return c.Passphrase(ctx, name)
 }

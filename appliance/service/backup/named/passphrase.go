@@ -36,16 +36,17 @@ func unsealPassphrase(keys *members.Keyring, d records.Destination) (string, err
 }
 
 // Passphrase implements destination.Connector.
-func (c listConnector) Passphrase(_ context.Context, name string) (string, error) {
+func (c listConnector) Passphrase(_ context.Context, name string) (destination.Passphrase, error) {
 	d, _ := find(c.all, name) // Connect reports a missing destination
-	return unsealPassphrase(c.keys, d)
+	text, err := unsealPassphrase(c.keys, d)
+	return destination.Passphrase{Text: text, FromRoot: d.RootPassphrase}, err
 }
 
 // Passphrase implements destination.Connector.
-func (s *Service) Passphrase(ctx context.Context, name string) (string, error) {
+func (s *Service) Passphrase(ctx context.Context, name string) (destination.Passphrase, error) {
 	all, err := s.DB.DestinationStore().List(ctx)
 	if err != nil {
-		return "", operation.APIError(err)
+		return destination.Passphrase{}, operation.APIError(err)
 	}
 	return listConnector{all: all, keys: s.DB.Keyring}.Passphrase(ctx, name)
 }

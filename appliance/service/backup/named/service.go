@@ -126,6 +126,7 @@ func (s *Service) AddBackupDestination(
 		next := d
 		if r.Passphrase == "" {
 			next.SealedPassphrase = old.SealedPassphrase
+			next.RootPassphrase = old.RootPassphrase
 		}
 		out.Encrypted = len(next.SealedPassphrase) > 0
 		if !r.Replace {
