@@ -182,6 +182,7 @@ func (s *folderStore) release() {
 	if s.root != nil {
 		_ = s.root.Close()
 	}
+	s.releaseShareLocks()
 }
 
 // Close implements Store.
@@ -278,7 +279,7 @@ func (s *folderStore) Claim(ctx context.Context, folder string) error {
 		if err := s.root.MkdirAll(folder, 0o700); err != nil {
 			return err
 		}
-		lock, err := s.openFile(folder+lockName, os.O_RDWR|os.O_CREATE)
+		lock, err := s.openLock(folder)
 		if err != nil {
 			return err
 		}
