@@ -108,6 +108,16 @@ func TestAlarms(t *testing.T) {
 	m.collect(t.Context()).wantAlarms(t, "systemd does not answer: dead", "no interface", "bad superblock", "the setting network is wrong")
 }
 
+func TestSystemdTimeoutIsNamed(t *testing.T) {
+	m := testMachine(t)
+	m.Show = func(context.Context, string) (map[string]string, error) { return nil, errors.New("signal: killed") }
+	expired, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	var s machineStatus
+	m.collectDaemon(expired, &s)
+	s.wantAlarms(t, "systemd does not answer: timeout after 3s")
+}
+
 // A larger disk is advised only where the next boot would use it.
 func TestFull(t *testing.T) {
 	m := testMachine(t)

@@ -280,6 +280,9 @@ func (m *Machine) collectDaemon(ctx context.Context, s *machineStatus) bool {
 	p, err := m.Show(ctx, "lunard.service")
 	if err != nil {
 		s.lunard = "not known"
+		if ctx.Err() != nil { // err only says that systemctl was killed
+			err = fmt.Errorf("timeout after %v; the machine may be overloaded", queryLimit)
+		}
 		s.alarm("systemd does not answer: %v", err)
 		return false
 	}
