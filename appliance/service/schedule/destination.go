@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -114,7 +115,7 @@ func (svc *Service) tryDestination(ctx context.Context, s *records.Schedule, for
 		trial.ReadOf = s.VolumeID
 	}
 	if s.Task == api.TaskDatabase {
-		trial.Series = s.ID
+		trial.Series = cmp.Or(s.ID, "new") // a schedule gets its ID when it is stored
 	}
 	present := slices.DeleteFunc(slices.Clone(svc.deps.Peers.Present()), excluded)
 	if s.Encrypt && s.Node == "" && len(present) > 0 {
