@@ -325,7 +325,8 @@ func (m *Machine) collectCluster(ctx context.Context, s *machineStatus) {
 			s.addresses = slices.DeleteFunc(s.addresses, func(a string) bool { return a == c.Address })
 		}
 		if len(s.addresses) > 0 {
-			s.hints = append(s.hints, fmt.Sprintf("to join another node: `lunarctl cluster token` here, and %s as its join address", s.addresses[0]))
+			s.hints = append(s.hints, "to add a node, use the Setup page of the web console, "+
+				"or run `lunarctl cluster token` here and give "+s.addresses[0]+" as its join address")
 		}
 	}
 	if c.Reason != "" {
