@@ -5,6 +5,8 @@ import (
 	"os"
 	"testing"
 
+	"lunar/appliance/api"
+	"lunar/appliance/api/apitest"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/backupserver"
 	"lunar/appliance/test/lab/labtest"
@@ -31,6 +33,12 @@ func TestNamedDestination(t *testing.T) {
 	s.typeInto("bucket", spec.Share)
 	s.typeInto("accessKey", spec.User)
 	s.typeInto("secretKey", "wrong-secret")
+	const passphrase = "a long passphrase"
+	s.typeInto("passphrase", passphrase)
+	s.typeInto("passphraseAgain", passphrase+"x")
+	s.clickButtons("Test and add")
+	s.awaitText("The two entries differ")
+	s.typeInto("passphraseAgain", passphrase)
 	s.clickButtons("Test and add")
 	s.awaitText("the secret key is wrong")
 	s.screenshot("destination-refused")
@@ -56,6 +64,12 @@ func TestNamedDestination(t *testing.T) {
 	s.clickButtons("Test and save")
 	s.awaitText(spec.Server + "/backups/north")
 	s.screenshotVariants("destinations")
+
+	// The passphrase has survived the change, and does not count as root's.
+	_, err = s.client.CreateSchedule(s.ctx, api.ScheduleSpec{
+		Name: "db", Task: api.TaskDatabase, When: "0 0 29 2 *", Keep: "2", To: "dest:backups", Encrypt: true,
+	})
+	apitest.WantRefusal(t, err, api.Refused, "was set in the console")
 
 	labtest.Check(t, s.node.Script(s.ctx, "backup run Volume1 --to dest:backups"))
 	url := s.node.Export(target, 0).URLs[0]
