@@ -105,7 +105,9 @@ func TestBrowserSetupNeedsRoot(t *testing.T) {
 	admin, viewer := b.signInAs(api.WebAdmin), b.signInAs(api.WebReadOnly)
 	wantOff := func() {
 		admin.want("403 .*cannot turn browser setup on", "PUT /web/setup", `{"on":true}`)
-		for _, call := range []string{"POST /cluster/token", "POST /cluster/join", "POST /cluster/init", "PUT /endpoint"} {
+		for _, call := range []string{
+			"POST /cluster/token", "POST /cluster/join", "POST /cluster/init", "PUT /endpoint",
+		} {
 			admin.want("403 .*browser setup is off", call, "{}")
 		}
 	}

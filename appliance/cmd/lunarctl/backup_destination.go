@@ -173,7 +173,9 @@ func (c destinationCommands) remove(ctx context.Context, args []string) error {
 	if api.CodeOf(err) == api.NotFound {
 		return c.printDone("there is no backup destination %s: nothing to remove", args[0])
 	}
-	return firstError(err, func() error { return c.printDone("%s is removed; its backups stay on the server", args[0]) })
+	return firstError(err, func() error {
+		return c.printDone("%s is removed; its backups stay on the server", args[0])
+	})
 }
 
 func (c shellCompleter) destinationNames(ctx context.Context, _ []string) ([]string, error) {

@@ -33,7 +33,8 @@ func (c nodeNetworkCommands) show(ctx context.Context, args []string) error {
 	if c.json {
 		return c.printJSON(n)
 	}
-	if err := c.printTable("INTERFACE KIND CARRIER MBIT/S MTU MAC ADDRESSES DETAILS", display.Rows(n.Links, linkRow)); err != nil {
+	if err := c.printTable("INTERFACE KIND CARRIER MBIT/S MTU MAC ADDRESSES DETAILS",
+		display.Rows(n.Links, linkRow)); err != nil {
 		return err
 	}
 	var fields []string
@@ -43,7 +44,8 @@ func (c nodeNetworkCommands) show(ctx context.Context, args []string) error {
 	fields = append(fields, "DNS", strings.Join(n.Settings.DNS, ", "), "Search", strings.Join(n.Settings.Search, ", "),
 		"NTP", strings.Join(n.Settings.NTP, ", "), "Read-only", n.ReadOnly, "Problem", n.Problem)
 	if p := n.Pending; p != nil {
-		fields = append(fields, "Pending", fmt.Sprintf("these settings roll back in %d s unless confirmed", p.SecondsLeft))
+		fields = append(fields, "Pending",
+			fmt.Sprintf("these settings roll back in %d s unless confirmed", p.SecondsLeft))
 	}
 	if r := n.RolledBack; r != nil {
 		fields = append(fields, "Rolled back", timeCell(r.Time)+": "+r.Reason)
@@ -63,7 +65,8 @@ func linkRow(l *api.NetworkLink) []string {
 	if l.MemberState != "" {
 		details = append(details, l.MemberState)
 	}
-	return []string{l.Name, l.Kind, yesOrNo(l.Carrier), speed, strconv.Itoa(l.MTU), l.MAC, strings.Join(l.Addresses, ","),
+	return []string{l.Name, l.Kind, yesOrNo(l.Carrier), speed, strconv.Itoa(l.MTU),
+		l.MAC, strings.Join(l.Addresses, ","),
 		strings.Join(details, ", ")}
 }
 

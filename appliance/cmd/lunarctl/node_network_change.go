@@ -75,7 +75,8 @@ type interfaceFlags struct {
 func (c nodeNetworkCommands) setCommand() *cobra.Command {
 	var f interfaceFlags
 	cmd := c.changeCommand("set NODE INTERFACE", "Configure an interface, or create a bond or VLAN", 2, f.edit)
-	cmd.Long = "Settings without a flag stay as they are, and an empty value clears a list. --address turns DHCP off,\n" +
+	cmd.Long = "Settings without a flag stay as they are, and an empty value clears a list. " +
+		"--address turns DHCP off,\n" +
 		"and --dhcp removes the static addresses and gateways, unless you give both. The members of a bond lose\n" +
 		"their own settings."
 	flags := cmd.Flags()

@@ -70,7 +70,8 @@ func (c sanCommands) connectCommand() *cobra.Command {
 			}
 			return c.printStates(c.client.ConnectSAN(ctx, scope.node, args[0], scope.all, r))
 		})
-	cmd.Long = "The connection is stored only if it works, and returns after each reboot. Each user's secret is one line of\n" +
+	cmd.Long = "The connection is stored only if it works, and returns after each reboot. " +
+		"Each user's secret is one line of\n" +
 		"standard input, in this order: --user, --mutual-user, --discovery-user, --discovery-mutual-user."
 	f := cmd.Flags()
 	f.StringSliceVar(&r.Portals, "portal", nil, "an address of the array, with an optional port; one for each path")
@@ -79,7 +80,8 @@ func (c sanCommands) connectCommand() *cobra.Command {
 	f.StringVar(&r.CHAP.User, "user", "", "the node's CHAP user")
 	f.StringVar(&r.CHAP.MutualUser, "mutual-user", "", "the array's user, for mutual CHAP")
 	f.StringVar(&r.DiscoveryCHAP.User, "discovery-user", "", "the node's CHAP user for discovery")
-	f.StringVar(&r.DiscoveryCHAP.MutualUser, "discovery-mutual-user", "", "the array's user, for mutual CHAP in discovery")
+	f.StringVar(&r.DiscoveryCHAP.MutualUser, "discovery-mutual-user", "",
+		"the array's user, for mutual CHAP in discovery")
 	return cmd
 }
 
@@ -174,7 +176,9 @@ func (c sanCommands) printPortals(s api.SAN) error {
 		return nil
 	}
 	_, _ = fmt.Fprintln(c.out)
-	err := printList(c.cli, rows, "CONNECTION PROTOCOL PORTAL STATE REASON", func(row *[]string) []string { return *row })
+	err := printList(c.cli, rows, "CONNECTION PROTOCOL PORTAL STATE REASON", func(row *[]string) []string {
+		return *row
+	})
 	if len(others) > 0 {
 		_, _ = display.Fprintf(c.out, "Advertised, but not in use: %s\n", strings.Join(others, ", "))
 	}

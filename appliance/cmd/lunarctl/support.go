@@ -25,7 +25,8 @@ type supportCommands struct{ *cli }
 
 func (c supportCommands) command() *cobra.Command {
 	var node string
-	bundle := c.verb("bundle FILE [--node NODE]", "Write the nodes' logs and state, without secrets, to a tar.gz file", 1,
+	bundle := c.verb("bundle FILE [--node NODE]",
+		"Write the nodes' logs and state, without secrets, to a tar.gz file", 1,
 		func(ctx context.Context, args []string) error { return c.writeBundle(ctx, args[0], node) })
 	bundle.Flags().StringVar(&node, "node", "", "collect only this node")
 	return noun("support", "Diagnostic data for a bug report", bundle)

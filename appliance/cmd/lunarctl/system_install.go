@@ -28,6 +28,7 @@ func (c systemCommands) installCommand() *cobra.Command {
 		})
 	cmd.Long = "Lists the disks, asks which disk to erase, installs Lunar on it and restarts the machine.\n" +
 		"The installer ISO runs this command by itself."
-	cmd.Flags().BoolVar(&unattended, "unattended", false, "ask nothing, and erase the disk that the setting install-disk selects")
+	cmd.Flags().BoolVar(&unattended, "unattended", false,
+		"ask nothing, and erase the disk that the setting install-disk selects")
 	return cmd
 }

@@ -16,7 +16,9 @@ func (c systemCommands) sanCommand() *cobra.Command {
 		if logOut {
 			return san.Local().LogOut(ctx)
 		}
-		san.Local().Maintain(ctx, func(err error) { _, _ = display.Fprintf(c.err, "lunarctl: %v; it is tried again\n", err) })
+		san.Local().Maintain(ctx, func(err error) {
+			_, _ = display.Fprintf(c.err, "lunarctl: %v; it is tried again\n", err)
+		})
 		return nil
 	})
 	cmd.Flags().BoolVar(&logOut, "logout", false, "end the sessions instead")

@@ -76,7 +76,8 @@ func (c updateCommands) start(ctx context.Context, name string, o api.UpdateOpti
 	}
 	if api.RequireFeature(version.Node, version.Features, api.FeatureMachineManagement) != nil {
 		return none, api.Errorf(api.Refused, "node %s is too old for a rolling update", version.Node).
-			WithHint("on one node at a time, run `lunarctl system update FILE --reboot`, or drain it and upgrade its package")
+			WithHint("on one node at a time, run `lunarctl system update FILE --reboot`, " +
+				"or drain it and upgrade its package")
 	}
 	dryRun := o
 	dryRun.DryRun = true
@@ -132,7 +133,8 @@ func (c updateCommands) show(u *api.ClusterUpdate) error {
 	if c.json || u.State == api.UpdateNone {
 		return c.printOne(u, "No rolling update has been started.")
 	}
-	err := c.printFields("Version", u.Version, "State", string(u.State), "Reason", u.Reason, "Started", timeCell(u.Started))
+	err := c.printFields("Version", u.Version, "State", string(u.State), "Reason", u.Reason,
+		"Started", timeCell(u.Started))
 	if err != nil {
 		return err
 	}

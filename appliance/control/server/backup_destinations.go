@@ -41,7 +41,9 @@ func consoleNewDestination(c *checkedRequest, r api.DestinationSpec) error {
 		return err
 	}
 	all, err := c.s.o.Schedules.Schedules(c.r.Context())
-	getsDatabase := func(s api.Schedule) bool { return s.Task == api.TaskDatabase && s.To == api.DestinationPrefix+r.Name }
+	getsDatabase := func(s api.Schedule) bool {
+		return s.Task == api.TaskDatabase && s.To == api.DestinationPrefix+r.Name
+	}
 	if slices.ContainsFunc(all, getsDatabase) {
 		return needsRoot("changing a destination that receives the cluster's database")
 	}

@@ -51,7 +51,9 @@ func updateOptions() argument[api.UpdateOptions] {
 	dryRun := input[string](InQuery, "dry-run")
 	return newArgument(func(x *routeCall) (api.UpdateOptions, error) {
 		force, err := forceArg.parse(x)
-		return api.UpdateOptions{Force: force, AllowUnsigned: wantsUnsigned(x.r), DryRun: x.r.URL.Query().Has(dryRun.Name)}, err
+		return api.UpdateOptions{
+			Force: force, AllowUnsigned: wantsUnsigned(x.r), DryRun: x.r.URL.Query().Has(dryRun.Name),
+		}, err
 	}, slices.Concat(forceArg.inputs, []Input{input[bool](InQuery, allowUnsigned), dryRun})...)
 }
 

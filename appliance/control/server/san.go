@@ -21,7 +21,8 @@ func sanRoutes(b SANConnections) []Route {
 	all := queryBool("all")
 	return []Route{
 		value1("GET /v1/nodes/{node}/san", b.SAN, nodeArg).token(viewer).console(api.WebReadOnly),
-		value4("PUT /v1/nodes/{node}/san/connections/{name}", b.ConnectSAN, nodeArg, nameArg, all, body[api.ConnectSAN]()).
+		value4("PUT /v1/nodes/{node}/san/connections/{name}", b.ConnectSAN,
+			nodeArg, nameArg, all, body[api.ConnectSAN]()).
 			socketOnly().console(api.WebAdmin),
 		action3("DELETE /v1/nodes/{node}/san/connections/{name}", b.DisconnectSAN, nodeArg, nameArg, all).
 			socketOnly().console(api.WebAdmin),

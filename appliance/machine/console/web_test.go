@@ -29,10 +29,14 @@ func newServer(t *testing.T, answers map[string]any) (*Machine, <-chan string) {
 	m.Links = func() ([]Link, error) { return links, nil }
 	m.SAN = func() api.SAN {
 		return api.SAN{
-			Initiator:    "iqn.1993-08.org.debian:01:abc",
-			FibreChannel: []api.FibreChannelPort{{WWPN: "21:00:00:24:ff:00:00:01", State: "Online"}, {WWPN: "21:00:00:24:ff:00:00:02", State: "Linkdown"}},
+			Initiator: "iqn.1993-08.org.debian:01:abc",
+			FibreChannel: []api.FibreChannelPort{
+				{WWPN: "21:00:00:24:ff:00:00:01", State: "Online"},
+				{WWPN: "21:00:00:24:ff:00:00:02", State: "Linkdown"},
+			},
 			Connections: []api.SANConnection{{Portals: []api.SANPortal{
-				{Address: "192.0.2.51:3260", State: api.SANConnected}, {Address: "192.0.2.52:3260", State: api.SANConnected},
+				{Address: "192.0.2.51:3260", State: api.SANConnected},
+				{Address: "192.0.2.52:3260", State: api.SANConnected},
 				{Address: "192.0.2.53:3260", State: api.SANConnecting},
 				{Address: "192.0.2.54:3260", State: api.SANFailed, Reason: "not \x1b[2Jadmitted"},
 			}}},
@@ -58,7 +62,9 @@ func TestFirstScreenFits(t *testing.T) {
 	const password = "7K3M-Q9XD-02FW"
 	sum := strings.Repeat("AB", 32)
 	m, _ := newServer(t, map[string]any{
-		"/v1/web":                   api.Web{Address: "[::]:9443", TLS: true, Certificate: &api.WebCertificate{SHA256: sum}},
+		"/v1/web": api.Web{
+			Address: "[::]:9443", TLS: true, Certificate: &api.WebCertificate{SHA256: sum},
+		},
 		"/v1/web/one-time-password": api.OneTimePassword{Password: password},
 	})
 	screen := func() string { return strings.Join(m.collect(t.Context()).text(80, 25-4), "\n") }

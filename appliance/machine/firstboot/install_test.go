@@ -22,18 +22,21 @@ func TestInstalledSettings(t *testing.T) {
 			}
 		}
 		m := &Machine{
-			State: t.TempDir(), Run: t.TempDir(), Systemd: t.TempDir(), Credentials: dir, Cmdline: "lunar.ntp=192.0.2.1",
+			State: t.TempDir(), Run: t.TempDir(), Systemd: t.TempDir(),
+			Credentials: dir, Cmdline: "lunar.ntp=192.0.2.1",
 			Disk:  func() (Settings, error) { return c.before, nil },
 			Links: func() []string { return nil }, HostName: func(string) error { return nil },
 		}
 		in := m.Installation(filepath.Join(dir, "lunar.toml"))
-		if err := in.Store(m.State); err != nil || in.Disk != "auto" || in.Finish != FinishPowerOff || len(in.Problems) > 0 {
+		if err := in.Store(m.State); err != nil || in.Disk != "auto" ||
+			in.Finish != FinishPowerOff || len(in.Problems) > 0 {
 			t.Fatalf("%s: %+v, %v", name, in, err)
 		}
 		m.Cmdline = ""
 		m.Disk = func() (Settings, error) { return c.after, nil }
 		r, err := m.Configure()
-		if err != nil || r.Name != "n1" || r.Settings[NTP] != "192.0.2.1" || r.Settings[Console] != "status" || len(r.Problems) > 0 {
+		if err != nil || r.Name != "n1" || r.Settings[NTP] != "192.0.2.1" ||
+			r.Settings[Console] != "status" || len(r.Problems) > 0 {
 			t.Errorf("%s: %+v, %v", name, r, err)
 		}
 	}

@@ -54,7 +54,8 @@ func (r *Renamer) Rename(ctx context.Context, change NameChange) (none struct{},
 		return none, err
 	}
 	if report.Name != change.From && report.Name != change.To {
-		return none, api.Errorf(api.Refused, "node %s does not take its name from the host name %s", change.From, report.Name).
+		return none, api.Errorf(api.Refused, "node %s does not take its name from the host name %s",
+			change.From, report.Name).
 			WithHint("change node.name in the configuration, and restart lunard")
 	}
 	if report, err = r.Machine.Set(NodeName, change.To); err != nil {

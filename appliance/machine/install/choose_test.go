@@ -21,7 +21,8 @@ func blankDisks(t *testing.T, fields ...string) []disk {
 	}
 	var rows []string
 	for i, f := range fields {
-		rows = append(rows, fmt.Sprintf(`{"kname":"sd%c","serial":"S%d ","type":"disk","size":9000,"log-sec":512,%s}`, 'a'+i, i, f))
+		rows = append(rows,
+			fmt.Sprintf(`{"kname":"sd%c","serial":"S%d ","type":"disk","size":9000,"log-sec":512,%s}`, 'a'+i, i, f))
 	}
 	disks, err := parseDisks([]byte(`{"blockdevices":[`+strings.Join(rows, ",")+`]}`), sys)
 	check(t, err)
@@ -115,7 +116,8 @@ const bootEntries = "BootOrder: 0001\n" +
 	"Boot000B* Lunar Linux\tHD(2,GPT,33333333-1111-4111-8111-111111111111,0x1000,0x10000)/File(x)\n"
 
 func TestStaleEntries(t *testing.T) {
-	if got := staleEntries(bootEntries, "\n11111111-1111-4111-8111-111111111111\n"); !slices.Equal(got, []string{"000A"}) {
+	if got := staleEntries(bootEntries, "\n11111111-1111-4111-8111-111111111111\n"); !slices.Equal(
+		got, []string{"000A"}) {
 		t.Errorf("stale entries: %v", got)
 	}
 }

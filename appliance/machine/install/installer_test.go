@@ -51,9 +51,12 @@ const (
 )
 
 func testManifest(boot, root []byte) []byte {
-	return fmt.Appendf(nil, `{"version":"1.0","boot_sha256":"%x","root_sha256":"%x","disk":{"partitiontable":{"partitions":[
-		{"start":2048,"size":2048,"type":"U","name":"lunar-esp"}, {"start":4096,"size":10240,"type":"L","name":"lunar-a"},
-		{"start":14336,"size":2048,"type":"L","name":"lunar-b"}, {"start":16384,"size":2048,"type":"L","name":"lunar-state"}]}}}`,
+	return fmt.Appendf(nil, `{"version":"1.0","boot_sha256":"%x","root_sha256":"%x",
+		"disk":{"partitiontable":{"partitions":[
+		{"start":2048,"size":2048,"type":"U","name":"lunar-esp"},
+		{"start":4096,"size":10240,"type":"L","name":"lunar-a"},
+		{"start":14336,"size":2048,"type":"L","name":"lunar-b"},
+		{"start":16384,"size":2048,"type":"L","name":"lunar-state"}]}}}`,
 		sha256.Sum256(boot), sha256.Sum256(root))
 }
 
@@ -77,7 +80,9 @@ func newTestMachine(t *testing.T, disks int) *testMachine {
 		addBootEntry: func(context.Context, string, int) error { return nil },
 		shutDown:     func(off bool) error { m.shutDowns = append(m.shutDowns, off); return nil },
 		settings: func() firstboot.Installation {
-			return (&firstboot.Machine{Cmdline: m.cmdline, Disk: func() (firstboot.Settings, error) { return nil, nil }}).Installation("")
+			return (&firstboot.Machine{Cmdline: m.cmdline, Disk: func() (firstboot.Settings, error) {
+				return nil, nil
+			}}).Installation("")
 		},
 		scan: func(context.Context) (disks []disk, _ error) {
 			for i := range m.disks {
@@ -148,7 +153,8 @@ func TestInstallAndReinstall(t *testing.T) {
 			t.Errorf("old data remains at %d", offset)
 		}
 	}
-	if out := tool(t, "sh", "-c", `sfdisk --verify "$0" 2>&1`, path); !strings.Contains(out, "No errors") || strings.Contains(out, "backup") {
+	if out := tool(t, "sh", "-c", `sfdisk --verify "$0" 2>&1`, path); !strings.Contains(out, "No errors") ||
+		strings.Contains(out, "backup") {
 		t.Error(out)
 	}
 	settings := func() string {
@@ -172,8 +178,10 @@ func TestInstallAndReinstall(t *testing.T) {
 			t.Errorf("both installations have %s", guid)
 		}
 	}
-	if len(guids) != 5 || strings.Contains(settings(), "first") || !m.disk(1).zeroed || fmt.Sprint(m.shutDowns) != "[true false]" {
-		t.Errorf("GUIDs %v, settings %s, other disk %s, shutdowns %v", guids, settings(), m.disk(1).content(), m.shutDowns)
+	if len(guids) != 5 || strings.Contains(settings(), "first") || !m.disk(1).zeroed ||
+		fmt.Sprint(m.shutDowns) != "[true false]" {
+		t.Errorf("GUIDs %v, settings %s, other disk %s, shutdowns %v",
+			guids, settings(), m.disk(1).content(), m.shutDowns)
 	}
 }
 

@@ -129,7 +129,9 @@ func fileExtents(ctx context.Context, file *os.File, sha string, offset, skip in
 		}
 		hash.Write(buffer[:n])
 		size := int64(n)
-		extents = append(extents, extent{offset + at, size, io.NewSectionReader(file, at, size), xxhash.Sum64(buffer[:n])})
+		extents = append(extents, extent{
+			offset + at, size, io.NewSectionReader(file, at, size), xxhash.Sum64(buffer[:n]),
+		})
 	}
 	if hex.EncodeToString(hash.Sum(nil)) != sha {
 		return nil, damagedMedium(fmt.Errorf("%s has a wrong checksum", filepath.Base(file.Name())))

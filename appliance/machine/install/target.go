@@ -83,7 +83,8 @@ func (t *targetDisk) formatState(ctx context.Context, state partition) (err erro
 	}
 	offset := "offset=" + strconv.FormatInt(state.offset(), 10)
 	if _, err := t.run(ctx, "mke2fs", "-q", "-F", "-t", "ext4", "-b", "4096", "-L", stateLabel, "-m", "2", "-d", tree,
-		"-E", "nodiscard,lazy_itable_init,"+offset, inheritedDisk, fmt.Sprintf("%dk", state.Size*sectorSize>>10)); err != nil {
+		"-E", "nodiscard,lazy_itable_init,"+offset, inheritedDisk,
+		fmt.Sprintf("%dk", state.Size*sectorSize>>10)); err != nil {
 		return err
 	}
 	if err := t.flush(); err != nil {

@@ -85,7 +85,8 @@ func verifyExtents(ctx context.Context, dev writableDisk, extents []extent) erro
 			return err
 		}
 		if xxhash.Sum64(data) != e.sum {
-			return fmt.Errorf("the disk is faulty: the %d bytes at offset %d differ from what was written", e.size, e.offset)
+			return fmt.Errorf("the disk is faulty: the %d bytes at offset %d differ from what was written",
+				e.size, e.offset)
 		}
 	}
 	return nil

@@ -54,7 +54,8 @@ func (d *cachedDisk) formatState(_ context.Context, state partition) error {
 
 func smallPlan() *writePlan {
 	return &writePlan{mbr: sectors("m"), state: partition{Start: 4}, extents: []extent{
-		dataExtent(sectorSize, sectors("g")), dataExtent(2*sectorSize, sectors("rr")), dataExtent(5*sectorSize, sectors("g")),
+		dataExtent(sectorSize, sectors("g")), dataExtent(2*sectorSize, sectors("rr")),
+		dataExtent(5*sectorSize, sectors("g")),
 	}}
 }
 
@@ -71,7 +72,8 @@ func TestPowerCut(t *testing.T) {
 					copy(left[at:at+sectorSize], d.cache[at:])
 				}
 			}
-			if !bytes.Equal(left, sectors("oooooo")) && !bytes.HasPrefix(left, marker()) && !bytes.Equal(left, complete) {
+			if !bytes.Equal(left, sectors("oooooo")) && !bytes.HasPrefix(left, marker()) &&
+				!bytes.Equal(left, complete) {
 				t.Fatalf("seed %d: a power cut leaves a partly written disk without the marker", seed)
 			}
 		}

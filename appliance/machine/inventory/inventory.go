@@ -47,10 +47,11 @@ func readFiles(root fs.FS) api.Machine {
 	}
 	memory := read("proc/meminfo")
 	return api.Machine{
-		System:          strings.Trim(field(read("usr/lib/os-release"), "PRETTY_NAME", "="), `"'`),
-		Kernel:          read("proc/sys/kernel/osrelease"),
-		SecureBoot:      secureBoot(root),
-		Model:           strings.TrimSpace(read("sys/class/dmi/id/sys_vendor") + " " + read("sys/class/dmi/id/product_name")),
+		System:     strings.Trim(field(read("usr/lib/os-release"), "PRETTY_NAME", "="), `"'`),
+		Kernel:     read("proc/sys/kernel/osrelease"),
+		SecureBoot: secureBoot(root),
+		Model: strings.TrimSpace(read("sys/class/dmi/id/sys_vendor") +
+			" " + read("sys/class/dmi/id/product_name")),
 		CPUModel:        cmp.Or(field(read("proc/cpuinfo"), "model name", ":"), runtime.GOARCH),
 		Memory:          memoryField(memory, "MemTotal"),
 		MemoryAvailable: memoryField(memory, "MemAvailable"),

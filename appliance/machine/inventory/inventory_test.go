@@ -6,14 +6,17 @@ import (
 )
 
 func TestReadFiles(t *testing.T) {
-	for value, want := range map[string]string{"\x06\x00\x00\x00\x01": "enabled", "\x06\x00\x00\x00\x00": "disabled", "": "unsupported"} {
+	for value, want := range map[string]string{
+		"\x06\x00\x00\x00\x01": "enabled", "\x06\x00\x00\x00\x00": "disabled", "": "unsupported",
+	} {
 		m := readFiles(fstest.MapFS{
 			secureBootVariable:   {Data: []byte(value)},
 			"proc/meminfo":       {Data: []byte("MemTotal:   8 kB\nMemFree:  1 kB\nMemAvailable:  2 kB\n")},
 			"proc/cpuinfo":       {Data: []byte("model\t: 85\nmodel name\t: Xeon\n")},
 			"usr/lib/os-release": {Data: []byte(`PRETTY_NAME="Debian 13"`)},
 		})
-		if m.SecureBoot != want || m.Memory != 8192 || m.MemoryAvailable != 2048 || m.CPUModel != "Xeon" || m.System != "Debian 13" {
+		if m.SecureBoot != want || m.Memory != 8192 || m.MemoryAvailable != 2048 ||
+			m.CPUModel != "Xeon" || m.System != "Debian 13" {
 			t.Errorf("with Secure Boot %s: %+v", want, m)
 		}
 	}

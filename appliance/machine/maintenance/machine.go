@@ -52,7 +52,8 @@ func withSlots[In, Out any](
 	return func(ctx context.Context, in In) (out Out, err error) {
 		if !m.appliance {
 			return out, api.Errorf(api.Refused, "Lunar does not update or reboot a package installation").
-				WithHint("on one node at a time: run `lunarctl node drain NODE`, upgrade the package with apt or reboot, " +
+				WithHint("on one node at a time: run `lunarctl node drain NODE`, " +
+					"upgrade the package with apt or reboot, " +
 					"and run `lunarctl node resume NODE`")
 		}
 		s, err := slot.Local()
@@ -115,7 +116,8 @@ func (m *machine) readBoot(ctx context.Context, s *slot.System, _ struct{}) (Boo
 		return Boot{}, err
 	}
 	b := Boot{
-		ID: strings.TrimSpace(string(id)), Version: status.Running().Version, Trial: status.Trial, Rebooting: isRebooting(s),
+		ID: strings.TrimSpace(string(id)), Version: status.Running().Version,
+		Trial: status.Trial, Rebooting: isRebooting(s),
 	}
 	if other := status.Other(); other.Left > 0 {
 		b.Next = other.Version

@@ -85,7 +85,8 @@ func (m *Manager) dismantle(ctx context.Context, s *state) error {
 	for _, kind := range []string{api.InterfaceVLAN, api.InterfaceEthernet, api.InterfaceBond} {
 		for _, name := range s.Owned {
 			l := links[name]
-			leavesBond := slices.Contains(s.Owned, l.MemberOf) && l.MemberOf != interfaceList(wanted.Interfaces).bondOf(name)
+			leavesBond := slices.Contains(s.Owned, l.MemberOf) &&
+				l.MemberOf != interfaceList(wanted.Interfaces).bondOf(name)
 			if l.Kind == kind && (leavesBond || wanted.obsoletes(l, links)) {
 				err = errors.Join(err, m.detach(ctx, s, l))
 			}
@@ -150,7 +151,8 @@ func (s *state) verify(links linkSet) error {
 		case !exists:
 			return fmt.Errorf("%s was not created", name)
 		case s.current().obsoletes(l, links): // systemd 252 remembers the first ID of each VLAN name
-			return fmt.Errorf("systemd-networkd recreated %s with its old settings; give the interface a new name", name)
+			return fmt.Errorf("systemd-networkd recreated %s with its old settings; give the interface a new name",
+				name)
 		case l.failed:
 			return fmt.Errorf("systemd-networkd could not configure %s", name)
 		case bond != "" && l.MemberOf != bond:

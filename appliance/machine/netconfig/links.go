@@ -135,7 +135,8 @@ func memberState(member *netlink.BondSlave) string {
 // addAddresses picks the link's addresses and default gateways from those of the machine.
 func (l *link) addAddresses(addresses []netlink.Addr, routes []netlink.Route) {
 	for _, a := range addresses {
-		if a.LinkIndex != l.index || a.IP.To4() == nil && a.IP.IsLinkLocalUnicast() || a.Flags&unix.IFA_F_TENTATIVE != 0 {
+		if a.LinkIndex != l.index || a.IP.To4() == nil && a.IP.IsLinkLocalUnicast() ||
+			a.Flags&unix.IFA_F_TENTATIVE != 0 {
 			continue
 		}
 		l.Addresses = append(l.Addresses, a.IPNet.String())

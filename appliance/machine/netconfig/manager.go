@@ -125,7 +125,8 @@ func (m *Manager) commit(s *state) error {
 func (m *Manager) describe(s *state, links linkSet) api.NodeNetwork {
 	settings := s.current().effective(s.Boot, links)
 	out := api.NodeNetwork{
-		Settings: settings, Revision: revisionOf(settings), Links: links.public(), RolledBack: s.RolledBack, Problem: s.Problem,
+		Settings: settings, Revision: revisionOf(settings), Links: links.public(),
+		RolledBack: s.RolledBack, Problem: s.Problem,
 	}
 	if t := s.Trial; t != nil {
 		left := max(0, t.deadline()-m.system.uptime()).Round(time.Second)
@@ -227,7 +228,8 @@ func (m *Manager) confirm(id string) error {
 		case s.Trial == nil:
 			return nil
 		case !s.Trial.Applied: // the caller has reached the machine through the old settings, which proves nothing
-			return api.Errorf(api.Busy, "the network change is not in effect yet").WithHint("try again in a few seconds")
+			return api.Errorf(api.Busy, "the network change is not in effect yet").
+				WithHint("try again in a few seconds")
 		}
 		s.Confirmed = s.Trial.Settings
 		s.Trial = nil

@@ -60,7 +60,8 @@ func TestInvalidSettings(t *testing.T) {
 
 func TestPastedValuesAreNoChange(t *testing.T) {
 	m := newModel(t).establish(interfaces(t, cardJSON))
-	if id, err := m.try(interfaces(t, `{"name":" eth0","addresses":["\ufeff192.0.2.10/24\r\n"]}`)); id != "" || err != nil {
+	if id, err := m.try(interfaces(t, `{"name":" eth0","addresses":["\ufeff192.0.2.10/24\r\n"]}`)); id != "" ||
+		err != nil {
 		t.Errorf("change %q, %v", id, err)
 	}
 }
@@ -163,7 +164,8 @@ func TestBootSettingsDiscardOverridesOnlyWhenNew(t *testing.T) {
 func TestDamagedSavedState(t *testing.T) {
 	m := newModel(t).establish(interfaces(t, allJSON))
 	m.disk[m.savedPath()] = "# {"
-	if notes := m.boot(testBoot); len(notes) != 1 || m.status().Problem != notes[0] || m.network() != newModel(t).network() {
+	if notes := m.boot(testBoot); len(notes) != 1 || m.status().Problem != notes[0] ||
+		m.network() != newModel(t).network() {
 		t.Errorf("%q\n%s", notes, m.network())
 	}
 	m.establish(interfaces(t, allJSON))

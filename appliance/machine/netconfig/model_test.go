@@ -55,7 +55,9 @@ func (m *model) boot(settings BootSettings) (notes []string) {
 	m.loaded = map[string]string{}
 	m.kernel = linkSet{"lunar0": {NetworkLink: api.NetworkLink{Name: "lunar0", Kind: "dummy"}}}
 	for i := range 4 {
-		card := api.NetworkLink{Name: fmt.Sprint("eth", i), Kind: api.InterfaceEthernet, Carrier: true, MTU: standardMTU}
+		card := api.NetworkLink{
+			Name: fmt.Sprint("eth", i), Kind: api.InterfaceEthernet, Carrier: true, MTU: standardMTU,
+		}
 		m.kernel[card.Name] = link{NetworkLink: card, physical: true, permanentMAC: fmt.Sprint("02:00:00:00:00:0", i)}
 	}
 	notes, err := m.Configure(settings, Reset{})

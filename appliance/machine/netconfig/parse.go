@@ -148,7 +148,8 @@ func parseInterface(s api.InterfaceSettings) (_ api.InterfaceSettings, err error
 
 func parseBond(bond api.BondSettings) (*api.BondSettings, error) {
 	if bond.Mode != api.BondActiveBackup && bond.Mode != api.BondLACP {
-		return nil, fmt.Errorf("the bond mode %.40q is neither %s nor %s", bond.Mode, api.BondActiveBackup, api.BondLACP)
+		return nil, fmt.Errorf("the bond mode %.40q is neither %s nor %s",
+			bond.Mode, api.BondActiveBackup, api.BondLACP)
 	}
 	if len(bond.Members) == 0 {
 		return nil, errors.New("a bond needs at least one member")

@@ -22,7 +22,8 @@ func (s *state) plan(wanted api.NetworkSettings, links linkSet) (overrides, erro
 	}
 	wanted.Interfaces = list
 	next := overrides{NetworkSettings: wanted, MACs: s.chooseMACs(list, links)}
-	return next, cmp.Or(checkVLANs(list), s.checkLinks(list, links), checkAddresses(next.effective(s.Boot, links).Interfaces))
+	return next, cmp.Or(checkVLANs(list), s.checkLinks(list, links),
+		checkAddresses(next.effective(s.Boot, links).Interfaces))
 }
 
 // overridingInterfaces parses the interfaces, and returns those that need a file of their own. An interface that keeps
@@ -62,7 +63,8 @@ func checkUnique(list interfaceList) error {
 			continue
 		}
 		if bond := list.bondOf(name); bond != "" {
-			return fmt.Errorf("%s is a member of %s, so it can have neither settings of its own nor a second bond", name, bond)
+			return fmt.Errorf("%s is a member of %s, so it can have neither settings of its own nor a second bond",
+				name, bond)
 		}
 		return fmt.Errorf("%s is listed twice", name)
 	}

@@ -39,7 +39,8 @@ func serviceOf(file string) string {
 func render(boot BootSettings, o overrides) map[string]string {
 	files := map[string]string{}
 	for i, l := range boot.Links {
-		files[fmt.Sprintf("%s%02d.network", bootPrefix, i)] = matchSection(l.Name, l.MAC) + linkSections(l.InterfaceSettings, nil)
+		files[fmt.Sprintf("%s%02d.network", bootPrefix, i)] = matchSection(l.Name, l.MAC) +
+			linkSections(l.InterfaceSettings, nil)
 	}
 	if len(boot.NTP) > 0 {
 		files[bootNTPFile] = "[Time]\n" + assignments("NTP", boot.NTP)

@@ -22,7 +22,9 @@ const (
 )
 
 // interruptions describes the traffic that would lose its address or link. users lists the traffic of each address.
-func (s *state) interruptions(next overrides, links linkSet, users map[string][]string, cluster []string) (found []string) {
+func (s *state) interruptions(
+	next overrides, links linkSet, users map[string][]string, cluster []string,
+) (found []string) {
 	before := interfaceList(s.Confirmed.effective(s.Boot, links).Interfaces)
 	after := interfaceList(next.effective(s.Boot, links).Interfaces)
 	for _, l := range links.sorted() {
@@ -42,9 +44,11 @@ func (s *state) interruptions(next overrides, links linkSet, users map[string][]
 		}
 		for _, address := range l.Addresses {
 			// networkd may give up a lease whenever it reconfigures the link.
-			lost := linkLost || changed && (slices.Contains(l.dynamic, address) || removesAddress(l, address, old, wanted))
+			lost := linkLost ||
+				changed && (slices.Contains(l.dynamic, address) || removesAddress(l, address, old, wanted))
 			if traffic := slices.Concat(ofLink, users[hostOf(address)]); lost && len(traffic) > 0 {
-				found = append(found, fmt.Sprintf("%s at %s on %s", strings.Join(traffic, " and "), hostOf(address), l.Name))
+				found = append(found,
+					fmt.Sprintf("%s at %s on %s", strings.Join(traffic, " and "), hostOf(address), l.Name))
 			}
 		}
 	}

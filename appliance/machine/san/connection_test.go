@@ -23,7 +23,8 @@ func connection(name string, portals ...string) Connection {
 }
 
 func TestPastedPortals(t *testing.T) {
-	c, err := connection("a", "\ufeff192.0.2.1 ,\u00a0Array.example:03261\r\n", "2001:DB8::1 [2001:db8::2]").Normalized()
+	c, err := connection("a", "\ufeff192.0.2.1 ,\u00a0Array.example:03261\r\n",
+		"2001:DB8::1 [2001:db8::2]").Normalized()
 	want := []string{"192.0.2.1:3260", "array.example:3261", "[2001:db8::1]:3260", "[2001:db8::2]:3260"}
 	if err != nil || !slices.Equal(c.Portals, want) {
 		t.Fatal(c.Portals, err)

@@ -116,7 +116,8 @@ func (d iscsiDriver) completeRecord(iface string, c api.SANCredentials) error {
 			auth, c.User, c.Secret)
 	}
 	if c.MutualUser != "" {
-		text = fmt.Appendf(text, "%[1]susername_in = %[2]s\n%[1]spassword_in = %[3]s\n", auth, c.MutualUser, c.MutualSecret)
+		text = fmt.Appendf(text, "%[1]susername_in = %[2]s\n%[1]spassword_in = %[3]s\n",
+			auth, c.MutualUser, c.MutualSecret)
 	}
 	if err := os.Chmod(records[0], 0o600); err != nil {
 		return err

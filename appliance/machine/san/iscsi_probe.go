@@ -96,7 +96,9 @@ func (p *loginProbe) answerChallenge() error {
 	if err != nil || len(challenge) == 0 {
 		return errors.New("the array sent no valid CHAP challenge for MD5")
 	}
-	keys := []string{"CHAP_N=" + p.chap.User, fmt.Sprintf("CHAP_R=%#x", chapResponse(byte(id), p.chap.Secret, challenge))}
+	keys := []string{
+		"CHAP_N=" + p.chap.User, fmt.Sprintf("CHAP_R=%#x", chapResponse(byte(id), p.chap.Secret, challenge)),
+	}
 	if p.chap.MutualUser == "" {
 		return p.finishStage(pdu.StageSecurity, pdu.StageOperational, keys...)
 	}

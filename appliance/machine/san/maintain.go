@@ -113,7 +113,8 @@ func (m *Machine) repair(ctx context.Context, everyPortal bool) repairResult {
 // working session is never ended for a new secret.
 func (m *Machine) logOutOutdated(ctx context.Context, c Connection, admitted []endpoint) error {
 	return m.logOut(ctx, filter(m.sessions(), func(s session) bool {
-		return c.Name != bootName && c.includes(s) && !s.up && s.chap != c.CHAP && slices.ContainsFunc(admitted, s.leadsTo)
+		return c.Name != bootName && c.includes(s) && !s.up && s.chap != c.CHAP &&
+			slices.ContainsFunc(admitted, s.leadsTo)
 	}))
 }
 

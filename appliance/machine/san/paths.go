@@ -31,7 +31,8 @@ func (m *Machine) paths(sessions []session) (all []api.SANPath) {
 			sectors, _ := strconv.ParseInt(attribute(dir+"/size"), 10, 64)
 			p := api.SANPath{
 				Protocol: s.protocol, Connection: s.owner, Portal: s.portal, Target: s.target, Disk: filepath.Base(dir),
-				Multipath: multipathOf(dir), WWID: attribute(dir + wwid), Size: sectors * sectorSize, State: api.SANFailed,
+				Multipath: multipathOf(dir), WWID: attribute(dir + wwid),
+				Size: sectors * sectorSize, State: api.SANFailed,
 			}
 			if state := attribute(dir + "/device/state"); s.up && (state == "running" || state == "live") {
 				p.State = api.SANConnected
@@ -46,7 +47,8 @@ func (m *Machine) paths(sessions []session) (all []api.SANPath) {
 func (m *Machine) passive(p api.SANPath) bool {
 	dir := m.path("/sys/class/block/" + p.Disk)
 	return slices.Contains([]string{"inaccessible", "persistent-loss", "change"}, attribute(dir+"/ana_state")) ||
-		slices.Contains([]string{"standby", "unavailable", "offline", "transitioning"}, attribute(dir+"/device/access_state"))
+		slices.Contains([]string{"standby", "unavailable", "offline", "transitioning"},
+			attribute(dir+"/device/access_state"))
 }
 
 func multipathOf(disk string) string {
@@ -126,7 +128,8 @@ func (m *Machine) openDevices() map[string]string {
 			var stat unix.Stat_t
 			// Only files in /dev are examined, since a file on a dead mount would block.
 			link, _ := os.Readlink(fd)
-			if strings.HasPrefix(link, "/dev/") && unix.Stat(fd, &stat) == nil && stat.Mode&unix.S_IFMT == unix.S_IFBLK {
+			if strings.HasPrefix(link, "/dev/") && unix.Stat(fd, &stat) == nil &&
+				stat.Mode&unix.S_IFMT == unix.S_IFBLK {
 				open[fmt.Sprintf("%d:%d", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))] = program
 			}
 		}

@@ -53,7 +53,8 @@ func (s *simulatedSAN) logIn(_ context.Context, c Connection, e endpoint) error 
 	}
 	s.logins++
 	s.open = append(s.open, session{
-		protocol: c.Protocol, portal: e.portal, target: e.target, owner: c.Name, dir: fmt.Sprint(s.logins), up: true, chap: c.CHAP,
+		protocol: c.Protocol, portal: e.portal, target: e.target, owner: c.Name,
+		dir: fmt.Sprint(s.logins), up: true, chap: c.CHAP,
 	})
 	s.mayCrash()
 	return nil

@@ -19,7 +19,8 @@ func TestPassivePathIsNoSpare(t *testing.T) {
 	for _, n := range []string{"1", "2"} {
 		disk := "nvme1c" + n + "n1"
 		for name, text := range map[string]string{
-			"transport": "tcp", "state": "live", "subsysnqn": "nqn.a", "address": "traddr=192.0.2." + n + ",trsvcid=4420",
+			"transport": "tcp", "state": "live", "subsysnqn": "nqn.a",
+			"address":      "traddr=192.0.2." + n + ",trsvcid=4420",
 			disk + "/wwid": "eui.1", disk + "/device/state": "live",
 		} {
 			write("nvme/nvme"+n+"/"+name, text)
@@ -28,7 +29,9 @@ func TestPassivePathIsNoSpare(t *testing.T) {
 		marks[portal+" nqn.a"] = nvmeMark{Owner: "a", Portal: portal}
 	}
 	must(t, m.writeJSON(marksFile, marks))
-	c := Connection{Name: "a", ConnectSAN: api.ConnectSAN{Protocol: api.SANNVMeTCP, Portals: []string{"192.0.2.2:4420"}}}
+	c := Connection{
+		Name: "a", ConnectSAN: api.ConnectSAN{Protocol: api.SANNVMeTCP, Portals: []string{"192.0.2.2:4420"}},
+	}
 	dropped := filter(m.sessions(), func(s session) bool { return !c.includes(s) })
 	for state, refused := range map[string]bool{"": false, "non-optimized": false, "inaccessible": true} {
 		write("block/nvme1c2n1/ana_state", state)

@@ -26,7 +26,8 @@ func TestFibreChannel(t *testing.T) {
 	}
 	const own = "10:00:00:00:c9:00:00:01"
 	want := api.SANPath{
-		Protocol: "fc", Portal: own, Target: "50:00:00:00:00:00:00:02", Disk: "sdc", WWID: "naa.1", Size: 1024, State: "failed",
+		Protocol: "fc", Portal: own, Target: "50:00:00:00:00:00:00:02", Disk: "sdc",
+		WWID: "naa.1", Size: 1024, State: "failed",
 	}
 	if got := m.status(t.Context()); got.FibreChannel[0].WWPN != own || !slices.Equal(got.Paths, []api.SANPath{want}) {
 		t.Errorf("%+v", got)

@@ -23,7 +23,9 @@ import (
 	"lunar/internal/seeds"
 )
 
-var testShare = Share{Type: api.DestinationNFS, Host: "nas", Address: netip.MustParseAddrPort("192.0.2.1:2049"), Path: "/b"}
+var testShare = Share{
+	Type: api.DestinationNFS, Host: "nas", Address: netip.MustParseAddrPort("192.0.2.1:2049"), Path: "/b",
+}
 
 // fakeMachine is an agent whose mounts exist only in a map, and stay busy until their unmount is forced.
 type fakeMachine struct {
@@ -71,7 +73,8 @@ func (m *fakeMachine) Send(ctx context.Context, operation string, arguments json
 		}
 	})
 	w := httptest.NewRecorder()
-	handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodPost, "/"+operation, bytes.NewReader(arguments)))
+	handler.ServeHTTP(w,
+		httptest.NewRequestWithContext(ctx, http.MethodPost, "/"+operation, bytes.NewReader(arguments)))
 	if w.Code != http.StatusOK {
 		return nil, errors.New(w.Body.String())
 	}

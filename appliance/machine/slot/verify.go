@@ -63,7 +63,8 @@ func APIError(err error) error {
 		return api.Errorf(api.Invalid, "%v", err).WithHint("the slot that runs is as it was")
 	case errors.Is(err, ErrNoKey):
 		return api.Errorf(api.Refused, "%v", err).
-			WithHint("install the publisher's public key there, or run `lunarctl update start FILE --allow-unsigned` as root")
+			WithHint("install the publisher's public key there, " +
+				"or run `lunarctl update start FILE --allow-unsigned` as root")
 	case errors.Is(err, ErrOlder):
 		return api.Errorf(api.Refused, "%v", err).
 			WithHint("`lunarctl system rollback` goes back to the version before; --force takes this one")

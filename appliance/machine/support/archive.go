@@ -48,7 +48,9 @@ func (a *Archive) Add(node string, files []File) error {
 	now := time.Now().Truncate(time.Second)
 	for _, f := range files {
 		name := "lunar-support/" + url.PathEscape(node) + "/" + url.PathEscape(f.Name)
-		if err := a.tar.WriteHeader(&tar.Header{Name: name, Size: int64(len(f.Data)), Mode: 0o600, ModTime: now}); err != nil {
+		if err := a.tar.WriteHeader(&tar.Header{
+			Name: name, Size: int64(len(f.Data)), Mode: 0o600, ModTime: now,
+		}); err != nil {
 			return err
 		}
 		if _, err := a.tar.Write(f.Data); err != nil {

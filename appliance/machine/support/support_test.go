@@ -45,7 +45,8 @@ func FuzzRedactJSON(f *testing.F) {
 func TestLimitOfLogs(t *testing.T) {
 	got := string(commandSource{"long", maxJournal, "seq 1000000 1700000"}.run(t.Context()).Data)
 	lines := strings.Fields(strings.TrimPrefix(got, cutNote))
-	if len(got) > maxJournal || !strings.HasPrefix(got, cutNote) || len(lines[0]) != 7 || lines[len(lines)-1] != "1700000" {
+	if len(got) > maxJournal || !strings.HasPrefix(got, cutNote) || len(lines[0]) != 7 ||
+		lines[len(lines)-1] != "1700000" {
 		t.Errorf("%d bytes: %.60q", len(got), got)
 	}
 	total := 2 * maxAnswer

@@ -32,8 +32,9 @@ func (o AgentOptions) StoredNodes() []string {
 	return o.Stored.Nodes()
 }
 
-// usesAgent reports whether a volume without reservations is fenced by agent. Stored devices do not replace a lease that
-// the user has allowed: they are set one at a time, and the volume would wait forever for a node that has no device yet.
+// usesAgent reports whether a volume without reservations is fenced by agent. Stored devices do not replace a lease
+// that the user has allowed: they are set one at a time, and the volume would wait forever for a node that has no
+// device yet.
 func (o Options) usesAgent(ctx context.Context) (bool, error) {
 	if o.Agent.Configured() || o.AllowUnfenced || o.Agent.Stored == nil {
 		return o.Agent.Configured(), nil
@@ -78,9 +79,12 @@ func (o AgentOptions) HasConfirmedDevice(ctx context.Context, node string) bool 
 
 // storedCall checks the BMC's identity, and returns the call of its agent.
 //
-// Say the BMCs of n1 and n2 exchange their addresses after the setup. The agent for n1 would then power n2 off and report
-// success, and the volume would be mounted while n1 still writes. TestFenceDevices shows that the check prevents that.
-func (o AgentOptions) storedCall(ctx context.Context, node string, d *bmc.Device, action string) (agentCall, bmc.UUID, error) {
+// Say the BMCs of n1 and n2 exchange their addresses after the setup. The agent for n1 would then power n2 off and
+// report success, and the volume would be mounted while n1 still writes. TestFenceDevices shows that the check prevents
+// that.
+func (o AgentOptions) storedCall(
+	ctx context.Context, node string, d *bmc.Device, action string,
+) (agentCall, bmc.UUID, error) {
 	ctx, cancel := o.withTimeout(ctx)
 	defer cancel()
 	id, err := d.Identify(ctx, rootcmd.Runner{Socket: o.Socket})

@@ -45,7 +45,9 @@ func (svc *Service) FenceDevices(ctx context.Context) ([]api.FenceDevice, error)
 	devices, err := svc.Store.DB.FenceDeviceStore().List(ctx)
 	for _, m := range slices.DeleteFunc(all, func(m records.Member) bool { return m.Witness() }) {
 		var d records.FenceDevice
-		if i := slices.IndexFunc(devices, func(d records.FenceDevice) bool { return ofMember(d, []records.Member{m}) }); i >= 0 {
+		if i := slices.IndexFunc(devices, func(d records.FenceDevice) bool {
+			return ofMember(d, []records.Member{m})
+		}); i >= 0 {
 			d = devices[i]
 		}
 		out = append(out, api.FenceDevice{
@@ -57,7 +59,9 @@ func (svc *Service) FenceDevices(ctx context.Context) ([]api.FenceDevice, error)
 }
 
 // SetFenceDevice implements server.FenceDevices.
-func (svc *Service) SetFenceDevice(ctx context.Context, node string, r api.SetFenceDevice) (api.FenceDeviceTest, error) {
+func (svc *Service) SetFenceDevice(
+	ctx context.Context, node string, r api.SetFenceDevice,
+) (api.FenceDeviceTest, error) {
 	d, err := svc.newRecord(ctx, node, r)
 	if err != nil {
 		return api.FenceDeviceTest{}, operation.APIError(err)
@@ -72,8 +76,10 @@ func (svc *Service) SetFenceDevice(ctx context.Context, node string, r api.SetFe
 		return api.FenceDeviceTest{}, err
 	}
 	if t.doubt != "" && !r.Force {
-		return api.FenceDeviceTest{}, api.Errorf(api.Refused, "the BMC cannot be matched to node %s: %s", node, t.doubt).
-			WithHint("fencing through another machine's BMC can destroy volumes; check the address, and then use --force")
+		return api.FenceDeviceTest{}, api.Errorf(api.Refused,
+			"the BMC cannot be matched to node %s: %s", node, t.doubt).
+			WithHint("fencing through another machine's BMC can destroy volumes; " +
+				"check the address, and then use --force")
 	}
 	d.UUID = string(t.uuid)
 	d.NodeUUID = string(t.nodeUUID)
@@ -92,7 +98,8 @@ func (svc *Service) SetFenceDevice(ctx context.Context, node string, r api.SetFe
 	if err != nil {
 		return api.FenceDeviceTest{}, operation.APIError(err)
 	}
-	return t.FenceDeviceTest, svc.changed(ctx, fmt.Sprintf("node %s has the fence device %s (%s)", node, d.Address, d.Type))
+	return t.FenceDeviceTest, svc.changed(ctx,
+		fmt.Sprintf("node %s has the fence device %s (%s)", node, d.Address, d.Type))
 }
 
 func (svc *Service) newRecord(ctx context.Context, node string, r api.SetFenceDevice) (d records.FenceDevice, _ error) {
@@ -158,7 +165,9 @@ func (svc *Service) RemoveFenceDevice(ctx context.Context, node string) error {
 	}
 	if ofMember(*d, svc.Store.Membership.Current().Members()) && !svc.Agents.Covers(node) {
 		for _, v := range svc.Volumes(ctx) {
-			byAgent := slices.ContainsFunc(v.Nodes, func(n api.VolumeNode) bool { return n.FencingMethod == string(fence.Agent) })
+			byAgent := slices.ContainsFunc(v.Nodes, func(n api.VolumeNode) bool {
+				return n.FencingMethod == string(fence.Agent)
+			})
 			if byAgent && !v.AllowUnfenced {
 				return api.Errorf(api.Busy, "volume %s is fenced by the fence devices", v.Name).
 					WithHint("replace the device instead, or first allow fencing by lease for the volume")

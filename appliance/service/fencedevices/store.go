@@ -80,8 +80,8 @@ func (s *Store) Device(ctx context.Context, node string) (*bmc.Device, error) {
 	return s.open(*record)
 }
 
-// record reads a node's device, or returns nil. An evicted node keeps its device until its name is reused, since a volume
-// may still have to fence it.
+// record reads a node's device, or returns nil. An evicted node keeps its device until its name is reused, since a
+// volume may still have to fence it.
 func (s *Store) record(ctx context.Context, node string) (*records.FenceDevice, error) {
 	all, err := s.DB.FenceDeviceStore().List(ctx)
 	i := slices.IndexFunc(all, func(d records.FenceDevice) bool { return d.Node == node })
@@ -89,7 +89,9 @@ func (s *Store) record(ctx context.Context, node string) (*records.FenceDevice, 
 		return nil, err
 	}
 	members, err := s.DB.Members(ctx)
-	reused := slices.ContainsFunc(members, func(m records.Member) bool { return m.Name == node && m.Number != all[i].Number })
+	reused := slices.ContainsFunc(members, func(m records.Member) bool {
+		return m.Name == node && m.Number != all[i].Number
+	})
 	if err != nil || reused {
 		return nil, err
 	}
@@ -108,7 +110,8 @@ func (s *Store) open(r records.FenceDevice) (*bmc.Device, error) {
 		return nil, fmt.Errorf("the BMC password of node %s cannot be decrypted; set its fence device again", r.Node)
 	}
 	d, err := bmc.Parse(api.SetFenceDevice{
-		Type: r.Type, Address: r.Address, User: r.User, Password: string(password), Cipher: r.Cipher, Insecure: r.Insecure,
+		Type: r.Type, Address: r.Address, User: r.User, Password: string(password),
+		Cipher: r.Cipher, Insecure: r.Insecure,
 	})
 	if err != nil {
 		return nil, err

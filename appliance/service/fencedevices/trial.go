@@ -29,8 +29,8 @@ type testResult struct {
 	doubt    string // why the device is not verified
 }
 
-// testers returns the running nodes that may have to fence a node. The node itself tests only if it is alone: a BMC that
-// shares a network port with its machine is often unreachable from there.
+// testers returns the running nodes that may have to fence a node. The node itself tests only if it is alone: a BMC
+// that shares a network port with its machine is often unreachable from there.
 func (svc *Service) testers(node string) (names []string) {
 	for _, m := range svc.Peers.Present() {
 		if m.Name != node {
@@ -51,7 +51,8 @@ func (svc *Service) test(ctx context.Context, d records.FenceDevice, testers []s
 		r, err := svc.readFrom(ctx, tester, d)
 		switch {
 		case err != nil:
-			return testResult{}, api.Errorf(api.Failed, "node %s cannot use the fence device of node %s: %v", tester, d.Node, err)
+			return testResult{}, api.Errorf(api.Failed, "node %s cannot use the fence device of node %s: %v",
+				tester, d.Node, err)
 		case i == 0:
 			first = r
 		case r != first:

@@ -20,12 +20,15 @@ func (n NodeNetworks) NodeNetwork(ctx context.Context, node string) (api.NodeNet
 }
 
 // ChangeNodeNetwork starts a change. A forced change needs no quorum, since it may be the repair of the network.
-func (n NodeNetworks) ChangeNodeNetwork(ctx context.Context, node string, r api.ChangeNodeNetwork) (api.NodeNetwork, error) {
+func (n NodeNetworks) ChangeNodeNetwork(
+	ctx context.Context, node string, r api.ChangeNodeNetwork,
+) (api.NodeNetwork, error) {
 	request := netconfig.Request{ChangeNodeNetwork: r}
 	if !r.Force {
 		all, err := n.ClusterNetworks(ctx)
 		if err != nil {
-			return api.NodeNetwork{}, api.Errorf(api.Refused, "the interfaces that the cluster uses are unknown: %v", err).
+			return api.NodeNetwork{}, api.Errorf(api.Refused,
+				"the interfaces that the cluster uses are unknown: %v", err).
 				WithHint("give --force to change the network without this check")
 		}
 		request.ClusterInterfaces = clusterInterfaces(all.Networks, node)

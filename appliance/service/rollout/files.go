@@ -74,7 +74,8 @@ func copyBundle(to syncWriter, from io.Reader, freeSpace func() (int64, error)) 
 		}
 		if free < spaceReserve {
 			return api.Errorf(api.Full, "the state partition has no room for the bundle: %s must stay free",
-				api.FormatSize(spaceReserve)).WithHint("enlarge the boot disk, or run `lunarctl system update URL` on each node")
+				api.FormatSize(spaceReserve)).
+				WithHint("enlarge the boot disk, or run `lunarctl system update URL` on each node")
 		}
 		n, err := io.Copy(to, io.LimitReader(from, flushSize))
 		if err != nil {

@@ -150,7 +150,9 @@ func (s *Service) observe(ctx context.Context, r *records.Rollout) (steps.Facts,
 	return facts, nil
 }
 
-func (s *Service) observeOwnTurn(ctx context.Context, r *records.Rollout, nodes []api.Node, f *steps.Facts) (err error) {
+func (s *Service) observeOwnTurn(
+	ctx context.Context, r *records.Rollout, nodes []api.Node, f *steps.Facts,
+) (err error) {
 	if f.Boot, err = maintenance.ReadBoot.Call(ctx, s.agent, struct{}{}); err != nil {
 		return err
 	}
@@ -207,7 +209,8 @@ func (s *Service) checkSpare(ctx context.Context, node string, members int) erro
 	case len(detail.Outages) > 0:
 		return api.NotSpare(node, detail.Outages)
 	case members == 1 && len(steps.CountLogins(s.d.Sessions(ctx).Sessions, node)) > 0:
-		return api.Errorf(api.Refused, "node %s is the only node, and its hosts would lose their disks during the reboot", node).
+		return api.Errorf(api.Refused,
+			"node %s is the only node, and its hosts would lose their disks during the reboot", node).
 			WithHint("log the hosts out, or give --force to accept an outage")
 	}
 	return nil

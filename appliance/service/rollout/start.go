@@ -91,7 +91,8 @@ func (s *Service) readyMembers(ctx context.Context) ([]api.Node, error) {
 		return nil, err
 	}
 	if err := s.d.Peers.Require(ctx, api.FeatureMachineManagement); err != nil {
-		return nil, api.Errorf(api.Refused, "a rolling update needs version 0.8 on all nodes: %s", refusalOf(err).Message).
+		return nil, api.Errorf(api.Refused, "a rolling update needs version 0.8 on all nodes: %s",
+			refusalOf(err).Message).
 			WithHint("on one older node at a time, run `lunarctl system update FILE --reboot`, " +
 				"or drain the node and upgrade its package")
 	}

@@ -97,12 +97,15 @@ func (svc *Service) DisconnectSAN(ctx context.Context, node, name string, all bo
 		return err
 	}
 	before = slices.DeleteFunc(before, func(s api.SAN) bool {
-		return s.Fault == "" && !slices.ContainsFunc(s.Connections, func(c api.SANConnection) bool { return c.Name == name })
+		return s.Fault == "" && !slices.ContainsFunc(s.Connections, func(c api.SANConnection) bool {
+			return c.Name == name
+		})
 	})
 	if len(before) == 0 {
 		return api.Errorf(api.NotFound, "there is no SAN connection %.40q", name)
 	}
-	_, err = svc.change(ctx, san.Disconnect, san.Connection{Name: name}, before, "no longer has the SAN connection "+name)
+	_, err = svc.change(ctx, san.Disconnect, san.Connection{Name: name}, before,
+		"no longer has the SAN connection "+name)
 	return err
 }
 
@@ -175,13 +178,14 @@ func (svc *Service) change(
 		return nil, err
 	}
 	ctx = context.WithoutCancel(ctx)
-	return nodes, onEach(nodes, "any node that is not named has the change; it is safe to repeat it", func(i int) error {
-		err := call(ctx, i, false)
-		if err == nil {
-			svc.Events.Record(ctx, records.Event{Kind: "node.san", Text: "node " + nodes[i] + " " + done})
-		}
-		return err
-	})
+	return nodes, onEach(nodes, "any node that is not named has the change; it is safe to repeat it",
+		func(i int) error {
+			err := call(ctx, i, false)
+			if err == nil {
+				svc.Events.Record(ctx, records.Event{Kind: "node.san", Text: "node " + nodes[i] + " " + done})
+			}
+			return err
+		})
 }
 
 // onEach runs work for all nodes at once. Its error names each cause once, with the nodes that have it.

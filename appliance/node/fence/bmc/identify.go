@@ -75,7 +75,8 @@ func (d Device) identifyByRedfish(ctx context.Context) (UUID, error) {
 		return "", err
 	}
 	if len(systems.Members) != 1 { // fence_redfish would power off the last system of the list
-		return "", fmt.Errorf("it controls %d systems instead of one; use fence.devices in lunard.toml with systems_uri",
+		return "", fmt.Errorf("it controls %d systems instead of one; "+
+			"use fence.devices in lunard.toml with systems_uri",
 			len(systems.Members))
 	}
 	var system struct{ UUID string }
@@ -93,7 +94,9 @@ func (d Device) get(ctx context.Context, path string, value any) error {
 	}
 	request.SetBasicAuth(d.User, d.Password)
 	client := http.Client{
-		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: d.Insecure}},
+		Transport: &http.Transport{
+			DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: d.Insecure},
+		},
 		CheckRedirect: func(next *http.Request, via []*http.Request) error {
 			if len(via) > maxRedirects || next.URL.Scheme != "https" || next.URL.Hostname() != request.URL.Hostname() {
 				return http.ErrUseLastResponse

@@ -38,7 +38,8 @@ var errFileInUse = errors.New("a backup file cannot be replaced while a restore 
 
 func (s *folderStore) unstage(name string) error {
 	err := s.root.Rename(name+stagedSuffix, name)
-	if s.smb && (errors.Is(err, fs.ErrPermission) || errors.Is(err, fs.ErrNotExist)) { // the latter: deletion is pending
+	if s.smb && (errors.Is(err, fs.ErrPermission) || errors.Is(err, fs.ErrNotExist)) {
+		// the latter: deletion is pending
 		return errFileInUse
 	}
 	return err

@@ -129,7 +129,9 @@ func (s *folderStore) explainShare(err error) error {
 			"which probably maps root to another user (root squash)", s.label).
 			WithHint("make that user the owner of the folder and its files, or export it with no_root_squash")
 	}
-	return accessError{api.Errorf(api.Unavailable, "destination %s: %v", s.label, err).WithHint("%s", testHint(s.label))}
+	return accessError{
+		api.Errorf(api.Unavailable, "destination %s: %v", s.label, err).WithHint("%s", testHint(s.label)),
+	}
 }
 
 func testHint(location string) string {

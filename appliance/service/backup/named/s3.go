@@ -35,7 +35,9 @@ func connectS3(ctx context.Context, r api.DestinationSpec, at endpoint) (*destin
 		"RCLONE_S3_NO_CHECK_BUCKET=true", // or rclone would create a missing bucket
 	}
 	diagnose := func(output string) *api.Error { return cmp.Or(relay.failure.Load(), diagnoseS3(r, output)) }
-	return &destination.Connection{Type: r.Type, Remote: ":s3:" + r.Share, Env: env, Diagnose: diagnose, Close: stop}, nil
+	return &destination.Connection{
+		Type: r.Type, Remote: ":s3:" + r.Share, Env: env, Diagnose: diagnose, Close: stop,
+	}, nil
 }
 
 func bucketOf(r api.DestinationSpec) string {

@@ -81,7 +81,8 @@ func (s *s3Relay) explain(err error) *api.Error {
 		return api.Errorf(api.Refused, "the certificate of %s is invalid: %v", s.spec.Server, bad.Err)
 	}
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
-		return api.Errorf(api.Refused, "%s does not use TLS", s.spec.Server).WithHint("check the port, or write http://")
+		return api.Errorf(api.Refused, "%s does not use TLS", s.spec.Server).
+			WithHint("check the port, or write http://")
 	}
 	return unreachable(s.spec, err)
 }

@@ -20,7 +20,9 @@ import (
 const maxCA = 16 << 10
 
 var (
-	defaultPorts = map[string]string{api.DestinationNFS: "2049", api.DestinationSMB: "445", "http": "80", "https": "443"}
+	defaultPorts = map[string]string{
+		api.DestinationNFS: "2049", api.DestinationSMB: "445", "http": "80", "https": "443",
+	}
 
 	validBucket = regexp.MustCompile(`^[A-Za-z0-9][\w.-]*(/[^/]+)*$`)
 	validRegion = regexp.MustCompile(`^[\w-]{1,63}$`)

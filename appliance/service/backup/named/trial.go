@@ -31,7 +31,9 @@ func (s *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 		})
 	})
 	mux.HandleFunc("POST "+usesPath, func(w http.ResponseWriter, r *http.Request) {
-		peers.Handle(s.Peers, w, r, func(_ context.Context, name string) (bool, error) { return s.uses.inUse(name), nil })
+		peers.Handle(s.Peers, w, r, func(_ context.Context, name string) (bool, error) {
+			return s.uses.inUse(name), nil
+		})
 	})
 }
 
@@ -62,7 +64,8 @@ func (s *Service) tryEverywhere(ctx context.Context, d records.Destination) []ap
 	}
 	others := make(chan []peers.Result[string], 1)
 	go func() {
-		others <- peers.CallAll[string](ctx, s.Peers, s.Peers.Present(), trialCallTimeout, http.MethodPost, trialPath, d)
+		others <- peers.CallAll[string](ctx, s.Peers, s.Peers.Present(),
+			trialCallTimeout, http.MethodPost, trialPath, d)
 	}()
 	if !s.Witness {
 		tests = append(tests, api.DestinationTest{Node: s.Node, Failure: s.tryHere(ctx, d)})

@@ -18,7 +18,8 @@ const (
 	RecoveryLimit = 10 * time.Minute
 	// StepLimit bounds every step. It allows for two failed trials and three slow boots.
 	StepLimit = time.Hour
-	// SettleTime lets a host's path checker reinstate a path after the login. multipathd checks every 20 s at the latest.
+	// SettleTime lets a host's path checker reinstate a path after the login. multipathd checks every 20 s at the
+	// latest.
 	SettleTime = 30 * time.Second
 )
 
@@ -145,7 +146,8 @@ func (d *stepDecision) describeRollback() string {
 		return fmt.Sprintf("node %s restarted while it installed the update", d.Self)
 	}
 	return withCause(fmt.Sprintf("node %s rolled back to %s", d.Self, d.Boot.Version),
-		cmp.Or(d.node.Missing, "the new version did not become ready; see the support bundle's logs of the previous boot"))
+		cmp.Or(d.node.Missing,
+			"the new version did not become ready; see the support bundle's logs of the previous boot"))
 }
 
 func (d *stepDecision) withdraw() Action {

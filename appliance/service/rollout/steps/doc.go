@@ -6,7 +6,8 @@
 //	pending → verified → installing → installed → rebooting → recovering → done
 //
 // The other nodes only stop an update whose current node has gone silent. So there is no leader whose reboot needs a
-// takeover, and no delayed order can reboot a node out of turn. These rules hold, and TestSimulation has a mutant for each:
+// takeover, and no delayed order can reboot a node out of turn. These rules hold, and TestSimulation has a mutant for
+// each:
 //
 //   - No slot is written until every node has verified its own copy of the bundle with its own key.
 //   - A node records a step before it acts, so that it knows after a crash what may have happened.

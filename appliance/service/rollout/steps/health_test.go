@@ -11,8 +11,10 @@ func TestUnhealthy(t *testing.T) {
 	nodes := []api.Node{{Name: "n1", State: api.NodeDrained}, {Name: "n2", State: api.NodeUp}}
 	for want, row := range map[string]api.VolumeNode{
 		"": {State: api.Redirected},
-		"volume V is unavailable on node n1: gone":      {State: api.StateAbsent, Reason: "gone"},
-		"node n1 has only 1 of 2 SAN paths to volume V": {State: api.Direct, Paths: api.DiskPaths{Working: 1, Total: 2}},
+		"volume V is unavailable on node n1: gone": {State: api.StateAbsent, Reason: "gone"},
+		"node n1 has only 1 of 2 SAN paths to volume V": {
+			State: api.Direct, Paths: api.DiskPaths{Working: 1, Total: 2},
+		},
 	} {
 		row.Node = "n1"
 		volumes := []api.VolumeDetail{{Volume: api.Volume{Name: "V"}, Nodes: []api.VolumeNode{row}}}

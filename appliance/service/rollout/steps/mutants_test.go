@@ -24,7 +24,8 @@ var stepMutants = []mutants.Mutant{
 	mutants.New("a rollback is retried", "decide.go", "d.stop(d.describeRollback())", "if !BROKEN { $0 }"),
 	mutants.New("an image is not withdrawn", "decide.go", "return Withdraw", "if !BROKEN { $0 }"),
 	mutants.New("a wait has no limit", "decide.go", "watch() {", "$0\nif BROKEN { d.InStep = 0 }"),
-	mutants.New("a node acts before its record", "decide.go", "d.advance(Installing)", "$0\nif BROKEN { return Install }"),
+	mutants.New("a node acts before its record", "decide.go", "d.advance(Installing)",
+		"$0\nif BROKEN { return Install }"),
 	mutants.New("a node installs before the others verify", "record.go", "return n.Step == step",
 		"$0 || BROKEN && step == Pending && n.Step == Verified"),
 }

@@ -251,7 +251,9 @@ func simulate(t *testing.T, seed uint64) {
 	s := &simulation{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 0)), faults: seed%8 != 0, revision: 1}
 	s.record = records.Rollout{ID: "id", Version: newVersion, State: Running}
 	for i := range 1 + s.random.IntN(5) {
-		n := &simNode{name: fmt.Sprint("n", i), boot: maintenance.Boot{ID: "0", Version: oldVersion}, badImage: s.fault(8)}
+		n := &simNode{
+			name: fmt.Sprint("n", i), boot: maintenance.Boot{ID: "0", Version: oldVersion}, badImage: s.fault(8),
+		}
 		s.nodes = append(s.nodes, n)
 		s.record.Nodes = append(s.record.Nodes, records.RolloutNode{Name: n.name, Step: Pending})
 	}

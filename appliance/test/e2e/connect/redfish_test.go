@@ -13,7 +13,8 @@ import (
 	"lunar/appliance/test/lab/sanlab"
 )
 
-// TestRedfishDevice gives a volume its first fencing method. The agent is Debian's fence_redfish, and the BMC is a mock.
+// TestRedfishDevice gives a volume its first fencing method. The agent is Debian's fence_redfish, and the BMC is a
+// mock.
 func TestRedfishDevice(t *testing.T) {
 	s := newSite(t, lab.ClusterConfig{Nodes: 1}, "fence_redfish")
 	s.StartAgentsWithUUIDs()
@@ -28,8 +29,9 @@ func TestRedfishDevice(t *testing.T) {
 		}
 		const system = `{"@odata.id": "/redfish/v1/Systems/1"}`
 		fmt.Fprint(w, map[string]string{
-			"/redfish/v1":           `{"Systems": {"@odata.id": "/redfish/v1/Systems"}}`,
-			"/redfish/v1/Systems":   `{"Members": [` + system + strings.Repeat(","+system, int(furtherSystems.Load())) + `]}`,
+			"/redfish/v1": `{"Systems": {"@odata.id": "/redfish/v1/Systems"}}`,
+			"/redfish/v1/Systems": `{"Members": [` + system +
+				strings.Repeat(","+system, int(furtherSystems.Load())) + `]}`,
 			"/redfish/v1/Systems/1": `{"PowerState": "On", "UUID": "` + sanlab.UUID(0) + `"}`,
 		}[r.URL.Path])
 	}))

@@ -44,7 +44,8 @@ func TestISOUnattended(t *testing.T) {
 	m.awaitConsole("Boot the installed system")
 	m.typeKeys("i", diskPrompt)
 	m.wantConsole("refused: vda already holds a Lunar system", "possibly a Lunar volume", "a SAN LUN (multipath)",
-		"unknown transport", "4096-byte logical sectors", "too small", "the installation medium", "the configuration disk",
+		"unknown transport", "4096-byte logical sectors", "too small",
+		"the installation medium", "the configuration disk",
 		"serial DATA, 8GiB, NVMe")
 	t.Log(m.consoleTail(2500))
 	m.awaitShell()
@@ -64,7 +65,8 @@ func TestISOPowerCut(t *testing.T) {
 	m := newBlankMachine(t, "cut", machineOptions{normalPriority: true, uefi: true})
 	settings, iso := m.lab.Path("lunar.toml"), m.lab.Path("unattended.iso")
 	labtest.Check(t, os.WriteFile(settings, []byte("install-disk = 'SYSTEM-1'\nnode-name = 'from-iso'\n"), 0o600))
-	m.run("xorriso", "-indev", m.copyISO(""), "-outdev", iso, "-map", settings, "/lunar.toml", "-boot_image", "any", "replay")
+	m.run("xorriso", "-indev", m.copyISO(""), "-outdev", iso, "-map", settings, "/lunar.toml",
+		"-boot_image", "any", "replay")
 	decoys := decoyDisks(t)
 	decoys = decoys[:len(decoys)-4] // without the configuration disk
 
@@ -105,7 +107,8 @@ func decoyDisks(t *testing.T) []string {
 		{"8G", "scsi-hd,logical_block_size=4096,physical_block_size=4096", ""},
 		{"8G", "nvme,serial=DATA", `echo , | sfdisk -q "$0"`},
 		{"2G", "ide-hd,serial=SMALL", ""},
-		{"8M", "scsi-hd", `mkfs.vfat -n LUNARCONFIG "$0" && echo 'node-name = "from-disk"' | mcopy -i "$0" - ::lunar.toml`},
+		{"8M", "scsi-hd",
+			`mkfs.vfat -n LUNARCONFIG "$0" && echo 'node-name = "from-disk"' | mcopy -i "$0" - ::lunar.toml`},
 	} {
 		id := fmt.Sprint("decoy", i)
 		path := filepath.Join(dir, id)

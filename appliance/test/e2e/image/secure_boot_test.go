@@ -104,7 +104,8 @@ func checkKernelHeartbeats(s *sanSite, m *virtualMachine) {
 	defer peer.cutPower()
 	var h api.Heartbeats
 	m.wait("heartbeats in both directions", func() bool {
-		labtest.Check(s.t, json.NewDecoder(strings.NewReader(m.sh("lunarctl --json trace heartbeat --for 1ms"))).Decode(&h))
+		labtest.Check(s.t, json.NewDecoder(strings.NewReader(m.sh("lunarctl --json trace heartbeat --for 1ms"))).
+			Decode(&h))
 		return slices.ContainsFunc(h.Paths, func(p api.HeartbeatPath) bool { return p.Beats > 0 && p.Answers > 0 })
 	})
 	m.show("lunarctl trace heartbeat --for 1ms")

@@ -21,7 +21,8 @@ const (
 )
 
 // slowMachineConfig lengthens the timeouts for emulated processors, and leaves eBPF heartbeats on.
-const slowMachineConfig = `[engine]\nbuffer_pool_mib = 64\n[cluster]\nlease = "60s"\n[network]\nperiod = "10s"\nmissed = 3\n`
+const slowMachineConfig = `[engine]\nbuffer_pool_mib = 64\n` +
+	`[cluster]\nlease = "60s"\n[network]\nperiod = "10s"\nmissed = 3\n`
 
 // setupSite is what exists before Lunar is installed: a management switch with DHCP, a storage switch and an array.
 type setupSite struct {
@@ -44,7 +45,8 @@ func newSetupSite(t *testing.T) *setupSite {
 	s.storage, err = l.Network(t.Context())
 	labtest.Check(t, err)
 	_, err = l.Start("dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file", "--log-facility=-",
-		"--user=root", "--port=0", "--bind-interfaces", "--interface="+s.management.Bridge, "--no-ping", "--leasefile-ro",
+		"--user=root", "--port=0", "--bind-interfaces", "--interface="+s.management.Bridge,
+		"--no-ping", "--leasefile-ro",
 		fmt.Sprintf("--dhcp-range=%s,%s,1d", s.management.Address(100), s.management.Address(199)))
 	labtest.Check(t, err)
 	return s
@@ -71,8 +73,11 @@ func (s *setupSite) startArray() {
 	disk := s.lab.Path("lun")
 	run(s.t, "truncate", "-s", fmt.Sprint(lunBytes), disk)
 	args := append(s.cards(s.storage),
-		"-drive", "file="+disk+",if=none,id=own,format=raw,cache=unsafe", "-device", "virtio-blk-pci,drive=own,serial=san")
-	s.array = newMachine(s.t, "array", machineOptions{direct: true, mib: 384, init: nonNodeInit, normalPriority: true, args: args})
+		"-drive", "file="+disk+",if=none,id=own,format=raw,cache=unsafe",
+		"-device", "virtio-blk-pci,drive=own,serial=san")
+	s.array = newMachine(s.t, "array", machineOptions{
+		direct: true, mib: 384, init: nonNodeInit, normalPriority: true, args: args,
+	})
 	s.array.boot()
 	s.array.sh(fmt.Sprintf(`set -e
 		modprobe 8021q
@@ -98,7 +103,8 @@ func (s *setupSite) admit(initiator string) {
 
 // install installs a server from the ISO with Secure Boot, and powers it on.
 func (s *setupSite) install(name string) *virtualMachine {
-	config := "type=11,value=io.systemd.credential:tmpfiles.extra=f+ /etc/lunar/lunard.toml 0644 root root - " + slowMachineConfig
+	config := "type=11,value=io.systemd.credential:tmpfiles.extra=f+ /etc/lunar/lunard.toml 0644 root root - " +
+		slowMachineConfig
 	m := installFromISO(s.t, name, machineOptions{
 		mib: 1024, normalPriority: true, args: append(s.cards(s.management, s.storage, s.storage), "-smbios", config),
 	})

@@ -72,7 +72,8 @@ func TestBrowserSetup(t *testing.T) {
 		t.Logf("%s: %d screens, %d typed fields", u.machine.name, textScreens+len(u.screens), installerFields+u.fields)
 	}
 	if screens > maxScreens || fields > maxTypedFields {
-		t.Errorf("setup takes %d screens and %d typed fields; the limits are %d and %d", screens, fields, maxScreens, maxTypedFields)
+		t.Errorf("setup takes %d screens and %d typed fields; the limits are %d and %d",
+			screens, fields, maxScreens, maxTypedFields)
 	}
 }
 
@@ -111,7 +112,8 @@ func (u *setupUser) see(text string) {
 
 func (u *setupUser) countScreen() {
 	u.screens[u.read(`document.querySelector('dialog:last-of-type h2')?.innerText ??
-		document.title + document.querySelector('[aria-current=step], main .tabs [aria-pressed=true]')?.innerText`)] = true
+		document.title +
+		document.querySelector('[aria-current=step], main .tabs [aria-pressed=true]')?.innerText`)] = true
 }
 
 func (u *setupUser) click(element string) {
@@ -131,7 +133,8 @@ func (u *setupUser) press(buttons ...string) {
 // pick clicks the element of a class that includes the text.
 func (u *setupUser) pick(class, text string) {
 	u.t.Helper()
-	u.click(fmt.Sprintf("[...document.querySelectorAll('.%s')].find((e) => e.innerText.includes(%q))?.firstChild", class, text))
+	u.click(fmt.Sprintf("[...document.querySelectorAll('.%s')].find((e) => e.innerText.includes(%q))?.firstChild",
+		class, text))
 }
 
 // enter takes pairs of a field's name and its text.
@@ -175,7 +178,9 @@ func (u *setupUser) firstSignIn(browser *chromium.Browser) {
 
 	u.screens = map[string]bool{}
 	u.tab = browser.NewTab()
-	u.tab.Do("Emulation.setDeviceMetricsOverride", map[string]any{"width": 1440, "height": 1000, "deviceScaleFactor": 1, "mobile": false})
+	u.tab.Do("Emulation.setDeviceMetricsOverride", map[string]any{
+		"width": 1440, "height": 1000, "deviceScaleFactor": 1, "mobile": false,
+	})
 	u.tab.Do("Page.navigate", map[string]any{"url": "https://" + u.address + ":9443"})
 	u.enter("oneTime", oneTime, "secret", adminPassword, "again", adminPassword, "node", u.machine.name)
 	u.press("Continue")

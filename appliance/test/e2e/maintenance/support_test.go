@@ -46,7 +46,8 @@ func (s *site) plantSecrets() (generated []string) {
 	s.must(err)
 	server.Start()
 	s.t.Cleanup(server.Close)
-	mail := "alert add ops --type mail --from a@example.org --to b@example.org --user a --smtp " + server.Listener.Addr().String()
+	mail := "alert add ops --type mail --from a@example.org --to b@example.org --user a --smtp " +
+		server.Listener.Addr().String()
 	for line, input := range map[string]string{
 		"target chap " + lab.ClusterTarget + " --user host": "PlantedCHAP1234",
 		"web user add ada --role admin":                     "PlantedPassword",
@@ -69,7 +70,8 @@ func (s *site) plantSecrets() (generated []string) {
 	s.must(s.machines[0].Write("/var/lib/lunar/web-one-time-password", []byte("PlantedOneTimePassword")))
 	keys := s.privateKeys()
 	for i, m := range s.machines {
-		s.must(m.Write("/journal", []byte(s.Nodes[i].Log()+foreignLog+strings.Join(generated, "\n")+"\n"+keys+"\nlast line\n")))
+		s.must(m.Write("/journal",
+			[]byte(s.Nodes[i].Log()+foreignLog+strings.Join(generated, "\n")+"\n"+keys+"\nlast line\n")))
 		s.must(m.Script("journalctl", `case $* in *"--boot=0 -u"*) /bin/cat "$LUNAR_SLOT_ROOT/journal"; esac`))
 	}
 	generated = append(generated, bucket.Secret)
@@ -138,7 +140,8 @@ func TestSupportBundle(t *testing.T) {
 	secrets := append(s.plantSecrets(), planted)
 	s.checkBundle(secrets, map[string]string{
 		"n1/journal.txt": "last line", "n2/targets.json": lab.ClusterTarget, "n3/events.jsonl": "hooked",
-		"n3/settings.json": "n9", "n2/slots.json": first, "n1/pci.txt": "lspci failed", "n2/destinations.json": "backups",
+		"n3/settings.json": "n9", "n2/slots.json": first, "n1/pci.txt": "lspci failed",
+		"n2/destinations.json": "backups",
 	})
 	if n := s.checkBundle(secrets, map[string]string{"n2/version.json": "n2"}, "--node", "n2"); n != 1 {
 		t.Errorf("the bundle of one node has %d nodes", n)
@@ -154,5 +157,7 @@ func TestSupportBundle(t *testing.T) {
 
 	s.Nodes[0].Kill()
 	host, _ := os.Hostname()
-	s.checkBundle(secrets, map[string]string{host + "/journal.txt": "last line", host + "/lunard.error": "cannot be reached"})
+	s.checkBundle(secrets, map[string]string{
+		host + "/journal.txt": "last line", host + "/lunard.error": "cannot be reached",
+	})
 }

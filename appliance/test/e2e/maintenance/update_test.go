@@ -139,7 +139,8 @@ func TestRebootAndUpdateWithWitness(t *testing.T) {
 		path := c.Nodes[2].ConfigPath
 		text, err := os.ReadFile(path)
 		labtest.Check(t, err)
-		return os.WriteFile(path, bytes.Replace(text, []byte("[cluster]\n"), []byte("[cluster]\nrole = \"witness\"\n"), 1), 0o600)
+		return os.WriteFile(path,
+			bytes.Replace(text, []byte("[cluster]\n"), []byte("[cluster]\nrole = \"witness\"\n"), 1), 0o600)
 	}})
 	s.awaitSpare()
 	s.ctl("node", "reboot", "n2")
@@ -168,7 +169,9 @@ func TestPackageNodeIsRefused(t *testing.T) {
 func TestOlderNodeIsRefused(t *testing.T) {
 	ctx, l := openLab(t)
 	const release07 = "612151b"
-	c, err := l.Cluster(ctx, lab.ClusterConfig{Nodes: 2, Size: 512 << 20, FirstBin: labtest.ReleaseDir(ctx, t, l, release07)})
+	c, err := l.Cluster(ctx, lab.ClusterConfig{
+		Nodes: 2, Size: 512 << 20, FirstBin: labtest.ReleaseDir(ctx, t, l, release07),
+	})
 	labtest.Check(t, err)
 	bundle := fileslots.NewPublisher(t).Bundle(t, "2.0")
 	for _, n := range c.Nodes {

@@ -24,7 +24,9 @@ func TestNVMeConnection(t *testing.T) {
 	for range 2 {
 		id, ip := nextID(), s.network.Address(254).String()
 		port, service := s.mkdir(fmt.Sprint(nvmetRoot, "/ports/", id)), fmt.Sprint(nvmeService+id)
-		for attribute, value := range map[string]string{"trtype": "tcp", "adrfam": "ipv4", "traddr": ip, "trsvcid": service} {
+		for attribute, value := range map[string]string{
+			"trtype": "tcp", "adrfam": "ipv4", "traddr": ip, "trsvcid": service,
+		} {
 			s.writeAttribute(port+"/addr_"+attribute, value)
 		}
 		s.must(os.Symlink(subsystem, port+"/subsystems/"+name))

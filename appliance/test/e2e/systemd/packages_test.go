@@ -47,7 +47,8 @@ func runInDebian(t *testing.T, root, script string) {
 	runIn(t, ".", `systemd-nspawn --quiet --register=no --keep-unit --console=pipe --as-pid2 --directory="$1" \
 		--machine=build-$$ --resolv-conf=copy-host --bind-ro="$(go env GOROOT):/usr/local/go" \
 		--bind-ro="$(go env GOMODCACHE):/root/go/pkg/mod" --bind="$(go env GOCACHE):/root/.cache/go-build" \
-		--setenv=PATH=/usr/local/go/bin:/usr/sbin:/usr/bin --setenv=GOPROXY=off --setenv=DEBIAN_FRONTEND=noninteractive \
+		--setenv=PATH=/usr/local/go/bin:/usr/sbin:/usr/bin --setenv=GOPROXY=off \
+		--setenv=DEBIAN_FRONTEND=noninteractive \
 		sh -ec "$2"`, root, script)
 }
 
@@ -65,10 +66,14 @@ func TestMakeDeb(t *testing.T) {
 				git -C clone archive --prefix=archive/ HEAD | tar -x`, root, builder, suite)
 			for _, source := range []string{"archive", "clone"} {
 				runInDebian(t, builder, "cd /"+source+"; make deb")
-				t.Run(source, func(t *testing.T) { checkInstallation(t, root, filepath.Join(builder, source, "build/deb")) })
+				t.Run(source, func(t *testing.T) {
+					checkInstallation(t, root, filepath.Join(builder, source, "build/deb"))
+				})
 			}
 			t.Run("identical", func(t *testing.T) { runIn(t, builder, "diff -x work {archive,clone}/build/deb") })
-			t.Run("upgrade", func(t *testing.T) { checkUpgradeFromRelease(t, root, oldPackages, builder+"/clone/build/deb") })
+			t.Run("upgrade", func(t *testing.T) {
+				checkUpgradeFromRelease(t, root, oldPackages, builder+"/clone/build/deb")
+			})
 			t.Run("lintian", func(t *testing.T) {
 				runInDebian(t, builder, `apt-get install -qy lintian >/dev/null
 					lintian --allow-root --fail-on error,warning /clone/build/deb/*.deb`)
@@ -106,7 +111,8 @@ func checkUpgradeFromRelease(t *testing.T, root, oldPackages, packages string) {
 		// The machine has no network from which to get sshd and the initiator.
 		m.sh("cd " + dir + " && dpkg --force-depends -i " + strings.ReplaceAll(names+" ", " ", "_*.deb "))
 		m.expectNoOutput("dpkg --verify " + all + " | sed '\\|/usr/share/doc/|d'") // the root excludes that folder
-		m.checkEnabled("lunard.service", "lunard-iscsi.socket", "lunar.target", "lunar-configure.service", "lunar-slot-good.service")
+		m.checkEnabled("lunard.service", "lunard-iscsi.socket", "lunar.target",
+			"lunar-configure.service", "lunar-slot-good.service")
 	}
 	install("/old", all)
 	m.exportDisk(dev)
@@ -144,7 +150,8 @@ func (m *nspawnMachine) checkEnabled(units ...string) {
 func (m *nspawnMachine) callAgent() string {
 	m.t.Helper()
 	m.sh(`test "$(stat -c %U:%a /run/lunar-machine.sock)" = root:600`)
-	runIn(m.t, ".", `curl -sS --max-time 60 --unix-socket "/proc/$1/root/run/lunar-machine.sock" http://localhost/`, m.leader)
+	runIn(m.t, ".", `curl -sS --max-time 60 --unix-socket "/proc/$1/root/run/lunar-machine.sock" http://localhost/`,
+		m.leader)
 	return m.property("lunar-machine.service", "MainPID")
 }
 
@@ -161,15 +168,19 @@ func (m *nspawnMachine) purge(packages string) {
 func TestVersionWithoutGit(t *testing.T) {
 	dir := t.TempDir()
 	labtest.Check(t, os.Mkdir(dir+"/clone", 0o755))
-	runIn(t, "../../../..", `cp --parents .gitattributes systemd/deb/version.sh appliance/api/version.go "$1"`, dir+"/clone")
+	runIn(t, "../../../..", `cp --parents .gitattributes systemd/deb/version.sh appliance/api/version.go "$1"`,
+		dir+"/clone")
 	commit := runIn(t, dir, `git init -q; cd clone; echo '1.2~dev' >appliance/api/VERSION
 		echo '$Format:%H %ct %an <%ae>$' >systemd/deb/archived-commit
 		cp -r . ../copy; touch -d @86400 ../copy/appliance/api/version.go; git init -q; git add .
 		GIT_COMMITTER_DATE='2020-02-03 05:05:06 +0100' `+gitCommit+`
 		git archive --prefix=archive/ HEAD | tar -x -C ..; git rev-parse HEAD`)
 	committed := "1.2~20200203.040506.g" + commit[:10] + "\n1580702706\n" + commit
-	for tree, want := range map[string]string{"clone": committed, "archive": committed, "copy": "1.2~19700102.000000\n86400\nunknown"} {
-		if got := runIn(t, dir, "for fact in version epoch commit; do $1/systemd/deb/version.sh $fact; done", tree); got != want {
+	for tree, want := range map[string]string{
+		"clone": committed, "archive": committed, "copy": "1.2~19700102.000000\n86400\nunknown",
+	} {
+		if got := runIn(t, dir, "for fact in version epoch commit; do $1/systemd/deb/version.sh $fact; done",
+			tree); got != want {
 			t.Errorf("%s: got %q, want %q", tree, got, want)
 		}
 	}

@@ -34,7 +34,8 @@ func TestReleaseRefusals(t *testing.T) {
 	clone := filepath.Join(t.TempDir(), "clone")
 	// The commit does not compile, so that no run gets far.
 	runIn(t, ".", `./prepare.sh clone "$1"; cd "$1"
-		echo 'package main; import _ "lunar/absent"' >appliance/cmd/lunard/broken.go; git add .; `+gitCommit+`; git tag start
+		echo 'package main; import _ "lunar/absent"' >appliance/cmd/lunard/broken.go
+		git add .; `+gitCommit+`; git tag start
 		cd ..; generate() { gpg --batch --passphrase '' --quick-generate-key "$@"; }
 		generate key-good ed25519 sign; generate key-weak rsa1024 sign; generate key-certifying ed25519 cert
 		generate --faked-system-time 20200101T000000 key-expired ed25519 sign 1d
@@ -101,7 +102,8 @@ func TestReleaseDirectory(t *testing.T) {
 	t.Run("images", r.checkImages)
 	t.Run("secrets", r.checkNoSecret)
 	t.Run("commit", func(t *testing.T) {
-		r.inspect(t, `dpkg-deb -x "$dir"/apt/pool/main/*_amd64.deb .; usr/sbin/lunard --version | grep -F "$version $commit"`)
+		r.inspect(t, `dpkg-deb -x "$dir"/apt/pool/main/*_amd64.deb .
+			usr/sbin/lunard --version | grep -F "$version $commit"`)
 	})
 	t.Run("arm64", r.checkARM64)
 	t.Run("csi", r.checkCSI)
@@ -113,7 +115,8 @@ func TestReleaseDirectory(t *testing.T) {
 // inspect runs a script in an empty folder, with the release's fields as variables.
 func (r builtRelease) inspect(t *testing.T, script string) {
 	t.Helper()
-	runIn(t, t.TempDir(), "dir=$1 version=$2 commit=$3 key=$4; set -x\n"+script, r.dir, r.version, r.commit, r.updateKey)
+	runIn(t, t.TempDir(), "dir=$1 version=$2 commit=$3 key=$4; set -x\n"+script,
+		r.dir, r.version, r.commit, r.updateKey)
 }
 
 func (r builtRelease) checkChecksums(t *testing.T) {
@@ -172,7 +175,8 @@ func (r builtRelease) checkCSI(t *testing.T) {
 	r.inspect(t, `skopeo copy oci-archive:"$(ls "$dir"/lunar-csi-*.oci.tar)" oci:copy:test
 		umoci unpack --image copy:test bundle
 		chroot bundle/rootfs $(jq -r '.process.args[]' bundle/config.json) --version | grep -F "$version"
-		chroot bundle/rootfs /bin/sh -ec 'mkfs.xfs -V; mkfs.ext4 -V; mount -V; test -s /etc/ssl/certs/ca-certificates.crt'
+		chroot bundle/rootfs /bin/sh -ec 'mkfs.xfs -V; mkfs.ext4 -V; mount -V
+			test -s /etc/ssl/certs/ca-certificates.crt'
 		"$LUNAR_HELM" lint --strict "$dir"/lunar-csi-*.tgz --set 'image=IMAGE,servers={SERVER}'
 		"$LUNAR_HELM" template "$dir"/lunar-csi-*.tgz --set 'image=IMAGE,servers={SERVER}' | grep 'kind: CSIDriver'
 		"$LUNAR_HELM" show chart "$dir"/lunar-csi-*.tgz | grep "^appVersion: .*$version"`)
@@ -187,7 +191,8 @@ func (r builtRelease) checkRepository(t *testing.T, root string) {
 	install := "\n" + strings.Join(readme.Commands(t, "release.md", "Install from the repository"), "\n")
 	install = strings.ReplaceAll(install, "URL", "file:/srv")
 	m.expect(false, fresh+"sed -i s/^Label:.*/Label:other/ apt/dists/stable/InRelease"+install, "is not signed")
-	m.expect(false, fresh+"echo changed | dd of=$(ls apt/pool/main/*_amd64.deb) seek=999 conv=notrunc"+install, "Hash Sum mismatch")
+	m.expect(false, fresh+"echo changed | dd of=$(ls apt/pool/main/*_amd64.deb) seek=999 conv=notrunc"+install,
+		"Hash Sum mismatch")
 	if out := m.sh(fresh + install); strings.Contains(out, "\nW: ") || strings.Contains(out, "\nWarning: ") {
 		t.Errorf("apt warns:\n%s", out)
 	}

@@ -18,7 +18,8 @@ func TestNodePageAndUpdate(t *testing.T) {
 	s.signIn("operator", password)
 	s.waitFor("the refusal of an unsigned bundle", `(async () => {
 		const { csrf } = await (await fetch('/session')).json();
-		const r = await fetch('/api/v1/cluster/update?allow-unsigned=true', { method: 'PUT', headers: { 'Lunar-CSRF': csrf } });
+		const r = await fetch('/api/v1/cluster/update?allow-unsigned=true',
+			{ method: 'PUT', headers: { 'Lunar-CSRF': csrf } });
 		return (await r.text()).includes('only install signed bundles');
 	})()`)
 	s.clickButtons("Cluster", "Update …")

@@ -104,7 +104,8 @@ func (m *networkMachine) powerCycle(programs string) {
 	})
 	labtest.Check(m.t, err)
 	container, err := m.kernel.Start(m.ctx, kernel.Command{Log: filepath.Join(state, "log"), Argv: []string{
-		"sh", here + "/testdata/network-machine.sh", os.Getenv("LUNAR_NETWORK_ROOT"), here + "/../../../..", programs, state,
+		"sh", here + "/testdata/network-machine.sh", os.Getenv("LUNAR_NETWORK_ROOT"),
+		here + "/../../../..", programs, state,
 	}})
 	labtest.Check(m.t, err)
 	go container.Wait(m.ctx)

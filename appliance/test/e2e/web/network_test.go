@@ -32,7 +32,8 @@ func TestNodeNetwork(t *testing.T) {
 	m.losePower()
 	m.resetOnScreen()
 
-	m.sh("rm /usr/lib/systemd/system/lunar-machine.service.d/*; systemctl daemon-reload; systemctl restart lunar-machine")
+	m.sh("rm /usr/lib/systemd/system/lunar-machine.service.d/*; " +
+		"systemctl daemon-reload; systemctl restart lunar-machine")
 	m.sh(showNetwork, leasedAddress, "package installation")
 	m.sh("! "+networkCommand+"set n1 vec2 --dhcp", "does not change the network of a package installation")
 }
@@ -47,7 +48,8 @@ func (m *networkMachine) keep(change string) {
 func (m *networkMachine) awaitConsole(address string) {
 	m.t.Helper()
 	m.poll("the console at "+address, func() error {
-		conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 10 * time.Second}, "tcp", net.JoinHostPort(address, "9443"),
+		conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 10 * time.Second},
+			"tcp", net.JoinHostPort(address, "9443"),
 			&tls.Config{InsecureSkipVerify: true})
 		if err != nil {
 			return err
@@ -72,7 +74,8 @@ func (m *networkMachine) setSwitchPorts(state string) {
 
 func (m *networkMachine) buildBondWithVLAN() {
 	m.sh(`printf '\357\273\277{"interfaces": [{"name": "bond0", "bond": {"mode": "lacp", "members": ["p1", "p2"]}},\r
-		{"name": "san", "vlan": {"parent": "bond0", "id": 20}, "addresses": ["198.51.100.10/24"]}]}' >/run/network.json`)
+		{"name": "san", "vlan": {"parent": "bond0", "id": 20},
+			"addresses": ["198.51.100.10/24"]}]}' >/run/network.json`)
 	m.setSwitchPorts("down") // the cables are plugged in later
 	m.keep("apply n1 /run/network.json")
 	m.sh(showNetwork, "member of bond0, down")
@@ -87,7 +90,8 @@ func (m *networkMachine) buildBondWithVLAN() {
 
 func (m *networkMachine) changeBondAndVLAN() {
 	for _, c := range [][3]string{ // a change, a command, its output during the trial
-		{"set n1 bond0 --bond active-backup --address 10.2.0.1/24", "ip -d link show bond0; ip link show san", "active-backup"},
+		{"set n1 bond0 --bond active-backup --address 10.2.0.1/24",
+			"ip -d link show bond0; ip link show san", "active-backup"},
 		{"set n1 san --vlan 21", "ip -d link show san", "id 21"},
 		{"set n1 bond0 --members p1", "ip link show p2", "mtu 1500"},
 		{"remove n1 san", "ip link", "!san"},
@@ -168,7 +172,8 @@ func (m *networkMachine) losePower() {
 }
 
 func (m *networkMachine) resetOnScreen() {
-	m.sh(`mkfifo /run/keys; systemd-run -u screen sh -c 'script -qfc "lunarctl system console" /run/screen <>/run/keys'`)
+	m.sh(`mkfifo /run/keys
+		systemd-run -u screen sh -c 'script -qfc "lunarctl system console" /run/screen <>/run/keys'`)
 	for _, step := range [][2]string{{"m menu", "m"}, {"Which?", "1"}, {"network (empty", `dhcp\n`}} {
 		m.await("cat /run/screen", step[0])
 		m.sh("printf '" + step[1] + "' >/run/keys")

@@ -22,7 +22,9 @@ func newSANSite(t *testing.T, devices string) (*sanlab.Site, func() *browserTab)
 	_, err := s.Nodes[0].CtlInput(ctx, password+"\n", "web", "user", "add", "operator", "--role", "admin")
 	labtest.Check(t, err)
 	return s, func() *browserTab {
-		return (&testCluster{Cluster: s.Cluster, t: t, ctx: ctx, browser: startBrowser(t)}).signIn(s.Nodes[0], "operator")
+		return (&testCluster{
+			Cluster: s.Cluster, t: t, ctx: ctx, browser: startBrowser(t),
+		}).signIn(s.Nodes[0], "operator")
 	}
 }
 
@@ -99,7 +101,8 @@ func TestFencingPanel(t *testing.T) {
 	p.awaitText("A failed node is powered off")
 	p.click(`document.querySelector('[data-key="fence-test.n1"]')`)
 	p.clickButtons("Test")
-	p.waitFor("the result", "!document.querySelector('dialog') && "+hasText("The BMC of n1 answers n2: the power is on"))
+	p.waitFor("the result",
+		"!document.querySelector('dialog') && "+hasText("The BMC of n1 answers n2: the power is on"))
 	p.screenshotVariants("fencing")
 	p.checkNoErrors()
 }

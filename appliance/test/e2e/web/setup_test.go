@@ -37,7 +37,8 @@ func bootNewAppliance(ctx context.Context, t *testing.T, l *lab.Lab, n *lab.Clus
 		State: dir + "/state", Run: dir + "/run", Systemd: dir + "/systemd", DaemonState: l.Path(n.Name + "-state"),
 		Cmdline: "lunar.slot=a lunar.node-name=" + n.Name, Links: func() []string { return nil },
 		HostName: func(name string) error {
-			named := strings.Replace(string(config), fmt.Sprintf("name = %q", n.Name), fmt.Sprintf("name = %q", name), 1)
+			named := strings.Replace(string(config), fmt.Sprintf("name = %q", n.Name),
+				fmt.Sprintf("name = %q", name), 1)
 			return os.WriteFile(n.ConfigPath, []byte(named), 0o600)
 		},
 	}
@@ -46,7 +47,9 @@ func bootNewAppliance(ctx context.Context, t *testing.T, l *lab.Lab, n *lab.Clus
 	_, err = m.Configure()
 	labtest.Check(t, err)
 
-	renamer := &firstboot.Renamer{Machine: m, Restart: func(context.Context) error { a.restarts <- struct{}{}; return nil }}
+	renamer := &firstboot.Renamer{
+		Machine: m, Restart: func(context.Context) error { a.restarts <- struct{}{}; return nil },
+	}
 	mux := http.NewServeMux()
 	firstboot.Rename.Serve(mux, renamer.Rename)
 	listener, err := net.Listen("unix", dir+"/sock")
@@ -87,7 +90,9 @@ func (a *newAppliance) restartOnRequest(ctx context.Context) {
 // TestSetupWizard makes a cluster of new nodes. The browser checks certificates, since a cluster replaces them.
 func TestSetupWizard(t *testing.T) {
 	ctx, l := openLab(t)
-	c, err := l.Cluster(ctx, lab.ClusterConfig{Second: true, Apart: true, Size: 512 * mib, Profile: "default", Lease: "60s"})
+	c, err := l.Cluster(ctx, lab.ClusterConfig{
+		Second: true, Apart: true, Size: 512 * mib, Profile: "default", Lease: "60s",
+	})
 	labtest.Check(t, err)
 	first := bootNewAppliance(ctx, t, l, c.Nodes[0])
 	second := bootNewAppliance(ctx, t, l, c.Nodes[1])
@@ -123,7 +128,8 @@ func TestSetupWizard(t *testing.T) {
 	if setup, err := third.node.API.BrowserSetup(ctx); err != nil || setup.On {
 		t.Errorf("browser setup after the join: %+v, %v", setup, err)
 	}
-	apitest.WantRefusal(t, third.node.API.RenameNode(ctx, "n3", api.RenameNode{Name: "late"}), api.Refused, "in a cluster")
+	apitest.WantRefusal(t, third.node.API.RenameNode(ctx, "n3", api.RenameNode{Name: "late"}),
+		api.Refused, "in a cluster")
 	third.visit(b)
 	third.clickButtons("Use a one-time password")
 	third.enterOneTime(password)

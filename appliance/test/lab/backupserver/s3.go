@@ -46,7 +46,8 @@ func (s *Server) startMinIO(scheme string) {
 	s.spec.Secret = "s3cret/of+the/bucket"
 	address := net.JoinHostPort(s.host, s.port)
 	s.start(`env -i HOME="$PWD" MINIO_UPDATE=off MINIO_BROWSER=off MINIO_ROOT_USER="$3" MINIO_ROOT_PASSWORD="$4" \
-"$(command -v "$1")" server --quiet --address "$2" --certs-dir certs data`, minio(), address, s.spec.User, s.spec.Secret)
+"$(command -v "$1")" server --quiet --address "$2" --certs-dir certs data`,
+		minio(), address, s.spec.User, s.spec.Secret)
 	eventually.NoError(s.t, "MinIO's start", func() error {
 		_, err := lab.Run(s.t.Context(), "curl", "-fsSk", "--noproxy", "*", scheme+address+"/minio/health/cluster")
 		return err

@@ -20,7 +20,8 @@ NFS_KRB5 { Active_krb5 = false; }
 EXPORT_DEFAULTS { Access_Type = RW; Squash = No_Root_Squash; SecType = sys; Protocols = 4; }
 `, s.host, s.port)
 	for i, export := range []struct{ name, options string }{
-		{"backups", ""}, {"squashed", "Squash = Root_Squash;"}, {"readonly", "Access_Type = RO;"}, {"v3", "Protocols = 3;"},
+		{"backups", ""}, {"squashed", "Squash = Root_Squash;"},
+		{"readonly", "Access_Type = RO;"}, {"v3", "Protocols = 3;"},
 	} {
 		config += fmt.Sprintf("EXPORT { Export_Id = %d; Path = %q; Pseudo = /%s; %s FSAL { Name = VFS; } }\n",
 			i+1, s.folder("data/"+export.name), export.name, export.options)

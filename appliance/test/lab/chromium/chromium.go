@@ -60,7 +60,8 @@ func Start(t *testing.T, flags ...string) *Browser {
 	b := &Browser{t: t, out: to, waiting: map[int]chan devToolsReply{}, tabs: map[string]*Tab{}}
 	b.cmd = exec.Command("chromium", "--headless=new",
 		"--remote-debugging-pipe", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run",
-		"--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-proxy-server",
+		"--disable-quic", "--disable-background-networking", "--disable-component-update",
+		"--disable-sync", "--no-proxy-server",
 		"--host-resolver-rules=MAP "+ProxyName+" 127.0.0.1, MAP *.com ~NOTFOUND",
 		"--hide-scrollbars", "--force-color-profile=srgb",
 		"--lang=en-GB", "--user-data-dir="+dir, "about:blank")
@@ -180,7 +181,8 @@ func (b *Browser) NewTab() *Tab {
 	var target struct{ TargetID string }
 	labtest.Check(b.t, b.Call("", "Target.createTarget", map[string]any{"url": "about:blank"}, &target))
 	var attached struct{ SessionID string }
-	labtest.Check(b.t, b.Call("", "Target.attachToTarget", map[string]any{"targetId": target.TargetID, "flatten": true}, &attached))
+	labtest.Check(b.t,
+		b.Call("", "Target.attachToTarget", map[string]any{"targetId": target.TargetID, "flatten": true}, &attached))
 	p := &Tab{Browser: b, Session: attached.SessionID}
 	b.mu.Lock()
 	b.tabs[p.Session] = p
@@ -233,8 +235,9 @@ func (p *Tab) answer(request string) {
 	p.mu.Lock()
 	body := base64.StdEncoding.EncodeToString(p.mocked)
 	p.mu.Unlock()
-	_ = p.Call(p.Session, "Fetch.fulfillRequest", map[string]any{"requestId": request, "responseCode": 200, "body": body,
-		"responseHeaders": []map[string]string{{"name": "Content-Type", "value": "application/json"}}}, nil)
+	_ = p.Call(p.Session, "Fetch.fulfillRequest",
+		map[string]any{"requestId": request, "responseCode": 200, "body": body,
+			"responseHeaders": []map[string]string{{"name": "Content-Type", "value": "application/json"}}}, nil)
 }
 
 // Mock sets the JSON that answers the requests which Fetch.enable names.
@@ -258,7 +261,9 @@ func (p *Tab) Eval(expression string, out any) error {
 			Exception struct{ Description string }
 		}
 	}
-	err := p.Call(p.Session, "Runtime.evaluate", map[string]any{"expression": expression, "returnByValue": true, "awaitPromise": true}, &r)
+	err := p.Call(p.Session, "Runtime.evaluate", map[string]any{
+		"expression": expression, "returnByValue": true, "awaitPromise": true,
+	}, &r)
 	switch {
 	case err != nil:
 		return err
@@ -283,7 +288,8 @@ func (p *Tab) WaitFor(what, expression string) {
 		if time.Now().After(end) {
 			var text string
 			_ = p.Eval("document.body.innerText", &text)
-			p.t.Fatalf("the page does not show %s within %v: %v\n%s\n%s", what, PageLimit, err, text, strings.Join(p.problems, "\n"))
+			p.t.Fatalf("the page does not show %s within %v: %v\n%s\n%s",
+				what, PageLimit, err, text, strings.Join(p.problems, "\n"))
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
@@ -294,7 +300,8 @@ func HasText(text string) string { return fmt.Sprintf("document.body.innerText.i
 
 // Button returns an expression that finds the clickable element with the given text.
 func Button(text string) string {
-	return fmt.Sprintf("[...(document.querySelector('dialog:last-of-type') || document).querySelectorAll('button, a')].find((b) => b.innerText.trim() === %q && !b.disabled)", text)
+	return fmt.Sprintf("[...(document.querySelector('dialog:last-of-type') || document).querySelectorAll('button, a')]"+
+		".find((b) => b.innerText.trim() === %q && !b.disabled)", text)
 }
 
 // clickTargetScript is a JavaScript function that returns an element's centre, and suppresses the
@@ -322,7 +329,9 @@ func (p *Tab) Click(element string) {
 			continue
 		}
 		for _, kind := range []string{"mousePressed", "mouseReleased"} {
-			p.Do("Input.dispatchMouseEvent", map[string]any{"type": kind, "x": at.X, "y": at.Y, "button": "left", "clickCount": 1})
+			p.Do("Input.dispatchMouseEvent", map[string]any{
+				"type": kind, "x": at.X, "y": at.Y, "button": "left", "clickCount": 1,
+			})
 		}
 		var hit bool
 		if labtest.Check(p.t, p.Eval("window.hit", &hit)); hit {
@@ -336,7 +345,8 @@ func (p *Tab) Click(element string) {
 func (p *Tab) TypeInto(name, text string) {
 	p.t.Helper()
 	p.WaitFor("a field "+name, fmt.Sprintf("document.querySelector('[name=%q]')", name))
-	labtest.Check(p.t, p.Eval(fmt.Sprintf("(() => { const e = document.querySelector('[name=%q]'); e.focus(); e.select?.(); })()",
+	labtest.Check(p.t, p.Eval(fmt.Sprintf(
+		"(() => { const e = document.querySelector('[name=%q]'); e.focus(); e.select?.(); })()",
 		name), nil))
 	p.Do("Input.insertText", map[string]any{"text": text})
 }

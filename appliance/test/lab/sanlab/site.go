@@ -42,7 +42,8 @@ func (s *Site) Shell(h *lab.Host, script string, args ...string) string {
 
 const awaitAgent = "\nuntil [ -S /run/lunar-machine.sock ]; do ((SECONDS < 90)); sleep 0.2; done"
 
-// StartInitiators runs open-iscsi, multipathd, the agent and the command of lunar-san.service at each boot of each node.
+// StartInitiators runs open-iscsi, multipathd, the agent and the command of lunar-san.service at each boot of each
+// node.
 func (s *Site) StartInitiators() {
 	const script = `mkdir -p /var/lib/lunar-lab/machine
 ln -s lunar-lab/machine /var/lib/lunar-machine
