@@ -35,6 +35,7 @@ type folderStore struct {
 
 	share      *Connection // nil unless it is a named destination
 	writeFlags int         // added when a file is opened for writing
+	nfsLock    *os.File    // the claimed folder's lock file on a named NFS share; see checkLock
 }
 
 // hungFolders has the paths with an abandoned system call that has not returned yet. They are
@@ -292,6 +293,9 @@ func (s *folderStore) Claim(ctx context.Context, folder string) error {
 		}
 		if err := s.completeMoves(folder); err != nil {
 			return err
+		}
+		if s.isNFSShare() {
+			s.nfsLock = lock
 		}
 		s.claimed = folder
 		return errors.Join(s.syncFolder("."), s.syncFolder(folder))

@@ -65,7 +65,7 @@ func (f *partialFile) copyFrom(ctx context.Context, c Content) error {
 }
 
 func (f *partialFile) open(c Content) (err error) {
-	if f.file, err = f.store.openFile(f.name+partSuffix, os.O_WRONLY|os.O_CREATE|f.store.writeFlags); err != nil {
+	if f.file, err = f.store.openPart(f.name); err != nil {
 		return err
 	}
 	info, err := f.file.Stat()
@@ -78,11 +78,18 @@ func (f *partialFile) open(c Content) (err error) {
 		f.at = c.Resume(start)
 	}
 	f.synced = f.at
+	return f.truncate()
+}
+
+func (f *partialFile) truncate() error {
+	if err := f.store.checkLock(); err != nil {
+		return err
+	}
 	return f.file.Truncate(f.at)
 }
 
 func (f *partialFile) sync() error {
-	err := errors.Join(f.file.Truncate(f.at), f.file.Sync())
+	err := errors.Join(f.truncate(), f.file.Sync())
 	dropCache(f.file)
 	f.synced = f.at
 	return err

@@ -18,6 +18,9 @@ const stagedSuffix = ".staged"
 
 // moveIntoPlace gives a verified NAME.part its final name.
 func (s *folderStore) moveIntoPlace(name string) error {
+	if err := s.checkLock(); err != nil {
+		return err
+	}
 	if !s.smb {
 		return s.root.Rename(name+partSuffix, name)
 	}
@@ -60,6 +63,9 @@ func (s *folderStore) completeMoves(folder string) error {
 
 // removeEntry removes a staged file last, so that the file which it replaces never counts again.
 func (s *folderStore) removeEntry(e Entry) error {
+	if err := s.checkLock(); err != nil {
+		return err
+	}
 	if err := ignoreMissing(s.root.Remove(e.Name + e.Version)); err != nil || !s.smb || e.Version != "" {
 		return err
 	}

@@ -1,6 +1,9 @@
 package destination
 
 import (
+	"errors"
+	"fmt"
+	"io"
 	"os"
 	"sync"
 
@@ -21,7 +24,11 @@ type lockIdentity struct {
 
 // openLock opens a folder's lock file. On a share, it fails if another store of this process has done so.
 func (s *folderStore) openLock(folder string) (*os.File, error) {
-	lock, err := s.openFile(folder+lockName, os.O_RDWR|os.O_CREATE)
+	flags := os.O_RDWR | os.O_CREATE
+	if s.isNFSShare() {
+		flags |= s.writeFlags // checkLock needs O_DIRECT
+	}
+	lock, err := s.openFile(folder+lockName, flags)
 	if err != nil || s.share == nil {
 		return lock, err
 	}
@@ -39,4 +46,38 @@ func (s *folderStore) releaseShareLocks() {
 	for identity := range shareLocks.Range {
 		shareLocks.CompareAndDelete(identity, s)
 	}
+}
+
+func (s *folderStore) isNFSShare() bool { return s.share != nil && !s.smb }
+
+// checkLock fails if the NFS server has revoked the folder's lock. It precedes each truncation, rename and deletion.
+//
+// After a lease has expired, Linux reopens the files and fails only the I/O of descriptors that held a lock. A
+// successor may meanwhile have completed the same NAME.part and renamed it, so the old writer would truncate a restore
+// point's file. See TestLostLockStopsTheWriter. A rename or deletion that has already passed the check is not stopped.
+//
+// A direct read reaches the server even though the file is empty. A write would change the lockIdentity, and would keep
+// a full destination from being pruned.
+func (s *folderStore) checkLock() error {
+	if s.nfsLock == nil {
+		return nil
+	}
+	if _, err := s.nfsLock.ReadAt(make([]byte, 1), 0); err != nil && !errors.Is(err, io.EOF) {
+		return fmt.Errorf("this node may have lost its lock on the backup folder: %w", err)
+	}
+	return nil
+}
+
+// openPart opens NAME.part for writing. In a locked NFS folder, it also locks the file, so that the kernel fails a
+// write that was pending when the lease expired, and does not resend it. The lock is shared because a failed Put leaves
+// its file open. The caller must call checkLock before it writes, since this lock may belong to a new lease.
+func (s *folderStore) openPart(name string) (*os.File, error) {
+	if s.nfsLock == nil {
+		return s.openFile(name+partSuffix, os.O_WRONLY|os.O_CREATE|s.writeFlags)
+	}
+	f, err := s.openFile(name+partSuffix, os.O_RDWR|os.O_CREATE|s.writeFlags) // a shared lock needs read access
+	if err != nil {
+		return nil, err
+	}
+	return f, os.NewSyscallError("flock", unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB))
 }
