@@ -18,7 +18,7 @@ import (
 	"lunar/appliance/cluster/store"
 )
 
-// Session timing. A renewal without an answer after renewTry is sent again in parallel, because it
+// Session timing. A renewal without an answer is sent again in parallel, after at least renewTry, because it
 // may have gone to a leader that has died.
 const (
 	DefaultTTL   = 2 * time.Second
@@ -389,7 +389,7 @@ func (s *Session) publish(ctx context.Context, l *incarnationState) error {
 	if err != nil {
 		return err
 	}
-	try, cancel := context.WithTimeout(ctx, renewTry)
+	try, cancel := context.WithTimeout(ctx, l.resendDelay())
 	defer cancel()
 	ok, err := s.db.kv.Commit(try, []clientv3.Cmp{store.CreatedAt(key, l.revision)}, op)
 	if err != nil {

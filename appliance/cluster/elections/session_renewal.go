@@ -58,11 +58,17 @@ type renewalRecord struct {
 // New renewals are sent while older ones are in flight, since those may have gone to a dead leader
 // or a slow disk.
 const (
-	maxRenewals  = 10
-	renewalLimit = 2 * time.Second // for one try
-
+	maxRenewals    = 10
 	keepAliveTries = 4
 )
+
+// renewalLimit bounds one try. It grows with the TTL, or a long lease would not help against a slow database.
+func (l *incarnationState) renewalLimit() time.Duration {
+	return max(maxRenewals*renewTry, l.ttl/renewsPerTTL)
+}
+
+// resendDelay spreads maxRenewals tries over the limit of the first try.
+func (l *incarnationState) resendDelay() time.Duration { return l.renewalLimit() / maxRenewals }
 
 // sessionRenewer sends the renewals of one incarnation. stop ends its goroutines.
 type sessionRenewer struct {
@@ -116,7 +122,7 @@ func (r *sessionRenewer) send(ctx context.Context) (time.Duration, error) {
 			r.results <- renewalResult{sent, held, err}
 		})
 	}
-	return min(renewTry, left), nil
+	return min(r.l.resendDelay(), left), nil
 }
 
 // handleResult processes a result and returns the delay until the next renewal. An error means that
@@ -127,7 +133,7 @@ func (r *sessionRenewer) handleResult(ctx context.Context, a renewalResult) (tim
 	failed := a.failed()
 	switch {
 	case failed && r.inFlight > 0:
-		return min(renewTry, max(left, 0)), nil // the others may still be answered
+		return min(r.l.resendDelay(), max(left, 0)), nil // the others may still be answered
 	case failed:
 		return min(renewPause, max(left, 0)), nil
 	case !a.held:
@@ -175,7 +181,7 @@ func (r *sessionRenewer) keepAlive(ctx context.Context) (err error) {
 
 // renew makes one attempt. held reports whether the session still existed.
 func (db *Client) renew(ctx context.Context, l *incarnationState) (held bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, renewalLimit)
+	ctx, cancel := context.WithTimeout(ctx, l.renewalLimit())
 	defer cancel()
 	key := store.RenewalKeys + db.kv.Node
 	op, err := store.PutOp(key, l.renewal())

@@ -1,0 +1,38 @@
+package elections
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"lunar/internal/clock"
+	"lunar/internal/eventually"
+)
+
+// slowKV delays each transaction.
+type slowKV struct {
+	clientv3.KV
+	delay atomic.Int64
+}
+
+func (k *slowKV) Txn(ctx context.Context) clientv3.Txn {
+	_ = clock.Sleep(ctx, time.Duration(k.delay.Load())) // Commit reports an expired context
+	return k.KV.Txn(ctx)
+}
+
+func TestLongLeaseOutlastsASlowDatabase(t *testing.T) {
+	t.Parallel()
+	db := startDatabase(t)
+	slow := &slowKV{KV: db.kv.Etcd.KV}
+	db.kv.Etcd.KV = slow
+	s, _ := startSession(t, db, MaxTTL)
+	slow.delay.Store(int64(DefaultTTL + time.Second))
+	beyondFastRenewals := Boottime() + int64(MaxTTL)
+	eventually.True(t, "a slow renewal", func() bool { return s.Deadline() > beyondFastRenewals })
+	if n := s.Incarnation(); n != 1 {
+		t.Errorf("the session was lost: incarnation %d", n)
+	}
+}
