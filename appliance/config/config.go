@@ -106,7 +106,7 @@ const (
 // its own etcd. Without Address the cluster assigns one that is routed over any working network.
 type Cluster struct {
 	Address string `toml:"address"` // this node's IP address for the other nodes, no port
-	Profile string `toml:"profile"` // ProfileDefault or ProfileFast
+	Profile string `toml:"profile"` // ProfileDefault, ProfileFast or ProfileRelaxed
 	// whole seconds; a node loses its membership lease after this silence
 	Lease     Duration `toml:"lease"`
 	Role      string   `toml:"role"`      // RoleNode or RoleWitness
@@ -124,7 +124,11 @@ type Cluster struct {
 const (
 	ProfileDefault = "default" // 1 s
 	ProfileFast    = "fast"    // 0.5 s
+	ProfileRelaxed = "relaxed" // 5 s
 )
+
+// RelaxedFactor is how many times longer the database's timeouts are with ProfileRelaxed than by default.
+const RelaxedFactor = 5
 
 // The values of cluster.role. A witness keeps a copy of the cluster database and votes; it serves
 // no volume and no target.

@@ -207,6 +207,7 @@ func TestParseErrors(t *testing.T) {
 		{"link-local address", "[cluster]\naddress = \"fe80::1%eth0\"\n", "cluster.address", 2, "can reach"},
 		{"profile", "[cluster]\nprofile = \"slow\"\n", "cluster.profile", 2, "default or fast"},
 		{"role", "[cluster]\nrole = \"voter\"\n", "cluster.role", 2, "node or witness"},
+		{"relaxed profile", "[cluster]\nprofile = \"relaxed\"\nlease = \"9s\"\n", "cluster.profile", 2, "at least 10s"},
 		{"heartbeat profile", "[network]\nprofile = \"slow\"\n", "network.profile", 2, "default or fast"},
 		{"heartbeat period", "[network]\nperiod = \"1ms\"\n", "network.period", 2, "from 50ms to 1m0s"},
 		{"heartbeats missed", "[network]\nmissed = 2\n", "network.missed", 2, "from 3 to 120"},

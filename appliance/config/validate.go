@@ -91,7 +91,7 @@ var keyRules = []keyRule{
 		return durationRange(c.Fence.WatchdogTimeout, 2*time.Second, maxDeadline)
 	}},
 	{"cluster.address", checkClusterAddress},
-	{"cluster.profile", func(c *Config) (string, string) { return oneOf(c.Cluster.Profile, ProfileDefault, ProfileFast) }},
+	{"cluster.profile", checkClusterProfile},
 	{"cluster.lease", checkLease},
 	{"cluster.rebalance_after", func(c *Config) (string, string) { return durationRange(c.Cluster.RebalanceAfter, 0, 24*time.Hour) }},
 	{"cluster.role", func(c *Config) (string, string) { return oneOf(c.Cluster.Role, RoleNode, RoleWitness) }},
@@ -136,6 +136,14 @@ func durationRange(d Duration, low, high time.Duration) (string, string) {
 		return "", ""
 	}
 	return fmt.Sprintf("%v is out of range", time.Duration(d)), fmt.Sprintf("give a time from %v to %v", low, high)
+}
+
+func checkClusterProfile(c *Config) (string, string) {
+	shortest := RelaxedFactor * time.Duration(Default().Cluster.Lease)
+	if c.Cluster.Profile == ProfileRelaxed && time.Duration(c.Cluster.Lease) < shortest {
+		return "an election would outlast the lease", fmt.Sprintf("set cluster.lease to at least %v", shortest)
+	}
+	return oneOf(c.Cluster.Profile, ProfileDefault, ProfileFast, ProfileRelaxed)
 }
 
 func checkLease(c *Config) (string, string) {

@@ -30,14 +30,16 @@ var reconnectParams = grpc.ConnectParams{
 	MinConnectTimeout: 1500 * time.Millisecond,
 }
 
-func remoteConfig(endpoints []string, security *tls.Config, log *zap.Logger) clientv3.Config {
+func (o *Options) remoteConfig(endpoints []string, security *tls.Config, log *zap.Logger) clientv3.Config {
+	reconnect := reconnectParams
+	reconnect.MinConnectTimeout = o.scaled(reconnect.MinConnectTimeout)
 	return clientv3.Config{
 		Endpoints:            endpoints,
 		TLS:                  security,
 		DialTimeout:          dialTimeout,
 		DialKeepAliveTime:    keepAliveTime,
-		DialKeepAliveTimeout: keepAliveWait,
-		DialOptions:          []grpc.DialOption{grpc.WithConnectParams(reconnectParams)},
+		DialKeepAliveTimeout: o.scaled(keepAliveWait),
+		DialOptions:          []grpc.DialOption{grpc.WithConnectParams(reconnect)},
 		Logger:               log,
 	}
 }
@@ -60,7 +62,7 @@ func dialExternal(o *Options, log *zap.Logger) (*clientv3.Client, error) {
 			return nil, fmt.Errorf("cluster.ca_file, cert_file or key_file: %w", err)
 		}
 	}
-	cfg := remoteConfig(c.Endpoints, security, log)
+	cfg := o.remoteConfig(c.Endpoints, security, log)
 	cfg.RejectOldCluster = true
 	client, err := clientv3.New(cfg)
 	if err != nil {
@@ -71,7 +73,7 @@ func dialExternal(o *Options, log *zap.Logger) (*clientv3.Client, error) {
 
 // dialVoters connects to the voters' client ports, without waiting for them.
 func (eng *Engine) dialVoters(s *nodeIdentity, log *zap.Logger) (*clientv3.Client, error) {
-	client, err := clientv3.New(remoteConfig(s.membership().Peers, eng.keyring.clientTLS(s, ""), log))
+	client, err := clientv3.New(eng.options.remoteConfig(s.membership().Peers, eng.keyring.clientTLS(s, ""), log))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrUnavailable, err)
 	}

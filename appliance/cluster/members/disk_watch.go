@@ -74,6 +74,10 @@ func (p *diskProbe) write(path string, w *probeWrite) {
 	close(w.done)
 }
 
+func (eng *Engine) diskHangs() bool {
+	return errors.Is(eng.probe.check(eng.options.Dir, eng.options.scaled(probeLimit)), errDiskHangs)
+}
+
 // diskUsable reports whether the state directory has room and takes writes.
 func (eng *Engine) diskUsable() bool {
 	eng.checkDisk()
@@ -91,7 +95,7 @@ type diskWatch struct {
 func (w *diskWatch) run(ctx context.Context) {
 	eng := w.eng
 	w.progress = time.Now()
-	for clock.Sleep(ctx, diskPoll) == nil {
+	for clock.Sleep(ctx, eng.options.scaled(diskPoll)) == nil {
 		switch m, _ := eng.running(); {
 		case eng.suspended.Load():
 			if clock.Sleep(ctx, restartWait) != nil || !eng.diskUsable() {
@@ -119,11 +123,11 @@ func (w *diskWatch) checkProgress(ctx context.Context, m *etcd.Member) {
 	if applied := m.Embed.Server.AppliedIndex(); applied != w.applied {
 		w.applied, w.progress = applied, time.Now()
 	}
-	if time.Since(w.progress) < memberIdle && !m.Stalled.Load() {
+	if time.Since(w.progress) < eng.options.scaled(memberIdle) && !m.Stalled.Load() {
 		return
 	}
 	// With fewer than two other voters there is no majority without this member.
-	if len(eng.keyring.otherVoters()) < 2 || !errors.Is(eng.probe.check(eng.options.Dir, probeLimit), errDiskHangs) {
+	if len(eng.keyring.otherVoters()) < 2 || !eng.diskHangs() {
 		w.progress = time.Now()
 		m.Stalled.Store(false) // memberReconciler routes calls to it again
 		return
@@ -133,7 +137,7 @@ func (w *diskWatch) checkProgress(ctx context.Context, m *etcd.Member) {
 		eng.bypassMember()
 		eng.resignLeader(ctx, m)
 	}
-	if time.Since(w.progress) > stallLimit && eng.onlyLocalDiskHangs(ctx) {
+	if time.Since(w.progress) > eng.options.scaled(stallLimit) && eng.onlyLocalDiskHangs(ctx) {
 		eng.suspendMember(ctx, m)
 	}
 }
@@ -141,10 +145,10 @@ func (w *diskWatch) checkProgress(ctx context.Context, m *etcd.Member) {
 // onlyLocalDiskHangs reports whether the other voters commit a change while the local disk does not
 // answer. A read would prove nothing: it needs no disk, and all disks may be slow together.
 func (eng *Engine) onlyLocalDiskHangs(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	ctx, cancel := context.WithTimeout(ctx, eng.options.scaled(probeLimit))
 	defer cancel()
 	_, err := eng.kv.Etcd.Delete(ctx, store.Root+"disk-probe") // nobody writes that key
-	return err == nil && errors.Is(eng.probe.check(eng.options.Dir, probeLimit), errDiskHangs)
+	return err == nil && eng.diskHangs()
 }
 
 // shouldBypass reports whether calls should avoid a running member. One with a full disk is about
@@ -183,7 +187,7 @@ func (eng *Engine) resignLeader(ctx context.Context, m *etcd.Member) {
 
 // handleResign starts an election for a leader that asks for one, unless the local disk hangs too.
 func (eng *Engine) handleResign(w http.ResponseWriter, r *http.Request) {
-	if !errors.Is(eng.probe.check(eng.options.Dir, probeLimit), errDiskHangs) {
+	if !eng.diskHangs() {
 		eng.ReplaceLeader(r.Context(), Caller(r))
 	}
 	writeJSON(w, struct{}{})

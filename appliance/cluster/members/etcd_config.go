@@ -45,7 +45,7 @@ func standaloneConfig(dir string, o Options, log *zap.Logger) *embed.Config {
 	cfg.AdvertisePeerUrls = []url.URL{*peer}
 	cfg.InitialCluster = o.Node + "=" + placeholder
 	cfg.InitialClusterToken = "lunar"
-	cfg.TickMs, cfg.ElectionMs = leaderTick, electionTimeout
+	cfg.TickMs, cfg.ElectionMs = uint(leaderTick*o.slowdown()), uint(electionTimeout*o.slowdown())
 	if o.Config.Profile == config.ProfileFast {
 		cfg.ElectionMs = fastElection
 	}

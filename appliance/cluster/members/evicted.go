@@ -21,7 +21,7 @@ func (mgr *Manager) openUnlessEvicted(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var asking sync.WaitGroup
 	asking.Go(func() {
-		for clock.Sleep(ctx, evictionPoll) == nil {
+		for clock.Sleep(ctx, mgr.options.scaled(evictionPoll)) == nil {
 			if s := mgr.Keyring.identity.Load(); s != nil && mgr.revokedElsewhere(ctx, s) {
 				cancel(ErrEvicted)
 			}

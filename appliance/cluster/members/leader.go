@@ -45,10 +45,10 @@ func (eng *Engine) ReplaceLeader(ctx context.Context, lost string) {
 	if !m.Campaigning.Swap(true) {
 		server.GoAttach(func() { eng.standForElection(context.WithoutCancel(ctx), m, c, lost) })
 	}
-	waiting, cancel := context.WithTimeout(ctx, c.firstTurn()+electionWait)
+	waiting, cancel := context.WithTimeout(ctx, eng.options.scaled(c.firstTurn()+electionWait))
 	defer cancel()
 	for server.Leader() == was || server.Leader() == 0 {
-		if clock.Sleep(waiting, electionPoll) != nil {
+		if clock.Sleep(waiting, eng.options.scaled(electionPoll)) != nil {
 			return
 		}
 	}
@@ -57,16 +57,17 @@ func (eng *Engine) ReplaceLeader(ctx context.Context, lost string) {
 // standForElection takes the member's turns in both rounds.
 func (eng *Engine) standForElection(ctx context.Context, m *etcd.Member, c candidacy, lost string) {
 	defer m.Campaigning.Store(false)
-	ctx, cancel := context.WithTimeout(ctx, c.duration())
+	ctx, cancel := context.WithTimeout(ctx, eng.options.scaled(c.duration()))
 	defer cancel()
 	server := m.Embed.Server
 	for began := time.Now(); ctx.Err() == nil; {
-		if message := c.campaign(time.Since(began), server.Lead()); message != nil {
+		elapsed := time.Since(began) / time.Duration(eng.options.slowdown())
+		if message := c.campaign(elapsed, server.Lead()); message != nil {
 			err := server.Process(ctx, message)
 			eng.log.Info("the leader of the database is lost: this node stands for election", "leader", lost, "err", err)
 		}
 		select {
-		case <-time.After(electionPoll):
+		case <-time.After(eng.options.scaled(electionPoll)):
 		case <-server.StoppingNotify():
 			return
 		}
@@ -90,7 +91,7 @@ const pollsToForget = 5
 // watchLeader maintains recentLeader until ctx ends. Whenever there is no leader, it closes stalled peer connections
 // and lets a deposed leader campaign.
 func (eng *Engine) watchLeader(ctx context.Context) {
-	tick := time.NewTicker(leaderPoll)
+	tick := time.NewTicker(eng.options.scaled(leaderPoll))
 	defer tick.Stop()
 	wasLeader := false
 	for silent := 0; ; {
@@ -118,7 +119,7 @@ func (eng *Engine) watchLeader(ctx context.Context) {
 		if silent == 0 || silent%pollsPerClose != 0 {
 			continue
 		}
-		if n, err := etcd.CloseSilent(peerPort, peerSilent); n > 0 || err != nil {
+		if n, err := etcd.CloseSilent(peerPort, eng.options.scaled(peerSilent)); n > 0 || err != nil {
 			eng.log.Debug("connections to other members were closed: nothing passes", "connections", n, "err", err)
 		}
 	}

@@ -47,12 +47,13 @@ type memberReconciler struct {
 }
 
 func newMemberReconciler(mgr *Manager, s *nodeIdentity, trigger <-chan struct{}) *memberReconciler {
+	timeout := mgr.options.scaled(pingTimeout)
 	transport := &http.Transport{
-		TLSClientConfig: mgr.Keyring.clientTLS(s, ""), TLSHandshakeTimeout: pingTimeout, IdleConnTimeout: time.Minute,
+		TLSClientConfig: mgr.Keyring.clientTLS(s, ""), TLSHandshakeTimeout: timeout, IdleConnTimeout: time.Minute,
 		MaxConnsPerHost: 1, MaxIdleConnsPerHost: 1, TLSNextProto: map[string]func(string, *tls.Conn) http.RoundTripper{},
 	}
 	return &memberReconciler{
-		mgr: mgr, s: s, trigger: trigger, pings: &http.Client{Transport: transport, Timeout: pingTimeout},
+		mgr: mgr, s: s, trigger: trigger, pings: &http.Client{Transport: transport, Timeout: timeout},
 		lastHeard: map[string]time.Time{}, learnerAdded: map[string]time.Time{},
 	}
 }
@@ -62,7 +63,7 @@ func (w *memberReconciler) run(ctx context.Context) {
 	if w.s.membership().External {
 		return
 	}
-	tick := time.NewTicker(reconcileInterval)
+	tick := time.NewTicker(w.mgr.options.scaled(reconcileInterval))
 	defer tick.Stop()
 	for {
 		err := w.reconcile(ctx)
@@ -118,7 +119,7 @@ func (w *memberReconciler) reconcile(ctx context.Context) error {
 		}
 	}
 	w.useLocalVoter()
-	ctx, cancel := context.WithTimeout(ctx, memberCallTimeout)
+	ctx, cancel := context.WithTimeout(ctx, w.mgr.options.scaled(memberCallTimeout))
 	defer cancel()
 	own, err := store.Get[records.Member](ctx, w.mgr.KV, store.MemberKeys+w.mgr.node)
 	if errors.Is(err, store.ErrNotFound) || status.Code(err) == codes.PermissionDenied {

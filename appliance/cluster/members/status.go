@@ -55,7 +55,7 @@ func (mgr *Manager) Status(ctx context.Context) (Status, error) {
 	}
 	id := s.membership()
 	st.ID, st.Address = id.ID, id.Address
-	ctx, cancel := context.WithTimeout(ctx, querytimeout.Of(ctx, memberCallTimeout))
+	ctx, cancel := context.WithTimeout(ctx, querytimeout.Of(ctx, mgr.options.scaled(memberCallTimeout)))
 	defer cancel()
 	members, err := mgr.Registry.Members(ctx)
 	if err != nil {
@@ -78,7 +78,7 @@ func (mgr *Manager) Status(ctx context.Context) (Status, error) {
 func (mgr *Manager) pingMembers(ctx context.Context, s *nodeIdentity, members []records.Member, list []*etcdserverpb.Member) []MemberStatus {
 	out := make([]MemberStatus, len(members))
 	transport := &http.Transport{TLSClientConfig: mgr.Keyring.clientTLS(s, ""), DisableKeepAlives: true}
-	pings := &http.Client{Transport: transport, Timeout: querytimeout.Of(ctx, pingTimeout)}
+	pings := &http.Client{Transport: transport, Timeout: querytimeout.Of(ctx, mgr.options.scaled(pingTimeout))}
 	var all sync.WaitGroup
 	for i := range members {
 		m := &out[i]
