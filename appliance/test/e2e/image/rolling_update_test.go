@@ -26,8 +26,8 @@ const withoutSAN = "9.3"
 func TestRollingUpdate(t *testing.T) {
 	root, _ := slotImage(t)
 	publisher := fileslots.NewPublisher(t)
-	bundles := slices.Concat(bundleDisk(t, publisher, root, next),
-		bundleDisk(t, publisher, imageWithoutInitiator(t, root), withoutSAN))
+	good, faulty := smallImages(t, root)
+	bundles := slices.Concat(bundleDisk(t, publisher, good, next), bundleDisk(t, publisher, faulty, withoutSAN))
 
 	s := newSite(t)
 	s.startSAN()
@@ -202,20 +202,30 @@ func (m *virtualMachine) clusterUpdate() (u api.ClusterUpdate) {
 	return u
 }
 
-func imageWithoutInitiator(t *testing.T, root string) string {
+// unusedFiles are the large files of a slot that TestRollingUpdate does not need. Each emulated node copies a bundle
+// and hashes it three times.
+const unusedFiles = `usr/bin/rclone usr/bin/restic usr/bin/python* usr/bin/perl* usr/bin/qemu* usr/lib/python*
+	usr/lib/firmware usr/share/doc usr/share/man usr/share/misc usr/lib/*/perl* usr/lib/*/libicu* usr/lib/*/libfreeipmi*
+	usr/lib/modules/*/kernel/drivers/infiniband/hw usr/lib/modules/*/kernel/drivers/net/ethernet`
+
+// smallImages returns a slot's image without unusedFiles, and a copy that also lacks the iSCSI initiator's driver.
+func smallImages(t *testing.T, root string) (good, faulty string) {
 	t.Helper()
-	dir := t.TempDir()
-	tree, out := filepath.Join(dir, "tree"), filepath.Join(dir, "root.img")
+	tree := filepath.Join(t.TempDir(), "tree")
 	run(t, "unsquashfs", "-quiet", "-no-progress", "-d", tree, root)
-	drivers, _ := filepath.Glob(tree + "/usr/lib/modules/*/kernel/drivers/scsi/iscsi_tcp.ko*")
-	if len(drivers) != 1 {
-		t.Fatalf("want one iscsi_tcp module: %v", drivers)
+	packWithout := func(patterns string) string {
+		for pattern := range strings.FieldsSeq(patterns) {
+			files, _ := filepath.Glob(filepath.Join(tree, pattern))
+			if len(files) == 0 {
+				t.Fatalf("the image has no %s", pattern)
+			}
+			for _, file := range files {
+				labtest.Check(t, os.RemoveAll(file))
+			}
+		}
+		out := filepath.Join(t.TempDir(), "root.img")
+		run(t, "mksquashfs", tree, out, "-quiet", "-no-progress", "-comp", "lzo", "-Xalgorithm", "lzo1x_1", "-no-xattrs")
+		return out
 	}
-	labtest.Check(t, os.Remove(drivers[0]))
-	for _, unused := range []string{"bin/rclone", "bin/restic", "lib/firmware"} { // every node copies the bundle
-		labtest.Check(t, os.RemoveAll(filepath.Join(tree, "usr", unused)))
-	}
-	run(t, "mksquashfs", tree, out, "-quiet", "-no-progress", "-comp", "lzo", "-Xalgorithm", "lzo1x_1", "-no-xattrs")
-	labtest.Check(t, os.RemoveAll(tree))
-	return out
+	return packWithout(unusedFiles), packWithout("usr/lib/modules/*/kernel/drivers/scsi/iscsi_tcp.ko*")
 }

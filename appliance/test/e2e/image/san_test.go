@@ -121,7 +121,8 @@ func (s *sanSite) serveLUN() {
 }
 
 // emulationConfig lengthens the nodes' timeouts and reduces their locked memory.
-const emulationConfig = `[engine]\nbuffer_pool_mib = 64\n[cluster]\nlease = "60s"\n[network]\nperiod = "10s"\nmissed = 3\nbpf = "off"\n[trace]\nbpf = "off"\n`
+const emulationConfig = `[engine]\nbuffer_pool_mib = 64\n[cluster]\nlease = "60s"\nprofile = "relaxed"\n` +
+	`[network]\nperiod = "10s"\nmissed = 3\nbpf = "off"\n[trace]\nbpf = "off"\n`
 
 // startNode powers a node on. settings are credentials besides its name, networks and SAN.
 func (s *sanSite) startNode(settings ...string) *virtualMachine {
