@@ -37,7 +37,7 @@ func (mgr *Manager) Leave(ctx context.Context, force bool) error {
 	defer mgr.leaving.Store(false)
 	wait := etcd.StartTimeout
 	if force {
-		wait = memberCallTimeout
+		wait = mgr.options.scaled(memberCallTimeout) // the handover takes several reconcile intervals
 	}
 	if err := mgr.deregister(ctx, s, wait); err != nil {
 		if !force {

@@ -18,3 +18,20 @@ func TestProfilesSetRaftTiming(t *testing.T) {
 		}
 	}
 }
+
+func TestForcedLeaveHandsOverWithRelaxedProfile(t *testing.T) {
+	t.Parallel()
+	if !inOwnProcess(t, checkLeaks) {
+		return
+	}
+	var nodes []*Manager
+	for _, name := range []string{"a", "b"} {
+		o := nodeOptions(t, name)
+		o.Config.Profile = config.ProfileRelaxed
+		o.electionTimeout = fastElection * config.RelaxedFactor // shortens each start
+		nodes = append(nodes, openNode(t, o))
+	}
+	formCluster(t, nodes)
+	must(t, nodes[0].Leave(t.Context(), true))
+	waitVoters(t, nodes[1], "b")
+}
