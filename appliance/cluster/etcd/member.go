@@ -169,8 +169,11 @@ func startServer(cfg *embed.Config) (server *embed.Etcd, err error) {
 	return embed.StartEtcd(cfg)
 }
 
-// stopTimeout bounds the wait for a member that hangs after a fatal error.
-const stopTimeout = 10 * time.Second
+// stopTimeout bounds the wait for a member that hangs after a fatal error. It must outlast a leader's attempt to
+// transfer its leadership, for which etcd allows 5 s and two election timeouts.
+func stopTimeout(electionMs uint) time.Duration {
+	return 8*time.Second + 2*max(time.Second, time.Duration(electionMs)*time.Millisecond)
+}
 
 // stopServer stops etcd, or abandons it with an error if it hangs. Its ports are freed either way.
 func stopServer(server *embed.Etcd) error {
@@ -188,6 +191,7 @@ func stopServer(server *embed.Etcd) error {
 // was removed may terminate the goroutine (see FatalHook) before it has closed them.
 func stopServerWith(server *embed.Etcd, end func()) error {
 	defer CloseListeners(server)
+	limit := stopTimeout(server.Config().ElectionMs)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -196,8 +200,8 @@ func stopServerWith(server *embed.Etcd, end func()) error {
 	select {
 	case <-ended:
 		return nil
-	case <-time.After(stopTimeout):
-		return fmt.Errorf("cluster: %w: the embedded member did not stop within %v", store.ErrUnavailable, stopTimeout)
+	case <-time.After(limit):
+		return fmt.Errorf("cluster: %w: the embedded member did not stop within %v", store.ErrUnavailable, limit)
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"go.etcd.io/etcd/server/v3/config"
+
 	"lunar/appliance/cluster/etcdtest"
 )
 
@@ -24,5 +26,14 @@ func TestStoppedMemberFreesItsPorts(t *testing.T) {
 		l, err := net.Listen("tcp", strings.TrimPrefix(u, "http://"))
 		must(t, err)
 		must(t, l.Close())
+	}
+}
+
+func TestStopOutlastsALeadershipTransfer(t *testing.T) {
+	for _, electionMs := range []uint{500, 1000, 5000} {
+		server := config.ServerConfig{TickMs: electionMs / 10, ElectionTicks: 10}
+		if stop, transfer := stopTimeout(electionMs), server.ReqTimeout(); stop <= transfer {
+			t.Errorf("election timeout %d ms: Stop waits %v, but a transfer may take %v", electionMs, stop, transfer)
+		}
 	}
 }
