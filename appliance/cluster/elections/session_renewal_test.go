@@ -19,7 +19,9 @@ type slowKV struct {
 }
 
 func (k *slowKV) Txn(ctx context.Context) clientv3.Txn {
-	_ = clock.Sleep(ctx, time.Duration(k.delay.Load())) // Commit reports an expired context
+	if clock.Sleep(ctx, time.Duration(k.delay.Load())) != nil {
+		return unansweredTxn{k.KV.Txn(ctx)}
+	}
 	return k.KV.Txn(ctx)
 }
 
