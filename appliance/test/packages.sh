@@ -35,7 +35,7 @@ packages_of() {
 	dhcp) echo dnsmasq-base ethtool mmdebstrap procps ;;
 	image) echo mmdebstrap apt-utils curl squashfs-tools grub-pc-bin grub-efi-amd64-bin grub-common mtools dosfstools fdisk \
 		cpio kmod zstd bc xorriso iucode-tool qemu-utils openssl debian-archive-keyring ;;
-	vm) echo qemu-system-x86 qemu-utils ovmf gnupg ;;
+	vm) echo qemu-system-x86 qemu-utils ovmf gnupg libfaketime ;;
 	npm) echo nodejs npm ;;
 	web) echo chromium fonts-inter nginx-light openssl prometheus ;;
 	xfstests) echo git gcc make autoconf automake libtool xfslibs-dev uuid-dev libacl1-dev libaio-dev libcap-dev liburing-dev \

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -60,6 +61,7 @@ type machineOptions struct {
 	settings       []string // credentials as NAME=VALUE, without "lunar."
 	clock          string   // initial time; "" is now
 	args           []string // additional QEMU arguments
+	slowClock      *slowClock
 }
 
 // virtualMachine is a QEMU guest and its root shell.
@@ -163,7 +165,7 @@ func (m *virtualMachine) command() []string {
 		nice = "0"
 	}
 	args := []string{
-		"nice", "-n", nice, "qemu-system-x86_64", "-name", m.name, "-M", "q35", "-accel", "tcg,thread=single", "-cpu", cpuModel, "-smp", "1",
+		"qemu-system-x86_64", "-name", m.name, "-M", "q35", "-accel", "tcg,thread=single", "-cpu", cpuModel, "-smp", "1",
 		"-m", strconv.Itoa(o.mib), "-nodefaults", "-display", "none", "-no-reboot",
 		"-chardev", "socket,id=serial,path=" + m.lab.Path("serial") + ",server=on,wait=off,logfile=" + m.lab.Path("serial.out") + ",logappend=on",
 		"-serial", "chardev:serial", "-qmp", "unix:" + m.lab.Path("qmp") + ",server=on,wait=off",
@@ -193,7 +195,7 @@ func (m *virtualMachine) command() []string {
 	if o.clock != "" {
 		args = append(args, "-rtc", "base="+o.clock)
 	}
-	return append(args, o.args...)
+	return slices.Concat([]string{"nice", "-n", nice}, o.slowClock.wrapper(), args, o.args)
 }
 
 // powerOn starts the machine without waiting for it.

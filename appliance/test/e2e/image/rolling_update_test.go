@@ -30,6 +30,7 @@ func TestRollingUpdate(t *testing.T) {
 	bundles := slices.Concat(bundleDisk(t, publisher, good, next), bundleDisk(t, publisher, faulty, withoutSAN))
 
 	s := newSite(t)
+	s.slowClock = &slowClock{start: time.Now()}
 	s.startSAN()
 	first := s.startUpdatableNode(bundles)
 	s.startHypervisor()
@@ -60,7 +61,7 @@ func TestRollingUpdate(t *testing.T) {
 		if u.State != api.UpdateFinished {
 			t.Fatalf("the update has not finished: %+v", u)
 		}
-		s.nodes[1].limitTrials(min(trial+2*time.Minute, slot.ConfirmTimeout)) // ample for a good image
+		s.nodes[1].limitTrials((trial + time.Minute) / clockDivisor) // ample for a good image
 	})
 	s.measureStall("an update that loses the SAN", func() {
 		u, _ := s.rollOut(withoutSAN, s.nodes[1], s.nodes[1], s.nodes[1])

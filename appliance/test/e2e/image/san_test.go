@@ -39,6 +39,7 @@ type sanSite struct {
 	nodes      []*virtualMachine
 	hypervisor *virtualMachine
 	records    int64 // size of the program
+	slowClock  *slowClock
 }
 
 func newSite(t *testing.T) *sanSite { return &sanSite{t: t, group: 20000 + os.Getpid()%20000} }
@@ -59,6 +60,7 @@ func (s *sanSite) machine(name string, host int, o machineOptions) *virtualMachi
 		o.args, links = append(o.args, userNetwork()...), append(links, "dhcp")
 	}
 	o.normalPriority, o.settings = true, append(o.settings, "node-name="+name, "network="+strings.Join(links, ";"))
+	o.slowClock = s.slowClock
 	return newMachine(s.t, name, o)
 }
 
