@@ -143,7 +143,8 @@ func (svc *Service) RunBackup(ctx context.Context, order api.RunBackup) (api.Bac
 	defer leave()
 	ctx, r.job = svc.jobs.Start(ctx, "backup.run", order.Volume, 0)
 	defer svc.jobs.End(r.job)
-	err = operation.APIError(r.whileHeld(ctx, r.write))
+	write := func(ctx context.Context) error { return r.options.OutwaitLock(ctx, r.write) }
+	err = operation.APIError(r.whileHeld(ctx, write))
 	if order.Scheduled && api.CodeOf(err) == api.NotFound && r.writer == nil {
 		return r.result, err // a volume without images is no news
 	}

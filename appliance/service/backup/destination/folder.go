@@ -157,7 +157,7 @@ func (s *folderStore) explain(err error) error {
 		return fullError(s.label, err)
 	case errors.Is(err, errFileInUse):
 		return api.Errorf(api.Busy, "destination %s: %v", s.label, errFileInUse).WithHint("the next run continues")
-	case s.share != nil && !errors.Is(err, unix.EWOULDBLOCK):
+	case s.share != nil:
 		return s.explainShare(err)
 	case errors.Is(err, unix.EROFS) || errors.Is(err, fs.ErrPermission):
 		return api.Errorf(api.Refused, "destination %s: %v", s.path, err).WithHint(sandboxHint)

@@ -119,6 +119,9 @@ func checkIsShare(root *os.Root) error {
 // explainShare names the cause of a failed system call on a share.
 func (s *folderStore) explainShare(err error) error {
 	switch denied := errors.Is(err, fs.ErrPermission); {
+	case errors.Is(err, unix.EWOULDBLOCK):
+		return shareLockedError{api.Errorf(api.Busy, "another backup of this volume writes to %s", s.label).
+			WithHint("if no node runs a backup, the server has kept a stale lock: delete .lock in the volume's folder")}
 	case errors.Is(err, unix.EROFS):
 		return api.Errorf(api.Refused, "destination %s is read-only", s.label).WithHint("allow writing on the server")
 	case denied && s.smb:

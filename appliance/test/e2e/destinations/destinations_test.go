@@ -210,10 +210,13 @@ func TestNFSHasOneWriter(t *testing.T) {
 	const run = "backup run Volume1 --to dest:nfs"
 	r.ctl(n, run)
 	r.shell(n, "mkdir /run/nas; mount.nfs "+r.host+":/backups /run/nas -n -o vers=4,nosharecache")
-	out := r.shell(n, "exec 3<>$(ls /run/nas/*/.lock); flock 3; ! "+r.lab.Bin+"/lunarctl "+run+" 2>&1")
+	out := r.shell(n, "exec 3<>$(ls /run/nas/*/.lock); flock 3; ! "+r.lab.Bin+"/lunarctl "+run+
+		" --timeout 30s 2>&1")
 	if !strings.Contains(out, "another backup") {
 		t.Errorf("with the lock held through another mount: %s", out)
 	}
+	// With its default timeout, a backup waits for the lock.
+	r.shell(n, "exec 3<>$(ls /run/nas/*/.lock); flock 3; sleep 20 & exec 3>&-; "+r.lab.Bin+"/lunarctl "+run)
 	r.shell(n, "umount /run/nas")
 	r.ctl(n, run)
 }
