@@ -10,7 +10,7 @@ import (
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/internal/querytimeout"
+	"lunar/internal/querytimeout"
 )
 
 // Status is the cluster as this node sees it.

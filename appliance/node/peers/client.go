@@ -19,8 +19,8 @@ import (
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/members"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/internal/querytimeout"
 	"lunar/appliance/node/lease"
+	"lunar/internal/querytimeout"
 )
 
 // Deps holds the arguments of NewClient.

@@ -9,12 +9,12 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
-	"lunar/appliance/internal/querytimeout"
 	"lunar/appliance/machine/agent"
 	"lunar/appliance/machine/maintenance"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/rollout/steps"
 	"lunar/internal/clock"
+	"lunar/internal/querytimeout"
 )
 
 const (

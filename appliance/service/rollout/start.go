@@ -11,10 +11,10 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/internal/querytimeout"
 	"lunar/appliance/machine/maintenance"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/service/rollout/steps"
+	"lunar/internal/querytimeout"
 )
 
 // StartUpdate implements server.Updates. Every node checks the signature before the rest of the bundle is read.
