@@ -161,7 +161,7 @@ func (s *folderStore) explain(err error) error {
 		return s.explainShare(err)
 	case errors.Is(err, unix.EROFS) || errors.Is(err, fs.ErrPermission):
 		return api.Errorf(api.Refused, "destination %s: %v", s.path, err).WithHint(sandboxHint)
-	case errors.Is(err, unix.EWOULDBLOCK):
+	case errors.Is(err, errFolderLocked):
 		return api.Errorf(api.Busy, "another backup of this volume writes to %s", s.label).WithHint("wait for its end: lunarctl backup list")
 	}
 	failure := api.Errorf(api.Unavailable, "destination %s: %v", s.path, err).
@@ -286,7 +286,7 @@ func (s *folderStore) Claim(ctx context.Context, folder string) error {
 		}
 		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if errors.Is(err, unix.EWOULDBLOCK) || s.smb && errors.Is(err, unix.EACCES) {
-			return unix.EWOULDBLOCK
+			return errFolderLocked
 		}
 		if err != nil && s.share != nil {
 			return os.NewSyscallError("flock", err)

@@ -11,6 +11,9 @@ import (
 // lockPauses are the waits for a locked share. The last pause outlasts the usual NFS lease of 90 s.
 var lockPauses = []time.Duration{45 * time.Second, 3 * time.Minute}
 
+// errFolderLocked comes only from Claim. EWOULDBLOCK would not do, since I/O on a share can return it too.
+var errFolderLocked = errors.New("the folder is locked")
+
 // shareLockedError is Claim's refusal of a folder on a named share. Nothing has been written.
 type shareLockedError struct{ error }
 

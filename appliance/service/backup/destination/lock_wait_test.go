@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,6 +24,7 @@ func TestOutwaitLock(t *testing.T) {
 		"lease expires": {[]error{locked, nil}, api.BackupTimeout, []float64{0, 45}},
 		"live writer":   {[]error{locked, locked, locked}, api.BackupTimeout, []float64{0, 45, 225}},
 		"short timeout": {[]error{locked}, 10 * time.Second, []float64{0}},
+		"failed write":  {[]error{openAsNFS(t, export).explain(syscall.EAGAIN)}, api.BackupTimeout, []float64{0}},
 		"other refusal": {[]error{api.Errorf(api.Busy, "in use")}, api.BackupTimeout, []float64{0}},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -119,7 +119,7 @@ func checkIsShare(root *os.Root) error {
 // explainShare names the cause of a failed system call on a share.
 func (s *folderStore) explainShare(err error) error {
 	switch denied := errors.Is(err, fs.ErrPermission); {
-	case errors.Is(err, unix.EWOULDBLOCK):
+	case errors.Is(err, errFolderLocked):
 		return shareLockedError{api.Errorf(api.Busy, "another backup of this volume writes to %s", s.label).
 			WithHint("if no node runs a backup, the server has kept a stale lock: delete .lock in the volume's folder")}
 	case errors.Is(err, unix.EROFS):

@@ -37,7 +37,7 @@ func (s *folderStore) openLock(folder string) (*os.File, error) {
 		return nil, err
 	}
 	if holder, _ := shareLocks.LoadOrStore(lockIdentity{folder, stat.Ino, stat.Mtim}, s); holder != s {
-		return nil, unix.EWOULDBLOCK
+		return nil, errFolderLocked
 	}
 	return lock, nil
 }
