@@ -3,6 +3,7 @@ package members
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -20,12 +21,19 @@ type backgroundTasks struct {
 	cancel  context.CancelFunc
 	done    sync.WaitGroup
 	trigger chan struct{} // triggers memberReconciler
+
+	// Both are nil unless the node is in a cluster.
+	identity   *nodeIdentity
+	queryPings *http.Transport
 }
 
 // startBackground starts monitoring the disk and, unless s is nil, the tasks of a cluster member.
 func (mgr *Manager) startBackground(ctx context.Context, s *nodeIdentity) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	w := &backgroundTasks{cancel: cancel, trigger: make(chan struct{}, 1)}
+	w := &backgroundTasks{cancel: cancel, trigger: make(chan struct{}, 1), identity: s}
+	if s != nil {
+		w.queryPings = mgr.newPingTransport(s)
+	}
 	newSpaceReserve(&mgr.options).adjust()
 	mgr.Engine.checkDisk() // before memberReconciler can start a member
 	w.done.Go(func() { mgr.Engine.watchSpace(ctx) })
@@ -64,6 +72,9 @@ func (mgr *Manager) stopBackground() {
 	}
 	w.cancel()
 	w.done.Wait()
+	if w.queryPings != nil {
+		w.queryPings.CloseIdleConnections()
+	}
 }
 
 func (mgr *Manager) triggerReconcile() {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
 	"time"
@@ -211,8 +210,7 @@ func (mgr *Manager) checkQuorumWithout(ctx context.Context, s *nodeIdentity, id 
 		return err
 	}
 	voters, living := 0, 0
-	transport := &http.Transport{TLSClientConfig: mgr.Keyring.clientTLS(s, ""), DisableKeepAlives: true}
-	pings := &http.Client{Transport: transport, Timeout: pingTimeout}
+	pings := mgr.queryClient(s, mgr.options.scaled(pingTimeout))
 	for i := range members {
 		m := &members[i]
 		e := byAddress(list.Members, m.Address)

@@ -114,23 +114,6 @@ func (k *Keyring) membersOnly(next http.Handler) http.Handler {
 	})
 }
 
-// pingResponse reports a node's health.
-type pingResponse struct {
-	Node    string `json:"node"`
-	Voter   bool   `json:"voter"`             // its etcd member runs and has not died
-	BadDisk bool   `json:"badDisk,omitempty"` // its state disk is nearly full or has failed
-	Leader  uint64 `json:"leader,omitempty"`  // the member ID that its etcd member follows
-}
-
-func (eng *Engine) handlePing(w http.ResponseWriter, _ *http.Request) {
-	m, _ := eng.running()
-	p := pingResponse{Node: eng.node, Voter: m != nil && m.Alive(), BadDisk: eng.diskLow.Load() || eng.suspended.Load()}
-	if p.Voter {
-		p.Leader = m.Embed.Server.Lead()
-	}
-	writeJSON(w, p)
-}
-
 // errorResponse is the body of every answer that is not 200.
 type errorResponse struct {
 	Code string `json:"code"` // a key of errorCodes, or empty

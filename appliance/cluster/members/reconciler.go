@@ -2,7 +2,6 @@ package members
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/http"
@@ -26,7 +25,6 @@ import (
 // Timing of memberReconciler.
 const (
 	reconcileInterval = 500 * time.Millisecond
-	pingTimeout       = time.Second
 	memberCallTimeout = 3 * time.Second
 	learnerWait       = 15 * time.Second // for a member that was added to start
 )
@@ -47,13 +45,9 @@ type memberReconciler struct {
 }
 
 func newMemberReconciler(mgr *Manager, s *nodeIdentity, trigger <-chan struct{}) *memberReconciler {
-	timeout := mgr.options.scaled(pingTimeout)
-	transport := &http.Transport{
-		TLSClientConfig: mgr.Keyring.clientTLS(s, ""), TLSHandshakeTimeout: timeout, IdleConnTimeout: time.Minute,
-		MaxConnsPerHost: 1, MaxIdleConnsPerHost: 1, TLSNextProto: map[string]func(string, *tls.Conn) http.RoundTripper{},
-	}
+	pings := &http.Client{Transport: mgr.newPingTransport(s), Timeout: mgr.options.scaled(pingTimeout)}
 	return &memberReconciler{
-		mgr: mgr, s: s, trigger: trigger, pings: &http.Client{Transport: transport, Timeout: timeout},
+		mgr: mgr, s: s, trigger: trigger, pings: pings,
 		lastHeard: map[string]time.Time{}, learnerAdded: map[string]time.Time{},
 	}
 }
@@ -308,12 +302,6 @@ func (w *memberReconciler) ping(ctx context.Context, member *records.Member) (al
 	}
 	p, err := pingNode(ctx, w.pings, member.Address)
 	return err == nil && p.Node == member.Name && (p.Voter || member.EtcdID == 0 || time.Since(w.learnerAdded[member.Name]) < learnerWait), p.BadDisk
-}
-
-func pingNode(ctx context.Context, client *http.Client, address string) (pingResponse, error) {
-	var p pingResponse
-	err := callNode(ctx, client, http.MethodGet, address, pathPing, &p)
-	return p, err
 }
 
 // candidates matches member records with etcd's members by address, and corrects each record's

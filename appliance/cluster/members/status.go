@@ -3,7 +3,6 @@ package members
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"sync"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -77,8 +76,7 @@ func (mgr *Manager) Status(ctx context.Context) (Status, error) {
 
 func (mgr *Manager) pingMembers(ctx context.Context, s *nodeIdentity, members []records.Member, list []*etcdserverpb.Member) []MemberStatus {
 	out := make([]MemberStatus, len(members))
-	transport := &http.Transport{TLSClientConfig: mgr.Keyring.clientTLS(s, ""), DisableKeepAlives: true}
-	pings := &http.Client{Transport: transport, Timeout: querytimeout.Of(ctx, mgr.options.scaled(pingTimeout))}
+	pings := mgr.queryClient(s, querytimeout.Of(ctx, mgr.options.scaled(pingTimeout)))
 	var all sync.WaitGroup
 	for i := range members {
 		m := &out[i]
