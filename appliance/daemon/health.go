@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/service/expiry"
 	"lunar/appliance/service/health"
 	"lunar/appliance/service/hostpaths"
+	"lunar/appliance/service/machines"
 	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/sanpaths"
 	"lunar/datapath/protocol"
@@ -28,6 +29,7 @@ func (d *Daemon) buildMonitors(p *nodeParts) {
 	node := d.config.Node.Name
 	p.sampler = health.NewSampler(node)
 	p.bounds = health.NewBoundMonitor(node, d.bounds())
+	p.networkMonitor = &machines.NetworkMonitor{Node: node, Agent: p.machines.Local}
 	p.sanPaths = sanpaths.NewMonitor(sanpaths.Deps{
 		Node: node, Log: d.log, StateDir: d.config.StateDir, Events: p.events, Peers: p.peers, Volumes: p.volumes,
 	})
@@ -67,7 +69,7 @@ func (d *Daemon) problemSources() health.Sources {
 	p := d.parts
 	return health.Sources{
 		Node: []health.NodeSource{
-			p.san.Problems, p.fenceDevices.Problems,
+			p.san.Problems, p.fenceDevices.Problems, p.networkMonitor.Problems,
 			p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems, d.fenceAgentProblems, d.extentMapProblems,
 			p.bounds.Problems,
 		},
@@ -151,6 +153,7 @@ func (d *Daemon) startMonitors(ctx context.Context, checker *health.Checker) {
 	p := d.parts
 	d.tasks.Go(func() { p.sanPaths.Run(ctx) })
 	d.tasks.Go(func() { p.san.Run(ctx) })
+	d.tasks.Go(func() { p.networkMonitor.Run(ctx) })
 	d.tasks.Go(func() { p.bounds.Run(ctx) })
 	d.tasks.Go(func() { p.expiry.Run(ctx) })
 	d.tasks.Go(func() { p.rollout.Run(ctx) })

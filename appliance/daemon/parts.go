@@ -113,12 +113,13 @@ type nodeParts struct {
 	diagnostics *machines.Diagnostics
 	rollout     *rollout.Service
 
-	sanPaths *sanpaths.Monitor
-	hosts    *hostpaths.Service
-	expiry   *expiry.Monitor
-	sampler  *health.Sampler
-	bounds   *health.BoundMonitor
-	machines *machines.Relay
+	sanPaths       *sanpaths.Monitor
+	hosts          *hostpaths.Service
+	expiry         *expiry.Monitor
+	sampler        *health.Sampler
+	bounds         *health.BoundMonitor
+	machines       *machines.Relay
+	networkMonitor *machines.NetworkMonitor
 
 	san          *sanconnect.Service
 	fenceStore   *fencedevices.Store

@@ -87,7 +87,7 @@ func (s *state) adopt(boot BootSettings, reset Reset) {
 		s.LastNTP = boot.NTP
 	}
 	if reset.Network || reset.NTP {
-		s.abandon("the settings were changed on the machine's screen")
+		s.abandon(reasonScreen)
 	}
 	s.transition(func() {
 		s.Boot = boot
@@ -247,7 +247,7 @@ func (m *Manager) cancel(id string) error {
 		case s.Trial == nil && s.RolledBack == nil:
 			return api.Errorf(api.Refused, "the network change is already confirmed")
 		}
-		return m.endTrial(s, "an administrator canceled the change", replyDelay)
+		return m.endTrial(s, reasonCanceled, replyDelay)
 	})
 }
 

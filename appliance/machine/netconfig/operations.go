@@ -17,6 +17,7 @@ const (
 	Change   agent.Operation[Request, api.NodeNetwork]  = "network.change"
 	Confirm  agent.Operation[string, struct{}]          = "network.confirm"
 	RollBack agent.Operation[string, struct{}]          = "network.rollback"
+	Check    agent.Operation[struct{}, Faults]          = "network.check"
 )
 
 // Request is a change together with what only lunard knows.
@@ -34,6 +35,7 @@ var errPackage = api.Errorf(api.Refused, "Lunar does not change the network of a
 // shows the links.
 func (m *Manager) Register(ctx context.Context, mux *http.ServeMux, appliance bool) {
 	Show.Serve(mux, func(context.Context, struct{}) (api.NodeNetwork, error) { return m.show(appliance) })
+	Check.Serve(mux, func(context.Context, struct{}) (Faults, error) { return m.faults(appliance) })
 	if !appliance {
 		refuse(mux, Change)
 		refuse(mux, Confirm)

@@ -71,6 +71,10 @@ var (
 		"{name}", "raise the MTU of the switch ports between the nodes, or lower that of the nodes' interfaces")
 	NetworkNoIPv6 = define("network-no-ipv6", "network/{name}", warning, api.PageCluster,
 		"{name}", "enable IPv6 there (link-local addresses are enough), or run `lunarctl network set {name} --role none`")
+	NetworkRolledBack = define("network-rolled-back", "node/{name}/network-change", warning, api.PageCluster,
+		"{name}", "check `lunarctl node network show {name}`, then repeat the change and confirm it")
+	NetworkNotApplied = define("network-not-applied", "node/{name}/network-settings", warning, api.PageCluster,
+		"{name}", "check `lunarctl node network show {name}`, then repair the interface or change the settings")
 	NodeNoNetwork = define("node-no-network", "node/{name}/network", warning, api.PageCluster,
 		"{name}", "give the nodes addresses in one subnet; `lunarctl network list` shows them")
 )

@@ -13,6 +13,7 @@ import (
 const (
 	networkCommand = "lunarctl node network "
 	showNetwork    = networkCommand + "show n1"
+	showProblems   = "lunarctl --json status || true" // a problem sets the exit code
 )
 
 // TestNodeNetwork changes the network of a real systemd-networkd with lunarctl.
@@ -152,8 +153,10 @@ func (m *networkMachine) loseLunardAndAgent() {
 	m.sh("systemctl stop lunard")
 	m.await("ip -br address show bond1", "10.0.2.10", "!10.3.0.1")
 	m.sh("systemctl start lunard; ! "+networkCommand+"confirm n1", "not confirmed within 30 seconds")
+	m.await(showProblems, "network-rolled-back", "not confirmed within 30 seconds")
 
 	m.cutOff("30m")
+	m.await(showProblems, `"health"`, "!network-rolled-back")
 	m.sh("systemctl kill --kill-who=main -s KILL lunar-machine")
 	m.awaitConsole("10.0.2.10")
 	m.sh(showNetwork, "agent stopped before the change was confirmed")
@@ -169,6 +172,7 @@ func (m *networkMachine) losePower() {
 		m.await("systemctl start systemd-resolved; resolvectl query -4 array", "198.51.100.1")
 	}
 	m.sh("systemctl start lunard; "+showNetwork, "machine restarted before the change was confirmed")
+	m.await(showProblems, "network-rolled-back", "machine restarted before the change was confirmed")
 }
 
 func (m *networkMachine) resetOnScreen() {
