@@ -32,7 +32,7 @@ PEER     := -tags giouring -ldflags=-checklinkname=0
 # appliance/test/tiers says which tests run when.
 RUNNER    = exec $(LAB)/runner -cache $(LUNAR_CACHE) -base "$${BASE-}" -run "$${RUN-}" $(if $(PLAN),-plan)
 
-.PHONY: help run build test check full stress part suite demo bench lint deb image release clean go needs-go test-programs openapi
+.PHONY: help run build test check full stress part suite demo bench lint deb image release clean go needs-go test-programs openapi reference
 
 run: build ## serve a volume in a file to a real initiator and check it; ONCE=1 stops there
 	@$(PACKAGES) client
@@ -108,5 +108,9 @@ test-programs: needs-go
 # Refresh the API's description from the routes, the roles and appliance/api.
 openapi: needs-go
 	$(GO) test $(CHECKED) -vet=off -count=1 ./appliance/test/compat -run '^TestOpenAPI$$' -update
+
+# Refresh the manual's lists of configuration keys, limits, metrics and problems from their declarations.
+reference: needs-go
+	$(GO) test $(CHECKED) -vet=off -count=1 -short ./appliance/test/e2e/manual -run '^TestGeneratedReference$$' -update
 
 include appliance/test/stages.mk appliance/test/suites.mk appliance/test/bench.mk

@@ -4,7 +4,8 @@ import "time"
 
 // Alerts sets the pace of alerts. Their receivers are stored in the cluster.
 type Alerts struct {
-	Delay Duration `toml:"delay"` // for which a problem must last
+	// How long a problem must last before an alert, 1s–1h. Other alert timings scale with it. Cluster-wide.
+	Delay Duration `toml:"delay"`
 }
 
 func checkAlertDelay(c *Config) (string, string) {

@@ -7,10 +7,15 @@ import (
 
 // API configures the remote API. An empty Address, the default, turns it off. It always uses TLS.
 type API struct {
-	Address   string `toml:"address"`    // host:port; the console's own shares its port
-	CertFile  string `toml:"cert_file"`  // PEM; default: the console's
-	KeyFile   string `toml:"key_file"`   // PEM
-	RateLimit int    `toml:"rate_limit"` // requests a second, for each token on each node
+	// TLS address and port, which may equal `web.address`; empty defers to `lunarctl api enable`. Unavailable on
+	// witnesses.
+	Address string `toml:"address"`
+	// Certificate chain, reloaded every minute; empty uses the console's certificate.
+	CertFile string `toml:"cert_file"`
+	// Private key.
+	KeyFile string `toml:"key_file"`
+	// Requests per second for each token on each node, 1–100000.
+	RateLimit int `toml:"rate_limit"`
 }
 
 // The default and the bound of api.rate_limit.

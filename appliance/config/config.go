@@ -22,23 +22,29 @@ const DefaultPath = "/etc/lunar/lunard.toml"
 const maxFileBytes = 1 << 20
 
 // Config is a node's whole configuration. The zero value is not valid: start from Default.
+//
+// The comment of each key's field, here and in the tables' types, is the key's entry in
+// docs/reference/configuration.md, to which its links are relative. Run `make reference` after a change.
 type Config struct {
-	StateDir string  `toml:"state_dir"` // mode 0700: cluster database, secret key, mount points
-	Socket   string  `toml:"socket"`    // unix socket of the control API
-	Node     Node    `toml:"node"`
-	Log      Log     `toml:"log"`
-	Metrics  Metrics `toml:"metrics"`
-	ISCSI    ISCSI   `toml:"iscsi"`
-	Engine   Engine  `toml:"engine"`
-	Storage  Storage `toml:"storage"`
-	Fence    Fence   `toml:"fence"`
-	Cluster  Cluster `toml:"cluster"`
-	Network  Network `toml:"network"`
-	Trace    Trace   `toml:"trace"`
-	Web      Web     `toml:"web"`
-	OIDC     OIDC    `toml:"oidc"`
-	Alerts   Alerts  `toml:"alerts"`
-	API      API     `toml:"api"`
+	// Directory, with mode 0700, for the cluster database, keys and mount points.
+	StateDir string `toml:"state_dir"`
+	// Control socket, at most 107 bytes. lunarctl uses `--socket` or `LUNAR_SOCKET`.
+	Socket string `toml:"socket"`
+
+	Node    Node    `toml:"node"`
+	Log     Log     `toml:"log"`
+	Metrics Metrics `toml:"metrics"`
+	ISCSI   ISCSI   `toml:"iscsi"`
+	Engine  Engine  `toml:"engine"`
+	Storage Storage `toml:"storage"`
+	Fence   Fence   `toml:"fence"`
+	Cluster Cluster `toml:"cluster"`
+	Network Network `toml:"network"`
+	Trace   Trace   `toml:"trace"`
+	Web     Web     `toml:"web"`
+	OIDC    OIDC    `toml:"oidc"`
+	Alerts  Alerts  `toml:"alerts"`
+	API     API     `toml:"api"`
 
 	Namespace   Namespace   `toml:"namespace"`
 	Replication Replication `toml:"replication"`
@@ -46,53 +52,71 @@ type Config struct {
 
 // Node names this machine in logs, tables and the cluster database.
 type Node struct {
-	Name string `toml:"name"` // default: the host name
+	// The node's name, by default the host name. Up to 63 letters, digits, `-`, `_` and `.`. A node with a volume or
+	// cluster ignores later host name changes; only this key renames it.
+	Name string `toml:"name"`
 }
 
 // Log says how much lunard writes to its standard error, and in which form.
 type Log struct {
-	Level  string `toml:"level"`  // debug, info, warn, error
-	Format string `toml:"format"` // text, json
+	// debug, info, warn or error.
+	Level string `toml:"level"`
+	// text or json. The journal always gets structured fields.
+	Format string `toml:"format"`
 }
 
 // Metrics is the Prometheus endpoint; an empty Listen turns it off.
 type Metrics struct {
-	Listen string `toml:"listen"` // host:port
+	// Address and port of the Prometheus endpoint; empty disables it.
+	Listen string `toml:"listen"`
 }
 
 // Web configures the web console. An empty Address, the default, turns it off. The console uses TLS
 // unless the address is a loopback one and CertFile is empty. Without CertFile its certificate is
 // signed by the cluster's CA, or self-signed.
 type Web struct {
-	Address  string `toml:"address"`   // host:port
-	CertFile string `toml:"cert_file"` // PEM, including intermediate certificates
-	KeyFile  string `toml:"key_file"`  // PEM
-
-	BackupRoot string `toml:"backup_root"` // the console offers the folders in it as destinations; empty: none
+	// Console address and port; empty defers to `lunarctl web enable`.
+	Address string `toml:"address"`
+	// Certificate chain, reloaded every minute.
+	CertFile string `toml:"cert_file"`
+	// Private key.
+	KeyFile string `toml:"key_file"`
+	// Directory whose folders the console offers for backups; empty offers none.
+	BackupRoot string `toml:"backup_root"`
 }
 
 // ISCSI configures the iSCSI front end.
 type ISCSI struct {
-	Portals        []string `toml:"portals"`         // host:port, each a listener
-	MaxConnections int      `toml:"max_connections"` // over all portals
-	// connections per address that have not logged in
+	// Listen addresses. Under systemd, `lunard-iscsi.socket` overrides them.
+	Portals []string `toml:"portals"`
+	// Total connections, 1–65534. At the limit, new connections displace pending logins, never sessions.
+	MaxConnections int `toml:"max_connections"`
+	// Pending logins per address or IPv6 /64, 1–65534. Further connections displace the oldest.
 	MaxPending int `toml:"max_pending"`
-	// nodes on which a newly attached image is offered; 0: all
+	// How many nodes [offer](hosts.md#a-subset-of-the-nodes) a newly attached image, up to 32; 0 means all.
+	// Cluster-wide.
 	AttachmentNodes int `toml:"attachment_nodes"`
-	// Advertise replaces the portals in discovery responses, for initiators behind address
-	// translation. It has one address for all portals, or one for each.
+	// Addresses and ports that discovery returns behind NAT: one overall, or one per portal.
 	Advertise []string `toml:"advertise"`
 }
 
 // Engine sizes the io_uring engine; 0 means the engine's own default.
 type Engine struct {
-	// threads with one ring each; 0: one per two CPUs
-	Rings         int      `toml:"rings"`
-	InFlight      int      `toml:"in_flight"`       // operations given to the kernel per ring
-	Queue         int      `toml:"queue"`           // operations that wait per ring beyond those
-	BufferPoolMiB int      `toml:"buffer_pool_mib"` // locked memory for I/O data; 0: see PoolMiB
-	Deadline      Duration `toml:"deadline"`        // an I/O fails or is redirected after this time
-	Priority      string   `toml:"priority"`        // of the threads: PriorityAuto, PriorityRaised or PriorityNormal
+	// I/O threads, up to 64; 0 means one per two CPUs. More threads help only with many connections and spare CPUs.
+	Rings int `toml:"rings"`
+	// Submitted operations per ring, up to 8192; 0 means 256.
+	InFlight int `toml:"in_flight"`
+	// Waiting operations per ring, up to 65536; 0 means 4096.
+	Queue int `toml:"queue"`
+	// Locked I/O memory, 16–65536. 0 means 64 per ring, within 256–1024, capped at an eighth of the memory or cgroup
+	// limit, but at least 32.
+	BufferPoolMiB int `toml:"buffer_pool_mib"`
+	// Timeout until disk I/O fails or is redirected, 1s–5m. A host's write fails only after the kernel returns it.
+	Deadline Duration `toml:"deadline"`
+	// normal, raised or auto. Raised lowers the I/O threads' nice value by 10, favoring hosts over API calls and
+	// backups. Auto does so within the unit's `LimitNICE=`, if CPUs outnumber rings; a manually started lunard usually
+	// lacks that allowance.
+	Priority string `toml:"priority"`
 }
 
 // The values of engine.priority.
@@ -105,17 +129,27 @@ const (
 // Cluster configures the node's membership and the cluster database. Without Endpoints lunard runs
 // its own etcd. Without Address the cluster assigns one that is routed over any working network.
 type Cluster struct {
-	Address string `toml:"address"` // this node's IP address for the other nodes, no port
-	Profile string `toml:"profile"` // ProfileDefault, ProfileFast or ProfileRelaxed
-	// whole seconds; a node loses its membership lease after this silence
-	Lease     Duration `toml:"lease"`
-	Role      string   `toml:"role"`      // RoleNode or RoleWitness
-	Endpoints []string `toml:"endpoints"` // URLs of an external etcd
-	CAFile    string   `toml:"ca_file"`   // PEM; with https endpoints
-	CertFile  string   `toml:"cert_file"` // PEM, this node's client certificate
-	KeyFile   string   `toml:"key_file"`  // PEM, its key
-
-	// RebalanceAfter is the delay before a returning node takes its share of the volumes; 0: never.
+	// Fixed IP address (no port) for cluster traffic, without network failover. Set it on all nodes or none.
+	Address string `toml:"address"`
+	// Database election timeout: default (1s), fast (0.5s, for round trips well under 50ms) or relaxed (5s, for
+	// overcommitted or emulated machines). Cluster-wide; never mix relaxed with fast. Relaxed also lengthens other
+	// database timeouts. Before using it, raise every node's lease to at least 10s, or healthy nodes can be fenced.
+	Profile string `toml:"profile"`
+	// Timeout for an unresponsive node, 1–60 whole seconds. Above about 17s, [resets and PREEMPT AND
+	// ABORT](hosts.md#scsi-behavior) fail temporarily after a node failure.
+	Lease Duration `toml:"lease"`
+	// node, or witness to vote only.
+	Role string `toml:"role"`
+	// URLs of an external etcd to use instead of the embedded database. You must back it up, enable its automatic
+	// compaction, and set a quota that holds all writes between two compactions.
+	Endpoints []string `toml:"endpoints"`
+	// CA certificate for an external etcd with https endpoints.
+	CAFile string `toml:"ca_file"`
+	// Client certificate for external etcd.
+	CertFile string `toml:"cert_file"`
+	// Private key.
+	KeyFile string `toml:"key_file"`
+	// Delay before a returning node receives volumes, up to 24h; `"0s"` means never.
 	RebalanceAfter Duration `toml:"rebalance_after"`
 }
 
@@ -139,11 +173,16 @@ const (
 
 // Network configures the heartbeats between the nodes.
 type Network struct {
-	Profile string   `toml:"profile"` // of the heartbeats: ProfileDefault or ProfileFast
-	Period  Duration `toml:"period"`  // between heartbeats; 0: the profile's
-	Missed  int      `toml:"missed"`  // silent periods until a path is lost; 0: the profile's
-	Port    int      `toml:"port"`    // UDP, the same on all nodes
-	BPF     string   `toml:"bpf"`     // BPFAuto or BPFOff
+	// Path failure detection: default (10 periods of 1s) or fast (5 of 100ms). Traffic leaves a silent path sooner.
+	Profile string `toml:"profile"`
+	// Overrides the period, 50ms–1m. Above 1s, timeouts between nodes grow proportionally.
+	Period Duration `toml:"period"`
+	// Overrides the number of periods, 3–120.
+	Missed int `toml:"missed"`
+	// UDP port. Cluster-wide.
+	Port int `toml:"port"`
+	// auto (kernel heartbeats where possible) or off.
+	BPF string `toml:"bpf"`
 }
 
 // The values of network.bpf: whether heartbeats are stamped and answered in the kernel.
@@ -169,7 +208,9 @@ func (n *Network) Heartbeats() (period time.Duration, missed int) {
 
 // Namespace says where this node shows the volumes as files.
 type Namespace struct {
-	Mount string `toml:"mount"` // a folder, NamespaceAuto, or empty for no mount
+	// Where volumes appear as files; empty disables the mount. Auto means `/ClusterStorage`, except on a witness or
+	// with a non-default `state_dir`.
+	Mount string `toml:"mount"`
 }
 
 // NamespaceAuto as namespace.mount means NamespacePath if the state folder is the default one, and
@@ -192,12 +233,13 @@ func (c *Config) NamespaceMount() string {
 
 // Storage says which block devices are this node's paths to the SAN.
 type Storage struct {
-	Devices []string `toml:"devices"` // path.Match patterns; empty: every block device
-	// SharedKernel lets several nodes run on one machine, each with its own path to a LUN. An XFS
-	// may then be mounted while another node's stale mount of it still exists.
+	// Shell patterns of the allowed devices or links, such as `/dev/mapper/lun*`; empty allows all.
+	Devices []string `toml:"devices"`
+	// For test nodes on one kernel, each with its own path to a LUN. Non-coordinators redirect their I/O. An XFS may be
+	// mounted while another node's stale mount of it still exists.
 	SharedKernel bool `toml:"shared_kernel"`
-	// ArrayPause is how long I/O is queued while no node reaches a volume's disk, and how long a node without
-	// quorum holds the I/O of hosts that have no multipath.
+	// How long I/O is [queued](../cluster.md#san-paths-and-array-pauses) while no node reaches a disk or, for hosts
+	// without multipath, while their node lacks quorum. Up to 1h; `"0s"` disables queuing. Cluster-wide.
 	ArrayPause Duration `toml:"array_pause"`
 }
 
@@ -223,18 +265,24 @@ func (s *Storage) Allowed(devices []string) []string {
 
 // Fence configures how a node is fenced from a LUN without persistent reservations.
 type Fence struct {
-	// run as AGENT… off NODE DEVICE; exit 0: fenced
+	// Custom command and arguments for nodes without a fence device. Lunar appends `off NODE DEVICE` and retries until
+	// exit status 0, which must mean that the node cannot write.
 	Agent []string `toml:"agent"`
-	// standard agents; a node that has a device is not fenced by Agent
-	Devices      []FenceDevice `toml:"devices"`
-	AgentTimeout Duration      `toml:"agent_timeout"` // of one run
-	// after a loss of quorum, the agent spares absent nodes this long
+	// [Fence agents](cluster.md#fence-agents) for disks without reservations. Each node's `[[fence.devices]]` table has
+	// `node`, `agent` (the program), `password_file` and `options` (parameters except action and password).
+	Devices []FenceDevice `toml:"devices"`
+	// Timeout per attempt, 1s–5m.
+	AgentTimeout Duration `toml:"agent_timeout"`
+	// How long the agent [spares missing nodes](cluster.md#power-cuts-and-network-outages) after startup or quorum
+	// loss, 0–1h.
 	BootGrace Duration `toml:"boot_grace"`
-	// lease fencing waits this long, or for the device
+	// How long lease fencing waits for outstanding writes, 100ms–5m. Longer device timeouts take precedence.
 	InFlight Duration `toml:"in_flight"`
-	// device that the guard feeds; opening arms it
-	Watchdog        string   `toml:"watchdog"`
-	WatchdogTimeout Duration `toml:"watchdog_timeout"` // an unfed watchdog reboots after this time
+	// Watchdog device that the guard feeds. Opening the device arms it, and systemd must not use it. With `nowayout=1`,
+	// stopping or upgrading lunard resets the machine.
+	Watchdog string `toml:"watchdog"`
+	// Time until the reset, 2s–5m.
+	WatchdogTimeout Duration `toml:"watchdog_timeout"`
 }
 
 // Duration is a time.Duration written as Go and systemd write it: "30s", "500ms".

@@ -8,16 +8,26 @@ import (
 
 // OIDC configures signing in to the console by OpenID Connect. It is off without an Issuer.
 type OIDC struct {
-	Issuer           string   `toml:"issuer"`
-	IssuerCAFile     string   `toml:"issuer_ca_file"` // PEM; replaces the system's authorities
-	ClientID         string   `toml:"client_id"`
-	ClientSecretFile string   `toml:"client_secret_file"` // empty for a public client
-	ConsoleURL       string   `toml:"console_url"`        // as browsers reach this node's console
-	Scopes           []string `toml:"scopes"`             // requested in addition to the usual ones
-	OnlyScopes       bool     `toml:"only_scopes"`        // the usual ones are not requested
-	GroupsClaim      string   `toml:"groups_claim"`
-	AdminGroups      []string `toml:"admin_groups"`
-	ReadOnlyGroups   []string `toml:"read_only_groups"`
+	// Issuer URL, exactly as in the provider's tokens; empty disables OpenID Connect.
+	Issuer string `toml:"issuer"`
+	// The provider's CA certificates; empty uses the system's CAs.
+	IssuerCAFile string `toml:"issuer_ca_file"`
+	// The console's client ID.
+	ClientID string `toml:"client_id"`
+	// Read at each sign-in; empty for a public client.
+	ClientSecretFile string `toml:"client_secret_file"`
+	// This node's console URL, as browsers see it.
+	ConsoleURL string `toml:"console_url"`
+	// Additional scopes. Profile, email and groups are requested if offered.
+	Scopes []string `toml:"scopes"`
+	// Requests only openid and `oidc.scopes`.
+	OnlyScopes bool `toml:"only_scopes"`
+	// Claim listing the user's groups; may be nested, as in realm_access.roles.
+	GroupsClaim string `toml:"groups_claim"`
+	// Groups with administrator access.
+	AdminGroups []string `toml:"admin_groups"`
+	// Groups with read-only access.
+	ReadOnlyGroups []string `toml:"read_only_groups"`
 }
 
 // withOIDC applies a check only if OpenID Connect is configured.

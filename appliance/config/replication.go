@@ -6,7 +6,9 @@ const ReplicationPort = "3347"
 // Replication configures the port for other sites. It is open only while the cluster has a site or a token for
 // one, and never on a witness.
 type Replication struct {
-	Address string `toml:"address"` // host:port; empty: this node does not listen
+	// Listen address for other sites; empty disables it. The port opens only while a site or pairing token exists, and
+	// never on witnesses. A specific address is advertised exclusively. Nodes sharing a machine need different values.
+	Address string `toml:"address"`
 }
 
 func checkReplicationAddress(c *Config) (string, string) {

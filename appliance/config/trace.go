@@ -2,6 +2,8 @@ package config
 
 // Trace configures the timing of I/O.
 type Trace struct {
-	Commands bool   `toml:"commands"` // each SCSI command, stage by stage
-	BPF      string `toml:"bpf"`      // BPFAuto or BPFOff: devices and connections, by the kernel
+	// Times SCSI commands for top, tracing, charts and metrics.
+	Commands bool `toml:"commands"`
+	// auto (kernel timings of devices and connections where possible) or off.
+	BPF string `toml:"bpf"`
 }

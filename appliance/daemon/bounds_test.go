@@ -3,7 +3,6 @@ package daemon
 import (
 	"fmt"
 	"net"
-	"os"
 	"strings"
 	"testing"
 
@@ -12,16 +11,6 @@ import (
 	"lunar/internal/eventually"
 	"lunar/internal/limittest"
 )
-
-func TestManualListsTheBounds(t *testing.T) {
-	page, err := os.ReadFile("../docs/reference/problems.md")
-	must(t, err)
-	for _, b := range new(Daemon).bounds() {
-		if !strings.Contains(string(page), "\n- `"+b.ID+"`: ") {
-			t.Errorf("problems.md lacks the bound %s", b.ID)
-		}
-	}
-}
 
 // openConnections opens idle TCP connections that last until the test ends.
 func openConnections(t *testing.T, address string, count int) {

@@ -11,7 +11,7 @@ lunard.toml - configuration of a Lunar storage node
 
 # DESCRIPTION
 END
-# Headings become sections, and the list of keys becomes a definition list.
-sed -E '1d; s/^## (.*)/# \U\1/; s/^- (`[^`]*`): /\n\1\n: /; s/^  ([^ ])/\1/' \
+# Comments are dropped, headings become sections, and the list of keys becomes a definition list.
+sed -E '1d; /^<!--/d; s/^## (.*)/# \U\1/; s/^- (`[^`]*`): /\n\1\n: /; s/^  ([^ ])/\1/' \
 	"$(dirname "$0")/../../appliance/docs/reference/configuration.md" | cat -s
 printf '\n# SEE ALSO\n\n**lunard**(8), **lunarctl**(1)\n'

@@ -94,6 +94,7 @@ var scalarMetrics = []scalarMetric{
 	gauge("iscsi_luns", "LUNs that are mapped.", func(s *Stats) float64 { return float64(s.LUNs) }),
 	gauge("iscsi_luns_unavailable", "LUNs whose image or volume is not available.",
 		func(s *Stats) float64 { return float64(s.LUNsUnavailable) }),
+	// Near its [limit](limits.md#memory-for-layouts), some I/O may be redirected.
 	gauge("layout_cache_bytes", "Memory of the layouts that this node uses for direct I/O.",
 		func(s *Stats) float64 { return float64(s.LayoutCacheBytes) }),
 	gauge("coordinator_layout_bytes", "Memory of the layouts that this node keeps as a coordinator.",
@@ -111,8 +112,10 @@ var (
 	volumeLabels = []string{"volume", "path", "operation"}
 	volumeIOs    = desc("volume_ios_total",
 		"I/Os on a volume: direct to the LUN, redirected through the coordinator, or metadata.", volumeLabels...)
-	volumeBytes  = desc("volume_io_bytes_total", "Bytes of those I/Os.", volumeLabels...)
-	volumeState  = desc("volume_state", "1 for the state that the volume is in on this node.", "volume", "state")
+	volumeBytes = desc("volume_io_bytes_total", "Bytes of those I/Os.", volumeLabels...)
+	// The state is `Direct`, `Redirected`, `Paused` or `Unavailable`.
+	volumeState = desc("volume_state", "1 for the state that the volume is in on this node.", "volume", "state")
+	// 0 while the volume is unavailable.
 	volumeSize   = desc("volume_size_bytes", "Size of the volume's file system.", "volume")
 	volumeFree   = desc("volume_free_bytes", "What the volume has left.", "volume")
 	volumeImages = desc("volume_images_open", "Images that are open on this node.", "volume")

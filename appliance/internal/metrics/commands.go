@@ -55,6 +55,7 @@ type InitiatorCommands struct {
 }
 
 var (
+	// Counts from the first scrape. The exemplars are the slowest commands.
 	commandTimes      = desc("command_duration_seconds", "Time from a command's arrival to its answer.", "operation")
 	stageTimes        = desc("stage_duration_seconds", "Time that commands spent in one stage of their way.", "stage")
 	lunCommands       = desc("lun_commands_total", "Commands on a LUN.", "target", "lun", "operation")

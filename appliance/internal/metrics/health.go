@@ -25,15 +25,21 @@ type ExpiryStats struct {
 }
 
 var (
+	// See [Monitor](../monitor.md#metrics).
 	healthLevel   = desc("health", "The cluster's health: 0 ok, 1 warning, 2 critical.")
 	healthChecked = desc("health_checked_timestamp_seconds", "When the health and the problems were last assessed.")
-	problemCount  = desc("problems", "Number of current problems.", "severity")
+	// The severity is `notice`, `warning` or `critical`.
+	problemCount = desc("problems", "Number of current problems.", "severity")
+	// Only the 256 most severe [problems](problems.md) get a series.
 	problemSeries = desc("problem", "Present while a problem lasts; counts the problems with these labels.",
 		"kind", "severity", "key", "subject")
+	// See the [certificates' names](operations.md#certificates-and-tokens).
 	certificateEnd = desc("certificate_expiry_timestamp_seconds", "When a certificate expires.", "certificate")
-	tokenEnd       = desc("token_expiry_timestamp_seconds", "When an API token expires.", "token")
-	pathsTotal     = desc("volume_paths", "SAN paths that this node should have to the volume's disk.", "volume")
-	pathsWorking   = desc("volume_paths_working", "SAN paths to the volume's disk that work.", "volume")
+	// Absent for a token without an expiry.
+	tokenEnd = desc("token_expiry_timestamp_seconds", "When an API token expires.", "token")
+	// Absent while the volume is offline. See [SAN paths](../monitor.md#san-paths).
+	pathsTotal   = desc("volume_paths", "SAN paths that this node should have to the volume's disk.", "volume")
+	pathsWorking = desc("volume_paths_working", "SAN paths to the volume's disk that work.", "volume")
 
 	healthDescs = []*prometheus.Desc{
 		healthLevel, healthChecked, problemCount, problemSeries, certificateEnd, tokenEnd, pathsTotal, pathsWorking,

@@ -9,13 +9,18 @@ import (
 )
 
 var (
-	replicaRole    = desc("replica_role", "1 for the role that this site has for the replica.", "replica", "role")
-	replicaBehind  = desc("replica_behind_seconds", "Age of the newest point that the standby has whole.", "replica")
+	// The role is `primary`, `standby`, `stale`, `releasing` or `promoting`.
+	replicaRole = desc("replica_role", "1 for the role that this site has for the replica.", "replica", "role")
+	// Absent before the first copy.
+	replicaBehind = desc("replica_behind_seconds", "Age of the newest point that the standby has whole.", "replica")
+	// The primary includes its newest point, and the standby knows the value only during a transfer.
 	replicaWaiting = desc("replica_waiting_bytes", "Bytes of the point under way that have not arrived.", "replica")
 	replicaSuccess = desc("replica_last_success_timestamp_seconds", "When the newest point arrived.", "replica")
+	// `lunarctl replica show` names the cause of the failure.
 	replicaFailing = desc("replica_failing", "1 while the replica does not get on.", "replica")
-	replicaEvery   = desc("replica_interval_seconds", "Time between the points that the primary takes.", "replica")
-	replicaDescs   = []*prometheus.Desc{
+	// Absent at a stale site.
+	replicaEvery = desc("replica_interval_seconds", "Time between the points that the primary takes.", "replica")
+	replicaDescs = []*prometheus.Desc{
 		replicaRole, replicaBehind, replicaWaiting, replicaSuccess, replicaFailing, replicaEvery,
 	}
 

@@ -1,7 +1,8 @@
 // Package problemkind has the table of all kinds of problems, and makes each api.Problem from a row.
 //
-// A new kind needs a row in table.go and one in docs/reference/problems.md. Its name and its key are promises:
-// receivers of alerts filter by them, and nodes of different releases must agree on the key.
+// A new kind needs a row in table.go. Its name and its key are promises: receivers of alerts filter by them, and nodes
+// of different releases must agree on the key. `make reference` copies the row and the comment above the row to
+// docs/reference/problems.md, to which the comment's links are relative.
 package problemkind
 
 import (

@@ -40,156 +40,228 @@ const (
 
 // The cluster, its nodes and its networks.
 var (
+	// The database does not answer, or this node was evicted.
 	ClusterDatabase = define("cluster-database", "cluster/database", critical, api.PageCluster,
 		"cluster", "`lunarctl cluster status` shows the members")
+	// `lunarctl cluster status` has a recommendation, for example about the voters.
 	ClusterAdvice = define("cluster-advice", "cluster/{id}", warning, api.PageCluster,
 		"cluster", "")
+	// A [rolling update](../maintenance.md#rolling-update) is in progress.
 	UpdateRunning = define("update-running", "update/rolling", notice, api.PageCluster,
 		"cluster", "`lunarctl update status` shows its progress")
+	// A rolling update has [stopped](../maintenance.md#if-the-update-stops).
 	UpdateStopped = define("update-stopped", "update/rolling", warning, api.PageCluster,
 		"cluster", "remove the cause and run `lunarctl update resume`, or run `lunarctl update cancel`")
+	// A node is not up.
 	NodeDown = define("node-down", "node/{name}/down", critical, api.PageCluster,
 		"{name}", "start its lunard, or `lunarctl node evict {name}` when it is gone for good")
+	// After an outage, volumes [wait for a node](cluster.md#power-cuts-and-network-outages) that may be booting.
 	NodeAwaited = define("node-awaited", "node/{name}/awaited", critical, api.PageCluster,
 		"{name}", "start it, or end the wait now: lunarctl node fence {name}")
+	// A node is drained, or being drained.
 	NodeDrained = define("node-drained", "node/{name}/drained", notice, api.PageCluster,
 		"{name}", "`lunarctl node resume {name}` lets it coordinate volumes again")
+	// A node is down within a day of its [drain](../cluster.md#maintenance-mode).
 	NodeMaintenance = define("node-maintenance", "node/{name}/drained", notice, api.PageCluster,
 		"{name}", "start it and run `lunarctl node resume {name}`; this becomes an alert a day after the last drain")
+	// A node has [fence agents](cluster.md#fence-agents) for only some of the other nodes.
 	FenceAgentMissing = define("fence-agent-missing", "node/{name}/fence-agent", warning, api.PageCluster,
 		"{name}", "give each missing node a device with `lunarctl node fence-device set`, "+
 			"or add it to fence.devices in lunard.toml on {name} and restart lunard")
+	// The [fence device](../san.md#fence-devices) of node `{id}` has failed its periodic test, or the node cannot
+	// confirm that the device controls its machine.
 	FenceDeviceFailing = define("fence-device-failing", "node/{name}/fence-device/{id}", warning, api.PageCluster,
 		"{name}", "repair the BMC or set the device again; then run `lunarctl node fence-device test {id}`")
+	// A node is leaving the cluster.
 	NodeLeaving = define("node-leaving", "node/{name}/leaving", notice, api.PageCluster,
 		"{name}", "")
+	// A node has hit an [internal limit](#internal-limits) within the last 10 minutes.
 	LimitReached = define("limit-reached", "node/{name}/limit/{id}", warning, api.PageCluster,
 		"{name}", "") // each bound brings its own advice
+	// A network in use is down or partitioned.
 	NetworkDown = define("network-down", "network/{name}", warning, api.PageCluster,
 		"{name}", "check its cables and its switch; `lunarctl trace heartbeat` shows who is not heard")
+	// A network is down or partitioned because it [drops full-size packets](cluster.md#jumbo-frames).
 	NetworkMTU = define("network-mtu", "network/{name}", warning, api.PageCluster,
 		"{name}", "raise the MTU of the switch ports between the nodes, or lower that of the nodes' interfaces")
+	// A network is down or partitioned because it [lacks IPv6](cluster.md#ipv6).
 	NetworkNoIPv6 = define("network-no-ipv6", "network/{name}", warning, api.PageCluster,
 		"{name}", "enable IPv6 there (link-local addresses are enough), or run `lunarctl network set {name} --role none`")
+	// A node's latest [network change](../node-network.md#change-the-network) was rolled back automatically within the
+	// last hour.
 	NetworkRolledBack = define("network-rolled-back", "node/{name}/network-change", warning, api.PageCluster,
 		"{name}", "check `lunarctl node network show {name}`, then repeat the change and confirm it")
+	// A node cannot read or apply its confirmed network settings.
 	NetworkNotApplied = define("network-not-applied", "node/{name}/network-settings", warning, api.PageCluster,
 		"{name}", "check `lunarctl node network show {name}`, then repair the interface or change the settings")
+	// A node is reachable only through a [fallback route](../cluster.md#change-addresses).
 	NodeNoNetwork = define("node-no-network", "node/{name}/network", warning, api.PageCluster,
 		"{name}", "give the nodes addresses in one subnet; `lunarctl network list` shows them")
 )
 
 // Volumes. The two kinds for a cause take their advice from the api.Cause.
 var (
+	// There is no volume yet.
 	NoVolume = define("no-volume", "volumes/none", notice, api.PageVolumes,
 		"volumes", "lunarctl volume add /dev/disk/by-id/DISK --name Volume1 --format xfs")
+	// This node cannot use a volume.
 	VolumeUnavailable = define("volume-unavailable", "volume/{name}/access", critical, api.PageVolumes,
 		"{name}", readVolumeLog)
+	// A LUN shrank or changed, ext4 has errors, or another node cannot use the volume.
 	VolumeAlarm = define("volume-alarm", "volume/{name}/access", warning, api.PageVolumes,
 		"{name}", readVolumeLog)
+	// A volume is [redirected or paused](../troubleshooting.md#a-volume-is-redirected-or-paused); one problem for each
+	// cause.
 	VolumeCause = define("volume-cause", "volume/{name}/access/{id}", warning, api.PageVolumes,
 		"{name}", "")
+	// This node cannot use a volume; one problem for each cause.
 	VolumeUnavailableCause = define("volume-unavailable-cause", "volume/{name}/access/{id}", critical, api.PageVolumes,
 		"{name}", "")
+	// A volume has less than 10% free space.
 	VolumeLow = define("volume-low", "volume/{name}/space", warning, api.PageVolumes,
 		"{name}", makeRoom)
+	// A volume has less than 10% free space, and can grow on its LUN.
 	VolumeLowGrowable = define("volume-low-growable", "volume/{name}/space", warning, api.PageVolumes,
 		"{name}", useRoom)
+	// A volume has less than 3% free space.
 	VolumeFull = define("volume-full", "volume/{name}/space", critical, api.PageVolumes,
 		"{name}", makeRoom+writesFail)
+	// A volume has less than 3% free space, and can grow on its LUN.
 	VolumeFullGrowable = define("volume-full-growable", "volume/{name}/space", critical, api.PageVolumes,
 		"{name}", useRoom+writesFail)
+	// A LUN is larger than its file system.
 	VolumeGrowable = define("volume-growable", "volume/{name}/growable", notice, api.PageVolumes,
 		"{name}", useRoom)
+	// Hooks or schedules that came with a volume [wait for approval](../restore.md#approve-hooks-and-schedules).
 	SetupWaiting = define("setup-waiting", "waiting/{name}", warning, api.PageVolumes,
 		"{name}", "`lunarctl volume approve {name}` shows and approves them")
+	// A volume fails to grow with its LUN.
 	AutoGrowFailed = define("auto-grow-failed", "auto-grow/{id}", warning, api.PageVolumes,
 		"{name}", "`lunarctl volume grow {name}` tries again at once")
 )
 
 // Images, targets and sessions.
 var (
+	// The total size of the images exceeds the capacity of the volumes.
 	ImagesOverpromised = define("images-overpromised", "images/promised", notice, api.PageImages,
 		"images", "watch the free space: thin images fill a volume as guests write")
+	// An image's I/O waits while its coordinator [reads its extent map](cluster.md#fragmented-images-after-a-failover).
 	ImageLoading = define("image-loading", "node/{name}/loading/{id}", warning, api.PageImages,
 		"{id}", "wait; to shorten the next such wait: lunarctl volume repair VOLUME --no-check --defragment {id}")
+	// A volume's move waits until its coordinator has [read an extent
+	// map](cluster.md#fragmented-images-after-a-failover).
 	HandoverWaiting = define("handover-waiting", "node/{name}/handover/{id}", warning, api.PageVolumes,
 		"{id}", "wait; hosts are served meanwhile")
+	// A snapshot [cannot be finished](storage.md#unfinished-snapshots), as on a full volume; writes to its image may
+	// fail.
 	SnapshotStalled = define("snapshot-stalled", "volume/{name}/snapshot/{id}", critical, api.PageImages,
 		"{name}", "make room on the volume, or: lunarctl snapshot delete {name}@{id} --force")
+	// A volume has [damaged snapshots](storage.md#damaged-snapshots), which cannot be read.
 	SnapshotDamaged = define("snapshot-damaged", "snapshots/{name}/damaged", warning, api.PageImages,
 		"{name}", "`lunarctl snapshot list {name}` shows them; delete each: lunarctl snapshot delete {name}/PATH@NAME --force")
+	// A node [cannot use a volume](releases.md#copy-before-write-snapshots) that has copy-before-write snapshots.
 	NodeTooOld = define("node-too-old", "snapshots/{name}/node/{id}", critical, api.PageVolumes,
 		"{name}", "upgrade node {id}, or: lunarctl snapshot convert {name}")
+	// The [move](storage.md#failed-moves) of an image off a volume has failed within the last day, and was neither
+	// retried nor canceled.
 	MoveFailed = define("move-failed", "moves/{name}/failed", warning, api.PageImages,
 		"{name}", "`lunarctl image moves {name}` tells why; repeat it, or: lunarctl image move {name}/PATH --cancel")
+	// A move that is older than five minutes is making no progress.
 	MoveWaiting = define("move-waiting", "moves/{name}/waiting", warning, api.PageImages,
 		"{name}", "remove the cause, and it goes on; or stop it: lunarctl image move {name}/PATH --cancel")
+	// No initiator can log in to a target.
 	TargetClosed = define("target-closed", "targets/login", critical, api.PageTarget,
 		"{target}", "`lunarctl target show {target}` shows its settings")
+	// Any initiator can log in to a target.
 	TargetOpen = define("target-open", "targets/open", notice, api.PageTarget,
 		"{target}", "lunarctl target allow {target} INITIATOR-IQN")
+	// A LUN's image is unavailable.
 	LUNUnavailable = define("lun-unavailable", "volume/{name}/luns", critical, api.PageTarget,
 		"{target}", readVolumeLog)
+	// A node does not report its sessions.
 	SessionsSilent = define("sessions-silent", "sessions/silent", warning, api.PageTargets,
 		"sessions", "")
 )
 
 // Lost redundancy. The name of a host is its initiator name.
 var (
+	// A node has lost [SAN paths](../monitor.md#san-paths); one problem covers all its volumes.
 	SANPaths = define("san-paths", "node/{name}/san-paths", warning, api.PageVolumes,
 		"{name}", repairSANPaths)
+	// A drained node has lost SAN paths.
 	SANPathsDrained = define("san-paths-drained", "node/{name}/san-paths", notice, api.PageVolumes,
 		"{name}", repairSANPaths)
+	// A node cannot log in at a [configured portal](../san.md#when-a-portal-fails).
 	SANPortal = define("san-portal", "node/{name}/san-portal", warning, api.PageCluster,
 		"{name}", repairSANPortal)
+	// A drained node cannot log in at a configured portal.
 	SANPortalDrained = define("san-portal-drained", "node/{name}/san-portal", notice, api.PageCluster,
 		"{name}", repairSANPortal)
+	// A host has [lost paths](../monitor.md#host-paths) but is still connected.
 	HostPaths = define("host-paths", "host/{name}/paths", warning, api.PageTargets,
 		"{name}", "check the host's network and log it in again; if the paths were removed on purpose: "+
 			"lunarctl host forget-paths INITIATOR")
+	// More than 16 hosts have lost paths.
 	MoreHostPaths = define("more-host-paths", "hosts/paths", warning, api.PageTargets,
 		"hosts", "`lunarctl host list` shows all of them")
 )
 
 // Certificates, tokens and listeners. An expiring or expired certificate brings its own advice.
 var (
+	// A node's [certificate](operations.md#certificates-and-tokens) expires within 30 days; `{id}` is the certificate's
+	// name.
 	CertificateExpiring = define("certificate-expiring", "node/{name}/certificate/{id}", warning, api.PageSettings,
 		"{name}", "")
+	// A node's certificate has expired.
 	CertificateExpired = define("certificate-expired", "node/{name}/certificate/{id}", critical, api.PageSettings,
 		"{name}", "")
+	// A certificate file cannot be read, or does not match its key.
 	CertificateUnusable = define("certificate-unusable", "node/{name}/certificate/{id}", warning, api.PageSettings,
 		"{name}", "repair the files that {id} names; lunard cannot load them at its next start")
+	// The certificate authority of the cluster or of an alert channel expires within 30 days.
 	AuthorityExpiring = define("authority-expiring", "authority/{name}", warning, api.PageSettings,
 		"{name}", "")
+	// The certificate authority of the cluster or of an alert channel has expired.
 	AuthorityExpired = define("authority-expired", "authority/{name}", critical, api.PageSettings,
 		"{name}", "")
+	// An API token expires within 30 days, and has more than a third of its lifetime left, or a lifetime below a day.
 	TokenShortLived = define("token-short-lived", "token/{name}", notice, api.PageTokens,
 		"token {name}", renewToken)
+	// An API token expires within 30 days, and is in the last third of its lifetime.
 	TokenExpiring = define("token-expiring", "token/{name}", warning, api.PageTokens,
 		"token {name}", renewToken)
+	// An API token has expired within the last 7 days, and was neither replaced nor revoked.
 	TokenExpired = define("token-expired", "token/{name}", warning, api.PageTokens,
 		"token {name}", renewToken)
+	// An API token expired more than 7 days ago, or after a lifetime of less than a day.
 	TokenLapsed = define("token-lapsed", "token/{name}", notice, api.PageTokens,
 		"token {name}", renewToken)
+	// More than 16 API tokens have a warning; only 16 tokens are listed, warnings first.
 	MoreTokens = define("more-tokens", "tokens/expiry", warning, api.PageTokens,
 		"tokens", "`lunarctl token list` shows all of them")
+	// The remote API (`api`) or the console (`web`) is enabled but cannot listen.
 	ListenerDown = define("listener-down", "node/{name}/listener/{id}", warning, api.PageSettings,
 		"{name}", "remove the cause, or change {id}.address in the configuration; lunard keeps trying")
 )
 
 // Schedules. They share a key, since a schedule has one alert at a time.
 var (
+	// A run failed, ended with a warning, or is being retried.
 	ScheduleFailed = define("schedule-failed", "schedule/{name}", warning, api.PageBackups,
 		"schedule {name}", "remove the cause, then: lunarctl schedule run {name}")
+	// A run is still in progress when the next run is due.
 	ScheduleOverrun = define("schedule-overrun", "schedule/{name}", warning, api.PageBackups,
 		"schedule {name}", runLessOften+"; to cancel the run: lunarctl schedule pause {name}")
+	// The last run was still in progress when the next run was due.
 	ScheduleSlow = define("schedule-slow", "schedule/{name}", warning, api.PageBackups,
 		"schedule {name}", runLessOften)
+	// A schedule's volume has been ejected.
 	ScheduleNoVolume = define("schedule-no-volume", "schedule/{name}", warning, api.PageVolumes,
 		"schedule {name}", "add the volume again, or pause the schedule, or: lunarctl schedule set {name} --source VOLUME")
+	// A schedule is paused because its volume's disk was replaced.
 	ScheduleAwaitsRestore = define("schedule-awaits-restore", "schedule/{name}", warning, api.PageVolumes,
 		"schedule {name}", "restore the volume's images, then: lunarctl schedule resume {name}")
+	// Runs were missed.
 	ScheduleMissed = define("schedule-missed", "schedule/{name}", warning, api.PageBackups,
 		"schedule {name}", "look for an outage, a wrong clock or a long run: lunarctl log; "+
 			"to end this alert now: lunarctl schedule run {name}")
@@ -197,48 +269,69 @@ var (
 
 // Backups. The ID stands for a volume and a destination.
 var (
+	// A `backup run` skipped images; the problem clears when a run to that destination has saved the same images, or
+	// the whole volume.
 	BackupIncomplete = define("backup-incomplete", "backup/{id}/incomplete", warning, api.PageBackups,
 		"{name}", "remove the cause, then run the backup again; `lunarctl volume repair {name}` mends a damaged volume")
+	// An image's newest copy at a destination is damaged; the problem clears when a run has replaced the copy.
 	BackupDamaged = define("backup-damaged", "backup/{id}/damaged", warning, api.PageBackups,
 		"{name}", "check the destination's disk, then run the backup again: it copies those images in full")
 )
 
 // The backups of a volume's images. The ID is a schedule's name. All keys begin with that of BackupUncovered.
 var (
+	// The newest good backup of an image is [too old](../schedules.md#images-without-a-recent-backup) for the schedule
+	// that `{id}` names.
 	BackupOld = define("backup-old", "volume/{name}/backup/{id}", warning, api.PageBackups,
 		"{name}", "`lunarctl schedule show {id}` tells why; then: lunarctl schedule run {id}")
+	// The newest good backup of an image is too old, and its schedule is paused.
 	BackupOldPaused = define("backup-old-paused", "volume/{name}/backup/{id}", warning, api.PageBackups,
 		"{name}", "`lunarctl schedule resume {id}` and run it, or delete it if these backups are given up")
+	// The backup schedules of a volume do not cover a mapped image.
 	BackupUncovered = define("backup-uncovered", "volume/{name}/backup", warning, api.PageBackups,
 		"{name}", "add them to a schedule, or say that one needs none: lunarctl backup exempt {name}/PATH")
 )
 
 // Replicas. Those with one key are stages of one trouble, which makes one alert.
 var (
+	// This site has the images, but the other site has taken over, or this site's volume was replaced or rolled back.
 	ReplicaStale = define("replica-stale", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}", "`lunarctl replica show {name}` tells how to follow the other site, or to go on from here")
+	// In strict mode, a node keeps the LUNs unavailable until the other site answers.
 	ReplicaWaiting = define("replica-waiting", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}", "restore the link; or, if the other site has not taken over: lunarctl replica confirm {name}")
+	// The primary's LUN or machine has changed, so the primary has stopped sending.
 	ReplicaDisplaced = define("replica-displaced", "replica/{name}", warning, api.PageReplicas,
 		"replica {name}", "if this site is the only primary, and not a copy: lunarctl replica confirm {name}")
+	// A failover or release has started but cannot finish.
 	ReplicaHalfway = define("replica-halfway", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}", "remove the cause, and it goes on; `lunarctl replica show {name}` tells more")
+	// Both sites are standbys.
 	ReplicaNoPrimary = define("replica-no-primary", "replica/{name}", warning, api.PageReplicas,
 		"replica {name}", "at the site that is to have the images: lunarctl replica failover {name}")
+	// A point cannot be taken or sent, or the other site does not answer.
 	ReplicaFailing = define("replica-failing", "replica/{name}", warning, api.PageReplicas,
 		"replica {name}", "remove the cause; at the primary, `lunarctl replica run {name}` tries again at once")
+	// The newest point at the standby is older than two intervals plus five minutes, or is not from the current
+	// primary.
 	ReplicaBehind = define("replica-behind", "replica/{name}", warning, api.PageReplicas,
 		"replica {name}", "check the link, and at the primary: lunarctl replica show {name}")
+	// A replica is paused.
 	ReplicaPaused = define("replica-paused", "replica/{name}", notice, api.PageReplicas,
 		"replica {name}", "lunarctl replica resume {name}")
+	// The standby has no point yet.
 	ReplicaFirstCopy = define("replica-first-copy", "replica/{name}", notice, api.PageReplicas,
 		"replica {name}", "`lunarctl replica show {name}` tells how far it is")
+	// A failover to this site would be refused, for example because a path or LUN number is in use.
 	ReplicaBlocked = define("replica-blocked", "replica/{name}/failover", warning, api.PageReplicas,
 		"replica {name}", "remove the cause; this is checked again within two minutes")
+	// The last point was taken without a hook, or lacks a source or a target.
 	ReplicaIncomplete = define("replica-incomplete", "replica/{name}/point", warning, api.PageReplicas,
 		"replica {name}", "remove the cause, and the next point ends it; `lunarctl replica show {name}` tells more")
+	// A volume has points of an unknown replica, for example after an eject or a database restore.
 	ReplicaLeftover = define("replica-leftover", "replica-leftover/{id}", warning, api.PageVolumes,
 		"{name}", "to free their space: lunarctl replica delete ID --force")
+	// A point may have writes that exist nowhere else, and never expires.
 	ReplicaDiverged = define("replica-diverged", "replica/{name}/diverged", notice, api.PageReplicas,
 		"replica {name}", "`lunarctl replica test {name} --point POINT` shows one to a host, "+
 			"and `lunarctl replica delete {name} --point POINT --force` frees its space")
@@ -246,16 +339,22 @@ var (
 
 // Alerts. Only a ChannelFailing shows in a status; the others go to the channels alone.
 var (
+	// An alert channel cannot deliver messages.
 	ChannelFailing = define("channel-failing", "alerts/channel/{name}", warning, api.PageAlerts,
 		"alerts", "`lunarctl alert test {name}` tries it now; adding it again changes its settings")
+	// Alert only: `lunarctl alert test`.
 	ChannelTest = define("channel-test", "alerts/test", notice, api.PageAlerts,
 		"alerts", "")
+	// Alert only: counts the problems beyond 64, and has their highest severity.
 	MoreProblems = define("more-problems", "alerts/more", warning, api.PageCluster,
 		"cluster", DefaultAdvice)
+	// Alerts and metrics only: the node's status check has timed out.
 	StatusHangs = define("status-hangs", "alerts/status", critical, api.PageCluster,
 		"{name}", "`journalctl -u lunard` on that node may show what hangs")
+	// Alert only: a standalone node cannot use its database.
 	DatabaseLostAlone = define("database-lost-alone", "database/{name}", critical, api.PageCluster,
 		"cluster", "check the disk of the state directory; `journalctl -u lunard` has the details")
+	// Alert only: a member cannot use the cluster's database.
 	DatabaseLost = define("database-lost", "database/{name}", critical, api.PageCluster,
 		"cluster", "most voters must be up and reach each other: start the other nodes, and check their network and "+
 			"state directories; `lunarctl cluster status` shows the members")
@@ -263,13 +362,22 @@ var (
 
 // Parts of a status that cannot be read.
 var (
-	ClusterUnknown  = define("cluster-unknown", "error/cluster", critical, api.PageCluster, "cluster", "")
-	NodesUnknown    = define("nodes-unknown", "error/nodes", critical, api.PageCluster, "nodes", "")
+	// The cluster's state cannot be read.
+	ClusterUnknown = define("cluster-unknown", "error/cluster", critical, api.PageCluster, "cluster", "")
+	// The nodes cannot be read.
+	NodesUnknown = define("nodes-unknown", "error/nodes", critical, api.PageCluster, "nodes", "")
+	// The networks cannot be read.
 	NetworksUnknown = define("networks-unknown", "error/networks", critical, api.PageCluster, "networks", "")
-	VolumesUnknown  = define("volumes-unknown", "error/volumes", critical, api.PageVolumes, "volumes", "")
-	ImagesUnknown   = define("images-unknown", "error/images", critical, api.PageImages, "images", "")
-	TargetsUnknown  = define("targets-unknown", "error/targets", critical, api.PageTargets, "targets", "")
+	// The volumes cannot be read.
+	VolumesUnknown = define("volumes-unknown", "error/volumes", critical, api.PageVolumes, "volumes", "")
+	// The images cannot be read.
+	ImagesUnknown = define("images-unknown", "error/images", critical, api.PageImages, "images", "")
+	// The targets cannot be read.
+	TargetsUnknown = define("targets-unknown", "error/targets", critical, api.PageTargets, "targets", "")
+	// The sessions cannot be read.
 	SessionsUnknown = define("sessions-unknown", "error/sessions", critical, api.PageTargets, "sessions", "")
-	BackupsUnknown  = define("backups-unknown", "error/backups", warning, api.PageEvents, "backups", "")
-	AlertsUnknown   = define("alerts-unknown", "error/alerts", warning, api.PageCluster, "cluster", "")
+	// The ages of the backups cannot be read.
+	BackupsUnknown = define("backups-unknown", "error/backups", warning, api.PageEvents, "backups", "")
+	// The stored alerts cannot be read.
+	AlertsUnknown = define("alerts-unknown", "error/alerts", warning, api.PageCluster, "cluster", "")
 )

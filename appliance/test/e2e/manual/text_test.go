@@ -8,14 +8,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"reflect"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/pelletier/go-toml/v2"
 
 	"lunar/appliance/config"
 	"lunar/appliance/test/e2e/upgrade"
@@ -127,19 +124,7 @@ func TestCommandLines(t *testing.T) {
 	}
 }
 
-// TestConfiguration checks that the reference has exactly the keys and defaults of config.Config.
-func TestConfiguration(t *testing.T) {
-	keys := strings.Join(matches(t, "reference/configuration.md", "(?m)^- `(.+? = .+?)`:"), "\n")
-	defaults := config.Default()
-	defaults.Node.Name = "HOSTNAME"
-	text, err := toml.Marshal(defaults)
-	check(t, err)
-	var got, want map[string]any
-	check(t, toml.Unmarshal([]byte(keys), &got))
-	check(t, toml.Unmarshal(text, &want))
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("documented: %v\ndefaults:   %v", got, want)
-	}
+func TestConfigurationExamples(t *testing.T) {
 	for _, page := range pages(t) {
 		for _, example := range readme.Fenced(t, page, "toml") {
 			_, err := config.Parse(page, []byte(example))
