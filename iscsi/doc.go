@@ -49,6 +49,8 @@
 // write that has waited for an ORDERED task throughout such a silence gets BUSY at once. WRITE SAME, UNMAP, ORWRITE and
 // EXTENDED COPY need the same proof before each step, so they may run for any time while their initiator answers.
 //
+// TCP can deliver data a minute after its socket was closed. By default, a silence is a gap of 2 s.
+//
 // # Throttled commands
 //
 // A command waits for its unit's limit as throttle.go describes. Pings and task management continue meanwhile. The
@@ -65,4 +67,15 @@
 //   - COMPARE AND WRITE and HEAD OF QUEUE commands go to the front, because clusters use them for heartbeats.
 //   - The data of waiting writes is kept on the heap, up to maxParked per lane. Beyond that amount, commands run early,
 //     and their window slots stay closed until the remaining data fits.
+//
+// # The path of a READ
+//
+//   - The ring completes a receive. This package decodes the PDU and checks its order, LUN and lengths.
+//   - scsi.Target.Decode parses the CDB. Transfers above 1 MiB proceed in pieces. If the image has a QoS limit, this
+//     package holds the command until its turn.
+//   - This package takes a buffer from the lane's cache. scsi.Target.Execute checks reservations, unit attentions and
+//     ranges, and calls the backend.
+//   - volume.Image submits the read to the same ring. The coordinator reads the image's file. Other nodes read the
+//     granted sectors, or redirect the read to the coordinator.
+//   - After each batch of completions, the connection sends all its responses together.
 package iscsi

@@ -204,6 +204,11 @@
 // therefore stop when they are cancelled. A clone continues, and its retry waits for it by the request key. Waiting
 // nodes sample the step counters of progress.go, so that their timeouts count only the time without progress.
 //
+// Long work suspends the timeouts of backups, replicas and in-place restores. During a backup's comparison or an
+// in-place restore's swap, only work on the same image suspends the timeout. During other steps, any such work on the
+// volume suspends the timeout, so a hung step fails later on a busy volume. Reading an extent map suspends a timeout
+// for up to 200 s per million extents.
+//
 // # Lists and comparisons
 //
 // A list reads extents only within a fixed budget. Both the inodes' counts and the extents actually returned must fit,
@@ -214,6 +219,20 @@
 //
 // All comparisons go through compareVersions. Their results are exact and independent of the load, because a hole that
 // counted as data would take space in every copy, and a resumed backup needs the same plan.
+//
+// A range of a comparison takes 24 bytes, and several times as much while a list grows or is sent to another node. A
+// replica's transfer plan or a backup's export adds up to 64 bytes per range.
+//
+// The limit on a comparison's ranges does not cover the sum of several images or jobs:
+//
+//   - `snapshot diff` keeps the changes of one image.
+//   - A move keeps the changes of one image, and in its first pass all the image's data ranges.
+//   - A replica keeps the changes of all its images, and without a common point all their data ranges.
+//   - `backup run` keeps the changes of the image that it is saving and the data near them, or for a full copy all its
+//     data.
+//   - `backup begin` keeps both complete lists for all its images until it ends.
+//
+// Because they are exact, the lists of ranges grow with the number of changes.
 //
 // # Background defragmentation
 //
@@ -235,9 +254,49 @@
 // pass leaves the image alone for ten minutes, and the recall continues only while a holder is silent. A failed write
 // of a pass changes no content, so it ends the term only if the disk does not answer.
 //
+// Every ten minutes (daily on ext4), the coordinator selects fragmented images whose extents average under 16 MiB and
+// can be reduced by a tenth. It leaves 20% of the volume free, and waits during backups and repairs; `volume show`
+// gives the reason. After an error, it skips the image for a day, or all images if a thin LUN was full. Each finished
+// image logs image.defragmented. The coordinator skips:
+//
+//   - images with an extent size hint, very fragmented unmapped images, and XFS without reflink;
+//   - from Linux 6.14, never-shared images of up to 262,144 extents that would keep over 32,768;
+//   - shared and unwritten blocks of images that have reflink snapshots, or were reverted since their last backup or
+//     replica point.
+//
+// A linked clone can grow to twice its own data, or eight times if written in small units. Unwritten blocks can become
+// zeroes that count in the next incremental backup. All I/O of the image pauses briefly at the start and end. In
+// between, I/O waits for the 8 MiB being rewritten, and the coordinator writes more slowly until the image is finished.
+// The image's ctime changes, but not its mtime. ext4 writes each byte up to three times.
+//
 // # Memory for layouts
 //
 // A layout saves memory by forgetting ranges (layout_memory.go, layout_forget.go). Marking written blocks as shared
 // would shrink it too, but a large working set would then pay for first writes forever. volume.LayoutCache describes
 // the holders' side.
+//
+// Other nodes still read a forgotten range directly, but a write first revokes direct access to the affected MiB and
+// reloads its extents. While the layouts exceed the limit by at most 1 MiB, eviction runs only every 2 s.
+//
+// Beyond the limit, each open image may cache an additional 512 extents.
+//
+// # Durability
+//
+// A flush through a node with direct I/O reaches only the disk's cache, not the coordinator's log. Every change to the
+// file system is therefore committed before it is acknowledged: a first write, UNMAP, a WRITE SAME that unmaps, and
+// EXTENDED COPY. The rule also applies to a single node, whose log is not flushed when lunard is killed.
+//
+// # Reasons for the invariants
+//
+//   - FilesWhereMounted lets Lunar work on kernels that protect mounted devices from writes.
+//   - ExclusiveWrite: a raw write would be lost in an unwritten extent, and would change a snapshot in a shared extent.
+//     Only extents inside a file are granted.
+//   - CommitBeforeAnswer and CommitBeforeGrant concern changes of extents. Overwritten data may wait for a flush.
+//   - GrantOnDemand: redirected I/O triggers the grant of its 1 GiB window, except for 1 MiB regions with an allocation
+//     in the last 0.5 s. Allocation in an ungranted region needs no recall.
+//   - Images use O_DIRECT. A partial block that must pass through the page cache is evicted before its region is
+//     granted again.
+//
+// Tests build with the tag invariants. The coordinator then compares its layouts and grants with FIEMAP at each change
+// and once a second. It panics if they differ, or if a granted range changes.
 package coordinator

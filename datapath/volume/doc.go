@@ -55,4 +55,33 @@
 //
 // [LayoutCache] explains why a node may forget grants. Idle windows are evicted least recently used first. Grants go to
 // all nodes, whichever node has asked, so the last eighth of the limit is reserved for windows that this node uses.
+//
+// Beyond the limit, an open image may cache an additional 32 extents per GiB.
+//
+// # Late writes
+//
+//   - Every change carries its deadline and abort flag through all queues, including the coordinator's. Both are
+//     checked after each wait. A late change gets BUSY, and a host that is still connected resends it. For a local
+//     program, the node retries with new deadlines for up to 60 s.
+//   - Deadlines travel on the coordinator's clock, which nodes read from ping replies, so time in the network counts. A
+//     change that arrives without a deadline gets 1 s.
+//   - Time stops counting once a change holds its range exclusively and no other node has a grant there, because newer
+//     writes then wait for the change.
+//   - An abort or the end of a session drops waiting changes and closes the stream that carries them. An unanswered
+//     redirected change fails, and its abort completes, only when the coordinator has ended it or has been replaced. A
+//     node that is cut off, paused or without a coordinator waits for the attempt's deadline instead. Either wait is
+//     limited to 60 s, except during an array pause.
+//
+// # Retries
+//
+// COMPARE AND WRITE runs once, because the coordinator keeps its result for retries. If the result is lost with the
+// coordinator, the host gets HARDWARE ERROR (04h/44h/00h) and must read the block. Linux would repeat an ABORTED
+// COMMAND, which would then miscompare against its own write. The same error can occur if the disk stalls for more than
+// 60 s while the command is at the coordinator.
+//
+// Metadata changes also run once. The coordinator remembers 16,384 request keys, and stores the last 64 in
+// trusted.lunar.done for its successor. An older retry fails with an unknown outcome.
+//
+// A plain write may run twice if the coordinator's reply is lost. It can then overwrite another host's newer write, as
+// on an array whose controller fails.
 package volume

@@ -17,6 +17,9 @@
 // A network that exists only inside each node, such as that of docker0, gets the role none unless an
 // administrator chooses another. Addresses and MTUs on a network with that role are not checked.
 //
+// A bridge without a network card or default route, such as docker0, is Local if it exists on one node or has the same
+// single address everywhere.
+//
 // # Names
 //
 // A network is named after its interfaces if they share a custom name ("Cluster", "LM"), otherwise

@@ -7,4 +7,8 @@
 // everything else has been flushed and read back. BIOS, UEFI, GRUB and Linux all ignore a GPT without
 // a protective MBR. A power cut therefore leaves the old content, a marked disk that does not boot,
 // or the complete system. TestPowerCut simulates each cut with a volatile write cache.
+//
+// # Network and verification
+//
+// The installer starts no network, and verifies the disk before making it bootable.
 package install

@@ -14,4 +14,15 @@
 // complete slot that has worked before.
 //
 // The caller runs as root, and the initrd must have linked the partitions below System.Dir.
+//
+// # Partitions
+//
+//   - lunar-bios (1 MiB) and lunar-esp (32 MiB) hold the boot loaders and menu, which updates never modify.
+//   - lunar-env (1 MiB) holds GRUB's variables, which select the slot.
+//   - lunar-a and lunar-b (1 GiB each) are the slots, each a squashfs with its kernel.
+//   - lunar-state (ext4, grown at each boot) holds /var and changes to /etc.
+//
+// # Bundles
+//
+// A bundle is a tar archive of manifest.json (version, size, SHA-256), manifest.sig and root.img.zst.
 package slot

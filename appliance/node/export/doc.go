@@ -53,6 +53,9 @@
 // up to 0.7 have a quota of 256 MiB, and ignore the rates and the backpressure key. An external etcd has no
 // backpressure.
 //
+// The quota of the embedded database is 2,000 MiB. An external etcd needs automatic compaction, and a quota that holds
+// all records and acknowledgements written between two compactions.
+//
 // # Resets
 //
 // A host that has reset a LUN through one path writes newer data at once. The response "function complete" must
@@ -122,4 +125,10 @@
 // the records whose keys have changed, and reconciles only their targets. ALUA states are computed per volume, and a
 // unit is visited only when its volume's state changes. A node that cannot open an image still maps the LUN, as not
 // ready, so that hosts keep the path.
+//
+// # Compact records and release 0.7
+//
+// LUNs with more than about 50 SCSI registrations have compact records. An older node reports these LUNs as not ready
+// until upgraded nodes convert the records back, up to 767 KiB each and 32 MiB in total. In a mixed cluster, a record
+// holds about 4,000 registrations, and 64 hosts with 6 paths each fit on about 700 LUNs.
 package export

@@ -38,4 +38,51 @@
 // A proof by agent or by lease is recorded for one volume only, because an agent may cut only the path to one disk. The
 // grace periods after an outage (proof_choice.go) apply to a node that has not renewed a session since the observer's
 // own outage ended. They therefore do not delay the takeover after the failure of a single node.
+//
+// # Proofs
+//
+// Two mounts would destroy a volume, so a coordinator mounts only with proof that its predecessor cannot write. The
+// proof comes from persistent reservations (package fence), a fence agent, the predecessor's guard or an expired lease.
+// Reservations do not stop reads, so a takeover also waits for the victim's lease to expire, unless the victim's guard
+// answers.
+//
+// Proofs are recorded, so a later coordinator does not fence again.
+//
+// # Nodes that return
+//
+// Fencing concerns one incarnation of a node, but an agent acts on the whole machine. A returning node therefore
+// declares its old incarnations retired in its renewal record, which ends any fencing or wait:
+//
+//   - A new process retires all earlier incarnations if no volume's disk is locked by the old process, mounted, held by
+//     a repair tool or being written. Otherwise it starts without the declaration.
+//   - A process that has lost its session retires that incarnation once its I/O is suspended and its mounts are gone.
+//
+// A new session alone proves nothing, because old I/O may still be in flight. The declaration does not cover commands
+// that the array still holds, so an old reservation key is always preempted.
+//
+// # What else a lost node leaves
+//
+// If the lost node also led the database, the other voters campaign in turn (package cluster/members), because Raft's
+// election timeout can outlast their leases. A backup or repair is recorded under its node's lease, so it cannot block
+// a volume after that node is gone.
+//
+// # Reads of extent maps
+//
+// Above 262,144 extents, the read of an extent map starts up to 30 s late if a closed image was just renamed,
+// snapshotted or first mapped.
+//
+// Stopping a node or taking the volume offline interrupts the read within 10 s, and the next coordinator replays the
+// log. A stopping node fails the waiting I/O of local programs. A handover also interrupts the read if the node has
+// lost the disk, or if an open image above 262,144 extents waits for its map. A waiting handover is cancelled if the
+// node is resumed or the destination fails.
+//
+// # The steps of a takeover
+//
+//   - The best-ranked node that reaches the disk wins the election and the next epoch in one transaction.
+//   - It fences the previous coordinator and records the proof. After a handover, in which the coordinator finishes its
+//     calls, unmounts and releases the volume, no fencing is needed.
+//   - It stops its own sector I/O, mounts the volume and passes the mount to the guard.
+//   - Every node reclaims its file locks, attaches its images under the new epoch, waits for its I/O under the old
+//     layouts, and acknowledges the term. Direct I/O continues, but no extent changes and no lock is granted until all
+//     nodes have acknowledged or are fenced.
 package failover

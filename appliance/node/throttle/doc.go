@@ -9,11 +9,22 @@
 //
 // # What counts
 //
-// "QoS accounting" in appliance/docs/reference/operations.md lists what each command counts. Uncounted commands wait
-// only where an ORDERED task requires it. An EXTENDED COPY waits before it begins, and then runs at full speed. File
-// requests beyond maxFileSleepers are charged but do not wait.
+// Uncounted commands wait only where an ORDERED task requires it. An EXTENDED COPY waits before it begins, and then
+// runs at full speed. File requests beyond maxFileSleepers are charged but do not wait.
 //
 // Without a limit a command costs one pointer load, except that EXTENDED COPY parses its list again to find its images.
+//
+// The following commands each count once against an image's IOPS limit, and as follows against its bandwidth limit:
+//
+//   - READ, WRITE, VERIFY, WRITE AND VERIFY, ORWRITE and WRITE SAME count the bytes of their range.
+//   - UNMAP, and a WRITE SAME that unmaps, count no bytes.
+//   - COMPARE AND WRITE counts twice its range.
+//   - EXTENDED COPY also counts each of its reads and writes against the image concerned. Shared and unmapped ranges
+//     count no bytes.
+//   - Reads, writes and hole punching in /ClusterStorage count as over iSCSI, per request of up to 1 MiB.
+//
+// Other commands, including flushes and reservations, are not counted. An image's sessions take turns, regardless of
+// their queue depth.
 //
 // # Shares
 //
@@ -26,4 +37,9 @@
 // A node that gets no answer within reportLimit takes the limit divided by the number of present nodes. The ledger
 // reserves that part for a silent node until the node loses its session, or for silentLimit. After that, only a node
 // that keeps its session but cannot reach the ledger adds its part on top of the limit.
+//
+// # Background work
+//
+// Trims, backups and other background work have their own bandwidth limits. Trims proceed in pieces of 1 GiB or more,
+// and `backup begin` also counts its own reads for listing changes, in pieces of up to 64 MiB.
 package throttle

@@ -39,4 +39,12 @@
 // that lost its session during the pause, or within absenceMemory before it, counts as having no path. The rule does
 // not cover a write that stays longer in a transport or in the array, a node of an older release, or a node that starts
 // during the wait.
+//
+// After a pause, the nodes wait for each other for up to 11 s.
+//
+// If another node still has a path, lunard ends the queueing about 4 s after noticing the loss.
+//
+// # New paths
+//
+// A node registers a new path within 5 s, pausing I/O briefly. A coordinator hands the volume over first.
 package volumes

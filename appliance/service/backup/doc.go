@@ -16,6 +16,8 @@
 // destination. Whatever reads a catalog stores the time of each image's newest good copy in one record per schedule,
 // under a hash of the path, for the records.MaxAgedImages oldest copies.
 //
+// An image's I/O error fails the whole run once; if the error recurs, that image is skipped.
+//
 // # Restores
 //
 // A restore in place is one rename. The verified copy stays beside the image until the coordinator gives it the image's
@@ -32,6 +34,15 @@
 // The restore of a volume runs its checks first, and marks each image before it names the image. The same command can
 // therefore continue after an interruption, and never mistakes an unrelated image for its own.
 //
+// If the node dies during the swap of a restore in place, the LUNs return after about 20 seconds, and a partial copy is
+// deleted within 10 minutes. The LUNs work while the command waits for its snapshot to finish; it warns after 10
+// minutes without progress.
+//
+// Among images with the same identity, Lunar prefers the given path, then the mapped image, then the original file.
+//
+// Each moved disk returns once, with its LUNs, on the volume with its newest copy. If its path is taken, the name gets
+// an NAA suffix.
+//
 // # Encryption
 //
 // qemu-img alone must be able to restore a compressed and encrypted backup. A qcow2 cluster cannot be both, but QEMU
@@ -45,4 +56,18 @@
 // lunard accesses a destination as root, so remote callers cannot choose one freely (package server enforces this). The
 // console may use the folders directly in web.backup_root, because root has created each of them. Symbolic links do not
 // count, so the content of a share never decides where lunard writes.
+//
+// # restic and rclone
+//
+// Files are streamed, then downloaded once for verification. An interrupted run resumes with the unfinished image.
+//
+// # Compression
+//
+// Compression shrinks a disk of programs to about 40%, reads the data twice and uses up to four CPUs. Increments with
+// over 128 GiB of scattered blocks stay uncompressed.
+//
+// # The size of an increment
+//
+// Changes are tracked in allocation units. With 64 KiB units, changing 1% of an image makes a backup read 1 to 2% after
+// 64 KiB writes, or 15% after random 4 KiB writes.
 package backup

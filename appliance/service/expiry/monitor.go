@@ -2,6 +2,10 @@
 //
 // It covers whatever does not renew itself. The certificates that lunard issues for the console and the API do, and
 // paired sites pin each other's keys and ignore dates.
+//
+// # Certificate files
+//
+// The earliest date in a chain counts, and the latest in a CA bundle. The files are checked every 10 s.
 package expiry
 
 import (

@@ -19,4 +19,9 @@
 //   - user.lunar.thin marks an image that was created thin (thin.go). Preallocating the image later keeps the mark.
 //   - user.lunar.backed-up records the last places at which the image was backed up. The list of snapshots uses it to
 //     find a renamed or moved image, and a restore to distinguish a moved disk from a trial restore, which lacks it.
+//
+// # Adding a setting
+//
+// Add a feature and a field of records.ImageSettings. Access the field through SettingsStore, which follows renames and
+// deletions.
 package images

@@ -22,4 +22,19 @@
 // the local time of arrival (expiry.go in package roles).
 //
 // Open images keep a volume online, so a node ends its transfers before it leaves a volume.
+//
+// After a rename, a former source path stays allowed while a point contains it and no image occupies it.
+//
+// # What hosts see of the two sites
+//
+//   - A starting node delays logins and /ClusterStorage until the standby answers, for about 5 seconds at most.
+//   - Without an answer since startup or for 10 seconds, all paths are active/non-optimized, even if the replica is
+//     paused or was deleted at the standby.
+//   - After an unplanned failover, the new primary serves once the old site knows, or after 12 seconds. Until the old
+//     site is released, all new paths are active/optimized with the PREF bit. The bit is off while a site known to be
+//     stale does not answer.
+//
+// A stale site cuts off the initiators that log in at the new primary within 3 seconds, if it can connect to the new
+// primary. The cutoff misses shorter sessions, initiators beyond about 3,000 (128 KiB of names), and the hosts of a
+// node that does not reply within a second.
 package replica

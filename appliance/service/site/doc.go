@@ -22,4 +22,6 @@
 // addresses, it is not told why an address fails. A loopback address is accepted only from a caller on loopback, and an
 // advertised host name must not resolve to a loopback address. Unknown keys cause at most strangerReads database reads
 // per second; beyond that rate, a node answers from its cache.
+//
+// A cluster that has removed all sites gets a new key when it pairs.
 package site

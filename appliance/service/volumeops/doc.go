@@ -33,4 +33,10 @@
 // therefore sets only auto-grow, the allocation unit and limits, and revokes tokens that are limited to volumes.
 // Exemptions from backups are only logged, and everything else needs approval. A token counts as revoked if the volume
 // has had it and the token no longer exists.
+//
+// # Growth
+//
+// Nodes look for a larger LUN every minute, and retry failed automatic growth within 5 minutes. A node that sees the
+// old size blocks growth, as does a check or repair. A node that was down during the growth redirects its I/O and
+// cannot coordinate until it sees the new size.
 package volumeops

@@ -9,4 +9,10 @@
 //
 // The tests run the lunarctl and lunard in the folder $LUNAR_BIN, or build them if it is not set.
 // They need no privileges and start no node.
+//
+// # Unknown fields of records
+//
+// Releases without features drop the fields of a record that they do not know. Later releases preserve them through
+// store.Update and Record.PutOp, except in elections, jobs, join tokens, token uses, networks, reservations and the
+// alert journal.
 package compat

@@ -33,4 +33,12 @@
 // only while the source still has the image, because a restored database may not know of a swap.
 //
 // An image that is open in /ClusterStorage is not moved, because the program could not follow it to its new path.
+//
+// An unthrottled move keeps up to 32 MiB in flight.
+//
+// # After the swap
+//
+// In the state finishing, hosts already use the destination, and only snapshots remain to be copied, in addition to the
+// two active moves. Canceling then requires --force. Canceling, a full destination or a late obstacle leaves uncopied
+// snapshots on the source.
 package mover

@@ -7,6 +7,10 @@
 # would stop it from deleting the source. But the task that makes a disk always enters it in a guest's
 # configuration first, and undoes its work if that fails. So in such a task, and only there, the check
 # is put in front of Proxmox's write_config.
+#
+# A check of the free space would prove nothing while others write, and mkfs discards preallocated
+# blocks. Saved memory is preallocated instead, because nothing discards it and its guest is gone
+# before any check.
 package PVE::Storage::Custom::Lunar::CopyGuard;
 
 use v5.36;

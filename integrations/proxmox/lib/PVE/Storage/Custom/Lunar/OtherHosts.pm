@@ -1,6 +1,11 @@
 # SPDX-License-Identifier: AGPL-3.0-or-later
 #
-# Decides when this host takes a disk away from the others.
+# Decides when this host takes a disk away from the others. Guest configurations, not sessions,
+# decide which hosts may write to a disk.
+#
+# Except during a migration, a guest's node detaches every node where no guest's configuration names
+# the disk, so that stale writes from an isolated node fail. A node discards queued writes only when
+# the API confirms its detach.
 package PVE::Storage::Custom::Lunar::OtherHosts;
 
 use v5.36;
