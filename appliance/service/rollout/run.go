@@ -44,6 +44,9 @@ func (s *Service) Run(ctx context.Context) {
 		case <-poll:
 		}
 		active, err := s.step(ctx, &stopwatch)
+		if err != nil {
+			stopwatch.RestartSettling()
+		}
 		if err = errors.Join(err, s.sweep(ctx)); err != nil {
 			s.d.Log.Debug("rolling update", "error", err)
 		}
@@ -64,9 +67,7 @@ func (s *Service) step(ctx context.Context, stopwatch *steps.Stopwatch) (active 
 	if err != nil {
 		return true, err
 	}
-	facts.InStep, facts.Unchanged = stopwatch.Read(r, read.Revision, time.Now())
-	facts.Down = stopwatch.Down(facts.Up[steps.Turn(r)], time.Now())
-	facts.Blocked = stopwatch.Blocked(r, time.Now())
+	stopwatch.Measure(r, &facts, time.Now())
 	decision := steps.Decide(*r, facts)
 	if err := s.perform(ctx, decision.Action, r); err != nil {
 		decision.Next = steps.Failed(*r, facts, decision.Action, refusalOf(err))

@@ -30,12 +30,12 @@ const (
 
 // Facts are what a node has observed after it read the record.
 type Facts struct {
-	Self      string
-	Up        map[string]bool // has every member
-	InStep    time.Duration   // since this node first saw the record's Progress
-	Unchanged time.Duration   // since this node first saw the record's revision
-	Down      time.Duration   // how long the node whose turn it is has been down in this step
-	Blocked   time.Duration   // how long faults have held up this step without a break
+	Self    string
+	Up      map[string]bool // has every member
+	InStep  time.Duration   // since this node first saw the record's Progress
+	Settled time.Duration   // how long this node has seen itself recovered without a break
+	Down    time.Duration   // how long the node whose turn it is has been down in this step
+	Blocked time.Duration   // how long faults have held up this step without a break
 
 	// Only the node whose turn it is needs the rest. The texts are empty if all is well.
 	Boot      maintenance.Boot
@@ -205,7 +205,7 @@ func (d *stepDecision) awaitRecovery() {
 		d.advance(Recovering)
 	case obstacle != "":
 		d.wait(RecoveryLimit, obstacle)
-	case d.HasHosts && (d.Reason != settling || d.Unchanged < SettleTime):
+	case d.HasHosts && d.Settled < SettleTime:
 		d.wait(StepLimit, settling)
 	default:
 		d.advance(Done)
@@ -246,45 +246,4 @@ func withCause(text, cause string) string {
 		return text
 	}
 	return text + ": " + cause
-}
-
-// Stopwatch measures the durations in Facts. Each process has its own.
-type Stopwatch struct {
-	id               string
-	progress         int
-	revision         int64
-	stepped, changed time.Time
-	lastUp           time.Time
-	blocked          bool
-	blockedSince     time.Time
-}
-
-// Read returns Facts.InStep and Facts.Unchanged for a record that was read at now.
-func (s *Stopwatch) Read(r *records.Rollout, revision int64, now time.Time) (inStep, unchanged time.Duration) {
-	if r.ID != s.id || r.Progress != s.progress {
-		*s = Stopwatch{id: r.ID, progress: r.Progress, stepped: now, lastUp: now}
-	}
-	if revision != s.revision {
-		s.revision = revision
-		s.changed = now
-	}
-	return now.Sub(s.stepped), now.Sub(s.changed)
-}
-
-// Down returns Facts.Down, given whether the node whose turn it is is up. Call it after Read.
-func (s *Stopwatch) Down(up bool, now time.Time) time.Duration {
-	if up {
-		s.lastUp = now
-	}
-	return now.Sub(s.lastUp)
-}
-
-// Blocked returns Facts.Blocked. It counts from the first record that names a fault. Call it after Read.
-func (s *Stopwatch) Blocked(r *records.Rollout, now time.Time) time.Duration {
-	blocked := r.Reason != "" && r.Reason != settling
-	if !blocked || !s.blocked {
-		s.blockedSince = now
-	}
-	s.blocked = blocked
-	return now.Sub(s.blockedSince)
 }

@@ -14,8 +14,7 @@ func TestHealthLimitCountsFromTheFault(t *testing.T) {
 	for minute := range 9 {
 		now := time.Time{}.Add(time.Duration(minute) * time.Minute)
 		f := Facts{Self: "b", Up: map[string]bool{"a": minute <= 5}}
-		f.InStep, f.Unchanged = stopwatch.Read(&r, 1, now)
-		f.Down = stopwatch.Down(f.Up["a"], now)
+		stopwatch.Measure(&r, &f, now)
 		if state := Decide(r, f).Next.State; (state == Stopped) != (minute == 8) {
 			t.Errorf("minute %d: %s", minute, state)
 		}
@@ -29,27 +28,50 @@ func TestRecoveryLimitCountsFromTheFault(t *testing.T) {
 		state  string
 		minute int
 	}{
-		{"brief and late", func(m int) bool { return m < 10 || m == 11 }, Finished, 14},
+		{"brief and late", func(m int) bool { return m < 10 || m == 11 }, Finished, 13},
 		{"lasting", func(int) bool { return true }, Stopped, 12},
 		{"flapping", func(m int) bool { return m%2 == 1 }, Stopped, 61},
 	} {
 		r := records.Rollout{ID: "id", State: Running, Nodes: []records.RolloutNode{{Name: "a", Step: Recovering}}}
 		var stopwatch Stopwatch
-		minute, revision := -1, int64(1)
+		minute := -1
 		for r.State == Running && minute < 100 {
 			minute++
 			now := time.Time{}.Add(time.Duration(minute) * time.Minute)
 			f := Facts{Self: "a", Up: map[string]bool{"a": !c.faulty(minute)}, HasHosts: true}
-			f.InStep, f.Unchanged = stopwatch.Read(&r, revision, now)
-			f.Blocked = stopwatch.Blocked(&r, now)
-			next := Decide(r, f).Next
-			if next.Reason != r.Reason {
-				revision++
-			}
-			r = next
+			stopwatch.Measure(&r, &f, now)
+			r = Decide(r, f).Next
 		}
 		if r.State != c.state || minute != c.minute {
 			t.Errorf("%s: %s in minute %d", c.name, r.State, minute)
+		}
+	}
+}
+
+// TestSettlingIgnoresTheRecord loses every write, so the record never shows the fault that interrupts the settling.
+func TestSettlingIgnoresTheRecord(t *testing.T) {
+	for name, fault := range map[string]func(*Facts, *Stopwatch){
+		"lost path":      func(f *Facts, _ *Stopwatch) { f.LostPaths = "lost path" },
+		"unhealthy":      func(f *Facts, _ *Stopwatch) { f.Unhealthy = "b is down" },
+		"drained":        func(f *Facts, _ *Stopwatch) { f.Up["a"] = false },
+		"unknown":        func(f *Facts, _ *Stopwatch) { f.Unknown = "no answer" },
+		"trial":          func(f *Facts, _ *Stopwatch) { f.Boot.Trial = true },
+		"rebooting":      func(f *Facts, _ *Stopwatch) { f.Boot.Rebooting = true },
+		"no observation": func(_ *Facts, s *Stopwatch) { s.RestartSettling() },
+	} {
+		r := records.Rollout{
+			ID: "id", State: Running, Reason: settling, Nodes: []records.RolloutNode{{Name: "a", Step: Recovering}},
+		}
+		var stopwatch Stopwatch
+		for second := 0; second <= 60; second += 10 {
+			f := Facts{Self: "a", Up: map[string]bool{"a": true}, HasHosts: true}
+			if second == 20 {
+				fault(&f, &stopwatch)
+			}
+			stopwatch.Measure(&r, &f, time.Time{}.Add(time.Duration(second)*time.Second))
+			if state := Decide(r, f).Next.State; second < 50 && state != Running || second == 60 && state != Finished {
+				t.Errorf("%s: %s in second %d", name, state, second)
+			}
 		}
 	}
 }

@@ -21,6 +21,7 @@ var stepMutants = []mutants.Mutant{
 	withoutCase("an evicted node keeps its turn", "!member"),
 	mutants.New("a node that is needed reboots", "decide.go", "case d.Force:", "case d.Force || BROKEN:"),
 	mutants.New("paths do not settle", "decide.go", "case d.HasHosts &&", "$0 !BROKEN &&"),
+	mutants.New("settling begins before the paths return", "stopwatch.go", `f.LostPaths == ""`, "($0 || BROKEN)"),
 	mutants.New("a rollback is retried", "decide.go", "d.stop(d.describeRollback())", "if !BROKEN { $0 }"),
 	mutants.New("an image is not withdrawn", "decide.go", "return Withdraw", "if !BROKEN { $0 }"),
 	mutants.New("a wait has no limit", "decide.go", "watch() {", "$0\nif BROKEN { d.InStep = 0 }"),

@@ -115,15 +115,12 @@ func (s *simulation) runMachine(n *simNode) {
 
 func (s *simulation) observe(n *simNode) Facts {
 	f := Facts{Self: n.name, Up: map[string]bool{}, Boot: n.boot, HasHosts: true}
-	f.InStep, f.Unchanged = n.stopwatch.Read(&s.record, s.revision, time.Time{}.Add(time.Duration(s.now)*tick))
 	for _, o := range s.nodes {
 		f.Up[o.name] = s.up(o)
 		if o != n && !s.up(o) {
 			f.Unhealthy = o.name + " is down"
 		}
 	}
-	f.Down = n.stopwatch.Down(f.Up[Turn(&s.record)], time.Time{}.Add(time.Duration(s.now)*tick))
-	f.Blocked = n.stopwatch.Blocked(&s.record, time.Time{}.Add(time.Duration(s.now)*tick))
 	if n.tries > 0 && !n.boot.Trial {
 		f.Boot.Next = newVersion
 	}
@@ -132,7 +129,9 @@ func (s *simulation) observe(n *simNode) Facts {
 	}
 	if s.now < n.hostsAt {
 		f.LostPaths = "lost path"
+		f.HasHosts = s.now%2 == 0 // some hosts may have returned
 	}
+	n.stopwatch.Measure(&s.record, &f, time.Time{}.Add(time.Duration(s.now)*tick))
 	return f
 }
 
