@@ -78,48 +78,54 @@ func counter(name, help string, value func(*Stats) uint64) scalarMetric {
 }
 
 var scalarMetrics = []scalarMetric{
-	gauge("iscsi_sessions", "iSCSI sessions that are logged in.", func(s *Stats) float64 { return float64(s.Sessions) }),
-	gauge("iscsi_connections", "iSCSI connections, those that log in included.", func(s *Stats) float64 { return float64(s.Connections) }),
-	counter("iscsi_connections_total", "iSCSI connections that were accepted.", func(s *Stats) uint64 { return s.ConnectionsTotal }),
-	counter("iscsi_connections_refused_total", "Connections beyond iscsi.max_connections or iscsi.max_pending.",
+	gauge("iscsi_sessions", "Number of logged-in iSCSI sessions.",
+		func(s *Stats) float64 { return float64(s.Sessions) }),
+	gauge("iscsi_connections", "Number of open iSCSI connections, including pending logins.",
+		func(s *Stats) float64 { return float64(s.Connections) }),
+	counter("iscsi_connections_total", "Accepted iSCSI connections.",
+		func(s *Stats) uint64 { return s.ConnectionsTotal }),
+	counter("iscsi_connections_refused_total",
+		"Connections refused because of iscsi.max_connections or iscsi.max_pending.",
 		func(s *Stats) uint64 { return s.RefusedTotal }),
-	counter("iscsi_logins_total", "Logins that succeeded.", func(s *Stats) uint64 { return s.LoginsTotal }),
-	counter("iscsi_login_failures_total", "Logins that were refused, for CHAP or an allow-list too.",
+	counter("iscsi_logins_total", "Successful iSCSI logins.", func(s *Stats) uint64 { return s.LoginsTotal }),
+	counter("iscsi_login_failures_total", "Refused iSCSI logins, including CHAP and allow-list failures.",
 		func(s *Stats) uint64 { return s.LoginFailuresTotal }),
-	counter("iscsi_rejects_total", "PDUs that were answered with Reject.", func(s *Stats) uint64 { return s.RejectsTotal }),
+	counter("iscsi_rejects_total", "Rejected iSCSI PDUs.", func(s *Stats) uint64 { return s.RejectsTotal }),
 	counter("iscsi_commands_total", "SCSI commands.", func(s *Stats) uint64 { return s.CommandsTotal }),
-	counter("iscsi_read_bytes_total", "Bytes that initiators read.", func(s *Stats) uint64 { return s.ReadBytesTotal }),
-	counter("iscsi_written_bytes_total", "Bytes that initiators wrote.", func(s *Stats) uint64 { return s.WriteBytesTotal }),
-	gauge("iscsi_targets", "iSCSI targets that are offered.", func(s *Stats) float64 { return float64(s.Targets) }),
-	gauge("iscsi_luns", "LUNs that are mapped.", func(s *Stats) float64 { return float64(s.LUNs) }),
-	gauge("iscsi_luns_unavailable", "LUNs whose image or volume is not available.",
+	counter("iscsi_read_bytes_total", "Bytes read by initiators.", func(s *Stats) uint64 { return s.ReadBytesTotal }),
+	counter("iscsi_written_bytes_total", "Bytes written by initiators.",
+		func(s *Stats) uint64 { return s.WriteBytesTotal }),
+	gauge("iscsi_targets", "Number of iSCSI targets.", func(s *Stats) float64 { return float64(s.Targets) }),
+	gauge("iscsi_luns", "Number of mapped LUNs.", func(s *Stats) float64 { return float64(s.LUNs) }),
+	gauge("iscsi_luns_unavailable", "Number of LUNs whose image or volume is unavailable.",
 		func(s *Stats) float64 { return float64(s.LUNsUnavailable) }),
 	// Near its [limit](limits.md#memory-for-layouts), some I/O may be redirected.
 	gauge("layout_cache_bytes", "Memory of the layouts that this node uses for direct I/O.",
 		func(s *Stats) float64 { return float64(s.LayoutCacheBytes) }),
 	gauge("coordinator_layout_bytes", "Memory of the layouts that this node keeps as a coordinator.",
 		func(s *Stats) float64 { return float64(s.CoordinatorLayoutBytes) }),
-	gauge("buffer_pool_buffers_in_use", "Buffers of the I/O pool that are handed out.",
+	gauge("buffer_pool_buffers_in_use", "Number of I/O buffers in use.",
 		func(s *Stats) float64 { return float64(s.PoolBuffers) }),
 	gauge("buffer_pool_size_bytes", "Size of the I/O buffer pool.", func(s *Stats) float64 { return float64(s.PoolBytes) }),
-	gauge("lanes", "I/O threads, each with one io_uring.", func(s *Stats) float64 { return float64(s.Lanes) }),
-	gauge("jobs", "Long operations that are under way.", func(s *Stats) float64 { return float64(s.Jobs) }),
-	gauge("cluster_database_up", "1 while the cluster database answers; without it I/O goes on and changes do not.",
+	gauge("lanes", "Number of I/O threads.", func(s *Stats) float64 { return float64(s.Lanes) }),
+	gauge("jobs", "Number of long-running operations in progress.", func(s *Stats) float64 { return float64(s.Jobs) }),
+	// Without the database, configuration changes fail. A single node keeps serving I/O, but a cluster needs quorum.
+	gauge("cluster_database_up", "1 if the cluster database responds.",
 		func(s *Stats) float64 { return boolValue(s.DatabaseUp) }),
 }
 
 var (
 	volumeLabels = []string{"volume", "path", "operation"}
 	volumeIOs    = desc("volume_ios_total",
-		"I/Os on a volume: direct to the LUN, redirected through the coordinator, or metadata.", volumeLabels...)
-	volumeBytes = desc("volume_io_bytes_total", "Bytes of those I/Os.", volumeLabels...)
+		"I/O operations on the volume, by path: direct, redirected or metadata.", volumeLabels...)
+	volumeBytes = desc("volume_io_bytes_total", "Bytes transferred on the volume.", volumeLabels...)
 	// The state is `Direct`, `Redirected`, `Paused` or `Unavailable`.
-	volumeState = desc("volume_state", "1 for the state that the volume is in on this node.", "volume", "state")
+	volumeState = desc("volume_state", "1 for the volume's current state on this node.", "volume", "state")
 	// 0 while the volume is unavailable.
 	volumeSize   = desc("volume_size_bytes", "Size of the volume's file system.", "volume")
-	volumeFree   = desc("volume_free_bytes", "What the volume has left.", "volume")
-	volumeImages = desc("volume_images_open", "Images that are open on this node.", "volume")
-	volumeWaits  = desc("volume_ios_waiting", "I/Os that wait for a change of the file system.", "volume")
+	volumeFree   = desc("volume_free_bytes", "Free space on the volume.", "volume")
+	volumeImages = desc("volume_images_open", "Number of open images on this node.", "volume")
+	volumeWaits  = desc("volume_ios_waiting", "Number of I/Os waiting for a file system change.", "volume")
 	volumeStates = []api.State{api.Direct, api.Redirected, api.Paused, api.StateAbsent}
 )
 

@@ -56,12 +56,13 @@ type InitiatorCommands struct {
 
 var (
 	// Counts from the first scrape. The exemplars are the slowest commands.
-	commandTimes      = desc("command_duration_seconds", "Time from a command's arrival to its answer.", "operation")
-	stageTimes        = desc("stage_duration_seconds", "Time that commands spent in one stage of their way.", "stage")
-	lunCommands       = desc("lun_commands_total", "Commands on a LUN.", "target", "lun", "operation")
-	lunBytes          = desc("lun_bytes_total", "Bytes that they moved.", "target", "lun", "operation")
-	initiatorCommands = desc("initiator_commands_total", "Commands of an initiator.", "initiator", "operation")
-	initiatorBytes    = desc("initiator_bytes_total", "Bytes that they moved.", "initiator", "operation")
+	commandTimes = desc("command_duration_seconds", "SCSI command latency, from arrival to response.", "operation")
+	stageTimes   = desc("stage_duration_seconds",
+		"Time that SCSI commands spent in each processing stage.", "stage")
+	lunCommands       = desc("lun_commands_total", "SCSI commands per LUN.", "target", "lun", "operation")
+	lunBytes          = desc("lun_bytes_total", "Bytes transferred per LUN.", "target", "lun", "operation")
+	initiatorCommands = desc("initiator_commands_total", "SCSI commands per initiator.", "initiator", "operation")
+	initiatorBytes    = desc("initiator_bytes_total", "Bytes transferred per initiator.", "initiator", "operation")
 	commandDescs      = []*prometheus.Desc{commandTimes, stageTimes, lunCommands, lunBytes, initiatorCommands, initiatorBytes}
 )
 

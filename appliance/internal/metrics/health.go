@@ -38,8 +38,8 @@ var (
 	// Absent for a token without an expiry.
 	tokenEnd = desc("token_expiry_timestamp_seconds", "When an API token expires.", "token")
 	// Absent while the volume is offline. See [SAN paths](../monitor.md#san-paths).
-	pathsTotal   = desc("volume_paths", "SAN paths that this node should have to the volume's disk.", "volume")
-	pathsWorking = desc("volume_paths_working", "SAN paths to the volume's disk that work.", "volume")
+	pathsTotal   = desc("volume_paths", "Expected number of SAN paths from this node to the volume's disk.", "volume")
+	pathsWorking = desc("volume_paths_working", "Number of working SAN paths to the volume's disk.", "volume")
 
 	healthDescs = []*prometheus.Desc{
 		healthLevel, healthChecked, problemCount, problemSeries, certificateEnd, tokenEnd, pathsTotal, pathsWorking,

@@ -17,21 +17,21 @@ type HeartbeatStats struct {
 
 var (
 	pathLabels = []string{"peer", "network", "family"}
-	beatAge    = desc("heartbeat_age_seconds", "Time since the last sign of life on a path; absent if there was none.", pathLabels...)
+	beatAge    = desc("heartbeat_age_seconds",
+		"Time since the peer was last heard on the path; absent if it never was.", pathLabels...)
 	beatUp     = desc("heartbeat_path_up", "1 while heartbeats pass in both directions.", pathLabels...)
-	beatRoute  = desc("heartbeat_path_route", "1 where the cluster's traffic to the peer goes.", pathLabels...)
-	beatJitter = desc("heartbeat_jitter_seconds", "How much the heartbeats' spacing varies.", pathLabels...)
+	beatRoute  = desc("heartbeat_path_route", "1 for the path that carries cluster traffic to the peer.", pathLabels...)
+	beatJitter = desc("heartbeat_jitter_seconds", "Variation in the heartbeat interval.", pathLabels...)
 	// The outcomes are `sent`, `received`, `missing`, `forged` and so on.
-	beatTotal = desc("heartbeats_total", "Heartbeats by what became of them.", append([]string{"what"}, pathLabels...)...)
+	beatTotal = desc("heartbeats_total", "Heartbeats by outcome.", append([]string{"what"}, pathLabels...)...)
 	// The sum is estimated.
-	beatRTT     = desc("heartbeat_rtt_seconds", "Round trips of heartbeats.", pathLabels...)
-	beatRefused = desc("heartbeats_refused_total", "Datagrams to the heartbeats' port that are of no path.", "reason")
-	beatLate    = desc("heartbeat_late_ticks_total", "Times that this machine stood still, or did not let lunard look at the heartbeats.")
-	// The kernel uses eBPF for the timestamps.
-	beatKernel = desc("heartbeat_kernel", "1 if the kernel stamps heartbeats, 0 if the sockets do.")
-	// A verdict is a state change of a path, network or node.
-	beatVerdict = desc("network_verdicts_total", "What was concluded from heartbeats, by kind.", "verdict")
-	beatDescs   = []*prometheus.Desc{
+	beatRTT     = desc("heartbeat_rtt_seconds", "Round-trip time of heartbeats.", pathLabels...)
+	beatRefused = desc("heartbeats_refused_total", "Datagrams on the heartbeat port that match no path.", "reason")
+	beatLate    = desc("heartbeat_late_ticks_total", "Heartbeat checks delayed by a stall of this machine or lunard.")
+	beatKernel  = desc("heartbeat_kernel", "1 if eBPF timestamps heartbeats in the kernel, 0 if sockets do.")
+	beatVerdict = desc("network_verdicts_total",
+		"State changes of paths, networks and nodes detected by heartbeats.", "verdict")
+	beatDescs = []*prometheus.Desc{
 		beatAge, beatUp, beatRoute, beatJitter, beatTotal, beatRTT, beatRefused, beatLate, beatKernel, beatVerdict,
 	}
 )

@@ -29,12 +29,12 @@ func NewRegistry(stats func() Stats, v api.Version) *Registry {
 		registry: prometheus.NewRegistry(),
 		calls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Namespace: namespace, Subsystem: "api", Name: "call_duration_seconds",
-			Help:    "Time that control API calls took.",
+			Help:    "Latency of control API calls.",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
 		}, []string{"call", "status"}),
 	}
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
-		Namespace: namespace, Name: "build_info", Help: "Always 1; the labels tell the build.",
+		Namespace: namespace, Name: "build_info", Help: "Always 1; the labels identify the build.",
 		ConstLabels: prometheus.Labels{"version": v.Version, "commit": v.Commit, "go": v.Go, "node": v.Node},
 	})
 	info.Set(1)

@@ -10,16 +10,16 @@ import (
 
 var (
 	// The role is `primary`, `standby`, `stale`, `releasing` or `promoting`.
-	replicaRole = desc("replica_role", "1 for the role that this site has for the replica.", "replica", "role")
+	replicaRole = desc("replica_role", "1 for this site's current role in the replica.", "replica", "role")
 	// Absent before the first copy.
-	replicaBehind = desc("replica_behind_seconds", "Age of the newest point that the standby has whole.", "replica")
+	replicaBehind = desc("replica_behind_seconds", "Age of the standby's newest complete point.", "replica")
 	// The primary includes its newest point, and the standby knows the value only during a transfer.
-	replicaWaiting = desc("replica_waiting_bytes", "Bytes of the point under way that have not arrived.", "replica")
+	replicaWaiting = desc("replica_waiting_bytes", "Bytes remaining in the current transfer.", "replica")
 	replicaSuccess = desc("replica_last_success_timestamp_seconds", "When the newest point arrived.", "replica")
 	// `lunarctl replica show` names the cause of the failure.
-	replicaFailing = desc("replica_failing", "1 while the replica does not get on.", "replica")
+	replicaFailing = desc("replica_failing", "1 while replication is failing.", "replica")
 	// Absent at a stale site.
-	replicaEvery = desc("replica_interval_seconds", "Time between the points that the primary takes.", "replica")
+	replicaEvery = desc("replica_interval_seconds", "Interval between the primary's points.", "replica")
 	replicaDescs = []*prometheus.Desc{
 		replicaRole, replicaBehind, replicaWaiting, replicaSuccess, replicaFailing, replicaEvery,
 	}

@@ -74,36 +74,38 @@ type WebStats struct {
 var (
 	volumeCoordinator = desc("volume_coordinator", "1 while this node coordinates the volume.", "volume")
 	// Increases with each coordinator move or failover.
-	volumeEpoch  = desc("volume_epoch", "Number of the coordinator's term that this node knows.", "volume")
+	volumeEpoch  = desc("volume_epoch", "The volume's coordinator epoch, as seen by this node.", "volume")
 	lunAvailable = desc("lun_available", "1 while the LUN's image can be used on this node.", "target", "lun", "image")
 	// 0 while the LUN is unavailable.
-	lunSize         = desc("lun_size_bytes", "Size of the LUN.", "target", "lun", "image")
-	initiators      = desc("iscsi_initiator_sessions", "Sessions of an initiator; without a target: discovery.", "initiator", "target")
+	lunSize    = desc("lun_size_bytes", "Size of the LUN.", "target", "lun", "image")
+	initiators = desc("iscsi_initiator_sessions",
+		"Sessions per initiator; an empty target means discovery.", "initiator", "target")
 	clusterNode     = desc("cluster_node_up", "1 while the member is up, as this node sees it.", "member", "state")
-	nodeCoordinates = desc("cluster_node_coordinates", "Volumes that the member coordinates.", "member")
+	nodeCoordinates = desc("cluster_node_coordinates", "Number of volumes that the member coordinates.", "member")
 	// See [maintenance mode](../cluster.md#maintenance-mode).
-	nodeMaintenance = desc("cluster_node_maintenance", "1 for a day after the member was drained, unless it is resumed.", "member")
-	clusterVoters   = desc("cluster_voters", "Members that vote in the cluster's database.")
-	clusterLiving   = desc("cluster_voters_living", "Of these, members that answer.")
-	clusterLeads    = desc("cluster_leader", "1 while this node leads the cluster's database.")
-	clusterFull     = desc("cluster_database_full", "1 while the cluster's database refuses to grow.")
+	nodeMaintenance = desc("cluster_node_maintenance",
+		"1 for 24 hours after the member is drained, or until it is resumed.", "member")
+	clusterVoters = desc("cluster_voters", "Number of voters in the cluster database.")
+	clusterLiving = desc("cluster_voters_living", "Number of voters that respond.")
+	clusterLeads  = desc("cluster_leader", "1 while this node is the cluster database's leader.")
+	clusterFull   = desc("cluster_database_full", "1 while the cluster database is full.")
 	// The state is `Up`, `Partitioned`, `Down` or `Unavailable`.
-	networkState  = desc("network_state", "1 for the state that the network is in, as this node sees it.", "network", "state")
-	networkMetric = desc("network_metric", "The network's metric; the lowest that is up carries the cluster's traffic.",
+	networkState = desc("network_state",
+		"1 for the network's current state, as seen by this node.", "network", "state")
+	networkMetric = desc("network_metric",
+		"Routing metric; cluster traffic uses the working network with the lowest metric.",
 		"network", "role")
 	networkLink = desc("network_interface_up", "1 while the member's interface on the network has a carrier.", "network",
 		"member", "interface")
-	// Covers the oldest backup that is served by NBD.
-	backupAge = desc("backup_age_seconds", "Time since the backup that this node serves was begun.", "volume")
-	// Covers all current NBD backups.
-	backupRead = desc("backup_read_bytes", "Bytes that the backup that this node serves has given out.", "volume")
-	events     = desc("events_total", "Events that this node recorded in the cluster's log, by kind.", "kind")
+	backupAge  = desc("backup_age_seconds", "Age of the oldest NBD backup that this node serves.", "volume")
+	backupRead = desc("backup_read_bytes", "Bytes read from this node's current NBD backups.", "volume")
+	events     = desc("events_total", "Events that this node recorded in the cluster log, by kind.", "kind")
 	// The outcome is `proven` or `failed`.
-	fencings    = desc("fencings_total", "Nodes that this node tried to fence.", "outcome")
-	fencingTime = desc("fencing_seconds_total", "Time that proven fencings took, in all.")
-	repairs     = desc("repairs", "Volumes that this node checks or repairs now.")
-	webSessions = desc("web_sessions", "Browsers that are signed in at this node's console.")
-	webFailures = desc("web_sign_in_failures_total", "Sign-ins that were refused.")
+	fencings    = desc("fencings_total", "Fencing attempts by this node.", "outcome")
+	fencingTime = desc("fencing_seconds_total", "Total duration of successful fencing attempts.")
+	repairs     = desc("repairs", "Number of volume checks and repairs running on this node.")
+	webSessions = desc("web_sessions", "Number of web console sessions on this node.")
+	webFailures = desc("web_sign_in_failures_total", "Refused web console sign-ins.")
 	stateDescs  = []*prometheus.Desc{
 		volumeCoordinator, volumeEpoch, lunAvailable, lunSize, initiators, clusterNode, nodeCoordinates, clusterVoters, clusterLiving,
 		nodeMaintenance, clusterLeads, clusterFull, limitWaits, limitWaitTime, limitOverdue,
@@ -113,11 +115,11 @@ var (
 )
 
 var (
-	// Includes SCSI commands and file requests that a QoS limit delayed.
-	limitWaits    = desc("image_limit_waits_total", "Commands that have waited for the image's limit.", "image")
-	limitWaitTime = desc("image_limit_wait_seconds_total", "Time that these commands have waited, in all.", "image")
-	// These commands exceeded the QoS limit.
-	limitOverdue = desc("image_limit_overdue_total", "Of these, commands that ran before their turn.", "image")
+	limitWaits = desc("image_limit_waits_total",
+		"SCSI commands and file requests delayed by the image's QoS limit.", "image")
+	limitWaitTime = desc("image_limit_wait_seconds_total", "Total delay caused by the image's QoS limit.", "image")
+	limitOverdue  = desc("image_limit_overdue_total",
+		"Delayed requests that ran early, exceeding the QoS limit.", "image")
 )
 
 // metricSink receives the metrics of one scrape.
