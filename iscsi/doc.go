@@ -49,7 +49,7 @@
 // write that has waited for an ORDERED task throughout such a silence gets BUSY at once. WRITE SAME, UNMAP, ORWRITE and
 // EXTENDED COPY need the same proof before each step, so they may run for any time while their initiator answers.
 //
-// TCP can deliver data a minute after its socket was closed. By default, a silence is a gap of 2 s.
+// TCP can deliver data a minute after its socket was closed. A silence is a gap of Options.ConfirmTime, 2 s by default.
 //
 // # Throttled commands
 //

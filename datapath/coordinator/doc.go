@@ -256,8 +256,9 @@
 //
 // Every ten minutes (daily on ext4), the coordinator selects fragmented images whose extents average under 16 MiB and
 // can be reduced by a tenth. It leaves 20% of the volume free, and waits during backups and repairs; `volume show`
-// gives the reason. After an error, it skips the image for a day, or all images if a thin LUN was full. Each finished
-// image logs image.defragmented. The coordinator skips:
+// gives the reason. After an error, it skips the image for a day, or all images if a thin LUN was full. After a
+// timeout, it skips the image for ten minutes, and after finding file system damage, all images for a week. Each
+// finished image logs image.defragmented. The coordinator skips:
 //
 //   - images with an extent size hint, very fragmented unmapped images, and XFS without reflink;
 //   - from Linux 6.14, never-shared images of up to 262,144 extents that would keep over 32,768;

@@ -56,7 +56,8 @@
 // [LayoutCache] explains why a node may forget grants. Idle windows are evicted least recently used first. Grants go to
 // all nodes, whichever node has asked, so the last eighth of the limit is reserved for windows that this node uses.
 //
-// Beyond the limit, an open image may cache an additional 32 extents per GiB.
+// Beyond the limit, an open image may cache an additional 32 extents per window. A window is 1 GiB, or larger in an
+// image above 4 TiB.
 //
 // # Late writes
 //

@@ -40,6 +40,7 @@
 //
 // # Background work
 //
-// Trims, backups and other background work have their own bandwidth limits. Trims proceed in pieces of 1 GiB or more,
-// and `backup begin` also counts its own reads for listing changes, in pieces of up to 64 MiB.
+// Trims, backups and other background work have their own bandwidth limits. Trims proceed in pieces of 1 GiB, or of
+// one allocation group on XFS before Linux 6.10. `backup begin` also counts its own reads for listing changes, in
+// pieces of up to 64 MiB.
 package throttle

@@ -40,9 +40,7 @@
 // not cover a write that stays longer in a transport or in the array, a node of an older release, or a node that starts
 // during the wait.
 //
-// After a pause, the nodes wait for each other for up to 11 s.
-//
-// If another node still has a path, lunard ends the queueing about 4 s after noticing the loss.
+// The timings are 4 s for lossGrace, 8 s for returnGrace, 20 s for stallGrace and 11 s for resumeWait.
 //
 // # New paths
 //

@@ -32,7 +32,7 @@
 // The guard outlives the daemon for as long as a takeover could wait, which is at most about 15 minutes. A restarted
 // daemon waits up to 30 s for its predecessor's I/O.
 //
-// Without failing the queues, a returning path would deliver their I/O. Another node can ask the guard to end an
-// incarnation early. The guard's proof does not cover a command that the SAN executes after the node's initiator has
-// given the command up.
+// If the guard did not fail the multipath queues, a returning path would deliver their I/O. Another node can ask the
+// guard to end an incarnation early. The guard's proof does not cover a command that the SAN executes after the node's
+// initiator has abandoned the command.
 package guard
