@@ -141,7 +141,9 @@ type Cluster struct {
 	// node, or witness to vote only.
 	Role string `toml:"role"`
 	// URLs of an external etcd to use instead of the embedded database. You must back it up, enable its automatic
-	// compaction, and set a quota that holds all writes between two compactions.
+	// compaction, and set a quota that holds all writes between two compactions (the embedded database has 2,000 MiB).
+	// Lunar does not throttle hosts' reservation changes when an external etcd fills up, and a full database stops all
+	// failovers.
 	Endpoints []string `toml:"endpoints"`
 	// CA certificate for an external etcd with https endpoints.
 	CAFile string `toml:"ca_file"`
