@@ -31,14 +31,24 @@ var diskByWWID = withBody(func(c *checkedRequest, r api.AddVolume) error {
 		return err
 	}
 	var unused, matches []string
+	var unavailable error
 	for _, d := range disks {
-		if d.WWID == "" || d.State != api.DiskFree && d.State != api.DiskHasData {
+		if d.WWID == "" {
+			continue
+		}
+		if d.State != api.DiskFree && d.State != api.DiskHasData {
+			if d.WWID == r.Device {
+				unavailable = unavailableDisk(d)
+			}
 			continue
 		}
 		unused = append(unused, fmt.Sprintf("%q (%s, %s)", d.WWID, d.Path, api.RoundSize(d.Size)))
 		if d.WWID == r.Device {
 			matches = append(matches, d.Path)
 		}
+	}
+	if len(matches) == 0 && unavailable != nil {
+		return unavailable
 	}
 	if len(matches) != 1 {
 		return api.Errorf(api.Invalid, "a token names a disk by its WWID, and %d unused disks have the WWID %.200q", len(matches), r.Device).
@@ -49,3 +59,15 @@ var diskByWWID = withBody(func(c *checkedRequest, r api.AddVolume) error {
 	c.setBody(data)
 	return err
 })
+
+// unavailableDisk says why a disk cannot become a volume.
+func unavailableDisk(d api.Disk) error {
+	switch d.State {
+	case api.DiskVolume:
+		return api.Errorf(api.Invalid, "the disk with the WWID %q is already volume %s", d.WWID, d.Detail)
+	case api.DiskInUse:
+		return api.Errorf(api.Invalid, "the disk with the WWID %q (%s) is in use: %s", d.WWID, d.Path, d.Detail)
+	default:
+		return api.Errorf(api.Invalid, "the disk with the WWID %q (%s) is unusable: %s", d.WWID, d.Path, d.Detail)
+	}
+}

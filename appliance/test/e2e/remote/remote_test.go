@@ -41,7 +41,9 @@ fails 2 'this machine' lunarctl system status
 fails 2 'this machine' lunarctl cluster leave
 fails 1 'not offered' lunarctl token create more --role admin
 fails 1 WWID lunarctl volume add $DISK --format xfs
-lunarctl volume add "$(sed -n 's/.*this node: "\(.*\)".*/\1/p' err)" --format xfs
+WWID=$(sed -n 's/.*this node: "\(.*\)".*/\1/p' err)
+lunarctl volume add "$WWID" --format xfs
+fails 1 'already volume Volume1' lunarctl volume add "$WWID" --format xfs
 
 qemu-img create -f qcow2 in.qcow2 20G
 qemu-io -c 'write -P 1 0 3M' -c 'write -P 2 19G 3M' in.qcow2
