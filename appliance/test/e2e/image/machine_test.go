@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -100,6 +98,7 @@ func newMachine(t *testing.T, name string, o machineOptions) *virtualMachine {
 		labtest.Check(t, l.Close())
 		labtest.Check(t, os.RemoveAll(dir))
 	})
+	m.createSerialLine()
 	m.run("qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", image, m.disk(), diskSize)
 	if o.direct {
 		m.initrd(filepath.Join(filepath.Dir(image), "initrd"))
@@ -167,7 +166,7 @@ func (m *virtualMachine) command() []string {
 	args := []string{
 		"qemu-system-x86_64", "-name", m.name, "-M", "q35", "-accel", "tcg,thread=single", "-cpu", cpuModel, "-smp", "1",
 		"-m", strconv.Itoa(o.mib), "-nodefaults", "-display", "none", "-no-reboot",
-		"-chardev", "socket,id=serial,path=" + m.lab.Path("serial") + ",server=on,wait=off,logfile=" + m.lab.Path("serial.out") + ",logappend=on",
+		"-chardev", "pipe,id=serial,path=" + m.lab.Path("uart") + ",logappend=on,logfile=" + m.lab.Path("serial.out"),
 		"-serial", "chardev:serial", "-qmp", "unix:" + m.lab.Path("qmp") + ",server=on,wait=off",
 		"-device", "virtio-serial-pci", "-device", "virtconsole,chardev=shell",
 		"-chardev", "socket,id=shell,path=" + m.lab.Path("shell") + ",server=on,wait=off",
@@ -350,60 +349,6 @@ func (m *virtualMachine) awaitProperty(unit, property, text string) {
 		}
 		pollPause(began)
 	}
-}
-
-// consoleTail returns the end of the serial console's output.
-func (m *virtualMachine) consoleTail(maxBytes int) string {
-	text, err := os.ReadFile(filepath.Join(m.dir, "serial.out"))
-	if err != nil {
-		return err.Error()
-	}
-	return stripEscapes(string(text[max(0, len(text)-maxBytes):]))
-}
-
-var control = regexp.MustCompile(`\x1b\[[0-9;?]*[A-Za-z]|\r`)
-
-// stripEscapes removes terminal control sequences.
-func stripEscapes(s string) string { return control.ReplaceAllString(s, "") }
-
-// awaitConsole waits until the serial console has shown the text.
-func (m *virtualMachine) awaitConsole(text string) {
-	m.t.Helper()
-	for began := time.Now(); ; time.Sleep(200 * time.Millisecond) {
-		select {
-		case <-m.qemu.Exited():
-			began = time.Time{}
-		default:
-		}
-		if strings.Contains(m.consoleTail(1<<20), text) {
-			return
-		}
-		if time.Since(began) > waitLimit {
-			m.t.Fatalf("the console of %s does not say %q:\n%s", m.name, text, m.consoleTail(3000))
-		}
-	}
-}
-
-// typeKeys sends keys to the serial console and waits for the answer.
-func (m *virtualMachine) typeKeys(keys, answer string) {
-	m.t.Helper()
-	before := len(m.consoleTail(1 << 20))
-	conn, err := net.Dial("unix", m.lab.Path("serial"))
-	labtest.Check(m.t, err)
-	drained := make(chan struct{})
-	go func() { _, _ = io.Copy(io.Discard, conn); close(drained) }() // else the serial line stops
-	defer func() { _ = conn.Close(); <-drained }()
-	_, err = conn.Write([]byte(keys))
-	labtest.Check(m.t, err)
-	if answer == "" {
-		return
-	}
-	labtest.Check(m.t, lab.Poll(waitLimit, func() error {
-		if now := m.consoleTail(1 << 20); !strings.Contains(now[min(before, len(now)):], answer) {
-			return fmt.Errorf("%q on the console of %s is not answered by %q:\n%s", keys, m.name, answer, m.consoleTail(2000))
-		}
-		return nil
-	}))
 }
 
 // run runs a program on the host.
