@@ -139,7 +139,7 @@ var longParts = inSuites([]Part{
 	{Name: "pauses", Tests: "e2e/cluster:Pauses.*", Build: Production, Needs: "build", OnDisk: true,
 		Env: "LUNAR_BARS=1 LUNAR_PAUSES=10 LUNAR_BIN=$ROOT/build/bin", About: "node/failover node/lease"},
 	{Name: "proxmox", Tests: "e2e/proxmox -e2e/proxmox:Libvirt", Debian: "initiator proxmox",
-		Needs: "proxmox-checkouts releases", HostNetwork: true, OnDisk: true, About: "integrations/proxmox"},
+		Needs: "proxmox-checkouts releases", Env: long, HostNetwork: true, OnDisk: true, About: "integrations/proxmox"},
 	{Name: "readme", Tests: "e2e/operator:Readme.*", Debian: "guest", Env: guestEnv, HostNetwork: true, OnDisk: true,
 		About: "docs/connect.md"},
 	{Name: "release-packages", Suite: "release", Tests: "e2e/systemd:MakeDeb", Debian: "deb nspawn",

@@ -16,8 +16,10 @@ import (
 	"lunar/appliance/test/lab"
 )
 
+// needCheckouts skips the test outside its suite. `make full` passes LUNAR_PVE to every part, but only the suite
+// installs the Perl modules of Proxmox's code.
 func needCheckouts(t *testing.T) {
-	if os.Getenv("LUNAR_PVE") == "" {
+	if os.Getenv("LUNAR_PVE") == "" || os.Getenv("LUNAR_LONG") == "" {
 		t.Skip("needs LUNAR_PVE: make suite NAME=proxmox")
 	}
 }
