@@ -158,7 +158,7 @@ func (v *View) openLayers() error {
 	for v.generation != ch.generation.Load() {
 		wanted, generation := ch.layersFrom(v.point.number)
 		opened, err := ch.openReaders(wanted, v.layers)
-		if isAbsent(err) && generation != ch.generation.Load() {
+		if isAbsent(err) && ch.changedSince(generation) {
 			continue
 		}
 		if err != nil {
@@ -170,6 +170,14 @@ func (v *View) openLayers() error {
 		break
 	}
 	return nil
+}
+
+// changedSince reports whether the layers have changed. It waits for mu, because a merge renames a layer's file before it
+// raises the generation. Without the lock, a reader that misses the file in between would take the layer for lost.
+func (ch *chain) changedSince(generation uint64) bool {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	return generation != ch.generation.Load()
 }
 
 // openReaders returns new readers of the layers. It shares the files that old has open.
