@@ -43,6 +43,9 @@ func (m *Mount) Allocate(write func()) {
 
 // WithReserve calls free, a step towards more free space. If the volume is too full for that, it
 // calls it again with blocks of the reserve pool. free must not wait for a caller of Allocate.
+//
+// Once free has succeeded, WithReserve returns nil. Callers take an error to mean that nothing has changed: a snapshot
+// chain would keep the old name of a renamed layer, and then delete the file with the new name as garbage.
 func (m *Mount) WithReserve(free func() error) error {
 	err := free()
 	for try := 0; try < reserveTries && m.fs == XFS && errors.Is(err, unix.ENOSPC); try++ {
@@ -64,8 +67,10 @@ func (m *Mount) tryWithReserve(free func() error) error {
 	if err := m.reserveControl(iocSetReserve, &reservePool{size: pool.available - reserveShare}); err != nil {
 		return errors.Join(unix.ENOSPC, err)
 	}
-	err := free()
-	return errors.Join(err, m.reserveControl(iocSetReserve, &pool))
+	// XFS restores the pool's size even if it reports that it cannot refill the pool yet. The other errors mean that
+	// the mount accepts no more changes.
+	defer func() { _ = m.reserveControl(iocSetReserve, &pool) }()
+	return free()
 }
 
 func (m *Mount) reserveControl(request uintptr, pool *reservePool) error {
