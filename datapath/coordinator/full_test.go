@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -66,4 +67,29 @@ func TestFullVolumeCanBeEmptied(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.write(t, pattern(mib, 2), 0)
+}
+
+// Hosts fill the volume between the rename of an image and the renames of its snapshots.
+func TestSnapshotsFollowOnAFullVolume(t *testing.T) {
+	t.Parallel()
+	v := scratch(t, filesystem.XFS)
+	v.createEmpty(t, "a", "folder/b")
+	v.takeSnapshot(t, "s", "a")
+	v.withFormat(true).takeSnapshot(t, "t", "a")
+	v.takeSnapshot(t, "earlier", "folder/b")
+	succeed(t, v.Delete(ctx, v.meta(), "folder/b"), v.AwaitDeletions())
+	var filler *os.File
+	v.OnStep(func(step string) {
+		if step == "renamed" && filler == nil {
+			filler = v.exhaust(t)
+		}
+	})
+	succeed(t, v.Rename(ctx, v.meta(), "a", "folder/b"))
+	if filler == nil {
+		t.Fatal("the volume was not filled")
+	}
+	v.wantSnapshots(t, "folder/b@earlier folder/b@s folder/b@t")
+	if err := v.Revert(ctx, v.meta(), "earlier", "folder/b"); err == nil || !strings.Contains(err.Error(), "earlier image") {
+		t.Errorf("revert to the snapshot of the deleted image: %v", err)
+	}
 }

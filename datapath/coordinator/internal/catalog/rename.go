@@ -266,16 +266,17 @@ func (ss *SnapshotStore) DiscardUnreadableRename() (discarded bool, err error) {
 	return true, ss.fs.Remove(renameRecord, 0)
 }
 
-// moveSnapshots can be repeated. It does nothing if the rename has not taken place.
+// moveSnapshots can be repeated. It does nothing if the rename has not taken place. It draws on the reserve pool,
+// because the caller would take a full volume's error to mean that the image still has its old name.
 func (ss *SnapshotStore) moveSnapshots(r *renameIntent) error {
 	if _, renamed, err := Find(ss.fs, protocol.Meta{Image: r.ID}, r.To); !renamed {
 		return err
 	}
-	if err := ss.markOrphans(r.Orphan); err != nil {
+	if err := ss.fs.WithReserve(func() error { return ss.markOrphans(r.Orphan) }); err != nil {
 		return err
 	}
 	for _, s := range r.Move {
-		if err := ss.followImage(r, s); err != nil {
+		if err := ss.fs.WithReserve(func() error { return ss.followImage(r, s) }); err != nil {
 			return err
 		}
 	}
