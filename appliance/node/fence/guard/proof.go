@@ -107,13 +107,16 @@ func (s *server) handlePeer(ctx context.Context, o peerRequest, peer string) pee
 	if o.verb == verbYield {
 		return s.yieldPort(ctx, peer)
 	}
+	// The daemon sets its next incarnation and then that incarnation's deadline. Reading in the opposite order keeps an
+	// order against the old incarnation from meeting the new deadline.
+	disarmed := s.shared.deadline() == 0
 	first, latest := s.shared.incarnations()
 	if a, ok := s.peers.inherited(o.incarnation, first); ok {
 		return a
 	}
 	switch {
 	case s.isTerminated() && first <= o.incarnation && o.incarnation <= latest:
-	case o.incarnation == latest && !s.isTerminated() && s.shared.deadline() == 0:
+	case o.incarnation == latest && !s.isTerminated() && disarmed:
 		return peerReply{detail: fmt.Sprintf("incarnation %d has stopped all its I/O by itself, and lives: wait for its deadline", latest)}
 	case o.incarnation == latest:
 		s.log.Error("the daemon is ended by another node's order", "node", peer, "incarnation", o.incarnation, "reason", o.reason)
