@@ -1,9 +1,11 @@
 package daemon
 
 import (
+	"slices"
 	"testing"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/config"
 	"lunar/internal/eventually"
 )
@@ -47,4 +49,41 @@ func TestNextSessionWaits(t *testing.T) {
 	if now := n.membership.Guard().Deadline(); m.Draining() || now < time.Duration(from) {
 		t.Errorf("the guard's deadline is %v, the next session's was %v before", now, time.Duration(from))
 	}
+}
+
+// A node that ends its own session unmounts first. Otherwise the next coordinator has the guard kill this process.
+func TestEndingOwnSessionSparesTheDaemon(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	c := newTestCluster(t, 2)
+	defer c.stop()
+	client := c.all[0].client
+	_, err := client.AddVolume(t.Context(), api.AddVolume{Device: c.loops[0].Path, Format: "xfs", AllowUnfenced: true})
+	must(t, err)
+	n := c.all[1].daemon.parts
+	m := n.membership.Current()
+	eventually.True(t, "n2 reaches the volume", func() bool {
+		all := n.volumes.All()
+		return len(all) == 1 && m.View().Nodes["n2"].Paths[all[0].ID]
+	})
+	_, err = client.MoveVolume(t.Context(), "Volume1", "n2")
+	must(t, err)
+	delaysUnmount, err := n.failover.Participant(n.volumes.All()[0]).Coordinator(0).MountFD()
+	must(t, err)
+
+	was := m.Session.Incarnation()
+	m.Session.Renew("for the test")
+	eventually.True(t, "the session is lost", m.Draining)
+	time.Sleep(time.Second) // the slow unmount
+	must(t, delaysUnmount.Close())
+
+	eventually.True(t, "n2 has returned", func() bool { return m.Session.Incarnation() == was+1 && !m.Draining() })
+	eventually.True(t, "the volume is mounted again", func() bool {
+		return slices.ContainsFunc(c.all, func(b *testNode) bool {
+			return b.daemon.parts.failover.Participant(b.daemon.parts.volumes.All()[0]).Coordinator(0) != nil
+		})
+	})
+	_, err = c.all[1].client.CreateImage(t.Context(), api.CreateImage{Image: "Volume1/disk.img", Size: 1 << 20})
+	must(t, err)
 }

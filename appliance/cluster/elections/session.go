@@ -33,6 +33,9 @@ const (
 // ErrSessionLost means that this node's session has ended, and with it all its terms and holds.
 var ErrSessionLost = errors.New("the node's session with the cluster is lost")
 
+// errEndedElsewhere is a loss that the other nodes know of already.
+var errEndedElsewhere = fmt.Errorf("%w: another node ended it, or its lease expired", ErrSessionLost)
+
 // Presence is the record that a node publishes during its session. Readers must not modify its maps.
 type Presence struct {
 	Node        string        `json:"node"`
@@ -73,6 +76,10 @@ type SessionOptions struct {
 	Established func(incarnation uint64)
 	Renewed     func(deadline int64) // see Deadline; 0 when the session is lost or closed
 	Lost        func(incarnation uint64, reason error)
+
+	// AwaitDrained is the only callback that may block. It follows Lost if this node ends the session early, and
+	// returns when the node has stopped its I/O or ctx has ended. It may be nil.
+	AwaitDrained func(ctx context.Context)
 }
 
 // Validate checks the options and fills in defaults.
@@ -258,6 +265,9 @@ func (s *Session) run(ctx context.Context) {
 		l := s.current()
 		err := s.renewUntilLost(ctx, l)
 		s.markLost(l, err)
+		if !errors.Is(err, errEndedElsewhere) {
+			s.awaitDrained(ctx, l)
+		}
 		if ctx.Err() != nil {
 			s.releaseLease(l) //nolint:contextcheck // its context has ended
 			return
@@ -281,6 +291,17 @@ func (s *Session) markLost(l *incarnationState, reason error) {
 	if !errors.Is(reason, context.Canceled) {
 		s.options.Log.Warn("cluster session lost", "incarnation", l.incarnation, "reason", reason)
 		s.options.Lost(l.incarnation, reason)
+	}
+}
+
+// awaitDrained delays the next incarnation, whose start tells the other nodes to fence the lost incarnation. Fencing
+// kills a daemon that has not stopped its I/O yet. The wait takes at most a quarter of the time until the old deadline,
+// because a node that drains slowly needs the next incarnation before that deadline.
+func (s *Session) awaitDrained(ctx context.Context, lost *incarnationState) {
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(lost.until-Boottime())/4)
+	defer cancel()
+	if s.options.AwaitDrained != nil && ctx.Err() == nil {
+		s.options.AwaitDrained(ctx)
 	}
 }
 
@@ -328,7 +349,7 @@ func (s *Session) renewUntilLost(ctx context.Context, l *incarnationState) error
 			return fmt.Errorf("%w: %s", ErrSessionLost, reason)
 		case resp, ok := <-taken:
 			if len(resp.Events) > 0 {
-				return fmt.Errorf("%w: another node ended it", ErrSessionLost)
+				return errEndedElsewhere
 			}
 			if !ok {
 				taken = nil // the next renewal detects an ended session too
@@ -399,7 +420,7 @@ func (s *Session) publish(ctx context.Context, l *incarnationState) error {
 		return nil // tried again after the next renewal
 	}
 	if !ok {
-		return fmt.Errorf("%w: another node ended it", ErrSessionLost)
+		return errEndedElsewhere
 	}
 	return nil
 }

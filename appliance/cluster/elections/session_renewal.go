@@ -137,7 +137,7 @@ func (r *sessionRenewer) handleResult(ctx context.Context, a renewalResult) (tim
 	case failed:
 		return min(renewPause, max(left, 0)), nil
 	case !a.held:
-		return 0, fmt.Errorf("%w: it was ended by another node, or its lease ran out", ErrSessionLost)
+		return 0, errEndedElsewhere
 	case left <= 0:
 		return 0, fmt.Errorf("%w: a renewal was confirmed too late", ErrSessionLost)
 	}

@@ -115,6 +115,39 @@ func TestSessionEnded(t *testing.T) {
 	eventually.True(t, "the older session ends", func() bool { return again.Incarnation() > 2 && s.Incarnation() != 2 })
 }
 
+// A node that never drains gets its next incarnation before the old deadline. It does not wait at all if another node
+// has ended the session.
+func TestDrainDelaysOnlyOwnEnd(t *testing.T) {
+	t.Parallel()
+	db := startDatabase(t)
+	waits := make(chan time.Duration, 2)
+	s, err := db.StartSession(t.Context(), SessionOptions{
+		Address: "127.0.0.1", TTL: safeTTL, Log: discardLog,
+		AwaitDrained: func(ctx context.Context) {
+			end, _ := ctx.Deadline()
+			waits <- time.Until(end)
+			<-ctx.Done()
+		},
+	})
+	must(t, err)
+	t.Cleanup(s.Close)
+	other, _ := startSession(t, asNode(db, "n2"), safeTTL)
+	awaitNextIncarnation(t, s, func() {
+		_, err := asNode(db, "n2").Coordinators(other).Suspect(t.Context(), "n1", 1, "test")
+		must(t, err)
+	})
+	if len(waits) != 0 {
+		t.Fatal("the session waited after another node had ended it")
+	}
+	awaitNextIncarnation(t, s, func() { s.Renew("test") })
+	if len(waits) != 1 {
+		t.Fatal("the session did not wait for the drain")
+	}
+	if wait := <-waits; wait > safeTTL/4 {
+		t.Errorf("the session waited for %v", wait)
+	}
+}
+
 // Without a database the session is lost exactly at its deadline, although renewals are in flight.
 func TestSessionDeadline(t *testing.T) {
 	db := startDatabase(t)

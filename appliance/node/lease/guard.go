@@ -187,6 +187,16 @@ func (m *Membership) disarm(ctx context.Context, stop uint64) {
 	}
 }
 
+// awaitDisarmed returns when no other node can make the guard kill the daemon, or when ctx ends.
+func (m *Membership) awaitDisarmed(ctx context.Context) {
+	for {
+		g := m.guard.Load()
+		if g == nil || m.unguarded.Load() || g.Deadline() == 0 || clock.Sleep(ctx, IdlePoll) != nil {
+			return
+		}
+	}
+}
+
 // tryDisarm fails while a mount remains or the guard is down. If the remaining mounts cannot write, it begins the
 // guard's grace period. No mount begins meanwhile: see Guarded.
 func (m *Membership) tryDisarm(stop uint64) (done bool) {

@@ -148,7 +148,7 @@ func (mgr *Manager) Open(ctx context.Context) (_ *Membership, err error) {
 		Address: mgr.db.Address(), Portals: mgr.networks.PortalAddresses(), TTL: m.TTL, Log: mgr.log,
 		Features: api.Features(), EarlierRetired: mgr.earlierRetired.Swap(false),
 		Unshared:    !m.Shared && !mgr.db.External(),
-		Established: m.established, Renewed: m.deadline.renewed, Lost: m.sessionLost,
+		Established: m.established, Renewed: m.deadline.renewed, Lost: m.sessionLost, AwaitDrained: m.awaitDisarmed,
 		WildcardPorts: mgr.networks.WildcardPorts(),
 	})
 	if err != nil {
