@@ -5,6 +5,8 @@ import (
 	"net"
 	"net/http"
 	"time"
+
+	"lunar/internal/querytimeout"
 )
 
 const (
@@ -40,18 +42,24 @@ func pingNode(ctx context.Context, client *http.Client, address string) (pingRes
 
 // newPingTransport returns a transport that keeps its connections, since a TLS handshake costs both nodes far more
 // than a ping.
-//
-// A dial continues after its ping has timed out, and counts toward pingConnections. Without its own timeout, a dial
-// to an unreachable node would follow TCP's backoff, and the node would seem dead for up to a minute after its return.
 func (mgr *Manager) newPingTransport(s *nodeIdentity) *http.Transport {
 	return &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: mgr.options.scaled(pingTimeout)}).DialContext,
+		DialContext:         mgr.dialForPing,
 		TLSClientConfig:     mgr.Keyring.clientTLS(s, ""),
 		TLSHandshakeTimeout: mgr.options.scaled(headerTimeout),
 		IdleConnTimeout:     pingIdleTimeout,
 		MaxConnsPerHost:     pingConnections,
 		MaxIdleConnsPerHost: pingConnections,
 	}
+}
+
+// dialForPing connects within the timeout of the ping that needs the connection.
+//
+// A dial continues after its ping has timed out, and counts toward pingConnections. Without its own timeout, a dial
+// to an unreachable node would follow TCP's backoff, and the node would seem dead for up to a minute after its return.
+func (mgr *Manager) dialForPing(ctx context.Context, network, address string) (net.Conn, error) {
+	dialer := net.Dialer{Timeout: querytimeout.Of(ctx, mgr.options.scaled(pingTimeout))}
+	return dialer.DialContext(ctx, network, address)
 }
 
 // queryClient returns the client for the pings of administrators' queries. The reconciler has a separate transport,

@@ -2,12 +2,17 @@ package members
 
 import (
 	"context"
+	"net"
 	"net/http/httptrace"
+	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"lunar/internal/bars"
 	"lunar/internal/querytimeout"
 )
 
@@ -47,6 +52,33 @@ func TestStatusQueriesShareConnections(t *testing.T) {
 	if alive := aliveMembers(ctx, t, nodes[0]); alive != 3 {
 		t.Errorf("%d nodes are alive after the restart, want 3", alive)
 	}
+}
+
+// A dial to a node that drops connection attempts lasts as long as its query allows, and no longer.
+func TestPingDialFollowsQueryTimeout(t *testing.T) {
+	t.Parallel()
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	must(t, err)
+	defer func() { must(t, listener.Close()) }()
+	raw, err := listener.SyscallConn()
+	must(t, err)
+	must(t, raw.Control(func(fd uintptr) { must(t, unix.Listen(int(fd), 0)) }))
+
+	const allowed = 2 * pingTimeout
+	ctx, cancel := context.WithTimeout(querytimeout.AtLeast(t.Context(), allowed), time.Minute)
+	defer cancel()
+	var mgr Manager
+	fillsBacklog, err := mgr.dialForPing(ctx, "tcp", listener.Addr().String())
+	must(t, err)
+	defer func() { must(t, fillsBacklog.Close()) }()
+
+	began := time.Now()
+	_, err = mgr.dialForPing(ctx, "tcp", listener.Addr().String())
+	took := time.Since(began)
+	if !os.IsTimeout(err) || took < allowed {
+		t.Errorf("the dial ended after %v: %v", took, err)
+	}
+	bars.PromiseWithMargin(t, "a dial to a silent node", took, allowed+time.Second, 20*time.Second)
 }
 
 func aliveMembers(ctx context.Context, t *testing.T, db *Manager) (alive int) {
