@@ -76,7 +76,7 @@ var ruleMutants = []mutants.Mutant{
 		"!slices.Contains(by.Snapshots, p.Snapshot)", "(BROKEN || $0)"),
 	breaks("a writer stops at a later catalog", "archive/writer.go", "if w.setEntries(entries) != w.newest",
 		"if BROKEN { w.newest = w.setEntries(entries); return nil }; $0"),
-	breaks("a writer stops at a rival's catalog", "archive/owner.go", "case w.saves == 0", "$0 || BROKEN"),
+	breaks("a writer stops at a rival's catalog", "archive/rival.go", "case w.saves == 0", "$0 || BROKEN"),
 
 	// The setup and encryption.
 	breaks("a lost setup is named", "run_setup.go",

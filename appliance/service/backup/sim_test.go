@@ -450,13 +450,17 @@ func newSimulation(t *testing.T, seed uint64, mutant storeMutant) *backupSimulat
 // warmUp makes zstd's shared channels, which must not belong to the fake clock of one seed.
 var warmUp sync.Once
 
-func simulate(t *testing.T, seed uint64, mutant storeMutant) error {
+func warmUpCompression(t *testing.T) {
 	warmUp.Do(func() {
 		m := newSimulation(t, 1, noMutant)
 		m.cluster.change()
 		_ = m.execute(m.cluster, m.begin(m.cluster, &simFaults{}, api.RunBackup{Compress: true}))
 		m.look()
 	})
+}
+
+func simulate(t *testing.T, seed uint64, mutant storeMutant) error {
+	warmUpCompression(t)
 	m := newSimulation(t, seed, mutant)
 	commands := append(slices.Repeat([]func(){m.backUp}, 7), m.prune, m.delete, m.verify)
 	synctest.Test(t, func(t *testing.T) {
@@ -486,15 +490,6 @@ func TestMisbehavingDestination(t *testing.T) {
 			if failures++; failures == maxFailedSeeds || os.Getenv(mutants.Variable) != "" {
 				return
 			}
-		}
-	}
-}
-
-// In these seeds a listing omits an older copy that the retention keeps.
-func TestUnlistedCopyDoesNotExpire(t *testing.T) {
-	for _, seed := range []uint64{2121, 7584} {
-		if err := simulate(t, seed, noMutant); err != nil {
-			t.Errorf("LUNAR_SEED=%d: %v", seed, err)
 		}
 	}
 }

@@ -33,8 +33,8 @@ var longParts = inSuites([]Part{
 	{Name: "install-destinations", Suite: "install", Tests: "e2e/destinations e2e/web:NamedDestination",
 		Debian: "shares web", Needs: "minio", Env: long + " LUNAR_MINIO=$ROOT/build/minio/bin/minio", OnDisk: true,
 		About: "service/backup/named service/backup/destination machine/shares test/lab/backupserver"},
-	{Name: "backup-seeds", Suite: "backup", Tests: "service/backup:MisbehavingDestination", Env: "LUNAR_SEEDS=10000",
-		About: "service/backup"},
+	{Name: "backup-seeds", Suite: "backup", Tests: "service/backup:MisbehavingDestination|RacingClusters",
+		Env: "LUNAR_SEEDS=10000", About: "service/backup"},
 
 	{Name: "bars-unit", Suite: "bars", Tests: "unit", Uses: "bars", PerPackage: true, Debian: "build", Env: "LUNAR_BARS=1"},
 	{Name: "bars-e2e", Suite: "bars", Tests: "e2e/hostile e2e/snapshot -e2e/snapshot:CopyBeforeWrite.* e2e/terms", Uses: "bars",

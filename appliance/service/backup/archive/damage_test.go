@@ -182,3 +182,19 @@ func TestGoneImageKeepsNewestCopyToo(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// A listing omits the file of an older copy, which the retention keeps because the newer points lack its image.
+func TestUnlistedCopyDoesNotExpire(t *testing.T) {
+	m := newModel(t, 1, block)
+	m.addPoint(keepAll, nil, "a1", "b2")
+	older := m.files("a@*")[0]
+	m.addPoint(keepAll, nil, "b2")
+	aside := filepath.Join(t.TempDir(), "aside")
+	must(t, os.Rename(older, aside))
+	first := m.pointNames()[0]
+	m.addPoint(retention.Policy{Last: 2}, nil, "a1", "b2")
+	must(t, os.Rename(aside, older))
+	if m.pointNames()[0] != first {
+		t.Errorf("the unlisted copy has expired: %s", m.listCopies())
+	}
+}

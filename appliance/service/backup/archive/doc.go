@@ -12,7 +12,7 @@
 //     which merges took place. Readers always follow the headers.
 //
 // The caller lets only one writer of its cluster work on a volume's folder, and a Claimant keeps other
-// clusters out. A writer that finds another one's catalog stops.
+// clusters out. A writer that finds another writer's catalog or files stops (rival.go).
 //
 // # Damage
 //

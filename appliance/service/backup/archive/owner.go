@@ -2,8 +2,6 @@ package archive
 
 import (
 	"context"
-	"errors"
-	"path"
 	"slices"
 	"time"
 
@@ -71,32 +69,4 @@ func (w *Writer) announce(ctx context.Context) error {
 		return err
 	}
 	return nil
-}
-
-// checkRival fails if another writer has stored a catalog under the number of this one's. Without locks two
-// that start in the same instant both take the next number; restic then has two versions, rclone the later.
-func (w *Writer) checkRival(ctx context.Context) error {
-	versions := w.byName[path.Base(w.current)]
-	switch {
-	case w.saves == 0:
-		return nil
-	case len(versions) != 1:
-		return w.changedError()
-	case w.saves > 1:
-		return nil
-	}
-	r, err := w.store.Open(ctx, w.current, versions[0].Version)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = r.Close() }()
-	if err = readsAs(w.current, w.saved, r); errors.Is(err, errBadCatalog) {
-		return w.changedError()
-	}
-	return err
-}
-
-func (w *Writer) changedError() error {
-	return api.Errorf(api.Busy, "the catalog of folder %s at the destination was changed or removed during the run",
-		w.folder).WithHint("give the destination the same name in all runs, let only one cluster write, and try again")
 }

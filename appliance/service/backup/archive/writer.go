@@ -42,6 +42,8 @@ type Writer struct {
 	saves   int               // catalogs that were stored since the folder was read
 	saved   [sha256.Size]byte // the digest of the last
 
+	knownPoints map[string]bool // by name; see checkRival
+
 	addedTo *Point // see pathsIn
 	added   map[string]bool
 
@@ -104,6 +106,7 @@ func (w *Writer) loadFrom(ctx context.Context, entries []destination.Entry, fold
 	c.suffix = imageSuffix(w.store, folder) // Claim decides it for a new folder
 	w.Catalog, w.current, w.saves, w.settled = c, current, 0, c.Merging != ""
 	w.Volume, w.newest = w.volume, w.setEntries(entries)
+	w.noteKnownPoints()
 	if err := w.checkStillPending(ctx); err != nil {
 		return err
 	}
@@ -200,6 +203,7 @@ func (w *Writer) Begin(ctx context.Context, p *Point) error {
 		p.Name = fmt.Sprintf("%s-%04x", p.Taken.UTC().Format("20060102-150405"), rand.N(1<<16))
 	}
 	p.Pending = true
+	w.knownPoints[p.Name] = true
 	w.Points = append(w.Points, p)
 	return w.save(ctx)
 }
@@ -267,18 +271,20 @@ const (
 )
 
 // Sweep deletes what interrupted runs have left, as far as the destination lets it. It needs no space
-// itself. Prune tries again, and reports what matters. Only a catalog that it fails to store is an error.
+// itself. Prune tries again, and reports what matters. Its only errors are ErrRival and a failure to store a catalog.
 func (w *Writer) Sweep(ctx context.Context) error {
 	catalogs, images := w.garbage()
 	due := len(images) > 0 || len(catalogs) >= maxOldCatalogs && len(catalogs) < 2*maxOldCatalogs
 	if !due {
 		return nil
 	}
-	err := w.announce(ctx)
-	if err == nil {
-		_ = w.deleteGarbage(ctx, true)
+	if err := w.announce(ctx); err != nil {
+		return err
 	}
-	return err
+	if err := w.deleteGarbage(ctx, true); errors.Is(err, ErrRival) {
+		return err
+	}
+	return nil
 }
 
 // deleteGarbage deletes what nothing needs. Old catalogs are small, so it is no error if they stay.

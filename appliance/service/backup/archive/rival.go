@@ -1,0 +1,96 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"path"
+	"slices"
+
+	"lunar/appliance/api"
+	"lunar/appliance/service/backup/destination"
+	"lunar/appliance/service/backup/qcow2"
+)
+
+// restic and rclone have no folder lock, so two clusters with clones of a volume can both take the next catalog
+// number. restic then has two versions, and rclone has the later catalog. That catalog lacks the other writer's point,
+// whose files would be deleted as garbage while the other writer commits them. Both sides therefore check after each
+// listing, and stop:
+//
+//   - The earlier writer finds that its last catalog was replaced.
+//   - The later writer finds files of a point that it has never heard of.
+//
+// A writer cannot notice a catalog whose upload lasts for the writer's whole run. TestRacingClusters covers the rest.
+
+// ErrRival matches the error of a Writer whose folder another writer has changed.
+var ErrRival = errors.New("another writer has changed the folder")
+
+type rivalError struct{ error }
+
+// Unwrap returns the error for users, and ErrRival.
+func (e rivalError) Unwrap() []error { return []error{e.error, ErrRival} }
+
+func (w *Writer) changedError() error {
+	return rivalError{api.Errorf(api.Busy,
+		"the catalog of folder %s at the destination was changed or removed during the run", w.folder).
+		WithHint("give the destination the same name in all runs, let only one cluster write, and try again")}
+}
+
+// pointOfFile returns the point of an image's file or a setup, or "".
+func pointOfFile(name string) string {
+	if m := setupName.FindStringSubmatch(path.Base(name)); m != nil {
+		return m[1]
+	}
+	return pointOf(destination.Entry{Name: name})
+}
+
+// noteKnownPoints records the points that the catalog and the listing mention when the folder is read.
+func (w *Writer) noteKnownPoints() {
+	w.knownPoints = map[string]bool{}
+	for _, p := range w.Points {
+		w.knownPoints[p.Name] = true
+	}
+	for name := range w.Files {
+		w.knownPoints[pointOfFile(name)] = true
+	}
+	for _, e := range w.entries {
+		w.knownPoints[pointOfFile(e.Name)] = true
+	}
+}
+
+func (w *Writer) isRivalFile(e destination.Entry) bool {
+	point := pointOfFile(e.Name)
+	return point != "" && !w.knownPoints[point]
+}
+
+// checkRival fails if the last listing shows that another writer has taken the number of this writer's catalog.
+func (w *Writer) checkRival(ctx context.Context) error {
+	versions := w.byName[path.Base(w.current)]
+	switch {
+	case w.saves == 0:
+		return nil
+	case len(versions) != 1, slices.ContainsFunc(w.entries, w.isRivalFile):
+		return w.changedError()
+	case w.saves > 1 && versions[0].Version != "": // a rival would have added a version
+		return nil
+	}
+	r, err := w.store.Open(ctx, w.current, versions[0].Version)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = r.Close() }()
+	if err = readsAs(w.current, w.saved, r); errors.Is(err, errBadCatalog) || errors.Is(err, qcow2.ErrDamaged) {
+		return w.changedError()
+	}
+	return err
+}
+
+// IsStored reports whether the destination's newest catalog is seen to have p as a written point. It may be called
+// after ErrRival.
+func (w *Writer) IsStored(ctx context.Context, p *Point) bool {
+	entries, err := w.store.List(ctx)
+	if err != nil {
+		return false
+	}
+	c, _, err := loadCatalog(ctx, w.store, entries, w.folder)
+	return err == nil && slices.ContainsFunc(c.Points, func(o *Point) bool { return o.Name == p.Name && !o.Pending })
+}
