@@ -198,3 +198,16 @@ func TestUnlistedCopyDoesNotExpire(t *testing.T) {
 		t.Errorf("the unlisted copy has expired: %s", m.listCopies())
 	}
 }
+
+// The listing also lacks a newer copy, which is really lost. That copy must not displace the older copy.
+func TestLostCopyDoesNotDisplaceAnUnlistedCopy(t *testing.T) {
+	m := newModel(t, 1, 8*block)
+	files := m.addPoints(2)
+	aside := filepath.Join(t.TempDir(), "aside")
+	must(t, errors.Join(os.Rename(files[0], aside), os.Remove(files[1])))
+	must(t, m.run(retention.Policy{Last: 2}, noCrash))
+	must(t, os.Rename(aside, files[0]))
+	m.wantPoints("FxF")
+	must(t, m.run(retention.Policy{Last: 2}, noCrash))
+	m.wantPoints("Fi")
+}

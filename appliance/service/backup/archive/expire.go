@@ -141,6 +141,37 @@ func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, p
 	return kept
 }
 
+// keptUnlisted returns each unlisted copy that the policy would keep if the copy's files came back, and all other
+// unlisted files were really lost.
+func (c *Catalog) keptUnlisted(e seriesExpiry, h *imageHistory, damaged map[string]bool) (kept []pointCopy) {
+	copies := slices.DeleteFunc(slices.Clone(h.copies), func(p pointCopy) bool { return damaged[p.image.File] })
+	lacks := make([]string, len(copies))
+	for i, p := range copies {
+		lacks[i] = c.firstUnlisted(p.image.File)
+		if lacks[i] == "" {
+			continue
+		}
+		var times []time.Time // of p, and of the newer copies that would be good together with p
+		for j, other := range slices.Backward(copies[:i+1]) {
+			if lacks[j] == "" || lacks[j] == lacks[i] {
+				times = append(times, other.point.Taken)
+			}
+		}
+		if e.policy.Keep(times, e.zone)[0] {
+			kept = append(kept, p)
+		}
+	}
+	return kept
+}
+
+// firstUnlisted returns the highest file of a chain that is not present, or "".
+func (c *Catalog) firstUnlisted(name string) string {
+	for name != "" && c.present(name) {
+		name = c.Files[name].Backing
+	}
+	return name
+}
+
 // expire applies the retention, and returns the names of the points that are gone.
 func (w *Writer) expire(e seriesExpiry) (expired []string, changed bool) {
 	w.Spared = nil
@@ -177,6 +208,9 @@ func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]boo
 		needed[w.addReserve(e, h, kept, dead)] = true
 		if len(dead) > len(damaged) {
 			kept = append(kept, e.keptOf(h, damaged, gone, times)...) // a listing may omit a file that is there
+			if !gone && slices.ContainsFunc(h.copies, func(p pointCopy) bool { return dead[p.image.File] }) {
+				kept = append(kept, w.keptUnlisted(e, h, damaged)...)
+			}
 		}
 		for _, c := range kept {
 			if needed[c.image] = true; surplus[c.point] {
