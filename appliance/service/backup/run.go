@@ -363,7 +363,7 @@ func (r *backupRun) expire(ctx context.Context, p *archive.Point) error {
 	r.warn("older snapshots of this destination stay until the next run", r.deleteOldSnapshots(ctx, live))
 	live.inform(r.writer)
 	expired, err := r.writer.Prune(ctx, p.Series, r.policy, r.zone)
-	if errors.Is(err, archive.ErrRival) && !r.writer.IsStored(ctx, p) {
+	if r.writer.MayHaveLost(ctx, p, err) {
 		return err
 	}
 	r.result.Expired = append(r.result.Expired, expired...)

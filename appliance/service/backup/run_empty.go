@@ -53,8 +53,11 @@ func (r *backupRun) writeEmpty(ctx context.Context, noImages error) error {
 	if err := r.writer.Commit(ctx, p, p.Taken); err != nil {
 		return err
 	}
-	r.result.Point = r.writer.Describe(p)
 	_, err = r.writer.Prune(ctx, p.Series, retention.Policy{}, r.zone)
+	if r.writer.MayHaveLost(ctx, p, err) {
+		return err
+	}
+	r.result.Point = r.writer.Describe(p)
 	return r.judgePrune(err)
 }
 

@@ -2,7 +2,9 @@ package archive
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
+	"io"
 	"path"
 	"slices"
 
@@ -21,13 +23,13 @@ import (
 //
 // A writer cannot notice a catalog whose upload lasts for the writer's whole run. TestRacingClusters covers the rest.
 
-// ErrRival matches the error of a Writer whose folder another writer has changed.
-var ErrRival = errors.New("another writer has changed the folder")
+// errRival matches the error of a Writer whose folder another writer has changed.
+var errRival = errors.New("another writer has changed the folder")
 
 type rivalError struct{ error }
 
-// Unwrap returns the error for users, and ErrRival.
-func (e rivalError) Unwrap() []error { return []error{e.error, ErrRival} }
+// Unwrap returns the error for users, and errRival.
+func (e rivalError) Unwrap() []error { return []error{e.error, errRival} }
 
 func (w *Writer) changedError() error {
 	return rivalError{api.Errorf(api.Busy,
@@ -78,19 +80,29 @@ func (w *Writer) checkRival(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = r.Close() }()
-	if err = readsAs(w.current, w.saved, r); errors.Is(err, errBadCatalog) || errors.Is(err, qcow2.ErrDamaged) {
-		return w.changedError()
+	stored, err := io.ReadAll(io.LimitReader(r, maxCatalog))
+	if err != nil && !errors.Is(err, qcow2.ErrDamaged) {
+		return err
 	}
-	return err
+	if sha256.Sum256(stored) == w.saved {
+		return nil
+	}
+	if _, err := decodeCatalog(stored); errors.Is(err, errBadCatalog) && w.saves > 1 {
+		return nil // the older catalogs may be gone, so the next save must supersede the damaged catalog
+	}
+	return w.changedError()
 }
 
-// IsStored reports whether the destination's newest catalog is seen to have p as a written point. It may be called
-// after ErrRival.
-func (w *Writer) IsStored(ctx context.Context, p *Point) bool {
-	entries, err := w.store.List(ctx)
-	if err != nil {
+// MayHaveLost reports whether an error after the Commit of p leaves that point in doubt: there is a rival, and the newest
+// catalog lacks the point or cannot be read.
+func (w *Writer) MayHaveLost(ctx context.Context, p *Point, cause error) bool {
+	if !errors.Is(cause, errRival) {
 		return false
 	}
+	entries, err := w.store.List(ctx)
+	if err != nil {
+		return true
+	}
 	c, _, err := loadCatalog(ctx, w.store, entries, w.folder)
-	return err == nil && slices.ContainsFunc(c.Points, func(o *Point) bool { return o.Name == p.Name && !o.Pending })
+	return err != nil || !slices.ContainsFunc(c.Points, func(o *Point) bool { return o.Name == p.Name && !o.Pending })
 }

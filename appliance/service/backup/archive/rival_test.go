@@ -23,7 +23,7 @@ func TestWriterNoticesAReplacedCatalog(t *testing.T) {
 			}
 			file, _ := m.newestCatalog()
 			must(t, os.WriteFile(file, rivals, 0o600))
-			if err := w.Commit(t.Context(), p, p.Taken); !errors.Is(err, ErrRival) {
+			if err := w.Commit(t.Context(), p, p.Taken); !errors.Is(err, errRival) {
 				t.Errorf("commit after catalog %d of the run was replaced: %v", saves, err)
 			}
 		})
@@ -40,7 +40,7 @@ func TestWriterSparesARivalsFiles(t *testing.T) {
 		m.withWriter(func(w *Writer) {
 			must(t, os.WriteFile(filepath.Join(filepath.Dir(catalog), name), nil, 0o600))
 			must(t, w.save(t.Context()))
-			if err := w.Free(t.Context()); !errors.Is(err, ErrRival) || len(m.files(name)) != 1 {
+			if err := w.Free(t.Context()); !errors.Is(err, errRival) || len(m.files(name)) != 1 {
 				t.Errorf("%s: %v, and the folder has %q", name, err, m.files("*"))
 			}
 		})
@@ -49,4 +49,16 @@ func TestWriterSparesARivalsFiles(t *testing.T) {
 			t.Errorf("the next run has left %s", name)
 		}
 	}
+}
+
+func TestWriterSupersedesItsDamagedCatalog(t *testing.T) {
+	m := newModel(t, 1, block)
+	must(t, m.run(keepAll, noCrash))
+	m.withWriter(func(w *Writer) {
+		must(t, errors.Join(w.save(t.Context()), w.save(t.Context()), w.Free(t.Context())))
+		file, _ := m.newestCatalog()
+		m.damage(file)
+		must(t, w.save(t.Context()))
+	})
+	m.wantPoints("F")
 }

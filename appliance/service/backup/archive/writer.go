@@ -271,7 +271,7 @@ const (
 )
 
 // Sweep deletes what interrupted runs have left, as far as the destination lets it. It needs no space
-// itself. Prune tries again, and reports what matters. Its only errors are ErrRival and a failure to store a catalog.
+// itself. Prune tries again, and reports what matters. Sweep fails only at a rival, or if it cannot store a catalog.
 func (w *Writer) Sweep(ctx context.Context) error {
 	catalogs, images := w.garbage()
 	due := len(images) > 0 || len(catalogs) >= maxOldCatalogs && len(catalogs) < 2*maxOldCatalogs
@@ -281,7 +281,7 @@ func (w *Writer) Sweep(ctx context.Context) error {
 	if err := w.announce(ctx); err != nil {
 		return err
 	}
-	if err := w.deleteGarbage(ctx, true); errors.Is(err, ErrRival) {
+	if err := w.deleteGarbage(ctx, true); errors.Is(err, errRival) {
 		return err
 	}
 	return nil
