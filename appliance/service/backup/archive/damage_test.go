@@ -211,3 +211,14 @@ func TestLostCopyDoesNotDisplaceAnUnlistedCopy(t *testing.T) {
 	must(t, m.run(retention.Policy{Last: 2}, noCrash))
 	m.wantPoints("Fi")
 }
+
+func TestLostCopiesDoNotPileUp(t *testing.T) {
+	m, keep := newModel(t, 1, block), retention.Policy{Last: 2}
+	for range 2 * maxAssumedLost {
+		must(t, m.run(keep, noCrash))
+		must(t, os.Remove(m.files("*.qcow2")[0]))
+	}
+	if points := len(m.pointNames()); points > keep.Last+maxAssumedLost {
+		t.Errorf("%d points are left", points)
+	}
+}

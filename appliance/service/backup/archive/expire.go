@@ -141,6 +141,10 @@ func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, p
 	return kept
 }
 
+// maxAssumedLost bounds the newer copies that keptUnlisted takes for lost. Without a bound, the points of a destination
+// that keeps losing files would never expire.
+const maxAssumedLost = 8
+
 // keptUnlisted returns each unlisted copy that the policy would keep if the copy's files came back, and all other
 // unlisted files were really lost.
 func (c *Catalog) keptUnlisted(e seriesExpiry, h *imageHistory, damaged map[string]bool) (kept []pointCopy) {
@@ -157,7 +161,7 @@ func (c *Catalog) keptUnlisted(e seriesExpiry, h *imageHistory, damaged map[stri
 				times = append(times, other.point.Taken)
 			}
 		}
-		if e.policy.Keep(times, e.zone)[0] {
+		if lost := i + 1 - len(times); lost <= maxAssumedLost && e.policy.Keep(times, e.zone)[0] {
 			kept = append(kept, p)
 		}
 	}

@@ -31,6 +31,13 @@ type rivalError struct{ error }
 // Unwrap returns the error for users, and errRival.
 func (e rivalError) Unwrap() []error { return []error{e.error, errRival} }
 
+// damagedCatalogError means that a writer's last catalog is damaged, or that a rival is replacing it. The error stops
+// deletions, but no save: the older catalogs may be gone, and only the writer can still store a whole catalog.
+type damagedCatalogError struct{ error }
+
+// Unwrap returns the cause.
+func (e damagedCatalogError) Unwrap() error { return e.error }
+
 func (w *Writer) changedError() error {
 	return rivalError{api.Errorf(api.Busy,
 		"the catalog of folder %s at the destination was changed or removed during the run", w.folder).
@@ -88,7 +95,7 @@ func (w *Writer) checkRival(ctx context.Context) error {
 		return nil
 	}
 	if _, err := decodeCatalog(stored); errors.Is(err, errBadCatalog) && w.saves > 1 {
-		return nil // the older catalogs may be gone, so the next save must supersede the damaged catalog
+		return damagedCatalogError{w.changedError()}
 	}
 	return w.changedError()
 }

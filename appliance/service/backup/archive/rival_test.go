@@ -55,10 +55,13 @@ func TestWriterSupersedesItsDamagedCatalog(t *testing.T) {
 	m := newModel(t, 1, block)
 	must(t, m.run(keepAll, noCrash))
 	m.withWriter(func(w *Writer) {
-		must(t, errors.Join(w.save(t.Context()), w.save(t.Context()), w.Free(t.Context())))
+		must(t, errors.Join(w.save(t.Context()), w.save(t.Context())))
 		file, _ := m.newestCatalog()
 		m.damage(file)
-		must(t, w.save(t.Context()))
+		if err := w.Free(t.Context()); err == nil || len(m.files("catalog-*")) != 3 {
+			t.Errorf("a deletion beside the damaged catalog: %v, and the folder has %q", err, m.files("*"))
+		}
+		must(t, errors.Join(w.save(t.Context()), w.Free(t.Context())))
 	})
 	m.wantPoints("F")
 }

@@ -168,7 +168,7 @@ func (w *Writer) save(ctx context.Context) error {
 }
 
 func (w *Writer) putCatalog(ctx context.Context) error {
-	if err := w.refresh(ctx); err != nil {
+	if err := w.refresh(ctx); err != nil && !errors.As(err, &damagedCatalogError{}) {
 		return err
 	}
 	data, err := w.encode()
