@@ -153,6 +153,8 @@ func (b *testCluster) chooseVictim(row pauseRow, run int) *lab.ClusterNode {
 // measurePause measures one event: the longest command, and a resize that begins right after the
 // event.
 func (b *testCluster) measurePause(row pauseRow, run int) (io, recall time.Duration) {
+	// A command to the previous victim may still wait for the initiator's timeout, and would count for this event.
+	b.awaitCommands(time.Now(), func(string) bool { return true })
 	n := b.chooseVictim(row, run)
 	b.ioLoad.FailBack()
 	time.Sleep(400 * time.Millisecond)
@@ -164,11 +166,7 @@ func (b *testCluster) measurePause(row pauseRow, run int) (io, recall time.Durat
 	recall = time.Since(from)
 	time.Sleep(300 * time.Millisecond)
 	to, counts := time.Now(), func(path string) bool { return !row.fatal || path != n.Name }
-	for _, o := range b.Nodes {
-		for counts(o.Name) && b.ioLoad.Record.Pending(o.Name, to) {
-			time.Sleep(5 * time.Millisecond)
-		}
-	}
+	b.awaitCommands(to, counts)
 	for _, kind := range []load.OperationKind{load.Direct, load.Redirected, load.PathLost} {
 		io = max(io, b.ioLoad.Record.Longest(kind, from, to, counts).Took)
 	}
@@ -183,6 +181,15 @@ func (b *testCluster) measurePause(row pauseRow, run int) (io, recall time.Durat
 			strings.Join(b.logLines("fenced|cluster session|coordinates volume|barrier|node connected"), "\n"))
 	}
 	return io.Round(time.Millisecond), recall.Round(time.Millisecond)
+}
+
+// awaitCommands waits for the commands that began before the given time on the paths that count.
+func (b *testCluster) awaitCommands(before time.Time, counts func(path string) bool) {
+	for _, n := range b.Nodes {
+		for counts(n.Name) && b.ioLoad.Record.Pending(n.Name, before) {
+			time.Sleep(5 * time.Millisecond)
+		}
+	}
 }
 
 // logLines returns the matching lines of all nodes' logs, by time.
