@@ -86,7 +86,7 @@ func (w *Writer) tryDeletion(ctx context.Context) error {
 
 // Free deletes the files that the catalog does not need, and sees that they are gone.
 func (w *Writer) Free(ctx context.Context) error {
-	if err := w.refresh(ctx); err != nil {
+	if err := w.refreshForDeletion(ctx); err != nil {
 		return err
 	}
 	catalogs, images := w.garbage()
@@ -118,9 +118,13 @@ func (w *Writer) deleteAhead(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	if newest := w.setEntries(entries); newest != w.newest {
+	newest := w.setEntries(entries)
+	rival := w.checkRival(ctx)
+	if rival != nil || newest != w.newest {
 		_, whole, err := loadCatalog(ctx, w.store, w.entries, w.folder)
-		if err != nil || newest != w.newest+1 || whole != w.current {
+		intact := rival == nil && err == nil && whole == w.current
+		noFallback := errors.As(rival, &damagedCatalogError{}) && errors.As(err, &lostCatalogError{})
+		if !intact && !noFallback || newest != w.newest && newest != w.newest+1 {
 			return false
 		}
 		w.newest = newest // the torn rest of that catalog
@@ -128,7 +132,7 @@ func (w *Writer) deleteAhead(ctx context.Context) bool {
 	catalogs, images := w.garbage()
 	images = slices.DeleteFunc(images, func(e destination.Entry) bool { return strings.HasSuffix(e.Name, markSuffix) })
 	all := slices.Concat(catalogs, images)
-	return len(all) > 0 && w.checkRival(ctx) == nil && w.store.Delete(ctx, all) == nil
+	return len(all) > 0 && w.store.Delete(ctx, all) == nil
 }
 
 // DeleteFolder deletes the catalog of a folder that Clean has emptied, and the folder unless it has files of

@@ -212,6 +212,33 @@ func TestLostCopyDoesNotDisplaceAnUnlistedCopy(t *testing.T) {
 	m.wantPoints("Fi")
 }
 
+// One lost file makes a long chain of newer copies unusable.
+func TestLostChainDoesNotDisplaceAnUnlistedCopy(t *testing.T) {
+	const chain = maxAssumedLost + 1
+	m := newModel(t, 1, 64*block)
+	files := m.addPoints(1 + chain)
+	first := m.pointNames()[0]
+	must(t, errors.Join(os.Remove(files[0]), os.Remove(files[1])))
+	must(t, m.run(retention.Policy{Last: chain + 1}, noCrash))
+	if m.pointNames()[0] != first {
+		t.Errorf("the unlisted copy has expired: %s", m.listCopies())
+	}
+}
+
+// The newest copy of a deleted image is lost, and a listing omits the image's last good copy.
+func TestGoneImageKeepsItsUnlistedCopy(t *testing.T) {
+	m := newModel(t, 1, 0)
+	for range 2 {
+		m.addPoint(keepAll, nil, "a1")
+	}
+	files, first := m.files("a@*"), m.pointNames()[0]
+	must(t, errors.Join(os.Remove(files[0]), os.Remove(files[1])))
+	m.addPoint(keepOne, func(im *Image) bool { return im.Path == "a" }, "b2")
+	if m.pointNames()[0] != first {
+		t.Errorf("the unlisted copy has expired: %s", m.listCopies())
+	}
+}
+
 func TestLostCopiesDoNotPileUp(t *testing.T) {
 	m, keep := newModel(t, 1, block), retention.Policy{Last: 2}
 	for range 2 * maxAssumedLost {

@@ -141,31 +141,32 @@ func (e seriesExpiry) keptOf(h *imageHistory, dead map[string]bool, gone bool, p
 	return kept
 }
 
-// maxAssumedLost bounds the newer copies that keptUnlisted takes for lost. Without a bound, the points of a destination
+// maxAssumedLost bounds the newer files that possibleLosses takes for lost. Without a bound, the points of a destination
 // that keeps losing files would never expire.
 const maxAssumedLost = 8
 
-// keptUnlisted returns each unlisted copy that the policy would keep if the copy's files came back, and all other
-// unlisted files were really lost.
-func (c *Catalog) keptUnlisted(e seriesExpiry, h *imageHistory, damaged map[string]bool) (kept []pointCopy) {
-	copies := slices.DeleteFunc(slices.Clone(h.copies), func(p pointCopy) bool { return damaged[p.image.File] })
-	lacks := make([]string, len(copies))
-	for i, p := range copies {
-		lacks[i] = c.firstUnlisted(p.image.File)
-		if lacks[i] == "" {
-			continue
-		}
-		var times []time.Time // of p, and of the newer copies that would be good together with p
-		for j, other := range slices.Backward(copies[:i+1]) {
-			if lacks[j] == "" || lacks[j] == lacks[i] {
-				times = append(times, other.point.Taken)
+// possibleLosses returns a set of dead copies for each unlisted file of an image. The set assumes that the file comes
+// back, and that all other unlisted files are really lost.
+func (c *Catalog) possibleLosses(h *imageHistory, damaged map[string]bool) (losses []map[string]bool) {
+	lacks := map[string]string{}
+	var unlisted []string // the newest first
+	for _, p := range h.copies {
+		if name := c.firstUnlisted(p.image.File); name != "" && !damaged[p.image.File] {
+			lacks[p.image.File] = name
+			if len(unlisted) <= maxAssumedLost && !slices.Contains(unlisted, name) {
+				unlisted = append(unlisted, name)
 			}
 		}
-		if lost := i + 1 - len(times); lost <= maxAssumedLost && e.policy.Keep(times, e.zone)[0] {
-			kept = append(kept, p)
-		}
 	}
-	return kept
+	for _, returned := range unlisted {
+		dead := map[string]bool{}
+		for _, p := range h.copies {
+			file := p.image.File
+			dead[file] = damaged[file] || lacks[file] != "" && lacks[file] != returned
+		}
+		losses = append(losses, dead)
+	}
+	return losses
 }
 
 // firstUnlisted returns the highest file of a chain that is not present, or "".
@@ -210,10 +211,9 @@ func (w *Writer) expireSeries(e seriesExpiry, series string, dead map[string]boo
 		gone := w.Gone != nil && w.Gone(h.copies[0].image)
 		kept := e.keptOf(h, dead, gone, times)
 		needed[w.addReserve(e, h, kept, dead)] = true
-		if len(dead) > len(damaged) {
-			kept = append(kept, e.keptOf(h, damaged, gone, times)...) // a listing may omit a file that is there
-			if !gone && slices.ContainsFunc(h.copies, func(p pointCopy) bool { return dead[p.image.File] }) {
-				kept = append(kept, w.keptUnlisted(e, h, damaged)...)
+		if slices.ContainsFunc(h.copies, func(p pointCopy) bool { return dead[p.image.File] && !damaged[p.image.File] }) {
+			for _, lost := range append(w.possibleLosses(h, damaged), damaged) { // a listing may omit a file that is there
+				kept = append(kept, e.keptOf(h, lost, gone, times)...)
 			}
 		}
 		for _, c := range kept {

@@ -31,8 +31,9 @@ type rivalError struct{ error }
 // Unwrap returns the error for users, and errRival.
 func (e rivalError) Unwrap() []error { return []error{e.error, errRival} }
 
-// damagedCatalogError means that a writer's last catalog is damaged, or that a rival is replacing it. The error stops
-// deletions, but no save: the older catalogs may be gone, and only the writer can still store a whole catalog.
+// damagedCatalogError means that a writer's last catalog is damaged, or that a rival is replacing it. The older catalogs
+// and their files must then stay until the next save. The error stops neither that save nor, if the older catalogs are
+// gone, the deletion that makes room for it: only the writer can still store a whole catalog.
 type damagedCatalogError struct{ error }
 
 // Unwrap returns the cause.

@@ -1,11 +1,17 @@
 package archive
 
 import (
+	"context"
 	"errors"
+	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
 	"time"
+
+	"lunar/appliance/api"
+	"lunar/appliance/service/backup/destination"
 )
 
 func TestWriterNoticesAReplacedCatalog(t *testing.T) {
@@ -51,17 +57,62 @@ func TestWriterSparesARivalsFiles(t *testing.T) {
 	}
 }
 
+// fullStore refuses every file while isFull returns true.
+type fullStore struct {
+	destination.Store
+	isFull func() bool
+}
+
+func (s fullStore) Put(ctx context.Context, name string, c destination.Content, verify func(io.Reader) error) (string, error) {
+	if s.isFull() {
+		return "", api.Errorf(api.Full, "the destination is full")
+	}
+	return s.Store.Put(ctx, name, c, verify)
+}
+
 func TestWriterSupersedesItsDamagedCatalog(t *testing.T) {
-	m := newModel(t, 1, block)
-	must(t, m.run(keepAll, noCrash))
-	m.withWriter(func(w *Writer) {
-		must(t, errors.Join(w.save(t.Context()), w.save(t.Context())))
-		file, _ := m.newestCatalog()
-		m.damage(file)
-		if err := w.Free(t.Context()); err == nil || len(m.files("catalog-*")) != 3 {
-			t.Errorf("a deletion beside the damaged catalog: %v, and the folder has %q", err, m.files("*"))
-		}
-		must(t, errors.Join(w.save(t.Context()), w.Free(t.Context())))
-	})
-	m.wantPoints("F")
+	for _, free := range []func(*Writer) error{
+		func(w *Writer) error { return w.Free(t.Context()) },
+		func(w *Writer) error { return w.deleteGarbage(t.Context(), false) },
+	} {
+		m := newModel(t, 1, block)
+		must(t, m.run(keepAll, noCrash))
+		m.withWriter(func(w *Writer) {
+			must(t, errors.Join(w.save(t.Context()), w.save(t.Context())))
+			file, _ := m.newestCatalog()
+			m.damage(file)
+			full := true
+			w.store = fullStore{w.store, func() bool { return full }}
+			if err := free(w); !errors.Is(err, errRival) || len(m.files("catalog-*")) != 3 {
+				t.Errorf("a deletion beside the damaged catalog: %v, and the folder has %q", err, m.files("*"))
+			}
+			full = false
+			must(t, free(w))
+		})
+		m.wantPoints("F")
+	}
+}
+
+func TestOnlyCatalogIsDamagedOnAFullDestination(t *testing.T) {
+	for _, leavesTornFile := range []bool{false, true} {
+		m := newModel(t, 1, 8*block)
+		m.addPoints(2)
+		m.withWriter(func(w *Writer) {
+			must(t, errors.Join(w.save(t.Context()), w.save(t.Context()), w.Free(t.Context())))
+			file, number := m.newestCatalog()
+			m.damage(file)
+			w.store = fullStore{w.store, func() bool {
+				full := len(m.files("*.qcow2")) > 1
+				if full && leavesTornFile {
+					torn := filepath.Join(filepath.Dir(file), fmt.Sprintf("catalog-%010d.json", number+1))
+					must(t, os.WriteFile(torn, []byte("{"), 0o600))
+				}
+				return full
+			}}
+			w.Points = w.Points[:1]
+			w.dropUnneeded()
+			must(t, w.save(t.Context()))
+		})
+		m.wantPoints("F")
+	}
 }

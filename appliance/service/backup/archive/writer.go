@@ -156,6 +156,22 @@ func (w *Writer) refresh(ctx context.Context) error {
 	return w.checkRival(ctx)
 }
 
+// refreshForDeletion is refresh, but supersedes this writer's last catalog if that catalog is damaged.
+func (w *Writer) refreshForDeletion(ctx context.Context) error {
+	damage := w.refresh(ctx)
+	if !errors.As(damage, &damagedCatalogError{}) {
+		return damage
+	}
+	switch err := w.save(ctx); {
+	case err == nil:
+		return w.refresh(ctx)
+	case errors.Is(err, errRival):
+		return err
+	default:
+		return errors.Join(err, damage) // for MayHaveLost
+	}
+}
+
 // save stores the catalog under the next number, on a full destination in the place of what it lets go.
 func (w *Writer) save(ctx context.Context) error {
 	err := w.putCatalog(ctx)
@@ -168,8 +184,9 @@ func (w *Writer) save(ctx context.Context) error {
 }
 
 func (w *Writer) putCatalog(ctx context.Context) error {
-	if err := w.refresh(ctx); err != nil && !errors.As(err, &damagedCatalogError{}) {
-		return err
+	damage := w.refresh(ctx)
+	if damage != nil && !errors.As(damage, &damagedCatalogError{}) {
+		return damage
 	}
 	data, err := w.encode()
 	if err != nil {
@@ -184,6 +201,8 @@ func (w *Writer) putCatalog(ctx context.Context) error {
 		w.current, w.saved = name, sum
 		w.newest++
 		w.saves++
+	} else if damage != nil {
+		err = errors.Join(err, damage) // for MayHaveLost
 	}
 	return err
 }
@@ -290,7 +309,7 @@ func (w *Writer) Sweep(ctx context.Context) error {
 // deleteGarbage deletes what nothing needs. Old catalogs are small, so it is no error if they stay.
 // Neither is a lock that has not lasted, nor with quiet any other refusal.
 func (w *Writer) deleteGarbage(ctx context.Context, quiet bool) error {
-	if err := w.refresh(ctx); err != nil {
+	if err := w.refreshForDeletion(ctx); err != nil {
 		return err
 	}
 	catalogs, images := w.garbage()
