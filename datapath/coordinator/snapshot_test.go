@@ -468,7 +468,7 @@ func testSnapshotChangesOnce(t *testing.T, copyBeforeWrite bool) {
 
 // cleanupSteps begin the background work that frees deleted files. A change does not wait for that work, so the change
 // may succeed although the power is cut there.
-var cleanupSteps = []string{"chain pruned", "trash step", "trash open"}
+var cleanupSteps = []string{"dropping chain", "chain pruned", "trash step", "trash open"}
 
 func (v *volume) snapshotOnce(t *testing.T, c snapshotChange, cut int) int {
 	t.Helper()
@@ -493,10 +493,11 @@ func (v *volume) snapshotOnce(t *testing.T, c snapshotChange, cut int) int {
 		}
 	})
 	err := c.change(v, m)
-	if reached := int(steps.Load()); err == nil && cutEarly.Load() || err != nil && (cut == 0 || reached < cut) {
+	reached := int(steps.Load())
+	cleanupErr := v.AwaitChainCleanup(ctx) // first, so that the verdict does not depend on the cleanup's speed
+	if err == nil && cutEarly.Load() || err != nil && (cut == 0 || reached < cut) {
 		t.Fatalf("cut at %d of %d: %v", cut, reached, err)
 	}
-	cleanupErr := v.AwaitChainCleanup(ctx)
 	n := int(steps.Load())
 	if cut == 0 || n < cut {
 		succeed(t, cleanupErr)

@@ -102,6 +102,7 @@ func (ch *chain) removeIfEnded(p *point) error {
 // freely: a crash could otherwise bring a snapshot back. The caller holds mu.
 func (ch *chain) drop() (garbage []string, err error) {
 	s := ch.store
+	s.fs.CrashPoint("dropping chain")
 	staged := path.Join(filesystem.StagingFolder, protocol.NewKey().String())
 	if err := s.fs.WithReserve(func() error { return s.fs.RenameNew(ch.folder, staged) }); err != nil {
 		return nil, err
