@@ -2,6 +2,7 @@ package members
 
 import (
 	"context"
+	"crypto/x509"
 	"net"
 	"net/http/httptrace"
 	"os"
@@ -67,13 +68,13 @@ func TestPingDialFollowsQueryTimeout(t *testing.T) {
 	const allowed = 2 * pingTimeout
 	ctx, cancel := context.WithTimeout(querytimeout.AtLeast(t.Context(), allowed), time.Minute)
 	defer cancel()
-	var mgr Manager
-	fillsBacklog, err := mgr.dialForPing(ctx, "tcp", listener.Addr().String())
+	dial := new(Manager).newPingTransport(&nodeIdentity{ca: new(x509.Certificate)}).DialContext
+	fillsBacklog, err := dial(ctx, "tcp", listener.Addr().String())
 	must(t, err)
 	defer func() { must(t, fillsBacklog.Close()) }()
 
 	began := time.Now()
-	_, err = mgr.dialForPing(ctx, "tcp", listener.Addr().String())
+	_, err = dial(ctx, "tcp", listener.Addr().String())
 	took := time.Since(began)
 	if !os.IsTimeout(err) || took < allowed {
 		t.Errorf("the dial ended after %v: %v", took, err)
