@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/protocol"
+	"lunar/datapath/volume"
 )
 
 // Deps holds the arguments of NewService.
@@ -197,9 +198,26 @@ func (svc *Service) describe(m *records.Move) api.ImageMove {
 		ID: m.ID, From: svc.nameOf(m.From), To: svc.nameOf(m.To), State: api.MoveState(m.State),
 		Node: m.Node, By: m.By, Since: m.Created, Ended: m.Ended, Bandwidth: m.Rate,
 		Done: m.Done, Total: max(m.Total, m.Done), Canceled: m.Cancel, Slowed: m.Slowed,
-		Waiting: m.Waiting, Failure: m.Failure, HoldNS: int64(m.Hold), LongestHoldNS: int64(m.LongestHold),
+		Waiting: svc.waitReason(m), Failure: m.Failure, HoldNS: int64(m.Hold), LongestHoldNS: int64(m.LongestHold),
 		Lost: m.Lost, Warnings: m.Warnings,
 	}
+}
+
+// waitReason returns why a move makes no progress. An array pause queues the move's I/O, so no attempt fails and
+// stores a reason.
+func (svc *Service) waitReason(m *records.Move) string {
+	for _, id := range []string{m.From.VolumeID, m.To.VolumeID} {
+		if v := svc.deps.Volumes.ByID(id); v != nil && !m.State.Ended() && hasArrayOutage(v) {
+			return fmt.Sprintf("volume %s is paused: no node reaches its LUN", v.Name())
+		}
+	}
+	return m.Waiting
+}
+
+func hasArrayOutage(v *volumes.Volume) bool {
+	att, release := v.TryBorrow()
+	defer release()
+	return att != nil && att.IO.Outage() == volume.ArrayOutage
 }
 
 // visible returns the moves that the caller may see. A volume's token needs both volumes.
