@@ -131,9 +131,7 @@ func (r *planRunner) runTests(ctx context.Context, s tiers.Step, programs map[st
 	}
 	jobs := &jobRunner{testEnvironment: r.testEnvironment, part: s.Part, programs: programs, log: log, report: report}
 	_, jobs.subtests, _ = strings.Cut(r.run, "/")
-	// A suite's tests have bars or the default lease, so they too need the machine to themselves, unless the part
-	// asks for several jobs.
-	isAlone := func(t *tiers.Test) bool { return t.Alone() || s.Tier == tiers.Long && (s.Jobs <= 1 || r.stressed) }
+	isAlone := func(t *tiers.Test) bool { return s.RunsAlone(t) || s.Tier == tiers.Long && r.stressed }
 	together := planJobs(s.Only(func(t *tiers.Test) bool { return !isAlone(t) }))
 	alone := planJobs(s.Only(isAlone))
 	if r.stressed {

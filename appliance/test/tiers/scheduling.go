@@ -36,6 +36,16 @@ func indexIn(list string) func(*Test) int {
 // Alone reports whether the test needs the machine to itself.
 func (t *Test) Alone() bool { return aloneIndex(t) >= 0 }
 
+// idleMachineNames mark a test that needs an idle machine when bars are enforced: it has a bar or the default lease.
+var idleMachineNames = []string{"bars", "labtest.ExpiringLease", "labtest.FaultTimings"}
+
+// RunsAlone reports whether nothing may run beside a test of this part. A suite's tests run alone unless the part
+// asks for several jobs.
+func (p *Part) RunsAlone(t *Test) bool {
+	hasBars := strings.Contains(p.Env, "LUNAR_BARS=1")
+	return t.Alone() || p.Tier == Long && (p.Jobs <= 1 || hasBars && slices.ContainsFunc(idleMachineNames, t.uses))
+}
+
 // NeedsDisk reports whether the test's scratch files must be on a disk.
 func (t *Test) NeedsDisk() bool { return diskIndex(t) >= 0 }
 

@@ -116,7 +116,7 @@ var longParts = inSuites([]Part{
 		Timeout: soakTimeout, About: aboutMoves},
 
 	{Name: "move", Tests: "e2e/move daemon:MoveKeepsOutOfANewReplica", Needs: "releases", Env: longWithBars,
-		OnDisk: true, About: aboutMoves},
+		OnDisk: true, Jobs: 3, About: aboutMoves},
 	{Name: "move-seeds", Suite: "move", Tests: "node/swap:Simulation", Env: "LUNAR_SEEDS=100000", About: "node/swap"},
 	{Name: "move-mutants", Suite: "move", Tests: "node/swap:Mutants datapath/volume:Mutants", Env: long, PerPackage: true},
 
@@ -157,7 +157,7 @@ var longParts = inSuites([]Part{
 			"datapath/coordinator/check.go service/repair/online.go"},
 
 	{Name: "replication", Tests: "e2e/replication service/replica/roles", Debian: "initiator link", Needs: "releases",
-		Env: longWithBars, OnDisk: true, About: "service/replica service/site"},
+		Env: longWithBars, OnDisk: true, Jobs: 3, About: "service/replica service/site"},
 	{Name: "replication-model", Suite: "replication", Tests: "e2e/model:Replication.*", Debian: "initiator link",
 		Env: longWithBars, OnDisk: true, Timeout: soakTimeout, About: "service/replica"},
 	{Name: "replication-seeds", Suite: "replication", Tests: "service/replica/roles:Simulation",

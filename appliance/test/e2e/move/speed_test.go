@@ -39,9 +39,9 @@ func TestSpeed(t *testing.T) {
 		c.Nodes[0].URL(r.source.target))
 	c.ctl("target create %s", copyTarget)
 
-	r.compare("two coordinators")
+	r.compareSpeed("two coordinators")
 	c.coordinate(other, c.Nodes[0])
-	r.compare("one coordinator")
+	r.compareSpeed("one coordinator")
 }
 
 const (
@@ -64,7 +64,7 @@ type copyWay struct {
 	times []time.Duration
 }
 
-func (r *speedRig) compare(placement string) {
+func (r *speedRig) compareSpeed(placement string) {
 	ways := []*copyWay{{name: "image move", do: r.moveThere}}
 	for _, flags := range []string{"", "-W -m 16"} {
 		ways = append(ways, &copyWay{name: "qemu-img by iSCSI " + flags, do: func() time.Duration { return r.byLUNs(flags) }})
