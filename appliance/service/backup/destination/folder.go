@@ -312,6 +312,9 @@ func (s *folderStore) Delete(ctx context.Context, entries []Entry) error {
 			return err
 		}
 	}
+	if s.smb && len(entries) > 0 {
+		return s.awaitPendingDeletions(ctx, entries)
+	}
 	return nil
 }
 

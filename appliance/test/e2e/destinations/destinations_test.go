@@ -177,6 +177,25 @@ func TestFailuresNameTheirCause(t *testing.T) {
 	r.awaitNoMounts(n)
 }
 
+// A reader closes the old catalog only after a prune has deleted that catalog.
+func TestPruneAwaitsPendingSMBDeletion(t *testing.T) {
+	r := newRig(t, 1)
+	n, spec := r.Nodes[0], backupserver.StartSMB(t, r.host+":445").Spec(r.host)
+	_, err := n.Host.Shell(r.ctx, `mkdir /run/nas
+		mount -i -t cifs "//$1/backups" /run/nas -o "username=$2,password=$3,ip=$1"`, r.host, spec.User, spec.Secret)
+	r.check(err)
+	for range 2 {
+		r.write(n, 1)
+		r.ctl(n, "backup run Volume1 --to /run/nas")
+	}
+	r.shell(n, `exec 3<"$(ls /run/nas/*/catalog-* | tail -1)"; sleep 4 >/dev/null 2>&1 &`)
+	r.ctl(n, "backup prune Volume1 --keep 1 --from /run/nas")
+	if files := strings.Fields(r.shell(n, "ls /run/nas/*/catalog-* /run/nas/*/*.qcow2")); len(files) != 2 {
+		t.Errorf("the prune has left %q", files)
+	}
+	r.ctl(n, "backup verify --read all --from /run/nas")
+}
+
 // A prune replaces the newest file, which a reader has open. Samba refuses that only within one connection, so the
 // prune uses the reader's mount.
 func TestMergeOverOpenSMBFile(t *testing.T) {

@@ -1,0 +1,36 @@
+package destination
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"lunar/internal/clock"
+)
+
+// An SMB server lists a deleted file, and keeps its space, until the file's last handle is closed. Linux may close a
+// handle up to 5 s after the program has, and virus scanners open new files too.
+const (
+	pendingDeletionLimit = 10 * time.Second
+	pendingDeletionPoll  = 200 * time.Millisecond
+)
+
+// awaitPendingDeletions waits until deleted files are no longer listed. A file that outlasts the limit is left for
+// the caller's next listing to find: a restore may keep the file open for hours.
+func (s *folderStore) awaitPendingDeletions(ctx context.Context, deleted []Entry) error {
+	names := map[string]bool{}
+	for _, e := range deleted {
+		names[e.Name+e.Version] = true
+	}
+	isPending := func(e Entry) bool { return names[e.Name+e.Version] }
+	for began := time.Now(); time.Since(began) < pendingDeletionLimit; {
+		listed, err := s.List(ctx)
+		if err != nil || !slices.ContainsFunc(listed, isPending) {
+			return err
+		}
+		if err := clock.Sleep(ctx, pendingDeletionPoll); err != nil {
+			return err
+		}
+	}
+	return nil
+}
