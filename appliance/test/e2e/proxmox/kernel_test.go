@@ -40,6 +40,7 @@ func TestPVEHostInitiator(t *testing.T) {
 		{"container-full", testContainerOnFullVolume}, {"clones", testClones}, {"in-use", testDiskInUseElsewhere},
 		{"no-api", testGuestWithoutAPI}, {"chap", testCHAP}, {"token", testTokenExpiresUnderGuest},
 		{"copies", testOtherCopies}, {"multipath", testMultipath}, {"upgrade", testReleasedActivation},
+		{"slow-udev", testSlowUdev},
 		{"setup", testSetup}, // it leaves its settings
 	} {
 		passed := t.Run(part.name, func(t *testing.T) {

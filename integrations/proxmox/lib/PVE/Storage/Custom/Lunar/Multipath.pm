@@ -15,6 +15,8 @@ use constant {
     Sessions => 'PVE::Storage::Custom::Lunar::Sessions',
     DEVICE_SECONDS => 60,
     ALL_PATHS_SECONDS => 10,
+    UDEV_SECONDS => 30,
+    SWEEP_UDEV_SECONDS => 5,
 };
 
 sub new($class, $target, $naa) {
@@ -27,6 +29,21 @@ sub sessions($self) { $self->{sessions} }
 my sub trigger($path, $text) {
     open(my $fh, '>', $path) or return;
     syswrite($fh, $text);
+}
+
+# Whether udev has handled all events of a device. The kernel reuses names at once. Until udev has
+# handled the removal of the name's last owner, multipathd knows a path by that disk's WWID, and a
+# map's link in /dev/mapper is about to vanish. `udevadm settle` would also wait for other devices.
+my sub is_settled($folder, $seconds) {
+    return eval { run(['timeout', $seconds, qw(udevadm trigger --action=change --settle), $folder]); 1 };
+}
+
+sub _add_path($self, $path, $seconds) {
+    return if !is_settled($path, $seconds) || (() = matching("$path/holders/*"));
+    # multipathd delays a burst of events, so its record may still be stale.
+    my $name = $path =~ s{.*/}{}r;
+    my ($wwid) = run([qw(multipathd show paths raw format), '%d=%w'], 1) =~ /^\Q$name\E=(\S+)/m;
+    run([qw(multipathd add path), $name], 1) if !$wwid || $wwid eq $self->{wwid};
 }
 
 # These two return folders in sysfs.
@@ -49,7 +66,7 @@ sub log_in($self, $chap, @portals) {
     run(['multipath', '-a', $self->{wwid}]); # find_multipaths may admit only listed disks
     $self->{sessions}->log_in($chap, @portals);
     die "cannot log in to $self->{target}\n" if !$self->{sessions}->working;
-    my $device = within(DEVICE_SECONDS, sub { $self->_ready_device })
+    my $device = within(DEVICE_SECONDS, sub { $self->_ready_device($known) })
         or die "multipathd makes no device for $self->{wwid}; 'lunar-proxmox check' may say why\n";
     if ($known) {
         $self->resize; # another host may have grown it
@@ -59,12 +76,13 @@ sub log_in($self, $chap, @portals) {
     return $device;
 }
 
-sub _ready_device($self) {
-    my $map = $self->_map;
-    if (!$map) { # udev has no new event for the paths of an interrupted log_out
-        run([qw(multipathd add path), s{.*/}{}r], 1) for $self->_paths;
+sub _ready_device($self, $known) {
+    for my $path ($self->_paths) { # udev has no new event for the paths of an interrupted log_out
+        $self->_add_path($path, UDEV_SECONDS) if !$self->_map;
     }
+    my $map = $self->_map;
     return if !$map || attribute("$map/dm/suspended") || !attribute("$map/size");
+    return if !$known && !is_settled($map, UDEV_SECONDS);
     my $device = '/dev/mapper/' . attribute("$map/dm/name");
     return -b $device && $device;
 }
@@ -93,7 +111,7 @@ sub restore_paths($self) {
     return if !@unused || !$self->_map;
     for my $path (@unused) {
         trigger("$path/device/rescan", 1);
-        run([qw(multipathd add path), $path =~ s{.*/}{}r], 1);
+        $self->_add_path($path, SWEEP_UDEV_SECONDS);
     }
 }
 
