@@ -313,7 +313,7 @@ func (s *folderStore) Delete(ctx context.Context, entries []Entry) error {
 		}
 	}
 	if s.smb && len(entries) > 0 {
-		return s.awaitPendingDeletions(ctx, entries)
+		s.awaitPendingDeletions(ctx, entries)
 	}
 	return nil
 }

@@ -15,9 +15,9 @@ const (
 	pendingDeletionPoll  = 200 * time.Millisecond
 )
 
-// awaitPendingDeletions waits until deleted files are no longer listed. A file that outlasts the limit is left for
-// the caller's next listing to find: a restore may keep the file open for hours.
-func (s *folderStore) awaitPendingDeletions(ctx context.Context, deleted []Entry) error {
+// awaitPendingDeletions waits until deleted files are no longer listed. It gives no verdict: a restore may keep a file
+// open for hours, and a caller that needs the space checks with a listing of its own.
+func (s *folderStore) awaitPendingDeletions(ctx context.Context, deleted []Entry) {
 	names := map[string]bool{}
 	for _, e := range deleted {
 		names[e.Name+e.Version] = true
@@ -25,12 +25,8 @@ func (s *folderStore) awaitPendingDeletions(ctx context.Context, deleted []Entry
 	isPending := func(e Entry) bool { return names[e.Name+e.Version] }
 	for began := time.Now(); time.Since(began) < pendingDeletionLimit; {
 		listed, err := s.List(ctx)
-		if err != nil || !slices.ContainsFunc(listed, isPending) {
-			return err
-		}
-		if err := clock.Sleep(ctx, pendingDeletionPoll); err != nil {
-			return err
+		if err != nil || !slices.ContainsFunc(listed, isPending) || clock.Sleep(ctx, pendingDeletionPoll) != nil {
+			return
 		}
 	}
-	return nil
 }

@@ -39,7 +39,8 @@ func (s *folderStore) Put(ctx context.Context, name string, c Content, verify fu
 	}
 	// A file that fails its verification loses its checkpoint too, and is written again.
 	err := readBack(ctx, s, name, partSuffix, verify)
-	if removed := s.Delete(ctx, []Entry{{Name: name, Version: checkpointSuffix}}); err == nil {
+	checkpoint := Entry{Name: name, Version: checkpointSuffix}
+	if removed := s.do(ctx, func() error { return s.removeEntry(checkpoint) }); err == nil {
 		err = removed
 	}
 	if err != nil {
