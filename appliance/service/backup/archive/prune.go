@@ -75,7 +75,10 @@ func (p *pruneRun) pass(ctx context.Context) error {
 			garbage = 0
 		}
 		if err := p.mergeBatch(ctx); err != nil {
-			_ = p.deleteGarbage(ctx, true) // the half-written file may fill the destination
+			// The half-written file may fill the destination.
+			if failed := p.deleteGarbage(ctx, true); errors.Is(failed, errRival) {
+				err = errors.Join(err, failed)
+			}
 			if errors.Is(err, qcow2.ErrDamaged) {
 				p.expired = slices.Concat(earlier, p.undoExpiry(before, p.rules))
 				err = errors.Join(err, p.save(ctx))
