@@ -6,7 +6,7 @@ import "testing"
 func testSlowUdev(t *testing.T, a, _ pveNode) {
 	const resumeUdevLater = `{
 		until test -e /sys/block/sdb; do sleep 0.5; done
-		sleep 5
+		sleep 15 # the plugin forces paths after 10 s
 		shopt -s nullglob
 		echo /sys/block/dm-* >/run/early-maps
 		udevadm control --start-exec-queue

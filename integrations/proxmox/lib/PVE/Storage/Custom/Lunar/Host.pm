@@ -110,7 +110,8 @@ sub _connect($self, $file, $attachment) {
     my ($state, @portals) = ($self->{state}, $self->{portals}->selected($attachment));
     $state->mark_active($file, $attachment->@{qw(target naa)}) if !$self->multipath_of($file);
     my @answering = $self->{portals}->answering(@portals) or die "no portal answers: @portals\n";
-    $state->link_device($file, $self->multipath_of($file)->log_in($self->credentials($attachment), @answering));
+    my ($chap, $linked) = (scalar($self->credentials($attachment)), -l $state->device($file));
+    $state->link_device($file, $self->multipath_of($file)->log_in($chap, $linked, @answering));
 }
 
 # Returns false if the device stays open. Queued I/O fails only if $attachment proves a detach.

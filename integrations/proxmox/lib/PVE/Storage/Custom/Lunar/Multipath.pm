@@ -9,7 +9,7 @@ use v5.36;
 use List::Util qw(all first max);
 
 use PVE::Storage::Custom::Lunar::Sessions;
-use PVE::Storage::Custom::Lunar::System qw(attribute matching run within);
+use PVE::Storage::Custom::Lunar::System qw(attribute matching now run within);
 
 use constant {
     Sessions => 'PVE::Storage::Custom::Lunar::Sessions',
@@ -38,9 +38,8 @@ my sub is_settled($folder, $seconds) {
     return eval { run(['timeout', $seconds, qw(udevadm trigger --action=change --settle), $folder]); 1 };
 }
 
-sub _add_path($self, $path, $seconds) {
-    return if !is_settled($path, $seconds) || (() = matching("$path/holders/*"));
-    # multipathd delays a burst of events, so its record may still be stale.
+# Takes a settled path. multipathd may lag behind udev, and still have another disk's record.
+sub _add_path($self, $path) {
     my $name = $path =~ s{.*/}{}r;
     my ($wwid) = run([qw(multipathd show paths raw format), '%d=%w'], 1) =~ /^\Q$name\E=(\S+)/m;
     run([qw(multipathd add path), $name], 1) if !$wwid || $wwid eq $self->{wwid};
@@ -49,24 +48,32 @@ sub _add_path($self, $path, $seconds) {
 # These two return folders in sysfs.
 sub _paths($self) { PVE::Storage::Custom::Lunar::Sessions::paths_of($self->{sessions}->working) }
 
-sub _map($self) {
-    return first { attribute("$_/dm/uuid") eq "mpath-$self->{wwid}" } matching('/sys/block/dm-*');
-}
+sub _map($self) { first { $self->_is_own($_) } matching('/sys/block/dm-*') }
+
+sub _is_own($self, $map) { attribute("$map/dm/uuid") eq "mpath-$self->{wwid}" }
 
 # Whether the path of each of these sessions belongs to a multipath device.
 sub holds_all(@sessions) {
     return all { scalar(() = matching("$_/device/target*/*:0/block/*/holders/*")) } @sessions;
 }
 
-# Returns the device. One portal that works is enough.
-sub log_in($self, $chap, @portals) {
+# Returns the device. One portal that works is enough. $linked means that an earlier call has succeeded.
+sub log_in($self, $chap, $linked, @portals) {
     eval { run([qw(multipathd show daemon)]) }
         or die "multipathd does not answer; run 'lunar-proxmox setup', or set lunar-initiator to qemu\n";
     my $known = $self->_map;
+    my @old_paths = $self->_paths; # udev has no new event for the paths of an interrupted log_out
     run(['multipath', '-a', $self->{wwid}]); # find_multipaths may admit only listed disks
     $self->{sessions}->log_in($chap, @portals);
     die "cannot log in to $self->{target}\n" if !$self->{sessions}->working;
-    my $device = within(DEVICE_SECONDS, sub { $self->_ready_device($known) })
+    my $overdue = now() + ALL_PATHS_SECONDS;
+    my $ready = sub {
+        for my $path (now() < $overdue ? @old_paths : $self->_paths) {
+            $self->_add_path($path) if !$self->_map && is_settled($path, UDEV_SECONDS);
+        }
+        return $self->_ready_device($known && $linked);
+    };
+    my $device = within(DEVICE_SECONDS, $ready)
         or die "multipathd makes no device for $self->{wwid}; 'lunar-proxmox check' may say why\n";
     if ($known) {
         $self->resize; # another host may have grown it
@@ -76,15 +83,12 @@ sub log_in($self, $chap, @portals) {
     return $device;
 }
 
-sub _ready_device($self, $known) {
-    for my $path ($self->_paths) { # udev has no new event for the paths of an interrupted log_out
-        $self->_add_path($path, UDEV_SECONDS) if !$self->_map;
-    }
+sub _ready_device($self, $settled) {
     my $map = $self->_map;
     return if !$map || attribute("$map/dm/suspended") || !attribute("$map/size");
-    return if !$known && !is_settled($map, UDEV_SECONDS);
+    return if !$settled && !is_settled($map, DEVICE_SECONDS);
     my $device = '/dev/mapper/' . attribute("$map/dm/name");
-    return -b $device && $device;
+    return -b $device && $self->_is_own($map) && $device; # another map may have taken the number
 }
 
 # Waits until the device has $bytes, or without them the size of its paths.
@@ -111,7 +115,8 @@ sub restore_paths($self) {
     return if !@unused || !$self->_map;
     for my $path (@unused) {
         trigger("$path/device/rescan", 1);
-        $self->_add_path($path, SWEEP_UDEV_SECONDS);
+        is_settled($path, SWEEP_UDEV_SECONDS) or return;
+        $self->_add_path($path);
     }
 }
 
