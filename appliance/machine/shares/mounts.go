@@ -156,6 +156,7 @@ func (t *mountTable) removeAfterLease(ctx context.Context, id string) {
 			return
 		}
 	}
+	superblock := holdIfSMB(filepath.Join(t.root, id))
 	patience, cancel := context.WithTimeout(ctx, forceDelay)
 	defer cancel()
 	locks := t.locksOf(id)
@@ -181,6 +182,11 @@ func (t *mountTable) removeAfterLease(ctx context.Context, id string) {
 			return
 		}
 	}
+	superblock.linger(ctx, patience.Err() != nil)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.expiry, id)
+	delete(t.locks, id)
 }
 
 func (t *mountTable) tryRemove(id string, force bool) (removed bool) {
@@ -193,9 +199,5 @@ func (t *mountTable) tryRemove(id string, force bool) (removed bool) {
 		return false
 	}
 	_ = unix.Rmdir(at) // never recursively, which would delete backups if the share were still mounted
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.expiry, id)
-	delete(t.locks, id)
 	return true
 }

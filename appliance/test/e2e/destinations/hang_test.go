@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -117,6 +118,19 @@ func TestHangingShareTimesOut(t *testing.T) {
 			r.stopWithin(n, map[string]time.Duration{"nfs": promptly, "smb": 100 * time.Second}[name])
 			r.check(n.StartServing(r.ctx, lab.ClusterTarget))
 			r.resumeAndCheck(n, s, before)
+			if name == "smb" {
+				r.expectLingeringSuperblock(n)
+			}
 		})
+	}
+}
+
+// expectLingeringSuperblock checks that the hung mount's session outlasts the sessions of the later mounts.
+func (r *rig) expectLingeringSuperblock(n *lab.ClusterNode) {
+	r.awaitNoMounts(n)
+	const check = "grep -x 'CIFS Session: 1' /proc/fs/cifs/Stats"
+	r.shell(n, "until "+check+"; do ((SECONDS < 30)); sleep 1; done; sleep 5; "+check)
+	if log := r.shell(n, "dmesg"); strings.Contains(log, "still in use") {
+		r.t.Errorf("a superblock was freed beneath an open file:\n%s", log)
 	}
 }
