@@ -6,7 +6,7 @@ package PVE::Storage::Custom::Lunar::Multipath;
 
 use v5.36;
 
-use List::Util qw(all first max);
+use List::Util qw(all first max shuffle);
 
 use PVE::Storage::Custom::Lunar::Sessions;
 use PVE::Storage::Custom::Lunar::System qw(attribute matching now run within);
@@ -113,7 +113,7 @@ sub resize($self, $bytes = 0) {
 sub restore_paths($self) {
     my @unused = grep { !matching("$_/holders/*") } $self->_paths;
     return if !@unused || !$self->_map;
-    for my $path (@unused) {
+    for my $path (shuffle(@unused)) { # a path that never settles must not always come first
         trigger("$path/device/rescan", 1);
         is_settled($path, SWEEP_UDEV_SECONDS) or return;
         $self->_add_path($path);
