@@ -13,7 +13,11 @@ import (
 
 // Linux's SMB client can hold a file after the program has closed it: for a readahead, or for a write that was in
 // flight when lunard exited. In kernels such as 6.1.176, that file no longer keeps the superblock alive. If the server
-// answers after the unmount, the kernel uses freed memory, and the node can panic. So the superblock outlives its mount.
+// answers after the unmount, the kernel uses freed memory, and the node can panic. So the superblock outlives its mount,
+// and counts toward MaxMounts meanwhile.
+//
+// The delays only narrow the window. A server that answers echoes can hold a write for longer, and the agent's exit
+// releases the superblock at once.
 const (
 	lingerTime       = 2 * time.Second
 	forcedLingerTime = 10 * time.Minute // far beyond the reconnect that fails the requests of a silent server
