@@ -5,7 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"lunar/datapath/layout"
 	"lunar/internal/clock"
@@ -17,7 +20,9 @@ import (
 // around a write are no hole, so a loss that lies wholly within them escapes this check.
 
 const (
-	// holesPerQuery bounds the holes that are held in memory at a time.
+	// checkSections is how many sections of a file are checked concurrently. Each hole costs two round trips.
+	checkSections = 8
+	// holesPerQuery bounds the holes of a section that are held in memory at a time.
 	holesPerQuery = 4096
 	// A write is logged when it ends, so a write that the disk holds back can be visible in the source long before it
 	// is copied. The pauses between the rounds grow by settlePause, and add up to about a minute.
@@ -101,8 +106,26 @@ func (c holeCheck) verifyLive(ctx context.Context, catchUp func() error) (err er
 	return c.incomplete(missing)
 }
 
-// missingIn returns the parts of ranges in which the copy has a hole and the source has data.
-func (c holeCheck) missingIn(ctx context.Context, ranges []layout.Range) (missing []layout.Range, err error) {
+// missingIn returns the parts of ranges in which the copy has a hole and the source has data, in order.
+func (c holeCheck) missingIn(ctx context.Context, ranges []layout.Range) ([]layout.Range, error) {
+	group, ctx := errgroup.WithContext(ctx)
+	length := layout.Sectors((c.size + checkSections - 1) / checkSections)
+	missing := make([][]layout.Range, checkSections)
+	for i := range missing {
+		group.Go(func() (err error) {
+			missing[i], err = c.missingInSection(ctx, ranges, layout.Range{Off: int64(i) * length, Len: length})
+			return err
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return nil, err
+	}
+	return slices.Concat(missing...), nil
+}
+
+func (c holeCheck) missingInSection(
+	ctx context.Context, ranges []layout.Range, section layout.Range,
+) (missing []layout.Range, err error) {
 	var holes []layout.Range
 	query := func() error {
 		found, err := c.findData(ctx, holes)
@@ -111,7 +134,7 @@ func (c holeCheck) missingIn(ctx context.Context, ranges []layout.Range) (missin
 		return err
 	}
 	for _, r := range ranges {
-		r = r.Align(layout.Sector)
+		r = r.Align(layout.Sector).Intersect(section)
 		for off := r.Off; off < r.End(); {
 			mapped, n, err := c.mapped(ctx, off)
 			if err != nil {

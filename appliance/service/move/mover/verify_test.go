@@ -3,6 +3,7 @@ package mover
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,9 +15,10 @@ import (
 // sectorMaps says which sectors have data in a source and in its copy.
 type sectorMaps struct{ source, copied []bool }
 
-// newSectorMaps returns a complete copy with more holes than one query takes.
+// newSectorMaps returns a complete copy with more holes than one query takes in each section.
 func newSectorMaps() *sectorMaps {
-	m := &sectorMaps{source: make([]bool, 3*holesPerQuery), copied: make([]bool, 3*holesPerQuery)}
+	const sectors = 3 * holesPerQuery * checkSections
+	m := &sectorMaps{source: make([]bool, sectors), copied: make([]bool, sectors)}
 	for i := 0; i < len(m.source); i += 2 {
 		m.source[i], m.copied[i] = true, true
 	}
@@ -49,6 +51,22 @@ func TestVerifyFindsAMissingSector(t *testing.T) {
 		m.copied[sector] = false
 		if err := m.check().verifyStatic(t.Context()); !errors.Is(err, errIncompleteCopy) {
 			t.Errorf("a copy without sector %d: %v", sector, err)
+		}
+	}
+}
+
+func TestVerifyChecksEachSectorOnce(t *testing.T) {
+	for size := int64(0); size < 3*checkSections*layout.Sector; size += 17 {
+		sectors := int(layout.Sectors(size) / layout.Sector)
+		m := sectorMaps{source: slices.Repeat([]bool{true}, sectors), copied: make([]bool, sectors)}
+		var want []layout.Range
+		for off := int64(0); off < size; off += layout.Sector {
+			want = append(want, layout.Range{Off: off, Len: layout.Sector})
+		}
+		check := m.check()
+		check.size = size
+		if got, err := check.missingIn(t.Context(), []layout.Range{{Len: size}}); err != nil || !slices.Equal(got, want) {
+			t.Fatalf("an empty copy of %d bytes lacks %v: %v", size, got, err)
 		}
 	}
 }
