@@ -40,7 +40,7 @@ func (b *memoryBudget) release(s *servedStream, cost int64) {
 
 // maxBorrowed is how much a lane takes from the engine's pool, whose registered huge pages make disk I/O cheaper. All
 // lanes together take at most a quarter of that pool. The rest is for the node's own initiators.
-const maxBorrowed = 4 << 20
+const maxBorrowed = window
 
 // laneBuffers allocates the payload buffers of one lane. Only that lane uses it.
 type laneBuffers struct {
