@@ -168,6 +168,7 @@ func run(c config.Config, log *slog.Logger) error {
 		awaitSignals(ctx, signals, stop, hurry, log)
 	}()
 	protectFromWriteback(log)
+	shortenLogReplay(log)
 	d, err := openUntil(ctx, c, log, stop)
 	if errors.Is(err, errStopped) {
 		return nil

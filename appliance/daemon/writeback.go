@@ -6,6 +6,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/filesystem"
 )
 
 // flusherEnv is set by the unit of a node that is a hypervisor.
@@ -22,5 +24,11 @@ func protectFromWriteback(log *slog.Logger) {
 	if _, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0, 0); errno != 0 {
 		log.Warn("lunard is no I/O flusher, which needs CAP_SYS_RESOURCE: a machine short of memory may stall it",
 			"error", errno)
+	}
+}
+
+func shortenLogReplay(log *slog.Logger) {
+	if err := filesystem.ShortenLogReplay(); err != nil {
+		log.Warn("failover of a busy volume can take seconds longer: set fs.xfs.xfssyncd_centisecs to 100", "error", err)
 	}
 }

@@ -10,6 +10,10 @@ case $1 in
 esac
 if [ "$1" = -inside ]; then
 	mkdir -p /run/netns && mount -t tmpfs none /run/netns && ip link set lo up || exit
+	# lunard shortens this interval for the whole kernel. Other tests need the default, which leaves more to lose in a
+	# crash. So only parts with bars may change it, and the runner restores it after each part.
+	interval=/proc/sys/fs/xfs/xfssyncd_centisecs
+	[ -n "$LUNAR_BARS" ] || [ ! -e $interval ] || mount --bind -o ro $interval $interval || exit
 else
 	# An interrupted run may have left some, which is not this program's fault.
 	LUNAR_KNOWN_NETWORKS=$("${0%/*}/leftovers.sh" -networks)

@@ -8,6 +8,7 @@
 //   - format.go, check.go: mkfs, and the check and repair tools
 //   - check_estimate.go, scrub.go, xfs_survey.go: how long a check would take; the online check of XFS
 //   - mount.go, superblock.go: mount, shutdown and unmount; which devices are accepted
+//   - log_replay.go: keeping the log short, for a fast failover
 //   - grow.go, features.go: growing while mounted; which kernels can mount an XFS
 //   - open.go, path.go, change.go: opening, listing, renaming and removing files
 //   - identity.go, attributes.go: a file's permanent ID; which files can be images

@@ -13,12 +13,12 @@ import (
 // the volume, as soon as the log is full. fsync does not help: it only commits the change to the log. Of the calls that
 // force a writeback, a freeze and a remount stop all writes, and the others are optional or affect the whole host.
 //
-// XFS writes back by itself when the log is three quarters full, and every 30 s (fs.xfs.xfssyncd_centisecs). A long
-// read waits for that, and recognizes it by the change time of the inode on the disk.
+// XFS writes back by itself when the log is three quarters full, and every 30 s, or every second after
+// ShortenLogReplay. A long read waits for that, and recognizes it by the change time of the inode on the disk.
 
 const (
 	writebackPoll  = 100 * time.Millisecond
-	writebackLimit = 65 * time.Second // two of XFS's intervals
+	writebackLimit = 65 * time.Second // two of XFS's default intervals
 )
 
 // AwaitWriteback waits until the file's inode on the disk is up to date. It also returns nil after writebackLimit, if

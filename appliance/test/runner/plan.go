@@ -97,7 +97,8 @@ func (r *planRunner) runStep(ctx context.Context, s tiers.Step) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, file.Close()) }()
+	restoreXFSInterval := saveXFSInterval(xfsIntervalFile)
+	defer func() { err = errors.Join(err, file.Close(), restoreXFSInterval()) }()
 	var log io.Writer = file
 	if r.verbose {
 		log = io.MultiWriter(file, r.out)

@@ -111,6 +111,27 @@ func TestMachineOff(t *testing.T) {
 	b.ejectAndCheck()
 }
 
+// TestFailoverAfterLongLoad kills a coordinator whose log would be at its longest with XFS's default writeback interval.
+func TestFailoverAfterLongLoad(t *testing.T) {
+	if !bars.Enforced() {
+		t.Skip("make suite NAME=cluster runs it")
+	}
+	const loadTime, killBar = 24800 * time.Millisecond, time.Second // shortly before a writeback of the short interval
+	b := newTestCluster(t, 3)
+	b.startLoad()
+	dead := b.Nodes[1]
+	labtest.Check(t, b.Move(b.ctx, dead)) // the interval begins with the mount
+	time.Sleep(loadTime)
+	w := b.beginInterval()
+	dead.Kill()
+	b.awaitSuccessor(dead)
+	time.Sleep(time.Second)
+	labtest.Check(t, dead.Restart(b.ctx))
+	b.finish()
+	w.checkBar(load.Redirected, killBar, exceptNode(dead))
+	b.ejectAndCheck()
+}
+
 // TestGuardDiesOnOwnKernels kills the coordinator's guard. The daemon must start a new one and hand
 // it its mounts and devices. When the daemon is then killed, the new guard must give the proof.
 func TestGuardDiesOnOwnKernels(t *testing.T) {

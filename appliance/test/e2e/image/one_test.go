@@ -26,6 +26,7 @@ func TestOne(t *testing.T) {
 	m.awaitConsole("Node      one")
 	m.awaitConsole("10.0.2.15/24")
 	m.show("cat /proc/cmdline; uname -r; systemd-analyze; findmnt -lo TARGET,SOURCE,FSTYPE,OPTIONS -t squashfs,ext4,overlay; df -h / /var; free -m")
+	m.sh("grep -x 100 /proc/sys/fs/xfs/xfssyncd_centisecs") // the unit lets lunard shorten the log replay
 	m.sh("truncate -s 1G /var/lun && losetup /dev/loop0 /var/lun")
 	// On a machine that is short of CPU, database requests may time out.
 	for _, setup := range []struct{ there, make string }{
