@@ -8,14 +8,18 @@ import (
 	"lunar/appliance/api"
 )
 
+const releaseTries = 3 // a point that falls due overtakes the plan of a release
+
+// A command polls the record until the loop has done its part. The interval grows with the time waited.
 const (
-	pollEvery    = 200 * time.Millisecond // a command looks whether the loop has done its part
-	releaseTries = 3                      // a point that falls due overtakes the plan of a release
+	minPoll   = 20 * time.Millisecond
+	maxPoll   = 200 * time.Millisecond
+	pollShare = 100
 )
 
 // await returns when done says so, or the loop has failed. The caller has rung for it.
 func (e *Engine) await(ctx context.Context, done func(r *Record) (bool, error)) error {
-	for {
+	for poll := minPoll; ; poll = min(poll+poll/pollShare, maxPoll) {
 		r, err := e.Store.Load(ctx)
 		if err != nil {
 			return err
@@ -26,7 +30,7 @@ func (e *Engine) await(ctx context.Context, done func(r *Record) (bool, error)) 
 		if r.Problem != "" {
 			return &api.Error{Code: api.Code(r.ProblemCode), Message: r.problem()}
 		}
-		if err := e.Clock.Sleep(ctx, pollEvery); err != nil {
+		if err := e.Clock.Sleep(ctx, poll); err != nil {
 			return err
 		}
 	}
