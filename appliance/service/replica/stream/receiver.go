@@ -17,6 +17,7 @@ import (
 const (
 	checkpointInterval = 10 * time.Second
 	maxReceiving       = MaxConnections + minConnections // batches in memory; those of broken connections linger
+	maxApplying        = 16                              // frames of one batch that are applied at once
 	maxSyncing         = 16                              // images that are flushed at once
 )
 
@@ -134,12 +135,8 @@ func (r *Receiver) receive(ctx context.Context, body []byte) ([]byte, error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(r.aborted, cancel)() //nolint:contextcheck // the receiver's end cancels it instead
-	contents := b.contents
-	for i, f := range b.frames {
-		if answer[i], err = r.applyFrame(ctx, f, contents[:f.contentSize()]); err != nil {
-			return nil, r.fail(fmt.Errorf("image %s at offset %d: %w", r.images[f.Image].Key, f.Off, err))
-		}
-		contents = contents[f.contentSize():]
+	if err := r.applyFrames(ctx, b, answer); err != nil {
+		return nil, r.fail(err)
 	}
 	due, err := r.record(b, len(body), bytes.IndexByte(answer, frameDiffers) < 0)
 	if due {
@@ -170,6 +167,28 @@ func (r *Receiver) fail(err error) error {
 		r.failure = err
 	}
 	return r.failure
+}
+
+// applyFrames fills in the answer. Frames do not overlap, and concurrent writes share the commit that saves their
+// old data for the previous point.
+func (r *Receiver) applyFrames(ctx context.Context, b *spanBatch, answer []byte) error {
+	frames, ctx := errgroup.WithContext(ctx)
+	frames.SetLimit(maxApplying)
+	if n := len(b.frames); n > 0 && b.frames[0].Image != b.frames[n-1].Image {
+		frames.SetLimit(1) // images share no commit, and each costs an open file
+	}
+	rest := b.contents
+	for i, f := range b.frames {
+		content := rest[:f.contentSize()]
+		rest = rest[len(content):]
+		frames.Go(func() (err error) {
+			if answer[i], err = r.applyFrame(ctx, f, content); err != nil {
+				return fmt.Errorf("image %s at offset %d: %w", r.images[f.Image].Key, f.Off, err)
+			}
+			return nil
+		})
+	}
+	return frames.Wait()
 }
 
 func (r *Receiver) applyFrame(ctx context.Context, f wireFrame, content []byte) (answer byte, err error) {

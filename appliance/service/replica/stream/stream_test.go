@@ -375,6 +375,25 @@ func TestFailedFlushIsNotForgotten(t *testing.T) {
 	})
 }
 
+func TestScatteredWritesOfABatchOverlap(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *testRig) {
+		const rounds, latency = 3, 10 * time.Millisecond
+		r.addNew(make([]byte, mib)).onWrite = func(context.Context) error {
+			time.Sleep(latency)
+			return nil
+		}
+		r.open()
+		b := &spanBatch{span: layout.Range{Len: mib}, contents: randomBytes(1, rounds*maxApplying*unit)}
+		for i := range int64(rounds * maxApplying) {
+			b.frames = append(b.frames, wireFrame{dataFrame, 0, layout.Range{Off: 2 * i * unit, Len: unit}})
+		}
+		began := time.Now()
+		if err := r.deliver(b); err != nil || time.Since(began) != rounds*latency {
+			t.Errorf("%d writes of %v took %v: %v", len(b.frames), latency, time.Since(began), err)
+		}
+	})
+}
+
 func TestCloseWaitsForWrites(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *testRig) {
 		var ended atomic.Bool
