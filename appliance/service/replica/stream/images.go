@@ -59,7 +59,7 @@ type Counts struct {
 	Waiting int64 // bytes that are still to be sent or compared; the receiver learns of it a little late
 	Changed int64 // bytes that were written or discarded
 	Sent    int64 // bytes of data, before compression
-	Wire    int64 // bytes of all batches, as they travelled
+	Wire    int64 // bytes of all batches as they travelled, without repetitions
 }
 
 // imageRow lays images end to end, each in whole sectors.

@@ -37,13 +37,15 @@ type batchPoster struct {
 	SendOptions
 	turn  chan struct{} // held while waiting for pacer, so that batches leave one by one
 	pacer *pace.Pacer
+
+	hedger *tailHedger
 }
 
 func newBatchPoster(opts SendOptions) *batchPoster {
 	if opts.Rate == nil {
 		opts.Rate = func() int64 { return 0 }
 	}
-	return &batchPoster{SendOptions: opts, turn: make(chan struct{}, 1), pacer: pace.New(0)}
+	return &batchPoster{SendOptions: opts, turn: make(chan struct{}, 1), pacer: pace.New(0), hedger: newTailHedger()}
 }
 
 // burst returns how many bytes should leave at once.
@@ -81,7 +83,7 @@ func (p *batchPoster) post(ctx context.Context, body []byte) ([]byte, error) {
 		if err := p.awaitRate(ctx, int64(len(body))+requestOverhead); err != nil {
 			return nil, err
 		}
-		answer, broken, err := p.postOnce(ctx, body)
+		answer, broken, err := p.postHedged(ctx, body)
 		if !broken {
 			return answer, err
 		}

@@ -190,7 +190,12 @@ func (r *testRig) open() *Sender {
 // transfer sends the rest, and checks that the receiver durably has the same.
 func (r *testRig) transfer() Counts {
 	r.t.Helper()
-	s := r.open()
+	return r.finish(r.open())
+}
+
+// finish is transfer with a sender from open.
+func (r *testRig) finish(s *Sender) Counts {
+	r.t.Helper()
 	if err := s.Run(r.t.Context()); err != nil {
 		r.t.Fatal(err)
 	}

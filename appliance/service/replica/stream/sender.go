@@ -28,7 +28,7 @@ const (
 // Sizes that the sender chooses.
 const (
 	blockSize  = 64 << 10      // is compared by one sum, or found to be zeroes
-	smallBatch = 2 * blockSize // near the end, so that all connections have a share
+	smallBatch = 4 * blockSize // near the end, so that all connections have a share
 )
 
 // SendOptions says where and how to send.
@@ -115,6 +115,7 @@ func (s *Sender) sendSpans(ctx context.Context, workers *errgroup.Group) error {
 	for ctx.Err() == nil {
 		span, pieces := s.nextSpan()
 		if span.Len == 0 {
+			s.poster.hedger.enterTail()
 			return nil
 		}
 		began := time.Now()
