@@ -12,7 +12,7 @@ const (
 	// minRetransmitTimeout is how long Linux waits, beyond the round trip, before it repeats the last packet of a message.
 	minRetransmitTimeout = 200 * time.Millisecond
 	// hedgeShare bounds duplicates to one byte for so many acknowledged bytes.
-	hedgeShare = 32
+	hedgeShare = 16
 	// maxHedges bounds the duplicates of a transfer, so that they never take the receiver's slots from originals.
 	maxHedges = maxReceiving - MaxConnections
 )
@@ -53,12 +53,12 @@ func (h *tailHedger) awaitOverdue(ctx context.Context, size int, began time.Time
 	return useful && clock.Sleep(ctx, delay-time.Since(began)) == nil && h.spend(int64(size))
 }
 
-// delay leaves time for a fast retransmission, which takes a second round trip. On a slow link, a duplicate cannot
+// delay leaves time for two fast retransmissions, of a round trip each. On a slow link, a duplicate cannot
 // arrive before TCP's own retransmission.
 func (h *tailHedger) delay() (delay time.Duration, useful bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return max(h.fastest*5/2, minRetransmitTimeout/2), h.fastest < minRetransmitTimeout
+	return max(3*h.fastest, minRetransmitTimeout/2), h.fastest < minRetransmitTimeout
 }
 
 func (h *tailHedger) spend(size int64) bool {
