@@ -14,7 +14,7 @@ import (
 )
 
 // 4,096 hosts with the longest names register through three nodes, and the next host is refused. One host then
-// registers and unregisters in a loop. The records add up to more than the database's quota.
+// registers and unregisters in a loop.
 func TestLimitOfRegistrations(t *testing.T) {
 	skipUnlessLong(t)
 	const limit, longestName, unitAttention, noResources, allRegistrants = 4096, 223, 6, 0x055504, 7
