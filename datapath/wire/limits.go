@@ -49,7 +49,7 @@ func (l Limits) validate() error {
 // Timing configures the detection of dead peers. It must be the same on all nodes. Zero values take
 // the defaults.
 type Timing struct {
-	Ping    time.Duration // interval of a connection's pings; default 200 ms
+	Ping    time.Duration // interval of a connection's pings, but see manyLinks; default 200 ms
 	Silence time.Duration // until a peer counts as dead, and TCP_USER_TIMEOUT; default 900 ms
 	Connect time.Duration // from dialling to the peer's first message; default 2 s
 	Wait    time.Duration // of a call for a connection, then ErrUnreachable; default 1 s
@@ -67,6 +67,15 @@ func (t Timing) withDefaults() Timing {
 	t.Connect = orDefault(t.Connect, DefaultConnect)
 	t.Wait = orDefault(t.Wait, time.Second)
 	return t
+}
+
+// silenceLimit returns how long a link may be silent. A link with sparse pings gets one more interval, so that it
+// outlasts the same stalls as any other link.
+func (t Timing) silenceLimit(sparse bool) time.Duration {
+	if sparse {
+		return t.Silence + t.Ping
+	}
+	return t.Silence
 }
 
 func (t Timing) validate() error {

@@ -24,6 +24,11 @@ import (
 // the link is reset. For other calls it has Timing.Ping.
 const flushLimit = 50 * time.Millisecond
 
+// manyLinks is the number of links above which pings dominate the CPU time of an idle node. A link on which no call
+// has begun since its last ping then sends sparse pings, at half the rate, and detects a failure up to one
+// Timing.Ping later.
+const manyLinks = 8
+
 // link is one TCP connection to a Server. It carries the turns of any number of Clients, and pings for all of them.
 // It never reconnects: the Clients of a broken link get a new link from their Pool.
 type link struct {
@@ -33,6 +38,7 @@ type link struct {
 	resetOnce sync.Once
 	socket    atomic.Pointer[net.Conn]
 	watchdog  *time.Timer   // resets the link when the server is silent
+	sparse    atomic.Bool   // see manyLinks
 	wakeup    chan struct{} // requests a ping at once; capacity 1
 	done      chan struct{} // closed when the link's goroutines have ended
 
@@ -40,11 +46,12 @@ type link struct {
 	api   wirepb.LayoutsClient
 	id    uint64 // assigned by the server; 0 if the server needs a connection for each session
 
-	mu       sync.Mutex // guards what follows
-	users    map[*clientConn]struct{}
-	asked    uint64        // the number of the next ping
-	answered uint64        // the number of the last answered ping
-	progress chan struct{} // closed and replaced when answered grows
+	mu        sync.Mutex // guards what follows
+	users     map[*clientConn]struct{}
+	asked     uint64        // the number of the next ping
+	answered  uint64        // the number of the last answered ping
+	progress  chan struct{} // closed and replaced when answered grows
+	postponed *time.Timer   // of the next ping, if that is sparse
 }
 
 // openLink returns a link that connects in the background, with first as its only user.
@@ -128,6 +135,10 @@ func (l *link) flush(cc *clientConn, limit time.Duration) {
 func (l *link) mark() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.postponed != nil { // until the next pong, an abandoned change resets the link
+		l.postponed.Reset(untilMultiple(l.opts.Timing.Ping))
+		l.postponed = nil
+	}
 	l.asked++
 	return l.asked
 }
@@ -163,7 +174,7 @@ func (l *link) awaitPong(number uint64, within time.Duration) bool {
 }
 
 // heard records a sign of life from the server.
-func (l *link) heard() { l.watchdog.Reset(l.opts.Timing.Silence) }
+func (l *link) heard() { l.watchdog.Reset(l.opts.Timing.silenceLimit(l.sparse.Load())) }
 
 // dial connects only once, because reset would miss the calls on a second connection.
 func (l *link) dial(ctx context.Context, address string) (net.Conn, error) {
@@ -234,27 +245,46 @@ func (l *link) handshake() (wirepb.Layouts_LinkClient, error) {
 	return stream, nil
 }
 
-// sendPings pings at the multiples of Timing.Ping on the wall clock. A node then wakes once for the pings of all
+// sendPings pings at multiples of Timing.Ping on the wall clock. A node then wakes once for the pings of all
 // its links, in both directions. A step of that clock can only shorten one interval.
 func (l *link) sendPings(stream wirepb.Layouts_LinkClient) error {
-	interval := l.opts.Timing.Ping
-	timer := time.NewTimer(interval)
+	l.opts.Pool.pinging.Add(1)
+	defer l.opts.Pool.pinging.Add(-1)
+	timer := time.NewTimer(l.opts.Timing.Ping)
 	defer timer.Stop()
-	for {
+	for number := uint64(0); ; {
 		select {
 		case <-l.ctx.Done():
 			return context.Cause(l.ctx)
 		case <-l.wakeup:
 		case <-timer.C:
-			timer.Reset(interval - time.Duration(time.Now().UnixNano())%interval)
 		}
-		l.mu.Lock()
-		number := l.asked
-		l.mu.Unlock()
-		if err := stream.Send(&wirepb.LinkPing{Number: number}); err != nil {
+		ping := l.preparePing(timer, number)
+		number = ping.GetNumber()
+		if err := stream.Send(ping); err != nil {
 			return errors.Join(errBroken, err)
 		}
 	}
+}
+
+// preparePing returns the ping to send now, and sets the timer for the next ping.
+func (l *link) preparePing(timer *time.Timer, lastNumber uint64) *wirepb.LinkPing {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	sparse := l.asked == lastNumber && l.opts.Pool.pinging.Load() > manyLinks
+	l.sparse.Store(sparse)
+	l.postponed = nil
+	interval := l.opts.Timing.Ping
+	if sparse {
+		l.postponed = timer
+		interval *= 2
+	}
+	timer.Reset(untilMultiple(interval))
+	return &wirepb.LinkPing{Number: l.asked, Sparse: sparse}
+}
+
+func untilMultiple(interval time.Duration) time.Duration {
+	return interval - time.Duration(time.Now().UnixNano())%interval
 }
 
 func (l *link) receivePongs(stream wirepb.Layouts_LinkClient) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"sync"
+	"sync/atomic"
 
 	"lunar/datapath/protocol"
 )
@@ -13,6 +14,8 @@ import (
 type Pool struct {
 	mu    sync.Mutex // guards links
 	links map[linkKey]*link
+
+	pinging atomic.Int32 // the links that send pings
 }
 
 // linkKey identifies both ends of a link.

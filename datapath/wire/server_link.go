@@ -3,6 +3,7 @@ package wire
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"lunar/datapath/protocol"
@@ -14,7 +15,8 @@ type serverLink struct {
 	node     protocol.NodeID
 	ctx      context.Context // ends with the link
 	end      context.CancelCauseFunc
-	watchdog *time.Timer // ends the link after Timing.Silence without a message
+	watchdog *time.Timer // ends the link after Timing.silenceLimit without a message
+	sparse   atomic.Bool // as the last ping announced
 }
 
 func (sv *Server) newLink(ctx context.Context, node protocol.NodeID) *serverLink {
@@ -23,6 +25,9 @@ func (sv *Server) newLink(ctx context.Context, node protocol.NodeID) *serverLink
 	l.watchdog = time.AfterFunc(sv.opts.Timing.Silence, func() { l.end(errSilent) })
 	return l
 }
+
+// heard records a sign of life from the node.
+func (l *serverLink) heard(t Timing) { l.watchdog.Reset(t.silenceLimit(l.sparse.Load())) }
 
 func (l *serverLink) close() {
 	l.watchdog.Stop()
@@ -59,7 +64,8 @@ func (sv *Server) answerPings(stream wirepb.Layouts_LinkServer, l *serverLink, i
 		if err != nil {
 			return err
 		}
-		l.watchdog.Reset(sv.opts.Timing.Silence)
+		l.sparse.Store(ping.GetSparse())
+		l.heard(sv.opts.Timing)
 		pong = &wirepb.LinkPong{Number: ping.GetNumber(), Clock: clockReading()}
 	}
 }

@@ -157,6 +157,9 @@ func simulate(t *testing.T, ca *wiretest.Authority, seed uint64) {
 	if seed%4 == 3 {
 		cluster.removeLinkCall()
 	}
+	if seed%4 == 1 {
+		cluster.pool.pinging.Store(manyLinks) // as in a large cluster, where idle links send sparse pings
+	}
 	cluster.serve()
 	var volumes []*wireSim
 	var all sync.WaitGroup

@@ -93,7 +93,7 @@ func (sv *Server) receive(stream wirepb.Layouts_SessionServer, t *sessionTurn) e
 		if err != nil {
 			return fmt.Errorf("%w: %w", errBroken, err)
 		}
-		t.link.watchdog.Reset(sv.opts.Timing.Silence)
+		t.link.heard(sv.opts.Timing)
 		if err := sv.handleMessage(t, m); err != nil {
 			return err
 		}

@@ -266,6 +266,7 @@ func (x *Hello) GetLink() uint64 {
 type LinkPing struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"` // never decreases
+	Sparse        bool                   `protobuf:"varint,2,opt,name=sparse,proto3" json:"sparse,omitempty"` // the next ping may come one interval later
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -305,6 +306,13 @@ func (x *LinkPing) GetNumber() uint64 {
 		return x.Number
 	}
 	return 0
+}
+
+func (x *LinkPing) GetSparse() bool {
+	if x != nil {
+		return x.Sparse
+	}
+	return false
 }
 
 type LinkPong struct {
@@ -4472,9 +4480,10 @@ const file_layouts_proto_rawDesc = "" +
 	"\vincarnation\x18\x04 \x01(\x04R\vincarnation\x12\x18\n" +
 	"\aholders\x18\x05 \x03(\rR\aholders\x12\x18\n" +
 	"\asession\x18\x06 \x01(\x04R\asession\x12\x12\n" +
-	"\x04link\x18\a \x01(\x04R\x04link\"\"\n" +
+	"\x04link\x18\a \x01(\x04R\x04link\":\n" +
 	"\bLinkPing\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\"L\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x16\n" +
+	"\x06sparse\x18\x02 \x01(\bR\x06sparse\"L\n" +
 	"\bLinkPong\x12\x12\n" +
 	"\x04link\x18\x01 \x01(\x04R\x04link\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x14\n" +
