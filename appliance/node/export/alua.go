@@ -130,11 +130,11 @@ func (tbl *Table) groupsFor(volumeID string, own scsi.AccessState) []scsi.PortGr
 	if m == nil || !m.Shared {
 		return portGroups(iscsi.DefaultGroup, own)
 	}
-	groups := portGroups(tbl.db.Number(), own)
+	groups := slices.Grow(portGroups(tbl.db.Number(), own), len(m.Members()))
 	// multipath ranks a preferred path above all others whatever its state, so only a direct one is.
 	groups[0].PreferredLocally = own == scsi.ActiveOptimized
 	view := m.View()
-	for _, o := range m.Others() {
+	for o := range m.EachOther {
 		groups = append(groups, portGroups(o.Number, tbl.peerAccessState(view, volumeID, o.Name))...)
 	}
 	slices.SortFunc(groups, func(a, b scsi.PortGroup) int { return int(a.ID) - int(b.ID) })

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -165,14 +166,15 @@ func (m *Membership) Close(ctx context.Context) error {
 }
 
 // Others returns the other members, except witnesses.
-func (m *Membership) Others() []records.Member {
-	var out []records.Member
+func (m *Membership) Others() []records.Member { return slices.Collect(m.EachOther) }
+
+// EachOther iterates over Others without allocating.
+func (m *Membership) EachOther(yield func(records.Member) bool) {
 	for _, o := range m.Members() {
-		if o.Name != m.mgr.name && o.Role != config.RoleWitness {
-			out = append(out, o)
+		if o.Name != m.mgr.name && o.Role != config.RoleWitness && !yield(o) {
+			return
 		}
 	}
-	return out
 }
 
 // JoinLimit bounds the start of a session.
