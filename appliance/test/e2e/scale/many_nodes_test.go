@@ -138,19 +138,42 @@ func (w *wideCluster) cpuTimes() []time.Duration {
 	return times
 }
 
-// idleCPU returns the mean CPU use of a node, in percent of a core.
-func (w *wideCluster) idleCPU() (mean float64) {
+// idleCPU returns the CPU use of each cluster's nodes, in percent of a core and in ascending order. It measures all
+// clusters at once, because the cost of a wake-up drifts by a quarter within minutes on a virtual machine.
+func idleCPU(clusters ...*wideCluster) [][]float64 {
 	time.Sleep(5 * time.Second)
-	before := w.cpuTimes()
-	began := time.Now()
-	time.Sleep(20 * time.Second) // a multiple of the periods of the polls
-	var each []float64
-	for i, after := range w.cpuTimes() {
-		each = append(each, 100*float64(after-before[i])/float64(time.Since(began)))
-		mean += each[i] / float64(len(w.Nodes))
+	var before [][]time.Duration
+	for _, w := range clusters {
+		before = append(before, w.cpuTimes())
 	}
-	w.logf("idle with %d volumes: %.2f %% of a core per node: %.1f", w.volumes, mean, each)
-	return mean
+	began := time.Now()
+	time.Sleep(30 * time.Second) // a multiple of the periods of the polls
+	use := make([][]float64, len(clusters))
+	for c, w := range clusters {
+		for i, after := range w.cpuTimes() {
+			use[c] = append(use[c], 100*float64(after-before[c][i])/float64(time.Since(began)))
+		}
+		slices.Sort(use[c])
+		w.logf("idle with %d volumes, in %% of a core: %.1f", w.volumes, use[c])
+	}
+	return use
+}
+
+// checkIdleCPU compares the cluster with an equal cluster without volumes. The median node is no voter, so the
+// database's work does not hide the cost of its volumes.
+func (w *wideCluster) checkIdleCPU(t *testing.T) {
+	use := idleCPU(w, startWideCluster(t, len(w.Nodes), 1, ""))
+	with, without := use[0], use[1]
+	var sumWith, sumWithout float64
+	for i := range with {
+		sumWith += with[i]
+		sumWithout += without[i]
+	}
+	mean, median := sumWith/sumWithout, with[len(with)/2]/without[len(with)/2]
+	t.Logf("the volumes multiply the mean idle CPU by %.2f, and the median by %.2f", mean, median)
+	if ratio := max(mean, median); ratio > 1.5 {
+		bars.Missed(t, "idle CPU is %.2f times that without volumes, want at most 1.5", ratio)
+	}
 }
 
 // checkConnections checks that no node has more than limit connections to a port of another node.
@@ -261,14 +284,9 @@ func TestManyNodes(t *testing.T) {
 		nodes = 16
 	}
 	w := startWideCluster(t, nodes, volumes, "")
-	without := w.idleCPU()
 	w.addVolumes(volumes, "xfs")
 	w.verifyAndWrite(w.Nodes, "after the setup")
-	ratio := w.idleCPU() / without
-	w.logf("the volumes multiply the idle CPU by %.2f", ratio)
-	if ratio > 1.5 {
-		bars.Missed(t, "idle CPU is %.2f times that without volumes, want at most 1.5", ratio)
-	}
+	t.Run("idle CPU", w.checkIdleCPU)
 	w.checkConnections(lease.LayoutPort, 1)
 	w.checkStatus(w.Nodes[1])
 	w.killCoordinator()
