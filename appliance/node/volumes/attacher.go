@@ -18,6 +18,7 @@ import (
 	"lunar/datapath/protocol"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
+	"lunar/internal/clock"
 )
 
 // AttacherDeps holds the arguments of NewAttacher.
@@ -55,6 +56,7 @@ type Attacher struct {
 	membership       *lease.Manager
 	volumes          *Table
 	scanner          deviceScanner
+	outagePoller     clock.Poller
 }
 
 // NewAttacher returns an Attacher. It starts no goroutine.
@@ -64,6 +66,7 @@ func NewAttacher(d AttacherDeps) *Attacher {
 		storage: d.Storage, fenceAgent: d.FenceAgent, inFlight: d.InFlight,
 		volumeClock: d.VolumeClock, openReservations: d.OpenReservations, changes: d.Changes,
 		events: d.Events, membership: d.Membership, volumes: d.Volumes,
+		outagePoller: clock.Poller{Period: outageInterval},
 	}
 }
 

@@ -64,25 +64,15 @@ func (w *outageWatcher) inputs() outageInputs {
 }
 
 // isSteady reports whether a step would change nothing. A step examines all nodes, which is too costly to repeat for
-// each healthy volume.
+// each healthy volume. isSteady must not block, because all volumes share its poller.
 func (w *outageWatcher) isSteady() bool {
 	healthy := w.last.disk == volume.DiskWorking && w.reached && *w.att.verdict() == outageVerdict{}
 	return healthy && w.inputs() == w.last
 }
 
 func (w *outageWatcher) run(ctx context.Context) {
-	tick := time.NewTimer(clock.UntilTick(outageInterval))
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
-		if !w.isSteady() {
-			w.step(ctx)
-		}
-		tick.Reset(clock.UntilTick(outageInterval))
+	for w.attacher.outagePoller.Await(ctx, func() bool { return !w.isSteady() }) == nil {
+		w.step(ctx)
 	}
 }
 
