@@ -38,6 +38,10 @@ const (
 	fileName      = "san-paths.json" // in the state directory
 	maxNamed      = 8                // volumes in a problem's text
 
+	// With many volumes, those that have all their paths take turns.
+	volumesPerTurn = 8
+	maxTurns       = 4
+
 	// pathForget is the peer route of ForgetSANPaths.
 	pathForget = "/node/v1/san-paths/forget"
 )
@@ -57,8 +61,9 @@ type Monitor struct {
 	d    Deps
 	file string
 
-	mu       sync.Mutex     // guards expected, and is held during a count
+	mu       sync.Mutex     // guards expected and round, and is held during a count
 	expected map[string]int // by diskKey; only disks with several paths
+	round    int            // counts the periodic counts
 
 	saveMu sync.Mutex     // guards saved, and is held while the file is written
 	saved  map[string]int // the file's content
@@ -100,23 +105,34 @@ func diskKey(v *volumes.Volume) string { return v.ID + " " + v.Record().WWID }
 // It forgets no volume, since it may be called during the start, before the volumes are known.
 func (m *Monitor) Count() { m.count(false) }
 
-func (m *Monitor) count(forgetRemoved bool) {
+// isDue reports whether a periodic count includes the volume at index, which last had the given paths.
+func isDue(round, index, volumeCount int, last api.DiskPaths) bool {
+	turns := min(1+(volumeCount-1)/volumesPerTurn, maxTurns)
+	return last.Working == 0 || last.Degraded() || index%turns == round%turns
+}
+
+func (m *Monitor) count(periodic bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	expected := map[string]int{}
-	if !forgetRemoved {
+	if periodic {
+		m.round++
+	} else {
 		maps.Copy(expected, m.expected)
 	}
-	for _, v := range m.d.Volumes.All() {
+	all := m.d.Volumes.All()
+	for i, v := range all {
 		key := diskKey(v)
 		most := m.expected[key]
 		if att, release := v.TryBorrow(); att != nil {
 			path := att.Device.Path
 			release()
-			count := device.CountPaths(path)
-			// Failed paths do not raise the number: a map may briefly hold both a dead path and its successor.
-			most = max(most, count.Working)
-			v.SetDiskPaths(api.DiskPaths{Working: count.Working, Total: max(count.Total, most)})
+			if !periodic || isDue(m.round, i, len(all), v.DiskPaths()) {
+				count := device.CountPaths(path)
+				// Failed paths do not raise the number: a map may briefly hold both a dead path and its successor.
+				most = max(most, count.Working)
+				v.SetDiskPaths(api.DiskPaths{Working: count.Working, Total: max(count.Total, most)})
+			}
 		} else {
 			v.SetDiskPaths(api.DiskPaths{})
 		}
