@@ -46,12 +46,13 @@ type link struct {
 	api   wirepb.LayoutsClient
 	id    uint64 // assigned by the server; 0 if the server needs a connection for each session
 
-	mu        sync.Mutex // guards what follows
-	users     map[*clientConn]struct{}
-	asked     uint64        // the number of the next ping
-	answered  uint64        // the number of the last answered ping
-	progress  chan struct{} // closed and replaced when answered grows
-	postponed *time.Timer   // of the next ping, if that is sparse
+	mu       sync.Mutex // guards what follows
+	users    map[*clientConn]struct{}
+	asked    uint64        // the number of the next ping
+	answered uint64        // the number of the last answered ping
+	progress chan struct{} // closed and replaced when answered grows
+	timer    *time.Timer   // of the next ping
+	due      time.Time     // when timer fires; zero before the first ping
 }
 
 // openLink returns a link that connects in the background, with first as its only user.
@@ -135,9 +136,9 @@ func (l *link) flush(cc *clientConn, limit time.Duration) {
 func (l *link) mark() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.postponed != nil { // until the next pong, an abandoned change resets the link
-		l.postponed.Reset(untilMultiple(l.opts.Timing.Ping))
-		l.postponed = nil
+	// Until the next pong, an abandoned change resets the link. So a sparse ping comes earlier, but never later.
+	if interval := l.opts.Timing.Ping; time.Until(l.due) > interval {
+		l.schedulePing(interval)
 	}
 	l.asked++
 	return l.asked
@@ -250,16 +251,16 @@ func (l *link) handshake() (wirepb.Layouts_LinkClient, error) {
 func (l *link) sendPings(stream wirepb.Layouts_LinkClient) error {
 	l.opts.Pool.pinging.Add(1)
 	defer l.opts.Pool.pinging.Add(-1)
-	timer := time.NewTimer(l.opts.Timing.Ping)
-	defer timer.Stop()
+	l.timer = time.NewTimer(l.opts.Timing.Ping) // others use it only after due is set
+	defer l.timer.Stop()
 	for number := uint64(0); ; {
 		select {
 		case <-l.ctx.Done():
 			return context.Cause(l.ctx)
 		case <-l.wakeup:
-		case <-timer.C:
+		case <-l.timer.C:
 		}
-		ping := l.preparePing(timer, number)
+		ping := l.preparePing(number)
 		number = ping.GetNumber()
 		if err := stream.Send(ping); err != nil {
 			return errors.Join(errBroken, err)
@@ -268,23 +269,25 @@ func (l *link) sendPings(stream wirepb.Layouts_LinkClient) error {
 }
 
 // preparePing returns the ping to send now, and sets the timer for the next ping.
-func (l *link) preparePing(timer *time.Timer, lastNumber uint64) *wirepb.LinkPing {
+func (l *link) preparePing(lastNumber uint64) *wirepb.LinkPing {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	sparse := l.asked == lastNumber && l.opts.Pool.pinging.Load() > manyLinks
 	l.sparse.Store(sparse)
-	l.postponed = nil
 	interval := l.opts.Timing.Ping
 	if sparse {
-		l.postponed = timer
 		interval *= 2
 	}
-	timer.Reset(untilMultiple(interval))
+	l.schedulePing(interval)
 	return &wirepb.LinkPing{Number: l.asked, Sparse: sparse}
 }
 
-func untilMultiple(interval time.Duration) time.Duration {
-	return interval - time.Duration(time.Now().UnixNano())%interval
+// schedulePing sets the timer to the next multiple of interval. The caller holds mu.
+func (l *link) schedulePing(interval time.Duration) {
+	now := time.Now()
+	wait := interval - time.Duration(now.UnixNano())%interval
+	l.due = now.Add(wait)
+	l.timer.Reset(wait)
 }
 
 func (l *link) receivePongs(stream wirepb.Layouts_LinkClient) error {
