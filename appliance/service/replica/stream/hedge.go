@@ -13,7 +13,7 @@ const (
 	minRetransmitTimeout = 200 * time.Millisecond
 	// hedgeShare bounds duplicates to one byte for so many acknowledged bytes.
 	hedgeShare = 16
-	// maxHedges bounds the duplicates of a transfer, so that they never take the receiver's slots from originals.
+	// maxHedges bounds the duplicates of a transfer, so that they fit into the receiver's slots beside the originals.
 	maxHedges = maxReceiving - MaxConnections
 )
 
@@ -38,7 +38,9 @@ func newTailHedger() *tailHedger {
 func (h *tailHedger) observe(size int, took time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.fastest = min(h.fastest, took)
+	if size >= blockSize { // a small request is fast on any link
+		h.fastest = min(h.fastest, took)
+	}
 	h.budget += int64(size) / hedgeShare
 }
 

@@ -37,7 +37,9 @@ func TestDelayedBatchIsHedged(t *testing.T) {
 					serve()
 				}
 				began := time.Now()
-				counts := r.transfer()
+				s := r.open()
+				s.poster.hedger.observe(headerSize, time.Millisecond) // a tiny batch says nothing of the link
+				counts := r.finish(s)
 				if extra := posted.Load() - counts.Wire; extra != c.duplicates*delayed.Load() {
 					t.Errorf("%d bytes were duplicated; the delayed batch has %d", extra, delayed.Load())
 				}

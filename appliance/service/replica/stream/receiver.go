@@ -173,10 +173,7 @@ func (r *Receiver) fail(err error) error {
 // old data for the previous point.
 func (r *Receiver) applyFrames(ctx context.Context, b *spanBatch, answer []byte) error {
 	frames, ctx := errgroup.WithContext(ctx)
-	frames.SetLimit(maxApplying)
-	if n := len(b.frames); n > 0 && b.frames[0].Image != b.frames[n-1].Image {
-		frames.SetLimit(1) // images share no commit, and each costs an open file
-	}
+	frames.SetLimit(b.concurrency())
 	rest := b.contents
 	for i, f := range b.frames {
 		content := rest[:f.contentSize()]
@@ -189,6 +186,17 @@ func (r *Receiver) applyFrames(ctx context.Context, b *spanBatch, answer []byte)
 		})
 	}
 	return frames.Wait()
+}
+
+// concurrency returns how many frames to apply at once. Sums and different images share no commit, and each would
+// cost a buffer or an open file.
+func (b *spanBatch) concurrency() int {
+	for _, f := range b.frames {
+		if f.Kind == sumFrame || f.Image != b.frames[0].Image {
+			return 1
+		}
+	}
+	return maxApplying
 }
 
 func (r *Receiver) applyFrame(ctx context.Context, f wireFrame, content []byte) (answer byte, err error) {

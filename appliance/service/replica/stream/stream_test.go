@@ -391,6 +391,12 @@ func TestScatteredWritesOfABatchOverlap(t *testing.T) {
 		if err := r.deliver(b); err != nil || time.Since(began) != rounds*latency {
 			t.Errorf("%d writes of %v took %v: %v", len(b.frames), latency, time.Since(began), err)
 		}
+		for _, other := range []wireFrame{{Kind: sumFrame}, {Kind: dataFrame, Image: 1}} {
+			b.frames[1] = other
+			if n := b.concurrency(); n != 1 {
+				t.Errorf("%d frames are applied at once beside %+v", n, other)
+			}
+		}
 	})
 }
 
