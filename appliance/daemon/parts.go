@@ -221,11 +221,6 @@ func (d *Daemon) buildServing(p *nodeParts) {
 		RebalanceAfter: time.Duration(d.config.Cluster.RebalanceAfter), Events: p.events,
 		Membership: p.membership, Volumes: p.volumes, Holds: p.holds, Attacher: p.attacher,
 		Exports: p.exports, Require: p.peers.Require, BootGrace: time.Duration(d.config.Fence.BootGrace),
-		LeaveVolume: func(ctx context.Context, v *volumes.Volume) func() {
-			resumeReplicas := p.replicas.LeaveVolume(ctx, v) // which are built later
-			resumeMoves := p.mover.LeaveVolume(ctx, v)
-			return func() { resumeReplicas(); resumeMoves() }
-		},
 	})
 	p.reconciler = reconcile.NewReconciler(reconcile.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Shutdown: d.shutdown,
@@ -372,7 +367,7 @@ func (d *Daemon) buildMover(p *nodeParts) {
 	p.mover = mover.NewService(mover.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Events: p.events, Peers: p.peers, Volumes: p.volumes,
 		Identities: export.NewSetupAccess(p.targets), OpenMoving: p.exports.OpenMoving(d.config.Node.Name),
-		Coordinator: p.failover.LocalCoordinator, Reconcile: p.reconciler.Reconcile,
+		Failover: p.failover, Reconcile: p.reconciler.Reconcile,
 		PoolBytes: d.engine.Pool().Size(),
 	})
 }

@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 
+	"lunar/appliance/node/failover"
 	"lunar/appliance/node/lease"
 )
 
@@ -24,10 +25,12 @@ func (d *Daemon) startTasks(ctx context.Context) {
 	d.tasks.Go(func() { d.parts.networks.ActOnVerdicts(ctx) })
 	d.tasks.Go(func() { d.parts.transfers.RunSweeper(ctx) })
 	d.tasks.Go(func() { d.parts.hooks.Recover(ctx) })
-	d.tasks.Go(func() { d.parts.backups.RunSweeper(ctx) })
 	d.tasks.Go(func() { d.parts.allJobs.RunSweeper(ctx) })
-	d.tasks.Go(func() { d.parts.volumeOps.RunAutoGrow(ctx) })
-	d.tasks.Go(func() { d.parts.carrier.Run(ctx) })
+	for _, work := range []failover.TermWork{
+		d.parts.backups.RunSweeper, d.parts.volumeOps.RunAutoGrow, d.parts.carrier.Run, d.parts.mover.RunSweeper,
+	} {
+		d.tasks.Go(func() { d.parts.failover.WhileCoordinating(ctx, work) })
+	}
 	d.tasks.Go(func() { d.updateStatusText(ctx) })
 	d.tasks.Go(func() { d.keepName(ctx) })
 	d.tasks.Go(func() { d.parts.clusterOps.JoinByCredential(ctx) })

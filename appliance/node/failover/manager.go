@@ -47,12 +47,12 @@ type Deps struct {
 	Exports        Exports
 	Require        func(ctx context.Context, feature string) error // of all other nodes
 
-	// LeaveVolume ends the background work that has images of v open, until resume is called. It may be nil.
-	LeaveVolume func(ctx context.Context, v *volumes.Volume) (resume func())
 }
 
 // Manager brings volumes online and offline, and runs a Participant for each that is online.
 type Manager struct {
+	Work BackgroundWork
+
 	name           string
 	log            *slog.Logger
 	db             *cluster.DB
@@ -69,7 +69,6 @@ type Manager struct {
 	attacher       *volumes.Attacher
 	exports        Exports
 	require        func(ctx context.Context, feature string) error
-	leaveVolume    func(ctx context.Context, v *volumes.Volume) (resume func())
 
 	links    wire.Pool // to the coordinators on other nodes
 	ownHolds ownHolds
@@ -89,7 +88,7 @@ func NewManager(d Deps) *Manager {
 		sharesKernel: d.SharesKernel, rebalanceAfter: d.RebalanceAfter, events: d.Events,
 		membership: d.Membership, volumes: d.Volumes, holds: d.Holds, attacher: d.Attacher,
 		exports: d.Exports, bootGrace: d.BootGrace,
-		require: d.Require, leaveVolume: d.LeaveVolume,
+		require:      d.Require,
 		ends:         newEndQueue(),
 		participants: map[*volumes.Volume]*Participant{},
 	}
@@ -198,9 +197,7 @@ func (mgr *Manager) takeOffline(ctx context.Context, v *volumes.Volume, reason s
 	}
 	release()
 	defer mgr.publishDetached()
-	if mgr.leaveVolume != nil {
-		defer mgr.leaveVolume(ctx, v)()
-	}
+	defer mgr.Work.leave(ctx, v.ID)()
 	if images := att.IO.Status().Images; images > 0 {
 		return fmt.Errorf("volume %s: %w: it has %s open", v.Name(), volume.ErrInUse, words.Count(images, "image"))
 	}

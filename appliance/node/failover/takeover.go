@@ -200,6 +200,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	pt.expelAbsent(view)
 	pt.acknowledgeDetached(view) //nolint:contextcheck // it does not wait
 	pt.ApplyHolds(view.Holds[pt.v.ID])
+	pt.mgr.Work.changed.Signal()
 	return own, nil
 }
 

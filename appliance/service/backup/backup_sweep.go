@@ -10,6 +10,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/snapshot"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
 )
@@ -17,33 +18,22 @@ import (
 // sweepInterval is the time between two checks for what interrupted backups have left.
 const sweepInterval = 2 * time.Second
 
-// sweepState records in which term, and beside which backups, a volume was swept.
+// sweepState records beside which backups a volume was swept.
 type sweepState struct {
-	epoch   uint64
+	swept   bool
 	running string // their IDs
 }
 
-// RunSweeper deletes the snapshots of backups that were interrupted by the loss of their node,
-// until ctx ends. It sweeps each volume that this node coordinates once per term and after each
-// backup.
-func (svc *Service) RunSweeper(ctx context.Context) {
-	swept := map[string]sweepState{}
-	for {
-		for _, v := range svc.volumes.All() {
-			swept[v.ID] = svc.sweepIfChanged(ctx, v, swept[v.ID])
-		}
-		if clock.Sleep(ctx, sweepInterval) != nil {
-			return
-		}
+// RunSweeper deletes the snapshots of backups that were interrupted by the loss of their node. It is a
+// failover.TermWork, and sweeps once per term and after each backup.
+func (svc *Service) RunSweeper(ctx context.Context, v *volumes.Volume, _ *coordinator.Coordinator) {
+	for state := (sweepState{}); clock.Sleep(ctx, clock.UntilTick(sweepInterval)) == nil; {
+		state = svc.sweepIfChanged(ctx, v, state)
 	}
 }
 
 func (svc *Service) sweepIfChanged(ctx context.Context, v *volumes.Volume, was sweepState) sweepState {
-	c := svc.failover.LocalCoordinator(v)
-	if c == nil {
-		return sweepState{}
-	}
-	now := sweepState{epoch: c.Epoch()}
+	now := sweepState{swept: true}
 	for _, h := range volumes.Backups(svc.holds.Of(v.ID)) {
 		if h.Backup.Suspends() {
 			return sweepState{}

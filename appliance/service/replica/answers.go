@@ -76,7 +76,7 @@ var errNotShared = api.Errorf(api.NotFound, "it has no such replica, or has it w
 
 func byEngine[In, Out any](svc *Service, do func(*roles.Engine, context.Context, In) (Out, error)) answerFunc[In, Out] {
 	return func(ctx context.Context, r *records.Replica, in In) (Out, error) {
-		ctx, end, err := svc.runner.beginAnswer(ctx, r.VolumeID)
+		ctx, end, err := svc.deps.Failover.Work.Begin(ctx, r.VolumeID)
 		if err != nil {
 			var none Out
 			return none, err
@@ -85,32 +85,6 @@ func byEngine[In, Out any](svc *Service, do func(*roles.Engine, context.Context,
 		defer svc.deps.Volumes.ByID(r.VolumeID).ReportProgress(ctx)()
 		return do(svc.engine(r, nil), ctx, in)
 	}
-}
-
-// pendingAnswer is a call of another site that may have images open.
-type pendingAnswer struct {
-	volumeID string
-	cancel   context.CancelFunc
-	done     chan struct{}
-}
-
-// beginAnswer lets LeaveVolume interrupt and await a call. The caller calls end when it has closed its images.
-func (n *nodeRunner) beginAnswer(ctx context.Context, volumeID string) (_ context.Context, end func(), err error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.leaving[volumeID] > 0 {
-		return nil, nil, errVolumeUnavailable
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	a := &pendingAnswer{volumeID: volumeID, cancel: cancel, done: make(chan struct{})}
-	n.answers[a] = true
-	return ctx, func() {
-		cancel()
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		delete(n.answers, a)
-		close(a.done)
-	}, nil
 }
 
 func (svc *Service) answerLocate(

@@ -18,55 +18,34 @@ import (
 // A volume can have the points of a replica that has no record: after it was ejected, or the database restored.
 // Its coordinator looks for them when its term begins, and then now and again.
 const (
-	leftoverPoll  = time.Second // reads only memory
+	leftoverRetry = time.Second
 	leftoverEvery = 10 * time.Minute
 	maxNamed      = 8 // IDs or images in a message
 )
 
-// leftoverSearch is the last search on a volume.
-type leftoverSearch struct {
-	term  *coordinator.Coordinator
-	at    time.Time
-	found bool
-}
-
-// watchLeftovers keeps the alerts about them current, until ctx ends.
-func (svc *Service) watchLeftovers(ctx context.Context) {
-	searched := map[string]leftoverSearch{} // by volume ID
-	for clock.Sleep(ctx, leftoverPoll) == nil {
-		for id, last := range searched {
-			if svc.deps.Volumes.ByID(id) != nil {
-				continue
-			}
-			if delete(searched, id); last.found {
-				svc.deps.Alerts.Resolve(ctx, problemkind.ReplicaLeftover.Key(problemkind.Subject{ID: id}))
-			}
-		}
-		for _, v := range svc.deps.Volumes.All() {
-			term, last := svc.deps.Failover.LocalCoordinator(v), searched[v.ID]
-			if term == nil || term == last.term && time.Since(last.at) < leftoverEvery {
-				continue
-			}
-			if found, err := svc.reportLeftovers(ctx, v); err == nil {
-				searched[v.ID] = leftoverSearch{term, time.Now(), found}
-			}
+// watchLeftovers keeps the alert about them current. It is a failover.TermWork.
+func (svc *Service) watchLeftovers(ctx context.Context, v *volumes.Volume, _ *coordinator.Coordinator) {
+	for wait := leftoverRetry; clock.Sleep(ctx, wait) == nil; {
+		wait = leftoverEvery
+		if svc.reportLeftovers(ctx, v) != nil {
+			wait = leftoverRetry
 		}
 	}
 }
 
-func (svc *Service) reportLeftovers(ctx context.Context, v *volumes.Volume) (found bool, _ error) {
+func (svc *Service) reportLeftovers(ctx context.Context, v *volumes.Volume) error {
 	ids, err := svc.leftovers(ctx, v)
 	if err != nil {
-		return false, err
+		return err
 	}
 	subject := problemkind.Subject{Name: v.Name(), ID: v.ID}
 	if len(ids) == 0 {
 		svc.deps.Alerts.Resolve(ctx, problemkind.ReplicaLeftover.Key(subject))
-		return false, nil
+		return nil
 	}
 	svc.deps.Alerts.Raise(ctx, problemkind.ReplicaLeftover.Newf(subject,
 		"it has points of replicas that the cluster does not know: %s", shortList(ids)))
-	return true, nil
+	return nil
 }
 
 // leftovers returns the IDs that have files both before and after the records are read, and are not among those.
@@ -103,8 +82,7 @@ func (svc *Service) deleteLeftover(ctx context.Context, id string, force bool) e
 			return err
 		}
 		svc.recordEvent(ctx, r, "delete", " had no record, and its points were deleted")
-		_, err := svc.reportLeftovers(ctx, v)
-		return operation.APIError(err)
+		return operation.APIError(svc.reportLeftovers(ctx, v))
 	}
 	return noSuchReplica(id)
 }

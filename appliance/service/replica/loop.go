@@ -23,7 +23,6 @@ type replicaLoop struct {
 	volumeID string
 	term     *coordinator.Coordinator
 	cancel   context.CancelFunc
-	done     chan struct{} // is closed when it has ended
 	news     chan struct{} // capacity 1
 
 	rate    atomic.Int64
@@ -43,15 +42,17 @@ type pointBacklog struct {
 }
 
 // startLoop needs mu.
-func (n *nodeRunner) startLoop(ctx context.Context, r *records.Replica, term *coordinator.Coordinator) *replicaLoop {
+func (n *nodeRunner) startLoop(
+	ctx context.Context, r *records.Replica, term *coordinator.Coordinator, running *sync.WaitGroup,
+) *replicaLoop {
 	l := &replicaLoop{
 		record: replicaRecord{n.svc, r.ID}, volumeID: r.VolumeID, term: term, seen: r, interrupt: func() {},
-		done: make(chan struct{}), news: make(chan struct{}, 1),
+		news: make(chan struct{}, 1),
 	}
 	l.rate.Store(r.Rate)
 	ctx, l.cancel = context.WithCancel(api.WithAuthor(ctx, jobObject(r)))
-	n.tasks.Go(func() {
-		defer close(l.done)
+	running.Go(func() {
+		defer n.changed.Signal()
 		l.run(ctx)
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -147,7 +148,7 @@ func (v *stepVolume) inTerm(ctx context.Context) context.Context {
 	return volume.InEpoch(ctx, v.loop.volumeID, v.loop.term.Epoch())
 }
 
-// checkTerm ends the loop if its term is over, which supervise would notice later.
+// checkTerm ends the loop if its term is over, before its context ends.
 func (l *replicaLoop) checkTerm() error {
 	if l.record.svc.runner.termOf(l.volumeID) == l.term {
 		return nil

@@ -16,31 +16,30 @@ import (
 	"lunar/internal/clock"
 )
 
-// superviseEvery is the interval at which loops follow the coordinators. That reads only memory.
+// superviseEvery is the interval at which sessions and progress are checked. That reads only memory.
 const superviseEvery = 250 * time.Millisecond
 
 // nodeRunner owns what this node does for replicas: their loops, and the sessions that receive.
 type nodeRunner struct {
-	svc   *Service
-	slots *sendSlots
-	tasks sync.WaitGroup
-	known atomic.Pointer[[]records.Replica] // as Run has last read them; nil before that
+	svc     *Service
+	slots   *sendSlots
+	tasks   sync.WaitGroup
+	known   atomic.Pointer[[]records.Replica] // as Run has last read them; nil before that
+	changed operation.Broadcast               // known has changed, or a loop has ended
 
 	mu       sync.Mutex // guards the rest; it is never held during I/O
 	running  bool
-	leaving  map[string]int          // by volume ID: the calls that take it offline
 	loops    map[string]*replicaLoop // by ID, until they have ended
 	sessions sessionTable
 	jobs     map[*transferJob]bool
-	answers  map[*pendingAnswer]bool
 	paces    map[string]sitePace // by ID
 }
 
 func newNodeRunner(svc *Service) *nodeRunner {
 	n := &nodeRunner{
 		svc: svc, slots: newSendSlots(),
-		leaving: map[string]int{}, loops: map[string]*replicaLoop{}, jobs: map[*transferJob]bool{},
-		paces: map[string]sitePace{}, answers: map[*pendingAnswer]bool{},
+		loops: map[string]*replicaLoop{}, jobs: map[*transferJob]bool{},
+		paces: map[string]sitePace{},
 	}
 	n.sessions = sessionTable{n, map[string]*receiveSession{}}
 	return n
@@ -57,7 +56,8 @@ func (svc *Service) Run(ctx context.Context) {
 	defer n.tasks.Wait()
 	defer n.setRunning(ctx, false)
 	n.tasks.Go(func() { n.watch(ctx, changed) })
-	n.tasks.Go(func() { svc.watchLeftovers(ctx) })
+	n.tasks.Go(func() { svc.deps.Failover.WhileCoordinating(ctx, n.runLoops) })
+	n.tasks.Go(func() { svc.deps.Failover.WhileCoordinating(ctx, svc.watchLeftovers) })
 	n.tasks.Go(func() { svc.guard.run(ctx) })
 	tick := time.NewTicker(superviseEvery)
 	defer tick.Stop()
@@ -70,6 +70,7 @@ func (svc *Service) Run(ctx context.Context) {
 			if outdated = err != nil; !outdated {
 				all, readAt = read, began
 				n.known.Store(&read)
+				n.changed.Signal()
 			}
 		}
 		n.supervise(ctx, all, readAt)
@@ -117,43 +118,47 @@ func (n *nodeRunner) setRunning(ctx context.Context, running bool) {
 	}
 }
 
-// mayUse reports whether new work may open a volume's images. It needs mu.
-func (n *nodeRunner) mayUse(volumeID string) bool { return n.running && n.leaving[volumeID] == 0 }
-
 // termOf returns nil unless this node coordinates the volume.
 func (n *nodeRunner) termOf(volumeID string) *coordinator.Coordinator {
 	return n.svc.deps.Failover.LocalCoordinator(n.svc.deps.Volumes.ByID(volumeID))
 }
 
-// supervise starts and ends loops, tells them of their records, and ends the sessions that are over.
-func (n *nodeRunner) supervise(ctx context.Context, all []records.Replica, readAt time.Time) {
-	for i := range all {
-		r := &all[i]
-		term := n.termOf(r.VolumeID)
+// runLoops runs a loop for each replica on a volume. It is a failover.TermWork.
+func (n *nodeRunner) runLoops(ctx context.Context, v *volumes.Volume, term *coordinator.Coordinator) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	for ctx.Err() == nil && n.termOf(v.ID) == term {
+		changed := n.changed.Next()
 		n.mu.Lock()
-		switch l := n.loops[r.ID]; {
-		case l != nil && l.term == term:
-			l.observe(r)
-		case l != nil:
-			l.cancel()
-		case term != nil && n.mayUse(r.VolumeID):
-			n.loops[r.ID] = n.startLoop(ctx, r, term)
+		if all := n.known.Load(); all != nil {
+			for i := range *all {
+				if r := &(*all)[i]; r.VolumeID == v.ID && n.loops[r.ID] == nil {
+					n.loops[r.ID] = n.startLoop(ctx, r, term, &running)
+				}
+			}
 		}
 		n.mu.Unlock()
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
 	}
+}
+
+// supervise tells the loops of their records, and ends the loops and sessions that are over.
+func (n *nodeRunner) supervise(ctx context.Context, all []records.Replica, readAt time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	gone := func(id string) bool {
-		return !slices.ContainsFunc(all, func(r records.Replica) bool { return r.ID == id })
-	}
-	maps.DeleteFunc(n.paces, func(id string, _ sitePace) bool { return gone(id) })
+	maps.DeleteFunc(n.paces, func(id string, _ sitePace) bool { return !slices.ContainsFunc(all, withID(id)) })
 	for id, l := range n.loops {
-		if gone(id) {
+		if i := slices.IndexFunc(all, withID(id)); i >= 0 && all[i].VolumeID == l.volumeID {
+			l.observe(&all[i])
+		} else {
 			l.cancel()
 		}
 	}
 	for _, s := range n.sessions.all() {
-		if s.isOver(all, readAt) {
+		if s.ended.Err() != nil || s.isOver(all, readAt) {
 			n.reap(ctx, s)
 		}
 	}
@@ -169,49 +174,3 @@ func (n *nodeRunner) reap(ctx context.Context, s *receiveSession) {
 		n.tasks.Go(func() { n.sessions.close(ctx, s) })
 	}
 }
-
-// LeaveVolume ends this node's work on a volume, whose open images would keep that online. It returns when they
-// are closed or ctx ends. Nothing new begins until resume is called.
-func (svc *Service) LeaveVolume(ctx context.Context, v *volumes.Volume) (resume func()) {
-	n := svc.runner
-	var ending []<-chan struct{}
-	n.mu.Lock()
-	n.leaving[v.ID]++
-	for _, l := range n.loops {
-		if l.volumeID == v.ID {
-			l.cancel()
-			ending = append(ending, l.done)
-		}
-	}
-	for a := range n.answers {
-		if a.volumeID == v.ID {
-			a.cancel()
-			ending = append(ending, a.done)
-		}
-	}
-	for _, s := range n.sessions.all() {
-		if s.replica.VolumeID == v.ID {
-			n.reap(ctx, s)
-			ending = append(ending, s.closed)
-		}
-	}
-	n.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, leaveLimit)
-	defer cancel()
-	for _, done := range ending {
-		select {
-		case <-done:
-		case <-ctx.Done():
-		}
-	}
-	return func() {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		if n.leaving[v.ID]--; n.leaving[v.ID] == 0 {
-			delete(n.leaving, v.ID)
-		}
-	}
-}
-
-// leaveLimit bounds LeaveVolume, so that a node that stops has time left to hand its volumes over.
-const leaveLimit = 10 * time.Second

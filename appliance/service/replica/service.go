@@ -78,6 +78,10 @@ func named(name string) func(records.Replica) bool {
 	return func(r records.Replica) bool { return r.Name == name }
 }
 
+func withID(id string) func(records.Replica) bool {
+	return func(r records.Replica) bool { return r.ID == id }
+}
+
 func noSuchReplica(name string) error {
 	return api.Errorf(api.NotFound, "there is no replica %.40q", name).
 		WithHint("`lunarctl replica list` shows the replicas")

@@ -43,25 +43,29 @@ type receiveSession struct {
 
 	ended  context.Context // interrupts the holder of mu
 	end    context.CancelFunc
-	reaped bool          // under runner.mu
-	closed chan struct{} // is closed with its files
+	reaped bool // under runner.mu
 
-	mu    sync.Mutex // held while it is opened, sealed or closed
-	files atomic.Pointer[points.Session]
-	job   *transferJob
+	mu      sync.Mutex // held while it is opened, sealed or closed
+	files   atomic.Pointer[points.Session]
+	job     *transferJob
+	endWork func() // nil once the session is closed
 }
 
 // open ends the replica's session on this node, and begins another by receive. It returns the sender's plan.
 func (t *sessionTable) open(
 	ctx context.Context, r *records.Replica, stored string, receive func(context.Context) (*points.Session, error),
 ) (json.RawMessage, error) {
-	s := &receiveSession{replica: r, stored: stored, began: time.Now(), closed: make(chan struct{})}
-	s.ended, s.end = context.WithCancel(context.WithoutCancel(ctx))
+	work, endWork, err := t.runner.svc.deps.Failover.Work.Begin(context.WithoutCancel(ctx), r.VolumeID)
+	if err != nil {
+		return nil, err
+	}
+	s := &receiveSession{replica: r, stored: stored, began: time.Now(), endWork: endWork}
+	s.ended, s.end = context.WithCancel(work)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old, err := t.enter(s)
 	if err != nil {
-		s.end()
+		endWork()
 		return nil, err
 	}
 	if old != nil {
@@ -83,7 +87,7 @@ func (t *sessionTable) open(
 func (t *sessionTable) enter(s *receiveSession) (old *receiveSession, err error) {
 	t.runner.mu.Lock()
 	defer t.runner.mu.Unlock()
-	if !t.runner.mayUse(s.replica.VolumeID) {
+	if !t.runner.running {
 		return nil, errVolumeUnavailable
 	}
 	ofSite, spare := 0, 0
@@ -150,12 +154,11 @@ func (t *sessionTable) close(ctx context.Context, s *receiveSession) {
 }
 
 func (t *sessionTable) closeLocked(ctx context.Context, s *receiveSession) {
-	select {
-	case <-s.closed:
+	if s.endWork == nil {
 		return
-	default:
-		defer close(s.closed)
 	}
+	defer s.endWork()
+	s.endWork = nil
 	s.end()
 	if files := s.files.Swap(nil); files != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closingLimit)

@@ -48,32 +48,20 @@ type Carrier struct {
 // Changed tells Run that a setup may have changed. It does not block.
 func (c *Carrier) Changed() { c.changes.Add(1) }
 
-// carriedState is when a volume's copy was last brought up to date.
-type carriedState struct {
-	term    *coordinator.Coordinator
-	changes uint64
-	retry   time.Time // zero: it succeeded
-}
-
-// Run keeps the copies current on the volumes that this node coordinates, until ctx ends.
-func (c *Carrier) Run(ctx context.Context) {
-	var states map[string]carriedState
-	for clock.Sleep(ctx, carryInterval) == nil {
-		before := states
-		states = map[string]carriedState{}
-		for _, v := range c.Setups.deps.Volumes.All() {
-			was, now := before[v.ID], carriedState{term: c.Failover.LocalCoordinator(v), changes: c.changes.Load()}
-			if now.term == nil {
-				continue
-			}
-			due := !was.retry.IsZero() && time.Now().After(was.retry)
-			if was.term == now.term && was.changes == now.changes && !due {
-				now = was
-			} else if _, err := c.syncHere(ctx, v.ID); err != nil && ctx.Err() == nil {
-				c.Log.Warn("the setup on a volume is not current", "volume", v.Name(), "error", err)
-				now.retry = time.Now().Add(carryRetry)
-			}
-			states[v.ID] = now
+// Run keeps the copy on a volume current. It is a failover.TermWork.
+func (c *Carrier) Run(ctx context.Context, v *volumes.Volume, _ *coordinator.Coordinator) {
+	var seen uint64
+	var retry time.Time
+	for current := false; clock.Sleep(ctx, clock.UntilTick(carryInterval)) == nil; {
+		if c.changes.Load() == seen && (current || time.Now().Before(retry)) {
+			continue
+		}
+		seen = c.changes.Load()
+		_, err := c.syncHere(ctx, v.ID)
+		current = err == nil
+		if err != nil && ctx.Err() == nil {
+			c.Log.Warn("the setup on a volume is not current", "volume", v.Name(), "error", err)
+			retry = time.Now().Add(carryRetry)
 		}
 	}
 }

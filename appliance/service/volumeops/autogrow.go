@@ -9,6 +9,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/problemkind"
+	"lunar/datapath/coordinator"
 	"lunar/internal/clock"
 )
 
@@ -66,26 +67,17 @@ type growAttempt struct {
 	pause time.Duration
 }
 
-// RunAutoGrow grows the volumes that ask for it and that this node coordinates, until ctx ends.
-func (svc *Service) RunAutoGrow(ctx context.Context) {
-	attempts := map[string]growAttempt{} // by the volume's ID
-	for clock.Sleep(ctx, autoGrowInterval) == nil {
-		before := attempts
-		attempts = map[string]growAttempt{}
-		for _, v := range svc.volumes.All() {
-			room := svc.roomToUse(v)
-			if room == 0 {
-				continue
-			}
-			last := before[v.ID]
-			if last.room != room {
-				last = growAttempt{pause: autoGrowInterval}
-			}
-			if time.Since(last.ended) >= last.pause {
-				svc.autoGrow(ctx, v)
-				last = growAttempt{room, time.Now(), min(2*last.pause, maxGrowPause)}
-			}
-			attempts[v.ID] = last
+// RunAutoGrow grows a volume with its LUN, if the volume is set to. It is a failover.TermWork.
+func (svc *Service) RunAutoGrow(ctx context.Context, v *volumes.Volume, _ *coordinator.Coordinator) {
+	var last growAttempt
+	for clock.Sleep(ctx, clock.UntilTick(autoGrowInterval)) == nil {
+		room := svc.roomToUse(v)
+		if last.room != room {
+			last = growAttempt{pause: autoGrowInterval}
+		}
+		if room != 0 && time.Since(last.ended) >= last.pause {
+			svc.autoGrow(ctx, v)
+			last = growAttempt{room, time.Now(), min(2*last.pause, maxGrowPause)}
 		}
 	}
 }

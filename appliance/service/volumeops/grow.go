@@ -61,12 +61,8 @@ func explainPeerError(node string, err error) error {
 }
 
 func (svc *Service) localCoordinator(v *volumes.Volume) (*coordinator.Coordinator, error) {
-	if v != nil {
-		if pt := svc.failover.Participant(v); pt != nil {
-			if c := pt.Coordinator(0); c != nil {
-				return c, nil
-			}
-		}
+	if c := svc.failover.LocalCoordinator(v); c != nil {
+		return c, nil
 	}
 	return nil, api.Errorf(api.Unavailable, "the volume has no coordinator at this moment").
 		WithHint("see `lunarctl volume show VOLUME`, then give the command again")

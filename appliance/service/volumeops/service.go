@@ -19,6 +19,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/problemkind"
 	"lunar/datapath/protocol"
 )
 
@@ -251,6 +252,7 @@ func (svc *Service) EjectVolume(ctx context.Context, name string, force bool) er
 		return operation.APIError(errors.Join(err, svc.setEjecting(ctx, v, false), svc.failover.BringOnline(ctx, v)))
 	}
 	svc.alerts.Resolve(ctx, growAlertKey(v.ID))
+	svc.alerts.Resolve(ctx, problemkind.ReplicaLeftover.Key(problemkind.Subject{ID: v.ID}))
 	if err := errors.Join(svc.volumes.Remove(v.ID), svc.awaitUnmounted(ctx, v.ID)); err != nil {
 		return operation.APIError(err)
 	}

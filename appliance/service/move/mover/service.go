@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/events"
+	"lunar/appliance/node/failover"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/swap"
@@ -31,8 +32,7 @@ const (
 )
 
 const (
-	reviewInterval = 250 * time.Millisecond // at which a node looks whether it has become a coordinator
-	leaveLimit     = 10 * time.Second       // of the wait for the moves of a volume that goes offline
+	reviewInterval = 250 * time.Millisecond // at which waiting moves are considered
 	syncLimit      = 5 * time.Second
 )
 
@@ -53,9 +53,8 @@ type Deps struct {
 	PoolBytes  int64 // of the engine's buffers
 	Identities DiskIdentities
 	OpenMoving swap.OpenFunc
-	// Coordinator returns nil unless this node coordinates the volume, which may be nil.
-	Coordinator func(*volumes.Volume) *coordinator.Coordinator
-	Reconcile   func(context.Context) error // applies the database to this node
+	Failover   *failover.Manager
+	Reconcile  func(context.Context) error // applies the database to this node
 }
 
 // Service runs the moves from the volumes that this node coordinates, and takes part in the swaps of all.
@@ -63,20 +62,21 @@ type Service struct {
 	deps        Deps
 	participant *swap.Participant
 	changed     chan struct{}
-	running     sync.WaitGroup
+	reviewed    operation.Broadcast
 	spareWindow *semaphore.Weighted
 
 	mu      sync.Mutex           // guards what follows
+	due     []records.Move       // whose turn it is
 	tasks   map[string]*moveTask // by the move's ID
 	stopped map[string]*moveTask // likewise: the last tasks of moves that have none, until those have ended
-	leaving map[string]int       // the volumes that go offline, by ID
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	svc := &Service{deps: d, changed: make(chan struct{}, 1), tasks: map[string]*moveTask{}, leaving: map[string]int{}}
+	svc := &Service{deps: d, changed: make(chan struct{}, 1), tasks: map[string]*moveTask{}}
 	svc.stopped, svc.spareWindow = map[string]*moveTask{}, newSpareWindow(d.PoolBytes)
 	svc.participant = swap.NewParticipant(d.OpenMoving, databaseArbiter{d.DB})
+	d.Failover.Work.CloseSessions = svc.participant.LeaveVolume
 	return svc
 }
 
@@ -101,11 +101,12 @@ func (svc *Service) RegisterPeerRoutes(mux *http.ServeMux) {
 }
 
 func (svc *Service) obey(ctx context.Context, o swap.Order) (swap.Report, error) {
-	svc.mu.Lock()
-	leaves := svc.leaving[o.Move.From.VolumeID]+svc.leaving[o.Move.To.VolumeID] > 0
-	svc.mu.Unlock()
-	if leaves && o.Step == swap.StepTrack {
-		return swap.Report{}, api.Errorf(api.Unavailable, "a volume of the move goes offline on node %s", svc.deps.Node)
+	if o.Step == swap.StepTrack {
+		_, end, err := svc.deps.Failover.Work.Begin(ctx, o.Move.From.VolumeID, o.Move.To.VolumeID)
+		if err != nil {
+			return swap.Report{}, api.Errorf(api.Unavailable, "a volume of the move goes offline on node %s", svc.deps.Node)
+		}
+		end() // CloseSessions ends the session
 	}
 	return svc.participant.Obey(ctx, o)
 }
@@ -136,7 +137,8 @@ func (svc *Service) Changed() {
 
 // Run starts and stops the moves until ctx ends, and returns when they have closed their images.
 func (svc *Service) Run(ctx context.Context) {
-	svc.running.Go(func() { svc.sweepPeriodically(ctx) })
+	var terms sync.WaitGroup
+	terms.Go(func() { svc.deps.Failover.WhileCoordinating(ctx, svc.runMoves) })
 	var moves []records.Move
 	for stale := false; ctx.Err() == nil; {
 		var again <-chan time.Time
@@ -158,7 +160,7 @@ func (svc *Service) Run(ctx context.Context) {
 		}
 		svc.review(ctx, moves)
 	}
-	svc.running.Wait()
+	terms.Wait()
 	svc.participant.Close(context.WithoutCancel(ctx))
 }
 
@@ -188,8 +190,9 @@ func unended(all []records.Move) (moves []records.Move) {
 	return moves
 }
 
-// review starts the moves whose turn it is, and stops those whose term has ended.
+// review finds the moves whose turn it is.
 func (svc *Service) review(ctx context.Context, moves []records.Move) {
+	var due []records.Move
 	copying, taken := map[string]int{}, map[records.ImagePlace]bool{}
 	for i := range moves {
 		if moves[i].State == records.MoveCopying {
@@ -207,31 +210,46 @@ func (svc *Service) review(ctx context.Context, moves []records.Move) {
 		if v := svc.deps.Volumes.ByID(m.From.VolumeID); v == nil {
 			svc.endStranded(ctx, m)
 		} else if !waits {
-			svc.assign(ctx, m, svc.deps.Coordinator(v))
+			due = append(due, *m)
 		}
+	}
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	svc.due = due
+	svc.reviewed.Signal()
+}
+
+// runMoves runs the moves from a volume. It is a failover.TermWork.
+func (svc *Service) runMoves(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	for {
+		select {
+		case <-svc.reviewed.Next(): // it repeats while there are moves
+		case <-ctx.Done():
+			return
+		}
+		svc.mu.Lock()
+		for i := range svc.due {
+			if m := &svc.due[i]; m.From.VolumeID == v.ID && svc.tasks[m.ID] == nil {
+				svc.start(ctx, m, c, &running)
+			}
+		}
+		svc.mu.Unlock()
 	}
 }
 
-// assign has a move run under c, or not on this node if that is nil.
-func (svc *Service) assign(ctx context.Context, m *records.Move, c *coordinator.Coordinator) {
-	svc.mu.Lock()
-	defer svc.mu.Unlock()
-	if t := svc.tasks[m.ID]; t != nil {
-		if t.coordinator != c {
-			t.stop()
-		}
+// start needs mu.
+func (svc *Service) start(ctx context.Context, m *records.Move, c *coordinator.Coordinator, running *sync.WaitGroup) {
+	ctx, end, err := svc.deps.Failover.Work.Begin(ctx, m.To.VolumeID)
+	if err != nil {
 		return
 	}
-	if c == nil || ctx.Err() != nil || svc.leaving[m.From.VolumeID]+svc.leaving[m.To.VolumeID] > 0 {
-		return
-	}
-	ctx, stop := context.WithCancel(ctx)
-	t := &moveTask{svc: svc, move: *m, coordinator: c, stop: stop, ended: make(chan struct{})}
+	t := &moveTask{svc: svc, move: *m, coordinator: c}
 	svc.tasks[m.ID] = t
 	delete(svc.stopped, m.ID)
-	svc.running.Go(func() {
-		defer close(t.ended)
-		defer stop()
+	running.Go(func() {
+		defer end()
 		released := t.run(ctx)
 		svc.mu.Lock()
 		defer svc.mu.Unlock()
@@ -240,35 +258,4 @@ func (svc *Service) assign(ctx context.Context, m *records.Move, c *coordinator.
 			svc.Changed()
 		}
 	})
-}
-
-// LeaveVolume ends this node's work on a volume, whose open images would keep that online. It returns when they
-// are closed or ctx ends. Nothing new begins until resume is called.
-func (svc *Service) LeaveVolume(ctx context.Context, v *volumes.Volume) (resume func()) {
-	var stopped []*moveTask
-	svc.mu.Lock()
-	svc.leaving[v.ID]++
-	for _, t := range svc.tasks {
-		if t.move.Involves(v.ID) {
-			t.stop()
-			stopped = append(stopped, t)
-		}
-	}
-	svc.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, leaveLimit)
-	defer cancel()
-	for _, t := range stopped {
-		select {
-		case <-t.ended:
-		case <-ctx.Done():
-		}
-	}
-	svc.participant.LeaveVolume(ctx, v.ID)
-	return func() {
-		svc.mu.Lock()
-		defer svc.mu.Unlock()
-		if svc.leaving[v.ID]--; svc.leaving[v.ID] == 0 {
-			delete(svc.leaving, v.ID)
-		}
-	}
 }

@@ -6,12 +6,13 @@ import (
 	"testing"
 
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/node/failover"
 	"lunar/datapath/coordinator"
 )
 
 // A move that may still swap must keep its seal.
 func TestStoppedTasksAreReleasedOnceTheirMovesHaveEnded(t *testing.T) {
-	svc := NewService(Deps{})
+	svc := NewService(Deps{Failover: &failover.Manager{}})
 	for _, id := range []string{"copying", "finishing", "failed", "forgotten"} {
 		svc.stopped[id] = &moveTask{move: records.Move{ID: id}, coordinator: &coordinator.Coordinator{}}
 	}

@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/operation"
 	"lunar/appliance/node/volumes"
+	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
 )
@@ -24,22 +25,17 @@ const sweepInterval = 30 * time.Second
 // moveID tells a move's folder from what a user may have put there under an older release.
 var moveID = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
-func (svc *Service) sweepPeriodically(ctx context.Context) {
-	for clock.Sleep(ctx, sweepInterval) == nil {
-		for _, v := range svc.deps.Volumes.All() {
-			if err := svc.sweep(ctx, v); err != nil && !isAbsent(err) {
-				svc.deps.Log.Debug("the files of moves are not swept yet", "volume", v.Name(), "error", err)
-			}
+// RunSweeper removes the files of moves that have ended. It is a failover.TermWork.
+func (svc *Service) RunSweeper(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
+	for clock.Sleep(ctx, clock.UntilTick(sweepInterval)) == nil {
+		if err := svc.sweep(ctx, v, c); err != nil && !isAbsent(err) {
+			svc.deps.Log.Debug("the files of moves are not swept yet", "volume", v.Name(), "error", err)
 		}
 	}
 }
 
 // sweep removes what moves have left on a volume that was away at their end. None of it is the only copy of anything.
-func (svc *Service) sweep(ctx context.Context, v *volumes.Volume) error {
-	c := svc.deps.Coordinator(v)
-	if c == nil {
-		return nil
-	}
+func (svc *Service) sweep(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) error {
 	folders, err := c.Folder(ctx, path.Clean(protocol.MoveFolder)) // first, so that each has its record by now
 	if err != nil || len(folders) == 0 {
 		return err
@@ -60,8 +56,8 @@ func (svc *Service) sweep(ctx context.Context, v *volumes.Volume) error {
 
 // endStranded ends a move whose source has been ejected, so that no coordinator will.
 func (svc *Service) endStranded(ctx context.Context, m *records.Move) {
-	if svc.deps.Coordinator(svc.deps.Volumes.ByID(m.To.VolumeID)) == nil && !svc.isEjected(ctx, m.To.VolumeID) ||
-		!svc.isEjected(ctx, m.From.VolumeID) {
+	coordinates := svc.deps.Failover.Coordinates(svc.deps.Volumes.ByID(m.To.VolumeID))
+	if !coordinates && !svc.isEjected(ctx, m.To.VolumeID) || !svc.isEjected(ctx, m.From.VolumeID) {
 		return
 	}
 	_, _ = svc.end(ctx, m, func(m *records.Move) error {

@@ -40,8 +40,6 @@ type moveTask struct {
 	svc         *Service
 	move        records.Move // as it was at the start; only what never changes counts
 	coordinator *coordinator.Coordinator
-	stop        context.CancelFunc
-	ended       chan struct{}
 
 	done, total atomic.Int64 // bytes
 	leader      atomic.Pointer[swap.Leader]
