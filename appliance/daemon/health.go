@@ -71,9 +71,11 @@ func (d *Daemon) problemSources() health.Sources {
 		Node: []health.NodeSource{
 			p.san.Problems, p.fenceDevices.Problems, p.networkMonitor.Problems,
 			p.sanPaths.Problems, p.expiry.NodeProblems, d.listenerProblems, d.fenceAgentProblems, d.extentMapProblems,
-			p.bounds.Problems,
+			p.bounds.Problems, d.coordinatorProblems,
 		},
+		Backups: p.schedules.BackupProblems,
 		Cluster: []health.ClusterSource{
+			p.approver.Problems, p.replicas.Problems, p.moves.Problems,
 			p.hosts.Problems, p.expiry.ClusterProblems, d.olderNodeProblems, p.snapshots.Problems, p.rollout.Problems,
 		},
 	}
@@ -114,6 +116,21 @@ func (d *Daemon) fenceAgentProblems() []api.Problem {
 	node := d.config.Node.Name
 	return []api.Problem{problemkind.FenceAgentMissing.Newf(problemkind.Subject{Name: node},
 		"node %s has no fence agent for %s", node, strings.Join(missing, ", "))}
+}
+
+// coordinatorProblems reports stalled snapshots, and nodes whose fencing waits for the end of fence.boot_grace.
+func (d *Daemon) coordinatorProblems() (problems []api.Problem) {
+	for _, s := range d.parts.failover.StalledSnapshots() {
+		problems = append(problems, problemkind.SnapshotStalled.Newf(problemkind.Subject{Name: s.Volume, ID: s.Name},
+			"snapshot %s@%s cannot be finished, and writes to its images may fail: %s", s.Volume, s.Name, s.Stalled))
+	}
+	until := d.parts.failover.AwaitedNodes()
+	for _, name := range slices.Sorted(maps.Keys(until)) {
+		problems = append(problems, problemkind.NodeAwaited.Newf(problemkind.Subject{Name: name},
+			"volumes wait for node %s, which has not returned from the outage; it will be fenced at %s",
+			name, until[name].UTC().Format("15:04:05 UTC")))
+	}
+	return problems
 }
 
 // shortMapWait is how long an image may wait for its extent map before that is a problem.

@@ -146,6 +146,7 @@ func (d *Daemon) newParts() *nodeParts {
 		Catalog: d.db.Catalog, Events: p.events, Volumes: p.volumes, Require: p.peers.Require,
 		NodeStates: p.volumeOps.NodeStates,
 	})
+	p.allJobs.Register(p.moves)
 	p.membership.Bind(p.networks, p.exports, p.failover)
 	return p
 }

@@ -1,16 +1,21 @@
 package jobs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/operation"
 )
+
+// sourceLimit is how long a list waits for the sources.
+const sourceLimit = 2 * time.Second
 
 // ListJobs implements server.ClusterJobs. Without all it needs no database.
 func (svc *Service) ListJobs(ctx context.Context, all bool) ([]api.Job, error) {
@@ -21,6 +26,16 @@ func (svc *Service) ListJobs(ctx context.Context, all bool) ([]api.Job, error) {
 	if all {
 		if err := svc.addRecorded(ctx, byID); err != nil {
 			return nil, operation.APIError(err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, sourceLimit)
+	defer cancel()
+	for _, source := range svc.sources {
+		jobs, _ := source.Jobs(ctx)
+		for i := range jobs {
+			if all || jobs[i].State == api.JobRunning {
+				byID[jobs[i].ID] = jobs[i].Job
+			}
 		}
 	}
 	out := make([]api.Job, 0, len(byID))
@@ -67,6 +82,24 @@ func maySee(ctx context.Context, owner string) bool {
 
 // Job implements server.ClusterJobs.
 func (svc *Service) Job(ctx context.Context, id string) (api.JobDetail, error) {
+	job, _, err := svc.find(ctx, id)
+	return job, err
+}
+
+// find also returns the job's source, or nil for a job of a node.
+func (svc *Service) find(ctx context.Context, id string) (api.JobDetail, Source, error) {
+	job, err := svc.nodeJob(ctx, id)
+	for i := 0; i < len(svc.sources) && api.CodeOf(err) == api.NotFound; i++ {
+		jobs, listErr := svc.sources[i].Jobs(ctx)
+		if at := slices.IndexFunc(jobs, func(j api.JobDetail) bool { return j.ID == id }); at >= 0 {
+			return jobs[at], svc.sources[i], nil
+		}
+		err = cmp.Or(listErr, err)
+	}
+	return job, nil, err
+}
+
+func (svc *Service) nodeJob(ctx context.Context, id string) (api.JobDetail, error) {
 	out, owner, err := svc.recorded(ctx, id)
 	if err != nil { // work whose caller waits for it has no record
 		if job, ok := findJob(svc.running(ctx), id); ok {
@@ -96,10 +129,12 @@ func withholdOutcome(job *api.JobDetail) {
 
 // CancelJob implements server.ClusterJobs.
 func (svc *Service) CancelJob(ctx context.Context, id string) error {
-	job, err := svc.Job(ctx, id)
+	job, source, err := svc.find(ctx, id)
 	switch {
 	case err != nil:
 		return err
+	case source != nil:
+		return source.CancelJob(ctx, id)
 	case job.State == api.JobUnknown:
 		return job.Error
 	case job.State != api.JobRunning:

@@ -40,6 +40,15 @@ type Nodes interface {
 	Cancel(ctx context.Context, node, id string) error
 }
 
+// Source has jobs that outlive their node, in records of its own. It shows only the jobs that the caller may see.
+type Source interface {
+	Jobs(ctx context.Context) ([]api.JobDetail, error)
+	CancelJob(ctx context.Context, id string) error
+}
+
+// Register adds a source. Call it before the first request.
+func (svc *Service) Register(s Source) { svc.sources = append(svc.sources, s) }
+
 // Deps holds the arguments of NewService.
 type Deps struct {
 	Log   *slog.Logger
@@ -50,11 +59,12 @@ type Deps struct {
 
 // Service implements server.ClusterJobs.
 type Service struct {
-	log    *slog.Logger
-	table  records.JobTable
-	local  *operation.JobList
-	nodes  Nodes
-	limits jobLimits
+	log     *slog.Logger
+	table   records.JobTable
+	local   *operation.JobList
+	nodes   Nodes
+	limits  jobLimits
+	sources []Source
 
 	requests sync.WaitGroup
 	trimming sync.Mutex // one request trims for all

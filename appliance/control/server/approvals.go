@@ -8,7 +8,6 @@ import (
 
 // Approvals shows and approves the hooks and schedules that came with a volume. Hooks are commands of root.
 type Approvals interface {
-	AllWaiting(ctx context.Context) ([]api.WaitingSetup, error)
 	WaitingSetup(ctx context.Context, volume string) (api.WaitingSetup, error)
 	ApproveSetup(ctx context.Context, volume string, r api.ApproveSetup) error
 }

@@ -50,9 +50,6 @@ func (s *Server) jobRoutes() []Route {
 				token(viewer).volumeToken(unchecked, ownJobs).console(api.WebReadOnly),
 		}
 	}
-	if s.o.Moves != nil {
-		b = jobsWithMoves{b, s.o.Moves}
-	}
 	return []Route{
 		value1("GET /v1/jobs", b.ListJobs, queryBool("all")).
 			token(viewer).volumeToken(unchecked, ownJobs).console(api.WebReadOnly),

@@ -3,9 +3,6 @@ package server
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"slices"
-	"time"
 
 	"lunar/appliance/api"
 )
@@ -79,81 +76,4 @@ func (b imagesWithForwards) explain(ctx context.Context, volume, path string, er
 		return err
 	}
 	return cmp.Or(b.moves.CheckNotForwarded(ctx, volume, path), err)
-}
-
-// moveListLimit is how long a list of jobs waits for the moves.
-const moveListLimit = 2 * time.Second
-
-// jobsWithMoves shows moves among the jobs. They belong to no node, so package jobs does not know them.
-type jobsWithMoves struct {
-	ClusterJobs
-	moves Moves
-}
-
-func jobOfMove(m *api.ImageMove) api.JobDetail {
-	j := api.JobDetail{Job: api.Job{
-		ID: m.ID, Kind: "image.move", Object: m.From, Done: m.Done, Total: m.Total, Since: m.Since, Ended: m.Ended,
-		Node: m.Node, By: m.By, State: api.JobRunning,
-	}}
-	switch m.State {
-	case api.MoveDone:
-		j.State = api.JobDone
-		j.Result, _ = json.Marshal(m)
-	case api.MoveFailed:
-		j.State, j.Error = api.JobFailed, api.Errorf(api.Failed, "%s", m.Failure)
-	case api.MoveCanceled:
-		j.State, j.Error = api.JobCanceled, api.Errorf(api.Canceled, "the move was canceled")
-	}
-	return j
-}
-
-// ListJobs implements ClusterJobs. Without the database it still lists the others.
-func (b jobsWithMoves) ListJobs(ctx context.Context, all bool) ([]api.Job, error) {
-	jobs, err := b.ClusterJobs.ListJobs(ctx, all)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, moveListLimit)
-	defer cancel()
-	moves, _ := b.moves.ImageMoves(ctx, "")
-	for i := range moves {
-		if all || !moves[i].State.Ended() {
-			jobs = append(jobs, jobOfMove(&moves[i]).Job)
-		}
-	}
-	slices.SortStableFunc(jobs, func(a, b api.Job) int { return a.Since.Compare(b.Since) })
-	return jobs, nil
-}
-
-// Job implements ClusterJobs.
-func (b jobsWithMoves) Job(ctx context.Context, id string) (api.JobDetail, error) {
-	j, err := b.ClusterJobs.Job(ctx, id)
-	if api.CodeOf(err) != api.NotFound {
-		return j, err
-	}
-	m, moveErr := b.moves.ImageMove(ctx, id)
-	if moveErr != nil {
-		return j, cmp.Or(unlessNotFound(moveErr), err)
-	}
-	return jobOfMove(&m), nil
-}
-
-// CancelJob implements ClusterJobs. As with other jobs, what cannot stop safely is completed.
-func (b jobsWithMoves) CancelJob(ctx context.Context, id string) error {
-	err := b.ClusterJobs.CancelJob(ctx, id)
-	if api.CodeOf(err) != api.NotFound {
-		return err
-	}
-	_, moveErr := b.moves.CancelImageMove(ctx, id, false)
-	if moveErr == nil || api.CodeOf(moveErr) == api.Refused {
-		return nil
-	}
-	return cmp.Or(unlessNotFound(moveErr), err)
-}
-
-func unlessNotFound(err error) error {
-	if api.CodeOf(err) == api.NotFound {
-		return nil
-	}
-	return err
 }

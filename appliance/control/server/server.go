@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"time"
 
 	"lunar/appliance/api"
 	"lunar/appliance/internal/metrics"
@@ -64,13 +63,7 @@ type Options struct {
 
 	SnapshotFormats SnapshotFormats // nil: no routes for them
 
-	BackupProblems health.BackupJudge // may be nil
-	BackupRoot     string             // browsers may use the folders in it as destinations; empty: none
-
-	StalledSnapshots func() []api.Snapshot       // see health.Checker
-	AwaitedNodes     func() map[string]time.Time // see health.Checker
-	JudgeReplicas    health.ReplicaJudge         // may be nil
-	JudgeMoves       health.MoveJudge            // may be nil
+	BackupRoot string // browsers may use the folders in it as destinations; empty: none
 
 	VolumeDetails  func(context.Context) []api.VolumeDetail            // see health.Checker
 	SnapshotSpaces func(context.Context, []string) []api.SnapshotSpace // see health.Checker
@@ -124,12 +117,13 @@ func newChecker(o *Options) *health.Checker {
 		Node: o.Version.Node, Cluster: o.Cluster.Cluster, Nodes: o.Nodes.Nodes, Networks: o.Networks.Networks,
 		Volumes: o.Volumes.Volumes, VolumeDetails: o.VolumeDetails, Images: o.Images.Images,
 		Targets: o.Targets.Targets, Sessions: o.Sessions.Sessions, Jobs: o.Jobs.Jobs, Alerts: o.Alerts,
-		AwaitedNodes: o.AwaitedNodes, SnapshotSpaces: o.SnapshotSpaces,
-		Backups: o.BackupProblems, StalledSnapshots: o.StalledSnapshots, Replicas: o.JudgeReplicas,
-		Moves: o.JudgeMoves, Sources: o.Problems,
+		SnapshotSpaces: o.SnapshotSpaces, Sources: o.Problems,
 	}
-	if o.Approvals != nil {
-		c.Waiting = o.Approvals.AllWaiting
+	if o.ClusterJobs != nil {
+		c.Jobs = func(ctx context.Context) ([]api.Job, error) { return o.ClusterJobs.ListJobs(ctx, false) }
+	}
+	if o.Replicas != nil {
+		c.Replicas = o.Replicas.Replicas
 	}
 	if o.Traces != nil {
 		c.Top = o.Traces.Top

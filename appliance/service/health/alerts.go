@@ -74,8 +74,6 @@ func (p *ProblemSource) Problems(ctx context.Context) (problems []api.Problem, u
 func (p *ProblemSource) LocalProblems(ctx context.Context) []api.Problem {
 	var a statusBuilder
 	a.targets(p.checker.Targets(ctx))
-	a.stalledSnapshots(p.checker.StalledSnapshots)
-	a.awaitedNodes(p.checker.AwaitedNodes)
 	a.nodeSources(p.checker.Sources.Node)
 	return a.Problems
 }

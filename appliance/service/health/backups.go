@@ -10,13 +10,13 @@ import (
 
 // backups adds the problems with the backups of the images, if those are known.
 func (a *statusBuilder) backups(ctx context.Context, c *Checker, images []api.Image, known bool) {
-	if c.Backups == nil || slices.Contains(a.unknown, allKeys) {
+	if c.Sources.Backups == nil || slices.Contains(a.unknown, allKeys) {
 		return
 	}
 	if known {
 		ctx, cancel := context.WithTimeout(ctx, problemQueryLimit)
 		defer cancel()
-		problems, err := c.Backups(ctx, images)
+		problems, err := c.Sources.Backups(ctx, images)
 		a.Problems = append(a.Problems, problems...)
 		if known = err == nil; !known {
 			a.addf(problemkind.BackupsUnknown, noSubject, "the ages of the backups are not known: %v", err)

@@ -24,9 +24,9 @@ func TestAlertsAboutBackupsOutlastAnOfflineVolume(t *testing.T) {
 			listings++
 			return make([]api.Image, volumes[0].Size), nil
 		},
-		Backups: func(_ context.Context, images []api.Image) ([]api.Problem, error) {
+		Sources: Sources{Backups: func(_ context.Context, images []api.Image) ([]api.Problem, error) {
 			return slices.Repeat([]api.Problem{old}, len(images)), nil
-		},
+		}},
 	}).ProblemSource()
 	for _, size := range []int64{1, 1, 0, 1} {
 		volumes[0].Size = size

@@ -2,7 +2,6 @@ package health
 
 import (
 	"context"
-	"time"
 
 	"lunar/appliance/api"
 )
@@ -17,25 +16,16 @@ type Checker struct {
 	Images   func(ctx context.Context, volume string) ([]api.Image, error)
 	Targets  func(context.Context) ([]api.Target, error)
 	Sessions func(context.Context) (api.Sessions, error)
-	Waiting  func(context.Context) ([]api.WaitingSetup, error) // may be nil
 	Jobs     func(context.Context) ([]api.Job, error)
 	Top      func(context.Context, api.TopQuery) (api.Top, error) // nil: the load is not measured
 	Alerts   Alerts                                               // may be nil
 
 	VolumeDetails  func(context.Context) []api.VolumeDetail                        // may be nil
 	SnapshotSpaces func(ctx context.Context, volumes []string) []api.SnapshotSpace // may be nil
-	Backups        BackupJudge                                                     // may be nil
-
-	StalledSnapshots func() []api.Snapshot       // on the volumes that this node coordinates; may be nil
-	AwaitedNodes     func() map[string]time.Time // until when this node waits for each to boot; may be nil
-	Replicas         ReplicaJudge                // may be nil
-	Moves            MoveJudge                   // may be nil
+	Replicas       func(context.Context) ([]api.Replica, error)                    // may be nil
 
 	Sources Sources
 }
-
-// BackupJudge returns the problems with the backups of those images. It asks no destination.
-type BackupJudge func(ctx context.Context, images []api.Image) ([]api.Problem, error)
 
 // Alerts knows the problems that nothing else on this node shows.
 type Alerts interface {

@@ -19,6 +19,8 @@ type ClusterSource func(context.Context) (problems []api.Problem, unknown []stri
 type Sources struct {
 	Node    []NodeSource
 	Cluster []ClusterSource
+	// Backups returns the problems with the backups of the images. It may be nil.
+	Backups func(ctx context.Context, images []api.Image) ([]api.Problem, error)
 }
 
 func (a *statusBuilder) nodeSources(sources []NodeSource) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"lunar/appliance/api"
@@ -14,13 +15,25 @@ import (
 // Status assesses the cluster. A backend's error becomes a problem in the status and does not fail
 // the call, because the status is needed most when something is wrong.
 func (c *Checker) Status(ctx context.Context) (api.Status, error) {
+	var jobs []api.Job
+	var replicas []api.Replica
+	var lists sync.WaitGroup // they wait for the same silent nodes as the assessment
+	limited, cancel := context.WithTimeout(ctx, problemQueryLimit)
+	defer cancel()
+	lists.Go(func() { jobs, _ = c.Jobs(limited) })
+	if c.Replicas != nil {
+		lists.Go(func() { replicas, _ = c.Replicas(limited) })
+	}
 	a := c.assess(ctx)
+	if slices.Contains(a.unknown, allKeys) { // the database does not answer
+		cancel()
+	}
 	images, err := c.listImages(ctx, a)
 	a.images(images, err)
 	a.backups(ctx, c, images, err == nil)
-	if jobs, err := c.Jobs(ctx); err == nil {
-		a.JobsUnder = append(a.JobsUnder, jobs...)
-	}
+	lists.Wait()
+	a.JobsUnder = append(a.JobsUnder, jobs...)
+	a.Replicas = replicas
 	var silent []string
 	a.IO, silent = c.measureLoad(ctx)
 	a.addSilent(silent)
@@ -71,11 +84,6 @@ func (c *Checker) assess(ctx context.Context) *statusBuilder {
 	}
 	a.targets(c.Targets(ctx))
 	a.sessions(c.Sessions(ctx))
-	a.stalledSnapshots(c.StalledSnapshots)
-	a.awaitedNodes(c.AwaitedNodes)
-	a.waiting(ctx, c.Waiting)
-	a.replicas(ctx, c.Replicas)
-	a.moves(ctx, c.Moves)
 	a.nodeSources(c.Sources.Node)
 	a.clusterSources(ctx, c.Sources.Cluster)
 	a.alerts(ctx, c.Alerts)

@@ -19,10 +19,10 @@ const (
 	quietWait = 5 * time.Minute
 )
 
-// Problems implements health.MoveJudge.
-func (svc *Service) Problems(ctx context.Context) ([]api.Problem, error) {
+// Problems is a health.ClusterSource.
+func (svc *Service) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
 	all, err := svc.store.List(ctx)
-	return problemsOf(all, svc.deps.Volumes.Names(), time.Now()), err
+	return problemsOf(all, svc.deps.Volumes.Names(), time.Now()), problemkind.MoveFailed.UnknownIf(err)
 }
 
 // problemsOf returns at most one problem of each kind for a source, since a drain's moves tend to fail together.

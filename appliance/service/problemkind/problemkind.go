@@ -103,3 +103,11 @@ func (k *Kind) subjectOf(key string) (_ Subject, ok bool) {
 	value, ends := strings.CutSuffix(rest, suffix)
 	return Subject{Name: value, ID: value}, begins && ends
 }
+
+// UnknownIf returns the key prefixes that a source cannot judge after err, which may be nil.
+func (k *Kind) UnknownIf(err error) []string {
+	if err == nil {
+		return nil
+	}
+	return []string{k.KeyPrefix()}
+}

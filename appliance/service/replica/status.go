@@ -108,12 +108,17 @@ func (svc *Service) Replica(ctx context.Context, name string) (api.Replica, erro
 
 // Replicas implements server.Replicas.
 func (svc *Service) Replicas(ctx context.Context) ([]api.Replica, error) {
-	all, _, err := svc.Judge(ctx)
+	all, _, err := svc.assess(ctx)
 	return all, err
 }
 
-// Judge implements health.ReplicaJudge.
-func (svc *Service) Judge(ctx context.Context) (out []api.Replica, problems []api.Problem, _ error) {
+// Problems is a health.ClusterSource. It asks no other site.
+func (svc *Service) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
+	_, problems, err := svc.assess(ctx)
+	return problems, problemkind.ReplicaFailing.UnknownIf(err)
+}
+
+func (svc *Service) assess(ctx context.Context) (out []api.Replica, problems []api.Problem, _ error) {
 	all, err := svc.deps.Store.List(ctx)
 	waiting := svc.waiting(ctx, all)
 	held := svc.heldElsewhere(ctx, all)

@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/schedule"
 )
 
@@ -61,15 +62,17 @@ func describeWaiting(volume string, w *records.WaitingSetup) api.WaitingSetup {
 	return out
 }
 
-// AllWaiting lists the volumes for which something waits.
-func (a *Approver) AllWaiting(ctx context.Context) (out []api.WaitingSetup, err error) {
+// Problems is a health.ClusterSource. It reports the volumes whose setup waits for approval.
+func (a *Approver) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
 	all, err := a.Setups.deps.DB.WaitingStore().All(ctx)
 	for _, v := range a.Setups.deps.Volumes.All() {
 		if w, ok := all[v.ID]; ok {
-			out = append(out, describeWaiting(v.Name(), &w))
+			problems = append(problems, problemkind.SetupWaiting.Newf(problemkind.Subject{Name: v.Name()},
+				"its hooks (%d), schedules (%d) and tokens (%d) do nothing until they are approved",
+				len(w.Hooks), len(w.Schedules), len(w.Tokens)))
 		}
 	}
-	return out, operation.APIError(err)
+	return problems, problemkind.SetupWaiting.UnknownIf(err)
 }
 
 // WaitingSetup implements server.Approvals.
