@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/images"
 	"lunar/appliance/service/problemkind"
 )
 
@@ -139,7 +140,17 @@ func damagedCopyError(c *archive.Copy, from string, cause error) *api.Error {
 func (svc *Service) importCopy(
 	ctx context.Context, c *archive.Copy, name string, meter restoreMeter,
 ) (api.Image, error) {
-	return svc.importAs(ctx, c, api.Transfer{Image: name}, meter, func(string) error { return nil })
+	t := api.Transfer{Image: name}
+	volume, _, _ := strings.Cut(name, "/")
+	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		_, err := images.Room(ctx, volume, att.IO, c.Size, "")
+		return err
+	})
+	if api.CodeOf(err) == api.Full { // only then is it worth reading the tables
+		data, _ := c.DataBytes(ctx) // the restore reports damage
+		t.Data = min(data, c.Size)
+	}
+	return svc.importAs(ctx, c, t, meter, func(string) error { return nil })
 }
 
 // importAs is importCopy with the options of t. It calls filled with the transfer's ID before the image gets its name.

@@ -1,14 +1,19 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"path"
+	"slices"
 	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/backup/qcow2"
+	"lunar/appliance/service/images"
 	"lunar/appliance/service/setup"
+	"lunar/datapath/protocol"
 )
 
 const imagesOnlyHint = "--images-only restores the images as new disks, without the setup"
@@ -106,8 +111,18 @@ func (r *volumeRestore) checkVolume(ctx context.Context) error {
 		for i := 0; err == nil && i < len(r.copies); i++ {
 			out.Images[i].Kept, err = r.isRestored(ctx, att, r.setup.Images[i].Path, r.copies[i])
 		}
+		files, listErr := att.IO.List(ctx)
+		r.alone = !slices.ContainsFunc(files, func(f protocol.Stat) bool {
+			restored := func(im setup.Image) bool { return im.Path == f.Path }
+			return !images.IsTransfer(f.Path) && !slices.ContainsFunc(r.setup.Images, restored)
+		})
+		replicas, _ := att.IO.Folder(ctx, path.Clean(protocol.ReplicaFolder))
+		r.alone = r.alone && len(replicas) == 0
 		out.Free = space.Free
-		return err
+		if !r.alone {
+			out.Free = max(0, space.Free-images.Reserve(space.Size))
+		}
+		return cmp.Or(err, listErr)
 	})
 	if err != nil {
 		return err

@@ -18,6 +18,7 @@ import (
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/setup"
+	"lunar/appliance/service/transfer"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/internal/pace"
@@ -37,6 +38,7 @@ type volumeRestore struct {
 	setup  *setup.Description // with just the images that are restored
 	copies []*archive.Copy    // of setup.Images, and of result.Images
 	result api.VolumeRestore
+	alone  bool // the volume has no other images, and so needs no reserve
 
 	earlier map[string]map[string]setup.Image // by point and path, of the setups that were read for an identity
 }
@@ -136,6 +138,9 @@ func (r *volumeRestore) restoreImage(ctx context.Context, i int) error {
 		return nil
 	}
 	r.svc.jobs.SetTotal(r.job, c.Size)
+	if r.alone {
+		ctx = transfer.WithoutReserve(ctx)
+	}
 	meter := restoreMeter{r.job, r.pacer}
 	_, err := r.svc.importAs(ctx, c, api.Transfer{Image: im.Image, Thick: im.Thick}, meter, func(id string) error {
 		return r.mark(ctx, images.TransferPath(r.svc.name, id), r.point.Name+" "+c.File)

@@ -1,8 +1,12 @@
 package images
 
 import (
+	"context"
 	"sync"
 	"time"
+
+	"lunar/appliance/api"
+	"lunar/datapath/volume"
 )
 
 // Work in the background leaves a share of a volume, within bounds, to the images that are in use there.
@@ -12,9 +16,25 @@ const (
 	maxReserve   = 32 << 30
 )
 
-// Reserve returns the bytes that replicas and moves keep free on a volume of that size.
+// Reserve returns the bytes that imports, restores, replicas and moves keep free on a volume of that size.
 func Reserve(volumeSize int64) int64 {
 	return min(maxReserve, max(minReserve, volumeSize/reserveShare))
+}
+
+// Room returns the bytes that a volume has free beyond its reserve. It fails with api.Full and the hint if they are
+// fewer than needed.
+func Room(ctx context.Context, name string, io *volume.Volume, needed int64, hint string) (int64, error) {
+	space, err := io.Space(ctx)
+	reserve := Reserve(space.Size)
+	if err != nil || space.Free-reserve >= needed {
+		return space.Free - reserve, err
+	}
+	amount := api.RoundSize(needed)
+	if needed < reserve { // the size of one write says nothing
+		amount = "more"
+	}
+	return 0, api.Errorf(api.Full, "volume %s has %s free, and keeps %s for its own images; the copy needs %s",
+		name, api.RoundSize(space.Free), api.RoundSize(reserve), amount).WithHint("%s", hint)
 }
 
 // Bounds of the bytes that are written, and of the time that passes, between two looks at the free space.

@@ -62,6 +62,9 @@ func (x *transferExport) Read(ctx context.Context, p []byte, off int64) error {
 
 // Write implements nbd.Export.
 func (x *transferExport) Write(ctx context.Context, p []byte, off int64, fua bool) error {
+	if err := x.t.spend(ctx, int64(len(p))); err != nil {
+		return err
+	}
 	err := RetryUntilBuffer(ctx, func() error {
 		_, err := x.image.WriteAt(p, off)
 		return err

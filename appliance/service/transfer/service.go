@@ -114,6 +114,10 @@ type imageTransfer struct {
 
 	replacing *replacingImport // nil unless it is an ImageReplacement
 
+	io      *volume.Volume
+	space   images.SpaceAllowance
+	mayFill bool // see WithoutReserve
+
 	image   *volume.Image
 	export  *transferExport // never changes once the transfer is in the registry
 	server  *nbd.Server
@@ -325,21 +329,17 @@ func (t *imageTransfer) openImport(ctx context.Context, att *volumes.Attachment)
 	if err := check(ctx, att); err != nil {
 		return err
 	}
-	space, err := att.IO.Space(ctx)
-	if err != nil {
-		return err
-	}
+	t.io = att.IO
+	t.mayFill = ctx.Value(withoutReserveKey{}) != nil
 	needed := r.Data
 	if r.Thick {
 		needed = r.Size
 	}
-	if needed > space.Free {
-		return api.Errorf(api.Full, "%s holds %s, volume %s has %s left",
-			r.Image, api.FormatSize(needed), t.v.Name(), api.FormatSize(space.Free)).
-			WithHint("delete images, or enlarge the LUN and run `lunarctl volume grow`; nothing was imported")
+	if _, err := t.room(ctx, needed); err != nil {
+		return err
 	}
 	r.Size = roundUp(r.Size, int64(t.blockSize(att)))
-	err = att.IO.Create(ctx, t.workPath, protocol.CreateOptions{Size: r.Size, Thick: r.Thick,
+	err := att.IO.Create(ctx, t.workPath, protocol.CreateOptions{Size: r.Size, Thick: r.Thick,
 		Eager: r.Thick, Progress: t.job.SetDone})
 	if err == nil && !r.Thick {
 		images.MarkThin(ctx, att, t.workPath)

@@ -3,30 +3,13 @@ package points
 import (
 	"context"
 
-	"lunar/appliance/api"
 	"lunar/appliance/service/images"
 )
 
 // room returns the bytes that a transfer may take, and refuses if they are fewer than needed.
 func (g *groupVolume) room(ctx context.Context, needed int64) (int64, error) {
-	space, err := g.io.Space(ctx)
-	if err != nil {
-		return 0, err
-	}
-	reserve := images.Reserve(space.Size)
-	if space.Free-reserve >= needed {
-		return space.Free - reserve, nil
-	}
-	return 0, api.Errorf(api.Full, "volume %s has %s free, and keeps %s for its own images; the point needs %s",
-		g.volume.Name(), api.RoundSize(space.Free), api.RoundSize(reserve), neededText(needed, reserve)).
-		WithHint("at the standby, grow the volume, or keep less: lunarctl replica set %s --keep RETENTION", g.Name)
-}
-
-func neededText(needed, reserve int64) string {
-	if needed < reserve { // that of one write says nothing
-		return "more"
-	}
-	return api.RoundSize(needed)
+	return images.Room(ctx, g.volume.Name(), g.io, needed,
+		"at the standby, grow the volume, or keep less: lunarctl replica set "+g.Name+" --keep RETENTION")
 }
 
 // spend refuses a write of n bytes that may cut into the reserve.
