@@ -65,11 +65,11 @@ func TestHookStaysWithItsImage(t *testing.T) {
 
 	failing := images.NewSettingsStore(readOnlyRecords{b.daemon.db}, b.daemon.parts.events)
 	const reported = "hooks may have stayed with the old name"
-	failing.Renamed(ctx, v, v.Record(), "clone.img", "c.img")
+	failing.Renamed(ctx, images.Rename{Volume: v, From: "clone.img", To: "c.img", ByProgram: true})
 	if strings.Contains(b.log.String(), reported) {
 		t.Error("the log reports a hook of an image without one")
 	}
-	failing.Renamed(ctx, v, v.Record(), "b.img", "c.img")
+	failing.Renamed(ctx, images.Rename{Volume: v, From: "b.img", To: "c.img", ByProgram: true})
 	if !strings.Contains(b.log.String(), reported) {
 		t.Error("the log does not report the hook")
 	}

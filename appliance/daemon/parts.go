@@ -80,6 +80,7 @@ type nodeParts struct {
 	reconciler *reconcile.Reconciler
 	monitor    *reconcile.Monitor
 
+	followers     images.Followers
 	images        *images.Service
 	hooks         *snapshot.HookService
 	snapshots     *snapshot.Service
@@ -147,6 +148,7 @@ func (d *Daemon) newParts() *nodeParts {
 		NodeStates: p.volumeOps.NodeStates,
 	})
 	p.allJobs.Register(p.moves)
+	p.followers = append(p.followers, p.replicas.Renamed, p.schedules.Renamed)
 	p.membership.Bind(p.networks, p.exports, p.failover)
 	return p
 }
@@ -237,15 +239,14 @@ func (d *Daemon) buildServing(p *nodeParts) {
 // buildImages builds the parts that work on images.
 func (d *Daemon) buildImages(p *nodeParts) {
 	settings := images.NewSettingsStore(d.db, p.events)
+	p.followers = append(p.followers, settings.Renamed)
 	p.images = images.NewService(images.Deps{
 		Jobs: p.jobs, Changes: p.changes, Events: p.events, Volumes: p.volumes, Holds: p.holds,
 		Exports: p.exports, Settings: settings, Require: p.peers.Require,
 		LatestMove: func(ctx context.Context, from records.ImagePlace) (records.Move, error) {
 			return d.db.MoveStore().Get(ctx, from)
 		},
-		Renamed: func(ctx context.Context, v *volumes.Volume, from, to string) {
-			p.replicas.Renames().Renamed(ctx, v, from, to) // which are built later
-		},
+		Followers: &p.followers,
 	})
 	p.hooks = snapshot.NewHookService(snapshot.HookDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, StateDir: d.config.StateDir,
@@ -280,9 +281,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 	p.files = content.NewTree(content.Deps{
 		Log: d.log, Counters: &d.counters, Changes: p.changes, Events: p.events, Volumes: p.volumes,
 		Holds: p.holds, Exports: p.exports, Settings: settings,
-		Renamed: func(ctx context.Context, v *volumes.Volume, from, to string) {
-			p.replicas.Renames().FileRenamed(ctx, v, from, to)
-		},
+		Followers: &p.followers,
 	})
 }
 

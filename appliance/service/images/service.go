@@ -30,15 +30,12 @@ type Deps struct {
 	Holds   *volumes.Holds
 	Exports *export.Table
 
-	Settings *SettingsStore
-	Require  func(ctx context.Context, feature string) error // refuses unless all nodes have it
-	Renamed  RenameFunc
+	Settings  *SettingsStore
+	Require   func(ctx context.Context, feature string) error // refuses unless all nodes have it
+	Followers *Followers
 
 	LatestMove MoveFunc
 }
-
-// RenameFunc tells what else knows an image or a folder by its path that it was renamed.
-type RenameFunc func(ctx context.Context, v *volumes.Volume, from, to string)
 
 // Service answers the API's calls about images.
 type Service struct {
@@ -49,9 +46,9 @@ type Service struct {
 	holds   *volumes.Holds
 	exports *export.Table
 
-	settings *SettingsStore
-	require  func(ctx context.Context, feature string) error
-	renamed  RenameFunc
+	settings  *SettingsStore
+	require   func(ctx context.Context, feature string) error
+	followers *Followers
 
 	latestMove MoveFunc
 }
@@ -60,7 +57,7 @@ type Service struct {
 func NewService(d Deps) *Service {
 	return &Service{
 		jobs: d.Jobs, changes: d.Changes, events: d.Events, volumes: d.Volumes, holds: d.Holds,
-		exports: d.Exports, settings: d.Settings, require: d.Require, renamed: d.Renamed, latestMove: d.LatestMove,
+		exports: d.Exports, settings: d.Settings, require: d.Require, followers: d.Followers, latestMove: d.LatestMove,
 	}
 }
 
@@ -243,8 +240,7 @@ func (svc *Service) renameImage(ctx context.Context, volume, path, name string) 
 		if err := att.IO.Rename(ctx, path, to); err != nil {
 			return err
 		}
-		svc.renamed(ctx, v, path, to)
-		svc.settings.Renamed(ctx, v, svc.settings.latestRecord(ctx, v), path, to)
+		svc.followers.Renamed(ctx, Rename{Volume: v, From: path, To: to})
 		return nil
 	})
 	if err != nil {

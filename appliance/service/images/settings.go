@@ -40,20 +40,21 @@ func (st *SettingsStore) Change(
 	return st.update(ctx, v, func(record *records.Volume) error { return record.ChangeImageSettings(path, change) })
 }
 
-// Renamed moves the settings after the rename of an image or a folder. The rename stands, so a failure
-// is recorded as an event. If record has no settings to move, the database is not called.
-func (st *SettingsStore) Renamed(ctx context.Context, v *volumes.Volume, record records.Volume, from, to string) {
-	if !record.HasSettingsIn(from) {
+// Renamed moves the settings. It is one of the Followers.
+func (st *SettingsStore) Renamed(ctx context.Context, r Rename) {
+	record := r.Volume.Record()
+	if !r.ByProgram {
+		record = st.latestRecord(ctx, r.Volume)
+	}
+	if !record.HasSettingsIn(r.From) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
-	defer cancel()
-	err := st.update(ctx, v, func(record *records.Volume) error { record.RenameImageSettings(from, to); return nil })
+	err := st.update(ctx, r.Volume, func(v *records.Volume) error { v.RenameImageSettings(r.From, r.To); return nil })
 	if err == nil {
 		return
 	}
 	text := fmt.Sprintf("%s/%s is now %s, but hooks may have stayed with the old name, and limits too: %v",
-		record.Name, from, to, err)
+		record.Name, r.From, r.To, err)
 	st.events.RecordAsync(ctx, records.Event{Kind: "image.hook", Volume: record.Name, Text: text})
 }
 

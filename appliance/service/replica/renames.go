@@ -10,40 +10,27 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
-	"lunar/appliance/node/operation"
-	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/images"
 )
 
-// RenameFollower keeps an image or a folder in the replica that names it. The rename stands in any case: if the
-// record does not follow, the next point warns that there is no image at the old name.
-type RenameFollower struct{ svc *Service }
-
-// Renames returns the RenameFollower of this node.
-func (svc *Service) Renames() RenameFollower { return RenameFollower{svc} }
-
-// Renamed changes the replicas that name from, or something below it.
-func (rf RenameFollower) Renamed(ctx context.Context, v *volumes.Volume, from, to string) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), operation.DatabaseTimeout)
-	defer cancel()
-	all, err := rf.svc.runner.list(ctx)
-	if err != nil {
-		rf.svc.deps.Log.Warn("no replica follows a rename", "volume", v.Name(), "from", from, "to", to, "error", err)
-	}
-	for i := range all {
-		if r := &all[i]; r.VolumeID == v.ID && follows(r, from) {
-			rf.follow(ctx, r, from, to)
-		}
-	}
-}
-
-// FileRenamed is Renamed for programs, which rename many files. It calls the database only if this node knows
-// of a replica that has images in a part of the volume.
-func (rf RenameFollower) FileRenamed(ctx context.Context, v *volumes.Volume, from, to string) {
+// Renamed keeps an image or a folder in the replica that names it, as one of the images.Followers. If the record does
+// not follow, the next point warns that there is no image at the old name.
+func (svc *Service) Renamed(ctx context.Context, rename images.Rename) {
+	v := rename.Volume
 	hasPart := func(r records.Replica) bool {
 		return r.VolumeID == v.ID && r.Role != string(api.ReplicaStandby) && (r.Folder != "" || len(r.Sources) > 0)
 	}
-	if known := rf.svc.runner.known.Load(); known == nil || slices.ContainsFunc(*known, hasPart) {
-		rf.Renamed(ctx, v, from, to)
+	if known := svc.runner.known.Load(); rename.ByProgram && known != nil && !slices.ContainsFunc(*known, hasPart) {
+		return
+	}
+	all, err := svc.runner.list(ctx)
+	if err != nil {
+		svc.deps.Log.Warn("no replica follows a rename", "volume", v.Name(), "from", rename.From, "error", err)
+	}
+	for i := range all {
+		if r := &all[i]; r.VolumeID == v.ID && follows(r, rename.From) {
+			svc.follow(ctx, r, rename.From, rename.To)
+		}
 	}
 }
 
@@ -56,8 +43,7 @@ func follows(r *records.Replica, from string) bool {
 
 var errNotFollowing = errors.New("the replica has changed meanwhile")
 
-func (rf RenameFollower) follow(ctx context.Context, r *records.Replica, from, to string) {
-	svc := rf.svc
+func (svc *Service) follow(ctx context.Context, r *records.Replica, from, to string) {
 	_, err := svc.deps.Store.UpdateAmong(ctx, r.ID, func(r *records.Replica, others []records.Replica) error {
 		if !follows(r, from) {
 			return errNotFollowing
@@ -91,9 +77,7 @@ func renameAreas(r *records.Replica, from, to string) error {
 	}
 	var sources []string
 	for _, area := range areasOf(r) {
-		if isWithin(area, from) {
-			area = to + area[len(from):]
-		}
+		area = images.Rename{From: from, To: to}.Apply(area)
 		if !isWithin(area, r.Folder) {
 			return api.Errorf(api.Invalid, "that is outside its folder %.200q", r.Folder)
 		}

@@ -132,6 +132,7 @@ func (r *nodeRunner) read(ctx context.Context) error {
 		return err
 	}
 	r.readAt = time.Now()
+	r.svc.known.Store(&all)
 	for _, t := range r.tracked {
 		t.deleted = true
 	}

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"reflect"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -85,6 +86,7 @@ type Deps struct {
 type Service struct {
 	deps  Deps
 	clock wallClock
+	known atomic.Pointer[[]records.Schedule] // as the runner has last read them; nil before that
 }
 
 // NewService returns a Service. It starts no goroutine: call Run for each membership.

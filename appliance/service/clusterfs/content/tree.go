@@ -22,28 +22,28 @@ import (
 
 // Deps holds the arguments of NewTree.
 type Deps struct {
-	Log      *slog.Logger
-	Counters *events.Counters
-	Changes  *operation.ChangeLock
-	Events   *events.Recorder
-	Volumes  *volumes.Table
-	Holds    *volumes.Holds
-	Exports  *export.Table
-	Settings *images.SettingsStore
-	Renamed  images.RenameFunc
+	Log       *slog.Logger
+	Counters  *events.Counters
+	Changes   *operation.ChangeLock
+	Events    *events.Recorder
+	Volumes   *volumes.Table
+	Holds     *volumes.Holds
+	Exports   *export.Table
+	Settings  *images.SettingsStore
+	Followers *images.Followers
 }
 
 // Tree implements clusterfs.Tree with this node's volumes.
 type Tree struct {
-	log      *slog.Logger
-	counters *events.Counters
-	changes  *operation.ChangeLock
-	events   *events.Recorder
-	volumes  *volumes.Table
-	holds    *volumes.Holds
-	exports  *export.Table
-	settings *images.SettingsStore
-	renamed  images.RenameFunc
+	log       *slog.Logger
+	counters  *events.Counters
+	changes   *operation.ChangeLock
+	events    *events.Recorder
+	volumes   *volumes.Table
+	holds     *volumes.Holds
+	exports   *export.Table
+	settings  *images.SettingsStore
+	followers *images.Followers
 
 	eventLimit  events.RateLimit // for creations, renames and deletions
 	backupCache backupFileCache
@@ -53,7 +53,7 @@ type Tree struct {
 func NewTree(d Deps) *Tree {
 	return &Tree{
 		log: d.Log, counters: d.Counters, changes: d.Changes, events: d.Events, volumes: d.Volumes,
-		holds: d.Holds, exports: d.Exports, settings: d.Settings, renamed: d.Renamed,
+		holds: d.Holds, exports: d.Exports, settings: d.Settings, followers: d.Followers,
 	}
 }
 
@@ -191,8 +191,7 @@ func (t *Tree) Rename(ctx context.Context, volume, from, to string, replace bool
 		}
 		err := att.IO.MoveFile(ctx, from, f.ID, to, replace)
 		if err == nil {
-			t.renamed(ctx, v, from, to)
-			t.settings.Renamed(ctx, v, v.Record(), from, to) // programs rename many files, and must not wait for each
+			t.followers.Renamed(ctx, images.Rename{Volume: v, From: from, To: to, ByProgram: true})
 		}
 		t.recordChange(ctx, v, "rename", f.Mode, from, "is now "+v.Name()+"/"+to, err)
 		return err
