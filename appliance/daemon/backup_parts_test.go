@@ -73,7 +73,7 @@ func TestBackupGetsPastDamagedFolder(t *testing.T) {
 		apitest.WantRefusal(t, err, api.Failed, "left out vms, which cannot be read")
 	}
 	all, err := b.client.Snapshots(ctx, "Volume1")
-	foreign := func(s api.Snapshot) bool { return s.Path != "vms/db.img" || protocol.IsBackupSnapshot(s.Name) }
+	foreign := func(s api.Snapshot) bool { return s.Path != "vms/db.img" || protocol.BackupSnapshots.Owns(s.Name) }
 	if all = slices.DeleteFunc(all, foreign); err != nil || len(all) != 2 {
 		t.Errorf("the schedule's copies: %+v, %v", all, err)
 	}

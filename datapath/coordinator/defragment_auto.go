@@ -272,7 +272,7 @@ func (a *autoDefragmenter) isCompared(ctx context.Context, st protocol.Stat) boo
 		a.listedAt = time.Now()
 		a.compared = map[string]bool{}
 		for _, s := range all {
-			isBase := protocol.IsBackupSnapshot(s.Name) || protocol.IsReplicaSnapshot(s.Name)
+			isBase := protocol.OwnerOf(s.Name).Base
 			if chain, _ := c.chains.ChainOf(s.ID); !s.CopyBeforeWrite || isBase && chain != c.tree.IDAt(s.Path) {
 				a.compared[s.Path] = true
 			}

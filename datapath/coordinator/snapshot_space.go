@@ -165,7 +165,7 @@ func (c *Coordinator) fillExclusive(ctx context.Context, all []protocol.Snapshot
 	last := c.lastSpace.Load()
 	for i := range all {
 		s := &all[i]
-		if s.Unfinished || protocol.IsReplicaSnapshot(s.Name) {
+		if s.Unfinished || protocol.OwnerOf(s.Name).Hidden {
 			continue
 		}
 		var err error

@@ -30,17 +30,36 @@ func CheckSnapshotName(name string) error {
 		name, ErrSnapshotName, MaxSnapshotName)
 }
 
-var backupSnapshot = regexp.MustCompile(`^backup-(to-[0-9a-f]{8}-)?[0-9a-f]{8}$`)
+// SnapshotOwner says who takes the snapshots with some names, and how they are treated.
+type SnapshotOwner struct {
+	Name string
+	// Hidden snapshots are neither listed nor measured. Users cannot revert to them, and delete them only by force.
+	Hidden bool
+	// Base snapshots are what the next copy builds on. They keep their paths when an image is renamed or moved.
+	Base bool
 
-// IsBackupSnapshot reports whether a backup took the named snapshot for itself. Its files keep
-// their paths when images are renamed, so it never prevents a rename.
-func IsBackupSnapshot(name string) bool { return backupSnapshot.MatchString(name) }
+	names *regexp.Regexp
+}
 
-var replicaSnapshot = regexp.MustCompile(`^replica-[0-9a-f]{16}-`)
+// The owners of snapshots. UserSnapshots include those of schedules.
+var (
+	UserSnapshots    = &SnapshotOwner{Name: "user"}
+	BackupSnapshots  = &SnapshotOwner{"backup", false, true, regexp.MustCompile(`^backup-(to-[0-9a-f]{8}-)?[0-9a-f]{8}$`)}
+	ReplicaSnapshots = &SnapshotOwner{"replica", true, true, regexp.MustCompile(`^replica-[0-9a-f]{16}-`)}
+)
 
-// IsReplicaSnapshot reports whether the named snapshot is a part of a replica's point. Like those of
-// a backup, its files keep their paths.
-func IsReplicaSnapshot(name string) bool { return replicaSnapshot.MatchString(name) }
+// OwnerOf returns the owner of the named snapshot.
+func OwnerOf(name string) *SnapshotOwner {
+	for _, owner := range []*SnapshotOwner{BackupSnapshots, ReplicaSnapshots} {
+		if owner.names.MatchString(name) {
+			return owner
+		}
+	}
+	return UserSnapshots
+}
+
+// Owns reports whether the named snapshot belongs to the owner.
+func (o *SnapshotOwner) Owns(name string) bool { return OwnerOf(name) == o }
 
 // ReplicaFolder has the files of a volume's replicas, in a folder for each. An image that moves
 // there leaves its snapshots where they are.

@@ -25,7 +25,7 @@ func (r *backupRun) recordDestination(ctx context.Context) error {
 	if r.v.Record().Destinations[prefix] != "" {
 		return nil
 	}
-	kept, err := r.snapshots(ctx, protocol.IsBackupSnapshot)
+	kept, err := r.snapshots(ctx, protocol.BackupSnapshots.Owns)
 	if err != nil {
 		return err
 	}

@@ -75,7 +75,7 @@ func (s *pointSnapshots) takeRest(ctx context.Context, att *volumes.Attachment) 
 	paths = slices.DeleteFunc(paths, func(p string) bool {
 		return settled[p] || (unreadable[p] || len(s.request.Images) > 0) && s.leaveOutDamaged(ctx, att, p, unreadable[p])
 	})
-	for part := range slices.Chunk(paths, protocol.MaxSnapshotImages) {
+	for _, part := range snapshot.Parts(paths) {
 		take := func(paths []string) error { return s.takePart(ctx, att, paths) }
 		if err := snapshot.AroundFailedHooks(part, take, s.leaveOutForHook); err != nil {
 			return err

@@ -15,7 +15,7 @@ func (svc *Service) ImageSnapshots(ctx context.Context, volume, path string) ([]
 	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		all, err := att.IO.SnapshotEntries(ctx)
 		for _, s := range all {
-			if s.Path == path && !protocol.IsReplicaSnapshot(s.Name) {
+			if s.Path == path && !protocol.OwnerOf(s.Name).Hidden {
 				out = append(out, api.ImageSnapshot{
 					Name: s.Name, Size: s.Size, Taken: time.Unix(0, s.Taken).UTC(),
 					Unfinished: s.Unfinished, Stalled: s.Stalled, Damaged: s.Damaged, Unreadable: s.Unexamined,

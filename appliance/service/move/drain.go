@@ -220,7 +220,7 @@ func (s *clusterSurvey) leftovers(source *sourceSurvey) []api.MoveNote {
 		}
 	}
 	for name := range source.sets {
-		if protocol.IsReplicaSnapshot(name) && !slices.ContainsFunc(notes, isAboutReplica) {
+		if protocol.ReplicaSnapshots.Owns(name) && !slices.ContainsFunc(notes, isAboutReplica) {
 			notes = append(notes, leftover(api.NoteReplicaPoints, "", "a replica that is gone has left points here",
 				"`lunarctl status` tells how to free their space"))
 		}
@@ -248,9 +248,9 @@ func (s *sourceSurvey) leftoverSnapshots(busy map[records.ImagePlace]*records.Mo
 		})
 		full, why := volume+"@"+name, "is of a deleted image"
 		switch {
-		case len(stays) == 0 || protocol.IsReplicaSnapshot(name):
+		case len(stays) == 0 || protocol.OwnerOf(name).Hidden:
 			continue
-		case protocol.IsBackupSnapshot(name):
+		case protocol.BackupSnapshots.Owns(name):
 			why = "is a backup's"
 		case len(stays) < len(s.sets[name]) || len(stays) == 1:
 			full = volume + "/" + stays[0].Path + "@" + name

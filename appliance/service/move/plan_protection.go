@@ -130,7 +130,7 @@ func (s *sourceSurvey) keepsImageIn(at string) bool {
 
 func (p *imagePlan) hasBackupSnapshot() bool {
 	for _, s := range p.source.snapshots[p.image.Path] {
-		if protocol.IsBackupSnapshot(s.Name) {
+		if protocol.BackupSnapshots.Owns(s.Name) {
 			return true
 		}
 	}

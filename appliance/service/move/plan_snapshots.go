@@ -25,15 +25,13 @@ func someOf(names []string) string {
 }
 
 // goesAlong reports whether a snapshot follows the image at its path.
-func goesAlong(s *protocol.Snapshot) bool {
-	return !protocol.IsBackupSnapshot(s.Name) && !protocol.IsReplicaSnapshot(s.Name)
-}
+func goesAlong(s *protocol.Snapshot) bool { return !protocol.OwnerOf(s.Name).Base }
 
 func (p *imagePlan) planSnapshots() {
 	var conflicts, split, stay, unmeasured []string
 	for _, s := range p.source.snapshots[p.image.Path] {
 		if !goesAlong(&s) {
-			if !protocol.IsReplicaSnapshot(s.Name) { // no user sees those
+			if !protocol.OwnerOf(s.Name).Hidden {
 				stay = append(stay, s.Name)
 			}
 			continue

@@ -14,6 +14,7 @@ import (
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/service/backup/retention"
 	"lunar/appliance/service/images"
+	"lunar/appliance/service/snapshot"
 	"lunar/datapath/protocol"
 )
 
@@ -108,7 +109,7 @@ func (series snapshotSeries) missing(s *records.Schedule, paths []string) (take 
 		}
 		paths = slices.DeleteFunc(paths, func(p string) bool { return slices.Contains(one.paths, p) })
 	}
-	for part := range slices.Chunk(paths, protocol.MaxSnapshotImages) {
+	for _, part := range snapshot.Parts(paths) {
 		number++
 		name := snapshotName(s, started, number)
 		take = append(take, &seriesSnapshot{name: name, number: number, started: started, paths: part})

@@ -70,7 +70,7 @@ func NoteBackupPlace(
 // findMovedImages sets ImageNow in the backups' snapshots whose path has no image. It reads the images' attributes
 // only if there is such a snapshot. What cannot be read counts as not found.
 func (svc *Service) findMovedImages(ctx context.Context, all []api.Snapshot) {
-	if !slices.ContainsFunc(all, func(s api.Snapshot) bool { return protocol.IsBackupSnapshot(s.Name) }) {
+	if !slices.ContainsFunc(all, func(s api.Snapshot) bool { return protocol.BackupSnapshots.Owns(s.Name) }) {
 		return
 	}
 	live, _ := svc.images.Images(ctx, "")
@@ -81,7 +81,7 @@ func (svc *Service) findMovedImages(ctx context.Context, all []api.Snapshot) {
 	orphans := map[string]*api.Snapshot{} // by placeEntry
 	for i := range all {
 		s := &all[i]
-		if !protocol.IsBackupSnapshot(s.Name) || exists[s.Volume+"/"+s.Path] {
+		if !protocol.BackupSnapshots.Owns(s.Name) || exists[s.Volume+"/"+s.Path] {
 			continue
 		}
 		if v, err := svc.volumes.ByName(s.Volume); err == nil {

@@ -86,7 +86,7 @@ func (svc *Service) damagedOn(ctx context.Context, v *volumes.Volume) ([]protoco
 		return nil, nil
 	}
 	all, err := att.IO.SnapshotEntries(ctx)
-	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return protocol.IsReplicaSnapshot(s.Name) })
+	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return protocol.OwnerOf(s.Name).Hidden })
 	unexamined := slices.ContainsFunc(all, func(s protocol.Snapshot) bool { return s.Unexamined })
 	all = slices.DeleteFunc(all, func(s protocol.Snapshot) bool { return s.Damaged == "" })
 	if err == nil && len(all) == 0 {

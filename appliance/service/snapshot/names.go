@@ -1,7 +1,6 @@
 package snapshot
 
 import (
-	"encoding/hex"
 	"slices"
 	"strings"
 
@@ -17,8 +16,7 @@ const TemporaryPrefix = elections.BackupPrefix
 // IsTemporary reports whether name is that of a temporary snapshot, and returns its backup's ID.
 func IsTemporary(name string) (id string, ok bool) {
 	id, ok = strings.CutPrefix(name, TemporaryPrefix)
-	raw, err := hex.DecodeString(id)
-	return id, ok && err == nil && len(raw) == 4
+	return id, ok && len(id) == 8 && protocol.BackupSnapshots.Owns(name)
 }
 
 // CheckName refuses a name that is invalid or reserved for backups and replicas.
@@ -26,11 +24,8 @@ func CheckName(name string) error {
 	if err := protocol.CheckSnapshotName(name); err != nil {
 		return api.Errorf(api.Invalid, "%v", err)
 	}
-	if _, temporary := IsTemporary(name); temporary || protocol.IsBackupSnapshot(name) {
-		return api.Errorf(api.Invalid, "snapshot name %q is kept for backups", name).WithHint("choose another name")
-	}
-	if protocol.IsReplicaSnapshot(name) {
-		return api.Errorf(api.Invalid, "snapshot name %q is kept for replicas", name).WithHint("choose another name")
+	if owner := protocol.OwnerOf(name); owner != protocol.UserSnapshots {
+		return api.Errorf(api.Invalid, "snapshot name %q is kept for %ss", name, owner.Name).WithHint("choose another name")
 	}
 	return nil
 }

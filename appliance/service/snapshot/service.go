@@ -73,7 +73,7 @@ func (svc *Service) snapshotsOn(ctx context.Context, volume string, brief, exact
 		}
 		all, err := list(ctx)
 		for _, s := range all {
-			if protocol.IsReplicaSnapshot(s.Name) {
+			if protocol.OwnerOf(s.Name).Hidden {
 				continue // its replica shows it as a point
 			}
 			if brief && !s.Unfinished {
@@ -148,7 +148,7 @@ func (svc *Service) DeleteSnapshot(ctx context.Context, volume, path, name strin
 	if path == "" {
 		what = volume + "@" + name
 	}
-	if protocol.IsReplicaSnapshot(name) && !force {
+	if protocol.OwnerOf(name).Hidden && !force {
 		return api.Errorf(api.Refused, "snapshot %s is a part of a replica's point", what).
 			WithHint("lunarctl replica delete NAME --point POINT; --force deletes it anyway, and the point is lost")
 	}
@@ -193,7 +193,7 @@ func (svc *Service) Revert(ctx context.Context, volume, path, name string, force
 	if err := checkNameSyntax(name); err != nil {
 		return api.Image{}, err
 	}
-	if protocol.IsReplicaSnapshot(name) {
+	if protocol.OwnerOf(name).Hidden {
 		return api.Image{}, api.Errorf(api.Invalid, "snapshot %s is a part of a replica's point", name).
 			WithHint("to get at its content: lunarctl replica test NAME --point POINT")
 	}

@@ -37,10 +37,10 @@ func byOwner(
 
 // ownerOf returns the owner of a snapshot, and a key that is equal for all of that owner's.
 func ownerOf(v *records.Volume, schedules []records.Schedule, name string) (key string, owner api.SnapshotOwner) {
-	if protocol.IsReplicaSnapshot(name) {
+	if protocol.ReplicaSnapshots.Owns(name) {
 		return api.OwnerReplica, api.SnapshotOwner{Kind: api.OwnerReplica}
 	}
-	if !protocol.IsBackupSnapshot(name) {
+	if !protocol.BackupSnapshots.Owns(name) {
 		for i := range schedules {
 			if s := &schedules[i]; schedule.OwnsSnapshot(s, name) {
 				return s.ID, api.SnapshotOwner{Kind: api.OwnerSchedule, Schedules: []string{s.Name}}

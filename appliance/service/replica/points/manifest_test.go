@@ -12,7 +12,6 @@ import (
 
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/setup"
-	"lunar/datapath/protocol"
 )
 
 const keyA, keyB = "000000000000000a", "000000000000000b"
@@ -48,7 +47,7 @@ func TestManifestIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	damage := map[string]func(*pointManifest){
-		"later release":      func(m *pointManifest) { m.Version++ },
+		"later release":      func(m *pointManifest) { m.Version = latestVersion + 1 },
 		"later setup":        func(m *pointManifest) { m.Setup.Version++ },
 		"no setup":           func(m *pointManifest) { m.Setup = nil },
 		"no sector size":     func(m *pointManifest) { m.Setup.SectorSize = 0 },
@@ -121,22 +120,4 @@ func FuzzStoredFile(f *testing.F) {
 			t.Fatalf("byte %d changed by %d: %v", at, flip, err)
 		}
 	})
-}
-
-func TestPartsKeepFoldersTogether(t *testing.T) {
-	for _, perFolder := range []int{1, 3, 1000} {
-		var paths []string
-		for i := range 1000 {
-			paths = append(paths, fmt.Sprintf("%04d/%04d", i/perFolder, i))
-		}
-		parts := splitIntoParts(paths)
-		if !slices.Equal(slices.Concat(parts...), paths) || len(parts) != 4 {
-			t.Fatalf("%d in a folder: %d parts", perFolder, len(parts))
-		}
-		for _, part := range parts {
-			if len(part) > protocol.MaxSnapshotImages || perFolder == 3 && len(part)%3 != 0 && part[0] != parts[3][0] {
-				t.Errorf("%d in a folder: a part has %d", perFolder, len(part))
-			}
-		}
-	}
 }

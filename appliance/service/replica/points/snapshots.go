@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"path"
 	"strings"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/service/replica/roles"
+	"lunar/appliance/service/snapshot"
 	"lunar/datapath/protocol"
 )
 
@@ -82,25 +82,6 @@ func (x *snapshotIndex) remove(ctx context.Context, stored string, keep []protoc
 	return nil
 }
 
-// splitIntoParts divides sorted paths among snapshots. It keeps the images of a folder together where it can,
-// since they may be the disks of one guest.
-func splitIntoParts(paths []string) (parts [][]string) {
-	for len(paths) > protocol.MaxSnapshotImages {
-		n := protocol.MaxSnapshotImages
-		for i := n; i > protocol.MaxSnapshotImages/2; i-- {
-			if path.Dir(paths[i]) != path.Dir(paths[i-1]) {
-				n = i
-				break
-			}
-		}
-		parts, paths = append(parts, paths[:n]), paths[n:]
-	}
-	if len(paths) > 0 {
-		parts = append(parts, paths)
-	}
-	return parts
-}
-
 // takeFunc takes one snapshot of a point.
 type takeFunc func(ctx context.Context, name string, paths []string) error
 
@@ -114,7 +95,7 @@ func (g *groupVolume) takeParts(
 	ctx context.Context, stored string, paths []string, take takeFunc,
 ) (map[string]bool, error) {
 	names := map[string]bool{}
-	for _, part := range splitIntoParts(paths) {
+	for _, part := range snapshot.Parts(paths) {
 		name := g.newSnapshotName(stored)
 		for names[name] {
 			name = g.newSnapshotName(stored)

@@ -20,7 +20,7 @@ func (ss *SnapshotStore) OwnedBy(p string) (own []protocol.Snapshot, err error) 
 	if err != nil {
 		return nil, err
 	}
-	files = slices.DeleteFunc(files, func(f snapshotFile) bool { return f.Path != p || protocol.IsBackupSnapshot(f.Name) })
+	files = slices.DeleteFunc(files, func(f snapshotFile) bool { return f.Path != p || protocol.OwnerOf(f.Name).Base })
 	if files, err = ss.withoutOrphans(files); err != nil {
 		return nil, err
 	}

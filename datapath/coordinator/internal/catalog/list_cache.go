@@ -29,7 +29,7 @@ func (c *listCache) get(name string) (all []protocol.Snapshot, removals uint64) 
 // offer may keep the images of one snapshot, unless a removal has ended since get, or one could not be read:
 // the next try may succeed.
 func (c *listCache) offer(all []protocol.Snapshot, removals uint64) {
-	if len(all) == 0 || all[0].Unfinished || !protocol.IsReplicaSnapshot(all[0].Name) ||
+	if len(all) == 0 || all[0].Unfinished || !protocol.ReplicaSnapshots.Owns(all[0].Name) ||
 		slices.ContainsFunc(all, isUnreadable) {
 		return
 	}

@@ -47,7 +47,7 @@ func (ss *SnapshotStore) filesAt(p string) (all []snapshotFile, err error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range slices.DeleteFunc(names, protocol.IsReplicaSnapshot) {
+	for _, name := range slices.DeleteFunc(names, protocol.ReplicaSnapshots.Owns) {
 		folder, err := ss.pathOf(name, "")
 		if err != nil {
 			return nil, err
@@ -80,7 +80,7 @@ func (ss *SnapshotStore) Owns(p, name string, id protocol.ImageID) (bool, error)
 		return false, err
 	}
 	there, err := ss.fs.IsAt(id, at)
-	if !there || protocol.IsReplicaSnapshot(name) {
+	if !there || protocol.ReplicaSnapshots.Owns(name) {
 		return false, unlessAbsent(err)
 	}
 	orphan, err := ss.hasOrphanMark(snapshotFile{Name: name, Path: p})
@@ -231,7 +231,7 @@ func (ss *SnapshotStore) planRename(from, to string) (*renameIntent, error) {
 
 // staysBehind reports whether a snapshot's file keeps its path when its image moves to the path to.
 func staysBehind(s snapshotFile, to string) bool {
-	return protocol.IsBackupSnapshot(s.Name) || strings.HasPrefix(to, protocol.ReplicaFolder)
+	return protocol.OwnerOf(s.Name).Base || strings.HasPrefix(to, protocol.ReplicaFolder)
 }
 
 // FinishRename carries out the recorded renameIntent, if there is one, and removes it.
