@@ -28,20 +28,13 @@ type Volume struct {
 	// Its files may have changed while no coordinator had them, so the next discards unfinished snapshots.
 	ChangedUnmounted bool `json:"changedUnmounted,omitempty"`
 
-	AutoGrow bool `json:"autoGrow,omitempty"` // it grows with its LUN; needs the feature volume-grow
+	VolumeSettings
 
-	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes, 0 for the default; needs the feature allocation-unit
-
-	// Bytes per second of background defragmentation, 0 for the default, or DefragmentOff. It needs the feature
-	// auto-defragment.
-	DefragmentRate int64 `json:"defragmentRate,omitempty"`
 	// The last check found damage, and did not repair it. That stops background defragmentation.
 	DamageFound bool `json:"damageFound,omitempty"`
 
-	// The format of new snapshots, or empty for the default. Use NewSnapshotFormat. It needs the feature
-	// copy-before-write, as do the next two fields.
-	SnapshotFormat string `json:"snapshotFormat,omitempty"`
-	// It may have copy-before-write snapshots. This is stored before the first such snapshot is taken.
+	// It may have copy-before-write snapshots. This is stored before the first such snapshot is taken. It needs the
+	// feature copy-before-write, as does the next field.
 	HasChains bool `json:"hasChains,omitempty"`
 	// A repair has changed its file system since the last mount, which damages copy-before-write snapshots.
 	Repaired bool `json:"repaired,omitempty"`
@@ -217,3 +210,12 @@ type Member struct {
 
 // Witness reports whether the member only votes.
 func (m *Member) Witness() bool { return m.Role == config.RoleWitness }
+
+// VolumeSettings are the settings that a volume keeps through an eject, a backup and a restore. A zero value means the
+// default. Each field has a row in volumeSettings of package setup, which names its feature.
+type VolumeSettings struct {
+	AutoGrow       bool   `json:"autoGrow,omitempty"`       // it grows with its LUN
+	AllocationUnit int64  `json:"allocationUnit,omitempty"` // bytes
+	SnapshotFormat string `json:"snapshotFormat,omitempty"` // of new snapshots; use NewSnapshotFormat
+	DefragmentRate int64  `json:"defragmentRate,omitempty"` // bytes per second, or DefragmentOff
+}

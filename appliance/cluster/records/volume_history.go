@@ -96,11 +96,10 @@ func (c *Catalog) resume(ctx context.Context, v *Volume, h *store.Record[VolumeH
 	last := &h.Value.Last
 	if !h.Value.Ejected.IsZero() {
 		v.Epoch = max(v.Epoch, last.Epoch+epochGap)
-		v.AutoGrow, v.Images, v.Redirected = last.AutoGrow, last.Images, last.Redirected
-		v.UnfinishedBackups, v.AllocationUnit = last.UnfinishedBackups, last.AllocationUnit
-		v.FolderLimits = last.FolderLimits
-		v.SnapshotFormat = last.SnapshotFormat
-		v.DefragmentRate = last.DefragmentRate
+		v.VolumeSettings = last.VolumeSettings
+		v.Images, v.FolderLimits = last.Images, last.FolderLimits
+		v.Redirected = last.Redirected
+		v.UnfinishedBackups = last.UnfinishedBackups
 		v.DamageFound = last.DamageFound
 		v.Repaired = last.Repaired
 		return nil

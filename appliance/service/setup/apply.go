@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -32,12 +31,11 @@ func (svc *Service) Apply(ctx context.Context, p *Plan) error {
 }
 
 func (svc *Service) applySettings(ctx context.Context, p *Plan) error {
-	if p.AutoGrow || p.unit != 0 || p.snapshotFormat != "" || p.defragmentRate != 0 || len(p.exempt) > 0 {
+	if p.settings != (records.VolumeSettings{}) || len(p.exempt) > 0 {
 		_, err := svc.deps.DB.UpdateVolume(ctx, p.volume.ID, func(v *records.Volume) error {
-			v.AutoGrow = v.AutoGrow || p.AutoGrow
-			v.AllocationUnit = cmp.Or(v.AllocationUnit, p.unit)
-			v.SnapshotFormat = cmp.Or(v.SnapshotFormat, string(p.snapshotFormat))
-			v.DefragmentRate = cmp.Or(v.DefragmentRate, p.defragmentRate)
+			for _, setting := range volumeSettings {
+				setting.fill(&v.VolumeSettings, p.settings)
+			}
 			for _, path := range p.exempt {
 				if err := v.RestoreExemption(path); err != nil {
 					return err

@@ -54,11 +54,10 @@ func (svc *Service) CaptureFor(
 	if err != nil {
 		return nil, operation.APIError(err)
 	}
-	d := &Description{Version: formatVersion, AutoGrow: parts&Settings != 0 && record.AutoGrow}
+	d := &Description{Version: formatVersion}
 	if parts&Settings != 0 {
-		d.AllocationUnit, d.Limits = record.AllocationUnit, record.OwnIOLimits()
-		d.SnapshotFormat = api.SnapshotFormat(record.SnapshotFormat)
-		d.DefragmentRate = record.DefragmentRate
+		d.VolumeSettings = record.VolumeSettings
+		d.Limits = record.OwnIOLimits()
 	}
 	for _, path := range slices.Sorted(maps.Keys(record.Images)) {
 		if parts&Settings != 0 && record.ImageSettings(path).BackupExempt {

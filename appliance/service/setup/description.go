@@ -45,15 +45,10 @@ const (
 
 // Description is a volume's setup. It names no volume, so it fits one of any name.
 type Description struct {
-	Version    int  `json:"version"`
-	SectorSize int  `json:"sectorSize,omitempty"` // bytes
-	AutoGrow   bool `json:"autoGrow,omitempty"`
+	Version    int `json:"version"`
+	SectorSize int `json:"sectorSize,omitempty"` // bytes
 
-	AllocationUnit int64 `json:"allocationUnit,omitempty"` // bytes; 0 for the default
-
-	SnapshotFormat api.SnapshotFormat `json:"snapshotFormat,omitempty"` // empty for the default; Plan checks it
-
-	DefragmentRate int64 `json:"defragmentRate,omitempty"` // as records.Volume has it; Plan checks it
+	records.VolumeSettings // Plan checks them
 
 	BackupExempt []string `json:"backupExempt,omitempty"` // the paths of the images that need no backup, sorted
 

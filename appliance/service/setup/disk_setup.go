@@ -38,7 +38,7 @@ var (
 )
 
 func (d *diskSetup) empty() bool {
-	return !d.AutoGrow && d.AllocationUnit == 0 && d.SnapshotFormat == "" && d.DefragmentRate == 0 &&
+	return d.VolumeSettings == records.VolumeSettings{} &&
 		len(d.BackupExempt)+len(d.Limits)+len(d.Hooks)+len(d.Schedules)+len(d.Tokens)+len(d.Revoked) == 0
 }
 

@@ -21,16 +21,14 @@ type Plan struct {
 	Waiting  api.WaitingSetup // all that will wait, also from earlier
 	Warnings []string
 
-	volume  records.Volume
-	images  []Image // that have an identity
-	exempt  []string
-	limits  map[string]records.IOLimit
-	unit    int64 // of allocation; 0: it stays
-	targets []records.Target
-	waiting records.WaitingSetup // what is added
+	volume   records.Volume
+	images   []Image // that have an identity
+	exempt   []string
+	limits   map[string]records.IOLimit
+	settings records.VolumeSettings // the zero fields stay
+	targets  []records.Target
+	waiting  records.WaitingSetup // what is added
 
-	snapshotFormat api.SnapshotFormat // empty: it stays
-	defragmentRate int64              // 0: it stays
 }
 
 // Plan checks those parts of a setup against the cluster, and changes nothing. It fails if an identity or a
@@ -66,25 +64,16 @@ func (svc *Service) planSettings(ctx context.Context, p *Plan, d *Description) {
 		}
 		return err == nil
 	}
-	p.AutoGrow = d.AutoGrow && !p.volume.AutoGrow && allHave(api.FeatureVolumeGrow, "auto-grow is")
-	if d.AllocationUnit != 0 && p.volume.AllocationUnit == 0 &&
-		allHave(api.FeatureAllocationUnit, "the allocation unit is") {
-		p.unit = d.AllocationUnit
+	for _, setting := range volumeSettings {
+		if v := p.volume; setting.fill(&v.VolumeSettings, d.VolumeSettings) {
+			if feature, err := setting.check(&v); err != nil {
+				p.warn("%s is left out: %v", setting.title, err)
+			} else if feature == "" || allHave(feature, setting.title+" is") {
+				setting.fill(&p.settings, d.VolumeSettings)
+			}
+		}
 	}
-	switch format := d.SnapshotFormat; {
-	case format == "" || p.volume.SnapshotFormat != "":
-	case format.Check() != nil || p.volume.NewSnapshotFormat() == "":
-		p.warn("the snapshot format is left out: volume %s cannot have the format %.70q", p.volume.Name, format)
-	case format == api.FormatReflink || allHave(api.FeatureCopyBeforeWrite, "the snapshot format is"):
-		p.snapshotFormat = format
-	}
-	switch rate := d.DefragmentRate; {
-	case rate == 0 || p.volume.DefragmentRate != 0:
-	case rate != records.DefragmentOff && api.CheckBandwidth(rate) != nil:
-		p.warn("the setting of automatic defragmentation is left out: %d bytes a second are out of range", rate)
-	case allHave(api.FeatureAutoDefragment, "the setting of automatic defragmentation is"):
-		p.defragmentRate = rate
-	}
+	p.AutoGrow = p.settings.AutoGrow
 	if len(d.BackupExempt) > 0 && allHave(api.FeatureBackupExempt, "exemptions from backups are") {
 		p.exempt = d.BackupExempt
 	}

@@ -26,7 +26,7 @@ const stored = `{"version":1,"sectorSize":512,"autoGrow":true,` +
 
 func TestDecode(t *testing.T) {
 	got, err := Decode([]byte(stored))
-	want := &Description{Version: 1, SectorSize: 512, AutoGrow: true,
+	want := &Description{Version: 1, SectorSize: 512, VolumeSettings: records.VolumeSettings{AutoGrow: true},
 		Images: []Image{{Path: "a.img", ID: 7, Thick: true, NAA: "3000000000000001", Serial: "s1"}},
 		Targets: []Target{{Name: target, LUNs: []LUN{{3, "a.img"}}, Restricted: true, Allow: []string{host1},
 			CHAP: &CHAP{User: "u", Secret: "twelve-letters"}}},

@@ -1,0 +1,48 @@
+package setup
+
+import (
+	"fmt"
+	"reflect"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+)
+
+// volumeSetting describes a field of records.VolumeSettings.
+type volumeSetting struct {
+	field, title string
+	// check refuses the volume's value, or returns the feature that all nodes need for it, if any.
+	check func(v *records.Volume) (feature string, err error)
+}
+
+var volumeSettings = []volumeSetting{
+	{"AutoGrow", "auto-grow", func(*records.Volume) (string, error) { return api.FeatureVolumeGrow, nil }},
+	{"AllocationUnit", "the allocation unit", func(*records.Volume) (string, error) {
+		return api.FeatureAllocationUnit, nil // Decode has checked it
+	}},
+	{"SnapshotFormat", "the snapshot format", func(v *records.Volume) (string, error) {
+		switch format := api.SnapshotFormat(v.SnapshotFormat); {
+		case format.Check() != nil || v.NewSnapshotFormat() == "":
+			return "", fmt.Errorf("volume %s cannot have the format %.70q", v.Name, format)
+		case format == api.FormatReflink:
+			return "", nil
+		}
+		return api.FeatureCopyBeforeWrite, nil
+	}},
+	{"DefragmentRate", "the setting of automatic defragmentation", func(v *records.Volume) (string, error) {
+		if rate := v.DefragmentRate; rate != records.DefragmentOff && api.CheckBandwidth(rate) != nil {
+			return "", fmt.Errorf("%d bytes a second are out of range", rate)
+		}
+		return api.FeatureAutoDefragment, nil
+	}},
+}
+
+// fill copies the setting if into has the default, and reports whether into has changed.
+func (s volumeSetting) fill(into *records.VolumeSettings, from records.VolumeSettings) bool {
+	field := reflect.ValueOf(into).Elem().FieldByName(s.field)
+	if !field.IsZero() {
+		return false
+	}
+	field.Set(reflect.ValueOf(from).FieldByName(s.field))
+	return !field.IsZero()
+}

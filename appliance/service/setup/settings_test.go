@@ -1,0 +1,29 @@
+package setup
+
+import (
+	"context"
+	"reflect"
+	"testing"
+
+	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
+)
+
+func TestEveryVolumeSettingIsRestored(t *testing.T) {
+	saved := records.VolumeSettings{
+		AutoGrow: true, AllocationUnit: 1 << 20, SnapshotFormat: string(api.FormatReflink), DefragmentRate: 8 << 20,
+	}
+	for field, value := range reflect.ValueOf(saved).Fields() {
+		if value.IsZero() {
+			t.Errorf("the test lacks a value for %s", field.Name)
+		}
+	}
+	svc := NewService(Deps{Require: func(context.Context, string) error { return nil }})
+	for present, want := range map[records.VolumeSettings]records.VolumeSettings{{}: saved, saved: {}} {
+		p := &Plan{volume: records.Volume{FileSystem: "xfs", VolumeSettings: present}}
+		svc.planSettings(t.Context(), p, &Description{VolumeSettings: saved})
+		if p.settings != want || len(p.Warnings) > 0 {
+			t.Errorf("a volume with %+v gets %+v, with %q", present, p.settings, p.Warnings)
+		}
+	}
+}
