@@ -59,12 +59,20 @@ func (o Options) literalNote() string {
 // environment returns the variables of a program. Of lunard's own it gets only PATH.
 func environment(o Options) ([]string, error) {
 	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + o.Home, "RCLONE_CONFIG=" + rcloneConfig, "RCLONE_ASK_PASSWORD=false"}
+	// The bucket exists, or it could not be listed. rclone would still try to create it, which many keys may not do.
+	env = append(env, "RCLONE_S3_NO_CHECK_BUCKET=true")
 	more, err := variablesOf(o)
 	if err != nil {
 		return nil, err
 	}
+	more = slices.DeleteFunc(more, outputVariable.MatchString)
 	return append(env, slices.DeleteFunc(more, isPassword)...), nil
 }
+
+// outputVariable matches the settings that make rclone print more, ask questions or log elsewhere. Its output carries
+// the data, and its log explains failures.
+var outputVariable = regexp.MustCompile(
+	`^RCLONE_(VERBOSE|QUIET|INTERACTIVE|USE_JSON_LOG|COLOR|(LOG|SYSLOG|PROGRESS|STATS|DUMP)(_\w+)?)=`)
 
 // variablesOf returns the assignments in a destination's file with variables.
 func variablesOf(o Options) ([]string, error) {
