@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -9,6 +10,7 @@ import (
 	"net/http/httptrace"
 	"net/textproto"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lunar/appliance/api"
@@ -17,7 +19,8 @@ import (
 )
 
 // Limits of a request. The sender cannot see how far its body has come, since the socket takes all of it at
-// once. So the receiver says "102 Processing" while a batch gets on, and only silence counts as a stall.
+// once. So the receiver says "102 Processing" while a batch gets on, and only silence on all connections counts as a
+// stall: on a slow link, they starve each other.
 const (
 	stallLimit       = 30 * time.Second
 	progressInterval = 5 * time.Second
@@ -39,6 +42,7 @@ type batchPoster struct {
 	pacer *pace.Pacer
 
 	hedger *tailHedger
+	heard  atomic.Pointer[time.Time] // when any request last made progress
 }
 
 func newBatchPoster(opts SendOptions) *batchPoster {
@@ -98,7 +102,7 @@ func (p *batchPoster) post(ctx context.Context, body []byte) ([]byte, error) {
 
 // postOnce reports as broken a failure that another connection may not have.
 func (p *batchPoster) postOnce(ctx context.Context, body []byte) (answer []byte, broken bool, err error) {
-	ctx, release := limitStalls(ctx)
+	ctx, release := p.limitStalls(ctx)
 	defer release()
 	lent := &lentBody{rest: body}
 	defer lent.withdraw()
@@ -114,6 +118,7 @@ func (p *batchPoster) postOnce(ctx context.Context, body []byte) (answer []byte,
 		if resp.StatusCode != http.StatusOK {
 			return nil, false, p.refusal(resp)
 		}
+		p.heard.Store(new(time.Now()))
 		answer, err = io.ReadAll(io.LimitReader(resp.Body, maxFrames+1))
 	}
 	if err != nil && ctx.Err() != nil {
@@ -146,21 +151,47 @@ func (b *lentBody) withdraw() {
 }
 
 // limitStalls returns the context for one request.
-func limitStalls(ctx context.Context) (_ context.Context, release func()) {
+func (p *batchPoster) limitStalls(ctx context.Context) (_ context.Context, release func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	after := func(d time.Duration, format string) *time.Timer {
-		return time.AfterFunc(d, func() { cancel(api.Errorf(api.Unavailable, format, d)) })
+	fail := func(format string, d time.Duration) func() {
+		return func() { cancel(api.Errorf(api.Unavailable, format, d)) }
 	}
-	stall := after(stallLimit, "the other site has taken no data for %v")
-	whole := after(requestLimit, "the other site has not taken one batch of data within %v")
+	silence := func() time.Duration { return time.Since(*cmp.Or(p.heard.Load(), &time.Time{})) }
+	stop := onStall(silence, fail("the other site has taken no data for %v", stallLimit))
+	whole := time.AfterFunc(requestLimit, fail("the other site has not taken one batch of data within %v", requestLimit))
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
-		stall.Reset(stallLimit)
+		p.heard.Store(new(time.Now()))
 		return nil
 	}})
 	return ctx, func() {
 		cancel(nil)
-		stall.Stop()
+		stop()
 		whole.Stop()
+	}
+}
+
+// onStall calls stalled once silence reaches stallLimit, but neither within stallLimit nor after stop has returned.
+func onStall(silence func() time.Duration, stalled func()) (stop func()) {
+	var mu sync.Mutex
+	var timer *time.Timer
+	mu.Lock()
+	defer mu.Unlock()
+	timer = time.AfterFunc(stallLimit, func() {
+		mu.Lock()
+		defer mu.Unlock()
+		switch left := stallLimit - silence(); {
+		case timer == nil:
+		case left > 0:
+			timer.Reset(left)
+		default:
+			stalled()
+		}
+	})
+	return func() {
+		mu.Lock()
+		defer mu.Unlock()
+		timer.Stop()
+		timer = nil
 	}
 }
 

@@ -2,6 +2,7 @@ package stream
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,12 +18,14 @@ import (
 
 // The batches that a transfer has under way, each on a connection. A fast link that loses packets needs many, and a
 // slow one would choke on them. So there are two more after each large batch that took less than quickBatch, and one
-// fewer after each that took more than slowBatch.
+// fewer after each that took more than slowBatch. Only batches that outlast stallLimit take the count below
+// minConnections.
 const (
-	MaxConnections = 48
-	minConnections = 16
-	quickBatch     = time.Second
-	slowBatch      = 5 * time.Second
+	MaxConnections      = 48
+	minConnections      = 16
+	slowLinkConnections = 2
+	quickBatch          = time.Second
+	slowBatch           = 5 * time.Second
 )
 
 // Sizes that the sender chooses.
@@ -72,7 +75,7 @@ func NewSender(images []SourceImage, opts SendOptions) (*Sender, error) {
 		return nil, err
 	}
 	return &Sender{images: images, row: row, poster: newBatchPoster(opts), plan: plan,
-		connections: min(max(opts.Connections, minConnections), MaxConnections),
+		connections: min(cmp.Or(opts.Connections, minConnections), MaxConnections),
 		counts:      Counts{Waiting: bytesToRead(plan.pieces)}}, nil
 }
 
@@ -137,10 +140,12 @@ func (s *Sender) adapt(wire int, took time.Duration) (more int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case took > slowBatch && s.connections > minConnections:
+	case took > slowBatch && s.connections > minConnections, took > stallLimit && s.connections > slowLinkConnections:
 		more = -1
 	case took < quickBatch && wire >= blockSize:
 		more = min(2, MaxConnections-s.connections)
+	case took < stallLimit/2 && wire >= blockSize && s.connections < minConnections:
+		more = 1
 	}
 	s.connections += more
 	return more

@@ -9,8 +9,11 @@ import (
 	"lunar/appliance/api"
 )
 
-// readStep is how much of a body has to arrive within stallLimit. It is one record of TLS.
+// readStep is how much of any body has to arrive within stallLimit. It is one record of TLS.
 const readStep = 16 << 10
+
+// starvedLimit is how long one connection may deliver nothing while others make progress.
+const starvedLimit = 5 * time.Minute
 
 // diskLimit is how long a sender is asked to wait for the writes and the flush of one batch.
 const diskLimit = 5 * time.Minute
@@ -56,15 +59,18 @@ type batchExchange struct {
 
 // read leaves the deadline in place if it fails, so that the server does not wait for the rest either.
 func (x *batchExchange) read(from io.Reader, body []byte) error {
+	stop := onStall(x.receiver.Idle, func() { _ = x.control.SetReadDeadline(time.Now()) })
 	for rest := body; len(rest) > 0; {
-		_ = x.control.SetReadDeadline(time.Now().Add(stallLimit))
+		_ = x.control.SetReadDeadline(time.Now().Add(starvedLimit))
 		n, err := io.ReadFull(from, rest[:min(len(rest), readStep)])
 		if err != nil {
+			stop()
 			return api.Errorf(api.Unavailable, "a batch of data has not arrived whole: %v", err)
 		}
 		rest = rest[n:]
 		x.progress()
 	}
+	stop()
 	_ = x.control.SetReadDeadline(time.Time{})
 	return nil
 }
