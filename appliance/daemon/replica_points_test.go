@@ -232,7 +232,6 @@ func TestPointIsRefused(t *testing.T) {
 	p := r.near.take()
 	offer := func(to *pointsSide) error { return r.near.transferTo(to, p, nil).offer() }
 	apitest.WantRefusal(t, offer(r.addSide("Ext", "", "ext4", 512)), api.Refused, "ext4")
-	apitest.WantRefusal(t, offer(r.addSide("Large", "", "xfs", 4096)), api.Refused, "sectors of 512 bytes")
 	quoted := func(at string) []byte { text, _ := json.Marshal([]byte(at)); return text }
 	for _, at := range []string{"vms/../../x", "/vms/a", "other/a", ".lunar-replicas/x"} {
 		x := r.near.transferTo(r.far, p, nil)

@@ -12,7 +12,6 @@ import (
 	"lunar/appliance/api/apitest"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/volumes"
-	"lunar/appliance/service/setup"
 	"lunar/datapath/protocol"
 	"lunar/internal/eventually"
 )
@@ -72,13 +71,9 @@ func TestRestoreVolumeRefusesAndContinues(t *testing.T) {
 		must(t, err)
 	}), t.Context()
 	s.wantRefusal(0, api.Exists, "the identity of a.img is taken")
-	v, err := s.daemon.parts.volumes.ByName("New")
-	must(t, err)
-	_, err = s.daemon.parts.setups.Plan(ctx, v.ID, &setup.Description{SectorSize: 4096}, setup.Disks)
-	apitest.WantRefusal(t, err, api.Refused, "sectors of 4096 bytes", "New has 512")
 	must(t, s.client.UnmapLUN(ctx, iqn, 0, true))
 	s.createImages("later.img")
-	_, err = s.client.Map(ctx, iqn, api.Map{Image: "Volume1/later.img"})
+	_, err := s.client.Map(ctx, iqn, api.Map{Image: "Volume1/later.img"})
 	must(t, err)
 	s.wantRefusal(0, api.Exists, "LUN 0", "taken by another image")
 	must(t, s.client.DeleteTarget(ctx, iqn, true))

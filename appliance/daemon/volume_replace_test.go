@@ -48,9 +48,6 @@ func TestReplaceLostDisk(t *testing.T) {
 	must(t, exec.Command("mkfs.ext4", "-q", foreign).Run())
 	_, err = c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: foreign, Force: true})
 	apitest.WantRefusal(t, err, api.Refused, "neither blank nor a copy", "--erase")
-	wide := loopdev.Scratch(t, 512<<20, loopdev.Options{BlockSize: 4096}).Path
-	_, err = c.ReplaceVolume(ctx, "Volume1", api.ReplaceVolume{Device: wide, Force: true})
-	apitest.WantRefusal(t, err, api.Refused, "sectors of 512 bytes")
 	_, err = c.AddVolume(ctx, api.AddVolume{Device: blank, Name: "Volume1", Format: "xfs"})
 	apitest.WantRefusal(t, err, api.Exists, "volume replace Volume1 "+blank)
 

@@ -181,7 +181,7 @@ func (r *volumeRestore) isRestored(
 	}
 	mark, own := strings.CutPrefix(string(value), coordinator.DiskPrefix(f.ID))
 	point, file, _ := strings.Cut(mark, " ")
-	if own && file == c.File && f.Size == c.Size {
+	if own && file == c.File && (f.Size == c.Size || f.Size == setup.PaddedSize(att, c.Size)) {
 		return true, nil
 	}
 	hint := "a restore replaces nothing: rename or delete it, or choose another volume with --as"

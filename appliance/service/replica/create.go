@@ -24,7 +24,7 @@ type replicaRequest struct {
 	Name       string                `json:"name"`
 	To         string                `json:"to"`
 	Sources    []string              `json:"sources,omitempty"`
-	SectorSize int                   `json:"sectorSize"`
+	SectorSize int                   `json:"sectorSize"` // release 0.7 needs equal sectors
 	From       records.ReplicaNotice `json:"from"`
 
 	// The standby begins with these, for the time after a failover.
@@ -97,7 +97,7 @@ func (svc *Service) newPrimary(ctx context.Context, order *api.CreateReplica) (*
 	if err != nil {
 		return nil, err
 	}
-	if err := svc.points(r).CheckVolume(ctx, 0); err != nil {
+	if err := svc.points(r).CheckVolume(); err != nil {
 		return nil, err
 	}
 	if err := svc.deps.Peers.Require(ctx, api.FeatureReplication); err != nil {
@@ -212,5 +212,5 @@ func (svc *Service) newStandby(ctx context.Context, from site.Peer, request *rep
 	if err := svc.deps.Peers.Require(ctx, api.FeatureReplication); err != nil {
 		return nil, err
 	}
-	return r, svc.points(r).CheckVolume(ctx, request.SectorSize)
+	return r, svc.points(r).CheckVolume()
 }

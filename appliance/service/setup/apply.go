@@ -6,6 +6,8 @@ import (
 
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/node/operation"
+	"lunar/appliance/node/volumes"
+	"lunar/datapath/layout"
 )
 
 // Apply carries out a plan; its images must exist by now. After a failure, a new plan of the same
@@ -23,11 +25,38 @@ func (svc *Service) Apply(ctx context.Context, p *Plan) error {
 		return operation.APIError(err)
 	}
 	for i := range p.targets {
+		if err := svc.padDisks(ctx, p, p.targets[i].LUNs); err != nil {
+			return err
+		}
 		if err := svc.applyTarget(ctx, &p.volume, &p.targets[i]); err != nil {
 			return operation.APIError(err)
 		}
 	}
 	return nil
+}
+
+// padDisks extends images to whole sectors of the volume, without which no LUN can serve them.
+func (svc *Service) padDisks(ctx context.Context, p *Plan, luns []records.LUN) error {
+	if !p.largerSectors {
+		return nil
+	}
+	return svc.deps.Volumes.With(p.volume.Name, func(_ *volumes.Volume, att *volumes.Attachment) error {
+		for _, l := range luns {
+			f, err := att.IO.File(ctx, l.Path)
+			if size := PaddedSize(att, f.Size); err == nil && size != f.Size {
+				err = att.IO.Resize(ctx, l.Path, size, false)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// PaddedSize returns the size that Apply may give a disk on the volume.
+func PaddedSize(att *volumes.Attachment, size int64) int64 {
+	return layout.Range{Len: size}.Align(int64(sectorSize(att))).Len
 }
 
 func (svc *Service) applySettings(ctx context.Context, p *Plan) error {

@@ -29,6 +29,8 @@ type Plan struct {
 	targets  []records.Target
 	waiting  records.WaitingSetup // what is added
 
+	largerSectors bool // than the disks had; hosts see 512 bytes in any case
+
 }
 
 // Plan checks those parts of a setup against the cluster, and changes nothing. It fails if an identity or a
@@ -84,9 +86,10 @@ func (svc *Service) planSettings(ctx context.Context, p *Plan, d *Description) {
 
 func (svc *Service) planDisks(ctx context.Context, p *Plan, d *Description, parts Parts) error {
 	err := svc.deps.Volumes.With(p.volume.Name, func(_ *volumes.Volume, att *volumes.Attachment) error {
-		if has := sectorSize(att); d.SectorSize != 0 && has != d.SectorSize {
-			return api.Errorf(api.Refused, "the disks had sectors of %d bytes, and volume %s has %d",
-				d.SectorSize, p.volume.Name, has).WithHint("hosts could not read them: use a LUN with such sectors")
+		if has := sectorSize(att); d.SectorSize != 0 && has > d.SectorSize {
+			p.largerSectors = true
+			p.warn("volume %s has %d-byte sectors instead of %d: smaller writes are slower, "+
+				"and mapped images are extended to whole sectors", p.volume.Name, has, d.SectorSize)
 		}
 		return nil
 	})

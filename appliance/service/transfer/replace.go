@@ -142,7 +142,8 @@ func (t *imageTransfer) replace(ctx context.Context) error {
 	if err := t.svc.holds.AwaitBackupEnd(ctx, t.v.Name()); err != nil {
 		return err
 	}
-	if size := t.replacing.Size; size != t.request.Size { // an import has whole sectors
+	// An import has whole sectors, which only a mapped image needs.
+	if size := t.replacing.Size; size != t.request.Size && len(t.svc.exports.Mappings(t.v.ID, t.path)) == 0 {
 		shrink := func(att *volumes.Attachment) error { return att.IO.Resize(ctx, t.workPath, size, true) }
 		if err := t.withAttachment(shrink); err != nil {
 			return err

@@ -55,9 +55,6 @@ func (svc *Service) replaceDisk(
 	if out.Blank, err = svc.checkReplacement(ctx, &old, dev, r); err != nil {
 		return out, err
 	}
-	if err := checkSectors(v, dev); err != nil {
-		return out, err
-	}
 	if !r.Force && (out.Blank || !isDiskOf(&old, dev)) {
 		if err := svc.checkDiskLost(ctx, v); err != nil {
 			return out, err
@@ -90,18 +87,6 @@ const takeOverHint = "if that cluster is surely gone, repeat the command with --
 // isDiskOf reports whether dev is the LUN and the file system that a volume has.
 func isDiskOf(v *records.Volume, dev *device.Device) bool {
 	return v.UUID != "" && v.UUID == volumes.FileSystemID(dev) && device.SameLUN(dev.WWID, v.WWID)
-}
-
-// checkSectors refuses a device whose sectors differ from those of the old disk, if this node has that open.
-func checkSectors(v *volumes.Volume, dev *device.Device) error {
-	att, release := v.Borrow()
-	defer release()
-	if att == nil || att.Device.LogicalBlock == dev.LogicalBlock {
-		return nil
-	}
-	return api.Errorf(api.Refused, "volume %s has sectors of %d bytes, and %s has %d", v.Name(),
-		att.Device.LogicalBlock, dev.Path, dev.LogicalBlock).
-		WithHint("hosts could not read their disks: use a LUN with such sectors")
 }
 
 // checkNotForeign refuses a disk that another cluster may have mounted. The mount would refuse it too, but

@@ -38,7 +38,7 @@ func (g *groupVolume) capture(ctx context.Context) (*storedPoint, error) {
 }
 
 func (g *groupVolume) captureSources(ctx context.Context) (*storedPoint, error) {
-	if err := g.checkVolume(0); err != nil {
+	if err := g.checkVolume(); err != nil {
 		return nil, err
 	}
 	before, err := g.io.List(ctx)

@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/node/volumes"
+	"lunar/appliance/service/setup"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
@@ -63,7 +64,7 @@ func (g *groupFiles) sectorSize() int { return max(layout.Sector, g.att.Device.L
 
 // wholeSectors rounds a size up to the volume's sectors.
 func (g *groupFiles) wholeSectors(size int64) int64 {
-	return layout.Range{Len: size}.Align(int64(g.sectorSize())).Len
+	return setup.PaddedSize(g.att, size)
 }
 
 // encodeFile returns a line with a checksum, and the JSON of value.

@@ -132,7 +132,7 @@ func (c *pointClones) stage(ctx context.Context, im *pointImage, from protocol.S
 
 // canBeMapped reports whether a LUN can have the image.
 func (c *pointClones) canBeMapped(im *pointImage) bool {
-	return im.Size > 0 && im.Size == c.wholeSectors(im.Size) && utf8.Valid(im.Path)
+	return im.Size > 0 && im.Size%int64(min(c.sectorSize(), c.point.Setup.SectorSize)) == 0 && utf8.Valid(im.Path)
 }
 
 // promotedSetup returns the point's setup with the paths of this site. It leaves out what would keep the other

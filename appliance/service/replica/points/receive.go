@@ -63,7 +63,7 @@ func (g *groupVolume) checkFits(m *pointManifest) error {
 			return api.Errorf(api.Invalid, "%.200q is a name that Lunar keeps", g.imageName(at))
 		}
 	}
-	return g.checkVolume(m.Setup.SectorSize)
+	return g.checkVolume()
 }
 
 func (s *Session) newReceiver(plan transferPlan) (*stream.Receiver, error) {

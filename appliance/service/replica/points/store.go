@@ -142,20 +142,13 @@ func (r *Replica) SectorSize() (int, error) {
 	return resultOn(r, func(g *groupVolume) (int, error) { return g.sectorSize(), nil })
 }
 
-// CheckVolume refuses a volume that cannot keep points of disks with such sectors; 0 stands for any.
-func (r *Replica) CheckVolume(_ context.Context, sectorSize int) error {
-	return r.onVolume(func(g *groupVolume) error { return g.checkVolume(sectorSize) })
-}
+// CheckVolume refuses a volume that cannot keep points.
+func (r *Replica) CheckVolume() error { return r.onVolume((*groupVolume).checkVolume) }
 
-func (g *groupVolume) checkVolume(sectorSize int) error {
+func (g *groupVolume) checkVolume() error {
 	if fs := g.volume.Record().FileSystem; fs != string(filesystem.XFS) {
 		return api.Errorf(api.Refused, "volume %s has %s, which has no snapshots", g.volume.Name(), fs).
 			WithHint("a replica needs a volume with XFS at both sites")
-	}
-	if sectorSize != 0 && sectorSize != g.sectorSize() {
-		return api.Errorf(api.Refused, "the disks have sectors of %d bytes, and volume %s has %d",
-			sectorSize, g.volume.Name(), g.sectorSize()).
-			WithHint("hosts could not read them after a failover: use a LUN with such sectors")
 	}
 	return nil
 }

@@ -100,7 +100,7 @@ func (c *pointClones) testSetup(t setup.Target) (d *setup.Description, names []s
 	for _, im := range c.point.Setup.Images {
 		wasDisk[im.Path] = true
 	}
-	d = &setup.Description{}
+	d = &setup.Description{SectorSize: c.point.Setup.SectorSize}
 	var unmapped []string
 	for _, disks := range []bool{true, false} {
 		for i := range c.point.Images {
