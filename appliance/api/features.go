@@ -78,6 +78,9 @@ const (
 	// FeatureReplicaGuard means that a node keeps hosts from writing to both sites of a replica, and a replica's
 	// Strict, Confirm and NewIdentity.
 	FeatureReplicaGuard = "replica-guard"
+	// FeatureReplicaRecovery means pins, verification and adoption of replicas, points with incomplete new images,
+	// and changes of a replica's standby or volume.
+	FeatureReplicaRecovery = "replica-recovery"
 	// FeatureSnapshotMeasure means the route of MeasureSnapshots, and lists that do not measure large snapshots.
 	FeatureSnapshotMeasure = "snapshot-measure"
 	// FeatureTargetNodes means SetTargetNodes, and that a node offers a target only on Target.Nodes. Such a node
@@ -152,6 +155,7 @@ var abilities = map[string]string{
 	FeatureClusterResets:       "abort its commands when a LUN is reset through another node",
 	FeatureLargeReservations:   "read compact reservation records",
 	FeatureReplicaGuard:        "keep hosts from writing to both sites of a replica",
+	FeatureReplicaRecovery:     "pin, verify, adopt or relocate a replica",
 	FeatureMachineManagement:   "manage its machine",
 	FeatureSnapshotMeasure:     "measure snapshots on request",
 }

@@ -131,6 +131,27 @@ type ReplicaPoint struct {
 	// Diverged means that no later point builds on it although replication has gone on. It may have
 	// writes that exist nowhere else, so it never expires.
 	Diverged bool `json:"diverged,omitempty"`
+
+	Pins []ReplicaPin `json:"pins,omitempty"` // a pinned point does not expire
+}
+
+// PinReason says why a point is pinned.
+type PinReason string
+
+// The reasons for a pin.
+const (
+	PinManual   PinReason = "manual"   // an administrator has pinned it
+	PinTest     PinReason = "test"     // it is being tested
+	PinDeleted  PinReason = "deleted"  // it has the last copy of some images that had no LUN
+	PinLost     PinReason = "lost"     // the next point lacks a LUN, or at least half of the images
+	PinMismatch PinReason = "mismatch" // it differs from the primary's copy, which may be the corrupt copy
+)
+
+// ReplicaPin keeps a point from expiring at one site.
+type ReplicaPin struct {
+	Reason PinReason `json:"reason"`
+	Note   string    `json:"note,omitempty"`
+	Until  time.Time `json:"until,omitzero"` // zero: until it is unpinned
 }
 
 // TestReplica asks for writable clones of a point's images.
@@ -206,6 +227,16 @@ func (c *replicaClient) DeleteReplica(ctx context.Context, name string, force bo
 func (c *replicaClient) DeleteReplicaPoint(ctx context.Context, name, point string, force bool) error {
 	path := replicaPath(name) + "/points/" + url.PathEscape(point)
 	return c.do(ctx, http.MethodDelete, path+forceQuery(force), nil, nil)
+}
+
+// PinReplicaPoint keeps a point from expiring at this site.
+func (c *replicaClient) PinReplicaPoint(ctx context.Context, name, point string) error {
+	return c.do(ctx, http.MethodPut, replicaPath(name)+"/points/"+url.PathEscape(point)+"/pin", nil, nil)
+}
+
+// UnpinReplicaPoint removes all pins of a point, except for the pin of a running test.
+func (c *replicaClient) UnpinReplicaPoint(ctx context.Context, name, point string) error {
+	return c.do(ctx, http.MethodDelete, replicaPath(name)+"/points/"+url.PathEscape(point)+"/pin", nil, nil)
 }
 
 // RunReplica takes a point now, and waits until the standby has it.

@@ -41,7 +41,7 @@ var whoMayCall = map[string]string{
 		GET nodes/*/san, GET fence-devices,
 		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*, GET hosts`,
 	"operator admin": `GET trace/io, POST backups, DELETE backups/*, POST volumes/*/snapshot-space,
-		POST replicas/*/run, POST replicas/*/test, DELETE replicas/*/test`,
+		POST replicas/*/run, POST replicas/*/test, DELETE replicas/*/test, PUT replicas/*/points/*/pin`,
 	"admin": `
 		GET disks, POST volumes, DELETE volumes/*, POST volumes/*/rename, POST volumes/*/redirect, POST volumes/*/move,
 		POST nodes/*/san/rescan, POST nodes/*/fence-device/test,
@@ -56,7 +56,7 @@ var whoMayCall = map[string]string{
 		PUT volumes/*/snapshot-format, POST volumes/*/convert-snapshots, PUT volumes/*/auto-defragment,
 		PUT volumes/*/fencing, PATCH sites/*, DELETE sites/*,
 		POST replicas, PATCH replicas/*, DELETE replicas/*, DELETE replicas/*/points/*, POST replicas/*/failover,
-		POST replicas/*/release, POST replicas/*/seed,
+		POST replicas/*/release, POST replicas/*/seed, DELETE replicas/*/points/*/pin,
 		DELETE hosts/*/lost-paths, DELETE nodes/*/lost-paths,
 		GET alerts/channels, DELETE alerts/channels/*, POST alerts/channels/*/test,
 		GET backup-destinations, DELETE backup-destinations/*, POST backup-destinations/*/test,

@@ -26,6 +26,6 @@ func (d *Daemon) buildReplicas(p *nodeParts) {
 		Shutdown: d.shutdown, Jobs: p.jobs, Events: p.events, Peers: p.peers, Volumes: p.volumes,
 		Failover: p.failover, Images: p.images, Backups: p.backups, Sites: p.sites, Points: store,
 		Alerts: p.alerts, Exports: p.exports, Node: d.config.Node.Name, Number: d.db.Number,
-		Sessions: p.sessions, Machine: replica.ThisMachine(),
+		Sessions: p.sessions, Machine: replica.ThisMachine(), Targets: d.db.Targets,
 	})
 }

@@ -59,6 +59,14 @@ type ReplicaTakeover struct {
 	Heard bool      `json:"heard,omitempty"` // the other site is stale, and none of its nodes serves new sessions
 }
 
+// ReplicaPin keeps a point from expiring. A point has at most one pin for each reason.
+type ReplicaPin struct {
+	Stored string    `json:"stored"`
+	Reason string    `json:"reason"` // an api.PinReason
+	Note   string    `json:"note,omitempty"`
+	Until  time.Time `json:"until,omitzero"` // zero: until it is unpinned
+}
+
 // ReplicaState is the part of a replica's record that only package roles changes.
 type ReplicaState struct {
 	Role string `json:"role"` // an api.ReplicaRole
@@ -76,6 +84,8 @@ type ReplicaState struct {
 	Takeover  ReplicaTakeover  `json:"takeover,omitzero"`  // counts only while Head has its term
 	// Disowned is Head's term at a site that is stale although the other site is not known to have taken over.
 	Disowned string `json:"disowned,omitempty"`
+
+	Pins []ReplicaPin `json:"pins,omitempty"` // needs the feature replica-recovery
 
 	Offered ReplicaMark `json:"offered,omitzero"`  // the last point that the other site may have got from here
 	Sending string      `json:"sending,omitempty"` // Stored of the point whose transfer is to be continued

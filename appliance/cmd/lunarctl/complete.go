@@ -63,6 +63,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"replica create": {none, volume}, "replica show": {replica}, "replica set": {replica}, "replica run": {replica},
 		"replica pause": {replica}, "replica resume": {replica}, "replica test": {replica}, "replica seed": {replica},
 		"replica failover": {replica}, "replica release": {replica}, "replica delete": {replica},
+		"replica pin": {replica, c.replicaPoints}, "replica unpin": {replica, c.replicaPoints},
 		"replica confirm": {replica}, "snapshot measure": {volume}, "snapshot convert": {volume},
 		"node show": {node}, "node drain": {node}, "node resume": {node}, "node evict": {node},
 		"node fence":      {node},

@@ -20,6 +20,8 @@ func (c replicaCommands) command() *cobra.Command {
 		c.verb("list", "List the replicas, and how far each is behind", 0, c.list),
 		c.verb("show NAME", "Show a replica and its points at this site", 1, c.show),
 		c.verb("run NAME", "Take a point now, and wait until the other site has it", 1, c.runNow),
+		c.verb("pin NAME POINT", "Keep a point from expiring at this site", 2, c.pin),
+		c.verb("unpin NAME POINT", "Let a pinned point expire, and clear its alerts", 2, c.unpin),
 		c.verb("pause NAME", "Stop replicating until further notice", 1, c.setPaused(true)),
 		c.verb("resume NAME", "Continue a paused replica", 1, c.setPaused(false)))
 	cmd.Long = `A replica is a group of images that two paired sites have. The primary serves them to its hosts, and
@@ -63,6 +65,20 @@ func (c replicaCommands) runNow(ctx context.Context, args []string) error {
 	}
 	return c.printOne(p, "replica %s: point %s has arrived: %s changed, %s on the link", args[0], p.Name,
 		api.RoundSize(p.Changed), api.RoundSize(p.Wire))
+}
+
+func (c replicaCommands) pin(ctx context.Context, args []string) error {
+	if err := c.client.PinReplicaPoint(ctx, args[0], args[1]); err != nil {
+		return err
+	}
+	return c.printDone("point %s of replica %s is pinned at this site", args[1], args[0])
+}
+
+func (c replicaCommands) unpin(ctx context.Context, args []string) error {
+	if err := c.client.UnpinReplicaPoint(ctx, args[0], args[1]); err != nil {
+		return err
+	}
+	return c.printDone("point %s of replica %s is unpinned at this site", args[1], args[0])
 }
 
 func (c replicaCommands) seedCommand() *cobra.Command {

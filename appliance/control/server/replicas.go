@@ -15,6 +15,8 @@ type Replicas interface {
 	ChangeReplica(ctx context.Context, name string, r api.ChangeReplica) (api.Replica, error)
 	DeleteReplica(ctx context.Context, name string, force bool) error
 	DeleteReplicaPoint(ctx context.Context, name, point string, force bool) error
+	PinReplicaPoint(ctx context.Context, name, point string) error
+	UnpinReplicaPoint(ctx context.Context, name, point string) error
 	RunReplica(ctx context.Context, name string) (api.ReplicaPoint, error)
 	TestReplica(ctx context.Context, name string, r api.TestReplica) (api.ReplicaTest, error)
 	EndReplicaTest(ctx context.Context, name string, force bool) error
@@ -35,6 +37,10 @@ func replicaRoutes(b Replicas) []Route {
 			token(admin).console(api.WebAdmin),
 		action2("DELETE /v1/replicas/{name}", b.DeleteReplica, nameArg, forceArg).token(admin).console(api.WebAdmin),
 		action3("DELETE /v1/replicas/{name}/points/{point}", b.DeleteReplicaPoint, nameArg, pathValue("point"), forceArg).
+			token(admin).console(api.WebAdmin),
+		action2("PUT /v1/replicas/{name}/points/{point}/pin", b.PinReplicaPoint, nameArg, pathValue("point")).
+			token(operator).console(api.WebAdmin),
+		action2("DELETE /v1/replicas/{name}/points/{point}/pin", b.UnpinReplicaPoint, nameArg, pathValue("point")).
 			token(admin).console(api.WebAdmin),
 		value1("POST /v1/replicas/{name}/run", b.RunReplica, nameArg).token(operator).console(api.WebAdmin),
 		value2("POST /v1/replicas/{name}/test", b.TestReplica, nameArg, body[api.TestReplica]()).

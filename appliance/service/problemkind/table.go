@@ -328,6 +328,15 @@ var (
 	// The last point was taken without a hook, or lacks a source or a target.
 	ReplicaIncomplete = define("replica-incomplete", "replica/{name}/point", warning, api.PageReplicas,
 		"replica {name}", "remove the cause, and the next point ends it; `lunarctl replica show {name}` tells more")
+	// A point has lost a LUN, or at least half of its images. The standby has pinned the point before it.
+	ReplicaLost = define("replica-lost", "replica/{name}/lost/{id}", warning, api.PageReplicas,
+		"replica {name}", "if the change was intended: lunarctl replica unpin {name} {id}")
+	// Images without a LUN have left a replica. The standby has pinned their last point.
+	ReplicaDeleted = define("replica-deleted", "replica/{name}/deleted/{id}", notice, api.PageReplicas,
+		"replica {name}", "to free its space now: lunarctl replica unpin {name} {id}")
+	// A mapped image is in no replica, although other images of its volume or target are replicated.
+	ReplicaUncovered = define("replica-uncovered", "replica-uncovered", notice, api.PageReplicas,
+		"replicas", "to include it in failovers: lunarctl replica set NAME --source VOLUME/PATH")
 	// A volume has points of an unknown replica, for example after an eject or a database restore.
 	ReplicaLeftover = define("replica-leftover", "replica-leftover/{id}", warning, api.PageVolumes,
 		"{name}", "to free their space: lunarctl replica delete ID --force")

@@ -17,7 +17,7 @@ type replicaRecord struct {
 
 func engineRecord(r *records.Replica) *roles.Record {
 	return &roles.Record{
-		State: r.ReplicaState, Revision: r.Revision, Name: r.Name, Site: r.Site,
+		State: r.ReplicaState, Revision: r.Revision, Name: r.Name, Site: r.Site, Tested: r.Test.Point,
 		Every: r.Every, Keep: r.Keep, Paused: r.Paused, Strict: r.Strict, Confirmations: r.Confirmations,
 	}
 }

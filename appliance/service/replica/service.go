@@ -45,6 +45,7 @@ type Deps struct {
 	Backups  *backup.Service
 	Sites    *site.Service
 	Points   *points.Store
+	Targets  func(context.Context) ([]records.Target, error)
 }
 
 // Service implements server.Replicas.

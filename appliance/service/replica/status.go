@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"net/http"
@@ -115,7 +116,8 @@ func (svc *Service) Replicas(ctx context.Context) ([]api.Replica, error) {
 // Problems is a health.ClusterSource. It asks no other site.
 func (svc *Service) Problems(ctx context.Context) (problems []api.Problem, unknown []string) {
 	_, problems, err := svc.assess(ctx)
-	return problems, problemkind.ReplicaFailing.UnknownIf(err)
+	uncovered, listErr := svc.uncoveredProblems(ctx)
+	return append(problems, uncovered...), problemkind.ReplicaFailing.UnknownIf(cmp.Or(err, listErr))
 }
 
 func (svc *Service) assess(ctx context.Context) (out []api.Replica, problems []api.Problem, _ error) {
@@ -144,6 +146,7 @@ func problemsOf(r *records.Replica, d *api.Replica) (problems []api.Problem) {
 	if r.Obstacle != "" {
 		problems = append(problems, problemkind.ReplicaBlocked.Newf(subject, "%s%s", obstacleText, r.Obstacle))
 	}
+	problems = append(problems, problemsOfPins(d)...)
 	diverged := 0
 	for _, p := range d.Points {
 		if p.Diverged {

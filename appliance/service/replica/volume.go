@@ -100,6 +100,9 @@ func (v *replicaVolume) Receive(
 	if err := v.admitSources(ctx, r, base, manifest); err != nil {
 		return nil, err
 	}
+	if err := v.pinLastCopy(ctx, r, manifest); err != nil {
+		return nil, err
+	}
 	return svc.runner.sessions.open(ctx, r, p.Stored, func(ctx context.Context) (s *points.Session, err error) {
 		err = whileBusy(ctx, func() (err error) { s, err = v.Replica.Receive(ctx, p, base, manifest); return err })
 		return s, err
@@ -156,7 +159,11 @@ func (v *replicaVolume) granted(ctx context.Context, r *records.Replica, base *r
 
 // Seal implements roles.Volume.
 func (v *replicaVolume) Seal(ctx context.Context, p roles.Point) (roles.Point, error) {
-	return v.record.svc.runner.sessions.seal(ctx, v.record.id, p)
+	p, err := v.record.svc.runner.sessions.seal(ctx, v.record.id, p)
+	if err == nil {
+		v.unpinReturned(ctx, p)
+	}
+	return p, err
 }
 
 // CheckPromote implements roles.Volume.

@@ -86,7 +86,8 @@ func (screen Screen) Replica(r *api.Replica) error {
 		"Without hooks", YesOrEmpty(r.NoHooks), "Uncompressed", YesOrEmpty(r.NoCompress),
 		"Strict", YesOrEmpty(r.Strict), "State", replicaState(r), "Hosts", r.AccessNote,
 		"Newest copy", cmp.Or(r.Newest, "none yet"), "Behind", behindCell(r), "Last success", TimeCell(r.LastSuccess),
-		"Under way", r.Sending, "Waiting", SizeCell(r.Waiting), "Test", test, "Problem", r.Problem)
+		"Under way", r.Sending, "Waiting", SizeCell(r.Waiting), "Test", test, "Pinned", pinnedPoints(r),
+		"Problem", r.Problem)
 	if err != nil || len(r.Points) == 0 {
 		return err
 	}
@@ -100,4 +101,14 @@ func (screen Screen) Replica(r *api.Replica) error {
 		return []string{p.Name, TimeCell(p.Taken), strconv.Itoa(p.Images), api.RoundSize(p.Size),
 			changed, SizeCell(p.Wire), YesOrEmpty(p.Diverged)}
 	})
+}
+
+func pinnedPoints(r *api.Replica) string {
+	var pins []string
+	for i := range r.Points {
+		for _, pin := range r.Points[i].Pins {
+			pins = append(pins, fmt.Sprintf("%s (%s)", r.Points[i].Name, pin.Reason))
+		}
+	}
+	return strings.Join(pins, ", ")
 }

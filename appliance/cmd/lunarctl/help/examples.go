@@ -155,6 +155,8 @@ lunarctl replica create shop Volume1/web Volume1/db.img --site north --to Volume
 	"replica test": `lunarctl replica test vms --allow iqn.1993-08.org.debian:01:drill
 lunarctl replica test vms --end`,
 	"replica failover": "lunarctl replica failover vms\nlunarctl replica failover vms --unplanned",
+	"replica pin":      "lunarctl replica pin vms 1.2.f487a81f",
+	"replica unpin":    "lunarctl replica unpin vms 1.2.f487a81f",
 	"replica confirm":  "lunarctl replica confirm vms",
 	"replica release":  "lunarctl replica release vms",
 	"replica delete":   "lunarctl replica delete vms",

@@ -171,6 +171,9 @@ func (e *Engine) DeletePoint(ctx context.Context, name string, force bool) error
 			return r.lacks("no point " + oneLine(name))
 		case p.Stored == r.Promotion.From:
 			return api.Errorf(api.Busy, "point %s is being promoted", name)
+		case r.pinned(p) && !force:
+			return api.Errorf(api.Refused, "point %s is pinned", name).
+				WithHint("see why with lunarctl replica show %s, or use --force", r.Name)
 		case !force && !r.covered(p):
 			return api.Errorf(api.Refused, "point %s may have data that no other point at this site has", name).
 				WithHint("look at it with lunarctl replica test %s --point %s, or use --force", r.Name, name)

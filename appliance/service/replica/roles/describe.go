@@ -11,7 +11,7 @@ import (
 // Describe fills in the fields that follow from the state.
 func (r *Record) Describe(now time.Time) api.Replica {
 	d := api.Replica{Role: api.ReplicaRole(r.Role), Problem: r.problem()}
-	if p := r.newest(); p != nil {
+	if p := r.Newest(); p != nil {
 		d.Newest, d.LastSuccess = p.Name(), p.Arrived
 		if d.BehindNS = int64(age(p, now)); d.BehindNS == int64(maxAge) {
 			d.Warnings = append(d.Warnings, "a clock was set back, so the age of point "+p.Name()+" is unknown")
@@ -45,8 +45,8 @@ func age(p *Point, now time.Time) time.Duration {
 	return min(max(now.Sub(p.Taken), 1), maxAge)
 }
 
-// newest returns the point that a failover would use, as far as this site knows.
-func (r *Record) newest() *Point {
+// Newest returns the point that a failover would use, as far as this site knows.
+func (r *Record) Newest() *Point {
 	if r.Role == standby || r.Role == promoting {
 		return r.lastWhole(r.current)
 	}
@@ -59,7 +59,7 @@ func (r *Record) newest() *Point {
 func (r *Record) describePoint(p *Point) api.ReplicaPoint {
 	d := api.ReplicaPoint{
 		Name: p.Name(), Taken: p.Taken, Images: p.Images, Size: p.Size,
-		Changed: p.Changed, Sent: p.Sent, Wire: p.Wire, Diverged: r.diverged(p),
+		Changed: p.Changed, Sent: p.Sent, Wire: p.Wire, Diverged: r.diverged(p), Pins: r.pinsOf(p),
 	}
 	if !p.Arrived.IsZero() {
 		d.DurationNS = int64(max(p.Arrived.Sub(p.Taken), 0))
@@ -119,7 +119,7 @@ func (r *Record) CheckDelete(force bool) error {
 	var unique []string
 	for i := range r.Points {
 		// The images have all that the points of their own history have.
-		if p := &r.Points[i]; !r.covered(p) && !(r.hasImages() && r.current(p)) {
+		if p := &r.Points[i]; r.pinned(p) || !r.covered(p) && !(r.hasImages() && r.current(p)) {
 			unique = append(unique, p.Name())
 		}
 	}

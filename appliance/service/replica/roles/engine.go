@@ -23,6 +23,8 @@ type (
 	Mark = records.ReplicaMark
 	// Takeover is an unplanned failover since which the other site has not released its images.
 	Takeover = records.ReplicaTakeover
+	// Pin keeps a point from expiring.
+	Pin = records.ReplicaPin
 	// Traffic is what a transfer took.
 	Traffic = records.ReplicaTraffic
 )
@@ -43,6 +45,7 @@ type Record struct {
 	Every      time.Duration
 	Keep       string // a retention; if it does not parse, nothing expires
 	Paused     bool   // a primary takes and sends no point by the clock; a standby accepts none
+	Tested     string // the name of the point that is being tested
 
 	Strict        bool // see Contact
 	Confirmations int64
@@ -173,6 +176,7 @@ func (e *Engine) update(ctx context.Context, change func(r *Record) error) (*Rec
 		}
 		r = old
 		r.Points, r.Garbage = slices.Clone(old.Points), slices.Clone(old.Garbage)
+		r.Pins = slices.Clone(old.Pins)
 		if err := change(&r); err != nil || reflect.DeepEqual(&r.State, &old.State) {
 			return true, err
 		}

@@ -41,16 +41,16 @@ func CheckKeep(text string) error {
 
 // checkRoom refuses another point if so many cannot expire, or cannot be deleted.
 func (r *Record) checkRoom() error {
-	if len(r.Points) < MaxPoints+sparePoints && len(r.Garbage) < maxKnown {
+	if len(r.Points) < MaxPoints+sparePoints+len(r.Pins) && len(r.Garbage) < maxKnown {
 		return nil
 	}
 	return api.Errorf(api.Full, "replica %s has too many points", r.Name).
 		WithHint("delete those that have diverged: lunarctl replica delete %s --point POINT --force", r.Name)
 }
 
-// needed reports whether a transfer or a promotion builds on p, or p is what this site has lately released.
+// needed reports whether a transfer or a promotion builds on p, or p is pinned or was lately released.
 func (r *Record) needed(p *Point, now time.Time) bool {
-	if p.Local && p.Final && now.Sub(p.Taken) < keepFinal {
+	if r.pinned(p) || p.Local && p.Final && now.Sub(p.Taken) < keepFinal {
 		return true
 	}
 	return p.Stored == r.Shared || p.Stored == r.Sending || p.Stored == r.Promotion.From
@@ -58,6 +58,7 @@ func (r *Record) needed(p *Point, now time.Time) bool {
 
 // expire moves to Garbage the points that a later one covers, and that neither Keep nor anything else needs.
 func (r *Record) expire(now time.Time) {
+	r.expirePins(now)
 	if len(r.Points) < 2 {
 		return
 	}

@@ -115,6 +115,11 @@ func (r *Record) choose(req api.FailoverReplica) (Point, error) {
 		return p, api.Errorf(api.Refused, "the newest point, %s, is damaged or cannot be read just now", newest.Name()).
 			WithHint("try again, or: lunarctl replica failover %s --unplanned --point %s", r.Name, p.Name())
 	}
+	hasImages := func(q *Point) bool { return r.current(q) && q.Images > 0 }
+	if last := r.lastWhole(hasImages); err == nil && req.Unplanned && req.Point == "" && p.Images == 0 && last != nil {
+		return p, api.Errorf(api.Refused, "the newest point, %s, has no images", p.Name()).
+			WithHint("lunarctl replica failover %s --unplanned --point %s", r.Name, last.Name())
+	}
 	return p, err
 }
 

@@ -280,7 +280,7 @@ func (t *simTask) checkChange(before *Record) {
 			s.acknowledged[p.Term] = max(s.acknowledged[p.Term], p.Seq)
 		}
 	}
-	if p := r.newest(); p != nil && t.liar == nil {
+	if p := r.Newest(); p != nil && t.liar == nil {
 		if p.Taken.Add(-s.skew).After(t.taken[p.Name()].instant) {
 			t.fail("%s takes %s for younger than it is", s.name, p.Name())
 		}
@@ -385,7 +385,7 @@ func (w *simWorld) heal() {
 }
 
 func (w *simWorld) checkHealed(first *simSite) {
-	if p := first.other.record.newest(); p == nil || first.other.whole(p.Stored) == nil ||
+	if p := first.other.record.Newest(); p == nil || first.other.whole(p.Stored) == nil ||
 		first.other.whole(p.Stored).content != first.liveContent() {
 		w.fail("the standby does not come to equal the primary")
 	}
