@@ -45,7 +45,7 @@ func (g *groupVolume) captureSources(ctx context.Context) (*storedPoint, error) 
 	if err != nil {
 		return nil, err
 	}
-	d, err := g.deps.Setups.CaptureFor(ctx, g.VolumeID, setupParts, func(at string) bool {
+	d, err := g.deps.Setups.CaptureFor(ctx, g.VolumeID, setupParts|taskParts, func(at string) bool {
 		_, ok := g.relative(at)
 		return ok
 	})
@@ -146,6 +146,7 @@ func (g *Group) adoptSetup(s *storedPoint, d *setup.Description) {
 	}
 	s.Setup = &setup.Description{Version: d.Version, SectorSize: d.SectorSize, Targets: d.Targets}
 	s.Setup.Limits = g.limitsOf(&s.pointManifest, d)
+	g.adoptTasks(&s.pointManifest, d)
 	for _, im := range d.Images {
 		if im.NAA != "" {
 			s.Setup.Images = append(s.Setup.Images, setup.Image{Path: keys[im.Path], NAA: im.NAA, Serial: im.Serial})

@@ -44,8 +44,8 @@ type pointManifest struct {
 	Images  []pointImage `json:"images,omitempty"`  // by path
 	Folders []pointEntry `json:"folders,omitempty"` // of the images
 
-	// Setup has the sector size, the identities, targets and limits. It names images by their keys, but in the
-	// limits by their paths below Group.Folder.
+	// Setup names images by their keys in identities and targets, and by their paths below Group.Folder in limits,
+	// hooks and schedules.
 	Setup *setup.Description `json:"setup"`
 
 	// Remarks has the warnings of the release that made the point, if that was at the other site.

@@ -282,6 +282,7 @@ func (r *Replica) Promote(ctx context.Context, p roles.Point, term string) error
 		if err := g.deps.Setups.Apply(ctx, plan); err != nil {
 			return err
 		}
+		plan.Warnings = append(plan.Warnings, c.queueTasks(ctx)...)
 		for _, w := range plan.Warnings {
 			g.recordWarning(ctx, w)
 		}
