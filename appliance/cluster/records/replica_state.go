@@ -85,6 +85,10 @@ type ReplicaState struct {
 	// Disowned is Head's term at a site that is stale although the other site is not known to have taken over.
 	Disowned string `json:"disowned,omitempty"`
 
+	// CatchUp is the least Serial of the point that goes ahead of a planned failover.
+	CatchUp        int64 `json:"catchUp,omitempty"`
+	PeerCatchingUp bool  `json:"peerCatchingUp,omitempty"`
+
 	Pins []ReplicaPin `json:"pins,omitempty"` // needs the feature replica-recovery
 
 	Offered ReplicaMark `json:"offered,omitzero"`  // the last point that the other site may have got from here

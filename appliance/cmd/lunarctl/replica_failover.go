@@ -109,10 +109,14 @@ func failoverEffects(r *api.Replica, order api.FailoverReplica) ([]string, error
 	case r.Role == api.ReplicaPromoting:
 		return []string{"This site goes on with the failover that it has begun."}, nil
 	case !order.Unplanned:
-		return []string{
+		var effects []string
+		if r.Waiting > 0 {
+			effects = []string{fmt.Sprintf("A backlog of %s is transferred first.", api.RoundSize(r.Waiting))}
+		}
+		return append(effects,
 			fmt.Sprintf("Site %s stops serving the images, sends their last changes and becomes the standby.", r.Site),
 			fmt.Sprintf("This site then serves them as %s. No write is lost.", images),
-		}, nil
+		), nil
 	case r.Role != api.ReplicaStandby:
 		return []string{
 			fmt.Sprintf("This site keeps %s, and becomes the primary again.", images),

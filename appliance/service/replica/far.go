@@ -155,6 +155,9 @@ func (f *farSite) connect(ctx context.Context, name, node string) (err error) {
 
 // Hello implements roles.Peer.
 func (f *farSite) Hello(ctx context.Context, g roles.Greeting) (roles.Greeting, error) {
+	if g.Prepare {
+		return call[roles.Greeting](ctx, f, pathHello, longCall, g)
+	}
 	return call[roles.Greeting](ctx, f, pathHello, shortCall, g)
 }
 
@@ -167,7 +170,7 @@ func (f *farSite) Yield(ctx context.Context, g roles.Greeting) (roles.Greeting, 
 func (f *farSite) Offer(ctx context.Context, o roles.Offer) (w roles.Welcome, err error) {
 	waiting, cancel := f.bound(ctx)
 	defer cancel()
-	if err := f.slot.take(waiting, o.From.Final); err != nil { // also for the point that goes before the final one
+	if err := f.slot.take(waiting, o.From.Final || o.From.CatchingUp); err != nil { // a planned failover waits
 		return w, err
 	}
 	return call[roles.Welcome](ctx, f, pathOffer, longCall, o)

@@ -22,14 +22,8 @@ func (r *Replica) PlanRelease(ctx context.Context, p roles.Point, force bool) er
 		if err := checkStored(p.Stored); err != nil {
 			return err
 		}
-		plan, err := g.capture(ctx)
+		plan, err := g.captureForRelease(ctx, force)
 		if err != nil {
-			return err
-		}
-		if err := g.checkUnused(ctx, plan, force); err != nil {
-			return err
-		}
-		if err := g.checkRoomForPoint(ctx); err != nil {
 			return err
 		}
 		if err := g.makeFolder(ctx, g.own(releasePrefix+p.Stored), privateFolder); err != nil {
@@ -42,6 +36,23 @@ func (r *Replica) PlanRelease(ctx context.Context, p roles.Point, force bool) er
 		}
 		return nil
 	})
+}
+
+// CheckRelease implements roles.Volume.
+func (r *Replica) CheckRelease(ctx context.Context) error {
+	_, err := resultOn(r, func(g *groupVolume) (*storedPoint, error) { return g.captureForRelease(ctx, false) })
+	return err
+}
+
+func (g *groupVolume) captureForRelease(ctx context.Context, force bool) (*storedPoint, error) {
+	plan, err := g.capture(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := g.checkUnused(ctx, plan, force); err != nil {
+		return nil, err
+	}
+	return plan, g.checkRoomForPoint(ctx)
 }
 
 // checkRoomForPoint refuses a release whose snapshots would be refused after the images have gone.

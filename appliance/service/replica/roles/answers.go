@@ -21,6 +21,9 @@ func (e *Engine) hear(ctx context.Context, g Greeting) (*Record, error) {
 // Hello answers a greeting.
 func (e *Engine) Hello(ctx context.Context, g Greeting) (Greeting, error) {
 	r, err := e.hear(ctx, g)
+	if err == nil && g.Prepare {
+		r, err = e.prepareHandover(ctx, r, g)
+	}
 	if err != nil {
 		return Greeting{}, err
 	}
@@ -59,7 +62,9 @@ func (e *Engine) Offer(ctx context.Context, o Offer) (Welcome, error) {
 
 // AwaitsFinal reports whether the point that is being received is a final one, or goes before one: a standby
 // sends only what it has released.
-func (r *Record) AwaitsFinal() bool { return r.Making.Final || r.PeerRole == standby }
+func (r *Record) AwaitsFinal() bool {
+	return r.Making.Final || r.PeerRole == standby || r.PeerCatchingUp
+}
 
 // admit says why this site does not receive the point.
 func (r *Record) admit(p Mark) error {

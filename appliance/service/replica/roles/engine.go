@@ -98,6 +98,8 @@ type Volume interface {
 	// times differ from those that Receive got.
 	Seal(ctx context.Context, p Point) (Point, error)
 
+	// CheckRelease tells why PlanRelease would fail without force, and changes nothing.
+	CheckRelease(ctx context.Context) error
 	// PlanRelease stores under p.Stored the label, the setup and the file IDs of the live images, and changes
 	// nothing else. It refuses while a host is logged in, unless forced, or anything else has an image open.
 	PlanRelease(ctx context.Context, p Point, force bool) error

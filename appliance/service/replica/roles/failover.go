@@ -132,6 +132,9 @@ func (e *Engine) takeOver(ctx context.Context, r *Record) (Point, error) {
 	if _, _, err := e.greet(ctx, e.Peer.Hello); err != nil {
 		return Point{}, r.notPlanned(api.CodeOf(err), err.Error())
 	}
+	if err := e.catchUpWithPrimary(ctx); err != nil {
+		return Point{}, err
+	}
 	for ask, wasWell := e.Peer.Yield, e.Clock.Now(); ; {
 		now, g, err := e.greet(ctx, ask)
 		if err == nil {

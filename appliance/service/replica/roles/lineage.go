@@ -128,6 +128,7 @@ func (r *Record) believed(past []Mark) []Mark {
 // meet draws the conclusions from what the other site says. It may have said so long ago.
 func (r *Record) meet(g Greeting, c Clock) {
 	r.PeerNumber, r.PeerRole, r.PeerProblem = max(r.PeerNumber, g.Head.Number), g.Role, oneLine(g.Problem)
+	r.PeerCatchingUp = g.CatchingUp
 	same := sameTerm(g.Head, r.Head)
 	if same && g.Role == standby {
 		r.Takeover = Takeover{} // it has released its images, and follows this site

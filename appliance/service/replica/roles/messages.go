@@ -28,6 +28,11 @@ type Greeting struct {
 	Points  []string `json:"points,omitempty"` // the names of the whole ones
 	Final   bool     `json:"final,omitempty"`  // it has the final point of Head's term
 	Problem string   `json:"problem,omitempty"`
+
+	// Release 0.7 ignores the rest.
+	Refused    bool `json:"refused,omitempty"`    // Problem will not pass by itself
+	Prepare    bool `json:"prepare,omitempty"`    // a standby asks for a point ahead of a planned failover
+	CatchingUp bool `json:"catchingUp,omitempty"` // that point has yet to arrive
 }
 
 // Offer asks a standby to receive a point of the sender's term.
@@ -114,6 +119,8 @@ func (c Commit) Check() error {
 func (r *Record) greeting() Greeting {
 	g := Greeting{Role: r.Role, Head: r.Head, Past: r.Past, Final: r.final() != nil}
 	g.Problem = sitetext.WithoutAddresses(r.Problem)
+	g.Refused = !mayPass(&api.Error{Code: api.Code(r.ProblemCode)})
+	g.CatchingUp = r.catchingUp()
 	for i := range r.Points {
 		if p := &r.Points[i]; !p.Broken {
 			g.Points = append(g.Points, p.Name())

@@ -77,8 +77,7 @@ func (r *Record) sends() bool {
 	if r.Role != primary {
 		return r.Role == standby && r.leads()
 	}
-	shared := r.stored(r.Shared)
-	return !r.Paused || r.Wanted > 0 && (shared == nil || shared.Serial < r.Wanted)
+	return !r.Paused || r.AwaitsWanted()
 }
 
 // toSend returns the point whose transfer has begun, or else the newest, if the other site can use it.

@@ -192,6 +192,13 @@ func (t *simTask) Seal(_ context.Context, p Point) (Point, error) {
 	return t.snapshot(p, session.content)
 }
 
+func (t *simTask) CheckRelease(context.Context) error {
+	if t.site.inUse {
+		return api.Errorf(api.Refused, "a host is logged in")
+	}
+	return t.result()
+}
+
 func (t *simTask) PlanRelease(_ context.Context, p Point, force bool) error {
 	if err := t.io("plan " + p.Stored); err != nil {
 		return err
