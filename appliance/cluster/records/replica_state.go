@@ -34,6 +34,7 @@ type ReplicaPoint struct {
 	Local  bool   `json:"local,omitempty"`  // it was taken here
 	Final  bool   `json:"final,omitempty"`  // a release made it, so nothing was written after it in its term
 	Broken bool   `json:"broken,omitempty"` // the volume lacks some of it
+	AtPeer bool   `json:"atPeer,omitempty"` // the other site had it at the last contact
 
 	Taken   time.Time `json:"taken"`            // not after its instant
 	Arrived time.Time `json:"arrived,omitzero"` // at the standby
@@ -89,7 +90,8 @@ type ReplicaState struct {
 	CatchUp        int64 `json:"catchUp,omitempty"`
 	PeerCatchingUp bool  `json:"peerCatchingUp,omitempty"`
 
-	Pins []ReplicaPin `json:"pins,omitempty"` // needs the feature replica-recovery
+	Pins      []ReplicaPin `json:"pins,omitempty"`     // needs the feature replica-recovery
+	Reclaimed time.Time    `json:"reclaimed,omitzero"` // when points were last deleted for lack of space
 
 	Offered ReplicaMark `json:"offered,omitzero"`  // the last point that the other site may have got from here
 	Sending string      `json:"sending,omitempty"` // Stored of the point whose transfer is to be continued

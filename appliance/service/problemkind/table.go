@@ -337,6 +337,9 @@ var (
 	// A mapped image is in no replica, although other images of its volume or target are replicated.
 	ReplicaUncovered = define("replica-uncovered", "replica-uncovered", notice, api.PageReplicas,
 		"replicas", "to include it in failovers: lunarctl replica set NAME --source VOLUME/PATH")
+	// Within the last day, the primary has deleted points early so that hosts can write.
+	ReplicaSpace = define("replica-space", "replica/{name}/space", notice, api.PageReplicas,
+		"replica {name}", "grow the volume, or keep less: lunarctl replica set {name} --keep RETENTION")
 	// A volume has points of an unknown replica, for example after an eject or a database restore.
 	ReplicaLeftover = define("replica-leftover", "replica-leftover/{id}", warning, api.PageVolumes,
 		"{name}", "to free their space: lunarctl replica delete ID --force")

@@ -228,6 +228,7 @@ func (f *farSite) runSender(ctx context.Context, r *records.Replica, sender *str
 			return err
 		case <-tick.C:
 			cleared = cleared || sender.Counts().Wire > 0 && f.record.svc.engine(r, nil).ClearProblem(ctx) == nil
+			_ = f.record.svc.engine(r, nil).Reclaim(ctx) // or the next step does
 		}
 	}
 }

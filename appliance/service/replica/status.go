@@ -24,6 +24,9 @@ const pathWaiting = "/node/v1/replicas/waiting"
 // lateAfter is what a replica may be behind beyond two intervals.
 const lateAfter = 5 * time.Minute
 
+// reclaimShown is how long the early deletion of points is a problem.
+const reclaimShown = 24 * time.Hour
+
 const obstacleText = "a failover would be refused: "
 
 // RegisterPeerRoutes serves pathWaiting and pathHeld.
@@ -147,6 +150,10 @@ func problemsOf(r *records.Replica, d *api.Replica) (problems []api.Problem) {
 		problems = append(problems, problemkind.ReplicaBlocked.Newf(subject, "%s%s", obstacleText, r.Obstacle))
 	}
 	problems = append(problems, problemsOfPins(d)...)
+	if time.Since(r.Reclaimed) < reclaimShown {
+		problems = append(problems, problemkind.ReplicaSpace.Newf(subject,
+			"points were deleted ahead of their retention, because volume %s is short of space", d.Volume))
+	}
 	diverged := 0
 	for _, p := range d.Points {
 		if p.Diverged {

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"lunar/appliance/service/images"
+	"lunar/datapath/protocol"
 )
 
 // room returns the bytes that a transfer may take, and refuses if they are fewer than needed.
@@ -17,4 +18,10 @@ func (s *Session) spend(ctx context.Context, n int64) error {
 	g := s.work.groupVolume
 	room := func(needed int64) (int64, error) { return g.room(ctx, needed) }
 	return s.space.Spend(max(n, g.volume.AllocationUnit()), room)
+}
+
+// Room implements roles.Volume.
+func (r *Replica) Room(ctx context.Context) (size, room int64, _ error) {
+	space, err := resultOn(r, func(g *groupVolume) (protocol.Space, error) { return g.io.Space(ctx) })
+	return space.Size, space.Free - images.Reserve(space.Size), err
 }

@@ -86,6 +86,9 @@ type Volume interface {
 	// Drop deletes what there is of a point, if anything. It refuses one that is Moving, and never makes one so.
 	Drop(ctx context.Context, stored string) error
 
+	// Room returns the size of the volume, and its free bytes beyond the reserve, which may be negative.
+	Room(ctx context.Context) (size, room int64, err error)
+
 	// Take makes p from the live images, with their hooks.
 	Take(ctx context.Context, p Point) (Point, error)
 	// Manifest returns what the other site's Receive needs to know of p.

@@ -154,7 +154,8 @@ func (r *Record) share(names []string, now time.Time) {
 	sharesAncestor := false
 	for i := range r.Points {
 		p := &r.Points[i]
-		if !slices.Contains(names, p.Name()) {
+		p.AtPeer = slices.Contains(names, p.Name())
+		if !p.AtPeer {
 			continue
 		}
 		if p.Arrived.IsZero() {

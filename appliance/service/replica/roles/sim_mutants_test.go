@@ -55,7 +55,7 @@ var safetyMutants = []mutants.Mutant{
 		"$0; if BROKEN && base != nil { base = &r.Points[0] }"),
 	breaks("a point is as old as the sender says", "answers.go", "p.Taken, p.Arrived,", "if BROKEN { c.Age = 0 }; $0"),
 	breaks("an age counts from the offer", "answers.go", "p := r.Making", "$0; if BROKEN { p.Taken = e.Clock.Now() }"),
-	breaks("only what has arrived is reported", "lineage.go", "if !slices.Contains(names, p.Name())", "$0 && !BROKEN"),
+	breaks("only what has arrived is reported", "lineage.go", "if !p.AtPeer", "$0 && !BROKEN"),
 	breaks("a run waits for a new point", "commands.go", "p.Serial >= asked.Wanted", "($0 || BROKEN)"),
 
 	// The record and the volume.

@@ -16,6 +16,7 @@ type simVolume struct {
 	points  map[string]*simPoint
 	session simSession
 	refuses func(Point) error // in Receive
+	used    int64             // percent of the space beyond the reserve
 }
 
 type simImage struct {
@@ -296,4 +297,8 @@ func (t *simTask) UnmapPromoted(_ context.Context, term string) error {
 	}
 	t.site.setMapped(term, false)
 	return t.result()
+}
+
+func (t *simTask) Room(context.Context) (size, room int64, err error) {
+	return 100, 100 - t.site.used, nil
 }

@@ -58,6 +58,7 @@ func (e *Engine) ClearProblem(ctx context.Context) error {
 func (e *Engine) step(ctx context.Context) (time.Duration, error) {
 	r, found, err := e.survey(ctx, func(r *Record) error {
 		r.expire(e.Clock.Now())
+		r.reclaim(e.pressure(ctx, r), e.Clock.Now())
 		return nil
 	})
 	if err != nil {
