@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"time"
@@ -61,6 +62,9 @@ type ChangeReplica struct {
 	Paused     *bool    `json:"paused,omitempty"`
 	Strict     *bool    `json:"strict,omitempty"`
 
+	// VerifyEveryNS is the interval of scheduled verifications: at least an hour, or 0 for none.
+	VerifyEveryNS *int64 `json:"verifyEveryNs,omitempty"`
+
 	// Confirm states that this site is the only primary. Nodes that wait under the strict policy serve the LUNs,
 	// and a displaced primary sends again.
 	Confirm bool `json:"confirm,omitempty"`
@@ -102,6 +106,10 @@ type Replica struct {
 	Sending     string    `json:"sending,omitempty"`    // the point under way
 	LastSuccess time.Time `json:"lastSuccess,omitzero"` // when Newest arrived, by this site's clock
 	Problem     string    `json:"problem,omitempty"`    // why it does not get on
+
+	VerifyEveryNS int64                `json:"verifyEveryNs,omitempty"` // while this site is the primary; 0: only on request
+	Verified      *ReplicaVerification `json:"verified,omitempty"`      // the last verification
+	Verifying     *ReplicaVerification `json:"verifying,omitempty"`     // the running verification
 
 	Points   []ReplicaPoint `json:"points,omitempty"` // at this site, the oldest first; not in lists
 	Test     *ReplicaTest   `json:"test,omitempty"`
@@ -152,6 +160,29 @@ type ReplicaPin struct {
 	Reason PinReason `json:"reason"`
 	Note   string    `json:"note,omitempty"`
 	Until  time.Time `json:"until,omitzero"` // zero: until it is unpinned
+}
+
+// ReplicaVerification is a comparison of all images between the sites. A standby knows only when the last successful
+// verification has ended.
+type ReplicaVerification struct {
+	Began    time.Time `json:"began,omitzero"`
+	Ended    time.Time `json:"ended,omitzero"`
+	Bytes    int64     `json:"bytes"`              // of data that is equal, without holes and zeroes
+	Differed int       `json:"differed"`           // images that were sent to the standby again
+	Failed   int       `json:"failed"`             // images that are unreadable, or still differ
+	Findings []string  `json:"findings,omitempty"` // the first eight
+}
+
+// Summary returns the result in one line.
+func (v *ReplicaVerification) Summary() string {
+	text := RoundSize(v.Bytes) + " are equal"
+	if v.Differed > 0 {
+		text += fmt.Sprintf("; images that differed and were sent again: %d", v.Differed)
+	}
+	if v.Failed > 0 {
+		text += fmt.Sprintf("; images that failed: %d", v.Failed)
+	}
+	return text
 }
 
 // TestReplica asks for writable clones of a point's images.
@@ -242,6 +273,11 @@ func (c *replicaClient) UnpinReplicaPoint(ctx context.Context, name, point strin
 // RunReplica takes a point now, and waits until the standby has it.
 func (c *replicaClient) RunReplica(ctx context.Context, name string) (ReplicaPoint, error) {
 	return call[ReplicaPoint](ctx, &c.requestSender, http.MethodPost, replicaPath(name)+"/run", nil)
+}
+
+// VerifyReplica compares all images between the sites, and repairs the standby. It works at the primary.
+func (c *replicaClient) VerifyReplica(ctx context.Context, name string) (ReplicaVerification, error) {
+	return call[ReplicaVerification](ctx, &c.requestSender, http.MethodPost, replicaPath(name)+"/verify", nil)
 }
 
 // TestReplica clones a point's images and maps them to a test target. Replication goes on.

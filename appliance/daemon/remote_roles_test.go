@@ -41,7 +41,8 @@ var whoMayCall = map[string]string{
 		GET nodes/*/san, GET fence-devices,
 		GET backup-ages, GET volumes/*/snapshot-space, GET sites, GET sites/*, GET replicas, GET replicas/*, GET hosts`,
 	"operator admin": `GET trace/io, POST backups, DELETE backups/*, POST volumes/*/snapshot-space,
-		POST replicas/*/run, POST replicas/*/test, DELETE replicas/*/test, PUT replicas/*/points/*/pin`,
+		POST replicas/*/run, POST replicas/*/test, DELETE replicas/*/test, PUT replicas/*/points/*/pin,
+		POST replicas/*/verify`,
 	"admin": `
 		GET disks, POST volumes, DELETE volumes/*, POST volumes/*/rename, POST volumes/*/redirect, POST volumes/*/move,
 		POST nodes/*/san/rescan, POST nodes/*/fence-device/test,

@@ -68,6 +68,24 @@ type ReplicaPin struct {
 	Until  time.Time `json:"until,omitzero"` // zero: until it is unpinned
 }
 
+// ReplicaVerification is one comparison of all images between the sites. A standby records only Ended.
+type ReplicaVerification struct {
+	Began     time.Time `json:"began,omitzero"`
+	Ended     time.Time `json:"ended,omitzero"`
+	Requested bool      `json:"requested,omitempty"` // by an administrator
+
+	// The comparison continues at Offset of the image with Key, in a point with at least the Serial After.
+	Key       string   `json:"key,omitempty"`
+	Offset    int64    `json:"offset,omitempty"`
+	After     int64    `json:"after,omitempty"`
+	Repairing []string `json:"repairing,omitempty"` // the keys, from Key on, that have differed before
+
+	Bytes    int64    `json:"bytes,omitempty"`
+	Differed int      `json:"differed,omitempty"` // images
+	Failed   int      `json:"failed,omitempty"`   // images that are unreadable, or still differ
+	Findings []string `json:"findings,omitempty"`
+}
+
 // ReplicaState is the part of a replica's record that only package roles changes.
 type ReplicaState struct {
 	Role string `json:"role"` // an api.ReplicaRole
@@ -92,6 +110,12 @@ type ReplicaState struct {
 
 	Pins      []ReplicaPin `json:"pins,omitempty"`     // needs the feature replica-recovery
 	Reclaimed time.Time    `json:"reclaimed,omitzero"` // when points were last deleted for lack of space
+
+	Verifying  ReplicaVerification `json:"verifying,omitzero"`
+	Verified   ReplicaVerification `json:"verified,omitzero"`
+	VerifyFrom time.Time           `json:"verifyFrom,omitzero"` // when the interval of verifications has begun
+	// Suspect has the keys of the images that differ from the primary's. The next transfer compares all their blocks.
+	Suspect []string `json:"suspect,omitempty"`
 
 	Offered ReplicaMark `json:"offered,omitzero"`  // the last point that the other site may have got from here
 	Sending string      `json:"sending,omitempty"` // Stored of the point whose transfer is to be continued

@@ -54,6 +54,8 @@ type ReplicaSettings struct {
 	NoCompress bool          `json:"noCompress,omitempty"`
 	Paused     bool          `json:"paused,omitempty"`
 	Strict     bool          `json:"strict,omitempty"` // needs the feature replica-guard
+	// VerifyEvery is the interval of verifications: 0 for the default, and negative for none.
+	VerifyEvery time.Duration `json:"verifyEveryNs,omitempty"`
 }
 
 // ReplicaHome says where a primary runs, so that a copy of it notices that it is one.
@@ -76,6 +78,8 @@ type ReplicaNotice struct {
 	Place  string        `json:"place"` // VOLUME or VOLUME/FOLDER
 	Every  time.Duration `json:"everyNs"`
 	Paused bool          `json:"paused,omitempty"`
+	// Recovery means that all nodes of the site have the feature replica-recovery.
+	Recovery bool `json:"recovery,omitempty"`
 }
 
 // ReplicaTest describes the clones of a point. The zero value means that there are none.

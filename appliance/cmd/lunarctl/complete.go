@@ -64,6 +64,7 @@ func (c shellCompleter) arguments() map[string][]candidateFunc {
 		"replica pause": {replica}, "replica resume": {replica}, "replica test": {replica}, "replica seed": {replica},
 		"replica failover": {replica}, "replica release": {replica}, "replica delete": {replica},
 		"replica pin": {replica, c.replicaPoints}, "replica unpin": {replica, c.replicaPoints},
+		"replica verify":  {replica},
 		"replica confirm": {replica}, "snapshot measure": {volume}, "snapshot convert": {volume},
 		"node show": {node}, "node drain": {node}, "node resume": {node}, "node evict": {node},
 		"node fence":      {node},

@@ -20,6 +20,7 @@ func (c replicaCommands) command() *cobra.Command {
 		c.verb("list", "List the replicas, and how far each is behind", 0, c.list),
 		c.verb("show NAME", "Show a replica and its points at this site", 1, c.show),
 		c.verb("run NAME", "Take a point now, and wait until the other site has it", 1, c.runNow),
+		c.verb("verify NAME", "Compare all data with the standby, and repair the standby", 1, c.verify),
 		c.verb("pin NAME POINT", "Keep a point from expiring at this site", 2, c.pin),
 		c.verb("unpin NAME POINT", "Let a pinned point expire, and clear its alerts", 2, c.unpin),
 		c.verb("pause NAME", "Stop replicating until further notice", 1, c.setPaused(true)),
@@ -65,6 +66,20 @@ func (c replicaCommands) runNow(ctx context.Context, args []string) error {
 	}
 	return c.printOne(p, "replica %s: point %s has arrived: %s changed, %s on the link", args[0], p.Name,
 		api.RoundSize(p.Changed), api.RoundSize(p.Wire))
+}
+
+func (c replicaCommands) verify(ctx context.Context, args []string) error {
+	v, err := awaitReplica(ctx, c, args[0], func() (api.ReplicaVerification, error) {
+		return c.client.VerifyReplica(ctx, args[0])
+	})
+	if err != nil {
+		return err
+	}
+	c.warn(args[0], v.Findings...)
+	if err := c.printOne(v, "replica %s: %s", args[0], v.Summary()); err != nil || v.Failed == 0 {
+		return err
+	}
+	return api.Errorf(api.Failed, "%s could not be verified", words.Count(v.Failed, "image"))
 }
 
 func (c replicaCommands) pin(ctx context.Context, args []string) error {

@@ -18,6 +18,7 @@ type replicaFlags struct {
 	keep, rateText      string
 	noHooks, noCompress bool
 	strict              bool
+	verifyDays          uint16 // only of set
 }
 
 func (s *replicaFlags) add(f *pflag.FlagSet) {
@@ -60,6 +61,8 @@ func (s *replicaFlags) change(f *pflag.FlagSet) (change api.ChangeReplica, err e
 			change.NoHooks = &s.noHooks
 		case "no-compress":
 			change.NoCompress = &s.noCompress
+		case "verify-days":
+			change.VerifyEveryNS = new(int64(s.verifyDays) * int64(24*time.Hour))
 		case "strict":
 			change.Strict = &s.strict
 		}
@@ -110,6 +113,7 @@ func (c replicaCommands) setCommand() *cobra.Command {
 			return c.printSettings(c.client.ChangeReplica(ctx, args[0], change))
 		})
 	s.add(cmd.Flags())
+	cmd.Flags().Uint16Var(&s.verifyDays, "verify-days", 0, "days between verifications; at first 30; 0: only on request")
 	cmd.Flags().StringArrayVar(&sources, "source", nil,
 		"volume, folder or image, instead of the present ones; may be repeated")
 	return cmd

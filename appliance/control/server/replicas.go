@@ -18,6 +18,7 @@ type Replicas interface {
 	PinReplicaPoint(ctx context.Context, name, point string) error
 	UnpinReplicaPoint(ctx context.Context, name, point string) error
 	RunReplica(ctx context.Context, name string) (api.ReplicaPoint, error)
+	VerifyReplica(ctx context.Context, name string) (api.ReplicaVerification, error)
 	TestReplica(ctx context.Context, name string, r api.TestReplica) (api.ReplicaTest, error)
 	EndReplicaTest(ctx context.Context, name string, force bool) error
 	FailoverReplica(ctx context.Context, name string, r api.FailoverReplica) (api.Replica, error)
@@ -43,6 +44,7 @@ func replicaRoutes(b Replicas) []Route {
 		action2("DELETE /v1/replicas/{name}/points/{point}/pin", b.UnpinReplicaPoint, nameArg, pathValue("point")).
 			token(admin).console(api.WebAdmin),
 		value1("POST /v1/replicas/{name}/run", b.RunReplica, nameArg).token(operator).console(api.WebAdmin),
+		value1("POST /v1/replicas/{name}/verify", b.VerifyReplica, nameArg).token(operator).console(api.WebAdmin),
 		value2("POST /v1/replicas/{name}/test", b.TestReplica, nameArg, body[api.TestReplica]()).
 			token(operator).console(api.WebAdmin),
 		action2("DELETE /v1/replicas/{name}/test", b.EndReplicaTest, nameArg, forceArg).

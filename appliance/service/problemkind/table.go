@@ -340,6 +340,13 @@ var (
 	// Within the last day, the primary has deleted points early so that hosts can write.
 	ReplicaSpace = define("replica-space", "replica/{name}/space", notice, api.PageReplicas,
 		"replica {name}", "grow the volume, or keep less: lunarctl replica set {name} --keep RETENTION")
+	// A verification has found different or unreadable data.
+	ReplicaCorrupt = define("replica-corrupt", "replica/{name}/verify", warning, api.PageReplicas,
+		"replica {name}", "check the guest's data and both arrays; a clean `lunarctl replica verify {name}` clears this")
+	// The standby has pinned a point that differs from the primary's copy. Either copy may be corrupt.
+	ReplicaMismatch = define("replica-mismatch", "replica/{name}/mismatch/{id}", warning, api.PageReplicas,
+		"replica {name}", "if the primary's data is good: lunarctl replica unpin {name} {id}; "+
+			"otherwise recover it with `lunarctl replica test {name} --point {id}`")
 	// A volume has points of an unknown replica, for example after an eject or a database restore.
 	ReplicaLeftover = define("replica-leftover", "replica-leftover/{id}", warning, api.PageVolumes,
 		"{name}", "to free their space: lunarctl replica delete ID --force")

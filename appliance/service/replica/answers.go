@@ -20,6 +20,7 @@ const (
 	pathOffer   = "/replica/offer"
 	pathCommit  = "/replica/commit"
 	pathYield   = "/replica/yield"
+	pathCompare = "/replica/compare"
 	pathBatches = "/replica/batches/" // ID/SESSION
 )
 
@@ -44,6 +45,7 @@ func (svc *Service) mountAnswers() {
 	svc.deps.Sites.AllowLarge(pathOffer) // the manifest, and the plan
 	answer(svc, pathCommit, byEngine(svc, (*roles.Engine).Commit))
 	answer(svc, pathYield, byEngine(svc, (*roles.Engine).Yield))
+	answer(svc, pathCompare, byEngine(svc, (*roles.Engine).Compare))
 	svc.deps.Sites.Handle("POST "+pathBatches+"{id}/{session}", svc.answerBatch)
 }
 

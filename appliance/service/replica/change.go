@@ -70,6 +70,11 @@ func applySettings(r *records.Replica, order *api.ChangeReplica) error {
 	setIfGiven(&r.NoHooks, order.NoHooks)
 	setIfGiven(&r.NoCompress, order.NoCompress)
 	setIfGiven(&r.Strict, order.Strict)
+	if order.VerifyEveryNS != nil {
+		if err := setVerifyInterval(r, time.Duration(*order.VerifyEveryNS)); err != nil {
+			return err
+		}
+	}
 	if order.Paused != nil {
 		setPaused(r, *order.Paused)
 	}
@@ -89,6 +94,7 @@ func setPaused(r *records.Replica, paused bool) {
 	r.Paused = paused
 	if paused {
 		r.Wanted = 0
+		r.Verifying = roles.Verification{}
 	}
 }
 

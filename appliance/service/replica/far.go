@@ -237,3 +237,8 @@ func (f *farSite) runSender(ctx context.Context, r *records.Replica, sender *str
 func (f *farSite) Commit(ctx context.Context, c roles.Commit) (roles.Greeting, error) {
 	return send[roles.Greeting](ctx, f, pathCommit, longCall, c)
 }
+
+// Compare implements roles.Peer.
+func (f *farSite) Compare(ctx context.Context, c roles.Comparison) (roles.Verdicts, error) {
+	return call[roles.Verdicts](ctx, f, pathCompare, longCall, c)
+}

@@ -125,7 +125,7 @@ func (l *replicaLoop) step(ctx context.Context, far *farSite) (wait time.Duratio
 	}
 	e := svc.engine(&r, far)
 	e.Store = &stepRecord{l.record, svc.placedRecord(&r), l.checkTerm}
-	e.Volume = &stepVolume{e.Volume, l}
+	e.Volume = &stepVolume{e.Volume, l, far}
 	return e.Step(ctx)
 }
 
@@ -134,6 +134,14 @@ func (l *replicaLoop) step(ctx context.Context, far *farSite) (wait time.Duratio
 type stepVolume struct {
 	roles.Volume
 	loop *replicaLoop
+	far  *farSite
+}
+
+// Checksums gives way to a command, as a transfer does.
+func (v *stepVolume) Checksums(ctx context.Context, p roles.Point, key string, offset int64) ([]roles.Extent, error) {
+	ctx, cancel := v.far.bound(ctx)
+	defer cancel()
+	return v.Volume.Checksums(ctx, p, key, offset)
 }
 
 func (v *stepVolume) Promote(ctx context.Context, p roles.Point, term string) error {

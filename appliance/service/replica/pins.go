@@ -6,7 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/replica/roles"
 )
 
 // lossPinTime is how long a standby keeps the last point with an image or a LUN. Routine deletions would otherwise fill
@@ -93,8 +95,9 @@ func (v *replicaVolume) unpinReturned(ctx context.Context, p roles.Point) {
 }
 
 var pinProblems = map[api.PinReason]*problemkind.Kind{
-	api.PinDeleted: problemkind.ReplicaDeleted,
-	api.PinLost:    problemkind.ReplicaLost,
+	api.PinDeleted:  problemkind.ReplicaDeleted,
+	api.PinLost:     problemkind.ReplicaLost,
+	api.PinMismatch: problemkind.ReplicaMismatch,
 }
 
 // problemsOfPins returns a problem for each automatic pin.

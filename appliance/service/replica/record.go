@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"slices"
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
@@ -19,6 +20,7 @@ func engineRecord(r *records.Replica) *roles.Record {
 	return &roles.Record{
 		State: r.ReplicaState, Revision: r.Revision, Name: r.Name, Site: r.Site, Tested: r.Test.Point,
 		Every: r.Every, Keep: r.Keep, Paused: r.Paused, Strict: r.Strict, Confirmations: r.Confirmations,
+		CanVerify: r.Far.Recovery, VerifyEvery: verifyInterval(r),
 	}
 }
 
@@ -61,6 +63,9 @@ func (rr replicaRecord) Save(ctx context.Context, revision int64, s roles.State)
 	if was.Role != s.Role {
 		rr.svc.recordEvent(ctx, &r, "role", ": this site was %s, and is %s now", was.Role, s.Role)
 	}
+	if v := s.Verified; !v.Began.IsZero() && !v.Ended.Equal(was.Verified.Ended) {
+		rr.svc.recordEvent(ctx, &r, "verify", " was verified: %s", roles.DescribeVerification(v).Summary())
+	}
 	if was.Problem == "" && s.Problem != "" {
 		rr.svc.recordEvent(ctx, &r, "failed", ": %s", s.Problem)
 	}
@@ -89,5 +94,14 @@ func pauseNote(paused bool) string {
 }
 
 func (svc *Service) notice(r *records.Replica) records.ReplicaNotice {
-	return records.ReplicaNotice{Place: join(svc.volumeName(r), r.Folder), Every: r.Every, Paused: r.Paused}
+	return records.ReplicaNotice{
+		Place: join(svc.volumeName(r), r.Folder), Every: r.Every, Paused: r.Paused, Recovery: svc.allHaveRecovery(),
+	}
+}
+
+// allHaveRecovery answers from memory, and may lag behind an upgrade.
+func (svc *Service) allHaveRecovery() bool {
+	return !slices.ContainsFunc(svc.deps.Peers.All(), func(m records.Member) bool {
+		return !slices.Contains(m.Features, api.FeatureReplicaRecovery)
+	})
 }

@@ -175,7 +175,7 @@ func (svc *Service) points(r *records.Replica) *points.Replica {
 func groupOf(r *records.Replica) points.Group {
 	return points.Group{
 		ID: r.ID, Name: r.Name, VolumeID: r.VolumeID, Folder: r.Folder, Sources: r.Sources, NoHooks: r.NoHooks,
-		NewIdentity: r.Promotion.NewIdentity,
+		NewIdentity: r.Promotion.NewIdentity, Suspect: r.Suspect,
 	}
 }
 

@@ -72,6 +72,7 @@ func (svc *Service) describe(ctx context.Context, r *records.Replica) api.Replic
 	for _, area := range areasOf(r) {
 		out.Sources = append(out.Sources, join(out.Volume, area))
 	}
+	out.VerifyEveryNS = int64(verifyInterval(r))
 	out.Test = svc.describeTest(r)
 	if n := len(r.Points); n > 0 && r.Points[n-1].Local {
 		out.Warnings = append(out.Warnings, r.Warnings...)
@@ -149,7 +150,7 @@ func problemsOf(r *records.Replica, d *api.Replica) (problems []api.Problem) {
 	if r.Obstacle != "" {
 		problems = append(problems, problemkind.ReplicaBlocked.Newf(subject, "%s%s", obstacleText, r.Obstacle))
 	}
-	problems = append(problems, problemsOfPins(d)...)
+	problems = slices.Concat(problems, problemsOfPins(d), problemsOfVerifications(r))
 	if time.Since(r.Reclaimed) < reclaimShown {
 		problems = append(problems, problemkind.ReplicaSpace.Newf(subject,
 			"points were deleted ahead of their retention, because volume %s is short of space", d.Volume))

@@ -100,11 +100,12 @@ func (v *replicaVolume) Receive(
 	if err := v.admitSources(ctx, r, base, manifest); err != nil {
 		return nil, err
 	}
+	part := svc.points(r) // with the images that are suspect by now
 	if err := v.pinLastCopy(ctx, r, manifest); err != nil {
 		return nil, err
 	}
 	return svc.runner.sessions.open(ctx, r, p.Stored, func(ctx context.Context) (s *points.Session, err error) {
-		err = whileBusy(ctx, func() (err error) { s, err = v.Replica.Receive(ctx, p, base, manifest); return err })
+		err = whileBusy(ctx, func() (err error) { s, err = part.Receive(ctx, p, base, manifest); return err })
 		return s, err
 	})
 }

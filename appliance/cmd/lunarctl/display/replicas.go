@@ -87,7 +87,7 @@ func (screen Screen) Replica(r *api.Replica) error {
 		"Strict", YesOrEmpty(r.Strict), "State", replicaState(r), "Hosts", r.AccessNote,
 		"Newest copy", cmp.Or(r.Newest, "none yet"), "Behind", behindCell(r), "Last success", TimeCell(r.LastSuccess),
 		"Under way", r.Sending, "Waiting", SizeCell(r.Waiting), "Test", test, "Pinned", pinnedPoints(r),
-		"Problem", r.Problem)
+		"Verified", verifiedCell(r), "Problem", r.Problem)
 	if err != nil || len(r.Points) == 0 {
 		return err
 	}
@@ -111,4 +111,18 @@ func pinnedPoints(r *api.Replica) string {
 		}
 	}
 	return strings.Join(pins, ", ")
+}
+
+func verifiedCell(r *api.Replica) string {
+	text := "never"
+	if r.Verified != nil {
+		text = TimeCell(r.Verified.Ended)
+	}
+	if r.Verified != nil && len(r.Verified.Findings) > 0 {
+		text += ": " + r.Verified.Summary()
+	}
+	if r.Verifying != nil {
+		text += "; running: " + r.Verifying.Summary()
+	}
+	return text
 }

@@ -171,11 +171,15 @@ type snapshotSource struct {
 
 // ReadAt implements stream.Source.
 func (s *snapshotSource) ReadAt(ctx context.Context, p []byte, off int64) error {
+	return operation.APIError(s.read(ctx, p, off))
+}
+
+func (s *snapshotSource) read(ctx context.Context, p []byte, off int64) error {
 	at := protocol.SnapshotPath(s.file.Name, s.file.Path)
-	return operation.APIError(s.files.use(ctx, at, func(im *volume.Image) error {
+	return s.files.use(ctx, at, func(im *volume.Image) error {
 		if im.ID() != s.file.ID {
 			return errBroken
 		}
 		return only(im.ReadAt(p, off))
-	}))
+	})
 }

@@ -59,7 +59,8 @@ type Group struct {
 	Sources  []string // folders and images below Folder; none, or "", means all
 	NoHooks  bool
 
-	NewIdentity bool // a promotion gives the disks new identities
+	NewIdentity bool     // a promotion gives the disks new identities
+	Suspect     []string // the keys of the images whose base is not trusted
 }
 
 // Covers reports whether an image at that path below Folder belongs to the group.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"path"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -163,6 +164,9 @@ func (p *workPreparation) canContinue() bool {
 	}
 	for i := range p.manifest.Images {
 		im := &p.manifest.Images[i]
+		if plan.Holds[i] != holdsUnknown && slices.Contains(p.Suspect, im.Key) {
+			return false
+		}
 		if p.files[im.Key].ID == 0 || plan.Holds[i] != holdsBase && p.seeds[seedName(im.path())].ID != 0 {
 			return false
 		}
@@ -193,6 +197,9 @@ func (p *workPreparation) begin(ctx context.Context, base *roles.Point) (plan tr
 	for i := range holds {
 		if holds[i], err = p.fill(ctx, &p.manifest.Images[i]); err != nil {
 			return plan, err
+		}
+		if slices.Contains(p.Suspect, p.manifest.Images[i].Key) {
+			holds[i] = holdsUnknown
 		}
 	}
 	plan.Holds = string(holds)

@@ -11,6 +11,10 @@ import (
 // Describe fills in the fields that follow from the state.
 func (r *Record) Describe(now time.Time) api.Replica {
 	d := api.Replica{Role: api.ReplicaRole(r.Role), Problem: r.problem()}
+	d.Verified, d.Verifying = DescribeVerification(r.Verified), DescribeVerification(r.Verifying)
+	if len(r.Suspect) > 0 {
+		d.Warnings = append(d.Warnings, "a verification has found differences that no point has repaired yet")
+	}
 	if p := r.Newest(); p != nil {
 		d.Newest, d.LastSuccess = p.Name(), p.Arrived
 		if d.BehindNS = int64(age(p, now)); d.BehindNS == int64(maxAge) {

@@ -25,6 +25,8 @@ type (
 	Takeover = records.ReplicaTakeover
 	// Pin keeps a point from expiring.
 	Pin = records.ReplicaPin
+	// Verification is one comparison of all images between the sites.
+	Verification = records.ReplicaVerification
 	// Traffic is what a transfer took.
 	Traffic = records.ReplicaTraffic
 )
@@ -46,6 +48,9 @@ type Record struct {
 	Keep       string // a retention; if it does not parse, nothing expires
 	Paused     bool   // a primary takes and sends no point by the clock; a standby accepts none
 	Tested     string // the name of the point that is being tested
+
+	CanVerify   bool          // the other site has the feature
+	VerifyEvery time.Duration // not positive: only on request
 
 	Strict        bool // see Contact
 	Confirmations int64
@@ -96,10 +101,17 @@ type Volume interface {
 
 	// Receive checks the other site's manifest and opens the session p.Stored, which ends all others. It
 	// changes no point and no image. Both sites have base, which may be nil. The plan is for Peer.Transfer.
+	// It trusts no block of the record's Suspect images.
 	Receive(ctx context.Context, p Point, base *Point, manifest json.RawMessage) (plan json.RawMessage, err error)
 	// Seal makes p from the session p.Stored, if all of it has arrived there. The label is this p, whose
 	// times differ from those that Receive got.
 	Seal(ctx context.Context, p Point) (Point, error)
+
+	// Checksums reads p for some seconds, from an offset of the first image whose key is not less than key. It returns
+	// consecutive extents in the order of the keys, and none at the end of the point.
+	Checksums(ctx context.Context, p Point, key string, offset int64) ([]Extent, error)
+	// Recompute returns the other site's extents with the checksums and names that they have at this site.
+	Recompute(ctx context.Context, p Point, extents []Extent) ([]Extent, error)
 
 	// CheckRelease tells why PlanRelease would fail without force, and changes nothing.
 	CheckRelease(ctx context.Context) error
@@ -132,6 +144,7 @@ type Peer interface {
 	Transfer(ctx context.Context, p Point, base *Point, w Welcome) (Traffic, error)
 	Commit(ctx context.Context, c Commit) (Greeting, error)
 	Yield(ctx context.Context, g Greeting) (Greeting, error)
+	Compare(ctx context.Context, c Comparison) (Verdicts, error)
 }
 
 // Clock has this site's time, in its zone, and chance.

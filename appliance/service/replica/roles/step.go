@@ -59,6 +59,7 @@ func (e *Engine) step(ctx context.Context) (time.Duration, error) {
 	r, found, err := e.survey(ctx, func(r *Record) error {
 		r.expire(e.Clock.Now())
 		r.reclaim(e.pressure(ctx, r), e.Clock.Now())
+		r.planVerification(e.Clock.Now())
 		return nil
 	})
 	if err != nil {
@@ -81,6 +82,11 @@ func (e *Engine) step(ctx context.Context) (time.Duration, error) {
 	}
 	awaited := r.final() != nil // by a planned failover
 	r, sent, sendErr := e.send(ctx)
+	if errors.Join(takeErr, sendErr) == nil && !r.Verifying.Began.IsZero() {
+		var urgent bool
+		urgent, sendErr = e.verifySlice(ctx)
+		sent = sent || urgent
+	}
 	wait := helloEvery
 	switch {
 	case takeErr != nil, sendErr != nil && !mayPass(sendErr) && !awaited:

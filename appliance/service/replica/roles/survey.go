@@ -39,6 +39,9 @@ func (r *Record) abandon() {
 func (r *Record) adopt(p Point) {
 	if r.Making.Stored == p.Stored {
 		r.Making = Point{}
+		if !p.Local {
+			r.Suspect = nil
+		}
 	}
 	r.Points = append(r.Points, p)
 	slices.SortStableFunc(r.Points, bySerial)
