@@ -130,6 +130,8 @@ type ReplicaPoint struct {
 	Taken  time.Time `json:"taken"` // by this site's clock
 	Images int       `json:"images"`
 	Size   int64     `json:"size"`
+	// Joining counts further, new images whose first copy is incomplete. A failover to this point lacks them.
+	Joining int `json:"joining,omitempty"`
 
 	Changed    int64 `json:"changed"`              // bytes in which it differs from the point that it was built on
 	Sent       int64 `json:"sent"`                 // bytes of data that travelled, before compression

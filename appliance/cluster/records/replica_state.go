@@ -40,6 +40,8 @@ type ReplicaPoint struct {
 	Arrived time.Time `json:"arrived,omitzero"` // at the standby
 	Images  int       `json:"images,omitempty"`
 	Size    int64     `json:"size,omitempty"`
+	Joining int       `json:"joining,omitempty"` // further images, whose first copy is incomplete
+	Budget  int64     `json:"budget,omitempty"`  // the bytes that it could add of those
 	ReplicaTraffic
 }
 

@@ -319,7 +319,7 @@ var (
 	// A replica is paused.
 	ReplicaPaused = define("replica-paused", "replica/{name}", notice, api.PageReplicas,
 		"replica {name}", "lunarctl replica resume {name}")
-	// The standby has no point yet.
+	// The standby has no point yet, or the first copy of a new image is incomplete.
 	ReplicaFirstCopy = define("replica-first-copy", "replica/{name}", notice, api.PageReplicas,
 		"replica {name}", "`lunarctl replica show {name}` tells how far it is")
 	// A failover to this site would be refused, for example because a path or LUN number is in use.

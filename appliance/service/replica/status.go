@@ -80,6 +80,9 @@ func (svc *Service) describe(ctx context.Context, r *records.Replica) api.Replic
 	if r.Obstacle != "" {
 		out.Warnings = append(out.Warnings, obstacleText+r.Obstacle)
 	}
+	if text := joiningText(r); text != "" {
+		out.Warnings = append(out.Warnings, text)
+	}
 	if r.Far.Paused {
 		out.Warnings = append(out.Warnings, "it is paused at site "+r.Site)
 	}
@@ -200,6 +203,15 @@ func troubleOf(r *records.Replica, d *api.Replica) (*problemkind.Kind, string) {
 		return problemkind.ReplicaPaused, "it is paused at site " + r.Site
 	case d.Newest == "":
 		return problemkind.ReplicaFirstCopy, "the standby has no point yet"
+	case joiningText(r) != "":
+		return problemkind.ReplicaFirstCopy, joiningText(r)
 	}
 	return nil, ""
+}
+
+func joiningText(r *records.Replica) string {
+	if p := engineRecord(r).Newest(); p != nil && p.Joining > 0 {
+		return "a failover would lack " + words.Count(p.Joining, "new image") + ", whose first copy is incomplete"
+	}
+	return ""
 }

@@ -40,7 +40,12 @@ func (v *replicaVolume) Take(ctx context.Context, p roles.Point) (roles.Point, e
 	if err != nil {
 		return p, err
 	}
-	if p, err = svc.points(r).Take(ctx, p); err != nil {
+	part := svc.points(r)
+	if svc.allHaveRecovery() {
+		part.Joining = joiningOf(r)
+		p.Budget = part.Joining.Budget
+	}
+	if p, err = part.Take(ctx, p); err != nil {
 		return p, err
 	}
 	return p, v.noteWarnings(ctx, r, p)

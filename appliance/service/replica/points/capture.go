@@ -32,6 +32,7 @@ func (g *groupVolume) capture(ctx context.Context) (*storedPoint, error) {
 		if now.Folder == g.Folder && slices.Equal(now.Sources, g.Sources) {
 			return s, failure
 		}
+		now.Joining = g.Joining
 		g.Replica = &Replica{Group: now, Current: g.Current, store: g.store}
 	}
 	return nil, errChanged

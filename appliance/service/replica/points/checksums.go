@@ -23,8 +23,8 @@ import (
 	"lunar/datapath/protocol"
 )
 
-// An extent's checksum is the SHA-256 of its blocks that are not all zeroes, each preceded by its offset. So it does not
-// depend on where a site has holes, and holes are never read. sumBlock is part of the protocol.
+// An extent's checksum is the SHA-256 of its blocks that are not all zeroes, each preceded by its offset. So it does
+// not depend on where a site has holes, and holes are never read. sumBlock is part of the protocol.
 const (
 	sumBlock    = 64 << 10
 	sumRead     = 4 << 20          // bytes of one read
@@ -55,6 +55,7 @@ func (r *Replica) readExtents(
 		if err != nil {
 			return nil, err
 		}
+		point.dropIncomplete()
 		x := &extentReader{
 			groupVolume: g, point: point, byKey: point.indexByKey(), open: newOpenFiles(g.io, false),
 			buf: make([]byte, sumRead),

@@ -64,8 +64,9 @@ func (m *pointManifest) disks() (disks []pointDisk) {
 		}
 	}
 	for i := range m.Images {
-		im := &m.Images[i]
-		disks = append(disks, pointDisk{im, cmp.Or(naas[im.Key], "/"+im.path()), mapped[im.Key]})
+		if im := &m.Images[i]; im.Pending == 0 {
+			disks = append(disks, pointDisk{im, cmp.Or(naas[im.Key], "/"+im.path()), mapped[im.Key]})
+		}
 	}
 	return disks
 }

@@ -30,8 +30,12 @@ const (
 	maxManifestBytes = 16 << 20
 )
 
-// manifestVersion rises when a reader must not ignore something new.
-const manifestVersion = 1
+// The version of a manifest rises when a reader must not ignore something new.
+const (
+	manifestVersion = 1
+	joiningVersion  = 2 // an image has Pending
+	latestVersion   = joiningVersion
+)
 
 var keyForm = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
@@ -75,6 +79,8 @@ type pointImage struct {
 	Size  int64  `json:"size"`
 	Used  int64  `json:"used,omitempty"` // bytes that it took where the point was taken
 	Thick bool   `json:"thick,omitempty"`
+
+	Pending int64 `json:"pending,omitempty"` // bytes at its end that later points will bring; see joining.go
 }
 
 // Info is what the users of a point need from its manifest.
@@ -102,7 +108,7 @@ func decodeManifest(data []byte) (*pointManifest, error) {
 	}
 	m := &pointManifest{}
 	err := json.Unmarshal(data, m)
-	if m.Version > manifestVersion {
+	if m.Version > latestVersion {
 		return nil, errLaterRelease
 	}
 	if err == nil {
@@ -116,7 +122,7 @@ func decodeManifest(data []byte) (*pointManifest, error) {
 
 func (m *pointManifest) check() error {
 	switch {
-	case m.Version != manifestVersion || !keyForm.MatchString(m.Instant) || m.Setup == nil:
+	case m.Version < manifestVersion || !keyForm.MatchString(m.Instant) || m.Setup == nil:
 		return errors.New("it is incomplete")
 	case len(m.Images) > MaxImages || len(m.Sources) > MaxImages || len(m.Setup.Targets) > maxTargets:
 		return fmt.Errorf("a point has at most %d images and %d targets", MaxImages, maxTargets)
@@ -151,6 +157,8 @@ func (m *pointManifest) checkImages() error {
 			return fmt.Errorf("image %.200q has a bad key or mode", im.Path)
 		case min(im.Size, im.Used) < 0 || im.Size > layout.MaxSize || im.Size > math.MaxInt64/2-total:
 			return fmt.Errorf("image %.200q has a bad size", im.Path)
+		case im.Pending < 0 || im.Pending > im.Size || im.Pending > 0 && m.Version < joiningVersion:
+			return fmt.Errorf("image %.200q has a bad pending size", im.Path)
 		default:
 			keys[im.Key], total = true, total+im.Size
 		}

@@ -30,6 +30,8 @@ type pointClones struct {
 
 	made map[string]bool // by key: the images that an earlier call has made
 	left lastRelease     // zero for a test
+
+	incomplete []string // the paths of the images that were still joining
 }
 
 func (g *groupVolume) newClones(ctx context.Context, p roles.Point, folder, purpose string) (*pointClones, error) {
@@ -38,6 +40,7 @@ func (g *groupVolume) newClones(ctx context.Context, p roles.Point, folder, purp
 		return nil, err
 	}
 	c := &pointClones{groupVolume: g, point: point, folder: folder, purpose: purpose, made: map[string]bool{}}
+	c.incomplete = point.dropIncomplete()
 	if err := g.checkFits(&point.pointManifest); err != nil {
 		return nil, err
 	}
@@ -239,6 +242,9 @@ func (g *groupVolume) planPromotion(
 		return nil, nil, err
 	}
 	plan.Warnings = slices.Concat(c.point.farWarnings(), plan.Warnings, warnings)
+	for _, at := range c.incomplete {
+		plan.Warnings = append(plan.Warnings, g.imageName(g.pathOf(at))+" is left out: its first copy is incomplete")
+	}
 	for _, t := range plan.Targets {
 		if t.Closed {
 			plan.Warnings = append(plan.Warnings, "target "+t.Name+" lacks its CHAP secret, and admits nobody")

@@ -1,8 +1,10 @@
 package points
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"slices"
 	"strings"
 
 	"lunar/appliance/api"
@@ -54,20 +56,18 @@ func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, pl
 			strings.Trim(far.Holds, string([]byte{holdsBase, holdsNothing, holdsUnknown})) != "" {
 			return nil, api.Errorf(api.Invalid, "the other site's answer does not fit point %s", p.Name())
 		}
-		bases, err := g.baseFiles(ctx, snapshots, base, far.Base)
+		older, err := g.readBase(ctx, snapshots, base)
 		if err != nil {
 			return nil, err
 		}
-		out := &Outgoing{From: far.From, files: newOpenFiles(g.io, false)}
-		for i, f := range point.files {
-			key := point.Images[i].Key
-			im := stream.SourceImage{Key: key, Size: f.Size, Source: &snapshotSource{out.files, f}}
-			if im.Basis, im.Map, err = g.mapImage(ctx, f, bases[key], far.Holds[i]); err != nil {
-				return nil, err
-			}
-			out.Images = append(out.Images, im)
+		if older != nil && older.digest() != far.Base {
+			older = nil
 		}
-		return out, nil
+		out := &Outgoing{From: far.From, files: newOpenFiles(g.io, false)}
+		return out, g.mapImages(ctx, point, older, far.Holds, func(im stream.SourceImage, f protocol.Snapshot) {
+			im.Source = &snapshotSource{out.files, f}
+			out.Images = append(out.Images, im)
+		})
 	})
 }
 
@@ -83,21 +83,14 @@ func (r *Replica) Difference(ctx context.Context, p roles.Point, base *roles.Poi
 		if err != nil {
 			return 0, err
 		}
-		var bases map[string]protocol.Snapshot
-		if older != nil {
-			bases = older.filesByKey()
-		}
-		for i, f := range point.files {
-			basis, m, err := g.mapImage(ctx, f, bases[point.Images[i].Key], holdsBase)
-			if err != nil {
-				return 0, err
+		holds := strings.Repeat(string(holdsBase), len(point.files))
+		err = g.mapImages(ctx, point, older, holds, func(im stream.SourceImage, _ protocol.Snapshot) {
+			if im.Basis == stream.Unknown {
+				im.Map.Changes = im.Map.Data
 			}
-			if basis != stream.Base {
-				m.Changes = m.Data
-			}
-			sum += commonBytes(m.Changes, m.Data)
-		}
-		return sum, nil
+			sum += commonBytes(im.Map.Changes, im.Map.Data)
+		})
+		return sum, err
 	})
 }
 
@@ -113,15 +106,41 @@ func commonBytes(a, b []coordinator.Change) (sum int64) {
 	return sum
 }
 
-// baseFiles returns the files of base by their keys, if it is whole and has that digest.
-func (g *groupVolume) baseFiles(
-	ctx context.Context, snapshots *snapshotIndex, base *roles.Point, digest string,
-) (map[string]protocol.Snapshot, error) {
-	p, err := g.readBase(ctx, snapshots, base)
-	if p == nil || p.digest() != digest {
-		return nil, err
+// mapImages works out how each image of a point travels. The base may be nil.
+func (g *groupVolume) mapImages(
+	ctx context.Context, point, base *wholePoint, holds string, visit func(stream.SourceImage, protocol.Snapshot),
+) (err error) {
+	base = cmp.Or(base, &wholePoint{storedPoint: &storedPoint{}})
+	files, byKey := base.filesByKey(), base.indexByKey()
+	for i, f := range point.files {
+		im := stream.SourceImage{Key: point.Images[i].Key, Size: f.Size}
+		if im.Basis, im.Map, err = g.mapImage(ctx, f, files[im.Key], holds[i]); err != nil {
+			return err
+		}
+		var before pointImage
+		if im.Basis == stream.Base {
+			before = base.Images[byKey[im.Key]]
+			if isMostlyRewritten(&point.Images[i], im.Map) {
+				im.Basis = stream.Similar
+			}
+		}
+		if before.Pending > 0 { // a map of changes lacks the unchanged data beyond the prefix
+			_, whole, err := g.mapImage(ctx, f, protocol.Snapshot{}, holdsNothing)
+			if err != nil {
+				return err
+			}
+			im.Map.Data = whole.Data
+		}
+		limitToCopied(&im, &before, &point.Images[i])
+		visit(im, f)
 	}
-	return p.filesByKey(), nil
+	return nil
+}
+
+// isMostlyRewritten reports whether new blocks may hold old content, as after a restore or a defragmentation.
+func isMostlyRewritten(im *pointImage, m coordinator.SnapshotMap) bool {
+	overwritten := slices.DeleteFunc(slices.Clone(m.Changes), func(c coordinator.Change) bool { return c.New })
+	return 2*commonBytes(overwritten, m.Data) > min(im.Used, im.Size)
 }
 
 // readBase returns nil if there is no base, or it is lost.

@@ -61,6 +61,7 @@ type Group struct {
 
 	NewIdentity bool     // a promotion gives the disks new identities
 	Suspect     []string // the keys of the images whose base is not trusted
+	Joining     Joining
 }
 
 // Covers reports whether an image at that path below Folder belongs to the group.

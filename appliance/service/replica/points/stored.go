@@ -40,8 +40,13 @@ func checkStored(stored string) error {
 
 // setLabel gives the point its label, with the number and the size of its images.
 func (s *storedPoint) setLabel(p roles.Point) {
-	p.Images, p.Size = len(s.Images), 0
+	p.Images, p.Joining, p.Size = 0, 0, 0
 	for i := range s.Images {
+		if s.Images[i].Pending > 0 {
+			p.Joining++
+			continue
+		}
+		p.Images++
 		p.Size += s.Images[i].Size
 	}
 	s.Label = p
@@ -54,7 +59,7 @@ func (g *groupVolume) readStored(ctx context.Context, folder, stored string) (*s
 	}
 	s := &storedPoint{}
 	err := g.readFile(ctx, g.own(folder, stored), s)
-	if s.Version > manifestVersion {
+	if s.Version > latestVersion {
 		return nil, errLaterRelease
 	}
 	if err == nil && !s.isSound(folder, stored) {

@@ -62,7 +62,7 @@ func (r *Record) Newest() *Point {
 
 func (r *Record) describePoint(p *Point) api.ReplicaPoint {
 	d := api.ReplicaPoint{
-		Name: p.Name(), Taken: p.Taken, Images: p.Images, Size: p.Size,
+		Name: p.Name(), Taken: p.Taken, Images: p.Images, Size: p.Size, Joining: p.Joining,
 		Changed: p.Changed, Sent: p.Sent, Wire: p.Wire, Diverged: r.diverged(p), Pins: r.pinsOf(p),
 	}
 	if !p.Arrived.IsZero() {

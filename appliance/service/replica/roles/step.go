@@ -12,6 +12,7 @@ import (
 // Pauses of the loop.
 const (
 	helloEvery  = 30 * time.Second
+	joinEvery   = time.Minute // between points, while the link is idle and a new image is incomplete
 	retryAfter  = 5 * time.Second
 	retrySlowly = time.Minute // after a refusal; and after a failed point, whose hooks freeze guests
 )
@@ -130,6 +131,8 @@ func (r *Record) nextPoint(now time.Time) (due time.Duration, ok bool) {
 		return 0, false
 	case newest == nil:
 		return 0, true
+	case newest.Joining > 0 && newest.Stored == r.Shared:
+		return min(r.Every, joinEvery) - age(newest, now), true
 	}
 	return r.Every - age(newest, now), true
 }

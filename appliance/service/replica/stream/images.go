@@ -36,6 +36,7 @@ const (
 	Unknown Basis = iota // anything: sums are compared
 	Empty                // only zeroes: Map.Data is sent
 	Base                 // the image that Map.Changes refer to, cut or extended to the new size
+	Similar              // like Base, but the changed ranges are compared by sums
 )
 
 // SourceImage is an image at the sender.

@@ -74,14 +74,16 @@ func newSendPlan(images []SourceImage, row *imageRow, from int64) (*sendPlan, er
 			for _, d := range im.Map.Data {
 				p.add(sendNonzero, i, d.Intersect(whole))
 			}
-		case Base:
+		case Base, Similar:
 			data := im.Map.Data
 			for _, c := range im.Map.Changes {
-				action := sendData
+				action, inHole := sendData, sendZero
 				if c.New {
 					action = sendNonzero
+				} else if im.Basis == Similar {
+					action, inHole = sendSums, sendHole
 				}
-				data = p.addChange(i, c.Intersect(whole), data, action, sendZero)
+				data = p.addChange(i, c.Intersect(whole), data, action, inHole)
 			}
 		default:
 			return nil, fmt.Errorf("image %q has the unknown basis %d", im.Key, im.Basis)
