@@ -148,6 +148,7 @@ func (d *Daemon) newParts() *nodeParts {
 		NodeStates: p.volumeOps.NodeStates,
 	})
 	p.allJobs.Register(p.moves)
+	p.volumeOps.AdoptReplicas = p.replicas.AdoptReplicas
 	p.followers = append(p.followers, p.replicas.Renamed, p.schedules.Renamed)
 	p.membership.Bind(p.networks, p.exports, p.failover)
 	return p

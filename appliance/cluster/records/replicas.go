@@ -20,7 +20,7 @@ type Replica struct {
 	ID       string   `json:"id"` // the same at both sites
 	Name     string   `json:"name"`
 	Site     string   `json:"site"`
-	Guest    bool     `json:"guest,omitempty"` // that site has made it
+	Guest    bool     `json:"guest,omitempty"` // it was not created here, so the site's rules apply
 	VolumeID string   `json:"volumeId"`
 	Folder   string   `json:"folder,omitempty"`
 	Sources  []string `json:"sources,omitempty"` // folders and images in Folder; none: all
@@ -34,6 +34,12 @@ type Replica struct {
 	StandbyKeep string   `json:"standbyKeep,omitempty"` // replaces a default Keep when this site becomes a standby
 	Deleting    bool     `json:"deleting,omitempty"`    // its points are being removed
 
+	SiteKey string `json:"siteKey,omitempty"` // the fingerprint that the other site had when it last had the replica
+	// FirstSite marks a Guest that has taken the place of the site which created the replica.
+	FirstSite bool `json:"firstSite,omitempty"`
+	// Adopted means that the record was rebuilt from the volume, and no administrator has made it a primary since.
+	Adopted bool `json:"adopted,omitempty"`
+
 	Home ReplicaHome `json:"home,omitzero"` // of a primary
 	// Confirmations counts how often an administrator has said that this site is the only primary.
 	Confirmations int64 `json:"confirmations,omitempty"`
@@ -44,6 +50,9 @@ type Replica struct {
 	ReplicaState
 	Revision int64 `json:"-"` // changes with every update
 }
+
+// IsSecondSite holds at exactly one site of a replica: the site that uses OwnPortGroups.
+func (r *Replica) IsSecondSite() bool { return r.Guest && !r.FirstSite }
 
 // ReplicaSettings is what each site chooses for itself.
 type ReplicaSettings struct {

@@ -300,7 +300,7 @@ var (
 	// In strict mode, a node keeps the LUNs unavailable until the other site answers.
 	ReplicaWaiting = define("replica-waiting", "replica/{name}", critical, api.PageReplicas,
 		"replica {name}", "restore the link; or, if the other site has not taken over: lunarctl replica confirm {name}")
-	// The primary's LUN or machine has changed, so the primary has stopped sending.
+	// The primary's LUN or machine has changed, or it was adopted, so it has stopped sending.
 	ReplicaDisplaced = define("replica-displaced", "replica/{name}", warning, api.PageReplicas,
 		"replica {name}", "if this site is the only primary, and not a copy: lunarctl replica confirm {name}")
 	// A failover or release has started but cannot finish.
@@ -347,9 +347,9 @@ var (
 	ReplicaMismatch = define("replica-mismatch", "replica/{name}/mismatch/{id}", warning, api.PageReplicas,
 		"replica {name}", "if the primary's data is good: lunarctl replica unpin {name} {id}; "+
 			"otherwise recover it with `lunarctl replica test {name} --point {id}`")
-	// A volume has points of an unknown replica, for example after an eject or a database restore.
+	// A volume has points of a replica that cannot be adopted.
 	ReplicaLeftover = define("replica-leftover", "replica-leftover/{id}", warning, api.PageVolumes,
-		"{name}", "to free their space: lunarctl replica delete ID --force")
+		"{name}", "remove the cause; or, to free their space: lunarctl replica delete ID --force")
 	// A point may have writes that exist nowhere else, and never expires.
 	ReplicaDiverged = define("replica-diverged", "replica/{name}/diverged", notice, api.PageReplicas,
 		"replica {name}", "`lunarctl replica test {name} --point POINT` shows one to a host, "+

@@ -50,6 +50,9 @@ func otherMachine(was, is records.ReplicaMachine) bool {
 // placedRecord is engineRecord with Displaced.
 func (svc *Service) placedRecord(r *records.Replica) *roles.Record {
 	record := engineRecord(r)
+	if r.Adopted { // in any role, because the next survey may find that it is a primary
+		record.Displaced = "the replica was adopted from its volume"
+	}
 	if r.Role != string(api.ReplicaPrimary) {
 		return record
 	}
@@ -137,6 +140,7 @@ func (svc *Service) confirm(r *records.Replica) error {
 			WithHint("see `lunarctl replica show %s`", r.Name)
 	}
 	r.Confirmations++
+	r.Adopted = false
 	r.Home = records.ReplicaHome{}
 	svc.recordHome(r)
 	r.Bell++

@@ -1,7 +1,9 @@
 package replica
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -15,37 +17,54 @@ import (
 	"lunar/internal/clock"
 )
 
-// A volume can have the points of a replica that has no record: after it was ejected, or the database restored.
+// A volume can have the points of a replica that has no record: after a reinstallation or a database restore.
 // Its coordinator looks for them when its term begins, and then now and again.
 const (
-	leftoverRetry = time.Second
+	leftoverRetry = 2 * time.Second
 	leftoverEvery = 10 * time.Minute
 	maxNamed      = 8 // IDs or images in a message
 )
 
-// watchLeftovers keeps the alert about them current. It is a failover.TermWork.
+// watchLeftovers adopts them. It is a failover.TermWork.
 func (svc *Service) watchLeftovers(ctx context.Context, v *volumes.Volume, _ *coordinator.Coordinator) {
 	for wait := leftoverRetry; clock.Sleep(ctx, wait) == nil; {
 		wait = leftoverEvery
-		if svc.reportLeftovers(ctx, v) != nil {
+		if _, err := svc.AdoptReplicas(ctx, v); err != nil {
 			wait = leftoverRetry
 		}
 	}
 }
 
-func (svc *Service) reportLeftovers(ctx context.Context, v *volumes.Volume) error {
+// AdoptReplicas adopts the replicas on a volume that have no record, and returns notes for the user. Those that cannot
+// be adopted raise an alert.
+func (svc *Service) AdoptReplicas(ctx context.Context, v *volumes.Volume) (notes []string, failure error) {
 	ids, err := svc.leftovers(ctx, v)
-	if err != nil {
-		return err
+	causes := map[string]error{}
+	for _, id := range ids {
+		more, err := svc.adopt(ctx, v, id)
+		notes = append(notes, more...)
+		causes[id] = err
+		if err != nil && (api.CodeOf(err) == api.Unavailable || api.CodeOf(err) == api.Failed) {
+			failure = err
+		}
+	}
+	if len(ids) > 0 { // another call may have adopted some
+		ids, err = svc.leftovers(ctx, v)
 	}
 	subject := problemkind.Subject{Name: v.Name(), ID: v.ID}
-	if len(ids) == 0 {
+	switch {
+	case err != nil || failure != nil: // no alert may advise deleting points that the next try adopts
+		return notes, cmp.Or(err, failure)
+	case len(ids) == 0:
 		svc.deps.Alerts.Resolve(ctx, problemkind.ReplicaLeftover.Key(subject))
-		return nil
+		return notes, nil
 	}
-	svc.deps.Alerts.Raise(ctx, problemkind.ReplicaLeftover.Newf(subject,
-		"it has points of replicas that the cluster does not know: %s", shortList(ids)))
-	return nil
+	for i, id := range ids {
+		ids[i] = fmt.Sprintf("%s (%v)", id, causes[id])
+	}
+	problem := problemkind.ReplicaLeftover.Newf(subject, "it has replicas that cannot be adopted: %s", shortList(ids))
+	svc.deps.Alerts.Raise(ctx, problem)
+	return append(notes, problem.Text), nil
 }
 
 // leftovers returns the IDs that have files both before and after the records are read, and are not among those.
@@ -82,7 +101,8 @@ func (svc *Service) deleteLeftover(ctx context.Context, id string, force bool) e
 			return err
 		}
 		svc.recordEvent(ctx, r, "delete", " had no record, and its points were deleted")
-		return operation.APIError(svc.reportLeftovers(ctx, v))
+		_, err := svc.AdoptReplicas(ctx, v) // for the alert
+		return operation.APIError(err)
 	}
 	return noSuchReplica(id)
 }

@@ -2,7 +2,7 @@ package replica
 
 import (
 	"context"
-	"slices"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -29,6 +29,7 @@ type replicaLoop struct {
 	backlog atomic.Pointer[pointBacklog] // nil: nothing waits
 	later   atomic.Pointer[pointBacklog] // what the newest point adds to that
 	checked time.Time                    // see checkReadiness
+	carried []byte                       // see carryRecord
 
 	mu        sync.Mutex
 	seen      *records.Replica   // the latest record
@@ -75,7 +76,7 @@ func (l *replicaLoop) observe(r *records.Replica) {
 	if rung {
 		l.interrupt()
 	}
-	if rung || r.ReplicaSettings != was.ReplicaSettings || r.Far != was.Far || !slices.Equal(r.Sources, was.Sources) {
+	if rung || !reflect.DeepEqual(carriedPart(r), carriedPart(was)) {
 		wake(l.news)
 	}
 }
@@ -123,6 +124,7 @@ func (l *replicaLoop) step(ctx context.Context, far *farSite) (wait time.Duratio
 	if r.Deleting {
 		return retryPause, svc.finishDeletion(ctx, &r)
 	}
+	l.carryRecord(ctx, &r)
 	e := svc.engine(&r, far)
 	e.Store = &stepRecord{l.record, svc.placedRecord(&r), l.checkTerm}
 	e.Volume = &stepVolume{e.Volume, l, far}

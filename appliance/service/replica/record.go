@@ -46,6 +46,9 @@ func (rr replicaRecord) Save(ctx context.Context, revision int64, s roles.State)
 			return store.ErrConflict
 		}
 		was, r.ReplicaState = r.ReplicaState, s
+		if s.Role == string(api.ReplicaPromoting) || s.Takeover.Term != "" {
+			r.Adopted = false
+		}
 		if was.Role != s.Role { // only an administrator makes a site the primary again, wherever it is by then
 			r.Home = records.ReplicaHome{}
 			rr.svc.recordHome(r)

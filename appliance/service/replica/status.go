@@ -74,7 +74,7 @@ func (svc *Service) describe(ctx context.Context, r *records.Replica) api.Replic
 	}
 	out.VerifyEveryNS = int64(verifyInterval(r))
 	out.Test = svc.describeTest(r)
-	if n := len(r.Points); n > 0 && r.Points[n-1].Local {
+	if n := len(r.Points); n > 0 && (r.Points[n-1].Local || r.Adopted) {
 		out.Warnings = append(out.Warnings, r.Warnings...)
 	}
 	if r.Obstacle != "" {

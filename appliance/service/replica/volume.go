@@ -214,7 +214,7 @@ func (v *replicaVolume) Promote(ctx context.Context, p roles.Point, term string)
 	allGuard := svc.deps.Peers.Require(ctx, api.FeatureReplicaGuard) == nil
 	r, err := svc.deps.Store.UpdateAmong(ctx, v.record.id, func(r *records.Replica, others []records.Replica) error {
 		r.Warnings = nil
-		r.OwnPortGroups = r.Guest && allGuard // the nodes of a site must agree on the IDs
+		r.OwnPortGroups = r.IsSecondSite() && allGuard // the nodes of a site must agree on the IDs
 		if !r.Promotion.UnderWay(term) {
 			return api.Errorf(api.Busy, "the failover of replica %s has ended", r.Name)
 		}

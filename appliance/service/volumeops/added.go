@@ -26,6 +26,13 @@ func (av addedVolume) settle(ctx context.Context, formatted bool) (notes []strin
 	if record, err := av.svc.db.Volume(ctx, av.v.ID); err == nil { // with its file system and its disk's settings
 		av.v.SetRecord(record)
 	}
+	if !formatted {
+		adopted, err := av.svc.AdoptReplicas(ctx, av.v)
+		notes = append(notes, adopted...)
+		if err != nil {
+			notes = append(notes, fmt.Sprintf("its replicas are not adopted yet: %v", err))
+		}
+	}
 	return notes
 }
 

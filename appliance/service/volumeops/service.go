@@ -60,6 +60,9 @@ type Deps struct {
 
 // Service answers the API's calls about volumes.
 type Service struct {
+	// AdoptReplicas takes in the replicas of an added volume, and returns notes. Set it before the first request.
+	AdoptReplicas func(context.Context, *volumes.Volume) ([]string, error)
+
 	name       string
 	log        *slog.Logger
 	db         *cluster.DB

@@ -10,6 +10,7 @@
 //	plans/STORED        what a release will move
 //	release-STORED/KEY  the images that it has moved, until they are a point
 //	left                the images and targets that the last release has taken away
+//	record              the replica's settings and pins, for a cluster that adopts the volume
 //	promoted/TERM       marks a promotion as done; TERM.warnings says what it has left out
 //	tmp/RANDOM          a file that has no name yet
 //

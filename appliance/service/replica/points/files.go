@@ -31,6 +31,7 @@ const (
 	promotedFolder = "promoted"
 	tmpFolder      = "tmp"
 	leftFile       = "left"
+	recordFile     = "record"
 	workPrefix     = "work-"
 	releasePrefix  = "release-"
 )
@@ -90,6 +91,21 @@ func (g *groupFiles) newTmp() string { return g.own(tmpFolder, store.NewID()) }
 
 // writeFile stores value at a path, whole or not at all, and durably. It fails if the path is taken.
 func (g *groupFiles) writeFile(ctx context.Context, at string, value any) error {
+	return g.storeFile(ctx, value, func(tmp string) error { return g.io.Rename(ctx, tmp, at) })
+}
+
+// replaceFile is writeFile for a path that may be taken. Its folder must exist.
+func (g *groupFiles) replaceFile(ctx context.Context, at string, value any) error {
+	return g.storeFile(ctx, value, func(tmp string) error {
+		f, err := g.io.File(ctx, tmp)
+		if err != nil {
+			return err
+		}
+		return g.io.MoveFile(ctx, tmp, f.ID, at, true)
+	})
+}
+
+func (g *groupFiles) storeFile(ctx context.Context, value any, rename func(tmp string) error) error {
 	data, err := encodeFile(value)
 	if err != nil {
 		return err
@@ -102,7 +118,7 @@ func (g *groupFiles) writeFile(ctx context.Context, at string, value any) error 
 	files := newOpenFiles(g.io, true)
 	err = files.use(ctx, tmp, func(im *volume.Image) error { return only(im.WriteAt(padded, 0)) })
 	if err = errors.Join(err, files.closeUnused(ctx)); err == nil {
-		err = g.io.Rename(ctx, tmp, at)
+		err = rename(tmp)
 	}
 	if err != nil {
 		_ = g.io.Delete(ctx, tmp) // or removeOldTmp does

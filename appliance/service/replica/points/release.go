@@ -300,8 +300,5 @@ func (g *groupFiles) noteLeft(ctx context.Context, m *pointManifest) error {
 	for _, t := range m.Setup.Targets {
 		left.Targets = append(left.Targets, t.Name)
 	}
-	if err := g.removeOne(ctx, g.own(leftFile)); err != nil {
-		return err
-	}
-	return g.writeFile(ctx, g.own(leftFile), left)
+	return g.replaceFile(ctx, g.own(leftFile), left)
 }
