@@ -53,7 +53,7 @@ type CreateReplica struct {
 
 // ChangeReplica changes the settings that are given, at this site only.
 type ChangeReplica struct {
-	Sources    []string `json:"sources,omitempty"` // only at the primary
+	Sources    []string `json:"sources,omitempty"` // at the primary; at a standby, its place on another volume
 	EveryNS    *int64   `json:"everyNs,omitempty"`
 	Keep       *string  `json:"keep,omitempty"`
 	Rate       *int64   `json:"rate,omitempty"`
@@ -61,6 +61,11 @@ type ChangeReplica struct {
 	NoCompress *bool    `json:"noCompress,omitempty"`
 	Paused     *bool    `json:"paused,omitempty"`
 	Strict     *bool    `json:"strict,omitempty"`
+
+	// To gives a primary's replica to a standby that lacks it, at VOLUME or VOLUME/FOLDER there.
+	To string `json:"to,omitempty"`
+	// Site names the other site in place of a site that is no longer paired.
+	Site string `json:"site,omitempty"`
 
 	// VerifyEveryNS is the interval of scheduled verifications: at least an hour, or 0 for none.
 	VerifyEveryNS *int64 `json:"verifyEveryNs,omitempty"`

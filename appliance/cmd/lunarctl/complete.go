@@ -99,6 +99,7 @@ func (c shellCompleter) flagValues() map[string]candidateFunc {
 		"node fence-device set type": fixedWords(api.FenceIPMI, api.FenceRedfish),
 
 		"replica create site": c.siteNames, "replica create to": fixedWords(), "replica test point": c.replicaPoints,
+		"replica set site": c.siteNames, "replica set to": fixedWords(),
 		"replica failover point": c.replicaPoints, "replica delete point": c.replicaPoints,
 
 		"network set role":  fixedWords(api.RoleNone, api.RoleCluster, api.RoleClusterAndClient),

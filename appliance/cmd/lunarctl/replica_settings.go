@@ -100,6 +100,7 @@ volume or folder includes the images that are made in it later. The first copy g
 func (c replicaCommands) setCommand() *cobra.Command {
 	var s replicaFlags
 	var sources []string
+	var site, to string
 	var cmd *cobra.Command
 	cmd = c.verb("set NAME [--every D] [--keep RETENTION] [--bandwidth B] [--source VOLUME[/PATH]]...",
 		"Change a replica's settings at this site", 1, func(ctx context.Context, args []string) error {
@@ -107,12 +108,15 @@ func (c replicaCommands) setCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			change.Site, change.To = site, to
 			if change.Sources = sources; reflect.ValueOf(change).IsZero() {
 				return usagef("give a flag that says what to change")
 			}
 			return c.printSettings(c.client.ChangeReplica(ctx, args[0], change))
 		})
 	s.add(cmd.Flags())
+	cmd.Flags().StringVar(&site, "site", "", "the paired site that replaces a removed site")
+	cmd.Flags().StringVar(&to, "to", "", "volume or folder at a standby that lacks the replica")
 	cmd.Flags().Uint16Var(&s.verifyDays, "verify-days", 0, "days between verifications; at first 30; 0: only on request")
 	cmd.Flags().StringArrayVar(&sources, "source", nil,
 		"volume, folder or image, instead of the present ones; may be repeated")

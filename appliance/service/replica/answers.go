@@ -15,6 +15,7 @@ import (
 // The routes for other sites.
 const (
 	pathCreate  = "/replica/create"
+	pathRejoin  = "/replica/rejoin"
 	pathLocate  = "/replica/locate"
 	pathHello   = "/replica/hello"
 	pathOffer   = "/replica/offer"
@@ -38,6 +39,7 @@ type replicaLocation struct {
 
 func (svc *Service) mountAnswers() {
 	site.HandleCall(svc.deps.Sites, pathCreate, svc.answerCreate)
+	site.HandleCall(svc.deps.Sites, pathRejoin, svc.answerRejoin)
 	site.HandleCall(svc.deps.Sites, pathStandings, svc.answerStandings)
 	answer(svc, pathLocate, svc.answerLocate)
 	answer(svc, pathHello, byEngine(svc, (*roles.Engine).Hello))

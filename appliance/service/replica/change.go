@@ -8,6 +8,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
+	"lunar/appliance/service/replica/roles"
 	"lunar/internal/clock"
 )
 
@@ -22,6 +23,11 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 	}
 	if err := svc.requireGuard(ctx, order.Strict != nil && *order.Strict); err != nil {
 		return api.Replica{}, err
+	}
+	if order.Site != "" || order.To != "" {
+		if err := svc.changeSite(ctx, *old, &order); err != nil {
+			return api.Replica{}, explain(name, err)
+		}
 	}
 	var sources []string
 	if len(order.Sources) > 0 {

@@ -31,6 +31,8 @@ type replicaRequest struct {
 	Rate       int64 `json:"rate,omitempty"`
 	NoHooks    bool  `json:"noHooks,omitempty"`
 	NoCompress bool  `json:"noCompress,omitempty"`
+
+	Rejoin *rejoinTerms `json:"rejoin,omitempty"` // only at pathRejoin
 }
 
 // CreateReplica implements server.Replicas. The other site's record comes first: if this one's is never
@@ -46,7 +48,7 @@ func (svc *Service) CreateReplica(ctx context.Context, order api.CreateReplica) 
 	}
 	check := func(others []records.Replica) error { return svc.checkNew(r, others) }
 	if err = cmp.Or(err, check(all)); err == nil {
-		r.ID, err = svc.requestStandby(ctx, r)
+		r.ID, err = svc.requestStandby(ctx, r, nil)
 	}
 	if err == nil {
 		err = svc.deps.Store.Add(ctx, r, check)
@@ -81,6 +83,7 @@ func (svc *Service) newPrimary(ctx context.Context, order *api.CreateReplica) (*
 	if err != nil {
 		return nil, err
 	}
+	r.SiteKey = to.Key
 	if order.Keep == "" {
 		r.StandbyKeep = standbyKeep(to)
 	}
@@ -133,8 +136,8 @@ func (svc *Service) checkNew(r *records.Replica, others []records.Replica) error
 	return svc.checkApart(r, others)
 }
 
-// requestStandby returns the ID under which the other site has the replica.
-func (svc *Service) requestStandby(ctx context.Context, r *records.Replica) (string, error) {
+// requestStandby returns the ID under which the other site has the replica. rejoin is nil for a new replica.
+func (svc *Service) requestStandby(ctx context.Context, r *records.Replica, rejoin *rejoinTerms) (string, error) {
 	sectorSize, err := svc.points(r).SectorSize()
 	if err != nil {
 		return "", err
@@ -146,9 +149,13 @@ func (svc *Service) requestStandby(ctx context.Context, r *records.Replica) (str
 		return "", err
 	}
 	defer link.Close()
-	id, err := site.Call[string](ctx, link, pathCreate, replicaRequest{
+	path := pathCreate
+	if rejoin != nil {
+		path = pathRejoin
+	}
+	id, err := site.Call[string](ctx, link, path, replicaRequest{
 		ID: r.ID, Name: r.Name, To: r.Far.Place, Sources: r.Sources, SectorSize: sectorSize, From: svc.notice(r),
-		Rate: r.Rate, NoHooks: r.NoHooks, NoCompress: r.NoCompress,
+		Rate: r.Rate, NoHooks: r.NoHooks, NoCompress: r.NoCompress, Rejoin: rejoin,
 	})
 	if err == nil && !validID.MatchString(id) {
 		err = api.Errorf(api.Failed, "site %s answers with an invalid ID", r.Site)
@@ -189,6 +196,7 @@ func (svc *Service) newStandby(ctx context.Context, from site.Peer, request *rep
 	volume, folder, _ := strings.Cut(request.To, "/")
 	r := &records.Replica{
 		ID: request.ID, Name: request.Name, Site: from.Name, Guest: true, Folder: folder, Far: request.From,
+		SiteKey:      from.Key,
 		ReplicaState: roles.NewStandby(), ReplicaSettings: records.ReplicaSettings{
 			Every: request.From.Every, Keep: standbyKeep(from),
 			Rate: request.Rate, NoHooks: request.NoHooks, NoCompress: request.NoCompress,

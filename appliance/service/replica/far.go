@@ -42,6 +42,7 @@ type farSite struct {
 	slot        slotHolder      // only of a loop
 
 	link      *site.Link // nil: none
+	site      string     // to which link leads
 	preferred string     // the node that was asked for
 	told      records.ReplicaNotice
 	located   time.Time
@@ -97,7 +98,7 @@ func send[Out, In any](ctx context.Context, f *farSite, path string, limit callL
 	out, err = site.Call[Out](ctx, f.link, path, replicaCall[In]{f.record.id, in})
 	if refusal, ok := errors.AsType[*api.Error](err); ok && strings.HasSuffix(refusal.Message, errNotShared.Message) {
 		return out, api.Errorf(api.NotFound, "%s", refusal.Message).
-			WithHint("if it was deleted there, delete it here too and make it anew")
+			WithHint("to send it again, at the primary: lunarctl replica set NAME --to VOLUME/FOLDER; or delete it here too")
 	}
 	return out, f.check(err)
 }
@@ -121,6 +122,10 @@ func (f *farSite) locate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if f.site != r.Site {
+		f.close()
+	}
+	f.site = r.Site
 	notice := svc.notice(r)
 	if f.link != nil && notice == f.told && time.Since(f.located) < locateEvery {
 		return nil
@@ -131,6 +136,10 @@ func (f *farSite) locate(ctx context.Context) error {
 		}
 	}
 	at, err := send[replicaLocation](ctx, f, pathLocate, shortCall, notice)
+	rejoined, err := svc.trackSite(ctx, r, err)
+	if rejoined {
+		at, err = send[replicaLocation](ctx, f, pathLocate, shortCall, notice)
+	}
 	if err == nil {
 		err = svc.hear(ctx, r, at.ReplicaNotice)
 	}

@@ -30,6 +30,7 @@ type Peer struct {
 	Name  string   // chosen here
 	Allow []string // VOLUME or VOLUME/FOLDER, by the volumes' present names
 	Keep  string   // retention of its new replicas; empty: the default
+	Key   string   // its fingerprint, which changes when the site is rebuilt
 }
 
 // CheckAllowed returns nil if the site may replicate to that image or folder of the volume; "" is the whole volume.
@@ -51,7 +52,7 @@ func (p Peer) CheckAllowed(volume, name string) error {
 
 // peer leaves out the folders of volumes that the cluster no longer has.
 func (v *pairingView) peer(site *records.Site) Peer {
-	p := Peer{Name: site.Name, Keep: site.Keep}
+	p := Peer{Name: site.Name, Keep: site.Keep, Key: site.Fingerprint}
 	for _, allowed := range site.Allow {
 		if volume, ok := v.volumes[allowed.VolumeID]; ok {
 			p.Allow = append(p.Allow, path.Join(volume, allowed.Folder))

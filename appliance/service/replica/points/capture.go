@@ -230,3 +230,18 @@ func (g *groupVolume) lastKeys(ctx context.Context) (map[protocol.ImageID]string
 	}
 	return byFile, byPath, nil
 }
+
+// Identities returns the NAA of each live image, or "" for an image without one.
+func (r *Replica) Identities(ctx context.Context) (naas []string, _ error) {
+	covered := func(at string) bool { _, ok := r.relative(at); return ok }
+	d, err := r.store.deps.Setups.CaptureFor(ctx, r.VolumeID, setup.Disks, covered)
+	if err != nil {
+		return nil, err
+	}
+	for _, im := range d.Images {
+		if covered(im.Path) {
+			naas = append(naas, im.NAA)
+		}
+	}
+	return naas, nil
+}

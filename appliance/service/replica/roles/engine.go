@@ -183,6 +183,10 @@ func NewPrimary(c Clock) State { return State{Role: primary, Head: Mark{Number: 
 // NewStandby returns the state of a new replica at the other site.
 func NewStandby() State { return State{Role: standby} }
 
+// NewStale returns the state of a site that has old copies of the images, but no history. Its term is earlier than that
+// of any site that has failed over.
+func NewStale(c Clock) State { return State{Role: stale, Head: Mark{Number: 1, Term: c.Random()}} }
+
 // update lets change alter the record, unless it fails, and returns the result. It may run change several
 // times, also on a record that has the change already. Past is shared, so change must not write into one.
 func (e *Engine) update(ctx context.Context, change func(r *Record) error) (*Record, error) {
