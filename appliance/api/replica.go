@@ -53,7 +53,7 @@ type CreateReplica struct {
 
 // ChangeReplica changes the settings that are given, at this site only.
 type ChangeReplica struct {
-	Sources    []string `json:"sources,omitempty"` // at the primary; at a standby, its place on another volume
+	Sources    []string `json:"sources,omitempty"` // may be on another volume; a standby takes only such a VOLUME
 	EveryNS    *int64   `json:"everyNs,omitempty"`
 	Keep       *string  `json:"keep,omitempty"`
 	Rate       *int64   `json:"rate,omitempty"`
@@ -112,7 +112,7 @@ type Replica struct {
 	LastSuccess time.Time `json:"lastSuccess,omitzero"` // when Newest arrived, by this site's clock
 	Problem     string    `json:"problem,omitempty"`    // why it does not get on
 
-	VerifyEveryNS int64                `json:"verifyEveryNs,omitempty"` // while this site is the primary; 0: only on request
+	VerifyEveryNS int64                `json:"verifyEveryNs,omitempty"` // as the primary; 0: only on request
 	Verified      *ReplicaVerification `json:"verified,omitempty"`      // the last verification
 	Verifying     *ReplicaVerification `json:"verifying,omitempty"`     // the running verification
 

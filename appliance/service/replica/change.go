@@ -24,16 +24,9 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 	if err := svc.requireGuard(ctx, order.Strict != nil && *order.Strict); err != nil {
 		return api.Replica{}, err
 	}
-	if order.Site != "" || order.To != "" {
-		if err := svc.changeSite(ctx, *old, &order); err != nil {
-			return api.Replica{}, explain(name, err)
-		}
-	}
-	var sources []string
-	if len(order.Sources) > 0 {
-		if sources, err = svc.parseSources(ctx, old, order.Sources); err != nil {
-			return api.Replica{}, err
-		}
+	sources, err := svc.changePlaces(ctx, old, &order)
+	if err != nil {
+		return api.Replica{}, explain(name, err)
 	}
 	r, err := svc.deps.Store.UpdateAmong(ctx, old.ID, func(r *records.Replica, others []records.Replica) error {
 		if order.Confirm {
@@ -62,6 +55,22 @@ func (svc *Service) ChangeReplica(ctx context.Context, name string, order api.Ch
 		svc.recordEvent(ctx, &r, "change", " was changed: every %v, keeping %q%s", r.Every, r.Keep, pauseNote(r.Paused))
 	}
 	return svc.describe(ctx, &r), nil
+}
+
+// changePlaces changes the standby and the volume. It returns new sources on the same volume, for the caller to store.
+func (svc *Service) changePlaces(ctx context.Context, r *records.Replica, order *api.ChangeReplica) ([]string, error) {
+	if order.Site != "" || order.To != "" {
+		if err := svc.changeSite(ctx, *r, order); err != nil {
+			return nil, err
+		}
+	}
+	switch {
+	case len(order.Sources) == 0:
+		return nil, nil
+	case isWithin(order.Sources[0], svc.volumeName(r)):
+		return svc.parseSources(ctx, r, order.Sources)
+	}
+	return nil, svc.relocate(ctx, r, order.Sources)
 }
 
 func applySettings(r *records.Replica, order *api.ChangeReplica) error {

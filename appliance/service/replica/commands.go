@@ -56,7 +56,7 @@ func (svc *Service) command(
 	if err := svc.checkCoordinator(ctx, r); err != nil {
 		return err
 	}
-	far := &farSite{record: replicaRecord{svc, r.ID}}
+	far := &farSite{record: replicaRecord{svc, r.ID, r.VolumeID}}
 	defer far.close()
 	return svc.whileCoordinated(ctx, r, func(ctx context.Context) error { return run(ctx, r, svc.engine(r, far)) })
 }

@@ -47,7 +47,7 @@ func (n *nodeRunner) startLoop(
 	ctx context.Context, r *records.Replica, term *coordinator.Coordinator, running *sync.WaitGroup,
 ) *replicaLoop {
 	l := &replicaLoop{
-		record: replicaRecord{n.svc, r.ID}, volumeID: r.VolumeID, term: term, seen: r, interrupt: func() {},
+		record: replicaRecord{n.svc, r.ID, r.VolumeID}, volumeID: r.VolumeID, term: term, seen: r, interrupt: func() {},
 		news: make(chan struct{}, 1),
 	}
 	l.rate.Store(r.Rate)
@@ -121,6 +121,9 @@ func (l *replicaLoop) step(ctx context.Context, far *farSite) (wait time.Duratio
 	}
 	r = *l.seen
 	l.mu.Unlock()
+	if r.VolumeID != l.volumeID {
+		return retryPause, nil // supervise ends this loop
+	}
 	if r.Deleting {
 		return retryPause, svc.finishDeletion(ctx, &r)
 	}

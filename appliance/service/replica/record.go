@@ -12,8 +12,9 @@ import (
 
 // replicaRecord implements roles.Store. To the engine, a replica that is being deleted is gone.
 type replicaRecord struct {
-	svc *Service
-	id  string
+	svc      *Service
+	id       string
+	volumeID string // an engine must never compare the record with the points of a former volume
 }
 
 func engineRecord(r *records.Replica) *roles.Record {
@@ -28,6 +29,9 @@ func (rr replicaRecord) read(ctx context.Context) (*records.Replica, error) {
 	r, err := rr.svc.deps.Store.Get(ctx, rr.id)
 	if err == nil && r.Deleting {
 		err = errDeleting(&r)
+	}
+	if err == nil && r.VolumeID != rr.volumeID {
+		err = api.Errorf(api.Unavailable, "replica %s has moved to another volume", r.Name).WithHint("try again")
 	}
 	return &r, err
 }

@@ -164,7 +164,7 @@ func (svc *Service) requireOfCoordinator(ctx context.Context, r *records.Replica
 
 // points returns the replica's part of its volume.
 func (svc *Service) points(r *records.Replica) *points.Replica {
-	part, record := svc.deps.Points.Replica(groupOf(r)), replicaRecord{svc, r.ID}
+	part, record := svc.deps.Points.Replica(groupOf(r)), replicaRecord{svc, r.ID, r.VolumeID}
 	part.Current = func(ctx context.Context) (points.Group, error) {
 		now, err := record.read(ctx)
 		return groupOf(now), err
@@ -173,15 +173,19 @@ func (svc *Service) points(r *records.Replica) *points.Replica {
 }
 
 func groupOf(r *records.Replica) points.Group {
+	var pinned []string
+	for _, pin := range r.Pins {
+		pinned = append(pinned, pin.Stored)
+	}
 	return points.Group{
 		ID: r.ID, Name: r.Name, VolumeID: r.VolumeID, Folder: r.Folder, Sources: r.Sources, NoHooks: r.NoHooks,
-		NewIdentity: r.Promotion.NewIdentity, Suspect: r.Suspect,
+		NewIdentity: r.Promotion.NewIdentity, Suspect: r.Suspect, Pinned: pinned,
 	}
 }
 
 // engine returns the replica's engine. Without far it can only answer.
 func (svc *Service) engine(r *records.Replica, far roles.Peer) *roles.Engine {
-	record := replicaRecord{svc, r.ID}
+	record := replicaRecord{svc, r.ID, r.VolumeID}
 	return &roles.Engine{
 		Store: record, Volume: &replicaVolume{svc.points(r), record}, Peer: far, Clock: roles.SystemClock{},
 	}

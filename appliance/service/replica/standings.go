@@ -179,7 +179,7 @@ func (a *siteAsker) greet(ctx context.Context, questions []*standingQuestion) {
 			continue
 		}
 		calls.Go(func() (err error) {
-			far := &farSite{record: replicaRecord{svc, q.record.ID}}
+			far := &farSite{record: replicaRecord{svc, q.record.ID, q.record.VolumeID}}
 			defer far.close()
 			q.answer.Standing, err = svc.engine(q.record, far).Greet(ctx)
 			return err

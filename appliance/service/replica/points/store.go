@@ -61,6 +61,7 @@ type Group struct {
 
 	NewIdentity bool     // a promotion gives the disks new identities
 	Suspect     []string // the keys of the images whose base is not trusted
+	Pinned      []string // Stored of the points in which an image that returns may be found
 	Joining     Joining
 }
 

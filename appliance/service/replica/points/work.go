@@ -184,7 +184,8 @@ func (p *workPreparation) begin(ctx context.Context, base *roles.Point) (plan tr
 	if common != nil {
 		plan.Base, p.base = common.digest(), common.filesByKey()
 		p.isBase = p.state.Equals == plan.Base
-	} else if err := p.findSimilar(ctx); err != nil {
+	}
+	if err := p.findSimilar(ctx); err != nil {
 		return plan, err
 	}
 	if err := p.clearOut(ctx, plan.Base); err != nil {
@@ -237,13 +238,20 @@ func (p *workPreparation) isWorthKeeping(key string) bool {
 	return p.files[key].Used > 0
 }
 
-// findSimilar looks for each image, by its key or else its path, in the newest point that is whole.
+// findSimilar looks for the images that the base lacks: in the newest whole point if there is no base, and then in the
+// pinned points.
 func (p *workPreparation) findSimilar(ctx context.Context) error {
+	p.similar = map[string]protocol.Snapshot{}
 	all, err := p.newestFirst(ctx)
 	if err != nil {
 		return err
 	}
+	lacking := func(im pointImage) bool { return cmp.Or(p.base[im.Key].ID, p.similar[im.Key].ID) == 0 }
+	onlyPinned := p.base != nil
 	for _, stored := range all {
+		if onlyPinned && !slices.Contains(p.Pinned, stored) || !slices.ContainsFunc(p.manifest.Images, lacking) {
+			continue
+		}
 		other, err := p.readWhole(ctx, p.snapshots, stored)
 		if isLost(err) {
 			continue
@@ -251,16 +259,15 @@ func (p *workPreparation) findSimilar(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		p.similar = other.filesByKey()
-		byPath := map[string]protocol.Snapshot{}
+		byKey, byPath := other.filesByKey(), map[string]protocol.Snapshot{}
 		for i, f := range other.files {
 			byPath[other.Images[i].path()] = f
 		}
 		for i := range p.manifest.Images {
 			im := &p.manifest.Images[i]
-			p.similar[im.Key] = cmp.Or(p.similar[im.Key], byPath[im.path()])
+			p.similar[im.Key] = cmp.Or(p.similar[im.Key], byKey[im.Key], byPath[im.path()])
 		}
-		break
+		onlyPinned = true
 	}
 	return nil
 }

@@ -181,3 +181,14 @@ func (r *Record) catchUp(p Point) {
 		r.become(role)
 	}
 }
+
+// Relocated returns the state for another volume, which has all points of a standby, or the images of a primary.
+func (r *Record) Relocated() State {
+	r.abandon()
+	if r.hasImages() {
+		r.Points, r.Verifying = nil, Verification{}
+		r.Shared, r.Sending = "", ""
+	}
+	r.ring()
+	return r.State
+}

@@ -83,6 +83,9 @@ func (p *batchPoster) awaitRate(ctx context.Context, n int64) error {
 
 // post returns the receiver's answer.
 func (p *batchPoster) post(ctx context.Context, body []byte) ([]byte, error) {
+	if p.Local != nil {
+		return p.Local.receive(ctx, body)
+	}
 	for attempt := 1; ; attempt++ {
 		if err := p.awaitRate(ctx, int64(len(body))+requestOverhead); err != nil {
 			return nil, err

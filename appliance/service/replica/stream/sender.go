@@ -45,6 +45,8 @@ type SendOptions struct {
 	Rate       func() int64 // bytes a second on the wire, asked for each batch; nil or 0: no limit
 	NoCompress bool
 
+	Local *Receiver // takes the batches on this node, in place of Client and URL
+
 	Connections int // to begin with: what the last Sender on this link has ended with, or 0
 }
 

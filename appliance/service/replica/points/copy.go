@@ -1,0 +1,40 @@
+package points
+
+import (
+	"cmp"
+	"context"
+
+	"lunar/appliance/service/replica/roles"
+	"lunar/appliance/service/replica/stream"
+)
+
+// CopyTo gives another volume of this site the point p, under the same label. Both volumes have base, which may be nil.
+// It needs the source's coordinator on this node, and continues an interrupted copy.
+func (r *Replica) CopyTo(ctx context.Context, to *Replica, p roles.Point, base *roles.Point) (err error) {
+	manifest, err := r.Manifest(ctx, p)
+	if err != nil {
+		return err
+	}
+	session, err := to.Receive(ctx, p, base, manifest)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
+		defer cancel()
+		err = cmp.Or(err, session.Close(ctx))
+	}()
+	source, err := r.Send(ctx, p, base, session.Plan)
+	if err != nil {
+		return err
+	}
+	sender, err := stream.NewSender(source.Images, stream.SendOptions{Local: session.Stream, From: source.From, NoCompress: true})
+	if err == nil {
+		err = sender.Run(ctx)
+	}
+	if err := cmp.Or(err, source.Close(ctx)); err != nil {
+		return err
+	}
+	_, err = session.Commit(ctx, p)
+	return err
+}
