@@ -30,7 +30,7 @@ func carriedPart(r *records.Replica) *records.Replica {
 		Name: r.Name, Site: r.Site, SiteKey: r.SiteKey, Guest: true, FirstSite: !r.IsSecondSite(),
 		Folder: r.Folder, Sources: r.Sources, ReplicaSettings: r.ReplicaSettings, StandbyKeep: r.StandbyKeep, Far: r.Far,
 		OwnPortGroups: r.OwnPortGroups,
-		ReplicaState:  roles.State{Role: string(api.ReplicaStandby), Pins: r.Pins, Suspect: r.Suspect},
+		ReplicaState:  roles.State{Role: string(api.ReplicaStandby), Pins: r.Pins, Suspect: r.Suspect, Mismatched: r.Mismatched},
 	}
 }
 

@@ -59,26 +59,25 @@ func (e *Engine) Compare(ctx context.Context, c Comparison) (Verdicts, error) {
 		return "", err
 	}
 	verdicts := bytes.Repeat([]byte{extentEqual}, len(own))
-	var differing []Extent
 	for i, x := range own {
 		if x.Sum == "" || c.Extents[i].Sum == "" {
 			verdicts[i] = extentUnreadable
 		} else if x.Sum != c.Extents[i].Sum {
 			verdicts[i] = extentDiffers
-			differing = append(differing, x)
 		}
 	}
 	_, err = e.update(ctx, func(r *Record) error {
 		if len(c.Extents) == 0 {
 			r.Verified = Verification{Ended: e.Clock.Now()}
 		}
-		return r.requestRepair(p, differing)
+		return r.requestRepair(p, own, verdicts)
 	})
 	return Verdicts(verdicts), err
 }
 
-func (r *Record) requestRepair(p *Point, differing []Extent) error {
-	if len(differing) == 0 {
+// requestRepair also pins a point with an unreadable extent, of which this site may have the only copy.
+func (r *Record) requestRepair(p *Point, extents []Extent, verdicts []byte) error {
+	if bytes.Count(verdicts, []byte{extentEqual}) == len(verdicts) {
 		return nil
 	}
 	if r.Role != standby {
@@ -87,12 +86,15 @@ func (r *Record) requestRepair(p *Point, differing []Extent) error {
 	r.abandon() // a transfer that has begun trusts the images
 	r.Suspect = slices.Clone(r.Suspect)
 	var names []string
-	for _, x := range differing {
-		names = append(names, x.Image)
-		if !slices.Contains(r.Suspect, x.Key) {
+	r.Mismatched = max(r.Mismatched, p.Serial)
+	for i, x := range extents {
+		if verdicts[i] != extentEqual {
+			names = append(names, x.Image)
+		}
+		if verdicts[i] == extentDiffers && !slices.Contains(r.Suspect, x.Key) {
 			r.Suspect = append(r.Suspect, x.Key)
 		}
 	}
-	note := "it differs from the primary in " + strings.Join(slices.Compact(names), ", ")
+	note := "the sites have different or unreadable data in " + strings.Join(slices.Compact(names), ", ")
 	return r.pin(Pin{Stored: p.Stored, Reason: string(api.PinMismatch), Note: note})
 }

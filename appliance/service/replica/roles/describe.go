@@ -12,7 +12,7 @@ import (
 func (r *Record) Describe(now time.Time) api.Replica {
 	d := api.Replica{Role: api.ReplicaRole(r.Role), Problem: r.problem()}
 	d.Verified, d.Verifying = DescribeVerification(r.Verified), DescribeVerification(r.Verifying)
-	if len(r.Suspect) > 0 {
+	if len(r.Suspect) > 0 && (r.Role == standby || r.tookOver()) {
 		d.Warnings = append(d.Warnings, "a verification has found differences that no point has repaired yet")
 	}
 	if p := r.Newest(); p != nil {

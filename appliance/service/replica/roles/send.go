@@ -110,6 +110,9 @@ func (e *Engine) deliver(ctx context.Context, r *Record, p Point) error {
 	if err := w.Check(); err != nil {
 		return err
 	}
+	if base != nil && base.Serial <= r.Mismatched {
+		base = nil
+	}
 	if commit.Traffic, err = e.Peer.Transfer(ctx, p, base, w); err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ import (
 	"math"
 	"reflect"
 	"slices"
-	"strings"
 	"time"
 
 	"lunar/appliance/api"
@@ -50,8 +49,9 @@ func (r *Record) planVerification(now time.Time) {
 	switch {
 	case r.Role != primary || !r.CanVerify:
 		r.Verifying = Verification{}
-	case !r.Verifying.Began.IsZero():
+	case r.Verifying.Requested:
 		r.Wanted = max(r.Wanted, r.Verifying.After)
+	case !r.Verifying.Began.IsZero(): // the next regular point brings its repairs
 	case r.VerifyFrom.IsZero() || r.VerifyFrom.After(now.Add(clockSlack)):
 		r.VerifyFrom = now
 	case r.VerifyEvery > 0 && !r.Paused && now.Sub(r.VerifyFrom) >= r.VerifyEvery:
@@ -89,7 +89,7 @@ func (e *Engine) verifySlice(ctx context.Context) (urgent bool, _ error) {
 		}
 		return nil
 	})
-	return was.Requested || strings.ContainsRune(string(verdicts), extentDiffers), err
+	return was.Requested, err
 }
 
 // noteVerdicts advances the verification up to the first extent that has to be repaired.
