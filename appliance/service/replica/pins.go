@@ -8,6 +8,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/problemkind"
 	"lunar/appliance/service/replica/roles"
 )
 
@@ -50,7 +51,7 @@ func (v *replicaVolume) pinLastCopy(ctx context.Context, r *records.Replica, man
 	if newest == nil {
 		return nil
 	}
-	loss, err := v.LossSince(ctx, newest.Stored, manifest)
+	loss, err := v.LossSince(ctx, newest.Stored, manifest, true)
 	if err != nil || loss.Empty() {
 		return err
 	}
@@ -88,7 +89,7 @@ func (v *replicaVolume) unpinReturned(ctx context.Context, p roles.Point) {
 		if i < 0 || pin.Until.IsZero() {
 			continue
 		}
-		if loss, err := v.LossSince(ctx, pin.Stored, manifest); err == nil && loss.Empty() {
+		if loss, err := v.LossSince(ctx, pin.Stored, manifest, false); err == nil && loss.Empty() {
 			_ = v.record.svc.engine(r, nil).Unpin(ctx, r.Points[i].Name(), pin.Reason)
 		}
 	}

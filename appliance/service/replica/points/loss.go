@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"strings"
 )
 
 // Loss is what a point has and a later point lacks.
@@ -15,8 +16,9 @@ type Loss struct {
 // Empty reports whether nothing is lost.
 func (l Loss) Empty() bool { return len(l.Images)+len(l.Unmapped) == 0 }
 
-// LossSince compares a stored point with the manifest of a later point.
-func (r *Replica) LossSince(ctx context.Context, stored string, manifest json.RawMessage) (Loss, error) {
+// LossSince compares a stored point with the manifest of a later point. With byPath, an image without an NAA is
+// recognized by its path.
+func (r *Replica) LossSince(ctx context.Context, stored string, manifest json.RawMessage, byPath bool) (Loss, error) {
 	later, err := decodeManifest(manifest)
 	if err != nil {
 		return Loss{}, err
@@ -28,6 +30,9 @@ func (r *Replica) LossSince(ctx context.Context, stored string, manifest json.Ra
 		}
 		present, mapped := map[string]bool{}, map[string]bool{}
 		for _, d := range later.disks() {
+			if !byPath && strings.HasPrefix(d.identity, "/") {
+				d.identity = d.Key
+			}
 			for _, name := range []string{d.Key, d.identity} {
 				present[name] = true
 				mapped[name] = mapped[name] || d.mapped

@@ -3,6 +3,8 @@ package roles
 import (
 	"context"
 	"time"
+
+	"lunar/appliance/api"
 )
 
 const (
@@ -20,7 +22,7 @@ const (
 )
 
 func (e *Engine) pressure(ctx context.Context, r *Record) spacePressure {
-	if r.Role != primary || len(r.Points) < 2 {
+	if r.Role != primary || len(r.Points) == 0 {
 		return spaceAmple
 	}
 	var growth int64
@@ -39,15 +41,12 @@ func (e *Engine) pressure(ctx context.Context, r *Record) spacePressure {
 // reclaim deletes points ahead of their retention, so that hosts can write. Low space costs only the points that a
 // reachable standby has. Exhausted space also costs the older points of this term. The history from before a failover
 // may be the only history that is left, and stays.
-func (r *Record) reclaim(pressure spacePressure, now time.Time) {
-	inContact := r.Problem == "" && !r.tookOver()
+func (r *Record) reclaim(pressure spacePressure, inContact bool, now time.Time) {
 	var expired []string
 	for i := 0; pressure != spaceAmple && i < len(r.Points); i++ {
 		p := &r.Points[i]
 		dispensable := p.AtPeer && inContact || pressure == spaceExhausted && r.own(p)
-		// Without a base, the sites compare checksums when the link returns.
-		outdated := r.Problem != "" && !r.pinned(p) && now.Sub(p.Taken) > 2*r.Every+baseGrace
-		if dispensable && r.covered(p) && (outdated || !r.needed(p, now)) {
+		if dispensable && (r.covered(p) && !r.needed(p, now) || !inContact && r.isStuckOn(p, now)) {
 			expired = append(expired, p.Stored)
 			r.Reclaimed = now
 		}
@@ -55,15 +54,21 @@ func (r *Record) reclaim(pressure spacePressure, now time.Time) {
 	r.discard(expired...)
 }
 
-// Reclaim frees space during a long transfer, when no step does.
+// isStuckOn reports whether p holds space although replication cannot use it: no new point fits, or the link has been
+// down for long. The images have all of its writes, and without a base the sites compare checksums.
+func (r *Record) isStuckOn(p *Point, now time.Time) bool {
+	age := now.Sub(p.Taken)
+	noRoom := api.Code(r.ProblemCode) == api.Full && age > r.Every
+	return !r.pinned(p) && (noRoom || r.Problem != "" && r.covered(p) && age > 2*r.Every+baseGrace)
+}
+
+// Reclaim frees space right after an answer of the standby, or during a transfer.
 func (e *Engine) Reclaim(ctx context.Context) error {
 	if r, err := e.Store.Load(ctx); err != nil || e.pressure(ctx, &r) == spaceAmple {
 		return err
 	}
 	r, found, err := e.survey(ctx, func(r *Record) error {
-		if r.Problem == "" { // the transfer keeps its base
-			r.reclaim(e.pressure(ctx, r), e.Clock.Now())
-		}
+		r.reclaim(e.pressure(ctx, r), true, e.Clock.Now())
 		return nil
 	})
 	if err != nil {

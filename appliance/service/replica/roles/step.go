@@ -1,6 +1,7 @@
 package roles
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -59,7 +60,7 @@ func (e *Engine) ClearProblem(ctx context.Context) error {
 func (e *Engine) step(ctx context.Context) (time.Duration, error) {
 	r, found, err := e.survey(ctx, func(r *Record) error {
 		r.expire(e.Clock.Now())
-		r.reclaim(e.pressure(ctx, r), e.Clock.Now())
+		r.reclaim(e.pressure(ctx, r), false, e.Clock.Now())
 		r.planVerification(e.Clock.Now())
 		return nil
 	})
@@ -83,6 +84,9 @@ func (e *Engine) step(ctx context.Context) (time.Duration, error) {
 	}
 	awaited := r.final() != nil // by a planned failover
 	r, sent, sendErr := e.send(ctx)
+	if sendErr == nil && r.Role == primary {
+		dropErr = cmp.Or(e.Reclaim(ctx), dropErr)
+	}
 	if errors.Join(takeErr, sendErr) == nil && !r.Verifying.Began.IsZero() {
 		var urgent bool
 		urgent, sendErr = e.verifySlice(ctx)
