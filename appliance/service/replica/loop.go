@@ -43,23 +43,26 @@ type pointBacklog struct {
 }
 
 // startLoop needs mu.
-func (n *nodeRunner) startLoop(
-	ctx context.Context, r *records.Replica, term *coordinator.Coordinator, running *sync.WaitGroup,
-) *replicaLoop {
+func (n *nodeRunner) startLoop(ctx context.Context, r *records.Replica, term *coordinator.Coordinator) {
+	ctx, end, err := n.svc.deps.Failover.Work.Begin(ctx, r.VolumeID)
+	if err != nil {
+		return
+	}
 	l := &replicaLoop{
 		record: replicaRecord{n.svc, r.ID, r.VolumeID}, volumeID: r.VolumeID, term: term, seen: r, interrupt: func() {},
 		news: make(chan struct{}, 1),
 	}
 	l.rate.Store(r.Rate)
 	ctx, l.cancel = context.WithCancel(api.WithAuthor(ctx, jobObject(r)))
-	running.Go(func() {
+	n.loops[r.ID] = l
+	n.tasks.Go(func() {
+		defer end()
 		defer n.changed.Signal()
 		l.run(ctx)
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		delete(n.loops, r.ID)
 	})
-	return l
 }
 
 // observe wakes the loop if r gives it new work. A failover must not wait for a dead site or a long transfer.

@@ -125,15 +125,13 @@ func (n *nodeRunner) termOf(volumeID string) *coordinator.Coordinator {
 
 // runLoops runs a loop for each replica on a volume. It is a failover.TermWork.
 func (n *nodeRunner) runLoops(ctx context.Context, v *volumes.Volume, term *coordinator.Coordinator) {
-	var running sync.WaitGroup
-	defer running.Wait()
 	for ctx.Err() == nil && n.termOf(v.ID) == term {
 		changed := n.changed.Next()
 		n.mu.Lock()
 		if all := n.known.Load(); all != nil {
 			for i := range *all {
 				if r := &(*all)[i]; r.VolumeID == v.ID && n.loops[r.ID] == nil {
-					n.loops[r.ID] = n.startLoop(ctx, r, term, &running)
+					n.startLoop(ctx, r, term)
 				}
 			}
 		}

@@ -63,6 +63,7 @@ type Service struct {
 	participant *swap.Participant
 	changed     chan struct{}
 	reviewed    operation.Broadcast
+	running     sync.WaitGroup
 	spareWindow *semaphore.Weighted
 
 	mu      sync.Mutex           // guards what follows
@@ -137,8 +138,7 @@ func (svc *Service) Changed() {
 
 // Run starts and stops the moves until ctx ends, and returns when they have closed their images.
 func (svc *Service) Run(ctx context.Context) {
-	var terms sync.WaitGroup
-	terms.Go(func() { svc.deps.Failover.WhileCoordinating(ctx, svc.runMoves) })
+	svc.running.Go(func() { svc.deps.Failover.WhileCoordinating(ctx, svc.runMoves) })
 	var moves []records.Move
 	for stale := false; ctx.Err() == nil; {
 		var again <-chan time.Time
@@ -160,7 +160,7 @@ func (svc *Service) Run(ctx context.Context) {
 		}
 		svc.review(ctx, moves)
 	}
-	terms.Wait()
+	svc.running.Wait()
 	svc.participant.Close(context.WithoutCancel(ctx))
 }
 
@@ -221,8 +221,6 @@ func (svc *Service) review(ctx context.Context, moves []records.Move) {
 
 // runMoves runs the moves from a volume. It is a failover.TermWork.
 func (svc *Service) runMoves(ctx context.Context, v *volumes.Volume, c *coordinator.Coordinator) {
-	var running sync.WaitGroup
-	defer running.Wait()
 	for {
 		select {
 		case <-svc.reviewed.Next(): // it repeats while there are moves
@@ -232,23 +230,23 @@ func (svc *Service) runMoves(ctx context.Context, v *volumes.Volume, c *coordina
 		svc.mu.Lock()
 		for i := range svc.due {
 			if m := &svc.due[i]; m.From.VolumeID == v.ID && svc.tasks[m.ID] == nil {
-				svc.start(ctx, m, c, &running)
+				svc.start(ctx, m, c)
 			}
 		}
 		svc.mu.Unlock()
 	}
 }
 
-// start needs mu.
-func (svc *Service) start(ctx context.Context, m *records.Move, c *coordinator.Coordinator, running *sync.WaitGroup) {
-	ctx, end, err := svc.deps.Failover.Work.Begin(ctx, m.To.VolumeID)
+// start needs mu. The term does not wait for the task, so a move to a hung disk delays no move of the next term.
+func (svc *Service) start(ctx context.Context, m *records.Move, c *coordinator.Coordinator) {
+	ctx, end, err := svc.deps.Failover.Work.Begin(ctx, m.From.VolumeID, m.To.VolumeID)
 	if err != nil {
 		return
 	}
 	t := &moveTask{svc: svc, move: *m, coordinator: c}
 	svc.tasks[m.ID] = t
 	delete(svc.stopped, m.ID)
-	running.Go(func() {
+	svc.running.Go(func() {
 		defer end()
 		released := t.run(ctx)
 		svc.mu.Lock()
