@@ -218,7 +218,7 @@ func (f *farSite) Transfer(
 	defer svc.runner.beginJob("replica.send", r, sender.Counts).end()
 	err = f.check(f.runSender(ctx, r, sender))
 	if f.connections, f.transferred = sender.Connections(), true; err != nil {
-		f.connections = 0 // they may have been too many
+		f.connections = min(f.connections, stream.FirstConnections) // they may have been too many
 	}
 	counts := sender.Counts()
 	f.loop.backlog.Store(&pointBacklog{p.Stored, counts.Waiting})

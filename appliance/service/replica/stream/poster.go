@@ -3,6 +3,7 @@ package stream
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -125,7 +126,7 @@ func (p *batchPoster) postOnce(ctx context.Context, body []byte) (answer []byte,
 		answer, err = io.ReadAll(io.LimitReader(resp.Body, maxFrames+1))
 	}
 	if err != nil && ctx.Err() != nil {
-		return nil, false, context.Cause(ctx)
+		return nil, errors.Is(context.Cause(ctx), errStarved), context.Cause(ctx)
 	}
 	return answer, err != nil, err
 }
@@ -153,6 +154,8 @@ func (b *lentBody) withdraw() {
 	b.rest = nil
 }
 
+var errStarved = errors.New("it has made no progress while other connections have")
+
 // limitStalls returns the context for one request.
 func (p *batchPoster) limitStalls(ctx context.Context) (_ context.Context, release func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -162,7 +165,9 @@ func (p *batchPoster) limitStalls(ctx context.Context) (_ context.Context, relea
 	silence := func() time.Duration { return time.Since(*cmp.Or(p.heard.Load(), &time.Time{})) }
 	stop := onStall(silence, fail("the other site has taken no data for %v", stallLimit))
 	whole := time.AfterFunc(requestLimit, fail("the other site has not taken one batch of data within %v", requestLimit))
+	starved := time.AfterFunc(starvedLimit-stallLimit, func() { cancel(errStarved) }) // before the receiver refuses
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
+		starved.Reset(starvedLimit - stallLimit)
 		p.heard.Store(new(time.Now()))
 		return nil
 	}})
@@ -170,6 +175,7 @@ func (p *batchPoster) limitStalls(ctx context.Context) (_ context.Context, relea
 		cancel(nil)
 		stop()
 		whole.Stop()
+		starved.Stop()
 	}
 }
 

@@ -23,6 +23,7 @@ import (
 const (
 	MaxConnections      = 48
 	minConnections      = 16
+	FirstConnections    = minConnections // on a link that is not known yet
 	slowLinkConnections = 2
 	quickBatch          = time.Second
 	slowBatch           = 5 * time.Second
@@ -77,7 +78,7 @@ func NewSender(images []SourceImage, opts SendOptions) (*Sender, error) {
 		return nil, err
 	}
 	return &Sender{images: images, row: row, poster: newBatchPoster(opts), plan: plan,
-		connections: min(cmp.Or(opts.Connections, minConnections), MaxConnections),
+		connections: min(cmp.Or(opts.Connections, FirstConnections), MaxConnections),
 		counts:      Counts{Waiting: bytesToRead(plan.pieces)}}, nil
 }
 
