@@ -159,8 +159,8 @@ func (p *imagePlan) leaveReplica(r *records.Replica) {
 	case role == api.ReplicaPrimary:
 		p.note(api.MoveLoss, api.NoteLeavesReplica, r.Name,
 			"it leaves replica %s: site %s takes it for deleted, and loses it as the points expire", r.Name, r.Site).
-			hint("once all its images have moved: lunarctl replica set %s --source %s", r.Name,
-				terminal.ShellWord(strings.TrimSuffix(p.destination.record.Name+"/"+r.Folder, "/")))
+			hint("once all its images have moved: lunarctl replica set %s --source %s/PATH", r.Name,
+				p.destination.record.Name)
 	default:
 		p.obstacle(api.NoteLeavesReplica, r.Name, "it belongs to replica %s, which is %s", r.Name, r.Role).
 			hint("see: lunarctl replica show %s", r.Name)

@@ -26,11 +26,19 @@ const unknownKeep = "400 last"
 
 // carriedPart returns the fields that a volume carries.
 func carriedPart(r *records.Replica) *records.Replica {
+	state := roles.State{
+		Role: string(api.ReplicaStandby), Pins: r.Pins, Suspect: r.Suspect, Mismatched: r.Mismatched, Takeover: r.Takeover,
+	}
+	if r.Role == string(api.ReplicaStale) { // its points would make it a primary
+		state.Role, state.Disowned = r.Role, r.Disowned
+		state.Head, state.Past = r.Head, r.Past
+		state.Serial = r.Serial
+	}
 	return &records.Replica{
 		Name: r.Name, Site: r.Site, SiteKey: r.SiteKey, Guest: true, FirstSite: !r.IsSecondSite(),
 		Folder: r.Folder, Sources: r.Sources, ReplicaSettings: r.ReplicaSettings, StandbyKeep: r.StandbyKeep, Far: r.Far,
 		OwnPortGroups: r.OwnPortGroups,
-		ReplicaState:  roles.State{Role: string(api.ReplicaStandby), Pins: r.Pins, Suspect: r.Suspect, Mismatched: r.Mismatched},
+		ReplicaState:  state,
 	}
 }
 
@@ -58,6 +66,7 @@ func recordOfOrphan(id string, o *points.Orphan) (*records.Replica, error) {
 		name := fmt.Sprintf("adopted-%.8s", id)
 		saved = records.Replica{
 			Name: name, Guest: true, Folder: name, Sources: o.Sources,
+			FirstSite:       o.Newest.Local == (o.Newest.Number%2 == 1), // if the sites have taken turns
 			ReplicaSettings: records.ReplicaSettings{Every: defaultEvery, Keep: unknownKeep},
 			Far:             records.ReplicaNotice{Place: "?", Every: defaultEvery},
 		}
@@ -65,7 +74,8 @@ func recordOfOrphan(id string, o *points.Orphan) (*records.Replica, error) {
 	r := carriedPart(&saved)
 	r.ID = id
 	r.Adopted = true
-	if len(r.Pins) > roles.MaxPoints || len(r.Suspect) > points.MaxImages || terminal.Escape(r.Site) != r.Site {
+	if len(r.Pins) > roles.MaxPoints || len(r.Suspect) > points.MaxImages || terminal.Escape(r.Site) != r.Site ||
+		(roles.Greeting{Role: r.Role, Head: r.Head, Past: r.Past}).Check() != nil {
 		return nil, api.Errorf(api.Invalid, "its record is malformed")
 	}
 	if len(o.Damaged) > 0 {
@@ -91,7 +101,8 @@ func (svc *Service) adopt(ctx context.Context, v *volumes.Volume, id string) (no
 	name := r.Name
 	err = svc.deps.Store.Add(ctx, r, func(others []records.Replica) error {
 		if i := slices.IndexFunc(others, withID(id)); i >= 0 {
-			return api.Errorf(api.Exists, "replica %s is on volume %s", others[i].Name, svc.volumeName(&others[i]))
+			return api.Errorf(api.Exists, "replica %s is on volume %s", others[i].Name, svc.volumeName(&others[i])).
+				WithHint("if its points there are gone, delete it by its name to have these points adopted")
 		}
 		if slices.ContainsFunc(others, named(r.Name)) {
 			r.Name = fmt.Sprintf("%.13s-%s", name, id)

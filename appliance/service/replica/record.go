@@ -50,7 +50,7 @@ func (rr replicaRecord) Save(ctx context.Context, revision int64, s roles.State)
 			return store.ErrConflict
 		}
 		was, r.ReplicaState = r.ReplicaState, s
-		if s.Role == string(api.ReplicaPromoting) || s.Takeover.Term != "" {
+		if s.Role == string(api.ReplicaPromoting) || s.Takeover.Term != "" && !s.Takeover.At.Equal(was.Takeover.At) {
 			r.Adopted = false
 		}
 		if was.Role != s.Role { // only an administrator makes a site the primary again, wherever it is by then

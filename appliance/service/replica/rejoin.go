@@ -121,8 +121,10 @@ func (svc *Service) answerRejoin(ctx context.Context, from site.Peer, request re
 			return "", err
 		}
 		r.ReplicaState = roles.NewStale(roles.SystemClock{})
+		r.Adopted = true // so their release sends nothing
 	}
-	if err := svc.deps.Store.Add(ctx, r, func(others []records.Replica) error { return svc.checkNew(r, others) }); err != nil {
+	check := func(others []records.Replica) error { return svc.checkNew(r, others) }
+	if err := svc.deps.Store.Add(ctx, r, check); err != nil {
 		return "", err
 	}
 	svc.recordEvent(ctx, r, "create", " was restored by site %s", r.Site)
@@ -140,10 +142,9 @@ func (svc *Service) knowsReplica(ctx context.Context, r *records.Replica) (bool,
 	case !errors.Is(err, store.ErrNotFound):
 		return true, err
 	}
-	ids, err := svc.deps.Points.IDsOn(ctx, svc.volumeName(r))
-	if slices.Contains(ids, r.ID) {
+	if _, err := svc.points(r).ReadOrphan(ctx); api.CodeOf(err) != api.NotFound {
 		return false, api.Errorf(api.Unavailable, "it has yet to adopt its points of replica %s", r.Name).
 			WithHint("see `lunarctl status` there")
 	}
-	return false, err
+	return false, nil
 }

@@ -69,6 +69,12 @@ func checkRelocatable(r *records.Replica) error {
 	case r.Role != string(api.ReplicaPrimary):
 		return api.Errorf(api.Refused, "replica %s is %s, and cannot change its volume", r.Name, r.Role)
 	}
+	for i := range r.Points {
+		if p := &r.Points[i]; !p.AtPeer && !p.Broken && p.Term != r.Head.Term {
+			return api.Errorf(api.Refused, "only this site has point %s from before the last failover, and a primary "+
+				"leaves its points behind", p.Name()).WithHint("delete such points, or let them expire")
+		}
+	}
 	if e, ok := errors.AsType[*api.Error](engineRecord(r).CheckDelete(false)); ok {
 		return api.Errorf(e.Code, "%s", e.Message).WithHint("a primary leaves its points behind: first release the " +
 			"other site, and delete pinned and diverged points")
@@ -114,7 +120,14 @@ func (svc *Service) followImages(ctx context.Context, old, moved *records.Replic
 	if err != nil {
 		return err
 	}
-	return changeSources(moved, paths)
+	if err := changeSources(moved, paths); err != nil {
+		return err
+	}
+	arrived, err := svc.ownImages(ctx, moved, nil)
+	if err == nil && len(arrived) == 0 {
+		return api.Errorf(api.NotFound, "there is no image at %.200q", sources[0])
+	}
+	return err
 }
 
 // copyPoints gives the new volume all points of a standby, each as the difference to the point before it.
@@ -137,6 +150,9 @@ func (svc *Service) copyPoints(ctx context.Context, old, moved *records.Replica,
 			err = from.CopyTo(ctx, to, p, base)
 		}
 		base = &old.Points[i]
+	}
+	if err == nil {
+		err = from.CopyNotesTo(ctx, to)
 	}
 	if err == nil {
 		present, err = to.List(ctx)

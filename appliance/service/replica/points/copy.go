@@ -3,6 +3,7 @@ package points
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/replica/stream"
@@ -28,7 +29,8 @@ func (r *Replica) CopyTo(ctx context.Context, to *Replica, p roles.Point, base *
 	if err != nil {
 		return err
 	}
-	sender, err := stream.NewSender(source.Images, stream.SendOptions{Local: session.Stream, From: source.From, NoCompress: true})
+	sender, err := stream.NewSender(source.Images,
+		stream.SendOptions{Local: session.Stream, From: source.From, NoCompress: true})
 	if err == nil {
 		err = sender.Run(ctx)
 	}
@@ -37,4 +39,21 @@ func (r *Replica) CopyTo(ctx context.Context, to *Replica, p roles.Point, base *
 	}
 	_, err = session.Commit(ctx, p)
 	return err
+}
+
+// CopyNotesTo gives another volume the copy of the record, and the list of what the last release has taken away.
+func (r *Replica) CopyNotesTo(ctx context.Context, to *Replica) error {
+	return r.onVolume(func(from *groupVolume) error {
+		for _, name := range []string{recordFile, leftFile} {
+			var content json.RawMessage
+			err := from.readFile(ctx, from.own(name), &content)
+			if err == nil {
+				err = to.onVolume(func(g *groupVolume) error { return g.replaceFile(ctx, g.own(name), content) })
+			}
+			if err != nil && !isLost(err) {
+				return err
+			}
+		}
+		return nil
+	})
 }

@@ -2,6 +2,7 @@ package points
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"lunar/appliance/api"
@@ -76,13 +77,36 @@ func (c *pointClones) promotedTasks() *setup.Description {
 	return d
 }
 
+// newSchedules leaves out the schedules whose namesakes do their work already, as after a failback. It renames those
+// whose namesakes do other work.
+func (g *Group) newSchedules(arriving, present []records.Schedule) (added []records.Schedule) {
+	for _, s := range arriving {
+		if i := slices.IndexFunc(present, func(o records.Schedule) bool { return o.Name == s.Name }); i >= 0 {
+			namesake := &present[i]
+			outside := func(at string) bool { return !inSources(at, namesake.Paths) }
+			covers := len(namesake.Paths) == 0 || len(s.Paths) > 0 && !slices.ContainsFunc(s.Paths, outside)
+			if namesake.Task == s.Task && covers {
+				continue
+			}
+			s.Name = fmt.Sprintf("%.21s-%.8s", s.Name, g.ID)
+		}
+		added = append(added, s)
+	}
+	return added
+}
+
 // queueTasks lets the point's hooks and schedules wait for approval. No failure may stop the failover.
 func (c *pointClones) queueTasks(ctx context.Context) (warnings []string) {
 	d := c.promotedTasks()
 	if len(d.Hooks)+len(d.Schedules) == 0 {
 		return nil
 	}
-	plan, err := c.deps.Setups.Plan(ctx, c.VolumeID, d, taskParts)
+	var plan *setup.Plan
+	present, err := c.deps.Setups.Capture(ctx, c.VolumeID, setup.Schedules)
+	if err == nil {
+		d.Schedules = c.newSchedules(d.Schedules, present.Schedules)
+		plan, err = c.deps.Setups.Plan(ctx, c.VolumeID, d, taskParts)
+	}
 	if err == nil {
 		err = c.deps.Setups.Apply(ctx, plan)
 	}

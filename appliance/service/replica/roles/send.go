@@ -75,7 +75,7 @@ func mayPass(err error) bool {
 // sends reports whether this site sends its points now. No pause holds a final point back.
 func (r *Record) sends() bool {
 	if r.Role != primary {
-		return r.Role == standby && r.leads()
+		return r.Role == standby && r.leads() && r.Displaced == ""
 	}
 	return !r.Paused || r.AwaitsWanted()
 }
