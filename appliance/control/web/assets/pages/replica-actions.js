@@ -36,6 +36,7 @@ export function replicaButtons(r, gone) {
     [r.role === 'stale', 'Fail over …', () => orToast(failOver(r))],
     [r.role === 'primary' || r.role === 'promoting', 'Release …', () => release(r)],
     [r.role === 'standby' && !r.points?.length, 'Seed from a backup …', () => orToast(seed(r))],
+    [r.role === 'primary', 'Verify …', () => verify(r)],
     [true, 'Change …', () => changeReplica(r)],
     [r.paused, 'Resume', () => orToast(setPaused(r, false).then(toast))],
     [!r.paused, 'Pause …', () => pause(r)],
@@ -53,8 +54,44 @@ export function replicaButtons(r, gone) {
  */
 export const pointButtons = (r, p) => [
   !r.test && button('Test …', () => test(r, p.name), { key: `test ${p.name}` }),
+  button(isPinned(p) ? 'Unpin …' : 'Pin …', () => togglePin(r, p), { key: `pin ${p.name}` }),
   button('Delete …', () => removePoint(r, p), { kind: 'danger', key: `delete ${p.name}` }),
 ];
+
+const isPinned = (/** @type {Schema<'ReplicaPoint'>} */ p) => Boolean(p.pins?.some(({ reason }) => reason !== 'test'));
+
+/**
+ * @param {Replica} r
+ * @param {Schema<'ReplicaPoint'>} p
+ */
+function togglePin(r, p) {
+  const pinned = isPinned(p);
+  const verb = pinned ? 'Unpin' : 'Pin';
+  ask({
+    title: `${verb} point ${p.name}`,
+    verb,
+    danger: pinned,
+    about: pinned ? 'The point can then expire at once.' : 'The point stays at this site until you unpin it.',
+    act: async () => {
+      await change(pinned ? 'DELETE' : 'PUT', `${replicaPath(r)}/points/${seg(p.name)}/pin`);
+      return `Point ${p.name} is ${pinned ? 'unpinned' : 'pinned'}`;
+    },
+  });
+}
+
+/** @param {Replica} r */
+const verify = (r) =>
+  ask({
+    title: `Verify ${r.name}`,
+    verb: 'Verify',
+    about: `Both sites read all data, and site ${r.site} is repaired. The verification continues if you close this.`,
+    act: async () => {
+      /** @type {Schema<'ReplicaVerification'>} */
+      const v = await change('POST', `${replicaPath(r)}/verify`);
+      if (v.failed) throw new Error((v.findings ?? []).join('; '));
+      return `${bytes(v.bytes)} are equal, ${plural(v.differed, 'image')} repaired`;
+    },
+  });
 
 /** @param {Replica} r */
 const run = (r) =>

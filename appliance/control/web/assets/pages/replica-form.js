@@ -8,6 +8,7 @@ import { knownSites } from './sites.js';
 /** @typedef {import('../ui.js').Values} Values */
 
 const mib = 2 ** 20;
+const dayNs = 24 * 60 * minuteNs;
 const number = '[0-9]+([.][0-9]+)?';
 
 /** @param {string[]} sources */
@@ -85,8 +86,37 @@ export async function newReplica() {
 
 /** @param {Replica} r */
 export function changeReplica(r) {
-  const fields = [...(r.role === 'primary' ? [sourcesField(r.sources ?? [])] : []), ...settingFields(r)];
-  const wishOf = (/** @type {Values} */ v) => ({ ...settingsOf(v), sources: v.sources && listOf(v.sources) });
+  const volume = { name: 'sources', label: 'Volume', value: r.volume, hint: 'pause the replica before you change it' };
+  const fields = [
+    ...(r.role === 'primary' ? [sourcesField(r.sources ?? [])] : []),
+    ...(r.role === 'standby' ? [volume] : []),
+    { name: 'site', label: 'Other site', value: r.site, hint: 'change it only to replace a removed site' },
+    {
+      name: 'verify',
+      label: 'Verify every (days)',
+      pattern: number,
+      value: (r.verifyEveryNs ?? 0) / dayNs,
+      hint: '0: only on request',
+    },
+    ...(r.role === 'primary'
+      ? [
+          {
+            name: 'to',
+            label: 'Recreate the standby in',
+            value: '',
+            hint: 'VOLUME or VOLUME/FOLDER, if the other site lacks the replica',
+          },
+        ]
+      : []),
+    ...settingFields(r),
+  ];
+  const wishOf = (/** @type {Values} */ v) => ({
+    ...settingsOf(v),
+    sources: v.sources && listOf(v.sources),
+    site: v.site,
+    to: v.to,
+    verifyEveryNs: Math.round(Number(v.verify) * dayNs),
+  });
   /** @type {Values} */
   const before = wishOf(Object.fromEntries(fields.map((f) => [f.name, f.value])));
   ask({

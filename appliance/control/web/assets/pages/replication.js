@@ -102,8 +102,10 @@ function replicaFacts(r) {
     ['Behind', r.newest ? `${span(r.behindNs)}, at point ${r.newest}` : 'no copy yet'],
     ['Under way', r.sending && `point ${r.sending}, ${bytes(r.waiting)} waiting`],
     ['Last success', r.lastSuccess && when(r.lastSuccess)],
+    ['Verified', r.verified?.ended ? when(r.verified.ended) : 'never'],
+    ['Verifying', r.verifying && `${bytes(r.verifying.bytes)} so far`],
   ];
-  return [notices([r.problem, ...(r.warnings ?? [])]), facts(...pairs.flat())];
+  return [notices([r.problem, ...(r.warnings ?? []), ...(r.verified?.findings ?? [])]), facts(...pairs.flat())];
 }
 
 /** @param {Schema<'ReplicaTest'>} test */
@@ -114,11 +116,15 @@ function testFacts({ point, since, target, images }) {
   return [h('h3', {}, 'Test'), facts(...pairs, 'Clones', clones)];
 }
 
+/** @param {Schema<'ReplicaPin'>} pin */
+const pinNote = ({ reason, note, until }) =>
+  h('small', {}, `Pinned${until ? ` until ${when(until)}` : ''}: ${note ?? reason}`);
+
 /** @param {Replica} r */
 function pointsTable(r) {
   const diverged = { class: 'pill warn', title: 'It may have writes that exist nowhere else, and never expires.' };
   const rows = (r.points ?? []).toReversed().map((p) => [
-    [p.name, p.diverged && [' ', h('span', diverged, 'Diverged')]],
+    [p.name, p.diverged && [' ', h('span', diverged, 'Diverged')], p.pins?.map(pinNote)],
     when(p.taken),
     `${plural(p.images, 'image')}, ${bytes(p.size)}`,
     p.wire ? bytes(p.changed) : '–', // only a transfer measures it
