@@ -122,7 +122,7 @@ func (l *Leader) decide(ctx context.Context, p Proposal, failure error) (held ti
 }
 
 func (l *Leader) commit(ctx context.Context, p Proposal) (bool, error) {
-	limited, cancel := context.WithTimeout(ctx, callLimit)
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), callLimit) // hosts wait for the outcome
 	defer cancel()
 	if committed, err := p.Commit(limited); err == nil {
 		return committed, nil
