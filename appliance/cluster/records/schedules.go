@@ -31,6 +31,9 @@ type Schedule struct {
 	NoHooks  bool     `json:"noHooks,omitempty"`
 	Paused   bool     `json:"paused,omitempty"`
 
+	// FormerPaths are the last names that Paths had before renames. An image that takes such a name is included too.
+	FormerPaths []string `json:"formerPaths,omitempty"`
+
 	Compress bool `json:"compress,omitempty"`
 	Encrypt  bool `json:"encrypt,omitempty"`
 

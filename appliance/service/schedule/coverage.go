@@ -42,7 +42,7 @@ func (svc *Service) BackupProblems(ctx context.Context, images []api.Image) (pro
 	covered := map[string]map[string]bool{} // by volume and path
 	for i := range schedules {
 		s, volume := &schedules[i], svc.deps.Volumes.NameOf(schedules[i].VolumeID)
-		paths, _ := selectImages(onVolume[volume], s.Paths)
+		paths, _ := selectImages(onVolume[volume], s.Paths, s.FormerPaths...)
 		if covered[volume] == nil {
 			covered[volume] = map[string]bool{}
 		}

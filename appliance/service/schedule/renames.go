@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"unicode/utf8"
 
 	"lunar/appliance/cluster/records"
@@ -17,22 +18,37 @@ func (svc *Service) Renamed(ctx context.Context, r images.Rename) {
 	if known := svc.known.Load(); r.ByProgram && known != nil && !slices.ContainsFunc(*known, hasPaths) {
 		return
 	}
-	all, _ := svc.deps.Store.List(ctx)
+	all, err := svc.deps.Store.List(ctx)
+	if err != nil {
+		svc.deps.Log.Warn("no schedule follows a rename", "volume", r.Volume.Name(), "from", r.From, "error", err)
+	}
 	for _, s := range all {
 		renamed := func(path string) bool { return images.IsWithin(path, r.From) }
 		if !hasPaths(s) || !slices.ContainsFunc(s.Paths, renamed) || !utf8.ValidString(r.To) {
 			continue
 		}
-		_, err := svc.deps.Store.Update(ctx, s.Name, func(s *records.Schedule) error {
-			for i := 0; hasPaths(*s) && i < len(s.Paths); i++ {
-				s.Paths[i] = r.Apply(s.Paths[i])
-			}
-			return nil
-		})
+		_, err := svc.deps.Store.Update(ctx, s.Name, func(s *records.Schedule) error { return follow(s, r) })
 		text := fmt.Sprintf("schedule %s follows %s to %s", s.Name, r.From, r.To)
 		if err != nil {
 			text = fmt.Sprintf("schedule %s does not follow %s to %s: %v", s.Name, r.From, r.To, err)
 		}
 		svc.deps.Events.Record(ctx, records.Event{Kind: "schedule.change", Volume: r.Volume.Name(), Text: text})
 	}
+}
+
+// follow also remembers the old names: programs and administrators replace an image by renaming it aside.
+func follow(s *records.Schedule, r images.Rename) error {
+	for i, path := range s.Paths {
+		if s.VolumeID == r.Volume.ID && images.IsWithin(path, r.From) {
+			s.Paths[i] = r.Apply(path)
+			s.FormerPaths = append(slices.DeleteFunc(s.FormerPaths, func(p string) bool { return p == path }), path)
+		}
+	}
+	for len(strings.Join(s.FormerPaths, "")) > maxSpecBytes/4 {
+		s.FormerPaths = s.FormerPaths[1:]
+	}
+	if len(strings.Join(s.Paths, ""))+len(s.To)+len(s.EnvFile) > maxSpecBytes {
+		return invalid("its paths would exceed %d bytes", maxSpecBytes)
+	}
+	return nil
 }

@@ -26,7 +26,7 @@ func (svc *Service) BackupAges(ctx context.Context) ([]api.BackupAge, error) {
 	onVolume := byVolume(images)
 	for i := range schedules {
 		s, volume := &schedules[i], svc.deps.Volumes.NameOf(schedules[i].VolumeID)
-		paths, _ := selectImages(onVolume[volume], s.Paths)
+		paths, _ := selectImages(onVolume[volume], s.Paths, s.FormerPaths...)
 		table, isOverdue := ageTableOf(s, new(ages[s.ID])), overdueTest(s, svc.clock.now())
 		for _, path := range paths {
 			age := table.of(path)

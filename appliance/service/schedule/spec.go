@@ -66,6 +66,7 @@ func (svc *Service) setSources(ctx context.Context, s *records.Schedule, sources
 		return err
 	}
 	s.VolumeID, s.Paths = v.ID, nil
+	s.FormerPaths = nil
 	for _, source := range sources {
 		on, p, _ := strings.Cut(strings.TrimRight(source, "/"), "/")
 		if on != name {

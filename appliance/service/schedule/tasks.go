@@ -94,14 +94,14 @@ func (a *taskAttempt) work(ctx context.Context) error {
 
 // selectImages returns the paths of the images at or below the wanted paths, or of all images if
 // none are given, and the wanted paths that have no image.
-func selectImages(all []api.Image, wanted []string) (paths, unmatched []string) {
+func selectImages(all []api.Image, wanted []string, optional ...string) (paths, unmatched []string) {
 	unmatched = slices.Clone(wanted)
 	for _, image := range all {
 		// What is unreadable may be a folder.
 		covers := func(p string) bool {
 			return images.IsWithin(image.Path, p) || image.Unreadable && images.IsWithin(p, image.Path)
 		}
-		if len(wanted) == 0 || slices.ContainsFunc(wanted, covers) {
+		if len(wanted) == 0 || slices.ContainsFunc(wanted, covers) || slices.ContainsFunc(optional, covers) {
 			paths, unmatched = append(paths, image.Path), slices.DeleteFunc(unmatched, covers)
 		}
 	}
@@ -129,7 +129,7 @@ func (a *taskAttempt) withImages(ctx context.Context, do func(context.Context, [
 		if err != nil {
 			return err
 		}
-		paths, unmatched := selectImages(all, a.s.Paths)
+		paths, unmatched := selectImages(all, a.s.Paths, a.s.FormerPaths...)
 		a.listed, a.unreadable = paths, unreadableAmong(all, paths)
 		gone := noImageAt(a.volume, unmatched).WithHint("name others: lunarctl schedule set %s --source VOLUME/PATH", a.s.Name)
 		switch {

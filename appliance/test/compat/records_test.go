@@ -74,6 +74,7 @@ var fieldFeatures = map[string]string{
 var restoredFields = map[string]string{
 	"volume.destinations{}":        "the next run writes it again",
 	"volume.changedUnmounted":      "an older node discards unfinished snapshots at every mount",
+	"schedule.formerPaths[]":       "the renamed image stays a source, and backup-uncovered names a mapped successor",
 	"member.features[]":            "the nodes copy it from the sessions again",
 	"alert-journal.active[].kind":  fromTheKey,
 	"alert-journal.active[].page":  fromTheKey,

@@ -23,7 +23,7 @@ func (g *Group) adoptTasks(m *pointManifest, d *setup.Description) {
 		}
 	}
 	for _, s := range d.Schedules {
-		s.Paths = g.overlap(s.Paths)
+		s.Paths, s.FormerPaths = g.overlap(s.Paths), nil
 		if len(s.Paths) > 0 && (s.Task == api.TaskSnapshot || s.Task == api.TaskBackup) {
 			m.Setup.Schedules = append(m.Setup.Schedules, s)
 		}
@@ -66,7 +66,7 @@ func (c *pointClones) promotedTasks() *setup.Description {
 				paths = append(paths, c.pathOf(relative))
 			}
 		}
-		s.Paths = paths
+		s.Paths, s.FormerPaths = paths, nil
 		if slices.Contains(paths, "") {
 			s.Paths = nil
 		}
@@ -116,5 +116,6 @@ func (c *pointClones) queueTasks(ctx context.Context) (warnings []string) {
 	case plan.Waiting.Digest == "":
 		return plan.Warnings
 	}
-	return append(plan.Warnings, "hooks and schedules are disabled until approved: lunarctl volume approve "+c.volume.Name())
+	return append(plan.Warnings,
+		"hooks and schedules are disabled until approved: lunarctl volume approve "+c.volume.Name())
 }
