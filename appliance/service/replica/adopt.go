@@ -26,19 +26,11 @@ const unknownKeep = "400 last"
 
 // carriedPart returns the fields that a volume carries.
 func carriedPart(r *records.Replica) *records.Replica {
-	state := roles.State{
-		Role: string(api.ReplicaStandby), Pins: r.Pins, Suspect: r.Suspect, Mismatched: r.Mismatched, Takeover: r.Takeover,
-	}
-	if r.Role == string(api.ReplicaStale) { // its points would make it a primary
-		state.Role, state.Disowned = r.Role, r.Disowned
-		state.Head, state.Past = r.Head, r.Past
-		state.Serial = r.Serial
-	}
 	return &records.Replica{
 		Name: r.Name, Site: r.Site, SiteKey: r.SiteKey, Guest: true, FirstSite: !r.IsSecondSite(),
 		Folder: r.Folder, Sources: r.Sources, ReplicaSettings: r.ReplicaSettings, StandbyKeep: r.StandbyKeep, Far: r.Far,
 		OwnPortGroups: r.OwnPortGroups,
-		ReplicaState:  state,
+		ReplicaState:  roles.Carried(&r.ReplicaState),
 	}
 }
 
@@ -55,8 +47,8 @@ func (l *replicaLoop) carryRecord(ctx context.Context, r *records.Replica) {
 	l.carried = data
 }
 
-// recordOfOrphan returns a valid record without its volume. Release 0.7 stores no copy of the record; its standby gets a
-// name and a folder from its ID, and no site.
+// recordOfOrphan returns a valid record without its volume. Release 0.7 stores no copy of the record; its standby gets
+// a name and a folder from its ID, and no site.
 func recordOfOrphan(id string, o *points.Orphan) (*records.Replica, error) {
 	var saved records.Replica
 	if json.Unmarshal(o.Record, &saved) != nil {

@@ -70,6 +70,17 @@ var safetyMutants = []mutants.Mutant{
 	breaks("damage is noticed", "survey.go", "found[r.Points[i].Stored] != Whole", "$0 && !BROKEN"),
 }
 
+// recoveryMutants lose a pinned point, or leave corruption. TestRecoverySimulation must find each.
+var recoveryMutants = []mutants.Mutant{
+	breaks("a pinned point stays", "expiry.go", "r.pinned(p) ||", "r.pinned(p) && !BROKEN ||"),
+	breaks("deleting it needs force", "commands.go", "r.pinned(p) && !force", "$0 && !BROKEN"),
+	breaks("a full volume spares it", "reclaim.go", "!r.needed(p, now)", "($0 || BROKEN)"),
+	breaks("a repair pins the compared point", "compare.go", "return r.pin(", "if BROKEN { return nil }; $0"),
+	breaks("a difference is repaired", "compare.go", "verdicts[i] == extentDiffers &&", "$0 !BROKEN &&"),
+	breaks("a verification waits for the repair", "verify.go", "p.Serial < was.After", "$0 && !BROKEN"),
+	breaks("a verification covers all images", "verify.go", "case len(extents) > 0", "$0 && !BROKEN"),
+}
+
 // accessMutants let a host write to both sites, or keep a primary from serving. Its simulation must find each.
 var accessMutants = []mutants.Mutant{
 	breaks("a stale site serves no new session", "access.go", "return r.hasImages() &&", "$0 !BROKEN &&"),
@@ -112,6 +123,13 @@ var serviceMutants = []mutants.Mutant{
 	breaks("a refusal is not tried at once again", "step.go", "!mayPass(sendErr)", "$0 && !BROKEN"),
 	breaks("a lie about terms is forgotten", "send.go", "r.PeerNumber = 0", "if !BROKEN { $0 }"),
 
+	// Recovery.
+	breaks("a mismatched point is no base", "send.go", "base.Serial <= r.Mismatched", "$0 && !BROKEN"),
+	breaks("a test pins its point", "pins.go", "r.Tested == p.Name()", "$0 && !BROKEN"),
+	breaks("a point goes ahead of a planned failover", "answers.go", "g.Prepare", "$0 && !BROKEN"),
+	breaks("a lost standby has no points", "reclaim.go", "p.AtPeer && inContact", "p.AtPeer && (inContact || BROKEN)"),
+	breaks("an adopted site stays stale", "survey.go", "s.Role == stale", "$0 && !BROKEN"),
+
 	// A promotion that is aborted.
 	breaks("an abort unmaps the LUNs", "abort.go", "if err := e.Volume.UnmapPromoted(ctx, p.Term)",
 		"if BROKEN { _, err := e.update(ctx, func(r *Record) error { r.become(standby); return nil }); "+
@@ -143,6 +161,7 @@ var serviceMutants = []mutants.Mutant{
 func TestMutantsApply(t *testing.T) {
 	mutants.Apply(t, safetyMutants)
 	mutants.Apply(t, accessMutants)
+	mutants.Apply(t, recoveryMutants)
 	mutants.Apply(t, serviceMutants)
 }
 
@@ -153,6 +172,7 @@ func TestMutants(t *testing.T) {
 	}
 	count := fmt.Sprint("LUNAR_SEEDS=", len(seeds.List(t, 3000)))
 	mutants.Hunt(t, safetyMutants, `LUNAR_SEED=.*`, count, "-test.run=^TestSimulation$")
+	mutants.Hunt(t, recoveryMutants, `LUNAR_SEED=.*`, count, "-test.run=^TestRecoverySimulation$")
 	mutants.Hunt(t, serviceMutants, `--- FAIL.*`, count, "-test.skip=Simulation$|^TestMutants")
 }
 

@@ -14,9 +14,15 @@ import (
 // TestSimulation runs two sites through faults and administrators' whims. Then everything heals, and the advice
 // of the status must lead to a standby that equals the primary.
 func TestSimulation(t *testing.T) {
+	simulateSeeds(t, false, "received", "released", "planned failover", "primary to stale", "stale to primary",
+		"promoting to standby", "restored", "replaced", "damaged", "diverged", "lie received")
+}
+
+func simulateSeeds(t *testing.T, recovery bool, expected ...string) {
 	list, seen := seeds.List(t, 300), map[string]int{}
 	for _, seed := range list {
 		w := newWorld(seed)
+		w.recovery = recovery
 		if w.seen = seen; len(list) == 1 {
 			w.trace = t.Logf
 		}
@@ -27,10 +33,7 @@ func TestSimulation(t *testing.T) {
 		}
 	}
 	t.Log(seen)
-	for _, what := range []string{
-		"received", "released", "planned failover", "primary to stale", "stale to primary", "promoting to standby",
-		"restored", "replaced", "damaged", "diverged", "lie received",
-	} {
+	for _, what := range expected {
 		if len(list) >= 300 && seen[what] == 0 {
 			t.Errorf("%q has never happened", what)
 		}
@@ -50,6 +53,9 @@ func (w *simWorld) simulate() {
 		if w.chance(500) {
 			events = append(events, event)
 		}
+	}
+	if w.recovery {
+		events = append(events, w.recoveryEvents()...)
 	}
 	faults, lively := []int{0, 4, 15, 40}[w.rand.IntN(4)], 30+w.rand.IntN(100)
 	w.write(w.sites[0])
@@ -257,6 +263,7 @@ func (t *simTask) checkChange(before *Record) {
 	if t.forces && t.name != "release" {
 		t.forgiveDeletion(before)
 	}
+	t.checkPins(before)
 	if r.Offered != before.Offered {
 		s.travelled |= t.taken[r.Offered.Name()].content
 	}
@@ -350,6 +357,7 @@ func (w *simWorld) heal() {
 	w.log("healing")
 	for _, s := range w.sites {
 		s.record.Paused, s.inUse = false, false
+		s.record.Pins, s.record.VerifyEvery = nil, 0
 	}
 	w.settle()
 	if w.sites[0].record.Role == primary && w.sites[1].record.Role == primary {
@@ -379,6 +387,9 @@ func (w *simWorld) heal() {
 	}
 	w.write(first)
 	w.must(first, runNow)
+	if w.recovery {
+		w.healByVerifying(first)
+	}
 	w.skipWeek(first)
 	w.settle()
 	w.checkHealed(first)

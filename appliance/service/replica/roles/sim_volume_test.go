@@ -17,6 +17,7 @@ type simVolume struct {
 	session simSession
 	refuses func(Point) error // in Receive
 	used    int64             // percent of the space beyond the reserve
+	rot     corruption        // of the live images
 }
 
 type simImage struct {
@@ -30,12 +31,15 @@ type simPoint struct {
 	condition Condition
 	content   writes
 	plan      []*simImage
+	rot       corruption
 }
 
 type simSession struct {
-	name    string
-	content writes
-	arrived bool
+	name     string
+	content  writes
+	arrived  bool
+	rot      corruption
+	compares bool // it trusts no block
 }
 
 var errGone = api.Errorf(api.Failed, "it is gone")
@@ -104,11 +108,11 @@ func (t *simTask) Drop(_ context.Context, stored string) error {
 }
 
 // snapshot makes a point in two steps.
-func (t *simTask) snapshot(p Point, content writes) (Point, error) {
+func (t *simTask) snapshot(p Point, content writes, rot corruption) (Point, error) {
 	if t.site.points[p.Stored] != nil {
 		return p, errGone
 	}
-	made := &simPoint{Point: p, condition: Partial, content: content}
+	made := &simPoint{Point: p, condition: Partial, content: content, rot: rot}
 	t.site.points[p.Stored] = made
 	if err := t.io("manifest of " + p.Stored); err != nil {
 		return p, err
@@ -130,7 +134,7 @@ func (t *simTask) Take(_ context.Context, p Point) (Point, error) {
 	}
 	t.taken[p.Name()] = takenPoint{t.site.liveContent(), t.now}
 	t.seen["taken"]++
-	return t.snapshot(p, t.site.liveContent())
+	return t.snapshot(p, t.site.liveContent(), t.site.rot)
 }
 
 func (t *simTask) Manifest(_ context.Context, p Point) (json.RawMessage, error) {
@@ -147,13 +151,14 @@ func (t *simTask) Receive(_ context.Context, p Point, base *Point, _ json.RawMes
 	if t.site.refuses != nil && t.site.refuses(p) != nil {
 		return nil, t.site.refuses(p)
 	}
-	session := simSession{name: p.Stored}
+	session := simSession{name: p.Stored, compares: len(t.site.record.Suspect) > 0}
 	if base != nil {
 		from := t.site.whole(base.Stored)
 		if from == nil {
 			return nil, errGone
 		}
 		session.content = from.content
+		session.rot = from.rot
 	}
 	t.site.session = session
 	return nil, t.result()
@@ -167,11 +172,14 @@ func (t *simTask) Transfer(_ context.Context, p Point, base *Point, w Welcome) (
 	if err != nil || t.cut || !readable || session.name != w.Session {
 		return Traffic{}, errInjected
 	}
-	session.content ^= from.content
-	if base != nil {
-		session.content ^= t.site.whole(base.Stored).content
-	} else {
+	if base == nil {
 		t.seen["sent without a base"]++
+	}
+	if base == nil || session.compares {
+		session.content, session.rot = from.content, from.rot
+	} else {
+		session.content ^= from.content ^ t.site.whole(base.Stored).content
+		session.rot ^= from.rot ^ t.site.whole(base.Stored).rot
 	}
 	session.arrived = true
 	return Traffic{Changed: 3, Sent: 2, Wire: 1}, t.result()
@@ -190,7 +198,7 @@ func (t *simTask) Seal(_ context.Context, p Point) (Point, error) {
 	}
 	t.site.travelled |= session.content
 	t.seen["received"]++
-	return t.snapshot(p, session.content)
+	return t.snapshot(p, session.content, session.rot)
 }
 
 func (t *simTask) CheckRelease(context.Context) error {
@@ -229,6 +237,7 @@ func (t *simTask) Release(_ context.Context, p Point) (Point, error) {
 			final.condition, t.site.had[p.Name()] = Whole, true
 			t.taken[p.Name()] = takenPoint{final.content, t.now}
 			t.seen["released"]++
+			final.rot = t.site.rot
 			return p, t.result()
 		case final.plan[i] != nil && final.plan[i] == t.site.live[i]:
 			final.content |= final.plan[i].content
@@ -264,6 +273,7 @@ func (t *simTask) Promote(_ context.Context, p Point, term string) error {
 		}
 		if t.site.live[i] == nil {
 			t.site.live[i] = &simImage{content: t.site.whole(p.Stored).content & ofImage[i], term: term}
+			t.site.rot = t.site.whole(p.Stored).rot
 		}
 	}
 	if t.site.record.Promotion.UnderWay(term) {

@@ -21,19 +21,20 @@ var ofImage = [2]writes{0x5555555555555555, 0xaaaaaaaaaaaaaaaa}
 
 // simWorld has two sites, and runs the engine's calls at them as coroutines that take turns at each I/O.
 type simWorld struct {
-	rand    *rand.Rand
-	now     time.Time
-	sites   [2]*simSite
-	tasks   []*simTask
-	faults  int // per 1000 calls: how many fail, and how many stall
-	cut     bool
-	counter int
-	written int
-	taken   map[string]takenPoint // by name
-	liar    *simSite
-	failure string
-	trace   func(format string, args ...any)
-	seen    map[string]int // how often something has happened, over all seeds
+	rand     *rand.Rand
+	now      time.Time
+	sites    [2]*simSite
+	tasks    []*simTask
+	faults   int // per 1000 calls: how many fail, and how many stall
+	cut      bool
+	counter  int
+	written  int
+	taken    map[string]takenPoint // by name
+	liar     *simSite
+	recovery bool // it has the events of sim_recovery_test.go
+	failure  string
+	trace    func(format string, args ...any)
+	seen     map[string]int // how often something has happened, over all seeds
 }
 
 // takenPoint is the truth about a point.

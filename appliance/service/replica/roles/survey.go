@@ -192,3 +192,14 @@ func (r *Record) Relocated() State {
 	r.ring()
 	return r.State
 }
+
+// Carried returns the part of a state that a survey cannot derive from the points.
+func Carried(s *State) State {
+	carried := State{Role: standby, Pins: s.Pins, Suspect: s.Suspect, Mismatched: s.Mismatched, Takeover: s.Takeover}
+	if s.Role == stale { // its points would make it a primary
+		carried.Role, carried.Disowned = stale, s.Disowned
+		carried.Head, carried.Past = s.Head, s.Past
+		carried.Serial = s.Serial
+	}
+	return carried
+}

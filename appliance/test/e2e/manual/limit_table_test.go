@@ -192,6 +192,8 @@ var limitTables = map[string][]limit{
 			"appliance/daemon.TestLimitOfAReplicasImages"},
 		{"points of a replica at a site", asCount, "appliance/service/replica/roles.MaxPoints",
 			"appliance/cluster/records.TestLimitOfReplicaRecords TestMostPoints"},
+		{"pins of a replica for each reason", asCount, "appliance/service/replica/roles.MaxPins",
+			"TestPinsOfAReplicaAreBounded"},
 		{"time between points, at least", asTime, "appliance/service/replica.minEvery",
 			"appliance/daemon.TestLimitsOfReplicas"},
 		{"time between points, at most", asTime, "appliance/service/replica.maxEvery",

@@ -1,0 +1,96 @@
+package roles
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"lunar/appliance/api"
+	"lunar/internal/limittest"
+)
+
+func TestFailbackRepairsACorruptPrimary(t *testing.T) {
+	s := newScenario(t)
+	s.a.record.CanVerify, s.a.record.Keep = true, "5"
+	s.corrupt(s.a)
+	s.must(s.a, verifyNow)
+	s.expect(s.a.record.Verified.Differed == 1 && len(s.b.record.Pins) == 1, "one difference, and one pin")
+	s.must(s.b, failOverTo(s.b.record.stored(s.b.record.Pins[0].Stored).Name()))
+	s.pass(time.Minute)
+	s.must(s.a, release)
+	s.replicate(s.b)
+	s.must(s.a, planned)
+	s.expect(s.a.rot == 0, "the good copy has come home")
+}
+
+func TestScheduledVerificationRepairsWithTheNextPoint(t *testing.T) {
+	s := newScenario(t)
+	s.a.record.CanVerify, s.a.record.VerifyEvery = true, 90*time.Minute
+	s.corrupt(s.b)
+	s.pass(80 * time.Minute)
+	s.expect(len(s.b.record.Pins) == 0, "nothing is compared before its time")
+	s.pass(50 * time.Minute)
+	v := s.a.record.Verified
+	s.expect(v.Differed == 1 && v.Failed == 0 && s.b.whole(s.b.record.Newest().Stored).rot == 0, "a repair")
+	s.expect(!s.b.record.Verified.Ended.IsZero() && len(s.b.record.Suspect) == 0, "the standby knows of it")
+}
+
+func TestPinsOfAReplicaAreBounded(t *testing.T) {
+	s := newScenario(t)
+	limittest.Fill(t, MaxPins, "replica unpin", func(int) error { return s.do(s.b, pinPoint(s.replicate(s.a))) })
+	s.expect(len(s.b.record.Points) == MaxPins+1, "the pinned points and the newest")
+	s.refused(s.b, deletePoint(s.b.record.Points[0].Name(), false), "is pinned")
+}
+
+func TestTestedPointAndTemporaryPinExpireAfterwards(t *testing.T) {
+	s := newScenario(t)
+	s.b.record.Tested = s.show(s.b).Newest
+	s.replicate(s.a)
+	pin := Pin{Stored: s.b.record.Shared, Reason: string(api.PinLost), Until: s.now.Add(s.b.skew + time.Hour)}
+	s.must(s.b, func(ctx context.Context, e *Engine) error { return e.Pin(ctx, pin) })
+	s.pass(2 * time.Minute)
+	s.replicate(s.a)
+	s.expect(len(s.b.record.Points) == 3, "both stay")
+	s.b.record.Tested = ""
+	s.pass(2 * time.Hour)
+	s.expect(len(s.b.record.Points) == 1, "both have expired")
+}
+
+func TestPlannedFailoverToAFullStandbyChangesNothing(t *testing.T) {
+	s := newScenario(t)
+	s.b.refuses = func(Point) error { return api.Errorf(api.Full, "no room") }
+	s.refused(s.b, planned, "no room")
+	s.roles(primary, standby)
+}
+
+func TestPrimaryReclaimsSpace(t *testing.T) {
+	s := newScenario(t)
+	s.a.record.Keep, s.b.record.Keep = "9", "9"
+	s.replicate(s.a)
+	s.a.used, s.cut = 95, true
+	s.refused(s.a, runNow, "injected")
+	s.expect(len(s.a.record.Points) == 3, "nothing goes while the standby may be lost")
+	s.cut = false
+	s.pass(time.Minute)
+	s.expect(len(s.a.record.Points) == 1 && len(s.b.record.Points) >= 3, "only the base stays")
+	s.onlyDifferencesTravelled()
+
+	s.a.used, s.cut = 101, true
+	s.pass(150 * time.Minute)
+	s.expect(len(s.a.record.Points) == 2, "the base outlasts a short outage")
+	s.pass(time.Hour)
+	s.expect(len(s.a.record.Points) == 1, "but not a long outage")
+	s.cut = false
+	s.replicate(s.a)
+}
+
+func TestAdoptedSiteStaysStale(t *testing.T) {
+	s := newScenario(t)
+	s.must(s.b, failOverTo(""))
+	s.pass(time.Minute)
+	s.cut = true
+	s.a.saves = []State{Carried(&s.a.record.State)}
+	s.restore(s.a)
+	s.pass(time.Minute)
+	s.roles(stale, primary)
+}
