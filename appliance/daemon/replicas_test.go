@@ -174,7 +174,7 @@ func TestReplicaFailsOverAndBack(t *testing.T) {
 	apitest.WantRefusal(t, near.client.DeleteReplica(ctx, "vm", false), api.Refused, "--force")
 	must(t, near.client.DeleteReplica(ctx, "vm", true))
 	_, err = far.client.RunReplica(ctx, "vm")
-	apitest.WantRefusal(t, err, api.NotFound, "make it anew")
+	apitest.WantRefusal(t, err, api.NotFound, "replica set NAME --to")
 	must(t, far.client.DeleteReplica(ctx, "vm", true))
 	must(t, qemuIO(t, far.portal(), "", "read -P 1 0 1M"))
 }
@@ -351,7 +351,9 @@ func TestReplicaYieldsToItsVolume(t *testing.T) {
 	apitest.WantRefusal(t, far.client.DeleteReplica(ctx, "vm", false), api.Refused, "add it again")
 	must(t, far.client.DeleteReplica(ctx, "vm", true))
 
-	// The volume comes back with points that have no record.
+	// The volume comes back with points that have no record, and whose ID is in use on another volume.
+	stored[0].VolumeID = "elsewhere"
+	must(t, far.daemon.db.ReplicaStore().Add(ctx, &stored[0], func([]records.Replica) error { return nil }))
 	_, err = far.client.AddVolume(ctx, api.AddVolume{Device: device})
 	must(t, err)
 	far.awaitProblem("replica-leftover", true)

@@ -192,3 +192,12 @@ func (n *Lunard) ServeImageOn(ctx context.Context, volume, device, size, iqn str
 	}
 	return n.Export(iqn, 0), nil
 }
+
+// Reinstall kills a daemon on the shared kernel, and starts it again without its state.
+func (n *Lunard) Reinstall(ctx context.Context) error {
+	n.Kill()
+	if err := os.RemoveAll(n.path("state")); err != nil {
+		return err
+	}
+	return n.Start(ctx)
+}

@@ -27,7 +27,8 @@ const (
 	longWithBars = "LUNAR_LONG=1 LUNAR_BARS=1"
 	ownKernels   = ".*OnOwnKernels"
 	slowDaemon   = "daemon:PointsFollow.*|PointsStay.*|PointWithout.*|PointIsRefused.*|PointOfSeveral.*|" +
-		"PointSessions.*|PointGives.*"
+		"PointSessions.*|PointGives.*|PointsBring.*|PointsSkip.*|PointsCross.*|RecoveryFrom.*|" +
+		"RecoveryAdopts.*|RecoveryFollows.*"
 	diskFaults    = "datapath/coordinator:DiskErrors|PowerCutsWithAVolatileCache"
 	chainFaults   = "datapath/coordinator:DiskErrorsAmongChains"
 	serviceFaults = "daemon:.*UnderDiskErrors"
@@ -96,7 +97,7 @@ var endToEndParts = []Part{
 		About: aboutFailover + " cluster netft bpf/heartbeat node/networks node/peers node/reconcile service/clusterops " +
 			"service/validate daemon internal"},
 	{Name: "e2e-backup", Tier: Selected, Seconds: 80, Jobs: 4, Tests: "e2e/backup " + slowDaemon,
-		About: "service/backup service/schedule service/setup"},
+		About: "service/backup service/schedule service/setup service/replica"},
 	{Name: "e2e-images", Tier: Selected, Seconds: 190, Jobs: 4, Tests: "e2e/repair e2e/snapshot e2e/transfer e2e/namespace",
 		Debian: "link", Needs: "releases",
 		About: "service/repair service/snapshot service/snapshotspace service/transfer service/clusterfs service/images " +

@@ -3,6 +3,7 @@ package destination
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -70,5 +71,25 @@ func TestVariablesStayLiteral(t *testing.T) {
 			t.Errorf("%s: %v", value, err)
 		}
 		s.Close()
+	}
+}
+
+func TestRcloneIgnoresLogSettings(t *testing.T) {
+	if checkInstalled("rclone") != nil {
+		t.Skip("needs rclone")
+	}
+	o := Options{Location: "rclone:" + t.TempDir(), Home: t.TempDir(), EnvFile: filepath.Join(t.TempDir(), "env")}
+	o.Timeout = time.Minute
+	settings := "RCLONE_LOG_LEVEL=INFO\nRCLONE_VERBOSE=1\nRCLONE_PROGRESS=true\nRCLONE_STATS=1ms\n"
+	if err := os.WriteFile(o.EnvFile, []byte(settings), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	env, err := environment(o)
+	if err != nil || !slices.Contains(env, "RCLONE_S3_NO_CHECK_BUCKET=true") {
+		t.Fatalf("the environment is %q, %v", env, err)
+	}
+	out, err := (&helperProgram{name: "rclone", env: env, options: o}).output(t.Context(), "cat", "-q", o.EnvFile)
+	if err != nil || string(out) != settings {
+		t.Errorf("rclone has printed %q, %v", out, err)
 	}
 }

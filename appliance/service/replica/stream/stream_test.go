@@ -444,6 +444,23 @@ func TestSlowLinkIsNoStall(t *testing.T) {
 	})
 }
 
+func TestStarvedConnectionIsNoStall(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *testRig) {
+		r.addNew(randomBytes(1, 4*mib))
+		var requests atomic.Int32
+		r.around = func(_ http.ResponseWriter, req *http.Request, serve func()) {
+			if requests.Add(1) == 1 {
+				time.Sleep(2 * stallLimit)
+			}
+			body := req.Body
+			req.Body = slowBody{body}
+			serve()
+			req.Body = body
+		}
+		r.transfer()
+	})
+}
+
 func TestLostAnswerIsAskedForAgain(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *testRig) {
 		f := r.addNew(randomBytes(1, unit))
@@ -579,6 +596,7 @@ func TestConnectionsFitTheLink(t *testing.T) {
 		"a quick link":    {random, quick, 0, MaxConnections, MaxConnections},
 		"a slow link":     {random, slow, 0, minConnections, minConnections},
 		"small batches":   {text, quick, 0, minConnections, minConnections},
+		"a crawling link": {random, 2 * stallLimit, 0, minConnections, slowLinkConnections},
 		"no longer quick": {random, slow, MaxConnections, MaxConnections, minConnections},
 	} {
 		inBubble(t, func(t *testing.T, r *testRig) {
@@ -592,9 +610,12 @@ func TestConnectionsFitTheLink(t *testing.T) {
 			}
 			r.addNew(c.data)
 			r.opts.Connections = c.first
-			r.around = func(_ http.ResponseWriter, _ *http.Request, serve func()) {
+			r.around = func(w http.ResponseWriter, _ *http.Request, serve func()) {
 				count(1)
-				time.Sleep(c.delay)
+				for range 4 {
+					time.Sleep(c.delay / 4)
+					w.WriteHeader(http.StatusProcessing)
+				}
 				count(-1)
 				serve()
 			}

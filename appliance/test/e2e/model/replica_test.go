@@ -262,6 +262,7 @@ func (s *twoSites) catchUp() error {
 func (s *twoSites) finish() error {
 	s.stopWorkers()
 	steps := []func() error{s.primary.verifyThroughAllNodes, s.catchUp}
+	steps = append(steps, func() error { return s.verifySites(s.primary.ctx, s.primary) })
 	for _, p := range s.diverged {
 		steps = append(steps, func() error {
 			_, _, err := s.readPoint(p.at.newWorker(nil), p.name)

@@ -33,6 +33,9 @@ func (s *twoSites) startWatching() {
 	repeat(s.primary, func(w *worker) {
 		s.tell(w, s.vary(ctx, w))
 		s.tell(w, s.send(ctx, w))
+		if w.oneIn(4) {
+			s.tell(w, s.verifySites(ctx, w))
+		}
 	})
 	repeat(s.primary, func(w *worker) { _ = s.askAge(ctx, w) }) // a node that is silent promises nothing
 	repeat(s.standby, func(w *worker) { _ = s.askAge(ctx, w) })
@@ -78,6 +81,20 @@ func (s *twoSites) send(ctx context.Context, w *worker) error {
 	if err == nil {
 		words := fmt.Sprintf("a run that began at %s has sent %s", asked.Format(timeOfDay), p.Name)
 		s.oracle.hear(sitePromise{asked, words})
+	}
+	return err
+}
+
+// verifySites may be interrupted by a fault, but must never find a difference.
+func (s *twoSites) verifySites(ctx context.Context, w *worker) error {
+	ctx, cancel := context.WithTimeout(ctx, orderLimit)
+	defer cancel()
+	v, err := w.node().API.VerifyReplica(ctx, replicaName)
+	if v.Differed > 0 {
+		w.fail(fmt.Errorf("the sites differ: %q", v.Findings))
+	}
+	if err == nil && v.Failed > 0 {
+		return fmt.Errorf("a verification could not read: %q", v.Findings)
 	}
 	return err
 }
