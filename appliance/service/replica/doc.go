@@ -9,7 +9,9 @@
 //   - Every node keeps hosts from writing to both sites (guard.go, standings.go, departed.go, access_status.go).
 //   - home.go lets a copy of a primary notice that it is one.
 //   - renames.go keeps renamed images in the replicas that name them.
-//   - readiness.go and leftovers.go look for trouble that no step meets.
+//   - adopt.go, rejoin.go and relocate.go continue a replica after a site or a volume was replaced.
+//   - pins.go, verify.go and joining.go have the policies for pins, verifications and new images.
+//   - readiness.go, coverage.go and leftovers.go look for trouble that no step meets.
 //
 // The other site is not trusted. It reaches only the replicas that it shares with this one; areas.go
 // says which paths those may cover, and pace.go how often it may call.

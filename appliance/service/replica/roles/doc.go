@@ -4,8 +4,8 @@
 //
 // An Engine has three kinds of entries, which may all run at once, on any nodes:
 //
-//   - Step is one turn of the replica's loop (step.go, send.go).
-//   - Hello, Offer, Commit and Yield answer the other site (answers.go, messages.go).
+//   - Step is one turn of the replica's loop (step.go, send.go, verify.go, reclaim.go).
+//   - Hello, Offer, Commit, Yield and Compare answer the other site (answers.go, compare.go, messages.go).
 //   - Run, Failover, Release and DeletePoint are an administrator's commands (commands.go, failover.go, abort.go).
 //
 // access.go decides what the nodes of a site offer to hosts, so that no host writes to both sites.
@@ -17,7 +17,8 @@
 //
 //   - nothing that arrives is written to an image: a standby has only points;
 //   - images are given up only by becoming a point;
-//   - a point expires only if a whole point at this site descends from it (lineage.go, expiry.go);
+//   - a point expires only if a whole point at this site descends from it (lineage.go, expiry.go), or, on a full
+//     primary, if the images do (reclaim.go);
 //   - a point that the record does not know is adopted, never deleted (survey.go).
 //
 // # Terms
