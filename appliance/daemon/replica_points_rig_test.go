@@ -51,6 +51,8 @@ const rigReplica = "0123456789abcdef"
 func newPointsRig(t *testing.T, sectorSize uint32) *pointsRig {
 	r := &pointsRig{testNode: newTestNode(t), random: rand.NewChaCha8([32]byte{byte(seeds.One(t))})}
 	r.start()
+	placeholder := &records.Replica{ID: rigReplica, Name: "rig", ReplicaState: roles.NewStandby()} // prevents adoption
+	must(t, r.daemon.db.ReplicaStore().Add(t.Context(), placeholder, func([]records.Replica) error { return nil }))
 	r.near, r.far = r.addSide("Volume1", "", "xfs", sectorSize), r.addSide("Far", "dr", "xfs", sectorSize)
 	return r
 }
