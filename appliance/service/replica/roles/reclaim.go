@@ -39,13 +39,14 @@ func (e *Engine) pressure(ctx context.Context, r *Record) spacePressure {
 }
 
 // reclaim deletes points ahead of their retention, so that hosts can write. Low space costs only the points that a
-// reachable standby has. Exhausted space also costs the older points of this term. The history from before a failover
-// may be the only history that is left, and stays.
+// reachable standby has, or has passed in this term. Exhausted space costs the older points of this term in any case.
+// The history from before a failover may be the only history that is left, and stays.
 func (r *Record) reclaim(pressure spacePressure, inContact bool, now time.Time) {
 	var expired []string
 	for i := 0; pressure != spaceAmple && i < len(r.Points); i++ {
 		p := &r.Points[i]
-		dispensable := p.AtPeer && inContact || pressure == spaceExhausted && r.own(p)
+		replicated := p.AtPeer || r.own(p) && r.hasShared(p.Serial)
+		dispensable := replicated && inContact || pressure == spaceExhausted && r.own(p)
 		if dispensable && (r.covered(p) && !r.needed(p, now) || !inContact && r.isStuckOn(p, now)) {
 			expired = append(expired, p.Stored)
 			r.Reclaimed = now

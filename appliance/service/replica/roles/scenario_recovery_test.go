@@ -70,6 +70,7 @@ func TestPrimaryReclaimsSpace(t *testing.T) {
 	s.a.used, s.cut = 95, true
 	s.refused(s.a, runNow, "injected")
 	s.expect(len(s.a.record.Points) == 3, "nothing goes while the standby may be lost")
+	s.refused(s.a, runNow, "injected") // so the point before is never sent
 	s.cut = false
 	s.pass(time.Minute)
 	s.expect(len(s.a.record.Points) == 1 && len(s.b.record.Points) >= 3, "only the base stays")

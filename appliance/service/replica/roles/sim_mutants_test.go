@@ -127,7 +127,8 @@ var serviceMutants = []mutants.Mutant{
 	breaks("a mismatched point is no base", "send.go", "base.Serial <= r.Mismatched", "$0 && !BROKEN"),
 	breaks("a test pins its point", "pins.go", "r.Tested == p.Name()", "$0 && !BROKEN"),
 	breaks("a point goes ahead of a planned failover", "answers.go", "g.Prepare", "$0 && !BROKEN"),
-	breaks("a lost standby has no points", "reclaim.go", "p.AtPeer && inContact", "p.AtPeer && (inContact || BROKEN)"),
+	breaks("a lost standby has no points", "reclaim.go", "replicated && inContact",
+		"replicated && (inContact || BROKEN)"),
 	breaks("an adopted site stays stale", "survey.go", "s.Role == stale", "$0 && !BROKEN"),
 
 	// A promotion that is aborted.
