@@ -39,7 +39,7 @@ func (svc *Service) relocate(ctx context.Context, old *records.Replica, sources 
 		return err
 	}
 	_, err = svc.deps.Store.UpdateAmong(ctx, old.ID, func(r *records.Replica, others []records.Replica) error {
-		if err := switchVolume(r, old, &moved); err != nil {
+		if err := svc.switchVolume(ctx, r, old, &moved); err != nil {
 			return err
 		}
 		return svc.checkApart(r, others)
@@ -83,7 +83,7 @@ func checkRelocatable(r *records.Replica) error {
 }
 
 // switchVolume changes the present record r, if what was prepared for old still fits.
-func switchVolume(r, old, moved *records.Replica) error {
+func (svc *Service) switchVolume(ctx context.Context, r, old, moved *records.Replica) error {
 	if err := checkRelocatable(r); err != nil {
 		return err
 	}
@@ -94,10 +94,14 @@ func switchVolume(r, old, moved *records.Replica) error {
 	if r.VolumeID != old.VolumeID || r.Role != old.Role || isStandby && slices.ContainsFunc(r.Points, uncopied) {
 		return api.Errorf(api.Unavailable, "replica %s has changed meanwhile", r.Name).WithHint("try again")
 	}
+	former, err := svc.points(r).List(ctx)
+	if err != nil && !svc.deps.Volumes.Ejected(r.VolumeID) {
+		return err
+	}
 	r.VolumeID = moved.VolumeID
 	r.Sources = moved.Sources
 	r.Home = records.ReplicaHome{}
-	r.ReplicaState = engineRecord(r).Relocated()
+	r.ReplicaState = engineRecord(r).Relocated(former, roles.SystemClock{})
 	return nil
 }
 
@@ -157,7 +161,8 @@ func (svc *Service) copyPoints(ctx context.Context, old, moved *records.Replica,
 	if err == nil {
 		present, err = to.List(ctx)
 	}
-	if err == nil && slices.ContainsFunc(old.Points, func(p roles.Point) bool { return present[p.Stored] != roles.Whole }) {
+	missing := func(p roles.Point) bool { return present[p.Stored] != roles.Whole }
+	if err == nil && slices.ContainsFunc(old.Points, missing) {
 		return api.Errorf(api.Failed, "a copy of a point was deleted or damaged meanwhile").WithHint("try again")
 	}
 	return err

@@ -95,3 +95,19 @@ func TestAdoptedSiteStaysStale(t *testing.T) {
 	s.pass(time.Minute)
 	s.roles(stale, primary)
 }
+
+func TestRelocationFromALostVolumeMakesASiteStale(t *testing.T) {
+	s := newScenario(t)
+	clear(s.a.points)
+	s.relocate(s.a)
+	s.pass(time.Minute)
+	s.roles(stale, standby)
+}
+
+// A primary of release 0.7 sends no point ahead, so a conflict has to be found before the request.
+func TestPlannedFailoverChecksBeforeItAsks(t *testing.T) {
+	s := newScenario(t)
+	s.b.live[0] = &simImage{}
+	s.refused(s.b, planned, "in the way")
+	s.expect(s.a.record.CatchUp == 0, "the primary was not asked")
+}

@@ -77,7 +77,6 @@ var recoveryMutants = []mutants.Mutant{
 	breaks("a full volume spares it", "reclaim.go", "!r.needed(p, now)", "($0 || BROKEN)"),
 	breaks("a repair pins the compared point", "compare.go", "return r.pin(", "if BROKEN { return nil }; $0"),
 	breaks("a difference is repaired", "compare.go", "verdicts[i] == extentDiffers &&", "$0 !BROKEN &&"),
-	breaks("a verification waits for the repair", "verify.go", "p.Serial < was.After", "$0 && !BROKEN"),
 	breaks("a verification covers all images", "verify.go", "case len(extents) > 0", "$0 && !BROKEN"),
 }
 
@@ -124,6 +123,8 @@ var serviceMutants = []mutants.Mutant{
 	breaks("a lie about terms is forgotten", "send.go", "r.PeerNumber = 0", "if !BROKEN { $0 }"),
 
 	// Recovery.
+	breaks("a verification waits for the repair", "verify.go", "p.Serial < was.After", "$0 && !BROKEN"),
+	breaks("a relocation notices a lost volume", "survey.go", "former[newest.Stored] < Broken", "$0 && !BROKEN"),
 	breaks("a mismatched point is no base", "send.go", "base.Serial <= r.Mismatched", "$0 && !BROKEN"),
 	breaks("a test pins its point", "pins.go", "r.Tested == p.Name()", "$0 && !BROKEN"),
 	breaks("a point goes ahead of a planned failover", "answers.go", "g.Prepare", "$0 && !BROKEN"),

@@ -90,7 +90,11 @@ func (w *simWorld) relocate(s *simSite) {
 	w.killAll(s) // the record refuses the engines of the former volume
 	w.log("%s relocates", s.name)
 	w.seen["relocated"]++
-	s.record.State = s.record.Relocated()
+	former := map[string]Condition{}
+	for name, p := range s.points {
+		former[name] = p.condition
+	}
+	s.record.State = s.record.Relocated(former, &simTask{simWorld: w})
 	s.record.Revision++
 	s.points, s.saves = map[string]*simPoint{}, nil
 }
