@@ -111,3 +111,14 @@ func TestPlannedFailoverChecksBeforeItAsks(t *testing.T) {
 	s.refused(s.b, planned, "in the way")
 	s.expect(s.a.record.CatchUp == 0, "the primary was not asked")
 }
+
+func TestAdoptedSiteRemembersItsRelease(t *testing.T) {
+	s := newScenario(t)
+	s.cut = true
+	s.must(s.a, release)
+	s.must(s.a, deletePoint(s.a.record.final().Name(), true))
+	s.a.saves = []State{Carried(&s.a.record.State)}
+	s.restore(s.a)
+	s.pass(time.Minute)
+	s.roles(standby, standby)
+}

@@ -201,8 +201,12 @@ func (r *Record) Relocated(former map[string]Condition, c Clock) State {
 // Carried returns the part of a state that a survey cannot derive from the points.
 func Carried(s *State) State {
 	carried := State{Role: standby, Pins: s.Pins, Suspect: s.Suspect, Mismatched: s.Mismatched, Takeover: s.Takeover}
-	if s.Role == stale { // its points would make it a primary
+	if s.Role == stale {
 		carried.Role, carried.Disowned = stale, s.Disowned
+	}
+	// The points of a stale site would make it a primary. So would those of a standby whose final point was deleted.
+	lastIsLocal := len(s.Points) == 0 || s.Points[len(s.Points)-1].Local
+	if carried.Role == stale || lastIsLocal && (s.Role == standby || s.Role == promoting) {
 		carried.Head, carried.Past = s.Head, s.Past
 		carried.Serial = s.Serial
 	}
