@@ -24,7 +24,9 @@ func TestCallsCarryThePresentRules(t *testing.T) {
 	ctx, link := t.Context(), a.connect("b", "")
 	want := func(link *Link, from Peer) {
 		t.Helper()
-		if got, err := Call[whoAmI](ctx, link, "/who", ""); err != nil || !reflect.DeepEqual(got.From, from) {
+		got, err := Call[whoAmI](ctx, link, "/who", "")
+		from.Key = got.From.Key
+		if err != nil || from.Key == "" || !reflect.DeepEqual(got.From, from) {
 			t.Fatalf("%+v, %v; want %+v", got, err, from)
 		}
 	}

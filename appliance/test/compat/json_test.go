@@ -61,8 +61,8 @@ var jsonArguments = map[string]string{
 	"replica create": "x x --site x --to x", "replica list": "", "replica show": "x", "replica set": "x --rate 0",
 	"replica pause": "x", "replica resume": "x", "replica run": "x", "replica test": "x", "replica seed": "x --from /x",
 	"replica failover": "x --yes", "replica release": "x --yes", "replica delete": "x",
-	"replica confirm": "x --yes",
-	"site token":      "x", "site pair": "x --token x", "site list": "", "site show": "x", "site set": "x --keep 1",
+	"replica confirm": "x --yes", "replica verify": "x", "replica pin": "x x", "replica unpin": "x x",
+	"site token": "x", "site pair": "x --token x", "site list": "", "site show": "x", "site set": "x --keep 1",
 	"site remove":  "x",
 	"token create": "x --role viewer", "token endpoint": "", "token list": "", "token revoke": "x",
 }
