@@ -336,6 +336,9 @@ func (t *imageTransfer) openImport(ctx context.Context, att *volumes.Attachment)
 		needed = r.Size
 	}
 	if _, err := t.room(ctx, needed); err != nil {
+		if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Full {
+			e.Message = fmt.Sprintf("%s holds %s, %s", r.Image, api.FormatSize(needed), e.Message)
+		}
 		return err
 	}
 	r.Size = roundUp(r.Size, int64(t.blockSize(att)))

@@ -172,12 +172,17 @@ func (c *rangeCopier) room(ctx context.Context, needed int64) (int64, error) {
 	a := c.attempt
 	for tries := 1; ; tries++ {
 		underWay := max(maxInFlight, c.unwritten.Load())
-		free, err := images.Room(ctx, a.to.volume.Name(), a.to.io, needed+underWay, "")
-		if api.CodeOf(err) != api.Full {
-			return free - underWay, err
+		space, err := a.to.io.Space(ctx)
+		if err != nil {
+			return 0, err
+		}
+		reserve := images.Reserve(space.Size)
+		if free := space.Free - reserve - underWay; free >= needed {
+			return free, nil
 		}
 		if tries == fullTries {
-			return 0, fatal("volume %s is full: %v", a.to.volume.Name(), err)
+			return 0, fatal("volume %s is full: it has %s free, and keeps %s for its own images",
+				a.to.volume.Name(), api.RoundSize(space.Free), api.RoundSize(reserve))
 		}
 		if err := clock.Sleep(ctx, fullPause); err != nil {
 			return 0, err
