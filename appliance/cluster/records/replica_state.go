@@ -118,8 +118,8 @@ type ReplicaState struct {
 	VerifyFrom time.Time           `json:"verifyFrom,omitzero"` // when the interval of verifications has begun
 	// Suspect has the keys of the images that differ from the primary's. The next transfer compares all their blocks.
 	Suspect []string `json:"suspect,omitempty"`
-	// Mismatched is the Serial of the last point that has differed. If this site becomes the primary, neither that
-	// point nor an earlier point can be a base: the other site's copy has other content.
+	// Mismatched is the Serial of the last point that has differed. Only the repair may build on it, and nothing on an
+	// earlier point: the other site's copies have other content.
 	Mismatched int64 `json:"mismatched,omitempty"`
 
 	Offered ReplicaMark `json:"offered,omitzero"`  // the last point that the other site may have got from here

@@ -79,7 +79,9 @@ func (l *replicaLoop) observe(r *records.Replica) {
 	if rung {
 		l.interrupt()
 	}
-	if rung || !reflect.DeepEqual(carriedPart(r), carriedPart(was)) {
+	now, before := carriedPart(r), carriedPart(was)
+	now.Head, now.Serial = before.Head, before.Serial // each failed attempt at a point changes them
+	if rung || !reflect.DeepEqual(now, before) {
 		wake(l.news)
 	}
 }

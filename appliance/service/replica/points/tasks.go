@@ -7,6 +7,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/records"
+	"lunar/appliance/service/images"
 	"lunar/appliance/service/setup"
 )
 
@@ -23,6 +24,12 @@ func (g *Group) adoptTasks(m *pointManifest, d *setup.Description) {
 		}
 	}
 	for _, s := range d.Schedules {
+		for _, former := range s.FormerPaths { // an image that has taken such a name becomes an ordinary source
+			occupies := func(im pointImage) bool { return images.IsWithin(g.pathOf(im.path()), former) }
+			if len(s.Paths) > 0 && slices.ContainsFunc(m.Images, occupies) {
+				s.Paths = append(slices.Clip(s.Paths), former)
+			}
+		}
 		s.Paths, s.FormerPaths = g.overlap(s.Paths), nil
 		if len(s.Paths) > 0 && (s.Task == api.TaskSnapshot || s.Task == api.TaskBackup) {
 			m.Setup.Schedules = append(m.Setup.Schedules, s)

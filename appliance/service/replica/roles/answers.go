@@ -50,6 +50,9 @@ func (e *Engine) Offer(ctx context.Context, o Offer) (Welcome, error) {
 		return Welcome{}, err
 	}
 	w, base := Welcome{Session: r.Making.Stored}, r.stored(r.Shared)
+	if base != nil && (base.Serial < r.Mismatched || base.Serial == r.Mismatched && len(r.Suspect) == 0) {
+		base = nil // nothing says any more which of its images differ
+	}
 	if base != nil {
 		w.Base = base.Name()
 	}

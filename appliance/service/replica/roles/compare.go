@@ -86,13 +86,13 @@ func (r *Record) requestRepair(p *Point, extents []Extent, verdicts []byte) erro
 	r.abandon() // a transfer that has begun trusts the images
 	r.Suspect = slices.Clone(r.Suspect)
 	var names []string
-	r.Mismatched = max(r.Mismatched, p.Serial)
 	for i, x := range extents {
 		if verdicts[i] != extentEqual {
 			names = append(names, x.Image)
 		}
 		if verdicts[i] == extentDiffers && !slices.Contains(r.Suspect, x.Key) {
 			r.Suspect = append(r.Suspect, x.Key)
+			r.Mismatched = max(r.Mismatched, p.Serial)
 		}
 	}
 	note := "the sites have different or unreadable data in " + strings.Join(slices.Compact(names), ", ")

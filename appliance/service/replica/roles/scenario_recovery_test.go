@@ -122,3 +122,23 @@ func TestAdoptedSiteRemembersItsRelease(t *testing.T) {
 	s.pass(time.Minute)
 	s.roles(standby, standby)
 }
+
+func TestCorruptPointIsNoBaseAfterItsRepair(t *testing.T) {
+	s := newScenario(t)
+	s.a.record.CanVerify, s.a.record.Keep = true, "5"
+	s.corrupt(s.b)
+	s.must(s.a, verifyNow)
+	s.onlyDifferencesTravelled()
+	s.must(s.b, deletePoint(s.show(s.b).Newest, true))
+	s.replicate(s.a)
+	s.expect(s.b.whole(s.b.record.Newest().Stored).rot == 0, "the corruption has not returned")
+}
+
+func TestAdoptedSiteKeepsItsFinalPoint(t *testing.T) {
+	s := newScenario(t)
+	s.cut = true
+	s.must(s.a, release)
+	s.a.record.Displaced, s.cut = "adopted", false
+	s.refused(s.b, planned, "at the adopting site")
+	s.must(s.a, planned)
+}

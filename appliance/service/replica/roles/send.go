@@ -39,6 +39,9 @@ func (e *Engine) send(ctx context.Context) (r *Record, sent bool, err error) {
 	case r.Role == primary && g.Role != standby:
 		return nil, false, api.Errorf(api.Unavailable, "site %s receives nothing, since it is %s", r.Site, g.Role).
 			WithHint("to make it the standby, run there: lunarctl replica release %s", r.Name)
+	case r.Displaced != "" && r.Role == standby && r.leads() && g.Role == standby && !g.Final:
+		return nil, false, api.Errorf(api.Refused, "%s, and does not send its last point", r.Displaced).
+			WithHint("run at the adopting site: lunarctl replica failover %s", r.Name)
 	case r.toSend(g) == nil:
 		return r, false, nil
 	}

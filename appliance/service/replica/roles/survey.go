@@ -183,12 +183,12 @@ func (r *Record) catchUp(p Point) {
 }
 
 // Relocated returns the state for another volume, which has all points of a standby, or the images of a primary.
-// former is what the former volume has of the points. Unless it has the newest point, it was lost or replaced, and the
-// images may come from an old backup. The site is then stale, so that they make no point of the standby expire.
+// former is what the former volume has of the points, or nil if it is gone. Without the newest point there, the images
+// may come from an old backup. The site is then stale, so that they make no point of the standby expire.
 func (r *Record) Relocated(former map[string]Condition, c Clock) State {
 	r.abandon()
 	if r.hasImages() {
-		if newest := r.last(r.current); newest != nil && former[newest.Stored] < Broken {
+		if newest := r.last(r.current); former == nil || newest != nil && former[newest.Stored] < Broken {
 			r.disown(c)
 		}
 		r.Points, r.Verifying = nil, Verification{}
