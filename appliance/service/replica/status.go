@@ -183,6 +183,8 @@ func troubleOf(r *records.Replica, d *api.Replica) (*problemkind.Kind, string) {
 		return problemkind.ReplicaStale, strings.TrimSuffix(text+"; "+d.AccessNote, "; ")
 	case d.Access == api.ReplicaWaiting:
 		return problemkind.ReplicaWaiting, d.AccessNote
+	case d.Displaced && r.Adopted:
+		return problemkind.ReplicaDisplaced, "this primary was adopted from its volume, and sends nothing"
 	case d.Displaced:
 		return problemkind.ReplicaDisplaced, "this site is on another LUN or machine than before, and sends nothing"
 	case d.Problem != "" && (d.Role == api.ReplicaReleasing || d.Role == api.ReplicaPromoting):

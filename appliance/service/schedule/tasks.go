@@ -94,6 +94,7 @@ func (a *taskAttempt) work(ctx context.Context) error {
 
 // selectImages returns the paths of the images at or below the wanted paths, or of all images if
 // none are given, and the wanted paths that have no image.
+// It adds the images at the optional paths.
 func selectImages(all []api.Image, wanted []string, optional ...string) (paths, unmatched []string) {
 	unmatched = slices.Clone(wanted)
 	for _, image := range all {
