@@ -142,7 +142,7 @@ func TestRefused(t *testing.T) {
 	large := l.Path("large.raw")
 	labtest.Check(t, os.WriteFile(large, nil, 0o600))
 	labtest.Check(t, os.Truncate(large, 2048*mib))
-	expectRefusal(ctx, t, n, []string{"image", "import", large, "V/b.img", "--thick"}, "holds 2GiB", "left")
+	expectRefusal(ctx, t, n, []string{"image", "import", large, "V/b.img", "--thick"}, "holds 2GiB", "free, and keeps")
 	ctl(ctx, t, n, "image", "import", large, "V/b.img") // it holds nothing
 	ctl(ctx, t, n, "image", "delete", "V/b.img")
 	expectRefusal(ctx, t, n, []string{"image", "export", "V/none.img", l.Path("none.raw")}, "none.img")
