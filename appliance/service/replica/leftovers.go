@@ -53,7 +53,7 @@ func (svc *Service) AdoptReplicas(ctx context.Context, v *volumes.Volume) (notes
 	}
 	subject := problemkind.Subject{Name: v.Name(), ID: v.ID}
 	switch {
-	case err != nil || failure != nil: // no alert may advise deleting points that the next try adopts
+	case err != nil || failure != nil && api.CodeOf(failure) == api.Unavailable: // the next try may adopt them
 		return notes, cmp.Or(err, failure)
 	case len(ids) == 0:
 		svc.deps.Alerts.Resolve(ctx, problemkind.ReplicaLeftover.Key(subject))
@@ -64,7 +64,7 @@ func (svc *Service) AdoptReplicas(ctx context.Context, v *volumes.Volume) (notes
 	}
 	problem := problemkind.ReplicaLeftover.Newf(subject, "it has replicas that cannot be adopted: %s", shortList(ids))
 	svc.deps.Alerts.Raise(ctx, problem)
-	return append(notes, problem.Text), nil
+	return append(notes, problem.Text), failure
 }
 
 // leftovers returns the IDs that have files both before and after the records are read, and are not among those.
