@@ -145,8 +145,9 @@ func (p programRunner) jsonFields(t *testing.T) (entries []string) {
 	}
 	for _, command := range slices.Sorted(maps.Keys(jsonArguments)) {
 		stdout, stderr, code := p.run(t, "lunarctl --json "+command+" "+jsonArguments[command])
-		// Their samples have left an image out, missed a folder, and failed a test.
-		if code != 0 && !slices.Contains([]string{"backup run", "backup points", "backup destination test"}, command) {
+		// Their samples have left an image out, missed a folder, and failed a test or a verification.
+		failing := []string{"backup run", "backup points", "backup destination test", "replica verify"}
+		if code != 0 && !slices.Contains(failing, command) {
 			t.Errorf("%s: exit code %d: %s", command, code, stderr)
 			continue
 		}
