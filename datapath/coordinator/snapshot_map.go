@@ -57,3 +57,11 @@ func (f *dataFilter) add(data []Change, r layout.Range, isData, changed bool) []
 	}
 	return data
 }
+
+// RangesOf returns the bytes of an ordered list.
+func RangesOf(changes []Change) (out layout.Ranges) {
+	for _, c := range changes {
+		out = out.Append(c.Range)
+	}
+	return out
+}

@@ -10,7 +10,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/archive"
-	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 )
@@ -202,7 +201,7 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol
 	if err != nil {
 		return err
 	}
-	source.Data, source.Changed = rangesOf(m.Data), rangesOf(m.Changes)
+	source.Data, source.Changed = coordinator.RangesOf(m.Data), coordinator.RangesOf(m.Changes)
 	source.Read = func(p []byte, off int64) error {
 		if err := cmp.Or(ctx.Err(), r.pacer.Wait(ctx, int64(len(p)))); err != nil {
 			return err
@@ -220,13 +219,6 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol
 	}
 	r.svc.jobs.SetTotal(r.job, r.total)
 	return r.writer.Add(ctx, p, source)
-}
-
-func rangesOf(changes []coordinator.Change) (out qcow2.Ranges) {
-	for _, c := range changes {
-		out = out.Append(c.Range)
-	}
-	return out
 }
 
 // deleteOldSnapshots deletes what no later run to the destination can use. An older snapshot keeps

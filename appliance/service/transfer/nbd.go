@@ -174,12 +174,8 @@ func (w *writeBitmap) unwritten(r layout.Range) (out []layout.Range) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for u := (r.Off + bitmapChunk - 1) / bitmapChunk; (u+1)*bitmapChunk <= r.End(); u++ {
-		switch n := len(out); {
-		case w.has(u):
-		case n > 0 && out[n-1].End() == u*bitmapChunk:
-			out[n-1].Len += bitmapChunk
-		default:
-			out = append(out, layout.Range{Off: u * bitmapChunk, Len: bitmapChunk})
+		if !w.has(u) {
+			out = layout.AppendRange(out, layout.Range{Off: u * bitmapChunk, Len: bitmapChunk})
 		}
 	}
 	return out

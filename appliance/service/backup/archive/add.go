@@ -23,10 +23,10 @@ const (
 
 // Source is an image in a snapshot.
 type Source struct {
-	Image                // without File
-	Base    *Image       // from BaseIndex.Find; nil for a full copy
-	Data    qcow2.Ranges // everything else reads as zeroes; see DataUnit
-	Changed qcow2.Ranges // since Base, including all beyond its end
+	Image                 // without File
+	Base    *Image        // from BaseIndex.Find; nil for a full copy
+	Data    layout.Ranges // everything else reads as zeroes; see DataUnit
+	Changed layout.Ranges // since Base, including all beyond its end
 
 	Compress bool
 
@@ -136,13 +136,13 @@ func verifyFile(name string, plan qcow2.Plan, r io.Reader) error {
 func (s *Source) plan(dropZeroes bool) (p qcow2.Plan, err error) {
 	p.Size = layout.Sectors(s.Size)
 	cluster := qcow2.ClusterSize(p.Size)
-	changed, inherited := qcow2.Span(0, p.Size).Align(cluster), qcow2.Ranges(nil)
+	changed, inherited := layout.Span(0, p.Size).Align(cluster), layout.Ranges(nil)
 	if s.Base != nil {
 		// A resize changes the cluster in which the shorter image ends.
 		shorter := min(s.Size, s.Base.Size)
-		resized := qcow2.Span(shorter, max(s.Size, s.Base.Size))
+		resized := layout.Span(shorter, max(s.Size, s.Base.Size))
 		changed = changed.Intersect(s.Changed.Union(resized).Align(cluster))
-		p.Backing, inherited = s.Base.File, qcow2.Span(0, shorter).Align(cluster)
+		p.Backing, inherited = s.Base.File, layout.Span(0, shorter).Align(cluster)
 	}
 	if s.Compress {
 		changed = widenIfCheap(changed, p.Size)
@@ -159,8 +159,8 @@ func (s *Source) plan(dropZeroes bool) (p qcow2.Plan, err error) {
 }
 
 // widenIfCheap returns changes in the clusters that compress best, unless that adds more than a quarter.
-func widenIfCheap(changed qcow2.Ranges, size int64) qcow2.Ranges {
-	disk := qcow2.Span(0, size).Align(qcow2.ClusterSize(size))
+func widenIfCheap(changed layout.Ranges, size int64) layout.Ranges {
+	disk := layout.Span(0, size).Align(qcow2.ClusterSize(size))
 	wide := changed.Align(qcow2.BestCluster(size, changed.Bytes())).Intersect(disk)
 	if wide.Bytes() > changed.Bytes()+changed.Bytes()/4 {
 		return changed
@@ -170,7 +170,7 @@ func widenIfCheap(changed qcow2.Ranges, size int64) qcow2.Ranges {
 
 // withoutZeroes narrows the long ranges of data down. A part that begins with data is kept unread,
 // so that little is read twice.
-func (s *Source) withoutZeroes(data qcow2.Ranges, cluster int64) (out qcow2.Ranges, err error) {
+func (s *Source) withoutZeroes(data layout.Ranges, cluster int64) (out layout.Ranges, err error) {
 	buf := make([]byte, scanSize)
 	for _, r := range data {
 		for ; r.Len >= scanSize; r.Off, r.Len = r.Off+scanSize, r.Len-scanSize {

@@ -4,7 +4,6 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"lunar/appliance/service/backup/qcow2"
 	"lunar/datapath/layout"
 )
 
@@ -28,7 +27,7 @@ func TestIncrementNeedsDataOnlyInItsUnits(t *testing.T) {
 		}
 		whole.Data = whole.Data.Subtract(whole.Changed) // the guest has discarded them
 		part := whole
-		part.Data = whole.Data.Intersect(whole.Changed.Union(qcow2.Span(size-100, size)).Align(whole.DataUnit()))
+		part.Data = whole.Data.Intersect(whole.Changed.Union(layout.Span(size-100, size)).Align(whole.DataUnit()))
 		want, err := whole.plan(false)
 		got, partErr := part.plan(false)
 		if err != nil || partErr != nil || !got.Equal(want) || len(part.Data) >= len(whole.Data) {

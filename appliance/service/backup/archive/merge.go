@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"lunar/appliance/service/backup/qcow2"
+	"lunar/datapath/layout"
 )
 
 // filePair is a file and its backing file, open for one pass.
@@ -31,7 +32,7 @@ func (p filePair) finish() error { return errors.Join(p.upper.finish(), p.lower.
 func (p filePair) fill(pieces []qcow2.Piece) error {
 	for _, piece := range pieces {
 		clear(piece.Buf)
-		all := qcow2.Span(piece.Off, piece.Off+int64(len(piece.Buf)))
+		all := layout.Span(piece.Off, piece.Off+int64(len(piece.Buf)))
 		below := all.Intersect(p.lower.Data).Subtract(p.upper.Data).Subtract(p.upper.Zero)
 		err := errors.Join(p.upper.readInto(piece, all.Intersect(p.upper.Data)), p.lower.readInto(piece, below))
 		if err != nil {

@@ -11,6 +11,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/backup/retention"
+	"lunar/datapath/layout"
 )
 
 // The file of an expired point stays as a backing file until it is merged into the file above it.
@@ -181,7 +182,7 @@ func (w *Writer) openAsRecorded(ctx context.Context, name string) (*fileReader, 
 
 func (c *Catalog) mergedPlan(upper, lower qcow2.Plan) qcow2.Plan {
 	cluster := qcow2.ClusterSize(upper.Size)
-	upTo := func(size int64) qcow2.Ranges { return qcow2.Span(0, min(size, upper.Size)).Align(cluster) }
+	upTo := func(size int64) layout.Ranges { return layout.Span(0, min(size, upper.Size)).Align(cluster) }
 	p := qcow2.Plan{Size: upper.Size, Backing: lower.Backing, LUKS: lower.LUKS}
 	p.Data = lower.Data.Subtract(upper.Zero).Intersect(upTo(upper.Size)).Union(upper.Data)
 	if below := c.Files[lower.Backing]; below != nil {

@@ -15,6 +15,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
 	"lunar/appliance/service/backup/qcow2"
+	"lunar/datapath/layout"
 )
 
 // Readers take no lock, so a writer may delete a file that they are about to open. They start again
@@ -69,7 +70,7 @@ func (f *fileReader) close()        { _ = f.stream.Close() }
 func (f *fileReader) finish() error { return f.note(f.Finish()) }
 
 // readInto fills the parts of p that ranges names.
-func (f *fileReader) readInto(p qcow2.Piece, ranges qcow2.Ranges) error {
+func (f *fileReader) readInto(p qcow2.Piece, ranges layout.Ranges) error {
 	for _, r := range ranges {
 		if err := f.ReadData(p.Buf[r.Off-p.Off:][:r.Len], r.Off); err != nil {
 			return f.note(err)
@@ -164,7 +165,7 @@ func WithCopy(ctx context.Context, s destination.Store, volume string, choose Ch
 // and loses its mark if it is intact.
 func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) error) error {
 	var intact []string
-	err := c.walkChain(ctx, func(f *fileReader, ranges qcow2.Ranges) error {
+	err := c.walkChain(ctx, func(f *fileReader, ranges layout.Ranges) error {
 		err := f.copyOut(ctx, ranges, write)
 		if err == nil && f.record.Damaged && f.Backing == f.record.Backing {
 			intact = append(intact, f.name)
@@ -179,13 +180,13 @@ func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) erro
 
 // DataBytes returns how much Restore passes on at most. It reads only the files' tables.
 func (c *Copy) DataBytes(ctx context.Context) (sum int64, err error) {
-	err = c.walkChain(ctx, func(_ *fileReader, ranges qcow2.Ranges) error { sum += ranges.Bytes(); return nil })
+	err = c.walkChain(ctx, func(_ *fileReader, ranges layout.Ranges) error { sum += ranges.Bytes(); return nil })
 	return sum, err
 }
 
 // walkChain calls visit with each file that the copy needs, and the data that comes from it.
-func (c *Copy) walkChain(ctx context.Context, visit func(*fileReader, qcow2.Ranges) error) error {
-	missing := qcow2.Span(0, c.Size).Align(qcow2.ClusterSize(c.Size))
+func (c *Copy) walkChain(ctx context.Context, visit func(*fileReader, layout.Ranges) error) error {
+	missing := layout.Span(0, c.Size).Align(qcow2.ClusterSize(c.Size))
 	name := c.File
 	for range maxChain {
 		f, err := c.catalog.openFile(ctx, c.store, name)
@@ -197,7 +198,7 @@ func (c *Copy) walkChain(ctx context.Context, visit func(*fileReader, qcow2.Rang
 		if err == nil && f.Backing != "" && c.catalog.Files[f.Backing] == nil {
 			err = f.note(fmt.Errorf("%s %w: its backing file is not in the catalog", name, qcow2.ErrDamaged))
 		}
-		inherited := qcow2.Span(0, f.Size).Align(qcow2.ClusterSize(f.Size)).Subtract(f.Data).Subtract(f.Zero)
+		inherited := layout.Span(0, f.Size).Align(qcow2.ClusterSize(f.Size)).Subtract(f.Data).Subtract(f.Zero)
 		if name, missing = f.Backing, missing.Intersect(inherited); err != nil || name == "" || len(missing) == 0 {
 			return err
 		}
@@ -206,7 +207,7 @@ func (c *Copy) walkChain(ctx context.Context, visit func(*fileReader, qcow2.Rang
 }
 
 // copyOut passes what is not zeroes of ranges to write, and verifies the file.
-func (f *fileReader) copyOut(ctx context.Context, ranges qcow2.Ranges, write func(p []byte, off int64) error) error {
+func (f *fileReader) copyOut(ctx context.Context, ranges layout.Ranges, write func(p []byte, off int64) error) error {
 	writes, running := errgroup.WithContext(ctx)
 	writes.SetLimit(restoreWindow)
 	for _, r := range ranges {

@@ -17,7 +17,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/service/backup/destination"
-	"lunar/appliance/service/backup/qcow2"
 	"lunar/appliance/service/backup/retention"
 	"lunar/datapath/layout"
 )
@@ -116,7 +115,7 @@ func (m *modelImage) emptyFile() string {
 }
 
 // differences returns the blocks of now that base does not have.
-func differences(now, base []byte) (out qcow2.Ranges) {
+func differences(now, base []byte) (out layout.Ranges) {
 	for off := 0; off < len(now); off += block {
 		if end := min(off+block, len(now)); end > len(base) || !bytes.Equal(now[off:end], base[off:end]) {
 			out = out.Append(layout.Range{Off: int64(off), Len: block})

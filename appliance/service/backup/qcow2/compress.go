@@ -49,7 +49,7 @@ func BestCluster(size, data int64) int64 {
 // file, so it has to compress all data once to learn the lengths. It calls fill as an Encoder does, also for
 // zeroes next to Data. It returns a plain plan if there is no data, or too much for clusters that fit it.
 func (p Plan) Compress(backingSize int64, fill func([]Piece) error) (Plan, error) {
-	inherited := Span(0, min(p.Size, backingSize)).Align(ClusterSize(p.Size))
+	inherited := layout.Span(0, min(p.Size, backingSize)).Align(ClusterSize(p.Size))
 	out := p
 	out.Cluster = p.largestCluster(inherited)
 	data := p.Data.Align(out.Cluster)
@@ -78,7 +78,7 @@ func (p Plan) Compress(backingSize int64, fill func([]Piece) error) (Plan, error
 }
 
 // largestCluster returns the best cluster size with which the file hides no more of its backing file.
-func (p Plan) largestCluster(inherited Ranges) int64 {
+func (p Plan) largestCluster(inherited layout.Ranges) int64 {
 	own := p.Data.Union(p.Zero)
 	cluster, visible := BestCluster(p.Size, p.Data.Bytes()), inherited.Subtract(own)
 	for cluster > ClusterSize(p.Size) && len(own.Align(cluster).Intersect(visible)) > 0 {
@@ -89,19 +89,19 @@ func (p Plan) largestCluster(inherited Ranges) int64 {
 
 // clip cuts off what only a large last cluster has, so that files with different clusters fit together.
 func (p *Plan) clip() {
-	disk := Span(0, p.Size).Align(ClusterSize(p.Size))
+	disk := layout.Span(0, p.Size).Align(ClusterSize(p.Size))
 	p.Data, p.Zero = p.Data.Intersect(disk), p.Zero.Intersect(disk)
 }
 
 // clusterIndex numbers the clusters of a set of ranges.
 type clusterIndex struct {
 	cluster int64
-	ranges  Ranges
+	ranges  layout.Ranges
 	first   []int64 // the number of each range's first cluster
 	count   int64
 }
 
-func newClusterIndex(ranges Ranges, cluster int64) *clusterIndex {
+func newClusterIndex(ranges layout.Ranges, cluster int64) *clusterIndex {
 	x := &clusterIndex{cluster: cluster, ranges: ranges}
 	for _, r := range ranges {
 		x.first, x.count = append(x.first, x.count), x.count+r.Len/cluster
@@ -111,7 +111,7 @@ func newClusterIndex(ranges Ranges, cluster int64) *clusterIndex {
 
 // numberAt returns the number of the cluster that has the guest's byte at off.
 func (x *clusterIndex) numberAt(off int64) int64 {
-	i := x.ranges.indexAfter(off)
+	i := x.ranges.IndexAfter(off)
 	return x.first[i] + (off-x.ranges[i].Off)/x.cluster
 }
 
@@ -133,7 +133,7 @@ type clusterBatch struct {
 	frames  [][]byte // for each offset; empty for zeroes
 }
 
-func newClusterBatch(size, cluster int64, data Ranges, fill func([]Piece) error) *clusterBatch {
+func newClusterBatch(size, cluster int64, data layout.Ranges, fill func([]Piece) error) *clusterBatch {
 	length, unit := min(chunkSize, data.Bytes()), ClusterSize(size)
 	return &clusterBatch{clusterIndex: newClusterIndex(data, cluster), fill: fill, diskEnd: ceilDiv(size, unit) * unit,
 		plain: make([]byte, length), zeroes: make([]byte, cluster), frames: make([][]byte, length/cluster)}

@@ -97,7 +97,7 @@ func (e *Encoder) pieces(p []byte) (out []Piece) {
 	l := e.layout
 	for at := e.at; len(p) > 0; {
 		off := l.index.offsetOf((at-l.data)/l.cluster) + (at-l.data)%l.cluster
-		n := min(pieceSize, int64(len(p)), l.Data[l.Data.indexAfter(off)].End()-off)
+		n := min(pieceSize, int64(len(p)), l.Data[l.Data.IndexAfter(off)].End()-off)
 		out = append(out, Piece{off, p[:n]})
 		at, p = at+n, p[n:]
 	}

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 	"testing"
+
+	"lunar/datapath/layout"
 )
 
 // A folder writes a chunk while the next one is made.
@@ -17,7 +19,7 @@ func TestChunkOutlastsTheNextCall(t *testing.T) {
 		}
 		return nil
 	}
-	plain := Plan{Size: 4 * chunkSize, Data: Span(0, 4*chunkSize)}
+	plain := Plan{Size: 4 * chunkSize, Data: layout.Span(0, 4*chunkSize)}
 	packed, err := plain.Compress(0, fill)
 	if err != nil {
 		t.Fatal(err)

@@ -27,10 +27,10 @@ var bigEndian = binary.BigEndian
 // Plan says what a file holds. What is neither in Data nor in Zero comes from the backing file, and
 // reads as zeroes beyond its end.
 type Plan struct {
-	Size       int64  // of the guest's disk, in whole sectors
-	Backing    string // a qcow2 file in the same folder, or ""
-	Data, Zero Ranges // disjoint, in whole clusters of ClusterSize
-	LUKS       bool   // the backing file lies in a container
+	Size       int64         // of the guest's disk, in whole sectors
+	Backing    string        // a qcow2 file in the same folder, or ""
+	Data, Zero layout.Ranges // disjoint, in whole clusters of ClusterSize
+	LUKS       bool          // the backing file lies in a container
 
 	// Compress sets these.
 	Cluster int64   // the size of this file's clusters
@@ -179,7 +179,7 @@ func (l *fileLayout) putL2(p []byte, first int64) {
 			bigEndian.PutUint64(p[((r.Off-first)/l.cluster+i)*entrySize:], entry(i))
 		}
 	}
-	window := Span(first, first+l.tableSpan)
+	window := layout.Span(first, first+l.tableSpan)
 	for _, r := range window.Intersect(l.Data) {
 		number := l.index.numberAt(r.Off)
 		put(r, func(i int64) uint64 { return l.dataEntry(number + i) })

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"lunar/datapath/layout"
 )
 
 func fillSevens(pieces []Piece) error {
@@ -45,15 +47,15 @@ func decode(name string, file []byte) (Plan, error) {
 func TestQEMUAcceptsFiles(t *testing.T) {
 	for _, p := range []Plan{
 		{},
-		{Size: 512, Data: Span(0, 4096)},
-		{Size: 1 << 30, Data: Span(0, 2040*4096)},
-		{Size: 1 << 30, Data: Span(0, 2041*4096)},
-		{Size: 4 << 40, Data: Span(4<<40-4096, 4<<40), Zero: Span(1<<30, 1<<30+3<<20)},
-		{Size: 4<<40 + 8192, Data: Span(4<<40-8192, 4<<40+8192)},
-		compressed(Plan{Size: 512, Data: Span(0, 4096)}),
-		compressed(Plan{Size: 1 << 30, Data: Span(4096, 1<<20), Zero: Span(1<<20, 3<<20)}),
-		compressed(Plan{Size: 5<<20 + 4096, Data: Span(0, 5<<20+4096)}),
-		compressed(Plan{Size: 4<<40 + 8192, Data: Span(4<<40-8192, 4<<40+8192)}),
+		{Size: 512, Data: layout.Span(0, 4096)},
+		{Size: 1 << 30, Data: layout.Span(0, 2040*4096)},
+		{Size: 1 << 30, Data: layout.Span(0, 2041*4096)},
+		{Size: 4 << 40, Data: layout.Span(4<<40-4096, 4<<40), Zero: layout.Span(1<<30, 1<<30+3<<20)},
+		{Size: 4<<40 + 8192, Data: layout.Span(4<<40-8192, 4<<40+8192)},
+		compressed(Plan{Size: 512, Data: layout.Span(0, 4096)}),
+		compressed(Plan{Size: 1 << 30, Data: layout.Span(4096, 1<<20), Zero: layout.Span(1<<20, 3<<20)}),
+		compressed(Plan{Size: 5<<20 + 4096, Data: layout.Span(0, 5<<20+4096)}),
+		compressed(Plan{Size: 4<<40 + 8192, Data: layout.Span(4<<40-8192, 4<<40+8192)}),
 	} {
 		checkWithQEMU(t, p)
 	}
@@ -82,7 +84,7 @@ func checkWithQEMU(t *testing.T, p Plan) {
 	}
 }
 
-var smallPlan = Plan{Size: 1 << 20, Backing: "b", Data: Span(4096, 8192), Zero: Span(8192, 16384)}
+var smallPlan = Plan{Size: 1 << 20, Backing: "b", Data: layout.Span(4096, 8192), Zero: layout.Span(8192, 16384)}
 
 func TestDamageIsFound(t *testing.T) {
 	checkDamageIsFound(t, encode(smallPlan))
@@ -108,7 +110,7 @@ func checkDamageIsFound(t *testing.T, file []byte) {
 func FuzzDecoder(f *testing.F) {
 	f.Add(encode(smallPlan))
 	f.Add(encode(compressed(smallPlan)))
-	f.Add(encode(compressed(Plan{Size: 1<<20 + 512, Backing: "b", LUKS: true, Data: Span(1<<20-8192, 1<<20+4096)})))
+	f.Add(encode(compressed(Plan{Size: 1<<20 + 512, Backing: "b", LUKS: true, Data: layout.Span(1<<20-8192, 1<<20+4096)})))
 	f.Fuzz(func(t *testing.T, file []byte) {
 		if p, err := decode("f", file); err == nil && p.FileSize() != int64(len(file)) {
 			t.Errorf("%d bytes pass as %v", len(file), p)
@@ -117,7 +119,7 @@ func FuzzDecoder(f *testing.F) {
 }
 
 func FuzzCheckpoint(f *testing.F) {
-	plans := []Plan{smallPlan, compressed(Plan{Size: 1 << 20, Data: Span(0, 1<<19)})}
+	plans := []Plan{smallPlan, compressed(Plan{Size: 1 << 20, Data: layout.Span(0, 1<<19)})}
 	for _, p := range plans {
 		e := NewEncoder("f", p, fillSevens)
 		for err := error(nil); err == nil; _, err = e.Next() {
@@ -144,7 +146,7 @@ func TestLargestClusters(t *testing.T) {
 		t.Fatalf("the cluster size is %d", got)
 	}
 	frame := int64(len(compressor().EncodeAll(bytes.Repeat([]byte{7}, maxCluster), nil)))
-	p := Plan{Size: 8 << 20, Data: Span(2<<20, 8<<20), Cluster: maxCluster, Ends: []int64{frame, 2 * frame, 3 * frame}}
+	p := Plan{Size: 8 << 20, Data: layout.Span(2<<20, 8<<20), Cluster: maxCluster, Ends: []int64{frame, 2 * frame, 3 * frame}}
 	checkWithQEMU(t, p)
 }
 

@@ -95,15 +95,8 @@ func (r *Replica) Difference(ctx context.Context, p roles.Point, base *roles.Poi
 }
 
 // commonBytes counts what two ordered lists of ranges both cover.
-func commonBytes(a, b []coordinator.Change) (sum int64) {
-	for len(a) > 0 && len(b) > 0 {
-		if sum += max(0, a[0].Intersect(b[0].Range).Len); a[0].End() < b[0].End() {
-			a = a[1:]
-		} else {
-			b = b[1:]
-		}
-	}
-	return sum
+func commonBytes(a, b []coordinator.Change) int64 {
+	return coordinator.RangesOf(a).Intersect(coordinator.RangesOf(b)).Bytes()
 }
 
 // mapImages works out how each image of a point travels. The base may be nil.

@@ -1,29 +1,23 @@
-package qcow2
+package layout
 
 import (
 	"cmp"
 	"slices"
 	"sort"
-
-	"lunar/datapath/layout"
 )
 
 // Ranges is a set of bytes. Its ranges are sorted, not empty, and do not touch each other.
-type Ranges []layout.Range
+type Ranges []Range
 
 // Span returns the set [off, end).
-func Span(off, end int64) Ranges { return Ranges(nil).Append(layout.Range{Off: off, Len: end - off}) }
+func Span(off, end int64) Ranges { return Ranges(nil).Append(Range{Off: off, Len: end - off}) }
 
 // Append adds r, which must not begin before the last range does. It may modify s.
-func (s Ranges) Append(r layout.Range) Ranges {
-	switch last := len(s) - 1; {
-	case r.Len <= 0:
-	case last >= 0 && r.Off <= s[last].End():
-		s[last].Len = max(s[last].Len, r.End()-s[last].Off)
-	default:
-		return append(s, r)
+func (s Ranges) Append(r Range) Ranges {
+	if r.Len <= 0 {
+		return s
 	}
-	return s
+	return AppendRange(s, r)
 }
 
 // Bytes returns the size of the set.
@@ -45,14 +39,14 @@ func (s Ranges) Align(unit int64) (out Ranges) {
 // Union returns the bytes that are in s or in other.
 func (s Ranges) Union(other Ranges) Ranges {
 	all := slices.Concat(s, other)
-	slices.SortFunc(all, func(a, b layout.Range) int { return cmp.Compare(a.Off, b.Off) })
+	slices.SortFunc(all, func(a, b Range) int { return cmp.Compare(a.Off, b.Off) })
 	return all.Align(1)
 }
 
 // Intersect returns the bytes that are in both sets.
 func (s Ranges) Intersect(other Ranges) (out Ranges) {
 	for _, r := range s {
-		for i := other.indexAfter(r.Off); i < len(other) && other[i].Off < r.End(); i++ {
+		for i := other.IndexAfter(r.Off); i < len(other) && other[i].Off < r.End(); i++ {
 			out = out.Append(r.Intersect(other[i]))
 		}
 	}
@@ -63,16 +57,16 @@ func (s Ranges) Intersect(other Ranges) (out Ranges) {
 func (s Ranges) Subtract(other Ranges) (out Ranges) {
 	for _, r := range s {
 		at := r.Off
-		for i := other.indexAfter(at); i < len(other) && other[i].Off < r.End(); i++ {
-			out = out.Append(layout.Range{Off: at, Len: other[i].Off - at})
+		for i := other.IndexAfter(at); i < len(other) && other[i].Off < r.End(); i++ {
+			out = out.Append(Range{Off: at, Len: other[i].Off - at})
 			at = other[i].End()
 		}
-		out = out.Append(layout.Range{Off: at, Len: r.End() - at})
+		out = out.Append(Range{Off: at, Len: r.End() - at})
 	}
 	return out
 }
 
-// indexAfter returns the index of the first range that ends after off.
-func (s Ranges) indexAfter(off int64) int {
+// IndexAfter returns the index of the first range that ends after off.
+func (s Ranges) IndexAfter(off int64) int {
 	return sort.Search(len(s), func(i int) bool { return s[i].End() > off })
 }
