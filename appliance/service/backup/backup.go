@@ -21,7 +21,6 @@ import (
 	"lunar/appliance/node/failover"
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/snapshot"
-	"lunar/datapath/coordinator"
 	"lunar/datapath/protocol"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire/nbd"
@@ -233,16 +232,11 @@ func (b *activeBackup) takeServed(ctx context.Context) (taken takenSnapshot, err
 func (b *activeBackup) takeWithHooks(
 	ctx context.Context, att *volumes.Attachment, name string, paths []string, taken *takenSnapshot,
 ) (err error) {
-	take := func(atInstant func()) error {
-		hold, err := att.IO.SnapshotReporting(ctx, name, paths, atInstant)
-		taken.holdNS, taken.mayExist = int64(hold), !errors.Is(err, coordinator.ErrExists) // another's
-		return err
-	}
-	if b.request.NoHooks {
-		return take(nil)
-	}
-	undo := func() error { return att.IO.DeleteSnapshot(context.WithoutCancel(ctx), name, "") }
-	taken.hooks, taken.warnings, err = b.svc.hooks.RunAround(ctx, b.v, name, paths, take, undo)
+	group := snapshot.Group{Name: name, Paths: paths, Hooked: paths, NoHooks: b.request.NoHooks}
+	out, err := b.svc.hooks.TakeGroup(ctx, b.v, att, group)
+	taken.holdNS = int64(out.Hold)
+	taken.mayExist = out.MayExist
+	taken.hooks, taken.warnings = out.Hooks, out.Warnings
 	return err
 }
 

@@ -20,7 +20,6 @@ import (
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/snapshot/hook"
-	"lunar/datapath/protocol"
 )
 
 // HookDeps holds the arguments of NewHookService.
@@ -187,47 +186,6 @@ func (sh *snapshotHooks) blame(err error) error {
 		}
 	}
 	return e
-}
-
-// RunAround calls take between the before and after steps of the images' hooks, which run in
-// parallel. It fails if a before step fails. It also fails, and calls undo, if a hook did not keep
-// its application paused until the instant. A failed after step is only a warning.
-func (svc *HookService) RunAround(
-	ctx context.Context, v *volumes.Volume, snapshot string, paths []string, take TakeFunc, undo func() error,
-) (ran int, warnings []string, err error) {
-	sh := &snapshotHooks{svc: svc, v: v, snapshot: snapshot}
-	if err := sh.load(ctx, paths); err != nil {
-		return 0, nil, err
-	}
-	if len(sh.hooks) > 0 { // or one snapshot would resume an application under another
-		limited, cancel := context.WithTimeout(ctx, hookQueueLimit)
-		defer cancel()
-		unlock, err := svc.db.LockHooks(limited, v.ID)
-		if err != nil {
-			return 0, nil, err
-		}
-		defer unlock()
-	}
-	if err = sh.begin(ctx); err == nil {
-		err = sh.takeAndThaw(ctx, take)
-	}
-	sh.finish(ctx, err == nil, func(*imageHook) bool { return true })
-	for _, w := range append(slices.Clone(sh.warnings), errorLines(sh.late)...) {
-		svc.events.Record(ctx, records.Event{Kind: "snapshot.hook", Volume: v.Name(), Text: fmt.Sprintf("snapshot %s: %s", snapshot, w)})
-	}
-	switch {
-	case errors.Is(err, protocol.ErrInstantLost):
-		err = errors.Join(api.Errorf(api.Busy, "%v: the guests were no longer frozen", err).WithHint("try again"), undo())
-	case err == nil && sh.late != nil:
-		err = api.Errorf(api.Failed, "%v", sh.late).
-			WithHint("give the hook more time: lunarctl image hook IMAGE --limit D …")
-		if stays := undo(); stays != nil {
-			err = errors.Join(err, stays)
-		} else {
-			err = sh.blame(err)
-		}
-	}
-	return len(sh.hooks), sh.warnings, err
 }
 
 // takeAndThaw takes the snapshot, and thaws guests at its instant: beside an older node the answer comes

@@ -114,16 +114,9 @@ func (svc *Service) CreateSnapshot(ctx context.Context, r api.CreateSnapshot) (a
 		return out, err
 	}
 	err = svc.volumes.With(volume, func(v *volumes.Volume, att *volumes.Attachment) (err error) {
-		take := func(atInstant func()) error {
-			hold, err := att.IO.SnapshotReporting(ctx, out.Name, paths, atInstant)
-			out.HoldNS = int64(hold)
-			return err
-		}
-		if r.NoHooks {
-			return take(nil)
-		}
-		undo := func() error { return att.IO.DeleteSnapshot(context.WithoutCancel(ctx), out.Name, "") }
-		out.Hooks, out.Warnings, err = svc.hooks.RunAround(ctx, v, out.Name, paths, take, undo)
+		taken, err := svc.hooks.TakeGroup(ctx, v, att, Group{out.Name, paths, paths, r.NoHooks})
+		out.HoldNS = int64(taken.Hold)
+		out.Hooks, out.Warnings = taken.Hooks, taken.Warnings
 		return err
 	})
 	if err != nil {

@@ -67,14 +67,10 @@ func (g *groupVolume) take(ctx context.Context, p roles.Point) error {
 
 func (g *groupVolume) takeWithHooks(ctx context.Context, name string, paths []string) (warnings []string, err error) {
 	taken := false
-	take := func(atInstant func()) error {
-		_, err := g.io.SnapshotReporting(ctx, name, paths, atInstant)
-		return err
-	}
-	undo := func() error { return g.io.DeleteSnapshot(context.WithoutCancel(ctx), name, "") }
 	withHooks := func(hooked []string) error {
-		_, late, err := g.deps.Hooks.RunAround(ctx, g.volume, name, hooked, take, undo)
-		taken, warnings = err == nil, append(warnings, late...)
+		group := snapshot.Group{Name: name, Paths: paths, Hooked: hooked, NoHooks: hooked == nil}
+		out, err := g.deps.Hooks.TakeGroup(ctx, g.volume, g.att, group)
+		taken, warnings = err == nil, append(warnings, out.Warnings...)
 		return err
 	}
 	doWithout := func(failed []string, cause error) {
@@ -87,7 +83,7 @@ func (g *groupVolume) takeWithHooks(ctx context.Context, name string, paths []st
 		err = snapshot.AroundFailedHooks(paths, withHooks, doWithout)
 	}
 	if err == nil && !taken {
-		err = take(nil)
+		err = withHooks(nil)
 	}
 	return warnings, err
 }
