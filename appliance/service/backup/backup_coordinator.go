@@ -13,6 +13,7 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/internal/clock"
 )
@@ -41,13 +42,20 @@ func (r snapshotRef) snapshot() protocol.Snapshot {
 	return protocol.Snapshot{Name: r.Name, Path: string(r.Path), ID: r.ID}
 }
 
-// snapshotCall asks for Coordinator.MapAroundChanges, or with CopyTo for CopySnapshot. Both can be
-// repeated.
+// snapshotCall asks for Coordinator.MapAroundChanges, with CopyTo for CopySnapshot, or with Sample for
+// SampleSnapshot. All can be repeated.
 type snapshotCall struct {
 	VolumeID    string
 	Image, Base snapshotRef
 	CopyTo      string
 	DataUnit    int64 `json:",omitempty"` // an older coordinator returns all of Data
+	Sample      bool  `json:",omitempty"` // an older coordinator returns a map instead
+}
+
+// snapshotAnswer is the result of a snapshotCall.
+type snapshotAnswer struct {
+	coordinator.SnapshotMap
+	Sample layout.Sample `json:",omitzero"`
 }
 
 // files returns the files whose progress is that of the call, or nil for the copy of a whole snapshot.
@@ -77,7 +85,9 @@ func (b *activeBackup) awaitFinished(ctx context.Context, images ...protocol.Sna
 
 // callCoordinator runs call on the volume's coordinator, and follows it if it moves. It takes the
 // role from a node whose release lacks the call.
-func (svc *Service) callCoordinator(ctx context.Context, v *volumes.Volume, call snapshotCall) (out coordinator.SnapshotMap, err error) {
+func (svc *Service) callCoordinator(
+	ctx context.Context, v *volumes.Volume, call snapshotCall,
+) (out snapshotAnswer, err error) {
 	ctx, cancel := v.WithProgressLimit(ctx, snapshotCallTime, call.files()...)
 	defer cancel()
 	call.VolumeID = v.ID
@@ -97,13 +107,16 @@ func (svc *Service) callCoordinator(ctx context.Context, v *volumes.Volume, call
 			end = time.Now().Add(coordinatorWait)
 		}
 		code := api.CodeOf(err)
+		if call.Sample && code == api.Failed { // a hint is not worth the wait
+			return out, err
+		}
 		if err == nil || code != api.Unavailable && code != api.Failed || time.Now().After(end) || clock.Sleep(ctx, coordinatorRetry) != nil {
 			return out, err
 		}
 	}
 }
 
-func readSnapshotMap(node string, resp *http.Response) (out coordinator.SnapshotMap, err error) {
+func readSnapshotMap(node string, resp *http.Response) (out snapshotAnswer, err error) {
 	if resp.StatusCode != http.StatusOK {
 		return out, peers.ReadResponse(node, resp, nil)
 	}
@@ -115,14 +128,16 @@ func readSnapshotMap(node string, resp *http.Response) (out coordinator.Snapshot
 	return out, err
 }
 
-func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (out coordinator.SnapshotMap, err error) {
+func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (out snapshotAnswer, err error) {
 	c := svc.failover.LocalCoordinator(svc.volumes.ByID(call.VolumeID))
 	switch {
 	case c == nil:
 		err = api.Errorf(api.Unavailable, "node %s does not coordinate volume %s", svc.name, svc.volumes.NameOf(call.VolumeID)).
 			WithHint("`lunarctl volume show VOLUME` says how the nodes are; then try again")
+	case call.Sample:
+		out.Sample, err = c.SampleSnapshot(ctx, call.Image.snapshot())
 	case call.CopyTo == "":
-		out, err = c.MapAroundChanges(ctx, call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)
+		out.SnapshotMap, err = c.MapAroundChanges(ctx, call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)
 	default:
 		err = c.CopySnapshot(ctx, protocol.Meta{Key: protocol.NewKey(), Epoch: c.Epoch()}, call.Image.Name, call.CopyTo)
 		if errors.Is(err, coordinator.ErrExists) { // the name is random: an earlier try made it

@@ -77,7 +77,9 @@ func (im *backupImage) open(ctx context.Context, s, base protocol.Snapshot) (m c
 	if err != nil {
 		return m, err
 	}
-	return im.b.svc.callCoordinator(ctx, im.b.v, snapshotCall{Image: refOf(s), Base: refOf(base), DataUnit: im.dataUnit})
+	call := snapshotCall{Image: refOf(s), Base: refOf(base), DataUnit: im.dataUnit}
+	answer, err := im.b.svc.callCoordinator(ctx, im.b.v, call)
+	return answer.SnapshotMap, err
 }
 
 // prepareExport opens s for NBD. An image that the base snapshot lacks counts as changed

@@ -139,18 +139,23 @@ func damagedCopyError(c *archive.Copy, from string, cause error) *api.Error {
 // importCopy makes an image, which gets its name only after all its files have been verified.
 func (svc *Service) importCopy(
 	ctx context.Context, c *archive.Copy, name string, meter restoreMeter,
-) (api.Image, error) {
+) (out api.Image, _ error) {
 	t := api.Transfer{Image: name}
 	volume, _, _ := strings.Cut(name, "/")
 	err := svc.volumes.With(volume, func(_ *volumes.Volume, att *volumes.Attachment) error {
 		_, err := images.Room(ctx, volume, att.IO, c.Size, "")
 		return err
 	})
-	if api.CodeOf(err) == api.Full { // only then is it worth reading the tables
-		data, _ := c.DataBytes(ctx) // the restore reports damage
-		t.Data = min(data, c.Size)
-	}
-	return svc.importAs(ctx, c, t, meter, func(string) error { return nil })
+	tight := api.CodeOf(err) == api.Full
+	err = svc.liveOrigin(ctx, c, name).use(ctx, func(ctx context.Context, origin *archive.Copy) (err error) {
+		if tight { // only then is it worth reading the tables
+			_, data, _ := c.DataBytes(ctx, origin) // the restore reports damage
+			t.Data = min(data, c.Size)
+		}
+		out, err = svc.importAs(ctx, c, t, meter, func(string) error { return nil })
+		return err
+	})
+	return out, err
 }
 
 // importAs is importCopy with the options of t. It calls filled with the transfer's ID before the image gets its name.
@@ -183,16 +188,27 @@ func (svc *Service) sendCopy(ctx context.Context, c *archive.Copy, to api.Transf
 	if err != nil {
 		return err
 	}
+	write := func(ctx context.Context, p []byte, off int64) error { return image.Write(ctx, p, off, false) }
 	var done atomic.Int64
-	return c.Restore(ctx, func(p []byte, off int64) error {
+	send := func(p []byte, off int64) error {
 		if off >= to.Size {
 			return nil
 		}
 		p = p[:min(int64(len(p)), to.Size-off)]
-		if err := image.Write(ctx, p, off, false); err != nil {
+		if err := write(ctx, p, off); err != nil {
 			return fmt.Errorf("write image %s: %w", to.Name, err)
 		}
 		meter.job.Reached(done.Add(int64(len(p))))
 		return meter.pacer.Wait(ctx, int64(len(p)))
-	})
+	}
+	overlay := svc.transfers.Overlay(to.ID)
+	if overlay == nil {
+		return c.Restore(ctx, send)
+	}
+	write = overlay.Update
+	holes, err := c.RestoreStored(ctx, send)
+	if err != nil {
+		return err
+	}
+	return overlay.Clear(ctx, holes)
 }

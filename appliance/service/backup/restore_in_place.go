@@ -59,12 +59,8 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 		if err != nil {
 			return err
 		}
-		filled := false
-		out, err = svc.transfers.Replace(ctx, order, func(p api.TransferPoint) error {
-			err := svc.sendCopy(ctx, c, p, restoreMeter{job, pacer})
-			filled = err == nil
-			return err
-		})
+		var filled bool
+		out, filled, err = svc.replaceBy(ctx, c, order, restoreMeter{job, pacer})
 		if out.Warnings = append(warnings, out.Warnings...); filled {
 			swapErr = err
 		}
@@ -92,6 +88,24 @@ func (svc *Service) RestoreInPlace(ctx context.Context, r api.RestoreInPlace) (o
 	out.Point = tried.Point
 	svc.recordReplacement(ctx, tried, r.From, &out)
 	return out, nil
+}
+
+// replaceBy carries out a replacement. filled says that the swap was attempted.
+func (svc *Service) replaceBy(
+	ctx context.Context, c *archive.Copy, order transfer.ImageReplacement, meter restoreMeter,
+) (out api.ReplacedImage, filled bool, err error) {
+	err = svc.liveOrigin(ctx, c, order.Image).use(ctx, func(ctx context.Context, origin *archive.Copy) (err error) {
+		if _, order.Data, err = c.DataBytes(ctx, origin); err != nil {
+			return err
+		}
+		out, err = svc.transfers.Replace(ctx, order, func(p api.TransferPoint) error {
+			err := svc.sendCopy(ctx, c, p, meter)
+			filled = err == nil
+			return err
+		})
+		return err
+	})
+	return out, filled, err
 }
 
 func (svc *Service) recordReplacement(ctx context.Context, c *archive.Copy, from string, out *api.ReplacedImage) {
@@ -123,9 +137,6 @@ func (svc *Service) planReplacement(
 		err = svc.checkNotMoving(ctx, order.Image, records.ImagePlace{VolumeID: v.ID, Path: path})
 	}
 	if err != nil {
-		return order, nil, err
-	}
-	if order.Data, err = c.DataBytes(ctx); err != nil {
 		return order, nil, err
 	}
 	if _, err = svc.images.Image(ctx, volume, path); api.CodeOf(err) != api.NotFound {

@@ -43,6 +43,9 @@ func (r *volumeRestore) plan(ctx context.Context) (err error) {
 				r.volumeName())
 	}
 	if err == nil {
+		err = r.planClones(ctx)
+	}
+	if err == nil {
 		err = r.checkVolume(ctx)
 	}
 	if err != nil {
@@ -133,8 +136,8 @@ func (r *volumeRestore) checkVolume(ctx context.Context) error {
 		if im := &out.Images[i]; out.Needed <= out.Free || im.Kept || im.Thick {
 			continue
 		}
-		var data int64
-		if err := r.read(ctx, c, func() (err error) { data, err = c.DataBytes(ctx); return err }); err != nil {
+		_, data, err := r.dataBytes(ctx, c, r.origins[i].saved)
+		if err != nil {
 			return err
 		}
 		out.Needed -= max(0, c.Size-data)

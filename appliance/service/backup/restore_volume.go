@@ -32,13 +32,15 @@ type volumeRestore struct {
 	store destination.Store
 	job   *operation.Job
 
-	v      *volumes.Volume
-	pacer  *pace.Pacer
-	parts  setup.Parts
-	setup  *setup.Description // with just the images that are restored
-	copies []*archive.Copy    // of setup.Images, and of result.Images
-	result api.VolumeRestore
-	alone  bool // the volume has no other images, and so needs no reserve
+	v        *volumes.Volume
+	pacer    *pace.Pacer
+	parts    setup.Parts
+	setup    *setup.Description // with just the images that are restored
+	copies   []*archive.Copy    // of setup.Images, and of result.Images
+	origins  []restoreOrigin    // likewise
+	sequence []int              // of their indexes: origins come first
+	result   api.VolumeRestore
+	alone    bool // the volume has no other images, and so needs no reserve
 
 	earlier map[string]map[string]setup.Image // by point and path, of the setups that were read for an identity
 }
@@ -101,8 +103,8 @@ func (r *volumeRestore) run(ctx context.Context) error {
 }
 
 func (r *volumeRestore) restoreAll(ctx context.Context) error {
-	for i, c := range r.copies {
-		if err := r.read(ctx, c, func() error { return r.restoreImage(ctx, i) }); err != nil {
+	for _, i := range r.sequence {
+		if err := r.read(ctx, r.copies[i], func() error { return r.restoreImage(ctx, i) }); err != nil {
 			return err
 		}
 	}
@@ -142,10 +144,12 @@ func (r *volumeRestore) restoreImage(ctx context.Context, i int) error {
 		ctx = transfer.WithoutReserve(ctx)
 	}
 	meter := restoreMeter{r.job, r.pacer}
-	_, err := r.svc.importAs(ctx, c, api.Transfer{Image: im.Image, Thick: im.Thick}, meter, func(id string) error {
-		return r.mark(ctx, images.TransferPath(r.svc.name, id), r.point.Name+" "+c.File)
+	return r.origins[i].use(ctx, func(ctx context.Context, _ *archive.Copy) error {
+		_, err := r.svc.importAs(ctx, c, api.Transfer{Image: im.Image, Thick: im.Thick}, meter, func(id string) error {
+			return r.mark(ctx, images.TransferPath(r.svc.name, id), r.point.Name+" "+c.File)
+		})
+		return err
 	})
-	return err
 }
 
 // mark sets images.RestoredAttribute, or removes it if text is empty.

@@ -80,9 +80,10 @@ func (r *backupRun) writePoint(ctx context.Context, p *archive.Point, wanted tak
 	var failure error
 	r.bases = r.writer.Bases()
 	leftOut := slices.Clone(wanted.leftOut)
-	for _, s := range l.imagesOf(p.Snapshot) {
+	for _, c := range r.planCopies(ctx, p, l) {
+		s := c.Image
 		taken, found[s.Path] = max(taken, s.Taken), true
-		if err := r.writeImage(ctx, p, s, l); err != nil {
+		if err := r.writeImage(ctx, p, c, l); err != nil {
 			if !r.failsAlone(ctx, err) {
 				return err
 			}
@@ -147,46 +148,13 @@ func errSnapshotGone(name string) error {
 	return api.Errorf(api.Unavailable, "snapshot %s was deleted during the backup", name).WithHint("try again")
 }
 
-// chooseBase returns the copy of which an image becomes an increment, or nil.
-func (r *backupRun) chooseBase(im archive.Image, l volumeListing) *archive.Image {
-	var reason error
-	if base := r.bases.Find(im, l.canReadSnapshotOf); base != nil {
-		if reason = r.writer.CheckBase(base, im.Size); reason == nil {
-			return base
-		}
-	} else if last := r.bases.Find(im, func(*archive.Image) bool { return true }); last != nil {
-		switch s := l.byID[last.SnapshotID]; {
-		case s.Damaged != "":
-			reason = errors.New("the snapshot of its last backup is damaged: " + s.Damaged)
-		case s.Unexamined:
-			reason = errors.New("the snapshot of its last backup cannot be read")
-		default:
-			reason = errors.New("the snapshot of its last backup is gone")
-		}
+func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedCopy, l volumeListing) error {
+	s := c.Image
+	source := archive.Source{Image: l.describe(s), Base: c.base}
+	if c.Origin.ID != 0 {
+		source.Base = r.writer.OriginBase(uint64(c.Origin.ID), s.Size)
 	}
-	r.warn(im.Path+" is copied in full", reason)
-	return nil
-}
-
-// freshBase returns the full copy of an image that this run has completed, or nil. It begins the new
-// chain that was asked for, so a second one is not needed.
-func (r *backupRun) freshBase(im archive.Image, l volumeListing) *archive.Image {
-	base := r.bases.Find(im, func(c *archive.Image) bool { return l.canReadSnapshotOf(c) && r.fresh[c.File] })
-	if base == nil || r.writer.CheckBase(base, im.Size) != nil {
-		return nil
-	}
-	return base
-}
-
-func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol.Snapshot, l volumeListing) error {
-	liveID := l.liveIDs[archive.StoredPath(s.Path)]
-	source := archive.Source{Image: archive.Image{Path: s.Path, Size: s.Size, LiveID: liveID, SnapshotID: uint64(s.ID)}}
 	var base protocol.Snapshot
-	if p.Full {
-		source.Base = r.freshBase(source.Image, l)
-	} else {
-		source.Base = r.chooseBase(source.Image, l)
-	}
 	if source.Base != nil {
 		base = l.byID[source.Base.SnapshotID]
 	}
@@ -198,6 +166,10 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, s protocol
 		r.warn("the snapshot of "+s.Path+" stays open", im.close(ctx))
 	}()
 	m, err := im.open(ctx, s, base)
+	if err != nil && c.base == nil && source.Base != nil { // another image's trouble must not cost this image its copy
+		source.Base = nil
+		m, err = im.open(ctx, s, protocol.Snapshot{})
+	}
 	if err != nil {
 		return err
 	}

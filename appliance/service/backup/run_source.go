@@ -7,6 +7,7 @@ import (
 	"lunar/appliance/service/backup/archive"
 	"lunar/appliance/service/setup"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
 
@@ -18,6 +19,7 @@ type runSource interface {
 	snapshots(ctx context.Context, match func(name string) bool) ([]protocol.Snapshot, error)
 	deleteListed(ctx context.Context, s protocol.Snapshot, whole bool) error
 	newReader(path string, dataUnit int64) snapshotReader // see archive.Source.DataUnit
+	sample(ctx context.Context, s protocol.Snapshot) (layout.Sample, error)
 	captureSetup(ctx context.Context, parts setup.Parts, chosen func(path string) bool) (*setup.Description, error)
 	addDeparted(ctx context.Context, d *setup.Description, parts setup.Parts, w *archive.Writer, prefix string) error
 }
@@ -50,4 +52,9 @@ func (b *activeBackup) deleteListed(ctx context.Context, s protocol.Snapshot, wh
 
 func (b *activeBackup) newReader(path string, dataUnit int64) snapshotReader {
 	return &backupImage{b: b, path: path, dataUnit: dataUnit}
+}
+
+func (b *activeBackup) sample(ctx context.Context, s protocol.Snapshot) (layout.Sample, error) {
+	answer, err := b.svc.callCoordinator(ctx, b.v, snapshotCall{Image: refOf(s), Sample: true})
+	return answer.Sample, err
 }

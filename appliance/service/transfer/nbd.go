@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"lunar/datapath/layout"
@@ -193,24 +194,14 @@ func (t *imageTransfer) makeSparse() error {
 	}
 	var ahead []layout.Range
 	for e := range l.In(layout.Range{Len: t.image.Size()}) {
-		if e.State.Allocated() {
+		if e.State.Allocated() && !(t.cloned && e.State == layout.Shared) {
 			ahead = append(ahead, t.written.unwritten(layout.Range{Off: e.FileOff, Len: e.Len})...)
 		}
 	}
-	var mu sync.Mutex // guards failed
-	var failed error
-	var discards sync.WaitGroup
-	slots := make(chan struct{}, maxDiscards)
+	var discards errgroup.Group
+	discards.SetLimit(maxDiscards)
 	for _, r := range ahead {
-		slots <- struct{}{}
-		discards.Go(func() {
-			err := t.image.Discard(r.Off, r.Len)
-			<-slots
-			mu.Lock()
-			defer mu.Unlock()
-			failed = errors.Join(failed, err)
-		})
+		discards.Go(func() error { return t.image.Discard(r.Off, r.Len) })
 	}
-	discards.Wait()
-	return failed
+	return discards.Wait()
 }

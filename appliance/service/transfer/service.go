@@ -117,6 +117,7 @@ type imageTransfer struct {
 	io      *volume.Volume
 	space   images.SpaceAllowance
 	mayFill bool // see WithoutReserve
+	cloned  bool // see WithOrigin
 
 	image   *volume.Image
 	export  *transferExport // never changes once the transfer is in the registry
@@ -342,8 +343,13 @@ func (t *imageTransfer) openImport(ctx context.Context, att *volumes.Attachment)
 		return err
 	}
 	r.Size = roundUp(r.Size, int64(t.blockSize(att)))
-	err := att.IO.Create(ctx, t.workPath, protocol.CreateOptions{Size: r.Size, Thick: r.Thick,
-		Eager: r.Thick, Progress: t.job.SetDone})
+	var err error
+	if origin, _ := ctx.Value(originKey{}).(string); origin != "" && !r.Thick {
+		err = t.cloneOrigin(ctx, origin)
+	} else {
+		err = att.IO.Create(ctx, t.workPath, protocol.CreateOptions{Size: r.Size, Thick: r.Thick,
+			Eager: r.Thick, Progress: t.job.SetDone})
+	}
 	if err == nil && !r.Thick {
 		images.MarkThin(ctx, att, t.workPath)
 	}

@@ -24,7 +24,7 @@ const (
 // Source is an image in a snapshot.
 type Source struct {
 	Image                 // without File
-	Base    *Image        // from BaseIndex.Find; nil for a full copy
+	Base    *Image        // from BaseIndex.Find or Writer.OriginBase; nil for a full copy
 	Data    layout.Ranges // everything else reads as zeroes; see DataUnit
 	Changed layout.Ranges // since Base, including all beyond its end
 
@@ -83,6 +83,10 @@ func (w *Writer) Add(ctx context.Context, p *Point, s Source) error {
 		return err
 	}
 	w.Files[s.File], s.Path = fileOf(plan, version), stored
+	if !w.present(s.File) { // for its clones, until the next listing
+		written := destination.Entry{Name: w.pathOf(s.File), Version: version, Size: plan.FileSize()}
+		w.byName[s.File] = append(w.byName[s.File], written)
+	}
 	p.Images, w.added[stored] = append(p.Images, s.Image), true
 	return nil
 }

@@ -164,8 +164,19 @@ func WithCopy(ctx context.Context, s destination.Store, volume string, choose Ch
 // The calls of write run concurrently, and have ended when it returns. A file that counts as damaged is tried too,
 // and loses its mark if it is intact.
 func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) error) error {
+	_, err := c.RestoreStored(ctx, func(p []byte, off int64) error {
+		return destination.EachNonZero(p, func(run []byte, at int64) error { return write(run, off+at) })
+	})
+	return err
+}
+
+// RestoreStored is Restore for a target that is not empty. It passes on the stored zeroes too, and returns the ranges
+// that it has not passed on.
+func (c *Copy) RestoreStored(ctx context.Context, write func(p []byte, off int64) error) (layout.Ranges, error) {
+	holes := layout.Span(0, layout.MaxSize)
 	var intact []string
 	err := c.walkChain(ctx, func(f *fileReader, ranges layout.Ranges) error {
+		holes = holes.Subtract(ranges)
 		err := f.copyOut(ctx, ranges, write)
 		if err == nil && f.record.Damaged && f.Backing == f.record.Backing {
 			intact = append(intact, f.name)
@@ -175,13 +186,7 @@ func (c *Copy) Restore(ctx context.Context, write func(p []byte, off int64) erro
 	for _, name := range intact {
 		_ = c.catalog.clearDamage(ctx, c.store, name) // a verification reports a mark that stays
 	}
-	return err
-}
-
-// DataBytes returns how much Restore passes on at most. It reads only the files' tables.
-func (c *Copy) DataBytes(ctx context.Context) (sum int64, err error) {
-	err = c.walkChain(ctx, func(_ *fileReader, ranges layout.Ranges) error { sum += ranges.Bytes(); return nil })
-	return sum, err
+	return holes, err
 }
 
 // walkChain calls visit with each file that the copy needs, and the data that comes from it.
@@ -206,7 +211,7 @@ func (c *Copy) walkChain(ctx context.Context, visit func(*fileReader, layout.Ran
 	return fmt.Errorf("%s %w: its chain does not end", c.File, qcow2.ErrDamaged)
 }
 
-// copyOut passes what is not zeroes of ranges to write, and verifies the file.
+// copyOut passes ranges to write, and verifies the file.
 func (f *fileReader) copyOut(ctx context.Context, ranges layout.Ranges, write func(p []byte, off int64) error) error {
 	writes, running := errgroup.WithContext(ctx)
 	writes.SetLimit(restoreWindow)
@@ -219,7 +224,7 @@ func (f *fileReader) copyOut(ctx context.Context, ranges layout.Ranges, write fu
 			}
 			writes.Go(func() error {
 				defer restoreBuffers.Put(buf)
-				return destination.EachNonZero(p, func(run []byte, at int64) error { return write(run, off+at) })
+				return write(p, off)
 			})
 		}
 	}

@@ -229,6 +229,7 @@ func (w *Writer) Begin(ctx context.Context, p *Point) error {
 
 // Commit makes a pending point, with the images that were added, available for restores.
 func (w *Writer) Commit(ctx context.Context, p *Point, taken time.Time) error {
+	slices.SortStableFunc(p.Images, func(a, b Image) int { return cmp.Compare(a.Path, b.Path) })
 	w.carryFirstSaved(p)
 	p.Pending, p.Taken = false, taken
 	return w.save(ctx)
