@@ -188,20 +188,20 @@ func (f *farSite) Offer(ctx context.Context, o roles.Offer) (w roles.Welcome, er
 // Transfer implements roles.Peer.
 func (f *farSite) Transfer(
 	ctx context.Context, p roles.Point, base *roles.Point, w roles.Welcome,
-) (roles.Traffic, error) {
+) (roles.Traffic, int, error) {
 	if f.link == nil {
-		return roles.Traffic{}, errNoSession
+		return roles.Traffic{}, 0, errNoSession
 	}
 	ctx, stop := f.bound(ctx)
 	defer stop()
 	svc := f.record.svc
 	r, err := f.record.read(ctx)
 	if err != nil {
-		return roles.Traffic{}, err
+		return roles.Traffic{}, 0, err
 	}
 	source, err := svc.points(r).Send(ctx, p, base, w.Plan)
 	if err != nil {
-		return roles.Traffic{}, err
+		return roles.Traffic{}, 0, err
 	}
 	defer func() {
 		if err := source.Close(ctx); err != nil {
@@ -213,7 +213,7 @@ func (f *farSite) Transfer(
 		From: source.From, Rate: f.loop.rate.Load, NoCompress: r.NoCompress, Connections: f.connections,
 	})
 	if err != nil {
-		return roles.Traffic{}, err
+		return roles.Traffic{}, 0, err
 	}
 	defer svc.runner.beginJob("replica.send", r, sender.Counts).end()
 	err = f.check(f.runSender(ctx, r, sender))
@@ -222,7 +222,7 @@ func (f *farSite) Transfer(
 	}
 	counts := sender.Counts()
 	f.loop.backlog.Store(&pointBacklog{p.Stored, counts.Waiting})
-	return roles.Traffic{Changed: counts.Changed, Sent: counts.Sent, Wire: counts.Wire}, err
+	return roles.Traffic{Changed: counts.Changed, Sent: counts.Sent, Wire: counts.Wire}, source.RoundsLeft, err
 }
 
 // runSender takes back the last step's failure once the transfer has been getting on for a while.

@@ -1,6 +1,7 @@
 package points
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -183,10 +184,11 @@ func (g *groupVolume) emptySources(s *storedPoint) (warnings []string) {
 // assignKeys gives each image the key that its file had in the last point or got from a promotion, or else
 // the key of its path. A wrong guess only makes more travel.
 func (g *groupVolume) assignKeys(ctx context.Context, s *storedPoint) error {
-	byFile, byPath, err := g.lastKeys(ctx)
+	last, err := g.lastPoint(ctx)
 	if err != nil {
 		return err
 	}
+	byFile, byPath := last.keys()
 	taken := map[string]bool{}
 	for _, guess := range []func(i int) string{
 		func(i int) string { return byFile[s.Live[i]] },
@@ -209,26 +211,29 @@ func (g *groupVolume) assignKeys(ctx context.Context, s *storedPoint) error {
 			}
 		}
 	}
+	s.inheritOrigins(&last.pointManifest)
 	return nil
 }
 
-func (g *groupVolume) lastKeys(ctx context.Context) (map[protocol.ImageID]string, map[string]string, error) {
+// lastPoint returns the newest point, or else an empty point.
+func (g *groupVolume) lastPoint(ctx context.Context) (*storedPoint, error) {
 	all, err := g.newestFirst(ctx)
 	if err != nil || len(all) == 0 {
-		return nil, nil, err
+		return &storedPoint{}, err
 	}
 	last, err := g.readStored(ctx, pointsFolder, all[0])
-	if err != nil {
-		return nil, nil, err
+	return cmp.Or(last, &storedPoint{}), err
+}
+
+func (s *storedPoint) keys() (byFile map[protocol.ImageID]string, byPath map[string]string) {
+	byFile, byPath = map[protocol.ImageID]string{}, map[string]string{}
+	for i := range s.Images {
+		byPath[s.Images[i].path()] = s.Images[i].Key
 	}
-	byFile, byPath := map[protocol.ImageID]string{}, map[string]string{}
-	for i := range last.Images {
-		byPath[last.Images[i].path()] = last.Images[i].Key
+	for i, id := range s.Live {
+		byFile[id] = s.Images[i].Key
 	}
-	for i, id := range last.Live {
-		byFile[id] = last.Images[i].Key
-	}
-	return byFile, byPath, nil
+	return byFile, byPath
 }
 
 // Identities returns the NAA of each live image, or "" for an image without one.

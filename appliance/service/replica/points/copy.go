@@ -11,14 +11,21 @@ import (
 
 // CopyTo gives another volume of this site the point p, under the same label. Both volumes have base, which may be nil.
 // It needs the source's coordinator on this node, and continues an interrupted copy.
-func (r *Replica) CopyTo(ctx context.Context, to *Replica, p roles.Point, base *roles.Point) (err error) {
+func (r *Replica) CopyTo(ctx context.Context, to *Replica, p roles.Point, base *roles.Point) error {
 	manifest, err := r.Manifest(ctx, p)
-	if err != nil {
-		return err
+	for left := 1; err == nil && left > 0; {
+		left, err = r.copyRound(ctx, to, p, base, manifest)
 	}
+	return err
+}
+
+// copyRound returns the number of rounds that are left.
+func (r *Replica) copyRound(
+	ctx context.Context, to *Replica, p roles.Point, base *roles.Point, manifest json.RawMessage,
+) (left int, err error) {
 	session, err := to.Receive(ctx, p, base, manifest)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
@@ -27,18 +34,18 @@ func (r *Replica) CopyTo(ctx context.Context, to *Replica, p roles.Point, base *
 	}()
 	source, err := r.Send(ctx, p, base, session.Plan)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	sender, err := stream.NewSender(source.Images,
 		stream.SendOptions{Local: session.Stream, From: source.From, NoCompress: true})
 	if err == nil {
 		err = sender.Run(ctx)
 	}
-	if err := cmp.Or(err, source.Close(ctx)); err != nil {
-		return err
+	if err := cmp.Or(err, source.Close(ctx)); err != nil || source.RoundsLeft > 0 {
+		return source.RoundsLeft, err
 	}
 	_, err = session.Commit(ctx, p)
-	return err
+	return 0, err
 }
 
 // CopyNotesTo gives another volume the copy of the record, and the list of what the last release has taken away.

@@ -80,7 +80,8 @@ type pointImage struct {
 	Used  int64  `json:"used,omitempty"` // bytes that it took where the point was taken
 	Thick bool   `json:"thick,omitempty"`
 
-	Pending int64 `json:"pending,omitempty"` // bytes at its end that later points will bring; see joining.go
+	Pending int64  `json:"pending,omitempty"` // bytes at its end that later points will bring; see joining.go
+	Origin  string `json:"origin,omitempty"`  // the key of an image with which it shares data; see origins.go
 }
 
 // Info is what the users of a point need from its manifest.
@@ -137,7 +138,7 @@ func (m *pointManifest) check() error {
 	if err := m.checkImages(); err != nil {
 		return err
 	}
-	return cmp.Or(m.checkFolders(), m.checkSetup())
+	return cmp.Or(m.checkOrigins(), m.checkFolders(), m.checkSetup())
 }
 
 func isPointPath(at string) bool {
@@ -263,6 +264,11 @@ func (m *pointManifest) filesIn(folder string) (paths []string) {
 func (m *pointManifest) trim() {
 	byKey, folders := m.indexByKey(), m.folderPaths()
 	lacks := func(key string) bool { _, ok := byKey[key]; return !ok }
+	for i := range m.Images {
+		if lacks(m.Images[i].Origin) {
+			m.Images[i].Origin = ""
+		}
+	}
 	m.Folders = slices.DeleteFunc(m.Folders, func(f pointEntry) bool { return !folders[f.path()] })
 	m.Setup.Images = slices.DeleteFunc(m.Setup.Images, func(im setup.Image) bool { return lacks(im.Path) })
 	for i := range m.Setup.Targets {

@@ -21,6 +21,7 @@ type Session struct {
 
 	stored   string
 	work     *workFolder
+	final    bool // no further round follows
 	manifest *pointManifest
 	files    *openFiles
 	space    images.SpaceAllowance
@@ -48,6 +49,8 @@ func (r *Replica) Receive(
 			return nil, err
 		}
 		s := &Session{stored: p.Stored, work: work, manifest: m, files: newOpenFiles(g.io, true)}
+		_, last := m.rounds(plan.Holds)
+		s.final = plan.Round >= last
 		if s.Stream, err = s.newReceiver(plan); err != nil {
 			return nil, errors.Join(err, work.setState(ctx, workState{}))
 		}
@@ -86,7 +89,7 @@ func (s *Session) Close(ctx context.Context) error {
 
 // Commit makes the point with the label p, if all of it has arrived. It is whole and durable on return.
 func (s *Session) Commit(ctx context.Context, p roles.Point) (roles.Point, error) {
-	if p.Stored != s.stored {
+	if p.Stored != s.stored || !s.final {
 		return roles.Point{}, errSuperseded
 	}
 	made, err := s.work.makeOnce(ctx, p.Stored, func() error { return s.seal(ctx, p) })

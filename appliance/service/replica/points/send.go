@@ -18,10 +18,11 @@ import (
 
 // transferPlan tells the sender what the receiver's files hold.
 type transferPlan struct {
-	Point string `json:"point"`          // the digest of the manifest
-	Base  string `json:"base,omitempty"` // the digest of the point of which holdsBase speaks
-	Holds string `json:"holds"`          // a letter for each image
-	From  int64  `json:"from,omitempty"` // a checkpoint of package stream
+	Point string `json:"point"`           // see planDigest
+	Base  string `json:"base,omitempty"`  // the digest of the point of which holdsBase speaks
+	Holds string `json:"holds"`           // a letter for each image
+	From  int64  `json:"from,omitempty"`  // a checkpoint of package stream
+	Round int    `json:"round,omitempty"` // see origins.go
 }
 
 // The letters of transferPlan.Holds.
@@ -29,12 +30,14 @@ const (
 	holdsBase    = 'b'
 	holdsNothing = '0'
 	holdsUnknown = '?'
+	holdsOrigin  = 'o' // from its round on
 )
 
 // Outgoing is a point that is being sent.
 type Outgoing struct {
-	Images []stream.SourceImage
-	From   int64 // the receiver's checkpoint
+	Images     []stream.SourceImage
+	From       int64 // the receiver's checkpoint
+	RoundsLeft int   // after this round; each needs a new session
 
 	files *openFiles
 }
@@ -52,8 +55,9 @@ func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, pl
 			return nil, err
 		}
 		var far transferPlan
-		if json.Unmarshal(plan, &far) != nil || far.Point != point.digest() || len(far.Holds) != len(point.Images) ||
-			strings.Trim(far.Holds, string([]byte{holdsBase, holdsNothing, holdsUnknown})) != "" {
+		if json.Unmarshal(plan, &far) != nil || far.Point != point.planDigest(far.Holds) ||
+			len(far.Holds) != len(point.Images) || far.Round < 0 ||
+			strings.Trim(far.Holds, string([]byte{holdsBase, holdsNothing, holdsUnknown, holdsOrigin})) != "" {
 			return nil, api.Errorf(api.Invalid, "the other site's answer does not fit point %s", p.Name())
 		}
 		older, err := g.readBase(ctx, snapshots, base)
@@ -63,11 +67,20 @@ func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, pl
 		if older != nil && older.digest() != far.Base {
 			older = nil
 		}
-		out := &Outgoing{From: far.From, files: newOpenFiles(g.io, false)}
-		return out, g.mapImages(ctx, point, older, far.Holds, func(im stream.SourceImage, f protocol.Snapshot) {
+		rounds, last := point.rounds(far.Holds)
+		out := &Outgoing{From: far.From, RoundsLeft: max(0, last-far.Round), files: newOpenFiles(g.io, false)}
+		mapper := g.newMapper(point, older)
+		for i, f := range point.files {
+			im := stream.SourceImage{Key: point.Images[i].Key, Size: f.Size, Basis: stream.Base} // without changes
+			if rounds[i] == far.Round {
+				if im, err = mapper.source(ctx, i, far.Holds[i]); err != nil {
+					return nil, err
+				}
+			}
 			im.Source = &snapshotSource{out.files, f}
 			out.Images = append(out.Images, im)
-		})
+		}
+		return out, nil
 	})
 }
 
@@ -83,14 +96,22 @@ func (r *Replica) Difference(ctx context.Context, p roles.Point, base *roles.Poi
 		if err != nil {
 			return 0, err
 		}
-		holds := strings.Repeat(string(holdsBase), len(point.files))
-		err = g.mapImages(ctx, point, older, holds, func(im stream.SourceImage, _ protocol.Snapshot) {
+		mapper := g.newMapper(point, older)
+		for i := range point.Images {
+			holds := byte(holdsBase)
+			if mapper.baseFiles[point.Images[i].Key].ID == 0 {
+				holds = holdsOrigin
+			}
+			im, err := mapper.source(ctx, i, holds)
+			if err != nil {
+				return 0, err
+			}
 			if im.Basis == stream.Unknown {
 				im.Map.Changes = im.Map.Data
 			}
 			sum += commonBytes(im.Map.Changes, im.Map.Data)
-		})
-		return sum, err
+		}
+		return sum, nil
 	})
 }
 
@@ -99,35 +120,49 @@ func commonBytes(a, b []coordinator.Change) int64 {
 	return coordinator.RangesOf(a).Intersect(coordinator.RangesOf(b)).Bytes()
 }
 
-// mapImages works out how each image of a point travels. The base may be nil.
-func (g *groupVolume) mapImages(
-	ctx context.Context, point, base *wholePoint, holds string, visit func(stream.SourceImage, protocol.Snapshot),
-) (err error) {
+// pointMapper works out how the images of a point travel.
+type pointMapper struct {
+	*groupVolume
+	point, base *wholePoint
+	baseFiles   map[string]protocol.Snapshot
+	baseIndex   map[string]int
+	origins     []int
+}
+
+// newMapper accepts a nil base.
+func (g *groupVolume) newMapper(point, base *wholePoint) *pointMapper {
 	base = cmp.Or(base, &wholePoint{storedPoint: &storedPoint{}})
-	files, byKey := base.filesByKey(), base.indexByKey()
-	for i, f := range point.files {
-		im := stream.SourceImage{Key: point.Images[i].Key, Size: f.Size}
-		if im.Basis, im.Map, err = g.mapImage(ctx, f, files[im.Key], holds[i]); err != nil {
-			return err
-		}
-		var before pointImage
-		if im.Basis == stream.Base {
-			before = base.Images[byKey[im.Key]]
-			if isMostlyRewritten(&point.Images[i], im.Map) {
-				im.Basis = stream.Similar
-			}
-		}
-		if before.Pending > 0 { // a map of changes lacks the unchanged data beyond the prefix
-			_, whole, err := g.mapImage(ctx, f, protocol.Snapshot{}, holdsNothing)
-			if err != nil {
-				return err
-			}
-			im.Map.Data = whole.Data
-		}
-		limitToCopied(&im, &before, &point.Images[i])
-		visit(im, f)
+	return &pointMapper{g, point, base, base.filesByKey(), base.indexByKey(), point.usableOrigins()}
+}
+
+func (m *pointMapper) source(ctx context.Context, i int, holds byte) (im stream.SourceImage, err error) {
+	f, now := m.point.files[i], &m.point.Images[i]
+	im = stream.SourceImage{Key: now.Key, Size: f.Size}
+	var before pointImage
+	held := m.baseFiles[im.Key]
+	if holds == holdsOrigin && m.origins[i] >= 0 {
+		holds = holdsBase
+		held, before = m.point.files[m.origins[i]], m.point.Images[m.origins[i]]
+	} else if held.ID != 0 {
+		before = m.base.Images[m.baseIndex[im.Key]]
 	}
-	return nil
+	if im.Basis, im.Map, err = m.mapImage(ctx, f, held, holds); err != nil {
+		return im, err
+	}
+	if im.Basis != stream.Base {
+		before = pointImage{}
+	} else if isMostlyRewritten(now, im.Map) {
+		im.Basis = stream.Similar
+	}
+	if im.Basis != stream.Empty && before.Pending+now.Pending > 0 { // a map of changes lacks the unchanged data
+		_, whole, err := m.mapImage(ctx, f, protocol.Snapshot{}, holdsNothing)
+		if err != nil {
+			return im, err
+		}
+		im.Map.Data = whole.Data
+	}
+	limitToCopied(&im, &before, now)
+	return im, nil
 }
 
 // isMostlyRewritten reports whether new blocks may hold old content, as after a restore or a defragmentation.
@@ -148,10 +183,13 @@ func (g *groupVolume) readBase(ctx context.Context, snapshots *snapshotIndex, ba
 	return p, err
 }
 
+// filesByKey omits the images of which the point has nothing yet.
 func (p *wholePoint) filesByKey() map[string]protocol.Snapshot {
 	files := make(map[string]protocol.Snapshot, len(p.files))
 	for i, f := range p.files {
-		files[p.Images[i].Key] = f
+		if im := &p.Images[i]; im.Pending == 0 || im.copied() > 0 {
+			files[im.Key] = f
+		}
 	}
 	return files
 }

@@ -57,6 +57,9 @@ func (g *groupVolume) take(ctx context.Context, p roles.Point) error {
 	if err := g.finishParts(ctx, s, names, paths); err != nil {
 		return err
 	}
+	if err := g.findOrigins(ctx, s); err != nil {
+		return err
+	}
 	if g.Joining.Budget > 0 {
 		if err := g.deferNewImages(ctx, s, g.Joining); err != nil {
 			return err

@@ -126,11 +126,12 @@ type workPreparation struct {
 	base    map[string]protocol.Snapshot // by key
 	isBase  bool                         // the files equal those of base
 	similar map[string]protocol.Snapshot // by key, for the images that base lacks
+	origins []int                        // see usableOrigins
 }
 
 // prepare returns the plan of the transfer, which it has stored. The files then have whole sectors.
 func (w *workFolder) prepare(ctx context.Context, m *pointManifest, base *roles.Point) (plan transferPlan, err error) {
-	p := &workPreparation{workFolder: w, manifest: m, snapshots: w.newSnapshotIndex()}
+	p := &workPreparation{workFolder: w, manifest: m, snapshots: w.newSnapshotIndex(), origins: m.usableOrigins()}
 	if p.files, err = w.entries(ctx, w.at); err != nil {
 		return plan, err
 	}
@@ -144,6 +145,8 @@ func (w *workFolder) prepare(ctx context.Context, m *pointManifest, base *roles.
 		if err := w.setState(ctx, workState{Toward: plan}); err != nil {
 			return plan, err
 		}
+	} else if plan, err = p.nextRound(ctx, plan); err != nil {
+		return plan, err
 	}
 	for i := range m.Images {
 		im := &m.Images[i]
@@ -159,7 +162,7 @@ func (w *workFolder) prepare(ctx context.Context, m *pointManifest, base *roles.
 // canContinue reports whether the files are in a transfer of this point, and no seed has come since.
 func (p *workPreparation) canContinue() bool {
 	plan := p.state.Toward
-	if plan.Point != p.manifest.digest() || len(plan.Holds) != len(p.manifest.Images) {
+	if plan.Point != p.manifest.planDigest(plan.Holds) || len(plan.Holds) != len(p.manifest.Images) {
 		return false
 	}
 	for i := range p.manifest.Images {
@@ -176,7 +179,6 @@ func (p *workPreparation) canContinue() bool {
 
 // begin fills the folder for a new transfer. If it is cut off, the next call keeps the clones that it has made.
 func (p *workPreparation) begin(ctx context.Context, base *roles.Point) (plan transferPlan, err error) {
-	plan.Point = p.manifest.digest()
 	common, err := p.readBase(ctx, p.snapshots, base)
 	if err != nil {
 		return plan, err
@@ -201,9 +203,12 @@ func (p *workPreparation) begin(ctx context.Context, base *roles.Point) (plan tr
 		}
 		if slices.Contains(p.Suspect, p.manifest.Images[i].Key) {
 			holds[i] = holdsUnknown
+		} else if holds[i] == holdsNothing && p.origins[i] >= 0 {
+			holds[i] = holdsOrigin
 		}
 	}
 	plan.Holds = string(holds)
+	plan.Point = p.manifest.planDigest(plan.Holds)
 	return plan, nil
 }
 
@@ -260,8 +265,8 @@ func (p *workPreparation) findSimilar(ctx context.Context) error {
 			return err
 		}
 		byKey, byPath := other.filesByKey(), map[string]protocol.Snapshot{}
-		for i, f := range other.files {
-			byPath[other.Images[i].path()] = f
+		for i := range other.Images {
+			byPath[other.Images[i].path()] = byKey[other.Images[i].Key]
 		}
 		for i := range p.manifest.Images {
 			im := &p.manifest.Images[i]
@@ -272,13 +277,13 @@ func (p *workPreparation) findSimilar(ctx context.Context) error {
 	return nil
 }
 
-// newBytes estimates the space of the images of which this site has nothing. What a thick one takes says
-// nothing about its data.
+// newBytes estimates the space of the images of which this site has nothing. What a thick image or a clone
+// takes says nothing about its own data.
 func (p *workPreparation) newBytes() (sum int64) {
 	for i := range p.manifest.Images {
 		im := &p.manifest.Images[i]
 		if cmp.Or(p.base[im.Key].ID, p.similar[im.Key].ID, p.files[im.Key].ID, p.seeds[seedName(im.path())].ID) == 0 &&
-			!im.Thick {
+			!im.Thick && im.Origin == "" {
 			sum += min(im.Used, im.Size)
 		}
 	}

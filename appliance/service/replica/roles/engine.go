@@ -141,7 +141,8 @@ type Peer interface {
 	Hello(ctx context.Context, g Greeting) (Greeting, error)
 	Offer(ctx context.Context, o Offer) (Welcome, error)
 	// Transfer sends p's data to the session that Offer has opened. The base is w.Base, or nil.
-	Transfer(ctx context.Context, p Point, base *Point, w Welcome) (Traffic, error)
+	// While rounds are left, the point must be offered again.
+	Transfer(ctx context.Context, p Point, base *Point, w Welcome) (_ Traffic, roundsLeft int, _ error)
 	Commit(ctx context.Context, c Commit) (Greeting, error)
 	Yield(ctx context.Context, g Greeting) (Greeting, error)
 	Compare(ctx context.Context, c Comparison) (Verdicts, error)

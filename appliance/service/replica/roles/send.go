@@ -2,6 +2,8 @@ package roles
 
 import (
 	"context"
+	"encoding/json"
+	"math"
 	"slices"
 
 	"lunar/appliance/api"
@@ -101,25 +103,51 @@ func (e *Engine) deliver(ctx context.Context, r *Record, p Point) error {
 	if err != nil {
 		return err
 	}
+	var commit Commit
+	for before := math.MaxInt; ; {
+		left, err := e.deliverRound(ctx, r, p, manifest, &commit)
+		switch {
+		case err != nil:
+			return err
+		case left == 0:
+			return e.conclude(ctx, p, commit)
+		case left >= before:
+			return api.Errorf(api.Unavailable, "the transfer was broken off, and will be continued")
+		}
+		before = left
+		if r, err = e.Store.Load(ctx); err != nil {
+			return err
+		}
+		if !r.sends() || r.Sending != p.Stored {
+			return errOvertaken
+		}
+	}
+}
+
+// deliverRound offers p, and sends what the other site asks for. It returns the number of rounds that are left.
+func (e *Engine) deliverRound(
+	ctx context.Context, r *Record, p Point, manifest json.RawMessage, commit *Commit,
+) (int, error) {
 	w, err := e.Peer.Offer(ctx, Offer{From: r.greeting(), Point: p.ReplicaMark, Final: p.Final, Manifest: manifest})
 	if err != nil {
-		return err
+		return 0, err
 	}
-	commit := Commit{Session: w.Session, Age: age(&p, e.Clock.Now())}
+	commit.Session, commit.Age = w.Session, age(&p, e.Clock.Now())
 	base := r.lastWhole(hasName(w.Base))
 	if base == nil && w.Base != "" {
-		return malformed("an unknown base")
+		return 0, malformed("an unknown base")
 	}
 	if err := w.Check(); err != nil {
-		return err
+		return 0, err
 	}
 	if base != nil && base.Serial <= r.Mismatched {
 		base = nil
 	}
-	if commit.Traffic, err = e.Peer.Transfer(ctx, p, base, w); err != nil {
-		return err
-	}
-	return e.conclude(ctx, p, commit)
+	traffic, left, err := e.Peer.Transfer(ctx, p, base, w)
+	commit.Traffic.Changed += traffic.Changed
+	commit.Traffic.Sent += traffic.Sent
+	commit.Traffic.Wire += traffic.Wire
+	return left, err
 }
 
 // conclude has the other site commit p. It stores the traffic first, since a greeting may tell of the point before
