@@ -30,8 +30,9 @@ type TakenGroup struct {
 	MayExist bool // the call may have left a snapshot
 }
 
-// TakeGroup takes a snapshot between its images' hooks. If an application resumed too early, it deletes the snapshot
-// and fails.
+// TakeGroup takes a snapshot between the before and after steps of its images' hooks, which run in parallel. It
+// fails if a before step fails. It also fails, and deletes the snapshot, if a hook did not keep its application paused
+// until the instant. A failed after step is only a warning.
 func (svc *HookService) TakeGroup(
 	ctx context.Context, v *volumes.Volume, att *volumes.Attachment, g Group,
 ) (out TakenGroup, err error) {

@@ -153,9 +153,6 @@ type snapshotHooks struct {
 	late     error // an application may have resumed before the snapshot's instant
 }
 
-// TakeFunc takes a snapshot. It may call atInstant, unless that is nil, before it is complete.
-type TakeFunc func(atInstant func()) error
-
 // imageHook is the hook of one image in a snapshot.
 type imageHook struct {
 	path string
@@ -190,7 +187,7 @@ func (sh *snapshotHooks) blame(err error) error {
 
 // takeAndThaw takes the snapshot, and thaws guests at its instant: beside an older node the answer comes
 // only when all blocks are shared. Commands wait for the answer, since they may use the snapshot.
-func (sh *snapshotHooks) takeAndThaw(ctx context.Context, take TakeFunc) error {
+func (sh *snapshotHooks) takeAndThaw(ctx context.Context, take func(atInstant func()) error) error {
 	isAgent := func(b *imageHook) bool { return b.hook.Agent != "" }
 	if !slices.ContainsFunc(sh.hooks, isAgent) {
 		return take(nil)

@@ -1,6 +1,7 @@
 package points
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"math"
@@ -42,19 +43,30 @@ func (g *groupVolume) deferNewImages(ctx context.Context, s *storedPoint, j Join
 			joining = append(joining, i)
 		}
 	}
-	// Small images do not wait for large images.
-	slices.SortStableFunc(joining, func(a, b int) int { return cmp.Compare(s.Images[a].Used, s.Images[b].Used) })
+	// Clones follow their origins, and small images do not wait for large images.
+	origins := s.usableOrigins()
+	holds := bytes.Repeat([]byte{holdsBase}, len(s.Images))
+	for _, i := range joining {
+		if origins[i] >= 0 && copied[s.Images[origins[i]].Key] != math.MaxInt64 {
+			holds[i] = holdsOrigin
+		}
+	}
+	rounds, _ := s.rounds(string(holds))
+	slices.SortStableFunc(joining, func(a, b int) int {
+		return cmp.Or(cmp.Compare(rounds[a], rounds[b]), cmp.Compare(s.Images[a].Used, s.Images[b].Used))
+	})
 	snapshots := g.newSnapshotIndex()
 	for _, i := range joining {
-		if err := snapshots.load(ctx); err != nil {
-			return err
+		im, at := &s.Images[i], origins[i]
+		if at >= 0 && s.Images[at].Pending > 0 && copied[im.Key] == 0 {
+			im.Pending = im.Size
+			continue
 		}
-		_, m, err := g.mapImage(ctx, snapshots.byID[s.Files[i]], protocol.Snapshot{}, holdsNothing)
+		data, err := g.ownData(ctx, snapshots, s, i, at)
 		if err != nil {
 			return err
 		}
-		im := &s.Images[i]
-		for _, d := range clip(m.Data, copied[im.Key], im.copied()) {
+		for _, d := range data.Intersect(layout.Span(copied[im.Key], im.copied())) {
 			if d.Len > j.Budget {
 				im.Pending = im.Size - min(d.Off+j.Budget, im.Size-1)/prefixUnit*prefixUnit
 				s.Version = joiningVersion
@@ -65,6 +77,25 @@ func (g *groupVolume) deferNewImages(ctx context.Context, s *storedPoint, j Join
 		}
 	}
 	return nil
+}
+
+// ownData returns the data of a point's image that its origin lacks. origin is an index, or -1.
+func (g *groupVolume) ownData(
+	ctx context.Context, snapshots *snapshotIndex, s *storedPoint, image, origin int,
+) (layout.Ranges, error) {
+	if err := snapshots.load(ctx); err != nil {
+		return nil, err
+	}
+	var base protocol.Snapshot
+	if origin >= 0 {
+		base = snapshots.byID[s.Files[origin]]
+	}
+	basis, m, err := g.mapImage(ctx, snapshots.byID[s.Files[image]], base, holdsBase)
+	data := coordinator.RangesOf(m.Data)
+	if basis == stream.Base {
+		data = data.Intersect(coordinator.RangesOf(m.Changes))
+	}
+	return data, err
 }
 
 // copiedPrefixes returns, by key, how much of each image the base has. It is math.MaxInt64 for the images that are

@@ -115,9 +115,11 @@ func (e *Engine) deliver(ctx context.Context, r *Record, p Point) error {
 			return api.Errorf(api.Unavailable, "the transfer was broken off, and will be continued")
 		}
 		before = left
-		if r, err = e.Store.Load(ctx); err != nil {
+		now, err := e.Store.Load(ctx)
+		if err != nil {
 			return err
 		}
+		r = &now
 		if !r.sends() || r.Sending != p.Stored {
 			return errOvertaken
 		}

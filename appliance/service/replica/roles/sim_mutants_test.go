@@ -123,6 +123,7 @@ var serviceMutants = []mutants.Mutant{
 	breaks("a lie about terms is forgotten", "send.go", "r.PeerNumber = 0", "if !BROKEN { $0 }"),
 
 	// Recovery.
+	breaks("a point is committed after its last round", "send.go", "case left == 0", "$0 || BROKEN"),
 	breaks("a repaired point is no base", "answers.go", "len(r.Suspect) == 0", "$0 && !BROKEN"),
 	breaks("a verification waits for the repair", "verify.go", "p.Serial < was.After", "$0 && !BROKEN"),
 	breaks("a relocation notices a lost volume", "survey.go", "former[newest.Stored] < Broken", "$0 && !BROKEN"),

@@ -40,6 +40,8 @@ type simSession struct {
 	arrived  bool
 	rot      corruption
 	compares bool // it trusts no block
+	point    string
+	waiting  bool // its clones need another round
 }
 
 var errGone = api.Errorf(api.Failed, "it is gone")
@@ -160,17 +162,25 @@ func (t *simTask) Receive(_ context.Context, p Point, base *Point, _ json.RawMes
 		session.content = from.content
 		session.rot = from.rot
 	}
+	session.point = p.Name()
+	if last := t.site.session; p.Serial%5 == 3 {
+		session.waiting = last.point != session.point || last.waiting && !last.arrived
+	}
 	t.site.session = session
 	return nil, t.result()
 }
 
 // Transfer sends a difference, so the result is wrong unless the bases are equal.
-func (t *simTask) Transfer(_ context.Context, p Point, base *Point, w Welcome) (Traffic, error) {
+func (t *simTask) Transfer(_ context.Context, p Point, base *Point, w Welcome) (Traffic, int, error) {
 	err := t.io("transfer " + p.Stored)
 	from, session := t.site.whole(p.Stored), &t.site.other.session
 	readable := from != nil && (base == nil || t.site.whole(base.Stored) != nil)
 	if err != nil || t.cut || !readable || session.name != w.Session {
-		return Traffic{}, errInjected
+		return Traffic{}, 0, errInjected
+	}
+	if session.waiting {
+		session.arrived = true
+		return Traffic{}, 1, t.result()
 	}
 	if base == nil {
 		t.seen["sent without a base"]++
@@ -182,7 +192,7 @@ func (t *simTask) Transfer(_ context.Context, p Point, base *Point, w Welcome) (
 		session.rot ^= from.rot ^ t.site.whole(base.Stored).rot
 	}
 	session.arrived = true
-	return Traffic{Changed: 3, Sent: 2, Wire: 1}, t.result()
+	return Traffic{Changed: 3, Sent: 2, Wire: 1}, 0, t.result()
 }
 
 func (t *simTask) Seal(_ context.Context, p Point) (Point, error) {
