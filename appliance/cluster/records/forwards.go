@@ -101,3 +101,32 @@ func (ms *MoveStore) swapForward(ctx context.Context, txn *moveTransaction, m *M
 	txn.guards = append(txn.guards, store.UnchangedSince(forwardPrefix(m.From.Path), revision))
 	return putBack(txn, &own)
 }
+
+// RestoreForward stores a forward from a backup or another site. It replaces the forwards that concern the same
+// volumes if stale accepts them, and otherwise returns ErrInUse.
+func (ms *MoveStore) RestoreForward(ctx context.Context, f Forward, stale func(*Forward) bool) error {
+	return store.RetryOnConflict(func() (bool, error) {
+		all, revision, err := store.List[Forward](ctx, ms.kv, forwardPrefix(f.Path))
+		if err != nil {
+			return false, err
+		}
+		var ops []clientv3.Op
+		for _, r := range all {
+			shared := func(v FormerVolume) bool { return r.Value.Concerns(v.ID, v.Name) }
+			switch {
+			case r.Value.ImagePlace == f.ImagePlace:
+				return true, nil
+			case !r.Value.Concerns(f.VolumeID, "") && !slices.ContainsFunc(f.Former, shared):
+			case !stale(&r.Value):
+				return false, store.ErrInUse
+			case r.Key != f.key():
+				ops = append(ops, clientv3.OpDelete(r.Key))
+			}
+		}
+		op, err := store.PutOp(f.key(), f)
+		if err != nil {
+			return false, err
+		}
+		return ms.kv.Commit(ctx, []clientv3.Cmp{store.UnchangedSince(forwardPrefix(f.Path), revision)}, append(ops, op)...)
+	})
+}

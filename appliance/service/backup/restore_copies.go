@@ -63,6 +63,7 @@ func (r *volumeRestore) chooseCopies(ctx context.Context, setupPoint string) err
 			r.result.Images[len(r.result.Images)-1].Folder = c.Folder()
 		}
 	}
+	maps.DeleteFunc(r.setup.Forwards, func(path string, _ []records.FormerVolume) bool { return copies[path] == nil })
 	maps.DeleteFunc(r.setup.Hooks, func(path string, _ records.Hook) bool { return copies[path] == nil })
 	r.setup.BackupExempt = slices.DeleteFunc(r.setup.BackupExempt, func(p string) bool { return copies[p] == nil })
 	maps.DeleteFunc(r.setup.Limits, func(path string, _ records.IOLimit) bool {

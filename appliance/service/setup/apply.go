@@ -24,6 +24,9 @@ func (svc *Service) Apply(ctx context.Context, p *Plan) error {
 	if err := svc.applyLimits(ctx, p); err != nil {
 		return operation.APIError(err)
 	}
+	if err := svc.applyForwards(ctx, p); err != nil {
+		return operation.APIError(err)
+	}
 	for i := range p.targets {
 		if err := svc.padDisks(ctx, p, p.targets[i].LUNs); err != nil {
 			return err

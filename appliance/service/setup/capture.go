@@ -67,6 +67,9 @@ func (svc *Service) CaptureFor(
 	if parts&Disks != 0 {
 		err = svc.captureDisks(ctx, d, &record, parts, chosen)
 	}
+	if err == nil && parts&Targets != 0 {
+		err = svc.captureForwards(ctx, d, volumeID)
+	}
 	if err == nil {
 		err = svc.captureTasks(ctx, d, &record, parts)
 	}

@@ -60,6 +60,9 @@ type Description struct {
 	Hooks     map[string]records.Hook `json:"hooks,omitempty"`     // by the image's path
 	Schedules []records.Schedule      `json:"schedules,omitempty"` // without their volume and their runs
 
+	// Forwards has, by path, the volumes that Kubernetes volumes have left. It comes with Targets.
+	Forwards map[string][]records.FormerVolume `json:"forwards,omitempty"`
+
 	// Departed has the disks that are on other volumes now, and have copies among this volume's backups. In their
 	// targets, a LUN has the disk's NAA as its Path.
 	Departed        []DepartedDisk `json:"departed,omitempty"`
@@ -193,7 +196,7 @@ func (d *Description) check() error {
 			return fmt.Errorf("target %q: %w", t.Name, err)
 		}
 	}
-	return nil
+	return d.checkForwards()
 }
 
 func (t *Target) check() error {

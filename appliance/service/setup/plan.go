@@ -24,6 +24,7 @@ type Plan struct {
 	volume   records.Volume
 	images   []Image // that have an identity
 	exempt   []string
+	forwards map[string][]records.FormerVolume
 	limits   map[string]records.IOLimit
 	settings records.VolumeSettings // the zero fields stay
 	targets  []records.Target
@@ -43,6 +44,9 @@ func (svc *Service) Plan(ctx context.Context, volumeID string, d *Description, p
 	p := &Plan{volume: record}
 	if parts&Settings != 0 {
 		svc.planSettings(ctx, p, d)
+	}
+	if parts&Targets != 0 {
+		p.forwards = d.Forwards
 	}
 	if parts&Disks != 0 {
 		err = svc.planDisks(ctx, p, d, parts)

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"lunar/appliance/api"
+	"lunar/appliance/cluster/records"
 	"lunar/appliance/cluster/store"
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/setup"
@@ -149,6 +150,12 @@ func (g *Group) adoptSetup(s *storedPoint, d *setup.Description) {
 	s.Setup = &setup.Description{Version: d.Version, SectorSize: d.SectorSize, Targets: d.Targets}
 	s.Setup.Limits = g.limitsOf(&s.pointManifest, d)
 	g.adoptTasks(&s.pointManifest, d)
+	s.Setup.Forwards = map[string][]records.FormerVolume{}
+	for at, former := range d.Forwards {
+		if key := keys[at]; key != "" {
+			s.Setup.Forwards[key] = former
+		}
+	}
 	for _, im := range d.Images {
 		if im.NAA != "" {
 			s.Setup.Images = append(s.Setup.Images, setup.Image{Path: keys[im.Path], NAA: im.NAA, Serial: im.Serial})

@@ -48,8 +48,8 @@ type pointManifest struct {
 	Images  []pointImage `json:"images,omitempty"`  // by path
 	Folders []pointEntry `json:"folders,omitempty"` // of the images
 
-	// Setup names images by their keys in identities and targets, and by their paths below Group.Folder in limits,
-	// hooks and schedules.
+	// Setup names images by their keys in identities, targets and forwards, and by their paths below Group.Folder in
+	// limits, hooks and schedules.
 	Setup *setup.Description `json:"setup"`
 
 	// Remarks has the warnings of the release that made the point, if that was at the other site.

@@ -143,7 +143,12 @@ func (c *pointClones) canBeMapped(im *pointImage) bool {
 func (c *pointClones) promotedSetup() (d *setup.Description, warnings []string) {
 	saved, byKey := c.point.Setup, c.point.indexByKey()
 	imageOf := func(key string) *pointImage { return &c.point.Images[byKey[key]] }
-	d = &setup.Description{SectorSize: saved.SectorSize}
+	d = &setup.Description{SectorSize: saved.SectorSize, Forwards: map[string][]records.FormerVolume{}}
+	for key, former := range saved.Forwards {
+		if _, ok := byKey[key]; ok {
+			d.Forwards[c.placeOf(&imageOf(key).pointEntry)] = former
+		}
+	}
 	mapped, inUse := map[string]bool{}, map[string]bool{}
 	for _, t := range saved.Targets {
 		var luns []setup.LUN
